@@ -115,27 +115,40 @@ func Found(id Identity, f Founding, now Time) (Batch, error) {
 	return firstBatch(id, state), nil
 }
 
+// Restoring has the options of Restore.
+type Restoring struct {
+	// Level is the highest level that the node supports.
+	Level uint32
+	// LocalUser and Proof are those of RestoreOp.
+	LocalUser string
+	Proof     []byte
+}
+
 // Restore returns the identity and first batch of the node that starts a cluster's next generation
-// from a backup. The batch erases everything else on the disk.
+// from a backup. The batch erases everything else on the disk. The node must end its instances before it writes the batch.
 //
-// Restore modifies backup, which becomes the new state. If id.ID is 0, the node gets a new id. level
-// is the highest level that the node supports.
-func Restore(id Identity, backup *cluster.State, hostsOff bool, level uint32, now Time) (Identity, Batch, error) {
+// Restore modifies backup, which becomes the new state. If id.ID is 0, the node gets a new id.
+func Restore(id Identity, backup *cluster.State, options Restoring, now Time) (Identity, Batch, error) {
 	if !id.Server {
 		return id, Batch{}, errors.New("the node that restores a cluster must be a server")
 	}
-	was, old := backup.Meta(), id.ID
-	index, term := was.Applied+cluster.RestoreGap, was.AppliedTerm+1
-	id.ClusterID, id.ID = was.ClusterId, cmp.Or(old, index)
-	resp := backup.Apply(index, term, &logv1.Command{
-		LoggedTime: was.LoggedTime, WallTime: now.Wall,
-		Op: &logv1.Command_Restore{Restore: &logv1.RestoreOp{HostsOff: hostsOff, NodeId: old, Node: &logv1.AddNodeOp{
-			Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: level, Key: id.Key,
-		}}},
-	})
+
+	was := backup.Meta()
+	index := was.Applied + cluster.RestoreGap
+	term := was.AppliedTerm + 1
+	op := &logv1.RestoreOp{
+		NodeId:    id.ID,
+		Node:      &logv1.AddNodeOp{Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: options.Level, Key: id.Key},
+		LocalUser: options.LocalUser,
+		Proof:     options.Proof,
+	}
+	resp := backup.Apply(index, term, &logv1.Command{LoggedTime: was.LoggedTime, WallTime: now.Wall, Op: &logv1.Command_Restore{Restore: op}})
 	if resp.Error != nil {
 		return id, Batch{}, Refusal{resp.Error}
 	}
+
+	id.ClusterID = was.ClusterId
+	id.ID = cmp.Or(id.ID, index)
 	id.Generation = backup.Meta().Generation
 	backup.Reconfigure(index+1, term, []uint64{id.ID}, nil, nil)
 	return id, firstBatch(id, backup), nil

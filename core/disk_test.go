@@ -53,12 +53,12 @@ func TestRestoredNodeLeadsTheNextGeneration(t *testing.T) {
 		if known {
 			want = identityOf(r.third)
 		}
-		id, b, err := Restore(want, r.loadState(), known, rigLevel+1, r.time())
+		id, b, err := Restore(want, r.loadState(), Restoring{Level: rigLevel + 1}, r.time())
 		r.must(err)
 		want.ClusterID, want.ID, want.Generation = "c", cmp.Or(want.ID, index), uint64(r.time().Wall/second)
 		r.expect(id, want)
 		meta := r.expectOnlyVoter(b, id, rigLevel+1).Meta()
-		r.expect([]any{meta.Applied, meta.AppliedTerm, meta.LoggedTime, meta.Unsettled}, index+1, diskTerm+1, diskTime, !known)
+		r.expect([]any{meta.Applied, meta.AppliedTerm, meta.LoggedTime, meta.Recovery.Confirmed}, index+1, diskTerm+1, diskTime, false)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestFirstBatchRequiresValidIdentity(t *testing.T) {
 	} {
 		_, err := Found(id, Founding{}, r.time())
 		r.expectText(err, want)
-		_, _, err = Restore(id, r.loadState(), false, rigLevel, r.time())
+		_, _, err = Restore(id, r.loadState(), Restoring{Level: rigLevel}, r.time())
 		r.expectText(err, want)
 	}
 	_, err := Found(r.id, Founding{Settings: &logv1.Settings{LeaseMs: 1}}, r.time())

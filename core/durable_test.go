@@ -29,6 +29,7 @@ var mayWriteDirectly = []struct{ files, reason string }{
 	{"vmm/shim/shimproc/share.go", "renames a socket"},
 	{"vmm/storage/blockserver/process.go", "renames a socket, and names its process"},
 	{"vmm/storage/blockserver/file.go", "changes disks and labels in place"},
+	{"vmm/storage/volume_create.go", "fills a directory that is synced before it gets its name"},
 	{"core/bolt/wal.go", "appends to a log in place"},
 	{"vmm/storage/disk_watch.go", "tests whether the disk responds, and keeps no data"},
 	{"cmd/blixard/cli/deploy/project/build.go", "writes a temporary Dockerfile"},

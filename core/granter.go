@@ -30,13 +30,8 @@ func (s *server) handleSync(m *logv1.Sync) {
 		v := l.viewOfHost(n.Id)
 		v.anySyncAt = l.now.Boot
 		l.followHost(v, n, m)
-		if m.Epoch == 0 && l.state.Earlier(n) {
-			v.hasAliveVMs, v.aliveVMs = true, m.Alive
-		}
 		if n.Host.BootId == m.BootId {
 			v.ownerSyncAt, v.routedRevision = l.now.Boot, m.RoutedRevision
-		} else if len(l.survivorsOf(n, m)) > 0 {
-			v.ownerSyncAt = l.now.Boot
 		}
 		if n.Host.BootId == m.BootId || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 			v.lastSyncAt = l.now.Boot
@@ -96,7 +91,7 @@ func (l *leader) suspectIfRebooted(v *hostView, n *logv1.Node) {
 	}
 }
 
-// recordSync proposes the entries that a Sync calls for: found VMs, a new epoch, the end of a
+// recordSync proposes the entries that a Sync calls for: a new epoch, the end of a
 // suspicion, or a report.
 func (l *leader) recordSync(v *hostView, n *logv1.Node, m *logv1.Sync) {
 	h := n.Host
@@ -105,12 +100,6 @@ func (l *leader) recordSync(v *hostView, n *logv1.Node, m *logv1.Sync) {
 			l.proposeSuspect(v, n, false)
 		}
 		return
-	}
-	if h.Unsearched && m.Searched && l.now.Boot-v.foundProposedAt >= hostProposalRetry {
-		v.foundProposedAt = l.now.Boot
-		l.propose(&logv1.Command{Op: &logv1.Command_Found{Found: &logv1.FoundOp{
-			NodeId: n.Id, Found: m.Found, Volumes: m.Volumes.GetVolumes(), Orphaned: m.Orphaned,
-		}}})
 	}
 	if h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || m.Epoch == 0 && !l.state.NeedsFence(n, m.BootId, m.Facts.GetMachineIds()) {
 		// A boot that is already recorded as refused must not use up the rate limit, or it would starve a
@@ -183,22 +172,13 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 		return
 	}
 	v := l.viewOfHost(m.NodeId)
-	held := text.Sentence(l.state.Held(n))
 	switch {
-	case held != "":
-		l.answerSync(m, &logv1.Grant{Refusal: held, Disposals: l.straysOf(n, m.Alive)})
-	case h.Unsearched:
-		l.answerSync(m, &logv1.Grant{Refusal: "the cluster was restored from a backup, and has not recorded this host's VMs yet"})
 	case h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE:
 		why := "the host has not joined yet"
 		if m.Facts != nil {
 			why = cmp.Or(text.Sentence(l.state.MayNotBoot(n, m.BootId, m.Facts.GetMachineIds())), why)
 		}
-		g := &logv1.Grant{Refusal: why}
-		if h.Off && h.BootId != m.BootId { // the fence waits for their end
-			g.Disposals = l.survivorsOf(n, m)
-		}
-		l.answerSync(m, g)
+		l.answerSync(m, &logv1.Grant{Refusal: why})
 	case h.BootId != m.BootId:
 		l.answerSync(m, &logv1.Grant{Refusal: "an earlier boot of this host has the leases; this one gets them when they have certainly expired. " +
 			"If both machines are running, one is a clone"})
@@ -208,11 +188,12 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 		l.answerSync(m, &logv1.Grant{Refusal: "the host is being fenced"})
 	default:
 		v.grantedAt, v.renewMs = l.now.Boot, l.state.Settings().GetRenewMs()
-		from := deltaStart(h, m.Revision)
+		from := m.Revision
 		if m.Epoch != h.Epoch {
 			from = 0
 		}
 		g := &logv1.Grant{Granted: true, Epoch: h.Epoch, Sequence: h.Sequence, From: from, Term: l.term, LoggedTime: l.loggedTime()}
+		g.VolumeSequence = h.VolumeSequence
 		g.To, g.Assignments = l.state.Assignments(m.NodeId, from)
 		if g.PrepareRevision = h.PrepareRevision; g.PrepareRevision != m.PrepareRevision {
 			g.Preparations = l.state.Preparations(m.NodeId)
@@ -222,43 +203,10 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 			g.Snapshots, g.Known = l.state.KeptSnapshots(m.NodeId), l.state.Meta().Known
 		}
 		v.assignmentRevision = g.To
-		g.Disposals, g.Shutdown = l.state.Disposals(m.NodeId, m.Found), h.Shutdown
+		g.Shutdown = h.Shutdown
 		g.Network, g.Withdrawn = l.nextNetworkPage(v, m.NetworkCursor), l.confirmWithdrawals(m, h)
 		l.answerSync(m, g)
 	}
-}
-
-// straysOf returns the live VMs that a host must end after a restore: those that are not placed on it, once the
-// operator has confirmed that the other machines are off, or all old leases have expired. Otherwise all old VMs would
-// wait for their leases, or permanently for a stray that has outlived its shim.
-func (l *leader) straysOf(n *logv1.Node, alive []*logv1.AliveVM) (list []*logv1.Disposal) {
-	areDue := l.state.Meta().OldOff || l.now.Boot-l.electedAt >= l.state.SettledAfter()
-	for _, a := range alive {
-		if areDue && !n.Host.Unsearched && !l.state.PlacedAs(n.Id, a.Uid, a.Incarnation) {
-			list = append(list, &logv1.Disposal{Uid: a.Uid, Incarnation: a.Incarnation})
-		}
-	}
-	return list
-}
-
-// survivorsOf returns the live VMs from before a restore that are placed on a host. The machine may have rebooted
-// after the backup and started them, so a confirmation that the recorded boot is off does not cover them.
-func (l *leader) survivorsOf(n *logv1.Node, m *logv1.Sync) (list []*logv1.Disposal) {
-	for _, a := range m.Alive {
-		if a.Incarnation.GetGeneration() < l.state.Meta().Generation && l.state.PlacedAs(n.Id, a.Uid, a.Incarnation) {
-			list = append(list, &logv1.Disposal{Uid: a.Uid, Incarnation: a.Incarnation})
-		}
-	}
-	return list
-}
-
-// deltaStart returns Grant.From for a host that has its assignments up to revision. Only a full list
-// shows that an assignment was withdrawn.
-func deltaStart(h *logv1.HostState, revision uint64) uint64 {
-	if revision < h.WithdrawnRevision {
-		return 0
-	}
-	return revision
 }
 
 // addVolumeOrders adds the host's volume orders to g if they are newer than the revision that the
@@ -319,7 +267,7 @@ func (l *leader) pushAssignments() {
 		}
 		g := &logv1.Grant{
 			NodeId: id, BootId: h.BootId, Epoch: h.Epoch, Sequence: h.Sequence,
-			From: deltaStart(h, v.assignmentRevision), LeaderId: l.id.ID, SnapshotRevision: h.SnapshotRevision,
+			From: v.assignmentRevision, LeaderId: l.id.ID, SnapshotRevision: h.SnapshotRevision,
 		}
 		g.To, g.Assignments = l.state.Assignments(id, g.From)
 		g.VolumeRevision = l.state.VolumeRevision(id)

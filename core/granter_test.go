@@ -77,10 +77,6 @@ func TestGrantHasWhatTheHostLacks(t *testing.T) {
 			m.Epoch, m.Lapsed = rigEpoch-1, true
 			g.From, g.Assignments, g.Snapshots, g.Known = 0, assignments, []string{"snap-uid"}, state.Meta().Known
 		},
-		"a disposal": func(m *logv1.Sync, g *logv1.Grant) {
-			m.Found = []*logv1.FoundVM{{Uid: "stray"}, {Uid: "db-uid", Incarnation: assignments[0].Incarnation}}
-			g.Disposals = []*logv1.Disposal{{Uid: "stray"}}
-		},
 	}, func(r *rig, lacks func(*logv1.Sync, *logv1.Grant)) {
 		m := hostSync(func(m *logv1.Sync) { m.PrepareRevision, m.SnapshotRevision, m.VolumeRevision = 130, 120, 110 })
 		want := &logv1.Grant{
@@ -108,8 +104,6 @@ func TestLeaderRefusesLeases(t *testing.T) {
 		"unknown":         {nil, &logv1.Sync{NodeId: strangerID}, "was removed"},
 		"not a host":      {nil, &logv1.Sync{NodeId: peerID}, "was removed"},
 		"lost":            {edits{isLost}, hostSync(), "was removed"},
-		"unsettled":       {edits{isRestored}, hostSync(), "restored"},
-		"unsearched":      {edits{isUnsearched}, hostSync(), "has not recorded this host's VMs"},
 		"same machine":    {edits{isFenced, unleased}, hostSync(ofOtherBoot, onMachine("uuid:original")), "has not joined"},
 		"unknown machine": {edits{isFenced, unleased}, hostSync(ofOtherBoot), "has not joined"},
 		"same boot":       {edits{isFenced, unleased}, hostSync(onMachine("uuid:clone")), "has not joined"},
@@ -162,8 +156,6 @@ func TestServerListHasVotersAndLearnersAndIsCached(t *testing.T) {
 }
 
 func TestSyncCausesProposalOncePerRetry(t *testing.T) {
-	found := []*logv1.FoundVM{{Uid: "stray"}}
-	searched := func(m *logv1.Sync) { m.Searched, m.Found = true, found }
 	at := func(address string) func(*logv1.Sync) { return func(m *logv1.Sync) { m.Address = address } }
 	longest := strings.Repeat("a", cluster.MaxAddress)
 	refused := func(r *rig) { r.host.Host.RefusedBoots = []string{"HostRefused other"} }
@@ -177,15 +169,13 @@ func TestSyncCausesProposalOncePerRetry(t *testing.T) {
 		want any
 	}
 	runCases(t, map[string]cause{
-		"nothing new":               {nil, hostSync(searched, onMachine("uuid:original"), at("address17")), nil},
+		"nothing new":               {nil, hostSync(onMachine("uuid:original"), at("address17")), nil},
 		"suspect":                   {edits{isSuspect}, hostSync(), responds},
 		"suspect, other boot":       {edits{isSuspect}, hostSync(ofOtherBoot), nil},
 		"suspect, no epoch":         {edits{isSuspect}, hostSync(withoutEpoch), nil},
-		"lost":                      {edits{isLost, isFenced, isUnsearched}, hostSync(searched, at("new")), nil},
+		"lost":                      {edits{isLost, isFenced}, hostSync(at("new")), nil},
 		"lost and suspect":          {edits{isLost, isFenced, isSuspect}, hostSync(), responds},
 		"lost, other boot":          {edits{isLost, isFenced, isSuspect}, copied, nil},
-		"searched":                  {edits{isUnsearched, isSuspect}, hostSync(searched), []any{&logv1.FoundOp{NodeId: hostID, Found: found}, responds}},
-		"not searched":              {edits{isUnsearched}, hostSync(), nil},
 		"fenced":                    {edits{isFenced, isSuspect}, hostSync(), &logv1.HostBootOp{NodeId: hostID, BootId: "boot", Epoch: rigEpoch}},
 		"new boot":                  {edits{isFenced, unleased}, copied, boot},
 		"new boot without facts":    {edits{isFenced}, hostSync(ofOtherBoot), nil},

@@ -1,12 +1,10 @@
 package core
 
 import (
-	"cmp"
 	"maps"
 	"math"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -58,6 +56,7 @@ type host struct {
 	// BOOTTIME of the daemon's start, so it keeps increasing across restarts without being stored.
 	sequence                uint64
 	ackedSequence           uint64
+	ackedVolumeSequence     uint64
 	observations            map[string]*logv1.Observation // newest observation of each VM, by uid
 	prepareRevision         uint64                        // of the list of Nix runners to prepare
 	prepared                []*logv1.Prepared             // the runners of that list that are ready
@@ -75,7 +74,6 @@ type host struct {
 type inventory struct {
 	hasInventory   bool
 	inheritedPages []shim.Page // lease pages left by the previous daemon
-	orphaned       []*logv1.FoundVM
 }
 
 // lastAnswer describes the newest answer to a Sync.
@@ -134,7 +132,7 @@ func (h *host) handleObserved(o Observed) {
 		h.appliedSnapshotRevision, h.missingSnapshots = o.Kept, o.Missing
 	}
 	h.hasInventory = h.hasInventory || o.Inventory
-	h.inheritedPages, h.orphaned = append(h.inheritedPages, o.Pages...), append(h.orphaned, o.Orphaned...)
+	h.inheritedPages = append(h.inheritedPages, o.Pages...)
 	h.lapsed = h.lapsed || o.Lapsed != 0 && o.Lapsed == h.epoch
 	for _, r := range o.Reports {
 		u := h.ensureUnit(r.Instance.UID)
@@ -150,6 +148,9 @@ func (h *host) handleObserved(o Observed) {
 	}
 	for _, d := range o.Done {
 		h.planVM(d.UID)
+	}
+	if o.Volumes != nil {
+		h.planMatching(func(u *vmm.Unit) bool { return u.ObserveVolumes(o.Volumes) })
 	}
 	if o.Inventory {
 		h.planAll()
@@ -210,7 +211,6 @@ func (h *host) planVM(uid string) {
 		h.out.Actions = append(h.out.Actions, *a)
 	}
 	h.nextPlanAt = min(h.nextPlanAt, u.Due())
-	h.needsGrant = h.needsGrant || u.ShouldAskDisposal()
 	h.trackWithdrawal(uid, u.AwaitsWithdrawal())
 	if u.Idle() {
 		delete(h.units, uid)
@@ -312,13 +312,16 @@ func (h *host) maybeSync() {
 	s := &logv1.Sync{
 		NodeId: h.id.ID, BootId: h.cfg.BootID, Epoch: h.epoch, Nonce: h.lastNonce, Revision: h.assignmentRevision,
 		Observations: h.unackedObservations(), Lapsed: h.lapsed, Address: h.ownAddress(),
-		PrepareRevision: h.prepareRevision, Prepared: h.prepared, News: news, VolumeRevision: h.volumeRevision, Volumes: h.volumes,
+		PrepareRevision: h.prepareRevision, Prepared: h.prepared, News: news, VolumeRevision: h.volumeRevision,
 		SnapshotRevision: h.snapshotRevision, SnapshotsKept: h.appliedSnapshotRevision, SnapshotsMissing: h.missingSnapshots,
-		Found: h.unclaimedVMs(), Searched: true, Shutdown: h.shutdownReport(), RoutedRevision: h.network.routedRevision, Withdrawing: h.network.withdrawing,
+		Shutdown: h.shutdownReport(), RoutedRevision: h.network.routedRevision, Withdrawing: h.network.withdrawing,
 	}
-	if h.epoch == 0 {
-		s.Alive, s.Orphaned = h.aliveVMs(), h.orphaned
+
+	// Nearly each VM has a volume, so the inventory would be most of a renewal.
+	if h.volumes.GetSequence() > h.ackedVolumeSequence {
+		s.Volumes = h.volumes
 	}
+
 	// Facts are repeated, because no answer confirms that the state has them.
 	if !news {
 		s.Facts, s.Network, s.NetworkCursor = h.facts, h.network.report, h.network.table.Cursor()
@@ -330,52 +333,6 @@ func (h *host) maybeSync() {
 // The election may have used up most of a lease.
 func (h *host) hasNewLeader() bool {
 	return h.server != nil && h.server.leaderID() != 0 && h.server.leaderID() != h.lastRenewalTo
-}
-
-// unclaimedVMs returns the VMs that have files on this host but no assignment. Before the first
-// assignments arrive, that is every VM.
-func (h *host) unclaimedVMs() (list []*logv1.FoundVM) {
-	// any order: sorted below
-	for _, u := range h.units {
-		if u.Unclaimed() {
-			list = append(list, u.Found())
-		}
-	}
-	slices.SortFunc(list, func(a, b *logv1.FoundVM) int { return cmp.Compare(a.Uid, b.Uid) })
-	return list
-}
-
-// endStrays kills the VMs that a restored cluster does not place here, and keeps their files. Each refusal repeats the list.
-func (h *host) endStrays(list []*logv1.Disposal) {
-	for _, d := range list {
-		if u := h.units[d.Uid]; u != nil && u.Seen.Liveness == vmm.Alive {
-			if a := u.End(h.now.Boot, h.planContext); a != nil {
-				h.out.Actions = append(h.out.Actions, *a)
-			}
-		}
-	}
-}
-
-// takeDisposals applies the leader's decisions about the files of unclaimed VMs.
-func (h *host) takeDisposals(g *logv1.Grant) {
-	for _, d := range g.Disposals {
-		if u := h.units[d.Uid]; u != nil {
-			u.Dispose(d)
-			h.planVM(d.Uid)
-		}
-	}
-}
-
-// aliveVMs returns the VMs that have a running process on this host, sorted by uid.
-func (h *host) aliveVMs() (list []*logv1.AliveVM) {
-	// any order: sorted below
-	for uid, u := range h.units {
-		if i := u.Seen.Instance; u.Seen.Liveness == vmm.Alive {
-			list = append(list, &logv1.AliveVM{Uid: uid, Incarnation: &logv1.Incarnation{Generation: i.Generation, Index: i.Index}})
-		}
-	}
-	slices.SortFunc(list, func(a, b *logv1.AliveVM) int { return strings.Compare(a.Uid, b.Uid) })
-	return list
 }
 
 // expireSyncs drops the pending Syncs that are older than syncTimeout.
@@ -453,9 +410,6 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	h.updateServers(from, g)
 	h.promoted = g.Promoted
 	h.refused, h.refusal, h.lastAnswerAt = !g.Granted, g.Refusal, h.now.Boot
-	if !g.Granted && !h.hasAssignments {
-		h.endStrays(g.Disposals)
-	}
 	if !g.Granted || g.Epoch < h.epoch || g.Epoch == 0 {
 		return
 	}
@@ -475,7 +429,6 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	h.takeNetworkPage(g)
 	h.takeVolumeOrders(g)
 	h.takeAssignments(g)
-	h.takeDisposals(g)
 	h.takeWithdrawn(g, sent)
 	h.takePreparations(g)
 	h.takeSnapshotList(g)
@@ -511,6 +464,7 @@ func (h *host) updateServers(from uint64, g *logv1.Grant) {
 func (h *host) enterEpoch(epoch uint64) {
 	h.epoch, h.assignmentRevision, h.hasAssignments = epoch, 0, false
 	h.ackedSequence, h.snapshotRevision, h.appliedSnapshotRevision, h.missingSnapshots = 0, 0, 0, nil
+	h.ackedVolumeSequence = 0
 	clear(h.leaseDeadlines)
 	clear(h.observations)
 	h.lapsed, h.expiredLengths = false, nil
@@ -532,6 +486,7 @@ func (h *host) enterEpoch(epoch uint64) {
 // host's revision. Stale ones are ignored.
 func (h *host) takeAssignments(g *logv1.Grant) {
 	h.ackedSequence = max(h.ackedSequence, g.Sequence)
+	h.ackedVolumeSequence = max(h.ackedVolumeSequence, g.VolumeSequence)
 	switch {
 	case g.From == 0 && g.To >= h.assignmentRevision && (g.Granted || h.hasAssignments):
 		h.replaceAssignments(g.Assignments)

@@ -124,17 +124,16 @@ func reportOf(uid string, liveness vmm.Liveness) vmm.Report {
 	return r
 }
 
-func TestFirstSyncFollowsTheInventoryAndListsIt(t *testing.T) {
+func TestFirstSyncFollowsTheInventory(t *testing.T) {
 	r, facts := newRig(t), &logv1.HostFacts{Version: "v"}
 	r.join(r.host, threeVoters()...).step(Observed{Facts: facts}).tick().expectNone(r.synced())
 	inventory := Observed{Inventory: true}
-	want := &logv1.Sync{NodeId: hostID, BootId: "boot", Nonce: rigSeed + 1, Address: r.host.Address, Facts: facts, Searched: true}
+	want := &logv1.Sync{NodeId: hostID, BootId: "boot", Nonce: rigSeed + 1, Address: r.host.Address, Facts: facts}
 	for i, a := range assign("a", "b", "c", "d", "e") {
 		liveness := vmm.Down
 		if i > 0 {
-			liveness, want.Alive = vmm.Alive, append(want.Alive, &logv1.AliveVM{Uid: a.Uid, Incarnation: a.Incarnation})
+			liveness = vmm.Alive
 		}
-		want.Found = append(want.Found, &logv1.FoundVM{Uid: a.Uid, Incarnation: a.Incarnation})
 		inventory.Reports = slices.Insert(inventory.Reports, 0, reportOf(a.Uid, liveness))
 	}
 	r.expect(r.step(inventory).synced(), want)
@@ -142,18 +141,14 @@ func TestFirstSyncFollowsTheInventoryAndListsIt(t *testing.T) {
 	r.expectAfter(defaultRenew, r.tickSyncs, "renewal")
 	r.expectNone(r.out.Actions)
 
-	r.expect(r.grant(&logv1.Grant{To: 160, Assignments: assign("e")}).vmActions(), "Kill b", "Kill c", "Kill d")
-	r.expectAfter(minSyncInterval, r.tickSyncs, "renewal") // asks what to do with the files of a
-	r.expect([]any{r.synced().Alive, r.synced().Found}, nil, want.Found[:4])
-	r.grant(&logv1.Grant{From: 160, To: 160, Disposals: []*logv1.Disposal{{Uid: "gone"}, {Uid: "a", Incarnation: want.Found[0].Incarnation}}})
-	r.expect(r.vmActions(), "Remove a")
+	r.expect(r.grant(&logv1.Grant{To: 160, Assignments: assign("e")}).vmActions(), "Remove a", "Kill b", "Kill c", "Kill d")
 }
 
 func TestRenewalRepeatsTheStateOfTheHost(t *testing.T) {
 	r := newRig(t).startHost().grant(&logv1.Grant{To: 160, PrepareRevision: 130, SnapshotRevision: 120, VolumeRevision: 110})
 	o := Observed{Facts: &logv1.HostFacts{Version: "v"}, Prepared: []*logv1.Prepared{{Uid: "a"}}, Volumes: &logv1.VolumeInventory{Revision: 105}, Kept: 115, Missing: []string{"snap"}}
 	want := &logv1.Sync{
-		NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Nonce: rigSeed + 2, Address: r.host.Address, Searched: true,
+		NodeId: hostID, BootId: "boot", Epoch: rigEpoch, Nonce: rigSeed + 2, Address: r.host.Address,
 		Revision: 160, PrepareRevision: 130, SnapshotRevision: 120, VolumeRevision: 110,
 		Facts: o.Facts, Prepared: o.Prepared, Volumes: &logv1.VolumeInventory{Revision: 105, Sequence: openedAt + 1}, SnapshotsKept: 115, SnapshotsMissing: o.Missing,
 	}
@@ -162,6 +157,17 @@ func TestRenewalRepeatsTheStateOfTheHost(t *testing.T) {
 	// A new epoch discards the assignments' revision and the list of snapshots.
 	want.Nonce, want.Epoch, want.Revision, want.SnapshotRevision, want.SnapshotsKept, want.SnapshotsMissing = rigSeed+3, rigEpoch+1, 0, 0, 0, nil
 	r.expect(r.grant(&logv1.Grant{Epoch: rigEpoch + 1, PrepareRevision: 130}).renew().synced(), want)
+}
+
+func TestRecordedInventoryIsSentAgainOnlyInANewEpoch(t *testing.T) {
+	r := newRig(t).startHost().grant(&logv1.Grant{})
+	inventory := r.step(Observed{Volumes: &logv1.VolumeInventory{Revision: 105}}).renew().synced().Volumes
+
+	r.grant(&logv1.Grant{VolumeSequence: inventory.Sequence})
+	r.expect(r.renew().synced().Volumes == nil, true)
+
+	r.grant(&logv1.Grant{Epoch: rigEpoch + 1})
+	r.expect(r.renew().synced().Volumes, inventory)
 }
 
 func TestHostRenewsEarlyOnlyWithReason(t *testing.T) {

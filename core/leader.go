@@ -1,8 +1,6 @@
 package core
 
 import (
-	"slices"
-
 	"go.etcd.io/raft/v3/raftpb"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -26,7 +24,6 @@ type leader struct {
 	replannedAt         int64               // last call of replan
 	replanCursor        []byte              // see State.NeedsReplan
 	choreProposedAt     int64               // last proposal of a PlaceOp or CollectOp
-	settleCheckedAt     int64               // last check whether the wait after a restore is over
 	levelProposedAt     map[uint64]int64    // by node id
 	migrationProposedAt map[uint64]int64    // last proposal of a switch or cancellation, by migration id
 	dueMigrations       []string            // names of the VMs for the next advanceMigrations
@@ -44,15 +41,12 @@ type leader struct {
 // election.
 type hostView struct {
 	lastSyncAt         int64 // last Sync, ignoring other boots while the epoch is active
-	ownerSyncAt        int64 // last Sync of the boot that owns the epoch, or that runs its VMs
+	ownerSyncAt        int64 // last Sync of the boot that owns the epoch
 	anySyncAt          int64 // last Sync of any boot
 	newestNonce        uint64
-	hasAliveVMs        bool // the host has reported aliveVMs since the restore
-	aliveVMs           []*logv1.AliveVM
 	grantedAt          int64
 	fencingEpoch       uint64 // epoch for which a fence was proposed in this term
 	livenessProposedAt int64  // last proposal of a FenceOp or SuspectOp
-	foundProposedAt    int64  // last proposal of a FoundOp, after a restore
 	bootProposedAt     int64  // last proposal of a HostBootOp; separate, so that it can't delay a fence
 	renewMs            uint32 // in the last Grant; the host learns of a shorter interval only with the next
 	grantEpoch         uint64 // the epoch that grantedAt refers to
@@ -173,7 +167,6 @@ func (l *leader) tick() {
 	servers := l.state.Voting()
 	l.recordAbsences(servers)
 	l.reconcileConfig(servers)
-	l.maybeSettle()
 	l.recordLevel(l.id.ID, l.cfg.Level)
 	if l.now.Boot-l.replannedAt >= second {
 		l.replan()
@@ -222,7 +215,7 @@ func (l *leader) checkHost(settings *logv1.Settings, n *logv1.Node) {
 	missed := 3 * int64(max(settings.RenewMs, v.renewMs)) * milli
 	active := h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 	switch {
-	case h.Off && l.now.Boot-max(v.ownerSyncAt, v.grantedAt) >= missed && (!l.state.Earlier(n) || l.now.Boot-v.anySyncAt >= missed):
+	case h.Off && l.now.Boot-max(v.ownerSyncAt, v.grantedAt) >= missed:
 		l.proposeFence(v, n, &logv1.FenceOp{Off: true})
 	case active && l.hasWindowPassed(v, n, false):
 		l.proposeFence(v, n, &logv1.FenceOp{})
@@ -256,37 +249,4 @@ func (l *leader) proposeSuspect(v *hostView, n *logv1.Node, suspect bool) {
 		op.OutageNs, op.UnknownOutage = l.outage.length, l.outage.isUnknown
 	}
 	l.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
-}
-
-// maybeSettle proposes the end of the wait after a restore, once this leader has waited the full
-// time or accounted for all hosts. The first proposal only records when the wait will end.
-func (l *leader) maybeSettle() {
-	meta, waited := l.state.Meta(), l.now.Boot-l.electedAt
-	if !meta.Unsettled || l.now.Boot-l.settleCheckedAt < hostProposalRetry {
-		return
-	}
-	first := l.settleCheckedAt == 0
-	l.settleCheckedAt = l.now.Boot
-	isUnknown := func(id uint64) bool { return l.state.Node(id) == nil || l.isHostUnaccounted(l.state.Node(id)) }
-	if slices.ContainsFunc(meta.UncontainedHosts, isUnknown) {
-		waited = 0 // no lease ends a VM there
-	}
-	accounted := meta.OldOff && !slices.ContainsFunc(slices.Collect(l.state.Nodes), l.isHostUnaccounted)
-	if first || accounted || waited >= l.state.SettledAfter() {
-		l.propose(&logv1.Command{Op: &logv1.Command_Settle{Settle: &logv1.SettleOp{Term: l.term, WaitedNs: waited, Accounted: accounted}}})
-	}
-}
-
-// isHostUnaccounted reports whether a host from before a restore may run a VM that is not placed on it.
-// A host's VMs are recorded by then (Host.unsearched), so
-// none is placed elsewhere before the SettleOp is applied.
-func (l *leader) isHostUnaccounted(n *logv1.Node) bool {
-	h := n.Host
-	if !l.state.Earlier(n) || h.EpochState == logv1.EpochState_EPOCH_STATE_OFF {
-		return false
-	}
-	if v := l.viewOfHost(n.Id); v.hasAliveVMs {
-		return h.Unsearched || slices.ContainsFunc(v.aliveVMs, func(a *logv1.AliveVM) bool { return !l.state.PlacedAs(n.Id, a.Uid, a.Incarnation) })
-	}
-	return h.Epoch != 0 || h.RefusedBoot != "" // otherwise confirmed to be off like the others, without an epoch to fence
 }

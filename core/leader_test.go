@@ -46,7 +46,6 @@ func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 		"long fence with a VM":       {edits{isFenced, longVM}, nil, checked + window(100_000), &logv1.FenceOp{Long: true, WaitedNs: window(100_000)}},
 		"off despite other boot":     {edits{isFenced, isOff}, otherBoot, checked + missed, &logv1.FenceOp{Off: true, WaitedNs: missed}},
 		"off after news":             {edits{isFenced, isOff}, news, synced + missed, &logv1.FenceOp{Off: true, WaitedNs: synced + missed - checked}},
-		"off after a restore":        {edits{isSuspect, isOff, isRestored}, otherBoot, synced + missed, &logv1.FenceOp{Off: true, WaitedNs: synced + missed - checked}},
 		"no epoch":                   {edits{isNew, isOff}, nil, 2 * long, nil},
 		"both windows have passed":   {edits{func(r *rig) { r.host.Host.EpochState = logv1.EpochState_EPOCH_STATE_FENCED_LONG }}, nil, 2 * long, nil},
 	}, func(r *rig, c silence) {
@@ -91,61 +90,6 @@ func TestLoggedTimeContinuesFromTheNewestEntry(t *testing.T) {
 		cmd := r.commandOf(r.entries[0])
 		r.expect([]any{cmd.LoggedTime, cmd.WallTime}, want, r.time().Wall)
 	}
-}
-
-func TestRestoredClusterSettlesAfterTheLongWindow(t *testing.T) {
-	window := record.FenceWindow(&logv1.Settings{KillMs: 60_000, DriftPpm: 200_000}, longMs)
-	r := newRig(t).with(isRestored, isNew).lead()
-	r.expect(r.wait(milli).tickProposals(), &logv1.SettleOp{Term: leaderTerm, WaitedNs: milli})
-	r.expectNone(r.wait(window - milli - hostProposalRetry).tickProposals())
-	r.expectAfter(hostProposalRetry, r.tickProposals, &logv1.SettleOp{Term: leaderTerm, WaitedNs: window})
-	r.expectAfter(hostProposalRetry, r.tickProposals, &logv1.SettleOp{Term: leaderTerm, WaitedNs: window + hostProposalRetry})
-}
-
-func TestRestoredClusterSettlesEarlyIfAllHostsAreAccounted(t *testing.T) {
-	runs := func(epoch, index uint64) *logv1.Sync {
-		return &logv1.Sync{NodeId: hostID, BootId: "boot", Epoch: epoch, Nonce: 5,
-			Alive: []*logv1.AliveVM{{Uid: "web-uid", Incarnation: &logv1.Incarnation{Generation: rigGeneration, Index: index}}}}
-	}
-	type account struct {
-		host edits
-		sync *logv1.Sync
-		want bool
-	}
-	runCases(t, map[string]account{
-		"silent":                 {},
-		"off":                    {edits{func(r *rig) { r.host.Host.EpochState = logv1.EpochState_EPOCH_STATE_OFF }}, nil, true},
-		"never had an epoch":     {edits{isNew}, nil, true},
-		"has a refused boot":     {edits{isNew, func(r *rig) { r.host.Host.RefusedBoot = "other" }}, nil, false},
-		"joined later":           {edits{func(r *rig) { r.meta.Restored = hostID }}, nil, true},
-		"runs its own VM":        {nil, runs(0, 150), true},
-		"runs a later placement": {nil, runs(0, 151), false},
-		"has an epoch":           {nil, runs(rigEpoch, 150), false},
-		"VMs are not recorded":   {edits{isUnsearched}, runs(0, 150), false},
-	}, func(r *rig, c account) {
-		r.meta.OldOff, r.host.Host.Revision, r.host.Host.Sequence = true, 0, 0
-		r.addVM("web", 150)
-		r.addNode(hostID+1, 0).Host = &logv1.HostState{} // accounted, and checked last
-		r.with(isRestored).with(c.host...).lead().tick()
-		if c.sync != nil {
-			r.sync(c.sync)
-		}
-		var want *logv1.SettleOp
-		if c.want {
-			want = &logv1.SettleOp{Term: leaderTerm, WaitedNs: hostProposalRetry, Accounted: true}
-		}
-		r.expectAfter(hostProposalRetry, r.tickProposals, want)
-	})
-}
-
-// Seed 1103907: a guest has outlived its shim, so no lease ends it.
-func TestRestoredClusterEndsStraysWhenAllLeasesHaveExpired(t *testing.T) {
-	r := newRig(t).with(isRestored)
-	stray := &logv1.Disposal{Uid: "stray", Incarnation: &logv1.Incarnation{Generation: rigGeneration, Index: 151}}
-	m := &logv1.Sync{NodeId: hostID, BootId: "boot", Nonce: 5, Alive: []*logv1.AliveVM{{Uid: stray.Uid, Incarnation: stray.Incarnation}}}
-	r.meta.UncontainedHosts = []uint64{hostID}
-	r.expectNone(r.lead().answerTo(m).GetDisposals())
-	r.expect(r.wait(r.loadState().SettledAfter()).answerTo(m).GetDisposals(), stray)
 }
 
 func TestLeaderMovesTheConfigurationTowardsTheState(t *testing.T) {

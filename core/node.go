@@ -371,7 +371,7 @@ type Status struct {
 	Removed bool
 	// Promoted is true if the cluster has made this host a server. The daemon must then join as one.
 	Promoted bool
-	// Behind is set by a daemon that can't run its node because of ErrBehind. Only Identity is valid then.
+	// Behind is set by a daemon that can't run its node because of ErrBehind, or of a newer generation. Only Identity is valid then.
 	Behind error
 	// The next three fields are set only on hosts.
 	Epoch   uint64

@@ -16,12 +16,13 @@ import (
 // Servers forward all client operations to the leader, and no internal ones. Add each new operation
 // to one of the lists.
 func TestClientOpClassifiesEveryOperation(t *testing.T) {
-	internal := []string{"init", "host_boot", "host_report", "suspect", "fence", "collect", "place", "clone", "level", "restore", "settle", "absence", "switch", "found", "repair_copies"}
+	internal := []string{"init", "host_boot", "host_report", "suspect", "fence", "collect", "place", "clone", "level", "restore", "absence", "switch", "repair_copies"}
 	clients := []string{
 		"create_token", "delete_token", "login", "set_role", "delete_user", "set_authority", "set_address", "set_vote",
 		"put_secret", "reseal_secret", "delete_secret",
 		"create_vm", "delete_vm", "power", "cordon", "add_node", "remove_node", "announce", "tag",
 		"update_vm", "rollback_vm", "build_vm", "set_pins", "set_host_key", "pause", "set_settings", "drain", "create_network", "delete_network", "allow_host_ports", "add_floating_address", "delete_floating_address", "readmit", "confirm_off", "confirm_old_off",
+		"review_access", "accept_volumes",
 		"migrate_vm", "cancel_migration", "create_volume", "grow_volume", "delete_volume", "create_snapshot", "delete_snapshot", "restore_snapshot", "clone_snapshot",
 		"add_snapshot", "snapshot_added", "session_op", "tag_only", "add_container", "delete_image", "set_kernel", "set_copies", "recover_volume",
 		"verify_volume", "repair_volume",

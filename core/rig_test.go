@@ -131,13 +131,11 @@ func (r *rig) addVM(name string, revision uint64) *logv1.VM {
 // edits change the records of a rig.
 type edits []func(*rig)
 
-func isSuspect(r *rig)    { r.host.Host.Suspect = true }
-func isFenced(r *rig)     { r.host.Host.EpochState = fenced }
-func isOff(r *rig)        { r.host.Host.Off = true }
-func isLost(r *rig)       { r.host.Lost = true }
-func isUnsearched(r *rig) { r.host.Host.Unsearched = true }
-func isNew(r *rig)        { r.host.Host = &logv1.HostState{} }
-func isRestored(r *rig)   { r.meta.Unsettled, r.meta.Restored, r.meta.OldLeaseMs = true, 100, longMs }
+func isSuspect(r *rig) { r.host.Host.Suspect = true }
+func isFenced(r *rig)  { r.host.Host.EpochState = fenced }
+func isOff(r *rig)     { r.host.Host.Off = true }
+func isLost(r *rig)    { r.host.Lost = true }
+func isNew(r *rig)     { r.host.Host = &logv1.HostState{} }
 
 func hasLease(class logv1.LeaseClass, ms uint32) func(*rig) {
 	return func(r *rig) {

@@ -29,6 +29,11 @@ type Endorsement struct {
 
 // accepts reports whether the sender of a message is who the message claims, and may send its kind.
 func (n *Node) accepts(in Receive) bool {
+	// A node that was evicted after the backup can claim the new generation without a readmission.
+	if n.hasState() && n.server.state.IsKeySuspended(in.Sender.Key) {
+		return false
+	}
+
 	e := in.Envelope
 	from := n.peer(e.From)
 	switch {
@@ -39,7 +44,7 @@ func (n *Node) accepts(in Receive) bool {
 	case e.GetHello() != nil && in.Raft == nil:
 		return from != nil && (!from.Lost || cluster.IsServer(from))
 	case cluster.IsServer(from):
-		return !from.Lost || e.GetForward() == nil && e.GetDirectory() == nil
+		return !from.Lost || (e.GetForward() == nil && e.GetDirectory() == nil)
 	}
 	return n.endorsed(e.From, in.Sender.Endorsements)
 }

@@ -136,3 +136,15 @@ func TestEvictedNodeSendsNoAddresses(t *testing.T) {
 		}
 	}
 }
+
+func TestNodeOfBackupIsIgnoredUntilReview(t *testing.T) {
+	for _, isReviewed := range []bool{false, true} {
+		r := newRig(t)
+		r.meta.Recovery = &logv1.Recovery{Reviewed: isReviewed, Restorer: &logv1.Credential{Key: r.self.Key}}
+		r.open()
+
+		hello := helloEnvelope(&logv1.Hello{})
+		hello.From = r.host.Id
+		r.expect(r.node.accepts(Receive{Envelope: hello, Sender: Sender{Key: r.host.Key}}), isReviewed)
+	}
+}

@@ -72,6 +72,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	mux.Handle(hostapi.NewHandler(store, cfg.Host, s.Keys, base))
 	mux.Handle(gate.MigrationPath, hostapi.TransferHandler{Store: store, Migrations: cfg.Host.Migrations, Stopping: stopping, Log: cfg.Log})
 	mux.Handle(peer.Path, cfg.Peers)
+	mux.Handle("POST "+gate.RestoredPath, hostapi.ProofHandler(cfg.Membership.TakeProof))
 
 	health := health{stopping, grpchealth.NewStaticChecker(public...)}
 	mux.Handle(grpchealth.NewHandler(health, connect.WithReadMaxBytes(1<<10)))

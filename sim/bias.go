@@ -272,6 +272,9 @@ func snapshotFailures(c *Config) {
 	r := chance.Stream(c.Seed, "saving")
 	c.Mix.Snapshots, c.Mix.SnapshotFails, c.Mix.Migrations, c.Mix.Think = 0.8, 0.4, 0, time.Second
 	c.enablePoints(r, 1, r.IntN(2) == 0, chance.Pick(r, crashpoint.Action[vmm.Snapshot], crashpoint.SnapshotSaved, crashpoint.SnapshotSaved).Names()...)
+	if r.IntN(2) == 0 {
+		c.Mix.Volumes = true
+	}
 }
 
 // Backups downloads and uploads snapshots, with broken transfers and crashes at their end.

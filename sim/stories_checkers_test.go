@@ -94,20 +94,3 @@ func TestLongProbeTimeoutCountsOnFastClock(t *testing.T) {
 	guest.Unhealthy = true
 	s.Until("the guest is stopped", 3*time.Minute, func() bool { return guest.Dir.Guest != guest })
 }
-
-// Seed 921083: after a restore, the checker required memory for a spec that had ended before the backup.
-func TestSpecThatEndedBeforeBackupReservesNothing(t *testing.T) {
-	s := newStory(t, Config{Servers: 1, Hosts: 1})
-	s.MustDo(client.Cordon, "n1", nil)
-	large := WaitVM()
-	large.MemoryBytes *= 2
-	s.MustDo(client.Create, "a", large)
-	_, host := s.AwaitRunning("a")
-	s.MustDo(client.Stop, "a", nil)
-	s.Until("it is deallocated", time.Minute, func() bool { return s.View().VM("a").Deallocated })
-	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
-	s.MustDo(client.Update, "a", WaitVM())
-	s.MustDo(client.Start, "a", nil)
-	s.RestoreAfter(func() {})
-	s.Wait(time.Second)
-}

@@ -59,7 +59,7 @@ func migrateOffline(t *testing.T) (s *story, from, to *world.Machine) {
 	return s, from, s.ByID(s.View().VM("a").Migration.Other.NodeId)
 }
 
-// disksChecker compares the disks at each start with what the VM wrote last.
+// volumesChecker compares the disks at each start with what the VM wrote last.
 func TestOfflineMigrationKeepsDisksWhateverFails(t *testing.T) {
 	const copying, switched = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, logv1.MigrationState_MIGRATION_STATE_SWITCHED
 	for name, disturb := range map[string]func(s *story, from, to *world.Machine){
@@ -78,16 +78,16 @@ func TestOfflineMigrationKeepsDisksWhateverFails(t *testing.T) {
 		for _, state := range []logv1.MigrationState{sendingState, copying, switched} {
 			t.Run(fmt.Sprint(name, " ", check.StepNames[state]), func(t *testing.T) {
 				s, from, to := migrateOffline(t)
-				disk := s.View().VM("a").Disks[0].Uid
+				disk := s.View().VM("a").Volumes[0].Uid
 				s.awaitMigration("a", state)
 				disturb(s, from, to)
 				s.Until("the move ends", 20*time.Minute, func() bool { v := s.View(); return v != nil && v.VM("a").Migration.Other == nil })
 				_, host := s.AwaitRunning("a")
 				vm := s.View().VM("a")
 				moved := vm.Migration.State == doneState
-				if moved != (host == to) || vm.Disks[0].Uid != disk || !moved && (name == "nothing" || state == switched) ||
+				if moved != (host == to) || vm.Volumes[0].Uid != disk || !moved && (name == "nothing" || state == switched) ||
 					moved && name == "cancel" && state == sendingState {
-					t.Errorf("the VM runs on %s with %v after %v", host.Name, vm.Disks, vm.Migration)
+					t.Errorf("the VM runs on %s with %v after %v", host.Name, vm.Volumes, vm.Migration)
 				}
 				s.Heal()
 				s.CheckEnd()

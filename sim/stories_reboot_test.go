@@ -89,31 +89,3 @@ func TestRebootedHostGetsNoVMBeforeItsNextEpoch(t *testing.T) {
 		t.Errorf("it runs after %v", took)
 	}
 }
-
-// A shim that has not started its VM yet will do so without a daemon and without a cluster. So an
-// operator who confirms before a restore that no VM is alive must count it.
-func TestShimWithoutGuestCountsAsLiveVM(t *testing.T) {
-	s := newStory(t, Config{Servers: 3, Hosts: 1})
-	host := s.Machines[1]
-	s.ArmFailpointFor(host, "ShimSlow", 20*time.Second)
-	vm := WaitVM()
-	vm.Require = map[string]string{"name": host.Name}
-	s.MustDo(client.Create, "db", vm)
-	s.Until("its shim is started", 10*time.Second, func() bool {
-		started := false
-		host.Dirs.Scan(func(_ string, d *world.Dir) bool {
-			started = d.Shim != nil
-			return !started
-		})
-		return started
-	})
-	if n, _ := s.Live(s.View().VM("db").Uid); n != 0 {
-		t.Fatal("the shim is not slow")
-	}
-	for _, m := range s.Machines {
-		m.StopDaemon(true)
-	}
-	if n := s.CountLiveVMs(); n != 1 {
-		t.Errorf("%d VMs are alive, or will be", n)
-	}
-}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
@@ -25,8 +26,9 @@ func volumeMigrationStory(t *testing.T) (s *story, memory uint64, from *world.Ma
 
 // volumeHosts returns the machines that have a copy of the volume.
 func (s *story) volumeHosts() (list []string) {
+	uid := s.Newest.Volumes[client.VolumeNames[0]].Uid
 	for _, m := range s.Machines {
-		if len(m.Volumes) > 0 {
+		if m.Volumes[uid] != nil {
 			list = append(list, m.Name)
 		}
 	}
@@ -133,4 +135,96 @@ func TestDrainMigratesVolume(t *testing.T) {
 	}
 	s.Heal()
 	s.CheckEnd()
+}
+
+// volumesChecker compares the volumes at each start with what the VM wrote last.
+func TestEachKindOfVMMovesOffline(t *testing.T) {
+	reader := VolumeVM()
+	reader.Volumes[0].ReadOnly = true
+	copied := VolumeVM()
+	copied.Copies = 2
+
+	kinds := map[string]*blixardv1.VMSpec{
+		"a process": WaitVM(), "a NixOS system": nixVMWithDisk(), "a disk and a volume": VolumeVM(), "a read-only volume": reader, "two copies": copied,
+	}
+	for kind, spec := range kinds {
+		t.Run(kind+", running", func(t *testing.T) { moveOffline(t, spec, false) })
+		t.Run(kind+", stopped", func(t *testing.T) { moveOffline(t, spec, true) })
+	}
+}
+
+func moveOffline(t *testing.T, spec *blixardv1.VMSpec, isStopped bool) {
+	s := newStory(t, Config{})
+	s.UploadImage()
+	s.CreateVolume()
+	s.MustDo(client.Create, "a", spec)
+	_, source := s.AwaitRunning("a")
+	holds := s.Newest.VMs["a"].Volumes
+	if isStopped {
+		s.MustDo(client.Stop, "a", nil)
+	}
+	s.Wait(30 * time.Second)
+
+	s.MustDo(client.MigrateOffline, "a", nil)
+	s.awaitMigration("a", doneState)
+	s.MustDo(client.Start, "a", nil)
+
+	_, target := s.AwaitRunning("a")
+	if target == source {
+		t.Errorf("the VM still runs on %s", source.Name)
+	}
+	for _, hold := range holds {
+		if target.Volumes[hold.Uid] == nil {
+			t.Errorf("%s lacks the volume %s", target.Name, hold.Volume)
+		}
+	}
+
+	s.Heal()
+	s.CheckEnd()
+}
+
+func TestDiskThatReturnsAfterItWasGivenUpIsOrphaned(t *testing.T) {
+	s := newStory(t, Config{})
+	s.UploadImage()
+	s.MustDo(client.Create, "a", ImageVM())
+	_, host := s.AwaitRunning("a")
+	old := s.Newest.VMs["a"].Volumes[0].Uid
+	s.Wait(5 * time.Second)
+
+	s.ArmFailpoint(host, "DiskGone")
+	s.MustDo(client.Restart, "a", nil)
+	s.Until("the disk is missing", time.Minute, func() bool { return len(s.Newest.MissingDisks(s.Newest.VMs["a"])) > 0 })
+	s.MustDo(client.Stop, "a", nil)
+
+	s.ArmFailpoint(host, "DiskBack")
+	s.MustDo(client.Start, "a", nil) // gives the disk up
+	s.AwaitRunning("a")
+	s.Heal()
+	s.CheckEnd()
+
+	orphans := s.Newest.Nodes[host.ID].Host.OrphanVolumes
+	if len(orphans) != 1 || orphans[0].Uid != old {
+		t.Errorf("the orphans are %v, want the volume %s", orphans, old)
+	}
+}
+
+func TestStoppedVMKeepsItsDiskThroughAFence(t *testing.T) {
+	s := newStory(t, Config{})
+	s.UploadImage()
+	spec := ImageVM()
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	s.MustDo(client.Create, "a", spec)
+	_, host := s.AwaitRunning("a")
+	disk := s.Newest.VMs["a"].Volumes[0].Uid
+	s.MustDo(client.Stop, "a", nil)
+	s.Wait(30 * time.Second)
+
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	s.Wait(90 * time.Second)
+	s.MustDo(client.Start, "a", nil)
+	s.AwaitRunning("a")
+
+	if now := s.Newest.VMs["a"].Volumes[0].Uid; now != disk {
+		t.Errorf("the VM runs with the volume %s, want %s", now, disk)
+	}
 }

@@ -306,14 +306,6 @@ func MigratableNixVM() *blixardv1.VMSpec {
 	return s
 }
 
-// RestoreAfter takes a backup and calls change. Then all servers stop, and the backup is restored.
-func (s *Story) RestoreAfter(change func()) {
-	s.TakeBackup()
-	change()
-	s.Heal()
-	s.runDisaster(1, false)
-}
-
 // BootReports is a story in which a NixOS guest boots, restarts, enters emergency mode, and moves live in that mode.
 func BootReports(s *Story) {
 	await := func(state logv1.BootState) {

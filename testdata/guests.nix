@@ -31,6 +31,25 @@ let
         { data = "data"; mail = "/srv/mail"; site = "${./modules}"; store = "/nix/store/"; };
     };
 
+    images.module.microvm = {
+      preStart = "rm -f overlay.img";
+      volumes = [
+        { image = "var.img"; mountPoint = "/var"; size = 32; }
+        { image = "overlay.img"; mountPoint = null; size = 16; }
+        { image = "./odd.img"; mountPoint = null; size = 16; }
+        { image = "given.img"; mountPoint = null; size = 16; autoCreate = false; }
+      ];
+    };
+
+    own-disks.module = {
+      imports = map (file: "${modules}/${file}.nix") [ "core/microvm" "core/storage" ];
+      blixard.vm = { hypervisor = "cloud-hypervisor"; memory = 512; volumes = [ { root.size = 64; } ]; };
+    };
+    own-disks.facts = config: _: {
+      "the file system grows with its image" = lib.elem "x-systemd.growfs" config.fileSystems."/".options;
+      "a clone does not keep the machine id on its disk" = config.environment.etc ? machine-id;
+    };
+
     uplinks.module.microvm.interfaces = [
       { type = "macvtap"; id = "vm-a"; mac = "02:00:00:00:00:01"; macvtap = { link = "eth1"; mode = "bridge"; }; }
       { type = "bridge"; id = "vm-b"; mac = "02:00:00:00:00:02"; bridge = "br0"; }

@@ -10,7 +10,7 @@ import (
 const killTime = 6 * second
 
 func (r *rig) abandonVM() {
-	r.Want = &logv1.Assignment{Uid: r.UID, Incarnation: r.Want.Incarnation, Remove: true, Abandon: true, Disposal: &logv1.Disposal{}}
+	r.Want = &logv1.Assignment{Uid: r.UID, Incarnation: r.Want.Incarnation, Remove: true, Abandon: true}
 }
 
 func (r *rig) wantAcknowledged(want bool) {

@@ -18,9 +18,9 @@ const (
 	// from the beginning of its first Build on. Build holds up
 	// no other order for the VM, which may be running with an older spec; a newer
 	// Build ends it, and so do Kill and Remove.
-	// A Build also copies the VM's directory, for DiskOrder.take_over or an offline move (migrate_disks.go).
+	// A Build also fills volumes, for VolumeOrder.take_over or an offline move (migrate_disks.go).
 	Build Verb = iota + 1
-	// Start creates the instance's directory and disks, and starts its shim and hypervisor. Done is sent
+	// Start creates the instance's directory and new own volumes, and starts its shim and hypervisor. Done is sent
 	// as soon as the shim has been spawned or has refused, and reports follow. Starting a running
 	// instance succeeds. The Start of a fallback spec may have to build it, which Kill and Remove cancel.
 	Start
@@ -32,8 +32,8 @@ const (
 	// Rebind moves a live instance to the lease class of the assignment. The answer is Done, and the
 	// instance's report shows the resulting lease.
 	Rebind
-	// Remove removes the instance's files, and fails while the instance has a process. Files with data
-	// are deleted only if Action.Disposal names them. Otherwise they are moved to the orphaned files.
+	// Remove removes the VM's directory, and fails while the instance has a process. Volumes stay. Stray files with
+	// content are orphaned, unless Assignment.Deleted is set.
 	Remove
 	// Extend raises the deadlines of the lease pages of an epoch, and deletes unused pages. The only
 	// answer is Observed.Lapsed, if a page to extend has expired.
@@ -60,7 +60,7 @@ const (
 	// TakeOver resumes a loaded guest, after the cluster has given this instance the right to run. The
 	// end of the incoming state is recorded first. After a crash in between, the next daemon finds a
 	// Paused guest and resumes it. A repeated TakeOver succeeds. TakeOver fails if the guest is not
-	// Loaded. If the instance is Down, only its files are taken over.
+	// Loaded. If the instance is Down, only its volumes are taken over.
 	TakeOver
 	// Send migrates a running guest to the peer in the assignment's MigrationOrder. Done is sent once
 	// the transfer is in progress, and Report.Outgoing then shows progress and failure. Other actions
@@ -112,7 +112,8 @@ type Action struct {
 	Verb     Verb
 	Instance shim.Instance
 	// Assignment is the desired state of the VM. The field is nil for Extend, and for Kill and Remove of
-	// an unassigned VM. For Receive and Send, Assignment.Migration names the peer.
+	// an unassigned VM. For Receive and Send, Assignment.Migration names the peer. For Start and Receive,
+	// Assignment.Volumes has only the volumes that the instance opens.
 	Assignment *logv1.Assignment
 	// Host is the epoch in which the action was ordered, which selects the lease page.
 	Host shim.Host
@@ -145,8 +146,6 @@ type Action struct {
 	AwaitClient bool
 	// StopOrder has the grace period of a Stop, if it differs from that of the start.
 	StopOrder *logv1.PowerOrder
-	// Disposal lists the data that Remove may delete. Nil allows none.
-	Disposal *logv1.Disposal
 	// Shutdown is set while the host shuts down. Stop and Kill then first record durably that the
 	// shutdown ends a live instance: see Report.Shutdown.
 	Shutdown bool
@@ -227,11 +226,8 @@ type Report struct {
 	Incoming Incoming
 	// Outgoing is the Send that is under way, or the newest that failed.
 	Outgoing Outgoing
-	// Disks lists the VMDisk.uid of each disk in the VM's directory. Arriving disks are not listed,
-	// so their source keeps its own: a restored cluster could not tell whether they are complete.
-	Disks []string
-	// Arriving is set if the files came from a live migration and no guest code has run here. The files
-	// may be incomplete. The instance may be Alive or Down.
+	// Arriving is set if the volumes came with a migration and no guest code has run here. Those of a live
+	// migration may be incomplete. The instance may be Alive or Down.
 	Arriving bool
 	// HandedOver is the id of the migration that the guest was handed over to, or 0. Three things hold
 	// before it is first reported:
@@ -312,8 +308,7 @@ type Done struct {
 	Action uint64
 	UID    string
 	Err    string
-	// Missing lists, for a failed Start, the VMDisk.uid of disks that were created earlier and no longer
-	// exist.
+	// Missing lists, for a failed Start, the uids of the own volumes with one copy that have vanished or shrunk.
 	Missing []string
 	// Runner is the result of a successful Build of a NixOS VM or flake. The list of nodes is empty.
 	Runner *logv1.Runner

@@ -43,8 +43,6 @@ func (k *dialogueState) runCommand(t *testing.T, d *datadriven.TestData) string 
 		k.setAssignment(d)
 	case "unwanted":
 		k.unit.Want = nil
-	case "disposal": // the cluster allows deleting all local files
-		k.unit.Dispose(&logv1.Disposal{Uid: "u1", Incarnation: k.unit.Found().Incarnation, All: true})
 	case "no-member":
 		k.hostRemoved = true
 	case "lease":
@@ -115,7 +113,8 @@ func (k *dialogueState) setAssignment(d *datadriven.TestData) {
 			fmt.Sscan(arg.Vals[0], &a.Spec.MemoryBytes)
 			a.Spec.MemoryBytes *= blixardv1.MiB
 		case "remove":
-			a.Run, a.Remove, a.Disposal = false, true, &logv1.Disposal{All: true}
+			a.Run = false
+			a.Remove = true
 		case "restart":
 			a.RunGeneration = k.unit.Want.GetRunGeneration() + 1
 		case "spec":

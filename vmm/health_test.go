@@ -153,7 +153,7 @@ func TestUnhealthyVMThatEndsForOtherReasonHasNotFailed(t *testing.T) {
 			r.wantOrders()
 		},
 		"delete":   func(r *rig) { r.deleteVM(); r.endGuest(nil); r.wantOrders(Remove) },
-		"unassign": func(r *rig) { r.unassignVM(); r.endGuest(nil); r.wantOrders() },
+		"unassign": func(r *rig) { r.unassignVM(); r.endGuest(nil); r.wantOrders(Remove) },
 		"lapse":    func(r *rig) { r.endGuest(&Exit{Reason: "Lapsed"}); r.wantOrders(Start) },
 	}, func(t *testing.T, end func(*rig)) {
 		r := probedRig(t)

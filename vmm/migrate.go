@@ -126,6 +126,7 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 	u.setStatus(logv1.Phase_PHASE_STARTING, "Incoming", "the VM is being copied to this host")
 	u.lease.ordered = leaseBound{w.Lease, w.LeaseMs}
 	a := u.blockingAction(c, Receive)
+	a.Assignment = withVolumesOfSpec(w)
 	a.Instance = u.instanceFor(u.attempt)
 	return a
 }

@@ -2,34 +2,37 @@ package vmm
 
 import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 
-// An offline move with disks uses three orders while nothing of the VM is alive:
+// An offline move uses three orders while nothing of the VM is alive:
 //
-//	Send      the source records that it has handed its files over (Report.HandedOver)
-//	Build     the target copies the files, and records that they are complete (Report.Arriving)
-//	TakeOver  after the switch, the target records that the files are the VM's disks
+//	Send      the source records that it has handed its volumes over (Report.HandedOver)
+//	Build     the target copies the volumes, and records that they are complete (Report.Arriving)
+//	TakeOver  after the switch, the target records that the volumes have arrived
+//
+// Send and Build create the VM's directory if it is Absent, with attempt 0.
 
-// hasCopiedDisks reports whether the files of a move are here without a process, and not taken over yet. Those of an
+// hasCopiedDisks reports whether the volumes of a move are here without a process, and not taken over yet. Those of an
 // offline move are complete, and those of a live move are complete after its switch.
 func (u *Unit) hasCopiedDisks() bool {
 	return u.Seen.Liveness == Down && u.Seen.Arriving && u.isCurrent()
 }
 
-// planHandOverDisks hands over the files of a VM that has stopped for its move.
+// planHandOverDisks hands over the volumes of a VM that has stopped for its move.
 func (u *Unit) planHandOverDisks(now int64, c Context) *Action {
 	m := u.Want.Migration
 	u.setStatus(logv1.Phase_PHASE_PENDING, "Moving", "the disks are being copied to another host")
-	switch {
-	case u.isHandedOver(), u.migration.failedID == m.Id, u.waitsUntil(now, u.reportDeadline), u.waitsUntil(now, u.migration.sendRetryAt):
-		return nil
-	case u.Seen.Liveness == Absent:
-		u.failMigration("the host does not have the disks")
+	if u.isHandedOver() || u.migration.failedID == m.Id {
 		return nil
 	}
-	u.migration.sentID, u.migration.sendRetryAt = m.Id, now+second
+	if u.waitsUntil(now, u.reportDeadline) || u.waitsUntil(now, u.migration.sendRetryAt) {
+		return nil
+	}
+
+	u.migration.sentID = m.Id
+	u.migration.sendRetryAt = now + second
 	return u.blockingAction(c, Send)
 }
 
-// planCopyDisks gets the runner, and then the files. Each is tried once.
+// planCopyDisks gets the runner, and then the volumes. Each is tried once.
 func (u *Unit) planCopyDisks(c Context) *Action {
 	m := u.Want.Migration
 	switch {
@@ -47,7 +50,7 @@ func (u *Unit) planCopyDisks(c Context) *Action {
 	return u.orderBuild(c)
 }
 
-// planTakeOverDisks makes the copied files the VM's disks, so that the source may delete its own.
+// planTakeOverDisks confirms the copied volumes, so that the source may delete its own.
 func (u *Unit) planTakeOverDisks(now int64, c Context) *Action {
 	u.setStatus(logv1.Phase_PHASE_PENDING, "TakingOver", "the disks have arrived")
 	if u.waitsUntil(now, u.migration.retryAt) {

@@ -27,14 +27,13 @@ func TestOfflineSourceHandsOverAfterStop(t *testing.T) {
 	r.wantFailedMigration("read-only file system")
 }
 
-func TestOfflineSourceWithoutFilesFailsMove(t *testing.T) {
+func TestOfflineSourceWithoutDirectoryHandsOverVolumes(t *testing.T) {
 	r := builtRig(t)
 	r.finishOrder(Start, "")
 	r.assignSource().Offline = true
 	r.wantNoOrdersFor(firstReportTimeout - 1)
 	r.wantStep(0)
-	r.wantOrdersAfter(1)
-	r.wantFailedMigration("does not have the disks")
+	r.wantOrdersAfter(1, Send)
 }
 
 // copyingRig returns the target of an offline move, whose Build for the disks is pending.

@@ -30,8 +30,6 @@ type Observed struct {
 	Missing []string
 	// Pages lists the existing lease pages, if Inventory is set.
 	Pages []shim.Page
-	// Orphaned lists the orphaned disks of VMs, if Inventory is set.
-	Orphaned []*logv1.FoundVM
 	// Volumes, when set, lists all volumes on this host. The node assigns the sequence number.
 	Volumes *logv1.VolumeInventory
 }

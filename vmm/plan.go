@@ -50,7 +50,7 @@ func (u *Unit) Plan(now int64, c Context) *Action {
 
 // Due returns when Plan must be called again. An earlier call returns nil and changes nothing,
 // except after these events:
-//   - Observe or Finish was called.
+//   - Observe or Finish was called, or ObserveVolumes has returned true.
 //   - The assignment, the host's epoch or its shutdown changed.
 //   - A lease was extended while the unit is Starved.
 func (u *Unit) Due() int64 { return u.due }
@@ -70,7 +70,7 @@ func (u *Unit) waitsUntil(now, until int64) bool {
 }
 
 // End replaces Plan on a host that was removed from its cluster. End kills the VM but keeps its
-// files, which may be the only copy of the data.
+// files.
 func (u *Unit) End(now int64, c Context) *Action {
 	u.Want = nil
 	if u.Seen.Liveness != Down {
@@ -93,7 +93,7 @@ func (u *Unit) recordExit(now int64) {
 	u.failPendingSnapshots()
 	stopping, killed, hung := u.stopDeadline != 0, u.killedAt != 0, u.bootTimedOut
 	was := u.health
-	was.mustRestart = was.mustRestart && u.wantsInstance() && !u.shouldRemove()
+	was.mustRestart = was.mustRestart && u.Want.GetRun() && !u.shouldRemove()
 	began := u.readyAt
 	ran := u.readyAt != 0 && now-u.readyAt >= stableRun && (!was.mustRestart || was.everPassed)
 	u.health, u.replica = health{}, replica{hadListened: u.replica.listens || u.replica.hadListened && !u.replica.overdue}
@@ -161,7 +161,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 		return u.planHandedOver(now, c)
 	case u.Seen.Incoming != 0:
 		return u.planIncoming(now, c)
-	case u.shouldRemove() || !u.wantsInstance(), u.health.mustRestart && !u.stopsForShutdown(c):
+	case u.shouldRemove() || !u.Want.GetRun(), u.health.mustRestart && !u.stopsForShutdown(c):
 		return u.planStop(now, c)
 	case u.stopsForShutdown(c):
 		return u.planShutdown(now, c)
@@ -305,19 +305,10 @@ func (u *Unit) planCancelStart(now int64, c Context) *Action {
 	return u.newAction(c, Kill)
 }
 
-// isCurrent reports whether the reported instance belongs to the assigned incarnation, or is a
-// stopped predecessor whose files that incarnation reuses.
+// isCurrent reports whether the reported instance belongs to the assigned incarnation.
 func (u *Unit) isCurrent() bool {
-	return u.hasIncarnation(u.Want.GetIncarnation()) || isPredecessor(&u.Seen, u.Want)
-}
-
-func (u *Unit) hasIncarnation(i *logv1.Incarnation) bool {
+	i := u.Want.GetIncarnation()
 	return u.Seen.Instance.Generation == i.GetGeneration() && u.Seen.Instance.Index == i.GetIndex()
-}
-
-// wantsInstance reports whether the assignment lets the newest instance continue. A new one also requires Run.
-func (u *Unit) wantsInstance() bool {
-	return u.Want.GetRun() || u.specGeneration != 0 && u.specGeneration <= u.Want.GetSparedGeneration()
 }
 
 func (u *Unit) isBusy() bool { return u.pendingVerb != 0 }
@@ -330,7 +321,7 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 		phase, reason = logv1.Phase_PHASE_DELETING, "Deleting"
 	case u.shutdownOrdered:
 		reason = HostShutdown
-	case u.health.mustRestart && u.wantsInstance():
+	case u.health.mustRestart && u.Want.GetRun():
 		reason = "Unhealthy"
 	}
 	if a, waits := u.planWithdrawal(now, c); waits {
@@ -419,10 +410,10 @@ func (u *Unit) planDown(now int64, c Context) *Action {
 		if u.build.id != 0 {
 			return u.cancelBuild(c)
 		}
-		if u.status.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) || u.allowedDisposal() == nil {
+		if u.status.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) {
 			return nil
 		}
-		return u.orderRemove(c)
+		return u.blockingAction(c, Remove)
 	}
 	if u.isMigrationTarget() {
 		return u.planReceive(now, c)
@@ -449,7 +440,7 @@ func (u *Unit) planAbsent(now int64, c Context) *Action {
 		if u.status.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) {
 			return nil
 		}
-		return u.orderRemove(c)
+		return u.blockingAction(c, Remove)
 	case u.isMigrationTarget():
 		return u.planReceive(now, c)
 	}
@@ -549,7 +540,8 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 	u.lease.ordered = leaseBound{w.Lease, w.LeaseMs}
 	a := u.blockingAction(c, Start)
-	a.Assignment, a.Instance = withPredecessor(u.withMadeDisks(w), &u.Seen), u.instanceFor(u.attempt)
+	a.Assignment = withVolumesOfSpec(w)
+	a.Instance = u.instanceFor(u.attempt)
 	a.Restarts, a.AwaitClient = u.restarts, isFirst && awaitsClient(w)
 	if u.needsRestore() {
 		a.Restore = w.Restore
@@ -605,7 +597,7 @@ func (u *Unit) mayRestart() bool {
 // newAction returns an action that does not block later actions.
 func (u *Unit) newAction(c Context, v Verb) *Action {
 	u.removed = u.removed && v != Build && v != Start && v != Receive // these leave files even if they fail
-	return &Action{ID: c.NextID(), Verb: v, Instance: u.Instance(), Assignment: withPredecessor(u.Want, &u.Seen), Host: c.Host, Shutdown: c.ShutdownAt != 0}
+	return &Action{ID: c.NextID(), Verb: v, Instance: u.Instance(), Assignment: u.Want, Host: c.Host, Shutdown: c.ShutdownAt != 0}
 }
 
 // blockingAction returns an action, and marks the unit as busy until Finish gets the result.

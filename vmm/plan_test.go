@@ -104,8 +104,13 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 
 func TestFinishedVMStartsOnlyOnRequest(t *testing.T) {
 	runCases(t, changes{
-		"restart":         (*rig).restartVM,
-		"new incarnation": func(r *rig) { r.Want.Continues = r.Want.Incarnation; r.replaceVM() },
+		"restart": (*rig).restartVM,
+		"new incarnation": func(r *rig) {
+			r.replaceVM()
+			r.wantOrders(Remove)
+			r.report = Report{}
+			r.finishOrder(Remove, "")
+		},
 	}, func(t *testing.T, request func(*rig)) {
 		r := adoptedRig(t)
 		r.Want.Spec.RestartPolicy = restartNever
@@ -494,6 +499,22 @@ func TestFallbackRunsUntilNewSpecIsBuilt(t *testing.T) {
 	wantEqual(t, r.wantOrders(Start).Assignment, r.Want)
 }
 
+// The volume of an image would take the file out of the directory, where the fallback's runner looks for it.
+func TestFallbackOpensOnlyTheDisksOfItsSpec(t *testing.T) {
+	r := runningRig(t)
+	r.endGuest(crash)
+	r.updateWithFallback()
+	r.Want.Fallback.Spec = &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{}}}
+	for _, disk := range []string{"var.img", "directory"} {
+		r.Want.Volumes = append(r.Want.Volumes, &logv1.VolumeConfig{Disk: disk, Volume: &logv1.VolumeOrder{Owner: "1-1"}})
+	}
+	r.restartVM()
+
+	opened := r.wantOrders(Build, Start).Assignment.Volumes
+	wantEqual(t, len(opened), 1)
+	wantEqual(t, opened[0].Disk, "directory")
+}
+
 // The Start of a fallback spec may have to build it, which can take an hour.
 func TestStartOfFallbackIsCancelled(t *testing.T) {
 	runCases(t, map[string]func(*rig){"stop": (*rig).stopVM, "delete": (*rig).deleteVM, "unassign": (*rig).unassignVM, "replace": (*rig).replaceVM}, func(t *testing.T, end func(*rig)) {
@@ -708,7 +729,7 @@ func TestDeletedVMIsStoppedAndRemoved(t *testing.T) {
 	r.wantOrders(Stop)
 	r.wantStatus(deleting, "Deleting", "asked to power off")
 	r.endGuest(powerOff)
-	wantEqual(t, r.wantOrders(Remove).Disposal, r.Want.Disposal)
+	r.wantOrders(Remove)
 	r.wantStatus(stopped, "Stopped", "was stopped")
 	for _, files := range []Report{r.report, {}} {
 		r.report = files
@@ -726,10 +747,9 @@ func TestDeletedVMIsStoppedAndRemoved(t *testing.T) {
 	wantEqual(t, []bool{r.Observation().Removed, r.Idle()}, []bool{false, true})
 }
 
-func TestRemovalWaitsForDisposalButNotForBackoff(t *testing.T) {
+func TestRemovalDoesNotWaitForBackoff(t *testing.T) {
 	r := runningRig(t)
 	r.endGuest(crash)
-	r.Want.Remove = true
 	r.wantOrders()
 	r.deleteVM()
 	r.wantOrders(Remove)
@@ -789,7 +809,6 @@ func TestEndKillsVMAndKeepsFiles(t *testing.T) {
 	r.wantOrders(Kill) // for the Build
 	r.wantStatus(stopped, "Stopped", "was stopped")
 	r.finishOrder(Build, "cancelled")
-	r.Dispose(&logv1.Disposal{Incarnation: r.Found().Incarnation, All: true})
 	r.wantNoMoreOrders()
 }
 

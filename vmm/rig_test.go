@@ -122,14 +122,14 @@ func (r *rig) endGuest(exit *Exit) {
 	was := r.report
 	r.report = Report{
 		Instance: was.Instance, Liveness: Down, Exit: exit, RunGeneration: was.RunGeneration,
-		SpecGeneration: was.SpecGeneration, HandedOver: was.HandedOver, Disks: was.Disks,
+		SpecGeneration: was.SpecGeneration, HandedOver: was.HandedOver,
 	}
 }
 
 func (r *rig) stopVM()     { r.Want.Run = false }
 func (r *rig) unassignVM() { r.Want = nil }
 func (r *rig) replaceVM()  { r.Want.Incarnation = &logv1.Incarnation{Generation: 3, Index: 77} }
-func (r *rig) deleteVM()   { r.Want.Remove, r.Want.Disposal = true, &logv1.Disposal{All: true} }
+func (r *rig) deleteVM()   { r.Want.Remove = true }
 func (r *rig) restartVM()  { r.Want.Run, r.Want.RunGeneration = true, r.Want.RunGeneration+1 }
 func (r *rig) updateSpec() { r.Want.SpecGeneration++ }
 

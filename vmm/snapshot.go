@@ -110,7 +110,7 @@ func (u *Unit) snapshotResults() (list []*logv1.SnapshotResult) {
 // mustStop reports whether the assignment no longer lets the instance run. Plan then does not wait
 // for a pending Snapshot.
 func (u *Unit) mustStop() bool {
-	return u.Want == nil || !u.isCurrent() || u.shouldRemove() || !u.wantsInstance()
+	return u.Want == nil || !u.isCurrent() || u.shouldRemove() || !u.Want.GetRun()
 }
 
 // needsRestore reports whether the next start must restore a snapshot.

@@ -2,7 +2,6 @@ package vmm
 
 import (
 	"math"
-	"slices"
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -104,13 +103,10 @@ type pauseState struct {
 	reason, message string // why that action failed
 }
 
-// diskState tracks the VM's own disks on this host.
+// diskState tracks the problems of the VM's volumes on this host.
 type diskState struct {
-	seen          []string        // VMDisk.uid of every disk that was ever seen in the VM's directory
-	missing       []string        // VMDisk.uid of the disks that the newest failed start did not find
-	disposalAsked bool            // ShouldAskDisposal has returned true for the unclaimed files
-	disposal      *logv1.Disposal // which unclaimed files may be deleted; nil until the cluster answers
-	fullVolumes   []string        // see FullVolumes
+	missing     []string // Done.Missing of the newest start
+	fullVolumes []string // see FullVolumes
 }
 
 // status is what Observation reports to the cluster.
@@ -210,14 +206,6 @@ func (u *Unit) Observe(now int64, r Report) {
 	if r.Liveness != Absent && r.Instance.Attempt > u.exitedAttempt { // this attempt has found its disks
 		u.disks.missing = nil
 	}
-	if r.Liveness == Absent || r.Instance.Index != u.Seen.Instance.Index || r.Instance.Generation != u.Seen.Instance.Generation {
-		u.disks.disposal = nil
-	}
-	for _, uid := range r.Disks {
-		if !slices.Contains(u.disks.seen, uid) {
-			u.disks.seen = append(u.disks.seen, uid)
-		}
-	}
 	u.Seen = r
 }
 
@@ -274,8 +262,9 @@ func (u *Unit) Finish(now int64, d Done) {
 		if cancelled {
 			return
 		}
-		if u.disks.missing = d.Missing; len(d.Missing) > 0 {
-			u.lastExit.Reason = "DiskMissing"
+		u.disks.missing = d.Missing
+		if len(d.Missing) > 0 {
+			u.lastExit.Reason = DiskMissing
 		}
 		u.recordFailedAttempt(now)
 	case verb == Remove:
@@ -423,13 +412,10 @@ func (u *Unit) Observation() *logv1.Observation {
 		Lease: lease.class, LeaseMs: lease.ms, Removed: u.Removed(), AssignmentRevision: u.Want.GetRevision(),
 		BuildMessage: u.build.failed.message, Health: u.health.state, HealthMessage: u.health.message,
 		Migration: u.migrationReport(), LastFailure: u.status.lastFailure, Replica: u.replicaState(),
-		Snapshots: u.snapshotResults(), Restored: u.restoredIndex, MissingDisks: u.disks.missing, NeverRun: u.neverRun(), Finished: u.finished,
+		Snapshots: u.snapshotResults(), Restored: u.restoredIndex, NeverRun: u.neverRun(), Finished: u.finished,
 	}
 	if u.isAbandoned() {
 		o.Removed = true
-	}
-	if u.hasIncarnation(u.Want.GetIncarnation()) { // otherwise the disks still belong to the previous incarnation
-		o.Disks = u.Seen.Disks
 	}
 	// Report the observed spec, not the ordered one. The cluster releases the previous spec's resources
 	// in response, and an order is lost if the daemon crashes.

@@ -31,12 +31,12 @@ func TestObservationSanitizesBuildError(t *testing.T) {
 
 func TestObservationDescribesInstance(t *testing.T) {
 	r := adoptedRig(t)
-	r.report.BootMiB, r.report.MemoryMiB, r.report.FromTemplate, r.report.Restored, r.report.Disks = 768, 512, true, 33, []string{"d1"}
+	r.report.BootMiB, r.report.MemoryMiB, r.report.FromTemplate, r.report.Restored = 768, 512, true, 33
 	r.wantOrders()
 	want := &logv1.Observation{
 		Uid: "2-17", Incarnation: r.Want.Incarnation, Attempt: 4, Phase: running, Reason: "Running",
 		Lease: shortLease.class, LeaseMs: shortLease.ms, AssignmentRevision: 53, SpecGeneration: 20, BuiltGeneration: 20,
-		BootedMemoryMib: 768, MemoryMib: 512, FromTemplate: true, Restored: 33, Disks: []string{"d1"},
+		BootedMemoryMib: 768, MemoryMib: 512, FromTemplate: true, Restored: 33,
 	}
 	wantEqual(t, r.Observation(), want)
 
@@ -57,7 +57,7 @@ func TestObservationDescribesInstance(t *testing.T) {
 	wantEqual(t, r.Observation(), want)
 
 	r.replaceVM()
-	want.Incarnation, want.SpecGeneration, want.BuiltGeneration, want.Runner, want.Disks = r.Want.Incarnation, 0, 0, nil, nil
+	want.Incarnation, want.SpecGeneration, want.BuiltGeneration, want.Runner = r.Want.Incarnation, 0, 0, nil
 	wantEqual(t, r.Observation(), want)
 }
 
@@ -88,7 +88,6 @@ func TestFailedStartIsFailedAttempt(t *testing.T) {
 		r.finishWith(Start, Done{Err: "the cause", Missing: c.missing})
 		r.wantStatus(failed, c.reason, "the cause")
 		wantEqual(t, r.Observation().LastFailure, &logv1.Failure{Attempt: uint32(i + 2), Reason: c.reason, Message: "the cause", ExitCode: 1})
-		wantEqual(t, r.Observation().MissingDisks, c.missing)
 	}
 }
 
@@ -98,7 +97,7 @@ func TestDiskIsNotMissingAfterLaterAttempt(t *testing.T) {
 	r.wantBackoff(1, Start)
 	r.bootGuest()
 	r.wantOrders()
-	wantEqual(t, r.Observation().MissingDisks, nil)
+	wantEqual(t, r.ObserveVolumes(inventoryOf(&logv1.VolumeReport{Uid: "d1"})), false)
 }
 
 func TestReportOfAttemptOverridesResultOfStart(t *testing.T) {

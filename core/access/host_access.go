@@ -55,6 +55,11 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		return slices.ContainsFunc(s.History(vm.GetName()), func(g *logv1.Generation) bool { return oversteps(s, g.Spec, vm.GetSpec()) })
 	case *logv1.Command_RestoreSnapshot:
 		p := s.Snapshot(op.RestoreSnapshot.GetName())
+		for _, saved := range p.GetVolumes() { // a revert also replaces the volumes that its VM may only read
+			if isGuarded(s, logv1.Kind_KIND_VOLUME, saved.Name) {
+				return true
+			}
+		}
 		return isGuarded(s, logv1.Kind_KIND_SNAPSHOT, p.GetName()) || oversteps(s, p.GetSpec(), s.VM(p.GetVm()).GetSpec())
 	case *logv1.Command_DeleteVm:
 		return isGuarded(s, logv1.Kind_KIND_VM, op.DeleteVm.GetName())

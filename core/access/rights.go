@@ -75,12 +75,10 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 	}
 	specOf := func(vm string) *blixardv1.VMSpec { return s.VM(vm).GetSpec() }
 	switch op := cmd.Op.(type) {
-	case *logv1.Command_AddNode:
+	case *logv1.Command_AddNode, *logv1.Command_Readmit:
 		return Join
 	case *logv1.Command_Login:
 		return Login
-	case *logv1.Command_Readmit:
-		return AsNode
 	case *logv1.Command_SetAddress, *logv1.Command_Announce:
 		return AsServer
 	case *logv1.Command_Power:

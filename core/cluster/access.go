@@ -41,8 +41,12 @@ func ownerOf[M any](s *State, key string) *M {
 	return m
 }
 
-// Member returns the node that has a key, or nil. A node that was removed as lost is not a member.
+// Member returns the node that has a key, or nil. A node that was removed as lost is not a member, nor is one that
+// waits for the review after a restore.
 func (s *State) Member(key string) *logv1.Node {
+	if s.IsKeySuspended(key) {
+		return nil
+	}
 	if n := ownerOf[logv1.Node](s, key); !n.GetLost() {
 		return n
 	}
@@ -51,6 +55,10 @@ func (s *State) Member(key string) *logv1.Node {
 
 // Principal returns the owner of a credential. A token takes precedence over a key.
 func (s *State) Principal(c *logv1.Credential) Principal {
+	if s.isSuspended(c) {
+		return Principal{}
+	}
+
 	if c.GetToken() != "" {
 		if t := s.token(c.Token); t.GetKind() == logv1.TokenKind_TOKEN_KIND_API {
 			return Principal{Name: tokenPrincipal(t), Role: t.Role}
@@ -80,15 +88,33 @@ func (s *State) Principal(c *logv1.Credential) Principal {
 
 // Allowed returns nil if the owner of a credential has a right, and otherwise the reason.
 func (s *State) Allowed(c *logv1.Credential, right access.Right) *logv1.Error {
-	switch kind := s.token(c.GetToken()).GetKind(); {
-	case right == access.Join && c.GetKey() != "" && c.LocalUser == "" && (kind == logv1.TokenKind_TOKEN_KIND_NODE || s.Member(c.Key) != nil):
-		return nil
-	case right == access.Login && c.GetKey() != "" && (kind == logv1.TokenKind_TOKEN_KIND_USER || ownerOf[logv1.User](s, c.Key) != nil):
-		return nil
-	case right == access.Join, right == access.Login, c.GetToken() != "" && kind != logv1.TokenKind_TOKEN_KIND_API:
+	if s.isSuspended(c) {
+		return errSuspended()
+	}
+
+	kind := s.token(c.GetToken()).GetKind()
+	if right == access.Join || right == access.Login {
+		if s.mayEnter(c, kind, right) {
+			return nil
+		}
+		return text.Error(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", text.TokenInvalid)
+	}
+
+	if c.GetToken() != "" && kind != logv1.TokenKind_TOKEN_KIND_API {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", text.TokenInvalid)
 	}
 	return s.Principal(c).Allowed(right)
+}
+
+// mayEnter reports whether a key has the invitation for the right Join or Login, or has spent one.
+func (s *State) mayEnter(c *logv1.Credential, invitation logv1.TokenKind, right access.Right) bool {
+	if c.GetKey() == "" {
+		return false
+	}
+	if right == access.Login {
+		return invitation == logv1.TokenKind_TOKEN_KIND_USER || ownerOf[logv1.User](s, c.Key) != nil
+	}
+	return c.LocalUser == "" && (invitation == logv1.TokenKind_TOKEN_KIND_NODE || s.Member(c.Key) != nil)
 }
 
 // Allowed returns nil if the principal has a right, and otherwise the reason.
@@ -114,15 +140,15 @@ func (s *State) AllowedCommand(cmd *logv1.Command) *logv1.Error {
 	if c == nil {
 		return nil
 	}
+	if s.isSuspended(c) {
+		return errSuspended()
+	}
 	if op := cmd.GetReadmit(); op != nil {
-		n := s.Member(c.Key)
-		if n == nil || n.Id != op.NodeId {
-			return text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.RejoinUnknown, op.NodeId, op.Generation)
-		}
-		if op.Node.GetServer() && n.ServerSince == 0 {
-			return s.Allowed(c, access.AsServer)
+		if err := s.allowedReadmit(c, op); err != nil {
+			return err
 		}
 	}
+
 	for _, id := range []uint64{cmd.Session, cmd.GetSessionOp().GetId()} {
 		if p := s.Session(id); p != nil && p.Owner != cmd.Principal {
 			if err := s.Allowed(c, access.Administer); err != nil {

@@ -252,7 +252,7 @@ func TestEachOperationRequiresItsRight(t *testing.T) {
 		},
 		access.ReachHost:  {&logv1.BuildVMOp{}, updateCmd("shared", imageSpec()), rollbackCmd("shared", 0), &logv1.RestoreSnapshotOp{Name: "before"}},
 		access.Administer: {&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NETWORK}, &logv1.SetRoleOp{}, &logv1.AddSnapshotOp{}},
-		access.AsNode:     {&logv1.ReadmitOp{}},
+		access.Join:       {&logv1.ReadmitOp{}},
 		access.AsServer:   {&logv1.AnnounceOp{}},
 	} {
 		for _, op := range ops {
@@ -268,6 +268,7 @@ func TestNodeRejoinsOnlyAsWhatItWas(t *testing.T) {
 	host, server := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST), s.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
 	s.index += RestoreGap
 	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "new", Address: "new:1", Server: true, Level: Level}})
+	s.accept(&logv1.ReviewAccessOp{})
 	rejoin := func(key string, id uint64, asServer bool) *logv1.Error {
 		op := &logv1.ReadmitOp{NodeId: id, Generation: 7, Node: &logv1.AddNodeOp{Server: asServer, Host: true}}
 		return s.AllowedCommand(&logv1.Command{Credential: &logv1.Credential{Key: key}, Op: commandOf(op).Op})

@@ -67,6 +67,8 @@ func whyNoUpload(spec *blixardv1.VMSpec) string {
 		return why
 	case spec.GetBoot() == nil:
 		return text.NotAnImageVM.With()
+	case len(spec.Volumes) > 0:
+		return text.UploadWithVolumes.With()
 	case len(spec.Devices) > 0:
 		return text.DevicesKeepState.With()
 	}
@@ -90,7 +92,7 @@ func (s *State) hostForUpload(spec *blixardv1.VMSpec, op *logv1.AddSnapshotOp) (
 		case !has(n):
 			return nil, refuse(no, text.MemoryNeedsHypervisor, what, op.Host)
 		default:
-			return n, s.checkDiskSpace(n, vmspec.SnapshotMiB(spec)+s.specNeed(spec).DiskMiB)
+			return n, s.checkDiskSpace(n, vmspec.SnapshotMiB(spec)+s.specNeed(spec).DiskMiB+s.ownDisksMiB(spec))
 		}
 	}
 	spec = clone(spec)
@@ -99,7 +101,8 @@ func (s *State) hostForUpload(spec *blixardv1.VMSpec, op *logv1.AddSnapshotOp) (
 		n.Ports = nil // clones get no ports either
 	}
 	n := s.specNeed(spec)
-	n.DiskMiB, n.LiveClasses = n.DiskMiB+vmspec.SnapshotMiB(spec), []string{placement.VersionClass(op.Hypervisor, op.Version)}
+	n.DiskMiB += vmspec.SnapshotMiB(spec) + s.ownDisksMiB(spec)
+	n.LiveClasses = []string{placement.VersionClass(op.Hypervisor, op.Version)}
 	for h := range s.emptiestFirst(n) {
 		if node := s.Node(h.ID); has(node) && len(schedule.Obstacles(nil, h, n)) == 0 {
 			return node, nil
@@ -146,7 +149,10 @@ func (tx *tx) snapshotAdded(op *logv1.SnapshotAddedOp) *logv1.Response {
 // caller must store the modified node.
 func (tx *tx) markSnapshotReady(node *logv1.Node, old *logv1.VMSnapshot, image *logv1.SnapshotImage) *logv1.VMSnapshot {
 	p := clone(old)
-	p.State, p.Image = logv1.SnapshotState_SNAPSHOT_STATE_READY, image
+	p.State = logv1.SnapshotState_SNAPSHOT_STATE_READY
+	p.Image = image
+	tx.updateSavedVolumes(p)
+
 	tx.accountSnapshot(node, p, -1)
 	p.DiskMib = min(p.DiskMib, (image.SizeBytes+1<<20-1)>>20)
 	tx.accountSnapshot(node, p, +1)

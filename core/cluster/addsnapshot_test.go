@@ -24,14 +24,14 @@ func (s *scene) finishUpload(p *logv1.VMSnapshot) *logv1.Response {
 // becomes ready after the upload, and can only be cloned.
 func TestUploadedSnapshotCanBeCloned(t *testing.T) {
 	s := snapshotScene(t)
-	before, revision := s.diskOf("n1"), s.Node(1).Host.SnapshotRevision
+	before, revision := s.reservedMiB("n1"), s.Node(1).Host.SnapshotRevision
 	r := s.startUpload(func(*logv1.AddSnapshotOp) {})
 	if r.Error != nil {
 		t.Fatal(r.Error)
 	}
 	p := r.GetSnapshot()
-	if p.State != snapCreating || p.VmUid != "" || s.diskOf("n1") != before+166 || s.Node(1).Host.SnapshotRevision <= revision || s.KeptSnapshots(1)[0] != p.Uid {
-		t.Fatal(p, s.diskOf("n1")-before, s.KeptSnapshots(1))
+	if p.State != snapCreating || p.VmUid != "" || s.reservedMiB("n1") != before+166 || s.Node(1).Host.SnapshotRevision <= revision || s.KeptSnapshots(1)[0] != p.Uid {
+		t.Fatal(p, s.reservedMiB("n1")-before, s.KeptSnapshots(1))
 	}
 	// The cluster's VM with the same name is unrelated, and gets no order.
 	if o := s.snapshotOrders(s.VM("web")); len(o) != 0 {
@@ -50,8 +50,8 @@ func TestUploadedSnapshotCanBeCloned(t *testing.T) {
 	if r := s.finishUpload(p); r.Error != nil {
 		t.Fatal(r.Error)
 	}
-	if now := s.Snapshot("s"); now.State != snapReady || now.DiskMib != 60 || s.diskOf("n1") != before+60 {
-		t.Fatal(now, s.diskOf("n1")-before)
+	if now := s.Snapshot("s"); now.State != snapReady || now.DiskMib != 60 || s.reservedMiB("n1") != before+60 {
+		t.Fatal(now, s.reservedMiB("n1")-before)
 	}
 	if r := s.finishUpload(p); r.Error == nil {
 		t.Fatal("it is ready twice")
@@ -68,15 +68,15 @@ func TestUploadedSnapshotCanBeCloned(t *testing.T) {
 // An aborted upload leaves nothing behind, even if its completion arrives later.
 func TestAbortedUploadLeavesNothing(t *testing.T) {
 	s := snapshotScene(t)
-	before := s.diskOf("n1")
+	before := s.reservedMiB("n1")
 	p := s.startUpload(func(*logv1.AddSnapshotOp) {}).GetSnapshot()
 	s.accept(&logv1.DeleteSnapshotOp{Name: "s"})
 	if r := s.finishUpload(p); r.Error == nil {
 		t.Fatal("it is ready")
 	}
 	s.reportKept(s.Node(1).Host.SnapshotRevision)
-	if s.Snapshot("s") != nil || s.diskOf("n1") != before || len(s.KeptSnapshots(1)) != 0 {
-		t.Fatal(s.Snapshot("s"), s.diskOf("n1")-before)
+	if s.Snapshot("s") != nil || s.reservedMiB("n1") != before || len(s.KeptSnapshots(1)) != 0 {
+		t.Fatal(s.Snapshot("s"), s.reservedMiB("n1")-before)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestAbortDeletesOnlyItsOwnUpload(t *testing.T) {
 
 func TestUploadWithoutSuitableHostIsRefused(t *testing.T) {
 	s := snapshotScene(t)
-	before := s.diskOf("n1")
+	before := s.reservedMiB("n1")
 	for word, change := range map[string]func(*logv1.AddSnapshotOp){
 		"needs QEMU 8, which no host has":      func(op *logv1.AddSnapshotOp) { op.Version = "8" },
 		"needs QEMU 9, which n1 does not have": func(op *logv1.AddSnapshotOp) { op.Version, op.Host = "9", s.Node(1).Name },
@@ -134,7 +134,7 @@ func TestUploadWithoutSuitableHostIsRefused(t *testing.T) {
 			t.Errorf("%q: %v", word, r.Error)
 		}
 	}
-	if s.diskOf("n1") != before || s.Snapshot("s") != nil {
+	if s.reservedMiB("n1") != before || s.Snapshot("s") != nil {
 		t.Error("something is left")
 	}
 }
@@ -172,7 +172,7 @@ func TestUploadRefusals(t *testing.T) {
 	s.refuse(uploadOp("ordered", "", imageSpec()), codeExists, text.SnapshotExists, "ordered")
 	s.refuse(uploadOp("snap", "cat", imageSpec()), codeNotFound, text.NodeNotFound, "cat")
 	for spec, why := range map[*blixardv1.VMSpec]*text.Template{
-		specWithVolumes("data"): text.VolumeSnapshots, withDevices(imageSpec(), "gpu"): text.DevicesKeepState,
+		specWithVolumes("data"): text.UploadWithVolumes, withDevices(imageSpec(), "gpu"): text.DevicesKeepState,
 		specOf(t, `{"process":{"argv":["/bin/true"]}}`): text.NotAnImageVM,
 	} {
 		s.refuse(uploadOp("snap", "", spec), codePrecondition, text.SpecWithoutSnapshots, why.With())

@@ -25,18 +25,27 @@ func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Respon
 			return refuse(code, text.VolumeWritten, by, h.Volume)
 		}
 	}
+	if _, resp := s.planStartCopies(vm); resp != nil {
+		return resp
+	}
+
 	p := vm.Placement
 	if p == nil {
 		return nil
 	}
 	h, need, stored := placement.HostOf(s.Node(p.NodeId), s.vcpuOvercommit()), s.vmNeed(vm), s.vmNeed(s.VM(vm.Name))
 	need.MilliCPU, need.MemoryMiB = max(need.MilliCPU, stored.MilliCPU), max(need.MemoryMiB, stored.MemoryMiB) // an update may fall back
-	need.DiskMiB = max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib) - p.DiskMib
+	diskMiB := max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib)
+	need.DiskMiB = diskMiB - p.DiskMib + s.idleMiB(vm)
 	s.fillTakenPorts(h, need, vm.Uid)
-	if why := record.Shortage(h, need, s.placedOn(p.NodeId)); why != nil {
+	if why := record.Shortage(h, need, s.placedOn(p.NodeId), s.Volume); why != nil {
 		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, ", "))
 	}
-	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, p.DiskMib+need.DiskMiB, record.HostPorts(vm.Spec)
+
+	p.Vcpus = uint32(need.MilliCPU / 1000)
+	p.MemoryMib = need.MemoryMiB
+	p.DiskMib = diskMiB
+	p.Ports = record.HostPorts(vm.Spec)
 	return nil
 }
 

@@ -124,8 +124,11 @@ func TestClusterRestoreStartsNoFinishedVM(t *testing.T) {
 	s := webScene(t, statelessSpec(neverRestart))
 	s.finishVM("web")
 	s.fillHost()
-	s.apply(&logv1.RestoreOp{HostsOff: true, Node: &logv1.AddNodeOp{Name: "new", Address: "new:1", Server: true, Level: Level}})
-	wantEqual(t, s.assigned("ant", "web").Run, false)
+	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "new", Address: "new:1", Server: true, Level: Level}})
+	s.rejoin("ant")
+	s.rejoin("bee")
+	s.confirmOld()
+	s.wantHost("web", "")
 }
 
 func TestStoppedVMReleasesPublishedPortsAndKeepsItsAddress(t *testing.T) {
@@ -186,28 +189,6 @@ func TestStoppedContainerReservesNoDiskSpace(t *testing.T) {
 	s.setFreeDisk("ant", 203)
 	s.accept(startOp("app"))
 	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 203})
-}
-
-func TestRestoreKeepsVolumeIfOneOfItsVMsIsFound(t *testing.T) {
-	old := newScene(t, "ant", "bee")
-	old.request(volumeOp("store", 30, "ant"))
-	old.runVM("db", specWithVolumes("store"))
-	old.stopVM("db")
-	old.runVM("job", specWithVolumes("store"))
-	old.accept(&logv1.CreateVMOp{Name: "idle", Spec: specWithVolumes("store"), Stopped: true})
-	for _, isFound := range []bool{true, false} {
-		s := old.restored(hostsOff)
-		if isFound { // job was deleted after the backup
-			s.reportFound("ant", old.filesOf("db"))
-		} else {
-			s.reportFound("ant")
-		}
-		s.loseHost("bee")
-		wantEqual(t, s.Volume("store").Uid == old.Volume("store").Uid, isFound)
-		for _, vm := range []string{"db", "job", "idle"} {
-			s.wantVM(vm, fields{"Volumes.0.Uid": s.Volume("store").Uid})
-		}
-	}
 }
 
 func TestUpdateStartsFinishedVMOnlyWithANewPolicy(t *testing.T) {

@@ -39,14 +39,15 @@ func (tx *tx) applyCommand() *logv1.Response {
 	if resp == nil {
 		resp = &logv1.Response{}
 	}
-	tx.orphanVolumes()
+	tx.settleReservations()
 	tx.recordUserChange(resp)
 	resp.Revision = tx.index
 	tx.placePending()
 	tx.repairCopies()
 	tx.advanceDrains()
 	tx.repairCopies()
-	if tx.holdersChanged || tx.cmd.GetSettle() != nil {
+	tx.settleReservations()
+	if tx.holdersChanged {
 		tx.placeFloatingAddresses()
 	}
 	tx.rememberAnswer(tx.cmd, resp)

@@ -29,7 +29,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	p := record.PlacementOn(vm, node)
 	a := &logv1.Assignment{
 		Uid: vm.Uid, Name: vm.Name, Incarnation: p.Incarnation, Revision: vm.AssignmentRevision,
-		Spec: vm.Spec, Run: vm.Run && !record.HasFinished(vm) && !p.Held && !vm.Searching, RunGeneration: vm.RunGeneration + p.Starts,
+		Spec: vm.Spec, Run: vm.Run && !record.HasFinished(vm) && !p.Held, RunGeneration: vm.RunGeneration + p.Starts,
 		Remove: isBeingRemoved(vm), Lease: p.TargetLease, LeaseMs: p.TargetLeaseMs,
 		Hypervisor: p.Hypervisor, PowerOrder: vm.PowerOrder,
 	}
@@ -38,7 +38,8 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		a.Run = false
 	}
 	if a.Remove {
-		a.Disposal, a.UnlessRun = record.DisposalOf(vm, node), !record.IsStandbyOn(vm, node) && !vm.Deleting && p.UnlessRun
+		a.Deleted = vm.Deleting && !vm.KeepDisks
+		a.UnlessRun = !record.IsStandbyOn(vm, node) && !vm.Deleting && p.UnlessRun
 		a.Abandon = p.Abandoned
 		if !a.UnlessRun { // with UnlessRun the VM may stay, so the host needs the rest
 			return a
@@ -51,8 +52,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	a.Paused, a.ArrivingBoot = vm.Paused, vm.Placement.GetArrivingBoot()
 	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
 	a.Interfaces, a.Devices = network.InterfaceConfigs(vm, s.Network), record.DevicesForSpec(vm)
-	a.Volumes = s.volumeConfigs(vm, node)
-	s.copySite().PostponeStart(vm, a)
+	a.Run = a.Run && !s.copySite().AwaitsWriter(vm)
 	a.SpecGeneration, a.RestartWhenBuilt, a.Pins, a.Fresh = vm.SpecGeneration, vm.RestartWhenBuilt, vm.Pins, vm.Fresh
 	if a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
 		if g := s.generationBeforeResize(vm); g != nil { // the target must match the size of the running guest
@@ -60,7 +60,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		}
 	}
 	a.Fallback = s.fallbackGeneration(vm)
-	a.Disks, a.Continues = s.diskOrders(vm, node, vm.Spec, a.Fallback.GetSpec()), record.ContinuedIncarnation(vm, node)
+	a.Volumes = s.volumeConfigs(vm, node, a.Fallback.GetSpec())
 	if a.Runner = vm.Runner; a.Runner == nil {
 		a.RunnerAddresses = s.runnerAddresses(a.Fallback.GetRunner(), node)
 	} else {

@@ -16,9 +16,9 @@ func TestAssignmentHasEverythingToRunVM(t *testing.T) {
 	wantFields(t, s.assigned("ant", "web"), fields{
 		"Uid": vm.Uid, "Incarnation": vm.Placement.Incarnation, "Revision": vm.AssignmentRevision, "Spec": vm.Spec, "SpecGeneration": 6,
 		"Run": true, "RunGeneration": 23, "Lease": leaseLong, "LeaseMs": 3_600_000, "Hypervisor": kindQEMU, "Restore": vm.Restore,
-		"Remove": false, "Disposal": nil, "Migration": nil, "Continues": nil, "Paused": false, "Fresh": false, "RestartWhenBuilt": false,
-		"Sources.0": &logv1.ArtifactSource{Artifact: aKernel, Addresses: []string{"server:1", "bee:1"}},
-		"Disks":     []*logv1.DiskOrder{{Name: "data", Uid: vm.Disks[0].Uid, Made: true}, {Name: "logs", Uid: vm.Disks[1].Uid, Made: true}},
+		"Remove": false, "Migration": nil, "Paused": false, "Fresh": false, "RestartWhenBuilt": false,
+		"Sources.0":      &logv1.ArtifactSource{Artifact: aKernel, Addresses: []string{"server:1", "bee:1"}},
+		"Volumes.0.Disk": "data", "Volumes.0.Volume.Uid": vm.Volumes[0].Uid, "Volumes.0.Volume.Owner": vm.Uid, "Volumes.1.Disk": "logs",
 	})
 	for _, flag := range []fields{{"Paused": true}, {"Fresh": true}, {"RestartWhenBuilt": true}, {"Run": false}} {
 		wantFields(t, s.assignmentFor(edited(vm, flag), s.id("ant")), flag)
@@ -31,7 +31,7 @@ func TestAssignmentHasEverythingToRunVM(t *testing.T) {
 }
 
 func TestUnbuiltSpecIsPlacedWithItsFallback(t *testing.T) {
-	old := edited(systemSpec("old.img", "both.img"), fields{"OnHostLoss": replace})
+	old := edited(systemSpec("both.img"), fields{"OnHostLoss": replace})
 	old.GetNixos().Modules[0].Source = &blixardv1.NixosModule_File{File: aKernel}
 	s := webScene(t, old)
 	built := s.VM("web").Placement
@@ -39,10 +39,10 @@ func TestUnbuiltSpecIsPlacedWithItsFallback(t *testing.T) {
 	s.fence("ant", epochFenced)
 	s.wantVM("web", fields{"Placement.Vcpus": 3, "Placement.MemoryMib": 600, "Placement.DiskMib": built.DiskMib})
 	wantFields(t, s.assigned("bee", "web"), fields{
-		"Runner": nil, "Fallback.SpecGeneration": 1, "RunnerAddresses": []string{"ant:1"}, "Sources.0.Artifact": aKernel, "Disks.0.Name": "old.img",
+		"Runner": nil, "Fallback.SpecGeneration": 1, "RunnerAddresses": []string{"ant:1"}, "Sources.0.Artifact": aKernel, "Volumes.0.Disk": "both.img",
 	})
 	s.observe("web")
-	wantFields(t, s.assigned("bee", "web"), fields{"Runner": s.VM("web").Runner, "Fallback": nil, "RunnerAddresses": nil, "Sources": nil, "Disks.0.Name": "both.img"})
+	wantFields(t, s.assigned("bee", "web"), fields{"Runner": s.VM("web").Runner, "Fallback": nil, "RunnerAddresses": nil, "Sources": nil, "Volumes.0.Disk": "both.img"})
 }
 
 // Load does not require a uid, and the index key of such a VM ends after the revision.
@@ -67,4 +67,16 @@ func TestVMReturnsToItsDisksOnlyIfItsFallbackFits(t *testing.T) {
 		s.editNode("ant", fields{"Host.Allocated.MemoryMib": s.NodeByName("ant").Host.Facts.Capacity.MemoryMib - free})
 		wantEqual(t, len(s.vmNeed(released).Local) > 0, isBound)
 	}
+}
+
+func TestFallbackNeedsItsDisks(t *testing.T) {
+	s := webScene(t, systemSpec("old.img", "both.img"))
+	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: systemSpec("both.img"), Restart: true})
+	wantFields(t, s.assigned("ant", "web"), fields{"Fallback.SpecGeneration": 1, "Volumes.1.Disk": "old.img"})
+
+	// A stop releases the dropped disk, which a user may then delete.
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.observe("web", withoutBuild, fields{"Phase": vmStopped, "SpecGeneration": 1})
+	s.accept(startOp("web"))
+	wantFields(t, s.assigned("ant", "web"), fields{"Fallback": nil})
 }

@@ -19,11 +19,11 @@ import (
 
 // BackupMagic begins a backup, which is a file with a whole state:
 //
-//	"blixard backup 4" LF  BackupHeader  Record ... Record  SHA-256 of all preceding bytes
+//	"blixard backup 5" LF  BackupHeader  Record ... Record  SHA-256 of all preceding bytes
 //
 // Messages are length-delimited. A backup contains the records of VMs, but not their disks or
 // memory.
-const BackupMagic = "blixard backup 4\n"
+const BackupMagic = "blixard backup 5\n"
 
 // ErrBackup means that a file is not a backup, or is damaged.
 var ErrBackup = errors.New("this is not a complete backup")

@@ -97,7 +97,7 @@ func TestWritableLayersAreOvercommitted(t *testing.T) {
 	s.addKernel()
 	s.request(&logv1.AddContainerOp{Digest: s.addFile("1").Digest, Container: &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}}})
 	vm := s.request(createContainerCmd("a", &blixardv1.ContainerImage{Reference: "web", SizeBytes: 1000 << 20})).GetVm()
-	if got := s.specNeed(vm.GetSpec()).DiskMiB; got != 3+100 {
+	if got := s.vmNeed(vm).DiskMiB; got != 3+100 {
 		t.Errorf("the VM needs %d MiB on its host, want its image and a tenth of its writable layer", got)
 	}
 }
@@ -151,7 +151,7 @@ func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
 		s.accept(&logv1.CreateVolumeOp{Name: "own", Spec: &logv1.VolumeSpec{SizeMib: 1}})
 		wantVolumes := func(when string, want int) {
 			t.Helper()
-			if got := s.idx.VolumeByUID.Len(); got != want || s.Volume("own") == nil {
+			if got := countExceptPlainDisks(listOf(s.Volumes)); got != want || s.Volume("own") == nil {
 				t.Errorf("delete_after_end %t, %s: %d volumes, want %d", temporary, when, got, want)
 			}
 		}
@@ -167,7 +167,7 @@ func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
 		for _, m := range vm.Spec.Volumes {
 			paths = append(paths, m.MountPoint)
 		}
-		if !slices.Equal(paths, []string{"/own", "/data", "/log"}) || len(vm.Volumes) != 3 || len(vm.WrittenSpec.Volumes) != 1 {
+		if !slices.Equal(paths, []string{"/own", "/data", "/log"}) || len(vm.Volumes) != 4 || len(vm.WrittenSpec.Volumes) != 1 {
 			t.Errorf("the VM is %v", vm)
 		}
 		wantVolumes("after an update", 3)
@@ -375,9 +375,9 @@ func TestImageUpdateKeepsUnnamedVolumesByPath(t *testing.T) {
 	both := s.accept(updateCmd("db", referenceSpec("db:3"))).GetVm().Spec.Volumes
 	wantProto(t, both[0], data)
 	s.refuseField(updateCmd("db", referenceSpec("db:2")), codePrecondition, "spec.image.volumes", text.UnnamedVolumeUnused, both[1].Volume, "/cache")
-	s.accept(&logv1.RollbackVMOp{Name: "db"})
+	s.accept(&logv1.RollbackVMOp{Name: "db", Restart: true})
 	wantProto(t, s.accept(updateCmd("db", referenceSpec("db:3"))).GetVm().Spec.Volumes[1], both[1])
-	vm := s.accept(&logv1.UpdateVMOp{Name: "db", Spec: referenceSpec("db:2"), DetachPaths: []string{"/cache"}}).GetVm()
+	vm := s.accept(&logv1.UpdateVMOp{Name: "db", Spec: referenceSpec("db:2"), DetachPaths: []string{"/cache"}, Restart: true}).GetVm()
 	if len(vm.Spec.Volumes) != 1 || s.Volume(both[1].Volume).Deleting {
 		t.Errorf("the volumes are %v", vm.Spec.Volumes)
 	}

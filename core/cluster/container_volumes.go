@@ -13,7 +13,7 @@ import (
 // Each path that a container image declares as VOLUME gets a volume when a VM gets the image, unless the
 // user mounts something there. These volumes are in VM.spec, and not in VM.written_spec.
 
-// addImageVolumes attaches the missing volumes of its image to a VM, and returns them. They are not
+// addImageVolumes adds the missing volumes of its image to the spec of a VM, and returns them. They are not
 // stored yet.
 func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *logv1.Response) {
 	if vm.WrittenSpec.GetImage() == nil {
@@ -33,7 +33,6 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 			return nil, refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, name)
 		}
 		v := tx.newVolume(name, fmt.Sprintf("%s.%d", uid, i), &logv1.VolumeSpec{SizeMib: record.ImageVolumeMiB(vm.Spec, vm.Spec.Volumes[len(vm.Spec.Volumes)-1])})
-		vm.Volumes = append(vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: v.Uid})
 		volumes = append(volumes, v)
 	}
 	if err := vmspec.ValidateVM(vm.Name, vm.Spec); err != nil {

@@ -20,17 +20,17 @@ func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
 		name, uid := "app-"+vm.Uid+"-1", vm.Uid+".1"
 		s.wantEvent("VolumeCreated", "", "", text.VolumeCreated.With(name, mib))
 		wantList(t, vm.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: "image-volume-1", MountPoint: "/data"})
-		wantList(t, vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: uid})
+		wantProto(t, vm.Volumes[0], &logv1.VolumeHold{Volume: name, Uid: uid})
 		wantEqual(t, record.WaitsForHost(vm), true)
 		wantFields(t, s.Volume(name), fields{"Uid": uid, "Spec.SizeMib": mib, "Node": "ant"})
 
 		// A volume that the user has mounted belongs to the user from then on, and the path gets a new one.
 		moved := clone(spec)
 		moved.Volumes = []*blixardv1.VolumeMount{{Volume: name, Disk: "own", MountPoint: "/own"}}
-		mounts := s.accept(updateCmd("app", moved)).GetVm().Spec.Volumes
+		mounts := s.accept(restartWith("app", moved)).GetVm().Spec.Volumes
 		added := &blixardv1.VolumeMount{Volume: fmt.Sprintf("app-7-%d-1", s.index), Disk: "image-volume-1", MountPoint: "/data"}
 		wantList(t, mounts, moved.Volumes[0], added)
-		wantList(t, s.accept(updateCmd("app", spec)).GetVm().Spec.Volumes, added)
+		wantList(t, s.accept(restartWith("app", spec)).GetVm().Spec.Volumes, added)
 	}
 }
 
@@ -48,7 +48,7 @@ func TestImageVolumeThatCollidesIsRefused(t *testing.T) {
 	spec := referenceSpec("web")
 	spec.Volumes = []*blixardv1.VolumeMount{{Volume: name, Disk: "image-volume-0"}}
 	s.accept(createCmd("app", referenceSpec("web")))
-	s.refuseInvalid(updateCmd("app", spec), "spec.volumes[1].disk")
+	s.refuseInvalid(restartWith("app", spec), "spec.volumes[1].disk")
 	wantEqual(t, s.accept(createCmd("other", spec)).GetVm().Spec.Volumes[1].Disk, "image-volume-1")
 }
 
@@ -56,12 +56,11 @@ func TestImageVolumeBehavesLikeAnyOther(t *testing.T) {
 	s := containerScene(t, "/data")
 	vm := s.runVM("app", containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: 200 << 20}))
 	name := vm.Volumes[0].Volume
-	why, _ := s.whyVolumesStay(vm)
+	why, _ := s.whyVolumesStay(vm, true)
 	wantEqual(t, why, text.ItsVolumeNotReady.With(name, text.VolumeNotMade.With("ant")))
-	wantEqual(t, s.volumesSize(vm), 20)
+	wantEqual(t, s.volumesSize(vm), 40)
 	s.executeOrders("ant")
 	wantFields(t, s.wantAssigned("app"), fields{"Volumes.0.Volume.Name": name})
-	s.refuse(&logv1.CreateSnapshotOp{Name: "snap", Vm: "app"}, codePrecondition, text.CannotSnapshot, "app", text.VolumeSnapshots.With(), "")
 	s.accept(&logv1.MigrateVMOp{Name: "app"})
 	wantEqual(t, s.whyCopyConflicts(vm, s.node("bee")), text.HasOldCopy.With(name))
 	s.accept(&logv1.CancelMigrationOp{Name: "app"})

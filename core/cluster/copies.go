@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
@@ -22,10 +21,7 @@ import (
 func (s *State) copySite() copies.Site {
 	return copies.Site{
 		Generation: s.meta.Generation, Index: s.meta.Applied, Now: s.meta.LoggedTime, Settings: s.meta.Settings,
-		Node: s.Node, Volume: s.VolumeByUID, Labels: placement.HostLabels, Unsettled: s.meta.Unsettled, CouldRun: s.couldRun,
-		HasAllReports: func() bool {
-			return len(index.First(index.Find[*logv1.Node](&s.catalog, "", index.Searching), 1)) == 0
-		},
+		Node: s.Node, Volume: s.VolumeByUID, Labels: placement.HostLabels, CouldRun: s.couldRun,
 		BusyOn: func(node uint64) []*logv1.ClusterVolume {
 			return slices.DeleteFunc(s.copiesOf(node), func(v *logv1.ClusterVolume) bool { return !copies.IsBusy(copies.On(v, node).Mirror) })
 		},
@@ -44,12 +40,17 @@ func (s *State) groupOf(v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
 	if record.IsMigrating(vm) {
 		g.Target = vm.Migration.Other.NodeId
 	}
-	g.IsRestoring = copies.IsRestoring(vm, s.Snapshot(vm.GetRestore().GetName()))
+	g.IsRestoring = slices.ContainsFunc(g.Volumes, s.isBeingReverted)
 	g.IsPaused = vm.GetPaused()
 	for user, readOnly := range s.VolumeUses(v.Uid) {
 		if readOnly && user.Placement != nil && !user.Deallocated {
 			g.HasReader = true
 		}
+	}
+
+	// The VM can't start without a lost volume, and its other volumes must not wait for that without their mirrors.
+	if slices.ContainsFunc(g.Volumes, s.copySite().IsLost) {
+		g.IsRestoring = false
 	}
 	g.Candidates = func(mib uint64, avoided []string) iter.Seq[*logv1.Node] { return s.hostsForCopy(vm, mib, avoided) }
 	return g, vm
@@ -60,10 +61,11 @@ func (s *State) groupOf(v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
 func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) iter.Seq[*logv1.Node] {
 	return func(yield func(*logv1.Node) bool) {
 		var need schedule.Need
-		if len(vm.GetSpec().AttachedShares()) > 0 { // such a VM never follows its volumes, and they must still get copies
+		if vm != nil && record.IsTiedByShare(vm) { // such a VM never follows its volumes, and they must still get copies
 			vm = nil
 		} else if vm != nil {
 			need = s.specNeed(vm.Spec)
+			s.addShareNeeds(&need, vm)
 		}
 		need.DiskMiB, need.AvoidedZones = mib, avoidedZones
 		for _, isNow := range []bool{true, false} {
@@ -115,18 +117,24 @@ func (s *State) DueRepairs(now uint64) *logv1.RepairCopiesOp {
 	return op
 }
 
-// touchCopies notes the replicated volumes whose plan may depend on a stored record.
+// touchCopies notes the replicated volumes and the VMs whose plan may depend on a stored record.
 func (tx *tx) touchCopies(record any) {
 	switch r := record.(type) {
 	case *logv1.ClusterVolume:
 		if r.Replication != nil {
 			tx.touchedVolumes = append(tx.touchedVolumes, r.Name)
 		}
+	case *logv1.Node:
+		tx.touchShares(tx.Node(r.Id), r)
 	case *logv1.VM:
 		for _, h := range r.Volumes {
-			tx.touchedVolumes = append(tx.touchedVolumes, h.Volume)
+			if _, isReplicated := tx.idx.Replicated.Get(h.Volume); isReplicated {
+				tx.touchedVolumes = append(tx.touchedVolumes, h.Volume)
+			}
 		}
-		if len(r.CopyNodes) > 0 {
+		hasCopies := len(r.CopyNodes) > 0 || r.Spec.GetCopies() > 1
+		hasShares := r.ShareNodeId != 0 || len(tx.dataPaths(r)) > 0
+		if hasCopies || hasShares {
 			tx.touchedVMs = append(tx.touchedVMs, r.Name)
 		}
 	}
@@ -164,7 +172,7 @@ func (tx *tx) storePlanned(e *copies.Edit) {
 	tx.storeEdit(e)
 
 	hasNewWriter := v.NodeId != old.NodeId || v.Status.GetFault() != old.Status.GetFault()
-	if hasNewWriter {
+	if hasNewWriter || v.Replication == nil {
 		tx.notifyVolumeUsers(v)
 	}
 	if e.MustRestartGuest {
@@ -212,15 +220,12 @@ func (tx *tx) storeEdit(e *copies.Edit) {
 	for _, event := range e.Events {
 		tx.addEvent(event.Type, vm.GetName(), event.Node, event.Message)
 	}
-	if old.Replication.GetSearching() != v.Replication.GetSearching() {
-		tx.notifyVolumeUsers(v)
-	}
 }
 
 // promoteVolumes makes the copies on a host the writers of a VM's replicated volumes.
 func (tx *tx) promoteVolumes(vm *logv1.VM, node uint64) {
-	for _, m := range vm.Spec.GetVolumes() {
-		if v := tx.Volume(m.Volume); copies.On(v, node).GetMirror() != nil {
+	for _, v := range tx.HeldVolumes(vm) {
+		if copies.On(v, node).GetMirror() != nil {
 			e := tx.copySite().Edit(v)
 			e.Promote(node)
 			tx.storeEdit(e)
@@ -228,58 +233,92 @@ func (tx *tx) promoteVolumes(vm *logv1.VM, node uint64) {
 	}
 }
 
-// followCopies updates a VM's copy_nodes and lease, continues its live migration, and releases it from a host that it can't stay on.
-func (tx *tx) followCopies(old *logv1.VM) {
+// followCopies adapts a VM to the hosts that have its data. A step that stores a record touches the VM again.
+func (tx *tx) followCopies(vm *logv1.VM) {
+	if tx.equalizeCopies(vm) || tx.recordDataHosts(vm) {
+		return
+	}
+
+	switch host := tx.Node(vm.Placement.GetNodeId()); {
+	case host == nil:
+	case record.IsMigrating(vm):
+		tx.followTarget(copyVM(vm), copyNode(host))
+	default:
+		tx.leaveForCopy(copyVM(vm), copyNode(host))
+	}
+}
+
+// recordDataHosts stores which hosts have the data of a VM, updates its lease, and reports whether anything has changed.
+func (tx *tx) recordDataHosts(old *logv1.VM) bool {
 	vm := copyVM(old)
-	vm.Disks = slices.DeleteFunc(vm.Disks, func(d *logv1.VMDisk) bool { return vmspec.IsInVolumes(vm.Spec, d.Name, tx.Volume) })
+	hasOtherShares := tx.recordShares(vm)
 	vm.CopyNodes = tx.copySite().CommonHosts(vm)
 	if vmspec.NixBuilt(vm.Spec) && !slices.Equal(tx.copySite().PrebuildHosts(vm), vm.PreparedNodes) {
 		tx.choosePrebuildHosts(vm)
 	}
-	node := tx.Node(vm.Placement.GetNodeId())
-	if node == nil && vm.Restore != nil && !vm.Restore.Clone { // the snapshot would tie the VM to the host that it has left
+	if vm.Placement == nil && vm.Restore != nil && !vm.Restore.Clone { // the snapshot would tie the VM to the host that it has left
 		vm, _ = tx.cancelRestore(vm, &logv1.Node{}, text.RestoreHostLeft)
 	}
-	if len(vm.Disks) != len(old.Disks) || !slices.Equal(vm.CopyNodes, old.CopyNodes) || vm.Restore != old.Restore ||
-		!slices.Equal(vm.PreparedNodes, old.PreparedNodes) {
+
+	hasSameHosts := slices.Equal(vm.CopyNodes, old.CopyNodes) && slices.Equal(vm.PreparedNodes, old.PreparedNodes)
+	if hasSameHosts && !hasOtherShares && vm.Restore == old.Restore {
+		return false
+	}
+
+	tx.putRecord(vmKey(vm.Name), vm)
+	for _, id := range []uint64{vm.Placement.GetNodeId(), vm.Migration.GetOther().GetNodeId()} {
+		tx.updateLease(tx.VM(vm.Name), id)
+	}
+	return true
+}
+
+// followTarget continues the migration of a VM once its target has all data, and aborts it if the target loses some.
+// vm and source must be copies.
+func (tx *tx) followTarget(vm *logv1.VM, source *logv1.Node) {
+	site := tx.copySite()
+	target := vm.Migration.Other
+	lacksMirror := slices.ContainsFunc(site.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return copies.On(v, target.NodeId).GetMirror() == nil })
+	isInSync := site.HasCopiesOn(vm, target.NodeId)
+	isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
+
+	switch {
+	case !tx.hasSharesOn(vm, target.NodeId):
+		tx.abortMigration(vm, nil, text.TargetLacksShare.With(target.Node))
 		tx.putRecord(vmKey(vm.Name), vm)
-		for _, id := range []uint64{node.GetId(), vm.GetMigration().GetOther().GetNodeId()} {
-			tx.updateLease(tx.VM(vm.Name), id)
-		}
-		return // the record has touched the VM's volumes again
+	case site.MustLeave(vm), tx.mustAbandon(vm), lacksMirror, !isInSync && !isPreparing:
+		tx.abortMigration(vm, nil, text.CopyOnTargetLost.With(target.Node))
+		tx.putRecord(vmKey(vm.Name), vm)
+	case isInSync && isPreparing && vm.Migration.Listening:
+		vm.Migration = clone(vm.Migration)
+		vm.Migration.State = logv1.MigrationState_MIGRATION_STATE_SENDING
+		vm.Migration.Message = text.TargetWaits.With(target.Node)
+		tx.putAssignment(vm, source)
 	}
-	if node == nil {
-		return
-	}
-	node = copyNode(node)
-	volumes := tx.copySite().VolumesOf(vm)
+}
+
+// leaveForCopy releases a VM from a host that it can't stay on, or orders it to leave. vm and host must be copies.
+func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 	isAbandonDue := tx.mustAbandon(vm)
 	mustLeave := tx.copySite().MustLeave(vm) || isAbandonDue
-	mayFailOver := copies.Survives(vm) || len(vm.CopyNodes) > 0 && node.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
-	switch target := vm.GetMigration().GetOther(); {
-	case record.IsMigrating(vm):
-		hasMirrors := !slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool { return copies.On(v, target.NodeId).GetMirror() == nil })
-		isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
-		if isInSync := tx.copySite().HasCopiesOn(vm, target.NodeId); mustLeave || !hasMirrors || !isInSync && !isPreparing {
-			tx.abortMigration(vm, nil, text.CopyOnTargetLost.With(target.Node))
-			tx.putRecord(vmKey(vm.Name), vm)
-		} else if isInSync && isPreparing && vm.Migration.Listening {
-			vm.Migration = clone(vm.Migration)
-			vm.Migration.State, vm.Migration.Message = logv1.MigrationState_MIGRATION_STATE_SENDING, text.TargetWaits.With(target.Node)
-			tx.putAssignment(vm, node)
-		}
-	case tx.isFencedFor(node, vm) && !tx.Unsettled(vm) && (mayFailOver || mustLeave):
-		if tx.releasePlacement(vm, node, text.HostLost.With(node.Name)); node.Lost {
-			tx.releaseLost(node)
+	isOff := host.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
+	mayFailOver := copies.Survives(vm) || (len(vm.CopyNodes) > 0 && isOff)
+
+	switch {
+	case tx.isFencedFor(host, vm) && (mayFailOver || mustLeave):
+		tx.releasePlacement(vm, host, text.HostLost.With(host.Name))
+		if host.Lost {
+			tx.releaseLost(host)
 		} else {
-			tx.putRecord(nodeKey(node.Id), node)
+			tx.putRecord(nodeKey(host.Id), host)
 		}
 	case isAbandonDue:
-		tx.abandon(vm, node)
-	case mustLeave && !isBeingRemoved(vm) && !isUnresponsive(node) && copies.Anchor(vm) == 0:
-		vm.Placement.Leaving, vm.Placement.Evacuated, vm.Placement.Held = true, true, false
-		tx.putAssignment(vm, node)
-		tx.addEvent("VMMoving", vm.Name, node.Name, text.LeavesFailedDisk.With())
+		tx.abandon(vm, host)
+	case mustLeave && !isBeingRemoved(vm) && !isUnresponsive(host):
+		vm.Placement.Leaving = true
+		vm.Placement.Evacuated = true
+		vm.Placement.Held = false
+		tx.putAssignment(vm, host)
+		tx.addEvent("VMMoving", vm.Name, host.Name, text.LeavesFailedDisk.With())
 	}
 }
 

@@ -16,7 +16,7 @@ func (s *scene) dataInventory(host string, change func(*logv1.VolumeReport)) *lo
 	for _, o := range orders {
 		r := &logv1.VolumeReport{
 			Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: o.Copy,
-			Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: keyFor(s.id(host))},
+			Label: &logv1.CopyLabel{}, Replication: &logv1.ReplicationReport{Key: keyFor(s.id(host))},
 		}
 		if o.Name == "data" {
 			change(r)
@@ -89,7 +89,7 @@ func TestOnlyCopyThatIsOutdated(t *testing.T) {
 		s := alone(t)
 		s.reportData("ant", func(r *logv1.VolumeReport) {
 			goBackInTime(r)
-			r.Replication.Label.Partial = true
+			r.Label.Partial = true
 		})
 		wantEqual(t, s.apply(recovery).GetError() != nil, true)
 	})
@@ -100,7 +100,7 @@ func TestCheckpointOfSessionBecomesDueInIdleCluster(t *testing.T) {
 	confirm := func(count uint64) func(*logv1.VolumeReport) {
 		return func(r *logv1.VolumeReport) {
 			r.Replication.InSession = true
-			r.Replication.Label.Confirmed = &logv1.Checkpoint{Epoch: s.Volume("data").Replication.Epoch, Count: count}
+			r.Label.Confirmed = &logv1.Checkpoint{Epoch: s.Volume("data").Replication.Epoch, Count: count}
 		}
 	}
 	s.reportData("ant", confirm(1))

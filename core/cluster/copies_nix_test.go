@@ -27,27 +27,21 @@ func flakeCopiesScene(t *testing.T) *scene {
 }
 
 func (s *scene) reportDBBuilt(path string) {
-	vm := s.VM("db")
-	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
-	o.SpecGeneration, o.BuiltGeneration, o.Runner, o.Disks = vm.SpecGeneration, vm.SpecGeneration, &logv1.Runner{StorePath: path}, diskUIDs(vm)
-	s.sendReport(vm.Placement.Node, o)
+	s.observe("db", fields{"BuiltGeneration": s.VM("db").SpecGeneration, "Runner": &logv1.Runner{StorePath: path}})
 }
 
-func TestVolumesWithCopiesReplaceTheDirectoryOfAFlake(t *testing.T) {
+func TestVolumesOfAFlakeGetCopies(t *testing.T) {
 	s := flakeCopiesScene(t)
 	s.accept(createCmd("db", onHost("cat", flakeWithVolumes(0, "a.img", "b.img"))))
 	s.reportDBBuilt("/nix/store/one")
 	next := flakeWithVolumes(2, "a.img", "b.img")
 	next.GetFlake().Attribute = "other"
 	s.accept(&logv1.UpdateVMOp{Name: "db", Spec: next})
-	a := s.wantAssigned("db")
-	wantFields(t, a, fields{"Disks": nil, "Fallback": nil}) // the earlier spec would use the plain files
-	wantFields(t, a.Volumes[1], fields{"Disk": "b.img", "From.Uid": s.VM("db").Disks[0].Uid, "From.Made": true})
 
 	s.reportDBBuilt("/nix/store/two")
 	s.runHosts()
 	s.wantInSync("cat", "dog")
-	wantFields(t, s.VM("db"), fields{"Disks": nil, "CopyNodes": []uint64{s.id("dog")}})
+	wantFields(t, s.VM("db"), fields{"CopyNodes": []uint64{s.id("dog")}})
 	wantEqual(t, s.Preparations(s.id("dog"))[0].Runner.StorePath, "/nix/store/two")
 	s.observe("db", withoutBuild) // with the short lease
 	s.fence("cat", epochFenced)
@@ -61,7 +55,7 @@ func TestVolumeThatAFlakeDropsIsKeptUntilItsVMIsDeleted(t *testing.T) {
 	s.runHosts()
 	b := s.Volume(s.VM("db").Volumes[1].Volume)
 	for _, images := range [][]string{{"a.img"}, {"a.img", "b.img"}, {"a.img"}} {
-		s.accept(&logv1.UpdateVMOp{Name: "db", Spec: flakeWithVolumes(0, images...)})
+		s.accept(&logv1.UpdateVMOp{Name: "db", Spec: flakeWithVolumes(0, images...), Restart: true})
 		s.observe("db", withoutBuild)
 		wantValues(t, []int{len(s.VM("db").Volumes)}, len(images))
 		wantFields(t, s.Volume(b.Name), fields{"Uid": b.Uid, "Deleting": false})
@@ -79,4 +73,12 @@ func TestFlakeGetsCopiesOnlyAfterItsTakeOver(t *testing.T) {
 	s.refuseField(update, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "spec.copies", text.CopiesNeedDisks, "db")
 	s.reportDBBuilt("/nix/store/one")
 	s.accept(update)
+}
+
+func TestFlakeNeedsFUSEUntilItsReplicationEnds(t *testing.T) {
+	s := flakeCopiesScene(t)
+	s.addVM("db", flakeWithVolumes(2, "a.img"))
+	s.accept(updateCmd("db", flakeWithVolumes(1, "a.img")))
+	wantEqual(t, s.vmNeed(s.VM("db")).DiskFiles, true)
+	wantEqual(t, s.liveNeed(s.VM("db")).DiskFiles, true)
 }

@@ -1,11 +1,8 @@
 package cluster
 
 import (
-	"cmp"
-	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
@@ -14,40 +11,10 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// Only volumes are replicated. So each writable disk of a VM with copies is kept in a volume that the VM owns.
-// The name of such a volume has dots, so that no user can create or attach it.
-
-// ownVolume returns the volume that holds a VM's disk, or nil.
-func (s *State) ownVolume(vm *logv1.VM, disk string) *logv1.ClusterVolume {
-	return s.Volume(vmspec.OwnMount(vm.Spec, disk).GetVolume())
-}
-
-// ownHolds returns a hold of each volume that a VM owns, also of those that its spec has dropped.
-func (s *State) ownHolds(vm *logv1.VM) (holds []*logv1.VolumeHold) {
-	s.idx.Replicated.Ascend(vm.Name+".", func(name string, _ struct{}) bool {
-		if v := s.Volume(name); v.Owner == vm.Uid {
-			holds = append(holds, &logv1.VolumeHold{Volume: name, Uid: v.Uid})
-		}
-		return strings.HasPrefix(name, vm.Name+".")
-	})
-	return holds
-}
-
-// ownVolumeUID returns the uid of an own volume that the current entry creates.
-func (s *State) ownVolumeUID(disk string) string {
-	return fmt.Sprintf("%d-%d.disk-%s", s.meta.Generation, s.meta.Applied, disk)
-}
-
-// ownOvercommit returns the overcommit of a new own volume. The writable layer is the only own disk that is overcommitted.
-func (s *State) ownOvercommit(spec *blixardv1.VMSpec, m *blixardv1.VolumeMount) uint32 {
-	if m.Disk == bootspec.WritableLayerDisk && bootspec.WritableLayerMiB(spec.GetBoot()) > 0 {
-		return s.diskOvercommit()
-	}
-	return 0
-}
+// All volumes that a VM writes have the same number of copies: the highest among them and the VM's spec. Only a request
+// that names a lower number takes a copy away. A stopped VM may share a volume with another one, so it adapts when it starts.
 
 // checkCopyCount refuses more copies than the cluster has hosts.
 func (s *State) checkCopyCount(count uint32) *logv1.Response {
@@ -74,37 +41,146 @@ func (s *State) defaultCopies(spec *blixardv1.VMSpec) uint32 {
 	return count
 }
 
-// planVolumeCopies returns the changes of existing volumes, and the new own volumes, that a VM's new spec
-// requires. old is nil for a new VM. A volume loses copies only if its VM had it with more.
-func (tx *tx) planVolumeCopies(vm, old *logv1.VM) (edits []*copies.Edit, created []*logv1.ClusterVolume, _ *logv1.Response) {
-	count, was := vm.Spec.Copies, old.GetSpec().GetCopies()
-	if resp := tx.checkCopyCount(count); resp != nil && count > was && (old != nil || vm.Restore == nil) { // a clone gets as many as it can
-		return nil, nil, resp
-	}
-	for _, m := range vm.Spec.Volumes {
-		v, size := tx.Volume(m.Volume), vmspec.SizeOfOwn(vm.Spec, m)
-		switch {
-		case vmspec.IsOwnMount(m) && v == nil && old != nil && (copies.AwaitsDisks(old) || len(record.MissingDisks(old)) > 0):
-			return nil, nil, refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
-		case vmspec.IsOwnMount(m) && v.GetDeleting():
-			return nil, nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, v.Name)
-		case vmspec.IsOwnMount(m) && v == nil:
-			v = tx.newVolume(m.Volume, tx.ownVolumeUID(m.Disk), &logv1.VolumeSpec{SizeMib: size, Copies: count})
-			v.Owner, v.Written, v.OvercommitMilli = vm.Uid, old == nil || !vmspec.IsAddedBlank(vm.Spec, old, m), tx.ownOvercommit(vm.Spec, m)
-			created = append(created, v)
-		case v != nil && !m.ReadOnly:
-			e := tx.copySite().Edit(v)
-			isNew := !slices.ContainsFunc(old.GetVolumes(), func(h *logv1.VolumeHold) bool { return h.Uid == v.Uid })
-			if (isNew || count != was) && int(count) > copies.Wanted(v) || !isNew && count < was {
-				e.SetWanted(count)
-			}
-			if resp := cmp.Or(checkReplicable(e.Volume, v), tx.growCopies(e, size)); resp != nil {
-				return nil, nil, resp
-			}
-			edits = append(edits, e)
+// writtenVolumes returns the stored volumes that the spec of a VM, which may be nil, lets it write.
+func (s *State) writtenVolumes(vm *logv1.VM) (list []*logv1.ClusterVolume) {
+	for _, hold := range vm.GetVolumes() {
+		if v := s.VolumeByUID(hold.Uid); v != nil && !hold.ReadOnly && !hold.Leaving {
+			list = append(list, v)
 		}
 	}
-	return edits, created, tx.checkAddedDiskSpace(vm, old, edits)
+	return list
+}
+
+// copyCount returns the number of copies for the volumes that a VM writes. old is the VM before a change of its spec, or nil.
+func (s *State) copyCount(vm, old *logv1.VM) uint32 {
+	var lowered []*logv1.ClusterVolume
+	had := old.GetSpec().GetCopies()
+	asksForFewer := vm.Spec.Copies < had || (vm.Spec.Copies == 1 && had == 0)
+	if asksForFewer {
+		lowered = s.writtenVolumes(old)
+	}
+
+	count := max(vm.Spec.Copies, 1)
+	for _, v := range s.writtenVolumes(vm) {
+		followsSpec := v.Owner != "" && vm.Spec.Copies != 0
+		if !followsSpec && !slices.Contains(lowered, v) {
+			count = max(count, v.Spec.Copies)
+		}
+	}
+	return count
+}
+
+// planCopyCount returns the edits that give volumes a number of copies, or a refusal. vm writes them, and may be nil.
+func (s *State) planCopyCount(vm *logv1.VM, volumes []*logv1.ClusterVolume, count uint32) (edits []*copies.Edit, _ *logv1.Response) {
+	for _, v := range volumes {
+		e := s.copySite().Edit(v)
+		edits = append(edits, e)
+		if copies.Wanted(v) == int(count) {
+			continue
+		}
+
+		// A stopped VM leaves a volume as it is while a started one writes it.
+		writer := copies.Writer(v, s.VolumeUses(v.Uid))
+		if writer != nil && writer.Uid != vm.GetUid() && !writer.Deallocated {
+			continue
+		}
+
+		e.SetWanted(count)
+		if resp := checkReplicable(e.Volume, v); resp != nil {
+			return nil, resp
+		}
+		if vm != nil && count > 1 && !vmspec.Supports(vm.Spec, vmspec.Copies) && !vmspec.NixBuilt(vm.Spec) {
+			return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesUnsupported, v.Name)
+		}
+	}
+	return edits, nil
+}
+
+// planVolumeCopies returns the changes of stored volumes that a VM's new spec requires, and sets the number of copies
+// in the volumes that are created with it. old is nil for a new VM.
+func (tx *tx) planVolumeCopies(vm, old *logv1.VM, created []*logv1.ClusterVolume) ([]*copies.Edit, *logv1.Response) {
+	isClone := old == nil && vm.Restore != nil // a clone gets as many copies as it can
+	if vm.Spec.Copies > old.GetSpec().GetCopies() && !isClone {
+		if resp := tx.checkCopyCount(vm.Spec.Copies); resp != nil {
+			return nil, resp
+		}
+	}
+
+	count := tx.copyCount(vm, old)
+	for _, v := range created {
+		count = max(count, v.Spec.Copies)
+	}
+	edits, resp := tx.planCopyCount(vm, tx.writtenVolumes(vm), count)
+	if resp != nil {
+		return nil, resp
+	}
+	for _, e := range edits {
+		if resp := tx.planOwnVolume(vm, e); resp != nil {
+			return nil, resp
+		}
+	}
+
+	if count > 1 {
+		for _, v := range created {
+			if v.Spec.SizeMib > vmspec.MaxReplicatedMiB {
+				return nil, &logv1.Response{Error: invalidField("spec.copies", text.CopiesTooLarge)}
+			}
+			v.Spec.Copies = count
+			v.Spec.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW // a clone may get a qcow2 volume
+			v.Replication = &logv1.Replication{}
+		}
+	}
+	return edits, tx.checkAddedDiskSpace(vm, old, edits)
+}
+
+// planOwnVolume adapts a volume to the new spec of a VM, if it is one of the VM's own disks.
+func (s *State) planOwnVolume(vm *logv1.VM, e *copies.Edit) *logv1.Response {
+	v := e.Volume
+	if v.Owner == "" {
+		return nil
+	}
+	if v.Replication != nil && vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+		return refuseField("spec.on_host_loss", text.CopiesEndAtStop, vm.Name, v.Name)
+	}
+
+	beginsCopies := v.Replication != nil && s.Volume(v.Name).Replication == nil
+	awaitsContent := s.copySite().IsLost(v) || (v.TakeOver != "" && !v.Status.Made)
+	if beginsCopies && awaitsContent {
+		return refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
+	}
+
+	for _, disk := range vmspec.OwnDisks(vm.Spec) {
+		if disk.Name == v.Disk {
+			return s.growCopies(e, disk.SizeMiB)
+		}
+	}
+	return nil
+}
+
+// planStartCopies returns the edits that adapt the volumes of a starting VM to each other, or a refusal.
+func (s *State) planStartCopies(vm *logv1.VM) ([]*copies.Edit, *logv1.Response) {
+	return s.planCopyCount(vm, s.writtenVolumes(vm), s.copyCount(vm, nil))
+}
+
+// equalizeCopies carries out planStartCopies for a VM that is not deallocated, and reports whether a volume has changed.
+func (tx *tx) equalizeCopies(vm *logv1.VM) bool {
+	if vm.Deallocated || vm.Deleting {
+		return false
+	}
+	edits, _ := tx.planStartCopies(vm) // the start has been admitted
+	return tx.storeCopyCounts(edits)
+}
+
+// storeCopyCounts stores the results of planCopyCount, and reports whether a volume has changed.
+func (tx *tx) storeCopyCounts(edits []*copies.Edit) (isChanged bool) {
+	for _, e := range edits {
+		if e.IsChanged() {
+			isChanged = true
+			tx.storeEdit(e)
+			tx.notifyVolumeUsers(e.Volume)
+		}
+	}
+	return isChanged
 }
 
 // checkAddedDiskSpace refuses a new spec if a host lacks the space for all that it adds. The placement of old, which may
@@ -112,11 +188,11 @@ func (tx *tx) planVolumeCopies(vm, old *logv1.VM) (edits []*copies.Edit, created
 func (s *State) checkAddedDiskSpace(vm, old *logv1.VM, edits []*copies.Edit) *logv1.Response {
 	added := copies.AddedReservations(edits, s.Volume)
 	if p := old.GetPlacement(); p != nil {
-		need := max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib-s.convertedMiB(old, vm.Spec))
+		need := max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib)
 		if vm.Deallocated {
 			need = record.KeptDiskMiB(vm.Spec, need)
 		}
-		added[p.NodeId] += int64(need - p.DiskMib + s.addVolumeNeeds(&schedule.Need{}, vm.Spec, nil))
+		added[p.NodeId] += int64(need - p.DiskMib + s.addVolumeNeeds(&schedule.Need{}, vm, false))
 	}
 	for _, id := range slices.Sorted(maps.Keys(added)) {
 		if n := s.Node(id); n.GetHost() != nil && added[id] > 0 {
@@ -128,7 +204,7 @@ func (s *State) checkAddedDiskSpace(vm, old *logv1.VM, edits []*copies.Edit) *lo
 	return nil
 }
 
-// storeVolumeCopies stores the results of planVolumeCopies, and other new volumes of the VM. The caller must not hold a copy of a node.
+// storeVolumeCopies stores the results of planVolumeCopies, and the new volumes of a VM. The caller must not hold a copy of a node.
 func (tx *tx) storeVolumeCopies(vm *logv1.VM, edits []*copies.Edit, created []*logv1.ClusterVolume) {
 	for _, e := range edits {
 		if e.Volume.Replication != nil {
@@ -136,12 +212,12 @@ func (tx *tx) storeVolumeCopies(vm *logv1.VM, edits []*copies.Edit, created []*l
 		}
 		tx.storeEdit(e)
 	}
+
 	for _, v := range created {
-		if vm.Spec.Copies > 1 || v.Owner != "" {
-			v.Spec.Copies, v.Replication = vm.Spec.Copies, &logv1.Replication{}
-		}
 		tx.putRecord(volumeKey(v.Name), v)
-		tx.addEvent("VolumeCreated", "", "", text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
+		if v.Owner != vm.Uid {
+			tx.addEvent("VolumeCreated", "", "", text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
+		}
 	}
 }
 
@@ -189,24 +265,37 @@ func (s *State) changeableVolume(name string) (*logv1.ClusterVolume, *logv1.Resp
 	}
 }
 
+// setCopies sets the number of copies of a volume, and of the other volumes of the VM that writes it.
 func (tx *tx) setCopies(op *logv1.SetCopiesOp) *logv1.Response {
 	v, resp := tx.changeableVolume(op.Name)
 	if resp != nil {
 		return resp
 	}
-	e := tx.copySite().Edit(v)
-	e.SetWanted(op.Copies)
-	vm, _ := tx.usersOf(v)
-	switch resp = checkReplicable(e.Volume, v); {
-	case resp != nil:
-		return resp
-	case int(op.Copies) > copies.Wanted(v) && tx.checkCopyCount(op.Copies) != nil:
-		return tx.checkCopyCount(op.Copies)
-	case vm != nil && op.Copies > 1 && !vmspec.Supports(vm.Spec, vmspec.Copies):
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesUnsupported, v.Name)
+
+	count := max(op.Copies, 1)
+	writer, _ := tx.usersOf(v)
+	volumes := []*logv1.ClusterVolume{v}
+	if written := tx.writtenVolumes(writer); slices.Contains(written, v) {
+		if count < writer.Spec.Copies && int(count) < copies.Wanted(v) {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesBelowSpec, writer.Name, writer.Spec.Copies, count)
+		}
+		volumes = written
 	}
-	tx.storeEdit(e)
-	tx.notifyVolumeUsers(e.Volume)
+
+	edits, resp := tx.planCopyCount(writer, volumes, count)
+	if resp != nil {
+		return resp
+	}
+	if int(count) > copies.Wanted(v) {
+		if resp := tx.checkCopyCount(count); resp != nil {
+			return resp
+		}
+	}
+	if resp := tx.checkAddedDiskSpace(writer, nil, edits); resp != nil {
+		return resp
+	}
+
+	tx.storeCopyCounts(edits)
 	return volumeResponse(tx.Volume(v.Name))
 }
 
@@ -268,66 +357,7 @@ func (tx *tx) repairVolume(op *logv1.RepairVolumeOp) *logv1.Response {
 	return volumeResponse(tx.Volume(v.Name))
 }
 
-// renewOwnVolumes replaces the named disks of vm whose volumes are lost with empty ones. The caller must store the modified vm.
-func (tx *tx) renewOwnVolumes(vm *logv1.VM, names []string) *logv1.Response {
-	if node := tx.Node(vm.Placement.GetNodeId()); node != nil && len(names) > 0 {
-		added := int64(vm.Placement.DiskMib - tx.VM(vm.Name).Placement.DiskMib) // by this start
-		for _, name := range names {
-			v := tx.ownVolume(vm, name)
-			added += int64(record.VolumeMiB(v)) - copies.Reservations(v)[node.Id]
-		}
-		if resp := tx.checkDiskSpace(node, uint64(max(added, 0))); resp != nil {
-			return resp
-		}
-	}
-	for i, h := range vm.Volumes {
-		if j := slices.IndexFunc(names, func(name string) bool { return tx.ownVolume(vm, name).GetUid() == h.Uid }); j >= 0 {
-			e := tx.copySite().Edit(tx.Volume(h.Volume))
-			e.GiveUp(tx.ownVolumeUID(names[j]))
-			vm.Volumes[i] = &logv1.VolumeHold{Volume: h.Volume, Uid: e.Volume.Uid}
-			tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: h.Uid, Name: h.Volume})
-			tx.storeEdit(e)
-		}
-	}
-	if node := tx.Node(vm.Placement.GetNodeId()); node != nil {
-		node = copyNode(node)
-		tx.bindVolumes(vm, node)
-		tx.putRecord(nodeKey(node.Id), node)
-	}
-	return nil
-}
-
-// convertedMiB returns the reserved space of a placed VM's disks that the next spec keeps in volumes, which take their files over.
-func (s *State) convertedMiB(old *logv1.VM, next *blixardv1.VMSpec) uint64 {
-	converted := logv1.Shallow(old.Spec)
-	converted.Volumes = slices.Concat(old.Spec.Volumes, next.Volumes)
-	return min(s.specNeed(old.Spec).DiskMiB-s.specNeed(converted).DiskMiB, old.Placement.DiskMib)
-}
-
 // HostLossRisk returns why a VM would not start on another host with its data if its own were lost now, or "".
 func (s *State) HostLossRisk(vm *logv1.VM) copies.Risk {
 	return s.copySite().Risk(vm, s.Servers, func(n *logv1.Node) bool { return s.couldRun(vm, n) })
-}
-
-// mayHaveKeptDisks reports whether a VM was deleted with keep_disks, or its tombstone may have expired.
-func (s *State) mayHaveKeptDisks(uid string) bool {
-	kept, isKnown := s.idx.DeletedVMs.Get(uid)
-	return kept || !isKnown && s.tombstoneCount >= s.retention.Removals
-}
-
-// orphanVolumes drops the records of the own volumes of VMs that were deleted with keep_disks. Each host then
-// reports its copy as an orphan. The operation itself can't do this, because it holds a copy of a node.
-func (tx *tx) orphanVolumes() {
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(tx.volumesToOrphan))) {
-		reserved := copies.Reservations(tx.Volume(name))
-		for _, id := range slices.Sorted(maps.Keys(reserved)) {
-			if n := tx.Node(id); n.GetHost() != nil {
-				n = copyNode(n)
-				record.ReserveDisk(n, -reserved[id])
-				n.Host.Revision, n.Host.WithdrawnRevision = tx.index, tx.index
-				tx.putRecord(nodeKey(id), n)
-			}
-		}
-		tx.forgetVolume(tx.Volume(name))
-	}
 }

@@ -42,7 +42,8 @@ func (s *scene) reportCopies(host string, change func(*logv1.ReplicationOrder) *
 	for _, o := range orders {
 		r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: o.Copy}
 		if o.Replication != nil {
-			r.Replication = &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: keyFor(s.id(host))}
+			r.Label = &logv1.CopyLabel{}
+			r.Replication = &logv1.ReplicationReport{Key: keyFor(s.id(host))}
 		}
 		if o.Replication.GetWriter() {
 			r.Replication.Change = change(o.Replication)
@@ -128,7 +129,7 @@ func (s *scene) explain() string {
 func TestVMWithCopiesStartsOnItsMirrorAfterLoss(t *testing.T) {
 	s := copiesScene(t)
 	s.wantInSync("ant", "bee")
-	wantFields(t, s.VM("db"), fields{"CopyNodes": []uint64{s.id("bee")}, "Disks": nil, "Placement.Lease": logv1.LeaseClass_LEASE_CLASS_SHORT})
+	wantFields(t, s.VM("db"), fields{"CopyNodes": []uint64{s.id("bee")}, "Placement.Lease": logv1.LeaseClass_LEASE_CLASS_SHORT})
 	wantEqual(t, strings.Contains(s.explain(), "bee can take over"), true)
 
 	s.fence("ant", epochFenced)
@@ -214,14 +215,13 @@ func TestCopiesAvoidTheWritersZone(t *testing.T) {
 		s.changeFacts(s.nameOf(id), fields{"Labels": map[string]string{"zone": zone}})
 	}
 	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 2}})
-	wantEqual(t, s.wantAssigned("db").Volumes[1].From.GetName(), "root")
 	s.runHosts()
-	wantEqual(t, fmt.Sprint(s.VM("db").CopyNodes, s.VM("db").Disks), fmt.Sprint([]uint64{s.id("dog")}, []int{}))
+	wantValues(t, s.VM("db").CopyNodes, s.id("dog"))
 }
 
 func TestOwnVolumeIsDeletedWithItsVM(t *testing.T) {
 	s := copiesScene(t)
-	own := s.VM("db").Spec.Volumes[1].Volume
+	own := s.VM("db").Volumes[1].Volume
 	s.refuse(&logv1.GrowVolumeOp{Name: own, SizeMib: 20}, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesOfOwnDisk, own, "db")
 	s.accept(&logv1.GrowVolumeOp{Name: "data", SizeMib: 200})
 	s.wantInSync("ant", "bee")
@@ -328,32 +328,23 @@ func (s *scene) loseWriter(name string) {
 	}})
 }
 
-func TestLostVolumeIsCopiedBackToAVMWithOtherDisks(t *testing.T) {
-	for _, isInSync := range []bool{true, false} {
-		s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 0 })
-		s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 2})
-		s.runHosts()
-		if !isInSync {
-			s.reportCopies("ant", func(o *logv1.ReplicationOrder) *logv1.InSyncChange {
-				return &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
-			})
-		}
-		if s.loseWriter("data"); !isInSync {
-			wantEqual(t, strings.Contains(s.explain(), "blixard volume recover data --from bee"), true)
-			s.accept(&logv1.RecoverVolumeOp{Name: "data", From: "bee"})
-		}
-		wantValues(t, copies.InSyncHosts(s.Volume("data")), s.id("bee"))
-		wantEqual(t, s.wantAssigned("db").Run, false)
-		host, o := s.sideObservation(s.VM("db"), true)
-		o.Phase, o.Reason, o.Message = logv1.Phase_PHASE_STOPPED, "Stopped", "the VM was stopped by its user"
-		s.sendReport(s.nameOf(host), o)
-		wantEqual(t, s.VM("db").Status.Message, text.StoppedForDisks.With("db"))
-		wantEqual(t, strings.Contains(s.explain(), "data has been copied back"), true)
-		revision := s.VM("db").AssignmentRevision
-		s.runHosts()
-		wantValues(t, copies.InSyncHosts(s.Volume("data")), s.id("ant"), s.id("bee"))
-		wantEqual(t, s.VM("db").Placement.NodeId == s.id("ant") && s.VM("db").AssignmentRevision > revision && s.assignmentFor(s.VM("db"), s.id("ant")).Run, true)
-	}
+func TestTiedVMWaitsForANewCopyOnItsHost(t *testing.T) {
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) {
+		spec.Copies = 0
+		spec.Shares = []*blixardv1.Share{{Tag: "www", Source: "/srv"}}
+	})
+	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 2})
+	s.runHosts()
+
+	s.loseWriter("data")
+	s.observe("db", fields{"Removed": true})
+	wantFields(t, s.VM("db"), fields{"Placement": nil})
+	wantEqual(t, strings.Contains(s.explain(), "ant needs an in-sync copy of data first"), true)
+
+	s.runHosts()
+	s.replan()
+	s.wantInSync("ant", "bee")
+	wantFields(t, s.VM("db"), fields{"Placement.Node": "ant"})
 }
 
 func TestRemovedHostOfAnotherVolumeDoesNotCountAsACopy(t *testing.T) {
@@ -381,16 +372,54 @@ func TestDefaultCopiesSkipVMsWhoseHostsCannotKeepThem(t *testing.T) {
 	wantFields(t, s.accept(createCmd("db", spec)).GetVm(), fields{"Spec.Copies": uint32(0), "Placement.Node": "cat"})
 }
 
-func TestUpdateOfAVMKeepsTheHigherNumberOfItsVolume(t *testing.T) {
+func TestDisksOfAVMHaveOneNumberOfCopies(t *testing.T) {
 	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 0 })
 	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 3})
-	for _, step := range []struct{ vm, volume uint32 }{{1, 3}, {2, 3}, {1, 1}} {
-		s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: step.vm}})
-		wantEqual(t, s.Volume("data").Spec.Copies, step.volume)
-	}
+	s.runHosts()
+	s.wantInSync("ant", "bee", "cat")
+
+	// A higher number in the spec takes no copy from the volume.
+	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 2}})
+	s.runHosts()
+	s.wantInSync("ant", "bee", "cat")
+
+	s.refuse(&logv1.SetCopiesOp{Name: "data", Copies: 1}, codePrecondition, text.CopiesBelowSpec, "db", 2, 1)
+	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 2})
+	s.runHosts()
+	s.wantInSync("ant", "bee")
+}
+
+func TestStoppedVMAdaptsToItsVolumeAtItsStart(t *testing.T) {
+	s := copiesScene(t)
+	tool := clone(s.VM("db").WrittenSpec)
+	tool.Copies = 0
+	s.accept(&logv1.CreateVMOp{Name: "tool", Spec: tool, Stopped: true})
+	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 3})
+	wantEqual(t, s.ownVolume(s.VM("tool"), "root").Spec.Copies, 2)
+
+	s.accept(&logv1.PowerOp{Name: "db"})
+	s.observe("db", fields{"Phase": logv1.Phase_PHASE_STOPPED})
+	s.accept(&logv1.PowerOp{Name: "tool", Run: true})
+	wantEqual(t, s.ownVolume(s.VM("tool"), "root").Spec.Copies, 3)
+}
+
+func TestOneCopyEndsTheReplicationAndItsRefusals(t *testing.T) {
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Volumes = nil })
+	root := s.VM("db").Volumes[0].Volume
 	spec := clone(s.VM("db").WrittenSpec)
+	spec.Copies = 1
 	spec.Shares = []*blixardv1.Share{{Tag: "www", Source: "/srv"}}
-	wantEqual(t, s.apply(updateCmd("db", spec)).GetError().GetReason(), text.CopiesWithOne.Name)
+	s.accept(updateCmd("db", spec))
+	s.runHosts()
+	s.wantInSync("ant")
+
+	replace := &logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{OnHostLoss: blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE}}
+	s.refuseField(replace, codePrecondition, "spec.on_host_loss", text.CopiesEndAtStop, "db", root)
+
+	s.accept(&logv1.PowerOp{Name: "db"})
+	s.observe("db", fields{"Phase": logv1.Phase_PHASE_STOPPED})
+	wantFields(t, s.Volume(root), fields{"Replication": nil, "Epoch.Index": s.Volume(root).OrderRevision})
+	s.accept(replace)
 }
 
 func TestBlankDiskOfARunningVMGetsItsCopiesAtOnce(t *testing.T) {
@@ -454,7 +483,7 @@ func TestVolumeWithoutAHostDoesNotBlockTheOthers(t *testing.T) {
 
 func TestVolumeOfAVMWithASharedDirectoryGetsItsCopy(t *testing.T) {
 	s := copiesScene(t)
-	vm := &logv1.VM{Spec: clone(s.VM("db").Spec)}
+	vm := &logv1.VM{Spec: clone(s.VM("db").Spec), ShareNodeId: s.id("ant")}
 	vm.Spec.Shares = []*blixardv1.Share{{Tag: "www", Source: "/only/here"}}
 	wantEqual(t, len(slices.Collect(s.hostsForCopy(vm, 1, nil))) > 0, true)
 }
@@ -468,7 +497,7 @@ func TestUpdateNeedsSpaceForAllThatItAdds(t *testing.T) {
 	s := equippedScene(t)
 	capacity := s.node("ant").Host.Facts.Capacity.DiskMib
 	s.runVM("db", withSizes(1, capacity/3))
-	s.accept(updateCmd("db", withSizes(2, capacity/3))) // the files of the disks become those of the volumes
+	s.accept(updateCmd("db", withSizes(2, capacity/3)))
 	wantEqual(t, s.node("ant").Host.Allocated.DiskMib, capacity/3*2)
 	wantEqual(t, s.request(updateCmd("db", withSizes(2, capacity*3/5))).GetError().GetReason(), text.NotEnoughDisk.Name)
 }
@@ -510,7 +539,7 @@ func TestStoppedVMDoesNotPreventFailoverOfSharedVolume(t *testing.T) {
 	s.fence("ant", epochFenced)
 	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.id("bee")})
 	s.fence("ant", epochFencedLong)
-	wantFields(t, s.VM("tool"), fields{"Disks.0.NodeId": s.id("ant"), "Placement.NodeId": s.id("ant")})
+	wantFields(t, s.VM("tool"), fields{"Placement": nil})
 }
 
 func TestExplainAnnouncesTheRepairAfterAFailover(t *testing.T) {
@@ -540,7 +569,7 @@ func (s *scene) changeInSyncCopies(volume string, kind logv1.InSyncChangeKind, h
 		Revision: s.index, Sequence: s.node("ant").Host.VolumeSequence + 1,
 		Changed: []*logv1.VolumeReport{{
 			Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, Copy: v.Copy,
-			Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: keyFor(s.id("ant")), Change: change},
+			Label: &logv1.CopyLabel{}, Replication: &logv1.ReplicationReport{Key: keyFor(s.id("ant")), Change: change},
 		}},
 	}})
 }
@@ -637,4 +666,14 @@ func TestLostHostOfAnotherVolumeGetsItsCopyOnlyAfterItsReturn(t *testing.T) {
 		wantEqual(t, s.Volume("mirrored").NodeId, s.Volume("other").NodeId)
 		wantEqual(t, len(copies.InSyncHosts(s.Volume("mirrored"))), 3)
 	}
+}
+
+func TestDrainDoesNotStopAVMForAMirrorThatIsBeingRemoved(t *testing.T) {
+	s := copiesScene(t)
+	s.editVM("db", fields{"Status.Phase": logv1.Phase_PHASE_STARTING}) // so it can't move live
+	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 1}})
+	wantFields(t, copies.On(s.Volume("data"), s.id("bee")).Mirror, fields{"InSync": true, "Retiring": true})
+
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.wantVM("db", fields{"Placement.Leaving": false})
 }

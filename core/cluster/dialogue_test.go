@@ -157,34 +157,22 @@ func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 		}
 		s.State, s.index, s.term = state, s.index+RestoreGap-1, s.term+1
 		resp = s.apply(&logv1.RestoreOp{
-			HostsOff: stringArg(td, "hosts-off", "") != "", NodeId: numberArg(td, "id", 0),
-			Node: &logv1.AddNodeOp{Name: name, Address: "b", Server: true, Host: true, Level: 1},
+			NodeId: numberArg(td, "id", 0),
+			Node:   &logv1.AddNodeOp{Name: name, Address: "b", Server: true, Host: true, Level: 1},
 		})
 		s.index++
 		id := resp.GetNode().GetId()
 		s.Reconfigure(s.index, s.term, []uint64{id}, nil, nil)
-	case "settle":
-		resp = s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: int64(numberArg(td, "waited_ms", 1<<40)) * 1e6})
+	case "confirm-old":
+		s.confirmOld()
 	case "readmit":
 		id := numberArg(td, "id", 0)
 		resp = s.request(&logv1.ReadmitOp{
 			NodeId: id, Generation: numberArg(td, "generation", 1),
 			Node: &logv1.AddNodeOp{Name: name, Address: "c", Server: stringArg(td, "server", "") != "", Host: true, Level: 1},
 		})
-	case "found": // a host reports that it has these VMs, of the incarnation with that index
-		op := &logv1.FoundOp{NodeId: s.NodeByName(name).GetId()}
-		for _, arg := range td.CmdArgs[1:] {
-			vm := s.VM(arg.Key)
-			f := &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1}}
-			fmt.Sscan(arg.Vals[0], &f.Incarnation.Index)
-			for _, disk := range vm.Disks {
-				f.Disks = append(f.Disks, disk.Uid)
-			}
-			op.Found = append(op.Found, f)
-		}
-		s.apply(op)
 	case "nodes":
-		out := fmt.Sprintf("generation %d, unsettled %t, voters %d\n", s.Meta().Generation, s.Meta().Unsettled, len(s.Meta().Voters))
+		out := fmt.Sprintf("generation %d, unconfirmed %t, voters %d\n", s.Meta().Generation, s.AwaitsConfirmation(), len(s.Meta().Voters))
 		s.Nodes(func(n *logv1.Node) bool {
 			out += fmt.Sprintf("%s at %s: %s, %s\n", n.Name, n.Address, strings.TrimPrefix(n.Server.String(), "SERVER_STATE_"), strings.TrimPrefix(n.GetHost().GetEpochState().String(), "EPOCH_STATE_"))
 			return true

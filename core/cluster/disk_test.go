@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -25,14 +24,14 @@ func TestDisksOnlyGrow(t *testing.T) {
 	update := func(next *blixardv1.VMSpec) *logv1.Error {
 		return s.request(&logv1.UpdateVMOp{Name: "a", Spec: next}).GetError()
 	}
-	if err := update(spec(300, false)); err != nil || s.VM("a").Placement.DiskMib != 300 || s.Node(1).Host.Allocated.DiskMib != 300 {
+	if err := update(spec(300, false)); err != nil || s.diskOf("a", "data").Spec.SizeMib != 300 || s.Node(1).Host.Allocated.DiskMib != 300 {
 		t.Fatal(err, s.VM("a").Placement)
 	}
 	for want, err := range map[string]*logv1.Error{
 		"has 300 MiB, and can't be reduced to 200": update(spec(200, false)),
 		"can't change or remove the existing disk": update(spec(300, true)),
 		"it can only make it larger":               update(imageSpec()),
-		"can't run the new spec":                   update(spec(2<<20, false)),
+		"MiB of":                                   update(spec(2<<20, false)),
 		"and can't be reduced to 100":              s.request(&logv1.RollbackVMOp{Name: "a"}).GetError(),
 	} {
 		if err == nil || !strings.Contains(err.Message, want) {
@@ -70,54 +69,14 @@ func disksScene(t *testing.T, how blixardv1.OnHostLoss, disks ...string) *scene 
 	return s
 }
 
-// A VM does not start without a disk that was made. The refusal names the commands that help.
-// A user can give up a missing disk by name, and no other.
-func TestMissingDiskPreventsStart(t *testing.T) {
-	s := disksScene(t, open, "data", "logs")
-	vm := s.VM("web")
-	uid := vm.Disks[0].Uid
-	s.refuseWith(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}}, "has no missing disk named")
-	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
-	o.MissingDisks, o.Disks = []string{uid}, []string{vm.Disks[1].Uid}
-	s.sendReport(vm.Placement.Node, o)
-	if s.eventsOf("DiskMissing") != 1 || s.VM("web").Disks[0].Missing == "" || s.VM("web").Disks[1].Missing != "" {
-		t.Fatalf("%d events, %v", s.eventsOf("DiskMissing"), s.VM("web").Disks)
-	}
-	r := s.request(startOp("web"))
-	wantRefused(t, r, "can't start without its disk data")
-	for _, advice := range []string{"blixard disk list --orphaned", "blixard vm start web --new-disks data"} {
-		if !strings.Contains(r.Error.Advice, advice) {
-			t.Errorf("the advice %q lacks %q", r.Error.Advice, advice)
-		}
-	}
-	s.refuseWith(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"logs"}}, "has no missing disk named")
-
-	s.observe("web") // the user has restored the file
-	if s.eventsOf("DiskFound") != 1 || s.VM("web").Disks[0].Missing != "" {
-		t.Fatal(s.VM("web").Disks)
-	}
-	s.sendReport(vm.Placement.Node, o)
-	s.accept(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}})
-	_, list := s.Assignments(vm.Placement.NodeId, 0)
-	if disks := list[0].Disks; disks[0].Uid == uid || disks[0].Made || !disks[1].Made {
-		t.Errorf("its host is told %v", disks)
-	}
-}
-
-// A missing disk does not keep a VM with on_host_loss replace from starting elsewhere when its
-// host is lost.
 func TestMissingDiskAllowsReplacement(t *testing.T) {
-	for how, elsewhere := range map[blixardv1.OnHostLoss]bool{replace: true, wait: false} {
-		s := disksScene(t, how, "data")
-		vm := s.VM("web")
-		o := observationOf(vm, logv1.Phase_PHASE_FAILED)
-		o.MissingDisks = []string{vm.Disks[0].Uid}
-		s.sendReport(vm.Placement.Node, o)
-		s.fence(vm.Placement.Node, epochFenced, epochFencedLong)
-		if now := s.VM("web"); (now.Placement != nil && now.Placement.NodeId != vm.Placement.NodeId) != elsewhere || (now.Disks[0].Missing == "") != elsewhere {
-			t.Errorf("%v: at %v with %v: %v", how, now.Placement, now.Disks, now.Status)
-		}
-	}
+	s := webScene(t, withDisks(replace, "data"))
+	old := s.diskOf("web", "data")
+	s.loseFiles("web", "data")
+
+	s.fence("ant", epochFenced)
+	s.wantNewDisk("data", "bee")
+	s.wantOrphaned(old)
 }
 
 // When a host is lost, a VM without on_host_loss waits if it has a disk by then, also one that
@@ -137,57 +96,21 @@ func TestVMWithDisksStaysOnLostHost(t *testing.T) {
 			s.accept(createCmd("web", withDisks(c.how, "data")))
 		}
 		s.observe("web")
-		from, uid := s.VM("web").Placement.NodeId, s.VM("web").Disks[0].Uid
+		from, uid := s.VM("web").Placement.NodeId, s.VM("web").Volumes[0].Uid
 		s.fence(s.nameOf(from), epochFenced, epochFencedLong)
 		vm := s.VM("web")
-		if stays := vm.Placement == nil || vm.Placement.NodeId == from; stays != c.stays || vm.Disks[0].Uid == uid != c.stays {
-			t.Errorf("%v, with a disk by an update: %t; it is at %v with %v", c.how, c.later, vm.Placement, vm.Disks)
+		if stays := vm.Placement == nil || vm.Placement.NodeId == from; stays != c.stays || vm.Volumes[0].Uid == uid != c.stays {
+			t.Errorf("%v, with a disk by an update: %t; it is at %v with %v", c.how, c.later, vm.Placement, vm.Volumes)
 		}
 		if c.stays {
 			continue
 		}
-		// The host returns, and deletes the old disk once there is a new one.
-		old := &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 1}, Disks: []string{uid}}
-		if list := s.Disposals(from, []*logv1.FoundVM{old}); len(list) > 0 {
-			t.Errorf("before there is a new disk, the old one may be deleted: %v", list)
-		}
-		s.observe("web")
-		if list := s.Disposals(from, []*logv1.FoundVM{old}); len(list) != 1 || !slices.Equal(list[0].Disks, old.Disks) {
-			t.Errorf("the lost host may delete %v", list)
-		}
-	}
-}
 
-// A VM with data that an offline move does not copy moves live or not at all.
-func TestOfflineMoveRefusesVMWithData(t *testing.T) {
-	flake := flakeSpec(&blixardv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}})
-	for what, spec := range map[string]*blixardv1.VMSpec{
-		"image": withDisks(open, "data"), "flake": flake, "process": createOp("web", 64, open).GetCreateVm().Spec,
-	} {
-		s := storageScene(t)
-		for _, id := range s.hostsByID() {
-			f := defaultFacts()
-			f.Nix, f.Capacity.DiskMib, f.AllowPaths = true, 1000, []string{"/srv"}
-			s.reportFrom(s.nameOf(id), &logv1.HostReportOp{Facts: f})
-		}
-		s.accept(createCmd("web", spec))
-		if s.VM("web").Placement == nil {
-			t.Fatalf("%s: %v", what, s.VM("web").Status)
-		}
-		s.observe("web", withoutBuild)
-		r := s.request(&logv1.MigrateVMOp{Name: "web", Offline: true})
-		wantRefused(t, r, map[bool]string{false: "the disks are on", true: "the VM uses /srv/db.img on its host"}[spec == flake])
-		for _, r := range []*logv1.Response{r, s.request(&logv1.MigrateVMOp{Name: "web"})} {
-			if r.Error != nil && (r.Error.Advice == "" || strings.Contains(r.Error.Advice, "--offline")) {
-				t.Errorf("%s: after %q, it advises %q", what, r.Error.Message, r.Error.Advice)
-			}
-		}
-		s.request(&logv1.CancelMigrationOp{Name: "web"})
-		from := s.VM("web").Placement.Node
-		s.request(&logv1.DrainOp{Name: from})
-		if p := s.VM("web").Placement; p.Node != from || p.Leaving {
-			t.Errorf("%s: a drain takes it from its disks: %v", what, p)
-		}
+		// The lost host gets the order to delete the old disk once the guest has run with the new one.
+		s.observe("web", fields{"Phase": vmFailed})
+		wantFields(t, s.VolumeByUID(uid), fields{"Replaced": true, "Deleting": false, "NodeId": from})
+		s.observe("web")
+		wantFields(t, s.VolumeByUID(uid), fields{"Deleting": true})
 	}
 }
 
@@ -217,110 +140,69 @@ func TestRollbackKeepsAddedDisks(t *testing.T) {
 	s.refuseWith(updateCmd("web", with), `the existing disk "added"`)
 }
 
-// A host may delete only the files of deleted VMs, and disks of which another host has a newer,
-// complete copy.
-func TestDisposalsKeepLastCopy(t *testing.T) {
-	s := disksScene(t, open, "data", "logs")
-	vm := s.VM("web")
-	from, data := vm.Placement.NodeId, vm.Disks[0].Uid
-	before := &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: []string{data, "1-1/other"}}
-	may := func(f *logv1.FoundVM) string {
-		list := s.Disposals(from, []*logv1.FoundVM{f})
-		switch {
-		case len(list) == 0:
-			return "not decided"
-		case list[0].All:
-			return "all"
-		}
-		return strings.Join(list[0].Disks, ",")
+func TestVMThatReturnsBeforeItHasRunOrphansItsOldDisk(t *testing.T) {
+	s := webScene(t, withDisks(replace, "data"))
+	old := s.diskOf("web", "data")
+	s.fence("ant", epochFenced)
+	s.apply(s.bootOf("ant", "boot-ant"))
+
+	s.fence("bee", epochFenced)
+	s.wantNewDisk("data", "ant")
+	s.wantOrphaned(old)
+}
+
+func TestLossOfTheNewDiskOrphansTheReplacedOne(t *testing.T) {
+	s := webScene(t, withDisks(replace, "data"))
+	old := s.diskOf("web", "data")
+	s.fence("ant", epochFenced)
+	s.observe("web", fields{"Phase": vmFailed})
+
+	s.loseFiles("web", "data")
+	s.wantOrphaned(old)
+}
+
+func TestDisksAreDeletedWithTheirVMUnlessKept(t *testing.T) {
+	s := webScene(t, systemSpec("db.img", "old.img"))
+	s.dropDisks(systemSpec("db.img"))
+	disks := s.OwnVolumes(s.VM("web"))
+	wantEqual(t, len(disks), 2)
+
+	kept := s.fork()
+	kept.accept(&logv1.DeleteVMOp{Name: "web", KeepDisks: true})
+	wantFields(t, kept.assigned("ant", "web"), fields{"Remove": true, "Deleted": false})
+	kept.observe("web", asRemoved)
+	wantEqual(t, kept.eventsOf("VolumeDeleted"), 0)
+	kept.wantEvent("VMDeleted", "web", "", text.VMDeletedDisksKept.With())
+
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	wantFields(t, s.assigned("ant", "web"), fields{"Remove": true, "Deleted": true})
+	s.observe("web", asRemoved)
+	for _, v := range disks {
+		kept.wantOrphaned(v)
+		wantFields(t, s.VolumeByUID(v.Uid), fields{"Deleting": true})
 	}
-	check := func(when, got, want string) {
-		t.Helper()
-		if got != want {
-			t.Errorf("%s, it may delete %q, want %q", when, got, want)
-		}
-	}
-	check("while the VM is there", may(before), "not decided")
-	older := &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 1}, Disks: []string{data}}
-	check("of older files than the VM has written there", may(older), "")
-	check("of a VM that a later backup would know", may(&logv1.FoundVM{Uid: "0-9"}), "")
-	check("of a VM that was deleted", may(&logv1.FoundVM{Uid: "1-1"}), "all")
-	s.accept(&logv1.MigrateVMOp{Name: "web"})
-	to := s.VM("web").Migration.Other.NodeId
-	copied := &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 2}, Arriving: true, Disks: []string{data}}
-	check("of a copy that came to nothing", may(copied), "all")
-	s.advanceToSwitch()
-	check("before the target has reported the disks", may(before), "not decided")
-	if a := s.assigned(s.Node(from).Name, "web"); !a.Remove || a.Disposal != nil {
-		t.Errorf("the source is told %v", a)
-	}
+
+	s.fork().accept(&logv1.RemoveNodeOp{Name: "ant"})
+	s.removeFiles("ant")
+	s.wantEvents()
+	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 0})
+}
+
+// dropDisks restarts web with a spec that has fewer disks.
+func (s *scene) dropDisks(spec *blixardv1.VMSpec) {
+	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec, Restart: true})
 	s.observe("web")
-	if a := s.assigned(s.Node(from).Name, "web"); len(a.GetDisposal().GetDisks()) != 2 || a.Disposal.All {
-		t.Errorf("the source is told %v", a.Disposal)
-	}
-	if p := s.VM("web").Placement; p.NodeId != to {
-		t.Fatal(p)
-	}
-	s.observeOther("web", asRemoved)
-	check("if the source has them after all", may(before), data)
-	s.deleteAndAck("web")
-	check("of a VM that its user has deleted", may(before), "all")
 }
 
-// A VM with on_host_loss replace comes back to its first host before it has started with new
-// disks. The old disks there must not block its start.
-func TestReplacedDisksDoNotBlockTheStart(t *testing.T) {
-	s := disksScene(t, replace, "data")
-	vm := s.VM("web")
-	first, old := vm.Placement, &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: []string{vm.Disks[0].Uid}}
-	s.fence(first.Node, epochFenced, epochFencedLong)
-	s.bootHost(first.Node)
-	if at := s.VM("web").Placement; at == nil || at.NodeId == first.NodeId {
-		t.Fatalf("its host is lost, and it is at %v", at)
-	}
-	if list := s.Disposals(first.NodeId, []*logv1.FoundVM{old}); len(list) != 0 {
-		t.Errorf("before the new disk is made, the first host is told %v", list)
-	}
-	s.accept(&logv1.MigrateVMOp{Name: "web", To: first.Node, Offline: true})
-	vm = s.VM("web")
-	o := observationOf(vm, logv1.Phase_PHASE_DELETING)
-	o.Removed = true
-	s.sendReport(vm.Placement.Node, o)
-	if at := s.VM("web").Placement; at.GetNodeId() != first.NodeId {
-		t.Fatalf("it is at %v", at)
-	}
-	list := s.Disposals(first.NodeId, []*logv1.FoundVM{old})
-	if len(list) != 1 || list[0].All || len(list[0].Disks) > 0 {
-		t.Errorf("the host is told %v, and should orphan the old disk", list)
-	}
-}
-
-// The host has created the disk, but was lost before its report. The VM then returns to that host.
-func TestUnreportedDiskDoesNotBlockTheStart(t *testing.T) {
+// The host may have created the disk, but was lost before its report.
+func TestVMThatReturnsKeepsItsUnreportedDisk(t *testing.T) {
 	s := newScene(t, "ant", "bee")
-	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
-	vm := s.addVM("web", statefulSpec(fields{"OnHostLoss": replace}))
-	old := &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: diskUIDs(vm)}
-	loseAndReturn := func(s *scene) {
-		s.fence("ant", epochFenced)
-		s.apply(&logv1.HostBootOp{NodeId: s.id("ant"), BootId: s.NodeByName("ant").Host.BootId, Epoch: vm.Placement.Epoch})
-		s.wantHost("web", "ant")
-	}
+	s.accept(&logv1.CordonOp{Name: "bee", Cordoned: true})
+	uid := s.addVM("web", withDisks(replace, "data")).Volumes[0].Uid
 
-	half := s.fork() // one reported disk is enough to use the directory again
-	half.observe("web", fields{"Disks": old.Disks[:1]})
-	loseAndReturn(half)
-	wantEqual(t, slices.Equal(diskUIDs(half.VM("web")), old.Disks), true)
-
-	cloned := s.fork() // a clone must fill its new disks again
-	cloned.editVM("web", fields{"Restore": &logv1.RestoreFrom{Clone: true, Index: 1, NodeId: s.id("ant")}})
-	loseAndReturn(cloned)
-	cloned.wantVM("web", fields{"Restore.Index": cloned.index})
-
-	loseAndReturn(s)
-	if list := s.Disposals(s.id("ant"), []*logv1.FoundVM{old}); len(list) != 1 || list[0].All || len(list[0].Disks) > 0 {
-		t.Errorf("the host is told %v, and should orphan the old disks", list)
-	}
+	s.fence("ant", epochFenced)
+	s.apply(s.bootOf("ant", "boot-ant"))
+	s.wantVM("web", fields{"Placement.Node": "ant", "Placement.HasDisks": true, "Volumes.0.Uid": uid})
 }
 
 // restoreBackup returns the cluster as it was in a backup, restored on a new node.
@@ -333,7 +215,7 @@ func (s *scene) restoreBackup(backup []byte) *scene {
 	r := *s
 	r.State, r.index, r.term = state, s.index+RestoreGap-1, s.term+1
 	wantAccepted(s.t, r.apply(&logv1.RestoreOp{
-		HostsOff: true, Node: &logv1.AddNodeOp{Name: "n9", Address: "b", Server: true, Level: 1},
+		Node: &logv1.AddNodeOp{Name: "n9", Address: "b", Server: true, Level: 1},
 	}))
 	return &r
 }
@@ -345,90 +227,6 @@ func (s *scene) takeBackup() []byte {
 		s.t.Fatal(err)
 	}
 	return file.Bytes()
-}
-
-// After a restore of the cluster, a VM that had moved since the backup runs where its newest
-// disks are. If those are lost, the VM waits for its owner's decision.
-func TestRestoredClusterUsesNewestDisks(t *testing.T) {
-	s := disksScene(t, open, "data")
-	backup, vm := s.takeBackup(), s.VM("web")
-	from, uids := vm.Placement.NodeId, []string{vm.Disks[0].Uid}
-	s.accept(&logv1.MigrateVMOp{Name: "web"})
-	to := s.VM("web").Migration.Other.NodeId
-	older := &logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, HandedOver: 7, Disks: uids}
-	newer := &logv1.FoundVM{Uid: vm.Uid, Incarnation: s.VM("web").Migration.Other.Incarnation, Disks: uids}
-	find := func(s *scene, node uint64, list ...*logv1.FoundVM) {
-		s.apply(&logv1.FoundOp{NodeId: node, Found: list})
-	}
-	third := 6 - from - to
-	for _, id := range s.hostsByID() {
-		if id != from && id != to {
-			third = id
-		}
-	}
-	runs := func(s *scene, node uint64) bool {
-		_, list := s.Assignments(node, 0)
-		return slices.ContainsFunc(list, func(a *logv1.Assignment) bool { return a.Uid == vm.Uid && a.Run })
-	}
-
-	for _, first := range []uint64{from, to} {
-		r := s.restoreBackup(backup)
-		if runs(r, from) {
-			t.Fatal("it starts before any host has reported what it has")
-		}
-		for _, id := range []uint64{first, from + to - first} {
-			find(r, id, map[uint64]*logv1.FoundVM{from: older, to: newer}[id])
-			if runs(r, from) {
-				t.Fatalf("it starts with its old disks on %d", from)
-			}
-		}
-		if disk := r.VM("web").Disks[0]; disk.NodeId != to || disk.Missing != "" || disk.Uid != uids[0] {
-			t.Errorf("its newest disk is on %d, and the state has %v", to, disk)
-		}
-	}
-
-	// No host has the disks.
-	r := s.restoreBackup(backup)
-	for _, id := range []uint64{from, to, third} {
-		find(r, id)
-	}
-	if disk := r.VM("web").Disks[0]; disk.Missing == "" || r.eventsOf("DiskMissing") != 1 {
-		t.Errorf("no host has its disk, and the state has %v", disk)
-	}
-
-	// The host with the new disks is lost before it reports, and the old disks still exist.
-	lose := func(r *scene, node uint64) {
-		n := r.Node(node)
-		r.apply(&logv1.SuspectOp{NodeId: node, Epoch: n.Host.Epoch, Suspect: true})
-		r.accept(&logv1.RemoveNodeOp{Name: n.Name, Lost: true, Off: true})
-	}
-	for _, order := range [][]uint64{{from, third, to}, {to, from, third}, {third, to, from}} {
-		r = s.restoreBackup(backup)
-		for _, id := range order {
-			switch id {
-			case from:
-				find(r, from, older)
-			case to:
-				lose(r, to)
-			default:
-				find(r, id)
-			}
-		}
-		if disk := r.VM("web").Disks[0]; disk.Missing == "" || disk.Uid == uids[0] || r.VM("web").Searching {
-			t.Fatalf("order %v: the VM would start with an old disk: %v", order, disk)
-		}
-		r.refuseWith(startOp("web"), "can't start without its disk data")
-		r.accept(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}})
-	}
-
-	// The loss of another host does not matter when the target reports the disks.
-	r = s.restoreBackup(backup)
-	lose(r, third)
-	find(r, from, older)
-	find(r, to, newer)
-	if disk := r.VM("web").Disks[0]; disk.NodeId != to || disk.Missing != "" || disk.Uid != uids[0] {
-		t.Errorf("the newest disk is on %d, and the state has %v", to, disk)
-	}
 }
 
 // A host with the disks of an unplaced VM can't be removed. If the host is lost, the disks become
@@ -449,8 +247,8 @@ func TestDisksOfUnplacedVMBlockNodeRemoval(t *testing.T) {
 	s.lastTx().putRecord(nodeKey(n.Id), n)
 	wantRefused(t, s.request(&logv1.RemoveNodeOp{Name: host.Name}), "has the disks of web")
 	s.accept(&logv1.RemoveNodeOp{Name: host.Name, Lost: true, Off: true})
-	if vm := s.VM("web"); vm.Disks[0].Missing == "" || vm.Placement != nil {
-		t.Errorf("at %v, with %v", vm.Placement, vm.Disks)
+	if vm := s.VM("web"); len(s.MissingDisks(vm)) != 1 || vm.Placement != nil {
+		t.Errorf("at %v, with %v", vm.Placement, vm.Volumes)
 	}
 	s.refuseWith(startOp("web"), "can't start without its disk data")
 }
@@ -466,10 +264,10 @@ func TestNoGenerationIsUsedTwice(t *testing.T) {
 		r := s.restoreBackup(backup)
 		r.accept(createCmd("new", withDisks(open, "data")))
 		vm := r.VM("new")
-		if uids[vm.Uid] || uids[vm.Disks[0].Uid] || r.Meta().Generation <= s.Meta().Generation {
+		if uids[vm.Uid] || uids[vm.Volumes[0].Uid] || r.Meta().Generation <= s.Meta().Generation {
 			t.Errorf("restored at %d s, as generation %d, %s has the uid of another VM", seconds, r.Meta().Generation, vm.Uid)
 		}
-		uids[vm.Uid], uids[vm.Disks[0].Uid] = true, true
+		uids[vm.Uid], uids[vm.Volumes[0].Uid] = true, true
 	}
 }
 
@@ -498,10 +296,19 @@ func TestReplaceableVMDoesNotWaitForSpaceOnItsOldHost(t *testing.T) {
 	}
 }
 
-// freshDisk returns the record of a disk that the last entry has added to the VM web.
-func (s *scene) freshDisk(name, host string) *logv1.VMDisk {
-	uid := fmt.Sprintf("%d-%d.%s/%s", s.Meta().Generation, s.index, s.VM("web").Uid, name)
-	return &logv1.VMDisk{Name: name, Uid: uid, NodeId: s.NodeByName(host).GetId(), Node: host}
+// wantNewDisk checks that the last entry has given the VM web an empty disk on a host.
+func (s *scene) wantNewDisk(name, host string) {
+	s.t.Helper()
+	v := s.diskOf("web", name)
+	wantEqual(s.t, strings.HasPrefix(v.Uid, s.newUID()+"."), true)
+	wantFields(s.t, v, fields{"Node": host, "Written": true, "Status.Made": false, "Epoch.Index": s.index})
+}
+
+// wantOrphaned checks that the last entry has dropped the record of a volume, and sends its host the orders without it.
+func (s *scene) wantOrphaned(v *logv1.ClusterVolume) {
+	s.t.Helper()
+	wantEqual(s.t, s.VolumeByUID(v.Uid), nil)
+	wantEqual(s.t, s.VolumeRevision(v.NodeId), s.index)
 }
 
 func TestDisksThatOneEntryReplacesGetDifferentUIDs(t *testing.T) {
@@ -514,7 +321,7 @@ func TestDisksThatOneEntryReplacesGetDifferentUIDs(t *testing.T) {
 	}
 	s.request(&logv1.CordonOp{Name: "n2", Cordoned: false})
 	s.fence(s.VM("a").Placement.Node, epochFenced, epochFencedLong)
-	if a, b := s.VM("a").Disks[0], s.VM("b").Disks[0]; a.Replaces == "" || b.Replaces == "" || a.Uid == b.Uid {
+	if a, b := s.VM("a").Volumes[0], s.VM("b").Volumes[0]; s.eventsOf("DisksReplaced") != 2 || a.Uid == b.Uid {
 		t.Errorf("the new disks are %v and %v", a, b)
 	}
 }
@@ -522,44 +329,48 @@ func TestDisksThatOneEntryReplacesGetDifferentUIDs(t *testing.T) {
 func TestDiskRecordFollowsReports(t *testing.T) {
 	s := webScene(t, statelessSpec())
 	s.accept(updateCmd("web", statefulSpec()))
-	data, logs := s.freshDisk("data", "ant"), s.freshDisk("logs", "ant")
-	s.wantVM("web", fields{"Disks": []*logv1.VMDisk{data, logs}})
-	wantFields(t, s.assigned("ant", "web"), fields{"Disks.0.Made": false})
-	lacks, lost := text.HostLacksDisk.With("ant"), fields{"Disks": nil, "MissingDisks": []string{data.Uid}}
-	s.observe("web", lost)
-	s.wantEvents(event{"DiskMissing", "web", "ant", text.DiskMissing.With("data", lacks)})
-	s.wantVM("web", fields{"Disks.0": edited(data, fields{"Made": true, "Missing": lacks}), "Disks.1": logs})
-	wantFields(t, s.assigned("ant", "web"), fields{"Disks.0.Made": true})
-	for range 2 {
-		s.observe("web", lost)
-		s.observe("web", lost)
-		s.wantEvents()
-		s.observe("web")
-		s.wantEvents(event{"DiskFound", "web", "ant", text.DiskFound.With("data")})
-		s.wantVM("web", fields{"Disks.0": edited(data, fields{"Made": true, "WrittenBy": s.VM("web").Placement.Incarnation})})
-	}
+	s.wantNewDisk("data", "ant")
+	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Disk": "data", "Volumes.0.Volume.Made": false})
+
+	// The creation of a disk costs no further assignment.
+	s.observe("web")
+	s.wantEvents()
+	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Volume.Made": true, "Revision": s.index - 1})
+
+	s.loseFiles("web", "data")
+	s.wantEvents(event{"DiskMissing", "web", "ant", text.DiskMissing.With("data", text.HostLacksIt.With("ant"))})
+	s.loseFiles("web", "data")
+	s.wantEvents()
+
+	s.observe("web")
+	s.wantEvents(event{"DiskFound", "web", "ant", text.DiskFound.With("data")})
+	wantList(t, s.MissingDisks(s.VM("web")))
 }
 
 func TestStartNamesExactlyTheMissingDisks(t *testing.T) {
 	s := webScene(t, withDisks(open, "data", "logs", "kept"))
 	vm := s.VM("web")
 	start := func(disks ...string) *logv1.PowerOp { return &logv1.PowerOp{Name: "web", Run: true, NewDisks: disks} }
-	s.observe("web", fields{"Disks": nil, "MissingDisks": diskUIDs(vm)[:2]})
+	s.loseFiles("web", "data", "logs")
 	s.refuseField(start("kept"), codeInvalid, "new_disks", text.DiskNotMissing, "web", "kept")
-	s.refuse(start("data"), codePrecondition, text.StartWithoutDisk, "web", "logs", text.HostLacksDisk.With("ant"), text.DiskChoices.With("web", "data,logs"))
+	s.refuse(start("data"), codePrecondition, text.StartWithoutDisk, "web", "logs", text.HostLacksIt.With("ant"), text.DiskChoices.With("web", "data,logs"))
 	s.fork().accept(&logv1.PowerOp{Name: "web"})
 	s.accept(start("data", "logs"))
 	s.wantEvent("DisksGivenUp", "web", "ant", text.DisksGivenUp.With("data, logs"))
-	s.wantVM("web", fields{"Disks": []*logv1.VMDisk{s.freshDisk("data", "ant"), s.freshDisk("logs", "ant"), vm.Disks[2]}})
+	s.wantNewDisk("data", "ant")
+	s.wantNewDisk("logs", "ant")
+	s.wantVM("web", fields{"Volumes.2": vm.Volumes[2]})
+	wantEqual(t, s.VolumeByUID(vm.Volumes[0].Uid), nil)
 }
 
 func TestReplaceableVMPrefersItsOldDisks(t *testing.T) {
 	s := webScene(t, withDisks(replace, "data"))
-	old := s.VM("web").Disks[0]
+	old := s.VM("web").Volumes[0]
 	elsewhere := s.fork()
 	elsewhere.fence("ant", epochFenced)
 	elsewhere.wantEvent("DisksReplaced", "web", "bee", text.DisksReplaced.With("data"))
-	elsewhere.wantVM("web", fields{"Disks.0": edited(elsewhere.freshDisk("data", "bee"), fields{"Replaces": old.Uid}), "Placement.HasDisks": false})
+	elsewhere.wantNewDisk("data", "bee")
+	elsewhere.wantVM("web", fields{"Placement.HasDisks": false})
 
 	s.accept(&logv1.PowerOp{Name: "web"})
 	s.fence("ant", epochFenced)
@@ -572,98 +383,82 @@ func TestReplaceableVMPrefersItsOldDisks(t *testing.T) {
 	blocked.wantHost("web", "bee")
 
 	s.request(startOp("web"))
-	s.wantVM("web", fields{"Disks.0": old, "Placement.HasDisks": true})
-	wantFields(t, s.assigned("ant", "web"), fields{"Continues": old.WrittenBy})
-	s.observe("web")
-	wantFields(t, s.assigned("ant", "web"), fields{"Continues": nil})
+	s.wantVM("web", fields{"Volumes.0": old, "Placement.HasDisks": true})
 }
 
 func TestLeavingVMOrphansWrittenDisks(t *testing.T) {
 	s := newScene(t, "ant", "bee")
-	vm := s.addVM("web", withDisks(replace, "data", "logs"))
-	s.observe("web", fields{"Disks": diskUIDs(vm)[:1]})
+	old := s.OwnVolumes(s.addVM("web", withDisks(replace, "data", "logs")))
+	s.observeWithout("web", []string{"logs"})
+
 	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
-	wantFields(t, s.assigned("ant", "web"), fields{"UnlessRun": false, "Disposal": &logv1.Disposal{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation}})
-	s.observe("web", asRemoved)
+	wantFields(t, s.assigned("ant", "web"), fields{"Remove": true, "UnlessRun": false, "Deleted": false})
+	s.observeWithout("web", []string{"logs"}, asRemoved)
 	s.wantEvent("DisksOrphaned", "web", "ant", text.DisksOrphaned.With("ant", "data"))
-	s.wantVM("web", fields{"Disks.0": s.freshDisk("data", "bee"), "Disks.1": s.freshDisk(vm.Disks[1].Name, "bee")})
+	for _, v := range old {
+		s.wantOrphaned(v)
+		s.wantNewDisk(v.Disk, "bee")
+	}
 }
 
 func TestSourceKeepsDisksUntilTargetReportsThem(t *testing.T) {
-	s := webScene(t, systemSpec("db.img", "old.img"))
-	s.accept(updateCmd("web", systemSpec("db.img", "unmade.img")))
-	s.accept(updateCmd("web", systemSpec("db.img")))
-	moved := fields{"Disks": diskUIDs(s.VM("web"))[:1]}
-	s.observe("web", moved)
+	s := webScene(t, withDisks(open, "data"))
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
-	s.advanceTo(sending)
-	s.observe("web", moved, s.atStep(handed))
 	s.advanceTo(switched)
-	s.wantVM("web", fields{
-		"Disks.0.NodeId": s.id("bee"), "Disks.0.Node": "bee", "Disks.0.Made": false, "Disks.0.WrittenBy": s.VM("web").Placement.Incarnation,
-		"Disks.1.Missing": text.DiskStayed.With("ant"), "Disks.2.Missing": "",
-	})
-	wantFields(t, s.assigned("ant", "web"), fields{"Remove": true, "Disposal": nil})
-	wantFields(t, s.assigned("bee", "web"), fields{"Disks.0.Made": true, "Continues": nil})
+	s.observeOther("web", asRemoved)
+	s.wantVM("web", fields{"Migration.State": switched})
+	wantFields(t, s.diskOf("web", "data"), fields{"Node": "bee", "Copies.0.NodeId": s.id("ant"), "Copies.0.Removing": false})
 
+	// If the target lacks the file, the source keeps its own as an orphaned disk.
 	lost := s.fork()
-	lost.loseHost("bee")
-	lost.fence("bee-lost", epochOff)
-	lost.wantVM("web", fields{"Disks.0.Made": true, "Disks.2.Missing": ""})
-	wantFields(t, lost.assigned("ant", "web"), fields{"Disposal.Disks": nil, "Disposal.All": false})
-	lost.accept(&logv1.DeleteVMOp{Name: "web"})
-	wantFields(t, lost.assigned("ant", "web"), fields{"Disposal.All": true, "Revision": lost.index})
+	lost.loseFiles("web", "data")
+	wantFields(t, lost.diskOf("web", "data"), fields{"Copies": nil})
+	wantFields(t, lost.assigned("ant", "web"), fields{"Remove": true, "Revision": lost.index})
 
-	s.observe("web", moved)
-	s.observe("web", moved)
-	wantFields(t, s.assigned("ant", "web"), fields{"Disposal.Disks": moved["Disks"], "Disposal.All": false, "Revision": s.index - 1})
+	s.observe("web")
+	s.removeFiles("ant")
+	wantFields(t, s.assigned("ant", "web"), fields{"Remove": true, "Revision": s.index})
+	s.observeOther("web", asRemoved)
+	s.wantVM("web", fields{"Migration.State": done})
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: "ant"})
 }
 
-func TestMigratedDisksAreOnTarget(t *testing.T) {
-	s := webScene(t, statefulSpec())
+func TestEachStepOfAMoveRaisesTheEpoch(t *testing.T) {
+	s := webScene(t, withDisks(open, "data"))
+	wantLabel := func(s *scene, members ...*logv1.CopyID) {
+		t.Helper()
+		wantFields(t, s.wantAssigned("web").Volumes[0].Volume, fields{"Epoch.Generation": 7, "Epoch.Index": s.index, "Members": members})
+	}
+
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	source := &logv1.CopyID{NodeId: s.id("ant")}
+	target := &logv1.CopyID{NodeId: s.id("bee"), Copy: s.index}
+	wantLabel(s, source, target)
+	wantFields(t, s.assigned("bee", "web").Volumes[0].Volume, fields{"Arriving": true, "Epoch": nil})
+
+	cancelled := s.fork()
+	cancelled.accept(&logv1.CancelMigrationOp{Name: "web"})
+	wantLabel(cancelled, source)
+
 	s.advanceTo(switched)
-	s.wantVM("web", fields{"Disks.0.Node": "bee", "Disks.1.Node": "bee", "Disks.0.Missing": ""})
+	wantLabel(s, target)
 }
 
-func TestUnusedDiskStaysOnFirstHost(t *testing.T) {
-	s := webScene(t, systemSpec("old.img"))
-	s.addHost("cat")
-	s.accept(updateCmd("web", systemSpec()))
-	noDisks := fields{"Disks": nil}
-	for _, to := range []string{"bee", "cat"} {
-		s.observe("web", noDisks)
-		s.accept(&logv1.MigrateVMOp{Name: "web", To: to})
-		s.advanceTo(sending)
-		s.observe("web", noDisks, s.atStep(handed))
-		s.advanceTo(done)
-		s.wantVM("web", fields{"Disks.0.Node": "ant", "Disks.0.Missing": text.DiskStayed.With("ant")})
-	}
-}
+func TestDroppedDiskStaysOnItsHost(t *testing.T) {
+	s := webScene(t, systemSpec("db.img", "old.img"))
+	s.dropDisks(systemSpec("db.img"))
+	s.accept(&logv1.MigrateVMOp{Name: "web"})
+	s.advanceTo(done)
 
-func TestUnusedDiskIsMissingAfterRollback(t *testing.T) {
-	base := webScene(t, systemSpec("db.img", "old.img"))
-	base.accept(updateCmd("web", systemSpec("db.img")))
-	used := fields{"Disks": diskUIDs(base.VM("web"))[:1]}
-	base.observe("web", used)
-	moved, lost := base.fork(), base.fork()
-	moved.accept(&logv1.MigrateVMOp{Name: "web"})
-	moved.advanceTo(sending)
-	moved.observe("web", used, moved.atStep(handed))
-	moved.advanceTo(done)
-	lost.loseHost("ant")
-	lost.fence("ant-lost", epochOff)
-	lost.accept(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"db.img"}})
-	for _, s := range []*scene{moved, lost} {
-		s.wantHost("web", "bee")
-		s.accept(updateCmd("web", systemSpec("db.img", "old.img")))
-		wantFields(t, s.assigned("bee", "web"), fields{"Disks.1.Uid": base.VM("web").Disks[1].Uid, "Disks.1.Made": true})
-	}
+	dropped := s.diskOf("web", "old.img")
+	s.refuse(&logv1.RemoveNodeOp{Name: "ant"}, codePrecondition, text.NodeHasDroppedDisk, "ant", "old.img", "web", dropped.Name)
+	s.accept(&logv1.DeleteVolumeOp{Name: dropped.Name})
+	s.accept(&logv1.RemoveNodeOp{Name: "ant"})
 }
 
 func TestMissingDiskIsReplacedOnSameHost(t *testing.T) {
 	s := webScene(t, withDisks(replace, "data", "logs"))
-	s.observe("web", fields{"Disks": nil, "MissingDisks": diskUIDs(s.VM("web"))[1:]})
+	s.loseFiles("web", "logs")
 	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.fence("ant", epochFenced)
 	s.apply(s.bootOf("ant", "boot-ant"))
@@ -673,7 +468,8 @@ func TestMissingDiskIsReplacedOnSameHost(t *testing.T) {
 func TestCloneIsRestoredAgainWhenOnlyDiskIsReplaced(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
-	s.addVM("web", withDisks(replace, "data"))
+	s.runVM("web", withDisks(replace, "data"))
+	s.loseFiles("web", "data")
 	s.editVM("web", fields{"Restore": &logv1.RestoreFrom{Clone: true, Index: 1, NodeId: s.id("ant")}})
 	s.fence("ant", epochFenced)
 	s.apply(s.bootOf("ant", "boot-ant"))
@@ -683,16 +479,16 @@ func TestCloneIsRestoredAgainWhenOnlyDiskIsReplaced(t *testing.T) {
 
 func TestTakeOverTiesVMToHost(t *testing.T) {
 	s := newScene(t, "ant", "bee")
-	op := &logv1.CreateVMOp{Name: "web", Spec: flakeSpec(&blixardv1.MicrovmConfig{}), TakeOver: &logv1.TakeOver{Node: "bee"}}
+	op := &logv1.CreateVMOp{Name: "web", Spec: flakeSpec(&blixardv1.MicrovmConfig{OtherStorage: []string{"state"}}), TakeOver: &logv1.TakeOver{Node: "bee"}}
 	s.refuse(edited(op, fields{"TakeOver.Node": "cat", "Name": "", "NamePrefix": "web-"}), codeNotFound, text.NodeNotFound, "cat")
 	s.refuseField(edited(op, fields{"TakeOver.Node": "server"}), codePrecondition, "take_over.node", text.TargetNotHost, "server")
 	s.refuseField(edited(op, fields{"Spec": statefulSpec()}), codeInvalid, "take_over", text.TakeOverNeedsFlake)
 	for given, want := range map[string]string{"": "/var/lib/microvms/web", "/srv/old": "/srv/old"} {
 		s := s.fork()
 		s.accept(edited(op, fields{"TakeOver.Directory": given}))
-		wantFields(t, s.assigned("bee", "web"), fields{"Disks.0.TakeOver": want, "Disks.0.Made": false})
+		wantFields(t, s.assigned("bee", "web"), fields{"Volumes.0.Volume.TakeOver": want, "Volumes.0.Volume.Made": false})
 		s.observe("web")
-		wantFields(t, s.assigned("bee", "web"), fields{"Disks.0.TakeOver": "", "Disks.0.Made": true})
+		wantFields(t, s.assigned("bee", "web"), fields{"Volumes.0.Volume.TakeOver": "", "Volumes.0.Volume.Made": true})
 	}
 	s.request(&logv1.CordonOp{Name: "bee", Cordoned: true})
 	s.addVM("first", statefulSpec(onlyOn("cat")))
@@ -702,62 +498,11 @@ func TestTakeOverTiesVMToHost(t *testing.T) {
 	s.fork().accept(&logv1.RemoveNodeOp{Name: "ant"})
 	s.loseHost("bee")
 	advice := text.DiskChoices.With("web", "directory")
-	s.wantEvent("DiskMissing", "web", "bee-lost", text.DisksLostWithHost.With("bee-lost", advice))
+	s.wantEvent("DiskMissing", "web", "bee-lost", text.DiskMissing.With("directory", text.HostLostPermanently.With("bee-lost")))
 	s.replan()
 	s.wantStatus("web", vmPending, "DiskMissing", text.DiskMissingWhy.With("directory", text.HostLostPermanently.With("bee-lost"), advice))
 	s.apply(&logv1.PlaceOp{Replan: true})
 	s.wantVM("web", fields{"Revision": s.index - 1})
-}
-
-func TestDisposalDeletesOnlySupersededCopies(t *testing.T) {
-	base := webScene(t, withDisks(open, "data"))
-	vm := base.VM("web")
-	uid, now := vm.Disks[0].Uid, vm.Placement.Incarnation
-	keep, all, disk := &logv1.Disposal{}, &logv1.Disposal{All: true}, &logv1.Disposal{Disks: []string{uid}}
-	replaced := fields{"Disks.0.Uid": "new", "Disks.0.Replaces": uid, "Disks.0.Started": true}
-	unstarted := fields{"Disks.0.Uid": "new", "Disks.0.Replaces": uid}
-	unmade := fields{"Disks.0.Uid": "new", "Disks.0.Replaces": uid, "Disks.0.Made": false}
-	newer := fields{"Incarnation.Index": now.Index + 1}
-	for i, c := range []struct {
-		host      string
-		vm, found fields
-		want      *logv1.Disposal // nil: undecided
-	}{
-		{"bee", nil, nil, disk},
-		{"bee", nil, fields{"Incarnation.Generation": 6, "Incarnation.Index": 9000}, disk},
-		{"bee", nil, fields{"Incarnation.Generation": 8}, keep},
-		{"bee", nil, fields{"Incarnation": now}, keep},
-		{"bee", nil, fields{"Arriving": true}, all},
-		{"bee", nil, fields{"Uid": "7-5"}, all},
-		{"bee", nil, fields{"Uid": "6-5"}, keep},
-		{"bee", nil, fields{"Uid": "7-x"}, keep},
-		{"bee", fields{"Deleting": true}, nil, all},
-		{"bee", fields{"Searching": true}, nil, nil},
-		{"bee", fields{"Disks.0.Missing": "lost"}, nil, keep},
-		{"bee", fields{"Disks.0.Made": false}, nil, nil},
-		{"bee", replaced, newer, disk},
-		{"bee", unstarted, nil, nil},
-		{"bee", unmade, nil, nil},
-		{"ant", nil, nil, keep},
-		{"ant", nil, newer, nil},
-		{"ant", fields{"Placement.Leaving": true, "Placement.Incarnation.Index": now.Index + 1}, fields{"Incarnation": now}, keep},
-		{"ant", nil, fields{"Incarnation": now, "Arriving": true}, nil},
-		{"ant", fields{"Disks.0.Made": false}, nil, nil},
-		{"ant", replaced, nil, disk},
-		{"ant", unstarted, nil, keep},
-		{"ant", unmade, nil, keep},
-	} {
-		s := base.fork()
-		s.editVM("web", c.vm)
-		found := edited(&logv1.FoundVM{Uid: vm.Uid, Incarnation: now, Disks: []string{"unknown", uid}}, fields{"Incarnation.Index": now.Index - 1}, c.found)
-		var want []*logv1.Disposal
-		if c.want != nil {
-			want = append(want, edited(c.want, fields{"Uid": found.Uid, "Incarnation": found.Incarnation}))
-		}
-		if got := s.Disposals(s.id(c.host), []*logv1.FoundVM{found}); !slices.EqualFunc(got, want, equalMessages) {
-			t.Errorf("case %d: got %v, want %v", i, got, want)
-		}
-	}
 }
 
 func TestVMThatBeginsToWaitForARemovedHostHasMissingDisks(t *testing.T) {
@@ -767,11 +512,11 @@ func TestVMThatBeginsToWaitForARemovedHostHasMissingDisks(t *testing.T) {
 	host := s.accept(&logv1.PowerOp{Name: "web"}).GetVm().Placement.NodeId
 	s.accept(evictCmd("a", false))
 	s.fence(s.nameOf(host), epochFenced)
-	if vm := s.accept(updateCmd("web", withDisks(replace, "data", "new"))).GetVm(); len(record.MissingDisks(vm)) != 0 {
-		t.Errorf("a VM that gets new disks: %v", vm.Disks)
+	if vm := s.accept(updateCmd("web", withDisks(replace, "data", "new"))).GetVm(); len(s.MissingDisks(vm)) != 0 {
+		t.Errorf("a VM that gets new disks: %v", vm.Volumes)
 	}
-	if vm := s.accept(updateCmd("web", withDisks(wait, "data", "new"))).GetVm(); len(record.MissingDisks(vm)) != 1 {
-		t.Fatal(vm.Disks)
+	if vm := s.accept(updateCmd("web", withDisks(wait, "data", "new"))).GetVm(); len(s.MissingDisks(vm)) != 1 {
+		t.Fatal(vm.Volumes)
 	}
 	if s.accept(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}}); s.VM("web").Placement == nil {
 		t.Error(s.VM("web").Status)
@@ -783,21 +528,21 @@ func TestSourceOfMoveTakesVMOfLostTarget(t *testing.T) {
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
 	s.advanceTo(switched)
 	s.fence("bee", epochFenced)
-	if d := s.assigned("ant", "web").Disposal; d == nil || d.All || len(d.Disks) > 0 {
-		t.Fatalf("the source must orphan its disk, and has the order %v", d)
-	}
-	returned, written := s.fork(), s.VM("web").Disks[0].WrittenBy
+	old := s.diskOf("web", "data")
+
+	returned := s.fork()
 	returned.apply(returned.bootOf("bee", "boot-bee"))
-	wantFields(t, returned.assigned("bee", "web"), fields{"Continues": written})
+	wantFields(t, returned.assigned("bee", "web"), fields{"Volumes.0.Volume.Uid": old.Uid})
 
 	s.observeOther("web", asRemoved)
-	s.wantHost("web", "ant")
+	s.wantNewDisk("data", "ant")
+	wantFields(t, s.VolumeByUID(old.Uid), fields{"Replaced": true, "Copies": nil})
 }
 
 func TestUnreportedDiskIsAwaited(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.accept(&logv1.CordonOp{Name: "bee", Cordoned: true})
-	uid := s.addVM("web", withDisks(replace, "data")).Disks[0].Uid
+	uid := s.addVM("web", withDisks(replace, "data")).Volumes[0].Uid
 	s.fence("ant", epochFenced)
 	s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true})
 	s.accept(updateCmd("web", withDisks(blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT, "data")))
@@ -810,5 +555,5 @@ func TestUnreportedDiskIsAwaited(t *testing.T) {
 
 	s.apply(s.bootOf("ant", "boot-ant"))
 	s.wantHost("web", "ant")
-	wantFields(t, s.assigned("ant", "web"), fields{"Disks.0.Uid": uid, "Disks.0.Made": false, "Continues": &logv1.Incarnation{}})
+	wantFields(t, s.assigned("ant", "web"), fields{"Volumes.0.Volume.Uid": uid, "Volumes.0.Volume.Made": false})
 }

@@ -99,7 +99,7 @@ func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
 func (tx *tx) dispatchNodeOp() (_ *logv1.Response, ok bool) {
 	switch op := tx.cmd.GetOp().(type) {
 	case *logv1.Command_AddNode:
-		return tx.admitNode(op.AddNode), true
+		return tx.admitNodeAs(tx.index, op.AddNode), true
 	case *logv1.Command_SetAddress:
 		return tx.setAddress(op.SetAddress), true
 	case *logv1.Command_RemoveNode:
@@ -212,10 +212,10 @@ func (tx *tx) dispatchClusterOp() (_ *logv1.Response, ok bool) {
 		return tx.setAuthority(op.SetAuthority), true
 	case *logv1.Command_Restore:
 		return tx.restoreCluster(op.Restore), true
-	case *logv1.Command_Settle:
-		return tx.settleCluster(op.Settle), true
-	case *logv1.Command_Found:
-		return tx.recordFoundVMs(op.Found), true
+	case *logv1.Command_AcceptVolumes:
+		return tx.acceptVolumes(op.AcceptVolumes), true
+	case *logv1.Command_ReviewAccess:
+		return tx.reviewAccess(), true
 	case *logv1.Command_Readmit:
 		return tx.readmitNode(op.Readmit), true
 	case *logv1.Command_ConfirmOldOff:

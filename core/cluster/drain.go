@@ -156,7 +156,7 @@ func (tx *tx) advanceDrains() {
 	if tx.idx.DrainedNodes.Len() > tx.retention.Drains && tx.cmd.GetPlace() == nil && !isUrgent {
 		return // the leader proposes one PlaceOp for many changes; a new drain follows its dry run, and a host that powers off can't wait
 	}
-	for i := 0; i < 8 && tx.meta.DrainMore && !tx.meta.PlaceMore && !tx.meta.Unsettled; i++ { // an unsettled cluster can't start a VM that leaves
+	for i := 0; i < 8 && tx.meta.DrainMore && !tx.meta.PlaceMore; i++ {
 		tx.meta.DrainMore = false
 		r := tx.newRoom()
 		for _, id := range tx.idx.DrainedNodes.Keys() {
@@ -282,7 +282,7 @@ func (s *State) canDrainLive(n *logv1.Node, vm *logv1.VM) bool {
 	if m.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED && n.GetDrain() != nil && m.Id >= n.Drain.Begun {
 		return false
 	}
-	if why, _ := s.whyNotMigratable(vm); why != "" {
+	if why, _ := s.whyNotMigratable(vm, false); why != "" {
 		return false
 	}
 	why, _ := s.whyNotLive(vm)
@@ -426,6 +426,7 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 			m.Step = logv1.DrainStep_DRAIN_STEP_BLOCKED
 		}
 
+		stays := "the " + localDataOf(vm) + " keep the VM on its host"
 		switch m.Step {
 		case logv1.DrainStep_DRAIN_STEP_BLOCKED:
 			m.AwaitedReplica = awaited.Name
@@ -457,13 +458,16 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 				m.Step = logv1.DrainStep_DRAIN_STEP_WAITS
 			}
 		case logv1.DrainStep_DRAIN_STEP_STAYS:
-			m.Message = "the disks keep the VM on its host (on_host_loss: wait), so it continues to run there; --stop-local stops it"
+			m.Message = stays + " (on_host_loss: wait), so it continues to run there; --stop-local stops it"
+			if record.IsTiedByShare(vm) {
+				m.Message = stays + ", so it continues to run there; --stop-local stops it"
+			}
 			m.Message += s.notLiveClause(vm, noRoom)
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
-			m.Message = fmt.Sprintf("the disks keep the VM on its host, so it is stopped until 'blixard node uncordon %s'", n.Name)
+			m.Message = stays + fmt.Sprintf(", so it is stopped until 'blixard node uncordon %s'", n.Name)
 			m.Message += s.notLiveClause(vm, noRoom) + lost
 		case logv1.DrainStep_DRAIN_STEP_STOPPED:
-			m.Message = "the disks keep the VM on its host, and it is stopped"
+			m.Message = stays + ", and it is stopped"
 			if record.HasFinished(vm) {
 				m.Message = "the VM has ended, and its restart policy does not start it again"
 			}

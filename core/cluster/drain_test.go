@@ -280,8 +280,7 @@ func TestVMThatArrivesOnDrainedHostLeavesAgain(t *testing.T) {
 	s.advanceTo(handedOver)
 	s.accept(&logv1.DrainOp{Name: "bee"})
 	s.advanceTo(switched)
-	s.observe("web")
-	s.observeOther("web", asRemoved)
+	s.finishMove("web")
 	s.wantVM("web", fields{"Migration.From": "bee", "Migration.To": "ant"})
 }
 

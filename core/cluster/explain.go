@@ -3,13 +3,14 @@ package cluster
 import (
 	"fmt"
 	"iter"
+	"slices"
 
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -36,14 +37,14 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 		if p := record.PlacementOn(vm, node.Id); p != nil { // the VM's own reservation is not an obstacle
 			h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
 			h.Used.MemoryMiB -= p.MemoryMib
-			h.Used.DiskMiB -= p.DiskMib
+			h.Used.DiskMiB -= p.DiskMib + s.plainDisksMiB(vm, node.Id)
 		}
 		s.fillPortsAndDevices(h, n, vm.Uid)
 		for _, o := range schedule.Obstacles(nil, h, n) {
 			v.Reasons = append(v.Reasons, o.String())
 		}
 		if len(v.Reasons) > 0 && (record.NeedsHost(vm) || vm.Deallocated && v.Chosen) {
-			if users := record.LargestUsers(h, n, s.placedOn(node.Id)); users != "" {
+			if users := record.LargestUsers(h, n, s.placedOn(node.Id), s.Volume); users != "" {
 				v.Reasons = append(v.Reasons, text.Sentence(users))
 			}
 		}
@@ -51,7 +52,7 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 			v.Reasons = append(v.Reasons, why)
 		}
 		if home := s.Node(vm.Placement.GetNodeId()); home.GetHost() != nil && home.Id != node.Id &&
-			isUnresponsive(home) && record.WaitsForHost(vm) && len(vm.Disks) > 0 {
+			isUnresponsive(home) && record.WaitsForHost(vm) && slices.ContainsFunc(s.disksOf(vm), isPlainDisk) {
 			v.Reasons = append(v.Reasons, text.Sentence(text.LocalElsewhere.With("disks", home.Name)))
 		}
 		if v.Fits = len(v.Reasons) == 0; v.Fits {
@@ -60,12 +61,22 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 		out.Verdicts = append(out.Verdicts, v)
 		return hosts != maxHosts
 	})
-	survival := s.copySite().Describe(vm, s.HostLossRisk(vm)) + s.copySite().DescribeFaults(vm)
+	survival := s.copySite().Describe(vm, s.HostLossRisk(vm)) + s.copySite().DescribeFaults(vm) + s.explainShares(vm)
 	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + survival + network.DescribeConflicts(out.Vm.PortConflicts))
 	if refusal := s.admitStart(copyVM(vm), nil); refusal != nil && !vm.Deleting {
 		out.Summary += "; a start would be refused now: " + refusal.Error.Message
 	}
 	return out, nil
+}
+
+// plainDisksMiB returns what the plain disks of a placed VM reserve on a node.
+func (s *State) plainDisksMiB(vm *logv1.VM, node uint64) (mib uint64) {
+	for _, v := range s.disksOf(vm) {
+		if isPlainDisk(v) && vm.Placement != nil {
+			mib += uint64(copies.Reservations(v)[node])
+		}
+	}
+	return mib
 }
 
 // Obstacles yields the hosts that have the data of an unplaced VM, each with what keeps the VM off it.
@@ -94,8 +105,8 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		if !record.NeedsHost(vm) {
 			return "the VM is stopped and has no host"
 		}
-		if s.Unsettled(vm) {
-			return vm.GetStatus().GetMessage() + "; " + record.DescribeSettling(s.meta)
+		if _, message := s.whyRestoreBlocks(vm); message != "" {
+			return message
 		}
 		if lacksData != "" {
 			return lacksData
@@ -123,8 +134,6 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 	switch {
 	case vm.Deleting:
 		why = "the VM is being deleted: " + s.describeDeletion(vm)
-	case s.Held(node) != "":
-		why += "; but " + s.Held(node)
 	case node.Host.Shutdown.GetComplete() && s.Refused(node) == "":
 		why += "; but " + text.NodeShutDown.With()
 	case isUnresponsive(node):
@@ -177,12 +186,21 @@ func (s *State) describeMissingData(vm *logv1.VM) string {
 	if _, message := s.whyDisksBlock(vm); message != "" {
 		return message
 	}
-	for _, m := range vm.Spec.GetVolumes() {
-		if vmspec.IsOwnMount(m) && s.copySite().IsLost(s.Volume(m.Volume)) {
-			return text.DiskMissingWhy.With(m.Disk, s.Volume(m.Volume).Status.Message, text.DiskChoices.With(vm.Name, m.Disk))
+	for _, v := range s.HeldVolumes(vm) {
+		if isLost(v) && !getsNewDisksAnyway(vm) {
+			return text.ItsVolumeNotReady.With(v.Name, v.Status.Message)
 		}
-		if st := s.Volume(m.Volume).GetStatus(); st.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST || s.Volume(m.Volume).GetReplication().GetSearching() {
-			return text.ItsVolumeNotReady.With(m.Volume, st.Message)
+	}
+	return s.describeDisksApart(vm)
+}
+
+// describeDisksApart names two volumes of a VM whose only copies are on different hosts, or returns "". A restored
+// cluster finds them so if the VM has moved without one of them.
+func (s *State) describeDisksApart(vm *logv1.VM) string {
+	fixed := slices.DeleteFunc(s.HeldVolumes(vm), func(v *logv1.ClusterVolume) bool { return v.NodeId == 0 || v.Replication != nil })
+	for _, v := range fixed {
+		if first := fixed[0]; v.NodeId != first.NodeId {
+			return text.DisksApart.With(first.Name, first.Node, v.Name, v.Node)
 		}
 	}
 	return ""

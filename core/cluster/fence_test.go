@@ -46,7 +46,6 @@ func TestWindowCoversLongestLeaseOfItsClass(t *testing.T) {
 	}
 	wantWindows("bee", 15_000, 90_000)
 	wantWindows("ant", 40_000, 3_600_000)
-	wantEqual(t, s.restored().SettledAfter(), record.FenceWindow(loosest, 3_600_000))
 	s.observe("web")
 	wantWindows("ant", 40_000, 90_000)
 	wantEqual(t, s.LeastWindow(false), record.FenceWindow(s.Settings(), 15_000))

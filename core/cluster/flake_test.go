@@ -47,8 +47,8 @@ func TestFlakeConfigDecidesPlacement(t *testing.T) {
 
 func TestFlakeVMHasDefaultsAndDisksOfMicrovmHost(t *testing.T) {
 	vm := nixScene(t).accept(createCmd("web", flakeSpec(&blixardv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}, HostVolumes: []string{"/srv/db.img"}}))).GetVm()
-	if vm.Spec.StopGraceMs() != 150_000 || record.FindDisk(vm, "/srv/db.img") == nil {
-		t.Errorf("the grace is %d ms, and the disks are %v", vm.Spec.StopGraceMs(), vm.Disks)
+	if vm.Spec.StopGraceMs() != 150_000 || !record.WaitsForHost(vm) {
+		t.Errorf("the grace is %d ms, and the disks are %v", vm.Spec.StopGraceMs(), vm.Volumes)
 	}
 }
 
@@ -83,22 +83,5 @@ func TestHostKeyStaysUntilItsVMIsDeleted(t *testing.T) {
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
 	if k := s.HostKey("web"); k != nil {
 		t.Errorf("the next VM of this name would get %v", k)
-	}
-}
-
-// The target of a move has a directory with a newer incarnation before it has any disk.
-func TestRestoreIgnoresAHostThatHasOnlyBuiltTheVM(t *testing.T) {
-	s := nixScene(t)
-	s.accept(createCmd("web", flakeSpec(&blixardv1.MicrovmConfig{})))
-	s.observe("web", withoutBuild)
-	vm, target := copyVM(s.VM("web")), s.NodeByName("n3")
-	host := vm.Placement.Node
-	if host == target.Name {
-		t.Fatalf("the VM is on %s already", host)
-	}
-	startDiskSearch(vm)
-	s.txAt(s.Revision()).foundVM(vm, target, &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: s.Revision()}})
-	if p := s.VM("web").Placement; p.GetNode() != host {
-		t.Errorf("the VM has left its disks on %s: %v", host, p)
 	}
 }

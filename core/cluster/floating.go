@@ -23,7 +23,7 @@ func (s *State) FloatingAddresses() (list []*logv1.FloatingAddress) {
 }
 
 func (s *State) floatingSite() network.FloatingSite {
-	return network.FloatingSite{Addresses: s.FloatingAddresses(), Owners: &s.addresses, Index: &s.holders, Node: s.Node, IsHeldBack: s.Earlier}
+	return network.FloatingSite{Addresses: s.FloatingAddresses(), Owners: &s.addresses, Index: &s.holders, Node: s.Node, IsHeldBack: s.mayRunOldVMs}
 }
 
 func floatingResponse(f *logv1.FloatingAddress) *logv1.Response {

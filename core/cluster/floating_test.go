@@ -99,14 +99,14 @@ func TestFloatingAddressesAreSpread(t *testing.T) {
 	}
 }
 
-func TestFloatingAddressStaysUntilRestoreHasSettled(t *testing.T) {
+func TestFloatingAddressStaysUntilRestoreIsConfirmed(t *testing.T) {
 	s := lanScene(t)
 	s.addVerified(anAddress)
 	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "dog", Address: "dog:1", Server: true, Host: true, Level: Level}})
 	s.apply(&logv1.HostBootOp{NodeId: s.id("dog"), BootId: "first", Facts: s.NodeByName("ant").Host.Facts})
 	s.reportFloating("dog")
 	s.wantHolder(anAddress, "ant")
-	s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()})
+	s.confirmOld()
 	s.wantHolder(anAddress, "dog")
 }
 

@@ -364,15 +364,76 @@ func (s *scene) loseHost(host string) {
 
 // What hosts do.
 
-// observe reports that attempt 4 of a VM runs as assigned, with all its disks.
-func (s *scene) observe(name string, changes ...fields) {
+// observe reports that attempt 4 of a VM runs as assigned, with all its plain disks.
+func (s *scene) observe(name string, changes ...fields) { s.observeWithout(name, nil, changes...) }
+
+// observeWithout is like observe, but leaves the named disks out of the report.
+func (s *scene) observeWithout(name string, unreported []string, changes ...fields) {
 	vm := s.VM(name)
 	o := observationOf(vm, vmRunning)
-	o.Attempt, o.SpecGeneration, o.BuiltGeneration, o.Disks = 4, vm.SpecGeneration, vm.SpecGeneration, diskUIDs(vm)
+	o.Attempt = 4
+	o.SpecGeneration = vm.SpecGeneration
+	o.BuiltGeneration = vm.SpecGeneration
 	if vmspec.NixBuilt(vm.Spec) {
 		o.Runner = &logv1.Runner{StorePath: "/nix/store/" + name, Hypervisor: kindQEMU}
 	}
-	s.sendReport(s.nameOf(vm.Placement.NodeId), edited(o, changes...))
+
+	host := s.nameOf(vm.Placement.NodeId)
+	news := s.nextVolumeNews(host)
+	for _, v := range s.disksOf(vm) {
+		r := &logv1.VolumeReport{Uid: v.Uid, Name: v.Name, SizeMib: v.Spec.SizeMib, Copy: v.Copy}
+		isNews := !proto.Equal(reportedStatus(v, r), v.Status)
+		if isPlainDisk(v) && isNews && !slices.Contains(unreported, v.Disk) {
+			news.Changed = append(news.Changed, r)
+		}
+	}
+
+	op := s.reportOf(host, edited(o, changes...))
+	if len(news.Changed) > 0 {
+		op.Volumes = news
+	}
+	s.apply(op)
+}
+
+// nextVolumeNews returns the report of a host that has its newest orders, without any change.
+func (s *scene) nextVolumeNews(host string) *logv1.VolumeNews {
+	state := s.node(host).Host
+	return &logv1.VolumeNews{Revision: s.VolumeRevision(s.id(host)), Sequence: state.VolumeSequence + 1, Orphans: state.OrphanVolumes}
+}
+
+// loseFiles reports that the files of some disks of a VM have vanished from their host.
+func (s *scene) loseFiles(vm string, disks ...string) {
+	host := s.diskOf(vm, disks[0]).Node
+	news := s.nextVolumeNews(host)
+	for _, disk := range disks {
+		news.Gone = append(news.Gone, s.diskOf(vm, disk).Uid)
+	}
+	s.reportFrom(host, &logv1.HostReportOp{Volumes: news})
+}
+
+// removeFiles reports that a host has removed the plain disks and their copies as ordered. Without such orders, it applies no entry.
+func (s *scene) removeFiles(host string) {
+	news := s.nextVolumeNews(host)
+	_, orders := s.VolumeOrders(s.id(host))
+	for _, order := range orders {
+		if order.Remove && isPlainDisk(s.VolumeByUID(order.Uid)) {
+			news.Gone = append(news.Gone, order.Uid)
+		}
+	}
+	if len(news.Gone) > 0 {
+		s.reportFrom(host, &logv1.HostReportOp{Volumes: news})
+	}
+}
+
+// finishMove takes a move that has switched or was cancelled to its end.
+func (s *scene) finishMove(name string) {
+	if vm := s.VM(name); s.awaitsCleanup(vm) {
+		if vm.Migration.State == switched {
+			s.observe(name)
+		}
+		s.removeFiles(vm.Migration.Other.Node)
+	}
+	s.observeOther(name, asRemoved)
 }
 
 // observeOther reports the standby placement of a VM.
@@ -506,12 +567,8 @@ func (s *scene) wallTime() *timestamppb.Timestamp {
 	return &timestamppb.Timestamp{Seconds: s.wall / 1e9, Nanos: int32(s.wall % 1e9)}
 }
 
-func diskUIDs(vm *logv1.VM) (list []string) {
-	for _, d := range vm.Disks {
-		list = append(list, d.Uid)
-	}
-	return list
-}
+// diskOf returns the volume of a VM's own disk, or nil.
+func (s *scene) diskOf(vm, disk string) *logv1.ClusterVolume { return s.ownVolume(s.VM(vm), disk) }
 
 // assigned returns the assignment that a host has for a VM, or nil.
 func (s *scene) assigned(host, vm string) *logv1.Assignment {

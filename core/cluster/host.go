@@ -50,9 +50,6 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 // MayNotBoot returns why a boot gets no epoch although the previous epoch is fenced, or "". The
 // reason is always that VMs from before may still be running.
 func (s *State) MayNotBoot(n *logv1.Node, boot string, machine []string) string {
-	if why := s.Held(n); why != "" {
-		return why
-	}
 	if h := n.GetHost(); h.GetEpoch() == 0 || h.BootId == boot {
 		return ""
 	}
@@ -61,7 +58,7 @@ func (s *State) MayNotBoot(n *logv1.Node, boot string, machine []string) string 
 
 // NeedsFence reports whether a boot gets no new epoch before the host's current one is fenced.
 func (s *State) NeedsFence(n *logv1.Node, boot string, machine []string) bool {
-	return n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE && (s.Earlier(n) || s.previousEpoch(n).NeedsFence(boot, machine))
+	return n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE && s.previousEpoch(n).NeedsFence(boot, machine)
 }
 
 func (s *State) previousEpoch(n *logv1.Node) member.PreviousBoot {
@@ -75,7 +72,6 @@ func (s *State) previousEpoch(n *logv1.Node) member.PreviousBoot {
 }
 
 // isAboutToGetLease reports whether a host responds, and the reason for which it got no lease has ended.
-// Each old host is in this state at the moment when a restored cluster settles.
 func (s *State) isAboutToGetLease(n *logv1.Node) bool {
 	return n.GetHost().GetRefusedBoot() != "" && !n.Lost && s.Refused(n) == ""
 }
@@ -146,7 +142,7 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBoot
 		n.Host.RefusedBoots = n.Host.RefusedBoots[k-tx.retention.RefusedBoots:]
 	}
 	if n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE && kind != member.EventCloned { // a fence may overtake the report of a clone
-		n.Host.Suspect, n.Host.Off = false, n.Host.Off && !tx.Earlier(n)
+		n.Host.Suspect = false
 		n.Host.RefusedBoot, n.Host.RefusedMachineIds, n.Host.HeardRevision = op.BootId, op.Facts.GetMachineIds(), tx.index
 	}
 	tx.putRecord(nodeKey(n.Id), n)
@@ -164,9 +160,8 @@ func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 		p := record.PlacementOn(vm, n.Id)
 		p.Epoch = n.Host.Epoch
 		if reboot {
-			if !member.MayPredateRestore(p, tx.meta.Generation) {
-				p.Lease, p.LeaseMs = 0, 0
-			}
+			p.Lease = 0
+			p.LeaseMs = 0
 			tx.setTargetLease(vm, p, n)
 		}
 		if record.IsStandbyOn(vm, n.Id) { // the migration has ended, so only the removal is left

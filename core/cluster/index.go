@@ -80,14 +80,10 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		reindexImage(&s.idx, o, n)
 	case *logv1.Removed:
 		if o, _ := old.(*logv1.Removed); o != nil {
-			if s.tombstoneCount--; o.Kind == logv1.Kind_KIND_VM {
-				s.idx.DeletedVMs.Delete(o.Uid)
-			}
+			s.tombstoneCount--
 		}
 		if n, _ := now.(*logv1.Removed); n != nil {
-			if s.tombstoneCount++; n.Kind == logv1.Kind_KIND_VM {
-				s.idx.DeletedVMs.Set(n.Uid, n.KeptDisks)
-			}
+			s.tombstoneCount++
 		}
 	case *logv1.Event:
 		if o, _ := old.(*logv1.Event); o != nil {
@@ -109,8 +105,11 @@ func reindexRevision(index *sortedIndex[string, string], key string, from, to ui
 	}
 }
 
-// revisionOf returns the revision of a resource, or 0 for another record.
+// revisionOf returns the revision of a resource that watchers get, or 0 for another record.
 func revisionOf(record proto.Message) uint64 {
+	if v, _ := record.(*logv1.ClusterVolume); v.GetOwner() != "" {
+		return 0
+	}
 	if r, ok := record.(Resource); ok {
 		return r.GetRevision()
 	}

@@ -13,7 +13,6 @@ import (
 // The fields are exported because copyTo and the tests visit them by reflection.
 type indexes struct {
 	VMByUID         sortedIndex[string, string]   // VM uid -> name
-	DeletedVMs      sortedIndex[string, bool]     // uid of a VM with a tombstone -> its disks were kept
 	PlacedVMs       sortedIndex[string, struct{}] // node, VM uid
 	Assignments     sortedIndex[string, string]   // node, assignment revision, VM uid -> name
 	PendingVMs      sortedIndex[string, string]   // pendingKey -> name of a VM that needs a host
@@ -44,6 +43,7 @@ type indexes struct {
 	DeviceOwners sortedIndex[string, string] // node, PCI address -> VM uid
 
 	VolumeByUID     sortedIndex[string, string]   // volume uid -> name
+	OwnVolumes      sortedIndex[string, struct{}] // VM uid, name of a volume that it owns
 	VolumeOrders    sortedIndex[string, string]   // node, order revision, volume uid -> name
 	VolumeCopies    sortedIndex[string, string]   // node, volume uid -> name
 	Replicated      sortedIndex[string, struct{}] // name of a replicated volume

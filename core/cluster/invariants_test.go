@@ -14,6 +14,7 @@ import (
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text/texttest"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -63,6 +64,7 @@ func (s *scene) checkInvariants(cmd *logv1.Command, resp *logv1.Response, change
 	says(s.checkImmutable(changes))
 	says(s.checkReferences())
 	says(s.checkHostTotals())
+	says(s.checkOwnVolumes())
 	says(s.checkDeliveries())
 	says(s.checkTargetLeases())
 	if !s.known.skipsSteps {
@@ -225,7 +227,7 @@ func (s *scene) checkReferences() string {
 		return true
 	})
 	s.Snapshots(func(p *logv1.VMSnapshot) bool {
-		add(p.Spec, nil)
+		add(p.Spec, p.Pins)
 		return true
 	})
 	why := ""
@@ -279,6 +281,32 @@ func (s *scene) checkHostTotals() string {
 	return why
 }
 
+// checkOwnVolumes checks that each disk of a spec is a volume beside its VM, and that no own volume outlives its VM.
+func (s *scene) checkOwnVolumes() string {
+	for v := range s.Volumes {
+		if v.Owner != "" && !v.Deleting && s.VMByUID(v.Owner) == nil {
+			return fmt.Sprintf("the volume %s has lost its owner", v.Name)
+		}
+	}
+
+	for _, name := range s.idx.VMByUID.Values() {
+		vm := s.VM(name)
+		if s.outdatedLayer(vm) != nil {
+			return fmt.Sprintf("the writable layer of %s has the wrong reservation", name)
+		}
+		for _, disk := range vmspec.OwnDisks(vm.Spec) {
+			v := s.VolumeByUID(record.OwnHold(vm, disk.Name).GetUid())
+			if v.GetOwner() != vm.Uid || v.Deleting || v.Replaced {
+				return fmt.Sprintf("the disk %s of %s is %v", disk.Name, name, v)
+			}
+			if vm.Placement != nil && isPlainDisk(v) && v.NodeId != vm.Placement.NodeId {
+				return fmt.Sprintf("%s is on %s, and its disk %s on %q", name, vm.Placement.Node, disk.Name, v.Node)
+			}
+		}
+	}
+	return ""
+}
+
 // checkDeliveries compares the news for watchers and the hosts' assignments with the state.
 func (s *scene) checkDeliveries() string {
 	news, ok := s.Since(s.index-1, false)
@@ -328,8 +356,6 @@ func (s *scene) urgentOrders() map[string]*logv1.Assignment {
 			if !a.Remove {
 				o.Run, o.RunGeneration, o.Paused = a.Run, a.RunGeneration, a.Paused
 				o.Migration = &logv1.MigrationOrder{Id: a.Migration.GetId(), Send: a.Migration.GetSend()}
-			} else if a.Disposal != nil {
-				o.Disposal = &logv1.Disposal{}
 			}
 			orders[fmt.Sprint(id, " ", a.Uid)] = o
 		}

@@ -3,6 +3,7 @@ package cluster
 import (
 	"testing"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -36,4 +37,16 @@ func TestLosingHoldsForksLoosensLeases(t *testing.T) {
 			t.Fatalf("%s: %v, told at %d of %d", name, p, s.VM(name).AssignmentRevision, s.index)
 		}
 	}
+}
+
+func TestOwnLeaseStaysWithinSettings(t *testing.T) {
+	s := webScene(t, statelessSpec(fields{"Lease": blixardv1.Milliseconds(600_000)}))
+	lower := &logv1.SetSettingsOp{Settings: &logv1.Settings{MaxVmLeaseMs: 60_000}}
+	s.refuse(lower, codePrecondition, text.LeasesTooLong, "web", "1m")
+	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: statelessSpec(fields{"Lease": blixardv1.Milliseconds(60_000)})})
+	s.accept(lower)
+	tooLong := statelessSpec(fields{"Lease": blixardv1.Milliseconds(61_000)})
+	s.refuse(createCmd("db", tooLong), codeInvalid, text.LeaseTooLong, "1m1s", "1m")
+	s.refuse(&logv1.UpdateVMOp{Name: "web", Spec: tooLong}, codeInvalid, text.LeaseTooLong, "1m1s", "1m")
+	s.refuse(&logv1.RollbackVMOp{Name: "web"}, codeInvalid, text.LeaseTooLong, "10m", "1m")
 }

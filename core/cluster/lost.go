@@ -58,8 +58,6 @@ func (tx *tx) confirmOff(op *logv1.ConfirmOffOp) *logv1.Response {
 		return refuse(code, text.NeverRanVMs, op.Name)
 	case op.Epoch != 0 && op.Epoch != old.Host.Epoch:
 		return refuse(code, text.HostReturned, op.Name)
-	case tx.Earlier(old):
-		return refuse(code, text.ConfirmAllMachines, op.Name)
 	case isResponding(old):
 		return tx.refuseResponding(old)
 	case old.Host.Off || old.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF:
@@ -121,7 +119,7 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 			vm = clone(vm)
 			vm.Run = false
 			clearPause(vm)
-			record.LoseDisks(vm, n)
+			tx.loseDisksOn(vm, n)
 			why += ", " + text.DataLostToo.With(vm.Name)
 		}
 		tx.releasePlacement(vm, n, why)
@@ -130,9 +128,6 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 		tx.putRecord(nodeKey(n.Id), n)
 		return
 	}
-	if n.Host != nil {
-		tx.loseVolumes(n)
-	}
 	tx.retireNode(n)
 }
 
@@ -140,10 +135,9 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 // has left the Raft configuration.
 func (tx *tx) retireNode(n *logv1.Node) {
 	tx.loseSnapshots(n)
-	if tx.Earlier(n) && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF {
-		tx.meta.OldOff = false // this machine was not confirmed to be off, and can't be tracked any more
+	if n.Host != nil {
+		tx.loseVolumes(n)
 	}
-	tx.loseStranded(n)
 	host := n.Host != nil
 	n.Host, n.Cordoned, n.Drain = nil, true, nil
 	if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
@@ -191,7 +185,7 @@ func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 	case n.Host.Off:
 		return why + "; an operator has confirmed that its machine is off, which takes effect in a few seconds"
 	case !n.Lost && record.WaitsForHost(vm):
-		why += "; the VM has its disks there, so it is not started elsewhere"
+		why += fmt.Sprintf("; the VM has its %s there, so it is not started elsewhere", localDataOf(vm))
 		if s.isFencedFor(n, vm) {
 			return why
 		}

@@ -52,7 +52,8 @@ func TestLostNodeRemainsUntilItsLastVMIsFenced(t *testing.T) {
 	s.fence("ant-lost", epochFencedLong)
 	s.wantEvent("VMReleased", "old", "ant-lost", gone)
 	s.wantStatus("web", vmStopped, "Released", gone+", "+text.DataLostToo.With("web"))
-	s.wantVM("web", fields{"Run": false, "Paused": false, "Disks.1.Missing": text.HostLostPermanently.With("ant-lost")})
+	s.wantVM("web", fields{"Run": false, "Paused": false})
+	wantFields(t, s.diskOf("web", "logs"), fields{"Status.Message": text.HostLostPermanently.With("ant-lost")})
 	s.wantVM("cache", fields{"Placement.Node": "bee", "Placement.Lease": leaseNone})
 	wantEqual(t, s.NodeByName("ant-lost"), nil)
 }

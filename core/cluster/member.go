@@ -20,7 +20,10 @@ func noNode(name string) *logv1.Response {
 // addNode admits a node. The id is the entry's index, so it is never reused. The first node gets
 // FirstID. A server is only recorded as JOINING, and the leader then adds it to the Raft
 // configuration.
-func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
+func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response { return tx.addNodeAs(tx.index, op) }
+
+// addNodeAs is addNode with an id that no node has.
+func (tx *tx) addNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
 	if err := vmspec.ValidateDNSLabel(op.GetName()); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -49,12 +52,14 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	if err := tx.addresses.CheckRoutes(name, network.JoiningRanges(op)); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	n := &logv1.Node{Id: tx.index, Name: name, Address: op.Address, CreateTime: tx.wallTime(), Revision: tx.index, Level: op.Level, Key: op.Key}
+
+	n := &logv1.Node{Id: id, Name: name, Address: op.Address, CreateTime: tx.wallTime(), Revision: tx.index, Level: op.Level, Key: op.Key}
 	if tx.cmd.GetInit() != nil {
 		n.Id = FirstID
 	}
 	if op.Server {
-		n.Server, n.ServerSince = logv1.ServerState_SERVER_STATE_JOINING, tx.index
+		n.Server = logv1.ServerState_SERVER_STATE_JOINING
+		n.ServerSince = tx.index
 		if slices.Contains(tx.meta.Voters, n.Id) {
 			n.Server = logv1.ServerState_SERVER_STATE_VOTER
 		}
@@ -65,6 +70,7 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 			return &logv1.Response{Error: err}
 		}
 		n.Host = &logv1.HostState{TunnelAddress: address}
+		tx.joinSearch(n.Host)
 	}
 	tx.putRecord(nodeKey(n.Id), n)
 	tx.addEvent("NodeAdded", "", n.Name, text.NodeAddress(n.Address))
@@ -74,11 +80,11 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	return nodeResponse(n)
 }
 
-// admitNode adds a node with the role that its invitation permits, and spends the invitation.
-func (tx *tx) admitNode(op *logv1.AddNodeOp) *logv1.Response {
+// admitNodeAs adds a node with the role that its invitation permits, and spends the invitation.
+func (tx *tx) admitNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
 	c := tx.cmd.Credential
 	if c == nil {
-		return tx.addNode(op)
+		return tx.addNodeAs(id, op)
 	}
 	if n := tx.Member(c.Key); n != nil { // the first answer was lost
 		return nodeResponse(n)
@@ -86,6 +92,7 @@ func (tx *tx) admitNode(op *logv1.AddNodeOp) *logv1.Response {
 	if n := tx.NodeAt(op.GetAddress()); n != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
 	}
+
 	role := tx.token(c.Token).GetNodeRole()
 	op = clone(op)
 	op.Key = c.Key
@@ -95,10 +102,11 @@ func (tx *tx) admitNode(op *logv1.AddNodeOp) *logv1.Response {
 		}
 		op.Server = false
 	}
-	resp := tx.addNode(op)
+	resp := tx.addNodeAs(id, op)
 	if resp.Error != nil {
 		return resp
 	}
+
 	tx.spendToken(c)
 	n := copyNode(resp.GetNode())
 	if op.Server {
@@ -204,14 +212,17 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 	if err := copies.WhyHostStays(old, slices.Concat(tx.volumesOf(old.Id), tx.copiesOf(old.Id))); err != nil && !op.Lost {
 		return &logv1.Response{Error: err}
 	}
-	if k := len(tx.volumesOf(old.Id)); k > 0 && !op.Lost {
+	if k := countExceptPlainDisks(tx.volumesOf(old.Id)); k > 0 && !op.Lost {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasVolumes, k, op.Name)
 	}
-	if k := len(tx.copiesOf(old.Id)); k > 0 && !op.Lost {
+	if k := countExceptPlainDisks(tx.copiesOf(old.Id)); k > 0 && !op.Lost {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasCopies, op.Name, k)
 	}
-	if list := tx.strandedOn(old.Id); len(list) > 0 && !op.Lost {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasDisks, op.Name, list[0].Name)
+	if resp := tx.checkNoDisks(old); resp != nil && !op.Lost {
+		return resp
+	}
+	if tx.mayHaveSearchedFile(old) && !op.Lost {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasFoundFiles, op.Name)
 	}
 	if resp := tx.checkNoSnapshots(old); resp != nil && !op.Lost {
 		return resp
@@ -223,10 +234,7 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 			return &logv1.Response{Error: err}
 		}
 	}
-	if n.Host.GetUnsearched() {
-		tx.loseUnsearched()
-		n.Host.Unsearched = false
-	}
+	tx.leaveSearch(n)
 	if op.Lost && op.Evict && member.MayHaveKeys(tx.Authority(), old, tx.meta.Restored) {
 		tx.exposeKeys(old)
 	}
@@ -236,7 +244,6 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 		tx.addEvent("NodeRemoved", "", n.Name, text.NodeRemoved.With())
 		tx.retireNode(n)
 	}
-	tx.endSearch()
 	return nodeResponse(n)
 }
 

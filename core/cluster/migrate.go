@@ -83,7 +83,7 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.AlreadyThere, op.Name, op.To)
 		}
 	}
-	why, advice := tx.whyNotMigratable(vm)
+	why, advice := tx.whyNotMigratable(vm, op.Offline)
 	if why == "" && !op.Offline {
 		why, advice = tx.whyNotLive(vm)
 	} else if why == "" {
@@ -92,7 +92,7 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 	if why != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotMove, op.Name, map[bool]string{false: " live"}[op.Offline], why, advice)
 	}
-	if op.Offline && record.DisksMoveOffline(vm) {
+	if op.Offline && movesWithDisks(vm) {
 		return tx.migrateWithDisks(vm, to, op)
 	}
 	if op.Offline {
@@ -101,15 +101,19 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 	r := tx.newRoom(vm.Placement.NodeId)
 	target := tx.liveTarget(r, vm, to)
 	if target == nil {
-		return tx.refuseNoTarget(vm, to, r, tx.liveNeed(vm), true)
+		whyUnfit := func(node *logv1.Node) string { return tx.whyUnfitTarget(vm, tx.Node(vm.Placement.NodeId), node) }
+		return tx.refuseNoTarget(vm, to, r, tx.liveNeed(vm), whyUnfit, tx.offlineMoveAdvice(vm))
 	}
 	return vmResponse(tx.startLiveMigration(vm, target, op))
 }
 
 // whyNotMigratable returns why a VM can't move at all in its current state, and the remedy. why is ""
 // if it can.
-func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
+func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool) (why, advice string) {
 	p := vm.Placement
+	isStopped := !vm.Run || record.HasFinished(vm)
+	needsGuest := !isOffline || !movesWithDisks(vm)
+
 	switch {
 	case vm.Deleting:
 		return text.IsBeingDeleted.With(), ""
@@ -121,39 +125,25 @@ func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
 		return text.IsBeingMigrated.With(record.DescribeMigration(vm)), text.WatchOrCancelMove.With(vm.Name)
 	case record.NeedsHost(vm):
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
-	case p == nil, !vm.Run, record.HasFinished(vm):
+	case p != nil && record.IsTiedByShare(vm):
+		return s.whySharesStay(vm)
+	case p != nil && isStopped && !isOffline && movesWithDisks(vm):
+		return text.IsStopped.With(), text.MoveStopped.With(vm.Name)
+	case p == nil, isStopped && needsGuest:
 		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
 	case p.Leaving:
 		return record.WhyLeaving(vm, p.Node), ""
-	case p.Held:
+	case p.Held && needsGuest:
 		return text.IsHeldStopped.With(p.Node), text.UncordonFirst.With(p.Node)
-	case s.Unsettled(vm):
-		return text.NotSettled.With(), text.WaitUntilSettled.With()
 	case isUnresponsive(s.Node(p.NodeId)):
 		return text.HostSilent.With(p.Node, record.DescribeSilence(s.Node(p.NodeId))), text.WaitForHost.With()
 	}
 	return "", ""
 }
 
-// whyNotOffline returns why a VM cannot be stopped on its host and started on another, and how to
-// take its data there.
-func (s *State) whyNotOffline(vm *logv1.VM) (why, advice string) {
-	if !record.StaysWithData(vm) {
-		return "", ""
-	}
-	if record.DisksMoveOffline(vm) {
-		return record.WhyDisksStay(vm)
-	}
-	why = text.DisksOnHost.With(vm.Placement.Node)
-	if obstacle, _ := s.whyNotLive(vm); obstacle == "" {
-		return why, text.MoveLiveWithDisks.With(vm.Name)
-	}
-	return why, record.OfflineMoveAdvice(vm)
-}
-
 // whyNotLive returns why a VM can't migrate live to any host, and the remedy. why is "" if it can.
 func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
-	offline := record.OfflineMoveAdvice(vm)
+	offline := s.offlineMoveAdvice(vm)
 	p, st := vm.Placement, vm.GetStatus()
 	kind := hypervisor.Get(record.HypervisorOf(vm))
 	why, advice = vmspec.WhyNixNotLive(vm)
@@ -177,7 +167,7 @@ func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
 	case st.SpecGeneration != vm.SpecGeneration && s.generationBeforeResize(vm) == nil:
 		return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
 	}
-	return s.whyVolumesStay(vm)
+	return s.whyVolumesStay(vm, true)
 }
 
 func (s *State) hostCanMigrate(n *logv1.Node, vm *logv1.VM) bool {
@@ -197,6 +187,10 @@ func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
 		n.Accept = []schedule.Choice{placement.ChoiceOf(k)}
 	}
 	n.Replicas = s.replicaPlaces(vm)
+	s.addShareNeeds(&n, vm)
+	for _, v := range s.copySite().VolumesOf(vm) {
+		addVolumeWants(&n, v, false)
+	}
 	const migrates = logv1.Capability_CAPABILITY_MIGRATE
 	n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(migrates)), Name: hypervisor.Name(migrates)})
 	return n
@@ -215,14 +209,8 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 	fits := func(id uint64) bool {
 		return id != from.Id && (to == nil || id == to.Id) && s.whyUnfitTarget(vm, from, s.Node(id)) == ""
 	}
-	if volumes := s.copySite().VolumesOf(vm); len(volumes) > 0 { // a host with copies needs no space for them
-		less := need
-		for _, v := range volumes {
-			less.DiskMiB -= record.VolumeMiB(v)
-		}
-		if id := r.ClaimAmong(copies.InSyncHosts(volumes[0]), vm, less, func(id uint64) bool { return s.copySite().HasCopiesOn(vm, id) && fits(id) }); id != 0 {
-			return s.Node(id)
-		}
+	if target := r.claimCopyHost(vm, need, fits); target != nil {
+		return target
 	}
 	if holds := vm.GetRunner().GetNodes(); len(holds) > 1 && len(need.Replicas) == 0 {
 		if id := r.ClaimAmong(holds, vm, need, fits); id != 0 {
@@ -233,16 +221,30 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 	return r.claimTarget(vm, need, to, fits)
 }
 
-// refuseNoTarget returns the refusal of a move for which no host fits.
-func (s *State) refuseNoTarget(vm *logv1.VM, to *logv1.Node, r *room, need schedule.Need, live bool) *logv1.Response {
-	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	from := s.Node(vm.Placement.NodeId)
-	advice := text.FreeResources.With(vm.Name)
-	var unfit func(*logv1.Node) string
-	if live {
-		advice += "; " + record.OfflineMoveAdvice(vm)
-		unfit = func(n *logv1.Node) string { return s.whyUnfitTarget(vm, from, n) }
+// claimCopyHost claims need on a host with in-sync copies of a VM's volumes, which need no further space. The result is nil if none fits.
+func (r *room) claimCopyHost(vm *logv1.VM, need schedule.Need, fits func(id uint64) bool) *logv1.Node {
+	site := r.s.copySite()
+	volumes := site.VolumesOf(vm)
+	if len(volumes) == 0 {
+		return nil
 	}
+
+	for _, v := range volumes {
+		need.DiskMiB -= record.VolumeMiB(v)
+	}
+	accepts := func(id uint64) bool { return site.HasCopiesOn(vm, id) && fits(id) }
+	return r.s.Node(r.ClaimAmong(copies.InSyncHosts(volumes[0]), vm, need, accepts))
+}
+
+// refuseNoTarget returns the refusal of a move for which no host fits. unfit, if not nil, returns a further reason
+// for a host. alternative is another remedy, or "".
+func (s *State) refuseNoTarget(vm *logv1.VM, to *logv1.Node, r *room, need schedule.Need, unfit func(*logv1.Node) string, alternative string) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	advice := text.FreeResources.With(vm.Name)
+	if alternative != "" {
+		advice += "; " + alternative
+	}
+
 	if to == nil {
 		return refuse(code, text.NoHostForMove, vm.Name, r.whyNoHost(vm, need, unfit), advice)
 	}
@@ -270,7 +272,7 @@ func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.Migrat
 		Deadline: tx.meta.LoggedTime + uint64(cmp.Or(op.TimeoutMs, defaultMigrationMs))*1e6, AssignmentRevision: tx.index,
 		Message: text.TargetPrepares.With(to.Name), Offline: op.Offline,
 	}
-	o.HasDisks = op.Offline // a start that fails there must not delete them
+	o.HasDisks = tx.hasEarlierDisks(vm) // a start that fails there must not delete them
 	if op.ValidateOnly {
 		return vm
 	}
@@ -283,6 +285,9 @@ func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.Migrat
 	if op.Offline {
 		what = text.VMMigratingDisks.With(to.Name)
 	}
+	if !vm.Run || record.HasFinished(vm) {
+		what = text.VMMigratingStopped.With(to.Name)
+	}
 	tx.addEvent("VMMigrating", vm.Name, p.Node, what)
 	return vm
 }
@@ -293,7 +298,7 @@ func (tx *tx) migrateOffline(vm *logv1.VM, to *logv1.Node, validateOnly bool) *l
 	need := tx.vmNeed(vm)
 	target := r.claimTarget(vm, need, to, nil)
 	if target == nil {
-		return tx.refuseNoTarget(vm, to, r, need, false)
+		return tx.refuseNoTarget(vm, to, r, need, nil, "")
 	}
 	vm = copyVM(vm)
 	vm.Placement.Leaving = true
@@ -432,7 +437,7 @@ func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation)
 	m := clone(vm.Migration)
 	vm.Migration = m
 	if o.Removed {
-		if o.AssignmentRevision >= m.AssignmentRevision && !record.IsMigrating(vm) {
+		if o.AssignmentRevision >= m.AssignmentRevision && !record.IsMigrating(vm) && !tx.awaitsCleanup(vm) {
 			tx.releaseStandby(vm, n, text.HostDeletedIt.With())
 		}
 		return
@@ -483,21 +488,42 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	m.State, m.AssignmentRevision, m.Message = logv1.MigrationState_MIGRATION_STATE_SWITCHED, tx.index, text.SourceCleansUp.With(from.Name)
 	tx.switchVolumes(vm, to)
 	tx.promoteVolumes(vm, to.Id)
-	record.MoveDisks(vm, from)
 	vm.Migration, vm.HostLoss = m, nil
-	st := clone(vm.Status)
-	st.Phase, st.Reason, st.Message, st.ChangeTime = logv1.Phase_PHASE_STARTING, "Switched", text.ResumesOn.With(to.Name), tx.wallTime()
-	st.Attempt, st.Sequence, st.LastFailure = 1, 0, nil // each host counts its own attempts
-	vm.Status = st
+	vm.Status = tx.switchedStatus(vm, to)
 	tx.addEvent("VMSwitched", vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
 	tx.notifyHost(from.Id, nil)
 	tx.choosePrebuildHosts(vm) // the new host no longer counts as a prebuild host
 	target := copyNode(tx.Node(to.Id))
-	if m.Offline && st.SpecGeneration == vm.SpecGeneration { // the source may have started the newest spec during the move
+	if m.Offline && vm.Status.GetSpecGeneration() == vm.SpecGeneration { // the source may have started the newest spec during the move
 		tx.shrinkPlacement(vm, target)
+	}
+	if vm.Deallocated { // the guest may have stopped after the move began
+		record.Deallocate(vm, target)
 	}
 	tx.putAssignment(vm, target)
 	return vmResponse(vm)
+}
+
+// switchedStatus returns the status of a VM that has just switched to another host.
+func (tx *tx) switchedStatus(vm *logv1.VM, to *logv1.Node) *logv1.VMStatus {
+	status := clone(vm.Status)
+	status.Sequence = 0
+	if record.HasFinished(vm) { // no host reports again how the VM has ended
+		return status
+	}
+
+	status.Phase = logv1.Phase_PHASE_STARTING
+	status.Reason = "Switched"
+	status.Message = text.ResumesOn.With(to.Name)
+	status.ChangeTime = tx.wallTime()
+	status.Attempt = 1 // each host counts its own attempts
+	status.LastFailure = nil
+	if !vm.Run {
+		status.Phase = logv1.Phase_PHASE_STOPPED
+		status.Message = text.MovedStopped.With(to.Name)
+		status.Attempt = 0
+	}
+	return status
 }
 
 // refuseIfMigrating returns a refusal if the VM is migrating live. what names the operation, such as

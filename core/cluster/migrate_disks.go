@@ -3,10 +3,14 @@ package cluster
 import (
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
-// An offline move of a NixOS VM with data copies the VM's directory. The move has the states and the two
+// An offline move of a VM with data copies its volumes. The move has the states and the two
 // placements of a live migration (migrate.go), so failures end it in the same way:
 //
 //	source                      state            target
@@ -16,19 +20,65 @@ import (
 //	──────────────────────────── Switch ───────────────────────────
 //	is removed                  SWITCHED         starts
 //
-// Until the switch, the source has all data, and starts the VM again when the move ends.
+// Until the switch, the source has all data, and starts the VM again when the move ends. A stopped VM stays stopped.
+// A replicated volume needs no transfer, because its mirror on the target catches up in PREPARING.
 
 // StoppedForMigration reports whether a VM must not run, because its disks are being copied.
 func StoppedForMigration(vm *logv1.VM) bool {
 	return record.IsMigrating(vm) && vm.Migration.Offline && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_PREPARING
 }
 
-// migrateWithDisks begins an offline move that copies the disks. A nil target means any host.
+// isDown reports whether a placed VM is to stay stopped on its host.
+func isDown(vm *logv1.VM) bool { return !vm.Run || record.HasFinished(vm) || vm.Placement.GetHeld() }
+
+// movesWithDisks reports whether an offline move of a VM takes volumes along. A VM that is to run and allows new disks gets those.
+func movesWithDisks(vm *logv1.VM) bool {
+	return len(vm.Volumes) > 0 && (isDown(vm) || !record.AllowsNewDisks(vm))
+}
+
+// whyNotOffline returns why a VM can't be stopped on its host and started on another, and the remedy. why is "" if it can.
+func (s *State) whyNotOffline(vm *logv1.VM) (why, advice string) {
+	if !movesWithDisks(vm) {
+		return "", ""
+	}
+	if len(vm.Placement.Devices) > 0 {
+		return text.DevicesStay.With(vm.Placement.Node), text.CreateElsewhereAndCopy.With()
+	}
+
+	isUnbuilt := vmspec.NixBuilt(vm.Spec) && (vm.Runner == nil || vm.Fresh)
+	if isUnbuilt {
+		return text.IsBeingBuilt.With(), text.WaitForBuild.With(vm.Name)
+	}
+	return s.whyVolumesStay(vm, false)
+}
+
+// offlineMoveAdvice returns advice on moving a VM that can't migrate live.
+func (s *State) offlineMoveAdvice(vm *logv1.VM) string {
+	if _, advice := s.whyNotOffline(vm); advice != "" {
+		return advice
+	}
+	return text.MoveOffline.With(vm.Name)
+}
+
+// migrateWithDisks begins an offline move that takes the volumes along. A nil target means any host.
 func (tx *tx) migrateWithDisks(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.Response {
-	r, need := tx.newRoom(vm.Placement.NodeId), placement.NeedOf(tx.vmNeed(vm), vm.Placement)
-	target := r.claimTarget(vm, need, to, nil)
+	need := placement.NeedOf(tx.vmNeed(vm), vm.Placement)
+	need.Local = nil
+	need.DiskMiB += tx.volumesSize(vm)
+	if kind := hypervisor.Get(record.HypervisorOf(vm)); kind != nil && !vmspec.NixBuilt(vm.Spec) { // the placement keeps its hypervisor
+		need.Accept = []schedule.Choice{placement.ChoiceOf(kind)}
+	}
+
+	whyUnfit := func(node *logv1.Node) string { return tx.whyCopyConflicts(vm, node) }
+	fits := func(id uint64) bool { return (to == nil || id == to.Id) && whyUnfit(tx.Node(id)) == "" }
+
+	r := tx.newRoom(vm.Placement.NodeId)
+	target := r.claimCopyHost(vm, need, fits)
 	if target == nil {
-		return tx.refuseNoTarget(vm, to, r, need, false)
+		target = r.claimTarget(vm, need, to, fits)
+	}
+	if target == nil {
+		return tx.refuseNoTarget(vm, to, r, need, whyUnfit, "")
 	}
 	return vmResponse(tx.startLiveMigration(vm, target, op))
 }

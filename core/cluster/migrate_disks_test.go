@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 func TestOfflineMoveStopsVMWhileDisksAreCopied(t *testing.T) {
@@ -16,7 +17,7 @@ func TestOfflineMoveStopsVMWhileDisksAreCopied(t *testing.T) {
 	for state := preparing; state <= handedOver; state++ {
 		s.advanceTo(state)
 		wantFields(t, s.assigned("ant", "web"), fields{"Run": state == preparing, "Migration.Offline": true})
-		wantFields(t, s.assigned("cat", "web"), fields{"Run": false, "Migration.Send": state == handedOver, "Disks.0.Made": false})
+		wantFields(t, s.assigned("cat", "web"), fields{"Run": false, "Migration.Send": state == handedOver, "Volumes.0.Volume.Arriving": true})
 		cancelled := s.fork()
 		cancelled.accept(&logv1.CancelMigrationOp{Name: "web"})
 		wantFields(t, cancelled.assigned("ant", "web"), fields{"Run": true, "RunGeneration": map[bool]int{true: 1, false: 2}[state == preparing]})
@@ -30,18 +31,70 @@ func TestOfflineMoveStopsVMWhileDisksAreCopied(t *testing.T) {
 	s.wantStatus("web", vmStopping, "", "")
 }
 
-func TestOfflineMoveNeedsAllDataInDirectory(t *testing.T) {
-	s, byHand := webScene(t, systemSpec("a.img", "b.img")), text.CreateElsewhereAndCopy.With()
+func TestOfflineMoveRefusals(t *testing.T) {
+	s := webScene(t, systemSpec("a.img"))
 	s.refuseMoves(true, []immobile{
-		{fields{"Spec": systemSpec("/srv/db.img")}, text.UsesHostPath.With("/srv/db.img"), byHand},
-		{fields{"Placement.Devices": []*logv1.Device{{}}}, text.DevicesStay.With("ant"), byHand},
+		{fields{"Placement.Devices": []*logv1.Device{{}}}, text.DevicesStay.With("ant"), text.CreateElsewhereAndCopy.With()},
 		{fields{"Runner": nil}, text.IsBeingBuilt.With(), text.WaitForBuild.With("web")},
 		{fields{"Fresh": true}, text.IsBeingBuilt.With(), text.WaitForBuild.With("web")},
-		{fields{"Runner.SharesHost": true}, text.SharesStay.With("ant"), byHand},
-		{fields{"Spec": systemSpec()}, text.DisksOnHost.With("ant"), byHand},
-		{fields{"Disks.1.Made": false}, text.DiskNotReady.With("b.img"), text.WaitUntilRunning.With()},
-		{fields{"Disks.0.Missing": "lost"}, text.DiskNotReady.With("a.img"), text.WaitUntilRunning.With()},
 	}...)
+
+	s.accept(updateCmd("web", systemSpec("a.img", "b.img")))
+	s.observeWithout("web", []string{"b.img"})
+	s.refuseMoves(true, immobile{nil, text.DiskNotReady.With("b.img"), text.RestartFirst.With("web")})
+
+	s.loseFiles("web", "a.img")
+	s.refuseMoves(true, immobile{nil, text.DiskNotReady.With("a.img"), text.DiskChoices.With("web", "a.img")})
+}
+
+func TestOfflineMoveTakesEachKindOfVolume(t *testing.T) {
+	for name, spec := range map[string]*blixardv1.VMSpec{
+		"disk":             withDisks(open, "data"),
+		"directory":        createOp("web", 64, open).GetCreateVm().Spec,
+		"named volume":     specWithVolumes("data"),
+		"read-only volume": specWithVolumes("data:ro"),
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t, "ant", "bee")
+			s.accept(volumeOp("data", 10, ""))
+			uid := s.runVM("web", spec).Volumes[0].Uid
+			s.reportInventory("ant", 9)
+
+			s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+			s.advanceTo(done)
+			s.wantVM("web", fields{"Placement.Node": "bee", "Volumes.0.Uid": uid})
+			wantFields(t, s.VolumeByUID(uid), fields{"Node": "bee"})
+		})
+	}
+}
+
+func TestStoppedVMMovesAndStaysStopped(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.accept(volumeOp("data", 10, ""))
+	s.runVM("web", specWithVolumes("data"))
+	s.reportInventory("ant", 1)
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.refuseMoves(false, immobile{nil, text.IsStopped.With(), text.MoveStopped.With("web")})
+
+	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+	s.observe("web", fields{"Phase": vmStopped})
+	s.refuseWith(createCmd("other", specWithVolumes("data")), "uses the volume data")
+
+	s.advanceTo(switched)
+	s.wantStatus("web", vmStopped, "Switched", text.MovedStopped.With("bee"))
+	wantFields(t, s.assigned("bee", "web"), fields{"Run": false})
+	s.wantNode("bee", fields{"Host.Allocated": &logv1.Resources{DiskMib: 10}})
+}
+
+func TestVMThatADrainHasStoppedStartsOnTheTarget(t *testing.T) {
+	s := webScene(t, createOp("web", 64, open).GetCreateVm().Spec)
+	s.accept(&logv1.DrainOp{Name: "ant", StopLocal: true})
+	s.wantVM("web", fields{"Placement.Held": true, "Placement.Leaving": false})
+
+	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+	s.advanceTo(done)
+	wantFields(t, s.assigned("bee", "web"), fields{"Run": true})
+	s.accept(&logv1.RemoveNodeOp{Name: "ant"})
 }
 
 func TestOfflineMoveNeedsRoomForWholePlacement(t *testing.T) {
@@ -52,9 +105,29 @@ func TestOfflineMoveNeedsRoomForWholePlacement(t *testing.T) {
 	s.changeFacts("bee", fields{"Capacity": &logv1.Resources{Vcpus: 1, MemoryMib: 899, DiskMib: 75}})
 	why := strings.Join([]string{
 		text.HostPortTaken.With("8080/tcp", "db"), text.HostPortTaken.With("8081/tcp", "db"),
-		text.HostCPUs.With(1, 3, ""), text.HostMemory.With(599, 600, ""), text.HostDisk.With(5, s.VM("web").Placement.DiskMib, ""),
+		text.HostCPUs.With(1, 3, ""), text.HostMemory.With(599, 600, ""), text.HostDisk.With(5, s.volumesSize(s.VM("web")), ""),
 	}, ", ")
 	s.refuse(&logv1.MigrateVMOp{Name: "web", To: "bee", Offline: true}, codePrecondition, text.HostUnfitForMove, "bee", "web", why, text.FreeResources.With("web"))
 	s.addHost("cat")
 	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+}
+
+func TestStoppedContainerReservesNoSpaceOnEitherHost(t *testing.T) {
+	s := containerScene(t)
+	s.runVM("web", containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: 200 << 20}))
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.observe("web", fields{"Phase": vmStopped})
+	wantEqual(t, s.reservedMiB("ant"), 0)
+
+	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+	wantEqual(t, s.reservedMiB("bee"), 20)
+	s.advanceTo(switched)
+	wantEqual(t, s.reservedMiB("ant"), 0)
+	wantEqual(t, s.reservedMiB("bee"), 0)
+
+	s.setFreeDisk("bee", 22)
+	s.refuseWith(startOp("web"), "23 are needed")
+	s.setFreeDisk("bee", 23)
+	s.accept(startOp("web"))
+	wantEqual(t, s.reservedMiB("bee"), 23)
 }

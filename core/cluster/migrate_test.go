@@ -78,7 +78,7 @@ func (s *scene) moveStep(t *rapid.T, kind string, vm *logv1.VM) (released string
 	case kind == "migrate":
 		if p := vm.Placement; p != nil && rapid.Bool().Draw(t, "runs") {
 			// A report of disks would set Made in the assignment without a new revision.
-			s.observe(vm.Name, fields{"Disks": nil})
+			s.observeWithout(vm.Name, []string{vmspec.Directory})
 		}
 		op := &logv1.MigrateVMOp{Name: vm.Name, Offline: rapid.IntRange(0, 3).Draw(t, "offline") == 0, ValidateOnly: rapid.IntRange(0, 5).Draw(t, "validate") == 0}
 		s.request(op)
@@ -464,13 +464,6 @@ func TestMigrationRefusalHasReasonAndAdvice(t *testing.T) {
 	if to := s.NodeByName(s.VM("db").GetMigration().GetTo()); r.Error != nil || to.Host.Allocated.DiskMib != 1 {
 		t.Fatalf("a disk: %v; %v is held", r.Error, to.GetHost().GetAllocated())
 	}
-	s.request(&logv1.CancelMigrationOp{Name: "db"})
-	node, gone := s.sideObservation(s.VM("db"), false)
-	gone.Removed = true
-	s.sendReport(s.nameOf(node), gone)
-	if r := s.request(&logv1.MigrateVMOp{Name: "db", Offline: true}); !strings.Contains(r.GetError().GetMessage(), "the VM stays with them") {
-		t.Errorf("a disk, offline: %v", r.Error)
-	}
 }
 
 // An offline move uses the requested host if it still fits, and otherwise another one.
@@ -593,7 +586,7 @@ func (s *scene) advanceTo(state logv1.MigrationState) {
 			s.observeOther("web", s.atStep(loaded))
 			s.apply(s.switchOp())
 		case done:
-			s.observeOther("web", asRemoved)
+			s.finishMove("web")
 		}
 	}
 	s.wantVM("web", fields{"Migration.State": state})
@@ -712,7 +705,7 @@ func TestAbortedMigrationNamesItsCause(t *testing.T) {
 		c.cause(s)
 		s.wantEvent("VMNotMigrated", "web", "ant", text.VMNotMigrated.With("bee", c.why))
 		target := s.VM("web").Migration.Other
-		wantFields(t, s.assigned(target.Node, "web"), fields{"Remove": true, "Disposal": &logv1.Disposal{Uid: s.VM("web").Uid, Incarnation: target.Incarnation, All: true}})
+		wantFields(t, s.assigned(target.Node, "web"), fields{"Remove": true})
 		s.observe("web", s.atStep(handed))
 		s.observeOther("web", s.atStep(broken))
 		s.wantVM("web", fields{"Migration.State": cancelling, "Migration.Message": c.why, "Placement.Starts": 0})
@@ -740,7 +733,7 @@ func TestStandbyIsReleasedLikeAnyPlacement(t *testing.T) {
 	s.wantVM("web", fields{"Migration.Other.Epoch": 4, "Migration.AssignmentRevision": s.index, "Status.Phase": vmRunning})
 	s.wantVM("db", fields{"Placement.Epoch": 4})
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
-	s.observeOther("web", asRemoved)
+	s.finishMove("web")
 	s.wantVM("web", fields{"Migration.State": failed, "Migration.Message": text.WasLost.With("bee")})
 }
 
@@ -807,19 +800,17 @@ func TestRefusalOfLiveMigrationNamesAlternative(t *testing.T) {
 	}...)
 
 	s = webScene(t, statefulSpec())
-	s.refuseMoves(true, immobile{nil, text.DisksOnHost.With("ant"), text.MoveLiveWithDisks.With("web")})
 	for _, facts := range []fields{bootOnly, {"Hypervisors": nil}} {
 		s.changeFacts("ant", facts)
-		s.refuseMoves(false, immobile{nil, text.HostHypervisorCannot.With("QEMU", "ant"), text.CopyByBackup.With("web")})
-		s.refuseMoves(true, immobile{nil, text.DisksOnHost.With("ant"), text.CopyByBackup.With("web")})
+		s.refuseMoves(false, immobile{nil, text.HostHypervisorCannot.With("QEMU", "ant"), offline})
 	}
 
 	s = webScene(t, systemSpec("db.img"))
 	s.refuseMoves(false, []immobile{
 		{fields{"Fresh": true}, text.IsBeingBuilt.With(), text.WaitForBuild.With("web")},
 		{fields{"Runner.Stays": "odd"}, "odd", offline},
-		{fields{"Spec": systemSpec("/srv/db.img")}, text.VolumeIsHostFile.With("/srv/db.img"), text.CreateElsewhereAndCopy.With()},
-		{fields{"Spec": flakeSpec(&blixardv1.MicrovmConfig{HostPaths: []string{"/srv"}})}, text.UsesHostPath.With("/srv"), text.CreateElsewhereAndCopy.With()},
+		{fields{"Spec": systemSpec("/srv/db.img")}, text.VolumeIsHostFile.With("/srv/db.img"), offline},
+		{fields{"Spec": flakeSpec(&blixardv1.MicrovmConfig{HostPaths: []string{"/srv"}})}, text.UsesHostPath.With("/srv"), offline},
 	}...)
 }
 

@@ -10,7 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A volume migrates live with the VM that writes it, if no other VM holds it. The volume's record
+// A volume moves with its VM, live or offline, if no other VM holds it. The volume's record
 // names its host, and lists the copies on other hosts:
 //
 //	                    source             target
@@ -45,6 +45,7 @@ func (s *State) copyOrder(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.Vo
 	return &logv1.VolumeOrder{
 		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: copies.OrderedMiB(v, c), Remove: c.Removing, Copy: c.Copy, Arriving: c.Arriving,
 		Made: c.Mirror.GetMade(), OvercommitMilli: v.OvercommitMilli, Replication: s.replicationOrder(v, c.NodeId),
+		Owner: v.Owner, Disk: v.Disk,
 	}
 }
 
@@ -76,6 +77,8 @@ func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 		record.ReserveDisk(host, -int64(record.CopyMiB(v, copies.On(v, id).SizeMib)))
 	}
 	v.Copies = slices.DeleteFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
+	tx.resumeCleanup(v, id, host)
+
 	if v.Deleting && v.NodeId == 0 && len(v.Copies) == 0 {
 		tx.forgetVolume(v)
 		return
@@ -95,68 +98,114 @@ func copyGone(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 // confirmsArrival reports whether r confirms a migrated volume on its new host, while an old
 // copy waits for that.
 func confirmsArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
-	return !r.Absent && !r.Arriving && r.Copy == v.Copy && slices.ContainsFunc(v.Copies, isOldCopy)
+	isComplete := !r.Absent && !r.Arriving && r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK
+	return isComplete && r.Copy == v.Copy && slices.ContainsFunc(v.Copies, isOldCopy)
 }
 
 func isOldCopy(c *logv1.VolumeCopy) bool { return !c.Arriving && !c.Removing && c.Mirror == nil }
 
-// arrivedAfterBackup reports whether r shows that the volume came from a migration that the restored
-// state does not contain.
-func arrivedAfterBackup(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
-	return !r.Absent && !r.Arriving && r.Copy != v.Copy && v.Replication == nil
-}
-
-// recordArrival updates v if r shows a completed migration. For an unknown migration, v adopts its
-// id. Otherwise the old copies are marked for removal.
+// recordArrival marks the old copies of v for removal, if r shows that the move is complete.
 func (tx *tx) recordArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) {
-	switch {
-	case arrivedAfterBackup(v, r):
-		v.Copy, v.OrderRevision = r.Copy, tx.index
-	case confirmsArrival(v, r):
-		tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
-			isOld := isOldCopy(c)
-			c.Removing = c.Removing || isOld
-			return isOld
-		})
+	if !confirmsArrival(v, r) {
+		return
 	}
+	tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
+		isOld := isOldCopy(c)
+		c.Removing = c.Removing || isOld
+		return isOld
+	})
 }
 
-// whyVolumesStay returns why a VM's volumes can't migrate to any host, and the remedy. why is "" if
-// they can.
-func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
-	for _, h := range vm.Volumes {
-		if h.Leaving {
-			return text.MayUseVolume.With(h.Volume), text.RestartFirst.With(vm.Name)
+// orphanOldCopies drops the old copies of a volume that may never be confirmed on its new host. For own, see notifyHost.
+func (tx *tx) orphanOldCopies(old *logv1.ClusterVolume, own *logv1.Node) {
+	v := clone(old)
+	v.Copies = slices.DeleteFunc(v.Copies, isOldCopy)
+	tx.putRecord(volumeKey(v.Name), v)
+
+	for _, c := range old.Copies {
+		if isOldCopy(c) {
+			tx.orphanFile(c.NodeId, record.CopyMiB(v, c.SizeMib))
+			tx.resumeCleanup(v, c.NodeId, own)
 		}
 	}
-	for _, m := range vm.Spec.GetVolumes() {
-		v := s.Volume(m.Volume)
+}
+
+// awaitsCleanup reports whether a move has left a file of a plain disk on the host of a VM's standby placement. The move
+// ends only without such files, so that the VM can then move back, and a drained host can be removed.
+func (s *State) awaitsCleanup(vm *logv1.VM) bool {
+	if vm.Placement == nil { // the VM may need that host, or is about to be dropped
+		return false
+	}
+	return slices.ContainsFunc(s.disksOf(vm), func(v *logv1.ClusterVolume) bool {
+		return isPlainDisk(v) && copies.On(v, vm.Migration.Other.NodeId) != nil
+	})
+}
+
+// resumeCleanup calls renewRemoval for the owner of a volume that has lost its copy on node.
+func (tx *tx) resumeCleanup(v *logv1.ClusterVolume, node uint64, own *logv1.Node) {
+	if vm := tx.VMByUID(v.Owner); record.IsStandbyOn(vm, node) {
+		vm = copyVM(vm)
+		tx.renewRemoval(vm, own)
+		tx.putRecord(vmKey(vm.Name), vm)
+	}
+}
+
+// renewRemoval has the host of a standby placement acknowledge the removal again, after awaitsCleanup may have
+// changed. The caller must store the modified vm. For own, see notifyHost.
+func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
+	if vm.Migration.GetOther() == nil || record.IsMigrating(vm) {
+		return
+	}
+	vm.Migration = clone(vm.Migration)
+	vm.Migration.AssignmentRevision = tx.index
+	tx.notifyHost(vm.Migration.Other.NodeId, own)
+}
+
+// whyVolumesStay returns why a VM's volumes can't move to any host, and the remedy. why is "" if they can.
+func (s *State) whyVolumesStay(vm *logv1.VM, isLive bool) (why, advice string) {
+	for _, hold := range vm.Volumes {
+		if hold.Leaving {
+			return text.MayUseVolume.With(hold.Volume), text.RestartFirst.With(vm.Name)
+		}
+	}
+	if missing := s.MissingDisks(vm); len(missing) > 0 {
+		return text.DiskNotReady.With(missing[0].Disk), record.MissingDisksAdvice(vm, missing)
+	}
+
+	for _, hold := range vm.Volumes {
+		v := s.Volume(hold.Volume)
+		if v == nil {
+			return text.VolumeGone.With(hold.Volume), ""
+		}
+
+		isReady := v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY
+		isReplicated := v.Replication != nil
 		switch {
-		case v == nil:
-			return text.VolumeGone.With(m.Volume), ""
-		case m.ReadOnly:
+		case hold.ReadOnly && (isLive || isReplicated):
 			return text.ReadOnlyVolumeStays.With(v.Name, v.Node), text.OnlyWrittenVolumesMove.With()
 		case s.otherUser(v, vm.Uid) != "":
 			return text.VolumeShared.With(s.otherUser(v, vm.Uid), v.Name), text.OnlyOwnVolumesMove.With()
 		case v.Deleting:
 			return text.ItsVolumeDeleting.With(v.Name), ""
-		case v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
+		case v.Owner != "" && !v.Status.GetMade():
+			return text.DiskNotReady.With(v.Disk), text.RestartFirst.With(vm.Name)
+		case !isReady:
 			return text.ItsVolumeNotReady.With(v.Name, v.Status.GetMessage()), text.SeeVolume.With(v.Name)
-		case v.Status.SizeMib != v.Spec.SizeMib && v.Replication == nil:
-			return text.ItsVolumeGrowing.With(v.Name), text.RestartFirst.With(vm.Name)
-		case v.Replication != nil && len(v.Replication.SessionKey) == 0:
-			return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
-		case record.IsVolumeMigrating(v):
+		case v.NodeId != vm.Placement.NodeId, record.IsVolumeMigrating(v):
 			return text.ItsVolumeMoving.With(v.Name), text.WaitUntilEnded.With()
+		case !isReplicated && v.Status.SizeMib != v.Spec.SizeMib:
+			return text.ItsVolumeGrowing.With(v.Name), text.RestartFirst.With(vm.Name)
+		case isReplicated && len(v.Replication.SessionKey) == 0 && !isDown(vm):
+			return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
 		}
 	}
 	return "", ""
 }
 
-// volumesSize returns the space that a host reserves for the volumes in a VM's spec.
+// volumesSize returns the space that another host would reserve for the volumes in a VM's spec.
 func (s *State) volumesSize(vm *logv1.VM) (mib uint64) {
-	for _, m := range vm.Spec.GetVolumes() {
-		mib += record.VolumeMiB(s.Volume(m.Volume))
+	for _, v := range s.HeldVolumes(vm) {
+		mib += record.FullMiB(v)
 	}
 	return mib
 }
@@ -164,13 +213,12 @@ func (s *State) volumesSize(vm *logv1.VM) (mib uint64) {
 // whyCopyConflicts returns a reason if a host already has a copy or an orphan of one of the VM's
 // volumes, or "".
 func (s *State) whyCopyConflicts(vm *logv1.VM, n *logv1.Node) string {
-	for _, m := range vm.Spec.GetVolumes() {
-		v := s.Volume(m.Volume)
+	for _, v := range s.HeldVolumes(vm) {
 		if c := copies.On(v, n.Id); c != nil && c.Mirror == nil {
-			return text.HasOldCopy.With(m.Volume)
+			return text.HasOldCopy.With(v.Name)
 		}
 		if slices.ContainsFunc(n.GetHost().GetOrphanVolumes(), func(r *logv1.VolumeReport) bool { return r.Uid == v.GetUid() }) {
-			return text.HasOrphanedVolume.With(m.Volume, v.GetUid())
+			return text.HasOrphanedVolume.With(v.Name, v.GetUid())
 		}
 	}
 	return ""
@@ -179,19 +227,21 @@ func (s *State) whyCopyConflicts(vm *logv1.VM, n *logv1.Node) string {
 // sendVolumes adds an arriving copy on target to each of the VM's volumes. The space is reserved in
 // target, which the caller stores.
 func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
-	for _, m := range vm.Spec.GetVolumes() {
-		v := clone(tx.Volume(m.Volume))
+	for _, v := range tx.HeldVolumes(vm) {
 		if v.Replication != nil { // repairCopies adds a mirror
 			continue
 		}
+
+		v = clone(v)
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: target.Id, Copy: tx.index, Arriving: true, SizeMib: v.Spec.SizeMib, OrderRevision: tx.index})
-		record.ReserveDisk(target, int64(record.VolumeMiB(v)))
+		tx.raiseEpoch(v)
+		record.ReserveDisk(target, int64(record.FullMiB(v)))
 		tx.putRecord(volumeKey(v.Name), v)
 	}
 }
 
 // updateMigratingVolumes lets f modify each volume of the VM's migration and its arriving copy, and
-// stores the volume.
+// stores the volume with a new epoch.
 func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, *logv1.VolumeCopy)) {
 	m := vm.Migration
 	for _, h := range vm.Volumes {
@@ -199,6 +249,7 @@ func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, 
 		for _, c := range v.GetCopies() {
 			if c.Arriving && !c.Removing && c.Copy == m.Id {
 				f(v, c)
+				tx.raiseEpoch(v)
 				tx.putRecord(volumeKey(v.Name), v)
 				break
 			}
@@ -216,11 +267,21 @@ func (tx *tx) abandonVolumes(vm *logv1.VM) {
 func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
 	tx.updateMigratingVolumes(vm, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) {
 		from := v.Node
-		v.NodeId, c.NodeId, v.Node = c.NodeId, v.NodeId, to.Name
-		v.Copy, c.Copy, c.Arriving = c.Copy, v.Copy, false
-		v.OrderRevision, c.OrderRevision = tx.index, tx.index
+		v.NodeId, c.NodeId = c.NodeId, v.NodeId
+		v.Copy, c.Copy = c.Copy, v.Copy
+		v.Node = to.Name
 		v.Status.Message = text.VolumeArriving.With(from, to.Name)
+		c.Arriving = false
+		c.OrderRevision = tx.index
 		c.Removing = false
-		tx.addEvent("VolumeMoved", "", to.Name, text.VolumeMoved.With(v.Name, from, vm.Name))
+
+		// Only the target has reserved space for an idle writable layer, and settleReservations releases that.
+		if v.Idle {
+			v.Idle = false
+			c.SizeMib = 0
+		}
+		if v.Owner == "" {
+			tx.addEvent("VolumeMoved", "", to.Name, text.VolumeMoved.With(v.Name, from, vm.Name))
+		}
 	})
 }

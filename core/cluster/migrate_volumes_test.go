@@ -25,7 +25,7 @@ func volumesScene(t *testing.T, volumes ...string) (s *scene, from *logv1.Node) 
 	return s, from
 }
 
-func (s *scene) diskOf(host string) uint64 { return s.node(host).Host.GetAllocated().GetDiskMib() }
+func (s *scene) reservedMiB(host string) uint64 { return s.node(host).Host.GetAllocated().GetDiskMib() }
 
 // advanceToSwitch takes the migration of web through its switch.
 func (s *scene) advanceToSwitch() {
@@ -47,8 +47,8 @@ func TestVolumeMovesWithVM(t *testing.T) {
 	uid := s.Volume("data").Uid
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
 	to := s.VM("web").Migration.Other
-	if s.diskOf(from.Name) != 100 || s.diskOf(to.Node) != 100 {
-		t.Fatalf("its room is %d MiB here and %d there", s.diskOf(from.Name), s.diskOf(to.Node))
+	if s.reservedMiB(from.Name) != 100 || s.reservedMiB(to.Node) != 100 {
+		t.Fatalf("its room is %d MiB here and %d there", s.reservedMiB(from.Name), s.reservedMiB(to.Node))
 	}
 	s.refuseWith(&logv1.GrowVolumeOp{Name: "data", SizeMib: 200}, "is moving to another host")
 	if _, list := s.VolumeOrders(to.NodeId); len(list) != 1 || !list[0].Arriving || list[0].Copy != s.VM("web").Migration.Id || list[0].Remove {
@@ -66,30 +66,30 @@ func TestVolumeMovesWithVM(t *testing.T) {
 	s.accept(&logv1.CancelMigrationOp{Name: "web"})
 	s.observeOther("web", asRemoved)
 	_, list := s.VolumeOrders(to.NodeId)
-	if len(list) != 1 || !list[0].Arriving || !list[0].Remove || s.diskOf(to.Node) != 100 {
-		t.Fatalf("the target is told %v, and its room is %d MiB", list, s.diskOf(to.Node))
+	if len(list) != 1 || !list[0].Arriving || !list[0].Remove || s.reservedMiB(to.Node) != 100 {
+		t.Fatalf("the target is told %v, and its room is %d MiB", list, s.reservedMiB(to.Node))
 	}
 	if r := s.request(&logv1.MigrateVMOp{Name: "web", To: to.Node}); !strings.Contains(r.GetError().GetMessage(), "has not yet deleted its old copy") {
 		t.Fatalf("it goes again where something of it is: %v", r.Error)
 	}
 	early := s.Volume("data").Copies[0].OrderRevision - 1
 	s.sendInventory(to.Node, &logv1.VolumeInventory{Revision: early, Sequence: 3}) // an inventory from before the removal order
-	if s.diskOf(to.Node) != 100 {
+	if s.reservedMiB(to.Node) != 100 {
 		t.Fatal("what was said before it was ordered counts")
 	}
 	s.reportInventory(to.Node, 4)
-	if v := s.Volume("data"); len(v.Copies) > 0 || s.diskOf(to.Node) != 0 || s.diskOf(from.Name) != 100 {
-		t.Fatalf("%v; room %d and %d", v, s.diskOf(from.Name), s.diskOf(to.Node))
+	if v := s.Volume("data"); len(v.Copies) > 0 || s.reservedMiB(to.Node) != 0 || s.reservedMiB(from.Name) != 100 {
+		t.Fatalf("%v; room %d and %d", v, s.reservedMiB(from.Name), s.reservedMiB(to.Node))
 	}
 
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
 	to = s.VM("web").Migration.Other
 	s.advanceToSwitch()
 	v := s.Volume("data")
-	if v.NodeId != to.NodeId || v.Copy != s.VM("web").Migration.Id || s.diskOf(from.Name) != 100 || s.diskOf(to.Node) != 100 {
-		t.Fatalf("%v; room %d and %d", v, s.diskOf(from.Name), s.diskOf(to.Node))
+	if v.NodeId != to.NodeId || v.Copy != s.VM("web").Migration.Id || s.reservedMiB(from.Name) != 100 || s.reservedMiB(to.Node) != 100 {
+		t.Fatalf("%v; room %d and %d", v, s.reservedMiB(from.Name), s.reservedMiB(to.Node))
 	}
-	if a := s.volumeConfigs(s.VM("web"), to.NodeId); a[0].Volume.Arriving || a[0].Volume.Copy != v.Copy || !a[0].Volume.Made {
+	if a := s.volumeConfigs(s.VM("web"), to.NodeId, nil); a[0].Volume.Arriving || a[0].Volume.Copy != v.Copy || !a[0].Volume.Made {
 		t.Fatalf("the target is told %v", a)
 	}
 	// A stale inventory changes nothing, and the source's copy is not an orphan.
@@ -108,8 +108,8 @@ func TestVolumeMovesWithVM(t *testing.T) {
 		t.Fatalf("the source is told %v", list)
 	}
 	s.reportInventory(from.Name, 6)
-	if v := s.Volume("data"); len(v.Copies) > 0 || s.diskOf(from.Name) != 0 || s.diskOf(to.Node) != 100 {
-		t.Fatalf("%v; room %d and %d", v, s.diskOf(from.Name), s.diskOf(to.Node))
+	if v := s.Volume("data"); len(v.Copies) > 0 || s.reservedMiB(from.Name) != 0 || s.reservedMiB(to.Node) != 100 {
+		t.Fatalf("%v; room %d and %d", v, s.reservedMiB(from.Name), s.reservedMiB(to.Node))
 	}
 	s.accept(&logv1.MigrateVMOp{Name: "web", To: from.Name})
 }
@@ -208,7 +208,7 @@ func TestEachStepOfAVolumeMoveHasItsOrders(t *testing.T) {
 		arriving := order(&logv1.VolumeOrder{Copy: id, Arriving: true})
 		s.wantOrders(to.Name, id, arriving)
 		wantProto(t, s.assigned(to.Name, "web").Volumes[0].Volume, arriving)
-		wantProto(t, s.assigned(from.Name, "web").Volumes[0].Volume, order(&logv1.VolumeOrder{Copy: previous, Made: true}))
+		wantProto(t, edited(s.assigned(from.Name, "web").Volumes[0].Volume, withoutLabel), order(&logv1.VolumeOrder{Copy: previous, Made: true}))
 		s.refuse(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}, codePrecondition, text.VolumeMoving, "data")
 
 		s.advanceToSwitch()
@@ -279,12 +279,12 @@ func TestCopyIsGoneOnlyAfterItsRemovalWasOrdered(t *testing.T) {
 	}
 }
 
-func TestVolumeAdoptsMigrationThatTheBackupLacks(t *testing.T) {
+func TestFileOfAnotherMoveIsNotTheVolume(t *testing.T) {
 	s := equippedScene(t)
 	v := s.addVolume("data", 30, "ant")
 	s.executeOrders("ant")
 	s.reportVolumes("ant", &logv1.VolumeReport{Uid: v.Uid, SizeMib: 30, Copy: 55})
-	s.wantOrders("ant", s.index, &logv1.VolumeOrder{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000, Made: true, Copy: 55})
+	wantFields(t, s.Volume("data"), fields{"Copy": 0, "Status.Phase": logv1.VolumePhase_VOLUME_PHASE_LOST})
 }
 
 func TestDeletedVolumeDisappearsWithItsLastCopy(t *testing.T) {
@@ -335,10 +335,10 @@ func TestVolumeThatStaysHasReasonAndAdvice(t *testing.T) {
 	s := equippedScene(t)
 	wantStays := func(vm *logv1.VM, why, advice string) {
 		t.Helper()
-		gotWhy, gotAdvice := s.whyVolumesStay(vm)
+		gotWhy, gotAdvice := s.whyVolumesStay(vm, true)
 		wantValues(t, []string{gotWhy, gotAdvice}, why, advice)
 	}
-	other := &logv1.VM{Name: "other", Uid: "3-4", Spec: specWithVolumes("data")}
+	other := &logv1.VM{Name: "other", Uid: "3-4", Volumes: []*logv1.VolumeHold{{Volume: "data"}}}
 	wantStays(other, text.VolumeGone.With("data"), "")
 	s.addVolume("data", 30, "ant")
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
@@ -347,8 +347,8 @@ func TestVolumeThatStaysHasReasonAndAdvice(t *testing.T) {
 	uid := s.addVolume("data", 30, "ant").Uid
 	wantStays(s.runVM("web", specWithVolumes("data:ro")), text.ReadOnlyVolumeStays.With("data", "ant"), text.OnlyWrittenVolumesMove.With())
 	wantStays(other, text.VolumeShared.With(text.TheVM.With("web"), "data"), text.OnlyOwnVolumesMove.With())
-	wantStays(s.request(updateCmd("web", specWithVolumes())).GetVm(), text.MayUseVolume.With("data"), text.RestartFirst.With("web"))
-	vm := s.request(updateCmd("web", specWithVolumes("data"))).GetVm()
+	wantStays(s.request(restartWith("web", specWithVolumes())).GetVm(), text.MayUseVolume.With("data"), text.RestartFirst.With("web"))
+	vm := s.request(restartWith("web", specWithVolumes("data"))).GetVm()
 	wantStays(vm, text.ItsVolumeNotReady.With("data", text.VolumeNotMade.With("ant")), text.SeeVolume.With("data"))
 	s.reportVolumes("ant", &logv1.VolumeReport{Uid: uid, SizeMib: 29})
 	wantStays(vm, text.ItsVolumeGrowing.With("data"), text.RestartFirst.With("web"))

@@ -12,13 +12,14 @@ func TestNixosIsCompleted(t *testing.T) {
 	for spec, want := range map[string]bool{
 		`{"nixos":{}}`: false,
 		`{"nixos":{"disks":[{"mountPoint":"/","sizeBytes":67108864}]}}`:                       true,
-		`{"nixos":{"disks":[{"path":"/x","readOnly":true}]}}`:                                 false,
+		`{"nixos":{"disks":[{"path":"/x","readOnly":true}]}}`:                                 true,
 		`{"nixos":{},"shares":[{"tag":"t","source":"/s","mountPoint":"/d"}]}`:                 true,
 		`{"onHostLoss":"ON_HOST_LOSS_REPLACE","nixos":{"disks":[{}]}}`:                        false,
-		`{"nixos":{},"shares":[{"tag":"t","source":"/s","mountPoint":"/d","readOnly":true}]}`: false,
+		`{"nixos":{},"shares":[{"tag":"t","source":"/s","mountPoint":"/d","readOnly":true}]}`: true,
 	} {
 		s := New().withDefaults(specOf(t, spec))
-		if vmspec.WaitsForHost(s) != want || s.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR || s.MemoryMiB() != 512 {
+		waits := vmspec.WaitsForHost(s) || len(vmspec.DataPaths(s, nil)) > 0
+		if waits != want || s.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR || s.MemoryMiB() != 512 {
 			t.Errorf("%s: %v", spec, s)
 		}
 	}
@@ -28,7 +29,7 @@ func TestNixosNeedsRoomAndFiles(t *testing.T) {
 	const digest = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 	s := specOf(t, `{"nixos":{"disks":[{"mountPoint":"/","sizeBytes":67108864},{"path":"a.img","sizeBytes":104857600}],
 		"modules":[{"inline":"{ }"},{"file":{"digest":"`+digest+`","sizeBytes":"1"}}]}}`)
-	if got := New().specNeed(s).DiskMiB; got != 164 {
+	if got := New().ownDisksMiB(s); got != 164 {
 		t.Errorf("needs %d MiB", got)
 	}
 	if a := record.SpecArtifacts(s); len(a) != 1 || a[0].Digest != digest {

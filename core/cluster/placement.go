@@ -17,7 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
-// specNeed returns a spec's requirements for a host.
+// specNeed returns a spec's requirements for a host, without its volumes, which have their own reservations.
 func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
 	n := schedule.Need{
 		Resources: schedule.Resources{
@@ -28,14 +28,10 @@ func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
 		Nix:     vmspec.NixBuilt(spec),
 	}
 	for _, d := range spec.GetBoot().GetDisks() {
-		if vmspec.OwnMount(spec, d.GetName()) == nil {
+		if d.GetReadOnly() {
 			n.DiskMiB += d.SizeMiB()
 		}
 	}
-	if layers := bootspec.WritableLayerMiB(spec.GetBoot()); layers > 0 && vmspec.OwnMount(spec, bootspec.WritableLayerDisk) == nil {
-		n.DiskMiB -= layers - layers*1000/uint64(s.diskOvercommit())
-	}
-	n.DiskMiB += vmspec.PlainNixMiB(spec)
 	n.Interfaces, n.Devices, n.DiskFiles = vmspec.HostInterfaces(spec), record.NeededDevices(spec), vmspec.NeedsDiskFiles(spec)
 	n.Links, n.BridgeHelper = spec.GetFlake().GetConfig().GetHostLinks(), spec.GetFlake().GetConfig().GetNeedsBridgeHelper()
 	for _, p := range record.HostPorts(spec) {
@@ -62,12 +58,24 @@ func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
 	return n
 }
 
-// vmNeed returns a VM's requirements for a host, including the location of its data. Until the spec
-// is built, they also cover the fallback spec.
+// vmNeed returns a VM's requirements for a host, including the location and the size of its volumes.
 func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
+	n := s.instanceNeed(vm)
+	if getsNewDisksAnyway(vm) && !s.returnsToDisks(vm, n) {
+		for _, v := range s.disksOf(vm) {
+			n.DiskMiB += record.SparseMiB(v.Spec.SizeMib, s.bindingOvercommit(v))
+		}
+		return n
+	}
+	s.addVolumeNeeds(&n, vm, true)
+	return n
+}
+
+// instanceNeed is vmNeed without the volumes. Until the spec is built, the result also covers the fallback spec.
+func (s *State) instanceNeed(vm *logv1.VM) schedule.Need {
 	n := s.specNeed(vm.Spec)
-	s.addVolumeNeeds(&n, vm.Spec, vm)
 	n.Only, n.Replicas = vm.Restore.GetNodeId(), s.replicaPlaces(vm)
+	s.addShareNeeds(&n, vm)
 	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // the built runner determines the hypervisor
 		n.Accept = []schedule.Choice{placement.ChoiceOf(k)}
 		if vm.Runner.NeedsKvm {
@@ -80,7 +88,6 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 		n.MemoryMiB = max(n.MemoryMiB, was.MemoryMiB)
 		n.DiskMiB = max(n.DiskMiB, was.DiskMiB)
 	}
-	s.addDiskNeeds(&n, vm) // asks whether the host of the disks fits, so it needs all other requirements
 	return n
 }
 
@@ -218,15 +225,7 @@ func (tx *tx) endOffline(vm *logv1.VM, node *logv1.Node) {
 // placeVM places a VM and reports whether it could. If not, the VM's status gives the reason. The
 // copy vm is modified and stored.
 func (tx *tx) placeVM(vm *logv1.VM) bool {
-	if tx.Unsettled(vm) {
-		vm.Status = &logv1.VMStatus{
-			Phase: logv1.Phase_PHASE_PENDING, Reason: "Unsettled", ChangeTime: tx.wallTime(),
-			Message: text.MayRunSinceRestore.With(),
-		}
-		tx.putRecord(vmKey(vm.Name), vm)
-		return false
-	}
-	if reason, message := tx.whyDisksBlock(vm); reason != "" {
+	if reason, message := tx.whyBlocked(vm); reason != "" {
 		vm.Status = &logv1.VMStatus{Phase: logv1.Phase_PHASE_PENDING, Reason: reason, ChangeTime: tx.wallTime(), Message: message}
 		tx.putRecord(vmKey(vm.Name), vm)
 		return false
@@ -247,17 +246,20 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		tx.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
+
 	tx.promoteVolumes(vm, id)
+	tx.replaceDisks(vm, tx.Node(id))
+
 	node := copyNode(tx.Node(id))
 	vm.Placement = &logv1.Placement{
 		NodeId: id, Node: node.Name, Epoch: node.Host.Epoch,
 		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
 		Hypervisor:  blixardv1.Hypervisor(hv),
-		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: n.DiskMiB,
+		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: tx.instanceNeed(vm).DiskMiB,
 		Ports: record.HostPorts(vm.Spec), Devices: tx.allocateDevices(vm.Spec, node, nil),
 	}
-	tx.bindDisks(vm)
-	vm.Placement.HasDisks = slices.ContainsFunc(vm.Disks, record.IsDiskTiedToHost)
+	vm.Placement.HasDisks = tx.hasEarlierDisks(vm)
+	tx.recordShares(vm)
 	tx.setTargetLease(vm, vm.Placement, node)
 	if record.IsMigratingOffline(vm) {
 		tx.endOffline(vm, node)
@@ -267,15 +269,23 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		Phase: logv1.Phase_PHASE_PENDING, Reason: "Placed", ChangeTime: tx.wallTime(),
 		Message: text.PlacedUnreported.With(node.Name),
 	}
-	vm.Placement.DiskMib -= tx.addVolumeNeeds(&schedule.Need{}, vm.Spec, vm) // volumes have their own reservations
 	record.Reserve(node, vm.Placement)
 	tx.bindVolumes(vm, node)
 	node.Host.Revision = tx.index
 	tx.putRecord(nodeKey(id), node)
 	tx.choosePrebuildHosts(vm)
 	tx.putRecord(vmKey(vm.Name), vm)
+	tx.settleReservations()
 	tx.addEvent("VMPlaced", vm.Name, node.Name, text.VMPlaced.With(node.Name))
 	return true
+}
+
+// whyBlocked returns the status of a VM that no host may take now, or "".
+func (s *State) whyBlocked(vm *logv1.VM) (reason, message string) {
+	if reason, message := s.whyRestoreBlocks(vm); reason != "" {
+		return reason, message
+	}
+	return s.whyDisksBlock(vm)
 }
 
 // NoHostCan is the status reason of a VM that would not fit on any current host, even an empty one.
@@ -406,7 +416,7 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	}
 	tx.failPendingSnapshots(node, vm)
 	vm = copyVM(vm)
-	if vm.Placement.Leaving {
+	if vm.Placement.Leaving && !vm.Deleting {
 		tx.leaveDisks(vm, node)
 	}
 	tx.renewRemoval(vm, node)
@@ -465,15 +475,12 @@ func (tx *tx) placePending() {
 }
 
 // NeedsPlaceOp reports whether waiting VMs or drains have work left, which a PlaceOp continues.
-func (s *State) NeedsPlaceOp() bool { return s.meta.PlaceMore || s.meta.DrainMore && !s.meta.Unsettled }
+func (s *State) NeedsPlaceOp() bool { return s.meta.PlaceMore || s.meta.DrainMore }
 
 // placeWaiting places a waiting VM or updates its status. none lists needs that no host satisfies,
 // so a need at least as large skips the search. The result is the updated list.
 func (tx *tx) placeWaiting(vm *logv1.VM, none []schedule.Need) []schedule.Need {
-	if tx.Unsettled(vm) && vm.GetStatus().GetReason() == "Unsettled" {
-		return none
-	}
-	if reason, message := tx.whyDisksBlock(vm); reason != "" {
+	if reason, message := tx.whyBlocked(vm); reason != "" {
 		if vm.GetStatus().GetReason() != reason || vm.Status.Message != message {
 			tx.placeVM(copyVM(vm)) // only updates the status
 		}

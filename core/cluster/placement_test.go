@@ -101,9 +101,10 @@ func TestPlacementRecordsHostResourcesAndLease(t *testing.T) {
 	s.wantStatus("web", vmPending, "Placed", text.PlacedUnreported.With("ant"))
 	wantProto(t, s.VM("web").Placement, &logv1.Placement{
 		NodeId: s.id("ant"), Node: "ant", Epoch: 2, Incarnation: &logv1.Incarnation{Generation: 7, Index: s.index}, Hypervisor: kindQEMU,
-		Vcpus: 3, MemoryMib: 300, DiskMib: 70, Ports: []*logv1.HostPort{{Port: 8080, Protocol: blixardv1.Protocol_PROTOCOL_TCP}},
+		Vcpus: 3, MemoryMib: 300, Ports: []*logv1.HostPort{{Port: 8080, Protocol: blixardv1.Protocol_PROTOCOL_TCP}},
 		Lease: leaseShort, TargetLease: leaseShort, LeaseMs: 15_000, TargetLeaseMs: 15_000,
 	})
+	wantEqual(t, s.reservedMiB("ant"), 70)
 }
 
 func TestSchedulerSeesEachFactOfHost(t *testing.T) {

@@ -66,7 +66,7 @@ func TestDeletedVMReturnsItsQuota(t *testing.T) {
 	s.request(createOp("a", 64, 1))
 	s.request(&logv1.Command{Tags: &logv1.TagChange{Annotations: map[string]string{"a": "b"}},
 		Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: "a"}}})
-	if got, want := s.resourceBytes-before, proto.Size(s.VM("a")); got != want || want == 0 {
+	if got, want := s.resourceBytes-before, proto.Size(s.VM("a"))+proto.Size(s.diskOf("a", "directory")); got != want || want == 0 {
 		t.Errorf("the VM uses %d bytes, want %d", got, want)
 	}
 	s.now += 3600e9 // the answers expire, and leave a floor

@@ -42,6 +42,9 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 		tx.observeVM(n, o)
 	}
 	tx.putRecord(nodeKey(n.Id), n)
+	if op.Volumes != nil && !n.Lost {
+		tx.continueSearch(old, n)
+	}
 	tx.updateLeasesForFacts(old, op.Facts)
 	return nil
 }
@@ -80,7 +83,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		return
 	}
 	vm = copyVM(vm)
-	tx.observeDisks(n, vm, o)
+	tx.deleteReplaced(vm, o)
 	tightenLease(vm.Placement, vm.AssignmentRevision, o)
 	tx.observeRestore(n, vm, o.Restored)
 	if news { // drop the finished snapshot orders from the assignment
@@ -108,7 +111,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	}
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
-	record.DescribeStop(st, vm, record.IsMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || tx.copySite().AwaitsWriter(vm))
+	record.DescribeStop(st, vm, record.IsMigratingOffline(vm), StoppedForMigration(vm), tx.copySite().AwaitsWriter(vm))
 	if record.HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
 		st = clone(vm.Status)
 		st.Sequence, st.AssignmentRevision = o.Sequence, o.AssignmentRevision

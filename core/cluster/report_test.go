@@ -55,7 +55,7 @@ func TestOldVolumeIsHeldWhileOldSpecMayRun(t *testing.T) {
 	s := newScene(t, "ant")
 	s.request(volumeOp("store", 30, "ant"))
 	s.runVM("web", specWithVolumes("store"))
-	s.accept(updateCmd("web", imageSpec()))
+	s.accept(restartWith("web", imageSpec()))
 	down := fields{"SpecGeneration": 1, "Phase": vmStopped}
 	s.observe("web", down)
 	s.accept(&logv1.PowerOp{Name: "web"})

@@ -4,31 +4,28 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/member"
-	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A restore starts the cluster's next generation from a backup. All changes after the backup are
-// unknown, so any VM may still run on any old host, under a lease from the old leader. Old VMs are
-// therefore not placed or restarted until the cluster has settled (settle.go). New VMs start
-// immediately, unless they have an address on a bridge, which an unknown VM may hold.
+// A restore starts the cluster's next generation from a backup. Anything may have moved since the backup, so the
+// cluster keeps what its users have ordered, and forgets where things are:
 //
-// The old servers lose their role. The old hosts remain as unresponsive nodes with their placements.
-// They are fenced as usual, and return through a ReadmitOp.
+//	VMs       lose their hosts, and wait for an operator's confirmation (recovery.go)
+//	volumes   lose their files, and are searched (search.go)
+//	nodes     lose their votes and epochs, and return without instances (readmit.go)
 
 // RestoreGap is added to the revision of a backup, to exceed every revision that the old generation
 // can have reached.
 const RestoreGap = 1 << 32
 
-// nextGeneration returns the number of the generation that a restore begins: the second in
+// NextGeneration returns the number of the generation that a restore begins: the second in
 // which it happens. Two restores from the same backup must not give out the same uids: hosts
 // would take the disks of one VM for those of another.
-func (tx *tx) nextGeneration() uint64 {
-	return max(tx.meta.Generation+1, uint64(max(tx.cmd.GetWallTime(), 0))/1e9)
+func (s *State) NextGeneration(wallTime int64) uint64 {
+	return max(s.meta.Generation+1, uint64(max(wallTime, 0))/1e9)
 }
 
 // earlierGeneration returns the generation from whose backup this one was restored.
@@ -40,96 +37,204 @@ func (s *State) earlierGeneration() uint64 {
 }
 
 func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
-	tx.meta.Known = append(slices.Clone(tx.meta.Known), &logv1.KnownHistory{Generation: tx.meta.Generation, Revision: tx.index - RestoreGap})
-	tx.meta.Generation = tx.nextGeneration()
-	tx.meta.Restored, tx.meta.Unsettled = tx.index, !op.HostsOff
-	tx.meta.OldOff, tx.meta.SettlesAbout = false, 0
-	tx.recordOldLeases()
-	tx.meta.Voters, tx.meta.Learners, tx.meta.OpenVotes = nil, nil, 0
-	// Watchers and hosts may have seen changes that are now lost, so they must start over.
-	tx.meta.RemovedFloor, tx.meta.EventFloor, tx.meta.NetworkRevision = tx.index, tx.index, tx.index
+	tx.beginGeneration()
 	if len(tx.Authority().GetSecretId()) > 0 {
 		tx.putRecord(caKey, member.RestoreAuthority(tx.Authority()))
 	}
+
 	// An invitation may have been spent since the backup.
 	tx.deleteTokens(func(t *logv1.Token) bool {
 		return t.Kind != logv1.TokenKind_TOKEN_KIND_API
 	})
-	for _, n := range slices.Collect(tx.Nodes) {
-		if n.Host == nil && n.Id != op.NodeId {
-			tx.deleteNodeRecord(n.Id)
-			continue
-		}
-		n = clone(n)
-		n.Server, n.Start, n.Absence, n.Revision = logv1.ServerState_SERVER_STATE_UNSPECIFIED, 0, nil, tx.index
-		if n.Host == nil {
-			tx.putRecord(nodeKey(n.Id), n)
-			continue
-		}
-		n.Host.SnapshotRevision = tx.index
-		n.Host.Unsearched, n.Host.Shutdown = true, nil
-		if n.Host.Epoch != 0 { // the state of its VMs is unknown
-			n.Host.Suspect, n.Host.Off, n.Host.SilentSince, n.Host.HeardRevision = true, false, tx.wallTime(), tx.index
-			n.Host.Lapsed, n.Host.SilentEarlier, n.Host.WindowStart = false, false, nil
-			member.ForgetRefusal(n.Host)
-		}
-		if tx.meta.Unsettled { // the machine may have been switched on since the backup
-			n.Host.EpochState = min(n.Host.EpochState, logv1.EpochState_EPOCH_STATE_FENCED_LONG)
-		}
-		n.Host.PrepareRevision = tx.index                     // the host's list may be newer than the backup
-		if n.Name == op.Node.GetName() && n.Id != op.NodeId { // the same machine restores the cluster as a new node
-			n.Name = tx.freeName(n.Name, fmt.Sprintf("-gen%d", tx.earlierGeneration()))
-			tx.propagateNodeName(n)
-		}
-		tx.putRecord(nodeKey(n.Id), n)
-	}
-	for _, a := range slices.Collect(tx.Artifacts) { // each server announces the files that it still has
+
+	// Each server announces the files that it still has.
+	for _, a := range slices.Collect(tx.Artifacts) {
 		a = clone(a)
 		a.Nodes = nil
 		tx.putRecord(artifactKey(a.Digest), a)
 	}
-	tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).StartSearch)
-	tx.resetVMsAfterRestore()
-	defer tx.endSearch() // there may be no host to wait for
+
+	// The volumes come first, so that the end of a VM's deletion orders no host to delete a file.
+	for _, v := range slices.Collect(tx.Volumes) {
+		tx.resetVolume(v)
+	}
+	tx.orphanTemporaryVolumes()
+
+	allVMs := func(yield func(*logv1.VM) bool) { tx.VMs("", yield) }
+	for _, vm := range slices.Collect(allVMs) {
+		tx.resetVM(copyVM(vm))
+	}
+	for _, n := range slices.Collect(tx.Nodes) {
+		tx.resetNode(clone(tx.Node(n.Id)), op)
+	}
+
 	tx.addEvent("ClusterRestored", "", op.Node.GetName(), text.ClusterRestored.With(tx.meta.Generation, tx.index-RestoreGap))
+	resp := tx.admitRestorer(op)
+	if resp.Error == nil {
+		tx.suspendAccess(op)
+	}
+	return resp
+}
+
+// admitRestorer makes the node that restores the cluster its first server.
+func (tx *tx) admitRestorer(op *logv1.RestoreOp) *logv1.Response {
 	if op.NodeId == 0 {
 		return tx.trustFounder(tx.addNode(op.Node))
 	}
 	return tx.trustFounder(tx.readmitNode(&logv1.ReadmitOp{NodeId: op.NodeId, Generation: tx.earlierGeneration(), Node: op.Node}))
 }
 
-// generationGap exceeds the number of starts and updates that a VM can have had since the backup.
-const generationGap = 10_000
+// beginGeneration changes Meta for a restore.
+func (tx *tx) beginGeneration() {
+	meta := tx.meta
+	meta.Known = append(slices.Clone(meta.Known), &logv1.KnownHistory{Generation: meta.Generation, Revision: tx.index - RestoreGap})
+	meta.Generation = tx.NextGeneration(tx.cmd.GetWallTime())
+	meta.Restored = tx.index
+	meta.Recovery = tx.newRecovery()
 
-// resetVMsAfterRestore cancels migrations, starts the search for disks, and advances each VM's run
-// and spec generations by generationGap. Hosts then can't mistake a new start or spec for an old
-// one. A VM that has finished stays so, because other VMs may use its resources.
-func (tx *tx) resetVMsAfterRestore() {
-	var all []*logv1.VM
-	tx.VMs("", func(vm *logv1.VM) bool {
-		all = append(all, vm)
-		return true
-	})
-	for _, vm := range all {
-		vm = copyVM(vm)
-		if record.HasFinished(vm) {
-			vm.FinishedRun += generationGap
+	meta.Voters = nil
+	meta.Learners = nil
+	meta.OpenVotes = 0
+
+	// Watchers and hosts may have seen changes that are now lost, so they must start over.
+	meta.RemovedFloor = tx.index
+	meta.EventFloor = tx.index
+	meta.NetworkRevision = tx.index
+}
+
+// newRecovery returns the steps after a restore of this state, which may itself be in the middle of a restore.
+func (s *State) newRecovery() *logv1.Recovery {
+	earlier := s.meta.Recovery
+	recovery := &logv1.Recovery{LacksReports: earlier.GetLacksReports() && s.HasSearchedVolumes()}
+
+	for _, n := range earlier.GetOldMachines() {
+		if s.Node(n.Id) == nil {
+			recovery.OldMachines = append(recovery.OldMachines, n)
 		}
-		vm.RunGeneration += generationGap
-		vm.SpecGeneration += generationGap
-		if record.IsMigrating(vm) {
-			tx.abortMigration(vm, nil, text.ClusterWasRestored.With())
-			vm.Migration.OutcomeUnknown = true
-		}
-		if vm.Placement != nil { // the VM may have written disks there since the backup
-			vm.Placement.HasDisks = true
-		}
-		if vm.Placement.GetUnlessRun() {
-			withdrawUnlessRun(vm)
-		}
-		startDiskSearch(vm)
-		tx.putRecord(vmKey(vm.Name), vm)
 	}
+	for n := range s.Nodes {
+		machine := &logv1.Node{Id: n.Id, Name: n.Name, Address: n.Address, Key: n.Key, Server: n.Server}
+		recovery.OldMachines = append(recovery.OldMachines, machine)
+	}
+	return recovery
+}
+
+// resetVolume starts the search for a volume. A deletion continues instead, because nothing can have undone it.
+func (tx *tx) resetVolume(v *logv1.ClusterVolume) {
+	if v.Deleting {
+		return
+	}
+
+	edit := tx.copySite().Edit(v)
+	edit.StartSearch(tx.earlierGeneration())
+	tx.storeEdit(edit)
+
+	if v.Replaced { // no VM will use it again, so its file becomes an orphan
+		tx.forgetVolume(edit.Volume)
+	}
+}
+
+// orphanTemporaryVolumes drops the searched volumes of sessions. A VM may have made such a volume permanent since
+// the backup, so the end of its session must not delete the file.
+func (tx *tx) orphanTemporaryVolumes() {
+	for _, session := range slices.Collect(tx.Sessions) {
+		for _, item := range session.Items {
+			if item.Volume != "" {
+				tx.removeItem(session.Id, item)
+			}
+		}
+	}
+}
+
+// resetVM takes a VM off its hosts, and ends all that was under way there. The copy vm is modified, and then stored or deleted.
+func (tx *tx) resetVM(vm *logv1.VM) {
+	for _, side := range sidesOf(vm) {
+		if side.p != nil {
+			host := copyNode(tx.Node(side.p.NodeId))
+			record.Release(host, side.p)
+			tx.failPendingSnapshots(host, vm)
+			tx.putRecord(nodeKey(host.Id), host)
+		}
+	}
+	if vm.Deleting {
+		tx.dropVM(vm)
+		return
+	}
+
+	vm.Placement = nil
+	vm.Migration = nil
+	vm.CopyNodes = nil
+	vm.HostLoss = nil
+	vm.RestartMark = nil
+	vm.Deallocated = !record.NeedsHost(vm)
+	dropOldHolds(vm)
+
+	// A revert may have happened since, and must not happen twice. A clone may have nothing else to start from.
+	if !vm.Restore.GetClone() {
+		vm.Restore = nil
+	}
+
+	switch {
+	case record.NeedsHost(vm):
+		vm.Status = nil
+		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, ReasonUnconfirmed, text.RestoreUnconfirmed.With())
+	case !vm.Run:
+		vm.Status = nil
+		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, "Released", text.ClusterWasRestored.With())
+	}
+	tx.putRecord(vmKey(vm.Name), vm)
+}
+
+// resetNode ends the vote and the epoch of a node. The copy n is modified, and then stored or deleted.
+func (tx *tx) resetNode(n *logv1.Node, op *logv1.RestoreOp) {
+	if n.Host == nil && n.Id != op.NodeId {
+		tx.deleteNodeRecord(n.Id)
+		return
+	}
+
+	n.Server = logv1.ServerState_SERVER_STATE_UNSPECIFIED
+	n.Start = 0
+	n.Absence = nil
+	if n.Lost { // the record has only waited for its VMs
+		tx.releaseLost(n)
+		return
+	}
+	if n.Host != nil {
+		tx.resetHost(n.Host)
+	}
+
+	// The same machine may restore the cluster as a new node.
+	if n.Name == op.Node.GetName() && n.Id != op.NodeId {
+		n.Name = tx.freeName(n.Name, fmt.Sprintf("-gen%d", tx.earlierGeneration()))
+		tx.propagateNodeName(n)
+	}
+	tx.putRecord(nodeKey(n.Id), n)
+}
+
+func (tx *tx) resetHost(host *logv1.HostState) {
+	host.Unsearched = true
+	host.OrphanVolumes = nil
+	host.Shutdown = nil
+
+	// The host's lists may be newer than the backup.
+	host.Revision = tx.index
+	host.WithdrawnRevision = tx.index
+	host.SnapshotRevision = tx.index
+	host.PrepareRevision = tx.index
+	if host.Epoch == 0 {
+		return
+	}
+
+	// The epoch has no placements for a fence to wait for, so the next one can begin at once.
+	host.EpochState = logv1.EpochState_EPOCH_STATE_FENCED_LONG
+	host.Suspect = true
+	host.Off = false
+	host.Lapsed = false
+	host.SilentSince = tx.wallTime()
+	host.SilentEarlier = false
+	host.WindowStart = nil
+	host.HeardRevision = tx.index
+	member.ForgetRefusal(host)
 }
 
 // propagateNodeName copies a node's new name into its placements, volumes and snapshots.
@@ -149,38 +254,4 @@ func (tx *tx) propagateNodeName(n *logv1.Node) {
 		p.Node = n.Name
 		tx.putRecord(snapshotKey(p.Name), p)
 	}
-}
-
-// readmitNode admits a node of an earlier generation. A server joins as a learner, because its log
-// has diverged. A host keeps its placements, and gets its next epoch as after an outage.
-func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
-	old := tx.Node(op.NodeId)
-	switch {
-	case old == nil || old.Lost || old.Id >= tx.meta.Restored:
-		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.RejoinUnknown, op.NodeId, op.Generation)
-	case op.Generation >= tx.meta.Generation:
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinMember, op.Generation)
-	case op.Node.GetLevel() < tx.meta.Settings.GetLevel():
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, tx.meta.Settings.GetLevel(), op.Node.GetLevel())
-	case op.Node.GetServer() && old.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && tx.Voting().IsFull():
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, member.MaxServers)
-	}
-	if n := tx.NodeAt(op.Node.GetAddress()); n != nil && n.Address != old.Address && tx.cmd.Credential != nil {
-		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
-	}
-	if err := tx.addresses.CheckRoutes(old.Name, network.JoiningRanges(op.Node)); err != nil {
-		return &logv1.Response{Error: err}
-	}
-	n := clone(old)
-	n.Address, n.Level, n.Revision = op.Node.GetAddress(), op.Node.GetLevel(), tx.index
-	if op.Node.GetServer() && n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
-		tx.editVoting().Readmit(n, tx.index)
-	}
-	tx.putRecord(nodeKey(n.Id), n)
-	tx.raiseLevel()
-	tx.addEvent("NodeReadmitted", "", n.Name, text.NodeReadmitted.With(op.Generation, text.NodeAddress(n.Address)))
-	if n.Address != old.Address {
-		tx.resendAddress(n)
-	}
-	return nodeResponse(tx.Node(n.Id))
 }

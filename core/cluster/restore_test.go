@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -20,7 +18,23 @@ func (s *scene) restored(changes ...fields) *scene {
 	return s
 }
 
-var hostsOff = fields{"HostsOff": true}
+// rejoin readmits a host, and begins its next epoch.
+func (s *scene) rejoin(host string) {
+	s.t.Helper()
+	n := s.node(host)
+	s.accept(&logv1.ReadmitOp{NodeId: n.Id, Generation: 7, Node: &logv1.AddNodeOp{Name: host, Address: n.Address, Host: true, Level: Level}})
+	s.apply(&logv1.HostBootOp{NodeId: n.Id, Epoch: n.Host.Epoch, BootId: "rejoined", Facts: n.Host.Facts})
+}
+
+// confirmOld confirms all old machines, and that no other one has joined after the backup.
+func (s *scene) confirmOld(changes ...fields) {
+	s.t.Helper()
+	op := &logv1.ConfirmOldOffOp{NoOtherMachines: true}
+	for _, n := range s.Meta().Recovery.OldMachines {
+		op.NodeIds = append(op.NodeIds, n.Id)
+	}
+	s.accept(edited(op, changes...))
+}
 
 func TestRestoreStartsNextGeneration(t *testing.T) {
 	old := webScene(t, statelessSpec())
@@ -32,7 +46,7 @@ func TestRestoreStartsNextGeneration(t *testing.T) {
 	s := old.restored()
 	wantFields(t, s.Meta(), fields{
 		"Generation": s.wall / 1e9, "Known": []*logv1.KnownHistory{{Generation: 7, Revision: old.index}}, "Restored": s.index,
-		"Unsettled": true, "OldOff": false, "SettlesAbout": 0, "Voters": nil, "Learners": nil, "RemovedFloor": s.index, "EventFloor": s.index,
+		"Recovery.Confirmed": false, "Voters": nil, "Learners": nil, "RemovedFloor": s.index, "EventFloor": s.index,
 	})
 	s.wantEvent("ClusterRestored", "", "heir", text.ClusterRestored.With(s.wall/1e9, old.index))
 	wantEqual(t, s.NodeByName("server"), nil)
@@ -41,31 +55,22 @@ func TestRestoreStartsNextGeneration(t *testing.T) {
 		"Suspect": true, "Off": false, "SilentSince": s.wallTime(), "RefusedBoot": "", "RefusedMachineIds": nil, "RefusedBoots": nil,
 		"HeardRevision": s.index, "SnapshotRevision": s.index, "PrepareRevision": s.index,
 	})
-	s.wantVM("web", fields{
-		"RunGeneration": 1 + generationGap, "SpecGeneration": 1 + generationGap, "Placement.HasDisks": true, "Searching": false,
-		"Migration.Message": text.ClusterWasRestored.With(), "Migration.OutcomeUnknown": true, "FailedMigration": 0,
-	})
+	s.wantVM("web", fields{"Placement": nil, "Migration": nil, "Run": true})
+	s.wantNode("bee", fields{"Host.Instances": 0})
 
-	s.apply(&logv1.SettleOp{Term: s.term})
-	s.accept(&logv1.ConfirmOldOffOp{NodeIds: s.hostsByID()})
+	s.confirmOld()
 	s.wall = -5e9 // a wrong clock
-	again := s.restored(hostsOff)
-	wantFields(t, again.Meta(), fields{"Generation": s.Meta().Generation + 1, "Unsettled": false, "OldOff": false, "SettlesAbout": 0})
+	again := s.restored()
+	wantFields(t, again.Meta(), fields{"Generation": s.Meta().Generation + 1, "Recovery.Confirmed": false})
 	wantEqual(t, again.earlierGeneration(), s.Meta().Generation)
-	for uid, deleted := range map[string]bool{fmt.Sprint("7-", old.index): true, fmt.Sprint("7-", old.index+1): false, "6-5": false} {
-		wantEqual(t, again.Disposals(s.id("ant"), []*logv1.FoundVM{{Uid: uid}})[0].All, deleted)
-	}
 }
 
 func TestRestoreRenamesHostWhoseNameIsTaken(t *testing.T) {
 	old := webScene(t, statelessSpec())
-	old.request(volumeOp("store", 30, "ant"))
 	old.accept(&logv1.CreateSnapshotOp{Name: "monday", Vm: "web"})
 	s := old.restored(fields{"Node.Name": "ant"})
 	wantEqual(t, s.id("ant-gen7"), old.id("ant"))
-	for _, m := range []proto.Message{s.VM("web").Placement, s.Volume("store"), s.Snapshot("monday")} {
-		wantFields(t, m, fields{"Node": "ant-gen7"})
-	}
+	wantFields(t, s.Snapshot("monday"), fields{"Node": "ant-gen7"})
 }
 
 func TestSurvivorRestoresClusterAsItself(t *testing.T) {
@@ -113,7 +118,9 @@ func TestRestoreKeepsAPITokensButNoInvitation(t *testing.T) {
 func TestReadmittedNodeTakesNoAddressOfAnother(t *testing.T) {
 	old := newScene(t, "ant")
 	n := old.invitedNode("bee", logv1.NodeRole_NODE_ROLE_HOST)
-	s, key := old.restored(), &logv1.Credential{Key: n.Key}
+	s := old.restored()
+	s.accept(&logv1.ReviewAccessOp{})
+	key := &logv1.Credential{Key: n.Key}
 	at := func(address string) *logv1.ReadmitOp {
 		return &logv1.ReadmitOp{NodeId: n.Id, Generation: 7, Node: edited(nodeOp("bee", false, true), fields{"Address": address})}
 	}

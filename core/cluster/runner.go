@@ -94,6 +94,7 @@ func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
 	nodes, want, here := tx.copySite().PrebuildHosts(vm), int(vm.Spec.GetPrebuild()), vm.GetPlacement().GetNodeId()
 	if vm.Runner != nil && vm.Placement != nil {
 		n := tx.specNeed(vm.Spec)
+		n.DiskMiB += tx.ownDisksMiB(vm.Spec)
 		search := n
 		if tx.VM(vm.Name).GetPlacement().GetNodeId() != here { // the index still has the VM's ports on the host that it leaves
 			search.Ports, search.Interfaces, search.Devices = nil, nil, nil
@@ -145,7 +146,8 @@ func (s *State) Preparations(node uint64) (list []*logv1.Preparation) {
 // runnerAddresses returns the addresses of the nodes that have a runner, except besides.
 func (s *State) runnerAddresses(r *logv1.Runner, besides uint64) (list []string) {
 	for _, id := range r.GetNodes() {
-		if n := s.Node(id); n != nil && id != besides {
+		// Another node may have the address of a lost one by now.
+		if n := s.Node(id); n != nil && !n.Lost && id != besides {
 			list = append(list, n.Address)
 		}
 	}

@@ -251,3 +251,11 @@ func TestSourceOfAMoveBecomesAPrebuildHost(t *testing.T) {
 	s.lastTx().choosePrebuildHosts(moved)
 	wantValues(t, moved.PreparedNodes, s.id("ant"))
 }
+
+func TestRunnerIsNotFetchedFromALostHost(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.editNode("ant", fields{"Lost": true})
+
+	runner := &logv1.Runner{Nodes: []uint64{s.id("ant"), s.id("bee")}}
+	wantEqual(t, strings.Join(s.runnerAddresses(runner, 0), " "), "bee:1")
+}

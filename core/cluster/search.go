@@ -1,7 +1,10 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
+	"iter"
+	"maps"
 	"slices"
 
 	"github.com/blixard/blixard/core/copies"
@@ -11,274 +14,360 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The backup from which a cluster was restored may be out of date: the newest disks of a VM
-// may be on another host, or not exist. So each host reports which VMs it has before it gets
-// a lease. A VM with data does not start before its disks are found:
+// In a restored cluster, each volume of the backup is searched. Such a volume has no host, and no VM is placed with it.
 //
-//   - The newest incarnation that a host reports has the VM's disks. The VM is placed there.
-//   - Disks that were handed over for a move count only if the backup or the target shows that the
-//     move has failed. A target that was removed, or that joined after the backup, reports nothing.
-//   - A disk is missing when all hosts have reported, and none has a copy that counts.
-//   - Volumes follow the VM that writes them, and are lost where a disk would be missing.
-//   - Any other volume is on the host that reports its newest file.
+//	            ┌─ all machines have reported, and the labels agree ─► ready, with its newest file
+//	searched ───┼─ an operator accepts a file ───────────────────────► ready, with that file
+//	            └─ an operator accepts an empty volume ──────────────► waiting, with a new uid
 //
-// VMs that no other host has wait for a host that does not return, until it is removed with
-// --lost.
+// The hosts have no orders for their files, so their ordinary inventories list them as orphans. The search
+// collects those in the volume's record. A file that is not chosen simply remains an orphan.
 
-var (
-	notFound  = text.UnreportedSinceRestore.With()
-	maybeLost = text.UnreportedAfterLoss.With()
-	olderCopy = text.LostAfterLiveMove.With()
+// maxNamesakes is how many files with the name of a searched volume, and another uid, are certainly recorded for one host.
+const maxNamesakes = 16
 
-	maybeMigrated = text.LostAfterRestore.With()
-	gotCopies     = text.CopiesAfterBackup.With()
-)
-
-// startDiskSearch marks the disks of vm as missing, so that it waits until a host reports them.
-func startDiskSearch(vm *logv1.VM) {
-	vm.SearchIncomplete = vm.SearchIncomplete && vm.Searching // the search of an earlier restore
-	if vm.Searching = len(vm.Disks)+len(vm.Volumes) > 0; vm.Searching {
-		record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-			d.Missing = notFound
-			return d
-		})
-	}
-	vm.Found, vm.FoundHandedOver = nil, 0
-	switch m := vm.Migration; m.GetState() {
-	case logv1.MigrationState_MIGRATION_STATE_CANCELLING, logv1.MigrationState_MIGRATION_STATE_FAILED:
-		if !m.OutcomeUnknown {
-			vm.FailedMigration = m.Id
-		}
-	}
+// SearchedVolume is a volume that waits for reports or for an operator.
+type SearchedVolume struct {
+	Volume *logv1.ClusterVolume
+	// Newest is the complete file with the latest data; nil: none was found.
+	Newest *logv1.FoundCopy
+	// Others has the remaining files, also incomplete ones.
+	Others []*logv1.FoundCopy
+	// Why is the reason for which the volume is not ready, as a marker of package text.
+	Why string
 }
 
-// recordFoundVMs applies a host's list of its VMs after a restore.
-func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
-	n := tx.Node(op.NodeId)
-	if !n.GetHost().GetUnsearched() {
+// SearchedVolumes returns the searched volumes, by name.
+func (s *State) SearchedVolumes() (list []SearchedVolume) {
+	for v := range s.searched() {
+		newest := copies.Newest(v)
+		others := slices.DeleteFunc(slices.Clone(v.Search.Found), func(file *logv1.FoundCopy) bool { return file == newest })
+		why := cmp.Or(s.whyReportsLack(), s.whyInDoubt(v))
+		list = append(list, SearchedVolume{Volume: v, Newest: newest, Others: others, Why: why})
+	}
+	return list
+}
+
+// ChoiceOf returns the choice of a found file for the volume with a name.
+func ChoiceOf(name string, file *logv1.FoundCopy) *logv1.VolumeChoice {
+	return &logv1.VolumeChoice{Name: name, NodeId: file.NodeId, Uid: file.Report.Uid, Copy: file.Report.Copy}
+}
+
+// UnreportedHosts returns the hosts that have not listed their files since the restore.
+func (s *State) UnreportedHosts() []*logv1.Node {
+	return slices.Collect(Find[*logv1.Node](s, "", index.Searching))
+}
+
+// SearchedFor returns the searched volume to which a reported file belongs, or nil.
+func (s *State) SearchedFor(r *logv1.VolumeReport) *logv1.ClusterVolume {
+	v := cmp.Or(s.VolumeByUID(r.Uid), s.Volume(r.Name))
+	if v.GetSearch() == nil || !copies.BelongsTo(r, v) {
 		return nil
 	}
-	for _, r := range op.Volumes {
-		tx.findVolume(n.Id, r)
-	}
-	for _, f := range op.Orphaned {
-		if vm := tx.VMByUID(f.Uid); vm != nil && (vm.Searching || tx.meta.Unsettled && record.WaitsForHost(vm)) {
-			vm = copyVM(vm)
-			record.RecordOrphaned(vm, f, notFound)
-			tx.putRecord(vmKey(vm.Name), vm) // an old host gets all assignments with its next epoch
+	return v
+}
+
+func (s *State) searched() iter.Seq[*logv1.ClusterVolume] {
+	return Find[*logv1.ClusterVolume](s, "", index.Searching)
+}
+
+// HasSearchedVolumes reports whether a volume waits for reports or for an operator.
+func (s *State) HasSearchedVolumes() bool { return firstOf(s.searched()) != nil }
+
+// searchedVolumeOf returns the first searched volume that a VM holds, or nil.
+func (s *State) searchedVolumeOf(vm *logv1.VM) *logv1.ClusterVolume {
+	for _, hold := range vm.Volumes {
+		if v := s.Volume(hold.Volume); v.GetSearch() != nil {
+			return v
 		}
 	}
-	for _, f := range op.Found {
-		vm := tx.VMByUID(f.Uid)
-		if vm == nil || vm.Deleting {
-			continue
-		}
-		if vm.Searching {
-			vm = copyVM(vm)
-			tx.recordWhetherRun(vm, f)
-			tx.putRecord(vmKey(vm.Name), vm)
-		}
-		if !f.Arriving {
-			tx.foundVM(copyVM(vm), n, f)
-		}
-	}
-	n = copyNode(tx.Node(op.NodeId))
-	n.Host.Unsearched = false
-	tx.putRecord(nodeKey(n.Id), n)
-	tx.endSearch()
 	return nil
 }
 
-// recordWhetherRun updates a VM's record in a restored cluster from the files that a host has found. Even
-// without the disks, the files show whether the VM has run since the backup, or was only arriving.
-func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
-	switch index := f.Incarnation.GetIndex(); {
-	case f.Arriving || f.NeverRun: // the incarnation on a target is the id of its move
-		vm.FailedMigration = max(vm.FailedMigration, index)
-	case !s.isInBackup(vm, f): // a start after the backup has created all disks
-		record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-			d.Made = d.Made || d.Missing == notFound
-			return d
-		})
+// whyReportsLack returns why a newer file of any volume may exist, or "".
+func (s *State) whyReportsLack() string {
+	if s.AwaitsConfirmation() {
+		return text.SearchUnconfirmed.With()
 	}
-}
 
-// isInBackup reports whether the backup has the start that has written some files. An earlier search may have adopted it.
-func (s *State) isInBackup(vm *logv1.VM, f *logv1.FoundVM) bool {
-	return record.IsKnownIncarnation(s.meta, f.Incarnation) || record.SameIncarnation(vm.Placement.GetIncarnation(), f.Incarnation)
-}
-
-// foundVM adopts the disks that host n has found, if they are the newest so far. The copy vm is
-// modified and stored. The VM has not been started since the restore.
-func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
-	if !vm.Searching && !tx.meta.Unsettled || !record.HasNewestFiles(vm, n.Id, f) {
-		return
-	}
-	if record.IsStandbyOn(vm, n.Id) { // the backup was made before its move had ended
-		to := copyNode(tx.Node(n.Id)) // an earlier VM of the report may have changed the node
-		tx.releaseStandby(vm, to, text.MovedBeforeRestore.With(n.Name))
-		tx.putRecord(nodeKey(to.Id), to)
-		vm = copyVM(tx.VM(vm.Name))
-	}
-	if p := vm.Placement; p != nil && p.NodeId != n.Id {
-		from := copyNode(tx.Node(p.NodeId))
-		p.Leaving = false
-		tx.putRecord(vmKey(vm.Name), vm)
-		tx.releasePlacement(vm, from, text.NewestDisksOn.With(n.Name))
-		from.Host.Revision, from.Host.WithdrawnRevision = tx.index, tx.index
-		tx.putRecord(nodeKey(from.Id), from)
-		vm = copyVM(tx.VM(vm.Name))
-		vm.HostLoss = nil
-	}
-	// A clone has started from its snapshot if it has moved since, or has run without a placement in the backup.
-	if vm.Restore.GetNodeId() != n.Id || vm.Placement == nil && len(vm.Disks) == 0 && !f.NeverRun && f.Incarnation.GetIndex() >= vm.Restore.Index {
-		vm.Restore = nil
-	}
-	tx.foundVolumes(vm, n.Id, f)
-	record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-		switch uid := record.ReportedDiskUID(d, f); {
-		case uid != "":
-			d.Uid, d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = uid, true, "", n.Id, n.Name, f.Incarnation
-		case !record.DiskHasContent(d) && d.TakeOver == "" && f.HandedOver == 0: // the disk was never created
-			d.Missing, d.NodeId, d.Node = "", n.Id, n.Name
-		}
-		return d
-	})
-	vm.Searching, vm.Found, vm.FoundHandedOver = f.HandedOver != 0, f.Incarnation, f.HandedOver
-	if vm.Placement != nil { // the VM may be running, so it keeps its incarnation
-		vm.Placement.Incarnation = f.Incarnation
-		tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
-		return
-	}
-	tx.putRecord(vmKey(vm.Name), vm)
-}
-
-// foundVolumes records that a VM's writable volumes are on the host where it was found. A VM never
-// moves without them.
-func (tx *tx) foundVolumes(vm *logv1.VM, node uint64, f *logv1.FoundVM) {
-	inBackup := tx.isInBackup(vm, f)
-	for _, h := range vm.Volumes {
-		v := tx.VolumeByUID(h.Uid)
-		if h.ReadOnly || v.GetNodeId() == 0 || v.Replication != nil || v.NodeId == node || inBackup && !copies.On(v, node).GetArriving() {
-			continue
-		}
-		tx.rebindVolume(v, node)
-	}
-}
-
-// mayHaveMigratedAway reports whether a host that has not reported may have a VM's newest data, at the end
-// of the search. The source of a move can delete the VM's files before its copies of the volumes.
-func mayHaveMigratedAway(vm *logv1.VM) bool {
+	unreported := firstOf(Find[*logv1.Node](s, "", index.Searching))
 	switch {
-	case vm.Found != nil:
-		return vm.FoundHandedOver != vm.FailedMigration
-	case vm.Placement != nil: // unless the guest was still arriving there
-		return vm.Placement.Incarnation.GetIndex() != vm.FailedMigration
+	case unreported != nil:
+		return text.SearchAwaitsHost.With(unreported.Name)
+	case s.meta.Recovery.GetLacksReports():
+		return text.SearchLacksReports.With()
 	}
-	return vm.SearchIncomplete
+	return ""
 }
 
-// setVolumesAside marks the writable volumes of vm as lost, because they may have moved to a host that
-// never reported. Each gets a new uid, so its host lists the older copy as orphaned. The caller must
-// store the modified vm.
-func (tx *tx) setVolumesAside(vm *logv1.VM) {
-	for _, h := range vm.Volumes {
-		v := clone(tx.VolumeByUID(h.Uid))
-		if n := tx.Node(v.GetNodeId()); h.ReadOnly || h.Leaving || v.GetReplication() != nil || n.GetHost() == nil || n.Lost {
-			continue
-		}
-		var others []*logv1.VM
-		for other := range tx.VolumeUses(h.Uid) {
-			if other.Uid != vm.Uid {
-				others = append(others, copyVM(other))
-			}
-		}
-		// A volume never moves without all its VMs, so it has stayed if one of them has.
-		if slices.ContainsFunc(others, func(o *logv1.VM) bool { return o.Found != nil && !mayHaveMigratedAway(o) }) || v.Status.Message == maybeMigrated {
-			continue
-		}
-		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
-		v.Uid, v.OrderRevision, v.Status.Made = fmt.Sprintf("%s.%d", v.Uid, tx.index), tx.index, true
-		tx.removeCopies(v) // under the new uid, this only ends their reservations
-		tx.loseVolume(v, maybeMigrated)
-		for _, holder := range append(others, vm) {
-			for i, hold := range holder.Volumes {
-				if hold.Uid == h.Uid {
-					holder.Volumes[i] = clone(hold)
-					holder.Volumes[i].Uid = v.Uid
-				}
-			}
-		}
-		for _, other := range others {
-			tx.putRecord(vmKey(other.Name), other)
-		}
-		tx.notifyVolumeUsers(v)
+// whyInDoubt returns why a volume needs an operator although all machines have reported, or "".
+func (s *State) whyInDoubt(v *logv1.ClusterVolume) string {
+	if why := copies.WhyInDoubt(v); why != "" {
+		return why
+	}
+
+	// No label names the disk that replaces another one.
+	if owner := s.VMByUID(v.Owner); owner != nil && record.AllowsNewDisks(owner) {
+		return text.SearchMayReplace.With()
+	}
+	return ""
+}
+
+// continueSearch passes the orphans of a stored host on to the searched volumes. before is the host's previous record.
+func (tx *tx) continueSearch(before, host *logv1.Node) {
+	if !tx.HasSearchedVolumes() {
+		return
+	}
+
+	hasChanged := tx.recordFound(host.Id, before.Host.OrphanVolumes, host.Host.OrphanVolumes)
+	if hasChanged || before.Host.Unsearched {
+		tx.endProvenSearches()
 	}
 }
 
-// awaitsAllHosts reports whether the search for a VM's disks needs the report of each host. A VM that
-// allows new disks needs them only if it has left the host on which its disks were found.
-func awaitsAllHosts(vm *logv1.VM) bool {
-	return record.WaitsForHost(vm) || vm.Found != nil && len(vm.Disks) > 0
+// recordFound replaces the files that the searches have from a host, and reports whether that has changed one.
+func (tx *tx) recordFound(node uint64, before, now []*logv1.VolumeReport) (hasChanged bool) {
+	files := map[string][]*logv1.FoundCopy{}
+	for _, r := range before {
+		if v := tx.SearchedFor(r); v != nil {
+			files[v.Name] = nil
+		}
+	}
+	for _, r := range now {
+		if v := tx.SearchedFor(r); v != nil {
+			files[v.Name] = append(files[v.Name], &logv1.FoundCopy{NodeId: node, Report: tx.withArrival(r, now)})
+		}
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		v := clone(tx.Volume(name))
+		elsewhere := slices.DeleteFunc(v.Search.Found, func(file *logv1.FoundCopy) bool { return file.NodeId == node })
+		v.Search.Found = slices.Concat(elsewhere, files[name])
+		slices.SortStableFunc(v.Search.Found, func(a, b *logv1.FoundCopy) int { return cmp.Compare(a.NodeId, b.NodeId) })
+
+		if !logv1.Equal(v, tx.Volume(name)) {
+			tx.putRecord(volumeKey(name), v)
+			hasChanged = true
+		}
+	}
+	return hasChanged
 }
 
-// endSearch ends the search for disks once all hosts have reported. A VM that allows new disks waits
-// only for its own host's report, and for the cluster to settle.
-func (tx *tx) endSearch() {
-	left := !tx.copySite().HasAllReports()
-	list := slices.DeleteFunc(slices.Collect(Find[*logv1.VM](tx.State, "", index.Searching)), func(vm *logv1.VM) bool {
-		return left && (awaitsAllHosts(vm) || tx.meta.Unsettled || tx.Node(vm.GetPlacement().GetNodeId()).GetHost().GetUnsearched())
-	})
-	for _, vm := range list {
-		vm = copyVM(tx.VM(vm.Name)) // an earlier VM may have set a shared volume aside
-		vm.Searching = false
-		record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-			if d.Missing == "" && d.Made && vm.Found != nil && mayHaveMigratedAway(vm) {
-				d.Missing = olderCopy
-			}
-			switch {
-			case d.Missing == "":
-			case d.Missing == olderCopy && record.WaitsForHost(vm): // a new uid makes the host set the outdated copy aside
-				was := d
-				d = tx.newDisk(vm, was.Name)
-				d.Made, d.Missing, d.NodeId, d.Node = true, was.Missing, was.NodeId, was.Node
-			case !record.WaitsForHost(vm):
-				d = tx.newDisk(vm, d.Name)
-				d.NodeId, d.Node = vm.GetPlacement().GetNodeId(), vm.GetPlacement().GetNode()
-			case !d.Made: // the disk was never created, or a host would have it
-				d.Missing = ""
-			}
-			return d
-		})
-		if mayHaveMigratedAway(vm) && !vm.Deleting {
-			tx.setVolumesAside(vm)
+// withArrival returns the report of an arriving file as complete, if another volume of its VM has arrived by the same move.
+// A move switches all volumes at once, but the target relabels one after the other. Without this, they would end on two hosts.
+func (s *State) withArrival(r *logv1.VolumeReport, inventory []*logv1.VolumeReport) *logv1.VolumeReport {
+	if !r.Arriving {
+		return r
+	}
+
+	for _, other := range inventory {
+		hasArrived := other.Copy == r.Copy && !other.Arriving && other.Label.GetWrote() != nil
+		if !hasArrived || !s.haveCommonUser(r.Uid, other.Uid) {
+			continue
 		}
-		for _, d := range record.MissingDisks(vm) {
-			tx.addEvent("DiskMissing", vm.Name, d.Node, text.DiskMissing.With(d.Name, d.Missing))
+
+		arrived := clone(r)
+		arrived.Arriving = false
+		arrived.Label = &logv1.CopyLabel{Wrote: other.Label.Wrote}
+		return arrived
+	}
+	return r
+}
+
+// haveCommonUser reports whether one VM holds the volumes with two uids.
+func (s *State) haveCommonUser(a, b string) bool {
+	for vm := range s.VolumeUses(a) {
+		if slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool { return hold.Uid == b }) {
+			return true
 		}
-		if vm.Placement == nil {
+	}
+	return false
+}
+
+// mayHaveSearchedFile reports whether a search depends on a node.
+func (s *State) mayHaveSearchedFile(n *logv1.Node) bool {
+	if n.Host.GetUnsearched() {
+		return s.HasSearchedVolumes()
+	}
+	return slices.ContainsFunc(n.Host.GetOrphanVolumes(), func(r *logv1.VolumeReport) bool { return s.SearchedFor(r) != nil })
+}
+
+// joinSearch lets the searches wait for the report of a new host, which may be an old machine with a new id.
+func (tx *tx) joinSearch(host *logv1.HostState) {
+	if !tx.HasSearchedVolumes() {
+		return
+	}
+
+	host.Unsearched = true
+	host.WithdrawnRevision = tx.index // a host answers each list of orders with its inventory
+}
+
+// leaveSearch gives up the files of a host that is being removed. The caller must store the modified n.
+func (tx *tx) leaveSearch(n *logv1.Node) {
+	if !tx.mayHaveSearchedFile(n) {
+		return
+	}
+
+	tx.editRecovery().LacksReports = true
+	tx.recordFound(n.Id, n.Host.OrphanVolumes, nil)
+	n.Host.Unsearched = false
+}
+
+// endProvenSearches makes each volume ready whose newest file is certain.
+func (tx *tx) endProvenSearches() {
+	if tx.whyReportsLack() != "" {
+		return
+	}
+
+	for _, v := range slices.Collect(tx.searched()) {
+		if tx.whyInDoubt(v) != "" {
+			continue
+		}
+
+		edit := tx.copySite().Edit(v)
+		edit.EndSearch()
+		tx.storeFound(edit)
+	}
+}
+
+// acceptVolumes ends searches as an operator has chosen.
+func (tx *tx) acceptVolumes(op *logv1.AcceptVolumesOp) *logv1.Response {
+	if resp := tx.checkChoices(op.Choices); resp != nil {
+		return resp
+	}
+
+	for i, choice := range op.Choices {
+		v := tx.Volume(choice.Name)
+		if choice.Empty {
+			tx.beginEmpty(v, fmt.Sprintf("%d-%d.empty-%d", tx.meta.Generation, tx.index, i))
+			continue
+		}
+
+		edit := tx.copySite().Edit(v)
+		edit.Accept(chosenFile(v, choice))
+		tx.storeFound(edit)
+	}
+	return &logv1.Response{}
+}
+
+func (s *State) checkChoices(choices []*logv1.VolumeChoice) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	if s.AwaitsConfirmation() {
+		return refuse(code, text.AcceptUnconfirmed)
+	}
+
+	isNamed := map[string]bool{}
+	isChosen := map[string]bool{}
+	for _, choice := range choices {
+		v := s.Volume(choice.Name)
+		if v.GetSearch() == nil || isNamed[v.Name] {
+			return refuse(code, text.AcceptNotSearched, choice.Name)
+		}
+		isNamed[v.Name] = true
+		if choice.Empty {
+			continue
+		}
+
+		// Hosts may report one uid under two names, and no two volumes may get it.
+		file := chosenFile(v, choice)
+		if file == nil || isChosen[choice.Uid] || s.SearchedFor(file.Report) != v {
+			return refuse(code, text.AcceptNotFound, v.Name)
+		}
+		isChosen[choice.Uid] = true
+	}
+	return nil
+}
+
+// chosenFile returns the complete file that a choice names, or nil.
+func chosenFile(v *logv1.ClusterVolume, choice *logv1.VolumeChoice) *logv1.FoundCopy {
+	for _, file := range v.Search.Found {
+		if logv1.Equal(ChoiceOf(v.Name, file), choice) && copies.IsComplete(file) {
+			return file
+		}
+	}
+	return nil
+}
+
+// storeFound stores a volume that has got a file. Its space is reserved even beyond the host's capacity, because the file exists.
+func (tx *tx) storeFound(edit *copies.Edit) {
+	v := edit.Volume
+	tx.passHoldsOn(tx.Volume(v.Name), v)
+	tx.storeEdit(edit)
+
+	for _, id := range slices.Sorted(maps.Keys(copies.Reservations(v))) {
+		host := copyNode(tx.Node(id))
+		host.Host.OrphanVolumes = tx.withoutRecorded(id, host.Host.OrphanVolumes)
+		tx.putRecord(nodeKey(id), host)
+	}
+
+	// A clone that has a file has started since the backup, so its snapshot must not replace the file.
+	for _, vm := range tx.holdersOf(v) {
+		if vm.Restore != nil {
+			vm = copyVM(vm)
+			vm.Restore = nil
 			tx.putRecord(vmKey(vm.Name), vm)
-			continue
 		}
-		tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
 	}
-	if len(list) > 0 {
-		tx.retryPending() // these VMs come before new ones
-	}
+	tx.retryPending() // the VMs of the backup come before new ones
 }
 
-// loseUnsearched notes that a host was removed before it had reported what it has. The host may
-// have had any missing disk.
-func (tx *tx) loseUnsearched() {
-	for vm := range Find[*logv1.VM](tx.State, "", index.Searching) {
+// withoutRecorded returns those orphans of a host that have not become a volume or a mirror since they were reported.
+func (s *State) withoutRecorded(node uint64, orphans []*logv1.VolumeReport) []*logv1.VolumeReport {
+	return slices.DeleteFunc(slices.Clone(orphans), func(r *logv1.VolumeReport) bool {
+		v := s.VolumeByUID(r.Uid)
+		if c := copies.On(v, node); c != nil {
+			return c.Copy == r.Copy
+		}
+		return v.GetNodeId() == node && v.Copy == r.Copy
+	})
+}
+
+// beginEmpty makes a searched volume a new one. With its new uid, no file that appears later can pass for it.
+func (tx *tx) beginEmpty(old *logv1.ClusterVolume, uid string) {
+	v := clone(old)
+	v.Uid = uid
+	v.Search = nil
+	v.Epoch = nil
+	v.Status.Message = text.VolumeUnplaced.With()
+
+	// The start of a VM provides the content again, but an upload doesn't.
+	isOfClone := slices.ContainsFunc(tx.holdersOf(old), func(vm *logv1.VM) bool { return vm.Restore != nil })
+	if v.Owner == "" && !isOfClone {
+		v.Written = false
+	}
+
+	tx.passHoldsOn(old, v)
+	tx.putRecord(volumeKey(v.Name), v)
+	tx.addEvent("VolumeAccepted", "", "", text.VolumeEmptied.With(v.Name))
+	tx.retryPending() // as in storeFound
+}
+
+// passHoldsOn lets the VMs of a searched volume hold its next version, which may have another uid.
+func (tx *tx) passHoldsOn(old, next *logv1.ClusterVolume) {
+	if old.Uid == next.Uid {
+		return
+	}
+
+	if old.Owner == "" { // watchers get only named volumes
+		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: old.Uid, Name: old.Name})
+	}
+	for _, vm := range tx.holdersOf(old) {
 		vm = copyVM(vm)
-		vm.SearchIncomplete = true
-		record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-			if d.Missing == notFound {
-				d.Made, d.Missing = true, maybeLost
-			}
-			return d
-		})
+		record.RenewHold(vm, next)
 		tx.putRecord(vmKey(vm.Name), vm)
 	}
+}
+
+func (s *State) holdersOf(v *logv1.ClusterVolume) (list []*logv1.VM) {
+	for vm := range s.VolumeUses(v.Uid) {
+		list = append(list, vm)
+	}
+	return list
+}
+
+func firstOf[R any](records iter.Seq[*R]) *R {
+	for r := range records {
+		return r
+	}
+	return nil
 }

@@ -1,280 +1,255 @@
 package cluster
 
 import (
-	"strings"
+	"fmt"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// filesOf returns what the host of a VM has of it.
-func (s *scene) filesOf(name string, changes ...fields) *logv1.FoundVM {
-	vm := s.VM(name)
-	return edited(&logv1.FoundVM{Uid: vm.Uid, Incarnation: vm.Placement.Incarnation, Disks: diskUIDs(vm)}, changes...)
+// storeScene returns a cluster whose VM web runs on ant, with the volumes "store" and "logs".
+func storeScene(t *testing.T) *scene {
+	s := newScene(t, "ant", "bee")
+	s.accept(volumeOp("store", 30, "ant"))
+	s.accept(volumeOp("logs", 30, "ant"))
+	s.runVM("web", statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "store"}, {Volume: "logs"}}}))
+	return s
 }
 
-func (s *scene) reportFound(host string, list ...*logv1.FoundVM) {
-	s.apply(&logv1.FoundOp{NodeId: s.id(host), Found: list})
+// rejoined returns the restored cluster, in which ant and bee have rejoined, but not reported.
+func (s *scene) rejoined() *scene {
+	s = s.restored()
+	s.rejoin("ant")
+	s.rejoin("bee")
+	return s
 }
 
-func TestVMWaitsUntilItsDisksAreFound(t *testing.T) {
-	s := webScene(t, statefulSpec()).restored(hostsOff)
-	s.observe("web")
-	s.wantVM("web", fields{"Searching": true, "Disks.1.Missing": notFound})
-	s.refuseField(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}}, codeInvalid, "new_disks", text.DiskNotMissing, "web", "data")
-	s.accept(startOp("web"))
-	wantFields(t, s.assigned("ant", "web"), fields{"Run": false})
-	files := s.filesOf("web", fields{"Incarnation.Index": 900, "Disks.1": "other"})
-	s.reportFound("ant", &logv1.FoundVM{Uid: "7-1"}, files)
-	wantFields(t, s.assigned("ant", "web"), fields{"Run": true, "Incarnation": files.Incarnation})
-	s.wantVM("web", fields{"Disks.0.Missing": "", "Disks.0.WrittenBy": files.Incarnation, "Disks.1.Missing": notFound})
-	s.ignore(&logv1.FoundOp{NodeId: s.id("ant")})
-	s.reportFound("bee", edited(files, fields{"Incarnation.Index": 901})) // the VM may have started
-	s.wantHost("web", "ant")
+// writtenFile returns the report of a file that has been the only copy of a volume, at an entry after the backup.
+func (s *scene) writtenFile(volume string, changes ...fields) *logv1.VolumeReport {
+	label := &logv1.CopyLabel{Wrote: &logv1.Incarnation{Generation: 7, Index: 5000}}
+	return edited(&logv1.VolumeReport{Uid: s.Volume(volume).Uid, Name: volume, SizeMib: 30, Label: label}, changes...)
 }
 
-func TestUnusableFilesAreNotAdopted(t *testing.T) {
-	base := webScene(t, systemSpec("db.img")).restored()
-	for _, change := range []fields{{"Arriving": true}, {"Disks": nil}, {"Incarnation.Index": 5}} {
-		s := base.fork()
-		s.reportFound("bee", s.filesOf("web", fields{"Incarnation.Index": 900}, change))
-		s.wantVM("web", fields{"Searching": true, "Placement.Node": "ant"})
-		s.reportFound("ant")
-		s.wantEvents(event{"DiskMissing", "web", "ant", text.DiskMissing.With("db.img", notFound)})
+func (s *scene) wantSearched(volume, why string) {
+	s.t.Helper()
+	for _, searched := range s.SearchedVolumes() {
+		if searched.Volume.Name == volume {
+			wantEqual(s.t, searched.Why, why)
+			return
+		}
 	}
-	base.accept(&logv1.DeleteVMOp{Name: "web"})
-	base.reportFound("bee", base.filesOf("web"))
-	base.wantHost("web", "ant")
+	s.t.Fatalf("the volume %s is not searched", volume)
 }
 
-func TestVMFollowsItsNewestDisks(t *testing.T) {
-	old := webScene(t, statefulSpec())
-	old.addHost("cat")
-	old.accept(&logv1.MigrateVMOp{Name: "web"})
-	files := old.filesOf("web", fields{"Incarnation.Index": old.index})
-	s := old.restored()
-	s.reportFound("ant", s.filesOf("web"))
-	s.fence("ant", epochFenced)
-	s.reportFound("bee", files)
-	s.wantEvents(event{"VMReleased", "web", "bee", text.MovedBeforeRestore.With("bee")}, event{"VMReleased", "web", "ant", text.NewestDisksOn.With("bee")})
-	s.wantVM("web", fields{"Placement": nil, "HostLoss": nil, "Searching": false, "Disks.1.NodeId": s.id("bee"), "Disks.1.Node": "bee", "Disks.1.Made": true})
-
-	s = old.restored(hostsOff)
-	s.reportFound("bee", edited(files, fields{"HandedOver": 900}))
-	s.wantStatus("web", vmPending, "DisksSearched", text.DisksSearched.With("ant, cat"))
-	s.reportFound("ant")
-	s.suspect("cat", false)
-	s.wantVM("web", fields{"Status.Message": text.DisksSearched.With("cat")})
-	s.reportFound("cat", edited(files, fields{"Incarnation.Index": 900}))
-	s.replan()
-	wantFields(t, s.assigned("cat", "web"), fields{"Run": true, "Continues.Index": 900})
+func acceptOp(choices ...*logv1.VolumeChoice) *logv1.AcceptVolumesOp {
+	return &logv1.AcceptVolumesOp{Choices: choices}
 }
 
-func TestWritableVolumesFollowFoundVM(t *testing.T) {
-	old := newScene(t, "ant", "bee")
-	old.request(volumeOp("shared", 20, "ant"))
-	old.request(volumeOp("store", 30, "ant"))
-	old.runVM("web", specWithVolumes("shared:ro", "store"))
-	s := old.restored(hostsOff)
-	s.reportFound("bee", s.filesOf("web", fields{"Incarnation.Index": 900}))
-	wantFields(t, s.Volume("store"), fields{"NodeId": s.id("bee"), "Node": "bee", "OrderRevision": s.index})
-	wantFields(t, s.Volume("shared"), fields{"Node": "ant"})
+func TestVolumeIsReadyWhenAllHostsHaveReported(t *testing.T) {
+	s := storeScene(t).rejoined()
+	s.reportVolumes("bee", s.writtenFile("store", fields{"SizeMib": 50}), s.writtenFile("logs"))
+	s.wantSearched("store", text.SearchUnconfirmed.With())
+
+	s.confirmOld()
+	s.wantSearched("store", text.SearchAwaitsHost.With("ant"))
+	s.wantVM("web", fields{"Placement": nil, "Status.Reason": ReasonSearching})
+
+	s.reportVolumes("ant")
+	s.wantHost("web", "bee")
+	wantFields(t, s.Volume("store"), fields{"Search": nil, "Spec.SizeMib": 50, "Epoch.Index": s.index})
+	s.wantNode("bee", fields{"Host.OrphanVolumes": nil})
 }
 
-func TestReplaceableVMWaitsOnlyForItsHostAndSettling(t *testing.T) {
-	base := webScene(t, withDisks(replace, "data")).restored()
-	steps := []func(*scene){
-		func(s *scene) { s.reportFound("ant") },
-		func(s *scene) { s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()}) },
+func TestMissingReportLeavesTheChoiceToAnOperator(t *testing.T) {
+	for name, loseReport := range map[string]func(*scene){
+		"a later machine is off": func(s *scene) {
+			s.reportVolumes("bee")
+			s.confirmOld(fields{"NoOtherMachines": false})
+		},
+		"a host is removed before its report": func(s *scene) {
+			s.loseHost("bee")
+			s.confirmOld()
+		},
+		"a host is removed with a newer file": func(s *scene) {
+			s.reportVolumes("bee", s.writtenFile("store", fields{"Label.Wrote.Index": 6000}))
+			s.refuse(&logv1.RemoveNodeOp{Name: "bee"}, codePrecondition, text.NodeHasFoundFiles, "bee")
+			s.loseHost("bee")
+			s.confirmOld()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := storeScene(t).rejoined()
+			s.reportVolumes("ant", s.writtenFile("store"))
+			loseReport(s)
+			s.wantSearched("store", text.SearchLacksReports.With())
+
+			again := s.restored(fields{"Node.Name": "second"})
+			wantFields(t, again.Meta(), fields{"Recovery.LacksReports": true})
+		})
 	}
-	for first := range steps {
-		s := base.fork()
-		steps[first](s)
-		s.wantVM("web", fields{"Searching": true})
-		steps[1-first](s)
-		s.wantVM("web", fields{"Searching": false, "Disks.0": s.freshDisk("data", "ant")})
-	}
-	steps[1](base)
-	base.suspect("bee", false)
-	base.fence("ant", epochFenced)
-	wantFields(t, base.assigned("bee", "web"), fields{"Run": true, "Disks.0.Made": false})
 }
 
-func TestUnmadeDiskIsMissingOnlyIfLostHostMayHaveIt(t *testing.T) {
-	old := newScene(t)
-	old.addVM("db", statefulSpec())
-	old.addVM("web", statefulSpec())
-	old.restored().wantVM("web", fields{"Searching": false, "Disks.0.Missing": ""})
-	old.addHost("ant", fields{"Capacity.MemoryMib": 100})
-	s := old.restored(hostsOff)
-	s.addHost("bee")
+func TestOperatorAcceptsFilesAndEmptyVolumes(t *testing.T) {
+	s := storeScene(t).rejoined()
+	newer := s.writtenFile("store", fields{"Label.Wrote.Index": 6000})
+	oldLogs := s.writtenFile("logs")
+	s.reportVolumes("ant", s.writtenFile("store"))
+
+	file := &logv1.VolumeChoice{Name: "store", NodeId: s.id("ant"), Uid: newer.Uid}
+	empty := &logv1.VolumeChoice{Name: "logs", Empty: true}
+	s.refuse(acceptOp(file), codePrecondition, text.AcceptUnconfirmed)
+
+	s.confirmOld()
+	s.refuse(acceptOp(file, file), codePrecondition, text.AcceptNotSearched, "store")
+	s.refuse(acceptOp(empty, edited(file, fields{"NodeId": s.id("bee")})), codePrecondition, text.AcceptNotFound, "store")
+	s.accept(acceptOp(file))
 	s.wantHost("web", "")
-	lost := s.fork()
-	lost.addVM("new", statefulSpec())
-	lost.loseHost("ant")
-	lost.wantVM("web", fields{"Searching": false, "Disks.0.Missing": maybeLost, "Status.Reason": "DiskMissing"})
-	lost.wantVM("new", fields{"Disks.0.Missing": ""})
-	s.reportFound("ant")
+	s.accept(acceptOp(empty))
+	s.wantHost("web", "ant")
+
+	// Files that appear later change nothing.
+	s.reportVolumes("bee", newer, oldLogs)
+	wantList(t, s.node("bee").Host.OrphanVolumes, newer, oldLogs)
+	wantFields(t, s.Volume("store"), fields{"Node": "ant"})
+	wantEqual(t, s.VolumeByUID(oldLogs.Uid), nil)
+}
+
+func TestNewVMWaitsForOldVolume(t *testing.T) {
+	old := newScene(t, "ant", "bee")
+	old.accept(volumeOp("store", 30, "")) // a VM may have used it since
+	s := old.rejoined()
+	s.reportVolumes("ant")
+	s.reportVolumes("bee")
+	s.confirmOld()
+	s.wantSearched("store", text.SearchFoundNothing.With())
+
+	withStore := statelessSpec(fields{"Volumes": []*blixardv1.VolumeMount{{Volume: "store"}}})
+	s.addVM("placed", statelessSpec())
+	s.refuse(&logv1.UpdateVMOp{Name: "placed", Spec: withStore}, codePrecondition, text.VolumeStillSearched, "store")
+
+	s.addVM("new", withStore)
+	s.wantVM("new", fields{"Placement": nil, "Status.Reason": ReasonSearching})
+}
+
+func TestVolumeThatWasCreatedAgainIsFoundByName(t *testing.T) {
+	s := storeScene(t).rejoined()
+	s.reportVolumes("ant", s.writtenFile("store"))
+
+	// Unknown files don't displace it from the report.
+	var files []*logv1.VolumeReport
+	for i := range record.CurrentLimits().Orphans {
+		files = append(files, &logv1.VolumeReport{Uid: fmt.Sprint("6-", i)})
+	}
+	s.reportVolumes("bee", append(files, s.writtenFile("store", fields{"Uid": "7-6000", "Label.Wrote.Index": 6000}))...)
+	s.confirmOld()
+	s.wantSearched("store", text.SearchFoundOther.With())
+
+	s.accept(acceptOp(ChoiceOf("store", copies.Newest(s.Volume("store")))))
+	wantFields(t, s.Volume("store"), fields{"Uid": "7-6000", "Node": "bee"})
+	wantEqual(t, s.VM("web").Volumes[0].Uid, "7-6000")
+}
+
+func TestHalfRelabelledMoveEndsOnItsTarget(t *testing.T) {
+	s := storeScene(t).rejoined()
+	const move = 5000
+	sent := fields{"Label.Members": []*logv1.CopyID{{NodeId: s.id("ant")}, {NodeId: s.id("bee"), Copy: move}}}
+	s.reportVolumes("ant", s.writtenFile("store", sent), s.writtenFile("logs", sent))
+	s.reportVolumes("bee",
+		s.writtenFile("store", fields{"Copy": move, "Label.Wrote.Index": move + 1}),
+		s.writtenFile("logs", fields{"Copy": move, "Label": nil, "Arriving": true}))
+
+	s.confirmOld()
 	s.wantHost("web", "bee")
 }
 
-func TestVolumeIsFoundWithItsVMOrSetAside(t *testing.T) {
+func TestVanishedFileLeavesTheSearch(t *testing.T) {
+	s := storeScene(t).rejoined()
+	s.reportVolumes("ant", s.writtenFile("store"))
+	s.reportVolumes("ant")
+	wantFields(t, s.Volume("store"), fields{"Search.Found": nil})
+}
+
+func TestRestoreEndsDeletionOfVMWithoutDeletingFiles(t *testing.T) {
+	old := storeScene(t)
+	old.accept(&logv1.DeleteVMOp{Name: "web", Volumes: true})
+	s := old.rejoined()
+	wantEqual(t, s.VM("web"), nil)
+	wantEqual(t, s.Volume("store"), nil)
+
+	_, orders := s.VolumeOrders(s.id("ant"))
+	wantList(t, orders)
+}
+
+func TestRestoreRepeatsNoStartFromSnapshot(t *testing.T) {
+	old := storeScene(t)
+	old.editVM("web", fields{"Restore": &logv1.RestoreFrom{Uid: "7-1", NodeId: old.id("ant")}})
+	old.restored().wantVM("web", fields{"Restore": nil})
+
+	// A clone needs its snapshot, until a file shows that it has started.
+	old.editVM("web", fields{"Restore.Clone": true})
+	s := old.rejoined()
+	s.reportVolumes("ant", s.writtenFile("store"))
+	s.reportVolumes("bee")
+	s.wantVM("web", fields{"Restore.Clone": true})
+	s.confirmOld()
+	s.wantVM("web", fields{"Restore": nil})
+}
+
+func TestSessionOfBackupDeletesNoFile(t *testing.T) {
 	old := newScene(t, "ant", "bee")
-	uid := old.request(volumeOp("store", 30, "ant")).GetVolume().Uid
-	old.addVM("web", statefulSpec(fields{"Volumes": specWithVolumes("store").Volumes}))
-	old.addVM("db", statefulSpec()) // keeps the record of bee after its loss
-	s := old.restored(hostsOff)
-	s.reportFound("bee", s.filesOf("web", fields{"Incarnation.Index": 900, "Disks": nil}))
-	wantFields(t, s.Volume("store"), fields{"Node": "bee", "Uid": uid})
+	session := old.accept(&logv1.SessionOp{}).GetSession().Id
+	old.accept(edited(commandOf(volumeOp("upload", 30, "ant")), fields{"Session": session}))
+	file := old.writtenFile("upload") // a VM has used it since
 
-	s = old.restored(hostsOff)
-	s.loseHost("bee")
-	s.reportFound("ant")
-	s.wantVM("web", fields{"Searching": false, "Volumes.0.Uid": s.Volume("store").Uid})
-	news, _ := s.Since(s.index-1, false)
-	wantFields(t, news.Removed[0], fields{"Kind": logv1.Kind_KIND_VOLUME, "Uid": uid, "Name": "store"})
+	s := old.rejoined()
+	s.reportVolumes("ant", file)
+	s.reportVolumes("bee")
+	s.confirmOld()
+	s.accept(&logv1.SessionOp{Id: session, End: true})
+	wantList(t, s.node("ant").Host.OrphanVolumes, file)
 }
 
-// The target of a move may have joined after the backup. The restored cluster can't ask such a host.
-func TestHandedOverDisksCountOnlyIfMoveIsKnownToHaveFailed(t *testing.T) {
-	before := webScene(t, systemSpec("db.img"))
-	during := before.fork()
-	move := during.accept(&logv1.MigrateVMOp{Name: "web"}).Revision
-	after := during.fork()
-	after.request(&logv1.CancelMigrationOp{Name: "web"})
-	target := func(id uint64, change fields) []*logv1.FoundVM {
-		return []*logv1.FoundVM{before.filesOf("web", fields{"Incarnation.Index": id}, change)}
-	}
-	for name, c := range map[string]struct {
-		backup *scene
-		move   uint64
-		onBee  []*logv1.FoundVM
-		usable bool
-	}{
-		"unknown target":            {before, move, nil, false},
-		"target has nothing left":   {during, move, nil, false},
-		"backup has the failure":    {after, move, nil, true},
-		"backup has another move":   {after, move + 5, nil, false},
-		"guest is still arriving":   {before, move, target(move, fields{"Arriving": true}), true},
-		"disks were not copied":     {before, move, target(move, fields{"Disks": nil, "NeverRun": true}), true},
-		"target has lost the disks": {before, move, target(move, fields{"Disks": nil}), false},
-		"files of an earlier move":  {before, move + 5, target(move, fields{"Arriving": true}), false},
-	} {
-		found := map[string][]*logv1.FoundVM{"ant": {before.filesOf("web", fields{"HandedOver": c.move})}, "bee": c.onBee}
-		for _, order := range [][]string{{"ant", "bee"}, {"bee", "ant"}} {
-			s := c.backup.restored(hostsOff)
-			for _, host := range order {
-				s.reportFound(host, found[host]...)
-			}
-			want := before.VM("web").Disks[0]
-			if !c.usable {
-				want = edited(s.freshDisk("db.img", "ant"), fields{"Made": true, "Missing": olderCopy})
-			}
-			if got := s.VM("web").Disks[0]; !proto.Equal(got, want) {
-				t.Errorf("%s, reports of %v: got %v, want %v", name, order, got, want)
-			}
-		}
-	}
+func TestExplainNamesVolumesThatWereFoundApart(t *testing.T) {
+	s := storeScene(t).rejoined()
+	s.reportVolumes("ant", s.writtenFile("store"))
+	s.reportVolumes("bee", s.writtenFile("logs"))
+	s.confirmOld()
+
+	s.wantHost("web", "")
+	wantEqual(t, s.describeMissingData(s.VM("web")), text.DisksApart.With("store", "ant", "logs", "bee"))
 }
 
-func TestVolumeThatMayBeOnUnknownHostIsLost(t *testing.T) {
-	old := newScene(t, "ant", "bee")
-	old.request(volumeOp("store", 30, "ant"))
-	old.runVM("web", specWithVolumes("store"))
-	handedOver := []*logv1.FoundVM{old.filesOf("web", fields{"HandedOver": 900})}
-	arriving := []*logv1.FoundVM{old.filesOf("web", fields{"Incarnation.Index": 900, "Arriving": true})}
-	for name, c := range map[string]struct {
-		onAnt, onBee []*logv1.FoundVM
-		lost         bool
-	}{
-		"handed over":                       {handedOver, nil, true},
-		"source has deleted the VM's files": {nil, nil, true},
-		"backup just after a switch":        {[]*logv1.FoundVM{old.filesOf("web", fields{"Arriving": true})}, nil, false},
-		"move has failed":                   {handedOver, arriving, false},
-	} {
-		s := old.restored(hostsOff)
-		s.reportFound("ant", c.onAnt...)
-		s.reportFound("bee", c.onBee...)
-		s.suspect("ant", false)
-		e, _ := s.Explain("web", 0)
-		if v := s.Volume("store"); (v.Uid != old.Volume("store").Uid) != c.lost || strings.Contains(e.Summary, text.Sentence(maybeMigrated)) != c.lost {
-			t.Errorf("%s: %v: %s", name, v, e.Summary)
-		}
-	}
+func TestAcceptedDiskIsNotReplacedWhileItsHostIsAway(t *testing.T) {
+	s := equippedScene(t)
+	spec := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: 30 << 20})
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	s.runVM("db", spec)
+	disk := s.diskOf("db", "root")
+
+	s = s.rejoined()
+	s.reportVolumes("ant", s.writtenFile(disk.Name))
+	s.reportVolumes("bee")
+	s.confirmOld()
+	s.fence("ant", epochFenced)
+
+	s.accept(acceptOp(&logv1.VolumeChoice{Name: disk.Name, NodeId: s.id("ant"), Uid: disk.Uid}))
+	s.wantHost("db", "")
+	wantEqual(t, s.diskOf("db", "root").Uid, disk.Uid)
 }
 
-func TestExplainNamesOutdatedDisk(t *testing.T) {
-	old := webScene(t, systemSpec("db.img"))
-	for source, other := range map[string]string{"ant": "bee", "bee": "ant"} { // on bee, the VM is not placed
-		s := old.restored(hostsOff)
-		s.reportFound(source, old.filesOf("web", fields{"Incarnation.Index": 900, "HandedOver": 950}))
-		s.reportFound(other)
-		s.suspect(source, false)
-		want := text.Sentence(text.DiskMissingWhy.With("db.img", olderCopy, text.DiskChoices.With("web", "db.img")))
-		if e, _ := s.Explain("web", 0); !strings.Contains(e.Summary, want) {
-			t.Errorf("handed over by %s: %s", source, e.Summary)
-		}
-	}
-}
+// A machine keeps its disks under a new id if it was removed, or has joined an earlier restore of the same backup.
+func TestSearchAwaitsHostWithNewID(t *testing.T) {
+	s := storeScene(t).rejoined()
+	s.reportVolumes("ant", s.writtenFile("store"))
+	s.reportVolumes("bee")
+	s.addHost("cat")
+	s.confirmOld()
+	s.wantSearched("store", text.SearchAwaitsHost.With("cat"))
 
-func TestUnmadeDiskIsMissingIfVMHasRunOnLaterHost(t *testing.T) {
-	old := newScene(t, "ant", "bee")
-	old.addVM("web", systemSpec("db.img"))
-	for neverRun, missing := range map[bool]string{false: notFound, true: ""} {
-		s := old.restored(hostsOff)
-		s.reportFound("ant")
-		s.reportFound("bee", s.filesOf("web", fields{"Incarnation.Index": 900, "Disks": nil, "NeverRun": neverRun}))
-		s.wantVM("web", fields{"Searching": false, "Disks.0.Made": !neverRun, "Disks.0.Missing": missing})
-	}
-}
-
-func TestOneReportEndsSeveralUnfinishedMoves(t *testing.T) {
-	old := newScene(t, "ant")
-	names := []string{"db", "web"}
-	for _, name := range names {
-		old.runVM(name, statefulSpec())
-	}
-	old.addHost("bee")
-	var files []*logv1.FoundVM
-	for _, name := range names {
-		old.accept(&logv1.MigrateVMOp{Name: name})
-		files = append(files, old.filesOf(name, fields{"Incarnation.Index": old.index}))
-	}
-	s := old.restored()
-	s.reportFound("bee", files...)
-	wantEqual(t, s.NodeByName("bee").Host.Instances, 0)
-	wantEqual(t, s.NodeByName("bee").Host.Allocated.MemoryMib, 0)
-}
-
-func TestOrphanedDiskIsNotCreatedAgain(t *testing.T) {
-	base := webScene(t, statefulSpec())
-	base.accept(&logv1.CreateVMOp{Name: "new", Spec: statefulSpec(), Stopped: true})
-	vm := base.VM("new")
-	for uid, missing := range map[string]string{vm.Disks[0].Uid: notFound, "7-900/data": notFound, "7-1/data": ""} {
-		s := base.restored(hostsOff)
-		s.apply(&logv1.FoundOp{NodeId: s.id("ant"), Orphaned: []*logv1.FoundVM{{Uid: "7-1"}, {Uid: vm.Uid, Disks: []string{uid}}}})
-		s.reportFound("bee")
-		s.wantVM("new", fields{"Searching": false, "Disks.0.Missing": missing, "Disks.1.Missing": ""})
-	}
-}
-
-func TestOrphanedDiskCountsAfterAnEmptyDirectory(t *testing.T) {
-	s := newScene(t, "ant", "bee")
-	s.accept(&logv1.CreateVMOp{Name: "web", Spec: statefulSpec()})
-	s = s.restored()
-	s.reportFound("ant", s.filesOf("web", fields{"Disks": nil}))
-	s.apply(&logv1.FoundOp{NodeId: s.id("bee"), Orphaned: []*logv1.FoundVM{s.filesOf("web")}})
-	s.wantVM("web", fields{"Disks.0.Made": true, "Disks.0.Missing": notFound})
-}
-
-func TestSecondRestoreContinuesTheFirstSearch(t *testing.T) {
-	s := newScene(t, "ant", "bee")
-	s.accept(&logv1.CreateVMOp{Name: "web", Spec: statefulSpec()})
-	s = s.restored().restored()
-	s.reportFound("bee", s.filesOf("web", fields{"Incarnation.Index": 900, "Disks": nil})) // a start after the first backup
-	s.reportFound("ant")
-	s.wantVM("web", fields{"Disks.0.Made": true, "Disks.0.Missing": notFound})
+	s.reportVolumes("cat", s.writtenFile("store", fields{"Uid": "7-6000", "Label.Wrote.Index": 6000}))
+	s.wantSearched("store", text.SearchFoundOther.With())
 }

@@ -102,12 +102,3 @@ func TestChangeOfAnyReplicaRetriesDrains(t *testing.T) {
 	tx.touchDrains(s.VM("web-2"))
 	wantEqual(t, tx.meta.DrainMore, true)
 }
-
-// Seed 1245579: the host had removed the VM after the backup, so its new guest had the attempt of the old one.
-func TestNewGuestAfterARestoreDoesNotInheritItsService(t *testing.T) {
-	old := &logv1.VMStatus{Attempt: 1, SpecGeneration: 2, Replica: logv1.ReplicaState_REPLICA_STATE_SERVING}
-	o := &logv1.Observation{Attempt: 1, SpecGeneration: 2, Replica: logv1.ReplicaState_REPLICA_STATE_STARTING}
-	wantEqual(t, network.ObserveReplica(old, o), old.Replica)
-	o.SpecGeneration += generationGap
-	wantEqual(t, network.ObserveReplica(old, o), o.Replica)
-}

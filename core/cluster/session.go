@@ -99,7 +99,7 @@ func (tx *tx) keepVolumes(vm *logv1.VM) {
 	uses := func(i *logv1.SessionItem) bool {
 		return i.Volume != "" && slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == i.Uid })
 	}
-	if len(vm.Volumes) == 0 {
+	if len(vm.Spec.Volumes) == 0 {
 		return
 	}
 	var list []*logv1.Session

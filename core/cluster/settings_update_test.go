@@ -61,7 +61,7 @@ func TestDiskOvercommitReducesReservedDisk(t *testing.T) {
 	s.addVM("web", spec)
 	s.wantHost("web", "")
 	s.accept(settingsOp(fields{"DiskOvercommitMilli": 20_000}))
-	s.wantVM("web", fields{"Placement.DiskMib": 70 + 600_000/20})
+	wantEqual(t, s.reservedMiB("ant"), 70+600_000/20)
 }
 
 func TestUnrelatedSettingDoesNotRetryPendingVMs(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -19,7 +20,7 @@ func specWithShares(list ...*blixardv1.Share) *blixardv1.VMSpec {
 	return spec
 }
 
-// A VM with shares needs a host that can serve them, and stays there if they are writable. Live
+// A VM with shares needs a host that can serve them, and stays there. Live
 // migrations and snapshots are refused.
 func TestSharesArePlaced(t *testing.T) {
 	s := networkScene(t, "10.1.0.0/24")
@@ -61,7 +62,7 @@ func TestSharesArePlaced(t *testing.T) {
 	if vm.Placement == nil {
 		t.Fatal("it is not placed where its folder can be shared")
 	}
-	if !vmspec.WaitsForHost(vm.Spec) {
+	if !record.WaitsForHost(vm) {
 		t.Error("what it has written is on its host, and it does not wait for that:", vm.Spec.OnHostLoss)
 	}
 	f = clone(f)
@@ -74,8 +75,8 @@ func TestSharesArePlaced(t *testing.T) {
 		t.Errorf("it has snapshots: %q", why)
 	}
 	create("reader", specWithShares(&blixardv1.Share{Tag: "www", Source: "/srv/www", ReadOnly: true}))
-	if vmspec.WaitsForHost(s.VM("reader").Spec) {
-		t.Error("what only reads waits for its host")
+	if !record.WaitsForHost(s.VM("reader")) {
+		t.Error("a VM with a read-only share does not wait for its host")
 	}
 }
 
@@ -127,4 +128,59 @@ func TestHostPathsListEverySourceExceptTheStore(t *testing.T) {
 	spec := specOf(t, `{"shares":[{"source":"/a","mountPoint":"/m"},{"source":"/nix/store","readOnly":true},{"source":"/b"}],
 		"nixos":{"disks":[{"mountPoint":"/"},{"path":"own.img","mountPoint":"/n"},{"path":"/c.img"}]}}`)
 	wantValues(t, bootspec.HostPaths(spec), "/a", "/b", "/c.img")
+}
+
+// sharingScene returns the hosts ant and bee, and the VM db on ant, which reads /srv/www. Some hosts declare /srv as shared.
+func sharingScene(t *testing.T, declaring ...string) *scene {
+	s := equippedScene(t)
+	spec := specWithShares(&blixardv1.Share{Tag: "www", Source: "/srv/www", ReadOnly: true})
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	s.runVM("db", spec)
+
+	for _, host := range declaring {
+		s.changeFacts(host, fields{"SharedPaths": []string{"/srv"}})
+	}
+	s.observe("db")
+	return s
+}
+
+func TestShareTiesVMToItsHost(t *testing.T) {
+	s := sharingScene(t, "bee")
+	wantEqual(t, s.apply(&logv1.MigrateVMOp{Name: "db", Offline: true}).Error.GetReason(), text.CannotMove.Name)
+	wantEqual(t, s.DrainMoves(false, s.node("ant"))[0].Step, logv1.DrainStep_DRAIN_STEP_STAYS)
+	wantEqual(t, strings.Contains(s.explain(), "--shared-path /srv/www"), true)
+
+	s.fence("ant", epochFenced, epochFencedLong)
+	wantFields(t, s.VM("db"), fields{"Placement.Node": "ant"})
+
+	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
+	s.apply(&logv1.PlaceOp{Replan: true})
+	wantFields(t, s.VM("db"), fields{"Placement": nil})
+	s.accept(&logv1.PowerOp{Name: "db", Run: true})
+	wantFields(t, s.VM("db"), fields{"Placement.Node": "bee"})
+}
+
+func TestSharedPathAllowsFailover(t *testing.T) {
+	s := sharingScene(t, "ant")
+	s.fence("ant", epochFenced)
+	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
+	s.apply(&logv1.PlaceOp{Replan: true})
+	wantFields(t, s.VM("db"), fields{"Placement": nil})
+
+	s.changeFacts("bee", fields{"SharedPaths": []string{"/srv/www"}})
+	wantFields(t, s.VM("db"), fields{"Placement.Node": "bee"})
+}
+
+func TestWithdrawnSharedPathTiesVMAgain(t *testing.T) {
+	s := sharingScene(t, "ant", "bee")
+	wantEqual(t, s.DrainMoves(false, s.node("ant"))[0].Node, "bee")
+
+	s.changeFacts("ant", fields{"SharedPaths": []string{"/other"}})
+	s.fence("ant", epochFenced)
+	wantFields(t, s.VM("db"), fields{"Placement.Node": "ant"})
+}
+
+func TestDataPathsIncludeTheSharesOfModules(t *testing.T) {
+	spec := specOf(t, `{"shares":[{"source":"/nix/store","readOnly":true}], "nixos":{"disks":[{"path":"own.img"},{"path":"/c.img"}]}}`)
+	wantValues(t, vmspec.DataPaths(spec, &logv1.Runner{HostShares: []string{"/mail"}}), "/c.img", "/mail")
 }

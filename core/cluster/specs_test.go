@@ -1,6 +1,9 @@
 package cluster
 
-import blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
 
 // statelessSpec returns an image with 3 vCPUs, 300 MiB of memory and a read-only disk of 70 MiB.
 func statelessSpec(changes ...fields) *blixardv1.VMSpec {
@@ -54,4 +57,9 @@ func onlyOn(host string) fields { return fields{"Require": map[string]string{"ho
 func onHost(host string, spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	spec.Require = map[string]string{"host": host}
 	return spec
+}
+
+// restartWith returns an update that restarts the VM, and so may take a disk away.
+func restartWith(name string, spec *blixardv1.VMSpec) *logv1.Command {
+	return commandOf(&logv1.UpdateVMOp{Name: name, Spec: spec, Restart: true})
 }

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -41,7 +40,7 @@ func showDiskHang(vm *logv1.VM, host *logv1.Node) *logv1.VM {
 // mustAbandon reports whether the order to abandon a VM is due. The VM may be nil.
 func (s *State) mustAbandon(vm *logv1.VM) bool {
 	p := vm.GetPlacement()
-	if p == nil || p.Abandoned || p.UnlessRun || vm.Deleting || copies.Anchor(vm) != 0 {
+	if p == nil || p.Abandoned || p.UnlessRun || vm.Deleting {
 		return false
 	}
 	// Only a fence releases a VM from a host that does not respond.

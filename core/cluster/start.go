@@ -17,7 +17,7 @@ import (
 //	              ▲                               │
 //	              └── it runs after all ──────────┘
 //
-// The host deletes the VM's files, because no guest has written to them. Whether that is still true is
+// The VM's disks are deleted, because no guest has written to them. Whether that is still true is
 // decided on the host, when it takes the order (Assignment.unless_run): an attempt may have
 // succeeded in the meantime. A VM that fails on all hosts stays on the last one, and so does one that
 // its restart policy leaves down.
@@ -42,16 +42,22 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 		vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index
 		return
 	}
-	if !o.NeverRun || o.Phase != logv1.Phase_PHASE_FAILED || o.Failures < startTries || !vm.Run || vm.Deleting ||
-		p.Leaving || p.Held || p.HasDisks || n.Drain != nil || vm.Restore != nil || vm.GetMigration().GetOther() != nil || record.IsMigratingOffline(vm) {
+
+	keepsFailing := o.NeverRun && o.Phase == logv1.Phase_PHASE_FAILED && o.Failures >= startTries
+	if !keepsFailing || !vm.Run || isBeingRemoved(vm) {
 		return
 	}
+	isMoving := n.Drain != nil || vm.GetMigration().GetOther() != nil || record.IsMigratingOffline(vm)
+	if isMoving || p.Held || vm.Restore != nil {
+		return
+	}
+
 	// A disk that is missing, or that was written before, is the VM's data: its owner decides.
-	if len(o.MissingDisks) > 0 || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
-		return d.Missing != "" || d.WrittenBy != nil && !record.SameIncarnation(d.WrittenBy, p.Incarnation)
-	}) {
+	hasOnlyCopy := p.HasDisks && slices.ContainsFunc(tx.disksOf(vm), isPlainDisk)
+	if hasOnlyCopy || o.Reason == "DiskMissing" || len(tx.MissingDisks(vm)) > 0 {
 		return
 	}
+
 	need := tx.vmNeed(vm)
 	tried := append(tx.failedHosts(vm), n.Id)
 	if _, _, ok := schedule.Choose(func(yield func(*schedule.Host) bool) {
@@ -79,16 +85,6 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 // A fence is not enough, because the VM may have started and written data.
 func needsHostToLeave(vm *logv1.VM) bool {
 	return vm.Placement.UnlessRun && !vm.Deleting && record.WaitsForHost(vm)
-}
-
-// withdrawUnlessRun withdraws the order to leave after a restore, because the VM may have run since.
-// The host may also have deleted the unwritten disks, so they no longer count as made.
-func withdrawUnlessRun(vm *logv1.VM) {
-	vm.Placement.Leaving, vm.Placement.UnlessRun = false, false
-	record.ChangeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-		d.Made, d.WrittenBy = false, nil
-		return d
-	})
 }
 
 // failedHosts returns the hosts on which a VM did not start lately.

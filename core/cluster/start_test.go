@@ -30,9 +30,6 @@ func (s *scene) reportStartFailure(name string, n uint32) {
 	vm := s.VM(name)
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.Reason, o.Message, o.Failures, o.Attempt, o.NeverRun = "StartFailed", "no space left on device", n, n, true
-	for _, disk := range vm.Disks { // the attempt has created the disks
-		o.Disks = append(o.Disks, disk.Uid)
-	}
 	s.sendReport(vm.Placement.Node, o)
 }
 
@@ -60,7 +57,7 @@ func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 		if !vm.Placement.Leaving || vm.Status.Reason != "NotStarted" || !strings.Contains(vm.Status.Message, "no space left") {
 			t.Fatalf("it stays on %s: %v", p.Node, vm.Status)
 		}
-		if _, list := s.Assignments(p.NodeId, vm.AssignmentRevision-1); len(list) != 1 || !list[0].Remove || !list[0].UnlessRun || !list[0].Disposal.All || list[0].Spec == nil {
+		if _, list := s.Assignments(p.NodeId, vm.AssignmentRevision-1); len(list) != 1 || !list[0].Remove || !list[0].UnlessRun || list[0].Spec == nil {
 			t.Fatalf("its host is told %v", list)
 		}
 		s.reportLeft("a")
@@ -68,8 +65,8 @@ func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 		if vm.Placement == nil || slices.Contains(tried, vm.Placement.Node) {
 			t.Fatalf("after %v it is placed on %v", tried, vm.Placement)
 		}
-		for _, disk := range vm.Disks {
-			if record.DiskHasContent(disk) || disk.Missing != "" {
+		for _, disk := range s.disksOf(vm) {
+			if disk.Epoch.Index != s.index {
 				t.Errorf("a disk that no guest has written is kept: %v", disk)
 			}
 		}
@@ -108,9 +105,6 @@ func TestVMWithDisksStaysThoughItFails(t *testing.T) {
 	s.request(createOp("a", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	vm := s.VM("a")
 	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
-	for _, disk := range vm.Disks {
-		o.Disks = append(o.Disks, disk.Uid)
-	}
 	s.sendReport(vm.Placement.Node, o)
 	o = observationOf(s.VM("a"), logv1.Phase_PHASE_FAILED)
 	o.Failures = 5
@@ -127,11 +121,8 @@ func TestVMWithMissingDiskStays(t *testing.T) {
 	vm := s.VM("a")
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
 	o.Reason, o.Failures, o.NeverRun = "DiskMissing", 2, true
-	for _, disk := range vm.Disks {
-		o.MissingDisks = append(o.MissingDisks, disk.Uid)
-	}
 	s.sendReport(vm.Placement.Node, o)
-	if now := s.VM("a"); now.Placement.Leaving || len(vm.Disks) == 0 {
+	if now := s.VM("a"); now.Placement.Leaving || len(vm.Volumes) == 0 {
 		t.Errorf("it leaves the host that should have its disk: %v", now.Status)
 	}
 }
@@ -204,23 +195,24 @@ var notStarted = fields{"Phase": vmFailed, "Reason": "StartFailed", "Message": "
 func TestFailedStartMovesVMAndAvoidsHost(t *testing.T) {
 	const why = "StartFailed: no space"
 	s := newScene(t, "ant", "bee")
-	disk := s.addVM("web", statefulSpec()).Disks[0].Uid
+	disk := s.addVM("web", statefulSpec()).Volumes[0].Uid
 	s.observe("web", notStarted)
 	s.wantStatus("web", vmPending, "NotStarted", text.DidNotStartOn.With("ant", why))
 	s.wantEvents(event{"VMNotStarted", "web", "ant", text.TriedElsewhereBecause.With(why)})
 	s.wantVM("web", fields{"StartFailures": []*logv1.StartFailure{{NodeId: s.id("ant"), Node: "ant", Message: why, LoggedTime: s.now}}})
-	wantFields(t, s.assigned("ant", "web"), fields{"Remove": true, "UnlessRun": true, "Disposal.All": true, "Disks.0.Uid": disk})
+	wantFields(t, s.assigned("ant", "web"), fields{"Remove": true, "UnlessRun": true, "Volumes.0.Volume.Uid": disk})
 	retry := s.now + retryHostAfter
 
 	deleted := s.fork()
 	deleted.accept(&logv1.DeleteVMOp{Name: "web"})
-	wantFields(t, deleted.assigned("ant", "web"), fields{"Remove": true, "UnlessRun": false, "Disks": nil})
+	wantFields(t, deleted.assigned("ant", "web"), fields{"Remove": true, "UnlessRun": false, "Volumes": nil})
 
 	s.observe("web", fields{"Phase": vmDeleting, "NeverRun": true})
 	s.wantStatus("web", vmStopping, "Moving", text.Leaves.With("ant"))
 	s.observe("web", asRemoved)
 	s.wantEvents(event{"VMReleased", "web", "ant", text.HasLeftAfterFailure.With("ant")}, event{"VMPlaced", "web", "bee", text.VMPlaced.With("bee")})
-	s.wantVM("web", fields{"Disks.0": s.freshDisk("data", "bee")})
+	s.wantNewDisk("data", "bee")
+	wantFields(t, s.VolumeByUID(disk), fields{"Deleting": true, "Node": "ant"})
 	placed, before := placedOnEmptiest("bee", s.index), fmt.Sprintf("the VM did not start on ant before (%s)", why)
 
 	s.now = retry - 1e9 - 1
@@ -244,22 +236,20 @@ func TestFailedStartLeavesOtherVMsInPlace(t *testing.T) {
 		{seen: fields{"Phase": vmStarting}},
 		{seen: fields{"Failures": startTries - 1}},
 		{seen: fields{"AssignmentRevision": base.index - 1}},
-		{seen: fields{"MissingDisks": []string{"other"}}},
+		{seen: fields{"Reason": "DiskMissing"}},
 		{vm: fields{"Run": false}},
 		{vm: fields{"Placement.Leaving": true}},
 		{vm: fields{"Placement.Held": true}},
 		{vm: fields{"Placement.HasDisks": true}},
 		{vm: fields{"Restore.Index": 5}},
 		{vm: fields{"Migration.Other.NodeId": 99}},
-		{vm: fields{"Disks.1.Missing": "lost"}},
-		{vm: fields{"Disks.1.WrittenBy.Index": 5}},
 		{vm: fields{"Spec.Require": map[string]string{"host": "ant"}}},
 		{node: fields{"Drain.Parallel": 1}},
 	} {
 		s := base.fork()
 		s.editVM("web", c.vm)
 		s.editNode("ant", c.node)
-		s.observe("web", notStarted, fields{"Disks": nil}, c.seen)
+		s.observe("web", notStarted, c.seen)
 		if s.VM("web").Placement.UnlessRun {
 			t.Errorf("the VM leaves with %+v", c)
 		}
@@ -275,7 +265,7 @@ func TestNewestStartFailureOfEachHostIsKept(t *testing.T) {
 	}
 	s.editVM("web", fields{"StartFailures": old})
 	for range 2 {
-		s.observe("web", notStarted, fields{"Disks": nil})
+		s.observe("web", notStarted)
 		s.wantVM("web", fields{"StartFailures.0.NodeId": 51, fmt.Sprintf("StartFailures.%d.LoggedTime", record.CurrentLimits().StartFailures-1): s.now})
 		s.observe("web")
 		s.wantVM("web", fields{"Placement.Leaving": false, "Placement.UnlessRun": false, "AssignmentRevision": s.index})

@@ -25,8 +25,9 @@ type tx struct {
 	holdersChanged bool
 	// The names of the records that repairCopies must look at.
 	touchedVolumes, touchedVMs []string
-	// volumesToOrphan has the names for orphanVolumes.
-	volumesToOrphan []string
+	// The work of settleReservations: names of containers, and the MiB that orphaned files release on each host.
+	touchedLayers []string
+	orphanedMiB   map[uint64]int64
 }
 
 func (tx *tx) wallTime() *timestamppb.Timestamp { return tx.timeBefore(0) }
@@ -43,6 +44,7 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 	switch m := m.(type) {
 	case *logv1.VM:
 		m.Revision = tx.meta.GetApplied()
+		tx.touchLayer(m)
 	case *logv1.Node:
 		m.Revision = tx.meta.GetApplied()
 	case *logv1.ArtifactRecord:

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
@@ -13,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // An update replaces a VM's whole spec, and keeps the old one in the history. The host builds the
@@ -102,11 +102,17 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		return resp
 	}
 	if grown := vmspec.WithAddedDisks(next, vm); grown != next {
-		if err := vmspec.ValidateVM(op.Name, vmspec.WithoutOwnMounts(grown.Spec)); err != nil { // the disks may not suit the earlier spec
+		if err := vmspec.ValidateVM(op.Name, grown.Spec); err != nil { // the disks may not suit the earlier spec
 			return &logv1.Response{Error: err}
 		}
 		next = grown
 	}
+	for _, disk := range vmspec.OwnDisks(next.Spec) {
+		if tx.ownVolume(vm, disk.Name) == nil {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RollbackWithoutDisk, vm.Name, disk.Name)
+		}
+	}
+
 	next = record.ImageChange{Old: vm, History: history, Meta: tx.meta}.Rollback(next)
 	return tx.replaceSpec(vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART})
 }
@@ -166,91 +172,226 @@ type change struct {
 // replaceSpec makes next the VM's new generation, and moves the old spec to the history. An
 // identical spec creates no generation, unless c.fresh is set.
 func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv1.Response {
-	spec, err := vmspec.WithOwnMounts(next.Spec, old, tx.Volume)
-	if err = cmp.Or(err, tx.SecretSite().CheckSpec(next.Spec)); err != nil {
+	spec := logv1.Shallow(next.Spec)
+	spec.Copies = cmp.Or(spec.Copies, old.Spec.Copies)
+	if spec.Copies > 1 { // the inherited number may not suit the new spec
+		if err := vmspec.ValidateVM(old.Name, spec); err != nil {
+			return &logv1.Response{Error: err}
+		}
+	}
+	if err := tx.SecretSite().CheckSpec(spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	next = &logv1.Generation{SpecGeneration: next.SpecGeneration, Spec: spec, WrittenSpec: next.WrittenSpec, Pins: next.Pins, Runner: next.Runner}
-	vm := clone(old)
-	vm.WrittenSpec = next.WrittenSpec
-	if !c.fresh && logv1.Equal(old.Spec, next.Spec) && logv1.Equal(old.Pins, next.Pins) {
-		if !c.validateOnly && !logv1.Equal(record.WrittenSpec(old), record.WrittenSpec(vm)) { // only the written form differs, as with an explicit default
-			old = copyVM(vm)
-			tx.putRecord(vmKey(old.Name), old)
-		}
-		if pending := old.GetStatus().GetSpecGeneration() != old.SpecGeneration; c.validateOnly || !c.restart || !pending {
-			return vmResponse(old)
-		}
-		vm.RestartWhenBuilt = true
-		tx.putAssignment(vm, clone(tx.Node(vm.GetPlacement().GetNodeId())))
+
+	if !c.fresh && logv1.Equal(old.Spec, spec) && logv1.Equal(old.Pins, next.Pins) {
+		return tx.keepSpec(old, next.WrittenSpec, c)
+	}
+
+	vm := withGeneration(old, spec, next)
+	vm.SpecRevision = tx.index
+	vm.Fresh = c.fresh
+	vm.RestartWhenBuilt = c.restart
+	if resp := tx.checkEarlierDisks(old, spec); resp != nil {
+		return resp
+	}
+	if resp := tx.checkNoImageIsHidden(old, spec); resp != nil {
+		return resp
+	}
+	if resp := tx.checkPlacedUpdate(old, spec); resp != nil {
+		return resp
+	}
+
+	created := append(c.volumes, tx.newOwnVolumes(vm, old)...)
+	if resp := tx.claimResources(vm, created); resp != nil {
+		return resp
+	}
+	edits, resp := tx.planVolumeCopies(vm, old, created)
+	if resp != nil {
+		return resp
+	}
+	if resp := tx.requireRestart(vm, old); resp != nil {
+		return resp
+	}
+	if c.validateOnly {
 		return vmResponse(vm)
 	}
-	node := tx.Node(old.GetPlacement().GetNodeId())
-	if node != nil {
-		if old.GetMigration().GetOther() != nil && len(next.Spec.GetVolumes()) > 0 {
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumesWhileMoving, old.Name)
-		}
-		if old.Placement.Leaving && vmspec.WaitsForHost(next.Spec) {
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.WaitWhileLeaving, old.Name, node.Name)
-		}
-		if resp := tx.checkUpdateFits(old, node, next.Spec); resp != nil {
-			return resp
-		}
-	}
-	vm.Spec, vm.Pins, vm.Runner, vm.Fresh, vm.RestartWhenBuilt = next.Spec, next.Pins, next.Runner, c.fresh, c.restart
-	vm.SpecGeneration = old.SpecGeneration + 1
-	vm.SpecRevision = tx.index
 
-	policy := vm.Spec.RestartPolicy
-	isNewPolicy := policy != old.Spec.RestartPolicy || vm.Spec.MaxRestarts != old.Spec.MaxRestarts
+	tx.storeVolumeCopies(vm, edits, created)
+	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
+	tx.setHistory(vm.Name, record.NextHistory(tx.History(vm.Name), old, next.SpecGeneration, tx.retention.Generations, tx.wallTime()))
+	tx.addReferences(record.InputArtifacts(old.Spec, old.Pins), -1)
+	tx.addEvent(c.event, vm.Name, vm.Placement.GetNode(), text.SpecGeneration.With(vm.SpecGeneration))
+	tx.storeUpdated(vm)
+	return vmResponse(vm)
+}
+
+// keepSpec answers an update that leaves the spec as it is. The update may still order a pending restart.
+func (tx *tx) keepSpec(old *logv1.VM, written *blixardv1.VMSpec, c change) *logv1.Response {
+	if c.validateOnly {
+		return vmResponse(old)
+	}
+
+	vm := clone(old)
+	vm.WrittenSpec = written
+	isPending := old.Status.GetSpecGeneration() != old.SpecGeneration
+	switch {
+	case c.restart && isPending:
+		vm.RestartWhenBuilt = true
+		tx.putAssignment(vm, clone(tx.Node(vm.Placement.GetNodeId())))
+	case !logv1.Equal(record.WrittenSpec(old), record.WrittenSpec(vm)): // as with an explicit default
+		tx.putRecord(vmKey(vm.Name), vm)
+	default:
+		return vmResponse(old)
+	}
+	return vmResponse(vm)
+}
+
+// withGeneration returns a copy of a VM that has next as its newest generation, with the completed spec.
+func withGeneration(old *logv1.VM, spec *blixardv1.VMSpec, next *logv1.Generation) *logv1.VM {
+	vm := clone(old)
+	vm.Spec = spec
+	vm.WrittenSpec = next.WrittenSpec
+	vm.Pins = next.Pins
+	vm.Runner = next.Runner
+	vm.SpecGeneration++
+
+	policy := spec.RestartPolicy
+	isNewPolicy := policy != old.Spec.RestartPolicy || spec.MaxRestarts != old.Spec.MaxRestarts
 	restartsFailure := policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED
 	if isNewPolicy && (policy == blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS || restartsFailure) {
 		vm.FinishedRun = 0
 	}
+	return vm
+}
+
+// checkEarlierDisks refuses a spec that names the disk of an earlier spec again, unless that disk is where the VM is.
+func (s *State) checkEarlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+
+	host := vm.Placement.GetNodeId()
+	for _, v := range s.HeldVolumes(vm) {
+		host = cmp.Or(host, v.NodeId)
+	}
+	if record.IsTiedByShare(vm) {
+		host = vm.ShareNodeId
+	}
+
+	for _, disk := range vmspec.OwnDisks(spec) {
+		v := s.ownVolume(vm, disk.Name)
+		if v == nil || bootspec.HasOwnDisk(vm.Spec, disk.Name) {
+			continue
+		}
+
+		host = cmp.Or(host, v.NodeId)
+		switch {
+		case v.Deleting:
+			return refuse(code, text.VolumeDeleting, v.Name)
+		case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST, v.Search != nil:
+			return refuse(code, text.EarlierDiskLost, disk.Name, v.Status.Message, v.Name)
+		case v.NodeId != 0 && v.NodeId != host:
+			return refuse(code, text.EarlierDiskElsewhere, vm.Name, disk.Name, v.Node, v.Name)
+		}
+	}
+	return nil
+}
+
+// checkPlacedUpdate refuses a spec that a VM can't get on its present host.
+func (s *State) checkPlacedUpdate(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	node := s.Node(vm.Placement.GetNodeId())
+	if node == nil {
+		return nil
+	}
+
+	if vm.Migration.GetOther() != nil && (len(spec.Volumes) > 0 || spec.Copies > 1) {
+		return refuse(code, text.VolumesWhileMoving, vm.Name)
+	}
+
+	getsTied := unsharedPath(vmspec.DataPaths(spec, nil), node) != ""
+	if vm.Placement.Leaving && (vmspec.WaitsForHost(spec) || getsTied) {
+		return refuse(code, text.WaitWhileLeaving, vm.Name, node.Name)
+	}
+	return s.checkUpdateFits(vm, node, spec)
+}
+
+// claimResources gives an updated VM the addresses and the volumes of its spec, or returns a refusal.
+func (tx *tx) claimResources(vm *logv1.VM, created []*logv1.ClusterVolume) *logv1.Response {
 	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
 		return resp
 	}
-	if node != nil && tx.Unsettled(vm) && !tx.Unsettled(old) {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NetworkBeforeSettled, old.Name)
-	}
-	if resp := tx.holdVolumes(vm, c.volumes...); resp != nil {
+	if resp := tx.holdVolumes(vm, created...); resp != nil {
 		return resp
 	}
-	copies.DateHolds(vm.Volumes, old)
+	if resp := tx.checkRestoreAllows(vm); resp != nil {
+		return resp
+	}
 	if vm.Run && !record.HasFinished(vm) { // the new policy may restart a VM that has finished
-		if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
-			return resp
+		return tx.admitStart(vm, tx.cmd.Credential)
+	}
+	return nil
+}
+
+// requireRestart refuses an update without a restart that takes a disk or a secret from a running VM. Otherwise the VM
+// would keep those of two specs for a long time. For that reason, vm keeps such a restart that old is still waiting for.
+func (s *State) requireRestart(vm, old *logv1.VM) *logv1.Response {
+	isStarted := old.Run && !record.HasFinished(old) && old.Placement != nil && !old.Placement.Held
+	if !isStarted || vm.RestartWhenBuilt {
+		return nil
+	}
+
+	taken := vmspec.TakenAway(s.runningSpec(old), vm.Spec)
+	if taken != "" && old.RestartWhenBuilt && old.Status.SpecGeneration != old.SpecGeneration {
+		vm.RestartWhenBuilt = true
+		return nil
+	}
+
+	// The host may start the newest spec at any time, unless that is not built.
+	if !vmspec.NixBuilt(old.Spec) || old.Runner != nil {
+		taken = cmp.Or(taken, vmspec.TakenAway(old.Spec, vm.Spec))
+	}
+	if taken != "" {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ChangeNeedsRestart, vm.Name, taken)
+	}
+	return nil
+}
+
+// runningSpec returns the spec of the guest that the host of a VM has reported, or nil if no guest runs.
+func (s *State) runningSpec(vm *logv1.VM) *blixardv1.VMSpec {
+	if record.HasEnded(vm) || vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING {
+		return nil
+	}
+
+	running := vm.Status.GetSpecGeneration()
+	if running == vm.SpecGeneration {
+		return vm.Spec
+	}
+	for _, earlier := range s.History(vm.Name) {
+		if earlier.SpecGeneration == running {
+			return earlier.Spec
 		}
 	}
-	edits, own, resp := tx.planVolumeCopies(vm, old)
-	if resp != nil {
-		return resp
-	}
-	if tx.recordDisks(vm); c.validateOnly {
-		return vmResponse(vm)
-	}
-	tx.storeVolumeCopies(vm, edits, append(c.volumes, own...))
-	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
-	tx.setHistory(vm.Name, record.NextHistory(tx.History(vm.Name), old, next.SpecGeneration, tx.retention.Generations, tx.wallTime()))
-	tx.addReferences(record.InputArtifacts(old.Spec, old.Pins), -1)
-	tx.addEvent(c.event, vm.Name, node.GetName(), text.SpecGeneration.With(vm.SpecGeneration))
-	if node == nil {
+	return nil
+}
+
+// storeUpdated stores a VM with a new spec, and places it or adjusts its placement.
+func (tx *tx) storeUpdated(vm *logv1.VM) {
+	tx.recordShares(vm)
+	if vm.Placement == nil {
 		tx.choosePrebuildHosts(vm) // the VM may stay unplaced for long, and prebuilt runners are outdated now
 		if record.NeedsHost(vm) {
 			tx.placeVM(vm)
 		} else {
 			tx.putRecord(vmKey(vm.Name), vm)
 		}
-		return vmResponse(vm)
+		return
 	}
-	vm.Placement.DiskMib -= min(tx.convertedMiB(old, vm.Spec), vm.Placement.DiskMib)
+
 	tx.resizePlacement(vm, clone(vm.Placement))
-	n := tx.reaccount(vm)
-	tx.bindVolumes(vm, n)
-	tx.setTargetLease(vm, vm.Placement, n)
+	node := tx.reaccount(vm)
+	tx.bindVolumes(vm, node)
+	tx.setTargetLease(vm, vm.Placement, node)
 	tx.choosePrebuildHosts(vm)
-	tx.putAssignment(vm, n)
-	return vmResponse(vm)
+	tx.putAssignment(vm, node)
 }
 
 // resizePlacement sets the resources of the VM's placement to those of its spec. While an older spec
@@ -258,9 +399,6 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 	n, p := s.specNeed(vm.Spec), vm.Placement
 	p.Vcpus, p.MemoryMib = max(vm.Spec.Vcpus, atLeast.GetVcpus()), max(n.MemoryMiB, atLeast.GetMemoryMib())
-	if atLeast == nil {
-		n.DiskMiB = min(n.DiskMiB, p.DiskMib) // the overcommit of writable layers may have been lowered since
-	}
 	p.DiskMib = max(n.DiskMiB, atLeast.GetDiskMib())
 	if p.Devices = record.DevicesForSpec(vm); atLeast != nil {
 		p.Devices = s.allocateDevices(vm.Spec, s.Node(p.NodeId), atLeast.Devices)
@@ -284,7 +422,9 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *blixardv1.
 	if vm.Deallocated {
 		n.DiskMiB = record.KeptDiskMiB(spec, n.DiskMiB)
 	}
-	s.addVolumeNeeds(&n, spec, nil)
+	updated := logv1.Shallow(vm)
+	updated.Spec = spec
+	s.addVolumeNeeds(&n, updated, false)
 	if s.fillPortsAndDevices(h, n, vm.Uid); vm.Deallocated { // admitStart decides about these
 		h.Used.MilliCPU, h.Used.MemoryMiB, h.Taken = 0, 0, nil
 	}
@@ -326,7 +466,7 @@ func (s *State) fallbackGeneration(vm *logv1.VM) *logv1.Generation {
 		return nil
 	}
 	for _, g := range slices.Backward(s.History(vm.Name)) {
-		if g.Runner != nil && vmspec.SameMounts(g.Spec, vm.Spec) {
+		if g.Runner != nil && s.hasVolumesOf(vm, g.Spec) && s.checkNoImageIsHidden(vm, g.Spec) == nil {
 			return g
 		}
 	}

@@ -178,9 +178,9 @@ func TestInvalidUpdateChangesNothing(t *testing.T) {
 	spec.GetNixos().Disks = []*blixardv1.NixosDisk{{MountPoint: "/", SizeBytes: 100 << 20}}
 	s.accept(createCmd("web", spec))
 	before := proto.Clone(s.VM("web"))
-	larger := clone(spec)
-	larger.GetNixos().Disks[0].SizeBytes = 200 << 20
-	s.refuseWith(updateCmd("web", larger), "can't be changed")
+	smaller := clone(spec)
+	smaller.GetNixos().Disks[0].SizeBytes = 80 << 20
+	wantEqual(t, s.ignore(updateCmd("web", smaller)).Error.GetReason(), text.DiskShrinks.Name)
 	s.refuseWith(updateCmd("web", createOp("web", 100, 1).GetCreateVm().Spec), "can't change the kind")
 	s.refuseWith(updateCmd("web", inlineSpec("{ }", 5000)), "2048 MiB of free memory, and 5000 are needed")
 	s.refuseWith(rollbackCmd("web", 0), "has no earlier spec")
@@ -405,10 +405,14 @@ func TestUpdateMayUseTheWholeHost(t *testing.T) {
 	const vcpus, memory, disk = 8 - 1, 8192 - 64, 50000 - 53
 	withVolume := sized(vcpus, memory, disk)
 	withVolume.Volumes = specWithVolumes("data").Volumes
-	for _, spec := range []*blixardv1.VMSpec{sized(vcpus+1, memory, disk), sized(vcpus, memory+1, disk), sized(vcpus, memory, disk+1), withVolume} {
+	for _, spec := range []*blixardv1.VMSpec{sized(vcpus+1, memory, disk), sized(vcpus, memory+1, disk)} {
 		wantFields(t, s.ignore(updateCmd("web", spec)).Error, fields{"Reason": text.UpdateDoesNotFit.Name, "Args.0": "ant", "Args.1": "web"})
 	}
-	wantFields(t, s.accept(updateCmd("web", sized(vcpus, memory, disk))).GetVm().Placement, fields{"Vcpus": vcpus, "MemoryMib": memory, "DiskMib": disk})
+	for _, spec := range []*blixardv1.VMSpec{sized(vcpus, memory, disk+1), withVolume} {
+		wantFields(t, s.ignore(updateCmd("web", spec)).Error, fields{"Reason": text.NotEnoughDisk.Name, "Args.0": "ant"})
+	}
+	wantFields(t, s.accept(updateCmd("web", sized(vcpus, memory, disk))).GetVm().Placement, fields{"Vcpus": vcpus, "MemoryMib": memory})
+	wantEqual(t, s.node("ant").Host.Allocated.DiskMib, 50000)
 	s.fence("ant", epochFenced)
 	s.accept(updateCmd("web", sized(2, memory, disk)))
 }
@@ -420,18 +424,19 @@ func TestPlacementCoversBothSpecsUntilTheNewOneRuns(t *testing.T) {
 	large.GetFlake().Config.Vcpus, large.GetFlake().Config.MemoryBytes = 3, 500<<20
 	s.addVM("web", large)
 	s.observe("web", withoutBuild)
-	wantFields(t, s.accept(updateCmd("web", small)).GetVm().Placement, fields{"Vcpus": 3, "MemoryMib": 500, "DiskMib": 70, "Ports.0.Port": 80, "Ports.1.Port": 90})
+	wantFields(t, s.accept(updateCmd("web", small)).GetVm().Placement, fields{"Vcpus": 3, "MemoryMib": 500, "Ports.0.Port": 80, "Ports.1.Port": 90})
 	s.observe("web", withoutBuild)
-	wantFields(t, s.VM("web").Placement, fields{"Vcpus": 1, "MemoryMib": 96, "DiskMib": 40, "Ports": record.HostPorts(small)})
+	wantFields(t, s.VM("web").Placement, fields{"Vcpus": 1, "MemoryMib": 96, "Ports": record.HostPorts(small)})
 }
 
-func TestLowerOvercommitDoesNotGrowAPlacement(t *testing.T) {
+func TestLowerOvercommitDoesNotGrowAReservation(t *testing.T) {
 	s := containerScene(t)
 	spec := containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: 2000 << 20})
 	s.accept(createCmd("app", spec))
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{DiskOvercommitMilli: 1000}})
 	s.observe("app")
-	wantValues(t, []uint64{s.VM("app").Placement.DiskMib, s.runVM("next", spec).Placement.DiskMib}, 3+200, 3+2000)
+	wantEqual(t, record.VolumeMiB(s.ownVolume(s.VM("app"), bootspec.WritableLayerDisk)), 200)
+	wantEqual(t, record.VolumeMiB(s.ownVolume(s.runVM("next", spec), bootspec.WritableLayerDisk)), 2000)
 }
 
 func TestUpdateChangesTheLease(t *testing.T) {
@@ -484,7 +489,8 @@ func TestUpdateNamesTheDiskThatItWouldDamage(t *testing.T) {
 	s.observe("db", withoutBuild)
 	s.accept(updateCmd("db", nixos(fmt.Sprintf(data+","+root, 70<<20))))
 	s.accept(updateCmd("db", nixos(fmt.Sprintf(root+","+data, 70<<20))))
-	s.refuseField(updateCmd("db", nixos(fmt.Sprintf(root+","+data, 71<<20))), codeInvalid, "spec.nixos.disks[1]", text.NixVolumeChanged, "data.img", 70)
+	s.accept(updateCmd("db", nixos(fmt.Sprintf(root+","+data, 71<<20))))
+	wantEqual(t, s.ownVolume(s.VM("db"), "data.img").Spec.SizeMib, 71)
 }
 
 func TestBuildSetsPrebuildWithoutANewGeneration(t *testing.T) {
@@ -532,8 +538,9 @@ func TestUpdatesWorkWithTheEffectiveSpec(t *testing.T) {
 	s.accept(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}})
 	wantFields(t, s.accept(rollbackCmd("app", 0)).GetVm(), fields{"Spec": first, "WrittenSpec": layer(200)})
 	s.setFreeDisk("ant", 10)
-	wantEqual(t, s.ignore(updateCmd("app", layer(310))).Error.GetReason(), text.UpdateDoesNotFit.Name)
-	wantEqual(t, s.accept(updateCmd("app", layer(300))).GetVm().Placement.DiskMib, 3+30)
+	wantEqual(t, s.ignore(updateCmd("app", layer(310))).Error.GetReason(), text.NotEnoughDisk.Name)
+	s.accept(updateCmd("app", layer(300)))
+	wantEqual(t, record.VolumeMiB(s.ownVolume(s.VM("app"), bootspec.WritableLayerDisk)), 30)
 	for _, cmd := range []*logv1.Command{updateCmd("app", layer(200)), rollbackCmd("app", 0)} {
 		s.refuseField(cmd, codeInvalid, "spec.boot.disks[1].size_bytes", text.DiskShrinks, bootspec.WritableLayerDisk, 300, 200)
 	}
@@ -563,4 +570,32 @@ func TestHistoryKeepsTheRunningSpec(t *testing.T) {
 	s.observe("web")
 	update(9)
 	wantHistory(5, 6, 7, 8, 9)
+}
+
+func TestTakingAwayRequiresRestart(t *testing.T) {
+	s := copiesScene(t)
+	without := clone(s.VM("db").WrittenSpec)
+	without.Volumes = nil
+	s.refuse(updateCmd("db", without), codePrecondition, text.ChangeNeedsRestart, "db", text.VolumeNamed.With("data"))
+	s.accept(&logv1.UpdateVMOp{Name: "db", Spec: without, Restart: true})
+
+	// Another update does not cancel that restart.
+	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Vcpus: 2}})
+	wantEqual(t, s.VM("db").RestartWhenBuilt, true)
+	s.observe("db")
+
+	s.accept(&logv1.RollbackVMOp{Name: "db", SpecGeneration: 1})
+	s.refuse(&logv1.RollbackVMOp{Name: "db"}, codePrecondition, text.ChangeNeedsRestart, "db", text.VolumeNamed.With("data"))
+	s.accept(&logv1.PowerOp{Name: "db"})
+	s.accept(&logv1.RollbackVMOp{Name: "db"})
+}
+
+func TestRollbackCreatesNoDisk(t *testing.T) {
+	s := equippedScene(t)
+	s.accept(&logv1.CreateVMOp{Name: "db", Stopped: true, Spec: specOf(t, `{"nixos":{"disks":[{"path":"a.img","sizeBytes":67108864}]}}`)})
+	disk := s.ownVolume(s.VM("db"), "a.img")
+	s.accept(updateCmd("db", specOf(t, `{"nixos":{}}`)))
+
+	s.accept(&logv1.DeleteVolumeOp{Name: disk.Name})
+	s.refuse(&logv1.RollbackVMOp{Name: "db"}, codePrecondition, text.RollbackWithoutDisk, "db", "a.img")
 }

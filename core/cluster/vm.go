@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -54,39 +55,47 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
 		return resp
 	}
-	if resp := tx.holdVolumes(vm); resp != nil {
-		return resp
-	}
-	vm.WrittenSpec, vm.SpecRevision = op.Spec, tx.index
-	volumes, resp := tx.addImageVolumes(vm)
+
+	vm.WrittenSpec = op.Spec
+	vm.SpecRevision = tx.index
+	imageVolumes, resp := tx.addImageVolumes(vm)
 	if resp != nil {
 		return resp
 	}
 	if from == nil && op.TakeOver == nil {
 		vm.Spec.Copies = tx.defaultCopies(vm.Spec)
 	}
-	spec, err := vmspec.WithOwnMounts(vm.Spec, vm, tx.Volume)
-	if err != nil {
-		return &logv1.Response{Error: err}
-	}
-	vm.Spec = spec
-	edits, own, resp := tx.planVolumeCopies(vm, nil)
+
+	own := tx.newOwnVolumes(vm, nil)
+	cloned, resp := tx.planCloneVolumes(vm, own)
 	if resp != nil {
 		return resp
 	}
-	for _, v := range own {
-		vm.Volumes = append(vm.Volumes, &logv1.VolumeHold{Volume: v.Name, Uid: v.Uid})
+	created := slices.Concat(imageVolumes, cloned, own)
+	if resp := tx.holdVolumes(vm, created...); resp != nil {
+		return resp
 	}
-	tx.recordDisks(vm)
-	if resp := tx.recordTakeOver(vm, op.TakeOver); resp != nil {
+	edits, resp := tx.planVolumeCopies(vm, nil, created)
+	if resp != nil {
+		return resp
+	}
+	takeOverHost, resp := tx.planTakeOver(vm, own, op.TakeOver)
+	if resp != nil {
 		return resp
 	}
 	if op.ValidateOnly {
 		return vmResponse(vm)
 	}
-	tx.storeVolumeCopies(vm, edits, append(volumes, own...))
+
+	tx.storeVolumeCopies(vm, edits, created)
+	if takeOverHost != nil {
+		tx.bindVolumesTo(vm, takeOverHost.Id)
+	}
 	tx.subjectVM = vm
 	vm.Pins = tx.pinsFor(vm.Spec)
+	if from != nil {
+		inheritBuild(vm, tx.Snapshot(from.Name))
+	}
 	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
 	tx.keepVolumes(vm)
 	if vm.Run {
@@ -160,7 +169,6 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}
 	if vm.Placement == nil {
-		tx.renewRemoval(vm, nil)
 		if tx.putRecord(vmKey(vm.Name), vm); vm.GetMigration().GetOther() == nil {
 			tx.dropVM(vm)
 		}
@@ -185,9 +193,13 @@ func (tx *tx) dropVM(vm *logv1.VM) {
 	tx.deleteRecord(vmKey(vm.Name))
 	tx.deleteRecord(hostKeyPrefix + vm.Name)
 	tx.freeVolumes(vm)
-	kept := vm.KeepDisks && len(vm.Disks) > 0
-	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name, ExitCode: record.FinalExitCode(vm), KeptDisks: kept})
-	tx.eventBy(vm.DeletedBy, "VMDeleted", vm.Name, vm.Uid, "", text.VMDeleted.With())
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name, ExitCode: record.FinalExitCode(vm)})
+
+	message := text.VMDeleted.With()
+	if vm.KeepDisks {
+		message = text.VMDeletedDisksKept.With()
+	}
+	tx.eventBy(vm.DeletedBy, "VMDeleted", vm.Name, vm.Uid, "", message)
 }
 
 // describeDeletion returns what the deletion of a VM is waiting for.
@@ -210,10 +222,14 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	if vm.Deleting {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, op.Name)
 	}
-	if vm.Run == op.Run && !op.Restart && !(op.Run && (record.HasEnded(vm) || len(op.NewDisks)+len(record.MissingDisks(vm)) > 0)) &&
-		(op.Run || op.StopGraceMs == nil) {
+
+	startsAgain := op.Run && (record.HasEnded(vm) || len(op.NewDisks) > 0 || len(tx.MissingDisks(vm)) > 0)
+	changesGrace := !op.Run && op.StopGraceMs != nil
+	isChange := vm.Run != op.Run || op.Restart || startsAgain || changesGrace
+	if !isChange {
 		return vmResponse(vm)
 	}
+
 	vm = copyVM(vm)
 	if op.Run {
 		if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
@@ -222,6 +238,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 		if resp := tx.renewDisks(vm, op.NewDisks); resp != nil {
 			return resp
 		}
+		tx.giveUpLostShare(vm)
 	}
 	vm.Run, vm.PowerOrder = op.Run, record.NewPowerOrder(vm, tx.index, op.StopGraceMs, op.AwaitClient)
 	kind, what := "VMStopOrdered", text.StopOrdered.With()

@@ -161,7 +161,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 		}
 	}
 	node := copyNode(tx.Node(vm.Placement.NodeId))
-	size := vmspec.SnapshotMiB(spec)
+	size := tx.snapshotReservation(spec)
 	free := node.Host.GetFacts().GetCapacity().GetDiskMib() - min(node.Host.GetFacts().GetCapacity().GetDiskMib(), node.Host.GetAllocated().GetDiskMib())
 	if size > free {
 		return refuse(no, text.NoRoomForSnapshot, op.Vm, size, node.Name, free)
@@ -171,9 +171,10 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Vm: vm.Name, VmUid: vm.Uid,
 		Spec: spec, SpecGeneration: generation, SpecHash: hash[:], NodeId: node.Id, Node: node.Name,
 		State: logv1.SnapshotState_SNAPSHOT_STATE_CREATING, Hypervisor: vm.Placement.Hypervisor,
-		DiskMib: size, CreateTime: tx.wallTime(), Incarnation: vm.Placement.Incarnation,
+		DiskMib: size, CreateTime: tx.wallTime(), Incarnation: vm.Placement.Incarnation, Volumes: tx.volumesToSave(vm, spec),
 	}
-	tx.addReferences(record.SpecArtifacts(spec), +1)
+	p.Pins, p.Runner = tx.buildOf(vm, generation)
+	tx.addReferences(record.InputArtifacts(spec, p.Pins), +1)
 	tx.accountSnapshot(node, p, +1)
 	tx.markKeepListChanged(node)
 	tx.putRecord(snapshotKey(p.Name), p)
@@ -194,6 +195,9 @@ func (s *State) whyNoSnapshot(vm *logv1.VM) string {
 	}
 	if len(vm.Spec.GetDevices())+len(vm.Placement.GetDevices()) > 0 {
 		return text.DevicesKeepState.With()
+	}
+	if paths := vm.Runner.GetHostShares(); len(paths) > 0 {
+		return text.SnapshotOfOtherStorage.With(paths[0])
 	}
 	return s.whyUnsupported(vm, snapshotCapability)
 }
@@ -282,7 +286,7 @@ func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 // allocation is reduced and the caller stores it.
 func (tx *tx) dropSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
 	tx.accountSnapshot(node, p, -1)
-	tx.addReferences(record.SpecArtifacts(p.Spec), -1)
+	tx.addReferences(record.InputArtifacts(p.Spec, p.Pins), -1)
 	tx.deleteRecord(snapshotKey(p.Name))
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: p.Uid, Name: p.Name})
 	tx.eventBy(tx.cmd.GetPrincipal(), "SnapshotDeleted", p.Vm, p.VmUid, p.Node, text.SnapshotNote.With(p.Name, why))
@@ -377,7 +381,7 @@ func (s *State) checkRestorable(p *logv1.VMSnapshot, memory bool) *logv1.Respons
 		return refuse(no, text.SnapshotNotReady, p.Name, snapshotStateText(p.State))
 	case node.GetHost() == nil:
 		return refuse(no, text.SnapshotGone, p.Name, p.Node)
-	case !memory:
+	case !memory, vmspec.NixBuilt(p.Spec): // a runner includes its hypervisor
 		return nil
 	}
 	for _, f := range node.Host.GetFacts().GetHypervisors() {
@@ -423,9 +427,16 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 		return refuse(no, text.VMMoving, vm.Name)
 	case vm.Placement.Leaving:
 		return refuse(no, text.SnapshotOfLeavingVM, p.Name, p.Node, vm.Name)
-	case vm.SpecGeneration != p.SpecGeneration:
+	case vm.SpecGeneration == p.SpecGeneration, hasSystemOf(vm, p):
+	case p.Runner != nil:
+		return refuse(no, text.SnapshotOfOtherSystem, vm.Name, p.Name, p.SpecGeneration)
+	default:
 		return refuse(no, text.SnapshotOfOtherSpec, vm.Name, vm.SpecGeneration, p.Name, p.SpecGeneration)
 	}
+	if resp := tx.checkRevertedVolumes(vm, p); resp != nil {
+		return resp
+	}
+
 	vm = copyVM(vm)
 	if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
 		return resp
@@ -433,7 +444,8 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	vm.Run = true
 	clearPause(vm)
 	vm.RunGeneration++
-	vm.Restore = &logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: true, NodeId: p.NodeId}
+	hasMemory := p.Image.GetWhyNoMemory() == ""
+	vm.Restore = &logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: hasMemory, NodeId: p.NodeId}
 	if record.HasEnded(vm) && !vm.Placement.GetHeld() {
 		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "RestoreAsked", text.RestoreRequested.With(p.Name))
 	}
@@ -454,7 +466,13 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	if resp := tx.checkRestorable(p, op.Memory); resp != nil {
 		return resp
 	}
-	spec := vmspec.WithoutOwnMounts(clone(p.Spec))
+	if op.Memory && vmspec.NixBuilt(p.Spec) {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NixCloneWithMemory, p.Name)
+	}
+
+	spec := clone(p.Spec)
+	adaptNixClone(spec, p.Vm)
+	tx.renameCloneVolumes(spec, op.Vm)
 	spec.Service = ""
 	for _, n := range spec.NetworkInterfaces() {
 		n.Address, n.Mac, n.Ports, n.Aliases = "", "", nil, nil

@@ -64,12 +64,12 @@ func (s *scene) readySnapshot(name string) *logv1.VMSnapshot {
 // host reports the files as removed.
 func TestSnapshotReservesSpaceUntilRemoved(t *testing.T) {
 	s := snapshotScene(t)
-	own := s.diskOf("n1")
+	own := s.reservedMiB("n1")
 	s.accept(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"})
 	p := s.Snapshot("s")
 	_, list := s.Assignments(1, 0)
-	if p.State != snapCreating || s.diskOf("n1") != own+100+16+50 || len(list[0].Snapshots) != 1 || list[0].Snapshots[0].Uid != p.Uid {
-		t.Fatal(p, s.diskOf("n1"), list)
+	if p.State != snapCreating || s.reservedMiB("n1") != own+100+16+50 || len(list[0].Snapshots) != 1 || list[0].Snapshots[0].Uid != p.Uid {
+		t.Fatal(p, s.reservedMiB("n1"), list)
 	}
 	if refs := s.referenceCount(strings.Repeat("a", 64)); refs != 2 {
 		t.Error("its kernel is needed by", refs)
@@ -77,8 +77,8 @@ func TestSnapshotReservesSpaceUntilRemoved(t *testing.T) {
 	s.refuseWith(&logv1.RestoreSnapshotOp{Name: "s"}, "is not ready")
 	s.refuseWith(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"}, "exists")
 	s.reportSnapshots([]*logv1.SnapshotResult{{Uid: p.Uid, Image: &logv1.SnapshotImage{SizeBytes: 80<<20 + 1, Version: "7"}}})
-	if _, list = s.Assignments(1, 0); s.diskOf("n1") != own+81 || len(list[0].Snapshots) != 0 || len(s.KeptSnapshots(1)) != 1 {
-		t.Fatal(s.diskOf("n1"), list)
+	if _, list = s.Assignments(1, 0); s.reservedMiB("n1") != own+81 || len(list[0].Snapshots) != 0 || len(s.KeptSnapshots(1)) != 1 {
+		t.Fatal(s.reservedMiB("n1"), list)
 	}
 	s.accept(&logv1.DeleteSnapshotOp{Name: "s"})
 	at := s.Node(1).Host.SnapshotRevision
@@ -86,12 +86,12 @@ func TestSnapshotReservesSpaceUntilRemoved(t *testing.T) {
 		t.Fatal("its host is not told", at)
 	}
 	s.reportKept(at - 1)
-	if s.Snapshot("s") == nil || s.diskOf("n1") != own+81 {
+	if s.Snapshot("s") == nil || s.reservedMiB("n1") != own+81 {
 		t.Fatal("it is forgotten before its host has removed it")
 	}
 	s.reportKept(at)
-	if s.Snapshot("s") != nil || s.diskOf("n1") != own || s.referenceCount(strings.Repeat("a", 64)) != 1 {
-		t.Fatal(s.Snapshot("s"), s.diskOf("n1"))
+	if s.Snapshot("s") != nil || s.reservedMiB("n1") != own || s.referenceCount(strings.Repeat("a", 64)) != 1 {
+		t.Fatal(s.Snapshot("s"), s.reservedMiB("n1"))
 	}
 }
 
@@ -99,7 +99,7 @@ func TestSnapshotReservesSpaceUntilRemoved(t *testing.T) {
 // sent.
 func TestSnapshotWithMissingFilesFails(t *testing.T) {
 	s := snapshotScene(t)
-	own := s.diskOf("n1")
+	own := s.reservedMiB("n1")
 	s.accept(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"})
 	uid, list := s.Snapshot("s").Uid, s.Node(1).Host.SnapshotRevision
 	s.reportKept(list, uid)
@@ -123,8 +123,8 @@ func TestSnapshotWithMissingFilesFails(t *testing.T) {
 		t.Fatal(p)
 	}
 	s.reportKept(s.Node(1).Host.SnapshotRevision)
-	if s.diskOf("n1") != own {
-		t.Error("it takes room", s.diskOf("n1"))
+	if s.reservedMiB("n1") != own {
+		t.Error("it takes room", s.reservedMiB("n1"))
 	}
 	s.accept(&logv1.DeleteSnapshotOp{Name: "s"})
 }
@@ -132,15 +132,15 @@ func TestSnapshotWithMissingFilesFails(t *testing.T) {
 // A failed snapshot keeps its record, and releases its space after the host's cleanup.
 func TestFailedSnapshotReleasesSpace(t *testing.T) {
 	s := snapshotScene(t)
-	own := s.diskOf("n1")
+	own := s.reservedMiB("n1")
 	s.accept(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"})
 	s.reportSnapshots([]*logv1.SnapshotResult{{Uid: s.Snapshot("s").Uid, Message: "the disk is full"}})
-	if p := s.Snapshot("s"); p.State != snapFailed || p.Message != "the disk is full" || s.diskOf("n1") == own || len(s.KeptSnapshots(1)) != 0 {
-		t.Fatal(p, s.diskOf("n1"))
+	if p := s.Snapshot("s"); p.State != snapFailed || p.Message != "the disk is full" || s.reservedMiB("n1") == own || len(s.KeptSnapshots(1)) != 0 {
+		t.Fatal(p, s.reservedMiB("n1"))
 	}
 	s.reportKept(s.Node(1).Host.SnapshotRevision)
-	if s.diskOf("n1") != own || s.Snapshot("s") == nil {
-		t.Fatal(s.diskOf("n1"))
+	if s.reservedMiB("n1") != own || s.Snapshot("s") == nil {
+		t.Fatal(s.reservedMiB("n1"))
 	}
 	// A pending snapshot fails when its VM leaves the host.
 	s.accept(&logv1.CreateSnapshotOp{Name: "late", Vm: "web"})
@@ -174,21 +174,6 @@ func TestUnsupportedSnapshotIsRefused(t *testing.T) {
 	vm.Spec.Devices = []*blixardv1.DeviceRequest{{Kind: "gpu"}}
 	s.lastTx().putRecord(vmKey("web"), vm)
 	s.refuseWith(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"}, "the VM uses PCI devices of its host")
-}
-
-// A volume in the running spec prevents a snapshot, even if the newest spec has none.
-func TestSnapshotChecksRunningSpec(t *testing.T) {
-	s := snapshotScene(t)
-	vm := clone(s.VM("web"))
-	vm.Spec.Volumes = []*blixardv1.VolumeMount{{Volume: "data"}}
-	s.lastTx().putRecord(vmKey("web"), vm)
-	spec := clone(vm.Spec)
-	spec.Volumes, spec.Interfaces = nil, noInterfaces()
-	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec})
-	if vm := s.VM("web"); len(vm.Spec.Volumes) != 0 || vm.Status.SpecGeneration == vm.SpecGeneration {
-		t.Fatal(vm)
-	}
-	s.refuseWith(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"}, "the spec that it runs with: the VM uses volumes")
 }
 
 // A restore starts a new run, happens once, and is cancelled by a restart. The snapshot can't be
@@ -391,6 +376,7 @@ func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
 	s.observe("web")
 	vm := s.VM("web")
 	hash := sha256.Sum256(logv1.Encode(vm.Spec))
+	disk := s.ownVolume(vm, "data")
 	var orders []*logv1.SnapshotOrder
 	for i := range uint32(record.CurrentLimits().Generations + 1) {
 		name := fmt.Sprint("snap", 9-i)
@@ -398,6 +384,7 @@ func TestSnapshotRecordsTheRunningSpec(t *testing.T) {
 		wantProto(t, p, &logv1.VMSnapshot{
 			Name: name, Uid: s.newUID(), Vm: "web", VmUid: vm.Uid, Spec: vm.Spec, SpecGeneration: 2, SpecHash: hash[:], NodeId: s.id("ant"), Node: "ant",
 			State: snapCreating, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, DiskMib: 130, Incarnation: vm.Placement.Incarnation,
+			Volumes:    []*logv1.SnapshotVolume{{Disk: "data", Name: disk.Name, Uid: disk.Uid, Spec: disk.Spec}},
 			CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
 		})
 		s.wantEvents(event{"SnapshotOrdered", "web", "ant", text.SnapshotOrdered.With(name)})
@@ -441,13 +428,11 @@ func TestOnlyASteadilyRunningVMHasSnapshots(t *testing.T) {
 		{request(&logv1.MigrateVMOp{Name: "web"}), text.IsMoving.With(), text.WaitForMove.With()},
 		{(*scene).drainOffline, text.IsLeaving.With(), text.WaitUntilElsewhere.With()},
 		{request(updateCmd("web", specWithShares(&blixardv1.Share{Tag: "srv", Source: "/srv"}))), text.ShareSnapshots.With(), ""},
-		{func(s *scene) { s.deleteAndAck("web"); s.runVM("web", inlineSpec("{ }", 100)) }, text.NixSnapshots.With(), ""},
 		{func(s *scene) {
-			s.addVolume("data", 30, "")
-			s.request(updateCmd("web", specWithVolumes("data")))
+			s.request(updateCmd("web", specWithShares(&blixardv1.Share{Tag: "srv", Source: "/srv"})))
 			s.observe("web")
 			s.request(updateCmd("web", specWithVolumes()))
-		}, text.RunningSpecCannot.With(text.VolumeSnapshots.With()), text.RestartFirst.With("web")},
+		}, text.RunningSpecCannot.With(text.ShareSnapshots.With()), text.RestartFirst.With("web")},
 	} {
 		s := equippedScene(t)
 		s.runVM("web", imageSpec())

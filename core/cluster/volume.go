@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
@@ -16,10 +16,11 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// A volume is a disk with its own record, and is bound to a host at creation, or when its first VM
-// is placed. Only a live migration moves it (migrate_volumes.go).
+// Each disk that a guest may write is a volume. A user creates it by name, or it belongs to a VM (disk.go). A volume
+// is bound to a host at creation, or when its first VM is placed, and moves with that VM (migrate_volumes.go).
 //
 //	waiting ──► making ──► ready ──► deleting ──► (gone)
 //	             │  ▲        │
@@ -137,7 +138,9 @@ func (s *State) hostForVolume(v *logv1.ClusterVolume, beside *blixardv1.VMSpec) 
 		if spec, resp := s.resolveContainer(beside, nil); resp == nil {
 			beside = spec
 		}
-		n = s.specNeed(s.withDefaults(beside))
+		beside = s.withDefaults(beside)
+		n = s.specNeed(beside)
+		n.DiskMiB += s.ownDisksMiB(beside)
 	}
 	n.DiskMiB += record.VolumeMiB(v)
 	for h := range s.emptiestFirst(n) {
@@ -165,12 +168,22 @@ func (s *State) checkDiskSpace(n *logv1.Node, more uint64) *logv1.Response {
 // bindVolume binds a volume to a host and reserves its space. The caller must store the modified v
 // and node.
 func (tx *tx) bindVolume(v *logv1.ClusterVolume, node *logv1.Node) {
-	v.NodeId, v.Node, v.OrderRevision = node.Id, node.Name, tx.index
+	v.NodeId = node.Id
+	v.Node = node.Name
+	v.OvercommitMilli = tx.bindingOvercommit(v)
+	tx.raiseEpoch(v)
+
 	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_MAKING, Message: text.VolumeNotMade.With(node.Name)}
-	if v.Written {
+	if v.Written && v.Owner == "" {
 		v.Status.Message = text.VolumeNotArrived.With(node.Name)
 	}
 	record.ReserveDisk(node, int64(record.VolumeMiB(v)))
+}
+
+// raiseEpoch orders the writer of v to store a newer label, so that a restored cluster can tell its file from all earlier ones.
+func (tx *tx) raiseEpoch(v *logv1.ClusterVolume) {
+	v.Epoch = &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index}
+	v.OrderRevision = tx.index
 }
 
 func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
@@ -258,10 +271,56 @@ func (tx *tx) dropVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	tx.forgetVolume(v)
 }
 
+// forgetVolume drops the record of a volume whose files are deleted.
 func (tx *tx) forgetVolume(v *logv1.ClusterVolume) {
+	tx.deleteVolumeRecord(v)
+	if v.Owner == "" {
+		tx.addEvent("VolumeDeleted", "", v.Node, text.VolumeDeleted.With(v.Name))
+	}
+}
+
+func (tx *tx) deleteVolumeRecord(v *logv1.ClusterVolume) {
 	tx.deleteRecord(volumeKey(v.Name))
-	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
-	tx.addEvent("VolumeDeleted", "", v.Node, text.VolumeDeleted.With(v.Name))
+	if v.Owner == "" {
+		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
+	}
+}
+
+// orphanVolume drops the record of a volume, so that each host keeps its file as an orphaned disk.
+func (tx *tx) orphanVolume(v *logv1.ClusterVolume) {
+	tx.orphanFile(v.NodeId, record.VolumeMiB(v))
+	for _, c := range v.Copies {
+		tx.orphanFile(c.NodeId, record.CopyMiB(v, c.SizeMib))
+	}
+	tx.deleteVolumeRecord(v)
+}
+
+// orphanFile notes a file that has lost its record, for releaseOrphanedSpace. The caller may hold a copy of the node.
+func (tx *tx) orphanFile(node, reservedMiB uint64) {
+	if tx.orphanedMiB == nil {
+		tx.orphanedMiB = map[uint64]int64{}
+	}
+	tx.orphanedMiB[node] += int64(reservedMiB)
+}
+
+// releaseOrphanedSpace ends the reservations of orphaned files, and sends their hosts the orders without them.
+// The caller must not hold a copy of a node.
+func (tx *tx) releaseOrphanedSpace() {
+	if len(tx.orphanedMiB) == 0 {
+		return
+	}
+	for _, id := range slices.Sorted(maps.Keys(tx.orphanedMiB)) {
+		if tx.Node(id).GetHost() == nil {
+			continue
+		}
+
+		node := copyNode(tx.Node(id))
+		record.ReserveDisk(node, -tx.orphanedMiB[id])
+		node.Host.Revision = tx.index
+		node.Host.WithdrawnRevision = tx.index
+		tx.putRecord(nodeKey(id), node)
+	}
+	tx.orphanedMiB = nil
 }
 
 // otherUser describes a VM other than uid that holds a volume, or returns "".
@@ -282,18 +341,19 @@ func (s *State) describeUser(volumeUID string, matches func(vm *logv1.VM, readOn
 // holdVolumes sets vm.Volumes from the VM's spec, or returns a refusal. A placed VM also keeps the
 // holds of earlier specs, marked as Leaving, because it may still run with them.
 func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *logv1.Response {
+	find := func(name string) *logv1.ClusterVolume {
+		if i := slices.IndexFunc(unstored, func(v *logv1.ClusterVolume) bool { return v.Name == name }); i >= 0 {
+			return unstored[i]
+		}
+		return s.Volume(name)
+	}
+
 	var list []*logv1.VolumeHold
 	var first *logv1.ClusterVolume
 	for i, m := range vm.Spec.GetVolumes() {
-		v := s.Volume(m.Volume)
-		if j := slices.IndexFunc(unstored, func(v *logv1.ClusterVolume) bool { return v.Name == m.Volume }); j >= 0 {
-			v = unstored[j]
-		}
+		v := find(m.Volume)
 		field := fmt.Sprintf("spec.volumes[%d]", i)
 		switch {
-		case vmspec.IsOwnMount(m):
-			list = append(list, &logv1.VolumeHold{Volume: m.Volume, Uid: cmp.Or(v.GetUid(), s.ownVolumeUID(m.Disk))})
-			continue
 		case v == nil:
 			return refuseField(field, text.SpecVolumeNotFound, m.Volume)
 		case v.Deleting:
@@ -314,10 +374,16 @@ func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *log
 		}
 		list = append(list, &logv1.VolumeHold{Volume: v.Name, Uid: v.Uid, ReadOnly: m.ReadOnly})
 	}
+
+	for _, disk := range vmspec.OwnDisks(vm.Spec) {
+		v := find(vmspec.OwnVolumeName(vm, disk.Name))
+		list = append(list, &logv1.VolumeHold{Volume: v.Name, Uid: v.Uid, OwnDisk: disk.Name})
+	}
+
 	for _, h := range vm.Volumes {
 		covered := slices.ContainsFunc(list, func(n *logv1.VolumeHold) bool { return n.Uid == h.Uid && (!n.ReadOnly || h.ReadOnly) })
 		if vm.Placement != nil && !vm.Deallocated && !covered {
-			list = append(list, &logv1.VolumeHold{Volume: h.Volume, Uid: h.Uid, ReadOnly: h.ReadOnly, Leaving: true})
+			list = append(list, &logv1.VolumeHold{Volume: h.Volume, Uid: h.Uid, ReadOnly: h.ReadOnly, OwnDisk: h.OwnDisk, Leaving: true})
 		}
 	}
 	vm.Volumes = list
@@ -331,8 +397,8 @@ func dropOldHolds(vm *logv1.VM) {
 
 // bindVolumes binds the VM's unbound volumes to its host. The caller must store the modified node.
 func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
-	for _, m := range vm.Spec.GetVolumes() {
-		if v := tx.Volume(m.Volume); v != nil && v.NodeId == 0 {
+	for _, v := range tx.HeldVolumes(vm) {
+		if v.NodeId == 0 && v.Search == nil {
 			v = clone(v)
 			tx.bindVolume(v, node)
 			tx.putRecord(volumeKey(v.Name), v)
@@ -340,34 +406,89 @@ func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
 	}
 }
 
-// addVolumeNeeds restricts n to the hosts of the spec's volumes. The size of the unbound volumes is
-// added to n, and returned. If moving is not nil, that VM may also go to the in-sync copies that no other VM uses.
-func (s *State) addVolumeNeeds(n *schedule.Need, spec *blixardv1.VMSpec, moving *logv1.VM) (mib uint64) {
-	for _, m := range spec.GetVolumes() {
+// bindVolumesTo is bindVolumes for a caller that holds no copy of the node.
+func (tx *tx) bindVolumesTo(vm *logv1.VM, id uint64) {
+	node := copyNode(tx.Node(id))
+	tx.bindVolumes(vm, node)
+	tx.putRecord(nodeKey(id), node)
+}
+
+// addVolumeNeeds restricts n to the hosts of the volumes in a VM's spec. The space that they don't reserve yet is
+// added to n, and returned. With mayMove, the VM may also go to the in-sync copies that no other VM uses.
+func (s *State) addVolumeNeeds(n *schedule.Need, vm *logv1.VM, mayMove bool) (mib uint64) {
+	for _, m := range vm.Spec.GetVolumes() {
 		v := s.Volume(m.Volume)
-		switch {
-		case v == nil:
-			mib += record.SparseMiB(record.ImageVolumeMiB(spec, m), s.diskOvercommit())
-			mib += record.SparseMiB(vmspec.SizeOfOwn(spec, m), s.ownOvercommit(spec, m)) // holdVolumes refuses other mounts
+		if v == nil { // holdVolumes refuses all but the new volumes of an image
+			mib += record.SparseMiB(record.ImageVolumeMiB(vm.Spec, m), s.diskOvercommit())
 			continue
-		case v.NodeId == 0:
-			mib += record.VolumeMiB(v)
-		case v.Replication != nil && moving != nil && !s.isOpenByOther(v, moving):
-			local := schedule.Local{What: text.VolumeNamed.With(v.Name)}
-			copy(local.Copies[:], s.copySite().Startable(v))
-			n.Local = append(n.Local, local)
-		default:
-			n.Local = append(n.Local, schedule.Local{Host: v.NodeId, What: text.VolumeNamed.With(v.Name), Where: v.Node})
 		}
-		if v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !slices.Contains(n.Wants, vmspec.WantQcow2) {
-			n.Wants = append(n.Wants, vmspec.WantQcow2)
-		}
-		if v.Replication != nil && !m.ReadOnly && !slices.Contains(n.Wants, vmspec.WantCopies) {
-			n.Wants = append(n.Wants, vmspec.WantCopies)
-		}
+		mib += s.addLocation(n, vm, v, mayMove)
+		addVolumeWants(n, v, m.ReadOnly)
 	}
+
+	for _, disk := range vmspec.OwnDisks(vm.Spec) {
+		v := s.ownVolume(vm, disk.Name)
+		if v == nil {
+			mib += record.SparseMiB(disk.SizeMiB, s.ownOvercommit(vm.Spec, disk.Name))
+			continue
+		}
+		mib += s.addLocation(n, vm, v, mayMove)
+		addVolumeWants(n, v, false)
+	}
+
 	n.DiskMiB += mib
 	return mib
+}
+
+// addLocation is addVolumeNeeds for one volume, but only returns the space.
+func (s *State) addLocation(n *schedule.Need, vm *logv1.VM, v *logv1.ClusterVolume, mayMove bool) (mib uint64) {
+	if v.NodeId == 0 {
+		return record.SparseMiB(v.Spec.SizeMib, s.bindingOvercommit(v))
+	}
+
+	// A placed VM that moves takes its plain disks along, or gets new ones.
+	isCarried := mayMove && vm.Placement != nil && isPlainDisk(v)
+	if isCarried {
+		return record.FullMiB(v)
+	}
+
+	what := text.VolumeNamed.With(v.Name)
+	if v.Owner != "" {
+		what = text.DiskNamed.With(v.Disk)
+	}
+	switch {
+	case v.Replication != nil && mayMove && !s.isOpenByOther(v, vm):
+		hosts := s.copySite().Startable(v)
+
+		// A retiring mirror may be gone by the time that the VM has stopped.
+		if vm.Placement != nil {
+			hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return copies.On(v, id).GetMirror().GetRetiring() })
+		}
+
+		local := schedule.Local{What: what}
+		copy(local.Copies[:], hosts)
+		n.Local = append(n.Local, local)
+	default:
+		n.Local = append(n.Local, schedule.Local{Host: v.NodeId, What: what, Where: v.Node})
+	}
+
+	if vm.Deallocated && !mayMove { // a writable layer stays idle
+		return 0
+	}
+	return record.FullMiB(v) - record.VolumeMiB(v)
+}
+
+// addVolumeWants adds the capabilities that a hypervisor needs for a volume to n.
+func addVolumeWants(n *schedule.Need, v *logv1.ClusterVolume, readOnly bool) {
+	if v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !slices.Contains(n.Wants, vmspec.WantQcow2) {
+		n.Wants = append(n.Wants, vmspec.WantQcow2)
+	}
+	if v.Replication != nil && !readOnly && !slices.Contains(n.Wants, vmspec.WantCopies) {
+		n.Wants = append(n.Wants, vmspec.WantCopies)
+	}
+	if v.Replication != nil && n.Nix { // also with one copy, until the replication has ended
+		n.DiskFiles = true
+	}
 }
 
 // isOpenByOther reports whether a VM other than vm, which may be nil, holds a volume on a host.
@@ -375,38 +496,60 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *blixardv1.VMSpec, moving 
 func (s *State) isOpenByOther(v *logv1.ClusterVolume, vm *logv1.VM) bool {
 	for other := range s.VolumeUses(v.Uid) {
 		takes := vm != nil && vm.Placement == nil && (vm.HostLoss != nil || other.Placement.GetNodeId() != v.NodeId)
-		if other.Uid != vm.GetUid() && other.Placement != nil && !(takes && s.copySite().IsIdle(other)) {
+		if other.Uid != vm.GetUid() && other.Placement != nil && !(takes && other.Deallocated) {
 			return true
 		}
 	}
 	return false
 }
 
-// volumeConfigs returns the volumes for a VM's assignment on node. The target of a migration gets
-// the orders for its copies.
-func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeConfig) {
+// volumeConfigs returns the volumes for a VM's assignment on node. fallback is the spec that starts if the newest one
+// is not built, or nil.
+func (s *State) volumeConfigs(vm *logv1.VM, node uint64, fallback *blixardv1.VMSpec) (list []*logv1.VolumeConfig) {
 	for _, m := range vm.Spec.GetVolumes() {
 		if v := s.Volume(m.Volume); v != nil {
-			o := s.volumeOrder(v)
-			if c := copies.On(v, node); c != nil {
-				o = s.copyOrder(v, c)
-			}
-			config := &logv1.VolumeConfig{Volume: o, Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit, Own: vmspec.IsOwnMount(m)}
-			if d := record.FindDisk(vm, vmspec.SourceOfOwn(vm.Spec, m)); vmspec.IsOwnMount(m) && d != nil {
-				config.From = &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: record.DiskHasContent(d)}
-			}
-			list = append(list, config)
+			list = append(list, &logv1.VolumeConfig{Volume: s.orderOn(v, node), Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit})
+		}
+	}
+
+	for _, hold := range vm.Volumes {
+		isUsed := !hold.Leaving || bootspec.HasOwnDisk(fallback, hold.OwnDisk)
+		if hold.OwnDisk != "" && isUsed {
+			v := s.Volume(hold.Volume)
+			list = append(list, &logv1.VolumeConfig{Volume: s.orderOn(v, node), Disk: hold.OwnDisk, Directory: s.directoryBefore(vm, v)})
 		}
 	}
 	return list
 }
 
-func (s *State) volumeOrder(v *logv1.ClusterVolume) *logv1.VolumeOrder {
-	return &logv1.VolumeOrder{
-		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, OvercommitMilli: v.OvercommitMilli,
-		Remove: v.Deleting, Written: v.Written, Copy: v.Copy, Replication: s.replicationOrder(v, v.NodeId),
-		Made: v.Status.GetMade() || v.Replication.GetSearching(),
+// orderOn returns the order for the copy of a volume on node, such as the target of a move, and otherwise that of its writer.
+func (s *State) orderOn(v *logv1.ClusterVolume, node uint64) *logv1.VolumeOrder {
+	if c := copies.On(v, node); c != nil {
+		return s.copyOrder(v, c)
 	}
+	return s.volumeOrder(v)
+}
+
+// volumeOrder returns the order for the writer of a volume.
+func (s *State) volumeOrder(v *logv1.ClusterVolume) *logv1.VolumeOrder {
+	order := &logv1.VolumeOrder{
+		Uid: v.Uid, Name: v.Name, Owner: v.Owner, Disk: v.Disk, Copy: v.Copy,
+		Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, OvercommitMilli: v.OvercommitMilli,
+		Remove: v.Deleting, Written: v.Written, Made: v.Status.GetMade(), TakeOver: v.TakeOver,
+	}
+	if v.Replication != nil {
+		order.Replication = s.replicationOrder(v, v.NodeId)
+		return order
+	}
+
+	order.Epoch = v.Epoch
+	order.Members = []*logv1.CopyID{{NodeId: v.NodeId, Copy: v.Copy}}
+	for _, c := range v.Copies {
+		if c.Arriving && !c.Removing {
+			order.Members = append(order.Members, &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy})
+		}
+	}
+	return order
 }
 
 // VolumeOrders returns the orders for all volumes of a host, and the revision of the newest one.
@@ -454,13 +597,22 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 	site := s.copySite()
 	site.Now = now
 	news := &logv1.VolumeNews{Revision: inv.Revision, Sequence: inv.Sequence}
-	seen := map[string]bool{}
+	seen := make(map[string]bool, len(inv.Volumes))
+	namesakes := map[string]int{}
 	for _, r := range inv.Volumes {
 		v := s.VolumeByUID(r.Uid)
 		_, isRepeated := seen[r.Uid]
-		isRecordable := !r.Absent && (v != nil && !isRepeated || len(news.Orphans) < s.retention.Orphans) // decisions depend on the files of known volumes
+
+		// Decisions depend on the files of known and searched volumes, so unknown files can't displace them.
+		isKnown := v != nil && !isRepeated
+		if v == nil && s.SearchedFor(r) != nil {
+			namesakes[r.Name]++
+			isKnown = namesakes[r.Name] <= maxNamesakes
+		}
+		isRecordable := !r.Absent && (isKnown || len(news.Orphans) < s.retention.Orphans)
+
 		// After a restore, a host may have another copy than the one that it is to delete. The file is orphaned.
-		seen[r.Uid] = !v.GetDeleting() || v.NodeId != node || v.Replication == nil || r.Absent || r.Copy == v.Copy
+		seen[r.Uid] = !v.GetDeleting() || v.NodeId != node || r.Absent || r.Copy == v.Copy
 		if c := copies.On(v, node); c != nil && v.Replication != nil && copies.IsOtherFile(c, r) && isRecordable {
 			news.Orphans = append(news.Orphans, r) // no mirror may be planned there again
 		}
@@ -475,7 +627,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 			if isRecordable {
 				news.Orphans = append(news.Orphans, r)
 			}
-		case !copies.IsStaleReport(v, r, inv.Revision) && (!logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r) || arrivedAfterBackup(v, r)):
+		case !copies.IsStaleReport(v, r, inv.Revision) && (!logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r)):
 			news.Changed = append(news.Changed, r)
 		}
 	}
@@ -491,13 +643,9 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		}
 		return true
 	})
-	for v := range Find[*logv1.ClusterVolume](s, "", index.Searching) { // without an order, a host does not report a copy as absent
-		if r := (&logv1.VolumeReport{Uid: v.Uid, Absent: true}); !seen[v.Uid] && v.NodeId != node && observeCopy(site, node, r, inv.Revision) != nil {
-			news.Changed = append(news.Changed, r)
-		}
-	}
 	same := slices.EqualFunc(news.Orphans, h.OrphanVolumes, func(a, b *logv1.VolumeReport) bool { return logv1.Equal(a, b) })
-	if same && len(news.Changed) == 0 && len(news.Gone) == 0 {
+	hasNews := !same || len(news.Changed) > 0 || len(news.Gone) > 0
+	if !hasNews && !h.Unsearched {
 		return nil
 	}
 	return news
@@ -509,12 +657,20 @@ func absenceMatters(v *logv1.ClusterVolume, revision uint64) bool {
 	if v.Deleting {
 		return revision >= v.OrderRevision
 	}
-	return !copies.IsStaleInventory(v, revision) && !v.Replication.GetSearching() && v.Status.GetMade() && v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST
+	return !copies.IsStaleInventory(v, revision) && v.Status.GetMade() && v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST
 }
 
 // reportedStatus returns the status that a volume has according to its host's report.
 func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.VolumeStatus {
 	st := &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: v.Status.GetMade() || !r.Absent, SizeMib: r.SizeMib, Message: r.Error, Fault: r.Fault}
+	if v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY { // its size is only a reservation
+		st.SizeMib = v.Spec.SizeMib
+	}
+
+	if isPlainDisk(v) && v.Written { // a host reports such a disk as absent only if a start has created it
+		st.Made = true
+	}
+
 	lacksData := r.Fault == logv1.FileFault_FILE_FAULT_SHRUNK || r.Fault == logv1.FileFault_FILE_FAULT_OUTDATED
 	switch {
 	case v.Deleting:
@@ -522,23 +678,18 @@ func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.Volume
 		if st.Message == "" {
 			st.Message = text.HostIsDeletingIt.With(v.Node)
 		}
-	case v.Replication.GetSearching():
-		return v.Status
-	case (r.Absent || v.Replication != nil && r.Copy != v.Copy) && v.Status.GetMade():
+	case (r.Absent || r.Copy != v.Copy) && st.Made:
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 		st.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED // a fault is that of another copy
-
-		if v.Status.Message == maybeMigrated { // the host can't tell why
-			return v.Status
-		}
+		st.Message = cmp.Or(st.Message, text.HostLacksIt.With(v.Node))
 	case lacksData:
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
-		if r.Replication.GetLabel().GetPartial() { // the file is from the time of a catch-up, so no recovery may accept it
+		if r.Label.GetPartial() { // the file is from the time of a catch-up, so no recovery may accept it
 			st.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
 		}
 	case r.Error != "":
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_FAILED
-	case r.SizeMib < v.Spec.SizeMib:
+	case st.SizeMib < v.Spec.SizeMib:
 		st.Message = text.VolumeGrowsLater.With(r.SizeMib)
 	}
 	return st
@@ -549,7 +700,8 @@ func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.Volume
 //   - Gone volumes and copies are dropped if their removal was ordered. Other gone volumes are
 //     marked as lost.
 //   - Orphans replace the host's list of orphans.
-//   - VMs with a newly created volume get a new assignment, which marks the volume as made.
+//   - VMs with a newly created volume get a new assignment, which marks the volume as made. A plain disk needs
+//     none, because the VM's own start has created it.
 //
 // Each item is checked again, because the state may have changed since UnrecordedVolumes. The caller
 // must store the modified n.
@@ -571,30 +723,10 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		if isStale || old.NodeId != n.Id {
 			continue
 		}
-		v := clone(old)
-		if v.Status = reportedStatus(old, r); logv1.Equal(v.Status, old.Status) && !confirmsArrival(old, r) && !arrivedAfterBackup(old, r) {
-			continue
-		}
-		tx.recordArrival(v, r)
-		if r.SizeMib > v.Spec.SizeMib && !v.Deleting && v.Replication == nil {
-			// The volume grew after the backup that the cluster was restored from. Reserve the space even if it
-			// exceeds the host's capacity.
-			record.ReserveDisk(n, int64(record.CopyMiB(v, r.SizeMib)-record.VolumeMiB(v)))
-			tx.addEvent("VolumeGrown", "", n.Name, text.VolumeFoundLarger.With(v.Name, r.SizeMib, v.Spec.SizeMib))
-			v.Spec.SizeMib, v.OrderRevision = r.SizeMib, tx.index
-		}
-		tx.putRecord(volumeKey(v.Name), v)
-		hasGoneBack := v.Status.Fault == logv1.FileFault_FILE_FAULT_OUTDATED && old.Status.GetFault() != v.Status.Fault
-		if hasGoneBack && v.Replication != nil {
-			writer, _ := tx.usersOf(v)
-			tx.addEvent("CopyOutdated", writer.GetName(), n.Name, text.CopyOutdated.With(v.Name, n.Name))
-		}
-		switch ready := logv1.VolumePhase_VOLUME_PHASE_READY; {
-		case v.Status.Made && !old.Status.GetMade():
+
+		v := tx.observeVolume(n, old, r)
+		if v.Status.GetMade() && !old.Status.GetMade() && !isPlainDisk(v) {
 			made = append(made, v)
-			tx.addEvent("VolumeMade", "", n.Name, text.VolumeNamed.With(v.Name))
-		case v.Status.Phase != ready && v.Status.Phase != old.Status.Phase:
-			tx.addEvent("VolumeFailed", "", n.Name, text.VolumeNote.With(v.Name, v.Status.Message))
 		}
 	}
 	for _, uid := range news.Gone {
@@ -612,9 +744,10 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 			tx.dropVolume(v, n)
 			continue
 		}
-		tx.loseVolume(v, text.HostLacksIt.With(n.Name))
+		tx.loseVolume(v, n, text.HostLacksIt.With(n.Name))
 	}
-	n.Host.OrphanVolumes = slices.DeleteFunc(slices.Clone(news.Orphans), func(r *logv1.VolumeReport) bool { return tx.adoptOrphan(n, r) })
+	n.Host.OrphanVolumes = tx.withoutRecorded(n.Id, news.Orphans)
+	n.Host.Unsearched = false
 	if len(made) == 0 {
 		return
 	}
@@ -625,23 +758,82 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 	n.Host.Revision = tx.Node(n.Id).Host.Revision
 }
 
-func (tx *tx) loseVolume(v *logv1.ClusterVolume, why string) {
-	v = clone(v)
-	v.Status.Phase, v.Status.Message = logv1.VolumePhase_VOLUME_PHASE_LOST, why
+// observeVolume applies the report of a volume's host, and returns the resulting record. The caller must store the modified n.
+func (tx *tx) observeVolume(n *logv1.Node, old *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.ClusterVolume {
+	status := reportedStatus(old, r)
+	if logv1.Equal(status, old.Status) && !confirmsArrival(old, r) {
+		return old
+	}
+
+	v := clone(old)
+	v.Status = status
+	if status.Made {
+		v.TakeOver = ""
+	}
+	tx.recordArrival(v, r)
+
+	// A file that was taken over may be larger than its spec. Reserve the space even if it exceeds the host's capacity.
+	if status.SizeMib > v.Spec.SizeMib && !v.Deleting && v.Replication == nil {
+		v.Spec.SizeMib = status.SizeMib
+		v.OrderRevision = tx.index
+		record.ReserveDisk(n, int64(record.VolumeMiB(v)-record.VolumeMiB(old)))
+		tx.addEvent("VolumeGrown", "", n.Name, text.VolumeFoundLarger.With(v.Name, v.Spec.SizeMib, old.Spec.SizeMib))
+	}
+	tx.putRecord(volumeKey(v.Name), v)
+
+	if isPlainDisk(v) && isLost(v) && !isLost(old) {
+		tx.loseDisk(v, n)
+	} else {
+		tx.announceStatus(old, v)
+	}
+	return v
+}
+
+// announceStatus adds the events for a reported change of a volume.
+func (tx *tx) announceStatus(old, v *logv1.ClusterVolume) {
+	hasGoneBack := v.Status.Fault == logv1.FileFault_FILE_FAULT_OUTDATED && old.Status.GetFault() != v.Status.Fault
+	if hasGoneBack && v.Replication != nil {
+		writer, _ := tx.usersOf(v)
+		tx.addEvent("CopyOutdated", writer.GetName(), v.Node, text.CopyOutdated.With(v.Name, v.Node))
+	}
+
+	switch {
+	case isPlainDisk(v) && isLost(old) && !isLost(v):
+		tx.addEvent("DiskFound", tx.VMByUID(v.Owner).GetName(), v.Node, text.DiskFound.With(v.Disk))
+	case v.Owner == "" && v.Status.Made && !old.Status.GetMade():
+		tx.addEvent("VolumeMade", "", v.Node, text.VolumeNamed.With(v.Name))
+	case v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY && v.Status.Phase != old.Status.Phase:
+		tx.addEvent("VolumeFailed", "", v.Node, text.VolumeNote.With(v.Name, v.Status.Message))
+	}
+}
+
+// loseVolume marks a volume on host as lost. The caller must store the modified host.
+func (tx *tx) loseVolume(old *logv1.ClusterVolume, host *logv1.Node, why string) {
+	v := clone(old)
+	v.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
+	v.Status.Message = why
 	v.Status.Fault = logv1.FileFault_FILE_FAULT_UNSPECIFIED
 	tx.putRecord(volumeKey(v.Name), v)
-	tx.addEvent("VolumeLost", "", v.Node, text.VolumeNote.With(v.Name, why))
+
+	if !isPlainDisk(v) {
+		tx.addEvent("VolumeLost", "", v.Node, text.VolumeNote.With(v.Name, why))
+	} else if !isLost(old) {
+		tx.loseDisk(v, host)
+	}
 }
 
 // loseVolumes marks the volumes of a permanently lost host as lost, and drops the copies there. A
 // lost volume keeps its record until a user deletes it.
 func (tx *tx) loseVolumes(n *logv1.Node) {
 	for _, v := range tx.volumesOf(n.Id) {
+		if tx.Volume(v.Name) == nil { // orphaned by the loss of its successor
+			continue
+		}
 		if v.Deleting {
 			tx.dropVolume(v, nil)
 			continue
 		}
-		tx.loseVolume(v, text.HostLostPermanently.With(n.Name))
+		tx.loseVolume(v, n, text.HostLostPermanently.With(n.Name))
 	}
 	for _, v := range tx.copiesOf(n.Id) {
 		tx.dropCopy(v, nil, n.Id)
@@ -656,52 +848,97 @@ func (s *State) volumesOf(node uint64) (list []*logv1.ClusterVolume) {
 	return list
 }
 
-// freeVolumes deletes the own volumes of a dropped VM, and its others if its user asked for that. With
+// countExceptPlainDisks counts the named and the replicated ones among volumes.
+func countExceptPlainDisks(volumes []*logv1.ClusterVolume) (count int) {
+	for _, v := range volumes {
+		if !isPlainDisk(v) {
+			count++
+		}
+	}
+	return count
+}
+
+// freeVolumes deletes or orphans the own volumes of a dropped VM, and deletes its others if its user asked for that. With
 // delete_after_end, the volumes of its image are deleted. Read-only volumes, and others that an
 // update has detached, are always kept.
 func (tx *tx) freeVolumes(vm *logv1.VM) {
-	for _, h := range append(tx.ownHolds(vm), vm.Volumes...) {
-		v := tx.VolumeByUID(h.Uid)
-		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && record.IsImageVolume(vm, h.Volume)) {
+	for _, v := range tx.OwnVolumes(vm) {
+		switch {
+		case v.Deleting:
+		case vm.KeepDisks:
+			tx.orphanVolume(v)
+		default:
+			tx.startVolumeDeletion(v)
+		}
+	}
+
+	for _, hold := range vm.Volumes {
+		if v := tx.VolumeByUID(hold.Uid); isUnfilled(v, vm) { // the host may have a file that it has not reported yet
+			tx.orphanVolume(v)
 			continue
 		}
-		if vm.KeepDisks && v.GetOwner() != "" && !v.Deleting {
-			tx.volumesToOrphan = append(tx.volumesToOrphan, v.Name)
-		} else if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && tx.otherUser(v, "") == "" {
+		if hold.OwnDisk != "" || hold.ReadOnly || hold.Leaving {
+			continue
+		}
+		isTemporary := vm.Spec.DeleteAfterEnd && record.IsImageVolume(vm, hold.Volume)
+		if !vm.DeleteVolumes && !isTemporary {
+			continue
+		}
+		if v := tx.VolumeByUID(hold.Uid); v != nil && !v.Deleting && tx.otherUser(v, "") == "" {
 			tx.startVolumeDeletion(v)
 		}
 	}
 }
 
-// reindexVolume updates the volume indexes when a volume changes from o to n.
+// reindexVolume updates the volume indexes when a volume changes from o to n. Most changes leave most entries as they are.
 func (s *State) reindexVolume(o, n *logv1.ClusterVolume) {
-	keptKey := func(v *logv1.ClusterVolume) string { return sortKey(v.NodeId) + sortKey(v.OrderRevision) + v.Uid }
 	for _, c := range o.GetCopies() {
 		s.idx.VolumeCopies.Delete(sortKey(c.NodeId) + o.Uid)
 	}
 	for _, c := range n.GetCopies() {
 		s.idx.VolumeCopies.Set(sortKey(c.NodeId)+n.Uid, n.Name)
 	}
-	if o != nil {
-		s.idx.VolumeByUID.Delete(o.Uid)
-		s.idx.Replicated.Delete(o.Name)
-		if o.NodeId != 0 {
-			s.idx.VolumeOrders.Delete(keptKey(o))
-		}
+
+	if o.GetOwner() != "" && n == nil {
+		s.idx.OwnVolumes.Delete(o.Owner + "\x00" + o.Name)
 	}
-	if n != nil {
-		if s.idx.VolumeByUID.Set(n.Uid, n.Name); n.Replication != nil {
-			s.idx.Replicated.Set(n.Name, struct{}{})
-		}
-		if n.NodeId != 0 {
-			s.idx.VolumeOrders.Set(keptKey(n), n.Name)
-		}
+	if n.GetOwner() != "" && o == nil {
+		s.idx.OwnVolumes.Set(n.Owner+"\x00"+n.Name, struct{}{})
+	}
+
+	if n.GetReplication() != nil {
+		s.idx.Replicated.Set(n.Name, struct{}{})
+	} else if o.GetReplication() != nil {
+		s.idx.Replicated.Delete(o.Name)
+	}
+
+	hasSameUID := o.GetUid() == n.GetUid()
+	if o != nil && !hasSameUID {
+		s.idx.VolumeByUID.Delete(o.Uid)
+	}
+	if n != nil && !hasSameUID {
+		s.idx.VolumeByUID.Set(n.Uid, n.Name)
+	}
+
+	hasSameOrder := hasSameUID && o.GetNodeId() == n.GetNodeId() && o.GetOrderRevision() == n.GetOrderRevision()
+	if hasSameOrder {
+		return
+	}
+	orderKey := func(v *logv1.ClusterVolume) string { return sortKey(v.NodeId) + sortKey(v.OrderRevision) + v.Uid }
+	if o.GetNodeId() != 0 {
+		s.idx.VolumeOrders.Delete(orderKey(o))
+	}
+	if n.GetNodeId() != 0 {
+		s.idx.VolumeOrders.Set(orderKey(n), n.Name)
 	}
 }
 
 // reindexHolds updates volumeUsers when a VM changes from o to n. A VM that holds a volume both
 // read-only and writable counts as a writer.
 func (s *State) reindexHolds(o, n *logv1.VM) {
+	if slices.Equal(o.GetVolumes(), n.GetVolumes()) { // nearly every entry changes a VM, and leaves these pointers as they are
+		return
+	}
 	for _, h := range o.GetVolumes() {
 		s.idx.VolumeUsers.Delete(h.Uid + "\x00" + o.Uid)
 	}

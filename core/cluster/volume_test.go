@@ -133,17 +133,17 @@ func TestVolumeHasOneWriter(t *testing.T) {
 	s.reportInventory("n2", 1)
 	s.accept(createCmd("a", specWithVolumes("data:ro")))
 	s.accept(createCmd("b", specWithVolumes("data:ro")))
-	s.refuseWith(updateCmd("a", specWithVolumes("data")), "the VM b uses the volume data")
+	s.refuseWith(restartWith("a", specWithVolumes("data")), "the VM b uses the volume data")
 	s.deleteAndAck("b")
-	s.accept(updateCmd("a", specWithVolumes("data")))
+	s.accept(restartWith("a", specWithVolumes("data")))
 	s.runsNewest("a")
-	s.accept(updateCmd("a", specWithVolumes("data:ro"))) // the VM may still be writing
+	s.accept(restartWith("a", specWithVolumes("data:ro"))) // the VM may still be writing
 	s.refuseWith(createCmd("b", specWithVolumes("data:ro")), "the VM a uses the volume data")
 	s.runsNewest("a")
 	s.accept(createCmd("b", specWithVolumes("data:ro")))
 	s.deleteAndAck("b")
 
-	s.accept(updateCmd("a", specWithVolumes()))
+	s.accept(restartWith("a", specWithVolumes()))
 	s.refuseWith(createCmd("b", specWithVolumes("data")), "which may still run with an earlier spec")
 	s.refuseWith(&logv1.DeleteVolumeOp{Name: "data"}, "which may still run with an earlier spec")
 	s.runsNewest("a")
@@ -152,7 +152,7 @@ func TestVolumeHasOneWriter(t *testing.T) {
 
 	// Once the host reports the VM as stopped under the newest assignment, the old spec can't run again.
 	s.accept(&logv1.PowerOp{Name: "b"})
-	s.accept(updateCmd("b", specWithVolumes()))
+	s.accept(restartWith("b", specWithVolumes()))
 	s.refuseWith(&logv1.DeleteVolumeOp{Name: "data"}, "the VM b")
 	s.sendReport(s.VM("b").Placement.Node, observationOf(s.VM("b"), logv1.Phase_PHASE_STOPPED))
 	s.accept(&logv1.DeleteVolumeOp{Name: "data"})
@@ -233,7 +233,7 @@ func TestDeleteVMDeletesVolumesOnRequest(t *testing.T) {
 		s.accept(volumeOp(name, 10, ""))
 	}
 	s.accept(createCmd("a", specWithVolumes("mine", "ours:ro", "read:ro", "detached")))
-	s.accept(&logv1.UpdateVMOp{Name: "a", Spec: specWithVolumes("mine", "ours:ro", "read:ro")})
+	s.accept(&logv1.UpdateVMOp{Name: "a", Restart: true, Spec: specWithVolumes("mine", "ours:ro", "read:ro")})
 	s.accept(createCmd("b", specWithVolumes("ours:ro")))
 	s.accept(&logv1.DeleteVMOp{Name: "a"})
 	s.accept(&logv1.DeleteVMOp{Name: "a", Volumes: true})
@@ -294,7 +294,7 @@ func TestRandomVolumeCommandsKeepInvariants(t *testing.T) {
 			case 3:
 				s.request(createCmd(vms.Draw(t, "name"), specWithVolumes(rapid.SliceOfN(volumes, 0, 2).Draw(t, "mounts")...)))
 			case 4:
-				s.request(updateCmd(vms.Draw(t, "name"), specWithVolumes(rapid.SliceOfN(volumes, 0, 2).Draw(t, "mounts")...)))
+				s.request(restartWith(vms.Draw(t, "name"), specWithVolumes(rapid.SliceOfN(volumes, 0, 2).Draw(t, "mounts")...)))
 			case 5:
 				if vm != nil {
 					s.deleteAndAck(vm.Name)
@@ -429,8 +429,14 @@ func (s *scene) wantOrders(host string, revision uint64, want ...*logv1.VolumeOr
 	s.t.Helper()
 	newest, list := s.VolumeOrders(s.id(host))
 	wantValues(s.t, []uint64{newest, s.VolumeRevision(s.id(host))}, revision, revision)
+	for i := range list {
+		list[i] = edited(list[i], withoutLabel)
+	}
 	wantList(s.t, list, want...)
 }
+
+// withoutLabel removes the parts of an order that TestEachStepOfAMoveRaisesTheEpoch checks.
+var withoutLabel = fields{"Epoch": nil, "Members": nil}
 
 func TestNewVolumeIsOrderedFromItsHost(t *testing.T) {
 	s := equippedScene(t)
@@ -526,7 +532,7 @@ func TestGrownVolumeIsSentToItsHostAndItsVMs(t *testing.T) {
 	order := &logv1.VolumeOrder{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 45, OvercommitMilli: 1000, Made: true}
 	s.wantOrders("ant", s.index, order)
 	for _, vm := range []string{"web", "db"} {
-		wantList(t, s.wantAssigned(vm).Volumes, &logv1.VolumeConfig{Volume: order, Disk: "vdb", ReadOnly: true, Limit: spec.Volumes[0].Limit})
+		wantList(t, s.wantAssigned(vm).Volumes, &logv1.VolumeConfig{Volume: s.volumeOrder(s.Volume("data")), Disk: "vdb", ReadOnly: true, Limit: spec.Volumes[0].Limit})
 	}
 	s.reportVolumes("ant")
 	s.refuse(grow(50), codePrecondition, text.VolumeLost, "data", text.HostLacksIt.With("ant"))
@@ -575,7 +581,7 @@ func TestMountRefusalNamesTheVolumeAndItsUser(t *testing.T) {
 	}{
 		{createCmd("web", specWithVolumes("kept", "used:ro")), text.TheVM},
 		{createCmd("second", specWithVolumes("used:ro")), text.TheVM},
-		{updateCmd("web", specWithVolumes("kept")), text.TheVMWithEarlierSpec},
+		{restartWith("web", specWithVolumes("kept")), text.TheVMWithEarlierSpec},
 		{&logv1.DeleteVMOp{Name: "web"}, text.TheVMBeingDeleted},
 	} {
 		s.accept(step.op)
@@ -583,7 +589,7 @@ func TestMountRefusalNamesTheVolumeAndItsUser(t *testing.T) {
 		refuseMount("used", text.VolumeWritten, user, "used")
 		s.refuse(&logv1.DeleteVolumeOp{Name: "used"}, codePrecondition, text.VolumeInUse, user, "used")
 	}
-	s.refuseField(updateCmd("second", specWithVolumes("none")), codePrecondition, "spec.volumes[0]", text.SpecVolumeNotFound, "none")
+	s.refuseField(restartWith("second", specWithVolumes("none")), codePrecondition, "spec.volumes[0]", text.SpecVolumeNotFound, "none")
 }
 
 func TestPlacedVMKeepsHoldsThatItsNewSpecDoesNotCover(t *testing.T) {
@@ -605,13 +611,10 @@ func TestPlacedVMKeepsHoldsThatItsNewSpecDoesNotCover(t *testing.T) {
 		next := onHost(c.host, specWithVolumes(c.to))
 		next.Vcpus = 2
 		want := []*logv1.VolumeHold{holdOf(c.to, false)}
-		if c.to == "logs" {
-			want[0].AddedAfterGeneration = 1
-		}
 		if c.kept {
 			want = append(want, holdOf(c.from, true))
 		}
-		vm := s.accept(updateCmd("web", next)).GetVm()
+		vm := s.accept(restartWith("web", next)).GetVm()
 		wantList(t, vm.Volumes, want...)
 		wantEqual(t, s.Volume(want[0].Volume).NodeId, vm.Placement.GetNodeId())
 	}
@@ -624,9 +627,9 @@ func TestVolumesAddToTheNeedsOfAVM(t *testing.T) {
 		s.accept(&logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 20, Format: formatQcow2}})
 	}
 	n := schedule.Need{Resources: schedule.Resources{DiskMiB: 5}}
-	wantEqual(t, s.addVolumeNeeds(&n, specWithVolumes("bound"), nil), 0)
+	wantEqual(t, s.addVolumeNeeds(&n, &logv1.VM{Spec: specWithVolumes("bound")}, false), 0)
 	wantValues(t, n.Wants)
-	wantEqual(t, s.addVolumeNeeds(&n, specWithVolumes("q1", "q2"), nil), 40)
+	wantEqual(t, s.addVolumeNeeds(&n, &logv1.VM{Spec: specWithVolumes("q1", "q2")}, false), 40)
 	wantEqual(t, n.Resources, schedule.Resources{DiskMiB: 45})
 	wantValues(t, n.Local, schedule.Local{Host: s.id("bee"), What: text.VolumeNamed.With("bound"), Where: "bee"})
 	wantValues(t, n.Wants, vmspec.WantQcow2)
@@ -765,7 +768,7 @@ func TestUploadedVolumeRequiresValidSpecOfItsVM(t *testing.T) {
 
 // setFreeDisk changes the capacity of a host. A negative value overcommits it.
 func (s *scene) setFreeDisk(host string, mib int) {
-	s.changeFacts(host, fields{"Capacity.DiskMib": s.diskOf(host) + uint64(mib)})
+	s.changeFacts(host, fields{"Capacity.DiskMib": s.reservedMiB(host) + uint64(mib)})
 }
 
 // awaitDisk fills the disk of a host, and creates a VM that waits for space there. The result

@@ -56,7 +56,9 @@ func (n *News) Add(s *State, r Resource) {
 	case *logv1.Node:
 		n.Nodes = append(n.Nodes, m)
 	case *logv1.ClusterVolume:
-		n.Volumes = append(n.Volumes, m)
+		if m.Owner == "" { // an own volume is a part of its VM, and leaves no tombstone
+			n.Volumes = append(n.Volumes, m)
+		}
 	case *logv1.ClusterNetwork:
 		n.Networks = append(n.Networks, m)
 	case *logv1.VMSnapshot:

@@ -14,6 +14,7 @@
 //   - A copy that may have newer data than the writer loses its record. The host then keeps the file as an orphaned disk.
 //   - A snapshot replaces the writer's file only after all mirrors are out of sync.
 //   - A copy is removed only when it is out of sync, and enough others are in sync. The disks of a VM give up a host together.
+//   - A volume returns to one directly opened copy only while no guest has it open.
 //   - A copy that differs from the writer is never removed, and is repaired only at a user's request.
 //
 // The package does no I/O, and modifies no record that it is given.

@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -25,10 +24,6 @@ type Site struct {
 	Node              func(id uint64) *logv1.Node
 	Volume            func(uid string) *logv1.ClusterVolume
 	Labels            func(*logv1.Node) map[string]string
-	// Unsettled is set while instances from before a restore may run.
-	Unsettled bool
-	// HasAllReports reports whether each host has listed its files since a restore.
-	HasAllReports func() bool
 	// BusyOn returns the volumes that have a mirror on a host for which IsBusy is true.
 	BusyOn func(node uint64) []*logv1.ClusterVolume
 	// WallTime is that of the entry. Only Observe needs it.
@@ -42,14 +37,14 @@ type Site struct {
 // Group is the volumes that one VM writes, or a single volume. Their copies belong on the same hosts.
 type Group struct {
 	Volumes []*logv1.ClusterVolume
-	// Host has the VM, or a volume of it that is not replicated; 0: none.
+	// Host has the VM, or is the only one that can run it; 0: none.
 	Host uint64
 	// Target is the target of the VM's live migration, which needs copies too; 0: none.
 	Target uint64
 	// IsInUse is set if an instance may have one of the volumes open.
 	IsInUse bool
-	// IsAnchored is set if Host is the result of Anchor for a VM, and no VM on another host uses the volumes.
-	IsAnchored bool
+	// IsClosed is set if no guest can have a session, and the volumes are where their VMs need them.
+	IsClosed bool
 	// IsRestoring is the result of the function with that name.
 	IsRestoring bool
 	// HasReader is set if an instance may have one of the volumes open for reading only.
@@ -58,12 +53,6 @@ type Group struct {
 	IsPaused bool
 	// Candidates yields the hosts that could run the VM and have so many MiB of disk, the emptiest first. None is in an avoided zone.
 	Candidates func(mib uint64, avoidedZones []string) iter.Seq[*logv1.Node]
-}
-
-// mayOpen reports whether an instance may use a volume of the group. An anchored VM can't use a volume whose writer is
-// lost or on another host. A guest that still has a deleted file open gets no flush answered after a promotion.
-func (g Group) mayOpen(v *logv1.ClusterVolume) bool {
-	return g.IsInUse && !(g.IsAnchored && !v.Replication.Searching && (v.NodeId != g.Host || hasLostWriter(v)))
 }
 
 func hasLostWriter(v *logv1.ClusterVolume) bool {
@@ -89,7 +78,7 @@ func (s Site) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool])
 	switch {
 	case r == nil || v.Deleting:
 		return true
-	case r.Searching || r.Restoring, r.RecoverFrom != 0 || r.RepairFrom != 0:
+	case r.Restoring, Wanted(v) == 1, r.RecoverFrom != 0 || r.RepairFrom != 0:
 		return false
 	case !isSteady(v.NodeId) || v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
 		return false
@@ -101,8 +90,10 @@ func (s Site) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool])
 func (s Site) isApart(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
 	isOther := func(id uint64) bool { return id != 0 && id != v.NodeId }
 	for vm := range users {
-		if isOther(cmp.Or(vm.Placement.GetNodeId(), Anchor(vm))) ||
-			slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return isOther(s.Volume(h.Uid).GetNodeId()) }) {
+		if isOther(cmp.Or(vm.Placement.GetNodeId(), s.requiredHost(vm, false))) {
+			return true
+		}
+		if slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return isOther(s.Volume(h.Uid).GetNodeId()) }) {
 			return true
 		}
 	}
@@ -122,44 +113,55 @@ func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
 
 // Plan returns the next version of each replicated volume of a group, in the group's order.
 func (s Site) Plan(g Group) (edits []*Edit) {
-	g.IsAnchored = g.IsAnchored && isMember(s.Node(g.Host)) // the volumes of a removed host are lost while its guests may run
 	if !g.IsInUse && !isMember(s.Node(g.Host)) {
 		g.Host = 0
 	}
+
 	for _, v := range g.Volumes {
-		s.planned = edits
 		e := s.Edit(v)
-		if edits = append(edits, e); v.Replication.RecoverFrom != 0 {
-			e.continueRecovery(g.mayOpen(v) && !(v.Replication.Searching && g.Host == v.Replication.RecoverFrom))
+		edits = append(edits, e)
+		s.planned = edits
+
+		if v.Replication.RecoverFrom != 0 {
+			e.continueRecovery(g.IsInUse)
 		}
-		if e.Volume.Replication.Searching {
-			e.continueSearch()
-		}
-		if !e.Volume.Replication.Searching {
-			e.trackAbsence()
-			e.adoptSize()
-		}
-		if e.Volume.Replication.Restoring != g.IsRestoring {
+		e.trackAbsence()
+		if v.Replication.Restoring != g.IsRestoring {
 			e.Volume.Replication.Restoring = g.IsRestoring
 			e.Reorder()
 		}
 	}
-	// A volume without a host gets one with its VM. A search that outlasts the reports waits for an operator, and holds up no other volume.
-	isSearched := func(e *Edit) bool { return e.Volume.Replication.Searching }
-	bound := slices.DeleteFunc(slices.Clone(edits), func(e *Edit) bool { return e.Volume.NodeId == 0 || isSearched(e) })
-	if len(bound) == 0 || slices.ContainsFunc(edits, isSearched) && !s.HasAllReports() {
-		return edits
+
+	// A volume without a host gets one with its VM.
+	bound := slices.DeleteFunc(slices.Clone(edits), func(e *Edit) bool { return e.Volume.NodeId == 0 })
+	if len(bound) > 0 {
+		s.planBound(g, bound)
 	}
-	s.promoteIdle(g, bound)
-	hosts := s.chooseHosts(g, bound)
-	needed := s.neededHosts(bound, hosts)
-	for _, e := range bound {
+
+	if g.IsClosed {
+		for _, e := range edits {
+			if canEndReplication(e.Volume) {
+				e.endReplication()
+			}
+		}
+	}
+	return edits
+}
+
+// planBound chooses the writers and the mirrors of the volumes of a group that have a host.
+func (s Site) planBound(g Group, edits []*Edit) {
+	if !g.IsInUse {
+		s.promoteIdle(g, edits)
+	}
+
+	hosts := s.chooseHosts(g, edits)
+	needed := s.neededHosts(edits, hosts)
+	for _, e := range edits {
 		e.continueRepair(g)
 		e.moveCopies(s.hostsFor(e.Volume, hosts), g.Target, needed)
 		e.queueCatchUps()
 		e.startDueVerifications()
 	}
-	return edits
 }
 
 // neededHosts returns the hosts that have an in-sync copy of each volume, unless enough of their successors are.
@@ -178,11 +180,20 @@ func (s Site) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
 	return nil
 }
 
-// adoptSize follows a writer whose file grew after the backup of a restored cluster, which gave it copies before it knew that.
-func (e *Edit) adoptSize() {
-	if mib := min(e.Volume.Status.GetSizeMib(), vmspec.MaxReplicatedMiB); mib > e.Volume.Spec.SizeMib && e.site.Generation > 1 {
-		e.Grow(mib)
+// canEndReplication reports whether a volume has become the single, intact copy that it should be.
+func canEndReplication(v *logv1.ClusterVolume) bool {
+	hasMirror := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.Mirror != nil })
+	if Wanted(v) > 1 || hasMirror || hasLostWriter(v) {
+		return false
 	}
+	return v.Replication.RecoverFrom == 0 && v.Replication.RepairFrom == 0
+}
+
+// endReplication lets the next guest open the writer's file directly.
+func (e *Edit) endReplication() {
+	e.Volume.Replication = nil
+	e.Volume.Epoch = &logv1.Incarnation{Generation: e.site.Generation, Index: e.site.Index}
+	e.Reorder()
 }
 
 // trackAbsence notes since when each mirror is unusable, and forgets those whose host is gone.
@@ -210,10 +221,7 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 		best := s.mainHost(g, edits)
 		canJoin := best != v.NodeId && slices.Contains(hosts, best) && isGood(best)
 		switch {
-		case g.mayOpen(v), v.NodeId == g.Host && !hasLostWriter(v):
-			continue
-		case g.IsAnchored && slices.Contains(hosts, g.Host) && responds(s.Node(g.Host)):
-			e.Promote(g.Host)
+		case v.NodeId == g.Host && !hasLostWriter(v):
 			continue
 		case len(hosts) == 0 || hosts[0] == v.NodeId && isGood(v.NodeId) && !canJoin:
 			continue
@@ -255,7 +263,8 @@ func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 	for _, e := range edits {
 		v := e.Volume
 		existing = append(existing, v.NodeId)
-		if score[v.NodeId] += 2; g.mayOpen(v) { // such a writer can't be retired, so it outranks each host with only mirrors
+		score[v.NodeId] += 2
+		if g.IsInUse { // such a writer can't be retired, so it outranks each host with only mirrors
 			score[v.NodeId] += 2 * len(edits)
 		}
 		for _, c := range v.Copies {
@@ -297,7 +306,11 @@ func (s Site) hostsFor(v *logv1.ClusterVolume, hosts []uint64) []uint64 {
 func (s Site) canHold(v *logv1.ClusterVolume, n *logv1.Node) bool {
 	isActive := n.GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
 	if m := On(v, n.GetId()).GetMirror(); m != nil {
-		return (isActive && !isFailing(m)) || !s.isAbsentTooLong(m)
+		// The writer may report the mirror as unreachable before the fence. A replacement from earlier continues.
+		hasReplacement := len(v.Copies) >= Wanted(v)
+		awaitsFence := isActive && n.Host.Suspect && !hasReplacement
+		isUsable := isActive && !isFailing(m)
+		return isUsable || awaitsFence || !s.isAbsentTooLong(m)
 	}
 	return isActive && !hasOtherFile(v, n) && s.freeMiB(n) >= record.VolumeMiB(v)
 }

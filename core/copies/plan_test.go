@@ -58,24 +58,6 @@ func TestGroupAvoidsHostWithOrphanedFile(t *testing.T) {
 	}
 }
 
-// Seed 1314121: the record kept the size of the backup.
-func TestRestoredVolumeAdoptsTheSizeOfItsWriter(t *testing.T) {
-	node := func(id uint64) *logv1.Node {
-		return &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
-	}
-	for generation, want := range map[uint64]uint64{1: 10, 2: 40} {
-		v := &logv1.ClusterVolume{
-			NodeId: 1, Spec: &logv1.VolumeSpec{SizeMib: 10, Copies: 2}, Replication: &logv1.Replication{},
-			Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: 40},
-			Copies: []*logv1.VolumeCopy{{NodeId: 2, SizeMib: 10, Mirror: &logv1.Mirror{InSync: true, Made: true}}},
-		}
-		g := Group{Volumes: []*logv1.ClusterVolume{v}, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
-		if v = (Site{Generation: generation, Node: node, Labels: noLabels}).Plan(g)[0].Volume; v.Spec.SizeMib != want || v.Copies[0].SizeMib != want {
-			t.Errorf("in generation %d, want %d MiB: %v", generation, want, v)
-		}
-	}
-}
-
 // planShared returns the next version of a volume that vms read. Host 3 has its writer, and hosts 1 and 2 have in-sync mirrors.
 // The host with the id drained is being drained.
 func planShared(drained uint64, vms ...*logv1.VM) *logv1.ClusterVolume {
@@ -104,37 +86,31 @@ func planShared(drained uint64, vms ...*logv1.VM) *logv1.ClusterVolume {
 	return s.Plan(s.NewGroup(v, nil, func(string) iter.Seq2[*logv1.VM, bool] { return readers }))[0].Volume
 }
 
-// vmOn returns a VM that is placed on host, and has a disk without copies on diskHost. Both may be 0.
-func vmOn(host, diskHost uint64, run bool) *logv1.VM {
+// vmOn returns a VM that is placed on host, and has a share on shareHost. Both may be 0.
+func vmOn(host, shareHost uint64, run bool) *logv1.VM {
 	vm := &logv1.VM{Spec: &blixardv1.VMSpec{}, Run: run, RunGeneration: 1, Deallocated: !run}
 	if host != 0 {
 		vm.Placement = &logv1.Placement{NodeId: host}
 	}
-	if diskHost != 0 {
-		vm.Disks = []*logv1.VMDisk{{NodeId: diskHost, Made: true}}
+	if shareHost != 0 {
+		vm.ShareNodeId = shareHost
 	}
 	return vm
 }
 
-func TestStoppedVMDoesNotKeepVolumeFromAnchoredVM(t *testing.T) {
-	for _, started := range []*logv1.VM{vmOn(1, 1, true), vmOn(0, 1, true)} {
-		for other, want := range map[*logv1.VM]uint64{vmOn(3, 0, false): 1, vmOn(3, 3, false): 1, vmOn(3, 0, true): 3, vmOn(3, 3, true): 3} {
-			if a, b := planShared(0, started, other).NodeId, planShared(0, other, started).NodeId; a != want || b != want {
-				t.Errorf("with {%v} and {%v}, the writer is on %d or %d, want %d", started, other, a, b, want)
-			}
-		}
+func TestOnlyAStartedVMKeepsVolumeFromTiedVM(t *testing.T) {
+	tied := vmOn(0, 1, true)
+	if v := planShared(0, vmOn(3, 0, false), tied); v.NodeId != 1 {
+		t.Errorf("beside a stopped VM, the writer is on %d, want 1", v.NodeId)
+	}
+	if v := planShared(0, vmOn(3, 0, true), tied); v.NodeId != 3 {
+		t.Errorf("beside a started VM, the writer is on %d, want 3", v.NodeId)
 	}
 }
 
 func TestSurplusMirrorIsRetiredWhileWriterIsInUse(t *testing.T) {
-	if v := planShared(0, vmOn(1, 1, true), vmOn(3, 0, true)); v.NodeId != 3 || On(v, 1).Mirror.Retiring || !On(v, 2).Mirror.Retiring {
+	if v := planShared(0, vmOn(0, 1, true), vmOn(3, 0, true)); v.NodeId != 3 || On(v, 1).Mirror.Retiring || !On(v, 2).Mirror.Retiring {
 		t.Errorf("got {%v}, want only the mirror on host 2 to retire", v)
-	}
-}
-
-func TestStoppedVMsDoNotBlockEachOther(t *testing.T) {
-	if v := planShared(3, vmOn(1, 1, false), vmOn(2, 2, false)); v.NodeId == 3 {
-		t.Errorf("got {%v}, want a writer beside one of the VMs", v)
 	}
 }
 
@@ -148,29 +124,6 @@ func TestVolumeStaysWithTheStoppedVMBesideIt(t *testing.T) {
 	beside, other := vmOn(3, 0, false), vmOn(1, 1, false)
 	if v := planShared(0, other, beside); v.NodeId != 3 {
 		t.Errorf("got {%v}, want the writer to stay", v)
-	}
-}
-
-// Seed 1223063: one volume waited for `volume recover`, so the other one stayed lost beside its in-sync mirror.
-func TestSearchThatNeedsOperatorDoesNotHoldUpOtherVolumes(t *testing.T) {
-	for hasAllReports, want := range map[bool]uint64{false: 1, true: 2} {
-		s := Site{Labels: noLabels, HasAllReports: func() bool { return hasAllReports }, Node: func(id uint64) *logv1.Node {
-			return &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
-		}}
-		lost := &logv1.ClusterVolume{
-			NodeId: 1, Spec: &logv1.VolumeSpec{Copies: 2}, Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_LOST, Made: true},
-			Replication: &logv1.Replication{}, Copies: []*logv1.VolumeCopy{{NodeId: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}}},
-		}
-		label := &logv1.CopyLabel{Wrote: &logv1.Incarnation{Index: 1}, Members: []*logv1.CopyID{{NodeId: 1}, {NodeId: 3}}}
-		searched := &logv1.ClusterVolume{
-			NodeId: 1, Spec: &logv1.VolumeSpec{Copies: 2}, Status: &logv1.VolumeStatus{},
-			Replication: &logv1.Replication{Searching: true, Found: []*logv1.FoundCopy{{Id: label.Members[0], Label: label}}},
-		}
-		g := Group{Volumes: []*logv1.ClusterVolume{lost, searched}, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
-		edits := s.Plan(g)
-		if got, other := edits[0].Volume.NodeId, edits[1].Volume; got != want || !other.Replication.Searching || len(other.Copies) > 0 {
-			t.Errorf("with HasAllReports %t, the writer is host %d, want %d; the searched volume is {%v}", hasAllReports, got, want, other)
-		}
 	}
 }
 
@@ -227,7 +180,7 @@ func TestHostThatCannotHoldVolumeTakesNoPlace(t *testing.T) {
 		}
 		candidates := func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{s.Node(3)}) }
 		for range 2 {
-			v = s.Plan(Group{Volumes: []*logv1.ClusterVolume{v}, Host: 1, IsAnchored: true, Candidates: candidates})[0].Volume
+			v = s.Plan(Group{Volumes: []*logv1.ClusterVolume{v}, Host: 1, Candidates: candidates})[0].Volume
 			if On(v, 3).GetMirror() == nil {
 				t.Errorf("%s: host 3 has no mirror: %v", name, v)
 			}
@@ -248,7 +201,7 @@ func besideFullHost(drained uint64, copies ...*logv1.VolumeCopy) *logv1.ClusterV
 		NodeId: 2, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Replication: &logv1.Replication{}, Copies: copies,
 		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true},
 	}
-	return s.Plan(Group{Volumes: []*logv1.ClusterVolume{v}, Host: 1, IsAnchored: true, Candidates: func(_ uint64, avoided []string) iter.Seq[*logv1.Node] {
+	return s.Plan(Group{Volumes: []*logv1.ClusterVolume{v}, Host: 1, Candidates: func(_ uint64, avoided []string) iter.Seq[*logv1.Node] {
 		return slices.Values(slices.DeleteFunc([]*logv1.Node{s.Node(4), s.Node(3)}, func(n *logv1.Node) bool { return slices.Contains(avoided, zone(n)) }))
 	}})[0].Volume
 }
@@ -292,4 +245,24 @@ func TestFewerCopiesKeepTheOnlyHostWithAllVolumes(t *testing.T) {
 	if v := s.Plan(Group{Volumes: []*logv1.ClusterVolume{volume(1, mirror), volume(2)}})[0].Volume; On(v, 2).Mirror.Retiring {
 		t.Errorf("got {%v}, want the mirror to stay", v)
 	}
+}
+
+// Seed 1348408: a new copy took space before the VMs of the lost host were placed, against the forecast.
+func TestUnreachableCopyIsReplacedOnlyAfterTheFence(t *testing.T) {
+	s := newScene(t)
+	s.volume.Spec.Copies = 2
+	s.volume.Copies = s.volume.Copies[:1]
+	s.nodes[cat].Host.Facts = &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 10}}
+	s.group.Candidates = func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{s.nodes[cat]}) }
+
+	s.nodes[bee].Host.Suspect = true
+	s.mirror(bee).InSync = false
+	s.reportCondition(bee, unreachable)
+	s.site.Now += 60e9
+	s.plan()
+	s.want("replaced before the fence", s.mirror(cat) != nil, false)
+
+	s.nodes[bee].Host.EpochState = logv1.EpochState_EPOCH_STATE_FENCED
+	s.plan()
+	s.want("replaced after the fence", s.mirror(cat) != nil, true)
 }

@@ -32,10 +32,8 @@ func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 
 	switch {
 	case v.Replication == nil || v.Deleting:
-	case v.Replication.Searching:
-		e.updateFound(node, r)
 	case isFromWriter && revision >= v.OrderRevision:
-		e.observeWriter(r.Replication)
+		e.observeWriter(r.Replication, r.Label)
 	case isFromWriter:
 		e.decideLate(r.Replication.GetChange())
 	case c.GetMirror() != nil && revision >= c.OrderRevision:
@@ -43,7 +41,7 @@ func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 	}
 }
 
-func (e *Edit) observeWriter(r *logv1.ReplicationReport) {
+func (e *Edit) observeWriter(r *logv1.ReplicationReport, label *logv1.CopyLabel) {
 	v := e.Volume
 	if len(r.GetKey()) == keyBytes {
 		v.Replication.Key = r.Key
@@ -59,7 +57,7 @@ func (e *Edit) observeWriter(r *logv1.ReplicationReport) {
 	}
 
 	// A session takes a checkpoint each second, which must not become a log entry each second.
-	confirmed := r.GetLabel().GetConfirmed()
+	confirmed := label.GetConfirmed()
 	isOfNewSession := replica.CompareEpochs(confirmed.GetEpoch(), v.Replication.Confirmed.GetEpoch()) != 0
 	isDue := e.site.Now >= v.Replication.ConfirmedAt+confirmedInterval
 	if !r.GetInSession() || isOfNewSession || isDue {
@@ -149,7 +147,7 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 		e.Reorder()
 	}
 
-	label := r.Replication.GetLabel()
+	label := r.Label
 	m.Error = why
 	m.Fault = r.Fault
 	m.Partial = label == nil || label.Partial || r.Fault == shrunk

@@ -26,7 +26,7 @@ func TestConfirmedCheckpoint(t *testing.T) {
 			s.volume.Replication.Epoch = epoch(70)
 			s.site.Now += c.passed
 
-			s.reportSession(&logv1.ReplicationReport{Label: &logv1.CopyLabel{Confirmed: c.reported}, InSession: c.inSession})
+			s.report(ant, &logv1.VolumeReport{Label: &logv1.CopyLabel{Confirmed: c.reported}, Replication: &logv1.ReplicationReport{InSession: c.inSession}})
 			s.want("the writer's order", s.order(ant).Confirmed, c.want)
 			s.want("a mirror's order", s.order(bee).Confirmed, c.want)
 			s.want("has a new version", s.volume.OrderRevision != 100, c.want != stored)
@@ -35,7 +35,7 @@ func TestConfirmedCheckpoint(t *testing.T) {
 
 	runScenes(t, map[string]func(*scene){
 		"is not taken from a mirror": func(s *scene) {
-			s.report(bee, &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{Confirmed: checkpoint(50, 9)}}})
+			s.report(bee, &logv1.VolumeReport{Label: &logv1.CopyLabel{Confirmed: checkpoint(50, 9)}, Replication: &logv1.ReplicationReport{}})
 			s.want("confirmed", s.order(ant).Confirmed, stored)
 		},
 		"comes with a proposal, and is only for the in-sync copies": func(s *scene) {
@@ -50,7 +50,7 @@ func TestConfirmedCheckpoint(t *testing.T) {
 
 func TestMirrorWithFault(t *testing.T) {
 	faulty := func(fault logv1.FileFault) *logv1.VolumeReport {
-		return &logv1.VolumeReport{Error: "why", Fault: fault, Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}}}
+		return &logv1.VolumeReport{Error: "why", Fault: fault, Label: &logv1.CopyLabel{}, Replication: &logv1.ReplicationReport{}}
 	}
 
 	runScenes(t, map[string]func(*scene){
@@ -96,7 +96,7 @@ func TestHealedCopyIsOneEvent(t *testing.T) {
 
 func TestProposals(t *testing.T) {
 	changeKey := func(s *scene) {
-		s.report(bee, &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: key('x')}})
+		s.report(bee, &logv1.VolumeReport{Label: &logv1.CopyLabel{}, Replication: &logv1.ReplicationReport{Key: key('x')}})
 	}
 	open := func(s *scene, sessionKey byte) *logv1.InSyncChange {
 		change := s.proposal(proposesOpen, 0)
@@ -303,43 +303,6 @@ func TestRecoveryFromOutdatedWriter(t *testing.T) {
 		"is refused for a shrunk file": func(s *scene) {
 			loseWriter(s, shrunk)
 			s.want("refusal", refusal(s), "RecoverNeedless")
-		},
-	})
-}
-
-func TestSearchWithCheckpoints(t *testing.T) {
-	search := func(s *scene, writersFault logv1.FileFault) {
-		members := []*logv1.CopyID{{NodeId: ant}, {NodeId: bee}}
-		labels := map[uint64]*logv1.CopyLabel{
-			ant: {Session: epoch(50), Wrote: epoch(50), Members: members, Confirmed: checkpoint(50, 2)},
-			bee: {Session: epoch(50), Confirmed: checkpoint(50, 8)},
-			cat: {Session: epoch(40), Confirmed: checkpoint(50, 99)},
-		}
-		s.enter(func(e *Edit) {
-			e.StartSearch()
-			for node, label := range labels {
-				r := &logv1.VolumeReport{Replication: &logv1.ReplicationReport{Label: label, Key: key('m')}}
-				if node == ant {
-					r.Fault = writersFault
-				}
-				e.Find(node, r)
-			}
-		})
-	}
-
-	runScenes(t, map[string]func(*scene){
-		"the writer must have what the copies of its session have confirmed": func(s *scene) {
-			search(s, 0)
-			s.want("confirmed", s.order(ant).Confirmed, checkpoint(50, 8))
-		},
-		"only a copy that the writer's label lacks is superseded": func(s *scene) {
-			search(s, 0)
-			s.want("a member", s.peer(bee).Superseded, false)
-			s.want("another copy", s.peer(cat).Superseded, true)
-		},
-		"a shrunk file is not chosen": func(s *scene) {
-			search(s, shrunk)
-			s.want("searching", s.volume.Replication.Searching, true)
 		},
 	})
 }

@@ -41,10 +41,9 @@ func newScene(t *testing.T) *scene {
 
 	s.site = Site{
 		Generation: 1, Index: 100, Now: 1, Labels: noLabels,
-		Settings:      &logv1.Settings{CopyAbsenceMs: 60_000, VerifyIntervalMs: 86_400_000},
-		Node:          func(id uint64) *logv1.Node { return s.nodes[id] },
-		BusyOn:        func(uint64) []*logv1.ClusterVolume { return s.others },
-		HasAllReports: func() bool { return true },
+		Settings: &logv1.Settings{CopyAbsenceMs: 60_000, VerifyIntervalMs: 86_400_000},
+		Node:     func(id uint64) *logv1.Node { return s.nodes[id] },
+		BusyOn:   func(uint64) []*logv1.ClusterVolume { return s.others },
 	}
 	s.group = Group{Host: ant, IsInUse: true, Candidates: func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }}
 

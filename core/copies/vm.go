@@ -1,7 +1,6 @@
 package copies
 
 import (
-	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -25,23 +24,6 @@ func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
 		vm.Status.GetPhase() != logv1.Phase_PHASE_PAUSED && from.GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
 }
 
-// Anchor returns the host that a VM does not leave for a copy of its volumes, or 0. The VM has disks without copies or a
-// snapshot there, or has finished there. After the loss of the writer's file, the data are copied back to that host.
-func Anchor(vm *logv1.VM) uint64 {
-	if p := vm.Placement; p != nil {
-		if len(vm.Disks) > 0 || record.HasFinished(vm) {
-			return p.NodeId
-		}
-		return 0
-	}
-	for _, d := range vm.Disks {
-		if (d.Made || d.WrittenBy != nil || d.Awaited) && d.Missing == "" && vm.Spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
-			return d.NodeId
-		}
-	}
-	return vm.Restore.GetNodeId()
-}
-
 // Writer returns the VM whose volumes a volume stays beside, or nil. users yields the VMs that hold the volume, and
 // whether they only read it. A deallocated VM counts only if all are, and then a placed one is preferred,
 // above all one on the volume's host.
@@ -63,52 +45,90 @@ func isBeside(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 	return vm.Placement != nil && vm.Placement.NodeId == v.GetNodeId()
 }
 
-// IsIdle reports whether a VM yields its replicated volumes to other VMs. The VM has no instance, and PostponeStart prevents
-// one while a writer is on another host. After a restore, a deallocated VM may still run.
-func (s Site) IsIdle(vm *logv1.VM) bool { return vm.Deallocated && !vm.Searching && !s.Unsettled }
-
 // NewGroup returns the group of a volume and its Writer. uses is the argument of Writer for the volume with a uid.
 // The caller sets Target, IsRestoring and Candidates.
 func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid string) iter.Seq2[*logv1.VM, bool]) (g Group) {
-	var plainHost uint64
-	for _, h := range writer.GetVolumes() {
-		switch o := s.Volume(h.Uid); {
-		case o.GetReplication() == nil || h.ReadOnly || Writer(o, uses(h.Uid)).GetUid() != writer.Uid:
-			plainHost = cmp.Or(plainHost, o.GetNodeId())
-		case !slices.Contains(g.Volumes, o):
-			g.Volumes = append(g.Volumes, o)
-		}
-	}
 	if writer == nil {
 		g.Volumes = append(g.Volumes, v)
 	}
-	var users []*logv1.VM
-	for _, o := range g.Volumes {
-		for vm := range uses(o.Uid) {
-			users = append(users, vm)
+	for _, hold := range writer.GetVolumes() {
+		held := s.Volume(hold.Uid)
+		if held.GetReplication() == nil || hold.ReadOnly || slices.Contains(g.Volumes, held) {
+			continue
+		}
+		if Writer(held, uses(hold.Uid)).GetUid() == writer.Uid {
+			g.Volumes = append(g.Volumes, held)
 		}
 	}
-	if slices.ContainsFunc(users, func(vm *logv1.VM) bool { return !s.IsIdle(vm) }) {
-		users = slices.DeleteFunc(users, s.IsIdle)
-	} else if isThere := func(vm *logv1.VM) bool { return isBeside(vm, g.Volumes[0]) }; slices.ContainsFunc(users, isThere) {
-		users = slices.DeleteFunc(users, func(vm *logv1.VM) bool { return !isThere(vm) }) // one idle VM takes nothing from another
-	}
-	g.IsInUse = slices.ContainsFunc(users, func(vm *logv1.VM) bool { return vm.Placement != nil })
-	for _, vm := range users {
-		if Anchor(vm) != 0 && (g.Host == 0 || vm.Placement != nil) {
-			g.Host = Anchor(vm)
+
+	g.Host = writer.GetPlacement().GetNodeId()
+	for _, vm := range claimants(g.Volumes, uses) {
+		if vm.Placement != nil {
+			g.IsInUse = true
+		} else if g.Host == 0 {
+			g.Host = s.requiredHost(vm, vm == writer)
 		}
 	}
-	g.IsAnchored = g.Host != 0 && g.IsInUse && !slices.ContainsFunc(users, func(vm *logv1.VM) bool {
-		return vm.Searching || !s.IsIdle(vm) && vm.Placement != nil && vm.Placement.NodeId != g.Host
-	})
-	g.Host = cmp.Or(writer.GetPlacement().GetNodeId(), g.Host, plainHost)
+	g.IsClosed = !slices.ContainsFunc(g.Volumes, func(v *logv1.ClusterVolume) bool { return !s.isClosed(v, uses(v.Uid)) })
 	return g
+}
+
+// isClosed reports whether no VM has a volume open, moves it, or still needs a copy of it on another host.
+func (s Site) isClosed(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
+	for vm := range users {
+		mayRun := vm.Placement != nil && !vm.Deallocated
+		if mayRun || vm.Migration.GetOther() != nil {
+			return false
+		}
+	}
+	return v.NodeId == 0 || !s.isApart(v, users)
+}
+
+// claimants returns the VMs that decide where the writers of volumes are. A deallocated VM yields to one that is started,
+// and to another deallocated one that is beside the writers.
+func claimants(volumes []*logv1.ClusterVolume, uses func(uid string) iter.Seq2[*logv1.VM, bool]) []*logv1.VM {
+	var started, beside, others []*logv1.VM
+	for _, v := range volumes {
+		for vm := range uses(v.Uid) {
+			switch {
+			case !vm.Deallocated:
+				started = append(started, vm)
+			case isBeside(vm, volumes[0]):
+				beside = append(beside, vm)
+			default:
+				others = append(others, vm)
+			}
+		}
+	}
+
+	switch {
+	case len(started) > 0:
+		return started
+	case len(beside) > 0:
+		return beside
+	}
+	return others
+}
+
+// requiredHost returns the only host on which an unplaced VM can start, or 0. A volume that the VM only reads keeps
+// its own number of copies. So either that volume or the VM's disks may be on a single host.
+func (s Site) requiredHost(vm *logv1.VM, isWriter bool) uint64 {
+	if record.IsTiedByShare(vm) {
+		return vm.ShareNodeId
+	}
+	for _, hold := range vm.Volumes {
+		v := s.Volume(hold.Uid)
+		staysThere := v.GetReplication() == nil || (isWriter && hold.ReadOnly)
+		if staysThere && v.GetNodeId() != 0 {
+			return v.NodeId
+		}
+	}
+	return vm.Restore.GetNodeId()
 }
 
 // CommonHosts returns VM.copy_nodes. The result is nil if the VM has data that no mirror has.
 func (s Site) CommonHosts(vm *logv1.VM) (nodes []uint64) {
-	if len(vm.Disks) > 0 || len(vm.Spec.AttachedShares()) > 0 {
+	if record.IsTiedByShare(vm) {
 		return nil
 	}
 	for i, h := range vm.Volumes {
@@ -140,48 +160,29 @@ func (s Site) HasCopiesOn(vm *logv1.VM, node uint64) bool {
 	return !slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return !slices.Contains(InSyncHosts(v), node) })
 }
 
-// AwaitsWriter reports whether a placed VM can't start, because its host is not the writer of a replicated volume.
+// AwaitsWriter reports whether a placed VM can't start, because another VM has taken one of its volumes to another host
+// while it was stopped. Such a VM must leave.
 func (s Site) AwaitsWriter(vm *logv1.VM) bool {
-	return slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return s.awaitsVolume(vm, h) })
-}
-
-func (s Site) awaitsVolume(vm *logv1.VM, h *logv1.VolumeHold) bool {
-	v := s.Volume(h.Uid)
-	// The next start releases a volume that the spec has dropped, so it must not wait for that volume.
-	return !h.Leaving && v.GetReplication() != nil && (v.Replication.Searching || v.NodeId != vm.Placement.NodeId)
-}
-
-// PostponeStart clears a.Run while a VM awaits a writer. An instance from before the VM got those volumes is spared.
-func (s Site) PostponeStart(vm *logv1.VM, a *logv1.Assignment) {
-	for _, h := range vm.Volumes {
-		if s.awaitsVolume(vm, h) && (a.Run || h.AddedAfterGeneration < a.SparedGeneration) {
-			a.Run, a.SparedGeneration = false, h.AddedAfterGeneration
-		}
-	}
-}
-
-// DateHolds sets added_after_generation in the holds that an update of old has created.
-func DateHolds(holds []*logv1.VolumeHold, old *logv1.VM) {
-	for _, h := range holds {
-		h.AddedAfterGeneration = old.SpecGeneration
-		if i := slices.IndexFunc(old.Volumes, func(o *logv1.VolumeHold) bool { return o.Uid == h.Uid }); i >= 0 {
-			h.AddedAfterGeneration = old.Volumes[i].AddedAfterGeneration
-		}
-	}
+	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return v.NodeId != vm.Placement.NodeId })
 }
 
 // MustLeave reports whether a placed VM can only continue on another host, or after a recovery.
 func (s Site) MustLeave(vm *logv1.VM) bool {
 	host := vm.Placement.NodeId
 	hasOtherHost := slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return responds(s.Node(id)) })
-	staysWithDisks := s.IsIdle(vm) && len(vm.Disks) > 0 // its volumes can move without it
+
 	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
+		if v.Replication.RecoverFrom != 0 {
+			return true
+		}
+
 		hosts := Startable(v)
 		if hasStalledWriter(v) { // see MustAbandon
 			hosts = InSyncHosts(v)
 		}
 		isUnusable := v.NodeId != host || v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST
-		return v.Replication.RecoverFrom != 0 || !staysWithDisks && len(hosts) > 0 && hosts[0] != host && (hasOtherHost || isUnusable)
+		hasBetterCopy := len(hosts) > 0 && hosts[0] != host
+		return hasBetterCopy && (hasOtherHost || isUnusable)
 	})
 }
 
@@ -229,16 +230,18 @@ func hasQuorumWithout(servers iter.Seq[*logv1.Node], node uint64) bool {
 // Describe returns whether a placed VM with replicated volumes would survive the loss of its host, or "".
 func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 	volumes := s.VolumesOf(vm)
-	for _, v := range volumes {
-		if host := s.Node(Anchor(vm)); host != nil && len(InSyncHosts(v)) > 0 && !slices.Contains(InSyncHosts(v), host.Id) && !vm.Deleting {
-			return "; " + s.whyNotBack(v, host)
-		}
-	}
-	if len(volumes) == 0 || vm.Placement == nil || vm.Deleting {
+	if len(volumes) == 0 || vm.Deleting {
 		return ""
 	}
+	if vm.Placement == nil {
+		return s.describeAwaitedCopy(vm, volumes)
+	}
+
 	if stall := s.describeStalledWriter(vm, volumes); stall != "" {
 		return "; " + stall
+	}
+	if record.IsTiedByShare(vm) {
+		return describeShortage(volumes)
 	}
 	if risk != NoCopy {
 		return "; " + s.describeTakeover(vm, risk) + describeShortage(volumes)
@@ -261,6 +264,27 @@ func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 			vm.Placement.Node)
 	}
 	return "; it would not survive the loss of its host, because no other host has an in-sync copy of all its data" + s.describeRepair(volumes)
+}
+
+// describeAwaitedCopy names a volume that lacks a copy on the only host that can run an unplaced VM, or returns "".
+func (s Site) describeAwaitedCopy(vm *logv1.VM, volumes []*logv1.ClusterVolume) string {
+	host := s.Node(s.requiredHost(vm, false))
+	for _, v := range volumes {
+		inSync := InSyncHosts(v)
+		if host == nil || len(inSync) == 0 || slices.Contains(inSync, host.Id) {
+			continue
+		}
+
+		why := fmt.Sprintf("; %s needs an in-sync copy of %s first", host.Name, v.Name)
+		switch {
+		case On(v, host.Id) != nil:
+			return why + "; 'blixard volume list' shows the progress"
+		case hasOtherFile(v, host):
+			return why + ", but still has an old file of it; see 'blixard disk list --orphaned'"
+		}
+		return why + fmt.Sprintf(", and %d MiB of free disk for that", record.VolumeMiB(v))
+	}
+	return ""
 }
 
 // DescribeFaults returns a clause for each copy of a VM's data that differs, has gone back in time or makes no progress.
@@ -381,24 +405,6 @@ func WhyHostStays(n *logv1.Node, volumes []*logv1.ClusterVolume) *logv1.Error {
 		}
 	}
 	return nil
-}
-
-// whyNotBack describes the wait for an in-sync copy of a volume on the result of Anchor.
-func (s Site) whyNotBack(v *logv1.ClusterVolume, host *logv1.Node) string {
-	switch {
-	case On(v, host.Id) == nil && hasOtherFile(v, host):
-		return fmt.Sprintf("%s is copied back to %s when you have attached or deleted its old file there; see 'blixard disk list --orphaned'",
-			v.Name, host.Name)
-	case On(v, host.Id) == nil && s.freeMiB(host) < record.VolumeMiB(v):
-		return fmt.Sprintf("the VM stays on %s, and %s is copied back there when you have freed %d MiB of disk", host.Name, v.Name, record.VolumeMiB(v))
-	}
-	return fmt.Sprintf("the VM stays on %s, and can start when %s has been copied back there; 'blixard volume list' shows the progress",
-		host.Name, v.Name)
-}
-
-// AwaitsDisks reports whether a VM is still to get the content of a disk: from a search, a snapshot or a directory of its host.
-func AwaitsDisks(vm *logv1.VM) bool {
-	return vm.Searching || vm.Restore != nil || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.TakeOver != "" && !d.Made })
 }
 
 // PrebuildHosts returns the other hosts that must keep the Nix build of a VM ready, in ascending order. They are

@@ -13,7 +13,7 @@ func Wanted(v *logv1.ClusterVolume) int { return int(max(v.GetSpec().GetCopies()
 
 // InSyncHosts returns the hosts whose copies are in sync, the writer's first. A writer whose file is lost is left out.
 func InSyncHosts(v *logv1.ClusterVolume) (nodes []uint64) {
-	if v.GetNodeId() == 0 || v.Replication.GetSearching() {
+	if v.GetNodeId() == 0 {
 		return nil
 	}
 	if v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST {
@@ -85,10 +85,14 @@ func (e *Edit) addEvent(kind string, node uint64, t *text.Template, args ...any)
 // SetWanted sets the number of copies. Plan then adds or removes them.
 func (e *Edit) SetWanted(copies uint32) {
 	v := e.Volume
-	if v.Spec.Copies = copies; copies > 1 && v.Replication == nil {
-		v.Replication, v.Spec.Format = &logv1.Replication{}, logv1.VolumeFormat_VOLUME_FORMAT_RAW
-		e.Reorder()
+	v.Spec.Copies = copies
+	if copies <= 1 || v.Replication != nil {
+		return
 	}
+
+	v.Spec.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW
+	v.Replication = &logv1.Replication{}
+	e.Reorder()
 }
 
 // Grow sets the size of a volume and its mirrors, and returns their hosts.
@@ -116,17 +120,9 @@ func OrderedMiB(v *logv1.ClusterVolume, c *logv1.VolumeCopy) uint64 {
 	return c.SizeMib
 }
 
-// GiveUp turns a lost volume into a new one with a uid, and without a host. The old files become orphaned disks.
-func (e *Edit) GiveUp(uid string) {
-	v := e.Volume
-	v.Uid, v.NodeId, v.Node, v.Copy, v.Copies, v.Replication = uid, 0, "", 0, nil, &logv1.Replication{}
-	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()}
-}
-
-// IsLost reports whether a volume has no in-sync copy left. After a restore, all hosts must have reported for that.
+// IsLost reports whether a volume, which may be nil, has no in-sync copy left.
 func (s Site) IsLost(v *logv1.ClusterVolume) bool {
-	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && len(InSyncHosts(v)) == 0 &&
-		(!v.Replication.GetSearching() || s.HasAllReports() && !hasFoundCompleteCopy(v))
+	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && len(InSyncHosts(v)) == 0
 }
 
 // Promote makes the mirror on a host the writer. No instance may have the volume open, except a source that
@@ -196,7 +192,8 @@ func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 		o.Id.Copy, o.Prefetch = c.Copy, prefetch()
 		return o
 	}
-	o.Writer, o.CatchUpBytesPerSecond = !r.Searching, uint64(s.Settings.GetCatchUpMib())<<20
+	o.Writer = true
+	o.CatchUpBytesPerSecond = uint64(s.Settings.GetCatchUpMib()) << 20
 	for _, c := range v.Copies {
 		if c.Mirror.GetMade() {
 			o.Peers = append(o.Peers, s.peer(c, r.Restoring))

@@ -21,7 +21,7 @@ type Term string
 const (
 	// Listed is a term of each node, network, snapshot, image and secret, and of each volume that is not the disk of a VM.
 	Listed Term = "*"
-	// Searching is a term of the VMs and volumes whose data are searched, and of the hosts that have not reported theirs.
+	// Searching is a term of the volumes whose files are searched, and of the hosts that have not reported theirs.
 	Searching Term = "s"
 	// CallsPeers is a term of the placed VMs that move, or whose newest spec is not built yet.
 	CallsPeers Term = "c"
@@ -159,9 +159,9 @@ func appendState(terms []Term, stored proto.Message) []Term {
 	case *logv1.VM:
 		isPlaced := r.Placement != nil || r.Migration.GetOther() != nil
 		terms = appendIf(terms, CallsPeers, isPlaced && (record.IsMigrating(r) || r.Status.GetBuiltGeneration() != r.SpecGeneration))
-		return appendNodes(appendIf(terms, Searching, r.Searching), r.Runner.GetNodes())
+		return appendNodes(terms, r.Runner.GetNodes())
 	case *logv1.ClusterVolume:
-		return appendIf(terms, Searching, r.Replication.GetSearching())
+		return appendIf(terms, Searching, r.Search != nil)
 	case *logv1.Node:
 		terms = appendIf(terms, HadKeys, r.ServerSince != 0)
 		return appendIf(appendIf(terms, Searching, r.Host.GetUnsearched()), HasOrphans, len(r.Host.GetOrphanVolumes()) > 0)

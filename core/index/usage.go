@@ -3,7 +3,6 @@ package index
 import (
 	"fmt"
 	"iter"
-	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core/record"
@@ -17,7 +16,7 @@ import (
 //
 // A VM is listed for its spec, and for each spec in its history. Callers that care about fewer specs check the VMs that they get.
 
-// Usage has the users of artifacts, secrets and hosts. The zero value is empty. Each query yields names of VMs, in ascending order.
+// Usage has the users of artifacts and secrets. The zero value is empty. Each query yields names of VMs, in ascending order.
 type Usage struct {
 	counts sorted.Map[string, int] // kind, name, "\x00", name of a VM -> number of references
 }
@@ -25,7 +24,6 @@ type Usage struct {
 const (
 	artifact  = "a"
 	secret    = "s"
-	disksOn   = "d"
 	reference = "r"
 )
 
@@ -43,9 +41,6 @@ func (x *Usage) OfReference(name string) iter.Seq[string] { return x.users(refer
 
 // OfSecret yields the VMs that mount a secret.
 func (x *Usage) OfSecret(name string) iter.Seq[string] { return x.users(secret + name) }
-
-// Unplaced yields the VMs without a host that have a disk on a node.
-func (x *Usage) Unplaced(node uint64) iter.Seq[string] { return x.users(fmt.Sprint(disksOn, node)) }
 
 // First returns at most limit names.
 func First(names iter.Seq[string], limit int) (list []string) {
@@ -76,27 +71,12 @@ func (x *Usage) UpdateVM(old, now *logv1.VM) {
 		x.countReference(now.GetName(), is, +1)
 		x.countReference(old.GetName(), was, -1)
 	}
-	if was, is := strandedDisks(old), strandedDisks(now); !slices.Equal(was, is) {
-		for _, d := range is {
-			x.count(fmt.Sprint(disksOn, d.NodeId), now.Name, +1)
-		}
-		for _, d := range was {
-			x.count(fmt.Sprint(disksOn, d.NodeId), old.Name, -1)
-		}
-	}
 }
 
 func (x *Usage) countReference(vm, written string, delta int) {
 	if name, _ := vmspec.ImageReference("", written); name != "" {
 		x.count(reference+name, vm, delta)
 	}
-}
-
-func strandedDisks(vm *logv1.VM) []*logv1.VMDisk {
-	if vm.GetPlacement() != nil {
-		return nil
-	}
-	return vm.GetDisks()
 }
 
 // UpdateHistory is UpdateVM for the earlier specs of a VM.

@@ -131,9 +131,3 @@ func ForgetRefusal(h *logv1.HostState) {
 	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return strings.HasPrefix(b, EventRefused+" ") })
 	h.RefusedBoot, h.RefusedMachineIds = "", nil
 }
-
-// MayPredateRestore reports whether a guest may still run under an unreported lease of an earlier generation. A boot id
-// that differs from that of the backup does not rule that out, because the machine may have rebooted before the restore.
-func MayPredateRestore(p *logv1.Placement, generation uint64) bool {
-	return p.Lease == logv1.LeaseClass_LEASE_CLASS_NONE && p.Incarnation.GetGeneration() < generation
-}

@@ -18,7 +18,7 @@ type FloatingSite struct {
 	Index  *FloatingIndex
 	// Node returns a node, or nil.
 	Node func(id uint64) *logv1.Node
-	// IsHeldBack reports whether a host gets no table until a restored cluster has settled.
+	// IsHeldBack reports whether a host may still run the VMs from before a restore.
 	IsHeldBack func(*logv1.Node) bool
 }
 

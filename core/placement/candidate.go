@@ -41,6 +41,7 @@ func HostOf(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	}
 	host.Hung = f.GetDiskHangs()
 	host.Bridges, host.Shares, host.SharesWhy, host.Directories = f.GetBridges(), f.GetShares(), f.GetSharesWhy(), f.GetAllowPaths()
+	host.SharedPaths = f.GetSharedPaths()
 	host.Networking = schedule.Networking(h.GetNetwork().GetMode())
 	for _, hv := range f.GetHypervisors() {
 		host.Hypervisors = append(host.Hypervisors, schedule.Hypervisor{ID: int32(hv.Hypervisor), Can: uint64(CapabilitiesOf(hv))})

@@ -23,6 +23,7 @@ type featureKind uint8
 
 const (
 	directory featureKind = iota
+	sharedPath
 	link
 	zone
 	liveClass // from LiveClasses
@@ -140,11 +141,11 @@ func usedBy(vm *logv1.VM) (list []feature) {
 
 // featuresOf returns what a host has, while its VMs use some features.
 func featuresOf(n *logv1.Node, view *schedule.Host, used *features) *features {
-	if f := n.Host.Facts; len(view.Directories)+len(view.Links)+len(f.GetHypervisors())+len(f.GetDevices()) > 16*maxFeatures {
+	if f := n.Host.Facts; len(view.Directories)+len(view.SharedPaths)+len(view.Links)+len(f.GetHypervisors())+len(f.GetDevices()) > 16*maxFeatures {
 		return anyFeatures // a hostile host must not slow down each placement
 	}
 	list := []feature{{kind: zone, name: view.Labels[schedule.ZoneLabel]}}
-	for kind, names := range [][]string{directory: view.Directories, link: view.Links, liveClass: LiveClasses(n)} {
+	for kind, names := range [][]string{directory: view.Directories, sharedPath: view.SharedPaths, link: view.Links, liveClass: LiveClasses(n)} {
 		for _, name := range names {
 			list = append(list, feature{kind: featureKind(kind), name: name})
 		}
@@ -166,18 +167,32 @@ func featuresOf(n *logv1.Node, view *schedule.Host, used *features) *features {
 
 // hasFeatures reports whether a host with an offer may have the features for n. deviceKind is device or freeDevice.
 func (o *offer) hasFeatures(n *schedule.Need, deviceKind featureKind) bool {
+	if o.has == anyFeatures {
+		return true
+	}
+
 	lacks := func(kind featureKind, matches func(feature) bool) bool {
 		return !slices.ContainsFunc(o.has.list(), func(f feature) bool { return f.kind == kind && matches(f) })
 	}
-	return o.has == anyFeatures || !(slices.ContainsFunc(n.Directories, func(path string) bool {
-		return lacks(directory, func(f feature) bool { return bootspec.Within(path, []string{f.name}) })
-	}) || slices.ContainsFunc(n.Devices, func(d schedule.Devices) bool {
+	lacksPath := func(kind featureKind, paths []string) bool {
+		return slices.ContainsFunc(paths, func(path string) bool {
+			return lacks(kind, func(f feature) bool { return bootspec.Within(path, []string{f.name}) })
+		})
+	}
+	lacksName := func(kind featureKind, names []string) bool {
+		return slices.ContainsFunc(names, func(name string) bool { return !o.has.contains(feature{kind: kind, name: name}) })
+	}
+	lacksDevices := func(d schedule.Devices) bool {
 		return d.Count > 0 && lacks(deviceKind, func(f feature) bool { return f.name == d.Kind && f.count >= d.Count })
-	}) || slices.ContainsFunc(n.Links, func(name string) bool {
-		return !o.has.contains(feature{kind: link, name: name})
-	}) || slices.ContainsFunc(n.LiveClasses, func(name string) bool {
-		return !o.has.contains(feature{kind: liveClass, name: name})
-	}) || len(n.AvoidedZones) > 0 && lacks(zone, func(f feature) bool { return !slices.Contains(n.AvoidedZones, f.name) }))
+	}
+
+	switch {
+	case lacksPath(directory, n.Directories), lacksPath(sharedPath, n.SharedPaths):
+		return false
+	case lacksName(link, n.Links), lacksName(liveClass, n.LiveClasses), slices.ContainsFunc(n.Devices, lacksDevices):
+		return false
+	}
+	return len(n.AvoidedZones) == 0 || !lacks(zone, func(f feature) bool { return !slices.Contains(n.AvoidedZones, f.name) })
 }
 
 // blocks reports whether other VMs use a port or an interface of n, on each host of an offer.

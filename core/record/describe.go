@@ -207,30 +207,6 @@ func DescribeNames(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// DescribeSettling returns when the VMs of the generation before a restore start, and how to start them
-// sooner; "" in a settled cluster.
-func DescribeSettling(m *logv1.Meta) string {
-	if !m.GetUnsettled() {
-		return ""
-	}
-
-	estimate := ""
-	if m.SettlesAbout != 0 {
-		estimate = ", " + text.AboutTime.With(DescribeTime(&timestamppb.Timestamp{Seconds: m.SettlesAbout / 1e9}))
-	}
-
-	needsRejoin := len(m.UncontainedHosts) > 0
-	switch {
-	case needsRejoin && m.OldOff:
-		return text.OldVMsAwaitRejoinOrReports.With(estimate)
-	case needsRejoin:
-		return text.OldVMsAwaitRejoin.With(estimate)
-	case m.OldOff:
-		return text.OldVMsAwaitReports.With(estimate)
-	}
-	return text.OldVMsAwaitLease.With(estimate)
-}
-
 // DescribeMemory returns how much memory a guest has, if that differs from its spec; otherwise "".
 func DescribeMemory(vm *logv1.VM) string {
 	st, want := vm.GetStatus(), vm.GetSpec().MemoryMiB()

@@ -6,7 +6,6 @@ import (
 
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -59,23 +58,32 @@ func TrimReservation(vm *logv1.VM) {
 	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = 0, 0, KeptDiskMiB(vm.Spec, p.DiskMib), nil
 }
 
-// KeptDiskMiB returns how much of the mib that a spec reserves stays reserved for a deallocated VM. The writable layer of a container
-// can't grow then, and the host's VMs share its image. A nearly full host takes no VMs, whatever is reserved.
+// KeptDiskMiB returns how much of the mib that a placement reserves stays reserved for a deallocated VM. The
+// host's containers share their images. A nearly full host takes no VMs, whatever is reserved.
 func KeptDiskMiB(spec *blixardv1.VMSpec, mib uint64) (kept uint64) {
 	image := spec.GetBoot()
 	if image.GetProgram() == nil {
 		return mib
 	}
 	for _, d := range image.Disks {
-		if d.Name != bootspec.WritableLayerDisk && !slices.Contains(bootspec.SharedDisks(image), d) && vmspec.OwnMount(spec, d.Name) == nil {
+		if d.ReadOnly && !slices.Contains(bootspec.SharedDisks(image), d) {
 			kept += d.SizeMiB()
 		}
 	}
 	return kept
 }
 
-// VolumeMiB returns the space that a volume reserves on each of its hosts. A nil volume reserves nothing.
-func VolumeMiB(v *logv1.ClusterVolume) uint64 { return CopyMiB(v, v.GetSpec().GetSizeMib()) }
+// VolumeMiB returns the space that a volume reserves on each of its hosts. A nil volume reserves nothing, and
+// neither does an idle writable layer with one copy, because it can't grow.
+func VolumeMiB(v *logv1.ClusterVolume) uint64 {
+	if v.GetIdle() && v.Replication == nil {
+		return 0
+	}
+	return FullMiB(v)
+}
+
+// FullMiB returns the space that a volume reserves unless it is idle.
+func FullMiB(v *logv1.ClusterVolume) uint64 { return CopyMiB(v, v.GetSpec().GetSizeMib()) }
 
 // CopyMiB returns the space that a file of a volume reserves, if the file has the given size.
 func CopyMiB(v *logv1.ClusterVolume, sizeMiB uint64) uint64 {
@@ -89,19 +97,27 @@ func SparseMiB(sizeMiB uint64, overcommitMilli uint32) uint64 {
 }
 
 // BlocksVolume reports whether the VM other keeps vm from having a volume that other holds. A volume has one writer or several
-// readers among the VMs that are not deallocated. A volume in a live migration would leave a deallocated VM behind.
+// readers among the VMs that are not deallocated. A volume that moves with other would leave any further VM behind.
 func BlocksVolume(other, vm *logv1.VM, bothRead, isMigrating bool) bool {
-	return other.Uid != vm.Uid && !bothRead && !other.Deallocated && (!vm.Deallocated || isMigrating)
+	if other.Uid == vm.Uid {
+		return false
+	}
+	if other.Restore != nil { // a snapshot is about to replace the volume
+		return true
+	}
+
+	mayBothRun := !other.Deallocated && !vm.Deallocated
+	return isMigrating || (mayBothRun && !bothRead)
 }
 
 // Shortage returns why a host lacks the vCPUs, memory, disk space or ports for a need, or nil. placed has the VMs of the host.
-func Shortage(h *schedule.Host, need schedule.Need, placed []*logv1.VM) (why []string) {
+func Shortage(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volume func(string) *logv1.ClusterVolume) (why []string) {
 	for _, o := range schedule.Obstacles(nil, h, need) {
 		if o.Kind == schedule.Ports || amounts[o.Kind] != nil {
 			why = append(why, o.Text())
 		}
 	}
-	if users := LargestUsers(h, need, placed); users != "" {
+	if users := LargestUsers(h, need, placed, volume); users != "" {
 		why = append(why, users)
 	}
 	return why
@@ -115,7 +131,8 @@ var amounts = map[schedule.Kind]func(*logv1.Placement) uint64{
 }
 
 // LargestUsers returns a clause with the VMs of placed that use most of the first resource that a host lacks for a need, or "".
-func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM) string {
+// volume returns the record with a name.
+func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volume func(string) *logv1.ClusterVolume) string {
 	obstacles := schedule.Obstacles(nil, h, need)
 	i := slices.IndexFunc(obstacles, func(o schedule.Obstacle) bool { return amounts[o.Kind] != nil })
 	if i < 0 {
@@ -126,10 +143,13 @@ func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM) stri
 		clause = text.UsesCPUs
 	}
 	amount := func(vm *logv1.VM) uint64 {
-		if vm.Placement.GetNodeId() == h.ID {
-			return amounts[scarce](vm.Placement)
+		sum := amounts[scarce](PlacementOn(vm, h.ID))
+		for _, hold := range vm.Volumes {
+			if scarce == schedule.Disk && hold.OwnDisk != "" {
+				sum += VolumeMiB(volume(hold.Volume))
+			}
 		}
-		return amounts[scarce](vm.Migration.GetOther())
+		return sum
 	}
 	slices.SortStableFunc(placed, func(a, b *logv1.VM) int { return cmp.Compare(amount(b), amount(a)) })
 	var users []string

@@ -129,7 +129,7 @@ func InputArtifacts(spec *blixardv1.VMSpec, pins *logv1.Pins) []*blixardv1.Image
 // ImageMounts returns the volumes that a VM has because of its image.
 func ImageMounts(vm *logv1.VM) (mounts []*blixardv1.VolumeMount) {
 	for _, m := range vm.GetSpec().GetVolumes() {
-		if !vmspec.IsOwnMount(m) && IsImageVolume(vm, m.Volume) {
+		if IsImageVolume(vm, m.Volume) {
 			mounts = append(mounts, m)
 		}
 	}
@@ -160,3 +160,6 @@ func UnionPorts(lists ...[]*logv1.HostPort) []*logv1.HostPort {
 func IsVolumeMigrating(v *logv1.ClusterVolume) bool {
 	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing })
 }
+
+// IsTiedByShare reports whether a VM uses a directory that only one host has.
+func IsTiedByShare(vm *logv1.VM) bool { return vm.ShareNodeId != 0 && !vm.UsesSharedPaths }

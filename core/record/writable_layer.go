@@ -122,7 +122,7 @@ func AddImageVolume(spec *blixardv1.VMSpec, name, path string, n int) bool {
 
 // ImageVolumeMiB returns the size of a new volume for a mount of AddImageVolume, or 0 for another mount.
 func ImageVolumeMiB(spec *blixardv1.VMSpec, m *blixardv1.VolumeMount) uint64 {
-	if vmspec.IsOwnMount(m) || !strings.HasPrefix(m.Disk, diskPrefix) {
+	if !strings.HasPrefix(m.Disk, diskPrefix) {
 		return 0
 	}
 	return min(vmspec.DefaultSparseMiB, bootspec.WritableLayerMiB(spec.GetBoot()))

@@ -32,6 +32,7 @@ type Reason string
 const (
 	OneCopy      Reason = "OneCopy"
 	NoInSyncCopy Reason = "NoInSyncCopy"
+	Share        Reason = "Share"   // the VM uses a directory that only its host has
 	Policy       Reason = "Policy"  // on_host_loss is wait
 	NoLease      Reason = "NoLease" // no lease ends the VM on its host
 	NoImage      Reason = "NoImage"
@@ -249,7 +250,7 @@ func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
 		}
 	case p != nil && !l.isLost[p.NodeId]:
 		out.Fate, out.To, out.Delay = Restarts, p.Node, delays[p.Incarnation.GetIndex()]
-		if slices.ContainsFunc(was.Disks, func(d *logv1.VMDisk) bool { return record.FindDisk(is, d.Name).GetReplaces() == d.Uid }) {
+		if hasNewDisks(was, is) {
 			out.Fate = RestartsEmpty
 		}
 		if l.lacksImage(was) {
@@ -259,9 +260,9 @@ func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
 		out.Reason = NoQuorum
 	case was.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
 		out.Reason = Policy
-	case record.StaysWithData(was) || slices.ContainsFunc(was.Volumes, l.isUnavailable):
+	case record.StaysWithData(was), !record.AllowsNewDisks(was) && slices.ContainsFunc(was.Volumes, l.isUnavailable):
 		out.Reason = l.whyNoData(was)
-	case l.after.Unsettled(is):
+	case l.after.IsHeldBack(is):
 		out.Reason = Restored
 	case p != nil:
 		out.Reason = NoLease
@@ -269,6 +270,14 @@ func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
 		out.Fate, out.Reason = NoHost, NoHostFits
 	}
 	return out
+}
+
+// hasNewDisks reports whether an own disk of a VM is another volume in its later record.
+func hasNewDisks(was, is *logv1.VM) bool {
+	return slices.ContainsFunc(was.Volumes, func(old *logv1.VolumeHold) bool {
+		now := record.OwnHold(is, old.OwnDisk)
+		return now != nil && now.Uid != old.Uid
+	})
 }
 
 func (l *Loss) isUnavailable(h *logv1.VolumeHold) bool {
@@ -280,9 +289,11 @@ func (l *Loss) isUnavailable(h *logv1.VolumeHold) bool {
 func (l *Loss) whyNoData(vm *logv1.VM) Reason {
 	hasOneCopy := func(h *logv1.VolumeHold) bool { return copies.Wanted(l.before.VolumeByUID(h.Uid)) == 1 }
 	switch {
+	case record.IsTiedByShare(vm):
+		return Share
 	case slices.ContainsFunc(vm.CopyNodes, l.remains):
 		return Policy
-	case len(vm.Disks) > 0 || len(vm.Spec.AttachedShares()) > 0 || len(vm.Volumes) == 0 || slices.ContainsFunc(vm.Volumes, hasOneCopy):
+	case len(vm.Volumes) == 0 || slices.ContainsFunc(vm.Volumes, hasOneCopy):
 		return OneCopy
 	}
 	return NoInSyncCopy
@@ -291,7 +302,7 @@ func (l *Loss) whyNoData(vm *logv1.VM) Reason {
 // HasOnlyDirectory reports whether the only data of a VM is the directory of a process, which can't have copies.
 func (l *Loss) HasOnlyDirectory(name string) bool {
 	vm := l.before.VM(name)
-	return vm.GetSpec().GetProcess() != nil && len(vm.Volumes) == 0
+	return vm.GetSpec().GetProcess() != nil
 }
 
 // lacksImage reports whether only lost nodes have a file that a VM boots from.

@@ -45,6 +45,7 @@ const (
 	BridgeHelper
 	DiskFiles
 	Hung
+	UnsharedPath
 )
 
 // Obstacle is one reason why a VM cannot go to a host.
@@ -64,6 +65,7 @@ type Obstacle struct {
 	//	Elsewhere    disk or volume   the host that has it, unless it has copies
 	//	Shares                        why the host has no shares
 	//	Folder       the directory    the allowed directories
+	//	UnsharedPath the path
 	//	Hypervisors                   the accepted hypervisors
 	//	KVM                           the hypervisor
 	//	Lacks        the capability   the hypervisor
@@ -123,6 +125,8 @@ func (o Obstacle) Text() string {
 			return text.HostSharesNone.With(o.Want)
 		}
 		return text.HostSharesOther.With(o.Have, o.Want)
+	case UnsharedPath:
+		return text.HostPathNotShared.With(o.Want)
 	case Elsewhere:
 		if o.Have == "" {
 			return text.NoInSyncCopy.With(o.Want)
@@ -221,6 +225,11 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	for _, f := range need.Directories {
 		if !bootspec.Within(f, h.Directories) {
 			to = append(to, Obstacle{Kind: Folder, Want: f, Have: strings.Join(h.Directories, ", ")})
+		}
+	}
+	for _, path := range need.SharedPaths {
+		if !bootspec.Within(path, h.SharedPaths) {
+			to = append(to, Obstacle{Kind: UnsharedPath, Want: path})
 		}
 	}
 	for _, l := range need.Local {

@@ -51,6 +51,8 @@ type Host struct {
 	SharesWhy string
 	// Directories lists the directories that VMs may use.
 	Directories []string
+	// SharedPaths lists the directories that are one file system on all hosts which list them.
+	SharedPaths []string
 	// Taken lists the needed ports that other VMs use.
 	Taken []Taken
 	// Interfaces are the names of other VMs, by the names of their interfaces on the host.
@@ -150,6 +152,8 @@ type Need struct {
 	Shares bool
 	// Directories lists the host paths that the VM uses.
 	Directories []string
+	// SharedPaths lists the paths that must be within Host.SharedPaths, because the VM has used them on such a host.
+	SharedPaths []string
 	// Ports lists the host ports that are forwarded to the VM.
 	Ports []Port
 	// Interfaces are the names of the interfaces that it creates on its host.
@@ -204,7 +208,7 @@ func (n *Need) AtLeast(m *Need) bool {
 		!slices.ContainsFunc(m.Directories, func(f string) bool { return !slices.Contains(n.Directories, f) }) &&
 		slices.Equal(n.Accept, m.Accept) && slices.Equal(n.Wants, m.Wants) && maps.Equal(n.Require, m.Require) &&
 		slices.Equal(n.Local, m.Local) && slices.Equal(n.Interfaces, m.Interfaces) && slices.Equal(n.Networks, m.Networks) && n.Limits == m.Limits &&
-		slices.Equal(n.Links, m.Links) && n.BridgeHelper == m.BridgeHelper && n.DiskFiles == m.DiskFiles
+		slices.Equal(n.SharedPaths, m.SharedPaths) && slices.Equal(n.Links, m.Links) && n.BridgeHelper == m.BridgeHelper && n.DiskFiles == m.DiskFiles
 }
 
 // deviceCount returns the number of needed devices of a kind.

@@ -2,6 +2,11 @@ package text
 
 // Refusals and events about users, tokens and keys.
 var (
+	AccessReviewed   = define("AccessReviewed", "the users, tokens and nodes of the backup were reviewed, and work again", "")
+	AccessUnreviewed = define("AccessUnreviewed",
+		"the cluster was restored from a backup, and accepts no user, token or node until their list is reviewed",
+		"let the user who restored it, or root, run 'blixard --context local cluster review-access' on the restored server")
+	NothingToReview   = define("NothingToReview", "no user, token or node waits for a review", "'blixard cluster status' shows the state of the cluster")
 	AuthorityReplaced = define("AuthorityReplaced", "the cluster has a new CA, and all tokens are revoked", "")
 	CallerUnknown     = define("CallerUnknown",
 		"the request has no key or token of a user or node of this cluster",

@@ -14,13 +14,12 @@ var (
 		"give it a size, and a file name of its own with at most 64 letters, digits, dots, - and _")
 	CopiesOfOtherStorage = define("CopiesOfOtherStorage", "the VM uses %[1]q, which can't have copies",
 		"use a raw volume that the runner creates in the VM's directory, or remove copies")
-	CopiesOfProcess = define("CopiesOfProcess", "a process has no disks that could have copies", "remove copies from the spec")
-	CopiesOfOwnDisk = define("CopiesOfOwnDisk", "the volume %[1]s is a disk of the VM %[2]s", "change that VM with 'blixard vm update %[2]s'")
-	CopiesSearched  = define("CopiesSearched",
-		"the cluster was restored, and the hosts have not shown which copy is the newest; 'blixard volume recover %[1]s --from HOST' chooses one", "")
-	CopiesOnlyPartial = define("CopiesOnlyPartial",
-		"the cluster was restored, and each copy that the hosts have is only partly caught up", "")
-	CopiesSnapshots   = define("CopiesSnapshots", "only some of its disks are prepared for copies; 'blixard vm update --copies 2' includes the others", "")
+	CopiesEndAtStop = define("CopiesEndAtStop", "on_host_loss replace requires disks without copies, and the volume %[2]s still has some",
+		"run 'blixard vm update %[1]s --copies 1', and stop the VM once")
+	CopiesBelowSpec = define("CopiesBelowSpec", "the VM %[1]s writes the volume, and its spec requires %[2]s copies of each disk",
+		"run 'blixard vm update %[1]s --copies %[3]s'")
+	CopiesOfProcess   = define("CopiesOfProcess", "a process has no disks that could have copies", "remove copies from the spec")
+	CopiesOfOwnDisk   = define("CopiesOfOwnDisk", "the volume %[1]s is a disk of the VM %[2]s", "change that VM with 'blixard vm update %[2]s'")
 	CopiesTooLarge    = define("CopiesTooLarge", "a disk with copies can have at most 4 TiB", "use several smaller disks")
 	CopiesUnsupported = define("CopiesUnsupported", "the volume %[1]s has copies, which the VM's hypervisor can't write",
 		"use QEMU, or attach the volume read-only")
@@ -28,16 +27,13 @@ var (
 	CopiesWithReplace = define("CopiesWithReplace", "a VM with copies starts elsewhere with its data, and on_host_loss replace would start it with empty disks",
 		"remove on_host_loss, or copies")
 	CopiesWithShares = define("CopiesWithShares", "a VM with shared directories can't have copies", "use a volume in place of the share, or remove copies")
-	CopiesWithOne    = define("CopiesWithOne", "the VM has had copies, and keeps their limits with one copy: %[1]s",
-		"'blixard vm backup' and 'blixard vm restore' give a VM without these limits")
-	CopiesToDelete = define("CopiesToDelete",
+	CopiesToDelete   = define("CopiesToDelete",
 		"a copy is still to be deleted on %[1]s; if that machine is permanently lost, run 'blixard cluster remove --lost %[1]s'", "")
 	NodeHasReplica = define("NodeHasReplica", "%[1]s has a copy of the volume %[2]s",
 		"'blixard node drain %[1]s' moves its copies; if no other host can take them, add one, clear 'disk list --orphaned', or lower --copies")
 	CopyAdded    = define("CopyAdded", "the copy of %[1]s on %[2]s is up to date", "")
 	CopyDropped  = define("CopyDropped", "the copy of %[1]s on %[2]s is not up to date any more", "")
 	CopyFailed   = define("CopyFailed", "the copy of %[1]s on %[2]s has failed: %[3]s", "")
-	CopyFound    = define("CopyFound", "the newest copy of %[1]s is on %[2]s", "")
 	CopyInTheWay = define("CopyInTheWay", "%[2]s gets no copy of %[1]s, because it has another file of that volume: 'blixard disk list --orphaned'", "")
 	CopyLost     = define("CopyLost", "the copy of %[1]s on %[2]s has disappeared", "")
 	CopyPlanned  = define("CopyPlanned", "%[2]s gets a copy of %[1]s", "")

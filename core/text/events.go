@@ -4,13 +4,11 @@ package text
 var (
 	ArtifactUnused  = define("ArtifactUnused", "nothing has used sha256:%[1]s for an hour", "")
 	ClusterRestored = define("ClusterRestored", "generation %[1]s, from a backup at revision %[2]s", "")
-	ClusterSettled  = define("ClusterSettled", "all leases of generation %[1]s have certainly expired: its VMs can start", "")
 	DiskFound       = define("DiskFound", "the disk %[1]s was found again", "")
 	DiskMissing     = define("DiskMissing", "the disk %[1]s is missing, and the VM does not start without it: %[2]s", "")
 	DisksGivenUp    = define("DisksGivenUp", "a user has given up %[1]s: the VM gets new, empty disks", "")
 	DisksOrphaned   = define("DisksOrphaned",
 		"the VM starts elsewhere with new disks; %[1]s keeps the old ones (%[2]s) until they are deleted: 'blixard disk list --orphaned'", "")
-	DisksLostWithHost = define("DisksLostWithHost", "the host %[1]s was permanently lost with the VM's disks; %[2]s", "")
 	DisksReplaced     = define("DisksReplaced", "the VM starts with new, empty disks (%[1]s), because its host was lost and on_host_loss is replace", "")
 	FromSnapshot      = define("FromSnapshot", "from the snapshot %[1]s", "")
 	HostEpoch         = define("HostEpoch", "epoch %[1]s for boot %[2]s", "")
@@ -44,7 +42,7 @@ var (
 	DrainEndedSilent   = define("DrainEndedSilent",
 		"the drain has ended; new VMs are placed here once the host responds; moved VMs stay where they are", "")
 	NodeUncordoned        = define("NodeUncordoned", "new VMs are placed here again", "")
-	OldMachinesOff        = define("OldMachinesOff", "an operator has confirmed that the machines of generation %[1]s are off, except those that respond", "")
+	OldMachinesOff        = define("OldMachinesOff", "an operator has confirmed that each machine of generation %[1]s has rejoined, or stays off", "")
 	PinsSet               = define("PinsSet", "NixOS VMs that are created or updated from now on use the new inputs", "")
 	RestoreFilesLost      = define("RestoreFilesLost", "the VM starts without the snapshot %[1]s, which has lost its files", "")
 	RestoreHostLeft       = define("RestoreHostLeft", "the VM starts without the snapshot %[1]s, which is on the host that the VM has left", "")
@@ -58,6 +56,7 @@ var (
 	TriedElsewhereBecause = define("TriedElsewhereBecause", "another host tries to start the VM: %[1]s", "")
 	VMCrashLoop           = define("VMCrashLoop", "the VM has failed %[1]s times in a row, each time within a minute; the delay before each restart grows", "")
 	VMDeleted             = define("VMDeleted", "the VM and its disks are deleted", "")
+	VMDeletedDisksKept    = define("VMDeletedDisksKept", "the VM is deleted, and its disks are kept as orphaned disks", "")
 	VMDrained             = define("VMDrained", "the VM leaves its host, which is being drained", "")
 	VMEvacuated           = define("VMEvacuated", "the VM leaves its host, which is shutting down", "")
 	VMFailed              = define("VMFailed", "attempt %[1]s: %[2]s: %[3]s", "")
@@ -66,6 +65,7 @@ var (
 	VMHeld                = define("VMHeld", "the VM is stopped and stays on its host, which is being drained", "")
 	VMMigrated            = define("VMMigrated", "the VM runs on %[1]s; it was paused for %[2]s ms", "")
 	VMMigratingLive       = define("VMMigratingLive", "live to %[1]s", "")
+	VMMigratingStopped    = define("VMMigratingStopped", "the disks of the stopped VM move to %[1]s", "")
 	VMMigratingOffline    = define("VMMigratingOffline", "the VM is stopped, and starts on another host", "")
 	VMNotMigrated         = define("VMNotMigrated", "not moved to %[1]s: %[2]s", "")
 	VMPauseOrdered        = define("VMPauseOrdered", "a user has paused the VM", "")

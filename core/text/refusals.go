@@ -18,9 +18,6 @@ var (
 	CloneSharesAddresses = define("CloneSharesAddresses",
 		"a clone with the memory of %[1]s would use the addresses of the original VM on the network %[2]s, because they are in that memory",
 		"clone it without --memory: the clone boots, and gets its own addresses")
-	ConfirmAllMachines = define("ConfirmAllMachines",
-		"the cluster was restored, and its VMs may run on other machines than %[1]s",
-		"use 'blixard cluster confirm-off', which covers all machines of the old cluster")
 	UnnamedVolumeUnused = define("UnnamedVolumeUnused", "the update would leave the unnamed volume %[1]s at %[2]s unused",
 		"keep the volume with --volume %[1]s:%[2]s, also at another path, or continue without its files with --detach-volume %[1]s")
 	ContainerHasNoCommand = define("ContainerHasNoCommand", "the image %[1]s has no default command", "add the program and its arguments")
@@ -76,9 +73,8 @@ var (
 		"give them longer leases first ('blixard vm update --lease'), or use a shorter --renew")
 	LevelTooLow = define("LevelTooLow", "the cluster is at level %[1]s, and this node supports only level %[2]s",
 		"install the cluster's version of Blixard on this machine, run 'blixard node restart', and repeat the command")
-	MachineIsOn      = define("MachineIsOn", "%[1]s responds, so its machine is on", "repeat the command: the list of machines has changed")
 	MachineNotListed = define("MachineNotListed",
-		"%[1]s does not respond, and is not among the machines that are off",
+		"%[1]s has not rejoined, and is not among the machines that are off",
 		"repeat the command: the list of machines has changed")
 	MaskUnknown           = define("MaskUnknown", "a spec has no field %[1]q", "use names such as spec.vcpus or spec.boot.disks")
 	MemoryNeedsHypervisor = define("MemoryNeedsHypervisor",
@@ -92,9 +88,9 @@ var (
 	MoveTooLateOffline = define("MoveTooLateOffline",
 		"the VM %[1]s is already leaving %[2]s",
 		"the VM starts elsewhere in a moment; 'blixard vm migrate --offline --to %[2]s %[1]s' moves it back")
-	NetworkBeforeSettled = define("NetworkBeforeSettled",
+	NetworkBeforeConfirmation = define("NetworkBeforeConfirmation",
 		"the VM %[1]s can't join a bridge yet: the cluster was restored from a backup, and an old VM may still use any address",
-		"repeat the command when the old leases have expired; 'blixard cluster status' shows the time")
+		"repeat the command after 'blixard cluster confirm-off'")
 	NetworkExists = define("NetworkExists",
 		"a network named %[1]s exists",
 		"use another name, or delete the existing network: a network can't be changed")
@@ -108,10 +104,7 @@ var (
 	NetworkOverlaps = define("NetworkOverlaps",
 		"%[1]s overlaps the network %[2]s (%[3]s)",
 		"use another range; 'blixard network list' shows the ranges in use")
-	NeverRanVMs      = define("NeverRanVMs", "%[1]s has not run any VM", "")
-	NixVolumeChanged = define("NixVolumeChanged",
-		"the size of the existing volume %[1]s (%[2]s MiB) can't be changed",
-		"create another VM, and copy the data")
+	NeverRanVMs          = define("NeverRanVMs", "%[1]s has not run any VM", "")
 	NoEarlierSpec        = define("NoEarlierSpec", "the VM %[1]s has no earlier spec", "'blixard vm history %[1]s' shows its specs")
 	NoHostForMove        = define("NoHostForMove", "no other host can run the VM %[1]s now: %[2]s", "%[3]s")
 	NoHostWithHypervisor = define("NoHostWithHypervisor",
@@ -133,6 +126,9 @@ var (
 	NodeHasCopies = define("NodeHasCopies",
 		"%[1]s has not yet deleted its old copies of volumes that have moved (%[2]s)",
 		"start that node if it is off, and repeat the command in a moment. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
+	NodeHasDroppedDisk = define("NodeHasDroppedDisk",
+		"%[1]s still has the disk %[2]s, which an earlier spec of %[3]s has used",
+		"if no rollback needs its data, run 'blixard volume delete %[4]s'")
 	NodeHasDisks = define("NodeHasDisks",
 		"%[1]s still has the disks of %[2]s, which has no host now",
 		"if %[1]s is drained, run 'blixard node uncordon %[1]s'. "+
@@ -176,12 +172,11 @@ var (
 		"the cluster has %[1]s servers, which is the limit",
 		"start the node with --role host, and repeat 'blixard cluster rejoin'")
 	RejoinMember = define("RejoinMember", "the node and this cluster are both of generation %[1]s",
-		"the node has rejoined if 'blixard cluster status' shows a quorum; otherwise use the address of the restored server, "+
-			"or add --ca-fingerprint on a host whose servers were all removed")
+		"the node has rejoined if 'blixard cluster status' shows a quorum; otherwise use the address of the restored server")
 	RejoinUnknown = define("RejoinUnknown",
 		"the restored cluster has no node %[1]s of generation %[2]s",
 		"the node is not a host, joined after the backup, or was removed. Run 'blixard node invite' on a server, "+
-			"and the line that it prints on the node. The disks of its VMs stay, and 'blixard disk list --orphaned' shows them")
+			"and the line that it prints on the node. The node keeps its disks")
 	RequestIDExpired = define("RequestIDExpired",
 		"the request id is older than the answers that the cluster remembers: the request may have been executed",
 		"check whether the change was made; if not, repeat it without --request-id")
@@ -225,6 +220,12 @@ var (
 	SnapshotOfOtherSpec = define("SnapshotOfOtherSpec",
 		"the VM %[1]s has spec generation %[2]s, and its snapshot %[3]s has %[4]s",
 		"'blixard vm clone %[3]s NAME' creates another VM from it")
+	SnapshotOfOtherVolume = define("SnapshotOfOtherVolume",
+		"the disk %[1]s of the VM %[2]s is no longer the one of the snapshot %[3]s",
+		"'blixard vm clone %[3]s NAME' creates a VM with the data of the snapshot")
+	SnapshotVolumeInUse = define("SnapshotVolumeInUse",
+		"%[1]s uses the volume %[2]s, which the snapshot %[3]s would replace",
+		"stop that VM first, or create a VM with new volumes: 'blixard vm clone %[3]s NAME'")
 	SnapshotOtherVersion = define("SnapshotOtherVersion",
 		"the snapshot %[1]s was taken by %[2]s %[3]s, and its host %[4]s now has %[5]s, which may not be able to read it",
 		"'blixard vm clone %[1]s NAME' creates a VM that boots from its disks")
@@ -278,7 +279,7 @@ var (
 	VolumeHostUnready = define("VolumeHostUnready", "%[1]s does not run VMs, or has not reported its resources yet", "'blixard node list' shows the hosts")
 	VolumeInUse       = define("VolumeInUse",
 		"%[1]s uses the volume %[2]s",
-		"delete the VM, or detach the volume ('blixard vm update VM --detach-volume %[2]s') and restart the VM")
+		"delete the VM, or detach the volume ('blixard vm update VM --detach-volume %[2]s --now')")
 	VolumeLost   = define("VolumeLost", "the volume %[1]s is lost: %[2]s", "delete it, and create another one")
 	VolumeMoving = define("VolumeMoving",
 		"the volume %[1]s is moving to another host with its VM",
@@ -299,6 +300,15 @@ var (
 	VolumesWhileMoving = define("VolumesWhileMoving",
 		"volumes can't be added to the VM %[1]s while it is being moved",
 		"repeat the command after the move; 'blixard vm get %[1]s' shows its progress")
+	ChangeNeedsRestart = define("ChangeNeedsRestart", "the change takes the %[2]s away from the running VM %[1]s",
+		"add --now (restart in the API) to restart the VM with the change, or stop it first")
+	SecretNamed          = define("SecretNamed", "secret %[1]s", "")
+	EarlierDiskElsewhere = define("EarlierDiskElsewhere", "the disk %[2]s has stayed on %[3]s, and the VM %[1]s has moved since",
+		"move the VM back with 'blixard vm migrate %[1]s --offline --to %[3]s', or give the disk up with 'blixard volume delete %[4]s'")
+	EarlierDiskLost = define("EarlierDiskLost", "the disk %[1]s of an earlier spec can't be used: %[2]s",
+		"try again when it is back, or give it up with 'blixard volume delete %[3]s'")
+	RollbackWithoutDisk = define("RollbackWithoutDisk", "the disk %[2]s of that spec no longer exists, and a rollback creates no disk",
+		"give the spec to 'blixard vm update %[1]s', which creates an empty disk")
 	WaitWhileLeaving = define("WaitWhileLeaving",
 		"the VM %[1]s is leaving %[2]s, so on_host_loss can't be changed to wait",
 		"repeat the command when the VM runs elsewhere")

@@ -149,8 +149,8 @@ func checkContainer(c *blixardv1.ContainerImage) *logv1.Error {
 	} else if _, err := ImageReference(field+".reference", c.GetReference()); err != nil {
 		return err
 	}
-	if n := c.SizeMiB(); n != 0 && (n < minWritableLayerMiB || n > maxDiskMiB/2) {
-		return invalidField(field+".size_bytes", text.SizeOutOfRange, n, minWritableLayerMiB, maxDiskMiB/2)
+	if n := c.SizeMiB(); n != 0 && (n < minWritableLayerMiB || n > MaxDiskMiB/2) {
+		return invalidField(field+".size_bytes", text.SizeOutOfRange, n, minWritableLayerMiB, MaxDiskMiB/2)
 	}
 	if err := checkProgramWords(field, slices.Concat(c.GetEntrypoint(), c.GetArgs()), c.GetEnv()); err != nil {
 		return err
@@ -247,7 +247,7 @@ func checkProgramDisks(s *blixardv1.VMSpec) *logv1.Error {
 	case s.GetBoot().GetProgram() == nil:
 	case !bootspec.RootOf(s.GetBoot()).GetReadOnly():
 		return invalidField(field, text.ProgramNeedsDisk, bootspec.RootDisk)
-	case !slices.Contains(OwnDisks(s), bootspec.WritableLayerDisk) && !slices.ContainsFunc(s.Volumes, isLayer):
+	case !bootspec.HasOwnDisk(s, bootspec.WritableLayerDisk) && !slices.ContainsFunc(s.Volumes, isLayer):
 		return invalidField(field, text.ProgramNeedsDisk, bootspec.WritableLayerDisk)
 	}
 	return nil

@@ -1,42 +1,26 @@
 package vmspec
 
-import blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+import (
+	"slices"
 
-// Directory is the disk name for all files in the directory of a flake or process VM. microvm.nix
-// puts a flake's volumes there.
-const Directory = "directory"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
 
-// OwnDisks returns the names of the disks that belong to a VM alone and that its guest
-// may write, in the order of the spec. Disks that are kept in a volume are left out.
-func OwnDisks(spec *blixardv1.VMSpec) (names []string) {
-	for _, d := range spec.GetBoot().GetDisks() {
-		if !d.ReadOnly && OwnMount(spec, d.Name) == nil {
-			names = append(names, d.Name)
-		}
-	}
-	for _, v := range spec.GetNixos().GetDisks() {
-		if !v.GetReadOnly() && OwnMount(spec, ImageOf(v)) == nil {
-			names = append(names, ImageOf(v))
-		}
-	}
-	if spec.GetFlake() != nil && len(spec.Volumes) == 0 || spec.GetProcess() != nil {
-		names = append(names, Directory)
-	}
-	return append(names, spec.GetFlake().GetConfig().GetHostVolumes()...)
-}
+// Directory is the name of the own disk that is the working directory of a process or a flake.
+const Directory = bootspec.DirectoryDisk
 
-// ImageOf returns the path of the image of a NixOS volume, in the directory of its VM.
-func ImageOf(v *blixardv1.NixosDisk) string {
-	if v.IsRoot() {
-		return RootImage
-	}
-	return v.GetPath()
-}
+// OwnDisk is a disk that belongs to one VM.
+type OwnDisk = bootspec.OwnDisk
 
-// KeepsData reports whether a VM may write something on its host that another host does
-// not have.
+// OwnDisks returns the disks for which a VM gets volumes of its own. Hosts use the same list.
+func OwnDisks(spec *blixardv1.VMSpec) []OwnDisk { return bootspec.OwnDisks(spec) }
+
+// KeepsData reports whether a VM may write something on its host, apart from its DataPaths. Each flake may, because its
+// scripts run on the host.
 func KeepsData(spec *blixardv1.VMSpec) bool {
-	return len(OwnDisks(spec)) > 0 || len(spec.GetVolumes()) > 0 || WritesShares(spec.GetShares())
+	return len(OwnDisks(spec)) > 0 || len(spec.GetVolumes()) > 0 || spec.GetFlake() != nil
 }
 
 // WaitsForHost reports whether a VM stays on its host when the host is lost. If on_host_loss is not
@@ -49,4 +33,12 @@ func WaitsForHost(spec *blixardv1.VMSpec) bool {
 		return false
 	}
 	return KeepsData(spec)
+}
+
+// OwnVolumeName returns the name of the volume of a VM's disk. ValidateName rejects such names, so no user can create or attach one.
+func OwnVolumeName(vm *logv1.VM, disk string) string { return vm.Name + "." + disk + "." + vm.Uid }
+
+// IsBlankDisk reports whether a disk of a spec begins without content.
+func IsBlankDisk(spec *blixardv1.VMSpec, name string) bool {
+	return slices.ContainsFunc(spec.GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return d.Name == name && d.Source == nil })
 }

@@ -29,7 +29,7 @@ func checkMicrovmConfig(s *blixardv1.VMSpec) *logv1.Error {
 		return invalidField(field+"vcpus", text.OutOfRange, c.Vcpus, 1, maxVCPUs)
 	case c.MemoryMiB() < minMemoryMiB || c.MemoryMiB() > maxMemoryMiB:
 		return invalidField(field+"memory_bytes", text.SizeOutOfRange, c.MemoryMiB(), minMemoryMiB, maxMemoryMiB)
-	case c.DiskMiB() > maxDiskMiB:
+	case c.DiskMiB() > MaxDiskMiB:
 		return invalidField(field+"disk_bytes", text.DisksTooLarge, c.DiskMiB())
 	case cmp.Or(s.Vcpus, c.Vcpus) != c.Vcpus:
 		return invalidField("spec.vcpus", text.FlakeDecides, "microvm.vcpu", c.Vcpus, s.Vcpus)

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // This file rejects specs that microvm.nix and its hypervisors don't support. Nix would fail too,
@@ -39,7 +40,6 @@ const (
 	qemuHangs        = 2048
 	minCID, maxCID   = 3, 1<<32 - 2
 	interfaceNameLen = 15
-	RootImage        = "root.img"
 )
 
 func checkNixos(s *blixardv1.VMSpec) *logv1.Error {
@@ -154,9 +154,9 @@ func checkMounts(s *blixardv1.VMSpec) *logv1.Error {
 		if err := checkNixosDisk(fmt.Sprintf("%s[%d]", field, i), d, images, mounts); err != nil {
 			return err
 		}
-		images[ImageOf(d)] = true
+		images[bootspec.ImageOf(d)] = true
 	}
-	if total := NixosDiskMiB(s.GetNixos()); total > maxDiskMiB {
+	if total := NixosDiskMiB(s.GetNixos()); total > MaxDiskMiB {
 		return invalidField(field, text.DisksTooLarge, total)
 	}
 
@@ -182,7 +182,7 @@ func checkNixosDisk(at string, d *blixardv1.NixosDisk, images, mounts map[string
 		if d.Path != "" || d.ReadOnly {
 			return invalidField(at, text.RootDiskInvalid)
 		}
-		if images[RootImage] {
+		if images[bootspec.RootImage] {
 			return invalidField(at, text.SecondRootVolume)
 		}
 		return checkVolumeSize(at, d.SizeMiB())
@@ -201,8 +201,8 @@ func checkNixosDisk(at string, d *blixardv1.NixosDisk, images, mounts map[string
 }
 
 func checkVolumeSize(field string, mib uint64) *logv1.Error {
-	if mib < minVolumeMiB || mib > maxDiskMiB {
-		return invalidField(field+".size_bytes", text.SizeOutOfRange, mib, minVolumeMiB, maxDiskMiB)
+	if mib < minVolumeMiB || mib > MaxDiskMiB {
+		return invalidField(field+".size_bytes", text.SizeOutOfRange, mib, minVolumeMiB, MaxDiskMiB)
 	}
 	return nil
 }
@@ -217,9 +217,9 @@ func checkDataDisk(field string, d *blixardv1.NixosDisk) *logv1.Error {
 		bad := !consistsOf(p, pathRune)
 		stem := strings.TrimSuffix(p, ".img")
 		switch {
-		case bad, strings.Contains(p, "/"), len(p) > 64, stem == p, stem == "", stem[0] == '.', stem[0] == '-':
+		case bad, strings.ContainsAny(p, "/+@"), len(p) > 64, stem == p, stem == "", stem[0] == '.', stem[0] == '-':
 			return invalidField(field+".path", text.VolumeImageInvalid, p)
-		case p == RootImage:
+		case p == bootspec.RootImage:
 			return invalidField(field+".path", text.RootImageReserved)
 		}
 	}

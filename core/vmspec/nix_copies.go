@@ -10,69 +10,74 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// A VM that Nix builds has an own mount for each of its volumes or for none. The name of the mount's disk is
-// that of the volume's file. The own volumes of a flake replace its disk Directory.
-
-const maxImageName = 64
-
-// nixVolumes returns the volumes that the runner of a spec creates in its VM's directory.
-func nixVolumes(spec *blixardv1.VMSpec) []*blixardv1.MicrovmVolume {
-	list := spec.GetFlake().GetConfig().GetVolumes()
-	for _, v := range spec.GetNixos().GetDisks() {
-		if !path.IsAbs(ImageOf(v)) {
-			list = append(list, &blixardv1.MicrovmVolume{Image: ImageOf(v), SizeBytes: v.GetSizeBytes()})
-		}
-	}
-	return list
-}
-
 // checkNixCopies checks that all data of a VM that Nix builds is in volumes which can have copies.
 func checkNixCopies(s *blixardv1.VMSpec) *logv1.Error {
 	const field = "spec.copies"
-	c, volumes, total := s.GetFlake().GetConfig(), nixVolumes(s), uint64(0)
-	other := slices.Concat(c.GetOtherStorage(), c.GetHostVolumes(), c.GetPciDevices())
-	if s.GetNixos() != nil {
-		other = bootspec.HostPaths(s)
-	}
-	for i, v := range volumes {
-		name := v.GetImage()
-		switch total += v.SizeMiB(); {
-		case v.SizeMiB() > MaxReplicatedMiB:
-			return invalidField(field, text.CopiesTooLarge)
-		case name == "" || len(name) > maxImageName || name[0] == '.' || name[0] == '-' || name == Directory || v.SizeMiB() == 0,
-			!consistsOf(name, func(r rune) bool { return wordRune(r) || r == '.' }),
-			slices.ContainsFunc(volumes[:i], func(o *blixardv1.MicrovmVolume) bool { return o.Image == name }):
-			return invalidField(field, text.CopiesOfImageName, name)
+	config := s.GetFlake().GetConfig()
+	for i, v := range config.GetVolumes() {
+		if !bootspec.IsPlainImage(config, i) {
+			return invalidField(field, text.CopiesOfImageName, v.GetImage())
 		}
 	}
+
+	disks := OwnDisks(s)
+	other := otherNixStorage(s)
 	switch {
+	case slices.ContainsFunc(disks, func(d OwnDisk) bool { return d.SizeMiB > MaxReplicatedMiB }):
+		return invalidField(field, text.CopiesTooLarge)
 	case slices.ContainsFunc(s.NixosShares(), func(share *blixardv1.Share) bool { return !bootspec.SharesStore(share) }):
 		return invalidField(field, text.CopiesWithShares)
 	case len(other) > 0:
 		return invalidField(field, text.CopiesOfOtherStorage, other[0])
-	case len(volumes) > maxVolumes:
-		return invalidField(field, text.TooMany, len(volumes), maxVolumes)
-	case s.GetFlake() != nil && (c == nil || c.DiskMiB() != total):
+	case len(disks) > maxVolumes:
+		return invalidField(field, text.TooMany, len(disks), maxVolumes)
+	case bootspec.HasDirectory(s):
 		return invalidField(field, text.CopiesNeedConfig)
-	case s.GetFlake() != nil && len(volumes) == 0:
+	case s.GetFlake() != nil && len(disks) == 0:
 		return invalidField(field, text.CopiesNeedVolume)
 	}
 	return nil
 }
 
-// PlainNixMiB returns the size of the volumes that a runner keeps in its VM's directory.
-func PlainNixMiB(spec *blixardv1.VMSpec) uint64 {
-	if len(spec.GetVolumes()) > 0 {
-		return 0
+// otherNixStorage returns the shares, images and devices of a VM that Nix builds which are neither volumes nor in the Nix store.
+func otherNixStorage(spec *blixardv1.VMSpec) []string {
+	if spec.GetNixos() != nil {
+		return bootspec.HostPaths(spec)
 	}
-	return NixosDiskMiB(spec.GetNixos()) + spec.GetFlake().GetConfig().DiskMiB()
+	config := spec.GetFlake().GetConfig()
+	return slices.Concat(config.GetOtherStorage(), config.GetHostVolumes(), config.GetPciDevices())
 }
 
 // NeedsDiskFiles reports whether the host of a VM must show replicated volumes as files, whatever the hypervisor is.
-func NeedsDiskFiles(spec *blixardv1.VMSpec) bool { return NixBuilt(spec) && len(spec.Volumes) > 0 }
+func NeedsDiskFiles(spec *blixardv1.VMSpec) bool {
+	return NixBuilt(spec) && spec.Copies > 1 && len(OwnDisks(spec)) > 0
+}
 
-// SameMounts reports whether two specs mount the same volumes. A host opens those of the newest spec, so it can start
-// an earlier one only in this case.
-func SameMounts(a, b *blixardv1.VMSpec) bool {
-	return slices.EqualFunc(a.Volumes, b.Volumes, func(x, y *blixardv1.VolumeMount) bool { return x.Volume == y.Volume })
+// whyNoNixSnapshot returns the storage of a VM that Nix builds which a snapshot would lack, or "".
+func whyNoNixSnapshot(spec *blixardv1.VMSpec) string {
+	other := otherNixStorage(spec)
+	switch {
+	case len(spec.AttachedShares()) > 0:
+		return text.ShareSnapshots.With()
+	case len(other) > 0:
+		return text.SnapshotOfOtherStorage.With(other[0])
+	case bootspec.HasDirectory(spec):
+		return text.SnapshotOfDirectory.With()
+	}
+	return ""
+}
+
+// MayKeepInDirectory reports whether the runner of a flake may look for an image in its directory volume.
+func MayKeepInDirectory(spec *blixardv1.VMSpec, image string) bool {
+	if spec.GetFlake() == nil || bootspec.HasOwnDisk(spec, image) {
+		return false
+	}
+	config := spec.GetFlake().Config
+	if config == nil {
+		return true
+	}
+
+	isImage := func(name string) bool { return path.Clean(name) == image }
+	hasOtherName := slices.ContainsFunc(config.Volumes, func(v *blixardv1.MicrovmVolume) bool { return isImage(v.GetImage()) })
+	return hasOtherName || slices.ContainsFunc(config.OtherStorage, isImage)
 }

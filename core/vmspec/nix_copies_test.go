@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/text"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 func TestOnlyVolumesInTheDirectoryOfANixVMCanHaveCopies(t *testing.T) {
@@ -25,14 +24,4 @@ func TestOnlyVolumesInTheDirectoryOfANixVMCanHaveCopies(t *testing.T) {
 	f.wantError(flake, text.CopiesNeedConfig)
 	f.wantError(process, text.CopiesOfProcess)
 	wantEqual(t, ValidateTakeOver(parseSpec(t, flake+"copies: 2"), "/srv/web"), invalidField("take_over", text.TakeOverWithCopies))
-}
-
-func TestNixVMWithOneCopyMountsTheVolumeThatItHadDropped(t *testing.T) {
-	vm := &logv1.VM{Name: "db", Uid: "1-2", Spec: parseSpec(t, "copies: 1 nixos {}")}
-	next := parseSpec(t, `nixos {disks {mount_point: '/' size_bytes: 20MiB} disks {path: "a.img" size_bytes: 30MiB}}`)
-	for kept, want := range map[string][]string{"db.a.img.1-2": nil, "": {RootImage, "a.img"}} {
-		spec, err := WithOwnMounts(next, vm, func(name string) *logv1.ClusterVolume { return map[string]*logv1.ClusterVolume{kept: {}}[name] })
-		wantEqual(t, err, nil)
-		wantEqual(t, OwnDisks(spec), want)
-	}
 }

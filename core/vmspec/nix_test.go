@@ -66,7 +66,7 @@ func TestNixosVolumesHaveOwnImages(t *testing.T) {
 	f.atField(".size_bytes").wantError(`path: "db.img"`, text.VolumeSizeMissing)
 	f.atField(".read_only").wantError(`path: "db.img" size_bytes: 16MiB read_only: true`, text.ReadOnlyBlankVolume)
 	name := f.subForm(".path", "size_bytes: 16MiB path: %q")
-	name.wantSyntax(text.VolumeImageInvalid, `[\w+@/][\w.+@-]*\.img`, 64, "db.img")
+	name.wantSyntax(text.VolumeImageInvalid, `[\w/][\w.-]*\.img`, 64, "db.img")
 	name.wantInvalid(text.PathInvalid, "/a/../b", "/a,readonly=on", "/a'$(x)")
 	name.wantInvalid(text.Duplicate, "/first")
 	name.wantError("root.img", text.RootImageReserved)

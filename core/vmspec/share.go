@@ -67,8 +67,17 @@ func invalidShareUser(at string, sh *blixardv1.Share) *logv1.Error {
 	return invalidField(at+".user", text.ShareUserInvalid, sh.User[:min(len(sh.User), 20)])
 }
 
-// WritesShares reports whether a guest can write to a directory of its host. Such a VM can't
-// start elsewhere without losing what it wrote.
-func WritesShares(list []*blixardv1.Share) bool {
-	return slices.ContainsFunc(list, func(s *blixardv1.Share) bool { return !s.ReadOnly })
+// DataPaths returns the paths of its host that a VM uses as shares or disks, except the Nix store. runner is the
+// build of the spec, or nil. Only the runner shows the shares that a Nix module adds.
+func DataPaths(spec *blixardv1.VMSpec, runner *logv1.Runner) (paths []string) {
+	for _, share := range spec.GetShares() {
+		paths = append(paths, share.Source)
+	}
+	for _, disk := range spec.GetNixos().GetDisks() {
+		paths = append(paths, disk.GetPath())
+	}
+
+	config := spec.GetFlake().GetConfig()
+	paths = slices.Concat(paths, config.GetOtherStorage(), config.GetHostVolumes(), runner.GetHostShares())
+	return slices.DeleteFunc(paths, func(p string) bool { return !path.IsAbs(p) || isWithin(path.Clean(p), "/nix/store") })
 }

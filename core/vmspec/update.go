@@ -2,6 +2,7 @@ package vmspec
 
 import (
 	"fmt"
+	"path"
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
@@ -59,13 +60,25 @@ func CheckDisksKept(old, next *blixardv1.VMSpec) *logv1.Error {
 	if err := CheckNoDiskShrinks(old, next); err != nil {
 		return err
 	}
+	return checkNoImageShrinks(old, next)
+}
+
+// checkNoImageShrinks rejects an update that makes a disk of a NixOS system smaller. A rollback keeps the larger volume.
+func checkNoImageShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 	sizes := map[string]uint64{}
-	for _, v := range old.GetNixos().GetDisks() {
-		sizes[ImageOf(v)] = v.SizeMiB()
+	for _, d := range old.GetNixos().GetDisks() {
+		sizes[bootspec.ImageOf(d)] = d.SizeMiB()
 	}
-	for i, v := range next.GetNixos().GetDisks() {
-		if size, ok := sizes[ImageOf(v)]; ok && size != v.SizeMiB() {
-			return invalidField(fmt.Sprintf("spec.nixos.disks[%d]", i), text.NixVolumeChanged, ImageOf(v), size)
+
+	for i, d := range next.GetNixos().GetDisks() {
+		field := fmt.Sprintf("spec.nixos.disks[%d].size_bytes", i)
+		image := bootspec.ImageOf(d)
+		size, existed := sizes[image]
+		switch {
+		case existed && path.IsAbs(image) && d.SizeMiB() != size:
+			return invalidField(field, text.HostImageResized, image, size)
+		case d.SizeMiB() < size:
+			return invalidField(field, text.DiskShrinks, image, size, d.SizeMiB())
 		}
 	}
 	return nil
@@ -105,4 +118,33 @@ func CheckNoDiskShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 		}
 	}
 	return nil
+}
+
+// TakenAway names the first disk, volume or secret of old that next lacks, or returns "". A volume that becomes
+// read-only counts too.
+func TakenAway(old, next *blixardv1.VMSpec) string {
+	for _, disk := range OwnDisks(old) {
+		if !bootspec.HasOwnDisk(next, disk.Name) {
+			return text.DiskNamed.With(disk.Name)
+		}
+	}
+	for _, path := range bootspec.HostVolumes(old) {
+		if !slices.Contains(bootspec.HostVolumes(next), path) {
+			return text.DiskNamed.With(path)
+		}
+	}
+
+	for _, had := range old.GetVolumes() {
+		covers := func(m *blixardv1.VolumeMount) bool { return m.Volume == had.Volume && (had.ReadOnly || !m.ReadOnly) }
+		if !slices.ContainsFunc(next.GetVolumes(), covers) {
+			return text.VolumeNamed.With(had.Volume)
+		}
+	}
+
+	for _, had := range old.GetSecrets() {
+		if !slices.ContainsFunc(next.GetSecrets(), func(m *blixardv1.SecretMount) bool { return m.Secret == had.Secret }) {
+			return text.SecretNamed.With(had.Secret)
+		}
+	}
+	return ""
 }

@@ -20,9 +20,8 @@ const (
 	maxVCPUs     = 256
 	minMemoryMiB = 32
 	maxMemoryMiB = 16 << 20
-	maxDisks     = 16       // virtio-mmio has few slots
-	maxDiskMiB   = 64 << 20 // 64 TiB
-	maxBlobBytes = maxDiskMiB << 20
+	maxDisks     = 16 // virtio-mmio has few slots
+	maxBlobBytes = MaxDiskMiB << 20
 	maxCmdline   = 1500 // x86 takes 2048 in all, and the runner adds its own
 	maxLabels    = 64
 	MaxName      = 63 // RFC 1123
@@ -75,14 +74,14 @@ func ValidateName(name string) *logv1.Error {
 		return invalidField("name", text.NameInvalid, name)
 	}
 	// Requests must not reach the disk of a VM by the name of its volume.
-	if isOwnVolumeName(name) {
+	if IsOwnVolumeName(name) {
 		return invalidField("name", text.NameReserved, name)
 	}
 	return nil
 }
 
-// isOwnVolumeName reports whether a name has the form VM.DISK.UID, as that of a volume which holds a VM's disk.
-func isOwnVolumeName(name string) bool {
+// IsOwnVolumeName reports whether a name has the form VM.DISK.UID, as that of a volume which holds a VM's disk.
+func IsOwnVolumeName(name string) bool {
 	return strings.Count(name, ".") >= 2 && isUID(name[strings.LastIndexByte(name, '.')+1:])
 }
 
@@ -207,7 +206,7 @@ func checkBoot(i *blixardv1.BootImage) *logv1.Error {
 		// Each is at most 64 TiB and there are at most 16: no overflow.
 		total += max(d.SizeMiB(), Mebibytes(d.GetSource().GetSizeBytes()))
 	}
-	if total > maxDiskMiB {
+	if total > MaxDiskMiB {
 		return invalidField("spec.boot.disks", text.DisksTooLarge, total)
 	}
 	return nil
@@ -231,8 +230,8 @@ func checkDisk(field string, d *blixardv1.Disk) *logv1.Error {
 	if !consistsOf(d.GetName(), nameRune) {
 		return invalidField(field+".name", text.DiskNameInvalid, d.GetName())
 	}
-	if d.SizeMiB() > maxDiskMiB {
-		return invalidField(field+".size_bytes", text.SizeOutOfRange, d.SizeMiB(), 1, maxDiskMiB)
+	if d.SizeMiB() > MaxDiskMiB {
+		return invalidField(field+".size_bytes", text.SizeOutOfRange, d.SizeMiB(), 1, MaxDiskMiB)
 	}
 	src := d.GetSource()
 	if src == nil {

@@ -23,11 +23,11 @@ func ValidateVolume(name string, spec *logv1.VolumeSpec) *logv1.Error {
 	}
 	switch n := spec.GetSizeMib(); {
 	case n == 0:
-		return invalidField("spec.size_bytes", text.SizeOutOfRange, 0, 1, maxDiskMiB)
-	case n > maxDiskMiB:
-		return invalidField("spec.size_bytes", text.SizeOutOfRange, n, 1, maxDiskMiB)
+		return invalidField("spec.size_bytes", text.SizeOutOfRange, 0, 1, MaxDiskMiB)
+	case n > MaxDiskMiB:
+		return invalidField("spec.size_bytes", text.SizeOutOfRange, n, 1, MaxDiskMiB)
 	}
-	if _, known := logv1.VolumeFormat_name[int32(spec.GetFormat())]; !known {
+	if format := spec.GetFormat(); format < 0 || format > logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
 		return invalidField("spec.format", text.Unknown, spec.GetFormat(), "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
 	}
 	switch {
@@ -89,3 +89,6 @@ func checkVolumes(s *blixardv1.VMSpec) *logv1.Error {
 	}
 	return nil
 }
+
+// MaxDiskMiB is the size of the largest disk: 64 TiB.
+const MaxDiskMiB = 64 << 20

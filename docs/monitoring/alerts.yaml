@@ -59,6 +59,13 @@ groups:
         annotations:
           summary: "{{ $value }} VMs have no host: {{ $labels.reason }}"
           description: "'blixard vm list' lists them, and 'blixard vm explain NAME' shows the reason."
+      - alert: BlixardRestoreUnfinished
+        expr: max(blixard_restore_unfinished) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The restore of the cluster waits for an admin"
+          description: "No timer ends the wait. 'blixard cluster status' shows the next step."
       - alert: BlixardVMCrashLoop
         expr: max by (vm) (blixard_vm_failures) >= 5
         for: 5m

@@ -50,6 +50,7 @@ func TestAlertsFire(t *testing.T) {
 		}, []string{"BlixardNodeWithoutCluster n2"}},
 		{"VMs wait for a lost host", func(w scraped) { w.setOnUpNodes(`blixard_vms{phase="unreachable"}`, "2x120") }, []string{"BlixardVMsUnreachable"}},
 		{"VMs fit nowhere", func(w scraped) { w.setOnUpNodes(`blixard_vms_waiting{reason="NoHostFits"}`, "2x120") }, []string{"BlixardVMsWaiting"}},
+		{"a restore waits", func(w scraped) { w.setOnUpNodes(`blixard_restore_unfinished`, "1x120") }, []string{"BlixardRestoreUnfinished"}},
 		{"a VM crashes", func(w scraped) { w.setOnAllNodes(`blixard_vm_failures{vm="web",node="n1"}`, "0+1x120") }, []string{"BlixardVMCrashLoop"}},
 		{"the cluster is full", func(w scraped) { w.setOnUpNodes(`blixard_host_allocated{node="n1",resource="vcpus"}`, "7.9x120") }, []string{"BlixardFull"}},
 		{"requests are slow", func(w scraped) {

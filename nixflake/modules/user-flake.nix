@@ -90,7 +90,8 @@ let
         ++ map (d: d.path) microvm.devices or [ ] ++ extraStorage;
       volumes = map (v: { inherit (v) image; size_mib = v.size; }) (filter isCopyable volumes);
       other_storage = filter (path: ! isEverywhere path) (map (v: v.image or v.source) (filter (v: ! isCopyable v) volumes ++ microvm.shares or [ ]))
-        ++ map (d: d.path) microvm.devices or [ ] ++ filter (path: ! elem path (map (v: v.image) volumes)) extraStorage;
+        ++ map (d: d.path) microvm.devices or [ ] ++ filter (path: ! elem path (map (v: v.image) volumes)) extraStorage
+        ++ filter (path: isString path && ! absolute path) (attrValues microvm.credentialFiles or { });
       host_volumes = filter absolute (map (v: v.image) (filter (v: ! v.readOnly or false) volumes));
       has_interfaces = microvm.interfaces or [ ] != [ ];
       host_interfaces = map (i: i.id) (filter (i: elem i.type [ "tap" "macvtap" ]) microvm.interfaces or [ ]) ++ vsock;

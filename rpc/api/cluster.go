@@ -7,11 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core"
@@ -42,9 +40,11 @@ type Membership interface {
 	ReachedHosts() []uint64
 	// OpenPort makes a server reachable from other machines, unless it has a port.
 	OpenPort(ctx context.Context, advertise string) error
-	// Restore starts the next generation of a cluster on this node, and takes ownership of backup. The
-	// result is how long VMs must wait before they start.
-	Restore(ctx context.Context, backup *cluster.State, hostsOff bool) (time.Duration, error)
+	// Restore starts the next generation of a cluster on this node, and takes ownership of backup.
+	// localUser is the id of the restoring user.
+	Restore(ctx context.Context, backup *cluster.State, localUser string) error
+	// TakeProof implements hostapi.ProofHandler.
+	TakeProof(proof []byte, server string) bool
 	// UnrestoredNodes describes each responding node that still belongs to an earlier generation of
 	// the cluster.
 	UnrestoredNodes(ctx context.Context, state *cluster.State) []string
@@ -139,15 +139,22 @@ func (s clusterService) checkViewerAtServer(ctx context.Context, localUser strin
 
 // describeCluster returns this node's view of its cluster. req may be nil.
 func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixardv1.Cluster {
-	st, brief := s.store.Status(), req.GetBrief()
+	st := s.store.Status()
+	brief := req.GetBrief()
 	status := &blixardv1.ClusterStatus{Node: st.Identity.Name, Quorum: st.Quorum, Version: s.version}
 	out := &blixardv1.Cluster{Id: st.Identity.ClusterID, Generation: st.Identity.Generation, Status: status}
-	nodes, state, unsettled := st.Servers, cluster.New(), ""
+
+	nodes := st.Servers
+	state := cluster.New()
 	if st.Identity.Server && out.Id != "" {
-		out.Revision, status.CommittedRevision = st.Applied, st.Committed
+		out.Revision = st.Applied
+		status.CommittedRevision = st.Committed
+
 		// A node that is stopping has no state to show.
 		if view, err := s.store.Read(context.Background(), true); err == nil && view != nil {
-			nodes, state, unsettled, out.Revision = slices.Collect(view.Servers), view, record.DescribeSettling(view.Meta()), view.Revision()
+			state = view
+			out.Revision = view.Revision()
+			nodes = slices.Collect(view.Servers)
 			if !brief {
 				nodes = slices.Collect(view.Nodes)
 			}
@@ -157,8 +164,10 @@ func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixa
 		}
 	}
 	if ca := s.tls.CA(); ca != nil {
-		status.CertificateExpireTime, status.CaExpireTime = timestamppb.New(s.tls.Certificate().NotAfter), timestamppb.New(ca.NotAfter)
+		status.CertificateExpireTime = timestamppb.New(s.tls.Certificate().NotAfter)
+		status.CaExpireTime = timestamppb.New(ca.NotAfter)
 	}
+
 	summarized := nodes
 	for n := range state.Nodes { // the summary may name a host that can become a server
 		if !brief || len(summarized) > len(nodes)+16 {
@@ -169,9 +178,10 @@ func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixa
 		}
 	}
 	status.Message = clusterSummary(st, summarized)
-	if unsettled != "" {
-		status.Message += " The cluster was restored from a backup: " + unsettled + "."
+	if step := describeRestore(state); step != "" {
+		status.Message += " " + step
 	}
+
 	for _, n := range nodes {
 		status.Nodes = append(status.Nodes, resource.Node(state, n))
 		if n.Id == st.Leader {
@@ -274,32 +284,6 @@ func (s clusterService) SetPins(ctx context.Context, req *blixardv1.SetPinsReque
 		func(*logv1.Response) *blixardv1.Pins { return resource.Pins(pins) })
 }
 
-func (s clusterService) ConfirmClusterOff(ctx context.Context, req *blixardv1.ConfirmClusterOffRequest) (*blixardv1.ConfirmClusterOffResponse, error) {
-	view, err := s.store.State(ctx, false)
-	if err != nil {
-		return nil, err
-	}
-	// A machine that responds and has not rejoined may still run its VMs.
-	if responding := s.membership.UnrestoredNodes(ctx, view); len(responding) > 0 {
-		return nil, apierr.FailedPrecondition(strings.Join(responding, "; "),
-			"run 'blixard cluster rejoin' there, or switch the machine off; then repeat the command")
-	}
-	off, responding := view.OldHosts()
-	node := func(n *logv1.Node) *blixardv1.Node { return resource.Node(view, n) }
-	out := &blixardv1.ConfirmClusterOffResponse{Off: resource.Each(off, node), Responding: resource.Each(responding, node)}
-	if req.ValidateOnly {
-		return out, nil
-	}
-	op := &logv1.ConfirmOldOffOp{}
-	for n := range view.Nodes {
-		if slices.Contains(req.NodeUids, cluster.UIDOf(n)) {
-			op.NodeIds = append(op.NodeIds, n.Id)
-		}
-	}
-	_, err = s.changes.Submit(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_ConfirmOldOff{ConfirmOldOff: op}})
-	return out, err
-}
-
 // checkNotMember returns an error if this node is in a cluster.
 func (s clusterService) checkNotMember() error {
 	id := s.store.Identity()
@@ -334,38 +318,4 @@ func (s clusterService) BackupCluster(
 	w := bufio.NewWriterSize(chunk.Writer(func(data []byte) error { return stream.Send(&blixardv1.BackupClusterResponse{Data: data}) }), chunk.Size)
 	header := &logv1.BackupHeader{CreateTime: timestamppb.Now(), Version: s.version}
 	return errors.Join(view.WriteBackup(w, header), w.Flush())
-}
-
-// RestoreCluster reads a backup, and makes this node the first server of its cluster.
-func (s clusterService) RestoreCluster(
-	ctx context.Context, stream *connect.ClientStream[blixardv1.RestoreClusterRequest],
-) (*blixardv1.RestoreClusterResponse, error) {
-	defer chunk.Drain(ctx, stream)
-	hostsOff := false
-	r := chunk.NewReader(func() ([]byte, error) {
-		m, err := chunk.Receive(stream)
-		hostsOff = hostsOff || m.GetHostsOff()
-		return m.GetData(), err
-	})
-	_, state, err := cluster.ReadBackup(r)
-	switch {
-	case r.Err() != nil:
-		return nil, r.Err()
-	case err != nil:
-		return nil, apierr.Invalid("data", err.Error(), "use a complete file written by 'blixard cluster backup'")
-	}
-	vms := uint32(0)
-	state.VMs("", func(*logv1.VM) bool {
-		vms++
-		return true
-	})
-	secrets, hostKeys := s.keys.CountUnreadable(state)
-	wait, err := s.membership.Restore(ctx, state, hostsOff)
-	if err != nil {
-		return nil, err
-	}
-	return &blixardv1.RestoreClusterResponse{
-		Cluster: s.describeCluster(nil), VmCount: vms, Wait: durationpb.New(wait),
-		UnreadableSecretCount: uint32(secrets), UnreadableHostKeyCount: uint32(hostKeys),
-	}, nil
 }

@@ -71,8 +71,7 @@ func (s clusterService) describeOutage(ctx context.Context, status *blixardv1.Cl
 func describeWayOut(self core.Identity, others []*logv1.Node) string {
 	advice := "If they will never return, restore the cluster from a backup: 'blixard cluster restore FILE'."
 	if self.Server {
-		advice = fmt.Sprintf("If they will never return, restore the cluster as root on %s: "+
-			"run 'blixard --context local cluster backup --stale last.backup', and then 'blixard cluster restore last.backup'.", self.Name)
+		advice = fmt.Sprintf("If they will never return, restore the cluster as root on %s: run 'blixard cluster restore --own-state'.", self.Name)
 	}
 	if len(others) > 0 {
 		advice += " Before the restore, stop the daemon on " + strings.Join(resource.Each(others, (*logv1.Node).GetName), ", ") + ": blixard down --keep-vms."

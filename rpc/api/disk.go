@@ -75,25 +75,18 @@ func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) 
 	if err != nil {
 		return nil, nil, err
 	}
-	vm := view.VM(name)
-	for _, m := range vm.GetSpec().GetVolumes() {
-		v := view.Volume(m.Volume) // until it is made, the disk is the VM's file
-		if vmspec.IsOwnMount(m) && m.Disk == disk && (v.GetStatus().GetMade() || v.GetReplication().GetSearching()) {
+
+	if vm := view.VM(name); vm != nil {
+		if v := view.Volume(vmspec.OwnVolumeName(vm, disk)); v != nil {
 			return locateVolume(view, v)
 		}
-	}
-	host := view.Node(vm.GetPlacement().GetNodeId())
-	has := slices.ContainsFunc(vm.GetSpec().GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return d.Name == disk }) ||
-		slices.ContainsFunc(vm.GetDisks(), func(d *logv1.VMDisk) bool { return d.Name == disk }) // of an earlier spec
-	if has && host != nil {
-		return &hostv1.Disk{VmUid: vm.Uid, Name: disk}, host, nil
 	}
 	return nil, nil, apierr.NotFound(fmt.Sprintf("there is no disk %q of a VM %q on any host", disk, name), "'blixard vm get "+name+" -o yaml' shows its disks")
 }
 
-// locateVolume returns the writer's file of a volume, and its host. The writer in a restored record may have an outdated file.
+// locateVolume returns the writer's file of a volume, and its host.
 func locateVolume(view *cluster.State, v *logv1.ClusterVolume) (*hostv1.Disk, *logv1.Node, error) {
-	if host := view.Node(v.NodeId); host != nil && v.Status.GetMade() && !v.Replication.GetSearching() {
+	if host := view.Node(v.NodeId); host != nil && v.Status.GetMade() {
 		return &hostv1.Disk{VolumeUid: v.Uid}, host, nil
 	}
 	return nil, nil, apierr.FailedPrecondition("the volume "+v.Name+" is on no host: "+text.Sentence(v.Status.GetMessage()), "")
@@ -302,7 +295,7 @@ func (s diskService) listOrphanedDisks(ctx context.Context, view *cluster.State,
 				unreachable = append(unreachable, n.Name)
 				return
 			}
-			for _, d := range disks {
+			for _, d := range withoutSearched(view, n, disks) {
 				d.Node = n.Name
 				list = append(list, d)
 			}
@@ -313,6 +306,24 @@ func (s diskService) listOrphanedDisks(ctx context.Context, view *cluster.State,
 	slices.SortFunc(list, func(a, b *logv1.OrphanedDisk) int { return strings.Compare(a.Node+"\x00"+a.Id, b.Node+"\x00"+b.Id) })
 	slices.Sort(unreachable)
 	return list, unreachable
+}
+
+// withoutSearched removes the files that a volume may still get after a restore. Their host has no order for them, so
+// it regards them as orphaned.
+func withoutSearched(view *cluster.State, host *logv1.Node, disks []*logv1.OrphanedDisk) []*logv1.OrphanedDisk {
+	if host.Host.Unsearched {
+		return nil
+	}
+
+	isSearched := map[string]bool{}
+	for _, report := range host.Host.OrphanVolumes {
+		isSearched[report.Uid] = view.SearchedFor(report) != nil
+	}
+	return slices.DeleteFunc(disks, func(d *logv1.OrphanedDisk) bool {
+		// The host may not have the order for a file that was just chosen.
+		volume := view.VolumeByUID(d.Id)
+		return isSearched[d.Id] || volume.GetSearch() != nil || volume.GetNodeId() == host.Id
+	})
 }
 
 // findOrphanedDisk returns an orphaned disk and its host. The copies of one volume have the same id, so the host is required.

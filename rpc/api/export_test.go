@@ -1,5 +1,3 @@
 package api
 
 const MaxWatchItems = maxWatchItems
-
-var LocateVolume = locateVolume

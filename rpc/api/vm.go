@@ -313,8 +313,9 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 	for begin := time.Now(); err == nil; view, err = s.awaitChange(waiting, view, min(time.Since(begin)/16, watchPause)) {
 		vm := view.VM(req.Name)
 		if vm == nil || req.Uid != "" && req.Uid != vm.Uid {
-			if req.Condition == blixardv1.VMCondition_VM_CONDITION_DELETED ||
-				req.Condition == blixardv1.VMCondition_VM_CONDITION_STOPPED && last.GetSpec().GetDeleteAfterEnd() {
+			endsWithDeletion := req.Condition == blixardv1.VMCondition_VM_CONDITION_STOPPED && last.GetSpec().GetDeleteAfterEnd()
+			if req.Condition == blixardv1.VMCondition_VM_CONDITION_DELETED || endsWithDeletion {
+				s.awaitDiskDeletion(waiting, view, last.Uid)
 				return last, nil
 			}
 			return nil, apierr.NotFound("the VM "+req.Name+" does not exist, or has another uid", "")
@@ -333,6 +334,25 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 	}
 	return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_TIMED_OUT, "",
 		fmt.Sprintf("the VM %s did not reach the condition within %s: %s, %s", req.Name, timeout, last.Status.Phase, last.Status.Message), "wait again")
+}
+
+// diskDeletionWait limits the wait for the disks of a deleted VM, because a locked file or a hung disk can keep them.
+const diskDeletionWait = 5 * time.Second
+
+// awaitDiskDeletion waits until the responding hosts have deleted the own volumes of a VM that is gone. The client's
+// next command may need their space, or may remove their host.
+func (s vmService) awaitDiskDeletion(ctx context.Context, view *cluster.State, uid string) {
+	ctx, cancel := context.WithTimeout(ctx, diskDeletionWait)
+	defer cancel()
+
+	isPending := func(v *logv1.ClusterVolume) bool { return v.Deleting && record.Responds(view.Node(v.NodeId)) }
+	for slices.ContainsFunc(view.OwnVolumes(&logv1.VM{Uid: uid}), isPending) {
+		next, err := s.awaitChange(ctx, view, 0)
+		if err != nil {
+			return
+		}
+		view = next
+	}
 }
 
 // awaitChange returns the local state once it has changed, but not before a pause.

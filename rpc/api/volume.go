@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -76,13 +75,10 @@ func (s volumeService) GetVolume(ctx context.Context, req *blixardv1.GetVolumeRe
 	return resource.Volume(view, v), nil
 }
 
-// ownVolumeName matches the name of a volume that holds a VM's disk: VM.DISK.UID.
-var ownVolumeName = regexp.MustCompile(`^[\w.-]{1,63}\.[\w.-]{1,64}\.[0-9-]{1,41}$`)
-
 // validateVolumeName returns an API error unless a request's name can refer to an existing volume. It also
 // accepts the generated name of a VM's own disk.
 func validateVolumeName(name string) error {
-	if ownVolumeName.MatchString(name) {
+	if vmspec.IsOwnVolumeName(name) {
 		return nil
 	}
 	return apierr.From(vmspec.ValidateName(name))
@@ -98,6 +94,12 @@ func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolum
 		}
 		for n := range cluster.Find[*logv1.Node](view, "", index.HasOrphans) {
 			for _, v := range n.Host.OrphanVolumes {
+				if vmspec.IsOwnVolumeName(v.Name) { // ListOrphanedDisks has these
+					continue
+				}
+				if view.SearchedFor(v) != nil {
+					continue
+				}
 				unknown = append(unknown, &blixardv1.OrphanedVolume{Id: v.Uid, Name: v.Name, Node: n.Name, SizeBytes: v.SizeMib << 20})
 			}
 		}

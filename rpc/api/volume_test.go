@@ -5,9 +5,7 @@ import (
 
 	"connectrpc.com/connect"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/rpctest"
 )
 
@@ -44,15 +42,30 @@ func TestUpdateVolumeChangesSizeOrCopies(t *testing.T) {
 	refusedAs(t, err, connect.CodeInvalidArgument, "Invalid")
 }
 
-func TestVolumeIsNotReadWhileItsNewestCopyIsSearched(t *testing.T) {
-	a := &rpctest.Node{}
-	w := rpctest.StartCluster(t, rpctest.NoTLS, a)
-	w.Lock()
-	defer w.Unlock()
-	for _, isSearched := range []bool{false, true} {
-		v := &logv1.ClusterVolume{NodeId: a.ID, Status: &logv1.VolumeStatus{Made: true}, Replication: &logv1.Replication{Searching: isSearched}}
-		if _, _, err := api.LocateVolume(w.State, v); (err != nil) != isSearched {
-			t.Errorf("searched: %t, got %v", isSearched, err)
-		}
+func TestOwnVolumeIsShownOnlyAsDiskOfItsVM(t *testing.T) {
+	host := &rpctest.Node{}
+	w := rpctest.StartCluster(t, rpctest.NoTLS, host)
+	w.BootHost(host.ID)
+	services := rpctest.Dial(t, nil, host).API
+
+	boot := &blixardv1.BootImage{Kernel: w.AnnounceKernel(), Disks: []*blixardv1.Disk{{Name: "root", SizeBytes: 1 << 20}}}
+	spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: boot}, Interfaces: []*blixardv1.Interface{{Kind: blixardv1.OnNetwork("none")}}}
+	if _, err := services.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "db", Spec: spec}); err != nil {
+		t.Fatal(err)
+	}
+	w.ReportVMs(host.ID)
+	w.ReportVolumes(host.ID, 100)
+
+	vm, err := services.VM.GetVM(t.Context(), &blixardv1.GetVMRequest{Name: "db"})
+	if err != nil || len(vm.Status.Disks) != 1 || len(vm.Status.Volumes) != 0 {
+		t.Fatalf("got %v, %v", vm, err)
+	}
+	if disk := vm.Status.Disks[0]; disk.Name != "root" || !disk.Created || disk.Node != vm.Status.Node {
+		t.Errorf("the disk is %v", disk)
+	}
+
+	list, err := services.Volume.ListVolumes(t.Context(), &blixardv1.ListVolumesRequest{})
+	if err != nil || len(list.Volumes) != 0 {
+		t.Errorf("the list of volumes is %v (%v)", list, err)
 	}
 }

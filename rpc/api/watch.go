@@ -75,7 +75,7 @@ type watchStep struct {
 
 func (w *watchStep) addChanges(changes cluster.News, view *cluster.State) {
 	for _, r := range changes.Removed {
-		if kind := blixardv1.Kind(r.Kind); slices.Contains(w.request.Kinds, kind) && w.matchesName(r.Name) && !isOwnVolume(r) {
+		if kind := blixardv1.Kind(r.Kind); slices.Contains(w.request.Kinds, kind) && w.matchesName(r.Name) {
 			w.addRemoval(resource.Removal(r))
 		}
 	}
@@ -86,7 +86,7 @@ func (w *watchStep) addChanges(changes cluster.News, view *cluster.State) {
 	add = appendMatching(add, w, blixardv1.Kind_KIND_NODE, changes.Nodes, func(n *logv1.Node) func() {
 		return itemAdder(w, resource.Node(view, n), func(to *blixardv1.WatchResponse) *[]*blixardv1.Node { return &to.Nodes })
 	})
-	volumes := slices.DeleteFunc(slices.Clone(changes.Volumes), func(v *logv1.ClusterVolume) bool { return v.Owner != "" })
+	volumes := changes.Volumes
 	add = appendMatching(add, w, blixardv1.Kind_KIND_VOLUME, volumes, func(v *logv1.ClusterVolume) func() {
 		return itemAdder(w, resource.Volume(view, v), func(to *blixardv1.WatchResponse) *[]*blixardv1.Volume { return &to.Volumes })
 	})
@@ -107,10 +107,6 @@ func (w *watchStep) addChanges(changes cluster.News, view *cluster.State) {
 			itemAdder(w, resource.Event(e), func(to *blixardv1.WatchResponse) *[]*blixardv1.Event { return &to.Events })()
 		}
 	}
-}
-
-func isOwnVolume(r *logv1.Removed) bool {
-	return r.Kind == logv1.Kind_KIND_VOLUME && ownVolumeName.MatchString(r.Name)
 }
 
 func (w *watchStep) matchesName(name string) bool {

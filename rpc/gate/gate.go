@@ -56,7 +56,7 @@ func (g *Gate) Wrap(next http.Handler) http.Handler {
 		path := r.URL.Path
 		c, err := identifyCaller(r, g.store.Identity())
 		switch {
-		case path == HealthPath || path == grpcHealthPath:
+		case path == HealthPath, path == grpcHealthPath, path == RestoredPath:
 			next.ServeHTTP(w, r)
 			return
 		case err != nil:

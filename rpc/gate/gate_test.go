@@ -113,7 +113,7 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 		"the CA's key, as ann":  {ca.UserCert("ann"), "healthz", "healthz"},
 		"the CA's key, as n1":   {ca.NodeCert("n1"), "healthz peer", "healthz"},
 		"a removed host":        {removed.TLS.WithToken(nil), "healthz peer", "healthz"},
-		"an invitation":         {ca.UserCert("new").WithToken(invitation), "AddMember CheckAdmission healthz", "healthz"},
+		"an invitation":         {ca.UserCert("new").WithToken(invitation), "AddMember CheckAdmission Readmit healthz", "healthz"},
 		"a user without a role": {rpctest.LoginAs(t, server, "bob", blixardv1.Role_ROLE_NONE), "CheckAccess GetAuthority GetRevision Login healthz", "healthz"},
 		"a host": {other.TLS.WithToken(nil),
 			"AddMember CheckAccess CheckAdmission GetAuthority GetRevision Host.GetHostKey Host.GetVMSecret IssueTicket ListImages Readmit RenewCertificate healthz peer",

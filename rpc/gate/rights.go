@@ -18,6 +18,8 @@ const (
 	WatchPath = "/v1/watch"
 	// MigrationPath is upgraded to the stream of a live migration.
 	MigrationPath = "/blixard.migration/v1"
+	// RestoredPath takes the proof that the cluster was restored. The path is open, because its handler verifies the proof.
+	RestoredPath = "/blixard.restored/v1"
 )
 
 const grpcHealthPath = "/grpc.health.v1.Health/Check"
@@ -50,7 +52,8 @@ var methodRights = invertRights(map[access.Right][]string{
 	// A hypervisor trusts the device state in a snapshot.
 	access.ReachHost: {"BuildVM", "EvaluateFlake", "WriteSnapshot"},
 	access.Administer: {
-		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster", "RestoreCluster", "ConfirmClusterOff",
+		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster",
+		"RestoreCluster", "GetRestore", "ReviewAccess", "ConfirmClusterOff", "AcceptDisks",
 		"RemoveNode", "PromoteNode", "DemoteNode", "UpdateNode", "ConfirmNodeOff", "ProfileNode", "UpdateSettings", "SetPins", "SetKernel",
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "DeleteAddress",
 		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority",
@@ -60,12 +63,14 @@ var methodRights = invertRights(map[access.Right][]string{
 // pathRights has the rights for all other paths, except those that only servers may call.
 var pathRights = invertRights(map[access.Right][]string{
 	access.View: {WatchPath, MetricsPath},
-	access.Join: {logv1connect.MemberServiceAddMemberProcedure, logv1connect.MemberServiceCheckAdmissionProcedure},
+	access.Join: {
+		logv1connect.MemberServiceAddMemberProcedure, logv1connect.MemberServiceCheckAdmissionProcedure, logv1connect.MemberServiceReadmitProcedure,
+	},
 	access.AsNode: {
-		logv1connect.MemberServiceReadmitProcedure, logv1connect.MemberServiceRenewCertificateProcedure,
+		logv1connect.MemberServiceRenewCertificateProcedure,
 		logv1connect.MemberServiceIssueTicketProcedure, hostv1connect.HostServiceGetHostKeyProcedure,
 		hostv1connect.HostServiceReadArtifactProcedure, hostv1connect.HostServiceReadClosureProcedure,
-		hostv1connect.HostServiceReadDirectoryProcedure, hostv1connect.HostServiceGetVMSecretProcedure, MigrationPath,
+		hostv1connect.HostServiceReadMovingVolumeProcedure, hostv1connect.HostServiceGetVMSecretProcedure, MigrationPath,
 	},
 })
 

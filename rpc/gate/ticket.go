@@ -36,13 +36,13 @@ const (
 
 // purposes lists the paths that need a ticket for the object in ObjectHeader.
 var purposes = map[string]logv1.Purpose{
-	hostv1connect.HostServiceReadArtifactProcedure:  logv1.Purpose_PURPOSE_IMAGE,
-	hostv1connect.HostServiceReadClosureProcedure:   logv1.Purpose_PURPOSE_BUILD,
-	hostv1connect.HostServiceReadLogProcedure:       logv1.Purpose_PURPOSE_LOG,
-	hostv1connect.HostServiceReadDiskProcedure:      logv1.Purpose_PURPOSE_DISK,
-	hostv1connect.HostServiceCaptureDisksProcedure:  logv1.Purpose_PURPOSE_DISK,
-	hostv1connect.HostServiceWriteDiskProcedure:     logv1.Purpose_PURPOSE_DISK,
-	hostv1connect.HostServiceReadDirectoryProcedure: logv1.Purpose_PURPOSE_DIRECTORY,
+	hostv1connect.HostServiceReadArtifactProcedure:     logv1.Purpose_PURPOSE_IMAGE,
+	hostv1connect.HostServiceReadClosureProcedure:      logv1.Purpose_PURPOSE_BUILD,
+	hostv1connect.HostServiceReadLogProcedure:          logv1.Purpose_PURPOSE_LOG,
+	hostv1connect.HostServiceReadDiskProcedure:         logv1.Purpose_PURPOSE_DISK,
+	hostv1connect.HostServiceCaptureDisksProcedure:     logv1.Purpose_PURPOSE_DISK,
+	hostv1connect.HostServiceWriteDiskProcedure:        logv1.Purpose_PURPOSE_DISK,
+	hostv1connect.HostServiceReadMovingVolumeProcedure: logv1.Purpose_PURPOSE_DIRECTORY,
 	MigrationPath: logv1.Purpose_PURPOSE_MIGRATION,
 }
 

@@ -278,12 +278,12 @@ func TestTicketDoesNotOpenAnotherObject(t *testing.T) {
 	withTickets, url := b.follower.Server.Gate.HTTPClient(), "https://"+b.first.Address
 	host, disk := hostv1connect.NewHostServiceClient(withTickets, url), &hostv1.Disk{VolumeUid: "1-1"}
 	results := map[string]error{
-		hostv1connect.HostServiceReadArtifactProcedure:  firstError(host.ReadArtifact(ctx, &hostv1.ReadArtifactRequest{Digest: b.kernel.Digest})),
-		hostv1connect.HostServiceReadClosureProcedure:   firstError(host.ReadClosure(ctx, &hostv1.ReadClosureRequest{StorePath: rpctest.StorePath})),
-		hostv1connect.HostServiceReadLogProcedure:       firstError(host.ReadLog(ctx, &hostv1.ReadLogRequest{VmUid: "1-1"})),
-		hostv1connect.HostServiceReadDiskProcedure:      firstError(host.ReadDisk(ctx, &hostv1.ReadDiskRequest{Disk: disk})),
-		hostv1connect.HostServiceCaptureDisksProcedure:  firstError(host.CaptureDisks(ctx, &hostv1.CaptureDisksRequest{VmUid: "1-1"})),
-		hostv1connect.HostServiceReadDirectoryProcedure: firstError(host.ReadDirectory(ctx, &hostv1.ReadDirectoryRequest{VmUid: "1-1"})),
+		hostv1connect.HostServiceReadArtifactProcedure:     firstError(host.ReadArtifact(ctx, &hostv1.ReadArtifactRequest{Digest: b.kernel.Digest})),
+		hostv1connect.HostServiceReadClosureProcedure:      firstError(host.ReadClosure(ctx, &hostv1.ReadClosureRequest{StorePath: rpctest.StorePath})),
+		hostv1connect.HostServiceReadLogProcedure:          firstError(host.ReadLog(ctx, &hostv1.ReadLogRequest{VmUid: "1-1"})),
+		hostv1connect.HostServiceReadDiskProcedure:         firstError(host.ReadDisk(ctx, &hostv1.ReadDiskRequest{Disk: disk})),
+		hostv1connect.HostServiceCaptureDisksProcedure:     firstError(host.CaptureDisks(ctx, &hostv1.CaptureDisksRequest{VmUid: "1-1"})),
+		hostv1connect.HostServiceReadMovingVolumeProcedure: firstError(host.ReadMovingVolume(ctx, &hostv1.ReadMovingVolumeRequest{VmUid: "1-1"})),
 	}
 	write, err := host.WriteDisk(ctx)
 	if err != nil {

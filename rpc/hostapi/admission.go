@@ -22,7 +22,7 @@ func (s memberService) CheckAdmission(ctx context.Context, req *logv1.CheckAdmis
 		return nil, err
 	}
 	self, key := s.store.Identity(), gate.CallerOf(ctx).Credential.Key
-	out := &logv1.CheckAdmissionResponse{ClusterId: self.ClusterID, Server: self.Name, Member: view.Member(key) != nil}
+	out := &logv1.CheckAdmissionResponse{ClusterId: self.ClusterID, Generation: self.Generation, Server: self.Name, Member: view.Member(key) != nil}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	if _, err := s.tls.Probe(ctx, req.Address, key); err != nil {

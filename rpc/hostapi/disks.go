@@ -18,9 +18,8 @@ import (
 
 // Disks reads and writes the content of this host's disks and snapshots.
 type Disks interface {
-	// ReadDisk sends the content of a volume or, if volume is empty, of a VM's disk. The data is valid
-	// only if ReadDisk returns nil.
-	ReadDisk(ctx context.Context, volume, vm, disk string, send func(*logv1.VolumeData) error) error
+	// ReadDisk sends the content of a volume. The data is valid only if ReadDisk returns nil.
+	ReadDisk(ctx context.Context, volume string, send func(*logv1.VolumeData) error) error
 	// CaptureDisks calls moment, and then sends the content that disks of a running VM had at that moment. The
 	// argument of moment is why the guest's file systems were not frozen, or "".
 	CaptureDisks(ctx context.Context, vm string, disks []string, moment func(unfrozen string) error, send func(*logv1.VolumeData) error) error
@@ -42,14 +41,14 @@ const diskStalled = 2 * time.Minute
 
 // diskObject returns the object of a ticket for a disk.
 func diskObject(d *hostv1.Disk) string {
-	return strings.Join([]string{d.GetSnapshotUid(), d.GetVolumeUid(), d.GetVmUid(), d.GetName()}, "/")
+	return strings.Join([]string{d.GetSnapshotUid(), d.GetVolumeUid(), d.GetVmUid()}, "/")
 }
 
 func readDisk(ctx context.Context, disks Disks, d *hostv1.Disk, send func(*logv1.VolumeData) error) error {
 	if uid := d.GetSnapshotUid(); uid != "" {
 		return disks.ReadSnapshot(ctx, uid, send)
 	}
-	return disks.ReadDisk(ctx, d.GetVolumeUid(), d.GetVmUid(), d.GetName(), send)
+	return disks.ReadDisk(ctx, d.GetVolumeUid(), send)
 }
 
 func (s service) ReadDisk(ctx context.Context, req *hostv1.ReadDiskRequest, stream *connect.ServerStream[hostv1.ReadDiskResponse]) error {

@@ -42,7 +42,7 @@ func (d fakeDisks) parts(end error) func() (*logv1.VolumeData, error) {
 	}
 }
 
-func (d fakeDisks) ReadDisk(_ context.Context, volume, _, _ string, send func(*logv1.VolumeData) error) error {
+func (d fakeDisks) ReadDisk(_ context.Context, volume string, send func(*logv1.VolumeData) error) error {
 	for next := d.parts(io.EOF); ; {
 		part, err := next()
 		if err != nil {
@@ -67,7 +67,7 @@ func (d fakeDisks) WriteVolume(_ context.Context, volume string, next func() (*l
 }
 
 func (d fakeDisks) ReadSnapshot(ctx context.Context, uid string, send func(*logv1.VolumeData) error) error {
-	return d.ReadDisk(ctx, uid, "", "", send)
+	return d.ReadDisk(ctx, uid, send)
 }
 
 func (d fakeDisks) WriteSnapshot(ctx context.Context, uid string, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {

@@ -79,12 +79,15 @@ func (s memberService) Readmit(ctx context.Context, req *logv1.ReadmitRequest) (
 		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "cluster_id",
 			fmt.Sprintf("this is cluster %s, and the node belongs to %s", own, req.ClusterId), "use the address of a server of the restored cluster")
 	}
+
 	n := req.Member
-	server := n.Server && view.Node(req.NodeId).GetServerSince() != 0 // a host that was promoted after the backup is a host again
-	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{
-		NodeId: req.NodeId, Generation: req.Generation,
-		Node: &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: server, Host: n.Host, Level: n.Level},
-	}}})
+	node := &logv1.AddNodeOp{Name: n.Name, AnyName: n.AnyName, Address: n.Address, Server: n.Server, Host: n.Host, Level: n.Level}
+	if known := view.Node(req.NodeId); known != nil && known.ServerSince == 0 {
+		node.Server = false // a host that was promoted after the backup is a host again
+	}
+
+	op := &logv1.ReadmitOp{NodeId: req.NodeId, Generation: req.Generation, Node: node}
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_Readmit{Readmit: op}})
 	if err != nil {
 		return nil, err
 	}

@@ -44,8 +44,8 @@ type Migrations interface {
 	// AdmitTransfer accepts or rejects a transfer to this host. The returned function receives the data,
 	// and closes the stream when the transfer has succeeded or failed.
 	AdmitTransfer(context.Context, Transfer) (receive func(context.Context, Stream) error, err error)
-	// ExportDirectory writes the directory of a VM that has stopped for an offline migration.
-	ExportDirectory(ctx context.Context, uid string, migration uint64, w io.Writer) error
+	// ExportVolume writes a volume of a VM that has stopped for an offline migration.
+	ExportVolume(ctx context.Context, uid string, migration uint64, volume string, w io.Writer) error
 }
 
 // Transfer describes one stream of a live migration: the memory or a disk of a guest.
@@ -195,17 +195,18 @@ func (closedStream) CloseWrite() error { return nil }
 
 func (closedStream) SetWriteDeadline(time.Time) error { return nil }
 
-func (s service) ReadDirectory(ctx context.Context, req *hostv1.ReadDirectoryRequest, stream *connect.ServerStream[hostv1.Chunk]) error {
+func (s service) ReadMovingVolume(ctx context.Context, req *hostv1.ReadMovingVolumeRequest, stream *connect.ServerStream[hostv1.Chunk]) error {
 	if err := gate.RequireObject(ctx, access.MigrationObject(req.VmUid, req.MigrationId)); err != nil {
 		return err
 	}
 	return sendExport(ctx, stream, func(ctx context.Context, w io.Writer) error {
-		return s.host.Migrations.ExportDirectory(ctx, req.VmUid, req.MigrationId, w)
+		return s.host.Migrations.ExportVolume(ctx, req.VmUid, req.MigrationId, req.VolumeUid, w)
 	})
 }
 
-// OpenDirectory opens the stream of Migrations.ExportDirectory at another host.
-func (c *Client) OpenDirectory(ctx context.Context, address, uid string, migration uint64) (io.ReadCloser, error) {
+// OpenVolume opens the stream of Migrations.ExportVolume at another host.
+func (c *Client) OpenVolume(ctx context.Context, address, uid string, migration uint64, volume string) (io.ReadCloser, error) {
 	service := c.service(address, access.MigrationObject(uid, migration))
-	return openExport(ctx, service.ReadDirectory, &hostv1.ReadDirectoryRequest{VmUid: uid, MigrationId: migration}, address, "the VM's directory")
+	request := &hostv1.ReadMovingVolumeRequest{VmUid: uid, MigrationId: migration, VolumeUid: volume}
+	return openExport(ctx, service.ReadMovingVolume, request, address, "the disk")
 }

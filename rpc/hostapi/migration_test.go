@@ -129,15 +129,15 @@ func (c claimant) Status() core.Status {
 	return core.Status{Identity: c.id, Servers: []*logv1.Node{{Address: c.server}}}
 }
 
-func TestOpenDirectory(t *testing.T) {
+func TestOpenVolume(t *testing.T) {
 	server, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, server, host)
-	r, err := server.Server.Hosts.OpenDirectory(t.Context(), host.Address, "1-7", 44)
+	r, err := server.Server.Hosts.OpenVolume(t.Context(), host.Address, "1-7", 44, "1-8")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	if got, err := io.ReadAll(r); string(got) != "1-7 44" || err != nil {
+	if got, err := io.ReadAll(r); string(got) != "1-7 44 1-8" || err != nil {
 		t.Errorf("%q, %v", got, err)
 	}
 }

@@ -145,7 +145,7 @@ func (r *Replicator) searchHosts(ctx context.Context, view *cluster.State, a *lo
 	var likely, others []uint64
 	for n := range view.Nodes {
 		switch {
-		case n.Host == nil || n.Lost || n.Host.Unsearched || n.Host.Suspect && !view.Earlier(n):
+		case n.Host == nil || n.Lost || n.Host.Unsearched || n.Host.Suspect:
 		case n.Id == self || slices.Contains(a.Nodes, n.Id):
 		case users[n.Id]:
 			likely = append(likely, n.Id)

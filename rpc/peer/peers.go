@@ -63,7 +63,7 @@ const (
 	toHeader           = "Blixard-To"
 	bulkHeader         = "Blixard-Bulk"
 	endorsementsHeader = "Blixard-Endorsements"
-	upgradeName        = "blixard-peer-v2"
+	upgradeName        = "blixard-peer-v3"
 
 	maxQueue     = 4096
 	maxQueued    = 64 << 20 // bytes

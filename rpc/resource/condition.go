@@ -104,8 +104,9 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 		return w.failWait("does not start: "+st.Message, "blixard node uncordon "+w.Placement.GetNode())
 	case w.Restore != nil && w.inPhase(logv1.Phase_PHASE_FAILED):
 		disks := "its earlier disks"
-		if len(w.Spec.GetVolumes()) > 0 { // disks with copies are not put back
-			disks += ", or with those of the snapshot if they were replaced already"
+		mayHaveCopies := w.Spec.GetCopies() > 1 || len(w.Spec.GetVolumes()) > 0
+		if mayHaveCopies { // such disks are not put back
+			disks += ", or with those of the snapshot if they have copies and were replaced already"
 		}
 		return w.failWait("does not start from the snapshot "+w.Restore.Name+": "+st.Message,
 			"Blixard tries again; 'blixard vm restart NAME' gives up, and starts the VM with "+disks)
@@ -217,6 +218,8 @@ func (w waitedVM) hasMigrated() (bool, *logv1.Error) {
 		return w.failWait("was not moved: "+m.Message, "blixard vm get NAME")
 	case m.State != logv1.MigrationState_MIGRATION_STATE_DONE:
 		return false, nil
+	case !w.Run, record.HasFinished(w.VM): // only the disks have moved
+		return true, nil
 	}
 	w.change = 0 // the status is that of the target
 	return w.hasStarted()

@@ -97,6 +97,7 @@ func TestFulfils(t *testing.T) {
 		"delete":                          {"DELETED": "false", "BUILT": "being deleted", "STARTED": "being deleted"},
 		"moving":                          {"MIGRATED": "false", "NOT_MIGRATING": "false"},
 		"moved":                           {"MIGRATED": "true", "NOT_MIGRATING": "true"},
+		"moved stop":                      {"MIGRATED": "true"},
 		"moved-later":                     {"MIGRATED": "moved again"},
 		"not-moved":                       {"MIGRATED": "was not moved", "NOT_MIGRATING": "true"},
 	} {

@@ -6,7 +6,6 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -25,13 +24,13 @@ func Replication(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Replica
 	if r == nil {
 		return nil
 	}
-	out := &blixardv1.Replication{WantedCopies: uint32(copies.Wanted(v)), Searching: r.Searching, RecoverFrom: view.Node(r.RecoverFrom).GetName()}
+	out := &blixardv1.Replication{WantedCopies: uint32(copies.Wanted(v)), RecoverFrom: view.Node(r.RecoverFrom).GetName()}
 	out.RepairFrom = view.Node(r.RepairFrom).GetName()
 	if v.Node == "" {
 		return out
 	}
 	vm := copies.Writer(v, view.VolumeUses(v.Uid))
-	if vm != nil && out.WantedCopies > 1 && !r.Searching && (writesDirectly(vm, v) || awaitsFirstStart(vm, v)) {
+	if vm != nil && out.WantedCopies > 1 && (writesDirectly(vm, v) || awaitsFirstStart(vm, v)) {
 		out.RestartVm = vm.Name
 	}
 	writer := writerCopy(view, v)
@@ -40,9 +39,6 @@ func Replication(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Replica
 		if c.Mirror != nil {
 			out.Copies = append(out.Copies, mirrorCopy(view.Node(c.NodeId), c.Mirror, writer))
 		}
-	}
-	for _, c := range out.Copies {
-		c.InSync = c.InSync && !r.Searching // the list of in-sync copies in a backup may be outdated
 	}
 	return out
 }
@@ -55,7 +51,7 @@ func writesDirectly(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 	return runs && !startedWithCopies && v.Replication.Epoch == nil
 }
 
-// awaitsFirstStart reports whether a volume is to take over a disk of a stopped VM, or was added to a running one.
+// awaitsFirstStart reports whether a volume holds a disk that an update has added, and that the next start creates.
 func awaitsFirstStart(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 	st := vm.GetStatus()
 	return v.Owner != "" && v.Written && !v.Status.GetMade() && st.GetAttempt() > 0 && st.SpecGeneration != vm.SpecGeneration
@@ -159,30 +155,31 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 	if view.NeedsNoRestart(vm) {
 		st.Generation = vm.SpecGeneration
 	}
-	st.CopyNodes, st.SurvivesHostLoss = Each(vm.CopyNodes, name), view.HostLossRisk(vm) == ""
-	st.Volumes = slices.DeleteFunc(st.Volumes, func(held *blixardv1.VMVolume) bool {
-		v := view.VolumeByUID(held.Uid)
-		held.Replication = Replication(view, v)
-		return v.GetOwner() != ""
-	})
-	for _, m := range vm.Spec.GetVolumes() {
-		if !vmspec.IsOwnMount(m) {
-			continue
+	st.CopyNodes = Each(vm.CopyNodes, name)
+	st.SurvivesHostLoss = view.HostLossRisk(vm) == ""
+
+	for _, held := range st.Volumes {
+		held.Replication = Replication(view, view.VolumeByUID(held.Uid))
+	}
+
+	// The disks that the spec has dropped have no hold, and come last.
+	for _, v := range view.OwnVolumes(vm) {
+		i := slices.IndexFunc(st.Disks, func(d *blixardv1.VMDisk) bool { return d.Uid == v.Uid })
+		switch {
+		case i >= 0:
+			st.Disks[i] = ownDisk(view, v)
+		case !v.Replaced && !v.Deleting:
+			st.Disks = append(st.Disks, ownDisk(view, v))
 		}
-		v := view.Volume(m.Volume)
-		if v == nil || v.Owner != vm.Uid { // the request was only validated
-			continue
-		}
-		// The disk keeps its record until its file has become the volume.
-		i := slices.IndexFunc(st.Disks, func(d *blixardv1.VMDisk) bool { return d.Name == m.Disk })
-		if i < 0 {
-			i = len(st.Disks)
-			st.Disks = append(st.Disks, &blixardv1.VMDisk{Name: m.Disk, Uid: v.Uid, Node: v.Node, Created: v.Status.GetMade()})
-		}
-		st.Disks[i].Volume, st.Disks[i].Replication = v.Name, Replication(view, v)
-		if v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST {
-			st.Disks[i].Missing = text.Sentence(v.Status.Message)
-		}
+	}
+	return out
+}
+
+// ownDisk converts a volume that belongs to a VM.
+func ownDisk(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VMDisk {
+	out := &blixardv1.VMDisk{Name: v.Disk, Uid: v.Uid, Node: v.Node, Created: v.Status.GetMade(), Volume: v.Name, Replication: Replication(view, v)}
+	if v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST {
+		out.Missing = text.Sentence(v.Status.Message)
 	}
 	return out
 }
@@ -203,7 +200,7 @@ func IsCopyingVM(vm *blixardv1.VM) bool {
 }
 
 func hasPendingCopy(r *blixardv1.Replication) bool {
-	return r.GetRestartVm() == "" && !r.GetSearching() && slices.ContainsFunc(r.GetCopies(), isPendingCopy)
+	return r.GetRestartVm() == "" && slices.ContainsFunc(r.GetCopies(), isPendingCopy)
 }
 
 func isPendingCopy(c *blixardv1.VolumeCopy) bool {

@@ -37,6 +37,9 @@ func NodeDetails(f *logv1.HostFacts) (notes []string) {
 	} else if f.GetShares() {
 		notes = append(notes, "no directories may be shared with VMs (serve --allow-path)")
 	}
+	if list := f.GetSharedPaths(); len(list) > 0 {
+		notes = append(notes, "directories that are one file system with other hosts: "+strings.Join(list, ", "))
+	}
 	if i := f.GetIsolation(); i != nil {
 		note := "cgroups limit each VM: " + strings.Join(i.GetBounds(), ", ")
 		if len(i.GetBounds()) == 0 {

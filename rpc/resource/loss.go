@@ -19,11 +19,12 @@ const maxExplained = 32
 var lossMessages = map[rehearse.Reason]string{
 	rehearse.OneCopy:      "the disks have one copy",
 	rehearse.NoInSyncCopy: "no remaining host has an in-sync copy of the disks",
+	rehearse.Share:        "the VM uses a directory of its host that is not declared with 'blixard serve --shared-path'",
 	rehearse.Policy:       "on_host_loss is wait",
 	rehearse.NoLease:      "no lease ends a VM of this kind there; 'blixard node confirm-off' moves it",
 	rehearse.NoImage:      "no remaining node has the image yet",
 	rehearse.NoQuorum:     "the servers have no quorum",
-	rehearse.Restored:     "the restored cluster waits for the end of its old leases",
+	rehearse.Restored:     "the restored cluster waits for 'blixard cluster confirm-off'",
 	rehearse.NoHostFits:   "no remaining host fits",
 }
 

@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"cmp"
 	"strings"
 	"time"
 
@@ -137,6 +138,10 @@ func Snapshot(p *logv1.VMSnapshot) *blixardv1.Snapshot {
 	}
 	if i := p.Image; i != nil {
 		out.Status.Pause, out.Status.HypervisorVersion, out.Status.Machine, out.Status.Digest = durationFromMs(i.PausedMs), i.Version, i.Machine, i.Sha256
+	}
+	if why := p.GetImage().GetWhyNoMemory(); why != "" {
+		out.Status.DisksOnly = true
+		out.Status.Message = cmp.Or(out.Status.Message, text.Sentence(text.SnapshotHasOnlyDisks.With(why)))
 	}
 	return out
 }

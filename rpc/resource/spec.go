@@ -2,22 +2,19 @@ package resource
 
 import (
 	"cmp"
-	"slices"
 
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Spec returns a spec of the state for an answer, without the volumes that hold the VM's own disks.
+// Spec returns a spec of the state for an answer.
 // The result is a deep copy, because HideVariables changes answers.
 func Spec(stored *blixardv1.VMSpec) *blixardv1.VMSpec {
 	if stored == nil {
 		return nil
 	}
-	spec := logv1.Clone(stored)
-	spec.Volumes = slices.DeleteFunc(spec.Volumes, vmspec.IsOwnMount)
-	return spec
+	return logv1.Clone(stored)
 }
 
 // ValidateVM returns the first error that a cluster finds in a VM without reading its state, or nil.

@@ -39,13 +39,6 @@ func TestHidingVariablesLeavesTheStoredSpecAlone(t *testing.T) {
 	}
 }
 
-func TestSpecLeavesOutOwnMounts(t *testing.T) {
-	stored := &blixardv1.VMSpec{Volumes: []*blixardv1.VolumeMount{{Volume: "db.layer.1-7"}, {Volume: "data"}}}
-	if got := Spec(stored).Volumes; len(got) != 1 || got[0].Volume != "data" {
-		t.Errorf("the answer has the mounts %v", got)
-	}
-}
-
 // Validation sees a client's spec as it was sent, so it must handle each combination of fields.
 func TestAnySpecIsValidOrHasAFieldToBlame(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {

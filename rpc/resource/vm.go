@@ -95,11 +95,12 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 	out.InService = network.InService(vm)
 	out.PortConflicts = Each(vm.PortConflicts, portConflict)
 	for _, v := range vm.Volumes {
+		if v.OwnDisk != "" {
+			out.Disks = append(out.Disks, &blixardv1.VMDisk{Name: v.OwnDisk, Uid: v.Uid, Volume: v.Volume})
+			continue
+		}
 		out.Volumes = append(out.Volumes, &blixardv1.VMVolume{Volume: v.Volume, Uid: v.Uid, ReadOnly: v.ReadOnly,
 			Detaching: v.Leaving, Unnamed: isUnnamed(v.Uid)})
-	}
-	for _, d := range vm.Disks {
-		out.Disks = append(out.Disks, &blixardv1.VMDisk{Name: d.Name, Uid: d.Uid, Node: d.Node, Created: d.Made, Missing: d.Missing})
 	}
 	out.Devices = convertDevices(p.GetDevices())
 	return out

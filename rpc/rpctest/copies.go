@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -20,14 +19,21 @@ func (w *World) ReportVolumes(id uint64, percent uint32) {
 	inventory := &logv1.VolumeInventory{Revision: revision, Sequence: host.VolumeSequence + 1}
 	for _, o := range orders {
 		r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: o.Copy}
+		r.Label = &logv1.CopyLabel{Wrote: o.Epoch, Members: o.Members}
 		if o.Replication != nil {
-			r.Replication = &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: fmt.Appendf(nil, "%32d", id)}
+			r.Replication = &logv1.ReplicationReport{Key: fmt.Appendf(nil, "%32d", id)}
 		}
-		if o.Replication.GetWriter() {
+
+		// A guest that was started before its disk got copies writes the file without a session.
+		owner := w.State.VMByUID(o.Owner)
+		awaitsSpec := owner != nil && owner.Status.GetSpecGeneration() != owner.SpecGeneration
+		writesDirectly := awaitsSpec && o.Replication.GetSessionKey() == nil
+		if o.Replication.GetWriter() && !writesDirectly {
 			w.reportSession(r.Replication, o.Replication, percent)
 		}
-		owner := w.State.VMByUID(w.State.VolumeByUID(o.Uid).Owner)
-		awaitsStart := owner != nil && o.Replication.GetWriter() && !o.Made && owner.Status.GetSpecGeneration() != owner.SpecGeneration
+
+		isWriter := o.Replication == nil || o.Replication.Writer
+		awaitsStart := awaitsSpec && isWriter && !o.Made
 		if !o.Remove && !awaitsStart {
 			inventory.Volumes = append(inventory.Volumes, r)
 		}
@@ -83,7 +89,6 @@ func (w *World) ReportVMs(id uint64) {
 		o := &logv1.Observation{
 			Uid: vm.Uid, Incarnation: p.Incarnation, Sequence: w.index, Phase: logv1.Phase_PHASE_RUNNING, Lease: p.TargetLease, LeaseMs: p.TargetLeaseMs,
 			AssignmentRevision: vm.AssignmentRevision, Attempt: st.GetAttempt(), SpecGeneration: st.GetSpecGeneration(), BuiltGeneration: vm.SpecGeneration,
-			Disks: vmspec.OwnDisks(vm.Spec),
 		}
 		if st.GetPhase() != o.Phase || o.Attempt <= vm.RestartMark.GetAttempt() {
 			o.Attempt, o.SpecGeneration = o.Attempt+1, vm.SpecGeneration

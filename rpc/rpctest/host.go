@@ -236,8 +236,8 @@ func (m *EchoMigrations) AdmitTransfer(_ context.Context, t hostapi.Transfer) (f
 	}, nil
 }
 
-// ExportDirectory writes its arguments.
-func (*EchoMigrations) ExportDirectory(_ context.Context, uid string, migration uint64, w io.Writer) error {
-	_, err := fmt.Fprint(w, uid, " ", migration)
+// ExportVolume writes its arguments.
+func (*EchoMigrations) ExportVolume(_ context.Context, uid string, migration uint64, volume string, w io.Writer) error {
+	_, err := fmt.Fprint(w, uid, " ", migration, " ", volume)
 	return err
 }

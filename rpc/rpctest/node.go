@@ -139,18 +139,15 @@ func (n *Node) Status() core.Status {
 	return st
 }
 
-// Init and the next five methods implement api.Membership.
+// Init and the following methods implement api.Membership.
 func (n *Node) Init(context.Context, core.Founding) error {
 	n.Outside = false
 	return nil
 }
 
-func (n *Node) Restore(_ context.Context, _ *cluster.State, hostsOff bool) (time.Duration, error) {
-	if hostsOff {
-		return 0, nil
-	}
-	return time.Hour, nil
-}
+func (n *Node) Restore(context.Context, *cluster.State, string) error { return nil }
+
+func (n *Node) TakeProof([]byte, string) bool { return false }
 
 func (n *Node) UnrestoredNodes(context.Context, *cluster.State) []string { return nil }
 

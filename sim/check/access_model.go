@@ -12,7 +12,7 @@ import (
 )
 
 // This file is the model of users and tokens for the checker "access". The model follows only accepted requests, and
-// never reads these records from a state. At a restore, it returns to its own version at the revision of the backup.
+// never takes a right from a state. A restore loses what was granted after the backup, and brings nothing back.
 
 // The promises about access.
 const (
@@ -20,6 +20,7 @@ const (
 	RightsGranted = "a right is not denied"
 	SpentOnce     = "an invitation admits one key"
 	OnlyMembers   = "what is removed or unknown does not act"
+	OnlyRestorer  = "only the restoring user acts before the review"
 	KeysUnknown   = "an evicted server does not get the new keys"
 )
 
@@ -30,30 +31,40 @@ const (
 
 // rightsModel predicts who may send which request.
 type rightsModel struct {
-	w *world.World
-	rightsVersion
-	earlier []rightsVersion // each is valid until the index of the next
+	w      *world.World
+	tokens map[string]*logv1.Token // by hash
+	users  map[string]*logv1.User  // by name
+	// awaitsReview is set from a restore until the review.
+	awaitsReview bool
 	// evicted is the server that was evicted last, in the entry evictedAt.
 	evicted, evictedAt uint64
 }
 
-type rightsVersion struct {
-	index  uint64
-	tokens map[string]*logv1.Token // by hash
-	users  map[string]*logv1.User  // by name
-}
-
 // newRightsModel returns the model of a new world.
 func newRightsModel(w *world.World) *rightsModel {
-	m := &rightsModel{w: w, rightsVersion: rightsVersion{0, map[string]*logv1.Token{}, map[string]*logv1.User{}}}
-	world.Observe(w, func(world.RestoreBegun) {
-		for m.index > w.Backup.Revision() {
-			m.rightsVersion, m.earlier = m.earlier[len(m.earlier)-1], m.earlier[:len(m.earlier)-1]
-		}
-		m.evicted, m.evictedAt = 0, 0
-		maps.DeleteFunc(m.tokens, func(_ string, t *logv1.Token) bool { return t.Kind != apiToken }) // docs/spec/backup.md
-	})
+	m := &rightsModel{w: w, tokens: map[string]*logv1.Token{}, users: map[string]*logv1.User{}}
+	world.Observe(w, func(world.RestoreBegun) { m.onRestore(w.Saved) })
 	return m
+}
+
+// onRestore takes away the rights that a backup lacks.
+func (m *rightsModel) onRestore(backup newest.Records) {
+	m.awaitsReview = true
+	m.evicted = 0
+	m.evictedAt = 0
+
+	// No invitation survives a restore (docs/spec/backup.md).
+	maps.DeleteFunc(m.tokens, func(hash string, t *logv1.Token) bool {
+		return t.Kind != apiToken || newest.Named[*logv1.Token](backup, hash) == nil
+	})
+
+	for name, user := range m.users { // any order: each user changes alone
+		saved := newest.Named[*logv1.User](backup, name)
+		user.Role = min(user.Role, saved.GetRole())
+		if saved.GetKey() != user.Key {
+			delete(m.users, name)
+		}
+	}
 }
 
 // OnAnswer checks the answer to a command in the newest entry, and follows an accepted one.
@@ -66,14 +77,14 @@ func (m *rightsModel) OnAnswer(before newest.Records, cmd *logv1.Command, resp *
 	}
 	switch op := newest.OpOf(cmd).(type) {
 	case *logv1.CreateTokenOp:
-		m.next().tokens[op.Hash] = &logv1.Token{
+		m.tokens[op.Hash] = &logv1.Token{
 			Hash: op.Hash, Id: resp.Revision, Kind: op.Kind, Name: op.Name, Role: op.Role, Creator: cmd.Principal,
 			Deadline: m.w.Newest.Meta.LoggedTime + op.LifetimeMs*1e6,
 		}
 	case *logv1.DeleteTokenOp:
-		m.next().revoke(before, func(t *logv1.Token) bool { return t.Id == op.Id })
+		m.revoke(before, func(t *logv1.Token) bool { return t.Id == op.Id })
 	case *logv1.SetAuthorityOp:
-		clear(m.next().tokens)
+		clear(m.tokens)
 		if meta := m.w.Newest.Meta; op.Authority.Revision < m.evictedAt || slices.Contains(slices.Concat(meta.Voters, meta.Learners), m.evicted) {
 			m.w.FailRun(KeysUnknown, "keys from revision %d are accepted, and the node %d was evicted at %d", op.Authority.Revision, m.evicted, m.evictedAt)
 		}
@@ -82,27 +93,23 @@ func (m *rightsModel) OnAnswer(before newest.Records, cmd *logv1.Command, resp *
 		// A host of the backup may have been promoted since, so the first eviction of one replaces the keys (docs/spec/backup.md).
 		mayHaveKeys := n.GetId() < before.Meta().Restored && m.w.Newest.Authority.GetRevision() == resp.Revision
 		if op.Evict && (n.GetServerSince() != 0 || mayHaveKeys) { // a server has seen all tokens
-			m.evicted, m.evictedAt = n.Id, resp.Revision
-			clear(m.next().tokens)
+			m.evicted = n.Id
+			m.evictedAt = resp.Revision
+			clear(m.tokens)
 		}
 	case *logv1.LoginOp:
 		t := m.token(cmd.Credential.Token)
-		delete(m.next().tokens, t.GetHash())
+		delete(m.tokens, t.GetHash())
 		m.setUser(before, t.GetName(), cmd.Credential.Key, t.GetRole())
-	case *logv1.AddNodeOp:
-		delete(m.next().tokens, cmd.Credential.GetToken())
+	case *logv1.ReviewAccessOp:
+		m.awaitsReview = false
+	case *logv1.AddNodeOp, *logv1.ReadmitOp:
+		delete(m.tokens, cmd.Credential.GetToken())
 	case *logv1.SetRoleOp:
-		m.next().setUser(before, op.Name, m.users[op.Name].GetKey(), op.Role)
+		m.setUser(before, op.Name, m.users[op.Name].GetKey(), op.Role)
 	case *logv1.DeleteUserOp:
-		m.next().setUser(before, op.Name, "", 0)
+		m.setUser(before, op.Name, "", 0)
 	}
-}
-
-// next begins the version of the newest entry.
-func (m *rightsModel) next() *rightsModel {
-	m.earlier = append(m.earlier, m.rightsVersion)
-	m.rightsVersion = rightsVersion{m.w.Newest.Index, maps.Clone(m.tokens), maps.Clone(m.users)}
-	return m
 }
 
 // setUser also revokes the tokens with which a user who is not an admin could get more rights.
@@ -154,10 +161,28 @@ func (m *rightsModel) roleOf(before newest.Records, c *logv1.Credential) logv1.R
 	return 0
 }
 
+// invitationFor has the operations that need an invitation.
+var invitationFor = map[string]logv1.TokenKind{
+	"login":    logv1.TokenKind_TOKEN_KIND_USER,
+	"add_node": logv1.TokenKind_TOKEN_KIND_NODE,
+	"readmit":  logv1.TokenKind_TOKEN_KIND_NODE,
+}
+
 func (m *rightsModel) check(before newest.Records, cmd *logv1.Command, err *logv1.Error) {
-	c, op := cmd.Credential, client.OpName(cmd)
+	c := cmd.Credential
+	op := client.OpName(cmd)
 	isDenied := isDenial(err)
-	if kind := map[string]logv1.TokenKind{"login": logv1.TokenKind_TOKEN_KIND_USER, "add_node": logv1.TokenKind_TOKEN_KIND_NODE}[op]; kind != 0 {
+
+	// The restoring user acts with the key of the only server.
+	isRestorer := func(n *logv1.Node) bool { return n.Key == c.Key && n.Server != 0 }
+	if m.awaitsReview && (c.Token != "" || !newest.Any(before, isRestorer)) {
+		if err.GetCode() != logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED {
+			m.w.FailRun(OnlyRestorer, "%s is not rejected as unauthenticated: %v", op, cmd)
+		}
+		return
+	}
+
+	if kind := invitationFor[op]; kind != 0 {
 		switch isOpen := m.token(c.Token).GetKind() == kind; {
 		case !isOpen && !isDenied:
 			m.w.FailRun(SpentOnce, "%s is admitted with %q, which is not an open invitation for it", c.Key, c.Token)
@@ -172,7 +197,7 @@ func (m *rightsModel) check(before newest.Records, cmd *logv1.Command, err *logv
 }
 
 func isDenial(err *logv1.Error) bool {
-	return slices.Contains([]string{"CallerUnknown", "TokenInvalid", "RoleTooLow", "NodesOnly"}, err.GetReason())
+	return slices.Contains([]string{"CallerUnknown", "TokenInvalid", "RoleTooLow", "NodesOnly", "AccessUnreviewed"}, err.GetReason())
 }
 
 // checkRole compares the answer to a command with the role of its caller, which is 0 for a stranger.

@@ -41,6 +41,9 @@ func needs(r newest.Records, cmd *logv1.Command) (least, enough logv1.Role) {
 		g.resource(kind, name)
 	case *logv1.RestoreSnapshotOp:
 		g.spec(r.Snapshot(name).GetSpec())
+		for _, mount := range r.Snapshot(name).GetSpec().GetVolumes() {
+			g.resource(logv1.Kind_KIND_VOLUME, mount.Volume)
+		}
 		g.resource(kind, name)
 	case *logv1.CreateSnapshotOp:
 		g.resource(logv1.Kind_KIND_VM, op.Vm)

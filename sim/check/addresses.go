@@ -173,7 +173,7 @@ func (ck *addressesChecker) checkUsage(w *env, v *cluster.State) {
 // checkGuest checks that a guest's addresses still belong to its VM.
 func (ck *addressesChecker) checkGuest(w *env, g *world.Guest) {
 	n := &w.Newest
-	if w.mayBeMisplaced(g) || w.hasSpecAfterBackup(g) {
+	if w.isOutsideCluster(g) {
 		return
 	}
 	for _, i := range g.Nets {

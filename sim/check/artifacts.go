@@ -69,7 +69,7 @@ func (ck *artifactsChecker) checkReferences(w *env, v *cluster.State) {
 		return true
 	})
 	v.Snapshots(func(p *logv1.VMSnapshot) bool {
-		need(p.Spec, nil)
+		need(p.Spec, p.Pins)
 		return true
 	})
 	need(nil, v.Meta().GetPins())

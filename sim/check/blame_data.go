@@ -1,10 +1,7 @@
 package check
 
 import (
-	"slices"
-
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/mirrors"
@@ -15,7 +12,7 @@ import (
 // operator give up data, by 'volume recover' or --new-disks.
 type dataLosses struct {
 	w      *world.World
-	absent map[string]bool // uids of the disks and volumes that a fault has taken, also for a while
+	absent map[string]bool // uids of the volumes that a fault has taken, also for a while
 }
 
 // newDataLosses returns the checker of a new world.
@@ -24,37 +21,27 @@ func newDataLosses(w *world.World) *dataLosses {
 	world.Observe(w, func(e world.VolumeVanished) { l.absent[e.UID] = true })
 	world.Observe(w, func(e mirrors.Shrinking) { l.absent[e.Volume.UID] = true })
 	world.Observe(w, func(e mirrors.GoingBack) { l.absent[e.Volume.UID] = true })
-	world.Observe(w, func(e world.DisksVanishing) {
-		for _, d := range e.Disks {
-			l.absent[d.UID] = true
-		}
-	})
 	return l
 }
 
-// checkEntry checks the disks and volumes that the newest entry reports as lost.
+// checkEntry checks the volumes that the newest entry reports as lost.
 func (l *dataLosses) checkEntry(before newest.Records, changes []cluster.Change) {
-	const lost = logv1.VolumePhase_VOLUME_PHASE_LOST
-	w := l.w
 	for _, c := range changes {
-		switch is := c.Record.(type) {
-		case *logv1.ClusterVolume:
-			if is.Status.GetPhase() != lost || before.Volume(is.Name).GetStatus().GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY {
-				continue
-			}
-			if m := l.hostOf(is.NodeId, is.Uid); m != nil && isCompleteCopy(m.Volumes[is.Uid]) && m.Volumes[is.Uid].Copy == is.Copy {
-				w.FailRun(NotBlamed, "index %d: the volume %s is shown as lost, and %s has always had it", c.Index, is.Name, m.Name)
-			}
-		case *logv1.VM:
-			for _, d := range is.Disks {
-				if d.Missing == "" || !slices.Contains(vmspec.OwnDisks(is.Spec), d.Name) { // a live move orphans the disks of earlier specs
-					continue
-				}
-				wasThere := func(o *logv1.VMDisk) bool { return o.Uid == d.Uid && o.Missing == "" }
-				if m := l.hostOf(d.NodeId, d.Uid); m.HasDisk(is.Uid, d) && slices.ContainsFunc(before.VM(is.Name).GetDisks(), wasThere) {
-					w.FailRun(NotBlamed, "index %d: the disk %s of %s is shown as missing, and %s has always had it", c.Index, d.Name, is.Name, m.Name)
-				}
-			}
+		is, _ := c.Record.(*logv1.ClusterVolume)
+		if is.GetStatus().GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST {
+			continue
+		}
+
+		// A copy that is promoted or found may be lost before it was ever ready.
+		was := before.Volume(is.Name).GetStatus().GetPhase()
+		isNews := was == logv1.VolumePhase_VOLUME_PHASE_READY || (is.Replication == nil && was != is.Status.Phase)
+		m := l.hostOf(is.NodeId, is.Uid)
+		if !isNews || m == nil {
+			continue
+		}
+
+		if file := m.Volumes[is.Uid]; isCompleteCopy(file) && file.Copy == is.Copy {
+			l.w.FailRun(NotBlamed, "index %d: the volume %s is shown as lost, and %s has always had it", c.Index, is.Name, m.Name)
 		}
 	}
 }

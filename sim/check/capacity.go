@@ -2,6 +2,7 @@ package check
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
@@ -10,7 +11,6 @@ import (
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
-	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // capacityChecker checks at every index that the VMs on a host fit the real machine. The checker keeps
@@ -19,8 +19,7 @@ import (
 // A VM is deallocated only while it must not run, and has no process on its machine. A start is refused only if
 // the host lacks something.
 //
-// A restored cluster may find volumes that have grown or moved since its backup. Only that difference
-// may exceed a disk, and nothing else may then add to it.
+// The files that a restored cluster finds exist already, so they may exceed a disk. Nothing else may then add to it.
 type capacityChecker struct {
 	vms          map[string]reservation // by name
 	used         map[uint64]reservation // by node
@@ -29,12 +28,9 @@ type capacityChecker struct {
 	// since has the oldest spec generation that each incarnation has had.
 	since map[incarnation]uint32
 	// ended has the records of each VM while it was deallocated, by uid. No earlier spec runs, except as a fallback.
-	// A restore keeps those up to its backup.
 	ended map[string][]*logv1.VM
-	// lastDisk has the MiB of each node at its last check, without what a restored cluster has found.
+	// lastDisk has the MiB of each node at its last check.
 	lastDisk map[uint64]uint64
-	// backupVolumes has the volumes in the backup of a restored cluster, by name.
-	backupVolumes map[string]*logv1.ClusterVolume
 }
 
 type incarnation struct {
@@ -49,24 +45,13 @@ type reservation struct {
 }
 
 func (ck *capacityChecker) subscribe(w *env) {
-	ended := map[string][]*logv1.VM{}
 	w.eachGeneration(func() {
-		*ck = capacityChecker{since: map[incarnation]uint32{}, ended: ended, lastDisk: map[uint64]uint64{}}
+		*ck = capacityChecker{since: map[incarnation]uint32{}, ended: map[string][]*logv1.VM{}, lastDisk: map[uint64]uint64{}}
 	})
 	on(w, func(e world.GuestStarted) { w.checkAllocated(e.Guest) })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.State) })
 	on(w, func(e world.StateFollowed) { ck.checkReservations(w, e.State) })
 	on(w, func(e world.StateLoaded) { ck.loadState(w, &w.Newest, e.State) })
-	on(w, func(world.RestoreBegun) {
-		for uid, list := range ended { // any order: each alike
-			ended[uid] = slices.DeleteFunc(list, func(vm *logv1.VM) bool { return vm.Revision > w.Backup.Revision() })
-		}
-		ck.backupVolumes = map[string]*logv1.ClusterVolume{}
-		w.Backup.Volumes(func(v *logv1.ClusterVolume) bool {
-			ck.backupVolumes[v.Name] = v
-			return true
-		})
-	})
 }
 
 func (h reservation) plus(o reservation) reservation {
@@ -110,7 +95,7 @@ func (ck *capacityChecker) checkDeallocated(w *env, n *newest.State, vm *logv1.V
 
 // checkAllocated checks a guest of the active placement. Other checkers judge guests that have no such placement.
 func (w *env) checkAllocated(g *world.Guest) {
-	if n := &w.Newest; n.VMs != nil && !w.mayBeMisplaced(g) && !w.hasSpecAfterBackup(g) {
+	if n := &w.Newest; n.VMs != nil && !w.isOutsideCluster(g) {
 		if vm := n.VMByUID(g.Instance.UID); vm.GetDeallocated() && vm.Placement.GetIncarnation().GetIndex() == g.Instance.Index {
 			w.FailRun(releasedEarly, "index %d: %s is deallocated, and %s runs on %s", n.Index, vm.Name, g.Instance, g.Machine.Name)
 		}
@@ -123,13 +108,19 @@ func refusesPossibleStart(n *newest.State, cmd *logv1.Command, err *logv1.Error)
 	switch {
 	case vm == nil:
 	case err.GetReason() == "StartDoesNotFit": // a Nix build also needs ports, and room for its fallback
-		node, disk := n.Nodes[vm.Placement.NodeId], reservedDisk(vm.Spec, n.Meta.Settings)
+		node, disk := n.Nodes[vm.Placement.NodeId], containerMiB(n, vm)
 		return !vm.Deallocated || !vmspec.NixBuilt(vm.Spec) && fit.HasFree(node, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB()) &&
 			(disk == 0 || node.Host.Allocated.DiskMib+disk <= node.Host.Facts.Capacity.DiskMib)
 	case err.GetReason() == "VolumeWritten":
 		return !slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool {
-			return o != vm && !o.Deallocated && slices.ContainsFunc(o.Volumes, func(a *logv1.VolumeHold) bool {
-				return slices.ContainsFunc(vm.Volumes, func(b *logv1.VolumeHold) bool { return a.Uid == b.Uid && !(a.ReadOnly && b.ReadOnly) })
+			isReverting := o.Restore != nil // a revert writes all volumes of its VM
+			if o == vm || (o.Deallocated && !isReverting) {
+				return false
+			}
+
+			return slices.ContainsFunc(o.Volumes, func(a *logv1.VolumeHold) bool {
+				onlyReads := a.ReadOnly && !isReverting
+				return slices.ContainsFunc(vm.Volumes, func(b *logv1.VolumeHold) bool { return a.Uid == b.Uid && !(onlyReads && b.ReadOnly) })
 			})
 		})
 	}
@@ -212,21 +203,9 @@ func (ck *capacityChecker) checkNode(w *env, n *newest.State, v *cluster.State, 
 	if h == nil && u.vm == 0 {
 		return // no host any more: its volumes are lost
 	}
-	var found uint64
-	for _, name := range n.VolumesOn(id) { // accounted beside VMs
-		u.disk += fit.ReservedMiB(n.Volumes[name], n.Volumes[name].Spec.SizeMib)
-		found += ck.foundMiB(w, n.Volumes[name], id)
-	}
-	for v, c := range n.CopiesOn(id) { // any order: a sum
-		u.disk += fit.ReservedMiB(v, c.SizeMib)
-
-		// A found writer stays on its host when another copy is promoted.
-		if last := w.BeforeDisaster.Volumes[v.Name]; last.GetUid() == v.Uid && last.NodeId == id && last.Copy == c.Copy {
-			found += min(ck.foundMiB(w, v, id), fit.ReservedMiB(v, c.SizeMib))
-		}
-	}
-	decided, before := u.disk-found, ck.lastDisk[id]
-	ck.lastDisk[id] = decided
+	u.disk += volumesMiB(n, id)
+	before := ck.lastDisk[id]
+	ck.lastDisk[id] = u.disk
 	if uint64(a.GetVcpus()) != u.vcpus || a.GetMemoryMib() != u.memory || a.GetDiskMib() != u.disk || uint64(h.GetInstances()) != u.vm {
 		w.FailRun("the ledger is the sum of the VMs", "index %d, %s: the ledger says %d vcpus, %d MiB, %d VMs; placed are %d, %d, %d",
 			n.Index, node.Name, a.GetVcpus(), a.GetMemoryMib(), h.GetInstances(), u.vcpus, u.memory, u.vm)
@@ -236,24 +215,11 @@ func (ck *capacityChecker) checkNode(w *env, n *newest.State, v *cluster.State, 
 	}
 	w.checks["capacity"]++
 	factor, c := uint64(n.Meta.GetSettings().GetVcpuOvercommitMilli()), w.MachineOf(id).Capacity
-	mayExceed := decided <= min(before, c.DiskMib)
+	mayExceed := u.disk <= before+foundMiB(n, id)
 	if u.vcpus*1000 > uint64(c.Vcpus)*factor || u.memory > c.MemoryMib || u.disk > c.DiskMib && !mayExceed {
 		w.FailRun("capacity is never exceeded", "index %d, %s: placed are %d vcpus, %d MiB memory, %d MiB disk; it has %d (x %d/1000), %d, %d",
 			n.Index, node.Name, u.vcpus, u.memory, u.disk, c.Vcpus, factor, c.MemoryMib, c.DiskMib)
 	}
-}
-
-// foundMiB returns how much of a volume came to a host between the backup and the restore.
-func (ck *capacityChecker) foundMiB(w *env, v *logv1.ClusterVolume, node uint64) uint64 {
-	last := w.BeforeDisaster.Volumes[v.Name]
-	if last.GetNodeId() != node && !slices.ContainsFunc(last.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == node }) {
-		return 0
-	}
-	mib := fit.ReservedMiB(v, min(v.Spec.SizeMib, last.Spec.SizeMib))
-	if saved := ck.backupVolumes[v.Name]; saved.GetNodeId() == node {
-		mib -= min(mib, fit.ReservedMiB(v, saved.Spec.SizeMib))
-	}
-	return mib
 }
 
 // checkReservations checks that each VM changed by this step reserves enough for every spec that it
@@ -265,7 +231,8 @@ func (ck *capacityChecker) checkReservations(w *env, v *cluster.State) {
 		if p == nil {
 			continue
 		}
-		if need := plainDiskMiB(vm.Spec); p.DiskMib < need && !(vm.Deallocated && vm.Spec.GetBoot().GetProgram() != nil) {
+		checkOwnVolumes(w, v, vm)
+		if need := readOnlyMiB(vm.Spec); p.DiskMib < need && !(vm.Deallocated && vm.Spec.GetBoot().GetProgram() != nil) {
 			w.FailRun("what is accounted is what was asked", "VM %s has disks of %d MiB, accounted are %d", vm.Name, need, p.DiskMib)
 		}
 		if vm.Deallocated {
@@ -307,24 +274,68 @@ func (ck *capacityChecker) runnableSpecs(v *cluster.State, vm *logv1.VM) []*blix
 	return list
 }
 
-// isInVolume reports whether a VM's own disk is kept in a volume, which has reservations of its own.
-func isInVolume(s *blixardv1.VMSpec, d *blixardv1.Disk) bool {
-	return slices.ContainsFunc(s.Volumes, func(m *blixardv1.VolumeMount) bool { return vmspec.IsOwnMount(m) && m.Disk == d.Name })
+// foundMiB returns the space of the volumes whose search the last entry has ended with a file on a host.
+func foundMiB(n *newest.State, node uint64) (mib uint64) {
+	for _, c := range n.ChangedVolumes {
+		if c.Old.GetSearch() != nil && c.New.GetNodeId() == node {
+			mib += c.New.Spec.SizeMib
+		}
+	}
+	return mib
 }
 
-// plainDiskMiB returns the size of a spec's disks, without writable layers and those in volumes.
-func plainDiskMiB(s *blixardv1.VMSpec) uint64 {
-	if vmspec.NixBuilt(s) && len(s.Volumes) > 0 {
-		return 0
-	}
-	mib := s.GetFlake().GetConfig().DiskMiB()
+// readOnlyMiB returns the size of the disks of a spec that are not volumes.
+func readOnlyMiB(s *blixardv1.VMSpec) (mib uint64) {
 	for _, d := range s.GetBoot().GetDisks() {
-		if d.Name != bootspec.WritableLayerDisk && !isInVolume(s, d) {
+		if d.ReadOnly {
 			mib += d.SizeMiB()
 		}
 	}
-	for _, v := range s.GetNixos().GetDisks() {
-		mib += v.SizeMiB()
+	return mib
+}
+
+// writableMiB returns the size of the own disks of a spec.
+func writableMiB(s *blixardv1.VMSpec) uint64 {
+	mib := s.GetFlake().GetConfig().DiskMiB()
+	for _, d := range s.GetBoot().GetDisks() {
+		if !d.ReadOnly {
+			mib += d.SizeMiB()
+		}
+	}
+	for _, d := range s.GetNixos().GetDisks() {
+		if !strings.HasPrefix(d.Path, "/") {
+			mib += d.SizeMiB()
+		}
+	}
+	return mib
+}
+
+// checkOwnVolumes checks that the volumes of a VM's own disks are as large as its spec requires.
+func checkOwnVolumes(w *env, state *cluster.State, vm *logv1.VM) {
+	var mib uint64
+	for _, hold := range vm.Volumes {
+		if hold.OwnDisk != "" && !hold.Leaving {
+			mib += state.Volume(hold.Volume).GetSpec().GetSizeMib()
+		}
+	}
+
+	if need := writableMiB(vm.Spec); mib < need {
+		w.FailRun("what is accounted is what was asked", "VM %s has disks of %d MiB, and their volumes have %d", vm.Name, need, mib)
+	}
+}
+
+// volumesMiB returns the space that the volumes and copies on a node reserve.
+func volumesMiB(n *newest.State, node uint64) (mib uint64) {
+	for _, v := range n.Volumes { // any order: a sum
+		isFree := v.Idle && v.Replication == nil // see writableLayersChecker
+		if v.NodeId == node && !isFree {
+			mib += fit.ReservedMiB(v, v.Spec.SizeMib)
+		}
+		for _, c := range v.Copies {
+			if c.NodeId == node {
+				mib += fit.ReservedMiB(v, c.SizeMib)
+			}
+		}
 	}
 	return mib
 }

@@ -24,12 +24,9 @@ type env struct {
 	before newest.Records
 	// patience, if set, replaces convergenceLimit.
 	patience time.Duration
-	// backupSpecs has the spec generations in each backup, by uid. A restore raises them.
-	backupSpecs map[string][]uint32
 
 	access    accessChecker
 	requests  requestsChecker
-	disks     disksChecker
 	scrubs    scrubsChecker
 	volumes   volumesChecker
 	replicas  replicasChecker
@@ -46,9 +43,10 @@ type checker interface{ subscribe(*env) }
 // Names lists all checkers.
 var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "blame", "boots", "capacity", "conditions", "contract", "convergence",
-	"damage", "delays", "devices", "disks", "drains", "drills", "durability", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
+	"damage", "delays", "devices", "drains", "drills", "durability", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
 	"instances", "leaders", "leases", "levels", "logs", "memory", "messages", "migrations", "orders", "placed", "policy", "prompt", "queries",
-	"quiet", "quorum", "records", "refusals", "replicas", "requests", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares", "shims",
+	"quiet", "quorum", "records", "refusals", "replicas", "requests", "restores", "rollouts", "roots",
+	"routes", "scrubs", "secrets", "services", "shares", "shims",
 	"shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "templates", "texts", "trials", "undisturbed",
 	"updates", "volumes", "votes", "watch", "witness", "writable-layers",
 }
@@ -56,7 +54,7 @@ var Names = []string{
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
 // take to converge.
 func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers {
-	e := &env{World: w, clients: clients, checks: map[string]int{}, used: client.UsedFields{}, patience: patience, backupSpecs: map[string][]uint32{}}
+	e := &env{World: w, clients: clients, checks: map[string]int{}, used: client.UsedFields{}, patience: patience}
 	// Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
 	// writable-layers reads what images has recorded for the same entry, and volumes what replicas has.
 	for _, c := range []checker{
@@ -64,7 +62,8 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 		&e.requests, &hostKeysChecker{}, &e.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{},
 		&votesChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
-		&e.damage, &e.scrubs, &e.replicas, &e.volumes, &e.disks, &e.images, &writableLayersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
+		&restoresChecker{},
+		&e.damage, &e.scrubs, &e.replicas, &e.volumes, &e.images, &writableLayersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
 		&rootsChecker{}, &bootsChecker{}, &templateChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},

@@ -148,9 +148,7 @@ func (w *env) listMismatches() (why []string) {
 		return []string{"there is no leader"}
 	}
 	v := leader.Daemon.Node.View()
-	expected := map[string]bool{} // uids that may have a directory
 	v.VMs("", func(vm *logv1.VM) bool {
-		expected[vm.Uid] = true
 		var s string
 		switch host := w.ByID(vm.GetPlacement().GetNodeId()); {
 		case slices.Contains(w.StillBroken, host):
@@ -170,13 +168,16 @@ func (w *env) listMismatches() (why []string) {
 	if w.clients.Tasks > 0 && len(w.StillBroken) == 0 {
 		why = append(why, fmt.Sprintf("%d operators are not done", w.clients.Tasks))
 	}
+	if !client.IsRestoreFinished(v) {
+		why = append(why, "the restore is not finished")
+	}
 	least := ^uint32(0)
 	v.Nodes(func(n *logv1.Node) bool {
 		if n.Lost && len(w.StillBroken) == 0 {
 			why = append(why, fmt.Sprintf("%s is lost, and %d VMs are still placed there", n.Name, n.GetHost().GetInstances()))
 		}
 		if w.Generation > 1 && len(w.StillBroken) == 0 && n.Host != nil &&
-			(v.Meta().Unsettled || n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE) {
+			(n.Host.Unsearched || n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE) {
 			why = append(why, fmt.Sprintf("%s can't start the VMs of the backup yet", n.Name))
 		}
 		if n.Drain != nil && !n.Drain.Done && n.Host.GetInstances() == 0 {
@@ -215,26 +216,13 @@ func (w *env) listMismatches() (why []string) {
 				return true
 			}
 			vm := v.VMByUID(uid)
-			if w.awaitsTarget(vm, m) || !d.HasProcess() && w.keepsReplacedDisk(vm, d) {
-				return true
-			}
-			if !expected[uid] || vm.GetPlacement().GetNodeId() != m.ID && !(vm.Placement == nil && hasDiskOn(vm, m.ID)) {
+			if vm.GetPlacement() == nil || vm.Placement.NodeId != m.ID {
 				why = append(why, fmt.Sprintf("%s has files of %s, which is not placed there", m.Name, uid))
 			}
 			return true
 		})
 	}
 	return why
-}
-
-// awaitsTarget reports whether a machine keeps the disks of a VM after a live migration. The source
-// keeps them until the target has reported that it has them. Here the target stays broken.
-func (w *env) awaitsTarget(vm *logv1.VM, m *world.Machine) bool {
-	move := vm.GetMigration()
-	isSource := move.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && move.Other.GetNodeId() == m.ID ||
-		move.GetState() == logv1.MigrationState_MIGRATION_STATE_DONE && move.From == m.NodeName // a fence of the source ends the move
-	return isSource && slices.Contains(w.StillBroken, w.ByID(vm.GetPlacement().GetNodeId())) &&
-		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return !d.Made && d.WrittenBy != nil })
 }
 
 func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
@@ -266,8 +254,7 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 			e, _ := v.Explain(vm.Name, 0)
 			return at(fmt.Sprint("waits, and a host has room: ", e.Verdicts))
 		}
-	case n == 0 && st.GetReason() == "DiskMissing" && w.disks.lacksDisk(w, vm): // its owner is to decide
-	case n == 0 && slices.ContainsFunc(vm.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return w.lacksData(v.Volume(m.Volume)) }):
+	case n == 0 && w.waitsForData(vm):
 	case n == 0 && w.waitsForPort(v, vm):
 	case n == 0 && vm.Restore.GetClone() && st.GetPhase() == logv1.Phase_PHASE_FAILED &&
 		v.Snapshot(vm.Restore.Name).GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY: // the snapshot was deleted
@@ -381,9 +368,9 @@ func (w *env) waitsForPort(v *cluster.State, vm *logv1.VM) bool {
 	if m == nil || vm.Status.GetReason() != world.ReasonPortTaken || !m.HasTakenPort(vm.Spec) {
 		return false
 	}
-	dir := m.ActiveDir(vm.Uid)
-	hasData := dir == nil || dir.Ran || vm.Placement.HasDisks || vm.Restore != nil || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
-		return d.Missing != "" || d.WrittenBy != nil && d.WrittenBy.Index != vm.Placement.Incarnation.GetIndex()
-	})
+
+	dir, ok := m.Dirs.Get(vm.Uid)
+	hasRun := !ok || dir.Ran || vm.Placement.Incarnation.GetIndex() == vm.Migration.GetId()
+	hasData := hasRun || vm.Placement.HasDisks || vm.Restore != nil || len(w.Newest.MissingDisks(vm)) > 0
 	return hasData || len(vm.StartFailures) > 0 || v.Node(m.ID).GetDrain() != nil || w.fitsNowhere(v, vm, false)
 }

@@ -6,7 +6,6 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -35,11 +34,11 @@ func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
 	}
 	for _, c := range n.ChangedVMs {
 		was, is := c.Old.GetPlacement(), c.New.GetPlacement()
-		if was != nil && was.Leaving && is != nil && !keepsPlacement(c.Old, c.New) &&
+		if was != nil && was.Leaving && is != nil && !isSamePlacement(c.Old, c.New) &&
 			is.NodeId == was.NodeId && n.Nodes[is.NodeId].GetDrain() != nil {
 			w.FailRun("a drain empties its host", "index %d: %s comes back to %s, which is drained", n.Index, c.Name, is.Node)
 		}
-		if !is.GetLeaving() || was.GetLeaving() && keepsPlacement(c.Old, c.New) {
+		if !is.GetLeaving() || was.GetLeaving() && isSamePlacement(c.Old, c.New) {
 			continue
 		}
 		w.checks["drains"]++
@@ -53,7 +52,7 @@ func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
 		switch bound := int(node.GetDrain().GetParallel()); {
 		case c.New.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING:
 			w.CountEvent("OfflineMigrationBegun")
-			if staysOnHost(c.New) && (world.HasWritableDisks(c.New.Spec) || len(c.New.Spec.Volumes) > 0) {
+			if staysOnHost(c.New) && len(c.New.Volumes) > 0 {
 				w.FailRun("a drain moves what it may", "index %d: %s leaves %s, where its disks are, and for which it waits", n.Index, c.Name, is.Node)
 			}
 		case is.Evacuated: // see shutdownsChecker
@@ -125,8 +124,11 @@ func hasRoomElsewhere(n *newest.State, vm *logv1.VM) bool {
 		usable := !o.Cordoned && o.Host.GetShutdown() == nil && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
 		usable = usable && !o.Host.GetFacts().GetDiskHangs()
 		// CopyNodes also covers the volumes of an earlier spec, which the next start does not need.
-		hasData := slices.Contains(vm.CopyNodes, o.Id) || !slices.ContainsFunc(vm.Spec.Volumes, func(m *blixardv1.VolumeMount) bool {
-			return !slices.ContainsFunc(n.Volumes[m.Volume].GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == o.Id && c.Mirror.GetInSync() })
+		hasData := slices.Contains(vm.CopyNodes, o.Id) || !slices.ContainsFunc(n.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
+			if v.Owner != "" && v.Replication == nil { // the VM gets a new disk
+				return false
+			}
+			return !slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == o.Id && c.Mirror.GetInSync() })
 		})
 		return usable && hasData &&
 			o.Id != vm.Placement.NodeId && fit.HasLabels(o, vm) && fit.HasFeatures(o, vm) && fit.HasFree(o, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB())

@@ -12,7 +12,6 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
@@ -121,7 +120,7 @@ func refusesPlainVM(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool 
 	op := cmd.GetUpdateVm()
 	spec := n.VMs[op.GetName()].GetSpec()
 	return op != nil && strings.HasPrefix(err.GetReason(), "CopiesWith") && max(op.Spec.GetCopies(), spec.GetCopies()) <= 1 &&
-		!slices.ContainsFunc(spec.GetVolumes(), vmspec.IsOwnMount)
+		len(op.Spec.GetVolumes())+len(spec.GetVolumes()) == 0
 }
 
 // hasRequestedValues reports whether the result of an accepted command is what its client asked for.
@@ -153,7 +152,7 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 		return volume.Name == op.Name && volume.Spec.SizeMib == op.Spec.GetSizeMib() && volume.Spec.Copies == op.Spec.GetCopies() &&
 			volume.Node == cmp.Or(op.Host, volume.Node) && volume.OvercommitMilli >= 1000
 	case *logv1.SetCopiesOp:
-		return volume.Spec.Copies == op.Copies
+		return max(volume.Spec.Copies, 1) == max(op.Copies, 1)
 	case *logv1.GrowVolumeOp:
 		return volume.Spec.SizeMib == op.SizeMib
 	case *logv1.CreateNetworkOp:

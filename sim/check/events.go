@@ -32,17 +32,10 @@ func (ck *eventsChecker) subscribe(w *env) {
 	w.onGap(func(*cluster.State) { ck.records = map[string]proto.Message{} })
 }
 
-// keepsPlacement reports whether a VM stays where it is placed. After a restore, the placement takes
-// the incarnation that its host has found.
-func keepsPlacement(was, is *logv1.VM) bool {
-	p := is.GetPlacement()
-	return samePlacement(was, is) || p != nil && p.NodeId == was.Placement.GetNodeId() && logv1.Equal(p.Incarnation, is.Found)
-}
-
 var vmEventRules = []eventRule[logv1.VM]{
 	{[]string{"VMDeleted"}, func(_, is *logv1.VM) bool { return is == nil }},
-	{[]string{"VMPlaced", "VMSwitched"}, func(was, is *logv1.VM) bool { return is.GetPlacement() != nil && !keepsPlacement(was, is) }},
-	{[]string{"VMReleased", "VMSwitched"}, func(was, is *logv1.VM) bool { return was.Placement != nil && !keepsPlacement(was, is) }},
+	{[]string{"VMPlaced", "VMSwitched"}, func(was, is *logv1.VM) bool { return is.GetPlacement() != nil && !samePlacement(was, is) }},
+	{[]string{"VMReleased", "VMSwitched"}, func(was, is *logv1.VM) bool { return was.Placement != nil && !samePlacement(was, is) }},
 	{[]string{"VMMigrating"}, func(was, is *logv1.VM) bool { return is.GetMigration().GetId() > was.Migration.GetId() }},
 	{[]string{"VMHeld"}, func(was, is *logv1.VM) bool { return is.GetPlacement().GetHeld() && !was.Placement.GetHeld() }},
 	{[]string{"VMMoving", "VMMigrating", "VMNotStarted"}, func(was, is *logv1.VM) bool {
@@ -63,7 +56,7 @@ var nodeEventRules = []eventRule[logv1.Node]{
 	{[]string{"NodeUncordoned"}, func(was, is *logv1.Node) bool { return is != nil && !is.Cordoned && was.Cordoned }},
 	{[]string{"NodeDrained"}, func(was, is *logv1.Node) bool { return is.GetDrain().GetDone() && !was.Drain.GetDone() }},
 	{[]string{"HostShuttingDown", "HostShutDown", "HostShutdownCancelled", "HostEpoch"}, func(was, is *logv1.Node) bool {
-		return is.GetHost() != nil && !logv1.Equal(is.Host.Shutdown, was.Host.GetShutdown()) && !is.Host.Unsearched
+		return is.GetHost() != nil && !logv1.Equal(is.Host.Shutdown, was.Host.GetShutdown())
 	}},
 	{[]string{"HostEpoch"}, func(was, is *logv1.Node) bool { return is.GetHost().GetEpoch() > was.Host.GetEpoch() }},
 	{[]string{"HostSuspect", "HostFenced", "NodeLost"}, func(was, is *logv1.Node) bool { return is.GetHost().GetSuspect() && !was.Host.GetSuspect() }},

@@ -5,37 +5,22 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 )
 
 // fitsNowhere reports whether no usable host has enough free resources for a VM, by a simple sum. If
 // now is set, a host also needs an active epoch.
 func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
-	if now && v.Meta().Unsettled && (slices.ContainsFunc(vm.Attachments, fit.IsBridged) || w.Backup.VMByUID(vm.Uid) != nil) {
+	if w.awaitsRestore(vm) {
 		return true
 	}
-	if staysOnHost(vm) && w.disks.lacksDisk(w, vm) && vm.GetStatus().GetReason() == "DiskMissing" {
+	if staysOnHost(vm) && w.waitsForData(vm) && vm.GetStatus().GetReason() == "DiskMissing" {
 		return true // its owner is to decide
 	}
 	ok, vcpus, memory := true, vm.Spec.Vcpus, vm.Spec.MemoryMiB()
-	disk, only := max(reservedDisk(vm.Spec, v.Settings()), plainDiskMiB(vm.Spec)), [][]uint64(nil)
-	for _, m := range vm.Spec.Volumes {
-		switch vol := v.Volume(m.Volume); vol.GetNodeId() {
-		case 0:
-			disk += fit.ReservedMiB(vol, vol.GetSpec().GetSizeMib())
-		default:
-			hosts := hostsOf(v, vm, vol)
-			if now && len(hosts) > 1 && vol.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_FAILED { // convergence requires an end of the failure
-				hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == vol.NodeId })
-			}
-			only = append(only, hosts)
-		}
-	}
-	for _, d := range vm.Disks {
-		if (d.TakeOver != "" || (d.Made || d.Awaited) && staysOnHost(vm)) && v.Node(d.NodeId) != nil {
-			only = append(only, []uint64{d.NodeId})
-		}
-	}
+	disk, only := volumeNeeds(v, vm, now)
+	disk += readOnlyMiB(vm.Spec)
 	if vm.Runner == nil {
 		for _, g := range slices.Backward(v.History(vm.Name)) {
 			if g.Runner != nil { // this spec runs until the newest is built
@@ -59,9 +44,38 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 		fits := fit.HasFree(n, v.Settings(), vcpus, memory) && a.GetDiskMib()+disk <= c.GetDiskMib() &&
 			!slices.ContainsFunc(only, func(ids []uint64) bool { return !slices.Contains(ids, n.Id) }) && fit.HasFreePortsAndDevices(v, n, vm) &&
 			fit.HasLabels(n, vm) && fit.HasFeatures(n, vm) && !fit.MayBeCutOff(n, vm, v.Node) &&
-			(len(vm.Spec.AttachedShares()) == 0 || w.ByID(n.Id).CanServeShares(vm.Spec.AttachedShares()))
+			hasSharesOn(n, vm) && (len(vm.Spec.AttachedShares()) == 0 || w.ByID(n.Id).CanServeShares(vm.Spec.AttachedShares()))
 		ok = ok && !fits
 		return true
 	})
 	return ok
+}
+
+// volumeNeeds returns the space for the volumes that a VM's next host must create, and for each other volume the hosts that have it.
+func volumeNeeds(state *cluster.State, vm *logv1.VM, now bool) (mib uint64, only [][]uint64) {
+	for _, hold := range vm.Volumes {
+		v := state.Volume(hold.Volume)
+		if hold.Leaving {
+			continue
+		}
+
+		awaitsTakeOver := v.TakeOver != "" && state.Node(v.NodeId) != nil
+		isReplaceable := v.Owner != "" && vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE && !awaitsTakeOver
+		if awaitsFirstUse(state.Meta(), vm, state.Node(v.NodeId), v) {
+			isReplaceable = false
+		}
+		if v.NodeId == 0 || isReplaceable || v.Idle {
+			mib += fit.ReservedMiB(v, v.Spec.SizeMib)
+		}
+		if v.NodeId == 0 || isReplaceable {
+			continue
+		}
+
+		hosts := hostsOf(state, vm, v)
+		if now && len(hosts) > 1 && v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_FAILED { // convergence requires an end of the failure
+			hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == v.NodeId })
+		}
+		only = append(only, hosts)
+	}
+	return mib, only
 }

@@ -67,7 +67,7 @@ func (ck *floatingChecker) onEntry(w *env, n *newest.State, entry []cluster.Chan
 	}
 	for _, f := range world.SortedValues(ck.records) {
 		w.checks["floating"]++
-		isOfBackup := n.Meta.Unsettled && f.NodeId != 0 && f.NodeId < n.Meta.Restored
+		isOfBackup := isUnconfirmed(n.Meta) && n.Nodes[f.NodeId].GetHost().GetUnsearched()
 		if f.UsedBy == "" && !isOfBackup && !isReadyHolder(n.Nodes[f.NodeId]) && slices.ContainsFunc(world.SortedValues(n.Nodes), isReadyHolder) {
 			w.FailRun(addressMoves, "index %d: %s stays on node %d, and another host is ready\n%s", n.Index, f.Address, f.NodeId, w.DescribeNodes())
 		}

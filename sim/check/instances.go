@@ -1,8 +1,6 @@
 package check
 
 import (
-	"maps"
-
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -14,19 +12,13 @@ import (
 // The count can rise only at a fork, a takeover, or a resume after a failed migration, so it is
 // checked then.
 //
-// The checker also checks that no instance is forked twice. A restore brings back VMs that were deleted after the backup.
-// If a host has removed such a VM on the order of the lost cluster, its attempts begin again.
+// The checker also checks that no instance is forked twice.
 type instancesChecker struct {
 	forks map[shim.Instance]bool
 }
 
 func (ck *instancesChecker) subscribe(w *env) {
-	w.eachGeneration(func() { ck.forks = map[shim.Instance]bool{} })
-	on(w, func(e world.DirRemoved) {
-		if e.Machine.Generation < w.Generation {
-			maps.DeleteFunc(ck.forks, func(i shim.Instance, _ bool) bool { return i.UID == e.Dir.UID })
-		}
-	})
+	ck.forks = map[shim.Instance]bool{}
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	on(w, func(e world.GuestResumed) { ck.checkSingleInstance(w, e.Guest) })
 }

@@ -24,28 +24,20 @@ func TestTwoInstancesFailTheRun(t *testing.T) {
 }
 
 func TestSecondForkFailsTheRun(t *testing.T) {
-	for _, c := range []struct {
-		name          string
-		lost, removed bool
-	}{{"removed by the present cluster", false, true}, {"kept across a restore", true, false}, {"removed by the lost cluster", true, true}} {
-		t.Run(c.name, func(t *testing.T) {
-			w := newEnv(t)
-			m := w.Machines[0]
-			if m.Generation = w.Generation; c.lost {
-				w.Generation++
-			}
-			g := &world.Guest{Dir: &world.Dir{UID: "1-2"}, Machine: m}
-			g.Instance.UID = g.Dir.UID
-			ck := &instancesChecker{}
-			ck.subscribe(w)
-			ck.onGuestStart(w, g)
-			if c.removed {
-				world.Emit(w.World, world.DirRemoved{Machine: m, Dir: g.Dir})
-			}
-			m.Generation = w.Generation
-			if ck.onGuestStart(w, g); (w.Failure == nil) != (c.lost && c.removed) {
-				t.Errorf("the failure is %v", w.Failure)
-			}
-		})
+	w := newEnv(t)
+	guest := &world.Guest{Dir: &world.Dir{UID: "1-2"}, Machine: w.Machines[0]}
+	guest.Instance.UID = guest.Dir.UID
+	ck := &instancesChecker{}
+	ck.subscribe(w)
+
+	ck.onGuestStart(w, guest)
+	if w.Failure != nil {
+		t.Fatal(w.Failure)
+	}
+
+	world.Emit(w.World, world.ClusterLost{})
+	ck.onGuestStart(w, guest)
+	if w.Failure == nil {
+		t.Error("the second fork is not seen")
 	}
 }

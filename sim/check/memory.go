@@ -21,19 +21,19 @@ func (ck *memoryChecker) subscribe(w *env) {
 
 func (ck *memoryChecker) onGuestStart(w *env, g *world.Guest) {
 	n := &w.Newest
-	if n.VMs != nil && !n.Meta.GetUnsettled() && n.VMByUID(g.Instance.UID) != nil { // after a restore, the host may have a newer spec than the backup
+	if n.VMs != nil && n.VMByUID(g.Instance.UID) != nil {
 		ck.checkGuest(w, g, n.VMByUID(g.Instance.UID))
 	}
 }
 
-// onEntry checks the guests of VMs whose reservation has changed. A backup has no reservation for a guest that started later.
+// onEntry checks the guests of VMs whose reservation has changed.
 func (ck *memoryChecker) onEntry(w *env, n *newest.State) {
 	for _, c := range n.ChangedVMs {
 		if c.New == nil || c.Old.GetPlacement().GetMemoryMib() == c.New.Placement.GetMemoryMib() {
 			continue
 		}
 		w.EachGuest(func(g *world.Guest) {
-			if g.Instance.UID == c.New.Uid && (n.Meta.Restored == 0 || g.BootMiB <= c.Old.GetPlacement().GetMemoryMib()) {
+			if g.Instance.UID == c.New.Uid {
 				ck.checkGuest(w, g, c.New)
 			}
 		})

@@ -10,40 +10,24 @@ import (
 // migrationsChecker checks live migrations:
 //   - An instance never runs again after its handover.
 //   - The target resumes with the memory of the handover, and only after the state allows it to run.
-//   - The target's disks have every acknowledged write, whether the guest resumes or restarts.
+//
+// volumesChecker checks the disks.
 type migrationsChecker struct {
-	handed map[shim.Instance]handover
+	handed map[shim.Instance]bool
 	// The other maps are by the incarnation on the target, whose index is the id of the migration.
 	runner map[incarnation]string // the Nix runner at the handover
 	memory map[incarnation]uint64 // the memory at the handover
-	disks  map[incarnation]uint64 // the disk content at the handover, until the target has run
-}
-
-// handover identifies a guest that was handed over, and the generation of its machine at that time.
-type handover struct {
-	guest      *world.Guest
-	generation uint64
 }
 
 func (ck *migrationsChecker) subscribe(w *env) {
-	ck.handed, ck.runner, ck.memory = map[shim.Instance]handover{}, map[incarnation]string{}, map[incarnation]uint64{}
-	w.eachGeneration(func() { ck.disks = map[incarnation]uint64{} })
+	ck.handed, ck.runner, ck.memory = map[shim.Instance]bool{}, map[incarnation]string{}, map[incarnation]uint64{}
 	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
-	on(w, func(e world.GuestHandedOver) { ck.onHandover(e.Guest, e.Mirrored) })
+	on(w, func(e world.GuestHandedOver) { ck.onHandover(e.Guest) })
 	on(w, func(e world.GuestResumed) { ck.onResume(w, e.Guest) })
 	on(w, func(e world.GuestTakenOver) { ck.onTakeover(w, e.Guest) })
 	on(w, func(e world.DaemonStopping) { ck.onDaemonCrash(w, e.Machine) })
 }
-
-// wasHandedOver reports whether a guest was handed over. A restored cluster may give the name of that
-// instance to a new guest, once the host has rejoined.
-func (ck *migrationsChecker) wasHandedOver(g *world.Guest) bool {
-	h, ok := ck.handed[g.Instance]
-	return ok && (h.guest == g || h.generation == g.Machine.Generation)
-}
-
-const everyWrite = "the running instance has every acknowledged write"
 
 // MigrationProbes are the migration steps and crashes that a soak of migrations must reach.
 // MigrationEndedWhileHandedOver and TargetDiedWhileHandedOver are also counted, but are too rare to
@@ -51,7 +35,7 @@ const everyWrite = "the running instance has every acknowledged write"
 var MigrationProbes = []string{
 	"MigrationBegun", "MigrationSending", "MigrationHandedOver", "MigrationSwitched", "MigrationDone", "MigrationFailed",
 	"MirrorReady", "MigratedWithDisks", "NixMigrated", "VolumeMirrored", "MigratedWithVolume", "OldCopyRemoved",
-	"OfflineMigrationBegun", "OfflineMigrationDone", "DisksCopied", "MigrationEndedWhilePreparing",
+	"OfflineMigrationBegun", "OfflineMigrationDone", "DisksCopied", "VolumeCopied", "MigrationEndedWhilePreparing",
 	"MigrationEndedWhileSending", "SourceDiedWhilePreparing", "SourceDiedWhileSending", "SourceDiedWhileHandedOver",
 	"SourceDiedWhileSwitched", "TargetDiedWhilePreparing", "TargetDiedWhileSending", "TargetDiedWhileSwitched",
 	"LeaderDiedWhilePreparing", "LeaderDiedWhileSending", "LeaderDiedWhileHandedOver", "LeaderDiedWhileSwitched",
@@ -113,7 +97,7 @@ func (ck *migrationsChecker) onEntry(w *env, n *newest.State) {
 	for _, c := range n.ChangedVMs {
 		ck.countTransition(w, c)
 		ck.checkTarget(w, n, c.New)
-		if c.Old.GetMigration().GetOther() == nil || n.Meta.GetUnsettled() {
+		if c.Old.GetMigration().GetOther() == nil {
 			continue
 		}
 		w.checks["migrations"]++
@@ -135,17 +119,14 @@ func (ck *migrationsChecker) hasReservation(g *world.Guest, vm *logv1.VM) bool {
 	return false
 }
 
-func (ck *migrationsChecker) onHandover(g *world.Guest, disks bool) {
+func (ck *migrationsChecker) onHandover(g *world.Guest) {
 	target := incarnation{g.Instance.UID, g.Dir.HandedOver}
-	ck.handed[g.Instance], ck.memory[target], ck.runner[target] = handover{g, g.Machine.Generation}, g.Memory, g.Runner
-	if disks {
-		ck.disks[target] = g.CurrentData()
-	}
+	ck.handed[g.Instance], ck.memory[target], ck.runner[target] = true, g.Memory, g.Runner
 }
 
 func (ck *migrationsChecker) onResume(w *env, g *world.Guest) {
 	w.checks["migrations"]++
-	if ck.wasHandedOver(g) || g.Dir.HandedOver != 0 {
+	if ck.handed[g.Instance] || g.Dir.HandedOver != 0 {
 		w.FailRun("a guest never continues after its hand-over", "%s: %s runs again", g.Machine.Name, g.Instance)
 	}
 }
@@ -167,19 +148,9 @@ func (ck *migrationsChecker) onTakeover(w *env, g *world.Guest) {
 	}
 }
 
-// onGuestStart checks the disks of a migrated VM, and that only the permitted instance runs.
+// onGuestStart checks that only the permitted instance runs.
 func (ck *migrationsChecker) onGuestStart(w *env, g *world.Guest) {
-	target := incarnation{g.Instance.UID, g.Instance.Index}
-	if wrote, ok := ck.disks[target]; ok && g.Dir.Restored == 0 && g.Dir.Restoring == 0 {
-		w.checks["migrations"]++
-		w.CountEvent("MigratedWithDisks")
-		if g.Dir.Data != wrote {
-			w.FailRun(everyWrite, "%s: %s runs with disks that hold %x; %x had been written when it was handed over",
-				g.Machine.Name, g.Instance, g.Dir.Data, wrote)
-		}
-		delete(ck.disks, target)
-	}
-	if g.Memory != 0 && g.Incoming == 0 && !g.MigratedIn && ck.wasHandedOver(g) {
+	if g.Memory != 0 && g.Incoming == 0 && !g.MigratedIn && ck.handed[g.Instance] {
 		w.FailRun("a guest never continues after its hand-over", "%s: %s is started", g.Machine.Name, g.Instance)
 	}
 	if n := &w.Newest; n.VMs != nil {

@@ -113,8 +113,7 @@ func (e ordersEntry) wrongField(old, now proto.Message) string {
 		return nameIf("the deletion", (is == nil || is.State == deleting) && !isOrdered && !hasLeft)
 	case *logv1.ClusterVolume:
 		is, _ := now.(*logv1.ClusterVolume)
-		isFound := is.GetReplication().GetSearching() || was.Replication.GetSearching() || was.Replication == nil && e.after.Meta.Restored != 0
-		return nameIf("the number of copies", is != nil && e.cmd == nil && !isFound && is.Spec.Copies != was.Spec.Copies)
+		return nameIf("the number of copies", is != nil && e.cmd == nil && is.Spec.Copies != was.Spec.Copies)
 	case *logv1.ClusterNetwork:
 		is, _ := now.(*logv1.ClusterNetwork)
 		return nameIf("the spec", !logv1.Equal(was.Spec, is.GetSpec()) && !e.isAbout(logv1.Kind_KIND_NETWORK, was.Name))
@@ -182,10 +181,10 @@ func (e ordersEntry) isLost(node uint64) bool {
 	return node != 0 && (e.after.Nodes[node] == nil || e.after.Nodes[node].Lost)
 }
 
-// hasLostData reports whether a host with a VM, or with one of its disks or volumes, was removed as lost. The VM is then stopped.
+// hasLostData reports whether a host with a VM, or with one of its volumes, was removed as lost. The VM is then stopped.
 func (e ordersEntry) hasLostData(vm *logv1.VM) bool {
 	isLost := e.isLost
-	return isLost(vm.Placement.GetNodeId()) || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return isLost(d.NodeId) }) ||
+	return isLost(vm.Placement.GetNodeId()) ||
 		slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return isLost(e.before.Volume(h.Volume).GetNodeId()) })
 }
 
@@ -214,7 +213,7 @@ func (e ordersEntry) wrongInNode(was, is *logv1.Node) string {
 		nameIf("the removal", is.Lost != was.Lost),
 		nameIf("the cordon", is.Cordoned != cordoned),
 		nameIf("the drain", is.Drain.GetParallel() != drain.GetParallel() || is.Drain.GetStopLocal() != drain.GetStopLocal()),
-		nameIf("the confirmation", is.Host.GetOff() && !was.Host.Off && !isConfirmed && e.cmd.GetConfirmOldOff() == nil))
+		nameIf("the confirmation", is.Host.GetOff() && !was.Host.Off && !isConfirmed))
 }
 
 // wrongTags reports the labels or annotations that have changed, although the request does not name them.

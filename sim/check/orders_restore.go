@@ -1,6 +1,9 @@
 package check
 
 import (
+	"slices"
+	"strings"
+
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -11,6 +14,9 @@ import (
 // checkRestoredOrders compares the first records of a restored cluster with those from which its backup was written.
 func checkRestoredOrders(w *world.World, saved, restored newest.Records) {
 	for _, key := range saved.Keys() {
+		if endsWithRestore(saved, key) {
+			continue
+		}
 		if want, is := ordersOf(saved.Get(key)), ordersOf(restored.Get(key)); want != nil && !proto.Equal(want, is) {
 			w.FailRun(RestoresOrders, "the backup has %q with %v, and the restored cluster %v", key, want, is)
 		}
@@ -28,10 +34,10 @@ func ordersOf(record proto.Message) proto.Message {
 			Uid: r.Uid, Spec: r.Spec, WrittenSpec: r.WrittenSpec, Run: r.Run, Paused: r.Paused, Pins: r.Pins, Tags: r.Tags, Attachments: r.Attachments,
 		}
 	case *logv1.Node:
-		if r.Host == nil {
+		if r.Host == nil || r.Lost { // a lost node has only waited for its VMs
 			return nil
 		}
-		return &logv1.Node{Id: r.Id, Key: r.Key, Cordoned: r.Cordoned, Lost: r.Lost, Tags: r.Tags, Drain: &logv1.Drain{Parallel: r.Drain.GetParallel()}}
+		return &logv1.Node{Id: r.Id, Key: r.Key, Cordoned: r.Cordoned, Tags: r.Tags, Drain: &logv1.Drain{Parallel: r.Drain.GetParallel()}}
 	case *logv1.ClusterVolume:
 		return &logv1.ClusterVolume{Spec: r.Spec, Deleting: r.Deleting, Owner: r.Owner, Tags: r.Tags}
 	case *logv1.VMSnapshot:
@@ -48,4 +54,29 @@ func ordersOf(record proto.Message) proto.Message {
 		return r
 	}
 	return nil
+}
+
+// endsWithRestore reports whether a record has only waited for the end of a VM, a session or a lost host.
+// A restore does not wait for those.
+func endsWithRestore(saved newest.Records, key string) bool {
+	switch r := saved.Get(key).(type) {
+	case *logv1.ClusterVolume:
+		goesWithVM := newest.Any(saved, func(vm *logv1.VM) bool {
+			takesVolumes := vm.DeleteVolumes || vm.Spec.DeleteAfterEnd
+			return vm.Deleting && (r.Owner == vm.Uid || (takesVolumes && newest.Holds(vm, r)))
+		})
+		isTemporary := newest.Any(saved, func(session *logv1.Session) bool {
+			return slices.ContainsFunc(session.Items, func(item *logv1.SessionItem) bool { return item.Uid == r.Uid })
+		})
+		if r.Deleting {
+			return newest.Any(saved, (*logv1.Node).GetLost)
+		}
+		return goesWithVM || isTemporary || r.Replaced
+	case *logv1.VMSnapshot:
+		return saved.Node(r.NodeId).GetLost()
+	case *logv1.History, *logv1.HostKey:
+		_, name, _ := strings.Cut(key, "/")
+		return saved.VM(name).GetDeleting()
+	}
+	return false
 }

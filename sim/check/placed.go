@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -19,12 +18,6 @@ import (
 type placedChecker struct{}
 
 func (ck *placedChecker) subscribe(w *env) {
-	on(w, func(world.RestoreBegun) {
-		w.Backup.VMs("", func(vm *logv1.VM) bool {
-			w.backupSpecs[vm.Uid] = append(w.backupSpecs[vm.Uid], vm.SpecGeneration)
-			return true
-		})
-	})
 	w.onEntry(ck.onEntry)
 	on(w, func(world.StateLoaded) { ck.checkAllGuests(w) })
 	on(w, func(e world.GuestStarted) { ck.checkGuest(w, e.Guest, "is started") })
@@ -66,7 +59,7 @@ func (ck *placedChecker) checkPlacement(w *env, n *newest.State, vm *logv1.VM, p
 		why = "has no epoch, or another one"
 	case !fit.HasFeatures(node, vm):
 		why = "lacks the Nix, bridges, KVM or hypervisor for it"
-	case h.GetFacts().GetDiskShortage() != nil && !p.HasDisks && len(vm.Volumes) == 0 && vm.Restore == nil:
+	case h.GetFacts().GetDiskShortage() != nil && !p.HasDisks && len(vm.Spec.Volumes) == 0 && vm.Restore == nil:
 		why = "has a nearly full disk"
 	}
 	for _, k := range slices.Sorted(maps.Keys(vm.Spec.Require)) {
@@ -88,7 +81,7 @@ func (ck *placedChecker) checkPriority(w *env, n *newest.State, vm *logv1.VM) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(n.Waiting)) {
 		o := n.Waiting[name]
-		if n.Meta.Unsettled && w.Backup.VMByUID(o.Uid) != nil {
+		if w.awaitsRestore(o) {
 			continue
 		}
 		if o.Spec.GetProcess() != nil && o.Spec.Priority > vm.Spec.Priority &&
@@ -99,17 +92,15 @@ func (ck *placedChecker) checkPriority(w *env, n *newest.State, vm *logv1.VM) {
 	}
 }
 
-// waitsForDisk reports whether an unplaced VM can't run on a node, because it needs a disk that is
-// missing or on another host. With on_host_loss replace, that holds only for an old host of a restored
-// cluster that responds and has no lease yet.
+// waitsForDisk reports whether an unplaced VM can't run on a node, because it needs a disk that is missing or on another host.
 func waitsForDisk(n *newest.State, vm *logv1.VM, node uint64) bool {
-	return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
-		elsewhere := d.Made && d.NodeId != node
-		if vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
-			return elsewhere && d.NodeId < n.Meta.GetRestored() && n.Nodes[d.NodeId].GetHost().GetRefusedBoot() != ""
-		}
-		return elsewhere || d.Missing != ""
-	})
+	isChosen := func(v *logv1.ClusterVolume) bool { return awaitsFirstUse(n.Meta, vm, n.Nodes[v.NodeId], v) }
+	if !staysOnHost(vm) && !slices.ContainsFunc(n.VolumesOf(vm), isChosen) {
+		return false
+	}
+
+	isElsewhere := func(v *logv1.ClusterVolume) bool { return v.NodeId != 0 && v.NodeId != node }
+	return len(n.MissingDisks(vm)) > 0 || slices.ContainsFunc(n.VolumesOf(vm), isElsewhere)
 }
 
 func (ck *placedChecker) checkGuestsOf(w *env, uid string) {
@@ -128,7 +119,7 @@ func (ck *placedChecker) checkAllGuests(w *env) {
 
 func (ck *placedChecker) checkGuest(w *env, g *world.Guest, what string) {
 	n := &w.Newest
-	if w.mayBeMisplaced(g) {
+	if w.isOutsideCluster(g) {
 		return
 	}
 	w.checks["placed"]++
@@ -150,19 +141,13 @@ func (ck *placedChecker) checkGuest(w *env, g *world.Guest, what string) {
 // requestedRuns returns how many runs of a VM were requested, by its user or on behalf of its host.
 func requestedRuns(vm *logv1.VM) uint32 { return vm.GetRunGeneration() + vm.GetPlacement().GetStarts() }
 
-// mayBeMisplaced reports whether the newest state may differ from where a guest runs, and from what it holds:
-//   - No state is known, or a restored one is not settled yet.
+// isOutsideCluster reports whether the newest state has no say about a guest. Such a guest still counts as an instance.
+//   - Its machine has not rejoined the restored cluster, or that has applied nothing yet.
 //   - The guest has survived its shim.
 //   - The guest has no lease, and an operator has wrongly confirmed that its machine is off.
-func (w *env) mayBeMisplaced(g *world.Guest) bool {
-	return w.Newest.VMs == nil || w.Newest.Meta.GetUnsettled() || g.Orphan ||
-		w.clients.WronglyOff[g.Machine.ID] && g.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE
-}
-
-// hasSpecAfterBackup reports whether a guest has continued through a restore with a spec that the backup lacks. The host is
-// about to restart it: see docs/spec/backup.md.
-func (w *env) hasSpecAfterBackup(g *world.Guest) bool {
-	runs := g.Dir.SpecGeneration
-	const skipped = 10_000 // by each restore
-	return slices.ContainsFunc(w.backupSpecs[g.Instance.UID], func(saved uint32) bool { return runs > saved && runs < saved+skipped })
+func (w *env) isOutsideCluster(g *world.Guest) bool {
+	if w.Newest.VMs == nil || g.Machine.IsOnInOldCluster() || g.Orphan {
+		return true
+	}
+	return w.clients.WronglyOff[g.Machine.ID] && g.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE
 }

@@ -58,6 +58,8 @@ func (ck *policyChecker) checkFinished(w *env, n *newest.State, vm *logv1.VM) {
 		}
 	case was.RunGeneration != vm.RunGeneration || was.Spec.RestartPolicy != vm.Spec.RestartPolicy:
 		delete(ck.finished, vm.Uid)
+	case hasMovedOffline(vm) && vm.FinishedRun == was.FinishedRun: // its user has moved the disks, and the VM stays finished
+		ck.finished[vm.Uid] = vm
 	case p != nil && !samePlacement(was, vm):
 		w.FailRun("restarts follow the policy", "index %d: %s is placed on %s, though it has ended on %s and its policy is %s",
 			n.Index, vm.Name, p.Node, was.Placement.Node, vm.Spec.RestartPolicy)
@@ -155,4 +157,9 @@ func (ck *policyChecker) onGuestStart(w *env, g *world.Guest) {
 		w.FailRun("restarts follow the policy", "%s: %s is started, though run %d of it ended as %s (good: %t) and its policy is %s",
 			g.Machine.Name, g.Instance, o.run, o.instance, o.exitedCleanly, o.policy)
 	}
+}
+
+// hasMovedOffline reports whether a VM has got its placement by an offline move with its disks.
+func hasMovedOffline(vm *logv1.VM) bool {
+	return vm.Migration.GetOffline() && vm.Placement.GetIncarnation().GetIndex() == vm.Migration.Id
 }

@@ -148,7 +148,7 @@ func checkPromptEvacuation(w *world.World, s *cluster.State) {
 	n := &w.Newest
 	for _, c := range n.ChangedVMs {
 		vm := c.New
-		if !isStranded(n, vm) || n.Meta.PlaceMore || n.Meta.DrainMore || n.Meta.Unsettled || len(n.Waiting) > 0 ||
+		if !isStranded(n, vm) || n.Meta.PlaceMore || n.Meta.DrainMore || len(n.Waiting) > 0 ||
 			slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool { return o.Placement.GetLeaving() }) { // those VMs have the first claim
 			continue
 		}
@@ -169,7 +169,7 @@ func isStranded(n *newest.State, vm *logv1.VM) bool {
 		return false
 	}
 	host, spec := n.Nodes[vm.Placement.NodeId], vm.Spec
-	hasData := spec.GetBoot() == nil || world.HasWritableDisks(spec) || len(vm.Disks)+len(vm.Volumes)+len(spec.Shares) > 0
+	hasData := spec.GetBoot() == nil || len(vm.Volumes)+len(spec.Shares) > 0
 	return host.Host.Shutdown != nil && fit.Responds(host) && vm.Run && !hasData && spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT &&
 		vm.Restore == nil && vm.Migration.GetOther() == nil && len(vm.StartFailures) == 0
 }

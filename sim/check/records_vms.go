@@ -89,7 +89,7 @@ func (e *recordsEntry) checkPlacement(was, is *logv1.VM) {
 		return
 	}
 	host, isNew := e.node(p.NodeId), !isSamePlacement(was, is)
-	if isNew && e.cmd.GetSwitch() == nil && e.cmd.GetFound() == nil {
+	if isNew && e.cmd.GetSwitch() == nil {
 		e.require("the incarnation", p.Incarnation.GetGeneration() == e.meta.Generation && p.Incarnation.GetIndex() == index)
 	}
 	if isNew || is.Run != was.Run || is.RunGeneration != was.RunGeneration || is.SpecGeneration != was.SpecGeneration || is.Paused != was.Paused ||
@@ -102,24 +102,22 @@ func (e *recordsEntry) checkPlacement(was, is *logv1.VM) {
 	e.require("held", !p.Held || old.GetHeld() || host.GetDrain().GetStopLocal())
 }
 
+// checkDisks checks that on_host_loss replaces a disk with an event, and repeats a pending revert.
 func (e *recordsEntry) checkDisks(was, is *logv1.VM) {
-	// A search, a departure and a user replace disks without on_host_loss.
-	hasOtherCause := was.Searching || was.Placement.GetLeaving() || e.cmd.GetFound() != nil || len(e.accepted.GetPower().GetNewDisks()) > 0
-	hasEvent := e.meta.EventFloor == e.meta.Applied || // a small limit may drop the event at once
-		slices.ContainsFunc(e.events, func(v *logv1.Event) bool { return v.Type == "DisksReplaced" && v.VmUid == is.Uid })
-	for _, d := range is.Disks {
-		old := record.FindDisk(was, d.Name)
-		if n := e.node(d.NodeId); d.NodeId != old.GetNodeId() {
-			e.require("the node of a disk", d.Node == n.GetName())
+	// A departure and a user replace disks without on_host_loss.
+	if was.Placement.GetLeaving() || len(e.accepted.GetPower().GetNewDisks()) > 0 {
+		return
+	}
+
+	for _, hold := range is.Volumes {
+		old := e.before.Volume(hold.Volume)
+		if old == nil || old.Uid == hold.Uid || old.Search != nil {
+			continue
 		}
-		e.require("started", !d.Started || d.Replaces != "")
-		switch {
-		case old == nil:
-		case d.Uid == old.Uid:
-			e.require("replaces", d.Replaces == old.Replaces && d.TakeOver == old.TakeOver && (d.Started || !old.Started))
-		case !hasOtherCause:
-			e.require("the replacement of a disk", d.Replaces == old.Uid && hasEvent && (is.Restore == nil || is.Restore.Index == e.meta.Applied))
-		}
+
+		hasEvent := e.meta.EventFloor == e.meta.Applied || // a small limit may drop the event at once
+			slices.ContainsFunc(e.events, func(v *logv1.Event) bool { return v.Type == "DisksReplaced" && v.VmUid == is.Uid })
+		e.require("the replacement of a disk", hasEvent && (is.Restore == nil || is.Restore.Index == e.meta.Applied))
 	}
 }
 
@@ -180,16 +178,29 @@ func (e *recordsEntry) checkReport(after *newest.State) {
 		return
 	}
 	e.require("volume_sequence", now.GetVolumeSequence() == op.Volumes.Sequence)
-	for name, is := range after.Volumes { // any order: each rule has one text
-		if was := e.before.Volume(name); is.NodeId == op.NodeId && was.GetUid() == is.Uid && isPlain(was, op.NodeId) && isPlain(is, op.NodeId) {
-			st := is.Status
-			isRight := !slices.Contains(op.Volumes.Gone, is.Uid) || !was.Status.GetMade() || st.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST
-			e.require("the status of a volume", isRight && !slices.ContainsFunc(op.Volumes.Changed, func(r *logv1.VolumeReport) bool {
-				return r.Uid == is.Uid && !r.Absent && (!st.Made || st.SizeMib != r.SizeMib ||
-					(st.Phase == logv1.VolumePhase_VOLUME_PHASE_READY) != (r.Error == ""))
-			}))
+	for _, r := range op.Volumes.Changed {
+		is := after.Volumes[r.Name]
+		if r.Absent || is.GetUid() != r.Uid || !e.staysPlain(is, op.NodeId) {
+			continue
+		}
+
+		st := is.Status
+		hasSize := st.SizeMib == r.SizeMib || r.Format == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY
+		isReady := st.Phase == logv1.VolumePhase_VOLUME_PHASE_READY
+		e.require("the status of a volume", st.Made && hasSize && isReady == (r.Error == ""))
+	}
+	for _, uid := range op.Volumes.Gone {
+		was := newest.Find(e.before, func(v *logv1.ClusterVolume) bool { return v.Uid == uid })
+		if is := after.Volumes[was.GetName()]; was.GetStatus().GetMade() && e.staysPlain(is, op.NodeId) {
+			e.require("the status of a vanished volume", is.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST)
 		}
 	}
+}
+
+// staysPlain reports whether isPlain holds for a volume before and after the entry. The volume may be nil.
+func (e *recordsEntry) staysPlain(is *logv1.ClusterVolume, node uint64) bool {
+	was := e.before.Volume(is.GetName())
+	return was != nil && was.Uid == is.Uid && isPlain(was, node) && isPlain(is, node)
 }
 
 // isPlain reports whether a volume has only the file with which it was created on a host, and is not being deleted.
@@ -217,13 +228,6 @@ func (e *recordsEntry) checkObservation(was, is *logv1.VM, o *logv1.Observation)
 		e.require("the runner", is.Runner.GetStorePath() == path && slices.Contains(is.Runner.Nodes, p.NodeId))
 	}
 	e.require("the restore", is.Restore == nil || o.Restored < is.Restore.Index)
-	for _, d := range is.Disks {
-		if slices.Contains(o.Disks, d.Uid) {
-			e.require("a disk", d.Made && logv1.Equal(d.WrittenBy, p.Incarnation) && (d.Missing == "" || is.Searching))
-		} else if slices.Contains(o.MissingDisks, d.Uid) {
-			e.require("a missing disk", d.Missing != "")
-		}
-	}
 	if r, m := o.Migration, is.Migration; record.IsMigrating(was) && record.IsMigrating(is) && r.GetId() == m.Id {
 		isHandedOver := m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 		switch r.Step {

@@ -1,13 +1,12 @@
 package check
 
 import (
-	"iter"
 	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
-	"github.com/blixard/blixard/core/placement"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/blocks"
@@ -66,7 +65,6 @@ func (ck *replicasChecker) subscribe(w *env) {
 	on(w, func(e world.GuestStarted) { w.checkUsesWriters(e.Guest) })
 	on(w, func(e mirrors.SessionStarting) {
 		w.checkSingleWriter(e)
-		ck.onSession(w, e.Volume)
 	})
 	on(w, func(e mirrors.Replaced) {
 		v := w.Newest.Volumes[e.Volume.Name]
@@ -79,7 +77,7 @@ func (ck *replicasChecker) subscribe(w *env) {
 
 // inSyncCopies returns the copies that the cluster counts as in sync, the writer's first.
 func inSyncCopies(v *logv1.ClusterVolume) (ids []*logv1.CopyID) {
-	if v.GetReplication() == nil || v.Replication.Searching || v.NodeId == 0 {
+	if v.GetReplication() == nil || v.NodeId == 0 {
 		return nil
 	}
 	if v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST {
@@ -138,38 +136,29 @@ func (ck *replicasChecker) checkFiles(w *env, v *logv1.ClusterVolume) {
 	}
 }
 
-// checkRestores runs the search of a restored cluster with each subset of the hosts, as if the others were lost.
-// No label shows a recovery, so copies that were the writer before one may be chosen.
+// checkRestores runs the search of a restored cluster with each subset of the files, as if the others had been deleted.
 func (ck *replicasChecker) checkRestores(w *env, v *logv1.ClusterVolume, holders []*world.Machine) {
-	n := &w.Newest
-	site := copies.Site{
-		Generation: w.Generation + 1, Index: n.Index + 1, Settings: n.Meta.Settings, Labels: placement.HostLabels,
-		Node: func(id uint64) *logv1.Node { return n.Nodes[id] }, HasAllReports: func() bool { return true },
-	}
 	for subset := 1; subset < 1<<len(holders); subset++ {
-		e := site.Edit(v)
-		e.StartSearch()
+		// The backup is from just after the last recovery, because a subset may lack each file that has a trace of that.
+		searched := &logv1.ClusterVolume{Uid: v.Uid, Epoch: ck.recovered[v.Uid], Search: &logv1.VolumeSearch{}}
 		hasOldLabel := false
 		for i, m := range holders {
-			if file := m.Volumes[v.Uid]; subset>>i&1 != 0 {
-				hasOldLabel = hasOldLabel || w.damage.hasGoneBack(file.Blocks)
-				e.Find(m.ID, &logv1.VolumeReport{Uid: v.Uid, Copy: file.Copy, SizeMib: file.MiB, Replication: file.Blocks.Report()})
+			if subset>>i&1 == 0 {
+				continue
 			}
+			file := m.Volumes[v.Uid]
+			hasOldLabel = hasOldLabel || w.damage.hasGoneBack(file.Blocks)
+			report := &logv1.VolumeReport{Uid: v.Uid, Copy: file.Copy, Label: file.Label()}
+			searched.Search.Found = append(searched.Search.Found, &logv1.FoundCopy{NodeId: m.ID, Report: report})
 		}
-		if hasOldLabel { // a restored cluster has only the labels
+		if hasOldLabel || copies.WhyInDoubt(searched) != "" { // a restored cluster has only the labels
 			continue
 		}
 
-		noHosts := func(uint64, []string) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }
-		found := site.Plan(copies.Group{Volumes: []*logv1.ClusterVolume{e.Volume}, IsInUse: true, Candidates: noHosts})[0].Volume
-		for _, id := range inSyncCopies(found) {
-			c := w.fileOf(v, id)
-			if w.damage.mayLackWrites(c) { // a shrunk file does not open
-				continue
-			}
-			if found.Replication.Key != nil && c.Ledger.Lacks(c) != "" && replica.CompareEpochs(c.Label.Wrote, ck.recovered[v.Uid]) > 0 {
-				w.FailRun(restoresNewer, "volume %s on node %d would be chosen among %v: %s", v.Name, id.NodeId, e.Volume.Replication.Found, c.Ledger.Lacks(c))
-			}
+		host := w.ByID(copies.Newest(searched).NodeId)
+		chosen := host.Volumes[v.Uid].Blocks
+		if lack := chosen.Ledger.Lacks(chosen); lack != "" && !w.damage.mayLackWrites(chosen) {
+			w.FailRun(restoresNewer, "volume %s on %s would be chosen among %v: %s", v.Name, host.Name, searched.Search.Found, lack)
 		}
 	}
 }
@@ -179,10 +168,13 @@ func (ck *replicasChecker) onEntry(w *env, n *newest.State, entry []cluster.Chan
 	for i := range entry {
 		if name, ok := entry[i].Volume(); ok {
 			is, _ := entry[i].Record.(*logv1.ClusterVolume)
+			if was := ck.records[name]; is != nil && was.GetUid() == is.Uid {
+				w.checkFewerCopies(was, is, w.access.acceptedCommand(entry))
+			}
 			if was := ck.records[name]; is.GetReplication() != nil && was.GetUid() == is.Uid && !is.Deleting {
 				ck.checkChange(w, was, is, w.access.acceptedCommand(entry))
 				ck.versions = append(ck.versions, was)
-			} else if was.GetOwner() != "" && was.Owner == is.GetOwner() && was.Uid != is.Uid {
+			} else if was.GetOwner() != "" && was.Search == nil && was.Owner == is.GetOwner() && was.Uid != is.Uid {
 				ck.onRenewal(w, was, w.access.acceptedCommand(entry))
 			}
 			ck.records[name] = is
@@ -196,10 +188,12 @@ func (ck *replicasChecker) onEntry(w *env, n *newest.State, entry []cluster.Chan
 	if len(ck.versions) > 0 {
 		for _, vm := range world.SortedValues(n.VMs) {
 			w.checkCopyNodes(n, vm)
+			w.checkSameCopies(vm)
 		}
 	}
 	for _, c := range n.ChangedVMs {
 		w.checkCopyNodes(n, n.VMs[c.Name])
+		w.checkSameCopies(n.VMs[c.Name])
 	}
 }
 
@@ -209,18 +203,14 @@ func (ck *replicasChecker) checkChange(w *env, was, is *logv1.ClusterVolume, acc
 	if next := is.Replication.RecoverFrom; next != 0 && next != from && w.Newest.Nodes[next].GetName() != accepted.GetRecoverVolume().GetFrom() {
 		w.FailRun(startsInSync, "index %d: volume %s is recovered from node %d without a request", index, is.Name, next)
 	}
-	hasWriter := is.NodeId != was.NodeId && was.NodeId != 0 || was.Replication.GetSearching()
+	hasWriter := is.NodeId != was.NodeId && was.NodeId != 0
 	keepsOutdatedWriter := from != 0 && from == was.NodeId && !isInSyncOn(was, from) && isInSyncOn(is, from)
 	switch {
 	case keepsOutdatedWriter && !hasWriter:
 		ck.onRecovery(w, was, is)
-	case !hasWriter || is.Replication.Searching:
+	case !hasWriter:
 	case from == is.NodeId && !isInSyncOn(was, from):
 		ck.onRecovery(w, was, is)
-	case was.Replication.GetSearching():
-		w.CountEvent("CopyFound")
-		w.damage.onFound(w, is)
-		ck.onFound(w, is)
 	case isInSyncOn(was, is.NodeId):
 		w.CountEvent("CopyPromoted")
 	default:
@@ -262,21 +252,9 @@ func (ck *replicasChecker) onRecovery(w *env, was, is *logv1.ClusterVolume) {
 	for _, m := range w.holders(is) {
 		c := m.Volumes[is.Uid].Blocks
 		c.Ledger.Reset(ck.recovered[is.Uid])
-		if m.ID == was.NodeId && m.ID != is.NodeId && !was.Replication.Searching {
+		if m.ID == was.NodeId && m.ID != is.NodeId {
 			ck.abandoned[c] = true
 		}
-	}
-}
-
-// onFound accepts that a restored cluster undoes a recovery of which no member has a trace (docs/copies.md).
-func (ck *replicasChecker) onFound(w *env, v *logv1.ClusterVolume) {
-	hasTrace := func(m *world.Machine) bool {
-		return replica.CompareEpochs(m.Volumes[v.Uid].Blocks.Label.Session, ck.recovered[v.Uid]) >= 0
-	}
-	if c := w.fileOf(v, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}); ck.abandoned[c] && !slices.ContainsFunc(w.holders(v), hasTrace) {
-		delete(ck.abandoned, c)
-		ck.recovered[v.Uid] = &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
-		c.Ledger.Reset(ck.recovered[v.Uid])
 	}
 }
 
@@ -287,19 +265,6 @@ func (ck *replicasChecker) onRenewal(w *env, was *logv1.ClusterVolume, accepted 
 	if len(accepted.GetPower().GetNewDisks()) == 0 || len(inSyncCopies(was)) > 0 {
 		w.FailRun(startsInSync, "index %d: volume %s, whose in-sync copies are %v, is replaced by an empty one", w.Newest.Index, was.Name, inSyncCopies(was))
 	}
-}
-
-// onSession accepts that a restored cluster begins a volume again, if it can't know of the data (docs/backup.md).
-// No host of the backup may have a copy that was the writer.
-func (ck *replicasChecker) onSession(w *env, file *world.Volume) {
-	v := w.Newest.Volumes[file.Name]
-	if file.HasSessions || !w.volumes.untraceable[file.UID] || v.GetUid() != file.UID || slices.ContainsFunc(w.holders(v), func(m *world.Machine) bool {
-		return m.Volumes[v.Uid].Blocks.Label.Wrote != nil && w.Backup.Node(m.ID) != nil
-	}) {
-		return
-	}
-	ck.recovered[v.Uid] = &logv1.Incarnation{Generation: w.Generation}
-	file.Blocks.Ledger.Reset(ck.recovered[v.Uid])
 }
 
 // onRemoval checks the deletion of a labelled file whose volume no user has deleted.
@@ -319,10 +284,15 @@ func (w *env) checkCopyNodes(n *newest.State, vm *logv1.VM) {
 	if len(vm.GetVolumes())+len(vm.GetCopyNodes()) == 0 {
 		return
 	}
+	hasMirrors := len(vm.Volumes) > 0 && len(n.Volumes[vm.Volumes[0].Volume].GetCopies()) > 0
+	if !hasMirrors && len(vm.CopyNodes) == 0 {
+		return
+	}
+
 	var want []uint64
 	for _, node := range world.SortedValues(n.Nodes) {
 		lacks := func(h *logv1.VolumeHold) bool { return h.ReadOnly || !isInSyncOn(n.Volumes[h.Volume], node.Id) }
-		if len(vm.Volumes) > 0 && len(vm.Disks)+len(vm.Spec.AttachedShares()) == 0 && node.Id != vm.Placement.GetNodeId() && !slices.ContainsFunc(vm.Volumes, lacks) {
+		if len(vm.Volumes) > 0 && !record.IsTiedByShare(vm) && node.Id != vm.Placement.GetNodeId() && !slices.ContainsFunc(vm.Volumes, lacks) {
 			want = append(want, node.Id)
 		}
 	}
@@ -335,10 +305,10 @@ func (w *env) checkCopyNodes(n *newest.State, vm *logv1.VM) {
 func (w *env) checkUsesWriters(g *world.Guest) {
 	for _, c := range g.Mounts {
 		v, file := w.Newest.Volumes[c.Volume.Name], g.Machine.Volumes[c.Volume.Uid]
-		if file == nil || v.GetUid() != file.UID || v.Replication == nil || w.mayBeMisplaced(g) {
+		if file == nil || v.GetUid() != file.UID || v.Replication == nil || w.isOutsideCluster(g) {
 			continue
 		}
-		if v.NodeId != g.Machine.ID || v.Copy != file.Copy || v.Replication.Searching {
+		if v.NodeId != g.Machine.ID || v.Copy != file.Copy {
 			w.FailRun(startsInSync, "%s runs on %s with copy %d of volume %s, whose in-sync copies are %v", g.Instance, g.Machine.Name, file.Copy, v.Name, inSyncCopies(v))
 		}
 	}

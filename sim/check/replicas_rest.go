@@ -7,10 +7,10 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // isUsable reports whether a host is a member that does not stay broken.
@@ -19,26 +19,14 @@ func (w *env) isUsable(id uint64) bool {
 	return m != nil && !slices.Contains(w.StillBroken, m) && !(m.Busy && len(w.StillBroken) > 0)
 }
 
-// awaitsRecovery reports whether a replicated volume rightly has no writer: faults have taken each in-sync copy,
-// or, after a restore, a copy that may be the newest.
+// awaitsRecovery reports whether a replicated volume rightly has no writer: faults have taken each in-sync copy.
 func (w *env) awaitsRecovery(v *logv1.ClusterVolume) bool {
 	exists := func(id *logv1.CopyID) bool {
 		file := w.fileOf(v, id)
 		return w.isUsable(id.NodeId) && file != nil && !w.damage.isDamaged(file)
 	}
-	if !v.GetReplication().GetSearching() {
-		return v.GetReplication() != nil && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST &&
-			!exists(&logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}) && !slices.ContainsFunc(inSyncCopies(v), exists)
-	}
-	var last *logv1.CopyLabel // of the newest session; that of its writer, if it exists
-	for _, m := range w.holders(v) {
-		label := m.Volumes[v.Uid].Blocks.Label
-		if order := replica.CompareEpochs(label.Session, last.GetSession()); order > 0 || order == 0 && replica.CompareEpochs(label.Wrote, label.Session) == 0 {
-			last = label
-		}
-	}
-	isWriter := last.GetWrote() != nil && replica.CompareEpochs(last.Wrote, last.Session) == 0
-	return last != nil && (last.Session != nil && !isWriter || slices.ContainsFunc(last.Members, func(id *logv1.CopyID) bool { return !exists(id) }))
+	return v.GetReplication() != nil && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST &&
+		!exists(&logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}) && !slices.ContainsFunc(inSyncCopies(v), exists)
 }
 
 // copyMismatch describes what keeps a replicated volume with a usable writer from rest, or returns "".
@@ -47,14 +35,14 @@ func (w *env) copyMismatch(state *cluster.State, v *logv1.ClusterVolume) string 
 	m := w.ByID(v.NodeId)
 	file := m.Volumes[v.Uid].Blocks
 	switch {
-	case v.Replication.Searching || v.Replication.RecoverFrom != 0 || file == nil:
+	case v.Replication.RecoverFrom != 0 || file == nil:
 		return fmt.Sprint("has no writer: ", v.Replication)
 	case file.Session != nil && file.Session.Guest == nil && len(w.StillBroken) == 0:
 		return "has a session without a guest"
 	case file.Session != nil && file.Session.Guest != nil && file.Session.WaitingSince != 0 && w.Now-file.Session.WaitingSince > int64(time.Second):
 		return "does not answer a flush"
-	case w.awaitsOtherVolume(state, v):
-		return ""
+	case outlastsCopies(state, v):
+		return "is still replicated"
 	case file.Session == nil && m.OpenedBy(v.Uid, "", false) != "":
 		return "" // a reader has it open, or a guest that has started before it had copies
 	}
@@ -76,22 +64,6 @@ func (w *env) copyMismatch(state *cluster.State, v *logv1.ClusterVolume) string 
 	return ""
 }
 
-// awaitsOtherVolume reports whether a VM that holds a volume has another one that needs a recovery. Their copies
-// belong on the same hosts, so the cluster changes none of them. The restore of a snapshot waits for that volume too,
-// and keeps all mirrors out of sync meanwhile.
-func (w *env) awaitsOtherVolume(state *cluster.State, v *logv1.ClusterVolume) bool {
-	for vm := range state.VolumeUses(v.Uid) {
-		if slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
-			other := state.Volume(h.Volume)
-			isWaiting := other.GetReplication().GetSearching() || v.Replication.Restoring
-			return isWaiting && w.awaitsRecovery(other)
-		}) {
-			return true
-		}
-	}
-	return false
-}
-
 func (w *env) hasDrainedCopy(v *logv1.ClusterVolume) bool {
 	return slices.ContainsFunc(inSyncCopies(v), func(id *logv1.CopyID) bool { return w.Newest.Nodes[id.NodeId].GetDrain() != nil })
 }
@@ -111,7 +83,8 @@ func (w *env) hasHostForCopy(state *cluster.State, v *logv1.ClusterVolume) bool 
 			return false
 		}
 		hasFile := func(o *logv1.ClusterVolume) bool { return m.Volumes[o.Uid] != nil || copies.On(o, m.ID) != nil }
-		return !slices.ContainsFunc(group, hasFile) && (writer == nil || fit.HasLabels(n, writer) && fit.HasFeatures(n, writer) &&
+		return !slices.ContainsFunc(group, hasFile) && (writer == nil || (record.IsTiedByShare(writer) || hasSharesOn(n, writer)) &&
+			fit.HasLabels(n, writer) && fit.HasFeatures(n, writer) &&
 			!fit.MayBeCutOff(n, writer, state.Node) && fit.HasFreePortsAndDevices(state, n, writer) && writer.Spec.MemoryMiB() <= m.Capacity.MemoryMib)
 	})
 }
@@ -133,7 +106,7 @@ func hostsOf(state *cluster.State, vm *logv1.VM, v *logv1.ClusterVolume) (hosts 
 
 // mayLeaveWithCopies reports whether a VM that waits for its host may lose its placement there, because of copies:
 //   - The host is confirmed off or removed, and another one has all its data.
-//   - The writer's file of a volume is lost, has failed, is searched for or is on another host, or a user has ordered a recovery.
+//   - The writer's file of a volume is lost, has failed or is on another host, or a user has ordered a recovery.
 //   - The VM has begun to leave while another host had all its data.
 func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
 	n, p := &w.Newest, vm.Placement
@@ -149,13 +122,13 @@ func (w *env) mustLeaveVolume(h *logv1.VolumeHold, node uint64) bool {
 	return slices.ContainsFunc(append(w.replicas.versions, w.Newest.Volumes[h.Volume]), func(v *logv1.ClusterVolume) bool {
 		phase := v.GetStatus().GetPhase()
 		return v.GetUid() == h.Uid && v.Replication != nil && (v.NodeId != node && w.replicas.writerBefore(v) != node || v.Replication.RecoverFrom != 0 ||
-			v.Replication.Searching || phase == logv1.VolumePhase_VOLUME_PHASE_LOST || phase == logv1.VolumePhase_VOLUME_PHASE_FAILED)
+			phase == logv1.VolumePhase_VOLUME_PHASE_LOST || phase == logv1.VolumePhase_VOLUME_PHASE_FAILED)
 	})
 }
 
 // writerBefore returns the host of a volume's writer before the last entry.
 func (ck *replicasChecker) writerBefore(v *logv1.ClusterVolume) uint64 {
-	if i := slices.IndexFunc(ck.versions, func(o *logv1.ClusterVolume) bool { return o.Uid == v.Uid && !o.Replication.GetSearching() }); i >= 0 {
+	if i := slices.IndexFunc(ck.versions, func(o *logv1.ClusterVolume) bool { return o.Uid == v.Uid }); i >= 0 {
 		return ck.versions[i].NodeId
 	}
 	return v.NodeId

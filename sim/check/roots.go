@@ -18,7 +18,17 @@ func (ck *rootsChecker) subscribe(w *env) {
 	on(w, func(e world.RootsChanged) { w.checkRoots(e.Machine) })
 }
 
+// SnapshotKeepsRunner is the rule that the runner of a snapshot is a GC root.
+const SnapshotKeepsRunner = "a snapshot keeps its runner"
+
 func (w *env) checkRoots(m *world.Machine) {
+	for _, s := range world.SortedValues(m.Snapshots) {
+		isRooted := m.Nix.Paths[s.Runner] && slices.Contains(m.Nix.Roots[world.SnapshotPrefix+s.UID], s.Runner)
+		if s.Complete && s.Runner != "" && !isRooted {
+			w.FailRun(SnapshotKeepsRunner, "%s: the snapshot %s has no root for %s", m.Name, s.UID, s.Runner)
+		}
+	}
+
 	m.Dirs.Scan(func(uid string, d *world.Dir) bool {
 		if d.Guest == nil || d.Guest.Runner == "" {
 			return true
@@ -41,6 +51,9 @@ func (w *env) nixLeaks(v *cluster.State, m *world.Machine) (why []string) {
 		ready[p.Uid] = true
 	}
 	for _, who := range slices.Sorted(maps.Keys(m.Nix.Roots)) {
+		if uid, isOfSnapshot := strings.CutPrefix(who, world.SnapshotPrefix); isOfSnapshot && m.Snapshots[uid] != nil {
+			continue
+		}
 		uid, prepared := strings.CutPrefix(who, world.PrebuildPrefix)
 		_, here := m.Dirs.Get(uid)
 		if prepared && !ready[uid] || !prepared && !here {

@@ -132,14 +132,16 @@ func (w *env) checkShutDownHost(n *logv1.Node) {
 // checkEvacuation checks a VM that the last entry has ordered to leave a host that shuts down.
 func (w *env) checkEvacuation(n *newest.State, vm *logv1.VM) {
 	w.CountEvent("Evacuated")
+	hasPlainDisk := slices.ContainsFunc(n.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return v.Owner != "" && v.Replication == nil })
+
 	switch p := vm.Placement; {
 	case slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return w.mustLeaveVolume(h, p.NodeId) }):
-	case len(w.RunningGuests[vm.Uid]) == 0 && len(vm.Disks) == 0 && slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
+	case len(w.RunningGuests[vm.Uid]) == 0 && !hasPlainDisk && slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
 		return n.Volumes[h.Volume].GetReplication() != nil && n.Volumes[h.Volume].NodeId != p.NodeId // a stopped VM follows its volume
 	}):
 	case n.Nodes[p.NodeId].GetHost().GetShutdown() == nil:
 		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which does not shut down", n.Index, vm.Name, p.Node)
-	case staysOnHost(vm) || hasLocalData(vm.Spec) && len(vm.CopyNodes) == 0 || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Made }):
+	case staysOnHost(vm), hasPlainDisk, hasLocalData(vm.Spec) && len(vm.CopyNodes) == 0:
 		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which has its data or for which it waits", n.Index, vm.Name, p.Node)
 	case !hasRoomElsewhere(n, vm):
 		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, and no other host has enough free resources", n.Index, vm.Name, p.Node)

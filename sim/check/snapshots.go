@@ -2,6 +2,7 @@ package check
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -13,6 +14,7 @@ import (
 //   - Memory and disks are from the same moment.
 //   - A ready snapshot is complete on its host, and one without a record has no files.
 //   - A VM resumes with exactly the snapshot's content, once per request.
+//   - No other VM has a volume while a snapshot is about to replace it.
 //   - A snapshot that is newer than a restored cluster backup is kept, and listed as orphaned.
 type snapshotsChecker struct {
 	done     map[string]bool    // completed restores, by uid and index
@@ -23,6 +25,9 @@ type snapshotsChecker struct {
 
 type content struct{ memory, disk uint64 }
 
+// RevertsAlone is the rule that a pending revert excludes all other VMs from its volumes.
+const RevertsAlone = "a revert has its volumes alone"
+
 const (
 	backedUp = "what is brought back is what was backed up"
 	setAside = "a snapshot that a restored cluster does not know is kept"
@@ -32,8 +37,9 @@ func (ck *snapshotsChecker) subscribe(w *env) {
 	ck.contents = map[string]content{}
 	w.eachGeneration(func() { ck.done = map[string]bool{} })
 	w.onEntry(ck.onEntry)
+	w.onEntry(ck.checkRevertsAlone)
 	on(w, func(e world.SnapshotTaken) { ck.onTaken(w, e.Machine, e.Snapshot) })
-	on(w, func(e world.SnapshotRestored) { ck.onResume(w, e.Machine, e.Dir) })
+	on(w, func(e world.SnapshotRestored) { ck.onResume(w, e) })
 	on(w, func(e world.SnapshotDownloaded) { ck.checkContent(w, e.Machine, e.Snapshot) })
 	on(w, func(e world.SnapshotUploaded) { ck.contents[e.UID] = content{e.Content.Memory, e.Content.Disk} })
 	on(w, func(e world.SnapshotDeleting) { ck.onRemoval(w, e.Machine, e.Snapshot) })
@@ -96,7 +102,8 @@ func (ck *snapshotsChecker) onRemoval(w *env, m *world.Machine, s *world.Snapsho
 }
 
 // onResume checks a VM that is about to run from a snapshot.
-func (ck *snapshotsChecker) onResume(w *env, m *world.Machine, d *world.Dir) {
+func (ck *snapshotsChecker) onResume(w *env, e world.SnapshotRestored) {
+	m, d := e.Machine, e.Dir
 	w.checks["snapshots"]++
 	w.CountEvent("SnapshotRestored")
 	key := fmt.Sprintf("%s/%d", d.UID, d.Restoring)
@@ -104,11 +111,44 @@ func (ck *snapshotsChecker) onResume(w *env, m *world.Machine, d *world.Dir) {
 		w.FailRun("a restore is done once", "%s: VM %s is restored again by the restore of entry %d", m.Name, d.UID, d.Restoring)
 	}
 	ck.done[key] = true
-	if d.FromSnapshot != nil {
-		ck.checkContent(w, m, d.FromSnapshot)
+
+	if d.FromSnapshot != nil && e.Snapshot.WhyNoMemory != "" {
+		w.FailRun("a snapshot is of one moment", "%s: VM %s continues from %s, which has no memory", m.Name, d.UID, e.Snapshot.UID)
 	}
-	if d.FromSnapshot != nil && d.Data != d.FromSnapshot.Memory {
-		w.FailRun("a snapshot is of one moment", "%s: VM %s continues with the memory of %s, and other disks", m.Name, d.UID, d.FromSnapshot.UID)
+	ck.checkContent(w, m, e.Snapshot)
+	for _, c := range e.Mounts {
+		if c.Volume.Owner == "" {
+			w.CountEvent("NamedVolumeRestored")
+		}
+
+		// The ledger of a volume with sessions checks its content.
+		file := m.Volumes[c.Volume.Uid]
+		if file != nil && !file.HasSessions && file.Data != e.Snapshot.DataOf(c.Disk) {
+			w.FailRun("a snapshot is of one moment", "%s: VM %s starts from %s, with another disk %s", m.Name, d.UID, e.Snapshot.UID, c.Disk)
+		}
+	}
+}
+
+// checkRevertsAlone checks that no VM may run with a volume of another VM's pending revert.
+func (ck *snapshotsChecker) checkRevertsAlone(w *env, n *newest.State) {
+	if !slices.ContainsFunc(n.ChangedVMs, func(c newest.VMChange) bool { return len(c.New.GetSpec().GetVolumes()) > 0 }) {
+		return
+	}
+
+	vms := world.SortedValues(n.VMs)
+	for _, vm := range vms {
+		if vm.Restore == nil {
+			continue
+		}
+		w.checks["snapshots"]++
+		for _, mount := range vm.Spec.Volumes {
+			i := slices.IndexFunc(vms, func(other *logv1.VM) bool {
+				return other != vm && !other.Deallocated && newest.Holds(other, n.Volumes[mount.Volume])
+			})
+			if i >= 0 {
+				w.FailRun(RevertsAlone, "index %d: %s has the volume %s, which %s reverts", n.Index, vms[i].Name, mount.Volume, vm.Name)
+			}
+		}
 	}
 }
 

@@ -92,13 +92,12 @@ func (ck *specsChecker) checkVM(w *env, n *newest.State, vm *logv1.VM) {
 }
 
 // sameSpec compares specs without Prebuild, which changes without a new generation, and
-// without disks and their volumes: a rollback keeps those that were added.
+// without disks: a rollback keeps those that were added.
 func sameSpec(a, b *blixardv1.VMSpec) bool {
 	if a.GetBoot() != nil && b.GetBoot() != nil {
 		a, b = logv1.Clone(a), logv1.Clone(b)
 		a.GetBoot().Disks, b.GetBoot().Disks = nil, nil
 	}
-	a, b = vmspec.WithoutOwnMounts(a), vmspec.WithoutOwnMounts(b)
 	if a.GetPrebuild() != b.GetPrebuild() {
 		a, b = logv1.Clone(a), logv1.Clone(b)
 		a.Prebuild, b.Prebuild = 0, 0

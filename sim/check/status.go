@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -30,8 +29,6 @@ func (w *env) statusMismatch(v *cluster.State, vm *logv1.VM) string {
 		return "is recorded on " + p.Node + ", which has another name"
 	case d == nil:
 		return ""
-	case d.Guest == nil && w.hasRunOnlyAfterBackup(vm, d):
-		return ""
 	case d.Guest == nil:
 		if e := d.Exit; e != nil && st.Reason == "Exited" &&
 			(st.Attempt != e.Instance.Attempt || st.ExitCode != world.ExitReport(*e).Code || st.Message != world.ExitReport(*e).Message) {
@@ -53,15 +50,6 @@ func (w *env) statusMismatch(v *cluster.State, vm *logv1.VM) string {
 	return w.prebuildMismatch(v, vm)
 }
 
-// hasRunOnlyAfterBackup reports whether a VM had finished in the backup, and the restore has lost the request for its last run.
-func (w *env) hasRunOnlyAfterBackup(vm *logv1.VM, d *world.Dir) bool {
-	if w.Generation == 1 {
-		return false
-	}
-	saved := w.Backup.VMByUID(vm.Uid)
-	return saved != nil && record.HasFinished(saved) && d.RunGeneration < vm.RunGeneration && vm.Status.Attempt == saved.Status.Attempt
-}
-
 // leaseClassFor returns the class of lease that docs/architecture.md gives a VM on a machine.
 func (w *env) leaseClassFor(vm *logv1.VM, m *world.Machine) logv1.LeaseClass {
 	hosts := 0
@@ -77,7 +65,7 @@ func (w *env) leaseClassFor(vm *logv1.VM, m *world.Machine) logv1.LeaseClass {
 		return logv1.LeaseClass_LEASE_CLASS_NONE
 	case staysOnHost(vm) || vm.Spec.GetBoot() == nil && !m.HoldsForks():
 		return logv1.LeaseClass_LEASE_CLASS_LONG
-	case len(vm.Volumes)+len(vm.Disks) > 0: // data of an earlier spec may keep the VM on its host
+	case len(vm.Volumes) > 0: // data of an earlier spec may keep the VM on its host
 		return max(vm.Placement.Lease, logv1.LeaseClass_LEASE_CLASS_LONG)
 	}
 	return logv1.LeaseClass_LEASE_CLASS_SHORT
@@ -85,8 +73,8 @@ func (w *env) leaseClassFor(vm *logv1.VM, m *world.Machine) logv1.LeaseClass {
 
 func (w *env) prebuildMismatch(v *cluster.State, vm *logv1.VM) string {
 	var mirrors []uint64
-	for _, m := range vm.Spec.Volumes {
-		for _, c := range v.Volume(m.Volume).GetCopies() {
+	for _, volume := range w.Newest.VolumesOf(vm) {
+		for _, c := range volume.Copies {
 			if c.Mirror != nil && vmspec.NixBuilt(vm.Spec) && c.NodeId != vm.Placement.NodeId && !slices.Contains(mirrors, c.NodeId) {
 				mirrors = append(mirrors, c.NodeId)
 			}

@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -67,8 +68,8 @@ func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
 			&logv1.RollbackVMOp{Name: name, SpecGeneration: vm.SpecGeneration}, &logv1.CreateSnapshotOp{Name: "trial", Vm: name},
 			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: name}, &logv1.RollbackVMOp{Name: name},
 			&logv1.UpdateVMOp{Name: name, Merge: true, Fields: []string{"memory_bytes"}, Spec: &blixardv1.VMSpec{MemoryBytes: (100 << r.IntN(10)) * blixardv1.MiB}})
-		if len(vm.Disks) > 0 {
-			ops = append(ops, &logv1.PowerOp{Name: name, Run: true, NewDisks: []string{chance.Pick(r, vm.Disks...).Name}})
+		if len(vm.Volumes) > 0 {
+			ops = append(ops, &logv1.PowerOp{Name: name, Run: true, NewDisks: []string{cmp.Or(chance.Pick(r, vm.Volumes...).OwnDisk, "data")}})
 		}
 	}
 	if v := pickRecord(r, s.Volumes); v != nil {
@@ -120,6 +121,9 @@ func (w *env) tryCommandAs(fork *cluster.State, op proto.Message, user *logv1.Us
 		withRole = newest.RecordsOf(fork)
 	}
 	resp := fork.Apply(last.Applied+2, last.AppliedTerm, cmd)
+	if recovery := last.Recovery; recovery != nil && !recovery.Reviewed {
+		role = 0 // each user is a stranger until the review
+	}
 	promise, why := checkRole(w.before, cmd, role, resp.Error)
 	if promise == "" && withRole != nil {
 		w.countRefusal(resp)

@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // updatesChecker checks the spec of a VM after each accepted request:
@@ -20,7 +21,9 @@ import (
 //   - A rollback restores the previous spec or the named one, with its pins.
 //   - A spec gets a new number exactly if it has changed or is rebuilt.
 //   - A VM keeps its pins until its build changes, and then gets those of the cluster.
-//   - A restart is pending only if the request or the spec asks for one.
+//   - A restart is pending only if the request or the spec asks for one, or an earlier request that has taken a disk or a secret.
+//   - A running VM loses a disk or a secret only with a restart.
+//   - A rollback creates no disk, and gives the VM none that is lost or on another host.
 type updatesChecker struct {
 	history map[string][]*logv1.Generation // by uid, the newest last
 }
@@ -29,6 +32,12 @@ const (
 	asWritten = "a VM has the spec that was written"
 	rollsBack = "a rollback restores the previous spec"
 	keptSpecs = 5 // docs/nix.md
+)
+
+// The promises about the disks of earlier specs.
+const (
+	TakesWithRestart = "a running VM loses a disk or a secret only with a restart"
+	FindsDisks       = "a rollback finds its disks"
 )
 
 func (ck *updatesChecker) subscribe(w *env) {
@@ -87,7 +96,9 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		if require(isRestored, rollsBack, "the spec is wrong"); w.IsOver() {
 			return
 		}
-		pins, restart = list[restored].Pins, op.Restart
+		require(hasEarlierDisks(n, was, is), FindsDisks, "a disk is new, lost or elsewhere")
+		pins = list[restored].Pins
+		restart = op.Restart
 	default:
 		return
 	}
@@ -103,9 +114,48 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		return
 	}
 	require(is.SpecGeneration == was.SpecGeneration+1, asWritten, "a new spec lacks the next number")
-	require(is.RestartWhenBuilt == (restart || is.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART), asWritten, "the pending restart is wrong")
+
+	isAsked := restart || is.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART
+	takesAway := newest.TakesAway(ck.reportedSpec(was), is.Spec)
+	if isAsked || !takesAway || !was.RestartWhenBuilt {
+		require(is.RestartWhenBuilt == isAsked, asWritten, "the pending restart is wrong")
+	}
+	if takesAway && newest.IsStarted(was) && was.Status.Phase == logv1.Phase_PHASE_RUNNING {
+		require(is.RestartWhenBuilt, TakesWithRestart, "no restart is pending")
+	}
+
 	ck.replaceSpec(was, restored)
 	change.CheckKeptWritableLayers(ck.history[was.Uid])
+}
+
+// reportedSpec returns the spec that the host of a VM has started last, or nil.
+func (ck *updatesChecker) reportedSpec(vm *logv1.VM) *blixardv1.VMSpec {
+	if vm.Status.GetSpecGeneration() == vm.SpecGeneration {
+		return vm.Spec
+	}
+	for _, earlier := range ck.history[vm.Uid] {
+		if earlier.SpecGeneration == vm.Status.GetSpecGeneration() {
+			return earlier.Spec
+		}
+	}
+	return nil
+}
+
+// hasEarlierDisks reports whether the disks that a rollback gives back to a VM have existed before, and are usable on its host.
+func hasEarlierDisks(n *newest.State, was, is *logv1.VM) bool {
+	for _, hold := range is.Volumes {
+		if hold.OwnDisk == "" || hold.Leaving || bootspec.HasOwnDisk(was.Spec, hold.OwnDisk) {
+			continue
+		}
+
+		v := n.Volumes[hold.Volume]
+		isNew := slices.ContainsFunc(n.ChangedVolumes, func(c newest.VolumeChange) bool { return c.Old == nil && c.New.GetUid() == hold.Uid })
+		isElsewhere := is.Placement != nil && is.Placement.NodeId != v.NodeId
+		if isNew || isElsewhere || v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST {
+			return false
+		}
+	}
+	return true
 }
 
 // withCopies returns the spec that the checker of updates expects after a rollback: if the restored spec sets

@@ -1,449 +1,315 @@
 package check
 
 import (
-	"fmt"
+	"cmp"
 	"slices"
-	"strings"
 
-	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/mirrors"
-	"github.com/blixard/blixard/sim/world/newest"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// volumesChecker checks volumes:
-//   - A volume with a writer is open in no other guest.
-//   - A guest runs on the host of its volumes, and its VM holds them in the newest state.
-//   - A guest finds the data that was last written, on any host.
-//   - A vanished volume is reported as lost. No empty file replaces it, or an upload.
-//   - A volume is removed only on request.
-//   - A VM with on_host_loss wait loses its host only if an operator removes that host as lost. The
-//     VM then stays stopped.
+// volumesChecker checks named volumes and the own disks of VMs (docs/disks.md). This file has the rules for files:
+//   - A guest finds the newest bytes of each volume, on any host. For an own disk that also holds across a change
+//     of its uid, unless its owner has given the old volume up.
+//   - A volume with a writer is open in no other guest, and no guest runs with an incomplete copy.
+//   - The label of the file that a guest writes is the newest. Before a handover, the label names the target.
+//   - No empty file replaces a vanished one, or an upload.
+//   - A host deletes data only on request, after a move has completed a newer copy, or after the loss of the host
+//     once the VM has started with a new disk.
 //
-// A live migration copies the VM's volumes. Both hosts may have them open, but no guest runs with an
-// incomplete copy. The source deletes its copy only after the target has a complete, durable one.
-//
-// A VM's own disks are in its directory, so only one guest may run there.
+// volumes_records.go has the rules for log entries, and volumes_rest.go those for a healed cluster. From the first
+// session of a volume until the end of its replication, replicasChecker checks the bytes.
 type volumesChecker struct {
-	wrote        map[string]uint64      // the newest data of each volume, by uid
-	completeCopy map[string]uint64      // by uid: the newest migration that completed a copy
-	deleted      map[string]bool        // uids of volumes that their users have deleted
-	withoutDisks map[string]bool        // uids of VMs that were deleted with keep_disks
-	withVolumes  map[string]bool        // uids of VMs that were deleted with --volumes
-	ran          map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
+	newest   map[string]lastWrite   // by diskKey
+	replaced map[string][]lastWrite // by diskKey: the volumes that a VM has left on lost hosts since its last start
 
-	untraceable map[string]bool   // uids of volumes whose newest copy a restored cluster can't identify
-	unbound     map[string]bool   // uids of volumes that had no host in the backup
-	survivors   map[string]uint64 // by name: the node on which a restored cluster must find a volume
+	// These maps are by the uid of a volume.
+	completeCopy map[string]uint64 // the newest migration that has completed a copy
+	lostCopy     map[string]uint64 // the newest copy of an own disk that was shown as lost
+	deleted      map[string]bool   // by a user
+	gaveUp       map[string]bool   // its owner has let it go, so its files may be orphaned
+	superseded   map[string]bool   // it was left on a lost host, and its VM has started on another
+	destroyed    map[string]bool   // a fault has taken a file
+	firstUID     map[string]string // the uid before the choice of an operator in a restored cluster
+
+	withVolumes map[string]bool        // uids of VMs that were deleted with --volumes
+	ran         map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
+
+	originals map[*world.Machine]*world.Machine // of the clones
+
+	// unwanted has the copies that hosts were still to delete when their volume was given up.
+	unwanted []fileID
 }
 
-func (ck *volumesChecker) subscribe(w *env) {
-	on(w, func(e world.VolumeVanished) { ck.onVanish(w, e.UID) })
-	*ck = newVolumesChecker()
-	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, w.access.acceptedCommand(e.Changes)) })
-	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
-	on(w, func(e world.GuestHandedOver) { ck.onHandover(e.Guest) })
-	on(w, func(e world.VolumeCreated) { ck.onCreation(w, e.Machine, e.Order) })
-	on(w, func(e world.VolumeWritten) { ck.wrote[e.UID] = e.Data })
-	on(w, func(e world.VolumeReceived) { ck.onArrival(e.Volume) })
-	on(w, func(e world.VolumeDeleted) { ck.onRemoval(w, e.Machine, e.Volume) })
-	on(w, func(e mirrors.DiskAdopted) { ck.wrote[e.Volume.UID] = e.Volume.Data })
-	on(w, func(e mirrors.SessionStarting) { ck.checkData(w, e.Machine, e.Volume) })
-	on(w, func(world.ClusterRestored) { ck.onRestore(w) })
+// fileID identifies one file of a volume.
+type fileID struct {
+	uid        string
+	node, copy uint64
 }
 
-func newVolumesChecker() volumesChecker {
-	return volumesChecker{
-		wrote: map[string]uint64{}, completeCopy: map[string]uint64{}, deleted: map[string]bool{}, withVolumes: map[string]bool{},
-		ran: map[shim.Instance]bool{}, untraceable: map[string]bool{}, unbound: map[string]bool{}, survivors: map[string]uint64{},
-		withoutDisks: map[string]bool{},
-	}
+// lastWrite is the newest content of a disk, and the file that has got it.
+type lastWrite struct {
+	uid     string
+	data    uint64
+	machine *world.Machine
+	// The identity of the machine at that time.
+	node, generation uint64
 }
+
+// writtenInSession stands for data that only the copies of a replicated volume have.
+const writtenInSession = 1
 
 const (
-	oneWriter  = "no volume is open twice"
-	withVolume = "a VM runs where its volumes are"
-	stillHolds = "what lives has its volumes"
-	goneByName = "a volume goes by its name only"
-	hasWrites  = "a volume has every acknowledged write"
-	notEmpty   = "an empty volume never replaces data"
-	noVolume   = "an incomplete copy is not used as a volume"
+	newestBytes = "a VM sees the newest bytes that it has written to its disks"
+	keepsBytes  = "the newest bytes of a disk are kept"
+	newestLabel = "the newest label leads to the newest bytes"
+	deletesData = "the disks of a VM are deleted with it"
+	oneWriter   = "no volume is open twice"
+	withVolume  = "a VM runs where its volumes are"
+	stillHolds  = "what lives has its volumes"
+	notEmpty    = "an empty volume never replaces data"
+	noVolume    = "an incomplete copy is not used as a volume"
+	keepsHost   = "a VM that waits is not taken from its host"
 )
 
-// writtenInSession stands for data that no file without a label has.
-const writtenInSession = 1
+func (ck *volumesChecker) subscribe(w *env) {
+	*ck = volumesChecker{
+		newest: map[string]lastWrite{}, replaced: map[string][]lastWrite{}, completeCopy: map[string]uint64{}, firstUID: map[string]string{}, lostCopy: map[string]uint64{},
+		deleted: map[string]bool{}, gaveUp: map[string]bool{}, superseded: map[string]bool{}, destroyed: map[string]bool{},
+		withVolumes: map[string]bool{}, ran: map[shim.Instance]bool{}, originals: map[*world.Machine]*world.Machine{},
+	}
+
+	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, w.access.acceptedCommand(e.Changes)) })
+	on(w, func(e world.MachineCloned) { ck.originals[e.Clone] = e.Clone.CloneOf })
+	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
+	on(w, func(e world.VolumeCreated) { ck.onCreation(w, e.Machine, e.Order) })
+	on(w, func(e world.VolumeWritten) { ck.recordWrite(e.Machine, e.Volume, dataOf(e.Volume)) })
+	on(w, func(e world.VolumeHandedOver) { ck.onHandover(w, e) })
+	on(w, func(e world.VolumeReceived) { ck.onArrival(w, e.Machine, e.Volume) })
+	on(w, func(e world.VolumeVanished) { ck.destroyed[e.UID] = true })
+	on(w, func(e world.VolumeDeleted) { ck.onRemoval(w, e.Machine, e.Volume) })
+	on(w, func(e mirrors.SessionStarting) { ck.onSession(w, e.Machine, e.Volume) })
+	on(w, func(e mirrors.Ending) { ck.onLastCopy(w, e.Machine, e.Volume) })
+}
+
+// diskKey identifies what a user regards as one disk. An own disk keeps its key when it gets another volume.
+func diskKey(uid, owner, disk string) string {
+	if owner == "" {
+		return uid
+	}
+	return owner + "/" + disk
+}
+
+func keyOfFile(file *world.Volume) string { return diskKey(file.UID, file.Owner, file.Disk) }
+
+func dataOf(file *world.Volume) uint64 {
+	if file.HasSessions {
+		return writtenInSession
+	}
+	return file.Data
+}
+
+func (ck *volumesChecker) recordWrite(m *world.Machine, file *world.Volume, data uint64) {
+	ck.newest[keyOfFile(file)] = lastWrite{file.UID, data, m, m.ID, m.Generation}
+}
 
 func (ck *volumesChecker) onGuestStart(w *env, g *world.Guest) {
 	w.checks["volumes"]++
 	ck.ran[shim.Instance{UID: g.Instance.UID, Generation: g.Instance.Generation, Index: g.Instance.Index}] = true
-	for _, o := range g.Machine.Guests {
-		if o != g && o.Dir == g.Dir {
-			w.FailRun(oneWriter, "%s: %s and %s run in one directory", g.Machine.Name, o.Instance, g.Instance)
+	for _, other := range g.Machine.Guests {
+		if other != g && other.Dir == g.Dir {
+			w.FailRun(oneWriter, "%s: %s and %s run in one directory", g.Machine.Name, other.Instance, g.Instance)
 		}
 	}
-	if len(g.Mounts) == 0 {
+
+	for _, mount := range g.Mounts {
+		ck.checkMount(w, g, mount)
+	}
+	ck.checkGuestHolds(w, g)
+}
+
+// checkMount checks a volume of a starting guest.
+func (ck *volumesChecker) checkMount(w *env, g *world.Guest, mount *logv1.VolumeConfig) {
+	m := g.Machine
+	file := m.Volumes[mount.Volume.Uid]
+	if file == nil {
+		w.FailRun(withVolume, "%s runs on %s, and volume %s (%s) is not there", g.Instance, m.Name, mount.Volume.Name, mount.Volume.Uid)
 		return
 	}
-	w.CountEvent("VolumeOpened")
-	for _, c := range g.Mounts {
-		v := g.Machine.Volumes[c.Volume.Uid]
-		if v == nil {
-			w.FailRun(withVolume, "%s runs on %s, and volume %s (%s) is not there", g.Instance, g.Machine.Name, c.Volume.Name, c.Volume.Uid)
-			continue
-		}
-		ck.checkContent(w, g, v)
-		w.EachGuest(func(o *world.Guest) {
-			for _, other := range o.Mounts {
-				if o.Incoming != 0 || o.Dir.HandedOver != 0 {
-					continue
-				}
-				if o != g && other.Volume.Uid == c.Volume.Uid && !(other.ReadOnly && c.ReadOnly) {
-					w.FailRun(oneWriter, "%s (read-only: %t) and %s (read-only: %t) have volume %s open",
-						g.Instance, c.ReadOnly, o.Instance, other.ReadOnly, c.Volume.Name)
-				}
-			}
-		})
+	if file.Arriving {
+		w.FailRun(noVolume, "%s runs on %s with the unconfirmed copy %d of volume %s", g.Instance, m.Name, file.Copy, file.Name)
 	}
-	ck.checkGuest(w, g)
+
+	ck.countMount(w, g, file)
+	ck.checkData(w, m, file)
+	if file.Owner == "" { // only the instances of one VM could share an own disk, and instancesChecker counts those
+		checkOpenOnce(w, g, mount)
+	}
+	if mount.ReadOnly {
+		return
+	}
+	if file.Blocks == nil && !w.isOutsideCluster(g) {
+		checkLabel(w, m, file)
+	}
+
+	ck.recordWrite(m, file, dataOf(file))
+	for _, old := range ck.replaced[keyOfFile(file)] {
+		// "If the VM goes back to that host before it has started elsewhere, they are orphaned" (docs/disks.md).
+		ck.superseded[old.uid] = old.node != m.ID
+	}
+	delete(ck.replaced, keyOfFile(file))
+	delete(ck.superseded, file.UID)
 }
 
-// checkContent checks that a guest's volume is complete and has the newest data.
-func (ck *volumesChecker) checkContent(w *env, g *world.Guest, v *world.Volume) {
-	if v.Arriving {
-		w.FailRun(noVolume, "%s runs on %s with what has come of volume %s by migration %d, and may be less than all",
-			g.Instance, g.Machine.Name, v.Name, v.Copy)
-	}
-	if v.Copy == g.Instance.Index {
+// countMount counts the cases that a soak must reach.
+func (ck *volumesChecker) countMount(w *env, g *world.Guest, file *world.Volume) {
+	hasMoved := file.Copy == g.Instance.Index
+	last := ck.newest[keyOfFile(file)]
+	switch {
+	case file.Owner == "" && hasMoved:
 		w.CountEvent("MigratedWithVolume")
+	case file.Owner == "":
+		w.CountEvent("VolumeOpened")
+	case hasMoved:
+		w.CountEvent("MigratedWithDisks")
+	case last.uid == file.UID:
+		w.CountEvent("DiskReused")
 	}
-	ck.checkData(w, g.Machine, v)
 }
 
-// checkData checks a volume that a host opens. From its first session on, replicasChecker does that.
-func (ck *volumesChecker) checkData(w *env, m *world.Machine, v *world.Volume) {
-	if v.HasSessions {
-		ck.wrote[v.UID] = writtenInSession
-	} else if wrote, ok := ck.wrote[v.UID]; ok && wrote != v.Data {
-		if !ck.untraceable[v.UID] {
-			w.FailRun(hasWrites, "%s opens volume %s, which holds %x; %x had been written", m.Name, v.Name, v.Data, wrote)
+// checkOpenOnce checks that only readers share a volume. Both hosts of a live migration have it open.
+func checkOpenOnce(w *env, g *world.Guest, mount *logv1.VolumeConfig) {
+	w.EachGuest(func(other *world.Guest) {
+		if other == g || other.Incoming != 0 || other.Dir.HandedOver != 0 {
+			return
 		}
-		ck.wrote[v.UID] = v.Data
-	}
-}
 
-// onRestore decides what a restored cluster must know of each volume. The cluster follows a volume by
-// the VM that writes it in the backup. The backup must have the VM's placement or its last host (docs/backup.md).
-func (ck *volumesChecker) onRestore(w *env) {
-	clear(ck.survivors)
-	w.Backup.Volumes(func(v *logv1.ClusterVolume) bool {
-		last := w.BeforeDisaster.Volumes[v.Name]
-		ck.unbound[v.Uid] = v.NodeId == 0
-		var writer *logv1.VM // from the backup until the disaster
-		for vm := range w.Backup.VolumeUses(v.Uid) {
-			if now := w.BeforeDisaster.VMByUID(vm.Uid); writesVolume(vm, v.Uid) && writesVolume(now, v.Uid) && !now.Deleting {
-				writer = now
+		for _, theirs := range other.Mounts {
+			if theirs.Volume.Uid == mount.Volume.Uid && !(theirs.ReadOnly && mount.ReadOnly) {
+				w.FailRun(oneWriter, "%s (read-only: %t) and %s (read-only: %t) have volume %s open",
+					g.Instance, mount.ReadOnly, other.Instance, theirs.ReadOnly, mount.Volume.Name)
 			}
 		}
-		followed := writer != nil && (w.Backup.Node(last.GetNodeId()) != nil || w.Backup.VMByUID(writer.Uid).Placement != nil)
-		if m := w.ByID(last.GetNodeId()); followed && m != nil && m.Volumes[v.Uid] != nil && m.ActiveDir(writer.Uid) != nil &&
-			!slices.ContainsFunc(last.Copies, func(c *logv1.VolumeCopy) bool { return c.Arriving }) {
-			ck.survivors[v.Name] = m.ID
-			ck.untraceable[v.Uid] = ck.untraceable[v.Uid] || !v.Status.GetMade() && w.Backup.Node(m.ID) == nil
-			return true
-		}
-		stayed := last.GetUid() == v.Uid && last.Copy == v.Copy
-		ck.untraceable[v.Uid] = ck.untraceable[v.Uid] || !v.Status.GetMade() || !stayed && (!followed || w.VanishedVolumes[v.Uid] != nil)
-		return true
 	})
 }
 
-// onVanish records that a restored cluster need not find a volume on a host where a fault has deleted its copy.
-func (ck *volumesChecker) onVanish(w *env, uid string) {
-	for _, v := range world.SortedValues(w.Newest.Volumes) {
-		if m := w.ByID(ck.survivors[v.Name]); v.Uid == uid && v.Replication != nil && m != nil && m.Volumes[uid] == nil {
-			delete(ck.survivors, v.Name)
+// checkData checks that a file which a host uses as the volume has the newest bytes.
+func (ck *volumesChecker) checkData(w *env, m *world.Machine, file *world.Volume) {
+	last, isWritten := ck.newest[keyOfFile(file)]
+	if !isWritten || last.data == dataOf(file) {
+		return
+	}
+	if last.uid != file.UID && ck.gaveUp[last.uid] {
+		return
+	}
+	if ck.isOldClone(m, last) && file.Owner != "" {
+		return
+	}
+
+	w.FailRun(newestBytes, "%s uses volume %s (%s), which holds %x; %x had been written to %s on %s",
+		m.Name, file.Name, file.UID, dataOf(file), last.data, last.uid, last.machine.Name)
+}
+
+// isOldClone reports whether a machine is a clone of the one that has got a write. A clone that gets the leases has the
+// disks of an earlier moment (docs/cluster.md).
+func (ck *volumesChecker) isOldClone(m *world.Machine, write lastWrite) bool {
+	return write.machine == ck.originals[m] && write.node == m.ID
+}
+
+// checkLabel checks that the only copy of a volume has a newer label than all files that other hosts have kept.
+func checkLabel(w *env, m *world.Machine, file *world.Volume) {
+	label := file.Label()
+	namesItself := slices.ContainsFunc(label.GetMembers(), func(id *logv1.CopyID) bool { return id.NodeId == m.ID && id.Copy == file.Copy })
+	if label.GetWrote() == nil || !namesItself {
+		w.FailRun(newestLabel, "%s uses copy %d of volume %s with the label %v", m.Name, file.Copy, file.Name, label)
+		return
+	}
+
+	for _, other := range w.Machines {
+		theirs := other.Volumes[file.UID]
+		if theirs == nil || other.ID == m.ID {
+			continue
+		}
+
+		wrote := theirs.Label().GetWrote()
+		order := cmp.Or(cmp.Compare(label.Wrote.Generation, wrote.GetGeneration()), cmp.Compare(label.Wrote.Index, wrote.GetIndex()))
+		if order <= 0 {
+			w.FailRun(newestLabel, "%s uses volume %s with the label %v, and %s has %v", m.Name, file.Name, label, other.Name, theirs.Label())
 		}
 	}
 }
 
-// onHandover records that a restored cluster need not find the volumes of a guest. A host of the
-// old cluster can still hand a guest over after the restore.
-func (ck *volumesChecker) onHandover(g *world.Guest) {
-	for _, v := range g.WritableVolumes() {
-		delete(ck.survivors, v.Name)
+// onHandover checks that the file which stays behind shows where the volume may continue.
+func (ck *volumesChecker) onHandover(w *env, e world.VolumeHandedOver) {
+	file := e.Volume
+	record := w.Newest.Volumes[file.Name]
+	mayArrive := slices.ContainsFunc(record.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Copy == e.Migration && c.Arriving && !c.Removing })
+	namesTarget := slices.ContainsFunc(file.Label().GetMembers(), func(id *logv1.CopyID) bool { return id.Copy == e.Migration })
+	if mayArrive && !namesTarget {
+		w.FailRun(newestLabel, "%s hands volume %s over to the move %d with the label %v", e.Machine.Name, file.Name, e.Migration, file.Label())
+	}
+
+	// The stale disks of a clone move like any others.
+	if last, ok := ck.newest[keyOfFile(file)]; ok && file.Owner != "" && ck.isOldClone(e.Machine, last) {
+		ck.recordWrite(e.Machine, file, file.Data)
 	}
 }
 
-// writesVolume reports whether the newest spec of a VM has a volume for writing.
-func writesVolume(vm *logv1.VM, uid string) bool {
-	return slices.ContainsFunc(vm.GetVolumes(), func(h *logv1.VolumeHold) bool { return h.Uid == uid && !h.ReadOnly && !h.Leaving })
+// onArrival checks a copy that its host has marked as complete, because the source may now delete its own.
+func (ck *volumesChecker) onArrival(w *env, m *world.Machine, file *world.Volume) {
+	ck.completeCopy[file.UID] = max(ck.completeCopy[file.UID], file.Copy)
+	if !ck.gaveUp[file.UID] {
+		ck.checkData(w, m, file)
+	}
+}
+
+// onSession checks that the copies of a volume begin with its newest bytes.
+func (ck *volumesChecker) onSession(w *env, m *world.Machine, file *world.Volume) {
+	if !file.HasSessions && !ck.gaveUp[file.UID] {
+		ck.checkData(w, m, file)
+		ck.recordWrite(m, file, writtenInSession)
+	}
+}
+
+// onLastCopy checks that a replication ends with a copy that has every acknowledged write.
+func (ck *volumesChecker) onLastCopy(w *env, m *world.Machine, file *world.Volume) {
+	if !file.HasSessions || w.damage.mayLackWrites(file.Blocks) {
+		return
+	}
+	if why := file.Blocks.Ledger.Lacks(file.Blocks); why != "" {
+		w.FailRun(newestBytes, "%s keeps the last copy of volume %s: %s", m.Name, file.Name, why)
+	}
 }
 
 // onCreation checks that a host may create an empty volume.
 func (ck *volumesChecker) onCreation(w *env, m *world.Machine, o *logv1.VolumeOrder) {
-	if v := w.Newest.Volumes[o.Name]; v.GetUid() == o.Uid && (v.Written || w.VanishedVolumes[o.Uid] != nil && !ck.untraceable[o.Uid]) {
+	record := w.Newest.Volumes[o.Name]
+	if record.GetUid() != o.Uid {
+		return
+	}
+
+	isUploaded := record.Written && record.Owner == ""
+	if isUploaded || w.VanishedVolumes[o.Uid] != nil {
 		w.FailRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", m.Name, o.Name, o.Uid)
 	}
-	if !ck.unbound[o.Uid] || m.Generation < w.Generation || o.Replication != nil {
-		return
-	}
-	for _, other := range w.Machines { // a host of the backup that is still a member
-		file, n := other.Volumes[o.Uid], w.Newest.Nodes[other.ID]
-		if other != m && file != nil && !file.Arriving && file.Blocks == nil && n != nil && !n.Lost && n.Id < w.Newest.Meta.Restored {
-			w.FailRun(notEmpty, "%s creates volume %s (%s), which %s has", m.Name, o.Name, o.Uid, other.Name)
-		}
-	}
 }
 
-// onArrival records that a host has marked its copy as complete.
-func (ck *volumesChecker) onArrival(v *world.Volume) {
-	ck.completeCopy[v.UID] = max(ck.completeCopy[v.UID], v.Copy)
-}
-
-// checkGuest checks that a guest's VM holds its open volumes in the newest state.
-func (ck *volumesChecker) checkGuest(w *env, g *world.Guest) {
-	n := &w.Newest
-	if w.mayBeMisplaced(g) || w.hasSpecAfterBackup(g) {
-		return
-	}
-	if g.Dir.HandedOver != 0 && g.Instance.Generation < w.Generation {
-		return // the guest never runs again, and a restored cluster may have set its copy aside
-	}
-	vm := n.VMByUID(g.Instance.UID)
-	for _, c := range g.Mounts {
-		if !slices.ContainsFunc(vm.GetVolumes(), func(h *logv1.VolumeHold) bool { return h.Uid == c.Volume.Uid && (!h.ReadOnly || c.ReadOnly) }) {
-			w.FailRun(stillHolds, "index %d: %s lives on %s with volume %s (read-only: %t), which its VM does not have",
-				n.Index, g.Instance, g.Machine.Name, c.Volume.Name, c.ReadOnly)
-		}
-	}
-}
-
-// onRemoval checks that a user has deleted a volume, unless the file is only a copy.
-func (ck *volumesChecker) onRemoval(w *env, m *world.Machine, v *world.Volume) {
+// onRemoval checks that a host may delete a file.
+func (ck *volumesChecker) onRemoval(w *env, m *world.Machine, file *world.Volume) {
 	w.checks["volumes"]++
+	hasRecord := w.Newest.Volumes[file.Name].GetUid() == file.UID || m.Generation < w.Generation
 	switch {
-	case v.Arriving: // only an incomplete copy
-	case v.Blocks != nil && !ck.deleted[v.UID] && (w.Newest.Volumes[v.Name].GetUid() == v.UID || m.Generation < w.Generation): // see replicasChecker
-	case ck.completeCopy[v.UID] > v.Copy:
+	case file.Arriving, ck.deleted[file.UID]:
+	case file.Blocks != nil && hasRecord: // see replicasChecker
+	case file.Blocks != nil && slices.Contains(ck.unwanted, fileID{file.UID, m.ID, file.Copy}):
+	case ck.completeCopy[file.UID] > file.Copy:
 		w.CountEvent("OldCopyRemoved")
-	case !ck.deleted[v.UID]:
-		w.FailRun(goneByName, "%s: volume %s (%s) is removed without a request", m.Name, v.Name, v.UID)
+	case ck.superseded[file.UID]:
+		w.CountEvent("ReplacedDiskRemoved")
+	case file.Owner != "" && dataOf(file) == 0: // no guest has run with the disk
+	default:
+		w.FailRun(keepsBytes, "%s deletes volume %s (%s) without a request, a newer copy, or a successor that has run", m.Name, file.Name, file.UID)
 	}
-}
-
-// recordDeletions records the volumes that an entry may delete: by their name, or with a VM that is
-// gone. With delete_after_end, a VM takes only the volumes of its image along.
-func (ck *volumesChecker) recordDeletions(w *env, n *newest.State, accepted *logv1.Command) {
-	if v := n.Volumes[accepted.GetDeleteVolume().GetName()]; v != nil {
-		ck.deleted[v.Uid] = true
-	}
-	for _, c := range n.ChangedVMs {
-		if op := accepted.GetDeleteVm(); op.GetVolumes() && op.Name == c.Name {
-			ck.withVolumes[c.Old.GetUid()] = true
-		}
-		if c.New.GetKeepDisks() {
-			ck.withoutDisks[c.New.Uid] = true
-		}
-		if c.Old == nil || c.New.GetUid() == c.Old.Uid {
-			continue
-		}
-		for _, h := range c.Old.Volumes {
-			temporary := c.Old.Spec.DeleteAfterEnd && strings.HasPrefix(h.Uid, c.Old.Uid+".")
-			isOwn := slices.ContainsFunc(c.Old.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return vmspec.IsOwnMount(m) && m.Volume == h.Volume })
-			if writesVolume(c.Old, h.Uid) && (ck.withVolumes[c.Old.Uid] || temporary || isOwn) && !(isOwn && c.Old.KeepDisks) {
-				ck.deleted[h.Uid] = true
-			}
-		}
-		for _, v := range world.SortedValues(n.Volumes) { // also those that a spec has dropped
-			if v.Owner == c.Old.Uid {
-				if ck.deleted[v.Uid] = true; !v.Deleting {
-					w.FailRun(deletesData, "index %d: the volume %s remains after its VM", n.Index, v.Name)
-				}
-			}
-		}
-	}
-}
-
-// checkHolds checks which VMs hold which volumes in the newest state.
-func (ck *volumesChecker) checkHolds(w *env, n *newest.State) {
-	type holder struct {
-		vm       string
-		readOnly bool
-	}
-	holders := map[string]holder{} // by uid: the writer, or the first reader
-	for _, vm := range world.SortedValues(n.VMs) {
-		for _, h := range vm.GetVolumes() {
-			w.checks["volumes"]++
-			v := n.Volumes[h.Volume]
-			if v.GetUid() != h.Uid || v.GetDeleting() {
-				w.FailRun(stillHolds, "index %d: %s has volume %s (%s), which is gone or is going", n.Index, vm.Name, h.Volume, h.Uid)
-			}
-			if p := vm.Placement; p != nil && v.GetNodeId() != p.NodeId && v.GetReplication() == nil { // see checkUsesWriters
-				w.FailRun(withVolume, "index %d: %s is placed on %s, and its volume %s is on node %d", n.Index, vm.Name, p.Node, h.Volume, v.GetNodeId())
-			}
-			if vm.Deallocated { // capacityChecker tests that it has no guest
-				continue
-			}
-			by, held := holders[h.Uid]
-			if held && by.vm != vm.Name && !(h.ReadOnly && by.readOnly) {
-				w.FailRun(oneWriter, "index %d: %s (read-only: %t) and %s (read-only: %t) hold volume %s",
-					n.Index, by.vm, by.readOnly, vm.Name, h.ReadOnly, h.Volume)
-			}
-			if !held || !h.ReadOnly {
-				holders[h.Uid] = holder{vm.Name, h.ReadOnly}
-			}
-		}
-	}
-}
-
-// onEntry checks changed holds, and that VMs with on_host_loss wait keep their hosts.
-func (ck *volumesChecker) onEntry(w *env, n *newest.State, accepted *logv1.Command) {
-	ck.recordDeletions(w, n, accepted)
-	looked := false
-	for _, c := range n.ChangedVMs {
-		if len(c.Old.GetVolumes())+len(c.New.GetVolumes()) > 0 && !looked {
-			ck.checkHolds(w, n)
-			looked = true
-		}
-		if len(c.Old.GetVolumes()) > 0 {
-			for _, g := range w.RunningGuests[c.Old.Uid] {
-				ck.checkGuest(w, g)
-			}
-		}
-		was, is := c.Old.GetPlacement(), c.New.GetPlacement()
-		if was == nil || c.New == nil || c.New.Uid != c.Old.Uid || c.New.Deleting || !staysOnHost(c.Old) || !staysOnHost(c.New) {
-			continue
-		}
-		if was.Incarnation.GetGeneration() < w.Generation && !hasLocalData(c.Old.Spec) {
-			continue // it was placed before the cluster was restored, and has run elsewhere since
-		}
-		w.checks["volumes"]++
-		if is.GetNodeId() == was.NodeId && is.Incarnation.GetIndex() == was.Incarnation.GetIndex() {
-			continue
-		}
-		if m := c.New.GetMigration(); m.GetId() != 0 && is.GetIncarnation().GetIndex() == m.Id { // migrated live, with its disks
-			continue
-		}
-		if m := c.Old.GetMigration(); m.GetOffline() && m.State == logv1.MigrationState_MIGRATION_STATE_LEAVING && !hasLocalData(c.Old.Spec) {
-			continue // a requested offline migration, without local data
-		}
-		if w.mayLeaveWithCopies(c.Old) {
-			continue
-		}
-		if i := was.Incarnation; was.UnlessRun && !ck.ran[shim.Instance{UID: c.Old.Uid, Generation: i.Generation, Index: i.Index}] {
-			continue
-		}
-		// After a restore of the cluster, a VM is where a host has reported its newest disks.
-		elsewhere := func(d *logv1.VMDisk) bool { return d.NodeId != was.NodeId }
-		moved := slices.ContainsFunc(c.New.Volumes, func(h *logv1.VolumeHold) bool { return n.Volumes[h.Volume].GetNodeId() != was.NodeId })
-		if (c.Old.Searching || n.Meta.GetUnsettled()) && (is != nil || moved || slices.ContainsFunc(n.VMs[c.Name].GetDisks(), elsewhere)) {
-			continue
-		}
-		if c.New.Run {
-			w.FailRun("a VM that waits is not taken from its host", "index %d: %s starts without its volumes, on node %d", n.Index, c.New.Name, is.GetNodeId())
-		}
-		if !w.clients.RemovedAsLost[was.NodeId] {
-			w.FailRun("a VM that waits is not taken from its host", "index %d: %s waits for node %d, which was not removed, and is not placed there any more",
-				n.Index, c.New.Name, was.NodeId)
-		}
-	}
-}
-
-// hasLocalData reports whether a simulated VM keeps data on its host.
-func hasLocalData(s *blixardv1.VMSpec) bool {
-	return len(s.GetVolumes()) > 0 || world.HasWritableDisks(s) || s.GetProcess() != nil || s.GetFlake() != nil
-}
-
-// lacksData reports whether a volume can't be used, and its status has the true reason.
-func (w *env) lacksData(v *logv1.ClusterVolume) bool {
-	if w.awaitsRecovery(v) {
-		return true
-	}
-	if m := w.ByID(v.GetNodeId()); m != nil && m.Volumes[v.Uid] == nil {
-		phase := v.Status.GetPhase()
-		if phase == logv1.VolumePhase_VOLUME_PHASE_LOST && w.VanishedVolumes[v.Uid] != nil ||
-			phase == logv1.VolumePhase_VOLUME_PHASE_MAKING && v.Written && v.Owner == "" && m.Daemon != nil && !m.Daemon.Importing[v.Uid] {
-			return true
-		}
-	}
-	return w.isLostSinceBackup(v)
-}
-
-// isLostSinceBackup reports whether a restored cluster is right to show a volume as lost, or as an
-// incomplete copy.
-func (w *env) isLostSinceBackup(v *logv1.ClusterVolume) bool {
-	if w.Generation == 1 || w.LiveHost(w.volumes.survivors[v.GetName()]) != nil {
-		return false
-	}
-	if m := w.LiveHost(v.GetNodeId()); m != nil && m.Volumes[v.Uid] != nil {
-		return m.Volumes[v.Uid].Arriving && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_FAILED
-	}
-	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST
-}
-
-// volumeMismatches lists the volumes that have not converged. A placed volume must exist and be
-// ready, with its full size unless it is open. Hosts must have no other volumes, except after a
-// restore.
-func (w *env) volumeMismatches(v *cluster.State) (why []string) {
-	v.Volumes(func(vol *logv1.ClusterVolume) bool {
-		m := w.ByID(vol.NodeId)
-		st := vol.GetStatus()
-		if vol.Deleting && slices.ContainsFunc(vol.Copies, func(c *logv1.VolumeCopy) bool { return w.isUsable(c.NodeId) }) && len(w.StillBroken) == 0 {
-			why = append(why, "the copies of volume "+vol.Name+" are still being deleted")
-		}
-		if m == nil || slices.Contains(w.StillBroken, m) || m.Busy && len(w.StillBroken) > 0 || !vol.Deleting && w.lacksData(vol) {
-			return true
-		}
-		is := m.Volumes[vol.Uid]
-		switch {
-		case vol.Owner != "" && is == nil && !st.Made && !vol.Deleting && !vol.Replication.Searching: // the next start creates it
-		case len(vol.Copies) > 0 && vol.Replication == nil && w.Generation == 1 && len(w.StillBroken) == 0:
-			why = append(why, fmt.Sprintf("volume %s is on %s, and others have something of it: %v", vol.Name, m.Name, vol.Copies))
-		case vol.Deleting:
-			why = append(why, "volume "+vol.Name+" is still being deleted")
-		case is == nil, st.Phase != logv1.VolumePhase_VOLUME_PHASE_READY:
-			why = append(why, fmt.Sprintf("volume %s is %s (%s) on %s, there: %t", vol.Name, st.Phase, st.Message, m.Name, is != nil))
-		case is.MiB != vol.Spec.SizeMib && m.OpenedBy(vol.Uid, "", false) == "":
-			why = append(why, fmt.Sprintf("volume %s has %d MiB of %d", vol.Name, is.MiB, vol.Spec.SizeMib))
-		case vol.Replication != nil && w.copyMismatch(v, vol) != "":
-			why = append(why, "volume "+vol.Name+" on "+m.Name+" "+w.copyMismatch(v, vol))
-		}
-		return true
-	})
-	for _, m := range w.Machines {
-		if v.Node(m.ID) == nil || !m.IsMember || w.Generation > 1 || slices.Contains(w.StillBroken, m) {
-			continue
-		}
-		for _, is := range world.SortedValues(m.Volumes) {
-			if w.volumes.withoutDisks[is.Name[strings.LastIndex(is.Name, ".")+1:]] {
-				continue // the name of an own volume ends with the uid of its VM
-			}
-			if is.IsOfEarlierNode {
-				continue // "A host keeps a volume that the cluster has no record of" (docs/volumes.md)
-			}
-			if is.Blocks != nil && w.replicas.recovered[is.UID] != nil {
-				continue // a recovery orphans the copies that may be newer
-			}
-			if is.Blocks != nil && (w.damage.mayBeOrphaned(is) || w.scrubs.mayDiffer(is.Blocks)) {
-				continue
-			}
-			if vol := v.VolumeByUID(is.UID); vol == nil ||
-				vol.NodeId != m.ID && !slices.ContainsFunc(vol.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == m.ID }) {
-				why = append(why, fmt.Sprintf("%s has volume %s (%s), which the cluster does not know", m.Name, is.Name, is.UID))
-			}
-		}
-	}
-	return why
-}
-
-func staysOnHost(vm *logv1.VM) bool {
-	if how := vm.GetSpec().GetOnHostLoss(); how != blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
-		return how == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
-	}
-	writes := func(s *blixardv1.Share) bool { return !s.ReadOnly }
-	return hasLocalData(vm.GetSpec()) && len(vm.GetCopyNodes()) == 0 || slices.ContainsFunc(vm.GetSpec().AttachedShares(), writes)
 }

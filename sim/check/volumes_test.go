@@ -5,6 +5,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -21,14 +22,17 @@ func TestVolumeMayGoOnlyWithItsOwnDeletedVM(t *testing.T) {
 		{temporary: true},
 	} {
 		vm := &logv1.VM{Uid: "1-5", Spec: &blixardv1.VMSpec{DeleteAfterEnd: c.temporary}, Volumes: []*logv1.VolumeHold{{Uid: "1-5.0", ReadOnly: c.reads}}}
-		ck, n := newVolumesChecker(), &newest.State{ChangedVMs: []newest.VMChange{{Name: "a", Old: vm, New: vm}}}
+		w := newEnv(t)
+		ck := &w.volumes
+		n := &newest.State{ChangedVMs: []newest.VMChange{{Name: "a", Old: vm, New: vm}}}
 		if c.gone {
 			n.ChangedVMs[0].New = nil
 		}
-		ck.recordDeletions(nil, n, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: c.deleted, Volumes: true}}})
+		ck.recordDeletions(w, n, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: c.deleted, Volumes: true}}})
 		if ck.deleted["1-5.0"] != c.wanted {
 			t.Errorf("%+v: the volume may be removed: %t", c, !c.wanted)
 		}
+		w.Close()
 	}
 }
 
@@ -51,9 +55,37 @@ func TestOnlyReadersShareAVolumeBetweenVMs(t *testing.T) {
 				n.VMs[name].Volumes = append(n.VMs[name].Volumes, &logv1.VolumeHold{Volume: "v", Uid: "1-5", ReadOnly: readOnly})
 			}
 		}
-		if w.volumes.checkHolds(w, n); (w.Failure != nil) != c.alarm {
+		w.volumes.checkHolds(w, n, n.VMs["a"])
+		if (w.Failure != nil) != c.alarm {
 			t.Errorf("%+v: the failure is %v", c, w.Failure)
 		}
 		w.Close()
+	}
+}
+
+func TestHostDeletesWrittenDiskOnlyWithAReason(t *testing.T) {
+	const uid = "1-5.disk-data"
+	for _, c := range []struct {
+		name      string
+		prepare   func(*volumesChecker)
+		isAllowed bool
+	}{
+		{"no reason", func(*volumesChecker) {}, false},
+		{"given up, and so orphaned", func(ck *volumesChecker) { ck.gaveUp[uid] = true }, false},
+		{"itself the newest copy", func(ck *volumesChecker) { ck.completeCopy[uid] = 7 }, false},
+		{"a later move is complete", func(ck *volumesChecker) { ck.completeCopy[uid] = 8 }, true},
+		{"deleted by its user", func(ck *volumesChecker) { ck.deleted[uid] = true }, true},
+		{"its successor has run", func(ck *volumesChecker) { ck.superseded[uid] = true }, true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			w := newEnv(t)
+			defer w.Close()
+			c.prepare(&w.volumes)
+
+			w.volumes.onRemoval(w, w.Machines[0], &world.Volume{UID: uid, Owner: "1-5", Disk: "data", Copy: 7, Data: 42})
+			if (w.Failure == nil) != c.isAllowed {
+				t.Errorf("the failure is %v", w.Failure)
+			}
+		})
 	}
 }

@@ -251,7 +251,7 @@ func (x *watcher) findDifference(v *cluster.State) (why string) {
 		}
 		return why == ""
 	}
-	v.Volumes(func(o *logv1.ClusterVolume) bool { return is(logv1.Kind_KIND_VOLUME, o) })
+	v.Volumes(func(o *logv1.ClusterVolume) bool { return o.Owner != "" || is(logv1.Kind_KIND_VOLUME, o) }) // own disks are not listed
 	v.Networks(func(o *logv1.ClusterNetwork) bool { return is(logv1.Kind_KIND_NETWORK, o) })
 	v.Snapshots(func(o *logv1.VMSnapshot) bool { return is(logv1.Kind_KIND_SNAPSHOT, o) })
 	v.Artifacts(func(o *logv1.ArtifactRecord) bool { return is(logv1.Kind_KIND_IMAGE, o) })

@@ -64,7 +64,7 @@ func (c *client) buildCommand(op *Operation) *logv1.Command {
 	case Start, Stop, Restart:
 		power := &logv1.PowerOp{Name: op.Name, Run: op.Verb != Stop, Restart: op.Verb == Restart}
 		if vm := c.pool.known.vms[op.Name]; op.Verb == Start {
-			power.NewDisks = missingDisks(vm)
+			power.NewDisks = c.missingDisks(vm)
 		}
 		cmd.Op = &logv1.Command_Power{Power: power}
 	case PauseVM, ResumeVM:
@@ -133,15 +133,16 @@ func (c *client) buildNodeCommand(op *Operation) *logv1.Command {
 		}}
 	case ConfirmOff:
 		cmd.Op = &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: op.Name, Epoch: op.Epoch}}
-	case ConfirmOldOff:
-		cmd.Op = &logv1.Command_ConfirmOldOff{ConfirmOldOff: &logv1.ConfirmOldOffOp{NodeIds: op.silentHosts}}
 	case SetSettings:
 		cmd.Op = &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: op.Settings}}
 	case Readmit:
 		m := op.Machine
-		cmd.Op = &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{NodeId: m.ID, Generation: c.w.Generation - 1, Node: &logv1.AddNodeOp{
-			Name: m.NodeName, Address: m.Address(), Server: m.Server, Host: m.Host, Level: m.Level,
+		cmd.Op = &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{NodeId: m.ID, Generation: m.Generation, Node: &logv1.AddNodeOp{
+			Name: m.NodeName, Address: m.Address(), Server: m.Server, Host: m.Host, Level: m.Level, Key: m.Sender.Key,
 		}}}
+		if op.invitation != "" {
+			cmd.Credential = &logv1.Credential{Key: m.Sender.Key, Token: op.invitation}
+		}
 	case AddNode:
 		m := op.Machine
 		if m == nil {

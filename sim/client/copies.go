@@ -50,7 +50,8 @@ func (c *client) useCopies() {
 		op = &logv1.UpdateVMOp{Name: name, Spec: spec, Restart: r.IntN(2) == 0}
 	case n < 17:
 		op = chance.Pick[proto.Message](r,
-			&logv1.RollbackVMOp{Name: name}, &logv1.CancelMigrationOp{Name: name}, &logv1.PauseOp{Name: name, Paused: !vm.Paused})
+			&logv1.RollbackVMOp{Name: name, Restart: r.IntN(2) == 0},
+			&logv1.CancelMigrationOp{Name: name}, &logv1.PauseOp{Name: name, Paused: !vm.Paused})
 	case n < 24:
 		op = &logv1.MigrateVMOp{Name: name, TimeoutMs: 60_000}
 	case n < 26:
@@ -61,13 +62,11 @@ func (c *client) useCopies() {
 	case n >= 40:
 		op = c.drawSnapshotOp(name)
 	default:
-		names := missingDisks(vm)
-		for _, m := range vm.Spec.Volumes {
-			if vmspec.IsOwnMount(m) && c.w.Newest.Volumes[m.Volume].GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && n < 34 {
-				names = append(names, m.Disk)
-			}
+		power := &logv1.PowerOp{Name: name, Run: true}
+		if n < 35 {
+			power.NewDisks = c.missingDisks(vm)
 		}
-		op = &logv1.PowerOp{Name: name, Run: true, NewDisks: names}
+		op = power
 	}
 	c.beginCommand(NewOperation(op).Command)
 }
@@ -96,7 +95,7 @@ func (c *client) drawSnapshotOp(vm string) proto.Message {
 func (c *client) drawVolumeOp() proto.Message {
 	r, name := c.choice, c.drawCopiedVolume()
 	if volumes := world.SortedValues(c.w.Newest.Volumes); len(volumes) > 0 && r.IntN(3) == 0 {
-		if v := chance.Pick(r, volumes...); v.Owner != "" {
+		if v := chance.Pick(r, volumes...); v.Owner != "" && strings.HasPrefix(v.Name, copiedPrefix) {
 			name = v.Name
 		}
 	}
@@ -140,6 +139,9 @@ func (c *client) drawCopiedSpec(like *blixardv1.VMSpec) *blixardv1.VMSpec {
 		if list := vm.WrittenSpec.GetVolumes(); vm.Deallocated && strings.HasPrefix(vm.Name, copiedPrefix) && len(list) > 0 && r.IntN(4) > 0 {
 			s.Volumes = []*blixardv1.VolumeMount{{Volume: list[0].Volume, ReadOnly: r.IntN(3) == 0}}
 		}
+	}
+	if len(s.Volumes) > 0 && s.Copies <= 1 && r.IntN(2) == 0 { // such a VM gets its copies from the volume
+		s.Shares = []*blixardv1.Share{{Tag: "data", Source: fmt.Sprint("/srv/", r.IntN(3))}}
 	}
 	if len(s.Volumes) == 0 || r.IntN(2) == 0 {
 		image.Disks = []*blixardv1.Disk{{Name: "data", Source: File(FileName(0))}, {Name: "more", SizeBytes: 64 * blixardv1.MiB}}[:chance.Pick(r, 1, 1, 2)]

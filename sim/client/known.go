@@ -2,6 +2,7 @@ package client
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -73,7 +74,7 @@ func (h knownVMs) nextStepFor(verb Verb, name string) Verb {
 		return Create
 	case verb == DeleteSnapshot && h.snapshots[name]:
 		return DeleteSnapshot
-	case !vm.Run:
+	case !vm.Run && verb != MigrateOffline:
 		return Start
 	case verb == RestoreSnapshot && !h.snapshots[name], verb == DeleteSnapshot, verb == DownloadArchive:
 		return CreateSnapshot
@@ -81,4 +82,16 @@ func (h knownVMs) nextStepFor(verb Verb, name string) Verb {
 		return ResumeVM
 	}
 	return verb
+}
+
+// missingDisks returns the names of the disks that 'vm get' shows as missing. The VM may be nil.
+func (c *client) missingDisks(vm *logv1.VM) (names []string) {
+	if vm.GetPlacement() == nil && vm.GetSpec().GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+		return nil
+	}
+
+	for _, v := range c.w.Newest.MissingDisks(vm) {
+		names = append(names, v.Disk)
+	}
+	return names
 }

@@ -43,7 +43,6 @@ const (
 	RemoveNode
 	RemoveLostNode
 	ConfirmOff
-	ConfirmOldOff // after a restore
 	SetSettings
 	Readmit
 	Announce // registers a file, with the name as its content
@@ -68,7 +67,7 @@ const (
 var verbNames = [...]string{
 	"?", "Create", "Get", "List", "StaleGet", "Start", "Stop", "Restart", "Delete", "Update", "Rollback", "PauseVM",
 	"ResumeVM", "MigrateVM", "CancelMigration", "MigrateOffline", "RestoreSnapshot", "CloneVM", "Restored", "AddNode",
-	"Cordon", "Uncordon", "Promote", "Demote", "Drain", "RemoveNode", "RemoveLostNode", "ConfirmOff", "ConfirmOldOff",
+	"Cordon", "Uncordon", "Promote", "Demote", "Drain", "RemoveNode", "RemoveLostNode", "ConfirmOff",
 	"SetSettings", "Readmit", "Announce", "CreateNetwork", "CreateVolume", "GrowVolume", "DeleteVolume", "CreateSnapshot",
 	"DeleteSnapshot", "DownloadArchive", "UploadArchive", "BeginSession", "RenewSession", "EndSession", "SessionPause",
 	"SessionSnapshot", "SessionVolume", "Explore", "Access",
@@ -90,24 +89,23 @@ type Operation struct {
 
 	Call int64
 	// Return is 0 while the operation is open, and stays 0 if its outcome is unknown.
-	Return      int64
-	Unknown     bool
-	Machine     *world.Machine // of AddNode
-	anyName     bool           // of AddNode
-	node        uint64         // of RemoveLostNode and ConfirmOff: the id that the name stood for
-	Off         bool           // of RemoveLostNode: the machine is confirmed to be off
-	Evict       bool           // of RemoveLostNode: the node may respond
-	Epoch       uint64         // of ConfirmOff
-	silentHosts []uint64       // of ConfirmOldOff: hosts that do not respond
-	Drain       *logv1.DrainOp
-	Command     *logv1.Command // of Explore
-	archive     *world.Archive // of UploadArchive
-	uploadUID   string         // of UploadArchive: the uid of the new snapshot
-	host        string         // of UploadArchive: the chosen host
-	session     uint64         // the session that the operation uses or has created
-	Key         string         // principal and request id of a mutation
-	Condition   Condition
-	invitation  string // of AddNode: the hash of its token
+	Return     int64
+	Unknown    bool
+	Machine    *world.Machine // of AddNode
+	anyName    bool           // of AddNode
+	node       uint64         // of RemoveLostNode and ConfirmOff: the id that the name stood for
+	Off        bool           // of RemoveLostNode: the machine is confirmed to be off
+	Evict      bool           // of RemoveLostNode: the node may respond
+	Epoch      uint64         // of ConfirmOff
+	Drain      *logv1.DrainOp
+	Command    *logv1.Command // of Explore
+	archive    *world.Archive // of UploadArchive
+	uploadUID  string         // of UploadArchive: the uid of the new snapshot
+	host       string         // of UploadArchive: the chosen host
+	session    uint64         // the session that the operation uses or has created
+	Key        string         // principal and request id of a mutation
+	Condition  Condition
+	invitation string // of AddNode: the hash of its token
 
 	// The result.
 	Error    *logv1.Error

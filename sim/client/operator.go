@@ -224,7 +224,7 @@ func (p *Pool) needsConfirmation(node uint64) bool {
 	h := n.Nodes[node].GetHost()
 	isContained := h.GetFacts().GetHoldsForks()
 	isClone := len(h.GetRefusedMachineIds()) > 0 && member.HasEvent(n.Nodes[node], member.EventCloned, h.RefusedBoot)
-	return !p.Workload.Frugal || isClone || n.Meta.GetUnsettled() || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
+	return !p.Workload.Frugal || isClone || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
 		at := record.PlacementOn(vm, node)
 		return at != nil && (at.Lease == logv1.LeaseClass_LEASE_CLASS_NONE || !isContained && vm.Spec.GetBoot() == nil)
 	})

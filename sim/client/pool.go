@@ -23,7 +23,7 @@ type Pool struct {
 	RemovedAsLost map[uint64]bool
 	// WronglyOff has the nodes that an operator has wrongly confirmed as off.
 	WronglyOff map[uint64]bool
-	// LongestOwnLeaseMs is the longest lease in any spec, or the limit for it after a restore.
+	// LongestOwnLeaseMs is the longest lease in any spec.
 	LongestOwnLeaseMs uint32
 	// Tasks is the number of busy operators.
 	Tasks int
@@ -32,9 +32,11 @@ type Pool struct {
 	all       []*client // also those without a number
 	admin     *client   // founds the cluster, and runs the operations of Do
 	cleaner   *client   // cleans up after healing
+	restorer  *client   // finishes a restore
 	operators map[*world.Machine]*Operator
 	known     knownVMs
 	secrets   secrets
+	grants    grants
 	accounts  []string // the users of the random clients; nil: clients have no credentials
 	answers   answers
 	ahead     map[string][]uint64 // by user: the revisions that it has sent before the cluster had reached them
@@ -74,9 +76,10 @@ func NewPool(w *world.World, mix *Workload) *Pool {
 		p.operators[m] = &Operator{client: p.namedClient(-m.Index, m.Name+"/keeper"), m: m}
 	}
 	p.cleaner = p.namedClient(-len(w.Machines)-1000, "tidier")
+	p.restorer = p.namedClient(-len(w.Machines)-1500, "restorer")
+	p.grants = rememberGrants(w)
 	world.Observe(w, func(world.ClusterLost) { p.forgetCluster() })
 	world.Observe(w, func(world.RestoreBegun) {
-		p.LongestOwnLeaseMs = max(p.LongestOwnLeaseMs, w.Backup.Settings().MaxVmLeaseMs)
 		// Intruders try the newest tokens, and only those in the backup can still work.
 		p.secrets.tokens = slices.DeleteFunc(p.secrets.tokens, func(t *logv1.Token) bool { return t.Id > w.Backup.Revision() })
 	})

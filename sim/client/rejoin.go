@@ -1,14 +1,18 @@
 package client
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
+
+// The operators follow the dialogue of 'cluster restore' (docs/backup.md). They may be slow, and may choose
+// old or empty disks, but all that they confirm is true.
 
 // RemoveAllAsLost removes nodes as lost, one after another.
 func (o *Operator) RemoveAllAsLost(names []string) {
@@ -16,40 +20,49 @@ func (o *Operator) RemoveAllAsLost(names []string) {
 		o.EndTask()
 		return
 	}
-	if o.w.Newest.Nodes == nil { // RemoveAsLost looks the node up there
-		o.RunAfter(time.Millisecond, func() { o.RemoveAllAsLost(names) })
-		return
-	}
 	o.RemoveAsLost(names[0], func() { o.RemoveAllAsLost(names[1:]) })
 }
 
-// RejoinLate rejoins when the other hosts have had time to start the VMs of the backup. A host that has a guest
-// and can't end child processes rejoins earlier, because the cluster waits for it (docs/backup.md).
+// RejoinLate keeps the machine off until some time after the confirmation. Its old daemon then starts
+// before the rejoin, and may get the proof of the new generation.
 func (o *Operator) RejoinLate() {
-	isAwaited := slices.Contains(o.w.Newest.Meta.GetUncontainedHosts(), o.m.ID) && slices.ContainsFunc(o.m.Dirs.Values(), (*world.Dir).HasProcess)
-	if meta := o.w.Newest.Meta; meta == nil || meta.Unsettled && !isAwaited {
+	o.m.PowerOff()
+	if !o.w.Newest.Meta.GetRecovery().GetConfirmed() {
 		o.RunAfter(time.Second, o.RejoinLate)
 		return
 	}
-	o.RunAfter(20*time.Second, o.RejoinCluster)
+
+	o.RunAfter(20*time.Second, func() {
+		o.w.CountEvent("RejoinedLate")
+		o.m.PowerOn()
+		o.RunAfter(10*time.Second, o.RejoinCluster)
+	})
 }
 
-// RejoinCluster readmits the machine to the restored cluster. If that is rejected, the machine is
+// RejoinCluster ends the machine's VMs, and readmits it to the restored cluster. If that is rejected, the machine is
 // wiped and joins as a new node.
-func (o *Operator) RejoinCluster() {
+func (o *Operator) RejoinCluster() { o.m.LeaveOldCluster(o.requestReadmission) }
+
+func (o *Operator) requestReadmission() {
+	if o.w.Newest.Nodes[o.m.ID] == nil {
+		o.invite(o.readmitWith)
+		return
+	}
+	o.readmitWith("")
+}
+
+func (o *Operator) readmitWith(invitation string) {
 	m := o.m
 	world.Emit(o.w, world.LevelDeclared{Node: m.ID, Level: m.Level}) // the daemon may not have started since an upgrade
-	o.RunOp(&Operation{Verb: Readmit, Name: m.NodeName, Machine: m}, func(op *Operation) {
+
+	o.RunOp(&Operation{Verb: Readmit, Name: m.NodeName, Machine: m, invitation: invitation}, func(op *Operation) {
 		switch {
 		case op.Unknown:
-			o.RunAfter(time.Second, o.RejoinCluster)
+			o.RunAfter(time.Second, o.requestReadmission)
 		case op.Error != nil:
-			m.PowerOff()
-			m.WipeDisk()
-			m.PowerOn()
-			o.RunAfter(time.Second, o.JoinFresh)
+			m.Reinstall()
+			o.RunAfter(time.Second, func() { o.replaceNode(op.Name) })
 		default:
-			m.StopDaemon(true)
 			m.NodeName = op.Node.GetName()
 			if err := m.JoinCluster(op.Node, o.w.ServerList()); err != nil {
 				o.w.FailRun("a node can rejoin", "%s: %v", m.Name, err)
@@ -60,56 +73,92 @@ func (o *Operator) RejoinCluster() {
 	})
 }
 
-// ConfirmOldHostsOff waits until no unresponsive host of the old generation runs a VM. An operator
-// then confirms that those hosts are off.
-func (p *Pool) ConfirmOldHostsOff() {
-	w := p.w
-	n := &w.Newest
-	if n.VMs != nil && !n.Meta.GetUnsettled() && n.Meta.GetGeneration() == w.Generation {
+// replaceNode joins the wiped machine as a new node, after removing its old one if the cluster still waits for that.
+func (o *Operator) replaceNode(name string) {
+	old := o.w.Newest.NodeByName(name)
+	if old == nil || o.w.ByID(old.Id) != nil {
+		o.JoinFresh()
 		return
 	}
-	w.RunLater(int64(2*time.Second), p.ConfirmOldHostsOff)
-	leader := w.Leader()
-	if leader == nil || p.cleaner.op != nil {
-		return
-	}
-	silent, _ := leader.Daemon.Node.View().OldHosts()
-	// The command names the silent hosts, and all machines that the cluster doesn't have as old hosts.
-	isNamed := func(m *world.Machine) bool {
-		view := leader.Daemon.Node.View()
-		return !view.Earlier(view.Node(m.ID)) || slices.ContainsFunc(silent, func(n *logv1.Node) bool { return n.Id == m.ID })
-	}
-	for _, m := range w.Machines {
-		lives := false
-		m.Dirs.Scan(func(uid string, d *world.Dir) bool {
-			lives = d.HasProcess() && !strings.HasPrefix(uid, fmt.Sprint(w.Generation, "-")) // new VMs don't matter
-			return !lives
-		})
-		if lives && isNamed(m) {
-			return
-		}
-	}
-	w.RestartOldDaemons()
-	op := &Operation{Verb: ConfirmOldOff}
-	for _, n := range silent {
-		op.silentHosts = append(op.silentHosts, n.Id)
-	}
-	w.CountEvent("ConfirmedOld")
-	p.cleaner.beginOp(op, nil)
+	o.RemoveAsLost(name, o.JoinFresh)
 }
 
-// ConfirmUncontainedHostsOff runs ConfirmOldHostsOff if, after half of the wait for old leases, a host that can't
-// end child processes has not rejoined (docs/backup.md).
-func (p *Pool) ConfirmUncontainedHostsOff() {
-	leader := p.w.Leader()
-	if leader == nil {
-		p.w.RunLater(int64(time.Second), p.ConfirmUncontainedHostsOff)
-		return
-	}
-	p.w.RunLater(leader.Daemon.Node.View().SettledAfter()/2, func() {
-		isMissing := func(id uint64) bool { n := p.w.Newest.Nodes[id]; return n == nil || n.Lost || n.Host.GetUnsearched() }
-		if slices.ContainsFunc(p.w.Newest.Meta.GetUncontainedHosts(), isMissing) {
-			p.ConfirmOldHostsOff()
+// RestoreHabits are the choices of the admin who finishes a restore.
+type RestoreHabits struct {
+	// Hesitation is the time before each step.
+	Hesitation time.Duration
+	// IsImpatient accepts disks before all hosts have reported.
+	IsImpatient bool
+	// IsErratic accepts only some volumes at a time, and sometimes an older file or an empty disk.
+	IsErratic bool
+}
+
+// FinishRestore confirms the old machines as soon as that is true, and then accepts disks until no volume is searched.
+func (p *Pool) FinishRestore(habits RestoreHabits) {
+	generation := p.w.Generation
+	pause := int64(2*time.Second + habits.Hesitation)
+
+	var step func()
+	step = func() {
+		state := p.w.View()
+		if p.w.Generation != generation || (state != nil && IsRestoreFinished(state)) {
+			return
 		}
-	})
+
+		p.w.RunLater(pause, step)
+		if state == nil || p.restorer.op != nil {
+			return
+		}
+		if op := p.nextRestoreStep(state, habits); op != nil {
+			p.restorer.beginOp(op, nil)
+		}
+	}
+	p.w.RunLater(pause, step)
+}
+
+// IsRestoreFinished reports whether no VM or volume waits for a step of a restore.
+func IsRestoreFinished(state *cluster.State) bool {
+	return !state.AwaitsConfirmation() && len(state.SearchedVolumes()) == 0
+}
+
+// nextRestoreStep returns the admin's next request, or nil if the admin waits.
+func (p *Pool) nextRestoreStep(state *cluster.State, habits RestoreHabits) *Operation {
+	if state.AwaitsConfirmation() {
+		if slices.ContainsFunc(p.w.Machines, (*world.Machine).IsOnInOldCluster) {
+			return nil
+		}
+		p.w.CountEvent("ConfirmedOld")
+		return p.Confirmation()
+	}
+	if len(state.UnreportedHosts()) > 0 && !habits.IsImpatient {
+		return nil
+	}
+
+	op := &logv1.AcceptVolumesOp{}
+	random := p.restorer.choice
+	for _, searched := range state.SearchedVolumes() {
+		file := searched.Newest
+		if habits.IsErratic && random.IntN(4) == 0 {
+			continue
+		}
+		if habits.IsErratic && random.IntN(4) == 0 {
+			file = chance.Pick(random, append(searched.Others, nil)...)
+		}
+
+		choice := &logv1.VolumeChoice{Name: searched.Volume.Name, Empty: true}
+		if file != nil && copies.IsComplete(file) {
+			choice = cluster.ChoiceOf(searched.Volume.Name, file)
+		}
+		op.Choices = append(op.Choices, choice)
+	}
+	return NewOperation(op)
+}
+
+// Confirmation returns the request of 'cluster confirm-off', with the true answer about the machines that joined after the backup.
+func (p *Pool) Confirmation() *Operation {
+	op := &logv1.ConfirmOldOffOp{NoOtherMachines: !p.w.LacksLaterMachine()}
+	for _, n := range p.w.Newest.Meta.GetRecovery().GetOldMachines() {
+		op.NodeIds = append(op.NodeIds, n.Id)
+	}
+	return NewOperation(op)
 }

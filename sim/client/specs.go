@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/vmspec"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
@@ -125,6 +124,9 @@ func DrawSpec(r *rand.Rand, name string, lease uint32, mix *Workload) *blixardv1
 	}
 	if isFlake(name) {
 		drawFlake(r, s)
+		if strings.HasSuffix(name, "4") { // this flake has a directory, and the other has no disk
+			s.GetFlake().Config.OtherStorage = []string{"state"}
+		}
 	}
 	if isImage(name, files) {
 		drawImage(r, s)
@@ -316,16 +318,6 @@ func inheritDisks(s, read *blixardv1.VMSpec) {
 // its host is lost.
 func ChoseReplace(s *blixardv1.VMSpec) bool {
 	return s.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE && s.GetBoot().GetCmdline() != LossUnset
-}
-
-// missingDisks returns the names of the disks that a VM's record marks as missing.
-func missingDisks(vm *logv1.VM) (names []string) {
-	for _, d := range vm.GetDisks() {
-		if d.Missing != "" {
-			names = append(names, d.Name)
-		}
-	}
-	return names
 }
 
 // PlainVM returns the base spec of transcripts, which list only the differing fields.

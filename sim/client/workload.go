@@ -115,10 +115,9 @@ func (c *client) useVMs() {
 			op.Verb = CancelMigration
 		case 1:
 			op.Verb = MigrateOffline
-		case 2, 3:
-			if op.Name == "vm2" { // which has a disk to copy
-				op.Verb = MigrateOffline
-			}
+		case 2:
+			op.Verb = MigrateOffline
+			op.Name = name // a VM of any kind
 		}
 		op.Verb = c.pool.known.nextStepFor(op.Verb, op.Name)
 	}
@@ -130,7 +129,7 @@ func (c *client) useVMs() {
 		if m.Migrations > 0 && c.migrationRand.IntN(3) > 0 { // without local resources, the VM can migrate live
 			op.Spec.Devices, op.Spec.Volumes = nil, nil
 		}
-		if m.Backups > 0 && c.backupRand.IntN(4) > 0 { // these would prevent a snapshot
+		if m.Backups > 0 && c.backupRand.IntN(4) > 0 { // these would prevent the upload of a snapshot
 			op.Spec.Devices, op.Spec.Volumes, op.Spec.Shares = nil, nil, nil
 		}
 		if m.Migrations > 0 {

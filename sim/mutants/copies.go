@@ -67,7 +67,6 @@ var copyBugs = []Mutant{
 		Name: "AbandonSkipsKillTime", What: "a VM leaves a hung disk before its killed guest has ended", Caught: []string{twoInstances, placed},
 		Story: hangWriters, Config: twoHostsSlowDeaths,
 	},
-	{Name: "FlakeVolumeMadeAgain", What: "the volumes of a flake are empty when they get copies", Caught: []string{newestBytes}, Harder: sim.Copies},
 }
 
 // brokenStreams returns worlds in which the streams and the files of copies fail all the time.

@@ -18,6 +18,11 @@ var requestBugs = []Mutant{
 		Name: "TokenOutlivesCreator", What: "a demoted admin keeps the tokens that it has created",
 		Caught: []string{check.OnlyMembers, check.SpentOnce}, Harder: manyTokens,
 	},
+	{
+		Name: "KeysSkipReview", What: "the users and nodes of a backup work before their review",
+		Caught: []string{check.OnlyRestorer, check.OnlyMembers}, Harder: sim.Resuming,
+	},
+	{Name: "TokensSkipReview", What: "the tokens of a backup work before their review", Caught: []string{check.OnlyRestorer}, Harder: sim.Resuming},
 	{Name: "VolumesOnTwoHosts", What: "a spec may have volumes on different hosts", Caught: []string{refusals.Refused}, Harder: sim.Contended},
 	{
 		Name: "RebootNeedsConfirmation", What: "a rebooted host needs confirm-off even after the long lease", Caught: []string{atRest},

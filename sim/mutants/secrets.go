@@ -16,6 +16,7 @@ import (
 var secretBugs = []Mutant{
 	{Name: "UsedSecretIsDeleted", What: "a secret is deleted although a VM uses it", Caught: []string{check.SecretExists}, Story: useSecret},
 	{Name: "RunningSpecLosesSecret", What: "a secret is deleted although a guest runs with it", Caught: []string{check.SecretExists}, Story: useSecret},
+	{Name: "TakenAwayWithoutRestart", What: "a running VM keeps the secrets of two specs", Caught: []string{check.TakesWithRestart}, Story: useSecret},
 	{Name: "AnyHostGetsSecret", What: "a host gets the secrets of another host's VM", Caught: []string{check.SecretOnlyForHost}, Story: useSecret},
 	{Name: "HostGetsAllSecrets", What: "a host gets secrets that its VM does not use", Caught: []string{check.SecretOnlyForHost}, Story: useSecret},
 	{Name: "TargetGetsNoSecret", What: "the target of a live move does not get the secrets", Caught: []string{check.SecretDelivered}, Story: useSecret},
@@ -40,8 +41,8 @@ func useSecret(s *sim.Story) {
 	s.Wait(time.Minute)
 
 	try(&logv1.UpdateVMOp{Name: "web", Spec: sim.ImageVM()})
+	try(&logv1.UpdateVMOp{Name: "web", Spec: sim.ImageVM(), Restart: true})
 	try(&logv1.DeleteSecretOp{Name: "key"})
-	try(&logv1.PowerOp{Name: "web", Run: true, Restart: true})
 	s.Wait(time.Minute)
 	if op := s.Do(client.NewOperation(&logv1.DeleteSecretOp{Name: "key"})); op.Error != nil {
 		s.Fail("a story continues", "%v: %v", op, op.Error)

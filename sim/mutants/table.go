@@ -41,10 +41,9 @@ const (
 	oneWriter    = "no volume is open twice"
 	withVolume   = "a VM runs where its volumes are"
 	holds        = "what lives has its volumes"
-	hasWrites    = "a volume has every acknowledged write"
+	newestLabel  = "the newest label leads to the newest bytes"
 	noVolume     = "an incomplete copy is not used as a volume"
 	notEmpty     = "an empty volume never replaces data"
-	byName       = "a volume goes by its name only"
 	newestBytes  = "a VM sees the newest bytes that it has written to its disks"
 	keepsBytes   = "the newest bytes of a disk are kept"
 	roots        = "what runs keeps its root"
@@ -87,7 +86,6 @@ const (
 	// Promises that stories exercise.
 	handed  = "a guest never continues after its hand-over"
 	memory  = "a guest continues with its memory"
-	wrote   = "the running instance has every acknowledged write"
 	noRight = "who has no right to run does not"
 	stays   = "what has left is not called back"
 	held    = "what is left of a VM is held"
@@ -111,7 +109,7 @@ const (
 )
 
 // All lists the planted bugs, grouped by subject.
-var All = slices.Concat(consensusBugs, hostBugs, networkBugs, floatingBugs, secretBugs, serviceBugs, shutdownBugs,
+var All = slices.Concat(consensusBugs, hostBugs, networkBugs, floatingBugs, secretBugs, storageRuleBugs, revertBugs, nixBugs, serviceBugs, shutdownBugs,
 	powerBugs, requestBugs, vmBugs, copyBugs, damageBugs, voteBugs, rolloutBugs)
 
 // drilled returns a change of worlds that ends each run with the named drill.

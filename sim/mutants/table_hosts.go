@@ -1,8 +1,8 @@
 package mutants
 
 import (
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/check/refusals"
 )
 
@@ -106,47 +106,47 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "RestoreStartsAtOnce", What: "a restored cluster does not wait for what the backup does not know",
+		Caught: []string{check.NeverGuesses}, Harder: sim.Disasters,
+	},
+	{
+		Name: "RejoinKeepsGuests", What: "a machine rejoins a restored cluster without ending its VMs",
 		Caught: []string{twoInstances, placed}, Harder: sim.Disasters,
 	},
 	{
-		Name: "StraysForgotten", What: "an operator's confirmation after a restore covers hosts that respond, whatever runs there",
-		Caught: []string{twoInstances, placed}, Harder: sim.Disasters,
+		Name: "RemovedMachineNotCalled", What: "a restored cluster sends no proof to an old machine that was removed as lost",
+		Caught: []string{sim.EndsOldVMs}, Story: sim.ForgottenMachine, Config: sim.RestoreConfig(),
 	},
 	{
-		Name: "OwnLeaseForgotten", What: "the wait after a restore covers only those leases of VMs that are placed in the backup",
-		Caught: []string{twoInstances, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
+		Name: "BackupIsBelieved", What: "a restored cluster uses volumes where the backup has them",
+		Caught: []string{check.NeverGuesses}, Story: sim.MoveAfterBackup, Config: sim.RestoreConfig(),
 	},
 	{
-		Name: "RestoreTrustsUncontained", What: "the wait after a restore ends although a VM may have outlived its lease",
-		Caught: []string{twoInstances}, Story: orphanAfterBackup, Config: uncontainedHost,
+		Name: "UnboundVolumeNotSearched", What: "a VM is placed with a searched volume, which its host creates again",
+		Caught: []string{check.NeverGuesses}, Story: sim.DiskOnAbsentHost, Config: sim.RestoreConfig(),
+	},
+	{
+		Name: "SearchEndsUnconfirmed", What: "a volume is ready while an old machine may still write it",
+		Caught: []string{check.NeverGuesses}, Story: sim.ProcessOutlivesBackup, Config: sim.RestoreConfig(),
+	},
+	{
+		Name: "LateHostNotAwaited", What: "a volume is ready before all old hosts have reported",
+		Caught: []string{check.NeverGuesses}, Story: sim.MoveAfterBackup, Config: sim.RestoreConfig(),
+	},
+	{
+		Name: "LaterMachinesIgnored", What: "a volume is ready although a machine that joined after the backup is off",
+		Caught: []string{check.NeverGuesses}, Story: sim.DiskOnAbsentHost, Config: sim.RestoreConfig(),
+	},
+	{
+		Name: "RemovedHostHadNothing", What: "a volume is ready although a host was removed before its report",
+		Caught: []string{check.NeverGuesses}, Harder: sim.Disasters,
+	},
+	{
+		Name: "FoundVolumeIgnored", What: "a restored cluster does not list a file that a host has reported",
+		Caught: []string{check.ListsNewest}, Harder: sim.Disasters,
 	},
 	{
 		Name: "FenceTrustsUncontained", What: "a fence releases a VM that may have outlived its lease",
 		Caught: []string{twoInstances}, Story: orphanOnEvictedHost, Config: uncontainedHost,
-	},
-	{
-		Name: "SettingsShortenRestore", What: "the wait after a restore follows the present settings",
-		Caught: []string{twoInstances, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
-	},
-	{
-		Name: "RestoreTrustsKillTime", What: "the wait after a restore has the kill time of the backup",
-		Caught: []string{twoInstances, placed}, Story: slowerKillsAfterBackup, Config: shortestLeases,
-	},
-	{
-		Name: "OffSurvivesRestore", What: "a host that is off in the backup needs no confirmation after a restore",
-		Caught: []string{twoInstances, placed}, Story: switchedOnAfterBackup, Config: shortLongLease,
-	},
-	{
-		Name: "OtherBootEndsOldLease", What: "a boot id that differs from that of the backup ends the leases of the earlier cluster",
-		Caught: []string{tooLong}, Story: rebootAfterBackup, Config: shortLongLease,
-	},
-	{
-		Name: "StoppedInBackupRunsOn", What: "a restored cluster settles while a VM runs that its backup has deallocated",
-		Caught: []string{releasedEarly}, Story: startAfterBackup, Config: sim.Config{Servers: 1, Hosts: 1},
-	},
-	{
-		Name: "SettledTooSoon", What: "the wait after a restore ends with the first leader's short window",
-		Caught: []string{twoInstances, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},
 	{
 		Name: "FenceBeforeWindow", What: "a fence counts however long its proposer has waited",
@@ -258,37 +258,7 @@ var hostBugs = []Mutant{
 		Caught: []string{keepsBytes}, Harder: sim.Disasters,
 	},
 	{
-		Name: "OffReleasesSurvivor", What: "the confirmation for the boot in a backup releases a VM of a later boot",
-		Caught: []string{placed}, Story: confirmBootOfBackup,
-		Config: sim.Config{Seed: 2, Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 90_000, MaxVmLeaseMs: 90_000}},
-	},
-	{
-		Name: "BackupIsBelieved", What: "a restored cluster starts VMs where the backup has them, and asks no host for newer disks",
-		Caught: []string{newestBytes, keepsBytes, atRest}, Story: migrateAfterBackup,
-		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
-	},
-	{
-		Name: "HandedOverDiskCounts", What: "a restored cluster uses the disk on the source of a move, if all hosts in the backup have reported",
-		Caught: []string{newestBytes}, Story: diskOnUnknownHost,
-		Config: sim.Config{Servers: 1, Hosts: 1, Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
-	},
-	{
-		Name: "HandedOverVolumeCounts", What: "a restored cluster uses the volume on the source of a move, if all hosts in the backup have reported",
-		Caught: []string{hasWrites}, Story: volumeOnUnknownHost,
-		Config: sim.Config{Servers: 1, Hosts: 1, Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
-	},
-	{
-		Name: "FoundVolumeIgnored", What: "a restored cluster creates a volume again that a host has reported",
-		Caught: []string{notEmpty}, Story: volumeUsedAfterBackup,
-		Config: sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
-	},
-	{
-		Name: "UnboundVolumeNotSearched", What: "a restored cluster creates a volume of its backup before all hosts have reported",
-		Caught: []string{notEmpty}, Story: volumeUsedAfterBackup,
-		Config: sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
-	},
-	{
-		Name: "DeleteKeepsDisks", What: "a host keeps the disks of a deleted VM as orphaned files",
+		Name: "DeleteKeepsDisks", What: "the disks of a deleted VM remain",
 		Caught: []string{"the disks of a VM are deleted with it"}, Harder: sim.Migrations,
 	},
 	{
@@ -304,11 +274,6 @@ var hostBugs = []Mutant{
 		Caught: []string{newestBytes}, Story: rollsBack,
 	},
 	{
-		Name: "WithdrawalIsNotSent", What: "a host keeps the assignment of a VM whose newer disks a restored cluster has found elsewhere",
-		Caught: []string{atRest}, Story: targetReportsLate,
-		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
-	},
-	{
 		Name: "OnlyImagesKeepData", What: "what a NixOS system or a process has written does not keep it on its host",
 		Caught: []string{newestBytes, volumes}, Story: programLosesHost,
 	},
@@ -317,24 +282,16 @@ var hostBugs = []Mutant{
 		Caught: []string{keepsBytes}, Story: rollsBack,
 	},
 	{
-		Name: "DiskOfThatName", What: "a host takes any file of a disk's name for the disk",
-		Caught: []string{newestBytes}, Story: diskReturnsLate,
-	},
-	{
 		Name: "DiskMadeAgain", What: "a disk that is missing is created again, empty",
-		Caught: []string{newestBytes}, Story: diskReturns,
+		Caught: []string{notEmpty}, Story: diskReturns,
 	},
 	{
 		Name: "DefaultSticks", What: "a default of on_host_loss replace stays when a VM gets a disk",
 		Caught: []string{newestBytes}, Story: addDiskThenLoseHost,
 	},
 	{
-		Name: "RemoveDeletesAll", What: "a host deletes every file of a VM that it is to remove",
-		Caught: []string{keepsBytes}, Harder: sim.Migrations,
-	},
-	{
 		Name: "DeletedBeforeItRan", What: "a host deletes a VM's disks before the VM has others",
-		Caught: []string{keepsBytes, newestBytes}, Story: stoppedVMOfFencedHost,
+		Caught: []string{keepsBytes, newestBytes}, Story: failoverWithoutStart, Config: sim.Config{Servers: 1, Hosts: 1},
 	},
 	{
 		Name: "RemoveLies", What: "a VM's files are reported as removed while they are there",

@@ -40,7 +40,7 @@ var vmBugs = []Mutant{
 	},
 	{
 		Name: "MirrorUnsettled", What: "a guest is handed over when its disks' mirrors are in step, and not once they have come to their end",
-		Caught: []string{wrote, newestBytes}, Story: liveMigration,
+		Caught: []string{newestBytes}, Story: liveMigration,
 	},
 	{
 		Name: "VolumeBeforeSwitch", What: "a volume is its target's when its VM is handed over, before the switch",
@@ -52,11 +52,23 @@ var vmBugs = []Mutant{
 	},
 	{
 		Name: "OldCopyRemovedEarly", What: "what a source had of a volume goes with the switch, before the target has said that it has all of it",
-		Caught: []string{byName}, Story: volumeTargetLags,
+		Caught: []string{keepsBytes}, Story: volumeTargetLags,
+	},
+	{
+		Name: "PulledVolumeUnsynced", What: "the target of an offline move reports a volume before it is on the disk",
+		Caught: []string{newestBytes}, Story: offlineTargetLosesPower,
+	},
+	{
+		Name: "ArrivalUnlabelled", What: "a guest resumes on a copy whose label is older than that of the source",
+		Caught: []string{newestLabel}, Story: liveMigration,
+	},
+	{
+		Name: "HandoverUnlabelled", What: "the label of the source does not name the target of a move",
+		Caught: []string{newestLabel}, Story: liveMigration,
 	},
 	{
 		Name: "MirrorUnsynced", What: "a target says that it has a guest before what has come of its volume is on the disk",
-		Caught: []string{hasWrites}, Story: volumeLosesPower,
+		Caught: []string{newestBytes}, Story: volumeLosesPower,
 	},
 	// Shares.
 	{
@@ -83,7 +95,7 @@ var vmBugs = []Mutant{
 	// Volumes.
 	{
 		Name: "VolumeDeletedWithVM", What: "a VM's volumes are deleted with it, without a request",
-		Caught: []string{byName, holds},
+		Caught: []string{keepsBytes, holds},
 	},
 	{
 		Name: "VolumeFreedEarly", What: "a volume that was taken out of a spec is free while the VM runs with the spec before",

@@ -30,7 +30,10 @@ func (m *Machine) CloneTo(c *Machine, steal bool) {
 	w.Replicator.CloneFiles(m, c)
 	m.Dirs.Scan(func(uid string, d *Dir) bool {
 		copied := *d
-		copied.Shim, copied.Guest, copied.zombie, copied.Disks = nil, nil, nil, d.copyDisks()
+		copied.Shim = nil
+		copied.Guest = nil
+		copied.zombie = nil
+		copied.replaced = nil
 		c.Dirs.Set(uid, &copied)
 		return true
 	})

@@ -64,6 +64,9 @@ func (m *Machine) StartDaemon() {
 	if m.Server && m.Generation < w.Generation {
 		return // the operator of a restore never restarts an old server
 	}
+	if m.leftGeneration != 0 && m.leftGeneration == m.Generation {
+		return
+	}
 	if m.Disk.Corrupt {
 		w.TraceText(m, "the data directory is damaged: no daemon")
 		return
@@ -71,7 +74,7 @@ func (m *Machine) StartDaemon() {
 	d := &Daemon{
 		Machine: m, PID: m.nextPID(), actions: map[string]*actionQueue{}, builds: map[string]vmm.Action{}, waiting: map[uint64]*openRequest{},
 		conns: map[uint64]*shimRequest{}, snapshotSaves: map[string]*snapshotSave{},
-		seenVolumes: map[string]bool{}, Importing: map[string]bool{},
+		volumeErrors: map[string]string{}, seenVolumes: map[string]bool{}, Importing: map[string]bool{},
 	}
 	cfg := core.Config{
 		Tick: int64(w.Config.Tick), Seed: mutateSeed(m.entropy.Uint64()), KeepEntries: w.Config.KeepEntries, BootID: m.BootID,

@@ -5,123 +5,127 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
-	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
-// VMDisk is a disk file of a VM. The content is one number, which changes while the guest runs (see
-// Guest.CurrentData).
-type VMDisk struct {
-	UID, Name string
-	Data      uint64
-}
+// This file has what the start and the end of a guest do to its volumes. Only a start creates the own disks of a VM.
 
-// writeDisks sets the content of all disks in a directory.
-func (d *Dir) writeDisks(data uint64) {
-	d.Data = data
-	// any order: each alike
-	for _, disk := range d.Disks {
-		disk.Data = data
+// listedOrder returns the order for a volume in the daemon's newest list, or nil.
+func (d *Daemon) listedOrder(uid string) *logv1.VolumeOrder {
+	for _, o := range d.volumeOrders.Volumes {
+		if o.Uid == uid {
+			return o
+		}
 	}
+	return nil
 }
 
-// copyDisks returns the disks of a directory that is copied.
-func (d *Dir) copyDisks() map[string]*VMDisk {
-	disks := map[string]*VMDisk{}
-	// any order: each into its own place
-	for name, disk := range d.Disks {
-		c := *disk
-		disks[name] = &c
+// newestOrder returns the order of an assignment, unless the daemon's list has a newer one.
+func (d *Daemon) newestOrder(o *logv1.VolumeOrder) *logv1.VolumeOrder {
+	return replica.NewerOrder(o, d.listedOrder(o.Uid))
+}
+
+// hasExisted reports whether the host must not create the file of an order, because it has had one.
+func (d *Daemon) hasExisted(o *logv1.VolumeOrder) bool {
+	if o.Owner != "" && mutant.On("DiskMadeAgain") {
+		return false
 	}
-	return disks
+	return o.Made || d.seenVolumes[o.Uid]
 }
 
-// prepareDisks makes the disks that an assignment names, and returns the uids of those that
-// were made before and are not there.
-func (m *Machine) prepareDisks(dir *Dir, a *logv1.Assignment) (missing []string) {
-	dir.Ordered = map[string]string{}
-	for _, o := range a.GetDisks() {
-		disk := dir.Disks[o.Name]
-		dir.Ordered[o.Name] = o.Uid
-		if away := dir.Vanished[o.Name]; away != nil && disk == nil {
-			if _, back := m.w.DrawFailpoint("DiskBack", m.Place(), 0.3, 0, 0); back {
-				m.w.TraceText(m, "disk "+o.Name+" of VM "+dir.UID+" is there again")
-				disk, dir.Disks[o.Name] = away, away
-				delete(dir.Vanished, o.Name)
-			}
+// hasOwnDisk reports whether the machine has the file of any own disk of an assignment.
+func (m *Machine) hasOwnDisk(a *logv1.Assignment) bool {
+	return slices.ContainsFunc(a.GetVolumes(), func(c *logv1.VolumeConfig) bool {
+		return c.Volume.Owner != "" && m.Volumes[c.Volume.Uid] != nil
+	})
+}
+
+// findMissingDisks returns the uids of the own disks with one copy that a start needs, and that have vanished.
+func (d *Daemon) findMissingDisks(a *logv1.Assignment) (missing []string) {
+	m := d.Machine
+	for _, c := range a.GetVolumes() {
+		o := d.newestOrder(c.Volume)
+		if o.Owner == "" || o.Arriving || o.Replication != nil {
+			continue
 		}
-		if disk != nil && !slices.Contains(dir.written, disk.UID) {
-			dir.written = append(dir.written, disk.UID)
-		}
-		if disk != nil && o.Made {
-			if _, gone := m.w.DrawFailpoint("DiskGone", m.Place(), m.w.Rates.DiskGone, 0, 0); gone {
-				m.w.TraceText(m, "disk "+o.Name+" of VM "+dir.UID+" is gone")
-				Emit(m.w, DisksVanishing{m, dir, []*VMDisk{disk}})
-				if delete(dir.Disks, o.Name); dir.Vanished == nil {
-					dir.Vanished = map[string]*VMDisk{}
-				}
-				dir.Vanished[o.Name], disk = disk, nil
-			}
-		}
-		if disk != nil && disk.UID != o.Uid && !mutant.On("DiskOfThatName") {
-			m.Orphans = append(m.Orphans, OrphanedDisk{dir.UID, *disk})
-			m.w.CountEvent("OrphanedDisk")
-			delete(dir.Disks, o.Name)
-			disk = nil
-		}
-		switch {
-		case disk != nil:
-		case (o.Made || slices.Contains(dir.written, o.Uid)) && !mutant.On("DiskMadeAgain"):
+
+		m.disturbOwnDisk(o)
+		if m.Volumes[o.Uid] == nil && d.hasExisted(o) {
 			missing = append(missing, o.Uid)
-		default:
-			dir.Disks[o.Name] = &VMDisk{UID: o.Uid, Name: o.Name}
-			dir.written = append(dir.written, o.Uid)
+			d.volumeErrors[o.Uid] = errVanished
 		}
 	}
 	return missing
 }
 
-// OrphanedDisk is a disk among the orphaned files of a machine.
-type OrphanedDisk struct {
-	VM string
-	VMDisk
-}
-
-// disposeDisks deletes the disks that the order names, and keeps the directory's other disks as
-// orphaned files.
-func (m *Machine) disposeDisks(dir *Dir, d *logv1.Disposal) {
-	for _, disk := range SortedValues(dir.Disks) {
-		if d.GetAll() || slices.Contains(d.GetDisks(), disk.UID) || mutant.On("RemoveDeletesAll") {
-			Emit(m.w, DiskDeleting{m, dir, disk})
-			continue
+// disturbOwnDisk lets the file of a disk vanish before a start. An earlier file may return, even after its user has given it up.
+func (m *Machine) disturbOwnDisk(o *logv1.VolumeOrder) {
+	w := m.w
+	for _, away := range SortedValues(w.VanishedVolumes) {
+		if away.Name == o.Name {
+			m.drawReturn(away, "DiskBack")
 		}
-		m.w.CountEvent("OrphanedDisk")
-		m.Orphans = append(m.Orphans, OrphanedDisk{dir.UID, *disk})
 	}
+	m.drawVanishing(o, "DiskGone", w.Rates.DiskGone)
 }
 
-// describeDisks adds the uids of a directory's disks to a report.
-func (d *Dir) describeDisks(r *vmm.Report) {
-	if r.Arriving = d.Incoming; d.Incoming {
+// createOwnDisk creates the file of an own disk, if it is new.
+func (d *Daemon) createOwnDisk(o *logv1.VolumeOrder) {
+	isMirror := o.Replication != nil && !o.Replication.Writer
+	if o.Owner == "" || isMirror || d.listedOrder(o.Uid).GetRemove() {
 		return
 	}
-	for _, disk := range SortedValues(d.Disks) {
-		r.Disks = append(r.Disks, disk.UID)
+	if d.Machine.Volumes[o.Uid] == nil && !d.hasExisted(o) {
+		d.Machine.createVolume(o)
 	}
 }
 
-// HasDisk reports whether a disk of a VM is on a machine. The machine may be nil.
-func (m *Machine) HasDisk(vm string, d *logv1.VMDisk) bool {
-	if m == nil {
-		return false
+// mountVolumes prepares the volumes of a starting VM, or returns an error text.
+func (d *Daemon) mountVolumes(dir *Dir) string {
+	if len(dir.mounts) > 0 {
+		defer d.ReportVolumes()
 	}
-	dir, ok := m.Dirs.Get(vm)
-	return ok && dir.Disks[d.Name] != nil && dir.Disks[d.Name].UID == d.Uid
+
+	for _, c := range dir.mounts {
+		if err := d.mountVolume(dir, c); err != "" {
+			return err
+		}
+	}
+	return ""
 }
 
-// ActiveDir returns the directory of a VM, or nil if its guest has left or has not arrived.
-func (m *Machine) ActiveDir(vm string) *Dir {
-	if dir, ok := m.Dirs.Get(vm); ok && !dir.Incoming && dir.HandedOver == 0 {
-		return dir
+func (d *Daemon) mountVolume(dir *Dir, c *logv1.VolumeConfig) string {
+	m := d.Machine
+	o := d.newestOrder(c.Volume)
+	if by := m.OpenedBy(o.Uid, dir.UID, c.ReadOnly); by != "" {
+		return "volume " + o.Name + " is open: VM " + by + " has it"
 	}
-	return nil
+	if o.Arriving {
+		return m.createArriving(o)
+	}
+
+	d.createOwnDisk(o)
+	if err := m.reconcileVolume(o); err != "" {
+		return err
+	}
+
+	switch file := m.Volumes[o.Uid]; {
+	case file == nil:
+		return errNotArrived
+	case file.Copy != o.Copy:
+		return errOtherCopy
+	}
+	return m.w.Replicator.Mount(m, dir, c)
+}
+
+// flushDisks writes the data of a guest that exits, or is about to be handed over, to its volumes.
+func (g *Guest) flushDisks() {
+	hasRun := !g.Frozen && g.Incoming == 0 && !g.awaitsTemplate
+	if !hasRun || g.Dir.HandedOver != 0 {
+		return
+	}
+
+	for _, v := range g.WritableVolumes() {
+		g.Machine.WriteVolume(v, g.CurrentData())
+	}
 }

@@ -198,11 +198,8 @@ type (
 	GuestStarted struct{ Guest *Guest }
 	// GuestResumed has a guest that runs again after a failed migration.
 	GuestResumed struct{ Guest *Guest }
-	// GuestHandedOver has the source of a migration. Mirrored is set if its disks were sent, too.
-	GuestHandedOver struct {
-		Guest    *Guest
-		Mirrored bool
-	}
+	// GuestHandedOver has the source of a migration.
+	GuestHandedOver struct{ Guest *Guest }
 	// GuestTakenOver follows GuestStarted on the target of a migration.
 	GuestTakenOver struct{ Guest *Guest }
 	// TemplateSaved has a machine that has created a template.
@@ -216,37 +213,29 @@ type (
 	}
 )
 
-// Disks, volumes and snapshots.
+// Volumes and snapshots.
 type (
-	// DisksWritten has a directory whose disks have the newest data of their VM.
-	DisksWritten struct {
-		Machine *Machine
-		Dir     *Dir
-	}
-	// DisksVanishing precedes a fault that destroys disks in a directory.
-	DisksVanishing struct {
-		Machine *Machine
-		Dir     *Dir
-		Disks   []*VMDisk
-	}
-	// DiskDeleting precedes the deletion of a disk by its host.
-	DiskDeleting struct {
-		Machine *Machine
-		Dir     *Dir
-		Disk    *VMDisk
-	}
 	// VolumeCreated has the order for which a host has created an empty volume.
 	VolumeCreated struct {
 		Machine *Machine
 		Order   *logv1.VolumeOrder
 	}
-	// VolumeWritten has the newest data of a volume.
+	// VolumeWritten has a file that has got the newest data of its volume.
 	VolumeWritten struct {
-		UID  string
-		Data uint64
+		Machine *Machine
+		Volume  *Volume
+	}
+	// VolumeHandedOver has the only copy of a volume, from which the target of a move may now take over.
+	VolumeHandedOver struct {
+		Machine   *Machine
+		Volume    *Volume
+		Migration uint64
 	}
 	// VolumeReceived has the copy of a migration that its host has marked as complete.
-	VolumeReceived struct{ Volume *Volume }
+	VolumeReceived struct {
+		Machine *Machine
+		Volume  *Volume
+	}
 	// VolumeDeleted has a volume that its host has deleted.
 	VolumeDeleted struct {
 		Machine *Machine
@@ -261,8 +250,10 @@ type (
 	VolumeVanished struct{ UID string }
 	// SnapshotRestored has a directory whose guest is about to run from a snapshot.
 	SnapshotRestored struct {
-		Machine *Machine
-		Dir     *Dir
+		Machine  *Machine
+		Dir      *Dir
+		Snapshot *Snapshot
+		Mounts   []*logv1.VolumeConfig
 	}
 	// SnapshotDownloaded has the content that a client has received.
 	SnapshotDownloaded struct {
@@ -325,9 +316,7 @@ func (GuestTakenOver) isEvent()     {}
 func (BootReported) isEvent()       {}
 func (TemplateSaved) isEvent()      {}
 func (TemplateLoaded) isEvent()     {}
-func (DisksWritten) isEvent()       {}
-func (DisksVanishing) isEvent()     {}
-func (DiskDeleting) isEvent()       {}
+func (VolumeHandedOver) isEvent()   {}
 func (VolumeCreated) isEvent()      {}
 func (VolumeWritten) isEvent()      {}
 func (VolumeReceived) isEvent()     {}

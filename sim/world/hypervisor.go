@@ -127,8 +127,10 @@ func (d *Daemon) startBuild(a vmm.Action) {
 	defer m.crashesAt(crashpoint.Action[vmm.Build].After)
 	d.endBuild(a.Instance.UID, "a newer one was ordered")
 	d.builds[a.Instance.UID] = a
-	if nixBuilt(a.Assignment) {
+	if nixBuilt(a.Assignment) || isOfflineTarget(a.Assignment) {
 		d.ensureBuildDir(a)
+	}
+	if nixBuilt(a.Assignment) || copiesFromPeer(a.Assignment) {
 		after, err := d.drawBuildResult(a.Assignment)
 		w.push(queued{at: w.Now + after, kind: evBuilt, m: m, owner: d.PID, ref: buildResult{a, err}})
 		return
@@ -168,11 +170,11 @@ func (d *Daemon) finishBuild(b buildResult) {
 		d.finishNixBuild(a, b.err)
 		return
 	}
-	err := ""
 	if _, fails := d.Machine.w.DrawFailpoint("BuildFails", d.Machine.Place(), d.Machine.w.Rates.BuildFails, 0, 0); fails {
-		err = "the build failed: out of luck"
+		d.endBuild(a.Instance.UID, "the build failed: out of luck")
+		return
 	}
-	d.endBuild(a.Instance.UID, err)
+	d.endBuild(a.Instance.UID, d.fillVolumes(a))
 }
 
 // runNextAction executes the oldest action of a VM, between its crash points.
@@ -260,7 +262,6 @@ func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
 		case mutant.On("RemoveLies"):
 			d.finishAction(o.uid, a.ID, "")
 		default:
-			m.disposeDisks(dir, a.Disposal)
 			m.Dirs.Delete(o.uid)
 			Emit(w, DirRemoved{m, dir})
 			m.Nix.SetRoots(o.uid)
@@ -287,11 +288,11 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 		d.finishAction(a.Instance.UID, a.ID, err)
 		return
 	}
-	if dir != nil && !dir.ownedBy(a) {
+	if dir != nil && !dir.hasIncarnation(a.Instance) {
 		d.finishAction(a.Instance.UID, a.ID, "the files of "+dir.start.Instance.String()+" must be removed first")
 		return
 	}
-	if m.DiskNearlyFull && (dir == nil || len(dir.Disks) == 0) {
+	if m.DiskNearlyFull && !m.hasOwnDisk(a.Assignment) {
 		d.finishAction(a.Instance.UID, a.ID, "no space left on device")
 		return
 	}
@@ -304,11 +305,8 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 		d.finishAction(a.Instance.UID, a.ID, "nothing here can share such a folder")
 		return
 	}
-	if missing := append(m.prepareDisks(dir, a.Assignment), m.w.Replicator.AdoptDisks(m, dir, a.Assignment)...); len(missing) > 0 {
-		d.missing = missing
-		d.finishAction(a.Instance.UID, a.ID, "a disk of the VM is missing")
-		d.missing = nil
-		m.NotifyChange(dir)
+	m.skipFinishedRestore(&a, dir)
+	if a.Restore == nil && d.failForMissingDisks(a, dir) {
 		return
 	}
 	if nixBuilt(a.Assignment) {
@@ -320,7 +318,10 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	dir.StopGraceMs, dir.shutdown, dir.Restarts = a.Assignment.GetSpec().StopGraceMs(), false, a.Restarts
 	dir.nets, dir.devices = a.Assignment.GetInterfaces(), a.Assignment.GetDevices()
 	dir.Incoming, dir.incomingState, dir.HandedOver = a.Verb == vmm.Receive, 0, 0
-	dir.mounts, dir.startFailure, dir.lastBoot, dir.TemplateStart = a.Assignment.GetVolumes(), nil, nil, TemplateStart{}
+	dir.mounts = a.Assignment.GetVolumes()
+	dir.startFailure = nil
+	dir.lastBoot = nil
+	dir.TemplateStart = TemplateStart{}
 	dir.recordBootMemory(a)
 	dir.SpecGeneration, dir.forks = a.Assignment.GetSpecGeneration(), a.Assignment.GetSpec().GetProcess() != nil
 	dir.start = &shim.Start{
@@ -339,22 +340,37 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	m.NotifyChange(dir)
 }
 
+// failForMissingDisks fails a Start before its attempt is recorded, and returns true, if an own disk has vanished.
+func (d *Daemon) failForMissingDisks(a vmm.Action, dir *Dir) bool {
+	d.missing = d.findMissingDisks(a.Assignment)
+	if len(d.missing) == 0 {
+		return false
+	}
+
+	d.ReportVolumes()
+	d.finishAction(a.Instance.UID, a.ID, "a disk of the VM is missing")
+	d.missing = nil
+	d.Machine.NotifyChange(dir)
+	return true
+}
+
 // acquireResources runs the steps of a start that follow the record of the attempt.
 func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason, err string) {
 	if err := d.Machine.openPorts(a.Assignment.GetSpec()); err != "" {
 		return ReasonPortTaken, err
 	}
-	if err = d.mountVolumes(dir, a.Assignment); err == "" {
-		err = d.restoreDisks(dir, a)
+	if err := d.restoreDisks(dir, a); err != "" {
+		return "StartFailed", err
 	}
-	return "StartFailed", err
-}
+	if err := d.mountVolumes(dir); err != "" {
+		d.Machine.undoRestore(dir)
+		return "StartFailed", err
+	}
 
-// ownedBy reports whether the files of a directory are those of an order's instance: of the same
-// placement, or of an earlier one that its assignment continues.
-func (d *Dir) ownedBy(a vmm.Action) bool {
-	c := a.Assignment.GetContinues()
-	return d.hasIncarnation(a.Instance) || c != nil && d.hasIncarnation(shim.Instance{Generation: c.Generation, Index: c.Index})
+	if a.Restore != nil && !a.Restore.Memory { // the guest boots from the restored disks at once
+		dir.commitRestore(d.Machine.w, d.Machine)
+	}
+	return "", ""
 }
 
 // checkInstance returns an error text if an action is for another instance than the running one.

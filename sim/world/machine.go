@@ -43,6 +43,7 @@ type Machine struct {
 	ID             uint64
 	Level          uint32   // the highest level that its binary supports
 	Generation     uint64   // of the cluster that it is a member of
+	leftGeneration uint64   // in which its daemon never starts again
 	NodeName       string   // its name in the cluster, new for each join
 	NamesUsed      int      // how many node names it has used
 	Busy           bool     // an operator is changing its membership
@@ -86,8 +87,7 @@ type vmFiles struct {
 	Dirs      *sorted.Map[string, *Dir] // by uid
 	Nix       NixStore
 	Snapshots map[string]*Snapshot // snapshots, by uid
-	Volumes   map[string]*Volume   // by uid
-	Orphans   []OrphanedDisk       // its orphaned files
+	Volumes   map[string]*Volume   // by uid; a file without an order is orphaned
 }
 
 func newVMFiles() vmFiles {
@@ -154,6 +154,7 @@ func (m *Machine) PowerOff() {
 		if d.Guest != nil {
 			d.Guest.flushDisks()
 		}
+		m.undoRestore(d)
 		d.Shim, d.Guest, d.zombie = nil, nil, nil
 		return true
 	})
@@ -196,7 +197,7 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 		},
 		Labels: m.Labels, Version: "sim", MachineIds: m.hardwareIDs(), HoldsForks: m.HoldsForks(),
 		Nix: true, Bridges: true, Shares: m.HasVirtiofsd(), SharesWhy: m.sharesWhy(),
-		AllowPaths: m.AllowedPaths(), PortSpace: m.PortSpace(), Kvm: &logv1.KVM{Usable: true, Why: "sim"},
+		AllowPaths: m.AllowedPaths(), SharedPaths: m.SharedPaths(), PortSpace: m.PortSpace(), Kvm: &logv1.KVM{Usable: true, Why: "sim"},
 		DiskShortage: m.diskShortage(), Links: []string{"br0", "eth0"}[m.Index%2:], BridgeHelper: m.Index%3 > 0, DiskFiles: m.HoldsForks(),
 		DiskHangs: m.hasNoticedHang(),
 		HostOnly:  !m.Server && m.Index%3 == 0,
@@ -264,9 +265,14 @@ func (m *Machine) Deadline() (d uint64) {
 func (m *Machine) WipeDisk() {
 	m.StopDaemon(true)
 	m.w.TraceText(m, "disk is empty")
-	for _, dir := range m.Dirs.Values() {
-		Emit(m.w, DisksVanishing{m, dir, SortedValues(dir.Disks)})
+	twin := m.w.ByID(m.ID)
+	for _, file := range SortedValues(m.Volumes) {
+		survivesInClone := twin != nil && twin != m && twin.Volumes[file.UID] != nil
+		if !survivesInClone {
+			Emit(m.w, VolumeVanished{file.UID})
+		}
 	}
+
 	m.setDisk(disk.New(m.Disk.Rand))
 	m.vmFiles = newVMFiles()
 	m.followCopies()

@@ -3,12 +3,10 @@ package world
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core/access"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
@@ -18,7 +16,7 @@ import (
 // This file simulates live migration: see vmm.Send and vmm.Receive. The data passes through both
 // daemons.
 //
-// Writable disks and volumes are mirrored first, in pieces. Their content is one number (see
+// Writable volumes are mirrored first, in pieces. Their content is one number (see
 // Snapshot). A mirror that is in sync follows the guest's writes while the stream exists. The target
 // syncs its volumes before it reports Loaded.
 //
@@ -98,14 +96,8 @@ func (g *Guest) startListening() {
 	})
 }
 
-// HasWritableDisks reports whether a VM has disks that a migration must copy.
-func HasWritableDisks(spec *blixardv1.VMSpec) bool {
-	return len(spec.GetNixos().GetDisks()) > 0 || slices.ContainsFunc(spec.GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return !d.ReadOnly })
-}
-
-// mirrorDisks writes the source's data to the disks and volumes of an incoming guest.
+// mirrorDisks writes the source's data to the volumes of an incoming guest.
 func (g *Guest) mirrorDisks(data uint64) {
-	g.Dir.writeDisks(data)
 	for _, v := range g.WritableVolumes() {
 		if v.Arriving {
 			v.Data = data
@@ -119,7 +111,7 @@ func (d *Daemon) sendVM(a vmm.Action, dir *Dir) {
 	m, order := d.Machine, a.Assignment.GetMigration()
 	switch {
 	case order.GetOffline():
-		d.handOverDirectory(a, dir)
+		d.finishAction(a.Instance.UID, a.ID, d.handOverVolumes(a))
 		return
 	case dir == nil || dir.Guest == nil || dir.Guest.Dying || dir.Guest.Instance != a.Instance || !dir.Guest.Ready:
 		d.finishAction(a.Instance.UID, a.ID, "the VM does not run")
@@ -140,8 +132,13 @@ func (d *Daemon) sendVM(a vmm.Action, dir *Dir) {
 	if d.apiHangs(a) {
 		return
 	}
+	if err := d.labelVolumes(a.Assignment); err != "" {
+		d.finishAction(a.Instance.UID, a.ID, err)
+		return
+	}
+
 	g.Outgoing = &Transfer{id: order.Id, daemonPID: d.PID, peer: m.w.ByID(order.PeerNodeId), left: pieces, disks: -1}
-	if s := a.Assignment.GetSpec(); HasWritableDisks(s) || s.GetFlake() != nil || len(g.WritableVolumes()) > 0 {
+	if len(g.WritableVolumes()) > 0 {
 		g.Outgoing.disks = diskPieces
 	}
 	m.w.TraceText(m, fmt.Sprintf("VM %s is sent to node %d, migration %d", a.Instance, order.PeerNodeId, order.Id))
@@ -301,13 +298,11 @@ func (g *Guest) finishSend(s *Transfer) {
 }
 
 func (g *Guest) handOver(s *Transfer) {
-	g.Dir.HandedOver, g.Outgoing = s.id, nil
-	Emit(g.Machine.w, GuestHandedOver{g, s.disks == 0})
-	g.Dir.writeDisks(g.CurrentData())
-	Emit(g.Machine.w, DisksWritten{g.Machine, g.Dir})
-	for _, v := range g.WritableVolumes() {
-		Emit(g.Machine.w, VolumeWritten{v.UID, g.CurrentData()})
-	}
+	g.flushDisks()
+	g.Outgoing = nil
+	g.Machine.recordHandover(g.Dir, g.Mounts, s.id)
+
+	Emit(g.Machine.w, GuestHandedOver{g})
 	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is handed over, migration %d", g.Instance, s.id))
 	Emit(g.Machine.w, RootsChanged{g.Machine})
 }
@@ -344,8 +339,11 @@ func (d *Daemon) unsendVM(a vmm.Action, dir *Dir) {
 // takeOverVM records the takeover of a loaded guest, and then resumes it.
 func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 	m := d.Machine
-	if dir != nil && dir.start.Instance == a.Instance && !dir.HasProcess() { // only its disks are here
-		m.markMountsArrived(dir.mounts, a.Instance.Index)
+	if dir != nil && dir.start.Instance == a.Instance && !dir.HasProcess() { // only its volumes are here
+		if err := d.labelVolumes(a.Assignment); err != "" {
+			d.finishAction(a.Instance.UID, a.ID, err)
+			return
+		}
 		dir.Incoming = false
 		m.NotifyChange(dir)
 		d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
@@ -367,6 +365,11 @@ func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 	if d.apiHangs(a) {
 		return
 	}
+	if err := d.labelVolumes(a.Assignment); err != "" {
+		d.finishAction(a.Instance.UID, a.ID, err)
+		return
+	}
+
 	g.recordedBoot = cmp.Or(a.Assignment.GetArrivingBoot(), g.recordedBoot)
 	g.recordTakeover()
 	if m.crashesAt(crashpoint.InTakeOver) {
@@ -381,7 +384,6 @@ func (g *Guest) recordTakeover() {
 	w := g.Machine.w
 	g.Incoming, g.Ready, g.Paused, g.pausedAt, g.Dir.Incoming = 0, true, true, w.Now, false
 	g.ReadyAt = g.Machine.BootTime()
-	g.Machine.markMountsArrived(g.Mounts, g.Instance.Index)
 	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
 	w.TraceText(g.Machine, fmt.Sprintf("VM %s is taken over", g.Instance))
 	Emit(w, GuestStarted{g})

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/vmm"
 )
@@ -20,6 +21,9 @@ import (
 
 // PrebuildPrefix is the prefix of roots for prebuilt VMs that run elsewhere.
 const PrebuildPrefix = "prepared."
+
+// SnapshotPrefix is the prefix of the roots of snapshots.
+const SnapshotPrefix = "snapshot."
 
 // nixTimeout is the time after which a build is killed.
 const nixTimeout = 3 * time.Minute
@@ -98,7 +102,10 @@ func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 		m.w.CountEvent("Evaluated")
 	}
 	m.Nix.Paths[path] = true
-	r := &logv1.Runner{StorePath: path, ClosureBytes: 1 << 20, SharesHost: len(a.Spec.NixosShares()) > 0, Hypervisor: a.Spec.GetHypervisor()}
+	r := &logv1.Runner{StorePath: path, ClosureBytes: 1 << 20, Hypervisor: a.Spec.GetHypervisor()}
+	for _, share := range a.Spec.NixosShares() {
+		r.HostShares = append(r.HostShares, share.Source)
+	}
 	if r.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
 		r.Stays, r.NeedsKvm = "the runner does not support live migration", r.Hypervisor != 0
 	}
@@ -125,17 +132,13 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 		return
 	}
 	dir, ok := m.Dirs.Get(a.Instance.UID)
-	if !ok || !dir.ownedBy(a) {
+	if !ok || !dir.hasIncarnation(a.Instance) {
 		d.endBuild(a.Instance.UID, "the directory is gone")
 		return
 	}
-	had := len(dir.written)
-	if err := d.copyDirectory(dir, a.Assignment); err != "" {
+	if err := d.fillVolumes(a); err != "" {
 		d.endBuild(a.Instance.UID, err)
 		return
-	}
-	if len(dir.written) != had {
-		d.observeVM(dir)
 	}
 	r := d.obtainRunner(a.Assignment)
 	dir.Nix = dir.Nix.WithBuilt(r.StorePath, a.Assignment.GetSpecGeneration())
@@ -184,6 +187,17 @@ func (d *Daemon) rootBootRunner(dir *Dir, a *logv1.Assignment) {
 	r := d.obtainRunner(a)
 	dir.Nix = dir.Nix.WithBooted(r.StorePath, a.GetSpecGeneration())
 	d.Machine.Nix.SetRoots(dir.UID, dir.Nix.Paths()...)
+}
+
+// rootSnapshotRunner adds a root for the runner of a new snapshot, if it has one.
+func (m *Machine) rootSnapshotRunner(s *Snapshot) {
+	if s.Runner == "" {
+		return
+	}
+	if !mutant.On("SnapshotUnrooted") {
+		m.Nix.SetRoots(SnapshotPrefix+s.UID, s.Runner)
+	}
+	Emit(m.w, RootsChanged{m})
 }
 
 // setPrebuilds replaces the list of runners to keep ready, drops outdated roots, and schedules

@@ -15,7 +15,7 @@ import (
 // NixStore is a machine's Nix store with its GC roots. Both survive a power loss.
 type NixStore struct {
 	Paths map[string]bool
-	Roots map[string][]string // by uid, or world.PrebuildPrefix + uid
+	Roots map[string][]string // by uid, which may follow PrebuildPrefix or SnapshotPrefix
 }
 
 // newNixStore returns an empty store.
@@ -25,6 +25,13 @@ func newNixStore() NixStore {
 
 // StorePath returns the store path of a spec's runner, which is the same on every machine.
 func StorePath(uid string, spec *blixardv1.VMSpec) string {
+	// The runner of a flake does not depend on its VM, so a clone has the same one.
+	if spec.GetFlake() != nil {
+		uid = ""
+		spec = logv1.Clone(spec)
+		spec.GetFlake().Attribute = ""
+	}
+
 	b := logv1.Encode(&blixardv1.VMSpec{
 		Source: spec.Source, Vcpus: spec.Vcpus, MemoryBytes: spec.MemoryBytes, Hypervisor: spec.Hypervisor,
 		Interfaces: spec.NixosInterfaces(), Shares: spec.NixosShares(),

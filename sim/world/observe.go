@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/vmm"
@@ -30,6 +29,9 @@ func (d *Daemon) reportDone(a vmm.Action, err string) {
 
 // NotifyChange makes a running daemon inspect a VM's directory soon.
 func (m *Machine) NotifyChange(dir *Dir) {
+	if !dir.HasProcess() { // a shim may end without a guest
+		m.undoRestore(dir)
+	}
 	m.followCopies()
 	d := m.Daemon
 	if d == nil {
@@ -67,11 +69,6 @@ func (d *Daemon) sendInventory() {
 	for _, p := range SortedValues(d.Machine.Pages) {
 		in.Pages = append(in.Pages, *p)
 	}
-	for _, orphan := range d.Machine.Orphans {
-		if orphan.Data != 0 { // a real host deletes an empty disk
-			in.Orphaned = append(in.Orphaned, &logv1.FoundVM{Uid: orphan.VM, Disks: []string{orphan.UID}})
-		}
-	}
 	in.Volumes = d.volumeInventory()
 	d.ObservedAt = d.Machine.w.Now + chance.Uniform(d.Machine.Rand, time.Millisecond, 2*time.Second)
 	d.Machine.w.push(queued{at: d.ObservedAt, kind: evObserved, m: d.Machine, owner: d.PID, ref: in})
@@ -102,7 +99,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		}
 		return r
 	}
-	dir.describeDisks(&r)
+	r.Arriving = dir.Incoming
 	if dir.HasProcess() {
 		r.Liveness = vmm.Alive
 		g := dir.Guest

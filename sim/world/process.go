@@ -45,7 +45,7 @@ type Dir struct {
 	StopGraceMs    uint32 // grace period of that order
 	shutdown       bool   // see vmm.Report.Shutdown
 	Nix            vmm.Runners
-	dirDisks
+	dirRestore
 	nets []*logv1.InterfaceConfig
 	// devices are those of the newest start.
 	devices []*logv1.Device
@@ -76,23 +76,19 @@ type Dir struct {
 	Reason        string             // why the newest guest exited, if the host can detect it
 }
 
-// dirDisks has the disks of a VM, and the state of their restore from a snapshot.
-type dirDisks struct {
-	// Data is the content of the disks, and before their content before an unfinished restore. Restoring
-	// is the log index of that restore, and Restored that of the last finished one.
-	Data, before        uint64
-	Disks               map[string]*VMDisk // by name
-	Vanished            map[string]*VMDisk // by name: files that were moved away
-	Ordered             map[string]string  // the disk uids of the last start, by name
-	written             []string           // of instance.json: uids of the disks that were ever made here
+// dirRestore is the state of a VM's restore from a snapshot.
+type dirRestore struct {
+	// Restoring is the log index of an uncommitted restore, and Restored that of the last committed one.
 	Restoring, Restored uint64
+	replaced            []replacedFile // by Restoring
+	restoredFrom        *Snapshot
 	FromSnapshot        *Snapshot // the snapshot whose memory the newest attempt loads
 	loader              uint64    // the daemon that loads it
 	keepPaused          bool
 }
 
 func newDir(i shim.Instance) *Dir {
-	return &Dir{UID: i.UID, start: &shim.Start{Instance: i}, dirDisks: dirDisks{Disks: map[string]*VMDisk{}}}
+	return &Dir{UID: i.UID, start: &shim.Start{Instance: i}}
 }
 
 // hasIncarnation reports whether the directory belongs to an instance's incarnation.
@@ -523,6 +519,7 @@ func (g *Guest) TerminateWith(st shim.Status) {
 		return
 	}
 	g.flushDisks()
+	g.Machine.undoRestore(d)
 	d.Guest, d.lastBoot = nil, g.recordedBoot
 	g.Machine.Guests = slices.DeleteFunc(g.Machine.Guests, func(o *Guest) bool { return o == g })
 	g.Machine.w.removeRunning(g)

@@ -8,8 +8,8 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/world/newest"
-	"github.com/blixard/blixard/vmm"
 )
 
 // Backups has the states around the loss of a cluster.
@@ -49,31 +49,6 @@ func backupRoundTrip(view *cluster.State) *cluster.State {
 	return state
 }
 
-// HasUnboundedGuest reports whether a guest contradicts what the operator of a restore confirms
-// (docs/backup.md). Such a guest has no lease, or its lease comes from a setting that was raised after
-// the backup. The guest may be yet to start.
-func (w *World) HasUnboundedGuest(m *Machine) bool {
-	s := w.Backup.Meta().Settings
-	longest := max(s.LongLeaseMs, s.MaxVmLeaseMs)
-	w.Backup.VMs("", func(vm *logv1.VM) bool { // a lease from a setting that was lowered before the backup
-		longest = max(longest, vm.Placement.GetLeaseMs(), vm.Migration.GetOther().GetLeaseMs())
-		return true
-	})
-	binds := func(b Lease) bool { return b.Class != logv1.LeaseClass_LEASE_CLASS_NONE && b.Ms <= longest }
-	if d := m.Daemon; d != nil {
-		pending := SortedValues(d.builds)
-		for _, o := range SortedValues(d.actions) {
-			pending = append(pending, o.queue...)
-		}
-		if slices.ContainsFunc(pending, func(a vmm.Action) bool { return a.Assignment != nil && !binds(leaseOf(a)) }) {
-			return true
-		}
-	}
-	return slices.ContainsFunc(m.Dirs.Values(), func(d *Dir) bool {
-		return !binds(d.Lease) || d.nextLease != nil && !binds(*d.nextLease)
-	})
-}
-
 // NextGeneration sets the state of a lost cluster aside.
 func (w *World) NextGeneration() {
 	if w.Generation++; w.NextBackup != nil {
@@ -83,22 +58,8 @@ func (w *World) NextGeneration() {
 	Emit(w, ClusterLost{})
 }
 
-// CountLiveVMs counts the VMs that live, and those that may still start: a shim starts its VM some
-// time after the daemon has started the shim, and needs neither a daemon nor a cluster for that.
-func (w *World) CountLiveVMs() (n int) {
-	for _, m := range w.Machines {
-		m.Dirs.Scan(func(_ string, d *Dir) bool {
-			if d.HasProcess() {
-				n++
-			}
-			return true
-		})
-	}
-	return n
-}
-
 // RestoreCluster starts the next generation of the cluster on a machine, from the backup.
-func (w *World) RestoreCluster(m *Machine, off bool) {
+func (w *World) RestoreCluster(m *Machine) {
 	id := core.Identity{ID: m.ID, Name: m.NodeName, Address: m.Address(), Server: true, Host: m.Host, Key: m.Sender.Key}
 	clear(w.admissions) // a signature is for one generation
 	if id.ID == 0 {     // a wiped machine uses its original name, even if the backup has it
@@ -106,7 +67,7 @@ func (w *World) RestoreCluster(m *Machine, off bool) {
 		id.Name, id.Key = m.Name, m.NewKey()
 	}
 	Emit(w, RestoreBegun{})
-	id, b, err := core.Restore(id, w.Backup, off, m.Level, m.coreTime())
+	id, b, err := core.Restore(id, w.Backup, core.Restoring{Level: m.Level}, m.coreTime())
 	if err != nil {
 		w.FailRun("a cluster can be restored", "on %s: %v", m.Name, err)
 		return
@@ -114,16 +75,70 @@ func (w *World) RestoreCluster(m *Machine, off bool) {
 	w.Generation = id.Generation
 	Emit(w, ClusterRestored{})
 	m.startAsMember(id, b)
+	w.callOldMachines(id.Generation)
 }
 
-// RestartOldDaemons restarts the daemons of the earlier generation, before an operator confirms that
-// their machines run no VM. A daemon with a lease could still start one. A new daemon can't,
-// because it gets no assignments.
-func (w *World) RestartOldDaemons() {
+// LeaveOldCluster stops the daemon permanently, as the first step of a rejoin does. then is called when all VMs have ended.
+func (m *Machine) LeaveOldCluster(then func()) {
+	m.leftGeneration = m.Generation
+	m.StopDaemon(true)
+	if mutant.On("RejoinKeepsGuests") {
+		then()
+		return
+	}
+	m.EndEarlierInstances(then)
+}
+
+// Reinstall reboots the machine with an empty disk.
+func (m *Machine) Reinstall() {
+	m.PowerOff()
+	m.WipeDisk()
+	m.PowerOn()
+}
+
+// IsOnInOldCluster reports whether the machine has neither rejoined the restored cluster nor been switched off.
+func (m *Machine) IsOnInOldCluster() bool {
+	return m.On && m.IsMember && m.Generation < m.w.Generation
+}
+
+// LacksLaterMachine reports whether a host has joined the old cluster after the backup, and not rejoined the restored one.
+func (w *World) LacksLaterMachine() bool {
+	saved := w.Saved.Meta()
+	return slices.ContainsFunc(w.Members, func(m Member) bool {
+		if !m.Host || m.Generation == w.Generation || w.Newest.Nodes[m.ID] != nil {
+			return false
+		}
+
+		// If the backup is from the middle of a restore, the earlier backup counts too.
+		isUnconfirmed := saved.Recovery != nil && !saved.Recovery.Confirmed
+		isOfLostCluster := m.Generation >= saved.Generation || isUnconfirmed
+		return isOfLostCluster && w.Saved.Node(m.ID) == nil
+	})
+}
+
+// callOldMachines sends the proof of a generation to the old machines every few seconds, as the leader's
+// daemon does after the confirmation. A daemon that gets the proof ends its VMs.
+func (w *World) callOldMachines(generation uint64) {
+	if w.Generation != generation {
+		return
+	}
+	w.RunLater(int64(5*time.Second), func() { w.callOldMachines(generation) })
+
+	leader := w.Leader()
+	if leader == nil {
+		return
+	}
+	recovery := leader.Daemon.Node.State().Meta().GetRecovery()
+	if !recovery.GetConfirmed() {
+		return
+	}
+
 	for _, m := range w.Machines {
-		if m.Daemon != nil && m.Generation < w.Generation {
-			m.StopDaemon(true)
-			m.RestartDaemon(int64(time.Second))
+		isCalled := slices.ContainsFunc(recovery.OldMachines, func(n *logv1.Node) bool { return n.Address == m.Address() })
+		isReachable := m.Daemon != nil && w.canTransfer(leader.Daemon, m.Daemon)
+		if isCalled && isReachable && m.IsOnInOldCluster() {
+			w.CountEvent("OldDaemonSuperseded")
+			m.LeaveOldCluster(func() {})
 		}
 	}
 }

@@ -40,6 +40,14 @@ func (m *Machine) AllowedPaths() []string {
 	return []string{"/srv"}
 }
 
+// SharedPaths returns the directories that the machine declares as one file system with other machines.
+func (m *Machine) SharedPaths() []string {
+	if m.softwareIndex()%3 == 0 {
+		return []string{"/srv/0"}
+	}
+	return []string{"/srv/0", "/srv/1"}
+}
+
 // HasVirtiofsd reports whether the program that serves shares is installed.
 func (m *Machine) HasVirtiofsd() bool { return !m.w.Config.LimitedShares || m.softwareIndex()%3 != 2 }
 

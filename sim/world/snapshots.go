@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
@@ -24,7 +25,10 @@ type Snapshot struct {
 	UID          string
 	Complete     bool
 	Memory, Disk uint64
-	memoryMiB    uint64 // after ballooning
+	Runner       string            // of a VM that Nix builds
+	WhyNoMemory  string            // Memory is then only the moment of the pause
+	readOnly     map[string]uint64 // by disk: the content of the read-only volumes, in place of Disk
+	memoryMiB    uint64            // after ballooning
 }
 
 // snapshotSave is a Snapshot under way.
@@ -53,24 +57,6 @@ func (g *Guest) CurrentData() uint64 {
 	return chance.Scramble(uint64(at) ^ g.pid<<50 ^ uint64(g.Machine.Index)<<58)
 }
 
-// flushDisks writes the data of an exiting guest to its disks and volumes.
-func (g *Guest) flushDisks() {
-	if g.Frozen || g.Incoming != 0 || g.awaitsTemplate {
-		return
-	}
-	g.Dir.writeDisks(g.CurrentData())
-	if g.Dir.HandedOver == 0 {
-		Emit(g.Machine.w, DisksWritten{g.Machine, g.Dir})
-	}
-	for _, v := range g.WritableVolumes() {
-		v.Data = g.CurrentData()
-		v.SyncData()
-		if g.Dir.HandedOver == 0 {
-			Emit(g.Machine.w, VolumeWritten{v.UID, v.Data})
-		}
-	}
-}
-
 // takeSnapshot begins a snapshot.
 func (d *Daemon) takeSnapshot(o *actionQueue, a vmm.Action, dir *Dir) {
 	m, w := d.Machine, d.Machine.w
@@ -96,6 +82,11 @@ func (d *Daemon) takeSnapshot(o *actionQueue, a vmm.Action, dir *Dir) {
 		g.Pause()
 	}
 	s.memory, s.saved.memoryMiB = g.CurrentData(), g.MemoryMiB
+	s.saved.Runner = g.Runner
+	if nixBuilt(a.Assignment) && a.Assignment.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
+		s.saved.WhyNoMemory = "the runner can't save memory"
+	}
+	s.saved.readOnly = g.readOnlyData()
 	m.Snapshots[a.Snapshot] = s.saved
 	d.snapshotSaves[a.Instance.UID] = s
 	w.push(queued{at: w.Now + chance.Uniform(m.Rand, 50*time.Millisecond, 5*time.Second), kind: evSaved, m: m, owner: d.PID, ref: s})
@@ -135,6 +126,7 @@ func (d *Daemon) finishSnapshot(s *snapshotSave, err string) {
 		w.TraceText(m, fmt.Sprintf("snapshot %s of VM %s is taken", s.saved.UID, g.Instance))
 		w.CountEvent("SnapshotTaken")
 		Emit(w, SnapshotTaken{m, s.saved})
+		m.rootSnapshotRunner(s.saved)
 	}
 	if !gone && !s.wasPaused {
 		g.Resume()
@@ -155,7 +147,9 @@ func (d *Daemon) reportSnapshot(o *actionQueue, a vmm.Action, s *Snapshot, err s
 }
 
 func (s *Snapshot) toImage() *logv1.SnapshotImage {
-	return &logv1.SnapshotImage{SizeBytes: 1 << 20, Sha256: fmt.Sprintf("%x", s.Memory), Version: "sim", Machine: "sim", PausedMs: 7}
+	return &logv1.SnapshotImage{
+		SizeBytes: 1 << 20, Sha256: fmt.Sprintf("%x", s.Memory), Version: "sim", Machine: "sim", PausedMs: 7, WhyNoMemory: s.WhyNoMemory,
+	}
 }
 
 // keepSnapshots schedules pruneSnapshots with a new keep list.
@@ -193,6 +187,7 @@ func (d *Daemon) pruneSnapshots(a vmm.Action) {
 			continue
 		}
 		Emit(w, SnapshotDeleting{m, s})
+		m.Nix.SetRoots(SnapshotPrefix + s.UID)
 		delete(m.Snapshots, s.UID)
 		w.TraceText(m, "snapshot "+s.UID+" is removed")
 		w.CountEvent("SnapshotRemoved")
@@ -219,48 +214,6 @@ func (m *Machine) removeIncompleteSnapshots() {
 			delete(m.Snapshots, s.UID)
 		}
 	}
-}
-
-// restoreDisks replaces a VM's disks by those of the action's snapshot, if it has one.
-func (d *Daemon) restoreDisks(dir *Dir, a vmm.Action) (err string) {
-	m, w := d.Machine, d.Machine.w
-	if dir.Restoring != 0 { // undo an earlier restore whose guest never ran
-		dir.Restoring = 0
-		dir.writeDisks(dir.before)
-		Emit(w, DisksWritten{m, dir})
-	}
-	dir.FromSnapshot, dir.loader = nil, d.PID
-	from := a.Restore
-	if from == nil {
-		return ""
-	}
-	s := m.Snapshots[from.Uid]
-	if s == nil || !s.Complete {
-		return "the snapshot's files are not here any more"
-	}
-	if _, fails := w.DrawFailpoint("RestoreFails", m.Place(), w.Rates.SnapshotFails, 0, 0); fails {
-		return "the disk is full"
-	}
-	if err := w.Replicator.Restore(m, a.Assignment, s.Disk); err != "" {
-		return err
-	}
-	dir.before, dir.Restoring = dir.Data, from.Index
-	if !mutant.On("RestoreKeepsDisks") {
-		dir.writeDisks(s.Disk)
-		Emit(w, DisksWritten{m, dir})
-	}
-	if from.Memory {
-		dir.FromSnapshot, dir.keepPaused = s, a.Assignment.GetPaused()
-		return ""
-	}
-	dir.commitRestore(w, m)
-	return ""
-}
-
-// commitRestore makes a restore final, because its guest runs from now on.
-func (d *Dir) commitRestore(w *World, m *Machine) {
-	Emit(w, SnapshotRestored{m, d})
-	d.Restored, d.Restoring = d.Restoring, 0
 }
 
 // startLoad makes a new guest load the memory of a snapshot.

@@ -1,7 +1,6 @@
 package world
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -13,9 +12,10 @@ import (
 	"github.com/blixard/blixard/sim/world/blocks"
 	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
-// Volume is a volume file, which is created and removed atomically. The content is one number
+// Volume is the file of a named volume or of an own disk, and is created and removed atomically. The content is one number
 // (see Snapshot). A guest's writes are durable, but a mirror's writes survive a power loss only after
 // SyncData.
 //
@@ -23,25 +23,56 @@ import (
 // it.
 //
 // The adapter may be slow, run out of space (VolumeFull), or crash around each change. The file of a
-// closed volume may vanish (VolumeGone), possibly leaving a truncated file (VolumeShrinks), and return
-// (VolumeBack). An upload may never end (ImportBreaks). As in production, the adapter never:
+// closed volume may vanish (VolumeGone, or DiskGone at a start), possibly leaving a truncated file (VolumeShrinks), and return
+// (VolumeBack, DiskBack). An upload may never end (ImportBreaks). As in production, the adapter never:
 //   - creates a volume a second time;
 //   - changes an open volume;
 //   - gives a volume to two VMs if one of them writes.
 type Volume struct {
-	UID, Name string
-	MiB       uint64
-	Format    logv1.VolumeFormat
+	UID, Name   string
+	Owner, Disk string // of an own disk: the uid of its VM, and its name there
+	MiB         uint64
+	Format      logv1.VolumeFormat
 
 	Copy          uint64 // the migration that created this copy
 	Arriving      bool   // the copy may be incomplete
 	Data, durable uint64
+	reverted      string   // identifies the newest committed revert
+	vanishedFrom  uint64   // of a vanished volume: the id of its host
 	shrunkOn      *Machine // of a vanished volume: the machine that has a truncated file in its place, or nil
 
 	IsOfEarlierNode bool // the machine had the volume when it lost its database
 
-	Blocks      *blocks.Copy // nil: the volume has no label
-	HasSessions bool         // Blocks has the content, in the place of Data
+	label       *logv1.CopyLabel // without Blocks
+	Blocks      *blocks.Copy     // nil: the volume has one copy
+	HasSessions bool             // Blocks has the content, in the place of Data
+}
+
+// The errors of several operations on volumes.
+const (
+	errVanished   = "this host had the volume, and it is gone"
+	errNotArrived = "the volume's data have not arrived yet"
+	errOtherCopy  = "this host has another copy of the volume"
+)
+
+// NewVolume returns an empty file for an order.
+func NewVolume(o *logv1.VolumeOrder) *Volume {
+	return &Volume{UID: o.Uid, Name: o.Name, Owner: o.Owner, Disk: o.Disk, MiB: o.SizeMib, Format: o.Format, Copy: o.Copy, label: &logv1.CopyLabel{}}
+}
+
+// Label returns the label of the file.
+func (v *Volume) Label() *logv1.CopyLabel {
+	if v.Blocks != nil {
+		return v.Blocks.Label
+	}
+	return v.label
+}
+
+// WriteVolume durably gives a file the newest data of its volume.
+func (m *Machine) WriteVolume(v *Volume, data uint64) {
+	v.Data = data
+	v.SyncData()
+	Emit(m.w, VolumeWritten{m, v})
 }
 
 // Replicator is the part of the adapter that keeps the copies of replicated volumes: see package mirrors.
@@ -51,10 +82,10 @@ type Replicator interface {
 	// Update passes an order to an existing copy. Applied follows a whole list of orders.
 	Update(*Machine, *logv1.VolumeOrder) string
 	Applied(*Machine, []*logv1.VolumeOrder)
-	// AdoptDisks creates the volumes for a VM's own disks, and returns the uids of missing disks.
-	AdoptDisks(*Machine, *Dir, *logv1.Assignment) []string
+	// End replaces the last copy of a volume by a file without Blocks.
+	End(*Machine, *logv1.VolumeOrder) string
 	Mount(*Machine, *Dir, *logv1.VolumeConfig) string
-	Restore(m *Machine, a *logv1.Assignment, data uint64) string // replaces the content of a VM's own volumes
+	Restore(m *Machine, v *Volume, data uint64) // replaces the content of a copy
 	Describe(*Machine, *logv1.VolumeReport)
 	// CloneFiles gives the volumes that a clone has got from its original their own content and labels.
 	CloneFiles(original, clone *Machine)
@@ -73,44 +104,6 @@ func (m *Machine) followCopies() {
 
 // SyncData makes the volume's content durable.
 func (v *Volume) SyncData() { v.durable = v.Data }
-
-// markMountsArrived marks the copies that a migration has brought for a VM as complete.
-func (m *Machine) markMountsArrived(mounts []*logv1.VolumeConfig, migration uint64) {
-	for _, c := range mounts {
-		if v := m.Volumes[c.Volume.Uid]; v != nil && !c.ReadOnly && !v.HasSessions && v.Copy == migration {
-			m.markArrived(v)
-		}
-	}
-}
-
-// markArrived marks the copy of a volume as complete.
-func (m *Machine) markArrived(v *Volume) {
-	if v != nil && v.Arriving {
-		v.Arriving = false
-		m.w.TraceText(m, fmt.Sprintf("volume %s (%s) has come by migration %d", v.Name, v.UID, v.Copy))
-		Emit(m.w, VolumeReceived{v})
-	}
-}
-
-// createMirrorTarget creates the file for a volume of an incoming VM, or returns an error text.
-func (m *Machine) createMirrorTarget(o *logv1.VolumeOrder) string {
-	if d := m.Daemon; d != nil && d.volumeOrders.Revision >= o.Copy && !slices.ContainsFunc(d.volumeOrders.Volumes, func(now *logv1.VolumeOrder) bool {
-		return now.Uid == o.Uid && now.Copy == o.Copy && now.Arriving && !now.Remove
-	}) {
-		return "the volume is not expected here any more"
-	}
-	if v := m.Volumes[o.Uid]; v != nil && !v.Arriving {
-		return "this host has one of that uid already"
-	}
-	if _, full := m.w.DrawFailpoint("VolumeFull", m.Place(), m.w.Rates.VolumeFull, 0, 0); full {
-		return "no space for a disk of the VM"
-	}
-	m.Volumes[o.Uid] = &Volume{
-		UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format, Copy: o.Copy, Arriving: !mutant.On("CopyUnmarked"),
-	}
-	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", o.Name, o.Uid, o.Copy))
-	return ""
-}
 
 // WritableVolumes returns the volumes that the guest has open for writing, without a session.
 func (g *Guest) WritableVolumes() (list []*Volume) {
@@ -149,30 +142,56 @@ func (d *Daemon) reconcileVolumes(order uint64) {
 	if order != d.volumeOrders.ID {
 		return
 	}
-	failed, again := map[string]string{}, false
+
+	m := d.Machine
+	failed := map[string]string{}
+	mustGrow := false
 	for _, o := range d.volumeOrders.Volumes {
-		if d.Machine.crashesAt(crashpoint.Volume.Before) {
+		// With a crash point at each disk, a host with many VMs would hardly ever reach the end of its list.
+		mayCrash := !m.isIdleDisk(o)
+		if mayCrash && m.crashesAt(crashpoint.Volume.Before) {
 			return
 		}
-		record := d.Machine.w.Newest.Volumes[o.Name]
-		hasClient := o.Replication == nil || o.Replication.Writer && record.GetUid() == o.Uid && record.Owner == ""
-		if o.Written && !o.Made && !o.Remove && d.Machine.Volumes[o.Uid] == nil && hasClient {
+
+		if m.awaitsUpload(o) {
 			d.importVolume(o)
-		} else if err := d.Machine.reconcileVolume(o); err != "" {
+		} else if err := m.reconcileVolume(o); err != "" {
 			failed[o.Uid] = err
 		}
-		v := d.Machine.Volumes[o.Uid]
-		again = again || v != nil && v.MiB < o.SizeMib // an open volume can't grow
-		if d.Machine.crashesAt(crashpoint.Volume.After) {
+		if file := m.Volumes[o.Uid]; file != nil && file.MiB < o.SizeMib { // an open volume can't grow
+			mustGrow = true
+		}
+
+		if mayCrash && m.crashesAt(crashpoint.Volume.After) {
 			return
 		}
 	}
-	d.Machine.w.Replicator.Applied(d.Machine, d.volumeOrders.Volumes)
-	d.appliedVolumes, d.volumeErrors = d.volumeOrders, failed
+
+	m.w.Replicator.Applied(m, d.volumeOrders.Volumes)
+	d.appliedVolumes = d.volumeOrders
+	d.volumeErrors = failed
 	d.ReportVolumes()
-	if len(failed) > 0 || again {
+	if len(failed) > 0 || mustGrow {
 		d.ScheduleReconcile(int64(30 * time.Second))
 	}
+}
+
+// isIdleDisk reports whether an order is for an own disk with one copy, and neither labels nor removes a file.
+func (m *Machine) isIdleDisk(o *logv1.VolumeOrder) bool {
+	if o.Owner == "" || o.Replication != nil {
+		return false
+	}
+
+	file := m.Volumes[o.Uid]
+	return file == nil || (!o.Remove && replica.CompareEpochs(o.Epoch, file.Label().GetWrote()) <= 0)
+}
+
+// awaitsUpload reports whether a client provides the file of an order.
+func (m *Machine) awaitsUpload(o *logv1.VolumeOrder) bool {
+	isWriter := !o.Arriving && (o.Replication == nil || o.Replication.Writer)
+	isNew := !o.Made && !o.Remove && m.Volumes[o.Uid] == nil
+	isFilledByStart := o.Owner != "" || IsVolumeOfClone(o.Uid)
+	return o.Written && !isFilledByStart && isWriter && isNew
 }
 
 // importVolume begins the upload of a volume that is created with content. A client uploads only once.
@@ -185,9 +204,9 @@ func (d *Daemon) importVolume(o *logv1.VolumeOrder) {
 	d.RunLater(chance.Uniform(m.Rand, 50*time.Millisecond, 10*time.Second), func() {
 		delete(d.Importing, o.Uid)
 		if _, breaks := w.DrawFailpoint("ImportBreaks", m.Place(), w.Rates.VolumeFull, 0, 0); !breaks && !m.Busy {
-			data := chance.Scramble(uint64(w.Now))
-			m.Volumes[o.Uid] = &Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format, Data: data, durable: data}
-			Emit(w, VolumeWritten{o.Uid, data})
+			m.Volumes[o.Uid] = NewVolume(o)
+			m.confirmCopy(o)
+			m.WriteVolume(m.Volumes[o.Uid], chance.Scramble(uint64(w.Now)))
 			w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is uploaded")
 			w.CountEvent("VolumeImported")
 		}
@@ -196,35 +215,67 @@ func (d *Daemon) importVolume(o *logv1.VolumeOrder) {
 	})
 }
 
-// disturbVolume lets the file of a volume vanish or return. A loss before the cluster has recorded
-// the file can't be detected after a restart of the daemon, and is not simulated.
+// disturbVolume lets the file of a volume vanish or return.
 func (m *Machine) disturbVolume(o *logv1.VolumeOrder) {
 	w := m.w
-	v, record := m.Volumes[o.Uid], w.Newest.Volumes[o.Name]
-	if record.GetUid() != o.Uid || record.NodeId != m.ID || !record.Status.GetMade() || record.Deleting || len(record.Copies) > 0 || m.Busy {
+	if away := w.VanishedVolumes[o.Uid]; away != nil {
+		m.drawReturn(away, "VolumeBack")
 		return
 	}
-	if away := w.VanishedVolumes[o.Uid]; away != nil {
-		if _, back := w.DrawFailpoint("VolumeBack", m.Place(), 0.2, 0, 0); back {
-			w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is back")
-			away.shrunkOn = nil
-			m.Volumes[o.Uid] = away
-			delete(w.VanishedVolumes, o.Uid)
-			m.Daemon.ScheduleReconcile(int64(30 * time.Second))
-		}
-	} else if v != nil && v.Blocks == nil && m.OpenedBy(o.Uid, "", false) == "" {
-		if _, gone := w.DrawFailpoint("VolumeGone", m.Place(), w.Rates.VolumeGone, 0, 0); gone {
-			w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is gone")
-			w.VanishedVolumes[o.Uid] = v
-			Emit(w, VolumeVanished{o.Uid})
-			delete(m.Volumes, o.Uid)
 
-			if _, shrinks := w.DrawFailpoint("VolumeShrinks", m.Place(), 0.5, 0, 0); shrinks {
-				w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") has a truncated file")
-				v.shrunkOn = m
-			}
-		}
+	rate := w.Rates.VolumeGone
+	if o.Owner != "" { // these are many, and DiskGone hits them too
+		rate /= 20
 	}
+	m.drawVanishing(o, "VolumeGone", rate)
+}
+
+// drawVanishing lets a failpoint take the only copy of a closed volume. A loss before the cluster has recorded
+// the file can't be detected after a restart of the daemon, and is not simulated.
+func (m *Machine) drawVanishing(o *logv1.VolumeOrder, failpoint string, rate float64) {
+	w := m.w
+	file := m.Volumes[o.Uid]
+	if file == nil || file.Blocks != nil || file.Arriving || m.Busy {
+		return
+	}
+
+	record := w.Newest.Volumes[o.Name]
+	isRecorded := record.GetUid() == o.Uid && record.NodeId == m.ID && record.Status.GetMade()
+	if !isRecorded || record.Deleting || m.isOpen(file) {
+		return
+	}
+	if _, gone := w.DrawFailpoint(failpoint, m.Place(), rate, 0, 0); !gone {
+		return
+	}
+
+	w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is gone")
+	file.vanishedFrom = m.ID
+	w.VanishedVolumes[o.Uid] = file
+	Emit(w, VolumeVanished{o.Uid})
+	delete(m.Volumes, o.Uid)
+
+	if _, shrinks := w.DrawFailpoint("VolumeShrinks", m.Place(), 0.5, 0, 0); shrinks {
+		w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") has a truncated file")
+		file.shrunkOn = m
+	}
+}
+
+// drawReturn lets a failpoint bring a vanished file back.
+func (m *Machine) drawReturn(away *Volume, failpoint string) {
+	w := m.w
+	if away.vanishedFrom != m.ID || m.Volumes[away.UID] != nil || m.Busy {
+		return
+	}
+	if _, back := w.DrawFailpoint(failpoint, m.Place(), 0.2, 0, 0); !back {
+		return
+	}
+
+	w.TraceText(m, "volume "+away.Name+" ("+away.UID+") is back")
+	away.shrunkOn = nil
+	m.Volumes[away.UID] = away
+	delete(w.VanishedVolumes, away.UID)
+	delete(m.Daemon.volumeErrors, away.UID)
+	m.Daemon.ScheduleReconcile(int64(30 * time.Second))
 }
 
 // describeShrunk returns the report of the truncated file that a machine has for an order, or nil.
@@ -253,6 +304,7 @@ func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
 		d.seenVolumes[v.UID] = !v.Arriving
 		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{
 			Uid: v.UID, Name: v.Name, Format: v.Format, SizeMib: v.MiB, Error: failed[v.UID], Copy: v.Copy, Arriving: v.Arriving,
+			Label: v.label,
 		})
 		m.w.Replicator.Describe(m, inv.Volumes[len(inv.Volumes)-1])
 	}
@@ -266,49 +318,144 @@ func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
 	return inv
 }
 
-// reconcileVolume creates, grows or removes a volume as ordered, or returns an error text.
+// reconcileVolume creates, labels, grows or removes a volume as ordered, or returns an error text.
 func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
-	m.disturbVolume(o)
-	v := m.Volumes[o.Uid]
-	if v != nil && !o.Remove && !o.Arriving && v.Arriving {
-		if v.Copy != o.Copy {
-			return "what is here never came to its end"
-		}
-		m.markArrived(v)
-	}
 	switch {
 	case m.Daemon.Importing[o.Uid]:
 		return "the volume is being written"
-	case v == nil && o.Remove:
-	case o.Remove && (v.Copy != o.Copy || o.Arriving && !v.Arriving): // the order is for another copy
-	case o.Arriving && !o.Remove: // Receive creates it
-	case o.Replication != nil && v != nil && v.Copy != o.Copy:
-		return ""
-	case o.Replication != nil && v == nil && !o.Replication.Writer:
-		return m.w.Replicator.CreateMirror(m, o)
 	case o.Remove:
-		if by := m.OpenedBy(o.Uid, "", false); by != "" {
-			return "VM " + by + " has it open"
-		}
-		m.w.TraceText(m, "volume "+v.Name+" ("+v.UID+") is removed")
-		delete(m.Volumes, o.Uid)
-		delete(m.Daemon.seenVolumes, o.Uid)
-		Emit(m.w, VolumeDeleted{m, v})
-	case v == nil && (o.Made || m.Daemon.seenVolumes[o.Uid]):
-		return "this host had it, and it is gone"
-	case v == nil && o.Written:
-		return "the volume's data have not arrived yet"
-	case v == nil:
-		if _, full := m.w.DrawFailpoint("VolumeFull", m.Place(), m.w.Rates.VolumeFull, 0, 0); full {
-			return "no space for a disk of the VM"
-		}
-		m.Volumes[o.Uid] = &Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format}
-		m.w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is made")
-		Emit(m.w, VolumeCreated{m, o})
-	case v.MiB < o.SizeMib && m.OpenedBy(o.Uid, "", false) == "":
-		v.MiB = o.SizeMib
+		return m.removeVolume(o)
+	case o.Arriving: // the move creates the file
+		return ""
+	}
+
+	m.disturbVolume(o)
+	switch file := m.Volumes[o.Uid]; {
+	case file == nil:
+		return m.reconcileAbsent(o)
+	case file.Copy != o.Copy && file.Arriving:
+		return "the file is an incomplete copy of another move"
+	case file.Copy != o.Copy: // the report shows the id of that copy
+		return ""
+	case file.MiB < o.SizeMib && !m.isOpen(file):
+		file.MiB = o.SizeMib
+	}
+
+	if err := m.confirmCopy(o); err != "" {
+		return err
 	}
 	return m.w.Replicator.Update(m, o)
+}
+
+// reconcileAbsent creates the file of an order if the host may, or returns an error text.
+func (m *Machine) reconcileAbsent(o *logv1.VolumeOrder) string {
+	switch {
+	case o.Replication != nil && !o.Replication.Writer:
+		return m.w.Replicator.CreateMirror(m, o)
+	case m.Daemon.hasExisted(o):
+		return errVanished
+	case o.Written: // an upload or a start creates the file
+		return ""
+	}
+
+	if _, full := m.w.DrawFailpoint("VolumeFull", m.Place(), m.w.Rates.VolumeFull, 0, 0); full {
+		return "no space for a disk of the VM"
+	}
+	m.createVolume(o)
+	return m.w.Replicator.Update(m, o)
+}
+
+// createVolume creates the empty file of a writer.
+func (m *Machine) createVolume(o *logv1.VolumeOrder) {
+	m.Volumes[o.Uid] = NewVolume(o)
+	m.confirmCopy(o)
+	m.w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is made")
+	Emit(m.w, VolumeCreated{m, o})
+}
+
+// confirmCopy makes the file of an order, if it exists, the volume: it stores the label, and then clears the mark of a move.
+func (m *Machine) confirmCopy(o *logv1.VolumeOrder) string {
+	file := m.Volumes[o.Uid]
+	if file == nil || o.Arriving {
+		return ""
+	}
+	if file.Copy != o.Copy {
+		return errOtherCopy
+	}
+	if err := m.storeSoleLabel(file, o); err != "" {
+		return err
+	}
+
+	if file.Arriving {
+		file.Arriving = false
+		m.w.TraceText(m, fmt.Sprintf("volume %s (%s) has come by migration %d", file.Name, file.UID, file.Copy))
+		Emit(m.w, VolumeReceived{m, file})
+	}
+	return ""
+}
+
+// storeSoleLabel stores the epoch of an order for a volume with one copy. That ends an earlier replication.
+func (m *Machine) storeSoleLabel(file *Volume, o *logv1.VolumeOrder) string {
+	if o.Replication != nil || o.Epoch == nil {
+		return ""
+	}
+	if len(o.Members) > 1 && mutant.On("HandoverUnlabelled") {
+		return ""
+	}
+	if file.Copy != 0 && mutant.On("ArrivalUnlabelled") {
+		return ""
+	}
+
+	label, err := replica.SoleLabel(file.Label(), o)
+	if err != nil {
+		return err.Error()
+	}
+	if file.Blocks != nil && label == file.Label() { // the replication has begun after this epoch
+		return replica.ErrStaleOrder.Error()
+	}
+	if file.Blocks != nil {
+		if err := m.w.Replicator.End(m, o); err != "" {
+			return err
+		}
+	}
+
+	m.Volumes[o.Uid].label = label
+	return ""
+}
+
+// removeVolume deletes the file of an order, or returns an error text.
+func (m *Machine) removeVolume(o *logv1.VolumeOrder) string {
+	if away := m.w.VanishedVolumes[o.Uid]; away != nil && away.vanishedFrom == m.ID {
+		delete(m.w.VanishedVolumes, o.Uid)
+	}
+
+	file := m.Volumes[o.Uid]
+	if file == nil {
+		return ""
+	}
+	isForOtherCopy := file.Copy != o.Copy || (o.Arriving && !file.Arriving)
+	if isForOtherCopy {
+		return ""
+	}
+	if m.isOpen(file) {
+		return "a VM has the volume open"
+	}
+
+	m.w.TraceText(m, "volume "+file.Name+" ("+file.UID+") is removed")
+	delete(m.Volumes, o.Uid)
+	delete(m.Daemon.seenVolumes, o.Uid)
+	Emit(m.w, VolumeDeleted{m, file})
+	return ""
+}
+
+// isOpen reports whether a VM has a file open. For an own disk, it is faster than OpenedBy.
+func (m *Machine) isOpen(file *Volume) bool {
+	if file.Owner == "" {
+		return m.OpenedBy(file.UID, "", false) != ""
+	}
+
+	dir, ok := m.Dirs.Get(file.Owner)
+	return ok && dir.HasProcess() && slices.ContainsFunc(dir.mounts, func(c *logv1.VolumeConfig) bool { return c.Volume.Uid == file.UID })
 }
 
 // OpenedBy returns the uid of a VM that has a volume open, or "". The VM with the uid in but is
@@ -323,25 +470,4 @@ func (m *Machine) OpenedBy(uid, but string, onlyWriters bool) (by string) {
 		return by == ""
 	})
 	return by
-}
-
-// mountVolumes prepares the volumes of a starting VM, or returns an error text.
-func (d *Daemon) mountVolumes(dir *Dir, a *logv1.Assignment) string {
-	m := d.Machine
-	if len(a.GetVolumes()) > 0 {
-		defer d.ReportVolumes()
-	}
-	for _, c := range a.GetVolumes() {
-		if by := m.OpenedBy(c.Volume.Uid, a.Uid, c.ReadOnly); by != "" {
-			return "volume " + c.Volume.Name + " is open: VM " + by + " has it"
-		}
-		keep := m.reconcileVolume
-		if c.Volume.Arriving {
-			keep = m.createMirrorTarget
-		}
-		if err := cmp.Or(keep(c.Volume), m.w.Replicator.Mount(m, dir, c)); err != "" {
-			return err
-		}
-	}
-	return ""
 }

@@ -69,6 +69,12 @@ const (
 // WorkDir returns the working directory of a Nix runner or a plain program.
 func (d Dir) WorkDir() string { return filepath.Join(d.State, WorkDirName) }
 
+// HasDirectoryVolume reports whether WorkDir is a link to a volume.
+func (d Dir) HasDirectoryVolume() bool {
+	_, err := os.Readlink(d.WorkDir())
+	return err == nil
+}
+
 // SocketPath returns where a hypervisor that is about to start must create a socket.
 func (d Dir) SocketPath(name string) string {
 	if d.User == nil {

@@ -33,7 +33,7 @@ type guardedSync struct {
 // guardedSyncs has the syncs that the promises about power cuts depend on.
 //
 // Some syncs of directories are missing, because ext4 has one journal, which a neighbouring sync commits too: those in
-// createDatabase and createWAL of core/bolt, and that of the old parent in Rename.
+// createDatabase and createWAL of core/bolt, in Volumes.install and RemoveKey, and that of the old parent in Rename.
 var guardedSyncs = []guardedSync{
 	{dir: "core/bolt", function: "wal.tryAppend", code: "unix.Fdatasync(int(w.file.Fd()))", test: "TestReportedBatchesSurvivePowerCut"},
 	{dir: "core/bolt", function: "createWAL", code: "f.Sync()", test: "TestReportedBatchesSurvivePowerCut"},
@@ -52,15 +52,13 @@ var guardedSyncs = []guardedSync{
 	{dir: "vmm/durable", function: "MkdirAll", code: "SyncDir(parent)", test: "TestDirectorySurvivesPowerCut"},
 
 	{dir: "vmm/storage", function: "Volumes.install", code: "durable.Rename(", without: "os.Rename(", test: "TestVolumeSurvivesPowerCut"},
-	{dir: "vmm/storage", function: "Volumes.grow", code: "f.Sync()", test: "TestVolumeSurvivesPowerCut"},
-	{dir: "vmm/storage", function: "growDisk", code: "f.Sync()", test: "TestOwnDiskSurvivesPowerCut"},
+	{dir: "vmm/storage", function: "Volumes.grow", code: "f.Sync()", test: "TestGrownQcow2VolumeSurvivesPowerCut"},
+	{dir: "vmm/storage", function: "Volumes.install", code: "durable.SyncTree(filepath.Join(tmp, name))", test: "TestOwnDiskSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Snapshots.Create", code: "durable.SyncTree(tmp)", test: "TestSnapshotSurvivesPowerCut"},
 	{dir: "vmm/storage", function: "Snapshots.commit", code: "durable.Rename(", without: "os.Rename(", test: "TestSnapshotSurvivesPowerCut"},
-	{dir: "vmm/storage", function: "Volumes.RestoreOwn", code: "durable.SyncTree(tmp)", test: "TestRestoredVolumeSurvivesPowerCut"},
-	{dir: "vmm/storage", function: "Volumes.CreateFromFile", code: "durable.SyncFile(path)", test: "TestVolumeFromFileSurvivesPowerCut"},
-	{dir: "vmm/storage", function: "Volumes.createOwn", code: "durable.SyncDir(filepath.Dir(file))", test: "TestVolumeFromFileSurvivesPowerCut"},
-	{dir: "vmm/storage", function: "setAttributes", code: "f.Sync()", test: "TestReceivedDirectorySurvivesPowerCut"},
-	{dir: "vmm/storage", function: "ReceiveDirectory", code: "durable.SyncDir(dir)", test: "TestReceivedDirectorySurvivesPowerCut"},
+	{dir: "vmm/storage", function: "Volumes.loadDisk", code: "durable.SyncFile(path)", test: "TestRestoredVolumeSurvivesPowerCut"},
+	{dir: "vmm/storage", function: "Volumes.install", code: "durable.SyncTree(filepath.Join(tmp, name))", test: "TestReceivedDirectorySurvivesPowerCut"},
+	{dir: blockserver, function: "copyFile.StoreLabel", code: "syncFile(f.label)", testDir: "vmm/storage", test: "TestEpochSurvivesPowerCut"},
 
 	{dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)", test: "TestFlushedWriteSurvivesPowerCut/writer"},
 	{dir: blockserver, function: "copyFile.Sync", code: "syncFile(f.disk)", test: "TestFlushedWriteSurvivesPowerCut/mirror"},

@@ -50,7 +50,7 @@ func (r *runner) toProto(locked string) *logv1.Runner {
 	h, _ := hypervisorNamed(r.Hypervisor)
 	return &logv1.Runner{
 		StorePath: r.Path, ClosureBytes: r.ClosureBytes, Hypervisor: h, Locked: locked,
-		Stays: WhyNotMigratable(r.Path), Packages: r.Packages, SharesHost: sharesHost(r.Path), NeedsKvm: NeedsKVM(r.Path),
+		Stays: WhyNotMigratable(r.Path), Packages: r.Packages, HostShares: hostShares(r.Path), NeedsKvm: NeedsKVM(r.Path),
 	}
 }
 

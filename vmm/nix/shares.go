@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/nixflake"
 )
@@ -46,10 +46,21 @@ func Shares(runner string) (list []Share, err error) {
 	return list, nil
 }
 
-// sharesHost reports whether a runner shares a directory of its host.
-func sharesHost(runner string) bool {
+// maxHostShares limits the result of hostShares, because the replicated state stores it.
+const maxHostShares = 64
+
+// hostShares returns the directories of its host that a runner shares, or the root if there are too many.
+func hostShares(runner string) (paths []string) {
 	shares, _ := Shares(runner)
-	return slices.ContainsFunc(shares, func(s Share) bool { return s.OnHost })
+	for _, share := range shares {
+		if share.OnHost {
+			paths = append(paths, strings.ToValidUTF8(share.Source, "?"))
+		}
+	}
+	if len(paths) > maxHostShares {
+		return []string{"/"}
+	}
+	return paths
 }
 
 var (

@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -37,14 +38,18 @@ func (h *Host) adoptVMs() ([]*vm, error) {
 	return found, nil
 }
 
-// listUIDs returns the uids of all VMs that have a state directory, a run directory or both.
+// listUIDs returns the uids of all VMs that have a state directory, a run directory or an unsettled revert.
 func (h *Host) listUIDs() ([]string, error) {
 	set := map[string]bool{}
 	states, err := os.ReadDir(h.paths.statesDir())
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range states {
+	reverts, err := os.ReadDir(h.volumes.RevertsDir())
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	for _, e := range slices.Concat(states, reverts) {
 		if e.IsDir() && storage.CheckUID(e.Name()) == nil {
 			set[e.Name()] = true
 		}
@@ -100,6 +105,7 @@ func (v *vm) adoptInstance() {
 		rec.NeverRan = false
 	}
 	v.rec = rec
+	v.h.volumes.Remember(rec.Volumes)
 	v.prefetchSecrets(rec.Secrets)
 	if rec.User != nil && v.h.users != nil {
 		_, err := v.h.users.Assign(v.uid, rec.User)

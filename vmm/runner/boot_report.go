@@ -38,7 +38,12 @@ func (r *record) expectBoot(dir driver.Dir) error {
 	if err != nil {
 		return err
 	}
-	r.GuestBoot = &guestBoot{end, &logv1.BootReport{State: logv1.BootState_BOOT_STATE_BOOTING}}
+
+	report := &logv1.BootReport{State: logv1.BootState_BOOT_STATE_BOOTING}
+	if r.GuestBoot != nil { // from a snapshot
+		report = r.GuestBoot.Report
+	}
+	r.GuestBoot = &guestBoot{end, report}
 	return r.writeFile(dir.State)
 }
 

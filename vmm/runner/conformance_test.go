@@ -22,7 +22,6 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -498,7 +497,7 @@ func testOwnDisks(t *testing.T, r rig) {
 	r.must(vmm.Build, i, a)
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
-	path := func(name string) string { return storage.DiskPath(r.h.paths.stateOf(i.UID), name) }
+	path := func(name string) string { return r.fileOf(a, name) }
 	if st, err := os.Stat(path("blank")); err != nil || st.Size() != 1<<30 {
 		t.Error(st, err)
 	}
@@ -539,6 +538,7 @@ func testOwnDisks(t *testing.T, r rig) {
 	r.must(vmm.Kill, i, nil)
 	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
+	r.keepOnly(removeOrder(&logv1.VolumeOrder{Uid: i.UID + ".blank"}, 0))
 	if _, err := os.Stat(path("blank")); err == nil {
 		t.Error("its disk is left")
 	}

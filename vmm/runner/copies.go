@@ -19,7 +19,6 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/blockserver/fusedisk"
 )
@@ -82,7 +81,7 @@ func (h *Host) serveDisks(r *record, b *driver.Boot) error {
 		}
 		for j, o := range r.Volumes {
 			if h.volumes.DiskPath(o.Volume) == d.Path {
-				r.Volumes[j].Server, r.Volumes[j].Disk = d.Server, d.Name
+				r.Volumes[j].Server = d.Server
 			}
 		}
 		if served.IsFile {
@@ -92,37 +91,6 @@ func (h *Host) serveDisks(r *record, b *driver.Boot) error {
 		}
 	}
 	return nil
-}
-
-// serveNixVolumes creates and opens the replicated volumes of a Nix runner, and shows each as its file in the VM's directory.
-func (v *vm) serveNixVolumes(ctx context.Context, b *driver.Boot) (err error) {
-	a, acquire := b.Assignment, v.h.volumes.Acquire
-	if len(a.Volumes) == 0 {
-		return nil
-	}
-	if !v.h.canMountDisks() {
-		return fmt.Errorf("the volumes of a NixOS VM with copies need a daemon that runs as root, and %s", fusedisk.Device)
-	}
-	if v.rec.Incoming {
-		acquire = v.h.volumes.AcquireIncoming
-	}
-	for _, m := range a.Volumes {
-		if err := v.h.nix.CreateVolume(ctx, v.h.volumes, v.h.paths.trashDir(), *b, m); err != nil {
-			return fmt.Errorf("create the volume %.80s: %w", m.Disk, storage.WrapDiskFull(err, storage.ErrDiskFull))
-		}
-	}
-	if b.Disks, err = acquire(v.uid, a.Volumes); err != nil {
-		return err
-	}
-	delete(v.rec.Own, directoryDisk) // a cluster that is restored to the time before must find the disks missing
-	for _, d := range b.Disks {
-		file := filepath.Join(b.Dir.WorkDir(), d.Name)
-		if err := v.moveToOrphans(file, d.Name, v.rec.Own[d.Name].UID, "a volume with copies has this name now"); err != nil {
-			return err
-		}
-		delete(v.rec.Own, d.Name)
-	}
-	return v.h.serveDisks(v.rec, b)
 }
 
 // prefetcher fetches the artifacts that the VMs of this host's mirrors need for a start. The store keeps an artifact

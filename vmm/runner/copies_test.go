@@ -75,8 +75,8 @@ func testCopies(t *testing.T, r rig) {
 	r.awaitExit(i, driver.Exited)
 	file := r.h.volumes.DiskPath(o.Uid)
 	data, _ := os.ReadFile(file)
-	if report, err := blockserver.ReadLabel(filepath.Dir(file)); err != nil || report.Label.Confirmed == nil || len(report.Label.Log.GetBitmap()) > 0 || !bytes.Contains(data, []byte("1-")) {
-		t.Fatalf("the label is %v (%v), or the file lacks the guest's mark", report.GetLabel(), err)
+	if label, err := blockserver.ReadLabel(filepath.Dir(file)); err != nil || label.Confirmed == nil || len(label.Log.GetBitmap()) > 0 || !bytes.Contains(data, []byte("1-")) {
+		t.Fatalf("the label is %v (%v), or the file lacks the guest's mark", label, err)
 	}
 
 	i.Attempt = 2
@@ -96,7 +96,8 @@ func startMirror(t *testing.T, dir, sockets string) (*blockserver.Supervisor, *l
 	port, listenErr := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	s, err := blockserver.NewSupervisor(blockserver.Config{Dir: sockets, Log: slog.New(slog.DiscardHandler), Changed: func() {}})
 	err = errors.Join(err, os.WriteFile(filepath.Join(dir, blockserver.DiskFile), nil, 0o600), blockserver.CreateLabel(dir, &logv1.CopyLabel{Partial: true}))
-	report, readErr := blockserver.ReadLabel(dir)
+	err = errors.Join(err, blockserver.CreateKey(dir))
+	key, readErr := blockserver.ReadPublicKey(dir)
 	if err := errors.Join(listenErr, err, readErr); err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +108,7 @@ func startMirror(t *testing.T, dir, sockets string) (*blockserver.Supervisor, *l
 			s.Accept(c)
 		}
 	}()
-	return s, &logv1.CopyPeer{Id: &logv1.CopyID{NodeId: 2}, Address: port.Addr().String(), Key: report.Key}
+	return s, &logv1.CopyPeer{Id: &logv1.CopyID{NodeId: 2}, Address: port.Addr().String(), Key: key}
 }
 
 // A guest syncs numbered blocks while its mirror is lost. A hypervisor that dropped the flushes would let the guest

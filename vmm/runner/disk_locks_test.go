@@ -2,7 +2,7 @@ package runner
 
 import (
 	"errors"
-	"strings"
+	"path/filepath"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -18,7 +18,7 @@ func TestInstanceLocksItsDisksAndVolumes(t *testing.T) {
 	t.Parallel()
 	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
 	b.a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 1, rawFormat), Disk: "volume"}}
-	dirs := []string{b.h.paths.stateOf(b.i.UID), b.h.volumes.Dir() + "/9-1"}
+	dirs := []string{b.h.paths.stateOf(b.i.UID), b.h.volumes.Dir() + "/9-1", filepath.Dir(b.diskFile("data"))}
 
 	b.startVM()
 	for _, dir := range dirs {
@@ -35,11 +35,11 @@ func TestInstanceLocksItsDisksAndVolumes(t *testing.T) {
 	}
 }
 
-func TestLockedOwnDiskIsNeitherReplacedNorRemoved(t *testing.T) {
+func TestLockedOwnDiskIsNeitherOpenedNorRemoved(t *testing.T) {
 	t.Parallel()
 	for writer, lock := range map[string]func(b *diskBench){
 		"an instance that the host does not know": func(b *diskBench) {
-			fd, err := vmdir.Lock(b.h.paths.stateOf(b.i.UID))
+			fd, err := vmdir.Lock(filepath.Dir(b.diskFile("data")))
 			if err != nil {
 				b.t.Fatal(err)
 			}
@@ -49,19 +49,14 @@ func TestLockedOwnDiskIsNeitherReplacedNorRemoved(t *testing.T) {
 	} {
 		t.Run(writer, func(t *testing.T) {
 			b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
-			b.assignDisks("data=1-5/data")
 			b.startVM()
 			b.writeMark("data")
 			b.killVM()
 			lock(b)
 
-			b.assignDisks("data=1-5/another")
 			b.i.Attempt++
-			for _, verb := range []vmm.Verb{vmm.Start, vmm.Remove} {
-				if err := b.doVerb(verb, b.i, b.a); err == nil || !strings.Contains(err.Error(), storage.ErrInUse.Error()) {
-					t.Errorf("%v returns %v", verb, err)
-				}
-			}
+			wantErrorWith(t, b.doVerb(vmm.Start, b.i, b.a), storage.ErrInUse.Error())
+			b.keepOnly(removeOrder(b.order(), 0))
 			if !hostfs.Exists(b.diskFile("data")) || !hasMark(t, b.diskFile("data")) {
 				t.Error("the disk is gone")
 			}

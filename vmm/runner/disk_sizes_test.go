@@ -1,9 +1,7 @@
 package runner
 
 import (
-	"errors"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -20,7 +18,6 @@ const shortSize = 8192
 // startWithMarkedDisk returns a running VM that has written its disk "data" of 1 MiB.
 func startWithMarkedDisk(t *testing.T) *diskBench {
 	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
-	b.assignDisks("data=1-5/data")
 	b.startVM()
 	b.writeMark("data")
 	return b
@@ -46,7 +43,7 @@ func (b *diskBench) wantStartWithoutData() {
 	b.i.Attempt++
 	done, err := b.doAction(vmm.Action{Verb: vmm.Start, Instance: b.i, Assignment: b.a})
 	wantShrunkError(b.t, "a start", err)
-	if !slices.Equal(done.Missing, []string{"1-5/data"}) {
+	if !slices.Equal(done.Missing, []string{b.order().Uid}) {
 		b.t.Fatalf("a start with a short disk: %+v", done)
 	}
 }
@@ -69,23 +66,21 @@ func TestShrunkDiskFailsStartUntilItIsBack(t *testing.T) {
 	t.Parallel()
 	b := startWithMarkedDisk(t)
 	b.killVM()
-	ended := b.i
 	b.h.Close()
 	resizeFile(t, b.diskFile("data"), shortSize)
 	b.openHost()
+	b.keepOnly(b.order())
 
 	b.wantStartWithoutData()
 	if info, err := os.Stat(b.diskFile("data")); err != nil || info.Size() != shortSize {
 		t.Errorf("the file was changed: %v, %v", info, err)
 	}
-	wantShrunkError(t, "an export", b.h.ReadDisk(t.Context(), "", b.i.UID, "data", discardData))
-	b.awaitReport("its end without a disk", ended, func(r vmm.Report) bool { return len(r.Disks) == 0 })
+	wantShrunkError(t, "an export", b.h.ReadDisk(t.Context(), b.order().Uid, discardData))
+	moving := withOwnVolumes(b.a)
+	moving.Migration = &logv1.MigrationOrder{Id: 7, Offline: true}
+	wantShrunkError(t, "an offline move", b.doVerb(vmm.Send, b.i, moving))
 
-	b.mu.Lock()
-	b.seen = nil
-	b.mu.Unlock()
-	resizeFile(t, b.diskFile("data"), 1<<20)
-	b.awaitReport("the disk that is back", ended, func(r vmm.Report) bool { return len(r.Disks) == 1 })
+	b.awaitRepair(func() error { return os.Truncate(b.diskFile("data"), 1<<20) })
 	b.startVM()
 }
 
@@ -107,7 +102,7 @@ func TestShrunkDiskIsOrphanedWhenItIsGivenUp(t *testing.T) {
 	b.killVM()
 	resizeFile(t, b.diskFile("data"), shortSize)
 
-	b.assignDisks("data=1-9/data")
+	b.giveUpDisk()
 	b.startVM()
 	left := b.orphanedDisks()["data"]
 	if !hasMark(t, left.GetPath()) || !strings.Contains(left.Reason, "is smaller than it was") {
@@ -188,34 +183,4 @@ func TestShrunkReadOnlyDiskIsCopiedAgain(t *testing.T) {
 	if now, err := os.ReadFile(b.diskFile("files")); !slices.Equal(now, whole) {
 		t.Errorf("the disk differs from its source: %v", err)
 	}
-}
-
-func TestShrunkVolumeOfFlakeMakesItsDirectoryMissing(t *testing.T) {
-	t.Parallel()
-	b := newBench(t)
-	v, runner := b.h.newVM("1-5"), t.TempDir()
-	defer v.q.close()
-	image := filepath.Join(v.paths.WorkDir(), "var.img")
-	if err := errors.Join(
-		os.MkdirAll(v.paths.WorkDir(), 0o700),
-		os.WriteFile(image, make([]byte, 1<<20), 0o600),
-		os.Mkdir(filepath.Join(runner, "bin"), 0o700),
-		os.WriteFile(filepath.Join(runner, "bin", "microvm-run"), []byte("#!/bin/sh\nif [ ! -e 'var.img' ]; then\nfi\n"), 0o700),
-	); err != nil {
-		t.Fatal(err)
-	}
-	v.rec = &record{
-		Nix: &nixRunners{Runners: vmm.Runners{Booted: runner}},
-		Own: map[string]ownDisk{directoryDisk: {UID: "1-5/directory", Path: filepath.Base(v.paths.WorkDir())}},
-	}
-	v.alive = true
-	v.checkExit()
-
-	resizeFile(t, image, shortSize)
-	start := vmm.Action{Assignment: &logv1.Assignment{
-		Disks:     []*logv1.DiskOrder{{Name: directoryDisk, Uid: "1-5/directory"}},
-		Migration: &logv1.MigrationOrder{Id: 7},
-	}}
-	wantShrunkError(t, "a start", v.claimDisks(start, &record{}))
-	wantShrunkError(t, "an offline move", v.handOverDirectory(start))
 }

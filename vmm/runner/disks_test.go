@@ -14,6 +14,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
@@ -36,13 +37,41 @@ func newDiskBench(t *testing.T, disks ...*blixardv1.Disk) *diskBench {
 	return b
 }
 
-// assignDisks sets the assignment's disks from NAME=UID entries. A trailing ! sets Made.
-func (b *diskBench) assignDisks(list ...string) {
-	b.a.Disks = nil
-	for _, text := range list {
-		name, uid, _ := strings.Cut(text, "=")
-		made := strings.TrimSuffix(uid, "!")
-		b.a.Disks = append(b.a.Disks, &logv1.DiskOrder{Name: name, Uid: made, Made: made != uid})
+// giveUpDisk gives the VM's only disk a new volume, and drops the order of the old one.
+func (b *diskBench) giveUpDisk() {
+	b.a = withOwnVolumes(b.a)
+	b.a.Volumes[0].Volume.Uid += "-next"
+	b.keepOnly(b.a.Volumes[0].Volume)
+}
+
+// keepOnly sends a list of orders, and waits until it is applied.
+func (b *bench) keepOnly(orders ...*logv1.VolumeOrder) {
+	b.t.Helper()
+	b.lastID++
+	b.keepVolumes(b.lastID, orders...)
+	b.awaitObserved("the list of volumes", func(o vmm.Observed) bool { return o.Volumes.GetRevision() == b.lastID })
+}
+
+// order returns the order of the VM's first volume.
+func (b *diskBench) order() *logv1.VolumeOrder { return withOwnVolumes(b.a).Volumes[0].Volume }
+
+// awaitRepair calls repair, and waits until the host reports its only volume without an error.
+func (b *diskBench) awaitRepair(repair func() error) {
+	b.t.Helper()
+	b.mu.Lock()
+	b.seen = nil
+	b.mu.Unlock()
+
+	b.check(repair())
+	b.awaitObserved("the disk that is back", func(o vmm.Observed) bool {
+		return len(o.Volumes.GetVolumes()) == 1 && o.Volumes.Volumes[0].Error == ""
+	})
+}
+
+func wantErrorWith(t *testing.T, err error, part string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), part) {
+		t.Fatalf("the error is %v, want one with %q", err, part)
 	}
 }
 
@@ -59,17 +88,17 @@ func (b *diskBench) killVM() {
 	b.awaitDown(b.i)
 }
 
-func (b *diskBench) diskFile(name string) string {
-	return storage.DiskPath(b.h.paths.stateOf(b.i.UID), name)
+// fileOf returns the file of any disk of an assignment.
+func (b *bench) fileOf(a *logv1.Assignment, name string) string {
+	for _, m := range withOwnVolumes(a).Volumes {
+		if m.Disk == name {
+			return b.h.volumes.DiskPath(m.Volume.Uid)
+		}
+	}
+	return storage.DiskPath(b.h.paths.stateOf(a.Uid), name)
 }
 
-// removeKeepingData removes a VM with a Disposal that allows no deletion.
-func (b *diskBench) removeKeepingData(i shim.Instance) {
-	b.t.Helper()
-	if _, err := b.doAction(vmm.Action{Verb: vmm.Remove, Instance: i, Disposal: &logv1.Disposal{}}); err != nil {
-		b.t.Fatal(err)
-	}
-}
+func (b *diskBench) diskFile(name string) string { return b.fileOf(b.a, name) }
 
 const mark = "what the guest has written"
 
@@ -110,169 +139,122 @@ func (b *diskBench) orphanedDisks() map[string]*logv1.OrphanedDisk {
 	return by
 }
 
-// A VM does not start without a disk that the cluster or the host has seen. When the file is
-// back, the VM starts.
+// A VM does not start without a disk that the cluster or the host has seen. When the file is back, the VM starts.
 func TestMissingDiskFailsStart(t *testing.T) {
 	t.Parallel()
-	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
-	b.assignDisks("data=1-5/data")
-	if r := b.startVM(); !slices.Equal(r.Disks, []string{"1-5/data"}) || r.Arriving {
-		t.Errorf("reported %+v", r)
-	}
-	b.writeMark("data")
-	b.killVM()
-	for _, order := range []string{"data=1-5/data", "data=1-5/data!"} {
-		b.assignDisks(order)
-		if err := os.Rename(b.diskFile("data"), b.diskFile("data")+".away"); err != nil {
-			t.Fatal(err)
-		}
-		b.i.Attempt++
-		done, err := b.doAction(vmm.Action{Verb: vmm.Start, Instance: b.i, Assignment: b.a})
-		if err == nil || !slices.Equal(done.Missing, []string{"1-5/data"}) || !strings.Contains(err.Error(), b.diskFile("data")) {
-			t.Fatalf("a start without its disk: %+v", done)
-		}
-		if hostfs.Exists(b.diskFile("data")) {
-			t.Error("it was created again")
-		}
-		ended := b.i
-		ended.Attempt--
-		b.awaitReport("its end without a disk", ended, func(r vmm.Report) bool { return r.Liveness == vmm.Down && len(r.Disks) == 0 })
-		b.mu.Lock()
-		b.seen = nil
-		b.mu.Unlock()
-		if err := os.Rename(b.diskFile("data")+".away", b.diskFile("data")); err != nil {
-			t.Fatal(err)
-		}
-		b.awaitReport("the disk that is back", ended, func(r vmm.Report) bool { return slices.Equal(r.Disks, []string{"1-5/data"}) })
-		b.startVM()
-		b.killVM()
-	}
-	// The whole directory is missing, and with it the record.
-	b.h.Close()
-	if err := os.RemoveAll(b.h.paths.stateOf(b.i.UID)); err != nil {
-		t.Fatal(err)
-	}
-	b.openHost()
-	b.i.Attempt++
-	if done, _ := b.doAction(vmm.Action{Verb: vmm.Start, Instance: b.i, Assignment: b.a}); len(done.Missing) != 1 {
-		t.Errorf("a start without its directory: %+v", done)
+	for name, c := range map[string]struct {
+		lost   string // relative to the file
+		forget func(*diskBench)
+	}{
+		"the file":                      {".", func(*diskBench) {}},
+		"a directory that a daemon saw": {"..", (*diskBench).reopenHost},
+		"a directory that the cluster saw": {"..", func(b *diskBench) {
+			b.must(vmm.Remove, b.i, nil)
+			b.reopenHost()
+			b.a = withOwnVolumes(b.a)
+			b.a.Volumes[0].Volume.Made = true
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := startWithMarkedDisk(t)
+			b.killVM()
+			lost := filepath.Join(b.diskFile("data"), c.lost)
+			away := filepath.Join(b.cfg.StateDir, "away")
+			b.check(os.Rename(lost, away))
+			c.forget(b)
+			b.keepOnly(b.order())
+
+			b.i.Attempt++
+			done, err := b.doAction(vmm.Action{Verb: vmm.Start, Instance: b.i, Assignment: b.a})
+			wantErrorWith(t, err, lost+" is missing")
+			if !slices.Equal(done.Missing, []string{b.order().Uid}) || hostfs.Exists(lost) {
+				t.Fatalf("a start without its disk: %+v", done)
+			}
+			b.awaitObserved("the loss", func(o vmm.Observed) bool {
+				return slices.ContainsFunc(o.Volumes.GetVolumes(), (*logv1.VolumeReport).GetAbsent)
+			})
+
+			b.awaitRepair(func() error { return os.Rename(away, lost) })
+			b.startVM()
+		})
 	}
 }
 
-// A restored cluster gives a new uid to a disk that may be outdated.
-func TestUserCanBringBackDiskThatWasSetAside(t *testing.T) {
-	t.Parallel()
-	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
-	b.assignDisks("data=1-5/data")
-	b.startVM()
-	b.writeMark("data")
-	b.killVM()
-	b.assignDisks("data=2-9/data!")
-	b.i.Attempt++
-	if done, _ := b.doAction(vmm.Action{Verb: vmm.Start, Instance: b.i, Assignment: b.a}); len(done.Missing) != 1 {
-		t.Fatalf("a start with the older copy: %+v", done)
-	}
-	if err := os.Rename(b.orphanedDisks()["data"].GetPath(), b.diskFile("data")); err != nil {
-		t.Fatal(err)
-	}
-	if r := b.startVM(); !slices.Equal(r.Disks, []string{"2-9/data"}) || !hasMark(t, b.diskFile("data")) {
-		t.Errorf("reported %+v", r)
-	}
-}
-
-// A new disk has the content of its source, and nothing of an earlier disk of its name. The
-// earlier one is kept.
+// A new disk has the content of its source, and nothing of an earlier disk of its name. The earlier one is kept.
 func TestNewDiskHasNoOldContent(t *testing.T) {
 	t.Parallel()
-	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
-	b.assignDisks("data=1-5/data")
-	b.startVM()
-	b.writeMark("data")
+	b := startWithMarkedDisk(t)
 	b.killVM()
-	source := bytes.Repeat([]byte("source "), 100)
-	disk := &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20, Source: b.putArtifact(source)}
-	for i, readOnly := range []bool{false, true} {
-		disk.ReadOnly = readOnly
-		b.a.Spec.GetBoot().Disks = []*blixardv1.Disk{disk}
-		if b.assignDisks("data=1-9/data"); readOnly {
-			b.assignDisks()
-		}
+	startWithSource := func(source string) {
+		t.Helper()
+		b.a.Spec.GetBoot().Disks[0].Source = b.putArtifact([]byte(source))
 		b.startVM()
-		if got, err := os.ReadFile(b.diskFile("data")); err != nil || !bytes.HasPrefix(got, source) || hasMark(t, b.diskFile("data")) {
-			t.Errorf("it begins with %.20q: %v", got, err)
+		got, err := os.ReadFile(b.diskFile("data"))
+		if !bytes.HasPrefix(got, []byte(source)) || bytes.Contains(got, []byte(mark)) {
+			t.Errorf("the disk begins with %.20q: %v", got, err)
 		}
 		b.writeMark("data")
 		b.killVM()
-		list, _ := b.h.ListOrphans()
-		if len(list) != i+1 || list[0].Vm != "vm-1-5" || list[0].SizeMib != 1 || !hasMark(t, list[i].Path) {
-			t.Errorf("orphaned: %v", list)
-		}
 	}
-	// A copy of an artifact is not data.
-	disk.Source = b.putArtifact([]byte("another"))
-	b.startVM()
-	if got, _ := os.ReadFile(b.diskFile("data")); !bytes.HasPrefix(got, []byte("another")) {
-		t.Errorf("a read-only disk with another source begins with %.20q", got)
-	}
-	if list, _ := b.h.ListOrphans(); len(list) != 2 {
-		t.Errorf("orphaned: %v", list)
+
+	b.giveUpDisk()
+	startWithSource("writable")
+
+	// A copy of an artifact is not data, so it is not orphaned.
+	b.a.Volumes = nil
+	b.a.Spec.GetBoot().Disks[0].ReadOnly = true
+	startWithSource("read-only")
+	startWithSource("another")
+	b.must(vmm.Remove, b.i, nil)
+
+	left := b.orphanedDisks()["data"]
+	if left.GetVm() != "vm-1-5" || left.VmUid != "1-5" || !hasMark(t, left.Path) {
+		t.Errorf("orphaned: %v", left)
 	}
 }
 
-// A host deletes only the disks that a Disposal names. The others are listed until they are
-// deleted, or become volumes.
+func TestRemoveKeepsStrayFilesUnlessTheVMWasDeleted(t *testing.T) {
+	t.Parallel()
+	b := newDiskBench(t)
+	for _, isDeleted := range []bool{true, false} {
+		b.startVM()
+		b.killVM()
+		b.check(durable.WriteFileWithParents(b.diskFile("stray"), []byte(mark), 0o600))
+
+		b.must(vmm.Remove, b.i, &logv1.Assignment{Remove: true, Deleted: isDeleted})
+
+		if isKept := b.orphanedDisks()["stray"] != nil; isKept == isDeleted {
+			t.Errorf("deleted: %v, kept: %v", isDeleted, isKept)
+		}
+	}
+}
+
+// Only their orders delete the disks of a VM. Disks without an order are listed until they are deleted, or attached.
 func TestRemoveKeepsDisks(t *testing.T) {
 	t.Parallel()
-	b := newDiskBench(t, &blixardv1.Disk{Name: "copied", SizeBytes: 1 << 20}, &blixardv1.Disk{Name: "only", SizeBytes: 1 << 20}, &blixardv1.Disk{Name: "empty", SizeBytes: 1 << 20})
-	start := func() {
-		b.assignDisks("copied=1-5/copied", "only=1-5/only", "empty=1-5/empty")
-		b.startVM()
-		b.writeMark("copied")
-		b.writeMark("only")
-		b.killVM()
-	}
-	remove := func(d *logv1.Disposal) {
-		t.Helper()
-		if _, err := b.doAction(vmm.Action{Verb: vmm.Remove, Instance: b.i, Disposal: d}); err != nil {
-			t.Fatal(err)
-		}
-		if hostfs.Exists(b.h.paths.stateOf(b.i.UID)) {
-			t.Error("its directory is still there")
-		}
-	}
-	start()
-	remove(&logv1.Disposal{All: true})
+	b := newDiskBench(t, &blixardv1.Disk{Name: "unwanted", SizeBytes: 1 << 20}, &blixardv1.Disk{Name: "only", SizeBytes: 1 << 20})
+	b.keepOnly()
+	b.startVM()
 	if left := b.orphanedDisks(); len(left) != 0 {
-		t.Errorf("of a VM that its user has deleted are left: %v", left)
+		t.Errorf("disks of a running VM are orphaned before their orders arrive: %v", left)
 	}
-	start()
-	remove(&logv1.Disposal{Disks: []string{"1-5/copied"}})
+	b.writeMark("only")
+	b.killVM()
+	b.must(vmm.Remove, b.i, &logv1.Assignment{Remove: true, Deleted: true})
+
 	left := b.orphanedDisks()
-	if len(left) != 1 || left["only"] == nil || !hasMark(t, left["only"].Path) {
-		t.Fatalf("orphaned: %v", left)
-	}
-	if err := b.h.DeleteOrphan("../vms"); err == nil {
-		t.Error("what is not orphaned was deleted")
-	}
-	if err := b.h.DeleteOrphan(left["only"].Id); err != nil || len(b.orphanedDisks()) != 0 {
-		t.Error(err, b.orphanedDisks())
-	}
-	start()
-	remove(&logv1.Disposal{})
-	left = b.orphanedDisks()
 	if len(left) != 2 {
 		t.Fatalf("orphaned: %v", left)
 	}
-	b.reopenHost()
-	b.awaitObserved("an inventory with both disks", func(o vmm.Observed) bool {
-		return len(o.Orphaned) == 2 && o.Orphaned[0].Uid == b.i.UID && strings.HasPrefix(o.Orphaned[0].Disks[0], "1-5/")
-	})
+	wantErrorWith(t, b.h.DeleteOrphan("../vms"), "has no orphaned disk")
+	b.check(b.h.DeleteOrphan(left["unwanted"].Id))
 
 	// One disk becomes a volume. After a crash in between, it is neither lost nor listed twice.
 	only := left["only"]
 	o := volumeOrder("2-7", only.SizeMib, only.Format)
 	o.Written = true
-	b.sendAction(vmm.Action{Verb: vmm.Keep, Volumes: orderList(o), Revision: 5})
+	b.keepOnly(o)
 	if err := b.h.AttachOrphan(t.Context(), only.Id, "2-7"); err != nil {
 		t.Fatal(err)
 	}
@@ -285,12 +267,9 @@ func TestRemoveKeepsDisks(t *testing.T) {
 	if err := firstError(os.Mkdir(filepath.Dir(only.Path), 0o700), os.Link(b.h.volumes.DiskPath("2-7"), only.Path)); err != nil {
 		t.Fatal(err)
 	}
-	if b.orphanedDisks()["only"] != nil || len(b.orphanedDisks()) != 1 {
+	if len(b.orphanedDisks()) != 0 {
 		t.Errorf("a volume is listed as orphaned: %v", b.orphanedDisks())
 	}
-	// A volume that the cluster does not know is listed with them.
-	b.sendAction(vmm.Action{Verb: vmm.Keep, Revision: 6})
-	b.awaitObserved("the answer", func(o vmm.Observed) bool { return o.Volumes.GetRevision() == 6 })
 }
 
 func firstError(list ...error) error {
@@ -307,15 +286,13 @@ func TestRemoveKeepsProgramDirectory(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	a, i := scriptVM("1-5", "echo some >file; chown 1234 file 2>/dev/null; exit 0"), newInstance("1-5", 1)
-	a.Disks = []*logv1.DiskOrder{{Name: "directory", Uid: "1-5/directory"}}
 	b.must(vmm.Start, i, a)
-	if r := b.awaitDown(i); !slices.Equal(r.Disks, []string{"1-5/directory"}) {
-		t.Errorf("reported %+v", r)
-	}
+	b.awaitDown(i)
 	if st, err := os.Stat(b.h.paths.stateOf("1-5")); err != nil || st.Mode().Perm() != 0o700 {
 		t.Errorf("others may enter the program's folder: %v %v", st.Mode(), err)
 	}
-	(&diskBench{rig: rig{bench: b}, t: t}).removeKeepingData(i)
+	b.must(vmm.Remove, i, nil)
+	b.keepOnly()
 	list, err := b.h.ListOrphans()
 	if err != nil || len(list) != 1 || list[0].Format != 0 || list[0].SizeBytes == 0 {
 		t.Fatal(list, err)
@@ -327,7 +304,7 @@ func TestRemoveKeepsProgramDirectory(t *testing.T) {
 	if owner := st.Sys().(*syscall.Stat_t).Uid; os.Geteuid() == 0 && owner != 1234 {
 		t.Errorf("it belongs to %d now", owner)
 	}
-	if st, err := os.Stat(filepath.Join(b.cfg.StateDir, "orphaned")); err != nil || st.Mode().Perm() != 0o700 {
+	if st, err := os.Stat(filepath.Dir(list[0].Path)); err != nil || st.Mode().Perm() != 0o700 {
 		t.Errorf("others may enter: %v %v", st.Mode(), err)
 	}
 }
@@ -337,12 +314,10 @@ func TestRemoveKeepsProgramDirectory(t *testing.T) {
 func TestRestoreKeepsDisksOfOtherSpecs(t *testing.T) {
 	t.Parallel()
 	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20}, &blixardv1.Disk{Name: "added", SizeBytes: 1 << 20})
-	b.assignDisks("data=1-5/data", "added=1-6/added")
 	b.startVM()
 	b.writeMark("added")
 	b.killVM()
 	b.a.Spec.GetBoot().Disks = b.a.Spec.GetBoot().Disks[:1]
-	b.assignDisks("data=1-5/data!")
 	b.startVM()
 	if _, err := b.doAction(vmm.Action{Verb: vmm.Snapshot, Instance: b.i, Assignment: b.a, Snapshot: "1-8"}); err != nil {
 		t.Fatal(err)
@@ -354,11 +329,12 @@ func TestRestoreKeepsDisksOfOtherSpecs(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.awaitReady(b.i)
-	if hasMark(t, b.diskFile("data")) || !hasMark(t, b.diskFile("added")) {
-		t.Errorf("data holds what came after the snapshot: %v; the other disk is as it was: %v", hasMark(t, b.diskFile("data")), hasMark(t, b.diskFile("added")))
+	if hasMark(t, b.diskFile("data")) || !hasMark(t, b.ownDisk("1-5", "added")) {
+		t.Errorf("data holds what came after the snapshot: %v; the other disk is as it was: %v", hasMark(t, b.diskFile("data")), hasMark(t, b.ownDisk("1-5", "added")))
 	}
 	b.killVM()
-	b.removeKeepingData(b.i)
+	b.must(vmm.Remove, b.i, nil)
+	b.keepOnly()
 	if left := b.orphanedDisks(); left["added"] == nil || !hasMark(t, left["added"].Path) {
 		t.Errorf("orphaned: %v", left)
 	}
@@ -375,7 +351,6 @@ func TestLaterVMCannotReadOldDisks(t *testing.T) {
 	o := volumeOrder("1-1", 1, rawFormat)
 	b.a.Volumes = volumeMount(o, false)
 	b.a.Volumes[0].Disk = "volume"
-	b.assignDisks("data=1-5/data")
 	b.startVM()
 	uid := b.ownerOf(b.diskFile("data"))
 	if uid == 0 || b.ownerOf(b.h.volumes.DiskPath("1-1")) != uid {
@@ -383,7 +358,8 @@ func TestLaterVMCannotReadOldDisks(t *testing.T) {
 	}
 	b.writeMark("data")
 	b.killVM()
-	b.removeKeepingData(b.i)
+	b.must(vmm.Remove, b.i, nil)
+	b.keepOnly()
 	for _, file := range []string{b.h.volumes.DiskPath("1-1"), b.orphanedDisks()["data"].Path} {
 		if b.ownerOf(file) != 0 || accessAs(int(uid), testGroup, file, unix.R_OK) == nil {
 			t.Errorf("%s belongs to %d, and the next VM may read it", file, b.ownerOf(file))
@@ -395,8 +371,9 @@ func TestLaterVMCannotReadOldDisks(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.reopenHost()
-	b.a.Volumes, b.i = nil, newInstance("1-9", 0)
-	b.assignDisks("data=1-9/data")
+	b.a.Volumes = nil
+	b.a.Uid = "1-9"
+	b.i = newInstance("1-9", 0)
 	b.startVM()
 	if now := b.ownerOf(b.diskFile("data")); now == uid || now == 0 {
 		t.Errorf("the next VM runs as %d, which owns %s", now, foreign)
@@ -412,11 +389,10 @@ func (b *diskBench) ownerOf(file string) uint32 {
 	return st.Uid
 }
 
-// A new placement on the same host reuses the disks only if its assignment sets Continues.
-func TestContinuedPlacementReusesDisks(t *testing.T) {
+// A new placement on the same host reuses the disks after the directory of the old one is removed.
+func TestNewPlacementReusesDisks(t *testing.T) {
 	t.Parallel()
 	b := newDiskBench(t, &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20})
-	b.assignDisks("data=1-5/data")
 	b.startVM()
 	b.writeMark("data")
 	b.killVM()
@@ -425,9 +401,11 @@ func TestContinuedPlacementReusesDisks(t *testing.T) {
 	if err := b.doVerb(vmm.Start, b.i, b.a); err == nil || !strings.Contains(err.Error(), "must be removed first") {
 		t.Fatalf("it uses the files of another placement: %v", err)
 	}
-	b.a.Continues = &logv1.Incarnation{Generation: 1, Index: 7}
-	if r := b.startVM(); !slices.Equal(r.Disks, []string{"1-5/data"}) || !hasMark(t, b.diskFile("data")) {
-		t.Errorf("reported %+v, with the old content: %v", r, hasMark(t, b.diskFile("data")))
+
+	b.must(vmm.Remove, newInstance("1-5", 1), nil)
+	b.startVM()
+	if !hasMark(t, b.diskFile("data")) {
+		t.Error("the disk has lost its content")
 	}
 }
 

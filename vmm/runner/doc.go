@@ -30,9 +30,9 @@
 //	    config.json              Firecracker's configuration
 //	    jail                     Firecracker's private root directory: see package firecracker
 //	STATE/host.json                 which host has used STATE last
-//	STATE/vms/<uid>/lock            held while an instance may write the VM's disks
+//	STATE/vms/<uid>/lock            held while an instance may use the directory
 //	STATE/vms/<uid>/instance.json   the instance, its lease and its last exit
-//	STATE/vms/<uid>/disks/*.raw     the VM's own disks: see disks.go
+//	STATE/vms/<uid>/disks/*.raw     the VM's read-only disks: see disks.go
 //	STATE/vms/<uid>/vmlinux         the kernel, if it had to be unpacked
 //	STATE/vms/<uid>/initrd          the initrd with a container's configuration
 //	STATE/vms/<uid>/console.log     console output of all attempts; console.log.times has its times

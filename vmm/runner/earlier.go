@@ -35,6 +35,19 @@ type hostRecord struct {
 	HostID    string    `json:"host"`
 	Run       string    `json:"run"`
 	State     shim.File `json:"state"`
+	Format    int       `json:"format"`
+}
+
+// stateFormat is the version of the layout of STATE. Before format 2, the directory of a VM had its writable disks.
+const stateFormat = 2
+
+// CheckFormat returns an error if a STATE has disks in a layout that this version does not support.
+func CheckFormat(state string) error {
+	r, _ := readHostRecord(state) // New replaces a damaged record
+	if r.Format == stateFormat || ClusterOfDisks(state) == "" {
+		return nil
+	}
+	return fmt.Errorf("%s has format %d, and this version requires format %d", state, max(r.Format, 1), stateFormat)
 }
 
 // readHostRecord returns the record in a directory, or the zero record if there is none.
@@ -56,7 +69,7 @@ func readHostRecord(dir string) (hostRecord, error) {
 
 // recordHost stores the record of this host. The call must precede the start of any instance.
 func (h *Host) recordHost() error {
-	r := hostRecord{ClusterID: h.cfg.ClusterID, HostID: h.cfg.HostID, Run: h.paths.run, State: identifyDir(h.paths.state)}
+	r := hostRecord{ClusterID: h.cfg.ClusterID, HostID: h.cfg.HostID, Run: h.paths.run, State: identifyDir(h.paths.state), Format: stateFormat}
 	if err := vmdir.WriteJSON(h.paths.run, hostFile, r); err != nil {
 		return err
 	}

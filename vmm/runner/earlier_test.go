@@ -56,3 +56,14 @@ func TestSnapshotsOfAnEarlierHostAreOrphaned(t *testing.T) {
 		t.Errorf("the snapshot is not orphaned: %v", err)
 	}
 }
+
+func TestDisksOfAnOlderFormatAreRefused(t *testing.T) {
+	t.Parallel()
+	b := startWithMarkedDisk(t)
+	b.check(CheckFormat(b.cfg.StateDir))
+
+	b.check(vmdir.WriteJSON(b.cfg.StateDir, hostFile, hostRecord{ClusterID: b.cfg.ClusterID, HostID: "1"}))
+	if err := CheckFormat(b.cfg.StateDir); err == nil || !strings.Contains(err.Error(), "has format 1") {
+		t.Errorf("the result is %v", err)
+	}
+}

@@ -13,14 +13,18 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
 	"github.com/blixard/blixard/vmm/guest/agent"
@@ -170,10 +174,36 @@ func (b *bench) openHost() {
 
 // sendAction passes an action to the host, without waiting.
 func (b *bench) sendAction(a vmm.Action) {
+	a.Assignment = withOwnVolumes(a.Assignment)
 	b.mu.Lock()
 	b.contract.Ordered(a)
 	b.mu.Unlock()
 	b.h.Do(a)
+}
+
+// withOwnVolumes returns a copy of an assignment with a volume for each own disk, as the cluster would send it.
+func withOwnVolumes(a *logv1.Assignment) *logv1.Assignment {
+	a = proto.CloneOf(a)
+	for _, d := range bootspec.OwnDisks(a.GetSpec()) {
+		if slices.ContainsFunc(a.Volumes, func(m *logv1.VolumeConfig) bool { return m.Disk == d.Name }) {
+			continue
+		}
+		a.Volumes = append(a.Volumes, &logv1.VolumeConfig{Disk: d.Name, Volume: &logv1.VolumeOrder{
+			Uid: a.Uid + "." + d.Name, Name: a.Name + "." + d.Name + "." + a.Uid, Owner: a.Uid, Disk: d.Name,
+			Format: d.Format, SizeMib: d.SizeMiB, Written: true,
+		}})
+	}
+	return a
+}
+
+// ownDisk returns the path of a volume that withOwnVolumes has added.
+func (b *bench) ownDisk(uid, name string) string { return b.h.volumes.DiskPath(uid + "." + name) }
+
+func (b *bench) check(err error) {
+	b.t.Helper()
+	if err != nil {
+		b.t.Fatal(err)
+	}
 }
 
 func (b *bench) reopenHost() {

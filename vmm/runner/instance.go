@@ -155,7 +155,12 @@ func (v *vm) onGuestState(s driver.State) {
 	if !v.ready && v.shim != nil && v.rec.Nix == nil && v.rec.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_PROCESS {
 		v.h.warnIfError("the kernel arguments of a VM stay visible in ps", eraseKernelArgs(v.shim.Hello().VM))
 	}
+	if !v.ready {
+		v.recordRunnerFiles()
+	}
+
 	switch {
+	case !v.alive:
 	case v.rec.Incoming:
 		v.onIncomingState(s)
 	case s == driver.Waiting, v.rec.Loading:
@@ -171,9 +176,6 @@ func (v *vm) onGuestState(s driver.State) {
 		v.onGuestState(s)
 	case !v.ready || v.paused != (s != driver.Running) || v.diskFull != (s == driver.OutOfSpace):
 		v.diskFull = s == driver.OutOfSpace
-		if !v.ready {
-			v.recordNixSizes()
-		}
 		v.reportBootTime()
 		wasPaused := v.paused
 		if v.ready, v.paused = true, s != driver.Running; !v.paused {
@@ -213,7 +215,6 @@ func (v *vm) checkExit() {
 	v.rec.setBoot(v.bootWatcher.readNewest(v.h.ctx)) // a short job ends between two polls
 	v.stopWatching()
 	v.alive, v.ready, v.paused = false, false, false
-	v.h.warnIfError("failed to sync the disks of a VM", v.rec.measureDisks(v.paths.State))
 	v.saveRecord()
 	v.releaseResources()
 	v.h.cfg.Log.Info("a VM has ended", "vm", v.rec.Instance, "exit", v.rec.Exit)
@@ -300,8 +301,11 @@ func (v *vm) withShim(ctx context.Context, f func(context.Context, *shimclient.S
 // releaseResources releases the volumes, disk ownership and taps of an instance that has no process.
 // For a Nix VM, it also runs the booted runner's teardown scripts, which are idempotent.
 func (v *vm) releaseResources() {
+	v.h.warnIfError("failed to record the shares and images of a VM", v.recordRunnerPaths(false))
+	v.h.warnIfError("failed to remove the links to the images of a VM", v.unlinkImages())
+	v.h.warnIfError("failed to put back the disks from before a restore", v.resolveRestore())
 	if v.h.volumes.Release(v.uid) {
-		v.h.volumeQueue.push(v.h.volumes.RetryOrders)
+		v.h.volumeQueue.push(v.h.volumes.ApplyPending)
 	}
 	v.reclaimDisks()
 	if v.rec != nil {

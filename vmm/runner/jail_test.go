@@ -96,7 +96,7 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 		}
 		return err
 	})
-	want := []string{"config.json", "dev/kvm", "dev/net/tun", "dev/urandom", "disks/data.raw", "firecracker", "firecracker.pid", "kernel", "run/api", "vmm.log", "volumes/vol"}
+	want := []string{"config.json", "dev/kvm", "dev/net/tun", "dev/urandom", "drives/data", "drives/vol", "firecracker", "firecracker.pid", "kernel", "run/api", "vmm.log"}
 	if slices.Sort(saw); err != nil || !slices.Equal(saw, want) {
 		t.Errorf("it sees %v (%v), not %v", saw, err, want)
 	}

@@ -1,7 +1,10 @@
 package runner
 
 import (
+	"bytes"
+	"context"
 	"encoding/binary"
+	"io"
 	"os"
 	"regexp"
 	"strings"
@@ -13,7 +16,6 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -51,21 +53,60 @@ func assertDiskCounts(t testing.TB, path string, output int) {
 func lastOf(all []int) int { return all[len(all)-1] }
 
 func (b guestBench) dataDisk() string {
-	return storage.DiskPath(b.h.paths.stateOf(migratingUID), "data")
+	return b.ownDisk(migratingUID, "data")
 }
 
 func TestDisksOfDeadTargetAreTakenOver(t *testing.T) {
 	t.Parallel()
-	r := newMigrationFixture(t, countsOnDisk, withDisk, func(a *logv1.Assignment) { a.Disks = []*logv1.DiskOrder{{Name: "data", Uid: "1-7/data"}} })
+	r := newMigrationFixture(t, countsOnDisk, withDisk)
 	target := r.startTarget()
+	r.a = withOwnVolumes(r.a)
+	o := r.a.Volumes[0].Volume
+	o.Epoch = &logv1.Incarnation{Generation: 1, Index: r.index}
+
 	r.startSend()
-	if p := r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded }); len(p.Disks) > 0 {
-		t.Errorf("the source would delete its disks before the takeover: %+v", p)
-	}
+	r.from.awaitVolume(o, "labelled", func(v *logv1.VolumeReport) bool { return v.Label.Wrote.GetIndex() == r.index })
+	r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
 	r.to.must(vmm.Kill, target, nil)
 	r.to.reopenHost()
-	r.to.must(vmm.TakeOver, target, nil)
-	r.to.awaitReport("taken over", target, func(p vmm.Report) bool { return p.Liveness == vmm.Down && !p.Arriving && len(p.Disks) == 1 })
+	r.to.awaitVolume(o, "arriving", (*logv1.VolumeReport).GetArriving)
+
+	r.to.must(vmm.TakeOver, target, switchedAssignment(r.a, r.index))
+	r.to.awaitReport("taken over", target, func(p vmm.Report) bool { return p.Liveness == vmm.Down && !p.Arriving })
+	r.to.awaitVolume(o, "taken over", func(v *logv1.VolumeReport) bool { return !v.Arriving && v.Label.Wrote.GetIndex() > r.index })
+}
+
+func TestOfflineMoveCopiesOnlyWhatWasHandedOver(t *testing.T) {
+	t.Parallel()
+	const move = 20
+	from := startWithMarkedDisk(t)
+	to := newDiskBench(t)
+	to.h.cfg.OpenVolume = func(ctx context.Context, _, uid string, migration uint64, volume string) (io.ReadCloser, error) {
+		stream := new(bytes.Buffer)
+		return io.NopCloser(stream), from.h.ExportVolume(ctx, uid, migration, volume, stream)
+	}
+	to.i.Index = move
+	to.a = switchedAssignment(from.a, move)
+	arriving := proto.CloneOf(to.a)
+	arriving.Volumes[0].Volume.Arriving = true
+	arriving.Migration = &logv1.MigrationOrder{Id: move, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, Offline: true, Send: true}
+	from.a.Migration = &logv1.MigrationOrder{Id: move, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, Offline: true, Send: true}
+
+	wantErrorWith(t, from.doVerb(vmm.Send, from.i, from.a), "the VM is running")
+	from.killVM()
+	wantErrorWith(t, to.doVerb(vmm.Build, to.i, arriving), "not stopped for the move")
+
+	from.must(vmm.Remove, from.i, nil) // the move needs no directory
+	from.must(vmm.Send, from.i, from.a)
+	wantErrorWith(t, from.h.ExportVolume(t.Context(), from.i.UID, move, "1-9", io.Discard), "has no volume")
+
+	to.must(vmm.Build, to.i, arriving)
+	to.awaitReport("the arrival", to.i, func(r vmm.Report) bool { return r.Arriving })
+	to.must(vmm.TakeOver, to.i, to.a)
+	to.startVM()
+	if !hasMark(t, to.diskFile("data")) {
+		t.Error("the disk has not moved")
+	}
 }
 
 // Failed migrations do not disturb a writing guest. After a successful one, the target has every
@@ -183,6 +224,8 @@ func (r *migrationFixture) checkAdmission() {
 	a := proto.CloneOf(r.a)
 	a.Incarnation.Index = r.index
 	a.Spec.GetBoot().Disks[0].SizeBytes = (1 << 30) * blixardv1.MiB
+	a = switchedAssignment(a, r.index)
+	a.Volumes[0].Volume.Arriving = true
 	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
 	if err := r.to.doVerb(vmm.Receive, i, a); err == nil || !strings.Contains(err.Error(), "not enough disk space") {
 		r.t.Errorf("it has room for all of that: %v", err)

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/tsc"
@@ -80,6 +81,13 @@ func TestNixGuestMigrates(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run something as another user")
 	}
+	t.Run("directory", func(t *testing.T) { testNixGuestMigrates(t, nil) })
+	t.Run("image", func(t *testing.T) {
+		testNixGuestMigrates(t, &blixardv1.MicrovmConfig{Volumes: []*blixardv1.MicrovmVolume{{Image: "data.img", SizeBytes: 16 << 20}}})
+	})
+}
+
+func testNixGuestMigrates(t *testing.T, config *blixardv1.MicrovmConfig) {
 	s := newFakeNix(t)
 	with := func(c *Config) { c.Nix = s }
 	r := &migrationFixture{t: t, from: newGuestBench(t, with), to: newGuestBench(t, with), source: newInstance(migratingUID, 1), index: 100}
@@ -105,7 +113,9 @@ func TestNixGuestMigrates(t *testing.T) {
 	s.script = map[string]string{
 		"share/microvm/hypervisor": "qemu\n",
 		"microvm-shutdown":         "kill $MAINPID",
-		"microvm-run": `[ -e data.img ] || truncate -s 16M data.img
+		"microvm-run": `if [ ! -e 'data.img' ]; then
+  truncate -s 16M data.img
+fi
 exec qemu-system-x86_64 -M microvm,acpi=on,pit=off,pic=off -global virtio-mmio.force-legacy=false -accel tcg -cpu max -m size=131080K \
   -nodefaults -no-user-config -display none -no-reboot -chardev stdio,id=s,signal=off -serial chardev:s \
   -drive id=vda,format=raw,file=data.img,if=none -device virtio-blk-device,drive=vda,serial=data \
@@ -114,6 +124,7 @@ exec qemu-system-x86_64 -M microvm,acpi=on,pit=off,pic=off -global virtio-mmio.f
   $` + nix.ArgsEnv,
 	}
 	r.a = flakeVM(migratingUID, 1)
+	r.a.Spec.GetFlake().Config = config
 	path := r.from.buildRunner(r.source, r.a)
 	r.a.Runner = &logv1.Runner{StorePath: path}
 	r.from.must(vmm.Start, r.source, r.a)
@@ -127,7 +138,7 @@ exec qemu-system-x86_64 -M microvm,acpi=on,pit=off,pic=off -global virtio-mmio.f
 	}
 	r.to.awaitReport("loaded", i, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
 	before := r.assertNoGaps()
-	r.to.must(vmm.TakeOver, i, r.a)
+	r.to.must(vmm.TakeOver, i, switchedAssignment(r.a, r.index))
 	awaitProgress(r.to)
 	if now := r.assertNoGaps(); now <= before {
 		t.Errorf("it has counted to %d, and before to %d", now, before)
@@ -160,6 +171,11 @@ exec qemu-system-x86_64 -M microvm,acpi=on,pit=off,pic=off -global virtio-mmio.f
 		t.Fatal(err)
 	}
 	c.Close()
+
+	// The drive of a package is no volume, so a snapshot would lack it.
+	if err := r.to.takeSnapshot(i, r.a); (err == nil) != (config != nil) {
+		t.Errorf("the snapshot: %v", err)
+	}
 	r.to.must(vmm.Stop, i, nil)
 	r.to.awaitDown(i)
 }

@@ -55,7 +55,7 @@ var migrationStepHook = func(run, name string) {}
 func (v *vm) startSend(a vmm.Action) error {
 	v.checkExit()
 	if a.Assignment.GetMigration().GetOffline() {
-		return v.handOverDirectory(a)
+		return v.handOverVolumes(a)
 	}
 	if !v.alive {
 		return errors.New("the VM can't be sent, because it is not running")
@@ -83,6 +83,12 @@ func (v *vm) startSend(a vmm.Action) error {
 	case v.h.cfg.OpenMigration == nil:
 		return errNoMigration
 	}
+
+	// After a restore of the cluster, the labels must show that the target may have newer data.
+	if err := v.h.volumes.Claim(a.Assignment.Volumes); err != nil {
+		return fmt.Errorf("the VM can't be sent: %w", err)
+	}
+
 	l := &outgoingMigration{migration: order.Id, instance: a.Instance, done: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancel(v.h.ctx)
 	v.sending, v.outgoing = l, vmm.Outgoing{Migration: order.Id}

@@ -36,8 +36,10 @@ func (v *vm) startCommand(ctx context.Context, d driver.Driver, a vmm.Action) (d
 	if err != nil {
 		return c, err
 	}
-	v.rec.markCreatedDisks(v.paths.State)
-	if err := v.rec.measureDisks(v.paths.State); err != nil {
+	for i := range v.rec.Volumes {
+		v.rec.Volumes[i].Made = !v.rec.Incoming
+	}
+	if err := v.recordRunnerPaths(false); err != nil {
 		return c, err
 	}
 	v.rec.Shape, v.rec.WritableDrives, v.rec.BootMiB = c.Shape, c.WritableDrives, c.BalloonMiB
@@ -95,7 +97,7 @@ func (v *vm) onIncomingState(s driver.State) {
 func (v *vm) takeOver(ctx context.Context, i shim.Instance, a *logv1.Assignment) error {
 	v.checkExit()
 	if v.rec != nil && v.rec.Instance == i && !v.alive { // only its disks are here
-		if err := v.h.volumes.MarkArrived(v.rec.Volumes, i.Index); err != nil {
+		if err := v.h.volumes.Claim(a.GetVolumes()); err != nil {
 			return err
 		}
 		r := *v.rec
@@ -115,7 +117,7 @@ func (v *vm) takeOver(ctx context.Context, i shim.Instance, a *logv1.Assignment)
 	if !ok || v.incoming != vmm.Loaded {
 		return fmt.Errorf("the VM can't be taken over, because its guest has not arrived yet (%v)", v.incoming)
 	}
-	if err := v.h.volumes.MarkArrived(v.rec.Volumes, v.rec.Instance.Index); err != nil {
+	if err := v.h.volumes.Claim(a.GetVolumes()); err != nil {
 		return err
 	}
 	migrationStepHook(v.paths.Run, "unmarked")
@@ -254,12 +256,8 @@ func (v *vm) syncDisks() error {
 	var all []error
 	for _, o := range v.rec.Volumes {
 		if o.Writes && o.Server == "" {
-			all = append(all, durable.SyncFile(v.h.volumes.DiskPath(o.Volume)))
+			all = append(all, durable.SyncTree(v.h.volumes.DiskPath(o.Volume)))
 		}
 	}
-	own, err := filepath.Glob(filepath.Join(v.paths.State, "disks", "*.raw"))
-	for _, path := range own {
-		all = append(all, durable.SyncFile(path))
-	}
-	return errors.Join(append(all, err)...)
+	return errors.Join(all...)
 }

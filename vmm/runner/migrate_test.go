@@ -168,7 +168,7 @@ func (r *migrationFixture) startTarget() shim.Instance {
 	r.t.Helper()
 	r.index++
 	i := shim.Instance{UID: migratingUID, Generation: 1, Index: r.index, Attempt: 1}
-	a := proto.CloneOf(r.a)
+	a := withOwnVolumes(r.a)
 	a.Incarnation.Index = r.index
 	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
 	for _, m := range a.Volumes {
@@ -177,6 +177,18 @@ func (r *migrationFixture) startTarget() shim.Instance {
 	r.to.must(vmm.Receive, i, a)
 	r.to.awaitReport("listening", i, func(p vmm.Report) bool { return p.Incoming == vmm.Listening && !p.Ready && !p.Paused })
 	return i
+}
+
+// switchedAssignment returns the target's assignment after the switch of a migration.
+func switchedAssignment(source *logv1.Assignment, migration uint64) *logv1.Assignment {
+	a := withOwnVolumes(source)
+	a.Incarnation.Index = migration
+	a.Migration = nil
+	for _, m := range a.Volumes {
+		m.Volume.Copy = migration
+		m.Volume.Epoch = &logv1.Incarnation{Generation: 1, Index: migration + 1}
+	}
+	return a
 }
 
 // startSend starts sending the guest to the newest target.
@@ -261,7 +273,7 @@ func TestMigrationNeverRunsGuestTwice(t *testing.T) {
 	if err := r.to.doVerb(vmm.Resume, target, nil); err == nil {
 		t.Error("a guest that has not come was let run")
 	}
-	if err := r.to.doVerb(vmm.TakeOver, target, nil); err == nil {
+	if err := r.to.doVerb(vmm.TakeOver, target, switchedAssignment(r.a, r.index)); err == nil {
 		t.Error("a guest that has not come was taken over")
 	}
 	begin := time.Now()
@@ -293,8 +305,8 @@ func TestMigrationNeverRunsGuestTwice(t *testing.T) {
 	}
 	assertNoTicks(r.from)
 	assertNoTicks(r.to)
-	r.to.must(vmm.TakeOver, target, nil)
-	r.to.must(vmm.TakeOver, target, nil)
+	r.to.must(vmm.TakeOver, target, switchedAssignment(r.a, r.index))
+	r.to.must(vmm.TakeOver, target, switchedAssignment(r.a, r.index))
 	r.to.awaitReport("ready", target, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.Incoming == 0 })
 	awaitProgress(r.to)
 	assertNoTicks(r.from)
@@ -381,7 +393,7 @@ func (r *migrationFixture) mustMigrate() shim.Instance {
 		r.t.Fatalf("it stays: %+v", p)
 	}
 	r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
-	r.to.must(vmm.TakeOver, target, nil)
+	r.to.must(vmm.TakeOver, target, switchedAssignment(r.a, r.index))
 	awaitProgress(r.to)
 	assertNoTicks(r.from)
 	if n := r.assertNoGaps(); n < 10 {
@@ -505,7 +517,7 @@ func (r *migrationFixture) finishMigration(target shim.Instance) {
 	}
 	r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
 	assertNoTicks(r.to)
-	r.to.must(vmm.TakeOver, target, nil)
+	r.to.must(vmm.TakeOver, target, switchedAssignment(r.a, r.index))
 	awaitProgress(r.to)
 	r.assertNoGaps()
 }
@@ -568,7 +580,7 @@ func BenchmarkLiveMigration(t *testing.B) {
 			t.Fatalf("it stays: %+v", p)
 		}
 		r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
-		r.to.must(vmm.TakeOver, target, nil)
+		r.to.must(vmm.TakeOver, target, switchedAssignment(r.a, r.index))
 		runs := time.Now()
 		t.ReportMetric(float64(runs.Sub(<-stopped).Microseconds())/1000, "ms-stopped")
 		t.ReportMetric(float64(runs.Sub(begin).Microseconds())/1000, "ms-in-all")

@@ -93,18 +93,18 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 	r.to.reopenHost()
 	r.to.awaitReport("loaded, after a restart", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
 	r.to.awaitVolume(o, "marked, after a restart", marked)
-	if err := r.to.h.ReadDisk(t.Context(), o.Uid, "", "", func(*logv1.VolumeData) error { return nil }); err == nil || !strings.Contains(err.Error(), "being copied") {
+	if err := r.to.h.ReadDisk(t.Context(), o.Uid, func(*logv1.VolumeData) error { return nil }); err == nil || !strings.Contains(err.Error(), "being copied") {
 		t.Errorf("a backup reads it: %v", err)
 	}
 	// The daemon exits after clearing the mark, but before resuming the guest.
 	reached, on := make(chan struct{}), make(chan struct{})
 	r.atStep("unmarked", func() { r.to.h.cancel(); close(reached); <-on })
-	r.to.sendAction(vmm.Action{ID: 1 << 41, Verb: vmm.TakeOver, Instance: target, Host: r.to.hostEpoch()})
+	r.to.sendAction(vmm.Action{ID: 1 << 41, Verb: vmm.TakeOver, Instance: target, Assignment: switchedAssignment(r.a, r.index), Host: r.to.hostEpoch()})
 	<-reached
 	close(on)
 	r.to.reopenHost()
 	r.to.awaitReport("loaded or here, after a restart", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded || p.Ready })
-	r.to.must(vmm.TakeOver, target, nil)
+	r.to.must(vmm.TakeOver, target, switchedAssignment(r.a, r.index))
 	r.to.must(vmm.Resume, target, nil)
 	r.to.awaitReport("ready", target, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.Incoming == 0 })
 	r.to.awaitVolume(o, "the volume", func(v *logv1.VolumeReport) bool { return v != nil && !v.Arriving && v.Copy == r.index })
@@ -161,13 +161,13 @@ func (b guestBench) convertToRaw(o *logv1.VolumeOrder) string {
 }
 
 // keepVolumes sends a Keep action.
-func (b guestBench) keepVolumes(revision uint64, list ...*logv1.VolumeOrder) {
+func (b *bench) keepVolumes(revision uint64, list ...*logv1.VolumeOrder) {
 	b.sendAction(vmm.Action{ID: 1<<40 + revision, Verb: vmm.Keep, Volumes: list, Revision: revision})
 }
 
 // awaitVolume waits until the host's report of a volume satisfies is. The report is nil for an
 // absent volume.
-func (b guestBench) awaitVolume(o *logv1.VolumeOrder, what string, is func(*logv1.VolumeReport) bool) {
+func (b *bench) awaitVolume(o *logv1.VolumeOrder, what string, is func(*logv1.VolumeReport) bool) {
 	b.t.Helper()
 	var inv *logv1.VolumeInventory
 	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {

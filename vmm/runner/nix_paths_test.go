@@ -20,7 +20,7 @@ func TestShareIsCreatedOnlyBeforeFirstStart(t *testing.T) {
 	s.useDefaultScripts(filepath.Join(t.TempDir(), "tap"))
 	s.script["share/microvm/virtiofs/journal/source"], s.script["share/microvm/virtiofs/data/source"] = allowed+"/web/journal", "./data"
 	a, attempt := flakeVM("1-1", 1), uint32(0)
-	a.Spec.GetFlake().Config = &blixardv1.MicrovmConfig{HostVolumes: []string{allowed + "/disks/db.img"}}
+	a.Spec.GetFlake().Config = &blixardv1.MicrovmConfig{HostVolumes: []string{allowed + "/disks/db.img"}, OtherStorage: []string{"./data"}}
 	run := func() (vmm.Done, error) {
 		attempt++
 		i := newInstance("1-1", attempt)
@@ -35,7 +35,7 @@ func TestShareIsCreatedOnlyBeforeFirstStart(t *testing.T) {
 	if _, err := run(); err != nil || !fileExists(allowed+"/disks") {
 		t.Fatal(err)
 	}
-	for _, dir := range []string{allowed + "/web/journal", filepath.Join(b.h.newVM("1-1").paths.WorkDir(), "data")} {
+	for _, dir := range []string{allowed + "/web/journal", b.ownDisk("1-1", "directory") + "/data"} {
 		if err := os.Remove(dir); err != nil {
 			t.Fatal(err)
 		}
@@ -49,6 +49,11 @@ func TestShareIsCreatedOnlyBeforeFirstStart(t *testing.T) {
 		if _, err := run(); errors.Join(mkdirErr, err) != nil {
 			t.Fatal(mkdirErr, err)
 		}
+	}
+
+	a.Spec.GetFlake().Config.OtherStorage = nil
+	if _, err := run(); err == nil || !strings.Contains(err.Error(), "no disk of the VM") {
+		t.Errorf("a relative share without a directory volume: %v", err)
 	}
 }
 

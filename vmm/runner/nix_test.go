@@ -93,9 +93,13 @@ func (s *fakeNix) SetRoots(uid string, paths ...string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range paths {
-		if !s.held[uid][p] {
+		if !s.isHeld(p) {
 			return fmt.Errorf("%s is not here", p)
 		}
+		if s.held[uid] == nil {
+			s.held[uid] = map[string]bool{}
+		}
+		s.held[uid][p] = true
 	}
 	for p := range s.held[uid] {
 		if !slices.Contains(paths, p) {
@@ -228,7 +232,7 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 	if r := b.awaitReady(one); r.SpecGeneration != 1 {
 		t.Errorf("%+v", r)
 	}
-	b.awaitConsole("1-7", "--- attempt 1 ---\ntap up\nrun in vm notify=\nguest of web attempt 1\n")
+	b.awaitConsole("1-7", "--- attempt 1 ---\ntap up\nrun in disk notify=\nguest of web attempt 1\n")
 	if n := s.buildCount(); n != 1 || !fileExists(tap) {
 		t.Errorf("%d orders to build; the tap is up: %v", n, fileExists(tap))
 	}

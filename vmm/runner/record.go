@@ -56,14 +56,12 @@ type record struct {
 	HandedOver uint64 `json:"handedOver,omitempty"`
 	// Shape describes the machine, which a migration target must match.
 	Shape string `json:"shape,omitempty"`
-	// Disks names the writable disks that the instance was started with, which may differ from the
-	// newest spec.
-	Disks []string `json:"disks"`
-	// Own holds the VM's own disks, by name: see disks.go.
-	Own map[string]ownDisk `json:"own,omitempty"`
-	// Shares has the directories that a Nix VM shares or has shared, and whether a start has seen each.
-	// The paths are as in ownDisk.
-	Shares map[string]bool `json:"shares,omitempty"`
+	// Leaving lists the volumes that the target of the offline move in HandedOver may copy.
+	Leaving []storage.OpenVolume `json:"leaving,omitempty"`
+	// Paths has the data of a Nix runner that are not volumes: see nix_paths.go.
+	Paths []runnerPath `json:"paths,omitempty"`
+	// Links maps each image that may be linked into the working directory to its inode at the start: see workdir.go.
+	Links map[string]uint64 `json:"links,omitempty"`
 	// Copies maps the name of each read-only disk to the digest of its source.
 	Copies map[string]string `json:"copies,omitempty"`
 	// Name is the VM's name.
@@ -82,8 +80,7 @@ type record struct {
 	// query, or 0 if unknown.
 	BootMiB   uint64 `json:"bootMiB,omitempty"`
 	MemoryMiB uint64 `json:"memoryMiB,omitempty"`
-	// Restoring is the RestoreFrom.Index of a restore whose guest has not run yet. While it is set,
-	// disks.before holds the VM's real disks.
+	// Restoring is the RestoreFrom.Index of a restore whose guest has not run yet.
 	Restoring uint64 `json:"restoring,omitempty"`
 	// Restored is the index of the newest restore whose guest may have run.
 	Restored uint64 `json:"restored,omitempty"`
@@ -193,4 +190,12 @@ type startValues struct {
 	SecretsDue bool                     `json:"secretsDue,omitempty"`
 	// Resumed is set if the guest continues from saved or migrated memory.
 	Resumed bool `json:"resumed,omitempty"`
+}
+
+func (v *vm) replaceRecord(r record) error {
+	if err := r.writeFile(v.paths.State); err != nil {
+		return err
+	}
+	v.rec = &r
+	return nil
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -13,24 +11,14 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/runner/migrate"
 	"github.com/blixard/blixard/vmm/storage"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// A restore replaces the VM's disks with copies from the snapshot, and keeps the old ones in
-// disks.before. A failed start puts them back. Just before the guest runs, the restore is committed,
-// and is never repeated. Disks with copies are not put back: see storage.Volumes.RestoreOwn.
+// A start from a snapshot first reverts the VM's volumes (storage.Volumes.Revert). Just before the guest runs, the
+// restore is committed, and is never repeated. If the instance ends earlier, the revert is undone.
 
-// Directories of a restore, in the VM's directory.
-const (
-	disksNew    = "disks.new"
-	disksBefore = "disks.before"
-)
-
-// restoreDisks verifies a snapshot, and then replaces the VM's disks with copies from it. The old
-// disks stay in disks.before until commitRestore.
+// restoreDisks verifies a snapshot, and then gives the VM's volumes its content.
 func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, a *logv1.Assignment, from *logv1.RestoreFrom, r *record) error {
 	if err := storage.CheckUID(from.Uid); err != nil {
 		return err
@@ -40,7 +28,7 @@ func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, a *logv1.Assignm
 	if err != nil {
 		return err
 	}
-	if from.Memory {
+	if from.Memory && r.Nix == nil { // nixResumeCommand compares the machines of a runner
 		if err := checkCompatible(m, d, r.Hypervisor, v.h.installed(r.Hypervisor).version, r.Machine); err != nil {
 			return err
 		}
@@ -48,102 +36,37 @@ func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, a *logv1.Assignm
 	if err := m.Verify(ctx, dir); err != nil {
 		return err
 	}
-	for _, name := range r.Disks { // a missing disk would be recreated empty
-		file := filepath.Join(storage.DisksDir, name+".raw")
-		if !slices.ContainsFunc(m.Files, func(f storage.SavedFile) bool { return f.Name == file }) {
-			return fmt.Errorf("the snapshot does not contain the disk %s of the VM", name)
-		}
-	}
-	next := filepath.Join(v.paths.State, disksNew)
-	if err := errors.Join(os.RemoveAll(next), os.MkdirAll(next, 0o700)); err != nil {
+
+	if err := v.h.volumes.Revert(ctx, a, from, dir); err != nil {
 		return err
 	}
-	defer os.RemoveAll(next)
-	if err := storage.CheckFreeSpace(next, hostfs.Usage(filepath.Join(dir, storage.DisksDir))); err != nil {
-		return err
-	}
-	plain, err := v.h.images().restoreVolumes(ctx, v.paths.State, dir, a)
-	if err != nil {
-		return err
-	}
-	for _, name := range plain {
-		if err := hostfs.CopyFile(ctx, filepath.Join(dir, storage.DisksDir, name+".raw"), filepath.Join(next, name+".raw")); err != nil {
-			return err
-		}
-	}
-	if err := v.linkOtherDisks(next); err != nil {
-		return err
-	}
-	if err := durable.SyncTree(next); err != nil {
-		return err
-	}
-	// From here until commitRestore, resolveRestore rolls the disks back, even after a crash.
+
 	r.Restoring = from.Index
 	if from.Memory {
-		r.ResyncName, r.Token = a.GetName(), m.Token
-	}
-	if err := r.writeFile(v.paths.State); err != nil {
-		return err
-	}
-	own := filepath.Join(v.paths.State, storage.DisksDir)
-	if err := os.MkdirAll(own, 0o700); err != nil {
-		return err
-	}
-	return errors.Join(durable.Rename(own, filepath.Join(v.paths.State, disksBefore)), durable.Rename(next, own))
-}
-
-// restoreVolumes gives the volumes that hold a VM's own disks the content of a snapshot, and returns the names of its other
-// writable disks.
-func (m images) restoreVolumes(ctx context.Context, state, snapshot string, a *logv1.Assignment) (plain []string, _ error) {
-	store := m.store
-	if a.GetRestore().GetClone() { // never starts from the sources of its disks
-		store = nil
-	}
-	var own []*logv1.VolumeConfig
-	for _, d := range a.GetSpec().GetBoot().GetDisks() {
-		if i := slices.IndexFunc(a.Volumes, func(v *logv1.VolumeConfig) bool { return v.Own && v.Disk == d.Name }); i >= 0 {
-			if err := m.volumes.CreateOwn(ctx, store, state, d, a.Volumes[i]); err != nil {
-				return nil, err
-			}
-			own = append(own, a.Volumes[i])
-		} else if !d.ReadOnly {
-			plain = append(plain, d.Name)
-		}
-	}
-	if len(own) == 0 {
-		return plain, nil
-	}
-	return plain, m.volumes.RestoreOwn(ctx, filepath.Base(state), snapshot, own)
-}
-
-// linkOtherDisks hard-links the disks that a restore does not replace into next. An example is a
-// disk that the current spec does not name.
-func (v *vm) linkOtherDisks(next string) error {
-	own := filepath.Join(v.paths.State, storage.DisksDir)
-	entries, err := os.ReadDir(own)
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	for _, e := range entries {
-		if err := os.Link(filepath.Join(own, e.Name()), filepath.Join(next, e.Name())); err != nil && !errors.Is(err, os.ErrExist) {
-			return err
-		}
+		r.ResyncName = a.GetName()
+		r.Token = m.Token
 	}
 	return nil
 }
 
-// resolveRestore puts the old disks back after an uncommitted restore, or deletes them after a
-// committed one.
-func (v *vm) resolveRestore() error {
-	own, before := filepath.Join(v.paths.State, storage.DisksDir), filepath.Join(v.paths.State, disksBefore)
-	if _, err := os.Lstat(before); errors.Is(err, os.ErrNotExist) {
+// skipFinishedRestore makes a start an ordinary one if the volumes show that its restore was committed. The record of
+// the VM lacks that after a crash in commitRestore, and in a new incarnation.
+func (v *vm) skipFinishedRestore(a *vmm.Action, r *record) error {
+	if a.Restore == nil {
 		return nil
 	}
-	if v.rec != nil && v.rec.Restoring == 0 {
-		return os.RemoveAll(before)
+	isDone, err := v.h.volumes.IsReverted(v.uid, a.Restore.Index, storage.VolumesOf(a.Assignment))
+	if err != nil || !isDone {
+		return err
 	}
-	return errors.Join(os.RemoveAll(own), durable.Rename(before, own))
+
+	r.Restored = a.Restore.Index
+	a.Restore = nil
+	return nil
 }
+
+// resolveRestore puts the earlier disks back after an uncommitted restore, or releases them after a committed one.
+func (v *vm) resolveRestore() error { return v.h.volumes.SettleRevert(v.uid) }
 
 // commitRestore makes a pending restore permanent. The call must precede running the guest, whose
 // writes must never be rolled back.
@@ -151,19 +74,19 @@ func (v *vm) commitRestore() error {
 	if v.rec.Restoring == 0 {
 		return nil
 	}
-	r := *v.rec
-	r.Restored, r.Restoring = r.Restoring, 0
-	r.forgetSizes(r.Disks...) // a disk may have grown since the snapshot
-	if err := r.measureDisks(v.paths.State); err != nil {
+	if err := v.h.volumes.CommitRevert(v.uid, v.rec.Restoring, v.rec.Volumes); err != nil {
 		return err
 	}
+
+	r := *v.rec
+	r.Restored = r.Restoring
+	r.Restoring = 0
 	if err := r.writeFile(v.paths.State); err != nil {
 		return err
 	}
 	v.rec = &r
-	if err := v.resolveRestore(); err != nil {
-		v.h.cfg.Log.Warn("failed to put back the disks from before a restore", "vm", v.rec.Instance, "err", err)
-	}
+
+	v.h.warnIfError("failed to release the disks from before a restore", v.resolveRestore())
 	return nil
 }
 
@@ -177,6 +100,9 @@ func (v *vm) resumeFromSnapshot(parent context.Context, a vmm.Action) error {
 		return errors.New("the hypervisor can't take snapshots")
 	}
 	err := s.LoadMemory(ctx, v.h.snapshots.Dir(a.Restore.Uid))
+	if image := v.replacedImage(); image != "" {
+		err = fmt.Errorf("the runner has replaced %s, which the guest's memory depends on", image)
+	}
 	if err == nil && ctx.Err() != nil {
 		err = vmm.ErrSuperseded
 	}

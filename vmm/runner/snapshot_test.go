@@ -77,7 +77,7 @@ func testSnapshot(t *testing.T, r rig) {
 	if r.agent {
 		chance = append(chance, r.awaitResync(i, "vm-c-snap"))
 	}
-	if _, err := os.Stat(filepath.Join(r.h.paths.stateOf(i.UID), disksBefore)); err == nil {
+	if _, err := os.Stat(filepath.Join(r.h.volumes.RevertsDir(), i.UID)); err == nil {
 		t.Error("the disks from before are still there")
 	}
 
@@ -96,6 +96,11 @@ func testSnapshot(t *testing.T, r rig) {
 	r.must(vmm.Kill, i, nil)
 	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
+
+	// A hypervisor that opens the paths in its snapshot must not find the disk of the original.
+	if err := os.Remove(r.ownDisk(i.UID, "data")); err != nil {
+		t.Fatal(err)
+	}
 
 	// Clone the removed VM from its snapshot twice, each with its own disks. The clone with memory
 	// starts paused, and is resumed after a daemon restart. The other clone boots.
@@ -207,7 +212,7 @@ func (b *bench) firstTick(uid string, mark int) (n int) {
 // writeDiskWord writes a string directly into a VM's disk file.
 func (b *bench) writeDiskWord(uid, word string) {
 	b.t.Helper()
-	f, err := os.OpenFile(storage.DiskPath(b.h.paths.stateOf(uid), "data"), os.O_WRONLY, 0)
+	f, err := os.OpenFile(b.ownDisk(uid, "data"), os.O_WRONLY, 0)
 	if err == nil {
 		_, err = f.WriteAt([]byte(fmt.Sprintf("%-16s", word)), 4096)
 		f.Close()
@@ -219,7 +224,7 @@ func (b *bench) writeDiskWord(uid, word string) {
 
 func (b *bench) readDiskWord(uid string) string {
 	b.t.Helper()
-	f, err := os.Open(storage.DiskPath(b.h.paths.stateOf(uid), "data"))
+	f, err := os.Open(b.ownDisk(uid, "data"))
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -602,4 +607,37 @@ func (b *bench) awaitConsoleFrom(uid string, mark int, word string) {
 		}
 	}
 	b.t.Fatalf("no %q on the console: %s", word, b.readConsole(uid)[mark:])
+}
+
+// The cluster may place a VM again before it has learned of its restore. The host then has a new record of the VM.
+func TestRestoreIsNotRepeatedInNewIncarnation(t *testing.T) {
+	t.Parallel()
+	r := cloudRig(t)
+	i := newInstance("1-1", 1)
+	a := r.vm("1-1", "")
+	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 8 << 20}}
+	r.must(vmm.Start, i, a)
+	r.awaitReady(i)
+	r.awaitConsole(i.UID, "tick 1 ")
+	if err := r.takeSnapshot(i, a); err != nil {
+		t.Fatal(err)
+	}
+
+	restoreInNewIncarnation := func() {
+		r.must(vmm.Kill, i, nil)
+		r.must(vmm.Remove, i, nil)
+		i.Index++
+		from := &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 60, Memory: true}
+		if _, err := r.doAction(vmm.Action{Verb: vmm.Start, Instance: i, Assignment: a, Restore: from}); err != nil {
+			t.Fatal(err)
+		}
+		r.awaitReport("restored", i, func(v vmm.Report) bool { return v.Ready && v.Restored == from.Index })
+	}
+	restoreInNewIncarnation()
+	r.writeDiskWord(i.UID, "kept")
+	restoreInNewIncarnation()
+
+	if word := r.readDiskWord(i.UID); word != "kept" {
+		t.Errorf("the disk holds %q", word)
+	}
 }

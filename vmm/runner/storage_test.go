@@ -70,7 +70,7 @@ func TestVolumeTransferIsAtomic(t *testing.T) {
 			}
 			f.Close()
 			var parts []*logv1.VolumeData
-			if err := b.h.ReadDisk(context.Background(), "1-1", "", "", func(p *logv1.VolumeData) error {
+			if err := b.h.ReadDisk(context.Background(), "1-1", func(p *logv1.VolumeData) error {
 				parts = append(parts, p)
 				return nil
 			}); err != nil {
@@ -127,24 +127,24 @@ func isEquivalentHeader(p, was *logv1.VolumeData) bool {
 
 func TestReadDiskRejectsRunningWriter(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	i, a := newInstance("1-1", 1), scriptVM("1-1", "sleep 1000")
+	b := newDiskBench(t)
+	i := newInstance("1-1", 1)
+	a := b.vm("1-1", "")
 	o := volumeOrder("1-9", 1, rawFormat)
 	a.Volumes = volumeMount(o, false)
 	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(o), Revision: 3})
 	b.awaitObserved("the volume", func(o vmm.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
 	b.must(vmm.Start, i, a)
-	b.h.volumes.Adopt("1-1", storage.VolumesOf(a)) // as an image VM would do
 	b.awaitReady(i)
 	none := func(*logv1.VolumeData) error { return nil }
-	if err := b.h.ReadDisk(context.Background(), "1-9", "", "", none); err == nil || !strings.Contains(err.Error(), "stop or pause the VM first") {
+	if err := b.h.ReadDisk(context.Background(), "1-9", none); err == nil || !strings.Contains(err.Error(), "stop or pause the VM first") {
 		t.Fatal(err)
 	}
 	b.must(vmm.Pause, i, nil)
-	if err := b.h.ReadDisk(context.Background(), "1-9", "", "", none); err != nil {
+	if err := b.h.ReadDisk(context.Background(), "1-9", none); err != nil {
 		t.Fatal(err)
 	}
-	err := b.h.ReadDisk(context.Background(), "1-9", "", "", func(p *logv1.VolumeData) error {
+	err := b.h.ReadDisk(context.Background(), "1-9", func(p *logv1.VolumeData) error {
 		if p.GetHeader() != nil {
 			b.must(vmm.Kill, i, nil)
 		}
@@ -158,10 +158,11 @@ func TestReadDiskRejectsRunningWriter(t *testing.T) {
 // The record lists a VM's open volumes, so the next daemon keeps other VMs out.
 func TestOpenVolumesSurviveDaemonRestart(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	i, a := newInstance("1-1", 1), scriptVM("1-1", "sleep 1000")
+	b := newDiskBench(t)
+	i := newInstance("1-1", 1)
+	a := b.vm("1-1", "")
 	o := volumeOrder("1-9", 8, rawFormat)
-	a.Volumes = volumeMount(o, false) // a program opens no volumes, but its record lists them
+	a.Volumes = volumeMount(o, false)
 	b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(o), Revision: 3})
 	b.awaitObserved("the volume", func(o vmm.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
 	b.must(vmm.Start, i, a)

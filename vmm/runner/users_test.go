@@ -86,25 +86,25 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 	if u := hypervisorUser(t, b.h.paths.runOf("1-6")); u == uid || u == 0 {
 		t.Errorf("two VMs run as %d", u)
 	}
-	disposal := func(path string, want bool, mode uint32) {
+	wantAccess := func(path string, want bool, mode uint32) {
 		t.Helper()
 		if ok := accessAs(uid, 262144, path, mode) == nil; ok != want {
 			t.Errorf("user %d may %s: %v", uid, path, ok)
 		}
 	}
-	disposal(filepath.Join(state, "disks", "data.raw"), true, unix.R_OK|unix.W_OK)
-	disposal(filepath.Join(run, driver.HypervisorDir), true, unix.W_OK)
+	wantAccess(b.ownDisk("1-5", "data"), true, unix.R_OK|unix.W_OK)
+	wantAccess(filepath.Join(run, driver.HypervisorDir), true, unix.W_OK)
 	for _, path := range []string{
 		run, state, filepath.Join(run, "lock"), filepath.Join(run, "start.json"), filepath.Join(run, "shim.json"),
 		filepath.Join(run, "shim.sock"), filepath.Join(state, recordFile), b.h.paths.leasesDir(), b.cfg.StateDir,
 		filepath.Join(b.h.paths.runOf("1-6"), driver.HypervisorDir),
 	} {
-		disposal(path, false, unix.W_OK)
+		wantAccess(path, false, unix.W_OK)
 	}
 	for _, path := range []string{
 		filepath.Join(b.h.paths.stateOf("1-6"), "console.log"), filepath.Join(b.h.paths.runOf("1-6"), driver.QMPSocket), filepath.Join(state, recordFile),
 	} {
-		disposal(path, false, unix.R_OK)
+		wantAccess(path, false, unix.R_OK)
 	}
 	for _, dir := range []string{b.cfg.RunRoot, b.cfg.StateDir} {
 		if st, err := os.Stat(dir); err != nil || st.Mode()&0o007 != 0 && dir == b.cfg.RunRoot {

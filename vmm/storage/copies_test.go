@@ -6,15 +6,12 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -48,6 +45,7 @@ func (h copyHost) check(err error) {
 func (h copyHost) keep(orders ...*logv1.VolumeOrder) *logv1.VolumeReport {
 	h.t.Helper()
 	h.SetOrders(orders, h.revision+1)
+	h.Rescan()
 	inventory, err := h.Inventory()
 	h.check(err)
 	return append(inventory.Volumes, nil)[0]
@@ -63,7 +61,7 @@ func copyOrder(id uint64, isWriter bool) *logv1.VolumeOrder {
 func TestLostMirrorIsCreatedOnlyWithANewID(t *testing.T) {
 	h := newCopyHost(t, t.TempDir())
 	first := h.keep(copyOrder(7, false))
-	if label := first.GetReplication().GetLabel(); !label.GetPartial() || label.Epoch.GetIndex() != 5 || len(first.Replication.Key) != 32 {
+	if label := first.GetLabel(); !label.GetPartial() || label.Epoch.GetIndex() != 5 || len(first.Replication.Key) != 32 {
 		t.Fatalf("the new mirror is %v", first)
 	}
 	if _, err := h.Acquire("vm", volumeMount(copyOrder(7, false), false)); err == nil {
@@ -106,29 +104,6 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 	}
 }
 
-func TestOwnVolumeTakesOverTheDiskAfterACrash(t *testing.T) {
-	h := newCopyHost(t, t.TempDir())
-	disk, file := &blixardv1.Disk{Name: "data", SizeBytes: 1 << 20}, DiskPath(h.state, "data")
-	m := &logv1.VolumeConfig{Volume: copyOrder(0, true), Disk: "data", Own: true, From: &logv1.DiskOrder{Name: "data", Made: true}}
-	if r := h.keep(m.Volume); r != nil {
-		t.Fatalf("an order alone has created %v", r)
-	}
-	h.check(os.MkdirAll(filepath.Dir(file), 0o700))
-	h.check(os.WriteFile(file, []byte("precious"), 0o600))
-	for range 2 {
-		h.check(h.CreateOwn(t.Context(), nil, h.state, disk, m))
-		if data, _ := os.ReadFile(h.DiskPath("1-1")); !bytes.HasPrefix(data, []byte("precious")) || len(data) != 2<<20 || hostfs.Exists(file) {
-			t.Fatalf("the volume has %d bytes that begin with %.8q, or the old name remains", len(data), data)
-		}
-		h.check(os.Link(h.DiskPath("1-1"), file)) // as after a crash before the last step
-	}
-	h.check(os.RemoveAll(h.dirOf("1-1")))
-	h.check(h.CreateOwn(t.Context(), nil, h.state, disk, m))
-	if _, err := h.Acquire("vm", []*logv1.VolumeConfig{m}); err == nil || !strings.Contains(err.Error(), "is missing") {
-		t.Errorf("a start without the volume gives %v", err)
-	}
-}
-
 func TestConversionWaitsForTheVMAndSurvivesACrash(t *testing.T) {
 	h := newCopyHost(t, t.TempDir())
 	o := copyOrder(0, true)
@@ -153,52 +128,6 @@ func TestConversionWaitsForTheVMAndSurvivesACrash(t *testing.T) {
 	if data, _ := os.ReadFile(h.DiskPath(o.Uid)); !bytes.Equal(data, make([]byte, 2<<20)) {
 		t.Errorf("after a crash before the last step, the disk has %d bytes that begin with %.4q", len(data), data)
 	}
-}
-
-func TestRestoreReplacesAllVolumesOrNone(t *testing.T) {
-	state, snapshot := t.TempDir(), t.TempDir()
-	h := newCopyHost(t, state)
-	h.check(os.Mkdir(filepath.Join(snapshot, DisksDir), 0o700))
-	var mounts []*logv1.VolumeConfig
-	for _, uid := range []string{"1-1", "1-2"} {
-		o := copyOrder(0, true)
-		o.Uid, o.Written, o.Replication.Peers = uid, false, []*logv1.CopyPeer{{Retiring: true}}
-		mounts = append(mounts, &logv1.VolumeConfig{Volume: o, Disk: uid, Own: true})
-		h.check(os.WriteFile(DiskPath(snapshot, uid), []byte("saved"), 0o600))
-	}
-	h.keep(mounts[0].Volume, mounts[1].Volume)
-	h.check(os.Remove(filepath.Join(h.dirOf("1-1"), blockserver.LabelFile)))
-	h.check(blockserver.CreateLabel(h.dirOf("1-1"), &logv1.CopyLabel{}))
-	wantContent := func(want string) {
-		t.Helper()
-		for _, m := range mounts {
-			data, err := os.ReadFile(h.DiskPath(m.Volume.Uid))
-			if got := strings.TrimRight(string(data), "\x00"); got != want {
-				t.Fatalf("%s has %q, want %q (%v)", m.Disk, got, want, err)
-			}
-		}
-	}
-	for _, peer := range []*logv1.CopyPeer{{InSync: true, Retiring: true}, {}} {
-		mounts[1].Volume.Replication.Peers[0] = peer
-		if err := h.reserveAlone(mounts); err == nil {
-			t.Fatalf("a file may be replaced beside the mirror %v", peer)
-		}
-	}
-
-	mounts[1].Volume.Replication.Peers = nil
-	h.check(h.RestoreOwn(t.Context(), "vm", snapshot, mounts))
-	wantContent("saved")
-	if r, err := blockserver.ReadLabel(h.dirOf("1-1")); err != nil || len(r.Label.Log.GetBitmap()) == 0 {
-		t.Errorf("the label of a replaced file is %v (%v)", r, err)
-	}
-
-	// An earlier daemon has moved one of two files, and has only begun another restore.
-	for _, path := range []string{h.DiskPath("1-1"), filepath.Join(h.restoresDir(), "vm", "1-2"), filepath.Join(h.restoresDir(), "vm.new", "1-1")} {
-		h.check(os.MkdirAll(filepath.Dir(path), 0o700))
-		h.check(os.WriteFile(path, []byte("next"+filepath.Ext(filepath.Dir(path))), 0o600))
-	}
-	newCopyHost(t, state)
-	wantContent("next")
 }
 
 // A backup must not take an older file for the volume.

@@ -18,7 +18,6 @@ import (
 	"google.golang.org/protobuf/encoding/protodelim"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -27,6 +26,26 @@ import (
 // chunks and a checksum. An end with the number of entries follows the last one. Subdirectories
 // are shares of the guest, so owners, modes and extended attributes are kept.
 
+// partWriter returns a function that writes the next message of a stream.
+func partWriter(w io.Writer) func(*logv1.VolumeData) error {
+	return func(part *logv1.VolumeData) error {
+		_, err := protodelim.MarshalTo(w, part)
+		return err
+	}
+}
+
+// partReader returns a function that reads the next message of a stream. Each stream has its own end, so EOF is an error.
+func partReader(r *bufio.Reader) func() (*logv1.VolumeData, error) {
+	return func() (*logv1.VolumeData, error) {
+		part := &logv1.VolumeData{}
+		err := protodelim.UnmarshalFrom(r, part)
+		if err == io.EOF {
+			err = io.ErrUnexpectedEOF
+		}
+		return part, err
+	}
+}
+
 // SendDirectory writes a directory to a stream. verify is called before the end is written.
 func SendDirectory(ctx context.Context, dir string, w io.Writer, verify func() error) error {
 	root, err := os.OpenRoot(dir)
@@ -34,10 +53,7 @@ func SendDirectory(ctx context.Context, dir string, w io.Writer, verify func() e
 		return err
 	}
 	defer root.Close()
-	send := func(part *logv1.VolumeData) error {
-		_, err := protodelim.MarshalTo(w, part)
-		return err
-	}
+	send := partWriter(w)
 	entries := uint64(0)
 	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
 		if err != nil || name == "." || name == nix.HostKeyImage || name == nix.AgentImage || e.Type()&(fs.ModeSocket|fs.ModeNamedPipe) != 0 {
@@ -124,7 +140,7 @@ func readExtendedAttributes(f *os.File) (list []*logv1.ExtendedAttribute, err er
 	return list, nil
 }
 
-// ReceiveDirectory fills an empty directory from a stream of SendDirectory, and syncs it. The files at
+// ReceiveDirectory fills an empty directory from a stream of SendDirectory, as part of a Fill. The files at
 // the top are given to the user of the hypervisor, whose id differs between hosts.
 func ReceiveDirectory(dir string, r io.Reader, hypervisor *shim.User) error {
 	root, err := os.OpenRoot(dir)
@@ -132,15 +148,7 @@ func ReceiveDirectory(dir string, r io.Reader, hypervisor *shim.User) error {
 		return err
 	}
 	defer root.Close()
-	buffered := bufio.NewReader(r)
-	next := func() (*logv1.VolumeData, error) {
-		part := &logv1.VolumeData{}
-		err := protodelim.UnmarshalFrom(buffered, part)
-		if err == io.EOF {
-			err = io.ErrUnexpectedEOF
-		}
-		return part, err
-	}
+	next := partReader(bufio.NewReader(r))
 	var directories []*logv1.VolumeHeader
 	for entries := uint64(0); ; entries++ {
 		part, err := next()
@@ -169,7 +177,7 @@ func ReceiveDirectory(dir string, r io.Reader, hypervisor *shim.User) error {
 			return fmt.Errorf("%.200s: %w", h.Name, err)
 		}
 	}
-	return durable.SyncDir(dir)
+	return nil
 }
 
 func createEntry(root *os.Root, h *logv1.VolumeHeader, next func() (*logv1.VolumeData, error)) error {
@@ -194,7 +202,7 @@ func createEntry(root *os.Root, h *logv1.VolumeHeader, next func() (*logv1.Volum
 	return errors.New("unknown type of file")
 }
 
-// setAttributes completes a file or a directory, and syncs it.
+// setAttributes completes a file or a directory.
 func setAttributes(root *os.Root, h *logv1.VolumeHeader) error {
 	f, err := root.Open(h.Name)
 	if err != nil {
@@ -207,5 +215,5 @@ func setAttributes(root *os.Root, h *logv1.VolumeHeader) error {
 	for _, x := range a.Extended {
 		err = errors.Join(err, os.NewSyscallError("setxattr", unix.Fsetxattr(int(f.Fd()), x.Name, x.Value, 0)))
 	}
-	return errors.Join(err, unix.Fchmod(int(f.Fd()), a.Mode&0o7777), root.Chtimes(h.Name, time.Time{}, time.Unix(0, a.ModifiedNs)), f.Sync(), f.Close())
+	return errors.Join(err, unix.Fchmod(int(f.Fd()), a.Mode&0o7777), root.Chtimes(h.Name, time.Time{}, time.Unix(0, a.ModifiedNs)), f.Close())
 }

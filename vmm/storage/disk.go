@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/storage/artifact"
@@ -33,7 +32,7 @@ type Disk struct {
 // ErrDiskFull means that the host has no space for a disk or a volume.
 var ErrDiskFull = errors.New("not enough disk space for a disk of the VM: free space on the host")
 
-// DiskPath returns the path of a VM's own disk.
+// DiskPath returns the path of a raw disk in the directory of a VM or a snapshot.
 func DiskPath(state, name string) string { return filepath.Join(state, DisksDir, name+".raw") }
 
 // CheckDisk validates a disk's name and size.
@@ -55,61 +54,28 @@ func CheckDisk(d *blixardv1.Disk) error {
 	return nil
 }
 
-// CheckSpaceForImage returns an error unless the disks of an image fit when they are full. Writable layers are
-// overcommitted, and don't count.
-func CheckSpaceForImage(state string, image *blixardv1.BootImage) error {
-	if len(image.Disks) == 0 {
-		return nil
-	}
-	need := -int64(bootspec.WritableLayerMiB(image)) << 20
-	for _, d := range image.Disks {
-		need += max(int64(d.SizeBytes), int64(d.Source.GetSizeBytes()))
-	}
-	if err := CheckFreeSpace(state, need); err != nil {
-		return WrapDiskFull(err, ErrDiskFull)
-	}
-	return nil
+// FillDisk returns the Fill of a disk of a spec. With a nil store, the disk is blank even if it has a source.
+func FillDisk(ctx context.Context, store *artifact.Store, d *blixardv1.Disk) Fill {
+	return fillFile(func(f *os.File) error { return writeDisk(ctx, store, f, d) })
 }
 
-// CreateDisk atomically creates a VM's own disk. An existing disk holds the VM's data, and is only
-// grown. With a nil store, the disk stays empty for a migration to fill.
-func CreateDisk(ctx context.Context, store *artifact.Store, state string, d *blixardv1.Disk) error {
-	return createDiskAt(ctx, store, DiskPath(state, d.Name), d)
-}
-
-// CreateWritableLayer is CreateDisk for a writable layer. A new layer gets its file system here, which is faster than in a guest.
-func CreateWritableLayer(ctx context.Context, state string, d *blixardv1.Disk) error {
-	return createDiskAt(ctx, nil, DiskPath(state, d.Name), d, container.FormatWritableLayer)
-}
-
-// RenewDisk is CreateDisk for a read-only disk whose source can change. A copy of another source is replaced.
-func RenewDisk(ctx context.Context, store *artifact.Store, state string, d *blixardv1.Disk) error {
-	const attribute = "user.blixard.source"
-	path, digest := DiskPath(state, d.Name), make([]byte, 64)
-	if n, err := unix.Lgetxattr(path, attribute, digest); err == nil && string(digest[:n]) == d.Source.Digest {
-		return nil
-	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	if err := createDiskAt(ctx, store, path, d); err != nil {
-		return err
-	}
-	_ = unix.Lsetxattr(path, attribute, []byte(d.Source.Digest), 0) // without it, the next start copies the disk again
-	return nil
-}
-
-func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *blixardv1.Disk, fill ...func(disk io.WriterAt, size int64) error) (err error) {
-	defer func() {
-		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG) {
-			err = fmt.Errorf("%w: disk %s: %w", ErrDiskFull, d.Name, err)
-		} else if err != nil {
-			err = fmt.Errorf("create the disk %s: %w", d.Name, err)
+// FillWritableLayer returns the Fill of a writable layer. The layer gets its file system here, which is faster than in a guest.
+func FillWritableLayer(d *blixardv1.Disk) Fill {
+	return fillFile(func(f *os.File) error {
+		if err := f.Truncate(int64(d.SizeBytes)); err != nil {
+			return err
 		}
-	}()
-	if st, err := os.Lstat(path); err == nil {
-		return growDisk(path, st, int64(d.SizeBytes))
+		return container.FormatWritableLayer(f, int64(d.SizeBytes))
+	})
+}
+
+// CreateReadOnlyDisk atomically creates a read-only disk of a spec in the directory of its VM, unless it exists.
+func CreateReadOnlyDisk(ctx context.Context, store *artifact.Store, state string, d *blixardv1.Disk) error {
+	path := DiskPath(state, d.Name)
+	if hostfs.Exists(path) {
+		return nil
 	}
+
 	if err := durable.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
@@ -118,40 +84,22 @@ func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *bl
 		return err
 	}
 	defer f.Close()
-	size := int64(d.SizeBytes)
-	if d.Source != nil {
-		size = max(size, int64(d.Source.SizeBytes))
-		if store != nil {
-			if err := copyArtifact(ctx, store, f.File, d.Source.Digest, size); err != nil {
-				return err
-			}
-		}
-	}
-	// QEMU's raw disks have whole sectors.
-	if err := f.Truncate((size + 511) &^ 511); err != nil {
+	if err := writeDisk(ctx, store, f.File, d); err != nil {
 		return err
-	}
-	for _, write := range fill {
-		if err := write(f, size); err != nil {
-			return err
-		}
 	}
 	return f.Commit()
 }
 
-// growDisk grows an existing disk to size, and never shrinks it.
-func growDisk(path string, st os.FileInfo, size int64) error {
-	if !st.Mode().IsRegular() {
-		return fmt.Errorf("%s is not a regular file", path)
+func writeDisk(ctx context.Context, store *artifact.Store, f *os.File, d *blixardv1.Disk) error {
+	size := int64(max(d.SizeBytes, d.Source.GetSizeBytes()))
+	if d.Source != nil && store != nil {
+		if err := copyArtifact(ctx, store, f, d.Source.Digest, size); err != nil {
+			return err
+		}
 	}
-	if st.Size() >= size {
-		return nil
-	}
-	f, err := os.OpenFile(path, os.O_WRONLY|unix.O_NOFOLLOW, 0)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Truncate(size), f.Sync(), f.Close())
+
+	// QEMU's raw disks have whole sectors.
+	return f.Truncate((size + 511) &^ 511)
 }
 
 // copyArtifact copies an artifact into a raw disk, by reflink if possible and otherwise as a sparse

@@ -1,7 +1,6 @@
 // Package storage keeps the disks of one host, and never loses one that a user has not deleted.
 //
-//	STATE/vms/<uid>/disks/*.raw   a VM's own disks          [CreateDisk]
-//	STATE/volumes/<uid>/          volumes of the cluster    [Volumes]
+//	STATE/volumes/<uid>/          all that guests write     [Volumes]
 //	STATE/snapshots/<uid>/        memory and disks          [Snapshots]
 //	STATE/orphaned/<id>/          data that no VM uses      [Orphans]
 //	STATE/saved/<uid>.tar         regions that a copy lost  [Orphans]
@@ -13,6 +12,8 @@
 //
 // Data moves between hosts as a stream of logv1.VolumeData: a header, the chunks that are not zero, and
 // a checksum. Each Send function has a Receive function, which creates nothing from a damaged stream.
+//
+// Each volume has a label, which tells a restored cluster whether the file is the newest: see label.go.
 //
 // A volume can be one of several copies. Package blockserver then writes it: see copies.go.
 //

@@ -34,25 +34,25 @@ func TestMakeDiskConvertsQcow2(t *testing.T) {
 		t.Fatal(err)
 	}
 	source := putArtifact(t, store, image)
-	state := t.TempDir()
-	if err := CreateDisk(t.Context(), store, state, &blixardv1.Disk{Name: "root", Source: source, SizeBytes: 10 << 20}); err != nil {
+	s := newVolumeFixture(t, t.TempDir())
+	if err := s.openDisk(store, &blixardv1.Disk{Name: "root", Source: source, SizeBytes: 10 << 20}); err != nil {
 		t.Fatal(err)
 	}
-	got, err := os.ReadFile(DiskPath(state, "root"))
+	got, err := os.ReadFile(s.DiskPath("root"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if want := append(imageContent(), make([]byte, 2<<20)...); !bytes.Equal(got, want) {
 		t.Errorf("the disk has %d bytes and another content than the image's %d", len(got), len(want))
 	}
-	if err := CreateDisk(t.Context(), store, state, &blixardv1.Disk{Name: "small", Source: source, SizeBytes: 7 << 20}); !errors.Is(err, diskimage.ErrRefused) {
+	if err := s.openDisk(store, &blixardv1.Disk{Name: "small", Source: source, SizeBytes: 7 << 20}); !errors.Is(err, diskimage.ErrRefused) {
 		t.Errorf("a disk smaller than its image: %v", err)
 	}
 
 	// A qcow2 header that a guest writes to its raw disk is not interpreted.
 	head := bytes.Clone(image[:512])
 	head[15] = 100 // the offset of a backing file
-	f, err := os.OpenFile(DiskPath(state, "root"), os.O_WRONLY, 0)
+	f, err := os.OpenFile(s.DiskPath("root"), os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -60,10 +60,10 @@ func TestMakeDiskConvertsQcow2(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Close()
-	if err := CreateDisk(t.Context(), store, state, &blixardv1.Disk{Name: "root", Source: source, SizeBytes: 12 << 20}); err != nil {
+	if err := s.openDisk(store, &blixardv1.Disk{Name: "root", Source: source, SizeBytes: 12 << 20}); err != nil {
 		t.Fatal(err)
 	}
-	if again, _ := os.ReadFile(DiskPath(state, "root")); len(again) != 12<<20 || !bytes.Equal(again[:512], head) {
+	if again, _ := os.ReadFile(s.DiskPath("root")); len(again) != 12<<20 || !bytes.Equal(again[:512], head) {
 		t.Error("the disk was changed")
 	}
 }
@@ -83,13 +83,13 @@ func TestMakeDiskRejectsDamagedQcow2(t *testing.T) {
 		"no L1 table":      func(b []byte) []byte { copy(b[36:48], make([]byte, 12)); return b },
 		"another cluster":  func(b []byte) []byte { b[23] = 9; return b },
 	} {
-		state := t.TempDir()
-		err := CreateDisk(t.Context(), store, state, &blixardv1.Disk{Name: "root", Source: putArtifact(t, store, change(bytes.Clone(good))), SizeBytes: 8 << 20})
+		s := newVolumeFixture(t, t.TempDir())
+		err := s.openDisk(store, &blixardv1.Disk{Name: "root", Source: putArtifact(t, store, change(bytes.Clone(good))), SizeBytes: 8 << 20})
 		if err == nil {
 			t.Errorf("%s: a disk was made", name)
 		}
 		t.Logf("%s: %v", name, err)
-		if left, _ := filepath.Glob(filepath.Join(state, "disks", "*")); len(left) > 0 {
+		if left, _ := filepath.Glob(filepath.Join(s.Dir(), "*")); len(left) > 0 {
 			t.Errorf("%s: left %v", name, left)
 		}
 	}
@@ -111,4 +111,16 @@ func putArtifact(t *testing.T, store *artifact.Store, data []byte) *blixardv1.Im
 		t.Fatal(err)
 	}
 	return a
+}
+
+// openDisk does what a start and an exit do with a writable disk. The uid of its volume is its name.
+func (s *volumeFixture) openDisk(store *artifact.Store, d *blixardv1.Disk) error {
+	o := volumeOrder(d.Name, d.SizeMiB(), rawFormat)
+	if err := s.Create(o, FillDisk(s.t.Context(), store, d)); err != nil {
+		return err
+	}
+
+	defer s.Release("vm")
+	_, err := s.Acquire("vm", volumeMount(o, false))
+	return err
 }

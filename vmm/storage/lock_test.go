@@ -99,10 +99,10 @@ func TestRecoverKeepsAVolumeThatIsBeingWritten(t *testing.T) {
 	state := t.TempDir()
 	s := newVolumeFixture(t, state)
 
-	err := s.create(volumeOrder("1-1", 8, rawFormat), func(f *os.File) error {
+	err := s.Create(volumeOrder("1-1", 8, rawFormat), fillFile(func(f *os.File) error {
 		newVolumeFixture(t, state)
 		return f.Truncate(8 << 20)
-	})
+	}))
 	if err != nil || !hostfs.Exists(s.DiskPath("1-1")) {
 		t.Errorf("the volume was not created (%v)", err)
 	}

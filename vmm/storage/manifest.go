@@ -46,6 +46,14 @@ type Manifest struct {
 	// KVM.
 	TSC   string      `json:"tsc,omitempty"`
 	Files []SavedFile `json:"files"`
+
+	// Runner is the store path of a Nix VM's runner, which contains the hypervisor. Shape then replaces Version, Machine and TSC.
+	Runner string `json:"runner,omitempty"`
+	Shape  string `json:"shape,omitempty"`
+	// Boot is the newest report of a guest that reports its boot.
+	Boot *logv1.BootReport `json:"boot,omitempty"`
+	// WhyNoMemory is set if the snapshot has only disks.
+	WhyNoMemory string `json:"whyNoMemory,omitempty"`
 }
 
 // SavedFile is one file of a snapshot. Sum covers the non-zero blocks and their offsets.
@@ -77,6 +85,7 @@ func ReadManifest(dir string) (*Manifest, *logv1.SnapshotImage, error) {
 	sum := sha256.Sum256(b)
 	return m, &logv1.SnapshotImage{
 		SizeBytes: uint64(hostfs.Usage(dir)), Sha256: hex.EncodeToString(sum[:]), Version: m.Version, Machine: m.Machine, PausedMs: m.PausedMs,
+		WhyNoMemory: m.WhyNoMemory,
 	}, nil
 }
 

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,7 +9,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -33,8 +33,8 @@ var ErrOrphan = errors.New("the orphaned disk can't be used")
 // Orphans are the orphaned files of this host: data that no VM uses here, and that no user has
 // deleted:
 //
-//	STATE/left/<id>/left.json   which disk of which VM it was, and why it is here
-//	STATE/left/<id>/data        the disk, or the directory
+//	STATE/orphaned/<id>/orphan.json   which disk of which VM it was, and why it is here
+//	STATE/orphaned/<id>/data          the disk, or the directory
 //
 // Two more kinds stay where they are, and are listed with them: volumes that the cluster
 // does not know, and snapshots that were taken after the backup from which the cluster was
@@ -65,6 +65,8 @@ type Orphan struct {
 	Time   time.Time `json:"time"`
 	// FileBytes is the size that the file has durably had: see size.go.
 	FileBytes int64 `json:"fileBytes,omitempty"`
+	// Qcow2MiB is the size of the disk in a qcow2 image, and 0 for another file.
+	Qcow2MiB uint64 `json:"qcow2MiB,omitempty"`
 }
 
 // Add moves a file or directory to the orphaned files.
@@ -147,17 +149,6 @@ func readOrphan(dir string) (r Orphan) {
 	return r
 }
 
-// Inventory returns the uid of each orphaned disk that has one, with that of its VM.
-func (l *Orphans) Inventory() (list []*logv1.FoundVM, err error) {
-	entries, err := os.ReadDir(l.root)
-	for _, e := range entries {
-		if r := readOrphan(filepath.Join(l.root, e.Name())); r.UID != "" {
-			list = append(list, &logv1.FoundVM{Uid: r.VMUID, Disks: []string{r.UID}})
-		}
-	}
-	return list, err
-}
-
 // List returns the orphaned disks of this host.
 func (l *Orphans) List() (list []*logv1.OrphanedDisk, err error) {
 	entries, err := os.ReadDir(l.root)
@@ -182,7 +173,12 @@ func (l *Orphans) List() (list []*logv1.OrphanedDisk, err error) {
 			d.Reason += "; " + ErrShrunk.Error()
 		}
 		if err == nil && st.Mode().IsRegular() {
-			d.Format, d.SizeMib = logv1.VolumeFormat_VOLUME_FORMAT_RAW, uint64(st.Size()+1<<20-1)>>20
+			d.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW
+			d.SizeMib = uint64(st.Size()+1<<20-1) >> 20
+		}
+		if r.Qcow2MiB > 0 {
+			d.Format = logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
+			d.SizeMib = r.Qcow2MiB
 		}
 		list = append(list, d)
 	}
@@ -206,35 +202,78 @@ func (v *Volumes) listUnknown() (list []*logv1.OrphanedDisk) {
 	if v.revision == 0 && !v.confirmed {
 		return nil // the cluster has not sent its list yet
 	}
-	inv, err := v.list()
-	if err != nil {
-		v.log.Warn("failed to list the volumes", "err", err)
-	}
-	for _, r := range inv.GetVolumes() {
-		// Without a fault, an error can mean that the id of the copy is unreadable.
-		mayBeAnyCopy := r.Error != "" && r.Fault == logv1.FileFault_FILE_FAULT_UNSPECIFIED
-		if r.Absent || r.Arriving || slices.ContainsFunc(v.orders, func(o *logv1.VolumeOrder) bool {
-			return o.Uid == r.Uid && (o.Replication == nil || o.Copy == r.Copy || mayBeAnyCopy)
-		}) {
-			continue
+
+	// The files of a volume with an order matter only if they are another copy, which the inventory shows.
+	for _, uid := range v.allUIDs() {
+		if v.orders[uid] == nil || v.isOrphaned(v.listed[uid].report) {
+			v.reread(uid)
 		}
-		if st, _ := os.Lstat(v.DiskPath(r.Uid)); isHardLinked(st) {
-			continue
+		if r := v.listed[uid].report; v.isOrphaned(r) {
+			list = append(list, v.describeOrphan(r))
 		}
-		reason := "the cluster has no record of this volume"
-		if r.Replication.GetLabel().GetWrote() != nil {
-			reason = "an earlier writer of this volume, which may be older or newer than the present one: see 'blixard events'"
-		}
-		if r.Fault == logv1.FileFault_FILE_FAULT_SHRUNK {
-			reason += "; " + ErrShrunk.Error()
-		}
-		list = append(list, &logv1.OrphanedDisk{
-			Id: r.Uid, Disk: r.Name, Reason: reason, Path: v.DiskPath(r.Uid),
-			SizeBytes: uint64(hostfs.Usage(v.dirOf(r.Uid))),
-			Format:    max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, OrphanTime: modTime(v.DiskPath(r.Uid)),
-		})
 	}
 	return list
+}
+
+// isOrphaned reports whether a file is complete, and has neither an order nor a user. The report may be nil.
+func (v *Volumes) isOrphaned(r *logv1.VolumeReport) bool {
+	if r == nil || r.Absent || r.Arriving {
+		return false
+	}
+	// A start can create a volume before the list has its order.
+	if v.isOpen(r.Uid) || v.busy[r.Uid] != "" {
+		return false
+	}
+
+	// Without a fault, an error can mean that the id of the copy is unreadable.
+	mayBeAnyCopy := r.Error != "" && r.Fault == logv1.FileFault_FILE_FAULT_UNSPECIFIED
+	if o := v.orders[r.Uid]; o != nil && (o.Copy == r.Copy || mayBeAnyCopy) {
+		return false
+	}
+
+	info, _ := os.Lstat(v.DiskPath(r.Uid))
+	return !isHardLinked(info)
+}
+
+func (v *Volumes) describeOrphan(r *logv1.VolumeReport) *logv1.OrphanedDisk {
+	orphan := v.orphanOf(r.Uid, "the cluster has no record of this volume")
+	switch {
+	case r.Replication != nil && r.Label.GetWrote() != nil:
+		orphan.Reason = "an earlier writer of this volume, which may be older or newer than the present one: see 'blixard events'"
+	case orphan.VMUID != "":
+		orphan.Reason = "the VM was removed from this host, or has another disk now"
+	}
+	if r.Fault == logv1.FileFault_FILE_FAULT_SHRUNK {
+		orphan.Reason += "; " + ErrShrunk.Error()
+	}
+
+	d := &logv1.OrphanedDisk{
+		Id: r.Uid, Vm: orphan.VM, VmUid: orphan.VMUID, Disk: orphan.Disk, Reason: orphan.Reason, Path: v.DiskPath(r.Uid),
+		SizeBytes: uint64(hostfs.Usage(v.DiskPath(r.Uid))), SizeMib: r.SizeMib, OrphanTime: modTime(v.DiskPath(r.Uid)),
+	}
+	if r.Format != directoryFormat {
+		d.Format = max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
+	}
+	return d
+}
+
+// orphanOf describes the present file of a volume as an orphaned disk.
+func (v *Volumes) orphanOf(uid, reason string) Orphan {
+	r, _ := v.readRecord(uid) // without a record, the disk has no names
+	orphan := Orphan{VM: r.vmName(), VMUID: r.Owner, Disk: cmp.Or(r.Disk, r.Name), UID: uid, Reason: reason, FileBytes: v.recordedSize(uid)}
+	if r.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
+		report, _ := v.inspect(uid) // an image without a header counts as a raw file
+		orphan.Qcow2MiB = report.GetSizeMib()
+	}
+	return orphan
+}
+
+// noteRemoval updates the inventory after an orphaned disk has gone, which may have been a volume.
+func (v *Volumes) noteRemoval(id string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.applyOrders(id)
+	v.publish(false)
 }
 
 // isHardLinked reports whether a file has a second name, which means that Attach has made it a
@@ -329,6 +368,7 @@ func (l *Orphans) Delete(id string) error {
 	if err := durable.Rename(dir, trash); err != nil {
 		return err
 	}
+	l.volumes.noteRemoval(id)
 	return os.RemoveAll(trash)
 }
 
@@ -360,18 +400,12 @@ func (l *Orphans) Attach(ctx context.Context, id, volume string) error {
 		if err := os.Link(d.Path, path); err != nil {
 			return err
 		}
-		if d.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-			return hostfs.ReclaimFile(path)
-		}
-		st, err := os.Lstat(path)
-		if err != nil {
-			return err
-		}
-		return errors.Join(hostfs.ReclaimFile(path), growDisk(path, st, int64(d.SizeMib)<<20))
+		return fitToOrder(path, o)
 	})
 	if err != nil {
 		return err
 	}
 	warnIfError(l.log, "failed to remove the old directory of an orphaned disk that is a volume now", os.RemoveAll(dir))
+	l.volumes.noteRemoval(id)
 	return nil
 }

@@ -8,9 +8,6 @@ import (
 	"path/filepath"
 	"testing"
 
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -65,11 +62,26 @@ func TestVolumeSurvivesPowerCut(t *testing.T) {
 
 func TestOwnDiskSurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
-	for _, mib := range []uint64{8, 16} { // created, and then grown
-		mustSucceed(t, CreateDisk(t.Context(), nil, disk.Dir, &blixardv1.Disk{Name: "root", SizeBytes: mib * blixardv1.MiB}))
-		powerCycle(disk)
-		wantFileMiB(t, DiskPath(disk.Dir, "root"), mib)
-	}
+	order := ownOrder(rawFormat, 5)
+
+	mustSucceed(t, newVolumeFixture(t, disk.Dir).Create(order, fillWith("formatted")))
+	powerCycle(disk)
+
+	volumes := newVolumeFixture(t, disk.Dir)
+	wantFilePrefix(t, volumes.DiskPath(order.Uid), "formatted")
+	volumes.wantLabelOf(order)
+}
+
+func TestEpochSurvivesPowerCut(t *testing.T) {
+	disk := testtier.NewDisk(t)
+	volumes := newVolumeFixture(t, disk.Dir)
+	mustSucceed(t, volumes.Create(ownOrder(rawFormat, 5), fillWith("data")))
+	moving := ownOrder(rawFormat, 9)
+
+	mustSucceed(t, volumes.Claim(volumeMount(moving, false)))
+	powerCycle(disk)
+
+	newVolumeFixture(t, disk.Dir).wantLabelOf(moving)
 }
 
 func TestSnapshotSurvivesPowerCut(t *testing.T) {
@@ -87,54 +99,32 @@ func TestSnapshotSurvivesPowerCut(t *testing.T) {
 	wantFilePrefix(t, filepath.Join(snapshots.Dir("1-1"), MemoryFile), "memory")
 }
 
-func TestRestoredVolumeSurvivesPowerCut(t *testing.T) {
-	disk := testtier.NewDisk(t)
-	host := newCopyHost(t, disk.Dir)
-	order := copyOrder(0, true)
-	order.Written = false
-	host.keep(order)
-	snapshot := t.TempDir()
-	mustSucceed(t, os.Mkdir(filepath.Join(snapshot, DisksDir), 0o700))
-	mustSucceed(t, os.WriteFile(DiskPath(snapshot, "data"), []byte("restored"), 0o600))
-
-	mustSucceed(t, host.RestoreOwn(t.Context(), "vm", snapshot, volumeMount(order, false)))
-	powerCycle(disk)
-
-	wantFilePrefix(t, host.DiskPath(order.Uid), "restored")
-}
-
-func TestVolumeFromFileSurvivesPowerCut(t *testing.T) {
-	disk := testtier.NewDisk(t)
-	host := newCopyHost(t, disk.Dir)
-	order := copyOrder(0, true)
-	source := filepath.Join(disk.Dir, "source")
-	content := make([]byte, order.SizeMib<<20) // the full size, because growing the file would also sync it
-	copy(content, "formatted")
-
-	err := host.CreateFromFile(volumeMount(order, false)[0], source, func() (string, error) {
-		return source, os.WriteFile(source, content, 0o600)
-	})
-	mustSucceed(t, err)
-	powerCycle(disk)
-
-	wantFilePrefix(t, host.DiskPath(order.Uid), "formatted")
-	if hostfs.Exists(source) {
-		t.Error("the old name of the file has returned")
-	}
-}
-
 func TestReceivedDirectorySurvivesPowerCut(t *testing.T) {
 	disk := testtier.NewDisk(t)
-	from := t.TempDir()
+	order := ownOrder(directoryFormat, 5)
+	source := newVolumeFixture(t, t.TempDir())
+	mustSucceed(t, source.Create(order, FillDirectory))
+	from := source.DiskPath(order.Uid)
 	mustSucceed(t, os.WriteFile(filepath.Join(from, "data.img"), []byte("received"), 0o600))
-	mustSucceed(t, os.Symlink("data.img", filepath.Join(from, "link"))) // the last entry, which has no sync of its own
-	var stream bytes.Buffer
-	mustSucceed(t, SendDirectory(t.Context(), from, &stream, func() error { return nil }))
-	to := filepath.Join(disk.Dir, "to")
-	mustSucceed(t, durable.MkdirAll(to, 0o700))
+	mustSucceed(t, os.Symlink("data.img", filepath.Join(from, "link")))
+	target := newVolumeFixture(t, disk.Dir)
 
-	mustSucceed(t, ReceiveDirectory(to, &stream, nil))
+	mustSucceed(t, target.Import(arrivingOrder(order, 9, false), source.export(order), nil))
 	powerCycle(disk)
 
-	wantFilePrefix(t, filepath.Join(to, "link"), "received")
+	wantFilePrefix(t, filepath.Join(target.DiskPath(order.Uid), "link"), "received")
+}
+
+// Only the header changes, so recording the size of the file syncs nothing.
+func TestGrownQcow2VolumeSurvivesPowerCut(t *testing.T) {
+	disk := testtier.NewDisk(t)
+	volumes := newVolumeFixture(t, disk.Dir)
+	volumes.SetOrders(orderList(volumeOrder("1-1", 8, qcow2Format)), 1)
+
+	volumes.SetOrders(orderList(volumeOrder("1-1", 16, qcow2Format)), 2)
+	powerCycle(disk)
+
+	if r := newVolumeFixture(t, disk.Dir).reportOf("1-1"); r.SizeMib != 16 {
+		t.Errorf("the volume is %v", r)
+	}
 }

@@ -8,7 +8,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -16,8 +15,8 @@ import (
 // The file of a disk only grows, so a file that is smaller than it was has lost data. Such a file is not used, not
 // copied and above all not grown: a guest would take the zeros for a new disk, and format it.
 //
-// Each file has a recorded size: in volume.json, in left.json, or in the record of its VM. A size is recorded only
-// after the file was synced, so at any time, also after a power cut:
+// Each file has a recorded size: in the label of its volume, which an orphaned disk passes on to orphan.json.
+// A size is recorded only after the file was synced, so at any time, also after a power cut:
 //
 //	recorded size <= size of an undamaged file
 //
@@ -34,8 +33,9 @@ func CheckSize(path string, recorded int64) error {
 	if !hasShrunk {
 		return nil
 	}
-	return fmt.Errorf("%w: %[2]s has %[3]d of %[4]d bytes; put the complete file back, or accept the loss with 'truncate -s %[4]d %[2]s'",
-		ErrShrunk, path, info.Size(), recorded)
+
+	// The path occurs only once, because the cluster shortens a message that it quotes.
+	return fmt.Errorf("%w (%d bytes); put it back, or accept the loss with 'truncate -s %d %s'", ErrShrunk, info.Size(), recorded, path)
 }
 
 // SizeToRecord returns the size of a file that has grown beyond its recorded size, after making that size durable.
@@ -64,65 +64,72 @@ func (v *Volumes) CheckSize(uid string) error {
 	if err := v.checkRecordedSize(uid); err != nil {
 		return err
 	}
-	report, _ := blockserver.ReadLabel(v.dirOf(uid)) // without a readable label, volume.json counts
-	return CheckSize(v.DiskPath(uid), int64(report.GetLabel().GetSizeBytes()))
+	return CheckSize(v.DiskPath(uid), v.recordedSize(uid))
 }
 
-// checkRecordedSize returns ErrShrunk if the file of a volume is smaller than volume.json records.
+// recordedSize returns the size in the label of a volume. An unreadable label fails when the volume is opened.
+func (v *Volumes) recordedSize(uid string) int64 {
+	label, _ := blockserver.ReadLabel(v.dirOf(uid))
+	return int64(label.GetSizeBytes())
+}
+
+// checkRecordedSize returns ErrShrunk, with the remedies, if the only file with a volume's data is smaller than it was.
 func (v *Volumes) checkRecordedSize(uid string) error {
-	r, err := v.readRecord(uid)
-	if err != nil {
-		return nil // an unreadable record fails when the volume is opened
+	shrunk := CheckSize(v.DiskPath(uid), v.recordedSize(uid))
+	if shrunk == nil || v.hasHadServer(uid) {
+		return nil
 	}
 
-	shrunk := CheckSize(v.DiskPath(uid), r.Bytes)
+	r, err := v.readRecord(uid)
 	switch {
-	case shrunk == nil, v.isSizeInLabel(uid):
-		return nil
-	case blockserver.HasLabel(v.dirOf(uid)):
+	case err != nil, blockserver.IsReplicated(v.dirOf(uid)):
 		return shrunk
+	case r.Owner != "":
+		return fmt.Errorf("%w; 'blixard vm start %s --new-disks %s' gives the disk up, and keeps the file", shrunk, r.vmName(), r.Disk)
 	}
 	return fmt.Errorf("%w; 'blixard volume delete %s' gives the volume up, and keeps the file as an orphaned disk", shrunk, r.Name)
 }
 
-// isSizeInLabel reports whether a block server has taken a volume over. Its label then has the size that counts,
-// because a shrunk mirror is filled again.
-func (v *Volumes) isSizeInLabel(uid string) bool {
-	report, _ := blockserver.ReadLabel(v.dirOf(uid)) // without a readable label, volume.json counts
-	label := report.GetLabel()
-	return label.GetSession() != nil || label.GetWrote() != nil || label.GetPartial()
+// hasHadServer reports whether block servers have taken a volume over. They record its size, and fill a shrunk copy again.
+func (v *Volumes) hasHadServer(uid string) bool {
+	label, _ := blockserver.ReadLabel(v.dirOf(uid))
+	return label.GetSession() != nil || label.GetPartial()
 }
 
-// recordSize stores the size of an unused volume in volume.json, if its file has grown.
+// recordSize stores the size of an unused volume in its label, if its file has grown.
 func (v *Volumes) recordSize(o *logv1.VolumeOrder) error {
-	if isMirror(o) || v.isSizeInLabel(o.Uid) {
+	if isMirror(o) || v.hasHadServer(o.Uid) {
 		return nil
 	}
-	r, err := v.readRecord(o.Uid)
-	if err != nil {
+
+	recorded := v.recordedSize(o.Uid)
+	size, err := SizeToRecord(v.DiskPath(o.Uid), recorded)
+	if err != nil || size == recorded {
 		return err
 	}
 
-	size, err := SizeToRecord(v.DiskPath(o.Uid), r.Bytes)
-	if err != nil || size == r.Bytes {
-		return err
+	err = v.storeSize(o.Uid, size)
+	if errors.Is(err, blockserver.ErrServed) {
+		return nil // the first session is beginning
 	}
-	r.Bytes = size
-	return vmdir.WriteJSON(v.dirOf(o.Uid), volumeFile, r)
+	return err
 }
 
-// keepIfShrunk moves the file of a volume that is being removed to the orphaned files, if it has shrunk. The user
+func (v *Volumes) storeSize(uid string, size int64) error {
+	return blockserver.UpdateLabel(v.dirOf(uid), func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
+		label.SizeBytes = uint64(size)
+		return label, nil
+	})
+}
+
+// keepIfShrunk moves the file of a named volume that is being removed to the orphaned files, if it has shrunk. The user
 // must delete such a volume to get a new one, and may still need its rest.
-func (v *Volumes) keepIfShrunk(uid string) error {
-	path := v.DiskPath(uid)
-	if v.checkRecordedSize(uid) == nil || hostfs.Usage(path) == 0 {
+func (v *Volumes) keepIfShrunk(o *logv1.VolumeOrder) error {
+	path := v.DiskPath(o.Uid)
+	if o.Owner != "" || v.checkRecordedSize(o.Uid) == nil || hostfs.Usage(path) == 0 {
 		return nil
 	}
-	r, err := v.readRecord(uid)
-	if err != nil {
-		return err
-	}
-	return v.orphans.Add(path, Orphan{Disk: r.Name, Reason: "the volume was deleted", FileBytes: r.Bytes})
+	return v.orphans.Add(path, v.orphanOf(o.Uid, "the volume was deleted"))
 }
 
 // checkSize returns ErrShrunk if the orphaned disk d in the directory dir is smaller than it was.
@@ -130,10 +137,5 @@ func (l *Orphans) checkSize(d *logv1.OrphanedDisk, dir string) error {
 	if dir != l.volumes.dirOf(d.Id) {
 		return CheckSize(d.Path, readOrphan(dir).FileBytes)
 	}
-
-	if l.volumes.isSizeInLabel(d.Id) {
-		return l.volumes.CheckSize(d.Id)
-	}
-	r, _ := l.volumes.readRecord(d.Id) // without a record, no earlier size is known
-	return CheckSize(d.Path, r.Bytes)  // without the advice for a volume of the cluster
+	return CheckSize(d.Path, l.volumes.recordedSize(d.Id))
 }

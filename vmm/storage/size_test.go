@@ -33,6 +33,7 @@ func (s *volumeFixture) wantShrunk(o *logv1.VolumeOrder, size int64) {
 	s.t.Helper()
 	path := s.DiskPath(o.Uid)
 	s.SetOrders(orderList(o), s.revision+1)
+	s.RetryOrders()
 	if r := s.reportOf(o.Uid); r.Fault != logv1.FileFault_FILE_FAULT_SHRUNK || !strings.Contains(r.Error, path) {
 		s.t.Errorf("reported %v", r)
 	}
@@ -86,7 +87,7 @@ func TestShrunkVolumeIsLostUntilItsFileIsBack(t *testing.T) {
 			if err := os.WriteFile(path, whole, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			s.RetryOrders()
+			s.Rescan()
 			if r := s.reportOf(o.Uid); r.Fault != 0 || r.Error != "" || r.SizeMib != 8 {
 				t.Errorf("with its file back, the volume is reported as %v", r)
 			}
@@ -116,7 +117,7 @@ func TestQcow2VolumeMustKeepTheClustersOfItsGuest(t *testing.T) {
 	}
 	resize(t, path, blank+1<<20)
 	s.Release("a")
-	s.RetryOrders()
+	s.ApplyPending()
 
 	resize(t, path, blank)
 	s.wantShrunk(o, blank)
@@ -141,15 +142,16 @@ func TestShrunkVolumeGetsNoCopies(t *testing.T) {
 	resize(t, s.DiskPath(o.Uid), 1<<20)
 	o.Replication = &logv1.ReplicationOrder{Writer: true}
 	s.wantShrunk(o, 1<<20)
-	if blockserver.HasLabel(s.dirOf(o.Uid)) {
-		t.Error("the volume has got a label")
+	if blockserver.IsReplicated(s.dirOf(o.Uid)) {
+		t.Error("the volume has got a key")
 	}
 }
 
 func TestCopyThatIsSmallerThanItsLabelIsNotRead(t *testing.T) {
 	s := newVolumeFixture(t, t.TempDir())
 	s.SetOrders(orderList(volumeOrder("1-1", 8, rawFormat)), 1)
-	label := &logv1.CopyLabel{Wrote: &logv1.Incarnation{Index: 1}, SizeBytes: 8 << 20}
+	label := &logv1.CopyLabel{Session: &logv1.Incarnation{Index: 1}, SizeBytes: 8 << 20}
+	mustSucceed(t, os.Remove(filepath.Join(s.dirOf("1-1"), blockserver.LabelFile)))
 	if err := blockserver.CreateLabel(s.dirOf("1-1"), label); err != nil {
 		t.Fatal(err)
 	}

@@ -20,7 +20,7 @@ import (
 //	STATE/snapshots/<uid>/manifest.json   metadata and checksums
 //	STATE/snapshots/<uid>/memory          QEMU: the guest's memory and devices
 //	STATE/snapshots/<uid>/vm/...          other hypervisors: their own files
-//	STATE/snapshots/<uid>/disks/*.raw     the VM's disks at that moment
+//	STATE/snapshots/<uid>/disks/*         the VM's volumes at that moment
 //	STATE/snapshots/<uid>.new             a snapshot in progress
 //
 // A snapshot is written while the guest is paused, and renamed once it is durable. The daemon
@@ -54,6 +54,15 @@ func (s *Snapshots) Recover() error {
 
 // Dir returns the directory of a snapshot.
 func (s *Snapshots) Dir(uid string) string { return filepath.Join(s.root, uid) }
+
+// Exists reports whether a snapshot is on this host, or in progress.
+func (s *Snapshots) Exists(uid string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	_, err := os.Lstat(s.Dir(uid))
+	return s.inProgress[uid] != nil || !errors.Is(err, os.ErrNotExist)
+}
 
 // Create creates a snapshot atomically. fill writes the files and the manifest into an empty
 // directory. The context of fill ends when a keep list drops the snapshot.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,27 +23,28 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/qcow2"
+	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
 // Volumes manages the volumes of this host. Each is a directory:
 //
 //	STATE/volumes/<uid>/volume.json   metadata
-//	STATE/volumes/<uid>/disk          data
+//	STATE/volumes/<uid>/disk          data: a file, or a directory
+//	STATE/volumes/<uid>/label         see label.go and size.go
 //	STATE/volumes/<uid>/lock          see lock.go
-//	STATE/volumes/<uid>/label, key    of a replicated volume: see copies.go
+//	STATE/volumes/<uid>/key           of a replicated volume: see copies.go
 //	STATE/volumes/<uid>.new/          an incomplete volume
 //
 // A volume is created and removed atomically, by a rename. Only an explicit order removes it. A
 // volume without any order is reported and kept.
 //
-// A volume from a live migration is marked as arriving before its first byte is written. A marked
+// A volume from a migration is marked as arriving before its first byte is written. A marked
 // volume cannot be read or used for a start. The mark is durably cleared before the guest runs here,
 // or when the cluster confirms the migration. The source keeps its copy until this host reports that
 // the mark is gone.
 //
 // A VM has its volumes open from before its start until its last process ends. A writer has
-// exclusive access, regardless of orders. After the cluster is restored from a backup, an old VM may
-// still be stopping while a new one starts.
+// exclusive access, regardless of orders.
 type Volumes struct {
 	root, trash string
 	observe     func(*logv1.VolumeInventory)
@@ -53,13 +55,15 @@ type Volumes struct {
 	cancel      context.CancelFunc
 
 	mu           sync.Mutex
-	revision     uint64 // revision of orders
-	confirmed    bool   // see ConfirmOrders
-	orders       []*logv1.VolumeOrder
-	open         map[string]map[string]bool // by volume and VM; true if the VM writes
-	existed      map[string]bool            // volumes that have existed since the daemon started
-	busy         map[string]string          // by volume: why it is reserved
-	failed       map[string]string          // by volume: the last error
+	revision     uint64                        // revision of orders
+	confirmed    bool                          // see ConfirmOrders
+	orders       map[string]*logv1.VolumeOrder // by volume
+	pending      map[string]bool               // volumes whose orders ApplyPending applies again
+	listed       map[string]listedVolume       // see inventory.go
+	open         map[string]map[string]bool    // by volume and VM; true if the VM writes
+	existed      map[string]bool               // volumes that have existed since the daemon started
+	busy         map[string]string             // by volume: why it is reserved
+	failed       map[string]string             // by volume: the last error
 	lastReported *logv1.VolumeInventory
 
 	// These maps are by volume, and concern replicated volumes.
@@ -73,6 +77,8 @@ type Volumes struct {
 const (
 	volumeFile = "volume.json"
 	volumeDisk = blockserver.DiskFile
+
+	directoryFormat = logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY
 )
 
 // RetryInterval is how often [Volumes.RetryOrders] should be called.
@@ -88,8 +94,20 @@ type volumeRecord struct {
 	// Volumes.
 	Copy     uint64 `json:"copy,omitempty"`
 	Arriving bool   `json:"arriving,omitempty"`
-	// Bytes is the size that the file has durably had, or 0: see size.go.
-	Bytes int64 `json:"bytes,omitempty"`
+	// Owner and Disk are set for an own disk of a VM, as in its order.
+	Owner string `json:"owner,omitempty"`
+	Disk  string `json:"disk,omitempty"`
+	// Reverted identifies the newest committed revert: see revert.go.
+	Reverted string `json:"reverted,omitempty"`
+}
+
+// vmName returns the name of the VM that owns the volume, or "".
+func (r volumeRecord) vmName() string {
+	if r.Owner == "" {
+		return ""
+	}
+	name, _, _ := strings.Cut(r.Name, ".")
+	return name
 }
 
 // NewVolumes returns the volumes below the directory state. observe gets each new inventory.
@@ -99,6 +117,7 @@ func NewVolumes(state, trash string, log *slog.Logger, observe func(*logv1.Volum
 		root: filepath.Join(state, "volumes"), trash: trash, observe: observe, log: log, ctx: ctx, cancel: cancel,
 		open: map[string]map[string]bool{}, busy: map[string]string{}, existed: map[string]bool{}, failed: map[string]string{},
 		lastCopy: map[string]uint64{}, guests: map[string]*guestServer{}, assigned: map[string]*logv1.VolumeOrder{},
+		pending: map[string]bool{}, listed: map[string]listedVolume{},
 		conversions: map[string]chan struct{}{}, conversionErrors: map[string]error{},
 	}
 }
@@ -118,71 +137,119 @@ func (v *Volumes) Recover() error {
 			err = errors.Join(err, v.finishConversion(r))
 		}
 	}
-	return errors.Join(err, v.recoverReplacements(), durable.MkdirAll(v.root, 0o700))
-}
-
-// Inventory returns all local volumes, and those that could not be created.
-func (v *Volumes) Inventory() (*logv1.VolumeInventory, error) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.list()
+	return errors.Join(err, durable.MkdirAll(v.root, 0o700))
 }
 
 func (v *Volumes) dirOf(uid string) string { return filepath.Join(v.root, uid) }
 
-// DiskPath returns the path of a volume's disk image.
+// DiskPath returns the path of a volume's data.
 func (v *Volumes) DiskPath(uid string) string { return filepath.Join(v.root, uid, volumeDisk) }
 
-// SetOrders applies a list of orders unless it is outdated, and reports the inventory.
+// SetOrders takes a list of orders unless it is outdated, applies those that are new or have failed, and reports the inventory.
 func (v *Volumes) SetOrders(orders []*logv1.VolumeOrder, revision uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if revision < v.revision {
 		return
 	}
+
 	isFirst := v.revision == 0
-	v.orders, v.revision = orders, revision
-	v.syncServers() // a guest may be waiting for a Drop, and a removal may be slow
-	if v.applyOrders(); isFirst && v.servers != nil {
+	changed := v.replaceOrders(orders)
+	v.revision = revision
+	if isFirst {
+		changed = v.allUIDs()
+	}
+
+	v.syncServersOf(changed...) // a guest may be waiting for a Drop, and a removal may be slow
+	v.applyOrders(changed...)
+	if isFirst && v.servers != nil {
 		v.servers.Sweep()
 	}
-	v.reportInventory(true)
+	v.publish(true)
 }
 
-// RetryOrders applies the current orders again, and reports any change.
+// replaceOrders stores a list, and returns the volumes whose orders have changed, ended or not been carried out.
+func (v *Volumes) replaceOrders(orders []*logv1.VolumeOrder) (changed []string) {
+	earlier := v.orders
+	v.orders = make(map[string]*logv1.VolumeOrder, len(orders))
+	for _, o := range orders {
+		v.orders[o.Uid] = proto.CloneOf(o)
+		isUnfinished := v.failed[o.Uid] != "" || v.pending[o.Uid]
+		if isUnfinished || !proto.Equal(o, earlier[o.Uid]) {
+			changed = append(changed, o.Uid)
+		}
+		delete(earlier, o.Uid)
+	}
+	return slices.AppendSeq(changed, maps.Keys(earlier))
+}
+
+// RetryOrders reads all volumes, applies their orders again, and reports any change.
 func (v *Volumes) RetryOrders() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	clear(v.conversionErrors)
-	v.applyOrders()
-	v.reportInventory(false)
+	v.applyOrders(v.allUIDs()...)
+	v.publish(false)
 }
 
-func (v *Volumes) applyOrders() {
-	clear(v.failed)
-	for _, o := range v.orders {
-		err := CheckUID(o.GetUid())
-		if err == nil && !o.Remove && !o.Arriving && v.exists(o.Uid) {
-			err = v.markArrived(o.Uid, o.Copy)
+// ApplyPending applies the orders that have waited for a VM or a block server, and reports any change.
+func (v *Volumes) ApplyPending() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if len(v.pending) == 0 {
+		return
+	}
+	v.applyOrders(slices.Sorted(maps.Keys(v.pending))...)
+	v.publish(false)
+}
+
+// applyOrders applies the orders of some volumes, and reads these volumes again.
+func (v *Volumes) applyOrders(uids ...string) {
+	for _, uid := range uids {
+		delete(v.failed, uid)
+		delete(v.pending, uid)
+		o := v.orders[uid]
+		if o == nil {
+			continue
 		}
-		switch {
-		case err != nil:
-		case o.Remove:
-			err = v.remove(o)
-		case o.Arriving: // the VM's Receive creates the volume
-		case o.Replication != nil && v.exists(o.Uid):
-			err = v.ensure(o)
-		case v.isOpen(o.Uid) || v.busy[o.Uid] != "": // a volume in use grows later
-		case o.Written && !o.Made && !v.exists(o.Uid) && !isMirror(o): // an upload or a start creates the volume
+
+		switch err := v.applyOrder(o); {
+		case err == nil:
+		case errors.Is(err, errOtherCopy): // the report shows the id of that copy
+		case errors.Is(err, replica.ErrStaleOrder): // an assignment was faster than the list
+		case errors.Is(err, blockserver.ErrServed):
+			v.pending[uid] = true
 		default:
-			err = v.ensure(o)
-		}
-		if err != nil && !errors.Is(err, errOtherCopy) { // the report shows the id of that copy
-			v.failed[o.Uid] = err.Error()
+			v.failed[uid] = err.Error()
 			v.log.Warn("a volume can't be used", "err", err)
 		}
 	}
-	v.syncServers()
+	v.syncServersOf(uids...)
+	v.reread(uids...)
+}
+
+func (v *Volumes) applyOrder(o *logv1.VolumeOrder) error {
+	if err := CheckUID(o.Uid); err != nil {
+		return err
+	}
+
+	exists := v.exists(o.Uid)
+	isInUse := v.isOpen(o.Uid) || v.busy[o.Uid] != ""
+	switch {
+	case o.Remove:
+		return v.remove(o)
+	case o.Arriving: // the move creates the volume
+		return nil
+	case exists && o.Replication != nil:
+		return v.ensure(o)
+	case exists && isInUse: // the volume grows later
+		return v.claim(o)
+	case isInUse:
+		return nil
+	case o.Written && v.isNew(o): // an upload or a start creates the volume
+		return nil
+	}
+	return v.ensure(o)
 }
 
 func (v *Volumes) isOpen(uid string) bool { return len(v.open[uid]) > 0 }
@@ -192,18 +259,33 @@ func (v *Volumes) exists(uid string) bool {
 	return err == nil
 }
 
+// ErrMissing means that the data of a volume have existed on this host, and are gone.
+var ErrMissing = errors.New("missing on this host")
+
+func missingError(path string) error {
+	return fmt.Errorf("%s is %w; Blixard does not create it again, because an empty disk would hide the loss", path, ErrMissing)
+}
+
+// describe returns what users call the volume of an order.
+func describe(o *logv1.VolumeOrder) string {
+	if o.Owner != "" {
+		return "disk " + o.Disk
+	}
+	return "volume " + o.Name
+}
+
 // ensure creates or grows a volume. A volume that existed before and is missing is an error.
 func (v *Volumes) ensure(o *logv1.VolumeOrder) (err error) {
 	defer func() {
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG) {
-			err = fmt.Errorf("%w: volume %s: %w", ErrDiskFull, o.Name, err)
+			err = fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(o), err)
 		} else if err != nil {
-			err = fmt.Errorf("volume %s: %w", o.Name, err)
+			err = fmt.Errorf("%s: %w", describe(o), err)
 		}
 	}()
 	switch {
 	case v.exists(o.Uid):
-		if err := v.markArrived(o.Uid, o.Copy); err != nil {
+		if err := v.claim(o); err != nil {
 			return err
 		}
 		if o.Replication != nil {
@@ -211,8 +293,7 @@ func (v *Volumes) ensure(o *logv1.VolumeOrder) (err error) {
 		}
 		return v.grow(o)
 	case o.Made || v.hasExisted(o):
-		return fmt.Errorf("the directory %s is missing on this host; Blixard does not create it again, because an empty disk would hide the loss",
-			v.dirOf(o.Uid))
+		return missingError(v.dirOf(o.Uid))
 	case o.Written && !isMirror(o):
 		return errors.New("the data have not arrived yet")
 	}
@@ -220,18 +301,7 @@ func (v *Volumes) ensure(o *logv1.VolumeOrder) (err error) {
 	if err := v.checkSpace(reservedBytes(o, size)); err != nil {
 		return err
 	}
-	return v.create(o, blankWriter(o))
-}
-
-// blankWriter returns a function that initializes the file of an empty volume.
-func blankWriter(o *logv1.VolumeOrder) func(*os.File) error {
-	size := int64(o.SizeMib) << 20
-	return func(f *os.File) error {
-		if o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-			return qcow2.Create(f, size)
-		}
-		return f.Truncate(size)
-	}
+	return v.install(o, fillBlank(o))
 }
 
 // reservedBytes returns how much of some bytes of a volume the cluster has reserved.
@@ -251,64 +321,6 @@ func (v *Volumes) checkSpace(bytes int64) error {
 	return nil
 }
 
-// create atomically creates a volume whose file is written by fill.
-func (v *Volumes) create(o *logv1.VolumeOrder, fill func(*os.File) error) error {
-	return v.install(o, func(path string) error {
-		f, err := durable.Create(path, 0o600)
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		if err := fill(f.File); err != nil {
-			return err
-		}
-		return f.Commit()
-	})
-}
-
-// install atomically creates a volume from the file that write puts at a path.
-func (v *Volumes) install(o *logv1.VolumeOrder, write func(path string) error) error {
-	tmp := v.dirOf(o.Uid) + tempSuffix
-	if err := CheckDirUnlocked(tmp); errors.Is(err, ErrInUse) {
-		return err
-	}
-	if err := os.RemoveAll(tmp); err != nil {
-		return err
-	}
-	if err := os.Mkdir(tmp, 0o700); err != nil {
-		return err
-	}
-
-	lock, err := vmdir.Lock(tmp)
-	if err != nil {
-		return errors.Join(err, os.Remove(tmp))
-	}
-	defer vmdir.Unlock(lock)
-	defer os.RemoveAll(tmp)
-
-	if err := write(filepath.Join(tmp, volumeDisk)); err != nil {
-		return err
-	}
-	if o.Replication != nil {
-		if err := blockserver.CreateLabel(tmp, firstLabel(o)); err != nil {
-			return err
-		}
-	}
-
-	record := volumeRecord{Version: 1, UID: o.Uid, Name: o.Name, Format: o.Format, Copy: o.Copy, Arriving: o.Arriving}
-	if !isMirror(o) {
-		size, err := SizeToRecord(filepath.Join(tmp, volumeDisk), 0)
-		if err != nil {
-			return err
-		}
-		record.Bytes = size
-	}
-	if err := vmdir.WriteJSON(tmp, volumeFile, record); err != nil {
-		return err
-	}
-	return durable.Rename(tmp, v.dirOf(o.Uid))
-}
-
 // grow grows an unused volume to the ordered size, and records the size of its file. A shrunk file is an error.
 func (v *Volumes) grow(o *logv1.VolumeOrder) error {
 	current, err := v.inspect(o.Uid)
@@ -317,6 +329,9 @@ func (v *Volumes) grow(o *logv1.VolumeOrder) error {
 	}
 	if current.Format != max(o.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW) {
 		return fmt.Errorf("the volume should have the format %v, and %s has %v", o.Format, v.dirOf(o.Uid), current.Format)
+	}
+	if current.Format == directoryFormat {
+		return nil
 	}
 	if current.SizeMib >= o.SizeMib {
 		return v.recordSize(o)
@@ -364,15 +379,21 @@ func (v *Volumes) remove(o *logv1.VolumeOrder) error {
 	if why != "" {
 		return fmt.Errorf("can't remove the volume %s: %s", o.Name, why)
 	}
-	if err := v.keepIfShrunk(o.Uid); err != nil {
+	if err := v.keepIfShrunk(o); err != nil {
 		return fmt.Errorf("can't remove the volume %s: %w", o.Name, err)
 	}
 	delete(v.existed, o.Uid)
-	trash := filepath.Join(v.trash, fmt.Sprintf("volume.%s.%d", o.Uid, time.Now().UnixNano()))
-	if err := durable.Rename(v.dirOf(o.Uid), trash); err != nil {
+	delete(v.lastCopy, o.Uid)
+	return v.discard(o.Uid)
+}
+
+// discard atomically removes the directory of a volume.
+func (v *Volumes) discard(uid string) error {
+	trash := filepath.Join(v.trash, fmt.Sprintf("volume.%s.%d", uid, time.Now().UnixNano()))
+	if err := durable.Rename(v.dirOf(uid), trash); err != nil {
 		return err
 	}
-	v.removeEmptySaved(o.Uid)
+	v.removeEmptySaved(uid)
 	go func() { // a large file takes long, and the proposals of block servers need the lock
 		if err := os.RemoveAll(trash); err != nil {
 			v.log.Warn("failed to delete the file of a removed volume; trying again at the next start of the daemon", "err", err)
@@ -401,6 +422,9 @@ func (v *Volumes) inspect(uid string) (*logv1.VolumeReport, error) {
 	}
 	out := &logv1.VolumeReport{Uid: uid, Name: strings.ToValidUTF8(r.Name, "?"), Format: r.Format, Copy: r.Copy, Arriving: r.Arriving}
 	f, err := os.OpenFile(v.DiskPath(uid), os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	if errors.Is(err, os.ErrNotExist) {
+		return out, missingError(v.DiskPath(uid))
+	}
 	if err != nil {
 		return out, err
 	}
@@ -408,6 +432,12 @@ func (v *Volumes) inspect(uid string) (*logv1.VolumeReport, error) {
 	st, err := f.Stat()
 	if err != nil {
 		return out, err
+	}
+	if r.Format == directoryFormat {
+		if !st.IsDir() {
+			return out, fmt.Errorf("%s is not a directory", v.DiskPath(uid))
+		}
+		return out, nil
 	}
 	if !st.Mode().IsRegular() {
 		return out, fmt.Errorf("%s is not a regular file", v.DiskPath(uid))
@@ -424,60 +454,6 @@ func (v *Volumes) inspect(uid string) (*logv1.VolumeReport, error) {
 		return out, shrunk
 	}
 	return out, err
-}
-
-// list returns all local volumes, and those that could not be created. A volume that was
-// listed once is never created again.
-func (v *Volumes) list() (*logv1.VolumeInventory, error) {
-	entries, err := os.ReadDir(v.root)
-	if err != nil {
-		return nil, err
-	}
-	inv := &logv1.VolumeInventory{Revision: v.revision}
-	present := map[string]bool{}
-	for _, e := range entries {
-		uid := e.Name()
-		if !e.IsDir() || CheckUID(uid) != nil || strings.HasSuffix(uid, tempSuffix) {
-			continue
-		}
-		present[uid] = true
-		r, err := v.inspect(uid)
-		if r == nil {
-			r = &logv1.VolumeReport{Uid: uid}
-		}
-		v.existed[uid], v.lastCopy[uid] = !r.Arriving, r.Copy
-		r.Error = v.failed[uid]
-		if errors.Is(err, ErrShrunk) || (err != nil && r.Error == "") {
-			r.Error = err.Error()
-		}
-		v.reportCopy(r)
-		r.Error = strings.ToValidUTF8(r.Error, "?")
-		inv.Volumes = append(inv.Volumes, r)
-	}
-	for _, o := range v.orders {
-		if why := v.failed[o.Uid]; why != "" && !present[o.Uid] {
-			r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, Absent: true, Error: strings.ToValidUTF8(why, "?")}
-			if o.Replication != nil {
-				r.Copy = o.Copy
-			}
-			inv.Volumes = append(inv.Volumes, r)
-		}
-	}
-	slices.SortFunc(inv.Volumes, func(a, b *logv1.VolumeReport) int { return strings.Compare(a.Uid, b.Uid) })
-	return inv, nil
-}
-
-// reportInventory reports the inventory if it has changed, or if always is set.
-func (v *Volumes) reportInventory(always bool) {
-	inv, err := v.list()
-	if err != nil {
-		v.log.Warn("failed to list the volumes", "err", err)
-		return
-	}
-	if always || !proto.Equal(inv, v.lastReported) {
-		v.lastReported = inv
-		v.observe(inv)
-	}
 }
 
 // Dir returns the directory with all volumes.

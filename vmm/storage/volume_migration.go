@@ -3,8 +3,6 @@ package storage
 import (
 	"errors"
 	"fmt"
-	"os"
-	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -12,30 +10,38 @@ import (
 
 // createIncoming creates an empty volume, marked as arriving, for a live migration to fill.
 func (v *Volumes) createIncoming(o *logv1.VolumeOrder) error {
-	// The migration may have ended before this Receive runs. Only a volume list from after its start can
+	if err := v.prepareArrival(o); err != nil {
+		return err
+	}
+	return v.install(o, fillBlank(o))
+}
+
+// prepareArrival checks that an arriving volume is still expected, and removes the rest of an earlier move.
+func (v *Volumes) prepareArrival(o *logv1.VolumeOrder) error {
+	// The migration may have ended before this action runs. Only a volume list from after its start can
 	// show that. With an older list, the removal is still to come.
-	if v.revision >= o.Copy && !slices.ContainsFunc(v.orders, func(now *logv1.VolumeOrder) bool {
-		return now.Uid == o.Uid && now.Copy == o.Copy && now.Arriving && !now.Remove
-	}) {
+	listed := v.orders[o.Uid]
+	isExpected := listed.GetArriving() && listed.Copy == o.Copy && !listed.Remove
+	if v.revision >= o.Copy && !isExpected {
 		return errors.New("this host does not expect the volume any more, because the migration has ended")
 	}
-	if v.exists(o.Uid) {
-		r, err := v.readRecord(o.Uid)
-		switch {
-		case err != nil:
-			return err
-		case !r.Arriving:
-			return fmt.Errorf("this host already has a volume with this uid in %s, which is not in the cluster's state: "+
-				"move that directory away, and try again", v.dirOf(o.Uid))
-		case v.isOpen(o.Uid):
-			return fmt.Errorf("the copy of migration %d is still open", r.Copy)
-		}
-		// This copy is from a failed migration, and never became the volume.
-		if err := os.RemoveAll(v.dirOf(o.Uid)); err != nil {
-			return err
-		}
+	if !v.exists(o.Uid) {
+		return nil
 	}
-	return v.create(o, blankWriter(o))
+
+	r, err := v.readRecord(o.Uid)
+	switch {
+	case err != nil:
+		return err
+	case !r.Arriving:
+		return fmt.Errorf("this host already has a volume with this uid in %s, which is not in the cluster's state: "+
+			"attach or delete it ('blixard disk list --orphaned'), and try again", v.dirOf(o.Uid))
+	case v.isOpen(o.Uid):
+		return fmt.Errorf("the copy of migration %d is still open", r.Copy)
+	}
+
+	// This copy has never become the volume.
+	return v.discard(o.Uid)
 }
 
 // checkIncomingSpace returns an error unless the space that the arriving volumes reserve is free.
@@ -52,27 +58,45 @@ func (v *Volumes) checkIncomingSpace(mounts []*logv1.VolumeConfig) error {
 	return WrapDiskFull(v.checkSpace(bytes), ErrDiskFull)
 }
 
-// markArrived clears a volume's arriving mark, once the VM has the right to run here. A copy from
-// another migration may be incomplete, and is an error.
-func (v *Volumes) markArrived(uid string, copy uint64) error {
-	r, err := v.readRecord(uid)
+// claim makes an existing file the volume of an order: it stores the epoch, and clears the arriving mark.
+func (v *Volumes) claim(o *logv1.VolumeOrder) error {
+	r, err := v.readRecord(o.Uid)
 	switch {
-	case err != nil || !r.Arriving:
-		return nil // an unreadable record fails later, when the volume is opened
-	case r.Copy != copy:
-		return fmt.Errorf("%s has an incomplete copy of migration %d, which is not used as the volume", v.dirOf(uid), r.Copy)
+	case err != nil:
+		return err
+	case r.Copy != o.Copy && r.Arriving:
+		return fmt.Errorf("%s has an incomplete copy of migration %d, which is not used as the volume", v.dirOf(o.Uid), r.Copy)
+	case r.Copy != o.Copy:
+		return errOtherCopy
+	}
+
+	// The epoch comes first, because the source deletes its file and its label when the mark is gone.
+	if o.Replication == nil {
+		if err := v.storeEpoch(o); err != nil {
+			return err
+		}
+	}
+	if !r.Arriving {
+		return nil
 	}
 	r.Arriving = false
-	return vmdir.WriteJSON(v.dirOf(uid), volumeFile, r)
+	return vmdir.WriteJSON(v.dirOf(o.Uid), volumeFile, r)
 }
 
-// MarkArrived clears the arriving marks of the volumes of a migrated VM, before its guest runs here.
-func (v *Volumes) MarkArrived(list []OpenVolume, migration uint64) error {
+// Claim labels the volumes of a moving VM with the epochs of their orders, and clears their arriving marks. The source
+// calls Claim before the handover, and the target before the guest runs.
+func (v *Volumes) Claim(mounts []*logv1.VolumeConfig) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for _, o := range list {
-		if err := v.markArrived(o.Volume, migration); err != nil {
-			return err
+	defer v.report(uidsOf(mounts)...)
+
+	for _, m := range mounts {
+		o := v.newestOrder(m.GetVolume())
+		if !v.Has(o.GetUid()) {
+			continue
+		}
+		if err := v.claim(o); err != nil {
+			return fmt.Errorf("%s: %w", describe(o), err)
 		}
 	}
 	return nil

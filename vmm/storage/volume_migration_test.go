@@ -74,7 +74,7 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 			_, err := s.Acquire("b", volumeMount(confirmedOrder(o, 0), false))
 			refused("a VM starts with it", "incomplete copy", err)
 			s.SetOrders(orderList(confirmedOrder(o, 7)), 23)
-			refused("it is the volume of another time", "incomplete copy", s.markArrived("1-1", 7))
+			refused("it is the volume of another time", "incomplete copy", s.Claim(volumeMount(confirmedOrder(o, 7), false)))
 			if r := s.reportOf("1-1"); !r.Arriving || r.Error == "" {
 				t.Fatal(r)
 			}
@@ -91,7 +91,7 @@ func TestArrivingVolumeIsUnusableUntilConfirmed(t *testing.T) {
 				t.Fatal("the volume is gone")
 			}
 			s.SetOrders(orderList(arrivingOrder(o, 30, false)), 30)
-			refused("it comes where one is that nobody knows", "move that directory away", incoming(30))
+			refused("it comes where one is that nobody knows", "attach or delete it", incoming(30))
 			s.SetOrders(orderList(removeOrder(o, 20)), 31)
 			if r := s.reportOf("1-1"); !r.Absent {
 				t.Fatal(r)

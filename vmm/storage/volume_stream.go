@@ -18,12 +18,11 @@ const orderTimeout = 10 * time.Second
 func (v *Volumes) uploadOrder(uid string) *logv1.VolumeOrder {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for _, o := range v.orders {
-		if o.Uid == uid && o.Written && !o.Remove && !isMirror(o) {
-			return o
-		}
+	o := v.orders[uid]
+	if !o.GetWritten() || o.Remove || isMirror(o) {
+		return nil
 	}
-	return nil
+	return o
 }
 
 // reserve waits for the order for an uploaded volume. Until done is called, only the caller
@@ -48,12 +47,13 @@ func (v *Volumes) reserve(ctx context.Context, uid string) (o *logv1.VolumeOrder
 	return o, func() { v.unreserve(uid) }, nil
 }
 
+// unreserve ends a reservation, applies the order that may have waited for it, and reports the volume.
 func (v *Volumes) unreserve(uid string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	delete(v.busy, uid)
-	v.syncServers()
-	v.reportInventory(true)
+	v.applyOrders(uid)
+	v.publish(false)
 }
 
 // Receive atomically creates a volume from the messages that next returns. The cluster's order
@@ -69,19 +69,43 @@ func (v *Volumes) Receive(ctx context.Context, uid string, next func() (*logv1.V
 		return err
 	}
 	header := first.GetHeader()
-	format := max(header.GetFormat(), logv1.VolumeFormat_VOLUME_FORMAT_RAW)
+	if header != nil && header.SizeMib != o.SizeMib {
+		return mismatchError(header, o)
+	}
+	if o.Format == directoryFormat {
+		return fmt.Errorf("%w: the %s is a directory", ErrTransfer, describe(o))
+	}
+	if err := v.checkHeader(header, o); err != nil {
+		return err
+	}
+	return v.install(o, fillFile(func(f *os.File) error { return receiveVolume(f, header, next) }))
+}
+
+// maxFileBytes limits the sizes in a header.
+const maxFileBytes = 1 << 47
+
+// checkHeader returns an error unless the data that follow an untrusted header have the format of an order, and fit this host.
+func (v *Volumes) checkHeader(header *logv1.VolumeHeader, o *logv1.VolumeOrder) error {
+	const raw = logv1.VolumeFormat_VOLUME_FORMAT_RAW
+	format := max(header.GetFormat(), raw)
 	switch {
 	case header == nil:
 		return fmt.Errorf("%w: the data have no header", ErrTransfer)
-	case header.SizeMib != o.SizeMib || format != o.Format:
-		return fmt.Errorf("%w: the data are %v of %d MiB, and the volume should be %v of %d MiB", ErrTransfer, format, header.SizeMib, o.Format, o.SizeMib)
-	case header.Bytes > 1<<47, format == logv1.VolumeFormat_VOLUME_FORMAT_RAW && header.Bytes > header.SizeMib<<20:
+	case format != max(o.Format, raw), header.SizeMib > maxFileBytes>>20:
+		return mismatchError(header, o)
+	case header.Bytes > maxFileBytes, format == raw && header.Bytes > header.SizeMib<<20:
 		return fmt.Errorf("%w: %[3]d bytes are too many for a volume of %[2]d MiB", ErrTransfer, header.SizeMib, header.Bytes)
 	}
+
 	if err := v.checkSpace(reservedBytes(o, int64(header.SizeMib)<<20)); err != nil {
-		return fmt.Errorf("%w: volume %s: %w", ErrDiskFull, o.Name, err)
+		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(o), err)
 	}
-	return v.create(o, func(f *os.File) error { return receiveVolume(f, header, next) })
+	return nil
+}
+
+func mismatchError(header *logv1.VolumeHeader, o *logv1.VolumeOrder) error {
+	format := max(header.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
+	return fmt.Errorf("%w: the data are %v of %d MiB, and the volume should be %v of %d MiB", ErrTransfer, format, header.SizeMib, o.Format, o.SizeMib)
 }
 
 // receiveVolume writes the incoming chunks to f, and verifies their checksum and the size of a qcow2
@@ -121,7 +145,7 @@ func (v *Volumes) CheckReadable(uid string) (format logv1.VolumeFormat, writers 
 	}
 	if err == nil {
 		if err := v.checkNotOutdated(uid, current.Copy); err != nil {
-			v.reportInventory(false) // so that an in-sync copy takes over
+			v.report(uid) // so that an in-sync copy takes over
 			return 0, nil, fmt.Errorf("%w: %w", ErrTransfer, err)
 		}
 	}

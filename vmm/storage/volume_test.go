@@ -120,7 +120,7 @@ func TestOpenVolumeIsNotChanged(t *testing.T) {
 	}
 	s.SetOrders(orderList(o), 4)
 	s.Release("a")
-	s.RetryOrders() // the queue does not run in this test
+	s.ApplyPending()
 	if r := s.reportOf("1-1"); r.SizeMib != 16 {
 		t.Fatal("it did not grow when it could: ", r)
 	}

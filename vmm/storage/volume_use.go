@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"errors"
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -12,24 +13,63 @@ import (
 // OpenVolume is one volume of an instance, as its record keeps it.
 type OpenVolume struct {
 	Volume string `json:"volume"`
+	// Disk is the name that the volume has in the VM.
+	Disk   string `json:"disk"`
 	Writes bool   `json:"writes,omitempty"`
-	// Own is the name of the VM's own disk that the volume holds, or "".
-	Own string `json:"own,omitempty"`
+	// Made is set once the volume has existed on this host.
+	Made bool `json:"made,omitempty"`
 	// Server is Disk.Server.
 	Server string `json:"server,omitempty"`
-	// Disk is the name of the disk that Server serves.
-	Disk string `json:"disk,omitempty"`
 }
 
 // VolumesOf returns the volumes that an assignment opens.
 func VolumesOf(a *logv1.Assignment) (list []OpenVolume) {
 	for _, m := range a.GetVolumes() {
-		list = append(list, OpenVolume{Volume: m.GetVolume().GetUid(), Writes: !m.ReadOnly})
-		if m.Own {
-			list[len(list)-1].Own = m.Disk
-		}
+		list = append(list, OpenVolume{Volume: m.GetVolume().GetUid(), Disk: m.Disk, Writes: !m.ReadOnly})
 	}
 	return list
+}
+
+func uidsOf(mounts []*logv1.VolumeConfig) (uids []string) {
+	for _, m := range mounts {
+		uids = append(uids, m.GetVolume().GetUid())
+	}
+	return uids
+}
+
+// Remember takes the volumes from the record of an earlier daemon. They are not created again, even if that daemon
+// has never reported them.
+func (v *Volumes) Remember(list []OpenVolume) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, o := range list {
+		if o.Made {
+			v.existed[o.Volume] = true
+		}
+	}
+}
+
+// CheckNotLost returns ErrMissing or ErrShrunk if the only copy of a volume has lost data. The inventory then shows the loss.
+func (v *Volumes) CheckNotLost(assigned *logv1.VolumeOrder) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	o := v.newestOrder(assigned)
+	isOnlyCopy := o.Replication == nil && !o.Arriving
+	if !isOnlyCopy || v.isNew(o) {
+		return nil
+	}
+
+	err := missingError(v.dirOf(o.Uid))
+	if v.Has(o.Uid) {
+		_, err = v.inspect(o.Uid)
+	}
+	if !errors.Is(err, ErrMissing) && !errors.Is(err, ErrShrunk) {
+		return nil // Acquire returns the other errors
+	}
+
+	v.applyOrders(o.Uid)
+	v.publish(false)
+	return fmt.Errorf("%s: %w", describe(o), err)
 }
 
 // Acquire creates or grows the volumes of a starting VM, marks them as open, and returns
@@ -44,69 +84,102 @@ func (v *Volumes) AcquireIncoming(vm string, mounts []*logv1.VolumeConfig) ([]Di
 }
 
 func (v *Volumes) acquire(vm string, mounts []*logv1.VolumeConfig, isIncoming bool) (list []Disk, err error) {
+	if len(mounts) == 0 {
+		return nil, nil
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	defer func() {
 		if err != nil {
 			v.releaseLocked(vm)
 		}
-		v.syncServers()
-		v.reportInventory(false)
+		v.syncServersOf(uidsOf(mounts)...)
+		v.report(uidsOf(mounts)...)
 	}()
+
 	if err := v.checkIncomingSpace(mounts); err != nil {
 		return nil, err
 	}
 	for _, m := range mounts {
-		o := v.newestOrder(m.GetVolume())
-		if err := CheckUID(o.GetUid()); err != nil {
+		d, err := v.openVolume(vm, m, isIncoming)
+		if err != nil {
 			return nil, err
-		}
-		name := m.Disk
-		if m.Own && CheckUID(name) == nil { // the file of a NixOS volume
-			name = "own"
-		}
-		if err := CheckDisk(&blixardv1.Disk{Name: name, SizeBytes: o.SizeMib * blixardv1.MiB}); err != nil {
-			return nil, err
-		}
-		if why := v.busy[o.Uid]; why != "" {
-			return nil, fmt.Errorf("can't open the volume %s: %s", o.Name, why)
-		}
-		for other, writes := range v.open[o.Uid] {
-			if other != vm && (writes || !m.ReadOnly) {
-				return nil, fmt.Errorf("the VM %[2]s still uses the volume %[1]s", o.Name, other)
-			}
-		}
-		if err := v.checkMayOpen(o.Uid, m.ReadOnly); err != nil {
-			return nil, fmt.Errorf("can't open the volume %s: %w", o.Name, err)
-		}
-		if o.Arriving {
-			if err := v.createIncoming(o); err != nil {
-				return nil, fmt.Errorf("volume %s: %w", o.Name, WrapDiskFull(err, ErrDiskFull))
-			}
-		} else if !v.isOpen(o.Uid) {
-			if err := v.ensure(o); err != nil {
-				return nil, err
-			}
-		} else if err := v.checkRecordedSize(o.Uid); err != nil {
-			return nil, fmt.Errorf("volume %s: %w", o.Name, err)
-		}
-		v.markOpen(vm, OpenVolume{Volume: o.Uid, Writes: !m.ReadOnly})
-		format := "raw"
-		if o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-			format = "qcow2"
-		}
-		d := Disk{
-			Name: m.Disk, Path: v.DiskPath(o.Uid), ReadOnly: m.ReadOnly, Format: format,
-			BytesPerSecond: m.Limit.GetBytesPerSecond(), OpsPerSecond: m.Limit.GetOpsPerSecond(),
-		}
-		if o.Replication != nil || blockserver.HasLabel(v.dirOf(o.Uid)) {
-			if err := v.openCopy(vm, o, isIncoming, &d); err != nil {
-				return nil, fmt.Errorf("can't open the volume %s: %w", o.Name, err)
-			}
 		}
 		list = append(list, d)
 	}
 	return list, nil
+}
+
+func (v *Volumes) openVolume(vm string, m *logv1.VolumeConfig, isIncoming bool) (Disk, error) {
+	o := v.newestOrder(m.GetVolume())
+	if err := v.checkMount(vm, m, o); err != nil {
+		return Disk{}, err
+	}
+	if err := v.prepareToOpen(o); err != nil {
+		return Disk{}, err
+	}
+	v.markOpen(vm, OpenVolume{Volume: o.Uid, Writes: !m.ReadOnly})
+
+	d := Disk{
+		Name: m.Disk, Path: v.DiskPath(o.Uid), ReadOnly: m.ReadOnly, Format: "raw",
+		BytesPerSecond: m.Limit.GetBytesPerSecond(), OpsPerSecond: m.Limit.GetOpsPerSecond(),
+	}
+	if o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
+		d.Format = "qcow2"
+	}
+	if o.Replication == nil {
+		return d, nil
+	}
+
+	if err := v.openCopy(vm, o, isIncoming, &d); err != nil {
+		return Disk{}, fmt.Errorf("can't open the %s: %w", describe(o), err)
+	}
+	return d, nil
+}
+
+// checkMount returns why a VM can't open the volume of an order now.
+func (v *Volumes) checkMount(vm string, m *logv1.VolumeConfig, o *logv1.VolumeOrder) error {
+	if err := CheckUID(o.GetUid()); err != nil {
+		return err
+	}
+	if o.Owner == "" { // the name of an own disk is checked with its spec
+		if err := CheckDisk(&blixardv1.Disk{Name: m.Disk, SizeBytes: o.SizeMib * blixardv1.MiB}); err != nil {
+			return err
+		}
+	}
+
+	if why := v.busy[o.Uid]; why != "" {
+		return fmt.Errorf("can't open the %s: %s", describe(o), why)
+	}
+	for other, writes := range v.open[o.Uid] {
+		if other != vm && (writes || !m.ReadOnly) {
+			return fmt.Errorf("the VM %s still uses the %s", other, describe(o))
+		}
+	}
+	if err := v.checkMayOpen(o.Uid, m.ReadOnly); err != nil {
+		return fmt.Errorf("can't open the %s: %w", describe(o), err)
+	}
+	return nil
+}
+
+// prepareToOpen creates, labels and grows the volume of an order, as far as its other users allow.
+func (v *Volumes) prepareToOpen(o *logv1.VolumeOrder) error {
+	var err error
+	switch {
+	case o.Arriving:
+		err = WrapDiskFull(v.createIncoming(o), ErrDiskFull)
+	case v.isOpen(o.Uid):
+		err = errors.Join(v.checkRecordedSize(o.Uid), v.claim(o))
+	default:
+		if err := v.ensure(o); err != nil {
+			return err
+		}
+		delete(v.failed, o.Uid) // the file may just have returned
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", describe(o), err)
+	}
+	return nil
 }
 
 // checkMayOpen returns ErrInUse if a process that this daemon has not started keeps a VM from opening a volume.
@@ -114,7 +187,7 @@ func (v *Volumes) checkMayOpen(uid string, isReadOnly bool) error {
 	switch {
 	case isReadOnly: // other readers may have locked the disk
 		return CheckDirUnlocked(v.dirOf(uid))
-	case blockserver.HasLabel(v.dirOf(uid)): // the VM's block server waits for the lock of an earlier one
+	case blockserver.IsReplicated(v.dirOf(uid)): // the VM's block server waits for the lock of an earlier one
 		return v.checkNoHypervisor(uid)
 	}
 	return v.checkUnused(uid)
@@ -140,31 +213,32 @@ func (v *Volumes) Adopt(vm string, list []OpenVolume) {
 }
 
 // Release releases the volumes of a VM that has exited, and reports whether it had any. Orders
-// may be waiting for them.
+// may be waiting for them, so ApplyPending should follow.
 func (v *Volumes) Release(vm string) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	released := v.releaseLocked(vm)
-	if released {
-		v.syncServers()
-	}
-	return released
+	v.syncServersOf(released...)
+	return len(released) > 0
 }
 
-func (v *Volumes) releaseLocked(vm string) (released bool) {
-	for uid, by := range v.open {
-		if _, has := by[vm]; !has {
+func (v *Volumes) releaseLocked(vm string) (released []string) {
+	for uid, users := range v.open {
+		writes, isUser := users[vm]
+		if !isUser {
 			continue
 		}
-		if released = true; by[vm] {
+		released = append(released, uid)
+		v.pending[uid] = true
+		if writes {
 			delete(v.guests, uid)
 			delete(v.assigned, uid)
 		}
-		if delete(by, vm); len(by) == 0 {
+
+		delete(users, vm)
+		if len(users) == 0 {
 			delete(v.open, uid)
-			if err := hostfs.ReclaimFile(v.DiskPath(uid)); err != nil {
-				v.log.Warn("failed to change the owner of an unused volume", "err", err)
-			}
+			warnIfError(v.log, "failed to change the owner of an unused volume", hostfs.ReclaimFile(v.DiskPath(uid)))
 		}
 	}
 	return released

@@ -42,8 +42,8 @@ type clusterCmd struct {
 	Init initCmd `cmd:"" help:"Create a cluster with this node as its first member."`
 	Join joinCmd `cmd:"" help:"Add this node to an existing cluster."`
 	cluster.Cmd
-	Restore restoreCmd `cmd:"" help:"Restore a cluster from a backup after permanent loss of quorum."`
-	Rejoin  rejoinCmd  `cmd:"" help:"Add a surviving node to the restored cluster."`
+	Restore restoreCmd `cmd:"" help:"Restore a cluster after permanent loss of quorum, or continue a restore."`
+	Rejoin  rejoinCmd  `cmd:"" help:"Shut down this node's guests, and add it to the restored cluster."`
 }
 
 // nodeCmd adds the command for hosts to those of a client.

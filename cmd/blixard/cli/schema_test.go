@@ -26,7 +26,8 @@ const schemaFile = "../../../docs/output.schema.json"
 // command checks the output against this.
 var printed = map[string]proto.Message{
 	"cluster init": &blixardv1.Cluster{}, "cluster join": &blixardv1.Cluster{}, "cluster status": &blixardv1.Cluster{},
-	"cluster backup": &blixardv1.ClusterBackup{}, "cluster restore": &blixardv1.RestoreClusterResponse{}, "cluster rejoin": &blixardv1.Cluster{},
+	"cluster backup": &blixardv1.ClusterBackup{}, "cluster restore": &blixardv1.Restore{}, "cluster rejoin": &blixardv1.Cluster{},
+	"cluster review-access": &blixardv1.Restore{}, "cluster confirm-off": &blixardv1.Restore{}, "cluster accept-disks": &blixardv1.Restore{},
 	"cluster ca": &blixardv1.Authority{}, "cluster ca show": &blixardv1.Authority{}, "cluster ca replace": &blixardv1.Authority{},
 	"cluster ca fingerprint": &blixardv1.Authority{}, "context trust": &blixardv1.User{},
 	"node invite": &blixardv1.Token{}, "user invite": &blixardv1.Token{}, "token create": &blixardv1.Token{}, "token revoke": &blixardv1.Token{},

@@ -10,7 +10,7 @@ import (
 
 // A server whose program is older than its data can't run its node. The daemon still serves its Unix socket,
 // because the way back from an upgrade is a restore or a rejoin with the node's identity. A node that the
-// restored cluster lacks joins it. Other nodes get no answer, so a restore finds no old server.
+// restored cluster lacks needs an invitation. Other nodes get no answer, so a restore finds no old server.
 
 // stayBehind records that a node can't run, and reports whether err is the cause of that.
 func (d *daemon) stayBehind(id core.Identity, err error) bool {
@@ -20,6 +20,7 @@ func (d *daemon) stayBehind(id core.Identity, err error) bool {
 	const advice = "install the newer version again; or return to this one with 'blixard cluster restore FILE' on one server, " +
 		"and 'blixard cluster rejoin ADDRESS' on each other node"
 	message := err.Error()[strings.Index(err.Error(), core.ErrBehind.Error()):]
+	d.hidesPort.Store(true)
 	d.behind.Store(&core.Status{Identity: id, Behind: failedPrecondition(message, advice)})
 	d.log.Error("this node takes no part in the cluster; its VMs run until their leases expire", "why", message, "next", advice)
 	return true
@@ -56,7 +57,8 @@ type nodePort struct {
 func (p nodePort) Accept() (net.Conn, error) {
 	for {
 		conn, err := p.Listener.Accept()
-		if err != nil || p.d.behind.Load() == nil || p.d.rejoining.Load() {
+		isHidden := p.d.behind.Load() != nil && p.d.hidesPort.Load() && !p.d.rejoining.Load()
+		if err != nil || !isHidden {
 			return conn, err
 		}
 		conn.Close()

@@ -82,6 +82,8 @@ type Config struct {
 	// Registries are HOST or HOST:PORT of registries that may have any address, and may lack TLS.
 	// Others must have a public one.
 	Registries []string `toml:"registries"`
+	// SharedPaths are the directories that are one file system on all hosts which list them.
+	SharedPaths []string `toml:"shared_paths"`
 	// KVM is auto (VMs use KVM where a test at the start finds it fast), yes (without a
 	// test) or no. Empty: auto.
 	KVM kvm.Use `toml:"kvm"`
@@ -260,6 +262,9 @@ func (c *Config) Validate() error {
 	if m := c.NetworkMode; m != runner.NetworkAuto && m != runner.NetworkRoot && m != runner.NetworkRootless {
 		return failure.Usagef("network_mode %q: want auto, root or rootless", m)
 	}
+	if err := c.validateSharedPaths(); err != nil {
+		return err
+	}
 	if err := c.Nix.validate(); err != nil {
 		return err
 	}
@@ -291,8 +296,20 @@ func (c *Config) PCIDevices() (list []*logv1.Device, err error) {
 	return list, nil
 }
 
-// maxAllowPaths limits AllowPaths, because they are stored in the replicated state.
+// maxAllowPaths limits AllowPaths and SharedPaths, because they are stored in the replicated state.
 const maxAllowPaths = 64
+
+func (c *Config) validateSharedPaths() error {
+	if n := len(c.SharedPaths); n > maxAllowPaths {
+		return failure.Usagef("shared_paths: %d directories are too many; the limit is %d", n, maxAllowPaths)
+	}
+	for _, path := range c.SharedPaths {
+		if !filepath.IsAbs(path) {
+			return failure.Usagef("--shared-path (shared_paths): %q is not an absolute path", path)
+		}
+	}
+	return nil
+}
 
 func (c *NixConfig) validate() error {
 	if c.Path != "" && nixsyntax.FindParser(c.Path, nil) == nil {

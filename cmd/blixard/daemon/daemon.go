@@ -53,7 +53,9 @@ type daemon struct {
 	disk        *bolt.Disk // only the live node writes to it while there is one
 	ended       bool
 	live        atomic.Pointer[liveNode]    // nil: in no cluster, or behind
-	behind      atomic.Pointer[core.Status] // set while the program is older than the data
+	behind      atomic.Pointer[core.Status] // set while the program is older than the data, or the node is superseded
+	hidesPort   atomic.Bool                 // with behind: other nodes get no answer
+	closing     atomic.Bool                 // ends the wait for guests, which holds lifecycleMu
 	rejoining   atomic.Bool                 // the servers check the port during a join or rejoin
 	leaving     atomic.Bool                 // a join or restore has found the cluster empty, so it takes no changes
 	port        net.Listener                // nil without one
@@ -185,19 +187,37 @@ func (d *daemon) startUp() (listeners []net.Listener, err error) {
 		if d.cfg.AnyName && (isNumberedName(id.Name, d.self.Name) || d.cfg.Listen == NoPort) { // the host name of a standalone machine may change
 			d.self.Name = id.Name
 		}
-		if err = d.checkIdentity(id); err == nil {
-			d.lifecycleMu.Lock() // for handleLoopError
-			err = d.startNode(id, image, in)
-			d.lifecycleMu.Unlock()
-		}
-		if d.stayBehind(id, err) {
-			err = nil
-		}
+		err = d.resumeNode(id, image, in)
 	}
 	if err == nil && !known && d.cfg.Init {
 		err = d.initAlone()
 	}
 	return listeners, err
+}
+
+// resumeNode starts the node that the daemon has found on its disk, unless the node is superseded or behind.
+func (d *daemon) resumeNode(id core.Identity, image core.Image, in *inbox) error {
+	if err := d.checkIdentity(id); err != nil {
+		return err
+	}
+	server, err := d.supersededBy(id)
+	if err != nil {
+		return err
+	}
+
+	d.lifecycleMu.Lock() // for handleLoopError
+	if server != "" {
+		d.showSuperseded(id, rejoinAdvice(server))
+		go d.supersedeAndUnlock(id, server) // the last daemon may have ended before the guests
+		return nil
+	}
+	defer d.lifecycleMu.Unlock()
+
+	err = d.startNode(id, image, in)
+	if d.stayBehind(id, err) {
+		return nil
+	}
+	return err
 }
 
 func (d *daemon) newServer() *rpc.Server {
@@ -328,6 +348,8 @@ func (d *daemon) deliverInput(in core.Input) {
 
 // close waits at most timeout for running requests, and releases all resources. VMs keep running.
 func (d *daemon) close(timeout time.Duration) error {
+	d.closing.Store(true)
+
 	var errs []error
 	if d.server != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)

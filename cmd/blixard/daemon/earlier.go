@@ -31,6 +31,15 @@ func (d *daemon) leaveEarlierIdentities(id core.Identity) error {
 // endEarlierInstances kills the VMs and block servers that the node has started under another identity than id. The
 // cluster regards that identity as another machine, so a user may confirm that it is off.
 func (d *daemon) endEarlierInstances(id core.Identity) *failure.Failure {
+	if err := runner.CheckFormat(filepath.Join(d.cfg.DataDir, hostDir)); err != nil {
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "the disks of this host were written by another version of blixard",
+			Why:  err.Error(),
+			Next: "the disks are unchanged: start that version again, or use another --data-dir",
+		}
+	}
+
 	err := runner.EndEarlierHosts(context.Background(), runner.Config{
 		ClusterID: id.ClusterID,
 		HostID:    strconv.FormatUint(id.ID, 10),

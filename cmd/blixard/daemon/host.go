@@ -75,20 +75,20 @@ func (l localHost) AdmitTransfer(ctx context.Context, t hostapi.Transfer) (func(
 	return func(ctx context.Context, source hostapi.Stream) error { return receive(ctx, source) }, nil
 }
 
-func (l localHost) ExportDirectory(ctx context.Context, uid string, migration uint64, w io.Writer) error {
+func (l localHost) ExportVolume(ctx context.Context, uid string, migration uint64, volume string, w io.Writer) error {
 	h, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.ExportDirectory(ctx, uid, migration, w)
+	return h.ExportVolume(ctx, uid, migration, volume, w)
 }
 
-func (l localHost) ReadDisk(ctx context.Context, volume, vm, disk string, send func(*logv1.VolumeData) error) error {
+func (l localHost) ReadDisk(ctx context.Context, volume string, send func(*logv1.VolumeData) error) error {
 	h, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.ReadDisk(ctx, volume, vm, disk, send)
+	return h.ReadDisk(ctx, volume, send)
 }
 
 func (l localHost) CaptureDisks(ctx context.Context, vm string, disks []string, moment func(string) error, send func(*logv1.VolumeData) error) error {

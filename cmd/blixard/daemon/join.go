@@ -31,19 +31,20 @@ import (
 func (d *daemon) invitationFile() string { return filepath.Join(d.cfg.DataDir, "invitation") }
 
 // Join makes this node a member of an existing cluster. Until a server admits the node, a failure leaves the
-// node as it was.
+// node as it was, unless the cluster is a newer generation of its own.
 func (d *daemon) Join(ctx context.Context, j api.Joining) (err error) {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
-	was, first := d.live.Load(), j.Invitation.Addresses[0]
+	first := j.Invitation.Addresses[0]
 	spent, _ := os.ReadFile(d.invitationFile())
-	isRepeat := was != nil && string(spent) == j.Invitation.Hash() && !d.Status().Removed
+	isRepeat := d.live.Load() != nil && string(spent) == j.Invitation.Hash() && !d.Status().Removed
 	if d.ended {
 		return context.Canceled
 	}
 	if err := d.checkAllowed(j, isRepeat); err != nil || isRepeat {
 		return err
 	}
+
 	d.rejoining.Store(true)
 	defer d.rejoining.Store(false)
 	restorePort, err := d.borrowPort(j.Advertise, first)
@@ -65,22 +66,13 @@ func (d *daemon) Join(ctx context.Context, j api.Joining) (err error) {
 	if err := checkClock(target, time.Now()); err != nil {
 		return err
 	}
-	if d.Status().Identity.ClusterID != "" {
-		defer d.leaving.Store(false)
-		if was, err = d.prepareToLeave(ctx, was, target, j); err != nil {
-			return err
-		}
-	}
 
-	// The start of the node repeats this. But by then the cluster lists the new node, as if the old one were gone.
-	if f := d.endEarlierInstances(d.Status().Identity); f != nil {
-		return failedPrecondition(f.What+": "+f.Why, f.Next)
-	}
-
-	admission, err := d.requestAdmission(ctx, j.Invitation)
+	defer d.leaving.Store(false)
+	admission, err := d.enrol(ctx, target, j)
 	if err != nil {
 		return err
 	}
+	was := d.live.Load()    // the node of an empty cluster runs until its successor is admitted
 	restorePort = func() {} // the cluster has recorded the address
 	if was != nil || j.HasFlags() {
 		if err := d.replaceAllowed(j); err != nil {
@@ -92,12 +84,33 @@ func (d *daemon) Join(ctx context.Context, j api.Joining) (err error) {
 			return err
 		}
 	}
+
 	batch, err := d.takeAdmission(d.self, admission)
 	if err = cmp.Or(err, durable.WriteFile(d.invitationFile(), []byte(j.Invitation.Hash()), 0o600), CancelShutdown(d.cfg, io.Discard)); err != nil {
 		return err
 	}
 	d.self.Name = admission.Name
 	return d.enterCluster(batch)
+}
+
+// enrol returns the admission of this node: under its old id to its restored cluster, and otherwise as a new node.
+func (d *daemon) enrol(ctx context.Context, target *logv1.CheckAdmissionResponse, j api.Joining) (*logv1.AddMemberResponse, error) {
+	admission, err := d.rejoinInvited(ctx, target, j)
+	if admission != nil || err != nil {
+		return admission, err
+	}
+
+	if d.Status().Identity.ClusterID != "" {
+		if err := d.prepareToLeave(ctx, d.live.Load(), target, j); err != nil {
+			return nil, err
+		}
+	}
+
+	// The start of the node repeats this. But by then the cluster lists the new node, as if the old one were gone.
+	if f := d.endEarlierInstances(d.Status().Identity); f != nil {
+		return nil, failedPrecondition(f.What+": "+f.Why, f.Next)
+	}
+	return d.requestAdmission(ctx, j.Invitation)
 }
 
 // requestAdmission spends an invitation. The same key can repeat that.

@@ -19,7 +19,7 @@ import (
 // A node leaves its cluster for another one only if nothing is lost:
 //
 //   - The cluster has no other node and no data. Such a cluster remains after 'blixard run' or 'cluster init'.
-//   - The cluster has removed the node, or was restored from a backup without it.
+//   - The cluster has removed the node, before or after a restore.
 
 var errLeaving = failedPrecondition("this node is leaving its cluster", "repeat the command when the join or the restore has ended")
 
@@ -34,43 +34,44 @@ func (d *daemon) isAlone() bool {
 }
 
 // prepareToLeave returns why the node must stay in its cluster. A node that is no longer a member forgets
-// that cluster at once, because it needs a new key. The result is the node that still runs, or nil.
-// was is nil if the node is behind.
-func (d *daemon) prepareToLeave(ctx context.Context, was *liveNode, target *logv1.CheckAdmissionResponse, j api.Joining) (*liveNode, error) {
+// that cluster at once, because it needs a new key. was is nil if the node is behind.
+func (d *daemon) prepareToLeave(ctx context.Context, was *liveNode, target *logv1.CheckAdmissionResponse, j api.Joining) error {
 	st := d.Status()
-	id, isSame := st.Identity, target.ClusterId == st.Identity.ClusterID
+	id := st.Identity
+	isSame := target.ClusterId == id.ClusterID
 	switch {
 	case isSame && target.Member:
-		return nil, failedPrecondition("this node is already a member of that cluster, as "+id.Name,
-			"use the invitation on another machine; after a restore, run 'blixard cluster rejoin "+j.Invitation.Addresses[0]+"'")
+		return failedPrecondition("this node is already a member of that cluster, as "+id.Name,
+			"use the invitation on another machine")
 	case st.Behind != nil && !isSame: // this version can't read what would be lost
-		return nil, st.Behind
+		return st.Behind
 	case !st.Removed && d.isAlone():
-		return was, d.checkEmpty(ctx)
+		return d.checkEmpty(ctx)
 	case !st.Removed && !isSame:
-		return nil, failedPrecondition(fmt.Sprintf("this node is %s of the cluster %s, which has other nodes", id.Name, id.ClusterID),
+		return failedPrecondition(fmt.Sprintf("this node is %s of the cluster %s, which has other nodes", id.Name, id.ClusterID),
 			"let an admin of that cluster run 'blixard cluster remove "+id.Name+"', and repeat the command; if that cluster is gone, "+
 				"first run 'blixard shutdown', "+d.setAsideAdvice())
 	case hasLiveVMs(d.cfg.RunDir):
-		return nil, failedPrecondition("this node is no longer a member of its cluster, and still runs VMs",
+		return failedPrecondition("this node is no longer a member of its cluster, and still runs VMs",
 			"stop them with 'blixard shutdown', and repeat the command; their disks are kept")
 	}
 	if !isSame {
 		if err := d.replaceAllowed(j); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	if err := d.forgetCluster(was); err != nil {
-		return nil, err
+		return err
 	}
 	err := d.tls.Rekey()
 	if err == nil && !isSame { // the other cluster may give the uids of these disks to its own VMs
 		err = d.setAside(hostDir, id.ClusterID)
 	}
-	if d.self.Key = d.tls.Key(); err != nil {
+	d.self.Key = d.tls.Key()
+	if err != nil {
 		d.reportFatal(err)
 	}
-	return nil, err
+	return err
 }
 
 // setAsideAdvice returns the commands after which this machine has no node, and has lost no data.
@@ -103,7 +104,9 @@ func (d *daemon) checkEmpty(ctx context.Context) error {
 		snapshots = append(snapshots, p.Name)
 	}
 	for v := range view.Volumes {
-		volumes = append(volumes, v.Name)
+		if v.Owner == "" { // the others go with their VMs
+			volumes = append(volumes, v.Name)
+		}
 	}
 	for _, s := range view.Secrets() {
 		secrets = append(secrets, s.Name)

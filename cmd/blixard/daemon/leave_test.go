@@ -25,11 +25,11 @@ func TestServerThatIsBehindJoinsOnlyItsRestoredCluster(t *testing.T) {
 	d.stayBehind(core.Identity{ClusterID: "own", ID: 3, Name: "n3", Server: true}, core.ErrBehind)
 	key, j := d.self.Key, api.Joining{Invitation: &mtls.Token{Addresses: []string{"192.0.2.1:7946"}}}
 	for _, target := range []*logv1.CheckAdmissionResponse{{ClusterId: "other"}, {ClusterId: "own", Member: true}} {
-		if _, err := d.prepareToLeave(t.Context(), nil, target, j); err == nil || d.Status().Behind == nil {
+		if err := d.prepareToLeave(t.Context(), nil, target, j); err == nil || d.Status().Behind == nil {
 			t.Fatalf("%v: the node has left its cluster: %v", target, err)
 		}
 	}
-	_, err := d.prepareToLeave(t.Context(), nil, &logv1.CheckAdmissionResponse{ClusterId: "own"}, j)
+	err := d.prepareToLeave(t.Context(), nil, &logv1.CheckAdmissionResponse{ClusterId: "own"}, j)
 	if st := d.Status(); err != nil || st.Behind != nil || st.Identity.ClusterID != "" || st.Identity.Key == key {
 		t.Errorf("got %v and %+v, want a node with a new key and no cluster", err, st)
 	}

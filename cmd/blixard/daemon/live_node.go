@@ -119,6 +119,9 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 	if id.Server {
 		live.working.Go(func() { d.server.Keys.Sync(ctx) })
 	}
+	if id.Server && id.Generation > 1 {
+		live.working.Go(func() { hostapi.CallOldMachines(ctx, d, d.tls) })
+	}
 	if id.Server && live.host != nil {
 		live.working.Go(func() { d.sweepGrants(ctx, live.host.ShareGrants()) })
 	}
@@ -195,12 +198,13 @@ func (d *daemon) openHost(id core.Identity, in *inbox, b *nix.Builder) (*runner.
 		KVM:         d.cfg.KVM,
 		Version:     d.cfg.Version,
 
-		NetworkMode:   d.cfg.networkModeAt(d.self.Address),
-		OpenDirectory: d.server.Hosts.OpenDirectory,
-		HostKey:       d.server.Keys.Fetch,
-		Secret:        d.server.Keys.FetchSecret,
-		DenyProcess:   !slices.Contains(d.cfg.Allow, "process"),
-		AllowPaths:    d.cfg.Nix.AllowPaths,
+		NetworkMode: d.cfg.networkModeAt(d.self.Address),
+		OpenVolume:  d.server.Hosts.OpenVolume,
+		HostKey:     d.server.Keys.Fetch,
+		Secret:      d.server.Keys.FetchSecret,
+		DenyProcess: !slices.Contains(d.cfg.Allow, "process"),
+		AllowPaths:  d.cfg.Nix.AllowPaths,
+		SharedPaths: d.cfg.SharedPaths,
 		OpenMigration: func(ctx context.Context, stream runner.MigrationStream) (migrate.Stream, error) {
 			return d.server.Hosts.OpenTransfer(ctx, hostapi.Transfer(stream))
 		},

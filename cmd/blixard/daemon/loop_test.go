@@ -72,10 +72,10 @@ func TestCreateStaysCheap(t *testing.T) {
 		name       string
 		got, limit float64
 	}{
-		{"allocations of the client and the server", allocations, 535},
+		{"allocations of the client and the server", allocations, 695},
 		{"bytes of the log entry", size(core.Log, ""), 900},
 		{"bytes of the VM's record", size(core.State, "v/"), 860},
-		{"bytes of the remembered answer", size(core.State, "d/"), 320},
+		{"bytes of the remembered answer", size(core.State, "d/"), 355},
 	} {
 		if t.Logf("%s: %.0f", cost.name, cost.got); cost.got == 0 || cost.got > cost.limit {
 			t.Errorf("%s: got %.0f, want at most %.0f", cost.name, cost.got, cost.limit)

@@ -18,7 +18,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/links"
 )
 
-// The daemon implements api.Membership, here and in join.go, restore.go and port.go.
+// The daemon implements api.Membership, here and in join.go, rejoin.go, restore.go, superseded.go and port.go.
 
 func (d *daemon) Init(ctx context.Context, founding core.Founding) error {
 	d.lifecycleMu.Lock()
@@ -115,25 +115,36 @@ func failedPrecondition(message, advice string) error {
 // enterCluster writes the node's first batch to disk, and then starts the node as a restart would.
 func (d *daemon) enterCluster(first core.Batch) error {
 	d.disk.Write(first)
-	err := d.disk.Close()
-	d.disk = nil
-	var image core.Image
-	var in *inbox
-	if err == nil {
-		image, in, err = d.openDisk()
-	}
-	if err == nil {
-		var id core.Identity
-		if id, _, err = core.ReadIdentity(image); err == nil {
-			err = d.startNode(id, image, in)
-		}
-	}
-	if err != nil {
-		d.reportFatal(err)
+	if err := d.startStoredNode(); err != nil {
 		return err
 	}
 	os.Remove(d.joinIDFile())
 	return nil
+}
+
+// startStoredNode opens the disk again, and starts its node. An error ends the daemon.
+func (d *daemon) startStoredNode() (err error) {
+	defer func() {
+		if err != nil {
+			d.reportFatal(err)
+		}
+	}()
+
+	err = d.disk.Close()
+	d.disk = nil
+	if err != nil {
+		return err
+	}
+
+	image, in, err := d.openDisk()
+	if err != nil {
+		return err
+	}
+	id, _, err := core.ReadIdentity(image)
+	if err != nil {
+		return err
+	}
+	return d.startNode(id, image, in)
 }
 
 // awaitLeader waits until the node has a leader, so that the client's next request succeeds.

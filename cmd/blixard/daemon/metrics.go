@@ -57,6 +57,7 @@ var (
 	descRenewals = newDesc("host_lease_renewals_total", "Renewals of this host's lease.")
 	descLate     = newDesc("host_lease_late_renewals_total", "Renewals of this host's lease after more than half of it had passed.")
 
+	descRestore = newDesc("restore_unfinished", "1 if the cluster was restored, and a step of the restore waits for an admin.")
 	descNodes   = newDesc("nodes", "Hosts by state.", "state")
 	descVMs     = newDesc("vms", "VMs by phase.", "phase")
 	descWaiting = newDesc("vms_waiting", "VMs that should run but have no host, by reason.", "reason")
@@ -170,7 +171,15 @@ func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...
 	for state, n := range states {
 		gauge(descNodes, float64(n), state)
 	}
-	phases, waiting := map[string]int{}, map[string]int{"NoHostFits": 0, cluster.NoHostCan: 0, "Unsettled": 0}
+
+	isRestoring := 0.0
+	if view.AwaitsReview() || view.AwaitsConfirmation() || view.HasSearchedVolumes() {
+		isRestoring = 1
+	}
+	gauge(descRestore, isRestoring)
+
+	phases := map[string]int{}
+	waiting := map[string]int{"NoHostFits": 0, cluster.NoHostCan: 0, cluster.ReasonUnconfirmed: 0, cluster.ReasonSearching: 0}
 	for _, name := range logv1.Phase_name {
 		if name != "PHASE_UNSPECIFIED" {
 			phases[PhaseLabel(name)] = 0

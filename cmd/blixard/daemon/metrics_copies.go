@@ -28,6 +28,7 @@ func collectCopies(view *cluster.State, gauge func(*prometheus.Desc, float64, ..
 	var survivors, others float64
 	view.VMs("", func(vm *logv1.VM) bool {
 		needsData := vmspec.KeepsData(vm.Spec) && vm.Spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+		needsData = needsData || record.IsTiedByShare(vm)
 		if !needsData || !vm.Run || vm.Deleting || vm.Placement == nil || record.HasFinished(vm) {
 			return true
 		}

@@ -1,72 +1,92 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/api"
-	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
-	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
 // Restore starts a cluster from a backup on this node. The node must be in no cluster, or be a member in the
-// backup. A member keeps its identity and the data of its VMs.
-func (d *daemon) Restore(ctx context.Context, backup *cluster.State, hostsOff bool) (time.Duration, error) {
+// backup. A member shuts down its guests, and keeps its identity and their disks.
+func (d *daemon) Restore(ctx context.Context, backup *cluster.State, localUser string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
 	defer d.leaving.Store(false)
 	id, was, err := d.checkRestore(backup)
 	if err != nil {
-		return 0, err
+		return err
 	}
+
 	if newer := d.rejoinedNodes(ctx, backup, id); len(newer) > 0 {
-		return 0, failedPrecondition("the cluster has been restored already: "+strings.Join(newer, "; "),
+		return failedPrecondition("the cluster has been restored already: "+strings.Join(newer, "; "),
 			"run 'blixard cluster rejoin ADDRESS' with a server of the restored cluster; if all of its servers are lost too, restore on a new machine")
 	}
 	if alive := d.oldServers(ctx, backup, id.ID); len(alive) > 0 {
-		return 0, failedPrecondition(fmt.Sprintf("the old cluster is still running: %s", strings.Join(alive, "; ")),
+		return failedPrecondition(fmt.Sprintf("the old cluster is still running: %s", strings.Join(alive, "; ")),
 			"stop all of its servers first with 'blixard down --keep-vms', and start a surviving one again only for its 'blixard cluster rejoin': "+
 				"as long as one of them can lead, hosts continue to run their VMs, and each VM would run twice")
 	}
+
 	if !backup.HasOnly(id.ID) {
 		if err := d.openPort("", ""); err != nil {
-			return 0, err
+			return err
 		}
 		id.Address = d.self.Address
 	}
-	id, batch, err := core.Restore(id, backup, hostsOff, cluster.Level, readTime(bootClock{}))
+
+	now := readTime(bootClock{})
+	proof, err := gate.AuthorityOf(backup).ProveRestore(backup.Meta().ClusterId, backup.NextGeneration(now.Wall))
 	if err != nil {
-		return 0, failedPrecondition(err.Error(), "give this node another --name, or another --role")
+		return fmt.Errorf("sign with the CA of the backup: %w", err)
 	}
-	var wait time.Duration
-	if backup.Meta().GetUnsettled() {
-		wait = time.Duration(backup.SettledAfter()).Truncate(time.Millisecond)
+	id, batch, err := core.Restore(id, backup, core.Restoring{Level: cluster.Level, LocalUser: localUser, Proof: proof}, now)
+	if err != nil {
+		return failedPrecondition(err.Error(), "give this node another --name, or another --role")
 	}
+
 	if was != nil && d.Status().Identity.ClusterID != id.ClusterID {
 		if err := d.replaceAllowed(api.Joining{}); err != nil {
-			return 0, err
+			return err
 		}
-		was.leaveNetworks()
 	}
-	if err := d.reenterCluster(was, batch); err != nil {
-		return 0, err
+	if err := d.endBeforeRestore(); err != nil {
+		return err
+	}
+	if err := d.enterCluster(batch); err != nil {
+		return err
 	}
 	d.leaving.Store(false)
-	return wait, d.awaitLeader(ctx)
+	return d.awaitLeader(ctx)
+}
+
+// endBeforeRestore ends the node and its VMs. The new generation exists only with its first batch, so the node needs no
+// marker. After a failure the old node runs again, and can still provide its own state.
+func (d *daemon) endBeforeRestore() error {
+	id := d.Status().Identity
+	wasRunning := d.live.Load() != nil
+	if wasRunning {
+		d.showSuperseded(id, "wait until its guests have shut down, and continue with 'blixard cluster restore'")
+	}
+
+	err := d.endNodeAndVMs(id)
+	if err == nil {
+		return CancelShutdown(d.cfg, io.Discard)
+	}
+	if wasRunning && d.disk != nil {
+		_ = d.startStoredNode() // an error ends the daemon
+	}
+	return err
 }
 
 // checkRestore checks that this node can restore a backup. checkRestore returns the node's identity,
@@ -130,13 +150,12 @@ func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uin
 	})
 }
 
-// UnrestoredNodes contacts the hosts that have not rejoined since a restore, and describes those that respond
-// from an earlier generation of the cluster.
+// UnrestoredNodes contacts the machines that have not rejoined since a restore, and describes those that respond
+// from another generation of the cluster.
 func (d *daemon) UnrestoredNodes(ctx context.Context, state *cluster.State) []string {
-	silent, _ := state.OldHosts()
-	m := state.Meta()
-	return d.describeResponding(ctx, silent, func(r mtls.Subject) bool {
-		return r.Cluster == m.GetClusterId() && r.Generation < m.GetGeneration()
+	meta := state.Meta()
+	return d.describeResponding(ctx, meta.GetRecovery().GetOldMachines(), func(r mtls.Subject) bool {
+		return r.Cluster == meta.GetClusterId() && r.Generation != meta.GetGeneration()
 	})
 }
 
@@ -151,67 +170,6 @@ func (d *daemon) describeResponding(ctx context.Context, nodes []*logv1.Node, li
 		}
 	}
 	return alive
-}
-
-// Rejoin asks a server of the restored cluster to readmit this node, which has survived from an earlier generation.
-func (d *daemon) Rejoin(ctx context.Context, server, caFingerprint string) error {
-	d.lifecycleMu.Lock()
-	defer d.lifecycleMu.Unlock()
-	was, id := d.live.Load(), d.Status().Identity
-	if id.ClusterID == "" || d.ended {
-		return failedPrecondition("this node is not in a cluster", "blixard cluster join TOKEN")
-	}
-	d.rejoining.Store(true)
-	defer d.rejoining.Store(false)
-	credentials := d.tls.WithCA(cmp.Or(caFingerprint, d.tls.Fingerprint())) // the server may be new, so the CA verifies it
-	if err := checkCA(ctx, server, credentials); err != nil {
-		return err
-	}
-	if _, err := d.checkConnections(ctx, []string{server}, credentials); err != nil && !apierr.IsDenial(err) { // Readmit explains a denial
-		return err
-	}
-	c := client.Dial([]string{server}, credentials)
-	defer c.Close()
-	members := client.Service(c, logv1connect.NewMemberServiceClient)
-	r, err := members.Readmit(ctx, &logv1.ReadmitRequest{
-		ClusterId: id.ClusterID, NodeId: id.ID, Generation: id.Generation,
-		Member: &logv1.AddMemberRequest{Name: id.Name, Address: d.self.Address, Server: id.Server, Host: id.Host, Level: cluster.Level},
-	})
-	if detail, _ := apierr.Refused(err); !id.Server &&
-		(caFingerprint != "" && detail.GetReason() == text.RejoinMember.Name || detail.GetReason() == text.RejoinUnknown.Name) {
-		// The host may have missed only a change of the servers, and a member gets its admission again.
-		if member, refusal := members.AddMember(ctx, &logv1.AddMemberRequest{Name: id.Name, Address: d.self.Address}); caFingerprint != "" {
-			r, err = &logv1.ReadmitResponse{Member: member}, refusal
-		} else if refusal == nil { // an evicted server has the CA that this host has stored
-			return failedPrecondition("this host is still a member, and takes new servers only together with their CA",
-				"if it has no lease, run 'blixard cluster ca fingerprint' on a server, and repeat this command with --ca-fingerprint FINGERPRINT")
-		}
-	}
-	if connect.CodeOf(err) == connect.CodeUnauthenticated {
-		return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.RejoinUnknown, id.ID, id.Generation)}
-	}
-	if err != nil {
-		return notAdmitted(server, err)
-	}
-	id.Address = d.self.Address
-	batch, err := d.takeAdmission(id, r.GetMember())
-	if err != nil {
-		return err
-	}
-	return d.reenterCluster(was, batch)
-}
-
-// checkCA returns an error if a server has another CA. Later calls explain the other failures.
-func checkCA(ctx context.Context, server string, credentials *mtls.TLS) error {
-	conn, err := credentials.Dial(ctx, server, "http/1.1")
-	if err == nil {
-		return conn.Close()
-	}
-	if errors.Is(err, mtls.ErrReplaced) || errors.Is(err, mtls.ErrOtherCA) {
-		return failedPrecondition(server+" does not have the CA of this node, or the one in --ca-fingerprint",
-			"if it is a server of this cluster, run 'blixard cluster ca fingerprint' there, and repeat this command with --ca-fingerprint FINGERPRINT")
-	}
-	return nil
 }
 
 // reenterCluster shuts down the old node, if any, and starts the node with a new first batch. VMs

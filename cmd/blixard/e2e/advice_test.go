@@ -313,24 +313,25 @@ func TestSecondOfTwoMachinesShowsTheWayOut(t *testing.T) {
 	restored := n2.follow(status).out
 	n2.AwaitOutput("shop", "network", "list")
 
-	// The restore prints the commands for the surviving, the new and the lost machines.
+	// The restore prints the commands for the remaining steps.
 	lines := map[string]string{}
 	for line := range strings.Lines(restored) {
-		if f := strings.Fields(line); len(f) > 2 && f[0] == "blixard" {
+		f := strings.Fields(strings.Replace(line, "--context local", "", 1))
+		if len(f) > 2 && f[0] == "blixard" {
 			lines[f[2]] = strings.TrimSpace(line)
 		}
 	}
+	n2.paste(lines["review-access"] + " -y")
 	n3.refused(lines["rejoin"], "no cluster on this machine")
 	n3.paste(n2.paste(lines["invite"]).out)
 	n3.PowerOff()
 	open := n1.block("input", "tcp dport 7946 drop")
 	n1.refused(lines["rejoin"], "can't connect to this node", "port 7946")
 	open()
-	n1.refused(n2.invitation(), "already a member", "'"+lines["rejoin"]+"'")
 	n1.paste(lines["rejoin"])
+	n1.refused(n2.invitation(), "already a member")
 	n1.follow(n1.refused(lines["rejoin"], "both of generation").next(0))
-	n2.follow(n2.refused("blixard cluster restore -y last.backup", "restored already").next(0))
-	n2.paste(strings.Replace(lines["remove"], "NODE", "-y n3", 1))
+	n2.paste(lines["confirm-off"] + " -y")
 }
 
 func TestLateServerRejoinsInsteadOfRestoringAgain(t *testing.T) {
@@ -346,7 +347,9 @@ func TestLateServerRejoinsInsteadOfRestoringAgain(t *testing.T) {
 	if len(n1.node.RunningVMs()) != 1 {
 		t.Error("the VM has ended with its daemon")
 	}
-	n1.paste(regexp.MustCompile(`blixard cluster rejoin \S+`).FindString(fresh.paste("blixard cluster restore -y last.backup").out))
+	rejoin := regexp.MustCompile(`blixard cluster rejoin \S+`).FindString(fresh.paste("blixard cluster restore -y last.backup").out)
+	fresh.follow(n1.refused(rejoin, "reviewed").next(0))
+	n1.paste(rejoin)
 
 	n2.AwaitOutput("was restored", "cluster", "status")
 	n2.refused("blixard cluster restore -y "+fresh.home+"/last.backup", "restored already", "rejoin")
@@ -370,7 +373,7 @@ func TestMachineThatHasTriedBlixardRestores(t *testing.T) {
 	lost.paste("blixard cluster init && blixard network create shop && blixard cluster backup " + next.home + "/last.backup")
 	lost.PowerOff()
 	next.paste("blixard vm create web --process -- /bin/sleep 1000")
-	next.refused("blixard cluster restore last.backup", "confirm it with -y")
+	next.refused("blixard cluster restore last.backup", "or with -y")
 	next.follow(next.refused("blixard cluster restore -y last.backup", "VMs: 1").next(0))
 	next.paste("blixard cluster restore -y last.backup")
 	if out := next.paste("blixard network list && cat $BLIXARD_DATA_DIR/local.env").out; !strings.Contains(out, "shop") || strings.Contains(out, "BLIXARD_ALLOW") {

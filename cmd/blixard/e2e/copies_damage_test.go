@@ -148,7 +148,7 @@ func (g *copiedGuest) awaitReportedLabel() {
 			return err
 		}
 		known := state.Volume("data").GetReplication().GetConfirmed()
-		stored := orPanic(blockserver.ReadLabel(g.dirOn(g.writer))).GetLabel().GetConfirmed()
+		stored := orPanic(blockserver.ReadLabel(g.dirOn(g.writer))).GetConfirmed()
 		if !proto.Equal(known, stored) {
 			return fmt.Errorf("the servers have %v, and the label has %v", known, stored)
 		}

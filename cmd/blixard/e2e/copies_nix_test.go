@@ -33,13 +33,11 @@ func TestCopiesOfAFlakeSurviveTheirHost(t *testing.T) {
 }
 
 func testCopiesOfAFlake(t *testing.T, isNew bool) {
-	boot := bootingLines(t)
-	i := slices.IndexFunc(boot, func(line string) bool { return strings.HasPrefix(line, "append=") })
-	boot[i] = strings.TrimSuffix(boot[i], "'") + " " + roamCmdline + "'"
+	boot := countingLines(t)
 	c := startNixCluster(t, 3, ownStores(t), restartLease)
 	flake := func(options, shares string) string {
 		return c.projectFlake(`blixard.vms.roamer = { `+options+` }; nixosConfigurations.roamer = guest { microvm = { shares = [ `+shares+` ];
-			volumes = [ { image = "data.img"; size = 64; fsType = "raw"; } { image = "fs.img"; size = 16; fsType = "ext4"; } ]; }; };`, append(boot, "disk=64")...)
+			volumes = [ { image = "data.img"; size = 64; fsType = "raw"; } { image = "fs.img"; size = 16; fsType = "ext4"; } ]; }; };`, boot...)
 	}
 	var r *roamer
 	if isNew {
@@ -82,6 +80,21 @@ func testCopiesOfAFlake(t *testing.T, isNew bool) {
 	out, err := exec.Command("e2fsck", "-fn", filepath.Join(copyDirs(mirror)[1], blockserver.DiskFile)).CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "fs.img: ") {
 		t.Errorf("e2fsck: %v\n%s", err, out)
+	}
+
+	// With one copy, the runner opens the file itself again.
+	c.Must("vm", "update", "roamer", "--copies", "1")
+	c.Eventually(60*time.Second, "the other copies are gone", func() error {
+		if left := copyDirs(writer); len(left) > 0 {
+			return fmt.Errorf("%q", left)
+		}
+		return nil
+	})
+	c.Must("--timeout", "300s", "vm", "start", "roamer")
+	r.awaitCounting(mirror.Name)
+	r.checkNoLostWrites()
+	if servers := blockServers(mirror); len(servers) > 0 {
+		t.Errorf("the block servers %v still run", servers)
 	}
 
 	c.Must("vm", "delete", "-y", "roamer")

@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -50,8 +49,8 @@ func (r *roamer) checkClosedAndEqual(a, b *Node) {
 	for i := range copyDirs(a) {
 		var content [][]byte
 		for _, dir := range []string{copyDirs(a)[i], copyDirs(b)[i]} {
-			if report, err := blockserver.ReadLabel(dir); err != nil || len(report.Label.Log.GetBitmap()) > 0 {
-				r.t.Errorf("the label in %s has regions to reconcile: %v (%v)", dir, report.GetLabel(), err)
+			if label, err := blockserver.ReadLabel(dir); err != nil || len(label.GetLog().GetBitmap()) > 0 {
+				r.t.Errorf("the label in %s has regions to reconcile: %v (%v)", dir, label, err)
 			}
 			content = append(content, orPanic(os.ReadFile(filepath.Join(dir, blockserver.DiskFile))))
 		}
@@ -322,29 +321,18 @@ func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
 	r.checkClosedAndEqual(third, r.awaitCopy())
 }
 
-// A VM with a disk without copies stays on its host, and gets a lost volume back from the mirror.
-func TestLostVolumeIsCopiedBack(t *testing.T) {
+// The own disk of a VM gets the copies of its volume, so the VM continues beside the mirrors when a file is lost.
+func TestVMFollowsItsLostVolume(t *testing.T) {
 	c := startSlowCluster(t)
 	create := pushGuest(c)
 	c.Must("volume", "create", "data", "--size", "32", "--copies", "2")
-	c.Must(create("roamer", "--volume", "data", "--disk", "name=plain,size=8", "--cmdline", roamCmdline)...)
+	c.Must(create("roamer", "--volume", "data", "--disk", "name=own,size=8", "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
 	host := c.HostOf("roamer")
-	c.Eventually(120*time.Second, "the volume has an in-sync mirror", func() error {
-		state, err := stateOf(testContext(t), c.Client())
-		if err == nil && len(copies.InSyncHosts(state.Volume("data"))) < 2 {
-			return fmt.Errorf("%s", c.Run("volume", "list"))
-		}
-		return err
-	})
+	mirror := r.awaitCopy()
+
 	host.must(os.RemoveAll(copyDirs(host)[0]))
-	c.Eventually(180*time.Second, "the guest has started again", func() error {
-		if strings.Count(r.consoleOutput(), "has counted to") < 2 {
-			return fmt.Errorf("%s", c.Run("vm", "explain", "roamer"))
-		}
-		return nil
-	})
-	r.awaitCounting(host.Name)
+	r.awaitCounting(mirror.Name)
 	r.checkNoLostWrites()
 }
 

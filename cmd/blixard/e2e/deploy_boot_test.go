@@ -17,7 +17,7 @@ func guestLine(name, boot, microvm string) string {
 	return fmt.Sprintf("nixosConfigurations.%s = guest { boot = %q; microvm = { %s }; };\n", name, boot, microvm)
 }
 
-const writableVolume = `volumes = [ { image = "data.img"; size = 32; } ];`
+const writableVolume = `volumes = [ { image = "data.img"; size = 32; fsType = "raw"; } ];`
 
 func (c *Cluster) expectStarts(want string, names ...string) {
 	c.t.Helper()

@@ -56,7 +56,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	c := startNixCluster(t, 3)
 	const (
 		shop = `blixard = { project = "shop"; vms.db = { priority = 7; restartPolicy = "on-failure"; }; }; nixosConfigurations.laptop.config = { };`
-		db   = `nixosConfigurations.db = guest { microvm = { mem = 96; vcpu = 2; volumes = [ { image = "data.img"; size = 32; } ]; }; };`
+		db   = `nixosConfigurations.db = guest { microvm = { mem = 96; vcpu = 2; volumes = [ { image = "data.img"; size = 32; fsType = "raw"; } ]; }; };`
 		mail = `nixosConfigurations.host.config.microvm.vms.mail.config = guest { packages = [ "nginx-1.28.0" "zlib-1.3" ]; };`
 		old  = `nixosConfigurations.old = guest { };`
 	)
@@ -71,9 +71,11 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	c.Must("vm", "create", "manual", "--no-wait", "--flake", first+"#mail")
 	c.mustPrint([]string{"db new 2 vCPU, 96 MiB start on n", "mail new 1 vCPU, 192 MiB start on n", "its boot can't be checked"}, "deploy", "-y", first)
 	c.Await("manual", time.Minute, "runs", runsGeneration(1))
-	if vm, _ := c.VM("db"); vm.Placement.MemoryMib != 96 || vm.Placement.Vcpus != 2 || vm.Placement.DiskMib != 32 || vm.Spec.Priority != 7 || vm.Spec.RestartPolicy.String() != "RESTART_POLICY_ON_FAILURE" {
+	if vm, _ := c.VM("db"); vm.Placement.MemoryMib != 96 || vm.Placement.Vcpus != 2 || vm.Spec.Priority != 7 || vm.Spec.RestartPolicy.String() != "RESTART_POLICY_ON_FAILURE" {
 		t.Errorf("db has %v with %v", vm.Placement, vm.Spec)
 	}
+	created, _ := c.VM("db")
+	c.mustPrint([]string{"32Mi"}, "volume", "get", created.Volumes[0].Volume)
 	c.mustPrint([]string{"db unchanged mail unchanged old unchanged Nothing to change."}, "deploy", "-y", first)
 	expectStarts("db 1/1, mail 1/1, manual 1/1")
 
@@ -177,7 +179,10 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 			n.Env = append(n.Env, "PATH="+dir+"/bin:"+os.Getenv("PATH"))
 		}
 	})
-	deploy := []string{"deploy", "-y", c.projectFlake(`nixosConfigurations.db = guest { };`, "boots=no", "marks=yes"), "--take-over", "n2:" + dir + "/microvms"}
+	const db = `nixosConfigurations.db = guest { microvm = {
+		volumes = [ { image = "data.img"; autoCreate = false; } { image = "var.img"; size = 1; fsType = "raw"; } ]; }; };`
+	put("microvms/db/var.img", "a volume of its own")
+	deploy := []string{"deploy", "-y", c.projectFlake(db, "boots=no", "marks=yes"), "--take-over", "n2:" + dir + "/microvms"}
 	put("microvm@db.service", "ActiveState=active\n")
 	c.Fails(failure.ExitError, []string{"microvm@db.service is active"}, deploy...)
 	put("microvm@db.service", "ActiveState=inactive\nUnitFileState=static\nWantedBy=microvms.target\n")
@@ -197,6 +202,9 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 			written = string(b)
 			return nil
 		})
+		if b, err := os.ReadFile(c.workFile("db", "var.img")); !strings.HasPrefix(string(b), "a volume of its own") {
+			t.Errorf("var.img has %.30q: %v", b, err)
+		}
 	}
 	expectData(c.Node(2))
 	c.Must("vm", "migrate", "db", "--offline", "--to", "n3")

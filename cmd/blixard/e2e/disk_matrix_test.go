@@ -3,6 +3,7 @@ package e2e
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -78,11 +79,11 @@ var calmRows = []row{
 	}, true},
 	{"vm update, vm rollback", "==========", (*matrix).updateAndRollBack, false},
 	{"vm build", "==========", func(m *matrix) { m.Must("--timeout", "120s", "vm", "build", "flake", "--refresh", "--now") }, true},
-	{"vm migrate", "==========", func(m *matrix) { m.migrateAll() }, true},
-	{"vm migrate --offline", "==========", func(m *matrix) { m.migrateAll("--offline"); m.migrateAll("--offline") }, false},
+	{"vm migrate", "==========", (*matrix).migrateAll, true},
+	{"vm migrate --offline", "==========", (*matrix).migrateAllOffline, false},
 	{"node drain, node cordon, node uncordon", "==========", (*matrix).drainAll, false},
-	{"snapshot create, snapshot restore, snapshot delete", "<<======<=", (*matrix).revertToSnapshot, false},
-	{"vm clone", "==========", func(m *matrix) { m.Must("vm", "clone", "kept", "twin"); m.Must("-y", "vm", "delete", "twin") }, true},
+	{"snapshot create, snapshot restore, snapshot delete", "<<<<====<<", (*matrix).revertToSnapshot, false},
+	{"vm clone", "==========", (*matrix).cloneAll, false},
 	{"vm backup, vm restore", "==========", (*matrix).backUp, true},
 	{"volume create, volume grow, volume delete", "==========", (*matrix).growVolumes, true},
 	{"volume update", "==========", (*matrix).changeCopies, true},
@@ -119,7 +120,7 @@ var disasters = []row{
 			}
 		}
 	}, true},
-	{"cluster backup, cluster restore, cluster rejoin", "==========", (*matrix).restoreCluster, false},
+	{"cluster backup, cluster restore, cluster rejoin, cluster accept-disks", "==========", (*matrix).restoreCluster, false},
 	{"volume recover", "==========", (*matrix).recoverVolume, false},
 }
 
@@ -140,7 +141,7 @@ var harmless = map[string]string{
 	"kernel list": "reads", "kernel set": "is for new VMs", "down": "stops VMs and their daemon: see vm stop and daemons killed",
 	"network create": "has no disks", "network get": "reads", "network list": "reads", "network delete": "has no disks",
 	"network allow": "has no disks", "address add": "has no disks", "address list": "reads", "address delete": "has no disks",
-	"node confirm-off": "ends the wait for a lost host: see host lost and back", "cluster confirm-off": "ends the wait after a restore", "node list": "reads", "node get": "reads", "node stats": "reads", "node label": "is for placement", "snapshot get": "reads", "snapshot list": "reads", "volume get": "reads", "volume list": "reads",
+	"node confirm-off": "ends the wait for a lost host: see host lost and back", "cluster review-access": "is about access", "cluster confirm-off": "ends the wait after a restore", "node list": "reads", "node get": "reads", "node stats": "reads", "node label": "is for placement", "snapshot get": "reads", "snapshot list": "reads", "volume get": "reads", "volume list": "reads",
 	"volume verify": "reads", "volume repair": "is refused unless copies differ, and saves what it overwrites",
 	"deploy": "is vm create, update, restart and delete", "vm diff": "reads", "vm key": "has no disks",
 	"vm create": "is how each matrix begins", "vm get": "reads", "vm list": "reads", "vm history": "reads", "vm console": "is the guest's console",
@@ -226,6 +227,9 @@ func everyCellExists(t *testing.T) {
 	}
 	for n, format := range logv1.VolumeFormat_name {
 		kind := strings.ToLower(strings.TrimPrefix(format, "VOLUME_FORMAT_")) + "-volume"
+		if logv1.VolumeFormat(n) == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY {
+			kind = "process-directory"
+		}
 		if n != 0 && !slices.ContainsFunc(storages, func(s storage) bool { return s.name == kind }) {
 			t.Errorf("no column is %s", kind)
 		}
@@ -408,6 +412,9 @@ func (m *matrix) checkCell(s storage, cell byte) error {
 		}
 	}
 	key := vm + "/" + s.disk
+	if cell == '<' && !m.canSnapshot(vm) {
+		cell = '='
+	}
 	want := m.marked[key]
 	if cell == '<' {
 		want = m.snapshotMarks[key]
@@ -531,18 +538,14 @@ func (m *matrix) hideFiles() {
 			continue
 		}
 		vm, node := m.VM(s.vm)
-		host := filepath.Join(m.Named(node).DataDir, "host")
-		path := filepath.Join(host, "vms", vm.GetUid())
-		switch {
-		case len(vm.GetVolumes()) > 0:
-			for _, v := range vm.GetVolumes() {
-				if v.GetVolume() == s.disk {
-					path = filepath.Join(host, "volumes", v.GetUid(), "disk")
-				}
+		held := vm.Volumes[0] // the only one of a flake or a process
+		for _, h := range vm.Volumes {
+			if h.Volume == s.disk || h.OwnDisk == s.disk {
+				held = h
 			}
-		case s.vm == "image":
-			path = filepath.Join(path, "disks", s.disk+".raw")
 		}
+
+		path := filepath.Join(m.Named(node).DataDir, "host", "volumes", held.Uid, "disk")
 		hidden[path] = path + ".hidden"
 		if err := os.Rename(path, hidden[path]); err != nil {
 			m.t.Fatal(err)
@@ -569,12 +572,30 @@ func (m *matrix) hideFiles() {
 	}
 }
 
-// migrateAll migrates each VM to any host. A migration may be refused.
-func (m *matrix) migrateAll(how ...string) {
+// migrateAll migrates each VM live to any host. A migration may be refused.
+func (m *matrix) migrateAll() {
 	for _, vm := range m.existingVMs() {
-		r := m.Run(append([]string{"--timeout", "120s", "vm", "migrate", vm}, how...)...)
-		m.t.Logf("vm migrate %s %v: exit %d %s", vm, how, r.code, strings.TrimSpace(r.err))
+		r := m.Run("--timeout", "120s", "vm", "migrate", vm)
+		m.t.Logf("vm migrate %s: exit %d %s", vm, r.code, strings.TrimSpace(r.err))
 	}
+}
+
+// migrateAllOffline moves each VM while it runs, and again while it is stopped. No move may be refused.
+func (m *matrix) migrateAllOffline() {
+	moveAll := func() {
+		for _, vm := range m.existingVMs() {
+			from := m.HostOf(vm)
+			r := m.Run("--timeout", "120s", "vm", "migrate", "--offline", vm)
+			if r.code != 0 || m.HostOf(vm) == from {
+				m.recordFault("VM %s has not left %s: %v", vm, from.Name, r)
+			}
+		}
+	}
+
+	moveAll()
+	m.runOnAll("vm", "stop")
+	moveAll()
+	m.runOnAll("vm", "start")
 }
 
 // drainAll drains each host, and restores it.
@@ -587,18 +608,77 @@ func (m *matrix) drainAll() {
 	}
 }
 
+// canSnapshot reports whether the hypervisor of a VM can take its snapshot. A qcow2 volume requires QEMU.
+func (m *matrix) canSnapshot(vm string) bool { return m.real || vm != "data" }
+
+// revertToSnapshot reverts each VM that boots an image. The replaced data of named volumes must become orphaned disks.
 func (m *matrix) revertToSnapshot() {
-	for key, list := range m.marked {
-		m.snapshotMarks[key] = list
+	maps.Copy(m.snapshotMarks, m.marked)
+	for _, vm := range m.imageVMs() {
+		r := m.Run("--timeout", "120s", "snapshot", "create", vm, "moment")
+		if (r.code == 0) != m.canSnapshot(vm) {
+			m.t.Fatal(r)
+		}
+
+		if m.canSnapshot(vm) {
+			m.Must("--timeout", "120s", "vm", "restart", vm)
+			m.recordMarks(m.t.(*testing.T), vm)
+			m.Must("-y", "--timeout", "120s", "snapshot", "restore", "moment")
+			m.checkReplacedData(vm)
+		}
+		m.Must("-y", "--timeout", "60s", "snapshot", "delete", "moment")
 	}
-	for _, vm := range m.existingVMs() {
-		if vm != "image" && vm != "twice" { // the others have volumes, or no memory to save
+}
+
+// checkReplacedData checks that the orphaned disks are the written, named volumes of a VM as they were before its revert.
+func (m *matrix) checkReplacedData(vm string) {
+	want := map[string][]string{"data": {"packed", "raw"}, "mirrored": {"safe"}}[vm]
+	orphans := orPanic(m.Client().API.Disk.ListOrphanedDisks(testContext(m.t), &blixardv1.ListOrphanedDisksRequest{}))
+
+	var got []string
+	for _, orphan := range orphans.Disks {
+		got = append(got, orphan.Disk)
+		m.Must("disk", "attach", orphan.Node+"/"+orphan.Id, "found")
+		m.Must(m.createArgs("finder", "found", "--volume", "found")...)
+		m.checkMarks("finder", "found", m.marked[vm+"/"+orphan.Disk])
+		m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "finder")
+		m.Eventually(time.Minute, "the volume is deleted", func() error {
+			if r := m.Run("volume", "get", "found"); r.code == 0 {
+				return errors.New(r.out)
+			}
+			return nil
+		})
+	}
+
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
+		m.recordFault("the revert of VM %s has left the orphaned disks %q, want %q", vm, got, want)
+	}
+}
+
+// checkMarks checks that the marks on a disk begin with want.
+func (m *matrix) checkMarks(vm, disk string, want []string) {
+	got, err := m.marksOn(vm, disk)
+	if err != nil || len(got) < len(want) || !slices.Equal(got[:len(want)], want) {
+		m.recordFault("%s of VM %s has the marks %v, want %v first: %v", disk, vm, got, want, err)
+	}
+}
+
+// cloneAll clones each VM that boots an image, and deletes the clone with its volumes.
+func (m *matrix) cloneAll() {
+	for _, vm := range m.imageVMs() {
+		if !m.canSnapshot(vm) {
 			continue
 		}
-		m.Must("snapshot", "create", vm, "moment")
-		m.Must("vm", "restart", vm)
-		m.recordMarks(m.t.(*testing.T), vm)
-		m.Must("-y", "--timeout", "120s", "snapshot", "restore", "moment")
+
+		m.Must("--timeout", "120s", "snapshot", "create", vm, "moment")
+		m.Must("--timeout", "120s", "vm", "clone", "moment", "twin")
+		for _, s := range storages {
+			if s.vm == vm {
+				m.checkMarks("twin", s.disk, m.marked[vm+"/"+s.disk])
+			}
+		}
+		m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "twin")
 		m.Must("-y", "--timeout", "60s", "snapshot", "delete", "moment")
 	}
 }
@@ -607,9 +687,6 @@ func (m *matrix) revertToSnapshot() {
 func (m *matrix) backUp() {
 	for _, vm := range m.imageVMs() {
 		file := filepath.Join(m.t.(*testing.T).TempDir(), vm)
-		if vm == "data" { // the VM writes to the detached volume until it restarts
-			m.Must("vm", "update", vm, "--detach-volume", "packed")
-		}
 		m.Must("--timeout", "120s", "vm", "backup", "--pause", vm, file)
 		m.Must("--timeout", "120s", "vm", "restore", file, "--name", "copy")
 		for _, s := range storages {
@@ -622,9 +699,6 @@ func (m *matrix) backUp() {
 			}
 		}
 		m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "copy")
-		if vm == "data" {
-			m.Must("vm", "update", vm, "--volume", "packed")
-		}
 	}
 }
 
@@ -783,13 +857,14 @@ func (m *matrix) restoreCluster() {
 	for _, n := range m.nodes[1:] {
 		n.Kill()
 	}
-	m.Must("-y", "cluster", "restore", file)
+	m.restoreOn(m.nodes[0], file)
 	for _, n := range m.nodes[1:] {
 		n.Start().Await()
 		if r := runAndCapture(m.t, m.commandAt(n, "-y", "cluster", "rejoin", m.nodes[0].Address), ""); r.code != 0 {
 			m.t.Fatal(r)
 		}
 	}
+	m.finishRestore()
 	for _, vm := range m.existingVMs() {
 		m.Await(vm, 4*time.Minute, "runs again", phaseIs(logv1.Phase_PHASE_RUNNING))
 	}

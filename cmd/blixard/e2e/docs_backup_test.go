@@ -4,7 +4,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -21,6 +20,7 @@ func (p *page) loseCluster() (n4 *docMachine) {
 	n1 := p.startCluster(3)
 	n1.createOn("n2", createCounter("db")...)
 	n1.AwaitOutput("start 1", "logs", "db")
+	n1.Must("token", "create", "revoked-later")
 	n1.Must("cluster", "backup", "last.backup")
 	for _, m := range p.machines {
 		m.PowerOff()
@@ -47,38 +47,40 @@ var _ = documented("backup.md", "Back up and restore a cluster", func(p *page) {
 
 var _ = documented("backup.md", "Restore", func(p *page) {
 	n4 := p.loseCluster()
-	p.Fill("ADDRESS", regexp.MustCompile(`cluster rejoin (\S+)`).FindStringSubmatch(p.Run("cluster restore"))[1])
+	_, command := p.Take("restore last.backup")
+	dialogue := n4.openScreenOf(n4.Shell(command))
+	dialogue.expect("", `Restore it\?`)
+	token := dialogue.expect("y\n", `revoked-later .* id (\d+)`)[1]
+	dialogue.expect("revoke "+token+"\n", `is revoked`)
+	p.Fill("ADDRESS", dialogue.expect("reviewed\n", `cluster rejoin (\S+)\s`)[1])
+	dialogue.expectExit("quit\n", failure.ExitError)
+	n4.expectOutput(`^$`, "token", "list", "-o", "name")
+
 	p.Run("cluster rejoin")
-	n4.awaitReport("n2")
+	_, command = p.Take("cluster restore")
+	dialogue = n4.openScreenOf(n4.Shell(command))
+	dialogue.expect("", `n1 \(\S+\s+n3 \(`)
+	dialogue.expect("of\n", `(?s)not one of the answers`)
+	dialogue.expect("\noff\n", `Type 'none'`)
+	dialogue.expect("none\n", `db/directory +n2 +\d+[sm] `)
+	dialogue.expect("all\n", `Continue with these\?`)
+	dialogue.expect("y\n", `(?s)restore is complete.*remove --lost n1`)
+	dialogue.expectExit("", 0)
+
+	n4.AwaitOutput("start 2", "logs", "db")
 	p.Run("remove --lost")
-	if nodes := strings.Fields(n4.Must("node", "list", "-o", "name")); strings.Contains(" "+strings.Join(nodes, " ")+" ", " n1 ") {
-		p.Errorf("the nodes are %v", nodes)
-	}
 })
 
-var _ = documented("backup.md", "When the VMs start", func(p *page) {
+var _ = documented("backup.md", "In a script", func(p *page) {
 	n4 := p.loseCluster()
-	n4.Must("cluster", "restore", "-y", "last.backup")
-	p.On("n2").Must("cluster", "rejoin", n4.address)
-	n4.AwaitOutput("confirm-off", "vm", "explain", "db")
-	n4.awaitReport("n2")
-	p.at = "n4"
+	p.Fill("ADDRESS", regexp.MustCompile(`cluster rejoin (\S+)`).FindStringSubmatch(p.Run("cluster restore"))[1])
+	p.Run("review-access", "revoked-later")
+	p.Run("cluster rejoin")
 	p.Run("confirm-off", "n1", "n3")
-	n4.AwaitRunning("db", "n2")
+	p.Run("accept-disks", "db/directory")
+	n4.AwaitOutput("accept-disks", "vm", "explain", "db")
+	n4.AwaitOutput("accept-disks", "cluster", "status")
+
+	p.Run("accept-disks --all", "restore is complete")
 	n4.AwaitOutput("start 2", "logs", "db")
 })
-
-// awaitReport waits until 'cluster confirm-off' lists the hosts as responding.
-func (m *docMachine) awaitReport(hosts ...string) {
-	m.t.Helper()
-	m.Eventually(bootTimeout, "the hosts respond", func() error {
-		r := m.Run("cluster", "confirm-off")
-		_, responding, _ := strings.Cut(r.err, "need not be off")
-		for _, host := range hosts {
-			if !strings.Contains(responding, host) {
-				return &failure.Failure{What: r.String()}
-			}
-		}
-		return nil
-	})
-}

@@ -93,6 +93,15 @@ var _ = documented("upgrade.md", "Return to the old version", func(p *page) {
 	for _, host := range []string{"n1", "n2"} {
 		n1.createOn(host, createCounter("on-"+host)...)
 	}
+
+	// This guest still runs when its host rejoins.
+	guestFiles(p.T)
+	create := pushGuest(n1.Cluster)
+	n1.Must("volume", "create", "data", "--size", "8")
+	n1.createOn("n3", create("guest", "--volume", "data", "--cmdline", "blixard.note=data")...)
+	n1.awaitTick("guest", 1)
+	note := "uid=" + n1.uidOf("guest") + " attempt=1"
+
 	n1.Must("cluster", "backup", "before.backup")
 	p.upgrade("n1", "n2", "n3")
 	n1.AwaitOutput("LevelRaised", "events")
@@ -120,15 +129,18 @@ var _ = documented("upgrade.md", "Return to the old version", func(p *page) {
 	}
 	p.Fill("ADDRESS", n1.address)
 	p.Run("cluster restore")
+	p.Run("review-access")
 	p.Run("cluster rejoin")
 	p.Run("cluster rejoin")
-	n1.awaitReport("n1", "n2", "n3")
 	p.Run("confirm-off")
+	p.Run("accept-disks", "restore is complete")
 	for _, host := range []string{"n1", "n2"} {
 		n1.AwaitRunning("on-"+host, host)
 		n1.AwaitOutput("start 2", "logs", "on-"+host)
 	}
+	n1.AwaitRunning("guest", "n3")
+	n1.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, note), "logs", "guest")
 	n1.AwaitOutput("quorum of 3 servers", "cluster", "status")
 	n1.expectOutput(fmt.Sprintf(`(?m)^level\s+%d\s`, record.Level), "cluster", "settings")
-	n1.expectOutput(`^on-n1\non-n2\n$`, "vm", "list", "-o", "name")
+	n1.expectOutput(`^guest\non-n1\non-n2\n$`, "vm", "list", "-o", "name")
 })

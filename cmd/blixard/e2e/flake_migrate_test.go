@@ -19,11 +19,9 @@ import (
 func TestFlakeVMMovesLive(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	boot := bootingLines(t)
-	i := slices.IndexFunc(boot, func(line string) bool { return strings.HasPrefix(line, "append=") })
-	boot[i] = strings.TrimSuffix(boot[i], "'") + " " + roamCmdline + "'"
+	boot := countingLines(t)
 	c := startNixCluster(t, 2, ownStores(t))
-	c.Must("--timeout", "180s", "vm", "create", "roamer", "--memory", "192", "--flake", c.writeFlake("one", append(boot, "disk=64", "boot=degraded")...))
+	c.Must("--timeout", "180s", "vm", "create", "roamer", "--memory", "192", "--flake", c.writeFlake("one", append(boot, "boot=degraded")...))
 	r, one := watchRoamer(c.Cluster), c.runnerPath("roamer")
 	from, to := c.HostOf("roamer"), c.Named(r.otherHost())
 	if v, _ := c.VM("roamer"); v.GetRunner() == nil || v.GetRunner().GetStays() != "" {

@@ -35,13 +35,13 @@ func TestRestoreOnNewMachineUsesWhatHostsHave(t *testing.T) {
 	n2.PowerOff()
 
 	n1.CopyTo(n3, "last.backup")
-	if out := n3.Must("cluster", "restore", "-y", "--hosts-off", "last.backup"); !strings.Contains(out, "script") {
-		t.Errorf("the restore does not name the token that is valid again:\n%s", out)
-	}
+	n3.Must("cluster", "restore", "-y", "last.backup")
+	n3.Fails(0, []string{"script"}, "cluster", "review-access", "-y")
 	n3.AwaitReady(1)
 	n3.Must(append([]string{"--no-wait"}, web...)...)
-	n3.AwaitOutput("has not reported yet", "vm", "explain", "web")
+	n3.AwaitOutput("accept-disks", "vm", "explain", "web")
 	n2.Must("cluster", "rejoin", n3.address)
+	n3.finishRestore()
 	n3.AwaitRunning("web", "n2")
 	n3.AwaitOutput(fmt.Sprintf("disk data of %d holds %q", 8<<20, "uid="+first+" attempt=1"), "logs", "web")
 	n3.AwaitRunning("old", "n2")

@@ -1,233 +1,383 @@
 package e2e
 
 import (
+	"crypto/tls"
+	"encoding/base64"
 	"errors"
-	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/testtier"
 )
-
-// Two of three servers are lost. The third restores the cluster in place from its own copy, and one
-// lost machine rejoins with its disk. No VM runs twice. All VMs restart, but only after the leases
-// of the first generation have certainly expired.
-func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	t.Parallel()
-	c := startCluster(t, 3, func(o *options) {
-		shortLease(o)
-		o.settings.LongLeaseMs, o.settings.MaxVmLeaseMs = 10_000, 10_000
-	})
-	n1, n3 := c.Node(1), c.Node(3)
-	here, there := c.createOnNode(3, "here"), c.createOnNode(1, "there")
-	file := filepath.Join(c.dir, "backup")
-	if out := c.Must("cluster", "backup", file); !strings.Contains(out, "generation 1") || !strings.Contains(out, "2 VMs on 3 nodes") {
-		t.Errorf("backup says:\n%s", out)
-	}
-	c.Fails(failure.ExitUsage, []string{"needs a confirmation", "no server of ", "not raised after the backup", "only one host", "--hosts-off"}, "cluster", "restore", file)
-	c.Fails(failure.ExitUsage, []string{"needs a confirmation", "no server of ", "would run twice"}, "cluster", "restore", "--hosts-off", file)
-	// An existing backup is overwritten only with -y.
-	c.Fails(failure.ExitConflict, []string{file + " exists", "overwrite the file with -y"}, "cluster", "backup", file)
-	c.Fails(failure.ExitUsage, []string{c.dir + " is a directory", filepath.Join(c.dir, "cluster.backup")}, "cluster", "backup", c.dir)
-	c.Fails(failure.ExitError, []string{"cannot write ", "name a file in a directory"}, "cluster", "backup", filepath.Join(c.dir, "no", "where"))
-	c.Must("cluster", "backup", "-y", file)
-	c.Fails(failure.ExitConflict, []string{"still running", "n2 responds", "stop all of its servers"}, "cluster", "restore", "-y", file)
-	whole, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	cut := filepath.Join(c.dir, "cut")
-	if err := os.WriteFile(cut, whole[:len(whole)-1], 0o600); err != nil {
-		t.Fatal(err)
-	}
-	c.Fails(failure.ExitUsage, []string{"not a complete backup"}, "cluster", "restore", "-y", cut)
-
-	// This VM is newer than the backup, so only a --stale backup after the loss includes it.
-	c.Must(c.createWitness("late", "--on-host-loss", "replace")...)
-	late, _ := c.VM("late")
-	c.awaitBeat(late.GetUid(), 1)
-	n1.Lose()
-	c.Node(2).Lose()
-	c.Fails(failure.ExitNoQuorum, nil, "--timeout", "3s", "cluster", "backup", "-y", file)
-	c.Must("cluster", "backup", "-y", "--stale", file)
-	begin := sinceBoot()
-	out := c.Must("cluster", "restore", "-y", file)
-	for _, want := range []string{"starts generation ", "3 VMs", "so they start in", "cluster rejoin"} {
-		if !strings.Contains(out, want) {
-			t.Errorf("restore does not say %q:\n%s", want, out)
-		}
-	}
-	c.Fails(failure.ExitConflict, []string{"and the backup has generation 1"}, "cluster", "restore", "-y", file)
-	if out := c.Must("vm", "explain", "late"); !strings.Contains(out, "was restored from a backup") {
-		t.Errorf("explain: %s", out)
-	}
-
-	n1.Start().Await()
-	r := runAndCapture(t, c.commandAt(n1, "cluster", "rejoin", n3.Address), "")
-	if r.code != 0 || !strings.Contains(r.out, ", as n1") {
-		t.Errorf("rejoin: %v", r)
-	}
-	window := 87 * time.Second // the long lease of 10 s, with the largest kill time and clock drift
-	for _, vm := range []*logv1.VM{here, there, late} {
-		c.Await(vm.GetName(), window+time.Minute, "runs again", func(v *logv1.VM, node string) bool {
-			return v.GetUid() == vm.GetUid() && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING && node != "n2"
-		})
-		c.awaitBeat(vm.GetUid(), 2)
-		after := c.instancesOf(vm.GetUid())[1].first - begin
-		t.Logf("%s runs again %s after the restore; the window is %s", vm.GetName(), after, window)
-		if after < window {
-			t.Errorf("%s runs again before the window has passed", vm.GetName())
-		}
-	}
-	c.Eventually(30*time.Second, "two servers vote", func() error {
-		s, err := n3.Status()
-		if err == nil && strings.Contains(s.GetStatus().GetMessage(), "quorum of 2 servers") {
-			return nil
-		}
-		return fmt.Errorf("%v: %s", err, s.GetStatus().GetMessage())
-	})
-	// The restored cluster works normally.
-	c.Must("cluster", "remove", "-y", "--lost", "n2")
-	c.Must(createTicker("new")...)
-}
-
-// After a restore without --hosts-off, VMs would wait for the long lease of an hour. 'cluster
-// confirm-off' ends the wait, but does not cover a machine that responds.
-func TestConfirmOffEndsRestoreWait(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, shortLease)
-	n1, n3 := c.Node(1), c.Node(3)
-	here, there := c.createOnNode(3, "here"), c.createOnNode(1, "there")
-	c.Fails(failure.ExitConflict, []string{"no VM waits"}, "cluster", "confirm-off", "-y")
-	file := filepath.Join(c.dir, "backup")
-	c.Must("cluster", "backup", file)
-	n1.Lose()
-	c.Node(2).Lose()
-	c.Must("cluster", "restore", "-y", file)
-	for _, args := range [][]string{{"cluster", "status"}, {"vm", "explain", "here"}, {"vm", "explain", "there"}} {
-		if out := c.Must(args...); !strings.Contains(out, "cluster confirm-off") {
-			t.Errorf("%v: %s", args, out)
-		}
-	}
-	for _, name := range []string{"here", "there"} {
-		if vm, _ := c.VM(name); vm.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING {
-			t.Errorf("%s is shown as running, which nobody knows", name)
-		}
-	}
-	n1.Start().Await()
-	c.Eventually(30*time.Second, "n1 is found to be on", func() error {
-		r := runAndCapture(t, c.commandAt(n3, "cluster", "confirm-off", "-y"), "")
-		if r.code == failure.ExitConflict && strings.Contains(r.err, "n1 responds") && strings.Contains(r.err, "cluster rejoin") {
-			return nil
-		}
-		return errors.New(r.String())
-	})
-	if r := runAndCapture(t, c.commandAt(n1, "cluster", "rejoin", n3.Address), ""); r.code != 0 {
-		t.Fatal(r)
-	}
-	c.Fails(failure.ExitUsage, []string{"n2", "must be off", "confirmation"}, "cluster", "confirm-off")
-	c.Eventually(30*time.Second, "it is confirmed", func() error { // the set of responding nodes may change during the command
-		if r := runAndCapture(t, c.commandAt(n3, "cluster", "confirm-off", "-y"), ""); r.code != 0 {
-			return errors.New(r.String())
-		}
-		return nil
-	})
-	for _, vm := range []*logv1.VM{here, there} {
-		c.Await(vm.GetName(), 90*time.Second, "runs again", func(v *logv1.VM, node string) bool {
-			return v.GetUid() == vm.GetUid() && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING && node != "n2"
-		})
-	}
-}
 
 // commandAt returns a command that contacts only one node.
 func (c *Cluster) commandAt(n *Node, args ...string) *exec.Cmd {
 	return c.Command(testContext(c.t), append([]string{"--server", n.Address}, args...)...)
 }
 
-// After a restore, a host in the backup rejoins. A newer host joins as a new node, and the disks of
-// its VMs are orphaned instead of deleted.
-func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	t.Parallel()
-	c := startCluster(t, 2, func(o *options) {
-		o.flags = func(i int) []string {
-			if i == 2 {
-				return []string{"--role", "host"}
-			}
-			return nil
-		}
-	})
-	file := filepath.Join(c.dir, "backup")
-	c.Must("cluster", "backup", file)
-	late := c.Add("--role", "host").Start()
-	late.Join(c.Node(1))
-	c.AwaitReady()
-	c.Must("node", "cordon", "n1")
-	c.Must("node", "cordon", "n2")
-	c.Must("vm", "create", "web", "--process", "--", "/bin/sh", "-c", "echo content >data; exec sleep 1000000")
-	c.Await("web", 60*time.Second, "runs on the new host", func(v *logv1.VM, node string) bool {
-		return v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING && node == late.Name
-	})
-
-	late.Kill()
-	c.Must("cluster", "restore", "-y", file)
-	late.Start().Await()
-	rejoin := &blixardv1.RejoinClusterRequest{Server: c.Node(1).Address}
-	if r, err := c.Node(2).Local().API.Cluster.RejoinCluster(testContext(t), rejoin); err != nil || r.GetStatus().GetNode() != "n2" {
-		t.Errorf("a host that the backup knows: %v, %v", r, err)
-	}
-	_, err := late.Local().API.Cluster.RejoinCluster(testContext(t), rejoin)
-	if detail, _ := apierr.Refused(err); !strings.Contains(detail.GetAdvice(), "blixard node invite") {
-		t.Errorf("rejoin: %v, %v", err, detail)
-	}
-	join := []string{"--server", late.Socket(), "cluster", "join", c.withoutNode(late).invite()}
-	c.Fails(failure.ExitConflict, []string{"still runs VMs", "'blixard shutdown'"}, join...)
-	c.Must("shutdown", "--data-dir", late.DataDir, "--run-dir", late.RunDir)
-	c.Must(join...)
-	c.Eventually(90*time.Second, "the directory of the VM is orphaned", func() error {
-		r, err := c.Client().API.Disk.ListOrphanedDisks(testContext(t), &blixardv1.ListOrphanedDisksRequest{})
-		if err != nil {
-			return err
-		}
-		for _, d := range r.GetDisks() {
-			if data, err := os.ReadFile(filepath.Join(d.GetPath(), "data")); err == nil && string(data) == "content\n" && d.GetVm() == "web" {
-				return nil
-			}
-		}
-		return fmt.Errorf("orphaned: %v", r.GetDisks())
-	})
+// atSocket returns the arguments for a command of a local user.
+func (n *Node) atSocket(args ...string) []string {
+	return append([]string{"--server", n.Socket()}, args...)
 }
 
-// The VM has a lease of an hour, and the restored cluster has no command that could stop it.
-func TestConfirmationEndsVMThatTheBackupLacks(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	t.Parallel()
-	c := startCluster(t, 1, shortLease)
-	c.Must("cluster", "settings", "set", "--long-lease", "1h")
-	host := c.Add("--role", "host").Start()
-	host.Join(c.Node(1))
-	c.AwaitReady()
-	file := filepath.Join(c.dir, "backup")
-	c.Must("node", "cordon", "n1")
-	c.Must("cluster", "backup", file)
-	c.Must("vm", "create", "late", "--process", "--", "/bin/sleep", "1000000")
+// restoreOn takes the steps of a restore that precede the rejoins.
+func (c *Cluster) restoreOn(n *Node, file string) {
+	c.t.Helper()
+	c.Must(n.atSocket("cluster", "restore", "-y", file)...)
+	c.Must(n.atSocket("cluster", "review-access", "-y")...)
+}
 
-	c.Must("cluster", "restore", "-y", file)
-	c.Must("--server", host.Socket(), "cluster", "rejoin", c.Node(1).Address)
-	c.Must("cluster", "confirm-off", "-y")
-	c.Eventually(90*time.Second, "the wait ends", func() error {
-		if events := c.Must("events"); !strings.Contains(events, "ClusterSettled") || strings.Contains(events, "HostOff") {
-			return errors.New(events)
+// finishRestore takes the steps that follow the rejoins. Each volume gets the newest disk that was found.
+func (c *Cluster) finishRestore() {
+	c.t.Helper()
+	c.Must("cluster", "confirm-off", "-y", "--no-other-machines")
+	c.Must("cluster", "accept-disks", "--all")
+}
+
+// createDiarist returns the command for a VM that notes each start and each orderly stop on its disk, and prints
+// these notes at its start. The stop takes a second.
+func createDiarist(name string) []string {
+	const script = `trap 'sleep 1; echo stop >>diary; exit' TERM; echo start >>diary; echo diary: $(cat diary).; while :; do sleep 0.1; done`
+	return []string{"vm", "create", name, "--process", "--memory", "64", "--", "/bin/sh", "-c", script}
+}
+
+const afterOneShutdown = "diary: start stop start."
+
+// startDiarist runs a new VM on a host, and returns its processes.
+func (c *Cluster) startDiarist(host *Node, name string) []shim.Process {
+	c.t.Helper()
+	c.Must("node", "label", host.Name, name+"=yes")
+	c.Must(slices.Insert(createDiarist(name), 3, "--require", name+"=yes")...)
+	c.awaitDiary(name, "diary: start.")
+	return host.processesOfVMs()
+}
+
+func (c *Cluster) awaitDiary(name, want string) {
+	c.t.Helper()
+	c.Eventually(time.Minute, name+" prints "+want, func() error {
+		if r := c.Run("logs", name); !strings.Contains(r.out, want) {
+			return errors.New(r.String() + c.Run("vm", "explain", name).out)
 		}
 		return nil
 	})
+}
+
+func (c *Cluster) joinPlainHost() *Node {
+	c.t.Helper()
+	host := c.Add("--role", "host").Start()
+	host.Join(c.Node(1))
+	c.AwaitReady()
+	return host
+}
+
+func (c *Cluster) backUp() (file string) {
+	c.t.Helper()
+	file = filepath.Join(c.dir, "backup")
+	c.Must("cluster", "backup", "-y", file)
+	return file
+}
+
+func TestRestoreIsCold(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	server := c.Node(1)
+	host := c.joinPlainHost()
+	onServer := c.startDiarist(server, "here")
+	onHost := c.startDiarist(host, "there")
+
+	file := c.backUp()
+	c.Must(server.atSocket("cluster", "restore", "-y", file)...)
+	checkEnded(t, onServer)
+
+	// The token and the host wait for the review, and a refused rejoin ends no guest.
+	rejoin := host.atSocket("cluster", "rejoin", server.Address)
+	c.Fails(failure.ExitDenied, []string{"review-access"}, "vm", "list")
+	c.Fails(failure.ExitDenied, []string{"review-access"}, rejoin...)
+	if len(host.RunningVMs()) != 1 {
+		t.Error("the guest has ended although its host could not rejoin")
+	}
+	c.Fails(failure.ExitUsage, []string{"token", host.Name, "needs a confirmation"}, server.atSocket("cluster", "review-access")...)
+	c.Must(server.atSocket("cluster", "review-access", "-y")...)
+
+	c.Fails(failure.ExitConflict, []string{"n2 responds", "cluster rejoin " + server.Address}, "cluster", "confirm-off", "-y")
+	c.Must(rejoin...)
+	checkEnded(t, onHost)
+
+	// The host has its lease at once, and no repetition of the restore confirms anything.
+	c.startDiarist(host, "new")
+	c.Must(server.atSocket("cluster", "restore", "-y", file)...)
+	c.expectOutput("cluster confirm-off", "cluster", "status")
+	c.expectOutput("cluster confirm-off", "vm", "explain", "there")
+	c.Fails(failure.ExitConflict, []string{"confirm-off"}, "cluster", "accept-disks", "--all")
+	c.expectOutput(`^$`, "disk", "list", "--orphaned", "-o", "name")
+	if value, _ := metricValue(server.scrapeMetrics(), "blixard_restore_unfinished"); value != 1 {
+		t.Errorf("blixard_restore_unfinished is %v", value)
+	}
+
+	// All hosts have reported, so the disks need no choice.
+	c.Fails(failure.ExitUsage, []string{"must be off", "needs a confirmation"}, "cluster", "confirm-off")
+	c.Must("cluster", "confirm-off", "-y", "--no-other-machines")
+	c.awaitDiary("here", afterOneShutdown)
+	c.awaitDiary("there", afterOneShutdown)
+	c.Fails(failure.ExitConflict, []string{"restored already"}, server.atSocket("cluster", "restore", "-y", file)...)
+}
+
+func TestBackupAndRestoreRefuseMistakes(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 2)
+	file := c.backUp()
+	c.Fails(failure.ExitConflict, []string{file + " exists", "overwrite the file with -y"}, "cluster", "backup", file)
+	c.Fails(failure.ExitUsage, []string{c.dir + " is a directory", filepath.Join(c.dir, "cluster.backup")}, "cluster", "backup", c.dir)
+	c.Fails(failure.ExitError, []string{"cannot write ", "name a file in a directory"}, "cluster", "backup", filepath.Join(c.dir, "no", "where"))
+
+	whole := orPanic(os.ReadFile(file))
+	cut := filepath.Join(c.dir, "cut")
+	putFile(t, cut, string(whole[:len(whole)-1]))
+
+	n1 := c.Node(1)
+	c.Fails(failure.ExitUsage, []string{"not a complete backup"}, n1.atSocket("cluster", "restore", "-y", cut)...)
+	c.Fails(failure.ExitUsage, []string{"needs a confirmation"}, n1.atSocket("cluster", "restore", file)...)
+	c.Fails(failure.ExitUsage, []string{"no restore to continue"}, n1.atSocket("cluster", "restore")...)
+	c.Fails(failure.ExitConflict, []string{"still running", "n2 responds"}, n1.atSocket("cluster", "restore", "-y", file)...)
+	c.Fails(failure.ExitConflict, []string{"has a quorum"}, n1.atSocket("cluster", "restore", "-y", "--own-state")...)
+	c.Fails(failure.ExitConflict, []string{"Unix socket"}, "cluster", "restore", "-y", file)
+	c.Fails(failure.ExitNotFound, []string{"not restored"}, "cluster", "confirm-off", "-y")
+}
+
+// Two of three servers are lost, and one of them returns. The witness checks that no VM runs twice.
+func TestSurvivingServerRestoresFromItsOwnState(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 3)
+	n1 := c.Node(1)
+	n3 := c.Node(3)
+	vms := []*logv1.VM{c.createOnNode(1, "there"), c.createOnNode(2, "lost"), c.createOnNode(3, "here")}
+	n1.Lose()
+	c.Node(2).Lose()
+	c.Eventually(time.Minute, "n3 shows the way out", func() error {
+		if out := c.Must(n3.atSocket("cluster", "status")...); !strings.Contains(out, "restore --own-state") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	c.restoreOn(n3, "--own-state")
+
+	n1.Start().Await()
+	c.Fails(failure.ExitConflict, []string{"n1 responds"}, n3.atSocket("cluster", "confirm-off", "-y")...)
+	c.Must(n1.atSocket("cluster", "rejoin", n3.Address)...)
+
+	// Not even the removal of the last old machine as off is the confirmation.
+	c.Must("cluster", "remove", "-y", "--lost", "--off", "n2")
+	c.expectOutput("cluster confirm-off", "vm", "explain", "lost")
+
+	// An empty disk needs its name.
+	c.finishRestore()
+	c.expectOutput(`^lost/directory\n$`, "cluster", "accept-disks", "-o", "name")
+	c.Fails(failure.ExitConflict, []string{"--empty lost/directory"}, "cluster", "accept-disks", "lost/directory")
+	c.expectOutput("restore is complete", "cluster", "accept-disks", "--empty", "lost/directory")
+	for _, vm := range vms {
+		c.awaitBeat(vm.Uid, 2)
+	}
+}
+
+// The host has the disk of a VM that had no host in the backup, and that of a VM which the backup lacks.
+func TestLaterHostRejoinsWithInvitationAndDisks(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	server := c.Node(1)
+	c.Must("node", "cordon", server.Name)
+	c.Must(append([]string{"--no-wait"}, createDiarist("known")...)...)
+	file := c.backUp()
+
+	late := c.joinPlainHost()
+	c.awaitDiary("known", "diary: start.")
+	processes := c.startDiarist(late, "unknown")
+	c.restoreOn(server, file)
+
+	c.Fails(failure.ExitNotFound, []string{"blixard node invite"}, late.atSocket("cluster", "rejoin", server.Address)...)
+	c.Must(late.atSocket("cluster", "join", c.withoutNode(late).invite())...)
+	checkEnded(t, processes)
+
+	// The label names the host by its old id, so the disk needs no choice.
+	c.Must("cluster", "confirm-off", "-y", "--no-other-machines")
+	c.awaitDiary("known", afterOneShutdown)
+	c.expectOutput("unknown", "disk", "list", "--orphaned")
+}
+
+// The operator confirms a machine whose daemon is only stopped.
+func TestOldMachineEndsItsVMsAtTheProof(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	server := c.Node(1)
+	host := c.joinPlainHost()
+	processes := c.startDiarist(host, "db")
+	checkForgedProofIsRejected(t, host)
+
+	host.Kill()
+	c.restoreOn(server, c.backUp())
+	c.env = append(c.env, "BLIXARD_TOKEN=", "BLIXARD_SERVER="+server.Socket())
+	c.Must("cluster", "ca", "replace", "-y") // the host has only the old CA
+	c.finishRestore()
+
+	host.Start()
+	c.Eventually(time.Minute, "the guest has ended", func() error {
+		if slices.ContainsFunc(processes, vmdir.Alive) {
+			return errors.New("a process still runs")
+		}
+		return nil
+	})
+
+	// The next daemon needs no proof.
+	server.Kill()
+	host.Kill()
+	host.Start()
+	c.Eventually(time.Minute, "the host shows how to rejoin", func() error {
+		if r := c.Run(host.atSocket("cluster", "status")...); !strings.Contains(r.err, "cluster rejoin "+server.Address) {
+			return errors.New(r.String())
+		}
+		return nil
+	})
+
+	server.Start().Await()
+	fingerprint := strings.TrimSpace(c.Must("cluster", "ca", "fingerprint"))
+	c.Must(host.atSocket("cluster", "rejoin", server.Address, "--ca-fingerprint", fingerprint)...)
+	c.awaitDiary("db", afterOneShutdown)
+}
+
+func checkForgedProofIsRejected(t *testing.T, n *Node) {
+	t.Helper()
+	forger := orPanic(mtls.NewAuthority("", time.Now()))
+	proof := orPanic(forger.ProveRestore(orPanic(n.Status()).Id, 2))
+	request := orPanic(http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+n.Address+gate.RestoredPath, nil))
+	request.Header.Set("Blixard-Restore-Proof", base64.StdEncoding.EncodeToString(proof))
+
+	stranger := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
+	response := orPanic(stranger.RoundTrip(request))
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusForbidden {
+		t.Errorf("a forged proof gets %s", response.Status)
+	}
+}
+
+// outliveShim kills the daemon and the only VM of a node. The test then stands for a child process of that VM, which
+// has inherited its lock, until the file is closed.
+func (n *Node) outliveShim() *os.File {
+	n.t.Helper()
+	dir := daemon.VMDirs(n.RunDir)[0]
+	n.Lose()
+
+	lock := orPanic(os.OpenFile(filepath.Join(dir, vmdir.LockFile), os.O_RDWR, 0))
+	n.t.Cleanup(func() { lock.Close() })
+	n.must(unix.FcntlFlock(lock.Fd(), unix.F_OFD_SETLKW, &unix.Flock_t{Type: unix.F_WRLCK}))
+	n.Start().Await()
+	return lock
+}
+
+func TestProcessWithoutShimPreventsRestoreAndRejoin(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	server := c.Node(1)
+	host := c.joinPlainHost()
+	c.startDiarist(server, "here")
+	c.startDiarist(host, "there")
+	file := c.backUp()
+	refusal := []string{"may still run on this machine", "reboot"}
+
+	child := server.outliveShim()
+	c.Fails(failure.ExitConflict, refusal, server.atSocket("--timeout", "2m", "cluster", "restore", "-y", file)...)
+	c.Must("vm", "list") // the old cluster continues
+	child.Close()
+	c.restoreOn(server, file)
+
+	child = host.outliveShim()
+	rejoin := host.atSocket("--timeout", "2m", "cluster", "rejoin", server.Address)
+	c.Fails(failure.ExitConflict, refusal, rejoin...)
+	c.Fails(failure.ExitConflict, []string{"n2 responds"}, server.atSocket("cluster", "confirm-off", "-y")...)
+	child.Close()
+	c.Must(rejoin...)
+}
+
+func TestNodeEvictedInReviewReturnsOnlyAsNewNode(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	server := c.Node(1)
+	host := c.joinPlainHost()
+	processes := c.startDiarist(host, "db")
+
+	c.env = append(c.env, "BLIXARD_TOKEN=", "BLIXARD_SERVER="+server.Socket())
+	c.Must("cluster", "restore", "-y", c.backUp())
+	c.Must("cluster", "remove", "-y", "--evict", host.Name)
+	c.Must("cluster", "review-access", "-y")
+
+	fingerprint := strings.TrimSpace(c.Must("cluster", "ca", "fingerprint"))
+	rejoin := host.atSocket("cluster", "rejoin", server.Address, "--ca-fingerprint", fingerprint)
+	c.Fails(failure.ExitNotFound, []string{"blixard node invite"}, rejoin...)
+
+	c.Must(host.atSocket("cluster", "join", c.Must("node", "invite", "--role", "host"))...)
+	checkEnded(t, processes)
+	c.Must("node", "label", host.Name, "db=yes")
+	c.finishRestore()
+	c.awaitDiary("db", afterOneShutdown)
+}
+
+func TestRestoreDialogueCorrectsAccessAndChoosesDisks(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	server := c.Node(1)
+	host := c.joinPlainHost()
+	c.startDiarist(server, "kept")
+	c.startDiarist(server, "named")
+	c.startDiarist(server, "emptied")
+	c.Must("user", "set-role", "local/n1/7001", "admin")
+	c.Must("user", "set-role", "local/n1/7002", "admin")
+
+	host.Lose()
+	c.env = append(c.env, "BLIXARD_TOKEN=", "BLIXARD_SERVER="+server.Socket())
+	c.Must("cluster", "restore", "-y", c.backUp())
+
+	dialogue := c.openScreen("cluster", "restore")
+	dialogue.expect("", `Type 'reviewed'`)
+	dialogue.expect("remove local/n1/7001\n", `\[y/N\]`)
+	dialogue.expect("y\n", `(?s)7001 is removed.*Type 'reviewed'`)
+	dialogue.expect("set-role local/n1/7002 viewer\n", `(?s)user +local/n1/7002 +viewer.*Type 'reviewed'`)
+	dialogue.expect("evict n2\n", `Remove n2 as lost\?`)
+	dialogue.expect("y\n", `Type 'reviewed'`)
+	c.expectOutput(`^n1\n$`, "node", "list", "-o", "name")
+
+	dialogue.expect("reviewed\n", `Type 'off'`)
+	dialogue.expect("off\n", `Type 'none'`)
+	dialogue.expect("maybe\n", `Type 'all'`)
+
+	c.Fails(failure.ExitConflict, []string{"n2 has no complete disk"}, "cluster", "accept-disks", "--from", "n2", "named/directory")
+	c.Must("cluster", "accept-disks", "--from", "n1", "named/directory")
+	dialogue.expect("accept kept/directory\n", `Continue with these\?`)
+	dialogue.expect("y\n", `Type 'all'`)
+	dialogue.expect("empty emptied/directory\n", `Continue with these\?`)
+	dialogue.expect("y\n", `restore is complete`)
+	dialogue.expectExit("", 0)
+
+	c.awaitDiary("kept", afterOneShutdown)
+	c.awaitDiary("named", afterOneShutdown)
+	c.expectOutput("emptied", "disk", "list", "--orphaned")
 }

@@ -145,11 +145,11 @@ func TestFlakeOnStatelessHostsIsDeployedAndMoved(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 3, oneServer)
-	c.Must("deploy", c.projectFlake(`nixosConfigurations.db = guest { microvm.volumes = [ { image = "data.img"; size = 32; } ]; };`, "boots=no", "marks=yes"))
+	c.Must("deploy", c.projectFlake(`nixosConfigurations.db = guest { microvm.volumes = [ { image = "data.img"; size = 32; fsType = "raw"; } ]; };`, "boots=no", "marks=yes"))
 	before, _ := c.VM("db")
 	from := c.HostOf("db")
 	c.Must("vm", "migrate", "--offline", "db")
-	if vm, node := c.VM("db"); node == from.Name || len(vm.Disks) != 1 || vm.Disks[0].Uid != before.Disks[0].Uid {
-		t.Errorf("the VM was on %s, and is on %s with %v", from.Name, node, vm.Disks)
+	if vm, node := c.VM("db"); node == from.Name || len(vm.Volumes) != 1 || vm.Volumes[0].Uid != before.Volumes[0].Uid {
+		t.Errorf("the VM was on %s, and is on %s with %v", from.Name, node, vm.Volumes)
 	}
 }

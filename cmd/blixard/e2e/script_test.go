@@ -22,6 +22,7 @@ import (
 //	node                     start a node that is in no cluster
 //	fill                     start a VM on each node, so that another one of 3000 MiB has to wait
 //	guest                    set $KERNEL and $INITRD, or skip the script
+//	shares                   skip the rest of the script unless n1 can share directories
 //	blixard ARG...           run a command that must succeed; a first argument <FILE is its input
 //	fails CODE ARG...        run a command that must fail with an exit code of exitCodes
 //	await REGEXP ARG...      repeat a command until its output matches
@@ -30,7 +31,7 @@ func TestScripts(t *testing.T) {
 	commands := map[string]func(*testscript.TestScript, bool, []string){}
 	for name, run := range map[string]func(script, []string){
 		"cluster": script.startCluster, "node": script.startNode, "fill": script.fill, "guest": script.findGuest,
-		"blixard": script.succeed, "fails": script.fail, "await": script.await,
+		"blixard": script.succeed, "fails": script.fail, "await": script.await, "shares": script.requireShares,
 	} {
 		commands[name] = func(ts *testscript.TestScript, negated bool, args []string) {
 			if negated {
@@ -70,6 +71,12 @@ func (s script) findGuest([]string) {
 	kernel, initrd := guestFiles(s.c.t)
 	s.Setenv("KERNEL", kernel)
 	s.Setenv("INITRD", initrd)
+}
+
+func (s script) requireShares([]string) {
+	if strings.Contains(s.run([]string{"node", "get", "n1"}).out, "directories can't be shared") {
+		s.c.t.Skip("the host can't share directories")
+	}
 }
 
 func (s script) succeed(args []string) { s.expect(0, args) }

@@ -164,7 +164,8 @@ func TestSecretSurvivesFailoverAndRestore(t *testing.T) {
 	}
 	orPanic(0, os.Remove(keyring))
 	c.Node(1).Start().Await()
-	c.Must("cluster", "restore", "-y", "--hosts-off", backup)
+	c.restoreOn(c.Node(1), backup)
+	c.finishRestore()
 	c.Await("web", bootTimeout, "names the missing file", messageHas(hostkey.KeyringFile))
 	putFile(t, keyring, string(saved))
 	c.Await("web", bootTimeout, "runs again", phaseIs(logv1.Phase_PHASE_RUNNING))

@@ -30,6 +30,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		"address add": true, "address delete": true, // need hosts with a LAN
 		"vm run": true, "vm exec": true, // the words of a command
 		"image rm": true, "image delete": true, // print the lines of Docker
+		"cluster accept-disks": true, // needs a restored cluster
 	}
 	for _, step := range []struct{ command, names string }{
 		{"vm stop", "a b"}, {"vm start", "a b"}, {"vm restart", "a b"}, {"vm pause", "a b"}, {"vm resume", "a b"}, {"vm migrate --offline", "a b"},

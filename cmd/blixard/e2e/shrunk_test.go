@@ -5,11 +5,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -75,7 +73,7 @@ func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
 	c.Must("run", "-d", "--name", "db", "-v", "data:/data", image)
 	c.Must("exec", "db", "sh", "-c", "echo volume >/data/file; echo layer >/srv/file; sync")
 	c.Must("stop", "db")
-	_, putBack := shortenFile(t, host, "volumes", "*", "disk")
+	_, putBack := shortenFile(t, c.Node(1).findVolumeFiles("")[0])
 	wantFailure(c, cause, "vm", "backup", "db", backup)
 	wantFailure(c, cause, "start", "db")
 	c.AwaitOutput("lost", "volume", "list")
@@ -86,9 +84,10 @@ func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
 	c.expectOutput(`^volume\n$`, "exec", "db", "cat", "/data/file")
 
 	// A writable layer.
+	layer := c.Node(1).findWritableLayers()[0]
 	c.Must("stop", "db")
 	c.Must("vm", "update", "db", "--detach-volume", "data")
-	_, putBack = shortenFile(t, host, "vms", "*", "disks", "writable-layer.raw")
+	_, putBack = shortenFile(t, layer)
 	wantFailure(c, cause, "vm", "backup", "db", backup)
 	wantFailure(c, cause, "start", "db")
 	c.AwaitOutput("DiskMissing", "events")
@@ -106,14 +105,11 @@ func TestShrunkFilesAreLostWithoutCopies(t *testing.T) {
 
 	// The user gives the writable layer up, and its rest is kept.
 	c.Must("stop", "db")
-	shortenFile(t, host, "vms", "*", "disks", "writable-layer.raw")
+	shortenFile(t, layer)
 	wantFailure(c, "--new-disks writable-layer", "start", "db")
-	c.Await("db", time.Minute, "lacks its writable layer", func(vm *logv1.VM, _ string) bool { return vm.Disks[0].Missing != "" })
 	c.Must("--yes", "vm", "start", "db", "--new-disks", "writable-layer")
 	c.expectOutput(`^$`, "exec", "db", "ls", "/srv")
-	left := orPanic(filepath.Glob(filepath.Join(host, "orphaned", "*", "data")))
-	if len(left) != 1 {
-		t.Fatalf("orphaned: %q", left)
-	}
-	wantShortFile(t, left[0])
+	c.AwaitOutput(cause, "disk", "list", "--orphaned")
+	c.expectOutput(`db +writable-layer`, "disk", "list", "--orphaned")
+	wantShortFile(t, layer)
 }

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"encoding/json"
 	"errors"
 	"os"
 	"os/exec"
@@ -25,8 +26,18 @@ func idleImage(config v1.Config) testImage {
 }
 
 // findWritableLayers returns the files of the writable layers on a node.
-func (n *Node) findWritableLayers() []string {
-	return orPanic(filepath.Glob(filepath.Join(n.DataDir, "host", "vms", "*", "disks", "writable-layer.raw")))
+func (n *Node) findWritableLayers() []string { return n.findVolumeFiles("writable-layer") }
+
+// findVolumeFiles returns the files of a node's own disks with a name, or of its named volumes if the name is empty.
+func (n *Node) findVolumeFiles(ownDisk string) (files []string) {
+	for _, file := range orPanic(filepath.Glob(filepath.Join(n.DataDir, "host", "volumes", "*", "disk"))) {
+		var record struct{ Disk string }
+		content, _ := os.ReadFile(filepath.Join(filepath.Dir(file), "volume.json")) // the volume may just have been removed
+		if json.Unmarshal(content, &record) == nil && record.Disk == ownDisk {
+			files = append(files, file)
+		}
+	}
+	return files
 }
 
 func TestWritableLayerAndImageVolumeFollowTheirVM(t *testing.T) {
@@ -52,6 +63,19 @@ func TestWritableLayerAndImageVolumeFollowTheirVM(t *testing.T) {
 	}
 	c.Must("vm", "restart", "db") // empties the page cache of the guest
 	checkAndAppend("db", "restarted")
+
+	c.Must("--yes", "vm", "migrate", "db", "--offline")
+	if host := c.HostOf("db"); host != source {
+		t.Errorf("after an offline move, the VM is on %s", host.Name)
+	}
+	checkAndAppend("db", "copied")
+	c.Must("stop", "db")
+	c.Must("--yes", "vm", "migrate", "db", "--offline")
+	c.Must("start", "db")
+	if left := source.findWritableLayers(); len(left) > 0 {
+		t.Errorf("the writable layer of a stopped VM has not moved: %v", left)
+	}
+	checkAndAppend("db", "stopped")
 
 	backup := filepath.Join(t.TempDir(), "backup")
 	c.Must("stop", "db")

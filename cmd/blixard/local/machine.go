@@ -230,9 +230,13 @@ func (m *Machine) Restart(ctx context.Context) error {
 	return nil
 }
 
-// IsBehind reports whether a request for a node's status has failed because its program is older than its data.
+// IsBehind reports whether a request for a node's status has failed because its program is older than its data,
+// or because its cluster has a newer generation.
 func IsBehind(err error) bool {
-	return err != nil && strings.Contains(err.Error(), core.ErrBehind.Error())
+	if err == nil {
+		return false
+	}
+	return strings.Contains(err.Error(), core.ErrBehind.Error()) || strings.Contains(err.Error(), daemon.ErrSuperseded.Error())
 }
 
 func isListening(path string) bool {

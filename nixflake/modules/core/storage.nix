@@ -42,6 +42,10 @@ in
     fileSystems = lib.listToAttrs (map
       (v: lib.nameValuePair v.data.mountPoint { options = [ "ro" "noload" ]; })
       readOnly
+    # An update can make the image larger.
+    ++ map
+      (v: lib.nameValuePair v.mountPoint { autoResize = lib.mkDefault true; })
+      (lib.filter (v: v.mountPoint != null && ! lib.hasPrefix "/" v.image && v.autoCreate or true) volumes)
     ++ map
       (s: lib.nameValuePair s.mountPoint { options = [ "ro" ]; })
       (lib.filter (s: s.readOnly) cfg.shares));

@@ -62,6 +62,15 @@ in
             default = "1900000000-1900009999";
             description = "User ids for the hypervisors of images, one for each VM.";
           };
+          shared_paths = mkOption {
+            type = types.listOf (types.strMatching "/.*");
+            default = [ ];
+            example = [ "/mnt/nfs" ];
+            description = ''
+              Directories that are one file system on all hosts that list them.
+              A VM that shares any other directory stays on its host.
+            '';
+          };
           nix.allow_paths = mkOption {
             type = types.listOf (types.strMatching "/[A-Za-z0-9._/+@-]*");
             default = [ ];

@@ -268,7 +268,7 @@ type Settings struct {
 	// How much larger volumes and the writable layers of container images may be than the
 	// host's disk (default 10).
 	DiskOvercommit float64 `protobuf:"fixed64,11,opt,name=disk_overcommit,json=diskOvercommit,proto3" json:"disk_overcommit,omitempty"`
-	// The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it.
+	// The longest lease that the spec of a VM may set (default 1 h).
 	MaxVmLease *durationpb.Duration `protobuf:"bytes,12,opt,name=max_vm_lease,json=maxVmLease,proto3" json:"max_vm_lease,omitempty"`
 	// Guests reach no private address outside their network, and no subnet of a host (default false).
 	BlockLan *bool `protobuf:"varint,13,opt,name=block_lan,json=blockLan,proto3,oneof" json:"block_lan,omitempty"`
@@ -1289,9 +1289,6 @@ func (x *ClusterBackup) GetVmCount() uint32 {
 
 type RestoreClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only in the first message: no VM of the old cluster runs on any machine. Otherwise, its VMs
-	// start when their longest lease has certainly ended.
-	HostsOff bool `protobuf:"varint,1,opt,name=hosts_off,json=hostsOff,proto3" json:"hosts_off,omitempty"`
 	// The content of the file.
 	Data          []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1328,13 +1325,6 @@ func (*RestoreClusterRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
-func (x *RestoreClusterRequest) GetHostsOff() bool {
-	if x != nil {
-		return x.HostsOff
-	}
-	return false
-}
-
 func (x *RestoreClusterRequest) GetData() []byte {
 	if x != nil {
 		return x.Data
@@ -1346,8 +1336,6 @@ type RestoreClusterResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Cluster *Cluster               `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	VmCount uint32                 `protobuf:"varint,2,opt,name=vm_count,json=vmCount,proto3" json:"vm_count,omitempty"`
-	// How long the VMs of the old cluster wait before they start.
-	Wait *durationpb.Duration `protobuf:"bytes,3,opt,name=wait,proto3" json:"wait,omitempty"`
 	// How many secrets and SSH host keys of the backup the server can't decrypt, because it lacks their secrets.key.
 	UnreadableSecretCount  uint32 `protobuf:"varint,4,opt,name=unreadable_secret_count,json=unreadableSecretCount,proto3" json:"unreadable_secret_count,omitempty"`
 	UnreadableHostKeyCount uint32 `protobuf:"varint,5,opt,name=unreadable_host_key_count,json=unreadableHostKeyCount,proto3" json:"unreadable_host_key_count,omitempty"`
@@ -1397,13 +1385,6 @@ func (x *RestoreClusterResponse) GetVmCount() uint32 {
 		return x.VmCount
 	}
 	return 0
-}
-
-func (x *RestoreClusterResponse) GetWait() *durationpb.Duration {
-	if x != nil {
-		return x.Wait
-	}
-	return nil
 }
 
 func (x *RestoreClusterResponse) GetUnreadableSecretCount() uint32 {
@@ -1474,20 +1455,452 @@ func (x *RejoinClusterRequest) GetCaFingerprint() string {
 	return ""
 }
 
-type ConfirmClusterOffRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// Change nothing, and return which machines must be off.
-	ValidateOnly bool `protobuf:"varint,2,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	// The uids of the nodes that the operator has checked: all of ConfirmClusterOffResponse.off.
-	NodeUids      []string `protobuf:"bytes,3,rep,name=node_uids,json=nodeUids,proto3" json:"node_uids,omitempty"`
+type GetRestoreRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
+func (x *GetRestoreRequest) Reset() {
+	*x = GetRestoreRequest{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetRestoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetRestoreRequest) ProtoMessage() {}
+
+func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
+func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{20}
+}
+
+// Restore is the progress of the newest restore of a cluster.
+type Restore struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ClusterBackup.generation and ClusterBackup.revision of the restored backup.
+	BackupGeneration uint64 `protobuf:"varint,1,opt,name=backup_generation,json=backupGeneration,proto3" json:"backup_generation,omitempty"`
+	BackupRevision   uint64 `protobuf:"varint,2,opt,name=backup_revision,json=backupRevision,proto3" json:"backup_revision,omitempty"`
+	// ReviewAccess was called.
+	Reviewed bool `protobuf:"varint,3,opt,name=reviewed,proto3" json:"reviewed,omitempty"`
+	// ConfirmClusterOff was called.
+	Confirmed bool `protobuf:"varint,4,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// The nodes of the backup that have not rejoined.
+	OldMachines []*OldMachine `protobuf:"bytes,5,rep,name=old_machines,json=oldMachines,proto3" json:"old_machines,omitempty"`
+	// The names of the hosts that have rejoined, and have not reported their disks yet.
+	ReportingHosts []string `protobuf:"bytes,6,rep,name=reporting_hosts,json=reportingHosts,proto3" json:"reporting_hosts,omitempty"`
+	// The volumes that no VM can open yet, including the own disks of VMs.
+	WaitingVolumes []*WaitingVolume `protobuf:"bytes,7,rep,name=waiting_volumes,json=waitingVolumes,proto3" json:"waiting_volumes,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Restore) Reset() {
+	*x = Restore{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Restore) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Restore) ProtoMessage() {}
+
+func (x *Restore) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Restore.ProtoReflect.Descriptor instead.
+func (*Restore) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *Restore) GetBackupGeneration() uint64 {
+	if x != nil {
+		return x.BackupGeneration
+	}
+	return 0
+}
+
+func (x *Restore) GetBackupRevision() uint64 {
+	if x != nil {
+		return x.BackupRevision
+	}
+	return 0
+}
+
+func (x *Restore) GetReviewed() bool {
+	if x != nil {
+		return x.Reviewed
+	}
+	return false
+}
+
+func (x *Restore) GetConfirmed() bool {
+	if x != nil {
+		return x.Confirmed
+	}
+	return false
+}
+
+func (x *Restore) GetOldMachines() []*OldMachine {
+	if x != nil {
+		return x.OldMachines
+	}
+	return nil
+}
+
+func (x *Restore) GetReportingHosts() []string {
+	if x != nil {
+		return x.ReportingHosts
+	}
+	return nil
+}
+
+func (x *Restore) GetWaitingVolumes() []*WaitingVolume {
+	if x != nil {
+		return x.WaitingVolumes
+	}
+	return nil
+}
+
+// OldMachine is a node of a backup that has not rejoined the restored cluster.
+type OldMachine struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Uid     string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Address string                 `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	// The restored cluster has a record of the node, so it can rejoin without an invitation.
+	Member        bool `protobuf:"varint,4,opt,name=member,proto3" json:"member,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OldMachine) Reset() {
+	*x = OldMachine{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OldMachine) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OldMachine) ProtoMessage() {}
+
+func (x *OldMachine) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OldMachine.ProtoReflect.Descriptor instead.
+func (*OldMachine) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *OldMachine) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *OldMachine) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *OldMachine) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *OldMachine) GetMember() bool {
+	if x != nil {
+		return x.Member
+	}
+	return false
+}
+
+// WaitingVolume is a volume of a restored cluster whose data are not chosen yet.
+type WaitingVolume struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of a volume, or VM/DISK for an own disk of a VM.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Why the volume is not ready by itself, for people.
+	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// The disks that hosts have reported, the newest first.
+	Found         []*FoundDisk `protobuf:"bytes,3,rep,name=found,proto3" json:"found,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitingVolume) Reset() {
+	*x = WaitingVolume{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitingVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitingVolume) ProtoMessage() {}
+
+func (x *WaitingVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitingVolume.ProtoReflect.Descriptor instead.
+func (*WaitingVolume) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *WaitingVolume) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *WaitingVolume) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *WaitingVolume) GetFound() []*FoundDisk {
+	if x != nil {
+		return x.Found
+	}
+	return nil
+}
+
+// FoundDisk is a file that a host has reported for a WaitingVolume.
+type FoundDisk struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Identifies the file in a DiskChoice.
+	Id        string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Node      string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	SizeBytes uint64 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// When the file was last written, by the clock of its host.
+	WriteTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=write_time,json=writeTime,proto3" json:"write_time,omitempty"`
+	// The file was still being copied, or is damaged.
+	Incomplete    bool `protobuf:"varint,5,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FoundDisk) Reset() {
+	*x = FoundDisk{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FoundDisk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FoundDisk) ProtoMessage() {}
+
+func (x *FoundDisk) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FoundDisk.ProtoReflect.Descriptor instead.
+func (*FoundDisk) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *FoundDisk) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *FoundDisk) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *FoundDisk) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *FoundDisk) GetWriteTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.WriteTime
+	}
+	return nil
+}
+
+func (x *FoundDisk) GetIncomplete() bool {
+	if x != nil {
+		return x.Incomplete
+	}
+	return false
+}
+
+type ReviewAccessRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReviewAccessRequest) Reset() {
+	*x = ReviewAccessRequest{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReviewAccessRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReviewAccessRequest) ProtoMessage() {}
+
+func (x *ReviewAccessRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReviewAccessRequest.ProtoReflect.Descriptor instead.
+func (*ReviewAccessRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *ReviewAccessRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+type ReviewAccessResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReviewAccessResponse) Reset() {
+	*x = ReviewAccessResponse{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReviewAccessResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReviewAccessResponse) ProtoMessage() {}
+
+func (x *ReviewAccessResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReviewAccessResponse.ProtoReflect.Descriptor instead.
+func (*ReviewAccessResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{26}
+}
+
+type ConfirmClusterOffRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Change nothing, and only check that no old machine responds.
+	ValidateOnly bool `protobuf:"varint,2,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	// The uids of the machines that the operator has checked: all of Restore.old_machines.
+	NodeUids []string `protobuf:"bytes,3,rep,name=node_uids,json=nodeUids,proto3" json:"node_uids,omitempty"`
+	// No machine joined after the backup, or each one that did has rejoined. Otherwise such a machine
+	// may have newer data, so each volume waits for AcceptDisks.
+	NoOtherMachines bool `protobuf:"varint,4,opt,name=no_other_machines,json=noOtherMachines,proto3" json:"no_other_machines,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
 func (x *ConfirmClusterOffRequest) Reset() {
 	*x = ConfirmClusterOffRequest{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[20]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1499,7 +1912,7 @@ func (x *ConfirmClusterOffRequest) String() string {
 func (*ConfirmClusterOffRequest) ProtoMessage() {}
 
 func (x *ConfirmClusterOffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[20]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1512,7 +1925,7 @@ func (x *ConfirmClusterOffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmClusterOffRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmClusterOffRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ConfirmClusterOffRequest) GetRequestId() string {
@@ -1536,19 +1949,22 @@ func (x *ConfirmClusterOffRequest) GetNodeUids() []string {
 	return nil
 }
 
+func (x *ConfirmClusterOffRequest) GetNoOtherMachines() bool {
+	if x != nil {
+		return x.NoOtherMachines
+	}
+	return false
+}
+
 type ConfirmClusterOffResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Hosts that do not respond: their machines must be off.
-	Off []*Node `protobuf:"bytes,1,rep,name=off,proto3" json:"off,omitempty"`
-	// Hosts that respond. Their VMs continue there, or end before they start elsewhere.
-	Responding    []*Node `protobuf:"bytes,2,rep,name=responding,proto3" json:"responding,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ConfirmClusterOffResponse) Reset() {
 	*x = ConfirmClusterOffResponse{}
-	mi := &file_blixard_v1_cluster_proto_msgTypes[21]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1560,7 +1976,7 @@ func (x *ConfirmClusterOffResponse) String() string {
 func (*ConfirmClusterOffResponse) ProtoMessage() {}
 
 func (x *ConfirmClusterOffResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_cluster_proto_msgTypes[21]
+	mi := &file_blixard_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1573,21 +1989,159 @@ func (x *ConfirmClusterOffResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmClusterOffResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmClusterOffResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
-func (x *ConfirmClusterOffResponse) GetOff() []*Node {
+type AcceptDisksRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Choices       []*DiskChoice          `protobuf:"bytes,2,rep,name=choices,proto3" json:"choices,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptDisksRequest) Reset() {
+	*x = AcceptDisksRequest{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptDisksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptDisksRequest) ProtoMessage() {}
+
+func (x *AcceptDisksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[29]
 	if x != nil {
-		return x.Off
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptDisksRequest.ProtoReflect.Descriptor instead.
+func (*AcceptDisksRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *AcceptDisksRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *AcceptDisksRequest) GetChoices() []*DiskChoice {
+	if x != nil {
+		return x.Choices
 	}
 	return nil
 }
 
-func (x *ConfirmClusterOffResponse) GetResponding() []*Node {
+// DiskChoice is the data with which a WaitingVolume continues.
+type DiskChoice struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// WaitingVolume.name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// FoundDisk.id.
+	DiskId string `protobuf:"bytes,2,opt,name=disk_id,json=diskId,proto3" json:"disk_id,omitempty"`
+	// In place of disk_id: the volume begins again, without its data.
+	Empty         bool `protobuf:"varint,3,opt,name=empty,proto3" json:"empty,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskChoice) Reset() {
+	*x = DiskChoice{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskChoice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskChoice) ProtoMessage() {}
+
+func (x *DiskChoice) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[30]
 	if x != nil {
-		return x.Responding
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
 	}
-	return nil
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskChoice.ProtoReflect.Descriptor instead.
+func (*DiskChoice) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *DiskChoice) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DiskChoice) GetDiskId() string {
+	if x != nil {
+		return x.DiskId
+	}
+	return ""
+}
+
+func (x *DiskChoice) GetEmpty() bool {
+	if x != nil {
+		return x.Empty
+	}
+	return false
+}
+
+type AcceptDisksResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptDisksResponse) Reset() {
+	*x = AcceptDisksResponse{}
+	mi := &file_blixard_v1_cluster_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptDisksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptDisksResponse) ProtoMessage() {}
+
+func (x *AcceptDisksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_cluster_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptDisksResponse.ProtoReflect.Descriptor instead.
+func (*AcceptDisksResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 var File_blixard_v1_cluster_proto protoreflect.FileDescriptor
@@ -1701,29 +2255,67 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"createTime\x12\x18\n" +
 	"\aversion\x18\x05 \x01(\tR\aversion\x12\x14\n" +
 	"\x05nodes\x18\x06 \x03(\tR\x05nodes\x12\x19\n" +
-	"\bvm_count\x18\a \x01(\rR\avmCount\"H\n" +
-	"\x15RestoreClusterRequest\x12\x1b\n" +
-	"\thosts_off\x18\x01 \x01(\bR\bhostsOff\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"\x84\x02\n" +
+	"\bvm_count\x18\a \x01(\rR\avmCount\"+\n" +
+	"\x15RestoreClusterRequest\x12\x12\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\"\xd5\x01\n" +
 	"\x16RestoreClusterResponse\x12-\n" +
 	"\acluster\x18\x01 \x01(\v2\x13.blixard.v1.ClusterR\acluster\x12\x19\n" +
-	"\bvm_count\x18\x02 \x01(\rR\avmCount\x12-\n" +
-	"\x04wait\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x126\n" +
+	"\bvm_count\x18\x02 \x01(\rR\avmCount\x126\n" +
 	"\x17unreadable_secret_count\x18\x04 \x01(\rR\x15unreadableSecretCount\x129\n" +
 	"\x19unreadable_host_key_count\x18\x05 \x01(\rR\x16unreadableHostKeyCount\"U\n" +
 	"\x14RejoinClusterRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12%\n" +
-	"\x0eca_fingerprint\x18\x14 \x01(\tR\rcaFingerprint\"{\n" +
+	"\x0eca_fingerprint\x18\x14 \x01(\tR\rcaFingerprint\"\x13\n" +
+	"\x11GetRestoreRequest\"\xc1\x02\n" +
+	"\aRestore\x12+\n" +
+	"\x11backup_generation\x18\x01 \x01(\x04R\x10backupGeneration\x12'\n" +
+	"\x0fbackup_revision\x18\x02 \x01(\x04R\x0ebackupRevision\x12\x1a\n" +
+	"\breviewed\x18\x03 \x01(\bR\breviewed\x12\x1c\n" +
+	"\tconfirmed\x18\x04 \x01(\bR\tconfirmed\x129\n" +
+	"\fold_machines\x18\x05 \x03(\v2\x16.blixard.v1.OldMachineR\voldMachines\x12'\n" +
+	"\x0freporting_hosts\x18\x06 \x03(\tR\x0ereportingHosts\x12B\n" +
+	"\x0fwaiting_volumes\x18\a \x03(\v2\x19.blixard.v1.WaitingVolumeR\x0ewaitingVolumes\"d\n" +
+	"\n" +
+	"OldMachine\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
+	"\x06member\x18\x04 \x01(\bR\x06member\"j\n" +
+	"\rWaitingVolume\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12+\n" +
+	"\x05found\x18\x03 \x03(\v2\x15.blixard.v1.FoundDiskR\x05found\"\xa9\x01\n" +
+	"\tFoundDisk\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x129\n" +
+	"\n" +
+	"write_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\twriteTime\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18\x05 \x01(\bR\n" +
+	"incomplete\"4\n" +
+	"\x13ReviewAccessRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\"\x16\n" +
+	"\x14ReviewAccessResponse\"\xa7\x01\n" +
 	"\x18ConfirmClusterOffRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12#\n" +
 	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\x12\x1b\n" +
-	"\tnode_uids\x18\x03 \x03(\tR\bnodeUids\"q\n" +
-	"\x19ConfirmClusterOffResponse\x12\"\n" +
-	"\x03off\x18\x01 \x03(\v2\x10.blixard.v1.NodeR\x03off\x120\n" +
+	"\tnode_uids\x18\x03 \x03(\tR\bnodeUids\x12*\n" +
+	"\x11no_other_machines\x18\x04 \x01(\bR\x0fnoOtherMachines\"\x1b\n" +
+	"\x19ConfirmClusterOffResponse\"e\n" +
+	"\x12AcceptDisksRequest\x12\x1d\n" +
 	"\n" +
-	"responding\x18\x02 \x03(\v2\x10.blixard.v1.NodeR\n" +
-	"responding2\xe5\a\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x120\n" +
+	"\achoices\x18\x02 \x03(\v2\x16.blixard.v1.DiskChoiceR\achoices\"O\n" +
+	"\n" +
+	"DiskChoice\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
+	"\adisk_id\x18\x02 \x01(\tR\x06diskId\x12\x14\n" +
+	"\x05empty\x18\x03 \x01(\bR\x05empty\"\x15\n" +
+	"\x13AcceptDisksResponse2\xcf\t\n" +
 	"\x0eClusterService\x12E\n" +
 	"\n" +
 	"GetCluster\x12\x1d.blixard.v1.GetClusterRequest\x1a\x13.blixard.v1.Cluster\"\x03\x90\x02\x01\x12S\n" +
@@ -1737,9 +2329,13 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\aGetPins\x12\x1a.blixard.v1.GetPinsRequest\x1a\x10.blixard.v1.Pins\"\x03\x90\x02\x01\x127\n" +
 	"\aSetPins\x12\x1a.blixard.v1.SetPinsRequest\x1a\x10.blixard.v1.Pins\x12[\n" +
 	"\rBackupCluster\x12 .blixard.v1.BackupClusterRequest\x1a!.blixard.v1.BackupClusterResponse\"\x03\x90\x02\x010\x01\x12Y\n" +
-	"\x0eRestoreCluster\x12!.blixard.v1.RestoreClusterRequest\x1a\".blixard.v1.RestoreClusterResponse(\x01\x12F\n" +
+	"\x0eRestoreCluster\x12!.blixard.v1.RestoreClusterRequest\x1a\".blixard.v1.RestoreClusterResponse(\x01\x12E\n" +
+	"\n" +
+	"GetRestore\x12\x1d.blixard.v1.GetRestoreRequest\x1a\x13.blixard.v1.Restore\"\x03\x90\x02\x01\x12Q\n" +
+	"\fReviewAccess\x12\x1f.blixard.v1.ReviewAccessRequest\x1a .blixard.v1.ReviewAccessResponse\x12F\n" +
 	"\rRejoinCluster\x12 .blixard.v1.RejoinClusterRequest\x1a\x13.blixard.v1.Cluster\x12`\n" +
-	"\x11ConfirmClusterOff\x12$.blixard.v1.ConfirmClusterOffRequest\x1a%.blixard.v1.ConfirmClusterOffResponseB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\x11ConfirmClusterOff\x12$.blixard.v1.ConfirmClusterOffRequest\x1a%.blixard.v1.ConfirmClusterOffResponse\x12N\n" +
+	"\vAcceptDisks\x12\x1e.blixard.v1.AcceptDisksRequest\x1a\x1f.blixard.v1.AcceptDisksResponseB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_cluster_proto_rawDescOnce sync.Once
@@ -1753,7 +2349,7 @@ func file_blixard_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_cluster_proto_rawDescData
 }
 
-var file_blixard_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_blixard_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_blixard_v1_cluster_proto_goTypes = []any{
 	(*Cluster)(nil),                   // 0: blixard.v1.Cluster
 	(*ClusterStatus)(nil),             // 1: blixard.v1.ClusterStatus
@@ -1775,69 +2371,87 @@ var file_blixard_v1_cluster_proto_goTypes = []any{
 	(*RestoreClusterRequest)(nil),     // 17: blixard.v1.RestoreClusterRequest
 	(*RestoreClusterResponse)(nil),    // 18: blixard.v1.RestoreClusterResponse
 	(*RejoinClusterRequest)(nil),      // 19: blixard.v1.RejoinClusterRequest
-	(*ConfirmClusterOffRequest)(nil),  // 20: blixard.v1.ConfirmClusterOffRequest
-	(*ConfirmClusterOffResponse)(nil), // 21: blixard.v1.ConfirmClusterOffResponse
-	(*Node)(nil),                      // 22: blixard.v1.Node
-	(*timestamppb.Timestamp)(nil),     // 23: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 24: google.protobuf.Duration
-	(*ImageRef)(nil),                  // 25: blixard.v1.ImageRef
+	(*GetRestoreRequest)(nil),         // 20: blixard.v1.GetRestoreRequest
+	(*Restore)(nil),                   // 21: blixard.v1.Restore
+	(*OldMachine)(nil),                // 22: blixard.v1.OldMachine
+	(*WaitingVolume)(nil),             // 23: blixard.v1.WaitingVolume
+	(*FoundDisk)(nil),                 // 24: blixard.v1.FoundDisk
+	(*ReviewAccessRequest)(nil),       // 25: blixard.v1.ReviewAccessRequest
+	(*ReviewAccessResponse)(nil),      // 26: blixard.v1.ReviewAccessResponse
+	(*ConfirmClusterOffRequest)(nil),  // 27: blixard.v1.ConfirmClusterOffRequest
+	(*ConfirmClusterOffResponse)(nil), // 28: blixard.v1.ConfirmClusterOffResponse
+	(*AcceptDisksRequest)(nil),        // 29: blixard.v1.AcceptDisksRequest
+	(*DiskChoice)(nil),                // 30: blixard.v1.DiskChoice
+	(*AcceptDisksResponse)(nil),       // 31: blixard.v1.AcceptDisksResponse
+	(*Node)(nil),                      // 32: blixard.v1.Node
+	(*timestamppb.Timestamp)(nil),     // 33: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 34: google.protobuf.Duration
+	(*ImageRef)(nil),                  // 35: blixard.v1.ImageRef
 }
 var file_blixard_v1_cluster_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.Cluster.status:type_name -> blixard.v1.ClusterStatus
-	22, // 1: blixard.v1.ClusterStatus.nodes:type_name -> blixard.v1.Node
-	23, // 2: blixard.v1.ClusterStatus.certificate_expire_time:type_name -> google.protobuf.Timestamp
-	23, // 3: blixard.v1.ClusterStatus.ca_expire_time:type_name -> google.protobuf.Timestamp
-	24, // 4: blixard.v1.Settings.renew:type_name -> google.protobuf.Duration
-	24, // 5: blixard.v1.Settings.lease:type_name -> google.protobuf.Duration
-	24, // 6: blixard.v1.Settings.long_lease:type_name -> google.protobuf.Duration
-	24, // 7: blixard.v1.Settings.kill_time:type_name -> google.protobuf.Duration
-	24, // 8: blixard.v1.Settings.request_memory:type_name -> google.protobuf.Duration
-	24, // 9: blixard.v1.Settings.replace_time:type_name -> google.protobuf.Duration
-	24, // 10: blixard.v1.Settings.end_time:type_name -> google.protobuf.Duration
-	24, // 11: blixard.v1.Settings.max_vm_lease:type_name -> google.protobuf.Duration
-	24, // 12: blixard.v1.Settings.copy_absence:type_name -> google.protobuf.Duration
-	24, // 13: blixard.v1.Settings.verify_interval:type_name -> google.protobuf.Duration
-	24, // 14: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
-	25, // 15: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	32, // 1: blixard.v1.ClusterStatus.nodes:type_name -> blixard.v1.Node
+	33, // 2: blixard.v1.ClusterStatus.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	33, // 3: blixard.v1.ClusterStatus.ca_expire_time:type_name -> google.protobuf.Timestamp
+	34, // 4: blixard.v1.Settings.renew:type_name -> google.protobuf.Duration
+	34, // 5: blixard.v1.Settings.lease:type_name -> google.protobuf.Duration
+	34, // 6: blixard.v1.Settings.long_lease:type_name -> google.protobuf.Duration
+	34, // 7: blixard.v1.Settings.kill_time:type_name -> google.protobuf.Duration
+	34, // 8: blixard.v1.Settings.request_memory:type_name -> google.protobuf.Duration
+	34, // 9: blixard.v1.Settings.replace_time:type_name -> google.protobuf.Duration
+	34, // 10: blixard.v1.Settings.end_time:type_name -> google.protobuf.Duration
+	34, // 11: blixard.v1.Settings.max_vm_lease:type_name -> google.protobuf.Duration
+	34, // 12: blixard.v1.Settings.copy_absence:type_name -> google.protobuf.Duration
+	34, // 13: blixard.v1.Settings.verify_interval:type_name -> google.protobuf.Duration
+	34, // 14: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
+	35, // 15: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
 	2,  // 16: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
 	2,  // 17: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
 	3,  // 18: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
-	23, // 19: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
+	33, // 19: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
 	0,  // 20: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
-	24, // 21: blixard.v1.RestoreClusterResponse.wait:type_name -> google.protobuf.Duration
-	22, // 22: blixard.v1.ConfirmClusterOffResponse.off:type_name -> blixard.v1.Node
-	22, // 23: blixard.v1.ConfirmClusterOffResponse.responding:type_name -> blixard.v1.Node
-	4,  // 24: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
-	5,  // 25: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
-	7,  // 26: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
-	8,  // 27: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
-	9,  // 28: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
-	10, // 29: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
-	11, // 30: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
-	12, // 31: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
-	13, // 32: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
-	14, // 33: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
-	17, // 34: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
-	19, // 35: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
-	20, // 36: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
-	0,  // 37: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
-	6,  // 38: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
-	0,  // 39: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
-	0,  // 40: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
-	22, // 41: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
-	2,  // 42: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
-	2,  // 43: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
-	3,  // 44: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
-	3,  // 45: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
-	15, // 46: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
-	18, // 47: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
-	0,  // 48: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
-	21, // 49: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
-	37, // [37:50] is the sub-list for method output_type
-	24, // [24:37] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	22, // 21: blixard.v1.Restore.old_machines:type_name -> blixard.v1.OldMachine
+	23, // 22: blixard.v1.Restore.waiting_volumes:type_name -> blixard.v1.WaitingVolume
+	24, // 23: blixard.v1.WaitingVolume.found:type_name -> blixard.v1.FoundDisk
+	33, // 24: blixard.v1.FoundDisk.write_time:type_name -> google.protobuf.Timestamp
+	30, // 25: blixard.v1.AcceptDisksRequest.choices:type_name -> blixard.v1.DiskChoice
+	4,  // 26: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
+	5,  // 27: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
+	7,  // 28: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
+	8,  // 29: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
+	9,  // 30: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
+	10, // 31: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
+	11, // 32: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
+	12, // 33: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
+	13, // 34: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
+	14, // 35: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
+	17, // 36: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
+	20, // 37: blixard.v1.ClusterService.GetRestore:input_type -> blixard.v1.GetRestoreRequest
+	25, // 38: blixard.v1.ClusterService.ReviewAccess:input_type -> blixard.v1.ReviewAccessRequest
+	19, // 39: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
+	27, // 40: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
+	29, // 41: blixard.v1.ClusterService.AcceptDisks:input_type -> blixard.v1.AcceptDisksRequest
+	0,  // 42: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
+	6,  // 43: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
+	0,  // 44: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
+	0,  // 45: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
+	32, // 46: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
+	2,  // 47: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
+	2,  // 48: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
+	3,  // 49: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
+	3,  // 50: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
+	15, // 51: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
+	18, // 52: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
+	21, // 53: blixard.v1.ClusterService.GetRestore:output_type -> blixard.v1.Restore
+	26, // 54: blixard.v1.ClusterService.ReviewAccess:output_type -> blixard.v1.ReviewAccessResponse
+	0,  // 55: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
+	28, // 56: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
+	31, // 57: blixard.v1.ClusterService.AcceptDisks:output_type -> blixard.v1.AcceptDisksResponse
+	42, // [42:58] is the sub-list for method output_type
+	26, // [26:42] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_cluster_proto_init() }
@@ -1854,7 +2468,7 @@ func file_blixard_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_cluster_proto_rawDesc), len(file_blixard_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

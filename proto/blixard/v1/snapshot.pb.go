@@ -262,7 +262,9 @@ type SnapshotStatus struct {
 	HypervisorVersion string `protobuf:"bytes,7,opt,name=hypervisor_version,json=hypervisorVersion,proto3" json:"hypervisor_version,omitempty"`
 	Machine           string `protobuf:"bytes,8,opt,name=machine,proto3" json:"machine,omitempty"`
 	// The SHA-256 of the manifest, which has the digests of all files.
-	Digest        string `protobuf:"bytes,9,opt,name=digest,proto3" json:"digest,omitempty"`
+	Digest string `protobuf:"bytes,9,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The snapshot has no memory, so a revert boots the VM. The message has the reason.
+	DisksOnly     bool `protobuf:"varint,30,opt,name=disks_only,json=disksOnly,proto3" json:"disks_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -358,6 +360,13 @@ func (x *SnapshotStatus) GetDigest() string {
 		return x.Digest
 	}
 	return ""
+}
+
+func (x *SnapshotStatus) GetDisksOnly() bool {
+	if x != nil {
+		return x.DisksOnly
+	}
+	return false
 }
 
 type CreateSnapshotRequest struct {
@@ -1261,7 +1270,7 @@ const file_blixard_v1_snapshot_proto_rawDesc = "" +
 	"\fSnapshotSpec\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x15\n" +
 	"\x06vm_uid\x18\x02 \x01(\tR\x05vmUid\x12+\n" +
-	"\avm_spec\x18\x03 \x01(\v2\x12.blixard.v1.VMSpecR\x06vmSpec\"\xd8\x02\n" +
+	"\avm_spec\x18\x03 \x01(\v2\x12.blixard.v1.VMSpecR\x06vmSpec\"\xf7\x02\n" +
 	"\x0eSnapshotStatus\x12/\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x19.blixard.v1.SnapshotPhaseR\x05phase\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
@@ -1274,7 +1283,9 @@ const file_blixard_v1_snapshot_proto_rawDesc = "" +
 	"\x05pause\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x05pause\x12-\n" +
 	"\x12hypervisor_version\x18\a \x01(\tR\x11hypervisorVersion\x12\x18\n" +
 	"\amachine\x18\b \x01(\tR\amachine\x12\x16\n" +
-	"\x06digest\x18\t \x01(\tR\x06digest\"\x8c\x03\n" +
+	"\x06digest\x18\t \x01(\tR\x06digest\x12\x1d\n" +
+	"\n" +
+	"disks_only\x18\x1e \x01(\bR\tdisksOnly\"\x8c\x03\n" +
 	"\x15CreateSnapshotRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +

@@ -361,7 +361,7 @@ const (
 	VMCondition_VM_CONDITION_PREBUILT VMCondition = 8
 	// The memory of the guest is not being changed. VMStatus.memory_message shows a failure.
 	VMCondition_VM_CONDITION_RESIZED VMCondition = 9
-	// The last migration has succeeded, and the VM has started on the target.
+	// The last migration has succeeded, and the VM has started on the target unless it is to stay stopped.
 	VMCondition_VM_CONDITION_MIGRATED VMCondition = 10
 	// The last migration has ended, with any result.
 	VMCondition_VM_CONDITION_NOT_MIGRATING VMCondition = 11
@@ -1291,7 +1291,7 @@ type VMDisk struct {
 	// Why the disk cannot be used; empty: it can. The VM does not start without it: see
 	// StartVMRequest.new_disks.
 	Missing string `protobuf:"bytes,5,opt,name=missing,proto3" json:"missing,omitempty"`
-	// The name of the volume that holds a disk with copies, for GetVolume and RecoverVolume; empty: none.
+	// The name of the volume that holds the disk, for GetVolume and RecoverVolume. ListVolumes omits it.
 	Volume string `protobuf:"bytes,6,opt,name=volume,proto3" json:"volume,omitempty"`
 	// As in VMVolume.
 	Replication   *Replication `protobuf:"bytes,7,opt,name=replication,proto3" json:"replication,omitempty"`

@@ -30,6 +30,8 @@ const (
 	VolumeFormat_VOLUME_FORMAT_UNSPECIFIED VolumeFormat = 0
 	VolumeFormat_VOLUME_FORMAT_RAW         VolumeFormat = 1
 	VolumeFormat_VOLUME_FORMAT_QCOW2       VolumeFormat = 2
+	// Only for the own disk of a process or a flake: a tree of files.
+	VolumeFormat_VOLUME_FORMAT_DIRECTORY VolumeFormat = 3
 )
 
 // Enum value maps for VolumeFormat.
@@ -38,11 +40,13 @@ var (
 		0: "VOLUME_FORMAT_UNSPECIFIED",
 		1: "VOLUME_FORMAT_RAW",
 		2: "VOLUME_FORMAT_QCOW2",
+		3: "VOLUME_FORMAT_DIRECTORY",
 	}
 	VolumeFormat_value = map[string]int32{
 		"VOLUME_FORMAT_UNSPECIFIED": 0,
 		"VOLUME_FORMAT_RAW":         1,
 		"VOLUME_FORMAT_QCOW2":       2,
+		"VOLUME_FORMAT_DIRECTORY":   3,
 	}
 )
 
@@ -551,8 +555,6 @@ type Replication struct {
 	RestartVm string `protobuf:"bytes,3,opt,name=restart_vm,json=restartVm,proto3" json:"restart_vm,omitempty"`
 	// The name of the host whose copy RecoverVolume will make the writer; empty: none.
 	RecoverFrom string `protobuf:"bytes,4,opt,name=recover_from,json=recoverFrom,proto3" json:"recover_from,omitempty"`
-	// The cluster was restored, and has not found the newest copy yet.
-	Searching bool `protobuf:"varint,5,opt,name=searching,proto3" json:"searching,omitempty"`
 	// The name of the host whose version RepairVolume is applying; empty: none.
 	RepairFrom    string `protobuf:"bytes,6,opt,name=repair_from,json=repairFrom,proto3" json:"repair_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -615,13 +617,6 @@ func (x *Replication) GetRecoverFrom() string {
 		return x.RecoverFrom
 	}
 	return ""
-}
-
-func (x *Replication) GetSearching() bool {
-	if x != nil {
-		return x.Searching
-	}
-	return false
 }
 
 func (x *Replication) GetRepairFrom() string {
@@ -1679,14 +1674,13 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\x12,\n" +
 	"\x05users\x18\x05 \x03(\v2\x16.blixard.v1.VolumeUserR\x05users\x129\n" +
-	"\vreplication\x18\x06 \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\"\xe3\x01\n" +
+	"\vreplication\x18\x06 \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\"\xc5\x01\n" +
 	"\vReplication\x12#\n" +
 	"\rwanted_copies\x18\x01 \x01(\rR\fwantedCopies\x12.\n" +
 	"\x06copies\x18\x02 \x03(\v2\x16.blixard.v1.VolumeCopyR\x06copies\x12\x1d\n" +
 	"\n" +
 	"restart_vm\x18\x03 \x01(\tR\trestartVm\x12!\n" +
-	"\frecover_from\x18\x04 \x01(\tR\vrecoverFrom\x12\x1c\n" +
-	"\tsearching\x18\x05 \x01(\bR\tsearching\x12\x1f\n" +
+	"\frecover_from\x18\x04 \x01(\tR\vrecoverFrom\x12\x1f\n" +
 	"\vrepair_from\x18\x06 \x01(\tR\n" +
 	"repairFrom\"\xc0\x03\n" +
 	"\n" +
@@ -1794,11 +1788,12 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision*]\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision*z\n" +
 	"\fVolumeFormat\x12\x1d\n" +
 	"\x19VOLUME_FORMAT_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11VOLUME_FORMAT_RAW\x10\x01\x12\x17\n" +
-	"\x13VOLUME_FORMAT_QCOW2\x10\x02*\xc3\x01\n" +
+	"\x13VOLUME_FORMAT_QCOW2\x10\x02\x12\x1b\n" +
+	"\x17VOLUME_FORMAT_DIRECTORY\x10\x03*\xc3\x01\n" +
 	"\vVolumePhase\x12\x1c\n" +
 	"\x18VOLUME_PHASE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14VOLUME_PHASE_WAITING\x10\x01\x12\x19\n" +

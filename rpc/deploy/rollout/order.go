@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -74,11 +75,20 @@ func (s *schedule) awaitStarting() {
 }
 
 // isStaged reports whether a VM gets its spec before any VM restarts, because its host must build it.
-// Ports and networks change at once, so a VM with other ones gets its spec when its turn comes.
+// Ports and networks change at once, so a VM with other ones gets its spec when its turn comes. So does a VM with other
+// disks or secrets, because either the update or its reversal requires a restart.
 func (c *Change) isStaged() bool {
-	return isNix(c.Spec) && c.Update && c.target == 0 &&
-		slices.EqualFunc(c.Spec.Interfaces, c.Before.Spec.Interfaces, func(a, b *blixardv1.Interface) bool { return proto.Equal(a, b) })
+	if !isNix(c.Spec) || !c.Update || c.target != 0 {
+		return false
+	}
+	if takesAway(c.Before.Spec, c.Spec) || takesAway(c.Spec, c.Before.Spec) {
+		return false
+	}
+	return slices.EqualFunc(c.Spec.Interfaces, c.Before.Spec.Interfaces, func(a, b *blixardv1.Interface) bool { return proto.Equal(a, b) })
 }
+
+// takesAway reports whether the cluster changes the spec of a running VM from old to next only with a restart.
+func takesAway(old, next *blixardv1.VMSpec) bool { return vmspec.TakenAway(old, next) != "" }
 
 // tasks returns all tasks of a rollout that has no failure.
 func (p *Plan) tasks() []task {

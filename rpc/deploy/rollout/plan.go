@@ -495,12 +495,16 @@ func (p *Plan) Request(c *Change) proto.Message {
 		}
 		return req
 	case c.target != 0:
+		restarts := c.Restart || takesAway(vm.Spec, p.generation(vm, c.target).GetSpec())
 		return &blixardv1.RollbackVMRequest{
-			Name: c.Name, Uid: vm.Uid, Revision: vm.Revision, Generation: c.target, Restart: c.Restart, Annotations: annotations}
+			Name: c.Name, Uid: vm.Uid, Revision: vm.Revision, Generation: c.target, Restart: restarts, Annotations: annotations}
 	}
 	req := &blixardv1.UpdateVMRequest{Name: c.Name, Uid: vm.Uid, Revision: vm.Revision, Annotations: annotations, UpdateMask: recordMask()}
 	if c.Update {
-		req.Spec, req.UpdateMask, req.ResolveImage, req.Restart = c.Spec, append(req.UpdateMask, "spec"), c.NewImage, c.Restart && !isNix(c.Spec)
+		req.Spec = c.Spec
+		req.UpdateMask = append(req.UpdateMask, "spec")
+		req.ResolveImage = c.NewImage
+		req.Restart = (c.Restart && !isNix(c.Spec)) || takesAway(vm.Spec, c.Spec)
 	}
 	return req
 }

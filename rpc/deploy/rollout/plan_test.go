@@ -35,7 +35,11 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 			Status: &blixardv1.VMStatus{Phase: blixardv1.VMPhase_VM_PHASE_RUNNING, InService: true, Generation: 1, Node: "n1"}}
 		line = "+" + name
 	case *blixardv1.UpdateVMRequest:
-		if vm.Annotations = req.Annotations; req.Spec != nil {
+		vm.Annotations = req.Annotations
+		if req.Spec != nil {
+			if takesAway(vm.Spec, req.Spec) && !req.Restart {
+				c.t.Errorf("the update of %s would be refused without a restart", name)
+			}
 			vm.Status.Generation = max(vm.Status.Generation, 1) // it has started since the plan
 			vm.Spec, vm.Generation = req.Spec, vm.Generation+1
 		}
@@ -373,5 +377,18 @@ func TestFailedDeployKeepsStoppedVMWithData(t *testing.T) {
 	}
 	if r.FailedVM() != "web" || named(c.VMs, "db").Generation != 2 {
 		t.Errorf("the deploy has failed at %q, and left %v", r.FailedVM(), named(c.VMs, "db"))
+	}
+}
+
+func TestNixVMLosesADiskOnlyInItsTurn(t *testing.T) {
+	withDisks := func(disks ...*blixardv1.NixosDisk) *Project {
+		return shop(&Service{Name: "mail", Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Disks: disks}}}})
+	}
+	c := newFake(t, 1)
+	c.expect(withDisks(&blixardv1.NixosDisk{Path: "a.img"}), Options{}, "+data +mail up:mail")
+
+	plan := c.expect(withDisks(), Options{}, "restart:mail up:mail")
+	if plan.Submissions()[0].isStaged() {
+		t.Error("the VM restarts before its turn")
 	}
 }

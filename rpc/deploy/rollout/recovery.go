@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -84,10 +85,14 @@ func (r *Rollout) recoverVM(c *Change) []task {
 	prior := c.record.accepted()
 	prior.Release = c.record.Prior
 
+	// Once a spec is built, its disks and secrets can be taken away only with a restart.
+	isBuilt := v.seen.Status.GetReadyGeneration() == v.seen.Generation
+	canUnstage := isNix(c.Spec) && started != 0 && !(isBuilt && takesAway(v.seen.Spec, cmp.Or(from.GetSpec(), c.Before.GetSpec())))
+
 	switch {
-	case isNix(c.Spec) && from != nil && !hasRunNew && started != 0:
+	case canUnstage && from != nil && !hasRunNew:
 		return r.unstageVM(c, from.Spec, prior)
-	case isNix(c.Spec) && c.Update && v.submitted && !v.restarted && started != 0 && started <= c.Before.Generation:
+	case canUnstage && c.Update && v.submitted && !v.restarted && started <= c.Before.Generation:
 		r.offerRollback(c, from)
 		earlier := RecordOf(c.Before.Annotations)
 		earlier.Pending = v.changed.Generation + 1
@@ -104,7 +109,8 @@ func (r *Rollout) recoverVM(c *Change) []task {
 		restarts := shouldRun(v.seen) && !c.group.Job
 		s.add(one, awaitSettled)
 		s.tasks = append(s.tasks, task{verb: revert, Change: c, request: &blixardv1.RollbackVMRequest{Name: c.Name, Uid: v.changed.Uid,
-			Revision: v.changed.Revision, Generation: from.Generation, Restart: restarts, Annotations: prior.annotate(r.plan.Project.Name, nil)}})
+			Revision: v.changed.Revision, Generation: from.Generation, Restart: restarts || takesAway(v.seen.Spec, from.Spec),
+			Annotations: prior.annotate(r.plan.Project.Name, nil)}})
 		if v.reverted = true; restarts {
 			s.add(one, restart, awaitStable)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // ReservedMiB returns the disk space that a file of a volume must reserve. The volume may be nil.
@@ -51,7 +52,7 @@ func HasFeatures(n *logv1.Node, vm *logv1.VM) bool {
 		slices.ContainsFunc(c.GetHostLinks(), func(link string) bool { return !slices.Contains(f.GetLinks(), link) }) {
 		return false
 	}
-	if len(s.Volumes) > 0 && !f.GetDiskFiles() {
+	if s.Copies > 1 && len(bootspec.OwnDisks(s)) > 0 && !f.GetDiskFiles() {
 		return false
 	}
 	// Nix brings the hypervisor, and only QEMU runs without KVM.

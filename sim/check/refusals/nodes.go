@@ -28,30 +28,23 @@ func (p *prediction) nodeOp(op proto.Message) {
 		n := p.node(op.Name)
 		p.must(text.NeverRanVMs, n.GetHost().GetEpoch() == 0)
 		p.must(text.HostReturned, differs(op.Epoch, n.GetHost().GetEpoch()))
-		p.must(text.ConfirmAllMachines, p.isOld(n) && p.Meta().Unsettled)
 		p.must(text.StillResponds, responds(n))
+	case *logv1.ReviewAccessOp:
+		p.must(text.NothingToReview, p.Meta().Recovery == nil || p.Meta().Recovery.Reviewed)
 	case *logv1.ConfirmOldOffOp:
-		p.must(text.NothingToConfirm, !p.Meta().Unsettled)
-		isListed := func(n *logv1.Node) bool { return slices.Contains(op.NodeIds, n.Id) }
-		p.must(text.MachineIsOn, newest.Any(p.Records, func(n *logv1.Node) bool { return p.isOld(n) && isListed(n) && responds(n) }))
-		p.may(text.MachineIsOn, newest.Any(p.Records, func(n *logv1.Node) bool { return isListed(n) && (!n.Host.Unsearched || n.Host.RefusedBoot != "") }))
-		p.may(text.MachineNotListed, newest.Any(p.Records, func(n *logv1.Node) bool { return p.isOld(n) && !isListed(n) && !responds(n) }))
+		isUnlisted := func(n *logv1.Node) bool { return !slices.Contains(op.NodeIds, n.Id) }
+		p.must(text.NothingToConfirm, !p.isUnconfirmed())
+		p.must(text.MachineNotListed, slices.ContainsFunc(p.Meta().Recovery.GetOldMachines(), isUnlisted))
+	case *logv1.AcceptVolumesOp:
+		p.acceptance(op)
 	case *logv1.AddNodeOp:
-		key := cmp.Or(p.cmd.Credential.GetKey(), op.Key)
-		p.may(text.KeyInUse, newest.Any(p.Records, func(n *logv1.Node) bool { return n.Key == key }))
-		p.must(text.NodeExists, !op.AnyName && p.NodeByName(op.Name) != nil && p.NodeByName(op.Name).Key != key)
-		p.may(text.TooManyServers, op.Server && newest.Count(p.Records, isServer) >= maxServers)
-		p.may(text.InvitedAsHost, !op.Host)
-		p.join(op)
+		p.newNode(op)
 	case *logv1.ReadmitOp:
-		n := p.Node(op.NodeId)
-		p.must(text.RejoinUnknown, !p.isOld(n) || n.Lost)
-		p.must(text.RejoinMember, op.Generation >= p.Meta().Generation)
-		p.must(text.RejoinAsHost, op.Node.Server && n.GetServer() == 0 && newest.Count(p.Records, isServer) >= maxServers)
-		p.join(op.Node)
+		p.readmission(op)
 	case *logv1.RemoveNodeOp:
 		if n := p.node(op.Name); n != nil {
 			p.removal(op, n)
+			p.must(text.NodeHasFoundFiles, !op.Lost && p.mayHaveSearchedFile(n))
 		}
 	case *logv1.SetVoteOp:
 		if n := p.node(op.Name); n != nil {
@@ -84,6 +77,31 @@ func responds(n *logv1.Node) bool {
 	return hasLease(n) || n.GetHost().GetLapsed() || n.GetLost() && n.Host.GetEpoch() != 0 && !n.Host.Suspect
 }
 
+func (p *prediction) newNode(op *logv1.AddNodeOp) {
+	key := cmp.Or(p.cmd.Credential.GetKey(), op.Key)
+	p.may(text.KeyInUse, newest.Any(p.Records, func(n *logv1.Node) bool { return n.Key == key }))
+	p.must(text.NodeExists, !op.AnyName && p.NodeByName(op.Name) != nil && p.NodeByName(op.Name).Key != key)
+	p.may(text.TooManyServers, op.Server && newest.Count(p.Records, isServer) >= maxServers)
+	p.may(text.InvitedAsHost, !op.Host)
+	p.join(op)
+}
+
+func (p *prediction) readmission(op *logv1.ReadmitOp) {
+	meta := p.Meta()
+	p.must(text.RejoinMember, op.Generation >= meta.Generation)
+	if n := p.Node(op.NodeId); n != nil {
+		p.must(text.RejoinUnknown, !p.isOld(n) || n.Lost)
+		p.must(text.RejoinAsHost, op.Node.Server && n.Server == 0 && newest.Count(p.Records, isServer) >= maxServers)
+		p.join(op.Node)
+		return
+	}
+
+	joinedLater := op.NodeId < meta.Restored && op.NodeId > meta.Known[len(meta.Known)-1].Revision
+	wasOnlyServer := !op.Node.Host && slices.ContainsFunc(meta.Recovery.GetOldMachines(), func(n *logv1.Node) bool { return n.Id == op.NodeId })
+	p.must(text.RejoinUnknown, !joinedLater && !wasOnlyServer)
+	p.newNode(op.Node)
+}
+
 func (p *prediction) join(op *logv1.AddNodeOp) {
 	p.must(text.LevelTooLow, op.Level < p.Meta().Settings.Level)
 	p.may(text.NodeAddressInUse, newest.Any(p.Records, func(n *logv1.Node) bool { return n.Address == op.Address }))
@@ -104,14 +122,15 @@ func (p *prediction) removal(op *logv1.RemoveNodeOp, n *logv1.Node) {
 	p.must(text.NodeHasVMs, newest.Any(p.Records, func(vm *logv1.VM) bool {
 		return vm.Placement.GetNodeId() == n.Id || vm.Migration.GetOther().GetNodeId() == n.Id
 	}))
-	p.must(text.NodeHasVolumes, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool { return v.NodeId == n.Id }))
-	p.must(text.NodeHasCopies, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool { return copies.On(v, n.Id) != nil }))
+	p.must(text.NodeHasVolumes, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool { return v.NodeId == n.Id && v.Owner == "" }))
+	p.must(text.NodeHasCopies, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool {
+		isPlainDisk := v.Owner != "" && v.Replication == nil
+		return copies.On(v, n.Id) != nil && !isPlainDisk
+	}))
 	p.may(text.NodeHasReplica, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool {
 		return v.Replication != nil && (v.NodeId == n.Id || copies.On(v, n.Id) != nil)
 	}))
-	p.may(text.NodeHasDisks, newest.Any(p.Records, func(vm *logv1.VM) bool {
-		return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == n.Id })
-	}))
+	p.ownDisksOn(n)
 	p.must(text.NodeHasSnapshots, newest.Any(p.Records, func(s *logv1.VMSnapshot) bool { return s.NodeId == n.Id && s.DiskMib > 0 }))
 }
 
@@ -129,4 +148,20 @@ func (p *prediction) vote(op *logv1.SetVoteOp, n *logv1.Node) {
 	p.must(text.DemoteHost, isHost)
 	p.must(text.OnlyVoter, !n.Demoted && others == 0)
 	p.must(text.DemoteLosesQuorum, !n.Demoted && n.Server == voter && 2*absent >= others)
+}
+
+// ownDisksOn has the refusals for the removal of a host with a disk that a VM may need again.
+func (p *prediction) ownDisksOn(n *logv1.Node) {
+	for _, v := range newest.Select(p.Records, func(v *logv1.ClusterVolume) bool { return v.NodeId == n.Id && v.Owner != "" }) {
+		p.must(text.NodeHasVolumes, v.Replication != nil)
+
+		vm := newest.Find(p.Records, func(vm *logv1.VM) bool { return vm.Uid == v.Owner })
+		isObsolete := v.Deleting || v.Replaced || isLost(v)
+		if isObsolete || allowsNewDisks(vm) {
+			continue
+		}
+
+		p.must(text.NodeHasDisks, newest.Holds(vm, v))
+		p.must(text.NodeHasDroppedDisk, !newest.Holds(vm, v))
+	}
 }

@@ -77,7 +77,7 @@ func (p *prediction) anyOp() {
 	p.may(text.MaskUnknown, false)
 	p.must(text.RequestIDExpired, revision < p.Meta().Restored)
 	p.may(text.RequestIDExpired, true) // the client checks the age of its id
-	for _, t := range []*text.Template{text.CallerUnknown, text.TokenInvalid, text.RoleTooLow, text.NodesOnly} {
+	for _, t := range []*text.Template{text.CallerUnknown, text.TokenInvalid, text.RoleTooLow, text.NodesOnly, text.AccessUnreviewed} {
 		p.may(t, c.Credential != nil)
 	}
 	p.must(text.SessionEnded, p.hasEnded(c.Session) || p.hasEnded(c.IfSession))

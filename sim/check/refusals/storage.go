@@ -45,14 +45,7 @@ func (p *prediction) volumeOp(op proto.Message) {
 			return (n.Id == v.NodeId || copies.On(v, n.Id) != nil) && op.SizeMib-size > freeMiB(n)
 		}))
 	case *logv1.SetCopiesOp:
-		v := p.changedVolume(op.Name)
-		p.must(text.VolumeMoving, isArriving(v) && (op.Copies > 1 || v.Replication != nil))
-		p.must(text.CopiesNeedHosts, op.Copies > v.GetSpec().GetCopies() && p.lacksHosts(op.Copies))
-		p.may(text.CopiesUnsupported, op.Copies > 1 && p.isHeld(v))
-		p.must(text.CopiesUnsupported, op.Copies > 1 && newest.Any(p.Records, func(vm *logv1.VM) bool {
-			writes := func(h *logv1.VolumeHold) bool { return h.Uid == v.GetUid() && !h.ReadOnly }
-			return !vm.Deallocated && lacksCopies(vm.Spec) && slices.ContainsFunc(vm.Volumes, writes)
-		}))
+		p.setCopies(op)
 	case *logv1.DeleteVolumeOp:
 		v := p.Volume(op.Name)
 		p.must(text.VolumeNotFound, v == nil || differs(op.Uid, v.Uid))
@@ -84,7 +77,7 @@ func (p *prediction) responds(node uint64) bool {
 }
 
 func (p *prediction) hasUsableWriter(v *logv1.ClusterVolume) bool {
-	return p.responds(v.GetNodeId()) && !isLost(v) && !v.Replication.GetSearching()
+	return p.responds(v.GetNodeId()) && !isLost(v)
 }
 
 func lacksReadableSource(m *logv1.Mirror) bool {
@@ -135,12 +128,6 @@ func (p *prediction) recovery(v *logv1.ClusterVolume, from *logv1.Node) {
 	p.may(text.RecoverPartial, hasOthers)
 	p.may(text.RecoverHasInSyncCopy, hasOthers)
 	p.may(text.RecoverNeedless, hasOthers)
-	if r := v.Replication; r.GetSearching() {
-		i := slices.IndexFunc(r.Found, func(f *logv1.FoundCopy) bool { return f.Id.NodeId == from.Id })
-		p.must(text.RecoverWithoutCopy, i < 0)
-		p.must(text.RecoverPartial, i >= 0 && r.Found[i].Label.Partial)
-		return
-	}
 	m, writer := copies.On(v, from.Id).GetMirror(), p.Node(v.NodeId)
 	p.must(text.RecoverWithoutCopy, !m.GetMade() && writer != from)
 	p.must(text.RecoverPartial, m.GetPartial() && !m.InSync)
@@ -203,7 +190,7 @@ func (p *prediction) snapshotOp(op proto.Message) {
 			return g.SpecGeneration == vm.Status.SpecGeneration && vmspec.WhyNoSnapshot(g.Spec) == ""
 		}))
 		p.may(text.CannotSnapshot, runsOlder || len(vm.Placement.GetDevices()) > 0 || mayLackCapability(vm, host))
-		p.must(text.NoRoomForSnapshot, !runsOlder && vmspec.SnapshotMiB(vm.Spec) > freeMiB(host))
+		p.must(text.NoRoomForSnapshot, !runsOlder && p.snapshotMiB(vm.Spec) > freeMiB(host))
 		p.may(text.NoRoomForSnapshot, runsOlder)
 	case *logv1.DeleteSnapshotOp:
 		s := p.Snapshot(op.Name)
@@ -220,14 +207,22 @@ func (p *prediction) snapshotOp(op proto.Message) {
 		p.must(text.SnapshotOfUnplacedVM, isElsewhere && vm.GetPlacement() == nil)
 		p.must(text.SnapshotOfLeavingVM, vm.GetPlacement().GetLeaving())
 		p.must(text.VMMoving, hasOpenMove(vm))
-		p.must(text.SnapshotOfOtherSpec, vm.GetSpecGeneration() != s.GetSpecGeneration())
+		p.revertedSpec(vm, s)
+		p.revertedVolumes(s)
 		p.start(vm)
 	case *logv1.CloneSnapshotOp:
 		spec := logv1.Clone(cmp.Or(p.usedSnapshot(op.Name, op.Memory).GetSpec(), &blixardv1.VMSpec{}))
+		p.must(text.NixCloneWithMemory, op.Memory && vmspec.NixBuilt(spec))
 		for i, w := range spec.Interfaces {
+			if w.GetUser() != nil || w.GetTap() != nil {
+				w.Mac = ""
+				w.Ports = nil
+				continue
+			}
 			p.must(text.CloneSharesAddresses, op.Memory && p.Network(w.GetNetwork()).GetSpec().GetBridge() != "")
 			spec.Interfaces[i] = &blixardv1.Interface{Kind: blixardv1.OnNetwork(w.GetNetwork())}
 		}
+		spec.Volumes = nil // a clone gets new ones
 		p.newVM(op.Vm, spec, false)
 	case *logv1.AddSnapshotOp:
 		p.must(text.SnapshotExists, p.Snapshot(op.Name) != nil)
@@ -240,20 +235,48 @@ func (p *prediction) snapshotOp(op proto.Message) {
 	}
 }
 
+func (p *prediction) snapshotMiB(spec *blixardv1.VMSpec) uint64 {
+	mib := vmspec.SnapshotMiB(spec)
+	for _, mount := range spec.Volumes {
+		mib += record.VolumeMiB(p.Volume(mount.Volume))
+	}
+	return mib
+}
+
+// revertedSpec has the refusals for a VM that has changed since a snapshot. A VM that Nix builds may have returned.
+func (p *prediction) revertedSpec(vm *logv1.VM, s *logv1.VMSnapshot) {
+	hasChanged := vm.GetSpecGeneration() != s.GetSpecGeneration()
+	hasReturned := logv1.Equal(vm.GetSpec(), s.GetSpec()) && vm.GetRunner().GetStorePath() == s.GetRunner().GetStorePath()
+	p.must(text.SnapshotOfOtherSpec, hasChanged && s.GetRunner() == nil)
+	p.must(text.SnapshotOfOtherSystem, hasChanged && s.GetRunner() != nil && !hasReturned)
+}
+
+func (p *prediction) revertedVolumes(s *logv1.VMSnapshot) {
+	for _, saved := range s.GetVolumes() {
+		v := p.Volume(saved.Name)
+		isNewOwnDisk := v.GetOwner() != "" && v.Status.GetMade()
+		p.must(text.SnapshotOfOtherVolume, v.GetUid() != saved.Uid && !isNewOwnDisk)
+		p.must(text.SnapshotVolumeInUse, p.isTaken(v, &logv1.VM{Uid: s.VmUid}, false))
+	}
+}
+
 func (p *prediction) usedSnapshot(name string, withMemory bool) *logv1.VMSnapshot {
 	s := p.Snapshot(name)
 	host := p.Node(s.GetNodeId())
 	p.must(text.SnapshotNotFound, s == nil)
 	p.must(text.SnapshotNotReady, s.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY)
 	p.must(text.SnapshotGone, host == nil)
-	p.must(text.SnapshotOtherVersion, withMemory && !hasHypervisor(host, s.GetHypervisor(), s.GetImage().GetVersion()))
+	needsHypervisor := withMemory && !vmspec.NixBuilt(s.GetSpec())
+	p.must(text.SnapshotOtherVersion, needsHypervisor && !hasHypervisor(host, s.GetHypervisor(), s.GetImage().GetVersion()))
 	return s
 }
 
 func (p *prediction) upload(op *logv1.AddSnapshotOp) {
 	size := vmspec.SnapshotMiB(op.Spec)
 	suits := func(n *logv1.Node) bool { return hasHypervisor(n, op.Hypervisor, op.Version) }
-	if p.may(text.SpecWithoutSnapshots, op.Spec.GetBoot() == nil || vmspec.WhyNoSnapshot(op.Spec) != ""); op.Host != "" {
+	p.must(text.SpecWithoutSnapshots, len(op.Spec.GetVolumes()) > 0)
+	p.may(text.SpecWithoutSnapshots, op.Spec.GetBoot() == nil || vmspec.WhyNoSnapshot(op.Spec) != "")
+	if op.Host != "" {
 		p.must(text.MemoryNeedsHypervisor, !suits(p.node(op.Host)))
 		p.must(text.NotEnoughDisk, size > freeMiB(p.NodeByName(op.Host)))
 		p.may(text.NotEnoughDisk, 2*size > freeMiB(p.NodeByName(op.Host))) // a clone needs the disks once more

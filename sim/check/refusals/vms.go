@@ -5,11 +5,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -19,7 +21,8 @@ func (p *prediction) vmOp(op proto.Message) {
 		p.newVM(op.Name, op.Spec, op.Stopped)
 		p.resolvedSpec(op.Spec, nil, op.ValidateOnly && op.BeforeUpload)
 		if op.TakeOver != nil {
-			p.targetHost(op.TakeOver.Node)
+			host := p.targetHost(op.TakeOver.Node)
+			p.may(text.NotEnoughDisk, op.Spec.GetFlake().GetConfig().DiskMiB() > freeMiB(host))
 		}
 	case *logv1.UpdateVMOp:
 		p.update(op)
@@ -144,13 +147,13 @@ func (p *prediction) resolvedSpec(spec *blixardv1.VMSpec, old *logv1.VM, isBefor
 	}))
 	p.must(text.GuestKernelMissing, old.GetSpec().GetBoot().GetProgram() == nil && len(p.kernels()) == 0)
 	p.may(text.ContainerHasNoCommand, len(c.Args) == 0)
-	p.may(text.UnnamedVolumeUnused, len(old.GetVolumes()) > 0)
+	p.may(text.UnnamedVolumeUnused, len(old.GetSpec().GetVolumes()) > 0)
 }
 
 // hasUnnamedVolumes reports whether the next spec of a VM may have volumes that keep it on its host in spite of replace (docs/images.md).
 func (p *prediction) hasUnnamedVolumes(vm *logv1.VM, spec *blixardv1.VMSpec) bool {
 	c := spec.GetImage()
-	return c != nil && (len(vm.Volumes)+len(c.Volumes) > 0 || newest.Any(p.Records, func(a *logv1.ArtifactRecord) bool {
+	return c != nil && (len(vm.Spec.Volumes)+len(c.Volumes) > 0 || newest.Any(p.Records, func(a *logv1.ArtifactRecord) bool {
 		return len(a.Container.GetVolumes()) > 0 && hasName(a, c.Reference)
 	}))
 }
@@ -162,6 +165,9 @@ func (p *prediction) replacedSpec(vm *logv1.VM, spec *blixardv1.VMSpec) {
 		rule = p.must
 	}
 	p.resources(vm, spec, rule)
+	p.takenAway(vm, spec)
+	p.earlierDisks(vm, spec)
+	p.may(text.WaitWhileLeaving, vm.Placement.GetLeaving() && len(vmspec.DataPaths(spec, nil)) > 0)
 	rule(text.CopiesNeedHosts, spec.GetCopies() > vm.Spec.Copies && p.lacksHosts(spec.Copies))
 	rule(text.VolumesWhileMoving, vm.Placement != nil && vm.Migration.GetOther() != nil && len(spec.GetVolumes()) > 0)
 	rule(text.WaitWhileLeaving, vm.Placement.GetLeaving() && spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT)
@@ -172,8 +178,11 @@ func (p *prediction) replacedSpec(vm *logv1.VM, spec *blixardv1.VMSpec) {
 		p.must(text.UpdateDoesNotFit, grows && p.cannotFit(host, spec, vm.Placement))
 		p.may(text.UpdateDoesNotFit, !p.surelyFits(host, spec, vm.Placement))
 	}
-	p.may(text.NetworkBeforeSettled, p.Meta().Unsettled && vm.Placement != nil && len(spec.NetworkInterfaces()) > 0)
-	p.may(text.CopiesNeedDisks, vm.Searching || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Missing != "" || d.TakeOver != "" }))
+	p.may(text.NetworkBeforeConfirmation, p.isUnconfirmed() && vm.Placement != nil && len(spec.NetworkInterfaces()) > 0)
+	p.may(text.VolumeStillSearched, vm.Placement != nil && p.needsSearchedVolume(vm, spec))
+	p.may(text.CopiesNeedDisks, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool {
+		return v.Owner == vm.Uid && (isLost(v) || v.TakeOver != "")
+	}))
 	p.may(text.NotEnoughDisk, vm.Placement != nil || len(vm.Volumes) > 0)
 	if vm.Run && vm.Deallocated { // another restart policy starts a VM that has finished
 		p.may(text.StartDoesNotFit, vm.Placement != nil)
@@ -205,9 +214,6 @@ func (p *prediction) mounts(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	hosts := map[uint64]bool{}
 	for _, m := range spec.GetVolumes() {
 		v := p.Volume(m.Volume)
-		if vmspec.IsOwnMount(m) {
-			continue
-		}
 		rule(text.SpecVolumeNotFound, v == nil)
 		rule(text.VolumeDeleting, v.GetDeleting())
 		rule(text.VolumeLost, isLost(v))
@@ -226,6 +232,11 @@ func (p *prediction) mounts(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 
 // isTaken reports whether another VM keeps vm from a volume. Stopped VMs don't count (docs/volumes.md).
 func (p *prediction) isTaken(v *logv1.ClusterVolume, vm *logv1.VM, readOnly bool) bool {
+	isReverting := func(o *logv1.VM) bool { return o.Uid != vm.Uid && o.Restore != nil && newest.Holds(o, v) }
+	if newest.Any(p.Records, isReverting) {
+		return true
+	}
+
 	return !vm.Deallocated && newest.Any(p.Records, func(o *logv1.VM) bool {
 		return o.Uid != vm.Uid && !o.Deallocated &&
 			slices.ContainsFunc(o.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == v.GetUid() && !(h.ReadOnly && readOnly) })
@@ -246,6 +257,7 @@ func (p *prediction) start(vm *logv1.VM) {
 	started := allocated(vm)
 	for _, h := range vm.Volumes {
 		p.must(text.VolumeWritten, p.isTaken(p.Volume(h.Volume), started, h.ReadOnly))
+		p.may(text.CopiesUnsupported, !h.ReadOnly && p.Volume(h.Volume).GetReplication() != nil && !vmspec.Supports(vm.Spec, vmspec.Copies))
 	}
 	p.isStart = true
 	p.interfaces(started, vm.Spec, p.may)
@@ -257,19 +269,31 @@ func (p *prediction) start(vm *logv1.VM) {
 }
 
 func (p *prediction) newDisks(vm *logv1.VM, names []string) {
+	// The next placement of such a VM replaces its lost disks anyway.
+	getsNewDisks := vm.Placement == nil && allowsNewDisks(vm)
+
 	var missing []string
-	for _, d := range vm.Disks {
-		if d.Missing != "" && !vm.Searching && slices.Contains(vmspec.OwnDisks(vmspec.WithoutOwnMounts(vm.Spec)), d.Name) {
-			missing = append(missing, d.Name)
-			p.must(text.StartWithoutDisk, !slices.Contains(names, d.Name))
+	for _, hold := range vm.Volumes {
+		if hold.OwnDisk == "" || hold.Leaving || getsNewDisks {
+			continue
+		}
+
+		v := p.Volume(hold.Volume)
+		hasCopy := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.Mirror.GetInSync() })
+		if isLost(v) && !hasCopy {
+			missing = append(missing, v.Disk)
+			p.must(text.StartWithoutDisk, !slices.Contains(names, v.Disk))
+			p.may(text.NotEnoughDisk, v.Replication != nil)
 		}
 	}
+
 	for _, name := range names {
-		isCopied := slices.ContainsFunc(vm.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return vmspec.IsOwnMount(m) && m.Disk == name })
-		p.must(text.DiskNotMissing, !slices.Contains(missing, name) && !isCopied)
-		p.may(text.DiskNotMissing, isCopied)
-		p.may(text.NotEnoughDisk, isCopied)
+		p.must(text.DiskNotMissing, !slices.Contains(missing, name))
 	}
+}
+
+func allowsNewDisks(vm *logv1.VM) bool {
+	return vm.GetSpec().GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 }
 
 func (p *prediction) targetHost(name string) *logv1.Node {
@@ -284,9 +308,14 @@ func (p *prediction) move(op *logv1.MigrateVMOp) {
 		return
 	}
 	from := p.Node(vm.Placement.GetNodeId())
-	mayFit := func(n *logv1.Node) bool { return n != from && takesVMs(n) && !p.cannotFit(n, vm.Spec, nil) }
+	mayFit := func(n *logv1.Node) bool {
+		hasRoom := vm.Deallocated || p.hasFree(n, vm.Spec, nil)
+		return n != from && takesVMs(n) && hasRoom && fit.HasLabels(n, vm)
+	}
 	isQuiet := op.Offline && len(p.History(op.Name)) == 0 && !newest.Any(p.Records, func(o *logv1.VM) bool { return o.Placement.GetLeaving() })
-	fits := func(n *logv1.Node) bool { return isQuiet && mayFit(n) && p.surelyFits(n, vm.Spec, nil) }
+	fits := func(n *logv1.Node) bool {
+		return isQuiet && mayFit(n) && p.surelyFits(n, vm.Spec, nil) && !p.hasLeftovers(n, vm)
+	}
 	if op.To != "" {
 		to := p.targetHost(op.To)
 		p.must(text.AlreadyThere, to != nil && to == from)
@@ -298,18 +327,50 @@ func (p *prediction) move(op *logv1.MigrateVMOp) {
 	if p.must(text.CannotMove, !hasLease(from)); from == nil {
 		return
 	}
-	s := vm.Spec
-	p.must(text.CannotMove, !vm.Run || vm.FinishedRun == vm.RunGeneration || vm.Restore != nil || hasOpenMove(vm) || vm.Placement.Leaving || vm.Placement.Held)
-	p.must(text.CannotMove, !op.Offline &&
-		(vm.Paused || vm.Status.Phase != logv1.Phase_PHASE_RUNNING || s.GetProcess() != nil || len(s.Devices)+len(s.AttachedShares()) > 0))
-	p.may(text.CannotMove, p.Meta().Unsettled || len(vm.Volumes) > 0 || newest.Any(p.Records, func(o *logv1.VMSnapshot) bool {
+	p.obstaclesToMove(vm, from, op.Offline)
+}
+
+// obstaclesToMove has the reasons for which a placed VM can't move to any host.
+func (p *prediction) obstaclesToMove(vm *logv1.VM, from *logv1.Node, isOffline bool) {
+	p.must(text.CannotMove, record.IsTiedByShare(vm))
+	p.must(text.CannotMove, vm.Deleting || vm.Restore != nil)
+	p.must(text.CannotMove, hasOpenMove(vm) || vm.Placement.Leaving)
+	p.may(text.CannotMove, newest.Any(p.Records, func(o *logv1.VMSnapshot) bool {
 		return o.VmUid == vm.Uid && o.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING
 	}))
-	if op.Offline {
-		p.may(text.CannotMove, s.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE)
-	} else {
-		p.may(text.CannotMove, mayLackCapability(vm, from) || vm.Status.SpecGeneration != vm.SpecGeneration || len(vm.Placement.Devices) > 0)
+
+	spec := vm.Spec
+	isDown := !vm.Run || vm.FinishedRun == vm.RunGeneration || vm.Placement.Held
+	switch {
+	case !isOffline:
+		p.must(text.CannotMove, isDown || vm.Paused || vm.Status.Phase != logv1.Phase_PHASE_RUNNING)
+		p.must(text.CannotMove, spec.GetProcess() != nil || len(spec.Devices)+len(spec.AttachedShares()) > 0)
+		p.may(text.CannotMove, mayLackCapability(vm, from) || vm.Status.SpecGeneration != vm.SpecGeneration)
+	case len(vm.Volumes) == 0:
+		p.must(text.CannotMove, isDown)
+		return
+	case allowsNewDisks(vm) && !isDown:
+		return
+	default:
+		p.may(text.CannotMove, vmspec.NixBuilt(spec) && (vm.Runner == nil || vm.Fresh))
 	}
+
+	p.may(text.CannotMove, len(vm.Placement.Devices) > 0)
+	for _, hold := range vm.Volumes {
+		v := p.Volume(hold.Volume)
+		p.must(text.CannotMove, hold.Leaving || v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY)
+		p.must(text.CannotMove, hold.ReadOnly && !isOffline)
+		p.must(text.CannotMove, newest.Any(p.Records, func(o *logv1.VM) bool { return o != vm && newest.Holds(o, v) }))
+		p.may(text.CannotMove, v.Replication != nil || len(v.Copies) > 0 || v.Status.GetSizeMib() != v.Spec.SizeMib)
+	}
+}
+
+// hasLeftovers reports whether a host has a file of one of a VM's volumes, from an earlier move or as an orphan.
+func (p *prediction) hasLeftovers(n *logv1.Node, vm *logv1.VM) bool {
+	return slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool {
+		isOrphaned := slices.ContainsFunc(n.Host.OrphanVolumes, func(r *logv1.VolumeReport) bool { return r.Uid == hold.Uid })
+		return isOrphaned || copies.On(p.Volume(hold.Volume), n.Id) != nil
+	})
 }
 
 // mayLackCapability reports whether a VM runs in another way than under its host's QEMU with all capabilities.

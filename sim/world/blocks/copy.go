@@ -96,7 +96,7 @@ func (c *Copy) Update(o *logv1.ReplicationOrder) {
 
 // Report returns the copy's part of the host's inventory.
 func (c *Copy) Report() *logv1.ReplicationReport {
-	r := &logv1.ReplicationReport{Label: replica.ForReport(c.Label), Key: c.Key}
+	r := &logv1.ReplicationReport{Key: c.Key}
 	if s := c.Session; s != nil {
 		r.InSession = true
 		r.Change = s.proposal

@@ -184,7 +184,7 @@ func (f *file) isOrphaned() bool {
 	if f.isRemoved() || m.Daemon == nil || m.OpenedBy(v.UID, "", false) != "" {
 		return false
 	}
-	if record := f.w.Newest.Volumes[v.Name]; record.GetUid() == v.UID && record.Replication.GetSearching() {
+	if record := f.w.Newest.Volumes[v.Name]; record.GetSearch() != nil {
 		return false
 	}
 

@@ -24,7 +24,7 @@ const (
 	retryTime = time.Second
 )
 
-// file is a volume with a label on one machine, and implements blocks.Host.
+// file is one of several copies of a volume, and implements blocks.Host.
 type file struct {
 	*keeper
 	machine *world.Machine

@@ -11,9 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/blocks"
@@ -52,13 +50,10 @@ type (
 		Machine *world.Machine
 		Volume  *world.Volume
 	}
-	// DiskAdopted has a new volume that holds a VM's own disk. Disk is nil if the volume was not created from a file.
-	DiskAdopted struct {
+	// Ending precedes the end of a replication, and has the last copy.
+	Ending struct {
 		world.External
 		Machine *world.Machine
-		Dir     *world.Dir
-		Name    string
-		Disk    *world.VMDisk
 		Volume  *world.Volume
 	}
 )
@@ -151,7 +146,8 @@ func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
 	if _, full := k.w.DrawFailpoint("VolumeFull", m.Place(), k.w.Rates.VolumeFull, 0, 0); full {
 		return "no space for the copy"
 	}
-	v := &world.Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format, Copy: o.Copy, HasSessions: true}
+	v := world.NewVolume(o)
+	v.HasSessions = true
 	m.Volumes[o.Uid], k.created[id] = v, m.Daemon
 	k.label(m, v, replica.NewLabel(o.Replication), blocks.Content{})
 	k.w.TraceText(m, fmt.Sprintf("copy %d of volume %s (%s) is made", o.Copy, o.Name, o.Uid))
@@ -165,10 +161,12 @@ func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
 	switch {
 	case v == nil || o.Replication == nil:
 		return ""
+	case f == nil && replica.CompareEpochs(replica.VersionOf(o), v.Label().GetWrote()) < 0:
+		return replica.ErrStaleOrder.Error()
 	case f == nil && !o.Replication.Writer:
 		return "the file is not a mirror"
 	case f == nil:
-		f = k.label(m, v, &logv1.CopyLabel{}, k.contentOf(v.Data, v.MiB))
+		f = k.label(m, v, v.Label(), k.contentOf(v.Data, v.MiB))
 	}
 	if m.OpenedBy(o.Uid, "", false) == "" {
 		v.Format = o.Format
@@ -217,48 +215,44 @@ func (k *keeper) Follow(m *world.Machine) {
 	k.files[m] = slices.DeleteFunc(k.files[m], (*file).isRemoved)
 }
 
-// AdoptDisks turns a simulated VM's own disks into replicated volumes, and returns the uids of the missing disks.
-func (k *keeper) AdoptDisks(m *world.Machine, dir *world.Dir, a *logv1.Assignment) (missing []string) {
-	var taken []string // the directory of a flake becomes several volumes
-	hasVolume := slices.ContainsFunc(a.GetVolumes(), func(c *logv1.VolumeConfig) bool { return m.Volumes[c.Volume.Uid] != nil })
-	for _, c := range a.GetVolumes() {
-		o := c.Volume
-		if !c.Own || o.Made || m.Volumes[o.Uid] != nil || !o.Replication.GetWriter() {
-			continue
-		}
-		v, disk := &world.Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format, Copy: o.Copy}, dir.Disks[c.From.GetName()]
-		switch {
-		case disk != nil && disk.UID == c.From.Uid:
-			v.Data, taken = disk.Data, append(taken, disk.Name)
-			k.w.CountEvent("DiskAdopted")
-		case c.From.GetMade() && (c.From.Name == c.Disk || disk != nil || !hasVolume):
-			missing = append(missing, c.From.Uid)
-			continue
-		default:
-			disk = nil
-		}
-		v.SyncData()
-		m.Volumes[o.Uid] = v
-		k.w.TraceText(m, fmt.Sprintf("volume %s (%s) is made for the disk %s, from a file: %t", o.Name, o.Uid, c.Disk, disk != nil))
-		world.Emit(k.w, DiskAdopted{Machine: m, Dir: dir, Name: vmspec.SourceOfOwn(a.Spec, &blixardv1.VolumeMount{Disk: c.Disk}), Disk: disk, Volume: v})
+// End replaces the last copy of a volume by a file that guests open directly. It returns the reason for a failure, or "".
+func (k *keeper) End(m *world.Machine, o *logv1.VolumeOrder) string {
+	f := k.find(m, o.Uid)
+	if f.guest() != nil {
+		return "a guest still writes the volume through a session"
 	}
-	for _, name := range taken {
-		delete(dir.Disks, name)
+	if err := f.fault(); err != nil {
+		return err.Error()
 	}
-	return missing
+
+	last := f.volume
+	k.w.TraceText(m, fmt.Sprintf("volume %s (%s) has one copy again", last.Name, last.UID))
+	k.w.CountEvent("ReplicationEnded")
+	world.Emit(k.w, Ending{Machine: m, Volume: last})
+
+	// For the faults and the streams that still refer to the old value, the copy is removed.
+	sole := *last
+	sole.Blocks = nil
+	sole.HasSessions = false
+	m.Volumes[o.Uid] = &sole
+	if last.HasSessions {
+		m.WriteVolume(&sole, chance.Scramble(uint64(k.w.Now)))
+	}
+
+	last.Blocks.Ledger.Reset(o.Epoch)
+	k.Follow(m)
+	return ""
 }
 
 // Mount prepares the copy on a simulated machine for a VM that starts. It returns why the VM can't use the copy, or "".
 func (k *keeper) Mount(m *world.Machine, dir *world.Dir, c *logv1.VolumeConfig) string {
 	f := k.find(m, c.Volume.Uid)
 	switch {
-	case c.Volume.Replication != nil && (f == nil || f.volume.Copy != c.Volume.Copy):
-		return "this host has another copy of the volume"
 	case f == nil:
 	case f.fault() != nil:
 		return f.fault().Error()
 	case c.ReadOnly:
-	case c.Volume.Replication == nil && f.volume.Blocks.Order == nil:
+	case f.volume.Blocks.Order == nil:
 		return "the volume has copies, and can be written only through a session"
 	default:
 		f.user, f.startOrder = dir, f.volume.Blocks.Order
@@ -266,29 +260,17 @@ func (k *keeper) Mount(m *world.Machine, dir *world.Dir, c *logv1.VolumeConfig) 
 	return ""
 }
 
-// Restore replaces the content of a simulated VM's own volumes. A real host waits for the mirrors, and this
-// one leaves that to the next attempt.
-func (k *keeper) Restore(m *world.Machine, a *logv1.Assignment, data uint64) string {
-	var files []*file
-	for _, c := range a.GetVolumes() {
-		f := k.find(m, c.Volume.Uid)
-		if f == nil || !replica.MayReplace(f.volume.Blocks.Order) {
-			return "the other copies are still in sync"
-		}
-		files = append(files, f)
-	}
-	for _, f := range files {
-		k.w.TraceText(m, fmt.Sprintf("a snapshot replaces volume %s (%s)", f.volume.Name, f.volume.UID))
-		world.Emit(k.w, Replaced{Machine: m, Volume: f.volume})
-		f.volume.Blocks.Replace(k.contentOf(data, f.volume.MiB))
-	}
-	return ""
+// Restore gives a simulated copy the content of a snapshot.
+func (k *keeper) Restore(m *world.Machine, v *world.Volume, data uint64) {
+	world.Emit(k.w, Replaced{Machine: m, Volume: v})
+	v.Blocks.Replace(k.contentOf(data, v.MiB))
 }
 
 // Describe adds the replication state and the errors of a simulated copy to its host's report. A fault may
 // falsify them.
 func (k *keeper) Describe(m *world.Machine, r *logv1.VolumeReport) {
 	if f := k.find(m, r.Uid); f != nil {
+		r.Label = replica.ForReport(f.volume.Blocks.Label)
 		r.Replication = f.volume.Blocks.Report()
 		for _, err := range []error{f.volume.Blocks.Error, f.failure} {
 			if err != nil {

@@ -29,6 +29,7 @@ type State struct {
 
 	// The changes of the last entry. An entry can change a record more than once.
 	ChangedVMs       []VMChange
+	ChangedVolumes   []VolumeChange
 	ChangedNodes     []uint64
 	ChangedSnapshots []SnapshotChange
 
@@ -42,6 +43,29 @@ type SnapshotChange struct{ Old, New *logv1.VMSnapshot }
 type VMChange struct {
 	Name     string
 	Old, New *logv1.VM
+}
+
+// VolumeChange is the volume with a name before and after an entry. Nil means that it doesn't exist.
+type VolumeChange struct {
+	Name     string
+	Old, New *logv1.ClusterVolume
+}
+
+// VolumesOf returns the named volumes and the own disks of a VM's newest spec. The VM may be nil.
+func (n *State) VolumesOf(vm *logv1.VM) (list []*logv1.ClusterVolume) {
+	for _, h := range vm.GetVolumes() {
+		if v := n.Volumes[h.Volume]; v.GetUid() == h.Uid && !h.Leaving {
+			list = append(list, v)
+		}
+	}
+	return list
+}
+
+// MissingDisks returns the own disks of a VM's newest spec that are lost. The VM may be nil.
+func (n *State) MissingDisks(vm *logv1.VM) []*logv1.ClusterVolume {
+	return slices.DeleteFunc(n.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
+		return v.Owner == "" || v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST
+	})
 }
 
 // VMByUID returns the VM with a uid, or nil.
@@ -78,6 +102,7 @@ func (n *State) VMsOn(id uint64) (names []string) {
 func (n *State) Apply(entry []cluster.Change) {
 	n.Index = entry[0].Index
 	n.ChangedVMs, n.ChangedNodes, n.ChangedSnapshots = n.ChangedVMs[:0], n.ChangedNodes[:0], n.ChangedSnapshots[:0]
+	n.ChangedVolumes = n.ChangedVolumes[:0]
 	for i := range entry {
 		c := &entry[i]
 		if name, ok := c.VM(); ok {
@@ -93,7 +118,9 @@ func (n *State) Apply(entry []cluster.Change) {
 			}
 		}
 		if name, ok := c.Volume(); ok {
-			if v, _ := c.Record.(*logv1.ClusterVolume); v != nil {
+			v, _ := c.Record.(*logv1.ClusterVolume)
+			n.ChangedVolumes = append(n.ChangedVolumes, VolumeChange{name, n.Volumes[name], v})
+			if v != nil {
 				n.Volumes[name] = v
 			} else {
 				delete(n.Volumes, name)
@@ -128,19 +155,6 @@ func (n *State) VolumesOn(id uint64) (names []string) {
 	}
 	slices.Sort(names)
 	return names
-}
-
-// CopiesOn returns a node's copies of volumes that belong to other nodes.
-func (n *State) CopiesOn(id uint64) map[*logv1.ClusterVolume]*logv1.VolumeCopy {
-	copies := map[*logv1.ClusterVolume]*logv1.VolumeCopy{}
-	for _, v := range n.Volumes { // any order: each alike
-		for _, c := range v.Copies {
-			if c.NodeId == id {
-				copies[v] = c
-			}
-		}
-	}
-	return copies
 }
 
 // WaitsForPlacement reports whether a VM should run and has no host. A VM that has ended for the last

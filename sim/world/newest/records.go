@@ -119,6 +119,23 @@ func Find[M proto.Message](r Records, matches func(M) bool) (found M) {
 	return found
 }
 
+// Select returns the matching records of a type, by ascending key.
+func Select[M proto.Message](r Records, matches func(M) bool) (list []M) {
+	records := r[kindOf[M]()]
+	var names []string
+	for name, m := range records { // any order: sorted below
+		if matches(m.(M)) {
+			names = append(names, name)
+		}
+	}
+
+	slices.Sort(names)
+	for _, name := range names {
+		list = append(list, records[name].(M))
+	}
+	return list
+}
+
 // Count returns the number of matching records of a type.
 func Count[M proto.Message](r Records, matches func(M) bool) (count int) {
 	for _, m := range r[kindOf[M]()] { // any order: counts

@@ -128,6 +128,10 @@ func rewriteConfig(b driver.Boot, text []byte) ([]byte, error) {
 		if at < 0 {
 			return nil, fmt.Errorf("the snapshot has the disk %.40q, and the VM does not", serial)
 		}
+		wasQcow2 := bytes.EqualFold(d["image_type"], []byte(`"qcow2"`))
+		if wasQcow2 && b.Disks[at].Format == "raw" { // the volume has got copies since
+			set(d, "image_type", "Raw")
+		}
 		set(d, "path", b.Disks[at].Path)
 	}
 	nics, err := list("net", len(b.NICs))

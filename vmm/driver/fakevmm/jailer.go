@@ -199,7 +199,7 @@ func (f *fake) checkJail(options map[string][]string) {
 		f.failViolation("the jail's root: %v", err)
 	}
 	for _, n := range names {
-		known := []string{"config.json", "dev", "disks", "firecracker", "firecracker.pid", "initrd", "kernel", "run", "saved", "snapshot", "vmm.log", "volumes"}
+		known := []string{"config.json", "dev", "drives", "firecracker", "firecracker.pid", "initrd", "kernel", "run", "saved", "snapshot", "vmm.log"}
 		if !slices.Contains(known, n.Name()) {
 			f.failViolation("the jail's root has %s", n.Name())
 		}

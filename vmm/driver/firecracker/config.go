@@ -2,6 +2,7 @@ package firecracker
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -115,12 +116,8 @@ func (d *Driver) buildConfig(b driver.Boot) (config, error) {
 		if disk.Format != "raw" {
 			return config{}, fmt.Errorf("disk %s has the format %s, and Firecracker supports only raw", disk.Name, disk.Format)
 		}
-		path := disk.Path
-		if own, ok := ownPath(b, disk); ok {
-			path = own
-		}
 		// Drive ids cannot contain '-'.
-		c.Drives = append(c.Drives, drive{strings.ReplaceAll(disk.Name, "-", "_"), path, false, disk.ReadOnly, writeback, rateLimiter(disk)})
+		c.Drives = append(c.Drives, drive{strings.ReplaceAll(disk.Name, "-", "_"), drivePath(disk), false, disk.ReadOnly, writeback, rateLimiter(disk)})
 	}
 	for i, n := range b.NICs {
 		c.NICs = append(c.NICs, nic{nicID(i), n.Tap, n.MAC})
@@ -136,11 +133,29 @@ func (d *Driver) buildConfig(b driver.Boot) (config, error) {
 	return c, nil
 }
 
-// ownPath returns a disk's path relative to the VM's directory, and whether the disk is inside that
-// directory.
-func ownPath(b driver.Boot, d storage.Disk) (string, bool) {
-	own, err := filepath.Rel(b.Dir.State, d.Path)
-	return own, err == nil && filepath.IsLocal(own)
-}
-
 func nicID(i int) string { return fmt.Sprintf("eth%d", i) }
+
+// drivesDir has an entry for each disk, in Firecracker's working directory.
+const drivesDir = "drives"
+
+// drivePath returns the path at which Firecracker opens a disk. A snapshot contains that path, and a load can't
+// change it. So it must be the same for all VMs, or a clone would write to the volumes of the original.
+func drivePath(d storage.Disk) string { return filepath.Join(drivesDir, d.Name) }
+
+// linkDrives makes drivePath lead to each disk, for a Firecracker without a jail.
+func linkDrives(b driver.Boot) error {
+	dir := filepath.Join(b.Dir.State, drivesDir)
+	if err := os.RemoveAll(dir); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return err
+	}
+
+	for _, disk := range b.Disks {
+		if err := os.Symlink(disk.Path, filepath.Join(b.Dir.State, drivePath(disk))); err != nil {
+			return err
+		}
+	}
+	return os.Chmod(dir, 0o711) // for the VM's user
+}

@@ -94,7 +94,7 @@ func (d *Driver) newCommand(b driver.Boot, j *jail, file string, content any, op
 			args = append(args, o, in(file))
 		}
 		c.Argv = args
-		return c, nil
+		return c, linkDrives(b)
 	}
 	j.addMount(in(driver.HypervisorDir), "run", false)
 	j.addMount(filepath.Join(dir.State, driver.SavedDir), driver.SavedDir, false)

@@ -76,15 +76,8 @@ func (j *jail) mountBootFiles(b driver.Boot) driver.Boot {
 	if b.Initrd != "" {
 		b.Initrd = j.addMount(b.Initrd, "initrd", true)
 	}
-	disks := b.Disks
-	b.Disks = nil
-	for _, d := range disks {
-		if own, ok := ownPath(b, d); ok {
-			j.addMount(d.Path, own, d.ReadOnly)
-		} else {
-			d.Path = j.addMount(d.Path, filepath.Join("volumes", d.Name), d.ReadOnly)
-		}
-		b.Disks = append(b.Disks, d)
+	for _, d := range b.Disks {
+		j.addMount(d.Path, drivePath(d), d.ReadOnly)
 	}
 	return b
 }

@@ -2,7 +2,6 @@ package microvm
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -11,12 +10,10 @@ import (
 	"strings"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/nix"
-	"github.com/blixard/blixard/vmm/storage"
 )
 
 // servedList is the file in the run directory with the names of the volumes that block servers show.
@@ -24,30 +21,9 @@ const servedList = "served"
 
 const formatTimeout = 10 * time.Minute
 
-// CreateVolume creates a volume from the VM's file, or as its runner would, unless the volume has existed.
-// temp is a directory on the file system of the volumes.
-func (d *Driver) CreateVolume(ctx context.Context, volumes *storage.Volumes, temp string, b driver.Boot, m *logv1.VolumeConfig) error {
-	if storage.CheckUID(m.Disk) != nil || !m.Own {
-		return errors.New("the name is not that of a file in the VM's directory")
-	}
-	dir, err := os.MkdirTemp(temp, "volume-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	a, file := b.Assignment, filepath.Join(b.Dir.WorkDir(), m.Disk)
-	return volumes.CreateFromFile(m, file, func() (string, error) {
-		// The files of a flake have no records of their own. An empty file is the mount point of an earlier start.
-		if st, err := os.Lstat(file); err == nil && st.Size() > 0 && (m.From != nil || a.Spec.GetFlake() != nil) {
-			return file, nil
-		}
-		return filepath.Join(dir, m.Disk), d.formatVolume(ctx, a.Runner.StorePath, dir, m.Disk)
-	})
-}
-
-// formatVolume creates the file of a volume in the empty directory dir, with the commands of its runner. The runner
-// itself would skip them, because a block server shows the file from the first start.
-func (d *Driver) formatVolume(ctx context.Context, runner, dir, image string) error {
+// FormatImage creates the file of a volume in the empty directory dir, with the commands of its runner. The runner
+// itself would skip them, because the volume exists before its first start.
+func (d *Driver) FormatImage(ctx context.Context, runner, dir, image string) error {
 	argv, err := nix.FormatCommand(runner, image)
 	if err != nil {
 		return err

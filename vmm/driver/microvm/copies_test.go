@@ -19,11 +19,11 @@ func TestFormatRunsOnlyThePartOfOneVolumeAsTheUser(t *testing.T) {
 	if uid == 0 {
 		d.User, uid = &shim.User{UID: 65534, GID: 65534}, 65534
 	}
-	if err := errors.Join(err, d.formatVolume(t.Context(), runner, dir, "a.img")); err != nil {
+	if err := errors.Join(err, d.FormatImage(t.Context(), runner, dir, "a.img")); err != nil {
 		t.Fatal(err)
 	}
 	for _, image := range []string{"b.img", "c.img"} {
-		if d.formatVolume(t.Context(), runner, dir, image) == nil {
+		if d.FormatImage(t.Context(), runner, dir, image) == nil {
 			t.Errorf("%s is formatted", image)
 		}
 	}

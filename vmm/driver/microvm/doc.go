@@ -7,12 +7,9 @@
 //	microvm-shutdown                 on Stop, from the booted runner
 //	tap-down, macvtap-down           after the exit: see Teardown
 //
-// The working directory is in the VM's state directory, and contains volumes with
-// relative paths. A subdirectory is needed because the hypervisor's user owns it, and must not
-// control the daemon's files.
+// The hypervisor's user owns the working directory, which therefore has none of the daemon's files. The caller puts
+// the images with relative paths there. An image with copies is a FUSE file, which only the VM's processes see (copies.go).
 //
-// A volume with copies is a FUSE file in the working directory, which only the VM's processes see (copies.go).
-//
-// A runner with QEMU gets a second QMP socket, and can then migrate (migrate.go). Other runners are
+// A runner with QEMU gets a second QMP socket, and can then migrate and save its memory (migrate.go). Other runners are
 // controlled through their own socket (session.go).
 package microvm

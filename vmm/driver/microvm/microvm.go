@@ -160,11 +160,17 @@ func checkBridgeHelper(runner string) error {
 
 // linkWorkDir creates driver.WorkLink, and removes the links of an earlier start that lead through it.
 func linkWorkDir(p driver.Dir) error {
+	// The working directory may be a link to a volume, and driver.DialHypervisor follows no second link.
+	dir, err := filepath.EvalSymlinks(p.WorkDir())
+	if err != nil {
+		return err
+	}
+
 	sockets := []string{driver.QMPSocket, driver.IncomingSocket, driver.DiskSocket, driver.AgentSocket}
 	return errors.Join(
 		hostfs.RemoveStale(p.Run, append(sockets, driver.VsockSocket, driver.WorkLink)...),
 		hostfs.RemoveStale(p.WorkDir(), append(sockets, driver.OutgoingSocket)...),
-		os.Symlink(p.WorkDir(), filepath.Join(p.Run, driver.WorkLink)))
+		os.Symlink(dir, filepath.Join(p.Run, driver.WorkLink)))
 }
 
 // linkSocket gives a socket in the working directory a name in the run directory.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -79,10 +81,11 @@ func runnerShape(runner string, kvm bool) string {
 }
 
 // qmpSession is the session of a Nix VM with a second QMP socket. The session embeds interfaces rather
-// than the QEMU session, because such a VM has no snapshots and no balloon.
+// than the QEMU session, because such a VM has no balloon.
 type qmpSession struct {
 	migrate.Migrator
 	migrate.Target
+	driver.Saver
 	qemu   *qemu.Session
 	plain  *socketSession // only for ClassifyExit
 	runner string
@@ -98,7 +101,7 @@ var (
 func (d *Driver) openQMPSession(p driver.Dir, onState func(driver.State)) driver.Session {
 	s := qemu.Attach(p, d.Log, onState)
 	plain := &socketSession{dir: p}
-	return &qmpSession{Migrator: s, Target: s, qemu: s, plain: plain, runner: plain.bootedRunner()}
+	return &qmpSession{Migrator: s, Target: s, Saver: s, qemu: s, plain: plain, runner: plain.bootedRunner()}
 }
 
 // RequestStop resumes a paused guest, and makes the VM's init run the booted runner's
@@ -170,18 +173,42 @@ func (s *qmpSession) WritableDrives(ctx context.Context) (drives []string, err e
 			ReadOnly bool   `json:"ro"`
 		} `json:"inserted"`
 	}
-	err = s.qemu.Execute(ctx, "query-block", &all)
+	if err := s.qemu.Execute(ctx, "query-block", &all); err != nil {
+		return nil, err
+	}
+
+	copied := []string{nix.HostKeyImage, nix.AgentImage, emulationConfig} // each host writes these itself
 	for _, d := range all {
 		switch f := d.Inserted; {
 		case f == nil, f.ReadOnly && f.File == nix.HostKeyImage, f.ReadOnly && strings.HasPrefix(f.File, filepath.Dir(s.runner)+"/"):
 		case f.ReadOnly && f.File == nix.AgentImage, isServed(s.plain.dir, f.File):
 		case f.ReadOnly, strings.ContainsAny(f.File, "/:"):
-			return nil, fmt.Errorf("the disk %s is the file %s of the host, which can't be migrated", d.Device, f.File)
+			return nil, fmt.Errorf("the disk %s is the file %s of the host, which can't be copied", d.Device, f.File)
 		default:
 			drives = append(drives, d.Device)
+			copied = append(copied, f.File)
 		}
 	}
-	return drives, err
+	return drives, checkNoOtherFiles(s.plain.dir, copied)
+}
+
+// checkNoOtherFiles returns an error if a directory volume has data outside of the named files. A live move copies only
+// drives, and the source deletes its volume afterwards.
+func checkNoOtherFiles(dir driver.Dir, names []string) error {
+	if !dir.HasDirectoryVolume() {
+		return nil
+	}
+
+	return fs.WalkDir(os.DirFS(dir.WorkDir()), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() || slices.Contains(names, name) {
+			return err
+		}
+		info, err := entry.Info()
+		if err != nil || info.Size() == 0 {
+			return err
+		}
+		return fmt.Errorf("a live move would not copy the file %.80q in the VM's directory: move the VM with --offline", name)
+	})
 }
 
 // ExportDisk lets the source write to a drive, if WritableDrives lists it.

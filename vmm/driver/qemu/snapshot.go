@@ -58,8 +58,12 @@ func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	if err := s.abortCapture(ctx, "a snapshot of the VM was taken during the backup"); err != nil {
 		return err
 	}
+
 	socket := filepath.Join(s.dir.Run, saveSocket)
-	if err := hostfs.RemoveStale(s.dir.Run, saveSocket); err != nil {
+	if s.relativeSockets {
+		socket = s.dir.OutgoingPath()
+	}
+	if err := hostfs.RemoveStale(filepath.Dir(socket), filepath.Base(socket)); err != nil {
 		return err
 	}
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})
@@ -71,7 +75,7 @@ func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 		return err
 	}
 	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.SaveTo(ctx, socket)
+		return c.SaveTo(ctx, s.socketArg(socket))
 	})
 	if err != nil {
 		return err

@@ -37,10 +37,10 @@ func listSparseDisks(b driver.Boot) error {
 	return durable.WriteFile(filepath.Join(b.Dir.Run, sparseFile), []byte(strings.Join(paths, "\x00")), 0o600)
 }
 
-// isOwnDisk reports whether a disk belongs to the VM. With copies, a volume holds it.
+// isOwnDisk reports whether a disk belongs to the VM.
 func isOwnDisk(b driver.Boot, d storage.Disk) bool {
-	holdsDisk := func(v *logv1.VolumeConfig) bool { return v.Own && v.Disk == d.Name }
-	return d.Path == storage.DiskPath(b.Dir.State, d.Name) || slices.ContainsFunc(b.Assignment.GetVolumes(), holdsDisk)
+	holdsDisk := func(v *logv1.VolumeConfig) bool { return v.Volume.GetOwner() != "" && v.Disk == d.Name }
+	return slices.ContainsFunc(b.Assignment.GetVolumes(), holdsDisk)
 }
 
 // measureSparseDisks returns how many bytes the disks of sparseFile use on the host.

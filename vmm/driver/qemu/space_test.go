@@ -10,13 +10,13 @@ import (
 	"github.com/blixard/blixard/vmm/storage"
 )
 
-// An own disk has reserved its whole size, also if a volume with copies holds it.
+// An own disk has reserved its whole size.
 func TestVolumesWithAndWithoutCopiesAreGuarded(t *testing.T) {
 	b := driver.Boot{Dir: driver.Dir{Run: t.TempDir()}, Disks: []storage.Disk{
 		{Name: "plain", Path: "/volumes/plain"}, {Name: "copied", Path: "/volumes/copied", Server: "copied"},
 		{Name: "own", Path: "/volumes/own", Server: "own"},
 	}}
-	b.Assignment = &logv1.Assignment{Volumes: []*logv1.VolumeConfig{{Disk: "own", Own: true}}}
+	b.Assignment = &logv1.Assignment{Volumes: []*logv1.VolumeConfig{{Disk: "own", Volume: &logv1.VolumeOrder{Owner: "1-1"}}}}
 	if err := listSparseDisks(b); err != nil {
 		t.Fatal(err)
 	}

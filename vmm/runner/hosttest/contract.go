@@ -30,16 +30,13 @@ type Contract struct {
 type history struct {
 	last          vmm.Report
 	reportedInRun int // daemonRun at the last report
-	// lastEnded is the newest instance that has ended. generation is the cluster's generation at the
-	// last Start or Receive.
-	lastEnded  shim.Instance
-	generation uint64
-	removed    bool // since the last Start or Receive
+	// lastEnded is the newest instance that has ended.
+	lastEnded shim.Instance
 	// started holds the instances that were ordered to run. The value is true for Receive.
 	started map[shim.Instance]bool
 	// takenOver is the instance of the last TakeOver action.
 	takenOver shim.Instance
-	// mustBeAbsent is set from a removal until the next Build, Start or Receive.
+	// mustBeAbsent is set from a removal until the next Build, Send, Start or Receive.
 	mustBeAbsent bool
 	// files is the instance that owns the VM's files on this host, or zero.
 	files shim.Instance
@@ -85,11 +82,9 @@ func (c *Contract) Ordered(a vmm.Action) {
 	h := c.historyOf(a.Instance.UID)
 	switch a.Verb {
 	case vmm.Start, vmm.Receive:
-		if h.removed && a.Host.Generation > h.generation {
-			h.lastEnded = shim.Instance{} // a restored cluster may start an instance again that ended after its backup
-		}
-		h.started[a.Instance], h.mustBeAbsent, h.removed, h.generation = a.Verb == vmm.Receive, false, false, a.Host.Generation
-	case vmm.Build:
+		h.started[a.Instance] = a.Verb == vmm.Receive
+		h.mustBeAbsent = false
+	case vmm.Build, vmm.Send:
 		h.mustBeAbsent = false
 	case vmm.TakeOver:
 		h.takenOver = a.Instance
@@ -210,8 +205,7 @@ func (c *Contract) checkDone(d vmm.Done) {
 			c.addViolation("%v of %s is carried out, and %s is alive", a.Verb, a.Instance, h.last.Instance)
 		}
 	case vmm.Start, vmm.Receive:
-		if f, before := h.files, a.Assignment.GetContinues(); f.UID != "" && !placedAs(f, a.Instance.Generation, a.Instance.Index) &&
-			!placedAs(f, before.GetGeneration(), before.GetIndex()) {
+		if f := h.files; f.UID != "" && !placedAs(f, a.Instance.Generation, a.Instance.Index) {
 			c.addViolation("%s is started in the files of %s", a.Instance, f)
 		}
 		h.files = a.Instance
@@ -227,7 +221,6 @@ func (c *Contract) checkDone(d vmm.Done) {
 	case vmm.Kill:
 		h.markEnded(h.last.Instance, a.Instance)
 	case vmm.Remove:
-		h.removed = true
 		h.mustBeAbsent = !slices.ContainsFunc(c.lanes[uid], func(id uint64) bool {
 			v := c.orders[id].Verb
 			return v == vmm.Start || v == vmm.Receive
@@ -268,7 +261,8 @@ func (c *Contract) checkReport(r vmm.Report) {
 	moving := r.Incoming != 0 || r.Outgoing != vmm.Outgoing{}
 	switch r.Liveness {
 	case vmm.Absent:
-		h.removed, h.files, h.lastReady = true, shim.Instance{}, shim.Instance{}
+		h.files = shim.Instance{}
+		h.lastReady = shim.Instance{}
 		if r.Ready || r.Paused || moving || r.Exit != nil || r.HandedOver != 0 {
 			c.addViolation("%s is absent, and yet %+v", r.Instance, r)
 		}
@@ -289,9 +283,6 @@ func (c *Contract) checkReport(r vmm.Report) {
 	}
 	if r.NeverRun && h.lastReady.UID != "" && placedAs(h.lastReady, r.Instance.Generation, r.Instance.Index) {
 		c.addViolation("%s has never run, and %s was ready", r.Instance, h.lastReady)
-	}
-	if r.Arriving && len(r.Disks) > 0 {
-		c.addViolation("%s lists disks that it has not taken over", r.Instance)
 	}
 	if h.mustBeAbsent {
 		c.addViolation("%s was removed, nothing was ordered since, and it is %v", r.Instance, r.Liveness)

@@ -53,7 +53,6 @@ func TestContractReportsEachViolation(t *testing.T) {
 		"was handed over by migration 9, and now by 0":      {inventory, start, done(1), lives, says(vmm.Report{Instance: one, Liveness: vmm.Alive, HandedOver: 9}), lives},
 		"is ready, and coming () or handed over (9)":        {inventory, start, done(1), says(vmm.Report{Instance: one, Liveness: vmm.Alive, Ready: true, HandedOver: 9})},
 		"was started, and waits for its guest":              {inventory, start, done(1), comes(vmm.Opening)},
-		"lists disks that it has not taken over":            {inventory, receive, done(1), says(vmm.Report{Instance: one, Liveness: vmm.Down, Arriving: true, Disks: []string{"d"}})},
 		"without an order to take over":                     {inventory, receive, done(1), comes(vmm.Loaded), lives},
 		`was "Listening", and is "Opening"`:                 {inventory, receive, done(1), comes(vmm.Listening), comes(vmm.Opening)},
 		"was started with generation 0, spec 0, and now 0,": {inventory, start, done(1), lives, says(vmm.Report{Instance: one, Liveness: vmm.Alive, Ready: true, SpecGeneration: 2})},
@@ -75,8 +74,6 @@ func TestContractReportsEachViolation(t *testing.T) {
 			vmm.Action{ID: 2, Verb: vmm.Start, Instance: two}, done(2), says(vmm.Report{Instance: two, Liveness: vmm.Alive}),
 			says(vmm.Report{Instance: two, Liveness: vmm.Alive, HandedOver: 9}), says(vmm.Report{Instance: two, Liveness: vmm.Down, HandedOver: 9}),
 			vmm.Action{ID: 3, Verb: vmm.Remove, Instance: two}, done(3), says(vmm.Report{Instance: two}),
-			// The cluster is restored from an earlier backup.
-			life{}, inventory, vmm.Action{ID: 1, Verb: vmm.Start, Instance: one, Host: shim.Host{Generation: 2}}, done(1), lives,
 		},
 	} {
 		var c Contract

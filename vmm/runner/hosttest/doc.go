@@ -18,14 +18,12 @@
 //   - Only a Build returns a runner, only a Snapshot an image, and only a Probe "unknown".
 //   - An alive instance was ordered to start here, or was found by an inventory.
 //   - Once an instance is down or killed, only a higher (generation, index, attempt) can be alive.
-//     The exception is a removed VM that a restored cluster starts again.
 //   - A down or absent instance is not ready, paused or migrating.
 //   - Only a down instance has an exit. The exit never changes, but a daemon restart may lose it.
 //   - The spec generation of an alive instance never changes.
 //   - An incoming guest passes through Opening, Listening and Loaded, and runs only after TakeOver.
-//   - Arriving files list no disks.
 //   - A handed-over instance stays handed over, and is not ready.
-//   - A removed VM is absent until the next build or start.
+//   - A removed VM is absent until the next build, start or offline move.
 //   - A Start succeeds only after each of its volumes was reported as present and complete.
 //   - A list of volumes has the revision of a Keep, which never falls. An absent volume has an error.
 //   - An epoch lapses only after an Extend for it.

@@ -96,7 +96,7 @@ func TestStreamSurvivesDaemonsAndStrangers(t *testing.T) {
 	g.write(0, "first")
 	g.flush()
 	await(t, "the mirror is in sync", r.isInSync)
-	key, epoch := r.mirror.report().Key, r.mirror.report().Label.Epoch
+	key, epoch := r.mirror.report().Key, r.mirror.label().Epoch
 	dial := func() net.Conn {
 		c, err := net.Dial("tcp", r.mirror.port.Addr().String())
 		check(t, err)
@@ -365,7 +365,7 @@ func TestTornLabelKeepsThePreviousOne(t *testing.T) {
 		check(t, file.StoreLabel(&logv1.CopyLabel{Epoch: &logv1.Incarnation{Index: index + 1}}))
 	}
 	for _, want := range []uint64{3, 2} {
-		if r, err := ReadLabel(dir); err != nil || r.Label.Epoch.Index != want {
+		if r, err := ReadLabel(dir); err != nil || r.Epoch.Index != want {
 			t.Fatalf("got %v (%v), want the epoch %d", r, err, want)
 		}
 		f.WriteAt([]byte("torn"), slotBytes+600)

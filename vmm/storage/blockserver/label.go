@@ -75,51 +75,105 @@ func readSlots(f io.ReaderAt) (label *logv1.CopyLabel, number uint64, err error)
 	return label, number, nil
 }
 
-// CreateLabel gives the copy in a directory a key and a label, unless it has them.
+// EncodeLabel returns the content of a new label file.
+func EncodeLabel(label *logv1.CopyLabel) ([]byte, error) {
+	slot, err := encodeSlot(0, label)
+	return append(slot, make([]byte, slotBytes)...), err
+}
+
+// CreateLabel gives the copy in a directory a label, unless it has one, even a damaged one.
 func CreateLabel(dir string, label *logv1.CopyLabel) error {
-	if path := filepath.Join(dir, keyFile); !hostfs.Exists(path) {
-		seed := make([]byte, ed25519.SeedSize)
-		rand.Read(seed) // never fails
-		if err := durable.WriteFile(path, seed, 0o600); err != nil {
-			return err
-		}
-	}
-	if HasLabel(dir) {
+	path := filepath.Join(dir, LabelFile)
+	if hostfs.Exists(path) {
 		return nil
 	}
-	slot, err := encodeSlot(0, label)
+
+	content, err := EncodeLabel(label)
 	if err != nil {
 		return err
 	}
-	return durable.WriteFile(filepath.Join(dir, LabelFile), append(slot, make([]byte, slotBytes)...), 0o600)
+	return durable.WriteFile(path, content, 0o600)
 }
 
-// MarkChanged waits until no block server has the copy in a directory, and logs its first size bytes as changed. The next
-// session then compares them with each mirror. The caller must keep the Supervisor from starting a block server.
-func MarkChanged(ctx context.Context, dir string, size uint64) error {
+// CreateKey makes the copy in a directory one of several, unless it is already.
+func CreateKey(dir string) error {
+	if IsReplicated(dir) {
+		return nil
+	}
+
+	seed := make([]byte, ed25519.SeedSize)
+	rand.Read(seed) // never fails
+	return durable.WriteFile(filepath.Join(dir, keyFile), seed, 0o600)
+}
+
+// RemoveKey undoes CreateKey.
+func RemoveKey(dir string) error {
+	if !IsReplicated(dir) {
+		return nil
+	}
+
+	if err := os.Remove(filepath.Join(dir, keyFile)); err != nil {
+		return err
+	}
+	return durable.SyncDir(dir)
+}
+
+// ErrServed means that a block server has a copy, so no other process may change its label.
+var ErrServed = errors.New("the block server of the volume has not ended")
+
+// UpdateLabel durably replaces the label in a directory with the result of change, which gets a label that it may modify.
+func UpdateLabel(dir string, change func(*logv1.CopyLabel) (*logv1.CopyLabel, error)) error {
 	f, err := os.OpenFile(filepath.Join(dir, LabelFile), os.O_RDWR|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	for ; unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil; time.Sleep(pollInterval) {
-		if ctx.Err() != nil {
-			return fmt.Errorf("the block server of %s has not ended: %w", dir, ctx.Err())
-		}
+
+	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		return ErrServed
 	}
+	if err != nil {
+		return fmt.Errorf("lock %s: %w", f.Name(), err)
+	}
+	// Closing is not enough: a child that is being forked has a copy of the descriptor until its exec.
+	defer func() { _ = unix.Flock(int(f.Fd()), unix.LOCK_UN) }()
+
 	label, number, err := readSlots(f)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", f.Name(), err)
 	}
+	next, err := change(proto.CloneOf(label))
+	if err != nil {
+		return err
+	}
+
 	file := &copyFile{label: f, labelNumber: number, stored: label, onLabel: func() {}}
-	return file.StoreLabel(replica.MarkChanged(label, replica.DefaultConfig(size)))
+	return file.StoreLabel(next)
 }
 
-// HasLabel reports whether the directory of a volume has a label, even a damaged one.
-func HasLabel(dir string) bool { return hostfs.Exists(filepath.Join(dir, LabelFile)) }
+// MarkChanged waits until no block server has the copy in a directory, and logs its first size bytes as changed. The next
+// session then compares them with each mirror. The caller must keep the Supervisor from starting a block server.
+func MarkChanged(ctx context.Context, dir string, size uint64) error {
+	for {
+		err := UpdateLabel(dir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
+			return replica.MarkChanged(label, replica.DefaultConfig(size)), nil
+		})
+		if !errors.Is(err, ErrServed) {
+			return err
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("%s: %w: %w", dir, err, ctx.Err())
+		}
+		time.Sleep(pollInterval)
+	}
+}
 
-// ReadLabel returns the label and the public key of the copy in a directory.
-func ReadLabel(dir string) (*logv1.ReplicationReport, error) {
+// IsReplicated reports whether the copy in a directory has a key. Only a block server may write such a copy.
+func IsReplicated(dir string) bool { return hostfs.Exists(filepath.Join(dir, keyFile)) }
+
+// ReadLabel returns the label of the copy in a directory.
+func ReadLabel(dir string) (*logv1.CopyLabel, error) {
 	f, err := os.Open(filepath.Join(dir, LabelFile))
 	if err != nil {
 		return nil, err
@@ -129,11 +183,16 @@ func ReadLabel(dir string) (*logv1.ReplicationReport, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w; if you delete the file, Blixard writes a new one, and treats the copy as outdated", f.Name(), err)
 	}
+	return label, nil
+}
+
+// ReadPublicKey returns the key with which the copy in a directory accepts streams.
+func ReadPublicKey(dir string) (ed25519.PublicKey, error) {
 	key, err := readKey(dir)
 	if err != nil {
 		return nil, err
 	}
-	return &logv1.ReplicationReport{Label: label, Key: key.Public().(ed25519.PublicKey)}, nil
+	return key.Public().(ed25519.PublicKey), nil
 }
 
 func readKey(dir string) (ed25519.PrivateKey, error) {

@@ -105,7 +105,7 @@ func TestActivityLogSurvivesPowerCut(t *testing.T) {
 	r.powerCycle()
 
 	r.forEachHost(func(t *testing.T, h *host) {
-		if label := h.report().Label; len(label.Log.GetBitmap()) == 0 {
+		if label := h.label(); len(label.Log.GetBitmap()) == 0 {
 			t.Errorf("the activity log is empty, although a guest was writing: %v", label)
 		}
 	})
@@ -122,7 +122,7 @@ func TestClosedCopySurvivesPowerCut(t *testing.T) {
 
 	r.forEachHost(func(t *testing.T, h *host) {
 		wantContent(t, h, "not flushed")
-		if label := h.report().Label; !isSettled(label) {
+		if label := h.label(); !isSettled(label) {
 			t.Errorf("the label is not settled: %v", label)
 		}
 	})

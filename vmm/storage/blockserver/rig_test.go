@@ -100,6 +100,7 @@ func newHost(t testing.TB, user *shim.User, label *logv1.CopyLabel) *host {
 	check(t, os.WriteFile(h.disk(), nil, 0o600))
 	check(t, os.Truncate(h.disk(), sizeMiB<<20))
 	check(t, CreateLabel(h.dir, label))
+	check(t, CreateKey(h.dir))
 	h.port, err = net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)
 	h.restartDaemon()
@@ -132,13 +133,19 @@ func (h *host) content() []byte {
 }
 
 func (h *host) report() *logv1.ReplicationReport {
-	r, err := ReadLabel(h.dir)
+	key, err := ReadPublicKey(h.dir)
 	check(h.t, err)
-	return r
+	return &logv1.ReplicationReport{Key: key}
+}
+
+func (h *host) label() *logv1.CopyLabel {
+	label, err := ReadLabel(h.dir)
+	check(h.t, err)
+	return label
 }
 
 // isSettled reports whether the label has a checkpoint of its session, and no region that has changed since.
-func (h *host) isSettled() bool { return isSettled(h.report().Label) }
+func (h *host) isSettled() bool { return isSettled(h.label()) }
 
 func isSettled(label *logv1.CopyLabel) bool {
 	hasCheckpoint := label.Checkpoint != nil && proto.Equal(label.Checkpoint.Epoch, label.Session)

@@ -144,7 +144,7 @@ func TestMirrorThatIsPutBackUnderItsReceiverCatchesUp(t *testing.T) {
 func TestReceiverFollowsANewKey(t *testing.T) {
 	r := newRig(t, testUser())
 	check(t, os.Remove(filepath.Join(r.mirror.dir, keyFile)))
-	check(t, CreateLabel(r.mirror.dir, nil))
+	check(t, CreateKey(r.mirror.dir))
 	r.with(func() {
 		r.order = proto.CloneOf(r.order)
 		r.order.Version++

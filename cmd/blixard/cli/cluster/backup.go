@@ -5,7 +5,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -21,7 +20,7 @@ type backupCmd struct {
 
 func (c *backupCmd) Run(s *session.Session) error {
 	if c.File == "-" {
-		return downloadBackup(s, c.Stale, s.Out)
+		return DownloadBackup(s, c.Stale, s.Out)
 	}
 	if err := confirmOverwrite(s.Terminal, c.File); err != nil {
 		return err
@@ -31,7 +30,7 @@ func (c *backupCmd) Run(s *session.Session) error {
 		return err
 	}
 	defer f.Close()
-	err = downloadBackup(s, c.Stale, f)
+	err = DownloadBackup(s, c.Stale, f)
 	var header *blixardv1.ClusterBackup
 	if err == nil { // verify the backup by reading all of it
 		if _, err = f.Seek(0, io.SeekStart); err == nil {
@@ -79,8 +78,8 @@ func confirmOverwrite(t *output.Terminal, path string) error {
 	return t.Confirm("Overwrite " + path + "?")
 }
 
-// downloadBackup streams a backup of the cluster from a server to a writer.
-func downloadBackup(s *session.Session, stale bool, to io.Writer) error {
+// DownloadBackup streams a backup of the cluster from a server to a writer.
+func DownloadBackup(s *session.Session, stale bool, to io.Writer) error {
 	stream, err := s.API.Cluster.BackupCluster(s.Context(), &blixardv1.BackupClusterRequest{Stale: stale})
 	if err != nil {
 		return err
@@ -92,41 +91,6 @@ func downloadBackup(s *session.Session, stale bool, to io.Writer) error {
 		}
 	}
 	return stream.Err()
-}
-
-type confirmOffCmd struct{}
-
-func (c *confirmOffCmd) Run(s *session.Session) error {
-	r, err := s.API.Cluster.ConfirmClusterOff(s.Context(), &blixardv1.ConfirmClusterOffRequest{ValidateOnly: true})
-	if err != nil {
-		return err
-	}
-	fmt.Fprint(s.Err, "These machines must be off, or must have been rebooted since the old cluster was lost:\n")
-	var uids []string
-	for _, n := range r.GetOff() {
-		uids = append(uids, n.GetUid())
-		fmt.Fprintf(s.Err, "  %s (%s)\n", n.GetName(), output.OneLine(n.GetStatus().GetAddress()))
-	}
-	fmt.Fprint(s.Err, "  each machine that became a host after the backup, or was removed from the restored cluster\n")
-	if list := r.GetResponding(); len(list) > 0 {
-		fmt.Fprintf(s.Err, "These respond, and need not be off: %s. VMs that are placed there continue.\n", strings.Join(session.Names(list), ", "))
-	}
-	fmt.Fprint(s.Err, "If one of them still runs a VM, that VM runs twice. On a machine that is on, restart the daemon. "+
-		"Then 'pgrep blixard-shim' must find nothing.\n")
-	if !s.CanConfirm() {
-		return &failure.Failure{Code: failure.ExitUsage, What: "confirm-off needs a confirmation", Why: "the cluster cannot check these machines",
-			Next: "check them; then blixard cluster confirm-off -y confirms it in a script"}
-	}
-	if err := s.Confirm("Are they off?"); err != nil {
-		return err
-	}
-	return s.RunChange(func(id string) error {
-		_, err := s.API.Cluster.ConfirmClusterOff(s.Context(), &blixardv1.ConfirmClusterOffRequest{RequestId: id, NodeUids: uids})
-		if err == nil {
-			fmt.Fprintln(s.Out, "Confirmed. VMs start as soon as the hosts that respond have reported what they run.")
-		}
-		return err
-	})
 }
 
 // DescribeContents returns the numbers of VMs and nodes in a backup.

@@ -16,8 +16,11 @@ type Cmd struct {
 	CA     caCmd     `cmd:"" name:"ca" help:"Show or replace the cluster's CA."`
 	Pins   pinsCmd   `cmd:"" help:"Show or change the flake inputs of NixOS VMs."`
 
-	Backup backupCmd     `cmd:"" help:"Back up the cluster state (no disks) to a file."`
-	Off    confirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm after a restore that the old machines are off, so that VMs start at once."`
+	Backup backupCmd `cmd:"" help:"Back up the cluster state (no disks) to a file."`
+
+	ReviewAccess reviewAccessCmd `cmd:"" help:"Let the users, tokens and nodes of a restored backup work again."`
+	ConfirmOff   confirmOffCmd   `cmd:"" help:"Confirm after a restore that each old machine has rejoined or stays off."`
+	AcceptDisks  acceptDisksCmd  `cmd:"" help:"List the disks that were found after a restore, and accept them."`
 
 	Settings settingsCmd `cmd:"" help:"Show or change leases, overcommit and network rules."`
 }

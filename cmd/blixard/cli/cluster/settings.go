@@ -25,7 +25,7 @@ type SettingsFlags struct {
 	Lease          *time.Duration `placeholder:"15s" help:"How long a host may run VMs without contact to the cluster (default 15s)."`
 	Renew          *time.Duration `placeholder:"3s" help:"Interval at which hosts renew their lease (default 3s)."`
 	LongLease      *time.Duration `placeholder:"1h" help:"Lease of VMs that stay on their host when it is lost (default 1h)."`
-	MaxVMLease     *time.Duration `name:"max-vm-lease" placeholder:"1h" help:"Longest lease that a VM may set. A restore waits for it (default 1h)."`
+	MaxVMLease     *time.Duration `name:"max-vm-lease" placeholder:"1h" help:"Longest lease that a VM may set (default 1h)."`
 	Overcommit     *float64       `placeholder:"16" help:"vCPUs allowed per physical CPU (default 16)."`
 	DiskOvercommit *float64       `placeholder:"10" help:"GiB of writable layers and volumes allowed per GiB of disk (default 10)."`
 
@@ -148,7 +148,7 @@ func showSettings(s *session.Session, m *blixardv1.Settings) error {
 	row("renew", text(m.GetRenew()), "how often hosts renew their leases")
 	row("lease", text(m.GetLease()), "for VMs that are replaced; after the loss of a host, they run elsewhere within "+text(m.GetReplaceTime()))
 	row("long lease", text(m.GetLongLease()), "for VMs that stay on their host; they have certainly ended after "+text(m.GetEndTime()))
-	row("max VM lease", text(m.GetMaxVmLease()), "the longest lease that a VM may set; a restored cluster waits for it")
+	row("max VM lease", text(m.GetMaxVmLease()), "the longest lease that a VM may set")
 	row("kill time", text(m.GetKillTime()), "the longest time that a guest runs after a SIGKILL")
 	row("clock drift", fmt.Sprintf("%.3g%%", m.GetClockDriftPercent()), "the largest error of a host's clock")
 	row("overcommit", fmt.Sprintf("%.3g", m.GetVcpuOvercommit()), "vCPUs for each physical CPU")

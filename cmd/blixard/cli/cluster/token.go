@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -121,7 +122,8 @@ func ReadToken(t *output.Terminal, arg, command string) (*mtls.Token, error) {
 
 // AdviseInvitation names the command that replaces an invitation which a cluster has rejected.
 func AdviseInvitation(err error, invite string) error {
-	if connect.CodeOf(err) != connect.CodeUnauthenticated {
+	awaitsReview := client.ErrorDetail(err).GetReason() == text.AccessUnreviewed.Name
+	if connect.CodeOf(err) != connect.CodeUnauthenticated || awaitsReview {
 		return err
 	}
 	f := failure.AsFailure(err)

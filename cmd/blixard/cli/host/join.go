@@ -45,7 +45,10 @@ func (c *JoinCmd) Run(g *session.Flags, t *output.Terminal, open session.Opener)
 	}
 	machine := localMachine(t)
 	before := machine.StoredFlags()
+
+	end := allowShutdown(s) // the invitation may be from the restored cluster of this node
 	r, err := s.API.Cluster.JoinCluster(s.Context(), request)
+	end()
 	if err != nil {
 		return cluster.AdviseInvitation(err, "blixard node invite")
 	}

@@ -7,11 +7,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/blixard/blixard/nixflake"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/nix"
 )
 
@@ -48,6 +51,8 @@ func TestMatrixGuests(t *testing.T) {
 		links             []string
 		volumes           int
 		otherStorage      []string
+		hasDirectory      bool
+		replaced          []string
 	}{
 		"forced-volumes":  {memoryMiB: 512, asksForKVM: true, volumes: 1},
 		"odd-firecracker": {memoryMiB: 512, socket: "control.socket", volumes: 1},
@@ -59,7 +64,12 @@ func TestMatrixGuests(t *testing.T) {
 		"own-arguments": {
 			memoryMiB: 512, asksForKVM: true,
 			paths: []string{"/dev/zvol/tank/demo", "/srv/mail", "/run/secrets/token"}, hostShares: []string{"/srv/mail"},
-			otherStorage: []string{"/dev/zvol/tank/demo", "data", "/srv/mail", "extraArgsScript"},
+			otherStorage: []string{"/dev/zvol/tank/demo", "data", "/srv/mail", "extraArgsScript"}, hasDirectory: true,
+		},
+		"own-disks": {memoryMiB: 512, volumes: 1},
+		"images": {
+			memoryMiB: 512, asksForKVM: true, volumes: 3,
+			otherStorage: []string{"given.img"}, hasDirectory: true, replaced: []string{"overlay.img"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -100,6 +110,15 @@ func TestMatrixGuests(t *testing.T) {
 			for _, v := range config.Volumes {
 				checkFormat(t, runner, v.Image, v.SizeMiB())
 			}
+
+			spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Config: config}}}
+			if bootspec.HasDirectory(spec) != want.hasDirectory {
+				t.Errorf("the disks are %v", bootspec.OwnDisks(spec))
+			}
+			if len(config.Volumes) > 0 {
+				checkLinkedImages(t, guest.Script, spec, want.replaced)
+			}
+
 			shares, err := nix.Shares(runner)
 			var onHost []string
 			for _, s := range shares {
@@ -114,7 +133,48 @@ func TestMatrixGuests(t *testing.T) {
 	}
 }
 
-// checkFormat runs the commands with which a host creates a volume with copies, with the programs of this machine.
+// checkLinkedImages runs microvm-run up to its hypervisor, in a directory with links to volumes as a host makes them.
+// The script must leave each volume as it is, and may put a new file only in the place of the replaced images.
+func checkLinkedImages(t *testing.T, script string, spec *blixardv1.VMSpec, replaced []string) {
+	t.Helper()
+	volumes := t.TempDir() + "/"
+	work := t.TempDir() + "/"
+	putFile(t, work+nix.HostKeyImage, "key")
+	putFile(t, work+nix.AgentImage, "agent")
+	images := slices.DeleteFunc(bootspec.OwnDisks(spec), bootspec.OwnDisk.IsDirectory)
+	for _, image := range images {
+		putFile(t, volumes+image.Name, "data")
+		if err := os.Link(volumes+image.Name, work+image.Name); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	parts := regexp.MustCompile(`(?ms)^(set -e.*?)^exec -a (.*)`).FindStringSubmatch(script)
+	if parts == nil {
+		t.Fatalf("the script has an unknown form:\n%s", script)
+	}
+	cmd := exec.Command("bash", "-c", regexp.MustCompile(`/nix/store/[^/ ]+/bin/`).ReplaceAllString(parts[1], ""))
+	cmd.Dir = work
+	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin"}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s\n%s", err, out, parts[1])
+	}
+
+	for _, image := range images {
+		content, _ := os.ReadFile(volumes + image.Name)
+		volume, _ := os.Stat(volumes + image.Name)
+		file, err := os.Stat(work + image.Name)
+		isLinked := os.SameFile(volume, file)
+		if err != nil || string(content) != "data" || isLinked == slices.Contains(replaced, image.Name) {
+			t.Errorf("%s: the volume has %.20q, still linked: %t (%v)", image.Name, content, isLinked, err)
+		}
+		if !regexp.MustCompile(`[="]` + regexp.QuoteMeta(image.Name)).MatchString(parts[2]) {
+			t.Errorf("the hypervisor does not open %s by that name:\n%s", image.Name, parts[2])
+		}
+	}
+}
+
+// checkFormat runs the commands with which a host creates a volume, with the programs of this machine.
 func checkFormat(t *testing.T, runner, image string, mib uint64) {
 	t.Helper()
 	argv, err := nix.FormatCommand(runner, image)

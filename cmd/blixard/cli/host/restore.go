@@ -1,10 +1,10 @@
 package host
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
@@ -13,20 +13,65 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // RestoreCmd is 'blixard cluster restore'.
 type RestoreCmd struct {
-	File     string `arg:"" help:"File written by 'blixard cluster backup'." predictor:"file"`
-	HostsOff bool   `help:"Confirm that no VM of the old cluster runs on any machine, so that VMs start without waiting."`
+	File     string `arg:"" optional:"" help:"File written by 'blixard cluster backup' (default: continue the last restore)." predictor:"file"`
+	OwnState bool   `help:"Restore from the state of this server, which has lost its quorum."`
 }
 
-func (*RestoreCmd) LocalNode() session.Demand {
+func (c *RestoreCmd) LocalNode() session.Demand {
+	if c.File == "" {
+		return session.Demand{Policy: session.StartIfExists, NoInit: true}
+	}
 	return session.Demand{Policy: session.StartAlways, NoInit: true}
 }
 
 func (c *RestoreCmd) Run(s *session.Session) error {
+	if c.File != "" && c.OwnState {
+		return failure.Usagef("use either a file or --own-state")
+	}
+	present, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
+	mayReplace := c.File != "" && local.IsBehind(err)
+	if err != nil && !mayReplace {
+		return err
+	}
+
+	switch {
+	case c.File != "":
+		err = c.restoreFile(s, present)
+	case c.OwnState:
+		err = restoreOwnState(s, present)
+	case present.Generation <= 1:
+		err = &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "this node has no restore to continue",
+			Next: "name a backup file, or use --own-state on a surviving server",
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return cluster.ContinueRestore(s)
+}
+
+// unfinishedRestore returns the restore that the cluster can continue, or nil. present may be nil.
+func unfinishedRestore(s *session.Session, present *blixardv1.Cluster) (*blixardv1.Restore, error) {
+	if present.GetGeneration() <= 1 || !present.GetStatus().GetQuorum() {
+		return nil, nil
+	}
+	r, err := cluster.GetRestore(s)
+	if err != nil || cluster.IsComplete(r) {
+		return nil, err
+	}
+	return r, nil
+}
+
+// restoreFile restores the file, unless an interrupted command has done that.
+func (c *RestoreCmd) restoreFile(s *session.Session, present *blixardv1.Cluster) error {
 	f, err := os.Open(c.File)
 	if err != nil {
 		return &failure.Failure{
@@ -46,108 +91,111 @@ func (c *RestoreCmd) Run(s *session.Session) error {
 			Next: "use a complete file written by 'blixard cluster backup'",
 		}
 	}
+
+	begun, err := unfinishedRestore(s, present)
+	if err != nil {
+		return err
+	}
+	isSameState := begun.GetBackupGeneration() == header.Generation && begun.GetBackupRevision() == header.Revision
+	if isSameState && present.GetId() == header.ClusterId {
+		fmt.Fprintf(s.Err, "%s is restored already, so this command continues.\n", c.File)
+		return nil
+	}
+
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	if err := c.confirmRestore(s.Terminal, header); err != nil {
+	return restoreState(s, c.File+", written "+header.GetCreateTime().AsTime().Local().Format(time.DateTime)+",", header, f)
+}
+
+// restoreOwnState restores the state of this server, unless an interrupted command has done that.
+func restoreOwnState(s *session.Session, present *blixardv1.Cluster) error {
+	begun, err := unfinishedRestore(s, present)
+	switch {
+	case err != nil || begun != nil:
+		return err
+	case present.Revision == 0:
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "this node is not a server of a cluster, so it has no state",
+			Next: "run the command on a surviving server, or name a backup file",
+		}
+	case present.GetStatus().GetQuorum():
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "the cluster has a quorum, and needs no restore",
+			Next: "remove a lost server with 'blixard cluster remove --lost NODE'",
+		}
+	}
+
+	var state bytes.Buffer
+	if err := cluster.DownloadBackup(s, true, &state); err != nil {
 		return err
 	}
-	stream, err := s.API.Cluster.RestoreCluster(s.Context())
+	header, err := backupfile.VerifyCluster(bytes.NewReader(state.Bytes()))
 	if err != nil {
 		return err
 	}
-	buf := make([]byte, 256<<10)
-	for {
-		n, err := f.Read(buf)
-		if err == io.EOF {
-			break
-		} else if err != nil {
-			return err
-		}
-		if stream.Send(&blixardv1.RestoreClusterRequest{HostsOff: c.HostsOff, Data: buf[:n]}) != nil {
-			break // CloseAndReceive returns the cause
+	return restoreState(s, "This server", header, &state)
+}
+
+// restoreState is the first step of a restore. source is the subject of a sentence.
+func restoreState(s *session.Session, source string, header *blixardv1.ClusterBackup, backup io.Reader) error {
+	if !s.CanConfirm() {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "a restore needs a confirmation",
+			Why:  "it shuts down all guests, and discards each later change to the records of the cluster",
+			Next: "repeat the command in a terminal, or with -y",
 		}
 	}
-	m, err := stream.CloseAndReceive()
+	fmt.Fprintf(s.Err, "Step 1 of 4: state\n%s has cluster %s, generation %d, at revision %d: %s.\n"+
+		"Later changes to these records are lost. The guests on this machine shut down now, and all others before any VM starts again.\n",
+		source, header.ClusterId, header.Generation, header.Revision, cluster.DescribeContents(header))
+	if err := s.Confirm("Restore it?"); err != nil {
+		return err
+	}
+
+	r, err := uploadBackup(s, backup)
 	if err != nil {
 		return err
 	}
-	defer warnOfUnreadable(s.Err, m.GetUnreadableSecretCount(), m.GetUnreadableHostKeyCount())
-	if s.Format.IsData() {
-		return s.PrintData(m)
+	if s.Format.IsTable() {
+		fmt.Fprintf(s.Out, "Cluster %s starts generation %d with this node and %s.\n",
+			r.GetCluster().GetId(), r.GetCluster().GetGeneration(), output.Count(int(r.VmCount), "VM"))
 	}
-	fmt.Fprintf(s.Out, "Cluster %s starts generation %d with this node and %s.\n",
-		m.GetCluster().GetId(), m.GetCluster().GetGeneration(), output.Count(int(m.GetVmCount()), "VM"))
-	if m.GetWait().AsDuration() > 0 {
-		fmt.Fprintf(s.Out, "These VMs may still run on other machines, so they start in %s at the earliest. New VMs start at once.\n"+
-			"If all machines of the old cluster are off, 'blixard cluster confirm-off' ends the wait.\n",
-			m.GetWait().AsDuration().Round(time.Second))
-	}
-	printRestoredAccess(s)
-	fmt.Fprintf(s.Out, "On each surviving node of the old cluster:\n  blixard cluster rejoin %s\nfor each new one:\n  blixard node invite\n"+
-		"and for each lost machine:\n  blixard cluster remove --lost NODE\n", ownAddress(m.GetCluster()))
+	warnOfUnreadable(s.Err, r.UnreadableSecretCount, r.UnreadableHostKeyCount)
 	return nil
 }
 
-// printRestoredAccess names the users and tokens of a restored cluster, because a revocation after the backup is lost.
-func printRestoredAccess(s *session.Session) {
-	users, usersErr := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
-	tokens, tokensErr := s.API.Access.ListTokens(s.Context(), &blixardv1.ListTokensRequest{})
-	var names []string
-	for _, u := range users.GetUsers() {
-		if !strings.HasPrefix(u.Name, "local/") {
-			names = append(names, fmt.Sprintf("user %s (%s)", u.Name, cluster.RoleText(u.Role)))
+func uploadBackup(s *session.Session, backup io.Reader) (*blixardv1.RestoreClusterResponse, error) {
+	defer allowShutdown(s)()
+	stream, err := s.API.Cluster.RestoreCluster(s.Context())
+	if err != nil {
+		return nil, err
+	}
+
+	buf := make([]byte, 256<<10)
+	for {
+		n, err := backup.Read(buf)
+		if err == io.EOF {
+			break
+		}
+		if err != nil {
+			return nil, err
+		}
+		if stream.Send(&blixardv1.RestoreClusterRequest{Data: buf[:n]}) != nil {
+			break // CloseAndReceive returns the cause
 		}
 	}
-	for _, t := range tokens.GetTokens() {
-		names = append(names, fmt.Sprintf("token %s (%s)", t.Name, cluster.RoleText(t.Role)))
-	}
-	if usersErr != nil || tokensErr != nil {
-		names = []string{"all users and tokens of the backup"}
-	}
-	if len(names) > 0 {
-		fmt.Fprintf(s.Out, "These have access again, even if it was revoked after the backup: %s.\n"+
-			"Check them with 'blixard user list' and 'blixard token list'.\n", strings.Join(names, ", "))
-	}
+	return stream.CloseAndReceive()
 }
 
-// confirmRestore has the user confirm the assumptions that make a restore safe.
-func (c *RestoreCmd) confirmRestore(t *output.Terminal, h *blixardv1.ClusterBackup) error {
-	if !t.CanConfirm() {
-		why := "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
-			"(2) its settings for leases were not raised after the backup; " +
-			"(3) from the backup on, it never had only one host, where VMs need no lease. " +
-			"If no VM of it is running on any machine, --hosts-off replaces (2) and (3)"
-		if c.HostsOff {
-			why = "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
-				"(2) no VM of the old cluster is running on any machine: " +
-				"such a VM would run twice (restart the daemon there, and then 'pgrep blixard-shim' must find nothing)"
-		}
-		return &failure.Failure{Code: failure.ExitUsage, What: "a restore needs a confirmation", Why: why,
-			Next: "check all of this, then confirm it with -y"}
-	}
-	fmt.Fprintf(t.Err, "%s contains cluster %s, generation %d: %s, written %s.\n"+
-		"Later changes are lost. You confirm that no server of that cluster will run again",
-		c.File, h.GetClusterId(), h.GetGeneration(), cluster.DescribeContents(h), h.GetCreateTime().AsTime().Local().Format(time.DateTime))
-	if c.HostsOff {
-		fmt.Fprint(t.Err, ",\nand with --hosts-off that no VM of it is running on any machine. Such a VM would run twice.\n"+
-			"On each machine that is on, restart the daemon, which may still start a VM. Then 'pgrep blixard-shim' must find nothing")
-	} else {
-		fmt.Fprint(t.Err, ",\nthat its settings for leases were not raised after the backup,\n"+
-			"and that from the backup on it never had only one host, where VMs need no lease")
-	}
-	fmt.Fprintln(t.Err, ".")
-	return t.Confirm("Restore it?")
-}
-
-// ownAddress returns where other nodes reach the node that has answered.
-func ownAddress(c *blixardv1.Cluster) string {
-	for _, n := range c.GetStatus().GetNodes() {
-		if n.GetName() == c.GetStatus().GetNode() && n.GetStatus().GetAddress() != "" {
-			return n.GetStatus().GetAddress()
-		}
-	}
-	return "ADDRESS"
+// allowShutdown gives the next call the time for the longest grace period of a guest. The result restores the usual limit.
+func allowShutdown(s *session.Session) (end func()) {
+	usual := s.TimeLimit()
+	s.RenewTimeout(usual + vmspec.MaxGraceMs*time.Millisecond)
+	return func() { s.RenewTimeout(usual) }
 }
 
 func warnOfUnreadable(w io.Writer, secrets, hostKeys uint32) {
@@ -179,16 +227,20 @@ func (c *RejoinCmd) Run(s *session.Session) error {
 	if err != nil && !local.IsBehind(err) {
 		return err
 	}
+
+	end := allowShutdown(s)
 	r, err := s.API.Cluster.RejoinCluster(s.Context(), &blixardv1.RejoinClusterRequest{Server: c.To, CaFingerprint: c.CA})
+	end()
 	if err != nil {
 		return err
 	}
-	if err := awaitMember(s, r, false); err != nil { // a host may get its lease only after a wait
+	if err := awaitMember(s, r, false); err != nil {
 		return err
 	}
 	if s.Format.IsData() {
 		return s.PrintData(r)
 	}
+
 	name := r.GetStatus().GetNode()
 	fmt.Fprintf(s.Out, "Rejoined cluster %s, generation %d, as %s.\n", r.GetId(), r.GetGeneration(), name)
 	if before != nil && name != before.GetStatus().GetNode() {

@@ -49,6 +49,7 @@ type ServeCmd struct {
 	Allow      []string          `env:"BLIXARD_ALLOW" placeholder:"KIND" help:"${allow_help}"`
 	Init       bool              `env:"BLIXARD_INIT" hidden:"" help:"Create a cluster of only this node, unless the node is in one."`
 	AllowPath  []string          `env:"BLIXARD_ALLOW_PATHS" placeholder:"DIR" help:"Directory that VMs may share. Repeatable."`
+	SharedPath []string          `env:"BLIXARD_SHARED_PATHS" placeholder:"DIR" help:"Directory that is one file system on all hosts that name it. Repeatable."`
 	AllowInput []string          `env:"BLIXARD_ALLOW_INPUTS" placeholder:"PATH|HOST" help:"${allow_input_help}"`
 	Registry   []string          `env:"BLIXARD_REGISTRIES" placeholder:"HOST[:PORT]" help:"${registry_help}"`
 	LogLevel   string            `env:"BLIXARD_LOG_LEVEL" placeholder:"LEVEL" help:"Log level: debug, info, warn or error (default info)."`
@@ -143,6 +144,7 @@ func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 		}
 	}
 	cfg.Nix.AllowInputs = append(cfg.Nix.AllowInputs, c.AllowInput...)
+	cfg.SharedPaths = append(cfg.SharedPaths, c.SharedPath...)
 	cfg.Registries = append(cfg.Registries, c.Registry...)
 	for _, p := range c.AllowPath {
 		if !slices.Contains(cfg.Nix.AllowPaths, p) {

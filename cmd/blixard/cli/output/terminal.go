@@ -2,6 +2,7 @@ package output
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
 	"os"
@@ -53,6 +54,29 @@ func (t *Terminal) Confirm(what string) error {
 		return nil
 	}
 	return &failure.Failure{Code: failure.ExitError, What: "nothing was changed", Next: SkipQuestion}
+}
+
+// Ask prints a prompt, and returns the words of the next line. It fails when the input or ctx ends.
+func (t *Terminal) Ask(ctx context.Context, prompt string) ([]string, error) {
+	fmt.Fprint(t.Err, prompt)
+
+	var line string
+	read := make(chan error, 1)
+	go func() {
+		var err error
+		line, err = bufio.NewReader(t.In).ReadString('\n')
+		read <- err
+	}()
+
+	select {
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case err := <-read:
+		if t.OnAnswer != nil {
+			t.OnAnswer()
+		}
+		return strings.Fields(line), err
+	}
 }
 
 // RequireConsent lists some names and asks a question about them. Unlike Confirm, it fails if the user can't answer.

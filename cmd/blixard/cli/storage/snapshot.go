@@ -136,7 +136,9 @@ type snapshotRestoreCmd struct {
 }
 
 func (c *snapshotRestoreCmd) Run(s *session.Session) error {
-	if err := s.Confirm("Revert the VM to the snapshot " + c.Name + "? Later changes are lost, also on its disks."); err != nil {
+	question := "Revert the VM to the snapshot " + c.Name + "? Later changes are lost, also on its disks. " +
+		"The replaced data of its volumes are kept as orphaned disks."
+	if err := s.Confirm(question); err != nil {
 		return err
 	}
 	return s.ChangeVMs("snapshot restore", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {

@@ -256,7 +256,7 @@ func (c *volumeListCmd) Run(s *session.Session) error {
 	for _, v := range all.GetVolumes() {
 		r := v.GetStatus().GetReplication()
 		tab.Notes = append(tab.Notes, vmview.FaultNotes(v.GetName(), r)...)
-		if has := len(r.GetCopies()); has > 0 && has < int(r.WantedCopies) && !r.Searching {
+		if has := len(r.GetCopies()); has > 0 && has < int(r.WantedCopies) {
 			tab.Notes = append(tab.Notes, vmview.ShortageNote(v.GetName(), r))
 		}
 	}

@@ -223,11 +223,12 @@ func describeBackup(s *session.Session, vm *blixardv1.VM) (*blixardv1.VMBackup, 
 		h.Images = append(h.Images, image.GetInitrd())
 	}
 	for _, d := range image.GetDisks() {
-		if d.GetReadOnly() && d.GetSource() != nil { // the disk is that image
+		switch {
+		case !d.GetReadOnly():
+			h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: d.GetName()})
+		case d.GetSource() != nil: // the disk is that image
 			h.Images = append(h.Images, d.GetSource())
-			continue
 		}
-		h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: d.GetName()})
 	}
 	for _, m := range vm.GetEffectiveSpec().GetVolumes() {
 		disk := &blixardv1.VMBackupDisk{Disk: m.GetDisk(), Volume: m.GetVolume()}

@@ -32,6 +32,15 @@ func (c *backupCmd) backupWithMemory(s *session.Session) error {
 	if c.Snapshot != "" {
 		return c.saveSnapshot(s, c.Snapshot)
 	}
+
+	vm, err := s.GetVM(c.Name)
+	if err != nil {
+		return err
+	}
+	if err := c.checkFitsFile(s, vm.GetEffectiveSpec()); err != nil {
+		return err
+	}
+
 	return s.WithClusterSession(func(id uint64) error {
 		name := tempSnapshotName("backup", c.Name)
 		if err := takeSnapshot(s, id, name, c.Name); err != nil {
@@ -41,23 +50,44 @@ func (c *backupCmd) backupWithMemory(s *session.Session) error {
 	})
 }
 
-// adviseDisksOnly adds the advice to omit the memory if a snapshot was refused for a VM that boots from an
-// image.
+// checkFitsFile returns an error if 'vm restore' could not use a snapshot of a VM with a spec.
+func (c *backupCmd) checkFitsFile(s *session.Session, spec *blixardv1.VMSpec) error {
+	f := failure.Failure{Code: failure.ExitConflict, What: "VM " + c.Name + " cannot be backed up with its memory"}
+	switch {
+	case spec.GetBoot() == nil:
+		f.Why = "the VM does not boot from an image"
+	case len(spec.Volumes) > 0:
+		f.Why = "the VM uses volumes, which a backup with memory does not contain"
+	default:
+		return nil
+	}
+
+	f.Next = c.disksOnlyAdvice(s)
+	return &f
+}
+
+// adviseDisksOnly adds the advice to omit the memory if a snapshot was refused.
 func (c *backupCmd) adviseDisksOnly(s *session.Session, err error) error {
 	f := *failure.AsFailure(err)
 	if connect.CodeOf(err) != connect.CodeFailedPrecondition || f.Next != "" {
 		return err
 	}
-	vm, getErr := s.GetVM(c.Name)
-	if getErr != nil || vm.GetEffectiveSpec().GetBoot() == nil || vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_DELETED {
-		return err
+	f.Next = c.disksOnlyAdvice(s)
+	return &f
+}
+
+// disksOnlyAdvice returns the advice to omit the memory, or "" if such a backup is not possible either.
+func (c *backupCmd) disksOnlyAdvice(s *session.Session) string {
+	vm, err := s.GetVM(c.Name)
+	if err != nil || vm.GetEffectiveSpec().GetBoot() == nil || vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_DELETED {
+		return ""
 	}
+
 	pause := "--pause "
 	if vm.GetStatus().GetHypervisor() == blixardv1.Hypervisor_HYPERVISOR_QEMU {
 		pause = ""
 	}
-	f.Next = fmt.Sprintf("'blixard vm backup %s%s %s' copies the disks and volumes, without the memory", pause, c.Name, c.File)
-	return &f
+	return fmt.Sprintf("'blixard vm backup %s%s %s' copies the disks and volumes, without the memory", pause, c.Name, c.File)
 }
 
 func takeSnapshot(s *session.Session, sessionID uint64, name, vm string) error {
@@ -102,6 +132,10 @@ func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
 			Next: "'blixard snapshot list " + vm + "' shows the snapshots of " + vm,
 		}
 	}
+	if err := c.checkFitsFile(s, p.GetVmSpec()); err != nil {
+		return err
+	}
+
 	original, err := vmOfSnapshot(s, snapshot)
 	if err != nil {
 		return err

@@ -167,14 +167,12 @@ func (x *ReadLogRequest) GetTimestamps() bool {
 	return false
 }
 
-// Disk names a snapshot, a volume, or a disk of a VM. The first uid that is set counts.
+// Disk names a snapshot, a volume, or all disks of a running VM. The first uid that is set counts.
 type Disk struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	SnapshotUid string                 `protobuf:"bytes,1,opt,name=snapshot_uid,json=snapshotUid,proto3" json:"snapshot_uid,omitempty"`
-	VolumeUid   string                 `protobuf:"bytes,2,opt,name=volume_uid,json=volumeUid,proto3" json:"volume_uid,omitempty"`
-	VmUid       string                 `protobuf:"bytes,3,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
-	// With vm_uid, the name of the disk.
-	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SnapshotUid   string                 `protobuf:"bytes,1,opt,name=snapshot_uid,json=snapshotUid,proto3" json:"snapshot_uid,omitempty"`
+	VolumeUid     string                 `protobuf:"bytes,2,opt,name=volume_uid,json=volumeUid,proto3" json:"volume_uid,omitempty"`
+	VmUid         string                 `protobuf:"bytes,3,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -226,13 +224,6 @@ func (x *Disk) GetVolumeUid() string {
 func (x *Disk) GetVmUid() string {
 	if x != nil {
 		return x.VmUid
-	}
-	return ""
-}
-
-func (x *Disk) GetName() string {
-	if x != nil {
-		return x.Name
 	}
 	return ""
 }
@@ -854,28 +845,29 @@ func (*DeleteOrphanedDiskResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
-type ReadDirectoryRequest struct {
+type ReadMovingVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	VmUid         string                 `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
 	MigrationId   uint64                 `protobuf:"varint,2,opt,name=migration_id,json=migrationId,proto3" json:"migration_id,omitempty"`
+	VolumeUid     string                 `protobuf:"bytes,3,opt,name=volume_uid,json=volumeUid,proto3" json:"volume_uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ReadDirectoryRequest) Reset() {
-	*x = ReadDirectoryRequest{}
+func (x *ReadMovingVolumeRequest) Reset() {
+	*x = ReadMovingVolumeRequest{}
 	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReadDirectoryRequest) String() string {
+func (x *ReadMovingVolumeRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReadDirectoryRequest) ProtoMessage() {}
+func (*ReadMovingVolumeRequest) ProtoMessage() {}
 
-func (x *ReadDirectoryRequest) ProtoReflect() protoreflect.Message {
+func (x *ReadMovingVolumeRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -887,23 +879,30 @@ func (x *ReadDirectoryRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReadDirectoryRequest.ProtoReflect.Descriptor instead.
-func (*ReadDirectoryRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReadMovingVolumeRequest.ProtoReflect.Descriptor instead.
+func (*ReadMovingVolumeRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
 }
 
-func (x *ReadDirectoryRequest) GetVmUid() string {
+func (x *ReadMovingVolumeRequest) GetVmUid() string {
 	if x != nil {
 		return x.VmUid
 	}
 	return ""
 }
 
-func (x *ReadDirectoryRequest) GetMigrationId() uint64 {
+func (x *ReadMovingVolumeRequest) GetMigrationId() uint64 {
 	if x != nil {
 		return x.MigrationId
 	}
 	return 0
+}
+
+func (x *ReadMovingVolumeRequest) GetVolumeUid() string {
+	if x != nil {
+		return x.VolumeUid
+	}
+	return ""
 }
 
 type ReadArtifactRequest struct {
@@ -1562,13 +1561,12 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\bposition\x18\x05 \x01(\tR\bposition\x12\x1e\n" +
 	"\n" +
 	"timestamps\x18\x06 \x01(\bR\n" +
-	"timestamps\"s\n" +
+	"timestamps\"_\n" +
 	"\x04Disk\x12!\n" +
 	"\fsnapshot_uid\x18\x01 \x01(\tR\vsnapshotUid\x12\x1d\n" +
 	"\n" +
 	"volume_uid\x18\x02 \x01(\tR\tvolumeUid\x12\x15\n" +
-	"\x06vm_uid\x18\x03 \x01(\tR\x05vmUid\x12\x12\n" +
-	"\x04name\x18\x04 \x01(\tR\x04name\"<\n" +
+	"\x06vm_uid\x18\x03 \x01(\tR\x05vmUid\"<\n" +
 	"\x0fReadDiskRequest\x12)\n" +
 	"\x04disk\x18\x01 \x01(\v2\x15.blixard.host.v1.DiskR\x04disk\"B\n" +
 	"\x10ReadDiskResponse\x12.\n" +
@@ -1597,10 +1595,12 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x1aAttachOrphanedDiskResponse\"+\n" +
 	"\x19DeleteOrphanedDiskRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x1c\n" +
-	"\x1aDeleteOrphanedDiskResponse\"P\n" +
-	"\x14ReadDirectoryRequest\x12\x15\n" +
+	"\x1aDeleteOrphanedDiskResponse\"r\n" +
+	"\x17ReadMovingVolumeRequest\x12\x15\n" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12!\n" +
-	"\fmigration_id\x18\x02 \x01(\x04R\vmigrationId\"-\n" +
+	"\fmigration_id\x18\x02 \x01(\x04R\vmigrationId\x12\x1d\n" +
+	"\n" +
+	"volume_uid\x18\x03 \x01(\tR\tvolumeUid\"-\n" +
 	"\x13ReadArtifactRequest\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\"h\n" +
 	"\x14WriteArtifactRequest\x122\n" +
@@ -1634,7 +1634,7 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x15MergeKeyringsResponse\x12\x18\n" +
 	"\asecrets\x18\x01 \x03(\tR\asecrets\"N\n" +
 	"\x12ReadProfileRequest\x128\n" +
-	"\arequest\x18\x01 \x01(\v2\x1e.blixard.v1.ProfileNodeRequestR\arequest2\xbd\v\n" +
+	"\arequest\x18\x01 \x01(\v2\x1e.blixard.v1.ProfileNodeRequestR\arequest2\xc3\v\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12Q\n" +
 	"\bReadDisk\x12 .blixard.host.v1.ReadDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12]\n" +
@@ -1642,8 +1642,8 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\tWriteDisk\x12!.blixard.host.v1.WriteDiskRequest\x1a\".blixard.host.v1.WriteDiskResponse(\x01\x12o\n" +
 	"\x11ListOrphanedDisks\x12).blixard.host.v1.ListOrphanedDisksRequest\x1a*.blixard.host.v1.ListOrphanedDisksResponse\"\x03\x90\x02\x01\x12m\n" +
 	"\x12AttachOrphanedDisk\x12*.blixard.host.v1.AttachOrphanedDiskRequest\x1a+.blixard.host.v1.AttachOrphanedDiskResponse\x12m\n" +
-	"\x12DeleteOrphanedDisk\x12*.blixard.host.v1.DeleteOrphanedDiskRequest\x1a+.blixard.host.v1.DeleteOrphanedDiskResponse\x12P\n" +
-	"\rReadDirectory\x12%.blixard.host.v1.ReadDirectoryRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12N\n" +
+	"\x12DeleteOrphanedDisk\x12*.blixard.host.v1.DeleteOrphanedDiskRequest\x1a+.blixard.host.v1.DeleteOrphanedDiskResponse\x12V\n" +
+	"\x10ReadMovingVolume\x12(.blixard.host.v1.ReadMovingVolumeRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12N\n" +
 	"\fReadArtifact\x12$.blixard.host.v1.ReadArtifactRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12`\n" +
 	"\rWriteArtifact\x12%.blixard.host.v1.WriteArtifactRequest\x1a&.blixard.host.v1.WriteArtifactResponse(\x01\x12L\n" +
 	"\vReadClosure\x12#.blixard.host.v1.ReadClosureRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12`\n" +
@@ -1683,7 +1683,7 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*AttachOrphanedDiskResponse)(nil), // 12: blixard.host.v1.AttachOrphanedDiskResponse
 	(*DeleteOrphanedDiskRequest)(nil),  // 13: blixard.host.v1.DeleteOrphanedDiskRequest
 	(*DeleteOrphanedDiskResponse)(nil), // 14: blixard.host.v1.DeleteOrphanedDiskResponse
-	(*ReadDirectoryRequest)(nil),       // 15: blixard.host.v1.ReadDirectoryRequest
+	(*ReadMovingVolumeRequest)(nil),    // 15: blixard.host.v1.ReadMovingVolumeRequest
 	(*ReadArtifactRequest)(nil),        // 16: blixard.host.v1.ReadArtifactRequest
 	(*WriteArtifactRequest)(nil),       // 17: blixard.host.v1.WriteArtifactRequest
 	(*WriteArtifactResponse)(nil),      // 18: blixard.host.v1.WriteArtifactResponse
@@ -1728,7 +1728,7 @@ var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	9,  // 17: blixard.host.v1.HostService.ListOrphanedDisks:input_type -> blixard.host.v1.ListOrphanedDisksRequest
 	11, // 18: blixard.host.v1.HostService.AttachOrphanedDisk:input_type -> blixard.host.v1.AttachOrphanedDiskRequest
 	13, // 19: blixard.host.v1.HostService.DeleteOrphanedDisk:input_type -> blixard.host.v1.DeleteOrphanedDiskRequest
-	15, // 20: blixard.host.v1.HostService.ReadDirectory:input_type -> blixard.host.v1.ReadDirectoryRequest
+	15, // 20: blixard.host.v1.HostService.ReadMovingVolume:input_type -> blixard.host.v1.ReadMovingVolumeRequest
 	16, // 21: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
 	17, // 22: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
 	19, // 23: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
@@ -1744,7 +1744,7 @@ var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	10, // 33: blixard.host.v1.HostService.ListOrphanedDisks:output_type -> blixard.host.v1.ListOrphanedDisksResponse
 	12, // 34: blixard.host.v1.HostService.AttachOrphanedDisk:output_type -> blixard.host.v1.AttachOrphanedDiskResponse
 	14, // 35: blixard.host.v1.HostService.DeleteOrphanedDisk:output_type -> blixard.host.v1.DeleteOrphanedDiskResponse
-	0,  // 36: blixard.host.v1.HostService.ReadDirectory:output_type -> blixard.host.v1.Chunk
+	0,  // 36: blixard.host.v1.HostService.ReadMovingVolume:output_type -> blixard.host.v1.Chunk
 	0,  // 37: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
 	18, // 38: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
 	0,  // 39: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk

@@ -30,7 +30,7 @@ const (
 	Purpose_PURPOSE_IMAGE Purpose = 1
 	// Read the Nix closure of a store path.
 	Purpose_PURPOSE_BUILD Purpose = 2
-	// Read the directory of a VM that moves offline: UID/MIGRATION.
+	// Read the volumes of a VM that moves offline: UID/MIGRATION.
 	Purpose_PURPOSE_DIRECTORY Purpose = 3
 	// Send the memory and disks of a VM that moves live: UID/MIGRATION.
 	Purpose_PURPOSE_MIGRATION Purpose = 4
@@ -360,7 +360,8 @@ type CheckAdmissionResponse struct {
 	// The other servers that respond to the called one.
 	Servers []*Node `protobuf:"bytes,5,rep,name=servers,proto3" json:"servers,omitempty"`
 	// The server's clock, in nanoseconds since 1970.
-	WallTime      int64 `protobuf:"varint,6,opt,name=wall_time,json=wallTime,proto3" json:"wall_time,omitempty"`
+	WallTime      int64  `protobuf:"varint,6,opt,name=wall_time,json=wallTime,proto3" json:"wall_time,omitempty"`
+	Generation    uint64 `protobuf:"varint,7,opt,name=generation,proto3" json:"generation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -433,6 +434,13 @@ func (x *CheckAdmissionResponse) GetServers() []*Node {
 func (x *CheckAdmissionResponse) GetWallTime() int64 {
 	if x != nil {
 		return x.WallTime
+	}
+	return 0
+}
+
+func (x *CheckAdmissionResponse) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
 	}
 	return 0
 }
@@ -1079,7 +1087,7 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"_block_lan\"T\n" +
 	"\x15CheckAdmissionRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12!\n" +
-	"\flist_servers\x18\x02 \x01(\bR\vlistServers\"\xce\x01\n" +
+	"\flist_servers\x18\x02 \x01(\bR\vlistServers\"\xee\x01\n" +
 	"\x16CheckAdmissionResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
@@ -1087,7 +1095,10 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\afailure\x18\x03 \x01(\tR\afailure\x12\x16\n" +
 	"\x06member\x18\x04 \x01(\bR\x06member\x12.\n" +
 	"\aservers\x18\x05 \x03(\v2\x14.blixard.log.v1.NodeR\aservers\x12\x1b\n" +
-	"\twall_time\x18\x06 \x01(\x03R\bwallTime\"\xb5\x01\n" +
+	"\twall_time\x18\x06 \x01(\x03R\bwallTime\x12\x1e\n" +
+	"\n" +
+	"generation\x18\a \x01(\x04R\n" +
+	"generation\"\xb5\x01\n" +
 	"\x10AddMemberRequest\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +

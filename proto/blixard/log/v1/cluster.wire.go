@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-3104) + uint(3104-len(file_blixard_log_v1_cluster_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-3136) + uint(3136-len(file_blixard_log_v1_cluster_proto_rawDesc))
 
 func (x *Settings) SizeWire() (n int) {
 	if x == nil {
@@ -338,6 +338,9 @@ func (x *CheckAdmissionResponse) SizeWire() (n int) {
 	if x.WallTime != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.WallTime))
 	}
+	if x.Generation != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Generation))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -347,6 +350,10 @@ func (x *CheckAdmissionResponse) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Generation != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Generation))
+		i = wire.PutVarint(b, i, 56)
+	}
 	if x.WallTime != 0 {
 		i = wire.PutVarint(b, i, uint64(x.WallTime))
 		i = wire.PutVarint(b, i, 48)
@@ -393,6 +400,8 @@ func (x *CheckAdmissionResponse) ReadWire(r wire.Reader) {
 			x.Servers = append(x.Servers, wire.ReadInto(new(Node), r.Nested()))
 		case 48:
 			x.WallTime = int64(r.Varint())
+		case 56:
+			x.Generation = uint64(r.Varint())
 		default:
 			r.Require(false)
 		}
@@ -410,6 +419,7 @@ func (x *CheckAdmissionResponse) ShallowCopy() *CheckAdmissionResponse {
 		Member:        x.Member,
 		Servers:       wire.CloneList(x.Servers),
 		WallTime:      x.WallTime,
+		Generation:    x.Generation,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -441,6 +451,7 @@ func (x *CheckAdmissionResponse) EqualTo(y *CheckAdmissionResponse) bool {
 		x.Failure == y.Failure &&
 		x.Member == y.Member &&
 		x.WallTime == y.WallTime &&
+		x.Generation == y.Generation &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

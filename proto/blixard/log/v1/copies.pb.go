@@ -257,7 +257,7 @@ func (InSyncChangeKind) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{3}
 }
 
-// Replication is the state of a volume that has, or had, more than one copy. The copy on
+// Replication is the state of a volume that has more than one copy. The copy on
 // ClusterVolume.node_id is the writer. The in-sync copies are the writer and the mirrors with in_sync.
 // ClusterVolume.order_revision is the version of the list of in-sync copies.
 type Replication struct {
@@ -268,10 +268,6 @@ type Replication struct {
 	SessionKey []byte `protobuf:"bytes,2,opt,name=session_key,json=sessionKey,proto3" json:"session_key,omitempty"`
 	// As Mirror.key, of the writer's copy.
 	Key []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	// The cluster was restored, and the labels have not shown yet which copy is the newest.
-	Searching bool `protobuf:"varint,4,opt,name=searching,proto3" json:"searching,omitempty"`
-	// With searching: the copies that hosts have reported, by ascending node.
-	Found []*FoundCopy `protobuf:"bytes,5,rep,name=found,proto3" json:"found,omitempty"`
 	// The host whose copy an operator has chosen in spite of a loss; 0: none.
 	RecoverFrom uint64 `protobuf:"varint,6,opt,name=recover_from,json=recoverFrom,proto3" json:"recover_from,omitempty"`
 	// The VM is starting from a snapshot, which replaces the writer's file. The order shows each mirror as retiring.
@@ -335,20 +331,6 @@ func (x *Replication) GetSessionKey() []byte {
 func (x *Replication) GetKey() []byte {
 	if x != nil {
 		return x.Key
-	}
-	return nil
-}
-
-func (x *Replication) GetSearching() bool {
-	if x != nil {
-		return x.Searching
-	}
-	return false
-}
-
-func (x *Replication) GetFound() []*FoundCopy {
-	if x != nil {
-		return x.Found
 	}
 	return nil
 }
@@ -902,7 +884,7 @@ func (x *CopyID) GetCopy() uint64 {
 	return 0
 }
 
-// CopyLabel is stored beside the file of a copy.
+// CopyLabel is stored beside each file of a volume. A volume with one copy uses only wrote, members and size_bytes.
 type CopyLabel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The highest epoch that the copy has seen.
@@ -1029,76 +1011,6 @@ func (x *CopyLabel) GetMark() uint64 {
 	return 0
 }
 
-// FoundCopy is a copy that a host has reported after a restore.
-type FoundCopy struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    *CopyID                `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Label *CopyLabel             `protobuf:"bytes,2,opt,name=label,proto3" json:"label,omitempty"`
-	// See Mirror.
-	Key           []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	SizeMib       uint64 `protobuf:"varint,4,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FoundCopy) Reset() {
-	*x = FoundCopy{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FoundCopy) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FoundCopy) ProtoMessage() {}
-
-func (x *FoundCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FoundCopy.ProtoReflect.Descriptor instead.
-func (*FoundCopy) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *FoundCopy) GetId() *CopyID {
-	if x != nil {
-		return x.Id
-	}
-	return nil
-}
-
-func (x *FoundCopy) GetLabel() *CopyLabel {
-	if x != nil {
-		return x.Label
-	}
-	return nil
-}
-
-func (x *FoundCopy) GetKey() []byte {
-	if x != nil {
-		return x.Key
-	}
-	return nil
-}
-
-func (x *FoundCopy) GetSizeMib() uint64 {
-	if x != nil {
-		return x.SizeMib
-	}
-	return 0
-}
-
 // InSyncChange is a writer's proposal. The cluster ignores an Add with an outdated version.
 type InSyncChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1120,7 +1032,7 @@ type InSyncChange struct {
 
 func (x *InSyncChange) Reset() {
 	*x = InSyncChange{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1132,7 +1044,7 @@ func (x *InSyncChange) String() string {
 func (*InSyncChange) ProtoMessage() {}
 
 func (x *InSyncChange) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1145,7 +1057,7 @@ func (x *InSyncChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InSyncChange.ProtoReflect.Descriptor instead.
 func (*InSyncChange) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *InSyncChange) GetKind() InSyncChangeKind {
@@ -1217,7 +1129,7 @@ type CopyProgress struct {
 
 func (x *CopyProgress) Reset() {
 	*x = CopyProgress{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1141,7 @@ func (x *CopyProgress) String() string {
 func (*CopyProgress) ProtoMessage() {}
 
 func (x *CopyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1154,7 @@ func (x *CopyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyProgress.ProtoReflect.Descriptor instead.
 func (*CopyProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CopyProgress) GetId() *CopyID {
@@ -1266,10 +1178,9 @@ func (x *CopyProgress) GetCondition() CopyCondition {
 	return CopyCondition_COPY_CONDITION_UNSPECIFIED
 }
 
-// ReplicationReport is the part of a VolumeReport about a copy that has a label.
+// ReplicationReport is the part of a VolumeReport about one of several copies.
 type ReplicationReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Label *CopyLabel             `protobuf:"bytes,1,opt,name=label,proto3" json:"label,omitempty"`
 	// See Mirror.
 	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// The proposal that the session on this host waits for; unset: none.
@@ -1286,7 +1197,7 @@ type ReplicationReport struct {
 
 func (x *ReplicationReport) Reset() {
 	*x = ReplicationReport{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1298,7 +1209,7 @@ func (x *ReplicationReport) String() string {
 func (*ReplicationReport) ProtoMessage() {}
 
 func (x *ReplicationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1311,14 +1222,7 @@ func (x *ReplicationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicationReport.ProtoReflect.Descriptor instead.
 func (*ReplicationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *ReplicationReport) GetLabel() *CopyLabel {
-	if x != nil {
-		return x.Label
-	}
-	return nil
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReplicationReport) GetKey() []byte {
@@ -1385,7 +1289,7 @@ type ReplicationOrder struct {
 
 func (x *ReplicationOrder) Reset() {
 	*x = ReplicationOrder{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1397,7 +1301,7 @@ func (x *ReplicationOrder) String() string {
 func (*ReplicationOrder) ProtoMessage() {}
 
 func (x *ReplicationOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1410,7 +1314,7 @@ func (x *ReplicationOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicationOrder.ProtoReflect.Descriptor instead.
 func (*ReplicationOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReplicationOrder) GetGeneration() uint64 {
@@ -1509,7 +1413,7 @@ type CopyPeer struct {
 
 func (x *CopyPeer) Reset() {
 	*x = CopyPeer{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1521,7 +1425,7 @@ func (x *CopyPeer) String() string {
 func (*CopyPeer) ProtoMessage() {}
 
 func (x *CopyPeer) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1534,7 +1438,7 @@ func (x *CopyPeer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyPeer.ProtoReflect.Descriptor instead.
 func (*CopyPeer) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CopyPeer) GetId() *CopyID {
@@ -1632,7 +1536,7 @@ type ArtifactSource struct {
 
 func (x *ArtifactSource) Reset() {
 	*x = ArtifactSource{}
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1644,7 +1548,7 @@ func (x *ArtifactSource) String() string {
 func (*ArtifactSource) ProtoMessage() {}
 
 func (x *ArtifactSource) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_copies_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_copies_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1657,7 +1561,7 @@ func (x *ArtifactSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactSource.ProtoReflect.Descriptor instead.
 func (*ArtifactSource) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_copies_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ArtifactSource) GetArtifact() *v1.ImageRef {
@@ -1678,14 +1582,12 @@ var File_blixard_log_v1_copies_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb1\x03\n" +
+	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe2\x02\n" +
 	"\vReplication\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12\x1f\n" +
 	"\vsession_key\x18\x02 \x01(\fR\n" +
 	"sessionKey\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\fR\x03key\x12\x1c\n" +
-	"\tsearching\x18\x04 \x01(\bR\tsearching\x12/\n" +
-	"\x05found\x18\x05 \x03(\v2\x19.blixard.log.v1.FoundCopyR\x05found\x12!\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\x12!\n" +
 	"\frecover_from\x18\x06 \x01(\x04R\vrecoverFrom\x12\x1c\n" +
 	"\trestoring\x18\a \x01(\bR\trestoring\x128\n" +
 	"\tconfirmed\x18\b \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\x12!\n" +
@@ -1754,12 +1656,7 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\tconfirmed\x18\t \x01(\v2\x1a.blixard.log.v1.CheckpointR\tconfirmed\x12-\n" +
 	"\x03log\x18\n" +
 	" \x01(\v2\x1b.blixard.log.v1.ActivityLogR\x03log\x12\x12\n" +
-	"\x04mark\x18\v \x01(\x04R\x04mark\"\x91\x01\n" +
-	"\tFoundCopy\x12&\n" +
-	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12/\n" +
-	"\x05label\x18\x02 \x01(\v2\x19.blixard.log.v1.CopyLabelR\x05label\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\fR\x03key\x12\x19\n" +
-	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\"\xfb\x02\n" +
+	"\x04mark\x18\v \x01(\x04R\x04mark\"\xfb\x02\n" +
 	"\fInSyncChange\x124\n" +
 	"\x04kind\x18\x01 \x01(\x0e2 .blixard.log.v1.InSyncChangeKindR\x04kind\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1f\n" +
@@ -1775,9 +1672,8 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\fCopyProgress\x12&\n" +
 	"\x02id\x18\x01 \x01(\v2\x16.blixard.log.v1.CopyIDR\x02id\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\rR\apercent\x12;\n" +
-	"\tcondition\x18\x03 \x01(\x0e2\x1d.blixard.log.v1.CopyConditionR\tcondition\"\x95\x02\n" +
-	"\x11ReplicationReport\x12/\n" +
-	"\x05label\x18\x01 \x01(\v2\x19.blixard.log.v1.CopyLabelR\x05label\x12\x10\n" +
+	"\tcondition\x18\x03 \x01(\x0e2\x1d.blixard.log.v1.CopyConditionR\tcondition\"\xe4\x01\n" +
+	"\x11ReplicationReport\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x124\n" +
 	"\x06change\x18\x03 \x01(\v2\x1c.blixard.log.v1.InSyncChangeR\x06change\x128\n" +
 	"\bprogress\x18\x04 \x03(\v2\x1c.blixard.log.v1.CopyProgressR\bprogress\x12.\n" +
@@ -1856,7 +1752,7 @@ func file_blixard_log_v1_copies_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_copies_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_blixard_log_v1_copies_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_blixard_log_v1_copies_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(Resolution)(0),               // 0: blixard.log.v1.Resolution
 	(CopyCondition)(0),            // 1: blixard.log.v1.CopyCondition
@@ -1870,67 +1766,62 @@ var file_blixard_log_v1_copies_proto_goTypes = []any{
 	(*Mirror)(nil),                // 9: blixard.log.v1.Mirror
 	(*CopyID)(nil),                // 10: blixard.log.v1.CopyID
 	(*CopyLabel)(nil),             // 11: blixard.log.v1.CopyLabel
-	(*FoundCopy)(nil),             // 12: blixard.log.v1.FoundCopy
-	(*InSyncChange)(nil),          // 13: blixard.log.v1.InSyncChange
-	(*CopyProgress)(nil),          // 14: blixard.log.v1.CopyProgress
-	(*ReplicationReport)(nil),     // 15: blixard.log.v1.ReplicationReport
-	(*ReplicationOrder)(nil),      // 16: blixard.log.v1.ReplicationOrder
-	(*CopyPeer)(nil),              // 17: blixard.log.v1.CopyPeer
-	(*ArtifactSource)(nil),        // 18: blixard.log.v1.ArtifactSource
-	(*Incarnation)(nil),           // 19: blixard.log.v1.Incarnation
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(*v1.ImageRef)(nil),           // 21: blixard.v1.ImageRef
+	(*InSyncChange)(nil),          // 12: blixard.log.v1.InSyncChange
+	(*CopyProgress)(nil),          // 13: blixard.log.v1.CopyProgress
+	(*ReplicationReport)(nil),     // 14: blixard.log.v1.ReplicationReport
+	(*ReplicationOrder)(nil),      // 15: blixard.log.v1.ReplicationOrder
+	(*CopyPeer)(nil),              // 16: blixard.log.v1.CopyPeer
+	(*ArtifactSource)(nil),        // 17: blixard.log.v1.ArtifactSource
+	(*Incarnation)(nil),           // 18: blixard.log.v1.Incarnation
+	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
+	(*v1.ImageRef)(nil),           // 20: blixard.v1.ImageRef
 }
 var file_blixard_log_v1_copies_proto_depIdxs = []int32{
-	19, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
-	12, // 1: blixard.log.v1.Replication.found:type_name -> blixard.log.v1.FoundCopy
-	5,  // 2: blixard.log.v1.Replication.confirmed:type_name -> blixard.log.v1.Checkpoint
-	10, // 3: blixard.log.v1.Replication.healed:type_name -> blixard.log.v1.CopyID
-	19, // 4: blixard.log.v1.Checkpoint.epoch:type_name -> blixard.log.v1.Incarnation
-	5,  // 5: blixard.log.v1.ActivityLog.since:type_name -> blixard.log.v1.Checkpoint
-	7,  // 6: blixard.log.v1.Verification.extents:type_name -> blixard.log.v1.Extent
-	0,  // 7: blixard.log.v1.Verification.resolution:type_name -> blixard.log.v1.Resolution
-	1,  // 8: blixard.log.v1.Mirror.condition:type_name -> blixard.log.v1.CopyCondition
-	2,  // 9: blixard.log.v1.Mirror.fault:type_name -> blixard.log.v1.FileFault
-	5,  // 10: blixard.log.v1.Mirror.left_at:type_name -> blixard.log.v1.Checkpoint
-	8,  // 11: blixard.log.v1.Mirror.verification:type_name -> blixard.log.v1.Verification
-	7,  // 12: blixard.log.v1.Mirror.differences:type_name -> blixard.log.v1.Extent
-	20, // 13: blixard.log.v1.Mirror.verify_time:type_name -> google.protobuf.Timestamp
-	19, // 14: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
-	19, // 15: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
-	19, // 16: blixard.log.v1.CopyLabel.wrote:type_name -> blixard.log.v1.Incarnation
-	10, // 17: blixard.log.v1.CopyLabel.members:type_name -> blixard.log.v1.CopyID
-	5,  // 18: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
-	5,  // 19: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
-	6,  // 20: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog
-	10, // 21: blixard.log.v1.FoundCopy.id:type_name -> blixard.log.v1.CopyID
-	11, // 22: blixard.log.v1.FoundCopy.label:type_name -> blixard.log.v1.CopyLabel
-	3,  // 23: blixard.log.v1.InSyncChange.kind:type_name -> blixard.log.v1.InSyncChangeKind
-	10, // 24: blixard.log.v1.InSyncChange.id:type_name -> blixard.log.v1.CopyID
-	5,  // 25: blixard.log.v1.InSyncChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
-	5,  // 26: blixard.log.v1.InSyncChange.confirmed:type_name -> blixard.log.v1.Checkpoint
-	7,  // 27: blixard.log.v1.InSyncChange.differences:type_name -> blixard.log.v1.Extent
-	10, // 28: blixard.log.v1.CopyProgress.id:type_name -> blixard.log.v1.CopyID
-	1,  // 29: blixard.log.v1.CopyProgress.condition:type_name -> blixard.log.v1.CopyCondition
-	11, // 30: blixard.log.v1.ReplicationReport.label:type_name -> blixard.log.v1.CopyLabel
-	13, // 31: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.InSyncChange
-	14, // 32: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
-	10, // 33: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyID
-	19, // 34: blixard.log.v1.ReplicationOrder.epoch:type_name -> blixard.log.v1.Incarnation
-	10, // 35: blixard.log.v1.ReplicationOrder.id:type_name -> blixard.log.v1.CopyID
-	17, // 36: blixard.log.v1.ReplicationOrder.peers:type_name -> blixard.log.v1.CopyPeer
-	18, // 37: blixard.log.v1.ReplicationOrder.prefetch:type_name -> blixard.log.v1.ArtifactSource
-	5,  // 38: blixard.log.v1.ReplicationOrder.confirmed:type_name -> blixard.log.v1.Checkpoint
-	10, // 39: blixard.log.v1.CopyPeer.id:type_name -> blixard.log.v1.CopyID
-	5,  // 40: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
-	8,  // 41: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
-	7,  // 42: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent
-	21, // 43: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.v1.ImageRef
-	44, // [44:44] is the sub-list for method output_type
-	44, // [44:44] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	18, // 0: blixard.log.v1.Replication.epoch:type_name -> blixard.log.v1.Incarnation
+	5,  // 1: blixard.log.v1.Replication.confirmed:type_name -> blixard.log.v1.Checkpoint
+	10, // 2: blixard.log.v1.Replication.healed:type_name -> blixard.log.v1.CopyID
+	18, // 3: blixard.log.v1.Checkpoint.epoch:type_name -> blixard.log.v1.Incarnation
+	5,  // 4: blixard.log.v1.ActivityLog.since:type_name -> blixard.log.v1.Checkpoint
+	7,  // 5: blixard.log.v1.Verification.extents:type_name -> blixard.log.v1.Extent
+	0,  // 6: blixard.log.v1.Verification.resolution:type_name -> blixard.log.v1.Resolution
+	1,  // 7: blixard.log.v1.Mirror.condition:type_name -> blixard.log.v1.CopyCondition
+	2,  // 8: blixard.log.v1.Mirror.fault:type_name -> blixard.log.v1.FileFault
+	5,  // 9: blixard.log.v1.Mirror.left_at:type_name -> blixard.log.v1.Checkpoint
+	8,  // 10: blixard.log.v1.Mirror.verification:type_name -> blixard.log.v1.Verification
+	7,  // 11: blixard.log.v1.Mirror.differences:type_name -> blixard.log.v1.Extent
+	19, // 12: blixard.log.v1.Mirror.verify_time:type_name -> google.protobuf.Timestamp
+	18, // 13: blixard.log.v1.CopyLabel.epoch:type_name -> blixard.log.v1.Incarnation
+	18, // 14: blixard.log.v1.CopyLabel.session:type_name -> blixard.log.v1.Incarnation
+	18, // 15: blixard.log.v1.CopyLabel.wrote:type_name -> blixard.log.v1.Incarnation
+	10, // 16: blixard.log.v1.CopyLabel.members:type_name -> blixard.log.v1.CopyID
+	5,  // 17: blixard.log.v1.CopyLabel.checkpoint:type_name -> blixard.log.v1.Checkpoint
+	5,  // 18: blixard.log.v1.CopyLabel.confirmed:type_name -> blixard.log.v1.Checkpoint
+	6,  // 19: blixard.log.v1.CopyLabel.log:type_name -> blixard.log.v1.ActivityLog
+	3,  // 20: blixard.log.v1.InSyncChange.kind:type_name -> blixard.log.v1.InSyncChangeKind
+	10, // 21: blixard.log.v1.InSyncChange.id:type_name -> blixard.log.v1.CopyID
+	5,  // 22: blixard.log.v1.InSyncChange.checkpoint:type_name -> blixard.log.v1.Checkpoint
+	5,  // 23: blixard.log.v1.InSyncChange.confirmed:type_name -> blixard.log.v1.Checkpoint
+	7,  // 24: blixard.log.v1.InSyncChange.differences:type_name -> blixard.log.v1.Extent
+	10, // 25: blixard.log.v1.CopyProgress.id:type_name -> blixard.log.v1.CopyID
+	1,  // 26: blixard.log.v1.CopyProgress.condition:type_name -> blixard.log.v1.CopyCondition
+	12, // 27: blixard.log.v1.ReplicationReport.change:type_name -> blixard.log.v1.InSyncChange
+	13, // 28: blixard.log.v1.ReplicationReport.progress:type_name -> blixard.log.v1.CopyProgress
+	10, // 29: blixard.log.v1.ReplicationReport.healed:type_name -> blixard.log.v1.CopyID
+	18, // 30: blixard.log.v1.ReplicationOrder.epoch:type_name -> blixard.log.v1.Incarnation
+	10, // 31: blixard.log.v1.ReplicationOrder.id:type_name -> blixard.log.v1.CopyID
+	16, // 32: blixard.log.v1.ReplicationOrder.peers:type_name -> blixard.log.v1.CopyPeer
+	17, // 33: blixard.log.v1.ReplicationOrder.prefetch:type_name -> blixard.log.v1.ArtifactSource
+	5,  // 34: blixard.log.v1.ReplicationOrder.confirmed:type_name -> blixard.log.v1.Checkpoint
+	10, // 35: blixard.log.v1.CopyPeer.id:type_name -> blixard.log.v1.CopyID
+	5,  // 36: blixard.log.v1.CopyPeer.left_at:type_name -> blixard.log.v1.Checkpoint
+	8,  // 37: blixard.log.v1.CopyPeer.verification:type_name -> blixard.log.v1.Verification
+	7,  // 38: blixard.log.v1.CopyPeer.differences:type_name -> blixard.log.v1.Extent
+	20, // 39: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.v1.ImageRef
+	40, // [40:40] is the sub-list for method output_type
+	40, // [40:40] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_copies_proto_init() }
@@ -1945,7 +1836,7 @@ func file_blixard_log_v1_copies_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_copies_proto_rawDesc), len(file_blixard_log_v1_copies_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   15,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

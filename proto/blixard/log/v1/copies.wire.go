@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4922) + uint(4922-len(file_blixard_log_v1_copies_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-4646) + uint(4646-len(file_blixard_log_v1_copies_proto_rawDesc))
 
 func (x *Replication) SizeWire() (n int) {
 	if x == nil {
@@ -23,12 +23,6 @@ func (x *Replication) SizeWire() (n int) {
 	}
 	if len(x.Key) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Key))
-	}
-	if x.Searching {
-		n += 1 + 1
-	}
-	for _, v := range x.Found {
-		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.RecoverFrom != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.RecoverFrom))
@@ -89,18 +83,6 @@ func (x *Replication) WriteWire(b []byte, i int) int {
 		i = wire.PutVarint(b, i, uint64(x.RecoverFrom))
 		i = wire.PutVarint(b, i, 48)
 	}
-	for k := len(x.Found) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Found[k].WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 42)
-	}
-	if x.Searching {
-		i = wire.PutBool(b, i, x.Searching)
-		i = wire.PutVarint(b, i, 32)
-	}
 	if len(x.Key) > 0 {
 		i = wire.PutBytes(b, i, x.Key)
 		i = wire.PutVarint(b, i, uint64(len(x.Key)))
@@ -132,10 +114,6 @@ func (x *Replication) ReadWire(r wire.Reader) {
 			x.SessionKey = r.Bytes()
 		case 26:
 			x.Key = r.Bytes()
-		case 32:
-			x.Searching = r.Varint() != 0
-		case 42:
-			x.Found = append(x.Found, wire.ReadInto(new(FoundCopy), r.Nested()))
 		case 48:
 			x.RecoverFrom = uint64(r.Varint())
 		case 56:
@@ -163,8 +141,6 @@ func (x *Replication) ShallowCopy() *Replication {
 		Epoch:         x.Epoch,
 		SessionKey:    x.SessionKey,
 		Key:           x.Key,
-		Searching:     x.Searching,
-		Found:         wire.CloneList(x.Found),
 		RecoverFrom:   x.RecoverFrom,
 		Restoring:     x.Restoring,
 		Confirmed:     x.Confirmed,
@@ -182,9 +158,6 @@ func (x *Replication) DeepCopy() *Replication {
 	x.Epoch = x.Epoch.DeepCopy()
 	x.SessionKey = wire.CloneList(x.SessionKey)
 	x.Key = wire.CloneList(x.Key)
-	for i, v := range x.Found {
-		x.Found[i] = v.DeepCopy()
-	}
 	x.Confirmed = x.Confirmed.DeepCopy()
 	for i, v := range x.Healed {
 		x.Healed[i] = v.DeepCopy()
@@ -195,14 +168,6 @@ func (x *Replication) DeepCopy() *Replication {
 func (x *Replication) EqualTo(y *Replication) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
-	}
-	if len(x.Found) != len(y.Found) {
-		return false
-	}
-	for i, v := range x.Found {
-		if !(v.EqualTo(y.Found[i])) {
-			return false
-		}
 	}
 	if len(x.Healed) != len(y.Healed) {
 		return false
@@ -215,7 +180,6 @@ func (x *Replication) EqualTo(y *Replication) bool {
 	return x.Epoch.EqualTo(y.Epoch) &&
 		wire.EqualList(x.SessionKey, y.SessionKey) &&
 		wire.EqualList(x.Key, y.Key) &&
-		x.Searching == y.Searching &&
 		x.RecoverFrom == y.RecoverFrom &&
 		x.Restoring == y.Restoring &&
 		x.Confirmed.EqualTo(y.Confirmed) &&
@@ -1134,112 +1098,6 @@ func (x *CopyLabel) EqualTo(y *CopyLabel) bool {
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *FoundCopy) SizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if x.Id != nil {
-		n += 1 + protowire.SizeBytes(x.Id.SizeWire())
-	}
-	if x.Label != nil {
-		n += 1 + protowire.SizeBytes(x.Label.SizeWire())
-	}
-	if len(x.Key) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Key))
-	}
-	if x.SizeMib != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.SizeMib))
-	}
-	return n + len(x.unknownFields)
-}
-
-// WriteWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *FoundCopy) WriteWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = wire.PutBytes(b, i, x.unknownFields)
-	if x.SizeMib != 0 {
-		i = wire.PutVarint(b, i, uint64(x.SizeMib))
-		i = wire.PutVarint(b, i, 32)
-	}
-	if len(x.Key) > 0 {
-		i = wire.PutBytes(b, i, x.Key)
-		i = wire.PutVarint(b, i, uint64(len(x.Key)))
-		i = wire.PutVarint(b, i, 26)
-	}
-	if x.Label != nil {
-		{
-			end := i
-			i = x.Label.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 18)
-	}
-	if x.Id != nil {
-		{
-			end := i
-			i = x.Id.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *FoundCopy) ReadWire(r wire.Reader) {
-	for r.More() {
-		switch r.Varint() {
-		case 10:
-			r.Require(x.Id == nil)
-			x.Id = wire.ReadInto(new(CopyID), r.Nested())
-		case 18:
-			r.Require(x.Label == nil)
-			x.Label = wire.ReadInto(new(CopyLabel), r.Nested())
-		case 26:
-			x.Key = r.Bytes()
-		case 32:
-			x.SizeMib = uint64(r.Varint())
-		default:
-			r.Require(false)
-		}
-	}
-}
-
-func (x *FoundCopy) ShallowCopy() *FoundCopy {
-	if x == nil {
-		return nil
-	}
-	return &FoundCopy{
-		Id:            x.Id,
-		Label:         x.Label,
-		Key:           x.Key,
-		SizeMib:       x.SizeMib,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
-}
-
-func (x *FoundCopy) DeepCopy() *FoundCopy {
-	if x = x.ShallowCopy(); x == nil {
-		return nil
-	}
-	x.Id = x.Id.DeepCopy()
-	x.Label = x.Label.DeepCopy()
-	x.Key = wire.CloneList(x.Key)
-	return x
-}
-
-func (x *FoundCopy) EqualTo(y *FoundCopy) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Id.EqualTo(y.Id) &&
-		x.Label.EqualTo(y.Label) &&
-		wire.EqualList(x.Key, y.Key) &&
-		x.SizeMib == y.SizeMib &&
-		wire.EqualList(x.unknownFields, y.unknownFields)
-}
-
 func (x *InSyncChange) SizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -1501,9 +1359,6 @@ func (x *ReplicationReport) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
-	if x.Label != nil {
-		n += 1 + protowire.SizeBytes(x.Label.SizeWire())
-	}
 	if len(x.Key) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Key))
 	}
@@ -1561,23 +1416,12 @@ func (x *ReplicationReport) WriteWire(b []byte, i int) int {
 		i = wire.PutVarint(b, i, uint64(len(x.Key)))
 		i = wire.PutVarint(b, i, 18)
 	}
-	if x.Label != nil {
-		{
-			end := i
-			i = x.Label.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 10)
-	}
 	return i
 }
 
 func (x *ReplicationReport) ReadWire(r wire.Reader) {
 	for r.More() {
 		switch r.Varint() {
-		case 10:
-			r.Require(x.Label == nil)
-			x.Label = wire.ReadInto(new(CopyLabel), r.Nested())
 		case 18:
 			x.Key = r.Bytes()
 		case 26:
@@ -1600,7 +1444,6 @@ func (x *ReplicationReport) ShallowCopy() *ReplicationReport {
 		return nil
 	}
 	return &ReplicationReport{
-		Label:         x.Label,
 		Key:           x.Key,
 		Change:        x.Change,
 		Progress:      wire.CloneList(x.Progress),
@@ -1614,7 +1457,6 @@ func (x *ReplicationReport) DeepCopy() *ReplicationReport {
 	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Label = x.Label.DeepCopy()
 	x.Key = wire.CloneList(x.Key)
 	x.Change = x.Change.DeepCopy()
 	for i, v := range x.Progress {
@@ -1646,8 +1488,7 @@ func (x *ReplicationReport) EqualTo(y *ReplicationReport) bool {
 			return false
 		}
 	}
-	return x.Label.EqualTo(y.Label) &&
-		wire.EqualList(x.Key, y.Key) &&
+	return wire.EqualList(x.Key, y.Key) &&
 		x.Change.EqualTo(y.Change) &&
 		x.InSession == y.InSession &&
 		wire.EqualList(x.unknownFields, y.unknownFields)

@@ -31,7 +31,7 @@ type OrphanedDisk struct {
 	// The VM that had it; empty: not known.
 	Vm    string `protobuf:"bytes,3,opt,name=vm,proto3" json:"vm,omitempty"`
 	VmUid string `protobuf:"bytes,4,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
-	// VMDisk.name, or the name of a volume.
+	// ClusterVolume.disk, or the name of a volume.
 	Disk string `protobuf:"bytes,5,opt,name=disk,proto3" json:"disk,omitempty"`
 	// Why the host has kept it. One sentence, for people.
 	Reason     string                 `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`

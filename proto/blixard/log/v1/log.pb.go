@@ -310,7 +310,7 @@ type Command struct {
 	//	*Command_AddSnapshot
 	//	*Command_SnapshotAdded
 	//	*Command_Restore
-	//	*Command_Settle
+	//	*Command_ReviewAccess
 	//	*Command_Readmit
 	//	*Command_ConfirmOff
 	//	*Command_ConfirmOldOff
@@ -334,7 +334,7 @@ type Command struct {
 	//	*Command_SetAddress
 	//	*Command_SetVote
 	//	*Command_Absence
-	//	*Command_Found
+	//	*Command_AcceptVolumes
 	//	*Command_SetHostKey
 	//	*Command_PutSecret
 	//	*Command_ResealSecret
@@ -795,10 +795,10 @@ func (x *Command) GetRestore() *RestoreOp {
 	return nil
 }
 
-func (x *Command) GetSettle() *SettleOp {
+func (x *Command) GetReviewAccess() *ReviewAccessOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_Settle); ok {
-			return x.Settle
+		if x, ok := x.Op.(*Command_ReviewAccess); ok {
+			return x.ReviewAccess
 		}
 	}
 	return nil
@@ -1011,10 +1011,10 @@ func (x *Command) GetAbsence() *AbsenceOp {
 	return nil
 }
 
-func (x *Command) GetFound() *FoundOp {
+func (x *Command) GetAcceptVolumes() *AcceptVolumesOp {
 	if x != nil {
-		if x, ok := x.Op.(*Command_Found); ok {
-			return x.Found
+		if x, ok := x.Op.(*Command_AcceptVolumes); ok {
+			return x.AcceptVolumes
 		}
 	}
 	return nil
@@ -1244,8 +1244,8 @@ type Command_Restore struct {
 	Restore *RestoreOp `protobuf:"bytes,33,opt,name=restore,proto3,oneof"`
 }
 
-type Command_Settle struct {
-	Settle *SettleOp `protobuf:"bytes,34,opt,name=settle,proto3,oneof"`
+type Command_ReviewAccess struct {
+	ReviewAccess *ReviewAccessOp `protobuf:"bytes,34,opt,name=review_access,json=reviewAccess,proto3,oneof"`
 }
 
 type Command_Readmit struct {
@@ -1340,8 +1340,8 @@ type Command_Absence struct {
 	Absence *AbsenceOp `protobuf:"bytes,441,opt,name=absence,proto3,oneof"`
 }
 
-type Command_Found struct {
-	Found *FoundOp `protobuf:"bytes,200,opt,name=found,proto3,oneof"`
+type Command_AcceptVolumes struct {
+	AcceptVolumes *AcceptVolumesOp `protobuf:"bytes,200,opt,name=accept_volumes,json=acceptVolumes,proto3,oneof"`
 }
 
 type Command_SetHostKey struct {
@@ -1450,7 +1450,7 @@ func (*Command_SnapshotAdded) isCommand_Op() {}
 
 func (*Command_Restore) isCommand_Op() {}
 
-func (*Command_Settle) isCommand_Op() {}
+func (*Command_ReviewAccess) isCommand_Op() {}
 
 func (*Command_Readmit) isCommand_Op() {}
 
@@ -1498,7 +1498,7 @@ func (*Command_SetVote) isCommand_Op() {}
 
 func (*Command_Absence) isCommand_Op() {}
 
-func (*Command_Found) isCommand_Op() {}
+func (*Command_AcceptVolumes) isCommand_Op() {}
 
 func (*Command_SetHostKey) isCommand_Op() {}
 
@@ -2246,10 +2246,12 @@ type RestoreOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The first server of the new generation.
 	Node *AddNodeOp `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// An operator has confirmed that all machines of the earlier generation are off.
-	HostsOff bool `protobuf:"varint,2,opt,name=hosts_off,json=hostsOff,proto3" json:"hosts_off,omitempty"`
 	// The server's id in the earlier generation; 0: a new node.
-	NodeId        uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	NodeId uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// Credential.local_user of the restoring user.
+	LocalUser string `protobuf:"bytes,4,opt,name=local_user,json=localUser,proto3" json:"local_user,omitempty"`
+	// See Recovery.
+	Proof         []byte `protobuf:"bytes,5,opt,name=proof,proto3" json:"proof,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2291,13 +2293,6 @@ func (x *RestoreOp) GetNode() *AddNodeOp {
 	return nil
 }
 
-func (x *RestoreOp) GetHostsOff() bool {
-	if x != nil {
-		return x.HostsOff
-	}
-	return false
-}
-
 func (x *RestoreOp) GetNodeId() uint64 {
 	if x != nil {
 		return x.NodeId
@@ -2305,33 +2300,41 @@ func (x *RestoreOp) GetNodeId() uint64 {
 	return 0
 }
 
-// SettleOp ends the wait after a restore. Apply ignores it unless the entry's own
-// term is term, and unless its proposer has led for the long window.
-type SettleOp struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Term     uint64                 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
-	WaitedNs int64                  `protobuf:"varint,2,opt,name=waited_ns,json=waitedNs,proto3" json:"waited_ns,omitempty"`
-	// Replaces the wait if Meta.old_off is set. Each host of the earlier generation is off, or has
-	// reported that it runs only VMs placed on it.
-	Accounted     bool `protobuf:"varint,3,opt,name=accounted,proto3" json:"accounted,omitempty"`
+func (x *RestoreOp) GetLocalUser() string {
+	if x != nil {
+		return x.LocalUser
+	}
+	return ""
+}
+
+func (x *RestoreOp) GetProof() []byte {
+	if x != nil {
+		return x.Proof
+	}
+	return nil
+}
+
+// ReviewAccessOp lets the users, tokens and nodes of a restored backup work again, except those that were removed before.
+type ReviewAccessOp struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SettleOp) Reset() {
-	*x = SettleOp{}
+func (x *ReviewAccessOp) Reset() {
+	*x = ReviewAccessOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SettleOp) String() string {
+func (x *ReviewAccessOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SettleOp) ProtoMessage() {}
+func (*ReviewAccessOp) ProtoMessage() {}
 
-func (x *SettleOp) ProtoReflect() protoreflect.Message {
+func (x *ReviewAccessOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2343,59 +2346,33 @@ func (x *SettleOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SettleOp.ProtoReflect.Descriptor instead.
-func (*SettleOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReviewAccessOp.ProtoReflect.Descriptor instead.
+func (*ReviewAccessOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *SettleOp) GetTerm() uint64 {
-	if x != nil {
-		return x.Term
-	}
-	return 0
-}
-
-func (x *SettleOp) GetWaitedNs() int64 {
-	if x != nil {
-		return x.WaitedNs
-	}
-	return 0
-}
-
-func (x *SettleOp) GetAccounted() bool {
-	if x != nil {
-		return x.Accounted
-	}
-	return false
-}
-
-// FoundOp reports the VMs that a host has after a restore of the cluster. A host reports
-// them before it gets an epoch.
-type FoundOp struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	NodeId  uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Found   []*FoundVM             `protobuf:"bytes,2,rep,name=found,proto3" json:"found,omitempty"`
-	Volumes []*VolumeReport        `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// As in Sync.
-	Orphaned      []*FoundVM `protobuf:"bytes,4,rep,name=orphaned,proto3" json:"orphaned,omitempty"`
+// AcceptVolumesOp ends the search for some volumes of a restored cluster. It changes all of them or none.
+type AcceptVolumesOp struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Choices       []*VolumeChoice        `protobuf:"bytes,1,rep,name=choices,proto3" json:"choices,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FoundOp) Reset() {
-	*x = FoundOp{}
+func (x *AcceptVolumesOp) Reset() {
+	*x = AcceptVolumesOp{}
 	mi := &file_blixard_log_v1_log_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FoundOp) String() string {
+func (x *AcceptVolumesOp) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FoundOp) ProtoMessage() {}
+func (*AcceptVolumesOp) ProtoMessage() {}
 
-func (x *FoundOp) ProtoReflect() protoreflect.Message {
+func (x *AcceptVolumesOp) ProtoReflect() protoreflect.Message {
 	mi := &file_blixard_log_v1_log_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2407,125 +2384,93 @@ func (x *FoundOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FoundOp.ProtoReflect.Descriptor instead.
-func (*FoundOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use AcceptVolumesOp.ProtoReflect.Descriptor instead.
+func (*AcceptVolumesOp) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *FoundOp) GetNodeId() uint64 {
+func (x *AcceptVolumesOp) GetChoices() []*VolumeChoice {
+	if x != nil {
+		return x.Choices
+	}
+	return nil
+}
+
+// VolumeChoice is the file with which a volume continues.
+type VolumeChoice struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The host, VolumeReport.uid and VolumeReport.copy of a FoundCopy.
+	NodeId uint64 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Uid    string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Copy   uint64 `protobuf:"varint,4,opt,name=copy,proto3" json:"copy,omitempty"`
+	// In place of a file: the volume begins again, without its data.
+	Empty         bool `protobuf:"varint,5,opt,name=empty,proto3" json:"empty,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeChoice) Reset() {
+	*x = VolumeChoice{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeChoice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeChoice) ProtoMessage() {}
+
+func (x *VolumeChoice) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeChoice.ProtoReflect.Descriptor instead.
+func (*VolumeChoice) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *VolumeChoice) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *VolumeChoice) GetNodeId() uint64 {
 	if x != nil {
 		return x.NodeId
 	}
 	return 0
 }
 
-func (x *FoundOp) GetFound() []*FoundVM {
-	if x != nil {
-		return x.Found
-	}
-	return nil
-}
-
-func (x *FoundOp) GetVolumes() []*VolumeReport {
-	if x != nil {
-		return x.Volumes
-	}
-	return nil
-}
-
-func (x *FoundOp) GetOrphaned() []*FoundVM {
-	if x != nil {
-		return x.Orphaned
-	}
-	return nil
-}
-
-// FoundVM describes a host's files of a VM that is not assigned to it.
-type FoundVM struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Uid   string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	// The instance that wrote the files last.
-	Incarnation *Incarnation `protobuf:"bytes,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// The files came by a live migration that did not end here. They may be incomplete.
-	Arriving bool `protobuf:"varint,3,opt,name=arriving,proto3" json:"arriving,omitempty"`
-	// The live migration by which the guest has left this host; 0: none.
-	HandedOver uint64 `protobuf:"varint,4,opt,name=handed_over,json=handedOver,proto3" json:"handed_over,omitempty"`
-	// VMDisk.uid of the disks.
-	Disks []string `protobuf:"bytes,5,rep,name=disks,proto3" json:"disks,omitempty"`
-	// No guest has run with these files on this host.
-	NeverRun      bool `protobuf:"varint,6,opt,name=never_run,json=neverRun,proto3" json:"never_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FoundVM) Reset() {
-	*x = FoundVM{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FoundVM) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FoundVM) ProtoMessage() {}
-
-func (x *FoundVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FoundVM.ProtoReflect.Descriptor instead.
-func (*FoundVM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *FoundVM) GetUid() string {
+func (x *VolumeChoice) GetUid() string {
 	if x != nil {
 		return x.Uid
 	}
 	return ""
 }
 
-func (x *FoundVM) GetIncarnation() *Incarnation {
+func (x *VolumeChoice) GetCopy() uint64 {
 	if x != nil {
-		return x.Incarnation
-	}
-	return nil
-}
-
-func (x *FoundVM) GetArriving() bool {
-	if x != nil {
-		return x.Arriving
-	}
-	return false
-}
-
-func (x *FoundVM) GetHandedOver() uint64 {
-	if x != nil {
-		return x.HandedOver
+		return x.Copy
 	}
 	return 0
 }
 
-func (x *FoundVM) GetDisks() []string {
+func (x *VolumeChoice) GetEmpty() bool {
 	if x != nil {
-		return x.Disks
-	}
-	return nil
-}
-
-func (x *FoundVM) GetNeverRun() bool {
-	if x != nil {
-		return x.NeverRun
+		return x.Empty
 	}
 	return false
 }
@@ -2720,7 +2665,7 @@ type PowerOp struct {
 	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Run     bool                   `protobuf:"varint,2,opt,name=run,proto3" json:"run,omitempty"`
 	Restart bool                   `protobuf:"varint,3,opt,name=restart,proto3" json:"restart,omitempty"`
-	// With run: VMDisk.name of the disks that the user gives up. The VM gets new, empty ones.
+	// With run: ClusterVolume.disk of the disks that the user gives up. The VM gets new, empty ones.
 	NewDisks []string `protobuf:"bytes,200,rep,name=new_disks,json=newDisks,proto3" json:"new_disks,omitempty"`
 	// See PowerOrder.
 	StopGraceMs   *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
@@ -4515,14 +4460,15 @@ func (x *AbsenceOp) GetAbsent() bool {
 	return false
 }
 
-// ConfirmOldOffOp records that the machines of the generation before a restore are off, except
-// those that respond.
+// ConfirmOldOffOp records that each machine of the old cluster has rejoined, or is off and will not start its old daemon again.
 type ConfirmOldOffOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Ids of the hosts that do not respond.
-	NodeIds       []uint64 `protobuf:"varint,1,rep,packed,name=node_ids,json=nodeIds,proto3" json:"node_ids,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The ids of Recovery.old_machines, as the operator has seen them.
+	NodeIds []uint64 `protobuf:"varint,1,rep,packed,name=node_ids,json=nodeIds,proto3" json:"node_ids,omitempty"`
+	// No machine joined after the backup, or each one that did has rejoined.
+	NoOtherMachines bool `protobuf:"varint,2,opt,name=no_other_machines,json=noOtherMachines,proto3" json:"no_other_machines,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ConfirmOldOffOp) Reset() {
@@ -4560,6 +4506,13 @@ func (x *ConfirmOldOffOp) GetNodeIds() []uint64 {
 		return x.NodeIds
 	}
 	return nil
+}
+
+func (x *ConfirmOldOffOp) GetNoOtherMachines() bool {
+	if x != nil {
+		return x.NoOtherMachines
+	}
+	return false
 }
 
 // ConfirmOffOp records that the machine of a host was off after its last contact.
@@ -4915,10 +4868,6 @@ type Observation struct {
 	LastFailure *Failure `protobuf:"bytes,70,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
 	// The host's progress in the migration of this assignment.
 	Migration *MigrationReport `protobuf:"bytes,100,opt,name=migration,proto3" json:"migration,omitempty"`
-	// VMDisk.uid of the disks that are in the VM's directory.
-	Disks []string `protobuf:"bytes,200,rep,name=disks,proto3" json:"disks,omitempty"`
-	// VMDisk.uid of the disks that were made and are not there.
-	MissingDisks []string `protobuf:"bytes,201,rep,name=missing_disks,json=missingDisks,proto3" json:"missing_disks,omitempty"`
 	// The VM has never run on the host, and has no process there.
 	NeverRun bool `protobuf:"varint,240,opt,name=never_run,json=neverRun,proto3" json:"never_run,omitempty"`
 	// The VM has ended by itself, and its restart policy does not restart it.
@@ -5150,20 +5099,6 @@ func (x *Observation) GetLastFailure() *Failure {
 func (x *Observation) GetMigration() *MigrationReport {
 	if x != nil {
 		return x.Migration
-	}
-	return nil
-}
-
-func (x *Observation) GetDisks() []string {
-	if x != nil {
-		return x.Disks
-	}
-	return nil
-}
-
-func (x *Observation) GetMissingDisks() []string {
-	if x != nil {
-		return x.MissingDisks
 	}
 	return nil
 }
@@ -6553,24 +6488,14 @@ type Meta struct {
 	DrainMore bool `protobuf:"varint,60,opt,name=drain_more,json=drainMore,proto3" json:"drain_more,omitempty"`
 	// In a restored cluster, the index of the restore.
 	Restored uint64 `protobuf:"varint,16,opt,name=restored,proto3" json:"restored,omitempty"`
-	// VMs of an earlier generation are not started, because they may still be running.
-	Unsettled bool `protobuf:"varint,17,opt,name=unsettled,proto3" json:"unsettled,omitempty"`
-	// With unsettled: an operator has confirmed that the unreachable machines of the earlier
-	// generation are off.
-	OldOff bool `protobuf:"varint,18,opt,name=old_off,json=oldOff,proto3" json:"old_off,omitempty"`
-	// With unsettled: the end of the wait, as Unix nanoseconds, for display only.
-	SettlesAbout int64 `protobuf:"varint,19,opt,name=settles_about,json=settlesAbout,proto3" json:"settles_about,omitempty"`
-	// With unsettled: the longest lease that an earlier generation can have granted.
-	OldLeaseMs uint32 `protobuf:"varint,20,opt,name=old_lease_ms,json=oldLeaseMs,proto3" json:"old_lease_ms,omitempty"`
-	// With unsettled: the ids of the earlier hosts on which a VM may outlive its lease. Time alone
-	// does not end the wait until each of them has reported that it runs only VMs that are placed there.
-	UncontainedHosts []uint64 `protobuf:"varint,21,rep,packed,name=uncontained_hosts,json=uncontainedHosts,proto3" json:"uncontained_hosts,omitempty"`
 	// The saved part of each earlier generation, by ascending generation.
 	Known []*KnownHistory `protobuf:"bytes,200,rep,name=known,proto3" json:"known,omitempty"`
 	// Log index of the last change to the NetworkTable.
 	NetworkRevision uint64 `protobuf:"varint,80,opt,name=network_revision,json=networkRevision,proto3" json:"network_revision,omitempty"`
 	// The number of votes that standby servers may take: see Node.standby.
-	OpenVotes     uint32 `protobuf:"varint,440,opt,name=open_votes,json=openVotes,proto3" json:"open_votes,omitempty"`
+	OpenVotes uint32 `protobuf:"varint,440,opt,name=open_votes,json=openVotes,proto3" json:"open_votes,omitempty"`
+	// Set in a restored cluster.
+	Recovery      *Recovery `protobuf:"bytes,17,opt,name=recovery,proto3" json:"recovery,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6710,41 +6635,6 @@ func (x *Meta) GetRestored() uint64 {
 	return 0
 }
 
-func (x *Meta) GetUnsettled() bool {
-	if x != nil {
-		return x.Unsettled
-	}
-	return false
-}
-
-func (x *Meta) GetOldOff() bool {
-	if x != nil {
-		return x.OldOff
-	}
-	return false
-}
-
-func (x *Meta) GetSettlesAbout() int64 {
-	if x != nil {
-		return x.SettlesAbout
-	}
-	return 0
-}
-
-func (x *Meta) GetOldLeaseMs() uint32 {
-	if x != nil {
-		return x.OldLeaseMs
-	}
-	return 0
-}
-
-func (x *Meta) GetUncontainedHosts() []uint64 {
-	if x != nil {
-		return x.UncontainedHosts
-	}
-	return nil
-}
-
 func (x *Meta) GetKnown() []*KnownHistory {
 	if x != nil {
 		return x.Known
@@ -6766,6 +6656,104 @@ func (x *Meta) GetOpenVotes() uint32 {
 	return 0
 }
 
+func (x *Meta) GetRecovery() *Recovery {
+	if x != nil {
+		return x.Recovery
+	}
+	return nil
+}
+
+// Recovery has the steps that follow the newest restore of a cluster. No timer takes any of them.
+type Recovery struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An admin has reviewed the users, tokens and nodes of the backup. Until then, they have no access.
+	Reviewed bool `protobuf:"varint,1,opt,name=reviewed,proto3" json:"reviewed,omitempty"`
+	// An operator has confirmed that each machine of the old cluster has rejoined, or stays off. Until then, no old VM starts.
+	Confirmed bool `protobuf:"varint,2,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// A machine that may have disks will never report them: it was removed, or it joined after the backup and is off.
+	LacksReports bool `protobuf:"varint,3,opt,name=lacks_reports,json=lacksReports,proto3" json:"lacks_reports,omitempty"`
+	// The nodes of the backup that have not rejoined, including removed ones. Only the id, name, address, key and server.
+	OldMachines []*Node `protobuf:"bytes,4,rep,name=old_machines,json=oldMachines,proto3" json:"old_machines,omitempty"`
+	// The restoring user, at the Unix socket of the first server.
+	Restorer *Credential `protobuf:"bytes,10,opt,name=restorer,proto3" json:"restorer,omitempty"`
+	// The statement of the backup's CA that this generation exists: see mtls.Authority.ProveRestore.
+	Proof         []byte `protobuf:"bytes,11,opt,name=proof,proto3" json:"proof,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Recovery) Reset() {
+	*x = Recovery{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Recovery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Recovery) ProtoMessage() {}
+
+func (x *Recovery) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
+func (*Recovery) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+}
+
+func (x *Recovery) GetReviewed() bool {
+	if x != nil {
+		return x.Reviewed
+	}
+	return false
+}
+
+func (x *Recovery) GetConfirmed() bool {
+	if x != nil {
+		return x.Confirmed
+	}
+	return false
+}
+
+func (x *Recovery) GetLacksReports() bool {
+	if x != nil {
+		return x.LacksReports
+	}
+	return false
+}
+
+func (x *Recovery) GetOldMachines() []*Node {
+	if x != nil {
+		return x.OldMachines
+	}
+	return nil
+}
+
+func (x *Recovery) GetRestorer() *Credential {
+	if x != nil {
+		return x.Restorer
+	}
+	return nil
+}
+
+func (x *Recovery) GetProof() []byte {
+	if x != nil {
+		return x.Proof
+	}
+	return nil
+}
+
 // KnownHistory is the part of an earlier generation of a cluster that a backup has saved.
 type KnownHistory struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6777,7 +6765,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6789,7 +6777,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6802,7 +6790,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -6838,7 +6826,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6850,7 +6838,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6863,7 +6851,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -6939,7 +6927,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6951,7 +6939,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6964,7 +6952,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -6984,7 +6972,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6996,7 +6984,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7009,7 +6997,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Record) GetKey() []byte {
@@ -7040,7 +7028,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7052,7 +7040,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7065,7 +7053,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -7094,7 +7082,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7106,7 +7094,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7119,7 +7107,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -7151,7 +7139,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7163,7 +7151,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[78]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7176,7 +7164,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{78}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *HostKey) GetVm() string {
@@ -7211,7 +7199,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf5%\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa1&\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7271,8 +7259,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x0eclone_snapshot\x18\x8f\x01 \x01(\v2\x1f.blixard.log.v1.CloneSnapshotOpH\x00R\rcloneSnapshot\x12C\n" +
 	"\fadd_snapshot\x18\x90\x01 \x01(\v2\x1d.blixard.log.v1.AddSnapshotOpH\x00R\vaddSnapshot\x12I\n" +
 	"\x0esnapshot_added\x18\x91\x01 \x01(\v2\x1f.blixard.log.v1.SnapshotAddedOpH\x00R\rsnapshotAdded\x125\n" +
-	"\arestore\x18! \x01(\v2\x19.blixard.log.v1.RestoreOpH\x00R\arestore\x122\n" +
-	"\x06settle\x18\" \x01(\v2\x18.blixard.log.v1.SettleOpH\x00R\x06settle\x125\n" +
+	"\arestore\x18! \x01(\v2\x19.blixard.log.v1.RestoreOpH\x00R\arestore\x12E\n" +
+	"\rreview_access\x18\" \x01(\v2\x1e.blixard.log.v1.ReviewAccessOpH\x00R\freviewAccess\x125\n" +
 	"\areadmit\x18# \x01(\v2\x19.blixard.log.v1.ReadmitOpH\x00R\areadmit\x12?\n" +
 	"\vconfirm_off\x18$ \x01(\v2\x1c.blixard.log.v1.ConfirmOffOpH\x00R\n" +
 	"confirmOff\x12I\n" +
@@ -7301,8 +7289,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\vset_address\x18\x97\x03 \x01(\v2\x1c.blixard.log.v1.SetAddressOpH\x00R\n" +
 	"setAddress\x127\n" +
 	"\bset_vote\x18\xb8\x03 \x01(\v2\x19.blixard.log.v1.SetVoteOpH\x00R\asetVote\x126\n" +
-	"\aabsence\x18\xb9\x03 \x01(\v2\x19.blixard.log.v1.AbsenceOpH\x00R\aabsence\x120\n" +
-	"\x05found\x18\xc8\x01 \x01(\v2\x17.blixard.log.v1.FoundOpH\x00R\x05found\x12A\n" +
+	"\aabsence\x18\xb9\x03 \x01(\v2\x19.blixard.log.v1.AbsenceOpH\x00R\aabsence\x12I\n" +
+	"\x0eaccept_volumes\x18\xc8\x01 \x01(\v2\x1f.blixard.log.v1.AcceptVolumesOpH\x00R\racceptVolumes\x12A\n" +
 	"\fset_host_key\x18\xac\x02 \x01(\v2\x1c.blixard.log.v1.SetHostKeyOpH\x00R\n" +
 	"setHostKey\x12=\n" +
 	"\n" +
@@ -7380,28 +7368,22 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\arestart\x18\x04 \x01(\bR\arestartB\v\n" +
 	"\t_prebuild\"5\n" +
 	"\tSetPinsOp\x12(\n" +
-	"\x04pins\x18\x01 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\"p\n" +
+	"\x04pins\x18\x01 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\"\x88\x01\n" +
 	"\tRestoreOp\x12-\n" +
-	"\x04node\x18\x01 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\x12\x1b\n" +
-	"\thosts_off\x18\x02 \x01(\bR\bhostsOff\x12\x17\n" +
-	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\"Y\n" +
-	"\bSettleOp\x12\x12\n" +
-	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\n" +
-	"\twaited_ns\x18\x02 \x01(\x03R\bwaitedNs\x12\x1c\n" +
-	"\taccounted\x18\x03 \x01(\bR\taccounted\"\xbe\x01\n" +
-	"\aFoundOp\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12-\n" +
-	"\x05found\x18\x02 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\x126\n" +
-	"\avolumes\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\avolumes\x123\n" +
-	"\borphaned\x18\x04 \x03(\v2\x17.blixard.log.v1.FoundVMR\borphaned\"\xca\x01\n" +
-	"\aFoundVM\x12\x10\n" +
-	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
-	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x1a\n" +
-	"\barriving\x18\x03 \x01(\bR\barriving\x12\x1f\n" +
-	"\vhanded_over\x18\x04 \x01(\x04R\n" +
-	"handedOver\x12\x14\n" +
-	"\x05disks\x18\x05 \x03(\tR\x05disks\x12\x1b\n" +
-	"\tnever_run\x18\x06 \x01(\bR\bneverRun\"s\n" +
+	"\x04node\x18\x01 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\x12\x17\n" +
+	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x1d\n" +
+	"\n" +
+	"local_user\x18\x04 \x01(\tR\tlocalUser\x12\x14\n" +
+	"\x05proof\x18\x05 \x01(\fR\x05proof\"\x10\n" +
+	"\x0eReviewAccessOp\"I\n" +
+	"\x0fAcceptVolumesOp\x126\n" +
+	"\achoices\x18\x01 \x03(\v2\x1c.blixard.log.v1.VolumeChoiceR\achoices\"w\n" +
+	"\fVolumeChoice\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x12\n" +
+	"\x04copy\x18\x04 \x01(\x04R\x04copy\x12\x14\n" +
+	"\x05empty\x18\x05 \x01(\bR\x05empty\"s\n" +
 	"\tReadmitOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x1e\n" +
 	"\n" +
@@ -7538,9 +7520,10 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04vote\x18\x02 \x01(\bR\x04vote\"<\n" +
 	"\tAbsenceOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x16\n" +
-	"\x06absent\x18\x02 \x01(\bR\x06absent\",\n" +
+	"\x06absent\x18\x02 \x01(\bR\x06absent\"X\n" +
 	"\x0fConfirmOldOffOp\x12\x19\n" +
-	"\bnode_ids\x18\x01 \x03(\x04R\anodeIds\"8\n" +
+	"\bnode_ids\x18\x01 \x03(\x04R\anodeIds\x12*\n" +
+	"\x11no_other_machines\x18\x02 \x01(\bR\x0fnoOtherMachines\"8\n" +
 	"\fConfirmOffOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"\x85\x01\n" +
@@ -7565,8 +7548,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bPrepared\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1d\n" +
 	"\n" +
-	"store_path\x18\x02 \x01(\tR\tstorePath\"\x9c\n" +
-	"\n" +
+	"store_path\x18\x02 \x01(\tR\tstorePath\"\xdf\t\n" +
 	"\vObservation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x18\n" +
@@ -7597,9 +7579,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x12$\n" +
 	"\rfrom_template\x18\xb4\x01 \x01(\bR\ffromTemplate\x12:\n" +
 	"\flast_failure\x18F \x01(\v2\x17.blixard.log.v1.FailureR\vlastFailure\x12=\n" +
-	"\tmigration\x18d \x01(\v2\x1f.blixard.log.v1.MigrationReportR\tmigration\x12\x15\n" +
-	"\x05disks\x18\xc8\x01 \x03(\tR\x05disks\x12$\n" +
-	"\rmissing_disks\x18\xc9\x01 \x03(\tR\fmissingDisks\x12\x1c\n" +
+	"\tmigration\x18d \x01(\v2\x1f.blixard.log.v1.MigrationReportR\tmigration\x12\x1c\n" +
 	"\tnever_run\x18\xf0\x01 \x01(\bR\bneverRun\x12\x1b\n" +
 	"\bfinished\x18\xf5\x01 \x01(\bR\bfinished\x127\n" +
 	"\areplica\x18\xc6\x05 \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\"\xad\x01\n" +
@@ -7696,7 +7676,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tprincipal\x18\a \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06vm_uid\x18\xe6\x01 \x01(\tR\x05vmUid\x12 \n" +
 	"\vlogged_time\x18\xe7\x01 \x01(\x04R\n" +
-	"loggedTime\"\xa3\x06\n" +
+	"loggedTime\"\xae\x05\n" +
 	"\x04Meta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -7721,17 +7701,20 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"eventFloor\x12\x1d\n" +
 	"\n" +
 	"drain_more\x18< \x01(\bR\tdrainMore\x12\x1a\n" +
-	"\brestored\x18\x10 \x01(\x04R\brestored\x12\x1c\n" +
-	"\tunsettled\x18\x11 \x01(\bR\tunsettled\x12\x17\n" +
-	"\aold_off\x18\x12 \x01(\bR\x06oldOff\x12#\n" +
-	"\rsettles_about\x18\x13 \x01(\x03R\fsettlesAbout\x12 \n" +
-	"\fold_lease_ms\x18\x14 \x01(\rR\n" +
-	"oldLeaseMs\x12+\n" +
-	"\x11uncontained_hosts\x18\x15 \x03(\x04R\x10uncontainedHosts\x123\n" +
+	"\brestored\x18\x10 \x01(\x04R\brestored\x123\n" +
 	"\x05known\x18\xc8\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\x12)\n" +
 	"\x10network_revision\x18P \x01(\x04R\x0fnetworkRevision\x12\x1e\n" +
 	"\n" +
-	"open_votes\x18\xb8\x03 \x01(\rR\topenVotes\"J\n" +
+	"open_votes\x18\xb8\x03 \x01(\rR\topenVotes\x124\n" +
+	"\brecovery\x18\x11 \x01(\v2\x18.blixard.log.v1.RecoveryR\brecovery\"\xf0\x01\n" +
+	"\bRecovery\x12\x1a\n" +
+	"\breviewed\x18\x01 \x01(\bR\breviewed\x12\x1c\n" +
+	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed\x12#\n" +
+	"\rlacks_reports\x18\x03 \x01(\bR\flacksReports\x127\n" +
+	"\fold_machines\x18\x04 \x03(\v2\x14.blixard.log.v1.NodeR\voldMachines\x126\n" +
+	"\brestorer\x18\n" +
+	" \x01(\v2\x1a.blixard.log.v1.CredentialR\brestorer\x12\x14\n" +
+	"\x05proof\x18\v \x01(\fR\x05proof\"J\n" +
 	"\fKnownHistory\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -7816,7 +7799,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                       // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
@@ -7833,9 +7816,9 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*BuildVMOp)(nil),               // 12: blixard.log.v1.BuildVMOp
 	(*SetPinsOp)(nil),               // 13: blixard.log.v1.SetPinsOp
 	(*RestoreOp)(nil),               // 14: blixard.log.v1.RestoreOp
-	(*SettleOp)(nil),                // 15: blixard.log.v1.SettleOp
-	(*FoundOp)(nil),                 // 16: blixard.log.v1.FoundOp
-	(*FoundVM)(nil),                 // 17: blixard.log.v1.FoundVM
+	(*ReviewAccessOp)(nil),          // 15: blixard.log.v1.ReviewAccessOp
+	(*AcceptVolumesOp)(nil),         // 16: blixard.log.v1.AcceptVolumesOp
+	(*VolumeChoice)(nil),            // 17: blixard.log.v1.VolumeChoice
 	(*ReadmitOp)(nil),               // 18: blixard.log.v1.ReadmitOp
 	(*SetSettingsOp)(nil),           // 19: blixard.log.v1.SetSettingsOp
 	(*DeleteVMOp)(nil),              // 20: blixard.log.v1.DeleteVMOp
@@ -7893,41 +7876,41 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*DedupeFloor)(nil),             // 72: blixard.log.v1.DedupeFloor
 	(*Event)(nil),                   // 73: blixard.log.v1.Event
 	(*Meta)(nil),                    // 74: blixard.log.v1.Meta
-	(*KnownHistory)(nil),            // 75: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),            // 76: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),                // 77: blixard.log.v1.Snapshot
-	(*Record)(nil),                  // 78: blixard.log.v1.Record
-	(*TakeOver)(nil),                // 79: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),            // 80: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),                 // 81: blixard.log.v1.HostKey
-	nil,                             // 82: blixard.log.v1.TagChange.LabelsEntry
-	nil,                             // 83: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),              // 84: blixard.log.v1.Credential
-	(*CreateTokenOp)(nil),           // 85: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),           // 86: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),                 // 87: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),               // 88: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),            // 89: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),          // 90: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),            // 91: blixard.log.v1.SetAddressOp
-	(*PutSecretOp)(nil),             // 92: blixard.log.v1.PutSecretOp
-	(*ResealSecretOp)(nil),          // 93: blixard.log.v1.ResealSecretOp
-	(*DeleteSecretOp)(nil),          // 94: blixard.log.v1.DeleteSecretOp
-	(*Settings)(nil),                // 95: blixard.log.v1.Settings
-	(*Authority)(nil),               // 96: blixard.log.v1.Authority
-	(*v1.VMSpec)(nil),               // 97: blixard.v1.VMSpec
-	(*Pins)(nil),                    // 98: blixard.log.v1.Pins
-	(*VolumeReport)(nil),            // 99: blixard.log.v1.VolumeReport
-	(*Incarnation)(nil),             // 100: blixard.log.v1.Incarnation
-	(*NetworkSpec)(nil),             // 101: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 102: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 103: blixard.log.v1.VolumeSpec
-	(v1.Hypervisor)(0),              // 104: blixard.v1.Hypervisor
-	(*SnapshotImage)(nil),           // 105: blixard.log.v1.SnapshotImage
-	(*HostFacts)(nil),               // 106: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),              // 107: blixard.log.v1.VolumeNews
-	(*Shutdown)(nil),                // 108: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 109: blixard.log.v1.HostNetwork
+	(*Recovery)(nil),                // 75: blixard.log.v1.Recovery
+	(*KnownHistory)(nil),            // 76: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 77: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 78: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 79: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 80: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 81: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 82: blixard.log.v1.HostKey
+	nil,                             // 83: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 84: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 85: blixard.log.v1.Credential
+	(*CreateTokenOp)(nil),           // 86: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 87: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 88: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 89: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 90: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 91: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 92: blixard.log.v1.SetAddressOp
+	(*PutSecretOp)(nil),             // 93: blixard.log.v1.PutSecretOp
+	(*ResealSecretOp)(nil),          // 94: blixard.log.v1.ResealSecretOp
+	(*DeleteSecretOp)(nil),          // 95: blixard.log.v1.DeleteSecretOp
+	(*Settings)(nil),                // 96: blixard.log.v1.Settings
+	(*Authority)(nil),               // 97: blixard.log.v1.Authority
+	(*v1.VMSpec)(nil),               // 98: blixard.v1.VMSpec
+	(*Pins)(nil),                    // 99: blixard.log.v1.Pins
+	(*NetworkSpec)(nil),             // 100: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 101: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 102: blixard.log.v1.VolumeSpec
+	(v1.Hypervisor)(0),              // 103: blixard.v1.Hypervisor
+	(*SnapshotImage)(nil),           // 104: blixard.log.v1.SnapshotImage
+	(*HostFacts)(nil),               // 105: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),              // 106: blixard.log.v1.VolumeNews
+	(*Shutdown)(nil),                // 107: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 108: blixard.log.v1.HostNetwork
+	(*Incarnation)(nil),             // 109: blixard.log.v1.Incarnation
 	(Phase)(0),                      // 110: blixard.log.v1.Phase
 	(LeaseClass)(0),                 // 111: blixard.log.v1.LeaseClass
 	(*Runner)(nil),                  // 112: blixard.log.v1.Runner
@@ -7955,7 +7938,7 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	84,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	85,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
 	20,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
@@ -7993,7 +7976,7 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	43,  // 36: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
 	44,  // 37: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
 	14,  // 38: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
-	15,  // 39: blixard.log.v1.Command.settle:type_name -> blixard.log.v1.SettleOp
+	15,  // 39: blixard.log.v1.Command.review_access:type_name -> blixard.log.v1.ReviewAccessOp
 	18,  // 40: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
 	52,  // 41: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
 	51,  // 42: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
@@ -8008,93 +7991,93 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	37,  // 51: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
 	35,  // 52: blixard.log.v1.Command.verify_volume:type_name -> blixard.log.v1.VerifyVolumeOp
 	36,  // 53: blixard.log.v1.Command.repair_volume:type_name -> blixard.log.v1.RepairVolumeOp
-	85,  // 54: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	86,  // 55: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	87,  // 56: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	88,  // 57: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	89,  // 58: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	90,  // 59: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	91,  // 60: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	86,  // 54: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	87,  // 55: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	88,  // 56: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	89,  // 57: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	90,  // 58: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	91,  // 59: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	92,  // 60: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
 	49,  // 61: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
 	50,  // 62: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
-	16,  // 63: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
-	80,  // 64: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	92,  // 65: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
-	93,  // 66: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
-	94,  // 67: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
+	16,  // 63: blixard.log.v1.Command.accept_volumes:type_name -> blixard.log.v1.AcceptVolumesOp
+	81,  // 64: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	93,  // 65: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
+	94,  // 66: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
+	95,  // 67: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
 	6,   // 68: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
 	63,  // 69: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
 	64,  // 70: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
 	65,  // 71: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	82,  // 72: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	83,  // 73: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	83,  // 72: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	84,  // 73: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
 	0,   // 74: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	95,  // 75: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	96,  // 75: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
 	47,  // 76: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	96,  // 77: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	97,  // 78: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
-	79,  // 79: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	97,  // 80: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
-	98,  // 81: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	97,  // 77: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	98,  // 78: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.v1.VMSpec
+	80,  // 79: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	98,  // 80: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.v1.VMSpec
+	99,  // 81: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
 	47,  // 82: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 83: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
-	99,  // 84: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
-	17,  // 85: blixard.log.v1.FoundOp.orphaned:type_name -> blixard.log.v1.FoundVM
-	100, // 86: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	47,  // 87: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	95,  // 88: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	101, // 89: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	102, // 90: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	103, // 91: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	97,  // 92: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
-	97,  // 93: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.v1.VMSpec
-	104, // 94: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.v1.Hypervisor
-	105, // 95: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	106, // 96: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	56,  // 97: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	106, // 98: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	55,  // 99: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	107, // 100: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	108, // 101: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	109, // 102: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	100, // 103: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	110, // 104: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	111, // 105: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	112, // 106: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	113, // 107: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	114, // 108: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	115, // 109: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	116, // 110: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	57,  // 111: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	117, // 112: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
-	1,   // 113: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	118, // 114: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	119, // 115: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	120, // 116: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 117: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	68,  // 118: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	121, // 119: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	122, // 120: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	123, // 121: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	95,  // 122: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	124, // 123: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	125, // 124: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	126, // 125: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	127, // 126: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	128, // 127: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	129, // 128: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	130, // 129: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	120, // 130: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	131, // 131: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	132, // 132: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	69,  // 133: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	95,  // 134: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	98,  // 135: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	75,  // 136: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	17,  // 83: blixard.log.v1.AcceptVolumesOp.choices:type_name -> blixard.log.v1.VolumeChoice
+	47,  // 84: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	96,  // 85: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	100, // 86: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	101, // 87: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	102, // 88: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	98,  // 89: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.v1.VMSpec
+	98,  // 90: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.v1.VMSpec
+	103, // 91: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.v1.Hypervisor
+	104, // 92: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
+	105, // 93: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	56,  // 94: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	105, // 95: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	55,  // 96: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	106, // 97: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	107, // 98: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	108, // 99: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	109, // 100: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	110, // 101: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	111, // 102: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	112, // 103: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	113, // 104: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	114, // 105: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	115, // 106: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	116, // 107: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	57,  // 108: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	117, // 109: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	1,   // 110: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	118, // 111: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	119, // 112: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	120, // 113: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 114: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	68,  // 115: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	121, // 116: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	122, // 117: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	123, // 118: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	96,  // 119: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	124, // 120: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	125, // 121: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	126, // 122: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	127, // 123: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	128, // 124: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	129, // 125: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	130, // 126: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	120, // 127: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	131, // 128: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	132, // 129: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	69,  // 130: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	96,  // 131: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	99,  // 132: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	76,  // 133: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	75,  // 134: blixard.log.v1.Meta.recovery:type_name -> blixard.log.v1.Recovery
+	122, // 135: blixard.log.v1.Recovery.old_machines:type_name -> blixard.log.v1.Node
+	85,  // 136: blixard.log.v1.Recovery.restorer:type_name -> blixard.log.v1.Credential
 	133, // 137: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
 	122, // 138: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	78,  // 139: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	81,  // 140: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	79,  // 139: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	82,  // 140: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
 	141, // [141:141] is the sub-list for method output_type
 	141, // [141:141] is the sub-list for method input_type
 	141, // [141:141] is the sub-list for extension type_name
@@ -8155,7 +8138,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_AddSnapshot)(nil),
 		(*Command_SnapshotAdded)(nil),
 		(*Command_Restore)(nil),
-		(*Command_Settle)(nil),
+		(*Command_ReviewAccess)(nil),
 		(*Command_Readmit)(nil),
 		(*Command_ConfirmOff)(nil),
 		(*Command_ConfirmOldOff)(nil),
@@ -8179,7 +8162,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetAddress)(nil),
 		(*Command_SetVote)(nil),
 		(*Command_Absence)(nil),
-		(*Command_Found)(nil),
+		(*Command_AcceptVolumes)(nil),
 		(*Command_SetHostKey)(nil),
 		(*Command_PutSecret)(nil),
 		(*Command_ResealSecret)(nil),
@@ -8213,7 +8196,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   81,
+			NumMessages:   82,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17760) + uint(17760-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17663) + uint(17663-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) SizeWire() (n int) {
 	if x == nil {
@@ -123,8 +123,8 @@ func (x *Command) SizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.SnapshotAdded.SizeWire())
 	case *Command_Restore:
 		n += 2 + protowire.SizeBytes(o.Restore.SizeWire())
-	case *Command_Settle:
-		n += 2 + protowire.SizeBytes(o.Settle.SizeWire())
+	case *Command_ReviewAccess:
+		n += 2 + protowire.SizeBytes(o.ReviewAccess.SizeWire())
 	case *Command_Readmit:
 		n += 2 + protowire.SizeBytes(o.Readmit.SizeWire())
 	case *Command_ConfirmOff:
@@ -171,8 +171,8 @@ func (x *Command) SizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.SetVote.SizeWire())
 	case *Command_Absence:
 		n += 2 + protowire.SizeBytes(o.Absence.SizeWire())
-	case *Command_Found:
-		n += 2 + protowire.SizeBytes(o.Found.SizeWire())
+	case *Command_AcceptVolumes:
+		n += 2 + protowire.SizeBytes(o.AcceptVolumes.SizeWire())
 	case *Command_SetHostKey:
 		n += 2 + protowire.SizeBytes(o.SetHostKey.SizeWire())
 	case *Command_PutSecret:
@@ -459,10 +459,10 @@ func (x *Command) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 266)
-	case *Command_Settle:
+	case *Command_ReviewAccess:
 		{
 			end := i
-			i = o.Settle.WriteWire(b, i)
+			i = o.ReviewAccess.WriteWire(b, i)
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 274)
@@ -627,10 +627,10 @@ func (x *Command) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 3530)
-	case *Command_Found:
+	case *Command_AcceptVolumes:
 		{
 			end := i
-			i = o.Found.WriteWire(b, i)
+			i = o.AcceptVolumes.WriteWire(b, i)
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 1602)
@@ -887,7 +887,7 @@ func (x *Command) ReadWire(r wire.Reader) {
 			x.Op = &Command_Restore{wire.ReadInto(new(RestoreOp), r.Nested())}
 		case 274:
 			r.Require(x.Op == nil)
-			x.Op = &Command_Settle{wire.ReadInto(new(SettleOp), r.Nested())}
+			x.Op = &Command_ReviewAccess{wire.ReadInto(new(ReviewAccessOp), r.Nested())}
 		case 282:
 			r.Require(x.Op == nil)
 			x.Op = &Command_Readmit{wire.ReadInto(new(ReadmitOp), r.Nested())}
@@ -959,7 +959,7 @@ func (x *Command) ReadWire(r wire.Reader) {
 			x.Op = &Command_Absence{wire.ReadInto(new(AbsenceOp), r.Nested())}
 		case 1602:
 			r.Require(x.Op == nil)
-			x.Op = &Command_Found{wire.ReadInto(new(FoundOp), r.Nested())}
+			x.Op = &Command_AcceptVolumes{wire.ReadInto(new(AcceptVolumesOp), r.Nested())}
 		case 2402:
 			r.Require(x.Op == nil)
 			x.Op = &Command_SetHostKey{wire.ReadInto(new(SetHostKeyOp), r.Nested())}
@@ -1093,8 +1093,8 @@ func (x *Command) DeepCopy() *Command {
 		x.Op = &Command_SnapshotAdded{o.SnapshotAdded.DeepCopy()}
 	case *Command_Restore:
 		x.Op = &Command_Restore{o.Restore.DeepCopy()}
-	case *Command_Settle:
-		x.Op = &Command_Settle{o.Settle.DeepCopy()}
+	case *Command_ReviewAccess:
+		x.Op = &Command_ReviewAccess{o.ReviewAccess.DeepCopy()}
 	case *Command_Readmit:
 		x.Op = &Command_Readmit{o.Readmit.DeepCopy()}
 	case *Command_ConfirmOff:
@@ -1141,8 +1141,8 @@ func (x *Command) DeepCopy() *Command {
 		x.Op = &Command_SetVote{o.SetVote.DeepCopy()}
 	case *Command_Absence:
 		x.Op = &Command_Absence{o.Absence.DeepCopy()}
-	case *Command_Found:
-		x.Op = &Command_Found{o.Found.DeepCopy()}
+	case *Command_AcceptVolumes:
+		x.Op = &Command_AcceptVolumes{o.AcceptVolumes.DeepCopy()}
 	case *Command_SetHostKey:
 		x.Op = &Command_SetHostKey{o.SetHostKey.DeepCopy()}
 	case *Command_PutSecret:
@@ -1316,8 +1316,8 @@ func (x *Command) EqualTo(y *Command) bool {
 		if p, ok := y.Op.(*Command_Restore); !ok || !(o.Restore.EqualTo(p.Restore)) {
 			return false
 		}
-	case *Command_Settle:
-		if p, ok := y.Op.(*Command_Settle); !ok || !(o.Settle.EqualTo(p.Settle)) {
+	case *Command_ReviewAccess:
+		if p, ok := y.Op.(*Command_ReviewAccess); !ok || !(o.ReviewAccess.EqualTo(p.ReviewAccess)) {
 			return false
 		}
 	case *Command_Readmit:
@@ -1412,8 +1412,8 @@ func (x *Command) EqualTo(y *Command) bool {
 		if p, ok := y.Op.(*Command_Absence); !ok || !(o.Absence.EqualTo(p.Absence)) {
 			return false
 		}
-	case *Command_Found:
-		if p, ok := y.Op.(*Command_Found); !ok || !(o.Found.EqualTo(p.Found)) {
+	case *Command_AcceptVolumes:
+		if p, ok := y.Op.(*Command_AcceptVolumes); !ok || !(o.AcceptVolumes.EqualTo(p.AcceptVolumes)) {
 			return false
 		}
 	case *Command_SetHostKey:
@@ -2518,11 +2518,14 @@ func (x *RestoreOp) SizeWire() (n int) {
 	if x.Node != nil {
 		n += 1 + protowire.SizeBytes(x.Node.SizeWire())
 	}
-	if x.HostsOff {
-		n += 1 + 1
-	}
 	if x.NodeId != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
+	}
+	if len(x.LocalUser) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.LocalUser))
+	}
+	if len(x.Proof) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Proof))
 	}
 	return n + len(x.unknownFields)
 }
@@ -2533,13 +2536,18 @@ func (x *RestoreOp) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Proof) > 0 {
+		i = wire.PutBytes(b, i, x.Proof)
+		i = wire.PutVarint(b, i, uint64(len(x.Proof)))
+		i = wire.PutVarint(b, i, 42)
+	}
+	if len(x.LocalUser) > 0 {
+		i = wire.PutString(b, i, x.LocalUser)
+		i = wire.PutVarint(b, i, 34)
+	}
 	if x.NodeId != 0 {
 		i = wire.PutVarint(b, i, uint64(x.NodeId))
 		i = wire.PutVarint(b, i, 24)
-	}
-	if x.HostsOff {
-		i = wire.PutBool(b, i, x.HostsOff)
-		i = wire.PutVarint(b, i, 16)
 	}
 	if x.Node != nil {
 		{
@@ -2558,10 +2566,12 @@ func (x *RestoreOp) ReadWire(r wire.Reader) {
 		case 10:
 			r.Require(x.Node == nil)
 			x.Node = wire.ReadInto(new(AddNodeOp), r.Nested())
-		case 16:
-			x.HostsOff = r.Varint() != 0
 		case 24:
 			x.NodeId = uint64(r.Varint())
+		case 34:
+			x.LocalUser = r.Text()
+		case 42:
+			x.Proof = r.Bytes()
 		default:
 			r.Require(false)
 		}
@@ -2574,8 +2584,9 @@ func (x *RestoreOp) ShallowCopy() *RestoreOp {
 	}
 	return &RestoreOp{
 		Node:          x.Node,
-		HostsOff:      x.HostsOff,
 		NodeId:        x.NodeId,
+		LocalUser:     x.LocalUser,
+		Proof:         x.Proof,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -2585,6 +2596,7 @@ func (x *RestoreOp) DeepCopy() *RestoreOp {
 		return nil
 	}
 	x.Node = x.Node.DeepCopy()
+	x.Proof = wire.CloneList(x.Proof)
 	return x
 }
 
@@ -2593,350 +2605,233 @@ func (x *RestoreOp) EqualTo(y *RestoreOp) bool {
 		return x == y
 	}
 	return x.Node.EqualTo(y.Node) &&
-		x.HostsOff == y.HostsOff &&
 		x.NodeId == y.NodeId &&
+		x.LocalUser == y.LocalUser &&
+		wire.EqualList(x.Proof, y.Proof) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *SettleOp) SizeWire() (n int) {
+func (x *ReviewAccessOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
-	}
-	if x.Term != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Term))
-	}
-	if x.WaitedNs != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.WaitedNs))
-	}
-	if x.Accounted {
-		n += 1 + 1
 	}
 	return n + len(x.unknownFields)
 }
 
 // WriteWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *SettleOp) WriteWire(b []byte, i int) int {
+func (x *ReviewAccessOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
-	if x.Accounted {
-		i = wire.PutBool(b, i, x.Accounted)
-		i = wire.PutVarint(b, i, 24)
-	}
-	if x.WaitedNs != 0 {
-		i = wire.PutVarint(b, i, uint64(x.WaitedNs))
-		i = wire.PutVarint(b, i, 16)
-	}
-	if x.Term != 0 {
-		i = wire.PutVarint(b, i, uint64(x.Term))
-		i = wire.PutVarint(b, i, 8)
-	}
 	return i
 }
 
-func (x *SettleOp) ReadWire(r wire.Reader) {
+func (x *ReviewAccessOp) ReadWire(r wire.Reader) {
 	for r.More() {
 		switch r.Varint() {
-		case 8:
-			x.Term = uint64(r.Varint())
-		case 16:
-			x.WaitedNs = int64(r.Varint())
-		case 24:
-			x.Accounted = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
 	}
 }
 
-func (x *SettleOp) ShallowCopy() *SettleOp {
+func (x *ReviewAccessOp) ShallowCopy() *ReviewAccessOp {
 	if x == nil {
 		return nil
 	}
-	return &SettleOp{
-		Term:          x.Term,
-		WaitedNs:      x.WaitedNs,
-		Accounted:     x.Accounted,
+	return &ReviewAccessOp{
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *SettleOp) DeepCopy() *SettleOp {
+func (x *ReviewAccessOp) DeepCopy() *ReviewAccessOp {
 	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
 	return x
 }
 
-func (x *SettleOp) EqualTo(y *SettleOp) bool {
+func (x *ReviewAccessOp) EqualTo(y *ReviewAccessOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	return x.Term == y.Term &&
-		x.WaitedNs == y.WaitedNs &&
-		x.Accounted == y.Accounted &&
-		wire.EqualList(x.unknownFields, y.unknownFields)
+	return wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *FoundOp) SizeWire() (n int) {
+func (x *AcceptVolumesOp) SizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
-	if x.NodeId != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
-	}
-	for _, v := range x.Found {
-		n += 1 + protowire.SizeBytes(v.SizeWire())
-	}
-	for _, v := range x.Volumes {
-		n += 1 + protowire.SizeBytes(v.SizeWire())
-	}
-	for _, v := range x.Orphaned {
+	for _, v := range x.Choices {
 		n += 1 + protowire.SizeBytes(v.SizeWire())
 	}
 	return n + len(x.unknownFields)
 }
 
 // WriteWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *FoundOp) WriteWire(b []byte, i int) int {
+func (x *AcceptVolumesOp) WriteWire(b []byte, i int) int {
 	if x == nil {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
-	for k := len(x.Orphaned) - 1; k >= 0; k-- {
+	for k := len(x.Choices) - 1; k >= 0; k-- {
 		{
 			end := i
-			i = x.Orphaned[k].WriteWire(b, i)
+			i = x.Choices[k].WriteWire(b, i)
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = wire.PutVarint(b, i, 34)
-	}
-	for k := len(x.Volumes) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Volumes[k].WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 26)
-	}
-	for k := len(x.Found) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Found[k].WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 18)
-	}
-	if x.NodeId != 0 {
-		i = wire.PutVarint(b, i, uint64(x.NodeId))
-		i = wire.PutVarint(b, i, 8)
-	}
-	return i
-}
-
-func (x *FoundOp) ReadWire(r wire.Reader) {
-	for r.More() {
-		switch r.Varint() {
-		case 8:
-			x.NodeId = uint64(r.Varint())
-		case 18:
-			x.Found = append(x.Found, wire.ReadInto(new(FoundVM), r.Nested()))
-		case 26:
-			x.Volumes = append(x.Volumes, wire.ReadInto(new(VolumeReport), r.Nested()))
-		case 34:
-			x.Orphaned = append(x.Orphaned, wire.ReadInto(new(FoundVM), r.Nested()))
-		default:
-			r.Require(false)
-		}
-	}
-}
-
-func (x *FoundOp) ShallowCopy() *FoundOp {
-	if x == nil {
-		return nil
-	}
-	return &FoundOp{
-		NodeId:        x.NodeId,
-		Found:         wire.CloneList(x.Found),
-		Volumes:       wire.CloneList(x.Volumes),
-		Orphaned:      wire.CloneList(x.Orphaned),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
-}
-
-func (x *FoundOp) DeepCopy() *FoundOp {
-	if x = x.ShallowCopy(); x == nil {
-		return nil
-	}
-	for i, v := range x.Found {
-		x.Found[i] = v.DeepCopy()
-	}
-	for i, v := range x.Volumes {
-		x.Volumes[i] = v.DeepCopy()
-	}
-	for i, v := range x.Orphaned {
-		x.Orphaned[i] = v.DeepCopy()
-	}
-	return x
-}
-
-func (x *FoundOp) EqualTo(y *FoundOp) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.Found) != len(y.Found) {
-		return false
-	}
-	for i, v := range x.Found {
-		if !(v.EqualTo(y.Found[i])) {
-			return false
-		}
-	}
-	if len(x.Volumes) != len(y.Volumes) {
-		return false
-	}
-	for i, v := range x.Volumes {
-		if !(v.EqualTo(y.Volumes[i])) {
-			return false
-		}
-	}
-	if len(x.Orphaned) != len(y.Orphaned) {
-		return false
-	}
-	for i, v := range x.Orphaned {
-		if !(v.EqualTo(y.Orphaned[i])) {
-			return false
-		}
-	}
-	return x.NodeId == y.NodeId &&
-		wire.EqualList(x.unknownFields, y.unknownFields)
-}
-
-func (x *FoundVM) SizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Uid) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Uid))
-	}
-	if x.Incarnation != nil {
-		n += 1 + protowire.SizeBytes(x.Incarnation.SizeWire())
-	}
-	if x.Arriving {
-		n += 1 + 1
-	}
-	if x.HandedOver != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.HandedOver))
-	}
-	for _, v := range x.Disks {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	if x.NeverRun {
-		n += 1 + 1
-	}
-	return n + len(x.unknownFields)
-}
-
-// WriteWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *FoundVM) WriteWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = wire.PutBytes(b, i, x.unknownFields)
-	if x.NeverRun {
-		i = wire.PutBool(b, i, x.NeverRun)
-		i = wire.PutVarint(b, i, 48)
-	}
-	for k := len(x.Disks) - 1; k >= 0; k-- {
-		i = wire.PutString(b, i, x.Disks[k])
-		i = wire.PutVarint(b, i, 42)
-	}
-	if x.HandedOver != 0 {
-		i = wire.PutVarint(b, i, uint64(x.HandedOver))
-		i = wire.PutVarint(b, i, 32)
-	}
-	if x.Arriving {
-		i = wire.PutBool(b, i, x.Arriving)
-		i = wire.PutVarint(b, i, 24)
-	}
-	if x.Incarnation != nil {
-		{
-			end := i
-			i = x.Incarnation.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 18)
-	}
-	if len(x.Uid) > 0 {
-		i = wire.PutString(b, i, x.Uid)
 		i = wire.PutVarint(b, i, 10)
 	}
 	return i
 }
 
-func (x *FoundVM) ReadWire(r wire.Reader) {
+func (x *AcceptVolumesOp) ReadWire(r wire.Reader) {
 	for r.More() {
 		switch r.Varint() {
 		case 10:
-			x.Uid = r.Text()
-		case 18:
-			r.Require(x.Incarnation == nil)
-			x.Incarnation = wire.ReadInto(new(Incarnation), r.Nested())
-		case 24:
-			x.Arriving = r.Varint() != 0
-		case 32:
-			x.HandedOver = uint64(r.Varint())
-		case 42:
-			x.Disks = append(x.Disks, r.Text())
-		case 48:
-			x.NeverRun = r.Varint() != 0
+			x.Choices = append(x.Choices, wire.ReadInto(new(VolumeChoice), r.Nested()))
 		default:
 			r.Require(false)
 		}
 	}
 }
 
-func (x *FoundVM) ShallowCopy() *FoundVM {
+func (x *AcceptVolumesOp) ShallowCopy() *AcceptVolumesOp {
 	if x == nil {
 		return nil
 	}
-	return &FoundVM{
-		Uid:           x.Uid,
-		Incarnation:   x.Incarnation,
-		Arriving:      x.Arriving,
-		HandedOver:    x.HandedOver,
-		Disks:         wire.CloneList(x.Disks),
-		NeverRun:      x.NeverRun,
+	return &AcceptVolumesOp{
+		Choices:       wire.CloneList(x.Choices),
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
-func (x *FoundVM) DeepCopy() *FoundVM {
+func (x *AcceptVolumesOp) DeepCopy() *AcceptVolumesOp {
 	if x = x.ShallowCopy(); x == nil {
 		return nil
 	}
-	x.Incarnation = x.Incarnation.DeepCopy()
+	for i, v := range x.Choices {
+		x.Choices[i] = v.DeepCopy()
+	}
 	return x
 }
 
-func (x *FoundVM) EqualTo(y *FoundVM) bool {
+func (x *AcceptVolumesOp) EqualTo(y *AcceptVolumesOp) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
 	}
-	if len(x.Disks) != len(y.Disks) {
+	if len(x.Choices) != len(y.Choices) {
 		return false
 	}
-	for i, v := range x.Disks {
-		if !(v == y.Disks[i]) {
+	for i, v := range x.Choices {
+		if !(v.EqualTo(y.Choices[i])) {
 			return false
 		}
 	}
-	return x.Uid == y.Uid &&
-		x.Incarnation.EqualTo(y.Incarnation) &&
-		x.Arriving == y.Arriving &&
-		x.HandedOver == y.HandedOver &&
-		x.NeverRun == y.NeverRun &&
+	return wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *VolumeChoice) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if x.NodeId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
+	}
+	if len(x.Uid) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Uid))
+	}
+	if x.Copy != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Copy))
+	}
+	if x.Empty {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeChoice) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Empty {
+		i = wire.PutBool(b, i, x.Empty)
+		i = wire.PutVarint(b, i, 40)
+	}
+	if x.Copy != 0 {
+		i = wire.PutVarint(b, i, uint64(x.Copy))
+		i = wire.PutVarint(b, i, 32)
+	}
+	if len(x.Uid) > 0 {
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 26)
+	}
+	if x.NodeId != 0 {
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 16)
+	}
+	if len(x.Name) > 0 {
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *VolumeChoice) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Name = r.Text()
+		case 16:
+			x.NodeId = uint64(r.Varint())
+		case 26:
+			x.Uid = r.Text()
+		case 32:
+			x.Copy = uint64(r.Varint())
+		case 40:
+			x.Empty = r.Varint() != 0
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *VolumeChoice) ShallowCopy() *VolumeChoice {
+	if x == nil {
+		return nil
+	}
+	return &VolumeChoice{
+		Name:          x.Name,
+		NodeId:        x.NodeId,
+		Uid:           x.Uid,
+		Copy:          x.Copy,
+		Empty:         x.Empty,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeChoice) DeepCopy() *VolumeChoice {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	return x
+}
+
+func (x *VolumeChoice) EqualTo(y *VolumeChoice) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Name == y.Name &&
+		x.NodeId == y.NodeId &&
+		x.Uid == y.Uid &&
+		x.Copy == y.Copy &&
+		x.Empty == y.Empty &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -5648,6 +5543,9 @@ func (x *ConfirmOldOffOp) SizeWire() (n int) {
 		}
 		n += 1 + protowire.SizeBytes(e)
 	}
+	if x.NoOtherMachines {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -5657,6 +5555,10 @@ func (x *ConfirmOldOffOp) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.NoOtherMachines {
+		i = wire.PutBool(b, i, x.NoOtherMachines)
+		i = wire.PutVarint(b, i, 16)
+	}
 	if len(x.NodeIds) > 0 {
 		end := i
 		for k := len(x.NodeIds) - 1; k >= 0; k-- {
@@ -5675,6 +5577,8 @@ func (x *ConfirmOldOffOp) ReadWire(r wire.Reader) {
 			for r := r.Nested(); r.More(); {
 				x.NodeIds = append(x.NodeIds, uint64(r.Varint()))
 			}
+		case 16:
+			x.NoOtherMachines = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -5686,8 +5590,9 @@ func (x *ConfirmOldOffOp) ShallowCopy() *ConfirmOldOffOp {
 		return nil
 	}
 	return &ConfirmOldOffOp{
-		NodeIds:       wire.CloneList(x.NodeIds),
-		unknownFields: wire.CloneList(x.unknownFields),
+		NodeIds:         wire.CloneList(x.NodeIds),
+		NoOtherMachines: x.NoOtherMachines,
+		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -5710,7 +5615,8 @@ func (x *ConfirmOldOffOp) EqualTo(y *ConfirmOldOffOp) bool {
 			return false
 		}
 	}
-	return wire.EqualList(x.unknownFields, y.unknownFields)
+	return x.NoOtherMachines == y.NoOtherMachines &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
 func (x *ConfirmOffOp) SizeWire() (n int) {
@@ -6267,12 +6173,6 @@ func (x *Observation) SizeWire() (n int) {
 	if x.FromTemplate {
 		n += 2 + 1
 	}
-	for _, v := range x.Disks {
-		n += 2 + protowire.SizeBytes(len(v))
-	}
-	for _, v := range x.MissingDisks {
-		n += 2 + protowire.SizeBytes(len(v))
-	}
 	if x.NeverRun {
 		n += 2 + 1
 	}
@@ -6302,14 +6202,6 @@ func (x *Observation) WriteWire(b []byte, i int) int {
 	if x.NeverRun {
 		i = wire.PutBool(b, i, x.NeverRun)
 		i = wire.PutVarint(b, i, 1920)
-	}
-	for k := len(x.MissingDisks) - 1; k >= 0; k-- {
-		i = wire.PutString(b, i, x.MissingDisks[k])
-		i = wire.PutVarint(b, i, 1610)
-	}
-	for k := len(x.Disks) - 1; k >= 0; k-- {
-		i = wire.PutString(b, i, x.Disks[k])
-		i = wire.PutVarint(b, i, 1602)
 	}
 	if x.FromTemplate {
 		i = wire.PutBool(b, i, x.FromTemplate)
@@ -6514,10 +6406,6 @@ func (x *Observation) ReadWire(r wire.Reader) {
 		case 802:
 			r.Require(x.Migration == nil)
 			x.Migration = wire.ReadInto(new(MigrationReport), r.Nested())
-		case 1602:
-			x.Disks = append(x.Disks, r.Text())
-		case 1610:
-			x.MissingDisks = append(x.MissingDisks, r.Text())
 		case 1920:
 			x.NeverRun = r.Varint() != 0
 		case 1960:
@@ -6563,8 +6451,6 @@ func (x *Observation) ShallowCopy() *Observation {
 		MemoryMib:          x.MemoryMib,
 		MemoryMessage:      x.MemoryMessage,
 		FromTemplate:       x.FromTemplate,
-		Disks:              wire.CloneList(x.Disks),
-		MissingDisks:       wire.CloneList(x.MissingDisks),
 		NeverRun:           x.NeverRun,
 		Finished:           x.Finished,
 		Replica:            x.Replica,
@@ -6596,22 +6482,6 @@ func (x *Observation) EqualTo(y *Observation) bool {
 	}
 	for i, v := range x.Snapshots {
 		if !(v.EqualTo(y.Snapshots[i])) {
-			return false
-		}
-	}
-	if len(x.Disks) != len(y.Disks) {
-		return false
-	}
-	for i, v := range x.Disks {
-		if !(v == y.Disks[i]) {
-			return false
-		}
-	}
-	if len(x.MissingDisks) != len(y.MissingDisks) {
-		return false
-	}
-	for i, v := range x.MissingDisks {
-		if !(v == y.MissingDisks[i]) {
 			return false
 		}
 	}
@@ -8458,24 +8328,8 @@ func (x *Meta) SizeWire() (n int) {
 	if x.Restored != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Restored))
 	}
-	if x.Unsettled {
-		n += 2 + 1
-	}
-	if x.OldOff {
-		n += 2 + 1
-	}
-	if x.SettlesAbout != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.SettlesAbout))
-	}
-	if x.OldLeaseMs != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.OldLeaseMs))
-	}
-	if len(x.UncontainedHosts) > 0 {
-		e := 0
-		for _, v := range x.UncontainedHosts {
-			e += protowire.SizeVarint(uint64(v))
-		}
-		n += 2 + protowire.SizeBytes(e)
+	if x.Recovery != nil {
+		n += 2 + protowire.SizeBytes(x.Recovery.SizeWire())
 	}
 	if x.DrainMore {
 		n += 2 + 1
@@ -8518,29 +8372,13 @@ func (x *Meta) WriteWire(b []byte, i int) int {
 		i = wire.PutBool(b, i, x.DrainMore)
 		i = wire.PutVarint(b, i, 480)
 	}
-	if len(x.UncontainedHosts) > 0 {
-		end := i
-		for k := len(x.UncontainedHosts) - 1; k >= 0; k-- {
-			i = wire.PutVarint(b, i, uint64(x.UncontainedHosts[k]))
+	if x.Recovery != nil {
+		{
+			end := i
+			i = x.Recovery.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = wire.PutVarint(b, i, uint64(end-i))
-		i = wire.PutVarint(b, i, 170)
-	}
-	if x.OldLeaseMs != 0 {
-		i = wire.PutVarint(b, i, uint64(x.OldLeaseMs))
-		i = wire.PutVarint(b, i, 160)
-	}
-	if x.SettlesAbout != 0 {
-		i = wire.PutVarint(b, i, uint64(x.SettlesAbout))
-		i = wire.PutVarint(b, i, 152)
-	}
-	if x.OldOff {
-		i = wire.PutBool(b, i, x.OldOff)
-		i = wire.PutVarint(b, i, 144)
-	}
-	if x.Unsettled {
-		i = wire.PutBool(b, i, x.Unsettled)
-		i = wire.PutVarint(b, i, 136)
+		i = wire.PutVarint(b, i, 138)
 	}
 	if x.Restored != 0 {
 		i = wire.PutVarint(b, i, uint64(x.Restored))
@@ -8657,24 +8495,15 @@ func (x *Meta) ReadWire(r wire.Reader) {
 			x.DrainMore = r.Varint() != 0
 		case 128:
 			x.Restored = uint64(r.Varint())
-		case 136:
-			x.Unsettled = r.Varint() != 0
-		case 144:
-			x.OldOff = r.Varint() != 0
-		case 152:
-			x.SettlesAbout = int64(r.Varint())
-		case 160:
-			x.OldLeaseMs = uint32(r.Varint())
-		case 170:
-			for r := r.Nested(); r.More(); {
-				x.UncontainedHosts = append(x.UncontainedHosts, uint64(r.Varint()))
-			}
 		case 1602:
 			x.Known = append(x.Known, wire.ReadInto(new(KnownHistory), r.Nested()))
 		case 640:
 			x.NetworkRevision = uint64(r.Varint())
 		case 3520:
 			x.OpenVotes = uint32(r.Varint())
+		case 138:
+			r.Require(x.Recovery == nil)
+			x.Recovery = wire.ReadInto(new(Recovery), r.Nested())
 		default:
 			r.Require(false)
 		}
@@ -8686,30 +8515,26 @@ func (x *Meta) ShallowCopy() *Meta {
 		return nil
 	}
 	return &Meta{
-		ClusterId:        x.ClusterId,
-		Generation:       x.Generation,
-		Settings:         x.Settings,
-		LoggedTime:       x.LoggedTime,
-		Applied:          x.Applied,
-		AppliedTerm:      x.AppliedTerm,
-		PlaceMore:        x.PlaceMore,
-		Voters:           wire.CloneList(x.Voters),
-		Learners:         wire.CloneList(x.Learners),
-		PlaceAfter:       x.PlaceAfter,
-		Pins:             x.Pins,
-		RemovedFloor:     x.RemovedFloor,
-		EventFloor:       x.EventFloor,
-		Restored:         x.Restored,
-		Unsettled:        x.Unsettled,
-		OldOff:           x.OldOff,
-		SettlesAbout:     x.SettlesAbout,
-		OldLeaseMs:       x.OldLeaseMs,
-		UncontainedHosts: wire.CloneList(x.UncontainedHosts),
-		DrainMore:        x.DrainMore,
-		NetworkRevision:  x.NetworkRevision,
-		Known:            wire.CloneList(x.Known),
-		OpenVotes:        x.OpenVotes,
-		unknownFields:    wire.CloneList(x.unknownFields),
+		ClusterId:       x.ClusterId,
+		Generation:      x.Generation,
+		Settings:        x.Settings,
+		LoggedTime:      x.LoggedTime,
+		Applied:         x.Applied,
+		AppliedTerm:     x.AppliedTerm,
+		PlaceMore:       x.PlaceMore,
+		Voters:          wire.CloneList(x.Voters),
+		Learners:        wire.CloneList(x.Learners),
+		PlaceAfter:      x.PlaceAfter,
+		Pins:            x.Pins,
+		RemovedFloor:    x.RemovedFloor,
+		EventFloor:      x.EventFloor,
+		Restored:        x.Restored,
+		Recovery:        x.Recovery,
+		DrainMore:       x.DrainMore,
+		NetworkRevision: x.NetworkRevision,
+		Known:           wire.CloneList(x.Known),
+		OpenVotes:       x.OpenVotes,
+		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -8720,6 +8545,7 @@ func (x *Meta) DeepCopy() *Meta {
 	x.Settings = x.Settings.DeepCopy()
 	x.PlaceAfter = wire.CloneList(x.PlaceAfter)
 	x.Pins = x.Pins.DeepCopy()
+	x.Recovery = x.Recovery.DeepCopy()
 	for i, v := range x.Known {
 		x.Known[i] = v.DeepCopy()
 	}
@@ -8746,14 +8572,6 @@ func (x *Meta) EqualTo(y *Meta) bool {
 			return false
 		}
 	}
-	if len(x.UncontainedHosts) != len(y.UncontainedHosts) {
-		return false
-	}
-	for i, v := range x.UncontainedHosts {
-		if !(v == y.UncontainedHosts[i]) {
-			return false
-		}
-	}
 	if len(x.Known) != len(y.Known) {
 		return false
 	}
@@ -8774,13 +8592,146 @@ func (x *Meta) EqualTo(y *Meta) bool {
 		x.RemovedFloor == y.RemovedFloor &&
 		x.EventFloor == y.EventFloor &&
 		x.Restored == y.Restored &&
-		x.Unsettled == y.Unsettled &&
-		x.OldOff == y.OldOff &&
-		x.SettlesAbout == y.SettlesAbout &&
-		x.OldLeaseMs == y.OldLeaseMs &&
+		x.Recovery.EqualTo(y.Recovery) &&
 		x.DrainMore == y.DrainMore &&
 		x.NetworkRevision == y.NetworkRevision &&
 		x.OpenVotes == y.OpenVotes &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *Recovery) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Reviewed {
+		n += 1 + 1
+	}
+	if x.Confirmed {
+		n += 1 + 1
+	}
+	if x.LacksReports {
+		n += 1 + 1
+	}
+	for _, v := range x.OldMachines {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	if x.Restorer != nil {
+		n += 1 + protowire.SizeBytes(x.Restorer.SizeWire())
+	}
+	if len(x.Proof) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Proof))
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Recovery) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.Proof) > 0 {
+		i = wire.PutBytes(b, i, x.Proof)
+		i = wire.PutVarint(b, i, uint64(len(x.Proof)))
+		i = wire.PutVarint(b, i, 90)
+	}
+	if x.Restorer != nil {
+		{
+			end := i
+			i = x.Restorer.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 82)
+	}
+	for k := len(x.OldMachines) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.OldMachines[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 34)
+	}
+	if x.LacksReports {
+		i = wire.PutBool(b, i, x.LacksReports)
+		i = wire.PutVarint(b, i, 24)
+	}
+	if x.Confirmed {
+		i = wire.PutBool(b, i, x.Confirmed)
+		i = wire.PutVarint(b, i, 16)
+	}
+	if x.Reviewed {
+		i = wire.PutBool(b, i, x.Reviewed)
+		i = wire.PutVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *Recovery) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 8:
+			x.Reviewed = r.Varint() != 0
+		case 16:
+			x.Confirmed = r.Varint() != 0
+		case 24:
+			x.LacksReports = r.Varint() != 0
+		case 34:
+			x.OldMachines = append(x.OldMachines, wire.ReadInto(new(Node), r.Nested()))
+		case 82:
+			r.Require(x.Restorer == nil)
+			x.Restorer = wire.ReadInto(new(Credential), r.Nested())
+		case 90:
+			x.Proof = r.Bytes()
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *Recovery) ShallowCopy() *Recovery {
+	if x == nil {
+		return nil
+	}
+	return &Recovery{
+		Reviewed:      x.Reviewed,
+		Confirmed:     x.Confirmed,
+		LacksReports:  x.LacksReports,
+		OldMachines:   wire.CloneList(x.OldMachines),
+		Restorer:      x.Restorer,
+		Proof:         x.Proof,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *Recovery) DeepCopy() *Recovery {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	for i, v := range x.OldMachines {
+		x.OldMachines[i] = v.DeepCopy()
+	}
+	x.Restorer = x.Restorer.DeepCopy()
+	x.Proof = wire.CloneList(x.Proof)
+	return x
+}
+
+func (x *Recovery) EqualTo(y *Recovery) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.OldMachines) != len(y.OldMachines) {
+		return false
+	}
+	for i, v := range x.OldMachines {
+		if !(v.EqualTo(y.OldMachines[i])) {
+			return false
+		}
+	}
+	return x.Reviewed == y.Reviewed &&
+		x.Confirmed == y.Confirmed &&
+		x.LacksReports == y.LacksReports &&
+		x.Restorer.EqualTo(y.Restorer) &&
+		wire.EqualList(x.Proof, y.Proof) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

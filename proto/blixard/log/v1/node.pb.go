@@ -320,7 +320,9 @@ type HostFacts struct {
 	// Hypervisors that are installed, but have failed their test. The host tests them again.
 	UnusableHypervisors []*UnusableHypervisor `protobuf:"bytes,10,rep,name=unusable_hypervisors,json=unusableHypervisors,proto3" json:"unusable_hypervisors,omitempty"`
 	// The daemon was started without the role server, so the host can't be promoted.
-	HostOnly      bool `protobuf:"varint,440,opt,name=host_only,json=hostOnly,proto3" json:"host_only,omitempty"`
+	HostOnly bool `protobuf:"varint,440,opt,name=host_only,json=hostOnly,proto3" json:"host_only,omitempty"`
+	// The directories that are one file system on all hosts which list them, as their operator has declared; at most 64.
+	SharedPaths   []string `protobuf:"bytes,184,rep,name=shared_paths,json=sharedPaths,proto3" json:"shared_paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -507,6 +509,13 @@ func (x *HostFacts) GetHostOnly() bool {
 		return x.HostOnly
 	}
 	return false
+}
+
+func (x *HostFacts) GetSharedPaths() []string {
+	if x != nil {
+		return x.SharedPaths
+	}
+	return nil
 }
 
 // UnusableHypervisor is a hypervisor that a host can't use now.
@@ -878,9 +887,9 @@ type HostState struct {
 	// An operator has confirmed that the machine was off after the last contact. The leader fences
 	// the epoch next. New contact clears the flag.
 	Off bool `protobuf:"varint,141,opt,name=off,proto3" json:"off,omitempty"`
-	// After a restore of the cluster: the host has not reported yet which VMs it has.
+	// After a restore of the cluster: the host has not reported yet which volumes it has.
 	Unsearched bool `protobuf:"varint,200,opt,name=unsearched,proto3" json:"unsearched,omitempty"`
-	// Log index of the last entry that took an assignment away without an order to remove the VM.
+	// Log index of the last entry that took a volume away without an order to remove its file.
 	WithdrawnRevision uint64 `protobuf:"varint,201,opt,name=withdrawn_revision,json=withdrawnRevision,proto3" json:"withdrawn_revision,omitempty"`
 	// Set from the begin of an orderly shutdown until its cancellation or the next epoch.
 	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
@@ -1633,7 +1642,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
-	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xcd\a\n" +
+	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xf1\a\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
 	"\vhypervisors\x18\x02 \x03(\v2\x1e.blixard.log.v1.HypervisorFactR\vhypervisors\x12=\n" +
@@ -1664,7 +1673,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"disk_hangs\x18\xdd\x01 \x01(\bR\tdiskHangs\x12U\n" +
 	"\x14unusable_hypervisors\x18\n" +
 	" \x03(\v2\".blixard.log.v1.UnusableHypervisorR\x13unusableHypervisors\x12\x1c\n" +
-	"\thost_only\x18\xb8\x03 \x01(\bR\bhostOnly\x1a9\n" +
+	"\thost_only\x18\xb8\x03 \x01(\bR\bhostOnly\x12\"\n" +
+	"\fshared_paths\x18\xb8\x01 \x03(\tR\vsharedPaths\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"^\n" +

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4790) + uint(4790-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4826) + uint(4826-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) SizeWire() (n int) {
 	if x == nil {
@@ -154,6 +154,9 @@ func (x *HostFacts) SizeWire() (n int) {
 	if len(x.PortSpace) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.PortSpace))
 	}
+	for _, v := range x.SharedPaths {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	if x.DiskShortage != nil {
 		n += 2 + protowire.SizeBytes(x.DiskShortage.SizeWire())
 	}
@@ -187,6 +190,10 @@ func (x *HostFacts) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 1762)
+	}
+	for k := len(x.SharedPaths) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.SharedPaths[k])
+		i = wire.PutVarint(b, i, 1474)
 	}
 	if len(x.PortSpace) > 0 {
 		i = wire.PutString(b, i, x.PortSpace)
@@ -350,6 +357,8 @@ func (x *HostFacts) ReadWire(r wire.Reader) {
 			x.UnusableHypervisors = append(x.UnusableHypervisors, wire.ReadInto(new(UnusableHypervisor), r.Nested()))
 		case 3520:
 			x.HostOnly = r.Varint() != 0
+		case 1474:
+			x.SharedPaths = append(x.SharedPaths, r.Text())
 		default:
 			r.Require(false)
 		}
@@ -380,6 +389,7 @@ func (x *HostFacts) ShallowCopy() *HostFacts {
 		SharesWhy:           x.SharesWhy,
 		AllowPaths:          wire.CloneList(x.AllowPaths),
 		PortSpace:           x.PortSpace,
+		SharedPaths:         wire.CloneList(x.SharedPaths),
 		DiskShortage:        x.DiskShortage,
 		DiskHangs:           x.DiskHangs,
 		HostOnly:            x.HostOnly,
@@ -457,6 +467,14 @@ func (x *HostFacts) EqualTo(y *HostFacts) bool {
 	}
 	for i, v := range x.AllowPaths {
 		if !(v == y.AllowPaths[i]) {
+			return false
+		}
+	}
+	if len(x.SharedPaths) != len(y.SharedPaths) {
+		return false
+	}
+	for i, v := range x.SharedPaths {
+		if !(v == y.SharedPaths[i]) {
 			return false
 		}
 	}

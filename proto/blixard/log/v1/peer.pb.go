@@ -483,7 +483,7 @@ type Sync struct {
 	News bool `protobuf:"varint,12,opt,name=news,proto3" json:"news,omitempty"`
 	// Revision of the orders for its volumes that the host has.
 	VolumeRevision uint64 `protobuf:"varint,120,opt,name=volume_revision,json=volumeRevision,proto3" json:"volume_revision,omitempty"`
-	// All its volumes, once they are known.
+	// All its volumes, from when they are known until Grant.volume_sequence confirms them.
 	Volumes *VolumeInventory `protobuf:"bytes,121,opt,name=volumes,proto3" json:"volumes,omitempty"`
 	// Revision of the list of snapshots to keep that the host has; 0: none yet.
 	SnapshotRevision uint64 `protobuf:"varint,140,opt,name=snapshot_revision,json=snapshotRevision,proto3" json:"snapshot_revision,omitempty"`
@@ -492,15 +492,6 @@ type Sync struct {
 	SnapshotsKept uint64 `protobuf:"varint,141,opt,name=snapshots_kept,json=snapshotsKept,proto3" json:"snapshots_kept,omitempty"`
 	// The uids in that list whose files are missing or incomplete.
 	SnapshotsMissing []string `protobuf:"bytes,142,rep,name=snapshots_missing,json=snapshotsMissing,proto3" json:"snapshots_missing,omitempty"`
-	// Without an epoch: the VMs that are alive on the host.
-	Alive []*AliveVM `protobuf:"bytes,210,rep,name=alive,proto3" json:"alive,omitempty"`
-	// VMs whose files are on the host and which are not assigned to it with that
-	// incarnation.
-	Found []*FoundVM `protobuf:"bytes,200,rep,name=found,proto3" json:"found,omitempty"`
-	// The host has searched its disk, so found is complete.
-	Searched bool `protobuf:"varint,201,opt,name=searched,proto3" json:"searched,omitempty"`
-	// The orphaned disks at the start of the daemon, with only uid and disks. Set until the host has an epoch.
-	Orphaned []*FoundVM `protobuf:"bytes,202,rep,name=orphaned,proto3" json:"orphaned,omitempty"`
 	// Set while the host shuts down.
 	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
 	// Sent with facts, once it is known.
@@ -663,34 +654,6 @@ func (x *Sync) GetSnapshotsMissing() []string {
 	return nil
 }
 
-func (x *Sync) GetAlive() []*AliveVM {
-	if x != nil {
-		return x.Alive
-	}
-	return nil
-}
-
-func (x *Sync) GetFound() []*FoundVM {
-	if x != nil {
-		return x.Found
-	}
-	return nil
-}
-
-func (x *Sync) GetSearched() bool {
-	if x != nil {
-		return x.Searched
-	}
-	return false
-}
-
-func (x *Sync) GetOrphaned() []*FoundVM {
-	if x != nil {
-		return x.Orphaned
-	}
-	return nil
-}
-
 func (x *Sync) GetShutdown() *Shutdown {
 	if x != nil {
 		return x.Shutdown
@@ -724,203 +687,6 @@ func (x *Sync) GetWithdrawing() []string {
 		return x.Withdrawing
 	}
 	return nil
-}
-
-type AliveVM struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Uid           string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	Incarnation   *Incarnation           `protobuf:"bytes,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AliveVM) Reset() {
-	*x = AliveVM{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AliveVM) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AliveVM) ProtoMessage() {}
-
-func (x *AliveVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AliveVM.ProtoReflect.Descriptor instead.
-func (*AliveVM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *AliveVM) GetUid() string {
-	if x != nil {
-		return x.Uid
-	}
-	return ""
-}
-
-func (x *AliveVM) GetIncarnation() *Incarnation {
-	if x != nil {
-		return x.Incarnation
-	}
-	return nil
-}
-
-// Disposal lists the files of a VM that its host may delete when it removes the VM. The host keeps
-// all other data as orphaned files.
-type Disposal struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Uid         string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	Incarnation *Incarnation           `protobuf:"bytes,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// Every file may be deleted. The VM was deleted by its user, or replaced because of on_host_loss,
-	// or the files are an incomplete copy.
-	All bool `protobuf:"varint,3,opt,name=all,proto3" json:"all,omitempty"`
-	// VMDisk.uid of the disks of which another host has a newer, complete copy.
-	Disks         []string `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Disposal) Reset() {
-	*x = Disposal{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Disposal) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Disposal) ProtoMessage() {}
-
-func (x *Disposal) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Disposal.ProtoReflect.Descriptor instead.
-func (*Disposal) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *Disposal) GetUid() string {
-	if x != nil {
-		return x.Uid
-	}
-	return ""
-}
-
-func (x *Disposal) GetIncarnation() *Incarnation {
-	if x != nil {
-		return x.Incarnation
-	}
-	return nil
-}
-
-func (x *Disposal) GetAll() bool {
-	if x != nil {
-		return x.All
-	}
-	return false
-}
-
-func (x *Disposal) GetDisks() []string {
-	if x != nil {
-		return x.Disks
-	}
-	return nil
-}
-
-// DiskOrder describes one disk of an assigned VM.
-type DiskOrder struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// See VMDisk.
-	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Uid  string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
-	// The disk exists: a start without it fails with DiskMissing, and does not create it.
-	Made bool `protobuf:"varint,3,opt,name=made,proto3" json:"made,omitempty"`
-	// See VMDisk; set until the disk is made. A Build copies the directory.
-	TakeOver      string `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DiskOrder) Reset() {
-	*x = DiskOrder{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DiskOrder) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DiskOrder) ProtoMessage() {}
-
-func (x *DiskOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DiskOrder.ProtoReflect.Descriptor instead.
-func (*DiskOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *DiskOrder) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *DiskOrder) GetUid() string {
-	if x != nil {
-		return x.Uid
-	}
-	return ""
-}
-
-func (x *DiskOrder) GetMade() bool {
-	if x != nil {
-		return x.Made
-	}
-	return false
-}
-
-func (x *DiskOrder) GetTakeOver() string {
-	if x != nil {
-		return x.TakeOver
-	}
-	return ""
 }
 
 // Grant answers a Sync. The host accepts the lease and the assignments only for its own epoch and a
@@ -960,6 +726,8 @@ type Grant struct {
 	// has only the revision, and the host then asks.
 	VolumeRevision uint64         `protobuf:"varint,120,opt,name=volume_revision,json=volumeRevision,proto3" json:"volume_revision,omitempty"`
 	Volumes        []*VolumeOrder `protobuf:"bytes,121,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// With granted: VolumeInventory.sequence of the last inventory that the state holds.
+	VolumeSequence uint64 `protobuf:"varint,122,opt,name=volume_sequence,json=volumeSequence,proto3" json:"volume_sequence,omitempty"`
 	// If this differs from the host's revision, snapshots lists all that it must keep. The host
 	// removes other snapshots that were ordered at or before this revision.
 	SnapshotRevision uint64   `protobuf:"varint,140,opt,name=snapshot_revision,json=snapshotRevision,proto3" json:"snapshot_revision,omitempty"`
@@ -967,9 +735,6 @@ type Grant struct {
 	// The last saved revision of each earlier generation, by ascending generation. Files of a later
 	// revision were created after the restored backup, and are not deleted.
 	Known []*KnownHistory `protobuf:"bytes,142,rep,name=known,proto3" json:"known,omitempty"`
-	// The decisions about VMs in Sync.found. The host keeps the files of a VM until it gets a
-	// decision. In a refusal after a restore: the VMs in Sync.alive that the host must kill.
-	Disposals []*Disposal `protobuf:"bytes,200,rep,name=disposals,proto3" json:"disposals,omitempty"`
 	// With granted: HostState.shutdown at servers_revision.
 	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
 	// With granted, or in a push: the changes of the NetworkTable that the host lacks; unset: none.
@@ -984,7 +749,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +761,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +774,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Grant) GetNodeId() uint64 {
@@ -1159,6 +924,13 @@ func (x *Grant) GetVolumes() []*VolumeOrder {
 	return nil
 }
 
+func (x *Grant) GetVolumeSequence() uint64 {
+	if x != nil {
+		return x.VolumeSequence
+	}
+	return 0
+}
+
 func (x *Grant) GetSnapshotRevision() uint64 {
 	if x != nil {
 		return x.SnapshotRevision
@@ -1176,13 +948,6 @@ func (x *Grant) GetSnapshots() []string {
 func (x *Grant) GetKnown() []*KnownHistory {
 	if x != nil {
 		return x.Known
-	}
-	return nil
-}
-
-func (x *Grant) GetDisposals() []*Disposal {
-	if x != nil {
-		return x.Disposals
 	}
 	return nil
 }
@@ -1228,7 +993,7 @@ type Preparation struct {
 
 func (x *Preparation) Reset() {
 	*x = Preparation{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1240,7 +1005,7 @@ func (x *Preparation) String() string {
 func (*Preparation) ProtoMessage() {}
 
 func (x *Preparation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1253,7 +1018,7 @@ func (x *Preparation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Preparation.ProtoReflect.Descriptor instead.
 func (*Preparation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Preparation) GetUid() string {
@@ -1287,8 +1052,6 @@ type Assignment struct {
 	Revision uint64     `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	Spec     *v1.VMSpec `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
 	Run      bool       `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
-	// Without run: a live instance of this or an earlier spec generation continues. Only the next start waits for a volume.
-	SparedGeneration uint32 `protobuf:"varint,121,opt,name=spared_generation,json=sparedGeneration,proto3" json:"spared_generation,omitempty"`
 	// VM.run_generation plus Placement.starts.
 	RunGeneration uint32 `protobuf:"varint,7,opt,name=run_generation,json=runGeneration,proto3" json:"run_generation,omitempty"`
 	// The host must stop the VM, remove it and acknowledge.
@@ -1319,7 +1082,7 @@ type Assignment struct {
 	Interfaces []*InterfaceConfig `protobuf:"bytes,80,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
 	// The devices allocated for spec.devices.
 	Devices []*Device `protobuf:"bytes,90,rep,name=devices,proto3" json:"devices,omitempty"`
-	// One for each entry of spec.volumes.
+	// One for each entry of spec.volumes, and then one for each own disk of spec or fallback.
 	Volumes []*VolumeConfig `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// The snapshots to take, in order.
 	Snapshots []*SnapshotOrder `protobuf:"bytes,140,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
@@ -1328,27 +1091,22 @@ type Assignment struct {
 	// The host's part in a live migration. For a TARGET, run is false: the guest runs there only
 	// after an assignment without this field.
 	Migration *MigrationOrder `protobuf:"bytes,100,opt,name=migration,proto3" json:"migration,omitempty"`
-	// The VM's own disks. A file of the same name with another uid is not the VM's disk: the
-	// host moves it to the place for orphaned files.
-	Disks []*DiskOrder `protobuf:"bytes,200,rep,name=disks,proto3" json:"disks,omitempty"`
-	// With remove: what may be deleted; unset: the host ends the VM and keeps its files for now.
-	Disposal *Disposal `protobuf:"bytes,201,opt,name=disposal,proto3" json:"disposal,omitempty"`
-	// An earlier incarnation whose files this one continues to use; unset: none.
-	// A later one may have taken these disks over without a report. The host then continues that one.
-	Continues *Incarnation `protobuf:"bytes,202,opt,name=continues,proto3" json:"continues,omitempty"`
 	// With remove: only if the VM has never run on the host; otherwise it continues.
 	UnlessRun  bool        `protobuf:"varint,240,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`
 	PowerOrder *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
 	// With remove: the guest is killed at once. The removal is acknowledged as soon as the guest can't execute any more,
 	// because a hung disk can keep its processes and files indefinitely.
-	Abandon       bool `protobuf:"varint,431,opt,name=abandon,proto3" json:"abandon,omitempty"`
+	Abandon bool `protobuf:"varint,431,opt,name=abandon,proto3" json:"abandon,omitempty"`
+	// With remove: a user has deleted the VM with its disks. Otherwise the host keeps stray files in the VM's
+	// directory as an orphaned disk. Volumes have their own orders.
+	Deleted       bool `protobuf:"varint,201,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1360,7 +1118,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1373,7 +1131,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Assignment) GetUid() string {
@@ -1416,13 +1174,6 @@ func (x *Assignment) GetRun() bool {
 		return x.Run
 	}
 	return false
-}
-
-func (x *Assignment) GetSparedGeneration() uint32 {
-	if x != nil {
-		return x.SparedGeneration
-	}
-	return 0
 }
 
 func (x *Assignment) GetRunGeneration() uint32 {
@@ -1572,27 +1323,6 @@ func (x *Assignment) GetMigration() *MigrationOrder {
 	return nil
 }
 
-func (x *Assignment) GetDisks() []*DiskOrder {
-	if x != nil {
-		return x.Disks
-	}
-	return nil
-}
-
-func (x *Assignment) GetDisposal() *Disposal {
-	if x != nil {
-		return x.Disposal
-	}
-	return nil
-}
-
-func (x *Assignment) GetContinues() *Incarnation {
-	if x != nil {
-		return x.Continues
-	}
-	return nil
-}
-
 func (x *Assignment) GetUnlessRun() bool {
 	if x != nil {
 		return x.UnlessRun
@@ -1614,6 +1344,13 @@ func (x *Assignment) GetAbandon() bool {
 	return false
 }
 
+func (x *Assignment) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
 // MigrationOrder is what a host has to do for a live migration.
 type MigrationOrder struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1627,8 +1364,8 @@ type MigrationOrder struct {
 	Attempt uint32 `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// For a SOURCE: the target is listening, so sending can begin.
 	Send bool `protobuf:"varint,6,opt,name=send,proto3" json:"send,omitempty"`
-	// The VM is stopped, and only its directory is copied. Of a TARGET, send then means that the
-	// source has handed the directory over.
+	// The VM is stopped, and only its volumes are copied. Of a TARGET, send then means that the
+	// source has handed the volumes over.
 	Offline       bool `protobuf:"varint,300,opt,name=offline,proto3" json:"offline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1636,7 +1373,7 @@ type MigrationOrder struct {
 
 func (x *MigrationOrder) Reset() {
 	*x = MigrationOrder{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1648,7 +1385,7 @@ func (x *MigrationOrder) String() string {
 func (*MigrationOrder) ProtoMessage() {}
 
 func (x *MigrationOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1661,7 +1398,7 @@ func (x *MigrationOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationOrder.ProtoReflect.Descriptor instead.
 func (*MigrationOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MigrationOrder) GetId() uint64 {
@@ -1718,21 +1455,18 @@ type VolumeConfig struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Volume *VolumeOrder           `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	// As the guest sees it: see VolumeMount.
-	Disk     string `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
-	ReadOnly bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// See VolumeMount. The host creates such a volume from the VM's disk, in the first start with it.
-	Own bool `protobuf:"varint,4,opt,name=own,proto3" json:"own,omitempty"`
-	// With own, until the volume is made: that disk, if the VM has had it before. A start fails with
-	// DiskMissing if the disk is made, and missing.
-	From          *DiskOrder    `protobuf:"bytes,5,opt,name=from,proto3" json:"from,omitempty"`
-	Limit         *v1.DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
+	Disk     string        `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
+	ReadOnly bool          `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	Limit    *v1.DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
+	// For an image of a flake: the VM's directory volume, if it has or had one. A new image may be a file there.
+	Directory     *VolumeOrder `protobuf:"bytes,30,opt,name=directory,proto3" json:"directory,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VolumeConfig) Reset() {
 	*x = VolumeConfig{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1744,7 +1478,7 @@ func (x *VolumeConfig) String() string {
 func (*VolumeConfig) ProtoMessage() {}
 
 func (x *VolumeConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1757,7 +1491,7 @@ func (x *VolumeConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeConfig.ProtoReflect.Descriptor instead.
 func (*VolumeConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VolumeConfig) GetVolume() *VolumeOrder {
@@ -1781,23 +1515,16 @@ func (x *VolumeConfig) GetReadOnly() bool {
 	return false
 }
 
-func (x *VolumeConfig) GetOwn() bool {
+func (x *VolumeConfig) GetLimit() *v1.DiskLimit {
 	if x != nil {
-		return x.Own
-	}
-	return false
-}
-
-func (x *VolumeConfig) GetFrom() *DiskOrder {
-	if x != nil {
-		return x.From
+		return x.Limit
 	}
 	return nil
 }
 
-func (x *VolumeConfig) GetLimit() *v1.DiskLimit {
+func (x *VolumeConfig) GetDirectory() *VolumeOrder {
 	if x != nil {
-		return x.Limit
+		return x.Directory
 	}
 	return nil
 }
@@ -1826,7 +1553,7 @@ type InterfaceConfig struct {
 
 func (x *InterfaceConfig) Reset() {
 	*x = InterfaceConfig{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1838,7 +1565,7 @@ func (x *InterfaceConfig) String() string {
 func (*InterfaceConfig) ProtoMessage() {}
 
 func (x *InterfaceConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1851,7 +1578,7 @@ func (x *InterfaceConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceConfig.ProtoReflect.Descriptor instead.
 func (*InterfaceConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *InterfaceConfig) GetMac() string {
@@ -1928,7 +1655,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1940,7 +1667,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1953,7 +1680,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Forward) GetCommands() []*Command {
@@ -1999,7 +1726,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1b\n" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
-	"\x06active\x18\x05 \x01(\bR\x06active\"\xb3\b\n" +
+	"\x06active\x18\x05 \x01(\bR\x06active\"\x80\a\n" +
 	"\x04Sync\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -2018,29 +1745,12 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\avolumes\x18y \x01(\v2\x1f.blixard.log.v1.VolumeInventoryR\avolumes\x12,\n" +
 	"\x11snapshot_revision\x18\x8c\x01 \x01(\x04R\x10snapshotRevision\x12&\n" +
 	"\x0esnapshots_kept\x18\x8d\x01 \x01(\x04R\rsnapshotsKept\x12,\n" +
-	"\x11snapshots_missing\x18\x8e\x01 \x03(\tR\x10snapshotsMissing\x12.\n" +
-	"\x05alive\x18\xd2\x01 \x03(\v2\x17.blixard.log.v1.AliveVMR\x05alive\x12.\n" +
-	"\x05found\x18\xc8\x01 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\x12\x1b\n" +
-	"\bsearched\x18\xc9\x01 \x01(\bR\bsearched\x124\n" +
-	"\borphaned\x18\xca\x01 \x03(\v2\x17.blixard.log.v1.FoundVMR\borphaned\x125\n" +
+	"\x11snapshots_missing\x18\x8e\x01 \x03(\tR\x10snapshotsMissing\x125\n" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12D\n" +
 	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\x12'\n" +
 	"\x0frouted_revision\x18R \x01(\x04R\x0eroutedRevision\x12 \n" +
-	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\"Z\n" +
-	"\aAliveVM\x12\x10\n" +
-	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
-	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\"\x83\x01\n" +
-	"\bDisposal\x12\x10\n" +
-	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
-	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x10\n" +
-	"\x03all\x18\x03 \x01(\bR\x03all\x12\x14\n" +
-	"\x05disks\x18\x04 \x03(\tR\x05disks\"c\n" +
-	"\tDiskOrder\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
-	"\x04made\x18\x03 \x01(\bR\x04made\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xc7\b\n" +
+	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\"\xb7\b\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -2064,11 +1774,11 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\fpreparations\x18\x0f \x03(\v2\x1b.blixard.log.v1.PreparationR\fpreparations\x12\x18\n" +
 	"\aremoved\x18\x10 \x01(\bR\aremoved\x12'\n" +
 	"\x0fvolume_revision\x18x \x01(\x04R\x0evolumeRevision\x125\n" +
-	"\avolumes\x18y \x03(\v2\x1b.blixard.log.v1.VolumeOrderR\avolumes\x12,\n" +
+	"\avolumes\x18y \x03(\v2\x1b.blixard.log.v1.VolumeOrderR\avolumes\x12'\n" +
+	"\x0fvolume_sequence\x18z \x01(\x04R\x0evolumeSequence\x12,\n" +
 	"\x11snapshot_revision\x18\x8c\x01 \x01(\x04R\x10snapshotRevision\x12\x1d\n" +
 	"\tsnapshots\x18\x8d\x01 \x03(\tR\tsnapshots\x123\n" +
-	"\x05known\x18\x8e\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\x127\n" +
-	"\tdisposals\x18\xc8\x01 \x03(\v2\x18.blixard.log.v1.DisposalR\tdisposals\x125\n" +
+	"\x05known\x18\x8e\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\x125\n" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.NetworkPageR\anetwork\x12\x1b\n" +
 	"\bpromoted\x18\xb8\x03 \x01(\bR\bpromoted\x12\x1c\n" +
@@ -2076,7 +1786,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xf2\v\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xbb\n" +
+	"\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2084,8 +1795,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vincarnation\x18\x03 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12&\n" +
 	"\x04spec\x18\x05 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12\x10\n" +
-	"\x03run\x18\x06 \x01(\bR\x03run\x12+\n" +
-	"\x11spared_generation\x18y \x01(\rR\x10sparedGeneration\x12%\n" +
+	"\x03run\x18\x06 \x01(\bR\x03run\x12%\n" +
 	"\x0erun_generation\x18\a \x01(\rR\rrunGeneration\x12\x16\n" +
 	"\x06remove\x18\b \x01(\bR\x06remove\x120\n" +
 	"\x05lease\x18\t \x01(\x0e2\x1a.blixard.log.v1.LeaseClassR\x05lease\x12\x19\n" +
@@ -2111,15 +1821,13 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\avolumes\x18x \x03(\v2\x1c.blixard.log.v1.VolumeConfigR\avolumes\x12<\n" +
 	"\tsnapshots\x18\x8c\x01 \x03(\v2\x1d.blixard.log.v1.SnapshotOrderR\tsnapshots\x126\n" +
 	"\arestore\x18\x8d\x01 \x01(\v2\x1b.blixard.log.v1.RestoreFromR\arestore\x12<\n" +
-	"\tmigration\x18d \x01(\v2\x1e.blixard.log.v1.MigrationOrderR\tmigration\x120\n" +
-	"\x05disks\x18\xc8\x01 \x03(\v2\x19.blixard.log.v1.DiskOrderR\x05disks\x125\n" +
-	"\bdisposal\x18\xc9\x01 \x01(\v2\x18.blixard.log.v1.DisposalR\bdisposal\x12:\n" +
-	"\tcontinues\x18\xca\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\tcontinues\x12\x1e\n" +
+	"\tmigration\x18d \x01(\v2\x1e.blixard.log.v1.MigrationOrderR\tmigration\x12\x1e\n" +
 	"\n" +
 	"unless_run\x18\xf0\x01 \x01(\bR\tunlessRun\x12<\n" +
 	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
 	"powerOrder\x12\x19\n" +
-	"\aabandon\x18\xaf\x03 \x01(\bR\aabandon\"\xe1\x01\n" +
+	"\aabandon\x18\xaf\x03 \x01(\bR\aabandon\x12\x19\n" +
+	"\adeleted\x18\xc9\x01 \x01(\bR\adeleted\"\xe1\x01\n" +
 	"\x0eMigrationOrder\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationRoleR\x04role\x12 \n" +
@@ -2128,14 +1836,13 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\fpeer_address\x18\x04 \x01(\tR\vpeerAddress\x12\x18\n" +
 	"\aattempt\x18\x05 \x01(\rR\aattempt\x12\x12\n" +
 	"\x04send\x18\x06 \x01(\bR\x04send\x12\x19\n" +
-	"\aoffline\x18\xac\x02 \x01(\bR\aoffline\"\xe3\x01\n" +
+	"\aoffline\x18\xac\x02 \x01(\bR\aoffline\"\xdd\x01\n" +
 	"\fVolumeConfig\x123\n" +
 	"\x06volume\x18\x01 \x01(\v2\x1b.blixard.log.v1.VolumeOrderR\x06volume\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x1b\n" +
-	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x10\n" +
-	"\x03own\x18\x04 \x01(\bR\x03own\x12-\n" +
-	"\x04from\x18\x05 \x01(\v2\x19.blixard.log.v1.DiskOrderR\x04from\x12,\n" +
-	"\x05limit\x18\x96\x01 \x01(\v2\x15.blixard.v1.DiskLimitR\x05limit\"\xfa\x01\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12,\n" +
+	"\x05limit\x18\x96\x01 \x01(\v2\x15.blixard.v1.DiskLimitR\x05limit\x129\n" +
+	"\tdirectory\x18\x1e \x01(\v2\x1b.blixard.log.v1.VolumeOrderR\tdirectory\"\xfa\x01\n" +
 	"\x0fInterfaceConfig\x12\x10\n" +
 	"\x03mac\x18\x01 \x01(\tR\x03mac\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x16\n" +
@@ -2166,110 +1873,97 @@ func file_blixard_log_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(MigrationRole)(0),      // 0: blixard.log.v1.MigrationRole
 	(*Envelope)(nil),        // 1: blixard.log.v1.Envelope
 	(*Hello)(nil),           // 2: blixard.log.v1.Hello
 	(*Directory)(nil),       // 3: blixard.log.v1.Directory
 	(*Sync)(nil),            // 4: blixard.log.v1.Sync
-	(*AliveVM)(nil),         // 5: blixard.log.v1.AliveVM
-	(*Disposal)(nil),        // 6: blixard.log.v1.Disposal
-	(*DiskOrder)(nil),       // 7: blixard.log.v1.DiskOrder
-	(*Grant)(nil),           // 8: blixard.log.v1.Grant
-	(*Preparation)(nil),     // 9: blixard.log.v1.Preparation
-	(*Assignment)(nil),      // 10: blixard.log.v1.Assignment
-	(*MigrationOrder)(nil),  // 11: blixard.log.v1.MigrationOrder
-	(*VolumeConfig)(nil),    // 12: blixard.log.v1.VolumeConfig
-	(*InterfaceConfig)(nil), // 13: blixard.log.v1.InterfaceConfig
-	(*Forward)(nil),         // 14: blixard.log.v1.Forward
-	(*Node)(nil),            // 15: blixard.log.v1.Node
-	(*Observation)(nil),     // 16: blixard.log.v1.Observation
-	(*HostFacts)(nil),       // 17: blixard.log.v1.HostFacts
-	(*Prepared)(nil),        // 18: blixard.log.v1.Prepared
-	(*VolumeInventory)(nil), // 19: blixard.log.v1.VolumeInventory
-	(*FoundVM)(nil),         // 20: blixard.log.v1.FoundVM
-	(*Shutdown)(nil),        // 21: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),     // 22: blixard.log.v1.HostNetwork
-	(*NetworkCursor)(nil),   // 23: blixard.log.v1.NetworkCursor
-	(*Incarnation)(nil),     // 24: blixard.log.v1.Incarnation
-	(*Settings)(nil),        // 25: blixard.log.v1.Settings
-	(*VolumeOrder)(nil),     // 26: blixard.log.v1.VolumeOrder
-	(*KnownHistory)(nil),    // 27: blixard.log.v1.KnownHistory
-	(*NetworkPage)(nil),     // 28: blixard.log.v1.NetworkPage
-	(*Runner)(nil),          // 29: blixard.log.v1.Runner
-	(*v1.VMSpec)(nil),       // 30: blixard.v1.VMSpec
-	(LeaseClass)(0),         // 31: blixard.log.v1.LeaseClass
-	(v1.Hypervisor)(0),      // 32: blixard.v1.Hypervisor
-	(*ArtifactSource)(nil),  // 33: blixard.log.v1.ArtifactSource
-	(*Pins)(nil),            // 34: blixard.log.v1.Pins
-	(*Generation)(nil),      // 35: blixard.log.v1.Generation
-	(*BootReport)(nil),      // 36: blixard.log.v1.BootReport
-	(*Device)(nil),          // 37: blixard.log.v1.Device
-	(*SnapshotOrder)(nil),   // 38: blixard.log.v1.SnapshotOrder
-	(*RestoreFrom)(nil),     // 39: blixard.log.v1.RestoreFrom
-	(*PowerOrder)(nil),      // 40: blixard.log.v1.PowerOrder
-	(*v1.DiskLimit)(nil),    // 41: blixard.v1.DiskLimit
-	(*Command)(nil),         // 42: blixard.log.v1.Command
+	(*Grant)(nil),           // 5: blixard.log.v1.Grant
+	(*Preparation)(nil),     // 6: blixard.log.v1.Preparation
+	(*Assignment)(nil),      // 7: blixard.log.v1.Assignment
+	(*MigrationOrder)(nil),  // 8: blixard.log.v1.MigrationOrder
+	(*VolumeConfig)(nil),    // 9: blixard.log.v1.VolumeConfig
+	(*InterfaceConfig)(nil), // 10: blixard.log.v1.InterfaceConfig
+	(*Forward)(nil),         // 11: blixard.log.v1.Forward
+	(*Node)(nil),            // 12: blixard.log.v1.Node
+	(*Observation)(nil),     // 13: blixard.log.v1.Observation
+	(*HostFacts)(nil),       // 14: blixard.log.v1.HostFacts
+	(*Prepared)(nil),        // 15: blixard.log.v1.Prepared
+	(*VolumeInventory)(nil), // 16: blixard.log.v1.VolumeInventory
+	(*Shutdown)(nil),        // 17: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),     // 18: blixard.log.v1.HostNetwork
+	(*NetworkCursor)(nil),   // 19: blixard.log.v1.NetworkCursor
+	(*Settings)(nil),        // 20: blixard.log.v1.Settings
+	(*VolumeOrder)(nil),     // 21: blixard.log.v1.VolumeOrder
+	(*KnownHistory)(nil),    // 22: blixard.log.v1.KnownHistory
+	(*NetworkPage)(nil),     // 23: blixard.log.v1.NetworkPage
+	(*Runner)(nil),          // 24: blixard.log.v1.Runner
+	(*Incarnation)(nil),     // 25: blixard.log.v1.Incarnation
+	(*v1.VMSpec)(nil),       // 26: blixard.v1.VMSpec
+	(LeaseClass)(0),         // 27: blixard.log.v1.LeaseClass
+	(v1.Hypervisor)(0),      // 28: blixard.v1.Hypervisor
+	(*ArtifactSource)(nil),  // 29: blixard.log.v1.ArtifactSource
+	(*Pins)(nil),            // 30: blixard.log.v1.Pins
+	(*Generation)(nil),      // 31: blixard.log.v1.Generation
+	(*BootReport)(nil),      // 32: blixard.log.v1.BootReport
+	(*Device)(nil),          // 33: blixard.log.v1.Device
+	(*SnapshotOrder)(nil),   // 34: blixard.log.v1.SnapshotOrder
+	(*RestoreFrom)(nil),     // 35: blixard.log.v1.RestoreFrom
+	(*PowerOrder)(nil),      // 36: blixard.log.v1.PowerOrder
+	(*v1.DiskLimit)(nil),    // 37: blixard.v1.DiskLimit
+	(*Command)(nil),         // 38: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	4,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
-	8,  // 1: blixard.log.v1.Envelope.grant:type_name -> blixard.log.v1.Grant
-	14, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
+	5,  // 1: blixard.log.v1.Envelope.grant:type_name -> blixard.log.v1.Grant
+	11, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
 	2,  // 3: blixard.log.v1.Envelope.hello:type_name -> blixard.log.v1.Hello
 	3,  // 4: blixard.log.v1.Envelope.directory:type_name -> blixard.log.v1.Directory
-	15, // 5: blixard.log.v1.Directory.servers:type_name -> blixard.log.v1.Node
-	16, // 6: blixard.log.v1.Sync.observations:type_name -> blixard.log.v1.Observation
-	17, // 7: blixard.log.v1.Sync.facts:type_name -> blixard.log.v1.HostFacts
-	18, // 8: blixard.log.v1.Sync.prepared:type_name -> blixard.log.v1.Prepared
-	19, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
-	5,  // 10: blixard.log.v1.Sync.alive:type_name -> blixard.log.v1.AliveVM
-	20, // 11: blixard.log.v1.Sync.found:type_name -> blixard.log.v1.FoundVM
-	20, // 12: blixard.log.v1.Sync.orphaned:type_name -> blixard.log.v1.FoundVM
-	21, // 13: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
-	22, // 14: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
-	23, // 15: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
-	24, // 16: blixard.log.v1.AliveVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	24, // 17: blixard.log.v1.Disposal.incarnation:type_name -> blixard.log.v1.Incarnation
-	25, // 18: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
-	10, // 19: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
-	15, // 20: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
-	9,  // 21: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
-	26, // 22: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
-	27, // 23: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
-	6,  // 24: blixard.log.v1.Grant.disposals:type_name -> blixard.log.v1.Disposal
-	21, // 25: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
-	28, // 26: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
-	29, // 27: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
-	24, // 28: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	30, // 29: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
-	31, // 30: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	32, // 31: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
-	33, // 32: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
-	34, // 33: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
-	29, // 34: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
-	35, // 35: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
-	36, // 36: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
-	13, // 37: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
-	37, // 38: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
-	12, // 39: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	38, // 40: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
-	39, // 41: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	11, // 42: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
-	7,  // 43: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
-	6,  // 44: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
-	24, // 45: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
-	40, // 46: blixard.log.v1.Assignment.power_order:type_name -> blixard.log.v1.PowerOrder
-	0,  // 47: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	26, // 48: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
-	7,  // 49: blixard.log.v1.VolumeConfig.from:type_name -> blixard.log.v1.DiskOrder
-	41, // 50: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
-	42, // 51: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	52, // [52:52] is the sub-list for method output_type
-	52, // [52:52] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	12, // 5: blixard.log.v1.Directory.servers:type_name -> blixard.log.v1.Node
+	13, // 6: blixard.log.v1.Sync.observations:type_name -> blixard.log.v1.Observation
+	14, // 7: blixard.log.v1.Sync.facts:type_name -> blixard.log.v1.HostFacts
+	15, // 8: blixard.log.v1.Sync.prepared:type_name -> blixard.log.v1.Prepared
+	16, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
+	17, // 10: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
+	18, // 11: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
+	19, // 12: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
+	20, // 13: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
+	7,  // 14: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
+	12, // 15: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
+	6,  // 16: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
+	21, // 17: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
+	22, // 18: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
+	17, // 19: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
+	23, // 20: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
+	24, // 21: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
+	25, // 22: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
+	26, // 23: blixard.log.v1.Assignment.spec:type_name -> blixard.v1.VMSpec
+	27, // 24: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
+	28, // 25: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.v1.Hypervisor
+	29, // 26: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
+	30, // 27: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
+	24, // 28: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
+	31, // 29: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
+	32, // 30: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
+	10, // 31: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
+	33, // 32: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
+	9,  // 33: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
+	34, // 34: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
+	35, // 35: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
+	8,  // 36: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
+	36, // 37: blixard.log.v1.Assignment.power_order:type_name -> blixard.log.v1.PowerOrder
+	0,  // 38: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
+	21, // 39: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	37, // 40: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.v1.DiskLimit
+	21, // 41: blixard.log.v1.VolumeConfig.directory:type_name -> blixard.log.v1.VolumeOrder
+	38, // 42: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	43, // [43:43] is the sub-list for method output_type
+	43, // [43:43] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }
@@ -2299,7 +1993,7 @@ func file_blixard_log_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_peer_proto_rawDesc), len(file_blixard_log_v1_peer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   14,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

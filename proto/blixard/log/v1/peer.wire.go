@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6194) + uint(6194-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5483) + uint(5483-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) SizeWire() (n int) {
 	if x == nil {
@@ -578,18 +578,6 @@ func (x *Sync) SizeWire() (n int) {
 	for _, v := range x.SnapshotsMissing {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
-	for _, v := range x.Found {
-		n += 2 + protowire.SizeBytes(v.SizeWire())
-	}
-	if x.Searched {
-		n += 2 + 1
-	}
-	for _, v := range x.Orphaned {
-		n += 2 + protowire.SizeBytes(v.SizeWire())
-	}
-	for _, v := range x.Alive {
-		n += 2 + protowire.SizeBytes(v.SizeWire())
-	}
 	if x.Shutdown != nil {
 		n += 2 + protowire.SizeBytes(x.Shutdown.SizeWire())
 	}
@@ -609,34 +597,6 @@ func (x *Sync) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 3442)
-	}
-	for k := len(x.Alive) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Alive[k].WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 1682)
-	}
-	for k := len(x.Orphaned) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Orphaned[k].WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 1618)
-	}
-	if x.Searched {
-		i = wire.PutBool(b, i, x.Searched)
-		i = wire.PutVarint(b, i, 1608)
-	}
-	for k := len(x.Found) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Found[k].WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 1602)
 	}
 	for k := len(x.SnapshotsMissing) - 1; k >= 0; k-- {
 		i = wire.PutString(b, i, x.SnapshotsMissing[k])
@@ -788,14 +748,6 @@ func (x *Sync) ReadWire(r wire.Reader) {
 			x.SnapshotsKept = uint64(r.Varint())
 		case 1138:
 			x.SnapshotsMissing = append(x.SnapshotsMissing, r.Text())
-		case 1682:
-			x.Alive = append(x.Alive, wire.ReadInto(new(AliveVM), r.Nested()))
-		case 1602:
-			x.Found = append(x.Found, wire.ReadInto(new(FoundVM), r.Nested()))
-		case 1608:
-			x.Searched = r.Varint() != 0
-		case 1618:
-			x.Orphaned = append(x.Orphaned, wire.ReadInto(new(FoundVM), r.Nested()))
 		case 3442:
 			r.Require(x.Shutdown == nil)
 			x.Shutdown = wire.ReadInto(new(Shutdown), r.Nested())
@@ -841,10 +793,6 @@ func (x *Sync) ShallowCopy() *Sync {
 		SnapshotRevision: x.SnapshotRevision,
 		SnapshotsKept:    x.SnapshotsKept,
 		SnapshotsMissing: wire.CloneList(x.SnapshotsMissing),
-		Found:            wire.CloneList(x.Found),
-		Searched:         x.Searched,
-		Orphaned:         wire.CloneList(x.Orphaned),
-		Alive:            wire.CloneList(x.Alive),
 		Shutdown:         x.Shutdown,
 		unknownFields:    wire.CloneList(x.unknownFields),
 	}
@@ -864,15 +812,6 @@ func (x *Sync) DeepCopy() *Sync {
 	x.Network = x.Network.DeepCopy()
 	x.NetworkCursor = x.NetworkCursor.DeepCopy()
 	x.Volumes = x.Volumes.DeepCopy()
-	for i, v := range x.Found {
-		x.Found[i] = v.DeepCopy()
-	}
-	for i, v := range x.Orphaned {
-		x.Orphaned[i] = v.DeepCopy()
-	}
-	for i, v := range x.Alive {
-		x.Alive[i] = v.DeepCopy()
-	}
 	x.Shutdown = x.Shutdown.DeepCopy()
 	return x
 }
@@ -913,30 +852,6 @@ func (x *Sync) EqualTo(y *Sync) bool {
 			return false
 		}
 	}
-	if len(x.Found) != len(y.Found) {
-		return false
-	}
-	for i, v := range x.Found {
-		if !(v.EqualTo(y.Found[i])) {
-			return false
-		}
-	}
-	if len(x.Orphaned) != len(y.Orphaned) {
-		return false
-	}
-	for i, v := range x.Orphaned {
-		if !(v.EqualTo(y.Orphaned[i])) {
-			return false
-		}
-	}
-	if len(x.Alive) != len(y.Alive) {
-		return false
-	}
-	for i, v := range x.Alive {
-		if !(v.EqualTo(y.Alive[i])) {
-			return false
-		}
-	}
 	return x.NodeId == y.NodeId &&
 		x.BootId == y.BootId &&
 		x.Epoch == y.Epoch &&
@@ -954,281 +869,7 @@ func (x *Sync) EqualTo(y *Sync) bool {
 		x.Volumes.EqualTo(y.Volumes) &&
 		x.SnapshotRevision == y.SnapshotRevision &&
 		x.SnapshotsKept == y.SnapshotsKept &&
-		x.Searched == y.Searched &&
 		x.Shutdown.EqualTo(y.Shutdown) &&
-		wire.EqualList(x.unknownFields, y.unknownFields)
-}
-
-func (x *AliveVM) SizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Uid) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Uid))
-	}
-	if x.Incarnation != nil {
-		n += 1 + protowire.SizeBytes(x.Incarnation.SizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// WriteWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *AliveVM) WriteWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = wire.PutBytes(b, i, x.unknownFields)
-	if x.Incarnation != nil {
-		{
-			end := i
-			i = x.Incarnation.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 18)
-	}
-	if len(x.Uid) > 0 {
-		i = wire.PutString(b, i, x.Uid)
-		i = wire.PutVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *AliveVM) ReadWire(r wire.Reader) {
-	for r.More() {
-		switch r.Varint() {
-		case 10:
-			x.Uid = r.Text()
-		case 18:
-			r.Require(x.Incarnation == nil)
-			x.Incarnation = wire.ReadInto(new(Incarnation), r.Nested())
-		default:
-			r.Require(false)
-		}
-	}
-}
-
-func (x *AliveVM) ShallowCopy() *AliveVM {
-	if x == nil {
-		return nil
-	}
-	return &AliveVM{
-		Uid:           x.Uid,
-		Incarnation:   x.Incarnation,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
-}
-
-func (x *AliveVM) DeepCopy() *AliveVM {
-	if x = x.ShallowCopy(); x == nil {
-		return nil
-	}
-	x.Incarnation = x.Incarnation.DeepCopy()
-	return x
-}
-
-func (x *AliveVM) EqualTo(y *AliveVM) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Uid == y.Uid &&
-		x.Incarnation.EqualTo(y.Incarnation) &&
-		wire.EqualList(x.unknownFields, y.unknownFields)
-}
-
-func (x *Disposal) SizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Uid) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Uid))
-	}
-	if x.Incarnation != nil {
-		n += 1 + protowire.SizeBytes(x.Incarnation.SizeWire())
-	}
-	if x.All {
-		n += 1 + 1
-	}
-	for _, v := range x.Disks {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	return n + len(x.unknownFields)
-}
-
-// WriteWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *Disposal) WriteWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = wire.PutBytes(b, i, x.unknownFields)
-	for k := len(x.Disks) - 1; k >= 0; k-- {
-		i = wire.PutString(b, i, x.Disks[k])
-		i = wire.PutVarint(b, i, 34)
-	}
-	if x.All {
-		i = wire.PutBool(b, i, x.All)
-		i = wire.PutVarint(b, i, 24)
-	}
-	if x.Incarnation != nil {
-		{
-			end := i
-			i = x.Incarnation.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 18)
-	}
-	if len(x.Uid) > 0 {
-		i = wire.PutString(b, i, x.Uid)
-		i = wire.PutVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *Disposal) ReadWire(r wire.Reader) {
-	for r.More() {
-		switch r.Varint() {
-		case 10:
-			x.Uid = r.Text()
-		case 18:
-			r.Require(x.Incarnation == nil)
-			x.Incarnation = wire.ReadInto(new(Incarnation), r.Nested())
-		case 24:
-			x.All = r.Varint() != 0
-		case 34:
-			x.Disks = append(x.Disks, r.Text())
-		default:
-			r.Require(false)
-		}
-	}
-}
-
-func (x *Disposal) ShallowCopy() *Disposal {
-	if x == nil {
-		return nil
-	}
-	return &Disposal{
-		Uid:           x.Uid,
-		Incarnation:   x.Incarnation,
-		All:           x.All,
-		Disks:         wire.CloneList(x.Disks),
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
-}
-
-func (x *Disposal) DeepCopy() *Disposal {
-	if x = x.ShallowCopy(); x == nil {
-		return nil
-	}
-	x.Incarnation = x.Incarnation.DeepCopy()
-	return x
-}
-
-func (x *Disposal) EqualTo(y *Disposal) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	if len(x.Disks) != len(y.Disks) {
-		return false
-	}
-	for i, v := range x.Disks {
-		if !(v == y.Disks[i]) {
-			return false
-		}
-	}
-	return x.Uid == y.Uid &&
-		x.Incarnation.EqualTo(y.Incarnation) &&
-		x.All == y.All &&
-		wire.EqualList(x.unknownFields, y.unknownFields)
-}
-
-func (x *DiskOrder) SizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Name) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Name))
-	}
-	if len(x.Uid) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Uid))
-	}
-	if x.Made {
-		n += 1 + 1
-	}
-	if len(x.TakeOver) > 0 {
-		n += 2 + protowire.SizeBytes(len(x.TakeOver))
-	}
-	return n + len(x.unknownFields)
-}
-
-// WriteWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DiskOrder) WriteWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = wire.PutBytes(b, i, x.unknownFields)
-	if len(x.TakeOver) > 0 {
-		i = wire.PutString(b, i, x.TakeOver)
-		i = wire.PutVarint(b, i, 2402)
-	}
-	if x.Made {
-		i = wire.PutBool(b, i, x.Made)
-		i = wire.PutVarint(b, i, 24)
-	}
-	if len(x.Uid) > 0 {
-		i = wire.PutString(b, i, x.Uid)
-		i = wire.PutVarint(b, i, 18)
-	}
-	if len(x.Name) > 0 {
-		i = wire.PutString(b, i, x.Name)
-		i = wire.PutVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *DiskOrder) ReadWire(r wire.Reader) {
-	for r.More() {
-		switch r.Varint() {
-		case 10:
-			x.Name = r.Text()
-		case 18:
-			x.Uid = r.Text()
-		case 24:
-			x.Made = r.Varint() != 0
-		case 2402:
-			x.TakeOver = r.Text()
-		default:
-			r.Require(false)
-		}
-	}
-}
-
-func (x *DiskOrder) ShallowCopy() *DiskOrder {
-	if x == nil {
-		return nil
-	}
-	return &DiskOrder{
-		Name:          x.Name,
-		Uid:           x.Uid,
-		Made:          x.Made,
-		TakeOver:      x.TakeOver,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
-}
-
-func (x *DiskOrder) DeepCopy() *DiskOrder {
-	if x = x.ShallowCopy(); x == nil {
-		return nil
-	}
-	return x
-}
-
-func (x *DiskOrder) EqualTo(y *DiskOrder) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Name == y.Name &&
-		x.Uid == y.Uid &&
-		x.Made == y.Made &&
-		x.TakeOver == y.TakeOver &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -1296,6 +937,9 @@ func (x *Grant) SizeWire() (n int) {
 	for _, v := range x.Volumes {
 		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
+	if x.VolumeSequence != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.VolumeSequence))
+	}
 	if x.SnapshotRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.SnapshotRevision))
 	}
@@ -1303,9 +947,6 @@ func (x *Grant) SizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
 	for _, v := range x.Known {
-		n += 2 + protowire.SizeBytes(v.SizeWire())
-	}
-	for _, v := range x.Disposals {
 		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.ServersRevision != 0 {
@@ -1356,14 +997,6 @@ func (x *Grant) WriteWire(b []byte, i int) int {
 		i = wire.PutVarint(b, i, uint64(x.ServersRevision))
 		i = wire.PutVarint(b, i, 3200)
 	}
-	for k := len(x.Disposals) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Disposals[k].WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 1602)
-	}
 	for k := len(x.Known) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -1379,6 +1012,10 @@ func (x *Grant) WriteWire(b []byte, i int) int {
 	if x.SnapshotRevision != 0 {
 		i = wire.PutVarint(b, i, uint64(x.SnapshotRevision))
 		i = wire.PutVarint(b, i, 1120)
+	}
+	if x.VolumeSequence != 0 {
+		i = wire.PutVarint(b, i, uint64(x.VolumeSequence))
+		i = wire.PutVarint(b, i, 976)
 	}
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		{
@@ -1533,14 +1170,14 @@ func (x *Grant) ReadWire(r wire.Reader) {
 			x.VolumeRevision = uint64(r.Varint())
 		case 970:
 			x.Volumes = append(x.Volumes, wire.ReadInto(new(VolumeOrder), r.Nested()))
+		case 976:
+			x.VolumeSequence = uint64(r.Varint())
 		case 1120:
 			x.SnapshotRevision = uint64(r.Varint())
 		case 1130:
 			x.Snapshots = append(x.Snapshots, r.Text())
 		case 1138:
 			x.Known = append(x.Known, wire.ReadInto(new(KnownHistory), r.Nested()))
-		case 1602:
-			x.Disposals = append(x.Disposals, wire.ReadInto(new(Disposal), r.Nested()))
 		case 3442:
 			r.Require(x.Shutdown == nil)
 			x.Shutdown = wire.ReadInto(new(Shutdown), r.Nested())
@@ -1582,10 +1219,10 @@ func (x *Grant) ShallowCopy() *Grant {
 		Withdrawn:        wire.CloneList(x.Withdrawn),
 		VolumeRevision:   x.VolumeRevision,
 		Volumes:          wire.CloneList(x.Volumes),
+		VolumeSequence:   x.VolumeSequence,
 		SnapshotRevision: x.SnapshotRevision,
 		Snapshots:        wire.CloneList(x.Snapshots),
 		Known:            wire.CloneList(x.Known),
-		Disposals:        wire.CloneList(x.Disposals),
 		ServersRevision:  x.ServersRevision,
 		Term:             x.Term,
 		LoggedTime:       x.LoggedTime,
@@ -1615,9 +1252,6 @@ func (x *Grant) DeepCopy() *Grant {
 	}
 	for i, v := range x.Known {
 		x.Known[i] = v.DeepCopy()
-	}
-	for i, v := range x.Disposals {
-		x.Disposals[i] = v.DeepCopy()
 	}
 	x.Shutdown = x.Shutdown.DeepCopy()
 	return x
@@ -1683,14 +1317,6 @@ func (x *Grant) EqualTo(y *Grant) bool {
 			return false
 		}
 	}
-	if len(x.Disposals) != len(y.Disposals) {
-		return false
-	}
-	for i, v := range x.Disposals {
-		if !(v.EqualTo(y.Disposals[i])) {
-			return false
-		}
-	}
 	return x.NodeId == y.NodeId &&
 		x.BootId == y.BootId &&
 		x.Epoch == y.Epoch &&
@@ -1706,6 +1332,7 @@ func (x *Grant) EqualTo(y *Grant) bool {
 		x.Removed == y.Removed &&
 		x.Network.EqualTo(y.Network) &&
 		x.VolumeRevision == y.VolumeRevision &&
+		x.VolumeSequence == y.VolumeSequence &&
 		x.SnapshotRevision == y.SnapshotRevision &&
 		x.ServersRevision == y.ServersRevision &&
 		x.Term == y.Term &&
@@ -1888,23 +1515,14 @@ func (x *Assignment) SizeWire() (n int) {
 	for _, v := range x.Volumes {
 		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
-	if x.SparedGeneration != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.SparedGeneration))
-	}
 	for _, v := range x.Snapshots {
 		n += 2 + protowire.SizeBytes(v.SizeWire())
 	}
 	if x.Restore != nil {
 		n += 2 + protowire.SizeBytes(x.Restore.SizeWire())
 	}
-	for _, v := range x.Disks {
-		n += 2 + protowire.SizeBytes(v.SizeWire())
-	}
-	if x.Disposal != nil {
-		n += 2 + protowire.SizeBytes(x.Disposal.SizeWire())
-	}
-	if x.Continues != nil {
-		n += 2 + protowire.SizeBytes(x.Continues.SizeWire())
+	if x.Deleted {
+		n += 2 + 1
 	}
 	if x.UnlessRun {
 		n += 2 + 1
@@ -1940,29 +1558,9 @@ func (x *Assignment) WriteWire(b []byte, i int) int {
 		i = wire.PutBool(b, i, x.UnlessRun)
 		i = wire.PutVarint(b, i, 1920)
 	}
-	if x.Continues != nil {
-		{
-			end := i
-			i = x.Continues.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 1618)
-	}
-	if x.Disposal != nil {
-		{
-			end := i
-			i = x.Disposal.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 1610)
-	}
-	for k := len(x.Disks) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Disks[k].WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 1602)
+	if x.Deleted {
+		i = wire.PutBool(b, i, x.Deleted)
+		i = wire.PutVarint(b, i, 1608)
 	}
 	if x.Restore != nil {
 		{
@@ -1979,10 +1577,6 @@ func (x *Assignment) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 1122)
-	}
-	if x.SparedGeneration != 0 {
-		i = wire.PutVarint(b, i, uint64(x.SparedGeneration))
-		i = wire.PutVarint(b, i, 968)
 	}
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		{
@@ -2148,8 +1742,6 @@ func (x *Assignment) ReadWire(r wire.Reader) {
 			x.Spec = wire.ReadInto(new(v1.VMSpec), r.Nested())
 		case 48:
 			x.Run = r.Varint() != 0
-		case 968:
-			x.SparedGeneration = uint32(r.Varint())
 		case 56:
 			x.RunGeneration = uint32(r.Varint())
 		case 64:
@@ -2198,14 +1790,6 @@ func (x *Assignment) ReadWire(r wire.Reader) {
 		case 802:
 			r.Require(x.Migration == nil)
 			x.Migration = wire.ReadInto(new(MigrationOrder), r.Nested())
-		case 1602:
-			x.Disks = append(x.Disks, wire.ReadInto(new(DiskOrder), r.Nested()))
-		case 1610:
-			r.Require(x.Disposal == nil)
-			x.Disposal = wire.ReadInto(new(Disposal), r.Nested())
-		case 1618:
-			r.Require(x.Continues == nil)
-			x.Continues = wire.ReadInto(new(Incarnation), r.Nested())
 		case 1920:
 			x.UnlessRun = r.Varint() != 0
 		case 3282:
@@ -2213,6 +1797,8 @@ func (x *Assignment) ReadWire(r wire.Reader) {
 			x.PowerOrder = wire.ReadInto(new(PowerOrder), r.Nested())
 		case 3448:
 			x.Abandon = r.Varint() != 0
+		case 1608:
+			x.Deleted = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -2249,12 +1835,9 @@ func (x *Assignment) ShallowCopy() *Assignment {
 		Devices:          wire.CloneList(x.Devices),
 		Migration:        x.Migration,
 		Volumes:          wire.CloneList(x.Volumes),
-		SparedGeneration: x.SparedGeneration,
 		Snapshots:        wire.CloneList(x.Snapshots),
 		Restore:          x.Restore,
-		Disks:            wire.CloneList(x.Disks),
-		Disposal:         x.Disposal,
-		Continues:        x.Continues,
+		Deleted:          x.Deleted,
 		UnlessRun:        x.UnlessRun,
 		PowerOrder:       x.PowerOrder,
 		Abandon:          x.Abandon,
@@ -2289,11 +1872,6 @@ func (x *Assignment) DeepCopy() *Assignment {
 		x.Snapshots[i] = v.DeepCopy()
 	}
 	x.Restore = x.Restore.DeepCopy()
-	for i, v := range x.Disks {
-		x.Disks[i] = v.DeepCopy()
-	}
-	x.Disposal = x.Disposal.DeepCopy()
-	x.Continues = x.Continues.DeepCopy()
 	x.PowerOrder = x.PowerOrder.DeepCopy()
 	return x
 }
@@ -2350,14 +1928,6 @@ func (x *Assignment) EqualTo(y *Assignment) bool {
 			return false
 		}
 	}
-	if len(x.Disks) != len(y.Disks) {
-		return false
-	}
-	for i, v := range x.Disks {
-		if !(v.EqualTo(y.Disks[i])) {
-			return false
-		}
-	}
 	return x.Uid == y.Uid &&
 		x.Name == y.Name &&
 		x.Incarnation.EqualTo(y.Incarnation) &&
@@ -2378,10 +1948,8 @@ func (x *Assignment) EqualTo(y *Assignment) bool {
 		x.Paused == y.Paused &&
 		x.ArrivingBoot.EqualTo(y.ArrivingBoot) &&
 		x.Migration.EqualTo(y.Migration) &&
-		x.SparedGeneration == y.SparedGeneration &&
 		x.Restore.EqualTo(y.Restore) &&
-		x.Disposal.EqualTo(y.Disposal) &&
-		x.Continues.EqualTo(y.Continues) &&
+		x.Deleted == y.Deleted &&
 		x.UnlessRun == y.UnlessRun &&
 		x.PowerOrder.EqualTo(y.PowerOrder) &&
 		x.Abandon == y.Abandon &&
@@ -2526,11 +2094,8 @@ func (x *VolumeConfig) SizeWire() (n int) {
 	if x.ReadOnly {
 		n += 1 + 1
 	}
-	if x.Own {
-		n += 1 + 1
-	}
-	if x.From != nil {
-		n += 1 + protowire.SizeBytes(x.From.SizeWire())
+	if x.Directory != nil {
+		n += 2 + protowire.SizeBytes(x.Directory.SizeWire())
 	}
 	if x.Limit != nil {
 		n += 2 + protowire.SizeBytes(x.Limit.SizeWire())
@@ -2552,17 +2117,13 @@ func (x *VolumeConfig) WriteWire(b []byte, i int) int {
 		}
 		i = wire.PutVarint(b, i, 1202)
 	}
-	if x.From != nil {
+	if x.Directory != nil {
 		{
 			end := i
-			i = x.From.WriteWire(b, i)
+			i = x.Directory.WriteWire(b, i)
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
-		i = wire.PutVarint(b, i, 42)
-	}
-	if x.Own {
-		i = wire.PutBool(b, i, x.Own)
-		i = wire.PutVarint(b, i, 32)
+		i = wire.PutVarint(b, i, 242)
 	}
 	if x.ReadOnly {
 		i = wire.PutBool(b, i, x.ReadOnly)
@@ -2593,14 +2154,12 @@ func (x *VolumeConfig) ReadWire(r wire.Reader) {
 			x.Disk = r.Text()
 		case 24:
 			x.ReadOnly = r.Varint() != 0
-		case 32:
-			x.Own = r.Varint() != 0
-		case 42:
-			r.Require(x.From == nil)
-			x.From = wire.ReadInto(new(DiskOrder), r.Nested())
 		case 1202:
 			r.Require(x.Limit == nil)
 			x.Limit = wire.ReadInto(new(v1.DiskLimit), r.Nested())
+		case 242:
+			r.Require(x.Directory == nil)
+			x.Directory = wire.ReadInto(new(VolumeOrder), r.Nested())
 		default:
 			r.Require(false)
 		}
@@ -2615,8 +2174,7 @@ func (x *VolumeConfig) ShallowCopy() *VolumeConfig {
 		Volume:        x.Volume,
 		Disk:          x.Disk,
 		ReadOnly:      x.ReadOnly,
-		Own:           x.Own,
-		From:          x.From,
+		Directory:     x.Directory,
 		Limit:         x.Limit,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
@@ -2627,7 +2185,7 @@ func (x *VolumeConfig) DeepCopy() *VolumeConfig {
 		return nil
 	}
 	x.Volume = x.Volume.DeepCopy()
-	x.From = x.From.DeepCopy()
+	x.Directory = x.Directory.DeepCopy()
 	x.Limit = x.Limit.DeepCopy()
 	return x
 }
@@ -2639,8 +2197,7 @@ func (x *VolumeConfig) EqualTo(y *VolumeConfig) bool {
 	return x.Volume.EqualTo(y.Volume) &&
 		x.Disk == y.Disk &&
 		x.ReadOnly == y.ReadOnly &&
-		x.Own == y.Own &&
-		x.From.EqualTo(y.From) &&
+		x.Directory.EqualTo(y.Directory) &&
 		x.Limit.EqualTo(y.Limit) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }

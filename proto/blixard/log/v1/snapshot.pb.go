@@ -113,11 +113,16 @@ type VMSnapshot struct {
 	Revision uint64 `protobuf:"varint,16,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The instance from which the snapshot is taken.
 	Incarnation *Incarnation `protobuf:"bytes,17,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Tags        *Tags        `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
+	// The volumes of spec, named and own ones. An uploaded snapshot lists none.
+	Volumes []*SnapshotVolume `protobuf:"bytes,30,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Tags    *Tags             `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// If Nix builds the VM: those of the spec. A clone starts with the same system.
+	Pins          *Pins   `protobuf:"bytes,18,opt,name=pins,proto3" json:"pins,omitempty"`
+	Runner        *Runner `protobuf:"bytes,19,opt,name=runner,proto3" json:"runner,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VMSnapshot) Reset() {
@@ -269,6 +274,13 @@ func (x *VMSnapshot) GetIncarnation() *Incarnation {
 	return nil
 }
 
+func (x *VMSnapshot) GetVolumes() []*SnapshotVolume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
 func (x *VMSnapshot) GetTags() *Tags {
 	if x != nil {
 		return x.Tags
@@ -283,6 +295,91 @@ func (x *VMSnapshot) GetChangeRevision() uint64 {
 	return 0
 }
 
+func (x *VMSnapshot) GetPins() *Pins {
+	if x != nil {
+		return x.Pins
+	}
+	return nil
+}
+
+func (x *VMSnapshot) GetRunner() *Runner {
+	if x != nil {
+		return x.Runner
+	}
+	return nil
+}
+
+// SnapshotVolume is a volume as it was at the time of a snapshot.
+type SnapshotVolume struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the disk in the spec of the VM.
+	Disk string `protobuf:"bytes,1,opt,name=disk,proto3" json:"disk,omitempty"`
+	// See ClusterVolume.
+	Name          string      `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid           string      `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Spec          *VolumeSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotVolume) Reset() {
+	*x = SnapshotVolume{}
+	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotVolume) ProtoMessage() {}
+
+func (x *SnapshotVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotVolume.ProtoReflect.Descriptor instead.
+func (*SnapshotVolume) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_snapshot_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *SnapshotVolume) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+func (x *SnapshotVolume) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SnapshotVolume) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *SnapshotVolume) GetSpec() *VolumeSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
 // SnapshotImage describes the files of a finished snapshot.
 type SnapshotImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -294,14 +391,16 @@ type SnapshotImage struct {
 	Version string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
 	Machine string `protobuf:"bytes,4,opt,name=machine,proto3" json:"machine,omitempty"`
 	// How long the guest was paused, in milliseconds.
-	PausedMs      uint32 `protobuf:"varint,5,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
+	PausedMs uint32 `protobuf:"varint,5,opt,name=paused_ms,json=pausedMs,proto3" json:"paused_ms,omitempty"`
+	// Why the snapshot has only disks, as a clause about the VM; empty: it has the memory too.
+	WhyNoMemory   string `protobuf:"bytes,30,opt,name=why_no_memory,json=whyNoMemory,proto3" json:"why_no_memory,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SnapshotImage) Reset() {
 	*x = SnapshotImage{}
-	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -313,7 +412,7 @@ func (x *SnapshotImage) String() string {
 func (*SnapshotImage) ProtoMessage() {}
 
 func (x *SnapshotImage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -326,7 +425,7 @@ func (x *SnapshotImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotImage.ProtoReflect.Descriptor instead.
 func (*SnapshotImage) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_snapshot_proto_rawDescGZIP(), []int{1}
+	return file_blixard_log_v1_snapshot_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *SnapshotImage) GetSizeBytes() uint64 {
@@ -364,6 +463,13 @@ func (x *SnapshotImage) GetPausedMs() uint32 {
 	return 0
 }
 
+func (x *SnapshotImage) GetWhyNoMemory() string {
+	if x != nil {
+		return x.WhyNoMemory
+	}
+	return ""
+}
+
 // SnapshotOrder is a snapshot that a host is to take of a VM.
 type SnapshotOrder struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -374,7 +480,7 @@ type SnapshotOrder struct {
 
 func (x *SnapshotOrder) Reset() {
 	*x = SnapshotOrder{}
-	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -386,7 +492,7 @@ func (x *SnapshotOrder) String() string {
 func (*SnapshotOrder) ProtoMessage() {}
 
 func (x *SnapshotOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -399,7 +505,7 @@ func (x *SnapshotOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotOrder.ProtoReflect.Descriptor instead.
 func (*SnapshotOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_snapshot_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_snapshot_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SnapshotOrder) GetUid() string {
@@ -421,7 +527,7 @@ type SnapshotResult struct {
 
 func (x *SnapshotResult) Reset() {
 	*x = SnapshotResult{}
-	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -433,7 +539,7 @@ func (x *SnapshotResult) String() string {
 func (*SnapshotResult) ProtoMessage() {}
 
 func (x *SnapshotResult) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_snapshot_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -446,7 +552,7 @@ func (x *SnapshotResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResult.ProtoReflect.Descriptor instead.
 func (*SnapshotResult) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_snapshot_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_snapshot_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SnapshotResult) GetUid() string {
@@ -474,7 +580,7 @@ var File_blixard_log_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x1dblixard/log/v1/snapshot.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb8\x05\n" +
+	"\x1dblixard/log/v1/snapshot.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcc\x06\n" +
 	"\n" +
 	"VMSnapshot\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
@@ -497,16 +603,25 @@ const file_blixard_log_v1_snapshot_proto_rawDesc = "" +
 	"\vcreate_time\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12\x1a\n" +
 	"\brevision\x18\x10 \x01(\x04R\brevision\x12=\n" +
-	"\vincarnation\x18\x11 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12)\n" +
+	"\vincarnation\x18\x11 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x128\n" +
+	"\avolumes\x18\x1e \x03(\v2\x1e.blixard.log.v1.SnapshotVolumeR\avolumes\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
-	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\"\x97\x01\n" +
+	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12(\n" +
+	"\x04pins\x18\x12 \x01(\v2\x14.blixard.log.v1.PinsR\x04pins\x12.\n" +
+	"\x06runner\x18\x13 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\"z\n" +
+	"\x0eSnapshotVolume\x12\x12\n" +
+	"\x04disk\x18\x01 \x01(\tR\x04disk\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12.\n" +
+	"\x04spec\x18\x04 \x01(\v2\x1a.blixard.log.v1.VolumeSpecR\x04spec\"\xbb\x01\n" +
 	"\rSnapshotImage\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x01 \x01(\x04R\tsizeBytes\x12\x16\n" +
 	"\x06sha256\x18\x02 \x01(\tR\x06sha256\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x18\n" +
 	"\amachine\x18\x04 \x01(\tR\amachine\x12\x1b\n" +
-	"\tpaused_ms\x18\x05 \x01(\rR\bpausedMs\"!\n" +
+	"\tpaused_ms\x18\x05 \x01(\rR\bpausedMs\x12\"\n" +
+	"\rwhy_no_memory\x18\x1e \x01(\tR\vwhyNoMemory\"!\n" +
 	"\rSnapshotOrder\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\"q\n" +
 	"\x0eSnapshotResult\x12\x10\n" +
@@ -533,33 +648,41 @@ func file_blixard_log_v1_snapshot_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_snapshot_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_blixard_log_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_blixard_log_v1_snapshot_proto_goTypes = []any{
 	(SnapshotState)(0),            // 0: blixard.log.v1.SnapshotState
 	(*VMSnapshot)(nil),            // 1: blixard.log.v1.VMSnapshot
-	(*SnapshotImage)(nil),         // 2: blixard.log.v1.SnapshotImage
-	(*SnapshotOrder)(nil),         // 3: blixard.log.v1.SnapshotOrder
-	(*SnapshotResult)(nil),        // 4: blixard.log.v1.SnapshotResult
-	(*v1.VMSpec)(nil),             // 5: blixard.v1.VMSpec
-	(v1.Hypervisor)(0),            // 6: blixard.v1.Hypervisor
-	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
-	(*Incarnation)(nil),           // 8: blixard.log.v1.Incarnation
-	(*Tags)(nil),                  // 9: blixard.log.v1.Tags
+	(*SnapshotVolume)(nil),        // 2: blixard.log.v1.SnapshotVolume
+	(*SnapshotImage)(nil),         // 3: blixard.log.v1.SnapshotImage
+	(*SnapshotOrder)(nil),         // 4: blixard.log.v1.SnapshotOrder
+	(*SnapshotResult)(nil),        // 5: blixard.log.v1.SnapshotResult
+	(*v1.VMSpec)(nil),             // 6: blixard.v1.VMSpec
+	(v1.Hypervisor)(0),            // 7: blixard.v1.Hypervisor
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*Incarnation)(nil),           // 9: blixard.log.v1.Incarnation
+	(*Tags)(nil),                  // 10: blixard.log.v1.Tags
+	(*Pins)(nil),                  // 11: blixard.log.v1.Pins
+	(*Runner)(nil),                // 12: blixard.log.v1.Runner
+	(*VolumeSpec)(nil),            // 13: blixard.log.v1.VolumeSpec
 }
 var file_blixard_log_v1_snapshot_proto_depIdxs = []int32{
-	5, // 0: blixard.log.v1.VMSnapshot.spec:type_name -> blixard.v1.VMSpec
-	0, // 1: blixard.log.v1.VMSnapshot.state:type_name -> blixard.log.v1.SnapshotState
-	6, // 2: blixard.log.v1.VMSnapshot.hypervisor:type_name -> blixard.v1.Hypervisor
-	2, // 3: blixard.log.v1.VMSnapshot.image:type_name -> blixard.log.v1.SnapshotImage
-	7, // 4: blixard.log.v1.VMSnapshot.create_time:type_name -> google.protobuf.Timestamp
-	8, // 5: blixard.log.v1.VMSnapshot.incarnation:type_name -> blixard.log.v1.Incarnation
-	9, // 6: blixard.log.v1.VMSnapshot.tags:type_name -> blixard.log.v1.Tags
-	2, // 7: blixard.log.v1.SnapshotResult.image:type_name -> blixard.log.v1.SnapshotImage
-	8, // [8:8] is the sub-list for method output_type
-	8, // [8:8] is the sub-list for method input_type
-	8, // [8:8] is the sub-list for extension type_name
-	8, // [8:8] is the sub-list for extension extendee
-	0, // [0:8] is the sub-list for field type_name
+	6,  // 0: blixard.log.v1.VMSnapshot.spec:type_name -> blixard.v1.VMSpec
+	0,  // 1: blixard.log.v1.VMSnapshot.state:type_name -> blixard.log.v1.SnapshotState
+	7,  // 2: blixard.log.v1.VMSnapshot.hypervisor:type_name -> blixard.v1.Hypervisor
+	3,  // 3: blixard.log.v1.VMSnapshot.image:type_name -> blixard.log.v1.SnapshotImage
+	8,  // 4: blixard.log.v1.VMSnapshot.create_time:type_name -> google.protobuf.Timestamp
+	9,  // 5: blixard.log.v1.VMSnapshot.incarnation:type_name -> blixard.log.v1.Incarnation
+	2,  // 6: blixard.log.v1.VMSnapshot.volumes:type_name -> blixard.log.v1.SnapshotVolume
+	10, // 7: blixard.log.v1.VMSnapshot.tags:type_name -> blixard.log.v1.Tags
+	11, // 8: blixard.log.v1.VMSnapshot.pins:type_name -> blixard.log.v1.Pins
+	12, // 9: blixard.log.v1.VMSnapshot.runner:type_name -> blixard.log.v1.Runner
+	13, // 10: blixard.log.v1.SnapshotVolume.spec:type_name -> blixard.log.v1.VolumeSpec
+	3,  // 11: blixard.log.v1.SnapshotResult.image:type_name -> blixard.log.v1.SnapshotImage
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_snapshot_proto_init() }
@@ -568,13 +691,14 @@ func file_blixard_log_v1_snapshot_proto_init() {
 		return
 	}
 	file_blixard_log_v1_vm_proto_init()
+	file_blixard_log_v1_volume_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_snapshot_proto_rawDesc), len(file_blixard_log_v1_snapshot_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_snapshot_proto_rawDesc)-1357) + uint(1357-len(file_blixard_log_v1_snapshot_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_snapshot_proto_rawDesc)-1694) + uint(1694-len(file_blixard_log_v1_snapshot_proto_rawDesc))
 
 func (x *VMSnapshot) SizeWire() (n int) {
 	if x == nil {
@@ -66,6 +66,15 @@ func (x *VMSnapshot) SizeWire() (n int) {
 	if x.Incarnation != nil {
 		n += 2 + protowire.SizeBytes(x.Incarnation.SizeWire())
 	}
+	if x.Pins != nil {
+		n += 2 + protowire.SizeBytes(x.Pins.SizeWire())
+	}
+	if x.Runner != nil {
+		n += 2 + protowire.SizeBytes(x.Runner.SizeWire())
+	}
+	for _, v := range x.Volumes {
+		n += 2 + protowire.SizeBytes(v.SizeWire())
+	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.SizeWire())
 	}
@@ -92,6 +101,30 @@ func (x *VMSnapshot) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 1842)
+	}
+	for k := len(x.Volumes) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Volumes[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 242)
+	}
+	if x.Runner != nil {
+		{
+			end := i
+			i = x.Runner.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 154)
+	}
+	if x.Pins != nil {
+		{
+			end := i
+			i = x.Pins.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 146)
 	}
 	if x.Incarnation != nil {
 		{
@@ -222,11 +255,19 @@ func (x *VMSnapshot) ReadWire(r wire.Reader) {
 		case 138:
 			r.Require(x.Incarnation == nil)
 			x.Incarnation = wire.ReadInto(new(Incarnation), r.Nested())
+		case 242:
+			x.Volumes = append(x.Volumes, wire.ReadInto(new(SnapshotVolume), r.Nested()))
 		case 1842:
 			r.Require(x.Tags == nil)
 			x.Tags = wire.ReadInto(new(Tags), r.Nested())
 		case 1848:
 			x.ChangeRevision = uint64(r.Varint())
+		case 146:
+			r.Require(x.Pins == nil)
+			x.Pins = wire.ReadInto(new(Pins), r.Nested())
+		case 154:
+			r.Require(x.Runner == nil)
+			x.Runner = wire.ReadInto(new(Runner), r.Nested())
 		default:
 			r.Require(false)
 		}
@@ -255,6 +296,9 @@ func (x *VMSnapshot) ShallowCopy() *VMSnapshot {
 		CreateTime:     x.CreateTime,
 		Revision:       x.Revision,
 		Incarnation:    x.Incarnation,
+		Pins:           x.Pins,
+		Runner:         x.Runner,
+		Volumes:        wire.CloneList(x.Volumes),
 		Tags:           x.Tags,
 		ChangeRevision: x.ChangeRevision,
 		unknownFields:  wire.CloneList(x.unknownFields),
@@ -270,6 +314,11 @@ func (x *VMSnapshot) DeepCopy() *VMSnapshot {
 	x.Image = x.Image.DeepCopy()
 	x.CreateTime = wire.CloneTimestamp(x.CreateTime)
 	x.Incarnation = x.Incarnation.DeepCopy()
+	x.Pins = x.Pins.DeepCopy()
+	x.Runner = x.Runner.DeepCopy()
+	for i, v := range x.Volumes {
+		x.Volumes[i] = v.DeepCopy()
+	}
 	x.Tags = x.Tags.DeepCopy()
 	return x
 }
@@ -277,6 +326,14 @@ func (x *VMSnapshot) DeepCopy() *VMSnapshot {
 func (x *VMSnapshot) EqualTo(y *VMSnapshot) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
+	}
+	if len(x.Volumes) != len(y.Volumes) {
+		return false
+	}
+	for i, v := range x.Volumes {
+		if !(v.EqualTo(y.Volumes[i])) {
+			return false
+		}
 	}
 	return x.Name == y.Name &&
 		x.Uid == y.Uid &&
@@ -295,8 +352,108 @@ func (x *VMSnapshot) EqualTo(y *VMSnapshot) bool {
 		wire.EqualTime(x.CreateTime, y.CreateTime) &&
 		x.Revision == y.Revision &&
 		x.Incarnation.EqualTo(y.Incarnation) &&
+		x.Pins.EqualTo(y.Pins) &&
+		x.Runner.EqualTo(y.Runner) &&
 		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *SnapshotVolume) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Disk) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Disk))
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if len(x.Uid) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Uid))
+	}
+	if x.Spec != nil {
+		n += 1 + protowire.SizeBytes(x.Spec.SizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SnapshotVolume) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Spec != nil {
+		{
+			end := i
+			i = x.Spec.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 34)
+	}
+	if len(x.Uid) > 0 {
+		i = wire.PutString(b, i, x.Uid)
+		i = wire.PutVarint(b, i, 26)
+	}
+	if len(x.Name) > 0 {
+		i = wire.PutString(b, i, x.Name)
+		i = wire.PutVarint(b, i, 18)
+	}
+	if len(x.Disk) > 0 {
+		i = wire.PutString(b, i, x.Disk)
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *SnapshotVolume) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Disk = r.Text()
+		case 18:
+			x.Name = r.Text()
+		case 26:
+			x.Uid = r.Text()
+		case 34:
+			r.Require(x.Spec == nil)
+			x.Spec = wire.ReadInto(new(VolumeSpec), r.Nested())
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *SnapshotVolume) ShallowCopy() *SnapshotVolume {
+	if x == nil {
+		return nil
+	}
+	return &SnapshotVolume{
+		Disk:          x.Disk,
+		Name:          x.Name,
+		Uid:           x.Uid,
+		Spec:          x.Spec,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *SnapshotVolume) DeepCopy() *SnapshotVolume {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	x.Spec = x.Spec.DeepCopy()
+	return x
+}
+
+func (x *SnapshotVolume) EqualTo(y *SnapshotVolume) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.Disk == y.Disk &&
+		x.Name == y.Name &&
+		x.Uid == y.Uid &&
+		x.Spec.EqualTo(y.Spec) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -319,6 +476,9 @@ func (x *SnapshotImage) SizeWire() (n int) {
 	if x.PausedMs != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.PausedMs))
 	}
+	if len(x.WhyNoMemory) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.WhyNoMemory))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -328,6 +488,10 @@ func (x *SnapshotImage) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.WhyNoMemory) > 0 {
+		i = wire.PutString(b, i, x.WhyNoMemory)
+		i = wire.PutVarint(b, i, 242)
+	}
 	if x.PausedMs != 0 {
 		i = wire.PutVarint(b, i, uint64(x.PausedMs))
 		i = wire.PutVarint(b, i, 40)
@@ -364,6 +528,8 @@ func (x *SnapshotImage) ReadWire(r wire.Reader) {
 			x.Machine = r.Text()
 		case 40:
 			x.PausedMs = uint32(r.Varint())
+		case 242:
+			x.WhyNoMemory = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -380,6 +546,7 @@ func (x *SnapshotImage) ShallowCopy() *SnapshotImage {
 		Version:       x.Version,
 		Machine:       x.Machine,
 		PausedMs:      x.PausedMs,
+		WhyNoMemory:   x.WhyNoMemory,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -400,6 +567,7 @@ func (x *SnapshotImage) EqualTo(y *SnapshotImage) bool {
 		x.Version == y.Version &&
 		x.Machine == y.Machine &&
 		x.PausedMs == y.PausedMs &&
+		x.WhyNoMemory == y.WhyNoMemory &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

@@ -613,10 +613,10 @@ type VolumeHold struct {
 	ReadOnly bool                   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// The volume belongs to an earlier spec, and is released when that spec no longer runs.
 	Leaving bool `protobuf:"varint,4,opt,name=leaving,proto3" json:"leaving,omitempty"`
-	// The last spec generation before an update added the volume; 0: the VM was created with it.
-	AddedAfterGeneration uint32 `protobuf:"varint,15,opt,name=added_after_generation,json=addedAfterGeneration,proto3" json:"added_after_generation,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// ClusterVolume.disk, if the VM owns the volume.
+	OwnDisk       string `protobuf:"bytes,5,opt,name=own_disk,json=ownDisk,proto3" json:"own_disk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VolumeHold) Reset() {
@@ -677,11 +677,11 @@ func (x *VolumeHold) GetLeaving() bool {
 	return false
 }
 
-func (x *VolumeHold) GetAddedAfterGeneration() uint32 {
+func (x *VolumeHold) GetOwnDisk() string {
 	if x != nil {
-		return x.AddedAfterGeneration
+		return x.OwnDisk
 	}
-	return 0
+	return ""
 }
 
 // BootReport is what a running guest has reported about its current boot. A guest can report anything.
@@ -1073,8 +1073,8 @@ type Runner struct {
 	Stays string `protobuf:"bytes,7,opt,name=stays,proto3" json:"stays,omitempty"`
 	// The packages in its closure, as sorted lines "NAME VERSION".
 	Packages string `protobuf:"bytes,8,opt,name=packages,proto3" json:"packages,omitempty"`
-	// The VM shares a host directory outside its own, other than the Nix store.
-	SharesHost bool `protobuf:"varint,9,opt,name=shares_host,json=sharesHost,proto3" json:"shares_host,omitempty"`
+	// The host directories that the VM shares, except its own and the Nix store. "/" stands for more than 64.
+	HostShares []string `protobuf:"bytes,9,rep,name=host_shares,json=hostShares,proto3" json:"host_shares,omitempty"`
 	// The runner starts QEMU with KVM, and accepts no arguments that would make it emulate.
 	NeedsKvm      bool `protobuf:"varint,10,opt,name=needs_kvm,json=needsKvm,proto3" json:"needs_kvm,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1160,11 +1160,11 @@ func (x *Runner) GetPackages() string {
 	return ""
 }
 
-func (x *Runner) GetSharesHost() bool {
+func (x *Runner) GetHostShares() []string {
 	if x != nil {
-		return x.SharesHost
+		return x.HostShares
 	}
-	return false
+	return nil
 }
 
 func (x *Runner) GetNeedsKvm() bool {
@@ -1948,7 +1948,7 @@ type VM struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Never used twice: "GENERATION-INDEX" of the entry that created it.
 	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
-	// With all defaults, with boot in place of image, and with the mounts of vmspec.WithOwnMounts.
+	// With all defaults, and with boot in place of image.
 	Spec *v1.VMSpec `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
 	// False once its user stopped it.
 	Run bool `protobuf:"varint,4,opt,name=run,proto3" json:"run,omitempty"`
@@ -1985,8 +1985,6 @@ type VM struct {
 	// One for each of spec.interfaces that is on a network, in that order. Attachments of earlier specs
 	// follow, and are reused if their interfaces return.
 	Attachments []*Attachment `protobuf:"bytes,80,rep,name=attachments,proto3" json:"attachments,omitempty"`
-	// One for each entry of spec.volumes, in that order. Holds of earlier specs follow.
-	Volumes []*VolumeHold `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// The volumes are deleted with the VM.
 	DeleteVolumes bool `protobuf:"varint,121,opt,name=delete_volumes,json=deleteVolumes,proto3" json:"delete_volumes,omitempty"`
 	// See DeleteVMOp.
@@ -1995,20 +1993,7 @@ type VM struct {
 	Restore *RestoreFrom `protobuf:"bytes,140,opt,name=restore,proto3" json:"restore,omitempty"`
 	// The move that is under way, or the last one that was asked for.
 	Migration *Migration `protobuf:"bytes,100,opt,name=migration,proto3" json:"migration,omitempty"`
-	// The disks that belong to this VM alone, in the order in which they were added.
-	Disks []*VMDisk `protobuf:"bytes,200,rep,name=disks,proto3" json:"disks,omitempty"`
-	// The cluster was restored from a backup, and no host has reported the VM's disks yet.
-	// The VM does not start.
-	Searching bool `protobuf:"varint,201,opt,name=searching,proto3" json:"searching,omitempty"`
-	// The newest incarnation whose files a host has reported in that search.
-	Found *Incarnation `protobuf:"bytes,202,opt,name=found,proto3" json:"found,omitempty"`
-	// A host was removed during that search, before it had reported its files.
-	SearchIncomplete bool `protobuf:"varint,203,opt,name=search_incomplete,json=searchIncomplete,proto3" json:"search_incomplete,omitempty"`
-	// The move to which the found files were handed over; 0: none.
-	FoundHandedOver uint64 `protobuf:"varint,204,opt,name=found_handed_over,json=foundHandedOver,proto3" json:"found_handed_over,omitempty"`
-	// The newest move whose target has certainly not run the guest, as far as that search shows.
-	FailedMigration uint64 `protobuf:"varint,205,opt,name=failed_migration,json=failedMigration,proto3" json:"failed_migration,omitempty"`
-	Tags            *Tags  `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
+	Tags      *Tags      `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
 	// The spec as the user wrote it, without defaults.
@@ -2033,9 +2018,16 @@ type VM struct {
 	// The VM is stopped or has finished, and no instance can run. See package record.
 	Deallocated bool `protobuf:"varint,246,opt,name=deallocated,proto3" json:"deallocated,omitempty"`
 	// Unset if the newest start, stop or deletion had no options.
-	PowerOrder    *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PowerOrder *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
+	// The volumes of the spec: one for each entry of spec.volumes, and then one for each of vmspec.OwnDisks, in
+	// those orders. Holds of earlier specs follow.
+	Volumes []*VolumeHold `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// The host whose directories the VM has used as shares or disks; 0: none. It outlasts the placement.
+	ShareNodeId uint64 `protobuf:"varint,122,opt,name=share_node_id,json=shareNodeId,proto3" json:"share_node_id,omitempty"`
+	// All those directories are within HostFacts.shared_paths of that host, so other hosts may have them too.
+	UsesSharedPaths bool `protobuf:"varint,123,opt,name=uses_shared_paths,json=usesSharedPaths,proto3" json:"uses_shared_paths,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *VM) Reset() {
@@ -2222,13 +2214,6 @@ func (x *VM) GetAttachments() []*Attachment {
 	return nil
 }
 
-func (x *VM) GetVolumes() []*VolumeHold {
-	if x != nil {
-		return x.Volumes
-	}
-	return nil
-}
-
 func (x *VM) GetDeleteVolumes() bool {
 	if x != nil {
 		return x.DeleteVolumes
@@ -2255,48 +2240,6 @@ func (x *VM) GetMigration() *Migration {
 		return x.Migration
 	}
 	return nil
-}
-
-func (x *VM) GetDisks() []*VMDisk {
-	if x != nil {
-		return x.Disks
-	}
-	return nil
-}
-
-func (x *VM) GetSearching() bool {
-	if x != nil {
-		return x.Searching
-	}
-	return false
-}
-
-func (x *VM) GetFound() *Incarnation {
-	if x != nil {
-		return x.Found
-	}
-	return nil
-}
-
-func (x *VM) GetSearchIncomplete() bool {
-	if x != nil {
-		return x.SearchIncomplete
-	}
-	return false
-}
-
-func (x *VM) GetFoundHandedOver() uint64 {
-	if x != nil {
-		return x.FoundHandedOver
-	}
-	return 0
-}
-
-func (x *VM) GetFailedMigration() uint64 {
-	if x != nil {
-		return x.FailedMigration
-	}
-	return 0
 }
 
 func (x *VM) GetTags() *Tags {
@@ -2388,6 +2331,27 @@ func (x *VM) GetPowerOrder() *PowerOrder {
 		return x.PowerOrder
 	}
 	return nil
+}
+
+func (x *VM) GetVolumes() []*VolumeHold {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *VM) GetShareNodeId() uint64 {
+	if x != nil {
+		return x.ShareNodeId
+	}
+	return 0
+}
+
+func (x *VM) GetUsesSharedPaths() bool {
+	if x != nil {
+		return x.UsesSharedPaths
+	}
+	return false
 }
 
 // PowerOrder has the options of one request to start, stop, restart or delete a VM. They affect only
@@ -2712,145 +2676,6 @@ func (x *RestartMark) GetRevision() uint64 {
 	return 0
 }
 
-// VMDisk is the record of a disk that belongs to one VM. A VM starts only with the disks
-// that its record names.
-type VMDisk struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// For an image, Disk.name. For a NixOS system, the path of the volume's image. For a flake or a
-	// process, "directory", which stands for all files in the VM's directory.
-	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Never used twice: "GENERATION-INDEX[.VM]/NAME" of the entry that created the record; VM is its uid.
-	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
-	// The host that has the disk, or is to create it; 0: the VM has no host yet.
-	NodeId uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Node   string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	// The host has reported the disk. Once it is made, it is never created again.
-	Made bool `protobuf:"varint,5,opt,name=made,proto3" json:"made,omitempty"`
-	// The generation of its content: the incarnation that wrote the disk last.
-	WrittenBy *Incarnation `protobuf:"bytes,6,opt,name=written_by,json=writtenBy,proto3" json:"written_by,omitempty"`
-	// Why the disk cannot be used; empty: it can.
-	Missing string `protobuf:"bytes,7,opt,name=missing,proto3" json:"missing,omitempty"`
-	// VMDisk.uid of the disk that this one replaces because of on_host_loss. The host that
-	// was lost deletes it when it returns, once the VM has started with the new disk.
-	Replaces string `protobuf:"bytes,8,opt,name=replaces,proto3" json:"replaces,omitempty"`
-	// With replaces: a host has reported that the guest has run with this disk.
-	Started bool `protobuf:"varint,9,opt,name=started,proto3" json:"started,omitempty"`
-	// The host was lost before it reported the disk, and the VM then began to wait for its host.
-	// That host uses the file if it has one, and otherwise creates the disk.
-	Awaited bool `protobuf:"varint,10,opt,name=awaited,proto3" json:"awaited,omitempty"`
-	// A directory of microvm.nix on the host, whose files the disk gets when it is made.
-	TakeOver      string `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VMDisk) Reset() {
-	*x = VMDisk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VMDisk) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VMDisk) ProtoMessage() {}
-
-func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
-func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *VMDisk) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *VMDisk) GetUid() string {
-	if x != nil {
-		return x.Uid
-	}
-	return ""
-}
-
-func (x *VMDisk) GetNodeId() uint64 {
-	if x != nil {
-		return x.NodeId
-	}
-	return 0
-}
-
-func (x *VMDisk) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *VMDisk) GetMade() bool {
-	if x != nil {
-		return x.Made
-	}
-	return false
-}
-
-func (x *VMDisk) GetWrittenBy() *Incarnation {
-	if x != nil {
-		return x.WrittenBy
-	}
-	return nil
-}
-
-func (x *VMDisk) GetMissing() string {
-	if x != nil {
-		return x.Missing
-	}
-	return ""
-}
-
-func (x *VMDisk) GetReplaces() string {
-	if x != nil {
-		return x.Replaces
-	}
-	return ""
-}
-
-func (x *VMDisk) GetStarted() bool {
-	if x != nil {
-		return x.Started
-	}
-	return false
-}
-
-func (x *VMDisk) GetAwaited() bool {
-	if x != nil {
-		return x.Awaited
-	}
-	return false
-}
-
-func (x *VMDisk) GetTakeOver() string {
-	if x != nil {
-		return x.TakeOver
-	}
-	return ""
-}
-
 // Migration is a move of a VM to another host.
 type Migration struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2887,8 +2712,6 @@ type Migration struct {
 	HandedOverAt uint64 `protobuf:"varint,17,opt,name=handed_over_at,json=handedOverAt,proto3" json:"handed_over_at,omitempty"`
 	// Log index at which the assignment of other's host last changed.
 	AssignmentRevision uint64 `protobuf:"varint,18,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
-	// A restore of the cluster has cancelled the migration, which may have succeeded after the backup.
-	OutcomeUnknown bool `protobuf:"varint,19,opt,name=outcome_unknown,json=outcomeUnknown,proto3" json:"outcome_unknown,omitempty"`
 	// In PREPARING: the target waits for the guest, and its copies are catching up.
 	Listening     bool `protobuf:"varint,380,opt,name=listening,proto3" json:"listening,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2897,7 +2720,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2909,7 +2732,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2922,7 +2745,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -3051,13 +2874,6 @@ func (x *Migration) GetAssignmentRevision() uint64 {
 	return 0
 }
 
-func (x *Migration) GetOutcomeUnknown() bool {
-	if x != nil {
-		return x.OutcomeUnknown
-	}
-	return false
-}
-
 func (x *Migration) GetListening() bool {
 	if x != nil {
 		return x.Listening
@@ -3079,7 +2895,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3091,7 +2907,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3104,7 +2920,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -3145,7 +2961,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3157,7 +2973,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3170,7 +2986,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -3229,7 +3045,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3241,7 +3057,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3254,7 +3070,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -3292,14 +3108,14 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x17blixard/log/v1/vm.proto\x12\x0eblixard.log.v1\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"6\n" +
 	"\x06Device\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xa3\x01\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\"\x88\x01\n" +
 	"\n" +
 	"VolumeHold\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x18\n" +
-	"\aleaving\x18\x04 \x01(\bR\aleaving\x124\n" +
-	"\x16added_after_generation\x18\x0f \x01(\rR\x14addedAfterGeneration\"`\n" +
+	"\aleaving\x18\x04 \x01(\bR\aleaving\x12\x19\n" +
+	"\bown_disk\x18\x05 \x01(\tR\aownDisk\"`\n" +
 	"\n" +
 	"BootReport\x12/\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x19.blixard.log.v1.BootStateR\x05state\x12!\n" +
@@ -3341,8 +3157,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x05nodes\x18\x05 \x03(\x04R\x05nodes\x12\x14\n" +
 	"\x05stays\x18\a \x01(\tR\x05stays\x12\x1a\n" +
 	"\bpackages\x18\b \x01(\tR\bpackages\x12\x1f\n" +
-	"\vshares_host\x18\t \x01(\bR\n" +
-	"sharesHost\x12\x1b\n" +
+	"\vhost_shares\x18\t \x03(\tR\n" +
+	"hostShares\x12\x1b\n" +
 	"\tneeds_kvm\x18\n" +
 	" \x01(\bR\bneedsKvm\"\xac\x02\n" +
 	"\n" +
@@ -3424,7 +3240,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd2\x0f\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x99\x0e\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12&\n" +
@@ -3450,19 +3266,12 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06paused\x18\x13 \x01(\bR\x06paused\x12%\n" +
 	"\x0epause_revision\x18\x14 \x01(\x04R\rpauseRevision\x12#\n" +
 	"\rpause_session\x18\x15 \x01(\x04R\fpauseSession\x12<\n" +
-	"\vattachments\x18P \x03(\v2\x1a.blixard.log.v1.AttachmentR\vattachments\x124\n" +
-	"\avolumes\x18x \x03(\v2\x1a.blixard.log.v1.VolumeHoldR\avolumes\x12%\n" +
+	"\vattachments\x18P \x03(\v2\x1a.blixard.log.v1.AttachmentR\vattachments\x12%\n" +
 	"\x0edelete_volumes\x18y \x01(\bR\rdeleteVolumes\x12\x1e\n" +
 	"\n" +
 	"keep_disks\x18\xd0\x05 \x01(\bR\tkeepDisks\x126\n" +
 	"\arestore\x18\x8c\x01 \x01(\v2\x1b.blixard.log.v1.RestoreFromR\arestore\x127\n" +
-	"\tmigration\x18d \x01(\v2\x19.blixard.log.v1.MigrationR\tmigration\x12-\n" +
-	"\x05disks\x18\xc8\x01 \x03(\v2\x16.blixard.log.v1.VMDiskR\x05disks\x12\x1d\n" +
-	"\tsearching\x18\xc9\x01 \x01(\bR\tsearching\x122\n" +
-	"\x05found\x18\xca\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05found\x12,\n" +
-	"\x11search_incomplete\x18\xcb\x01 \x01(\bR\x10searchIncomplete\x12+\n" +
-	"\x11found_handed_over\x18\xcc\x01 \x01(\x04R\x0ffoundHandedOver\x12*\n" +
-	"\x10failed_migration\x18\xcd\x01 \x01(\x04R\x0ffailedMigration\x12)\n" +
+	"\tmigration\x18d \x01(\v2\x19.blixard.log.v1.MigrationR\tmigration\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x126\n" +
 	"\fwritten_spec\x18\xe8\x01 \x01(\v2\x12.blixard.v1.VMSpecR\vwrittenSpec\x12?\n" +
@@ -3477,7 +3286,10 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"copy_nodes\x18\xfc\x02 \x03(\x04R\tcopyNodes\x12!\n" +
 	"\vdeallocated\x18\xf6\x01 \x01(\bR\vdeallocated\x12<\n" +
 	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
-	"powerOrderJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
+	"powerOrder\x124\n" +
+	"\avolumes\x18x \x03(\v2\x1a.blixard.log.v1.VolumeHoldR\avolumes\x12\"\n" +
+	"\rshare_node_id\x18z \x01(\x04R\vshareNodeId\x12*\n" +
+	"\x11uses_shared_paths\x18{ \x01(\bR\x0fusesSharedPathsJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
 	"\n" +
 	"PowerOrder\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12%\n" +
@@ -3507,21 +3319,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vRestartMark\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xb3\x02\n" +
-	"\x06VMDisk\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x17\n" +
-	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node\x12\x12\n" +
-	"\x04made\x18\x05 \x01(\bR\x04made\x12:\n" +
-	"\n" +
-	"written_by\x18\x06 \x01(\v2\x1b.blixard.log.v1.IncarnationR\twrittenBy\x12\x18\n" +
-	"\amissing\x18\a \x01(\tR\amissing\x12\x1a\n" +
-	"\breplaces\x18\b \x01(\tR\breplaces\x12\x18\n" +
-	"\astarted\x18\t \x01(\bR\astarted\x12\x18\n" +
-	"\aawaited\x18\n" +
-	" \x01(\bR\aawaited\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xcf\x05\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xa6\x05\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1e.blixard.log.v1.MigrationStateR\x05state\x12\x18\n" +
@@ -3543,8 +3341,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vdowntime_ms\x18\x10 \x01(\rR\n" +
 	"downtimeMs\x12$\n" +
 	"\x0ehanded_over_at\x18\x11 \x01(\x04R\fhandedOverAt\x12/\n" +
-	"\x13assignment_revision\x18\x12 \x01(\x04R\x12assignmentRevision\x12'\n" +
-	"\x0foutcome_unknown\x18\x13 \x01(\bR\x0eoutcomeUnknown\x12\x1d\n" +
+	"\x13assignment_revision\x18\x12 \x01(\x04R\x12assignmentRevision\x12\x1d\n" +
 	"\tlistening\x18\xfc\x02 \x01(\bR\tlistening\"\x83\x01\n" +
 	"\x11MigrationProgress\x12\x1d\n" +
 	"\n" +
@@ -3650,7 +3447,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Capability)(0),               // 0: blixard.log.v1.Capability
 	(LeaseClass)(0),               // 1: blixard.log.v1.LeaseClass
@@ -3679,79 +3476,75 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*StartFailure)(nil),          // 24: blixard.log.v1.StartFailure
 	(*Tags)(nil),                  // 25: blixard.log.v1.Tags
 	(*RestartMark)(nil),           // 26: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 27: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 28: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 29: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 30: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 31: blixard.log.v1.Explanation
-	nil,                           // 32: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 33: blixard.log.v1.Tags.AnnotationsEntry
-	(v1.Protocol)(0),              // 34: blixard.v1.Protocol
-	(*v1.ImageRef)(nil),           // 35: blixard.v1.ImageRef
-	(v1.Hypervisor)(0),            // 36: blixard.v1.Hypervisor
-	(*v1.VMSpec)(nil),             // 37: blixard.v1.VMSpec
-	(*timestamppb.Timestamp)(nil), // 38: google.protobuf.Timestamp
+	(*Migration)(nil),             // 27: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 28: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 29: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 30: blixard.log.v1.Explanation
+	nil,                           // 31: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 32: blixard.log.v1.Tags.AnnotationsEntry
+	(v1.Protocol)(0),              // 33: blixard.v1.Protocol
+	(*v1.ImageRef)(nil),           // 34: blixard.v1.ImageRef
+	(v1.Hypervisor)(0),            // 35: blixard.v1.Hypervisor
+	(*v1.VMSpec)(nil),             // 36: blixard.v1.VMSpec
+	(*timestamppb.Timestamp)(nil), // 37: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	5,  // 0: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	34, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	34, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
-	35, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	36, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
-	37, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
+	33, // 1: blixard.log.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	33, // 2: blixard.log.v1.HostPort.protocol:type_name -> blixard.v1.Protocol
+	34, // 3: blixard.log.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	35, // 4: blixard.log.v1.Runner.hypervisor:type_name -> blixard.v1.Hypervisor
+	36, // 5: blixard.log.v1.Generation.spec:type_name -> blixard.v1.VMSpec
 	13, // 6: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
 	14, // 7: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	38, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	37, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
+	37, // 8: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	36, // 9: blixard.log.v1.Generation.written_spec:type_name -> blixard.v1.VMSpec
 	17, // 10: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
 	1,  // 11: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
 	1,  // 12: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	36, // 13: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
+	35, // 13: blixard.log.v1.Placement.hypervisor:type_name -> blixard.v1.Hypervisor
 	11, // 14: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
 	7,  // 15: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
 	9,  // 16: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
 	2,  // 17: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	38, // 18: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	37, // 18: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
 	3,  // 19: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
 	9,  // 20: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
 	20, // 21: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
 	4,  // 22: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
-	38, // 23: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	37, // 24: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	37, // 23: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	36, // 24: blixard.log.v1.VM.spec:type_name -> blixard.v1.VMSpec
 	18, // 25: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
 	19, // 26: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	38, // 27: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	37, // 27: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
 	13, // 28: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
 	14, // 29: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
 	12, // 30: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	8,  // 31: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	16, // 32: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	28, // 33: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	27, // 34: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	17, // 35: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	25, // 36: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	37, // 37: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
-	26, // 38: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	23, // 39: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	24, // 40: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	10, // 41: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	22, // 42: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
-	38, // 43: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	32, // 44: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	33, // 45: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	17, // 46: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	6,  // 47: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	18, // 48: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	29, // 49: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	38, // 50: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	38, // 51: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	21, // 52: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	30, // 53: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	54, // [54:54] is the sub-list for method output_type
-	54, // [54:54] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	16, // 31: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	27, // 32: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	25, // 33: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	36, // 34: blixard.log.v1.VM.written_spec:type_name -> blixard.v1.VMSpec
+	26, // 35: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	23, // 36: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	24, // 37: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	10, // 38: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	22, // 39: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
+	8,  // 40: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	37, // 41: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	31, // 42: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	32, // 43: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	6,  // 44: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	18, // 45: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	28, // 46: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	37, // 47: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	37, // 48: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	21, // 49: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	29, // 50: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -3766,7 +3559,7 @@ func file_blixard_log_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   27,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9697) + uint(9697-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9134) + uint(9134-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Device) SizeWire() (n int) {
 	if x == nil {
@@ -97,8 +97,8 @@ func (x *VolumeHold) SizeWire() (n int) {
 	if x.Leaving {
 		n += 1 + 1
 	}
-	if x.AddedAfterGeneration != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.AddedAfterGeneration))
+	if len(x.OwnDisk) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.OwnDisk))
 	}
 	return n + len(x.unknownFields)
 }
@@ -109,9 +109,9 @@ func (x *VolumeHold) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
-	if x.AddedAfterGeneration != 0 {
-		i = wire.PutVarint(b, i, uint64(x.AddedAfterGeneration))
-		i = wire.PutVarint(b, i, 120)
+	if len(x.OwnDisk) > 0 {
+		i = wire.PutString(b, i, x.OwnDisk)
+		i = wire.PutVarint(b, i, 42)
 	}
 	if x.Leaving {
 		i = wire.PutBool(b, i, x.Leaving)
@@ -143,8 +143,8 @@ func (x *VolumeHold) ReadWire(r wire.Reader) {
 			x.ReadOnly = r.Varint() != 0
 		case 32:
 			x.Leaving = r.Varint() != 0
-		case 120:
-			x.AddedAfterGeneration = uint32(r.Varint())
+		case 42:
+			x.OwnDisk = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -156,12 +156,12 @@ func (x *VolumeHold) ShallowCopy() *VolumeHold {
 		return nil
 	}
 	return &VolumeHold{
-		Volume:               x.Volume,
-		Uid:                  x.Uid,
-		ReadOnly:             x.ReadOnly,
-		Leaving:              x.Leaving,
-		AddedAfterGeneration: x.AddedAfterGeneration,
-		unknownFields:        wire.CloneList(x.unknownFields),
+		Volume:        x.Volume,
+		Uid:           x.Uid,
+		ReadOnly:      x.ReadOnly,
+		Leaving:       x.Leaving,
+		OwnDisk:       x.OwnDisk,
+		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
 
@@ -180,7 +180,7 @@ func (x *VolumeHold) EqualTo(y *VolumeHold) bool {
 		x.Uid == y.Uid &&
 		x.ReadOnly == y.ReadOnly &&
 		x.Leaving == y.Leaving &&
-		x.AddedAfterGeneration == y.AddedAfterGeneration &&
+		x.OwnDisk == y.OwnDisk &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -708,8 +708,8 @@ func (x *Runner) SizeWire() (n int) {
 	if len(x.Packages) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Packages))
 	}
-	if x.SharesHost {
-		n += 1 + 1
+	for _, v := range x.HostShares {
+		n += 1 + protowire.SizeBytes(len(v))
 	}
 	if x.NeedsKvm {
 		n += 1 + 1
@@ -727,9 +727,9 @@ func (x *Runner) WriteWire(b []byte, i int) int {
 		i = wire.PutBool(b, i, x.NeedsKvm)
 		i = wire.PutVarint(b, i, 80)
 	}
-	if x.SharesHost {
-		i = wire.PutBool(b, i, x.SharesHost)
-		i = wire.PutVarint(b, i, 72)
+	for k := len(x.HostShares) - 1; k >= 0; k-- {
+		i = wire.PutString(b, i, x.HostShares[k])
+		i = wire.PutVarint(b, i, 74)
 	}
 	if len(x.Packages) > 0 {
 		i = wire.PutString(b, i, x.Packages)
@@ -785,8 +785,8 @@ func (x *Runner) ReadWire(r wire.Reader) {
 			x.Stays = r.Text()
 		case 66:
 			x.Packages = r.Text()
-		case 72:
-			x.SharesHost = r.Varint() != 0
+		case 74:
+			x.HostShares = append(x.HostShares, r.Text())
 		case 80:
 			x.NeedsKvm = r.Varint() != 0
 		default:
@@ -807,7 +807,7 @@ func (x *Runner) ShallowCopy() *Runner {
 		Nodes:         wire.CloneList(x.Nodes),
 		Stays:         x.Stays,
 		Packages:      x.Packages,
-		SharesHost:    x.SharesHost,
+		HostShares:    wire.CloneList(x.HostShares),
 		NeedsKvm:      x.NeedsKvm,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
@@ -832,13 +832,20 @@ func (x *Runner) EqualTo(y *Runner) bool {
 			return false
 		}
 	}
+	if len(x.HostShares) != len(y.HostShares) {
+		return false
+	}
+	for i, v := range x.HostShares {
+		if !(v == y.HostShares[i]) {
+			return false
+		}
+	}
 	return x.StorePath == y.StorePath &&
 		x.ClosureBytes == y.ClosureBytes &&
 		x.Hypervisor == y.Hypervisor &&
 		x.Locked == y.Locked &&
 		x.Stays == y.Stays &&
 		x.Packages == y.Packages &&
-		x.SharesHost == y.SharesHost &&
 		x.NeedsKvm == y.NeedsKvm &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
@@ -1993,26 +2000,14 @@ func (x *VM) SizeWire() (n int) {
 	if x.DeleteVolumes {
 		n += 2 + 1
 	}
+	if x.ShareNodeId != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.ShareNodeId))
+	}
+	if x.UsesSharedPaths {
+		n += 2 + 1
+	}
 	if x.Restore != nil {
 		n += 2 + protowire.SizeBytes(x.Restore.SizeWire())
-	}
-	for _, v := range x.Disks {
-		n += 2 + protowire.SizeBytes(v.SizeWire())
-	}
-	if x.Searching {
-		n += 2 + 1
-	}
-	if x.Found != nil {
-		n += 2 + protowire.SizeBytes(x.Found.SizeWire())
-	}
-	if x.SearchIncomplete {
-		n += 2 + 1
-	}
-	if x.FoundHandedOver != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.FoundHandedOver))
-	}
-	if x.FailedMigration != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.FailedMigration))
 	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.SizeWire())
@@ -2146,38 +2141,6 @@ func (x *VM) WriteWire(b []byte, i int) int {
 		}
 		i = wire.PutVarint(b, i, 1842)
 	}
-	if x.FailedMigration != 0 {
-		i = wire.PutVarint(b, i, uint64(x.FailedMigration))
-		i = wire.PutVarint(b, i, 1640)
-	}
-	if x.FoundHandedOver != 0 {
-		i = wire.PutVarint(b, i, uint64(x.FoundHandedOver))
-		i = wire.PutVarint(b, i, 1632)
-	}
-	if x.SearchIncomplete {
-		i = wire.PutBool(b, i, x.SearchIncomplete)
-		i = wire.PutVarint(b, i, 1624)
-	}
-	if x.Found != nil {
-		{
-			end := i
-			i = x.Found.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 1618)
-	}
-	if x.Searching {
-		i = wire.PutBool(b, i, x.Searching)
-		i = wire.PutVarint(b, i, 1608)
-	}
-	for k := len(x.Disks) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Disks[k].WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 1602)
-	}
 	if x.Restore != nil {
 		{
 			end := i
@@ -2185,6 +2148,14 @@ func (x *VM) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 1122)
+	}
+	if x.UsesSharedPaths {
+		i = wire.PutBool(b, i, x.UsesSharedPaths)
+		i = wire.PutVarint(b, i, 984)
+	}
+	if x.ShareNodeId != 0 {
+		i = wire.PutVarint(b, i, uint64(x.ShareNodeId))
+		i = wire.PutVarint(b, i, 976)
 	}
 	if x.DeleteVolumes {
 		i = wire.PutBool(b, i, x.DeleteVolumes)
@@ -2392,8 +2363,6 @@ func (x *VM) ReadWire(r wire.Reader) {
 			x.PauseSession = uint64(r.Varint())
 		case 642:
 			x.Attachments = append(x.Attachments, wire.ReadInto(new(Attachment), r.Nested()))
-		case 962:
-			x.Volumes = append(x.Volumes, wire.ReadInto(new(VolumeHold), r.Nested()))
 		case 968:
 			x.DeleteVolumes = r.Varint() != 0
 		case 5760:
@@ -2404,19 +2373,6 @@ func (x *VM) ReadWire(r wire.Reader) {
 		case 802:
 			r.Require(x.Migration == nil)
 			x.Migration = wire.ReadInto(new(Migration), r.Nested())
-		case 1602:
-			x.Disks = append(x.Disks, wire.ReadInto(new(VMDisk), r.Nested()))
-		case 1608:
-			x.Searching = r.Varint() != 0
-		case 1618:
-			r.Require(x.Found == nil)
-			x.Found = wire.ReadInto(new(Incarnation), r.Nested())
-		case 1624:
-			x.SearchIncomplete = r.Varint() != 0
-		case 1632:
-			x.FoundHandedOver = uint64(r.Varint())
-		case 1640:
-			x.FailedMigration = uint64(r.Varint())
 		case 1842:
 			r.Require(x.Tags == nil)
 			x.Tags = wire.ReadInto(new(Tags), r.Nested())
@@ -2450,6 +2406,12 @@ func (x *VM) ReadWire(r wire.Reader) {
 		case 3282:
 			r.Require(x.PowerOrder == nil)
 			x.PowerOrder = wire.ReadInto(new(PowerOrder), r.Nested())
+		case 962:
+			x.Volumes = append(x.Volumes, wire.ReadInto(new(VolumeHold), r.Nested()))
+		case 976:
+			x.ShareNodeId = uint64(r.Varint())
+		case 984:
+			x.UsesSharedPaths = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -2487,13 +2449,9 @@ func (x *VM) ShallowCopy() *VM {
 		Migration:          x.Migration,
 		Volumes:            wire.CloneList(x.Volumes),
 		DeleteVolumes:      x.DeleteVolumes,
+		ShareNodeId:        x.ShareNodeId,
+		UsesSharedPaths:    x.UsesSharedPaths,
 		Restore:            x.Restore,
-		Disks:              wire.CloneList(x.Disks),
-		Searching:          x.Searching,
-		Found:              x.Found,
-		SearchIncomplete:   x.SearchIncomplete,
-		FoundHandedOver:    x.FoundHandedOver,
-		FailedMigration:    x.FailedMigration,
 		Tags:               x.Tags,
 		ChangeRevision:     x.ChangeRevision,
 		WrittenSpec:        x.WrittenSpec,
@@ -2532,10 +2490,6 @@ func (x *VM) DeepCopy() *VM {
 		x.Volumes[i] = v.DeepCopy()
 	}
 	x.Restore = x.Restore.DeepCopy()
-	for i, v := range x.Disks {
-		x.Disks[i] = v.DeepCopy()
-	}
-	x.Found = x.Found.DeepCopy()
 	x.Tags = x.Tags.DeepCopy()
 	x.WrittenSpec = x.WrittenSpec.DeepCopy()
 	x.RestartMark = x.RestartMark.DeepCopy()
@@ -2583,14 +2537,6 @@ func (x *VM) EqualTo(y *VM) bool {
 			return false
 		}
 	}
-	if len(x.Disks) != len(y.Disks) {
-		return false
-	}
-	for i, v := range x.Disks {
-		if !(v.EqualTo(y.Disks[i])) {
-			return false
-		}
-	}
 	if len(x.StartFailures) != len(y.StartFailures) {
 		return false
 	}
@@ -2629,12 +2575,9 @@ func (x *VM) EqualTo(y *VM) bool {
 		x.EndpointRevision == y.EndpointRevision &&
 		x.Migration.EqualTo(y.Migration) &&
 		x.DeleteVolumes == y.DeleteVolumes &&
+		x.ShareNodeId == y.ShareNodeId &&
+		x.UsesSharedPaths == y.UsesSharedPaths &&
 		x.Restore.EqualTo(y.Restore) &&
-		x.Searching == y.Searching &&
-		x.Found.EqualTo(y.Found) &&
-		x.SearchIncomplete == y.SearchIncomplete &&
-		x.FoundHandedOver == y.FoundHandedOver &&
-		x.FailedMigration == y.FailedMigration &&
 		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
 		x.WrittenSpec.EqualTo(y.WrittenSpec) &&
@@ -3092,181 +3035,6 @@ func (x *RestartMark) EqualTo(y *RestartMark) bool {
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
-func (x *VMDisk) SizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Name) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Name))
-	}
-	if len(x.Uid) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Uid))
-	}
-	if x.NodeId != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
-	}
-	if len(x.Node) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Node))
-	}
-	if x.Made {
-		n += 1 + 1
-	}
-	if x.WrittenBy != nil {
-		n += 1 + protowire.SizeBytes(x.WrittenBy.SizeWire())
-	}
-	if len(x.Missing) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Missing))
-	}
-	if len(x.Replaces) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Replaces))
-	}
-	if x.Started {
-		n += 1 + 1
-	}
-	if x.Awaited {
-		n += 1 + 1
-	}
-	if len(x.TakeOver) > 0 {
-		n += 2 + protowire.SizeBytes(len(x.TakeOver))
-	}
-	return n + len(x.unknownFields)
-}
-
-// WriteWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *VMDisk) WriteWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = wire.PutBytes(b, i, x.unknownFields)
-	if len(x.TakeOver) > 0 {
-		i = wire.PutString(b, i, x.TakeOver)
-		i = wire.PutVarint(b, i, 2402)
-	}
-	if x.Awaited {
-		i = wire.PutBool(b, i, x.Awaited)
-		i = wire.PutVarint(b, i, 80)
-	}
-	if x.Started {
-		i = wire.PutBool(b, i, x.Started)
-		i = wire.PutVarint(b, i, 72)
-	}
-	if len(x.Replaces) > 0 {
-		i = wire.PutString(b, i, x.Replaces)
-		i = wire.PutVarint(b, i, 66)
-	}
-	if len(x.Missing) > 0 {
-		i = wire.PutString(b, i, x.Missing)
-		i = wire.PutVarint(b, i, 58)
-	}
-	if x.WrittenBy != nil {
-		{
-			end := i
-			i = x.WrittenBy.WriteWire(b, i)
-			i = wire.PutVarint(b, i, uint64(end-i))
-		}
-		i = wire.PutVarint(b, i, 50)
-	}
-	if x.Made {
-		i = wire.PutBool(b, i, x.Made)
-		i = wire.PutVarint(b, i, 40)
-	}
-	if len(x.Node) > 0 {
-		i = wire.PutString(b, i, x.Node)
-		i = wire.PutVarint(b, i, 34)
-	}
-	if x.NodeId != 0 {
-		i = wire.PutVarint(b, i, uint64(x.NodeId))
-		i = wire.PutVarint(b, i, 24)
-	}
-	if len(x.Uid) > 0 {
-		i = wire.PutString(b, i, x.Uid)
-		i = wire.PutVarint(b, i, 18)
-	}
-	if len(x.Name) > 0 {
-		i = wire.PutString(b, i, x.Name)
-		i = wire.PutVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *VMDisk) ReadWire(r wire.Reader) {
-	for r.More() {
-		switch r.Varint() {
-		case 10:
-			x.Name = r.Text()
-		case 18:
-			x.Uid = r.Text()
-		case 24:
-			x.NodeId = uint64(r.Varint())
-		case 34:
-			x.Node = r.Text()
-		case 40:
-			x.Made = r.Varint() != 0
-		case 50:
-			r.Require(x.WrittenBy == nil)
-			x.WrittenBy = wire.ReadInto(new(Incarnation), r.Nested())
-		case 58:
-			x.Missing = r.Text()
-		case 66:
-			x.Replaces = r.Text()
-		case 72:
-			x.Started = r.Varint() != 0
-		case 80:
-			x.Awaited = r.Varint() != 0
-		case 2402:
-			x.TakeOver = r.Text()
-		default:
-			r.Require(false)
-		}
-	}
-}
-
-func (x *VMDisk) ShallowCopy() *VMDisk {
-	if x == nil {
-		return nil
-	}
-	return &VMDisk{
-		Name:          x.Name,
-		Uid:           x.Uid,
-		NodeId:        x.NodeId,
-		Node:          x.Node,
-		Made:          x.Made,
-		WrittenBy:     x.WrittenBy,
-		Missing:       x.Missing,
-		Replaces:      x.Replaces,
-		Started:       x.Started,
-		Awaited:       x.Awaited,
-		TakeOver:      x.TakeOver,
-		unknownFields: wire.CloneList(x.unknownFields),
-	}
-}
-
-func (x *VMDisk) DeepCopy() *VMDisk {
-	if x = x.ShallowCopy(); x == nil {
-		return nil
-	}
-	x.WrittenBy = x.WrittenBy.DeepCopy()
-	return x
-}
-
-func (x *VMDisk) EqualTo(y *VMDisk) bool {
-	if x == y || x == nil || y == nil {
-		return x == y
-	}
-	return x.Name == y.Name &&
-		x.Uid == y.Uid &&
-		x.NodeId == y.NodeId &&
-		x.Node == y.Node &&
-		x.Made == y.Made &&
-		x.WrittenBy.EqualTo(y.WrittenBy) &&
-		x.Missing == y.Missing &&
-		x.Replaces == y.Replaces &&
-		x.Started == y.Started &&
-		x.Awaited == y.Awaited &&
-		x.TakeOver == y.TakeOver &&
-		wire.EqualList(x.unknownFields, y.unknownFields)
-}
-
 func (x *Migration) SizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3325,9 +3093,6 @@ func (x *Migration) SizeWire() (n int) {
 	if x.AssignmentRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.AssignmentRevision))
 	}
-	if x.OutcomeUnknown {
-		n += 2 + 1
-	}
 	if x.Listening {
 		n += 2 + 1
 	}
@@ -3343,10 +3108,6 @@ func (x *Migration) WriteWire(b []byte, i int) int {
 	if x.Listening {
 		i = wire.PutBool(b, i, x.Listening)
 		i = wire.PutVarint(b, i, 3040)
-	}
-	if x.OutcomeUnknown {
-		i = wire.PutBool(b, i, x.OutcomeUnknown)
-		i = wire.PutVarint(b, i, 152)
 	}
 	if x.AssignmentRevision != 0 {
 		i = wire.PutVarint(b, i, uint64(x.AssignmentRevision))
@@ -3482,8 +3243,6 @@ func (x *Migration) ReadWire(r wire.Reader) {
 			x.HandedOverAt = uint64(r.Varint())
 		case 144:
 			x.AssignmentRevision = uint64(r.Varint())
-		case 152:
-			x.OutcomeUnknown = r.Varint() != 0
 		case 3040:
 			x.Listening = r.Varint() != 0
 		default:
@@ -3515,7 +3274,6 @@ func (x *Migration) ShallowCopy() *Migration {
 		DowntimeMs:         x.DowntimeMs,
 		HandedOverAt:       x.HandedOverAt,
 		AssignmentRevision: x.AssignmentRevision,
-		OutcomeUnknown:     x.OutcomeUnknown,
 		Listening:          x.Listening,
 		unknownFields:      wire.CloneList(x.unknownFields),
 	}
@@ -3554,7 +3312,6 @@ func (x *Migration) EqualTo(y *Migration) bool {
 		x.DowntimeMs == y.DowntimeMs &&
 		x.HandedOverAt == y.HandedOverAt &&
 		x.AssignmentRevision == y.AssignmentRevision &&
-		x.OutcomeUnknown == y.OutcomeUnknown &&
 		x.Listening == y.Listening &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }

@@ -32,6 +32,8 @@ const (
 	VolumeFormat_VOLUME_FORMAT_RAW VolumeFormat = 1
 	// QEMU's format. Firecracker cannot read it.
 	VolumeFormat_VOLUME_FORMAT_QCOW2 VolumeFormat = 2
+	// A tree of files: the working directory of a process or a flake. It has no size, no mirrors and no snapshots.
+	VolumeFormat_VOLUME_FORMAT_DIRECTORY VolumeFormat = 3
 )
 
 // Enum value maps for VolumeFormat.
@@ -40,11 +42,13 @@ var (
 		0: "VOLUME_FORMAT_UNSPECIFIED",
 		1: "VOLUME_FORMAT_RAW",
 		2: "VOLUME_FORMAT_QCOW2",
+		3: "VOLUME_FORMAT_DIRECTORY",
 	}
 	VolumeFormat_value = map[string]int32{
 		"VOLUME_FORMAT_UNSPECIFIED": 0,
 		"VOLUME_FORMAT_RAW":         1,
 		"VOLUME_FORMAT_QCOW2":       2,
+		"VOLUME_FORMAT_DIRECTORY":   3,
 	}
 )
 
@@ -205,10 +209,10 @@ func (x *VolumeSpec) GetCopies() uint32 {
 	return 0
 }
 
-// ClusterVolume is one volume.
+// ClusterVolume is one disk that a guest may write: a named volume, or an own disk of a VM.
 type ClusterVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Follows the rules of VM.name.
+	// Follows the rules of VM.name. With owner, it is VM.DISK.OWNER, which no user can choose.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Never used twice: "GENERATION-INDEX" of the entry that created it.
 	Uid  string      `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -218,7 +222,7 @@ type ClusterVolume struct {
 	NodeId   uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Node     string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	Deleting bool   `protobuf:"varint,6,opt,name=deleting,proto3" json:"deleting,omitempty"`
-	// A client uploads the content, so the host does not create a blank volume.
+	// An upload or the start of a VM provides the content, so the host does not create a blank volume.
 	Written    bool                   `protobuf:"varint,7,opt,name=written,proto3" json:"written,omitempty"`
 	Status     *VolumeStatus          `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
@@ -230,7 +234,7 @@ type ClusterVolume struct {
 	Copy uint64 `protobuf:"varint,12,opt,name=copy,proto3" json:"copy,omitempty"`
 	// The copies on other hosts, at most one each.
 	Copies []*VolumeCopy `protobuf:"bytes,13,rep,name=copies,proto3" json:"copies,omitempty"`
-	// Set from the first time that spec.copies is above 1.
+	// Set while the volume has mirrors, or should have some.
 	Replication *Replication `protobuf:"bytes,14,opt,name=replication,proto3" json:"replication,omitempty"`
 	// The uid of the VM whose own disk the volume holds; empty: none. The volume is deleted with that VM.
 	Owner string `protobuf:"bytes,15,opt,name=owner,proto3" json:"owner,omitempty"`
@@ -239,8 +243,21 @@ type ClusterVolume struct {
 	Tags            *Tags  `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// With owner: the name of the disk, as in vmspec.OwnDisks.
+	Disk string `protobuf:"bytes,17,opt,name=disk,proto3" json:"disk,omitempty"`
+	// With owner: a new volume has taken the place and the name of this one, because of on_host_loss. This one
+	// is deleted when the guest has run with the new one.
+	Replaced bool `protobuf:"varint,18,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	// Until the volume is made: a directory of microvm.nix on its host, which has the content.
+	TakeOver string `protobuf:"bytes,19,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	// Without replication: the last entry that changed the writer, or the copy that may succeed it.
+	Epoch *Incarnation `protobuf:"bytes,20,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Set from a restore of the cluster until one of the files is chosen. The volume has no host and no copies meanwhile.
+	Search *VolumeSearch `protobuf:"bytes,21,opt,name=search,proto3" json:"search,omitempty"`
+	// The volume is the writable layer of a container that is deallocated or has no host. Without replication, it then reserves no space.
+	Idle          bool `protobuf:"varint,30,opt,name=idle,proto3" json:"idle,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterVolume) Reset() {
@@ -399,6 +416,147 @@ func (x *ClusterVolume) GetChangeRevision() uint64 {
 	return 0
 }
 
+func (x *ClusterVolume) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+func (x *ClusterVolume) GetReplaced() bool {
+	if x != nil {
+		return x.Replaced
+	}
+	return false
+}
+
+func (x *ClusterVolume) GetTakeOver() string {
+	if x != nil {
+		return x.TakeOver
+	}
+	return ""
+}
+
+func (x *ClusterVolume) GetEpoch() *Incarnation {
+	if x != nil {
+		return x.Epoch
+	}
+	return nil
+}
+
+func (x *ClusterVolume) GetSearch() *VolumeSearch {
+	if x != nil {
+		return x.Search
+	}
+	return nil
+}
+
+func (x *ClusterVolume) GetIdle() bool {
+	if x != nil {
+		return x.Idle
+	}
+	return false
+}
+
+// VolumeSearch has the files that hosts have reported for a volume of a restored cluster.
+type VolumeSearch struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// By ascending node.
+	Found         []*FoundCopy `protobuf:"bytes,1,rep,name=found,proto3" json:"found,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeSearch) Reset() {
+	*x = VolumeSearch{}
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeSearch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeSearch) ProtoMessage() {}
+
+func (x *VolumeSearch) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeSearch.ProtoReflect.Descriptor instead.
+func (*VolumeSearch) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *VolumeSearch) GetFound() []*FoundCopy {
+	if x != nil {
+		return x.Found
+	}
+	return nil
+}
+
+// FoundCopy is a file that a host has reported after a restore.
+type FoundCopy struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Report        *VolumeReport          `protobuf:"bytes,2,opt,name=report,proto3" json:"report,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FoundCopy) Reset() {
+	*x = FoundCopy{}
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FoundCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FoundCopy) ProtoMessage() {}
+
+func (x *FoundCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FoundCopy.ProtoReflect.Descriptor instead.
+func (*FoundCopy) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FoundCopy) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *FoundCopy) GetReport() *VolumeReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
 // VolumeCopy is a copy of a volume on another host: a mirror, or a copy that arrives with a live
 // migration or remains on the source of one. The space stays reserved until the host reports the removal.
 type VolumeCopy struct {
@@ -422,7 +580,7 @@ type VolumeCopy struct {
 
 func (x *VolumeCopy) Reset() {
 	*x = VolumeCopy{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -434,7 +592,7 @@ func (x *VolumeCopy) String() string {
 func (*VolumeCopy) ProtoMessage() {}
 
 func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -447,7 +605,7 @@ func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeCopy.ProtoReflect.Descriptor instead.
 func (*VolumeCopy) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *VolumeCopy) GetNodeId() uint64 {
@@ -517,7 +675,7 @@ type VolumeStatus struct {
 
 func (x *VolumeStatus) Reset() {
 	*x = VolumeStatus{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -529,7 +687,7 @@ func (x *VolumeStatus) String() string {
 func (*VolumeStatus) ProtoMessage() {}
 
 func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -542,7 +700,7 @@ func (x *VolumeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeStatus.ProtoReflect.Descriptor instead.
 func (*VolumeStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VolumeStatus) GetPhase() VolumePhase {
@@ -594,17 +752,21 @@ type VolumeReport struct {
 	// See VolumeCopy.
 	Copy     uint64 `protobuf:"varint,7,opt,name=copy,proto3" json:"copy,omitempty"`
 	Arriving bool   `protobuf:"varint,8,opt,name=arriving,proto3" json:"arriving,omitempty"`
-	// Set if the volume has a label on this host.
+	// Set if the file is one of several copies.
 	Replication *ReplicationReport `protobuf:"bytes,9,opt,name=replication,proto3" json:"replication,omitempty"`
 	// With an error: its kind, if the cluster acts on that.
-	Fault         FileFault `protobuf:"varint,10,opt,name=fault,proto3,enum=blixard.log.v1.FileFault" json:"fault,omitempty"`
+	Fault FileFault `protobuf:"varint,10,opt,name=fault,proto3,enum=blixard.log.v1.FileFault" json:"fault,omitempty"`
+	// Each file has a label; unset: it is absent, or unreadable.
+	Label *CopyLabel `protobuf:"bytes,11,opt,name=label,proto3" json:"label,omitempty"`
+	// When the data were last written, for people. Only set for a file that has no order.
+	WriteTime     *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=write_time,json=writeTime,proto3" json:"write_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VolumeReport) Reset() {
 	*x = VolumeReport{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -616,7 +778,7 @@ func (x *VolumeReport) String() string {
 func (*VolumeReport) ProtoMessage() {}
 
 func (x *VolumeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -629,7 +791,7 @@ func (x *VolumeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeReport.ProtoReflect.Descriptor instead.
 func (*VolumeReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *VolumeReport) GetUid() string {
@@ -702,6 +864,20 @@ func (x *VolumeReport) GetFault() FileFault {
 	return FileFault_FILE_FAULT_UNSPECIFIED
 }
 
+func (x *VolumeReport) GetLabel() *CopyLabel {
+	if x != nil {
+		return x.Label
+	}
+	return nil
+}
+
+func (x *VolumeReport) GetWriteTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.WriteTime
+	}
+	return nil
+}
+
 // VolumeInventory is all volumes of a host, at one moment.
 type VolumeInventory struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -717,7 +893,7 @@ type VolumeInventory struct {
 
 func (x *VolumeInventory) Reset() {
 	*x = VolumeInventory{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -729,7 +905,7 @@ func (x *VolumeInventory) String() string {
 func (*VolumeInventory) ProtoMessage() {}
 
 func (x *VolumeInventory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -742,7 +918,7 @@ func (x *VolumeInventory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeInventory.ProtoReflect.Descriptor instead.
 func (*VolumeInventory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *VolumeInventory) GetRevision() uint64 {
@@ -782,7 +958,7 @@ type VolumeNews struct {
 
 func (x *VolumeNews) Reset() {
 	*x = VolumeNews{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -794,7 +970,7 @@ func (x *VolumeNews) String() string {
 func (*VolumeNews) ProtoMessage() {}
 
 func (x *VolumeNews) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -807,7 +983,7 @@ func (x *VolumeNews) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeNews.ProtoReflect.Descriptor instead.
 func (*VolumeNews) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VolumeNews) GetRevision() uint64 {
@@ -866,13 +1042,21 @@ type VolumeOrder struct {
 	Replication *ReplicationOrder `protobuf:"bytes,10,opt,name=replication,proto3" json:"replication,omitempty"`
 	// See ClusterVolume.
 	OvercommitMilli uint32 `protobuf:"varint,11,opt,name=overcommit_milli,json=overcommitMilli,proto3" json:"overcommit_milli,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// For the writer of a volume without replication: ClusterVolume.epoch, and the writer followed by the arriving copy, if
+	// any. The host stores both in the label, as wrote and members, before a guest writes the file or hands it over.
+	Epoch   *Incarnation `protobuf:"bytes,12,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Members []*CopyID    `protobuf:"bytes,13,rep,name=members,proto3" json:"members,omitempty"`
+	// See ClusterVolume.
+	Owner         string `protobuf:"bytes,14,opt,name=owner,proto3" json:"owner,omitempty"`
+	Disk          string `protobuf:"bytes,15,opt,name=disk,proto3" json:"disk,omitempty"`
+	TakeOver      string `protobuf:"bytes,16,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VolumeOrder) Reset() {
 	*x = VolumeOrder{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -884,7 +1068,7 @@ func (x *VolumeOrder) String() string {
 func (*VolumeOrder) ProtoMessage() {}
 
 func (x *VolumeOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -897,7 +1081,7 @@ func (x *VolumeOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeOrder.ProtoReflect.Descriptor instead.
 func (*VolumeOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VolumeOrder) GetUid() string {
@@ -977,6 +1161,41 @@ func (x *VolumeOrder) GetOvercommitMilli() uint32 {
 	return 0
 }
 
+func (x *VolumeOrder) GetEpoch() *Incarnation {
+	if x != nil {
+		return x.Epoch
+	}
+	return nil
+}
+
+func (x *VolumeOrder) GetMembers() []*CopyID {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *VolumeOrder) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *VolumeOrder) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+func (x *VolumeOrder) GetTakeOver() string {
+	if x != nil {
+		return x.TakeOver
+	}
+	return ""
+}
+
 // VolumeData is one message of a file transfer. Bytes that no chunk covers are zero.
 type VolumeData struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -992,7 +1211,7 @@ type VolumeData struct {
 
 func (x *VolumeData) Reset() {
 	*x = VolumeData{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1004,7 +1223,7 @@ func (x *VolumeData) String() string {
 func (*VolumeData) ProtoMessage() {}
 
 func (x *VolumeData) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1017,7 +1236,7 @@ func (x *VolumeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeData.ProtoReflect.Descriptor instead.
 func (*VolumeData) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VolumeData) GetPart() isVolumeData_Part {
@@ -1094,7 +1313,7 @@ type VolumeHeader struct {
 
 func (x *VolumeHeader) Reset() {
 	*x = VolumeHeader{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1106,7 +1325,7 @@ func (x *VolumeHeader) String() string {
 func (*VolumeHeader) ProtoMessage() {}
 
 func (x *VolumeHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1119,7 +1338,7 @@ func (x *VolumeHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeHeader.ProtoReflect.Descriptor instead.
 func (*VolumeHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VolumeHeader) GetFormat() VolumeFormat {
@@ -1169,7 +1388,7 @@ type VolumeChunk struct {
 
 func (x *VolumeChunk) Reset() {
 	*x = VolumeChunk{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1181,7 +1400,7 @@ func (x *VolumeChunk) String() string {
 func (*VolumeChunk) ProtoMessage() {}
 
 func (x *VolumeChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1194,7 +1413,7 @@ func (x *VolumeChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeChunk.ProtoReflect.Descriptor instead.
 func (*VolumeChunk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *VolumeChunk) GetOffset() uint64 {
@@ -1224,7 +1443,7 @@ type VolumeEnd struct {
 
 func (x *VolumeEnd) Reset() {
 	*x = VolumeEnd{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1236,7 +1455,7 @@ func (x *VolumeEnd) String() string {
 func (*VolumeEnd) ProtoMessage() {}
 
 func (x *VolumeEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1249,7 +1468,7 @@ func (x *VolumeEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeEnd.ProtoReflect.Descriptor instead.
 func (*VolumeEnd) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VolumeEnd) GetChunks() uint64 {
@@ -1282,7 +1501,7 @@ type FileAttributes struct {
 
 func (x *FileAttributes) Reset() {
 	*x = FileAttributes{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1294,7 +1513,7 @@ func (x *FileAttributes) String() string {
 func (*FileAttributes) ProtoMessage() {}
 
 func (x *FileAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1307,7 +1526,7 @@ func (x *FileAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileAttributes.ProtoReflect.Descriptor instead.
 func (*FileAttributes) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FileAttributes) GetMode() uint32 {
@@ -1363,7 +1582,7 @@ type ExtendedAttribute struct {
 
 func (x *ExtendedAttribute) Reset() {
 	*x = ExtendedAttribute{}
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1375,7 +1594,7 @@ func (x *ExtendedAttribute) String() string {
 func (*ExtendedAttribute) ProtoMessage() {}
 
 func (x *ExtendedAttribute) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_volume_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_volume_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1388,7 +1607,7 @@ func (x *ExtendedAttribute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendedAttribute.ProtoReflect.Descriptor instead.
 func (*ExtendedAttribute) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_volume_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ExtendedAttribute) GetName() string {
@@ -1414,7 +1633,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"VolumeSpec\x12\x19\n" +
 	"\bsize_mib\x18\x01 \x01(\x04R\asizeMib\x124\n" +
 	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x16\n" +
-	"\x06copies\x18\x03 \x01(\rR\x06copies\"\x9b\x05\n" +
+	"\x06copies\x18\x03 \x01(\rR\x06copies\"\xe5\x06\n" +
 	"\rClusterVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12.\n" +
@@ -1435,7 +1654,18 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x05owner\x18\x0f \x01(\tR\x05owner\x12)\n" +
 	"\x10overcommit_milli\x18\x10 \x01(\rR\x0fovercommitMilli\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
-	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\"\xe3\x01\n" +
+	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x12\n" +
+	"\x04disk\x18\x11 \x01(\tR\x04disk\x12\x1a\n" +
+	"\breplaced\x18\x12 \x01(\bR\breplaced\x12\x1b\n" +
+	"\ttake_over\x18\x13 \x01(\tR\btakeOver\x121\n" +
+	"\x05epoch\x18\x14 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x124\n" +
+	"\x06search\x18\x15 \x01(\v2\x1c.blixard.log.v1.VolumeSearchR\x06search\x12\x12\n" +
+	"\x04idle\x18\x1e \x01(\bR\x04idle\"?\n" +
+	"\fVolumeSearch\x12/\n" +
+	"\x05found\x18\x01 \x03(\v2\x19.blixard.log.v1.FoundCopyR\x05found\"Z\n" +
+	"\tFoundCopy\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x124\n" +
+	"\x06report\x18\x02 \x01(\v2\x1c.blixard.log.v1.VolumeReportR\x06report\"\xe3\x01\n" +
 	"\n" +
 	"VolumeCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
@@ -1450,7 +1680,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
 	"\x04made\x18\x03 \x01(\bR\x04made\x12\x19\n" +
 	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\x12/\n" +
-	"\x05fault\x18\x05 \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\"\xd9\x02\n" +
+	"\x05fault\x18\x05 \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\"\xc5\x03\n" +
 	"\fVolumeReport\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
@@ -1462,7 +1692,10 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\barriving\x18\b \x01(\bR\barriving\x12C\n" +
 	"\vreplication\x18\t \x01(\v2!.blixard.log.v1.ReplicationReportR\vreplication\x12/\n" +
 	"\x05fault\x18\n" +
-	" \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\"\x81\x01\n" +
+	" \x01(\x0e2\x19.blixard.log.v1.FileFaultR\x05fault\x12/\n" +
+	"\x05label\x18\v \x01(\v2\x19.blixard.log.v1.CopyLabelR\x05label\x129\n" +
+	"\n" +
+	"write_time\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\twriteTime\"\x81\x01\n" +
 	"\x0fVolumeInventory\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +
@@ -1473,7 +1706,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +
 	"\achanged\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\achanged\x12\x12\n" +
 	"\x04gone\x18\x04 \x03(\tR\x04gone\x126\n" +
-	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xe9\x02\n" +
+	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\x95\x04\n" +
 	"\vVolumeOrder\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
@@ -1486,7 +1719,12 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\barriving\x18\t \x01(\bR\barriving\x12B\n" +
 	"\vreplication\x18\n" +
 	" \x01(\v2 .blixard.log.v1.ReplicationOrderR\vreplication\x12)\n" +
-	"\x10overcommit_milli\x18\v \x01(\rR\x0fovercommitMilli\"\xb0\x01\n" +
+	"\x10overcommit_milli\x18\v \x01(\rR\x0fovercommitMilli\x121\n" +
+	"\x05epoch\x18\f \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x120\n" +
+	"\amembers\x18\r \x03(\v2\x16.blixard.log.v1.CopyIDR\amembers\x12\x14\n" +
+	"\x05owner\x18\x0e \x01(\tR\x05owner\x12\x12\n" +
+	"\x04disk\x18\x0f \x01(\tR\x04disk\x12\x1b\n" +
+	"\ttake_over\x18\x10 \x01(\tR\btakeOver\"\xb0\x01\n" +
 	"\n" +
 	"VolumeData\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.blixard.log.v1.VolumeHeaderH\x00R\x06header\x123\n" +
@@ -1518,11 +1756,12 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bextended\x18\x06 \x03(\v2!.blixard.log.v1.ExtendedAttributeR\bextended\"=\n" +
 	"\x11ExtendedAttribute\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value*]\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value*z\n" +
 	"\fVolumeFormat\x12\x1d\n" +
 	"\x19VOLUME_FORMAT_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11VOLUME_FORMAT_RAW\x10\x01\x12\x17\n" +
-	"\x13VOLUME_FORMAT_QCOW2\x10\x02*\xc1\x01\n" +
+	"\x13VOLUME_FORMAT_QCOW2\x10\x02\x12\x1b\n" +
+	"\x17VOLUME_FORMAT_DIRECTORY\x10\x03*\xc1\x01\n" +
 	"\vVolumePhase\x12\x1c\n" +
 	"\x18VOLUME_PHASE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14VOLUME_PHASE_WAITING\x10\x01\x12\x17\n" +
@@ -1545,62 +1784,75 @@ func file_blixard_log_v1_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_blixard_log_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_blixard_log_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(VolumeFormat)(0),             // 0: blixard.log.v1.VolumeFormat
 	(VolumePhase)(0),              // 1: blixard.log.v1.VolumePhase
 	(*VolumeSpec)(nil),            // 2: blixard.log.v1.VolumeSpec
 	(*ClusterVolume)(nil),         // 3: blixard.log.v1.ClusterVolume
-	(*VolumeCopy)(nil),            // 4: blixard.log.v1.VolumeCopy
-	(*VolumeStatus)(nil),          // 5: blixard.log.v1.VolumeStatus
-	(*VolumeReport)(nil),          // 6: blixard.log.v1.VolumeReport
-	(*VolumeInventory)(nil),       // 7: blixard.log.v1.VolumeInventory
-	(*VolumeNews)(nil),            // 8: blixard.log.v1.VolumeNews
-	(*VolumeOrder)(nil),           // 9: blixard.log.v1.VolumeOrder
-	(*VolumeData)(nil),            // 10: blixard.log.v1.VolumeData
-	(*VolumeHeader)(nil),          // 11: blixard.log.v1.VolumeHeader
-	(*VolumeChunk)(nil),           // 12: blixard.log.v1.VolumeChunk
-	(*VolumeEnd)(nil),             // 13: blixard.log.v1.VolumeEnd
-	(*FileAttributes)(nil),        // 14: blixard.log.v1.FileAttributes
-	(*ExtendedAttribute)(nil),     // 15: blixard.log.v1.ExtendedAttribute
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
-	(*Replication)(nil),           // 17: blixard.log.v1.Replication
-	(*Tags)(nil),                  // 18: blixard.log.v1.Tags
-	(*Mirror)(nil),                // 19: blixard.log.v1.Mirror
-	(FileFault)(0),                // 20: blixard.log.v1.FileFault
-	(*ReplicationReport)(nil),     // 21: blixard.log.v1.ReplicationReport
-	(*ReplicationOrder)(nil),      // 22: blixard.log.v1.ReplicationOrder
+	(*VolumeSearch)(nil),          // 4: blixard.log.v1.VolumeSearch
+	(*FoundCopy)(nil),             // 5: blixard.log.v1.FoundCopy
+	(*VolumeCopy)(nil),            // 6: blixard.log.v1.VolumeCopy
+	(*VolumeStatus)(nil),          // 7: blixard.log.v1.VolumeStatus
+	(*VolumeReport)(nil),          // 8: blixard.log.v1.VolumeReport
+	(*VolumeInventory)(nil),       // 9: blixard.log.v1.VolumeInventory
+	(*VolumeNews)(nil),            // 10: blixard.log.v1.VolumeNews
+	(*VolumeOrder)(nil),           // 11: blixard.log.v1.VolumeOrder
+	(*VolumeData)(nil),            // 12: blixard.log.v1.VolumeData
+	(*VolumeHeader)(nil),          // 13: blixard.log.v1.VolumeHeader
+	(*VolumeChunk)(nil),           // 14: blixard.log.v1.VolumeChunk
+	(*VolumeEnd)(nil),             // 15: blixard.log.v1.VolumeEnd
+	(*FileAttributes)(nil),        // 16: blixard.log.v1.FileAttributes
+	(*ExtendedAttribute)(nil),     // 17: blixard.log.v1.ExtendedAttribute
+	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
+	(*Replication)(nil),           // 19: blixard.log.v1.Replication
+	(*Tags)(nil),                  // 20: blixard.log.v1.Tags
+	(*Incarnation)(nil),           // 21: blixard.log.v1.Incarnation
+	(*Mirror)(nil),                // 22: blixard.log.v1.Mirror
+	(FileFault)(0),                // 23: blixard.log.v1.FileFault
+	(*ReplicationReport)(nil),     // 24: blixard.log.v1.ReplicationReport
+	(*CopyLabel)(nil),             // 25: blixard.log.v1.CopyLabel
+	(*ReplicationOrder)(nil),      // 26: blixard.log.v1.ReplicationOrder
+	(*CopyID)(nil),                // 27: blixard.log.v1.CopyID
 }
 var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.VolumeSpec.format:type_name -> blixard.log.v1.VolumeFormat
 	2,  // 1: blixard.log.v1.ClusterVolume.spec:type_name -> blixard.log.v1.VolumeSpec
-	5,  // 2: blixard.log.v1.ClusterVolume.status:type_name -> blixard.log.v1.VolumeStatus
-	16, // 3: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
-	4,  // 4: blixard.log.v1.ClusterVolume.copies:type_name -> blixard.log.v1.VolumeCopy
-	17, // 5: blixard.log.v1.ClusterVolume.replication:type_name -> blixard.log.v1.Replication
-	18, // 6: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
-	19, // 7: blixard.log.v1.VolumeCopy.mirror:type_name -> blixard.log.v1.Mirror
-	1,  // 8: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
-	20, // 9: blixard.log.v1.VolumeStatus.fault:type_name -> blixard.log.v1.FileFault
-	0,  // 10: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
-	21, // 11: blixard.log.v1.VolumeReport.replication:type_name -> blixard.log.v1.ReplicationReport
-	20, // 12: blixard.log.v1.VolumeReport.fault:type_name -> blixard.log.v1.FileFault
-	6,  // 13: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
-	6,  // 14: blixard.log.v1.VolumeNews.changed:type_name -> blixard.log.v1.VolumeReport
-	6,  // 15: blixard.log.v1.VolumeNews.orphans:type_name -> blixard.log.v1.VolumeReport
-	0,  // 16: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
-	22, // 17: blixard.log.v1.VolumeOrder.replication:type_name -> blixard.log.v1.ReplicationOrder
-	11, // 18: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
-	12, // 19: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
-	13, // 20: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
-	0,  // 21: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
-	14, // 22: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
-	15, // 23: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	7,  // 2: blixard.log.v1.ClusterVolume.status:type_name -> blixard.log.v1.VolumeStatus
+	18, // 3: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
+	6,  // 4: blixard.log.v1.ClusterVolume.copies:type_name -> blixard.log.v1.VolumeCopy
+	19, // 5: blixard.log.v1.ClusterVolume.replication:type_name -> blixard.log.v1.Replication
+	20, // 6: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
+	21, // 7: blixard.log.v1.ClusterVolume.epoch:type_name -> blixard.log.v1.Incarnation
+	4,  // 8: blixard.log.v1.ClusterVolume.search:type_name -> blixard.log.v1.VolumeSearch
+	5,  // 9: blixard.log.v1.VolumeSearch.found:type_name -> blixard.log.v1.FoundCopy
+	8,  // 10: blixard.log.v1.FoundCopy.report:type_name -> blixard.log.v1.VolumeReport
+	22, // 11: blixard.log.v1.VolumeCopy.mirror:type_name -> blixard.log.v1.Mirror
+	1,  // 12: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
+	23, // 13: blixard.log.v1.VolumeStatus.fault:type_name -> blixard.log.v1.FileFault
+	0,  // 14: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
+	24, // 15: blixard.log.v1.VolumeReport.replication:type_name -> blixard.log.v1.ReplicationReport
+	23, // 16: blixard.log.v1.VolumeReport.fault:type_name -> blixard.log.v1.FileFault
+	25, // 17: blixard.log.v1.VolumeReport.label:type_name -> blixard.log.v1.CopyLabel
+	18, // 18: blixard.log.v1.VolumeReport.write_time:type_name -> google.protobuf.Timestamp
+	8,  // 19: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
+	8,  // 20: blixard.log.v1.VolumeNews.changed:type_name -> blixard.log.v1.VolumeReport
+	8,  // 21: blixard.log.v1.VolumeNews.orphans:type_name -> blixard.log.v1.VolumeReport
+	0,  // 22: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
+	26, // 23: blixard.log.v1.VolumeOrder.replication:type_name -> blixard.log.v1.ReplicationOrder
+	21, // 24: blixard.log.v1.VolumeOrder.epoch:type_name -> blixard.log.v1.Incarnation
+	27, // 25: blixard.log.v1.VolumeOrder.members:type_name -> blixard.log.v1.CopyID
+	13, // 26: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
+	14, // 27: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
+	15, // 28: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
+	0,  // 29: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
+	16, // 30: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
+	17, // 31: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
+	32, // [32:32] is the sub-list for method output_type
+	32, // [32:32] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_volume_proto_init() }
@@ -1610,7 +1862,7 @@ func file_blixard_log_v1_volume_proto_init() {
 	}
 	file_blixard_log_v1_copies_proto_init()
 	file_blixard_log_v1_vm_proto_init()
-	file_blixard_log_v1_volume_proto_msgTypes[8].OneofWrappers = []any{
+	file_blixard_log_v1_volume_proto_msgTypes[10].OneofWrappers = []any{
 		(*VolumeData_Header)(nil),
 		(*VolumeData_Chunk)(nil),
 		(*VolumeData_End)(nil),
@@ -1621,7 +1873,7 @@ func file_blixard_log_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_volume_proto_rawDesc), len(file_blixard_log_v1_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

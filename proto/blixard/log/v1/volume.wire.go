@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-3515) + uint(3515-len(file_blixard_log_v1_volume_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-4183) + uint(4183-len(file_blixard_log_v1_volume_proto_rawDesc))
 
 func (x *VolumeSpec) SizeWire() (n int) {
 	if x == nil {
@@ -143,6 +143,24 @@ func (x *ClusterVolume) SizeWire() (n int) {
 	if x.OvercommitMilli != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.OvercommitMilli))
 	}
+	if len(x.Disk) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Disk))
+	}
+	if x.Replaced {
+		n += 2 + 1
+	}
+	if len(x.TakeOver) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.TakeOver))
+	}
+	if x.Epoch != nil {
+		n += 2 + protowire.SizeBytes(x.Epoch.SizeWire())
+	}
+	if x.Search != nil {
+		n += 2 + protowire.SizeBytes(x.Search.SizeWire())
+	}
+	if x.Idle {
+		n += 2 + 1
+	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.SizeWire())
 	}
@@ -169,6 +187,38 @@ func (x *ClusterVolume) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 1842)
+	}
+	if x.Idle {
+		i = wire.PutBool(b, i, x.Idle)
+		i = wire.PutVarint(b, i, 240)
+	}
+	if x.Search != nil {
+		{
+			end := i
+			i = x.Search.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 170)
+	}
+	if x.Epoch != nil {
+		{
+			end := i
+			i = x.Epoch.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 162)
+	}
+	if len(x.TakeOver) > 0 {
+		i = wire.PutString(b, i, x.TakeOver)
+		i = wire.PutVarint(b, i, 154)
+	}
+	if x.Replaced {
+		i = wire.PutBool(b, i, x.Replaced)
+		i = wire.PutVarint(b, i, 144)
+	}
+	if len(x.Disk) > 0 {
+		i = wire.PutString(b, i, x.Disk)
+		i = wire.PutVarint(b, i, 138)
 	}
 	if x.OvercommitMilli != 0 {
 		i = wire.PutVarint(b, i, uint64(x.OvercommitMilli))
@@ -301,6 +351,20 @@ func (x *ClusterVolume) ReadWire(r wire.Reader) {
 			x.Tags = wire.ReadInto(new(Tags), r.Nested())
 		case 1848:
 			x.ChangeRevision = uint64(r.Varint())
+		case 138:
+			x.Disk = r.Text()
+		case 144:
+			x.Replaced = r.Varint() != 0
+		case 154:
+			x.TakeOver = r.Text()
+		case 162:
+			r.Require(x.Epoch == nil)
+			x.Epoch = wire.ReadInto(new(Incarnation), r.Nested())
+		case 170:
+			r.Require(x.Search == nil)
+			x.Search = wire.ReadInto(new(VolumeSearch), r.Nested())
+		case 240:
+			x.Idle = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -328,6 +392,12 @@ func (x *ClusterVolume) ShallowCopy() *ClusterVolume {
 		Replication:     x.Replication,
 		Owner:           x.Owner,
 		OvercommitMilli: x.OvercommitMilli,
+		Disk:            x.Disk,
+		Replaced:        x.Replaced,
+		TakeOver:        x.TakeOver,
+		Epoch:           x.Epoch,
+		Search:          x.Search,
+		Idle:            x.Idle,
 		Tags:            x.Tags,
 		ChangeRevision:  x.ChangeRevision,
 		unknownFields:   wire.CloneList(x.unknownFields),
@@ -345,6 +415,8 @@ func (x *ClusterVolume) DeepCopy() *ClusterVolume {
 		x.Copies[i] = v.DeepCopy()
 	}
 	x.Replication = x.Replication.DeepCopy()
+	x.Epoch = x.Epoch.DeepCopy()
+	x.Search = x.Search.DeepCopy()
 	x.Tags = x.Tags.DeepCopy()
 	return x
 }
@@ -376,8 +448,163 @@ func (x *ClusterVolume) EqualTo(y *ClusterVolume) bool {
 		x.Replication.EqualTo(y.Replication) &&
 		x.Owner == y.Owner &&
 		x.OvercommitMilli == y.OvercommitMilli &&
+		x.Disk == y.Disk &&
+		x.Replaced == y.Replaced &&
+		x.TakeOver == y.TakeOver &&
+		x.Epoch.EqualTo(y.Epoch) &&
+		x.Search.EqualTo(y.Search) &&
+		x.Idle == y.Idle &&
 		x.Tags.EqualTo(y.Tags) &&
 		x.ChangeRevision == y.ChangeRevision &&
+		wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *VolumeSearch) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	for _, v := range x.Found {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *VolumeSearch) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	for k := len(x.Found) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Found[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *VolumeSearch) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 10:
+			x.Found = append(x.Found, wire.ReadInto(new(FoundCopy), r.Nested()))
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *VolumeSearch) ShallowCopy() *VolumeSearch {
+	if x == nil {
+		return nil
+	}
+	return &VolumeSearch{
+		Found:         wire.CloneList(x.Found),
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *VolumeSearch) DeepCopy() *VolumeSearch {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	for i, v := range x.Found {
+		x.Found[i] = v.DeepCopy()
+	}
+	return x
+}
+
+func (x *VolumeSearch) EqualTo(y *VolumeSearch) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	if len(x.Found) != len(y.Found) {
+		return false
+	}
+	for i, v := range x.Found {
+		if !(v.EqualTo(y.Found[i])) {
+			return false
+		}
+	}
+	return wire.EqualList(x.unknownFields, y.unknownFields)
+}
+
+func (x *FoundCopy) SizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.NodeId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
+	}
+	if x.Report != nil {
+		n += 1 + protowire.SizeBytes(x.Report.SizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// WriteWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FoundCopy) WriteWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.Report != nil {
+		{
+			end := i
+			i = x.Report.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 18)
+	}
+	if x.NodeId != 0 {
+		i = wire.PutVarint(b, i, uint64(x.NodeId))
+		i = wire.PutVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *FoundCopy) ReadWire(r wire.Reader) {
+	for r.More() {
+		switch r.Varint() {
+		case 8:
+			x.NodeId = uint64(r.Varint())
+		case 18:
+			r.Require(x.Report == nil)
+			x.Report = wire.ReadInto(new(VolumeReport), r.Nested())
+		default:
+			r.Require(false)
+		}
+	}
+}
+
+func (x *FoundCopy) ShallowCopy() *FoundCopy {
+	if x == nil {
+		return nil
+	}
+	return &FoundCopy{
+		NodeId:        x.NodeId,
+		Report:        x.Report,
+		unknownFields: wire.CloneList(x.unknownFields),
+	}
+}
+
+func (x *FoundCopy) DeepCopy() *FoundCopy {
+	if x = x.ShallowCopy(); x == nil {
+		return nil
+	}
+	x.Report = x.Report.DeepCopy()
+	return x
+}
+
+func (x *FoundCopy) EqualTo(y *FoundCopy) bool {
+	if x == y || x == nil || y == nil {
+		return x == y
+	}
+	return x.NodeId == y.NodeId &&
+		x.Report.EqualTo(y.Report) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -649,6 +876,12 @@ func (x *VolumeReport) SizeWire() (n int) {
 	if x.Fault != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Fault))
 	}
+	if x.Label != nil {
+		n += 1 + protowire.SizeBytes(x.Label.SizeWire())
+	}
+	if x.WriteTime != nil {
+		n += 1 + protowire.SizeBytes(wire.SizeTime(x.WriteTime))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -658,6 +891,22 @@ func (x *VolumeReport) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if x.WriteTime != nil {
+		{
+			end := i
+			i = wire.WriteTime(b, i, x.WriteTime)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 98)
+	}
+	if x.Label != nil {
+		{
+			end := i
+			i = x.Label.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 90)
+	}
 	if x.Fault != 0 {
 		i = wire.PutVarint(b, i, uint64(x.Fault))
 		i = wire.PutVarint(b, i, 80)
@@ -729,6 +978,12 @@ func (x *VolumeReport) ReadWire(r wire.Reader) {
 			x.Replication = wire.ReadInto(new(ReplicationReport), r.Nested())
 		case 80:
 			x.Fault = FileFault(r.Varint())
+		case 90:
+			r.Require(x.Label == nil)
+			x.Label = wire.ReadInto(new(CopyLabel), r.Nested())
+		case 98:
+			r.Require(x.WriteTime == nil)
+			x.WriteTime = r.Timestamp()
 		default:
 			r.Require(false)
 		}
@@ -750,6 +1005,8 @@ func (x *VolumeReport) ShallowCopy() *VolumeReport {
 		Arriving:      x.Arriving,
 		Replication:   x.Replication,
 		Fault:         x.Fault,
+		Label:         x.Label,
+		WriteTime:     x.WriteTime,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -759,6 +1016,8 @@ func (x *VolumeReport) DeepCopy() *VolumeReport {
 		return nil
 	}
 	x.Replication = x.Replication.DeepCopy()
+	x.Label = x.Label.DeepCopy()
+	x.WriteTime = wire.CloneTimestamp(x.WriteTime)
 	return x
 }
 
@@ -776,6 +1035,8 @@ func (x *VolumeReport) EqualTo(y *VolumeReport) bool {
 		x.Arriving == y.Arriving &&
 		x.Replication.EqualTo(y.Replication) &&
 		x.Fault == y.Fault &&
+		x.Label.EqualTo(y.Label) &&
+		wire.EqualTime(x.WriteTime, y.WriteTime) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 
@@ -1049,6 +1310,21 @@ func (x *VolumeOrder) SizeWire() (n int) {
 	if x.OvercommitMilli != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.OvercommitMilli))
 	}
+	if x.Epoch != nil {
+		n += 1 + protowire.SizeBytes(x.Epoch.SizeWire())
+	}
+	for _, v := range x.Members {
+		n += 1 + protowire.SizeBytes(v.SizeWire())
+	}
+	if len(x.Owner) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Owner))
+	}
+	if len(x.Disk) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Disk))
+	}
+	if len(x.TakeOver) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.TakeOver))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1058,6 +1334,34 @@ func (x *VolumeOrder) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
+	if len(x.TakeOver) > 0 {
+		i = wire.PutString(b, i, x.TakeOver)
+		i = wire.PutVarint(b, i, 130)
+	}
+	if len(x.Disk) > 0 {
+		i = wire.PutString(b, i, x.Disk)
+		i = wire.PutVarint(b, i, 122)
+	}
+	if len(x.Owner) > 0 {
+		i = wire.PutString(b, i, x.Owner)
+		i = wire.PutVarint(b, i, 114)
+	}
+	for k := len(x.Members) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Members[k].WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 106)
+	}
+	if x.Epoch != nil {
+		{
+			end := i
+			i = x.Epoch.WriteWire(b, i)
+			i = wire.PutVarint(b, i, uint64(end-i))
+		}
+		i = wire.PutVarint(b, i, 98)
+	}
 	if x.OvercommitMilli != 0 {
 		i = wire.PutVarint(b, i, uint64(x.OvercommitMilli))
 		i = wire.PutVarint(b, i, 88)
@@ -1135,6 +1439,17 @@ func (x *VolumeOrder) ReadWire(r wire.Reader) {
 			x.Replication = wire.ReadInto(new(ReplicationOrder), r.Nested())
 		case 88:
 			x.OvercommitMilli = uint32(r.Varint())
+		case 98:
+			r.Require(x.Epoch == nil)
+			x.Epoch = wire.ReadInto(new(Incarnation), r.Nested())
+		case 106:
+			x.Members = append(x.Members, wire.ReadInto(new(CopyID), r.Nested()))
+		case 114:
+			x.Owner = r.Text()
+		case 122:
+			x.Disk = r.Text()
+		case 130:
+			x.TakeOver = r.Text()
 		default:
 			r.Require(false)
 		}
@@ -1157,6 +1472,11 @@ func (x *VolumeOrder) ShallowCopy() *VolumeOrder {
 		Arriving:        x.Arriving,
 		Replication:     x.Replication,
 		OvercommitMilli: x.OvercommitMilli,
+		Epoch:           x.Epoch,
+		Members:         wire.CloneList(x.Members),
+		Owner:           x.Owner,
+		Disk:            x.Disk,
+		TakeOver:        x.TakeOver,
 		unknownFields:   wire.CloneList(x.unknownFields),
 	}
 }
@@ -1166,12 +1486,24 @@ func (x *VolumeOrder) DeepCopy() *VolumeOrder {
 		return nil
 	}
 	x.Replication = x.Replication.DeepCopy()
+	x.Epoch = x.Epoch.DeepCopy()
+	for i, v := range x.Members {
+		x.Members[i] = v.DeepCopy()
+	}
 	return x
 }
 
 func (x *VolumeOrder) EqualTo(y *VolumeOrder) bool {
 	if x == y || x == nil || y == nil {
 		return x == y
+	}
+	if len(x.Members) != len(y.Members) {
+		return false
+	}
+	for i, v := range x.Members {
+		if !(v.EqualTo(y.Members[i])) {
+			return false
+		}
 	}
 	return x.Uid == y.Uid &&
 		x.Name == y.Name &&
@@ -1184,6 +1516,10 @@ func (x *VolumeOrder) EqualTo(y *VolumeOrder) bool {
 		x.Arriving == y.Arriving &&
 		x.Replication.EqualTo(y.Replication) &&
 		x.OvercommitMilli == y.OvercommitMilli &&
+		x.Epoch.EqualTo(y.Epoch) &&
+		x.Owner == y.Owner &&
+		x.Disk == y.Disk &&
+		x.TakeOver == y.TakeOver &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }
 

@@ -33,9 +33,7 @@ type Removed struct {
 	Name   string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	Kind   Kind   `protobuf:"varint,230,opt,name=kind,proto3,enum=blixard.log.v1.Kind" json:"kind,omitempty"`
 	// Of a VM that was deleted because it had ended.
-	ExitCode *int32 `protobuf:"varint,410,opt,name=exit_code,json=exitCode,proto3,oneof" json:"exit_code,omitempty"`
-	// The VM was deleted with keep_disks, so a lost host keeps its files when it returns.
-	KeptDisks     bool `protobuf:"varint,411,opt,name=kept_disks,json=keptDisks,proto3" json:"kept_disks,omitempty"`
+	ExitCode      *int32 `protobuf:"varint,410,opt,name=exit_code,json=exitCode,proto3,oneof" json:"exit_code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -112,27 +110,18 @@ func (x *Removed) GetExitCode() int32 {
 	return 0
 }
 
-func (x *Removed) GetKeptDisks() bool {
-	if x != nil {
-		return x.KeptDisks
-	}
-	return false
-}
-
 var File_blixard_log_v1_watch_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_watch_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/log/v1/watch.proto\x12\x0eblixard.log.v1\x1a\x18blixard/log/v1/log.proto\"\xe0\x01\n" +
+	"\x1ablixard/log/v1/watch.proto\x12\x0eblixard.log.v1\x1a\x18blixard/log/v1/log.proto\"\xc0\x01\n" +
 	"\aRemoved\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12)\n" +
 	"\x04kind\x18\xe6\x01 \x01(\x0e2\x14.blixard.log.v1.KindR\x04kind\x12!\n" +
-	"\texit_code\x18\x9a\x03 \x01(\x05H\x00R\bexitCode\x88\x01\x01\x12\x1e\n" +
-	"\n" +
-	"kept_disks\x18\x9b\x03 \x01(\bR\tkeptDisksB\f\n" +
+	"\texit_code\x18\x9a\x03 \x01(\x05H\x00R\bexitCode\x88\x01\x01B\f\n" +
 	"\n" +
 	"_exit_codeB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 

@@ -8,7 +8,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_watch_proto_rawDesc)-362) + uint(362-len(file_blixard_log_v1_watch_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_watch_proto_rawDesc)-330) + uint(330-len(file_blixard_log_v1_watch_proto_rawDesc))
 
 func (x *Removed) SizeWire() (n int) {
 	if x == nil {
@@ -32,9 +32,6 @@ func (x *Removed) SizeWire() (n int) {
 	if x.ExitCode != nil {
 		n += 2 + protowire.SizeVarint(uint64(*x.ExitCode))
 	}
-	if x.KeptDisks {
-		n += 2 + 1
-	}
 	return n + len(x.unknownFields)
 }
 
@@ -44,10 +41,6 @@ func (x *Removed) WriteWire(b []byte, i int) int {
 		return i
 	}
 	i = wire.PutBytes(b, i, x.unknownFields)
-	if x.KeptDisks {
-		i = wire.PutBool(b, i, x.KeptDisks)
-		i = wire.PutVarint(b, i, 3288)
-	}
 	if x.ExitCode != nil {
 		i = wire.PutVarint(b, i, uint64(*x.ExitCode))
 		i = wire.PutVarint(b, i, 3280)
@@ -90,8 +83,6 @@ func (x *Removed) ReadWire(r wire.Reader) {
 			x.Kind = Kind(r.Varint())
 		case 3280:
 			x.ExitCode = new(int32(r.Varint()))
-		case 3288:
-			x.KeptDisks = r.Varint() != 0
 		default:
 			r.Require(false)
 		}
@@ -109,7 +100,6 @@ func (x *Removed) ShallowCopy() *Removed {
 		Name:          x.Name,
 		Kind:          x.Kind,
 		ExitCode:      x.ExitCode,
-		KeptDisks:     x.KeptDisks,
 		unknownFields: wire.CloneList(x.unknownFields),
 	}
 }
@@ -132,6 +122,5 @@ func (x *Removed) EqualTo(y *Removed) bool {
 		x.Name == y.Name &&
 		x.Kind == y.Kind &&
 		wire.EqualOptional(x.ExitCode, y.ExitCode) &&
-		x.KeptDisks == y.KeptDisks &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }

@@ -64,12 +64,21 @@ const (
 	// ClusterServiceRestoreClusterProcedure is the fully-qualified name of the ClusterService's
 	// RestoreCluster RPC.
 	ClusterServiceRestoreClusterProcedure = "/blixard.v1.ClusterService/RestoreCluster"
+	// ClusterServiceGetRestoreProcedure is the fully-qualified name of the ClusterService's GetRestore
+	// RPC.
+	ClusterServiceGetRestoreProcedure = "/blixard.v1.ClusterService/GetRestore"
+	// ClusterServiceReviewAccessProcedure is the fully-qualified name of the ClusterService's
+	// ReviewAccess RPC.
+	ClusterServiceReviewAccessProcedure = "/blixard.v1.ClusterService/ReviewAccess"
 	// ClusterServiceRejoinClusterProcedure is the fully-qualified name of the ClusterService's
 	// RejoinCluster RPC.
 	ClusterServiceRejoinClusterProcedure = "/blixard.v1.ClusterService/RejoinCluster"
 	// ClusterServiceConfirmClusterOffProcedure is the fully-qualified name of the ClusterService's
 	// ConfirmClusterOff RPC.
 	ClusterServiceConfirmClusterOffProcedure = "/blixard.v1.ClusterService/ConfirmClusterOff"
+	// ClusterServiceAcceptDisksProcedure is the fully-qualified name of the ClusterService's
+	// AcceptDisks RPC.
+	ClusterServiceAcceptDisksProcedure = "/blixard.v1.ClusterService/AcceptDisks"
 )
 
 // ClusterServiceClient is a client for the blixard.v1.ClusterService service.
@@ -100,16 +109,27 @@ type ClusterServiceClient interface {
 	SetPins(context.Context, *v1.SetPinsRequest) (*v1.Pins, error)
 	// BackupCluster streams a file with the state of the cluster, without disks and images.
 	BackupCluster(context.Context, *v1.BackupClusterRequest) (*connect.ServerStreamForClient[v1.BackupClusterResponse], error)
-	// RestoreCluster makes the called node the first server of the cluster in a backup.
-	// FAILED_PRECONDITION: another server of the old cluster responds.
+	// RestoreCluster shuts down the guests of the called node, and makes the node the first server of the
+	// cluster in a backup. The caller must be at the Unix socket, and is the only user until ReviewAccess.
+	// FAILED_PRECONDITION: another server of the old cluster responds, or a guest can't be ended.
 	RestoreCluster(context.Context) (*connect.ClientStreamForClientSimple[v1.RestoreClusterRequest, v1.RestoreClusterResponse], error)
-	// RejoinCluster makes the called node, which was in the old cluster, a member of the restored
-	// one. The files of its VMs are kept.
+	// GetRestore returns the progress of the steps that follow RestoreCluster. NOT_FOUND: the cluster
+	// was never restored.
+	GetRestore(context.Context, *v1.GetRestoreRequest) (*v1.Restore, error)
+	// ReviewAccess lets the users, tokens and nodes of a restored backup work again. Remove those
+	// that were revoked after the backup first.
+	ReviewAccess(context.Context, *v1.ReviewAccessRequest) (*v1.ReviewAccessResponse, error)
+	// RejoinCluster shuts down the guests of the called node, which was in the old cluster, and makes
+	// the node a member of the restored one. Its disks are kept. JoinCluster does the same for a
+	// node that the backup lacks.
 	RejoinCluster(context.Context, *v1.RejoinClusterRequest) (*v1.Cluster, error)
-	// ConfirmClusterOff records that the machines of the old cluster are off, except those that
-	// respond. The VMs of a restored cluster then start at once. FAILED_PRECONDITION: a machine
-	// responds that has not rejoined.
+	// ConfirmClusterOff records that each machine of the old cluster has rejoined, or is off and will
+	// not start its old daemon again. No VM of the backup starts earlier. FAILED_PRECONDITION: a
+	// machine responds that has not rejoined.
 	ConfirmClusterOff(context.Context, *v1.ConfirmClusterOffRequest) (*v1.ConfirmClusterOffResponse, error)
+	// AcceptDisks chooses the data of volumes that wait after a restore. It changes all of them or none.
+	// The other disks that were found for them become orphaned.
+	AcceptDisks(context.Context, *v1.AcceptDisksRequest) (*v1.AcceptDisksResponse, error)
 }
 
 // NewClusterServiceClient constructs a client for the blixard.v1.ClusterService service. By
@@ -194,6 +214,19 @@ func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(clusterServiceMethods.ByName("RestoreCluster")),
 			connect.WithClientOptions(opts...),
 		),
+		getRestore: connect.NewClient[v1.GetRestoreRequest, v1.Restore](
+			httpClient,
+			baseURL+ClusterServiceGetRestoreProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("GetRestore")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
+		reviewAccess: connect.NewClient[v1.ReviewAccessRequest, v1.ReviewAccessResponse](
+			httpClient,
+			baseURL+ClusterServiceReviewAccessProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("ReviewAccess")),
+			connect.WithClientOptions(opts...),
+		),
 		rejoinCluster: connect.NewClient[v1.RejoinClusterRequest, v1.Cluster](
 			httpClient,
 			baseURL+ClusterServiceRejoinClusterProcedure,
@@ -204,6 +237,12 @@ func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			httpClient,
 			baseURL+ClusterServiceConfirmClusterOffProcedure,
 			connect.WithSchema(clusterServiceMethods.ByName("ConfirmClusterOff")),
+			connect.WithClientOptions(opts...),
+		),
+		acceptDisks: connect.NewClient[v1.AcceptDisksRequest, v1.AcceptDisksResponse](
+			httpClient,
+			baseURL+ClusterServiceAcceptDisksProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("AcceptDisks")),
 			connect.WithClientOptions(opts...),
 		),
 	}
@@ -222,8 +261,11 @@ type clusterServiceClient struct {
 	setPins           *connect.Client[v1.SetPinsRequest, v1.Pins]
 	backupCluster     *connect.Client[v1.BackupClusterRequest, v1.BackupClusterResponse]
 	restoreCluster    *connect.Client[v1.RestoreClusterRequest, v1.RestoreClusterResponse]
+	getRestore        *connect.Client[v1.GetRestoreRequest, v1.Restore]
+	reviewAccess      *connect.Client[v1.ReviewAccessRequest, v1.ReviewAccessResponse]
 	rejoinCluster     *connect.Client[v1.RejoinClusterRequest, v1.Cluster]
 	confirmClusterOff *connect.Client[v1.ConfirmClusterOffRequest, v1.ConfirmClusterOffResponse]
+	acceptDisks       *connect.Client[v1.AcceptDisksRequest, v1.AcceptDisksResponse]
 }
 
 // GetCluster calls blixard.v1.ClusterService.GetCluster.
@@ -317,6 +359,24 @@ func (c *clusterServiceClient) RestoreCluster(ctx context.Context) (*connect.Cli
 	return c.restoreCluster.CallClientStreamSimple(ctx)
 }
 
+// GetRestore calls blixard.v1.ClusterService.GetRestore.
+func (c *clusterServiceClient) GetRestore(ctx context.Context, req *v1.GetRestoreRequest) (*v1.Restore, error) {
+	response, err := c.getRestore.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ReviewAccess calls blixard.v1.ClusterService.ReviewAccess.
+func (c *clusterServiceClient) ReviewAccess(ctx context.Context, req *v1.ReviewAccessRequest) (*v1.ReviewAccessResponse, error) {
+	response, err := c.reviewAccess.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // RejoinCluster calls blixard.v1.ClusterService.RejoinCluster.
 func (c *clusterServiceClient) RejoinCluster(ctx context.Context, req *v1.RejoinClusterRequest) (*v1.Cluster, error) {
 	response, err := c.rejoinCluster.CallUnary(ctx, connect.NewRequest(req))
@@ -329,6 +389,15 @@ func (c *clusterServiceClient) RejoinCluster(ctx context.Context, req *v1.Rejoin
 // ConfirmClusterOff calls blixard.v1.ClusterService.ConfirmClusterOff.
 func (c *clusterServiceClient) ConfirmClusterOff(ctx context.Context, req *v1.ConfirmClusterOffRequest) (*v1.ConfirmClusterOffResponse, error) {
 	response, err := c.confirmClusterOff.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// AcceptDisks calls blixard.v1.ClusterService.AcceptDisks.
+func (c *clusterServiceClient) AcceptDisks(ctx context.Context, req *v1.AcceptDisksRequest) (*v1.AcceptDisksResponse, error) {
+	response, err := c.acceptDisks.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -363,16 +432,27 @@ type ClusterServiceHandler interface {
 	SetPins(context.Context, *v1.SetPinsRequest) (*v1.Pins, error)
 	// BackupCluster streams a file with the state of the cluster, without disks and images.
 	BackupCluster(context.Context, *v1.BackupClusterRequest, *connect.ServerStream[v1.BackupClusterResponse]) error
-	// RestoreCluster makes the called node the first server of the cluster in a backup.
-	// FAILED_PRECONDITION: another server of the old cluster responds.
+	// RestoreCluster shuts down the guests of the called node, and makes the node the first server of the
+	// cluster in a backup. The caller must be at the Unix socket, and is the only user until ReviewAccess.
+	// FAILED_PRECONDITION: another server of the old cluster responds, or a guest can't be ended.
 	RestoreCluster(context.Context, *connect.ClientStream[v1.RestoreClusterRequest]) (*v1.RestoreClusterResponse, error)
-	// RejoinCluster makes the called node, which was in the old cluster, a member of the restored
-	// one. The files of its VMs are kept.
+	// GetRestore returns the progress of the steps that follow RestoreCluster. NOT_FOUND: the cluster
+	// was never restored.
+	GetRestore(context.Context, *v1.GetRestoreRequest) (*v1.Restore, error)
+	// ReviewAccess lets the users, tokens and nodes of a restored backup work again. Remove those
+	// that were revoked after the backup first.
+	ReviewAccess(context.Context, *v1.ReviewAccessRequest) (*v1.ReviewAccessResponse, error)
+	// RejoinCluster shuts down the guests of the called node, which was in the old cluster, and makes
+	// the node a member of the restored one. Its disks are kept. JoinCluster does the same for a
+	// node that the backup lacks.
 	RejoinCluster(context.Context, *v1.RejoinClusterRequest) (*v1.Cluster, error)
-	// ConfirmClusterOff records that the machines of the old cluster are off, except those that
-	// respond. The VMs of a restored cluster then start at once. FAILED_PRECONDITION: a machine
-	// responds that has not rejoined.
+	// ConfirmClusterOff records that each machine of the old cluster has rejoined, or is off and will
+	// not start its old daemon again. No VM of the backup starts earlier. FAILED_PRECONDITION: a
+	// machine responds that has not rejoined.
 	ConfirmClusterOff(context.Context, *v1.ConfirmClusterOffRequest) (*v1.ConfirmClusterOffResponse, error)
+	// AcceptDisks chooses the data of volumes that wait after a restore. It changes all of them or none.
+	// The other disks that were found for them become orphaned.
+	AcceptDisks(context.Context, *v1.AcceptDisksRequest) (*v1.AcceptDisksResponse, error)
 }
 
 // NewClusterServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -453,6 +533,19 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 		connect.WithSchema(clusterServiceMethods.ByName("RestoreCluster")),
 		connect.WithHandlerOptions(opts...),
 	)
+	clusterServiceGetRestoreHandler := connect.NewUnaryHandlerSimple(
+		ClusterServiceGetRestoreProcedure,
+		svc.GetRestore,
+		connect.WithSchema(clusterServiceMethods.ByName("GetRestore")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
+	clusterServiceReviewAccessHandler := connect.NewUnaryHandlerSimple(
+		ClusterServiceReviewAccessProcedure,
+		svc.ReviewAccess,
+		connect.WithSchema(clusterServiceMethods.ByName("ReviewAccess")),
+		connect.WithHandlerOptions(opts...),
+	)
 	clusterServiceRejoinClusterHandler := connect.NewUnaryHandlerSimple(
 		ClusterServiceRejoinClusterProcedure,
 		svc.RejoinCluster,
@@ -463,6 +556,12 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 		ClusterServiceConfirmClusterOffProcedure,
 		svc.ConfirmClusterOff,
 		connect.WithSchema(clusterServiceMethods.ByName("ConfirmClusterOff")),
+		connect.WithHandlerOptions(opts...),
+	)
+	clusterServiceAcceptDisksHandler := connect.NewUnaryHandlerSimple(
+		ClusterServiceAcceptDisksProcedure,
+		svc.AcceptDisks,
+		connect.WithSchema(clusterServiceMethods.ByName("AcceptDisks")),
 		connect.WithHandlerOptions(opts...),
 	)
 	return "/blixard.v1.ClusterService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -489,10 +588,16 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 			clusterServiceBackupClusterHandler.ServeHTTP(w, r)
 		case ClusterServiceRestoreClusterProcedure:
 			clusterServiceRestoreClusterHandler.ServeHTTP(w, r)
+		case ClusterServiceGetRestoreProcedure:
+			clusterServiceGetRestoreHandler.ServeHTTP(w, r)
+		case ClusterServiceReviewAccessProcedure:
+			clusterServiceReviewAccessHandler.ServeHTTP(w, r)
 		case ClusterServiceRejoinClusterProcedure:
 			clusterServiceRejoinClusterHandler.ServeHTTP(w, r)
 		case ClusterServiceConfirmClusterOffProcedure:
 			clusterServiceConfirmClusterOffHandler.ServeHTTP(w, r)
+		case ClusterServiceAcceptDisksProcedure:
+			clusterServiceAcceptDisksHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -546,10 +651,22 @@ func (UnimplementedClusterServiceHandler) RestoreCluster(context.Context, *conne
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.RestoreCluster is not implemented"))
 }
 
+func (UnimplementedClusterServiceHandler) GetRestore(context.Context, *v1.GetRestoreRequest) (*v1.Restore, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.GetRestore is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) ReviewAccess(context.Context, *v1.ReviewAccessRequest) (*v1.ReviewAccessResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.ReviewAccess is not implemented"))
+}
+
 func (UnimplementedClusterServiceHandler) RejoinCluster(context.Context, *v1.RejoinClusterRequest) (*v1.Cluster, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.RejoinCluster is not implemented"))
 }
 
 func (UnimplementedClusterServiceHandler) ConfirmClusterOff(context.Context, *v1.ConfirmClusterOffRequest) (*v1.ConfirmClusterOffResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.ConfirmClusterOff is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) AcceptDisks(context.Context, *v1.AcceptDisksRequest) (*v1.AcceptDisksResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ClusterService.AcceptDisks is not implemented"))
 }

@@ -65,10 +65,6 @@ func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) 
 	switch {
 	case r.RecoverFrom != "":
 		notes = append(notes, "The recovery of "+volume+" is "+RecoveryText(r))
-	case r.Searching && all[0].Message != "": // no complete copy is left
-	case r.Searching:
-		notes = append(notes, fmt.Sprintf("The cluster was restored, and waits for the hosts that may have the newest copy of %s. "+
-			"'blixard volume recover %[1]s --from HOST' chooses a copy, which may lack writes", volume))
 	case outdated >= 0 && !slices.ContainsFunc(all[1:], (*blixardv1.VolumeCopy).GetInSync):
 		notes = append(notes, fmt.Sprintf("Only %s has had all writes to %s. 'blixard volume recover %[2]s --from %s' continues without the newest ones",
 			all[0].Node, volume, all[outdated].Node))
@@ -138,7 +134,7 @@ func obstacleText(volume string, r *blixardv1.Replication, c *blixardv1.VolumeCo
 
 // RecoveryText returns what a recovery of a volume waits for.
 func RecoveryText(r *blixardv1.Replication) string {
-	if r.GetSearching() || len(r.GetCopies()) == 0 {
+	if len(r.GetCopies()) == 0 {
 		return "waiting for the leases of the old cluster to end; if its machines are off, run 'blixard cluster confirm-off'"
 	}
 	return fmt.Sprintf("waiting until no VM on %s can write to it, which may take the long lease; if that machine is off, run 'blixard node confirm-off %[1]s'",

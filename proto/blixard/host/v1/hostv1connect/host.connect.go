@@ -51,9 +51,9 @@ const (
 	// HostServiceDeleteOrphanedDiskProcedure is the fully-qualified name of the HostService's
 	// DeleteOrphanedDisk RPC.
 	HostServiceDeleteOrphanedDiskProcedure = "/blixard.host.v1.HostService/DeleteOrphanedDisk"
-	// HostServiceReadDirectoryProcedure is the fully-qualified name of the HostService's ReadDirectory
-	// RPC.
-	HostServiceReadDirectoryProcedure = "/blixard.host.v1.HostService/ReadDirectory"
+	// HostServiceReadMovingVolumeProcedure is the fully-qualified name of the HostService's
+	// ReadMovingVolume RPC.
+	HostServiceReadMovingVolumeProcedure = "/blixard.host.v1.HostService/ReadMovingVolume"
 	// HostServiceReadArtifactProcedure is the fully-qualified name of the HostService's ReadArtifact
 	// RPC.
 	HostServiceReadArtifactProcedure = "/blixard.host.v1.HostService/ReadArtifact"
@@ -82,7 +82,7 @@ type HostServiceClient interface {
 	ReadLog(context.Context, *v1.ReadLogRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
-	// CaptureDisks streams the content that disks of a running VM have at one moment. The object is the VM, as a Disk without a name.
+	// CaptureDisks streams the content that disks of a running VM have at one moment. The object is the VM, as a Disk.
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest) (*connect.ServerStreamForClient[v1.CaptureDisksResponse], error)
 	// WriteDisk fills a new volume or snapshot atomically. The object is the disk.
 	WriteDisk(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteDiskRequest, v1.WriteDiskResponse], error)
@@ -92,9 +92,9 @@ type HostServiceClient interface {
 	AttachOrphanedDisk(context.Context, *v1.AttachOrphanedDiskRequest) (*v1.AttachOrphanedDiskResponse, error)
 	// DeleteOrphanedDisk deletes an orphaned disk.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error)
-	// ReadDirectory streams the directory of a VM that has stopped for an offline migration. The target
+	// ReadMovingVolume streams a volume of a VM that has stopped for an offline migration. The target
 	// host may call it. The object is the migration.
-	ReadDirectory(context.Context, *v1.ReadDirectoryRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
+	ReadMovingVolume(context.Context, *v1.ReadMovingVolumeRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
 	// ReadArtifact streams a kernel, initrd or disk image. A host may call it for its VMs. The object is
 	// the digest.
 	ReadArtifact(context.Context, *v1.ReadArtifactRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
@@ -171,10 +171,10 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("DeleteOrphanedDisk")),
 			connect.WithClientOptions(opts...),
 		),
-		readDirectory: connect.NewClient[v1.ReadDirectoryRequest, v1.Chunk](
+		readMovingVolume: connect.NewClient[v1.ReadMovingVolumeRequest, v1.Chunk](
 			httpClient,
-			baseURL+HostServiceReadDirectoryProcedure,
-			connect.WithSchema(hostServiceMethods.ByName("ReadDirectory")),
+			baseURL+HostServiceReadMovingVolumeProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("ReadMovingVolume")),
 			connect.WithClientOptions(opts...),
 		),
 		readArtifact: connect.NewClient[v1.ReadArtifactRequest, v1.Chunk](
@@ -237,7 +237,7 @@ type hostServiceClient struct {
 	listOrphanedDisks  *connect.Client[v1.ListOrphanedDisksRequest, v1.ListOrphanedDisksResponse]
 	attachOrphanedDisk *connect.Client[v1.AttachOrphanedDiskRequest, v1.AttachOrphanedDiskResponse]
 	deleteOrphanedDisk *connect.Client[v1.DeleteOrphanedDiskRequest, v1.DeleteOrphanedDiskResponse]
-	readDirectory      *connect.Client[v1.ReadDirectoryRequest, v1.Chunk]
+	readMovingVolume   *connect.Client[v1.ReadMovingVolumeRequest, v1.Chunk]
 	readArtifact       *connect.Client[v1.ReadArtifactRequest, v1.Chunk]
 	writeArtifact      *connect.Client[v1.WriteArtifactRequest, v1.WriteArtifactResponse]
 	readClosure        *connect.Client[v1.ReadClosureRequest, v1.Chunk]
@@ -295,9 +295,9 @@ func (c *hostServiceClient) DeleteOrphanedDisk(ctx context.Context, req *v1.Dele
 	return nil, err
 }
 
-// ReadDirectory calls blixard.host.v1.HostService.ReadDirectory.
-func (c *hostServiceClient) ReadDirectory(ctx context.Context, req *v1.ReadDirectoryRequest) (*connect.ServerStreamForClient[v1.Chunk], error) {
-	return c.readDirectory.CallServerStream(ctx, connect.NewRequest(req))
+// ReadMovingVolume calls blixard.host.v1.HostService.ReadMovingVolume.
+func (c *hostServiceClient) ReadMovingVolume(ctx context.Context, req *v1.ReadMovingVolumeRequest) (*connect.ServerStreamForClient[v1.Chunk], error) {
+	return c.readMovingVolume.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ReadArtifact calls blixard.host.v1.HostService.ReadArtifact.
@@ -358,7 +358,7 @@ type HostServiceHandler interface {
 	ReadLog(context.Context, *v1.ReadLogRequest, *connect.ServerStream[v1.Chunk]) error
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error
-	// CaptureDisks streams the content that disks of a running VM have at one moment. The object is the VM, as a Disk without a name.
+	// CaptureDisks streams the content that disks of a running VM have at one moment. The object is the VM, as a Disk.
 	CaptureDisks(context.Context, *v1.CaptureDisksRequest, *connect.ServerStream[v1.CaptureDisksResponse]) error
 	// WriteDisk fills a new volume or snapshot atomically. The object is the disk.
 	WriteDisk(context.Context, *connect.ClientStream[v1.WriteDiskRequest]) (*v1.WriteDiskResponse, error)
@@ -368,9 +368,9 @@ type HostServiceHandler interface {
 	AttachOrphanedDisk(context.Context, *v1.AttachOrphanedDiskRequest) (*v1.AttachOrphanedDiskResponse, error)
 	// DeleteOrphanedDisk deletes an orphaned disk.
 	DeleteOrphanedDisk(context.Context, *v1.DeleteOrphanedDiskRequest) (*v1.DeleteOrphanedDiskResponse, error)
-	// ReadDirectory streams the directory of a VM that has stopped for an offline migration. The target
+	// ReadMovingVolume streams a volume of a VM that has stopped for an offline migration. The target
 	// host may call it. The object is the migration.
-	ReadDirectory(context.Context, *v1.ReadDirectoryRequest, *connect.ServerStream[v1.Chunk]) error
+	ReadMovingVolume(context.Context, *v1.ReadMovingVolumeRequest, *connect.ServerStream[v1.Chunk]) error
 	// ReadArtifact streams a kernel, initrd or disk image. A host may call it for its VMs. The object is
 	// the digest.
 	ReadArtifact(context.Context, *v1.ReadArtifactRequest, *connect.ServerStream[v1.Chunk]) error
@@ -443,10 +443,10 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(hostServiceMethods.ByName("DeleteOrphanedDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
-	hostServiceReadDirectoryHandler := connect.NewServerStreamHandlerSimple(
-		HostServiceReadDirectoryProcedure,
-		svc.ReadDirectory,
-		connect.WithSchema(hostServiceMethods.ByName("ReadDirectory")),
+	hostServiceReadMovingVolumeHandler := connect.NewServerStreamHandlerSimple(
+		HostServiceReadMovingVolumeProcedure,
+		svc.ReadMovingVolume,
+		connect.WithSchema(hostServiceMethods.ByName("ReadMovingVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceReadArtifactHandler := connect.NewServerStreamHandlerSimple(
@@ -513,8 +513,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceAttachOrphanedDiskHandler.ServeHTTP(w, r)
 		case HostServiceDeleteOrphanedDiskProcedure:
 			hostServiceDeleteOrphanedDiskHandler.ServeHTTP(w, r)
-		case HostServiceReadDirectoryProcedure:
-			hostServiceReadDirectoryHandler.ServeHTTP(w, r)
+		case HostServiceReadMovingVolumeProcedure:
+			hostServiceReadMovingVolumeHandler.ServeHTTP(w, r)
 		case HostServiceReadArtifactProcedure:
 			hostServiceReadArtifactHandler.ServeHTTP(w, r)
 		case HostServiceWriteArtifactProcedure:
@@ -568,8 +568,8 @@ func (UnimplementedHostServiceHandler) DeleteOrphanedDisk(context.Context, *v1.D
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.DeleteOrphanedDisk is not implemented"))
 }
 
-func (UnimplementedHostServiceHandler) ReadDirectory(context.Context, *v1.ReadDirectoryRequest, *connect.ServerStream[v1.Chunk]) error {
-	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadDirectory is not implemented"))
+func (UnimplementedHostServiceHandler) ReadMovingVolume(context.Context, *v1.ReadMovingVolumeRequest, *connect.ServerStream[v1.Chunk]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadMovingVolume is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) ReadArtifact(context.Context, *v1.ReadArtifactRequest, *connect.ServerStream[v1.Chunk]) error {

@@ -55,7 +55,8 @@ type MemberServiceClient interface {
 	CheckAdmission(context.Context, *v1.CheckAdmissionRequest) (*v1.CheckAdmissionResponse, error)
 	// AddMember admits the calling node, which shows an invitation. The same key can repeat the call.
 	AddMember(context.Context, *v1.AddMemberRequest) (*v1.AddMemberResponse, error)
-	// Readmit admits the calling node to a restored cluster. The node was a member before the restore.
+	// Readmit admits the calling node to a restored cluster. The node was a member before the restore,
+	// and has ended its instances. A node that the restored cluster lacks shows an invitation.
 	Readmit(context.Context, *v1.ReadmitRequest) (*v1.ReadmitResponse, error)
 	// RenewCertificate returns a new certificate for the calling node.
 	RenewCertificate(context.Context, *v1.RenewCertificateRequest) (*v1.RenewCertificateResponse, error)
@@ -171,7 +172,8 @@ type MemberServiceHandler interface {
 	CheckAdmission(context.Context, *v1.CheckAdmissionRequest) (*v1.CheckAdmissionResponse, error)
 	// AddMember admits the calling node, which shows an invitation. The same key can repeat the call.
 	AddMember(context.Context, *v1.AddMemberRequest) (*v1.AddMemberResponse, error)
-	// Readmit admits the calling node to a restored cluster. The node was a member before the restore.
+	// Readmit admits the calling node to a restored cluster. The node was a member before the restore,
+	// and has ended its instances. A node that the restored cluster lacks shows an invitation.
 	Readmit(context.Context, *v1.ReadmitRequest) (*v1.ReadmitResponse, error)
 	// RenewCertificate returns a new certificate for the calling node.
 	RenewCertificate(context.Context, *v1.RenewCertificateRequest) (*v1.RenewCertificateResponse, error)

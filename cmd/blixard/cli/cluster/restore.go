@@ -1,0 +1,119 @@
+package cluster
+
+import (
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// The cluster stores which steps of a restore are done, so the dialogue has no state of its own. Each step
+// is in a file with its command for scripts: restore_access.go, restore_machines.go and restore_disks.go.
+
+// GetRestore returns the progress of the cluster's newest restore.
+func GetRestore(s *session.Session) (*blixardv1.Restore, error) {
+	return s.API.Cluster.GetRestore(s.Context(), &blixardv1.GetRestoreRequest{})
+}
+
+// IsComplete reports whether no step of a restore remains.
+func IsComplete(r *blixardv1.Restore) bool {
+	return r.Reviewed && r.Confirmed && len(r.WaitingVolumes) == 0
+}
+
+// ContinueRestore leads the user through the remaining steps of a restore. Without a user, it only prints their
+// commands: each step states a fact that Blixard can't check, so -y takes none of them.
+func ContinueRestore(s *session.Session) error {
+	if s.Yes || !s.IsInteractive() {
+		return printProgress(s)
+	}
+
+	for {
+		r, err := GetRestore(s)
+		if err != nil {
+			return err
+		}
+
+		switch {
+		case !r.Reviewed:
+			err = askAboutAccess(s)
+		case !r.Confirmed:
+			err = askAboutMachines(s, r)
+		case len(r.WaitingVolumes) > 0:
+			err = askAboutDisks(s)
+		default:
+			return printProgress(s)
+		}
+
+		if err == errPaused || s.CommandContext().Err() != nil {
+			return errPaused
+		}
+		if err == nil {
+			continue
+		}
+
+		// The user may have mistyped a name, or may switch a machine off.
+		s.PrintError(err, "")
+		if _, err := ask(s, "Press Enter to repeat this step."); err != nil {
+			return err
+		}
+	}
+}
+
+var errPaused = &failure.Failure{Code: failure.ExitError, What: "the restore is not complete", Next: "'blixard cluster restore' continues it"}
+
+// ask returns the words of an answer, or errPaused if the user leaves the dialogue.
+func ask(s *session.Session, question string) ([]string, error) {
+	words, err := s.Ask(s.CommandContext(), question+"\n> ")
+	if err != nil || isAnswer(words, "quit") {
+		return nil, errPaused
+	}
+	return words, nil
+}
+
+func isAnswer(words []string, answer string) bool { return slices.Equal(words, []string{answer}) }
+
+var errUnknownAnswer = &failure.Failure{Code: failure.ExitUsage, What: "that is not one of the answers", Next: "'quit' leaves the dialogue"}
+
+// printProgress prints the commands for the remaining steps of a restore.
+func printProgress(s *session.Session) error {
+	r, err := GetRestore(s)
+	if err != nil {
+		return err
+	}
+	if s.Format.IsData() {
+		return s.PrintData(r)
+	}
+
+	if IsComplete(r) {
+		fmt.Fprintln(s.Out, "The restore is complete. 'blixard vm list' shows the VMs. Take a new backup.")
+		printRemovals(s.Out, r)
+		return nil
+	}
+
+	fmt.Fprintln(s.Out, "These steps remain. In a terminal on the restored server, 'blixard cluster restore' leads through them.")
+	if !r.Reviewed {
+		fmt.Fprint(s.Out, "Review the users, tokens and nodes, which have no access until then:\n  blixard --context local cluster review-access\n")
+	}
+	if !r.Confirmed {
+		if err := printRejoin(s, s.Out); err != nil {
+			return err
+		}
+		fmt.Fprint(s.Out, "Confirm that all other old machines are off. No VM of the backup starts earlier:\n  blixard cluster confirm-off\n")
+	}
+	if len(r.WaitingVolumes) > 0 {
+		fmt.Fprint(s.Out, "Choose the data of the volumes that still wait:\n  blixard cluster accept-disks\n")
+	}
+	return nil
+}
+
+func printRemovals(w io.Writer, r *blixardv1.Restore) {
+	for _, machine := range r.OldMachines {
+		if machine.Member {
+			fmt.Fprintf(w, "If %s will not return: blixard cluster remove --lost %[1]s\n", output.OneLine(machine.Name))
+		}
+	}
+}

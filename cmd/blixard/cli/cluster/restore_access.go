@@ -1,0 +1,117 @@
+package cluster
+
+import (
+	"fmt"
+	"strconv"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type reviewAccessCmd struct{}
+
+func (*reviewAccessCmd) Run(s *session.Session) error {
+	r, err := GetRestore(s)
+	if err != nil {
+		return err
+	}
+	if r.Reviewed {
+		fmt.Fprintln(s.Err, "The access was reviewed already.")
+		return printProgress(s)
+	}
+
+	if err := printAccess(s); err != nil {
+		return err
+	}
+	fmt.Fprintln(s.Err, "First repeat each revocation, with 'blixard user remove', 'user set-role', 'token revoke' or 'cluster remove --evict'.")
+	if !s.CanConfirm() {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "review-access needs a confirmation",
+			Why:  "the backup does not show what was revoked after it",
+			Next: "check the list, and repeat the command with -y",
+		}
+	}
+	if err := s.Confirm("May all of them work again?"); err != nil {
+		return err
+	}
+
+	if err := reviewAccess(s); err != nil {
+		return err
+	}
+	return printProgress(s)
+}
+
+// askAboutAccess shows the list, and takes one correction or the review.
+func askAboutAccess(s *session.Session) error {
+	fmt.Fprint(s.Err, "\nStep 2 of 4: access\n")
+	if err := printAccess(s); err != nil {
+		return err
+	}
+
+	words, err := ask(s, "Correct the list with 'remove USER', 'set-role USER ROLE', 'revoke TOKEN-ID' or 'evict NODE'.\n"+
+		"Type 'reviewed' if all of them may work again, or 'quit' to continue later.")
+	switch {
+	case err != nil || len(words) == 0:
+		return err
+	case isAnswer(words, "reviewed"):
+		return reviewAccess(s)
+	case len(words) == 2 && words[0] == "remove":
+		return (&userRemoveCmd{Name: words[1]}).Run(s)
+	case len(words) == 3 && words[0] == "set-role":
+		return (&userSetRoleCmd{Name: words[1], Role: words[2]}).Run(s)
+	case len(words) == 2 && words[0] == "evict":
+		return (&removeCmd{Name: words[1], Evict: true}).Run(s)
+	case len(words) == 2 && words[0] == "revoke":
+		id, err := strconv.ParseUint(words[1], 10, 64)
+		if err != nil {
+			return failure.Usagef("%q is not the id of a token", words[1])
+		}
+		return (&tokenRevokeCmd{ID: id}).Run(s)
+	}
+	return errUnknownAnswer
+}
+
+// printAccess lists all who get access with the review.
+func printAccess(s *session.Session) error {
+	users, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
+	if err != nil {
+		return err
+	}
+	tokens, err := s.API.Access.ListTokens(s.Context(), &blixardv1.ListTokensRequest{})
+	if err != nil {
+		return err
+	}
+	nodes, err := s.ListNodes(false)
+	if err != nil {
+		return err
+	}
+
+	table := output.Table{Head: []string{"KIND", "NAME", "ROLE", "IDENTITY"}}
+	for _, user := range users.Users {
+		identity := "Unix socket"
+		if user.Key != "" {
+			identity = fmt.Sprintf("key %.16s, since %s", user.Key, output.Date(user.CreateTime))
+		}
+		table.AddRow(user.Name, "user", user.Name, RoleText(user.Role), identity)
+	}
+	for _, token := range tokens.Tokens {
+		identity := fmt.Sprintf("id %d, created by %s, expires %s", token.Id, token.Creator, output.Date(token.ExpireTime))
+		table.AddRow(token.Name, "token", token.Name, RoleText(token.Role), identity)
+	}
+	for _, node := range nodes.Nodes {
+		table.AddRow(node.Name, "node", node.Name, "-", node.GetStatus().GetAddress())
+	}
+
+	fmt.Fprintln(s.Err, "These get access again, even if it was revoked or lowered after the backup:")
+	return table.Print(s.Err, false)
+}
+
+func reviewAccess(s *session.Session) error {
+	return s.RunChange(func(id string) error {
+		_, err := s.API.Cluster.ReviewAccess(s.Context(), &blixardv1.ReviewAccessRequest{RequestId: id})
+		return err
+	})
+}

@@ -1,0 +1,185 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type acceptDisksCmd struct {
+	Names []string `arg:"" optional:"" help:"Volumes, or VM/DISK, that continue with their newest disk (default: only list them)."`
+	All   bool     `help:"Accept the newest disk of each volume for which one was found."`
+	From  string   `placeholder:"NODE" help:"Accept the disks on this host, instead of the newest ones." predictor:"node"`
+	Empty []string `placeholder:"NAME" help:"Let this volume, or VM/DISK, begin again without its data."`
+}
+
+func (c *acceptDisksCmd) Run(s *session.Session) error {
+	if c.From != "" && (c.All || len(c.Names) == 0) {
+		return failure.Usagef("--from needs the names of volumes, and does not work with --all")
+	}
+	r, err := awaitReports(s)
+	if err != nil {
+		return err
+	}
+
+	if c.All || len(c.Names)+len(c.Empty) > 0 {
+		if err := c.accept(s, r.WaitingVolumes); err != nil {
+			return err
+		}
+		r, err = GetRestore(s)
+		if err != nil {
+			return err
+		}
+	}
+	if len(r.WaitingVolumes) == 0 {
+		return printProgress(s)
+	}
+
+	if err := s.Print(r, waitingTable(r.WaitingVolumes)); err != nil {
+		return err
+	}
+	if r.Confirmed {
+		fmt.Fprintln(s.Err, "These volumes wait. 'blixard cluster accept-disks --all' accepts the newest disks; names accept only some. "+
+			"'blixard cluster accept-disks --empty NAME' lets one begin without its data.")
+	} else {
+		fmt.Fprintln(s.Err, "These volumes wait for 'blixard cluster confirm-off'.")
+	}
+	return nil
+}
+
+// askAboutDisks shows the volumes that wait, and takes one choice.
+func askAboutDisks(s *session.Session) error {
+	r, err := awaitReports(s)
+	if err != nil || len(r.WaitingVolumes) == 0 {
+		return err
+	}
+	fmt.Fprint(s.Err, "\nStep 4 of 4: disks\n")
+	if err := waitingTable(r.WaitingVolumes).Print(s.Err, false); err != nil {
+		return err
+	}
+
+	words, err := ask(s, "Type 'all' or 'accept NAME...' to continue with the newest disks that were found, or 'empty NAME...' to give up the data.\n"+
+		"Press Enter to update the list, or type 'quit' to continue later.")
+	var c acceptDisksCmd
+	switch {
+	case err != nil || len(words) == 0:
+		return err
+	case isAnswer(words, "all"):
+		c.All = true
+	case words[0] == "accept":
+		c.Names = words[1:]
+	case words[0] == "empty":
+		c.Empty = words[1:]
+	default:
+		return errUnknownAnswer
+	}
+	return c.accept(s, r.WaitingVolumes)
+}
+
+// awaitReports returns the progress when each host that has rejoined has listed its disks, which may be the newest.
+func awaitReports(s *session.Session) (*blixardv1.Restore, error) {
+	get := func() (*blixardv1.Restore, error) { return GetRestore(s) }
+	r, err := get()
+	if err != nil || len(r.ReportingHosts) == 0 || !s.Flags.Wait {
+		return r, err
+	}
+
+	hasAllReports := func(r *blixardv1.Restore) (string, bool, error) {
+		return "waiting for the reports of " + strings.Join(r.ReportingHosts, ", "), len(r.ReportingHosts) == 0, nil
+	}
+	return session.NewWait("search for disks", "blixard cluster accept-disks --no-wait", get, hasAllReports).Await(s)
+}
+
+// accept sends the choices, which name the files that the user has seen.
+func (c *acceptDisksCmd) accept(s *session.Session, waiting []*blixardv1.WaitingVolume) error {
+	choices, lines, err := c.choose(waiting)
+	if err != nil || len(choices) == 0 {
+		return err
+	}
+
+	fmt.Fprintln(s.Err, strings.Join(lines, "\n"))
+	if err := s.Confirm("Continue with these? Other disks of these volumes become orphaned."); err != nil {
+		return err
+	}
+	return s.RunChange(func(id string) error {
+		_, err := s.API.Cluster.AcceptDisks(s.Context(), &blixardv1.AcceptDisksRequest{RequestId: id, Choices: choices})
+		return err
+	})
+}
+
+// choose returns the choices for the arguments, and a line about each.
+func (c *acceptDisksCmd) choose(waiting []*blixardv1.WaitingVolume) (choices []*blixardv1.DiskChoice, lines []string, err error) {
+	const list = "'blixard cluster accept-disks' lists the volumes that wait"
+	names := session.Names(waiting)
+	for _, name := range slices.Concat(c.Names, c.Empty) {
+		if !slices.Contains(names, name) {
+			return nil, nil, &failure.Failure{Code: failure.ExitNotFound, What: name + " does not wait for a disk", Next: list}
+		}
+	}
+
+	for _, volume := range waiting {
+		isNamed := slices.Contains(c.Names, volume.Name)
+		isEmptied := slices.Contains(c.Empty, volume.Name)
+		disk := newestDisk(volume, c.From)
+
+		switch {
+		case isNamed && isEmptied:
+			return nil, nil, failure.Usagef("%s can't both keep its disk and be empty", volume.Name)
+		case isEmptied:
+			choices = append(choices, &blixardv1.DiskChoice{Name: volume.Name, Empty: true})
+			lines = append(lines, volume.Name+": empty, without its data")
+		case disk != nil && (isNamed || c.All):
+			choices = append(choices, &blixardv1.DiskChoice{Name: volume.Name, DiskId: disk.Id})
+			lines = append(lines, volume.Name+": the disk on "+describeDisk(disk))
+		case isNamed && c.From != "":
+			return nil, nil, &failure.Failure{Code: failure.ExitConflict, What: c.From + " has no complete disk of " + volume.Name, Next: list}
+		case isNamed:
+			return nil, nil, &failure.Failure{
+				Code: failure.ExitConflict,
+				What: "no complete disk of " + volume.Name + " was found",
+				Next: "let its host rejoin, or give up its data with 'blixard cluster accept-disks --empty " + volume.Name + "'",
+			}
+		}
+	}
+	return choices, lines, nil
+}
+
+// newestDisk returns the newest complete disk on a host, or on any host if node is empty. The result may be nil.
+func newestDisk(volume *blixardv1.WaitingVolume, node string) *blixardv1.FoundDisk {
+	for _, disk := range volume.Found {
+		if !disk.Incomplete && (node == "" || disk.Node == node) {
+			return disk
+		}
+	}
+	return nil
+}
+
+func describeDisk(disk *blixardv1.FoundDisk) string {
+	if disk.Incomplete {
+		return disk.Node + " (incomplete)"
+	}
+	return disk.Node + " (age " + cmp.Or(output.Age(disk.WriteTime), "unknown") + ")"
+}
+
+func waitingTable(waiting []*blixardv1.WaitingVolume) output.Table {
+	table := output.Table{Head: []string{"NAME", "NEWEST DISK", "AGE", "OTHER DISKS", "WHY IT WAITS"}}
+	for _, volume := range waiting {
+		newest := newestDisk(volume, "")
+		var others []string
+		for _, disk := range volume.Found {
+			if disk != newest {
+				others = append(others, describeDisk(disk))
+			}
+		}
+
+		table.AddRow(volume.Name, volume.Name, cmp.Or(newest.GetNode(), "none found"), cmp.Or(output.Age(newest.GetWriteTime()), "-"),
+			cmp.Or(strings.Join(others, ", "), "-"), volume.Message)
+	}
+	return table
+}

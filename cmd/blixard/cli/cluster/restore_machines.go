@@ -1,0 +1,125 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type confirmOffCmd struct {
+	NoOtherMachines bool `help:"Also confirm that no machine joined after the backup, or that all of those have rejoined."`
+}
+
+func (c *confirmOffCmd) Run(s *session.Session) error {
+	r, err := GetRestore(s)
+	if err != nil {
+		return err
+	}
+	if r.Confirmed {
+		fmt.Fprintln(s.Err, "The old machines were confirmed already, and nothing was changed.")
+		return printProgress(s)
+	}
+	if err := checkNoneResponds(s); err != nil {
+		return err
+	}
+
+	printOldMachines(s.Err, r)
+	if !s.CanConfirm() {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "confirm-off needs a confirmation",
+			Why:  "the cluster cannot check these machines",
+			Next: "check them, and repeat the command with -y",
+		}
+	}
+	if err := s.Confirm("Are they off?"); err != nil {
+		return err
+	}
+
+	if err := confirmOldOff(s, r, c.NoOtherMachines); err != nil {
+		return err
+	}
+	return printProgress(s)
+}
+
+// askAboutMachines shows the machines that have not rejoined, and takes the confirmation that they are off.
+func askAboutMachines(s *session.Session, r *blixardv1.Restore) error {
+	fmt.Fprint(s.Err, "\nStep 3 of 4: machines\n")
+	if err := printRejoin(s, s.Err); err != nil {
+		return err
+	}
+	printOldMachines(s.Err, r)
+
+	words, err := ask(s, "Press Enter to update the list. Type 'off' if each of them has rejoined or stays off, or 'quit' to continue later.")
+	if err != nil || len(words) == 0 {
+		return err
+	}
+	if !isAnswer(words, "off") {
+		return errUnknownAnswer
+	}
+	if err := checkNoneResponds(s); err != nil {
+		return err
+	}
+
+	words, err = ask(s, "A machine that joined after the backup, and has not rejoined, may have the newest data of any volume.\n"+
+		"Type 'none' if no such machine exists, and otherwise 'maybe'.")
+	if err != nil {
+		return err
+	}
+	if !isAnswer(words, "none") && !isAnswer(words, "maybe") {
+		return errUnknownAnswer
+	}
+	return confirmOldOff(s, r, isAnswer(words, "none"))
+}
+
+// printRejoin prints how the machines of the old cluster return.
+func printRejoin(s *session.Session, w io.Writer) error {
+	c, err := getCluster(s)
+	if err != nil {
+		return err
+	}
+
+	address := ""
+	for _, server := range c.GetStatus().GetNodes() {
+		if server.Name == c.Status.Leader {
+			address = server.GetStatus().GetAddress()
+		}
+	}
+	fmt.Fprintf(w, "Run this on each surviving host of the backup, which shuts down its guests and keeps their disks:\n"+
+		"  blixard cluster rejoin %s\n"+
+		"Any other surviving machine does the same with an invitation:\n  blixard node invite\n", cmp.Or(output.OneLine(address), "ADDRESS"))
+	return nil
+}
+
+func printOldMachines(w io.Writer, r *blixardv1.Restore) {
+	fmt.Fprintln(w, "These machines must be off, and must not start their old daemon again:")
+	for _, machine := range r.OldMachines {
+		fmt.Fprintf(w, "  %s (%s)\n", machine.Name, cmp.Or(output.OneLine(machine.Address), "no address"))
+	}
+	fmt.Fprint(w, "  each machine that joined after the backup, and has not rejoined\n"+
+		"A stopped daemon is not enough, because its VMs continue. Such a VM would run twice.\n")
+}
+
+func checkNoneResponds(s *session.Session) error {
+	_, err := s.API.Cluster.ConfirmClusterOff(s.Context(), &blixardv1.ConfirmClusterOffRequest{ValidateOnly: true})
+	return err
+}
+
+// confirmOldOff confirms the machines that the user has seen.
+func confirmOldOff(s *session.Session, shown *blixardv1.Restore, noOtherMachines bool) error {
+	request := &blixardv1.ConfirmClusterOffRequest{NoOtherMachines: noOtherMachines}
+	for _, machine := range shown.OldMachines {
+		request.NodeUids = append(request.NodeUids, machine.Uid)
+	}
+
+	return s.RunChange(func(id string) error {
+		request.RequestId = id
+		_, err := s.API.Cluster.ConfirmClusterOff(s.Context(), request)
+		return err
+	})
+}

@@ -1,0 +1,94 @@
+package cluster
+
+import (
+	"cmp"
+
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// An image of a flake is a volume of its own if the spec lists it, and otherwise a file in the directory volume. An
+// update can change that in one direction only: the first start with a new volume moves the file out of the directory.
+// A spec that would look for it there again is refused, because its runner would create an empty image.
+
+// checkNoImageIsHidden refuses a spec whose runner would not find an image that has become a volume of the VM.
+func (s *State) checkNoImageIsHidden(vm *logv1.VM, spec *blixardv1.VMSpec) *logv1.Response {
+	if spec.GetFlake() == nil {
+		return nil
+	}
+
+	for _, v := range s.OwnVolumes(vm) {
+		hasData := v.GetStatus().GetMade() && !v.Deleting && !v.Replaced
+		if hasData && vmspec.MayKeepInDirectory(spec, v.Disk) {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageWouldBeHidden, v.Disk)
+		}
+	}
+	return nil
+}
+
+// directoryBefore returns VolumeConfig.Directory for a volume of a VM.
+func (s *State) directoryBefore(vm *logv1.VM, v *logv1.ClusterVolume) *logv1.VolumeOrder {
+	if vm.Spec.GetFlake() == nil || v.Disk == vmspec.Directory {
+		return nil
+	}
+	directory := s.ownVolume(vm, vmspec.Directory)
+	if directory == nil || directory.Deleting {
+		return nil
+	}
+
+	mayHaveData := directory.GetStatus().GetMade() || directory.Search != nil
+	return &logv1.VolumeOrder{Uid: directory.Uid, Name: directory.Name, Made: mayHaveData}
+}
+
+// pendingTakeOver returns the directory that a VM has yet to take over, or "". An update may correct its flake meanwhile.
+func (s *State) pendingTakeOver(vm *logv1.VM) string {
+	for _, hold := range vm.GetVolumes() {
+		v := s.Volume(hold.Volume)
+		if v.GetTakeOver() != "" && !v.Status.GetMade() {
+			return v.TakeOver
+		}
+	}
+	return ""
+}
+
+// buildOf returns the pins and the runner of one of a VM's spec generations.
+func (s *State) buildOf(vm *logv1.VM, generation uint32) (*logv1.Pins, *logv1.Runner) {
+	for _, g := range s.History(vm.Name) {
+		if g.SpecGeneration == generation {
+			return g.Pins, g.Runner
+		}
+	}
+	return vm.Pins, vm.Runner
+}
+
+// hasSystemOf reports whether a VM has the spec and the runner of a snapshot, as it does after a rollback.
+func hasSystemOf(vm *logv1.VM, p *logv1.VMSnapshot) bool {
+	return p.Runner != nil && p.Runner.StorePath == vm.Runner.GetStorePath() && logv1.Equal(vm.Spec, p.Spec)
+}
+
+// adaptNixClone changes the spec of a snapshot of the VM original, so that a VM with another name can run beside it.
+func adaptNixClone(spec *blixardv1.VMSpec, original string) {
+	if flake := spec.GetFlake(); flake != nil {
+		flake.Attribute = cmp.Or(flake.Attribute, original)
+	}
+
+	for _, n := range spec.NixosInterfaces() {
+		n.Mac = ""
+		n.Ports = nil
+		if tap := n.GetTap(); tap != nil {
+			tap.Name = ""
+		}
+	}
+}
+
+// inheritBuild gives a clone the system that has written the disks of its snapshot. A NixOS spec is built again from the
+// same pins, because its runner contains the VM's name, machine id and addresses.
+func inheritBuild(vm *logv1.VM, p *logv1.VMSnapshot) {
+	vm.Pins = p.Pins
+	if vm.Spec.GetFlake() != nil && p.Runner != nil {
+		vm.Runner = clone(p.Runner)
+		vm.Runner.Nodes = []uint64{p.NodeId}
+	}
+}

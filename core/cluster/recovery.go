@@ -1,0 +1,110 @@
+package cluster
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/network"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// After a restore, a VM of the backup may run on any machine, even one that the backup lacks. No lease bounds that,
+// because any setting may have changed since. So only an operator ends the wait, by confirming that each
+// machine of the old cluster has rejoined, or stays off. A machine ends all its VMs before it rejoins.
+
+// The status reasons of a VM that waits for a step of the restore.
+const (
+	ReasonUnconfirmed = "RestoreUnconfirmed"
+	ReasonSearching   = "DisksSearched"
+)
+
+// AwaitsConfirmation reports whether the cluster was restored, and a machine of the old one may still run VMs.
+func (s *State) AwaitsConfirmation() bool {
+	recovery := s.meta.GetRecovery()
+	return recovery != nil && !recovery.Confirmed
+}
+
+// IsHeldBack reports whether a VM may still be alive on an old machine, or whether an unknown VM may have its
+// address on a bridge. In a routed network, the hosts that have rejoined accept no packet of an unknown VM.
+func (s *State) IsHeldBack(vm *logv1.VM) bool {
+	if !s.AwaitsConfirmation() {
+		return false
+	}
+
+	isOld := record.OriginOf(vm.Uid).GetGeneration() < s.meta.Generation
+	isBridged := slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return !network.IsRouted(a) })
+	return isOld || isBridged
+}
+
+// mayRunOldVMs reports whether a host has neither rejoined nor been confirmed to be off.
+func (s *State) mayRunOldVMs(n *logv1.Node) bool {
+	return s.AwaitsConfirmation() && n.GetHost().GetUnsearched()
+}
+
+// whyRestoreBlocks returns the status of a VM that can't be placed before a step of the restore, or "".
+func (s *State) whyRestoreBlocks(vm *logv1.VM) (reason, message string) {
+	if s.IsHeldBack(vm) {
+		return ReasonUnconfirmed, text.RestoreUnconfirmed.With()
+	}
+
+	v := s.searchedVolumeOf(vm)
+	switch {
+	case v == nil:
+		return "", ""
+	case v.Owner != "":
+		return ReasonSearching, text.DiskSearched.With(v.Disk, text.VolumeSearched.With())
+	}
+	return ReasonSearching, text.ItsVolumeNotReady.With(v.Name, text.VolumeSearched.With())
+}
+
+// checkRestoreAllows refuses the new spec of a placed VM if an unplaced one would have to wait with it.
+func (s *State) checkRestoreAllows(vm *logv1.VM) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	if vm.Placement == nil {
+		return nil
+	}
+	if s.IsHeldBack(vm) {
+		return refuse(code, text.NetworkBeforeConfirmation, vm.Name)
+	}
+	if v := s.searchedVolumeOf(vm); v != nil {
+		return refuse(code, text.VolumeStillSearched, v.Name)
+	}
+	return nil
+}
+
+// editRecovery returns Meta.recovery of a restored cluster, for the caller to modify.
+func (tx *tx) editRecovery() *logv1.Recovery {
+	tx.meta.Recovery = logv1.Shallow(tx.meta.Recovery)
+	return tx.meta.Recovery
+}
+
+// noteRejoined records that a machine has left the old cluster.
+func (tx *tx) noteRejoined(id uint64) {
+	recovery := tx.editRecovery()
+	recovery.OldMachines = slices.DeleteFunc(recovery.OldMachines, func(n *logv1.Node) bool { return n.Id == id })
+}
+
+// confirmOldOff records that no machine of the old cluster runs a VM, or will ever start one.
+func (tx *tx) confirmOldOff(op *logv1.ConfirmOldOffOp) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	if !tx.AwaitsConfirmation() {
+		return refuse(code, text.NothingToConfirm)
+	}
+	for _, n := range tx.meta.Recovery.OldMachines {
+		if !slices.Contains(op.NodeIds, n.Id) {
+			return refuse(code, text.MachineNotListed, n.Name)
+		}
+	}
+
+	recovery := tx.editRecovery()
+	recovery.Confirmed = true
+	if !op.NoOtherMachines {
+		recovery.LacksReports = true
+	}
+	tx.addEvent("OldClusterOff", "", "", text.OldMachinesOff.With(tx.earlierGeneration()))
+
+	tx.endProvenSearches()
+	tx.replan() // the VMs of the backup come before new ones
+	return &logv1.Response{}
+}

@@ -1,0 +1,69 @@
+package cluster
+
+import (
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// A backup has the users, tokens and nodes that were revoked after it, and nothing shows which they are. So a
+// restored cluster accepts only the restoring user and the first server, until that user has reviewed the list.
+
+// rootUser is the id of a local user who can read the key of its node.
+const rootUser = "0"
+
+// AwaitsReview reports whether the cluster was restored, and its users, tokens and nodes are not reviewed yet.
+func (s *State) AwaitsReview() bool {
+	recovery := s.meta.GetRecovery()
+	return recovery != nil && !recovery.Reviewed
+}
+
+// IsKeySuspended reports whether the owner of a key must wait for the review.
+func (s *State) IsKeySuspended(key string) bool {
+	return s.AwaitsReview() && key != s.meta.Recovery.Restorer.GetKey()
+}
+
+// isSuspended reports whether the owner of a credential must wait for the review.
+func (s *State) isSuspended(c *logv1.Credential) bool {
+	if !s.AwaitsReview() {
+		return false
+	}
+	if c.GetToken() != "" {
+		return true
+	}
+	if s.IsKeySuspended(c.GetKey()) {
+		return true
+	}
+
+	user := c.GetLocalUser()
+	return user != "" && user != rootUser && user != s.meta.Recovery.Restorer.GetLocalUser()
+}
+
+// errSuspended is also the answer to strangers, so that it doesn't show which credentials the backup has.
+func errSuspended() *logv1.Error {
+	return text.Error(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", text.AccessUnreviewed)
+}
+
+// suspendAccess records who has restored the cluster. The first server must be a member already.
+func (tx *tx) suspendAccess(op *logv1.RestoreOp) {
+	recovery := tx.editRecovery()
+	recovery.Restorer = &logv1.Credential{Key: op.Node.GetKey(), LocalUser: op.LocalUser}
+	recovery.Proof = op.Proof
+
+	// The backup may give this user a lower role than trustFounder does, and the cluster would then have no admin.
+	own := localPrefix + tx.Member(op.Node.GetKey()).GetName() + "/" + op.LocalUser
+	if tx.User(own) != nil {
+		tx.deleteRecord(userPrefix + own)
+	}
+}
+
+// reviewAccess lets the remaining users, tokens and nodes of the backup work again.
+func (tx *tx) reviewAccess() *logv1.Response {
+	if !tx.AwaitsReview() {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NothingToReview)
+	}
+
+	tx.editRecovery().Reviewed = true
+	tx.rightsRevision = tx.index
+	tx.addEvent("AccessReviewed", "", "", text.AccessReviewed.With())
+	return &logv1.Response{}
+}

@@ -1,0 +1,143 @@
+package cluster
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// The same path has other data on each host. So a VM with a share, or with a disk at a path of its host, stays on
+// the first host that it gets, whatever its on_host_loss is. If that host declares all these paths as shared file
+// systems, the VM may also run on the other hosts that do.
+
+// dataPaths returns the paths of its host that the next start of a VM may use.
+func (s *State) dataPaths(vm *logv1.VM) []string {
+	paths := vmspec.DataPaths(vm.Spec, vm.Runner)
+	if !vmspec.NixBuilt(vm.Spec) || vm.Runner != nil {
+		return paths
+	}
+
+	// Until the spec is built, the last build may start in its place, and shows what the modules share.
+	for _, earlier := range slices.Backward(s.History(vm.Name)) {
+		if earlier.Runner != nil {
+			return append(paths, vmspec.DataPaths(earlier.Spec, earlier.Runner)...)
+		}
+	}
+	return paths
+}
+
+// unsharedPath returns the first of paths that a host, which may be nil, has not declared as shared, or "".
+func unsharedPath(paths []string, host *logv1.Node) string {
+	for _, path := range paths {
+		if !bootspec.Within(path, host.GetHost().GetFacts().GetSharedPaths()) {
+			return path
+		}
+	}
+	return ""
+}
+
+// tyingPath returns a path that keeps a VM on its host, or "". The last declaration of a removed host remains valid.
+func (s *State) tyingPath(vm *logv1.VM) string {
+	if vm.ShareNodeId == 0 {
+		return ""
+	}
+
+	host := s.Node(vm.ShareNodeId)
+	if host.GetHost().GetFacts() == nil && vm.UsesSharedPaths {
+		return ""
+	}
+	return unsharedPath(s.dataPaths(vm), host)
+}
+
+// recordShares notes in vm whose directories it uses, and reports whether that has changed.
+func (s *State) recordShares(vm *logv1.VM) bool {
+	oldHost := vm.ShareNodeId
+	wasShared := vm.UsesSharedPaths
+
+	switch {
+	case len(s.dataPaths(vm)) == 0:
+		vm.ShareNodeId = 0
+	case vm.Placement != nil:
+		vm.ShareNodeId = vm.Placement.NodeId
+	}
+	vm.UsesSharedPaths = vm.ShareNodeId != 0 && s.tyingPath(vm) == ""
+
+	return vm.ShareNodeId != oldHost || vm.UsesSharedPaths != wasShared
+}
+
+// addShareNeeds restricts a VM to the hosts that have the directories which it has used.
+func (s *State) addShareNeeds(need *schedule.Need, vm *logv1.VM) {
+	if vm.ShareNodeId == 0 {
+		return
+	}
+
+	path := s.tyingPath(vm)
+	if path == "" {
+		need.SharedPaths = s.dataPaths(vm)
+		return
+	}
+	need.Local = append(need.Local, schedule.Local{Host: vm.ShareNodeId, What: text.PathNamed.With(path), Where: s.Node(vm.ShareNodeId).GetName()})
+}
+
+// hasSharesOn reports whether another host than that of a VM has the VM's directories.
+func (s *State) hasSharesOn(vm *logv1.VM, node uint64) bool {
+	return !record.IsTiedByShare(vm) && unsharedPath(s.dataPaths(vm), s.Node(node)) == ""
+}
+
+// whySharesStay returns why its directories keep a VM on their host, and the remedy. why is "" if they don't.
+func (s *State) whySharesStay(vm *logv1.VM) (why, advice string) {
+	path := s.tyingPath(vm)
+	if path == "" {
+		return "", ""
+	}
+	return text.TiedByShare.With(path, s.Node(vm.ShareNodeId).GetName()), text.DeclareSharedPath.With(path)
+}
+
+// hasLostShare reports whether the only host with a directory of a VM was removed.
+func (s *State) hasLostShare(vm *logv1.VM) bool {
+	if vm.Placement != nil || s.tyingPath(vm) == "" {
+		return false
+	}
+	host := s.Node(vm.ShareNodeId)
+	return host.GetHost() == nil || host.Lost
+}
+
+// giveUpLostShare lets a VM that its user starts do without a removed host. The caller must store the modified vm.
+func (tx *tx) giveUpLostShare(vm *logv1.VM) {
+	if tx.hasLostShare(vm) {
+		tx.addEvent("ShareGivenUp", vm.Name, "", text.ShareGivenUp.With(tx.tyingPath(vm)))
+		vm.ShareNodeId = 0
+	}
+}
+
+// touchShares has the VMs of a host checked again, if its new facts declare other paths as shared.
+func (tx *tx) touchShares(old, next *logv1.Node) {
+	if slices.Equal(old.GetHost().GetFacts().GetSharedPaths(), next.GetHost().GetFacts().GetSharedPaths()) {
+		return
+	}
+	for _, vm := range tx.placedOn(next.GetId()) {
+		tx.touchedVMs = append(tx.touchedVMs, vm.Name)
+	}
+}
+
+// localDataOf returns the plural noun for what keeps a VM on its host.
+func localDataOf(vm *logv1.VM) string {
+	if record.IsTiedByShare(vm) {
+		return "shares"
+	}
+	return "disks"
+}
+
+// explainShares returns a clause about the directory that ties a VM to an existing host, or "".
+func (s *State) explainShares(vm *logv1.VM) string {
+	why, advice := s.whySharesStay(vm)
+	if why == "" || vm.Deleting || s.hasLostShare(vm) {
+		return ""
+	}
+	return "; " + why + ", so it stays there whatever on_host_loss is; " + advice
+}

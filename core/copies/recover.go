@@ -1,0 +1,113 @@
+package copies
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// hasOutdatedWriter reports whether the writer's file is complete, but has gone back in time.
+func hasOutdatedWriter(v *logv1.ClusterVolume) bool {
+	return hasLostWriter(v) && v.Status.Fault == outdated && v.Replication != nil
+}
+
+// WhyNotRecoverable returns why a volume can't be recovered from the copy on a host, or nil.
+func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1.Error {
+	refuse := func(t *text.Template, args ...any) *logv1.Error {
+		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", t, append([]any{v.Name, from.Name}, args...)...)
+	}
+
+	m := On(v, from.Id).GetMirror()
+	switch {
+	case !m.GetMade() && v.NodeId != from.Id, v.Deleting:
+		return refuse(text.RecoverWithoutCopy)
+	case m.GetCondition() == writerUnreadable && s.hasUsableWriter(v):
+		return refuse(text.RecoverUnreadable, v.Node)
+	case m.GetPartial() && !m.InSync:
+		return refuse(text.RecoverPartial)
+	case s.hasUsableWriter(v), v.NodeId == from.Id && !hasOutdatedWriter(v):
+		return refuse(text.RecoverNeedless, v.Node)
+	case slices.ContainsFunc(InSyncHosts(v), func(id uint64) bool { return id != v.NodeId && responds(s.Node(id)) }):
+		return refuse(text.RecoverHasInSyncCopy)
+	}
+	if !responds(from) {
+		return refuse(text.RecoverFromSilent)
+	}
+	return nil
+}
+
+func (s Site) hasUsableWriter(v *logv1.ClusterVolume) bool {
+	return slices.Contains(InSyncHosts(v), v.NodeId) && responds(s.Node(v.NodeId))
+}
+
+// Recover orders the recovery of the volumes of a group that have neither a usable writer nor an in-sync copy on a host.
+// The error is that of the first one which can't be recovered.
+func (s Site) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error) {
+	for _, v := range g.Volumes {
+		if slices.Contains(InSyncHosts(v), from.Id) || v.NodeId == 0 || s.hasUsableWriter(v) {
+			continue
+		}
+		if err := s.WhyNotRecoverable(v, from); err != nil {
+			return nil, err
+		}
+		e := s.Edit(v)
+		e.Volume.Replication.RecoverFrom = from.Id
+		e.addEvent("RecoveryOrdered", from.Id, text.RecoveryOrdered)
+		edits = append(edits, e)
+	}
+	return edits, nil
+}
+
+// continueRecovery carries out Replication.recover_from if no instance can use the volume. A recovery that has become
+// needless or impossible is withdrawn.
+func (e *Edit) continueRecovery(isInUse bool) {
+	v := e.Volume
+	from := e.site.Node(v.Replication.RecoverFrom)
+	switch {
+	case from == nil || e.site.WhyNotRecoverable(v, from) != nil:
+		e.addEvent("RecoveryCancelled", v.Replication.RecoverFrom, text.RecoveryCancelled)
+		v.Replication.RecoverFrom = 0
+		return
+	case isInUse:
+		return
+	}
+
+	e.recoverFrom(from.Id)
+	e.addEvent("VolumeRecovered", from.Id, text.VolumeRecovered)
+}
+
+// recoverFrom continues with a copy that lacks writes: an out-of-sync mirror, or the writer's outdated file.
+func (e *Edit) recoverFrom(chosen uint64) {
+	v, r := e.Volume, e.Volume.Replication
+
+	var newer []uint64
+	for _, c := range v.Copies { // any complete copy may have fallen out of sync later than the chosen one
+		isComplete := c.Mirror.GetInSync() || (c.Mirror.GetMade() && !c.Mirror.Partial)
+		if isComplete && c.NodeId != chosen {
+			newer = append(newer, c.NodeId)
+		}
+	}
+
+	if chosen == v.NodeId {
+		v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: v.Status.SizeMib}
+		r.SessionKey = nil
+		r.RecoverFrom = 0
+		e.Reorder()
+	} else {
+		newer = append(newer, v.NodeId)
+		e.Promote(chosen)
+	}
+	for _, node := range newer {
+		e.forget(node)
+	}
+
+	// The checkpoints so far belong to the history that the user has given up.
+	r.Confirmed = nil
+	for _, c := range v.Copies {
+		if c.Mirror != nil {
+			c.Mirror.Superseded = true
+			c.Mirror.Differences = nil
+		}
+	}
+}

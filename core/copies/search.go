@@ -1,0 +1,246 @@
+package copies
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage/replica"
+)
+
+// A backup can't show where a volume is now, so a restored cluster reads the labels of the files instead.
+// Each writer stores its epoch in its label, and all copies that may succeed it. If those copies were
+// all found, and none has written later, then the writer's file has the newest data.
+
+// StartSearch makes a volume of a restored cluster forget its files. generation is that of the backup.
+// Only the epoch remains, as a lower bound for the newest file.
+func (e *Edit) StartSearch(generation uint64) {
+	v := e.Volume
+	if r := v.Replication; r != nil {
+		switch {
+		case len(r.SessionKey) > 0:
+			v.Epoch = r.Epoch
+		case r.Epoch != nil: // the writer has changed since that epoch
+			v.Epoch = &logv1.Incarnation{Generation: generation, Index: v.OrderRevision}
+		}
+	}
+
+	v.Replication = nil
+	if Wanted(v) > 1 {
+		v.Replication = &logv1.Replication{}
+	}
+
+	v.NodeId = 0
+	v.Node = ""
+	v.Copy = 0
+	v.Copies = nil
+	v.TakeOver = ""
+	v.Search = &logv1.VolumeSearch{}
+	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeSearched.With()}
+}
+
+// IsComplete reports whether a found file has the whole volume, as it was at some moment.
+func IsComplete(file *logv1.FoundCopy) bool {
+	r := file.Report
+	return !r.Arriving && !r.Label.GetPartial() && r.Fault != shrunk
+}
+
+// Newest returns the complete file of a searched volume that has the latest data, or nil.
+func Newest(v *logv1.ClusterVolume) (newest *logv1.FoundCopy) {
+	for _, file := range v.Search.Found {
+		if !IsComplete(file) {
+			continue
+		}
+		if newest == nil || compareAge(v, file, newest) > 0 {
+			newest = file
+		}
+	}
+	return newest
+}
+
+// compareAge returns a positive number if a has later data than b.
+func compareAge(v *logv1.ClusterVolume, a, b *logv1.FoundCopy) int {
+	if order := replica.CompareEpochs(lastEpoch(a), lastEpoch(b)); order != 0 {
+		return order
+	}
+
+	switch {
+	case isLastWriter(v, a):
+		return 1
+	case isLastWriter(v, b):
+		return -1
+	}
+	return replica.CompareCheckpoints(a.Report.Label.GetCheckpoint(), b.Report.Label.GetCheckpoint())
+}
+
+// lastEpoch returns the last epoch from which a file has data, as the writer or as a mirror.
+func lastEpoch(file *logv1.FoundCopy) *logv1.Incarnation {
+	label := file.Report.Label
+	return slices.MaxFunc([]*logv1.Incarnation{label.GetWrote(), label.GetCheckpoint().GetEpoch()}, replica.CompareEpochs)
+}
+
+// isLastWriter reports whether a file has been the writer, and no label shows a write that the file lacks.
+func isLastWriter(v *logv1.ClusterVolume, file *logv1.FoundCopy) bool {
+	own := file.Report.Label
+	if own.GetWrote() == nil {
+		return false
+	}
+
+	for _, other := range v.Search.Found {
+		label := other.Report.Label
+		if record.IsNewer(label.GetWrote(), own.Wrote) || record.IsNewer(label.GetSession(), own.Wrote) {
+			return false
+		}
+
+		// A file can go back in time within its session, as with a snapshot of the host's disk.
+		isOfSession := record.SameIncarnation(label.GetConfirmed().GetEpoch(), own.Wrote)
+		if isOfSession && replica.CompareCheckpoints(label.GetConfirmed(), own.Checkpoint) > 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// WhyInDoubt returns why the labels don't prove that the result of Newest has all writes, or "".
+// The proof requires that all machines have reported, because no label names a copy that an operator has chosen.
+func WhyInDoubt(v *logv1.ClusterVolume) string {
+	found := v.Search.Found
+	newest := Newest(v)
+	if newest == nil {
+		return text.SearchFoundNothing.With()
+	}
+
+	if slices.ContainsFunc(found, func(file *logv1.FoundCopy) bool { return file.Report.Uid != v.Uid }) {
+		return text.SearchFoundOther.With()
+	}
+	for _, file := range found {
+		switch {
+		case file.Report.Label == nil && !file.Report.Arriving:
+			return text.SearchLacksLabel.With()
+		case file != newest && isRival(v, file, newest):
+			return text.SearchFoundRivals.With()
+		}
+	}
+
+	label := newest.Report.Label
+	if !isLastWriter(v, newest) || record.IsNewer(v.Epoch, label.Wrote) {
+		return text.SearchFoundOlder.With()
+	}
+
+	for _, member := range label.Members {
+		isMember := func(file *logv1.FoundCopy) bool { return replica.SameCopy(idOf(file), member) }
+		if !slices.ContainsFunc(found, isMember) {
+			return text.SearchLacksMember.With()
+		}
+	}
+	return ""
+}
+
+// isRival reports whether a file was the writer at or after the backup, and has not passed its data on to the newest one.
+func isRival(v *logv1.ClusterVolume, file, newest *logv1.FoundCopy) bool {
+	wrote := file.Report.Label.GetWrote()
+	if isMirror(file) || record.IsNewer(v.Epoch, wrote) {
+		return false
+	}
+	return !names(file, newest) || record.SameIncarnation(wrote, newest.Report.Label.GetWrote())
+}
+
+// isMirror reports whether a file has only data that it got from another writer.
+func isMirror(file *logv1.FoundCopy) bool {
+	label := file.Report.Label
+	return label.GetWrote() == nil || record.IsNewer(label.Session, label.Wrote)
+}
+
+// names reports whether the label of writer has another file as a member.
+func names(writer, file *logv1.FoundCopy) bool {
+	isFile := func(id *logv1.CopyID) bool { return replica.SameCopy(id, idOf(file)) }
+	return slices.ContainsFunc(writer.Report.Label.GetMembers(), isFile)
+}
+
+func idOf(file *logv1.FoundCopy) *logv1.CopyID {
+	return &logv1.CopyID{NodeId: file.NodeId, Copy: file.Report.Copy}
+}
+
+// Accept ends the search with a complete file that an operator has chosen. The others stay orphaned,
+// because each may have data that the chosen one lacks.
+func (e *Edit) Accept(file *logv1.FoundCopy) {
+	e.bindTo(file)
+	e.addEvent("VolumeAccepted", file.NodeId, text.VolumeAccepted)
+}
+
+// EndSearch continues with the newest file, about which WhyInDoubt has no doubt. Its mirrors catch up again.
+func (e *Edit) EndSearch() {
+	v := e.Volume
+	found := v.Search.Found
+	writer := Newest(v)
+	e.bindTo(writer)
+	e.addEvent("VolumeFound", writer.NodeId, text.VolumeFound)
+	if v.Replication == nil {
+		return
+	}
+
+	for _, file := range found {
+		report := file.Report
+		key := report.Replication.GetKey()
+		if file == writer || len(key) != keyBytes || len(v.Copies) >= maxMirrors {
+			continue
+		}
+
+		isOutdated := names(writer, file) || isMirror(file)
+		fits := report.SizeMib <= v.Spec.SizeMib && e.site.freeMiB(e.site.Node(file.NodeId)) >= record.VolumeMiB(v)
+		if !isOutdated || !fits {
+			continue
+		}
+
+		mirror := &logv1.Mirror{Made: true, Key: key, Partial: !IsComplete(file), Superseded: !names(writer, file)}
+		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: file.NodeId, Copy: report.Copy, SizeMib: v.Spec.SizeMib, Mirror: mirror})
+	}
+	e.Reorder()
+}
+
+// bindTo makes a found file the volume. The new epoch makes that file the newest one for a later restore.
+func (e *Edit) bindTo(file *logv1.FoundCopy) {
+	v := e.Volume
+	report := file.Report
+
+	v.Search = nil
+	v.Uid = report.Uid
+	v.NodeId = file.NodeId
+	v.Node = e.site.Node(file.NodeId).GetName()
+	v.Copy = report.Copy
+	v.Epoch = &logv1.Incarnation{Generation: e.site.Generation, Index: e.site.Index}
+	v.Spec.SizeMib = max(v.Spec.SizeMib, report.SizeMib)
+	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: report.SizeMib}
+
+	if key := report.Replication.GetKey(); v.Replication != nil && len(key) == keyBytes {
+		v.Replication.Key = key
+	}
+	e.Reorder()
+}
+
+// maxMembers bounds the label that a host can make the state store.
+const maxMembers = 8
+
+// validUID matches the uids that other hosts can use as the name of a directory.
+var validUID = regexp.MustCompile(`^[A-Za-z0-9._-]{1,128}$`)
+
+// BelongsTo reports whether a reported file is one of a volume, or of a later volume with its name. The report is untrusted.
+func BelongsTo(r *logv1.VolumeReport, v *logv1.ClusterVolume) bool {
+	if r.Absent || r.SizeMib > vmspec.MaxDiskMiB || len(r.Label.GetMembers()) > maxMembers {
+		return false
+	}
+	if r.Uid == v.Uid {
+		return true
+	}
+	if !validUID.MatchString(r.Uid) {
+		return false
+	}
+
+	const raw = logv1.VolumeFormat_VOLUME_FORMAT_RAW
+	hasSameFormat := cmp.Or(r.Format, raw) == cmp.Or(v.Spec.Format, raw)
+	return r.Name == v.Name && hasSameFormat && record.IsNewer(record.OriginOf(r.Uid), record.OriginOf(v.Uid))
+}

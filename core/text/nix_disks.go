@@ -1,0 +1,18 @@
+package text
+
+// These sentences concern the disks and the snapshots of VMs that Nix builds.
+var (
+	HostImageResized = define("HostImageResized", "Blixard does not resize %[1]s (%[2]s MiB), which is a file of the host",
+		"keep the size in the spec, and resize the file while the VM is stopped")
+	ImageWouldBeHidden = define("ImageWouldBeHidden",
+		"the image %[1]s is a disk of the VM, and the new runner would not find it in the VM's directory",
+		"use the flake's NixOS configuration, not a package, and keep the volume's name, type, readOnly and autoCreate")
+	NixCloneWithMemory = define("NixCloneWithMemory",
+		"a clone can't continue from the memory of %[1]s, because it would keep the SSH host key and the addresses of the original",
+		"clone the snapshot without its memory")
+	SnapshotHasOnlyDisks  = define("SnapshotHasOnlyDisks", "the snapshot has only the disks, so a revert boots the VM: %[1]s", "")
+	SnapshotOfDirectory   = define("SnapshotOfDirectory", "its flake keeps data in the VM's directory, which a snapshot can't contain", "")
+	SnapshotOfOtherSystem = define("SnapshotOfOtherSystem", "the VM %[1]s has another system than its snapshot %[2]s",
+		"run 'blixard vm rollback %[1]s --to %[3]s' first, or create another VM with 'blixard vm clone %[2]s NAME'")
+	SnapshotOfOtherStorage = define("SnapshotOfOtherStorage", "it uses %[1]q, which a snapshot can't contain", "")
+)

@@ -1,0 +1,44 @@
+package text
+
+// The waits of a restored cluster.
+var (
+	RestoreUnconfirmed = define("RestoreUnconfirmed",
+		"the cluster was restored, and a machine of the old cluster may still run VMs; 'blixard cluster confirm-off' ends the wait", "")
+	VolumeSearched = define("VolumeSearched",
+		"the cluster was restored, and none of its files has been chosen yet; 'blixard cluster accept-disks' lists them", "")
+	DisksApart = define("DisksApart", "the volume %[1]s is on %[2]s, and %[3]s is on %[4]s; a VM needs all its disks on one host, "+
+		"so remove one of them from the VM, or give them 2 copies until it runs", "")
+	DiskSearched = define("DiskSearched", "the VM waits for its disk %[1]s: %[2]s", "")
+)
+
+// Why the search for a volume does not end by itself.
+var (
+	SearchUnconfirmed  = define("SearchUnconfirmed", "a machine of the old cluster may still write it", "")
+	SearchAwaitsHost   = define("SearchAwaitsHost", "the host %[1]s has not reported its disks", "")
+	SearchLacksReports = define("SearchLacksReports", "a machine that is off or was removed may have newer data", "")
+	SearchFoundNothing = define("SearchFoundNothing", "no host has reported a complete file", "")
+	SearchLacksLabel   = define("SearchLacksLabel", "a file has no readable label, so its age is unknown", "")
+	SearchFoundOther   = define("SearchFoundOther", "the volume was created again after the backup", "")
+	SearchFoundOlder   = define("SearchFoundOlder", "the labels or the backup show a later writer than the newest complete file", "")
+	SearchLacksMember  = define("SearchLacksMember", "the label names a copy that was not found, and that may be newer", "")
+	SearchFoundRivals  = define("SearchFoundRivals", "two files were written independently of each other", "")
+	SearchMayReplace   = define("SearchMayReplace", "its VM has on_host_loss replace, and may have got a new disk since", "")
+)
+
+// The refusals and events of the search.
+var (
+	AcceptUnconfirmed = define("AcceptUnconfirmed", "no disk can be accepted while a machine of the old cluster may still write it",
+		"confirm the old machines first, with 'blixard cluster confirm-off'")
+	AcceptNotSearched = define("AcceptNotSearched", "the volume %[1]s does not wait for a choice, or is named twice",
+		"'blixard cluster accept-disks' lists the volumes that wait")
+	AcceptNotFound = define("AcceptNotFound", "the chosen file of the volume %[1]s is incomplete, or its host has not reported it",
+		"'blixard cluster accept-disks' lists the files that were found")
+	VolumeStillSearched = define("VolumeStillSearched", "the cluster was restored, and no file of the volume %[1]s has been chosen yet",
+		"choose one with 'blixard cluster accept-disks'")
+	NodeHasFoundFiles = define("NodeHasFoundFiles", "the cluster was restored, and the host %[1]s may have the newest file of a volume",
+		"finish the restore with 'blixard cluster restore'; if the machine is gone, run 'blixard cluster remove --lost %[1]s'")
+
+	VolumeFound    = define("VolumeFound", "the volume %[1]s continues with its newest file, on %[2]s", "")
+	VolumeAccepted = define("VolumeAccepted", "an operator has accepted the file on %[2]s for the volume %[1]s", "")
+	VolumeEmptied  = define("VolumeEmptied", "an operator has accepted that the volume %[1]s begins again without its data", "")
+)

@@ -1,0 +1,207 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/chunk"
+	"github.com/blixard/blixard/rpc/gate"
+)
+
+// RestoreCluster reads a backup, and makes this node the first server of its cluster.
+func (s clusterService) RestoreCluster(
+	ctx context.Context, stream *connect.ClientStream[blixardv1.RestoreClusterRequest],
+) (*blixardv1.RestoreClusterResponse, error) {
+	defer chunk.Drain(ctx, stream)
+
+	// The key or token of a remote caller would wait for a review, which only that caller could give.
+	caller := gate.CallerOf(ctx)
+	if !caller.Local {
+		return nil, apierr.FailedPrecondition("a cluster can be restored only at the Unix socket of a node",
+			"run the command on that machine, without --server")
+	}
+
+	r := chunk.NewReader(func() ([]byte, error) {
+		m, err := chunk.Receive(stream)
+		return m.GetData(), err
+	})
+	_, state, err := cluster.ReadBackup(r)
+	switch {
+	case r.Err() != nil:
+		return nil, r.Err()
+	case err != nil:
+		return nil, apierr.Invalid("data", err.Error(), "use a complete file written by 'blixard cluster backup'")
+	}
+
+	secrets, hostKeys := s.keys.CountUnreadable(state)
+	out := &blixardv1.RestoreClusterResponse{UnreadableSecretCount: uint32(secrets), UnreadableHostKeyCount: uint32(hostKeys)}
+	state.VMs("", func(*logv1.VM) bool {
+		out.VmCount++
+		return true
+	})
+
+	if err := s.membership.Restore(ctx, state, caller.Credential.LocalUser); err != nil {
+		return nil, err
+	}
+	out.Cluster = s.describeCluster(nil)
+	return out, nil
+}
+
+func (s clusterService) GetRestore(ctx context.Context, _ *blixardv1.GetRestoreRequest) (*blixardv1.Restore, error) {
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	meta := view.Meta()
+	if meta.Recovery == nil {
+		return nil, apierr.NotFound("this cluster was not restored from a backup", "'blixard cluster status' shows the cluster")
+	}
+
+	backup := meta.Known[len(meta.Known)-1]
+	out := &blixardv1.Restore{
+		BackupGeneration: backup.Generation,
+		BackupRevision:   backup.Revision,
+		Reviewed:         meta.Recovery.Reviewed,
+		Confirmed:        meta.Recovery.Confirmed,
+	}
+
+	isOld := map[uint64]bool{}
+	for _, n := range meta.Recovery.OldMachines {
+		isOld[n.Id] = true
+		machine := &blixardv1.OldMachine{Uid: cluster.UIDOf(n), Name: n.Name, Address: n.Address}
+		if member := view.Node(n.Id); member != nil && !member.Lost {
+			machine.Name = member.Name // the first server may have taken its name
+			machine.Member = true
+		}
+		out.OldMachines = append(out.OldMachines, machine)
+	}
+	for _, n := range view.UnreportedHosts() {
+		if !isOld[n.Id] {
+			out.ReportingHosts = append(out.ReportingHosts, n.Name)
+		}
+	}
+
+	for _, searched := range view.SearchedVolumes() {
+		out.WaitingVolumes = append(out.WaitingVolumes, describeWaiting(view, searched))
+	}
+	return out, nil
+}
+
+// diskIDFormat is the format of FoundDisk.id: the host, the copy and the uid of a file.
+const diskIDFormat = "%d:%d:%s"
+
+func describeWaiting(view *cluster.State, searched cluster.SearchedVolume) *blixardv1.WaitingVolume {
+	volume := searched.Volume
+	out := &blixardv1.WaitingVolume{Name: volume.Name, Message: text.Sentence(searched.Why)}
+	if vm := view.VMByUID(volume.Owner); vm != nil && !volume.Replaced {
+		out.Name = vm.Name + "/" + volume.Disk
+	}
+
+	files := searched.Others
+	if searched.Newest != nil {
+		files = append([]*logv1.FoundCopy{searched.Newest}, files...)
+	}
+	for _, file := range files {
+		out.Found = append(out.Found, &blixardv1.FoundDisk{
+			Id:         fmt.Sprintf(diskIDFormat, file.NodeId, file.Report.Copy, file.Report.Uid),
+			Node:       view.Node(file.NodeId).GetName(),
+			SizeBytes:  file.Report.SizeMib << 20,
+			WriteTime:  file.Report.WriteTime,
+			Incomplete: !copies.IsComplete(file),
+		})
+	}
+	return out
+}
+
+// describeRestore returns a sentence about the step that a restored cluster waits for, or "".
+func describeRestore(view *cluster.State) string {
+	const restored = "The cluster was restored from a backup. "
+	switch {
+	case view.AwaitsReview():
+		return restored + "Its users, tokens and nodes wait for 'blixard cluster review-access', and its VMs for 'blixard cluster confirm-off'."
+	case view.AwaitsConfirmation():
+		return restored + "Its VMs wait until each old machine has rejoined or is off, and 'blixard cluster confirm-off' confirms that."
+	case view.HasSearchedVolumes():
+		return restored + "Some volumes wait for the choice of their data: 'blixard cluster accept-disks' lists them."
+	}
+	return ""
+}
+
+func (s clusterService) ReviewAccess(ctx context.Context, req *blixardv1.ReviewAccessRequest) (*blixardv1.ReviewAccessResponse, error) {
+	_, err := s.changes.Submit(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_ReviewAccess{ReviewAccess: &logv1.ReviewAccessOp{}}})
+	return &blixardv1.ReviewAccessResponse{}, err
+}
+
+func (s clusterService) ConfirmClusterOff(ctx context.Context, req *blixardv1.ConfirmClusterOffRequest) (*blixardv1.ConfirmClusterOffResponse, error) {
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+
+	// An old server can grant leases, and an old host may run VMs that need none.
+	if responding := s.membership.UnrestoredNodes(ctx, view); len(responding) > 0 {
+		address := view.Node(s.store.Identity().ID).GetAddress()
+		return nil, apierr.FailedPrecondition("the old cluster is not off: "+strings.Join(responding, "; "),
+			"run 'blixard cluster rejoin "+address+"' there, or switch the machine off; then repeat the command")
+	}
+	if req.ValidateOnly {
+		return &blixardv1.ConfirmClusterOffResponse{}, nil
+	}
+
+	op := &logv1.ConfirmOldOffOp{NoOtherMachines: req.NoOtherMachines}
+	for _, n := range view.Meta().GetRecovery().GetOldMachines() {
+		if slices.Contains(req.NodeUids, cluster.UIDOf(n)) {
+			op.NodeIds = append(op.NodeIds, n.Id)
+		}
+	}
+	_, err = s.changes.Submit(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_ConfirmOldOff{ConfirmOldOff: op}})
+	return &blixardv1.ConfirmClusterOffResponse{}, err
+}
+
+func (s clusterService) AcceptDisks(ctx context.Context, req *blixardv1.AcceptDisksRequest) (*blixardv1.AcceptDisksResponse, error) {
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+
+	op := &logv1.AcceptVolumesOp{}
+	for _, requested := range req.Choices {
+		choice, err := parseChoice(view, requested)
+		if err != nil {
+			return nil, err
+		}
+		op.Choices = append(op.Choices, choice)
+	}
+	_, err = s.changes.Submit(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_AcceptVolumes{AcceptVolumes: op}})
+	return &blixardv1.AcceptDisksResponse{}, err
+}
+
+// parseChoice does not require that the volume still waits, so that a repeated request gets its first answer.
+func parseChoice(view *cluster.State, requested *blixardv1.DiskChoice) (*logv1.VolumeChoice, error) {
+	choice := &logv1.VolumeChoice{Name: requested.Name, Empty: requested.Empty}
+	owner, disk, isOwn := strings.Cut(requested.Name, "/")
+	if vm := view.VM(owner); isOwn && vm != nil {
+		choice.Name = vmspec.OwnVolumeName(vm, disk)
+	}
+	if requested.Empty && requested.DiskId == "" {
+		return choice, nil
+	}
+
+	_, err := fmt.Sscanf(requested.DiskId, diskIDFormat, &choice.NodeId, &choice.Copy, &choice.Uid)
+	if err != nil || requested.Empty {
+		return nil, apierr.Invalid("choices", fmt.Sprintf("the choice for %.80q needs either the id of a found disk, or empty", requested.Name),
+			"use an id that GetRestore has returned")
+	}
+	return choice, nil
+}

@@ -1,0 +1,43 @@
+package mtls
+
+import (
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+	"strconv"
+)
+
+// proofName can't be the name of a node or a user, which begins with commonPrefix.
+const proofName = "restored"
+
+// ProveRestore returns the CA's statement that a restore has begun a generation of a cluster.
+//
+// The statement stays true, so it has no expiry, and anyone may pass it on. The CA of the backup signs it once,
+// because the old machines don't have a CA that replaces this one later.
+func (a Authority) ProveRestore(cluster string, generation uint64) ([]byte, error) {
+	ca, errCertificate := x509.ParseCertificate(a.Certificate)
+	signer, errKey := parseKey(a.PrivateKey)
+	if err := errors.Join(errCertificate, errKey); err != nil {
+		return nil, err
+	}
+
+	subject := pkix.Name{CommonName: proofName, Organization: []string{cluster}, SerialNumber: strconv.FormatUint(generation, 10)}
+	return x509.CreateCertificate(rand.Reader, &x509.Certificate{Subject: subject}, ca, ca.PublicKey, signer)
+}
+
+// IsSuperseded reports whether proof is the statement of this node's CA that its cluster has a newer generation.
+func (t *TLS) IsSuperseded(proof []byte, cluster string, generation uint64) bool {
+	statement, err := x509.ParseCertificate(proof)
+	if err != nil || statement.Subject.CommonName != proofName {
+		return false
+	}
+
+	subject := SubjectOf(statement)
+	if subject.Cluster != cluster || subject.Generation <= generation {
+		return false
+	}
+
+	ca := t.CA()
+	return ca != nil && statement.CheckSignatureFrom(ca) == nil
+}

@@ -1,0 +1,78 @@
+package check
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
+)
+
+// The promises about the number of copies.
+const (
+	SameCopies   = "the disks of a VM have the same number of copies"
+	FewerIfAsked = "a volume loses copies only on request"
+	endsUnused   = "a replication ends only without a guest"
+)
+
+// checkSameCopies checks the volumes that a started VM writes. The VM may be nil.
+func (w *env) checkSameCopies(vm *logv1.VM) {
+	if vm == nil || vm.Deallocated || vm.Deleting {
+		return
+	}
+
+	var counts []int
+	for _, hold := range vm.Volumes {
+		if !hold.ReadOnly && !hold.Leaving {
+			counts = append(counts, copies.Wanted(w.Newest.Volumes[hold.Volume]))
+		}
+	}
+	if slices.ContainsFunc(counts, func(count int) bool { return count != counts[0] || count < int(vm.Spec.Copies) }) {
+		w.FailRun(SameCopies, "index %d: %s asks for %d copies, and its volumes have %v", w.Newest.Index, vm.Name, vm.Spec.Copies, counts)
+	}
+}
+
+// checkFewerCopies checks a change that lowers the number of copies of a volume, or ends its replication.
+func (w *env) checkFewerCopies(was, is *logv1.ClusterVolume, accepted *logv1.Command) {
+	n := &w.Newest
+	if copies.Wanted(is) < copies.Wanted(was) && !w.asksForCopies(is, accepted) {
+		w.FailRun(FewerIfAsked, "index %d: volume %s had %d copies, and has %d", n.Index, is.Name, copies.Wanted(was), copies.Wanted(is))
+	}
+
+	if was.Replication == nil || is.Replication != nil {
+		return
+	}
+	for _, m := range w.holders(is) {
+		if session := m.Volumes[is.Uid].Blocks.Session; session != nil && session.Guest != nil && session.Guest.MayWrite() {
+			w.FailRun(endsUnused, "index %d: a guest writes volume %s on %s", n.Index, is.Name, m.Name)
+		}
+	}
+}
+
+// asksForCopies reports whether the newest entry, or the spec of its owner, has a number of copies that a volume satisfies.
+func (w *env) asksForCopies(v *logv1.ClusterVolume, accepted *logv1.Command) bool {
+	if op := accepted.GetSetCopies(); op != nil {
+		return v.Spec.Copies >= op.Copies
+	}
+	for _, vm := range world.SortedValues(w.Newest.VMs) {
+		if vm.Uid == v.Owner && vm.Spec.Copies != 0 {
+			return v.Spec.Copies >= vm.Spec.Copies
+		}
+	}
+	return slices.ContainsFunc(w.Newest.ChangedVMs, func(c newest.VMChange) bool {
+		hadVolume := c.Old != nil && c.New != nil && newest.Holds(c.Old, v)
+		return hadVolume && c.New.Spec.Copies != c.Old.Spec.Copies && v.Spec.Copies >= c.New.Spec.Copies
+	})
+}
+
+// outlastsCopies reports whether a volume is still replicated, although it has its one copy and only stopped VMs beside it.
+func outlastsCopies(state *cluster.State, v *logv1.ClusterVolume) bool {
+	for vm := range state.VolumeUses(v.Uid) {
+		if !vm.Deallocated || vm.Placement.GetNodeId() != v.NodeId || vm.Migration.GetOther() != nil {
+			return false
+		}
+	}
+	return copies.Wanted(v) == 1 && len(v.Copies) == 0
+}

@@ -1,0 +1,96 @@
+package mutants
+
+import (
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
+	"github.com/blixard/blixard/sim/client"
+)
+
+// storageRuleBugs are the bugs in the rules that keep all data of a VM together.
+var storageRuleBugs = []Mutant{
+	{Name: "ShareLeavesItsHost", What: "a VM continues with the same path on another host", Caught: []string{check.KeepsShares}, Story: moveWithShares},
+	{Name: "SharedPathOfOneHost", What: "only the old host must declare a path as shared", Caught: []string{check.KeepsShares}, Story: moveWithShares},
+	{Name: "OwnDisksKeepOneCopy", What: "the disks of a VM lack the copies of its volume", Caught: []string{check.SameCopies}, Story: takeOverCopies},
+	{Name: "SecondVMDropsCopies", What: "a VM lowers a volume to its own number of copies", Caught: []string{check.FewerIfAsked}, Story: takeOverCopies},
+	{
+		Name: "ReplicationOutlastsCopies", What: "a volume with one copy stays replicated",
+		Caught: []string{atRest}, Story: takeOverCopies, Config: sim.Config{Patience: storyPatience},
+	},
+	{Name: "RollbackCreatesDisk", What: "a rollback replaces a deleted disk with an empty one", Caught: []string{check.FindsDisks}, Story: rollBackToDisk},
+}
+
+// requireAnswer sends a request, and fails the story unless it is refused for a reason, or accepted with "".
+func requireAnswer(s *sim.Story, request proto.Message, reason string) {
+	if op := s.Do(client.NewOperation(request)); op.Error.GetReason() != reason {
+		s.Fail("a story continues", "%v: %v, want %q", op, op.Error, reason)
+	}
+}
+
+// A user tries to move VMs to each host. All hosts have declared the first directory, two the second, and none the third.
+func moveWithShares(s *sim.Story) {
+	s.UploadImage()
+	for i, source := range []string{"/srv/0", "/srv/1", "/srv/2"} {
+		name := fmt.Sprint("vm", i)
+		spec := sim.OpenVM()
+		spec.Shares = []*blixardv1.Share{{Tag: "data", Source: source, ReadOnly: true}}
+		s.MustDo(client.Create, name, spec)
+
+		for _, m := range s.Machines {
+			s.AwaitRunning(name)
+			s.Do(client.NewOperation(&logv1.MigrateVMOp{Name: name, To: m.Name, Offline: true}))
+			s.Wait(30 * time.Second)
+
+			if _, host := s.AwaitRunning(name); i == 0 && host != m {
+				s.Fail("a story continues", "%s has not moved to %s", name, m.Name)
+			}
+		}
+	}
+	s.CheckEnd()
+}
+
+// A VM without copies takes a volume that has two. All its disks then return to one copy, twice.
+func takeOverCopies(s *sim.Story) {
+	s.UploadImage()
+	spec := sim.VolumeVM()
+	volume := spec.Volumes[0].Volume
+	requireAnswer(s, &logv1.CreateVolumeOp{Name: volume, Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: 2}}, "")
+	s.MustDo(client.Create, "db", spec)
+
+	for _, count := range []uint32{2, 1, 1, 2, 1} {
+		s.MustDo(client.Start, "db", nil)
+		s.AwaitRunning("db")
+		requireAnswer(s, &logv1.SetCopiesOp{Name: volume, Copies: count}, "")
+		s.Wait(time.Minute)
+		s.MustDo(client.Stop, "db", nil)
+		s.Wait(time.Minute)
+	}
+	s.CheckEnd()
+}
+
+// A NixOS VM drops its disk and moves. A rollback is refused there, and also after the deletion of the disk.
+func rollBackToDisk(s *sim.Story) {
+	s.UploadImage()
+	s.MustDo(client.Create, "a", sim.MigratableNixVM())
+	s.AwaitRunning("a")
+	disk := s.Newest.VMs["a"].Volumes[0].Volume
+
+	without := sim.MigratableNixVM()
+	without.GetNixos().Disks = nil
+	requireAnswer(s, &logv1.UpdateVMOp{Name: "a", Spec: without, Restart: true}, "")
+	s.Wait(2 * time.Minute)
+	s.StartMigration("a")
+	s.Wait(2 * time.Minute)
+	requireAnswer(s, &logv1.RollbackVMOp{Name: "a"}, "EarlierDiskElsewhere")
+
+	requireAnswer(s, &logv1.DeleteVolumeOp{Name: disk}, "")
+	s.Wait(time.Minute)
+	requireAnswer(s, &logv1.RollbackVMOp{Name: "a"}, "RollbackWithoutDisk")
+	s.Checkers.AwaitConvergence(atRest, "the refusal") // the history of the VM lacks the requests of requireAnswer
+}

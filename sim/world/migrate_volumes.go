@@ -1,0 +1,190 @@
+package world
+
+import (
+	"fmt"
+
+	"github.com/blixard/blixard/core/access"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutants/mutant"
+	"github.com/blixard/blixard/vmm"
+)
+
+// This file has the volumes of a VM that moves. An offline move copies them as a part of a Build, so all faults of
+// builds hit it.
+
+// isOfflineTarget reports whether an assignment is that of the target of an offline move.
+func isOfflineTarget(a *logv1.Assignment) bool {
+	return a.GetMigration().GetOffline() && a.Migration.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
+}
+
+// copiesFromPeer reports whether a Build is the one that copies the volumes in an offline move.
+func copiesFromPeer(a *logv1.Assignment) bool { return isOfflineTarget(a) && a.Migration.Send }
+
+// fillVolumes copies the volumes that a Build takes over from microvm.nix or from another host, or returns an error text.
+func (d *Daemon) fillVolumes(a vmm.Action) string {
+	if copiesFromPeer(a.Assignment) {
+		return d.pullVolumes(a)
+	}
+
+	for _, c := range a.Assignment.GetVolumes() {
+		o := c.Volume
+		if o.TakeOver == "" || o.Arriving || d.Machine.Volumes[o.Uid] != nil {
+			continue
+		}
+		if d.Machine.transferFails() {
+			return errTransfer
+		}
+		d.createOwnDisk(o)
+		d.ReportVolumes()
+	}
+	return ""
+}
+
+const errTransfer = "the transfer of a volume has failed"
+
+func (m *Machine) transferFails() bool {
+	_, fails := m.w.DrawFailpoint("BuildFails", m.Place(), m.w.Rates.BuildFails, 0, 0)
+	return fails || m.DiskNearlyFull
+}
+
+// pullVolumes copies the arriving volumes of an offline move from its source. A failure leaves the earlier ones in place.
+func (d *Daemon) pullVolumes(a vmm.Action) string {
+	dir, ok := d.Machine.Dirs.Get(a.Instance.UID)
+	if !ok || !dir.hasIncarnation(a.Instance) {
+		return "the directory is gone"
+	}
+	if dir.Incoming {
+		return ""
+	}
+
+	for _, c := range a.Assignment.Volumes {
+		if !c.Volume.Arriving {
+			continue
+		}
+		if err := d.pullVolume(a.Assignment, c.Volume); err != "" {
+			return err
+		}
+	}
+
+	dir.Incoming = true
+	d.observeVM(dir)
+	return ""
+}
+
+func (d *Daemon) pullVolume(a *logv1.Assignment, o *logv1.VolumeOrder) string {
+	m := d.Machine
+	w := m.w
+	peer := w.ByID(a.Migration.PeerNodeId)
+	isUp := peer != nil && peer.Daemon != nil && !peer.Daemon.Paused
+	if !isUp || !w.Net.IsConnected(peer.Index, m.Index) {
+		return "the VM's host does not respond"
+	}
+	if !d.mayRequest(peer, logv1.Purpose_PURPOSE_DIRECTORY, access.MigrationObject(a.Uid, a.Migration.Id)) {
+		return "this host has no ticket"
+	}
+	if dir, ok := peer.Dirs.Get(a.Uid); !ok || dir.HandedOver != a.Migration.Id {
+		return "the VM is not stopped for the move"
+	}
+
+	source := peer.Volumes[o.Uid]
+	switch {
+	case source == nil && peer.Daemon.hasExisted(o):
+		return errVanished
+	case source == nil: // no start has created the disk
+		return ""
+	case m.transferFails():
+		return errTransfer
+	}
+	if err := m.createArriving(o); err != "" {
+		return err
+	}
+
+	file := m.Volumes[o.Uid]
+	file.Data = source.Data
+	if !mutant.On("PulledVolumeUnsynced") {
+		file.SyncData()
+	}
+	d.ReportVolumes()
+
+	if o.Owner == "" {
+		w.CountEvent("VolumeCopied")
+	} else {
+		w.CountEvent("DisksCopied")
+	}
+	return ""
+}
+
+// handOverVolumes carries out the Send of an offline move, or returns an error text.
+func (d *Daemon) handOverVolumes(a vmm.Action) string {
+	m := d.Machine
+	d.ensureBuildDir(a)
+	dir, _ := m.Dirs.Get(a.Instance.UID)
+	if dir.HasProcess() || !dir.hasIncarnation(a.Instance) {
+		return "the VM is not stopped for the move"
+	}
+
+	for _, c := range a.Assignment.Volumes {
+		o := d.newestOrder(c.Volume)
+		isAbsent := m.Volumes[o.Uid] == nil
+		switch {
+		case isAbsent && d.hasExisted(o):
+			return errVanished
+		case isAbsent && o.TakeOver != "", d.Importing[o.Uid]:
+			return errNotArrived
+		case m.OpenedBy(o.Uid, "", true) != "":
+			return "another VM writes the volume"
+		}
+	}
+	if err := d.labelVolumes(a.Assignment); err != "" {
+		return err
+	}
+
+	m.recordHandover(dir, a.Assignment.Volumes, a.Assignment.Migration.Id)
+	m.NotifyChange(dir)
+	return m.maybeLoseReply()
+}
+
+// recordHandover records durably that a VM has left with its volumes.
+func (m *Machine) recordHandover(dir *Dir, volumes []*logv1.VolumeConfig, migration uint64) {
+	dir.HandedOver = migration
+	for _, c := range volumes {
+		if file := m.Volumes[c.Volume.Uid]; file != nil && file.Blocks == nil {
+			Emit(m.w, VolumeHandedOver{m, file, migration})
+		}
+	}
+}
+
+// labelVolumes calls confirmCopy for the files of an assignment, before a VM leaves or after it has arrived.
+func (d *Daemon) labelVolumes(a *logv1.Assignment) string {
+	if len(a.GetVolumes()) > 0 {
+		defer d.ReportVolumes()
+	}
+
+	for _, c := range a.GetVolumes() {
+		if err := d.Machine.confirmCopy(d.newestOrder(c.Volume)); err != "" {
+			return err
+		}
+	}
+	return ""
+}
+
+// createArriving creates the file for a volume of an incoming VM, or returns an error text.
+func (m *Machine) createArriving(o *logv1.VolumeOrder) string {
+	listed := m.Daemon.listedOrder(o.Uid)
+	isExpected := listed.GetArriving() && listed.Copy == o.Copy && !listed.Remove
+	if m.Daemon.volumeOrders.Revision >= o.Copy && !isExpected {
+		return "the volume is not expected here any more"
+	}
+	if file := m.Volumes[o.Uid]; file != nil && !file.Arriving {
+		return "this host has one of that uid already"
+	}
+	if _, full := m.w.DrawFailpoint("VolumeFull", m.Place(), m.w.Rates.VolumeFull, 0, 0); full {
+		return "no space for a disk of the VM"
+	}
+
+	file := NewVolume(o)
+	file.Arriving = !mutant.On("CopyUnmarked")
+	m.Volumes[o.Uid] = file
+	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", o.Name, o.Uid, o.Copy))
+	return ""
+}

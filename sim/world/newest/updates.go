@@ -1,0 +1,37 @@
+package newest
+
+import (
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// IsStarted reports whether a VM has a host that is ordered to run it.
+func IsStarted(vm *logv1.VM) bool {
+	return vm.Run && vm.FinishedRun != vm.RunGeneration && vm.Placement != nil && !vm.Placement.Held
+}
+
+// TakesAway reports whether next lacks a disk, a secret or an access to a volume that old has.
+func TakesAway(old, next *blixardv1.VMSpec) bool {
+	kept := belongings(next)
+	return slices.ContainsFunc(belongings(old), func(name string) bool { return !slices.Contains(kept, name) })
+}
+
+func belongings(spec *blixardv1.VMSpec) []string {
+	names := bootspec.HostVolumes(spec)
+	for _, disk := range bootspec.OwnDisks(spec) {
+		names = append(names, "disk "+disk.Name)
+	}
+	for _, mount := range spec.GetSecrets() {
+		names = append(names, "secret "+mount.Secret)
+	}
+	for _, mount := range spec.GetVolumes() {
+		names = append(names, "read "+mount.Volume)
+		if !mount.ReadOnly {
+			names = append(names, "write "+mount.Volume)
+		}
+	}
+	return names
+}

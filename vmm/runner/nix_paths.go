@@ -1,0 +1,167 @@
+package runner
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// A Nix runner can have data that is no volume of its own: shares, images with an absolute path, and images in a directory
+// volume. A start creates these paths if they are missing, which would hide a loss. So the host lists the ones that it has
+// seen, with their sizes, in STATE/paths/<uid>.json. The list outlasts the VM's directory, as the data does.
+
+// runnerPath is such a path of one instance.
+type runnerPath struct {
+	Path    string `json:"path"`
+	IsShare bool   `json:"share,omitempty"`
+	// IsReplaceable marks an image in a directory volume, which the runner's script may delete and create again.
+	IsReplaceable bool `json:"replaceable,omitempty"`
+}
+
+func (v *vm) seenPathsFile() string { return filepath.Join(v.h.cfg.StateDir, "paths", v.uid+".json") }
+
+// readSeenPaths returns the bytes that each path has durably had. A share has 0.
+func (v *vm) readSeenPaths() (map[string]int64, error) {
+	seen := map[string]int64{}
+	content, err := os.ReadFile(v.seenPathsFile())
+	if errors.Is(err, fs.ErrNotExist) {
+		return seen, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(content, &seen); err != nil {
+		return nil, fmt.Errorf("read %s: %w", v.seenPathsFile(), err)
+	}
+	return seen, nil
+}
+
+// runnerPathsOf returns the paths of an assignment's runner.
+func (v *vm) runnerPathsOf(a *logv1.Assignment) (paths []runnerPath, err error) {
+	shares, err := nix.Shares(a.Runner.StorePath)
+	if err != nil {
+		return nil, err
+	}
+
+	hasDirectory := bootspec.HasDirectory(a.Spec)
+	for _, share := range shares {
+		switch {
+		case share.OnHost:
+			paths = append(paths, runnerPath{Path: share.Source, IsShare: true})
+		case filepath.IsAbs(share.Source): // in the Nix store
+		case !hasDirectory:
+			return nil, fmt.Errorf("the share %s has the relative path %s, so no disk of the VM would keep its data: "+
+				"use a disk or an absolute path, or read the flake again with 'blixard vm update %s --flake REF'", share.Tag, share.Source, a.Name)
+		default:
+			paths = append(paths, runnerPath{Path: filepath.Join(v.realWorkDir(a), share.Source), IsShare: true})
+		}
+	}
+	for _, image := range bootspec.HostVolumes(a.Spec) {
+		paths = append(paths, runnerPath{Path: image})
+	}
+	for _, image := range nix.VolumeImages(a.Runner.StorePath) {
+		if hasDirectory && filepath.IsLocal(image) && !bootspec.HasOwnDisk(a.Spec, image) {
+			paths = append(paths, runnerPath{Path: filepath.Join(v.realWorkDir(a), image), IsReplaceable: true})
+		}
+	}
+	return paths, nil
+}
+
+// claimRunnerPaths checks the paths of a start, and lists them in its record r.
+func (v *vm) claimRunnerPaths(a *logv1.Assignment, r *record) (err error) {
+	if !isNixSpec(a.Spec) {
+		return nil
+	}
+	r.Paths, err = v.runnerPathsOf(a)
+	if err != nil {
+		return err
+	}
+	return v.checkRunnerPaths(r.Paths)
+}
+
+// checkRunnerPaths returns an error if a path that the host has seen is missing, or smaller than it was.
+func (v *vm) checkRunnerPaths(paths []runnerPath) error {
+	if len(paths) == 0 {
+		return nil
+	}
+	seen, err := v.readSeenPaths()
+	if err != nil {
+		return err
+	}
+
+	missing := &missingDisks{}
+	for _, p := range paths {
+		size, wasSeen := seen[p.Path]
+		if !wasSeen {
+			continue
+		}
+		if err := v.checkSeenPath(p, size); err != nil {
+			missing.add(p.Path, err) // no volume has this uid, so only the backoff repeats the start
+		}
+	}
+	if len(missing.uids) > 0 {
+		return missing
+	}
+	return nil
+}
+
+// checkSeenPath returns the loss of a path that had size bytes, with its remedy.
+func (v *vm) checkSeenPath(p runnerPath, size int64) error {
+	switch {
+	case hostfs.Exists(p.Path):
+		return storage.CheckSize(p.Path, size)
+	case p.IsReplaceable:
+		return nil
+	case p.IsShare:
+		return fmt.Errorf("this host had the share %s, and the directory is missing; restore it, or create it to start the VM with an empty one", p.Path)
+	}
+	return fmt.Errorf("this host had %s, and the file is missing; restore it, or delete %s to start the VM with an empty one", p.Path, v.seenPathsFile())
+}
+
+// recordRunnerPaths adds the existing paths of the instance to the list. A size can only grow, except that of a replaceable
+// image directly after a start, which has checked the earlier file.
+func (v *vm) recordRunnerPaths(isAfterStart bool) error {
+	if v.rec == nil || len(v.rec.Paths) == 0 {
+		return nil
+	}
+	before, err := v.readSeenPaths()
+	if err != nil {
+		return err
+	}
+
+	seen := maps.Clone(before)
+	for _, p := range v.rec.Paths {
+		exists := hostfs.Exists(p.Path)
+		if p.IsReplaceable && (isAfterStart || !exists) {
+			delete(seen, p.Path)
+		}
+		if !exists {
+			continue
+		}
+		size, err := storage.SizeToRecord(p.Path, seen[p.Path])
+		if err != nil {
+			return err
+		}
+		seen[p.Path] = size
+	}
+	if maps.Equal(seen, before) {
+		return nil
+	}
+
+	content, err := json.Marshal(seen)
+	if err != nil {
+		return err
+	}
+	return durable.WriteFileWithParents(v.seenPathsFile(), content, 0o600)
+}

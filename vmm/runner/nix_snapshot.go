@@ -1,0 +1,138 @@
+package runner
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/runner/migrate"
+	"github.com/blixard/blixard/vmm/storage"
+)
+
+// The snapshot of a Nix VM has the memory if the guest could also move live. Otherwise it has only the disks of the
+// paused guest, as after a power cut. The runner is a GC root for as long as the snapshot exists.
+
+// snapshotRootPrefix separates the GC roots of snapshots from those of VMs.
+const snapshotRootPrefix = "snapshot."
+
+// nixManifest returns the manifest for a snapshot of the running Nix VM, without its files.
+func (v *vm) nixManifest(ctx context.Context) (*storage.Manifest, error) {
+	if err := v.followReplacedImages(); err != nil {
+		return nil, err
+	}
+	if err := v.checkHasOnlyVolumes(ctx); err != nil {
+		return nil, err
+	}
+
+	m := &storage.Manifest{
+		Instance: v.rec.Instance, Hypervisor: v.rec.Hypervisor,
+		Runner: v.rec.Nix.Booted, Shape: v.rec.Shape, WhyNoMemory: v.whyNoNixMemory(),
+	}
+	if v.rec.GuestBoot != nil {
+		m.Boot = v.rec.GuestBoot.Report
+	}
+	return m, nil
+}
+
+// checkHasOnlyVolumes returns an error if a module has given the guest storage that its spec does not list.
+func (v *vm) checkHasOnlyVolumes(ctx context.Context) error {
+	shares, err := nix.Shares(v.rec.Nix.Booted)
+	if err != nil {
+		return err
+	}
+	for _, share := range shares {
+		if share.OnHost || !filepath.IsAbs(share.Source) {
+			return fmt.Errorf("a snapshot can't contain the share %s: use a volume in its place", share.Tag)
+		}
+	}
+
+	lister, canList := v.session.(migrate.DriveLister)
+	if !canList {
+		return nil
+	}
+	drives, err := lister.WritableDrives(ctx)
+	if err != nil {
+		return err
+	}
+	if len(drives) > len(v.rec.Links) {
+		return fmt.Errorf("a snapshot can't contain all of the drives %s: list each one as a volume", strings.Join(drives, ", "))
+	}
+	return nil
+}
+
+// whyNoNixMemory returns why the guest could not continue from saved memory, or "".
+func (v *vm) whyNoNixMemory() string {
+	if image := v.replacedImage(); image != "" {
+		return "the runner replaces " + image + " when it starts"
+	}
+	if _, canSave := v.session.(driver.Saver); !canSave {
+		return "only a runner with QEMU and Blixard's modules can save memory"
+	}
+	if v.rec.Shape == "" {
+		return cmp.Or(nix.WhyNotMigratable(v.rec.Nix.Booted), "a volume with copies has direct = true")
+	}
+	return ""
+}
+
+// withSnapshotRunner returns the assignment of a start, for a revert with the runner of the snapshot. A host may have
+// built the same spec again since, with another result.
+func (v *vm) withSnapshotRunner(a *logv1.Assignment, from *logv1.RestoreFrom) *logv1.Assignment {
+	if from == nil || from.Clone || storage.CheckUID(from.Uid) != nil {
+		return a
+	}
+	m, _, err := storage.ReadManifest(v.h.snapshots.Dir(from.Uid))
+	if err != nil || m.Runner == "" { // restoreDisks reports the error
+		return a
+	}
+
+	assignment := logv1.Shallow(a)
+	assignment.Runner = &logv1.Runner{StorePath: m.Runner}
+	return assignment
+}
+
+// nixResumeCommand returns the command of a runner that waits for the memory of the snapshot in dir.
+func (v *vm) nixResumeCommand(ctx context.Context, b driver.Boot, dir string) (driver.Command, error) {
+	m, _, err := storage.ReadManifest(dir)
+	if err != nil {
+		return driver.Command{}, err
+	}
+	c, err := v.h.nix.PrepareCommand(ctx, b)
+	if err != nil {
+		return driver.Command{}, err
+	}
+	if err := migrate.CompareShapes(m.Shape, c.Shape); err != nil {
+		return driver.Command{}, fmt.Errorf("the guest can't continue from the snapshot, but a clone can boot from its disks: %w", err)
+	}
+
+	// The guest does not boot, so it does not repeat its report.
+	if m.Boot != nil {
+		v.rec.GuestBoot = &guestBoot{Report: m.Boot}
+	}
+	return v.h.nix.PrepareIncoming(b.Dir, c)
+}
+
+// holdSnapshotRunner makes the runner of a snapshot in progress a GC root, if it has one.
+func (h *Host) holdSnapshotRunner(uid string, m *storage.Manifest) error {
+	if m.Runner == "" || h.cfg.Nix == nil {
+		return nil
+	}
+	return h.cfg.Nix.SetRoots(snapshotRootPrefix+uid, m.Runner)
+}
+
+// releaseSnapshotRunners releases the GC roots of the snapshots that are gone.
+func (h *Host) releaseSnapshotRunners() {
+	if h.cfg.Nix == nil {
+		return
+	}
+	for name := range h.cfg.Nix.Roots() {
+		uid, isOfSnapshot := strings.CutPrefix(name, snapshotRootPrefix)
+		if isOfSnapshot && !h.snapshots.Exists(uid) {
+			h.warnIfError("failed to release the build of a snapshot", h.cfg.Nix.SetRoots(name))
+		}
+	}
+}

@@ -1,0 +1,142 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/runner/isolate"
+	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// takeOverVolumes creates the volumes of an assignment that begin with a directory of microvm.nix's host module. It runs
+// outside of the VM's queue, and no start succeeds before its end. The copy is in the trash, so a crash leaves nothing.
+func (v *vm) takeOverVolumes(ctx context.Context, a *logv1.Assignment, runner *logv1.Runner) error {
+	a = logv1.Shallow(a)
+	a.Runner = runner
+	a.Volumes = slices.DeleteFunc(slices.Clone(a.Volumes), func(m *logv1.VolumeConfig) bool { return !bootspec.HasOwnDisk(a.Spec, m.Disk) })
+
+	i := slices.IndexFunc(a.Volumes, func(m *logv1.VolumeConfig) bool {
+		return m.GetVolume().GetTakeOver() != "" && v.h.volumes.IsNew(m.Volume)
+	})
+	if i < 0 || runner == nil {
+		return nil
+	}
+
+	stream, err := v.h.openMicrovmDirectory(ctx, a.Volumes[i].Volume.TakeOver)
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	copied, err := os.MkdirTemp(v.h.paths.trashDir(), "copy-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(copied)
+
+	if err := storage.ReceiveDirectory(copied, stream, v.h.nix.User); err != nil {
+		return fmt.Errorf("copy the VM's disks: %w", storage.WrapDiskFull(err, storage.ErrDiskFull))
+	}
+	return v.splitIntoVolumes(ctx, a, copied)
+}
+
+// splitIntoVolumes moves each image in a directory to its volume, and all other files to the VM's working directory.
+func (v *vm) splitIntoVolumes(ctx context.Context, a *logv1.Assignment, dir string) error {
+	// All images are checked first, because the user may run the original again before another attempt.
+	images := slices.DeleteFunc(slices.Clone(a.Volumes), isDirectoryMount)
+	var names []string
+	for _, m := range images {
+		if err := errors.Join(checkImageName(m.Disk), storage.CheckImageFits(m.Volume, filepath.Join(dir, m.Disk))); err != nil {
+			return err
+		}
+		names = append(names, m.Disk)
+	}
+
+	if err := v.keepOtherFiles(a, dir, names); err != nil {
+		return err
+	}
+	for _, m := range images {
+		if err := v.createImageFrom(ctx, a, m, dir); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keepOtherFiles moves all entries of dir except the images to the working directory of an assignment.
+func (v *vm) keepOtherFiles(a *logv1.Assignment, dir string, images []string) error {
+	fill := func(path string) error {
+		if err := durable.MkdirAll(path, 0o700); err != nil {
+			return err
+		}
+		return moveEntries(dir, path, images)
+	}
+
+	if i := slices.IndexFunc(a.Volumes, isDirectoryMount); i >= 0 {
+		return v.h.volumes.Create(a.Volumes[i].Volume, fill)
+	}
+	if err := durable.SyncTree(dir); err != nil {
+		return err
+	}
+	return fill(v.paths.WorkDir())
+}
+
+// openMicrovmDirectory opens the directory of a VM of microvm.nix's host module.
+func (h *Host) openMicrovmDirectory(ctx context.Context, dir string) (io.ReadCloser, error) {
+	resolved, err := filepath.EvalSymlinks(dir)
+	if err != nil {
+		return nil, fmt.Errorf("take over %s: %w", dir, err)
+	}
+	if !slices.ContainsFunc(append([]string{bootspec.MicrovmStateDir}, h.cfg.AllowPaths...), func(allowed string) bool {
+		allowed, err := filepath.EvalSymlinks(allowed)
+		return err == nil && hostfs.IsWithin(resolved, allowed)
+	}) {
+		return nil, isolate.AllowedPaths(h.cfg.AllowPaths).Refusal("the directory to take over", resolved)
+	}
+	unused := func() error {
+		if err := checkServiceIsOff(ctx, "microvm@"+filepath.Base(dir)+".service"); err != nil {
+			return err
+		}
+		return storage.CheckDisksUnlocked(resolved) // a user can start the runner without its service
+	}
+	if err := unused(); err != nil {
+		return nil, fmt.Errorf("can't take over %s: %w", dir, err)
+	}
+	r, w := io.Pipe()
+	go func() { w.CloseWithError(storage.SendDirectory(ctx, resolved, w, unused)) }()
+	return r, nil
+}
+
+// checkServiceIsOff fails if a service of systemd runs, or starts at the next boot.
+func checkServiceIsOff(ctx context.Context, service string) error {
+	out, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,UnitFileState,WantedBy,RequiredBy", service).Output()
+	if err != nil {
+		if !hostfs.Exists("/run/systemd/system") {
+			return nil
+		}
+		return fmt.Errorf("systemctl show %s: %w", service, err)
+	}
+	property := map[string]string{}
+	for line := range strings.Lines(string(out)) {
+		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+		property[name] = value
+	}
+	switch state := property["ActiveState"]; {
+	case state != "inactive" && state != "failed":
+		return fmt.Errorf("the service %[1]s is %[2]s, so the VM would run twice; stop it with 'systemctl stop %[1]s'", service, state)
+	case strings.HasPrefix(property["UnitFileState"], "enabled"), property["WantedBy"]+property["RequiredBy"] != "": // NixOS enables it by Wants=
+		return fmt.Errorf("the service %s is enabled, so the VM would run twice after a reboot; "+
+			"set autostart = false in microvm.vms, or remove the VM from microvm.autostart", service)
+	}
+	return nil
+}

@@ -1,0 +1,319 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/blockserver/fusedisk"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// A process and a Nix runner find their data in their working directory, STATE/vms/<uid>/vm. That is a symbolic link
+// to the VM's directory volume, or a plain directory if the VM has none.
+//
+// While an instance lives, each image has its usual name there. An image with one copy is a hard link to the file of
+// its volume, so the hypervisor's user needs no access to the directories of volumes. An image with several copies is
+// a FUSE file of its block server.
+//
+// The links are removed before the volumes are released. So nothing replaces, moves or orphans a file with two names.
+
+func isDirectoryMount(m *logv1.VolumeConfig) bool {
+	return m.GetVolume().GetFormat() == logv1.VolumeFormat_VOLUME_FORMAT_DIRECTORY
+}
+
+// openWorkDir creates and opens the volumes of a process or a Nix runner, and shows them in the working directory.
+func (v *vm) openWorkDir(ctx context.Context, b *driver.Boot) error {
+	a := b.Assignment
+	if err := v.checkNoImageIsHidden(a); err != nil {
+		return err
+	}
+	for _, m := range a.Volumes {
+		if err := v.createWorkVolume(ctx, a, m); err != nil {
+			return fmt.Errorf("create the disk %.80s: %w", m.Disk, storage.WrapDiskFull(err, storage.ErrDiskFull))
+		}
+	}
+
+	acquire := v.h.volumes.Acquire
+	if v.rec.Incoming {
+		acquire = v.h.volumes.AcquireIncoming
+	}
+	if err := v.h.volumes.AwaitConversions(ctx, a.Volumes); err != nil {
+		return err
+	}
+	disks, err := acquire(v.uid, a.Volumes)
+	if err != nil {
+		return err
+	}
+	if err := v.pointWorkDirAt(v.realWorkDir(a)); err != nil {
+		return fmt.Errorf("prepare the VM's directory: %w", err)
+	}
+
+	for i, disk := range disks {
+		if isDirectoryMount(a.Volumes[i]) {
+			continue
+		}
+		if err := v.showImage(b, a.Volumes[i].Volume.Uid, disk); err != nil {
+			return fmt.Errorf("put the disk %s into the VM's directory: %w", disk.Name, err)
+		}
+	}
+	return v.h.serveDisks(v.rec, b)
+}
+
+// realWorkDir returns the directory that is the working directory for an assignment.
+func (v *vm) realWorkDir(a *logv1.Assignment) string {
+	i := slices.IndexFunc(a.Volumes, isDirectoryMount)
+	if i < 0 {
+		return v.paths.WorkDir()
+	}
+	return v.h.volumes.DiskPath(a.Volumes[i].Volume.Uid)
+}
+
+// checkNoImageIsHidden rejects a runner that would create an empty image, because another spec has made that image a
+// volume. The cluster refuses such a spec, but only after this host has reported the volume.
+func (v *vm) checkNoImageIsHidden(a *logv1.Assignment) error {
+	if a.Spec.GetFlake() == nil {
+		return nil
+	}
+
+	for _, image := range nix.VolumeImages(a.Runner.StorePath) {
+		image = filepath.Clean(image)
+		if !bootspec.HasOwnDisk(a.Spec, image) && v.h.volumes.HasDiskOf(v.uid, image) {
+			return fmt.Errorf("the image %s is a disk of the VM, and spec generation %d would start with an empty one: "+
+				"return to a spec that lists it, with 'blixard vm rollback %s'", image, a.SpecGeneration, a.Name)
+		}
+	}
+	return nil
+}
+
+// createWorkVolume creates the volume of a mount, unless it has existed.
+func (v *vm) createWorkVolume(ctx context.Context, a *logv1.Assignment, m *logv1.VolumeConfig) error {
+	if err := checkImageName(m.Disk); err != nil {
+		return err
+	}
+	if err := storage.CheckUID(m.Directory.GetUid()); err != nil && m.Directory != nil {
+		return err
+	}
+
+	dir := v.h.volumes.DiskPath(m.Directory.GetUid())
+	isNew := v.h.volumes.IsNew(m.Volume)
+	switch {
+	case !isNew && m.Directory != nil: // a crash may have left the old name of the image
+		return v.h.volumes.RemoveLink(m.Volume.Uid, filepath.Join(dir, m.Disk))
+	case !isNew:
+		return nil
+	case m.Volume.TakeOver != "":
+		return fmt.Errorf("%s was not taken over yet", m.Volume.TakeOver)
+	case isDirectoryMount(m):
+		return v.h.volumes.Create(m.Volume, storage.FillDirectory)
+	case m.Directory == nil:
+		return v.createBlankImage(ctx, a, m)
+	}
+
+	// An earlier spec may have kept this image in the directory, so an empty one could hide its data.
+	if m.Directory.Made && !hostfs.Exists(dir) {
+		return fmt.Errorf("the VM's earlier directory may contain this image, and is not on this host: "+
+			"to start with an empty image, run 'blixard volume delete %s', and restart the VM", m.Directory.Name)
+	}
+	return v.createImageFrom(ctx, a, m, dir)
+}
+
+func checkImageName(name string) error {
+	if !filepath.IsLocal(name) || filepath.Base(name) != name || name == "." {
+		return fmt.Errorf("%.80q is not the name of a file", name)
+	}
+	return nil
+}
+
+// createImageFrom moves the image of a mount from dir into its new volume. If dir lacks the image, the volume is blank.
+func (v *vm) createImageFrom(ctx context.Context, a *logv1.Assignment, m *logv1.VolumeConfig, dir string) error {
+	file := filepath.Join(dir, m.Disk)
+	info, err := os.Lstat(file)
+	isMountPoint := err == nil && info.Size() == 0 // of the block server of an earlier start
+	if errors.Is(err, fs.ErrNotExist) || isMountPoint {
+		return v.createBlankImage(ctx, a, m)
+	}
+	if err != nil {
+		return err
+	}
+	return v.h.volumes.CreateFromImage(m.Volume, file)
+}
+
+// createBlankImage creates the volume of a mount with the commands of the VM's runner.
+func (v *vm) createBlankImage(ctx context.Context, a *logv1.Assignment, m *logv1.VolumeConfig) error {
+	dir, err := os.MkdirTemp(v.h.paths.trashDir(), "image-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+
+	if err := v.h.nix.FormatImage(ctx, a.Runner.StorePath, dir, m.Disk); err != nil {
+		return err
+	}
+	return v.h.volumes.CreateFromImage(m.Volume, filepath.Join(dir, m.Disk))
+}
+
+// pointWorkDirAt makes dir the working directory. The files of a plain directory move into a volume that succeeds it.
+func (v *vm) pointWorkDirAt(dir string) error {
+	work := v.paths.WorkDir()
+	if v.paths.HasDirectoryVolume() {
+		if err := os.Remove(work); err != nil {
+			return err
+		}
+	}
+	if dir == work {
+		return durable.MkdirAll(work, 0o700)
+	}
+
+	if hostfs.Exists(work) {
+		if err := moveEntries(work, dir, nil); err != nil {
+			return err
+		}
+		if err := v.moveToOrphans(work, bootspec.DirectoryDisk, "the VM's directory has other files with these names"); err != nil {
+			return err
+		}
+	}
+	return os.Symlink(dir, work)
+}
+
+// moveEntries moves the entries of a directory to another one, except the listed ones and those that exist there.
+func moveEntries(from, to string, except []string) error {
+	entries, err := os.ReadDir(from)
+	if err != nil {
+		return err
+	}
+
+	for _, entry := range entries {
+		target := filepath.Join(to, entry.Name())
+		if slices.Contains(except, entry.Name()) || inodeOf(target) != 0 {
+			continue
+		}
+		if err := durable.Rename(filepath.Join(from, entry.Name()), target); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// showImage links an open volume into the working directory, or adds it to the disks that block servers show there.
+func (v *vm) showImage(b *driver.Boot, volume string, disk storage.Disk) error {
+	if err := v.freeImageName(disk.Name, volume); err != nil {
+		return err
+	}
+	if disk.Server != "" {
+		if !v.h.canMountDisks() {
+			return fmt.Errorf("a NixOS VM with copies needs a daemon that runs as root, and %s", fusedisk.Device)
+		}
+		b.Disks = append(b.Disks, disk)
+		return nil
+	}
+
+	if user := v.h.nix.User; user != nil {
+		if err := hostfs.SetOwnerAndMode(disk.Path, user.UID, user.GID, 0o600); err != nil {
+			return err
+		}
+	}
+	if v.rec.Links == nil {
+		v.rec.Links = map[string]uint64{}
+	}
+	v.rec.Links[disk.Name] = inodeOf(disk.Path)
+
+	// The record comes first, so that the next daemon removes the link after a crash.
+	if err := v.rec.writeFile(v.paths.State); err != nil {
+		return err
+	}
+	return os.Link(disk.Path, filepath.Join(v.paths.WorkDir(), disk.Name))
+}
+
+// freeImageName removes the link to a volume's file from the working directory. Another file with its name is orphaned.
+func (v *vm) freeImageName(name, volume string) error {
+	file := filepath.Join(v.paths.WorkDir(), name)
+	if err := v.h.volumes.RemoveLink(volume, file); err != nil {
+		return err
+	}
+	return v.moveToOrphans(file, name, "a disk of the VM has the name of this file")
+}
+
+// recordRunnerFiles takes note of the files that a runner has created before its hypervisor. If that fails, the
+// instance is killed, because the guest's writes would not reach its volume.
+func (v *vm) recordRunnerFiles() {
+	wasStartedByThisDaemon := !v.startedAt.IsZero()
+	v.h.warnIfError("failed to record the shares and images of a VM", v.recordRunnerPaths(wasStartedByThisDaemon))
+
+	if err := v.followReplacedImages(); err != nil {
+		v.h.cfg.Log.Error("killing a guest whose image is not its volume", "vm", v.rec.Instance, "err", err)
+		v.h.warnIfError("failed to kill the guest", v.killInstance(v.h.ctx, v.rec.Instance))
+		v.sendReport()
+	}
+}
+
+// followReplacedImages gives each volume the file that the runner has put in the place of its link. A preStart script
+// can delete an image at each start, as is usual for a writable overlay of the Nix store.
+func (v *vm) followReplacedImages() error {
+	for _, o := range v.rec.Volumes {
+		linked, isLinked := v.rec.Links[o.Disk]
+		file := filepath.Join(v.paths.WorkDir(), o.Disk)
+		if !isLinked || inodeOf(file) == 0 || inodeOf(file) == linked {
+			continue
+		}
+
+		// The volume has followed already, or an operator has replaced its file.
+		if inodeOf(v.h.volumes.DiskPath(o.Volume)) != linked {
+			continue
+		}
+		if err := v.h.volumes.ReplaceImage(o.Volume, file); err != nil {
+			return fmt.Errorf("keep the new image %s of the runner: %w", o.Disk, err)
+		}
+	}
+	return nil
+}
+
+// replacedImage returns the name of an image that the runner has replaced since its start, or "".
+func (v *vm) replacedImage() string {
+	for _, o := range v.rec.Volumes {
+		linked, isLinked := v.rec.Links[o.Disk]
+		if isLinked && inodeOf(filepath.Join(v.paths.WorkDir(), o.Disk)) != linked {
+			return o.Disk
+		}
+	}
+	return ""
+}
+
+// unlinkImages removes the images of an instance that has ended from its working directory.
+func (v *vm) unlinkImages() error {
+	if v.rec == nil || len(v.rec.Links) == 0 {
+		return nil
+	}
+	v.h.warnIfError("a file of a runner becomes an orphaned disk", v.followReplacedImages())
+
+	for _, o := range v.rec.Volumes {
+		if _, isLinked := v.rec.Links[o.Disk]; !isLinked {
+			continue
+		}
+		if err := v.freeImageName(o.Disk, o.Volume); err != nil {
+			return err
+		}
+	}
+	v.rec.Links = nil
+	return v.rec.writeFile(v.paths.State)
+}
+
+// inodeOf returns the inode number of a path, or 0 if it is missing.
+func inodeOf(path string) uint64 {
+	info, err := os.Lstat(path)
+	if err != nil {
+		return 0
+	}
+	return info.Sys().(*syscall.Stat_t).Ino
+}

@@ -1,0 +1,99 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/replica"
+)
+
+// Each volume has a label, by which a restored cluster finds its newest file. Block servers write the labels of
+// replicated volumes. This file writes those of all others, and passes a volume from one kind to the other.
+
+// firstLabel returns the label of a new file, without its size.
+func firstLabel(o *logv1.VolumeOrder) *logv1.CopyLabel {
+	if isMirror(o) {
+		return replica.NewLabel(o.Replication)
+	}
+	if o.Replication != nil || o.Arriving {
+		return &logv1.CopyLabel{}
+	}
+	return &logv1.CopyLabel{Wrote: o.Epoch, Members: o.Members}
+}
+
+// ensureLabel returns the label of an existing volume. A label that a user has deleted is created again.
+func (v *Volumes) ensureLabel(o *logv1.VolumeOrder) (*logv1.CopyLabel, error) {
+	if err := blockserver.CreateLabel(v.dirOf(o.Uid), firstLabel(o)); err != nil {
+		return nil, err
+	}
+	return blockserver.ReadLabel(v.dirOf(o.Uid))
+}
+
+// storeEpoch stores the epoch of an order without replication in the label of its file. That ends an earlier replication.
+func (v *Volumes) storeEpoch(o *logv1.VolumeOrder) error {
+	label, err := v.ensureLabel(o)
+	if err != nil {
+		return err
+	}
+	next, err := replica.SoleLabel(label, o)
+	if err != nil {
+		return err
+	}
+
+	dir := v.dirOf(o.Uid)
+	if next == label {
+		if blockserver.IsReplicated(dir) { // the replication has begun after this epoch
+			return replica.ErrStaleOrder
+		}
+		return nil
+	}
+
+	// A block server may have changed the label before the lock is taken. The key goes first, because after a crash
+	// only the old label shows that this order is the newer one.
+	return blockserver.UpdateLabel(dir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
+		next, err := replica.SoleLabel(label, o)
+		if err != nil {
+			return nil, err
+		}
+		return next, blockserver.RemoveKey(dir)
+	})
+}
+
+// beginReplication gives a volume its key, unless the order is from a replication that has ended.
+func (v *Volumes) beginReplication(o *logv1.VolumeOrder) error {
+	label, err := v.ensureLabel(o)
+	if err != nil {
+		return err
+	}
+
+	isSole := label.Epoch == nil
+	if isSole && replica.CompareEpochs(label.Wrote, replica.VersionOf(o)) > 0 {
+		return replica.ErrStaleOrder
+	}
+	return blockserver.CreateKey(v.dirOf(o.Uid))
+}
+
+// serverEndTimeout is how long a start waits for the last block server of a volume that has one copy again.
+const serverEndTimeout = 10 * time.Second
+
+// awaitEndOfReplication waits while a block server keeps a guest from opening a volume directly.
+func (v *Volumes) awaitEndOfReplication(ctx context.Context, assigned *logv1.VolumeOrder) {
+	if !v.Has(assigned.GetUid()) || !blockserver.IsReplicated(v.dirOf(assigned.Uid)) {
+		return
+	}
+	isServed := func() bool {
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		o := v.newestOrder(assigned)
+		return !o.Arriving && errors.Is(v.claim(o), blockserver.ErrServed)
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, serverEndTimeout)
+	defer cancel()
+	for isServed() && ctx.Err() == nil {
+		time.Sleep(20 * time.Millisecond)
+	}
+}

@@ -1,0 +1,108 @@
+package storage
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/replica"
+)
+
+// ownOrder returns the order for the disk "data" of the VM "db". Each epoch has other members.
+func ownOrder(format logv1.VolumeFormat, epoch uint64) *logv1.VolumeOrder {
+	return &logv1.VolumeOrder{
+		Uid: "1-1", Name: "db.data.1-3", Owner: "1-3", Disk: "data", Format: format, SizeMib: 2, Written: true,
+		Epoch: &logv1.Incarnation{Generation: 1, Index: epoch}, Members: []*logv1.CopyID{{NodeId: 1}, {NodeId: 2, Copy: epoch}},
+	}
+}
+
+func fillWith(content string) Fill {
+	return func(path string) error { return os.WriteFile(path, []byte(content), 0o600) }
+}
+
+// wantLabelOf fails unless a raw volume was reported as the only copy, with the epoch of an order.
+func (s *volumeFixture) wantLabelOf(o *logv1.VolumeOrder) {
+	s.t.Helper()
+	want := &logv1.CopyLabel{Wrote: o.Epoch, Members: o.Members, SizeBytes: o.SizeMib << 20}
+	if r := s.reportOf(o.Uid); !proto.Equal(r.Label, want) || r.Replication != nil || r.Error != "" {
+		s.t.Fatalf("the volume is %v, want the label %v", r, want)
+	}
+}
+
+func (s *volumeFixture) mustAcquire(o *logv1.VolumeOrder) {
+	s.t.Helper()
+	_, err := s.Acquire("vm", volumeMount(o, false))
+	mustSucceed(s.t, err)
+}
+
+func TestLabelKeepsTheHighestEpoch(t *testing.T) {
+	for name, apply := range map[string]func(*volumeFixture, *logv1.VolumeOrder){
+		"a list":     func(s *volumeFixture, o *logv1.VolumeOrder) { s.SetOrders(orderList(o), 1) },
+		"a start":    (*volumeFixture).mustAcquire,
+		"a handover": func(s *volumeFixture, o *logv1.VolumeOrder) { s.export(o) },
+		"a list while a guest runs": func(s *volumeFixture, o *logv1.VolumeOrder) {
+			s.Adopt("vm", []OpenVolume{{Volume: o.Uid, Writes: true}})
+			s.SetOrders(orderList(o), 1)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newVolumeFixture(t, t.TempDir())
+			mustSucceed(t, s.Create(ownOrder(rawFormat, 5), fillWith("data")))
+
+			apply(s, ownOrder(rawFormat, 9))
+			apply(s, ownOrder(rawFormat, 7))
+
+			s.wantLabelOf(ownOrder(rawFormat, 9))
+		})
+	}
+}
+
+func TestReplicationEndsAfterItsBlockServer(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	before := ownOrder(rawFormat, 5)
+	replicated := ownOrder(rawFormat, 0)
+	replicated.Replication = &logv1.ReplicationOrder{Generation: 1, Version: 7, Writer: true}
+	after := ownOrder(rawFormat, 9)
+	mustSucceed(t, s.Create(before, fillWith("data")))
+	s.SetOrders(orderList(replicated), 7)
+
+	// A new daemon gets an old assignment before its first list.
+	s = newVolumeFixture(t, filepath.Dir(s.root))
+	if _, err := s.Acquire("vm", volumeMount(before, false)); !errors.Is(err, replica.ErrStaleOrder) {
+		t.Fatalf("a start without the mirrors gives %v", err)
+	}
+
+	server := openUntilCleanup(t, filepath.Join(s.dirOf(after.Uid), blockserver.LabelFile))
+	mustSucceed(t, unix.Flock(int(server.Fd()), unix.LOCK_EX))
+	s.SetOrders(orderList(after), 9)
+	if _, err := s.Acquire("vm", volumeMount(after, false)); !errors.Is(err, blockserver.ErrServed) {
+		t.Fatalf("a start beside the block server gives %v", err)
+	}
+
+	mustSucceed(t, server.Close())
+	s.Rescan()
+	s.wantLabelOf(after)
+
+	s = newVolumeFixture(t, filepath.Dir(s.root))
+	s.SetOrders(orderList(replicated), 7)
+	s.wantLabelOf(after)
+}
+
+func TestOtherCopyIsNeitherOpenedNorLabelled(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	mustSucceed(t, s.Create(ownOrder(rawFormat, 5), fillWith("data")))
+	other := ownOrder(rawFormat, 9)
+	other.Copy = 8
+
+	s.SetOrders(orderList(other), 9)
+	if _, err := s.Acquire("vm", volumeMount(other, false)); !errors.Is(err, errOtherCopy) {
+		t.Errorf("a start gives %v", err)
+	}
+	s.wantLabelOf(ownOrder(rawFormat, 5))
+}

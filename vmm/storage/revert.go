@@ -1,0 +1,324 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/storage/replica"
+)
+
+// A revert gives all volumes of a VM the content of a snapshot, or none. Its files are in one directory below
+// STATE/reverts/<vm>. The name of that directory is the stage, so each decision is one rename:
+//
+//	prepared ──► applied ──► kept     the volumes keep the content of the snapshot
+//	                └──────► undone   the volumes get their earlier files back
+//
+//	plan.json         the volumes, and which files are replaced
+//	<volume>.next     a disk of the snapshot, until it is moved to the volume
+//	<volume>.before   the file that it has replaced
+//
+// A prepared directory is discarded after a crash, and the steps of each other stage can be repeated.
+//
+// Just before the guest runs, the revert is committed: its id is stored in the record of each volume. From then on it
+// is neither undone nor repeated, even if the host has lost its record of the VM.
+const (
+	stagePrepared = "prepared"
+	stageApplied  = "applied"
+	stageKept     = "kept"
+	stageUndone   = "undone"
+
+	planFile     = "plan.json"
+	nextSuffix   = ".next"
+	beforeSuffix = ".before"
+)
+
+// aloneTimeout is how long a revert waits for the mirrors to be dropped, and for the sessions to end.
+const aloneTimeout = time.Minute
+
+const busyReverting = "a snapshot is replacing the volume; after an error, start its VM or restart the daemon"
+
+// revertPlan is plan.json.
+type revertPlan struct {
+	ID      string        `json:"id"`
+	Volumes []OpenVolume  `json:"volumes"`
+	Files   []replacement `json:"files"`
+}
+
+// replacement is a volume whose file differs from its disk in the snapshot.
+type replacement struct {
+	Volume        string `json:"volume"`
+	IsOwn         bool   `json:"isOwn,omitempty"`
+	WasMissing    bool   `json:"wasMissing,omitempty"`
+	WasReplicated bool   `json:"wasReplicated,omitempty"`
+	// Before describes the replaced file.
+	Before Orphan `json:"before"`
+}
+
+func revertID(vm string, index uint64) string { return fmt.Sprintf("%s/%d", vm, index) }
+
+// RevertsDir returns the directory that has an entry for each VM whose revert is not settled.
+func (v *Volumes) RevertsDir() string { return filepath.Join(filepath.Dir(v.root), "reverts") }
+
+func (v *Volumes) stageDir(vm, stage string) string { return filepath.Join(v.RevertsDir(), vm, stage) }
+
+// Revert gives the volumes of a stopped VM the content of the snapshot in a directory. New volumes, such as those of
+// a clone, are created with it. SettleRevert must follow, also after an error.
+func (v *Volumes) Revert(ctx context.Context, a *logv1.Assignment, from *logv1.RestoreFrom, snapshot string) error {
+	if err := CheckFreeSpace(v.root, hostfs.Usage(filepath.Join(snapshot, DisksDir))); err != nil {
+		return err
+	}
+
+	var existing []*logv1.VolumeConfig
+	for _, m := range a.Volumes {
+		if err := CheckUID(m.GetVolume().GetUid()); err != nil {
+			return err
+		}
+		if !v.IsNew(m.Volume) {
+			existing = append(existing, m)
+			continue
+		}
+
+		err := v.Create(m.Volume, func(path string) error { return v.loadDisk(ctx, snapshot, m.Disk, m.Volume, path) })
+		if err != nil {
+			return err
+		}
+	}
+	if len(existing) == 0 {
+		return nil
+	}
+
+	plan, err := v.prepareRevert(ctx, a, from, snapshot, existing)
+	if err != nil {
+		return err
+	}
+	return v.applyRevert(a.Uid, plan, existing)
+}
+
+// prepareRevert fills the directory of the first stage, and reserves the volumes.
+func (v *Volumes) prepareRevert(
+	ctx context.Context, a *logv1.Assignment, from *logv1.RestoreFrom, snapshot string, mounts []*logv1.VolumeConfig,
+) (plan revertPlan, err error) {
+	if err := v.AwaitConversions(ctx, mounts); err != nil {
+		return plan, err
+	}
+	orders, err := v.awaitAlone(ctx, mounts)
+	if err != nil {
+		return plan, err
+	}
+	defer func() {
+		if err != nil {
+			v.unreserveAll(mounts)
+		}
+	}()
+
+	dir := v.stageDir(a.Uid, stagePrepared)
+	if err := durable.MkdirAll(dir, 0o700); err != nil {
+		return plan, err
+	}
+
+	plan.ID = revertID(a.Uid, from.Index)
+	plan.Volumes = VolumesOf(a)
+	for i, o := range orders {
+		present := v.DiskPath(o.Uid)
+		next := filepath.Join(dir, o.Uid+nextSuffix)
+		if err := v.loadDisk(ctx, snapshot, mounts[i].Disk, o, next); err != nil {
+			return plan, err
+		}
+
+		// A smaller file would count as shrunk.
+		if err := padFile(next, max(fileSize(present), v.recordedSize(o.Uid))); err != nil {
+			return plan, err
+		}
+
+		// Otherwise each attempt of a failing start could leave another orphaned disk.
+		if hasSameContent(ctx, present, next) {
+			continue
+		}
+
+		if o.Replication != nil {
+			if err := v.markChanged(ctx, o.Uid, fileSize(next)); err != nil {
+				return plan, err
+			}
+		}
+		plan.Files = append(plan.Files, v.planReplacement(o, a, from))
+	}
+
+	if err := ctx.Err(); err != nil {
+		return plan, err
+	}
+	return plan, vmdir.WriteJSON(dir, planFile, plan)
+}
+
+// markChanged makes the next session of a volume compare its whole file with each mirror.
+func (v *Volumes) markChanged(ctx context.Context, uid string, size int64) error {
+	ctx, cancel := context.WithTimeout(ctx, aloneTimeout)
+	defer cancel()
+	return blockserver.MarkChanged(ctx, v.dirOf(uid), uint64(size))
+}
+
+func (v *Volumes) planReplacement(o *logv1.VolumeOrder, a *logv1.Assignment, from *logv1.RestoreFrom) replacement {
+	before := v.orphanOf(o.Uid, "the snapshot "+from.Name+" has replaced these data")
+	before.VM = a.Name
+	before.VMUID = a.Uid
+	return replacement{
+		Volume:        o.Uid,
+		IsOwn:         o.Owner != "",
+		WasMissing:    !hostfs.Exists(v.DiskPath(o.Uid)),
+		WasReplicated: o.Replication != nil,
+		Before:        before,
+	}
+}
+
+// applyRevert replaces the files, and ends the reservations of prepareRevert.
+func (v *Volumes) applyRevert(vm string, plan revertPlan, mounts []*logv1.VolumeConfig) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+
+	applied := v.stageDir(vm, stageApplied)
+	err := durable.Rename(v.stageDir(vm, stagePrepared), applied)
+	if err == nil {
+		err = v.moveNextFiles(applied, plan)
+	}
+
+	var uids []string
+	for _, m := range mounts {
+		delete(v.busy, m.Volume.Uid)
+		uids = append(uids, m.Volume.Uid)
+	}
+	if err != nil && hostfs.Exists(applied) {
+		v.blockVolumes(plan)
+	}
+	v.applyOrders(uids...)
+	v.publish(false)
+	return err
+}
+
+// blockVolumes keeps all users from volumes of which only some may be reverted.
+func (v *Volumes) blockVolumes(plan revertPlan) {
+	for _, file := range plan.Files {
+		v.busy[file.Volume] = busyReverting
+	}
+}
+
+// moveNextFiles does the steps of the stage applied.
+func (v *Volumes) moveNextFiles(dir string, plan revertPlan) error {
+	for _, file := range plan.Files {
+		next := filepath.Join(dir, file.Volume+nextSuffix)
+		if !hostfs.Exists(next) || !v.exists(file.Volume) {
+			continue
+		}
+
+		disk := v.DiskPath(file.Volume)
+		if hostfs.Exists(disk) {
+			if err := durable.Rename(disk, filepath.Join(dir, file.Volume+beforeSuffix)); err != nil {
+				return err
+			}
+		}
+		if err := durable.Rename(next, disk); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (v *Volumes) unreserveAll(mounts []*logv1.VolumeConfig) {
+	for _, m := range mounts {
+		v.unreserve(m.Volume.Uid)
+	}
+}
+
+// errMirrorsInSync means that a revert must wait for the cluster.
+var errMirrorsInSync = errors.New("its other copies are still in sync, and dropping them requires a quorum of the servers")
+
+// awaitAlone reserves all volumes as soon as their files may be replaced, and returns their newest orders.
+func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) ([]*logv1.VolumeOrder, error) {
+	ctx, cancel := context.WithTimeout(ctx, aloneTimeout)
+	defer cancel()
+	for {
+		orders, err := v.reserveAlone(mounts)
+		if !errors.Is(err, errMirrorsInSync) {
+			return orders, err
+		}
+
+		select {
+		case <-ctx.Done():
+			return nil, err
+		case <-time.After(20 * time.Millisecond):
+		}
+	}
+}
+
+// reserveAlone reserves all volumes and ends their sessions, or returns why the file of one can't be replaced now.
+func (v *Volumes) reserveAlone(mounts []*logv1.VolumeConfig) (orders []*logv1.VolumeOrder, _ error) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, m := range mounts {
+		o := v.newestOrder(m.Volume)
+		if err := v.ensureReplaceable(o); err != nil {
+			return nil, fmt.Errorf("can't replace the disk %s: %w", m.Disk, err)
+		}
+		orders = append(orders, o)
+	}
+
+	for _, o := range orders {
+		v.busy[o.Uid] = busyReverting
+		v.syncServersOf(o.Uid)
+	}
+	return orders, nil
+}
+
+// ensureReplaceable applies the order of a volume, or returns why its file can't be replaced now. The only copy of a
+// volume may be missing or damaged, since that is a reason for a revert.
+func (v *Volumes) ensureReplaceable(o *logv1.VolumeOrder) error {
+	if v.isOpen(o.Uid) {
+		return errors.New("another VM still uses it")
+	}
+	if o.Replication != nil && !replica.MayReplace(o.Replication) {
+		return errMirrorsInSync
+	}
+	if err := v.checkUnused(o.Uid); err != nil {
+		return err
+	}
+
+	// A conversion to raw may begin here, and then reserves the volume.
+	if o.Replication != nil {
+		if err := v.ensure(o); err != nil {
+			return err
+		}
+	}
+
+	switch {
+	case v.busy[o.Uid] != "":
+		return errors.New(v.busy[o.Uid])
+	case !v.exists(o.Uid):
+		return v.installWithoutData(o)
+	}
+	return v.claim(o)
+}
+
+// installWithoutData creates the directory of a lost volume again. The volume stays missing until it gets a file.
+func (v *Volumes) installWithoutData(o *logv1.VolumeOrder) error {
+	tmp := v.dirOf(o.Uid) + tempSuffix
+	defer os.RemoveAll(tmp)
+	if err := os.Mkdir(tmp, 0o700); err != nil {
+		return err
+	}
+
+	blank := filepath.Join(tmp, volumeDisk) // has the size for the label
+	if err := errors.Join(fillBlank(o)(blank), writeMetadata(tmp, o), os.Remove(blank)); err != nil {
+		return err
+	}
+	if err := durable.SyncTree(tmp); err != nil {
+		return err
+	}
+	return durable.Rename(tmp, v.dirOf(o.Uid))
+}

@@ -1,0 +1,218 @@
+package storage
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// This file commits, keeps and undoes the reverts of revert.go.
+
+// CommitRevert makes the revert with a RestoreFrom.Index final. The call must precede each write of the guest.
+func (v *Volumes) CommitRevert(vm string, index uint64, volumes []OpenVolume) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, o := range volumes {
+		r, err := v.readRecord(o.Volume)
+		if err != nil {
+			return err
+		}
+
+		r.Reverted = revertID(vm, index)
+		if err := vmdir.WriteJSON(v.dirOf(o.Volume), volumeFile, r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// IsReverted reports whether a guest may have written to its volumes since the revert with a RestoreFrom.Index.
+func (v *Volumes) IsReverted(vm string, index uint64, volumes []OpenVolume) (bool, error) {
+	return v.isCommitted(revertID(vm, index), volumes)
+}
+
+// isCommitted reports whether any volume has the id of a revert. The others may have been lost since.
+func (v *Volumes) isCommitted(id string, volumes []OpenVolume) (bool, error) {
+	for _, o := range volumes {
+		if !v.Has(o.Volume) {
+			continue
+		}
+
+		r, err := v.readRecord(o.Volume)
+		if err != nil {
+			return false, err
+		}
+		if r.Reverted == id {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// SettleRevert ends the revert of a VM, if it has one. Unless the revert is committed, the VM must have no process,
+// and its volumes get their earlier files back where that is safe. The call must precede Release.
+func (v *Volumes) SettleRevert(vm string) error {
+	root := filepath.Join(v.RevertsDir(), vm)
+	if !hostfs.Exists(root) {
+		return nil
+	}
+
+	for _, stage := range []string{stageApplied, stageUndone, stageKept} {
+		dir := v.stageDir(vm, stage)
+		if !hostfs.Exists(dir) {
+			continue
+		}
+
+		plan, err := readRevertPlan(dir)
+		if err != nil {
+			return err
+		}
+		if err := v.settleFiles(vm, plan); err != nil {
+			return err
+		}
+	}
+	return os.RemoveAll(root)
+}
+
+func readRevertPlan(dir string) (plan revertPlan, _ error) {
+	content, err := vmdir.ReadFile(filepath.Join(dir, planFile), 1<<20)
+	if err != nil {
+		return plan, err
+	}
+	if err := json.Unmarshal(content, &plan); err != nil {
+		return plan, fmt.Errorf("%s in %s: %w", planFile, dir, err)
+	}
+	return plan, nil
+}
+
+// settleFiles takes a revert from any stage after prepared to its end. An error blocks the volumes, unless their files are final.
+func (v *Volumes) settleFiles(vm string, plan revertPlan) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if err := v.runLastStages(vm, plan); err != nil {
+		if !hostfs.Exists(v.stageDir(vm, stageKept)) {
+			v.blockVolumes(plan)
+		}
+		return err
+	}
+
+	for _, file := range plan.Files {
+		if v.busy[file.Volume] == busyReverting {
+			delete(v.busy, file.Volume)
+		}
+		v.pending[file.Volume] = true
+	}
+	return nil
+}
+
+func (v *Volumes) runLastStages(vm string, plan revertPlan) error {
+	isCommitted, err := v.isCommitted(plan.ID, plan.Volumes)
+	if err != nil {
+		return err
+	}
+
+	var (
+		applied = v.stageDir(vm, stageApplied)
+		undone  = v.stageDir(vm, stageUndone)
+		kept    = v.stageDir(vm, stageKept)
+		garbage = v.stageDir(vm, stagePrepared)
+	)
+	if hostfs.Exists(applied) {
+		if err := v.moveNextFiles(applied, plan); err != nil {
+			return err
+		}
+
+		outcome := kept
+		if !isCommitted && v.mayUndo(vm, plan) {
+			outcome = undone
+		}
+		if err := durable.Rename(applied, outcome); err != nil {
+			return err
+		}
+	}
+
+	if hostfs.Exists(undone) {
+		if err := v.moveFilesBack(undone, plan); err != nil {
+			return err
+		}
+		return durable.Rename(undone, garbage)
+	}
+
+	if err := v.orphanReplacedFiles(kept, plan, isCommitted); err != nil {
+		return err
+	}
+	return durable.Rename(kept, garbage)
+}
+
+// mayUndo reports whether the earlier files can return, because nothing depends on the content of the snapshot yet.
+func (v *Volumes) mayUndo(vm string, plan revertPlan) bool {
+	for _, file := range plan.Files {
+		if !v.exists(file.Volume) {
+			return false
+		}
+
+		// A mirror may have caught up, and would then differ from the earlier file.
+		if file.WasReplicated || blockserver.IsReplicated(v.dirOf(file.Volume)) {
+			return false
+		}
+
+		// After a stop, the cluster admits other readers of a read-only volume.
+		for user := range v.open[file.Volume] {
+			if user != vm {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// moveFilesBack does the steps of the stage undone.
+func (v *Volumes) moveFilesBack(dir string, plan revertPlan) error {
+	for _, file := range plan.Files {
+		if err := v.moveFileBack(dir, file); err != nil {
+			return fmt.Errorf("put back the disk %s: %w", file.Before.Disk, err)
+		}
+	}
+	return nil
+}
+
+func (v *Volumes) moveFileBack(dir string, file replacement) error {
+	disk := v.DiskPath(file.Volume)
+	if file.WasMissing && hostfs.Exists(disk) {
+		return durable.Rename(disk, filepath.Join(dir, file.Volume+nextSuffix))
+	}
+	before := filepath.Join(dir, file.Volume+beforeSuffix)
+	if !hostfs.Exists(before) {
+		return nil
+	}
+
+	// The start may have recorded a larger size. Zeros must not hide that a file had shrunk before.
+	if CheckSize(before, file.Before.FileBytes) == nil {
+		if err := padFile(before, v.recordedSize(file.Volume)); err != nil {
+			return err
+		}
+	}
+	return durable.Rename(before, disk)
+}
+
+// orphanReplacedFiles does the steps of the stage kept. The user has given up the data of own disks, but only
+// for a VM that runs again.
+func (v *Volumes) orphanReplacedFiles(dir string, plan revertPlan, isCommitted bool) error {
+	for _, file := range plan.Files {
+		before := filepath.Join(dir, file.Volume+beforeSuffix)
+		isGivenUp := file.IsOwn && isCommitted
+		if isGivenUp || !hostfs.Exists(before) {
+			continue
+		}
+		if err := v.orphans.Add(before, file.Before); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,90 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// A Nix runner creates its images itself. This file turns such files into volumes, without copying them.
+
+// CheckImageFits returns an error if a file is larger than its volume, because a move or a mirror would lack the rest.
+func CheckImageFits(o *logv1.VolumeOrder, file string) error {
+	info, err := os.Lstat(file)
+	isTooLarge := err == nil && info.Mode().IsRegular() && uint64(info.Size()) > o.SizeMib<<20
+	if !isTooLarge {
+		return nil
+	}
+	return fmt.Errorf("the file %s has %d MiB, and the flake has %d: correct the volume's size", info.Name(), (info.Size()+1<<20-1)>>20, o.SizeMib)
+}
+
+// CreateFromImage moves a file into a new volume. The file keeps its name until the volume is complete.
+func (v *Volumes) CreateFromImage(o *logv1.VolumeOrder, file string) error {
+	if err := CheckImageFits(o, file); err != nil {
+		return err
+	}
+	if err := v.Create(o, func(path string) error { return os.Link(file, path) }); err != nil {
+		return err
+	}
+	return v.RemoveLink(o.Uid, file)
+}
+
+// RemoveLink durably removes file, if it is a second name for the file of a volume.
+func (v *Volumes) RemoveLink(uid, file string) error {
+	link, _ := os.Lstat(file)
+	disk, _ := os.Lstat(v.DiskPath(uid))
+	if !os.SameFile(link, disk) {
+		return nil
+	}
+	return errors.Join(os.Remove(file), durable.SyncDir(filepath.Dir(file)))
+}
+
+// ReplaceImage makes file the data of a volume with one copy, whose runner has deleted the previous file.
+func (v *Volumes) ReplaceImage(uid, file string) error {
+	next := v.DiskPath(uid) + ".replacement"
+	if err := hostfs.RemoveStale(v.dirOf(uid), filepath.Base(next)); err != nil {
+		return err
+	}
+	if err := os.Link(file, next); err != nil {
+		return err
+	}
+	defer os.Remove(next)
+
+	// Only the new name is out of the hypervisor's reach.
+	info, err := os.Lstat(next)
+	if err != nil {
+		return err
+	}
+	if !info.Mode().IsRegular() {
+		return fmt.Errorf("%s is not a regular file", file)
+	}
+	if err := durable.SyncFile(next); err != nil {
+		return err
+	}
+
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if err := v.storeSize(uid, min(info.Size(), v.recordedSize(uid))); err != nil {
+		return err
+	}
+	return durable.Rename(next, v.DiskPath(uid))
+}
+
+// HasDiskOf reports whether this host has an own disk of a VM, which the cluster has not deleted or given up.
+func (v *Volumes) HasDiskOf(vm, disk string) bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+
+	for _, o := range v.orders {
+		isThatDisk := o.Owner == vm && o.Disk == disk
+		if isThatDisk && !o.Remove && v.exists(o.Uid) {
+			return true
+		}
+	}
+	return false
+}

@@ -97,6 +97,11 @@ func (c *Client) TakeCapture(ctx context.Context, disks []Disk) error {
 			tops = append(tops, topOptions(d.Inserted.Node, captureNode(cbwPrefix, d.Inserted.Node)))
 		}
 	}
+
+	// An empty list crashes QEMU 7.2, and its guest with it.
+	if len(tops) == 0 {
+		return nil
+	}
 	return c.Execute(ctx, "blockdev-reopen", map[string]any{"options": tops}, nil)
 }
 

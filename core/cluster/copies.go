@@ -322,6 +322,18 @@ func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 	}
 }
 
+// hasOnlyRetiringCopies reports whether each other host with the data of a VM is about to delete a part of them.
+// The VM must not leave for such a host.
+func (s *State) hasOnlyRetiringCopies(vm *logv1.VM) bool {
+	for _, node := range vm.CopyNodes {
+		isRetiring := func(v *logv1.ClusterVolume) bool { return copies.On(v, node).GetMirror().GetRetiring() }
+		if !slices.ContainsFunc(s.HeldVolumes(vm), isRetiring) {
+			return false
+		}
+	}
+	return len(vm.CopyNodes) > 0
+}
+
 // isCopyingFrom takes the due steps for the replicated volumes on a drained host, and reports whether a copy is under way.
 func (tx *tx) isCopyingFrom(node uint64) bool {
 	tx.touchCopiesOn(node)

@@ -677,3 +677,12 @@ func TestDrainDoesNotStopAVMForAMirrorThatIsBeingRemoved(t *testing.T) {
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.wantVM("db", fields{"Placement.Leaving": false})
 }
+
+func TestStoppedVMDoesNotLeaveForAMirrorThatIsBeingRemoved(t *testing.T) {
+	s := copiesScene(t)
+	s.accept(&logv1.PowerOp{Name: "db"})
+	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 1}})
+
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.wantVM("db", fields{"Placement.Leaving": false})
+}

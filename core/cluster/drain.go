@@ -222,6 +222,9 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 				leaving++
 				continue
 			}
+			if tx.hasOnlyRetiringCopies(vm) {
+				continue
+			}
 			wouldStop := n.Drain.StopLocal || !record.WaitsForHost(vm)
 			if wouldStop && tx.awaitsReplica(vm) {
 				continue

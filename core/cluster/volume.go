@@ -873,7 +873,9 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 	}
 
 	for _, hold := range vm.Volumes {
-		if v := tx.VolumeByUID(hold.Uid); isUnfilled(v, vm) { // the host may have a file that it has not reported yet
+		// The host may have a file that it has not reported yet, so that is deleted only on request.
+		isRequested := vm.DeleteVolumes && !hold.ReadOnly
+		if v := tx.VolumeByUID(hold.Uid); isUnfilled(v, vm) && !isRequested {
 			tx.orphanVolume(v)
 			continue
 		}

@@ -266,12 +266,23 @@ func (ck *capacityChecker) runnableSpecs(v *cluster.State, vm *logv1.VM) []*blix
 	for _, g := range slices.Backward(v.History(vm.Name)) {
 		hasEnded := slices.ContainsFunc(ck.ended[vm.Uid], func(o *logv1.VM) bool { return o.SpecGeneration > g.SpecGeneration })
 		mayRun := runs != 0 && (g.SpecGeneration == runs || g.SpecGeneration >= max(runs, since)) && !hasEnded
-		if mayRun || !built && g.Runner != nil {
+		isFallback := !built && g.Runner != nil && holdsDisksOf(vm, g.Spec)
+		if mayRun || isFallback {
 			list = append(list, g.Spec)
 		}
-		built = built || g.Runner != nil
+		built = built || isFallback
 	}
 	return list
+}
+
+// holdsDisksOf reports whether a VM still holds each own disk of an earlier spec, without which that spec can't start.
+func holdsDisksOf(vm *logv1.VM, spec *blixardv1.VMSpec) bool {
+	for _, disk := range vmspec.OwnDisks(spec) {
+		if !slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool { return hold.OwnDisk == disk.Name }) {
+			return false
+		}
+	}
+	return true
 }
 
 // foundMiB returns the space of the volumes whose search the last entry has ended with a file on a host.

@@ -119,7 +119,7 @@ func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
 
 // mustLeaveVolume reports whether a held volume could not be used on a host, at some time of the last entry.
 func (w *env) mustLeaveVolume(h *logv1.VolumeHold, node uint64) bool {
-	return slices.ContainsFunc(append(w.replicas.versions, w.Newest.Volumes[h.Volume]), func(v *logv1.ClusterVolume) bool {
+	return slices.ContainsFunc(append(w.replicas.versions, w.before.Volume(h.Volume), w.Newest.Volumes[h.Volume]), func(v *logv1.ClusterVolume) bool {
 		phase := v.GetStatus().GetPhase()
 		return v.GetUid() == h.Uid && v.Replication != nil && (v.NodeId != node && w.replicas.writerBefore(v) != node || v.Replication.RecoverFrom != 0 ||
 			phase == logv1.VolumePhase_VOLUME_PHASE_LOST || phase == logv1.VolumePhase_VOLUME_PHASE_FAILED)

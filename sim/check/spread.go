@@ -59,7 +59,7 @@ func (ck *spreadChecker) onEntry(w *env, n *newest.State) {
 // runsAnywhere reports whether each host with the labels, features, CPUs and memory for a placed VM can run it.
 func runsAnywhere(vm *logv1.VM) bool {
 	s := vm.Spec
-	if vm.Placement.HasDisks {
+	if vm.Placement.HasDisks || vm.Restore != nil { // a clone starts on the host of its snapshot
 		return false
 	}
 	if n := s.GetNixos(); n != nil {

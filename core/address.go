@@ -101,7 +101,8 @@ func (s *server) isActive(id uint64) bool { return s.now.Boot < s.contactOf(id).
 
 func (s *server) useAddress(id uint64, address string) {
 	c := s.contactOf(id)
-	c.address, c.addressUntil = address, s.now.Boot+contactTimeout
+	c.address = address
+	c.addressUntil = s.now.Boot + contactTimeout
 }
 
 // beginStart writes the number of this start, and decides whether the server must wait. The disk
@@ -115,7 +116,9 @@ func (s *server) beginStart(d *disk) {
 	s.starts = starts{numbers: append(numbers, s.startNumber()), contacts: map[uint64]*contact{}, confirmAt: s.now.Boot + contactTimeout}
 	s.writer.extraOps = append(s.writer.extraOps, putMessage(Meta, keyStarts, &logv1.Hello{Starts: s.starts.numbers}))
 	s.noteStarts(d.entries)
-	if s.cfg.Address != "" && s.cfg.Address != cmp.Or(self.GetAddress(), d.identity.Address) && !s.state.HasOnly(s.id.ID) {
+
+	hasMoved := s.cfg.Address != "" && s.cfg.Address != cmp.Or(self.GetAddress(), d.identity.Address)
+	if hasMoved && !s.state.HasOnly(s.id.ID) {
 		s.starts.wait = WaitsForAnswer
 	}
 }
@@ -158,7 +161,9 @@ func decodeSetAddress(e *raftpb.Entry) *logv1.SetAddressOp {
 func (s *server) lastStart(id uint64) uint64 {
 	number := s.state.Node(id).GetStart()
 	for _, l := range s.starts.logged {
-		if l.index > s.state.Revision() && l.op.NodeId == id && l.op.PreviousStart == number {
+		isUnapplied := l.index > s.state.Revision()
+		continuesChain := l.op.NodeId == id && l.op.PreviousStart == number
+		if isUnapplied && continuesChain {
 			number = l.op.Start
 		}
 	}
@@ -179,8 +184,11 @@ func (s *server) isForThisDisk(e *logv1.Envelope, m *raftpb.Message) bool {
 	if s.starts.wait == 0 {
 		return !needsStart(m) || slices.Contains(s.starts.numbers, e.ToStart)
 	}
+	if e.ToStart != s.startNumber() {
+		return false
+	}
 	// Raft ignores the snapshot of a lower term. The answer to another message makes the leader leave that term.
-	return e.ToStart == s.startNumber() && (m.GetType() == raftpb.MsgSnap || m.GetTerm() < s.raft.BasicStatus().GetTerm())
+	return m.GetType() == raftpb.MsgSnap || m.GetTerm() < s.raft.BasicStatus().GetTerm()
 }
 
 // activeLeader returns the leader if it responds, and otherwise 0. In Raft, a learner keeps a lost leader.
@@ -195,19 +203,31 @@ func (s *server) activeLeader() uint64 {
 // leader announces it too: the others may lack its address, or may have replaced it.
 func (s *server) tickStart() {
 	st := &s.starts
-	if s.isStartRecorded() || s.cfg.Moved && s.now.Boot >= st.confirmAt {
+	isMoveConfirmed := s.cfg.Moved && s.now.Boot >= st.confirmAt
+	if s.isStartRecorded() || isMoveConfirmed {
 		st.wait = 0
 	}
 	if s.now.Boot >= st.waitUntil {
 		st.wait = min(st.wait, WaitsForAnswer)
 	}
-	if !st.durable || s.isStartRecorded() && s.activeLeader() != 0 {
+
+	// If the cluster recorded a number that a crash then lost, this disk would count as an outdated clone.
+	if !st.durable {
 		return
 	}
+	if !s.isStartRecorded() || s.activeLeader() == 0 {
+		s.announceStart()
+	}
+}
+
+// announceStart sends this server's start numbers and address to the other servers. A leader proposes them itself.
+func (s *server) announceStart() {
+	st := &s.starts
 	if s.leading != nil {
 		s.leading.proposeStart(s.id.ID, &logv1.Hello{Address: s.cfg.Address, Starts: st.numbers, MachineAddresses: s.cfg.MachineAddresses})
 		return
 	}
+
 	servers := s.servers
 	if s.hasState() {
 		servers = nil
@@ -231,6 +251,7 @@ func (n *Node) sendHellos(servers []*logv1.Node, h *logv1.Hello) {
 		return
 	}
 	n.nextHello = n.now.Boot + helloInterval
+
 	for _, to := range servers {
 		addresses := append([]string{to.Address, n.addressOf(to.Id)}, n.cfg.ServerAddresses...)
 		slices.Sort(addresses)
@@ -248,50 +269,65 @@ func (s *server) sendDirectory(to uint64, address string) {
 	}}}})
 }
 
-func (s *server) handleHello(from uint64, h *logv1.Hello) {
-	n := s.state.Node(from)
-	if n == nil || len(h.GetAddress()) > cluster.MaxAddress {
+func (s *server) handleHello(from uint64, hello *logv1.Hello) {
+	node := s.state.Node(from)
+	if node == nil || len(hello.GetAddress()) > cluster.MaxAddress {
 		return
 	}
-	s.sendDirectory(from, h.Address)
-	if !cluster.IsServer(n) || len(h.Starts) == 0 {
+	s.sendDirectory(from, hello.Address)
+	if !cluster.IsServer(node) || len(hello.Starts) == 0 {
 		return
 	}
+
 	// A disk with a newer state may have dropped the number that this server has.
-	if !h.Waiting && (slices.Contains(h.Starts, n.Start) || h.Revision > s.state.Revision()) {
-		s.useAddress(from, h.Address)
+	if !hello.Waiting && (slices.Contains(hello.Starts, node.Start) || hello.Revision > s.state.Revision()) {
+		s.useAddress(from, hello.Address)
 	}
-	switch l := s.leading; {
-	case s.Leads() == 0:
-	case h.Waiting && n.Start == h.Starts[len(h.Starts)-1]:
-		l.sendAdmission(n)
-	case !h.Waiting || l.canReplace(from):
-		l.proposeStart(from, h)
+
+	if s.Leads() == 0 {
+		return
+	}
+	isRecorded := node.Start == hello.Starts[len(hello.Starts)-1]
+	switch {
+	case hello.Waiting && isRecorded:
+		s.leading.sendAdmission(node)
+	case !hello.Waiting || s.leading.canReplace(from):
+		s.leading.proposeStart(from, hello)
 	}
 }
 
 // canReplace reports whether a server is gone, and the others have a quorum without it. Otherwise
 // a clone would displace a working original, or block it with an entry that can't be committed.
 func (l *leader) canReplace(id uint64) bool {
-	voters, active := l.state.Meta().Voters, 0
+	voters := l.state.Meta().Voters
+	active := 0
 	for _, voter := range voters {
 		if voter == l.id.ID || l.isActive(voter) {
 			active++
 		}
 	}
-	return l.now.Boot-l.electedAt >= contactTimeout && !l.isActive(id) && active > len(voters)/2
+
+	// A new leader may not have received a message from the original yet.
+	isGone := l.now.Boot-l.electedAt >= contactTimeout && !l.isActive(id)
+	return isGone && active > len(voters)/2
 }
 
 // proposeStart proposes the last of a disk's numbers, if the log ends with one of the others.
-func (l *leader) proposeStart(id uint64, h *logv1.Hello) {
-	address, numbers := h.Address, h.Starts
-	c, previous, last := l.contactOf(id), l.lastStart(id), len(numbers)-1
-	if l.now.Boot < c.nextProposal || previous == numbers[last] || !slices.Contains(numbers, previous) {
+func (l *leader) proposeStart(id uint64, hello *logv1.Hello) {
+	c := l.contactOf(id)
+	previous := l.lastStart(id)
+	last := len(hello.Starts) - 1
+	if l.now.Boot < c.nextProposal || previous == hello.Starts[last] {
 		return
 	}
+	// Rule 1: another clone of this disk has started since.
+	if !slices.Contains(hello.Starts, previous) {
+		return
+	}
+
 	c.nextProposal = l.now.Boot + hostProposalRetry
 	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: &logv1.SetAddressOp{
-		NodeId: id, Address: address, Start: numbers[last], PreviousStart: previous, MachineAddresses: h.MachineAddresses,
+		NodeId: id, Address: hello.Address, Start: hello.Starts[last], PreviousStart: previous, MachineAddresses: hello.MachineAddresses,
 	}}})
 }
 
@@ -315,29 +351,37 @@ func (s *server) handleDirectory(d *logv1.Directory) {
 	if d.Revision >= s.state.Revision() && !slices.Contains(st.numbers, d.Start) {
 		st.outdated = true
 	}
+
 	if i := slices.IndexFunc(d.Servers, func(n *logv1.Node) bool { return n.Id == d.LeaderId }); i >= 0 {
-		if st.namedLeader = d.Servers[i]; st.wait != 0 { // the leader may have moved too, and must learn of a higher term
+		st.namedLeader = d.Servers[i]
+		if st.wait != 0 { // the leader may have moved too, and must learn of a higher term
 			s.useAddress(d.LeaderId, st.namedLeader.Address)
 		}
 	}
+
 	reason := WaitsForQuorum
 	if d.LeaderId != 0 {
-		reason, st.confirmAt = WaitsForCommit, s.now.Boot+contactTimeout // a quorum needs no confirmation
+		reason = WaitsForCommit
+		st.confirmAt = s.now.Boot + contactTimeout // a quorum needs no confirmation
 	}
 	if d.Active {
 		reason = WaitsForOriginal
 	}
 	if st.wait != 0 && reason >= st.wait {
-		st.wait, st.waitUntil = reason, s.now.Boot+contactTimeout
+		st.wait = reason
+		st.waitUntil = s.now.Boot + contactTimeout
 	}
 }
 
 // callHost sends the servers' addresses to a host that has missed a renewal: all of them may have changed.
 // A new leader calls each host at once. Otherwise a host asks the lost leader until little of its lease is left.
 func (l *leader) callHost(n *logv1.Node) {
-	v, renew := l.viewOfHost(n.Id), int64(l.state.Settings().GetRenewMs())*milli
+	v := l.viewOfHost(n.Id)
+	renew := int64(l.state.Settings().GetRenewMs()) * milli
 	contactAt := max(v.anySyncAt, v.calledAt)
-	if !runsAsServer(n) && (contactAt <= l.electedAt || l.now.Boot-contactAt > renew+renew/2) {
+	isFirstContact := contactAt <= l.electedAt
+	missedRenewal := l.now.Boot-contactAt > renew+renew/2
+	if !runsAsServer(n) && (isFirstContact || missedRenewal) {
 		v.calledAt = l.now.Boot
 		l.sendDirectory(n.Id, n.Address)
 	}
@@ -351,17 +395,46 @@ func (s *server) callAbsentHosts() {
 	}
 	s.starts.nextCall = s.now.Boot + followerCallInterval
 	s.state.Nodes(func(n *logv1.Node) bool {
-		if !runsAsServer(n) && (n.Host.GetSuspect() || n.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE) {
+		if !runsAsServer(n) && (n.Host.GetSuspect() || !hasActiveEpoch(n)) {
 			s.sendDirectory(n.Id, n.Address)
 		}
 		return true
 	})
 }
 
+// followHost records the new address of a host. Only the boot that has the epoch can move the
+// host, so a clone of its disk can't.
+func (l *leader) followHost(view *hostView, node *logv1.Node, sync *logv1.Sync) {
+	isValid := sync.Address != "" && len(sync.Address) <= cluster.MaxAddress
+	if !isValid || sync.Address == node.Address {
+		return
+	}
+	// A server announces its move with a start number, under the rules above.
+	if runsAsServer(node) {
+		return
+	}
+	if node.Lost || sync.BootId != node.Host.BootId {
+		return
+	}
+	if !l.mayProposeAgain(view.addressProposedAt) {
+		return
+	}
+
+	view.addressProposedAt = l.now.Boot
+	if node.Address == "" && l.state.NodeAt(sync.Address) != nil {
+		return
+	}
+	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: &logv1.SetAddressOp{NodeId: node.Id, Address: sync.Address}}})
+}
+
 // searchServers tries Config.ServerAddresses while no server answers this host.
 func (h *host) searchServers() {
+	if h.server != nil || h.removed || len(h.cfg.ServerAddresses) == 0 {
+		return
+	}
+
 	renew := max(defaultRenew, int64(h.settings.GetRenewMs())*milli)
-	if h.server == nil && len(h.cfg.ServerAddresses) > 0 && !h.removed && h.now.Boot-h.lastAnswerAt > 2*renew {
+	if h.now.Boot-h.lastAnswerAt > 2*renew {
 		h.sendHellos(h.servers, &logv1.Hello{Address: h.ownAddress()})
 	}
 }
@@ -369,6 +442,7 @@ func (h *host) searchServers() {
 func (h *host) handleDirectory(d *logv1.Directory) {
 	if d.LeaderId != 0 && len(d.Servers) > 0 {
 		h.saveServers(d.Servers, d.Revision)
-		h.leaderHint, h.needsGrant = d.LeaderId, true
+		h.leaderHint = d.LeaderId
+		h.needsGrant = true
 	}
 }

@@ -32,11 +32,16 @@ func (r *rig) routes(is func(Message) bool) (list []string) {
 
 func (r *rig) tickHellos() any { return r.tick().routes(isHello) }
 
-func hasMoved(r *rig) { r.cfg.Address, r.self.Start = "new", 50 }
+func hasMoved(r *rig) {
+	r.cfg.Address = "new"
+	r.self.Start = 50
+}
 
 func TestHelloGoesToEachPossibleAddressOnce(t *testing.T) {
 	r := newRig(t).with(hasMoved)
-	r.third.Address, r.cfg.ServerAddresses, r.cfg.Servers = "", []string{"new", "address12"}, []*logv1.Node{contactFor(5, voting)}
+	r.third.Address = ""
+	r.cfg.ServerAddresses = []string{"new", "address12"}
+	r.cfg.Servers = []*logv1.Node{contactFor(5, voting)}
 	known := []string{"key12 at address12", "key13 at address12"}
 	r.expect(r.open().tickHellos(), known)
 	r.expect(r.out.Messages[0].Envelope.GetHello(), &logv1.Hello{Address: "new", Starts: []uint64{50, rigSeed}, Revision: diskRevision, Waiting: true})
@@ -60,13 +65,15 @@ func TestDirectoryAndRouteReflectRecentContacts(t *testing.T) {
 	}
 	want := &logv1.Directory{Servers: threeVoters(), Revision: diskRevision, LeaderId: peerID, Start: 60, Active: true}
 	r.wait(contactTimeout-1).expect(ask(), longest, want, "new")
-	want.LeaderId, want.Active = 0, false
+	want.LeaderId = 0
+	want.Active = false
 	r.wait(1).expect(ask(), longest, want, r.third.Address)
 	r.expectNone(r.hello(thirdID, &logv1.Hello{Address: longest + "a"}).out.Messages)
 }
 
 func TestLeaderRecordsAndAdmitsMovedServer(t *testing.T) {
-	r, h := newRig(t), &logv1.Hello{Address: "new", Starts: []uint64{59, 60, 61}, Waiting: true}
+	r := newRig(t)
+	h := &logv1.Hello{Address: "new", Starts: []uint64{59, 60, 61}, Waiting: true}
 	r.third.Start = 60
 	proposals := func() any { return r.commit().hello(thirdID, h).proposals() }
 	snapshots := func() any { return r.hello(thirdID, h).routes(hasSnapshot) }

@@ -83,8 +83,10 @@ func (n *siteNode) copyDisk() *siteNode {
 func (s *site) start(disk *siteNode, cfg Config) *siteNode {
 	n := disk.copyDisk()
 	s.count++
-	cfg.Seed, cfg.BootID = s.count<<32, "boot"
-	if n.node, n.err = Open(cfg, (&testCluster{}).diskImage(&n.testNode), Time{Boot: s.now}); n.err != nil {
+	cfg.Seed = s.count << 32
+	cfg.BootID = "boot"
+	n.node, n.err = Open(cfg, (&testCluster{}).diskImage(&n.testNode), Time{Boot: s.now})
+	if n.err != nil {
 		s.t.Fatal(n.err)
 	}
 	s.at[cfg.Address] = n
@@ -108,7 +110,7 @@ func (s *site) step(n *siteNode, in Input) {
 	for _, m := range out.Messages {
 		n.sent = append(n.sent, m)
 		to := s.at[m.Address]
-		if to == nil || to.node.id.Key != m.Key || s.drop != nil && s.drop(n, m) {
+		if to == nil || to.node.id.Key != m.Key || (s.drop != nil && s.drop(n, m)) {
 			continue
 		}
 		r, _ := Unpack(proto.CloneOf(m.Pack()))
@@ -126,9 +128,13 @@ func (s *site) step(n *siteNode, in Input) {
 
 // deliver passes one message to a node, and returns what the node sends in turn.
 func (s *site) deliver(from, to *siteNode, e *logv1.Envelope, m *raftpb.Message) []Message {
-	e.ClusterId, e.Generation, e.From, e.To = "c", 1, from.node.id.ID, to.node.id.ID
+	e.ClusterId = "c"
+	e.Generation = 1
+	e.From = from.node.id.ID
+	e.To = to.node.id.ID
 	if m != nil {
-		m.From, m.To = &e.From, &e.To
+		m.From = &e.From
+		m.To = &e.To
 	}
 	to.sent = nil
 	s.step(to, Receive{Envelope: e, Raft: m, Sender: Sender{Key: from.node.id.Key}})
@@ -168,7 +174,8 @@ func (s *site) expectMember(n *siteNode) {
 	s.t.Helper()
 	s.write()
 	s.run(3 * second)
-	r, st := s.record(n.node.id.Name), n.node.Status()
+	r := s.record(n.node.id.Name)
+	st := n.node.Status()
 	if n.err != nil || r.Address != n.node.cfg.Address || r.Start != n.node.cfg.Seed || st.Wait != 0 || st.Applied != s.leader().node.Status().Applied {
 		s.t.Fatalf("the server at %s: %v, %+v, recorded as %v", n.node.cfg.Address, n.err, st, r)
 	}
@@ -222,7 +229,9 @@ func TestEachStartIsRecordedOnce(t *testing.T) {
 		before := s.leader().lastIndex()
 		c := s.start(s.stop("c"), Config{Address: "c"})
 		s.run(3 * second)
-		if entries, numbers := s.leader().lastIndex()-before, c.node.server.starts.numbers; entries != 1 || len(numbers) != 2 || c.countSent(isHello) != 2 {
+		entries := s.leader().lastIndex() - before
+		numbers := c.node.server.starts.numbers
+		if entries != 1 || len(numbers) != 2 || c.countSent(isHello) != 2 {
 			t.Fatalf("%d entries, %d Hellos, numbers %v", entries, c.countSent(isHello), numbers)
 		}
 		s.expectMember(c)
@@ -248,7 +257,8 @@ func TestMovedServerIsAdmitted(t *testing.T) {
 
 func TestMovedServerWaitsThroughRestartsWithoutQuorum(t *testing.T) {
 	s := newSite(t, 3)
-	b, n := s.stop("b"), s.stop("c")
+	b := s.stop("b")
+	n := s.stop("c")
 	for range 4 {
 		n = s.start(n, Config{Address: "x"})
 		s.run(6 * second)
@@ -272,7 +282,8 @@ func TestMovedServerWaitsThroughRestartsWithoutQuorum(t *testing.T) {
 
 func TestLostAdmissionStrandsNoServer(t *testing.T) {
 	s := newSite(t, 3)
-	s.drop, s.at["a"].sent = func(_ *siteNode, m Message) bool { return hasSnapshot(m) }, nil
+	s.drop = func(_ *siteNode, m Message) bool { return hasSnapshot(m) }
+	s.at["a"].sent = nil
 	n := s.start(s.stop("c"), Config{Address: "x", Moved: true})
 	s.run(10 * second)
 	s.expectWait(n, WaitsForCommit)
@@ -292,7 +303,8 @@ func TestStartIsAnnouncedOnlyWhenDurable(t *testing.T) {
 	s := newSite(t, 3)
 	n := s.start(s.stop("c"), Config{Address: "c"})
 	n.stalled = true
-	if s.run(3 * second); n.countSent(isHello) > 0 {
+	s.run(3 * second)
+	if n.countSent(isHello) > 0 {
 		t.Error("the server has sent a number that a crash would lose")
 	}
 	s.expectMember(s.start(n, Config{Address: "c"}))
@@ -317,7 +329,8 @@ func TestCloneDoesNotDisplaceRunningOriginal(t *testing.T) {
 		s.run(10 * second)
 		s.expectWait(n, WaitsForOriginal)
 		before := s.leader().lastIndex()
-		if s.expectMember(s.at[name]); s.leader().lastIndex() != before+1 {
+		s.expectMember(s.at[name])
+		if s.leader().lastIndex() != before+1 {
 			t.Error("the clone has caused entries")
 		}
 	}
@@ -338,9 +351,11 @@ func TestCloneGetsWhatTheOriginalHasAcknowledged(t *testing.T) {
 
 func TestOriginalStopsCountingBeforeTheCommit(t *testing.T) {
 	s := newSite(t, 3)
-	a, original := s.at["a"], s.stop("c")
+	a := s.at["a"]
+	original := s.stop("c")
 	s.run(3 * second)
-	b, before := s.stop("b"), a.lastIndex()
+	b := s.stop("b")
+	before := a.lastIndex()
 	n := s.start(original, Config{Address: "x"})
 	s.run(100 * milli * 3)
 	s.at["c"] = original
@@ -358,11 +373,13 @@ func TestOriginalStopsCountingBeforeTheCommit(t *testing.T) {
 
 func TestCloneDoesNotBlockServersThatNeedTheOriginal(t *testing.T) {
 	s := newSite(t, 2)
-	a, b := s.at["a"], s.stop("b")
+	a := s.at["a"]
+	b := s.stop("b")
 	before := a.lastIndex()
 	s.now += 5 * second // the leader was paused
 	s.start(b, Config{Address: "x"})
-	if s.run(second); a.lastIndex() != before {
+	s.run(second)
+	if a.lastIndex() != before {
 		t.Error("the leader has proposed a move that it can't commit")
 	}
 }
@@ -382,7 +399,8 @@ func TestMovedServerFindsMovedLeader(t *testing.T) {
 	d := s.start(s.stop("d"), Config{Address: "x"})
 	s.expectMember(d)
 	s.at["a"].node.server.raft.TransferLeader(d.node.id.ID)
-	if s.run(3 * second); s.leader() != d {
+	s.run(3 * second)
+	if s.leader() != d {
 		t.Fatal("the moved server does not lead")
 	}
 	s.expectMember(s.start(e, Config{Address: "y"}))
@@ -413,8 +431,10 @@ func TestAllServersMoveWithConfirmation(t *testing.T) {
 				t.Errorf("servers at %v: %+v", addresses, st)
 			}
 		}
-		moves.sent, s.leader().sent = nil, nil
-		if s.run(10 * second); moves.countSent(isHello)+s.at["stays"].countSent(isHello)+s.leader().countSent(isDirectory) > 0 {
+		moves.sent = nil
+		s.leader().sent = nil
+		s.run(10 * second)
+		if moves.countSent(isHello)+s.at["stays"].countSent(isHello)+s.leader().countSent(isDirectory) > 0 {
 			t.Error("the search continues")
 		}
 	}
@@ -429,15 +449,18 @@ func TestHostsSwapAddresses(t *testing.T) {
 	s := newSite(t, 1)
 	s.join("g", false)
 	s.join("h", false)
-	g, h := s.stop("g"), s.stop("h")
+	g := s.stop("g")
+	h := s.stop("h")
 	s.start(g, Config{Address: "h"})
 	s.run(15 * second)
 	before := s.leader().lastIndex()
-	if s.run(5 * second); s.record("g").Address != "" || s.record("h").Address != "h" || s.leader().lastIndex() != before {
+	s.run(5 * second)
+	if s.record("g").Address != "" || s.record("h").Address != "h" || s.leader().lastIndex() != before {
 		t.Fatalf("%v, %v", s.record("g"), s.record("h"))
 	}
 	s.start(h, Config{Address: "g"})
-	if s.run(5 * second); s.record("g").Address != "h" || s.record("h").Address != "g" {
+	s.run(5 * second)
+	if s.record("g").Address != "h" || s.record("h").Address != "g" {
 		t.Errorf("%v, %v", s.record("g"), s.record("h"))
 	}
 }
@@ -445,9 +468,11 @@ func TestHostsSwapAddresses(t *testing.T) {
 func TestLeaderCallsHostThatMissesRenewals(t *testing.T) {
 	s := newSite(t, 1)
 	s.join("h", false)
-	a, h := s.at["a"], s.stop("h")
+	a := s.at["a"]
+	h := s.stop("h")
 	a.sent = nil
-	if s.run(46 * second); a.countSent(isDirectory) != 10 {
+	s.run(46 * second)
+	if a.countSent(isDirectory) != 10 {
 		t.Errorf("%d calls", a.countSent(isDirectory))
 	}
 	moved := []*logv1.Node{{Id: 1, Key: "a", Address: "x", Server: logv1.ServerState_SERVER_STATE_VOTER}}
@@ -470,18 +495,21 @@ func TestFollowerCallsHostThatLacksTheLeader(t *testing.T) {
 	s.run(10 * second)
 	s.expectMember(s.start(s.stop("a"), Config{Address: "x"}))
 	h = s.start(h, Config{Address: "h"})
-	if s.run(60 * second); !h.node.Status().Granted || s.leader() == s.at["x"] {
+	s.run(60 * second)
+	if !h.node.Status().Granted || s.leader() == s.at["x"] {
 		t.Fatalf("%+v", h.node.Status())
 	}
 	s.at["x"].sent = nil
-	if s.run(20 * second); s.at["x"].countSent(isDirectory) > 0 {
+	s.run(20 * second)
+	if s.at["x"].countSent(isDirectory) > 0 {
 		t.Error("the calls continue")
 	}
 }
 
 func TestRequestsForAnotherDiskAreIgnored(t *testing.T) {
 	s := newSite(t, 3)
-	a, c := s.stop("a"), s.stop("c")
+	a := s.stop("a")
+	c := s.stop("c")
 	s.stop("b")
 	for _, kind := range []raftpb.MessageType{raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap, raftpb.MsgTimeoutNow, raftpb.MsgVote, raftpb.MsgPreVote} {
 		for number, want := range map[uint64]bool{c.node.cfg.Seed: true, 7: false, 0: false} {
@@ -499,7 +527,8 @@ func TestRequestsForAnotherDiskAreIgnored(t *testing.T) {
 
 func TestOnlyCurrentLeaderChangesItsRoute(t *testing.T) {
 	s := newSite(t, 3)
-	a, c := s.stop("a"), s.at["c"]
+	a := s.stop("a")
+	c := s.at["c"]
 	for i, want := range []string{"a", "x"} {
 		m := &raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), Term: proto.Uint64(a.node.Leads() - 1 + uint64(i))}
 		if sent := s.deliver(a, c, &logv1.Envelope{ToStart: c.node.cfg.Seed, Address: "x"}, m); len(sent) != 1 || sent[0].Address != want {
@@ -510,8 +539,11 @@ func TestOnlyCurrentLeaderChangesItsRoute(t *testing.T) {
 
 func TestHelloChangesTheRouteOnlyForCurrentDisk(t *testing.T) {
 	s := newSite(t, 3)
-	b, c := s.at["b"], s.at["c"]
-	current, revision, long := []uint64{c.node.cfg.Seed, 7}, b.node.Status().Applied, strings.Repeat("x", cluster.MaxAddress)
+	b := s.at["b"]
+	c := s.at["c"]
+	current := []uint64{c.node.cfg.Seed, 7}
+	revision := b.node.Status().Applied
+	long := strings.Repeat("x", cluster.MaxAddress)
 	for h, want := range map[*logv1.Hello]bool{
 		{Starts: current}:                             true,
 		{Starts: current, Waiting: true}:              false,
@@ -523,7 +555,8 @@ func TestHelloChangesTheRouteOnlyForCurrentDisk(t *testing.T) {
 	} {
 		s.now += contactTimeout
 		h.Address = cmp.Or(h.Address, "x")
-		if s.deliver(c, b, helloEnvelope(h), nil); (b.node.addressOf(c.node.id.ID) != "c") != want {
+		s.deliver(c, b, helloEnvelope(h), nil)
+		if (b.node.addressOf(c.node.id.ID) != "c") != want {
 			t.Errorf("%v: want %t", h, want)
 		}
 	}
@@ -532,7 +565,8 @@ func TestHelloChangesTheRouteOnlyForCurrentDisk(t *testing.T) {
 func TestHostCannotRecordOrRefuseStarts(t *testing.T) {
 	s := newSite(t, 1)
 	s.join("h", false)
-	a, h := s.at["a"], s.at["h"]
+	a := s.at["a"]
+	h := s.at["h"]
 	before := a.lastIndex()
 	s.deliver(h, a, helloEnvelope(&logv1.Hello{Address: "x", Starts: []uint64{0, 7}}), nil)
 	s.deliver(h, a, helloEnvelope(&logv1.Hello{}), &raftpb.Message{Type: raftpb.MsgAppResp.Enum(), Term: proto.Uint64(50)})
@@ -546,7 +580,8 @@ func TestOlderStateDoesNotRefuseServer(t *testing.T) {
 	s := newSite(t, 2)
 	b := s.at["b"]
 	for i, want := range []error{nil, ErrOutdated} {
-		if s.deliver(s.at["a"], b, directoryEnvelope(&logv1.Directory{Revision: b.node.Status().Applied - 1 + uint64(i), Start: 7}), nil); b.err != want {
+		s.deliver(s.at["a"], b, directoryEnvelope(&logv1.Directory{Revision: b.node.Status().Applied - 1 + uint64(i), Start: 7}), nil)
+		if b.err != want {
 			t.Errorf("got %v, want %v", b.err, want)
 		}
 	}
@@ -554,7 +589,9 @@ func TestOlderStateDoesNotRefuseServer(t *testing.T) {
 
 func TestLastStartFollowsTheLog(t *testing.T) {
 	a := newSite(t, 1).at["a"]
-	s, end, first := a.node.server, a.lastIndex(), a.node.cfg.Seed
+	s := a.node.server
+	end := a.lastIndex()
+	first := a.node.cfg.Seed
 	for _, c := range []struct{ index, node, previous, start, want uint64 }{
 		{0, 1, first, 6, first}, // is applied already
 		{1, 1, first, 7, 7},
@@ -580,14 +617,16 @@ func TestDeposedLeaderSendsNoEntries(t *testing.T) {
 	s.write() // waits for the disk
 	s.deliver(s.at["b"], a, &logv1.Envelope{}, &raftpb.Message{Type: raftpb.MsgAppResp.Enum(), Term: proto.Uint64(50)})
 	a.stalled = false
-	if s.step(a, Wrote{a.node.server.writer.seq}); a.countSent(isRaftMessage) > 0 {
+	s.step(a, Wrote{a.node.server.writer.seq})
+	if a.countSent(isRaftMessage) > 0 {
 		t.Errorf("sent %v", a.sent)
 	}
 }
 
 func TestChangeOfNodeDoesNotRepeatAdmission(t *testing.T) {
 	s := newSite(t, 3)
-	s.drop, s.at["a"].sent = func(_ *siteNode, m Message) bool { return hasSnapshot(m) }, nil
+	s.drop = func(_ *siteNode, m Message) bool { return hasSnapshot(m) }
+	s.at["a"].sent = nil
 	s.start(s.stop("c"), Config{Address: "x"})
 	s.run(3 * second)
 	begun := s.now
@@ -598,7 +637,9 @@ func TestChangeOfNodeDoesNotRepeatAdmission(t *testing.T) {
 		})
 		s.run(helloInterval)
 	}
-	if sent, most := s.at["a"].countSent(hasSnapshot), 2+(s.now-begun)/admissionRetry; sent == 0 || int64(sent) > most {
+	sent := s.at["a"].countSent(hasSnapshot)
+	most := 2 + (s.now-begun)/admissionRetry
+	if sent == 0 || int64(sent) > most {
 		t.Errorf("%d snapshots, want 1 to %d", sent, most)
 	}
 }

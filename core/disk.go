@@ -102,6 +102,7 @@ func Found(id Identity, f Founding, now Time) (Batch, error) {
 	if !id.Server {
 		return Batch{}, errors.New("the node that founds a cluster must be a server")
 	}
+
 	id.ID = cluster.FirstID
 	state := cluster.New()
 	resp := state.Apply(1, 1, &logv1.Command{WallTime: now.Wall, Op: &logv1.Command_Init{Init: &logv1.InitOp{
@@ -220,6 +221,7 @@ func readDisk(image Image) (*disk, error) {
 		return nil, fmt.Errorf("%w: the node's identity is missing", ErrDisk)
 	}
 	d.identity = id
+
 	var hello logv1.Hello
 	for _, kv := range image[Meta] {
 		var m proto.Message
@@ -240,10 +242,12 @@ func readDisk(image Image) (*disk, error) {
 			return nil, fmt.Errorf("%w: decode the record %q: %v", ErrDisk, kv.Key, err)
 		}
 		if len(grant.Servers) > 0 {
-			d.servers, d.serversRevision = grant.Servers, grant.ServersRevision
+			d.servers = grant.Servers
+			d.serversRevision = grant.ServersRevision
 		}
 	}
 	d.starts = hello.Starts
+
 	d.state, err = cluster.Load(func(yield func(k, v []byte) bool) {
 		for _, kv := range image[State] {
 			if !yield(kv.Key, kv.Value) {
@@ -270,6 +274,7 @@ func (d *disk) readLog(log []KV) error {
 		d.entries = append(d.entries, e)
 		next++
 	}
+
 	if applied := d.state.Revision(); applied >= next || applied < d.start.GetIndex() {
 		return fmt.Errorf("%w: the state is at entry %d, and the log has entries %d to %d", ErrDisk, applied, d.start.GetIndex()+1, next-1)
 	}

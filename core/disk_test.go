@@ -29,7 +29,8 @@ func (r *rig) expectOnlyVoter(b Batch, id Identity, level uint32) *cluster.State
 	r.Helper()
 	r.disk.writeBatch(b)
 	d := r.stored()
-	meta, n := d.state.Meta(), d.state.Node(id.ID)
+	meta := d.state.Meta()
+	n := d.state.Node(id.ID)
 	r.expect([]any{b.Seq, d.identity, d.entries, d.hard}, 1, id, nil, &raftpb.HardState{Term: &meta.AppliedTerm, Vote: &id.ID, Commit: &meta.Applied})
 	r.expect([]any{d.start.GetIndex(), d.start.GetTerm()}, meta.Applied, meta.AppliedTerm)
 	r.expect([]any{meta.ClusterId, meta.Generation, meta.Voters}, id.ClusterID, id.Generation, id.ID)
@@ -55,7 +56,9 @@ func TestRestoredNodeLeadsTheNextGeneration(t *testing.T) {
 		}
 		id, b, err := Restore(want, r.loadState(), Restoring{Level: rigLevel + 1}, r.time())
 		r.must(err)
-		want.ClusterID, want.ID, want.Generation = "c", cmp.Or(want.ID, index), uint64(r.time().Wall/second)
+		want.ClusterID = "c"
+		want.ID = cmp.Or(want.ID, index)
+		want.Generation = uint64(r.time().Wall / second)
 		r.expect(id, want)
 		meta := r.expectOnlyVoter(b, id, rigLevel+1).Meta()
 		r.expect([]any{meta.Applied, meta.AppliedTerm, meta.LoggedTime, meta.Recovery.Confirmed}, index+1, diskTerm+1, diskTime, false)

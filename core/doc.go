@@ -30,16 +30,32 @@
 // acknowledgements and replies are held back until [Wrote] reports the batch as durable. A leader
 // sends its appends immediately (Ongaro's thesis, 10.2.1).
 //
+// # Leases
+//
+// A host holds its leases in an epoch, which belongs to one boot of its machine:
+//
+//	host                                    leader
+//	sends a Sync, and notes the time   ──►  confirms its leadership with a quorum
+//	extends its leases from that time  ◄──  sends a Grant, and notes the time
+//	gets no more Grants: its VMs end        waits for the window, then proposes a fence
+//
+// The host counts from before the Grant, and the leader from the Grant. The window is longer than a
+// lease, by the kill time and the drift of both clocks. So a VM has ended before a fence lets it
+// start elsewhere. An expired lease is never extended: the host needs a new epoch.
+//
 // # Files
 //
 //	env.go, input.go, output.go   the interface to the outside
 //	node.go                       Step
 //	disk.go, log.go               the layout of the disk, and batches
-//	server.go                     Raft and Apply
+//	server.go, snapshot.go        Raft and Apply
+//	voters.go, level.go           changes of the Raft configuration, and upgrades
+//	sender.go, address.go         who may send a message; servers that move or are cloned
 //	request.go, watchers.go       client requests
 //	round.go                      confirmation of leadership (ReadIndex)
 //	leader.go, migration.go       the duties of a leader
 //	granter.go, host.go           the leader's and the host's side of leases
+//	network.go, withdrawal.go     the network table on its way to the hosts
 //	shutdown.go                   the orderly shutdown of the machine
 //	counts.go                     counters for metrics
 package core

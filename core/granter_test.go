@@ -39,12 +39,19 @@ func (r *rig) grantMessages() []Message {
 // answerTo sends a Sync, checks the fields that all answers have, and returns the others.
 func (r *rig) answerTo(m *logv1.Sync) *logv1.Grant {
 	r.Helper()
-	list, st := r.sync(m).grantMessages(), r.node.Status()
+	list := r.sync(m).grantMessages()
+	st := r.node.Status()
 	r.expect(len(list), 1)
 	g := list[0].Envelope.GetGrant()
 	r.expect([]any{list[0].To, g.NodeId, g.BootId, g.Nonce, g.Settings, g.LeaderId, g.Servers, g.ServersRevision},
 		m.NodeId, m.NodeId, m.BootId, m.Nonce, r.meta.Settings, st.Leader, threeVoters(), st.Applied)
-	g.NodeId, g.BootId, g.Nonce, g.Settings, g.LeaderId, g.Servers, g.ServersRevision = 0, "", 0, nil, 0, nil, 0
+	g.NodeId = 0
+	g.BootId = ""
+	g.Nonce = 0
+	g.Settings = nil
+	g.LeaderId = 0
+	g.Servers = nil
+	g.ServersRevision = 0
 	return g
 }
 
@@ -52,8 +59,10 @@ func (r *rig) answerTo(m *logv1.Sync) *logv1.Grant {
 func hasOrders(r *rig) {
 	r.addVM("db", 150)
 	vm := r.addVM("web", 160)
-	vm.Runner, vm.PreparedNodes = &logv1.Runner{StorePath: "/nix/store/web"}, []uint64{hostID}
-	r.host.Host.PrepareRevision, r.host.Host.SnapshotRevision = 130, 120
+	vm.Runner = &logv1.Runner{StorePath: "/nix/store/web"}
+	vm.PreparedNodes = []uint64{hostID}
+	r.host.Host.PrepareRevision = 130
+	r.host.Host.SnapshotRevision = 120
 	r.meta.Known = []*logv1.KnownHistory{{Generation: 3, Revision: 90}}
 	r.records["s/snap"] = &logv1.VMSnapshot{Name: "snap", Uid: "snap-uid", NodeId: hostID, Revision: 120, State: logv1.SnapshotState_SNAPSHOT_STATE_READY}
 	r.records["b/data"] = &logv1.ClusterVolume{Name: "data", Uid: "data-uid", NodeId: hostID, OrderRevision: 110, Spec: &logv1.VolumeSpec{}, Status: &logv1.VolumeStatus{}}
@@ -64,21 +73,40 @@ func TestGrantHasWhatTheHostLacks(t *testing.T) {
 	_, assignments := state.Assignments(hostID, 0)
 	_, volumes := state.VolumeOrders(hostID)
 	runCases(t, map[string]func(*logv1.Sync, *logv1.Grant){
-		"nothing":       func(*logv1.Sync, *logv1.Grant) {},
-		"an assignment": func(m *logv1.Sync, g *logv1.Grant) { m.Revision, g.From, g.Assignments = 150, 150, assignments[1:] },
-		"runners": func(m *logv1.Sync, g *logv1.Grant) {
-			m.PrepareRevision, g.Preparations = 131, state.Preparations(hostID)
+		"nothing": func(*logv1.Sync, *logv1.Grant) {},
+		"an assignment": func(m *logv1.Sync, g *logv1.Grant) {
+			m.Revision = 150
+			g.From = 150
+			g.Assignments = assignments[1:]
 		},
-		"volumes": func(m *logv1.Sync, g *logv1.Grant) { m.VolumeRevision, g.VolumeRevision, g.Volumes = 109, 110, volumes },
+		"runners": func(m *logv1.Sync, g *logv1.Grant) {
+			m.PrepareRevision = 131
+			g.Preparations = state.Preparations(hostID)
+		},
+		"volumes": func(m *logv1.Sync, g *logv1.Grant) {
+			m.VolumeRevision = 109
+			g.VolumeRevision = 110
+			g.Volumes = volumes
+		},
 		"snapshots": func(m *logv1.Sync, g *logv1.Grant) {
-			m.SnapshotRevision, g.Snapshots, g.Known = 119, []string{"snap-uid"}, state.Meta().Known
+			m.SnapshotRevision = 119
+			g.Snapshots = []string{"snap-uid"}
+			g.Known = state.Meta().Known
 		},
 		"the epoch": func(m *logv1.Sync, g *logv1.Grant) {
-			m.Epoch, m.Lapsed = rigEpoch-1, true
-			g.From, g.Assignments, g.Snapshots, g.Known = 0, assignments, []string{"snap-uid"}, state.Meta().Known
+			m.Epoch = rigEpoch - 1
+			m.Lapsed = true
+			g.From = 0
+			g.Assignments = assignments
+			g.Snapshots = []string{"snap-uid"}
+			g.Known = state.Meta().Known
 		},
 	}, func(r *rig, lacks func(*logv1.Sync, *logv1.Grant)) {
-		m := hostSync(func(m *logv1.Sync) { m.PrepareRevision, m.SnapshotRevision, m.VolumeRevision = 130, 120, 110 })
+		m := hostSync(func(m *logv1.Sync) {
+			m.PrepareRevision = 130
+			m.SnapshotRevision = 120
+			m.VolumeRevision = 110
+		})
 		want := &logv1.Grant{
 			Granted: true, Epoch: rigEpoch, Sequence: 40, From: 160, To: 160, PrepareRevision: 130, SnapshotRevision: 120, Term: leaderTerm, LoggedTime: 78 * second,
 		}
@@ -149,7 +177,9 @@ func TestOnlyRedirectsAndRemovalsGoToAnUnrecordedAddress(t *testing.T) {
 
 func TestServerListHasVotersAndLearnersAndIsCached(t *testing.T) {
 	r := newRig(t)
-	r.peer.Server, r.third.Server, r.host.Server = joining, learner, leaving
+	r.peer.Server = joining
+	r.third.Server = learner
+	r.host.Server = leaving
 	list := r.open().node.Status().Servers
 	r.expect(list, contactFor(selfID, voting), contactFor(thirdID, learner))
 	r.expect(&r.node.Status().Servers[0] == &list[0], true)
@@ -240,7 +270,10 @@ func TestReportHasWhatTheStateLacks(t *testing.T) {
 			m.Observations = []*logv1.Observation{{Sequence: 40}, {Sequence: 41}}
 			op.Observations = m.Observations[1:]
 		},
-		"facts": func(m *logv1.Sync, op *logv1.HostReportOp) { m.Facts.Version, op.Facts = "new", m.Facts },
+		"facts": func(m *logv1.Sync, op *logv1.HostReportOp) {
+			m.Facts.Version = "new"
+			op.Facts = m.Facts
+		},
 		"a runner": func(m *logv1.Sync, op *logv1.HostReportOp) {
 			m.Prepared = []*logv1.Prepared{{Uid: "deleted"}, {Uid: "web-uid", StorePath: "/nix/store/web"}}
 			op.Prepared = m.Prepared[1:]
@@ -250,11 +283,16 @@ func TestReportHasWhatTheStateLacks(t *testing.T) {
 			op.Volumes = &logv1.VolumeNews{Sequence: 42, Orphans: m.Volumes.Volumes}
 		},
 		"a missing snapshot": func(m *logv1.Sync, op *logv1.HostReportOp) {
-			m.SnapshotsMissing, op.SnapshotsMissing, op.SnapshotsKept = []string{"snap-uid"}, []string{"snap-uid"}, 125
+			m.SnapshotsMissing = []string{"snap-uid"}
+			op.SnapshotsMissing = []string{"snap-uid"}
+			op.SnapshotsKept = 125
 		},
 	}, func(r *rig, lacks func(*logv1.Sync, *logv1.HostReportOp)) {
-		m, want := hostSync(onMachine("uuid:original")), &logv1.HostReportOp{NodeId: hostID, BootId: "boot", Epoch: rigEpoch}
-		m.News, m.SnapshotsKept, m.SnapshotsMissing = true, 125, []string{"deleted"}
+		m := hostSync(onMachine("uuid:original"))
+		want := &logv1.HostReportOp{NodeId: hostID, BootId: "boot", Epoch: rigEpoch}
+		m.News = true
+		m.SnapshotsKept = 125
+		m.SnapshotsMissing = []string{"deleted"}
 		r.expectNone(r.with(hasOrders).lead().sync(m).proposals())
 		lacks(m, want)
 		r.expect(r.sync(m).proposals(), want)
@@ -263,12 +301,15 @@ func TestReportHasWhatTheStateLacks(t *testing.T) {
 }
 
 func TestObservationIsProposedAgainOnlyIfItMayBeLost(t *testing.T) {
-	r, m := newRig(t).lead().wait(milli), hostSync()
+	r := newRig(t).lead().wait(milli)
+	m := hostSync()
 	poll := func() any { return r.sync(m).proposals() }
 	report := func(list ...*logv1.Observation) any {
 		return &logv1.HostReportOp{NodeId: hostID, BootId: "boot", Epoch: m.Epoch, Observations: list}
 	}
-	a, b, c := &logv1.Observation{Sequence: 42}, &logv1.Observation{Sequence: 41}, &logv1.Observation{Sequence: 43}
+	a := &logv1.Observation{Sequence: 42}
+	b := &logv1.Observation{Sequence: 41}
+	c := &logv1.Observation{Sequence: 43}
 	m.Observations = []*logv1.Observation{a, b}
 	r.expect(poll(), report(a, b))
 	m.Observations = append(m.Observations, c)
@@ -276,9 +317,11 @@ func TestObservationIsProposedAgainOnlyIfItMayBeLost(t *testing.T) {
 	r.expectAfter(hostProposalRetry, poll, report(a, b, c))
 
 	h := r.node.State().Node(hostID).Host
-	h.Epoch, m.Epoch = rigEpoch+1, rigEpoch+1
+	h.Epoch = rigEpoch + 1
+	m.Epoch = rigEpoch + 1
 	r.expect(poll(), report(a, b, c))
-	h.Sequence, c.Sequence = 50, 50 // applied from the log of an earlier leader
+	h.Sequence = 50
+	c.Sequence = 50 // applied from the log of an earlier leader
 	r.expectNone(poll())
 }
 
@@ -315,7 +358,9 @@ func TestLeaderPushesEachChangeOnce(t *testing.T) {
 	_, want.Assignments = r.node.State().Assignments(hostID, 160)
 	r.expect(got, want)
 	for _, name := range []string{"data", "moved"} {
-		want.From, want.Assignments, want.VolumeRevision = want.To, nil, r.lastIndex()+1
+		want.From = want.To
+		want.Assignments = nil
+		want.VolumeRevision = r.lastIndex() + 1
 		r.expect(pushes(&logv1.Command{Op: &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: name}}}), want)
 		r.expectNone(pushes(toggleCordon()))
 	}
@@ -337,7 +382,10 @@ func TestLateSyncDoesNotCancelAConfirmation(t *testing.T) {
 func TestOvertakenSyncIsNotRecorded(t *testing.T) {
 	r := newRig(t).lead().sync(hostSync())
 	shuttingDown := func(nonce uint64) *logv1.Sync {
-		return hostSync(func(m *logv1.Sync) { m.Nonce, m.Shutdown = nonce, &logv1.Shutdown{} })
+		return hostSync(func(m *logv1.Sync) {
+			m.Nonce = nonce
+			m.Shutdown = &logv1.Shutdown{}
+		})
 	}
 	r.expectNone(r.sync(shuttingDown(54)).proposals())
 	r.expect(len(r.sync(shuttingDown(56)).proposals()), 1)

@@ -113,7 +113,8 @@ func (h *host) handleObserved(o Observed) {
 		h.needsGrant = true
 	}
 	if o.Network != nil {
-		h.network.report, h.needsGrant = o.Network, true
+		h.network.report = o.Network
+		h.needsGrant = true
 	}
 	h.takeRouted(o.Routed)
 	if o.Prepared != nil {
@@ -128,12 +129,24 @@ func (h *host) handleObserved(o Observed) {
 	if o.Kept > h.appliedSnapshotRevision {
 		// A client may be waiting for this report. The first list of an epoch is urgent only if snapshots
 		// are missing.
-		h.needsGrant = h.needsGrant || h.appliedSnapshotRevision != 0 || len(o.Missing) > 0
-		h.appliedSnapshotRevision, h.missingSnapshots = o.Kept, o.Missing
+		if h.appliedSnapshotRevision != 0 || len(o.Missing) > 0 {
+			h.needsGrant = true
+		}
+		h.appliedSnapshotRevision = o.Kept
+		h.missingSnapshots = o.Missing
 	}
+
 	h.hasInventory = h.hasInventory || o.Inventory
 	h.inheritedPages = append(h.inheritedPages, o.Pages...)
-	h.lapsed = h.lapsed || o.Lapsed != 0 && o.Lapsed == h.epoch
+	if o.Lapsed != 0 && o.Lapsed == h.epoch {
+		h.lapsed = true
+	}
+
+	h.updateUnits(o)
+}
+
+// updateUnits passes observations to their units, and then plans those units.
+func (h *host) updateUnits(o Observed) {
 	for _, r := range o.Reports {
 		u := h.ensureUnit(r.Instance.UID)
 		u.Observe(h.now.Boot, r)
@@ -143,6 +156,7 @@ func (h *host) handleObserved(o Observed) {
 			u.Finish(h.now.Boot, d)
 		}
 	}
+
 	for _, r := range o.Reports {
 		h.planVM(r.Instance.UID)
 	}
@@ -183,6 +197,7 @@ func (h *host) planMatching(needs func(*vmm.Unit) bool) {
 	for _, uid := range list {
 		h.planVM(uid)
 	}
+
 	h.nextPlanAt = math.MaxInt64
 	// any order: computes a minimum
 	for _, u := range h.units {
@@ -193,15 +208,20 @@ func (h *host) planMatching(needs func(*vmm.Unit) bool) {
 // planVM emits the next actions for one VM, and queues its observation for the leader. An idle unit
 // is dropped.
 func (h *host) planVM(uid string) {
-	u := h.units[uid]
-	if u == nil || !h.hasInventory || !h.hasAssignments && !h.removed && h.shutdown.begunAt == 0 {
+	unit := h.units[uid]
+	// Before the inventory, a start could duplicate an instance that the previous daemon has left.
+	if unit == nil || !h.hasInventory {
 		return
 	}
-	next := u.Plan
-	if h.removed {
-		next = u.End
-	} else if !h.hasAssignments && h.shutdown.begunAt != 0 {
-		next = u.ShutDown
+
+	next := unit.Plan
+	switch {
+	case h.removed:
+		next = unit.End
+	case !h.hasAssignments && h.shutdown.begunAt != 0:
+		next = unit.ShutDown
+	case !h.hasAssignments:
+		return // Plan would stop a VM whose assignment has merely not arrived yet
 	}
 	for range 4 { // an action that needs no result may be followed by another
 		a := next(h.now.Boot, h.planContext)
@@ -210,15 +230,16 @@ func (h *host) planVM(uid string) {
 		}
 		h.out.Actions = append(h.out.Actions, *a)
 	}
-	h.nextPlanAt = min(h.nextPlanAt, u.Due())
-	h.trackWithdrawal(uid, u.AwaitsWithdrawal())
-	if u.Idle() {
+
+	h.nextPlanAt = min(h.nextPlanAt, unit.Due())
+	h.trackWithdrawal(uid, unit.AwaitsWithdrawal())
+	if unit.Idle() {
 		delete(h.units, uid)
 		delete(h.observations, uid)
 		return
 	}
-	if u.Want != nil {
-		h.queueObservation(u.Observation())
+	if unit.Want != nil {
+		h.queueObservation(unit.Observation())
 	}
 }
 
@@ -249,6 +270,7 @@ func (h *host) queueObservation(o *logv1.Observation) {
 			return
 		}
 	}
+
 	h.sequence++
 	o.Sequence = h.sequence
 	h.observations[o.Uid] = o
@@ -271,17 +293,46 @@ func (h *host) tick() {
 // maybeSync sends a Sync if a renewal is due, or if there is something to ask or report. A Sync that
 // only carries observations is marked as News, and the leader does not answer it.
 func (h *host) maybeSync() {
-	renew := int64(defaultRenew)
-	if h.settings != nil {
-		renew = int64(h.settings.RenewMs) * milli
-		// A shorter lease may still be in use from before the cluster's lease was lengthened. Renew it often
-		// enough that one lost message stops no VM.
-		// any order: computes a minimum
-		for ms := range h.leaseDeadlines {
-			renew = min(renew, int64(ms)*milli/3)
-		}
+	if h.removed || !h.hasInventory {
+		return
 	}
-	overdue := h.now.Boot-h.grantedSyncAt > 2*renew
+
+	renew := h.renewalInterval()
+	isDue := h.now.Boot-h.lastRenewalAt >= h.shortenWhileWaiting(renew) || h.hasNewLeader()
+	sendsEarly := (h.needsGrant || h.hasUnsent) && h.now.Boot-h.lastSyncAt >= minSyncInterval
+	if !isDue && !sendsEarly {
+		return
+	}
+
+	isOverdue := h.now.Boot-h.grantedSyncAt > 2*renew
+	to := h.syncTarget(isDue && isOverdue)
+	if to == 0 {
+		return
+	}
+
+	hasUsableEpoch := h.epoch != 0 && !h.lapsed && !h.refused
+	isOnlyNews := hasUsableEpoch && !isDue && !h.needsGrant
+	h.sendSync(to, isOnlyNews)
+}
+
+// renewalInterval returns the regular time between renewals.
+func (h *host) renewalInterval() int64 {
+	if h.settings == nil {
+		return defaultRenew
+	}
+
+	renew := int64(h.settings.RenewMs) * milli
+	// A shorter lease may still be in use from before the cluster's lease was lengthened. Renew it often
+	// enough that one lost message stops no VM.
+	// any order: computes a minimum
+	for ms := range h.leaseDeadlines {
+		renew = min(renew, int64(ms)*milli/3)
+	}
+	return renew
+}
+
+// shortenWhileWaiting returns renew, or a shorter interval while the host waits for a decision of the cluster.
+func (h *host) shortenWhileWaiting(renew int64) int64 {
 	if h.refused {
 		renew = min(renew, refusedRetryInterval)
 	}
@@ -291,25 +342,25 @@ func (h *host) maybeSync() {
 	if h.hasShutdownNews() {
 		renew = min(renew, shutdownSyncInterval)
 	}
-	due := h.now.Boot-h.lastRenewalAt >= renew || h.hasNewLeader()
-	if h.removed || !h.hasInventory || !due && !((h.needsGrant || h.hasUnsent) && h.now.Boot-h.lastSyncAt >= minSyncInterval) {
-		return
-	}
-	to := h.syncTarget(due && overdue)
-	if to == 0 {
-		return
-	}
-	news := !due && !h.needsGrant && h.epoch != 0 && !h.lapsed && !h.refused
-	h.needsGrant, h.hasUnsent = false, false
+	return renew
+}
+
+// sendSync sends a Sync to a server, and notes the time from which its Grant will extend the leases.
+func (h *host) sendSync(to uint64, news bool) {
+	h.needsGrant = false
+	h.hasUnsent = false
 	h.lastSyncAt = h.now.Boot
 	if !news {
-		h.lastRenewalAt, h.lastRenewalTo = h.now.Boot, to
+		h.lastRenewalAt = h.now.Boot
+		h.lastRenewalTo = to
 	}
+
 	h.lastNonce++
 	h.pendingSyncs[h.lastNonce] = h.now.Boot
 	h.expireSyncs()
+
 	h.updateStalls()
-	s := &logv1.Sync{
+	sync := &logv1.Sync{
 		NodeId: h.id.ID, BootId: h.cfg.BootID, Epoch: h.epoch, Nonce: h.lastNonce, Revision: h.assignmentRevision,
 		Observations: h.unackedObservations(), Lapsed: h.lapsed, Address: h.ownAddress(),
 		PrepareRevision: h.prepareRevision, Prepared: h.prepared, News: news, VolumeRevision: h.volumeRevision,
@@ -319,14 +370,16 @@ func (h *host) maybeSync() {
 
 	// Nearly each VM has a volume, so the inventory would be most of a renewal.
 	if h.volumes.GetSequence() > h.ackedVolumeSequence {
-		s.Volumes = h.volumes
+		sync.Volumes = h.volumes
 	}
 
 	// Facts are repeated, because no answer confirms that the state has them.
 	if !news {
-		s.Facts, s.Network, s.NetworkCursor = h.facts, h.network.report, h.network.table.Cursor()
+		sync.Facts = h.facts
+		sync.Network = h.network.report
+		sync.NetworkCursor = h.network.table.Cursor()
 	}
-	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: s}}})
+	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: sync}}})
 }
 
 // hasNewLeader reports whether the leader of this server has changed since the last renewal.
@@ -368,6 +421,7 @@ func (h *host) syncTarget(silent bool) uint64 {
 	if h.leaderHint != 0 && !silent {
 		return h.leaderHint
 	}
+
 	list := h.servers
 	if h.hasState() { // a promoted host must renew its leases before it has the state
 		list = h.server.serverList()
@@ -382,37 +436,66 @@ func (h *host) syncTarget(silent bool) uint64 {
 
 // handleGrant processes the answer to a Sync, or a push of assignments (nonce 0).
 func (h *host) handleGrant(from uint64, g *logv1.Grant) {
-	if g.NodeId != h.id.ID || g.BootId != h.cfg.BootID || h.removed {
-		return // a Grant from before the removal can arrive after it
-	}
-	if g.Nonce == 0 {
-		if g.Epoch == h.epoch && h.epoch != 0 {
-			h.takeNetworkPage(g)
-			if g.To != 0 { // a push may have only a page
-				h.takeAssignments(g)
-			}
-			// Ask for the snapshot list and volume orders instead of trusting a push. A push meant for the
-			// previous daemon can arrive after its orders were executed, reverted and forgotten.
-			h.needsGrant = h.needsGrant || g.SnapshotRevision > h.snapshotRevision || g.VolumeRevision > h.volumeRevision
-		}
+	// The Grant of an earlier boot would give this boot an epoch that it does not own.
+	if g.NodeId != h.id.ID || g.BootId != h.cfg.BootID {
 		return
 	}
-	sent, mine := h.pendingSyncs[g.Nonce]
-	if !mine {
+	// A Grant from before the removal can arrive after it.
+	if h.removed {
+		return
+	}
+	if g.Nonce == 0 {
+		h.handlePush(g)
+		return
+	}
+
+	// A lease is measured from when the Sync was sent, so an answer is useless without that time.
+	sent, isPending := h.pendingSyncs[g.Nonce]
+	if !isPending {
 		return
 	}
 	delete(h.pendingSyncs, g.Nonce)
+
 	if g.Removed {
 		h.removed = true
 		h.planAll()
 		return
 	}
+
 	h.updateServers(from, g)
 	h.promoted = g.Promoted
-	h.refused, h.refusal, h.lastAnswerAt = !g.Granted, g.Refusal, h.now.Boot
+	h.refused = !g.Granted
+	h.refusal = g.Refusal
+	h.lastAnswerAt = h.now.Boot
+
+	// A delayed Grant must not take the host back to an epoch that has ended.
 	if !g.Granted || g.Epoch < h.epoch || g.Epoch == 0 {
 		return
 	}
+	h.acceptGrant(g, sent)
+}
+
+// handlePush takes the changes that the leader has sent without a Sync. A push neither begins an epoch nor
+// extends a lease, because no round has confirmed its sender.
+func (h *host) handlePush(g *logv1.Grant) {
+	if h.epoch == 0 || g.Epoch != h.epoch {
+		return
+	}
+
+	h.takeNetworkPage(g)
+	if g.To != 0 { // a push may have only a page
+		h.takeAssignments(g)
+	}
+
+	// Ask for the snapshot list and volume orders instead of trusting a push. A push meant for the
+	// previous daemon can arrive after its orders were executed, reverted and forgotten.
+	if g.SnapshotRevision > h.snapshotRevision || g.VolumeRevision > h.volumeRevision {
+		h.needsGrant = true
+	}
+}
+
+// acceptGrant takes the epoch, the orders and the leases of a Grant. sent is the send time of its Sync.
+func (h *host) acceptGrant(g *logv1.Grant, sent int64) {
 	sameEpoch := h.hasAssignments && g.Epoch == h.epoch
 	if sameEpoch {
 		h.countRenewal()
@@ -423,8 +506,10 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 		h.enterEpoch(g.Epoch)
 	}
 	if sent >= h.grantedSyncAt {
-		h.grantedSyncAt, h.grantedTime = sent, access.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
+		h.grantedSyncAt = sent
+		h.grantedTime = access.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
 	}
+
 	h.takeShutdown(g)
 	h.takeNetworkPage(g)
 	h.takeVolumeOrders(g)
@@ -432,6 +517,7 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	h.takeWithdrawn(g, sent)
 	h.takePreparations(g)
 	h.takeSnapshotList(g)
+
 	if !late {
 		h.settings = g.Settings
 		h.extendLeases(sent)
@@ -448,7 +534,8 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 func (h *host) updateServers(from uint64, g *logv1.Grant) {
 	if g.LeaderId != 0 && g.LeaderId != h.leaderHint {
 		h.leaderHint = g.LeaderId
-		h.needsGrant = h.needsGrant || !g.Granted && from != g.LeaderId
+		isRedirect := !g.Granted && from != g.LeaderId
+		h.needsGrant = h.needsGrant || isRedirect
 	} else if g.LeaderId == 0 {
 		h.leaderHint = 0
 	}
@@ -462,22 +549,33 @@ func (h *host) updateServers(from uint64, g *logv1.Grant) {
 // A restarted daemon enters its old epoch again. The host then adopts every unexpired lease page of
 // that epoch. An expired page ends the epoch if it is needed before dropUnusedLeases has deleted it.
 func (h *host) enterEpoch(epoch uint64) {
-	h.epoch, h.assignmentRevision, h.hasAssignments = epoch, 0, false
-	h.ackedSequence, h.snapshotRevision, h.appliedSnapshotRevision, h.missingSnapshots = 0, 0, 0, nil
+
+	h.epoch = epoch
+	h.assignmentRevision = 0
+	h.hasAssignments = false
+	h.ackedSequence = 0
+	h.snapshotRevision = 0
+	h.appliedSnapshotRevision = 0
+	h.missingSnapshots = nil
 	h.ackedVolumeSequence = 0
 	clear(h.leaseDeadlines)
 	clear(h.observations)
-	h.lapsed, h.expiredLengths = false, nil
+	h.lapsed = false
+	h.expiredLengths = nil
+
 	for _, p := range h.inheritedPages {
-		switch ms := uint32(p.Lease / milli); {
-		case p.Host != h.shimIdentity():
-		case int64(p.Deadline) > h.now.Boot:
+		if p.Host != h.shimIdentity() {
+			continue
+		}
+		ms := uint32(p.Lease / milli)
+		if int64(p.Deadline) > h.now.Boot {
 			h.leaseDeadlines[ms] = int64(p.Deadline)
-		default:
+		} else {
 			h.expiredLengths = append(h.expiredLengths, ms)
 		}
 	}
 	h.inheritedPages = nil
+
 	h.needsGrant = h.needsGrant || h.network.report != nil // only a Sync of the epoch records it, and VMs wait for it
 	h.planContext.Host = h.shimIdentity()
 }
@@ -487,10 +585,14 @@ func (h *host) enterEpoch(epoch uint64) {
 func (h *host) takeAssignments(g *logv1.Grant) {
 	h.ackedSequence = max(h.ackedSequence, g.Sequence)
 	h.ackedVolumeSequence = max(h.ackedVolumeSequence, g.VolumeSequence)
+
+	isCurrentList := g.From == 0 && g.To >= h.assignmentRevision
+	isDelta := g.From != 0
 	switch {
-	case g.From == 0 && g.To >= h.assignmentRevision && (g.Granted || h.hasAssignments):
+	case isCurrentList && (g.Granted || h.hasAssignments):
 		h.replaceAssignments(g.Assignments)
-	case g.From != 0 && g.From == h.assignmentRevision && h.hasAssignments:
+	case isDelta && g.From == h.assignmentRevision && h.hasAssignments:
+		// The revision must match, because an older delta could undo newer assignments.
 		for _, a := range g.Assignments {
 			h.ensureUnit(a.Uid).Want = a
 		}
@@ -500,6 +602,7 @@ func (h *host) takeAssignments(g *logv1.Grant) {
 	default:
 		return
 	}
+
 	h.assignmentRevision = g.To
 	h.hasAssignments = true
 	for _, a := range g.Assignments {
@@ -562,7 +665,9 @@ func (h *host) replaceAssignments(list []*logv1.Assignment) {
 func (h *host) dropRemovedUnits() {
 	// any order: units are independent
 	for uid, u := range h.units {
-		if o := h.observations[uid]; u.Removed() && o != nil && o.Removed && o.Sequence <= h.ackedSequence {
+		o := h.observations[uid]
+		isAcknowledged := o.GetRemoved() && o.Sequence <= h.ackedSequence
+		if u.Removed() && isAcknowledged {
 			delete(h.units, uid)
 			delete(h.observations, uid)
 		}
@@ -586,28 +691,31 @@ func (h *host) extendLeases(sent int64) {
 	for ms := range h.leaseDeadlines {
 		lengths[ms] = struct{}{}
 	}
-	a := vmm.Action{ID: h.nextActionID(), Verb: vmm.Extend, Host: h.shimIdentity(), Unused: unused}
+
+	extend := vmm.Action{ID: h.nextActionID(), Verb: vmm.Extend, Host: h.shimIdentity(), Unused: unused}
 	for _, ms := range slices.Sorted(maps.Keys(lengths)) {
-		d := sent + int64(ms)*milli
+		deadline := sent + int64(ms)*milli
 		old := h.leaseDeadlines[ms]
 		if old != 0 && old <= h.now.Boot {
 			h.lapsed = true
 		}
-		if d <= old || d <= h.now.Boot || h.lapsed {
+		if deadline <= old || deadline <= h.now.Boot || h.lapsed {
 			continue
 		}
-		h.leaseDeadlines[ms] = d
-		a.Leases = append(a.Leases, vmm.Lease{Length: ms, Deadline: d})
+		h.leaseDeadlines[ms] = deadline
+		extend.Leases = append(extend.Leases, vmm.Lease{Length: ms, Deadline: deadline})
 	}
-	if len(a.Leases)+len(a.Unused) > 0 {
-		h.out.Actions = append(h.out.Actions, a)
+
+	if len(extend.Leases)+len(extend.Unused) > 0 {
+		h.out.Actions = append(h.out.Actions, extend)
 	}
 }
 
 // dropUnusedLeases forgets and returns the lengths of the pages that are not needed, once no instance
 // can be using them. An earlier, shorter lease would otherwise still end the epoch in a short outage.
 func (h *host) dropUnusedLeases(needed map[uint32]struct{}) []uint32 {
-	unused := slices.DeleteFunc(append(slices.Sorted(maps.Keys(h.leaseDeadlines)), h.expiredLengths...), func(ms uint32) bool {
+	lengths := append(slices.Sorted(maps.Keys(h.leaseDeadlines)), h.expiredLengths...)
+	unused := slices.DeleteFunc(lengths, func(ms uint32) bool {
 		_, ok := needed[ms]
 		return ok
 	})
@@ -620,6 +728,7 @@ func (h *host) dropUnusedLeases(needed map[uint32]struct{}) []uint32 {
 			return nil
 		}
 	}
+
 	for _, ms := range unused {
 		delete(h.leaseDeadlines, ms)
 	}

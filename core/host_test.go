@@ -27,18 +27,22 @@ func (r *rig) runHost(list ...*logv1.Assignment) *rig {
 
 // push completes g and sends it from peer.
 func (r *rig) push(g *logv1.Grant) *rig {
-	g.NodeId, g.BootId = cmp.Or(g.NodeId, r.id.ID), cmp.Or(g.BootId, "boot")
+	g.NodeId = cmp.Or(g.NodeId, r.id.ID)
+	g.BootId = cmp.Or(g.BootId, "boot")
 	return r.step(r.envelopeFrom(peerID, &logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: g}}))
 }
 
 // answer sends g as the answer to a Sync, by default the last one.
 func (r *rig) answer(g *logv1.Grant) *rig {
-	g.Nonce, g.Settings = cmp.Or(g.Nonce, r.synced().Nonce), cmp.Or(g.Settings, r.meta.Settings)
+	g.Nonce = cmp.Or(g.Nonce, r.synced().Nonce)
+	g.Settings = cmp.Or(g.Settings, r.meta.Settings)
 	return r.push(g)
 }
 
 func (r *rig) grant(g *logv1.Grant) *rig {
-	g.Granted, g.Epoch, g.LeaderId = true, cmp.Or(g.Epoch, rigEpoch), cmp.Or(g.LeaderId, peerID)
+	g.Granted = true
+	g.Epoch = cmp.Or(g.Epoch, rigEpoch)
+	g.LeaderId = cmp.Or(g.LeaderId, peerID)
 	return r.answer(g)
 }
 
@@ -73,7 +77,9 @@ func (r *rig) actions(verb vmm.Verb) (list []vmm.Action) {
 	for _, a := range r.out.Actions {
 		r.expect([]any{a.ID > last, a.Host}, true, shimHost(r.node.Status().Epoch))
 		if last = a.ID; a.Verb == verb {
-			a.ID, a.Verb, a.Host = 0, 0, shim.Host{}
+			a.ID = 0
+			a.Verb = 0
+			a.Host = shim.Host{}
 			list = append(list, a)
 		}
 	}
@@ -120,12 +126,16 @@ func assign(uids ...string) (list []*logv1.Assignment) {
 // reportOf returns the report of an instance that matches assign.
 func reportOf(uid string, liveness vmm.Liveness) vmm.Report {
 	r := vmm.Report{Liveness: liveness, Ready: true, SpecGeneration: 1, RunGeneration: 1, Lease: logv1.LeaseClass_LEASE_CLASS_SHORT, LeaseMs: shortMs, Epoch: rigEpoch}
-	r.Instance.UID, r.Instance.Generation, r.Instance.Index, r.Instance.Attempt = uid, rigGeneration, 150, 1
+	r.Instance.UID = uid
+	r.Instance.Generation = rigGeneration
+	r.Instance.Index = 150
+	r.Instance.Attempt = 1
 	return r
 }
 
 func TestFirstSyncFollowsTheInventory(t *testing.T) {
-	r, facts := newRig(t), &logv1.HostFacts{Version: "v"}
+	r := newRig(t)
+	facts := &logv1.HostFacts{Version: "v"}
 	r.join(r.host, threeVoters()...).step(Observed{Facts: facts}).tick().expectNone(r.synced())
 	inventory := Observed{Inventory: true}
 	want := &logv1.Sync{NodeId: hostID, BootId: "boot", Nonce: rigSeed + 1, Address: r.host.Address, Facts: facts}
@@ -155,7 +165,12 @@ func TestRenewalRepeatsTheStateOfTheHost(t *testing.T) {
 	r.expect(r.step(o).step(Observed{Kept: 115}).renew().synced(), want)
 
 	// A new epoch discards the assignments' revision and the list of snapshots.
-	want.Nonce, want.Epoch, want.Revision, want.SnapshotRevision, want.SnapshotsKept, want.SnapshotsMissing = rigSeed+3, rigEpoch+1, 0, 0, 0, nil
+	want.Nonce = rigSeed + 3
+	want.Epoch = rigEpoch + 1
+	want.Revision = 0
+	want.SnapshotRevision = 0
+	want.SnapshotsKept = 0
+	want.SnapshotsMissing = nil
 	r.expect(r.grant(&logv1.Grant{Epoch: rigEpoch + 1, PrepareRevision: 130}).renew().synced(), want)
 }
 
@@ -175,7 +190,8 @@ func TestHostRenewsEarlyOnlyWithReason(t *testing.T) {
 	observes := func(o Observed) func(*rig) { return func(r *rig) { r.step(o) } }
 	pushed := func(g *logv1.Grant) func(*rig) { return func(r *rig) { g.Epoch = rigEpoch; r.push(g) } }
 	answered := func(g *logv1.Grant) func(*rig) { return func(r *rig) { r.answer(g) } }
-	facts, vm := observes(Observed{Facts: &logv1.HostFacts{}}), pushed(&logv1.Grant{From: 160, To: 161, Assignments: assign("a")})
+	facts := observes(Observed{Facts: &logv1.HostFacts{}})
+	vm := pushed(&logv1.Grant{From: 160, To: 161, Assignments: assign("a")})
 	handsOver := func(r *rig) { r.grant(&logv1.Grant{LeaderId: thirdID}) }
 	type reason struct {
 		events edits
@@ -250,7 +266,8 @@ func TestHostSearchesForTheLeader(t *testing.T) {
 
 func TestHostOfServerAsksTheLeaderOfRaft(t *testing.T) {
 	r := newRig(t)
-	r.id.Host, r.self.Host = true, r.host.Host
+	r.id.Host = true
+	r.self.Host = r.host.Host
 	r.expect(r.open().step(Observed{Inventory: true}).lastSync.To, peerID) // the next server of its state
 	r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{}).answer(&logv1.Grant{LeaderId: peerID, Servers: threeVoters()})
 	r.expectNone(r.out.Write)
@@ -261,13 +278,16 @@ func TestHostOfServerAsksTheLeaderOfRaft(t *testing.T) {
 
 func TestHostIgnoresGrantsThatAreNotForIt(t *testing.T) {
 	runCases(t, map[string]func(*logv1.Grant){
-		"other node":          func(g *logv1.Grant) { g.NodeId = strangerID },
-		"other boot":          func(g *logv1.Grant) { g.BootId = "other" },
-		"unknown nonce":       func(g *logv1.Grant) { g.Nonce++ },
-		"duplicate":           func(g *logv1.Grant) { g.Nonce-- },
-		"earlier epoch":       func(g *logv1.Grant) { g.Epoch-- },
-		"refusal":             func(g *logv1.Grant) { g.Granted = false },
-		"push of other epoch": func(g *logv1.Grant) { g.Nonce, g.Epoch = 0, rigEpoch+1 },
+		"other node":    func(g *logv1.Grant) { g.NodeId = strangerID },
+		"other boot":    func(g *logv1.Grant) { g.BootId = "other" },
+		"unknown nonce": func(g *logv1.Grant) { g.Nonce++ },
+		"duplicate":     func(g *logv1.Grant) { g.Nonce-- },
+		"earlier epoch": func(g *logv1.Grant) { g.Epoch-- },
+		"refusal":       func(g *logv1.Grant) { g.Granted = false },
+		"push of other epoch": func(g *logv1.Grant) {
+			g.Nonce = 0
+			g.Epoch = rigEpoch + 1
+		},
 	}, func(r *rig, spoil func(*logv1.Grant)) {
 		g := &logv1.Grant{Nonce: r.runHost().renew().synced().Nonce, Granted: true, Epoch: rigEpoch, Settings: r.meta.Settings, To: 170, Assignments: assign("a")}
 		spoil(g)
@@ -316,9 +336,13 @@ func TestHostPassesEachListToTheRunnerOnce(t *testing.T) {
 	r.expect(lists(), vmm.Action{Preparations: g.Preparations}, vmm.Action{Volumes: g.Volumes, Revision: 110},
 		vmm.Action{Keep: &vmm.KeepList{Generation: rigGeneration, Revision: 120, UIDs: g.Snapshots, Known: g.Known}})
 	r.expectNone(lists())
-	g.VolumeRevision, g.SnapshotRevision, g.PrepareRevision = 109, 119, 129
+	g.VolumeRevision = 109
+	g.SnapshotRevision = 119
+	g.PrepareRevision = 129
 	r.expectNone(lists())
-	g.From, g.To, g.SnapshotRevision = 150, 161, 121 // the assignments stay older than the list
+	g.From = 150
+	g.To = 161
+	g.SnapshotRevision = 121 // the assignments stay older than the list
 	r.expectNone(lists())
 }
 
@@ -351,7 +375,8 @@ func TestLateAnswerGivesOnlyUnexpiredLeases(t *testing.T) {
 }
 
 func TestLeaseLengthIsRenewedWhileItMayBeUsed(t *testing.T) {
-	r, list := newRig(t).runHost(), assign("a")
+	r := newRig(t).runHost()
+	list := assign("a")
 	list[0].LeaseMs = 4500
 	r.expectNone(r.push(&logv1.Grant{Epoch: rigEpoch, From: 160, To: 161, Assignments: list}).out.Actions)
 	r.expect(r.renew().grant(&logv1.Grant{From: 161, To: 161}).vmActions(), "Build a")
@@ -397,16 +422,20 @@ func TestRestartedHostAdoptsOrDeletesPagesOfItsEpoch(t *testing.T) {
 		{Host: shimHost(rigEpoch), Lease: 22_000 * milli, Deadline: openedAt + 22*second}, // needs no extension
 		{Host: shimHost(rigEpoch - 1), Lease: 23_000 * milli, Deadline: openedAt + 1},
 	}}).step(Observed{})
-	list, want := assign("a"), extension(openedAt, shortMs, longMs)
-	list[0].LeaseMs, want.Unused = 22_000, []uint32{20_000, 21_000}
+	list := assign("a")
+	want := extension(openedAt, shortMs, longMs)
+	list[0].LeaseMs = 22_000
+	want.Unused = []uint32{20_000, 21_000}
 	r.expect(r.grant(&logv1.Grant{To: 160, Assignments: list}).actions(vmm.Extend), want)
 }
 
 func TestHostPlansEachVMWhenItsTimerIsDue(t *testing.T) {
-	r, list := newRig(t), assign("a", "b")
+	r := newRig(t)
+	list := assign("a", "b")
 	r.startHost(reportOf("a", vmm.Alive), reportOf("b", vmm.Alive)).grant(&logv1.Grant{To: 160, Assignments: assign("a", "b")})
 	for i, a := range list {
-		a.Run, a.Spec.StopGrace = false, blixardv1.Milliseconds(uint32(700*(i+1)))
+		a.Run = false
+		a.Spec.StopGrace = blixardv1.Milliseconds(uint32(700 * (i + 1)))
 	}
 	r.expect(r.push(&logv1.Grant{Epoch: rigEpoch, From: 160, To: 161, Assignments: list}).vmActions(), "Stop a", "Stop b")
 	for _, want := range []string{"Kill a", "Kill b"} {
@@ -416,10 +445,13 @@ func TestHostPlansEachVMWhenItsTimerIsDue(t *testing.T) {
 }
 
 func TestHostForgetsVMsThatAreGone(t *testing.T) {
-	r, list := newRig(t), assign("removed", "stopped")
-	list[0].Remove, list[1].Run = true, false
+	r := newRig(t)
+	list := assign("removed", "stopped")
+	list[0].Remove = true
+	list[1].Run = false
 	r.expect(r.runHost(list...).vmActions(), "Remove removed")
-	h, removal := r.node.host, r.finish().renew().synced().Observations[1]
+	h := r.node.host
+	removal := r.finish().renew().synced().Observations[1]
 	for _, c := range []struct {
 		push *logv1.Grant
 		left int
@@ -428,7 +460,8 @@ func TestHostForgetsVMsThatAreGone(t *testing.T) {
 		{&logv1.Grant{From: 160, Sequence: removal.Sequence}, 1},
 		{&logv1.Grant{}, 0},
 	} {
-		c.push.Epoch, c.push.To = rigEpoch, 160
+		c.push.Epoch = rigEpoch
+		c.push.To = 160
 		r.push(c.push).expect([]int{len(h.units), len(h.observations)}, c.left, c.left)
 	}
 }
@@ -450,12 +483,14 @@ func TestRemovedHostKillsItsVMsAndKeepsTheirFiles(t *testing.T) {
 
 // Each early renewal postpones the next regular one, so facts can't wait for that.
 func TestEarlyRenewalHasNewFacts(t *testing.T) {
-	r, facts := newRig(t).runHost(), &logv1.HostFacts{Version: "new"}
+	r := newRig(t).runHost()
+	facts := &logv1.HostFacts{Version: "new"}
 	r.expect(r.wait(second).step(Observed{Facts: facts}).synced().Facts, facts)
 }
 
 func TestHostOfLaggingServerFollowsRedirectToNewServer(t *testing.T) {
-	r, leader := newRig(t), contactFor(strangerID, voting)
+	r := newRig(t)
+	leader := contactFor(strangerID, voting)
 	r.id.Host = true
 	r.open().step(Observed{Inventory: true}).wait(minSyncInterval).answer(&logv1.Grant{LeaderId: leader.Id, Servers: []*logv1.Node{leader}})
 	r.expect([]any{r.lastSync.To, r.lastSync.Address, r.lastSync.Key}, leader.Id, leader.Address, leader.Key)
@@ -469,8 +504,11 @@ func TestHostTakesPushesAndSendsNewsInItsFirstEpoch(t *testing.T) {
 }
 
 func TestTimersOfVMStartAtItsReportOrResult(t *testing.T) {
-	r, list, booting := newRig(t), assign("booting", "removed"), reportOf("booting", vmm.Alive)
-	booting.Ready, list[1].Remove = false, true
+	r := newRig(t)
+	list := assign("booting", "removed")
+	booting := reportOf("booting", vmm.Alive)
+	booting.Ready = false
+	list[1].Remove = true
 	poll := func() any { return r.tick().vmActions() }
 	remove := r.startHost(booting).grant(&logv1.Grant{To: 160, Assignments: list}).out.Actions[0]
 	r.step(Observed{Done: []vmm.Done{{Action: remove.ID, UID: "removed", Err: "busy"}}})
@@ -481,7 +519,8 @@ func TestTimersOfVMStartAtItsReportOrResult(t *testing.T) {
 // Seed 824979: the election ended in time, and the lease ended before the next renewal.
 func TestHostOfServerAsksNewLeaderAtOnce(t *testing.T) {
 	r := newRig(t)
-	r.id.Host, r.self.Host = true, r.host.Host
+	r.id.Host = true
+	r.self.Host = r.host.Host
 	r.open().step(Observed{Inventory: true}).grant(&logv1.Grant{})
 	r.hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}).tick()
 	r.expect(r.lastSync.To, peerID)

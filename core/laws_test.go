@@ -97,7 +97,7 @@ func loadPackages(t *testing.T, mode packages.LoadMode, dirs ...string) []*packa
 // matchesAny reports whether a path is among the patterns, which are separated by spaces.
 func matchesAny(patterns, path string) bool {
 	return slices.ContainsFunc(strings.Fields(patterns), func(p string) bool {
-		return p == path || strings.HasSuffix(p, "/*") && strings.HasPrefix(path, strings.TrimSuffix(p, "*"))
+		return p == path || (strings.HasSuffix(p, "/*") && strings.HasPrefix(path, strings.TrimSuffix(p, "*")))
 	})
 }
 
@@ -144,7 +144,7 @@ func TestPurePackagesArePure(t *testing.T) {
 	for _, p := range loadPackages(t, packages.NeedSyntax|packages.NeedTypes|packages.NeedTypesInfo|packages.NeedFiles, purePackages...) {
 		for imported := range p.Imports {
 			path, inModule := strings.CutPrefix(imported, module)
-			if slices.Contains(impureImports, imported) || inModule && !slices.Contains(purePackages, path) && !matchesAny("proto/blixard/log/v1 proto/blixard/v1", path) {
+			if slices.Contains(impureImports, imported) || (inModule && !slices.Contains(purePackages, path) && !matchesAny("proto/blixard/log/v1 proto/blixard/v1", path)) {
 				t.Errorf("%s must not import %s", p.PkgPath, imported)
 			}
 		}
@@ -164,7 +164,8 @@ func findImpurities(fset *token.FileSet, info *types.Info, f *ast.File) (broken 
 		for _, c := range g.List {
 			if strings.HasPrefix(c.Text, "// any order:") {
 				line := fset.Position(c.Pos()).Line
-				excused[line], excused[line+1] = true, true
+				excused[line] = true
+				excused[line+1] = true
 			}
 		}
 	}

@@ -40,23 +40,31 @@ type leader struct {
 // hostView is the leader's volatile state for one host. The times of Syncs and grants start at the
 // election.
 type hostView struct {
-	lastSyncAt         int64 // last Sync, ignoring other boots while the epoch is active
-	ownerSyncAt        int64 // last Sync of the boot that owns the epoch
-	anySyncAt          int64 // last Sync of any boot
-	newestNonce        uint64
-	grantedAt          int64
-	fencingEpoch       uint64 // epoch for which a fence was proposed in this term
-	livenessProposedAt int64  // last proposal of a FenceOp or SuspectOp
-	bootProposedAt     int64  // last proposal of a HostBootOp; separate, so that it can't delay a fence
-	renewMs            uint32 // in the last Grant; the host learns of a shorter interval only with the next
-	grantEpoch         uint64 // the epoch that grantedAt refers to
-	moved              int64  // when its new address was last proposed
-	calledAt           int64  // when callHost last sent it a Directory
+	id uint64
+
+	// Signs that the host is running.
+	lastSyncAt  int64 // last Sync, ignoring other boots while the epoch is active
+	ownerSyncAt int64 // last Sync of the boot that owns the epoch
+	anySyncAt   int64 // last Sync of any boot
+	newestNonce uint64
+	calledAt    int64 // when callHost last sent it a Directory
+
+	// The leases.
+	grantedAt    int64  // the start of the fencing window
+	grantEpoch   uint64 // the epoch that grantedAt refers to
+	fencingEpoch uint64 // epoch for which a fence was proposed in this term
+	renewMs      uint32 // in the last Grant; the host learns of a shorter interval only with the next
+
+	// Proposals that may not be applied yet.
+	livenessProposedAt int64 // last proposal of a FenceOp or SuspectOp
+	bootProposedAt     int64 // last proposal of a HostBootOp; separate, so that it can't delay a fence
+	addressProposedAt  int64
 	reportProposedAt   int64
 	proposedSequence   uint64 // highest sequence in a proposed report of reportEpoch
 	reportEpoch        uint64
-	assignmentRevision uint64 // last sent to the host
-	id                 uint64
+
+	// How much of the state has reached the host.
+	assignmentRevision uint64               // last sent to the host
 	volumeRevision     uint64               // last sent or announced to the host
 	networkCursor      *logv1.NetworkCursor // the end of the last page that was sent, if it was complete
 	routedRevision     uint64               // as in the last Sync
@@ -67,6 +75,11 @@ type hostView struct {
 
 // hostProposalRetry is how long the leader waits before it repeats a proposal about a host.
 const hostProposalRetry = second
+
+// mayProposeAgain reports whether an earlier proposal has had enough time to be applied.
+func (l *leader) mayProposeAgain(proposedAt int64) bool {
+	return l.now.Boot-proposedAt >= hostProposalRetry
+}
 
 func newLeader(s *server, term uint64) *leader {
 	l := &leader{
@@ -106,22 +119,28 @@ func (l *leader) propose(cmd *logv1.Command) bool {
 func (l *leader) queueCommand(cmd *logv1.Command) {
 	e := l.newEntry(cmd)
 	l.queued = append(l.queued, e)
-	if l.queuedBytes += len(e.Data); l.queuedBytes >= l.batchBytes { // Raft limits only what it has
+	l.queuedBytes += len(e.Data)
+	if l.queuedBytes >= l.batchBytes { // Raft limits only what it has
 		l.proposeQueued()
 	}
 }
 
 func (l *leader) proposeQueued() {
-	if len(l.queued) > 0 {
-		if last, _ := l.log.LastIndex(); l.proposeEntries(l.queued) {
-			l.queuedUntil = last + 1
-		}
-		l.queued, l.queuedBytes = nil, 0
+	if len(l.queued) == 0 {
+		return
 	}
+
+	last, _ := l.log.LastIndex()
+	if l.proposeEntries(l.queued) {
+		l.queuedUntil = last + 1
+	}
+	l.queued = nil
+	l.queuedBytes = 0
 }
 
 func (l *leader) proposeEntries(entries []*raftpb.Entry) bool {
-	return l.countProposals(len(entries), l.raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(l.id.ID), Entries: entries}))
+	err := l.raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(l.id.ID), Entries: entries})
+	return l.countProposals(len(entries), err)
 }
 
 func (l *leader) newEntry(cmd *logv1.Command) *raftpb.Entry {
@@ -141,7 +160,8 @@ func withTimes(cmd *logv1.Command, logged uint64, wall int64) *logv1.Command {
 // advanceLoggedTime keeps the leader's logged time from falling behind that of an applied command.
 func (l *leader) advanceLoggedTime(cmd *logv1.Command) {
 	if t := cmd.GetLoggedTime(); t > l.loggedTime() {
-		l.loggedBase, l.loggedAt = t, l.now.Boot
+		l.loggedBase = t
+		l.loggedAt = l.now.Boot
 	}
 }
 
@@ -152,35 +172,46 @@ func (l *leader) tick() {
 	if settings == nil {
 		return
 	}
+
 	l.revisitMigrations()
 	l.routedEverywhere = l.state.Revision()
 	l.state.Nodes(func(n *logv1.Node) bool {
-		if n.Host != nil {
-			l.callHost(n)
-			l.noteRouted(n)
+		if n.Host == nil {
+			return true
 		}
-		if n.Host != nil && n.Host.Epoch != 0 {
+		l.callHost(n)
+		l.noteRouted(n)
+		if n.Host.Epoch != 0 {
 			l.checkHost(settings, n)
 		}
 		return true
 	})
+
 	servers := l.state.Voting()
 	l.recordAbsences(servers)
 	l.reconcileConfig(servers)
 	l.recordLevel(l.id.ID, l.cfg.Level)
+
 	if l.now.Boot-l.replannedAt >= second {
 		l.replan()
 	}
-	// Each entry places some waiting VMs, so only an idle log needs more entries soon.
+	l.proposeChore()
+}
+
+// proposeChore continues the placement of waiting VMs, or else collects garbage.
+func (l *leader) proposeChore() {
 	last, _ := l.log.LastIndex()
-	isDue, isIdle := l.now.Boot-l.choreProposedAt >= second, last == l.state.Revision() && !l.writer.busy
-	if l.state.NeedsPlaceOp() && (isDue || isIdle) || isDue && l.state.CollectDue(l.loggedTime()) {
+	isIdle := last == l.state.Revision() && !l.writer.busy
+	isDue := l.now.Boot-l.choreProposedAt >= second
+
+	switch {
+	case l.state.NeedsPlaceOp() && (isDue || isIdle):
+		// Each entry places some waiting VMs, so only an idle log needs more entries soon.
 		l.choreProposedAt = l.now.Boot
-		if l.state.NeedsPlaceOp() {
-			l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
-		} else {
-			l.propose(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})
-		}
+		l.propose(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
+	case isDue && l.state.CollectDue(l.loggedTime()):
+		l.choreProposedAt = l.now.Boot
+		l.propose(&logv1.Command{Op: &logv1.Command_Collect{Collect: &logv1.CollectOp{}}})
 	}
 }
 
@@ -202,51 +233,69 @@ func (l *leader) replan() {
 // checkHost marks an unresponsive host as suspect, and fences it when its window has passed. The
 // window is skipped if an operator has confirmed that the machine is off and no Syncs arrive from
 // it.
-func (l *leader) checkHost(settings *logv1.Settings, n *logv1.Node) {
-	v, h := l.viewOfHost(n.Id), n.Host
-	if v.grantEpoch != h.Epoch {
+func (l *leader) checkHost(settings *logv1.Settings, node *logv1.Node) {
+	view := l.viewOfHost(node.Id)
+	host := node.Host
+	if view.grantEpoch != host.Epoch {
 		// A grant may have been in flight when the epoch began, so start the window now.
-		v.grantEpoch, v.grantedAt = h.Epoch, l.now.Boot
-		v.lastSyncAt = max(v.lastSyncAt, v.anySyncAt) // the Syncs of a new boot did not count before its epoch
+		view.grantEpoch = host.Epoch
+		view.grantedAt = l.now.Boot
+		view.lastSyncAt = max(view.lastSyncAt, view.anySyncAt) // the Syncs of a new boot did not count before its epoch
 	}
-	if l.now.Boot-v.livenessProposedAt < hostProposalRetry {
+	if !l.mayProposeAgain(view.livenessProposedAt) {
 		return
 	}
-	missed := 3 * int64(max(settings.RenewMs, v.renewMs)) * milli
-	active := h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+
+	threeRenewals := 3 * int64(max(settings.RenewMs, view.renewMs)) * milli
+	isOwnerSilent := l.now.Boot-max(view.ownerSyncAt, view.grantedAt) >= threeRenewals
+	isSilent := l.now.Boot-view.lastSyncAt >= threeRenewals
+	isActive := hasActiveEpoch(node)
+	isWatched := isActive || node.Lost || host.RefusedBoot != ""
+
 	switch {
-	case h.Off && l.now.Boot-max(v.ownerSyncAt, v.grantedAt) >= missed:
-		l.proposeFence(v, n, &logv1.FenceOp{Off: true})
-	case active && l.hasWindowPassed(v, n, false):
-		l.proposeFence(v, n, &logv1.FenceOp{})
-	case h.EpochState == logv1.EpochState_EPOCH_STATE_FENCED && l.hasWindowPassed(v, n, true):
-		l.proposeFence(v, n, &logv1.FenceOp{Long: true})
-	case (!h.Suspect || h.Lapsed) && (active || n.Lost || h.RefusedBoot != "") && l.now.Boot-v.lastSyncAt >= missed:
-		l.proposeSuspect(v, n, true)
+	case host.Off && isOwnerSilent:
+		// An operator may have confirmed the wrong machine, so the Syncs must have stopped too.
+		l.proposeFence(view, node, &logv1.FenceOp{Off: true})
+	case isActive && l.hasWindowPassed(view, node, false):
+		l.proposeFence(view, node, &logv1.FenceOp{})
+	case host.EpochState == logv1.EpochState_EPOCH_STATE_FENCED && l.hasWindowPassed(view, node, true):
+		// VMs with a long lease may run beyond the first fence, so they have a second one.
+		l.proposeFence(view, node, &logv1.FenceOp{Long: true})
+	case isWatched && isSilent && countsAsResponding(host):
+		l.proposeSuspect(view, node, true)
 	}
 }
 
+// countsAsResponding reports whether the state lacks a record that a host has stopped syncing. A host that
+// has reported an expired lease is suspect although it responds.
+func countsAsResponding(host *logv1.HostState) bool { return !host.Suspect || host.Lapsed }
+
 // hasWindowPassed reports whether the host got no grant for its whole fencing window. LeastWindow is
 // checked first, because WindowOf scans all VMs of the host.
-func (l *leader) hasWindowPassed(v *hostView, n *logv1.Node, long bool) bool {
-	silent := l.now.Boot - v.grantedAt
-	return silent >= l.state.LeastWindow(long) && silent >= l.state.WindowOf(n, long)
+func (l *leader) hasWindowPassed(view *hostView, node *logv1.Node, long bool) bool {
+	silent := l.now.Boot - view.grantedAt
+	return silent >= l.state.LeastWindow(long) && silent >= l.state.WindowOf(node, long)
 }
 
 // proposeFence proposes the end of a host's epoch, and blocks further grants for it in this term. A
 // leader of another term has no such block, so Apply ignores the entry unless it was appended in
 // this term.
-func (l *leader) proposeFence(v *hostView, n *logv1.Node, op *logv1.FenceOp) {
-	v.fencingEpoch, v.livenessProposedAt = n.Host.Epoch, l.now.Boot
-	op.NodeId, op.Epoch, op.Term, op.WaitedNs = n.Id, n.Host.Epoch, l.term, l.now.Boot-v.grantedAt
+func (l *leader) proposeFence(view *hostView, node *logv1.Node, op *logv1.FenceOp) {
+	view.fencingEpoch = node.Host.Epoch
+	view.livenessProposedAt = l.now.Boot
+	op.NodeId = node.Id
+	op.Epoch = node.Host.Epoch
+	op.Term = l.term
+	op.WaitedNs = l.now.Boot - view.grantedAt
 	l.propose(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
 }
 
-func (l *leader) proposeSuspect(v *hostView, n *logv1.Node, suspect bool) {
-	v.livenessProposedAt = l.now.Boot
-	op := &logv1.SuspectOp{NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: suspect}
-	if suspect && v.lastSyncAt == l.electedAt { // the host's last contact was with an earlier leader
-		op.OutageNs, op.UnknownOutage = l.outage.length, l.outage.isUnknown
+func (l *leader) proposeSuspect(view *hostView, node *logv1.Node, suspect bool) {
+	view.livenessProposedAt = l.now.Boot
+	op := &logv1.SuspectOp{NodeId: node.Id, Epoch: node.Host.Epoch, Suspect: suspect}
+	if suspect && view.lastSyncAt == l.electedAt { // the host's last contact was with an earlier leader
+		op.OutageNs = l.outage.length
+		op.UnknownOutage = l.outage.isUnknown
 	}
 	l.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
 }

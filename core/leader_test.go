@@ -17,14 +17,22 @@ func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 	// Times are since the election. The fencing window starts when the leader first checks the epoch.
 	const checked, synced, missed = 300 * milli, 1700 * milli, 3 * renewMs * milli
 	window := func(ms uint32) int64 { return record.FenceWindow(record.DefaultSettings(), ms) }
-	short, long := window(shortMs), window(longMs)
-	renewal, news, otherBoot := hostSync(), hostSync(), hostSync()
-	news.News, otherBoot.BootId = true, "other"
+	short := window(shortMs)
+	long := window(longMs)
+	renewal := hostSync()
+	news := hostSync()
+	otherBoot := hostSync()
+	news.News = true
+	otherBoot.BootId = "other"
 	suspect := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true}
 	neverHeard := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true, UnknownOutage: true}
-	isLapsed := func(r *rig) { r.host.Host.Suspect, r.host.Host.Lapsed = true, true }
+	isLapsed := func(r *rig) {
+		r.host.Host.Suspect = true
+		r.host.Host.Lapsed = true
+	}
 	refusesBoot := func(r *rig) { r.host.Host.RefusedBoot = "other" }
-	shortVM, longVM := hasLease(logv1.LeaseClass_LEASE_CLASS_SHORT, 20_000), hasLease(logv1.LeaseClass_LEASE_CLASS_LONG, 100_000)
+	shortVM := hasLease(logv1.LeaseClass_LEASE_CLASS_SHORT, 20_000)
+	longVM := hasLease(logv1.LeaseClass_LEASE_CLASS_LONG, 100_000)
 	type silence struct {
 		host edits
 		sync *logv1.Sync
@@ -55,7 +63,9 @@ func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 		}
 		fence, fences := c.want.(*logv1.FenceOp)
 		if fences {
-			fence.NodeId, fence.Epoch, fence.Term = hostID, rigEpoch, leaderTerm
+			fence.NodeId = hostID
+			fence.Epoch = rigEpoch
+			fence.Term = leaderTerm
 		}
 		r.expectAfter(c.at-synced, r.tickProposals, c.want)
 		if fences {
@@ -97,7 +107,9 @@ func TestLeaderMovesTheConfigurationTowardsTheState(t *testing.T) {
 	server := func(id uint64, state logv1.ServerState) func(*rig) {
 		return func(r *rig) {
 			n := r.addNode(id, state)
-			n.Revision, n.Standby, n.Start = diskRevision, true, rigSeed
+			n.Revision = diskRevision
+			n.Standby = true
+			n.Start = rigSeed
 			if state == learner {
 				r.meta.OpenVotes++
 				r.meta.Learners = append(r.meta.Learners, id)
@@ -116,25 +128,28 @@ func TestLeaderMovesTheConfigurationTowardsTheState(t *testing.T) {
 		want    *raftpb.ConfChangeSingle
 	}
 	runCases(t, map[string]config{
-		"one joins at a time":           {edits{server(fourth, joining), server(15, joining)}, nil, change(raftpb.ConfChangeAddLearnerNode, fourth)},
-		"voter is not demoted":          {edits{server(thirdID, joining)}, nil, nil},
-		"learner is added once":         {edits{server(fourth, learner), server(fourth, joining)}, nil, nil},
-		"silent learner":                {edits{server(fourth, learner)}, nil, nil},
-		"lagging learner":               {edits{server(fourth, learner), server(15, learner)}, matches{fourth: last - 65, 15: last}, change(raftpb.ConfChangeAddNode, 15)},
-		"learner with an empty log":     {edits{server(fourth, learner), func(r *rig) { r.meta.Applied = 30 }}, matches{fourth: 0}, nil},
-		"learner has caught up":         {edits{server(fourth, learner)}, matches{fourth: last - 64}, promotion},
-		"second server stands by":       {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last}, nil},
-		"third server has come":         {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last, 15: last}, promotion},
-		"only voter leaves":             {edits{voters(selfID), server(selfID, leaving), server(fourth, learner)}, matches{fourth: last}, promotion},
-		"failed voter leaves":           {edits{server(thirdID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, thirdID)},
-		"healthy voter leaves":          {edits{server(peerID, leaving)}, matches{thirdID: diskRevision}, change(raftpb.ConfChangeRemoveNode, peerID)},
-		"one of two voters leaves":      {edits{voters(selfID, peerID), server(peerID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, peerID)},
-		"the rest has no quorum":        {edits{server(peerID, leaving), server(fourth, learner), server(fourth, joining)}, matches{fourth: last}, nil},
-		"no vote is open":               {edits{server(fourth, learner), func(r *rig) { r.meta.OpenVotes = 0 }}, matches{fourth: last}, nil},
-		"demoted voter":                 {edits{func(r *rig) { r.third.Demoted = true }}, nil, change(raftpb.ConfChangeAddLearnerNode, thirdID)},
-		"demoted voter is needed":       {edits{func(r *rig) { r.peer.Demoted = true }}, nil, nil},
-		"promoted host has not started": {edits{func(r *rig) { r.host.Server, r.host.ServerSince = joining, diskRevision }}, nil, nil},
-		"delayed answer":                {edits{server(peerID, leaving)}, matches{thirdID: diskRevision - 1}, nil},
+		"one joins at a time":       {edits{server(fourth, joining), server(15, joining)}, nil, change(raftpb.ConfChangeAddLearnerNode, fourth)},
+		"voter is not demoted":      {edits{server(thirdID, joining)}, nil, nil},
+		"learner is added once":     {edits{server(fourth, learner), server(fourth, joining)}, nil, nil},
+		"silent learner":            {edits{server(fourth, learner)}, nil, nil},
+		"lagging learner":           {edits{server(fourth, learner), server(15, learner)}, matches{fourth: last - 65, 15: last}, change(raftpb.ConfChangeAddNode, 15)},
+		"learner with an empty log": {edits{server(fourth, learner), func(r *rig) { r.meta.Applied = 30 }}, matches{fourth: 0}, nil},
+		"learner has caught up":     {edits{server(fourth, learner)}, matches{fourth: last - 64}, promotion},
+		"second server stands by":   {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last}, nil},
+		"third server has come":     {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last, 15: last}, promotion},
+		"only voter leaves":         {edits{voters(selfID), server(selfID, leaving), server(fourth, learner)}, matches{fourth: last}, promotion},
+		"failed voter leaves":       {edits{server(thirdID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, thirdID)},
+		"healthy voter leaves":      {edits{server(peerID, leaving)}, matches{thirdID: diskRevision}, change(raftpb.ConfChangeRemoveNode, peerID)},
+		"one of two voters leaves":  {edits{voters(selfID, peerID), server(peerID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, peerID)},
+		"the rest has no quorum":    {edits{server(peerID, leaving), server(fourth, learner), server(fourth, joining)}, matches{fourth: last}, nil},
+		"no vote is open":           {edits{server(fourth, learner), func(r *rig) { r.meta.OpenVotes = 0 }}, matches{fourth: last}, nil},
+		"demoted voter":             {edits{func(r *rig) { r.third.Demoted = true }}, nil, change(raftpb.ConfChangeAddLearnerNode, thirdID)},
+		"demoted voter is needed":   {edits{func(r *rig) { r.peer.Demoted = true }}, nil, nil},
+		"promoted host has not started": {edits{func(r *rig) {
+			r.host.Server = joining
+			r.host.ServerSince = diskRevision
+		}}, nil, nil},
+		"delayed answer": {edits{server(peerID, leaving)}, matches{thirdID: diskRevision - 1}, nil},
 	}, func(r *rig, c config) {
 		r.with(c.servers...).lead()
 		for id, index := range c.has {
@@ -156,7 +171,8 @@ func TestConfigurationChangesKeepTheirDistance(t *testing.T) {
 
 func TestServersThatStoppedRespondingDoNotCount(t *testing.T) {
 	r := newRig(t)
-	r.cfg.ElectionTicks, r.meta.Learners = 3, []uint64{r.addNode(14, joining).Id}
+	r.cfg.ElectionTicks = 3
+	r.meta.Learners = []uint64{r.addNode(14, joining).Id}
 	r.lead().acknowledge(thirdID, r.lastIndex()).acknowledge(14, r.lastIndex())
 	l := r.node.server.leading
 	r.expect([]bool{l.caughtUp(14), l.canRemoveServer(peerID, diskRevision)}, true, true)
@@ -178,7 +194,8 @@ func TestLeavingLeaderHandsOverFirst(t *testing.T) {
 
 func TestLeaderRecordsAbsenceAndReturn(t *testing.T) {
 	r := newRig(t)
-	r.silent, r.host.Host = thirdID, &logv1.HostState{}
+	r.silent = thirdID
+	r.host.Host = &logv1.HostState{}
 	r.lead().expectAfter(2*renewMs*milli, r.tickProposals, &logv1.AbsenceOp{NodeId: thirdID, Absent: true})
 	r.commit().wait(hostProposalRetry).hear(thirdID, raftpb.MsgPreVote, &raftpb.Message{})
 	r.expectNone(r.tickProposals())
@@ -187,10 +204,13 @@ func TestLeaderRecordsAbsenceAndReturn(t *testing.T) {
 
 func TestAbsenceOutlivesItsLeader(t *testing.T) {
 	r := newRig(t)
-	r.silent, r.host.Host, r.third.Absence = thirdID, &logv1.HostState{}, &logv1.Absence{LoggedTime: diskTime}
+	r.silent = thirdID
+	r.host.Host = &logv1.HostState{}
+	r.third.Absence = &logv1.Absence{LoggedTime: diskTime}
 	r.meta.Settings.ServerAbsenceMs = 1
 	spare := r.addNode(14, learner)
-	spare.Standby, r.meta.Learners = true, []uint64{14}
+	spare.Standby = true
+	r.meta.Learners = []uint64{14}
 	r.lead().acknowledge(14, r.lastIndex())
 	r.expectAfter(2*renewMs*milli, r.tickProposals, newConfChange(raftpb.ConfChangeAddLearnerNode, thirdID))
 }

@@ -25,9 +25,13 @@ func (s *server) checkLevel(state *cluster.State) error {
 // recordLevel proposes the level that a node supports, if the state has another one.
 func (l *leader) recordLevel(id uint64, level uint32) {
 	n := l.state.Node(id)
-	if n == nil || level == 0 || n.Level == level || l.now.Boot-l.levelProposedAt[id] < hostProposalRetry && l.levelProposedAt[id] != 0 {
+	if n == nil || level == 0 || n.Level == level {
 		return
 	}
+	if at := l.levelProposedAt[id]; at != 0 && !l.mayProposeAgain(at) {
+		return
+	}
+
 	l.levelProposedAt[id] = l.now.Boot
 	l.propose(&logv1.Command{Op: &logv1.Command_Level{Level: &logv1.LevelOp{NodeId: id, Level: level}}})
 }

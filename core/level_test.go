@@ -49,7 +49,8 @@ func TestServerStopsAtLevelThatItDoesNotSupport(t *testing.T) {
 			return r.tryStep(r.raftFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{Commit: new(r.lastIndex())}))
 		},
 	}, func(r *rig, meetLevel func(*rig) error) {
-		r.cfg.Level, r.host.Level = rigLevel-1, cluster.Level
+		r.cfg.Level = rigLevel - 1
+		r.host.Level = cluster.Level
 		err := meetLevel(r.follow())
 		r.expect(errors.Is(err, ErrBehind), true)
 		r.expectText(err, fmt.Sprintf("at level %d, and this version of Blixard supports only %d", rigLevel, rigLevel-1))

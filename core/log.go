@@ -94,13 +94,17 @@ func (w *writer) appendEntries(ops []Op, entries []*raftpb.Entry, last uint64) [
 // flushState adds the oldest dirty changes to ops, if they are due. The changes of one entry are
 // never split between batches.
 func (w *writer) flushState(now int64, ops []Op) []Op {
-	if len(w.dirty) == 0 || now-w.dirtySince < flushAfter && len(w.dirty) < flushMany {
+	isDue := now-w.dirtySince >= flushAfter || len(w.dirty) >= flushMany
+	if len(w.dirty) == 0 || !isDue {
 		return ops
 	}
+
 	limit := record.CurrentLimits().FlushBytes
 	for _, op := range ops {
 		limit += flushFactor * len(op.Value)
 	}
+
+	// The size is known only after encoding, so halve the number of changes until they fit.
 	for n := len(w.dirty); ; {
 		n = w.entryEnd(n)
 		if w.entryEnd(1) == n {
@@ -112,20 +116,31 @@ func (w *writer) flushState(now int64, ops []Op) []Op {
 			n = slices.IndexFunc(w.dirty, func(c cluster.Change) bool { return c.Index == middle })
 			continue
 		}
+
 		w.flushedIndex = w.dirty[n-1].Index
-		clear(w.dirty[:n])
-		if n == len(w.dirty) && cap(w.dirty) <= 2*flushMany {
-			w.dirty = w.dirty[:0]
-		} else if w.dirty = w.dirty[n:]; len(w.dirty) == 0 {
-			w.dirty = nil
-		}
+		w.dropDirty(n)
 		return append(ops, piece...)
+	}
+}
+
+// dropDirty removes the n oldest changes. An emptied slice is reused, unless a burst has made it large.
+func (w *writer) dropDirty(n int) {
+	clear(w.dirty[:n])
+	switch {
+	case n < len(w.dirty):
+		w.dirty = w.dirty[n:]
+	case cap(w.dirty) <= 2*flushMany:
+		w.dirty = w.dirty[:0]
+	default:
+		w.dirty = nil
 	}
 }
 
 // entryEnd rounds the position n in dirty up to the end of an entry's changes.
 func (w *writer) entryEnd(n int) int {
-	for n = max(n, 1); n < len(w.dirty) && w.dirty[n].Index == w.dirty[n-1].Index; n++ {
+	n = max(n, 1)
+	for n < len(w.dirty) && w.dirty[n].Index == w.dirty[n-1].Index {
+		n++
 	}
 	return n
 }
@@ -136,14 +151,17 @@ func (w *writer) encodeChanges(n, limit int) (ops []Op, fits bool) {
 	for i := range w.dirty[:n] {
 		newest[w.dirty[i].Key] = i
 	}
-	ops, bytes := make([]Op, 0, len(newest)), 0
+
+	ops = make([]Op, 0, len(newest))
+	bytes := 0
 	for i := range w.dirty[:n] {
 		c := &w.dirty[i]
 		if newest[c.Key] != i {
 			continue
 		}
 		v := c.Value()
-		if bytes += len(c.Key) + len(v); bytes > limit {
+		bytes += len(c.Key) + len(v)
+		if bytes > limit {
 			return nil, false
 		}
 		ops = append(ops, Op{Table: State, Key: []byte(c.Key), Value: v})
@@ -153,7 +171,8 @@ func (w *writer) encodeChanges(n, limit int) (ops []Op, fits bool) {
 
 // needsBatch reports whether extra operations or old dirty changes need a batch of their own.
 func (w *writer) needsBatch(now int64) bool {
-	return len(w.extraOps) > 0 || len(w.dirty) > 0 && now-w.dirtySince >= flushEvery
+	hasOldChanges := len(w.dirty) > 0 && now-w.dirtySince >= flushEvery
+	return len(w.extraOps) > 0 || hasOldChanges
 }
 
 // finishBatch turns ops into the batch in flight. Every batch includes the hard state, with a commit
@@ -166,6 +185,7 @@ func (w *writer) finishBatch(ops []Op) *Batch {
 			Term: w.hardState.Term, Vote: w.hardState.Vote, Commit: proto.Uint64(max(w.hardState.GetCommit(), w.flushedIndex)),
 		}))
 	}
+
 	w.seq++
 	w.busy = true
 	return &Batch{Seq: w.seq, Ops: ops}
@@ -185,6 +205,7 @@ func (w *writer) compactLog(ops []Op, log *raft.MemoryStorage) []Op {
 	if err != nil {
 		return ops
 	}
+
 	w.nextLogStart = cut
 	meta := &raftpb.SnapshotMetadata{Index: proto.Uint64(cut), Term: proto.Uint64(term)}
 	return append(ops,
@@ -198,11 +219,13 @@ func (w *writer) lastExcessEntry(log *raft.MemoryStorage) uint64 {
 	if w.untilMeasure > 0 || w.durableIndex <= w.logStart {
 		return 0
 	}
+
 	left := int(w.keepEntries) * keptEntryBytes
 	w.untilMeasure = left
 	entries, _ := log.Entries(w.logStart+1, w.durableIndex+1, math.MaxUint64) // none after a snapshot
 	for _, e := range slices.Backward(entries) {
-		if left -= len(e.Data); left < 0 {
+		left -= len(e.Data)
+		if left < 0 {
 			return e.GetIndex()
 		}
 	}

@@ -28,7 +28,8 @@ func TestLogIsCutByEntriesAndByBytes(t *testing.T) {
 		{sizes: []int{1, 1, 1, 1, 1, 1, 1, 16384}, starts: []uint64{0, 0, 0, 0, 0, 0, 0, 7}},
 		{sizes: []int{1, 16379, 1, 1, 1, 1, 0, 1}, starts: []uint64{0, 0, 0, 0, 0, 0, 0, 4}},
 	} {
-		w, log := &writer{keepEntries: 4}, raft.NewMemoryStorage()
+		w := &writer{keepEntries: 4}
+		log := raft.NewMemoryStorage()
 		var starts []uint64
 		for i, size := range c.sizes {
 			index := uint64(i + 1)
@@ -51,7 +52,8 @@ func TestLogIsCutByEntriesAndByBytes(t *testing.T) {
 }
 
 func TestStateOnDiskKeepsUpWithLargeBatches(t *testing.T) {
-	w, index := &writer{}, uint64(0)
+	w := &writer{}
+	index := uint64(0)
 	for batch := range int64(20) {
 		var ops []Op
 		for range 1000 {

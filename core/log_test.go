@@ -15,7 +15,8 @@ import (
 
 func TestNewLeaderReplacesTheEndOfTheLog(t *testing.T) {
 	for kept := range uint64(4) {
-		old, replacement := appendAfter(diskRevision, diskTerm, cordonCommand(1), cordonCommand(2), cordonCommand(3)), appendAfter(diskRevision+kept, diskTerm+1, cordonCommand(4))
+		old := appendAfter(diskRevision, diskTerm, cordonCommand(1), cordonCommand(2), cordonCommand(3))
+		replacement := appendAfter(diskRevision+kept, diskTerm+1, cordonCommand(4))
 		r := newRig(t).follow().hear(peerID, raftpb.MsgApp, old).hear(thirdID, raftpb.MsgApp, replacement)
 		r.expect(r.stored().entries, old.Entries[:kept], replacement.Entries)
 		r.expect(r.out.Write.Ops[0].Range, kept < 3) // a plain append deletes nothing
@@ -48,7 +49,8 @@ func TestStateIsFlushedInBoundedBatchesOfWholeEntries(t *testing.T) {
 		"large change": {[][]int{{3 * half}, {9}}, []uint64{1, 2}},
 		"large last":   {[][]int{{half}, {half}, {half, 9, 9, half}}, []uint64{2, 3}},
 	}, func(r *rig, c flush) {
-		w, ends := &writer{}, []int{0}
+		w := &writer{}
+		ends := []int{0}
 		for i, sizes := range c.entries {
 			for _, size := range sizes {
 				record := &logv1.Meta{Applied: 1}
@@ -67,7 +69,8 @@ func TestStateIsFlushedInBoundedBatchesOfWholeEntries(t *testing.T) {
 }
 
 func TestManyChangesAreFlushedAtOnceWithTheirLastValue(t *testing.T) {
-	r, w := newRig(t), &writer{}
+	r := newRig(t)
+	w := &writer{}
 	w.addChanges(0, slices.Repeat([]cluster.Change{{Index: 1, Key: "k", Record: r.meta}}, flushMany-1))
 	r.expectNone(w.flushState(0, nil))
 	w.addChanges(0, []cluster.Change{{Index: 2, Key: "k"}})
@@ -78,7 +81,8 @@ func TestStoredCommitIndexIsNotBehindTheState(t *testing.T) {
 	hard := func(commit uint64) *raftpb.HardState {
 		return &raftpb.HardState{Term: proto.Uint64(diskTerm), Vote: proto.Uint64(peerID), Commit: &commit}
 	}
-	r, w := newRig(t), &writer{hardState: hard(150)}
+	r := newRig(t)
+	w := &writer{hardState: hard(150)}
 	r.expect(w.finishBatch(nil), &Batch{Seq: 1, Ops: []Op{putMessage(Meta, keyHardState, hard(150))}})
 	w.flushedIndex = 160
 	r.expect(w.finishBatch(nil), &Batch{Seq: 2, Ops: []Op{putMessage(Meta, keyHardState, hard(160))}})

@@ -63,7 +63,8 @@ func TestServerRemovalIgnoresDelayedMessages(t *testing.T) {
 	if !leader.Status().Leading {
 		t.Fatal("another leads")
 	}
-	term, commit := leader.Status().Term, uint64(1)
+	term := leader.Status().Term
+	commit := uint64(1)
 	kind := raftpb.MsgHeartbeatResp
 	v.cut[ids[2]] = true
 	if resp := v.doCommand(ids[0], &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n2"}}}); resp.Error != nil {

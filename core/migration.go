@@ -13,9 +13,13 @@ func (l *leader) advanceMigrations() (proposed bool) {
 	for _, name := range names {
 		vm := l.state.VM(name)
 		m := vm.GetMigration()
-		if last, asked := l.migrationProposedAt[m.GetId()]; m.GetOther() == nil || asked && l.now.Boot-last < hostProposalRetry {
+		if m.GetOther() == nil {
 			continue
 		}
+		if at, wasProposed := l.migrationProposedAt[m.Id]; wasProposed && !l.mayProposeAgain(at) {
+			continue
+		}
+
 		if cmd := l.nextMigrationCommand(vm); cmd != nil {
 			l.migrationProposedAt[m.Id] = l.now.Boot
 			l.propose(cmd)
@@ -48,6 +52,7 @@ func (l *leader) nextMigrationCommand(vm *logv1.VM) *logv1.Command {
 	default:
 		return nil
 	}
+
 	if l.loggedTime() < m.Deadline {
 		return nil
 	}

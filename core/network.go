@@ -26,8 +26,12 @@ type hostNetwork struct {
 func (h *host) emitNetwork() {
 	h.out.Network = h.network.table.Take()
 	h.noteWithdrawals(h.out.Network)
-	if d := h.leaseDeadline(h.settings.GetLeaseMs()); d != 0 && d != h.network.leaseDeadline && h.network.table.IsComplete() {
-		h.out.LeaseDeadline, h.network.leaseDeadline = d, d
+
+	deadline := h.leaseDeadline(h.settings.GetLeaseMs())
+	isNew := deadline != 0 && deadline != h.network.leaseDeadline
+	if isNew && h.network.table.IsComplete() {
+		h.out.LeaseDeadline = deadline
+		h.network.leaseDeadline = deadline
 	}
 }
 
@@ -57,7 +61,8 @@ func (l *leader) nextNetworkPage(v *hostView, has *logv1.NetworkCursor) *logv1.N
 }
 
 func (v *hostView) continueAt(cursor *logv1.NetworkCursor) {
-	if v.networkCursor = cursor; cursor.GetRows() != cursor.GetRemovals() {
+	v.networkCursor = cursor
+	if cursor.GetRows() != cursor.GetRemovals() {
 		v.networkCursor = nil // the host asks for the rest
 	}
 }
@@ -67,7 +72,7 @@ func (v *hostView) continueAt(cursor *logv1.NetworkCursor) {
 func (l *leader) assumeCurrentTables() {
 	revision := l.state.Meta().GetNetworkRevision()
 	for n := range l.state.Nodes {
-		if n.Host.GetEpoch() != 0 && (!n.Host.Suspect || n.Host.Lapsed) {
+		if n.Host.GetEpoch() != 0 && countsAsResponding(n.Host) {
 			l.viewOfHost(n.Id).networkCursor = &logv1.NetworkCursor{Rows: revision, Removals: revision}
 		}
 	}
@@ -85,30 +90,39 @@ const tablePushBurst = 10 * milli
 // that has moved is unreachable until they arrive.
 func (l *leader) pushNetworkTable() {
 	revision := l.state.Meta().NetworkRevision
-	if l.pushedHost == 0 && revision == l.pushedTable || l.now.Boot < l.nextTablePushAt {
+	isUnderWay := l.pushedHost != 0
+	if !isUnderWay && revision == l.pushedTable {
 		return
 	}
-	if l.pushedHost == 0 {
+	if l.now.Boot < l.nextTablePushAt {
+		return
+	}
+
+	if !isUnderWay {
 		l.pushedTable = revision
 	}
 	l.nextTablePushAt = max(l.nextTablePushAt, l.now.Boot-tablePushBurst)
+
 	pages := map[uint64]*logv1.NetworkPage{} // by cursor: most hosts have that of the previous push
-	for n := range l.state.NodesAfter(l.pushedHost) {
+	for node := range l.state.NodesAfter(l.pushedHost) {
 		if l.now.Boot < l.nextTablePushAt {
 			return
 		}
-		l.pushedHost, l.nextTablePushAt = n.Id, l.nextTablePushAt+tablePushCost
-		v, h := l.hosts[n.Id], n.Host
-		if v == nil || v.networkCursor == nil || h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || n.Lost {
+		l.pushedHost = node.Id
+		l.nextTablePushAt += tablePushCost
+
+		view := l.hosts[node.Id]
+		host := node.Host
+		if view == nil || view.networkCursor == nil || !holdsLeases(node) {
 			continue
 		}
-		rows := v.networkCursor.Rows
+		rows := view.networkCursor.Rows
 		if pages[rows] == nil {
-			pages[rows] = l.nextNetworkPage(v, v.networkCursor)
+			pages[rows] = l.nextNetworkPage(view, view.networkCursor)
 		}
 		if page := pages[rows]; page != nil {
-			v.continueAt(page.To)
-			l.sendGrant(n.Id, l.addressOf(n.Id), &logv1.Grant{NodeId: n.Id, BootId: h.BootId, Epoch: h.Epoch, Network: page})
+			view.continueAt(page.To)
+			l.sendGrant(node.Id, l.addressOf(node.Id), &logv1.Grant{NodeId: node.Id, BootId: host.BootId, Epoch: host.Epoch, Network: page})
 		}
 	}
 	l.pushedHost = 0

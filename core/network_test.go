@@ -32,7 +32,8 @@ func TestLeaderPushesTheTableInTheStepThatChangesIt(t *testing.T) {
 func TestHostsWithEqualCursorsShareAPushedPage(t *testing.T) {
 	r := newRig(t)
 	r.meta.NetworkRevision = 100
-	r.third.Host, r.peer.Host = r.host.Host, r.host.Host
+	r.third.Host = r.host.Host
+	r.peer.Host = r.host.Host
 	r.lead().node.server.leading.hosts[thirdID].networkCursor = &logv1.NetworkCursor{Rows: 90, Removals: 90}
 	pages := map[uint64]*logv1.NetworkPage{}
 	cmd := &logv1.Command{RequestId: requestID(1), Op: &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: "a"}}}
@@ -48,8 +49,13 @@ func TestWithdrawalWaitsForAHostThatHasJustReturned(t *testing.T) {
 	r.third.Host = logv1.Clone(r.host.Host)
 	r.third.Host.Suspect = true
 	vm := r.addVM("web", 150)
-	vm.Run, vm.Spec.Service, vm.EndpointRevision = false, "web", 150
-	sync := hostSync(func(m *logv1.Sync) { m.RoutedRevision, m.Withdrawing = 150, []string{vm.Uid} })
+	vm.Run = false
+	vm.Spec.Service = "web"
+	vm.EndpointRevision = 150
+	sync := hostSync(func(m *logv1.Sync) {
+		m.RoutedRevision = 150
+		m.Withdrawing = []string{vm.Uid}
+	})
 	r.expect(r.lead().sync(sync).tick().answerTo(sync).Withdrawn, vm.Uid)
 	r.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: thirdID, Epoch: rigEpoch}}}).commit()
 	r.expectNone(r.answerTo(sync).Withdrawn)

@@ -104,6 +104,7 @@ func Open(cfg Config, image Image, now Time) (*Node, error) {
 	cfg.HeartbeatTicks = cmp.Or(cfg.HeartbeatTicks, 1)
 	cfg.KeepEntries = min(cmp.Or(cfg.KeepEntries, defaultKeepEntries), 1<<30) // the writer multiplies it
 	cfg.Level = cmp.Or(cfg.Level, cluster.Level)
+
 	d, err := readDisk(image)
 	if err != nil {
 		return nil, err
@@ -113,8 +114,10 @@ func Open(cfg Config, image Image, now Time) (*Node, error) {
 	if len(d.servers) > 0 {
 		n.servers = d.servers
 	}
+
 	if n.id.Server {
-		if n.server, err = newServer(n, d); err != nil {
+		n.server, err = newServer(n, d)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -128,40 +131,45 @@ func Open(cfg Config, image Image, now Time) (*Node, error) {
 // starts no goroutine and reads no clock. After an error, the node must be opened again from its
 // disk.
 func (n *Node) Step(now Time, in Input) (Output, error) {
-	n.now, n.out = now, Output{}
+	n.now = now
+	n.out = Output{}
 	if err := n.handleInput(in); err != nil {
 		return n.out, err
 	}
+
+	// A message between this node's server and host can cause more work, and more such messages.
 	for {
-		if n.server != nil {
-			if err := n.server.processReady(); err != nil {
-				return n.out, err
-			}
-			if l := n.server.leading; l != nil {
-				if l.advanceMigrations() {
-					if err := n.server.processReady(); err != nil {
-						return n.out, err
-					}
-				}
-				l.pushNetworkTable()
-				l.pushAssignments()
-			}
-		} else if !n.hostWriter.busy && len(n.hostWriter.extraOps) > 0 {
-			n.out.Write = n.hostWriter.finishBatch(nil)
-		}
-		if n.host != nil {
-			n.host.maybeSync()
+		if err := n.advance(); err != nil {
+			return n.out, err
 		}
 		if len(n.loopback) == 0 {
-			if n.host != nil {
-				n.host.emitNetwork()
-			}
-			return n.out, nil
+			break
 		}
 		e := n.loopback[0]
 		n.loopback = n.loopback[1:]
 		n.handleMessage(Receive{Envelope: e})
 	}
+
+	if n.host != nil {
+		n.host.emitNetwork()
+	}
+	return n.out, nil
+}
+
+// advance does the work that an input or a message has made possible.
+func (n *Node) advance() error {
+	if n.server != nil {
+		if err := n.server.processAndPush(); err != nil {
+			return err
+		}
+	} else if !n.hostWriter.busy && len(n.hostWriter.extraOps) > 0 {
+		n.out.Write = n.hostWriter.finishBatch(nil)
+	}
+
+	if n.host != nil {
+		n.host.maybeSync()
+	}
+	return nil
 }
 
 func (n *Node) handleInput(in Input) error {
@@ -222,9 +230,12 @@ func (n *Node) handleMessage(in Receive) {
 	if e.GetClusterId() != n.id.ClusterID || e.Generation != n.id.Generation || e.To != n.id.ID {
 		return
 	}
-	if n.server != nil && n.server.leading != nil && e.GetHello() == nil && e.GetDirectory() == nil { // a clone may send these
+
+	mayBeFromClone := e.GetHello() != nil || e.GetDirectory() != nil
+	if n.server != nil && n.server.leading != nil && !mayBeFromClone {
 		n.server.leading.recordLevel(e.From, e.Level)
 	}
+
 	if in.Raft != nil {
 		if n.server != nil {
 			n.server.senderKeys[e.From] = in.Sender.Key
@@ -262,8 +273,12 @@ func (n *Node) handleMessage(in Receive) {
 // the same step.
 func (n *Node) sendMessage(m Message) {
 	e := m.Envelope
-	e.ClusterId, e.Generation, e.From, e.To = n.id.ClusterID, n.id.Generation, n.id.ID, m.To
+	e.ClusterId = n.id.ClusterID
+	e.Generation = n.id.Generation
+	e.From = n.id.ID
+	e.To = m.To
 	e.Level = n.cfg.Level
+
 	if m.To == n.id.ID {
 		n.loopback = append(n.loopback, e)
 		return
@@ -300,16 +315,23 @@ func (n *Node) addressOf(id uint64) string {
 
 // saveServers stores the list of servers, so that it survives a restart.
 func (n *Node) saveServers(list []*logv1.Node, revision uint64) {
-	// An older list may contain a removed server. A new server needs its first list, which has joining servers too.
-	if revision < n.serversRevision || n.server != nil && !n.hasState() {
+	// An older list may contain a removed server.
+	if revision < n.serversRevision {
 		return
 	}
+	// A new server needs its first list, which has joining servers too.
+	if n.server != nil && !n.hasState() {
+		return
+	}
+
 	n.serversRevision = revision
-	if slices.EqualFunc(list, n.servers, func(a, b *logv1.Node) bool {
+	isUnchanged := slices.EqualFunc(list, n.servers, func(a, b *logv1.Node) bool {
 		return a.Id == b.Id && a.Name == b.Name && a.Address == b.Address && a.Server == b.Server
-	}) {
+	})
+	if isUnchanged {
 		return
 	}
+
 	n.servers = list
 	if n.server == nil { // a server has them in its state
 		n.hostWriter.extraOps = append(n.hostWriter.extraOps, putMessage(Meta, keyServers, &logv1.Grant{Servers: list, ServersRevision: revision}))
@@ -385,32 +407,56 @@ type Status struct {
 // Status returns the node's status. Call it only between steps.
 func (n *Node) Status() Status {
 	st := Status{Identity: n.id, Servers: n.servers, Shutdown: n.shutdownStatus(), Counts: n.counts}
-	if s := n.server; s != nil {
-		b := s.raft.BasicStatus()
-		st.Leader, st.Term, st.Committed, st.Applied = b.Lead, b.GetTerm(), b.GetCommit(), s.state.Revision()
-		st.Leading, st.Quorum = n.Leads() != 0, b.Lead != 0
-		if b.Lead != 0 && b.Lead != n.id.ID && !slices.Contains(s.state.Meta().GetVoters(), n.id.ID) && !s.isActive(b.Lead) {
-			st.Leader, st.Quorum = 0, false // a learner never campaigns, so Raft keeps its last leader
-		}
-		st.Servers, st.Wait = s.serverList(), s.starts.wait
-		st.Removed = s.state.Settings() != nil && st.Applied > n.id.ID && s.state.Node(n.id.ID) == nil // an id is the index of its admission
-		if st.Leading {
-			st.LeaderTime = access.LeaderTime{Term: st.Term, Logged: s.leading.loggedTime()}
-		}
+	if n.server != nil {
+		n.server.fillStatus(&st)
 	}
-	if h := n.host; h != nil {
-		st.Epoch, st.Removed = h.epoch, st.Removed || h.removed
-		if n.now.Boot-h.lastAnswerAt < 3*refusedRetryInterval {
-			st.Refusal = h.refusal
-		}
-		if h.settings != nil {
-			st.Granted = h.leaseDeadlines[h.settings.LeaseMs] > n.now.Boot && !h.removed
-		}
-		if n.server == nil {
-			st.Leader, st.Quorum, st.Promoted = h.leaderHint, st.Granted, h.promoted
-			st.LeaderTime = h.grantedTime
-			st.LeaderTime.Age = uint64(n.now.Boot - h.grantedSyncAt)
-		}
+	if n.host != nil {
+		n.host.fillStatus(&st)
 	}
 	return st
+}
+
+func (s *server) fillStatus(st *Status) {
+	basic := s.raft.BasicStatus()
+	st.Leader = basic.Lead
+	st.Term = basic.GetTerm()
+	st.Committed = basic.GetCommit()
+	st.Applied = s.state.Revision()
+	st.Leading = s.Leads() != 0
+
+	// A learner never campaigns, so Raft keeps its last leader.
+	follows := basic.Lead != 0 && basic.Lead != s.id.ID
+	followsAsLearner := follows && !slices.Contains(s.state.Meta().GetVoters(), s.id.ID)
+	if followsAsLearner && !s.isActive(basic.Lead) {
+		st.Leader = 0
+	}
+	st.Quorum = st.Leader != 0
+
+	st.Servers = s.serverList()
+	st.Wait = s.starts.wait
+	hasAppliedAdmission := s.state.Settings() != nil && st.Applied > s.id.ID // an id is the index of its admission
+	st.Removed = hasAppliedAdmission && s.state.Node(s.id.ID) == nil
+	if st.Leading {
+		st.LeaderTime = access.LeaderTime{Term: st.Term, Logged: s.leading.loggedTime()}
+	}
+}
+
+func (h *host) fillStatus(st *Status) {
+	st.Epoch = h.epoch
+	st.Removed = st.Removed || h.removed
+	if h.now.Boot-h.lastAnswerAt < 3*refusedRetryInterval {
+		st.Refusal = h.refusal
+	}
+	if h.settings != nil {
+		st.Granted = h.leaseDeadlines[h.settings.LeaseMs] > h.now.Boot && !h.removed
+	}
+
+	// Without a server, the node's view of the cluster comes from its Grants.
+	if h.server == nil {
+		st.Leader = h.leaderHint
+		st.Quorum = st.Granted
+		st.Promoted = h.promoted
+		st.LeaderTime = h.grantedTime
+		st.LeaderTime.Age = uint64(h.now.Boot - h.grantedSyncAt)
+	}
 }

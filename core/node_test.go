@@ -187,9 +187,12 @@ func (v *testCluster) executeAction(id uint64, a vmm.Action) {
 	case vmm.Start:
 		r = vmm.Report{Instance: a.Instance, Liveness: vmm.Alive, Lease: a.Assignment.Lease, LeaseMs: a.Assignment.LeaseMs, Epoch: a.Host.Epoch, Ready: true, RunGeneration: a.Assignment.RunGeneration}
 	case vmm.Rebind:
-		r.Lease, r.LeaseMs, r.Epoch = a.Assignment.Lease, a.Assignment.LeaseMs, a.Host.Epoch
+		r.Lease = a.Assignment.Lease
+		r.LeaseMs = a.Assignment.LeaseMs
+		r.Epoch = a.Host.Epoch
 	case vmm.Stop, vmm.Kill:
-		r.Liveness, r.Exit = vmm.Down, &vmm.Exit{Reason: "Exited"}
+		r.Liveness = vmm.Down
+		r.Exit = &vmm.Exit{Reason: "Exited"}
 	case vmm.Remove:
 		r = vmm.Report{Instance: a.Instance}
 	case vmm.Extend:
@@ -291,7 +294,9 @@ func newThreeNodes(t *testing.T) *testCluster {
 		if resp.Error != nil {
 			t.Fatal(resp.Error)
 		}
-		id.ID, id.Name, id.Address = resp.GetNode().Id, name, name
+		id.ID = resp.GetNode().Id
+		id.Name = name
+		id.Address = name
 		b, err := Join(id, v.nodes[1].node.Status().Servers)
 		if err != nil {
 			t.Fatal(err)
@@ -395,7 +400,8 @@ func TestRestartFromDiskKeepsVMs(t *testing.T) {
 
 // The changes of one entry can't be divided, however much larger than a batch they are.
 func TestLargeEntrySurvivesRestart(t *testing.T) {
-	v, nixos := newThreeNodes(t), &blixardv1.Nixos{}
+	v := newThreeNodes(t)
+	nixos := &blixardv1.Nixos{}
 	for range 4 {
 		nixos.Modules = append(nixos.Modules, &blixardv1.NixosModule{Source: &blixardv1.NixosModule_Inline{Inline: "{ }" + strings.Repeat(" ", record.CurrentLimits().FlushBytes/4-3)}})
 	}
@@ -441,10 +447,18 @@ func TestServerIgnoresMessagesThatAreNotForIt(t *testing.T) {
 		"other key":        func(in *Receive) { in.Sender.Key = "key13" },
 		"other sender":     func(in *Receive) { in.Raft.From = proto.Uint64(thirdID) },
 		"local message":    func(in *Receive) { in.Raft.Type = raftpb.MsgHup.Enum() },
-		"grant":            func(in *Receive) { in.Raft, in.Envelope.Body = nil, &logv1.Envelope_Grant{Grant: &logv1.Grant{}} },
-		"sync of another":  func(in *Receive) { in.Raft, in.Envelope.Body = nil, &logv1.Envelope_Sync{Sync: hostSync()} },
+		"grant": func(in *Receive) {
+			in.Raft = nil
+			in.Envelope.Body = &logv1.Envelope_Grant{Grant: &logv1.Grant{}}
+		},
+		"sync of another": func(in *Receive) {
+			in.Raft = nil
+			in.Envelope.Body = &logv1.Envelope_Sync{Sync: hostSync()}
+		},
 		"Raft beside a sync": func(in *Receive) {
-			in.Envelope.From, in.Raft.From, in.Envelope.Body = strangerID, proto.Uint64(strangerID), &logv1.Envelope_Sync{Sync: hostSync()}
+			in.Envelope.From = strangerID
+			in.Raft.From = proto.Uint64(strangerID)
+			in.Envelope.Body = &logv1.Envelope_Sync{Sync: hostSync()}
 		},
 	}, func(r *rig, spoil func(*Receive)) {
 		in := r.open().raftFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{})
@@ -495,7 +509,8 @@ func TestHostStoresTheNewestListOfServers(t *testing.T) {
 func TestHostUsesConfiguredServersUntilItHasStoredOnes(t *testing.T) {
 	r := newRig(t)
 	r.expectNone(r.join(r.host).step(Observed{Inventory: true}).out.Messages)
-	r.cfg.Servers, r.cfg.Address = threeVoters()[2:], "moved"
+	r.cfg.Servers = threeVoters()[2:]
+	r.cfg.Address = "moved"
 	m := r.restart().step(Observed{Inventory: true}).lastSync
 	r.expect([]any{m.To, m.Address, m.Key, r.synced().Address}, thirdID, r.third.Address, r.third.Key, "moved")
 	r.expect(r.join(r.host, r.peer).node.Status().Servers, r.peer)
@@ -506,11 +521,18 @@ func TestStatusOfServer(t *testing.T) {
 	want := Status{Identity: r.id, Term: diskTerm, Committed: diskRevision, Applied: diskRevision, Servers: threeVoters()}
 	r.expect(r.node.Status(), want)
 	r.slowDisk = true
-	want.Leader, want.Quorum, want.Committed = peerID, true, diskRevision+1
+	want.Leader = peerID
+	want.Quorum = true
+	want.Committed = diskRevision + 1
 	r.expect(r.replicate(cordonCommand(1)).node.Status(), want)
 	r.slowDisk = false
-	want.Leader, want.Leading, want.Term, want.Applied, want.Counts.LeaderChanges = selfID, true, leaderTerm, diskRevision+1, 2
-	want.LeaderTime.Term, want.LeaderTime.Logged = leaderTerm, 77*second
+	want.Leader = selfID
+	want.Leading = true
+	want.Term = leaderTerm
+	want.Applied = diskRevision + 1
+	want.Counts.LeaderChanges = 2
+	want.LeaderTime.Term = leaderTerm
+	want.LeaderTime.Logged = 77 * second
 	r.expect(r.step(r.finishWrite()).campaign().node.Status(), want)
 }
 

@@ -25,7 +25,8 @@ func (l *leadership) observe(now int64) {
 	if l.seenAt == 0 || now-l.seenAt > maxLeaderGap {
 		l.since = now
 	}
-	if l.seenAt = now; now-l.since >= steadyAfter {
+	l.seenAt = now
+	if now-l.since >= steadyAfter {
 		l.steadyAt = now
 	}
 }

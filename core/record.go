@@ -37,19 +37,33 @@ func Encode(at Time, in Input) ([]byte, error) {
 	case Tick:
 		r.Kind = "Tick"
 	case Receive:
-		r.Kind, r.Message = "Receive", encodeMessage(Message{Envelope: logv1.Clone(in.Envelope), Raft: in.Raft}.Pack())
+		r.Kind = "Receive"
+		r.Message = encodeMessage(Message{Envelope: logv1.Clone(in.Envelope), Raft: in.Raft}.Pack())
 		r.Sender = in.Sender
 	case PeerLost:
-		r.Kind, r.Number = "PeerLost", in.Peer
+		r.Kind = "PeerLost"
+		r.Number = in.Peer
 	case SnapshotSent:
-		r.Kind, r.Number, r.Flag = "SnapshotSent", in.To, in.OK
+		r.Kind = "SnapshotSent"
+		r.Number = in.To
+		r.Flag = in.OK
 	case Shutdown:
-		r.Kind, r.Flag = "Shutdown", in.Cancel
+		r.Kind = "Shutdown"
+		r.Flag = in.Cancel
 	case Wrote:
-		r.Kind, r.Number = "Wrote", in.Seq
+		r.Kind = "Wrote"
+		r.Number = in.Seq
 	case Observed:
-		r.Kind, r.Flag, r.Number, r.Reports, r.Done, r.Prepared = "Observed", in.Inventory, in.Lapsed, in.Reports, in.Done, in.Prepared
-		r.Pages, r.Kept, r.Missing, r.Network = in.Pages, in.Kept, in.Missing, in.Network
+		r.Kind = "Observed"
+		r.Flag = in.Inventory
+		r.Number = in.Lapsed
+		r.Reports = in.Reports
+		r.Done = in.Done
+		r.Prepared = in.Prepared
+		r.Pages = in.Pages
+		r.Kept = in.Kept
+		r.Missing = in.Missing
+		r.Network = in.Network
 		if in.Volumes != nil {
 			r.Volumes = append(encodeMessage(in.Volumes), 0)
 		}

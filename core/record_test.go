@@ -34,7 +34,8 @@ func TestDecodeReturnsTheEncodedInput(t *testing.T) {
 }
 
 func TestDecodeRejectsDamagedLines(t *testing.T) {
-	r, garbage := newRig(t), []byte{0xff, 0}
+	r := newRig(t)
+	garbage := []byte{0xff, 0}
 	_, _, err := Decode([]byte("{"))
 	r.expectText(err, "decode a recorded input")
 	for _, damaged := range []inputRecord{

@@ -83,6 +83,7 @@ func (c *clients) addMutation(s *server, r Request, deadline int64) {
 		c.order = append(c.order, key)
 		s.submitMutation(m)
 	}
+
 	if !bytes.Equal(m.cmd.PayloadHash, r.Command.PayloadHash) {
 		s.replyError(r.ID, logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED,
 			"the request id is in use, for another request", "use a new request id")
@@ -136,6 +137,7 @@ func (c *clients) answerApplied(n *Node, cmd *logv1.Command, resp *logv1.Respons
 	if m == nil || !bytes.Equal(m.cmd.PayloadHash, cmd.PayloadHash) { // another request may have the same id
 		return
 	}
+
 	delete(c.waiting, key)
 	for _, r := range m.replies {
 		if m.skipped && resp.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
@@ -175,6 +177,7 @@ func (c *clients) expireAndRetry(n *Node) {
 		if m == nil {
 			continue // a request that was repeated after its answer is listed twice
 		}
+
 		m.replies = slices.DeleteFunc(m.replies, func(r reply) bool {
 			if n.now.Boot < r.deadline {
 				return false

@@ -32,7 +32,8 @@ func TestClientOpClassifiesEveryOperation(t *testing.T) {
 		f := ops.Get(i)
 		cmd := &logv1.Command{}
 		cmd.ProtoReflect().Mutable(f)
-		name, passed := string(f.Name()), ClientOp(cmd)
+		name := string(f.Name())
+		passed := ClientOp(cmd)
 		if !slices.Contains(internal, name) && !slices.Contains(clients, name) {
 			t.Errorf("%s is in neither list", name)
 		}
@@ -54,7 +55,8 @@ func TestWithTimesCopiesAllFields(t *testing.T) {
 		}
 	}
 	got := withTimes(cmd, 7, 8)
-	cmd.LoggedTime, cmd.WallTime = 7, 8
+	cmd.LoggedTime = 7
+	cmd.WallTime = 8
 	if !proto.Equal(got, cmd) {
 		t.Errorf("%v, want %v", got, cmd)
 	}
@@ -96,7 +98,8 @@ func TestNextFollowerIsElected(t *testing.T) {
 	v.runFor(5 * second)
 	leader := v.nodes[v.nodeIDs()[0]].node.Status().Leader
 	rest := slices.DeleteFunc(v.nodeIDs(), func(id uint64) bool { return id == leader })
-	behind, next := rest[0], rest[1]
+	behind := rest[0]
+	next := rest[1]
 	v.cut[behind] = true
 	v.createVM(leader, "a")
 	v.nodes[leader].node = nil
@@ -175,8 +178,11 @@ func (r *rig) expectFailure(id uint64, code logv1.ErrorCode, message, advice str
 
 func TestRequestIDIdentifiesOneMutationOfOnePrincipal(t *testing.T) {
 	r := newRig(t).lead()
-	cmd, changed, foreign := cordonCommand(1), cordonCommand(1), cordonCommand(1)
-	changed.PayloadHash, foreign.Principal = []byte("changed"), "bob"
+	cmd := cordonCommand(1)
+	changed := cordonCommand(1)
+	foreign := cordonCommand(1)
+	changed.PayloadHash = []byte("changed")
+	foreign.Principal = "bob"
 	r.step(Request{ID: 30, Command: &logv1.Command{}}).expectFailure(30, logv1.ErrorCode_ERROR_CODE_INVALID, "no request id", "REVISION-RANDOM")
 	r.expect(r.step(Request{ID: 31, Command: cmd, Stale: true, After: 5}).proposals(), cmd.GetCordon())
 	r.expectNone(r.step(Request{ID: 32, Command: cmd}).proposals())
@@ -192,7 +198,8 @@ func TestRequestIDIdentifiesOneMutationOfOnePrincipal(t *testing.T) {
 }
 
 func TestMutationIsForwardedUntilItsLastClientTimesOut(t *testing.T) {
-	r, cmd := newRig(t).follow(), cordonCommand(1)
+	r := newRig(t).follow()
+	cmd := cordonCommand(1)
 	poll := func() any { return r.tick().forwardedTo(r.peer) }
 	r.expect(r.step(Request{ID: 31, Command: cmd, Timeout: 5 * second}).forwardedTo(r.peer), cmd)
 	r.expectAfter(proposalRetry, poll, cmd)
@@ -205,7 +212,9 @@ func TestMutationIsForwardedUntilItsLastClientTimesOut(t *testing.T) {
 
 func TestNewLeaderGetsPendingMutationsInOrder(t *testing.T) {
 	r := newRig(t).open()
-	a, b, c := cordonCommand(3), cordonCommand(1), cordonCommand(2)
+	a := cordonCommand(3)
+	b := cordonCommand(1)
+	c := cordonCommand(2)
 	for _, cmd := range []*logv1.Command{a, b, c} {
 		r.expectNone(r.step(Request{Command: cmd}).out.Messages)
 	}
@@ -215,7 +224,8 @@ func TestNewLeaderGetsPendingMutationsInOrder(t *testing.T) {
 }
 
 func TestFirstServerGetsPendingMutationsAsNewLeader(t *testing.T) {
-	r, cmd := newRig(t), cordonCommand(1)
+	r := newRig(t)
+	cmd := cordonCommand(1)
 	first := r.addNode(cluster.FirstID, voting)
 	r.meta.Voters = []uint64{first.Id, selfID, peerID, thirdID}
 	r.open().step(Request{Command: cmd})
@@ -244,7 +254,9 @@ func TestSnapshotMakesTheOutcomeOfExpiredRequestUnknown(t *testing.T) {
 		r.out = r.node.out
 		return r
 	}
-	a, b, c := cordonCommand(1), cordonCommand(2), cordonCommand(3)
+	a := cordonCommand(1)
+	b := cordonCommand(2)
+	c := cordonCommand(3)
 	r.step(Request{ID: 31, Command: a}).step(Request{ID: 32, Command: b})
 	r.expect(r.step(r.snapshotAt(300)).forwardedTo(r.peer), a, b)
 	r.expectNone(r.replicate(a).out.Replies[0].Response.Error)
@@ -266,8 +278,10 @@ func TestStaleReadNeedsNoLeader(t *testing.T) {
 
 // The other request may come from another server, or may have timed out on this one.
 func TestMutationDoesNotGetTheAnswerOfAnotherPayload(t *testing.T) {
-	cordon, uncordon := cordonCommand(1), cordonCommand(1)
-	uncordon.PayloadHash, uncordon.GetCordon().Cordoned = []byte("uncordon"), false
+	cordon := cordonCommand(1)
+	uncordon := cordonCommand(1)
+	uncordon.PayloadHash = []byte("uncordon")
+	uncordon.GetCordon().Cordoned = false
 	r := newRig(t).follow().step(Request{ID: 31, Command: uncordon})
 	r.expectNone(r.replicate(cordon).answered())
 	r.expect(r.replicate(uncordon).out.Replies[0].Response.GetError().GetCode(), logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED)

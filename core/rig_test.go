@@ -75,10 +75,15 @@ func newRig(t *testing.T) *rig {
 		ClusterId: "c", Generation: rigGeneration, Applied: diskRevision, AppliedTerm: diskTerm, LoggedTime: diskTime,
 		Voters: []uint64{selfID, peerID, thirdID}, Settings: record.DefaultSettings(),
 	}
-	r.meta.Settings.RenewMs, r.meta.Settings.LeaseMs, r.meta.Settings.LongLeaseMs = renewMs, shortMs, longMs
+	r.meta.Settings.RenewMs = renewMs
+	r.meta.Settings.LeaseMs = shortMs
+	r.meta.Settings.LongLeaseMs = longMs
 	r.records["m"] = r.meta
 	r.records["w/default"] = &logv1.ClusterNetwork{Name: "default", Spec: &logv1.NetworkSpec{Cidr: "10.210.0.0/16", Cidr6: "fd00::/64"}}
-	r.self, r.peer, r.third, r.host = r.addNode(selfID, voting), r.addNode(peerID, voting), r.addNode(thirdID, voting), r.addNode(hostID, 0)
+	r.self = r.addNode(selfID, voting)
+	r.peer = r.addNode(peerID, voting)
+	r.third = r.addNode(thirdID, voting)
+	r.host = r.addNode(hostID, 0)
 	r.self.Start = rigSeed
 	r.host.Host = &logv1.HostState{
 		BootId: "boot", Epoch: rigEpoch, EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Sequence: 40, Revision: 160,
@@ -140,7 +145,8 @@ func isNew(r *rig)     { r.host.Host = &logv1.HostState{} }
 func hasLease(class logv1.LeaseClass, ms uint32) func(*rig) {
 	return func(r *rig) {
 		p := r.addVM("leased", 140).Placement
-		p.Lease, p.LeaseMs = class, ms
+		p.Lease = class
+		p.LeaseMs = ms
 	}
 }
 
@@ -185,7 +191,8 @@ func (r *rig) restart() *rig {
 	var err error
 	r.node, err = Open(r.cfg, r.image(), r.time())
 	r.must(err)
-	r.inFlight, r.slowDisk = nil, false
+	r.inFlight = nil
+	r.slowDisk = false
 	return r.step(nil)
 }
 
@@ -243,7 +250,8 @@ func (r *rig) snapshotAt(index uint64) Receive {
 }
 
 func (r *rig) wait(d int64) *rig {
-	if r.now += d; r.node != nil && r.node.hasState() {
+	r.now += d
+	if r.node != nil && r.node.hasState() {
 		for n := range r.node.State().Servers {
 			if n.Id != r.silent {
 				r.node.server.contactOf(n.Id).answeredAt = r.now
@@ -263,7 +271,8 @@ func (r *rig) step(in Input) *rig {
 
 // tryStep gives the node an input, and then the answers of the disk and of peer.
 func (r *rig) tryStep(in Input) error {
-	r.out, r.entries = Output{}, nil
+	r.out = Output{}
+	r.entries = nil
 	for queue := []Input{in}; len(queue) > 0; queue = queue[1:] {
 		out, err := r.node.Step(r.time(), queue[0])
 		if err != nil {
@@ -277,7 +286,8 @@ func (r *rig) tryStep(in Input) error {
 			r.Fatal("the applied changes are not in order")
 		}
 		if out.Write != nil {
-			if r.takeBatch(out.Write); !r.slowDisk {
+			r.takeBatch(out.Write)
+			if !r.slowDisk {
 				queue = append(queue, r.finishWrite())
 			}
 		}
@@ -320,13 +330,20 @@ func (r *rig) finishWrite() Wrote {
 
 // envelopeFrom completes e as an authentic message to the node.
 func (r *rig) envelopeFrom(from uint64, e *logv1.Envelope) Receive {
-	e.ClusterId, e.Generation, e.From, e.To, e.ToStart = "c", rigGeneration, from, r.id.ID, rigSeed
+	e.ClusterId = "c"
+	e.Generation = rigGeneration
+	e.From = from
+	e.To = r.id.ID
+	e.ToStart = rigSeed
 	return Receive{Envelope: e, Sender: Sender{Key: fmt.Sprint("key", from)}}
 }
 
 // raftFrom completes m. The default term is that of the node.
 func (r *rig) raftFrom(from uint64, kind raftpb.MessageType, m *raftpb.Message) Receive {
-	m.Type, m.From, m.To, m.Term = &kind, &from, new(r.id.ID), cmp.Or(m.Term, new(r.node.Status().Term))
+	m.Type = &kind
+	m.From = &from
+	m.To = new(r.id.ID)
+	m.Term = cmp.Or(m.Term, new(r.node.Status().Term))
 	in := r.envelopeFrom(from, &logv1.Envelope{})
 	in.Raft = m
 	return in
@@ -381,7 +398,9 @@ func (r *rig) must(err error) {
 // expect compares a value, or the elements of a slice, with want.
 func (r *rig) expect(got any, want ...any) {
 	r.Helper()
-	if g, w := describeValues(got), describeValues(want); g != w {
+	g := describeValues(got)
+	w := describeValues(want)
+	if g != w {
 		r.Fatalf("after %d ns: got\n%swant\n%s", r.now-openedAt, g, w)
 	}
 }

@@ -49,10 +49,15 @@ func (r *rounds) requestContext() []byte {
 }
 
 func (r *rounds) maybeStart(s *server) {
-	if r.waiting.isEmpty() || !r.inFlight.isEmpty() || s.leaderID() == 0 || !s.hasCurrentCommit() {
+	if r.waiting.isEmpty() || !r.inFlight.isEmpty() {
 		return
 	}
-	r.inFlight, r.waiting = r.waiting, ask{}
+	if s.leaderID() == 0 || !s.hasCurrentCommit() {
+		return
+	}
+
+	r.inFlight = r.waiting
+	r.waiting = ask{}
 	r.sendReadIndex(s)
 }
 
@@ -91,6 +96,7 @@ func (r *rounds) expireAndRetry(s *server) {
 			return true
 		})
 	}
+
 	if !r.inFlight.isEmpty() && s.now.Boot-r.startedAt >= roundRetry && s.leaderID() != 0 {
 		r.sendReadIndex(s)
 	}
@@ -107,7 +113,8 @@ func (r *rounds) handleReadState(st raft.ReadState) {
 
 // dropGrants discards the queued Syncs when this server loses the leadership. The hosts will retry.
 func (r *rounds) dropGrants() {
-	r.waiting.grants, r.inFlight.grants = nil, nil
+	r.waiting.grants = nil
+	r.inFlight.grants = nil
 	for i := range r.done {
 		r.done[i].grants = nil
 	}

@@ -51,7 +51,9 @@ func TestPushOfRoutesIsSpreadOverSteps(t *testing.T) {
 	c.step(n, Tick{})
 	c.step(n, Tick{})
 	l := n.server.leading
-	l.pushedTable, l.pushedHost, l.nextTablePushAt = 0, 0, 0
+	l.pushedTable = 0
+	l.pushedHost = 0
+	l.nextTablePushAt = 0
 	for _, v := range l.hosts {
 		v.networkCursor = &logv1.NetworkCursor{Rows: c.state.Revision() - 1, Removals: c.state.Revision() - 1}
 	}
@@ -89,7 +91,8 @@ func newLargeCluster(tb testing.TB, hosts int) *largeCluster {
 
 func (c *largeCluster) apply(cmd *logv1.Command) *logv1.Response {
 	resp := c.state.Apply(c.state.Revision()+1, 1, cmd)
-	if c.state.Changes(); resp.Error != nil {
+	c.state.Changes()
+	if resp.Error != nil {
 		c.Fatal(resp.Error)
 	}
 	return resp
@@ -103,9 +106,12 @@ func (c *largeCluster) finishPlacing() {
 }
 
 func (c *largeCluster) addHost(i int) uint64 {
-	name, zone, disk := fmt.Sprint("h", i), "east", "ssd"
+	name := fmt.Sprint("h", i)
+	zone := "east"
+	disk := "ssd"
 	if i%2 == 1 {
-		zone, disk = "west", "hdd"
+		zone = "west"
+		disk = "hdd"
 	}
 	add := &logv1.AddNodeOp{Name: name, Address: name + ":1", Key: name, Host: true, Level: cluster.Level}
 	id := c.apply(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}).GetNode().Id
@@ -226,7 +232,8 @@ func (c *largeCluster) measureHostChanges() {
 		for _, id := range rack {
 			c.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{NodeId: id, Epoch: 1, Term: 1, WaitedNs: 60 * second}}})
 		}
-		if c.finishPlacing(); c.state.VM("vm0").Placement.GetNodeId() <= rack[len(rack)-1] {
+		c.finishPlacing()
+		if c.state.VM("vm0").Placement.GetNodeId() <= rack[len(rack)-1] {
 			c.Fatal("vm0 has no new host")
 		}
 	})
@@ -291,8 +298,11 @@ func (c *largeCluster) measureLeader() {
 	})
 	c.measure("tick", always, func(c *largeCluster, _ int) { c.step(n, Tick{}) })
 	c.measure("push-100-routes", always, func(c *largeCluster, _ int) {
-		l, cursor := n.server.leading, behind(100)
-		l.pushedTable, l.pushedHost, l.nextTablePushAt = 0, 0, 0
+		l := n.server.leading
+		cursor := behind(100)
+		l.pushedTable = 0
+		l.pushedHost = 0
+		l.nextTablePushAt = 0
 		for _, v := range l.hosts {
 			v.networkCursor = cursor
 		}
@@ -309,7 +319,8 @@ func (c *largeCluster) measureLeader() {
 
 // measureSnapshot also reports the size of a snapshot, and the part of the time that blocks the node's loop.
 func (c *largeCluster) measureSnapshot() {
-	data, sender := logv1.Encode(c.state.Encode()), &logv1.Node{Id: 2, Address: "sender:1", Key: "sender", Server: voting}
+	data := logv1.Encode(c.state.Encode())
+	sender := &logv1.Node{Id: 2, Address: "sender:1", Key: "sender", Server: voting}
 	first, _ := Join(largeServer, []*logv1.Node{sender})
 	var inLoop, installs int64
 	c.measure("install-snapshot", 1, func(c *largeCluster, _ int) {
@@ -323,10 +334,12 @@ func (c *largeCluster) measureSnapshot() {
 		}
 		in.LoadSnapshot(n.Status)
 		start := threadTime()
-		if c.step(n, in); n.State().Revision() != c.state.Revision() {
+		c.step(n, in)
+		if n.State().Revision() != c.state.Revision() {
 			c.Fatal("the snapshot is not installed")
 		}
-		inLoop, installs = inLoop+threadTime()-start, installs+1
+		inLoop = inLoop + threadTime() - start
+		installs = installs + 1
 		c.TB.(*testing.B).ReportMetric(float64(inLoop/installs), "loop-ns/op")
 		c.TB.(*testing.B).ReportMetric(float64(len(data)), "snapshot-bytes")
 	})

@@ -73,8 +73,11 @@ func (n *Node) endorsed(id uint64, chain []Endorsement) bool {
 		if e.Since <= max(n.server.state.Revision(), n.id.ID, n.id.ServerSince) {
 			return false
 		}
-		if cluster.IsServer(n.server.state.Member(e.Signer)) ||
-			!n.hasState() && slices.ContainsFunc(n.servers, func(s *logv1.Node) bool { return s.Key == e.Signer }) {
+		if cluster.IsServer(n.server.state.Member(e.Signer)) {
+			return true
+		}
+		// Until the state arrives, a new server has only the list from its admission.
+		if !n.hasState() && slices.ContainsFunc(n.servers, func(s *logv1.Node) bool { return s.Key == e.Signer }) {
 			return true
 		}
 	}
@@ -106,17 +109,4 @@ func (n *Node) ownAddress() string {
 		return cmp.Or(n.cfg.Address, n.server.state.Node(n.id.ID).GetAddress(), n.id.Address)
 	}
 	return n.id.Address
-}
-
-// followHost records the new address of a host. Only the boot that has the epoch can move the
-// host, so a clone of its disk can't.
-func (l *leader) followHost(v *hostView, n *logv1.Node, m *logv1.Sync) {
-	if m.Address == n.Address || m.Address == "" || len(m.Address) > cluster.MaxAddress ||
-		runsAsServer(n) || n.Lost || m.BootId != n.Host.BootId || l.now.Boot-v.moved < hostProposalRetry {
-		return
-	}
-	if v.moved = l.now.Boot; n.Address == "" && l.state.NodeAt(m.Address) != nil {
-		return
-	}
-	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: &logv1.SetAddressOp{NodeId: n.Id, Address: m.Address}}})
 }

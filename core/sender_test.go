@@ -50,7 +50,8 @@ func TestSecondServerVotesWithTheThird(t *testing.T) {
 
 func TestServerAcceptsRaftOnlyFromServers(t *testing.T) {
 	v := founded(t)
-	server, host := v.invite("n2", true), v.invite("host", false)
+	server := v.invite("n2", true)
+	host := v.invite("host", false)
 	const later = 1000
 	for name, c := range map[string]struct {
 		from   uint64
@@ -95,9 +96,11 @@ func TestOnlyUnappliedEndorsementsIntroduceLeader(t *testing.T) {
 		c.start(r)
 		for _, address := range []string{"address19", ""} {
 			in := r.raftFrom(strangerID, raftpb.MsgHeartbeat, &raftpb.Message{Term: proto.Uint64(diskTerm)})
-			in.Envelope.Address, in.Sender.Endorsements = address, []Endorsement{{strangerID, c.since, c.signer}}
+			in.Envelope.Address = address
+			in.Sender.Endorsements = []Endorsement{{strangerID, c.since, c.signer}}
 			answers := r.wait(10 * second).step(in).sent(raftpb.MsgHeartbeatResp)
-			if r.expect(len(answers) > 0, c.want); c.want {
+			r.expect(len(answers) > 0, c.want)
+			if c.want {
 				r.expect([]string{answers[0].Address, answers[0].Key, answers[0].Envelope.Address}, "address19", "key19", "")
 			}
 		}
@@ -128,7 +131,8 @@ func TestNewServerKeepsItsFirstListOfServers(t *testing.T) {
 func TestEvictedNodeSendsNoAddresses(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		r := newRig(t)
-		r.peer.Lost, r.host.Lost = lost, lost
+		r.peer.Lost = lost
+		r.host.Lost = lost
 		r.open()
 		for from, e := range map[*logv1.Node]*logv1.Envelope{r.host: helloEnvelope(&logv1.Hello{}), r.peer: directoryEnvelope(&logv1.Directory{})} {
 			e.From = from.Id

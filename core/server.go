@@ -60,6 +60,7 @@ func newServer(n *Node, d *disk) (*server, error) {
 	if err := s.checkLevel(d.state); err != nil {
 		return nil, err
 	}
+
 	meta := d.state.Meta()
 	if d.start.GetIndex() > 0 {
 		d.start.ConfState = &raftpb.ConfState{Voters: meta.Voters, Learners: meta.Learners}
@@ -76,17 +77,20 @@ func newServer(n *Node, d *disk) (*server, error) {
 	if err := s.log.SetHardState(d.hard); err != nil {
 		return nil, fmt.Errorf("%w: %v", ErrDisk, err)
 	}
-	readOnly := raft.ReadOnlySafe
+
 	s.writer.hardState = d.hard
-	s.writer.logStart, s.writer.flushedIndex, s.writer.durableIndex = d.start.GetIndex(), meta.Applied, meta.Applied
+	s.writer.logStart = d.start.GetIndex()
+	s.writer.flushedIndex = meta.Applied
+	s.writer.durableIndex = meta.Applied
 	s.writer.keepEntries = n.cfg.KeepEntries
 	s.batchBytes = record.CurrentLimits().BatchBytes
+
 	rn, err := raft.NewRawNode(&raft.Config{
 		ID: n.id.ID, ElectionTick: n.cfg.ElectionTicks, HeartbeatTick: n.cfg.HeartbeatTicks,
 		Storage: s.log, Applied: meta.Applied,
 		MaxSizePerMsg: uint64(s.batchBytes), MaxInflightMsgs: maxInflight, MaxInflightBytes: maxInflightBytes,
 		MaxUncommittedEntriesSize: maxUncommitted, MaxCommittedSizePerReady: uint64(s.batchBytes),
-		CheckQuorum: true, PreVote: true, ReadOnlyOption: readOnly,
+		CheckQuorum: true, PreVote: true, ReadOnlyOption: raft.ReadOnlySafe,
 		DisableProposalForwarding: true, StepDownOnRemoval: true,
 		Logger: quiet{},
 	})
@@ -94,6 +98,7 @@ func newServer(n *Node, d *disk) (*server, error) {
 		return nil, fmt.Errorf("core: start Raft: %w", err)
 	}
 	s.raft = rn
+
 	s.beginStart(d)
 	if slices.Equal(meta.Voters, []uint64{n.id.ID}) && s.starts.wait == 0 {
 		_ = rn.Campaign() // the only voter need not wait for a timeout
@@ -103,7 +108,8 @@ func newServer(n *Node, d *disk) (*server, error) {
 
 // tick advances Raft's clock, and handles timeouts and retries.
 func (s *server) tick() {
-	if s.tickStart(); s.starts.wait == 0 {
+	s.tickStart()
+	if s.starts.wait == 0 {
 		s.raft.Tick()
 		s.tickCampaign()
 		s.callAbsentHosts()
@@ -111,6 +117,7 @@ func (s *server) tick() {
 	if s.leaderID() != 0 {
 		s.leadership.observe(s.now.Boot)
 	}
+
 	s.clients.expireAndRetry(s.Node)
 	s.rounds.expireAndRetry(s)
 	s.watches.answerExpired(s)
@@ -121,21 +128,26 @@ func (s *server) tick() {
 
 // stepRaft passes a peer's message to Raft.
 func (s *server) stepRaft(in Receive) {
-	e, m := in.Envelope, in.Raft
+	e := in.Envelope
+	m := in.Raft
 	if m.GetFrom() != e.From || raft.IsLocalMsg(m.GetType()) || !s.isForThisDisk(e, m) {
 		return
 	}
+
 	if e.Address != "" && s.peerAddresses[e.From] != e.Address {
 		s.peerAddresses[e.From] = e.Address
 	}
 	if m.GetType() == raftpb.MsgSnap && m.Snapshot != nil {
 		m.Snapshot.Data = s.keepSnapshot(in)
 	}
-	if m.GetType() == raftpb.MsgApp && len(m.Entries) == 0 && m.GetCommit() == m.GetIndex() && m.GetCommit() > s.raft.BasicStatus().GetCommit() {
+	isEmptyAppend := m.GetType() == raftpb.MsgApp && len(m.Entries) == 0
+	if isEmptyAppend && m.GetCommit() == m.GetIndex() && m.GetCommit() > s.raft.BasicStatus().GetCommit() {
 		s.needlessAck = m.GetIndex()
 	}
+
 	// An error only means that Raft ignored the message.
 	_ = s.raft.Step(m)
+
 	s.contactOf(e.From).activeUntil = s.now.Boot + contactTimeout
 	if t := m.GetType(); t == raftpb.MsgHeartbeatResp || t == raftpb.MsgAppResp { // a server that receives nothing still campaigns
 		s.contactOf(e.From).answeredAt = s.now.Boot
@@ -153,6 +165,7 @@ func (s *server) handlePeerLost(peer uint64) {
 		return
 	}
 	_ = s.raft.ForgetLeader()
+
 	followers := slices.DeleteFunc(slices.Clone(s.state.Meta().GetVoters()), func(v uint64) bool { return v == peer })
 	rank := slices.Index(followers, s.id.ID)
 	if rank < 0 {
@@ -182,6 +195,26 @@ func (s *server) tickCampaign() {
 	}
 }
 
+// processAndPush handles Raft's Readys. A leader then continues the migrations, and sends the changes to the hosts.
+func (s *server) processAndPush() error {
+	if err := s.processReady(); err != nil {
+		return err
+	}
+	l := s.leading
+	if l == nil {
+		return nil
+	}
+
+	if l.advanceMigrations() {
+		if err := s.processReady(); err != nil {
+			return err
+		}
+	}
+	l.pushNetworkTable()
+	l.pushAssignments()
+	return nil
+}
+
 // processReady handles Raft's Readys until none is left or one has to wait for the disk.
 func (s *server) processReady() error {
 	for !s.writer.busy {
@@ -192,6 +225,7 @@ func (s *server) processReady() error {
 		if !s.raft.HasReady() {
 			break
 		}
+
 		rd := s.raft.Ready()
 		ops, err := s.prepareReady(&rd)
 		if err != nil {
@@ -206,6 +240,7 @@ func (s *server) processReady() error {
 		s.ready = &rd
 		s.startWrite(ops)
 	}
+
 	if !s.writer.busy && s.writer.needsBatch(s.now.Boot) {
 		s.startWrite(nil)
 	}
@@ -221,25 +256,30 @@ func (s *server) prepareReady(rd *raft.Ready) (ops []Op, err error) {
 		}
 	}
 	s.received = nil
+
 	s.noteStarts(rd.Entries)
 	last, _ := s.log.LastIndex()
 	ops = s.writer.appendEntries(ops, rd.Entries, last)
+
 	if !raft.IsEmptyHardState(rd.HardState) {
-		vote := rd.HardState.GetTerm() != s.writer.hardState.GetTerm() || rd.HardState.GetVote() != s.writer.hardState.GetVote()
+		old := s.writer.hardState
 		s.writer.hardState = rd.HardState
-		if vote && len(ops) == 0 {
-			ops = []Op{putMessage(Meta, keyHardState, s.writer.hardState)}
-		}
-		if vote {
+		// No message leaves before a new term or vote is durable, or the server could vote twice after a crash.
+		if rd.HardState.GetTerm() != old.GetTerm() || rd.HardState.GetVote() != old.GetVote() {
+			if len(ops) == 0 {
+				ops = []Op{putMessage(Meta, keyHardState, s.writer.hardState)}
+			}
 			return ops, nil
 		}
 	}
+
 	if len(ops) == 0 && hasConfChange(rd.CommittedEntries) {
 		// Persist the commit index before applying a configuration change. A removed server is switched off
 		// once its removal is visible. If only it and this server stored the entry, no peer could confirm
 		// the commit after a restart.
 		ops = []Op{putMessage(Meta, keyHardState, s.writer.hardState)}
 	}
+
 	leads := s.leading != nil
 	if rd.SoftState != nil {
 		leads = rd.RaftState == raft.StateLeader
@@ -284,14 +324,18 @@ func (s *server) handleWrote(seq uint64) error {
 	if !w.busy || seq < w.seq {
 		return nil
 	}
-	w.busy, s.starts.durable = false, true
+
+	w.busy = false
+	s.starts.durable = true
 	w.durableIndex = w.flushedIndex
 	if w.nextLogStart > 0 {
-		w.logStart, w.nextLogStart = w.nextLogStart, 0
+		w.logStart = w.nextLogStart
+		w.nextLogStart = 0
 		if err := s.log.Compact(w.logStart); err != nil && err != raft.ErrCompacted {
 			return fmt.Errorf("core: compact to %d: %w", w.logStart, err)
 		}
 	}
+
 	if rd := s.ready; rd != nil {
 		s.ready = nil
 		return s.finishReady(rd)
@@ -306,11 +350,14 @@ func (s *server) finishReady(rd *raft.Ready) error {
 		if err := s.log.ApplySnapshot(rd.Snapshot); err != nil {
 			return fmt.Errorf("core: install a snapshot: %w", err)
 		}
-		s.state, s.pendingState = s.pendingState, nil
-		s.cachedView, s.cachedServers = nil, nil
+		s.state = s.pendingState
+		s.pendingState = nil
+		s.cachedView = nil
+		s.cachedServers = nil
 		s.writer.logStart = s.state.Revision()
 		s.clients.handleSnapshot(s.Node)
 	}
+
 	if err := s.log.Append(rd.Entries); err != nil {
 		return fmt.Errorf("core: append: %w", err)
 	}
@@ -319,6 +366,7 @@ func (s *server) finishReady(rd *raft.Ready) error {
 			return fmt.Errorf("core: hard state: %w", err)
 		}
 	}
+
 	s.updateRole(rd.SoftState)
 	for _, m := range rd.Messages {
 		s.sendRaft(m)
@@ -326,12 +374,14 @@ func (s *server) finishReady(rd *raft.Ready) error {
 	for _, r := range rd.ReadStates {
 		s.rounds.handleReadState(r)
 	}
+
 	for _, e := range rd.CommittedEntries {
 		s.applyEntry(e)
 		if err := s.checkLevel(s.state); err != nil {
 			return err
 		}
 	}
+
 	s.raft.Advance(*rd)
 	s.rounds.serveConfirmed(s)
 	s.watches.answerOutdated(s)
@@ -352,7 +402,8 @@ func (s *server) updateRole(st *raft.SoftState) {
 	case s.leading == nil || s.leading.term != term:
 		s.leading = newLeader(s, term)
 	}
-	if s.countLeaderChange(st.Lead); st.Lead != 0 {
+	s.countLeaderChange(st.Lead)
+	if st.Lead != 0 {
 		s.clients.resubmitAll(s)
 	}
 }
@@ -384,10 +435,12 @@ func (s *server) applyCommand(e *raftpb.Entry) {
 		s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
 		return
 	}
+
 	cmd := &logv1.Command{}
 	if err := logv1.Decode(e.GetData(), cmd); err != nil {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
 	}
+
 	resp := s.state.Apply(e.GetIndex(), e.GetTerm(), cmd)
 	s.clients.answerApplied(s.Node, cmd, resp)
 	if s.leading != nil {
@@ -401,32 +454,39 @@ func (s *server) takeChanges() []cluster.Change {
 	list := s.state.Changes()
 	if s.leading != nil {
 		for i := range list {
-			if id, ok := list[i].Node(); ok {
-				s.leading.changedHosts[id] = struct{}{}
-				s.leading.noteRouted(s.state.Node(id)) // a host that returns counts before the next tick
-			}
-			if vm, ok := list[i].Record.(*logv1.VM); ok && vm.Migration.GetOther() != nil {
-				s.leading.dueMigrations = append(s.leading.dueMigrations, vm.Name)
-			}
-			if v, ok := list[i].Record.(*logv1.ClusterVolume); ok {
-				s.leading.changedHosts[v.NodeId] = struct{}{}
-				for _, c := range v.Copies {
-					s.leading.changedHosts[c.NodeId] = struct{}{}
-				}
-			}
+			s.leading.noteChange(&list[i])
 		}
 	}
 	return list
+}
+
+// noteChange marks the hosts and migrations that a changed record concerns.
+func (l *leader) noteChange(change *cluster.Change) {
+	if id, ok := change.Node(); ok {
+		l.changedHosts[id] = struct{}{}
+		l.noteRouted(l.state.Node(id)) // a host that returns counts before the next tick
+	}
+	if vm, ok := change.Record.(*logv1.VM); ok && vm.Migration.GetOther() != nil {
+		l.dueMigrations = append(l.dueMigrations, vm.Name)
+	}
+	if volume, ok := change.Record.(*logv1.ClusterVolume); ok {
+		l.changedHosts[volume.NodeId] = struct{}{}
+		for _, c := range volume.Copies {
+			l.changedHosts[c.NodeId] = struct{}{}
+		}
+	}
 }
 
 func (s *server) sendRaft(m *raftpb.Message) {
 	if m.GetType() == raftpb.MsgApp && m.GetTerm() < s.writer.hardState.GetTerm() {
 		return // a newer leader may have replaced its entries in the log, so lastStart could miss one
 	}
-	if m.GetType() == raftpb.MsgAppResp && !m.GetReject() && m.GetIndex() == s.needlessAck && s.needlessAck != 0 {
+	isAck := m.GetType() == raftpb.MsgAppResp && !m.GetReject()
+	if isAck && s.needlessAck != 0 && m.GetIndex() == s.needlessAck {
 		s.needlessAck = 0
 		return
 	}
+
 	msg := Message{To: m.GetTo(), Address: s.addressOf(m.GetTo()), Envelope: &logv1.Envelope{}, Raft: m}
 	if !raft.IsResponseMsg(m.GetType()) {
 		msg.Envelope.Address = s.ownAddress()
@@ -441,7 +501,8 @@ func (s *server) sendRaft(m *raftpb.Message) {
 			s.raft.ReportSnapshot(m.GetTo(), raft.SnapshotFailure)
 			return
 		}
-		msg.State, msg.Envelope.ToStart = f.state, f.state.Node(m.GetTo()).GetStart()
+		msg.State = f.state
+		msg.Envelope.ToStart = f.state.Node(m.GetTo()).GetStart()
 	}
 	s.sendMessage(msg)
 }

@@ -74,7 +74,8 @@ func TestConfigurationChangeWaitsForDurableCommit(t *testing.T) {
 
 func TestEntriesThatCommitConfigurationChangeAreStored(t *testing.T) {
 	m := appendAfter(diskRevision, diskTerm, &logv1.Command{})
-	m.Commit, m.Entries[0].Type = m.Entries[0].Index, raftpb.EntryConfChangeV2.Enum()
+	m.Commit = m.Entries[0].Index
+	m.Entries[0].Type = raftpb.EntryConfChangeV2.Enum()
 	m.Entries[0].Data = logv1.Encode(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{newConfChange(raftpb.ConfChangeRemoveNode, thirdID)}})
 	r := newRig(t).follow().hear(peerID, raftpb.MsgApp, m).restart()
 	r.expect(r.node.State().Meta().Voters, selfID, peerID)
@@ -94,7 +95,8 @@ func TestFollowersCampaignInTurnWhenTheLeaderExits(t *testing.T) {
 		"not a voter":    {[]uint64{peerID, thirdID}, peerID, "..."},
 		"not the leader": {[]uint64{selfID, peerID, thirdID}, thirdID, "..."},
 	}, func(r *rig, c exit) {
-		r.meta.Voters, r.cutOff = c.voters, true
+		r.meta.Voters = c.voters
+		r.cutOff = true
 		r.expect(r.follow().step(PeerLost{c.lost}).node.Status().Quorum, c.lost != peerID)
 		for _, want := range c.want {
 			r.expect(len(r.sent(raftpb.MsgPreVote)) > 0, want == 'x')
@@ -178,7 +180,9 @@ func TestDamagedSnapshotStopsTheServer(t *testing.T) {
 func TestDamagedEntryIsNotSkipped(t *testing.T) {
 	runCases(t, map[string]raftpb.EntryType{"command": raftpb.EntryNormal, "configuration": raftpb.EntryConfChangeV2}, func(r *rig, kind raftpb.EntryType) {
 		m := appendAfter(diskRevision, diskTerm, &logv1.Command{})
-		m.Commit, m.Entries[0].Type, m.Entries[0].Data = m.Entries[0].Index, &kind, []byte{0xff}
+		m.Commit = m.Entries[0].Index
+		m.Entries[0].Type = &kind
+		m.Entries[0].Data = []byte{0xff}
 		defer func() { r.expectText(recover(), "decode entry 201") }()
 		r.follow().hear(peerID, raftpb.MsgApp, m)
 	})

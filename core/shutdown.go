@@ -56,7 +56,8 @@ func (n *Node) handleShutdown(in Shutdown) {
 	}
 	n.handOver()
 	if h := n.host; h != nil {
-		h.planContext.ShutdownAt, h.shutdown.endedAt = n.shutdown.begunAt, 0
+		h.planContext.ShutdownAt = n.shutdown.begunAt
+		h.shutdown.endedAt = 0
 		h.planAll()
 	}
 }
@@ -65,7 +66,10 @@ func (n *Node) handleShutdown(in Shutdown) {
 // not repeated at once.
 func (n *Node) handOver() {
 	due := n.shutdown.begunAt != 0 && n.now.Boot >= n.shutdown.handoverAt
-	if due && n.Leads() != 0 && n.server.leading.transferLeadership() {
+	if !due || n.Leads() == 0 {
+		return
+	}
+	if n.server.leading.transferLeadership() {
 		n.shutdown.handoverAt = n.now.Boot + answerTimeout
 	}
 }
@@ -74,6 +78,7 @@ func (n *Node) shutdownStatus() ShutdownStatus {
 	if n.shutdown.begunAt == 0 {
 		return ShutdownStatus{}
 	}
+
 	handsOver := n.Leads() != 0 && n.now.Boot-n.shutdown.begunAt < answerTimeout && len(n.server.state.Meta().GetVoters()) > 1
 	st := ShutdownStatus{Begun: true, Done: !handsOver}
 	if h := n.host; h != nil {
@@ -134,7 +139,8 @@ func (h *host) takeShutdown(g *logv1.Grant) {
 	if g.ServersRevision < h.shutdown.revision {
 		return
 	}
-	h.shutdown.recorded, h.shutdown.revision = g.Shutdown, g.ServersRevision
+	h.shutdown.recorded = g.Shutdown
+	h.shutdown.revision = g.ServersRevision
 	if held := g.Shutdown != nil; held != h.planContext.Held {
 		h.planContext.Held = held
 		h.planAll()

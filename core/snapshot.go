@@ -27,10 +27,12 @@ func (in *Receive) LoadSnapshot(status func() Status) {
 	if in.Raft.GetType() != raftpb.MsgSnap {
 		return
 	}
+
 	servers := status().Servers
-	if len(servers) == 0 || slices.ContainsFunc(servers, func(s *logv1.Node) bool {
+	isSenderOrSigner := func(s *logv1.Node) bool {
 		return s.Key == in.Sender.Key || slices.ContainsFunc(in.Sender.Endorsements, func(e Endorsement) bool { return e.Signer == s.Key })
-	}) {
+	}
+	if len(servers) == 0 || slices.ContainsFunc(servers, isSenderOrSigner) {
 		in.snapshot = loadSnapshot(in.Envelope.GetSnapshot())
 	}
 }
@@ -53,6 +55,7 @@ func loadSnapshot(data []byte) *loadedSnapshot {
 	if err != nil {
 		return &loadedSnapshot{err: fmt.Errorf("core: load a snapshot: %w", err)}
 	}
+
 	ops := append(make([]Op, 0, len(decoded.Records)+spareOps),
 		Op{Table: Log, Key: indexKey(0), Range: true},
 		Op{Table: State, Key: []byte{0}, Range: true},
@@ -87,7 +90,9 @@ func (s *server) prepareInstall(snap *raftpb.Snapshot) ([]Op, error) {
 	if err := s.checkLevel(state); err != nil {
 		return nil, err
 	}
-	s.pendingState, s.starts.logged = state, nil
+
+	s.pendingState = state
+	s.starts.logged = nil
 	s.writer.dirty = nil
 	s.writer.flushedIndex = state.Revision()
 	return loaded.ops, nil

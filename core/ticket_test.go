@@ -24,7 +24,8 @@ func TestGrantTellsTheHostTheLeadersTime(t *testing.T) {
 	v, host := withStatelessHost(t)
 	for range 5 {
 		v.runFor(second)
-		want, got := v.nodes[1].node.Status().LeaderTime, host.Status().LeaderTime
+		want := v.nodes[1].node.Status().LeaderTime
+		got := host.Status().LeaderTime
 		if now := got.Logged + got.Age; want.Term != v.nodes[1].node.Leads() || want.Logged < 20*second ||
 			got.Term != want.Term || got.Age > 4*second || now < want.Logged || now > want.Logged+500*milli {
 			t.Errorf("the host has %+v, and the leader %+v", got, want)
@@ -34,7 +35,8 @@ func TestGrantTellsTheHostTheLeadersTime(t *testing.T) {
 
 func TestLateGrantDoesNotTurnTheLeadersTimeBack(t *testing.T) {
 	_, n := withStatelessHost(t)
-	h, before := n.host, n.Status().LeaderTime
+	h := n.host
+	before := n.Status().LeaderTime
 	for i, want := range []access.LeaderTime{before, {Term: 9, Logged: 7, Age: before.Age}} {
 		h.pendingSyncs[1] = h.grantedSyncAt - 1 + int64(i)
 		h.handleGrant(1, &logv1.Grant{NodeId: n.id.ID, BootId: n.cfg.BootID, Nonce: 1, Granted: true, Epoch: h.epoch, Settings: h.settings, Term: 9, LoggedTime: 7})
@@ -60,7 +62,8 @@ func TestEvictedHostGetsNoAssignmentsAndNoLease(t *testing.T) {
 
 func TestServerReportsItsRemoval(t *testing.T) {
 	v := founded(t)
-	stays, leaves := v.invite("n2", true), v.invite("n3", true)
+	stays := v.invite("n2", true)
+	leaves := v.invite("n3", true)
 	v.doCommand(1, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n3"}}})
 	v.runFor(5 * second)
 	for _, id := range []uint64{1, stays, leaves} {
@@ -69,7 +72,8 @@ func TestServerReportsItsRemoval(t *testing.T) {
 		}
 	}
 	n := v.nodes[stays].node
-	if n.id.ID = n.Status().Applied + 1; n.Status().Removed {
+	n.id.ID = n.Status().Applied + 1
+	if n.Status().Removed {
 		t.Error("a server that has not applied its admission is removed")
 	}
 }

@@ -32,6 +32,7 @@ func (l *leader) reconcileConfig(g member.Group) {
 	if id == 0 {
 		return
 	}
+
 	l.confProposedAt = l.now.Boot
 	if id == l.id.ID && l.transferLeadership() {
 		return
@@ -53,17 +54,21 @@ func (s *server) applyConfChange(e *raftpb.Entry) {
 	if err := errors.Join(proto.Unmarshal(e.GetData(), &cc), proto.Unmarshal(cc.Context, times)); err != nil {
 		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
 	}
+
+	change := cc.Changes[0]
 	for _, to := range []member.Place{member.Learner, member.Voter} {
-		if c := cc.Changes[0]; c.GetType() == confChangeTypes[to] && !s.state.Voting().Allows(c.GetNodeId(), to, times.LoggedTime) {
+		isStale := change.GetType() == confChangeTypes[to] && !s.state.Voting().Allows(change.GetNodeId(), to, times.LoggedTime)
+		if isStale {
 			s.state.Apply(e.GetIndex(), e.GetTerm(), nil)
 			return
 		}
 	}
+
 	conf := s.raft.ApplyConfChange(&cc)
 	s.state.Reconfigure(e.GetIndex(), e.GetTerm(), conf.GetVoters(), conf.GetLearners(), times)
 	if s.leading != nil {
 		s.leading.advanceLoggedTime(times)
-		if c := s.contactOf(cc.Changes[0].GetNodeId()); c.answeredAt == 0 { // a new learner gets its first message only now
+		if c := s.contactOf(change.GetNodeId()); c.answeredAt == 0 { // a new learner gets its first message only now
 			c.nextAbsenceProposal = s.now.Boot + member.VoterSilence(s.state.Settings())
 		}
 	}
@@ -86,13 +91,16 @@ func (l *leader) recordAbsences(g member.Group) {
 	if 2*silent >= len(g.Meta.Voters) { // this leader is the one that was paused or cut off
 		return
 	}
+
 	for _, n := range g.Servers {
 		if n.Server != logv1.ServerState_SERVER_STATE_VOTER && n.Server != logv1.ServerState_SERVER_STATE_LEARNER {
 			continue
 		}
-		c, absent := l.contactOf(n.Id), l.isSilent(n.Id)
+		c := l.contactOf(n.Id)
+		absent := l.isSilent(n.Id)
 		isKnown := absent || n.Id == l.id.ID || c.answeredAt >= l.electedAt
-		if isKnown && absent != (n.Absence != nil) && l.now.Boot >= c.nextAbsenceProposal {
+		isRecorded := absent == (n.Absence != nil)
+		if isKnown && !isRecorded && l.now.Boot >= c.nextAbsenceProposal {
 			c.nextAbsenceProposal = l.now.Boot + hostProposalRetry
 			l.propose(&logv1.Command{Op: &logv1.Command_Absence{Absence: &logv1.AbsenceOp{NodeId: n.Id, Absent: absent}}})
 		}
@@ -108,25 +116,27 @@ func runsAsServer(n *logv1.Node) bool { return cluster.IsServer(n) && !member.Aw
 // A voter is responsive only if it has replicated the entry at index leaving. Recent activity is not
 // enough, because a delayed message can come from a server that has failed since.
 func (l *leader) canRemoveServer(id, leaving uint64) bool {
-	rest, answer := 0, 0
+	var remaining, responsive int
 	l.raft.WithProgress(func(peer uint64, t raft.ProgressType, pr progress) {
 		if peer == id || t != raft.ProgressTypePeer {
 			return
 		}
-		rest++
-		if pr.RecentActive && pr.Match >= leaving || peer == l.id.ID {
-			answer++
+		remaining++
+		hasReplicated := pr.RecentActive && pr.Match >= leaving
+		if hasReplicated || peer == l.id.ID {
+			responsive++
 		}
 	})
-	return answer > rest/2
+	return responsive > remaining/2
 }
 
 // caughtUp reports whether a learner responds and has nearly all of the log. Raft treats a newly
 // added learner as active, so only Match > 0 proves that it has ever responded.
 func (l *leader) caughtUp(id uint64) (ok bool) {
+	const maxLagEntries = 64
 	l.raft.WithProgress(func(peer uint64, _ raft.ProgressType, pr progress) {
 		if peer == id {
-			ok = pr.RecentActive && pr.Match > 0 && pr.Match+64 >= l.raft.BasicStatus().GetCommit()
+			ok = pr.RecentActive && pr.Match > 0 && pr.Match+maxLagEntries >= l.raft.BasicStatus().GetCommit()
 		}
 	})
 	return ok
@@ -146,8 +156,11 @@ func (l *leader) successor() (best uint64) {
 	var match uint64
 	l.raft.WithProgress(func(peer uint64, t raft.ProgressType, pr progress) {
 		stays := l.state.Node(peer).GetHost().GetShutdown() == nil
-		if peer != l.id.ID && t == raft.ProgressTypePeer && pr.RecentActive && stays && (best == 0 || pr.Match > match) {
-			best, match = peer, pr.Match
+		isOtherVoter := peer != l.id.ID && t == raft.ProgressTypePeer
+		isEligible := isOtherVoter && pr.RecentActive && stays
+		if isEligible && (best == 0 || pr.Match > match) {
+			best = peer
+			match = pr.Match
 		}
 	})
 	return best

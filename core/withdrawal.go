@@ -15,18 +15,22 @@ const withdrawalSyncInterval = 200 * milli
 
 // noteWithdrawals makes the host report at once when its router has carried out a change for which a stop may wait.
 func (h *host) noteWithdrawals(change *logv1.NetworkTable) {
-	if slices.ContainsFunc(change.GetEndpoints(), func(e *logv1.Endpoint) bool {
+	isWithdrawn := func(e *logv1.Endpoint) bool {
 		return e.GetService() != "" && e.Replica <= logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
-	}) {
+	}
+	if slices.ContainsFunc(change.GetEndpoints(), isWithdrawn) {
 		h.network.awaitedRevision = change.Revision
 	}
 }
 
 func (h *host) takeRouted(revision uint64) {
-	if n := &h.network; revision != 0 {
-		h.hasUnsent = h.hasUnsent || n.routedRevision < n.awaitedRevision
-		n.routedRevision = revision
+	if revision == 0 {
+		return
 	}
+	if h.network.routedRevision < h.network.awaitedRevision {
+		h.hasUnsent = true
+	}
+	h.network.routedRevision = revision
 }
 
 // trackWithdrawal keeps the list for Sync.withdrawing. Sent messages share the list, so a change copies it.
@@ -51,7 +55,7 @@ func (h *host) takeWithdrawn(g *logv1.Grant, askedAt int64) {
 
 // noteRouted lowers routedEverywhere to the revision of a node's router, if that node may send connections. n may be nil.
 func (l *leader) noteRouted(n *logv1.Node) {
-	if n.GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !n.Host.Suspect && !n.Lost && !n.Host.Shutdown.GetComplete() {
+	if holdsLeases(n) && !n.Host.Suspect && !n.Host.Shutdown.GetComplete() {
 		l.routedEverywhere = min(l.routedEverywhere, l.viewOfHost(n.Id).routedRevision)
 	}
 }
@@ -59,7 +63,8 @@ func (l *leader) noteRouted(n *logv1.Node) {
 // confirmWithdrawals returns Grant.withdrawn. The state must have the host's reports, because an earlier one
 // could put a replica back in service.
 func (l *leader) confirmWithdrawals(m *logv1.Sync, h *logv1.HostState) []string {
-	if len(m.Withdrawing) == 0 || slices.ContainsFunc(m.Observations, func(o *logv1.Observation) bool { return o.Sequence > h.Sequence }) {
+	isUnrecorded := func(o *logv1.Observation) bool { return o.Sequence > h.Sequence }
+	if len(m.Withdrawing) == 0 || slices.ContainsFunc(m.Observations, isUnrecorded) {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(m.Withdrawing), func(uid string) bool {

@@ -31,18 +31,27 @@ var deployAnnotations = []string{vmspec.ProjectAnnotation, vmspec.RecordAnnotati
 
 // IsGuarded reports whether a VM reaches its host, or still runs with a spec that does. The VM may be nil.
 func IsGuarded(s Records, vm *logv1.VM) bool {
-	running := vm.GetStatus().GetSpecGeneration()
-	if vmspec.ReachesHost(vm.GetSpec()) || running == 0 || running == vm.SpecGeneration {
-		return vmspec.ReachesHost(vm.GetSpec())
+	if vmspec.ReachesHost(vm.GetSpec()) {
+		return true
 	}
-	return slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return g.SpecGeneration >= running && vmspec.ReachesHost(g.Spec) })
+
+	running := vm.GetStatus().GetSpecGeneration()
+	if running == 0 || running == vm.SpecGeneration {
+		return false
+	}
+	return slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool {
+		return g.SpecGeneration >= running && vmspec.ReachesHost(g.Spec)
+	})
 }
 
 // affectsGuarded reports whether a command changes a guarded VM, something that it uses, or what an admin will make of it.
 func affectsGuarded(s Records, cmd *logv1.Command) bool {
-	if slices.ContainsFunc(deployAnnotations, func(key string) bool { _, ok := cmd.GetTags().GetAnnotations()[key]; return ok }) {
-		return true
+	for _, key := range deployAnnotations {
+		if _, isSet := cmd.GetTags().GetAnnotations()[key]; isSet {
+			return true
+		}
 	}
+
 	switch op := cmd.Op.(type) {
 	case *logv1.Command_CreateVm: // the VM would get the SSH host key that an admin has prepared, and delete it
 		return s.HostKey(op.CreateVm.GetName()) != nil || oversteps(s, op.CreateVm.GetSpec(), nil)
@@ -54,13 +63,7 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		vm := s.VM(op.RollbackVm.GetName())
 		return slices.ContainsFunc(s.History(vm.GetName()), func(g *logv1.Generation) bool { return oversteps(s, g.Spec, vm.GetSpec()) })
 	case *logv1.Command_RestoreSnapshot:
-		p := s.Snapshot(op.RestoreSnapshot.GetName())
-		for _, saved := range p.GetVolumes() { // a revert also replaces the volumes that its VM may only read
-			if isGuarded(s, logv1.Kind_KIND_VOLUME, saved.Name) {
-				return true
-			}
-		}
-		return isGuarded(s, logv1.Kind_KIND_SNAPSHOT, p.GetName()) || oversteps(s, p.GetSpec(), s.VM(p.GetVm()).GetSpec())
+		return revertAffectsGuarded(s, s.Snapshot(op.RestoreSnapshot.GetName()))
 	case *logv1.Command_DeleteVm:
 		return isGuarded(s, logv1.Kind_KIND_VM, op.DeleteVm.GetName())
 	case *logv1.Command_Power:
@@ -86,17 +89,45 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 	case *logv1.Command_DeleteImage:
 		return isGuarded(s, logv1.Kind_KIND_IMAGE, op.DeleteImage.GetName())
 	case *logv1.Command_Tag:
-		image, name := s.Image("sha256:"+op.Tag.GetDigest()), op.Tag.GetName()
-		return image.GetName() != "" && image.Name != name && isGuardedImage(s, image, "") || takesName(s, op.Tag.GetDigest(), name)
+		return nameAffectsGuarded(s, op.Tag.GetDigest(), op.Tag.GetName())
 	case *logv1.Command_AddContainer:
-		digest, c := op.AddContainer.GetDigest(), op.AddContainer.GetContainer()
-		image := s.Image("sha256:" + digest)
-		return changesProgram(image.GetContainer(), c) && isGuardedImage(s, image, "") ||
-			slices.ContainsFunc(c.GetReferences(), func(name string) bool { return takesName(s, digest, name) })
+		return containerAffectsGuarded(s, op.AddContainer.GetDigest(), op.AddContainer.GetContainer())
 	case *logv1.Command_PutSecret:
 		return isGuardedSecret(s, op.PutSecret.GetName())
 	}
 	return false
+}
+
+// revertAffectsGuarded is affectsGuarded for a revert to a snapshot, which may be nil.
+func revertAffectsGuarded(s Records, snapshot *logv1.VMSnapshot) bool {
+	for _, saved := range snapshot.GetVolumes() { // a revert also replaces the volumes that its VM may only read
+		if isGuarded(s, logv1.Kind_KIND_VOLUME, saved.Name) {
+			return true
+		}
+	}
+	if isGuarded(s, logv1.Kind_KIND_SNAPSHOT, snapshot.GetName()) {
+		return true
+	}
+	return oversteps(s, snapshot.GetSpec(), s.VM(snapshot.GetVm()).GetSpec())
+}
+
+// nameAffectsGuarded is affectsGuarded for a new name of an image.
+func nameAffectsGuarded(s Records, digest, name string) bool {
+	image := s.Image("sha256:" + digest)
+	losesName := image.GetName() != "" && image.Name != name
+	if losesName && isGuardedImage(s, image, "") {
+		return true
+	}
+	return takesName(s, digest, name)
+}
+
+// containerAffectsGuarded is affectsGuarded for a new configuration of a container image.
+func containerAffectsGuarded(s Records, digest string, config *logv1.ContainerConfig) bool {
+	image := s.Image("sha256:" + digest)
+	if changesProgram(image.GetContainer(), config) && isGuardedImage(s, image, "") {
+		return true
+	}
+	return slices.ContainsFunc(config.GetReferences(), func(name string) bool { return takesName(s, digest, name) })
 }
 
 // isGuardedSecret reports whether a guarded VM has a secret in one of its specs. A host may still start an earlier one.
@@ -111,10 +142,12 @@ func isGuardedSecret(s Records, name string) bool {
 
 // updateOversteps reports whether an update changes a guarded VM, or results in a spec that oversteps.
 func updateOversteps(s Records, op *logv1.UpdateVMOp) bool {
-	vm, spec := s.VM(op.GetName()), op.GetSpec()
+	vm := s.VM(op.GetName())
+	spec := op.GetSpec()
 	if vm == nil {
 		return oversteps(s, spec, nil)
 	}
+
 	old := record.WrittenSpec(vm)
 	if op.Merge {
 		spec, _, _ = vmspec.Merge(old, spec, op.Fields) // Apply reports the error
@@ -128,9 +161,10 @@ func isGuarded(s Records, kind logv1.Kind, name string) bool {
 	case logv1.Kind_KIND_VM:
 		return IsGuarded(s, s.VM(name))
 	case logv1.Kind_KIND_SNAPSHOT:
-		p := s.Snapshot(name)
-		vm := s.VM(p.GetVm())
-		return vmspec.ReachesHost(p.GetSpec()) || vm.GetUid() == p.GetVmUid() && IsGuarded(s, vm)
+		snapshot := s.Snapshot(name)
+		vm := s.VM(snapshot.GetVm())
+		isSameVM := vm.GetUid() == snapshot.GetVmUid() // a later VM may have the same name
+		return vmspec.ReachesHost(snapshot.GetSpec()) || (isSameVM && IsGuarded(s, vm))
 	case logv1.Kind_KIND_VOLUME:
 		for vm := range s.VolumeUses(s.Volume(name).GetUid()) {
 			if IsGuarded(s, vm) {
@@ -176,21 +210,32 @@ func changesProgram(old, next *logv1.ContainerConfig) bool {
 	if old == nil || next == nil {
 		return false
 	}
-	old, next = logv1.Clone(old), logv1.Clone(next)
-	old.References, next.References, old.ManifestDigest, next.ManifestDigest = nil, nil, "", ""
-	return !logv1.Equal(old, next)
+	return !logv1.Equal(withoutOrigin(old), withoutOrigin(next))
+}
+
+// withoutOrigin returns a copy of a configuration without the fields that only identify its image.
+func withoutOrigin(config *logv1.ContainerConfig) *logv1.ContainerConfig {
+	config = logv1.Clone(config)
+	config.References = nil
+	config.ManifestDigest = ""
+	return config
 }
 
 // oversteps reports whether a spec writes to the volume of a guarded VM, or makes its host call another machine. old may be nil.
 func oversteps(s Records, spec, old *blixardv1.VMSpec) bool {
-	if slices.ContainsFunc(spec.GetVolumes(), func(m *blixardv1.VolumeMount) bool {
-		return !m.GetReadOnly() && isGuarded(s, logv1.Kind_KIND_VOLUME, m.GetVolume())
-	}) {
-		return true
+	for _, mount := range spec.GetVolumes() {
+		if !mount.GetReadOnly() && isGuarded(s, logv1.Kind_KIND_VOLUME, mount.GetVolume()) {
+			return true
+		}
 	}
-	h, was := spec.GetHealth(), old.GetHealth()
-	approved := probesElsewhere(old) && logv1.Equal(h.GetTcp(), was.GetTcp()) && logv1.Equal(h.GetHttp(), was.GetHttp())
-	return probesElsewhere(spec) && !approved
+
+	// Only an admin can have set such a probe in the old spec, so an editor may keep it.
+	health := spec.GetHealth()
+	oldHealth := old.GetHealth()
+	isApproved := probesElsewhere(old) &&
+		logv1.Equal(health.GetTcp(), oldHealth.GetTcp()) &&
+		logv1.Equal(health.GetHttp(), oldHealth.GetHttp())
+	return probesElsewhere(spec) && !isApproved
 }
 
 // probesElsewhere reports whether a health check has an address that is not the VM's own. Package vmspec limits the loopback to published ports.
@@ -200,8 +245,11 @@ func probesElsewhere(spec *blixardv1.VMSpec) bool {
 	if err != nil || a.IsLoopback() || a.IsUnspecified() {
 		return false
 	}
-	return !a.IsGlobalUnicast() || !slices.ContainsFunc(spec.NetworkInterfaces(), func(i *blixardv1.Interface) bool {
+
+	hasAddress := func(i *blixardv1.Interface) bool {
 		address, _, _ := strings.Cut(i.GetAddress(), "/")
 		return address == a.String()
-	})
+	}
+	isOwn := a.IsGlobalUnicast() && slices.ContainsFunc(spec.NetworkInterfaces(), hasAddress)
+	return !isOwn
 }

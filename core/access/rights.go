@@ -74,6 +74,7 @@ func RightForAdmin(s Records, cmd *logv1.Command) Right {
 		return Edit
 	}
 	specOf := func(vm string) *blixardv1.VMSpec { return s.VM(vm).GetSpec() }
+
 	switch op := cmd.Op.(type) {
 	case *logv1.Command_AddNode, *logv1.Command_Readmit:
 		return Join

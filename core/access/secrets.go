@@ -38,15 +38,18 @@ func (s SecretSite) UsedBy(vm *logv1.VM) (names []string) {
 	if vm.Deleting {
 		return nil
 	}
+
 	mounts := vm.Spec.GetSecrets()
 	if running := vm.GetStatus().GetSpecGeneration(); vm.Placement != nil && running != vm.SpecGeneration {
 		fallback := s.Fallback(vm)
 		for _, g := range s.History(vm.Name) {
-			if g == fallback || g.SpecGeneration >= running && !record.HasEnded(vm) {
+			mayBeRunning := g.SpecGeneration >= running && !record.HasEnded(vm)
+			if g == fallback || mayBeRunning {
 				mounts = slices.Concat(mounts, g.Spec.GetSecrets())
 			}
 		}
 	}
+
 	for _, m := range mounts {
 		names = append(names, m.Secret)
 	}
@@ -56,7 +59,8 @@ func (s SecretSite) UsedBy(vm *logv1.VM) (names []string) {
 
 // Users returns the sorted names of the VMs that use a secret.
 func (s SecretSite) Users(secret string) []string {
-	return slices.DeleteFunc(slices.Collect(s.Mounting(secret)), func(name string) bool { return !slices.Contains(s.UsedBy(s.VM(name)), secret) })
+	isUnused := func(vm string) bool { return !slices.Contains(s.UsedBy(s.VM(vm)), secret) }
+	return slices.DeleteFunc(slices.Collect(s.Mounting(secret)), isUnused)
 }
 
 // IsFor reports whether the host of a VM may get the value of a secret. The VM may be nil.
@@ -80,23 +84,30 @@ func (s SecretSite) Put(op *logv1.PutSecretOp, tags *logv1.TagChange, uid string
 	if err := checkSealed(op.GetName(), op.GetEncrypted()); err != nil {
 		return nil, err
 	}
-	old, next := s.Secret(op.Name), &logv1.Secret{Name: op.Name, Uid: uid, CreateTime: now}
+	old := s.Secret(op.Name)
 	if old != nil && !op.Replace {
 		return nil, text.Error(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "", text.SecretExists, op.Name)
-	} else if old != nil {
+	}
+
+	next := &logv1.Secret{Name: op.Name, Uid: uid, CreateTime: now}
+	if old != nil {
 		next = logv1.Clone(old)
 	}
 	if !bytes.Equal(next.Encrypted, op.Encrypted) {
-		next.Encrypted, next.UpdateTime = op.Encrypted, now
+		next.Encrypted = op.Encrypted
+		next.UpdateTime = now
 	}
+
 	merged := record.ApplyTags(&logv1.Tags{Labels: next.Labels, Annotations: next.Annotations}, tags, index)
-	next.Labels, next.Annotations = merged.Labels, merged.Annotations
+	next.Labels = merged.Labels
+	next.Annotations = merged.Annotations
 	if err := vmspec.ValidateLabels("labels", next.Labels); err != nil {
 		return nil, err
 	}
 	if err := vmspec.ValidateAnnotations("annotations", next.Annotations); err != nil {
 		return nil, err
 	}
+
 	if logv1.Equal(old, next) {
 		return old, nil
 	}
@@ -115,9 +126,17 @@ func checkSealed(name string, encrypted []byte) *logv1.Error {
 // Reseal returns the record after a ResealSecretOp, or nil if a user has replaced or deleted the value meanwhile.
 func (s SecretSite) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
 	old := s.Secret(op.GetName())
-	if old == nil || !bytes.Equal(old.Encrypted, op.Replaces) || checkSealed(op.Name, op.Encrypted) != nil {
+	if old == nil {
 		return nil
 	}
+	// The operation has the value that was read earlier, and must not undo a user's replacement.
+	if !bytes.Equal(old.Encrypted, op.Replaces) {
+		return nil
+	}
+	if checkSealed(op.Name, op.Encrypted) != nil {
+		return nil
+	}
+
 	next := logv1.Clone(old)
 	next.Encrypted = op.Encrypted
 	return next
@@ -133,6 +152,7 @@ func (s SecretSite) CheckDelete(name, uid string, revision uint64) *logv1.Error 
 	case revision != 0 && revision < old.Revision:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.RevisionDiffers, name, old.Revision, revision)
 	}
+
 	if users := s.Users(name); len(users) > 0 {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.SecretInUse, name, record.DescribeNames(users), users[0])
 	}

@@ -33,8 +33,10 @@ type LeaderTime struct {
 
 // CheckTicket returns nil if a ticket permits a use, and otherwise the reason. The caller verifies the signature.
 func CheckTicket(t *logv1.Ticket, u Use, now LeaderTime) *logv1.Error {
+
+	permitted := Use{Holder: t.Holder.GetKey(), Target: t.TargetKey, Purpose: t.Purpose, Object: t.Object}
 	switch {
-	case u != Use{t.Holder.GetKey(), t.TargetKey, t.Purpose, t.Object}:
+	case u != permitted:
 		return &logv1.Error{
 			Code:    logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
 			Reason:  "TicketForOtherUse",
@@ -84,6 +86,7 @@ func (o Orders) Require(target uint64, u Use) bool {
 	prefetches := func(v *logv1.VolumeOrder) bool {
 		return u.Purpose == logv1.Purpose_PURPOSE_IMAGE && requires(&logv1.Assignment{Sources: v.Replication.GetPrefetch()})
 	}
+
 	return slices.ContainsFunc(o.Assignments, requires) || slices.ContainsFunc(o.Volumes, prefetches) ||
 		slices.ContainsFunc(o.Preparations, func(p *logv1.Preparation) bool { return isBuild(p.Runner) })
 }

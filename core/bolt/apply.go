@@ -40,6 +40,12 @@ func applyOps(tx *bbolt.Tx, s *summaries, values *sealer, lists ...[]core.Op) er
 	return s.put(tx.Bucket(ownBucket))
 }
 
+// put stores the summaries in our own bucket.
+func (s *summaries) put(b *bbolt.Bucket) error {
+	v, _ := sealValue(ownTable, summaryKey, s.encode())
+	return b.Put(summaryKey, v)
+}
+
 func applyOp(tx *bbolt.Tx, s *summary, values *sealer, op core.Op) error {
 	switch {
 	case isRange(op) && len(op.Key) == 0 && len(op.End) == 0:
@@ -105,6 +111,7 @@ func removeRange(b *bbolt.Bucket, s *summary, from, to []byte) error {
 		s.drop(crc)
 		keys = append(keys, bytes.Clone(k))
 	}
+
 	for _, k := range keys {
 		if err := b.Delete(k); err != nil {
 			return err

@@ -101,7 +101,7 @@ func run(t *testing.T, path string, seed, limit uint64, after time.Duration) (la
 		line := lines.Text()
 		seq, err := strconv.Atoi(line)
 		// The first write creates the write-ahead log. Odd seeds are killed after it.
-		if after > 0 && (line == "open" && seed%2 == 0 || err == nil && last == 0) {
+		if after > 0 && ((line == "open" && seed%2 == 0) || (err == nil && last == 0)) {
 			time.AfterFunc(after, func() { cmd.Process.Kill() })
 		}
 		if err == nil {
@@ -131,7 +131,7 @@ func modelOf(image core.Image) model {
 func (m model) apply(ops []core.Op) {
 	for _, op := range ops {
 		for k := range m[op.Table] {
-			if op.Range && k >= string(op.Key) && (len(op.End) == 0 || k < string(op.End)) || !op.Range && k == string(op.Key) {
+			if (op.Range && k >= string(op.Key) && (len(op.End) == 0 || k < string(op.End))) || (!op.Range && k == string(op.Key)) {
 				delete(m[op.Table], k)
 			}
 		}

@@ -40,7 +40,9 @@ func (c counting) Write(b core.Batch) {
 
 func (h *harness) Open() (core.Disk, core.Image) {
 	h.cond = sync.NewCond(&h.mu)
-	h.last, h.reports, h.ended = 0, nil, false
+	h.last = 0
+	h.reports = nil
+	h.ended = false
 	d, image, err := Open(h.path, Options{
 		Wrote: func(w core.Wrote) {
 			h.mu.Lock()

@@ -73,6 +73,7 @@ func (d *Disk) Close() error {
 	d.wake.Signal()
 	d.mu.Unlock()
 	<-d.done
+
 	if d.wal.file != nil {
 		d.wal.file.Close()
 	}
@@ -92,6 +93,7 @@ func (d *Disk) writeLoop() {
 			d.failed = d.removeWAL()
 			return
 		}
+
 		begin := time.Now()
 		if err := d.commitBatches(group); err != nil {
 			d.stopWithError(group, err)
@@ -101,6 +103,7 @@ func (d *Disk) writeLoop() {
 		if d.opts.Took != nil {
 			d.opts.Took(time.Since(begin))
 		}
+
 		if !d.passGate(beforeReport) {
 			d.failed = errGate
 			return
@@ -125,8 +128,10 @@ func (d *Disk) takeBatches() []core.Batch {
 
 func (d *Disk) stopWithError(group []core.Batch, err error) {
 	d.mu.Lock()
-	d.closed, d.queue = true, nil
+	d.closed = true
+	d.queue = nil
 	d.mu.Unlock()
+
 	if errors.Is(err, errGate) {
 		d.failed = err
 		return
@@ -144,6 +149,7 @@ func (d *Disk) commitBatches(group []core.Batch) error {
 	if !d.passGate(beforeCommit) {
 		return errGate
 	}
+
 	ops := slices.Clip(group[0].Ops)
 	for _, b := range group[1:] {
 		ops = append(ops, b.Ops...)
@@ -151,13 +157,14 @@ func (d *Disk) commitBatches(group []core.Batch) error {
 	if appended, err := d.wal.tryAppend(ops); appended || err != nil {
 		return err
 	}
+
 	if d.wal.file == nil {
 		d.wal, _ = createWAL(d.path + walSuffix) // without space for it, writes are only slower
 	}
 	if d.wal.file == nil {
 		return d.checkpoint(ops, 0)
 	}
-	return d.checkpoint(ops, rand.Uint64()|1)
+	return d.checkpoint(ops, rand.Uint64()|1) // an odd id differs from 0, and from that of unused sectors
 }
 
 // removeWAL moves the content of the write-ahead log into the database, which is then complete without it.
@@ -180,6 +187,7 @@ func (d *Disk) checkpoint(more []core.Op, id uint64) (err error) {
 	d.values.reset()
 	changed := d.summaries
 	changed.checkpoint = id
+
 	tx, err := d.db.Begin(true)
 	if err != nil {
 		return err
@@ -190,8 +198,12 @@ func (d *Disk) checkpoint(more []core.Op, id uint64) (err error) {
 	if err := tx.Commit(); err != nil {
 		return err
 	}
+
 	clear(d.wal.ops)
-	d.summaries, d.wal.checkpoint, d.wal.next, d.wal.ops = changed, id, 0, d.wal.ops[:0]
+	d.summaries = changed
+	d.wal.checkpoint = id
+	d.wal.next = 0
+	d.wal.ops = d.wal.ops[:0]
 	return nil
 }
 
@@ -202,12 +214,15 @@ func (d *Disk) replayWAL() (image core.Image, err error) {
 	if err != nil {
 		return image, err
 	}
-	err = applyOps(tx, new(d.summaries), &sealer{}, d.wal.ops)
+	if err := applyOps(tx, new(d.summaries), &sealer{}, d.wal.ops); err != nil {
+		return image, errors.Join(err, tx.Rollback())
+	}
+
 	for t := range core.Table(core.Tables) {
 		c := tableBucket(tx, t).Cursor()
-		for k, v := c.First(); k != nil && err == nil; k, v = c.Next() {
+		for k, v := c.First(); k != nil; k, v = c.Next() {
 			image[t] = append(image[t], core.KV{Key: bytes.Clone(k), Value: bytes.Clone(v[:len(v)-crcLen])})
 		}
 	}
-	return image, errors.Join(err, tx.Rollback())
+	return image, tx.Rollback()
 }

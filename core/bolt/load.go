@@ -25,12 +25,14 @@ func loadImage(r io.ReaderAt, size int64) (core.Image, summaries, error) {
 	if err != nil {
 		return image, found, err
 	}
+
 	for t := range core.Table(core.Tables) {
 		value, ok := buckets[t.String()]
 		if !ok {
 			return image, found, corruptionError("table %s is missing", t)
 		}
-		if image[t], found.tables[t], err = f.readTable(t, value); err != nil {
+		image[t], found.tables[t], err = f.readTable(t, value)
+		if err != nil {
 			return core.Image{}, found, fmt.Errorf("table %s: %w", t, err)
 		}
 		if found.tables[t] != stored.tables[t] {
@@ -71,17 +73,9 @@ func (f *file) readSummaries(header []byte) (summaries, error) {
 	if err != nil {
 		return summaries{}, err
 	}
-	v, _, err := unsealValue(ownTable, versionKey, records[string(versionKey)])
-	if err != nil {
+
+	if err := checkVersion(records[string(versionKey)]); err != nil {
 		return summaries{}, err
-	}
-	if len(v) != 4 {
-		return summaries{}, corruptionError("the format version has %d bytes", len(v))
-	}
-	if n := binary.BigEndian.Uint32(v); n > version {
-		return summaries{}, fmt.Errorf("%w: the file has format %d, and this version supports formats up to %d", ErrNewer, n, version)
-	} else if n != version {
-		return summaries{}, fmt.Errorf("%w: the file has format %d, and this version requires format %d", ErrOlder, n, version)
 	}
 	if len(records) != 2 {
 		return summaries{}, corruptionError("bucket %s has %d records", ownBucket, len(records))
@@ -91,6 +85,26 @@ func (f *file) readSummaries(header []byte) (summaries, error) {
 		return summaries{}, err
 	}
 	return decodeSummaries(s)
+}
+
+// checkVersion returns an error unless the stored record has the format version of this program.
+func checkVersion(stored []byte) error {
+	value, _, err := unsealValue(ownTable, versionKey, stored)
+	if err != nil {
+		return err
+	}
+	if len(value) != 4 {
+		return corruptionError("the format version has %d bytes", len(value))
+	}
+
+	format := binary.BigEndian.Uint32(value)
+	switch {
+	case format > version:
+		return fmt.Errorf("%w: the file has format %d, and this version supports formats up to %d", ErrNewer, format, version)
+	case format < version:
+		return fmt.Errorf("%w: the file has format %d, and this version requires format %d", ErrOlder, format, version)
+	}
+	return nil
 }
 
 func (f *file) readTable(t core.Table, header []byte) ([]core.KV, summary, error) {

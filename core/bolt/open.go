@@ -58,7 +58,7 @@ func (o Options) bbolt() *bbolt.Options {
 }
 
 // Open opens or creates the disk at path, and returns its content. Errors wrap ErrCorrupt,
-// ErrNewer, ErrInUse, or an error of the operating system. A rejected file is not changed.
+// ErrNewer, ErrOlder, ErrInUse, or an error of the operating system. A rejected file is not changed.
 //
 // Records on the same page share memory. Copy a small record before keeping it for long.
 func Open(path string, opts Options) (*Disk, core.Image, error) {
@@ -91,6 +91,7 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	if err := lockFile(f, opts.LockWait); err != nil {
 		return nil, core.Image{}, err
 	}
+
 	info, err := f.Stat()
 	if err != nil {
 		return nil, core.Image{}, err
@@ -105,16 +106,9 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	if err != nil {
 		return nil, core.Image{}, err
 	}
+
 	d := &Disk{path: path, opts: opts, file: f, summaries: found, done: make(chan struct{})}
-	if found.checkpoint != 0 {
-		d.wal, err = openWAL(path+walSuffix, found.checkpoint)
-	}
-	if err == nil {
-		d.db, err = openBolt(f, opts)
-	}
-	if err == nil && len(d.wal.ops) > 0 {
-		image, err = d.replayWAL()
-	}
+	image, err = d.attach(image)
 	if err != nil {
 		d.wal.file.Close() // may be nil
 		return nil, core.Image{}, err
@@ -122,6 +116,25 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	d.wake = sync.NewCond(&d.mu)
 	d.reserveSpace()
 	return d, image, nil
+}
+
+// attach opens the write-ahead log and bbolt. The result is the image of the last checkpoint with the log's operations.
+func (d *Disk) attach(checkpointed core.Image) (_ core.Image, err error) {
+	if id := d.summaries.checkpoint; id != 0 {
+		d.wal, err = openWAL(d.path+walSuffix, id)
+		if err != nil {
+			return core.Image{}, err
+		}
+	}
+	d.db, err = openBolt(d.file, d.opts)
+	if err != nil {
+		return core.Image{}, err
+	}
+
+	if len(d.wal.ops) == 0 {
+		return checkpointed, nil
+	}
+	return d.replayWAL()
 }
 
 // openBolt hands the open, locked and checked file to bbolt. The lock belongs to
@@ -187,15 +200,17 @@ func createDatabase(path string) error {
 	name := f.Name()
 	defer os.Remove(name)
 	f.Close()
+
 	if err := formatDatabase(name); err != nil {
 		return err
 	}
 	if err := os.Link(name, path); err != nil && !errors.Is(err, os.ErrExist) {
-		if _, lost := os.Stat(path); lost != nil {
+		if _, statErr := os.Stat(path); statErr != nil {
 			return err
 		}
-		return nil
+		return nil // another process has created the database, and may have removed our temporary file
 	}
+
 	// Other temporary files are from crashes, or from processes that have lost the race.
 	stale, _ := filepath.Glob(path + ".new-*")
 	for _, s := range stale {
@@ -211,6 +226,7 @@ func formatDatabase(name string) (err error) {
 	if err != nil {
 		return err
 	}
+
 	err = db.Update(func(tx *bbolt.Tx) error {
 		for t := range core.Table(core.Tables) {
 			if _, err := tx.CreateBucket(bucketName(t)); err != nil {
@@ -231,10 +247,4 @@ func formatDatabase(name string) (err error) {
 		err = db.Sync()
 	}
 	return errors.Join(err, db.Close())
-}
-
-// put stores the summaries in our own bucket.
-func (s *summaries) put(b *bbolt.Bucket) error {
-	v, _ := sealValue(ownTable, summaryKey, s.encode())
-	return b.Put(summaryKey, v)
 }

@@ -65,12 +65,14 @@ func openFile(r io.ReaderAt, size int64) (*file, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	newest := first
 	if second.tx > first.tx {
 		newest = second
 	}
-	older := first.tx + second.tx - newest.tx
-	if first.pageSize != second.pageSize || first.tx%2 != 0 || second.tx%2 != 1 || older+1 != newest.tx {
+	isSuccessive := min(first.tx, second.tx)+1 == newest.tx
+	alternates := first.tx%2 == 0 && second.tx%2 == 1 // bbolt writes transaction n to page n%2
+	if first.pageSize != second.pageSize || !alternates || !isSuccessive {
 		return nil, corruptionError("the two meta pages are not of successive transactions (%d and %d)", first.tx, second.tx)
 	}
 	if limit := uint64(size) / newest.pageSize; newest.pages > limit {
@@ -94,6 +96,7 @@ func readMeta(r io.ReaderAt, offset int64) (meta, error) {
 		pages:    native.Uint64(b[40:]),
 		tx:       native.Uint64(b[48:]),
 	}
+
 	switch {
 	case native.Uint32(b) != magic:
 		return m, corruptionError("no meta page at byte %d: this is not a database of blixard, or its first pages are lost", offset)
@@ -149,6 +152,7 @@ func (f *file) readNode(id uint64) (*node, error) {
 	if got := native.Uint64(b); got != id {
 		return nil, corruptionError("page %d has the number %d", id, got)
 	}
+
 	if more := uint64(native.Uint32(b[12:])); more > 0 {
 		if err := f.claimPages(id+1, more); err != nil {
 			return nil, err
@@ -158,6 +162,7 @@ func (f *file) readNode(id uint64) (*node, error) {
 			return nil, err
 		}
 	}
+
 	n, err := parseNode(b)
 	if err != nil {
 		return nil, fmt.Errorf("page %d: %w", id, err)
@@ -184,7 +189,8 @@ type node struct {
 // parseNode reads a page exactly as bbolt packs it: the elements, then key and
 // value of each, in order, without a gap.
 func parseNode(b []byte) (*node, error) {
-	flags, count := native.Uint16(b[8:]), int(native.Uint16(b[10:]))
+	flags := native.Uint16(b[8:])
+	count := int(native.Uint16(b[10:]))
 	n := &node{leaf: flags == leafFlag, used: headerLen + count*leafLen}
 	if flags != leafFlag && flags != branchFlag {
 		return nil, corruptionError("the page is neither a leaf nor a branch (%#x)", flags)
@@ -195,6 +201,7 @@ func parseNode(b []byte) (*node, error) {
 	if n.used > len(b) {
 		return nil, corruptionError("the %d elements do not fit", count)
 	}
+
 	n.elements = make([]element, count)
 	for i := range n.elements {
 		at := headerLen + i*leafLen
@@ -207,16 +214,24 @@ func parseNode(b []byte) (*node, error) {
 				return nil, corruptionError("element %d has the kind %d", i, kind)
 			}
 			e.bucket = kind == bucketFlag
-			pos, keyLen, valueLen = native.Uint32(raw[4:]), native.Uint32(raw[8:]), native.Uint32(raw[12:])
+			pos = native.Uint32(raw[4:])
+			keyLen = native.Uint32(raw[8:])
+			valueLen = native.Uint32(raw[12:])
 		} else {
-			pos, keyLen, e.page = native.Uint32(raw), native.Uint32(raw[4:]), native.Uint64(raw[8:])
+			pos = native.Uint32(raw)
+			keyLen = native.Uint32(raw[4:])
+			e.page = native.Uint64(raw[8:])
 		}
-		if at+int(pos) != n.used || keyLen == 0 || uint64(keyLen)+uint64(valueLen) > uint64(len(b)-n.used) {
+
+		followsPrevious := at+int(pos) == n.used
+		fits := uint64(keyLen)+uint64(valueLen) <= uint64(len(b)-n.used)
+		if !followsPrevious || keyLen == 0 || !fits {
 			return nil, corruptionError("element %d is at the wrong position", i)
 		}
 		value := n.used + int(keyLen)
 		end := value + int(valueLen)
-		e.key, e.value = b[n.used:value:value], b[value:end:end]
+		e.key = b[n.used:value:value]
+		e.value = b[value:end:end]
 		n.used = end
 		if i > 0 && bytes.Compare(n.elements[i-1].key, e.key) >= 0 {
 			return nil, corruptionError("element %d is out of order", i)
@@ -232,7 +247,8 @@ func (f *file) walkBucket(value []byte, each func(element) error) error {
 	if len(value) < bucketLen {
 		return corruptionError("a bucket's header has %d bytes", len(value))
 	}
-	root, sequence := native.Uint64(value), native.Uint64(value[8:])
+	root := native.Uint64(value)
+	sequence := native.Uint64(value[8:])
 	if sequence != 0 {
 		return corruptionError("a bucket has sequence %d, which blixard does not use", sequence)
 	}
@@ -242,6 +258,7 @@ func (f *file) walkBucket(value []byte, each func(element) error) error {
 		}
 		return f.walkTree(root, each)
 	}
+
 	// A small bucket is a page of its own inside the value.
 	inner := value[bucketLen:]
 	if len(inner) < headerLen || native.Uint64(inner) != 0 || native.Uint32(inner[12:]) != 0 {
@@ -279,6 +296,7 @@ func (f *file) walkTree(root uint64, each func(element) error) error {
 		if first != nil && (len(n.elements) == 0 || !bytes.Equal(first, n.elements[0].key)) {
 			return corruptionError("page %d does not begin with the key in its parent", id)
 		}
+
 		for _, e := range n.elements {
 			if !n.leaf {
 				if err := down(e.page, e.key, depth+1); err != nil {

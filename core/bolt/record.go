@@ -46,7 +46,8 @@ type sealer struct{ buffer []byte }
 
 // seal is like sealValue. The result is valid until reset.
 func (s *sealer) seal(t core.Table, key, value []byte) ([]byte, uint32) {
-	crc, size := checksum(t, key, value), len(value)+crcLen
+	crc := checksum(t, key, value)
+	size := len(value) + crcLen
 	if cap(s.buffer)-len(s.buffer) < size {
 		s.buffer = make([]byte, 0, max(size, min(2*cap(s.buffer), 2*walSize)))
 	}
@@ -83,8 +84,15 @@ func unsealValue(t core.Table, key, stored []byte) ([]byte, uint32, error) {
 // the order of changes.
 type summary struct{ count, sum uint64 }
 
-func (s *summary) add(crc uint32)  { s.count++; s.sum += uint64(crc) }
-func (s *summary) drop(crc uint32) { s.count--; s.sum -= uint64(crc) }
+func (s *summary) add(crc uint32) {
+	s.count++
+	s.sum += uint64(crc)
+}
+
+func (s *summary) drop(crc uint32) {
+	s.count--
+	s.sum -= uint64(crc)
+}
 
 // summaries describe the content of the database at a checkpoint.
 type summaries struct {

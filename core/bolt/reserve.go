@@ -17,14 +17,26 @@ const reserveAgain = 10 * time.Second
 // grown. So the next transactions succeed on a full file system. With less free space, the reserve
 // is smaller.
 func (d *Disk) reserveSpace() {
-	if d.opts.Reserve == 0 || d.wal.next > 0 && !d.reserveIsShort { // only a checkpoint lets the file grow
+	if d.opts.Reserve == 0 {
 		return
 	}
+	mayHaveGrown := d.wal.next == 0 // only a checkpoint lets the file grow
+	if !mayHaveGrown && !d.reserveIsShort {
+		return
+	}
+
 	info, err := d.file.Stat()
-	if err != nil || info.Size() == d.reservedAtSize && (!d.reserveIsShort || time.Since(d.reserveTime) < reserveAgain) {
+	if err != nil {
 		return
 	}
-	d.reservedAtSize, d.reserveIsShort, d.reserveTime = info.Size(), false, time.Now()
+	isRetryDue := d.reserveIsShort && time.Since(d.reserveTime) >= reserveAgain
+	if info.Size() == d.reservedAtSize && !isRetryDue {
+		return
+	}
+
+	d.reservedAtSize = info.Size()
+	d.reserveIsShort = false
+	d.reserveTime = time.Now()
 	for extra := d.opts.Reserve; extra >= leastReserve; extra /= 2 {
 		err := unix.Fallocate(int(d.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, info.Size()+extra)
 		if !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.EDQUOT) {

@@ -46,6 +46,7 @@ func createWAL(path string) (wal, error) {
 	if err != nil {
 		return wal{}, err
 	}
+
 	w := wal{file: f, content: unusedSectors(walSize / sectorSize)}
 	for at := 0; at < walSize && err == nil; at += blockSize { // one large write would be cached as one folio, which each sync must scan
 		_, err = f.Write(w.content[at:][:blockSize])
@@ -62,7 +63,8 @@ func (w *wal) setFlags(flags int) { _, _ = unix.FcntlInt(w.file.Fd(), unix.F_SET
 
 // writeBlocks writes the blocks that have the bytes from start to end.
 func (w *wal) writeBlocks(start, end int) error {
-	start, end = start/blockSize*blockSize, (end+blockSize-1)/blockSize*blockSize
+	start = start / blockSize * blockSize
+	end = (end + blockSize - 1) / blockSize * blockSize
 	_, err := w.file.WriteAt(w.content[start:end], int64(start))
 	if errors.Is(err, unix.EINVAL) { // O_DIRECT needs a larger alignment here
 		w.setFlags(0)
@@ -85,13 +87,17 @@ func openWAL(path string, checkpoint uint64) (w wal, err error) {
 	w.content, err = os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return w, corruptionError("the daemon was not stopped, and %s with its last changes is missing", path)
-	} else if err != nil {
+	}
+	if err != nil {
 		return w, err
 	}
-	if w.ops, err = readFrames(w.content, checkpoint); err != nil {
+	w.ops, err = readFrames(w.content, checkpoint)
+	if err != nil {
 		return w, fmt.Errorf("%s: %w", path, err)
 	}
-	if w.file, err = os.OpenFile(path, os.O_RDWR, 0); err != nil {
+
+	w.file, err = os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
 		return w, err
 	}
 	w.setFlags(unix.O_DIRECT)
@@ -112,19 +118,22 @@ func (w *wal) tryAppend(ops []core.Op) (bool, error) {
 	if w.checkpoint == 0 || count > free {
 		return false, nil
 	}
+
 	for i := range count {
-		s := w.content[(w.next+i)*sectorSize:][:sectorSize]
-		clear(s)
-		binary.BigEndian.PutUint64(s[4:], w.checkpoint)
-		binary.BigEndian.PutUint16(s[12:], uint16(w.next))
-		binary.BigEndian.PutUint16(s[14:], uint16(count))
-		copy(s[sectorHeader:], w.payload[i*sectorPayload:])
-		binary.BigEndian.PutUint32(s, sectorChecksum(w.next+i, s))
+		sector := w.content[(w.next+i)*sectorSize:][:sectorSize]
+		clear(sector)
+		binary.BigEndian.PutUint64(sector[4:], w.checkpoint)
+		binary.BigEndian.PutUint16(sector[12:], uint16(w.next))
+		binary.BigEndian.PutUint16(sector[14:], uint16(count))
+		copy(sector[sectorHeader:], w.payload[i*sectorPayload:])
+		binary.BigEndian.PutUint32(sector, sectorChecksum(w.next+i, sector))
 	}
+
 	if err := w.writeBlocks(w.next*sectorSize, (w.next+count)*sectorSize); err != nil {
 		return false, err
 	}
-	w.next, w.ops = w.next+count, append(w.ops, ops...)
+	w.next += count
+	w.ops = append(w.ops, ops...)
 	return true, os.NewSyscallError("fdatasync", unix.Fdatasync(int(w.file.Fd())))
 }
 
@@ -138,24 +147,30 @@ func readFrames(content []byte, checkpoint uint64) (ops []core.Op, err error) {
 	if len(content) != walSize {
 		return nil, corruptionError("the file has %d bytes, and not %d", len(content), walSize)
 	}
+
 	var payload []byte
 	first := 0 // the sector after the last complete frame
 	for i := range walSize / sectorSize {
-		s := content[i*sectorSize:][:sectorSize]
-		if binary.BigEndian.Uint32(s) != sectorChecksum(i, s) {
+		sector := content[i*sectorSize:][:sectorSize]
+		if binary.BigEndian.Uint32(sector) != sectorChecksum(i, sector) {
 			return nil, corruptionError("sector %d does not match its checksum", i)
 		}
-		if binary.BigEndian.Uint64(s[4:]) != checkpoint {
+		if binary.BigEndian.Uint64(sector[4:]) != checkpoint {
 			continue
 		}
-		if int(binary.BigEndian.Uint16(s[12:])) != first {
+
+		frameStart := int(binary.BigEndian.Uint16(sector[12:]))
+		frameSectors := int(binary.BigEndian.Uint16(sector[14:]))
+		if frameStart != first {
 			return nil, corruptionError("the frame at sector %d is incomplete, and sector %d has a later one", first, i)
 		}
-		if payload = append(payload, s[sectorHeader:]...); len(payload) == int(binary.BigEndian.Uint16(s[14:]))*sectorPayload {
+		payload = append(payload, sector[sectorHeader:]...)
+		if len(payload) == frameSectors*sectorPayload {
 			if ops, err = decodeOps(ops, payload); err != nil {
 				return nil, corruptionError("the frame at sector %d: %v", first, err)
 			}
-			first, payload = i+1, nil
+			first = i + 1
+			payload = nil
 		}
 	}
 	return ops, nil
@@ -169,28 +184,39 @@ const (
 )
 
 func appendOp(b []byte, op core.Op) []byte {
-	kind, value := byte(kindPut), op.Value
+	kind := byte(kindPut)
+	value := op.Value
 	if isRange(op) {
-		kind, value = kindRange, op.End
+		kind = kindRange
+		value = op.End
 	} else if op.Value == nil {
 		kind = kindDelete
 	}
-	return protowire.AppendBytes(protowire.AppendBytes(append(b, byte(op.Table), kind), op.Key), value)
+
+	b = append(b, byte(op.Table), kind)
+	b = protowire.AppendBytes(b, op.Key)
+	return protowire.AppendBytes(b, value)
 }
 
 // decodeOps appends the operations in the payload of a frame to ops. They share its memory.
 func decodeOps(ops []core.Op, b []byte) ([]core.Op, error) {
+	// n is the length of the last field, which b still begins with. A negative n means that the field is incomplete.
 	count, n := protowire.ConsumeVarint(b)
 	for ; count > 0 && n >= 0 && len(b) >= n+2; count-- {
-		op, kind := core.Op{Table: core.Table(b[n])}, b[n+1]
+		op := core.Op{Table: core.Table(b[n])}
+		kind := b[n+1]
 		b = b[n+2:]
-		if op.Key, n = protowire.ConsumeBytes(b); n < 0 {
+		op.Key, n = protowire.ConsumeBytes(b)
+		if n < 0 {
 			break
 		}
 		b = b[n:]
-		if op.Value, n = protowire.ConsumeBytes(b); kind == kindRange {
-			op.Range, op.End = true, op.Value
+		op.Value, n = protowire.ConsumeBytes(b)
+		if kind == kindRange {
+			op.Range = true
+			op.End = op.Value
 		}
+
 		if kind != kindPut {
 			op.Value = nil
 		}

@@ -24,12 +24,16 @@ type crashed struct {
 
 // crashAfterCheckpoints returns a disk whose log has sectors of an earlier checkpoint, and ends with a frame of several sectors.
 func crashAfterCheckpoints(t testing.TB) (c crashed) {
-	path, w, r := filepath.Join(t.TempDir(), "db"), make(written, 1), rand.New(rand.NewPCG(3, 0))
+	path := filepath.Join(t.TempDir(), "db")
+	w := make(written, 1)
+	r := rand.New(rand.NewPCG(3, 0))
 	d, image := mustOpen(t, path, w.options())
-	c.earlier, c.content = modelOf(image), modelOf(image)
+	c.earlier = modelOf(image)
+	c.content = modelOf(image)
 	for seq := 1; seq <= 250; seq++ {
 		ops := append(randomOps(r, seq), core.Op{Table: core.Meta, Key: []byte("vote"), Value: randomBytes(r, 2000)})
-		if c.content.apply(ops); seq < 250 {
+		c.content.apply(ops)
+		if seq < 250 {
 			c.earlier.apply(ops)
 		} else {
 			c.earlierWAL, _ = os.ReadFile(path + walSuffix)
@@ -72,7 +76,8 @@ func TestTornFrameIsDropped(t *testing.T) {
 	for _, lost := range []int{sectors[0], sectors[1], sectors[len(sectors)-1]} {
 		torn := bytes.Clone(c.wal)
 		copy(torn[lost:][:sectorSize], c.earlierWAL[lost:])
-		path, w := c.place(t, torn), make(written, 1)
+		path := c.place(t, torn)
+		w := make(written, 1)
 		d, image := mustOpen(t, path, w.options())
 		if !c.earlier.equal(image) {
 			t.Fatalf("without the sector at %d, the disk does not have the content before the last batch", lost)
@@ -138,7 +143,8 @@ func TestWALSurvivesRefusedDirectWrite(t *testing.T) {
 	if err := w.writeBlocks(0, 1); err != nil || !isDirect() {
 		t.Fatalf("an aligned write has ended O_DIRECT, or failed: %v", err)
 	}
-	w.checkpoint, w.content = 1, append([]byte{0}, w.content...)[1:] // the memory is not aligned
+	w.checkpoint = 1
+	w.content = append([]byte{0}, w.content...)[1:] // the memory is not aligned
 	if appended, err := w.tryAppend([]core.Op{{Table: core.Meta, Key: []byte("vote"), Value: []byte{1}}}); !appended || err != nil {
 		t.Fatalf("tryAppend returned %t, %v", appended, err)
 	}

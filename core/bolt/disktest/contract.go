@@ -23,6 +23,7 @@ func Contract(t *testing.T, open func(t *testing.T) Harness) {
 			l.finishTest()
 		})
 	}
+
 	t.Run("any number of batches may be lost, but in order", func(t *testing.T) {
 		for choice := range uint64(16) {
 			l := newLife(t, open(t))
@@ -36,14 +37,27 @@ func Contract(t *testing.T, open func(t *testing.T) Harness) {
 			l.finishTest()
 		}
 	})
+
 	t.Run("against the model", func(t *testing.T) {
 		rapid.Check(t, func(r *rapid.T) {
 			l := newLife(r, open(t))
 			r.Repeat(map[string]func(*rapid.T){
-				"write":  func(r *rapid.T) { l.t = r; l.writeBatch(rapid.SliceOfN(anyOp, 0, 12).Draw(r, "ops")) },
-				"settle": func(r *rapid.T) { l.t = r; l.awaitReports() },
-				"crash":  func(r *rapid.T) { l.t = r; l.crashAndReopen(rapid.Uint64().Draw(r, "choice")) },
-				"close":  func(r *rapid.T) { l.t = r; l.closeAndReopen() },
+				"write": func(r *rapid.T) {
+					l.t = r
+					l.writeBatch(rapid.SliceOfN(anyOp, 0, 12).Draw(r, "ops"))
+				},
+				"settle": func(r *rapid.T) {
+					l.t = r
+					l.awaitReports()
+				},
+				"crash": func(r *rapid.T) {
+					l.t = r
+					l.crashAndReopen(rapid.Uint64().Draw(r, "choice"))
+				},
+				"close": func(r *rapid.T) {
+					l.t = r
+					l.closeAndReopen()
+				},
 			})
 			l.t = r
 			l.finishTest()
@@ -76,15 +90,17 @@ func newLife(t fataler, h Harness) *life {
 func (l *life) openDisk(from, to int) {
 	l.t.Helper()
 	disk, image := l.h.Open()
-	var last string
+	var difference string
 	for n := to; n >= from; n-- {
-		if last = l.after[n].diffImage(image); last == "" {
-			l.disk, l.after = disk, []tables{l.after[n]}
+		difference = l.after[n].diffImage(image)
+		if difference == "" {
+			l.disk = disk
+			l.after = []tables{l.after[n]}
 			return
 		}
 	}
 	l.t.Fatalf("the disk does not match any of the batches %d to %d: compared with %d %s",
-		from, to, from, last)
+		from, to, from, difference)
 }
 
 func (l *life) batchCount() int { return len(l.after) - 1 }

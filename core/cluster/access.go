@@ -68,6 +68,7 @@ func (s *State) Principal(c *logv1.Credential) Principal {
 	if u := ownerOf[logv1.User](s, c.GetKey()); u != nil {
 		return Principal{Name: u.Name, Role: u.Role}
 	}
+
 	n := s.Member(c.GetKey())
 	switch {
 	case n == nil:
@@ -77,6 +78,8 @@ func (s *State) Principal(c *logv1.Credential) Principal {
 	case !isUserID(c.LocalUser):
 		return Principal{}
 	}
+
+	// The role of a single local user overrides the role for all local users of the node.
 	p := Principal{Name: localPrefix + n.Name + "/" + c.LocalUser, Role: logv1.Role_ROLE_VIEWER}
 	for _, name := range []string{localPrefix + n.Name, p.Name} {
 		if u := s.User(name); u.GetNodeId() == n.Id {
@@ -149,13 +152,15 @@ func (s *State) AllowedCommand(cmd *logv1.Command) *logv1.Error {
 		}
 	}
 
+	// Only an admin may act in the session of another principal.
 	for _, id := range []uint64{cmd.Session, cmd.GetSessionOp().GetId()} {
-		if p := s.Session(id); p != nil && p.Owner != cmd.Principal {
+		if session := s.Session(id); session != nil && session.Owner != cmd.Principal {
 			if err := s.Allowed(c, access.Administer); err != nil {
 				return err
 			}
 		}
 	}
+
 	if s.Principal(c).Role == logv1.Role_ROLE_ADMIN {
 		return s.Allowed(c, access.RightForAdmin(s, cmd))
 	}

@@ -21,12 +21,14 @@ const (
 // requestBy applies a command for the owner of a credential.
 func (s *scene) requestBy(c *logv1.Credential, op proto.Message) *logv1.Response {
 	cmd := commandOf(op)
-	cmd.Credential, cmd.Principal = c, s.Principal(c).Name
+	cmd.Credential = c
+	cmd.Principal = s.Principal(c).Name
 	return s.request(cmd)
 }
 
 func (s *scene) newToken(by *logv1.Credential, op *logv1.CreateTokenOp) *logv1.Credential {
-	op.Hash, op.LifetimeMs = fmt.Sprint("hash", s.index), 3_600_000
+	op.Hash = fmt.Sprint("hash", s.index)
+	op.LifetimeMs = 3_600_000
 	if err := s.requestBy(by, op).Error; err != nil {
 		panic(err)
 	}
@@ -56,7 +58,8 @@ func TestStrangersViewersAndHostsChangeNothing(t *testing.T) {
 		{Key: host}: "add_node", s.newUser("ann", logv1.Role_ROLE_VIEWER): "login",
 	} {
 		for i := range ops.Len() {
-			cmd, name := &logv1.Command{Credential: c}, string(ops.Get(i).Name())
+			cmd := &logv1.Command{Credential: c}
+			name := string(ops.Get(i).Name())
 			cmd.ProtoReflect().Mutable(ops.Get(i))
 			if err := s.AllowedCommand(cmd); (err == nil) != (name == repeats) {
 				t.Errorf("%s by %v: %v", name, c, err)
@@ -156,7 +159,9 @@ func TestNamesakeInheritsNoLocalRole(t *testing.T) {
 	}
 	s.request(&logv1.RemoveNodeOp{Name: "h", Lost: true})
 	next := &logv1.Credential{Key: s.invitedNode("h", logv1.NodeRole_NODE_ROLE_HOST).Key, LocalUser: "0"}
-	if was, is := s.Allowed(old, access.View), s.Allowed(next, access.Operate); was.GetCode() != unauthenticated || is.GetCode() != denied {
+	was := s.Allowed(old, access.View)
+	is := s.Allowed(next, access.Operate)
+	if was.GetCode() != unauthenticated || is.GetCode() != denied {
 		t.Errorf("the old node: %v; the new one: %v", was, is)
 	}
 }
@@ -177,7 +182,8 @@ func TestDemotedAdminLosesTokensAndOldKey(t *testing.T) {
 
 func TestSessionBelongsToItsCreator(t *testing.T) {
 	s := singleNodeScene(t)
-	ann, bob := s.newUser("ann", logv1.Role_ROLE_EDITOR), s.newUser("bob", logv1.Role_ROLE_EDITOR)
+	ann := s.newUser("ann", logv1.Role_ROLE_EDITOR)
+	bob := s.newUser("bob", logv1.Role_ROLE_EDITOR)
 	id := s.requestBy(ann, &logv1.SessionOp{}).GetSession().GetId()
 	for _, c := range []*logv1.Credential{bob, ann} {
 		if err := s.requestBy(c, &logv1.SessionOp{Id: id, End: true}).Error; (err == nil) != (c == ann) {
@@ -188,11 +194,14 @@ func TestSessionBelongsToItsCreator(t *testing.T) {
 
 func TestEachCredentialHasItsNameAndRights(t *testing.T) {
 	s := newScene(t)
-	host, server := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST).Key, s.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER).Key
+	host := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST).Key
+	server := s.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER).Key
 	s.accept(&logv1.SetRoleOp{Name: "local/ant", Role: logv1.Role_ROLE_OPERATOR})
 	s.accept(&logv1.SetRoleOp{Name: "local/ant/7", Role: roleNone})
 	ann := s.newUser("ann", roleAdmin).Key
-	api, forUser, forNode := s.addToken("", apiToken, "ci").Hash, s.addToken("", userToken, "bob").Hash, s.addToken("", nodeToken, "").Hash
+	api := s.addToken("", apiToken, "ci").Hash
+	forUser := s.addToken("", userToken, "bob").Hash
+	forNode := s.addToken("", nodeToken, "").Hash
 	s.accept(&logv1.CreateTokenOp{Kind: nodeToken, LifetimeMs: 60_000}) // an empty hash matches no credential
 	const editor, admin = "known view operate edit exec", "known view operate edit exec reach-host administer"
 	for c, want := range map[*logv1.Credential]string{
@@ -265,7 +274,8 @@ func TestEachOperationRequiresItsRight(t *testing.T) {
 
 func TestNodeRejoinsOnlyAsWhatItWas(t *testing.T) {
 	s := newScene(t)
-	host, server := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST), s.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
+	host := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST)
+	server := s.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
 	s.index += RestoreGap
 	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "new", Address: "new:1", Server: true, Level: Level}})
 	s.accept(&logv1.ReviewAccessOp{})
@@ -283,7 +293,8 @@ func TestOnlyAnAdminUsesTheSessionOfAnotherUser(t *testing.T) {
 	s := newScene(t)
 	cmd := pauseCmd("web", true, s.accept(&logv1.SessionOp{}).GetSession().Id)
 	for _, role := range []logv1.Role{roleEditor, roleAdmin} {
-		cmd.Credential, cmd.Principal = s.newUser("bob", role), "bob"
+		cmd.Credential = s.newUser("bob", role)
+		cmd.Principal = "bob"
 		wantEqual(t, s.AllowedCommand(cmd) == nil, role == roleAdmin)
 	}
 }

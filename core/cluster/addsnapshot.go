@@ -29,21 +29,23 @@ func (tx *tx) addSnapshot(op *logv1.AddSnapshotOp) *logv1.Response {
 	if err := vmspec.ValidateVM(op.Vm, op.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	if tx.Snapshot(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.SnapshotExists, op.Name)
 	}
 	if why := whyNoUpload(op.Spec); why != "" {
-		return refuse(no, text.SpecWithoutSnapshots, why)
+		return refuse(code, text.SpecWithoutSnapshots, why)
 	}
 	if resp := tx.checkImages(op.Spec); resp != nil {
 		return resp
 	}
+
 	spec := tx.withDefaults(vmspec.AsRequest(op.Spec))
 	node, resp := tx.hostForUpload(spec, op)
 	if resp != nil {
 		return resp
 	}
+
 	node = copyNode(node)
 	p := &logv1.VMSnapshot{
 		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Vm: op.Vm, Spec: spec,
@@ -55,6 +57,7 @@ func (tx *tx) addSnapshot(op *logv1.AddSnapshotOp) *logv1.Response {
 	tx.markKeepListChanged(node)
 	tx.putRecord(nodeKey(node.Id), node)
 	tx.putRecord(snapshotKey(p.Name), p)
+
 	tx.addSessionItem(&logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
 	tx.addEvent("SnapshotOrdered", "", node.Name, text.SnapshotUploading.With(p.Name, p.Vm))
 	return snapshotResponse(p)
@@ -78,66 +81,75 @@ func whyNoUpload(spec *blixardv1.VMSpec) string {
 // hostForUpload returns a host for an uploaded snapshot, or a refusal. The host needs the snapshot's
 // hypervisor version, and space for the snapshot and one clone.
 func (s *State) hostForUpload(spec *blixardv1.VMSpec, op *logv1.AddSnapshotOp) (*logv1.Node, *logv1.Response) {
-	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	what := hypervisor.NameOf(op.Hypervisor) + " " + op.Version
-	has := func(n *logv1.Node) bool {
+	hasVersion := func(n *logv1.Node) bool {
 		return slices.ContainsFunc(n.GetHost().GetFacts().GetHypervisors(), func(f *logv1.HypervisorFact) bool {
 			return f.Hypervisor == op.Hypervisor && f.Version == op.Version && op.Version != ""
 		})
 	}
+
 	if op.Host != "" {
 		switch n := s.NodeByName(op.Host); {
 		case n == nil:
 			return nil, noNode(op.Host)
-		case !has(n):
-			return nil, refuse(no, text.MemoryNeedsHypervisor, what, op.Host)
+		case !hasVersion(n):
+			return nil, refuse(code, text.MemoryNeedsHypervisor, what, op.Host)
 		default:
 			return n, s.checkDiskSpace(n, vmspec.SnapshotMiB(spec)+s.specNeed(spec).DiskMiB+s.ownDisksMiB(spec))
 		}
 	}
+
 	spec = clone(spec)
 	spec.Hypervisor = op.Hypervisor
-	for _, n := range spec.NetworkInterfaces() {
-		n.Ports = nil // clones get no ports either
+	for _, iface := range spec.NetworkInterfaces() {
+		iface.Ports = nil // clones get no ports either
 	}
-	n := s.specNeed(spec)
-	n.DiskMiB += vmspec.SnapshotMiB(spec) + s.ownDisksMiB(spec)
-	n.LiveClasses = []string{placement.VersionClass(op.Hypervisor, op.Version)}
-	for h := range s.emptiestFirst(n) {
-		if node := s.Node(h.ID); has(node) && len(schedule.Obstacles(nil, h, n)) == 0 {
+	need := s.specNeed(spec)
+	need.DiskMiB += vmspec.SnapshotMiB(spec) + s.ownDisksMiB(spec)
+	need.LiveClasses = []string{placement.VersionClass(op.Hypervisor, op.Version)}
+	for h := range s.emptiestFirst(need) {
+		if node := s.Node(h.ID); hasVersion(node) && len(schedule.Obstacles(nil, h, need)) == 0 {
 			return node, nil
 		}
 	}
+
+	// If any host has the version, the obstacle is a lack of room.
 	for range Find[*logv1.Node](s, "", index.WithHypervisor(op.Hypervisor, op.Version)) {
-		return nil, refuse(no, text.NoRoomForUpload, what, vmspec.SnapshotMiB(spec))
+		return nil, refuse(code, text.NoRoomForUpload, what, vmspec.SnapshotMiB(spec))
 	}
-	return nil, refuse(no, text.NoHostWithHypervisor, what)
+	return nil, refuse(code, text.NoHostWithHypervisor, what)
 }
 
 // UploadTarget returns the host that the files of the added snapshot p must be sent to. If the
 // snapshot is ready already, as after a retry, it returns the snapshot instead. Both results are nil
 // if the upload was aborted.
 func (s *State) UploadTarget(p *logv1.VMSnapshot) (to *logv1.Node, ready *logv1.VMSnapshot) {
-	now := s.Snapshot(p.GetName())
-	switch {
-	case now == nil || now.Uid != p.Uid:
-	case now.State == logv1.SnapshotState_SNAPSHOT_STATE_READY:
-		return nil, now
-	case now.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING:
-		return s.Node(now.NodeId), nil
+	stored := s.Snapshot(p.GetName())
+	if stored == nil || stored.Uid != p.Uid {
+		return nil, nil
+	}
+
+	switch stored.State {
+	case logv1.SnapshotState_SNAPSHOT_STATE_READY:
+		return nil, stored
+	case logv1.SnapshotState_SNAPSHOT_STATE_CREATING:
+		return s.Node(stored.NodeId), nil
 	}
 	return nil, nil
 }
 
 func (tx *tx) snapshotAdded(op *logv1.SnapshotAddedOp) *logv1.Response {
 	old := tx.Snapshot(op.Name)
-	if old == nil || old.Uid != op.Uid || old.VmUid != "" || old.State != logv1.SnapshotState_SNAPSHOT_STATE_CREATING || op.Image == nil {
+	isSameUpload := old != nil && old.Uid == op.Uid && old.VmUid == ""
+	if !isSameUpload || old.State != logv1.SnapshotState_SNAPSHOT_STATE_CREATING || op.Image == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.UploadEnded, op.Name)
 	}
 	node := tx.Node(old.NodeId)
 	if node.GetHost() == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.UploadHostRemoved, old.Node)
 	}
+
 	node = copyNode(node)
 	p := tx.markSnapshotReady(node, old, op.Image)
 	tx.putRecord(nodeKey(node.Id), node)

@@ -24,7 +24,8 @@ func (s *scene) finishUpload(p *logv1.VMSnapshot) *logv1.Response {
 // becomes ready after the upload, and can only be cloned.
 func TestUploadedSnapshotCanBeCloned(t *testing.T) {
 	s := snapshotScene(t)
-	before, revision := s.reservedMiB("n1"), s.Node(1).Host.SnapshotRevision
+	before := s.reservedMiB("n1")
+	revision := s.Node(1).Host.SnapshotRevision
 	r := s.startUpload(func(*logv1.AddSnapshotOp) {})
 	if r.Error != nil {
 		t.Fatal(r.Error)
@@ -120,13 +121,17 @@ func TestUploadWithoutSuitableHostIsRefused(t *testing.T) {
 	s := snapshotScene(t)
 	before := s.reservedMiB("n1")
 	for word, change := range map[string]func(*logv1.AddSnapshotOp){
-		"needs QEMU 8, which no host has":      func(op *logv1.AddSnapshotOp) { op.Version = "8" },
-		"needs QEMU 9, which n1 does not have": func(op *logv1.AddSnapshotOp) { op.Version, op.Host = "9", s.Node(1).Name },
-		"no node":                              func(op *logv1.AddSnapshotOp) { op.Host = "nobody" },
-		"the VM uses volumes":                  func(op *logv1.AddSnapshotOp) { op.Spec.Volumes = []*blixardv1.VolumeMount{{Volume: "v"}} },
-		"has enough disk space":                func(op *logv1.AddSnapshotOp) { op.Spec.GetBoot().Disks[0].SizeBytes = (1 << 25) * blixardv1.MiB },
+		"needs QEMU 8, which no host has": func(op *logv1.AddSnapshotOp) { op.Version = "8" },
+		"needs QEMU 9, which n1 does not have": func(op *logv1.AddSnapshotOp) {
+			op.Version = "9"
+			op.Host = s.Node(1).Name
+		},
+		"no node":               func(op *logv1.AddSnapshotOp) { op.Host = "nobody" },
+		"the VM uses volumes":   func(op *logv1.AddSnapshotOp) { op.Spec.Volumes = []*blixardv1.VolumeMount{{Volume: "v"}} },
+		"has enough disk space": func(op *logv1.AddSnapshotOp) { op.Spec.GetBoot().Disks[0].SizeBytes = (1 << 25) * blixardv1.MiB },
 		"MiB of free disk space": func(op *logv1.AddSnapshotOp) {
-			op.Spec.GetBoot().Disks[0].SizeBytes, op.Host = (1<<25)*blixardv1.MiB, s.Node(1).Name
+			op.Spec.GetBoot().Disks[0].SizeBytes = (1 << 25) * blixardv1.MiB
+			op.Host = s.Node(1).Name
 		},
 		"does not have the file": func(op *logv1.AddSnapshotOp) { op.Spec.GetBoot().Kernel.Digest = strings.Repeat("b", 64) },
 	} {
@@ -166,7 +171,8 @@ func TestUploadReservesAtMostTheMaximumSize(t *testing.T) {
 func TestUploadRefusals(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", imageSpec())
-	ordered, upload := s.orderSnapshot("ordered", "web"), s.accept(uploadOp("upload", "", imageSpec())).GetSnapshot()
+	ordered := s.orderSnapshot("ordered", "web")
+	upload := s.accept(uploadOp("upload", "", imageSpec())).GetSnapshot()
 	s.refuseInvalid(uploadOp("-", "", imageSpec()), "name")
 	s.refuseInvalid(&logv1.AddSnapshotOp{Name: "snap", Vm: "-", Spec: imageSpec()}, "name")
 	s.refuse(uploadOp("ordered", "", imageSpec()), codeExists, text.SnapshotExists, "ordered")
@@ -200,7 +206,8 @@ func TestUploadNeedsItsHypervisorAndSpaceForAClone(t *testing.T) {
 		spec.Interfaces = []*blixardv1.Interface{defaultInterface(8080)}
 		s.runVM("web", onHost("bee", clone(spec))) // a clone does not need the port
 		op := uploadOp("snap", host, spec)
-		if s.setFreeDisk("bee", 182); host == "" {
+		s.setFreeDisk("bee", 182)
+		if host == "" {
 			s.refuse(op, codePrecondition, text.NoRoomForUpload, "QEMU 8.2", 130)
 		} else {
 			s.refuse(op, codePrecondition, text.NotEnoughDisk, "bee", 182, 183)

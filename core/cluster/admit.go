@@ -16,6 +16,7 @@ func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Respon
 	if !vm.Deallocated {
 		return nil
 	}
+
 	vm.Deallocated = false
 	if resp := s.attachInterfaces(vm, caller); resp != nil {
 		return resp
@@ -33,12 +34,19 @@ func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Respon
 	if p == nil {
 		return nil
 	}
-	h, need, stored := placement.HostOf(s.Node(p.NodeId), s.vcpuOvercommit()), s.vmNeed(vm), s.vmNeed(s.VM(vm.Name))
-	need.MilliCPU, need.MemoryMiB = max(need.MilliCPU, stored.MilliCPU), max(need.MemoryMiB, stored.MemoryMiB) // an update may fall back
+
+	// An update may fall back to the stored spec, so the host needs room for the larger of both.
+	host := placement.HostOf(s.Node(p.NodeId), s.vcpuOvercommit())
+	need := s.vmNeed(vm)
+	storedNeed := s.vmNeed(s.VM(vm.Name))
+	need.MilliCPU = max(need.MilliCPU, storedNeed.MilliCPU)
+	need.MemoryMiB = max(need.MemoryMiB, storedNeed.MemoryMiB)
+
+	// The placement has kept its disk space, so only the additional space must be free.
 	diskMiB := max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib)
 	need.DiskMiB = diskMiB - p.DiskMib + s.idleMiB(vm)
-	s.fillTakenPorts(h, need, vm.Uid)
-	if why := record.Shortage(h, need, s.placedOn(p.NodeId), s.Volume); why != nil {
+	s.fillTakenPorts(host, need, vm.Uid)
+	if why := record.Shortage(host, need, s.placedOn(p.NodeId), s.Volume); why != nil {
 		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, ", "))
 	}
 

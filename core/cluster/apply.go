@@ -17,10 +17,14 @@ func (s *State) Apply(index, term uint64, cmd *logv1.Command) *logv1.Response {
 	if index <= s.meta.GetApplied() {
 		panic(fmt.Sprintf("cluster: entry %d applied after %d", index, s.meta.GetApplied()))
 	}
+
+	// Frozen states share the old record, so each entry modifies its own copy.
 	m := logv1.Shallow(s.meta)
-	m.Applied, m.AppliedTerm = index, term
+	m.Applied = index
+	m.AppliedTerm = term
 	m.LoggedTime = max(m.LoggedTime, cmd.GetLoggedTime())
 	s.meta = m
+
 	tx := &tx{State: s, index: index, term: term, cmd: cmd}
 	resp := tx.applyCommand()
 	tx.putRecord(metaKey, s.meta)
@@ -31,10 +35,12 @@ func (tx *tx) applyCommand() *logv1.Response {
 	if tx.cmd == nil {
 		return nil
 	}
+
 	tx.expireAnswers()
 	if resp := tx.recallAnswer(tx.cmd); resp != nil {
 		return resp
 	}
+
 	resp := tx.dispatchOp()
 	if resp == nil {
 		resp = &logv1.Response{}
@@ -42,6 +48,8 @@ func (tx *tx) applyCommand() *logv1.Response {
 	tx.settleReservations()
 	tx.recordUserChange(resp)
 	resp.Revision = tx.index
+
+	// The work that the operation has enabled belongs to the same entry. A step of a drain may touch volumes again.
 	tx.placePending()
 	tx.repairCopies()
 	tx.advanceDrains()
@@ -50,6 +58,7 @@ func (tx *tx) applyCommand() *logv1.Response {
 	if tx.holdersChanged {
 		tx.placeFloatingAddresses()
 	}
+
 	tx.rememberAnswer(tx.cmd, resp)
 	return resp
 }
@@ -58,11 +67,16 @@ func (tx *tx) initCluster(op *logv1.InitOp) *logv1.Response {
 	if tx.meta.ClusterId != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.Initialised)
 	}
-	tx.meta.ClusterId, tx.meta.Generation, tx.meta.Settings = op.ClusterId, op.Generation, op.Settings
+
+	tx.meta.ClusterId = op.ClusterId
+	tx.meta.Generation = op.Generation
+	tx.meta.Settings = op.Settings
 	if op.Authority != nil {
 		tx.putRecord(caKey, op.Authority)
 	}
-	if resp := tx.createNetwork(&logv1.CreateNetworkOp{Name: vmspec.DefaultNetwork, Spec: &logv1.NetworkSpec{Cidr: op.NetworkCidr}}); resp.Error != nil {
+
+	defaultNetwork := &logv1.CreateNetworkOp{Name: vmspec.DefaultNetwork, Spec: &logv1.NetworkSpec{Cidr: op.NetworkCidr}}
+	if resp := tx.createNetwork(defaultNetwork); resp.Error != nil {
 		return resp
 	}
 	return tx.trustFounder(tx.addNode(op.Node))

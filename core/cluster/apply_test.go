@@ -52,7 +52,9 @@ func (s *scene) randomStep(t *rapid.T) {
 	leaving := s.idx.LeavingVMs.Copy()
 	hosts := s.hostsByID()
 	node := rapid.SampledFrom(hosts).Draw(t, "node")
-	was, off, lost := s.Node(node).Host.EpochState, s.Node(node).Host.Off, s.Node(node).Lost
+	was := s.Node(node).Host.EpochState
+	off := s.Node(node).Host.Off
+	lost := s.Node(node).Lost
 	name := rapid.SampledFrom([]string{"a", "b", "c", "d", "e"}).Draw(t, "vm")
 	vm := s.VM(name)
 	// Collect the standby and leaving placements.
@@ -87,7 +89,8 @@ func (s *scene) randomStep(t *rapid.T) {
 			return
 		}
 		o := observationOf(vm, rapid.SampledFrom([]logv1.Phase{3, 4, 7, 8}).Draw(t, "phase"))
-		if o.Removed = kind == "removed"; o.Removed {
+		o.Removed = kind == "removed"
+		if o.Removed {
 			released = "ack"
 		}
 		if rapid.Bool().Draw(t, "old") {
@@ -172,7 +175,8 @@ func (s *scene) randomStep(t *rapid.T) {
 		if _, still := after[who]; still {
 			continue
 		}
-		short, long := strings.HasSuffix(where, "SHORT"), strings.HasSuffix(where, "LONG")
+		short := strings.HasSuffix(where, "SHORT")
+		long := strings.HasSuffix(where, "LONG")
 		if released == "off" && !strings.HasPrefix(where, fmt.Sprint(node, "/")) {
 			t.Fatalf("%s, which was %s, was released with %d, which was off", who, where, node)
 		}
@@ -181,7 +185,7 @@ func (s *scene) randomStep(t *rapid.T) {
 		case "ack", "gone", "reboot":
 		case "lost":
 			if !strings.HasPrefix(where, fmt.Sprint(node, "/")) || was < logv1.EpochState_EPOCH_STATE_FENCED ||
-				long && was < logv1.EpochState_EPOCH_STATE_FENCED_LONG || !long && !short && was < logv1.EpochState_EPOCH_STATE_OFF {
+				(long && was < logv1.EpochState_EPOCH_STATE_FENCED_LONG) || (!long && !short && was < logv1.EpochState_EPOCH_STATE_OFF) {
 				t.Fatalf("%s, which was %s, was released with the lost %d, which was %v", who, where, node, was)
 			}
 		case "fence":
@@ -204,7 +208,9 @@ func (s *scene) checkDrainLimit(t *rapid.T, before []string) {
 		return true
 	})
 	for id := range fresh {
-		if n, bound := s.countLeaving(id), int(s.Node(id).Drain.GetParallel()); n > bound {
+		n := s.countLeaving(id)
+		bound := int(s.Node(id).Drain.GetParallel())
+		if n > bound {
 			t.Fatalf("%d are leaving %d, of which %d may", n, id, bound)
 		}
 	}
@@ -311,7 +317,8 @@ func TestFrozenStateDoesNotChange(t *testing.T) {
 	s.bootHost("n1")
 	s.request(createOp("a", 64, 1))
 	f := s.Freeze()
-	hash, vm := f.Hash(), proto.Clone(f.VM("a"))
+	hash := f.Hash()
+	vm := proto.Clone(f.VM("a"))
 	s.request(&logv1.DeleteVMOp{Name: "a"})
 	s.request(createOp("b", 64, 1))
 	if f.Hash() != hash || !proto.Equal(f.VM("a"), vm) || f.VM("b") != nil || f.Revision() == s.Revision() {
@@ -330,7 +337,8 @@ func TestRetryGetsFirstAnswer(t *testing.T) {
 		t.Fatalf("first %v, then %v", first, second)
 	}
 	other := createOp("a", 64, 1)
-	other.Principal, other.RequestId = "somebody else", again.RequestId
+	other.Principal = "somebody else"
+	other.RequestId = again.RequestId
 	if r := s.apply(other); r.GetError().GetCode() != logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS {
 		t.Fatalf("another principal's request with the same id got %v", r)
 	}
@@ -444,7 +452,8 @@ func TestDeleteAfterEnd(t *testing.T) {
 	} {
 		s := smallHostsScene(t, "n1")
 		op := createOp("a", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED)
-		op.GetCreateVm().Spec.RestartPolicy, op.GetCreateVm().Spec.DeleteAfterEnd = test.restart, true
+		op.GetCreateVm().Spec.RestartPolicy = test.restart
+		op.GetCreateVm().Spec.DeleteAfterEnd = true
 		s.request(op)
 		if test.stop {
 			s.request(&logv1.PowerOp{Name: "a"})
@@ -471,7 +480,8 @@ func TestClusterIsInitialisedOnceAndFirst(t *testing.T) {
 		ClusterId: "c", Generation: 7, Settings: record.DefaultSettings(), Authority: &logv1.Authority{},
 		Node: &logv1.AddNodeOp{Name: "ant", Address: "ant:1", Server: true, Level: Level},
 	})
-	init.LoggedTime, init.WallTime = 50, 1_700_000_000e9+999_999_999
+	init.LoggedTime = 50
+	init.WallTime = 1_700_000_000e9 + 999_999_999
 	wantProto(t, s.Apply(5, 2, init).GetNode().GetCreateTime(), &timestamppb.Timestamp{Seconds: 1_700_000_000, Nanos: 999_999_999})
 	wantProto(t, s.Authority(), init.GetInit().Authority)
 	wantProto(t, s.Apply(6, 2, init).Error, text.Error(codePrecondition, "", text.Initialised))

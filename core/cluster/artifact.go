@@ -37,7 +37,8 @@ func (s *State) checkImages(spec *blixardv1.VMSpec) *logv1.Response {
 
 // sourceDiskMiB returns the virtual size of a disk's source image, or 0 without a source.
 func (s *State) sourceDiskMiB(d *blixardv1.Disk) uint64 {
-	return (max(d.GetSource().GetSizeBytes(), s.Artifact(d.GetSource().GetDigest()).GetDiskBytes()) + 1<<20 - 1) >> 20
+	sizeBytes := max(d.GetSource().GetSizeBytes(), s.Artifact(d.GetSource().GetDigest()).GetDiskBytes())
+	return (sizeBytes + 1<<20 - 1) >> 20
 }
 
 // addReferences adds sign (+1 or -1) to the reference count of each artifact.
@@ -63,6 +64,7 @@ func (tx *tx) putArtifact(r *logv1.ArtifactRecord) {
 	tx.putRecord(artifactKey(r.Digest), r)
 }
 
+// announceArtifact records that a node has the file of an artifact, or with op.Gone that it no longer has it.
 func (tx *tx) announceArtifact(op *logv1.AnnounceOp) *logv1.Response {
 	if err := vmspec.ValidateDigest("digest", op.Digest); err != nil {
 		return &logv1.Response{Error: err}
@@ -70,6 +72,7 @@ func (tx *tx) announceArtifact(op *logv1.AnnounceOp) *logv1.Response {
 	if tx.Node(op.NodeId) == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.NodeIDUnknown)
 	}
+
 	old := tx.Artifact(op.Digest)
 	if old == nil {
 		if op.Gone {
@@ -80,15 +83,16 @@ func (tx *tx) announceArtifact(op *logv1.AnnounceOp) *logv1.Response {
 	if old.Size != op.Size && !op.Gone {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.ArtifactSizeDiffers)
 	}
+
 	r := clone(old)
-	at, has := slices.BinarySearch(r.Nodes, op.NodeId)
+	at, isListed := slices.BinarySearch(r.Nodes, op.NodeId)
 	restartsGrace := !op.Gone && isUnused(old) // a client that uploads a file again is about to use it
 	if restartsGrace {
 		r.UnusedSince = 0
 	}
 	switch {
-	case has && restartsGrace:
-	case has == !op.Gone:
+	case isListed && restartsGrace: // only UnusedSince changes
+	case isListed && !op.Gone, !isListed && op.Gone:
 		return artifactResponse(old)
 	case op.Gone:
 		r.Nodes = slices.Delete(r.Nodes, at, at+1)
@@ -109,35 +113,41 @@ func (tx *tx) tagArtifact(op *logv1.TagOp) *logv1.Response {
 			return &logv1.Response{Error: err}
 		}
 	}
+
 	// Names are unique, so remove this one from its previous artifact.
 	if holder := tx.Image(op.Name); holder != nil && holder.Name == op.Name {
 		h := clone(holder)
 		h.Name = ""
 		tx.putArtifact(h)
 	}
+
 	r := clone(old)
 	r.Name = op.Name
 	tx.putArtifact(r)
 	return artifactResponse(r)
 }
 
-// CollectDue reports whether a session or an unused artifact has expired at loggedTime.
+// CollectDue reports whether a session, a token or an unused artifact has expired at loggedTime, in nanoseconds.
 func (s *State) CollectDue(loggedTime uint64) bool {
 	return s.expiredSession(loggedTime) != nil || s.artifactDue(loggedTime) || s.tokenDue(loggedTime)
 }
 
 func (s *State) artifactDue(loggedTime uint64) bool {
 	_, digest, ok := s.idx.UnusedArtifacts.Min()
-	return ok && s.Artifact(digest).UnusedSince+s.retention.ArtifactAge < loggedTime
+	if !ok {
+		return false
+	}
+	return s.Artifact(digest).UnusedSince+s.retention.ArtifactAge < loggedTime
 }
 
 // collectGarbage ends expired sessions, and deletes the records of artifacts that were unused for
-// Limits.ArtifactAge. Nodes then delete its file.
+// Limits.ArtifactAge. Nodes then delete their files.
 func (tx *tx) collectGarbage() *logv1.Response {
 	tx.deleteTokens(func(t *logv1.Token) bool { return t.Deadline < tx.meta.LoggedTime })
 	for p := tx.expiredSession(tx.meta.LoggedTime); p != nil; p = tx.expiredSession(tx.meta.LoggedTime) {
 		tx.endSession(p)
 	}
+
 	for range tx.retention.PerEntry {
 		if !tx.artifactDue(tx.meta.LoggedTime) {
 			return nil

@@ -36,13 +36,15 @@ func TestUnusedArtifactsAreCollected(t *testing.T) {
 		s.apply(&logv1.CollectOp{})
 	}
 	const minute = 60 * 1e9
-	if collect(55 * minute); has() != "012" || s.CollectDue(s.now) {
+	collect(55 * minute)
+	if has() != "012" || s.CollectDue(s.now) {
 		t.Errorf("before the hour is over there are %s", has())
 	}
 	if !s.CollectDue(s.now + 10*minute) {
 		t.Error("nothing is ever due")
 	}
-	if collect(10 * minute); has() != "12" {
+	collect(10 * minute)
+	if has() != "12" {
 		t.Errorf("after it there are %s", has())
 	}
 	// The kernel's hour starts when the VM is deleted.
@@ -51,14 +53,17 @@ func TestUnusedArtifactsAreCollected(t *testing.T) {
 	if s.VM("web") != nil {
 		t.Fatal("the VM is there")
 	}
-	if collect(55 * minute); has() != "12" {
+	collect(55 * minute)
+	if has() != "12" {
 		t.Errorf("within an hour of its VM's end there are %s", has())
 	}
-	if collect(10 * minute); has() != "1" {
+	collect(10 * minute)
+	if has() != "1" {
 		t.Errorf("at the end there are %s", has())
 	}
 	s.request(&logv1.TagOp{Digest: digest(1)})
-	if collect(65 * minute); has() != "" {
+	collect(65 * minute)
+	if has() != "" {
 		t.Errorf("without its name there are %s", has())
 	}
 }
@@ -112,7 +117,10 @@ func TestArtifactListsTheNodesThatHaveIt(t *testing.T) {
 
 func TestNameBelongsToOneArtifact(t *testing.T) {
 	s := equippedScene(t)
-	unnamed, other, old, next := s.addFile("1").Digest, s.addFile("2").Digest, s.addFile("3").Digest, s.addFile("4").Digest
+	unnamed := s.addFile("1").Digest
+	other := s.addFile("2").Digest
+	old := s.addFile("3").Digest
+	next := s.addFile("4").Digest
 	s.refuse(&logv1.TagOp{Digest: fileNamed("5").Digest, Name: "debian"}, codeNotFound, text.DigestUnknown)
 	s.refuseInvalid(&logv1.TagOp{Digest: old, Name: "a b"}, "name")
 	untouched := []*logv1.ArtifactRecord{s.Artifact(unnamed), s.accept(&logv1.TagOp{Digest: other, Name: "alpine"}).GetArtifact()}
@@ -138,14 +146,16 @@ func TestArtifactsAreCollectedInTheOrderOfTheirLastUse(t *testing.T) {
 func TestVMNeedsEachFileOfItsSpec(t *testing.T) {
 	s := equippedScene(t)
 	spec := specWithDisks(&blixardv1.Disk{Name: "blank", SizeBytes: 1 << 20}, &blixardv1.Disk{Name: "root", Source: fileNamed("3")})
-	spec.GetBoot().Kernel, spec.GetBoot().Initrd = fileNamed("1"), fileNamed("2")
+	spec.GetBoot().Kernel = fileNamed("1")
+	spec.GetBoot().Initrd = fileNamed("2")
 	s.runVM("web", imageSpec())
 	for _, digit := range []string{"1", "2", "3"} {
 		s.refuse(updateCmd("web", spec), codePrecondition, text.ArtifactMissing, fileNamed(digit).Digest)
 		s.addFile(digit)
 	}
 	root := spec.GetBoot().Disks[1]
-	root.Source, root.SizeBytes = &blixardv1.ImageRef{Digest: fileNamed("4").Digest, SizeBytes: 9}, 1<<20
+	root.Source = &blixardv1.ImageRef{Digest: fileNamed("4").Digest, SizeBytes: 9}
+	root.SizeBytes = 1 << 20
 	s.accept(&logv1.AnnounceOp{Digest: root.Source.Digest, Size: 9, DiskBytes: 3 << 20, NodeId: s.id("ant")})
 	s.refuseField(updateCmd("web", spec), codeInvalid, "spec.boot.disks[1].size_bytes", text.DiskBelowImage, "root", 1, 3)
 	root.SizeBytes = 3 << 20

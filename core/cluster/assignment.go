@@ -34,9 +34,11 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		Hypervisor: p.Hypervisor, PowerOrder: vm.PowerOrder,
 	}
 	if record.IsStandbyOn(vm, node) {
-		a.Revision, a.Remove = vm.Migration.AssignmentRevision, !record.IsMigrating(vm)
+		a.Revision = vm.Migration.AssignmentRevision
+		a.Remove = !record.IsMigrating(vm)
 		a.Run = false
 	}
+
 	if a.Remove {
 		a.Deleted = vm.Deleting && !vm.KeepDisks
 		a.UnlessRun = !record.IsStandbyOn(vm, node) && !vm.Deleting && p.UnlessRun
@@ -45,23 +47,35 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 			return a
 		}
 	}
+
 	if record.IsMigrating(vm) {
 		a.Migration = s.migrationOrder(vm, node)
 		a.Run = a.Run && !StoppedForMigration(vm)
 	}
-	a.Paused, a.ArrivingBoot = vm.Paused, vm.Placement.GetArrivingBoot()
-	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
-	a.Interfaces, a.Devices = network.InterfaceConfigs(vm, s.Network), record.DevicesForSpec(vm)
+	a.Paused = vm.Paused
+	a.ArrivingBoot = vm.Placement.GetArrivingBoot()
+	a.Restore = vm.Restore
+	a.Snapshots = s.snapshotOrders(vm)
+	a.Interfaces = network.InterfaceConfigs(vm, s.Network)
+	a.Devices = record.DevicesForSpec(vm)
 	a.Run = a.Run && !s.copySite().AwaitsWriter(vm)
-	a.SpecGeneration, a.RestartWhenBuilt, a.Pins, a.Fresh = vm.SpecGeneration, vm.RestartWhenBuilt, vm.Pins, vm.Fresh
+
+	a.SpecGeneration = vm.SpecGeneration
+	a.RestartWhenBuilt = vm.RestartWhenBuilt
+	a.Pins = vm.Pins
+	a.Fresh = vm.Fresh
 	if a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
 		if g := s.generationBeforeResize(vm); g != nil { // the target must match the size of the running guest
-			a.Spec, a.SpecGeneration = g.Spec, g.SpecGeneration
+			a.Spec = g.Spec
+			a.SpecGeneration = g.SpecGeneration
 		}
 	}
+
+	// The host may have to start the fallback instead, so it gets the volumes and files for both specs.
 	a.Fallback = s.fallbackGeneration(vm)
 	a.Volumes = s.volumeConfigs(vm, node, a.Fallback.GetSpec())
-	if a.Runner = vm.Runner; a.Runner == nil {
+	a.Runner = vm.Runner
+	if a.Runner == nil {
 		a.RunnerAddresses = s.runnerAddresses(a.Fallback.GetRunner(), node)
 	} else {
 		a.RunnerAddresses = s.runnerAddresses(a.Runner, node)

@@ -16,7 +16,8 @@ import (
 // fixedInterface returns an interface on the network lan. The addresses may be empty.
 func fixedInterface(address, mac string) *blixardv1.Interface {
 	i := networkInterface("lan")
-	i.Address, i.Mac = address, mac
+	i.Address = address
+	i.Mac = mac
 	return i
 }
 
@@ -84,7 +85,8 @@ func TestUnavailableAddressIsRefusedWithItsOwner(t *testing.T) {
 		t.Helper()
 		s.refuseField(updateCmd("web", imageSpec(fixedInterface("", "02:00:00:00:00:07"), i)), code, "spec.interfaces[1]."+field, reason, args...)
 	}
-	own, other := text.OwnInterface.With(), text.TheVM.With("db")
+	own := text.OwnInterface.With()
+	other := text.TheVM.With("db")
 	refuse(networkInterface("wan"), codePrecondition, "network", text.SpecNetworkNotFound, "wan")
 	refuse(fixedInterface("10.1.2.1", ""), codeInvalid, "address", text.AddressIsGateway, "10.1.2.1", "lan")
 	refuse(fixedInterface("10.1.3.1", ""), codeInvalid, "address", text.AddressOutside, "10.1.3.1", "lan", "10.1.2.0/24")

@@ -11,8 +11,12 @@ import (
 func (s *State) WriteBackup(to io.Writer, header *logv1.BackupHeader) error {
 	h := clone(header)
 	m := s.meta
-	h.ClusterId, h.Generation, h.Revision, h.Level = m.ClusterId, m.Generation, m.Applied, m.Settings.GetLevel()
+	h.ClusterId = m.ClusterId
+	h.Generation = m.Generation
+	h.Revision = m.Applied
+	h.Level = m.Settings.GetLevel()
 	h.Records = uint64(s.records.Len())
+
 	s.Nodes(func(n *logv1.Node) bool {
 		h.Nodes = append(h.Nodes, &logv1.Node{Id: n.Id, Name: n.Name, Address: n.Address, Server: n.Server})
 		return true
@@ -34,6 +38,7 @@ func ReadBackup(from io.Reader) (*logv1.BackupHeader, *State, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if m := state.meta; m.GetClusterId() == "" || m.ClusterId != h.ClusterId || m.Applied != h.Revision {
 		return nil, nil, fmt.Errorf("%w: the header does not match the records", ErrBackup)
 	}

@@ -39,9 +39,11 @@ func writeBackupFile(to io.Writer, header *logv1.BackupHeader, records func(func
 			err = writeDelimited(w, &logv1.Record{Key: []byte(key), Value: value})
 		}
 	})
-	if err = cmp.Or(err, w.Flush()); err == nil {
-		_, err = to.Write(sum.Sum(nil))
+	if err := cmp.Or(err, w.Flush()); err != nil {
+		return err
 	}
+
+	_, err = to.Write(sum.Sum(nil))
 	return err
 }
 
@@ -64,25 +66,30 @@ func readBackupFile(from io.Reader, load func(records func(yield func(key, value
 	if err := r.Message(h, maxRecordBytes); err != nil {
 		return nil, fmt.Errorf("%w: decode the header: %w", ErrBackup, err)
 	}
-	var failed error
+
+	var decodeErr error
 	read := uint64(0)
-	err := load(func(yield func(key, value []byte) bool) {
+	loadErr := load(func(yield func(key, value []byte) bool) {
 		// The checksum needs all records, even after one that load rejects.
 		for loading := true; read < h.Records; read++ {
 			rec := &logv1.Record{}
-			if failed = r.Message(rec, maxRecordBytes); failed != nil {
+			decodeErr = r.Message(rec, maxRecordBytes)
+			if decodeErr != nil {
 				return
 			}
-			loading = loading && yield(rec.Key, rec.Value)
+			if loading {
+				loading = yield(rec.Key, rec.Value)
+			}
 		}
 	})
-	if failed != nil {
-		return nil, fmt.Errorf("%w: decode record %d of %d: %w", ErrBackup, read+1, h.Records, failed)
+	if decodeErr != nil {
+		return nil, fmt.Errorf("%w: decode record %d of %d: %w", ErrBackup, read+1, h.Records, decodeErr)
 	}
+
 	if !r.Ends() {
 		return nil, fmt.Errorf("%w: the checksum does not match the content", ErrBackup)
 	}
-	return h, err
+	return h, loadErr
 }
 
 // SummedReader reads a file of length-delimited messages that ends with the SHA-256 of all preceding
@@ -131,7 +138,7 @@ func (s *SummedReader) Message(m proto.Message, most int64) error {
 // Ends reports whether the rest of the file is exactly the correct checksum.
 func (s *SummedReader) Ends() bool {
 	want := s.sum.Sum(nil)
-	got := make([]byte, len(want)+1)
+	got := make([]byte, len(want)+1) // the extra byte detects trailing data
 	n, _ := io.ReadFull(s.r, got)
 	return n == len(want) && string(got[:n]) == string(want)
 }

@@ -93,7 +93,8 @@ func TestBackupHeaderDescribesTheState(t *testing.T) {
 type failingWriter struct{ successes int }
 
 func (w *failingWriter) Write(p []byte) (int, error) {
-	if w.successes--; w.successes == -1 {
+	w.successes--
+	if w.successes == -1 {
 		return 0, io.ErrClosedPipe
 	}
 	return len(p), nil

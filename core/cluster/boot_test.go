@@ -113,7 +113,9 @@ func TestRefusedBootAddsOneEvent(t *testing.T) {
 		s.bootAs("n1", "b2", "another")
 		s.bootAs("n1", "b3", "")
 	}
-	if c, r := s.eventsOf("HostCloned"), s.eventsOf("HostRefused"); c != 1 || r != 2 {
+	c := s.eventsOf("HostCloned")
+	r := s.eventsOf("HostRefused")
+	if c != 1 || r != 2 {
 		t.Errorf("%d events of clones, %d of refused boots", c, r)
 	}
 	for i := range 20 {

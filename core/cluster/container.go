@@ -20,40 +20,49 @@ import (
 // resolveContainer returns spec with its container reference replaced by the image's files and a
 // kernel. An existing VM keeps its kernel. op is nil for a new VM.
 func (s *State) resolveContainer(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp) (*blixardv1.VMSpec, *logv1.Response) {
-	c, old := spec.GetImage(), s.VM(op.GetName())
-	was := record.WrittenSpec(old).GetImage()
-	if c == nil && was != nil { // a plain spec could name another kernel
+	wanted := spec.GetImage()
+	old := s.VM(op.GetName())
+	previous := record.WrittenSpec(old).GetImage()
+	if wanted == nil && previous != nil { // a plain spec could name another kernel
 		return nil, &logv1.Response{Error: invalidField("spec", text.KindChanged)}
-	} else if c == nil {
+	}
+	if wanted == nil {
 		return spec, nil
 	}
-	image, kernel := s.Image(c.Reference), s.Kernels()
+
+	image := s.Image(wanted.Reference)
 	if image.GetContainer() == nil { // a file may have the same name
-		reference, _ := vmspec.ImageReference("", c.Reference)
+		reference, _ := vmspec.ImageReference("", wanted.Reference)
 		image = s.Image(reference)
 	}
-	if i := old.GetSpec().GetBoot(); i.GetProgram() != nil { // a restored backup has a plain spec
-		kernel = []*logv1.GuestKernel{bootspec.KernelOf(i)}
-	}
-	if was != nil && was.Reference == c.Reference && !op.ResolveImage {
+	keepsImage := previous != nil && previous.Reference == wanted.Reference && !op.ResolveImage
+	if keepsImage {
 		image = s.Artifact(record.ImageOf(old.Spec))
 	}
-	switch {
-	case image.GetContainer() == nil:
-		return nil, refuseField("spec.image.reference", text.ContainerMissing, c.Reference)
-	case len(kernel) == 0:
+	if image.GetContainer() == nil {
+		return nil, refuseField("spec.image.reference", text.ContainerMissing, wanted.Reference)
+	}
+
+	kernels := s.Kernels()
+	if boot := old.GetSpec().GetBoot(); boot.GetProgram() != nil { // a restored backup has a plain spec
+		kernels = []*logv1.GuestKernel{bootspec.KernelOf(boot)}
+	}
+	if len(kernels) == 0 {
 		return nil, refuseField("spec.image", text.GuestKernelMissing)
 	}
-	next := vmspec.WithImage(spec, &blixardv1.ImageRef{Digest: image.Digest, SizeBytes: image.Size}, image.Container, kernel[0])
+
+	next := vmspec.WithImage(spec, &blixardv1.ImageRef{Digest: image.Digest, SizeBytes: image.Size}, image.Container, kernels[0])
 	if old != nil {
 		change := record.ImageChange{Old: old, History: s.History(old.Name), Meta: s.meta}
 		change.Update(next)
-		if m := change.KeepVolumes(next, vmspec.VolumePaths(image.Container, c.Volumes...), op.DetachPaths, s.Volume); m != nil {
-			return nil, refuseField("spec.image.volumes", text.UnnamedVolumeUnused, m.Volume, m.MountPoint)
+		paths := vmspec.VolumePaths(image.Container, wanted.Volumes...)
+		if unused := change.KeepVolumes(next, paths, op.DetachPaths, s.Volume); unused != nil {
+			return nil, refuseField("spec.image.volumes", text.UnnamedVolumeUnused, unused.Volume, unused.MountPoint)
 		}
 	}
+
 	if len(next.GetBoot().Program.Argv) == 0 {
-		return nil, refuseField("spec.image.args", text.ContainerHasNoCommand, c.Reference)
+		return nil, refuseField("spec.image.args", text.ContainerHasNoCommand, wanted.Reference)
 	}
 	if err := vmspec.ValidateVM("a", next); err != nil { // the values from the image are not validated yet
 		return nil, &logv1.Response{Error: err}
@@ -64,13 +73,15 @@ func (s *State) resolveContainer(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp) (
 // Image returns an image by its name, a reference such as nginx, or sha256:DIGEST, or nil. A name
 // takes precedence over a reference.
 func (s *State) Image(name string) *logv1.ArtifactRecord {
-	digest, ok := strings.CutPrefix(name, "sha256:")
-	if !ok {
-		digest, ok = s.idx.ImageByName.Get(name)
+	if digest, ok := strings.CutPrefix(name, "sha256:"); ok {
+		return s.Artifact(digest)
 	}
-	if reference, _ := vmspec.ImageReference("", name); !ok {
-		digest, _ = s.idx.ImageByReference.Get(reference)
+	if digest, ok := s.idx.ImageByName.Get(name); ok {
+		return s.Artifact(digest)
 	}
+
+	reference, _ := vmspec.ImageReference("", name)
+	digest, _ := s.idx.ImageByReference.Get(reference)
 	return s.Artifact(digest)
 }
 
@@ -82,9 +93,12 @@ func reindexImage(idx *indexes, o, n *logv1.ArtifactRecord) {
 	if isUnused(n) {
 		idx.UnusedArtifacts.Set(sortKey(n.UnusedSince)+n.Digest, n.Digest)
 	}
-	if idx.ImageByName.Delete(o.GetName()); n.GetName() != "" {
+
+	idx.ImageByName.Delete(o.GetName())
+	if n.GetName() != "" {
 		idx.ImageByName.Set(n.Name, n.Digest)
 	}
+
 	for _, reference := range o.GetContainer().GetReferences() {
 		idx.ImageByReference.Delete(reference)
 	}
@@ -109,11 +123,14 @@ func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 	if old == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.DigestUnknown)
 	}
+
+	// A reference names one image, so its previous image loses it.
 	for _, reference := range op.Container.References {
 		if was := tx.Image(reference); was != nil && was.Digest != op.Digest {
 			tx.removeImageName(was, reference)
 		}
 	}
+
 	r := clone(old)
 	r.Container = clone(op.Container)
 	r.Container.References = slices.Concat(r.Container.References, old.GetContainer().GetReferences())
@@ -143,6 +160,8 @@ func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
 	if image == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.ImageNotFound, op.Name)
 	}
+
+	// An image with several names loses only the given one, unless the request has its digest.
 	names := slices.Clone(image.GetContainer().GetReferences())
 	if image.Name != "" {
 		names = append(names, image.Name)
@@ -154,12 +173,14 @@ func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
 		}
 		return artifactResponse(tx.removeImageName(image, name))
 	}
+
 	if image.References > 0 {
 		if users := index.First(tx.usage.OfArtifact(image.Digest), 5); len(users) > 0 {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageInUse, op.Name, strings.Join(users, ", "))
 		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageNeeded, op.Name)
 	}
+
 	tx.forgetArtifact(image)
 	tx.addEvent("ImageDeleted", "", "", text.ImageDeleted.With(op.Name))
 	return artifactResponse(image)
@@ -177,11 +198,14 @@ func (s *State) Usage() *index.Usage { return &s.usage }
 // setKernel stores or pins a kernel. The pinned kernel is the first one, and the others follow from
 // the newest to the oldest.
 func (tx *tx) setKernel(op *logv1.SetKernelOp) *logv1.Response {
-	k, old := op.Kernel, tx.Kernels()
+	k := op.Kernel
+	old := tx.Kernels()
 	next := clone(&logv1.GuestKernels{Kernels: old}).Kernels
 	same := slices.IndexFunc(old, func(o *logv1.GuestKernel) bool { return o.Version == k.GetVersion() })
+	hasFiles := k.GetKernel() != nil || k.GetInitrd() != nil
+
 	switch {
-	case k.GetKernel() != nil || k.GetInitrd() != nil:
+	case hasFiles:
 		if err := vmspec.ValidateKernel(k); err != nil {
 			return &logv1.Response{Error: err}
 		}
@@ -189,17 +213,20 @@ func (tx *tx) setKernel(op *logv1.SetKernelOp) *logv1.Response {
 			return resp
 		}
 		k = clone(k)
-		k.CreateTime, k.Pinned = tx.wallTime(), same >= 0 && old[same].Pinned
-		next = append(slices.DeleteFunc(next, func(o *logv1.GuestKernel) bool { return o.Version == k.Version }), k)
+		k.CreateTime = tx.wallTime()
+		k.Pinned = same >= 0 && old[same].Pinned
+		next = slices.DeleteFunc(next, func(o *logv1.GuestKernel) bool { return o.Version == k.Version })
+		next = append(next, k)
 	case len(old) == 0:
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GuestKernelMissing)
 	case same < 0 && k.GetVersion() != "":
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GuestKernelNotFound, k.Version)
-	default:
+	default: // an op without a version removes the pin
 		for i, o := range next {
 			o.Pinned = i == same
 		}
 	}
+
 	slices.SortFunc(next, func(a, b *logv1.GuestKernel) int {
 		switch {
 		case a.Pinned:
@@ -210,6 +237,7 @@ func (tx *tx) setKernel(op *logv1.SetKernelOp) *logv1.Response {
 		return bootspec.CompareVersions(b.Version, a.Version)
 	})
 	next = next[:min(len(next), tx.retention.Kernels)]
+
 	for _, o := range next {
 		tx.addReferences(bootspec.KernelFiles(o), +1)
 	}
@@ -217,6 +245,7 @@ func (tx *tx) setKernel(op *logv1.SetKernelOp) *logv1.Response {
 	for _, o := range old {
 		tx.addReferences(bootspec.KernelFiles(o), -1)
 	}
+
 	if len(old) == 0 || old[0].Version != next[0].Version {
 		tx.addEvent("KernelSet", "", "", text.KernelSet.With(next[0].Version))
 	}

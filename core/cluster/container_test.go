@@ -358,10 +358,12 @@ func TestImageUpdateKeepsWritableLayersUntilTheNextSuccess(t *testing.T) {
 	failed := update("web:3", false, second, 0)
 	fourth := update("web:4", true, second, 0, failed)
 	fifth := update("web:5", false, fourth, second)
-	if s.accept(&logv1.RollbackVMOp{Name: "app"}); program().WritableLayer != fourth {
+	s.accept(&logv1.RollbackVMOp{Name: "app"})
+	if program().WritableLayer != fourth {
 		t.Errorf("after a rollback, the program is %v", program())
 	}
-	if s.accept(&logv1.RollbackVMOp{Name: "app", SpecGeneration: 1}); program().WritableLayer <= fifth {
+	s.accept(&logv1.RollbackVMOp{Name: "app", SpecGeneration: 1})
+	if program().WritableLayer <= fifth {
 		t.Errorf("after a rollback to a deleted writable layer, the program is %v", program())
 	}
 }

@@ -24,7 +24,8 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 
 	// With its dots, a name such as pg-16.2.1 would give the form that is reserved for own volumes.
 	prefix := strings.ReplaceAll(vm.Name, ".", "-")
-	for i, path := range vmspec.VolumePaths(tx.Artifact(record.ImageOf(vm.Spec)).Container, vm.WrittenSpec.GetImage().Volumes...) {
+	image := tx.Artifact(record.ImageOf(vm.Spec))
+	for i, path := range vmspec.VolumePaths(image.Container, vm.WrittenSpec.GetImage().Volumes...) {
 		name := fmt.Sprintf("%.36s-%s-%d", prefix, origin, i)
 		if !record.AddImageVolume(vm.Spec, name, path, i) {
 			continue
@@ -32,9 +33,12 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 		if tx.Volume(name) != nil {
 			return nil, refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, name)
 		}
-		v := tx.newVolume(name, fmt.Sprintf("%s.%d", uid, i), &logv1.VolumeSpec{SizeMib: record.ImageVolumeMiB(vm.Spec, vm.Spec.Volumes[len(vm.Spec.Volumes)-1])})
+
+		mount := vm.Spec.Volumes[len(vm.Spec.Volumes)-1]
+		v := tx.newVolume(name, fmt.Sprintf("%s.%d", uid, i), &logv1.VolumeSpec{SizeMib: record.ImageVolumeMiB(vm.Spec, mount)})
 		volumes = append(volumes, v)
 	}
+
 	if err := vmspec.ValidateVM(vm.Name, vm.Spec); err != nil {
 		return nil, &logv1.Response{Error: err}
 	}

@@ -17,7 +17,8 @@ func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
 		spec := containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: layer * blixardv1.MiB})
 		spec.Shares = []*blixardv1.Share{{Tag: "cache", Source: "/srv", MountPoint: "/cache"}}
 		vm := s.accept(createCmd("app", spec)).GetVm()
-		name, uid := "app-"+vm.Uid+"-1", vm.Uid+".1"
+		name := "app-" + vm.Uid + "-1"
+		uid := vm.Uid + ".1"
 		s.wantEvent("VolumeCreated", "", "", text.VolumeCreated.With(name, mib))
 		wantList(t, vm.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: "image-volume-1", MountPoint: "/data"})
 		wantProto(t, vm.Volumes[0], &logv1.VolumeHold{Volume: name, Uid: uid})

@@ -67,20 +67,30 @@ func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) it
 			need = s.specNeed(vm.Spec)
 			s.addShareNeeds(&need, vm)
 		}
-		need.DiskMiB, need.AvoidedZones = mib, avoidedZones
+		need.DiskMiB = mib
+		need.AvoidedZones = avoidedZones
+
+		// The second round ignores the vCPUs and memory that are in use.
 		for _, isNow := range []bool{true, false} {
 			search := need
 			if !isNow {
-				search.MilliCPU, search.MemoryMiB = 0, 0
+				search.MilliCPU = 0
+				search.MemoryMiB = 0
 			}
 			for h := range s.emptiestFirst(search) {
 				if !isNow {
-					h.Used.MilliCPU, h.Used.MemoryMiB = 0, 0
+					h.Used.MilliCPU = 0
+					h.Used.MemoryMiB = 0
 				}
-				fits := !slices.ContainsFunc(schedule.Obstacles(nil, h, need), func(o schedule.Obstacle) bool {
+
+				// Without a VM, only the host's disk matters.
+				isUnfit := slices.ContainsFunc(schedule.Obstacles(nil, h, need), func(o schedule.Obstacle) bool {
 					return vm != nil || o.Kind == schedule.Disk || o.Kind == schedule.Full || o.Kind == schedule.Hung
 				})
-				if fits && !slices.Contains(avoidedZones, h.Labels[schedule.ZoneLabel]) && !yield(s.Node(h.ID)) {
+				if isUnfit || slices.Contains(avoidedZones, h.Labels[schedule.ZoneLabel]) {
+					continue
+				}
+				if !yield(s.Node(h.ID)) {
 					return
 				}
 			}
@@ -90,11 +100,14 @@ func (s *State) hostsForCopy(vm *logv1.VM, mib uint64, avoidedZones []string) it
 
 // DueRepairs returns the op for the volumes whose next step is due at a logged time, or nil.
 func (s *State) DueRepairs(now uint64) *logv1.RepairCopiesOp {
-	site, op := s.copySite(), &logv1.RepairCopiesOp{}
-	site.Now, site.Index = now, site.Index+1
+	site := s.copySite()
+	op := &logv1.RepairCopiesOp{}
+	site.Now = now
+	site.Index++
 
 	// Many volumes may wait for the same host, whose copies are listed only once.
-	busy, findBusy := map[uint64][]*logv1.ClusterVolume{}, site.BusyOn
+	busy := map[uint64][]*logv1.ClusterVolume{}
+	findBusy := site.BusyOn
 	site.BusyOn = func(node uint64) []*logv1.ClusterVolume {
 		if _, isKnown := busy[node]; !isKnown {
 			busy[node] = findBusy(node)
@@ -143,8 +156,11 @@ func (tx *tx) touchCopies(record any) {
 // repairCopies takes the due steps of the touched volumes. A step touches its volume again, which may enable another.
 func (tx *tx) repairCopies() {
 	for range 8 {
-		volumes, vms := tx.touchedVolumes, tx.touchedVMs
-		tx.touchedVolumes, tx.touchedVMs = nil, nil
+		volumes := tx.touchedVolumes
+		vms := tx.touchedVMs
+		tx.touchedVolumes = nil
+		tx.touchedVMs = nil
+
 		slices.Sort(volumes)
 		for _, name := range slices.Compact(volumes) {
 			if v := tx.Volume(name); v.GetReplication() != nil && !v.Deleting {
@@ -157,6 +173,7 @@ func (tx *tx) repairCopies() {
 				}
 			}
 		}
+
 		slices.Sort(vms)
 		for _, name := range slices.Compact(vms) {
 			if vm := tx.VM(name); vm != nil {
@@ -168,7 +185,8 @@ func (tx *tx) repairCopies() {
 
 // storePlanned stores a result of Plan, and passes it on to the VMs that use the volume.
 func (tx *tx) storePlanned(e *copies.Edit) {
-	v, old := e.Volume, tx.Volume(e.Volume.Name)
+	v := e.Volume
+	old := tx.Volume(e.Volume.Name)
 	tx.storeEdit(e)
 
 	hasNewWriter := v.NodeId != old.NodeId || v.Status.GetFault() != old.Status.GetFault()
@@ -201,20 +219,26 @@ func (tx *tx) storeEdit(e *copies.Edit) {
 	if !e.IsChanged() {
 		return
 	}
-	v, old := e.Volume, tx.Volume(e.Volume.Name)
-	was, is := copies.Reservations(old), copies.Reservations(v)
+
+	v := e.Volume
+	old := tx.Volume(e.Volume.Name)
+	was := copies.Reservations(old)
+	is := copies.Reservations(v)
 	all := maps.Clone(was)
 	maps.Copy(all, is)
 	ids := slices.Sorted(maps.Keys(all))
 	for _, id := range ids {
 		if n := tx.Node(id); n.GetHost() != nil && was[id] != is[id] {
 			n = copyNode(n)
-			if record.ReserveDisk(n, is[id]-was[id]); is[id] == 0 { // the host must get its orders without this one
-				n.Host.Revision, n.Host.WithdrawnRevision = tx.index, tx.index
+			record.ReserveDisk(n, is[id]-was[id])
+			if is[id] == 0 { // the host must get its orders without this one
+				n.Host.Revision = tx.index
+				n.Host.WithdrawnRevision = tx.index
 			}
 			tx.putRecord(nodeKey(id), n)
 		}
 	}
+
 	tx.putRecord(volumeKey(v.Name), v)
 	vm, _ := tx.usersOf(v)
 	for _, event := range e.Events {
@@ -340,7 +364,7 @@ func (tx *tx) isCopyingFrom(node uint64) bool {
 	tx.repairCopies()
 	return slices.ContainsFunc(slices.Concat(tx.volumesOf(node), tx.copiesOf(node)), func(v *logv1.ClusterVolume) bool {
 		writer, isInUse := tx.usersOf(v)
-		hasSession := !isInUse || writer != nil && v.Replication.GetEpoch() != nil
+		hasSession := !isInUse || (writer != nil && v.Replication.GetEpoch() != nil)
 		return v.Replication != nil && hasSession && tx.copySite().IsBeingCopied(v)
 	})
 }
@@ -370,7 +394,8 @@ func observeCopy(site copies.Site, node uint64, r *logv1.VolumeReport, revision 
 	}
 	site.Index = max(site.Index, v.OrderRevision+1) // outside of Apply, the result must differ too
 	e := site.Edit(v)
-	if e.Observe(node, r, revision); !e.IsChanged() {
+	e.Observe(node, r, revision)
+	if !e.IsChanged() {
 		return nil
 	}
 	return e

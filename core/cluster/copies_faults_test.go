@@ -105,7 +105,8 @@ func TestCheckpointOfSessionBecomesDueInIdleCluster(t *testing.T) {
 	}
 	s.reportData("ant", confirm(1))
 
-	inv, now := s.dataInventory("ant", confirm(2)), s.meta.LoggedTime
+	inv := s.dataInventory("ant", confirm(2))
+	now := s.meta.LoggedTime
 	wantEqual(t, s.UnrecordedVolumesAt(s.id("ant"), inv, now+uint64(time.Minute)) != nil, false)
 	wantEqual(t, s.UnrecordedVolumesAt(s.id("ant"), inv, now+uint64(time.Hour)) != nil, true)
 }

@@ -10,7 +10,8 @@ import (
 
 func flakeWithVolumes(copies uint32, images ...string) *blixardv1.VMSpec {
 	spec := flakeWithPorts(1, 96, 40*uint64(len(images)))
-	for c, i := spec.GetFlake().Config, 0; i < len(images); i++ {
+	c := spec.GetFlake().Config
+	for i := 0; i < len(images); i++ {
 		c.Volumes = append(c.Volumes, &blixardv1.MicrovmVolume{Image: images[i], SizeBytes: 40 << 20})
 	}
 	spec.Copies = copies

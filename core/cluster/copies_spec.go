@@ -30,8 +30,11 @@ func (s *State) defaultCopies(spec *blixardv1.VMSpec) uint32 {
 	if count == spec.Copies {
 		return count
 	}
-	plain, replicated := s.specNeed(spec), s.specNeed(spec)
-	replicated.Wants, replicated.DiskFiles = append(replicated.Wants, vmspec.WantCopies), replicated.Nix
+
+	plain := s.specNeed(spec)
+	replicated := s.specNeed(spec)
+	replicated.Wants = append(replicated.Wants, vmspec.WantCopies)
+	replicated.DiskFiles = replicated.Nix
 	fits := func(n schedule.Need) bool {
 		return schedule.FitsWhenEmpty(s.candidates(s.hosts.FittingWhenEmpty(&n), n), n)
 	}
@@ -301,15 +304,19 @@ func (tx *tx) setCopies(op *logv1.SetCopiesOp) *logv1.Response {
 
 // recoverVolume orders the recovery of a volume, and of the others of its VM that have no in-sync copy on that host.
 func (tx *tx) recoverVolume(op *logv1.RecoverVolumeOp) *logv1.Response {
-	v, from, site := tx.Volume(op.Name), tx.NodeByName(op.From), tx.copySite()
-	switch {
-	case v == nil:
+	v := tx.Volume(op.Name)
+	if v == nil {
 		return noVolume(op.Name)
-	case from == nil:
-		return noNode(op.From)
-	case site.WhyNotRecoverable(v, from) != nil:
-		return &logv1.Response{Error: site.WhyNotRecoverable(v, from)}
 	}
+	from := tx.NodeByName(op.From)
+	if from == nil {
+		return noNode(op.From)
+	}
+	site := tx.copySite()
+	if err := site.WhyNotRecoverable(v, from); err != nil {
+		return &logv1.Response{Error: err}
+	}
+
 	g, _ := tx.groupOf(v)
 	edits, err := site.Recover(g, from)
 	if err != nil {
@@ -339,7 +346,8 @@ func (tx *tx) verifyVolume(op *logv1.VerifyVolumeOp) *logv1.Response {
 
 // repairVolume orders that the copies of a volume get the version of one host where they differ.
 func (tx *tx) repairVolume(op *logv1.RepairVolumeOp) *logv1.Response {
-	v, from := tx.Volume(op.Name), tx.NodeByName(op.From)
+	v := tx.Volume(op.Name)
+	from := tx.NodeByName(op.From)
 	if v == nil {
 		return noVolume(op.Name)
 	}

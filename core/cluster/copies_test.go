@@ -23,7 +23,9 @@ func copiesScene(t *testing.T, changes ...func(*blixardv1.VMSpec)) *scene {
 	s.addHost("dog", sameQEMU)
 	s.accept(&logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: 100}})
 	spec := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: 10 << 20})
-	spec.Volumes, spec.Copies, spec.OnHostLoss = []*blixardv1.VolumeMount{{Volume: "data"}}, 2, 0
+	spec.Volumes = []*blixardv1.VolumeMount{{Volume: "data"}}
+	spec.Copies = 2
+	spec.OnHostLoss = 0
 	for _, change := range changes {
 		change(spec)
 	}
@@ -73,7 +75,9 @@ func (s *scene) nextChange(o *logv1.ReplicationOrder) *logv1.InSyncChange {
 			return c
 		}
 		if belongs := !p.Retiring && !isUnresponsive(s.Node(p.Id.NodeId)); belongs != p.InSync {
-			if c.Kind, c.Id = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, p.Id; belongs {
+			c.Kind = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
+			c.Id = p.Id
+			if belongs {
 				c.Kind = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
 			}
 			return c
@@ -92,7 +96,7 @@ func (s *scene) runHosts() {
 		}
 		busy := op != nil
 		for _, n := range slices.Collect(s.Nodes) {
-			busy = n.Host != nil && !isUnresponsive(n) && s.reportCopies(n.Name, s.nextChange) || busy
+			busy = (n.Host != nil && !isUnresponsive(n) && s.reportCopies(n.Name, s.nextChange)) || busy
 		}
 		if !busy {
 			return
@@ -237,7 +241,8 @@ func TestDefaultCopiesSkipVMsThatCannotHaveThem(t *testing.T) {
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{DefaultCopies: 3}})
 	for name, want := range map[string]uint32{"plain": 2, "replaced": 0, "shared": 0} {
 		spec := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: 10 << 20})
-		if spec.OnHostLoss = 0; name == "replaced" {
+		spec.OnHostLoss = 0
+		if name == "replaced" {
 			spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 		} else if name == "shared" {
 			spec.Shares = []*blixardv1.Share{{Tag: "www", Source: "/srv"}}
@@ -368,7 +373,8 @@ func TestDefaultCopiesSkipVMsWhoseHostsCannotKeepThem(t *testing.T) {
 	}
 	s.addHost("cat", fields{"Labels": map[string]string{"rootless": "yes"}, "Hypervisors": hypervisors})
 	spec := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: 10 << 20})
-	spec.OnHostLoss, spec.Require = 0, map[string]string{"rootless": "yes"}
+	spec.OnHostLoss = 0
+	spec.Require = map[string]string{"rootless": "yes"}
 	wantFields(t, s.accept(createCmd("db", spec)).GetVm(), fields{"Spec.Copies": uint32(0), "Placement.Node": "cat"})
 }
 
@@ -431,7 +437,10 @@ func TestBlankDiskOfARunningVMGetsItsCopiesAtOnce(t *testing.T) {
 }
 
 func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
-	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.OnHostLoss, spec.Copies = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT, 3 })
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) {
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+		spec.Copies = 3
+	})
 	s.fence(s.nameOf(s.VM("db").CopyNodes[1]), epochFenced)
 	s.runHosts()
 	got := s.explain()
@@ -440,7 +449,8 @@ func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
 	}
 	s = copiesScene(t)
 	onlyVoter := slices.Values([]*logv1.Node{{Id: s.id("ant"), Server: logv1.ServerState_SERVER_STATE_VOTER}})
-	site, vm := s.copySite(), s.VM("db")
+	site := s.copySite()
+	vm := s.VM("db")
 	wantEqual(t, site.Describe(vm, site.Risk(vm, onlyVoter, nil)), "; bee has all its data, but could not take over, "+
 		"because the servers have no quorum without ant")
 }
@@ -491,7 +501,8 @@ func TestVolumeOfAVMWithASharedDirectoryGetsItsCopy(t *testing.T) {
 func TestUpdateNeedsSpaceForAllThatItAdds(t *testing.T) {
 	withSizes := func(copies uint32, mib uint64) *blixardv1.VMSpec {
 		spec := specWithDisks(&blixardv1.Disk{Name: "a", SizeBytes: mib * blixardv1.MiB}, &blixardv1.Disk{Name: "b", SizeBytes: mib * blixardv1.MiB})
-		spec.Copies, spec.OnHostLoss = copies, 0
+		spec.Copies = copies
+		spec.OnHostLoss = 0
 		return spec
 	}
 	s := equippedScene(t)
@@ -523,7 +534,8 @@ func TestDeletionEndsIfHostHasAnotherCopy(t *testing.T) {
 func TestStoppedVMDoesNotPreventFailoverOfSharedVolume(t *testing.T) {
 	s := copiesScene(t)
 	spec := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: 10 << 20})
-	spec.Volumes, spec.OnHostLoss = []*blixardv1.VolumeMount{{Volume: "data"}}, 0
+	spec.Volumes = []*blixardv1.VolumeMount{{Volume: "data"}}
+	spec.OnHostLoss = 0
 	stop := func(name string) {
 		s.accept(&logv1.PowerOp{Name: name})
 		s.observe(name, fields{"Phase": logv1.Phase_PHASE_STOPPED})
@@ -643,11 +655,13 @@ func TestLostHostOfAnotherVolumeGetsItsCopyOnlyAfterItsReturn(t *testing.T) {
 		s := copiesScene(t)
 		s.accept(&logv1.CreateVolumeOp{Name: "other", Host: "dog", Spec: &logv1.VolumeSpec{SizeMib: 1}})
 		s.accept(&logv1.CreateVolumeOp{Name: "mirrored", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
-		if s.runHosts(); c.isCopiedBefore {
+		s.runHosts()
+		if c.isCopiedBefore {
 			s.accept(&logv1.SetCopiesOp{Name: "mirrored", Copies: 3})
 			s.runHosts()
 		}
-		if s.fence("dog", epochFenced); c.otherCopies > 0 { // too late: only dog has the data
+		s.fence("dog", epochFenced)
+		if c.otherCopies > 0 { // too late: only dog has the data
 			s.accept(&logv1.SetCopiesOp{Name: "other", Copies: c.otherCopies})
 		}
 		s.runHosts()

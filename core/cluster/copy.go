@@ -16,13 +16,15 @@ import (
 
 func copyVM(vm *logv1.VM) *logv1.VM {
 	c := logv1.Shallow(vm)
-	c.Runner, c.Placement = clone(vm.Runner), logv1.Shallow(vm.Placement)
+	c.Runner = clone(vm.Runner)
+	c.Placement = logv1.Shallow(vm.Placement)
 	return c
 }
 
 func copyNode(n *logv1.Node) *logv1.Node {
 	c := logv1.Shallow(n)
-	if c.Host = logv1.Shallow(n.Host); c.Host != nil {
+	c.Host = logv1.Shallow(n.Host)
+	if c.Host != nil {
 		c.Host.Allocated = clone(c.Host.Allocated)
 	}
 	return c

@@ -71,19 +71,25 @@ func checkCopied(t *testing.T, m, c protoreflect.Message) {
 
 // A copy has every field, and modifying its mutable parts does not affect the original.
 func TestCopiesHaveAllFields(t *testing.T) {
-	vm, node, meta := &logv1.VM{}, &logv1.Node{}, &logv1.Meta{}
+	vm := &logv1.VM{}
+	node := &logv1.Node{}
+	meta := &logv1.Meta{}
 	for _, m := range []proto.Message{vm, node, meta} {
 		fillFields(m.ProtoReflect(), 0)
 	}
 	checkCopied(t, vm.ProtoReflect(), copyVM(vm).ProtoReflect())
 	checkCopied(t, node.ProtoReflect(), copyNode(node).ProtoReflect())
 	checkCopied(t, meta.ProtoReflect(), logv1.Shallow(meta).ProtoReflect())
-	oldVM, oldNode := clone(vm), clone(node)
-	v, n := copyVM(vm), copyNode(node)
+	oldVM := clone(vm)
+	oldNode := clone(node)
+	v := copyVM(vm)
+	n := copyNode(node)
 	for _, m := range []proto.Message{v.Placement, v.Runner, n.Host.Allocated} {
 		proto.Reset(m)
 	}
-	v.PreparedNodes[0], v.Name, n.Host.Epoch = 7, "y", 7
+	v.PreparedNodes[0] = 7
+	v.Name = "y"
+	n.Host.Epoch = 7
 	if !proto.Equal(vm, oldVM) || !proto.Equal(node, oldNode) {
 		t.Error("a change of a copy changed the record")
 	}
@@ -91,7 +97,9 @@ func TestCopiesHaveAllFields(t *testing.T) {
 
 // A field that is copied from another one differs when only one of the two is empty.
 func TestCopiesKeepFieldsApart(t *testing.T) {
-	vm, node, meta := &logv1.VM{}, &logv1.Node{}, &logv1.Meta{}
+	vm := &logv1.VM{}
+	node := &logv1.Node{}
+	meta := &logv1.Meta{}
 	for _, m := range []proto.Message{vm, node, meta} {
 		fillFields(m.ProtoReflect(), 4)
 	}

@@ -41,6 +41,7 @@ func (s *State) recallAnswer(cmd *logv1.Command) *logv1.Response {
 	case !bytes.Equal(d.PayloadHash, cmd.PayloadHash):
 		return refuse(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, text.RequestIDReused)
 	}
+
 	if d.Response.GetError() == nil {
 		return record.AnswerOf(d, cmd)
 	}
@@ -57,8 +58,10 @@ func (tx *tx) checkRequestID() *logv1.Response {
 	if id == "" {
 		return nil
 	}
+
 	revision, ok := record.RequestRevision(id)
-	floor := max(tx.meta.Restored, getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+tx.cmd.GetPrincipal()).GetIndex())
+	userFloor := getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+tx.cmd.GetPrincipal())
+	floor := max(tx.meta.Restored, userFloor.GetIndex())
 	switch {
 	case !ok:
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.RequestIDInvalid)
@@ -78,23 +81,30 @@ func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 		resp = clone(resp)
 		text.Strip(resp.Error)
 	}
-	key, d := dedupeKey(cmd), record.NewAnswer(cmd, resp)
-	d.Key, d.PayloadHash, d.LoggedTime, d.Index = key[len(dedupePrefix):], cmd.PayloadHash, tx.meta.LoggedTime, tx.meta.Applied
+
+	key := dedupeKey(cmd)
+	d := record.NewAnswer(cmd, resp)
+	d.Key = key[len(dedupePrefix):]
+	d.PayloadHash = cmd.PayloadHash
+	d.LoggedTime = tx.meta.LoggedTime
+	d.Index = tx.meta.Applied
 	tx.putRecord(key, d)
 }
 
 // expireAnswers drops a few answers that are older than the window, and all that exceed their limit.
 func (tx *tx) expireAnswers() {
-	window := uint64(tx.meta.GetSettings().GetDedupeWindowMs()) * 1e6
+	const maxExpiredPerEntry = 16
+	windowNs := uint64(tx.meta.GetSettings().GetDedupeWindowMs()) * 1e6
 	for i := 0; ; i++ {
 		age, key, ok := tx.idx.AnswersByAge.Min()
 		switch {
 		case !ok:
 			return
-		case i < 16 && loggedAt(age)+window < tx.meta.LoggedTime:
+		case i < maxExpiredPerEntry && loggedAt(age)+windowNs < tx.meta.LoggedTime:
 			tx.forgetAnswer(key, true)
 		case tx.answerCount > tx.retention.Answers:
-			if key = tx.oldestOfBusiest(); key == "" {
+			key = tx.oldestOfBusiest()
+			if key == "" {
 				return
 			}
 			tx.forgetAnswer(key, false)
@@ -117,7 +127,10 @@ func (tx *tx) forgetAnswer(key string, renew bool) {
 		tx.putRecord(key, d)
 		return
 	}
+
 	tx.deleteRecord(key)
+
+	// The floor never passes the log, because a request with a future revision would then block all new ids of its user.
 	floor := max(d.Index, min(revision, tx.meta.Applied-1)+1)
 	if getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+user).GetIndex() < floor {
 		tx.putRecord(floorPrefix+user, &logv1.DedupeFloor{Principal: user, Index: floor})
@@ -127,45 +140,57 @@ func (tx *tx) forgetAnswer(key string, renew bool) {
 // oldestOfBusiest returns the key of the oldest answer of the user with the most answers, or "".
 // The first Limits.FutureRefusals refusals of future revisions are skipped, because no floor can replace them.
 func (s *State) oldestOfBusiest() (key string) {
-	busiest, most := "", 0
+	busiest := ""
+	most := 0
 	s.idx.AnswerCounts.Scan(func(user string, n int) bool {
 		if n > most {
-			busiest, most = user, n
+			busiest = user
+			most = n
 		}
 		return true
 	})
+
 	skipped := 0
 	s.idx.AnswersByUser.Ascend(busiest+"\x00", func(_, k string) bool {
 		user, id := splitDedupeKey(k[len(dedupePrefix):])
-		if revision, _ := record.RequestRevision(id); user == busiest && (revision < s.meta.Applied || skipped == s.retention.FutureRefusals) {
+		if user != busiest {
+			return false
+		}
+
+		revision, _ := record.RequestRevision(id)
+		if revision < s.meta.Applied || skipped == s.retention.FutureRefusals {
 			key = k
+			return false
 		}
 		skipped++
-		return user == busiest && key == ""
+		return true
 	})
 	return key
 }
 
-// indexAnswer adds a remembered answer to the indexes, or with n = -1 removes it.
-func (s *State) indexAnswer(key string, d *logv1.DedupeRecord, n int) {
+// indexAnswer adds a remembered answer to the indexes, or with sign = -1 removes it.
+func (s *State) indexAnswer(key string, d *logv1.DedupeRecord, sign int) {
 	if d == nil {
 		return
 	}
+
 	user, _ := splitDedupeKey(d.Key)
-	had, _ := s.idx.AnswerCounts.Get(user)
-	if n < 0 {
+	if sign < 0 {
 		s.idx.AnswersByAge.Delete(ageKey(d))
 		s.idx.AnswersByUser.Delete(user + "\x00" + sortKey(d.Index))
 	} else {
 		s.idx.AnswersByAge.Set(ageKey(d), key)
 		s.idx.AnswersByUser.Set(user+"\x00"+sortKey(d.Index), key)
 	}
-	n *= 1 + logv1.Size(d)/answerBytes
-	s.answerCount += n
-	if had += n; had == 0 {
+
+	weight := sign * (1 + logv1.Size(d)/answerBytes)
+	s.answerCount += weight
+	count, _ := s.idx.AnswerCounts.Get(user)
+	count += weight
+	if count == 0 {
 		s.idx.AnswerCounts.Delete(user)
 	} else {
-		s.idx.AnswerCounts.Set(user, had)
+		s.idx.AnswerCounts.Set(user, count)
 	}
 }
 

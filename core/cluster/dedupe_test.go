@@ -24,7 +24,8 @@ const dedupeWindow = 600 * 1e9
 // requestAs sends a request of a user under an id, and returns the code of the answer.
 func (s *scene) requestAs(user, id string, cmd *logv1.Command) logv1.ErrorCode {
 	cmd = proto.CloneOf(cmd)
-	cmd.Principal, cmd.RequestId = user, id
+	cmd.Principal = user
+	cmd.RequestId = id
 	return s.apply(cmd).GetError().GetCode()
 }
 
@@ -83,7 +84,8 @@ func TestRefusedRequestIsNeverExecuted(t *testing.T) {
 func TestRestoredClusterRefusesEarlierRequests(t *testing.T) {
 	s := singleNodeScene(t)
 	s.bootHost("n1")
-	known, unknown := idOf(s.Revision(), 1), idOf(s.Revision(), 2)
+	known := idOf(s.Revision(), 1)
+	unknown := idOf(s.Revision(), 2)
 	s.requestAs("ann", known, createOp("a", 64, 1))
 	s.index += RestoreGap
 	s.apply(&logv1.RestoreOp{
@@ -216,7 +218,8 @@ func TestForgottenAnswerRaisesTheFloorAboveItsRevision(t *testing.T) {
 		s.index = 199
 		cmd := &logv1.Command{Principal: "ann", RequestId: idOf(c.revision, 1)}
 		s.apply(cmd)
-		if s.index = 209; c.evicted {
+		s.index = 209
+		if c.evicted {
 			s.retention.Answers = 0
 		} else {
 			s.now += dedupeWindow
@@ -233,10 +236,12 @@ func TestForgottenAnswerRaisesTheFloorAboveItsRevision(t *testing.T) {
 
 func TestFloorNeverFalls(t *testing.T) {
 	s := equippedScene(t)
-	place, ahead := commandOf(&logv1.PlaceOp{}), idOf(s.index+10, 1)
+	place := commandOf(&logv1.PlaceOp{})
+	ahead := idOf(s.index+10, 1)
 	s.requestAs("ann", ahead, place)
 	s.requestAs("ann", idOf(s.index, 2), place)
-	s.index, s.now = s.index+20, s.now+dedupeWindow
+	s.index = s.index + 20
+	s.now = s.now + dedupeWindow
 	wantEqual(t, s.requestAs("ann", ahead, place), expired)
 }
 
@@ -275,7 +280,8 @@ func TestRepeatedCreateGetsItsSpecsFromTheRequest(t *testing.T) {
 	s := singleNodeScene(t)
 	s.bootHost("n1")
 	create := createOp("a", 64, 1)
-	create.Principal, create.RequestId = "ann", idOf(s.Revision(), 1)
+	create.Principal = "ann"
+	create.RequestId = idOf(s.Revision(), 1)
 	first := proto.CloneOf(s.apply(proto.CloneOf(create)))
 	copies := 0
 	s.Records(func(_ string, value []byte) { copies += bytes.Count(value, []byte("/bin/true")) })

@@ -20,8 +20,11 @@ func deviceKey(node uint64, address string) string { return sortKey(node) + addr
 func (s *State) freeDevices(n *logv1.Node, kind string) (list []*logv1.Device) {
 	all := n.GetHost().GetFacts().GetDevices()
 	for i, d := range all[:min(len(all), vmspec.MaxDevices)] {
-		_, taken := s.idx.DeviceOwners.Get(deviceKey(n.Id, d.Address))
-		if !record.IsDeviceOfKind(d, kind) || taken || i > 0 && all[i-1].Address == d.Address {
+		isDuplicate := i > 0 && all[i-1].Address == d.Address
+		if !record.IsDeviceOfKind(d, kind) || isDuplicate {
+			continue
+		}
+		if _, taken := s.idx.DeviceOwners.Get(deviceKey(n.Id, d.Address)); taken {
 			continue
 		}
 		list = append(list, d)
@@ -32,9 +35,11 @@ func (s *State) freeDevices(n *logv1.Node, kind string) (list []*logv1.Device) {
 // countDevices sets h.Devices to the number of available devices of each kind in n. Devices that the
 // VM uid holds on h count as available.
 func (s *State) countDevices(h *schedule.Host, n schedule.Need, uid string) {
-	if h.Devices = nil; len(n.Devices) == 0 {
+	h.Devices = nil
+	if len(n.Devices) == 0 {
 		return
 	}
+
 	h.Devices = map[string]int{}
 	p := s.VMByUID(uid).GetPlacement()
 	for _, d := range n.Devices {
@@ -49,8 +54,8 @@ func (s *State) countDevices(h *schedule.Host, n schedule.Need, uid string) {
 // Surplus devices in has stay at the end of the list.
 func (s *State) allocateDevices(spec *blixardv1.VMSpec, n *logv1.Node, has []*logv1.Device) (list []*logv1.Device) {
 	for _, d := range record.NeededDevices(spec) {
-		able := append(record.DevicesOfKind(has, d.Kind), s.freeDevices(n, d.Kind)...)
-		list = append(list, able[:min(d.Count, len(able))]...)
+		usable := append(record.DevicesOfKind(has, d.Kind), s.freeDevices(n, d.Kind)...)
+		list = append(list, usable[:min(d.Count, len(usable))]...)
 	}
 	for _, d := range has {
 		if !slices.Contains(list, d) {
@@ -62,11 +67,10 @@ func (s *State) allocateDevices(spec *blixardv1.VMSpec, n *logv1.Node, has []*lo
 
 // reindexDevices updates deviceOwners when a VM changes from o to n.
 func (s *State) reindexDevices(o, n *logv1.VM) {
-	op, np := o.GetPlacement(), n.GetPlacement()
-	for _, d := range op.GetDevices() {
-		s.idx.DeviceOwners.Delete(deviceKey(op.NodeId, d.Address))
+	for _, d := range o.GetPlacement().GetDevices() {
+		s.idx.DeviceOwners.Delete(deviceKey(o.Placement.NodeId, d.Address))
 	}
-	for _, d := range np.GetDevices() {
-		s.idx.DeviceOwners.Set(deviceKey(np.NodeId, d.Address), n.Uid)
+	for _, d := range n.GetPlacement().GetDevices() {
+		s.idx.DeviceOwners.Set(deviceKey(n.Placement.NodeId, d.Address), n.Uid)
 	}
 }

@@ -135,7 +135,9 @@ func TestNeededDevicesCountEachAddressOnce(t *testing.T) {
 
 func TestVMCountsItsOwnDevicesOnlyOnItsHost(t *testing.T) {
 	s := equippedScene(t)
-	gpu1, gpu2, nic := &logv1.Device{Kind: "gpu", Address: "0000:01:00.0"}, &logv1.Device{Kind: "gpu", Address: "0000:02:00.0"}, &logv1.Device{Kind: "nic", Address: "0000:03:00.0"}
+	gpu1 := &logv1.Device{Kind: "gpu", Address: "0000:01:00.0"}
+	gpu2 := &logv1.Device{Kind: "gpu", Address: "0000:02:00.0"}
+	nic := &logv1.Device{Kind: "nic", Address: "0000:03:00.0"}
 	for _, host := range []uint64{s.id("ant"), s.id("bee")} {
 		s.changeFacts(s.nameOf(host), fields{"Devices": []*logv1.Device{gpu1, gpu1, gpu2, nic}})
 	}

@@ -99,7 +99,8 @@ func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 	case "create":
 		cmd := createOp(name, numberArg(td, "memory", 512), 1)
 		spec := cmd.GetCreateVm().Spec
-		spec.Vcpus, spec.Require = uint32(numberArg(td, "vcpus", 1)), parseLabels(stringArg(td, "require", ""))
+		spec.Vcpus = uint32(numberArg(td, "vcpus", 1))
+		spec.Require = parseLabels(stringArg(td, "require", ""))
 		spec.Priority = int32(numberArg(td, "priority", 0))
 		switch stringArg(td, "restart", "") {
 		case "never":
@@ -155,7 +156,9 @@ func (s *scene) runLine(t *testing.T, td *datadriven.TestData) string {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s.State, s.index, s.term = state, s.index+RestoreGap-1, s.term+1
+		s.State = state
+		s.index = s.index + RestoreGap - 1
+		s.term = s.term + 1
 		resp = s.apply(&logv1.RestoreOp{
 			NodeId: numberArg(td, "id", 0),
 			Node:   &logv1.AddNodeOp{Name: name, Address: "b", Server: true, Host: true, Level: 1},

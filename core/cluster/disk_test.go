@@ -96,7 +96,8 @@ func TestVMWithDisksStaysOnLostHost(t *testing.T) {
 			s.accept(createCmd("web", withDisks(c.how, "data")))
 		}
 		s.observe("web")
-		from, uid := s.VM("web").Placement.NodeId, s.VM("web").Volumes[0].Uid
+		from := s.VM("web").Placement.NodeId
+		uid := s.VM("web").Volumes[0].Uid
 		s.fence(s.nameOf(from), epochFenced, epochFencedLong)
 		vm := s.VM("web")
 		if stays := vm.Placement == nil || vm.Placement.NodeId == from; stays != c.stays || vm.Volumes[0].Uid == uid != c.stays {
@@ -213,7 +214,9 @@ func (s *scene) restoreBackup(backup []byte) *scene {
 		s.t.Fatal(err)
 	}
 	r := *s
-	r.State, r.index, r.term = state, s.index+RestoreGap-1, s.term+1
+	r.State = state
+	r.index = s.index + RestoreGap - 1
+	r.term = s.term + 1
 	wantAccepted(s.t, r.apply(&logv1.RestoreOp{
 		Node: &logv1.AddNodeOp{Name: "n9", Address: "b", Server: true, Level: 1},
 	}))
@@ -257,7 +260,8 @@ func TestDisksOfUnplacedVMBlockNodeRemoval(t *testing.T) {
 // a VM for those of another.
 func TestNoGenerationIsUsedTwice(t *testing.T) {
 	s := disksScene(t, open, "data")
-	backup, uids := s.takeBackup(), map[string]bool{}
+	backup := s.takeBackup()
+	uids := map[string]bool{}
 	for _, seconds := range []int64{0, 1000, 1001} {
 		s.wall = seconds * 1e9
 		s.wallStopped = true
@@ -267,7 +271,8 @@ func TestNoGenerationIsUsedTwice(t *testing.T) {
 		if uids[vm.Uid] || uids[vm.Volumes[0].Uid] || r.Meta().Generation <= s.Meta().Generation {
 			t.Errorf("restored at %d s, as generation %d, %s has the uid of another VM", seconds, r.Meta().Generation, vm.Uid)
 		}
-		uids[vm.Uid], uids[vm.Volumes[0].Uid] = true, true
+		uids[vm.Uid] = true
+		uids[vm.Volumes[0].Uid] = true
 	}
 }
 
@@ -321,7 +326,9 @@ func TestDisksThatOneEntryReplacesGetDifferentUIDs(t *testing.T) {
 	}
 	s.request(&logv1.CordonOp{Name: "n2", Cordoned: false})
 	s.fence(s.VM("a").Placement.Node, epochFenced, epochFencedLong)
-	if a, b := s.VM("a").Volumes[0], s.VM("b").Volumes[0]; s.eventsOf("DisksReplaced") != 2 || a.Uid == b.Uid {
+	a := s.VM("a").Volumes[0]
+	b := s.VM("b").Volumes[0]
+	if s.eventsOf("DisksReplaced") != 2 || a.Uid == b.Uid {
 		t.Errorf("the new disks are %v and %v", a, b)
 	}
 }
@@ -518,7 +525,8 @@ func TestVMThatBeginsToWaitForARemovedHostHasMissingDisks(t *testing.T) {
 	if vm := s.accept(updateCmd("web", withDisks(wait, "data", "new"))).GetVm(); len(s.MissingDisks(vm)) != 1 {
 		t.Fatal(vm.Volumes)
 	}
-	if s.accept(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}}); s.VM("web").Placement == nil {
+	s.accept(&logv1.PowerOp{Name: "web", Run: true, NewDisks: []string{"data"}})
+	if s.VM("web").Placement == nil {
 		t.Error(s.VM("web").Status)
 	}
 }

@@ -50,7 +50,13 @@ func isBeingEmptied(n *logv1.Node) bool {
 
 // mayNeedDrainStep is like isBeingEmptied, but false once the host is empty. Parked hosts then cost no time.
 func mayNeedDrainStep(n *logv1.Node) bool {
-	return isBeingEmptied(n) && (n.Host.GetInstances() > 0 || n.Host.GetAllocated().GetDiskMib() > 0 || n.Drain != nil && !n.Drain.Done)
+	if !isBeingEmptied(n) {
+		return false
+	}
+
+	isOccupied := n.Host.GetInstances() > 0 || n.Host.GetAllocated().GetDiskMib() > 0
+	isUnfinished := n.Drain != nil && !n.Drain.Done
+	return isOccupied || isUnfinished
 }
 
 // MayDrain returns the error that op would be refused with, or nil.
@@ -70,6 +76,8 @@ func (tx *tx) startDrain(op *logv1.DrainOp) *logv1.Response {
 	if err := tx.MayDrain(op); err != nil {
 		return &logv1.Response{Error: err}
 	}
+
+	// A further request changes the options of the running drain.
 	old := tx.NodeByName(op.Name)
 	n := copyNode(old)
 	d := &logv1.Drain{Parallel: defaultParallel, StartTime: tx.wallTime()}
@@ -83,11 +91,13 @@ func (tx *tx) startDrain(op *logv1.DrainOp) *logv1.Response {
 	if old.Drain != nil && logv1.Equal(d, old.Drain) {
 		return nodeResponse(old)
 	}
+
 	if old.Drain == nil {
 		d.Begun = tx.index
 		tx.addEvent("NodeDraining", "", n.Name, text.NodeDraining.With(d.Parallel))
 	}
-	n.Drain, n.Cordoned = d, true
+	n.Drain = d
+	n.Cordoned = true
 	tx.putRecord(nodeKey(n.Id), n)
 	return nodeResponse(n)
 }
@@ -104,6 +114,7 @@ func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 	} else {
 		tx.addEvent("NodeUncordoned", "", n.Name, text.DrainEnded.With())
 	}
+
 	for _, vm := range tx.placedByPriority(n.Id) {
 		if record.IsStandbyOn(vm, n.Id) || !vm.Placement.Held {
 			continue
@@ -130,6 +141,7 @@ func (tx *tx) touchDrains(record proto.Message) {
 	if tx.idx.DrainedNodes.Len() == 0 {
 		return
 	}
+
 	var hosts []uint64
 	switch r := record.(type) {
 	case *logv1.Node:
@@ -144,7 +156,10 @@ func (tx *tx) touchDrains(record proto.Message) {
 	case *logv1.VMSnapshot:
 		hosts = append(hosts, r.NodeId)
 	}
-	if vm, _ := record.(*logv1.VM); vm.GetSpec().GetService() != "" || slices.ContainsFunc(hosts, func(id uint64) bool { return isBeingEmptied(tx.Node(id)) }) {
+
+	vm, _ := record.(*logv1.VM)
+	isReplica := vm.GetSpec().GetService() != ""
+	if isReplica || slices.ContainsFunc(hosts, func(id uint64) bool { return isBeingEmptied(tx.Node(id)) }) {
 		tx.retryDrains()
 	}
 }
@@ -152,18 +167,26 @@ func (tx *tx) touchDrains(record proto.Message) {
 // advanceDrains takes the next steps of every drain, if retryDrains has asked for that. One step may enable another.
 // Unplaced VMs get capacity first, because they are down while the drained VMs still run.
 func (tx *tx) advanceDrains() {
-	isUrgent := tx.cmd.GetDrain() != nil || tx.Node(tx.cmd.GetHostReport().GetNodeId()).GetHost().GetShutdown() != nil
-	if tx.idx.DrainedNodes.Len() > tx.retention.Drains && tx.cmd.GetPlace() == nil && !isUrgent {
-		return // the leader proposes one PlaceOp for many changes; a new drain follows its dry run, and a host that powers off can't wait
+	// With many drains, the steps wait for a PlaceOp, which the leader proposes once for many changes. But a new
+	// drain must follow its dry run, and a host that powers off can't wait.
+	reporter := tx.Node(tx.cmd.GetHostReport().GetNodeId())
+	isUrgent := tx.cmd.GetDrain() != nil || reporter.GetHost().GetShutdown() != nil
+	hasManyDrains := tx.idx.DrainedNodes.Len() > tx.retention.Drains
+	if hasManyDrains && tx.cmd.GetPlace() == nil && !isUrgent {
+		return
 	}
+
 	for i := 0; i < 8 && tx.meta.DrainMore && !tx.meta.PlaceMore; i++ {
 		tx.meta.DrainMore = false
 		r := tx.newRoom()
 		for _, id := range tx.idx.DrainedNodes.Keys() {
-			if n := tx.Node(id); n.Host != nil {
-				if tx.evacuateHost(n, r); n.Drain != nil {
-					tx.drainNode(tx.Node(id), r)
-				}
+			n := tx.Node(id)
+			if n.Host == nil {
+				continue
+			}
+			tx.evacuateHost(n, r)
+			if n.Drain != nil {
+				tx.drainNode(tx.Node(id), r) // evacuateHost may have stored a newer record
 			}
 		}
 	}
@@ -174,15 +197,25 @@ func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
 	if n.Host.Shutdown == nil || isUnresponsive(n) {
 		return
 	}
+
 	for _, vm := range tx.placedByPriority(n.Id) {
 		stopped := vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING && vm.Status.GetReason() == hostShutdown
 		busy := isBeingRemoved(vm) || vm.Restore != nil || vm.GetMigration().GetOther() != nil
-		if !stopped || busy || !vm.Run || record.HoldsData(vm) && len(vm.CopyNodes) == 0 || record.WaitsForHost(vm) {
+		if !stopped || busy || !vm.Run {
 			continue
 		}
+		wouldLoseData := record.HoldsData(vm) && len(vm.CopyNodes) == 0
+		if wouldLoseData {
+			continue
+		}
+		if record.WaitsForHost(vm) {
+			continue
+		}
+
 		if r.claimHost(vm) != nil {
 			vm = copyVM(vm)
-			vm.Placement.Leaving, vm.Placement.Evacuated = true, true
+			vm.Placement.Leaving = true
+			vm.Placement.Evacuated = true
 			tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
 			tx.addEvent("VMMoving", vm.Name, n.Name, text.VMEvacuated.With())
 		}
@@ -193,10 +226,11 @@ func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
 // host gets no new moves, and its drain completes when a fence releases its VMs.
 func (tx *tx) drainNode(n *logv1.Node, r *room) {
 	placed := tx.drainOrder(n.Id)
-	leaving, left := tx.countLeaving(n.Id), 0
+	leaving := tx.countLeaving(n.Id)
 	for _, vm := range placed {
-		if record.IsMigrating(vm) && record.IsStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
-			// Cancel a migration to this node.
+		// A migration to this node is cancelled, but not after the hand-over, when that would restart the VM.
+		isArriving := record.IsMigrating(vm) && record.IsStandbyOn(vm, n.Id)
+		if isArriving && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
 			vm = copyVM(vm)
 			tx.abortMigration(vm, nil, text.IsDrained.With(n.Name))
 			tx.putRecord(vmKey(vm.Name), vm)
@@ -205,17 +239,22 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 			leaving++
 		}
 	}
+
+	unfinished := 0
 	for _, vm := range placed {
 		switch tx.drainStep(n, tx.VM(vm.Name), n.Drain.StopLocal) {
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
 			if tx.awaitsReplica(vm) {
-				left++
+				unfinished++
 				continue
 			}
 			tx.holdStopped(n, vm)
 		case logv1.DrainStep_DRAIN_STEP_NEXT:
-			left++
-			if isUnresponsive(n) || leaving >= int(n.Drain.Parallel) || len(tx.snapshotOrders(vm)) > 0 {
+			unfinished++
+			if leaving >= int(n.Drain.Parallel) {
+				continue
+			}
+			if isUnresponsive(n) || len(tx.snapshotOrders(vm)) > 0 {
 				continue // try again later
 			}
 			if tx.drainLive(n, vm, r) {
@@ -225,12 +264,14 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 			if tx.hasOnlyRetiringCopies(vm) {
 				continue
 			}
+
 			wouldStop := n.Drain.StopLocal || !record.WaitsForHost(vm)
 			if wouldStop && tx.awaitsReplica(vm) {
 				continue
 			}
 			if record.WaitsForHost(vm) { // such a VM can only migrate live
-				if left--; n.Drain.StopLocal {
+				unfinished--
+				if n.Drain.StopLocal {
 					tx.holdStopped(n, vm)
 				}
 				continue
@@ -238,21 +279,30 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 			if vm.Run && r.claimHost(vm) == nil {
 				continue
 			}
+
 			leaving++
 			vm = copyVM(vm)
-			vm.Placement.Leaving, vm.Placement.Held = true, false
+			vm.Placement.Leaving = true
+			vm.Placement.Held = false
 			tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
 			tx.addEvent("VMMoving", vm.Name, n.Name, text.VMDrained.With())
 		}
 	}
-	if done := !tx.isCopyingFrom(n.Id) && leaving == 0 && left == 0; done != n.Drain.Done {
-		m := copyNode(tx.Node(n.Id))
-		m.Drain = clone(m.Drain)
-		m.Drain.Done = done
-		tx.putRecord(nodeKey(m.Id), m)
-		if done {
-			tx.addEvent("NodeDrained", "", m.Name, text.NodeDrained.With(m.Drain.Moved))
-		}
+
+	isCopying := tx.isCopyingFrom(n.Id)
+	isDone := !isCopying && leaving == 0 && unfinished == 0
+	if isDone != n.Drain.Done {
+		tx.setDrainDone(n.Id, isDone)
+	}
+}
+
+func (tx *tx) setDrainDone(node uint64, isDone bool) {
+	n := copyNode(tx.Node(node))
+	n.Drain = clone(n.Drain)
+	n.Drain.Done = isDone
+	tx.putRecord(nodeKey(n.Id), n)
+	if isDone {
+		tx.addEvent("NodeDrained", "", n.Name, text.NodeDrained.With(n.Drain.Moved))
 	}
 }
 
@@ -282,7 +332,8 @@ func (tx *tx) drainLive(n *logv1.Node, vm *logv1.VM, r *room) bool {
 
 func (s *State) canDrainLive(n *logv1.Node, vm *logv1.VM) bool {
 	m := vm.GetMigration()
-	if m.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED && n.GetDrain() != nil && m.Id >= n.Drain.Begun {
+	hasFailedInThisDrain := m.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED && n.GetDrain() != nil && m.Id >= n.Drain.Begun
+	if hasFailedInThisDrain {
 		return false
 	}
 	if why, _ := s.whyNotMigratable(vm, false); why != "" {
@@ -352,17 +403,22 @@ func (s *State) newRoom(beside ...uint64) *room {
 }
 
 // claimHost claims capacity for a VM on the host that placeVM would choose. The result is nil if no host fits.
-func (r *room) claimHost(vm *logv1.VM) (to *logv1.Node) {
+func (r *room) claimHost(vm *logv1.VM) *logv1.Node {
 	need := r.s.vmNeed(vm)
 	if slices.ContainsFunc(r.unmetNeeds, func(f schedule.Need) bool { return need.AtLeast(&f) }) {
 		return nil
 	}
+
+	// A host with the VM's runner saves a build, but spreading replicas is more important.
 	if len(need.Replicas) == 0 {
-		if to = r.s.Node(r.ClaimAmong(vm.GetRunner().GetNodes(), vm, need, nil)); to != nil {
+		id := r.ClaimAmong(vm.GetRunner().GetNodes(), vm, need, nil)
+		if to := r.s.Node(id); to != nil {
 			return to
 		}
 	}
-	if to = r.claimTarget(vm, need, nil, nil); to == nil {
+
+	to := r.claimTarget(vm, need, nil, nil)
+	if to == nil {
 		r.unmetNeeds = append(r.unmetNeeds, need)
 	}
 	return to
@@ -387,7 +443,9 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 	for _, n := range nodes {
 		beside = append(beside, n.Id)
 	}
-	r, stopped := s.Fork().newRoom(beside...), network.StoppedReplicas{}
+
+	r := s.Fork().newRoom(beside...)
+	stopped := network.StoppedReplicas{}
 	for _, n := range nodes {
 		list = append(list, s.predictNodeDrain(r, stopped, n, stopLocal || n.GetDrain().GetStopLocal())...)
 	}
@@ -400,22 +458,25 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 // predictNodeDrain returns the next step of each VM on a node, in the order of the drain. Each
 // predicted move uses up capacity in r, so that later VMs are not promised the same resources.
 func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *logv1.Node, stopLocal bool) (list []*logv1.DrainMove) {
-	lost := ""
+	silence := ""
 	if n.GetHost() != nil && isUnresponsive(n) {
-		lost = "; the host has not responded" + record.DescribeSilence(n)
+		silence = "; the host has not responded" + record.DescribeSilence(n)
 	}
+
 	for _, vm := range s.drainOrder(n.Id) {
 		noRoom := ""
 		m := &logv1.DrainMove{Vm: vm.Name, From: n.Name, Step: s.drainStep(n, vm, stopLocal)}
 		if m.Step == logv1.DrainStep_DRAIN_STEP_NEXT && vm.Run && s.canDrainLive(n, vm) {
 			if to := s.liveTarget(r, vm, nil); to != nil {
-				m.Node, m.Message = to.Name, fmt.Sprintf("the VM would move to %s while running", to.Name)+lost
+				m.Node = to.Name
+				m.Message = fmt.Sprintf("the VM would move to %s while running", to.Name) + silence
 				list = append(list, m)
 				continue
 			}
 			if record.WaitsForHost(vm) {
 				whyUnfit := func(to *logv1.Node) string { return s.whyUnfitTarget(vm, n, to) }
-				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, r.whyNoHost(vm, s.liveNeed(vm), whyUnfit)
+				m.Step = logv1.DrainStep_DRAIN_STEP_STAYS
+				noRoom = r.whyNoHost(vm, s.liveNeed(vm), whyUnfit)
 				if stopLocal {
 					m.Step = logv1.DrainStep_DRAIN_STEP_STOPPING
 				}
@@ -424,7 +485,7 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 
 		others := stopped.Apply(s.otherReplicas(vm))
 		awaited := network.AwaitedReplica(vm, others)
-		isBlocked := awaited != nil && network.IsBroken(awaited) && lost == "" // a fence releases the VM anyway
+		isBlocked := awaited != nil && network.IsBroken(awaited) && silence == "" // a fence releases the VM anyway
 		if stopsVM(m.Step) && isBlocked {
 			m.Step = logv1.DrainStep_DRAIN_STEP_BLOCKED
 		}
@@ -435,29 +496,17 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 			m.AwaitedReplica = awaited.Name
 			m.Message = text.DrainBlockedByReplica.With(awaited.Name)
 		case logv1.DrainStep_DRAIN_STEP_MOVING:
-			switch {
-			case vm.Deleting:
-				m.Message = "the VM is being deleted" + lost
-			case vm.GetMigration().GetOther() != nil && record.IsStandbyOn(vm, n.Id):
-				m.Message = "what is left of it there is being deleted" + lost
-			case vm.GetMigration().GetOther() != nil && !record.IsMigrating(vm): // migrated to n; the source is still cleaning up
-				m.Message = text.SourceCleansUp.With(s.Node(vm.Migration.Other.NodeId).GetName())
-			case record.IsMigrating(vm) && vm.Migration.Offline:
-				m.Node, m.Message = vm.Migration.To, vm.Migration.Message+lost
-			case vm.GetMigration().GetOther() != nil:
-				m.Node, m.Message = vm.Migration.To, fmt.Sprintf("the VM is moving to %s while running", vm.Migration.To)+lost
-			default:
-				m.Message = "the VM is being stopped there" + lost
-			}
+			m.Node, m.Message = s.describeMoveUnderWay(vm, n, silence)
 		case logv1.DrainStep_DRAIN_STEP_NEXT:
 			if !vm.Run {
-				m.Message = "the VM is stopped, and gets a new host when it is started" + lost
+				m.Message = "the VM is stopped, and gets a new host when it is started" + silence
 				break
 			}
 			if to := r.claimHost(vm); to != nil {
-				m.Node, m.Message = to.Name, "the VM would be stopped, and started on "+to.Name+lost
+				m.Node = to.Name
+				m.Message = "the VM would be stopped, and started on " + to.Name + silence
 			} else {
-				m.Message = r.whyNoHost(vm, s.vmNeed(vm), nil) + lost
+				m.Message = r.whyNoHost(vm, s.vmNeed(vm), nil) + silence
 				m.Step = logv1.DrainStep_DRAIN_STEP_WAITS
 			}
 		case logv1.DrainStep_DRAIN_STEP_STAYS:
@@ -468,7 +517,7 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 			m.Message += s.notLiveClause(vm, noRoom)
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
 			m.Message = stays + fmt.Sprintf(", so it is stopped until 'blixard node uncordon %s'", n.Name)
-			m.Message += s.notLiveClause(vm, noRoom) + lost
+			m.Message += s.notLiveClause(vm, noRoom) + silence
 		case logv1.DrainStep_DRAIN_STEP_STOPPED:
 			m.Message = stays + ", and it is stopped"
 			if record.HasFinished(vm) {
@@ -485,6 +534,26 @@ func (s *State) predictNodeDrain(r *room, stopped network.StoppedReplicas, n *lo
 		list = append(list, m)
 	}
 	return list
+}
+
+// describeMoveUnderWay returns the target, if known, and the message for a VM on n in DRAIN_STEP_MOVING. silence is
+// the clause for a step that waits for an unresponsive n, or "".
+func (s *State) describeMoveUnderWay(vm *logv1.VM, n *logv1.Node, silence string) (target, message string) {
+	m := vm.Migration
+	hasStandby := m.GetOther() != nil
+	switch {
+	case vm.Deleting:
+		return "", "the VM is being deleted" + silence
+	case hasStandby && record.IsStandbyOn(vm, n.Id):
+		return "", "what is left of it there is being deleted" + silence
+	case hasStandby && !record.IsMigrating(vm): // migrated to n; the source is still cleaning up
+		return "", text.SourceCleansUp.With(s.Node(m.Other.NodeId).GetName())
+	case record.IsMigrating(vm) && m.Offline:
+		return m.To, m.Message + silence
+	case hasStandby:
+		return m.To, fmt.Sprintf("the VM is moving to %s while running", m.To) + silence
+	}
+	return "", "the VM is being stopped there" + silence
 }
 
 // stopsVM reports whether a step ends the guest of a VM that can't migrate live.
@@ -510,10 +579,12 @@ func (r *room) whyNoHost(vm *logv1.VM, need schedule.Need, unfit func(*logv1.Nod
 	var why []string
 	r.s.Nodes(func(n *logv1.Node) bool {
 		if n.Host != nil && !n.Lost && !slices.Contains(r.Excluded, n.Id) {
-			why = append(why, n.Name+" "+strings.Join(placement.ObstacleTexts(r.Host(n.Id, need, vm.Uid), need, n, unfit), ", "))
+			obstacles := placement.ObstacleTexts(r.Host(n.Id, need, vm.Uid), need, n, unfit)
+			why = append(why, n.Name+" "+strings.Join(obstacles, ", "))
 		}
 		return len(why) < 3
 	})
+
 	others := r.s.hosts.CountExcept(r.Excluded)
 	if others == 0 {
 		return text.NoOtherHost.With()

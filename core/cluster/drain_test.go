@@ -151,7 +151,8 @@ func TestVMWithDisksIsHeldUntilNodeIsUncordoned(t *testing.T) {
 	s.addVM("idle", statefulSpec())
 	s.accept(&logv1.PowerOp{Name: "idle"})
 	s.runVM("web", statefulSpec())
-	idle, why := planned{"idle", stepStays, "", staysOnHost}, notLive(text.NoOtherHost.With())
+	idle := planned{"idle", stepStays, "", staysOnHost}
+	why := notLive(text.NoOtherHost.With())
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.wantNode("ant", fields{"Drain.Done": true})
 	s.wantPlan("ant", false, idle, planned{"web", stepStays, "", staysOnHost + why})

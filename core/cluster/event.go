@@ -19,11 +19,13 @@ func (tx *tx) eventBy(principal, kind, vm, uid, node, message string) {
 	if tx.eventCount > 0xffff {
 		return
 	}
+
 	tx.putRecord(eventKey(tx.index, tx.eventCount), &logv1.Event{
 		Index: tx.index, WallTime: tx.cmd.GetWallTime(), Type: kind, Vm: vm, Node: node, VmUid: uid,
 		Message: message, Principal: principal, LoggedTime: tx.meta.LoggedTime,
 	})
 	tx.eventCount++
+
 	for range 4 { // old events may be smaller than the new one
 		if !tx.dropOldestEvent() {
 			return
@@ -33,16 +35,22 @@ func (tx *tx) eventBy(principal, kind, vm, uid, node, message string) {
 
 // dropOldestEvent deletes the oldest event, if there are too many or it is too old.
 func (tx *tx) dropOldestEvent() (dropped bool) {
-	key, floor := "", uint64(0)
+	var key string
+	var floor uint64
 	tx.records.Ascend(eventPrefix, func(k string, r storedRecord) bool {
-		if old := r.msg.(*logv1.Event); tx.eventBytes > tx.retention.EventBytes || old.LoggedTime+tx.retention.EventAge < tx.meta.LoggedTime {
-			key, floor = k, old.Index
+		oldest := r.msg.(*logv1.Event)
+		isOverLimit := tx.eventBytes > tx.retention.EventBytes
+		isExpired := oldest.LoggedTime+tx.retention.EventAge < tx.meta.LoggedTime
+		if isOverLimit || isExpired {
+			key = k
+			floor = oldest.Index
 		}
 		return false
 	})
 	if key == "" {
 		return false
 	}
+
 	tx.meta.EventFloor = max(tx.meta.EventFloor, floor)
 	tx.deleteRecord(key)
 	return true

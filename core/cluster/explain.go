@@ -24,49 +24,63 @@ func (s *State) Explain(name string, maxHosts int) (*logv1.Explanation, *logv1.E
 	if vm == nil {
 		return nil, noVM(name).Error
 	}
+
 	out := &logv1.Explanation{Vm: s.Shown(vm), Revision: s.Revision()}
-	n := s.vmNeed(vm)
-	fits, hosts := 0, 0
+	need := s.vmNeed(vm)
+	var fits, hosts int
 	s.Nodes(func(node *logv1.Node) bool {
 		if node.Host == nil || node.Lost {
 			return true
 		}
 		hosts++
-		h := placement.HostOf(node, s.vcpuOvercommit())
-		v := &logv1.Verdict{NodeId: node.Id, Node: node.Name, Load: h.Load(), Chosen: vm.Placement.GetNodeId() == node.Id}
-		if p := record.PlacementOn(vm, node.Id); p != nil { // the VM's own reservation is not an obstacle
-			h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
-			h.Used.MemoryMiB -= p.MemoryMib
-			h.Used.DiskMiB -= p.DiskMib + s.plainDisksMiB(vm, node.Id)
-		}
-		s.fillPortsAndDevices(h, n, vm.Uid)
-		for _, o := range schedule.Obstacles(nil, h, n) {
-			v.Reasons = append(v.Reasons, o.String())
-		}
-		if len(v.Reasons) > 0 && (record.NeedsHost(vm) || vm.Deallocated && v.Chosen) {
-			if users := record.LargestUsers(h, n, s.placedOn(node.Id), s.Volume); users != "" {
-				v.Reasons = append(v.Reasons, text.Sentence(users))
-			}
-		}
-		if why := s.whyAvoided(vm, node.Id); why != "" {
-			v.Reasons = append(v.Reasons, why)
-		}
-		if home := s.Node(vm.Placement.GetNodeId()); home.GetHost() != nil && home.Id != node.Id &&
-			isUnresponsive(home) && record.WaitsForHost(vm) && slices.ContainsFunc(s.disksOf(vm), isPlainDisk) {
-			v.Reasons = append(v.Reasons, text.Sentence(text.LocalElsewhere.With("disks", home.Name)))
-		}
-		if v.Fits = len(v.Reasons) == 0; v.Fits {
+		v := s.verdictOn(node, vm, need)
+		if v.Fits {
 			fits++
 		}
 		out.Verdicts = append(out.Verdicts, v)
 		return hosts != maxHosts
 	})
+
 	survival := s.copySite().Describe(vm, s.HostLossRisk(vm)) + s.copySite().DescribeFaults(vm) + s.explainShares(vm)
 	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + survival + network.DescribeConflicts(out.Vm.PortConflicts))
 	if refusal := s.admitStart(copyVM(vm), nil); refusal != nil && !vm.Deleting {
 		out.Summary += "; a start would be refused now: " + refusal.Error.Message
 	}
 	return out, nil
+}
+
+// verdictOn returns whether a host could run a VM, with all reasons against it.
+func (s *State) verdictOn(node *logv1.Node, vm *logv1.VM, need schedule.Need) *logv1.Verdict {
+	host := placement.HostOf(node, s.vcpuOvercommit())
+	v := &logv1.Verdict{NodeId: node.Id, Node: node.Name, Load: host.Load(), Chosen: vm.Placement.GetNodeId() == node.Id}
+	if p := record.PlacementOn(vm, node.Id); p != nil { // the VM's own reservation is not an obstacle
+		host.Used.MilliCPU -= uint64(p.Vcpus) * 1000
+		host.Used.MemoryMiB -= p.MemoryMib
+		host.Used.DiskMiB -= p.DiskMib + s.plainDisksMiB(vm, node.Id)
+	}
+	s.fillPortsAndDevices(host, need, vm.Uid)
+
+	for _, o := range schedule.Obstacles(nil, host, need) {
+		v.Reasons = append(v.Reasons, o.String())
+	}
+	needsRoom := record.NeedsHost(vm) || (vm.Deallocated && v.Chosen)
+	if len(v.Reasons) > 0 && needsRoom {
+		if users := record.LargestUsers(host, need, s.placedOn(node.Id), s.Volume); users != "" {
+			v.Reasons = append(v.Reasons, text.Sentence(users))
+		}
+	}
+	if why := s.whyAvoided(vm, node.Id); why != "" {
+		v.Reasons = append(v.Reasons, why)
+	}
+
+	home := s.Node(vm.Placement.GetNodeId())
+	isUnreachableElsewhere := home.GetHost() != nil && home.Id != node.Id && isUnresponsive(home)
+	if isUnreachableElsewhere && record.WaitsForHost(vm) && slices.ContainsFunc(s.disksOf(vm), isPlainDisk) {
+		v.Reasons = append(v.Reasons, text.Sentence(text.LocalElsewhere.With("disks", home.Name)))
+	}
+
+	v.Fits = len(v.Reasons) == 0
+	return v
 }
 
 // plainDisksMiB returns what the plain disks of a placed VM reserve on a node.
@@ -97,40 +111,17 @@ func (s *State) Obstacles(vm *logv1.VM) iter.Seq2[*logv1.Node, []schedule.Obstac
 // explainPlacement returns the first line of 'vm explain': where a VM is and why, or what it waits for.
 // The argument fits counts the hosts that could run the VM.
 func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
-	p, lacksData := vm.Placement, s.describeMissingData(vm)
+	p := vm.Placement
 	if p == nil {
-		if o := vm.GetMigration().GetOther(); o != nil && vm.Deleting {
-			return "the VM is being deleted: " + s.describeDeletion(vm)
-		}
-		if !record.NeedsHost(vm) {
-			return "the VM is stopped and has no host"
-		}
-		if _, message := s.whyRestoreBlocks(vm); message != "" {
-			return message
-		}
-		if lacksData != "" {
-			return lacksData
-		}
-		if l := s.vmNeed(vm).Local; len(l) > 0 && l[0].Where != "" {
-			return fmt.Sprintf("the VM waits for %s, which has its %s; %d of %d hosts are suitable now", l[0].Where, l[0].What, fits, hosts)
-		}
-		why := fmt.Sprintf("the VM waits for a host; %d of %d are suitable now", fits, hosts)
-		if l := record.DescribeHostLoss(vm); l != "" {
-			why += "; " + l
-		}
-		return why
+		return s.explainUnplaced(vm, fits, hosts)
 	}
+
 	node := s.Node(p.NodeId)
-	why := fmt.Sprintf("the VM was placed on %s, the suitable host with the most free resources (log entry %d)",
-		node.GetName(), p.Incarnation.GetIndex())
-	if m := vm.Migration; !m.GetOffline() && m.GetId() != 0 && m.Id == p.Incarnation.GetIndex() {
-		why = fmt.Sprintf("the VM was moved from %s to %s while running (log entry %d)", m.From, node.GetName(), m.Id)
-	} else if l := s.vmNeed(vm).Local; len(l) > 0 {
-		why = fmt.Sprintf("the VM was placed on %s, which has its %s (log entry %d)", node.GetName(), l[0].What, p.Incarnation.GetIndex())
-	} else if name := vm.Spec.GetService(); name != "" {
-		why = fmt.Sprintf("the VM was placed on %s, the suitable host with the fewest replicas of %s, and then the most free resources (log entry %d)",
-			node.GetName(), name, p.Incarnation.GetIndex())
-	}
+	lacksData := s.describeMissingData(vm)
+	runsWithMessage := vm.Status.GetBoot() != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.Message != ""
+
+	// Only one condition is shown, so the cases are ordered by importance.
+	why := s.explainHostChoice(vm, node)
 	switch {
 	case vm.Deleting:
 		why = "the VM is being deleted: " + s.describeDeletion(vm)
@@ -159,7 +150,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		}
 	case vm.GetStatus().GetReason() == diskFull:
 		why += "; the VM is paused: " + vm.Status.Message
-	case vm.GetStatus().GetReason() == "DiskMissing", vm.Status.GetBoot() != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.Message != "":
+	case vm.GetStatus().GetReason() == "DiskMissing", runsWithMessage:
 		why += "; but " + vm.Status.Message
 	case record.DescribeCrashLoop(vm) != "":
 		why += "; " + record.DescribeCrashLoop(vm)
@@ -172,6 +163,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 	case vm.Paused:
 		why += fmt.Sprintf("; the VM is paused until 'blixard vm resume %s'", vm.Name)
 	}
+
 	if t := record.DescribeEarlierHost(vm); t != "" && !vm.Deleting {
 		why += "; " + t
 	}
@@ -179,6 +171,49 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why += "; " + r
 	}
 	return why
+}
+
+// explainUnplaced returns what a VM without a host waits for.
+func (s *State) explainUnplaced(vm *logv1.VM, fits, hosts int) string {
+	if vm.GetMigration().GetOther() != nil && vm.Deleting {
+		return "the VM is being deleted: " + s.describeDeletion(vm)
+	}
+	if !record.NeedsHost(vm) {
+		return "the VM is stopped and has no host"
+	}
+	if _, message := s.whyRestoreBlocks(vm); message != "" {
+		return message
+	}
+	if lacksData := s.describeMissingData(vm); lacksData != "" {
+		return lacksData
+	}
+	if local := s.vmNeed(vm).Local; len(local) > 0 && local[0].Where != "" {
+		return fmt.Sprintf("the VM waits for %s, which has its %s; %d of %d hosts are suitable now", local[0].Where, local[0].What, fits, hosts)
+	}
+
+	why := fmt.Sprintf("the VM waits for a host; %d of %d are suitable now", fits, hosts)
+	if loss := record.DescribeHostLoss(vm); loss != "" {
+		why += "; " + loss
+	}
+	return why
+}
+
+// explainHostChoice returns why a placed VM is on its node.
+func (s *State) explainHostChoice(vm *logv1.VM, node *logv1.Node) string {
+	entry := vm.Placement.Incarnation.GetIndex()
+	m := vm.Migration
+	hasArrivedLive := !m.GetOffline() && m.GetId() != 0 && m.Id == entry
+	if hasArrivedLive {
+		return fmt.Sprintf("the VM was moved from %s to %s while running (log entry %d)", m.From, node.GetName(), m.Id)
+	}
+	if local := s.vmNeed(vm).Local; len(local) > 0 {
+		return fmt.Sprintf("the VM was placed on %s, which has its %s (log entry %d)", node.GetName(), local[0].What, entry)
+	}
+	if service := vm.Spec.GetService(); service != "" {
+		return fmt.Sprintf("the VM was placed on %s, the suitable host with the fewest replicas of %s, and then the most free resources (log entry %d)",
+			node.GetName(), service, entry)
+	}
+	return fmt.Sprintf("the VM was placed on %s, the suitable host with the most free resources (log entry %d)", node.GetName(), entry)
 }
 
 // describeMissingData names the disk or volume without which a VM can't start, or returns "".

@@ -20,33 +20,57 @@ import (
 //   - The off fence replaces both windows, if the state still has the operator's confirmation
 //     (lost.go). All VMs that need not stay on the host are released.
 func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
+	// Another leader may have granted a lease since the proposal.
+	if op.Term != tx.term {
+		return nil
+	}
+
+	// The wait proves nothing about the leases of a later epoch.
 	old := tx.Node(op.NodeId)
-	if op.Term != tx.term || old.GetHost() == nil || old.Host.Epoch != op.Epoch {
+	if old.GetHost() == nil || old.Host.Epoch != op.Epoch {
 		return nil
 	}
-	if !op.Off && op.WaitedNs < tx.WindowOf(old, op.Long) || op.Off && !old.Host.Off {
+
+	// A VM whose lease was loosened since the proposal may still run.
+	if !op.Off && op.WaitedNs < tx.WindowOf(old, op.Long) {
 		return nil
 	}
+
+	// A response of the host has cleared the confirmation, or an earlier fence has used it.
+	if op.Off && !old.Host.Off {
+		return nil
+	}
+
+	// The long fence must follow the short one, and neither is applied twice.
 	n := clone(old)
-	from, to := logv1.EpochState_EPOCH_STATE_ACTIVE, logv1.EpochState_EPOCH_STATE_FENCED
+	from := logv1.EpochState_EPOCH_STATE_ACTIVE
+	to := logv1.EpochState_EPOCH_STATE_FENCED
 	switch {
 	case op.Off:
-		from, to = n.Host.EpochState, logv1.EpochState_EPOCH_STATE_OFF
+		from = n.Host.EpochState
+		to = logv1.EpochState_EPOCH_STATE_OFF
 	case op.Long:
-		from, to = logv1.EpochState_EPOCH_STATE_FENCED, logv1.EpochState_EPOCH_STATE_FENCED_LONG
+		from = logv1.EpochState_EPOCH_STATE_FENCED
+		to = logv1.EpochState_EPOCH_STATE_FENCED_LONG
 	}
 	if n.Host.EpochState != from {
 		return nil
 	}
-	n.Host.EpochState, n.Host.HeardRevision, n.Host.Off = to, tx.index, n.Host.Off && !op.Off
-	if n.Host.Lapsed = false; n.Host.SilentSince == nil { // the host was never marked as suspect
+
+	n.Host.EpochState = to
+	n.Host.HeardRevision = tx.index
+	n.Host.Lapsed = false
+	if n.Host.SilentSince == nil { // the host was never marked as suspect
 		n.Host.SilentSince = tx.timeBefore(tx.WindowOf(n, false))
 	}
 	if op.Off {
+		n.Host.Off = false
 		tx.addEvent("HostFenced", "", n.Name, text.HostFencedOff.With(n.Host.Epoch))
 	} else {
 		tx.addEvent("HostFenced", "", n.Name, text.HostFenced.With(n.Host.Epoch))
 	}
+
+	// A switch requires active epochs on both hosts, so no migration from or to this one can complete.
 	for _, vm := range tx.placedOn(n.Id) {
 		if record.IsMigrating(vm) {
 			vm = copyVM(vm)
@@ -54,6 +78,7 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 			tx.putRecord(vmKey(vm.Name), vm)
 		}
 	}
+
 	if n.Lost {
 		tx.releaseLost(n)
 	} else {
@@ -79,22 +104,27 @@ func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 		case tx.isFencedFor(n, vm) && isBeingRemoved(vm) && !needsHostToLeave(vm):
 			tx.releasePlacement(vm, n, text.HostLostDeleting.With(n.Name))
 		case !vm.Deleting && !op.Long && !n.Host.Shutdown.GetComplete() && !record.HasFinished(vm):
-			vm = clone(vm)
-			vm.HostLoss = lossOf(vm, n)
-			if vm.HostLoss != nil {
-				tx.addEvent("VMHostLost", vm.Name, n.Name, text.HostLostVMStays.With(record.DescribeSilence(n)))
-			}
-			message := text.HostLostMayRun.With(n.Name)
-			if op.Off {
-				message = text.HostOffHasDisks.With(n.Name)
-			}
-			if r := vm.Restore; r != nil {
-				message += "; " + text.SnapshotIsThereToo.With(r.Name)
-			}
-			tx.setPhase(vm, logv1.Phase_PHASE_UNREACHABLE, "HostLost", message)
-			tx.putRecord(vmKey(vm.Name), vm)
+			tx.markHostLoss(clone(vm), n, op.Off)
 		}
 	}
+}
+
+// markHostLoss stores a VM that stays on its fenced host as unreachable. vm must be a copy.
+func (tx *tx) markHostLoss(vm *logv1.VM, n *logv1.Node, isOff bool) {
+	vm.HostLoss = lossOf(vm, n)
+	if vm.HostLoss != nil {
+		tx.addEvent("VMHostLost", vm.Name, n.Name, text.HostLostVMStays.With(record.DescribeSilence(n)))
+	}
+
+	message := text.HostLostMayRun.With(n.Name)
+	if isOff {
+		message = text.HostOffHasDisks.With(n.Name)
+	}
+	if r := vm.Restore; r != nil {
+		message += "; " + text.SnapshotIsThereToo.With(r.Name)
+	}
+	tx.setPhase(vm, logv1.Phase_PHASE_UNREACHABLE, "HostLost", message)
+	tx.putRecord(vmKey(vm.Name), vm)
 }
 
 // isFencedFor reports whether a fence guarantees that a VM no longer runs on a host where it is placed.

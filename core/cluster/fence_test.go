@@ -63,7 +63,8 @@ func TestEachFenceReleasesOnlyWhatHasEnded(t *testing.T) {
 	s.accept(&logv1.PowerOp{Name: "stopped"})
 	s.accept(&logv1.DeleteVMOp{Name: "deleted"})
 	s.fence("ant", epochFenced)
-	fenced, stays := event{"HostFenced", "", "ant", text.HostFenced.With(2)}, text.HostLostVMStays.With(s.since("ant"))
+	fenced := event{"HostFenced", "", "ant", text.HostFenced.With(2)}
+	stays := text.HostLostVMStays.With(s.since("ant"))
 	s.wantEvents(fenced, event{"VMHostLost", "unleased", "ant", stays}, event{"VMReleased", "short", "ant", text.HostLost.With("ant")}, event{"VMHostLost", "long", "ant", stays})
 	s.wantStatus("long", vmUnreachable, "HostLost", text.HostLostMayRun.With("ant"))
 	loss := &logv1.HostLoss{Node: "ant", Time: s.NodeByName("ant").Host.SilentSince}

@@ -12,7 +12,10 @@ import (
 )
 
 func flakeSpec(c *blixardv1.MicrovmConfig) *blixardv1.VMSpec {
-	c.Hypervisor, c.Vcpus, c.MemoryBytes, c.HasInterfaces = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER, 1, 96<<20, true
+	c.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	c.Vcpus = 1
+	c.MemoryBytes = 96 << 20
+	c.HasInterfaces = true
 	return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}, Config: c}}}
 }
 

@@ -23,7 +23,8 @@ func lanScene(t *testing.T) *scene {
 
 func (s *scene) reportFloating(host string, reports ...*logv1.FloatingReport) {
 	r := rootNetwork(host)
-	r.Addresses, r.Floating = []string{fmt.Sprintf("192.0.2.%d/24", host[0]), fmt.Sprintf("2001:db8::%d/64", host[0])}, reports
+	r.Addresses = []string{fmt.Sprintf("192.0.2.%d/24", host[0]), fmt.Sprintf("2001:db8::%d/64", host[0])}
+	r.Floating = reports
 	s.reportNetwork(host, r)
 }
 

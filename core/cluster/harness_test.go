@@ -473,7 +473,9 @@ func (s *scene) reportOf(host string, list ...*logv1.Observation) *logv1.HostRep
 // reportFrom applies a report in the current epoch of a host.
 func (s *scene) reportFrom(host string, op *logv1.HostReportOp) {
 	h := s.node(host).Host
-	op.NodeId, op.BootId, op.Epoch = s.id(host), h.BootId, h.Epoch
+	op.NodeId = s.id(host)
+	op.BootId = h.BootId
+	op.Epoch = h.Epoch
 	s.apply(op)
 }
 
@@ -652,7 +654,9 @@ func (s *scene) wantEvents(want ...event) {
 // wantEvent checks that the last entry has added an event, possibly among others.
 func (s *scene) wantEvent(kind, vm, node, message string) {
 	s.t.Helper()
-	if got, want := s.lastEvents(), (event{kind, vm, node, message}); !slices.Contains(got, want) {
+	got := s.lastEvents()
+	want := (event{kind, vm, node, message})
+	if !slices.Contains(got, want) {
 		s.t.Errorf("events:\n got %q\nwant %q among them", got, want)
 	}
 }

@@ -25,10 +25,11 @@ const diskFull = "DiskFull"
 
 // recordDiskFull adds an event when a full disk pauses a VM, and when the VM runs again.
 func (tx *tx) recordDiskFull(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
-	switch was := vm.GetStatus().GetReason() == diskFull; {
-	case o.Reason == diskFull && !was:
+	wasFull := vm.GetStatus().GetReason() == diskFull
+	switch {
+	case o.Reason == diskFull && !wasFull:
 		tx.addEvent("VMPaused", vm.Name, n.Name, o.Message)
-	case was && o.Phase == logv1.Phase_PHASE_RUNNING:
+	case wasFull && o.Phase == logv1.Phase_PHASE_RUNNING:
 		tx.addEvent("VMResumed", vm.Name, n.Name, text.VMResumed.With())
 	}
 }
@@ -36,12 +37,16 @@ func (tx *tx) recordDiskFull(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) 
 // recordFailure stores a newly reported failure in st, and adds events for it and for the start of a
 // crash loop.
 func (tx *tx) recordFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observation, st *logv1.VMStatus) {
-	if f, old := o.LastFailure, vm.GetStatus().GetLastFailure(); f != nil && (f.Attempt != old.GetAttempt() || f.Reason != old.GetReason()) {
+	f := o.LastFailure
+	old := vm.GetStatus().GetLastFailure()
+	isNew := f != nil && (f.Attempt != old.GetAttempt() || f.Reason != old.GetReason())
+	if isNew {
 		f = clone(f)
 		f.Time = tx.wallTime()
 		st.LastFailure = f
 		tx.addEvent("VMFailed", vm.Name, n.Name, text.VMFailed.With(f.Attempt, f.Reason, record.FirstLine(f.Message)))
 	}
+
 	if vm.Run && o.Failures >= record.CrashLoops && vm.GetStatus().GetFailures() < record.CrashLoops {
 		tx.addEvent("VMCrashLoop", vm.Name, n.Name, text.VMCrashLoop.With(o.Failures))
 	}

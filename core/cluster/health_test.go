@@ -42,7 +42,8 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 		{&blixardv1.Health{Probe: &blixardv1.Health_Agent{}}, "spec.health.agent"},
 		{with(tcp("", 80), func(h *blixardv1.Health) { h.Interval = blixardv1.Milliseconds(999) }), "spec.health.interval"},
 		{with(tcp("", 80), func(h *blixardv1.Health) {
-			h.Interval, h.Timeout = blixardv1.Milliseconds(1000), blixardv1.Milliseconds(1001)
+			h.Interval = blixardv1.Milliseconds(1000)
+			h.Timeout = blixardv1.Milliseconds(1001)
 		}), "spec.health.timeout"},
 		{with(tcp("", 80), func(h *blixardv1.Health) { h.Timeout = blixardv1.Milliseconds(99) }), "spec.health.timeout"},
 		{with(tcp("", 80), func(h *blixardv1.Health) { h.UnhealthyThreshold = 101 }), "spec.health.unhealthy_threshold"},
@@ -75,9 +76,10 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 		{"10.1.0.5", 80, nil, ""},
 	} {
 		spec := imageSpec()
-		spec.Interfaces, spec.Health = c.networks, tcp(c.host, c.port)
+		spec.Interfaces = c.networks
+		spec.Health = tcp(c.host, c.port)
 		err := vmspec.ValidateVM("a", spec)
-		if err.GetReason() != c.refused || err != nil && err.Field != "spec.health.tcp.host" {
+		if err.GetReason() != c.refused || (err != nil && err.Field != "spec.health.tcp.host") {
 			t.Errorf("%d: %v", i, err)
 		}
 	}
@@ -140,7 +142,8 @@ func TestFailureAddsOneEvent(t *testing.T) {
 	}
 	say := func(phase logv1.Phase, attempt, failures uint32) {
 		o := observationOf(s.VM("a"), phase)
-		o.Attempt, o.Failures = attempt, failures
+		o.Attempt = attempt
+		o.Failures = failures
 		if failed := attempt - 1; failed > 0 {
 			o.LastFailure = &logv1.Failure{Attempt: failed, Reason: "Unhealthy", Message: "its health check failed 3 times", ExitCode: 1}
 		}

@@ -16,11 +16,16 @@ import (
 // after a reboot: the new boot could be a clone of a running machine. Package member has the rules.
 func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
-	if old.GetHost() == nil || old.Lost || old.Host.Epoch != op.Epoch || op.BootId == "" {
+	if old.GetHost() == nil || old.Lost || op.BootId == "" {
 		return nil
 	}
-	h := old.Host
-	reboot := h.BootId != op.BootId
+
+	// A repeated or late op must not end the epoch that has begun since its proposal.
+	if old.Host.Epoch != op.Epoch {
+		return nil
+	}
+
+	reboot := old.Host.BootId != op.BootId
 	if tx.NeedsFence(old, op.BootId, op.Facts.GetMachineIds()) {
 		return nil
 	}
@@ -28,12 +33,10 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 		tx.recordRefusedBoot(old, member.EventRefused, op, why)
 		return nil
 	}
+
 	n := clone(old)
-	h = n.Host
-	h.BootId, h.Epoch, h.EpochState = op.BootId, h.Epoch+1, logv1.EpochState_EPOCH_STATE_ACTIVE
-	member.ForgetRefusal(h)
-	h.Suspect, h.Off, h.SilentSince, h.Shutdown, h.Sequence, h.VolumeSequence = false, false, nil, nil, 0, 0
-	h.HeardRevision, h.Lapsed, h.SilentEarlier, h.WindowStart = tx.index, false, false, nil
+	h := n.Host
+	tx.startHostEpoch(h, op.BootId)
 	if op.Facts != nil {
 		tx.recordDiskHang(n, op.Facts)
 		h.Facts = op.Facts
@@ -41,10 +44,30 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	if reboot && len(tx.snapshotsAt(n.Id)) > 0 { // only a list that is newer than a snapshot can show that its files are gone
 		h.SnapshotRevision = tx.index
 	}
+
 	tx.carryOverVMs(n, reboot)
 	tx.updateLeasesForFacts(old, op.Facts)
 	tx.addEvent("HostEpoch", "", n.Name, text.HostEpoch.With(h.Epoch, h.BootId))
 	return nodeResponse(n)
+}
+
+// startHostEpoch gives a boot the next epoch of h, and clears the fields that describe the previous one.
+func (tx *tx) startHostEpoch(h *logv1.HostState, boot string) {
+	h.BootId = boot
+	h.Epoch++
+	h.EpochState = logv1.EpochState_EPOCH_STATE_ACTIVE
+	h.HeardRevision = tx.index
+	h.Sequence = 0
+	h.VolumeSequence = 0
+
+	member.ForgetRefusal(h)
+	h.Suspect = false
+	h.Lapsed = false
+	h.Off = false
+	h.Shutdown = nil
+	h.SilentSince = nil
+	h.SilentEarlier = false
+	h.WindowStart = nil
 }
 
 // MayNotBoot returns why a boot gets no epoch although the previous epoch is fenced, or "". The
@@ -63,7 +86,10 @@ func (s *State) NeedsFence(n *logv1.Node, boot string, machine []string) bool {
 
 func (s *State) previousEpoch(n *logv1.Node) member.PreviousBoot {
 	p := member.PreviousBoot{
-		Node: n, VMs: map[logv1.LeaseClass]string{}, OnlyVoter: slices.Equal(s.meta.Voters, []uint64{n.Id}), LongWindowEnd: s.windowEndClause(n, true),
+		Node:          n,
+		VMs:           map[logv1.LeaseClass]string{},
+		OnlyVoter:     slices.Equal(s.meta.Voters, []uint64{n.Id}),
+		LongWindowEnd: s.windowEndClause(n, true),
 	}
 	for _, vm := range s.placedOn(n.Id) {
 		p.VMs[record.EnforcedLease(vm, n)] = vm.Name
@@ -136,15 +162,19 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBoot
 	if member.HasEvent(old, kind, op.BootId) {
 		return
 	}
+
 	n := clone(old)
 	n.Host.RefusedBoots = append(n.Host.RefusedBoots, kind+" "+op.BootId)
-	if k := len(n.Host.RefusedBoots); k > tx.retention.RefusedBoots {
-		n.Host.RefusedBoots = n.Host.RefusedBoots[k-tx.retention.RefusedBoots:]
+	if excess := len(n.Host.RefusedBoots) - tx.retention.RefusedBoots; excess > 0 {
+		n.Host.RefusedBoots = n.Host.RefusedBoots[excess:]
 	}
 	if n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE && kind != member.EventCloned { // a fence may overtake the report of a clone
 		n.Host.Suspect = false
-		n.Host.RefusedBoot, n.Host.RefusedMachineIds, n.Host.HeardRevision = op.BootId, op.Facts.GetMachineIds(), tx.index
+		n.Host.RefusedBoot = op.BootId
+		n.Host.RefusedMachineIds = op.Facts.GetMachineIds()
+		n.Host.HeardRevision = tx.index
 	}
+
 	tx.putRecord(nodeKey(n.Id), n)
 	tx.addEvent(kind, "", n.Name, text.HostRefused.With(op.BootId, why))
 }
@@ -154,16 +184,19 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBoot
 // the count of attempts.
 func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 	for _, vm := range tx.placedOn(n.Id) {
-		if vm = clone(vm); record.IsMigrating(vm) { // the previous epoch has ended without a fence
+		vm = clone(vm)
+		if record.IsMigrating(vm) { // the previous epoch has ended without a fence
 			tx.abortMigration(vm, n, text.WasLost.With(n.Name))
 		}
+
 		p := record.PlacementOn(vm, n.Id)
 		p.Epoch = n.Host.Epoch
-		if reboot {
+		if reboot { // no instance with a looser lease is left
 			p.Lease = 0
 			p.LeaseMs = 0
 			tx.setTargetLease(vm, p, n)
 		}
+
 		if record.IsStandbyOn(vm, n.Id) { // the migration has ended, so only the removal is left
 			vm.Migration.AssignmentRevision = tx.index
 			tx.putRecord(vmKey(vm.Name), vm)
@@ -174,6 +207,7 @@ func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 		}
 		tx.putAssignment(vm, nil)
 	}
+
 	n.Host.Revision = tx.index
 	tx.putRecord(nodeKey(n.Id), n)
 }
@@ -186,19 +220,32 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	if op.Lapsed && old.GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE {
 		op = &logv1.SuspectOp{Epoch: op.Epoch} // after the fence, the report only shows that the host responds
 	}
-	if old.GetHost() == nil || old.Host.Epoch != op.Epoch || old.Host.Suspect == op.Suspect && old.Host.Lapsed == op.Lapsed {
+	if old.GetHost() == nil || old.Host.Epoch != op.Epoch {
 		return nil
 	}
+	if old.Host.Suspect == op.Suspect && old.Host.Lapsed == op.Lapsed {
+		return nil
+	}
+
 	n := clone(old)
 	h := n.Host
-	h.Suspect, h.HeardRevision = op.Suspect, tx.index
+	h.Suspect = op.Suspect
+	h.HeardRevision = tx.index
 	if h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
-		h.Lapsed, h.SilentSince, h.SilentEarlier, h.WindowStart = op.Lapsed, nil, op.UnknownOutage, nil
-		if missed := 3 * int64(tx.meta.Settings.GetRenewMs()) * 1e6; op.Suspect && !op.Lapsed { // three Syncs
-			h.SilentSince, h.WindowStart = tx.timeBefore(missed+op.OutageNs), tx.timeBefore(missed)
+		h.Lapsed = op.Lapsed
+		h.SilentSince = nil
+		h.SilentEarlier = op.UnknownOutage
+		h.WindowStart = nil
+		if op.Suspect && !op.Lapsed {
+			missedNs := 3 * int64(tx.meta.Settings.GetRenewMs()) * 1e6 // three Syncs
+			h.SilentSince = tx.timeBefore(missedNs + op.OutageNs)
+			h.WindowStart = tx.timeBefore(missedNs)
 		}
 	}
-	if (!op.Suspect || op.Lapsed) && h.Off { // the machine responds, so it is on
+
+	// A machine that responds is on, and an off fence would release VMs that still run there.
+	responds := !op.Suspect || op.Lapsed
+	if responds && h.Off {
 		h.Off = false
 		tx.addEvent("HostNotOff", "", n.Name, text.HostNotOff.With())
 	}
@@ -206,6 +253,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 		member.ForgetRefusal(h)
 		tx.retryPending() // VMs that have waited for its lease come before new ones
 	}
+
 	tx.putRecord(nodeKey(n.Id), n)
 	switch {
 	case op.Lapsed:
@@ -230,6 +278,7 @@ func (tx *tx) cordonNode(op *logv1.CordonOp) *logv1.Response {
 	if old.Cordoned == op.Cordoned {
 		return nodeResponse(old)
 	}
+
 	n := clone(old)
 	n.Cordoned = op.Cordoned
 	tx.putRecord(nodeKey(n.Id), n)

@@ -73,7 +73,8 @@ func TestRefusalIsShownUntilHostIsSuspect(t *testing.T) {
 	s.suspect("ant", true)
 	s.fence("ant", epochFenced)
 	s.accept(&logv1.ConfirmOffOp{Name: "ant"})
-	boot, since := s.bootOf("ant", "twin", "dmi:other"), s.since("ant")
+	boot := s.bootOf("ant", "twin", "dmi:other")
+	since := s.since("ant")
 	why := s.MayNotBoot(s.NodeByName("ant"), "twin", boot.Facts.MachineIds)
 	for range 2 {
 		s.apply(boot)

@@ -30,14 +30,19 @@ func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 	if err := vmspec.ValidateDNSLabel(k.GetVm()); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if k.PublicKey == "" || len(k.Encrypted) == 0 || len(k.PublicKey)+len(k.AgeRecipient)+len(k.Encrypted) > maxHostKeyBytes {
+	sizeBytes := len(k.PublicKey) + len(k.AgeRecipient) + len(k.Encrypted)
+	if k.PublicKey == "" || len(k.Encrypted) == 0 || sizeBytes > maxHostKeyBytes {
 		return &logv1.Response{Error: invalidField("key", text.HostKeyInvalid)}
 	}
 	if err := member.CheckEncrypted(tx.Authority(), k.Encrypted); err != nil {
 		return &logv1.Response{Error: err}
 	}
+
 	// A key that is only encrypted again must not return after its VM was deleted.
-	if old := tx.HostKey(k.Vm); old == nil && k.PublicKey != op.Replaces || old != nil && old.PublicKey == op.Replaces {
+	old := tx.HostKey(k.Vm)
+	isFirst := old == nil && k.PublicKey != op.Replaces
+	replacesStored := old != nil && old.PublicKey == op.Replaces
+	if isFirst || replacesStored {
 		tx.putRecord(hostKeyPrefix+k.Vm, k)
 	}
 	return nil

@@ -42,7 +42,9 @@ func TestUnsupportedFeatureIsRefused(t *testing.T) {
 // reportHypervisors reports the hypervisors of node 1, and whether its KVM is usable.
 func (s *scene) reportHypervisors(usable bool, list ...*logv1.HypervisorFact) {
 	f := defaultFacts()
-	f.Hypervisors, f.Nix, f.Kvm = list, true, &logv1.KVM{Usable: usable}
+	f.Hypervisors = list
+	f.Nix = true
+	f.Kvm = &logv1.KVM{Usable: usable}
 	s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
 }
 
@@ -104,7 +106,8 @@ func TestBuiltRunnerDeterminesHypervisor(t *testing.T) {
 	s.request(&logv1.CreateVMOp{Name: "f", Spec: specOf(t, `{"flake":{"ref":"github:a/b"}}`)})
 	vm := s.VM("f")
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
-	o.BuiltGeneration, o.Runner = 1, &logv1.Runner{StorePath: "/nix/store/x-runner", Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER}
+	o.BuiltGeneration = 1
+	o.Runner = &logv1.Runner{StorePath: "/nix/store/x-runner", Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER}
 	s.sendReport("n1", o)
 	e, _ := s.Explain("f", 0)
 	if got := strings.Join(e.Verdicts[0].Reasons, "; "); got != "has no usable KVM, which Firecracker needs" {

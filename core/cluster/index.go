@@ -15,6 +15,7 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 	reindexRevision(&s.idx.TableRows, key, network.RowRevision(old), network.RowRevision(now))
 	reindexRevision(&s.idx.ByRevision, key, revisionOf(old), revisionOf(now))
 	s.catalog.Update(key, old, now)
+
 	kind := now
 	if now == nil {
 		kind = old
@@ -42,12 +43,16 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		s.holders.Update(o, n)
 		s.reindexPortSpaces(o, n)
 		s.reindexKey(o.GetKey(), n.GetKey(), key)
-		if o.GetKey() != n.GetKey() || o.GetLost() != n.GetLost() || o.GetServer() != n.GetServer() || o.GetName() != n.GetName() {
+		hasOtherIdentity := o.GetKey() != n.GetKey() || o.GetName() != n.GetName()
+		hasOtherRole := o.GetLost() != n.GetLost() || o.GetServer() != n.GetServer()
+		if hasOtherIdentity || hasOtherRole {
 			s.rightsRevision = s.meta.Applied
 		}
 	case *logv1.Token:
-		if s.idx.TokenByHash.Delete(key[len(tokenPrefix):]); now != nil {
-			s.idx.TokenByHash.Set(key[len(tokenPrefix):], kind)
+		hash := key[len(tokenPrefix):]
+		s.idx.TokenByHash.Delete(hash)
+		if now != nil {
+			s.idx.TokenByHash.Set(hash, kind)
 		}
 		s.rightsRevision = s.meta.Applied
 	case *logv1.ClusterVolume:
@@ -131,7 +136,10 @@ func sidesOf(vm *logv1.VM) [2]side {
 
 func sameSides(o, n [2]side) bool {
 	for i := range o {
-		if o[i].p.GetNodeId() != n[i].p.GetNodeId() || o[i].p != nil && o[i].revision != n[i].revision {
+		if o[i].p.GetNodeId() != n[i].p.GetNodeId() {
+			return false
+		}
+		if o[i].p != nil && o[i].revision != n[i].revision {
 			return false
 		}
 	}
@@ -139,8 +147,12 @@ func sameSides(o, n [2]side) bool {
 }
 
 func (s *State) reindexVM(o, n *logv1.VM) {
-	was, is := sidesOf(o), sidesOf(n)
+	was := sidesOf(o)
+	is := sidesOf(n)
 	samePlaces := o.GetUid() == n.GetUid() && sameSides(was, is)
+	hadStandby := was[1].p != nil
+	hasStandby := is[1].p != nil
+
 	if o != nil {
 		if o.Uid != n.GetUid() {
 			s.idx.VMByUID.Delete(o.Uid)
@@ -157,7 +169,7 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 		if o.GetPlacement().GetLeaving() {
 			s.idx.LeavingVMs.Delete(sortKey(o.Placement.NodeId) + pendingKey(o))
 		}
-		if was[1].p != nil && is[1].p == nil {
+		if hadStandby && !hasStandby {
 			s.idx.MigratingVMs.Delete(o.Name)
 		}
 		for _, id := range o.PreparedNodes {
@@ -167,6 +179,7 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 			s.idx.Restores.Delete(r.Uid + "/" + o.Uid)
 		}
 	}
+
 	if n != nil {
 		if o.GetUid() != n.Uid {
 			s.idx.VMByUID.Set(n.Uid, n.Name)
@@ -183,7 +196,7 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 		if n.GetPlacement().GetLeaving() {
 			s.idx.LeavingVMs.Set(sortKey(n.Placement.NodeId)+pendingKey(n), n.Name)
 		}
-		if is[1].p != nil && was[1].p == nil {
+		if hasStandby && !hadStandby {
 			s.idx.MigratingVMs.Set(n.Name, struct{}{})
 		}
 		if n.Runner != nil {
@@ -221,23 +234,29 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 			s.idx.NodeByName.Set(n.Name, n.Id)
 		}
 	}
-	const none = logv1.ServerState_SERVER_STATE_UNSPECIFIED
-	switch was, is := o.GetServer() != none, n.GetServer() != none; {
-	case was && !is:
+
+	wasServer := IsServer(o)
+	isServer := IsServer(n)
+	switch {
+	case wasServer && !isServer:
 		s.idx.Servers.Delete(o.Id)
-	case is && !was:
+	case isServer && !wasServer:
 		s.idx.Servers.Set(n.Id, struct{}{})
 	}
-	if (o.GetServer() != none || n.GetServer() != none) &&
-		(o.GetServer() != n.GetServer() || o.GetName() != n.GetName() || o.GetAddress() != n.GetAddress()) {
+	isListedDifferently := o.GetServer() != n.GetServer() || o.GetName() != n.GetName() || o.GetAddress() != n.GetAddress()
+	if (wasServer || isServer) && isListedDifferently {
 		s.serversVersion++
 	}
-	switch was, is := mayNeedDrainStep(o), mayNeedDrainStep(n); {
-	case was && !is:
+
+	wasDrained := mayNeedDrainStep(o)
+	isDrained := mayNeedDrainStep(n)
+	switch {
+	case wasDrained && !isDrained:
 		s.idx.DrainedNodes.Delete(o.Id)
-	case is && !was:
+	case isDrained && !wasDrained:
 		s.idx.DrainedNodes.Set(n.Id, struct{}{})
 	}
+
 	for mode := range logv1.NetworkMode(len(s.networkModes)) {
 		if o != nil && o.Host.GetNetwork().GetMode() == mode {
 			s.networkModes[mode]--
@@ -246,6 +265,7 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 			s.networkModes[mode]++
 		}
 	}
+
 	if o.GetHost() != nil {
 		s.hostCount--
 	}
@@ -257,7 +277,12 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 
 // isUnused reports whether an artifact has no user and no name, so that it can be collected.
 func isUnused(a *logv1.ArtifactRecord) bool {
-	return a != nil && a.UnusedSince != 0 && a.Name == "" && len(a.GetContainer().GetReferences()) == 0
+	if a == nil {
+		return false
+	}
+
+	hasName := a.Name != "" || len(a.GetContainer().GetReferences()) > 0
+	return a.UnusedSince != 0 && !hasName
 }
 
 // pendingKey returns a key that sorts VMs by highest priority, then oldest first.

@@ -20,7 +20,8 @@ import (
 func wantIndexesFollow[M proto.Message](t *testing.T, key string, check func(before, after *State), versions ...M) {
 	t.Helper()
 	store := func(s *State, index uint64, m M) *State {
-		if s.meta.Applied = index; m.ProtoReflect().IsValid() {
+		s.meta.Applied = index
+		if m.ProtoReflect().IsValid() {
 			s.lastTx().putRecord(key, proto.CloneOf(m))
 		} else {
 			s.lastTx().deleteRecord(key)
@@ -48,7 +49,8 @@ func TestIndexesFollowEveryChangeOfAVM(t *testing.T) {
 		{PreparedNodes: []uint64{6}}, {PreparedNodes: []uint64{6}, Runner: &logv1.Runner{}, Restore: &logv1.RestoreFrom{Uid: "7-2"}},
 	}
 	for _, vm := range versions {
-		vm.Name, vm.Uid = "web", cmp.Or(vm.Uid, "7-8")
+		vm.Name = "web"
+		vm.Uid = cmp.Or(vm.Uid, "7-8")
 	}
 	wantIndexesFollow(t, vmKey("web"), func(_, s *State) {
 		vm := s.VM("web")
@@ -67,7 +69,8 @@ func TestIndexesFollowEveryChangeOfANode(t *testing.T) {
 		{Server: learner}, {Server: voter}, {Server: voter, Key: "k2"}, {Server: voter, Name: "bee"}, {Server: voter, Address: "b"},
 	}
 	for _, n := range versions {
-		n.Id, n.Name = 4, cmp.Or(n.Name, "ant")
+		n.Id = 4
+		n.Name = cmp.Or(n.Name, "ant")
 	}
 	describeServers := func(s *State) (all string) {
 		for _, n := range listOf(s.Servers) {

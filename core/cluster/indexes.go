@@ -55,7 +55,8 @@ type indexes struct {
 
 // copyTo makes dst an independent copy. The cost does not depend on the number of entries.
 func (x *indexes) copyTo(dst *indexes) {
-	from, to := reflect.ValueOf(x).Elem(), reflect.ValueOf(dst).Elem()
+	from := reflect.ValueOf(x).Elem()
+	to := reflect.ValueOf(dst).Elem()
 	for i := range from.NumField() {
 		index := from.Field(i).Addr().Interface().(interface{ copyTo(any) })
 		index.copyTo(to.Field(i).Addr().Interface())

@@ -86,7 +86,8 @@ func (s *scene) rememberVMs() {
 	if !s.known.skipsSteps && s.shouldCheck() {
 		s.known.orders = s.urgentOrders()
 	}
-	if s.known.vms = map[string]*logv1.VM{}; !s.shouldCheck() {
+	s.known.vms = map[string]*logv1.VM{}
+	if !s.shouldCheck() {
 		return
 	}
 	s.VMs("", func(vm *logv1.VM) bool {
@@ -140,7 +141,8 @@ func (s *scene) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 	case *logv1.Command_HostReport:
 		if was.Spec.DeleteAfterEnd && is.Deleting {
 			was = copyVM(was)
-			was.Run, was.Deleting = false, true
+			was.Run = false
+			was.Deleting = true
 		}
 	case *logv1.Command_Fence:
 		if !is.Run { // the VM was stopped because its disks were lost
@@ -153,7 +155,8 @@ func (s *scene) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 			Run: vm.Run, RunGeneration: vm.RunGeneration, Paused: vm.Paused, Deleting: vm.Deleting, DeleteVolumes: vm.DeleteVolumes, ChangeRevision: vm.ChangeRevision,
 		}
 	}
-	a, b := of(was).ProtoReflect(), of(is).ProtoReflect()
+	a := of(was).ProtoReflect()
+	b := of(is).ProtoReflect()
 	for i := range a.Descriptor().Fields().Len() {
 		if f := a.Descriptor().Fields().Get(i); !a.Get(f).Equal(b.Get(f)) {
 			return fmt.Sprintf("%s of the VM %s was %v, and is %v", f.Name(), is.Name, a.Get(f), b.Get(f))
@@ -183,7 +186,7 @@ func (s *scene) checkResponse(cmd *logv1.Command, resp *logv1.Response) string {
 			return fmt.Sprintf("cordoned was to be %t: %v", op.Cordon.Cordoned, n)
 		}
 	case *logv1.Command_Drain:
-		if n := resp.GetNode(); n.Drain == nil || !n.Cordoned || op.Drain.Parallel != 0 && n.Drain.Parallel != op.Drain.Parallel {
+		if n := resp.GetNode(); n.Drain == nil || !n.Cordoned || (op.Drain.Parallel != 0 && n.Drain.Parallel != op.Drain.Parallel) {
 			return fmt.Sprintf("the node was to be drained: %v", n)
 		}
 	case *logv1.Command_CreateVm:
@@ -214,7 +217,8 @@ func (s *scene) checkReferences() string {
 	}
 	add(nil, s.meta.Pins)
 	for _, k := range s.Kernels() {
-		if uses[k.Kernel.Digest]++; k.Modules != nil {
+		uses[k.Kernel.Digest]++
+		if k.Modules != nil {
 			uses[k.Modules.Digest]++
 		}
 		uses[k.Initrd.Digest]++
@@ -254,7 +258,9 @@ func (s *scene) checkHostTotals() string {
 			if p := at.p; p != nil {
 				h := of(p.NodeId)
 				h.Instances++
-				h.Allocated.Vcpus, h.Allocated.MemoryMib, h.Allocated.DiskMib = h.Allocated.Vcpus+p.Vcpus, h.Allocated.MemoryMib+p.MemoryMib, h.Allocated.DiskMib+p.DiskMib
+				h.Allocated.Vcpus = h.Allocated.Vcpus + p.Vcpus
+				h.Allocated.MemoryMib = h.Allocated.MemoryMib + p.MemoryMib
+				h.Allocated.DiskMib = h.Allocated.DiskMib + p.DiskMib
 			}
 		}
 		return true
@@ -272,7 +278,8 @@ func (s *scene) checkHostTotals() string {
 	})
 	why := ""
 	s.Nodes(func(n *logv1.Node) bool {
-		a, h := n.GetHost().GetAllocated(), of(n.Id)
+		a := n.GetHost().GetAllocated()
+		h := of(n.Id)
 		if n.Host != nil && (a.GetVcpus() != h.Allocated.Vcpus || a.GetMemoryMib() != h.Allocated.MemoryMib || a.GetDiskMib() != h.Allocated.DiskMib || n.Host.Instances != h.Instances) {
 			why = fmt.Sprintf("%s holds %v of %d VMs, and its record says %v of %d", n.Name, h.Allocated, h.Instances, a, n.Host.Instances)
 		}
@@ -329,7 +336,7 @@ func (s *scene) checkDeliveries() string {
 		var is, want []string
 		for _, a := range list {
 			is = append(is, a.Uid)
-			if vm := s.VMByUID(a.Uid); vm.Name != a.Name || a.Migration != nil && s.Node(a.Migration.PeerNodeId).GetAddress() != a.Migration.PeerAddress {
+			if vm := s.VMByUID(a.Uid); vm.Name != a.Name || (a.Migration != nil && s.Node(a.Migration.PeerNodeId).GetAddress() != a.Migration.PeerAddress) {
 				why = fmt.Sprintf("%s is assigned %v", n.Name, a)
 			}
 		}
@@ -338,7 +345,8 @@ func (s *scene) checkDeliveries() string {
 			return true
 		})
 		slices.Sort(is)
-		if slices.Sort(want); !slices.Equal(is, want) {
+		slices.Sort(want)
+		if !slices.Equal(is, want) {
 			why = fmt.Sprintf("%s is assigned %v, and has %v", n.Name, is, want)
 		}
 		return why == ""
@@ -354,7 +362,9 @@ func (s *scene) urgentOrders() map[string]*logv1.Assignment {
 		for _, a := range list {
 			o := &logv1.Assignment{Revision: a.Revision, Incarnation: a.Incarnation, Remove: a.Remove, Lease: a.Lease, LeaseMs: a.LeaseMs}
 			if !a.Remove {
-				o.Run, o.RunGeneration, o.Paused = a.Run, a.RunGeneration, a.Paused
+				o.Run = a.Run
+				o.RunGeneration = a.RunGeneration
+				o.Paused = a.Paused
 				o.Migration = &logv1.MigrationOrder{Id: a.Migration.GetId(), Send: a.Migration.GetSend()}
 			}
 			orders[fmt.Sprint(id, " ", a.Uid)] = o
@@ -405,7 +415,8 @@ func (s *scene) checkIndexes() string {
 	if err != nil {
 		return err.Error()
 	}
-	is, want := s.dumpIndexes(), fresh.dumpIndexes()
+	is := s.dumpIndexes()
+	want := fresh.dumpIndexes()
 	for i := range is {
 		if is[i] != want[i] {
 			return fmt.Sprintf("an index is %q, and loaded %q", is[i], want[i])
@@ -452,7 +463,7 @@ func (s *scene) checkQueries() string {
 		var moves []string
 		for _, m := range s.DrainMoves(s.index%2 == 0, n) {
 			moves = append(moves, m.Vm)
-			if to := s.NodeByName(m.Node); m.From != n.Name || m.Node != "" && (to == nil || to == n) || strings.Contains(m.Message, "%!") {
+			if to := s.NodeByName(m.Node); m.From != n.Name || (m.Node != "" && (to == nil || to == n)) || strings.Contains(m.Message, "%!") {
 				why = fmt.Sprintf("a drain of %s would be %v", n.Name, m)
 			}
 		}
@@ -462,7 +473,8 @@ func (s *scene) checkQueries() string {
 			return true
 		})
 		slices.Sort(placed)
-		if slices.Sort(moves); !slices.Equal(moves, placed) {
+		slices.Sort(moves)
+		if !slices.Equal(moves, placed) {
 			why = fmt.Sprintf("a drain of %s would move %v, and it has %v", n.Name, moves, placed)
 		}
 		return why == ""

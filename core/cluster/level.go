@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"math"
 
 	"github.com/blixard/blixard/core/index"
 	"github.com/blixard/blixard/core/record"
@@ -21,8 +22,10 @@ func (tx *tx) setNodeLevel(op *logv1.LevelOp) *logv1.Response {
 	if old == nil || old.Level == op.Level {
 		return nil
 	}
+
 	n := clone(old)
-	n.Level, n.Revision = op.Level, tx.index
+	n.Level = op.Level
+	n.Revision = tx.index
 	tx.putRecord(nodeKey(n.Id), n)
 	tx.raiseLevel()
 	return nodeResponse(n)
@@ -31,22 +34,31 @@ func (tx *tx) setNodeLevel(op *logv1.LevelOp) *logv1.Response {
 // raiseLevel raises the cluster's level to the highest that all members support. The level never
 // falls: a node that is downgraded later stops applying entries.
 func (tx *tx) raiseLevel() {
-	for n := range Find[*logv1.Node](tx.State, "", index.AtLevel(tx.meta.Settings.GetLevel())) {
-		if !isRemnant(n) {
+	// Usually a member is at the cluster's level, and the index finds it without a scan of all nodes.
+	current := tx.meta.Settings.GetLevel()
+	for n := range Find[*logv1.Node](tx.State, "", index.AtLevel(current)) {
+		if limitsLevel(n) {
 			return
 		}
 	}
-	least := ^uint32(0)
+
+	least := uint32(math.MaxUint32)
 	tx.Nodes(func(n *logv1.Node) bool {
-		if n.Level < least && !isRemnant(n) {
+		if n.Level < least && limitsLevel(n) {
 			least = n.Level
 		}
-		return least > tx.meta.Settings.GetLevel()
+		return least > current
 	})
-	if least == ^uint32(0) || least <= tx.meta.Settings.GetLevel() {
+	if least == math.MaxUint32 || least <= current {
 		return
 	}
+
 	tx.meta.Settings = clone(tx.meta.Settings)
 	tx.meta.Settings.Level = least
 	tx.addEvent("LevelRaised", "", "", text.LevelRaised.With(least))
+}
+
+// limitsLevel reports whether the cluster must stay at a level that a node supports.
+func limitsLevel(n *logv1.Node) bool {
+	return !isRemnant(n)
 }

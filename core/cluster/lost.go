@@ -39,7 +39,12 @@ func isRemnant(n *logv1.Node) bool {
 // isResponding reports whether the boot that owns the host's epoch sends Syncs.
 func isResponding(n *logv1.Node) bool {
 	h := n.GetHost()
-	return h.GetEpoch() != 0 && (!h.Suspect || h.Lapsed) && (n.Lost || h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE)
+	if h.GetEpoch() == 0 {
+		return false
+	}
+
+	missesSyncs := h.Suspect && !h.Lapsed
+	return !missesSyncs && (n.Lost || h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE)
 }
 
 // refuseResponding returns the refusal of an operation that requires an unresponsive host.
@@ -63,6 +68,7 @@ func (tx *tx) confirmOff(op *logv1.ConfirmOffOp) *logv1.Response {
 	case old.Host.Off || old.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF:
 		return nodeResponse(old)
 	}
+
 	n := clone(old)
 	tx.markOff(n)
 	tx.putRecord(nodeKey(n.Id), n)
@@ -81,14 +87,18 @@ func (tx *tx) loseNode(n *logv1.Node, off bool) {
 	n.Lost = true
 	tx.deleteLocalUsers(n.Id)
 	tx.revokeTokens(func(t *logv1.Token) bool { return ActsAtNode(t.Creator, n.Name) })
-	if n.Host.GetEpoch() != 0 && off && n.Host.RefusedBoot == "" && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF {
+
+	mayBeMarkedOff := n.Host.GetEpoch() != 0 && n.Host.RefusedBoot == "" && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF
+	if off && mayBeMarkedOff {
 		tx.markOff(n)
 	}
+
 	n.Name = tx.freeName(n.Name, "-lost")
 	tx.putRecord(nodeKey(n.Id), n)
-	n = clone(n)
+	n = clone(n) // the stored record is immutable
 	tx.raiseLevel()
 	tx.propagateNodeName(n)
+
 	for _, vm := range tx.placedOn(n.Id) {
 		if record.IsMigrating(vm) && record.IsStandbyOn(vm, n.Id) { // the migration must not switch to this node
 			vm = copyVM(vm)
@@ -109,13 +119,16 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 		if !tx.isFencedFor(n, vm) {
 			continue
 		}
+
 		vm, _ = tx.cancelRestore(vm, n, text.RestoreHostLost)
 		why := text.GoneWithHost.With(n.Name)
 		if record.IsStandbyOn(vm, n.Id) {
 			tx.releaseStandby(copyVM(vm), n, why)
 			continue
 		}
-		if !vm.Deleting && record.WaitsForHost(vm) && len(vm.CopyNodes) == 0 {
+
+		losesData := record.WaitsForHost(vm) && len(vm.CopyNodes) == 0
+		if !vm.Deleting && losesData {
 			vm = clone(vm)
 			vm.Run = false
 			clearPause(vm)
@@ -124,6 +137,7 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 		}
 		tx.releasePlacement(vm, n, why)
 	}
+
 	if n.Host.GetInstances() > 0 {
 		tx.putRecord(nodeKey(n.Id), n)
 		return
@@ -135,17 +149,21 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 // has left the Raft configuration.
 func (tx *tx) retireNode(n *logv1.Node) {
 	tx.loseSnapshots(n)
-	if n.Host != nil {
+	wasHost := n.Host != nil
+	if wasHost {
 		tx.loseVolumes(n)
 	}
-	host := n.Host != nil
-	n.Host, n.Cordoned, n.Drain = nil, true, nil
+
+	n.Host = nil
+	n.Cordoned = true
+	n.Drain = nil
 	if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
 		tx.deleteNodeRecord(n.Id)
 	} else {
 		tx.putRecord(nodeKey(n.Id), n)
 	}
-	if host && tx.hostCount == 1 {
+
+	if wasHost && tx.hostCount == 1 { // a single host needs no leases
 		tx.updateLeases()
 	}
 }
@@ -175,6 +193,7 @@ func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 	if why := s.Refused(n); why != "" {
 		return fmt.Sprintf("the host %s responds, but gets no lease: %s", n.Name, why)
 	}
+
 	why := text.HostSilent.With(n.Name, record.DescribeSilence(n))
 	if n.Lost {
 		why += ", and was removed as lost"
@@ -195,6 +214,7 @@ func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 	case !n.Lost && lease == logv1.LeaseClass_LEASE_CLASS_LONG:
 		return why + "; the VM may still run there until the long lease has expired" + confirm
 	}
+
 	long := lease == logv1.LeaseClass_LEASE_CLASS_LONG
 	why += "; the VM may still run there until its lease has certainly expired" + s.windowEndClause(n, long)
 	if record.WaitsForHost(vm) {
@@ -209,5 +229,6 @@ func (s *State) windowEndClause(n *logv1.Node, long bool) string {
 	if t == nil {
 		return ""
 	}
-	return ", " + text.AboutTime.With(record.DescribeTime(&timestamppb.Timestamp{Seconds: t.Seconds + s.WindowOf(n, long)/1e9 + 1}))
+	end := &timestamppb.Timestamp{Seconds: t.Seconds + s.WindowOf(n, long)/1e9 + 1}
+	return ", " + text.AboutTime.With(record.DescribeTime(end))
 }

@@ -86,8 +86,10 @@ func TestFreeNameIsValidAndUnused(t *testing.T) {
 func TestExplainNamesWhatEndsWaitForHost(t *testing.T) {
 	base := webScene(t, statelessSpec())
 	base.editNode("ant", fields{"Host.Suspect": true, "Host.SilentSince.Seconds": 3600})
-	silent, confirm := text.HostSilent.With("ant", base.since("ant")), "; if its machine is off, 'blixard node confirm-off ant' ends the wait"
-	lost, kept := silent+", and was removed as lost", clauses(silent, "the VM has its disks there, so it is not started elsewhere")
+	silent := text.HostSilent.With("ant", base.since("ant"))
+	confirm := "; if its machine is off, 'blixard node confirm-off ant' ends the wait"
+	lost := silent + ", and was removed as lost"
+	kept := clauses(silent, "the VM has its disks there, so it is not started elsewhere")
 	until := func(why, clock string) string { // the windows are 23.8 s and 4405.5 s
 		return clauses(why, "the VM may still run there until its lease has certainly expired") + ", " + text.AboutTime.With("1970-01-01 "+clock+" UTC")
 	}

@@ -12,8 +12,10 @@ func TestNewBootWaitsForVMsOfEarlierMachine(t *testing.T) {
 	base := webScene(t, statefulSpec())
 	base.addVM("db", statefulSpec(onlyOn("ant")))
 	base.fence("ant", epochFenced)
-	confirm, end := "; "+text.ConfirmOffGivesLeases.With("ant"), base.windowEndClause(base.NodeByName("ant"), true)
-	other, unproven := text.OtherMachine.With(), text.RebootedUnproven.With()
+	confirm := "; " + text.ConfirmOffGivesLeases.With("ant")
+	end := base.windowEndClause(base.NodeByName("ant"), true)
+	other := text.OtherMachine.With()
+	unproven := text.RebootedUnproven.With()
 	until := func(why, vm string) string { return text.OldMachineUntilLease.With(why, vm, end, confirm) }
 	never := func(why, vm string) string { return text.OldMachineNoLease.With(why, vm, confirm) }
 	for _, c := range []struct {

@@ -72,6 +72,7 @@ func (tx *tx) addNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
 		n.Host = &logv1.HostState{TunnelAddress: address}
 		tx.joinSearch(n.Host)
 	}
+
 	tx.putRecord(nodeKey(n.Id), n)
 	tx.addEvent("NodeAdded", "", n.Name, text.NodeAddress(n.Address))
 	if op.Host && tx.hostCount == 2 { // the first host has needed no leases
@@ -143,11 +144,17 @@ func (s *State) HasOnly(id uint64) (only bool) {
 // predicts from the log which start numbers are recorded, so no other condition may reject one.
 func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
-	if old == nil || op.Start != 0 && (op.PreviousStart != old.Start || !IsServer(old)) {
+	if old == nil {
 		return nil
 	}
+	followsRecordedStart := IsServer(old) && op.PreviousStart == old.Start
+	if op.Start != 0 && !followsRecordedStart {
+		return nil
+	}
+
 	n := copyNode(old)
-	n.Address, n.Start = cmp.Or(op.Address, n.Address), cmp.Or(op.Start, n.Start)
+	n.Address = cmp.Or(op.Address, n.Address)
+	n.Start = cmp.Or(op.Start, n.Start)
 	if op.Start != 0 {
 		n.MachineAddresses = network.CleanAddresses(op.MachineAddresses, nil, tx.Site())
 	}
@@ -159,7 +166,9 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 	default:
 		tx.addEvent("NodeMoved", "", n.Name, text.NodeWithAddress.With(n.Address))
 	}
-	if tx.putRecord(nodeKey(n.Id), n); n.Address != old.Address {
+
+	tx.putRecord(nodeKey(n.Id), n)
+	if n.Address != old.Address {
 		tx.resendAddress(n)
 	}
 	return nodeResponse(tx.Node(n.Id))
@@ -177,9 +186,11 @@ func (tx *tx) resendAddress(n *logv1.Node) {
 		break
 	}
 	tx.editReplicated(volumes, (*copies.Edit).Reorder)
+
 	for vm := range Find[*logv1.VM](tx.State, "", index.OnNode(n.Id)) {
 		tx.notifyPrebuildHosts(slices.Clone(vm.PreparedNodes))
 	}
+
 	for vm := range Find[*logv1.VM](tx.State, "", index.CallsPeers) {
 		for _, at := range sidesOf(vm) {
 			if at.p != nil {
@@ -202,38 +213,25 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 	if op.NodeId != 0 && op.NodeId != old.Id {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.NodeReplaced, op.Name)
 	}
+
 	if op.Lost {
+		// A host that responds can be evicted, but its machine is certainly not off.
 		if isResponding(old) && (!op.Evict || op.Off) {
 			return tx.refuseResponding(old)
 		}
-	} else if k := old.GetHost().GetInstances(); k > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasVMs, k, op.Name)
-	}
-	if err := copies.WhyHostStays(old, slices.Concat(tx.volumesOf(old.Id), tx.copiesOf(old.Id))); err != nil && !op.Lost {
-		return &logv1.Response{Error: err}
-	}
-	if k := countExceptPlainDisks(tx.volumesOf(old.Id)); k > 0 && !op.Lost {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasVolumes, k, op.Name)
-	}
-	if k := countExceptPlainDisks(tx.copiesOf(old.Id)); k > 0 && !op.Lost {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasCopies, op.Name, k)
-	}
-	if resp := tx.checkNoDisks(old); resp != nil && !op.Lost {
+	} else if resp := tx.checkNodeEmpty(old); resp != nil {
 		return resp
 	}
-	if tx.mayHaveSearchedFile(old) && !op.Lost {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasFoundFiles, op.Name)
-	}
-	if resp := tx.checkNoSnapshots(old); resp != nil && !op.Lost {
-		return resp
-	}
+
 	n := clone(old)
-	n.Cordoned, n.Drain = true, nil
+	n.Cordoned = true
+	n.Drain = nil
 	if IsServer(n) {
 		if err := tx.editVoting().Remove(n); err != nil {
 			return &logv1.Response{Error: err}
 		}
 	}
+
 	tx.leaveSearch(n)
 	if op.Lost && op.Evict && member.MayHaveKeys(tx.Authority(), old, tx.meta.Restored) {
 		tx.exposeKeys(old)
@@ -247,6 +245,30 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 	return nodeResponse(n)
 }
 
+// checkNodeEmpty refuses the removal of a node that has VMs or data.
+func (tx *tx) checkNodeEmpty(n *logv1.Node) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	if count := n.GetHost().GetInstances(); count > 0 {
+		return refuse(code, text.NodeHasVMs, count, n.Name)
+	}
+	if err := copies.WhyHostStays(n, slices.Concat(tx.volumesOf(n.Id), tx.copiesOf(n.Id))); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	if count := countExceptPlainDisks(tx.volumesOf(n.Id)); count > 0 {
+		return refuse(code, text.NodeHasVolumes, count, n.Name)
+	}
+	if count := countExceptPlainDisks(tx.copiesOf(n.Id)); count > 0 {
+		return refuse(code, text.NodeHasCopies, n.Name, count)
+	}
+	if resp := tx.checkNoDisks(n); resp != nil {
+		return resp
+	}
+	if tx.mayHaveSearchedFile(n) {
+		return refuse(code, text.NodeHasFoundFiles, n.Name)
+	}
+	return tx.checkNoSnapshots(n)
+}
+
 func (tx *tx) deleteNodeRecord(id uint64) {
 	if n := tx.Node(id); n != nil {
 		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_NODE, NodeId: id, Name: n.Name})
@@ -254,6 +276,7 @@ func (tx *tx) deleteNodeRecord(id uint64) {
 	tx.deleteRecord(nodeKey(id))
 	tx.deleteLocalUsers(id)
 	tx.raiseLevel()
+
 	for a := range Find[*logv1.ArtifactRecord](tx.State, "", index.OnNode(id)) {
 		a = clone(a)
 		a.Nodes = slices.DeleteFunc(a.Nodes, func(n uint64) bool { return n == id })
@@ -264,21 +287,27 @@ func (tx *tx) deleteNodeRecord(id uint64) {
 // Reconfigure applies an entry that changed the Raft configuration. times has the times of the entry, or is nil.
 func (s *State) Reconfigure(index, term uint64, voters, learners []uint64, times *logv1.Command) {
 	s.Apply(index, term, nil)
-	s.meta.Voters, s.meta.Learners = slices.Clone(voters), slices.Clone(learners)
+	s.meta.Voters = slices.Clone(voters)
+	s.meta.Learners = slices.Clone(learners)
 	s.meta.LoggedTime = max(s.meta.LoggedTime, times.GetLoggedTime())
+
 	tx := &tx{State: s, index: index, term: term, cmd: times}
 	for _, old := range slices.Collect(s.Servers) {
-		switch n := copyNode(old); {
+		n := copyNode(old)
+		switch {
 		case n.Server != logv1.ServerState_SERVER_STATE_LEAVING:
-			if e := tx.editVoting().Follow(n); n.Server != old.Server {
-				tx.putServer(n, e)
+			event := tx.editVoting().Follow(n)
+			if n.Server != old.Server {
+				tx.putServer(n, event)
 			}
-		case slices.Contains(voters, n.Id) || slices.Contains(learners, n.Id):
+		case slices.Contains(voters, n.Id) || slices.Contains(learners, n.Id): // the server has not left yet
 		case n.Host == nil:
 			tx.deleteNodeRecord(n.Id)
 		default: // lost, and VMs may still run there
-			n.Server, n.Absence = logv1.ServerState_SERVER_STATE_UNSPECIFIED, nil
-			if tx.putRecord(nodeKey(n.Id), n); isRemnant(n) {
+			n.Server = logv1.ServerState_SERVER_STATE_UNSPECIFIED
+			n.Absence = nil
+			tx.putRecord(nodeKey(n.Id), n)
+			if isRemnant(n) {
 				tx.raiseLevel()
 			}
 		}

@@ -69,13 +69,15 @@ func (s *scene) configure(voters []string, learners ...string) {
 		}
 		return list
 	}
-	want, before := fields{"Voters": ids(voters), "Learners": ids(learners), "Applied": s.index + 1, "AppliedTerm": s.term}, s.Freeze()
+	want := fields{"Voters": ids(voters), "Learners": ids(learners), "Applied": s.index + 1, "AppliedTerm": s.term}
+	before := s.Freeze()
 	hash := s.Hash()
 	s.index++
 	s.Reconfigure(s.index, s.term, ids(voters), ids(learners), nil)
 	wantFields(s.t, s.Meta(), want)
 	after := s.Freeze()
-	before.hashing, after.hashing = false, false // compute both again from the records
+	before.hashing = false // compute both again from the records
+	after.hashing = false
 	wantEqual(s.t, before.Hash(), hash)
 	wantEqual(s.t, after.Hash(), s.Hash())
 }
@@ -102,7 +104,8 @@ func TestAddNodeChecksNameRoleKeyAndLevel(t *testing.T) {
 }
 
 func TestServerStateFollowsRaftConfiguration(t *testing.T) {
-	s, first := newScene(t), []string{"server"}
+	s := newScene(t)
+	first := []string{"server"}
 	s.refuse(&logv1.RemoveNodeOp{Name: "server"}, codePrecondition, text.LastServer, "server")
 	s.accept(nodeOp("ant", true, true))
 	s.accept(nodeOp("bee", true, false))
@@ -158,7 +161,8 @@ func sentBy(c *logv1.Credential, op proto.Message) *logv1.Command {
 
 func TestInvitationIsSpentOnlyByAdmission(t *testing.T) {
 	s := newScene(t, "ant")
-	c, op := s.invitation(logv1.NodeRole_NODE_ROLE_HOST), nodeOp("bee", true, true)
+	c := s.invitation(logv1.NodeRole_NODE_ROLE_HOST)
+	op := nodeOp("bee", true, true)
 	s.refuse(sentBy(c, edited(op, fields{"Address": "ant:1"})), codeExists, text.NodeAddressInUse, "ant", "ant:1")
 	s.refuse(sentBy(c, edited(op, fields{"Host": false})), codePrecondition, text.InvitedAsHost)
 	s.refuse(sentBy(c, edited(op, fields{"Name": "ant"})), codeExists, text.NodeExists, "ant")

@@ -72,9 +72,11 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 	if op.TimeoutMs != 0 && (op.TimeoutMs < minMigrationMs || op.TimeoutMs > maxMigrationMs) {
 		return &logv1.Response{Error: invalidField("timeout_ms", text.MoveTimeOutOfRange, op.TimeoutMs, minMigrationMs, maxMigrationMs)}
 	}
+
 	var to *logv1.Node
 	if op.To != "" {
-		switch to = tx.NodeByName(op.To); {
+		to = tx.NodeByName(op.To)
+		switch {
 		case to == nil:
 			return noNode(op.To)
 		case to.Host == nil:
@@ -83,21 +85,17 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.AlreadyThere, op.Name, op.To)
 		}
 	}
-	why, advice := tx.whyNotMigratable(vm, op.Offline)
-	if why == "" && !op.Offline {
-		why, advice = tx.whyNotLive(vm)
-	} else if why == "" {
-		why, advice = tx.whyNotOffline(vm)
+	if resp := tx.checkMovable(vm, op.Offline); resp != nil {
+		return resp
 	}
-	if why != "" {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotMove, op.Name, map[bool]string{false: " live"}[op.Offline], why, advice)
-	}
+
 	if op.Offline && movesWithDisks(vm) {
 		return tx.migrateWithDisks(vm, to, op)
 	}
 	if op.Offline {
 		return tx.migrateOffline(vm, to, op.ValidateOnly)
 	}
+
 	r := tx.newRoom(vm.Placement.NodeId)
 	target := tx.liveTarget(r, vm, to)
 	if target == nil {
@@ -105,6 +103,25 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 		return tx.refuseNoTarget(vm, to, r, tx.liveNeed(vm), whyUnfit, tx.offlineMoveAdvice(vm))
 	}
 	return vmResponse(tx.startLiveMigration(vm, target, op))
+}
+
+// checkMovable refuses a move that is impossible with any target.
+func (s *State) checkMovable(vm *logv1.VM, isOffline bool) *logv1.Response {
+	manner := " live"
+	whyNot := s.whyNotLive
+	if isOffline {
+		manner = ""
+		whyNot = s.whyNotOffline
+	}
+
+	why, advice := s.whyNotMigratable(vm, isOffline)
+	if why == "" {
+		why, advice = whyNot(vm)
+	}
+	if why == "" {
+		return nil
+	}
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotMove, vm.Name, manner, why, advice)
 }
 
 // whyNotMigratable returns why a VM can't move at all in its current state, and the remedy. why is ""
@@ -144,16 +161,18 @@ func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool) (why, advice stri
 // whyNotLive returns why a VM can't migrate live to any host, and the remedy. why is "" if it can.
 func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
 	offline := s.offlineMoveAdvice(vm)
-	p, st := vm.Placement, vm.GetStatus()
+	p := vm.Placement
+	st := vm.GetStatus()
 	kind := hypervisor.Get(record.HypervisorOf(vm))
-	why, advice = vmspec.WhyNixNotLive(vm)
+	nixWhy, nixAdvice := vmspec.WhyNixNotLive(vm)
+
 	switch {
 	case kind == nil:
 		return text.HypervisorUnknown.With(), offline
 	case kind.Why(logv1.Capability_CAPABILITY_MIGRATE) != "":
 		return kind.Why(logv1.Capability_CAPABILITY_MIGRATE), offline
-	case why != "":
-		return why, cmp.Or(advice, offline)
+	case nixWhy != "":
+		return nixWhy, cmp.Or(nixAdvice, offline)
 	case !s.hostCanMigrate(s.Node(p.NodeId), vm):
 		return text.HostHypervisorCannot.With(kind.Name, p.Node), offline
 	case len(vm.Spec.GetDevices())+len(p.Devices) > 0:
@@ -191,6 +210,7 @@ func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
 	for _, v := range s.copySite().VolumesOf(vm) {
 		addVolumeWants(&n, v, false)
 	}
+
 	const migrates = logv1.Capability_CAPABILITY_MIGRATE
 	n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(migrates)), Name: hypervisor.Name(migrates)})
 	return n
@@ -205,15 +225,17 @@ func (s *State) whyUnfitTarget(vm *logv1.VM, from, to *logv1.Node) string {
 // liveTarget chooses the target of a live migration and claims its capacity in r. If to is not nil,
 // only that host is considered. Hosts with the VM's Nix runner are preferred.
 func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
-	from, need := s.Node(vm.Placement.NodeId), s.liveNeed(vm)
+	from := s.Node(vm.Placement.NodeId)
+	need := s.liveNeed(vm)
 	fits := func(id uint64) bool {
 		return id != from.Id && (to == nil || id == to.Id) && s.whyUnfitTarget(vm, from, s.Node(id)) == ""
 	}
+
 	if target := r.claimCopyHost(vm, need, fits); target != nil {
 		return target
 	}
-	if holds := vm.GetRunner().GetNodes(); len(holds) > 1 && len(need.Replicas) == 0 {
-		if id := r.ClaimAmong(holds, vm, need, fits); id != 0 {
+	if runnerHosts := vm.GetRunner().GetNodes(); len(runnerHosts) > 1 && len(need.Replicas) == 0 {
+		if id := r.ClaimAmong(runnerHosts, vm, need, fits); id != 0 {
 			return s.Node(id)
 		}
 	}
@@ -256,31 +278,36 @@ func (s *State) refuseNoTarget(vm *logv1.VM, to *logv1.Node, r *room, need sched
 }
 
 // startLiveMigration gives a VM a standby placement on the target, and returns the updated VM. If
-// store is false, the state is not changed.
+// op.ValidateOnly is set, the state is not changed.
 func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.VM {
-	vm, target := copyVM(old), copyNode(to)
+	vm := copyVM(old)
+	target := copyNode(to)
 	p := vm.Placement
-	o := &logv1.Placement{
+	standby := &logv1.Placement{
 		NodeId: to.Id, Node: to.Name, Epoch: to.Host.Epoch,
 		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
 		Hypervisor:  p.Hypervisor, Vcpus: p.Vcpus, MemoryMib: p.MemoryMib, DiskMib: p.DiskMib, Ports: slices.Clone(p.Ports), Starts: p.Starts,
 	}
-	tx.setTargetLease(vm, o, target)
+	tx.setTargetLease(vm, standby, target)
+
+	timeoutNs := uint64(cmp.Or(op.TimeoutMs, defaultMigrationMs)) * 1e6
 	vm.Migration = &logv1.Migration{
-		Id: tx.index, State: logv1.MigrationState_MIGRATION_STATE_PREPARING, Other: o, From: p.Node, To: to.Name,
+		Id: tx.index, State: logv1.MigrationState_MIGRATION_STATE_PREPARING, Other: standby, From: p.Node, To: to.Name,
 		Attempt: vm.GetStatus().GetAttempt(), Principal: tx.cmd.GetPrincipal(), StartTime: tx.wallTime(),
-		Deadline: tx.meta.LoggedTime + uint64(cmp.Or(op.TimeoutMs, defaultMigrationMs))*1e6, AssignmentRevision: tx.index,
+		Deadline: tx.meta.LoggedTime + timeoutNs, AssignmentRevision: tx.index,
 		Message: text.TargetPrepares.With(to.Name), Offline: op.Offline,
 	}
-	o.HasDisks = tx.hasEarlierDisks(vm) // a start that fails there must not delete them
+	standby.HasDisks = tx.hasEarlierDisks(vm) // a start that fails there must not delete them
 	if op.ValidateOnly {
 		return vm
 	}
-	record.Reserve(target, o)
+
+	record.Reserve(target, standby)
 	tx.sendVolumes(vm, target)
 	target.Host.Revision = tx.index
 	tx.putRecord(nodeKey(to.Id), target)
 	tx.putAssignment(vm, copyNode(tx.Node(p.NodeId)))
+
 	what := text.VMMigratingLive.With(to.Name)
 	if op.Offline {
 		what = text.VMMigratingDisks.With(to.Name)
@@ -300,6 +327,7 @@ func (tx *tx) migrateOffline(vm *logv1.VM, to *logv1.Node, validateOnly bool) *l
 	if target == nil {
 		return tx.refuseNoTarget(vm, to, r, need, nil, "")
 	}
+
 	vm = copyVM(vm)
 	vm.Placement.Leaving = true
 	vm.Migration = &logv1.Migration{
@@ -310,6 +338,7 @@ func (tx *tx) migrateOffline(vm *logv1.VM, to *logv1.Node, validateOnly bool) *l
 		vm.Migration.To = target.Name
 		return vmResponse(vm)
 	}
+
 	tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
 	tx.addEvent("VMMigrating", vm.Name, vm.Placement.Node, text.VMMigratingOffline.With())
 	return vmResponse(vm)
@@ -321,6 +350,7 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 	if vm == nil {
 		return noVM(op.Name)
 	}
+
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	m := vm.Migration
 	switch {
@@ -337,6 +367,7 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 		vm = copyVM(vm)
 		tx.abortMigration(vm, nil, text.MoveTimedOut.With())
 	case m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && !m.Offline:
+		// The source never resumes the guest, so a cancellation would restart the VM.
 		return refuse(code, text.MoveTooLate, op.Name, m.From, m.To)
 	default:
 		vm = copyVM(vm)
@@ -353,12 +384,15 @@ func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
 	if StoppedForMigration(vm) && vm.Placement != nil {
 		vm.Placement.Starts++ // whatever its restart policy is
 	}
+
 	m := clone(vm.Migration)
-	m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_CANCELLING, why
+	m.State = logv1.MigrationState_MIGRATION_STATE_CANCELLING
+	m.Message = why
 	m.AssignmentRevision = tx.index
 	vm.Migration = m
 	tx.abandonVolumes(vm)
 	tx.addEvent("VMNotMigrated", vm.Name, m.From, text.VMNotMigrated.With(m.To, why))
+
 	tx.notifyHost(m.Other.NodeId, own)
 	if vm.Placement != nil {
 		vm.AssignmentRevision = tx.index
@@ -371,9 +405,11 @@ func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
 func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 	m := clone(vm.Migration)
 	record.Release(node, m.Other)
-	m.Other, m.EndTime = nil, tx.wallTime()
+	m.Other = nil
+	m.EndTime = tx.wallTime()
 	if m.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED {
-		m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_DONE, ""
+		m.State = logv1.MigrationState_MIGRATION_STATE_DONE
+		m.Message = ""
 		if node.Drain != nil {
 			node.Drain = clone(node.Drain)
 			node.Drain.Moved++
@@ -383,6 +419,7 @@ func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 	}
 	vm.Migration = m
 	tx.addEvent("VMReleased", vm.Name, node.Name, why)
+
 	if vm.Deleting && vm.Placement == nil {
 		tx.dropVM(vm)
 		node.Host.PrepareRevision = tx.Node(node.Id).GetHost().GetPrepareRevision() // dropVM may have changed the stored node
@@ -394,17 +431,22 @@ func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 // observeMigration applies the migration progress reported by the VM's active host. The caller must store
 // the modified vm and n.
 func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
-	r, m := o.Migration, vm.Migration
-	if m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.DowntimeMs == 0 && o.Phase == logv1.Phase_PHASE_RUNNING {
+	m := vm.Migration
+	hasJustResumed := m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.DowntimeMs == 0 && o.Phase == logv1.Phase_PHASE_RUNNING
+	if hasJustResumed {
 		m = clone(m)
 		m.DowntimeMs = uint32(max((tx.meta.LoggedTime-m.HandedOverAt)/1e6, 1))
 		vm.Migration = m
 		tx.addEvent("VMMigrated", vm.Name, n.Name, text.VMMigrated.With(n.Name, m.DowntimeMs))
 		return
 	}
+
+	// A late report about an earlier migration must not advance this one.
+	r := o.Migration
 	if r == nil || !record.IsMigrating(vm) || r.Id != m.Id {
 		return
 	}
+
 	switch r.Step {
 	case logv1.MigrationStep_MIGRATION_STEP_FAILED:
 		if m.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
@@ -413,15 +455,19 @@ func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation
 	case logv1.MigrationStep_MIGRATION_STEP_SENDING:
 		if m.State == logv1.MigrationState_MIGRATION_STATE_SENDING {
 			m = clone(m)
-			m.Progress, m.Message = r.Progress, text.CopyingMemory.With()
+			m.Progress = r.Progress
+			m.Message = text.CopyingMemory.With()
 			vm.Migration = m
 		}
 	case logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER:
 		if m.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
 			m = clone(m)
-			m.State, m.HandedOverAt, m.Message = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, tx.meta.LoggedTime, text.SwitchingTo.With(m.From, m.To)
+			m.State = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
+			m.HandedOverAt = tx.meta.LoggedTime
+			m.Message = text.SwitchingTo.With(m.From, m.To)
 			if m.Offline {
-				m.Message, m.AssignmentRevision = text.CopyingDisks.With(m.From, m.To), tx.index
+				m.Message = text.CopyingDisks.With(m.From, m.To)
+				m.AssignmentRevision = tx.index
 				tx.notifyHost(m.Other.NodeId, n)
 			}
 			vm.Migration = m
@@ -436,24 +482,32 @@ func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation)
 	vm := copyVM(old)
 	m := clone(vm.Migration)
 	vm.Migration = m
+
 	if o.Removed {
-		if o.AssignmentRevision >= m.AssignmentRevision && !record.IsMigrating(vm) && !tx.awaitsCleanup(vm) {
+		// An acknowledgement of an older assignment does not show that the host has received this removal.
+		isCurrent := o.AssignmentRevision >= m.AssignmentRevision
+		if isCurrent && !record.IsMigrating(vm) && !tx.awaitsCleanup(vm) {
 			tx.releaseStandby(vm, n, text.HostDeletedIt.With())
 		}
 		return
 	}
+
 	tightenLease(m.Other, m.AssignmentRevision, o)
 	if r := o.Migration; record.IsMigrating(vm) && r.GetId() == m.Id {
 		switch r.Step {
 		case logv1.MigrationStep_MIGRATION_STEP_FAILED:
 			tx.abortMigration(vm, n, r.Message)
 		case logv1.MigrationStep_MIGRATION_STEP_LISTENING:
-			if m.Loaded {
+			isPreparing := m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
+			switch {
+			case m.Loaded: // a target that listens again has lost the guest
 				tx.abortMigration(vm, n, text.GuestGoneFromTarget.With(m.To))
-			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING && !tx.copySite().HasCopiesOn(vm, n.Id) {
-				m.Listening, m.Message = true, text.CopiesCatchUp.With(m.To)
-			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING {
-				m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_SENDING, text.TargetWaits.With(m.To)
+			case isPreparing && !tx.copySite().HasCopiesOn(vm, n.Id): // followTarget continues once the copies are in sync
+				m.Listening = true
+				m.Message = text.CopiesCatchUp.With(m.To)
+			case isPreparing:
+				m.State = logv1.MigrationState_MIGRATION_STATE_SENDING
+				m.Message = text.TargetWaits.With(m.To)
 				vm.AssignmentRevision = tx.index
 				tx.notifyHost(vm.Placement.NodeId, n)
 			}
@@ -461,6 +515,7 @@ func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation)
 			m.Loaded = true
 		}
 	}
+
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 
@@ -468,10 +523,18 @@ func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation)
 func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	old := tx.VM(op.Name)
 	m := old.GetMigration()
-	from, to := tx.Node(old.GetPlacement().GetNodeId()), tx.Node(m.GetOther().GetNodeId())
-	ready := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && m.GetLoaded() &&
-		tx.copySite().HasCopiesOn(old, to.GetId())
-	if !ready || op.Term != tx.term {
+	from := tx.Node(old.GetPlacement().GetNodeId())
+	to := tx.Node(m.GetOther().GetNodeId())
+
+	// The source must have stopped permanently, or the VM would run twice. The target needs the guest and all its writes.
+	isHandedOver := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
+	isReady := isHandedOver && m.GetLoaded() && tx.copySite().HasCopiesOn(old, to.GetId())
+	if !isReady {
+		return nil
+	}
+
+	// The op is valid only in its proposer's term, and while both hosts are in the epochs in which they reported their steps.
+	if op.Term != tx.term {
 		return nil
 	}
 	active := func(n *logv1.Node, p *logv1.Placement, epoch uint64) bool {
@@ -481,16 +544,24 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	if !active(from, old.Placement, op.SourceEpoch) || !active(to, m.Other, op.TargetEpoch) {
 		return nil
 	}
+
 	vm := copyVM(old)
 	m = clone(m)
-	vm.Placement, m.Other = clone(m.Other), vm.Placement
+	source := vm.Placement
+	vm.Placement = clone(m.Other)
+	m.Other = source
 	vm.Placement.ArrivingBoot = vm.Status.GetBoot()
-	m.State, m.AssignmentRevision, m.Message = logv1.MigrationState_MIGRATION_STATE_SWITCHED, tx.index, text.SourceCleansUp.With(from.Name)
+	m.State = logv1.MigrationState_MIGRATION_STATE_SWITCHED
+	m.AssignmentRevision = tx.index
+	m.Message = text.SourceCleansUp.With(from.Name)
+
 	tx.switchVolumes(vm, to)
 	tx.promoteVolumes(vm, to.Id)
-	vm.Migration, vm.HostLoss = m, nil
+	vm.Migration = m
+	vm.HostLoss = nil
 	vm.Status = tx.switchedStatus(vm, to)
 	tx.addEvent("VMSwitched", vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
+
 	tx.notifyHost(from.Id, nil)
 	tx.choosePrebuildHosts(vm) // the new host no longer counts as a prebuild host
 	target := copyNode(tx.Node(to.Id))

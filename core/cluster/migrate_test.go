@@ -33,7 +33,8 @@ func (m *moves) setUp(t *rapid.T, s *scene) {
 // createRunning creates an image VM and reports it as running.
 func (s *scene) createRunning(name string, memory uint64) {
 	spec := imageSpec()
-	spec.MemoryBytes, spec.OnHostLoss = memory*blixardv1.MiB, 1
+	spec.MemoryBytes = memory * blixardv1.MiB
+	spec.OnHostLoss = 1
 	s.accept(&logv1.CreateVMOp{Name: name, Spec: spec})
 	s.observe(name)
 }
@@ -70,7 +71,8 @@ func (s *scene) sendSwitch(vm *logv1.VM, id, term uint64) *logv1.Response {
 // moveStep applies one random migration command, and returns the kind of release that it may cause.
 func (s *scene) moveStep(t *rapid.T, kind string, vm *logv1.VM) (released string) {
 	if s.moves.handed == nil {
-		s.moves.handed, s.moves.loaded = map[uint64]bool{}, map[uint64]bool{}
+		s.moves.handed = map[uint64]bool{}
+		s.moves.loaded = map[uint64]bool{}
 	}
 	m := vm.GetMigration()
 	switch {
@@ -99,12 +101,13 @@ func (s *scene) moveStep(t *rapid.T, kind string, vm *logv1.VM) (released string
 		step := rapid.SampledFrom([]logv1.MigrationStep{0, 1, 2, 3, 4, 5}).Draw(t, "step")
 		o.Migration = &logv1.MigrationReport{Id: m.Id - uint64(rapid.IntRange(0, 4).Draw(t, "id")/4), Step: step}
 		if !source && step == 0 {
-			o.Removed, released = true, "ack"
+			o.Removed = true
+			released = "ack"
 		}
 		if n := s.Node(node); o.Migration.Id == m.Id && record.IsMigrating(vm) && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE &&
 			was != logv1.MigrationState_MIGRATION_STATE_CANCELLING {
-			s.moves.handed[m.Id] = s.moves.handed[m.Id] || source && step == logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
-			s.moves.loaded[m.Id] = s.moves.loaded[m.Id] || !source && step == logv1.MigrationStep_MIGRATION_STEP_LOADED
+			s.moves.handed[m.Id] = s.moves.handed[m.Id] || (source && step == logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER)
+			s.moves.loaded[m.Id] = s.moves.loaded[m.Id] || (!source && step == logv1.MigrationStep_MIGRATION_STEP_LOADED)
 		}
 		if o.Removed && record.IsMigrating(vm) {
 			released = "" // an unrequested removal releases nothing
@@ -119,7 +122,8 @@ func (s *scene) moveStep(t *rapid.T, kind string, vm *logv1.VM) (released string
 func (s *scene) checkRightToRun(t *rapid.T) {
 	right := map[string]uint64{}
 	s.VMs("", func(vm *logv1.VM) bool {
-		at, m := vm.Placement.GetIncarnation().GetIndex(), vm.Migration
+		at := vm.Placement.GetIncarnation().GetIndex()
+		m := vm.Migration
 		right[vm.Uid] = at
 		if was := s.moves.right[vm.Uid]; at != was && at == m.GetId() && m.GetId() != 0 && (!s.moves.handed[at] || !s.moves.loaded[at]) {
 			t.Fatalf("%s has the right to run as %d, which was not handed over and loaded", vm.Name, at)
@@ -144,7 +148,9 @@ func (s *scene) checkRightToRun(t *rapid.T) {
 		if mayRun > 1 {
 			t.Fatalf("%s may run on %d hosts", vm.Name, mayRun)
 		}
-		if p, o := vm.Placement, m.GetOther(); p != nil && o != nil && p.NodeId == o.NodeId {
+		p := vm.Placement
+		o := m.GetOther()
+		if p != nil && o != nil && p.NodeId == o.NodeId {
 			t.Fatalf("%s has two placements on %s", vm.Name, p.Node)
 		}
 		if !record.IsMigrating(vm) && m.GetOther() == nil && m.GetState() == logv1.MigrationState_MIGRATION_STATE_CANCELLING {
@@ -219,13 +225,15 @@ func TestLiveMigrationSwitchesAfterHandOver(t *testing.T) {
 	}
 	s.reportStep(vm, true, handed)
 	vm = s.wantMigration("n1", handedOver)
-	if s.sendSwitch(vm, vm.Migration.Id, s.term); s.VM("web").Placement.Node != "n1" {
+	s.sendSwitch(vm, vm.Migration.Id, s.term)
+	if s.VM("web").Placement.Node != "n1" {
 		t.Fatal("switched before it was loaded")
 	}
 	s.reportStep(vm, false, loaded)
 	vm = s.wantMigration("n1", handedOver)
 	for _, op := range []struct{ id, term uint64 }{{vm.Migration.Id - 1, s.term}, {vm.Migration.Id, s.term - 1}, {vm.Migration.Id, s.term + 1}} {
-		if s.sendSwitch(vm, op.id, op.term); s.VM("web").Placement.Node != "n1" {
+		s.sendSwitch(vm, op.id, op.term)
+		if s.VM("web").Placement.Node != "n1" {
 			t.Fatalf("switched by %v", op)
 		}
 	}
@@ -264,9 +272,14 @@ func TestResizedVMMigratesWithRunningSize(t *testing.T) {
 		change(spec)
 		s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec})
 	}
-	update(func(spec *blixardv1.VMSpec) { spec.MemoryBytes, spec.Vcpus = 300<<20, 2 })
+	update(func(spec *blixardv1.VMSpec) {
+		spec.MemoryBytes = 300 << 20
+		spec.Vcpus = 2
+	})
 	s.accept(&logv1.MigrateVMOp{Name: "web", To: "n2"})
-	if a, is := s.assigned("n2", "web"), s.assigned("n1", "web"); a.Spec.MemoryMiB() != 500 || a.Spec.GetVcpus() == 2 || a.SpecGeneration != 1 || is.Spec.MemoryMiB() != 300 || is.SpecGeneration != 2 {
+	a := s.assigned("n2", "web")
+	is := s.assigned("n1", "web")
+	if a.Spec.MemoryMiB() != 500 || a.Spec.GetVcpus() == 2 || a.SpecGeneration != 1 || is.Spec.MemoryMiB() != 300 || is.SpecGeneration != 2 {
 		t.Fatalf("the target is told %v, the source %v", a, is)
 	}
 	if held := s.NodeByName("n2").Host.GetAllocated(); held.GetMemoryMib() != 500 || held.GetVcpus() != 2 {
@@ -275,7 +288,8 @@ func TestResizedVMMigratesWithRunningSize(t *testing.T) {
 	source := func(step logv1.MigrationStep) {
 		vm = s.VM("web")
 		node, o := s.sideObservation(vm, true)
-		o.SpecGeneration, o.Migration = 1, &logv1.MigrationReport{Id: vm.Migration.Id, Step: step}
+		o.SpecGeneration = 1
+		o.Migration = &logv1.MigrationReport{Id: vm.Migration.Id, Step: step}
 		s.sendReport(s.nameOf(node), o)
 	}
 	s.reportStep(s.VM("web"), false, listening)
@@ -418,12 +432,14 @@ func TestMigrationRefusalHasReasonAndAdvice(t *testing.T) {
 		},
 		"n2 can't run the VM web: it is cordoned": func(s *scene) { s.request(&logv1.CordonOp{Name: "n2", Cordoned: true}) },
 		"has QEMU 8, and n1 has ": func(s *scene) {
-			n, f := s.NodeByName("n2"), defaultFacts()
+			n := s.NodeByName("n2")
+			f := defaultFacts()
 			f.Hypervisors[1].Version = "8"
 			s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
 		},
 		"has QEMU, but without support for migrate": func(s *scene) {
-			n, f := s.NodeByName("n2"), defaultFacts()
+			n := s.NodeByName("n2")
+			f := defaultFacts()
 			f.Hypervisors[1].Capabilities = []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE}
 			s.reportFrom(n.Name, &logv1.HostReportOp{Facts: f})
 		},
@@ -597,7 +613,8 @@ func TestLiveMigrationRecordsEachStep(t *testing.T) {
 	source := s.VM("web").Placement
 	wantFields(t, s.ignore(&logv1.MigrateVMOp{Name: "web", ValidateOnly: true}).GetVm(), fields{"Migration.To": "bee"})
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
-	id, target := s.index, edited(source, fields{"NodeId": s.id("bee"), "Node": "bee", "Epoch": 3, "Incarnation.Index": s.index})
+	id := s.index
+	target := edited(source, fields{"NodeId": s.id("bee"), "Node": "bee", "Epoch": 3, "Incarnation.Index": s.index})
 	m := &logv1.Migration{Id: id, From: "ant", To: "bee", Attempt: 4, Principal: "alice", StartTime: s.wallTime(), Deadline: s.now + 600e9}
 	wantStep := func(change fields, events ...event) {
 		t.Helper()
@@ -788,7 +805,8 @@ func TestBusyOrStoppedVMDoesNotMove(t *testing.T) {
 }
 
 func TestRefusalOfLiveMigrationNamesAlternative(t *testing.T) {
-	s, offline := webScene(t, statelessSpec(fields{"OnHostLoss": wait})), text.MoveOffline.With("web")
+	s := webScene(t, statelessSpec(fields{"OnHostLoss": wait}))
+	offline := text.MoveOffline.With("web")
 	s.refuseMoves(false, []immobile{
 		{fields{"Placement.Hypervisor": 99}, text.HypervisorUnknown.With(), offline},
 		{fields{"Placement.Hypervisor": kindFirecracker}, hypervisor.Get(kindFirecracker).Why(logv1.Capability_CAPABILITY_MIGRATE), offline},
@@ -815,10 +833,12 @@ func TestRefusalOfLiveMigrationNamesAlternative(t *testing.T) {
 }
 
 func TestLiveTargetMustMatchSource(t *testing.T) {
-	image, system := webScene(t, statelessSpec()), webScene(t, systemSpec())
+	image := webScene(t, statelessSpec())
+	system := webScene(t, systemSpec())
 	image.accept(updateCmd("web", statelessSpec(fields{"Vcpus": 1, "MemoryBytes": 64 << 20}))) // the running size counts
 	version := func(v string) fields { return fields{"Hypervisors.1.Version": v} }
-	kvm, space := func(usable bool) fields { return fields{"Kvm.Usable": usable} }, fields{"PortSpace": "one"}
+	kvm := func(usable bool) fields { return fields{"Kvm.Usable": usable} }
+	space := fields{"PortSpace": "one"}
 	advice := clauses(text.FreeResources.With("web"), text.MoveOffline.With("web"))
 	for _, c := range []struct {
 		base     *scene

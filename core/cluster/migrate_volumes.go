@@ -54,7 +54,8 @@ func (s *State) copyOrder(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.Vo
 func (tx *tx) changeCopies(v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) bool) (some bool) {
 	for _, c := range v.Copies {
 		if f(c) {
-			c.OrderRevision, some = tx.index, true
+			c.OrderRevision = tx.index
+			some = true
 		}
 	}
 	return some
@@ -64,7 +65,8 @@ func (tx *tx) changeCopies(v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) b
 func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
 	tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
 		was := c.Removing
-		c.Removing, c.Mirror = true, nil
+		c.Removing = true
+		c.Mirror = nil
 		return !was
 	})
 }
@@ -82,7 +84,8 @@ func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 	if v.Deleting && v.NodeId == 0 && len(v.Copies) == 0 {
 		tx.forgetVolume(v)
 		return
-	} else if v.Deleting && v.NodeId == 0 {
+	}
+	if v.Deleting && v.NodeId == 0 {
 		v.Status.Message = text.CopiesToDelete.With(tx.Node(v.Copies[0].NodeId).GetName())
 	}
 	tx.putRecord(volumeKey(v.Name), v)
@@ -92,7 +95,12 @@ func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 // that became a full volume counts as gone, and remains as an orphan. This case arises after a
 // restore from a backup made during the migration.
 func copyGone(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
-	return c.Removing && (r.Absent || r.Copy != c.Copy || c.Arriving && !r.Arriving)
+	if !c.Removing {
+		return false
+	}
+
+	becameVolume := c.Arriving && !r.Arriving
+	return r.Absent || r.Copy != c.Copy || becameVolume
 }
 
 // confirmsArrival reports whether r confirms a migrated volume on its new host, while an old
@@ -259,7 +267,10 @@ func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, 
 
 // abandonVolumes orders the removal of the arriving copies of an aborted migration.
 func (tx *tx) abandonVolumes(vm *logv1.VM) {
-	tx.updateMigratingVolumes(vm, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) { c.Removing, c.OrderRevision = true, tx.index })
+	tx.updateMigratingVolumes(vm, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) {
+		c.Removing = true
+		c.OrderRevision = tx.index
+	})
 }
 
 // switchVolumes makes the target the host of the VM's volumes, and turns the source's data into

@@ -198,13 +198,20 @@ func movingVolumeScene(t *testing.T, volumes ...string) *scene {
 
 func TestEachStepOfAVolumeMoveHasItsOrders(t *testing.T) {
 	s := movingVolumeScene(t, "data")
-	uid, previous := s.Volume("data").Uid, uint64(0)
+	uid := s.Volume("data").Uid
+	previous := uint64(0)
 	order := func(o *logv1.VolumeOrder) *logv1.VolumeOrder {
-		o.Uid, o.Name, o.Format, o.SizeMib, o.OvercommitMilli = uid, "data", formatRaw, 30, 1000
+		o.Uid = uid
+		o.Name = "data"
+		o.Format = formatRaw
+		o.SizeMib = 30
+		o.OvercommitMilli = 1000
 		return o
 	}
 	for _, hosts := range [][2]uint64{{s.id("ant"), s.id("bee")}, {s.id("bee"), s.id("ant")}} {
-		from, to, id := s.Node(hosts[0]), s.Node(hosts[1]), s.index
+		from := s.Node(hosts[0])
+		to := s.Node(hosts[1])
+		id := s.index
 		arriving := order(&logv1.VolumeOrder{Copy: id, Arriving: true})
 		s.wantOrders(to.Name, id, arriving)
 		wantProto(t, s.assigned(to.Name, "web").Volumes[0].Volume, arriving)
@@ -239,7 +246,8 @@ func TestSourceKeepsItsCopyUntilTheTargetHasTheVolume(t *testing.T) {
 	s.ignoreNews("bee", &logv1.VolumeNews{Revision: v.OrderRevision - 1, Changed: []*logv1.VolumeReport{complete}, Gone: []string{v.Uid}})
 	s.ignoreNews("ant", &logv1.VolumeNews{Revision: v.OrderRevision, Gone: []string{v.Uid}})
 	for _, r := range []*logv1.VolumeReport{{Absent: true}, {Absent: true, Copy: v.Copy}, {Arriving: true}, {Arriving: true, Copy: v.Copy}} {
-		r.Uid, r.SizeMib = v.Uid, 30
+		r.Uid = v.Uid
+		r.SizeMib = 30
 		s.reportVolumes("bee", r)
 		wantFields(t, s.Volume("data"), fields{"Copy": v.Copy, "Copies": v.Copies})
 	}
@@ -258,7 +266,8 @@ func TestCopyIsGoneOnlyAfterItsRemovalWasOrdered(t *testing.T) {
 			s.advanceToSwitch()
 			s.executeOrders("bee")
 		}
-		c, ordered := s.Volume("data").Copies[0], s.index
+		c := s.Volume("data").Copies[0]
+		ordered := s.index
 		for r, gone := range map[*logv1.VolumeReport]bool{
 			{Uid: uid, Copy: c.Copy, Arriving: arriving}:               false,
 			{Uid: uid, Copy: c.Copy, Arriving: arriving, Absent: true}: true,
@@ -291,7 +300,8 @@ func TestDeletedVolumeDisappearsWithItsLastCopy(t *testing.T) {
 	for _, order := range [][]string{{"ant", "bee", "cat"}, {"cat", "bee", "ant"}, {"bee", "cat", "ant"}} {
 		s := movingVolumeScene(t, "data")
 		s.accept(&logv1.CancelMigrationOp{Name: "web"})
-		cancelled, uid := s.index, s.Volume("data").Uid
+		cancelled := s.index
+		uid := s.Volume("data").Uid
 		s.observeOther("web", asRemoved)
 		s.addHost("cat", fields{"Hypervisors.1.Version": "8.2"})
 		s.accept(&logv1.MigrateVMOp{Name: "web", To: "cat"})
@@ -317,7 +327,8 @@ func TestAllVolumesOfAVMMoveTogether(t *testing.T) {
 		s.CopiesOn(s.id("bee"), func(v *logv1.ClusterVolume, _ *logv1.VolumeCopy) bool { return f(v) })
 	}), listOf(s.Volumes)...)
 	s.advanceToSwitch()
-	data, logs := s.Volume("data"), s.Volume("logs")
+	data := s.Volume("data")
+	logs := s.Volume("logs")
 	s.reportVolumes("bee", &logv1.VolumeReport{Uid: data.Uid, Copy: data.Copy}, &logv1.VolumeReport{Uid: logs.Uid, Arriving: true})
 	s.executeOrders("bee")
 	revision, orders := s.VolumeOrders(s.id("ant"))

@@ -46,15 +46,17 @@ func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 	if tx.Network(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NetworkExists, op.Name)
 	}
+
 	site := tx.Site()
 	site.Founder = tx.cmd.GetInit().GetNode()
 	spec, err := network.NewNetwork(op.Name, op.Spec, site)
-	if err == nil {
-		err = tx.addresses.CheckHostPorts(spec.HostPorts)
-	}
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
+	if err := tx.addresses.CheckHostPorts(spec.HostPorts); err != nil {
+		return &logv1.Response{Error: err}
+	}
+
 	n := &logv1.ClusterNetwork{Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Spec: spec, CreateTime: tx.wallTime()}
 	tx.putRecord(networkKey(n.Name), n)
 	tx.addEvent("NetworkCreated", "", "", text.NetworkCreated.With(n.Name, cmp.Or(spec.Cidr, spec.Bridge)))
@@ -66,15 +68,22 @@ func (tx *tx) allowHostPorts(op *logv1.AllowHostPortsOp) *logv1.Response {
 	if old == nil {
 		return noNetwork(op.Name)
 	}
+
 	n, err := network.AllowHostPorts(old, op)
-	if err == nil && !op.Remove {
-		err = tx.addresses.CheckHostPorts(op.Ports)
-	}
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
+	if !op.Remove {
+		if err := tx.addresses.CheckHostPorts(op.Ports); err != nil {
+			return &logv1.Response{Error: err}
+		}
+	}
+
 	tx.putRecord(networkKey(n.Name), n)
-	sentence := map[bool]*text.Template{false: text.HostPortsAllowed, true: text.HostPortsClosed}[op.Remove]
+	sentence := text.HostPortsAllowed
+	if op.Remove {
+		sentence = text.HostPortsClosed
+	}
 	tx.addEvent(sentence.Name, "", "", sentence.With(n.Name, vmspec.FormatPorts(op.Ports...)))
 	return networkResponse(n)
 }
@@ -82,7 +91,8 @@ func (tx *tx) allowHostPorts(op *logv1.AllowHostPortsOp) *logv1.Response {
 func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	n := tx.Network(op.Name)
-	switch vm, count := tx.addresses.Users(op.Name); {
+	vm, count := tx.addresses.Users(op.Name)
+	switch {
 	case n == nil:
 		return noNetwork(op.Name)
 	case n.Name == vmspec.DefaultNetwork:
@@ -90,6 +100,7 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 	case count > 0:
 		return refuse(code, text.NetworkInUse, count, op.Name, vm)
 	}
+
 	tx.deleteRecord(networkKey(op.Name))
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_NETWORK, Uid: n.Uid, Name: n.Name})
 	tx.addEvent("NetworkDeleted", "", "", text.NetworkDeleted.With(op.Name))
@@ -99,8 +110,12 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 // attachInterfaces gives the interfaces in the VM's spec their addresses, and checks its published ports. The caller
 // must store the modified vm.
 func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
-	rules := network.PortRules{Network: s.Network, Node: s.Node, ReachingHosts: Find[*logv1.ClusterNetwork](s, "", index.ReachesHosts),
-		IsFloating: func(address string) bool { return s.FloatingAddress(address).GetVerified() }}
+	rules := network.PortRules{
+		Network:       s.Network,
+		Node:          s.Node,
+		ReachingHosts: Find[*logv1.ClusterNetwork](s, "", index.ReachesHosts),
+		IsFloating:    func(address string) bool { return s.FloatingAddress(address).GetVerified() },
+	}
 	if caller != nil && s.Principal(caller).Role < logv1.Role_ROLE_ADMIN {
 		rules.Lowest = s.meta.Settings.GetUnprivilegedPortStart()
 		err := network.CheckServiceJoin(s.otherReplicas(vm), rules.Lowest, vmspec.ReachesHost)
@@ -108,11 +123,13 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 			return &logv1.Response{Error: err}
 		}
 	}
+
 	var err *logv1.Error
-	if vm.Attachments, err = s.addresses.Attach(vm, s.Network); err == nil {
-		err = s.addresses.CheckPorts(vm, s.VM(vm.Name), rules)
-	}
+	vm.Attachments, err = s.addresses.Attach(vm, s.Network)
 	if err != nil {
+		return &logv1.Response{Error: err}
+	}
+	if err := s.addresses.CheckPorts(vm, s.VM(vm.Name), rules); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	return nil

@@ -84,7 +84,8 @@ func TestTableHasOnlyChangedRows(t *testing.T) {
 	}}}
 	wantList(t, s.tableSince(s.index-1).Endpoints, row)
 	s.accept(updateCmd("web", imageSpec(networkInterface("none"))))
-	row.Interfaces[0].Ports, row.Interfaces[0].Detached = nil, true
+	row.Interfaces[0].Ports = nil
+	row.Interfaces[0].Detached = true
 	wantList(t, s.tableSince(s.index-1).Endpoints, row)
 	s.fence("ant", epochFenced)
 	row.NodeId = 0
@@ -97,7 +98,10 @@ func TestTableHasOnlyChangedRows(t *testing.T) {
 
 func TestPublishedPortIsRefusedWithItsReason(t *testing.T) {
 	s := equippedScene(t)
-	s.changeNetwork("bee", func(r *logv1.HostNetwork) { r.Port, r.Addresses = 7000, []string{"192.168.1.70/24"} })
+	s.changeNetwork("bee", func(r *logv1.HostNetwork) {
+		r.Port = 7000
+		r.Addresses = []string{"192.168.1.70/24"}
+	})
 	s.request(&logv1.CreateNetworkOp{Name: "inner", Spec: &logv1.NetworkSpec{Internal: true}})
 	s.request(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Bridge: "br0"}})
 	s.accept(createCmd("db", publishedSpec(&blixardv1.PortForward{HostPort: 5000, GuestPort: 5000, Count: 10, Address: "192.168.1.70"})))
@@ -204,7 +208,8 @@ func TestVMsOfANetworkAreNotSeparated(t *testing.T) {
 func TestHostWithoutRootTakesOnlyQEMUWithoutLimits(t *testing.T) {
 	s := equippedScene(t)
 	s.changeNetwork("ant", func(r *logv1.HostNetwork) { r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS })
-	limited, nixos := publishedSpec(), publishedSpec()
+	limited := publishedSpec()
+	nixos := publishedSpec()
 	limited.Interfaces[0].Send = &blixardv1.Bandwidth{BytesPerSecond: 1 << 20}
 	nixos.Source = &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}
 	for name, c := range map[string]struct {

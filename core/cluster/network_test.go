@@ -22,7 +22,10 @@ var aKernel = &blixardv1.ImageRef{Digest: strings.Repeat("a", 64), SizeBytes: 1}
 func networkScene(t testingT, cidr string) *scene {
 	s := singleNodeScene(t)
 	f := defaultFacts()
-	f.Capacity, f.Bridges, f.Nix, f.HoldsForks = &logv1.Resources{Vcpus: 64, MemoryMib: 1 << 20, DiskMib: 1 << 20}, true, true, true
+	f.Capacity = &logv1.Resources{Vcpus: 64, MemoryMib: 1 << 20, DiskMib: 1 << 20}
+	f.Bridges = true
+	f.Nix = true
+	f.HoldsForks = true
 	s.apply(&logv1.HostBootOp{NodeId: 1, BootId: "b", Facts: f})
 	s.request(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1})
 	s.reportFrom("n1", &logv1.HostReportOp{Network: rootNetwork("n1")})
@@ -104,7 +107,8 @@ func TestAddressesAreGivenOnce(t *testing.T) {
 				list := []*blixardv1.Interface{networkInterface("lan")}
 				want := []string{lowest()}
 				if rapid.Bool().Draw(t, "second") {
-					list, want = append(list, networkInterface("lan")), append(want, lowest())
+					list = append(list, networkInterface("lan"))
+					want = append(want, lowest())
 				}
 				err := s.request(createCmd(vm, imageSpec(list...))).GetError()
 				ok := model[vm] == nil && want[len(want)-1] != ""
@@ -147,7 +151,8 @@ func TestAddressesAreGivenOnce(t *testing.T) {
 			}
 		}
 		loaded := reloadState(t, s.State)
-		if a, b := s.addresses.String(), loaded.addresses.String(); a != b {
+		a := s.addresses.String()
+		if b := loaded.addresses.String(); a != b {
 			t.Fatalf("free %v, loaded %v", a, b)
 		}
 		for vm := range maps.Clone(model) {
@@ -249,7 +254,8 @@ func TestAttachmentsPerVMAreLimited(t *testing.T) {
 		w := networkInterface("lan")
 		w.Address = fmt.Sprintf("10.1.0.%d", i+10)
 		err := s.request(&logv1.UpdateVMOp{Name: "a", Spec: imageSpec(w)}).GetError()
-		if i < network.MaxAttachments && err != nil || i >= network.MaxAttachments && (err == nil || !strings.Contains(err.Message, "the limit is 32")) {
+		isAtLimit := err != nil && strings.Contains(err.Message, "the limit is 32")
+		if (i < network.MaxAttachments && err != nil) || (i >= network.MaxAttachments && !isAtLimit) {
 			t.Fatal(i, err)
 		}
 	}
@@ -366,10 +372,13 @@ func TestNoLiveMoveWithinTheSamePorts(t *testing.T) {
 	s.request(createCmd("b", flakeWithPorts(1, 64, 0)))
 	for _, name := range []string{"a", "b"} {
 		o := observationOf(s.VM(name), logv1.Phase_PHASE_RUNNING)
-		o.SpecGeneration, o.BuiltGeneration, o.Runner = 1, 1, &logv1.Runner{StorePath: "/nix/store/" + name, Hypervisor: kindQEMU}
+		o.SpecGeneration = 1
+		o.BuiltGeneration = 1
+		o.Runner = &logv1.Runner{StorePath: "/nix/store/" + name, Hypervisor: kindQEMU}
 		s.sendReport(s.VM(name).Placement.Node, o)
 	}
-	from, to := s.VM("a").Placement.Node, "n2"
+	from := s.VM("a").Placement.Node
+	to := "n2"
 	if from == to {
 		to = "n1"
 	}
@@ -391,14 +400,16 @@ func TestNoLiveMoveWithinTheSamePorts(t *testing.T) {
 func TestNetworkRequiresHostWithBridges(t *testing.T) {
 	s := networkScene(t, "10.1.0.0/24")
 	f := defaultFacts()
-	f.Capacity, f.Hypervisors = &logv1.Resources{Vcpus: 8, MemoryMib: 4096, DiskMib: 1000}, []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU}}
+	f.Capacity = &logv1.Resources{Vcpus: 8, MemoryMib: 4096, DiskMib: 1000}
+	f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU}}
 	s.reportFrom("n1", &logv1.HostReportOp{Facts: f})
 	s.request(&logv1.CreateNetworkOp{Name: "wan", Spec: &logv1.NetworkSpec{Bridge: "br0"}})
 	s.request(createCmd("a", imageSpec(networkInterface("wan"))))
 	if x, _ := s.Explain("a", 0); len(x.Verdicts[0].Reasons) != 1 || !strings.Contains(x.Verdicts[0].Reasons[0], "can't attach VMs to bridges") {
 		t.Error(x.Verdicts[0].Reasons)
 	}
-	if s.request(createCmd("b", imageSpec())); s.VM("b").Placement == nil {
+	s.request(createCmd("b", imageSpec()))
+	if s.VM("b").Placement == nil {
 		t.Error("a VM without interfaces needs no bridge")
 	}
 }
@@ -453,7 +464,8 @@ func TestOverlappingNetworksAreRefused(t *testing.T) {
 		{"10.2.0.0/24", "", ""},
 	} {
 		e := s.request(&logv1.CreateNetworkOp{Name: fmt.Sprint("other", i), Spec: &logv1.NetworkSpec{Cidr: c.cidr, Bridge: c.bridge}}).GetError()
-		if (e == nil) != (c.why == "") || e != nil && (!strings.Contains(e.Message, c.why) || e.Advice == "") {
+		isUnexplained := e != nil && (!strings.Contains(e.Message, c.why) || e.Advice == "")
+		if (e == nil) != (c.why == "") || isUnexplained {
 			t.Errorf("%s on %q: %v", c.cidr, c.bridge, e)
 		}
 	}

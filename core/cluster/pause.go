@@ -21,7 +21,10 @@ func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 	case vm.Deleting:
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, op.Name)
 	case !vm.Run:
-		verb := map[bool]string{true: "pause", false: "resume"}[op.Paused]
+		verb := "resume"
+		if op.Paused {
+			verb = "pause"
+		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMStopped, op.Name, verb)
 	case op.Paused && vm.PauseSession != 0 && tx.cmd.GetSession() == 0: // a user's pause outlasts the session
 		vm = copyVM(vm)
@@ -38,6 +41,7 @@ func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 	if why := tx.whyNotPausable(vm); op.Paused && why != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotPause, op.Name, why)
 	}
+
 	vm = copyVM(vm)
 	if op.Paused && tx.cmd.GetSession() != 0 {
 		vm.PauseSession = tx.cmd.Session
@@ -50,12 +54,14 @@ func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 // setPaused marks vm as paused or resumed, and stores it.
 func (tx *tx) setPaused(vm *logv1.VM, paused bool) {
 	if paused {
-		vm.Paused, vm.PauseRevision = true, tx.index
+		vm.Paused = true
+		vm.PauseRevision = tx.index
 		tx.addEvent("VMPauseOrdered", vm.Name, vm.GetPlacement().GetNode(), text.VMPauseOrdered.With())
 	} else {
 		clearPause(vm)
 		tx.addEvent("VMResumeOrdered", vm.Name, vm.GetPlacement().GetNode(), text.VMResumeOrdered.With())
 	}
+
 	if vm.Placement == nil {
 		tx.putRecord(vmKey(vm.Name), vm)
 		return
@@ -63,7 +69,11 @@ func (tx *tx) setPaused(vm *logv1.VM, paused bool) {
 	tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
 }
 
-func clearPause(vm *logv1.VM) { vm.Paused, vm.PauseRevision, vm.PauseSession = false, 0, 0 }
+func clearPause(vm *logv1.VM) {
+	vm.Paused = false
+	vm.PauseRevision = 0
+	vm.PauseSession = 0
+}
 
 // whyNotPausable returns why the VM's hypervisor can't pause it, or "" if it can or is not chosen
 // yet.
@@ -74,21 +84,22 @@ func (s *State) whyNotPausable(vm *logv1.VM) string {
 // whyUnsupported returns why the VM's hypervisor lacks a capability, or "" if it has it or is not
 // chosen yet.
 func (s *State) whyUnsupported(vm *logv1.VM, c logv1.Capability) string {
-	h := cmp.Or(vm.GetRunner().GetHypervisor(), vm.GetPlacement().GetHypervisor(), vm.GetSpec().GetHypervisor())
-	k := hypervisor.Get(h)
-	if k == nil {
+	chosen := cmp.Or(vm.GetRunner().GetHypervisor(), vm.GetPlacement().GetHypervisor(), vm.GetSpec().GetHypervisor())
+	kind := hypervisor.Get(chosen)
+	if kind == nil {
 		return ""
 	}
-	if why := k.Why(c); why != "" {
+	if why := kind.Why(c); why != "" {
 		return why
 	}
+
 	if vmspec.NixBuilt(vm.Spec) { // a Nix runner includes its hypervisor
 		return ""
 	}
 	node := s.Node(vm.GetPlacement().GetNodeId())
-	for _, f := range node.GetHost().GetFacts().GetHypervisors() {
-		if f.Hypervisor == h && !placement.CapabilitiesOf(f).Has(hypervisor.Of(c)) {
-			return text.HostHypervisorLacks.With(k.Name, node.Name, hypervisor.Name(c))
+	for _, fact := range node.GetHost().GetFacts().GetHypervisors() {
+		if fact.Hypervisor == chosen && !placement.CapabilitiesOf(fact).Has(hypervisor.Of(c)) {
+			return text.HostHypervisorLacks.With(kind.Name, node.Name, hypervisor.Name(c))
 		}
 	}
 	return ""

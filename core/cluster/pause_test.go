@@ -32,7 +32,8 @@ func TestPauseIsOrderedOnce(t *testing.T) {
 
 func TestPauseBelongsToOneSession(t *testing.T) {
 	s := webScene(t, statelessSpec())
-	first, second := s.accept(&logv1.SessionOp{}).GetSession().Id, s.accept(&logv1.SessionOp{}).GetSession().Id
+	first := s.accept(&logv1.SessionOp{}).GetSession().Id
+	second := s.accept(&logv1.SessionOp{}).GetSession().Id
 	s.accept(pauseCmd("web", true, first))
 	wantAccepted(t, s.ignore(pauseCmd("web", true, first)))
 	s.refuse(pauseCmd("web", true, second), codePrecondition, text.PausedForBackup, "web")

@@ -24,27 +24,36 @@ func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
 			MilliCPU:  uint64(spec.GetVcpus()) * 1000,
 			MemoryMiB: spec.MemoryMiB(),
 		},
-		Require: spec.GetRequire(),
-		Nix:     vmspec.NixBuilt(spec),
+		Require:      spec.GetRequire(),
+		Nix:          vmspec.NixBuilt(spec),
+		Interfaces:   vmspec.HostInterfaces(spec),
+		Devices:      record.NeededDevices(spec),
+		DiskFiles:    vmspec.NeedsDiskFiles(spec),
+		Links:        spec.GetFlake().GetConfig().GetHostLinks(),
+		BridgeHelper: spec.GetFlake().GetConfig().GetNeedsBridgeHelper(),
+		Shares:       len(spec.AttachedShares()) > 0,
+		Directories:  bootspec.HostPaths(spec),
 	}
 	for _, d := range spec.GetBoot().GetDisks() {
 		if d.GetReadOnly() {
 			n.DiskMiB += d.SizeMiB()
 		}
 	}
-	n.Interfaces, n.Devices, n.DiskFiles = vmspec.HostInterfaces(spec), record.NeededDevices(spec), vmspec.NeedsDiskFiles(spec)
-	n.Links, n.BridgeHelper = spec.GetFlake().GetConfig().GetHostLinks(), spec.GetFlake().GetConfig().GetNeedsBridgeHelper()
+
 	for _, p := range record.HostPorts(spec) {
 		n.Ports = append(n.Ports, placement.PortOf(p))
 	}
-	for _, w := range spec.NetworkInterfaces() {
-		if network := s.Network(w.GetNetwork()); network.GetSpec().GetBridge() != "" {
+	for _, nic := range spec.NetworkInterfaces() {
+		network := s.Network(nic.GetNetwork())
+		switch {
+		case network.GetSpec().GetBridge() != "":
 			n.Bridges = true
-		} else if network != nil {
-			n.Networks, n.Limits = append(n.Networks, network.Name), n.Limits || w.Send != nil || w.Receive != nil
+		case network != nil:
+			n.Networks = append(n.Networks, network.Name)
+			n.Limits = n.Limits || nic.Send != nil || nic.Receive != nil
 		}
 	}
-	n.Shares, n.Directories = len(spec.AttachedShares()) > 0, bootspec.HostPaths(spec)
+
 	wants := vmspec.Wanted(spec)
 	for _, c := range wants.List() {
 		n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(c)), Name: hypervisor.Name(c)})
@@ -74,14 +83,18 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 // instanceNeed is vmNeed without the volumes. Until the spec is built, the result also covers the fallback spec.
 func (s *State) instanceNeed(vm *logv1.VM) schedule.Need {
 	n := s.specNeed(vm.Spec)
-	n.Only, n.Replicas = vm.Restore.GetNodeId(), s.replicaPlaces(vm)
+	n.Only = vm.Restore.GetNodeId()
+	n.Replicas = s.replicaPlaces(vm)
 	s.addShareNeeds(&n, vm)
+
 	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // the built runner determines the hypervisor
 		n.Accept = []schedule.Choice{placement.ChoiceOf(k)}
 		if vm.Runner.NeedsKvm {
-			n.Accept[0].KVM, n.Accept[0].Name = true, text.RunnerWithoutCPU.With()
+			n.Accept[0].KVM = true
+			n.Accept[0].Name = text.RunnerWithoutCPU.With()
 		}
 	}
+
 	if f := s.fallbackGeneration(vm); f != nil {
 		was := s.specNeed(f.Spec)
 		n.MilliCPU = max(n.MilliCPU, was.MilliCPU)
@@ -134,7 +147,8 @@ func (s *State) fillPortsAndDevices(h *schedule.Host, n schedule.Need, uid strin
 // findTakenInterfaces notes which other VMs of a host have interfaces with the names that a VM needs.
 // The script tap-up of microvm.nix would delete them.
 func (s *State) findTakenInterfaces(h *schedule.Host, n schedule.Need, uid string) {
-	if h.Interfaces = nil; len(n.Interfaces) > 0 {
+	h.Interfaces = nil
+	if len(n.Interfaces) > 0 {
 		h.Interfaces = map[string]string{}
 	}
 	for _, name := range n.Interfaces {
@@ -153,6 +167,7 @@ func (s *State) fillTakenPorts(h *schedule.Host, n schedule.Need, uid string) {
 	if len(n.Ports) == 0 {
 		return
 	}
+
 	nodes := s.nodesSharingPorts(h.ID)
 	for _, p := range n.Ports {
 		key := &logv1.HostPort{Port: uint32(p.Number), Protocol: blixardv1.Protocol_PROTOCOL_TCP}
@@ -177,36 +192,41 @@ func (s *State) fillTakenPorts(h *schedule.Host, n schedule.Need, uid string) {
 // chooseHost returns a host and a hypervisor for an unplaced VM.
 func (s *State) chooseHost(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, ok bool) {
 	// A host can't take the VM while it has its standby placement.
-	left := vm.GetMigration().GetOther().GetNodeId()
-	beside := func(hosts iter.Seq[*schedule.Host], not ...uint64) iter.Seq[*schedule.Host] {
+	standby := vm.GetMigration().GetOther().GetNodeId()
+	except := func(hosts iter.Seq[*schedule.Host], avoided ...uint64) iter.Seq[*schedule.Host] {
 		return func(yield func(*schedule.Host) bool) {
 			for h := range hosts {
-				if h.ID != left && !slices.Contains(not, h.ID) && !yield(h) {
+				if h.ID != standby && !slices.Contains(avoided, h.ID) && !yield(h) {
 					return
 				}
 			}
 		}
 	}
+
 	if record.IsMigratingOffline(vm) { // prefer the requested host, then any except the previous one
-		if w := s.Node(vm.Migration.Wanted); w != nil && placement.IsSchedulable(w) {
-			if id, hv, ok = schedule.Choose(slices.Values([]*schedule.Host{s.hostFor(w.Id, n, "")}), n); ok {
-				return id, hv, ok
+		if wanted := s.Node(vm.Migration.Wanted); wanted != nil && placement.IsSchedulable(wanted) {
+			if id, hv, ok := schedule.Choose(slices.Values([]*schedule.Host{s.hostFor(wanted.Id, n, "")}), n); ok {
+				return id, hv, true
 			}
 		}
-		if id, hv, ok = schedule.Choose(beside(s.emptiestFirst(n), s.NodeByName(vm.Migration.From).GetId()), n); ok {
-			return id, hv, ok
+		previous := s.NodeByName(vm.Migration.From).GetId()
+		if id, hv, ok := schedule.Choose(except(s.emptiestFirst(n), previous), n); ok {
+			return id, hv, true
 		}
 	}
+
 	if failed := s.failedHosts(vm); len(failed) > 0 {
-		if id, hv, ok = schedule.Choose(beside(s.emptiestFirst(n), failed...), n); ok {
-			return id, hv, ok
+		if id, hv, ok := schedule.Choose(except(s.emptiestFirst(n), failed...), n); ok {
+			return id, hv, true
 		}
 	}
+
 	// Prefer hosts with the Nix runner, to avoid copying it. The spread of replicas matters more.
-	if id, hv, ok = schedule.Choose(beside(slices.Values(s.hostsWithRunner(vm, n))), n); ok && len(n.Replicas) == 0 {
-		return id, hv, ok
+	id, hv, ok = schedule.Choose(except(slices.Values(s.hostsWithRunner(vm, n))), n)
+	if ok && len(n.Replicas) == 0 {
+		return id, hv, true
 	}
-	return schedule.Choose(beside(s.emptiestFirst(n)), n)
+	return schedule.Choose(except(s.emptiestFirst(n)), n)
 }
 
 // endOffline marks the offline move of vm as completed on node. A nil node means that the VM was
@@ -214,9 +234,15 @@ func (s *State) chooseHost(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, 
 func (tx *tx) endOffline(vm *logv1.VM, node *logv1.Node) {
 	m := clone(vm.Migration)
 	m.EndTime = tx.wallTime()
-	if m.State, m.To, m.Message = logv1.MigrationState_MIGRATION_STATE_DONE, node.GetName(), ""; node == nil {
-		m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_FAILED, text.StoppedMeanwhile.With()
-	} else if m.Wanted != 0 && m.Wanted != node.Id {
+	m.State = logv1.MigrationState_MIGRATION_STATE_DONE
+	m.To = node.GetName()
+	m.Message = ""
+
+	switch {
+	case node == nil:
+		m.State = logv1.MigrationState_MIGRATION_STATE_FAILED
+		m.Message = text.StoppedMeanwhile.With()
+	case m.Wanted != 0 && m.Wanted != node.Id:
 		m.Message = text.TargetFull.With()
 	}
 	vm.Migration = m
@@ -230,19 +256,11 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		tx.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
-	n := tx.vmNeed(vm)
-	id, hv, ok := tx.chooseHost(vm, n)
+
+	need := tx.vmNeed(vm)
+	id, hv, ok := tx.chooseHost(vm, need)
 	if !ok {
-		vm.Status = &logv1.VMStatus{
-			Phase: logv1.Phase_PHASE_PENDING, Reason: "NoHostFits", ChangeTime: tx.wallTime(),
-			Message: text.NoSuitableHost.With(vm.Name),
-		}
-		if why := tx.whyNoHostCan(n); why != "" {
-			vm.Status.Reason, vm.Status.Message = NoHostCan, why
-		}
-		if from := tx.Node(vm.Restore.GetNodeId()); from != nil && isUnresponsive(from) {
-			vm.Status.Message = text.SnapshotHostSilent.With(vm.Restore.Name, from.Name, record.DescribeSilence(from))
-		}
+		vm.Status = tx.unplacedStatus(vm, need)
 		tx.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
@@ -255,8 +273,11 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		NodeId: id, Node: node.Name, Epoch: node.Host.Epoch,
 		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
 		Hypervisor:  blixardv1.Hypervisor(hv),
-		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: tx.instanceNeed(vm).DiskMiB,
-		Ports: record.HostPorts(vm.Spec), Devices: tx.allocateDevices(vm.Spec, node, nil),
+		Vcpus:       uint32(need.MilliCPU / 1000),
+		MemoryMib:   need.MemoryMiB,
+		DiskMib:     tx.instanceNeed(vm).DiskMiB,
+		Ports:       record.HostPorts(vm.Spec),
+		Devices:     tx.allocateDevices(vm.Spec, node, nil),
 	}
 	vm.Placement.HasDisks = tx.hasEarlierDisks(vm)
 	tx.recordShares(vm)
@@ -264,11 +285,13 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 	if record.IsMigratingOffline(vm) {
 		tx.endOffline(vm, node)
 	}
+
 	vm.AssignmentRevision = tx.index
 	vm.Status = &logv1.VMStatus{
 		Phase: logv1.Phase_PHASE_PENDING, Reason: "Placed", ChangeTime: tx.wallTime(),
 		Message: text.PlacedUnreported.With(node.Name),
 	}
+
 	record.Reserve(node, vm.Placement)
 	tx.bindVolumes(vm, node)
 	node.Host.Revision = tx.index
@@ -278,6 +301,22 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 	tx.settleReservations()
 	tx.addEvent("VMPlaced", vm.Name, node.Name, text.VMPlaced.With(node.Name))
 	return true
+}
+
+// unplacedStatus returns the status of a VM for which no host was found.
+func (tx *tx) unplacedStatus(vm *logv1.VM, need schedule.Need) *logv1.VMStatus {
+	status := &logv1.VMStatus{
+		Phase: logv1.Phase_PHASE_PENDING, Reason: "NoHostFits", ChangeTime: tx.wallTime(),
+		Message: text.NoSuitableHost.With(vm.Name),
+	}
+	if why := tx.whyNoHostCan(need); why != "" {
+		status.Reason = NoHostCan
+		status.Message = why
+	}
+	if from := tx.Node(vm.Restore.GetNodeId()); from != nil && isUnresponsive(from) {
+		status.Message = text.SnapshotHostSilent.With(vm.Restore.Name, from.Name, record.DescribeSilence(from))
+	}
+	return status
 }
 
 // whyBlocked returns the status of a VM that no host may take now, or "".
@@ -297,15 +336,23 @@ func (s *State) whyNoHostCan(n schedule.Need) string {
 	return s.hosts.WhyNoHostCan(&n, func(id uint64) (string, []schedule.Obstacle) {
 		node := s.Node(id)
 		h := placement.HostOf(node, s.vcpuOvercommit())
-		h.Empty, h.Used, h.Devices = true, schedule.Resources{}, map[string]int{}
+		h.Empty = true
+		h.Used = schedule.Resources{}
+		h.Devices = map[string]int{}
 		for _, d := range n.Devices {
 			h.Devices[d.Kind] = len(record.DevicesOfKind(node.Host.Facts.GetDevices(), d.Kind))
 		}
 		s.fillTakenPorts(h, n, "") // other VMs keep their ports
 		s.findTakenInterfaces(h, n, "")
-		return node.Name, slices.DeleteFunc(schedule.Obstacles(nil, h, n), func(o schedule.Obstacle) bool {
-			return !o.Forever() || (o.Kind == schedule.Ports || o.Kind == schedule.Interface) && s.VM(o.Have).GetDeleting()
-		})
+
+		mayEnd := func(o schedule.Obstacle) bool {
+			if !o.Forever() {
+				return true
+			}
+			isOtherVM := o.Kind == schedule.Ports || o.Kind == schedule.Interface
+			return isOtherVM && s.VM(o.Have).GetDeleting()
+		}
+		return node.Name, slices.DeleteFunc(schedule.Obstacles(nil, h, n), mayEnd)
 	})
 }
 
@@ -342,6 +389,7 @@ func (tx *tx) updateLeases() {
 		placed = append(placed, on{binary.BigEndian.Uint64([]byte(k)), k[8:]})
 		return true
 	})
+
 	for _, o := range placed {
 		tx.updateLease(tx.VMByUID(o.uid), o.node)
 	}
@@ -349,12 +397,18 @@ func (tx *tx) updateLeases() {
 
 // updateLease recomputes the target lease of a VM's placement on a host, if there is one.
 func (tx *tx) updateLease(vm *logv1.VM, id uint64) {
-	node := tx.Node(id)
-	want, p := tx.leaseFor(vm, node), record.PlacementOn(vm, id)
-	if p == nil || want == p.TargetLease && tx.leaseMs(vm, want) == p.TargetLeaseMs {
+	p := record.PlacementOn(vm, id)
+	if p == nil {
 		return
 	}
-	vm, node = clone(vm), clone(node)
+	node := tx.Node(id)
+	class := tx.leaseFor(vm, node)
+	if class == p.TargetLease && tx.leaseMs(vm, class) == p.TargetLeaseMs {
+		return
+	}
+
+	vm = clone(vm)
+	node = clone(node)
 	tx.setTargetLease(vm, record.PlacementOn(vm, id), node)
 	tx.putAssignmentOn(vm, node)
 }
@@ -415,16 +469,19 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 		node.Drain.Moved++
 	}
 	tx.failPendingSnapshots(node, vm)
+
 	vm = copyVM(vm)
 	if vm.Placement.Leaving && !vm.Deleting {
 		tx.leaveDisks(vm, node)
 	}
 	tx.renewRemoval(vm, node)
 	vm.HostLoss = lossOf(vm, node)
-	vm.Placement, vm.Deallocated = nil, !vm.Run || record.HasFinished(vm)
+	vm.Placement = nil
+	vm.Deallocated = !vm.Run || record.HasFinished(vm)
 	if record.IsMigratingOffline(vm) && !vm.Run {
 		tx.endOffline(vm, nil)
 	}
+
 	dropOldHolds(vm)
 	tx.addEvent("VMReleased", vm.Name, node.Name, why)
 	tx.retryPending() // the VM is down until it has a new host
@@ -432,6 +489,7 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 		tx.dropVM(vm)
 		return
 	}
+
 	last := vm.Status
 	vm.Status = &logv1.VMStatus{
 		Phase: logv1.Phase_PHASE_PENDING, Reason: "Released", ChangeTime: tx.wallTime(),
@@ -443,7 +501,8 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	case !vm.Run:
 		vm.Status.Phase = logv1.Phase_PHASE_STOPPED
 	case record.HasFinished(vm):
-		vm.Status, vm.RestartMark = last, nil
+		vm.Status = last
+		vm.RestartMark = nil
 	}
 	tx.putRecord(vmKey(vm.Name), vm)
 }
@@ -454,6 +513,7 @@ func (tx *tx) placePending() {
 	if !tx.meta.PlaceMore {
 		return
 	}
+
 	var names []string
 	after := string(tx.meta.PlaceAfter)
 	tx.idx.PendingVMs.Ascend(after, func(k, name string) bool {
@@ -464,10 +524,12 @@ func (tx *tx) placePending() {
 		tx.meta.PlaceAfter = []byte(k)
 		return len(names) < tx.retention.PerEntry
 	})
-	var none []schedule.Need // needs that no host satisfies; capacity only shrinks in this loop
+
+	var unmet []schedule.Need // capacity only shrinks in this loop, so a need stays unmet
 	for _, name := range names {
-		none = tx.placeWaiting(tx.VM(name), none)
+		unmet = tx.placeWaiting(tx.VM(name), unmet)
 	}
+
 	if len(names) < tx.retention.PerEntry {
 		tx.meta.PlaceMore = false
 		tx.meta.PlaceAfter = nil
@@ -477,27 +539,31 @@ func (tx *tx) placePending() {
 // NeedsPlaceOp reports whether waiting VMs or drains have work left, which a PlaceOp continues.
 func (s *State) NeedsPlaceOp() bool { return s.meta.PlaceMore || s.meta.DrainMore }
 
-// placeWaiting places a waiting VM or updates its status. none lists needs that no host satisfies,
+// placeWaiting places a waiting VM or updates its status. unmet lists needs that no host satisfies,
 // so a need at least as large skips the search. The result is the updated list.
-func (tx *tx) placeWaiting(vm *logv1.VM, none []schedule.Need) []schedule.Need {
+func (tx *tx) placeWaiting(vm *logv1.VM, unmet []schedule.Need) []schedule.Need {
 	if reason, message := tx.whyBlocked(vm); reason != "" {
 		if vm.GetStatus().GetReason() != reason || vm.Status.Message != message {
 			tx.placeVM(copyVM(vm)) // only updates the status
 		}
-		return none
+		return unmet
 	}
-	n := tx.vmNeed(vm)
-	ok := !slices.ContainsFunc(none, func(m schedule.Need) bool { return n.AtLeast(&m) })
-	if ok {
+
+	need := tx.vmNeed(vm)
+	isRuledOut := slices.ContainsFunc(unmet, func(other schedule.Need) bool { return need.AtLeast(&other) })
+	fits := false
+	if !isRuledOut {
+		_, _, fits = tx.chooseHost(vm, need)
 		// With a standby placement one host is excluded, so the failure proves nothing about other VMs.
-		if _, _, ok = tx.chooseHost(vm, n); !ok && vm.GetMigration().GetOther() == nil {
-			none = append(none, n)
+		if !fits && vm.GetMigration().GetOther() == nil {
+			unmet = append(unmet, need)
 		}
 	}
-	if ok || !tx.sameObstacles(vm, n) {
+
+	if fits || !tx.sameObstacles(vm, need) {
 		tx.placeVM(copyVM(vm))
 	}
-	return none
+	return unmet
 }
 
 // sameObstacles reports whether the status of a waiting VM is still right.

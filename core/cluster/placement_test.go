@@ -39,7 +39,8 @@ func TestUnplaceableVMStatusNamesObstacles(t *testing.T) {
 		t.Error("nothing is new, and it is written down again")
 	}
 	small := clone(s.Node(1).Host.Facts.Capacity)
-	small.Vcpus, small.MemoryMib = 0, 32
+	small.Vcpus = 0
+	small.MemoryMib = 32
 	says(func(f *logv1.HostFacts) {
 		f.Capacity = small
 		f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER}}
@@ -257,7 +258,8 @@ func TestVMStaysWhenEmptierHostAppears(t *testing.T) {
 	s.accept(&logv1.DrainOp{Name: "bee"})
 	s.runVM("db", statelessSpec())
 	s.runVM("web", statelessSpec())
-	db, web := s.VM("db"), s.VM("web")
+	db := s.VM("db")
+	web := s.VM("web")
 	s.accept(&logv1.CordonOp{Name: "bee"})
 	s.addHost("cat")
 	wantList(t, []*logv1.VM{s.VM("db"), s.VM("web")}, db, web)

@@ -8,7 +8,7 @@ import (
 )
 
 // A flake's microvm.forwardPorts are open on its own host only, so placement accounts them for each host. Package
-// ipam accounts the ports that networks publish on all hosts.
+// network accounts the ports that networks publish on all hosts.
 
 func portKey(node uint64, p *logv1.HostPort) string {
 	return sortKey(node) + sortKey(uint64(vmspec.PortNumber(p)))[4:]
@@ -32,9 +32,10 @@ func (s *State) nodesSharingPorts(id uint64) []uint64 {
 	return nodes
 }
 
-// reindexPortSpaces updates nodesByPortSpace when a node changes from o to n.
+// reindexPortSpaces updates idx.PortSpaces when a node changes from o to n.
 func (s *State) reindexPortSpaces(o, n *logv1.Node) {
-	was, is := o.GetHost().GetFacts().GetPortSpace(), n.GetHost().GetFacts().GetPortSpace()
+	was := o.GetHost().GetFacts().GetPortSpace()
+	is := n.GetHost().GetFacts().GetPortSpace()
 	if was == is {
 		return
 	}
@@ -46,7 +47,7 @@ func (s *State) reindexPortSpaces(o, n *logv1.Node) {
 	}
 }
 
-// reindexPorts updates portOwners when a VM changes from o to n.
+// reindexPorts updates idx.PortOwners when a VM changes from o to n.
 func (s *State) reindexPorts(o, n *logv1.VM) {
 	for _, at := range sidesOf(o) {
 		for _, p := range at.p.GetPorts() {

@@ -29,12 +29,16 @@ func (s *State) CheckQuota(cmd *logv1.Command) *logv1.Error {
 	if cmd.Credential == nil || !record.AddsData(cmd) {
 		return nil
 	}
-	role, used, quota := s.Principal(cmd.Credential).Role, s.resourceBytes>>20, userQuotaMiB
+
+	role := s.Principal(cmd.Credential).Role
+	quotaMiB := userQuotaMiB
 	if role == logv1.Role_ROLE_ADMIN {
-		quota = adminQuotaMiB
+		quotaMiB = adminQuotaMiB
 	}
-	if used < quota || s.recallAnswer(cmd) != nil {
+
+	usedMiB := s.resourceBytes >> 20
+	if usedMiB < quotaMiB || s.recallAnswer(cmd) != nil {
 		return nil
 	}
-	return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.StateFull, used, record.DescribeRole(role), quota)
+	return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.StateFull, usedMiB, record.DescribeRole(role), quotaMiB)
 }

@@ -12,7 +12,8 @@ import (
 
 func TestQuotaDependsOnTheRole(t *testing.T) {
 	s := singleNodeScene(t)
-	editor, admin := s.newUser("ann", logv1.Role_ROLE_EDITOR), s.newUser("bob", logv1.Role_ROLE_ADMIN)
+	editor := s.newUser("ann", logv1.Role_ROLE_EDITOR)
+	admin := s.newUser("bob", logv1.Role_ROLE_ADMIN)
 	for i, c := range []struct {
 		by      *logv1.Credential
 		bytes   int
@@ -31,7 +32,8 @@ func TestQuotaDependsOnTheRole(t *testing.T) {
 
 func TestFullStateRefusesOnlyGrowth(t *testing.T) {
 	s := singleNodeScene(t)
-	admin, first := s.newUser("ann", logv1.Role_ROLE_ADMIN), createOp("a", 64, 1)
+	admin := s.newUser("ann", logv1.Role_ROLE_ADMIN)
+	first := createOp("a", 64, 1)
 	s.requestBy(admin, first)
 	s.resourceBytes = 1 << 30
 	second := createOp("b", 64, 1)
@@ -46,7 +48,8 @@ func TestFullStateRefusesOnlyGrowth(t *testing.T) {
 		clone_snapshot restore_snapshot create_volume create_network tag add_container put_secret`)
 	ops := first.ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
 	for i := range ops.Len() {
-		cmd, name := &logv1.Command{Credential: admin}, string(ops.Get(i).Name())
+		cmd := &logv1.Command{Credential: admin}
+		name := string(ops.Get(i).Name())
 		cmd.ProtoReflect().Mutable(ops.Get(i))
 		if err := s.CheckQuota(cmd); (err != nil) != slices.Contains(growing, name) {
 			t.Errorf("%s: %v", name, err)
@@ -66,7 +69,8 @@ func TestDeletedVMReturnsItsQuota(t *testing.T) {
 	s.request(createOp("a", 64, 1))
 	s.request(&logv1.Command{Tags: &logv1.TagChange{Annotations: map[string]string{"a": "b"}},
 		Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: "a"}}})
-	if got, want := s.resourceBytes-before, proto.Size(s.VM("a"))+proto.Size(s.diskOf("a", "directory")); got != want || want == 0 {
+	want := proto.Size(s.VM("a")) + proto.Size(s.diskOf("a", "directory"))
+	if got := s.resourceBytes - before; got != want || want == 0 {
 		t.Errorf("the VM uses %d bytes, want %d", got, want)
 	}
 	s.now += 3600e9 // the answers expire, and leave a floor

@@ -15,7 +15,8 @@ import (
 func TestKeysAreReplacedOnlyAfterTheEvictedServerHasLeft(t *testing.T) {
 	const precondition = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	s := newScene(t)
-	host, server := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST), s.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
+	host := s.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST)
+	server := s.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
 	s.addToken("bob", apiToken, "ci")
 	s.accept(evictCmd(host.Name, false))
 	wantEqual(t, len(s.Tokens()), 1)
@@ -44,11 +45,13 @@ func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
 	s.addVolume("data", 30, "bee")
 	s.executeOrders("bee")
 	spec := containerSpec(&blixardv1.ContainerImage{Reference: "web"})
-	spec.Volumes, spec.DeleteAfterEnd = []*blixardv1.VolumeMount{{Volume: "data", MountPoint: "/data"}}, true
+	spec.Volumes = []*blixardv1.VolumeMount{{Volume: "data", MountPoint: "/data"}}
+	spec.DeleteAfterEnd = true
 	s.runVM("app", spec)
 	s.runVM("db", imageSpec())
 	s.takeSnapshot("snap", "db")
-	own, other := fileNamed("1").Digest, s.addFile("2").Digest
+	own := fileNamed("1").Digest
+	other := s.addFile("2").Digest
 	s.accept(&logv1.TagOp{Digest: own, Name: "site"})
 	tagOnly := func(kind logv1.Kind, name string) proto.Message { return &logv1.TagOnlyOp{Kind: kind, Name: name} }
 	ops := []proto.Message{
@@ -66,7 +69,8 @@ func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
 		for _, name := range []string{"app", "db"} {
 			vm := copyVM(s.VM(name))
 			vm.Spec = clone(vm.Spec)
-			if vm.Spec.Secrets = []*blixardv1.SecretMount{{Secret: "password"}}; reaches {
+			vm.Spec.Secrets = []*blixardv1.SecretMount{{Secret: "password"}}
+			if reaches {
 				vm.Spec.Devices = []*blixardv1.DeviceRequest{{}}
 			}
 			s.lastTx().putRecord(vmKey(name), vm)
@@ -110,7 +114,8 @@ func TestEditorOverstepsNotInSeveralChanges(t *testing.T) {
 	}
 	put := func(name string, spec, earlier *blixardv1.VMSpec) {
 		vm := copyVM(s.VM(name))
-		vm.Spec, vm.WrittenSpec = spec, spec
+		vm.Spec = spec
+		vm.WrittenSpec = spec
 		s.lastTx().putRecord(vmKey(name), vm)
 		s.lastTx().setHistory(name, []*logv1.Generation{{Spec: earlier}})
 	}

@@ -12,10 +12,13 @@ import (
 // repeated observations, and those of another incarnation.
 func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
-	if old.GetHost() == nil || old.Host.Epoch != op.Epoch || old.Host.BootId != op.BootId ||
-		old.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
+	if old.GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return nil
 	}
+	if old.Host.Epoch != op.Epoch || old.Host.BootId != op.BootId {
+		return nil
+	}
+
 	n := copyNode(old)
 	if op.Facts != nil {
 		tx.recordDiskHang(n, op.Facts)
@@ -27,13 +30,16 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	tx.recordPrepared(op.NodeId, op.Prepared)
 	tx.applyVolumeNews(n, op.Volumes)
 	tx.applyKeepReport(n, op.SnapshotsKept, op.SnapshotsMissing)
-	if n.Host.Shutdown = member.NextShutdown(old.Host.Shutdown, op.Shutdown, tx.index); n.Host.Shutdown != old.Host.Shutdown {
+
+	n.Host.Shutdown = member.NextShutdown(old.Host.Shutdown, op.Shutdown, tx.index)
+	if n.Host.Shutdown != old.Host.Shutdown {
 		kind, message := member.ShutdownEvent(n.Host.Shutdown)
 		tx.addEvent(kind, "", n.Name, message)
 		if isUnresponsive(n) { // Shown then depends on the shutdown
 			n.Host.HeardRevision = tx.index
 		}
 	}
+
 	for _, o := range op.Observations {
 		if o.Sequence <= n.Host.Sequence {
 			continue
@@ -41,6 +47,7 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 		n.Host.Sequence = o.Sequence
 		tx.observeVM(n, o)
 	}
+
 	tx.putRecord(nodeKey(n.Id), n)
 	if op.Volumes != nil && !n.Lost {
 		tx.continueSearch(old, n)
@@ -70,11 +77,13 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		tx.observeStandby(n, vm, o)
 		return
 	}
-	current := o.AssignmentRevision >= vm.AssignmentRevision
-	news := tx.observeSnapshots(n, vm, o)
+
+	// An observation of an earlier assignment frees no placement, because the host has yet to act on the newest one.
+	isCurrent := o.AssignmentRevision >= vm.AssignmentRevision
+	hasSnapshotResults := tx.observeSnapshots(n, vm, o)
 	if o.Removed {
 		switch {
-		case !current:
+		case !isCurrent:
 		case vm.Deleting:
 			tx.releasePlacement(vm, n, text.HostDeletedIt.With())
 		case p.Leaving:
@@ -82,41 +91,44 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		}
 		return
 	}
+
 	vm = copyVM(vm)
 	tx.deleteReplaced(vm, o)
 	tightenLease(vm.Placement, vm.AssignmentRevision, o)
 	tx.observeRestore(n, vm, o.Restored)
-	if news { // drop the finished snapshot orders from the assignment
-		vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index
+	if hasSnapshotResults { // drop the finished snapshot orders from the assignment
+		vm.AssignmentRevision = tx.index
+		n.Host.Revision = tx.index
 	}
-	st := &logv1.VMStatus{
-		Phase: o.Phase, Reason: o.Reason, Message: o.Message, Attempt: o.Attempt,
-		ExitCode: o.ExitCode, Failures: o.Failures, ChangeTime: tx.wallTime(), Sequence: o.Sequence,
-		SpecGeneration: o.SpecGeneration, BuiltGeneration: o.BuiltGeneration, BuildMessage: o.BuildMessage, Replica: network.ObserveReplica(vm.Status, o),
-		Health: o.Health, HealthMessage: o.HealthMessage, Boot: o.Boot, LastFailure: vm.GetStatus().GetLastFailure(),
-		BootedMemoryMib: o.BootedMemoryMib, MemoryMib: o.MemoryMib, MemoryMessage: o.MemoryMessage, FromTemplate: o.FromTemplate,
-		AssignmentRevision: o.AssignmentRevision,
-	}
+
+	st := tx.observedStatus(vm, o)
 	tx.recordHealthChange(n, vm, o)
 	tx.recordDiskFull(n, vm, o)
 	tx.recordFailure(n, vm, o, st)
 	tx.observeRunner(vm, n.Id, o)
-	if o.SpecGeneration == vm.SpecGeneration && vm.Status.GetSpecGeneration() != vm.SpecGeneration {
+
+	startedNewestSpec := o.SpecGeneration == vm.SpecGeneration && vm.Status.GetSpecGeneration() != vm.SpecGeneration
+	if startedNewestSpec {
 		tx.shrinkPlacement(vm, n)
 	}
-	if current && !vm.Deallocated && (!vm.Run || record.HasFinished(vm)) &&
-		o.Phase == logv1.Phase_PHASE_STOPPED {
+	hasStopped := isCurrent && o.Phase == logv1.Phase_PHASE_STOPPED
+	staysDown := !vm.Run || record.HasFinished(vm)
+	if hasStopped && staysDown && !vm.Deallocated {
 		dropOldHolds(vm) // the next start uses the newest spec
 		record.Deallocate(vm, n)
 	}
+
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
 	record.DescribeStop(st, vm, record.IsMigratingOffline(vm), StoppedForMigration(vm), tx.copySite().AwaitsWriter(vm))
 	if record.HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
 		st = clone(vm.Status)
-		st.Sequence, st.AssignmentRevision = o.Sequence, o.AssignmentRevision
+		st.Sequence = o.Sequence
+		st.AssignmentRevision = o.AssignmentRevision
 	}
-	if vm.Status = st; current {
+
+	vm.Status = st
+	if isCurrent {
 		if o.Finished && !vm.Placement.Leaving {
 			tx.recordFinished(n, vm)
 		}
@@ -128,13 +140,29 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 
+// observedStatus returns the status that a VM has according to its host.
+func (tx *tx) observedStatus(vm *logv1.VM, o *logv1.Observation) *logv1.VMStatus {
+	st := &logv1.VMStatus{
+		Phase: o.Phase, Reason: o.Reason, Message: o.Message, ChangeTime: tx.wallTime(),
+		Sequence: o.Sequence, AssignmentRevision: o.AssignmentRevision,
+		Attempt: o.Attempt, ExitCode: o.ExitCode, Failures: o.Failures, LastFailure: vm.GetStatus().GetLastFailure(),
+		SpecGeneration: o.SpecGeneration, BuiltGeneration: o.BuiltGeneration, BuildMessage: o.BuildMessage,
+		Health: o.Health, HealthMessage: o.HealthMessage, Replica: network.ObserveReplica(vm.Status, o),
+		Boot: o.Boot, FromTemplate: o.FromTemplate,
+		BootedMemoryMib: o.BootedMemoryMib, MemoryMib: o.MemoryMib, MemoryMessage: o.MemoryMessage,
+	}
+	return st
+}
+
 // recordFinished records that the current run of vm is over, and orders its host not to start it again. A host
 // may forget an exit, so the VM is deallocated only after that order. The caller must store the modified n and vm.
 func (tx *tx) recordFinished(n *logv1.Node, vm *logv1.VM) {
 	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, n, text.WasStopped.With())
 	}
-	vm.FinishedRun, vm.AssignmentRevision, n.Host.Revision = vm.RunGeneration, tx.index, tx.index
+	vm.FinishedRun = vm.RunGeneration
+	vm.AssignmentRevision = tx.index
+	n.Host.Revision = tx.index
 }
 
 // shrinkPlacement releases what only the earlier specs of a VM needed. The caller must store the
@@ -149,14 +177,23 @@ func (tx *tx) shrinkPlacement(vm *logv1.VM, n *logv1.Node) {
 // deleteAfterEnd starts the deletion of an ended VM that has delete_after_end. The caller must store
 // the modified vm and n.
 func (tx *tx) deleteAfterEnd(n *logv1.Node, vm *logv1.VM) {
-	st := vm.Status
-	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting || st.Attempt == 0 || !record.HasFinished(vm) && (vm.Run || st.Phase != logv1.Phase_PHASE_STOPPED) {
+	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting {
 		return
 	}
-	vm.Deleting, vm.Run = true, false
-	st.Reason, st.Message = "Deleting", text.DeletedAfterEnd.With(st.Message)
+	st := vm.Status
+	wasStopped := !vm.Run && st.Phase == logv1.Phase_PHASE_STOPPED
+	hasEnded := record.HasFinished(vm) || wasStopped
+	if st.Attempt == 0 || !hasEnded {
+		return
+	}
+
+	vm.Deleting = true
+	vm.Run = false
+	st.Reason = "Deleting"
+	st.Message = text.DeletedAfterEnd.With(st.Message)
 	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, n, text.WasDeleted.With())
 	}
-	vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index
+	vm.AssignmentRevision = tx.index
+	n.Host.Revision = tx.index
 }

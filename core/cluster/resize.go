@@ -25,11 +25,14 @@ func (s *State) generationBeforeResize(vm *logv1.VM) *logv1.Generation {
 		if g.SpecGeneration != vm.GetStatus().GetSpecGeneration() || g.SpecGeneration == vm.SpecGeneration {
 			continue
 		}
-		as := clone(g.Spec)
+
+		resized := clone(g.Spec)
 		if !vmspec.NixBuilt(vm.Spec) { // otherwise the size is part of the build
-			as.MemoryBytes, as.Vcpus = vm.Spec.GetMemoryBytes(), vm.Spec.GetVcpus()
+			resized.MemoryBytes = vm.Spec.GetMemoryBytes()
+			resized.Vcpus = vm.Spec.GetVcpus()
 		}
-		if vmspec.SameGuest(as, vm.Spec) && logv1.Equal(g.Pins, vm.Pins) && g.Runner.GetStorePath() == vm.Runner.GetStorePath() {
+		hasSameBuild := logv1.Equal(g.Pins, vm.Pins) && g.Runner.GetStorePath() == vm.Runner.GetStorePath()
+		if vmspec.SameGuest(resized, vm.Spec) && hasSameBuild {
 			return g
 		}
 	}
@@ -48,15 +51,18 @@ func (s *State) describeResize(vm *logv1.VM) string {
 	if p := st.GetPhase(); p != logv1.Phase_PHASE_RUNNING && p != logv1.Phase_PHASE_PAUSED {
 		return ""
 	}
+
 	var list []string
 	if m := record.DescribeMemory(vm); m != "" {
 		list = append(list, "memory: "+m)
 	}
+
 	history := s.History(vm.Name)
 	i := slices.IndexFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration == st.SpecGeneration })
 	if i < 0 || st.SpecGeneration == vm.SpecGeneration {
 		return strings.Join(list, "; ")
 	}
+
 	was := history[i].Spec
 	if st.BootedMemoryMib == 0 && was.MemoryMiB() != vm.Spec.MemoryMiB() {
 		list = append(list, fmt.Sprintf("the VM runs with %d MiB of memory and without a balloon, "+

@@ -58,6 +58,7 @@ func (s *State) Resource(kind logv1.Kind, name string) Resource {
 	case logv1.Kind_KIND_IMAGE:
 		key = artifactKey(name)
 	}
+
 	r, ok := s.records.Get(key)
 	if !ok && kind == logv1.Kind_KIND_IMAGE {
 		if image := s.Image(name); image != nil {
@@ -76,9 +77,13 @@ func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
 	if r != nil && cmd.GetIfUid() != "" && cmd.GetIfUid() != UIDOf(r) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.UIDDiffers, name, UIDOf(r), cmd.IfUid)
 	}
-	if r != nil && cmd.GetIfRevision() != 0 && cmd.GetIfRevision() < r.GetChangeRevision() {
-		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.RevisionDiffers, name, r.GetChangeRevision(), cmd.IfRevision)
+	if r != nil && cmd.GetIfRevision() != 0 {
+		changed := r.GetChangeRevision()
+		if cmd.IfRevision < changed {
+			return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.RevisionDiffers, name, changed, cmd.IfRevision)
+		}
 	}
+
 	if cmd.GetTags() == nil {
 		return nil
 	}
@@ -87,11 +92,10 @@ func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
 		old = r.GetTags()
 	}
 	next := record.ApplyTags(old, cmd.Tags, 0)
-	err := vmspec.ValidateLabels("labels", next.Labels)
-	if err == nil {
-		err = vmspec.ValidateAnnotations("annotations", next.Annotations)
+	if err := vmspec.ValidateLabels("labels", next.Labels); err != nil {
+		return &logv1.Response{Error: err}
 	}
-	if err != nil {
+	if err := vmspec.ValidateAnnotations("annotations", next.Annotations); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	return nil
@@ -104,48 +108,65 @@ func (tx *tx) recordUserChange(resp *logv1.Response) {
 	if r == nil || resp.Error != nil || tx.cmd.GetRequestId() == "" {
 		return
 	}
+
 	onlyChecked := tx.cmd.GetCreateVm().GetValidateOnly() || tx.cmd.GetUpdateVm().GetValidateOnly() || tx.cmd.GetMigrateVm().GetValidateOnly()
 	key := keyOf(r)
 	stored, _ := tx.records.Get(key)
 	newest, exists := stored.msg.(Resource)
-	if exists = exists && !onlyChecked && UIDOf(newest) == UIDOf(r); exists {
+	isStored := exists && !onlyChecked && UIDOf(newest) == UIDOf(r)
+	if isStored {
 		r = newest
 	}
-	if tx.cmd.Tags == nil && (r.GetRevision() != tx.index || r.GetChangeRevision() == tx.index && r == resultOf(resp)) {
+
+	isUnchanged := r.GetRevision() != tx.index
+	isRecorded := r.GetChangeRevision() == tx.index && r == resultOf(resp)
+	if tx.cmd.Tags == nil && (isUnchanged || isRecorded) {
 		return
 	}
+
 	tags := r.GetTags()
 	if tx.cmd.Tags != nil {
 		tags = record.ApplyTags(tags, tx.cmd.Tags, tx.index)
 	}
+	tx.setChangedResult(resp, r, tags)
+	if isStored {
+		tx.putRecord(key, resultOf(resp))
+	}
+}
+
+// setChangedResult sets the result of resp to a copy of r, with tags and with this entry as its change revision.
+func (tx *tx) setChangedResult(resp *logv1.Response, r Resource, tags *logv1.Tags) {
 	switch old := r.(type) {
 	case *logv1.VM:
 		vm := copyVM(old)
-		vm.Tags, vm.ChangeRevision = tags, tx.index
+		vm.Tags = tags
+		vm.ChangeRevision = tx.index
 		resp.Result = &logv1.Response_Vm{Vm: vm}
 	case *logv1.Node:
 		n := copyNode(old)
-		n.Tags, n.ChangeRevision = tags, tx.index
+		n.Tags = tags
+		n.ChangeRevision = tx.index
 		resp.Result = &logv1.Response_Node{Node: n}
 	case *logv1.ClusterVolume:
 		v := clone(old)
-		v.Tags, v.ChangeRevision = tags, tx.index
+		v.Tags = tags
+		v.ChangeRevision = tx.index
 		resp.Result = &logv1.Response_Volume{Volume: v}
 	case *logv1.ClusterNetwork:
 		n := clone(old)
-		n.Tags, n.ChangeRevision = tags, tx.index
+		n.Tags = tags
+		n.ChangeRevision = tx.index
 		resp.Result = &logv1.Response_Network{Network: n}
 	case *logv1.VMSnapshot:
 		p := clone(old)
-		p.Tags, p.ChangeRevision = tags, tx.index
+		p.Tags = tags
+		p.ChangeRevision = tx.index
 		resp.Result = &logv1.Response_Snapshot{Snapshot: p}
 	case *logv1.ArtifactRecord:
 		a := clone(old)
-		a.Tags, a.ChangeRevision = tags, tx.index
+		a.Tags = tags
+		a.ChangeRevision = tx.index
 		resp.Result = &logv1.Response_Artifact{Artifact: a}
-	}
-	if exists {
-		tx.putRecord(key, resultOf(resp))
 	}
 }
 
@@ -212,14 +233,16 @@ func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.Upd
 	if vm == nil {
 		return nil, noVM(op.Name)
 	}
+
 	old := record.WrittenSpec(vm)
 	spec, replaces, err := vmspec.Merge(old, op.Spec, op.Fields)
-	if err == nil && replaces && ifRevision == 0 {
-		err = invalidField("revision", text.RevisionMissing)
-	}
 	if err != nil {
 		return nil, &logv1.Response{Error: err}
 	}
+	if replaces && ifRevision == 0 {
+		return nil, &logv1.Response{Error: invalidField("revision", text.RevisionMissing)}
+	}
+
 	return &logv1.UpdateVMOp{
 		Name: op.Name, Spec: spec, ValidateOnly: op.ValidateOnly, Restart: op.Restart, Uid: op.Uid, SpecGeneration: op.SpecGeneration,
 		ResolveImage: op.ResolveImage, DetachPaths: op.DetachPaths,

@@ -74,7 +74,8 @@ func TestLabelsChangeAtOnce(t *testing.T) {
 	// A label that a user gives a node counts for the choice of hosts.
 	cmd := createOp("b", 64, 1)
 	cmd.GetCreateVm().Spec.Require = map[string]string{"disk": "ssd"}
-	if s.request(cmd); s.VM("b").Placement != nil {
+	s.request(cmd)
+	if s.VM("b").Placement != nil {
 		t.Fatal("it is placed without the label")
 	}
 	s.request(&logv1.Command{Tags: &logv1.TagChange{Labels: map[string]string{"disk": "ssd"}},
@@ -178,7 +179,8 @@ func TestEveryChangeChecksUIDAndRevisionOfItsSubject(t *testing.T) {
 		}
 	}
 	missing := commandOf(&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: "web"})
-	missing.IfUid, missing.IfRevision = "3-4", 5
+	missing.IfUid = "3-4"
+	missing.IfRevision = 5
 	s.refuse(missing, codeNotFound, text.NotFound, "web")
 }
 
@@ -194,7 +196,9 @@ func TestEveryResourceHasLabelsAndAnnotations(t *testing.T) {
 			wantProto(t, r.GetTags(), want)
 			wantEqual(t, r.GetChangeRevision(), s.index)
 		}
-		labels, notes, first := pairs{"a": "1", "b": "2"}, pairs{"a": "any text", "c": "3"}, s.index+1
+		labels := pairs{"a": "1", "b": "2"}
+		notes := pairs{"a": "any text", "c": "3"}
+		first := s.index + 1
 		change(&logv1.TagChange{Labels: labels, Annotations: notes}, &logv1.Tags{Labels: labels, Annotations: notes, LabelsRevision: first})
 		change(&logv1.TagChange{RemoveAnnotations: []string{"a"}}, &logv1.Tags{Labels: labels, Annotations: pairs{"c": "3"}, LabelsRevision: first})
 		change(&logv1.TagChange{RemoveLabels: []string{"*"}, Labels: pairs{"b": "4"}}, &logv1.Tags{Labels: pairs{"b": "4"}, Annotations: pairs{"c": "3"}, LabelsRevision: first + 2})

@@ -30,6 +30,7 @@ func (tx *tx) setPins(op *logv1.SetPinsOp) *logv1.Response {
 	if resp := tx.checkArtifacts(record.InputArtifacts(nil, op.Pins)); resp != nil {
 		return resp
 	}
+
 	tx.addReferences(record.InputArtifacts(nil, op.Pins), +1)
 	tx.addReferences(record.InputArtifacts(nil, tx.meta.Pins), -1)
 	tx.meta.Pins = op.Pins
@@ -91,14 +92,19 @@ func (s *State) Unrecorded(node uint64, list []*logv1.Prepared) (fresh []*logv1.
 // Those of copies.Site.PrebuildHosts come first, and then the emptiest suitable hosts are added. The choice is made only
 // when the VM changes, not when a host joins.
 func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
-	nodes, want, here := tx.copySite().PrebuildHosts(vm), int(vm.Spec.GetPrebuild()), vm.GetPlacement().GetNodeId()
+	nodes := tx.copySite().PrebuildHosts(vm)
+	want := int(vm.Spec.GetPrebuild())
+	here := vm.GetPlacement().GetNodeId()
 	if vm.Runner != nil && vm.Placement != nil {
 		n := tx.specNeed(vm.Spec)
 		n.DiskMiB += tx.ownDisksMiB(vm.Spec)
 		search := n
 		if tx.VM(vm.Name).GetPlacement().GetNodeId() != here { // the index still has the VM's ports on the host that it leaves
-			search.Ports, search.Interfaces, search.Devices = nil, nil, nil
+			search.Ports = nil
+			search.Interfaces = nil
+			search.Devices = nil
 		}
+
 		for h := range tx.candidates(tx.hosts.Fitting(&search), schedule.Need{}) {
 			if len(nodes) >= want {
 				break
@@ -109,6 +115,7 @@ func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
 			}
 		}
 	}
+
 	slices.Sort(nodes)
 	old := vm.PreparedNodes
 	vm.PreparedNodes = nodes

@@ -27,7 +27,8 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 		})
 	}
 	spec := inlineSpec("{ }", 500)
-	spec.Hypervisor, spec.OnHostLoss = qemu, 1
+	spec.Hypervisor = qemu
+	spec.OnHostLoss = 1
 	s.accept(createCmd("web", spec))
 	stays := func(words, advice string) {
 		t.Helper()
@@ -39,7 +40,9 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 	built := func(r *logv1.Runner) {
 		vm := s.VM("web")
 		o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
-		o.SpecGeneration, o.BuiltGeneration, o.Runner = vm.SpecGeneration, vm.SpecGeneration, r
+		o.SpecGeneration = vm.SpecGeneration
+		o.BuiltGeneration = vm.SpecGeneration
+		o.Runner = r
 		s.sendReport(vm.Placement.Node, o)
 	}
 	s.observe("web", withoutBuild)
@@ -189,7 +192,8 @@ func TestEmptiestHostWithRunnerIsPreferred(t *testing.T) {
 
 func TestPinsApplyToNewSystems(t *testing.T) {
 	s := newScene(t, "ant")
-	bad, pins := &logv1.Pins{Nixpkgs: "\n"}, &logv1.Pins{Lock: aKernel}
+	bad := &logv1.Pins{Nixpkgs: "\n"}
+	pins := &logv1.Pins{Lock: aKernel}
 	wantProto(t, s.ignore(&logv1.SetPinsOp{Pins: bad}).Error, vmspec.ValidatePins(bad))
 	wantEqual(t, s.ignore(pinsCmd(lock1)).Error != nil, true)
 	s.accept(&logv1.SetPinsOp{Pins: pins})
@@ -247,7 +251,8 @@ func TestSourceOfAMoveBecomesAPrebuildHost(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.runVM("web", edited(forwardingSpec(80), fields{"Prebuild": 1}))
 	moved := copyVM(s.VM("web"))
-	moved.Placement.NodeId, moved.PreparedNodes = s.id("bee"), nil
+	moved.Placement.NodeId = s.id("bee")
+	moved.PreparedNodes = nil
 	s.lastTx().choosePrebuildHosts(moved)
 	wantValues(t, moved.PreparedNodes, s.id("ant"))
 }

@@ -33,14 +33,20 @@ func (s *State) SecretSite() access.SecretSite {
 // MayReadSecret reports whether a node may get the value of a secret for a VM.
 func (s *State) MayReadSecret(node uint64, vmUID, name string) bool {
 	vm := s.VMByUID(vmUID)
-	return RunsOn(vm, node) && s.Member(s.Node(node).GetKey()) != nil && s.SecretSite().IsFor(vm, name)
+	if !RunsOn(vm, node) {
+		return false
+	}
+	isMember := s.Member(s.Node(node).GetKey()) != nil
+	return isMember && s.SecretSite().IsFor(vm, name)
 }
 
 func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {
-	site, old := tx.SecretSite(), tx.Secret(op.GetName())
+	site := tx.SecretSite()
+	old := tx.Secret(op.GetName())
 	if err := member.CheckEncrypted(tx.Authority(), op.GetEncrypted()); err != nil {
 		return &logv1.Response{Error: err}
 	}
+
 	next, err := site.Put(op, tx.cmd.Tags, fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), tx.index, tx.wallTime())
 	switch {
 	case err != nil:
@@ -50,6 +56,7 @@ func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {
 	case !bytes.Equal(old.Encrypted, next.Encrypted):
 		tx.addEvent("SecretReplaced", "", "", text.SecretReplaced.With(op.Name))
 	}
+
 	if next != old {
 		tx.putRecord(secretPrefix+op.Name, next)
 	}

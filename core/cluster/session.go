@@ -37,7 +37,10 @@ func (s *State) Sessions(f func(*logv1.Session) bool) { ascendRecords(s, session
 // checkSession refuses an entry whose session has ended, because its results would never be cleaned
 // up.
 func (s *State) checkSession(id uint64) *logv1.Response {
-	if id == 0 || s.Session(id) != nil && !s.Session(id).Ended {
+	if id == 0 {
+		return nil
+	}
+	if session := s.Session(id); session != nil && !session.Ended {
 		return nil
 	}
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SessionEnded)
@@ -47,6 +50,7 @@ func (tx *tx) applySessionOp(op *logv1.SessionOp) *logv1.Response {
 	if op.Id == 0 {
 		return tx.createSession(op.Lock)
 	}
+
 	old := tx.Session(op.Id)
 	if op.End {
 		if old != nil && !old.Ended {
@@ -54,6 +58,7 @@ func (tx *tx) applySessionOp(op *logv1.SessionOp) *logv1.Response {
 		}
 		return nil
 	}
+
 	if resp := tx.checkSession(op.Id); resp != nil {
 		return resp
 	}
@@ -67,15 +72,18 @@ func (tx *tx) createSession(lock string) *logv1.Response {
 	if err := vmspec.ValidateLabels("lock", map[string]string{"lock": lock}); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	n := 0
-	for p := range tx.Sessions {
-		if n++; lock != "" && p.Lock == lock && !p.Ended {
-			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.LockHeld, lock, p.Owner)
+
+	count := 0
+	for other := range tx.Sessions {
+		count++
+		if lock != "" && other.Lock == lock && !other.Ended {
+			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.LockHeld, lock, other.Owner)
 		}
 	}
-	if n >= tx.retention.OpenSessions {
+	if count >= tx.retention.OpenSessions {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManySessions)
 	}
+
 	p := &logv1.Session{Id: tx.index, Owner: tx.cmd.Principal, Lock: lock, Deadline: tx.meta.LoggedTime + sessionTTL}
 	tx.putRecord(sessionKey(p.Id), p)
 	return sessionResponse(p)
@@ -131,12 +139,15 @@ func (s *State) expiredSession(loggedTime uint64) (due *logv1.Session) {
 func (tx *tx) endSession(p *logv1.Session) {
 	p = clone(p)
 	items := p.Items
-	p.Items, p.Ended, p.Deadline = nil, true, tx.meta.LoggedTime+sessionRetry
+	p.Items = nil
+	p.Ended = true
+	p.Deadline = tx.meta.LoggedTime + sessionRetry
 	for _, i := range slices.Backward(items) {
 		if !tx.removeItem(p.Id, i) {
 			p.Items = append(p.Items, i)
 		}
 	}
+
 	if len(p.Items) == 0 {
 		tx.deleteRecord(sessionKey(p.Id))
 		return

@@ -65,7 +65,8 @@ func TestSessionEndsPauseOfLostClient(t *testing.T) {
 
 func TestUserOverridesPauseOfSession(t *testing.T) {
 	s := snapshotScene(t)
-	id, other := s.openSession(), s.openSession()
+	id := s.openSession()
+	other := s.openSession()
 	s.accept(pauseCmd("web", true, id))
 	s.refuseWith(pauseCmd("web", true, other), "another backup")
 	s.accept(pauseCmd("web", true, 0))
@@ -187,7 +188,8 @@ func TestEndedSessionRetriesItemsThatAreInUse(t *testing.T) {
 func TestEndOfSessionSparesNamesakesAndUsedVolumes(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", imageSpec())
-	unrelated, id := s.accept(&logv1.SessionOp{}).GetSession(), s.accept(&logv1.SessionOp{}).GetSession().Id
+	unrelated := s.accept(&logv1.SessionOp{}).GetSession()
+	id := s.accept(&logv1.SessionOp{}).GetSession().Id
 	s.acceptIn(id, &logv1.CreateSnapshotOp{Name: "snap", Vm: "web"})
 	s.accept(&logv1.DeleteSnapshotOp{Name: "snap"})
 	s.confirmKeepList("ant")

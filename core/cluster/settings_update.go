@@ -24,7 +24,9 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	if resp := tx.checkSettings(next); resp != nil {
 		return resp
 	}
-	if tx.meta.Settings = next; next.GetBlockLan() != old.GetBlockLan() {
+
+	tx.meta.Settings = next
+	if next.GetBlockLan() != old.GetBlockLan() {
 		tx.meta.NetworkRevision = tx.index
 	}
 	if next.VcpuOvercommitMilli != old.VcpuOvercommitMilli {
@@ -38,6 +40,7 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	if next.CatchUpMib != old.CatchUpMib {
 		tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).Reorder)
 	}
+
 	tx.addEvent("SettingsChanged", "", "", record.DescribeSettingChanges(old, next))
 	if next.LeaseMs != old.LeaseMs || next.LongLeaseMs != old.LongLeaseMs {
 		tx.updateLeases()
@@ -47,15 +50,16 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 
 // checkSettings refuses settings that conflict with the leases or vCPU reservations of existing VMs.
 func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
-	var short, long, full []string
 	old := s.meta.Settings
+	isStricter := next.RenewMs > old.RenewMs || next.MaxVmLeaseMs < old.MaxVmLeaseMs
+	var short, long []string
 	s.VMs("", func(vm *logv1.VM) bool {
-		if l := vm.Spec.LeaseMs(); l != 0 && l < 3*next.RenewMs {
+		if leaseMs := vm.Spec.LeaseMs(); leaseMs != 0 && leaseMs < 3*next.RenewMs {
 			short = append(short, vm.Name)
-		} else if l > next.MaxVmLeaseMs {
+		} else if leaseMs > next.MaxVmLeaseMs {
 			long = append(long, vm.Name)
 		}
-		return next.RenewMs > old.RenewMs || next.MaxVmLeaseMs < old.MaxVmLeaseMs
+		return isStricter // otherwise each lease stays valid
 	})
 	if len(short) > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooShort, record.DescribeNames(short), text.Millis(next.RenewMs))
@@ -63,9 +67,11 @@ func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 	if len(long) > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooLong, record.DescribeNames(long), text.Millis(next.MaxVmLeaseMs))
 	}
+
 	if next.VcpuOvercommitMilli >= old.VcpuOvercommitMilli {
 		return nil
 	}
+	var full []string
 	for n := range s.Nodes {
 		if h := placement.LoadOf(n, uint64(next.VcpuOvercommitMilli)); h.Used.MilliCPU > h.Capacity.MilliCPU {
 			full = append(full, n.Name)

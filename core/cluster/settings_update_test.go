@@ -54,9 +54,12 @@ func TestOvercommitMustCoverPlacedVCPUs(t *testing.T) {
 }
 
 func TestDiskOvercommitReducesReservedDisk(t *testing.T) {
-	s, spec := newScene(t, "ant"), statelessSpec()
+	s := newScene(t, "ant")
+	spec := statelessSpec()
 	image := spec.GetBoot()
-	image.Initrd, image.Program, image.Disks[0].Name = aKernel, &blixardv1.Program{Argv: []string{"/bin/true"}}, "root"
+	image.Initrd = aKernel
+	image.Program = &blixardv1.Program{Argv: []string{"/bin/true"}}
+	image.Disks[0].Name = "root"
 	image.Disks = append(image.Disks, &blixardv1.Disk{Name: bootspec.WritableLayerDisk, SizeBytes: 600_000 << 20})
 	s.addVM("web", spec)
 	s.wantHost("web", "")

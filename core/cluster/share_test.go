@@ -48,7 +48,8 @@ func TestSharesArePlaced(t *testing.T) {
 	says(f)
 	refuses("can't share directories with VMs: there is no virtiofsd")
 	f = clone(f)
-	f.Shares, f.SharesWhy = true, ""
+	f.Shares = true
+	f.SharesWhy = ""
 	says(f)
 	refuses("shares none of its directories with VMs, not /srv/www ('blixard serve --allow-path /srv/www' allows it)")
 	f = clone(f)

@@ -37,22 +37,18 @@ func Load(pairs func(yield func(key, value []byte) bool)) (*State, error) {
 		key string
 		rec storedRecord
 	}
-	var err error
 	var list []pair
 	for k, v := range pairs {
-		m, e := decodeRecord(string(k), v)
-		if e != nil {
-			err = e
-			break
+		m, err := decodeRecord(string(k), v)
+		if err != nil {
+			return nil, err
 		}
 		list = append(list, pair{string(k), storedRecord{msg: m}})
 		if meta, ok := m.(*logv1.Meta); ok {
 			s.meta = meta // before the hosts: their order depends on the settings
 		}
 	}
-	if err != nil {
-		return nil, err
-	}
+
 	for _, p := range list {
 		s.insertRecord(p.key, p.rec)
 	}
@@ -68,7 +64,8 @@ func encodeRecord(m proto.Message) []byte {
 
 func decodeRecord(key string, value []byte) (proto.Message, error) {
 	var m proto.Message
-	switch prefix, _, _ := strings.Cut(key, "/"); prefix + "/" {
+	prefix, _, _ := strings.Cut(key, "/")
+	switch prefix + "/" {
 	case artifactPrefix:
 		m = &logv1.ArtifactRecord{}
 	case dedupePrefix:
@@ -112,6 +109,7 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 	default:
 		return nil, fmt.Errorf("%w: the state has a record %q that this version does not support", ErrBehind, key)
 	}
+
 	if err := logv1.Decode(value, m); err != nil {
 		return nil, fmt.Errorf("decode the record %q of the state: %w", key, err)
 	}

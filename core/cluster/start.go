@@ -38,8 +38,10 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 		return
 	}
 	if p.Leaving && p.UnlessRun && !o.NeverRun {
-		p.Leaving, p.UnlessRun = false, false
-		vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index
+		p.Leaving = false
+		p.UnlessRun = false
+		vm.AssignmentRevision = tx.index
+		n.Host.Revision = tx.index
 		return
 	}
 
@@ -60,24 +62,31 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 
 	need := tx.vmNeed(vm)
 	tried := append(tx.failedHosts(vm), n.Id)
-	if _, _, ok := schedule.Choose(func(yield func(*schedule.Host) bool) {
+	untried := func(yield func(*schedule.Host) bool) {
 		for h := range tx.emptiestFirst(need) {
 			if !slices.Contains(tried, h.ID) && !yield(h) {
 				return
 			}
 		}
-	}, need); !ok {
+	}
+	if _, _, ok := schedule.Choose(untried, need); !ok {
 		return
 	}
+
 	why := o.Reason + ": " + record.FirstLine(o.Message)
 	vm.StartFailures = slices.DeleteFunc(vm.StartFailures, func(f *logv1.StartFailure) bool { return f.NodeId == n.Id })
 	vm.StartFailures = append(vm.StartFailures, &logv1.StartFailure{NodeId: n.Id, Node: n.Name, Message: why, LoggedTime: tx.meta.LoggedTime})
 	if k := len(vm.StartFailures); k > tx.retention.StartFailures {
 		vm.StartFailures = vm.StartFailures[k-tx.retention.StartFailures:]
 	}
-	p.Leaving, p.UnlessRun = true, true
-	vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index
-	st.Phase, st.Reason, st.Message = logv1.Phase_PHASE_PENDING, "NotStarted", text.DidNotStartOn.With(n.Name, why)
+
+	p.Leaving = true
+	p.UnlessRun = true
+	vm.AssignmentRevision = tx.index
+	n.Host.Revision = tx.index
+	st.Phase = logv1.Phase_PHASE_PENDING
+	st.Reason = "NotStarted"
+	st.Message = text.DidNotStartOn.With(n.Name, why)
 	tx.addEvent("VMNotStarted", vm.Name, n.Name, text.TriedElsewhereBecause.With(why))
 }
 

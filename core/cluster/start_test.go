@@ -29,14 +29,19 @@ func smallHostsScene(t testingT, names ...string) *scene {
 func (s *scene) reportStartFailure(name string, n uint32) {
 	vm := s.VM(name)
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
-	o.Reason, o.Message, o.Failures, o.Attempt, o.NeverRun = "StartFailed", "no space left on device", n, n, true
+	o.Reason = "StartFailed"
+	o.Message = "no space left on device"
+	o.Failures = n
+	o.Attempt = n
+	o.NeverRun = true
 	s.sendReport(vm.Placement.Node, o)
 }
 
 func (s *scene) reportLeft(name string) {
 	vm := s.VM(name)
 	o := observationOf(vm, logv1.Phase_PHASE_DELETING)
-	o.Removed, o.NeverRun = true, true
+	o.Removed = true
+	o.NeverRun = true
 	s.sendReport(vm.Placement.Node, o)
 }
 
@@ -120,7 +125,9 @@ func TestVMWithMissingDiskStays(t *testing.T) {
 	s.request(createOp("a", 300, blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED))
 	vm := s.VM("a")
 	o := observationOf(vm, logv1.Phase_PHASE_FAILED)
-	o.Reason, o.Failures, o.NeverRun = "DiskMissing", 2, true
+	o.Reason = "DiskMissing"
+	o.Failures = 2
+	o.NeverRun = true
 	s.sendReport(vm.Placement.Node, o)
 	if now := s.VM("a"); now.Placement.Leaving || len(vm.Volumes) == 0 {
 		t.Errorf("it leaves the host that should have its disk: %v", now.Status)
@@ -169,7 +176,7 @@ func TestExplainNamesTheLostHost(t *testing.T) {
 		s.apply(&logv1.FenceOp{WaitedNs: 1 << 60, NodeId: n.Id, Epoch: 1, Term: s.term})
 		named := false
 		s.Events(0, func(e *logv1.Event) bool {
-			named = named || e.Vm == "a" && e.Node == n.Name && strings.Contains(text.Sentence(e.Message), "lost")
+			named = named || (e.Vm == "a" && e.Node == n.Name && strings.Contains(text.Sentence(e.Message), "lost"))
 			return true
 		})
 		if !named {
@@ -213,7 +220,8 @@ func TestFailedStartMovesVMAndAvoidsHost(t *testing.T) {
 	s.wantEvents(event{"VMReleased", "web", "ant", text.HasLeftAfterFailure.With("ant")}, event{"VMPlaced", "web", "bee", text.VMPlaced.With("bee")})
 	s.wantNewDisk("data", "bee")
 	wantFields(t, s.VolumeByUID(disk), fields{"Deleting": true, "Node": "ant"})
-	placed, before := placedOnEmptiest("bee", s.index), fmt.Sprintf("the VM did not start on ant before (%s)", why)
+	placed := placedOnEmptiest("bee", s.index)
+	before := fmt.Sprintf("the VM did not start on ant before (%s)", why)
 
 	s.now = retry - 1e9 - 1
 	s.observe("web", notStarted)

@@ -112,14 +112,20 @@ func (s *State) Freeze() *State {
 	c := *s
 	c.records = s.records.Copy()
 	s.idx.copyTo(&c.idx)
-	c.addresses, c.hosts, c.usage, c.catalog, c.holders = s.addresses.Copy(), s.hosts.Copy(), s.usage.Copy(), s.catalog.Copy(), s.holders.Copy()
-	c.dirty, c.trackChanges = nil, false
+	c.addresses = s.addresses.Copy()
+	c.hosts = s.hosts.Copy()
+	c.usage = s.usage.Copy()
+	c.catalog = s.catalog.Copy()
+	c.holders = s.holders.Copy()
+	c.dirty = nil
+	c.trackChanges = false
 	return &c
 }
 
 // Fork returns a private copy of a frozen state, to which entries can be applied. Any goroutine may call it.
 func (s *State) Fork() *State {
-	c, records := *s, *s.records // Freeze writes to the roots of the trees
+	c := *s
+	records := *s.records // Freeze writes to the roots of the trees
 	c.records = &records
 	return c.Freeze()
 }
@@ -196,21 +202,25 @@ func (s *State) Hash() uint64 {
 	if s.hashing {
 		return s.hash
 	}
-	sum, sums := uint64(0), make(map[string]storedRecord, s.records.Len())
+
+	var sum uint64
+	hashed := make(map[string]storedRecord, s.records.Len())
 	s.records.Scan(func(key string, r storedRecord) bool {
 		r.hash = record.Hash(key, encodeRecord(r.msg))
 		sum += r.hash
 		if s.trackChanges {
-			sums[key] = r
+			hashed[key] = r
 		}
 		return true
 	})
+
 	if s.trackChanges {
 		// any order: the keys are distinct
-		for key, r := range sums {
+		for key, r := range hashed {
 			s.records.Set(key, r)
 		}
-		s.hash, s.hashing = sum, true
+		s.hash = sum
+		s.hashing = true
 	}
 	return sum
 }

@@ -50,7 +50,8 @@ func TestChangeNamesItsRecord(t *testing.T) {
 // A copy that receives only the changes, as the disk does, equals the state.
 func TestChangesAndHashFollowTheRecords(t *testing.T) {
 	s := resourcesScene(t)
-	disk, hashes := map[string]*logv1.Record{}, map[uint64]bool{}
+	disk := map[string]*logv1.Record{}
+	hashes := map[uint64]bool{}
 	for _, r := range s.Encode().Records {
 		disk[string(r.Key)] = r
 	}

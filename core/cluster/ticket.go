@@ -11,7 +11,8 @@ import (
 // AllowedUse returns nil if a node may make a request to another one, and otherwise the reason.
 // A server may request everything, and a host only what its orders require.
 func (s *State) AllowedUse(u access.Use) *logv1.Error {
-	holder, target := s.Member(u.Holder), s.Member(u.Target)
+	holder := s.Member(u.Holder)
+	target := s.Member(u.Target)
 	switch {
 	case holder == nil || target == nil:
 		return &logv1.Error{
@@ -23,6 +24,7 @@ func (s *State) AllowedUse(u access.Use) *logv1.Error {
 	case IsServer(holder) || s.hostNeeds(holder.Id, target.Id, u):
 		return nil
 	}
+
 	purpose := strings.ToLower(strings.TrimPrefix(u.Purpose.String(), "PURPOSE_"))
 	object := strings.ToValidUTF8(u.Object, "\uFFFD") // the holder chooses it
 	return &logv1.Error{

@@ -128,7 +128,8 @@ func use(holder, target string, purpose logv1.Purpose, object string) access.Use
 }
 
 func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
-	s, now := keyedScene(t, replaceableImageSpec()), access.LeaderTime{Term: 3, Logged: 5e9}
+	s := keyedScene(t, replaceableImageSpec())
+	now := access.LeaderTime{Term: 3, Logged: 5e9}
 	const exec, image = logv1.Purpose_PURPOSE_EXEC, logv1.Purpose_PURPOSE_IMAGE
 	want := &logv1.Ticket{
 		Holder:    &logv1.Node{Id: s.NodeByName("s").Id, Name: "s", Address: "s:1", Server: logv1.ServerState_SERVER_STATE_JOINING, Key: "s"},
@@ -167,7 +168,8 @@ func TestTicketIsValidForOneUseAndOneMinute(t *testing.T) {
 		{Term: 4}: false, {}: false, {Term: 1}: true, {Term: 2, Logged: 500e9, Age: 60e9}: true, {Term: 2, Age: 60e9 + 1}: false,
 	} {
 		err := access.CheckTicket(ticket, use("a", "b", build, "x"), now)
-		if (err == nil) != valid || err != nil && (err.Code != denied || err.Reason != "TicketExpired") {
+		isOtherError := err != nil && (err.Code != denied || err.Reason != "TicketExpired")
+		if (err == nil) != valid || isOtherError {
 			t.Errorf("%+v: %v", now, err)
 		}
 	}
@@ -182,10 +184,12 @@ func TestEvictedHostKeepsItsVMsUntilTheFence(t *testing.T) {
 	if s.Member("a") != nil || s.VM("web").Placement.NodeId != id {
 		t.Fatalf("%v, %v", s.Member("a"), s.VM("web").Placement)
 	}
-	if s.request(&logv1.CordonOp{Name: "a-lost", Cordoned: false}); placement.IsSchedulable(s.Node(id)) {
+	s.request(&logv1.CordonOp{Name: "a-lost", Cordoned: false})
+	if placement.IsSchedulable(s.Node(id)) {
 		t.Error("the evicted host gets new VMs")
 	}
-	if s.fence("a", epochFenced); s.Node(id) != nil || s.VM("web").Placement.NodeId == id {
+	s.fence("a", epochFenced)
+	if s.Node(id) != nil || s.VM("web").Placement.NodeId == id {
 		t.Errorf("%v, %v", s.Node(id), s.VM("web").Placement)
 	}
 }
@@ -211,7 +215,8 @@ func TestLostNodeLosesItsLocalUsersAndTheirTokens(t *testing.T) {
 	for _, u := range s.Users() {
 		left = append(left, u.Name)
 	}
-	if slices.Sort(left); !slices.Equal(left, []string{"aa", "aa-child", "b", "b-child", "local/aa", "local/n1"}) {
+	slices.Sort(left)
+	if !slices.Equal(left, []string{"aa", "aa-child", "b", "b-child", "local/aa", "local/n1"}) {
 		t.Errorf("left: %q", left)
 	}
 }

@@ -93,9 +93,11 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 	if len(all) >= maxTokens {
 		return refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.TooManyTokens, maxTokens)
 	}
-	if op.Kind == logv1.TokenKind_TOKEN_KIND_API && slices.ContainsFunc(all, func(t *logv1.Token) bool { return t.Kind == op.Kind && t.Name == op.Name }) {
+	isNamesake := func(t *logv1.Token) bool { return t.Kind == op.Kind && t.Name == op.Name }
+	if op.Kind == logv1.TokenKind_TOKEN_KIND_API && slices.ContainsFunc(all, isNamesake) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.TokenNameInUse, op.Name)
 	}
+
 	lifetime := op.LifetimeMs * 1e6
 	t := &logv1.Token{
 		Hash: op.Hash, Id: tx.index, Kind: op.Kind, Creator: tx.cmd.Principal,
@@ -104,8 +106,10 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 	if op.Kind == logv1.TokenKind_TOKEN_KIND_NODE {
 		t.NodeRole = tx.Voting().InvitedRole(op.NodeRole)
 	} else {
-		t.Name, t.Role = op.Name, op.Role
+		t.Name = op.Name
+		t.Role = op.Role
 	}
+
 	tx.putRecord(tokenPrefix+t.Hash, t)
 	tx.addEvent("TokenCreated", "", "", record.DescribeToken(t))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: t}}

@@ -53,8 +53,11 @@ func TestTokenHasOnlyTheFieldsOfItsKind(t *testing.T) {
 	} {
 		op := tokenOp(want.Kind, "ci")
 		got := s.accept(op).GetToken()
-		want.Hash, want.Id, want.Creator = op.Hash, s.index, "alice"
-		want.Deadline, want.ExpireTime = s.now+uint64(time.Hour), timestamppb.New(s.wallTime().AsTime().Add(time.Hour))
+		want.Hash = op.Hash
+		want.Id = s.index
+		want.Creator = "alice"
+		want.Deadline = s.now + uint64(time.Hour)
+		want.ExpireTime = timestamppb.New(s.wallTime().AsTime().Add(time.Hour))
 		wantProto(t, got, want)
 	}
 	s.refuse(tokenOp(apiToken, "ci"), codeExists, text.TokenNameInUse, "ci")
@@ -77,7 +80,9 @@ func TestTokenIsValidUntilItsDeadline(t *testing.T) {
 
 func TestRevocationIncludesTokensCreatedWithTheToken(t *testing.T) {
 	s := newScene(t)
-	namesake, parent, other := s.addToken("bob", userToken, "ci"), s.addToken("bob", apiToken, "ci"), s.addToken("bob", apiToken, "other")
+	namesake := s.addToken("bob", userToken, "ci")
+	parent := s.addToken("bob", apiToken, "ci")
+	other := s.addToken("bob", apiToken, "other")
 	s.addToken("token/ci", apiToken, "child")
 	s.addToken("token/child", nodeToken, "")
 	s.refuse(&logv1.DeleteTokenOp{Id: 55}, codeNotFound, text.TokenNotFound, 55)

@@ -57,10 +57,12 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 		tx.storeRecord(key, m)
 		return
 	}
+
 	tx.touchCopies(m)
 	old := getRecord[proto.Message](tx.State, key)
 	tx.holdersChanged = tx.holdersChanged || network.AffectsHolders(old, m)
-	if network.StampRow(old, m, tx.meta.GetApplied()); network.RowRevision(m) > tx.meta.NetworkRevision {
+	network.StampRow(old, m, tx.meta.GetApplied())
+	if network.RowRevision(m) > tx.meta.NetworkRevision {
 		tx.meta.NetworkRevision = tx.meta.Applied
 	}
 	tx.storeRecord(key, m)
@@ -88,6 +90,7 @@ func (tx *tx) deleteRecord(key string) {
 	if !ok {
 		return
 	}
+
 	tx.touchDrains(old.msg)
 	tx.hash -= old.hash
 	tx.resourceBytes -= old.bytes

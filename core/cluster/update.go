@@ -26,6 +26,7 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		}
 		op = whole
 	}
+
 	vm, resp := tx.updatableVM(op.Name)
 	if resp != nil {
 		return resp
@@ -39,6 +40,7 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 	if resp := tx.checkLeaseLength(op.Spec); resp != nil {
 		return resp
 	}
+
 	spec, resp := tx.resolveContainer(op.Spec, op)
 	if resp != nil {
 		return resp
@@ -46,13 +48,16 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 	if resp := tx.checkImages(spec); resp != nil {
 		return resp
 	}
+
 	next := &logv1.Generation{Spec: tx.withDefaults(spec), Pins: vm.Pins, Runner: vm.Runner}
 	if !vmspec.SameBuild(vm.Spec, next.Spec) {
-		next.Pins, next.Runner = tx.pinsFor(next.Spec), nil
+		next.Pins = tx.pinsFor(next.Spec)
+		next.Runner = nil
 	}
 	if err := vmspec.CheckDisksKept(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
+
 	next.WrittenSpec = op.Spec
 	volumes, resp := tx.addImageVolumes(&logv1.VM{Name: vm.Name, Uid: vm.Uid, Spec: next.Spec, WrittenSpec: op.Spec})
 	if resp != nil {
@@ -81,6 +86,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 	if resp != nil {
 		return resp
 	}
+
 	history := tx.History(op.Name)
 	if len(history) == 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoEarlierSpec, op.Name)
@@ -95,6 +101,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		}
 		next = history[i]
 	}
+
 	if err := vmspec.CheckNoDiskShrinks(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -125,6 +132,7 @@ func (tx *tx) buildVM(op *logv1.BuildVMOp) *logv1.Response {
 	if !vmspec.NixBuilt(vm.Spec) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NotBuiltByNix, op.Name)
 	}
+
 	if op.Prebuild != nil && vm.Spec.Prebuild != *op.Prebuild {
 		if err := vmspec.CheckPrebuild(*op.Prebuild); err != nil {
 			return &logv1.Response{Error: err}
@@ -135,12 +143,14 @@ func (tx *tx) buildVM(op *logv1.BuildVMOp) *logv1.Response {
 			vm.WrittenSpec.Prebuild = *op.Prebuild
 		}
 	}
+
 	if !op.Refresh {
 		vm = clone(vm)
 		tx.choosePrebuildHosts(vm)
 		tx.putRecord(vmKey(vm.Name), vm)
 		return vmResponse(vm)
 	}
+
 	if vm.Spec.GetFlake().GetClosure() != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClosureNotRebuilt, op.Name)
 	}
@@ -397,13 +407,18 @@ func (tx *tx) storeUpdated(vm *logv1.VM) {
 // resizePlacement sets the resources of the VM's placement to those of its spec. While an older spec
 // may be running, atLeast is the placement to cover too.
 func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
-	n, p := s.specNeed(vm.Spec), vm.Placement
-	p.Vcpus, p.MemoryMib = max(vm.Spec.Vcpus, atLeast.GetVcpus()), max(n.MemoryMiB, atLeast.GetMemoryMib())
+	n := s.specNeed(vm.Spec)
+	p := vm.Placement
+	p.Vcpus = max(vm.Spec.Vcpus, atLeast.GetVcpus())
+	p.MemoryMib = max(n.MemoryMiB, atLeast.GetMemoryMib())
 	p.DiskMib = max(n.DiskMiB, atLeast.GetDiskMib())
-	if p.Devices = record.DevicesForSpec(vm); atLeast != nil {
+	p.Devices = record.DevicesForSpec(vm)
+	if atLeast != nil {
 		p.Devices = s.allocateDevices(vm.Spec, s.Node(p.NodeId), atLeast.Devices)
 	}
-	if p.Ports = record.UnionPorts(record.HostPorts(vm.Spec), atLeast.GetPorts()); vm.Deallocated {
+
+	p.Ports = record.UnionPorts(record.HostPorts(vm.Spec), atLeast.GetPorts())
+	if vm.Deallocated {
 		record.TrimReservation(vm)
 	}
 }
@@ -415,9 +430,14 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *blixardv1.
 	h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
 	h.Used.MemoryMiB -= p.MemoryMib
 	h.Used.DiskMiB -= p.DiskMib
-	h.Away, h.Cordoned, h.Suspect, h.ShuttingDown = false, false, false, false // these only prevent new placements
+
+	// These only prevent new placements.
+	h.Away = false
+	h.Cordoned = false
+	h.Suspect = false
+	h.ShuttingDown = false
 	h.Hung = false
-	var why []string
+
 	n := s.specNeed(spec)
 	if vm.Deallocated {
 		n.DiskMiB = record.KeptDiskMiB(spec, n.DiskMiB)
@@ -425,10 +445,15 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *blixardv1.
 	updated := logv1.Shallow(vm)
 	updated.Spec = spec
 	s.addVolumeNeeds(&n, updated, false)
-	if s.fillPortsAndDevices(h, n, vm.Uid); vm.Deallocated { // admitStart decides about these
-		h.Used.MilliCPU, h.Used.MemoryMiB, h.Taken = 0, 0, nil
+	s.fillPortsAndDevices(h, n, vm.Uid)
+	if vm.Deallocated { // admitStart decides about these
+		h.Used.MilliCPU = 0
+		h.Used.MemoryMiB = 0
+		h.Taken = nil
 	}
 	h.CutOff = slices.DeleteFunc(h.CutOff, func(name string) bool { return slices.Contains(s.specNeed(vm.Spec).Networks, name) })
+
+	var why []string
 	for _, o := range schedule.Obstacles(nil, h, n) {
 		why = append(why, o.Text())
 	}
@@ -462,9 +487,14 @@ func (tx *tx) setHistory(name string, list []*logv1.Generation) {
 // is not built, and otherwise nil. A spec that has run on the VM's host counts as built, even before
 // its runner is recorded.
 func (s *State) fallbackGeneration(vm *logv1.VM) *logv1.Generation {
-	if vm.Runner != nil || !vmspec.NixBuilt(vm.Spec) || vm.Placement != nil && vm.GetStatus().GetSpecGeneration() == vm.SpecGeneration {
+	if vm.Runner != nil || !vmspec.NixBuilt(vm.Spec) {
 		return nil
 	}
+	hasRunOnHost := vm.Placement != nil && vm.GetStatus().GetSpecGeneration() == vm.SpecGeneration
+	if hasRunOnHost {
+		return nil
+	}
+
 	for _, g := range slices.Backward(s.History(vm.Name)) {
 		if g.Runner != nil && s.hasVolumesOf(vm, g.Spec) && s.checkNoImageIsHidden(vm, g.Spec) == nil {
 			return g

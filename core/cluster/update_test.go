@@ -63,7 +63,8 @@ func pinsCmd(digest string) *logv1.Command {
 // reportBuilt reports the newest spec as built and running.
 func (s *scene) reportBuilt(vm *logv1.VM, path string) *logv1.VM {
 	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
-	o.SpecGeneration, o.BuiltGeneration = vm.SpecGeneration, vm.SpecGeneration
+	o.SpecGeneration = vm.SpecGeneration
+	o.BuiltGeneration = vm.SpecGeneration
 	o.Runner = &logv1.Runner{StorePath: path, ClosureBytes: 7, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR}
 	s.sendReport(vm.Placement.Node, o)
 	return s.VM(vm.Name)
@@ -259,7 +260,8 @@ func TestStaleUpdateIsRefused(t *testing.T) {
 	vm := s.accept(createCmd("web", inlineSpec("{ }", 100))).GetVm()
 	change := func(memory uint64, uid string, generation uint32) *logv1.Command {
 		cmd := updateCmd("web", inlineSpec("{ }", memory))
-		cmd.GetUpdateVm().Uid, cmd.GetUpdateVm().SpecGeneration = uid, generation
+		cmd.GetUpdateVm().Uid = uid
+		cmd.GetUpdateVm().SpecGeneration = generation
 		return cmd
 	}
 	s.accept(change(200, vm.Uid, vm.SpecGeneration))
@@ -327,8 +329,10 @@ func TestEachNewGenerationIsRecordedAndAssigned(t *testing.T) {
 			s.accept(pinsCmd(s.addFile(digit).Digest))
 			return s.Meta().Pins
 		}
-		small, large := inlineSpec("{ }", 100), inlineSpec("{ }", 200)
-		small.OnUpdate, large.OnUpdate = c.policy, c.policy
+		small := inlineSpec("{ }", 100)
+		large := inlineSpec("{ }", 200)
+		small.OnUpdate = c.policy
+		large.OnUpdate = c.policy
 		oldPins := newPins("1")
 		s.accept(createCmd("web", small))
 		pins := newPins("2")
@@ -393,7 +397,9 @@ func TestUpdateMayUseTheWholeHost(t *testing.T) {
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{VcpuOvercommitMilli: 1000}})
 	sized := func(vcpus uint32, memory, disk uint64) *blixardv1.VMSpec {
 		spec := specWithDisks(&blixardv1.Disk{Name: "root", SizeBytes: disk * blixardv1.MiB})
-		spec.Vcpus, spec.MemoryBytes, spec.Interfaces = vcpus, memory*blixardv1.MiB, []*blixardv1.Interface{defaultInterface(8080)}
+		spec.Vcpus = vcpus
+		spec.MemoryBytes = memory * blixardv1.MiB
+		spec.Interfaces = []*blixardv1.Interface{defaultInterface(8080)}
 		return spec
 	}
 	s.runVM("web", sized(3, 500, 70))
@@ -421,7 +427,8 @@ func TestPlacementCoversBothSpecsUntilTheNewOneRuns(t *testing.T) {
 	s := equippedScene(t)
 	large := flakeSpec(&blixardv1.MicrovmConfig{DiskBytes: 70 << 20, Ports: []*blixardv1.PortForward{{HostPort: 90, GuestPort: 22}}})
 	small := flakeSpec(&blixardv1.MicrovmConfig{DiskBytes: 40 << 20, Ports: []*blixardv1.PortForward{{HostPort: 80, GuestPort: 22}}})
-	large.GetFlake().Config.Vcpus, large.GetFlake().Config.MemoryBytes = 3, 500<<20
+	large.GetFlake().Config.Vcpus = 3
+	large.GetFlake().Config.MemoryBytes = 500 << 20
 	s.addVM("web", large)
 	s.observe("web", withoutBuild)
 	wantFields(t, s.accept(updateCmd("web", small)).GetVm().Placement, fields{"Vcpus": 3, "MemoryMib": 500, "Ports.0.Port": 80, "Ports.1.Port": 90})
@@ -504,7 +511,8 @@ func TestBuildSetsPrebuildWithoutANewGeneration(t *testing.T) {
 	wantValues(t, s.accept(updateCmd("web", inlineSpec("{ }", 100))).GetVm().PreparedNodes)
 
 	closure := flakeSpec(&blixardv1.MicrovmConfig{})
-	closure.GetFlake().From, closure.GetFlake().StorePath = &blixardv1.Flake_Closure{Closure: aKernel}, "/nix/store/"+strings.Repeat("a", 32)+"-runner"
+	closure.GetFlake().From = &blixardv1.Flake_Closure{Closure: aKernel}
+	closure.GetFlake().StorePath = "/nix/store/" + strings.Repeat("a", 32) + "-runner"
 	s.accept(createCmd("db", closure))
 	s.refuse(&logv1.BuildVMOp{Name: "db", Refresh: true}, codePrecondition, text.ClosureNotRebuilt, "db")
 }

@@ -61,6 +61,7 @@ func (tx *tx) login() *logv1.Response {
 	if _, used := tx.idx.OwnerByPublicKey.Get(c.Key); used {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
 	}
+
 	resp := tx.putUser("UserLoggedIn", &logv1.User{Name: t.Name, Role: t.Role, Key: c.Key, CreateTime: tx.wallTime()})
 	if resp.Error == nil {
 		tx.spendToken(c)
@@ -72,16 +73,18 @@ func (tx *tx) setRole(op *logv1.SetRoleOp) *logv1.Response {
 	if !validRole(op.GetRole()) {
 		return &logv1.Response{Error: invalidField("role", text.RoleInvalid)}
 	}
+
 	u := tx.User(op.Name)
 	if local, ok := strings.CutPrefix(op.Name, localPrefix); ok {
-		node, id, single := strings.Cut(local, "/")
-		if n := tx.NodeByName(node); n != nil && (!single || isUserID(id)) {
+		node, id, hasID := strings.Cut(local, "/")
+		if n := tx.NodeByName(node); n != nil && (!hasID || isUserID(id)) {
 			u = &logv1.User{Name: op.Name, NodeId: n.Id, CreateTime: tx.wallTime()}
 		}
 	}
 	if u == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.UserNotFound, op.Name)
 	}
+
 	u = clone(u)
 	u.Role = op.Role
 	return tx.putUser("UserChanged", u)
@@ -113,8 +116,10 @@ func (tx *tx) deleteUser(op *logv1.DeleteUserOp) *logv1.Response {
 // revokeTokensOf revokes the tokens with which a user could get lost rights back.
 func (tx *tx) revokeTokensOf(u *logv1.User) {
 	tx.revokeTokens(func(t *logv1.Token) bool {
-		return t.Creator == u.Name || u.NodeId != 0 && strings.HasPrefix(t.Creator, u.Name+"/") ||
-			t.Kind == logv1.TokenKind_TOKEN_KIND_USER && t.Name == u.Name
+		isByUser := t.Creator == u.Name
+		isByLocalUser := u.NodeId != 0 && strings.HasPrefix(t.Creator, u.Name+"/") // u stands for all users of a node
+		invitesUser := t.Kind == logv1.TokenKind_TOKEN_KIND_USER && t.Name == u.Name
+		return isByUser || isByLocalUser || invitesUser
 	})
 }
 

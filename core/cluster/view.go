@@ -34,15 +34,19 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 		vm = copyVM(vm)
 		vm.PortConflicts = conflicts
 	}
+
 	n := s.Node(vm.GetPlacement().GetNodeId())
 	if n.GetHost() == nil || !isUnresponsive(n) || n.Host.Lapsed {
 		return showDiskHang(vm, n)
 	}
-	st, refused := vm.GetStatus(), s.Refused(n)
+
+	st := vm.GetStatus()
+	refused := s.Refused(n)
 	if n.Host.Shutdown.GetComplete() && refused == "" {
 		if st.GetPhase() == logv1.Phase_PHASE_PENDING && st.Reason != hostShutdown { // a start was ordered after the last report
 			vm = clone(vm)
-			vm.Status.Reason, vm.Status.Message = hostShutdown, text.NodeShutDown.With()
+			vm.Status.Reason = hostShutdown
+			vm.Status.Message = text.NodeShutDown.With()
 		}
 		return vm
 	}
@@ -54,14 +58,17 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 			return vm
 		}
 	}
+
 	vm = clone(vm)
 	if vm.Deleting {
 		vm.Status.Message = s.describeDeletion(vm)
 		return vm
 	}
-	vm.Status.Phase, vm.Status.Reason = logv1.Phase_PHASE_UNREACHABLE, "HostSilent"
+	vm.Status.Phase = logv1.Phase_PHASE_UNREACHABLE
+	vm.Status.Reason = "HostSilent"
 	if refused != "" {
-		vm.Status.Reason, vm.Status.Message = "HostRefused", fmt.Sprintf("the host %s responds, but gets no lease: %s", n.Name, refused)
+		vm.Status.Reason = "HostRefused"
+		vm.Status.Message = fmt.Sprintf("the host %s responds, but gets no lease: %s", n.Name, refused)
 		return vm
 	}
 	vm.Status.Message = fmt.Sprintf("the host %s has not responded%s; the last known state was %s",
@@ -82,7 +89,8 @@ type One struct {
 func (s *State) One(name string) *One {
 	one := &One{Revision: s.Revision()}
 	if vm := s.VM(name); vm != nil {
-		one.VM, one.History = s.Shown(vm), s.History(name)
+		one.VM = s.Shown(vm)
+		one.History = s.History(name)
 		one.Node = s.Node(vm.GetPlacement().GetNodeId())
 	}
 	return one
@@ -184,5 +192,8 @@ func (s *State) placedOn(node uint64) (list []*logv1.VM) {
 // PlacedAs reports whether a host has the right to run a VM as that incarnation. A deallocated VM may not run.
 func (s *State) PlacedAs(node uint64, uid string, i *logv1.Incarnation) bool {
 	vm := s.VMByUID(uid)
-	return vm.GetPlacement().GetNodeId() == node && record.SameIncarnation(vm.Placement.Incarnation, i) && !vm.Deallocated
+	if vm.GetPlacement().GetNodeId() != node || !record.SameIncarnation(vm.Placement.Incarnation, i) {
+		return false
+	}
+	return !vm.Deallocated
 }

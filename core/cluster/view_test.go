@@ -50,7 +50,9 @@ func TestOneReturnsVMWithHostAndHistory(t *testing.T) {
 
 func TestVMsAreListedByNameAndByHost(t *testing.T) {
 	s := equippedScene(t)
-	web2, web, db := s.runVM("web2", onHost("ant", imageSpec())), s.runVM("web", onHost("ant", imageSpec())), s.runVM("db", onHost("bee", imageSpec()))
+	web2 := s.runVM("web2", onHost("ant", imageSpec()))
+	web := s.runVM("web", onHost("ant", imageSpec()))
+	db := s.runVM("db", onHost("bee", imageSpec()))
 	for after, want := range map[string][]*logv1.VM{"": {db, web, web2}, "w": {web, web2}, "web": {web2}, "web2": nil} {
 		wantList(t, listOf(func(f func(*logv1.VM) bool) { s.VMs(after, f) }), want...)
 	}

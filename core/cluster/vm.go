@@ -37,13 +37,16 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if err := tx.SecretSite().CheckSpec(op.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
+
 	spec, resp := tx.resolveContainer(op.Spec, nil)
 	if resp != nil {
 		return resp
 	}
-	if resp := tx.checkImages(spec); resp != nil && !(op.ValidateOnly && op.BeforeUpload) {
+	mayLackImages := op.ValidateOnly && op.BeforeUpload
+	if resp := tx.checkImages(spec); resp != nil && !mayLackImages {
 		return resp
 	}
+
 	vm := &logv1.VM{
 		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index),
 		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: !op.Stopped, RunGeneration: 1, Deallocated: op.Stopped,
@@ -98,6 +101,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	}
 	tx.addReferences(record.InputArtifacts(vm.Spec, vm.Pins), +1)
 	tx.keepVolumes(vm)
+
 	if vm.Run {
 		tx.placeVM(vm)
 	} else {
@@ -109,11 +113,14 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 
 // checkLeaseLength refuses a spec whose own lease is outside the limits of the settings.
 func (s *State) checkLeaseLength(spec *blixardv1.VMSpec) *logv1.Response {
-	switch l, renew, limit := spec.LeaseMs(), s.meta.Settings.GetRenewMs(), s.meta.Settings.GetMaxVmLeaseMs(); {
-	case l != 0 && l < 3*renew:
-		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooShort, l, renew, 3*renew)
-	case l > limit:
-		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooLong, text.Millis(l), text.Millis(limit))
+	leaseMs := spec.LeaseMs()
+	renewMs := s.meta.Settings.GetRenewMs()
+	maxMs := s.meta.Settings.GetMaxVmLeaseMs()
+	switch {
+	case leaseMs != 0 && leaseMs < 3*renewMs:
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooShort, leaseMs, renewMs, 3*renewMs)
+	case leaseMs > maxMs:
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooLong, text.Millis(leaseMs), text.Millis(maxMs))
 	}
 	return nil
 }
@@ -129,6 +136,7 @@ func (s *State) withDefaults(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
 	spec.RestartPolicy = cmp.Or(spec.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS)
 	spec.StopGrace = cmp.Or(spec.StopGrace, blixardv1.Milliseconds(20_000))
 	vmspec.CompleteHealth(spec)
+
 	for _, d := range spec.GetBoot().GetDisks() {
 		if d.SizeMiB() == 0 && d.Source != nil {
 			d.SizeBytes = s.sourceDiskMiB(d) * blixardv1.MiB
@@ -149,7 +157,7 @@ func noVM(name string) *logv1.Response {
 
 func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	vm := tx.VM(op.Name)
-	if vm == nil || op.Uid != "" && op.Uid != vm.Uid {
+	if vm == nil || (op.Uid != "" && op.Uid != vm.Uid) {
 		return noVM(op.Name)
 	}
 	if vm.Deleting {
@@ -160,20 +168,28 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 		}
 		return vmResponse(vm)
 	}
+
 	vm = copyVM(vm)
-	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
-	vm.DeletedBy, vm.PowerOrder = tx.cmd.GetPrincipal(), record.NewPowerOrder(vm, tx.index, op.StopGraceMs, false)
+	vm.Deleting = true
+	vm.Run = false
+	vm.DeleteVolumes = op.Volumes
+	vm.PowerOrder = record.NewPowerOrder(vm, tx.index, op.StopGraceMs, false)
+	vm.DeletedBy = tx.cmd.GetPrincipal()
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
 	vm.KeepDisks = op.KeepDisks
 	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}
+
 	if vm.Placement == nil {
-		if tx.putRecord(vmKey(vm.Name), vm); vm.GetMigration().GetOther() == nil {
+		tx.putRecord(vmKey(vm.Name), vm)
+		if vm.GetMigration().GetOther() == nil {
 			tx.dropVM(vm)
 		}
 		return vmResponse(vm)
 	}
+
+	// Without a fence the VM may still run, so it keeps its placement until the host reports the removal.
 	node := copyNode(tx.Node(vm.Placement.NodeId))
 	if tx.isFencedFor(node, vm) {
 		tx.putRecord(vmKey(vm.Name), vm)
@@ -208,7 +224,7 @@ func (s *State) describeDeletion(vm *logv1.VM) string {
 	if node == nil {
 		return text.GoneInAMoment.With()
 	}
-	if node.Host.GetSuspect() || node.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE {
+	if isUnresponsive(node) {
 		return text.DeletionWaitsForHost.With(node.Name)
 	}
 	return text.HostIsStoppingIt.With(node.Name)
@@ -240,15 +256,11 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 		}
 		tx.giveUpLostShare(vm)
 	}
-	vm.Run, vm.PowerOrder = op.Run, record.NewPowerOrder(vm, tx.index, op.StopGraceMs, op.AwaitClient)
-	kind, what := "VMStopOrdered", text.StopOrdered.With()
-	switch {
-	case op.Restart:
-		kind, what = "VMRestartOrdered", text.RestartOrdered.With()
-	case op.Run:
-		kind, what = "VMStartOrdered", text.StartOrdered.With()
-	}
-	tx.addEvent(kind, vm.Name, vm.GetPlacement().GetNode(), what)
+
+	vm.PowerOrder = record.NewPowerOrder(vm, tx.index, op.StopGraceMs, op.AwaitClient)
+	vm.Run = op.Run
+	tx.addPowerEvent(vm, op)
+
 	if !op.Run || op.Restart {
 		clearPause(vm)
 		if !vm.Restore.GetClone() { // a clone has nothing else to start from
@@ -262,14 +274,20 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	}
 	if op.Restart || op.Run {
 		vm.RunGeneration++
-		vm.HostLoss, vm.StartFailures = nil, nil
+		vm.HostLoss = nil
+		vm.StartFailures = nil
 		if record.HasEnded(vm) && !vm.Placement.GetHeld() { // a client that waits for this start must not see the old exit
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "StartAsked", text.StartRequested.With())
 		}
 	}
 	if record.IsMigrating(vm) { // a stop or restart ends the guest on both hosts
-		tx.abortMigration(vm, nil, map[bool]string{false: text.WasStopped.With(), true: text.WasRestarted.With()}[op.Run])
+		why := text.WasStopped
+		if op.Run {
+			why = text.WasRestarted
+		}
+		tx.abortMigration(vm, nil, why.With())
 	}
+
 	switch {
 	case vm.Placement != nil:
 		tx.putAssignment(vm, tx.reaccount(vm))
@@ -286,12 +304,27 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	return vmResponse(vm)
 }
 
+func (tx *tx) addPowerEvent(vm *logv1.VM, op *logv1.PowerOp) {
+	host := vm.GetPlacement().GetNode()
+	switch {
+	case op.Restart:
+		tx.addEvent("VMRestartOrdered", vm.Name, host, text.RestartOrdered.With())
+	case op.Run:
+		tx.addEvent("VMStartOrdered", vm.Name, host, text.StartOrdered.With())
+	default:
+		tx.addEvent("VMStopOrdered", vm.Name, host, text.StopOrdered.With())
+	}
+}
+
 // setPhase sets the phase, reason and message of vm, which the caller stores.
 func (tx *tx) setPhase(vm *logv1.VM, phase logv1.Phase, reason, message string) {
 	st := &logv1.VMStatus{}
 	if vm.Status != nil {
 		st = clone(vm.Status)
 	}
-	st.Phase, st.Reason, st.Message, st.ChangeTime = phase, reason, message, tx.wallTime()
+	st.Phase = phase
+	st.Reason = reason
+	st.Message = message
+	st.ChangeTime = tx.wallTime()
 	vm.Status = st
 }

@@ -91,7 +91,8 @@ func TestDeleteIsImmediateIfNothingCanRun(t *testing.T) {
 
 func TestPowerOrdersStopStartAndRestart(t *testing.T) {
 	s := webScene(t, statelessSpec())
-	stop, start := &logv1.PowerOp{Name: "web"}, &logv1.PowerOp{Name: "web", Run: true}
+	stop := &logv1.PowerOp{Name: "web"}
+	start := &logv1.PowerOp{Name: "web", Run: true}
 	s.refuse(&logv1.PowerOp{Name: "db"}, codeNotFound, text.VMNotFound, "db")
 	wantProto(t, s.ignore(start).GetVm(), s.VM("web"))
 	s.accept(edited(start, fields{"Restart": true}))

@@ -74,7 +74,11 @@ func (s *State) AwaitsKept(node uint64, kept uint64, missing []string) bool {
 // keepListCovers reports whether the host's list with this revision reflects the snapshot's state. The
 // current list reflects each deletion, even if a label or the host's name has changed the record since.
 func keepListCovers(p *logv1.VMSnapshot, host *logv1.Node, revision uint64) bool {
-	return p.Revision <= revision || awaitsCleanup(p) && host.GetHost().GetSnapshotRevision() <= revision
+	if p.Revision <= revision {
+		return true
+	}
+	isCurrentList := host.GetHost().GetSnapshotRevision() <= revision
+	return isCurrentList && awaitsCleanup(p)
 }
 
 // hasLostFiles reports whether a READY snapshot is missing on its host. Either its files were
@@ -85,7 +89,10 @@ func hasLostFiles(p *logv1.VMSnapshot, missing []string) bool {
 
 // awaitsCleanup reports whether a deleted or failed snapshot may still have files on its host.
 func awaitsCleanup(p *logv1.VMSnapshot) bool {
-	return p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING || p.State == logv1.SnapshotState_SNAPSHOT_STATE_FAILED && p.DiskMib > 0
+	if p.State == logv1.SnapshotState_SNAPSHOT_STATE_FAILED {
+		return p.DiskMib > 0
+	}
+	return p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING
 }
 
 // snapshotOrders returns the snapshots still to be taken of a VM, oldest first.
@@ -130,6 +137,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 	if vm == nil {
 		return noVM(op.Vm)
 	}
+
 	cannot := func(why, advice string) *logv1.Response {
 		return refuse(no, text.CannotSnapshot, op.Vm, why, advice)
 	}
@@ -137,10 +145,11 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 		return cannot(why, "")
 	}
 	phase := vm.GetStatus().GetPhase()
+	hasGuest := phase == logv1.Phase_PHASE_RUNNING || phase == logv1.Phase_PHASE_PAUSED
 	switch {
 	case vm.Deleting:
 		return cannot(text.IsBeingDeleted.With(), "")
-	case vm.Placement == nil || !vm.Run || phase != logv1.Phase_PHASE_RUNNING && phase != logv1.Phase_PHASE_PAUSED:
+	case vm.Placement == nil || !vm.Run || !hasGuest:
 		return cannot(text.DoesNotRun.With(), text.StartAndWait.With(op.Vm))
 	case vm.Restore != nil:
 		return cannot(text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With())
@@ -149,23 +158,30 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 	case vm.Placement.Leaving:
 		return cannot(text.IsLeaving.With(), text.WaitUntilElsewhere.With())
 	}
-	spec, generation := vm.Spec, vm.SpecGeneration
-	if runs := vm.Status.SpecGeneration; runs != generation {
-		i := slices.IndexFunc(tx.History(vm.Name), func(g *logv1.Generation) bool { return g.SpecGeneration == runs })
+
+	// The snapshot has the spec that the guest runs with, which may not be the newest.
+	spec := vm.Spec
+	generation := vm.Status.SpecGeneration
+	if generation != vm.SpecGeneration {
+		history := tx.History(vm.Name)
+		i := slices.IndexFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration == generation })
 		if i < 0 {
 			return cannot(text.SpecForgotten.With(), text.RestartFirst.With(op.Vm))
 		}
-		spec, generation = tx.History(vm.Name)[i].Spec, runs
+		spec = history[i].Spec
 		if why := vmspec.WhyNoSnapshot(spec); why != "" {
 			return cannot(text.RunningSpecCannot.With(why), text.RestartFirst.With(op.Vm))
 		}
 	}
+
 	node := copyNode(tx.Node(vm.Placement.NodeId))
 	size := tx.snapshotReservation(spec)
-	free := node.Host.GetFacts().GetCapacity().GetDiskMib() - min(node.Host.GetFacts().GetCapacity().GetDiskMib(), node.Host.GetAllocated().GetDiskMib())
+	capacity := node.Host.GetFacts().GetCapacity().GetDiskMib()
+	free := capacity - min(capacity, node.Host.GetAllocated().GetDiskMib())
 	if size > free {
 		return refuse(no, text.NoRoomForSnapshot, op.Vm, size, node.Name, free)
 	}
+
 	hash := sha256.Sum256(logv1.Encode(spec))
 	p := &logv1.VMSnapshot{
 		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Vm: vm.Name, VmUid: vm.Uid,
@@ -174,6 +190,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 		DiskMib: size, CreateTime: tx.wallTime(), Incarnation: vm.Placement.Incarnation, Volumes: tx.volumesToSave(vm, spec),
 	}
 	p.Pins, p.Runner = tx.buildOf(vm, generation)
+
 	tx.addReferences(record.InputArtifacts(spec, p.Pins), +1)
 	tx.accountSnapshot(node, p, +1)
 	tx.markKeepListChanged(node)
@@ -212,7 +229,8 @@ func (s *State) accountSnapshot(node *logv1.Node, p *logv1.VMSnapshot, sign int6
 // markKeepListChanged advances the revisions of node, so that the host fetches its new list of
 // snapshots to keep.
 func (tx *tx) markKeepListChanged(node *logv1.Node) {
-	node.Host.SnapshotRevision, node.Host.Revision = tx.index, tx.index
+	node.Host.SnapshotRevision = tx.index
+	node.Host.Revision = tx.index
 }
 
 func noSnapshot(name string) *logv1.Response {
@@ -248,7 +266,10 @@ func (tx *tx) cancelRestore(vm *logv1.VM, node *logv1.Node, why *text.Template) 
 
 func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 	old := tx.Snapshot(op.Name)
-	if old == nil || op.Uid != "" && op.Uid != old.Uid {
+	if old == nil {
+		return noSnapshot(op.Name)
+	}
+	if op.Uid != "" && op.Uid != old.Uid {
 		return noSnapshot(op.Name)
 	}
 	if old.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
@@ -264,6 +285,7 @@ func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SnapshotInUse, op.Name, record.DescribeNames(names))
 	}
+
 	p := clone(old)
 	p.State = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
 	tx.putRecord(snapshotKey(p.Name), p)
@@ -272,9 +294,12 @@ func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 		tx.dropSnapshot(nil, p, text.HostRemoved.With())
 		return snapshotResponse(p)
 	}
+
 	node = copyNode(node)
 	tx.markKeepListChanged(node)
-	if vm := tx.VMByUID(p.VmUid); old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && vm.GetPlacement().GetNodeId() == node.Id {
+	vm := tx.VMByUID(p.VmUid)
+	isOrdered := old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && vm.GetPlacement().GetNodeId() == node.Id
+	if isOrdered {
 		tx.putAssignment(copyVM(vm), node) // withdraws the order
 	} else {
 		tx.putRecord(nodeKey(node.Id), node)
@@ -322,7 +347,7 @@ func (tx *tx) applyKeepReport(node *logv1.Node, revision uint64, missing []strin
 		case !awaitsCleanup(p):
 		case p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING:
 			tx.dropSnapshot(node, p, text.HostDeletedIt.With())
-		default:
+		default: // a failed snapshot keeps its record, but no space
 			tx.accountSnapshot(node, p, -1)
 			p = clone(p)
 			p.DiskMib = 0
@@ -355,7 +380,8 @@ func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, o *logv1.Observat
 // modified node.
 func (tx *tx) failSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
 	p = clone(p)
-	p.State, p.Message = logv1.SnapshotState_SNAPSHOT_STATE_FAILED, why
+	p.State = logv1.SnapshotState_SNAPSHOT_STATE_FAILED
+	p.Message = why
 	tx.putRecord(snapshotKey(p.Name), p)
 	tx.markKeepListChanged(node)
 	tx.eventBy(tx.cmd.GetPrincipal(), "SnapshotFailed", p.Vm, p.VmUid, node.Name, text.SnapshotNote.With(p.Name, why))
@@ -384,6 +410,7 @@ func (s *State) checkRestorable(p *logv1.VMSnapshot, memory bool) *logv1.Respons
 	case !memory, vmspec.NixBuilt(p.Spec): // a runner includes its hypervisor
 		return nil
 	}
+
 	for _, f := range node.Host.GetFacts().GetHypervisors() {
 		if f.Hypervisor == p.Hypervisor && f.Version != p.Image.GetVersion() {
 			return refuse(no, text.SnapshotOtherVersion, p.Name, hypervisor.NameOf(p.Hypervisor), p.Image.GetVersion(), p.Node, f.Version)
@@ -414,6 +441,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	if resp := tx.checkRestorable(p, true); resp != nil {
 		return resp
 	}
+
 	vm := tx.VMByUID(p.VmUid)
 	switch {
 	case vm == nil || vm.Deleting:
@@ -449,6 +477,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	if record.HasEnded(vm) && !vm.Placement.GetHeld() {
 		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "RestoreAsked", text.RestoreRequested.With(p.Name))
 	}
+
 	node := tx.reaccount(vm)
 	tx.failPendingSnapshots(node, vm)
 	tx.putAssignment(vm, node)
@@ -475,7 +504,10 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	tx.renameCloneVolumes(spec, op.Vm)
 	spec.Service = ""
 	for _, n := range spec.NetworkInterfaces() {
-		n.Address, n.Mac, n.Ports, n.Aliases = "", "", nil, nil
+		n.Address = ""
+		n.Mac = ""
+		n.Ports = nil
+		n.Aliases = nil
 		if op.Memory && tx.Network(n.GetNetwork()).GetSpec().GetBridge() != "" { // a routed network drops packets with the old addresses
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CloneSharesAddresses, p.Name, n.GetNetwork())
 		}
@@ -496,7 +528,8 @@ func (tx *tx) observeRestore(node *logv1.Node, vm *logv1.VM, index uint64) {
 func (s *State) checkNoSnapshots(n *logv1.Node) *logv1.Response {
 	var names []string
 	for _, p := range s.snapshotsAt(n.Id) {
-		if p.DiskMib > 0 || p.State != logv1.SnapshotState_SNAPSHOT_STATE_FAILED && p.State != logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
+		isGivenUp := p.State == logv1.SnapshotState_SNAPSHOT_STATE_FAILED || p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING
+		if p.DiskMib > 0 || !isGivenUp {
 			names = append(names, p.Name)
 		}
 	}

@@ -101,7 +101,8 @@ func TestSnapshotWithMissingFilesFails(t *testing.T) {
 	s := snapshotScene(t)
 	own := s.reservedMiB("n1")
 	s.accept(&logv1.CreateSnapshotOp{Name: "s", Vm: "web"})
-	uid, list := s.Snapshot("s").Uid, s.Node(1).Host.SnapshotRevision
+	uid := s.Snapshot("s").Uid
+	list := s.Node(1).Host.SnapshotRevision
 	s.reportKept(list, uid)
 	if p := s.Snapshot("s"); p.State != snapCreating || s.AwaitsKept(1, list, []string{uid}) {
 		t.Fatal("it is just being taken, and is missed", p)
@@ -261,7 +262,8 @@ func TestHostLossCancelsOrDelaysRestore(t *testing.T) {
 				s.accept(&logv1.RestoreSnapshotOp{Name: "s"})
 			}
 			vm := copyVM(s.VM(c.vm))
-			vm.Spec, vm.Placement = clone(vm.Spec), clone(vm.Placement)
+			vm.Spec = clone(vm.Spec)
+			vm.Placement = clone(vm.Placement)
 			vm.Spec.OnHostLoss = c.loss
 			vm.Placement.Lease = map[bool]logv1.LeaseClass{true: logv1.LeaseClass_LEASE_CLASS_SHORT, false: logv1.LeaseClass_LEASE_CLASS_LONG}[c.loss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE]
 			s.lastTx().putRecord(vmKey(vm.Name), vm)
@@ -416,7 +418,8 @@ func TestCreateSnapshotRefusals(t *testing.T) {
 
 func TestOnlyASteadilyRunningVMHasSnapshots(t *testing.T) {
 	request := func(op proto.Message) func(*scene) { return func(s *scene) { s.accept(op) } }
-	stopped, start := text.DoesNotRun.With(), text.StartAndWait.With("web")
+	stopped := text.DoesNotRun.With()
+	start := text.StartAndWait.With("web")
 	for _, c := range []struct {
 		change      func(*scene)
 		why, advice string
@@ -454,7 +457,10 @@ func TestSnapshotResultCountsOnceAndForItsOwnVM(t *testing.T) {
 	s.runVM("web", onHost("ant", snapshotSpec()))
 	s.runVM("db", onHost("ant", imageSpec()))
 	s.runVM("far", onHost("bee", imageSpec()))
-	good, bad, other, far := s.orderSnapshot("good", "web"), s.orderSnapshot("bad", "web"), s.orderSnapshot("other", "db"), s.orderSnapshot("distant", "far")
+	good := s.orderSnapshot("good", "web")
+	bad := s.orderSnapshot("bad", "web")
+	other := s.orderSnapshot("other", "db")
+	far := s.orderSnapshot("distant", "far")
 
 	wantPlaced := s.awaitDisk("ant")
 	s.reportResults("web", takenResult(other), takenResult(far), takenResult(good))
@@ -477,7 +483,8 @@ func TestSnapshotResultCountsOnceAndForItsOwnVM(t *testing.T) {
 func TestDeletedSnapshotIsWithdrawnFromItsHost(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", snapshotSpec())
-	ready, pending := s.takeSnapshot("ready", "web"), s.orderSnapshot("pending", "web")
+	ready := s.takeSnapshot("ready", "web")
+	pending := s.orderSnapshot("pending", "web")
 	s.refuse(&logv1.DeleteSnapshotOp{Name: "none"}, codeNotFound, text.SnapshotNotFound, "none")
 	p := s.accept(&logv1.DeleteSnapshotOp{Name: "ready"}).GetSnapshot()
 	s.wantKeepList("ant", pending.Uid)
@@ -497,7 +504,8 @@ func TestDeletedSnapshotIsWithdrawnFromItsHost(t *testing.T) {
 func TestRestoreStartsTheVMFromItsSnapshot(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", snapshotSpec())
-	unrelated, p := s.takeSnapshot("unrelated", "web"), s.takeSnapshot("snap", "web")
+	unrelated := s.takeSnapshot("unrelated", "web")
+	p := s.takeSnapshot("snap", "web")
 	s.orderSnapshot("pending", "web")
 	s.accept(pauseCmd("web", true, 0))
 	restore := &logv1.RestoreSnapshotOp{Name: "snap"}
@@ -664,7 +672,8 @@ func TestLabelDoesNotStallDeletionOfSnapshot(t *testing.T) {
 	if !s.AwaitsKept(1, list, nil) {
 		t.Error("the leader ignores the host's report")
 	}
-	if s.reportKept(list); s.Snapshot("s") != nil {
+	s.reportKept(list)
+	if s.Snapshot("s") != nil {
 		t.Errorf("the snapshot still exists: %v", s.Snapshot("s"))
 	}
 }
@@ -685,7 +694,9 @@ func TestSnapshotEventIsNotAboutLaterVMOfTheSameName(t *testing.T) {
 func TestMissingSnapshotAndShutdownInOneReport(t *testing.T) {
 	s := snapshotScene(t)
 	report := func(op *logv1.HostReportOp) {
-		op.NodeId, op.BootId, op.Epoch = 1, s.Node(1).Host.BootId, s.Node(1).Host.Epoch
+		op.NodeId = 1
+		op.BootId = s.Node(1).Host.BootId
+		op.Epoch = s.Node(1).Host.Epoch
 		s.apply(op)
 	}
 	p := s.readySnapshot("s")

@@ -95,17 +95,22 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, op.Name)
 	}
+
 	v := tx.newVolume(op.Name, fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), clone(op.Spec))
-	if v.Written = op.Written; v.Spec.Copies > 1 {
+	v.Written = op.Written
+	if v.Spec.Copies > 1 {
 		if resp := tx.checkCopyCount(v.Spec.Copies); resp != nil {
 			return resp
 		}
-		v.Replication, v.Spec.Format = &logv1.Replication{}, logv1.VolumeFormat_VOLUME_FORMAT_RAW
+		v.Replication = &logv1.Replication{}
+		v.Spec.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW
 	}
+
 	var node *logv1.Node
 	switch {
 	case op.Host != "":
-		switch node = tx.NodeByName(op.Host); {
+		node = tx.NodeByName(op.Host)
+		switch {
 		case node == nil:
 			return noNode(op.Host)
 		case node.Host.GetFacts() == nil:
@@ -115,10 +120,12 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 			return resp
 		}
 	case op.Written:
-		if node = tx.hostForVolume(v, op.Beside); node == nil {
+		node = tx.hostForVolume(v, op.Beside)
+		if node == nil {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoRoomForVolume, record.VolumeMiB(v))
 		}
 	}
+
 	if node != nil {
 		node = copyNode(node)
 		tx.bindVolume(v, node)
@@ -143,6 +150,7 @@ func (s *State) hostForVolume(v *logv1.ClusterVolume, beside *blixardv1.VMSpec) 
 		n.DiskMiB += s.ownDisksMiB(beside)
 	}
 	n.DiskMiB += record.VolumeMiB(v)
+
 	for h := range s.emptiestFirst(n) {
 		fits := h.Used.DiskMiB+n.DiskMiB <= h.Capacity.DiskMiB
 		if beside != nil {
@@ -203,6 +211,7 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 	if err := vmspec.ValidateVolume(v.Name, &logv1.VolumeSpec{SizeMib: op.SizeMib}); err != nil {
 		return &logv1.Response{Error: err}
 	}
+
 	e := tx.copySite().Edit(v)
 	if resp := tx.growCopies(e, op.SizeMib); resp != nil {
 		return resp
@@ -229,7 +238,7 @@ func (tx *tx) notifyVolumeUsers(v *logv1.ClusterVolume) {
 
 func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
 	v := tx.Volume(op.Name)
-	if v == nil || op.Uid != "" && op.Uid != v.Uid {
+	if v == nil || (op.Uid != "" && op.Uid != v.Uid) {
 		return noVolume(op.Name)
 	}
 	if v.Deleting {
@@ -245,8 +254,10 @@ func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
 // updated record.
 func (tx *tx) startVolumeDeletion(v *logv1.ClusterVolume) *logv1.ClusterVolume {
 	v = clone(v)
-	v.Deleting, v.OrderRevision = true, tx.index
-	v.Status.Phase, v.Status.Message = logv1.VolumePhase_VOLUME_PHASE_DELETING, text.HostIsDeletingIt.With(v.Node)
+	v.Deleting = true
+	v.OrderRevision = tx.index
+	v.Status.Phase = logv1.VolumePhase_VOLUME_PHASE_DELETING
+	v.Status.Message = text.HostIsDeletingIt.With(v.Node)
 	tx.removeCopies(v)
 	if n := tx.Node(v.NodeId); n.GetHost() == nil {
 		tx.dropVolume(v, nil)
@@ -264,7 +275,9 @@ func (tx *tx) dropVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	}
 	if len(v.Copies) > 0 {
 		v = clone(v)
-		v.NodeId, v.Node, v.Status.Message = 0, "", text.CopiesToDelete.With(tx.Node(v.Copies[0].NodeId).GetName())
+		v.NodeId = 0
+		v.Node = ""
+		v.Status.Message = text.CopiesToDelete.With(tx.Node(v.Copies[0].NodeId).GetName())
 		tx.putRecord(volumeKey(v.Name), v)
 		return
 	}
@@ -349,28 +362,33 @@ func (s *State) holdVolumes(vm *logv1.VM, unstored ...*logv1.ClusterVolume) *log
 	}
 
 	var list []*logv1.VolumeHold
-	var first *logv1.ClusterVolume
+	var anchor *logv1.ClusterVolume // an earlier volume of the spec that determines the host
 	for i, m := range vm.Spec.GetVolumes() {
 		v := find(m.Volume)
 		field := fmt.Sprintf("spec.volumes[%d]", i)
-		switch {
-		case v == nil:
+		if v == nil {
 			return refuseField(field, text.SpecVolumeNotFound, m.Volume)
+		}
+
+		getsCopy := v.Replication != nil && !m.ReadOnly // beside the other volumes
+		determinesHost := v.NodeId != 0 && !getsCopy
+		switch {
 		case v.Deleting:
 			return refuseField(field, text.VolumeDeleting, v.Name)
 		case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 			return refuseField(field, text.VolumeLost, v.Name, v.Status.Message)
 		case s.blockingUser(v.Uid, vm, m.ReadOnly) != "":
 			return refuseField(field, text.VolumeWritten, s.blockingUser(v.Uid, vm, m.ReadOnly), v.Name)
-		case first != nil && v.NodeId != 0 && v.NodeId != first.NodeId && (v.Replication == nil || m.ReadOnly):
-			return refuseField(field, text.VolumesApart, first.Name, first.Node, v.Name, v.Node)
+		case anchor != nil && determinesHost && v.NodeId != anchor.NodeId:
+			return refuseField(field, text.VolumesApart, anchor.Name, anchor.Node, v.Name, v.Node)
 		case v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !vmspec.Supports(vm.Spec, vmspec.Qcow2):
 			return refuseField(field, text.Qcow2Unsupported, v.Name)
-		case v.Replication != nil && !m.ReadOnly && !vmspec.Supports(vm.Spec, vmspec.Copies):
+		case getsCopy && !vmspec.Supports(vm.Spec, vmspec.Copies):
 			return refuseField(field, text.CopiesUnsupported, v.Name)
 		}
-		if v.NodeId != 0 && (v.Replication == nil || m.ReadOnly) { // a written volume gets a copy beside the others
-			first = v
+
+		if determinesHost {
+			anchor = v
 		}
 		list = append(list, &logv1.VolumeHold{Volume: v.Name, Uid: v.Uid, ReadOnly: m.ReadOnly})
 	}
@@ -495,8 +513,13 @@ func addVolumeWants(n *schedule.Need, v *logv1.ClusterVolume, readOnly bool) {
 // A VM that has lost its host takes a replicated volume from idle ones. Any unplaced VM does so from those that the volume has left.
 func (s *State) isOpenByOther(v *logv1.ClusterVolume, vm *logv1.VM) bool {
 	for other := range s.VolumeUses(v.Uid) {
-		takes := vm != nil && vm.Placement == nil && (vm.HostLoss != nil || other.Placement.GetNodeId() != v.NodeId)
-		if other.Uid != vm.GetUid() && other.Placement != nil && !(takes && other.Deallocated) {
+		if other.Uid == vm.GetUid() || other.Placement == nil {
+			continue
+		}
+
+		isUnplaced := vm != nil && vm.Placement == nil
+		takesFromIdle := isUnplaced && (vm.HostLoss != nil || other.Placement.GetNodeId() != v.NodeId)
+		if !other.Deallocated || !takesFromIdle {
 			return true
 		}
 	}
@@ -594,6 +617,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 	if inv == nil || h == nil || inv.Sequence <= h.VolumeSequence {
 		return nil
 	}
+
 	site := s.copySite()
 	site.Now = now
 	news := &logv1.VolumeNews{Revision: inv.Revision, Sequence: inv.Sequence}
@@ -612,25 +636,32 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		isRecordable := !r.Absent && (isKnown || len(news.Orphans) < s.retention.Orphans)
 
 		// After a restore, a host may have another copy than the one that it is to delete. The file is orphaned.
-		seen[r.Uid] = !v.GetDeleting() || v.NodeId != node || r.Absent || r.Copy == v.Copy
-		if c := copies.On(v, node); c != nil && v.Replication != nil && copies.IsOtherFile(c, r) && isRecordable {
+		isToDelete := v.GetDeleting() && v.NodeId == node
+		seen[r.Uid] = !isToDelete || r.Absent || r.Copy == v.Copy
+
+		hostCopy := copies.On(v, node)
+		isMirror := hostCopy != nil && v.Replication != nil
+		if isMirror && copies.IsOtherFile(hostCopy, r) && isRecordable {
 			news.Orphans = append(news.Orphans, r) // no mirror may be planned there again
 		}
+
 		switch {
 		case observeCopy(site, node, r, inv.Revision) != nil:
 			news.Changed = append(news.Changed, r)
-		case copies.On(v, node) != nil:
-			if c := copies.On(v, node); inv.Revision >= c.OrderRevision && copyGone(c, r) {
+		case hostCopy != nil:
+			if inv.Revision >= hostCopy.OrderRevision && copyGone(hostCopy, r) {
 				news.Gone = append(news.Gone, r.Uid)
 			}
 		case v == nil || v.NodeId != node:
 			if isRecordable {
 				news.Orphans = append(news.Orphans, r)
 			}
-		case !copies.IsStaleReport(v, r, inv.Revision) && (!logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r)):
+		case copies.IsStaleReport(v, r, inv.Revision):
+		case !logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r):
 			news.Changed = append(news.Changed, r)
 		}
 	}
+
 	s.CopiesOn(node, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
 		if !seen[v.Uid] && c.Removing && inv.Revision >= c.OrderRevision {
 			news.Gone = append(news.Gone, v.Uid)
@@ -643,6 +674,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 		}
 		return true
 	})
+
 	same := slices.EqualFunc(news.Orphans, h.OrphanVolumes, func(a, b *logv1.VolumeReport) bool { return logv1.Equal(a, b) })
 	hasNews := !same || len(news.Changed) > 0 || len(news.Gone) > 0
 	if !hasNews && !h.Unsearched {
@@ -710,6 +742,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		return
 	}
 	n.Host.VolumeSequence = news.Sequence
+
 	site := tx.copySite()
 	site.WallTime = tx.wallTime()
 	var made []*logv1.ClusterVolume
@@ -729,6 +762,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 			made = append(made, v)
 		}
 	}
+
 	for _, uid := range news.Gone {
 		v := tx.VolumeByUID(uid)
 		if c := copies.On(v, n.Id); c != nil {
@@ -746,6 +780,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		}
 		tx.loseVolume(v, n, text.HostLacksIt.With(n.Name))
 	}
+
 	n.Host.OrphanVolumes = tx.withoutRecorded(n.Id, news.Orphans)
 	n.Host.Unsearched = false
 	if len(made) == 0 {
@@ -935,7 +970,7 @@ func (s *State) reindexVolume(o, n *logv1.ClusterVolume) {
 	}
 }
 
-// reindexHolds updates volumeUsers when a VM changes from o to n. A VM that holds a volume both
+// reindexHolds updates idx.VolumeUsers when a VM changes from o to n. A VM that holds a volume both
 // read-only and writable counts as a writer.
 func (s *State) reindexHolds(o, n *logv1.VM) {
 	if slices.Equal(o.GetVolumes(), n.GetVolumes()) { // nearly every entry changes a VM, and leaves these pointers as they are
@@ -946,7 +981,7 @@ func (s *State) reindexHolds(o, n *logv1.VM) {
 	}
 	for _, h := range n.GetVolumes() {
 		key := h.Uid + "\x00" + n.Uid
-		reads, also := s.idx.VolumeUsers.Get(key)
-		s.idx.VolumeUsers.Set(key, h.ReadOnly && (!also || reads))
+		onlyReads, isListed := s.idx.VolumeUsers.Get(key)
+		s.idx.VolumeUsers.Set(key, h.ReadOnly && (!isListed || onlyReads))
 	}
 }

@@ -25,7 +25,8 @@ func storageScene(t testingT) *scene {
 		s.request(&logv1.AddNodeOp{Name: name, Address: "a", Host: true, Level: 1})
 	}
 	for _, id := range s.hostsByID() {
-		n, f := s.Node(id), defaultFacts()
+		n := s.Node(id)
+		f := defaultFacts()
 		f.Capacity = &logv1.Resources{Vcpus: 64, MemoryMib: 1 << 20, DiskMib: 1000}
 		if n.Host.Epoch == 0 {
 			s.apply(&logv1.HostBootOp{NodeId: n.Id, BootId: "b", Facts: f})
@@ -73,7 +74,8 @@ func (s *scene) sendInventory(host string, inv *logv1.VolumeInventory) {
 func (s *scene) runsNewest(name string) {
 	vm := s.VM(name)
 	o := observationOf(vm, logv1.Phase_PHASE_RUNNING)
-	o.SpecGeneration, o.Attempt = vm.SpecGeneration, vm.GetStatus().GetAttempt()+1
+	o.SpecGeneration = vm.SpecGeneration
+	o.Attempt = vm.GetStatus().GetAttempt() + 1
 	s.sendReport(vm.Placement.Node, o)
 }
 
@@ -86,7 +88,8 @@ func TestDeleteVMKeepsVolumes(t *testing.T) {
 		t.Fatal(v)
 	}
 	s.accept(createCmd("web", specWithVolumes("data")))
-	v, vm := s.Volume("data"), s.VM("web")
+	v := s.Volume("data")
+	vm := s.VM("web")
 	host := vm.Placement.NodeId
 	if v.NodeId != host || vm.Placement.DiskMib != 0 || s.Node(host).Host.Allocated.DiskMib != 300 {
 		t.Fatal(v, vm.Placement, s.Node(host).Host.Allocated)
@@ -279,7 +282,8 @@ func TestWrongVolumesAreRefused(t *testing.T) {
 func TestRandomVolumeCommandsKeepInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := storageScene(t)
-		volumes, vms := rapid.SampledFrom([]string{"v1", "v2", "v3", "v1:ro", "v2:ro"}), rapid.SampledFrom([]string{"a", "b", "c"})
+		volumes := rapid.SampledFrom([]string{"v1", "v2", "v3", "v1:ro", "v2:ro"})
+		vms := rapid.SampledFrom([]string{"a", "b", "c"})
 		name := func() string { n, _, _ := strings.Cut(volumes.Draw(t, "volume"), ":"); return n }
 		sequence := uint64(0)
 		for range rapid.IntRange(1, 50).Draw(t, "steps") {
@@ -318,7 +322,9 @@ func TestRandomVolumeCommandsKeepInvariants(t *testing.T) {
 }
 
 func (s *scene) checkVolumes(t *rapid.T) {
-	disk, writers, users := map[uint64]uint64{}, map[string]int{}, map[string]int{}
+	disk := map[uint64]uint64{}
+	writers := map[string]int{}
+	users := map[string]int{}
 	s.VMs("", func(vm *logv1.VM) bool {
 		if vm.Placement != nil {
 			disk[vm.Placement.NodeId] += vm.Placement.DiskMib
@@ -519,7 +525,8 @@ func TestGrownVolumeIsSentToItsHostAndItsVMs(t *testing.T) {
 	wantFields(t, s.accept(grow(30)).GetVolume(), fields{"Spec.SizeMib": 30, "Status": v.Status, "OrderRevision": 0})
 
 	spec := specWithVolumes("data:ro")
-	spec.Volumes[0].Disk, spec.Volumes[0].Limit = "vdb", &blixardv1.DiskLimit{OpsPerSecond: 90}
+	spec.Volumes[0].Disk = "vdb"
+	spec.Volumes[0].Limit = &blixardv1.DiskLimit{OpsPerSecond: 90}
 	s.accept(createCmd("unplaced", onHost("cat", clone(spec))))
 	s.runVM("web", spec)
 	s.runVM("db", spec)
@@ -702,7 +709,8 @@ func TestInventoryIsComparedWithTheState(t *testing.T) {
 	}
 	s.reportInventory("bee", 40)
 	reports[1].Error = "I/O"
-	foreign, unknown := &logv1.VolumeReport{Uid: s.addVolume("foreign", 5, "ant").Uid}, &logv1.VolumeReport{Uid: "3-4"}
+	foreign := &logv1.VolumeReport{Uid: s.addVolume("foreign", 5, "ant").Uid}
+	unknown := &logv1.VolumeReport{Uid: "3-4"}
 	inventory := &logv1.VolumeInventory{Revision: 77, Sequence: 40, Volumes: []*logv1.VolumeReport{reports[0], reports[1], foreign, unknown, {Uid: "3-5", Absent: true}}}
 	wantEqual(t, s.UnrecordedVolumes(s.id("bee"), inventory), nil)
 	inventory.Sequence++

@@ -22,7 +22,8 @@ func (tx *tx) editVoting() member.Group {
 
 // putServer stores a server with the event of its change.
 func (tx *tx) putServer(n *logv1.Node, e member.VoteEvent) {
-	if tx.putRecord(nodeKey(n.Id), n); e.Type != "" {
+	tx.putRecord(nodeKey(n.Id), n)
+	if e.Type != "" {
 		tx.addEvent(e.Type, "", n.Name, e.Message)
 	}
 }
@@ -32,6 +33,7 @@ func (tx *tx) setVote(op *logv1.SetVoteOp) *logv1.Response {
 	if old == nil {
 		return noNode(op.GetName())
 	}
+
 	n := copyNode(old)
 	e, err := tx.editVoting().SetVote(n, op.Vote, tx.index)
 	switch {
@@ -49,10 +51,13 @@ func (tx *tx) setAbsence(op *logv1.AbsenceOp) {
 	if !IsServer(old) || op.Absent == (old.Absence != nil) {
 		return
 	}
-	n, e := copyNode(old), member.VoteEvent{Type: "ServerReturned", Message: text.ServerReturned.With()}
-	if n.Absence = nil; op.Absent {
+
+	n := copyNode(old)
+	if op.Absent {
 		n.Absence = &logv1.Absence{LoggedTime: tx.meta.LoggedTime, Time: tx.timeBefore(member.VoterSilence(tx.meta.Settings))}
-		e = member.VoteEvent{Type: "ServerAbsent", Message: text.ServerAbsent.With()}
+		tx.putServer(n, member.VoteEvent{Type: "ServerAbsent", Message: text.ServerAbsent.With()})
+	} else {
+		n.Absence = nil
+		tx.putServer(n, member.VoteEvent{Type: "ServerReturned", Message: text.ServerReturned.With()})
 	}
-	tx.putServer(n, e)
 }

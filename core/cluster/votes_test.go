@@ -171,9 +171,12 @@ func TestDemotionKeepsTheQuorum(t *testing.T) {
 }
 
 func TestPromotedHostVotesAfterItHasStartedAsServer(t *testing.T) {
-	s, op := newScene(t, "ant"), &logv1.SetVoteOp{Name: "ant", Vote: true}
+	s := newScene(t, "ant")
+	op := &logv1.SetVoteOp{Name: "ant", Vote: true}
 	s.refuse(&logv1.SetVoteOp{Name: "ant"}, codePrecondition, text.DemoteHost, "ant")
-	silent, limited, full := s.fork(), s.fork(), s.fork()
+	silent := s.fork()
+	limited := s.fork()
+	full := s.fork()
 	silent.suspect("ant", true)
 	silent.refuse(op, codePrecondition, text.PromoteSilent, "ant")
 	limited.changeFacts("ant", fields{"HostOnly": true})

@@ -76,7 +76,8 @@ func edited[M proto.Message](m M, changes ...fields) M {
 				}
 				field = field.Elem().FieldByName(name)
 			}
-			if field.SetZero(); change[path] != nil {
+			field.SetZero()
+			if change[path] != nil {
 				field.Set(reflect.ValueOf(change[path]).Convert(field.Type()))
 			}
 		}
@@ -97,8 +98,8 @@ func wantFields(t testingT, m proto.Message, want fields) {
 				t.Fatalf("%s is missing in %v", path, m)
 			}
 		}
-		empty := got.IsZero() || got.Kind() == reflect.Slice && got.Len() == 0
-		if value == nil && !empty || value != nil && fmt.Sprint(got) != fmt.Sprint(value) {
+		empty := got.IsZero() || (got.Kind() == reflect.Slice && got.Len() == 0)
+		if (value == nil && !empty) || (value != nil && fmt.Sprint(got) != fmt.Sprint(value)) {
 			t.Errorf("%s is %q, want %q", path, fmt.Sprint(got), fmt.Sprint(value))
 		}
 	}

@@ -21,9 +21,12 @@ type News struct {
 // 0, it returns everything. ok is false if some of the changes are no longer retained. Events are
 // optional, because they are retained for the shortest time.
 func (s *State) Since(after uint64, events bool) (n News, ok bool) {
-	if after != 0 && (after < s.meta.GetRemovedFloor() || events && after < s.meta.GetEventFloor()) {
+	lacksRemovals := after < s.meta.GetRemovedFloor()
+	lacksEvents := events && after < s.meta.GetEventFloor()
+	if after != 0 && (lacksRemovals || lacksEvents) {
 		return News{}, false
 	}
+
 	from := sortKey(after + 1)
 	s.idx.ByRevision.Ascend(from, func(_ string, key string) bool {
 		r := getRecord[Resource](s, key)
@@ -33,6 +36,7 @@ func (s *State) Since(after uint64, events bool) (n News, ok bool) {
 		}
 		return true
 	})
+
 	if after != 0 {
 		ascendRecords(s, removedPrefix, from, func(r *logv1.Removed) bool {
 			n.Removed = append(n.Removed, r)
@@ -88,9 +92,11 @@ func (tx *tx) addTombstone(r *logv1.Removed) {
 	if tx.tombstoneCount <= tx.retention.Removals {
 		return
 	}
+
 	oldest := ""
 	tx.records.Ascend(removedPrefix, func(k string, r storedRecord) bool {
-		oldest, tx.meta.RemovedFloor = k, max(tx.meta.RemovedFloor, r.msg.(*logv1.Removed).Revision) // a restore raises the floor
+		oldest = k
+		tx.meta.RemovedFloor = max(tx.meta.RemovedFloor, r.msg.(*logv1.Removed).Revision) // a restore raises the floor
 		return false
 	})
 	tx.deleteRecord(oldest)

@@ -54,7 +54,9 @@ func (w *watcher) catchUp(s *State) error {
 	}
 	w.events += len(n.Events)
 	w.revision = s.Revision()
-	vms, nodes, events := map[string]*logv1.VM{}, map[uint64]*logv1.Node{}, 0
+	vms := map[string]*logv1.VM{}
+	nodes := map[uint64]*logv1.Node{}
+	events := 0
 	s.VMs("", func(vm *logv1.VM) bool { vms[vm.Uid] = s.Shown(vm); return true })
 	s.Nodes(func(n *logv1.Node) bool { nodes[n.Id] = n; return true })
 	s.Events(0, func(*logv1.Event) bool { events++; return true })
@@ -71,7 +73,8 @@ func TestSinceReproducesState(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := singleNodeScene(t)
 		s.bootHost("n1")
-		often, seldom := newWatcher(), newWatcher()
+		often := newWatcher()
+		seldom := newWatcher()
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			s.randomStep(t)
 			for _, w := range []*watcher{often, seldom} {
@@ -99,7 +102,8 @@ func TestSinceReportsGaps(t *testing.T) {
 		vm := s.VM(name)
 		s.request(&logv1.DeleteVMOp{Name: name})
 		o := observationOf(vm, logv1.Phase_PHASE_DELETING)
-		o.Removed, o.AssignmentRevision = true, s.VM(name).AssignmentRevision
+		o.Removed = true
+		o.AssignmentRevision = s.VM(name).AssignmentRevision
 		s.sendReport("n1", o)
 	}
 	create("a")
@@ -110,7 +114,9 @@ func TestSinceReportsGaps(t *testing.T) {
 	if n, ok := s.Since(w.revision, false); !ok || len(n.Removed) != 1 || n.Removed[0].Name != "a" {
 		t.Fatal(n, ok)
 	}
-	s.retention.Removals, s.retention.EventBytes, s.retention.EventAge = 100, 2000, 1<<62
+	s.retention.Removals = 100
+	s.retention.EventBytes = 2000
+	s.retention.EventAge = 1 << 62
 	for range s.retention.Removals {
 		create("b")
 		remove("b")
@@ -143,7 +149,8 @@ func TestEventsAreKeptForAWeek(t *testing.T) {
 		vm := s.request(createOp("a", 64, 1)).GetVm()
 		s.request(&logv1.DeleteVMOp{Name: "a"})
 		o := observationOf(vm, logv1.Phase_PHASE_DELETING)
-		o.Removed, o.AssignmentRevision = true, s.VM("a").AssignmentRevision
+		o.Removed = true
+		o.AssignmentRevision = s.VM("a").AssignmentRevision
 		s.sendReport("n1", o)
 	}
 	uids := map[string]bool{}
@@ -223,7 +230,8 @@ func TestSinceListsEachChangedResourceOnce(t *testing.T) {
 
 func TestSinceListsVMsOfAHostThatStopsResponding(t *testing.T) {
 	s := equippedScene(t)
-	web, db := s.runVM("web", onHost("ant", imageSpec())), s.runVM("db", onHost("ant", imageSpec()))
+	web := s.runVM("web", onHost("ant", imageSpec()))
+	db := s.runVM("db", onHost("ant", imageSpec()))
 	s.suspect("ant", true)
 	suspected := s.index
 	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})

@@ -42,7 +42,8 @@ func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 	}
 
 	for _, c := range e.Volume.Copies {
-		m, progress := c.Mirror, reported[c]
+		m := c.Mirror
+		progress := reported[c]
 		if m == nil {
 			continue
 		}
@@ -69,7 +70,8 @@ func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 
 // describeStall returns why a mirror makes no progress and what happens next, or "".
 func (s Site) describeStall(v *logv1.ClusterVolume, c *logv1.VolumeCopy) string {
-	host, limit := s.Node(c.NodeId).GetName(), text.Millis(s.Settings.GetCopyAbsenceMs())
+	host := s.Node(c.NodeId).GetName()
+	limit := text.Millis(s.Settings.GetCopyAbsenceMs())
 	switch c.Mirror.GetCondition() {
 	case unreachable:
 		return text.CopyUnreachable.With(v.Name, host, v.Node, limit)

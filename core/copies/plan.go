@@ -65,13 +65,19 @@ func responds(n *logv1.Node) bool {
 	return isMember(n) && !n.Host.Suspect && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 }
 
+// isSteady reports whether a host responds and is not being drained.
+func (s Site) isSteady(id uint64) bool {
+	n := s.Node(id)
+	return responds(n) && n.Drain == nil
+}
+
 // IsAtRest reports whether Plan certainly changes nothing, if that is true of each volume of the group. The test is cheap.
 // users is the argument of Writer.
 func (s Site) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) bool {
-	isSteady := func(node uint64) bool { return responds(s.Node(node)) && s.Node(node).Drain == nil }
 	needsStep := func(c *logv1.VolumeCopy) bool {
 		m := c.Mirror
-		return !staysInSync(m) || m.AbsentSince != 0 || m.Error != "" || !isSteady(c.NodeId) || s.isVerificationDue(m)
+		isHealthy := staysInSync(m) && m.AbsentSince == 0 && m.Error == ""
+		return !isHealthy || !s.isSteady(c.NodeId) || s.isVerificationDue(m)
 	}
 
 	r := v.Replication
@@ -80,7 +86,7 @@ func (s Site) IsAtRest(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool])
 		return true
 	case r.Restoring, Wanted(v) == 1, r.RecoverFrom != 0 || r.RepairFrom != 0:
 		return false
-	case !isSteady(v.NodeId) || v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
+	case !s.isSteady(v.NodeId) || v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
 		return false
 	}
 	return len(v.Copies) == Wanted(v)-1 && !s.isApart(v, users) && !slices.ContainsFunc(v.Copies, needsStep)
@@ -103,7 +109,11 @@ func (s Site) isApart(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) 
 // IsBeingCopied reports whether a responding host is still receiving a copy of a volume, or one is being retired.
 func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
 	hasWriter := responds(s.Node(v.NodeId)) && v.Status.GetMade() && slices.Contains(InSyncHosts(v), v.NodeId)
-	return hasWriter && !v.Replication.GetRestoring() && slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
+	if !hasWriter || v.Replication.GetRestoring() {
+		return false
+	}
+
+	return slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 		m := c.Mirror
 		canProgress := m != nil && !isFailing(m) && m.Condition != writerUnreadable
 		isChanging := canProgress && !staysInSync(m)
@@ -167,14 +177,19 @@ func (s Site) planBound(g Group, edits []*Edit) {
 // neededHosts returns the hosts that have an in-sync copy of each volume, unless enough of their successors are.
 // A VM starts only on such a host, so a small disk must keep its old copy while a large one catches up.
 func (s Site) neededHosts(edits []*Edit, hosts []uint64) []uint64 {
-	common, successors, wanted := InSyncHosts(edits[0].Volume), slices.Clone(hosts), len(hosts)
+	common := InSyncHosts(edits[0].Volume)
+	successors := slices.Clone(hosts)
+	wanted := len(hosts)
 	for _, e := range edits {
 		common = slices.DeleteFunc(common, func(id uint64) bool { return !slices.Contains(InSyncHosts(e.Volume), id) })
 		own := s.hostsFor(e.Volume, hosts)
 		successors = slices.DeleteFunc(successors, func(id uint64) bool { return !slices.Contains(own, id) })
 		wanted = min(wanted, Wanted(e.Volume))
 	}
-	if len(successors) < wanted || slices.ContainsFunc(successors, func(id uint64) bool { return !slices.Contains(common, id) }) {
+
+	lacksCopy := func(id uint64) bool { return !slices.Contains(common, id) }
+	awaitsSuccessor := len(successors) < wanted || slices.ContainsFunc(successors, lacksCopy)
+	if awaitsSuccessor {
 		return common
 	}
 	return nil
@@ -199,7 +214,8 @@ func (e *Edit) endReplication() {
 // trackAbsence notes since when each mirror is unusable, and forgets those whose host is gone.
 func (e *Edit) trackAbsence() {
 	for _, c := range slices.Clone(e.Volume.Copies) {
-		switch n, m := e.site.Node(c.NodeId), c.Mirror; {
+		n := e.site.Node(c.NodeId)
+		switch m := c.Mirror; {
 		case m == nil:
 		case !isMember(n):
 			e.forget(c.NodeId)
@@ -214,25 +230,35 @@ func (e *Edit) trackAbsence() {
 // promoteIdle promotes a mirror of each unused volume whose writer can't stay. A session on the new writer then
 // replaces missing copies. All volumes of the group get the same writer, if they can.
 func (s Site) promoteIdle(g Group, edits []*Edit) {
-	isGood := func(id uint64) bool { return responds(s.Node(id)) && s.Node(id).Drain == nil }
 	for _, e := range edits {
 		v := e.Volume
 		hosts := s.Startable(v)
+
+		isBesideVM := v.NodeId == g.Host && !hasLostWriter(v)
+		if isBesideVM || len(hosts) == 0 {
+			continue
+		}
+
 		best := s.mainHost(g, edits)
-		canJoin := best != v.NodeId && slices.Contains(hosts, best) && isGood(best)
-		switch {
-		case v.NodeId == g.Host && !hasLostWriter(v):
-			continue
-		case len(hosts) == 0 || hosts[0] == v.NodeId && isGood(v.NodeId) && !canJoin:
+		canJoinGroup := best != v.NodeId && slices.Contains(hosts, best) && s.isSteady(best)
+		isWriterStartable := hosts[0] == v.NodeId
+		if isWriterStartable && s.isSteady(v.NodeId) && !canJoinGroup {
 			continue
 		}
-		mayWrite := isGood
-		if !slices.ContainsFunc(hosts, isGood) && (hosts[0] != v.NodeId || !responds(s.Node(v.NodeId))) {
-			mayWrite = func(id uint64) bool { return responds(s.Node(id)) } // only a writer can pass its data on, also on a drained host
+
+		// Only a writer can pass its data on, so a drained host is better than no working writer.
+		mayWrite := s.isSteady
+		hasWorkingWriter := isWriterStartable && responds(s.Node(v.NodeId))
+		if !hasWorkingWriter && !slices.ContainsFunc(hosts, s.isSteady) {
+			mayWrite = func(id uint64) bool { return responds(s.Node(id)) }
 		}
+
 		hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == v.NodeId || !mayWrite(id) })
-		if i := slices.Index(hosts, best); len(hosts) > 0 {
-			e.Promote(hosts[max(i, 0)])
+		switch {
+		case slices.Contains(hosts, best):
+			e.Promote(best)
+		case len(hosts) > 0:
+			e.Promote(hosts[0])
 		}
 	}
 }
@@ -245,9 +271,11 @@ func (s Site) mainHost(g Group, edits []*Edit) uint64 {
 		if !isMember(n) {
 			continue
 		}
-		if !slices.ContainsFunc(edits, func(o *Edit) bool {
-			return o.Volume.NodeId != n.Id && On(o.Volume, n.Id) == nil && hasOtherFile(o.Volume, n)
-		}) {
+
+		hasOrphanThere := func(other *Edit) bool {
+			return other.Volume.NodeId != n.Id && On(other.Volume, n.Id) == nil && hasOtherFile(other.Volume, n)
+		}
+		if !slices.ContainsFunc(edits, hasOrphanThere) {
 			return cmp.Or(g.Host, n.Id)
 		}
 		member = cmp.Or(member, n.Id)
@@ -258,6 +286,32 @@ func (s Site) mainHost(g Group, edits []*Edit) uint64 {
 // chooseHosts returns the hosts for the copies of a group, the best first. Hosts that have copies are kept.
 func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 	hosts := []uint64{s.mainHost(g, edits)}
+	isShort := func(e *Edit) bool { return s.needsMore(e.Volume, hosts) }
+
+	// There are two rounds, because a host without room for all volumes may suffice for those that are still short.
+	existing := rankExistingHosts(g, edits)
+	for _, id := range slices.Repeat(existing, 2) {
+		if !slices.ContainsFunc(edits, isShort) || slices.Contains(hosts, id) {
+			continue
+		}
+		if n := s.Node(id); isMember(n) && n.Drain == nil && s.canKeep(edits, n, hosts) {
+			hosts = append(hosts, id)
+		}
+	}
+
+	for slices.ContainsFunc(edits, isShort) {
+		id := s.chooseNewHost(g, edits, hosts, existing)
+		if id == 0 {
+			break
+		}
+		hosts = append(hosts, id)
+	}
+	return hosts
+}
+
+// rankExistingHosts returns the hosts with copies of a group, those with the most first. A writer or an in-sync
+// mirror counts twice, and a retiring mirror not at all.
+func rankExistingHosts(g Group, edits []*Edit) []uint64 {
 	score := map[uint64]int{}
 	var existing []uint64
 	for _, e := range edits {
@@ -270,29 +324,16 @@ func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 		for _, c := range v.Copies {
 			if m := c.Mirror; m != nil && !m.Retiring {
 				existing = append(existing, c.NodeId)
-				if score[c.NodeId]++; m.InSync {
+				score[c.NodeId]++
+				if m.InSync {
 					score[c.NodeId]++
 				}
 			}
 		}
 	}
+
 	slices.SortFunc(existing, func(a, b uint64) int { return cmp.Or(score[b]-score[a], cmp.Compare(a, b)) })
-	isShort := func(e *Edit) bool { return s.needsMore(e.Volume, hosts) }
-	existing = slices.Compact(existing)
-	for _, id := range slices.Repeat(existing, 2) { // a host without room for all volumes may suffice for those that are still short
-		n := s.Node(id)
-		if slices.ContainsFunc(edits, isShort) && !slices.Contains(hosts, id) && isMember(n) && n.Drain == nil && s.canKeep(edits, n, hosts) {
-			hosts = append(hosts, id)
-		}
-	}
-	for slices.ContainsFunc(edits, isShort) {
-		id := s.chooseNewHost(g, edits, hosts, existing)
-		if id == 0 {
-			break
-		}
-		hosts = append(hosts, id)
-	}
-	return hosts
+	return slices.Compact(existing)
 }
 
 // hostsFor returns the best hosts of a group that can hold one of its volumes, as many as that wants.
@@ -345,19 +386,24 @@ func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) ui
 	var holders []uint64
 	for _, e := range edits {
 		if s.needsMore(e.Volume, hosts) {
-			mib, holders = mib+record.VolumeMiB(e.Volume), append(holders, s.hostsFor(e.Volume, hosts)...)
+			mib += record.VolumeMiB(e.Volume)
+			holders = append(holders, s.hostsFor(e.Volume, hosts)...)
 		}
 	}
+
 	var zones []string
 	for _, id := range holders {
 		if zone := s.Labels(s.Node(id))[schedule.ZoneLabel]; zone != "" {
 			zones = append(zones, zone)
 		}
 	}
+
 	for _, avoided := range [][]string{zones, nil} {
 		for n := range g.Candidates(mib, avoided) {
-			if !slices.Contains(hosts, n.Id) && !slices.Contains(existing, n.Id) &&
-				!slices.ContainsFunc(edits, func(e *Edit) bool { return hasOtherFile(e.Volume, n) }) {
+			if slices.Contains(hosts, n.Id) || slices.Contains(existing, n.Id) {
+				continue
+			}
+			if !slices.ContainsFunc(edits, func(e *Edit) bool { return hasOtherFile(e.Volume, n) }) {
 				return n.Id
 			}
 		}
@@ -381,37 +427,69 @@ func (s Site) freeMiB(n *logv1.Node) uint64 {
 // moveCopies adds the mirrors that hosts and target lack. Others are retired once enough copies on hosts are in sync,
 // except those on the needed hosts.
 func (e *Edit) moveCopies(hosts []uint64, target uint64, needed []uint64) {
-	v, s := e.Volume, e.site
+	v := e.Volume
+	s := e.site
 	inSync := InSyncHosts(v)
 	ready := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return !slices.Contains(inSync, id) })
+
 	if target != 0 && !slices.Contains(hosts, target) {
 		hosts = append(slices.Clip(hosts), target)
 	}
-	for _, id := range hosts {
-		n := s.Node(id)
-		if id == v.NodeId || len(inSync) == 0 || !responds(n) || On(v, id) != nil || !s.canHold(v, n) || len(v.Copies) >= maxMirrors {
-			continue
-		}
-		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Copy: s.Index, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Partial: true}})
-		e.Reorder()
-		e.addEvent("CopyPlanned", id, text.CopyPlanned)
+	hasSource := len(inSync) > 0
+	if hasSource {
+		e.addMirrors(hosts)
 	}
-	// A failing mirror stays until its replacement has a file. Otherwise its host could be chosen again, and displace that.
+
+	hasEnough := len(ready) >= Wanted(v)
+	mayDeleteRetired := hasSource && hasEnough && responds(s.Node(v.NodeId))
 	isCreating := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 		return c.Mirror != nil && !c.Mirror.Made && c.Mirror.Error == "" && slices.Contains(hosts, c.NodeId)
 	})
 	for _, c := range slices.Clone(v.Copies) {
-		switch m := c.Mirror; {
-		case m == nil || v.Replication.RecoverFrom == c.NodeId:
-		case staysInSync(m) && v.Replication.RepairFrom != 0: // the repair may need it
-		case s.isRetired(m) && len(inSync) > 0 && responds(s.Node(v.NodeId)) && len(ready) >= Wanted(v),
-			!m.Made && !slices.Contains(hosts, c.NodeId) && !(isCreating && m.Error != "" && s.isAbsentTooLong(m)):
+		m := c.Mirror
+		if m == nil || v.Replication.RecoverFrom == c.NodeId {
+			continue
+		}
+		if staysInSync(m) && v.Replication.RepairFrom != 0 { // the repair may need it
+			continue
+		}
+		if s.isRetired(m) && mayDeleteRetired {
 			e.giveUpMirror(c)
-		case m.Retiring != (len(ready) >= Wanted(v) && !slices.Contains(slices.Concat(hosts, needed), c.NodeId)):
-			m.Retiring = !m.Retiring
+			continue
+		}
+
+		// A failing mirror stays until its replacement has a file. Otherwise its host could be chosen again, and displace that.
+		awaitsReplacement := isCreating && m.Error != "" && s.isAbsentTooLong(m)
+		isChosen := slices.Contains(hosts, c.NodeId)
+		if !m.Made && !isChosen && !awaitsReplacement {
+			e.giveUpMirror(c)
+			continue
+		}
+
+		shouldRetire := hasEnough && !isChosen && !slices.Contains(needed, c.NodeId)
+		if m.Retiring != shouldRetire {
+			m.Retiring = shouldRetire
 			e.Reorder()
 			e.verifyBeforeRetiring(m)
 		}
+	}
+}
+
+// addMirrors plans a mirror on each of hosts that has no copy, and can get one now.
+func (e *Edit) addMirrors(hosts []uint64) {
+	v := e.Volume
+	for _, id := range hosts {
+		hasCopy := id == v.NodeId || On(v, id) != nil
+		if hasCopy || len(v.Copies) >= maxMirrors {
+			continue
+		}
+		if n := e.site.Node(id); !responds(n) || !e.site.canHold(v, n) {
+			continue
+		}
+
+		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Copy: e.site.Index, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Partial: true}})
+		e.Reorder()
+		e.addEvent("CopyPlanned", id, text.CopyPlanned)
 	}
 }
 

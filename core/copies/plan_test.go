@@ -121,7 +121,8 @@ func TestStoppedVMKeepsNoMirrorOnDrainedHost(t *testing.T) {
 }
 
 func TestVolumeStaysWithTheStoppedVMBesideIt(t *testing.T) {
-	beside, other := vmOn(3, 0, false), vmOn(1, 1, false)
+	beside := vmOn(3, 0, false)
+	other := vmOn(1, 1, false)
 	if v := planShared(0, other, beside); v.NodeId != 3 {
 		t.Errorf("got {%v}, want the writer to stay", v)
 	}
@@ -168,7 +169,8 @@ func TestHostThatCannotHoldVolumeTakesNoPlace(t *testing.T) {
 	} {
 		s := Site{Generation: 1, Now: 2e9, Settings: &logv1.Settings{CopyAbsenceMs: 1000}, Labels: noLabels, Node: func(id uint64) *logv1.Node {
 			h := cmp.Or(map[uint64]*logv1.HostState{1: c.host}[id], &logv1.HostState{})
-			h.EpochState, h.Facts = logv1.EpochState_EPOCH_STATE_ACTIVE, &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 10}}
+			h.EpochState = logv1.EpochState_EPOCH_STATE_ACTIVE
+			h.Facts = &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 10}}
 			return &logv1.Node{Id: id, Host: h}
 		}}
 		v := &logv1.ClusterVolume{

@@ -79,7 +79,8 @@ func (e *Edit) continueRecovery(isInUse bool) {
 
 // recoverFrom continues with a copy that lacks writes: an out-of-sync mirror, or the writer's outdated file.
 func (e *Edit) recoverFrom(chosen uint64) {
-	v, r := e.Volume, e.Volume.Replication
+	v := e.Volume
+	r := e.Volume.Replication
 
 	var newer []uint64
 	for _, c := range v.Copies { // any complete copy may have fallen out of sync later than the chosen one

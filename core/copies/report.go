@@ -27,7 +27,8 @@ const (
 // Observe applies a host's report about its copy, which is untrusted. revision is that of the orders which
 // the host had carried out. The status of the writer's copy is left to the caller.
 func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
-	v, c := e.Volume, On(e.Volume, node)
+	v := e.Volume
+	c := On(e.Volume, node)
 	isFromWriter := v.NodeId == node && !r.Absent && r.Copy == v.Copy
 
 	switch {
@@ -83,7 +84,8 @@ func (e *Edit) raiseConfirmed(confirmed *logv1.Checkpoint) {
 
 // noteHealed adds an event for each copy on which the session has begun to replace unreadable blocks.
 func (e *Edit) noteHealed(healed []*logv1.CopyID) {
-	v, r := e.Volume, e.Volume.Replication
+	v := e.Volume
+	r := e.Volume.Replication
 	for _, id := range healed {
 		isWriter := replica.SameCopy(id, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy})
 		if !isWriter && e.mirrorWithID(id) == nil {
@@ -117,7 +119,8 @@ func IsOtherFile(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 }
 
 func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
-	m, key := c.Mirror, r.Replication.GetKey()
+	m := c.Mirror
+	key := r.Replication.GetKey()
 
 	// The file of the last in-sync copy may return, as with a directory that was not mounted.
 	isLast := m.InSync && !slices.ContainsFunc(InSyncHosts(e.Volume), func(id uint64) bool { return id != c.NodeId && responds(e.site.Node(id)) })

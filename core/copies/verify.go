@@ -98,7 +98,8 @@ func endsVerification(change *logv1.InSyncChange, m *logv1.Mirror) bool {
 // finishVerification stores the untrusted result of a verification.
 func (e *Edit) finishVerification(c *logv1.VolumeCopy, differences []*logv1.Extent) {
 	m := c.Mirror
-	finished, wasRequested := m.Verification, m.VerificationRequested
+	finished := m.Verification
+	wasRequested := m.VerificationRequested
 	clearVerification(m)
 	m.Differences = clipExtents(differences, e.Volume.Spec.SizeMib<<20)
 

@@ -20,8 +20,13 @@ func Survives(vm *logv1.VM) bool {
 // IsRestoring reports whether a snapshot is about to replace the disks of a VM, whose mirrors must then stay out of sync.
 // A paused VM has not begun with that, or has finished. Both arguments may be nil.
 func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
-	return vm.GetRestore() != nil && vm.Placement != nil && !vm.Placement.Held && vm.Run && !record.HasFinished(vm) &&
-		vm.Status.GetPhase() != logv1.Phase_PHASE_PAUSED && from.GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
+	if vm.GetRestore() == nil || from.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY {
+		return false
+	}
+
+	mayStart := vm.Placement != nil && !vm.Placement.Held
+	shouldRun := vm.Run && !record.HasFinished(vm)
+	return mayStart && shouldRun && vm.Status.GetPhase() != logv1.Phase_PHASE_PAUSED
 }
 
 // Writer returns the VM whose volumes a volume stays beside, or nil. users yields the VMs that hold the volume, and
@@ -34,7 +39,8 @@ func Writer(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) (stopped *
 			return nil
 		case !vm.Deallocated:
 			return vm
-		case !readOnly && (stopped.GetPlacement() == nil || isBeside(vm, v) && !isBeside(stopped, v)):
+		case readOnly:
+		case stopped.GetPlacement() == nil, isBeside(vm, v) && !isBeside(stopped, v):
 			stopped = vm
 		}
 	}
@@ -131,6 +137,7 @@ func (s Site) CommonHosts(vm *logv1.VM) (nodes []uint64) {
 	if record.IsTiedByShare(vm) {
 		return nil
 	}
+
 	for i, h := range vm.Volumes {
 		v := s.Volume(h.Uid)
 		if h.ReadOnly || v.GetReplication() == nil {
@@ -216,10 +223,11 @@ func (s Site) Risk(vm *logv1.VM, servers iter.Seq[*logv1.Node], fits func(*logv1
 }
 
 func hasQuorumWithout(servers iter.Seq[*logv1.Node], node uint64) bool {
-	voters, remaining := 0, 0
+	var voters, remaining int
 	for n := range servers {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
-			if voters++; n.Id != node && record.Responds(n) {
+			voters++
+			if n.Id != node && record.Responds(n) {
 				remaining++
 			}
 		}
@@ -246,24 +254,36 @@ func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 	if risk != NoCopy {
 		return "; " + s.describeTakeover(vm, risk) + describeShortage(volumes)
 	}
+
 	hasNoSession := func(v *logv1.ClusterVolume) bool { return v.Replication.Epoch == nil }
-	if responds(s.Node(vm.Placement.NodeId)) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && slices.ContainsFunc(volumes, hasNoSession) {
+	isRunning := responds(s.Node(vm.Placement.NodeId)) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING
+	if isRunning && slices.ContainsFunc(volumes, hasNoSession) {
 		return fmt.Sprintf("; it would not survive the loss of its host until 'blixard vm restart %s' begins the copies", vm.Name)
 	}
-	for _, v := range volumes {
-		for _, c := range v.Copies {
-			if n := s.Node(c.NodeId); n != nil && s.WhyNotRecoverable(v, n) == nil {
-				if _, err := s.Recover(Group{Volumes: volumes}, n); err == nil {
-					return fmt.Sprintf("; 'blixard volume recover %s --from %s' continues with an older copy, and loses the newest writes", v.Name, n.Name)
-				}
-			}
-		}
+	if advice := s.describeRecovery(volumes); advice != "" {
+		return advice
 	}
 	if s.areScattered(vm, volumes) {
 		return fmt.Sprintf("; each disk has an in-sync copy, but no host has them all; 'blixard cluster remove %s --lost' collects them on one host",
 			vm.Placement.Node)
 	}
 	return "; it would not survive the loss of its host, because no other host has an in-sync copy of all its data" + s.describeRepair(volumes)
+}
+
+// describeRecovery returns the command that would recover all volumes from one host, or "".
+func (s Site) describeRecovery(volumes []*logv1.ClusterVolume) string {
+	for _, v := range volumes {
+		for _, c := range v.Copies {
+			n := s.Node(c.NodeId)
+			if n == nil || s.WhyNotRecoverable(v, n) != nil {
+				continue
+			}
+			if _, err := s.Recover(Group{Volumes: volumes}, n); err == nil {
+				return fmt.Sprintf("; 'blixard volume recover %s --from %s' continues with an older copy, and loses the newest writes", v.Name, n.Name)
+			}
+		}
+	}
+	return ""
 }
 
 // describeAwaitedCopy names a volume that lacks a copy on the only host that can run an unplaced VM, or returns "".
@@ -350,9 +370,12 @@ func (s Site) describeRepair(volumes []*logv1.ClusterVolume) string {
 	if i < 0 {
 		return ""
 	}
-	v, note := volumes[i], describeShortage(volumes[i:])
+
+	v := volumes[i]
+	note := describeShortage(volumes[i:])
 	for _, c := range v.Copies {
-		switch m, host := c.Mirror, s.Node(c.NodeId).GetName(); {
+		host := s.Node(c.NodeId).GetName()
+		switch m := c.Mirror; {
 		case m == nil || m.InSync || m.Retiring:
 		case m.Queued || s.describeStall(v, c) != "": // see DescribeFaults
 		case m.AbsentSince == 0:
@@ -374,6 +397,7 @@ func (s Site) describeTakeover(vm *logv1.VM, risk Risk) string {
 		}
 	}
 	hosts := strings.Join(names, " or ")
+
 	switch risk {
 	case Waits:
 		return fmt.Sprintf("%s has all its data, and takes over only after 'blixard node confirm-off %s'", hosts, vm.Placement.Node)
@@ -400,7 +424,9 @@ func describeShortage(volumes []*logv1.ClusterVolume) string {
 // WhyHostStays returns the refusal for the removal of a host that has the writer or a mirror of one of volumes, or nil.
 func WhyHostStays(n *logv1.Node, volumes []*logv1.ClusterVolume) *logv1.Error {
 	for _, v := range volumes {
-		if !v.Deleting && (v.NodeId == n.Id && Wanted(v) > 1 || On(v, n.Id).GetMirror() != nil) {
+		hasWriter := v.NodeId == n.Id && Wanted(v) > 1
+		hasMirror := On(v, n.Id).GetMirror() != nil
+		if !v.Deleting && (hasWriter || hasMirror) {
 			return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.NodeHasReplica, n.Name, v.Name)
 		}
 	}
@@ -415,6 +441,7 @@ func (s Site) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
 			nodes = append(nodes, id)
 		}
 	}
+
 	for _, h := range vm.Volumes {
 		if v := s.Volume(h.Uid); v != nil && !h.Leaving && vm.Spec.GetBoot() == nil {
 			add(v.NodeId)
@@ -425,6 +452,7 @@ func (s Site) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
 			}
 		}
 	}
+
 	for _, id := range vm.PreparedNodes {
 		if len(nodes) < int(vm.Spec.GetPrebuild()) {
 			add(id)

@@ -98,12 +98,15 @@ func (e *Edit) SetWanted(copies uint32) {
 // Grow sets the size of a volume and its mirrors, and returns their hosts.
 func (e *Edit) Grow(mib uint64) (nodes []uint64) {
 	v := e.Volume
-	v.Spec.SizeMib, nodes = mib, []uint64{v.NodeId}
+	v.Spec.SizeMib = mib
+	nodes = []uint64{v.NodeId}
 	for _, c := range v.Copies {
 		if c.Mirror != nil {
-			c.SizeMib, nodes = mib, append(nodes, c.NodeId)
+			c.SizeMib = mib
+			nodes = append(nodes, c.NodeId)
 		}
 	}
+
 	if v.NodeId != 0 {
 		v.Status.Message = text.VolumeGrowing.With(v.Node)
 		e.Reorder()
@@ -128,8 +131,11 @@ func (s Site) IsLost(v *logv1.ClusterVolume) bool {
 // Promote makes the mirror on a host the writer. No instance may have the volume open, except a source that
 // has handed its guest over. The caller has checked that the host is one of Startable.
 func (e *Edit) Promote(node uint64) {
-	v, c := e.Volume, On(e.Volume, node)
-	r, from, phase := v.Replication, v.NodeId, v.Status.GetPhase()
+	v := e.Volume
+	c := On(e.Volume, node)
+	r := v.Replication
+	from := v.NodeId
+	phase := v.Status.GetPhase()
 	if r.RepairFrom != 0 {
 		e.cancelRepair(text.CopiesHaveChanged.With())
 	}
@@ -165,7 +171,9 @@ func (e *Edit) Promote(node uint64) {
 
 // remove orders a host to delete its mirror, which no longer counts as in sync.
 func (e *Edit) remove(c *logv1.VolumeCopy) {
-	c.Mirror, c.Removing, c.OrderRevision = nil, true, e.site.Index
+	c.Mirror = nil
+	c.Removing = true
+	c.OrderRevision = e.site.Index
 	e.Reorder()
 }
 
@@ -178,10 +186,13 @@ func (e *Edit) forget(node uint64) {
 // Order returns the order for the copy of a replicated volume on a host, or nil if that copy is to be removed.
 // prefetch returns the files that the volume's VM needs.
 func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv1.ArtifactSource) *logv1.ReplicationOrder {
-	r, c := v.Replication, On(v, node)
-	if r == nil || v.Deleting || c != nil && c.Mirror == nil {
+	r := v.Replication
+	c := On(v, node)
+	isRemoved := v.Deleting || (c != nil && c.Mirror == nil)
+	if r == nil || isRemoved {
 		return nil
 	}
+
 	o := &logv1.ReplicationOrder{
 		Generation: s.Generation, Version: v.OrderRevision, Epoch: r.Epoch, SessionKey: r.SessionKey, Id: &logv1.CopyID{NodeId: node, Copy: v.Copy},
 	}
@@ -189,9 +200,11 @@ func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 		o.Confirmed = r.Confirmed
 	}
 	if c != nil {
-		o.Id.Copy, o.Prefetch = c.Copy, prefetch()
+		o.Id.Copy = c.Copy
+		o.Prefetch = prefetch()
 		return o
 	}
+
 	o.Writer = true
 	o.CatchUpBytesPerSecond = uint64(s.Settings.GetCatchUpMib()) << 20
 	for _, c := range v.Copies {

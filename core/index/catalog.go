@@ -26,23 +26,28 @@ func (x *Catalog) String() string { return fmt.Sprintf("%q %q", x.keys.Keys(), x
 
 // Update replaces the entries of the record old with those of now. Either may be nil.
 func (x *Catalog) Update(key string, old, now proto.Message) {
-	kind, oldName := identify(old)
+	oldKind, oldName := identify(old)
 	newKind, newName := identify(now)
-	if kind = max(kind, newKind); kind == 0 {
+	kind := max(oldKind, newKind) // a nil message has kind 0
+	if kind == 0 {
 		return
 	}
+
 	var oldBuffer, newBuffer [4]Term
-	was, is := appendState(oldBuffer[:0], old), appendState(newBuffer[:0], now)
+	oldTerms := appendState(oldBuffer[:0], old)
+	newTerms := appendState(newBuffer[:0], now)
 	if oldName != newName || !isSameConfig(old, now) {
-		was, is = appendConfig(was, old), appendConfig(is, now)
+		oldTerms = appendConfig(oldTerms, old)
+		newTerms = appendConfig(newTerms, now)
 	}
-	if oldName == newName && slices.Equal(was, is) {
+	if oldName == newName && slices.Equal(oldTerms, newTerms) {
 		return
 	}
-	for _, t := range was {
+
+	for _, t := range oldTerms {
 		x.keys.Delete(t.prefix(kind) + oldName)
 	}
-	for _, t := range is {
+	for _, t := range newTerms {
 		x.keys.Set(t.prefix(kind)+newName, key)
 	}
 }
@@ -55,19 +60,26 @@ func Find[M proto.Message](x *Catalog, after string, terms ...Term) iter.Seq[str
 	var none M
 	kind, _ := identify(none)
 	return func(yield func(string) bool) {
-		for from, matched, i := after+"\x00", 0, 0; ; i = (i + 1) % len(terms) {
+		from := after + "\x00" // the lowest name that can still match
+		matched := 0           // how many terms in a row have that name
+		for i := 0; ; i = (i + 1) % len(terms) {
 			name, key := x.seek(terms[i].prefix(kind), from)
 			if key == "" {
 				return
 			}
+
 			if name != from {
-				from, matched = name, 0
+				from = name
+				matched = 0
 			}
-			if matched++; matched == len(terms) {
+			matched++
+
+			if matched == len(terms) {
 				if !yield(key) {
 					return
 				}
-				from, matched = name+"\x00", 0
+				from = name + "\x00"
+				matched = 0
 			}
 		}
 	}
@@ -77,7 +89,8 @@ func Find[M proto.Message](x *Catalog, after string, terms ...Term) iter.Seq[str
 func (x *Catalog) seek(prefix, from string) (name, key string) {
 	x.keys.Ascend(prefix+from, func(entry, value string) bool {
 		if rest, ok := strings.CutPrefix(entry, prefix); ok {
-			name, key = rest, value
+			name = rest
+			key = value
 		}
 		return false
 	})

@@ -119,34 +119,41 @@ func appendConfig(terms []Term, record proto.Message) []Term {
 	if r, ok := record.(interface{ GetTags() *logv1.Tags }); ok {
 		labels = r.GetTags().GetLabels()
 	}
+
 	switch r := record.(type) {
 	case *logv1.VM:
 		if project := r.Tags.GetAnnotations()[vmspec.ProjectAnnotation]; project != "" {
 			terms = append(terms, OfProject(project))
 		}
-		for _, w := range r.Spec.NetworkInterfaces() {
-			for _, p := range w.Ports {
+		for _, nic := range r.Spec.NetworkInterfaces() {
+			for _, p := range nic.Ports {
 				terms = append(terms, NearPorts(p.HostPort, vmspec.LastPort(vmspec.HostPorts(p)))...)
 			}
 		}
 	case *logv1.Node:
-		terms, labels = appendIf(append(terms, Listed, AtLevel(r.Level)), HasNix, r.Host.GetFacts().GetNix()), placement.HostLabels(r)
+		terms = append(terms, Listed, AtLevel(r.Level))
+		terms = appendIf(terms, HasNix, r.Host.GetFacts().GetNix())
+		labels = placement.HostLabels(r)
 		for _, h := range r.Host.GetFacts().GetHypervisors() {
 			terms = appendIf(terms, WithHypervisor(h.Hypervisor, h.Version), h.Version != "")
 		}
 	case *logv1.ClusterVolume:
 		terms = appendIf(terms, Listed, r.Owner == "")
 	case *logv1.ClusterNetwork:
-		terms = appendIf(append(terms, Listed), ReachesHosts, len(r.Spec.GetHostPorts()) > 0)
+		terms = append(terms, Listed)
+		terms = appendIf(terms, ReachesHosts, len(r.Spec.GetHostPorts()) > 0)
 	case *logv1.VMSnapshot:
 		terms = append(terms, Listed, OfVM(r.Vm))
 	case *logv1.ArtifactRecord:
-		terms = appendNodes(append(terms, Listed), r.Nodes)
+		terms = append(terms, Listed)
+		terms = appendNodes(terms, r.Nodes)
 	case *logv1.Secret:
-		terms, labels = append(terms, Listed), r.Labels
+		terms = append(terms, Listed)
+		labels = r.Labels
 	case *logv1.User:
 		terms = append(terms, OnNode(r.NodeId))
 	}
+
 	if len(labels) == 0 {
 		return terms
 	}
@@ -164,7 +171,8 @@ func appendState(terms []Term, stored proto.Message) []Term {
 		return appendIf(terms, Searching, r.Search != nil)
 	case *logv1.Node:
 		terms = appendIf(terms, HadKeys, r.ServerSince != 0)
-		return appendIf(appendIf(terms, Searching, r.Host.GetUnsearched()), HasOrphans, len(r.Host.GetOrphanVolumes()) > 0)
+		terms = appendIf(terms, Searching, r.Host.GetUnsearched())
+		return appendIf(terms, HasOrphans, len(r.Host.GetOrphanVolumes()) > 0)
 	}
 	return terms
 }

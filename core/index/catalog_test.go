@@ -26,7 +26,8 @@ func TestFindAgreesWithScan(t *testing.T) {
 			x.Update("v/"+name, vms[name], now)
 			vms[name] = now
 		}
-		after, wanted := word.Draw(t, "after"), rapid.MapOfN(word, word, 1, 2).Draw(t, "wanted")
+		after := word.Draw(t, "after")
+		wanted := rapid.MapOfN(word, word, 1, 2).Draw(t, "wanted")
 		var want []string
 		for _, name := range slices.Sorted(maps.Keys(vms)) {
 			vm, _ := vms[name].(*logv1.VM)

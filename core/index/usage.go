@@ -21,6 +21,7 @@ type Usage struct {
 	counts sorted.Map[string, int] // kind, name, "\x00", name of a VM -> number of references
 }
 
+// The kinds with which the keys of Usage begin.
 const (
 	artifact  = "a"
 	secret    = "s"
@@ -56,7 +57,10 @@ func First(names iter.Seq[string], limit int) (list []string) {
 func (x *Usage) users(thing string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		prefix := thing + "\x00"
-		x.counts.Ascend(prefix, func(key string, _ int) bool { return strings.HasPrefix(key, prefix) && yield(key[len(prefix):]) })
+		x.counts.Ascend(prefix, func(key string, _ int) bool {
+			vm, ok := strings.CutPrefix(key, prefix)
+			return ok && yield(vm)
+		})
 	}
 }
 
@@ -67,9 +71,12 @@ func (x *Usage) UpdateVM(old, now *logv1.VM) {
 		x.countSpec(now.GetName(), now.GetSpec(), now.GetPins(), +1)
 		x.countSpec(old.GetName(), old.GetSpec(), old.GetPins(), -1)
 	}
-	if was, is := old.GetWrittenSpec().GetImage().GetReference(), now.GetWrittenSpec().GetImage().GetReference(); was != is {
-		x.countReference(now.GetName(), is, +1)
-		x.countReference(old.GetName(), was, -1)
+
+	oldImage := old.GetWrittenSpec().GetImage().GetReference()
+	newImage := now.GetWrittenSpec().GetImage().GetReference()
+	if oldImage != newImage {
+		x.countReference(now.GetName(), newImage, +1)
+		x.countReference(old.GetName(), oldImage, -1)
 	}
 }
 

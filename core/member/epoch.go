@@ -60,22 +60,28 @@ func (p PreviousBoot) Refusal(boot string, machine []string) string {
 	if h.EpochState == logv1.EpochState_EPOCH_STATE_OFF || sameMachine(was, machine) {
 		return ""
 	}
+
 	why := text.RebootedUnproven.With()
-	another := len(was) > 0 && len(machine) > 0
-	if another {
+	isOtherMachine := len(was) > 0 && len(machine) > 0
+	if isOtherMachine {
 		why = text.OtherMachine.With()
 	}
-	long, none := p.VMs[logv1.LeaseClass_LEASE_CLASS_LONG], p.VMs[logv1.LeaseClass_LEASE_CLASS_NONE]
 	confirm := "; " + text.ConfirmOffGivesLeases.With(p.Node.Name)
+
+	lacksIdentities := len(was) == 0 && len(machine) == 0
+	isClone := HasEvent(p.Node, EventCloned, boot)
+	longLeaseVM := p.VMs[logv1.LeaseClass_LEASE_CLASS_LONG]
+	noLeaseVM := p.VMs[logv1.LeaseClass_LEASE_CLASS_NONE]
+	needsLongWindow := longLeaseVM != "" || (noLeaseVM != "" && isOtherMachine)
 	switch {
-	case another && HasEvent(p.Node, EventCloned, boot):
+	case isOtherMachine && isClone:
 		return text.CopyIsOutdated.With(p.Node.Name)
-	case h.Shutdown.GetComplete() && len(was)+len(machine) == 0 && !HasEvent(p.Node, EventCloned, boot): // the disks of a clone may be outdated
+	case h.Shutdown.GetComplete() && lacksIdentities && !isClone: // the disks of a clone may be outdated
 		return ""
-	case none != "" && !p.OnlyVoter:
-		return text.OldMachineNoLease.With(why, none, confirm)
-	case (long != "" || none != "" && another) && h.EpochState != logv1.EpochState_EPOCH_STATE_FENCED_LONG:
-		return text.OldMachineUntilLease.With(why, cmp.Or(long, none), p.LongWindowEnd, confirm)
+	case noLeaseVM != "" && !p.OnlyVoter: // no deadline ends this VM, so waiting proves nothing
+		return text.OldMachineNoLease.With(why, noLeaseVM, confirm)
+	case needsLongWindow && h.EpochState != logv1.EpochState_EPOCH_STATE_FENCED_LONG:
+		return text.OldMachineUntilLease.With(why, cmp.Or(longLeaseVM, noLeaseVM), p.LongWindowEnd, confirm)
 	}
 	return ""
 }
@@ -86,12 +92,18 @@ func (p PreviousBoot) Refusal(boot string, machine []string) string {
 //   - The host is the only voter, and has no VM with a short lease.
 func (p PreviousBoot) NeedsFence(boot string, machine []string) bool {
 	h := p.Node.Host
-	if h.BootId == boot || HasEvent(p.Node, EventCloned, boot) || p.Refusal(boot, machine) != "" {
+	// The previous boot has not ended if it is this one, or has synced beside this one.
+	if h.BootId == boot || HasEvent(p.Node, EventCloned, boot) {
 		return true
 	}
+	if p.Refusal(boot, machine) != "" {
+		return true
+	}
+
 	was := h.GetFacts().GetMachineIds()
 	isRebooted := h.Shutdown.GetComplete() && (sameMachine(was, machine) || len(was)+len(machine) == 0)
-	return !isRebooted && (!p.OnlyVoter || p.VMs[logv1.LeaseClass_LEASE_CLASS_SHORT] != "")
+	isAloneWithoutShortLease := p.OnlyVoter && p.VMs[logv1.LeaseClass_LEASE_CLASS_SHORT] == ""
+	return !isRebooted && !isAloneWithoutShortLease
 }
 
 // NextShutdown returns a host's record of its shutdown after the report in the entry at index. nil
@@ -129,5 +141,6 @@ func ShutdownEvent(s *logv1.Shutdown) (kind, message string) {
 // ForgetRefusal deletes the refused boot of a host and the marks of all refusals, so that the next one of any boot is recorded again.
 func ForgetRefusal(h *logv1.HostState) {
 	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return strings.HasPrefix(b, EventRefused+" ") })
-	h.RefusedBoot, h.RefusedMachineIds = "", nil
+	h.RefusedBoot = ""
+	h.RefusedMachineIds = nil
 }

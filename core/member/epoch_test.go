@@ -14,8 +14,10 @@ func TestNeedsFence(t *testing.T) {
 		long  = logv1.LeaseClass_LEASE_CLASS_LONG
 		short = logv1.LeaseClass_LEASE_CLASS_SHORT
 	)
-	begun, complete := &logv1.Shutdown{Index: 7}, &logv1.Shutdown{Index: 7, Complete: true}
-	same, other := []string{"dmi:1"}, []string{"dmi:2"}
+	begun := &logv1.Shutdown{Index: 7}
+	complete := &logv1.Shutdown{Index: 7, Complete: true}
+	same := []string{"dmi:1"}
+	other := []string{"dmi:2"}
 	for _, c := range []struct {
 		name      string
 		shutdown  *logv1.Shutdown
@@ -61,17 +63,20 @@ func TestShutdownReplacesTheProofOfAMachineWithoutIdentity(t *testing.T) {
 func TestCloneBesideItsOriginalNeedsConfirmation(t *testing.T) {
 	h := &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_FENCED_LONG, Facts: &logv1.HostFacts{MachineIds: []string{"dmi:original"}},
 		RefusedBoots: []string{EventCloned + " clone"}}
-	p, other := PreviousBoot{Node: &logv1.Node{Host: h}}, []string{"dmi:other"}
+	p := PreviousBoot{Node: &logv1.Node{Host: h}}
+	other := []string{"dmi:other"}
 	if p.Refusal("clone", other) == "" || p.Refusal("moved disk", other) != "" {
 		t.Error("only the boot that has run beside the original must be refused")
 	}
-	if h.EpochState = logv1.EpochState_EPOCH_STATE_OFF; p.Refusal("clone", other) != "" {
+	h.EpochState = logv1.EpochState_EPOCH_STATE_OFF
+	if p.Refusal("clone", other) != "" {
 		t.Error("the confirmation has no effect")
 	}
 }
 
 func TestReportCompletesOnlyTheShutdownThatItNames(t *testing.T) {
-	begun, complete := &logv1.Shutdown{Index: 7}, &logv1.Shutdown{Index: 7, Complete: true}
+	begun := &logv1.Shutdown{Index: 7}
+	complete := &logv1.Shutdown{Index: 7, Complete: true}
 	for _, c := range []struct{ recorded, reported, want *logv1.Shutdown }{
 		{nil, nil, nil},
 		{nil, complete, &logv1.Shutdown{Index: 9}},
@@ -90,7 +95,8 @@ func TestReportCompletesOnlyTheShutdownThatItNames(t *testing.T) {
 // Seed 1240418: a late Sync of an earlier boot was refused last, and the refusal of the present boot was never shown again.
 func TestForgetRefusalForgetsEachRefusedBoot(t *testing.T) {
 	n := &logv1.Node{Host: &logv1.HostState{RefusedBoot: "late", RefusedBoots: []string{EventRefused + " present", EventCloned + " clone", EventRefused + " late"}}}
-	if ForgetRefusal(n.Host); HasEvent(n, EventRefused, "present") || HasEvent(n, EventRefused, "late") || !HasEvent(n, EventCloned, "clone") {
+	ForgetRefusal(n.Host)
+	if HasEvent(n, EventRefused, "present") || HasEvent(n, EventRefused, "late") || !HasEvent(n, EventCloned, "clone") {
 		t.Errorf("the marks are %q", n.Host.RefusedBoots)
 	}
 }

@@ -54,11 +54,17 @@ func EvictedListener(a *logv1.Authority, node func(id uint64) *logv1.Node) *logv
 // ReplaceKeys returns the record with new keys. The keys are refused if the record has changed since their
 // creation, because a server that was evicted meanwhile may have them.
 func ReplaceKeys(old, keys *logv1.Authority, node func(id uint64) *logv1.Node, index uint64) (*logv1.Authority, *logv1.Error) {
-	if keys.Revision != old.GetRevision() || EvictedListener(old, node) != nil {
-		return nil, text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.KeysChanged)
+	if keys.Revision != old.GetRevision() {
+		return nil, refusal(text.KeysChanged)
 	}
+	// An evicted server in the Raft configuration would receive the entry with the new keys.
+	if EvictedListener(old, node) != nil {
+		return nil, refusal(text.KeysChanged)
+	}
+
 	a := logv1.Clone(keys)
-	a.Revision, a.Evictions = index, nil
+	a.Revision = index
+	a.Evictions = nil
 	for _, e := range old.GetEvictions() {
 		a.Evictions = append(a.Evictions, &logv1.Eviction{Name: e.Name, NodeId: e.NodeId, KeysReplaced: true})
 	}
@@ -76,7 +82,9 @@ func RestoreAuthority(old *logv1.Authority) *logv1.Authority {
 // MayHaveKeys reports whether the eviction of a node must replace the keys. restored is Meta.restored. Any node
 // in a backup may have been promoted afterwards, so it counts until the restored cluster has new keys.
 func MayHaveKeys(a *logv1.Authority, n *logv1.Node, restored uint64) bool {
-	return hasHadKeys(n) || n.Id < restored && len(a.GetSecretId()) == 0
+	isFromBackup := n.Id < restored
+	hasNewKeys := len(a.GetSecretId()) > 0
+	return hasHadKeys(n) || (isFromBackup && !hasNewKeys)
 }
 
 // UsesRetiredKey reports whether a value was encrypted with a replaced secret. Each value begins with the id of its secret.
@@ -87,7 +95,7 @@ func UsesRetiredKey(a *logv1.Authority, encrypted []byte) bool {
 // CheckEncrypted returns why a value must not be stored.
 func CheckEncrypted(a *logv1.Authority, encrypted []byte) *logv1.Error {
 	if UsesRetiredKey(a, encrypted) {
-		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.KeysChanged)
+		return refusal(text.KeysChanged)
 	}
 	return nil
 }

@@ -23,7 +23,8 @@ func sameMachine(was, is []string) bool {
 		if !slices.ContainsFunc(is, ofKind) {
 			continue
 		}
-		common, all := 0, 0
+
+		var common, all int
 		for _, other := range was {
 			if ofKind(other) {
 				all++

@@ -54,11 +54,15 @@ func mayVote(n *logv1.Node) bool { return stays(n) && !n.Demoted }
 // keepsVote reports whether a server votes, and is neither removed nor demoted.
 func keepsVote(n *logv1.Node) bool { return n.Server == voter && !n.Demoted }
 
+func isAbsentVoter(n *logv1.Node) bool { return keepsVote(n) && n.Absence != nil }
+
+// standsBy reports whether a server waits for an open vote.
 func standsBy(n *logv1.Node) bool { return mayVote(n) && n.Standby && n.Server != voter }
 
 // shallVote reports whether a server votes, or will do so without an open vote.
 func shallVote(n *logv1.Node) bool { return mayVote(n) && !standsBy(n) }
 
+// isSpare reports whether a server stands by, and responds.
 func isSpare(n *logv1.Node) bool { return standsBy(n) && n.Absence == nil }
 
 // AwaitsStart reports whether a member was made a server, and its daemon has not started as one.
@@ -102,11 +106,14 @@ func (g Group) setOpen(n *logv1.Node, open int) {
 
 func (g Group) open() int { return int(g.Meta.OpenVotes) }
 
+// expectedVoters returns the number of voters once the spare servers have filled the open votes.
+func (g Group) expectedVoters() int { return g.count(shallVote) + min(g.open(), g.count(isSpare)) }
+
 // InvitedRole returns the role of a new invitation. While a voter is lost and has no replacement,
 // a further voter would only raise the quorum, so the invited machine stands by.
 func (g Group) InvitedRole(asked logv1.NodeRole) logv1.NodeRole {
-	lost := g.count(func(n *logv1.Node) bool { return keepsVote(n) && n.Absence != nil })
-	if asked != logv1.NodeRole_NODE_ROLE_HOST && lost > g.count(isSpare) && !g.IsFull() {
+	lacksReplacement := g.count(isAbsentVoter) > g.count(isSpare)
+	if asked != logv1.NodeRole_NODE_ROLE_HOST && lacksReplacement && !g.IsFull() {
 		return logv1.NodeRole_NODE_ROLE_STANDBY
 	}
 	return asked
@@ -117,7 +124,7 @@ func (g Group) AdmitsServer(role logv1.NodeRole) bool {
 	if role != logv1.NodeRole_NODE_ROLE_UNSPECIFIED {
 		return role != logv1.NodeRole_NODE_ROLE_HOST
 	}
-	return g.count(shallVote)+min(g.open(), g.count(isSpare)) < usualVoters && !g.IsFull()
+	return g.expectedVoters() < usualVoters && !g.IsFull()
 }
 
 // Admit records when a new server votes, by the role of its invitation.
@@ -135,9 +142,11 @@ func (g Group) openUsualVotes(n *logv1.Node) {
 // Readmit makes a node of an earlier generation a server again, at a log index. The node keeps the
 // role that it has in the backup, except that the first server always votes.
 func (g Group) Readmit(n *logv1.Node, index uint64) {
-	n.Server, n.ServerSince = joining, index
+	n.Server = joining
+	n.ServerSince = index
 	if len(g.Meta.Voters) == 0 {
-		n.Demoted, n.Standby = false, false
+		n.Demoted = false
+		n.Standby = false
 	} else if standsBy(n) {
 		g.openUsualVotes(n)
 	}
@@ -151,6 +160,7 @@ func (g Group) Remove(n *logv1.Node) *logv1.Error {
 	case slices.Equal(g.Meta.Voters, []uint64{n.Id}), mayVote(n) && others.count(mayVote) == 0:
 		return refusal(text.OnlyVoter, n.Name)
 	}
+
 	open := g.open()
 	if keepsVote(n) {
 		open++
@@ -174,24 +184,29 @@ func (g Group) SetVote(n *logv1.Node, vote bool, index uint64) (VoteEvent, *logv
 // promote orders a vote for a node. A host becomes a server.
 func (g Group) promote(n *logv1.Node, index uint64) (VoteEvent, *logv1.Error) {
 	isHost := n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED
+	isReachable := !n.Host.GetSuspect() && n.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && n.Address != ""
 	switch {
 	case !isHost && shallVote(n):
 		return VoteEvent{}, nil
-	case n.Server != voter && n.Absence != nil,
-		isHost && (n.Host.GetSuspect() || n.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || n.Address == ""):
+	case n.Server != voter && n.Absence != nil, isHost && !isReachable:
 		return VoteEvent{}, refusal(text.PromoteSilent, n.Name)
 	case isHost && n.Host.GetFacts().GetHostOnly():
 		return VoteEvent{}, refusal(text.PromoteHostOnly, n.Name)
 	case isHost && g.IsFull():
 		return VoteEvent{}, refusal(text.PromoteBeyondLimit, MaxServers)
 	}
-	open, message := g.open(), text.PromoteOrdered
+
+	open := g.open()
+	message := text.PromoteOrdered
 	if isHost {
-		n.Server, n.ServerSince, message = joining, index, text.PromoteHostOrdered
+		n.Server = joining
+		n.ServerSince = index
+		message = text.PromoteHostOrdered
 	} else if standsBy(n) {
 		open--
 	}
-	n.Demoted, n.Standby = false, false
+	n.Demoted = false
+	n.Standby = false
 	g.setOpen(n, open)
 	return VoteEvent{"NodePromoted", message.With()}, nil
 }
@@ -209,9 +224,10 @@ func (g Group) demote(n *logv1.Node) (VoteEvent, *logv1.Error) {
 	case rest == 0:
 		return VoteEvent{}, refusal(text.OnlyVoter, n.Name)
 	case n.Server == voter && responding <= rest/2:
-		absent := others.Servers[slices.IndexFunc(others.Servers, func(n *logv1.Node) bool { return keepsVote(n) && n.Absence != nil })]
+		absent := others.Servers[slices.IndexFunc(others.Servers, isAbsentVoter)]
 		return VoteEvent{}, refusal(text.DemoteLosesQuorum, n.Name, responding, rest, absent.Name)
 	}
+
 	n.Demoted = true
 	g.setOpen(n, g.open())
 	return VoteEvent{"NodeDemoted", text.DemoteOrdered.With()}, nil
@@ -226,6 +242,7 @@ func (g Group) Follow(n *logv1.Node) VoteEvent {
 	case slices.Contains(g.Meta.Learners, n.Id):
 		n.Server = learner
 	}
+
 	switch {
 	case was == learner && n.Server == voter:
 		if n.Standby {
@@ -237,6 +254,8 @@ func (g Group) Follow(n *logv1.Node) VoteEvent {
 	case n.Demoted:
 		return VoteEvent{"VoteLost", text.VoteGivenUp.With(len(g.Meta.Voters))}
 	}
+
+	// The voter has lost its vote by its absence, so another server may take it.
 	n.Standby = true
 	g.setOpen(n, g.open()+1)
 	return VoteEvent{"VoteLost", text.VoteOfAbsent.With(g.absenceLimit())}
@@ -263,7 +282,7 @@ func (g Group) Explain(n *logv1.Node) string {
 		return n.Name + " has no vote, and does not respond"
 	case n.Standby && g.open() == 0:
 		return fmt.Sprintf("%s has no vote, and replaces a voter that is removed or has been absent for %s", n.Name, g.absenceLimit())
-	case n.Standby && g.count(shallVote)+min(g.open(), g.count(isSpare)) < usualVoters && len(g.Meta.Voters) == 1:
+	case n.Standby && g.expectedVoters() < usualVoters && len(g.Meta.Voters) == 1:
 		return n.Name + " votes when a third server has joined"
 	}
 	return n.Name + " votes when it has copied the state of the cluster"

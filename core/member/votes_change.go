@@ -32,10 +32,16 @@ type Leader struct {
 // Next returns the next change of the Raft configuration, or id 0. A leaving voter goes before
 // its replacement votes, and a demoted voter after it.
 func (g Group) Next(l Leader) (id uint64, to Place) {
-	for _, step := range []struct {
+	steps := []struct {
 		to    Place
 		isDue func(Group, Leader, *logv1.Node) bool
-	}{{Outside, Group.isRemovalDue}, {Learner, Group.isJoinDue}, {Voter, Group.isPromotionDue}, {Learner, Group.isDemotionDue}} {
+	}{
+		{Outside, Group.isRemovalDue},
+		{Learner, Group.isJoinDue},
+		{Voter, Group.isPromotionDue},
+		{Learner, Group.isDemotionDue},
+	}
+	for _, step := range steps {
 		for _, n := range g.Servers {
 			if step.isDue(g, l, n) {
 				return n.Id, step.to
@@ -52,16 +58,24 @@ func (Group) isRemovalDue(l Leader, n *logv1.Node) bool {
 }
 
 func (g Group) isJoinDue(_ Leader, n *logv1.Node) bool {
-	return n.Server == joining && !AwaitsStart(n) && !slices.Contains(g.Meta.Voters, n.Id) && !slices.Contains(g.Meta.Learners, n.Id)
+	isConfigured := slices.Contains(g.Meta.Voters, n.Id) || slices.Contains(g.Meta.Learners, n.Id)
+	return n.Server == joining && !AwaitsStart(n) && !isConfigured
 }
 
 func (g Group) isPromotionDue(l Leader, n *logv1.Node) bool {
 	if !g.mayGainVote(n) || !l.HasCaughtUp(n.Id) {
 		return false
 	}
-	if !n.Standby || len(g.Meta.Voters) > 1 || !slices.ContainsFunc(g.Servers, func(s *logv1.Node) bool { return s.Id == l.ID && mayVote(s) }) {
+	if !n.Standby || len(g.Meta.Voters) > 1 {
 		return true
 	}
+
+	// The only voter can't give up its vote before another server has one.
+	leaderKeepsVote := slices.ContainsFunc(g.Servers, func(s *logv1.Node) bool { return s.Id == l.ID && mayVote(s) })
+	if !leaderKeepsVote {
+		return true
+	}
+
 	// Two voters stop when either is lost, so a third must be ready.
 	return slices.ContainsFunc(g.without(n.Id).Servers, func(s *logv1.Node) bool {
 		return g.mayGainVote(s) && l.HasCaughtUp(s.Id) && (!s.Standby || g.open() > 1)
@@ -69,10 +83,20 @@ func (g Group) isPromotionDue(l Leader, n *logv1.Node) bool {
 }
 
 func (g Group) isDemotionDue(l Leader, n *logv1.Node) bool {
-	if !g.mayLoseVote(n, l.Now) || !l.HasQuorumWithout(n.Id, n.Revision) {
+	if !g.mayLoseVote(n, l.Now) {
 		return false
 	}
-	return n.Demoted || l.IsSilent(n.Id) && slices.ContainsFunc(g.Servers, func(s *logv1.Node) bool { return standsBy(s) && l.HasCaughtUp(s.Id) })
+	// Without a quorum of the remaining voters, the cluster could commit nothing after the change.
+	if !l.HasQuorumWithout(n.Id, n.Revision) {
+		return false
+	}
+	if n.Demoted {
+		return true
+	}
+
+	// The recorded absence may be outdated, so this leader must have observed the silence too.
+	canReplace := func(s *logv1.Node) bool { return standsBy(s) && l.HasCaughtUp(s.Id) }
+	return l.IsSilent(n.Id) && slices.ContainsFunc(g.Servers, canReplace)
 }
 
 func (g Group) mayGainVote(n *logv1.Node) bool {
@@ -81,7 +105,11 @@ func (g Group) mayGainVote(n *logv1.Node) bool {
 
 func (g Group) mayLoseVote(n *logv1.Node, now uint64) bool {
 	isOverdue := n.Absence != nil && now >= n.Absence.LoggedTime+uint64(g.absenceLimit())*1e6
-	return n.Server == voter && (n.Demoted || isOverdue && g.count(standsBy) > 0) && g.without(n.Id).count(keepsVote) > 0
+	isReplaceable := isOverdue && g.count(standsBy) > 0
+	if n.Server != voter || (!n.Demoted && !isReplaceable) {
+		return false
+	}
+	return g.without(n.Id).count(keepsVote) > 0
 }
 
 // Allows reports whether a committed change, proposed at a logged time, may still be applied. The

@@ -25,10 +25,12 @@ const CrashLoops = 3
 
 // DescribeRestart returns the failure after which a VM was restarted, or "".
 func DescribeRestart(vm *logv1.VM) string {
-	f, st := vm.GetStatus().GetLastFailure(), vm.GetStatus()
+	f := vm.GetStatus().GetLastFailure()
+	st := vm.GetStatus()
 	if f == nil || st.GetAttempt() <= f.Attempt || !vm.Run || vm.Paused {
 		return ""
 	}
+
 	why := f.Reason + ": " + FirstLine(f.Message)
 	if f.Reason == "Unhealthy" {
 		why = FirstLine(f.Message)
@@ -39,17 +41,23 @@ func DescribeRestart(vm *logv1.VM) string {
 
 // DescribeStop adds the reason to the reported status of a placed VM that the cluster stops. The host gets the order without its reason.
 func DescribeStop(st *logv1.VMStatus, vm *logv1.VM, movesOffline, isStoppedForMove, awaitsDisks bool) {
-	switch p, isKeptStopped := vm.Placement, vm.Run && st.Phase == logv1.Phase_PHASE_STOPPED; {
+	p := vm.Placement
+	isKeptStopped := vm.Run && st.Phase == logv1.Phase_PHASE_STOPPED
+
+	switch {
 	case p.Leaving && st.Phase == logv1.Phase_PHASE_DELETING:
-		st.Phase, st.Reason = logv1.Phase_PHASE_STOPPING, "Moving"
+		st.Phase = logv1.Phase_PHASE_STOPPING
+		st.Reason = "Moving"
 		st.Message = text.LeavesDrained.With(p.Node)
 		if movesOffline || p.UnlessRun || p.Evacuated {
 			st.Message = text.Leaves.With(p.Node)
 		}
 	case isStoppedForMove && st.Phase == logv1.Phase_PHASE_STOPPING:
-		st.Reason, st.Message = "Moving", text.Leaves.With(p.Node)
+		st.Reason = "Moving"
+		st.Message = text.Leaves.With(p.Node)
 	case isKeptStopped && p.Held:
-		st.Reason, st.Message = "HostDrained", text.HeldByDrain.With(p.Node)
+		st.Reason = "HostDrained"
+		st.Message = text.HeldByDrain.With(p.Node)
 	case isKeptStopped && st.Reason == "Stopped" && isStoppedForMove:
 		st.Message = text.Leaves.With(p.Node)
 	case isKeptStopped && st.Reason == "Stopped" && awaitsDisks:
@@ -95,10 +103,16 @@ func DescribeEarlierHost(vm *logv1.VM) string {
 // DescribeHostLoss returns which host was lost before a VM was started where it is; "" if none was, or if
 // the VM has failed by itself since.
 func DescribeHostLoss(vm *logv1.VM) string {
-	l, f := vm.HostLoss, vm.GetStatus().GetLastFailure()
-	if l == nil || !vm.Run || f != nil && f.Time.AsTime().After(l.Time.AsTime()) {
+	l := vm.HostLoss
+	f := vm.GetStatus().GetLastFailure()
+	if l == nil || !vm.Run {
 		return ""
 	}
+	hasFailedSince := f != nil && f.Time.AsTime().After(l.Time.AsTime())
+	if hasFailedSince {
+		return ""
+	}
+
 	when := ""
 	if l.Time != nil {
 		when = " at " + l.Time.AsTime().Format("2006-01-02 15:04:05 UTC")
@@ -209,11 +223,15 @@ func DescribeNames(names []string) string {
 
 // DescribeMemory returns how much memory a guest has, if that differs from its spec; otherwise "".
 func DescribeMemory(vm *logv1.VM) string {
-	st, want := vm.GetStatus(), vm.GetSpec().MemoryMiB()
-	boot, has := st.GetBootedMemoryMib(), st.GetMemoryMib()
-	if boot == 0 || boot == want && has == want {
+	st := vm.GetStatus()
+	want := vm.GetSpec().MemoryMiB()
+	boot := st.GetBootedMemoryMib()
+	has := st.GetMemoryMib()
+	matchesSpec := boot == want && has == want
+	if boot == 0 || matchesSpec {
 		return ""
 	}
+
 	why := fmt.Sprintf("%d MiB, as at its start", boot)
 	if has != boot && has != 0 {
 		why = fmt.Sprintf("%d of the %d MiB that it was started with; the balloon holds the rest, which stays reserved until the next start", has, boot)

@@ -21,5 +21,8 @@ func Responds(n *logv1.Node) bool {
 		return false
 	}
 	h := n.Host
-	return h.GetEpoch() == 0 || h.Lapsed || h.RefusedBoot != "" || !h.Suspect && h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+	if h.GetEpoch() == 0 || h.Lapsed || h.RefusedBoot != "" {
+		return true
+	}
+	return !h.Suspect && h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 }

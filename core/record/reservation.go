@@ -26,14 +26,18 @@ import (
 func Reserve(node *logv1.Node, p *logv1.Placement) {
 	ReserveDisk(node, int64(p.DiskMib))
 	a := node.Host.Allocated
-	a.Vcpus, a.MemoryMib, node.Host.Instances = a.Vcpus+p.Vcpus, a.MemoryMib+p.MemoryMib, node.Host.Instances+1
+	a.Vcpus += p.Vcpus
+	a.MemoryMib += p.MemoryMib
+	node.Host.Instances++
 }
 
 // Release subtracts a placement from the sums of a host.
 func Release(node *logv1.Node, p *logv1.Placement) {
 	ReserveDisk(node, -int64(p.DiskMib))
 	a := node.Host.Allocated
-	a.Vcpus, a.MemoryMib, node.Host.Instances = a.Vcpus-p.Vcpus, a.MemoryMib-p.MemoryMib, node.Host.Instances-1
+	a.Vcpus -= p.Vcpus
+	a.MemoryMib -= p.MemoryMib
+	node.Host.Instances--
 }
 
 // ReserveDisk adds mib, which may be negative, to the reserved disk space of a host.
@@ -55,7 +59,10 @@ func Deallocate(vm *logv1.VM, node *logv1.Node) {
 // TrimReservation reduces the placement of a deallocated VM to what it keeps.
 func TrimReservation(vm *logv1.VM) {
 	p := vm.Placement
-	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = 0, 0, KeptDiskMiB(vm.Spec, p.DiskMib), nil
+	p.Vcpus = 0
+	p.MemoryMib = 0
+	p.DiskMib = KeptDiskMiB(vm.Spec, p.DiskMib)
+	p.Ports = nil
 }
 
 // KeptDiskMiB returns how much of the mib that a placement reserves stays reserved for a deallocated VM. The
@@ -131,17 +138,20 @@ var amounts = map[schedule.Kind]func(*logv1.Placement) uint64{
 }
 
 // LargestUsers returns a clause with the VMs of placed that use most of the first resource that a host lacks for a need, or "".
-// volume returns the record with a name.
+// volume returns the record with a name. LargestUsers may reorder placed.
 func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volume func(string) *logv1.ClusterVolume) string {
 	obstacles := schedule.Obstacles(nil, h, need)
 	i := slices.IndexFunc(obstacles, func(o schedule.Obstacle) bool { return amounts[o.Kind] != nil })
 	if i < 0 {
 		return ""
 	}
-	scarce, clause := obstacles[i].Kind, text.UsesMiB
+
+	scarce := obstacles[i].Kind
+	clause := text.UsesMiB
 	if scarce == schedule.CPU {
 		clause = text.UsesCPUs
 	}
+
 	amount := func(vm *logv1.VM) uint64 {
 		sum := amounts[scarce](PlacementOn(vm, h.ID))
 		for _, hold := range vm.Volumes {
@@ -152,6 +162,7 @@ func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM, volu
 		return sum
 	}
 	slices.SortStableFunc(placed, func(a, b *logv1.VM) int { return cmp.Compare(amount(b), amount(a)) })
+
 	var users []string
 	for _, vm := range placed {
 		if amount(vm) > 0 {

@@ -38,18 +38,20 @@ func (e InvalidSettingError) Error() string { return text.Sentence(string(e)) }
 // CompleteSettings returns a copy of given with defaults for zero values, or an error if a value is
 // out of range.
 func CompleteSettings(given *logv1.Settings) (*logv1.Settings, error) {
-	s, d := &logv1.Settings{}, DefaultSettings()
+	s := &logv1.Settings{}
+	defaults := DefaultSettings()
 	if given != nil {
 		s = logv1.Clone(given)
 	}
 	for _, f := range settingsOf(s) {
 		if *f.value == 0 {
-			*f.value = *f.of(d)
+			*f.value = *f.of(defaults)
 		}
 		if *f.value < f.low || *f.value > f.high {
 			return nil, InvalidSettingError(text.SettingOutOfRange.With(f.name, f.text(*f.value), f.text(f.low), f.text(f.high)))
 		}
 	}
+
 	if s.LeaseMs < 3*s.RenewMs {
 		return nil, InvalidSettingError(text.LeaseBelowRenewals.With(msText(s.LeaseMs), msText(s.RenewMs)))
 	}
@@ -105,7 +107,8 @@ func msText(ms uint32) string { return text.Millis(ms).String() }
 //
 //	(L/(1-r) + K)(1+r)
 func FenceWindow(s *logv1.Settings, leaseMs uint32) int64 {
-	r, k := float64(s.GetDriftPpm())/1e6, float64(s.GetKillMs())
+	r := float64(s.GetDriftPpm()) / 1e6
+	k := float64(s.GetKillMs())
 	return int64((float64(leaseMs)/(1-r) + k) * (1 + r) * 1e6)
 }
 
@@ -115,6 +118,7 @@ func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
 	if l := given.GetLevel(); l != 0 && l != old.GetLevel() {
 		return nil, InvalidSettingError(text.LevelIsAutomatic.With(l))
 	}
+
 	next := logv1.Clone(old)
 	proto.Merge(next, given)
 	next.Level = min(next.Level, Level) // the level of a newer release would fail the range check

@@ -17,7 +17,8 @@ func ShortenVM(vm *logv1.VM) *logv1.VM {
 }
 
 func hasSourceTwice(vm *logv1.VM) bool {
-	a, b := vm.GetWrittenSpec(), vm.GetSpec()
+	a := vm.GetWrittenSpec()
+	b := vm.GetSpec()
 	switch a.GetSource().(type) {
 	case *blixardv1.VMSpec_Boot:
 		return logv1.Equal(a.GetBoot(), b.GetBoot())

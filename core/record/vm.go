@@ -98,7 +98,10 @@ func SameIncarnation(a, b *logv1.Incarnation) bool {
 
 // IsNewer reports whether incarnation a is later than b.
 func IsNewer(a, b *logv1.Incarnation) bool {
-	return a.GetGeneration() > b.GetGeneration() || a.GetGeneration() == b.GetGeneration() && a.GetIndex() > b.GetIndex()
+	if a.GetGeneration() != b.GetGeneration() {
+		return a.GetGeneration() > b.GetGeneration()
+	}
+	return a.GetIndex() > b.GetIndex()
 }
 
 // SpecArtifacts returns the artifacts that a spec refers to.

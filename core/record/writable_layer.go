@@ -41,8 +41,14 @@ func (c ImageChange) newNumber() uint64 {
 func works(vm *logv1.VM) bool {
 	st := vm.GetStatus()
 	isHealthy := st.GetHealth() == logv1.HealthState_HEALTH_STATE_HEALTHY || st.GetHealth() == logv1.HealthState_HEALTH_STATE_UNSPECIFIED
-	return st.GetSpecGeneration() == vm.SpecGeneration && st.GetFailures() == 0 &&
-		(st.GetPhase() == logv1.Phase_PHASE_RUNNING && isHealthy || st.GetPhase() == logv1.Phase_PHASE_STOPPED && HasFinished(vm))
+	if st.GetSpecGeneration() != vm.SpecGeneration || st.GetFailures() != 0 {
+		return false
+	}
+
+	if st.GetPhase() == logv1.Phase_PHASE_RUNNING {
+		return isHealthy
+	}
+	return st.GetPhase() == logv1.Phase_PHASE_STOPPED && HasFinished(vm)
 }
 
 // kept returns the present writable layer, and the kept ones that a rollback can reach.
@@ -59,12 +65,18 @@ func (c ImageChange) kept() []uint64 {
 
 // Update sets the writable layers of the next spec. Another name of the same image changes nothing.
 func (c ImageChange) Update(next *blixardv1.VMSpec) {
-	switch was, p := programOf(c.Old.Spec), programOf(next); {
+	was := programOf(c.Old.Spec)
+	p := programOf(next)
+	switch {
 	case was == nil:
 	case ImageOf(next) == ImageOf(c.Old.Spec):
-		p.Image, p.WritableLayer, p.KeptWritableLayers = was.Image, was.WritableLayer, was.KeptWritableLayers
+		p.Image = was.Image
+		p.WritableLayer = was.WritableLayer
+		p.KeptWritableLayers = was.KeptWritableLayers
 	default:
-		p.WritableLayer, p.KeptWritableLayers = c.newNumber(), c.kept()
+		kept := c.kept()
+		p.WritableLayer = c.newNumber()
+		p.KeptWritableLayers = kept
 		if works(c.Old) { // its predecessor stays, because this update has not succeeded yet
 			p.KeptWritableLayers = p.KeptWritableLayers[:min(2, len(p.KeptWritableLayers))]
 		}
@@ -77,9 +89,11 @@ func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
 	if was == nil || g.WrittenSpec.GetImage() == nil {
 		return g
 	}
+
 	g = logv1.Clone(g)
 	p := programOf(g.Spec)
-	if p.KeptWritableLayers = was.KeptWritableLayers; p.WritableLayer == was.WritableLayer {
+	p.KeptWritableLayers = was.KeptWritableLayers
+	if p.WritableLayer == was.WritableLayer {
 		return g
 	}
 	if !slices.Contains(was.KeptWritableLayers, p.WritableLayer) {
@@ -95,11 +109,17 @@ func (c ImageChange) KeepVolumes(next *blixardv1.VMSpec, paths, detach []string,
 	isSameImage := ImageOf(next) == ImageOf(c.Old.Spec)
 	for _, m := range ImageMounts(c.Old) {
 		isNamed := slices.ContainsFunc(next.Volumes, func(o *blixardv1.VolumeMount) bool { return o.Volume == m.Volume })
-		isWanted := slices.Contains(paths, m.MountPoint) || isSameImage && !slices.Contains(c.Old.WrittenSpec.GetImage().Volumes, m.MountPoint)
-		if !isNamed && !slices.Contains(detach, m.MountPoint) && !(isWanted && vmspec.AddImageMount(next, m)) {
+		isWanted := slices.Contains(paths, m.MountPoint) || (isSameImage && !slices.Contains(c.Old.WrittenSpec.GetImage().Volumes, m.MountPoint))
+		if isNamed || slices.Contains(detach, m.MountPoint) {
+			continue
+		}
+
+		isMounted := isWanted && vmspec.AddImageMount(next, m)
+		if !isMounted {
 			return m
 		}
 	}
+
 	for _, g := range slices.Backward(c.History) {
 		for _, m := range ImageMounts(&logv1.VM{Spec: g.Spec, WrittenSpec: g.WrittenSpec}) {
 			if v := volume(m.Volume); v != nil && !v.Deleting && slices.Contains(paths, m.MountPoint) && !slices.Contains(detach, m.MountPoint) {

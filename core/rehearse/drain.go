@@ -30,19 +30,23 @@ func DrainCopies(frozen *cluster.State, nodes []*logv1.Node) (list []Copy) {
 	for r.state.NeedsPlaceOp() {
 		r.apply(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 	}
+
 	// The writer of a volume is replaced only when its VM has left. A fence moves the VM without reports of the hosts.
 	r.lose(nodes, map[uint64]int64{})
+
 	named := map[string]int{} // by volume: the replacements in list
 	for _, n := range nodes {
 		for _, was := range volumesOn(frozen, n) {
 			if was.Replication == nil {
 				continue
 			}
+
 			hosts := slices.DeleteFunc(hostsOf(r.state.Volume(was.Name)), func(id uint64) bool { return r.state.Node(id).GetDrain() != nil })
 			added := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return slices.Contains(copies.InSyncHosts(was), id) })
 			c := Copy{Volume: was.Name, From: n.Name, Leaves: len(hosts) >= copies.Wanted(was)}
 			if i := named[was.Name]; i < len(added) && c.Leaves {
-				c.To, named[was.Name] = r.state.Node(added[i]).GetName(), i+1
+				c.To = r.state.Node(added[i]).GetName()
+				named[was.Name] = i + 1
 			}
 			list = append(list, c)
 		}

@@ -94,7 +94,8 @@ type Baseline struct {
 
 // NewBaseline returns the baseline of a frozen state. The nodes in except are left as they are.
 func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
-	b, r := &Baseline{}, New(frozen)
+	b := &Baseline{}
+	r := New(frozen)
 	var suspects []*logv1.Node
 	for n := range frozen.Nodes {
 		if slices.Contains(except, n) {
@@ -107,6 +108,7 @@ func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
 			b.Absent = append(b.Absent, n.Name)
 		}
 	}
+
 	r.fence(suspects, false, map[uint64]int64{})
 	b.state = r.state.Freeze()
 	return b
@@ -118,12 +120,15 @@ func (b *Baseline) Lose(nodes ...*logv1.Node) *Loss {
 	for _, n := range nodes {
 		l.isLost[n.Id] = true
 	}
+
 	delays := map[uint64]int64{}
-	if l.countVotes(); l.Quorum {
+	l.countVotes()
+	if l.Quorum {
 		r := New(b.state)
 		r.lose(nodes, delays)
 		l.after = r.state
 	}
+
 	for _, n := range nodes {
 		b.state.Placed(n.Id, func(vm *logv1.VM) bool {
 			if vm.Placement.GetNodeId() == n.Id && !vm.Deleting {
@@ -136,6 +141,7 @@ func (b *Baseline) Lose(nodes ...*logv1.Node) *Loss {
 		l.addExpiringVMs()
 	}
 	slices.SortFunc(l.VMs, func(a, b VM) int { return cmp.Compare(a.Name, b.Name) })
+
 	l.followVolumes()
 	l.followAddresses()
 	return l
@@ -160,21 +166,26 @@ const placeInterval = 1e9
 func (r *Rehearsal) fence(nodes []*logv1.Node, long bool, delays map[uint64]int64) {
 	var ops []*logv1.FenceOp
 	for _, n := range nodes {
-		if n = r.state.Node(n.Id); n.GetHost().GetEpoch() != 0 && (!long || n.Host.Instances > 0) {
+		n = r.state.Node(n.Id)
+		if n.GetHost().GetEpoch() != 0 && (!long || n.Host.Instances > 0) {
 			ops = append(ops, &logv1.FenceOp{
 				NodeId: n.Id, Epoch: n.Host.Epoch, Term: r.state.Meta().AppliedTerm, Long: long, WaitedNs: r.state.WindowOf(n, long),
 			})
 		}
 	}
 	slices.SortStableFunc(ops, func(a, b *logv1.FenceOp) int { return cmp.Compare(a.WaitedNs, b.WaitedNs) })
+
 	replaceAt := replacementDelay(r.state.Meta().Settings)
 	for i, op := range ops {
-		if op.WaitedNs > replaceAt && (i == 0 || ops[i-1].WaitedNs <= replaceAt) {
+		isFirstAfterReplacement := op.WaitedNs > replaceAt && (i == 0 || ops[i-1].WaitedNs <= replaceAt)
+		if isFirstAfterReplacement {
 			r.replaceCopies(nodes)
 		}
 		r.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
 		delays[r.state.Revision()] = op.WaitedNs
-		if i+1 < len(ops) && ops[i+1].WaitedNs == op.WaitedNs {
+
+		nextIsSimultaneous := i+1 < len(ops) && ops[i+1].WaitedNs == op.WaitedNs
+		if nextIsSimultaneous {
 			continue
 		}
 		r.placeWaiting(op.WaitedNs, delays)
@@ -213,6 +224,7 @@ func (r *Rehearsal) replaceCopies(nodes []*logv1.Node) {
 	for _, v := range volumesOn(r.state, nodes...) {
 		op.Volumes = append(op.Volumes, v.Name)
 	}
+
 	meta := r.state.Meta()
 	for _, passed := range []uint64{0, uint64(meta.Settings.CopyAbsenceMs) * 1e6} {
 		r.apply(&logv1.Command{LoggedTime: meta.LoggedTime + 1 + passed, Op: &logv1.Command_RepairCopies{RepairCopies: op}})
@@ -230,7 +242,10 @@ func (l *Loss) countVotes() {
 			names = append(names, l.before.Node(id).Name)
 		}
 	}
-	if l.Quorum = len(names) > len(voters)/2; len(names) == len(voters)/2+1 {
+
+	majority := len(voters)/2 + 1
+	l.Quorum = len(names) >= majority
+	if len(names) == majority {
 		l.Critical = slices.Sorted(slices.Values(names))
 	}
 }
@@ -241,20 +256,25 @@ func isStarted(vm *logv1.VM) bool {
 
 // followVM compares a VM of a lost host with its record after the entries.
 func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
-	out, is := VM{Name: was.Name, From: was.Placement.Node, Fate: Waits}, l.after.VM(was.Name)
+	out := VM{Name: was.Name, From: was.Placement.Node, Fate: Waits}
+	is := l.after.VM(was.Name)
 	p := is.GetPlacement()
 	switch {
 	case !isStarted(was):
-		if out.Fate = Stopped; record.StaysWithData(was) {
+		out.Fate = Stopped
+		if record.StaysWithData(was) {
 			out.Reason = l.whyNoData(was)
 		}
 	case p != nil && !l.isLost[p.NodeId]:
-		out.Fate, out.To, out.Delay = Restarts, p.Node, delays[p.Incarnation.GetIndex()]
+		out.Fate = Restarts
+		out.To = p.Node
+		out.Delay = delays[p.Incarnation.GetIndex()]
 		if hasNewDisks(was, is) {
 			out.Fate = RestartsEmpty
 		}
 		if l.lacksImage(was) {
-			out.Fate, out.Reason = Waits, NoImage
+			out.Fate = Waits
+			out.Reason = NoImage
 		}
 	case !l.Quorum:
 		out.Reason = NoQuorum
@@ -267,7 +287,8 @@ func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
 	case p != nil:
 		out.Reason = NoLease
 	default:
-		out.Fate, out.Reason = NoHost, NoHostFits
+		out.Fate = NoHost
+		out.Reason = NoHostFits
 	}
 	return out
 }
@@ -315,7 +336,9 @@ func (l *Loss) lacksImage(vm *logv1.VM) bool {
 // addExpiringVMs adds the VMs of the remaining hosts, whose leases no leader renews.
 func (l *Loss) addExpiringVMs() {
 	l.before.VMs("", func(vm *logv1.VM) bool {
-		if p := vm.Placement; p != nil && isStarted(vm) && p.TargetLease != logv1.LeaseClass_LEASE_CLASS_NONE && l.remains(p.NodeId) {
+		p := vm.Placement
+		runsWithLease := p != nil && isStarted(vm) && p.TargetLease != logv1.LeaseClass_LEASE_CLASS_NONE
+		if runsWithLease && l.remains(p.NodeId) {
 			l.VMs = append(l.VMs, VM{Name: vm.Name, From: p.Node, Fate: Ends, Reason: NoQuorum, Delay: int64(p.TargetLeaseMs) * 1e6})
 		}
 		return true
@@ -335,6 +358,7 @@ func volumesOn(s *cluster.State, nodes ...*logv1.Node) (list []*logv1.ClusterVol
 		s.VolumesOn(n.Id, add)
 		s.CopiesOn(n.Id, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool { return c.Mirror == nil || add(v) })
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		list = append(list, byName[name])
 	}

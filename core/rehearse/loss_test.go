@@ -122,7 +122,8 @@ func TestLossFollowsEachKindOfVM(t *testing.T) {
 	s.create("patient", 128, onLoss(blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT))
 	s.create("web", 128, func(spec *blixardv1.VMSpec) { spec.Lease = blixardv1.Milliseconds(60_000) })
 	s.cordon(false, "n1")
-	hash, window := s.state.Freeze().Hash(), windowOf(60_000)
+	hash := s.state.Freeze().Hash()
+	window := windowOf(60_000)
 
 	l := s.forecast("n3")
 	s.wantVMs(l, VM{"big", "n3", "", NoHost, NoHostFits, 0}, VM{"cache", "n3", "n1", RestartsEmpty, "", window}, VM{"db", "n3", "", Waits, OneCopy, 0},
@@ -220,7 +221,8 @@ func TestLostVMsGetDiskSpaceBeforeNewCopies(t *testing.T) {
 	s.must(&logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: &logv1.Settings{CopyAbsenceMs: 10_000}}}})
 	s.cordon(true, "n2")
 	s.create("db", 128, withDisk, func(spec *blixardv1.VMSpec) {
-		spec.Copies, spec.GetBoot().Disks[0].SizeBytes = 2, (1<<19)*blixardv1.MiB
+		spec.Copies = 2
+		spec.GetBoot().Disks[0].SizeBytes = (1 << 19) * blixardv1.MiB
 	})
 	s.cordon(true, "n1")
 	s.create("web", 128, withDisk, onLoss(blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE), func(spec *blixardv1.VMSpec) { spec.GetBoot().Disks[0].SizeBytes = (1 << 18) * blixardv1.MiB })

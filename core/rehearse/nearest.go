@@ -11,8 +11,14 @@ import (
 func (l *Loss) NearestHost(vm string) (name string, obstacles []schedule.Obstacle) {
 	free := func(list []schedule.Obstacle) uint64 { return list[0].Free }
 	for n, list := range l.after.Obstacles(l.after.VM(vm)) {
-		if l.remains(n.Id) && len(list) > 0 && (name == "" || cmp.Or(len(list)-len(obstacles), cmp.Compare(free(obstacles), free(list))) < 0) {
-			name, obstacles = n.Name, list
+		if !l.remains(n.Id) || len(list) == 0 {
+			continue
+		}
+
+		isNearest := name == "" || cmp.Or(len(list)-len(obstacles), cmp.Compare(free(obstacles), free(list))) < 0
+		if isNearest {
+			name = n.Name
+			obstacles = list
 		}
 	}
 	return name, obstacles

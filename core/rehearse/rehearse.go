@@ -56,6 +56,7 @@ func (r *Rehearsal) whyNoHost(vm *logv1.VM) string {
 	if vm.GetStatus().GetReason() != "NoHostFits" {
 		return status
 	}
+
 	explanation, _ := r.state.Explain(vm.Name, maxHosts+1) // the VM exists
 	var hosts []string
 	for _, v := range explanation.Verdicts {
@@ -85,6 +86,7 @@ func (r *Rehearsal) AssumeImages(spec *blixardv1.VMSpec) {
 	for _, a := range record.SpecArtifacts(spec) {
 		announce(a)
 	}
+
 	c := spec.GetImage()
 	if c == nil {
 		return
@@ -92,11 +94,13 @@ func (r *Rehearsal) AssumeImages(spec *blixardv1.VMSpec) {
 	for _, f := range c.Files {
 		announce(f.Source)
 	}
+
 	empty := announce(&blixardv1.ImageRef{Digest: strings.Repeat("0", 64), SizeBytes: 1 << 20})
 	if len(r.state.Kernels()) == 0 {
 		kernel := &logv1.GuestKernel{Version: "6.0", Kernel: empty, Initrd: empty}
 		r.apply(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: kernel}}})
 	}
+
 	if reference, _ := vmspec.ImageReference("", c.Reference); r.state.Image(reference) == nil {
 		image := announce(&blixardv1.ImageRef{Digest: fmt.Sprintf("%064x", r.state.Revision()), SizeBytes: empty.SizeBytes})
 		r.apply(&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{

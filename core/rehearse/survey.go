@@ -38,6 +38,7 @@ func Survey(frozen *cluster.State) (s Summary) {
 			s.NoQuorum = append(s.NoQuorum, n.Name)
 			continue
 		}
+
 		s.HasPolicyWaits = s.HasPolicyWaits || slices.ContainsFunc(l.VMs, func(vm VM) bool { return vm.Fate == Waits && vm.Reason == Policy })
 		down := slices.DeleteFunc(l.VMs, func(vm VM) bool { return !vm.IsDown() })
 		s.MostDown = max(s.MostDown, len(down))

@@ -204,6 +204,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if h.Full != nil && need.Only != h.ID && !slices.ContainsFunc(need.Local, func(l Local) bool { return l.IsOn(h.ID) }) {
 		to = append(to, Obstacle{Kind: Full, Need: h.Full.NeededMiB, Free: h.Full.FreeMiB})
 	}
+
 	if _, ok := chooseHypervisor(h, need); !ok {
 		to = appendHypervisorObstacles(to, h, need)
 	}
@@ -213,12 +214,14 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if len(need.Require) > 0 {
 		to = appendLabelObstacles(to, h, need)
 	}
+
 	if need.Bridges && !h.Bridges {
 		to = append(to, Obstacle{Kind: Bridges})
 	}
 	if len(need.Networks) > 0 {
 		to = appendNetworkObstacles(to, h, need)
 	}
+
 	if need.Shares && !h.Shares {
 		to = append(to, Obstacle{Kind: Shares, Have: h.SharesWhy})
 	}
@@ -237,6 +240,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 			to = append(to, Obstacle{Kind: Elsewhere, Want: l.What, Have: l.Where})
 		}
 	}
+
 	for _, name := range need.Interfaces {
 		if vm := h.Interfaces[name]; vm != "" {
 			to = append(to, Obstacle{Kind: Interface, Want: name, Have: vm})
@@ -256,6 +260,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	for _, t := range h.Taken {
 		to = append(to, Obstacle{Kind: Ports, Want: t.Port.String(), Have: t.By, Where: t.Where})
 	}
+
 	for _, d := range need.Devices {
 		if free := h.Devices[d.Kind]; free < d.Count {
 			to = append(to, Obstacle{Kind: Device, Want: d.Kind, Need: uint64(d.Count), Free: uint64(free), All: h.Empty})
@@ -281,13 +286,13 @@ func (o Obstacle) Forever() bool {
 // appendHypervisorObstacles appends why each accepted hypervisor on h can't run the VM, or that h
 // has none. chooseHypervisor must have failed.
 func appendHypervisorObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
-	n := len(to)
+	before := len(to)
 	var names []string
 	for _, k := range need.Accept {
 		names = append(names, k.Name)
 		i := slices.IndexFunc(h.Hypervisors, func(has Hypervisor) bool { return has.ID == k.ID })
 		switch {
-		case i < 0 && !need.Nix:
+		case i < 0 && !need.Nix: // a missing hypervisor is reported only if all are missing
 		case k.KVM && h.NoKVM:
 			to = append(to, Obstacle{Kind: KVM, Have: k.Name})
 		case lacksTaps(h, need, k):
@@ -297,7 +302,8 @@ func appendHypervisorObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 			to = append(to, Obstacle{Kind: Lacks, Have: k.Name, Want: need.Wants[firstUnsupported(has, need.Wants)].Name})
 		}
 	}
-	if len(to) == n {
+
+	if len(to) == before {
 		to = append(to, Obstacle{Kind: Hypervisors, Have: joinOr(names)})
 	}
 	return to
@@ -329,7 +335,8 @@ func joinOr(names []string) string {
 
 func appendLabelObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	for _, k := range slices.Sorted(maps.Keys(need.Require)) {
-		if want, have := need.Require[k], h.Labels[k]; have != want {
+		want := need.Require[k]
+		if have := h.Labels[k]; have != want {
 			to = append(to, Obstacle{Kind: Label, Label: k, Want: want, Have: have})
 		}
 	}
@@ -352,9 +359,11 @@ func (p Port) String() string {
 }
 
 // FitsWhenEmpty reports whether one of hosts could run a VM if no other one used its resources.
+// It clears Used of each host that it visits.
 func FitsWhenEmpty(hosts iter.Seq[*Host], n Need) bool {
 	for h := range hosts {
-		if h.Used = (Resources{}); len(Obstacles(nil, h, n)) == 0 {
+		h.Used = Resources{}
+		if len(Obstacles(nil, h, n)) == 0 {
 			return true
 		}
 	}

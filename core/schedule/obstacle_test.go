@@ -32,9 +32,19 @@ func TestEachMismatchIsOneObstacle(t *testing.T) {
 		{func(h *Host, n *Need) { h.Suspect = true }, "does not respond", false},
 		{func(h *Host, n *Need) { n.Only = 1 }, "does not have the snapshot", false},
 		{func(h *Host, n *Need) { n.Local[0].Host = 8 }, "is not n7, which has the VM's disk root", false},
-		{func(h *Host, n *Need) { h.Full, n.Only = full, 0 }, "", false},
-		{func(h *Host, n *Need) { h.Full, n.Local = full, nil }, "", false},
-		{func(h *Host, n *Need) { h.Full, n.Only, n.Local = full, 0, nil }, "when 300 MiB are free", false},
+		{func(h *Host, n *Need) {
+			h.Full = full
+			n.Only = 0
+		}, "", false},
+		{func(h *Host, n *Need) {
+			h.Full = full
+			n.Local = nil
+		}, "", false},
+		{func(h *Host, n *Need) {
+			h.Full = full
+			n.Only = 0
+			n.Local = nil
+		}, "when 300 MiB are free", false},
 		{func(h *Host, n *Need) { h.Hypervisors = nil }, "has no qemu", true},
 		{func(h *Host, n *Need) { n.Accept[0] = Choice{Name: "process"} }, "does not allow process VMs", true},
 		{func(h *Host, n *Need) { h.NoKVM = true }, "KVM, which qemu needs", true},
@@ -42,10 +52,19 @@ func TestEachMismatchIsOneObstacle(t *testing.T) {
 		{func(h *Host, n *Need) { n.Nix = true }, "can't build NixOS systems", true},
 		{func(h *Host, n *Need) { h.Labels = nil }, "does not have the label zone=a", true},
 		{func(h *Host, n *Need) { h.Bridges = false }, "can't attach VMs to bridges", true},
-		{func(h *Host, n *Need) { h.Bridges, n.Bridges = false, false }, "", false},
+		{func(h *Host, n *Need) {
+			h.Bridges = false
+			n.Bridges = false
+		}, "", false},
 		{func(h *Host, n *Need) { h.Shares = false }, "'blixard node get' shows the reason", true},
-		{func(h *Host, n *Need) { h.Shares, h.SharesWhy = false, "no virtiofsd" }, "with VMs: no virtiofsd", true},
-		{func(h *Host, n *Need) { h.Shares, n.Shares = false, false }, "", false},
+		{func(h *Host, n *Need) {
+			h.Shares = false
+			h.SharesWhy = "no virtiofsd"
+		}, "with VMs: no virtiofsd", true},
+		{func(h *Host, n *Need) {
+			h.Shares = false
+			n.Shares = false
+		}, "", false},
 		{func(h *Host, n *Need) { h.Directories = nil }, "shares none of its directories with VMs, not /srv/www", true},
 		{func(h *Host, n *Need) { h.Directories[0] = "/var" }, "shares only /var, /data of its", true},
 		{func(h *Host, n *Need) { n.Interfaces[0] = "tap1" }, "the interface tap1 of the VM db", true},
@@ -71,7 +90,7 @@ func TestEachMismatchIsOneObstacle(t *testing.T) {
 			}
 		case ok || id != 0 || hypervisor != 0:
 			t.Errorf("%s: chose %d, %d, %t", c.want, id, hypervisor, ok)
-		case len(got) != 1 || !strings.Contains(got[0].String(), c.want) || got[0].Forever() != c.forever || got[0].Kind == Full && got[0].Free != full.FreeMiB:
+		case len(got) != 1 || !strings.Contains(got[0].String(), c.want) || got[0].Forever() != c.forever || (got[0].Kind == Full && got[0].Free != full.FreeMiB):
 			t.Errorf("got %v, want %q, forever: %t", got, c.want, c.forever)
 		}
 	}

@@ -194,19 +194,33 @@ func (l Local) IsOn(host uint64) bool { return l.Host == host || slices.Contains
 // Excludes reports whether the VM's data or snapshot is on another host. Such a host can be skipped
 // without a look at its other obstacles.
 func (n *Need) Excludes(host uint64) bool {
-	return n.Only != 0 && n.Only != host || slices.ContainsFunc(n.Local, func(l Local) bool { return !l.IsOn(host) })
+	snapshotIsElsewhere := n.Only != 0 && n.Only != host
+	return snapshotIsElsewhere || slices.ContainsFunc(n.Local, func(l Local) bool { return !l.IsOn(host) })
 }
 
 // AtLeast reports whether n requires everything that m does, so a host that does not fit m can't fit
 // n. False negatives are possible. Both VMs must hold no ports yet, because a VM's own port blocks
 // only the other VM.
 func (n *Need) AtLeast(m *Need) bool {
-	return n.MilliCPU >= m.MilliCPU && n.MemoryMiB >= m.MemoryMiB && n.DiskMiB >= m.DiskMiB &&
-		n.Nix == m.Nix && n.Only == m.Only && (n.Bridges || !m.Bridges) && (n.Shares || !m.Shares) &&
-		!slices.ContainsFunc(m.Ports, func(p Port) bool { return !slices.Contains(n.Ports, p) }) &&
-		!slices.ContainsFunc(m.Devices, func(d Devices) bool { return n.deviceCount(d.Kind) < d.Count }) &&
-		!slices.ContainsFunc(m.Directories, func(f string) bool { return !slices.Contains(n.Directories, f) }) &&
-		slices.Equal(n.Accept, m.Accept) && slices.Equal(n.Wants, m.Wants) && maps.Equal(n.Require, m.Require) &&
+	needsAsMuch := n.MilliCPU >= m.MilliCPU && n.MemoryMiB >= m.MemoryMiB && n.DiskMiB >= m.DiskMiB
+	if !needsAsMuch {
+		return false
+	}
+
+	needsAllFeatures := n.Nix == m.Nix && n.Only == m.Only && (n.Bridges || !m.Bridges) && (n.Shares || !m.Shares)
+	if !needsAllFeatures {
+		return false
+	}
+
+	omitsSome := slices.ContainsFunc(m.Ports, func(p Port) bool { return !slices.Contains(n.Ports, p) }) ||
+		slices.ContainsFunc(m.Devices, func(d Devices) bool { return n.deviceCount(d.Kind) < d.Count }) ||
+		slices.ContainsFunc(m.Directories, func(f string) bool { return !slices.Contains(n.Directories, f) })
+	if omitsSome {
+		return false
+	}
+
+	// Equality is stricter than necessary, which can only cause a false negative.
+	return slices.Equal(n.Accept, m.Accept) && slices.Equal(n.Wants, m.Wants) && maps.Equal(n.Require, m.Require) &&
 		slices.Equal(n.Local, m.Local) && slices.Equal(n.Interfaces, m.Interfaces) && slices.Equal(n.Networks, m.Networks) && n.Limits == m.Limits &&
 		slices.Equal(n.SharedPaths, m.SharedPaths) && slices.Equal(n.Links, m.Links) && n.BridgeHelper == m.BridgeHelper && n.DiskFiles == m.DiskFiles
 }
@@ -251,16 +265,23 @@ func (h *Host) Key() string {
 // of the hosts with the fewest replicas, and then with the fewest in their zones.
 // Hosts must come in the order of their keys.
 func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok bool) {
-	least, left, replicas := [2]int{}, len(need.Replicas)+spreadHosts, crowdingOf(need.Replicas)
+	var least [2]int // replicas on the best host so far, and in its zone
+	left := len(need.Replicas) + spreadHosts
+	replicas := crowdingOf(need.Replicas)
 	for h := range hosts {
 		if len(Obstacles(nil, h, need)) > 0 {
 			continue
 		}
 		if counts := replicas.at(h); !ok || slices.Compare(counts[:], least[:]) < 0 {
 			hypervisor, _ = chooseHypervisor(h, need)
-			id, least, ok = h.ID, counts, true
+			id = h.ID
+			least = counts
+			ok = true
 		}
-		if left--; left == 0 || least == [2]int{} {
+
+		left--
+		isIdeal := least == [2]int{}
+		if left == 0 || isIdeal {
 			break
 		}
 	}
@@ -270,7 +291,8 @@ func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok b
 // chooseHypervisor returns the first accepted hypervisor that can run the VM on h.
 func chooseHypervisor(h *Host, need Need) (kind int32, ok bool) {
 	for _, k := range need.Accept {
-		if k.KVM && h.NoKVM || lacksTaps(h, need, k) {
+		lacksKVM := k.KVM && h.NoKVM
+		if lacksKVM || lacksTaps(h, need, k) {
 			continue
 		}
 		if need.Nix {

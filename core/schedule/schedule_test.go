@@ -57,16 +57,16 @@ func naiveChoice(hosts []*Host, n Need) (uint64, bool) {
 		for _, a := range n.Accept {
 			runs := n.Nix
 			for _, hv := range h.Hypervisors {
-				runs = runs || hv.ID == a.ID && (len(n.Wants) == 0 || hv.Can&n.Wants[0].Bit != 0)
+				runs = runs || (hv.ID == a.ID && (len(n.Wants) == 0 || hv.Can&n.Wants[0].Bit != 0))
 			}
-			has = has || runs && !(a.KVM && h.NoKVM)
+			has = has || (runs && !(a.KVM && h.NoKVM))
 		}
 		fits = fits && (h.Nix || !n.Nix)
 		if !fits || !has {
 			continue
 		}
-		if best == nil || [2]uint32{h.Load(), h.Instances} != [2]uint32{best.Load(), best.Instances} &&
-			(h.Load() < best.Load() || h.Load() == best.Load() && h.Instances < best.Instances) {
+		if best == nil || ([2]uint32{h.Load(), h.Instances} != [2]uint32{best.Load(), best.Instances} &&
+			(h.Load() < best.Load() || (h.Load() == best.Load() && h.Instances < best.Instances))) {
 			best = h
 		}
 	}
@@ -122,8 +122,12 @@ func TestAtLeast(t *testing.T) {
 				Local:       rapid.SliceOfN(rapid.SampledFrom([]Local{{Host: 1}, {Host: 2}}), 0, 1).Draw(t, name+" local"),
 			}
 		}
-		m, n, h := need("m"), need("n"), genHost(t, 1)
-		h.Capacity, h.Used, h.Directories = Resources{2, 2, 2}, Resources{}, []string{"/a/"}
+		m := need("m")
+		n := need("n")
+		h := genHost(t, 1)
+		h.Capacity = Resources{2, 2, 2}
+		h.Used = Resources{}
+		h.Directories = []string{"/a/"}
 		taken := ports("taken")
 		fits := func(n Need) bool { // fills in Taken like a real caller
 			h.Taken = nil
@@ -285,7 +289,8 @@ func TestAtLeastComparesEachRequirement(t *testing.T) {
 			_, changed := exactFit()
 			whole.Devices = append(whole.Devices, Devices{"nic", 1})
 			changed.Devices = slices.Clone(whole.Devices)
-			if change(changed); changed.AtLeast(whole) || whole.AtLeast(changed) != ordered || !changed.AtLeast(changed) {
+			change(changed)
+			if changed.AtLeast(whole) || whole.AtLeast(changed) != ordered || !changed.AtLeast(changed) {
 				t.Errorf("wrong order of %+v and %+v", changed, whole)
 			}
 		}

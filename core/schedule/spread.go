@@ -26,7 +26,8 @@ func crowdingOf(replicas []Replica) (c crowding) {
 		c = crowding{map[uint64]int{}, map[string]int{}}
 	}
 	for _, r := range replicas {
-		if c.onHost[r.Host]++; r.Zone != "" {
+		c.onHost[r.Host]++
+		if r.Zone != "" {
 			c.inZone[r.Zone]++
 		}
 	}
@@ -39,6 +40,7 @@ func (c crowding) at(h *Host) [2]int { return [2]int{c.onHost[h.ID], c.inZone[h.
 // Assume moves replicas of the need to the places that are planned for them.
 func (n *Need) Assume(planned []Replica) {
 	for _, p := range planned {
-		n.Replicas = append(slices.DeleteFunc(slices.Clone(n.Replicas), func(r Replica) bool { return r.UID == p.UID }), p)
+		others := slices.DeleteFunc(slices.Clone(n.Replicas), func(r Replica) bool { return r.UID == p.UID })
+		n.Replicas = append(others, p)
 	}
 }

@@ -19,28 +19,35 @@ func Markers(s string, f func(name string, args []string)) {
 		if i < 0 {
 			return
 		}
-		s = s[i+1:]
-		depth, from, parts := 0, 0, []string(nil)
-		for i = 0; i < len(s) && depth >= 0; i++ {
-			switch s[i] {
-			case begin:
-				depth++
-			case next:
-				if depth == 0 {
-					parts, from = append(parts, s[from:i]), i+1
-				}
-			case end:
-				depth--
-			}
+		parts, rest, ok := splitMarker(s[i+1:])
+		if !ok {
+			return
 		}
-		if depth >= 0 {
-			return // truncated marker
-		}
-		parts = append(parts, s[from:i-1])
+
 		for _, a := range parts[1:] {
 			Markers(a, f)
 		}
 		f(parts[0], parts[1:])
-		s = s[i:]
+		s = rest
 	}
+}
+
+// splitMarker returns the name and the arguments of a marker, and the text after it. s starts at the name.
+// ok is false if the marker is truncated.
+func splitMarker(s string) (parts []string, rest string, ok bool) {
+	var depth, from int
+	for i := range len(s) {
+		switch {
+		case s[i] == begin:
+			depth++
+		case s[i] == next && depth == 0:
+			parts = append(parts, s[from:i])
+			from = i + 1
+		case s[i] == end && depth == 0:
+			return append(parts, s[from:i]), s[i+1:], true
+		case s[i] == end:
+			depth--
+		}
+	}
+	return nil, "", false
 }

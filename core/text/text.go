@@ -102,9 +102,11 @@ func formatArgument(a any) string {
 	if !isString {
 		s = fmt.Sprint(a)
 	}
-	if s = strings.ToValidUTF8(s, "\uFFFD"); strings.IndexByte(s, begin) >= 0 { // a marker must stay whole; its arguments are bounded
+	s = strings.ToValidUTF8(s, "\uFFFD")
+	if strings.IndexByte(s, begin) >= 0 { // a marker must stay whole; its arguments are bounded
 		return s
 	}
+
 	s = strings.Map(func(r rune) rune {
 		if r == next || r == end {
 			return ' '
@@ -133,12 +135,14 @@ func Marked(b []byte) bool {
 		if i < 0 || i+1 == len(b) {
 			return false
 		}
-		if b = b[i+1:]; b[0] >= 'A' && b[0] <= 'Z' {
+		b = b[i+1:]
+		if b[0] >= 'A' && b[0] <= 'Z' {
 			return true
 		}
 	}
 }
 
+// reader has the part of a string that is not expanded yet.
 type reader struct{ s string }
 
 // expandText consumes and expands the input up to the next separator or end of the enclosing marker.
@@ -150,31 +154,37 @@ func (r *reader) expandText(depth int) string {
 			i = len(r.s)
 		}
 		b.WriteString(r.s[:i])
-		if r.s = r.s[i:]; r.s == "" {
+		r.s = r.s[i:]
+		if r.s == "" {
 			break
 		}
-		if r.s[0] != begin {
-			if depth > 0 {
-				break
-			}
-			r.s = r.s[1:]
-			continue
+
+		isMarker := r.s[0] == begin
+		if !isMarker && depth > 0 {
+			break
 		}
+
+		// A separator outside a marker is dropped, and so is the begin of a marker that is nested too deeply.
 		r.s = r.s[1:]
-		if depth == maxDepth {
-			continue
+		if isMarker && depth < maxDepth {
+			b.WriteString(r.expandMarker(depth + 1))
 		}
-		parts := []string{r.expandText(depth + 1)}
-		for r.s != "" && r.s[0] == next {
-			r.s = r.s[1:]
-			parts = append(parts, r.expandText(depth+1))
-		}
-		if r.s != "" {
-			r.s = r.s[1:]
-		}
-		b.WriteString(renderTemplate(parts[0], parts[1:]))
 	}
 	return b.String()
+}
+
+// expandMarker consumes a marker from its name on, and returns its sentence.
+func (r *reader) expandMarker(depth int) string {
+	parts := []string{r.expandText(depth)}
+	for r.s != "" && r.s[0] == next {
+		r.s = r.s[1:]
+		parts = append(parts, r.expandText(depth))
+	}
+
+	if r.s != "" { // a truncated marker has no end
+		r.s = r.s[1:]
+	}
+	return renderTemplate(parts[0], parts[1:])
 }
 
 // renderTemplate returns a template's message. An unknown template, from a newer version, is shown
@@ -193,17 +203,20 @@ func Fill(err *logv1.Error) {
 	if t == nil {
 		return
 	}
+
 	args := make([]string, len(err.Args))
 	for i, a := range err.Args {
 		args[i] = Sentence(a)
 	}
-	err.Message, err.Advice = t.fillFormat(t.message, args), t.fillFormat(t.advice, args)
+	err.Message = t.fillFormat(t.message, args)
+	err.Advice = t.fillFormat(t.advice, args)
 }
 
 // Strip removes the sentences that Fill can create, before an error is stored.
 func Strip(err *logv1.Error) {
 	if templates[err.GetReason()] != nil {
-		err.Message, err.Advice = "", ""
+		err.Message = ""
+		err.Advice = ""
 	}
 }
 
@@ -214,6 +227,7 @@ func (t *Template) fillFormat(format string, args []string) string {
 	if !strings.Contains(format, "%") {
 		return format
 	}
+
 	list := make([]any, len(args))
 	for i, a := range args {
 		list[i] = a

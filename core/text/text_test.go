@@ -22,7 +22,8 @@ func TestTemplatesAreClauses(t *testing.T) {
 			if len(verb.FindAllString(s, -1)) != len(known.FindAllString(s, -1)) {
 				t.Errorf("%s: %q has other places than %%[1]s and %%[1]q", name, s)
 			}
-			if strings.HasSuffix(s, ".") && !strings.HasSuffix(s, "...") || strings.TrimSpace(s) != s {
+			hasFullStop := strings.HasSuffix(s, ".") && !strings.HasSuffix(s, "...")
+			if hasFullStop || strings.TrimSpace(s) != s {
 				t.Errorf("%s: %q is not a clause", name, s)
 			}
 		}
@@ -34,7 +35,8 @@ func TestTemplatesAreClauses(t *testing.T) {
 
 func TestErrorSurvivesTheState(t *testing.T) {
 	err := Error(logv1.ErrorCode_ERROR_CODE_INVALID, "spec.vcpus", OutOfRange, 300, 1, 256)
-	message, advice := err.Message, err.Advice
+	message := err.Message
+	advice := err.Advice
 	if message != "300 is out of range" || advice != "use 1 to 256" {
 		t.Errorf("%q, %q", message, advice)
 	}
@@ -42,7 +44,8 @@ func TestErrorSurvivesTheState(t *testing.T) {
 	if err.Message != "" || err.Advice != "" {
 		t.Errorf("the state would have sentences: %v", err)
 	}
-	if Fill(err); err.Message != message || err.Advice != advice {
+	Fill(err)
+	if err.Message != message || err.Advice != advice {
 		t.Errorf("%q, %q", err.Message, err.Advice)
 	}
 }

@@ -61,7 +61,9 @@ func (n *Names) addName(noun, name string) {
 func (n *Names) canName(noun, name string) bool { return n.nouns[name] == nil || n.nouns[name][noun] }
 
 var (
-	word   = regexp.MustCompile(`^[A-Z][A-Za-z]*$`)
+	word = regexp.MustCompile(`^[A-Z][A-Za-z]*$`)
+	// places matches the place of an argument. Its groups are the noun before it, the noun of a command
+	// before it, its number, and the unit after it.
 	places = regexp.MustCompile(`(?:(VM|VMs such as|volume|network|snapshot|host|node)(?: named)? |'blixard (vm|volume|network|snapshot|node) ` +
 		`(?:get|explain|start|stop|restart|resume|history|build|migrate|migrate --offline|migrate --cancel|restore|uncordon|confirm-off) )?` +
 		`%\[(\d)\][sq]( MiB| ms| vCPUs| bytes| seconds| times)?`)
@@ -109,6 +111,7 @@ func (n *Names) Text(s string) string {
 	if strings.Contains(text.Sentence(s), "%!") {
 		return fmt.Sprintf("%q has too many or too few arguments", s)
 	}
+
 	why := ""
 	text.Markers(s, func(name string, args []string) {
 		if why == "" {
@@ -138,17 +141,22 @@ func (n *Names) checkArguments(name string, args []string) string {
 			if i < 1 || i > len(args) {
 				continue
 			}
-			arg, noun := args[i-1], strings.ToLower(cmp.Or(m[1], m[2]))
+			arg := args[i-1]
+
+			unit := m[4]
+			if _, err := strconv.ParseFloat(arg, 64); unit != "" && err != nil {
+				return fmt.Sprintf("%s: %q is not a number of%s", name, arg, unit)
+			}
+
+			noun := strings.ToLower(cmp.Or(m[1], m[2]))
 			switch noun {
 			case "vms such as":
 				noun = "vm"
 			case "host":
 				noun = "node"
 			}
-			if _, err := strconv.ParseFloat(arg, 64); m[4] != "" && err != nil {
-				return fmt.Sprintf("%s: %q is not a number of%s", name, arg, m[4])
-			}
-			if noun != "" && !strings.ContainsAny(arg, " \x1e") && !n.canName(noun, arg) {
+			isPhrase := strings.ContainsAny(arg, " \x1e") // several words, or a marker
+			if noun != "" && !isPhrase && !n.canName(noun, arg) {
 				return fmt.Sprintf("%s: %q is not the name of a %s", name, arg, noun)
 			}
 		}

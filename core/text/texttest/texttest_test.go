@@ -38,7 +38,8 @@ func TestNamesDetectSwappedArguments(t *testing.T) {
 		{failure(text.VMNotFound, "nobody"), ""},
 		{failure(text.MoveTooLateOffline, "n1", "web"), `"n1" is not the name of a vm`},
 	} {
-		if test.want == "" && test.got != "" || !strings.Contains(test.got, test.want) {
+		isFalseAlarm := test.want == "" && test.got != ""
+		if isFalseAlarm || !strings.Contains(test.got, test.want) {
 			t.Errorf("got %q, want %q", test.got, test.want)
 		}
 	}

@@ -21,7 +21,8 @@ const (
 // SharedDisks returns the disks of an image for which all VMs of a host read the same file.
 func SharedDisks(i *blixardv1.BootImage) (list []*blixardv1.Disk) {
 	for _, d := range i.GetDisks() {
-		if i.Program != nil && d.Source != nil && d.ReadOnly && (d.Name == RootDisk || d.Name == ModulesDisk) {
+		isReadOnlyImage := i.Program != nil && d.Source != nil && d.ReadOnly
+		if isReadOnlyImage && (d.Name == RootDisk || d.Name == ModulesDisk) {
 			list = append(list, d)
 		}
 	}

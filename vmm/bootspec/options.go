@@ -28,7 +28,8 @@ func IsAddress(text string) bool {
 
 // ParseExtraHost parses NAME:ADDRESS or NAME=ADDRESS.
 func ParseExtraHost(text string) (name, address string, ok bool) {
-	if name, address, ok = strings.Cut(text, "="); !ok {
+	name, address, hasEquals := strings.Cut(text, "=")
+	if !hasEquals {
 		name, address, _ = strings.Cut(text, ":")
 	}
 	address = strings.Trim(address, "[]")
@@ -41,14 +42,21 @@ var limitNames = strings.Fields("cpu fsize data stack core rss nproc nofile meml
 // ParseUlimit parses NAME=SOFT[:HARD], and returns the arguments of setrlimit(2).
 func ParseUlimit(text string) (resource int, soft, hard uint64, ok bool) {
 	name, values, _ := strings.Cut(text, "=")
-	low, high, both := strings.Cut(values, ":")
-	if !both {
-		high = low
+	softText, hardText, hasHard := strings.Cut(values, ":")
+	if !hasHard {
+		hardText = softText
 	}
-	s, err1 := strconv.ParseInt(low, 10, 64)
-	h, err2 := strconv.ParseInt(high, 10, 64)
-	resource, soft, hard = slices.Index(limitNames, name), uint64(s), uint64(h) // -1 becomes RLIM_INFINITY
-	return resource, soft, hard, resource >= 0 && err1 == nil && err2 == nil && min(s, h) >= -1 && soft <= hard
+
+	resource = slices.Index(limitNames, name)
+	signedSoft, softErr := strconv.ParseInt(softText, 10, 64)
+	signedHard, hardErr := strconv.ParseInt(hardText, 10, 64)
+	parsed := resource >= 0 && softErr == nil && hardErr == nil
+
+	// The conversion turns -1 into RLIM_INFINITY, so the limits are compared after it.
+	soft = uint64(signedSoft)
+	hard = uint64(signedHard)
+	inRange := min(signedSoft, signedHard) >= -1 && soft <= hard
+	return resource, soft, hard, parsed && inRange
 }
 
 // capabilityNames are in the order of their numbers in Linux.
@@ -68,7 +76,8 @@ const (
 // CapabilityMask returns the bits of capabilities such as NET_RAW, cap_net_raw or ALL. An unknown name has none.
 func CapabilityMask(names ...string) (mask uint64) {
 	for _, name := range names {
-		if name = strings.ToUpper(name); name == "ALL" {
+		name = strings.ToUpper(name)
+		if name == "ALL" {
 			return allCapabilities
 		}
 		if i := slices.Index(capabilityNames, strings.TrimPrefix(name, "CAP_")); i >= 0 {
@@ -80,12 +89,14 @@ func CapabilityMask(names ...string) (mask uint64) {
 
 // DroppedCapabilities returns the bits of the capabilities that a program lacks.
 func DroppedCapabilities(drop, add []string) uint64 {
-	switch dropped, added := CapabilityMask(drop...), CapabilityMask(add...); {
-	case dropped == 0 || added == allCapabilities:
+	dropped := CapabilityMask(drop...)
+	added := CapabilityMask(add...)
+	if dropped == 0 || added == allCapabilities {
 		return dropped
-	default:
-		return ^(dockerCapabilities&^dropped | added)
 	}
+
+	kept := (dockerCapabilities &^ dropped) | added
+	return ^kept
 }
 
 var sysctl = regexp.MustCompile(`^([\w-]+(?:\.[\w-]+)+)=([ -~]*)$`)

@@ -8,7 +8,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Within reports whether the path name is one of folders, or below one.
+// Within reports whether the path name is one of dirs, or below one.
 func Within(name string, dirs []string) bool {
 	name = path.Clean(name)
 	return slices.ContainsFunc(dirs, func(f string) bool {

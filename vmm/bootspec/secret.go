@@ -13,18 +13,22 @@ const SecretsDir = "/run/secrets"
 
 // SecretPath returns the absolute path of a secret's file, or "" for a variable.
 func SecretPath(m *blixardv1.SecretMount) string {
-	switch path := cmp.Or(m.GetPath(), m.GetSecret()); {
-	case m.GetVariable() != "":
+	if m.GetVariable() != "" {
 		return ""
-	case strings.HasPrefix(path, "/"):
-		return path
-	default:
-		return SecretsDir + "/" + path
 	}
+
+	path := cmp.Or(m.GetPath(), m.GetSecret())
+	if strings.HasPrefix(path, "/") {
+		return path
+	}
+	return SecretsDir + "/" + path
 }
 
 // SecretMode returns the permissions of a secret's file, and reports whether they are valid.
+// A valid mode is an octal number from 1 to 0777. The default is 0444.
 func SecretMode(m *blixardv1.SecretMount) (mode uint32, ok bool) {
-	n, err := strconv.ParseUint(strings.TrimPrefix(cmp.Or(m.GetMode(), "0444"), "0o"), 8, 9)
+	const permissionBits = 9
+	digits := strings.TrimPrefix(cmp.Or(m.GetMode(), "0444"), "0o")
+	n, err := strconv.ParseUint(digits, 8, permissionBits)
 	return uint32(n), err == nil && n != 0 && len(m.GetMode()) <= 6
 }

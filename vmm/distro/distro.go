@@ -32,16 +32,29 @@ func withCommand(install, kernel string) Advice {
 
 // Detect returns the advice for the distribution whose files are below root, or a general one.
 func Detect(root fs.FS) Advice {
+	release := readOSRelease(root)
+
+	// ID_LIKE lists the closest relative first, so the first match is the best.
+	for id := range strings.FieldsSeq(release["ID"] + " " + release["ID_LIKE"]) {
+		if advice, ok := byID[id]; ok {
+			return advice
+		}
+	}
+
+	return Advice{
+		Kernel: "install the kernel package of your distribution",
+		QEMU:   "install qemu-system-x86_64",
+		Clock:  "install chrony",
+	}
+}
+
+// readOSRelease returns the variables of os-release(5), or none if the file can't be read.
+func readOSRelease(root fs.FS) map[string]string {
 	release, _ := fs.ReadFile(root, "etc/os-release")
 	values := map[string]string{}
 	for line := range strings.Lines(string(release)) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 		values[key] = strings.Trim(value, `"'`)
 	}
-	for id := range strings.FieldsSeq(values["ID"] + " " + values["ID_LIKE"]) {
-		if advice, ok := byID[id]; ok {
-			return advice
-		}
-	}
-	return Advice{Kernel: "install the kernel package of your distribution", QEMU: "install qemu-system-x86_64", Clock: "install chrony"}
+	return values
 }

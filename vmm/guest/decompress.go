@@ -58,7 +58,8 @@ func streamed(newReader func(io.Reader) (io.Reader, error)) func([]byte) ([]byte
 		if err != nil {
 			return nil, err
 		}
-		if data, err = io.ReadAll(io.LimitReader(r, maxUnpacked+1)); len(data) > maxUnpacked {
+		data, err = io.ReadAll(io.LimitReader(r, maxUnpacked+1))
+		if len(data) > maxUnpacked {
 			return nil, errTooLarge
 		}
 		return data, err

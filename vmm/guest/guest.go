@@ -61,6 +61,7 @@ func Write(w io.Writer, files []File) error {
 	if err != nil {
 		return fmt.Errorf("pack initramfs: %w", err)
 	}
+
 	cw := cpio.NewWriter(w)
 	for i, f := range all {
 		if err := cw.WriteHeader(cpioHeader(f, i+1)); err != nil {
@@ -82,7 +83,8 @@ func cpioHeader(f File, inode int) *cpio.Header {
 	h := &cpio.Header{Name: strings.TrimSuffix(f.Path, "/"), Inode: int64(inode), Links: 1, Size: int64(len(f.Data))}
 	switch {
 	case f.isDir():
-		h.Mode, h.Links = cpio.TypeDir|0o755, 2
+		h.Mode = cpio.TypeDir | 0o755
+		h.Links = 2
 	case f.Exec:
 		h.Mode = cpio.TypeReg | 0o755
 	default:
@@ -105,6 +107,7 @@ func withParents(files []File) ([]File, error) {
 		}
 		byName[name] = f
 	}
+
 	for _, f := range files {
 		for dir := path.Dir(strings.TrimSuffix(f.Path, "/")); dir != "."; dir = path.Dir(dir) {
 			if d, ok := byName[dir]; ok && !d.isDir() {
@@ -113,6 +116,7 @@ func withParents(files []File) ([]File, error) {
 			byName[dir] = File{Path: dir + "/"}
 		}
 	}
+
 	all := make([]File, 0, len(byName))
 	for _, f := range byName {
 		all = append(all, f)

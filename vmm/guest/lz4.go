@@ -12,7 +12,8 @@ func decodeLZ4(p []byte) (out []byte, err error) {
 			return nil, errDamaged
 		}
 		n := uint64(binary.LittleEndian.Uint32(p))
-		if p = p[4:]; n > uint64(len(p)) {
+		p = p[4:]
+		if n > uint64(len(p)) {
 			return nil, errDamaged
 		}
 		if out, err = lz4Block(out, p[:n], maxUnpacked); err != nil {
@@ -44,25 +45,30 @@ func lz4Block(out, p []byte, limit int) ([]byte, error) {
 		}
 		return 0, false
 	}
+
 	for len(p) > 0 {
+		// The high half of a token is the length of the literals, and the low half that of the copy.
 		token := p[0]
 		p = p[1:]
 		n, ok := extra(int(token >> 4))
 		if !ok || n > len(p) || len(out)+n > limit {
 			return nil, errDamaged
 		}
-		out, p = append(out, p[:n]...), p[n:]
+		out = append(out, p[:n]...)
+		p = p[n:]
 		if len(p) == 0 {
 			return out, nil // a block ends with literals
 		}
+
 		if len(p) < 2 {
 			return nil, errDamaged
 		}
 		back := int(binary.LittleEndian.Uint16(p))
 		p = p[2:]
 		n, ok = extra(int(token & 15))
-		n += 4
-		if !ok || back == 0 || back > len(out)-start || len(out)+n > limit {
+		n += 4 // the length of the shortest copy
+		startsInBlock := back != 0 && back <= len(out)-start
+		if !ok || !startsInBlock || len(out)+n > limit {
 			return nil, errDamaged
 		}
 		for ; n > 0; n-- { // byte by byte, since a copy may overlap itself

@@ -15,15 +15,20 @@ func decodeLZO(p []byte) (out []byte, err error) {
 	if len(p) <= nameLength {
 		return nil, errDamaged
 	}
-	p = p[min(len(p), nameLength+1+int(p[nameLength])+checksum):]
+	fileHeader := nameLength + 1 + int(p[nameLength]) + checksum
+	p = p[min(len(p), fileHeader):]
+
 	for len(p) >= blockHeader {
-		size, packed := int64(binary.BigEndian.Uint32(p)), int64(binary.BigEndian.Uint32(p[4:]))
-		switch p = p[blockHeader:]; {
+		size := int64(binary.BigEndian.Uint32(p))
+		packed := int64(binary.BigEndian.Uint32(p[4:]))
+		p = p[blockHeader:]
+		switch {
 		case int64(len(out))+size > maxUnpacked:
 			return nil, errTooLarge
 		case packed > int64(len(p)):
 			return nil, errDamaged
 		}
+
 		block := p[:packed]
 		if packed != size { // otherwise the block is not compressed
 			block = make([]byte, size)
@@ -31,8 +36,10 @@ func decodeLZO(p []byte) (out []byte, err error) {
 				return nil, errDamaged
 			}
 		}
-		out, p = append(out, block...), p[packed:]
+		out = append(out, block...)
+		p = p[packed:]
 	}
+
 	if string(p) != "\x00\x00\x00\x00" {
 		return nil, errDamaged
 	}

@@ -46,6 +46,7 @@ func FindModules(dir fs.FS) ([]Module, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find kernel modules: %w", err)
 	}
+
 	var found []Module
 	for _, name := range withDependencies(dir, loadOrder) {
 		p, ok := paths[canonicalName(name)]
@@ -78,6 +79,7 @@ func ModulePaths(root fs.FS, dir string) (map[string]string, error) {
 			info, err := fs.Stat(root, p)
 			switch {
 			case err != nil, e.Name() == "build", e.Name() == "source":
+				continue
 			case info.IsDir():
 				dirs = append(dirs, p)
 			case strings.Contains(e.Name(), ".ko") && paths[ModuleName(p)] == "":
@@ -96,6 +98,7 @@ func withDependencies(dir fs.FS, names []string) (all []string) {
 		module, others, _ := strings.Cut(line, ":")
 		needs[ModuleName(module)] = strings.Fields(others)
 	}
+
 	add := func(name string) {
 		if !slices.ContainsFunc(all, func(n string) bool { return canonicalName(n) == canonicalName(name) }) {
 			all = append(all, name)

@@ -118,7 +118,8 @@ func startVM(t *testing.T, p testparams.Params) *vm {
 		t.Skipf("no QEMU: run scripts/setup (%v)", err)
 	}
 	cache := cacheDir()
-	kernel, initrd := filepath.Join(cache, "vmlinux"), filepath.Join(cache, "initrd")
+	kernel := filepath.Join(cache, "vmlinux")
+	initrd := filepath.Join(cache, "initrd")
 	for _, f := range []string{kernel, initrd} {
 		if _, err := os.Stat(f); err != nil {
 			t.Skipf("no guest to boot: run scripts/setup (%v)", err)

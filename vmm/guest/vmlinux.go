@@ -20,10 +20,12 @@ func Vmlinux(bzImage []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	// The payload ends with its unpacked size, which only gzip has as a part of its format.
 	if !bytes.HasPrefix(payload, []byte("\x1f\x8b")) && !bytes.HasPrefix(payload, []byte("\x7fELF")) {
 		payload = payload[:len(payload)-4]
 	}
+
 	elf, err := unpackELF(payload)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrKernel, err)
@@ -32,7 +34,15 @@ func Vmlinux(bzImage []byte) ([]byte, error) {
 }
 
 func findPayload(image []byte) ([]byte, error) {
-	const setupSects, magic, version, offset, length, headerEnd = 0x1f1, 0x202, 0x206, 0x248, 0x24c, 0x250
+	// The positions of the fields of the boot header.
+	const (
+		setupSects = 0x1f1
+		magic      = 0x202
+		version    = 0x206
+		offset     = 0x248
+		length     = 0x24c
+		headerEnd  = 0x250
+	)
 	if len(image) < headerEnd || string(image[magic:magic+4]) != "HdrS" {
 		return nil, fmt.Errorf("%w: no boot header", ErrKernel)
 	}
@@ -40,6 +50,7 @@ func findPayload(image []byte) ([]byte, error) {
 	if v := le.Uint16(image[version:]); v < 0x208 {
 		return nil, fmt.Errorf("%w: boot protocol %#x has no position of the payload", ErrKernel, v)
 	}
+
 	sects := uint64(image[setupSects])
 	if sects == 0 {
 		sects = 4 // as the boot protocol specifies

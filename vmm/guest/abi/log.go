@@ -23,12 +23,15 @@ func (w LogWriter) Write(p []byte) (int, error) {
 	if w.Stderr {
 		var marked []byte
 		for line := range bytes.Lines(out) {
-			if marked = append(append(marked, StderrBegin), line...); line[len(line)-1] != '\n' {
+			marked = append(marked, StderrBegin)
+			marked = append(marked, line...)
+			if line[len(line)-1] != '\n' {
 				marked = append(marked, StderrEnd)
 			}
 		}
 		out = marked
 	}
+
 	if _, err := w.To.Write(out); err != nil { // a single write, because the other stream writes at the same time
 		return 0, err
 	}
@@ -37,5 +40,6 @@ func (w LogWriter) Write(p []byte) (int, error) {
 
 // ReplaceMarks returns a copy of p with a text in place of each StderrBegin and StderrEnd.
 func ReplaceMarks(p []byte, with string) []byte {
-	return bytes.ReplaceAll(bytes.ReplaceAll(p, []byte{StderrBegin}, []byte(with)), []byte{StderrEnd}, []byte(with))
+	p = bytes.ReplaceAll(p, []byte{StderrBegin}, []byte(with))
+	return bytes.ReplaceAll(p, []byte{StderrEnd}, []byte(with))
 }

@@ -20,14 +20,21 @@ var signalNames = []string{
 func ParseSignal(name string) syscall.Signal {
 	const rtMin, rtMax = 34, 64 // as in glibc
 	name = strings.TrimPrefix(strings.ToUpper(name), "SIG")
-	base, offset := 0, name
+
+	// A plain number is an offset from 0.
+	base := 0
+	offset := name
 	if rest, ok := strings.CutPrefix(name, "RTMIN"); ok {
-		base, offset = rtMin, cmp.Or(rest, "0")
+		base = rtMin
+		offset = cmp.Or(rest, "0")
 	} else if rest, ok := strings.CutPrefix(name, "RTMAX"); ok {
-		base, offset = rtMax, cmp.Or(rest, "0")
+		base = rtMax
+		offset = cmp.Or(rest, "0")
 	}
 	if n, err := strconv.Atoi(offset); err == nil && base+n > 0 && base+n <= rtMax {
 		return syscall.Signal(base + n)
 	}
+
+	// An unknown name has the index -1, and so becomes 0.
 	return syscall.Signal(slices.Index(signalNames, name) + 1)
 }

@@ -35,6 +35,7 @@ func Pack(w io.Writer, path string, followLink bool) (err error) {
 			return err
 		}
 	}
+
 	p := packer{tar.NewWriter(w), map[fileID]string{}}
 	err = filepath.Walk(path, func(file string, info fs.FileInfo, err error) error {
 		if err != nil {
@@ -42,7 +43,8 @@ func Pack(w io.Writer, path string, followLink bool) (err error) {
 		}
 		if file == path && info.Mode()&(fs.ModeSocket|fs.ModeDevice) != 0 {
 			return fmt.Errorf("%s is not a regular file or a directory", path)
-		} else if info.Mode()&fs.ModeSocket != 0 {
+		}
+		if info.Mode()&fs.ModeSocket != 0 {
 			return nil
 		}
 		below, err := filepath.Rel(path, file)
@@ -75,24 +77,33 @@ func (p packer) packFile(file, name string, info fs.FileInfo) (err error) {
 	if err != nil {
 		return err
 	}
-	h.Name, h.Format, h.AccessTime, h.ChangeTime = name, tar.FormatPAX, time.Time{}, time.Time{} // only PAX has fractions of a second
+	h.Name = name
+	h.Format = tar.FormatPAX // only PAX has fractions of a second
+	h.AccessTime = time.Time{}
+	h.ChangeTime = time.Time{}
 	if info.IsDir() {
 		h.Name += "/"
 	}
+
 	if st := info.Sys().(*syscall.Stat_t); st.Nlink > 1 && !info.IsDir() {
 		id := fileID{uint64(st.Dev), st.Ino} //nolint:unconvert // Dev has 32 bits on macOS
 		if first, seen := p.linked[id]; seen {
-			h.Typeflag, h.Linkname, h.Size = tar.TypeLink, first, 0
+			h.Typeflag = tar.TypeLink
+			h.Linkname = first
+			h.Size = 0
 			return p.WriteHeader(h)
 		}
 		p.linked[id] = name
 	}
-	if h.PAXRecords, err = readAttributes(file); err != nil {
+
+	h.PAXRecords, err = readAttributes(file)
+	if err != nil {
 		return err
 	}
 	if !info.Mode().IsRegular() {
 		return p.WriteHeader(h)
 	}
+
 	f, err := os.Open(file)
 	if err != nil {
 		return err
@@ -104,8 +115,10 @@ func (p packer) packFile(file, name string, info fs.FileInfo) (err error) {
 		if err != nil {
 			return err
 		}
-		content, h.Size = bytes.NewReader(data), int64(len(data))
+		content = bytes.NewReader(data)
+		h.Size = int64(len(data))
 	}
+
 	if err := p.WriteHeader(h); err != nil {
 		return err
 	}

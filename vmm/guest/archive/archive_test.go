@@ -74,9 +74,13 @@ func archiveOf(entries string) *bytes.Buffer {
 	for entry := range strings.FieldsSeq(entries) {
 		h := &tar.Header{Name: entry, Mode: 0o6777}
 		if name, target, ok := strings.Cut(entry, ">"); ok {
-			h.Typeflag, h.Name, h.Linkname = tar.TypeSymlink, name, target
+			h.Typeflag = tar.TypeSymlink
+			h.Name = name
+			h.Linkname = target
 		} else if name, target, ok := strings.Cut(entry, "="); ok {
-			h.Typeflag, h.Name, h.Linkname = tar.TypeLink, name, target
+			h.Typeflag = tar.TypeLink
+			h.Name = name
+			h.Linkname = target
 		} else if !strings.HasSuffix(entry, "/") {
 			h.Size = 4
 		}

@@ -28,6 +28,7 @@ func readAttributes(file string) (map[string]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list the attributes of %s: %w", file, err)
 	}
+
 	records := map[string]string{}
 	for name := range strings.SplitSeq(string(buf[:n]), "\x00") {
 		if name == "" || describesPlace(name) {
@@ -100,11 +101,11 @@ var (
 func copySparse(f *os.File, r io.Reader) error {
 	buf := buffers.Get().(*[32 * holeSize]byte)
 	defer buffers.Put(buf)
-	for size, written := int64(0), int64(0); ; {
-		n, err := 0, error(nil)
-		for m := 0; n < len(buf) && err == nil; n += m { // io.ReadFull would hide an archive that ends early
-			m, err = r.Read(buf[n:])
-		}
+
+	var size int64    // of all that was read
+	var written int64 // the end of the last write, which is below size after a hole
+	for {
+		n, err := fillBuffer(r, buf[:])
 		for start := 0; start < n; {
 			end := start
 			for end < n && !bytes.HasPrefix(buf[end:n], hole[:]) {
@@ -118,7 +119,9 @@ func copySparse(f *os.File, r io.Reader) error {
 			}
 			start = end + holeSize
 		}
-		switch size += int64(n); {
+		size += int64(n)
+
+		switch {
 		case err == io.EOF && written < size:
 			return f.Truncate(size)
 		case err == io.EOF:
@@ -127,4 +130,14 @@ func copySparse(f *os.File, r io.Reader) error {
 			return err
 		}
 	}
+}
+
+// fillBuffer reads until buf is full or r returns an error. io.ReadFull would hide an archive that ends early.
+func fillBuffer(r io.Reader, buf []byte) (filled int, err error) {
+	for filled < len(buf) && err == nil {
+		var n int
+		n, err = r.Read(buf[filled:])
+		filled += n
+	}
+	return filled, err
 }

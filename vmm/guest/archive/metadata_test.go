@@ -14,14 +14,16 @@ import (
 )
 
 func TestCopyKeepsLinksAttributesHolesAndTimes(t *testing.T) {
-	src, dest := t.TempDir(), t.TempDir()
+	src := t.TempDir()
+	dest := t.TempDir()
 	content := slices.Concat([]byte("a"), make([]byte, 1<<20), []byte("b"), make([]byte, 1<<20-2))
 	if err := errors.Join(os.Mkdir(src+"/d", 0o755), os.WriteFile(src+"/d/f", content, 0o644), os.Link(src+"/d/f", src+"/hard"),
 		os.Symlink("none", src+"/link"), unix.Mkfifo(src+"/fifo", 0o640)); err != nil {
 		t.Fatal(err)
 	}
 	attributeErr := errors.Join(unix.Setxattr(src+"/d", "user.a", []byte("\x00\xff"), 0), unix.Setxattr(src+"/d/f", "user.a", []byte("\x00\xff"), 0))
-	names, then := []string{"/d", "/d/f", "/link", "/fifo"}, unix.NsecToTimespec(time.Hour.Nanoseconds()+5)
+	names := []string{"/d", "/d/f", "/link", "/fifo"}
+	then := unix.NsecToTimespec(time.Hour.Nanoseconds() + 5)
 	for _, name := range names {
 		unix.UtimesNanoAt(unix.AT_FDCWD, src+name, []unix.Timespec{then, then}, unix.AT_SYMLINK_NOFOLLOW)
 	}
@@ -51,7 +53,8 @@ func TestArchiveOfGuestGivesNoRights(t *testing.T) {
 	w.WriteHeader(&tar.Header{Name: "ping", Mode: 0o755, PAXRecords: map[string]string{
 		attributeRecord + "security.capability": "\x01\x00\x00\x02\x00\x20" + string(make([]byte, 14))}})
 	w.Close()
-	dest, leftOut := t.TempDir(), ""
+	dest := t.TempDir()
+	leftOut := ""
 	err := Unpack(&b, dest, Options{LeftOut: func(what, name string) { leftOut += what + " " + name + ";" }})
 	if _, missing := syscall.Getxattr(dest+"/ping", "security.capability", nil); err != nil || missing == nil || listTree(dest) != "-rwxr-xr-x ping" {
 		t.Error(err, missing, listTree(dest))

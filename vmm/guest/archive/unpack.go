@@ -50,15 +50,18 @@ func Unpack(r io.Reader, dest string, o Options) error {
 	} else if err != nil {
 		return err
 	}
+
 	u := &unpacker{Options: o, archive: tr}
 	info, err := os.Stat(dest)
-	switch intoDir := err == nil && info.IsDir(); {
+	intoDir := err == nil && info.IsDir()
+	needsDir := o.Directory || (strings.HasSuffix(dest, "/") && first.Typeflag != tar.TypeDir)
+	switch {
 	case intoDir && cmp.Or(u.Top, ".") == ".":
 		u.Top = "."
 		return u.unpackInto(dest, first)
 	case intoDir:
 		return u.unpackAs(filepath.Join(dest, u.Top), first)
-	case o.Directory || strings.HasSuffix(dest, "/") && first.Typeflag != tar.TypeDir:
+	case needsDir:
 		return fmt.Errorf("%s is not a directory", dest)
 	case u.Top == "":
 		u.Top, _, _ = strings.Cut(filepath.Clean(first.Name), "/")
@@ -94,6 +97,7 @@ func (u *unpacker) unpackAs(path string, first *tar.Header) error {
 		return err
 	}
 	defer parent.Close()
+
 	if first.Typeflag == tar.TypeLink {
 		return errors.New("the archive begins with a hard link")
 	}
@@ -106,6 +110,7 @@ func (u *unpacker) unpackAs(path string, first *tar.Header) error {
 	if err := u.writeEntry(parent, filepath.Base(path), first); err != nil {
 		return err
 	}
+
 	next, err := u.archive.Next()
 	switch {
 	case err == io.EOF:
@@ -148,7 +153,8 @@ func (u *unpacker) unpackInto(dir string, h *tar.Header) error {
 }
 
 func (u *unpacker) nameBelowTop(name string) (string, error) {
-	top, below := ".", filepath.Clean(name)
+	top := "."
+	below := filepath.Clean(name)
 	if u.Top != "." {
 		top, below, _ = strings.Cut(below, "/")
 	}
@@ -191,6 +197,7 @@ func (u *unpacker) writeEntry(root *os.Root, name string, h *tar.Header) error {
 	default:
 		return nil
 	}
+
 	defer root.Remove(temp)
 	if err == nil {
 		err = root.Rename(temp, name)
@@ -207,16 +214,27 @@ func (u *unpacker) writeFile(root *os.Root, name string, h *tar.Header) error {
 		return err
 	}
 	// A change of the owner removes set-ID bits and capabilities.
-	return cmp.Or(copySparse(f, u.archive), u.setOwner(root, name, h), u.setAttributes(f, h), f.Chmod(u.modeOf(h)), f.Close(), setTime(root, name, h.ModTime))
+	return cmp.Or(
+		copySparse(f, u.archive),
+		u.setOwner(root, name, h),
+		u.setAttributes(f, h),
+		f.Chmod(u.modeOf(h)),
+		f.Close(),
+		setTime(root, name, h.ModTime),
+	)
 }
 
 func (u *unpacker) createDirectory(root *os.Root, name string, h *tar.Header) error {
 	if info, err := root.Stat(name); err == nil && info.IsDir() {
 		return nil
 	}
-	if u.createdBytes += 400 + len(h.Name); u.createdBytes > maxDirectoryBytes {
+
+	const bytesPerDirectory = 400 // an estimate, without the name
+	u.createdBytes += bytesPerDirectory + len(h.Name)
+	if u.createdBytes > maxDirectoryBytes {
 		return errors.New("the archive has too many directories")
 	}
+
 	if err := root.Mkdir(name, 0o700); err != nil {
 		return err
 	}
@@ -226,6 +244,7 @@ func (u *unpacker) createDirectory(root *os.Root, name string, h *tar.Header) er
 		return err
 	}
 	u.created = append(u.created, directory{name, u.modeOf(h), h.ModTime, identity})
+
 	if len(h.PAXRecords) > 0 {
 		f, err := root.Open(name)
 		if err != nil {

@@ -79,7 +79,8 @@ func (p *Params) Set(key, value string) (err error) {
 			p.Attempt = n
 		}
 	case "blixard.agent":
-		if p.Vsock = value == "vsock"; !p.Vsock {
+		p.Vsock = value == "vsock"
+		if !p.Vsock {
 			err = errors.New("want vsock")
 		}
 	case TemplateParam:
@@ -104,11 +105,12 @@ func (p *Params) Set(key, value string) (err error) {
 func splitCmdline(cmdline string) []string {
 	var out []string
 	var w strings.Builder
-	inWord, quoted := false, false
+	var inWord, quoted bool
 	for i := range len(cmdline) {
 		switch c := cmdline[i]; {
 		case c == '"':
-			inWord, quoted = true, !quoted
+			inWord = true
+			quoted = !quoted
 		case !quoted && strings.IndexByte(" \t\n\r\v\f", c) >= 0:
 			if inWord {
 				out = append(out, w.String())

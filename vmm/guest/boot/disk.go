@@ -22,6 +22,7 @@ func (p Params) diskName(block fs.FS, device string) string {
 		serial, _ := fs.ReadFile(block, device+"/serial")
 		return strings.TrimSpace(string(serial))
 	}
+
 	position := 0 // vda is 1, vdz is 26, and vdaa is 27
 	for _, letter := range strings.TrimPrefix(device, "vd") {
 		position = 26*position + int(letter-'a') + 1

@@ -70,41 +70,64 @@ func (n *Nets) findOrAdd(name string) (*Net, error) {
 }
 
 func (n *Nets) parseIP(value string) error {
-	f := strings.Split(value, ":")
-	if len(f) < 7 || f[5] == "" || f[6] != "off" && f[6] != "none" {
+	// The positions of the fields of ip=.
+	const (
+		client   = 0
+		gateway  = 2
+		netmask  = 3
+		device   = 5
+		mode     = 6
+		firstDNS = 7
+	)
+	fields := strings.Split(value, ":")
+	if len(fields) <= mode || fields[device] == "" {
 		return nil
 	}
-	one := Net{Device: f[5]}
-	addr, err1 := netip.ParseAddr(f[0])
-	mask, err2 := netip.ParseAddr(f[3])
-	if err1 != nil || err2 != nil || !addr.Is4() || !mask.Is4() {
+	isStatic := fields[mode] == "off" || fields[mode] == "none"
+	if !isStatic {
+		return nil
+	}
+
+	addr, addrErr := netip.ParseAddr(fields[client])
+	mask, maskErr := netip.ParseAddr(fields[netmask])
+	if addrErr != nil || maskErr != nil || !addr.Is4() || !mask.Is4() {
 		return errors.New("want CLIENT::GATEWAY:NETMASK:HOSTNAME:DEVICE:off in IPv4")
 	}
 	bits, size := net.IPMask(mask.AsSlice()).Size()
 	if size == 0 {
 		return errors.New("the netmask is not valid")
 	}
-	one.Addr = netip.PrefixFrom(addr, bits)
+	parsed := Net{Device: fields[device], Addr: netip.PrefixFrom(addr, bits)}
+
 	var err error
-	if f[2] != "" {
-		if one.Gateway, err = netip.ParseAddr(f[2]); err != nil || !one.Gateway.Is4() {
+	if fields[gateway] != "" {
+		parsed.Gateway, err = netip.ParseAddr(fields[gateway])
+		if err != nil || !parsed.Gateway.Is4() {
 			return errors.New("want an IPv4 gateway")
 		}
 	}
-	for i, text := range f[7:min(len(f), 9)] {
+
+	servers := fields[firstDNS:min(len(fields), firstDNS+len(parsed.DNS))]
+	for i, text := range servers {
 		if text == "" {
 			continue
 		}
-		if one.DNS[i], err = netip.ParseAddr(text); err != nil || !one.DNS[i].Is4() {
+		parsed.DNS[i], err = netip.ParseAddr(text)
+		if err != nil || !parsed.DNS[i].Is4() {
 			return errors.New("want the IPv4 address of a name server")
 		}
 	}
-	at, err := n.findOrAdd(one.Device)
-	if err == nil {
-		one.MAC, one.Network, one.Addr6 = at.MAC, at.Network, at.Addr6
-		*at = one
+
+	// ifname= and blixard.routed= may come first, so their values are kept.
+	entry, err := n.findOrAdd(parsed.Device)
+	if err != nil {
+		return err
 	}
-	return err
+	parsed.MAC = entry.MAC
+	parsed.Network = entry.Network
+	parsed.Addr6 = entry.Addr6
+	*entry = parsed
+	return nil
 }
 
 func (n *Nets) parseIfname(value string) error {
@@ -113,11 +136,13 @@ func (n *Nets) parseIfname(value string) error {
 	if err != nil || device == "" || len(hw) != 6 {
 		return errors.New("want DEVICE:MAC")
 	}
-	at, err := n.findOrAdd(device)
-	if err == nil {
-		at.MAC = hw.String()
+
+	entry, err := n.findOrAdd(device)
+	if err != nil {
+		return err
 	}
-	return err
+	entry.MAC = hw.String()
+	return nil
 }
 
 func (n *Nets) parseRouted(value string) error {
@@ -129,11 +154,14 @@ func (n *Nets) parseRouted(value string) error {
 	if err != nil || !addr.Addr().Is6() {
 		return errors.New("want an IPv6 address with a prefix length")
 	}
-	at, err := n.findOrAdd(f[0])
-	if err == nil {
-		at.Addr6, at.Network = addr, f[2]
+
+	entry, err := n.findOrAdd(f[0])
+	if err != nil {
+		return err
 	}
-	return err
+	entry.Addr6 = addr
+	entry.Network = f[2]
+	return nil
 }
 
 // KernelArgs returns the parameters of n, for a guest with the given hostname.
@@ -144,8 +172,10 @@ func (n Net) KernelArgs(hostname string) (list []string) {
 		}
 		return a.String()
 	}
+
 	if n.Addr.IsValid() {
-		ip := fmt.Sprintf("ip=%s::%s:%s:%s:%s:off", n.Addr.Addr(), text(n.Gateway), net.IP(net.CIDRMask(n.Addr.Bits(), 32)), hostname, n.Device)
+		netmask := net.IP(net.CIDRMask(n.Addr.Bits(), 32))
+		ip := fmt.Sprintf("ip=%s::%s:%s:%s:%s:off", n.Addr.Addr(), text(n.Gateway), netmask, hostname, n.Device)
 		if n.DNS[0].IsValid() || n.DNS[1].IsValid() {
 			ip += ":" + text(n.DNS[0]) + ":" + text(n.DNS[1])
 		}

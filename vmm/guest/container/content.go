@@ -15,21 +15,25 @@ import (
 
 // mountContent mounts the file or directory abi.ContentName, and creates a mount point of the same kind if necessary.
 func (m Mount) mountContent(p boot.Params) (err error) {
-	source, kind, flags := m.Share, "virtiofs", uintptr(0)
+	source := m.Share
+	kind := "virtiofs"
 	if m.Share == "" {
 		kind = "erofs"
 		if source, err = findDisk(p, m.Disk); err != nil {
 			return err
 		}
 	}
+	var flags uintptr
 	if m.ReadOnly {
 		flags = unix.MS_RDONLY
 	}
+
 	defer os.Remove(stagingDir)
 	if err := mountAt(source, stagingDir, kind, flags, ""); err != nil {
 		return err
 	}
 	defer unix.Unmount(stagingDir, unix.MNT_DETACH)
+
 	source = filepath.Join(stagingDir, abi.ContentName)
 	content, err := os.Stat(source)
 	if err != nil {

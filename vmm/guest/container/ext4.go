@@ -60,11 +60,18 @@ func FormatWritableLayer(disk io.WriterAt, size int64) error {
 // fillsDisk reports whether a disk has an ext4 file system of its own size.
 func fillsDisk(disk *os.File) bool {
 	const start, blocks, logBlockSize, magic = 1024, 0x4, 0x18, 0x38
-	super, le := make([]byte, 64), binary.LittleEndian
+	super := make([]byte, 64)
+	le := binary.LittleEndian
 	_ = unix.Fadvise(int(disk.Fd()), 0, 0, unix.FADV_RANDOM) // no read-ahead
 	_, err := disk.ReadAt(super, start)
 	size, _ := disk.Seek(0, io.SeekEnd)
-	return err == nil && le.Uint16(super[magic:]) == unix.EXT4_SUPER_MAGIC && int64(le.Uint32(super[blocks:]))<<(10+le.Uint32(super[logBlockSize:])) == size
+	if err != nil || le.Uint16(super[magic:]) != unix.EXT4_SUPER_MAGIC {
+		return false
+	}
+
+	blockCount := int64(le.Uint32(super[blocks:]))
+	blockShift := 10 + le.Uint32(super[logBlockSize:])
+	return blockCount<<blockShift == size
 }
 
 var errTooSmall = errors.New("the disk has less than 16 MiB")
@@ -78,6 +85,7 @@ func formatIfBlank(disk *os.File) error {
 	if size < 16<<20 {
 		return errTooSmall
 	}
+
 	begin := make([]byte, 128<<10)
 	if _, err := disk.ReadAt(begin, 0); err != nil {
 		return err
@@ -94,6 +102,7 @@ func formatIfBlank(disk *os.File) error {
 	if len(bytes.Trim(begin, "\x00")) > 0 {
 		return nil
 	}
+
 	// The first block has the superblock, and is written last.
 	for at := len(blocks) - each; at >= 0; at -= each {
 		if at == 0 {
@@ -119,6 +128,7 @@ func mountExt4(device, dir string) error {
 	if fillsDisk(disk) {
 		return mountAt(device, dir, "ext4", 0, "noinit_itable,discard")
 	}
+
 	if err := formatIfBlank(disk); err != nil {
 		return fmt.Errorf("format %s: %w", device, err)
 	}
@@ -132,6 +142,7 @@ func mountExt4(device, dir string) error {
 	if err := growExt4(dir, uint64(size)/blockSize); err != nil {
 		return err
 	}
+
 	// Both options keep the host's file sparse. With the first one set earlier, growing would zero the new
 	// inode tables at once: 16 MiB for each GiB, which Firecracker really writes.
 	return mountAt(device, dir, "ext4", unix.MS_REMOUNT, "noinit_itable,discard")
@@ -165,10 +176,16 @@ func isClean(device string) bool {
 		return false
 	}
 	defer disk.Close()
-	super, le := make([]byte, 1024), binary.LittleEndian
+	super := make([]byte, 1024)
+	le := binary.LittleEndian
 	_, err = disk.ReadAt(super, start)
-	return err == nil && le.Uint16(super[magic:]) == unix.EXT4_SUPER_MAGIC &&
-		le.Uint32(super[features:])&needsRecovery == 0 && le.Uint32(super[lastOrphan:]) == 0
+	if err != nil || le.Uint16(super[magic:]) != unix.EXT4_SUPER_MAGIC {
+		return false
+	}
+
+	needsReplay := le.Uint32(super[features:])&needsRecovery != 0
+	hasOrphans := le.Uint32(super[lastOrphan:]) != 0
+	return !needsReplay && !hasOrphans
 }
 
 // An overlay creates some files when it is mounted. On a full writable layer it would become read-only, and nothing could be deleted
@@ -193,6 +210,7 @@ func restoreReserve(device string, layer *os.File) {
 			_ = unix.Mknodat(fd, fmt.Sprint(spareDir, "/", i), unix.S_IFREG, 0)
 		}
 	}
+
 	// The kernel's own number depends on the size at the time of the mount. The number would grow at the second start, and hide the
 	// space that a user has freed.
 	setReservedBlocks(device, 256)

@@ -88,7 +88,8 @@ func TestInterruptedFormatIsRepeated(t *testing.T) {
 	err = errors.Join(f.Truncate(32<<20), formatIfBlank(f))
 	f.WriteAt(first, 0) // the block that is written last
 	err = errors.Join(err, formatIfBlank(f))
-	if f.ReadAt(first, 0); err != nil || len(bytes.Trim(first, "\x00")) == 0 {
+	f.ReadAt(first, 0)
+	if err != nil || len(bytes.Trim(first, "\x00")) == 0 {
 		t.Errorf("the disk has no superblock: %v", err)
 	}
 }
@@ -102,7 +103,8 @@ func TestHostFormatsValidWritableLayer(t *testing.T) {
 	if err := errors.Join(f.Truncate(emptyLayerBytes), FormatWritableLayer(f, emptyLayerBytes)); err != nil || !fillsDisk(f) {
 		t.Fatalf("the file system does not fill its disk: %v", err)
 	}
-	if f.Truncate(emptyLayerBytes + 1<<30); fillsDisk(f) {
+	f.Truncate(emptyLayerBytes + 1<<30)
+	if fillsDisk(f) {
 		t.Error("the file system would not grow with its disk")
 	}
 	if out, err := exec.Command("e2fsck", "-fn", f.Name()).CombinedOutput(); err != nil && !errors.Is(err, exec.ErrNotFound) {

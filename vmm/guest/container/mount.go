@@ -48,10 +48,12 @@ func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used boo
 	if used, err = c.mountRoot(p, layer, warn); err != nil {
 		return used, err
 	}
-	if c.layer, err = os.Open(layerDir); err != nil {
+	c.layer, err = os.Open(layerDir)
+	if err != nil {
 		return used, err
 	}
 	defer restoreReserve(layer, c.layer)
+
 	if err := c.switchRoot(system); err != nil {
 		return used, err
 	}
@@ -60,6 +62,7 @@ func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used boo
 			warn(err)
 		}
 	}
+
 	c.scanPartitions()
 	if err := c.configureKernel(); err != nil {
 		return used, err
@@ -67,8 +70,12 @@ func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used boo
 	if err := c.mountAll(p, !used); err != nil {
 		return used, err
 	}
-	if err := os.MkdirAll(cmp.Or(c.Dir, "/"), 0o755); err != nil || !c.ReadOnly {
+	if err := os.MkdirAll(cmp.Or(c.Dir, "/"), 0o755); err != nil {
 		return used, err
+	}
+
+	if !c.ReadOnly {
+		return used, nil
 	}
 	return used, remountRoot(unix.MS_RDONLY)
 }
@@ -79,7 +86,10 @@ func (c *Config) mountAll(p boot.Params, firstStart bool) (err error) {
 	hidden := map[int]int{} // directories of the image, by the index of their volume
 	for i, m := range c.Mounts {
 		isNested := slices.ContainsFunc(c.Mounts[:i], func(o Mount) bool { return strings.HasPrefix(m.Path, o.Path+"/") })
-		if m.Disk == "" || m.Content || !isNested || slices.ContainsFunc(c.Mounts[:i], func(o Mount) bool { return o.Path == m.Path }) {
+		if m.Disk == "" || m.Content || !isNested {
+			continue
+		}
+		if slices.ContainsFunc(c.Mounts[:i], func(o Mount) bool { return o.Path == m.Path }) {
 			continue
 		}
 		_ = os.MkdirAll(m.Path, 0o755) // a VM with a full writable layer must start
@@ -88,6 +98,7 @@ func (c *Config) mountAll(p boot.Params, firstStart bool) (err error) {
 			hidden[i] = tree
 		}
 	}
+
 	for i, m := range c.Mounts {
 		if tree, ok := hidden[i]; ok {
 			err = cmp.Or(os.MkdirAll(m.Path, 0o755), unix.MoveMount(tree, "", unix.AT_FDCWD, m.Path+"/", unix.MOVE_MOUNT_F_EMPTY_PATH))
@@ -130,6 +141,7 @@ func (c *Config) mountRoot(p boot.Params, layer string, warn func(error)) (used 
 		return false, err
 	}
 	releaseReserve(layer, layerDir)
+
 	upper, work := chooseWritableLayer(layerDir, c.WritableLayers, warn)
 	_, err = os.Stat(upper)
 	used = err == nil
@@ -148,8 +160,13 @@ func chooseWritableLayer(disk string, layers []uint64, warn func(error)) (upper,
 	entries, _ := os.ReadDir(disk) // the mount reports what matters
 	for _, e := range entries {
 		kind, number, _ := strings.Cut(e.Name(), "-")
-		switch n, err := strconv.ParseUint(cmp.Or(number, "0"), 10, 64); {
-		case err != nil || kind != "upper" && kind != "work" || slices.Contains(layers, n):
+		n, err := strconv.ParseUint(cmp.Or(number, "0"), 10, 64)
+		isLayer := err == nil && (kind == "upper" || kind == "work")
+		if !isLayer || slices.Contains(layers, n) {
+			continue
+		}
+
+		switch {
 		case n < slices.Max(layers):
 			if err := os.RemoveAll(filepath.Join(disk, e.Name())); err != nil {
 				warn(fmt.Errorf("delete an old writable layer: %w", err))
@@ -158,6 +175,7 @@ func chooseWritableLayer(disk string, layers []uint64, warn func(error)) (upper,
 			warn(fmt.Errorf("the writable layer %d is newer than the spec of the VM, so its files are not visible", n))
 		}
 	}
+
 	suffix := strings.TrimSuffix(fmt.Sprint("-", layers[0]), "-0")
 	return filepath.Join(disk, "upper"+suffix), filepath.Join(disk, "work"+suffix)
 }

@@ -8,7 +8,8 @@ import (
 )
 
 func TestChooseWritableLayerDeletesOnlyOlderLayers(t *testing.T) {
-	disk, warnings := t.TempDir(), 0
+	disk := t.TempDir()
+	warnings := 0
 	for _, name := range strings.Fields("upper work upper-10 upper-15 work-15 upper-20 upper-30 spare") {
 		if err := os.MkdirAll(disk+"/"+name+"/etc", 0o755); err != nil {
 			t.Fatal(err)

@@ -58,9 +58,11 @@ func (c *Config) drawMachineID(used bool) error {
 	const name = "/etc/machine-id"
 	old, err := os.ReadFile(name)
 	firstBoot := c.RunsSystemd() && (err != nil || strings.HasPrefix(string(old), "uninitialized"))
-	if firstBoot || used && (err != nil || len(old) > 0) { // a power cut may leave it empty
+	isEmpty := err == nil && len(old) == 0 // a power cut may leave it empty
+	if firstBoot || (used && !isEmpty) {
 		return nil
 	}
+
 	var id [16]byte
 	if _, err := unix.Getrandom(id[:], unix.GRND_INSECURE); err != nil { // a boot must not wait for entropy
 		return os.NewSyscallError("draw a machine id", err)
@@ -75,10 +77,13 @@ func (c *Config) hosts(hostname string, nets []boot.Net) string {
 	var text strings.Builder
 	text.WriteString("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n" +
 		"fe00::0\tip6-localnet\nff00::0\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n")
-	own, gateway, names := "127.0.1.1", "", hostname
+
+	own := "127.0.1.1"
 	if len(nets) > 0 {
 		own = nets[0].Addr.Addr().String()
 	}
+
+	gateway := ""
 	if i := slices.IndexFunc(nets, func(n boot.Net) bool { return n.Gateway.IsValid() }); i >= 0 {
 		gateway = nets[i].Gateway.String()
 	}
@@ -87,6 +92,8 @@ func (c *Config) hosts(hostname string, nets []boot.Net) string {
 			fmt.Fprintf(&text, "%s\t%s\n", address, h[1])
 		}
 	}
+
+	names := hostname
 	if c.DomainName != "" {
 		names += "." + c.DomainName
 	} else if !c.FixedHostname && len(nets) > 0 && nets[0].Network != "" {
@@ -106,7 +113,9 @@ func (c *Config) resolvConf(nets []boot.Net) string {
 		fmt.Fprintf(&text, "nameserver %s\n", server)
 	}
 	for line := range strings.Lines(boot.ResolvConf(nets)) {
-		if replaced := len(c.DNS) > 0 && strings.HasPrefix(line, "nameserver") || len(c.DNSSearch) > 0 && strings.HasPrefix(line, "search"); !replaced {
+		isReplacedServer := len(c.DNS) > 0 && strings.HasPrefix(line, "nameserver")
+		isReplacedSearch := len(c.DNSSearch) > 0 && strings.HasPrefix(line, "search")
+		if !isReplacedServer && !isReplacedSearch {
 			text.WriteString(line)
 		}
 	}

@@ -11,7 +11,8 @@ import (
 func TestHostNameHasAddressOfGuest(t *testing.T) {
 	bridge := boot.Net{Addr: netip.MustParsePrefix("10.0.0.5/24"), Gateway: netip.MustParseAddr("10.0.0.1")}
 	routed := bridge
-	routed.Network, routed.Addr6 = "shop", netip.MustParsePrefix("fd00::5/64")
+	routed.Network = "shop"
+	routed.Addr6 = netip.MustParsePrefix("fd00::5/64")
 	for _, c := range []struct {
 		options Options
 		nets    []boot.Net

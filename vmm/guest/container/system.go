@@ -55,6 +55,7 @@ func mountSystem() error {
 			return err
 		}
 	}
+
 	for name, target := range map[string]string{"fd": "self/fd", "stdin": "self/fd/0", "stdout": "self/fd/1", "stderr": "self/fd/2", "core": "kcore"} {
 		if err := os.Symlink("/proc/"+target, "/dev/"+name); err != nil {
 			return err
@@ -77,9 +78,11 @@ func (c *Config) attachSystem(s System) error {
 			return err
 		}
 	}
+
 	// These exist after the first start, and no program needs them to start.
 	_ = unix.Mknod("/.dockerenv", unix.S_IFREG|0o755, 0) // programs and systemd detect a container by this file
-	_, _ = os.Mkdir("/etc", 0o755), os.Symlink("/proc/mounts", "/etc/mtab")
+	_ = os.Mkdir("/etc", 0o755)
+	_ = os.Symlink("/proc/mounts", "/etc/mtab")
 	return nil
 }
 
@@ -99,8 +102,12 @@ func (c *Config) configureKernel() error {
 			return fmt.Errorf("set the domain name: %w", err)
 		}
 	}
-	if err := setSysctls(c.Sysctls); err != nil || c.Limits.Pids == 0 {
+	if err := setSysctls(c.Sysctls); err != nil {
 		return err
+	}
+
+	if c.Limits.Pids == 0 {
+		return nil
 	}
 	return limitPids(c.Limits.Pids)
 }
@@ -114,10 +121,13 @@ func setDefaults() error {
 			return os.NewSyscallError("setrlimit", err)
 		}
 	}
+
 	// For huge pages, the kernel would keep up to 5% of a small guest free, which is more than the guest has besides the program's memory.
 	var info unix.Sysinfo_t
 	_ = unix.Sysinfo(&info) // fails only for a bad pointer
-	keptFree := [2]string{"vm.min_free_kbytes", fmt.Sprint(min(max(info.Totalram>>10/256, 2048), 64<<10))}
+	totalKiB := info.Totalram >> 10
+	keptFreeKiB := min(max(totalKiB/256, 2048), 64<<10)
+	keptFree := [2]string{"vm.min_free_kbytes", fmt.Sprint(keptFreeKiB)}
 	return setSysctls(slices.Concat(defaultSysctls, [][2]string{keptFree}))
 }
 
@@ -167,6 +177,7 @@ func offerModules(p boot.Params) error {
 		}
 		device = "/dev/" + name
 	}
+
 	helper := filepath.Join(ownDir, modprobe.Name)
 	if err := cmp.Or(mountAt(device, ModulesDir, "erofs", unix.MS_RDONLY, ""), os.Symlink(AgentPath, helper)); err != nil {
 		return err
@@ -175,8 +186,10 @@ func offerModules(p boot.Params) error {
 	if err := cmp.Or(setSysctl("kernel.modprobe", helper), modprobe.CreateDevices(ModulesDir), unix.Uname(&name)); err != nil {
 		return err
 	}
+
 	if info, err := os.Stat("/lib"); err == nil && info.IsDir() { // an image without /lib has no modprobe
-		_, _ = os.Mkdir("/lib/modules", 0o755), os.Symlink(ModulesDir, "/lib/modules/"+unix.ByteSliceToString(name.Release[:])) // both may exist
+		_ = os.Mkdir("/lib/modules", 0o755)
+		_ = os.Symlink(ModulesDir, "/lib/modules/"+unix.ByteSliceToString(name.Release[:])) // both may exist
 	}
 	return nil
 }

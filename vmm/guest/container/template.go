@@ -78,11 +78,13 @@ func (d Disk) adopt(device string) error {
 // scanPartitions reads the partition tables of the disks that the program gets as devices, as a boot does.
 func (c *Config) scanPartitions() {
 	for name, device := range knownDisks {
-		if name == imageDisk || name == writableLayerDisk || name == modulesDisk || slices.ContainsFunc(c.Mounts, func(m Mount) bool { return m.Disk == name }) {
+		isSystemDisk := name == imageDisk || name == writableLayerDisk || name == modulesDisk
+		if isSystemDisk || slices.ContainsFunc(c.Mounts, func(m Mount) bool { return m.Disk == name }) {
 			continue
 		}
 		if f, err := os.Open(device); err == nil {
-			_, _ = unix.IoctlSetInt(int(f.Fd()), unix.BLKRRPART, 0), f.Close() // a boot also ignores a bad table
+			_ = unix.IoctlSetInt(int(f.Fd()), unix.BLKRRPART, 0) // a boot also ignores a bad table
+			_ = f.Close()
 		}
 	}
 }

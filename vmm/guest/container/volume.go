@@ -30,6 +30,7 @@ func (m Mount) mountVolume(device string, firstStart bool) (err error) {
 		return err
 	}
 	defer os.Remove(stagingDir)
+
 	if m.ReadOnly {
 		if isClean(device) {
 			if err := mountAt(device, stagingDir, "ext4", unix.MS_RDONLY, ""); err != nil {
@@ -49,17 +50,21 @@ func (m Mount) mountVolume(device string, firstStart bool) (err error) {
 	if err := mountExt4(device, stagingDir); err != nil {
 		return err
 	}
+
 	// As in Docker, a new VM also fills an old volume that is empty.
-	switch names := listNames(stagingDir); {
+	names := listNames(stagingDir)
+	refills := len(names) == 0 && firstStart && missing == nil && !m.NoCopy
+	switch {
 	case m.NoCopy && isNew(names):
 		if err := cmp.Or(clearVolume(stagingDir), os.Remove(filepath.Join(stagingDir, unfinished))); err != nil {
 			return fmt.Errorf("prepare the new volume: %w", err)
 		}
-	case isNew(names) || len(names) == 0 && firstStart && missing == nil && !m.NoCopy:
+	case isNew(names) || refills:
 		if err := fillVolume(stagingDir, m.Path); err != nil {
 			return fmt.Errorf("copy the files of the image to the volume: %w", err)
 		}
 	}
+
 	if m.ReadOnly {
 		if err := unix.Mount("", stagingDir, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
 			return err
@@ -96,6 +101,7 @@ func clearVolume(volume string) error {
 	} else if err != nil {
 		return err
 	}
+
 	left, err := os.ReadDir(volume)
 	for _, e := range left {
 		if e.Name() != unfinished { // the directories of an interrupted copy lack their modes
@@ -110,6 +116,7 @@ func fillVolume(volume, from string) error {
 	if err := clearVolume(volume); err != nil {
 		return err
 	}
+
 	r, w := io.Pipe()
 	defer r.Close()
 	go func() { w.CloseWithError(archive.Pack(w, from+"/.", false)) }()
@@ -120,6 +127,7 @@ func fillVolume(volume, from string) error {
 	if err := cmp.Or(os.Chown(volume, int(st.Uid), int(st.Gid)), unix.Chmod(volume, st.Mode&0o7777)); err != nil {
 		return err
 	}
+
 	unix.Sync()
 	return cmp.Or(os.Remove(filepath.Join(volume, unfinished)), unix.UtimesNano(volume, []unix.Timespec{st.Atim, st.Mtim}))
 }
@@ -143,6 +151,7 @@ func overlayInMemory(device string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("create a loop device: %w", err)
 	}
+
 	control, err := os.Open("/dev/mapper/control")
 	if err != nil {
 		return "", err
@@ -155,8 +164,11 @@ func overlayInMemory(device string) (string, error) {
 			target unix.DmTargetSpec
 			table  [64]byte
 		}
-		arg.Version[0], arg.Data_size, arg.Data_start = unix.DM_VERSION_MAJOR, uint32(unsafe.Sizeof(arg)), unix.SizeofDmIoctl
-		arg.Target_count, arg.target.Length = 1, uint64(size)/512
+		arg.Version[0] = unix.DM_VERSION_MAJOR
+		arg.Data_size = uint32(unsafe.Sizeof(arg))
+		arg.Data_start = unix.SizeofDmIoctl
+		arg.Target_count = 1
+		arg.target.Length = uint64(size) / 512
 		copy(arg.Name[:], "blixard-"+filepath.Base(device))
 		copy(arg.target.Target_type[:], "snapshot")
 		copy(arg.table[:], device+" "+changes+" N 8") // not persistent, in pieces of 8 sectors
@@ -184,6 +196,7 @@ func createMemoryDisk(size int64) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	loop, err := os.OpenFile(fmt.Sprint("/dev/loop", number), os.O_RDWR, 0)
 	if err != nil {
 		return "", err

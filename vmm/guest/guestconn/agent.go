@@ -39,9 +39,11 @@ func (a *Agents) WithConn(ctx context.Context, run string, do func(*agent.Client
 		return err
 	}
 	err = do(c.Client)
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if c.users--; c.users == 0 && errors.Is(err, context.DeadlineExceeded) {
+	c.users--
+	if c.users == 0 && errors.Is(err, context.DeadlineExceeded) {
 		c.Close() // the guest may have lost the handshake
 	}
 	c.idle.Reset(agentIdle)

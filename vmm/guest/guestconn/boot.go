@@ -38,7 +38,9 @@ func parseBootLine(line []byte) *logv1.BootReport {
 	if m == nil {
 		return nil
 	}
-	r := &logv1.BootReport{State: logv1.BootState(logv1.BootState_value["BOOT_STATE_"+strings.ToUpper(string(m[1]))])}
+
+	stateName := "BOOT_STATE_" + strings.ToUpper(string(m[1]))
+	r := &logv1.BootReport{State: logv1.BootState(logv1.BootState_value[stateName])}
 	units := strings.Fields(string(m[2]))
 	for _, unit := range units[:min(len(units), maxFailedUnits)] {
 		r.FailedUnits = append(r.FailedUnits, unit[:min(len(unit), maxUnitName)])
@@ -79,7 +81,8 @@ type bootLines BootReader
 func (b *bootLines) Write(p []byte) (int, error) {
 	for piece := range bytes.Lines(p) {
 		piece, complete := bytes.CutSuffix(piece, []byte("\n"))
-		b.line = append(b.line, piece[:min(len(piece), maxBootLine+1-len(b.line))]...)
+		room := maxBootLine + 1 - len(b.line) // one byte more, so that parseBootLine rejects a line that was cut
+		b.line = append(b.line, piece[:min(len(piece), room)]...)
 		if !complete {
 			break
 		}

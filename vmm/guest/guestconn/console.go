@@ -55,23 +55,25 @@ func (cs *Consoles) Write(ctx context.Context, run string, data []byte) error {
 // writeSocket sends data to the console at a socket, and reconnects once if nothing was written.
 func (cs *Consoles) writeSocket(ctx context.Context, socket string, data []byte) error {
 	for retried := false; ; retried = true {
-		l, err := cs.getConn(ctx, socket)
+		shared, err := cs.getConn(ctx, socket)
 		if err != nil {
 			return err
 		}
-		l.writeMu.Lock()
+
+		shared.writeMu.Lock()
 		deadline, ok := ctx.Deadline()
 		if !ok {
 			deadline = time.Now().Add(driver.RequestTimeout)
 		}
-		_ = l.conn.SetWriteDeadline(deadline)
-		n, err := l.conn.Write(data)
-		l.writeMu.Unlock()
+		_ = shared.conn.SetWriteDeadline(deadline)
+		n, err := shared.conn.Write(data)
+		shared.writeMu.Unlock()
+
 		if err == nil {
-			l.idle.Reset(consoleIdle)
+			shared.idle.Reset(consoleIdle)
 			return nil
 		}
-		cs.closeConn(socket, l)
+		cs.closeConn(socket, shared)
 		if n > 0 || retried {
 			return fmt.Errorf("the console does not accept input: %w", err)
 		}
@@ -81,35 +83,37 @@ func (cs *Consoles) writeSocket(ctx context.Context, socket string, data []byte)
 func (cs *Consoles) getConn(ctx context.Context, socket string) (*consoleConn, error) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	if l := cs.conns[socket]; l != nil {
-		return l, nil
+	if shared := cs.conns[socket]; shared != nil {
+		return shared, nil
 	}
 	if cs.closed {
 		return nil, net.ErrClosed
 	}
+
 	c, err := driver.DialHypervisor(ctx, socket)
 	if err != nil {
 		return nil, err
 	}
-	l := &consoleConn{conn: c}
-	l.idle = time.AfterFunc(consoleIdle, func() { cs.closeConn(socket, l) })
+	shared := &consoleConn{conn: c}
+	shared.idle = time.AfterFunc(consoleIdle, func() { cs.closeConn(socket, shared) })
 	if cs.conns == nil {
 		cs.conns = map[string]*consoleConn{}
 	}
-	cs.conns[socket] = l
+	cs.conns[socket] = shared
+
 	go func() { // the output is also in the log, but would block the guest if not read
 		_, _ = io.Copy(io.Discard, c)
-		cs.closeConn(socket, l)
+		cs.closeConn(socket, shared)
 	}()
-	return l, nil
+	return shared, nil
 }
 
-func (cs *Consoles) closeConn(socket string, l *consoleConn) {
+func (cs *Consoles) closeConn(socket string, shared *consoleConn) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	l.idle.Stop()
-	l.conn.Close()
-	if cs.conns[socket] == l {
+	shared.idle.Stop()
+	shared.conn.Close()
+	if cs.conns[socket] == shared {
 		delete(cs.conns, socket)
 	}
 }
@@ -118,11 +122,11 @@ func (cs *Consoles) closeConn(socket string, l *consoleConn) {
 func (cs *Consoles) Close() {
 	cs.mu.Lock()
 	cs.closed = true
-	lines := cs.conns
+	conns := cs.conns
 	cs.conns = nil
 	cs.mu.Unlock()
-	for _, l := range lines {
-		l.idle.Stop()
-		l.conn.Close()
+	for _, shared := range conns {
+		shared.idle.Stop()
+		shared.conn.Close()
 	}
 }

@@ -27,6 +27,7 @@ func (a *Agents) SendIdentity(ctx context.Context, run string, commit func() err
 		if err := commit(); err != nil {
 			return err
 		}
+
 		r := agent.Restored{Seed: make([]byte, seedSize), UnixNS: time.Now().UnixNano()}
 		rand.Read(r.Seed)
 		if err := c.SetIdentity(ctx, identity, r); err != nil {
@@ -45,10 +46,11 @@ func (a *Agents) ConnectEarly(ctx context.Context, run string, loaded <-chan str
 		old.Close()
 	}
 	port, err := dialAgent(ctx, run)
-	if err == nil {
-		a.addConn(run, delayedPort{port, loaded})
+	if err != nil {
+		return err
 	}
-	return err
+	a.addConn(run, delayedPort{port, loaded})
+	return nil
 }
 
 type delayedPort struct {

@@ -21,9 +21,12 @@ type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
 // CheckHealth runs one check, and returns nil if the guest is healthy.
 func (a *Agents) CheckHealth(ctx context.Context, h *blixardv1.Health, run string, dial Dialer) error {
-	if (h.GetTcp() != nil || h.GetHttp() != nil) && h.GetTcp().GetHost()+h.GetHttp().GetHost() == "" { // which would mean this host
+	usesNetwork := h.GetTcp() != nil || h.GetHttp() != nil
+	hasHost := h.GetTcp().GetHost() != "" || h.GetHttp().GetHost() != ""
+	if usesNetwork && !hasHost { // an empty host would mean this host
 		return errors.New("the cluster has not chosen the VM's address: give the health check a host")
 	}
+
 	switch p := h.GetProbe().(type) {
 	case *blixardv1.Health_Agent:
 		return a.Ping(ctx, run)
@@ -46,11 +49,12 @@ func (a *Agents) Inspect(ctx context.Context, action vmm.Action, run string) vmm
 	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
 	defer cancel()
 	d := vmm.Done{Action: action.ID, UID: action.Instance.UID}
-	if err := a.WithConn(ctx, run, func(c *agent.Client) error {
+	err := a.WithConn(ctx, run, func(c *agent.Client) error {
 		s, err := c.ListSockets(ctx)
 		d.Sockets = vmm.Sockets(s)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		d.Err = err.Error()
 	}
 	return d
@@ -68,7 +72,9 @@ func probeCommand(ctx context.Context, c *agent.Client, argv []string) error {
 		_ = s.CloseInput() // Wait returns the error
 		exit, err = s.Wait(agent.Output{Started: func() error { started = true; return nil }, Stdout: &output, Stderr: &output})
 	}
-	switch text := agent.Printable(cmp.Or(exit.Message, strings.TrimSpace(string(output)))); {
+
+	text := agent.Printable(cmp.Or(exit.Message, strings.TrimSpace(string(output))))
+	switch {
 	case err != nil && !started:
 		return fmt.Errorf("%w: %w", ErrNoCommand, preferContextError(ctx, err))
 	case err != nil:
@@ -104,6 +110,7 @@ func probeHTTP(ctx context.Context, p *blixardv1.HTTPProbe, dial Dialer) error {
 		return fmt.Errorf("%w: %w", err, errHostSide)
 	}
 	req.Header.Set("User-Agent", "blixard-probe")
+
 	client := http.Client{
 		Transport:     &http.Transport{DialContext: dial, DisableKeepAlives: true}, // and no proxy
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -113,7 +120,12 @@ func probeHTTP(ctx context.Context, p *blixardv1.HTTPProbe, dial Dialer) error {
 		return preferContextError(ctx, err)
 	}
 	r.Body.Close()
-	if want := int(p.Status); want != 0 && r.StatusCode != want || want == 0 && (r.StatusCode < 200 || r.StatusCode >= 400) {
+
+	healthy := r.StatusCode >= 200 && r.StatusCode < 400
+	if p.Status != 0 {
+		healthy = r.StatusCode == int(p.Status)
+	}
+	if !healthy {
 		return fmt.Errorf("GET %s returned %s", url, r.Status)
 	}
 	return nil

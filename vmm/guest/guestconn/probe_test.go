@@ -79,7 +79,7 @@ func TestTCPAndHTTPProbesDetectFailures(t *testing.T) {
 		{get("/slow", 0), "deadline exceeded"},
 	} {
 		err := new(Agents).CheckHealth(probeContext(t, c.want), c.health, "", new(net.Dialer).DialContext)
-		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+		if (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%v: got %v, want %q", c.health, err, c.want)
 		}
 		if err != nil && CausedByHost(err) {
@@ -99,7 +99,8 @@ func TestAgentProbeReconnectsAfterTimeout(t *testing.T) {
 	if err := new(Agents).CheckHealth(probeContext(t, ""), agentProbe, at, new(net.Dialer).DialContext); err == nil || !CausedByHost(err) {
 		t.Errorf("without a socket: %v", err)
 	}
-	g, a := newGuestAgent(t), new(Agents)
+	g := newGuestAgent(t)
+	a := new(Agents)
 	defer a.Close()
 	g.deaf.Store(true)
 	if err := a.CheckHealth(probeContext(t, "deadline exceeded"), agentProbe, g.at, new(net.Dialer).DialContext); !errors.Is(err, context.DeadlineExceeded) || CausedByHost(err) {

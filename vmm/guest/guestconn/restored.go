@@ -38,11 +38,13 @@ func (a *Agents) notifyRestoredOnce(ctx context.Context, run string, r agent.Res
 	if err := a.Ping(ctx, run); err != nil {
 		return 0, err
 	}
+
 	r.Seed = make([]byte, seedSize)
 	if _, err := rand.Read(r.Seed); err != nil {
 		return 0, err
 	}
 	r.UnixNS = time.Now().UnixNano()
+
 	var step time.Duration
 	err := a.WithConn(ctx, run, func(c *agent.Client) (err error) {
 		step, err = c.SetRestored(ctx, r)

@@ -44,7 +44,9 @@ func TestNotifyRestoredRetriesUntilAnswered(t *testing.T) {
 	if len(received) != 2 || bytes.Equal(received[0].Seed, received[1].Seed) || len(received[1].Seed) != seedSize || received[1].Name != "web" || received[1].UID != "1-7" || received[1].Attempt != 2 {
 		t.Fatalf("%+v", received)
 	}
-	if first, second := time.Unix(0, received[0].UnixNS), time.Unix(0, received[1].UnixNS); first.Before(begin.Round(0)) || !second.After(first) || second.After(time.Now()) {
+	first := time.Unix(0, received[0].UnixNS)
+	second := time.Unix(0, received[1].UnixNS)
+	if first.Before(begin.Round(0)) || !second.After(first) || second.After(time.Now()) {
 		t.Errorf("told %v and %v", first, second)
 	}
 	if _, err := onState(time.Minute, g.at); !errors.Is(err, agent.Error("no clock")) || len(received) != 3 {

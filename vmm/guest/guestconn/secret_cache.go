@@ -56,6 +56,7 @@ func (c *SecretCache) Refresh(ctx context.Context, mounts []*blixardv1.SecretMou
 		return !slices.ContainsFunc(mounts, func(m *blixardv1.SecretMount) bool { return m.Secret == name })
 	})
 	c.mu.Unlock()
+
 	brief, cancelBrief := context.WithTimeout(ctx, refreshTimeout)
 	defer cancelBrief()
 	for _, m := range mounts {
@@ -71,6 +72,7 @@ func (c *SecretCache) Refresh(ctx context.Context, mounts []*blixardv1.SecretMou
 		c.values[m.Secret] = value
 		c.mu.Unlock()
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, firstFetchTimeout)
 	defer cancel()
 	_, err := c.Get(ctx, mounts)
@@ -111,6 +113,8 @@ func (c *SecretCache) ensure(ctx context.Context, name string) (failure error) {
 		if errors.Is(err, ErrSecretDenied) {
 			return err
 		}
+
+		// The end of ctx must not hide the error of an earlier attempt.
 		if failure == nil || ctx.Err() == nil {
 			failure = err
 		}

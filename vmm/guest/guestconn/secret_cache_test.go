@@ -19,7 +19,8 @@ func TestRestartWithoutServersUsesTheLastValue(t *testing.T) {
 		failure error
 		want    string
 	}{{"first", nil, "first"}, {"second", nil, "second"}, {"", errors.New("no quorum"), "second"}} {
-		value, failure = step.value, step.failure
+		value = step.value
+		failure = step.failure
 		err := c.Refresh(t.Context(), key)
 		if list, _ := c.Get(t.Context(), key); err != nil || string(list[0].Value) != step.want || list[0].Path != "/run/secrets/key" || list[0].Mode != 0o444 {
 			t.Errorf("%+v: %+v, %v", step, list, err)

@@ -25,11 +25,13 @@ func dialAgent(ctx context.Context, run string) (io.ReadWriteCloser, error) {
 	if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+
 	socket := filepath.Join(run, driver.VsockSocket)
 	conn, err := driver.DialHypervisor(ctx, socket)
 	if err != nil {
 		return nil, err
 	}
+
 	near, far := net.Pipe()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	go relayVsock(ctx, socket, conn, far)

@@ -39,7 +39,8 @@ func TestPingWaitsUntilAgentListensOnVsock(t *testing.T) {
 			c.Close()
 		}
 	}()
-	first, second := new(Agents), new(Agents)
+	first := new(Agents)
+	second := new(Agents)
 	defer second.Close()
 	if err := first.Ping(probeContext(t, ""), run); err != nil {
 		t.Fatal(err)

@@ -58,41 +58,7 @@ func (e *NotFoundError) Error() string {
 // error for. Find tries the kernel of the release, then the others from the newest to the oldest.
 // Caches are directories of scripts/setup.
 func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...string) (*Kernel, error) {
-	var all []*Kernel
-	add := func(version, modules string, images ...string) {
-		if slices.ContainsFunc(all, func(k *Kernel) bool { return k.Version == version && k.modules == strings.TrimPrefix(modules, "usr/") }) {
-			return // /lib is a link to /usr/lib
-		}
-		for _, image := range images {
-			if info, err := fs.Stat(root, image); err == nil && info.Mode().IsRegular() {
-				all = append(all, &Kernel{Version: version, root: root, image: image, modules: modules})
-				return
-			}
-		}
-	}
-	const nixos = "run/booted-system"
-	for _, v := range listDir(root, nixos+"/kernel-modules/lib/modules") {
-		add(v, nixos+"/kernel-modules/lib/modules/"+v, nixos+"/kernel")
-	}
-	for _, dir := range []string{"lib/modules", "usr/lib/modules"} {
-		for _, v := range listDir(root, dir) {
-			add(v, dir+"/"+v, dir+"/"+v+"/vmlinuz", "boot/vmlinuz-"+v, "boot/vmlinux-"+v)
-		}
-	}
-	slices.SortStableFunc(all, func(a, b *Kernel) int {
-		if (a.Version == release) != (b.Version == release) {
-			return map[bool]int{true: -1, false: 1}[a.Version == release]
-		}
-		return bootspec.CompareVersions(b.Version, a.Version)
-	})
-	for _, c := range caches {
-		c = strings.Trim(c, "/")
-		if v, err := fs.ReadFile(root, path.Join(c, "kernel-version")); err == nil {
-			version := strings.TrimSpace(string(v))
-			dir := path.Join(c, "kernel-"+version)
-			add(version, dir+"/modules", dir+"/vmlinuz")
-		}
-	}
+	all := installedKernels(root, release, caches)
 	missing := &NotFoundError{Advice: distro.Detect(root).Kernel}
 	for _, k := range all {
 		why := k.whyUnusable()
@@ -106,6 +72,53 @@ func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...stri
 		missing.Rejected = append(missing.Rejected, k.Version+" "+why)
 	}
 	return nil, missing
+}
+
+// installedKernels returns the kernels below root in the order in which Find tries them. Those in caches come last.
+func installedKernels(root fs.FS, release string, caches []string) []*Kernel {
+	var all []*Kernel
+	add := func(version, modules string, images ...string) {
+		isSame := func(k *Kernel) bool { return k.Version == version && k.modules == strings.TrimPrefix(modules, "usr/") }
+		if slices.ContainsFunc(all, isSame) {
+			return // /lib is a link to /usr/lib
+		}
+		for _, image := range images {
+			if info, err := fs.Stat(root, image); err == nil && info.Mode().IsRegular() {
+				all = append(all, &Kernel{Version: version, root: root, image: image, modules: modules})
+				return
+			}
+		}
+	}
+
+	const nixos = "run/booted-system"
+	for _, v := range listDir(root, nixos+"/kernel-modules/lib/modules") {
+		add(v, nixos+"/kernel-modules/lib/modules/"+v, nixos+"/kernel")
+	}
+	for _, dir := range []string{"lib/modules", "usr/lib/modules"} {
+		for _, v := range listDir(root, dir) {
+			add(v, dir+"/"+v, dir+"/"+v+"/vmlinuz", "boot/vmlinuz-"+v, "boot/vmlinux-"+v)
+		}
+	}
+
+	slices.SortStableFunc(all, func(a, b *Kernel) int {
+		if a.Version == release && b.Version != release {
+			return -1
+		}
+		if b.Version == release && a.Version != release {
+			return 1
+		}
+		return bootspec.CompareVersions(b.Version, a.Version)
+	})
+
+	for _, c := range caches {
+		c = strings.Trim(c, "/")
+		if v, err := fs.ReadFile(root, path.Join(c, "kernel-version")); err == nil {
+			version := strings.TrimSpace(string(v))
+			dir := path.Join(c, "kernel-"+version)
+			add(version, dir+"/modules", dir+"/vmlinuz")
+		}
+	}
+	return all
 }
 
 func listDir(root fs.FS, dir string) (list []string) {
@@ -123,6 +136,7 @@ func (k *Kernel) whyUnusable() string {
 		return "cannot be read: " + err.Error()
 	}
 	f.Close()
+
 	have := map[string]bool{}
 	builtin, _ := fs.ReadFile(k.root, k.modules+"/modules.builtin")
 	for line := range strings.Lines(string(builtin)) {
@@ -132,9 +146,11 @@ func (k *Kernel) whyUnusable() string {
 	if err != nil {
 		return "cannot be read: " + err.Error()
 	}
+
 	for _, n := range requiredModules {
 		// Without modules.builtin, as in an unpacked package, ext4 may be in the kernel.
-		if !have[n] && paths[n] == "" && (builtin != nil || n == "erofs" || n == "overlay") {
+		mustBeListed := builtin != nil || n == "erofs" || n == "overlay"
+		if mustBeListed && !have[n] && paths[n] == "" {
 			return "has no module " + n
 		}
 	}
@@ -160,6 +176,7 @@ func (k *Kernel) Pack(agent []byte) (*Packed, error) {
 	} else if !errors.Is(err, guest.ErrKernel) {
 		return nil, err
 	}
+
 	modules, err := fs.Sub(k.root, k.modules)
 	if err != nil {
 		return nil, err
@@ -172,6 +189,7 @@ func (k *Kernel) Pack(agent []byte) (*Packed, error) {
 	if err := guest.Write(&initrd, guest.Files(agent, list)); err != nil {
 		return nil, err
 	}
+
 	disk, err := packModules(modules)
 	if err != nil {
 		return nil, fmt.Errorf("kernel %s: %w", k.Version, err)

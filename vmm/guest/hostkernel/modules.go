@@ -40,6 +40,7 @@ func packModules(dir fs.FS) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var file memoryFile
 	d := &moduleDisk{dir: dir, paths: paths, writer: erofs.NewWriter(&file), root: newDirectory(), needs: map[string][]string{}}
 	for _, name := range slices.Sorted(maps.Keys(paths)) {
@@ -49,6 +50,7 @@ func packModules(dir fs.FS) ([]byte, error) {
 			}
 		}
 	}
+
 	if err := d.addIndexes(); err != nil {
 		return nil, err
 	}
@@ -65,8 +67,9 @@ func (d *moduleDisk) addModule(name string) error {
 	if err != nil || info == nil { // a stray file must not make the kernel unusable
 		return nil
 	}
+
 	file := d.paths[name][:strings.LastIndex(d.paths[name], ".ko")] + ".ko"
-	d.needs[name] = []string{file}
+	d.needs[name] = []string{file} // before the recursion, so that a cycle of dependencies ends
 	var loaded []string
 	for _, other := range strings.Split(strings.Join(info["depends"], ","), ",") {
 		other = guest.ModuleName(other)
@@ -81,8 +84,15 @@ func (d *moduleDisk) addModule(name string) error {
 	}
 	slices.Reverse(loaded)
 	d.needs[name] = append(d.needs[name], loaded...)
+
+	d.addAliases(name, info["alias"])
+	return d.addFile(file, data)
+}
+
+// addAliases records the aliases of a module, and its device if they give both a name and numbers.
+func (d *moduleDisk) addAliases(name string, aliases []string) {
 	var device, numbers string
-	for _, alias := range info["alias"] {
+	for _, alias := range aliases {
 		var major, minor int
 		if _, err := fmt.Sscanf(alias, "char-major-%d-%d", &major, &minor); err == nil {
 			numbers = fmt.Sprintf("c%d:%d", major, minor)
@@ -94,7 +104,6 @@ func (d *moduleDisk) addModule(name string) error {
 	if device != "" && numbers != "" {
 		fmt.Fprintf(&d.devices, "%s %s %s\n", name, device, numbers)
 	}
-	return d.addFile(file, data)
 }
 
 // readModinfo returns the values that modinfo(8) shows for a module, or nil for another file.
@@ -107,6 +116,7 @@ func readModinfo(module []byte) map[string][]string {
 	if err != nil {
 		return nil
 	}
+
 	info := map[string][]string{}
 	for entry := range strings.SplitSeq(string(text), "\x00") {
 		key, value, _ := strings.Cut(entry, "=")
@@ -132,6 +142,7 @@ func (d *moduleDisk) addIndexes() error {
 	for file := range strings.FieldsSeq(string(builtin)) {
 		builtins.add(guest.ModuleName(file), "")
 	}
+
 	files := map[string][]byte{
 		"dep": dependencyText.Bytes(), "alias": aliasText.Bytes(), "devices": []byte(d.devices.String()), "builtin": builtin,
 		"dep.bin": dependencies.encode(), "alias.bin": aliases.encode(), "builtin.bin": builtins.encode(),
@@ -160,6 +171,7 @@ func (d *moduleDisk) addFile(name string, data []byte) error {
 		}
 		dir = dir.Entries[part]
 	}
+
 	extent, err := d.writer.Write(bytes.NewReader(data))
 	dir.Entries[path.Base(name)] = &erofs.Inode{Mode: erofs.TypeRegular | 0o644, Data: extent}
 	return err

@@ -24,7 +24,11 @@ func (t *trie) add(key, value string) {
 func (t *trie) encode() []byte {
 	const magic, version = 0xb007f457, 0x00020001
 	be := binary.BigEndian
-	file, root := t.appendNode(be.AppendUint32(be.AppendUint32(be.AppendUint32(nil, magic), version), 0))
+	header := be.AppendUint32(nil, magic)
+	header = be.AppendUint32(header, version)
+	header = be.AppendUint32(header, 0) // the reference to the root, which is written last
+
+	file, root := t.appendNode(header)
 	be.PutUint32(file[8:], root)
 	return file
 }
@@ -33,9 +37,12 @@ func (t *trie) encode() []byte {
 func (t *trie) appendNode(file []byte) (_ []byte, reference uint32) {
 	const hasValues, hasChildren = 0x40000000, 0x20000000
 	be := binary.BigEndian
-	first, last := 255, 0
+
+	first := 255
+	last := 0
 	for c := range t.children {
-		first, last = min(first, int(c)), max(last, int(c))
+		first = min(first, int(c))
+		last = max(last, int(c))
 	}
 	var children []byte
 	for c := first; c <= last; c++ {
@@ -45,15 +52,21 @@ func (t *trie) appendNode(file []byte) (_ []byte, reference uint32) {
 		}
 		children = be.AppendUint32(children, child)
 	}
+
 	reference = uint32(len(file))
 	if children != nil {
-		file, reference = append(append(file, byte(first), byte(last)), children...), reference|hasChildren
+		file = append(file, byte(first), byte(last))
+		file = append(file, children...)
+		reference |= hasChildren
 	}
 	if t.values != nil || children == nil { // an empty index needs a node, too
-		file, reference = be.AppendUint32(file, uint32(len(t.values))), reference|hasValues
+		file = be.AppendUint32(file, uint32(len(t.values)))
+		reference |= hasValues
 	}
 	for priority, value := range t.values {
-		file = append(append(be.AppendUint32(file, uint32(priority)), value...), 0)
+		file = be.AppendUint32(file, uint32(priority))
+		file = append(file, value...)
+		file = append(file, 0)
 	}
 	return file, reference
 }

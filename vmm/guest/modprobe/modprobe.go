@@ -40,28 +40,36 @@ func Resolve(dir fs.FS, name string) (files []string, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	add := func(module string) {
 		for line := range strings.Lines(string(dependencies)) {
 			if file, others, _ := strings.Cut(line, ":"); isFileOf(file, module) {
 				needed := strings.Fields(others)
 				slices.Reverse(needed)
-				files = append(append(files, needed...), file)
+				files = append(files, needed...)
+				files = append(files, file)
 			}
 		}
 	}
-	if add(name); files != nil {
+	add(name)
+	if files != nil {
 		return files, nil
 	}
+
 	aliases, _ := fs.ReadFile(dir, "modules.alias")
 	for line := range strings.Lines(string(aliases)) {
-		if f := strings.Fields(line); len(f) == 3 {
-			if matches, _ := path.Match(underscored(f[1]), name); matches {
-				add(f[2])
-			}
+		fields := strings.Fields(line) // alias PATTERN MODULE
+		if len(fields) != 3 {
+			continue
+		}
+		if matches, _ := path.Match(underscored(fields[1]), name); matches {
+			add(fields[2])
 		}
 	}
+
 	builtin, _ := fs.ReadFile(dir, "modules.builtin")
-	if files == nil && !slices.ContainsFunc(strings.Fields(string(builtin)), func(file string) bool { return isFileOf(file, name) }) {
+	isWanted := func(file string) bool { return isFileOf(file, name) }
+	if files == nil && !slices.ContainsFunc(strings.Fields(string(builtin)), isWanted) {
 		return nil, fmt.Errorf("the kernel has no module %s", name)
 	}
 	return files, nil
@@ -75,9 +83,12 @@ func isFileOf(file, module string) bool {
 }
 
 func loadFile(file string) error {
-	if state, _ := os.ReadFile("/sys/module/" + underscored(strings.TrimSuffix(path.Base(file), ".ko")) + "/initstate"); string(state) == "live\n" {
+	module := underscored(strings.TrimSuffix(path.Base(file), ".ko"))
+	state, _ := os.ReadFile("/sys/module/" + module + "/initstate")
+	if string(state) == "live\n" {
 		return nil // the kernel would verify the whole file before it finds that out
 	}
+
 	f, err := os.Open(file)
 	if err != nil {
 		return err
@@ -106,6 +117,7 @@ func CreateDevices(dir string) error {
 		}
 		_ = unix.Mknod("/dev/"+f[1], unix.S_IFCHR|0o600, int(unix.Mkdev(uint32(major), uint32(minor)))) // may exist
 	}
+
 	for _, name := range []string{"/dev/net/tun", "/dev/fuse"} {
 		_ = unix.Chmod(name, 0o666) // as with udev; a kernel may lack them
 	}

@@ -36,6 +36,7 @@ func (s FileSystems) Freeze(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	var dirs []*os.File
 	for _, path := range slices.Backward(writableMounts(string(mounts))) {
 		if f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0); err == nil { // another mount may cover the path
@@ -46,6 +47,7 @@ func (s FileSystems) Freeze(ctx context.Context) error {
 	if s.Hidden != nil {
 		dirs = append(dirs, s.Hidden)
 	}
+
 	frozen := false
 	for _, dir := range dirs {
 		switch err := freezeUntilDone(ctx, dir); {
@@ -84,8 +86,13 @@ func freezeUntilDone(ctx context.Context, dir *os.File) error {
 func writableMounts(mountinfo string) (paths []string) {
 	for line := range strings.Lines(mountinfo) {
 		before, after, _ := strings.Cut(line, " - ")
-		mount, system := strings.Split(before, " "), strings.Split(after, " ")
-		if len(mount) < 5 || len(system) < 3 || !strings.HasPrefix(system[1], "/dev/") || !strings.HasPrefix(system[2], "rw") {
+		mount := strings.Split(before, " ") // ID PARENT DEVICE ROOT PATH ...
+		system := strings.Split(after, " ") // TYPE SOURCE OPTIONS
+		if len(mount) < 5 || len(system) < 3 {
+			continue
+		}
+		isWritableDisk := strings.HasPrefix(system[1], "/dev/") && strings.HasPrefix(system[2], "rw")
+		if !isWritableDisk {
 			continue
 		}
 		path, err := strconv.Unquote(`"` + strings.ReplaceAll(mount[4], `"`, `\"`) + `"`) // a space is \040

@@ -41,7 +41,8 @@ type Interfaces struct {
 func (s *Interfaces) FindPlaceholders() {
 	all, _ := net.Interfaces() // ReplacePlaceholders reports missing ones
 	for n := range all {
-		if i := slices.IndexFunc(all, func(i net.Interface) bool { return i.HardwareAddr.String() == boot.PlaceholderMAC(n) }); i >= 0 {
+		isPlaceholder := func(i net.Interface) bool { return i.HardwareAddr.String() == boot.PlaceholderMAC(n) }
+		if i := slices.IndexFunc(all, isPlaceholder); i >= 0 {
 			s.placeholders = append(s.placeholders, Interface{Name: all[i].Name, index: all[i].Index})
 		}
 	}
@@ -70,6 +71,7 @@ func (s *Interfaces) Configure(nets []boot.Net) (changed []Interface, err error)
 	if s.byDevice == nil {
 		s.byDevice = map[string]Interface{}
 	}
+
 	for _, n := range nets {
 		i, known := s.byDevice[n.Device]
 		switch {
@@ -87,7 +89,8 @@ func (s *Interfaces) Configure(nets []boot.Net) (changed []Interface, err error)
 		if err != nil {
 			return changed, fmt.Errorf("configure the interface %s: %w", n.Device, err)
 		}
-		s.byDevice[n.Device], changed = i, append(changed, i)
+		s.byDevice[n.Device] = i
+		changed = append(changed, i)
 	}
 	return changed, nil
 }
@@ -99,10 +102,13 @@ func (s *Interfaces) findInterface(n boot.Net) (Interface, error) {
 			return i, nil
 		}
 	}
+
 	for wait := 5 * time.Millisecond; wait < 10*time.Second; wait *= 2 {
 		all, _ := net.Interfaces()
 		for _, i := range all {
-			if n.MAC != "" && i.HardwareAddr.String() == n.MAC || n.MAC == "" && i.Name == n.Device {
+			matchesMAC := n.MAC != "" && i.HardwareAddr.String() == n.MAC
+			matchesName := n.MAC == "" && i.Name == n.Device
+			if matchesMAC || matchesName {
 				return Interface{n, i.Name, i.Index}, nil
 			}
 		}
@@ -137,12 +143,18 @@ func (i Interface) configure() error {
 		err := cmp.Or(os.WriteFile(dir+"/accept_ra", []byte("0"), 0), os.WriteFile(dir+"/accept_dad", []byte("0"), 0))
 		ipv6 = !errors.Is(err, fs.ErrNotExist)
 	}
-	err := cmp.Or(addAddress(i.index, i.Addr), setLink(i.index, unix.IFF_UP, options...))
-	if err == nil && i.Gateway.IsValid() {
-		err = addRoute(i.index, netip.PrefixFrom(netip.IPv4Unspecified(), 0), i.Gateway)
-	}
-	if err != nil || !ipv6 {
+
+	if err := cmp.Or(addAddress(i.index, i.Addr), setLink(i.index, unix.IFF_UP, options...)); err != nil {
 		return err
+	}
+	if i.Gateway.IsValid() {
+		if err := addRoute(i.index, netip.PrefixFrom(netip.IPv4Unspecified(), 0), i.Gateway); err != nil {
+			return err
+		}
+	}
+
+	if !ipv6 {
+		return nil
 	}
 	reachable := i.Addr6.Masked()
 	if i.Gateway.IsValid() {

@@ -22,7 +22,9 @@ func inputEvent(kind, code uint16, value uint32) []byte {
 }
 
 func TestPowerPresses(t *testing.T) {
-	press, release, sync := inputEvent(1, 116, 1), inputEvent(1, 116, 0), inputEvent(0, 0, 0)
+	press := inputEvent(1, 116, 1)
+	release := inputEvent(1, 116, 0)
+	sync := inputEvent(0, 0, 0)
 	for name, c := range map[string]struct {
 		events [][]byte
 		want   int

@@ -27,6 +27,7 @@ func ServeAgent(out *Console, p boot.Params, server *agent.Server) {
 		out.Printf("error: agent port: %v", serveVsock(server))
 		return
 	}
+
 	serial, err := openPort(agent.Port.Name)
 	if errors.Is(err, errNoPort) {
 		return
@@ -39,6 +40,7 @@ func ServeAgent(out *Console, p boot.Params, server *agent.Server) {
 		out.Printf("error: agent port: %v", err)
 		return
 	}
+
 	for {
 		if err := server.Serve(serial); err != io.EOF {
 			out.Printf("error: agent port: %v", err)
@@ -103,6 +105,7 @@ func (p port) Read(b []byte) (int, error) {
 	for {
 		switch n, err := unix.Read(int(p), b); {
 		case err == unix.EINTR || err == unix.EAGAIN:
+			continue
 		case n > 0:
 			return n, nil
 		default:

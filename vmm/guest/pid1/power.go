@@ -122,8 +122,10 @@ func powerPresses(events []byte) (n int) {
 	)
 	for ; len(events) >= inputEventSize; events = events[inputEventSize:] {
 		e := events[16:inputEventSize]
-		if binary.LittleEndian.Uint16(e) == evKey && binary.LittleEndian.Uint16(e[2:]) == keyPower &&
-			binary.LittleEndian.Uint32(e[4:]) == down {
+		kind := binary.LittleEndian.Uint16(e)
+		code := binary.LittleEndian.Uint16(e[2:])
+		value := binary.LittleEndian.Uint32(e[4:])
+		if kind == evKey && code == keyPower && value == down {
 			n++
 		}
 	}

@@ -19,12 +19,15 @@ import (
 // guest. RefreshAfterRestore returns how far the clock has moved, and continues after a failure.
 func RefreshAfterRestore(r agent.Restored) (step time.Duration, err error) {
 	err = reseedRandom(r.Seed)
-	now, before := unix.NsecToTimespec(r.UnixNS), time.Now()
+
+	now := unix.NsecToTimespec(r.UnixNS)
+	before := time.Now()
 	if clockErr := unix.ClockSettime(unix.CLOCK_REALTIME, &now); clockErr != nil {
 		err = errors.Join(err, fmt.Errorf("set the clock: %w", clockErr))
 	} else {
 		step = time.Unix(0, r.UnixNS).Sub(before.Round(0))
 	}
+
 	if r.Name != "" {
 		err = errors.Join(err, setHostname(r.Name))
 	}
@@ -46,8 +49,10 @@ func reseedRandom(seed []byte) error {
 		return fmt.Errorf("reseed: %w", err)
 	}
 	defer f.Close()
+
 	// struct rand_pool_info: entropy in bits, size in bytes, data.
-	info := make([]byte, 8+(len(seed)+3)&^3)
+	paddedSize := (len(seed) + 3) &^ 3
+	info := make([]byte, 8+paddedSize)
 	binary.LittleEndian.PutUint32(info, uint32(len(seed)*8))
 	binary.LittleEndian.PutUint32(info[4:], uint32(len(seed)))
 	copy(info[8:], seed)

@@ -59,11 +59,13 @@ func rtnetlink(kind, flags uint16, message any, attributes ...[]byte) error {
 		return err
 	}
 	defer unix.Close(fd)
+
 	body := append(encode(message), slices.Concat(attributes...)...)
 	head := unix.NlMsghdr{Len: uint32(unix.SizeofNlMsghdr + len(body)), Type: kind, Flags: flags | unix.NLM_F_REQUEST | unix.NLM_F_ACK}
 	if _, err := unix.Write(fd, append(encode(head), body...)); err != nil {
 		return err
 	}
+
 	reply := make([]byte, unix.SizeofNlMsghdr+unix.SizeofNlMsgerr) // the rest repeats the request
 	if _, err := unix.Read(fd, reply); err != nil {                // the kernel has answered during the write
 		return err
@@ -77,7 +79,9 @@ func rtnetlink(kind, flags uint16, message any, attributes ...[]byte) error {
 // attribute returns a struct rtattr with its value and padding.
 func attribute(kind uint16, value any) []byte {
 	data := encode(value)
-	return slices.Concat(encode(unix.RtAttr{Len: uint16(unix.SizeofRtAttr + len(data)), Type: kind}), data, make([]byte, -len(data)&3))
+	head := encode(unix.RtAttr{Len: uint16(unix.SizeofRtAttr + len(data)), Type: kind})
+	padding := make([]byte, -len(data)&3) // to a multiple of 4 bytes
+	return slices.Concat(head, data, padding)
 }
 
 func encode(value any) []byte {

@@ -26,6 +26,7 @@ func serveVsock(server *agent.Server) error {
 	if err := cmp.Or(unix.Bind(listener, &unix.SockaddrVM{CID: unix.VMADDR_CID_ANY, Port: agent.Port.Vsock}), unix.Listen(listener, 16)); err != nil {
 		return fmt.Errorf("listen on vsock port %d: %w", agent.Port.Vsock, err)
 	}
+
 	for {
 		fd, peer, err := unix.Accept4(listener, unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK)
 		if err != nil { // such as a lack of memory
@@ -79,7 +80,8 @@ const maxUnconfirmed = 32 << 10
 // connect tries for some seconds, because a connection times out on a busy host.
 func (w *confirmedWriter) connect() (err error) {
 	for range 50 {
-		if w.conn, err = w.dial(); err == nil {
+		w.conn, err = w.dial()
+		if err == nil {
 			break
 		}
 		time.Sleep(vsockRetry)
@@ -97,7 +99,8 @@ func (w *confirmedWriter) Write(p []byte) (written int, err error) {
 			}
 		}
 		n, err := w.send(p[written:min(len(p), written+maxUnconfirmed)])
-		if written += n; err != nil {
+		written += n
+		if err != nil {
 			w.conn.Close()
 			w.conn = nil
 		}

@@ -26,23 +26,27 @@ type Disk interface {
 // not written. The oldest ones are dropped when there is no space left.
 func Append(disk Disk, at int64, mark string) ([]string, error) {
 	b := make([]byte, Bytes)
-	if n, err := disk.ReadAt(b, at); err != nil && err != io.EOF {
+	n, err := disk.ReadAt(b, at)
+	if err != nil && err != io.EOF {
 		return nil, err
-	} else if n < Bytes {
+	}
+	if n < Bytes {
 		clear(b[n:])
 	}
 	all := strings.Fields(string(bytes.TrimRight(b, "\x00")))
 	if mark == "" {
 		return all, nil
 	}
+
 	all = append(all, mark)
 	text := strings.Join(all, " ")
 	for len(text) > Bytes {
 		all = all[1:]
 		text = strings.Join(all, " ")
 	}
+
 	clear(b)
 	copy(b, text)
-	_, err := disk.WriteAt(b, at)
+	_, err = disk.WriteAt(b, at)
 	return all, err
 }

@@ -51,8 +51,9 @@ func parseBehaviour(s string) (Behaviour, error) {
 	switch kind {
 	case "exit":
 		code, err := strconv.Atoi(arg)
-		if err != nil || code < 0 || code > 255 || code != 0 && code%2 == 0 {
-			// QEMU's isa-debug-exit device turns a written v into (v<<1)|1.
+		// QEMU's isa-debug-exit device turns a written v into (v<<1)|1.
+		isPossible := code == 0 || (code > 0 && code <= 255 && code%2 == 1)
+		if err != nil || !isPossible {
 			return Behaviour{}, fmt.Errorf("exit=%s: want 0 or an odd number up to 255, as a guest can make QEMU exit with no other", arg)
 		}
 		return Behaviour{Kind: Exit, Code: code}, nil

@@ -95,6 +95,7 @@ func (p Params) Cmdline() (string, error) {
 		{"blixard.tick", tick.String()},
 		{"blixard.behave", p.Behave.String()},
 	}
+
 	if p.Hold != "" {
 		pairs = append(pairs, [2]string{"blixard.hold", p.Hold})
 	}
@@ -116,12 +117,14 @@ func (p Params) Cmdline() (string, error) {
 	if p.Records != "" {
 		pairs = append(pairs, [2]string{"blixard.records", p.Records})
 	}
+
 	for _, n := range p.Nets {
 		for _, arg := range n.KernelArgs("") {
 			key, value, _ := strings.Cut(arg, "=")
 			pairs = append(pairs, [2]string{key, value})
 		}
 	}
+
 	out := make([]string, 0, len(pairs))
 	for _, kv := range pairs {
 		w, err := quoteParam(kv[0], kv[1])

@@ -60,7 +60,7 @@ func TestParse(t *testing.T) {
 		if got != c.want {
 			t.Errorf("Parse(%q)\n got %+v\nwant %+v", c.line, got, c.want)
 		}
-		if (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
+		if (err == nil) != (c.err == "") || (err != nil && !strings.Contains(err.Error(), c.err)) {
 			t.Errorf("Parse(%q): error %v, want %q", c.line, err, c.err)
 		}
 	}

@@ -25,12 +25,15 @@ func KHz() (int, error) {
 	}
 	time.Sleep(30 * time.Millisecond)
 	end, _ := sampleClocks()
+
 	elapsed := end.at.Sub(begin.at)
 	if elapsed <= 0 || end.ticks <= begin.ticks {
 		return 0, ErrUnknown
 	}
+
 	khz := float64(end.ticks-begin.ticks) / elapsed.Seconds() / 1000
-	if khz < 100_000 || khz > 20_000_000 {
+	const minKHz, maxKHz = 100_000, 20_000_000 // 100 MHz to 20 GHz
+	if khz < minKHz || khz > maxKHz {
 		return 0, ErrUnknown
 	}
 	return int(khz + 0.5), nil
@@ -49,9 +52,10 @@ func sampleClocks() (best sample, ok bool) {
 		before := time.Now()
 		ticks := read()
 		after := time.Now()
-		if d := after.Sub(before); ticks != 0 && d < closest {
-			closest, ok = d, true
-			best = sample{before.Add(d / 2), ticks}
+		if gap := after.Sub(before); ticks != 0 && gap < closest {
+			closest = gap
+			best = sample{at: before.Add(gap / 2), ticks: ticks}
+			ok = true
 		}
 	}
 	return best, ok

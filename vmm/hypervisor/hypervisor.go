@@ -67,6 +67,7 @@ const (
 	No Answer = iota
 	// NotYet means that the hypervisor has the capability, but Blixard's driver does not use it.
 	NotYet
+	// Yes means that VMs can use the capability, from the version that [Kind.Since] returns.
 	Yes
 )
 
@@ -92,12 +93,14 @@ func (k *Kind) Answer(c logv1.Capability) Answer { return k.answers[c] }
 
 // Why returns why c is unsupported, as a sentence without a full stop, or "" if c is supported.
 func (k *Kind) Why(c logv1.Capability) string {
-	switch why := k.why[c]; {
-	case k.answers[c] == Yes:
+	switch k.answers[c] {
+	case Yes:
 		return ""
-	case k.answers[c] == NotYet:
+	case NotYet:
 		return "Blixard does not support " + Name(c) + " with " + k.Name + " yet"
-	case why != "":
+	}
+
+	if why := k.why[c]; why != "" {
 		return k.Name + " " + why
 	}
 	return k.Name + " does not support " + Name(c)
@@ -134,7 +137,8 @@ func withCapabilitySets(table []Kind) []Kind {
 
 // Name returns the display name of a capability, such as "user network".
 func Name(c logv1.Capability) string {
-	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(c.String(), "CAPABILITY_")), "_", " ")
+	name := strings.TrimPrefix(c.String(), "CAPABILITY_")
+	return strings.ReplaceAll(strings.ToLower(name), "_", " ")
 }
 
 // Get returns the kind for h, or nil if h is unknown or unspecified.

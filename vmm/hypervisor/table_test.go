@@ -68,7 +68,8 @@ func TestAbleListsCapableKinds(t *testing.T) {
 }
 
 func TestCapabilitiesFollowVersion(t *testing.T) {
-	fc, ch := Get(blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER), Get(blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR)
+	fc := Get(blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER)
+	ch := Get(blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR)
 	for _, c := range []struct {
 		kind    *Kind
 		version string

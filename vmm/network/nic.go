@@ -27,62 +27,84 @@ func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
 	if n := len(a.GetInterfaces()); n > guestboot.MaxNets {
 		return nil, fmt.Errorf("the VM has %d interfaces, and this host supports %d", n, guestboot.MaxNets)
 	}
+
 	for i, c := range a.GetInterfaces() {
 		hw, err := net.ParseMAC(c.Mac)
 		if err != nil || len(hw) != 6 {
 			return nil, fmt.Errorf("interface %d: %.40q is not a MAC address", i, c.Mac)
 		}
-		n := NIC{MAC: hw.String()}
-		if n.GuestConfig, err = parseGuestNet(c); err != nil {
+
+		config, err := parseGuestNet(c)
+		if err != nil {
 			return nil, fmt.Errorf("interface %d: %w", i, err)
 		}
-		if n.GuestConfig.Device, n.GuestConfig.MAC = fmt.Sprintf("eth%d", i), n.MAC; i > 0 {
-			n.GuestConfig.Gateway = netip.Addr{}
+		config.Device = fmt.Sprintf("eth%d", i)
+		config.MAC = hw.String()
+		if i > 0 {
+			config.Gateway = netip.Addr{}
 		}
-		list = append(list, n)
+		list = append(list, NIC{MAC: config.MAC, GuestConfig: config})
 	}
 	return list, nil
 }
+
+const networkNameCharacters = "abcdefghijklmnopqrstuvwxyz0123456789-_."
 
 // parseGuestNet returns the guest's configuration for an interface.
 func parseGuestNet(c *logv1.InterfaceConfig) (n guestboot.Net, err error) {
 	if c.Bridge != "" && c.Address == "" { // the guest asks the DHCP server of the bridge's network
 		return n, nil
 	}
-	if n.Addr, err = netip.ParsePrefix(c.Address); err != nil || !n.Addr.Addr().Is4() {
+
+	n.Addr, err = netip.ParsePrefix(c.Address)
+	if err != nil || !n.Addr.Addr().Is4() {
 		return n, fmt.Errorf("%.40q is not an IPv4 address with a prefix length", c.Address)
 	}
-	if n.Gateway, err = netip.ParseAddr(c.Gateway); err != nil || !n.Gateway.Is4() {
+	n.Gateway, err = netip.ParseAddr(c.Gateway)
+	if err != nil || !n.Gateway.Is4() {
 		return n, fmt.Errorf("the gateway %.40q is not an IPv4 address", c.Gateway)
 	}
-	if c.Bridge == "" {
-		if n.Addr6, err = netip.ParsePrefix(c.Address6); err != nil || !n.Addr6.Addr().Is6() {
+
+	isRouted := c.Bridge == ""
+	if isRouted {
+		n.Addr6, err = netip.ParsePrefix(c.Address6)
+		if err != nil || !n.Addr6.Addr().Is6() {
 			return n, fmt.Errorf("%.60q is not an IPv6 address with a prefix length", c.Address6)
 		}
-		if n.Network = c.Network; strings.Trim(strings.ToLower(c.Network), "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
+		n.Network = c.Network
+		if strings.Trim(strings.ToLower(c.Network), networkNameCharacters) != "" {
 			return n, fmt.Errorf("%.70q is not the name of a network", c.Network)
 		}
 	}
+
 	for i, text := range c.Dns[:min(len(c.Dns), len(n.DNS))] {
-		if n.DNS[i], err = netip.ParseAddr(text); err != nil || !n.DNS[i].Is4() {
+		n.DNS[i], err = netip.ParseAddr(text)
+		if err != nil || !n.DNS[i].Is4() {
 			return n, fmt.Errorf("the name server %.40q is not an IPv4 address", text)
 		}
 	}
 	return n, nil
 }
 
-// PlugsOf returns the taps that a VM needs.
+// maxLinkName is the length in bytes that Linux allows for the name of an interface.
+const maxLinkName = 15
+
+// PlugsOf returns the taps that a VM needs, or an error for an invalid name of a bridge. For more than
+// [links.MaxPlugs] interfaces, PlugsOf returns no taps and no error.
 func PlugsOf(a *logv1.Assignment) (list []links.Plug, err error) {
 	if len(a.GetInterfaces()) > links.MaxPlugs {
 		return nil, nil
 	}
+
 	for i, c := range a.GetInterfaces() {
-		if len(c.Bridge) > 15 || strings.ContainsAny(c.Bridge, "/ \t\n:") {
+		if len(c.Bridge) > maxLinkName || strings.ContainsAny(c.Bridge, "/ \t\n:") {
 			return nil, fmt.Errorf("interface %d: %.40q is not a valid name of a bridge", i, c.Bridge)
 		}
+
 		p := links.Plug{Index: i, Bridge: c.Bridge, Address: c.BridgeAddress}
 		if all := a.GetSpec().NetworkInterfaces(); i < len(all) {
-			p.Receive, p.Send = rateOf(all[i].GetReceive()), rateOf(all[i].GetSend())
+			p.Receive = rateOf(all[i].GetReceive())
+			p.Send = rateOf(all[i].GetSend())
 		}
 		list = append(list, p)
 	}

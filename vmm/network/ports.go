@@ -21,9 +21,11 @@ import (
 // program that uses the port.
 func CheckPortsFree(spec *blixardv1.VMSpec) error {
 	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
-		if err := tryPort(p); errors.Is(err, syscall.EADDRINUSE) {
+		err := tryPort(p)
+		if errors.Is(err, syscall.EADDRINUSE) {
 			return fmt.Errorf("%s of its host is in use by %s: stop that program, or change microvm.forwardPorts", portText(p), portOwner(p))
-		} else if err != nil {
+		}
+		if err != nil {
 			return fmt.Errorf("%s of its host can't be opened: %w", portText(p), err)
 		}
 	}
@@ -35,16 +37,17 @@ func tryPort(p *blixardv1.PortForward) error {
 	at := net.JoinHostPort(p.Address, strconv.FormatUint(uint64(p.HostPort), 10))
 	if p.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
 		c, err := new(net.ListenConfig).ListenPacket(context.Background(), "udp4", at)
-		if err == nil {
-			err = c.Close()
+		if err != nil {
+			return err
 		}
+		return c.Close()
+	}
+
+	l, err := new(net.ListenConfig).Listen(context.Background(), "tcp4", at)
+	if err != nil {
 		return err
 	}
-	l, err := new(net.ListenConfig).Listen(context.Background(), "tcp4", at)
-	if err == nil {
-		err = l.Close()
-	}
-	return err
+	return l.Close()
 }
 
 func portText(p *blixardv1.PortForward) string {

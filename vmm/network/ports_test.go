@@ -25,7 +25,8 @@ func TestPortInUseErrorNamesProcess(t *testing.T) {
 	spec := func(p *blixardv1.PortForward) *blixardv1.VMSpec {
 		return &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{Config: &blixardv1.MicrovmConfig{Ports: []*blixardv1.PortForward{p}}}}}
 	}
-	tcp, udp := uint32(l.Addr().(*net.TCPAddr).Port), uint32(u.LocalAddr().(*net.UDPAddr).Port)
+	tcp := uint32(l.Addr().(*net.TCPAddr).Port)
+	udp := uint32(u.LocalAddr().(*net.UDPAddr).Port)
 	me := fmt.Sprintf("(pid %d)", os.Getpid())
 	for _, c := range []struct {
 		port  *blixardv1.PortForward

@@ -28,7 +28,9 @@ func HostResolvers(path string) func() []string {
 		if time.Since(readAt) < resolvConfMaxAge {
 			return servers
 		}
-		servers, readAt = []string{"127.0.0.1:53"}, time.Now()
+
+		servers = []string{"127.0.0.1:53"}
+		readAt = time.Now()
 		if config, err := dns.ClientConfigFromFile(path); err == nil && len(config.Servers) > 0 {
 			servers = nil
 			for _, s := range config.Servers {
@@ -43,11 +45,14 @@ func HostResolvers(path string) func() []string {
 // one with only the question and its flags, so a guest can send the name servers nothing else.
 func (s *Server) forward(ctx context.Context, transport string, request *dns.Msg) *dns.Msg {
 	query := &dns.Msg{Question: request.Question}
-	query.Id, query.RecursionDesired = dns.Id(), true
-	query.CheckingDisabled, query.AuthenticatedData = request.CheckingDisabled, request.AuthenticatedData
+	query.Id = dns.Id()
+	query.RecursionDesired = true
+	query.CheckingDisabled = request.CheckingDisabled
+	query.AuthenticatedData = request.AuthenticatedData
 	if options := request.IsEdns0(); options != nil {
 		query.SetEdns0(maxUDPSize, options.Do())
 	}
+
 	reply := new(dns.Msg).SetRcode(request, dns.RcodeServerFailure)
 	client := dns.Client{Net: transport, Timeout: upstreamTimeout, UDPSize: dns.DefaultMsgSize}
 	for _, server := range s.upstreams() {
@@ -55,7 +60,10 @@ func (s *Server) forward(ctx context.Context, transport string, request *dns.Msg
 		if err != nil {
 			continue
 		}
-		if reply, answer.Id = answer, request.Id; reply.Rcode != dns.RcodeServerFailure && reply.Rcode != dns.RcodeRefused {
+		reply = answer
+		reply.Id = request.Id
+		tryNext := reply.Rcode == dns.RcodeServerFailure || reply.Rcode == dns.RcodeRefused
+		if !tryNext {
 			break
 		}
 	}

@@ -31,7 +31,8 @@ func (q *quota) acquire(client netip.Addr) bool {
 func (q *quota) release(client netip.Addr) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.used[client]--; q.used[client] == 0 {
+	q.used[client]--
+	if q.used[client] == 0 {
 		delete(q.used, client)
 	}
 }
@@ -48,10 +49,14 @@ func (l limitedListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if remote := c.RemoteAddr(); remote != nil && l.quota.acquire(addressOf(remote)) {
-			return &limitedConn{c, remote, sync.OnceFunc(func() { l.quota.release(addressOf(remote)) })}, nil
+
+		remote := c.RemoteAddr()
+		if remote == nil || !l.quota.acquire(addressOf(remote)) {
+			c.Close()
+			continue
 		}
-		c.Close()
+		release := sync.OnceFunc(func() { l.quota.release(addressOf(remote)) })
+		return &limitedConn{Conn: c, remote: remote, release: release}, nil
 	}
 }
 

@@ -48,6 +48,7 @@ func NewServer(view func(read func(*netplan.Table)), upstreams func() []string) 
 func (s *Server) Serve(parent context.Context, udp net.PacketConn, tcp net.Listener) error {
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
+
 	var servers sync.WaitGroup
 	for transport, server := range map[string]*dns.Server{
 		"udp": {PacketConn: udp, UDPSize: maxUDPSize},
@@ -61,6 +62,7 @@ func (s *Server) Serve(parent context.Context, udp net.PacketConn, tcp net.Liste
 		})
 		servers.Go(func() { cancel(server.ActivateAndServe()) })
 	}
+
 	<-ctx.Done()
 	udp.Close()
 	tcp.Close()
@@ -76,29 +78,43 @@ func (s *Server) answer(ctx context.Context, transport string, from netip.Addr, 
 	isGuest := false
 	s.view(func(t *netplan.Table) {
 		var client netplan.Member
-		if client, isGuest = t.MemberAt(from); isGuest {
+		client, isGuest = t.MemberAt(from)
+		if isGuest {
 			reply = zone{t, client.VM}.answer(request)
 		}
 	})
+
+	if !isGuest {
+		return nil
+	}
+
 	if reply == nil {
-		if !isGuest || !s.forwards.acquire(from) {
+		if !s.forwards.acquire(from) {
 			return nil
 		}
 		defer s.forwards.release(from)
 		reply = s.forward(ctx, transport, request)
 	}
+
 	reply.RecursionAvailable = true
+	fitReply(reply, request, transport)
+	return reply
+}
+
+// fitReply truncates a reply to the size that the guest accepts. An OPT record applies to one hop only
+// (RFC 6891, section 6.1.1), so fitReply replaces the record of a forwarded answer.
+func fitReply(reply, request *dns.Msg, transport string) {
 	reply.Extra = slices.DeleteFunc(reply.Extra, func(r dns.RR) bool { return r.Header().Rrtype == dns.TypeOPT })
 	size := dns.MinMsgSize
 	if options := request.IsEdns0(); options != nil {
 		size = int(min(options.UDPSize(), maxUDPSize))
 		reply.SetEdns0(maxUDPSize, options.Do())
 	}
+
 	if transport == "tcp" {
 		size = dns.MaxMsgSize
 	}
 	reply.Truncate(size)
-	return reply
 }
 
 func addressOf(a net.Addr) netip.Addr {

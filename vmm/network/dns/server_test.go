@@ -38,11 +38,15 @@ func testTable() *netplan.Table {
 	}
 	replica := func(name string, host int) *logv1.Endpoint {
 		e := vm(name, on("shop", 1, host, "backend", "db"))
-		e.Service, e.Interfaces[0].ServiceAddress, e.Interfaces[0].ServiceAddress6 = "shop/api", "127.1.0.200", "fd00:1::200"
+		e.Service = "shop/api"
+		e.Interfaces[0].ServiceAddress = "127.1.0.200"
+		e.Interfaces[0].ServiceAddress6 = "fd00:1::200"
 		return e
 	}
 	staging := replica("staging-db", 24)
-	staging.Service, staging.Interfaces[0].ServiceAddress, staging.Interfaces[0].Aliases = "staging/db", "127.1.0.201", nil
+	staging.Service = "staging/db"
+	staging.Interfaces[0].ServiceAddress = "127.1.0.201"
+	staging.Interfaces[0].Aliases = nil
 	t := netplan.NewTable(1)
 	t.Apply(&logv1.NetworkTable{
 		Networks: []*logv1.ClusterNetwork{
@@ -77,8 +81,9 @@ func listen(t *testing.T) (net.PacketConn, net.Listener) {
 // name, and 100 for those that begin with "big".
 func startServer(t *testing.T) (*Server, string) {
 	upstream := dns.HandlerFunc(func(w dns.ResponseWriter, request *dns.Msg) {
-		reply, name := new(dns.Msg).SetReply(request), request.Question[0].Name
-		for i := 0; i == 0 || i < 100 && strings.HasPrefix(name, "big"); i++ {
+		reply := new(dns.Msg).SetReply(request)
+		name := request.Question[0].Name
+		for i := 0; i == 0 || (i < 100 && strings.HasPrefix(name, "big")); i++ {
 			reply.Answer = append(reply.Answer, &dns.A{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.IP{192, 0, 2, byte(i)}})
 		}
 		if w.LocalAddr().Network() == "udp" {
@@ -89,7 +94,8 @@ func startServer(t *testing.T) (*Server, string) {
 	udp, tcp := listen(t)
 	go dns.ActivateAndServe(nil, udp, upstream) // ends with its socket
 	go dns.ActivateAndServe(tcp, nil, upstream) // ends with its socket
-	table, upstreams := testTable(), []string{"127.0.0.1:1", tcp.Addr().String()}
+	table := testTable()
+	upstreams := []string{"127.0.0.1:1", tcp.Addr().String()}
 	s := NewServer(func(read func(*netplan.Table)) { read(table) }, func() []string { return upstreams })
 	udp, tcp = listen(t)
 	ended := make(chan error)

@@ -30,18 +30,22 @@ func (z zone) answer(request *dns.Msg) *dns.Msg {
 		return reply.SetRcode(request, dns.RcodeNotImplemented)
 	}
 	q := request.Question[0]
-	if q.Qclass != dns.ClassINET || q.Qtype == dns.TypeAXFR || q.Qtype == dns.TypeIXFR {
+	isZoneTransfer := q.Qtype == dns.TypeAXFR || q.Qtype == dns.TypeIXFR
+	if q.Qclass != dns.ClassINET || isZoneTransfer {
 		return reply.SetRcode(request, dns.RcodeRefused)
 	}
+
 	name := strings.TrimSuffix(strings.ToLower(q.Name), ".")
 	records, exists := z.lookUp(q.Name, name)
 	switch {
 	case exists:
 		reply.Answer = slices.DeleteFunc(records, func(r dns.RR) bool { return q.Qtype != r.Header().Rrtype && q.Qtype != dns.TypeANY })
-	case z.contains(name), !z.hasWayOut() && !strings.Contains(name, "."): // resolvers take a refusal for a temporary failure
+	case z.contains(name):
 		reply.Rcode = dns.RcodeNameError
 	case z.hasWayOut():
 		return nil
+	case !strings.Contains(name, "."): // resolvers take a refusal for a temporary failure
+		reply.Rcode = dns.RcodeNameError
 	default:
 		return reply.SetRcode(request, dns.RcodeRefused)
 	}
@@ -56,15 +60,20 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 		return dns.RR_Header{Name: owner, Rrtype: kind, Class: dns.ClassINET, Ttl: ttl}
 	}
 	if m, found := z.table.MemberAt(parseReverseName(name)); found && z.isOn(m.Interface.Network) {
-		return []dns.RR{&dns.PTR{Hdr: header(dns.TypePTR), Ptr: dns.Fqdn(m.VM.Name + "." + boot.SearchDomain(m.Interface.Network))}}, true
+		fullName := dns.Fqdn(m.VM.Name + "." + boot.SearchDomain(m.Interface.Network))
+		return []dns.RR{&dns.PTR{Hdr: header(dns.TypePTR), Ptr: fullName}}, true
 	}
+
 	for _, own := range z.client.Interfaces {
 		domain := strings.ToLower(boot.SearchDomain(own.Network))
-		exists = exists || name == domain || name == boot.Domain
+		if name == domain || name == boot.Domain {
+			exists = true
+		}
 		label := strings.TrimSuffix(name, "."+domain)
 		if strings.HasSuffix(label, "."+boot.Domain) { // a name with dots must not replace the full name of a VM of another network
 			continue
 		}
+
 		listed := map[[2]string]bool{}
 		for _, m := range z.membersNamed(own.Network, label) {
 			addresses := m.AddressesFor(label)
@@ -87,20 +96,21 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 }
 
 // membersNamed returns the members that a label stands for. Each preference applies unless it would leave none:
+//   - An attached interface precedes a detached one.
 //   - The name of a VM or a service precedes an alias.
 //   - The client's own project precedes the others on a shared network.
 //   - A running VM precedes a stopped one. Some programs fail to start without the names in their configuration.
 func (z zone) membersNamed(network, label string) []netplan.Member {
-	list := z.table.MembersNamed(network, label)
 	projectOf := func(vm *logv1.Endpoint) string { return strings.TrimSuffix(vm.Service, netplan.ServiceLabel(vm)) }
-	for _, isWorse := range []func(netplan.Member) bool{
-		func(m netplan.Member) bool { return m.Interface.Detached },
-		func(m netplan.Member) bool {
-			return !strings.EqualFold(m.VM.Name, label) && !strings.EqualFold(netplan.ServiceLabel(m.VM), label)
-		},
-		func(m netplan.Member) bool { return projectOf(m.VM) != projectOf(z.client) },
-		func(m netplan.Member) bool { return m.VM.Stopped || m.VM.NodeId == 0 },
-	} {
+	isDetached := func(m netplan.Member) bool { return m.Interface.Detached }
+	isAlias := func(m netplan.Member) bool {
+		return !strings.EqualFold(m.VM.Name, label) && !strings.EqualFold(netplan.ServiceLabel(m.VM), label)
+	}
+	inOtherProject := func(m netplan.Member) bool { return projectOf(m.VM) != projectOf(z.client) }
+	isStopped := func(m netplan.Member) bool { return m.VM.Stopped || m.VM.NodeId == 0 }
+
+	list := z.table.MembersNamed(network, label)
+	for _, isWorse := range []func(netplan.Member) bool{isDetached, isAlias, inOtherProject, isStopped} {
 		if better := slices.DeleteFunc(slices.Clone(list), isWorse); len(better) > 0 {
 			list = better
 		}
@@ -124,6 +134,7 @@ func (z zone) isOn(network string) bool {
 	return slices.ContainsFunc(z.client.Interfaces, func(i *logv1.EndpointInterface) bool { return i.Network == network })
 }
 
+// hasWayOut reports whether the client is attached to a routed network that is not internal.
 func (z zone) hasWayOut() bool {
 	return slices.ContainsFunc(z.client.Interfaces, func(i *logv1.EndpointInterface) bool {
 		n, routed := z.table.Network(i.Network)

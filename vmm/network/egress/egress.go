@@ -1,4 +1,7 @@
 // Package egress keeps downloads whose addresses users choose away from the internal services of a host.
+//
+// A connection may go to a public address ([IsPublic]), or to a server on the [Allowed] list. This process connects
+// with [Allowed.Dial] or [Allowed.Transport], and other programs connect through a [Proxy].
 package egress
 
 import (
@@ -30,10 +33,11 @@ func (a Allowed) Contains(address string) bool {
 	})
 }
 
-// Dial connects to a public or allowed address.
+// Dial connects to a public or allowed address. The error for any other address wraps [ErrAddress].
 func (a Allowed) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	d := net.Dialer{Timeout: 15 * time.Second}
 	if !a.Contains(address) {
+		// Control gets the address that is dialed, so a name can't resolve to another one after the check.
 		d.Control = func(_, resolved string, _ syscall.RawConn) error {
 			if to, err := netip.ParseAddrPort(resolved); err != nil || !IsPublic(to.Addr()) {
 				return ErrAddress
@@ -48,9 +52,13 @@ func (a Allowed) Dial(ctx context.Context, network, address string) (net.Conn, e
 // The proxy decides about names that this host can't resolve.
 func (a Allowed) CheckName(ctx context.Context, address string) error {
 	host, _, err := net.SplitHostPort(address)
-	if err != nil || a.Contains(address) {
+	if err != nil {
 		return err
 	}
+	if a.Contains(address) {
+		return nil
+	}
+
 	if _, err := netip.ParseAddr(host); err != nil && localName.MatchString(host) {
 		return ErrAddress
 	}
@@ -85,14 +93,23 @@ func prefixes(texts ...string) (list []netip.Prefix) {
 // IsPublic reports whether an address belongs to another machine of the internet. This machine's own addresses
 // lead to its services, past any firewall in front of it.
 func IsPublic(a netip.Addr) bool {
-	if a = a.Unmap().WithZone(""); nat64.Contains(a) {
+	a = a.Unmap().WithZone("")
+	if nat64.Contains(a) {
 		a, _ = netip.AddrFromSlice(a.AsSlice()[12:])
 	}
-	if !a.IsGlobalUnicast() || a.IsPrivate() || slices.ContainsFunc(internalRanges, func(p netip.Prefix) bool { return p.Contains(a) }) {
+
+	if !a.IsGlobalUnicast() || a.IsPrivate() {
 		return false
 	}
+	if slices.ContainsFunc(internalRanges, func(p netip.Prefix) bool { return p.Contains(a) }) {
+		return false
+	}
+
 	own, err := ownAddresses()
-	return err == nil && !slices.ContainsFunc(own, func(o net.Addr) bool {
+	if err != nil {
+		return false
+	}
+	return !slices.ContainsFunc(own, func(o net.Addr) bool {
 		n, ok := o.(*net.IPNet)
 		return ok && n.IP.Equal(a.AsSlice())
 	})

@@ -37,8 +37,16 @@ func StartProxy(ctx context.Context, allowed Allowed, upstream func(*http.Reques
 	if err != nil {
 		return nil, err
 	}
-	p := &Proxy{URL: &url.URL{Scheme: "http", Host: l.Addr().String(), User: url.UserPassword("blixard", rand.Text())}, allowed: allowed, upstream: upstream}
-	s := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.forwardRequest(ctx, w, r) })}
+
+	p := &Proxy{
+		URL:      &url.URL{Scheme: "http", Host: l.Addr().String(), User: url.UserPassword("blixard", rand.Text())},
+		allowed:  allowed,
+		upstream: upstream,
+	}
+	s := &http.Server{
+		ReadHeaderTimeout: time.Minute,
+		Handler:           http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.forwardRequest(ctx, w, r) }),
+	}
 	context.AfterFunc(ctx, func() { s.Close() })
 	go s.Serve(l)
 	return p, nil
@@ -63,26 +71,36 @@ func addressOf(u *url.URL) string {
 }
 
 func (p *Proxy) forwardRequest(ctx context.Context, w http.ResponseWriter, r *http.Request) {
-	if subtle.ConstantTimeCompare([]byte(r.Header.Get("Proxy-Authorization")), []byte(basicAuth(p.URL.User))) != 1 {
+	given := r.Header.Get("Proxy-Authorization")
+	if subtle.ConstantTimeCompare([]byte(given), []byte(basicAuth(p.URL.User))) != 1 {
 		w.Header().Set("Proxy-Authenticate", `Basic realm="blixard"`)
 		w.WriteHeader(http.StatusProxyAuthRequired)
 		return
 	}
 	r.Header.Del("Proxy-Authorization")
+
 	forward := p.forwardPlain
 	if r.Method == http.MethodConnect {
-		r.URL.Scheme, forward = "https", p.forwardTunnel
+		r.URL.Scheme = "https"
+		forward = p.forwardTunnel
 	}
 	next, err := p.chooseUpstream(r)
-	if err == nil {
-		err = forward(ctx, w, r, next)
+	if err != nil {
+		p.reportFailure(w, r, err)
+		return
 	}
+	if err := forward(ctx, w, r, next); err != nil {
+		p.reportFailure(w, r, err)
+	}
+}
+
+func (p *Proxy) reportFailure(w http.ResponseWriter, r *http.Request, err error) {
 	if errors.Is(err, ErrAddress) {
 		p.refused.Store(addressOf(r.URL))
 		http.Error(w, ErrAddress.Error(), http.StatusForbidden)
-	} else if err != nil {
-		http.Error(w, err.Error(), http.StatusBadGateway)
+		return
 	}
+	http.Error(w, err.Error(), http.StatusBadGateway)
 }
 
 // chooseUpstream returns the next proxy for a request, or nil.
@@ -99,10 +117,12 @@ func (p *Proxy) forwardPlain(_ context.Context, w http.ResponseWriter, r *http.R
 	if next == nil {
 		t.DialContext = p.allowed.Dial
 	}
-	(&httputil.ReverseProxy{
-		Transport: t, Rewrite: func(*httputil.ProxyRequest) {},
+	relay := &httputil.ReverseProxy{
+		Transport:    t,
+		Rewrite:      func(*httputil.ProxyRequest) {},
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, failure error) { err = failure },
-	}).ServeHTTP(w, r)
+	}
+	relay.ServeHTTP(w, r)
 	return err
 }
 
@@ -117,11 +137,13 @@ func (p *Proxy) forwardTunnel(ctx context.Context, w http.ResponseWriter, r *htt
 		return err
 	}
 	defer server.Close()
+
 	client, buffered, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		return err
 	}
 	defer client.Close()
+
 	io.WriteString(client, "HTTP/1.1 200 OK\r\n\r\n")
 	go func() {
 		io.Copy(server, buffered)
@@ -144,18 +166,13 @@ func openTunnel(ctx context.Context, proxy *url.URL, address string, header http
 	if err != nil {
 		return nil, err
 	}
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	stopWatching := context.AfterFunc(ctx, func() { conn.Close() })
+	defer stopWatching()
+
 	if proxy.User != nil {
 		header.Set("Proxy-Authorization", basicAuth(proxy.User))
 	}
-	r, in := &http.Request{Method: http.MethodConnect, URL: &url.URL{Host: address}, Header: header}, bufio.NewReader(conn)
-	var resp *http.Response
-	if err = r.Write(conn); err == nil {
-		resp, err = http.ReadResponse(in, r)
-	}
-	if err == nil && resp.StatusCode != http.StatusOK {
-		err = errors.New(resp.Status)
-	}
+	in, err := requestTunnel(conn, address, header)
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("connect to %s through a proxy: %w", address, err)
@@ -166,13 +183,33 @@ func openTunnel(ctx context.Context, proxy *url.URL, address string, header http
 	}{in, conn}, nil
 }
 
+// requestTunnel sends CONNECT. The caller must read from the result, which may have buffered the server's first bytes.
+func requestTunnel(conn net.Conn, address string, header http.Header) (*bufio.Reader, error) {
+	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Host: address}, Header: header}
+	if err := request.Write(conn); err != nil {
+		return nil, err
+	}
+
+	in := bufio.NewReader(conn)
+	response, err := http.ReadResponse(in, request)
+	if err != nil {
+		return nil, err
+	}
+	if response.StatusCode != http.StatusOK {
+		return nil, errors.New(response.Status)
+	}
+	return in, nil
+}
+
 // Transport returns a transport that connects only to public and allowed addresses, also through a proxy.
 // proxy is like http.ProxyFromEnvironment.
 func (a Allowed) Transport(proxy func(*http.Request) (*url.URL, error)) http.RoundTripper {
 	t := transport{allowed: a, direct: http.DefaultTransport.(*http.Transport).Clone()}
 	t.direct.ResponseHeaderTimeout = 30 * time.Second
 	t.proxied = t.direct.Clone()
-	t.direct.Proxy, t.direct.DialContext, t.proxied.Proxy = nil, a.Dial, proxy
+	t.direct.Proxy = nil
+	t.direct.DialContext = a.Dial
+	t.proxied.Proxy = proxy
 	return t
 }
 
@@ -187,7 +224,8 @@ func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if next == nil && err == nil {
 		return t.direct.RoundTrip(r)
 	}
-	if err = cmp.Or(err, t.allowed.CheckName(r.Context(), addressOf(r.URL))); err != nil {
+	err = cmp.Or(err, t.allowed.CheckName(r.Context(), addressOf(r.URL)))
+	if err != nil {
 		return nil, err
 	}
 	return t.proxied.RoundTrip(r)

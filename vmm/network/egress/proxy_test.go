@@ -19,7 +19,8 @@ func TestProxyReachesOnlyAllowedServers(t *testing.T) {
 	for _, server := range []*httptest.Server{httptest.NewServer(teapot), httptest.NewTLSServer(teapot)} {
 		defer server.Close()
 		listed := Allowed{server.Listener.Addr().String()}
-		open, closed := start(listed, nil), start(nil, nil)
+		open := start(listed, nil)
+		closed := start(nil, nil)
 		for name, c := range map[string]struct {
 			proxy   *url.URL
 			reaches bool
@@ -34,7 +35,8 @@ func TestProxyReachesOnlyAllowedServers(t *testing.T) {
 			"refused by the second":    {start(listed, closed), false},
 		} {
 			transport := server.Client().Transport.(*http.Transport).Clone()
-			transport.Proxy, transport.DisableKeepAlives = http.ProxyURL(c.proxy), true
+			transport.Proxy = http.ProxyURL(c.proxy)
+			transport.DisableKeepAlives = true
 			resp, err := (&http.Client{Transport: transport}).Get(server.URL)
 			if err == nil {
 				resp.Body.Close()

@@ -19,40 +19,50 @@ func (g Guest) answerDHCPv4(message []byte) [][]byte {
 	if err != nil || request.OpCode != dhcpv4.OpcodeBootRequest {
 		return nil
 	}
-	own, server := net.IP(g.IPv4.Addr().AsSlice()), net.IP(g.Gateway.AsSlice())
+
+	own := net.IP(g.IPv4.Addr().AsSlice())
+	server := net.IP(g.Gateway.AsSlice())
 	wanted := request.RequestedIPAddress()
 	if wanted == nil {
 		wanted = request.ClientIPAddr
 	}
+
 	lease := []dhcpv4.Modifier{dhcpv4.WithYourIP(own), dhcpv4.WithLeaseTime(uint32(leaseTime / time.Second))}
 	var kind dhcpv4.MessageType
 	var options []dhcpv4.Modifier
 	switch t := request.MessageType(); {
 	case t == dhcpv4.MessageTypeDiscover:
-		kind, options = dhcpv4.MessageTypeOffer, append(g.dhcpv4Settings(), lease...)
+		kind = dhcpv4.MessageTypeOffer
+		options = append(g.dhcpv4Settings(), lease...)
 	case t == dhcpv4.MessageTypeRequest && wanted.Equal(own):
-		kind, options = dhcpv4.MessageTypeAck, append(g.dhcpv4Settings(), lease...)
+		kind = dhcpv4.MessageTypeAck
+		options = append(g.dhcpv4Settings(), lease...)
 	case t == dhcpv4.MessageTypeRequest:
 		kind = dhcpv4.MessageTypeNak
 	case t == dhcpv4.MessageTypeInform:
-		kind, options = dhcpv4.MessageTypeAck, g.dhcpv4Settings()
+		kind = dhcpv4.MessageTypeAck
+		options = g.dhcpv4Settings()
 	default:
 		return nil
 	}
+
 	options = append(options, dhcpv4.WithMessageType(kind), dhcpv4.WithOption(dhcpv4.OptServerIdentifier(server)))
 	reply, err := dhcpv4.NewReplyFromRequest(request, options...)
 	if err != nil {
 		return nil
 	}
+
 	to := address(g.IPv4.Addr())
 	if kind == dhcpv4.MessageTypeNak || request.IsBroadcast() {
 		to = header.IPv4Broadcast
 	}
-	return [][]byte{g.Frame(udpPacket(address(g.Gateway), to, dhcpv4.ServerPort, dhcpv4.ClientPort, reply.ToBytes()))}
+	packet := udpPacket(address(g.Gateway), to, dhcpv4.ServerPort, dhcpv4.ClientPort, reply.ToBytes())
+	return [][]byte{g.Frame(packet)}
 }
 
 func (g Guest) dhcpv4Settings() []dhcpv4.Modifier {
-	gateway, domain := net.IP(g.Gateway.AsSlice()), boot.SearchDomain(g.Network)
+	gateway := net.IP(g.Gateway.AsSlice())
+	domain := boot.SearchDomain(g.Network)
 	settings := []dhcpv4.Modifier{
 		dhcpv4.WithNetmask(net.CIDRMask(g.IPv4.Bits(), 32)),
 		dhcpv4.WithGeneric(dhcpv4.OptionInterfaceMTU, dhcpv4.Uint16(boot.RoutedMTU).ToBytes()),

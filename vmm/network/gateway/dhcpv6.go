@@ -24,9 +24,11 @@ func (g Guest) answerDHCPv6(from tcpip.Address, message []byte) [][]byte {
 	if err != nil || request.Options.ClientID() == nil {
 		return nil
 	}
+
 	reply := &dhcpv6.Message{MessageType: dhcpv6.MessageTypeReply, TransactionID: request.TransactionID}
 	reply.AddOption(dhcpv6.OptClientID(request.Options.ClientID()))
 	reply.AddOption(dhcpv6.OptServerID(&dhcpv6.DUIDLL{HWType: iana.HWTypeEthernet, LinkLayerAddr: MAC}))
+
 	switch request.Type() {
 	case dhcpv6.MessageTypeSolicit:
 		if request.GetOneOption(dhcpv6.OptionRapidCommit) != nil {
@@ -50,6 +52,7 @@ func (g Guest) answerDHCPv6(from tcpip.Address, message []byte) [][]byte {
 	default:
 		return nil
 	}
+
 	packet := udpPacket(address(boot.Router), from, dhcpv6.DefaultServerPort, dhcpv6.DefaultClientPort, reply.ToBytes())
 	return [][]byte{g.Frame(packet), g.routerAdvertisement()}
 }
@@ -61,11 +64,12 @@ func (g Guest) addLease(reply, request *dhcpv6.Message) {
 		reply.AddOption(&dhcpv6.OptStatusCode{StatusCode: iana.StatusNoAddrsAvail})
 		return
 	}
+
 	lease := &dhcpv6.OptIANA{IaId: asked.IaId, T1: renewAfter, T2: 2 * renewAfter}
 	lease.Options.Add(&dhcpv6.OptIAAddress{IPv6Addr: g.IPv6.Addr().AsSlice(), PreferredLifetime: leaseTime, ValidLifetime: leaseTime})
 	if t := request.Type(); t == dhcpv6.MessageTypeRenew || t == dhcpv6.MessageTypeRebind {
 		for _, ip := range g.foreignAddresses(request) {
-			lease.Options.Add(&dhcpv6.OptIAAddress{IPv6Addr: ip})
+			lease.Options.Add(&dhcpv6.OptIAAddress{IPv6Addr: ip}) // the lifetimes of 0 end the lease
 		}
 	}
 	reply.AddOption(lease)

@@ -36,6 +36,7 @@ func ipPacket(from, to tcpip.Address, protocol tcpip.TransportProtocolNumber, pa
 		ip.SetChecksum(^ip.CalculateChecksum())
 		return append(ip, payload...)
 	}
+
 	ip := make(header.IPv6, header.IPv6MinimumSize)
 	ip.Encode(&header.IPv6Fields{PayloadLength: uint16(len(payload)), TransportProtocol: protocol, HopLimit: header.NDPHopLimit, SrcAddr: from, DstAddr: to})
 	return append(ip, payload...)
@@ -43,7 +44,9 @@ func ipPacket(from, to tcpip.Address, protocol tcpip.TransportProtocolNumber, pa
 
 // ICMPPacket returns an IPv4 or IPv6 packet with an ICMP message of a type, and the code 0. body follows the checksum.
 func ICMPPacket(from, to netip.Addr, kind byte, body []byte) []byte {
-	message, protocol, sum := append([]byte{kind, 0, 0, 0}, body...), header.ICMPv4ProtocolNumber, uint16(0)
+	message := append([]byte{kind, 0, 0, 0}, body...)
+	protocol := header.ICMPv4ProtocolNumber
+	var sum uint16 // only the checksum of ICMPv6 covers the addresses
 	if from.Is6() {
 		protocol = header.ICMPv6ProtocolNumber
 		sum = header.PseudoHeaderChecksum(protocol, address(from), address(to), uint16(len(message)))
@@ -55,6 +58,7 @@ func ICMPPacket(from, to netip.Addr, kind byte, body []byte) []byte {
 func udpPacket(from, to tcpip.Address, fromPort, toPort uint16, payload []byte) []byte {
 	udp := header.UDP(append(make([]byte, header.UDPMinimumSize), payload...))
 	udp.Encode(&header.UDPFields{SrcPort: fromPort, DstPort: toPort, Length: uint16(len(udp))})
+
 	sum := checksum.Checksum(udp, header.PseudoHeaderChecksum(header.UDPProtocolNumber, from, to, uint16(len(udp))))
 	if sum != 0xffff { // 0 would mean that there is no checksum
 		sum = ^sum

@@ -58,26 +58,46 @@ func (g Guest) Answer(frame []byte) [][]byte {
 }
 
 func (g Guest) answer(frame []byte) [][]byte {
-	if len(frame) < header.EthernetMinimumSize || len(frame) > maxFrame || !bytes.Equal([]byte(header.Ethernet(frame).SourceAddress()), g.MAC) {
+	if len(frame) < header.EthernetMinimumSize || len(frame) > maxFrame {
 		return nil
 	}
-	switch packet := frame[header.EthernetMinimumSize:]; header.Ethernet(frame).Type() {
+	ethernet := header.Ethernet(frame)
+	if !bytes.Equal([]byte(ethernet.SourceAddress()), g.MAC) {
+		return nil
+	}
+
+	packet := frame[header.EthernetMinimumSize:]
+	switch ethernet.Type() {
 	case header.ARPProtocolNumber:
 		return g.answerARP(packet)
 	case header.IPv4ProtocolNumber:
-		ip := header.IPv4(packet)
-		if ip.IsValid(len(ip)) && ip.FragmentOffset() == 0 && ip.TransportProtocol() == header.UDPProtocolNumber && g.isForGateway(ip) {
-			return g.answerDHCPv4(udpPayload(ip.Payload(), dhcpv4ServerPort))
-		}
+		return g.answerIPv4(packet)
 	case header.IPv6ProtocolNumber:
-		ip := header.IPv6(packet)
-		switch {
-		case !ip.IsValid(len(ip)):
-		case ip.TransportProtocol() == header.ICMPv6ProtocolNumber:
-			return g.answerNDP(ip)
-		case ip.TransportProtocol() == header.UDPProtocolNumber && header.IsV6MulticastAddress(ip.DestinationAddress()):
-			return g.answerDHCPv6(ip.SourceAddress(), udpPayload(ip.Payload(), dhcpv6ServerPort))
-		}
+		return g.answerIPv6(packet)
+	}
+	return nil
+}
+
+func (g Guest) answerIPv4(ip header.IPv4) [][]byte {
+	if !ip.IsValid(len(ip)) {
+		return nil
+	}
+	hasUDPHeader := ip.FragmentOffset() == 0 && ip.TransportProtocol() == header.UDPProtocolNumber
+	if !hasUDPHeader || !g.isForGateway(ip) {
+		return nil
+	}
+	return g.answerDHCPv4(udpPayload(ip.Payload(), dhcpv4ServerPort))
+}
+
+func (g Guest) answerIPv6(ip header.IPv6) [][]byte {
+	if !ip.IsValid(len(ip)) {
+		return nil
+	}
+	switch {
+	case ip.TransportProtocol() == header.ICMPv6ProtocolNumber:
+		return g.answerNDP(ip)
+	case ip.TransportProtocol() == header.UDPProtocolNumber && header.IsV6MulticastAddress(ip.DestinationAddress()):
+		return g.answerDHCPv6(ip.SourceAddress(), udpPayload(ip.Payload(), dhcpv6ServerPort))
 	}
 	return nil
 }
@@ -89,10 +109,18 @@ func (g Guest) isForGateway(ip header.IPv4) bool {
 
 // answerARP answers for every address except the guest's own, which guests probe for conflicts.
 func (g Guest) answerARP(request header.ARP) [][]byte {
-	if !request.IsValid() || request.Op() != header.ARPRequest || bytes.Equal(request.ProtocolAddressTarget(), g.IPv4.Addr().AsSlice()) ||
-		net.IP(request.ProtocolAddressSender()).IsUnspecified() { // a guest may ask from the address of another of its interfaces
+	if !request.IsValid() || request.Op() != header.ARPRequest {
 		return nil
 	}
+	if bytes.Equal(request.ProtocolAddressTarget(), g.IPv4.Addr().AsSlice()) {
+		return nil
+	}
+	// A request without a sender is also a probe (RFC 5227). Any other sender is accepted, because a guest may ask
+	// from the address of another of its interfaces.
+	if net.IP(request.ProtocolAddressSender()).IsUnspecified() {
+		return nil
+	}
+
 	reply := make(header.ARP, header.ARPSize)
 	reply.SetIPv4OverEthernet()
 	reply.SetOp(header.ARPReply)

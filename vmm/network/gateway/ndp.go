@@ -26,18 +26,29 @@ var allNodesMAC = net.HardwareAddr{0x33, 0x33, 0, 0, 0, 1}
 // answerNDP answers router solicitations, and neighbour solicitations for the router. No prefix is
 // on-link, so a guest has no other neighbour.
 func (g Guest) answerNDP(ip header.IPv6) [][]byte {
-	icmp, router := header.ICMPv6(ip.Payload()), address(boot.Router)
-	switch {
-	case len(icmp) < header.ICMPv6MinimumSize || ip.HopLimit() != header.NDPHopLimit:
-	case icmp.Type() == header.ICMPv6RouterSolicit:
-		return [][]byte{g.routerAdvertisement()}
-	case icmp.Type() == header.ICMPv6NeighborSolicit && len(icmp) >= header.ICMPv6NeighborSolicitMinimumSize &&
-		header.NDPNeighborSolicit(icmp.MessageBody()).TargetAddress() == router && !ip.SourceAddress().Unspecified():
-		const routerSolicitedOverride = 0xe0
-		body := slices.Concat([]byte{routerSolicitedOverride, 0, 0, 0}, router.AsSlice(), ndpOption(optionTargetMAC, MAC))
-		return [][]byte{g.Frame(ndpPacket(netip.AddrFrom16(ip.SourceAddress().As16()), header.ICMPv6NeighborAdvert, body))}
+	icmp := header.ICMPv6(ip.Payload())
+	if len(icmp) < header.ICMPv6MinimumSize || ip.HopLimit() != header.NDPHopLimit {
+		return nil
 	}
-	return nil
+	if icmp.Type() == header.ICMPv6RouterSolicit {
+		return [][]byte{g.routerAdvertisement()}
+	}
+
+	if icmp.Type() != header.ICMPv6NeighborSolicit || len(icmp) < header.ICMPv6NeighborSolicitMinimumSize {
+		return nil
+	}
+	router := address(boot.Router)
+	if header.NDPNeighborSolicit(icmp.MessageBody()).TargetAddress() != router {
+		return nil
+	}
+	if ip.SourceAddress().Unspecified() { // duplicate address detection
+		return nil
+	}
+
+	const routerSolicitedOverride = 0xe0 // the flags of RFC 4861, section 4.4
+	body := slices.Concat([]byte{routerSolicitedOverride, 0, 0, 0}, router.AsSlice(), ndpOption(optionTargetMAC, MAC))
+	to := netip.AddrFrom16(ip.SourceAddress().As16())
+	return [][]byte{g.Frame(ndpPacket(to, header.ICMPv6NeighborAdvert, body))}
 }
 
 // routerAdvertisement returns the frame of RFC 4861, section 4.2. The router's lifetime is the longest
@@ -48,13 +59,14 @@ func (g Guest) routerAdvertisement() []byte {
 	if g.Default {
 		lifetime = math.MaxUint16
 	}
+
+	routeHeader := binary.BigEndian.AppendUint32([]byte{byte(g.IPv6.Bits()), 0}, math.MaxUint16) // prefix length, flags, lifetime
 	body := slices.Concat(
 		binary.BigEndian.AppendUint16([]byte{0, managed}, lifetime),
 		make([]byte, 8), // the guest chooses its timers
 		ndpOption(optionSourceMAC, MAC),
 		ndpOption(optionMTU, binary.BigEndian.AppendUint32([]byte{0, 0}, boot.RoutedMTU)),
-		ndpOption(optionRoute, slices.Concat(
-			binary.BigEndian.AppendUint32([]byte{byte(g.IPv6.Bits()), 0}, math.MaxUint16), g.IPv6.Masked().Addr().AsSlice())),
+		ndpOption(optionRoute, slices.Concat(routeHeader, g.IPv6.Masked().Addr().AsSlice())),
 	)
 	return ethernetFrame(allNodesMAC, header.IPv6ProtocolNumber, ndpPacket(netip.IPv6LinkLocalAllNodes(), header.ICMPv6RouterAdvert, body))
 }

@@ -30,8 +30,11 @@ func (g Guest) ServeTap(ctx context.Context, index int) error {
 		return fmt.Errorf("open a packet socket for DHCP: %w", err)
 	}
 	defer socket.Close()
-	defer context.AfterFunc(ctx, func() { socket.Close() })()
-	limit, frame := rate.NewLimiter(questionsPerSecond, questionBurst), make([]byte, maxFrame)
+	stopWatching := context.AfterFunc(ctx, func() { socket.Close() })
+	defer stopWatching()
+
+	limit := rate.NewLimiter(questionsPerSecond, questionBurst)
+	frame := make([]byte, maxFrame)
 	for limit.Wait(ctx) == nil {
 		n, err := socket.Read(frame)
 		switch {
@@ -56,17 +59,20 @@ func listenForQuestions(index int) (*os.File, error) {
 	for _, i := range program {
 		filter = append(filter, unix.SockFilter{Code: i.Op, Jt: i.Jt, Jf: i.Jf, K: i.K})
 	}
+
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0) // receives nothing until it is bound
 	if err != nil {
 		return nil, err
 	}
 	socket := os.NewFile(uintptr(fd), "packet socket")
-	allProtocols := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
-	if err := errors.Join(
+
+	allProtocols := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL)) // in network byte order
+	err = errors.Join(
 		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
 		unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
 		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: allProtocols, Ifindex: index}),
-	); err != nil {
+	)
+	if err != nil {
 		return nil, errors.Join(err, socket.Close())
 	}
 	return socket, nil

@@ -76,7 +76,8 @@ func runInGuest(t *testing.T, script string) string {
 	defer cancel()
 	var out bytes.Buffer
 	guest := exec.CommandContext(ctx, "sh", "-c", script)
-	guest.Stdout, guest.Stderr = &out, &out
+	guest.Stdout = &out
+	guest.Stderr = &out
 	guest.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET | unix.CLONE_NEWPID | unix.CLONE_NEWUTS, Unshareflags: unix.CLONE_NEWNS}
 	start, err := guest.StdinPipe()
 	if err := cmp.Or(err, guest.Start()); err != nil {

@@ -77,6 +77,7 @@ func CheckSystem() error {
 	case err != nil:
 		return fmt.Errorf("the kernel has no nftables: %w", err)
 	}
+
 	for _, path := range []string{"/dev/net/tun", forwarding4("all").path()} {
 		if err := unix.Access(path, unix.W_OK); err != nil {
 			return fmt.Errorf("%s can't be written: %w", path, err)
@@ -100,14 +101,24 @@ func Open(env router.Env) (*Backend, error) {
 	if err := Check(env.Dir); err != nil {
 		return nil, err
 	}
-	b := &Backend{env: env, taps: map[string]*tap{}, mtu: boot.RoutedMTU, hasModule: sync.OnceValue(HasWireGuardModule), closeSockets: func() {}}
+
+	b := &Backend{
+		env:          env,
+		taps:         map[string]*tap{},
+		mtu:          boot.RoutedMTU,
+		hasModule:    sync.OnceValue(HasWireGuardModule),
+		closeSockets: func() {},
+	}
 	var err error
-	if b.forwarding, err = loadForwarding(env.Dir); err != nil {
+	b.forwarding, err = loadForwarding(env.Dir)
+	if err != nil {
 		return nil, err
 	}
-	if b.firewall, err = openFirewall(env.Log); err != nil {
+	b.firewall, err = openFirewall(env.Log)
+	if err != nil {
 		return nil, err
 	}
+
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.floating = newKeeper(b.ctx, env)
 	return b, nil
@@ -131,11 +142,17 @@ func (b *Backend) Reached() []uint64 { return b.prober.Reached() }
 func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	b.checks++
 	plan := &s.Table.Plan
-	if b.checks%(10*repairInterval) == repairInterval {
+	mtuIsDue := b.checks%(10*repairInterval) == repairInterval // before every tenth repair, which applies it
+	if mtuIsDue {
 		b.mtu = tunnelMTU(plan)
 	}
-	err := errors.Join(b.findConflicts(plan), b.reconcile(s, b.checks%repairInterval == 0))
-	report.Detail, report.PortConflicts = b.detail, b.reportConflicts()
+
+	conflictsErr := b.findConflicts(plan)
+	repair := b.checks%repairInterval == 0
+	err := errors.Join(conflictsErr, b.reconcile(s, repair))
+	report.Detail = b.detail
+	report.PortConflicts = b.reportConflicts()
+
 	if b.tunnel != nil && b.echoes != nil {
 		var due []netip.Addr
 		due, report.UnreachablePeers = b.prober.NextRound(plan)
@@ -144,6 +161,7 @@ func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 			_, _ = b.echoes.WriteToIP(echoRequest, &net.IPAddr{IP: a.AsSlice()}) // a failure counts as a miss
 		}
 	}
+
 	b.deleteStaleFlows(plan)
 	var notHeld error
 	report.Floating, notHeld = b.floating.report()
@@ -153,34 +171,48 @@ func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 // reconcile carries out the changes of the state. With repair, or after a failure, everything is compared with the kernel.
 func (b *Backend) reconcile(s router.State, repair bool) error {
 	plan := &s.Table.Plan
-	self, known := s.Table.Self()
-	if self = (netplan.Peer{Address: self.Address, Address6: self.Address6}); !known {
+	peer, known := s.Table.Self()
+	if !known {
 		b.complete = false
 		return errors.New("the cluster has given this host no tunnel address")
 	}
-	all := !b.complete || self != b.self || b.tunnel == nil && s.Table.Port() != 0
-	var errs []error
-	if repair = repair || all; repair {
+	self := netplan.Peer{Address: peer.Address, Address6: peer.Address6}
+
+	lacksTunnel := b.tunnel == nil && s.Table.Port() != 0
+	all := !b.complete || self != b.self || lacksTunnel
+	repair = repair || all
+	if repair {
 		if err := b.prepareHost(s.Table, self, all); err != nil {
 			b.complete = false
 			return err
 		}
 	}
-	guestsChanged := b.matchTaps(s) || plan.Guests.Changed()
+
+	// Only the sets whose sources have changed are computed again.
+	var errs []error
+	tapsChanged := b.matchTaps(s)
 	changed := contents{}
-	if all || plan.Nodes.Changed() || plan.Advertised.Changed() || plan.Floating.Changed() || plan.Bridged.Changed() || plan.Peers.Changed() {
+	nodesChanged := plan.Nodes.Changed() || plan.Advertised.Changed() || plan.Peers.Changed()
+	addressesChanged := plan.Floating.Changed() || plan.Bridged.Changed()
+	if all || nodesChanged || addressesChanged {
 		maps.Copy(changed, nodeContents(s.Table))
 	}
 	if all || plan.Forwards.Changed() {
 		maps.Copy(changed, portContents(plan))
 		errs = append(errs, b.findConflicts(plan))
 	}
-	if all || plan.Services.Changed() || plan.Replicas.Changed() || plan.Choices.Changed() {
+	replicasChanged := plan.Replicas.Changed() || plan.Choices.Changed()
+	if all || plan.Services.Changed() || replicasChanged {
 		elements, counts := serviceContents(plan)
 		maps.Copy(changed, elements)
-		b.choiceCounts, b.staleFlows = counts, b.staleFlows || plan.Replicas.Changed() || plan.Choices.Changed()
+		b.choiceCounts = counts
 	}
-	if all || plan.Forwards.Changed() || plan.Released.Changed() || guestsChanged {
+	if replicasChanged {
+		b.staleFlows = true
+	}
+	guestsChanged := tapsChanged || plan.Guests.Changed()
+	portsChanged := plan.Forwards.Changed() || plan.Released.Changed()
+	if all || guestsChanged || portsChanged {
 		maps.Copy(changed, guestContents(plan, b.guests()))
 		b.staleFlows = true
 	}
@@ -188,15 +220,21 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 		maps.Copy(changed, b.forwarding.contents())
 	}
 	maps.Copy(changed, conflictContents(b.conflicts))
-	if err := b.firewall.set(b.policy(s.Table), changed); err != nil { // no packet may be routed without its rules
+
+	// No packet may be routed without its rules, so a failure here ends the call.
+	if err := b.firewall.set(b.policy(s.Table), changed); err != nil {
 		b.complete = false
 		return err
 	}
+
 	if repair {
 		errs = append(errs, setRules(true), b.forwarding.enable())
 	}
-	errs = append(errs, b.setUpTaps(s.Table, repair), b.routes.change(b.wantedRoutes(plan), self.Address))
-	if b.tunnel != nil { // last, so that no packet of a peer arrives before its rules and routes
+	errs = append(errs, b.setUpTaps(s.Table, repair))
+	errs = append(errs, b.routes.change(b.wantedRoutes(plan), self.Address)) // only ready taps get routes
+
+	// The tunnel comes last, so that no packet of a peer arrives before its rules and routes.
+	if b.tunnel != nil {
 		errs = append(errs, b.tunnel.Update(s.Table))
 	}
 	b.complete = true
@@ -207,7 +245,8 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 func (b *Backend) prepareHost(t *netplan.Table, self netplan.Peer, all bool) (err error) {
 	if self != b.self {
 		b.closeSockets()
-		b.self, b.echoes = self, nil
+		b.self = self
+		b.echoes = nil
 	}
 	if all { // the tunnel may have missed changes
 		b.mtu = tunnelMTU(&t.Plan)
@@ -215,6 +254,7 @@ func (b *Backend) prepareHost(t *netplan.Table, self netplan.Peer, all bool) (er
 			b.tunnel.Reset()
 		}
 	}
+
 	if err := b.updateTunnelLink(t); err != nil {
 		return fmt.Errorf("set up the interface %s: %w", tunnelName, err)
 	}
@@ -223,8 +263,10 @@ func (b *Backend) prepareHost(t *netplan.Table, self netplan.Peer, all bool) (er
 			return err
 		}
 	}
+
 	b.maxConnections = connectionLimit()
-	if b.routes, err = listRoutes(); err != nil {
+	b.routes, err = listRoutes()
+	if err != nil {
 		return fmt.Errorf("list the routes: %w", err)
 	}
 	return b.forwarding.claim(b.env.Dir)
@@ -235,6 +277,7 @@ func (b *Backend) openSockets() error {
 	ctx, cancel := context.WithCancel(b.ctx)
 	b.closeSockets()
 	b.closeSockets = cancel
+
 	udp, err := net.ListenUDP("udp4", &net.UDPAddr{IP: b.self.Address.AsSlice()})
 	if err != nil {
 		return fmt.Errorf("start the name server: %w", err)
@@ -245,15 +288,21 @@ func (b *Backend) openSockets() error {
 		return fmt.Errorf("start the name server: %w", err)
 	}
 	context.AfterFunc(ctx, func() { tcp.Close() })
+
 	echoes, err := b.listenForEchoes()
 	if err != nil {
 		return err
 	}
 	context.AfterFunc(ctx, func() { echoes.Close() })
 	b.echoes = echoes
-	b.dnsPorts = map[netplan.Protocol]uint16{netplan.UDP: uint16(udp.LocalAddr().(*net.UDPAddr).Port), netplan.TCP: uint16(tcp.Addr().(*net.TCPAddr).Port)}
+
+	b.dnsPorts = map[netplan.Protocol]uint16{
+		netplan.UDP: uint16(udp.LocalAddr().(*net.UDPAddr).Port),
+		netplan.TCP: uint16(tcp.Addr().(*net.TCPAddr).Port),
+	}
 	go func() {
-		if err := dns.NewServer(b.env.View, dns.HostResolvers("/etc/resolv.conf")).Serve(ctx, udp, tcp); err != nil && ctx.Err() == nil {
+		server := dns.NewServer(b.env.View, dns.HostResolvers("/etc/resolv.conf"))
+		if err := server.Serve(ctx, udp, tcp); err != nil && ctx.Err() == nil {
 			b.env.Log.Error("the name server has ended", "error", err)
 		}
 	}()
@@ -262,19 +311,24 @@ func (b *Backend) openSockets() error {
 
 func (b *Backend) findConflicts(plan *netplan.Plan) error {
 	found, err := findConflicts(plan, b.self.Address)
-	if err == nil && !slices.EqualFunc(found, b.conflicts, func(a, b conflict) bool { return a.listener == b.listener }) {
+	if err != nil {
+		return err
+	}
+	if !slices.EqualFunc(found, b.conflicts, func(x, y conflict) bool { return x.listener == y.listener }) {
 		b.staleFlows = true
 	}
-	if err == nil {
-		b.conflicts = found
-	}
-	return err
+	b.conflicts = found
+	return nil
 }
 
 func (b *Backend) deleteStaleFlows(plan *netplan.Plan) {
-	if !b.staleFlows || !b.complete || !b.cleaning.TryLock() {
+	if !b.staleFlows || !b.complete {
 		return
 	}
+	if !b.cleaning.TryLock() { // staleFlows stays set for the next Check
+		return
+	}
+
 	b.staleFlows = false
 	filter := b.newFlowFilter(plan)
 	go func() {
@@ -287,7 +341,10 @@ func (b *Backend) deleteStaleFlows(plan *netplan.Plan) {
 
 func (b *Backend) policy(t *netplan.Table) policy {
 	p := policy{self: b.self, dnsPorts: b.dnsPorts, maxConnections: b.maxConnections, guard6: b.forwarding.IPv6}
-	p.choiceCounts, p.handovers, p.hasPeers = b.choiceCounts, t.Handovers(), t.Plan.Peers.Len() > 0
+	p.choiceCounts = b.choiceCounts
+	p.handovers = t.Handovers()
+	p.hasPeers = t.Plan.Peers.Len() > 0
+
 	used := map[string]bool{}
 	for g := range t.Plan.Guests.All() {
 		used[g.Network] = true
@@ -297,6 +354,7 @@ func (b *Backend) policy(t *netplan.Table) policy {
 			p.networks = append(p.networks, n)
 		}
 	}
+
 	for h := range t.Plan.HostPorts.All() {
 		if used[h.Network] {
 			p.hostPorts = append(p.hostPorts, h)
@@ -305,24 +363,34 @@ func (b *Backend) policy(t *netplan.Table) policy {
 	slices.SortFunc(p.hostPorts, func(a, b netplan.HostPorts) int {
 		return cmp.Or(cmp.Compare(a.Network, b.Network), cmp.Compare(a.Protocol, b.Protocol), cmp.Compare(a.First, b.First), cmp.Compare(a.Last, b.Last))
 	})
+
 	if t.Plan.BlockLAN {
-		private := netplan.PrivateRanges()
-		public := slices.DeleteFunc(slices.SortedFunc(t.Plan.Subnets.All(), netip.Prefix.Compare), func(subnet netip.Prefix) bool {
-			return subnet.IsSingleIP() || slices.ContainsFunc(private, func(r netip.Prefix) bool { return r.Bits() <= subnet.Bits() && r.Overlaps(subnet) })
-		})
-		p.lan = slices.Concat(private, public)
+		p.lan = lanRanges(&t.Plan)
 	}
 	return p
+}
+
+// lanRanges returns the private ranges, and the subnets of nodes that they don't cover.
+func lanRanges(plan *netplan.Plan) []netip.Prefix {
+	private := netplan.PrivateRanges()
+	subnets := slices.SortedFunc(plan.Subnets.All(), netip.Prefix.Compare)
+	public := slices.DeleteFunc(subnets, func(subnet netip.Prefix) bool {
+		covers := func(r netip.Prefix) bool { return r.Bits() <= subnet.Bits() && r.Overlaps(subnet) }
+		return subnet.IsSingleIP() || slices.ContainsFunc(private, covers)
+	})
+	return slices.Concat(private, public)
 }
 
 func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
 	wanted := routes{}
 	for n := range plan.Networks.All() {
-		wanted[n.Prefix], wanted[n.Prefix6] = b.tunnelIndex, b.tunnelIndex
+		wanted[n.Prefix] = b.tunnelIndex
+		wanted[n.Prefix6] = b.tunnelIndex
 	}
 	for name, g := range b.guests() {
 		if t := b.taps[name]; t.ready {
-			wanted[only(g.Address)], wanted[only(g.Address6)] = t.index, t.index
+			wanted[only(g.Address)] = t.index
+			wanted[only(g.Address6)] = t.index
 		}
 	}
 	return wanted
@@ -340,8 +408,11 @@ func (b *Backend) Leave() error {
 	if link, err := netlink.LinkByName(tunnelName); err == nil {
 		errs = append(errs, netlink.LinkDel(link))
 	}
+
 	left, err := listRoutes()
-	return errors.Join(append(errs, err, left.change(nil, netip.Addr{}), b.firewall.remove())...)
+	errs = append(errs, err, left.change(nil, netip.Addr{}))
+	errs = append(errs, b.firewall.remove())
+	return errors.Join(errs...)
 }
 
 // Close stops the backend as the end of its process would. The kernel keeps everything.

@@ -60,10 +60,14 @@ func (w *world) talk(from, to *guest) {
 
 func TestGuestsReachOnlyTheirNetwork(t *testing.T) {
 	w := newWorld(t, 2)
-	h1, h2 := w.hosts[0], w.hosts[1]
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
 	w.serveEcho(h1.Namespace, "dnsmasq", ":53")
-	a, near, far := h1.addGuest("a", "default"), h1.addGuest("near", "default"), h2.addGuest("far", "default")
-	shop1, shop2 := h1.addGuest("shop1", "shop"), h2.addGuest("shop2", "shop")
+	a := h1.addGuest("a", "default")
+	near := h1.addGuest("near", "default")
+	far := h2.addGuest("far", "default")
+	shop1 := h1.addGuest("shop1", "shop")
+	shop2 := h2.addGuest("shop2", "shop")
 	w.push()
 	w.talk(a, near)
 	w.talk(a, far)
@@ -79,15 +83,19 @@ func TestGuestsReachOnlyTheirNetwork(t *testing.T) {
 
 func TestForgedSourcesAreDropped(t *testing.T) {
 	w := newWorld(t, 2)
-	h1, h2 := w.hosts[0], w.hosts[1]
-	forger, victim := h1.addGuest("forger", "default"), h1.addGuest("victim", "default")
-	near, far := h1.addGuest("near", "default", publish("", 80)...), h2.addGuest("far", "default")
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
+	forger := h1.addGuest("forger", "default")
+	victim := h1.addGuest("victim", "default")
+	near := h1.addGuest("near", "default", publish("", 80)...)
+	far := h2.addGuest("far", "default")
 	w.serveEcho(w.outside, "outside", ":7")
 	w.serveEcho(h1.Namespace, "sshd", ":22")
 	w.push()
 	w.talk(forger, near)
 	w.talk(forger, far)
-	to4, to6 := []string{at(near.Address, 7), at(far.Address, 7), at(internet, 7)}, []string{at(near.Address6, 7), at(far.Address6, 7), at(internet6, 7)}
+	to4 := []string{at(near.Address, 7), at(far.Address, 7), at(internet, 7)}
+	to6 := []string{at(near.Address6, 7), at(far.Address6, 7), at(internet6, 7)}
 
 	forger.Run("ip addr add %s dev lo; ip addr add %s dev lo nodad; ip addr add %s dev lo", victim.Address, victim.Address6, h2.tunnelAddress())
 	w.reachesNone(forger.Namespace, victim.Address, to4...)
@@ -109,8 +117,11 @@ func TestForgedSourcesAreDropped(t *testing.T) {
 
 func TestFencedInstanceIsCutOff(t *testing.T) {
 	w := newWorld(t, 3)
-	lost, h2, h3 := w.hosts[0], w.hosts[1], w.hosts[2]
-	old, client := lost.addGuest("db", "default"), h3.addGuest("client", "default")
+	lost := w.hosts[0]
+	h2 := w.hosts[1]
+	h3 := w.hosts[2]
+	old := lost.addGuest("db", "default")
+	client := h3.addGuest("client", "default")
 	w.push()
 	w.talk(old, client)
 	open := w.connect(old.Namespace, at(client.Address, 7))
@@ -132,8 +143,10 @@ func TestFencedInstanceIsCutOff(t *testing.T) {
 
 func TestOtherHostsAndLocalUsersReachNothing(t *testing.T) {
 	w := newWorld(t, 2)
-	h1, liar := w.hosts[0], w.hosts[1]
-	a, b := h1.addGuest("a", "default"), liar.addGuest("b", "default")
+	h1 := w.hosts[0]
+	liar := w.hosts[1]
+	a := h1.addGuest("a", "default")
+	b := liar.addGuest("b", "default")
 	w.serveEcho(h1.Namespace, "sshd", ":22")
 	w.serveEcho(w.outside, "outside", at(internet, 7))
 	w.network("default").HostPorts = []*logv1.PortRange{{Port: 22}}
@@ -162,7 +175,8 @@ func TestGuestCannotFillTablesOfItsHost(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	w := newWorld(t, 1)
 	h := w.hosts[0]
-	greedy, modest := h.addGuest("greedy", "default"), h.addGuest("modest", "default")
+	greedy := h.addGuest("greedy", "default")
+	modest := h.addGuest("modest", "default")
 	w.serveEcho(w.outside, "outside", at(internet, 7))
 	w.push()
 	w.talk(greedy, modest)
@@ -254,8 +268,11 @@ func sendsLoopbackTo(n *netnstest.Namespace, other string) {
 
 func TestWayOut(t *testing.T) {
 	w := newWorld(t, 2)
-	h1, h2 := w.hosts[0], w.hosts[1]
-	a, shop, vault := h1.addGuest("a", "default", publish("", 80)...), h1.addGuest("shop", "shop"), h1.addGuest("vault", "vault")
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
+	a := h1.addGuest("a", "default", publish("", 80)...)
+	shop := h1.addGuest("shop", "shop")
+	vault := h1.addGuest("vault", "vault")
 	vault2 := h2.addGuest("vault2", "vault")
 	for _, address := range []string{internet, internet6, metadata, metadata6, netnstest.Address(outsideNumber), netnstest.Address6(outsideNumber)} {
 		w.serveEcho(w.outside, "outside", at(address, 7))
@@ -294,13 +311,16 @@ func TestWayOut(t *testing.T) {
 
 func TestPublishedPorts(t *testing.T) {
 	w := newWorld(t, 2)
-	h1, h2 := w.hosts[0], w.hosts[1]
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
 	ranged := []*blixardv1.PortForward{{HostPort: 9000, GuestPort: 5, Count: 3}, {HostPort: 9000, GuestPort: 5, Count: 3, Protocol: blixardv1.Protocol_PROTOCOL_UDP}}
 	web := h1.addGuest("web", "default", slices.Concat(publish("", 80), publish("127.0.0.1", 81), publish(h2.address(), 82), ranged)...)
-	near, far := h1.addGuest("near", "shop"), h2.addGuest("far", "shop")
+	near := h1.addGuest("near", "shop")
+	far := h2.addGuest("far", "shop")
 	w.serveEcho(web.Namespace, "private", ":8")
 	w.push()
-	client, client6 := netnstest.Address(outsideNumber), netnstest.Address6(outsideNumber)
+	client := netnstest.Address(outsideNumber)
+	client6 := netnstest.Address6(outsideNumber)
 	w.reaches(w.outside, at(h1.address(), 80), "web "+client)
 	w.reaches(w.outside, at(h1.address6(), 80), "web "+client6)
 	w.reaches(w.outside, at(h2.address(), 80), "web "+h2.tunnelAddress())
@@ -322,8 +342,11 @@ func TestPublishedPorts(t *testing.T) {
 
 func TestStoppedVMRefusesConnections(t *testing.T) {
 	w := newWorld(t, 2)
-	h1, h2 := w.hosts[0], w.hosts[1]
-	web, near, far := h1.addGuest("web", "default", publish("", 80)...), h1.addGuest("near", "default"), h2.addGuest("far", "default")
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
+	web := h1.addGuest("web", "default", publish("", 80)...)
+	near := h1.addGuest("near", "default")
+	far := h2.addGuest("far", "default")
 	w.push()
 	w.talk(far, web)
 	w.must(h1.client.Detach(func(uid string) bool { return uid == web.row.Uid }))
@@ -344,7 +367,8 @@ func TestStoppedVMRefusesConnections(t *testing.T) {
 
 func TestPublishedPortOfGuestWithTwoNetworks(t *testing.T) {
 	w := newWorld(t, 2)
-	h1, h2 := w.hosts[0], w.hosts[1]
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
 	h1.Run("echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter")
 	web := h1.addGuest("web", "shop", publish("", 80)...)
 	second := &logv1.EndpointInterface{Network: "default", Mac: "02:00:00:00:01:01", Address: "10.210.0.9", Address6: "fd0b::9"}
@@ -373,8 +397,10 @@ func TestTapIsUpBeforeItsVMArrives(t *testing.T) {
 
 func TestUDPClientFollowsPublishedPort(t *testing.T) {
 	w := newWorld(t, 2)
-	h1, h2 := w.hosts[0], w.hosts[1]
-	first, second := h1.addGuest("first", "default"), h1.addGuest("second", "default")
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
+	first := h1.addGuest("first", "default")
+	second := h1.addGuest("second", "default")
 	w.push()
 	conn, err := w.outside.Dial("udp", nil, at(h1.address(), 53), patience)
 	w.must(err)
@@ -395,7 +421,8 @@ func TestUDPClientFollowsPublishedPort(t *testing.T) {
 	stop()
 	first.Ports = publish("", 53)
 	answers("first")
-	first.Ports, second.Ports = nil, first.Ports
+	second.Ports = first.Ports
+	first.Ports = nil
 	answers("second")
 	second.moveTo(h2)
 	answers("second " + h1.tunnelAddress())
@@ -413,7 +440,8 @@ func (h *host) reports(what string, matches func(*logv1.HostNetwork) bool) {
 
 func TestProgramKeepsItsPort(t *testing.T) {
 	w := newWorld(t, 2)
-	h1, h2 := w.hosts[0], w.hosts[1]
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
 	stop := w.serveEcho(h2.Namespace, "sshd", ":22")
 	web := h1.addGuest("web", "default", slices.Concat(publish("", 22), publish("", 80), publish(h1.address(), 81))...)
 	w.serveEcho(h2.Namespace, "elsewhere", ":81")
@@ -438,8 +466,11 @@ func TestProgramKeepsItsPort(t *testing.T) {
 
 func TestConnectionsSurviveMove(t *testing.T) {
 	w := newWorld(t, 3)
-	h1, h2, h3 := w.hosts[0], w.hosts[1], w.hosts[2]
-	db, client := h1.addGuest("db", "default", publish("", 80)...), h1.addGuest("client", "default")
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
+	h3 := w.hosts[2]
+	db := h1.addGuest("db", "default", publish("", 80)...)
+	client := h1.addGuest("client", "default")
 	w.push()
 	w.reaches(w.outside, at(h2.address(), 80), "db")
 	w.reaches(w.outside, at(h3.address(), 80), "db")
@@ -464,15 +495,18 @@ func TestConnectionsSurviveMove(t *testing.T) {
 func TestRouterOutlivesDaemonAndIsRestarted(t *testing.T) {
 	w := newWorld(t, 2)
 	h1 := w.hosts[0]
-	a, b := h1.addGuest("a", "default"), w.hosts[1].addGuest("b", "default")
+	a := h1.addGuest("a", "default")
+	b := w.hosts[1].addGuest("b", "default")
 	w.push()
 	w.talk(a, b)
-	conn, pid := w.connect(a.Namespace, at(b.Address, 7)), h1.routerPID()
+	conn := w.connect(a.Namespace, at(b.Address, 7))
+	pid := h1.routerPID()
 	h1.client.Close()
 	w.echoes(conn)
 	w.resolves(a, b)
 	h1.startDaemon() // no table arrives, as without a quorum
-	if w.must(h1.client.Attach("", nil)); h1.routerPID() != pid {
+	w.must(h1.client.Attach("", nil))
+	if h1.routerPID() != pid {
 		t.Error("the new daemon has replaced the router")
 	}
 	w.must(syscall.Kill(pid, syscall.SIGKILL))
@@ -484,7 +518,8 @@ func TestDamageIsRepaired(t *testing.T) {
 	w := newWorld(t, 2)
 	w.needs("nft")
 	h1 := w.hosts[0]
-	a, b := h1.addGuest("a", "default"), w.hosts[1].addGuest("b", "default", publish("", 80)...)
+	a := h1.addGuest("a", "default")
+	b := w.hosts[1].addGuest("b", "default", publish("", 80)...)
 	w.push()
 	w.talk(a, b)
 	listing := func() string {
@@ -518,9 +553,13 @@ func sortedWords(text string) string {
 
 func TestLoneHostOpensNoPortUntilItHasOne(t *testing.T) {
 	w := newWorld(t, 2)
-	h1, row := w.hosts[0], w.table.Peers[0]
-	a, near, far := h1.addGuest("a", "default"), h1.addGuest("near", "default"), w.hosts[1].addGuest("far", "default")
-	row.Address, row.Port = "", 0
+	h1 := w.hosts[0]
+	row := w.table.Peers[0]
+	a := h1.addGuest("a", "default")
+	near := h1.addGuest("near", "default")
+	far := w.hosts[1].addGuest("far", "default")
+	row.Address = ""
+	row.Port = 0
 	w.push()
 	w.talk(a, near)
 	w.resolves(a, near)
@@ -531,7 +570,8 @@ func TestLoneHostOpensNoPortUntilItHasOne(t *testing.T) {
 			t.Errorf("the host listens at %v", l.Address)
 		}
 	}
-	row.Address, row.Port = at(h1.address6(), 7946), 7946
+	row.Address = at(h1.address6(), 7946)
+	row.Port = 7946
 	w.push()
 	w.talk(a, far)
 	w.resolves(a, far)

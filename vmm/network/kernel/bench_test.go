@@ -20,8 +20,11 @@ import (
 // the guests, because an emulated one is slower than any of the paths.
 func BenchmarkPath(b *testing.B) {
 	w := newWorld(b, 2)
-	a, near, far := w.hosts[0].addGuest("a", "default"), w.hosts[0].addGuest("near", "default", publish("", 80)...), w.hosts[1].addGuest("far", "default")
-	left, right := w.lan.Add(10), w.lan.Add(11)
+	a := w.hosts[0].addGuest("a", "default")
+	near := w.hosts[0].addGuest("near", "default", publish("", 80)...)
+	far := w.hosts[1].addGuest("far", "default")
+	left := w.lan.Add(10)
+	right := w.lan.Add(11)
 	w.serveEcho(right, "right", ":7")
 	w.push()
 	w.talk(a, far)
@@ -50,7 +53,8 @@ func BenchmarkPath(b *testing.B) {
 
 // exchange sends blocks through an echo server.
 func exchange(b *testing.B, conn net.Conn, size int) {
-	out, in := make([]byte, size), make([]byte, size)
+	out := make([]byte, size)
+	in := make([]byte, size)
 	for b.Loop() {
 		go conn.Write(out)
 		if _, err := io.ReadFull(conn, in); err != nil {

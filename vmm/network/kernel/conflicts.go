@@ -29,6 +29,7 @@ func findConflicts(plan *netplan.Plan, self netip.Addr) (found []conflict, err e
 	if plan.Forwards.Len() == 0 {
 		return nil, nil
 	}
+
 	all, err := listeners.List()
 	if err != nil {
 		return nil, err
@@ -36,17 +37,23 @@ func findConflicts(plan *netplan.Plan, self netip.Addr) (found []conflict, err e
 	all = slices.DeleteFunc(all, func(l listeners.Listener) bool { return l.Address.Addr() == self }) // the name server
 	byPort := func(l listeners.Listener, port uint16) int { return cmp.Compare(l.Address.Port(), port) }
 	slices.SortFunc(all, func(a, b listeners.Listener) int { return byPort(a, b.Address.Port()) })
+
 	for f := range plan.Forwards.All() {
 		first, _ := slices.BinarySearchFunc(all, f.First, byPort)
 		for _, l := range all[first:] {
 			if l.Address.Port() > f.Last {
 				break
 			}
-			if l.Protocol == f.Protocol && l.Overlaps(f.Listen) && !plan.Floating.Has(f.Listen) && isOwnAddress(f.Listen) {
+			if l.Protocol != f.Protocol || !l.Overlaps(f.Listen) {
+				continue
+			}
+			// A floating address belongs to the cluster, so no program keeps a port there.
+			if !plan.Floating.Has(f.Listen) && isOwnAddress(f.Listen) {
 				found = append(found, conflict{f, l})
 			}
 		}
 	}
+
 	slices.SortFunc(found, func(a, b conflict) int {
 		return cmp.Or(byPort(a.listener, b.listener.Address.Port()), cmp.Compare(a.forward.Protocol, b.forward.Protocol),
 			cmp.Compare(a.forward.UID, b.forward.UID), cmp.Compare(a.listener.Inode, b.listener.Inode))
@@ -75,18 +82,28 @@ func conflictContents(conflicts []conflict) contents {
 func (b *Backend) reportConflicts() (list []*logv1.PortConflict) {
 	owners := map[uint32]string{}
 	for _, c := range b.conflicts {
+		if len(list) == maxConflicts {
+			break
+		}
 		r := &logv1.PortConflict{VmUid: c.forward.UID, Port: uint32(c.listener.Address.Port()), Protocol: blixardv1.Protocol_PROTOCOL_TCP}
 		if c.forward.Protocol == netplan.UDP {
 			r.Protocol = blixardv1.Protocol_PROTOCOL_UDP
 		}
-		if n := len(list); n == maxConflicts || n > 0 && list[n-1].VmUid == r.VmUid && list[n-1].Port == r.Port && list[n-1].Protocol == r.Protocol {
+		if len(list) > 0 && isSamePort(list[len(list)-1], r) {
 			continue
 		}
-		if r.Program = b.owners[c.listener.Inode]; r.Program == "" {
+
+		r.Program = b.owners[c.listener.Inode] // Owner reads the open files of all processes
+		if r.Program == "" {
 			r.Program = strings.ToValidUTF8(c.listener.Owner(), "?")
 		}
-		owners[c.listener.Inode], list = r.Program, append(list, r)
+		owners[c.listener.Inode] = r.Program
+		list = append(list, r)
 	}
 	b.owners = owners
 	return list
+}
+
+func isSamePort(a, b *logv1.PortConflict) bool {
+	return a.VmUid == b.VmUid && a.Port == b.Port && a.Protocol == b.Protocol
 }

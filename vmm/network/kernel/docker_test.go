@@ -29,7 +29,8 @@ func startDocker(t *testing.T, host *netnstest.Namespace) (docker string) {
 	var log strings.Builder
 	engine := exec.Command("nsenter", "--net="+host.Path(), "unshare", "--mount", "sh", "-c",
 		`mount -t tmpfs none /run && exec dockerd --host unix://$0/socket --data-root $0/data --storage-driver vfs`, dir)
-	engine.Stdout, engine.Stderr = &log, &log
+	engine.Stdout = &log
+	engine.Stderr = &log
 	if err := engine.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -49,9 +50,11 @@ func TestBesideRealDocker(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	w := newWorld(t, 2)
 	w.needs("dockerd", "docker")
-	h1, h2 := w.hosts[0], w.hosts[1]
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
 	docker := startDocker(t, h1.Namespace)
-	a, b := h1.addGuest("a", "default", publish("", 80)...), h2.addGuest("b", "default")
+	a := h1.addGuest("a", "default", publish("", 80)...)
+	b := h2.addGuest("b", "default")
 	w.serveEcho(w.outside, "outside", at(internet, 7))
 	w.push()
 	w.talk(a, b)

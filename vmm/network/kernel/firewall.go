@@ -57,6 +57,7 @@ func openFirewall(log *slog.Logger) (*firewall, error) {
 	if err := events.SetReadBuffer(socketBuffer); err != nil {
 		return nil, errors.Join(err, events.Close())
 	}
+
 	f := &firewall{log: log, events: events, wake: make(chan struct{}, 1), wanted: ruleset{contents: contents{}}}
 	f.foreignChanged.Store(true)
 	go f.watch()
@@ -68,6 +69,8 @@ func openFirewall(log *slog.Logger) (*firewall, error) {
 	}()
 	return f, nil
 }
+
+func mentionsTable(m netlink.Message) bool { return bytes.Contains(m.Data, []byte(table.Name+"\x00")) }
 
 // watch notices the changes of other programs.
 func (f *firewall) watch() {
@@ -82,8 +85,9 @@ func (f *firewall) watch() {
 		if !lost && len(messages) == 0 {
 			continue
 		}
+
 		f.foreignChanged.Store(true)
-		if lost || slices.ContainsFunc(messages, func(m netlink.Message) bool { return bytes.Contains(m.Data, []byte(table.Name+"\x00")) }) {
+		if lost || slices.ContainsFunc(messages, mentionsTable) {
 			f.damaged.Store(true)
 		}
 		select {
@@ -119,16 +123,25 @@ func (f *firewall) commit() error {
 		f.log.Info("another program has changed the nftables table; creating it again")
 		f.committed = ruleset{}
 	}
-	if list := f.wanted.policy.handovers; f.committed.policy == nil || !slices.Equal(list, f.committed.policy.handovers) {
-		if err := f.transact(func(c *nftables.Conn) error { queueHandovers(c, list); return nil }); err != nil {
+
+	handovers := f.wanted.policy.handovers
+	if f.committed.policy == nil || !slices.Equal(handovers, f.committed.policy.handovers) {
+		err := f.transact(func(c *nftables.Conn) error {
+			queueHandovers(c, handovers)
+			return nil
+		})
+		if err != nil {
 			f.log.Warn("failed to keep the connections of a floating address open", "error", err)
 		}
 	}
+
 	err := f.transact(func(c *nftables.Conn) error { return queueChanges(c, f.committed, f.wanted) })
-	if f.committed = f.wanted; err != nil {
-		f.committed = ruleset{}
+	if err != nil {
+		f.committed = ruleset{} // the next commit creates the whole table
 		return fmt.Errorf("write the nftables table: %w", err)
 	}
+	f.committed = f.wanted
+
 	if f.foreignChanged.Swap(false) {
 		if err := f.transact(openForeignChains); err != nil {
 			f.log.Warn("failed to add Blixard's interfaces to another firewall", "error", err)
@@ -140,11 +153,14 @@ func (f *firewall) commit() error {
 // transact sends the commands that queue adds as one transaction.
 func (f *firewall) transact(queue func(*nftables.Conn) error) (err error) {
 	if f.conn == nil {
-		if f.conn, err = nftables.New(nftables.AsLasting(), nftables.WithSockOptions(f.prepareSocket)); err != nil {
+		f.conn, err = nftables.New(nftables.AsLasting(), nftables.WithSockOptions(f.prepareSocket))
+		if err != nil {
 			return err
 		}
 	}
-	if err = queue(f.conn); err == nil {
+
+	err = queue(f.conn)
+	if err == nil {
 		err = f.conn.Flush()
 	}
 	if err != nil { // commands or answers may be left in the connection
@@ -177,9 +193,11 @@ func queueChanges(c *nftables.Conn, old, wanted ruleset) error {
 			}
 		}
 	}
+
 	if !reflect.DeepEqual(old.policy, wanted.policy) {
 		for _, ch := range wanted.policy.chains() {
-			if ch.Table = table; old.policy == nil {
+			ch.Table = table
+			if old.policy == nil {
 				c.AddChain(&ch.Chain)
 			} else {
 				c.FlushChain(&ch.Chain)
@@ -189,9 +207,12 @@ func queueChanges(c *nftables.Conn, old, wanted ruleset) error {
 			}
 		}
 	}
+
 	var errs []error
 	for _, s := range allSets {
-		before, after := old.contents[s], wanted.contents[s]
+		before := old.contents[s]
+		after := wanted.contents[s]
+		// A map of elements never changes, so the same map needs no comparison.
 		if reflect.ValueOf(before).UnsafePointer() == reflect.ValueOf(after).UnsafePointer() {
 			continue
 		}
@@ -231,7 +252,14 @@ func (f *firewall) remove() error {
 	f.close()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return errors.Join(f.transact(restoreForeignChains), f.transact(func(c *nftables.Conn) error { queueDeletion(c); queueHandovers(c, nil); return nil }))
+
+	restoreErr := f.transact(restoreForeignChains)
+	deleteErr := f.transact(func(c *nftables.Conn) error {
+		queueDeletion(c)
+		queueHandovers(c, nil)
+		return nil
+	})
+	return errors.Join(restoreErr, deleteErr)
 }
 
 // close stops the repairs.

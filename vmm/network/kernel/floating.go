@@ -46,7 +46,8 @@ func (k *keeper) update(s router.State) {
 }
 
 func (k *keeper) run() {
-	for tick := time.Tick(time.Second); k.ctx.Err() == nil; <-tick {
+	tick := time.Tick(time.Second)
+	for k.ctx.Err() == nil {
 		k.step(func(now int64) []netplan.HolderAction {
 			held, err := links.FloatingAddresses()
 			if err != nil { // another change has interrupted the list
@@ -54,6 +55,7 @@ func (k *keeper) run() {
 			}
 			return k.holder.Tick(now, slices.Collect(maps.Keys(held)))
 		})
+		<-tick
 	}
 }
 
@@ -64,11 +66,15 @@ func (k *keeper) step(decide func(now int64) []netplan.HolderAction) {
 	if k.ctx.Err() != nil {
 		return
 	}
+
 	for _, a := range decide(int64(lease.Now())) {
-		if k.failures[a.Address] = k.do(a); k.failures[a.Address] != nil {
+		err := k.do(a)
+		k.failures[a.Address] = err
+		if err != nil {
 			k.holder.Fail(a)
 		}
 	}
+
 	claimed := k.holder.Addresses()
 	for a := range k.failures {
 		if !slices.Contains(claimed, a) {
@@ -83,13 +89,15 @@ func (k *keeper) do(a netplan.HolderAction) error {
 		k.log.Info("releasing a floating address", "address", a.Address)
 		return links.ReleaseFloating(a.Address)
 	}
+
 	conn, err := k.connect(a.Address)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case a.Verb == netplan.Renew:
+	}
+	if a.Verb == netplan.Renew {
 		return links.RenewFloating(conn.Link.Index, a.Address)
-	case a.Verb == netplan.Announce:
+	}
+	if a.Verb == netplan.Announce { // follows a Renew, whose failure must stay in the report
 		return errors.Join(k.failures[a.Address], conn.Announce())
 	}
 	return conn.Probe()
@@ -104,13 +112,15 @@ func (k *keeper) connect(a netip.Addr) (*neighborConn, error) {
 	if conn := k.conns[a]; conn != nil && conn.Link.Index == link.Index && bytes.Equal(conn.Link.HardwareAddr, link.HardwareAddr) {
 		return conn, nil
 	}
+
 	k.disconnect(a)
 	conn, err := openNeighborConn(*link, a)
-	if err == nil {
-		k.conns[a] = conn
-		go k.readAnswers(a, conn)
+	if err != nil {
+		return nil, err
 	}
-	return conn, err
+	k.conns[a] = conn
+	go k.readAnswers(a, conn)
+	return conn, nil
 }
 
 func (k *keeper) disconnect(a netip.Addr) {
@@ -124,8 +134,14 @@ func (k *keeper) disconnect(a netip.Addr) {
 const answerInterval = 10 * time.Millisecond
 
 func (k *keeper) readAnswers(a netip.Addr, conn *neighborConn) {
-	defer context.AfterFunc(k.ctx, func() { conn.Close() })()
-	for mac, err := conn.ReadAnswer(); err == nil; mac, err = conn.ReadAnswer() {
+	stopWatching := context.AfterFunc(k.ctx, func() { conn.Close() })
+	defer stopWatching()
+
+	for {
+		mac, err := conn.ReadAnswer()
+		if err != nil {
+			return
+		}
 		if !isOwnMAC(mac) {
 			k.step(func(now int64) []netplan.HolderAction { return k.holder.Answer(now, a, mac.String()) })
 		}

@@ -81,7 +81,8 @@ func (h *host) awaitAnnounced() {
 
 func TestFloatingAddressIsHandedOver(t *testing.T) {
 	w := floatingWorld(t)
-	first, second := w.hosts[0], w.hosts[1]
+	first := w.hosts[0]
+	second := w.hosts[1]
 	w.outside.Run("cd /proc/sys/net; echo 3600 | tee ipv?/neigh/eth0/delay_first_probe_time") // only an announcement changes the cache
 	w.assign(second)
 	second.extendLease(time.Hour)
@@ -124,7 +125,8 @@ func TestFloatingAddressIsNotTheHostsOwn(t *testing.T) {
 
 func TestOnlyHolderWithoutLeaseYields(t *testing.T) {
 	w := floatingWorld(t)
-	first, second := w.hosts[0], w.hosts[1]
+	first := w.hosts[0]
+	second := w.hosts[1]
 	w.assign(second)
 	second.extendLease(time.Hour)
 	w.push(second)
@@ -147,7 +149,8 @@ func TestFloatingAddressOutlivesDaemonButNotHungHost(t *testing.T) {
 	w.push()
 	h.client.Close()
 	for range netplan.FloatingLifetimeSeconds + 2 {
-		if time.Sleep(time.Second); h.held() != 2 {
+		time.Sleep(time.Second)
+		if h.held() != 2 {
 			t.Fatal("the address has ended without a daemon and a lease")
 		}
 	}
@@ -162,7 +165,8 @@ func TestFloatingAddressOutlivesDaemonButNotHungHost(t *testing.T) {
 
 func TestProbeFindsMachineWithAddress(t *testing.T) {
 	w := newWorld(t, 1)
-	h, mac := w.hosts[0], strings.Fields(w.outside.Run("ip -br link show eth0"))[2]
+	h := w.hosts[0]
+	mac := strings.Fields(w.outside.Run("ip -br link show eth0"))[2]
 	want := []string{mac, mac, "", ""}
 	for i, a := range append([]string{netnstest.Address(outsideNumber), netnstest.Address6(outsideNumber)}, floatingAddresses...) {
 		w.table.FloatingAddresses = append(w.table.FloatingAddresses, &logv1.FloatingAddress{Address: a, Uid: fmt.Sprint(i), NodeId: h.id})

@@ -40,7 +40,8 @@ func (b *Backend) newFlowFilter(plan *netplan.Plan) *flowFilter {
 		f.networks = append(f.networks, n.Prefix, n.Prefix6)
 	}
 	for _, g := range b.guests() {
-		f.guests[g.Address], f.guests[g.Address6] = true, true
+		f.guests[g.Address] = true
+		f.guests[g.Address6] = true
 	}
 	return f
 }
@@ -57,39 +58,62 @@ func (f *flowFilter) deleteFlows() error {
 
 // MatchConntrackFlow reports whether a flow is outdated.
 func (f *flowFilter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
-	client, asked := addressOf(flow.Forward.SrcIP), netip.AddrPortFrom(addressOf(flow.Forward.DstIP), flow.Forward.DstPort)
+	proto := netplan.Protocol(flow.Forward.Protocol)
+	client := addressOf(flow.Forward.SrcIP)
+	asked := netip.AddrPortFrom(addressOf(flow.Forward.DstIP), flow.Forward.DstPort)
 	server := netip.AddrPortFrom(addressOf(flow.Reverse.SrcIP), flow.Reverse.SrcPort)
-	proto, keepsClient := netplan.Protocol(flow.Forward.Protocol), client == addressOf(flow.Reverse.DstIP)
+	keepsClient := client == addressOf(flow.Reverse.DstIP) // the source is not translated
+
+	// The next VM with the address of a guest that has left must not get the replies.
+	if f.isVM(client) && !f.guests[client] && !keepsClient {
+		return true
+	}
+
 	target, isPublished := f.find(ports, portsAt, asked, proto)
-	_, isBusy := f.find(busy, busyAt, asked, proto)
-	_, isFloating := f.contents[floating.of(asked.Addr())][element(asked.Addr().AsSlice())]
-	isBusy = isBusy && !isFloating
+	_, usedByProgram := f.find(busy, busyAt, asked, proto)
+	isBusy := usedByProgram && !f.contents.hasAddress(floating, asked.Addr())
 	isShared := slices.ContainsFunc(f.counts, func(count int) bool {
 		_, found := f.find(sharedPorts, sharedPortsAt, asked, proto, native(firstSlot(count))...)
 		return found
 	})
-	replica, isReplica := f.replicas[server.Addr()]
-	switch {
-	case f.isVM(client) && !f.guests[client] && !keepsClient: // the next VM with that address must not get the replies
-		return true
-	case server != asked && isReplica:
-		toService := asked.Addr() == replica.Service
-		if keepsClient && !f.guests[client] && (f.isVM(client) || !replica.Local) {
+
+	// Datagrams that began before their port was offered would never reach the VM.
+	if server == asked {
+		isOffered := (isPublished || isShared) && !isBusy
+		toNode := f.contents.hasAddress(nodes, asked.Addr()) || asked.Addr().IsLoopback()
+		return proto == netplan.UDP && isOffered && toNode
+	}
+
+	if replica, isReplica := f.replicas[server.Addr()]; isReplica {
+		// Replies to the client's own address must pass this host, which reverses the translation.
+		repliesPassHere := f.guests[client] || (replica.Local && !f.isVM(client))
+		if keepsClient && !repliesPassHere {
 			return true
 		}
 		if proto == netplan.TCP { // any other replica may complete the handshake before the deletion
 			return tcpState(flow) == nl.TCP_CONNTRACK_SYN_SENT && replica.Suspect && !replica.Chosen
 		}
-		return !replica.Chosen && client != replica.Address || !toService && (isBusy || !isShared)
-	case server != asked && f.isVM(server.Addr()):
-		return target != targetValue(server) || keepsClient && !f.guests[server.Addr()] || isBusy && proto == netplan.UDP
+		if !replica.Chosen && client != replica.Address { // such a replica gets only its own flows
+			return true
+		}
+		toPublishedPort := asked.Addr() != replica.Service
+		return toPublishedPort && (isBusy || !isShared)
 	}
-	_, toNode := f.contents[nodes.of(asked.Addr())][element(asked.Addr().AsSlice())]
-	return server == asked && proto == netplan.UDP && (isPublished || isShared) && !isBusy && (toNode || asked.Addr().IsLoopback())
+
+	if !f.isVM(server.Addr()) { // not the translation of a published port
+		return false
+	}
+	if target != targetValue(server) { // the port is gone, or leads elsewhere
+		return true
+	}
+	if keepsClient && !f.guests[server.Addr()] { // the VM has left, so its replies bypass this host
+		return true
+	}
+	return isBusy && proto == netplan.UDP
 }
 
 func (f *flowFilter) isVM(a netip.Addr) bool {
-	_, isHost := f.contents[hosts.of(a)][element(a.AsSlice())]
+	isHost := f.contents.hasAddress(hosts, a)
 	return !isHost && slices.ContainsFunc(f.networks, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
@@ -99,9 +123,11 @@ func (f *flowFilter) find(all, at setPair, to netip.AddrPort, p netplan.Protocol
 	if to.Addr().Is4() {
 		everywhere = netip.IPv4Unspecified()
 	}
+
 	for _, a := range []netip.Addr{to.Addr(), everywhere} {
 		s, key := portKey(all, at, a, p, to.Port())
-		if value, found = f.contents[s][key+string(slot)]; found {
+		value, found = f.contents[s][key+string(slot)]
+		if found {
 			break
 		}
 	}

@@ -21,7 +21,8 @@ var ownComment = userdata.AppendString(nil, userdata.TypeComment, "added by Blix
 // exceptions returns the conditions that a chain of another program must accept.
 func exceptions(c *nftables.Chain) []term {
 	isIP := slices.Contains([]nftables.TableFamily{nftables.TableFamilyINet, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6}, c.Table.Family)
-	if !isIP || c.Hooknum == nil || c.Type != nftables.ChainTypeFilter || c.Table.Name == table.Name {
+	isFilter := c.Hooknum != nil && c.Type == nftables.ChainTypeFilter
+	if !isIP || !isFilter || c.Table.Name == table.Name {
 		return nil
 	}
 	return map[nftables.ChainHook][]term{
@@ -37,10 +38,13 @@ func openForeignChains(conn *nftables.Conn) error {
 	if err != nil {
 		return err
 	}
+
 	for _, c := range chains {
-		if exceptions(c) == nil || c.Policy == nil || *c.Policy != nftables.ChainPolicyDrop {
+		dropsByDefault := c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop
+		if exceptions(c) == nil || !dropsByDefault {
 			continue
 		}
+
 		rules, err := conn.GetRules(c.Table, c)
 		if err != nil {
 			return err
@@ -59,8 +63,9 @@ func openForeignChains(conn *nftables.Conn) error {
 func decides(r *nftables.Rule, condition term) bool {
 	rest := slices.DeleteFunc(slices.Clone(r.Exprs), func(e expr.Any) bool {
 		match, isMatch := e.(*expr.Match)
+		isComment := isMatch && match.Name == "comment"
 		_, isCounter := e.(*expr.Counter)
-		return isCounter || isMatch && match.Name == "comment"
+		return isCounter || isComment
 	})
 	return len(rest) == len(condition)+1 && reflect.DeepEqual(term(rest[:len(condition)]), condition)
 }
@@ -71,6 +76,7 @@ func restoreForeignChains(conn *nftables.Conn) error {
 	if err != nil {
 		return err
 	}
+
 	for _, c := range chains {
 		if exceptions(c) == nil {
 			continue

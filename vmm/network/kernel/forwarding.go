@@ -34,31 +34,38 @@ func loadForwarding(dir string) (f forwarding, err error) {
 	b, err := os.ReadFile(filepath.Join(dir, forwardingFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return f, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return f, err
 	}
-	return f, json.Unmarshal(b, &f)
+	err = json.Unmarshal(b, &f)
+	return f, err
 }
 
 // claim records in dir where forwarding is off, and forgets the settings that another program has taken over.
 func (f *forwarding) claim(dir string) error {
 	next := forwarding{IPv6: sysctl("ipv6/conf/all/forwarding").is("0") || f.ownsIPv6()}
 	for _, name := range interfacesOf("ipv4") {
-		if name != "default" && name != "lo" && !strings.HasPrefix(name, links.Prefix) && (forwarding4(name).is("0") || f.ownsIPv4(name)) {
+		if name == "default" || name == "lo" || strings.HasPrefix(name, links.Prefix) {
+			continue
+		}
+		if forwarding4(name).is("0") || f.ownsIPv4(name) {
 			next.Interfaces = append(next.Interfaces, name)
 		}
 	}
 	if reflect.DeepEqual(next, *f) {
 		return nil
 	}
+
 	b, err := json.Marshal(next)
-	if err == nil {
-		err = durable.WriteFile(filepath.Join(dir, forwardingFile), b, 0o600)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		*f = next
+	if err := durable.WriteFile(filepath.Join(dir, forwardingFile), b, 0o600); err != nil {
+		return err
 	}
-	return err
+	*f = next
+	return nil
 }
 
 func (f *forwarding) ownsIPv4(name string) bool {
@@ -90,7 +97,8 @@ func (f *forwarding) restore(dir string) error {
 	if f.ownsIPv6() {
 		errs = append(errs, setForwarding6("0"))
 	}
-	return errors.Join(append(errs, os.RemoveAll(filepath.Join(dir, forwardingFile)))...)
+	errs = append(errs, os.RemoveAll(filepath.Join(dir, forwardingFile)))
+	return errors.Join(errs...)
 }
 
 // dockerBridge matches the names that Docker gives its networks. The exceptions in foreign.go would open them to guests.
@@ -103,7 +111,8 @@ func (f *forwarding) contents() contents {
 	filtersBridges := sysctl("bridge/bridge-nf-call-iptables").get() != ""
 	all, _ := links.Dump(netlink.LinkList) // the next repair tries again
 	for _, link := range all {
-		name, isBridge := nameBytes(link.Attrs().Name), link.Type() == "bridge"
+		name := nameBytes(link.Attrs().Name)
+		isBridge := link.Type() == "bridge"
 		if isBridge && filtersBridges {
 			c[bridges][element(name, name)] = ""
 		}
@@ -111,6 +120,7 @@ func (f *forwarding) contents() contents {
 			c[containers][element(name)] = ""
 		}
 	}
+
 	for _, name := range f.Interfaces {
 		c[guarded][element(nameBytes(name))] = ""
 	}
@@ -139,7 +149,11 @@ func setForwarding6(value string) error {
 // that routers have advertised on all interfaces, except where accept_ra is 2.
 func keepingRouters(change func() error) (err error) {
 	for _, name := range interfacesOf("ipv6") {
-		if acceptRA := sysctl("ipv6/conf/" + name + "/accept_ra"); name != "default" && !strings.HasPrefix(name, links.Prefix) && acceptRA.is("1") {
+		if name == "default" || strings.HasPrefix(name, links.Prefix) {
+			continue
+		}
+		acceptRA := sysctl("ipv6/conf/" + name + "/accept_ra")
+		if acceptRA.is("1") {
 			if err := acceptRA.set("2"); err != nil {
 				return err
 			}

@@ -15,16 +15,19 @@ import (
 func queueHandovers(c *nftables.Conn, list []netplan.Handover) {
 	for _, f := range families {
 		t := &nftables.Table{Family: nftables.TableFamily(f.number), Name: table.Name}
-		c.AddTable(t)
+		c.AddTable(t) // the deletion of a missing table would fail
 		c.DelTable(t)
+
 		ch := baseChain("handover", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, priorityDNAT-late)
 		for _, h := range list {
 			if familyOf(h.Address) == f {
-				isUnknown := slices.Concat(ctState.hasAny(expr.CtStateBitNEW|expr.CtStateBitINVALID), tcpFlags.masked([]byte{2}, expr.CmpOpEq, []byte{0}))
+				lacksSYN := tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpEq, []byte{0})
+				isUnknown := slices.Concat(ctState.hasAny(expr.CtStateBitNEW|expr.CtStateBitINVALID), lacksSYN)
 				passOn := term{&expr.Immediate{Register: 1, Data: h.Previous.AsSlice()}, &expr.Dup{RegAddr: 1}}
 				ch.add(f.daddr.is(h.Address.AsSlice()...), fromOutside, protocol(netplan.TCP), isUnknown, passOn, drop)
 			}
 		}
+
 		if len(ch.rules) > 0 {
 			ch.Table = c.AddTable(t)
 			c.AddChain(&ch.Chain)

@@ -33,7 +33,8 @@ const turnOnForwarding = "cd /proc/sys/net; echo 1 | tee ipv4/ip_forward ipv6/co
 func TestHostForwardsNoOtherTraffic(t *testing.T) {
 	w := newWorld(t, 1)
 	h := w.hosts[0]
-	behind, a := h.addBehind(), h.addGuest("a", "default")
+	behind := h.addBehind()
+	a := h.addGuest("a", "default")
 	w.push()
 	for _, address := range behind {
 		w.reaches(a.Namespace, address, "behind")
@@ -84,7 +85,8 @@ func TestHostKeepsItsIPv6Routes(t *testing.T) {
 		w.eventually("the advertised route", func() error { w.advertiseRouter(); return hasRoute() })
 	}
 	learn()
-	a, b := h.addGuest("a", "default"), h.addGuest("b", "default")
+	a := h.addGuest("a", "default")
+	b := h.addGuest("b", "default")
 	w.push()
 	w.talk(a, b)
 	w.must(hasRoute())
@@ -95,7 +97,8 @@ func TestHostKeepsItsIPv6Routes(t *testing.T) {
 
 func TestHostAnswersARPForGuestsOnlyOnTaps(t *testing.T) {
 	w := newWorld(t, 2)
-	a, b := w.hosts[0].addGuest("a", "default"), w.hosts[1].addGuest("b", "default")
+	a := w.hosts[0].addGuest("a", "default")
+	b := w.hosts[1].addGuest("b", "default")
 	w.push()
 	w.talk(a, b)
 	w.outside.Run("ip route add 10.210.0.0/16 dev eth0")
@@ -143,12 +146,14 @@ func TestLeaveRestoresHost(t *testing.T) {
 func TestBesideDocker(t *testing.T) {
 	w := newWorld(t, 2)
 	w.needs("iptables-nft")
-	h1, h2 := w.hosts[0], w.hosts[1]
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
 	container := h1.addBehind()[0]
 	h1.Run(turnOnForwarding + ";" + dockerRules)
 	h1.Run("iptables-nft -t nat -A DOCKER -p tcp -m multiport --dports 81,82 -j DNAT --to-destination %s; iptables-nft -A FORWARD -p tcp -o eth1 -j ACCEPT;"+
 		"iptables-nft -A FORWARD -p tcp -i eth1 -j ACCEPT", container)
-	a, b := h1.addGuest("a", "default", append(publish("", 80), publish("", 81)...)...), h2.addGuest("b", "default")
+	a := h1.addGuest("a", "default", append(publish("", 80), publish("", 81)...)...)
+	b := h2.addGuest("b", "default")
 	w.serveEcho(w.outside, "outside", at(internet, 7))
 	w.push()
 	h2.Run(turnOnForwarding + ";" + dockerRules) // Docker starts after Blixard
@@ -177,7 +182,8 @@ func TestSmallerMTU(t *testing.T) {
 				h.Run("ip link set eth0 mtu %d", mtu)
 				w.lan.Run("ip link set port%d mtu %d", h.id, mtu)
 			}
-			a, b := w.hosts[0].addGuest("a", "default", publish("", 80)...), w.hosts[1].addGuest("b", "default")
+			a := w.hosts[0].addGuest("a", "default", publish("", 80)...)
+			b := w.hosts[1].addGuest("b", "default")
 			w.serveEcho(w.outside, "outside", ":7")
 			w.push()
 			w.talk(a, b)

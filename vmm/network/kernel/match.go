@@ -40,7 +40,11 @@ func conntrack(kind nftables.SetDatatype, key expr.CtKey) field {
 }
 
 func fib(kind nftables.SetDatatype, lookup expr.Fib) field {
-	return field{kind, func(r uint32) expr.Any { e := lookup; e.Register = r; return &e }}
+	return field{kind, func(r uint32) expr.Any {
+		e := lookup
+		e.Register = r
+		return &e
+	}}
 }
 
 var (
@@ -145,6 +149,8 @@ func nameBytes(name string) []byte {
 // The bits of ct status: see nf_conntrack_common.h.
 const statusDNAT = 1 << 5
 
+const tcpFlagSYN = 1 << 1
+
 // Conditions. "Inside" is a tap or the tunnel.
 var (
 	fromInside   = iifname.is([]byte(links.Prefix)...)
@@ -168,7 +174,7 @@ var (
 	isNew         = ctState.hasAny(expr.CtStateBitNEW)
 	isInvalid     = ctState.hasAny(expr.CtStateBitINVALID)
 	isTranslated  = ctStatus.hasAny(statusDNAT)
-	isSYN         = slices.Concat(protocol(netplan.TCP), tcpFlags.masked([]byte{2}, expr.CmpOpNeq, []byte{0}))
+	isSYN         = slices.Concat(protocol(netplan.TCP), tcpFlags.masked([]byte{tcpFlagSYN}, expr.CmpOpNeq, []byte{0}))
 	isPing        = slices.Concat(ip.term, protocol(ip.icmp), icmpType.is(8))
 )
 
@@ -197,7 +203,8 @@ func nat(kind expr.NATType, a netip.Addr, port uint16) term {
 	t := term{&expr.Immediate{Register: 1, Data: a.AsSlice()}}
 	action := &expr.NAT{Type: kind, Family: uint32(familyOf(a).number), RegAddrMin: 1}
 	if port != 0 {
-		t, action.RegProtoMin = append(t, &expr.Immediate{Register: 2, Data: portBytes(port)}), 2
+		t = append(t, &expr.Immediate{Register: 2, Data: portBytes(port)})
+		action.RegProtoMin = 2
 	}
 	return append(t, action)
 }
@@ -240,7 +247,8 @@ func (s *set) loadKey(fields []field) (t term) {
 	}
 	register := uint32(unix.NFT_REG32_00)
 	for _, f := range fields {
-		t, register = append(t, f.load(register)), register+words(f.kind.Bytes)
+		t = append(t, f.load(register))
+		register += words(f.kind.Bytes)
 	}
 	return t
 }
@@ -261,7 +269,8 @@ func (s *set) nat(kind expr.NATType, key []field) term {
 	if !s.hasNoPorts {
 		action.RegProtoMin = unix.NFT_REG32_00 + words(s.family.daddr.kind.Bytes)
 	}
-	return append(s.loadKey(key), &expr.Lookup{SourceRegister: unix.NFT_REG32_00, DestRegister: unix.NFT_REG32_00, IsDestRegSet: true, SetName: s.name}, action)
+	lookup := &expr.Lookup{SourceRegister: unix.NFT_REG32_00, DestRegister: unix.NFT_REG32_00, IsDestRegSet: true, SetName: s.name}
+	return append(s.loadKey(key), lookup, action)
 }
 
 // countsOver adds the packet's connection to those of its key, and matches if they are more than limit.
@@ -281,6 +290,7 @@ func (s *set) declaration(table *nftables.Table) *nftables.Set {
 	} else if d.KeyType == nftables.TypeIFName {
 		d.KeyByteOrder = binaryutil.NativeEndian
 	}
+
 	if s.hasNoPorts {
 		d.DataType = s.family.daddr.kind
 	} else if s.isMap {
@@ -293,7 +303,9 @@ func (s *set) declaration(table *nftables.Table) *nftables.Set {
 func element(parts ...[]byte) string {
 	var b []byte
 	for _, part := range parts {
-		b = append(append(b, part...), make([]byte, -len(part)&3)...)
+		padding := -len(part) & 3 // up to a multiple of 4
+		b = append(b, part...)
+		b = append(b, make([]byte, padding)...)
 	}
 	return string(b)
 }

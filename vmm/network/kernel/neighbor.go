@@ -33,6 +33,7 @@ func openNeighborConn(link net.Interface, address netip.Addr) (*neighborConn, er
 	if len(link.HardwareAddr) != header.EthernetAddressSize {
 		return nil, fmt.Errorf("%s is not an Ethernet interface", link.Name)
 	}
+
 	c := &neighborConn{Link: link, address: address}
 	program, err := bpf.Assemble(c.answerFilter())
 	if err != nil {
@@ -42,15 +43,17 @@ func openNeighborConn(link net.Interface, address netip.Addr) (*neighborConn, er
 	for _, i := range program {
 		filter = append(filter, unix.SockFilter{Code: i.Op, Jt: i.Jt, Jf: i.Jf, K: i.K})
 	}
+
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0) // receives nothing until it is bound
 	if err != nil {
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
 	c.socket = os.NewFile(uintptr(fd), "packet socket")
-	if err := errors.Join(
+	err = errors.Join(
 		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
 		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16(c.etherType()), Ifindex: link.Index}),
-	); err != nil {
+	)
+	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
@@ -81,7 +84,8 @@ func (c *neighborConn) Announce() error {
 // ReadAnswer waits for a packet whose sender states that it has the address, and returns the sender's MAC address.
 // The sender can be another interface of this machine.
 func (c *neighborConn) ReadAnswer() (net.HardwareAddr, error) {
-	for frame := make(header.Ethernet, header.EthernetMinimumSize); ; {
+	frame := make(header.Ethernet, header.EthernetMinimumSize)
+	for {
 		if _, err := c.socket.Read(frame); !errors.Is(err, unix.ENETDOWN) { // the socket works again when the link is up
 			return net.HardwareAddr(frame.SourceAddress()), err
 		}
@@ -122,6 +126,7 @@ func (c *neighborConn) answerFilter() (program []bpf.Instruction) {
 	require := func(load bpf.Instruction, test bpf.JumpTest, value uint32) {
 		program = append(program, load, bpf.JumpIf{Cond: test, Val: value, SkipTrue: 1}, bpf.RetConstant{Val: drop})
 	}
+
 	require(bpf.LoadExtension{Num: bpf.ExtType}, bpf.JumpNotEqual, unix.PACKET_OTHERHOST)
 	offset := uint32(header.EthernetMinimumSize + 14) // of ARP's sender address
 	if c.address.Is6() {
@@ -131,6 +136,7 @@ func (c *neighborConn) answerFilter() (program []bpf.Instruction) {
 		require(bpf.LoadAbsolute{Off: icmp, Size: 1}, bpf.JumpEqual, uint32(header.ICMPv6NeighborAdvert))
 		offset = icmp + 8
 	}
+
 	for word := range slices.Chunk(c.address.AsSlice(), 4) {
 		require(bpf.LoadAbsolute{Off: offset, Size: 4}, bpf.JumpEqual, binary.BigEndian.Uint32(word))
 		offset += 4

@@ -48,12 +48,17 @@ func listRoutes() (routes, error) {
 func (r routes) change(wanted routes, source netip.Addr) error {
 	var errs []error
 	for destination, index := range wanted {
-		if r[destination] == index || destination.Addr().Is6() && !hasIPv6() {
+		if r[destination] == index {
 			continue
 		}
+		if destination.Addr().Is6() && !hasIPv6() {
+			continue
+		}
+
 		route := &netlink.Route{Table: routeTable, Dst: ipNet(destination), LinkIndex: index, Protocol: unix.RTPROT_KERNEL}
 		if destination.Addr().Is4() {
-			route.Src, route.Scope = source.AsSlice(), netlink.SCOPE_LINK
+			route.Src = source.AsSlice()
+			route.Scope = netlink.SCOPE_LINK
 		}
 		if err := netlink.RouteReplace(route); err != nil {
 			errs = append(errs, fmt.Errorf("add the route to %v: %w", destination, err))
@@ -61,6 +66,7 @@ func (r routes) change(wanted routes, source netip.Addr) error {
 		}
 		r[destination] = index
 	}
+
 	for destination := range r {
 		if _, keep := wanted[destination]; keep {
 			continue
@@ -77,23 +83,33 @@ func (r routes) change(wanted routes, source netip.Addr) error {
 // setRules adds or deletes the rules that look up Blixard's table.
 func setRules(wanted bool) error {
 	for _, family := range routeFamilies() {
-		rule := netlink.NewRule()
-		// systemd-networkd deletes the rules and routes of other programs, but not those of the kernel.
-		rule.Family, rule.Table, rule.Priority, rule.Protocol = family, routeTable, rulePriority, unix.RTPROT_KERNEL
-		all, err := links.Dump(func() ([]netlink.Rule, error) { return netlink.RuleList(family) })
-		exists := slices.ContainsFunc(all, func(r netlink.Rule) bool { return r.Table == routeTable && r.Priority == rulePriority })
-		switch {
-		case err != nil:
-		case wanted && !exists:
-			err = netlink.RuleAdd(rule)
-		case !wanted && exists:
-			err = netlink.RuleDel(rule)
-		}
-		if err != nil {
+		if err := setRule(family, wanted); err != nil {
 			return fmt.Errorf("change the rule for the routing table %d: %w", routeTable, err)
 		}
 	}
 	return nil
+}
+
+func setRule(family int, wanted bool) error {
+	all, err := links.Dump(func() ([]netlink.Rule, error) { return netlink.RuleList(family) })
+	if err != nil {
+		return err
+	}
+	exists := slices.ContainsFunc(all, func(r netlink.Rule) bool { return r.Table == routeTable && r.Priority == rulePriority })
+	if exists == wanted {
+		return nil
+	}
+
+	rule := netlink.NewRule()
+	rule.Family = family
+	rule.Table = routeTable
+	rule.Priority = rulePriority
+	// systemd-networkd deletes the rules and routes of other programs, but not those of the kernel.
+	rule.Protocol = unix.RTPROT_KERNEL
+	if wanted {
+		return netlink.RuleAdd(rule)
+	}
+	return netlink.RuleDel(rule)
 }
 
 func ipNet(p netip.Prefix) *net.IPNet {

@@ -106,7 +106,8 @@ func (p policy) dnatChains() []*chain {
 	// A guest's own host translates the ports of all nodes. Otherwise the guest could reach the program
 	// that keeps a node from offering a port.
 	hairpin := regularChain("hairpin")
-	guest, service := regularChain("dnat_guest"), p.serviceChain()
+	guest := regularChain("dnat_guest")
+	service := p.serviceChain()
 	for _, n := range p.networks {
 		for _, proto := range []netplan.Protocol{netplan.UDP, netplan.TCP} {
 			guest.add(to(only(n.Gateway)), toPort(proto, 53), dnat(p.self.Address, p.dnsPorts[proto]))
@@ -117,6 +118,7 @@ func (p policy) dnatChains() []*chain {
 		}
 	}
 	hairpin.add(goTo(publish.Name))
+
 	for _, n := range p.networks {
 		guest.add(to(only(n.Gateway)), jump(hairpin.Name))
 		guest.add(to(only(n.Gateway)), dnat(p.self.Address, 0))

@@ -51,33 +51,44 @@ var (
 )
 
 func (p setPair) withoutPorts() setPair {
-	p[ip].hasNoPorts, p[ip6].hasNoPorts = true, true
+	p[ip].hasNoPorts = true
+	p[ip6].hasNoPorts = true
 	return p
 }
 
 // serviceContents returns the elements for services, and the sorted values of Choice.Count.
 func serviceContents(plan *netplan.Plan) (contents, []int) {
-	c, counts := newContents(services, waiting, choices, sharedPorts, sharedPortsAt, unchosen, loops, replicas), map[int]bool{}
+	c := newContents(services, waiting, choices, sharedPorts, sharedPortsAt, unchosen, loops, replicas)
 	for s := range plan.Services.All() {
-		if c[services.of(s.Address)][element(s.Address.AsSlice())] = ""; s.Waits {
-			c[waiting.of(s.Address)][element(s.Address.AsSlice())] = ""
+		c.addAddress(services, s.Address)
+		if s.Waits {
+			c.addAddress(waiting, s.Address)
 		}
 	}
+
+	counts := map[int]bool{}
 	for x := range plan.Choices.All() {
-		at, slot := x.At.Addr(), native(firstSlot(x.Count)+uint32(x.Index))
-		if counts[x.Count] = true; x.Protocol == 0 {
+		at := x.At.Addr()
+		slot := native(firstSlot(x.Count) + uint32(x.Index))
+		counts[x.Count] = true
+		isServiceAddress := x.Protocol == 0
+		if isServiceAddress {
 			c[choices.of(at)][element(at.AsSlice(), slot)] = element(x.To.Addr().AsSlice())
 		} else {
 			s, key := portKey(sharedPorts, sharedPortsAt, at, x.Protocol, x.At.Port())
 			c[s][key+element(slot)] = targetValue(x.To)
 		}
 	}
+
 	for r := range plan.Replicas.All() {
+		c.addAddress(replicas, r.Address)
+		if !r.Local {
+			continue
+		}
 		own := r.Address.AsSlice()
-		if c[replicas.of(r.Address)][element(own)] = ""; r.Local {
-			if c[loops.of(r.Address)][element(own, own)] = element(r.Service.AsSlice()); !r.Chosen {
-				c[unchosen.of(r.Address)][element(own, r.Service.AsSlice())] = ""
-			}
+		c[loops.of(r.Address)][element(own, own)] = element(r.Service.AsSlice())
+		if !r.Chosen {
+			c[unchosen.of(r.Address)][element(own, r.Service.AsSlice())] = ""
 		}
 	}
 	return c, slices.Sorted(maps.Keys(counts))
@@ -86,7 +97,9 @@ func serviceContents(plan *netplan.Plan) (contents, []int) {
 // addChoices adds the rules that translate the destination by a map with slots.
 func (p policy) addChoices(c *chain, s *set) {
 	for _, count := range p.choiceCounts {
-		c.add(s.nat(expr.NATTypeDestNAT, append(slices.Clone(s.key[:len(s.key)-1]), randomSlot(count))))
+		key := slices.Clone(s.key)
+		key[len(key)-1] = randomSlot(count)
+		c.add(s.nat(expr.NATTypeDestNAT, key))
 	}
 }
 
@@ -134,7 +147,9 @@ func (b *Backend) Flows(t *netplan.Table) (list []router.Flow, err error) {
 		f := router.Flow{State: tcpState(flow), Seconds: flow.TimeOut}
 		f.Client, f.Service = endsOf(flow.Forward)
 		f.Replica, f.Source = endsOf(flow.Reverse)
-		if _, found := t.ServiceAt(f.Service.Addr()); found && f.State != 0 && f.State < nl.TCP_CONNTRACK_TIME_WAIT {
+		_, toService := t.ServiceAt(f.Service.Addr())
+		isOpenTCP := f.State != 0 && f.State < nl.TCP_CONNTRACK_TIME_WAIT
+		if toService && isOpenTCP {
 			list = append(list, f)
 		}
 	}
@@ -179,6 +194,7 @@ func createFlow(f router.Flow) error {
 	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_STATE, []byte{max(f.State, nl.TCP_CONNTRACK_ESTABLISHED)}) // a handshake needs sequence numbers
 	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, []byte{tcpIgnoreWindows, tcpIgnoreWindows})
 	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_FLAGS_REPLY, []byte{tcpIgnoreWindows, tcpIgnoreWindows})
+
 	return askConntrack(nl.IPCTNL_MSG_CT_NEW, unix.NLM_F_CREATE|unix.NLM_F_EXCL, f,
 		tuple(nl.CTA_TUPLE_ORIG, f.Client, f.Service), tuple(nl.CTA_TUPLE_REPLY, f.Service, f.Client),
 		translation(ctaNATDestination, f.Replica), translation(ctaNATSource, f.Source), info,
@@ -197,11 +213,16 @@ func askConntrack(message, flags int, f router.Flow, attributes ...*nl.RtAttr) e
 }
 
 func tuple(kind int, from, to netip.AddrPort) *nl.RtAttr {
-	a, source, destination := nl.NewRtAttr(unix.NLA_F_NESTED|kind, nil), nl.CTA_IP_V6_SRC, nl.CTA_IP_V6_DST
+	a := nl.NewRtAttr(unix.NLA_F_NESTED|kind, nil)
+	source := nl.CTA_IP_V6_SRC
+	destination := nl.CTA_IP_V6_DST
 	if from.Addr().Is4() {
-		source, destination = nl.CTA_IP_V4_SRC, nl.CTA_IP_V4_DST
+		source = nl.CTA_IP_V4_SRC
+		destination = nl.CTA_IP_V4_DST
 	}
-	addresses, ports := a.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_IP, nil), a.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_PROTO, nil)
+
+	addresses := a.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_IP, nil)
+	ports := a.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_PROTO, nil)
 	addresses.AddRtAttr(source, from.Addr().AsSlice())
 	addresses.AddRtAttr(destination, to.Addr().AsSlice())
 	ports.AddRtAttr(nl.CTA_PROTO_NUM, []byte{byte(netplan.TCP)})
@@ -211,7 +232,8 @@ func tuple(kind int, from, to netip.AddrPort) *nl.RtAttr {
 }
 
 func translation(kind int, to netip.AddrPort) *nl.RtAttr {
-	a, address := nl.NewRtAttr(unix.NLA_F_NESTED|kind, nil), ctaNATAddress6
+	a := nl.NewRtAttr(unix.NLA_F_NESTED|kind, nil)
+	address := ctaNATAddress6
 	if to.Addr().Is4() {
 		address = ctaNATAddress4
 	}

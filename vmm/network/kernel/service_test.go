@@ -22,8 +22,10 @@ const serviceAddress, serviceAddress6 = "10.211.200.1", "fd0b:0:0:1::c801"
 // addReplica returns a healthy replica of a service in the network shop, which publishes port 80.
 func (h *host) addReplica(name string) *guest {
 	g := h.addGuest(name, "shop", publish("", 80)...)
-	g.row.Service, g.row.Replica = "shop/web", logv1.ReplicaState_REPLICA_STATE_SERVING
-	g.ServiceAddress, g.ServiceAddress6 = serviceAddress, serviceAddress6
+	g.row.Service = "shop/web"
+	g.row.Replica = logv1.ReplicaState_REPLICA_STATE_SERVING
+	g.ServiceAddress = serviceAddress
+	g.ServiceAddress6 = serviceAddress6
 	return g
 }
 
@@ -32,7 +34,7 @@ func (w *world) leadsTo(from *netnstest.Namespace, to string, want ...string) {
 	w.t.Helper()
 	for _, network := range []string{"tcp", "udp"} {
 		seen := map[string]bool{}
-		for i := 0; i < 10 || len(seen) < len(want) && i < 500; i++ {
+		for i := 0; i < 10 || (len(seen) < len(want) && i < 500); i++ {
 			greeting, err := ask(from, network, to, patience)
 			w.must(err)
 			seen[strings.Fields(greeting)[0]] = true
@@ -45,9 +47,12 @@ func (w *world) leadsTo(from *netnstest.Namespace, to string, want ...string) {
 
 func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 	w := newWorld(t, 2)
-	h1, h2 := w.hosts[0], w.hosts[1]
-	a, b := h1.addReplica("a"), h2.addReplica("b")
-	client, stranger := h1.addGuest("client", "shop"), h1.addGuest("stranger", "default")
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
+	a := h1.addReplica("a")
+	b := h2.addReplica("b")
+	client := h1.addGuest("client", "shop")
+	stranger := h1.addGuest("stranger", "default")
 	leadsTo := func(want ...string) {
 		t.Helper()
 		w.push()
@@ -83,7 +88,8 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 		})
 	}
 	answers("a")
-	a.row.Replica, a.row.PortsReleased = logv1.ReplicaState_REPLICA_STATE_DOWN, true
+	a.row.Replica = logv1.ReplicaState_REPLICA_STATE_DOWN
+	a.row.PortsReleased = true
 	leadsTo("b")
 	answers("b")
 	w.echoes(open...)
@@ -103,7 +109,9 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 
 func TestServiceConnectionsSurviveMoves(t *testing.T) {
 	w := newWorld(t, 3)
-	h1, h2, h3 := w.hosts[0], w.hosts[1], w.hosts[2]
+	h1 := w.hosts[0]
+	h2 := w.hosts[1]
+	h3 := w.hosts[2]
 	a := h1.addReplica("a")
 	h1.addReplica("b")
 	h2.addReplica("c")

@@ -75,9 +75,18 @@ type contents map[*set]elements
 func newContents(pairs ...setPair) contents {
 	c := contents{}
 	for _, p := range pairs {
-		c[p[ip]], c[p[ip6]] = elements{}, elements{}
+		c[p[ip]] = elements{}
+		c[p[ip6]] = elements{}
 	}
 	return c
+}
+
+// addAddress adds an element to a pair whose key is one address.
+func (c contents) addAddress(pair setPair, a netip.Addr) { c[pair.of(a)][element(a.AsSlice())] = "" }
+
+func (c contents) hasAddress(pair setPair, a netip.Addr) bool {
+	_, found := c[pair.of(a)][element(a.AsSlice())]
+	return found
 }
 
 // portKey returns the key of a port in one of two sets: that for all addresses, or that for one.
@@ -91,21 +100,24 @@ func portKey(all, at setPair, address netip.Addr, p netplan.Protocol, port uint1
 func targetValue(to netip.AddrPort) string { return element(to.Addr().AsSlice(), portBytes(to.Port())) }
 
 func nodeContents(t *netplan.Table) contents {
-	plan, c := &t.Plan, newContents(nodes, hairpins, bridged, hosts, floating)
+	plan := &t.Plan
+	c := newContents(nodes, hairpins, bridged, hosts, floating)
 	for a := range plan.Floating.All() {
-		c[floating.of(a)][element(a.AsSlice())] = ""
+		c.addAddress(floating, a)
 	}
 	for a := range plan.Nodes.All() {
-		if c[nodes.of(a)][element(a.AsSlice())] = ""; t.OffersPortsAt(a) {
-			c[hairpins.of(a)][element(a.AsSlice())] = ""
+		c.addAddress(nodes, a)
+		if t.OffersPortsAt(a) {
+			c.addAddress(hairpins, a)
 		}
 	}
 	for a := range plan.Bridged.All() {
-		c[bridged.of(a)][element(a.AsSlice())] = ""
+		c.addAddress(bridged, a)
 	}
 	for _, peers := range []*netplan.Set[netplan.Peer]{&plan.Self, &plan.Peers} {
 		for p := range peers.All() {
-			c[hosts[ip]][element(p.Address.AsSlice())], c[hosts[ip6]][element(p.Address6.AsSlice())] = "", ""
+			c[hosts[ip]][element(p.Address.AsSlice())] = ""
+			c[hosts[ip6]][element(p.Address6.AsSlice())] = ""
 		}
 	}
 	return c
@@ -114,10 +126,12 @@ func nodeContents(t *netplan.Table) contents {
 func portContents(plan *netplan.Plan) contents {
 	c := newContents(ports, portsAt)
 	for f := range plan.Forwards.All() {
+		if f.Service != "" { // serviceContents has its ports
+			continue
+		}
 		for port := range f.All() {
-			if s, key := portKey(ports, portsAt, f.Listen, f.Protocol, port); f.Service == "" {
-				c[s][key] = targetValue(f.Target(port))
-			}
+			s, key := portKey(ports, portsAt, f.Listen, f.Protocol, port)
+			c[s][key] = targetValue(f.Target(port))
 		}
 	}
 	return c
@@ -126,22 +140,29 @@ func portContents(plan *netplan.Plan) contents {
 // guestContents lets a VM send from all its addresses through each of its taps. A guest with several networks
 // chooses the interface for a reply by the client's address, and not by that of the published port.
 func guestContents(plan *netplan.Plan, guests iter.Seq2[string, netplan.Guest]) contents {
-	c, here, byVM := newContents(sources, targets, stopped), map[netip.Addr]bool{}, map[string][]netip.Addr{}
+	c := newContents(sources, targets, stopped)
+	here := map[netip.Addr]bool{}
+	byVM := map[string][]netip.Addr{}
 	for _, g := range guests {
 		byVM[g.UID] = append(byVM[g.UID], addressesOf(g)...)
 	}
 	for tap, g := range guests {
 		for _, a := range byVM[g.UID] {
-			c[sources.of(a)][element(nameBytes(tap), macOf(g), a.AsSlice())], here[a] = "", true
+			c[sources.of(a)][element(nameBytes(tap), macOf(g), a.AsSlice())] = ""
+			here[a] = true
 		}
 	}
+
+	// A guest of the plan that has no tap has no process.
 	for g := range plan.Guests.All() {
 		for _, a := range addressesOf(g) {
 			if !here[a] {
-				c[stopped.of(a)][element(a.AsSlice())], here[a] = "", true
+				c.addAddress(stopped, a)
+				here[a] = true
 			}
 		}
 	}
+
 	for _, f := range slices.AppendSeq(slices.Collect(plan.Forwards.All()), plan.Released.All()) {
 		if a := f.To.Addr(); here[a] {
 			for port := range f.All() {

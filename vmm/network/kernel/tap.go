@@ -31,7 +31,8 @@ func (t *tap) stopServing() {
 	if t.stop != nil {
 		t.stop()
 	}
-	t.stop, t.ready = nil, false
+	t.stop = nil
+	t.ready = false
 }
 
 func addressesOf(g netplan.Guest) []netip.Addr { return []netip.Addr{g.Address, g.Address6} }
@@ -63,6 +64,7 @@ func (b *Backend) matchTaps(s router.State) (changed bool) {
 			wanted[a.Tap] = g
 		}
 	}
+
 	for name, t := range b.taps {
 		if g, attached := wanted[name]; !attached || g != t.guest {
 			t.stopServing()
@@ -72,7 +74,8 @@ func (b *Backend) matchTaps(s router.State) (changed bool) {
 	}
 	for name, g := range wanted {
 		if b.taps[name] == nil {
-			b.taps[name], changed = &tap{guest: g}, true
+			b.taps[name] = &tap{guest: g}
+			changed = true
 		}
 	}
 	return changed
@@ -86,7 +89,8 @@ func (b *Backend) setUpTaps(table *netplan.Table, repair bool) error {
 			continue
 		}
 		err := b.setUpTap(table, name, t)
-		if t.ready = err == nil; err != nil {
+		t.ready = err == nil
+		if err != nil {
 			errs = append(errs, fmt.Errorf("set up the tap %s: %w", name, err))
 		}
 	}
@@ -102,9 +106,14 @@ func (b *Backend) setUpTap(table *netplan.Table, name string, t *tap) error {
 		t.stopServing()
 		t.index = link.Attrs().Index
 	}
-	if err := b.configureGateway(link); err != nil || t.guest.UID == "" {
+
+	if err := b.configureGateway(link); err != nil {
 		return err
 	}
+	if t.guest.UID == "" { // the state does not have the VM on this host
+		return nil
+	}
+
 	for _, a := range addressesOf(t.guest) { // the host never asks for a guest's MAC address, so no guest can give another one
 		if a.Is6() && !hasIPv6() {
 			continue
@@ -114,6 +123,7 @@ func (b *Backend) setUpTap(table *netplan.Table, name string, t *tap) error {
 			return err
 		}
 	}
+
 	if t.stop == nil {
 		network, _ := table.Network(t.guest.Network)
 		t.stop = b.serveQuestions(gateway.GuestOf(t.guest, network), t.index)
@@ -139,12 +149,14 @@ func (b *Backend) configureGateway(link netlink.Link) error {
 			return err
 		}
 	}
+
 	// The kernel would store a neighbour for each address that a guest invents, in a table that the whole machine shares.
 	if link.Attrs().RawFlags&unix.IFF_NOARP == 0 {
 		if err := netlink.LinkSetARPOff(link); err != nil {
 			return err
 		}
 	}
+
 	return errors.Join(
 		// The check of the reverse path must be loose: see guestContents. The kernel makes it strict on an interface without an address.
 		sysctl("ipv4/conf/"+name+"/rp_filter").set("2"),
@@ -169,6 +181,7 @@ func configureLink(link netlink.Link, mtu int, addresses ...netip.Prefix) error 
 	if link.Attrs().Flags&net.FlagUp == 0 {
 		errs = append(errs, netlink.LinkSetUp(link))
 	}
+
 	for _, a := range addresses {
 		if a.Addr().Is6() && !hasIPv6() {
 			continue

@@ -32,11 +32,14 @@ func (b *Backend) updateTunnelLink(t *netplan.Table) error {
 	if err != nil && !missing {
 		return err
 	}
-	if wantsKernel := t.Port() != 0 && b.hasModule(); missing || (link.Type() == "wireguard") != wantsKernel {
-		if link, err = replaceTunnelLink(link, wantsKernel); err != nil {
+	wantsKernel := t.Port() != 0 && b.hasModule()
+	if missing || (link.Type() == "wireguard") != wantsKernel {
+		link, err = replaceTunnelLink(link, wantsKernel)
+		if err != nil {
 			return err
 		}
 	}
+
 	if link.Attrs().Index != b.tunnelIndex {
 		b.closeTunnel()
 		b.tunnelIndex = link.Attrs().Index
@@ -49,11 +52,16 @@ func (b *Backend) updateTunnelLink(t *netplan.Table) error {
 	if err := b.deleteOldAddresses(link); err != nil {
 		return err
 	}
+
 	const redirects = sysctl("ipv4/conf/all/send_redirects") // the kernel's WireGuard turns this off when its link comes up
 	before := redirects.get()
-	err = errors.Join(configureLink(link, b.mtu, only(b.self.Address), only(b.self.Address6)), redirects.set(before))
-	if err != nil || b.tunnel != nil || t.Port() == 0 {
+	configureErr := configureLink(link, b.mtu, only(b.self.Address), only(b.self.Address6))
+	if err := errors.Join(configureErr, redirects.set(before)); err != nil {
 		return err
+	}
+
+	if b.tunnel != nil || t.Port() == 0 {
+		return nil
 	}
 	return b.openTunnel(link)
 }
@@ -71,6 +79,7 @@ func replaceTunnelLink(old netlink.Link, inKernel bool) (netlink.Link, error) {
 			return nil, err
 		}
 	}
+
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = tunnelName
 	// A TUN device is persistent, so its routes outlive this process.
@@ -84,22 +93,28 @@ func replaceTunnelLink(old netlink.Link, inKernel bool) (netlink.Link, error) {
 	return netlink.LinkByName(tunnelName)
 }
 
-func (b *Backend) openTunnel(link netlink.Link) (err error) {
-	var device tunnel.Device
+func (b *Backend) openTunnel(link netlink.Link) error {
+	device, err := b.openDevice(link)
+	if err != nil {
+		return err
+	}
+	b.tunnel = tunnel.New(device, b.env.Key)
+	return nil
+}
+
+// openDevice opens the WireGuard that suits the link, and names it in b.detail.
+func (b *Backend) openDevice(link netlink.Link) (tunnel.Device, error) {
 	if link.Type() == "wireguard" {
 		b.detail = "the kernel's WireGuard"
-		device, err = tunnel.OpenKernel(tunnelName)
-	} else {
-		b.detail = "wireguard-go, because the kernel has no module wireguard"
-		var packets tun.Device
-		if packets, err = tun.CreateTUN(tunnelName, b.mtu); err == nil {
-			device = tunnel.OpenUserspace(packets, conn.NewDefaultBind(), b.env.Log)
-		}
+		return tunnel.OpenKernel(tunnelName)
 	}
-	if err == nil {
-		b.tunnel = tunnel.New(device, b.env.Key)
+
+	b.detail = "wireguard-go, because the kernel has no module wireguard"
+	packets, err := tun.CreateTUN(tunnelName, b.mtu)
+	if err != nil {
+		return nil, err
 	}
-	return err
+	return tunnel.OpenUserspace(packets, conn.NewDefaultBind(), b.env.Log), nil
 }
 
 func (b *Backend) closeTunnel() {
@@ -122,7 +137,8 @@ func (b *Backend) deleteOldAddresses(link netlink.Link) error {
 
 // tunnelMTU returns the largest packet that reaches each peer without fragments, as far as the host's routes show.
 func tunnelMTU(plan *netplan.Plan) int {
-	mtu, linkMTUs := boot.RoutedMTU, map[int]int{}
+	mtu := boot.RoutedMTU
+	linkMTUs := map[int]int{}
 	for p := range plan.Peers.All() {
 		if !p.Endpoint.IsValid() {
 			continue
@@ -131,6 +147,7 @@ func tunnelMTU(plan *netplan.Plan) int {
 		if err != nil || len(found) == 0 {
 			continue
 		}
+
 		index := found[0].LinkIndex
 		if linkMTUs[index] == 0 {
 			link, err := netlink.LinkByIndex(index)
@@ -139,6 +156,7 @@ func tunnelMTU(plan *netplan.Plan) int {
 			}
 			linkMTUs[index] = link.Attrs().MTU
 		}
+
 		overhead := 20 + 8 + 32 // the headers of IPv4, UDP and WireGuard
 		if p.Endpoint.Addr().Is6() {
 			overhead += 20
@@ -158,11 +176,14 @@ func (b *Backend) listenForEchoes() (*net.IPConn, error) {
 		return nil, fmt.Errorf("open a socket for probes: %w", err)
 	}
 	go func() {
-		for message := make([]byte, 128); ; {
+		const typeEchoReply = 0
+		message := make([]byte, 128)
+		for {
 			n, from, err := socket.ReadFromIP(message)
 			if errors.Is(err, net.ErrClosed) {
 				return
-			} else if err == nil && n > 0 && message[0] == 0 {
+			}
+			if err == nil && n > 0 && message[0] == typeEchoReply {
 				b.prober.Answered(addressOf(from.IP))
 			}
 		}

@@ -204,7 +204,8 @@ type guest struct {
 
 // addGuest returns a guest that works after the next push.
 func (h *host) addGuest(name, network string, ports ...*blixardv1.PortForward) *guest {
-	n, number := networkNumbers[network], len(h.w.table.Endpoints)+2
+	n := networkNumbers[network]
+	number := len(h.w.table.Endpoints) + 2
 	i := &logv1.EndpointInterface{
 		Network: network, Mac: fmt.Sprintf("02:00:00:00:00:%02x", number), Ports: ports,
 		Address: fmt.Sprintf("10.21%d.0.%d", n, number), Address6: netip.MustParseAddr(fmt.Sprintf("fd0b:0:0:%d::%d", n, number)).String(),
@@ -231,7 +232,8 @@ func (g *guest) moveTo(target *host) {
 	g.host.Run("ip link set %s netns %s", g.tap, target.Path())
 	target.w.must(g.host.client.Detach(func(uid string) bool { return uid == g.row.Uid }))
 	target.w.must(target.client.Attach(g.row.Uid, []router.Attachment{{UID: g.row.Uid, MAC: g.Mac, Tap: g.tap}}))
-	g.host, g.row.NodeId = target, target.id
+	g.host = target
+	g.row.NodeId = target.id
 }
 
 func (g *guest) addresses() []string { return []string{g.Address, g.Address6} }
@@ -328,7 +330,8 @@ func (w *world) reachesNone(from *netnstest.Namespace, source string, destinatio
 	w.t.Helper()
 	var tcpSource, udpSource net.Addr
 	if source != "" {
-		tcpSource, udpSource = &net.TCPAddr{IP: net.ParseIP(source)}, &net.UDPAddr{IP: net.ParseIP(source)}
+		tcpSource = &net.TCPAddr{IP: net.ParseIP(source)}
+		udpSource = &net.UDPAddr{IP: net.ParseIP(source)}
 	}
 	failures := make([]error, len(destinations))
 	var all sync.WaitGroup
@@ -336,7 +339,8 @@ func (w *world) reachesNone(from *netnstest.Namespace, source string, destinatio
 		all.Go(func() {
 			mark := rand.Text()
 			udp, err := from.Dial("udp", udpSource, to, patience)
-			if failures[i] = err; err != nil {
+			failures[i] = err
+			if err != nil {
 				return
 			}
 			defer udp.Close()
@@ -351,7 +355,8 @@ func (w *world) reachesNone(from *netnstest.Namespace, source string, destinatio
 			}
 		})
 	}
-	if all.Wait(); errors.Join(failures...) != nil {
+	all.Wait()
+	if errors.Join(failures...) != nil {
 		w.t.Error(errors.Join(failures...))
 	}
 }

@@ -15,16 +15,23 @@ func Addresses() (list []netip.Prefix, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, a := range all {
 		address := addressOf(a)
 		if !address.IsGlobalUnicast() || isFloating(a) {
 			continue
 		}
-		if link, err := netlink.LinkByIndex(a.LinkIndex); err == nil && !strings.HasPrefix(link.Attrs().Name, Prefix) && !isMarked(link) {
-			bits, _ := a.Mask.Size()
-			list = append(list, netip.PrefixFrom(address, bits))
+		link, err := netlink.LinkByIndex(a.LinkIndex)
+		if err != nil {
+			continue
 		}
+		if strings.HasPrefix(link.Attrs().Name, Prefix) || isMarked(link) {
+			continue
+		}
+		bits, _ := a.Mask.Size()
+		list = append(list, netip.PrefixFrom(address, bits))
 	}
+
 	slices.SortFunc(list, netip.Prefix.Compare)
 	return slices.Compact(list), nil
 }
@@ -35,7 +42,9 @@ func Uplinks(limit int) (names []string, err error) {
 	all, err := Dump(netlink.LinkList)
 	for _, link := range all {
 		a := link.Attrs()
-		if !slices.Contains([]string{"tuntap", "macvtap", "ifb"}, link.Type()) && (link.Type() != "veth" || a.MasterIndex == 0) && a.Name != "lo" {
+		ofGuest := slices.Contains([]string{"tuntap", "macvtap", "ifb"}, link.Type())
+		ofContainer := link.Type() == "veth" && a.MasterIndex != 0
+		if !ofGuest && !ofContainer && a.Name != "lo" {
 			names = append(names, a.Name)
 		}
 	}
@@ -50,17 +59,24 @@ func Routes() (list []string, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	own := map[int]bool{}
 	links, err := Dump(netlink.LinkList)
 	for _, link := range links {
 		own[link.Attrs().Index] = isMarked(link)
 	}
+
 	for _, r := range all {
-		// VPNs cover the default route with two halves.
-		if p, err := netip.ParsePrefix(r.Dst.String()); err == nil && p.Bits() > 1 && p.Addr().IsGlobalUnicast() && !own[r.LinkIndex] {
+		p, err := netip.ParsePrefix(r.Dst.String())
+		if err != nil || own[r.LinkIndex] {
+			continue
+		}
+		isDefault := p.Bits() <= 1 // VPNs cover the default route with two halves
+		if !isDefault && p.Addr().IsGlobalUnicast() {
 			list = append(list, p.String())
 		}
 	}
+
 	slices.Sort(list)
 	return slices.Compact(list), err
 }

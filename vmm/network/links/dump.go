@@ -13,7 +13,8 @@ const dumpTries = 20
 // new tap or container, so Dump repeats it.
 func Dump[T any](list func() ([]T, error)) (all []T, err error) {
 	for range dumpTries {
-		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
+		all, err = list()
+		if !errors.Is(err, netlink.ErrDumpInterrupted) {
 			break
 		}
 	}

@@ -11,7 +11,8 @@ func TestDumpIsRepeatedAfterAnInterruption(t *testing.T) {
 	for interruptions, want := range map[int]error{0: nil, dumpTries - 1: nil, dumpTries: netlink.ErrDumpInterrupted} {
 		calls := 0
 		_, err := Dump(func() ([]int, error) {
-			if calls++; calls <= interruptions {
+			calls++
+			if calls <= interruptions {
 				return nil, netlink.ErrDumpInterrupted
 			}
 			return nil, nil

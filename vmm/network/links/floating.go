@@ -17,7 +17,9 @@ import (
 
 func isFloating(a netlink.Addr) bool {
 	bits, size := a.Mask.Size()
-	return bits == size && a.Flags&unix.IFA_F_DEPRECATED != 0 && a.Flags&unix.IFA_F_NOPREFIXROUTE != 0 && uint32(a.ValidLft) <= netplan.FloatingLifetimeSeconds
+	const flags = unix.IFA_F_DEPRECATED | unix.IFA_F_NOPREFIXROUTE
+	expiresSoon := uint32(a.ValidLft) <= netplan.FloatingLifetimeSeconds
+	return bits == size && a.Flags&flags == flags && expiresSoon
 }
 
 func addressOf(a netlink.Addr) netip.Addr {
@@ -51,24 +53,34 @@ func LinkFor(floating netip.Addr) (*net.Interface, error) {
 	if err != nil {
 		return nil, err
 	}
-	index, longest := 0, -1
+
+	index := 0
+	longest := -1
 	for _, a := range all {
-		switch bits, _ := a.Mask.Size(); {
-		case isFloating(a):
-		case addressOf(a) == floating:
+		if isFloating(a) {
+			continue
+		}
+		if addressOf(a) == floating {
 			return nil, errors.New("this machine has it as its own address")
-		case bits > longest && netip.PrefixFrom(addressOf(a), bits).Contains(floating):
-			index, longest = a.LinkIndex, bits
+		}
+		bits, _ := a.Mask.Size()
+		if bits > longest && netip.PrefixFrom(addressOf(a), bits).Contains(floating) {
+			index = a.LinkIndex
+			longest = bits
 		}
 	}
 	if index == 0 {
 		return nil, errors.New("no interface is in its subnet")
 	}
+
 	link, err := net.InterfaceByIndex(index)
-	if err == nil && link.Flags&net.FlagRunning == 0 {
+	if err != nil {
+		return nil, err
+	}
+	if link.Flags&net.FlagRunning == 0 {
 		return nil, fmt.Errorf("the interface %s is down", link.Name)
 	}
-	return link, err
+	return link, nil
 }
 
 // RenewFloating adds a floating address to the link with an index, or restarts its lifetime.

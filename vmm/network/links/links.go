@@ -46,8 +46,8 @@ func New(dir, identity string) *Links { return &Links{dir, shortHash(4, "host", 
 type Plug struct {
 	// Index of the interface, below 10.
 	Index int
-	// Bridge is the bridge to attach to. Without one, the tap stays down until the router sets it up. Address is the host's address with its prefix length, for
-	// a bridge that this package creates.
+	// Bridge is the bridge to attach to. Without one, the tap stays down until the router sets it up.
+	// Address is the host's address with its prefix length, for a bridge that this package creates.
 	Bridge, Address string
 	// Receive and Send limit the traffic to and from the guest.
 	Receive, Send Rate
@@ -60,6 +60,8 @@ const (
 	bridgePrefix = "bb"
 	ifbPrefix    = "blf"
 	mark         = "blixard" // a bridge's alias
+	// tapNameLength includes the index of the interface, which is the last character.
+	tapNameLength = 15
 	// MaxPlugs is the largest number of interfaces of a VM.
 	MaxPlugs = 10
 )
@@ -90,12 +92,14 @@ func (l *Links) Plug(uid string, plugs []Plug, owner *shim.User) error {
 		if err := l.removeTaps(uid); err != nil {
 			return err
 		}
+
 		for _, p := range plugs {
 			stepHook("bridge")
 			b, err := l.ensureBridge(p)
 			if err != nil {
 				return fmt.Errorf("bridge %s: %w", p.Bridge, err)
 			}
+
 			stepHook("tap")
 			name := l.Tap(uid, p.Index)
 			if err := l.createTap(name, uid, b, owner); err != nil {
@@ -127,18 +131,21 @@ func (l *Links) Sweep(uids []string) error {
 		for _, uid := range uids {
 			known[l.tapNamePrefix(uid)] = true
 		}
+
 		all, err := Dump(netlink.LinkList)
 		if err != nil {
 			return err
 		}
 		var errs []error
 		for _, link := range all {
-			name := link.Attrs().Name
-			if tap := tapOf(link); strings.HasPrefix(tap, tapPrefix+l.host) && len(name) == 15 && !known[tap[:14]] {
+			tap := tapOf(link)
+			ofThisDaemon := strings.HasPrefix(tap, tapPrefix+l.host) && len(link.Attrs().Name) == tapNameLength
+			if ofThisDaemon && !known[tap[:tapNameLength-1]] {
 				errs = append(errs, netlink.LinkDel(link))
 			}
 		}
-		return errors.Join(append(errs, l.removeUnusedBridges())...)
+		errs = append(errs, l.removeUnusedBridges())
+		return errors.Join(errs...)
 	})
 }
 
@@ -149,12 +156,13 @@ func (l *Links) Check() error {
 		if err := l.createTap(l.Tap(uid, 0), uid, nil, nil); err != nil {
 			return fmt.Errorf("create a tap: %w", err)
 		}
-		err := l.removeTaps(uid)
+		removeErr := l.removeTaps(uid)
+
 		b := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: l.temporaryBridgeName()}}
-		if e := netlink.LinkAdd(b); e != nil {
-			return fmt.Errorf("create a bridge: %w", e)
+		if err := netlink.LinkAdd(b); err != nil {
+			return fmt.Errorf("create a bridge: %w", err)
 		}
-		return errors.Join(err, netlink.LinkDel(b))
+		return errors.Join(removeErr, netlink.LinkDel(b))
 	})
 }
 
@@ -173,7 +181,8 @@ func (l *Links) Traffic(uid string, taps int) (received, sent uint64) {
 		}
 		taps--
 		if s := link.Attrs().Statistics; s != nil { // what the host sends, the guest receives
-			received, sent = received+s.TxBytes, sent+s.RxBytes
+			received += s.TxBytes
+			sent += s.RxBytes
 		}
 	}
 	return received, sent
@@ -195,11 +204,13 @@ func (l *Links) withLock(do func() error) error {
 		return err
 	}
 	defer f.Close()
+
 	network, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
 		return err
 	}
 	defer network.Close()
+
 	for _, lock := range []*os.File{f, network} {
 		if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
 			return &os.PathError{Op: "lock", Path: lock.Name(), Err: err}
@@ -214,31 +225,39 @@ func (l *Links) ensureBridge(p Plug) (netlink.Link, error) {
 		return nil, nil
 	}
 	link, err := netlink.LinkByName(p.Bridge)
-	if err == nil {
-		if link.Type() != "bridge" {
-			return nil, fmt.Errorf("the interface exists, and is not a bridge (%s): use another name for the network's bridge", link.Type())
-		}
-		if isMarked(link) {
-			if err := addAddress(link, p.Address); err != nil {
-				return nil, err
-			}
-		}
-		return link, netlink.LinkSetUp(link)
+	if errors.As(err, new(netlink.LinkNotFoundError)) {
+		return l.createBridge(p)
 	}
-	if !errors.As(err, new(netlink.LinkNotFoundError)) {
+	if err != nil {
 		return nil, err
 	}
+
+	if link.Type() != "bridge" {
+		return nil, fmt.Errorf("the interface exists, and is not a bridge (%s): use another name for the network's bridge", link.Type())
+	}
+	if isMarked(link) {
+		if err := addAddress(link, p.Address); err != nil {
+			return nil, err
+		}
+	}
+	return link, netlink.LinkSetUp(link)
+}
+
+// createBridge marks the bridge before it gets its name. After a crash, an unmarked bridge would count as the operator's.
+func (l *Links) createBridge(p Plug) (netlink.Link, error) {
 	if err := l.removeTemporaryBridge(); err != nil {
 		return nil, err
 	}
+
 	// A bridge without a hardware address of its own takes a port's, and loses it
 	// with the port.
 	h := sha256.Sum256([]byte(p.Bridge + l.host))
 	attrs := netlink.LinkAttrs{Name: l.temporaryBridgeName(), HardwareAddr: net.HardwareAddr{2, h[0], h[1], h[2], h[3], h[4]}}
-	link = &netlink.Bridge{LinkAttrs: attrs}
+	link := &netlink.Bridge{LinkAttrs: attrs}
 	if err := netlink.LinkAdd(link); err != nil {
 		return nil, err
 	}
+
 	for _, step := range []func() error{
 		func() error { return netlink.LinkSetAlias(link, mark) },
 		func() error { return netlink.LinkSetName(link, p.Bridge) },
@@ -262,12 +281,14 @@ func addAddress(link netlink.Link, text string) error {
 	if err != nil {
 		return err
 	}
+
 	all, err := allAddresses(netlink.FAMILY_V4)
 	if err != nil {
 		return err
 	}
 	for _, other := range all {
-		if other.LinkIndex != link.Attrs().Index && (other.Contains(a.IP) || a.Contains(other.IP)) {
+		overlaps := other.Contains(a.IP) || a.Contains(other.IP)
+		if other.LinkIndex != link.Attrs().Index && overlaps {
 			name := "another interface"
 			if l, err := netlink.LinkByIndex(other.LinkIndex); err == nil {
 				name = l.Attrs().Name
@@ -276,6 +297,7 @@ func addAddress(link netlink.Link, text string) error {
 				other.IPNet, name, text)
 		}
 	}
+
 	if err := netlink.AddrAdd(link, a); err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("address %s: %w", text, err)
 	}
@@ -289,11 +311,13 @@ func (l *Links) createTap(name, uid string, bridge netlink.Link, owner *shim.Use
 		Flags: netlink.TUNTAP_NO_PI | netlink.TUNTAP_VNET_HDR,
 	}
 	if owner != nil {
-		t.Owner, t.Group = owner.UID, owner.GID
+		t.Owner = owner.UID
+		t.Group = owner.GID
 	}
 	if err := netlink.LinkAdd(t); err != nil {
 		return err
 	}
+
 	stepHook("tap made")
 	if err := netlink.LinkSetAlias(t, mark+" "+uid); err != nil {
 		return err
@@ -301,6 +325,7 @@ func (l *Links) createTap(name, uid string, bridge netlink.Link, owner *shim.Use
 	if bridge == nil {
 		return nil
 	}
+
 	stepHook("tap marked")
 	if err := netlink.LinkSetMaster(t, bridge); err != nil {
 		return err
@@ -317,6 +342,7 @@ func (l *Links) removeTaps(uid string) error {
 		if i%2 == 1 { // after its tap, which leads to it
 			name = ifbName(name)
 		}
+
 		link, err := netlink.LinkByName(name)
 		if errors.As(err, new(netlink.LinkNotFoundError)) {
 			continue
@@ -333,6 +359,7 @@ func (l *Links) removeTaps(uid string) error {
 		removed = true
 		stepHook("tap removed")
 	}
+
 	if !removed {
 		return nil
 	}
@@ -349,9 +376,13 @@ func (l *Links) removeUnusedBridges() error {
 	for _, link := range all {
 		used[link.Attrs().MasterIndex] = true
 	}
+
 	errs := []error{l.removeTemporaryBridge()}
 	for _, link := range all {
-		if link.Type() == "bridge" && isMarked(link) && !used[link.Attrs().Index] && link.Attrs().Name != l.temporaryBridgeName() {
+		if link.Attrs().Name == l.temporaryBridgeName() { // removed above
+			continue
+		}
+		if link.Type() == "bridge" && isMarked(link) && !used[link.Attrs().Index] {
 			errs = append(errs, netlink.LinkDel(link))
 		}
 	}

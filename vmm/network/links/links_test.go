@@ -26,7 +26,8 @@ func TestMain(m *testing.M) {
 	}
 	left, _ := strconv.Atoi(words[1])
 	stepHook = func(string) {
-		if left--; left < 0 {
+		left--
+		if left < 0 {
 			unix.Kill(os.Getpid(), unix.SIGKILL)
 			select {}
 		}
@@ -129,7 +130,8 @@ func TestPlug(t *testing.T) {
 func TestOthersAreLeftAlone(t *testing.T) {
 	namespace(t)
 	dir := t.TempDir()
-	me, other := New(dir, "me"), New(dir, "other")
+	me := New(dir, "me")
+	other := New(dir, "other")
 	if err := other.Plug("1-1", twoPlugs[:1], nil); err != nil {
 		t.Fatal(err)
 	}
@@ -231,7 +233,8 @@ func TestKilledBetweenAnyTwoSteps(t *testing.T) {
 // Two daemons with directories of their own are on the same network: the one does not
 // tidy up what the other is just making.
 func TestOneAtATime(t *testing.T) {
-	a, b := New(t.TempDir(), "a"), New(t.TempDir(), "b")
+	a := New(t.TempDir(), "a")
+	b := New(t.TempDir(), "b")
 	inside := make(chan error, 1)
 	err := a.withLock(func() error {
 		go func() { inside <- b.withLock(func() error { return nil }) }()

@@ -22,13 +22,14 @@ type Rate struct{ BytesPerSecond, BurstBytes uint64 }
 
 const (
 	minBurst = 64 << 10 // the largest packet of a guest (GSO)
-	// A packet waits in the queue for at most 1/patience seconds.
+	// The queue holds a burst, and the traffic of 1/queueDivisor seconds.
 	queueDivisor = 10
 )
 
 // ifbName returns the name of a tap's ifb device.
 func ifbName(tap string) string { return ifbPrefix + strings.TrimPrefix(tap, tapPrefix) }
 
+// tapOf returns the name of a tap, also for its ifb device, and "" for any other link.
 func tapOf(link netlink.Link) string {
 	name := link.Attrs().Name
 	switch {
@@ -46,6 +47,7 @@ func limitTap(name, uid string, p Plug) error {
 	if err != nil {
 		return err
 	}
+
 	if p.Receive.BytesPerSecond > 0 {
 		stepHook("receive")
 		if err := addTokenBucket(tap, p.Receive); err != nil {
@@ -55,23 +57,27 @@ func limitTap(name, uid string, p Plug) error {
 	if p.Send.BytesPerSecond == 0 {
 		return nil
 	}
+
 	stepHook("ifb")
 	ifb := &netlink.Ifb{LinkAttrs: netlink.LinkAttrs{Name: ifbName(name), TxQLen: 1000}}
 	if err := netlink.LinkAdd(ifb); err != nil {
 		return fmt.Errorf("traffic from the VM: create an ifb device, which needs the kernel module ifb: %w", err)
 	}
+
 	stepHook("ifb created")
-	root, in := netlink.MakeHandle(1, 0), netlink.MakeHandle(0xffff, 0)
+	root := netlink.MakeHandle(1, 0)
+	ingress := netlink.MakeHandle(0xffff, 0)
 	for _, step := range []func() error{
 		func() error { return netlink.LinkSetAlias(ifb, mark+" "+uid) },
 		func() error { return addTokenBucket(ifb, p.Send) },
 		func() error { return netlink.LinkSetUp(ifb) },
 		func() error {
-			return netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: tap.Attrs().Index, Handle: in, Parent: netlink.HANDLE_INGRESS}})
+			attrs := netlink.QdiscAttrs{LinkIndex: tap.Attrs().Index, Handle: ingress, Parent: netlink.HANDLE_INGRESS}
+			return netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: attrs})
 		},
 		func() error {
 			return netlink.FilterAdd(&netlink.U32{
-				FilterAttrs: netlink.FilterAttrs{LinkIndex: tap.Attrs().Index, Parent: in, Priority: 1, Protocol: unix.ETH_P_ALL},
+				FilterAttrs: netlink.FilterAttrs{LinkIndex: tap.Attrs().Index, Parent: ingress, Priority: 1, Protocol: unix.ETH_P_ALL},
 				ClassId:     root, RedirIndex: ifb.Attrs().Index,
 			})
 		},

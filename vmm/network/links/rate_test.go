@@ -34,12 +34,13 @@ func TestRatesHold(t *testing.T) {
 		{"free", "free2", false}, {"sends", "free", true}, {"free", "sends", false}, {"free", "receives", true}, {"receives", "free", false},
 	} {
 		const limit = rate*seconds + burst + 1600
-		got, holds := 0.0, false
+		got := 0.0
+		holds := false
 		for tries := 0; tries < 5 && !holds; tries++ { // a busy machine may stall a measurement
 			drain(taps[c.to])
 			got = float64(send(t, taps[c.from], taps[c.to], seconds*float64(time.Second)))
-			holds = c.bound && got <= limit*1.05 && got >= rate*seconds/2 || !c.bound && got >= 2*limit // it sends 8 times the bound
-			time.Sleep(200 * time.Millisecond)                                                          // for what still waits in a queue
+			holds = (c.bound && got <= limit*1.05 && got >= rate*seconds/2) || (!c.bound && got >= 2*limit) // it sends 8 times the bound
+			time.Sleep(200 * time.Millisecond)                                                              // for what still waits in a queue
 		}
 		if !holds {
 			t.Errorf("from %s to %s: %.0f bytes; a bound of %.0f applies: %t", c.from, c.to, got, limit, c.bound)
@@ -77,7 +78,9 @@ func send(t *testing.T, from, to int, d float64) (bytes int) {
 		0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0xb1, 0, 0, 0, 9, 0x88, 0xb5, // to all, of a kind for experiments
 	})
 	buf := make([]byte, 1<<16)
-	for begin, sent := time.Now(), 0; ; {
+	begin := time.Now()
+	sent := 0
+	for {
 		gone := float64(time.Since(begin))
 		if gone > d {
 			return bytes

@@ -29,25 +29,43 @@ func List() (list []Listener, err error) {
 		return nil, err
 	}
 	defer conn.Close()
-	for protocol, state := range map[netplan.Protocol]int{netplan.TCP: unix.BPF_TCP_LISTEN, netplan.UDP: unix.BPF_TCP_CLOSE} {
-		for family, length := range map[byte]int{unix.AF_INET: 4, unix.AF_INET6: 16} {
-			// The layouts are inet_diag_req_v2 and inet_diag_msg: see sock_diag(7).
-			request := make([]byte, 56)
-			request[0], request[1] = family, byte(protocol)
-			binary.NativeEndian.PutUint32(request[4:], 1<<state)
-			header := netlink.Header{Type: unix.SOCK_DIAG_BY_FAMILY, Flags: netlink.Request | netlink.Dump}
-			answers, err := conn.Execute(netlink.Message{Header: header, Data: request})
-			if err != nil && (family == unix.AF_INET || !errors.Is(err, unix.ENOENT)) {
+
+	waitingStates := map[netplan.Protocol]int{netplan.TCP: unix.BPF_TCP_LISTEN, netplan.UDP: unix.BPF_TCP_CLOSE}
+	addressSizes := map[byte]int{unix.AF_INET: 4, unix.AF_INET6: 16}
+	for protocol, state := range waitingStates {
+		for family, addressSize := range addressSizes {
+			answers, err := conn.Execute(dumpRequest(family, protocol, state))
+			lacksIPv6 := family == unix.AF_INET6 && errors.Is(err, unix.ENOENT)
+			if err != nil && !lacksIPv6 {
 				return nil, fmt.Errorf("list the sockets, which needs the kernel modules tcp_diag and udp_diag: %w", err)
 			}
-			for _, m := range answers {
-				address, _ := netip.AddrFromSlice(m.Data[8 : 8+length])
-				port := binary.BigEndian.Uint16(m.Data[4:])
-				list = append(list, Listener{protocol, netip.AddrPortFrom(address.Unmap(), port), binary.NativeEndian.Uint32(m.Data[68:])})
+			for _, answer := range answers {
+				list = append(list, parseListener(answer.Data, protocol, addressSize))
 			}
 		}
 	}
 	return list, nil
+}
+
+// dumpRequest returns an inet_diag_req_v2 for all sockets in a state: see sock_diag(7).
+func dumpRequest(family byte, protocol netplan.Protocol, state int) netlink.Message {
+	request := make([]byte, 56)
+	request[0] = family
+	request[1] = byte(protocol)
+	binary.NativeEndian.PutUint32(request[4:], 1<<state)
+	header := netlink.Header{Type: unix.SOCK_DIAG_BY_FAMILY, Flags: netlink.Request | netlink.Dump}
+	return netlink.Message{Header: header, Data: request}
+}
+
+// parseListener reads an inet_diag_msg: see sock_diag(7).
+func parseListener(message []byte, protocol netplan.Protocol, addressSize int) Listener {
+	address, _ := netip.AddrFromSlice(message[8 : 8+addressSize])
+	port := binary.BigEndian.Uint16(message[4:])
+	return Listener{
+		Protocol: protocol,
+		Address:  netip.AddrPortFrom(address.Unmap(), port),
+		Inode:    binary.NativeEndian.Uint32(message[68:]),
+	}
 }
 
 // Overlaps reports whether the listener would get packets that are sent to its port at an address. The
@@ -75,7 +93,7 @@ func (l Listener) Owner() string {
 	return Unknown
 }
 
-// OwnerOf describes the process that keeps others from listening at an address.
+// OwnerOf describes the process that keeps others from listening at an address, or returns [Unknown].
 func OwnerOf(protocol netplan.Protocol, at netip.AddrPort) string {
 	list, _ := List()
 	for _, l := range list {

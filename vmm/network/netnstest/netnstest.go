@@ -28,17 +28,20 @@ func New(t testing.TB) *Namespace {
 	if _, err := exec.LookPath("ip"); err != nil {
 		t.Skip("there is no ip: it is in iproute2")
 	}
+
 	n := &Namespace{t: t}
 	err := onOwnThread(func() (err error) {
-		if err = unix.Unshare(unix.CLONE_NEWNET); err == nil {
-			n.file, err = os.Open("/proc/thread-self/ns/net")
+		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+			return err
 		}
+		n.file, err = os.Open("/proc/thread-self/ns/net")
 		return err
 	})
 	if err != nil {
 		t.Skipf("only root can create network namespaces: %v", err)
 	}
 	t.Cleanup(func() { n.file.Close() })
+
 	// A new namespace copies the machine's IPv4 settings. Without duplicate address detection, IPv6 works at once.
 	n.Run("cd /proc/sys/net; echo 0 | tee ipv4/ip_forward ipv4/conf/*/forwarding ipv6/conf/*/accept_dad; ip link set lo up")
 	return n
@@ -50,6 +53,7 @@ func onOwnThread(f func() error) error {
 	go func() {
 		runtime.LockOSThread()
 		if unix.Gettid() == os.Getpid() {
+			// While this goroutine holds the main thread, the next one gets another.
 			defer runtime.UnlockOSThread()
 			result <- onOwnThread(f)
 			return
@@ -77,7 +81,8 @@ func (n *Namespace) Try(format string, args ...any) (output string, err error) {
 	script := fmt.Sprintf(format, args...)
 	err = n.Do(func() error {
 		out, err := exec.Command("sh", "-ec", script).CombinedOutput()
-		if output = strings.TrimSpace(string(out)); err != nil {
+		output = strings.TrimSpace(string(out))
+		if err != nil {
 			return fmt.Errorf("%s: %w: %s", script, err, output)
 		}
 		return nil
@@ -108,15 +113,21 @@ func (n *Namespace) Dial(network string, from net.Addr, to string, timeout time.
 func (n *Namespace) Listen(address string) (tcp net.Listener, udp net.PacketConn) {
 	n.t.Helper()
 	err := n.Do(func() (err error) {
-		if tcp, err = net.Listen("tcp", address); err == nil {
-			udp, err = net.ListenPacket("udp", address)
+		tcp, err = net.Listen("tcp", address)
+		if err != nil {
+			return err
 		}
+		udp, err = net.ListenPacket("udp", address)
 		return err
 	})
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	n.t.Cleanup(func() { tcp.Close(); udp.Close() })
+
+	n.t.Cleanup(func() {
+		tcp.Close()
+		udp.Close()
+	})
 	return tcp, udp
 }
 
@@ -144,6 +155,14 @@ func (l LAN) Add(number int) *Namespace {
 	return n
 }
 
-// Unplug drops all frames from and to a machine, which does not notice that. Plug undoes it.
-func (l LAN) Unplug(number int) { l.t.Helper(); l.Run("ip link set port%d nomaster", number) }
-func (l LAN) Plug(number int)   { l.t.Helper(); l.Run("ip link set port%d master switch", number) }
+// Unplug drops all frames from and to a machine, which does not notice that.
+func (l LAN) Unplug(number int) {
+	l.t.Helper()
+	l.Run("ip link set port%d nomaster", number)
+}
+
+// Plug undoes Unplug.
+func (l LAN) Plug(number int) {
+	l.t.Helper()
+	l.Run("ip link set port%d master switch", number)
+}

@@ -79,7 +79,8 @@ func NewHolder(node uint64) *Holder { return &Holder{node: node} }
 // Update passes all floating addresses of the table, and the end of the lease that is as new as they are.
 func (h *Holder) Update(now int64, rows []*logv1.FloatingAddress, leaseDeadline int64) (actions []HolderAction) {
 	old := h.claims
-	h.claims, h.leaseDeadline = nil, leaseDeadline
+	h.claims = nil
+	h.leaseDeadline = leaseDeadline
 	for _, row := range rows {
 		address, err := netip.ParseAddr(row.Address)
 		if row.NodeId != h.node || err != nil {
@@ -90,8 +91,11 @@ func (h *Holder) Update(now int64, rows []*logv1.FloatingAddress, leaseDeadline 
 			c = old[i]
 			old = slices.Delete(old, i, i+1)
 		}
-		c.verified, h.claims = row.Verified, append(h.claims, c)
+		c.verified = row.Verified
+		h.claims = append(h.claims, c)
 	}
+
+	// The claims that remain in old are no longer assigned to this host.
 	for _, c := range old {
 		actions = append(actions, c.release()...)
 	}
@@ -111,16 +115,21 @@ func (h *Holder) Tick(now int64, configured []netip.Addr) (actions []HolderActio
 			actions = append(actions, HolderAction{Release, a})
 		}
 	}
+
+	hasLease := h.hasLease(now)
 	for _, c := range h.claims {
 		c.held = c.verified && slices.Contains(configured, c.address)
 		switch {
-		case !c.verified:
-		case c.held:
-			actions = append(actions, c.keep(h.hasLease(now))...)
-		case h.hasLease(now) || c.unanswered >= h.patience():
+		case !c.verified: // only probed, because the address may belong to another machine
+		case c.held: // also without a lease, so that the address survives a failure of the servers
+			actions = append(actions, c.keep(hasLease)...)
+		case hasLease || c.unanswered >= h.patience():
 			actions = append(actions, c.take()...)
 		}
-		if c.verified && !h.hasLease(now) || !c.verified && !c.isProbed() {
+
+		mayHaveSuccessor := c.verified && !hasLease
+		awaitsResult := !c.verified && !c.isProbed()
+		if mayHaveSuccessor || awaitsResult {
 			c.unanswered++
 			actions = append(actions, HolderAction{Probe, c.address})
 		} else if c.verified {
@@ -136,7 +145,13 @@ func (h *Holder) Answer(now int64, address netip.Addr, mac string) []HolderActio
 	if c == nil {
 		return nil
 	}
-	if c.unanswered, c.usedBy, c.age = 0, mac, 0; h.hasLease(now) {
+
+	c.unanswered = 0
+	c.usedBy = mac
+	c.age = 0 // a host that keeps the address defends it with a new burst
+
+	// Without a lease, the answer may come from a successor, and both hosts would serve the address.
+	if h.hasLease(now) {
 		return nil
 	}
 	return c.release()
@@ -144,8 +159,13 @@ func (h *Holder) Answer(now int64, address netip.Addr, mac string) []HolderActio
 
 // Fail passes an action that has failed. A probe that was not sent proves nothing.
 func (h *Holder) Fail(a HolderAction) {
-	if c := h.find(a.Address); c != nil {
-		c.unanswered, c.held = 0, c.held && a.Verb != Renew
+	c := h.find(a.Address)
+	if c == nil {
+		return
+	}
+	c.unanswered = 0
+	if a.Verb == Renew {
+		c.held = false
 	}
 }
 
@@ -186,13 +206,16 @@ func (h *Holder) find(a netip.Addr) *claim {
 func (c *claim) isProbed() bool { return c.usedBy != "" || c.unanswered > probes }
 
 func (c *claim) take() []HolderAction {
-	c.held, c.age = true, 1
+	c.held = true
+	c.age = 1
 	return []HolderAction{{Renew, c.address}, {Announce, c.address}}
 }
 
 func (c *claim) keep(hasLease bool) []HolderAction {
 	actions := []HolderAction{{Renew, c.address}}
-	if c.age++; c.age <= burst || hasLease && c.age%refreshTicks == 0 {
+	c.age++
+	refreshIsDue := hasLease && c.age%refreshTicks == 0
+	if c.age <= burst || refreshIsDue {
 		actions = append(actions, HolderAction{Announce, c.address})
 	}
 	return actions

@@ -28,7 +28,7 @@ func newHost(t *testing.T, node uint64) *host {
 // do carries out actions, and returns them as letters.
 func (h *host) do(actions []netplan.HolderAction) (letters string) {
 	for _, a := range actions {
-		h.holds = a.Verb == netplan.Renew || h.holds && a.Verb != netplan.Release
+		h.holds = a.Verb == netplan.Renew || (h.holds && a.Verb != netplan.Release)
 		letters += map[netplan.HolderVerb]string{netplan.Renew: "+", netplan.Release: "-", netplan.Announce: "A", netplan.Probe: "P"}[a.Verb]
 	}
 	return letters
@@ -42,7 +42,8 @@ func (h *host) assign(verified bool, leaseTicks int64) string {
 func (h *host) ticks(n int) (each []string) {
 	for range n {
 		var configured []netip.Addr
-		if h.now++; h.holds {
+		h.now++
+		if h.holds {
 			configured = append(configured, address)
 		}
 		each = append(each, h.do(h.Tick(h.now, configured)))
@@ -120,7 +121,8 @@ func TestHolderWithoutLeaseYieldsAtFirstAnswer(t *testing.T) {
 func TestHostProbesBeforeItTakesExpiredAddress(t *testing.T) {
 	h := newHost(t, 5)
 	h.assign(true, 15)
-	h.now, h.holds = 60, false
+	h.now = 60
+	h.holds = false
 	h.want(h.ticks(2), "[P P]")
 }
 

@@ -17,7 +17,8 @@ type Member struct {
 // AddressesFor returns the IPv4 and the IPv6 address for one of the member's names. A replica has its own addresses
 // only under a name that is neither that of its service nor an alias.
 func (m Member) AddressesFor(label string) [2]string {
-	i, matches := m.Interface, func(name string) bool { return strings.EqualFold(name, label) }
+	i := m.Interface
+	matches := func(name string) bool { return strings.EqualFold(name, label) }
 	if i.ServiceAddress != "" && (matches(ServiceLabel(m.VM)) || slices.ContainsFunc(i.Aliases, matches)) {
 		return [2]string{i.ServiceAddress, i.ServiceAddress6}
 	}
@@ -61,7 +62,9 @@ func (x index[K]) update(key K, m Member, d direction) {
 		at, _ := slices.BinarySearchFunc(list, m, func(a, b Member) int { return strings.Compare(a.Interface.Mac, b.Interface.Mac) })
 		list = slices.Insert(list, at, m)
 	}
-	if x[key] = list; len(list) == 0 {
+
+	x[key] = list
+	if len(list) == 0 {
 		delete(x, key)
 	}
 }

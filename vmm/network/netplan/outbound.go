@@ -32,15 +32,30 @@ var privateRanges = parsePrefixes("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16
 func (t *Table) MayLeave(network string, protocol Protocol, to netip.AddrPort) bool {
 	address := to.Addr().Unmap()
 	contains := func(p netip.Prefix) bool { return p.Contains(address) }
-	switch n, routed := t.Network(network); {
-	case !routed || n.Internal || slices.ContainsFunc(closedRanges, contains) || t.Plan.Bridged.Has(address):
+	source, routed := t.Network(network)
+	if !routed || source.Internal {
 		return false
-	case containsFunc(&t.Plan.Networks, func(n Network) bool { return contains(n.Prefix) || contains(n.Prefix6) }):
+	}
+	if slices.ContainsFunc(closedRanges, contains) {
 		return false
-	case t.Plan.Nodes.Has(address):
+	}
+
+	// The host's address must not become a way into another network of the cluster.
+	if t.Plan.Bridged.Has(address) {
+		return false
+	}
+	if containsFunc(&t.Plan.Networks, func(n Network) bool { return contains(n.Prefix) || contains(n.Prefix6) }) {
+		return false
+	}
+
+	if t.Plan.Nodes.Has(address) {
 		return t.AllowsHostPort(network, protocol, to.Port())
 	}
-	return !t.Plan.BlockLAN || !slices.ContainsFunc(privateRanges, contains) && !containsFunc(&t.Plan.Subnets, contains)
+	if !t.Plan.BlockLAN {
+		return true
+	}
+	inLAN := slices.ContainsFunc(privateRanges, contains) || containsFunc(&t.Plan.Subnets, contains)
+	return !inLAN
 }
 
 // OffersPortsAt reports whether this host leads its guests from a node's address to the published ports. A host could
@@ -49,7 +64,10 @@ func (t *Table) OffersPortsAt(address netip.Addr) bool {
 	if t.Plan.Advertised.Has(address) || t.Plan.Floating.Has(address) {
 		return true
 	}
-	return t.Plan.Nodes.Has(address) && slices.ContainsFunc(t.peers.byKey[t.self].GetAddresses(), func(own string) bool {
+	if !t.Plan.Nodes.Has(address) {
+		return false
+	}
+	return slices.ContainsFunc(t.peers.byKey[t.self].GetAddresses(), func(own string) bool {
 		subnet, _ := netip.ParsePrefix(own)
 		return subnet.Contains(address)
 	})

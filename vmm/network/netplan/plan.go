@@ -92,7 +92,10 @@ func (r Ports) Contains(protocol Protocol, port uint16) bool {
 // All returns the ports in ascending order.
 func (r Ports) All() iter.Seq[uint16] {
 	return func(yield func(uint16) bool) {
-		for port := int(r.First); port <= int(r.Last) && yield(uint16(port)); port++ {
+		for port := int(r.First); port <= int(r.Last); port++ {
+			if !yield(uint16(port)) {
+				return
+			}
 		}
 	}
 }
@@ -180,6 +183,7 @@ func (t *Table) planNetwork(row *logv1.ClusterNetwork, d direction) {
 func (t *Table) planPeer(row *logv1.Peer, d direction) {
 	p := Peer{Node: row.NodeId, Address: parseAddress(row.TunnelAddress), Address6: parseAddress(row.TunnelAddress6)}
 	p.Root = row.Mode == logv1.NetworkMode_NETWORK_MODE_ROOT
+
 	host, port := splitAddress(row.Address)
 	advertised := t.resolved[host]
 	if a := parseAddress(host); a.IsValid() {
@@ -189,18 +193,21 @@ func (t *Table) planPeer(row *logv1.Peer, d direction) {
 		t.Plan.Nodes.count(a, d)
 		t.Plan.Advertised.count(a, d)
 	}
-	if port = cmp.Or(uint16(row.Port), port); len(advertised) > 0 && port != 0 {
+	port = cmp.Or(uint16(row.Port), port)
+	if len(advertised) > 0 && port != 0 {
 		p.Endpoint = netip.AddrPortFrom(advertised[0], port)
 	}
+
 	for _, text := range row.Addresses {
 		if a, err := netip.ParsePrefix(text); err == nil {
 			t.Plan.Nodes.count(a.Addr(), d)
 			t.Plan.Subnets.count(a.Masked(), d)
 		}
 	}
+
 	hasKey := copy(p.Key[:], row.PublicKey) == len(p.Key)
 	switch {
-	case !p.Address.Is4() || !p.Address6.Is6():
+	case !p.Address.Is4() || !p.Address6.Is6(): // the node has no tunnel addresses
 	case p.Node == t.self:
 		t.Plan.Self.count(p, d)
 	case hasKey:
@@ -217,20 +224,23 @@ func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
 			Address: parseAddress(i.Address), Address6: parseAddress(i.Address6), First: index == 0,
 		}
 		t.indexInterface(row, i, d)
-		if !g.Address.Is4() || !g.Address6.Is6() {
+		isRouted := g.Address.Is4() && g.Address6.Is6()
+		if !isRouted {
 			if g.Address.Is4() {
 				t.Plan.Bridged.count(g.Address, d)
 			}
 			continue
 		}
+
 		switch row.NodeId {
-		case 0:
+		case 0: // the VM has no host
 		case t.self:
 			t.Plan.Guests.count(g, d)
 		default:
 			t.Plan.Routes.count(Route{g.Address, row.NodeId}, d)
 			t.Plan.Routes.count(Route{g.Address6, row.NodeId}, d)
 		}
+
 		forwards := &t.Plan.Forwards
 		if row.PortsReleased {
 			forwards = &t.Plan.Released
@@ -238,6 +248,7 @@ func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
 		for _, f := range forwardsOf(Member{row, i}) {
 			forwards.count(f, d)
 		}
+
 		if i.ServiceAddress != "" {
 			t.services.members.update(row.Service, Member{row, i}, d)
 			t.services.touched[row.Service] = true
@@ -247,22 +258,26 @@ func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
 
 func forwardsOf(m Member) (list []Forward) {
 	for _, p := range m.Interface.Ports {
-		ports, ok := parsePorts(p.Protocol, p.HostPort, p.Count)
-		if _, fits := parsePorts(p.Protocol, p.GuestPort, p.Count); !ok || !fits {
+		ports, validOnHost := parsePorts(p.Protocol, p.HostPort, p.Count)
+		_, validInGuest := parsePorts(p.Protocol, p.GuestPort, p.Count)
+		if !validOnHost || !validInGuest {
 			continue
 		}
+
 		listen := []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()}
 		if p.Address != "" {
 			listen = []netip.Addr{parseAddress(p.Address)}
 		}
 		for _, a := range listen {
+			if !a.IsValid() {
+				continue
+			}
 			to := m.Interface.Address
 			if a.Is6() {
 				to = m.Interface.Address6
 			}
-			if a.IsValid() {
-				list = append(list, Forward{m.VM.Uid, a, ports, netip.AddrPortFrom(parseAddress(to), uint16(p.GuestPort)), m.VM.Service})
-			}
+			target := netip.AddrPortFrom(parseAddress(to), uint16(p.GuestPort))
+			list = append(list, Forward{UID: m.VM.Uid, Listen: a, Ports: ports, To: target, Service: m.VM.Service})
 		}
 	}
 	return list
@@ -280,7 +295,8 @@ func parseNetwork(row *logv1.ClusterNetwork) (n Network, routed bool) {
 	n = Network{Name: row.GetName(), Gateway: parseAddress(spec.GetGateway()), Internal: spec.GetInternal()}
 	n.Prefix, _ = netip.ParsePrefix(spec.GetCidr())
 	n.Prefix6, _ = netip.ParsePrefix(spec.GetCidr6())
-	return n, spec.GetBridge() == "" && n.Prefix.Addr().Is4() && n.Prefix6.Addr().Is6() && n.Gateway.Is4()
+	hasAddresses := n.Prefix.Addr().Is4() && n.Prefix6.Addr().Is6() && n.Gateway.Is4()
+	return n, spec.GetBridge() == "" && hasAddresses
 }
 
 func parsePorts(protocol blixardv1.Protocol, first, count uint32) (r Ports, ok bool) {

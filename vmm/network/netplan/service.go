@@ -84,8 +84,13 @@ type servicePlan struct {
 
 func newServices() services {
 	return services{
-		index[string]{}, map[uint64]bool{}, map[string]bool{}, map[string]servicePlan{},
-		map[Front][]netip.AddrPort{}, map[netip.Addr]Service{}, map[netip.Addr]Replica{},
+		members:      index[string]{},
+		suspect:      map[uint64]bool{},
+		touched:      map[string]bool{},
+		planned:      map[string]servicePlan{},
+		destinations: map[Front][]netip.AddrPort{},
+		byAddress:    map[netip.Addr]Service{},
+		replicas:     map[netip.Addr]Replica{},
 	}
 }
 
@@ -120,10 +125,12 @@ func (s *services) rankOf(vm *logv1.Endpoint) (r rank) {
 
 // planServices updates the entries of the touched services, and of those on a peer that has become suspect or responds again.
 func (t *Table) planServices(changed []*logv1.Peer) {
-	s, flipped := &t.services, map[uint64]bool{}
+	s := &t.services
+	flipped := map[uint64]bool{}
 	for _, p := range changed {
 		if p.Suspect != s.suspect[p.NodeId] {
-			s.suspect[p.NodeId], flipped[p.NodeId] = p.Suspect, true
+			s.suspect[p.NodeId] = p.Suspect
+			flipped[p.NodeId] = true
 		}
 	}
 	if len(flipped) > 0 {
@@ -134,6 +141,7 @@ func (t *Table) planServices(changed []*logv1.Peer) {
 			}
 		}
 	}
+
 	names := slices.Sorted(maps.Keys(s.touched))
 	for _, name := range names { // an address or a port may pass from one service to another
 		t.countService(s.planned[name], remove)
@@ -155,61 +163,73 @@ type contest struct {
 	winners []netip.AddrPort
 }
 
+// planService holds a contest at each front of one service, and returns the winners as choices.
 func (t *Table) planService(members []Member) (plan servicePlan) {
-	var fronts []Front
+	var fronts []Front // the keys of contests, in a fixed order
 	contests := map[Front]*contest{}
+	enter := func(f Front, service Service, to netip.AddrPort, r rank) {
+		c := contests[f]
+		if c == nil {
+			fronts = append(fronts, f)
+		}
+		if c == nil || r > c.best {
+			service.Waits = r == soon || r == unchecked
+			contests[f] = &contest{service: service, best: r, winners: []netip.AddrPort{to}}
+		} else if r == c.best {
+			c.winners = append(c.winners, to)
+		}
+	}
+
 	hasSeveral := slices.ContainsFunc(members, func(m Member) bool { return m.VM.Uid != members[0].VM.Uid })
 	for _, m := range members {
-		i, r := m.Interface, t.services.rankOf(m.VM)
-		if r == unchecked && hasSeveral { // only a single VM can be reached before it is healthy, like a container
-			r = soon
+		rankAtAddress := t.services.rankOf(m.VM)
+		if rankAtAddress == unchecked && hasSeveral { // only a single VM can be reached before it is healthy, like a container
+			rankAtAddress = soon
 		}
+		rankAtPorts := rankAtAddress
+		if rankAtPorts == unchecked { // only other guests may need a replica before it is healthy, for their own start
+			rankAtPorts = soon
+		}
+
+		i := m.Interface
 		for _, texts := range [][2]string{{i.Address, i.ServiceAddress}, {i.Address6, i.ServiceAddress6}} {
-			own, service := parseAddress(texts[0]), parseAddress(texts[1])
-			if !own.IsValid() || own.BitLen() != service.BitLen() {
+			own := parseAddress(texts[0])
+			service := Service{Address: parseAddress(texts[1]), Network: i.Network}
+			if !own.IsValid() || own.BitLen() != service.Address.BitLen() {
 				continue
 			}
-			enter := func(f Front, to netip.AddrPort, r rank) {
-				if contests[f] == nil {
-					fronts = append(fronts, f)
-				}
-				if c := contests[f]; c == nil || r > c.best {
-					contests[f] = &contest{Service{service, i.Network, r == soon || r == unchecked}, r, []netip.AddrPort{to}}
-				} else if r == c.best {
-					c.winners = append(c.winners, to)
-				}
-			}
-			enter(FrontAt(service), netip.AddrPortFrom(own, 0), r)
-			atPorts := r
-			if r == unchecked { // only other guests may need a replica before it is healthy, for their own start
-				atPorts = soon
-			}
+
+			enter(FrontAt(service.Address), service, netip.AddrPortFrom(own, 0), rankAtAddress)
 			for _, f := range forwardsOf(m) {
 				for port := range f.All() {
 					if f.To.Addr() == own && !m.VM.PortsReleased {
-						enter(f.Front(port), f.Target(port), atPorts)
+						enter(f.Front(port), service, f.Target(port), rankAtPorts)
 					}
 				}
 			}
 			plan.replicas = append(plan.replicas, Replica{
-				Address: own, Service: service, Local: m.VM.NodeId == t.self, Suspect: t.services.suspect[m.VM.NodeId],
+				Address: own, Service: service.Address, Local: m.VM.NodeId == t.self, Suspect: t.services.suspect[m.VM.NodeId],
 			})
 		}
 	}
+
 	for _, f := range fronts {
 		c := contests[f]
 		if c.best <= soon {
 			c.winners = []netip.AddrPort{netip.AddrPortFrom(c.service.Address, f.At.Port())}
 		}
-		if f.Protocol == 0 {
+		isServiceAddress := f.Protocol == 0
+		if isServiceAddress {
 			plan.addresses = append(plan.addresses, c.service)
 		}
 		for index, to := range c.winners {
-			plan.choices = append(plan.choices, Choice{f, index, len(c.winners), to})
+			plan.choices = append(plan.choices, Choice{Front: f, Index: index, Count: len(c.winners), To: to})
 		}
 	}
+
 	for index, r := range plan.replicas {
-		plan.replicas[index].Chosen = slices.Contains(contests[FrontAt(r.Service)].winners, netip.AddrPortFrom(r.Address, 0))
+		winners := contests[FrontAt(r.Service)].winners
+		plan.replicas[index].Chosen = slices.Contains(winners, netip.AddrPortFrom(r.Address, 0))
 	}
 	return plan
 }
@@ -231,7 +251,8 @@ func (t *Table) countService(plan servicePlan, d direction) {
 }
 
 func store[K comparable, V any](m map[K]V, key K, value V, d direction) {
-	if m[key] = value; d == remove {
+	m[key] = value
+	if d == remove {
 		delete(m, key)
 	}
 }

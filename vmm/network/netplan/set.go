@@ -42,8 +42,10 @@ func (s *Set[T]) count(entry T, d direction) {
 		s.rows = map[T]int{}
 	}
 	if s.added == nil {
-		s.added, s.removed = map[T]struct{}{}, map[T]struct{}{}
+		s.added = map[T]struct{}{}
+		s.removed = map[T]struct{}{}
 	}
+
 	s.rows[entry] += int(d)
 	switch n := s.rows[entry]; {
 	case n == 0:
@@ -63,4 +65,7 @@ func record[T comparable](entry T, changes, opposite map[T]struct{}) {
 	}
 }
 
-func (s *Set[T]) settle() { s.added, s.removed = nil, nil }
+func (s *Set[T]) settle() {
+	s.added = nil
+	s.removed = nil
+}

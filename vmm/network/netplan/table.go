@@ -40,7 +40,10 @@ func NewTable(self uint64) *Table {
 
 // Apply stores a change of the rows, and updates the plan.
 func (t *Table) Apply(change *logv1.NetworkTable) {
-	t.revision, t.config, t.Plan.BlockLAN = change.Revision, change.Config, change.Config.GetBlockLan()
+	t.revision = change.Revision
+	t.config = change.Config
+	t.Plan.BlockLAN = change.Config.GetBlockLan()
+
 	t.networks.apply(change.Full, change.RemovedNetworks, change.Networks)
 	t.peers.apply(change.Full, change.RemovedPeers, change.Peers)
 	t.endpoints.apply(change.Full, change.RemovedEndpoints, change.Endpoints)
@@ -86,9 +89,14 @@ type Handover struct{ Address, Previous netip.Addr }
 func (t *Table) Handovers() (list []Handover) {
 	for _, f := range t.floating.sorted() {
 		previous := t.peers.byKey[f.PreviousNodeId]
+		if f.NodeId != t.self || previous.GetSuspect() {
+			continue
+		}
+
+		floating := parseAddress(f.Address)
 		for _, text := range previous.GetAddresses() {
-			if own, _ := netip.ParsePrefix(text); f.NodeId == t.self && !previous.Suspect && own.Contains(parseAddress(f.Address)) {
-				list = append(list, Handover{parseAddress(f.Address), own.Addr()})
+			if subnet, _ := netip.ParsePrefix(text); subnet.Contains(floating) {
+				list = append(list, Handover{Address: floating, Previous: subnet.Addr()})
 				break
 			}
 		}
@@ -113,6 +121,8 @@ func (t *Table) Resolve(name string, addresses []netip.Addr) {
 		host, _ := splitAddress(p.Address)
 		return host != name
 	})
+
+	// A row must be removed with the addresses that it was added with.
 	for _, p := range named {
 		t.planPeer(p, remove)
 	}

@@ -42,7 +42,7 @@ func TestAddressBelongsToOneHost(t *testing.T) {
 	for node, want := range []struct{ guests, routes int }{0: {0, 0}, 1: {1, 0}, 2: {0, 2}, 3: {0, 2}} {
 		table.Apply(&logv1.NetworkTable{Endpoints: []*logv1.Endpoint{endpoint("db", 2, uint64(node))}})
 		p := &table.Plan
-		if p.Guests.Len() != want.guests || p.Routes.Len() != want.routes || node > 1 && !p.Routes.Has(netplan.Route{Address: addr("fd00:1::2"), Node: uint64(node)}) {
+		if p.Guests.Len() != want.guests || p.Routes.Len() != want.routes || (node > 1 && !p.Routes.Has(netplan.Route{Address: addr("fd00:1::2"), Node: uint64(node)})) {
 			t.Errorf("on node %d: guests %v, routes %v", node, slices.Collect(p.Guests.All()), slices.Collect(p.Routes.All()))
 		}
 	}
@@ -66,15 +66,20 @@ func TestForwards(t *testing.T) {
 				got = append(got, fmt.Sprint(f.Listen, port, f.Target(port)))
 			}
 		}
-		if slices.Sort(got); !slices.Equal(got, c.want) {
+		slices.Sort(got)
+		if !slices.Equal(got, c.want) {
 			t.Errorf("%v: got %q, want %q", c.port, got, c.want)
 		}
 	}
 }
 
 func TestMayLeave(t *testing.T) {
-	open, internal, named := network("default", 1), network("vault", 2), peer(3)
-	open.Spec.HostPorts, internal.Spec.Internal, named.Address = []*logv1.PortRange{{Port: 9100}}, true, "n3.example.org:7946"
+	open := network("default", 1)
+	internal := network("vault", 2)
+	named := peer(3)
+	open.Spec.HostPorts = []*logv1.PortRange{{Port: 9100}}
+	internal.Spec.Internal = true
+	named.Address = "n3.example.org:7946"
 	for _, c := range []struct {
 		network, to string
 		blockLAN    bool
@@ -137,9 +142,13 @@ func (f follower[T]) follow(t *rapid.T, changing, fresh *netplan.Set[T]) {
 func TestChangesLeadToPlanOfRows(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		table := netplan.NewTable(1)
-		routes, guests, peers := follower[netplan.Route]{}, follower[netplan.Guest]{}, follower[netplan.Peer]{}
-		forwards, subnets := follower[netplan.Forward]{}, follower[netip.Prefix]{}
-		name, node := rapid.SampledFrom([]string{"a", "b", "c"}), rapid.Uint64Range(0, 3)
+		routes := follower[netplan.Route]{}
+		guests := follower[netplan.Guest]{}
+		peers := follower[netplan.Peer]{}
+		forwards := follower[netplan.Forward]{}
+		subnets := follower[netip.Prefix]{}
+		name := rapid.SampledFrom([]string{"a", "b", "c"})
+		node := rapid.Uint64Range(0, 3)
 		t.Repeat(map[string]func(*rapid.T){
 			"apply": func(t *rapid.T) {
 				port := &blixardv1.PortForward{HostPort: rapid.Uint32Range(0, 2).Draw(t, "port"), GuestPort: 7}
@@ -159,11 +168,13 @@ func TestChangesLeadToPlanOfRows(t *testing.T) {
 				forwards.follow(t, &table.Plan.Forwards, &fresh.Plan.Forwards)
 				subnets.follow(t, &table.Plan.Subnets, &fresh.Plan.Subnets)
 				table.Plan.Settle()
-				if got, want := table.MembersNamed("default", "a"), fresh.MembersNamed("default", "a"); !reflect.DeepEqual(got, want) {
+				want := fresh.MembersNamed("default", "a")
+				if got := table.MembersNamed("default", "a"); !reflect.DeepEqual(got, want) {
 					t.Fatalf("the name a has %v, want %v", got, want)
 				}
-				if got, want := len(table.MembersNamed("default", "any")), len(table.Full().Endpoints); got != want {
-					t.Fatalf("the alias has %d VMs, want %d", got, want)
+				vms := len(table.Full().Endpoints)
+				if got := len(table.MembersNamed("default", "any")); got != vms {
+					t.Fatalf("the alias has %d VMs, want %d", got, vms)
 				}
 			},
 		})

@@ -69,10 +69,15 @@ func Open(cfg Config) (*Client, error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	c := &Client{cfg: cfg, wake: make(chan struct{}, 1), state: State{Table: netplan.NewTable(cfg.Node), Attachments: map[string]Attachment{}}}
+	c := &Client{
+		cfg:   cfg,
+		wake:  make(chan struct{}, 1),
+		state: State{Table: netplan.NewTable(cfg.Node), Attachments: map[string]Attachment{}},
+	}
 	if err := c.state.load(cfg.Dir); err != nil {
 		return nil, err
 	}
+
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.report(&logv1.HostNetwork{}, nil)
 	c.worker.Go(c.run)
@@ -107,6 +112,7 @@ func (c *Client) wakeWorker() {
 func (c *Client) Attach(uid string, list []Attachment) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	maps.DeleteFunc(c.state.Attachments, func(_ string, a Attachment) bool { return a.UID == uid })
 	for _, a := range list {
 		c.state.Attachments[a.MAC] = a
@@ -114,6 +120,7 @@ func (c *Client) Attach(uid string, list []Attachment) error {
 	if err := c.state.saveAttachments(c.cfg.Dir); err != nil {
 		return err
 	}
+
 	err := c.sync(true)
 	if err != nil { // the router may have died since the last call
 		err = c.sync(true)
@@ -130,6 +137,7 @@ func (c *Client) Detach(gone func(uid string) bool) error {
 	if len(kept) == len(c.state.Attachments) {
 		return nil
 	}
+
 	c.state.Attachments = kept
 	c.logProblem(c.sync(true))
 	return c.state.saveAttachments(c.cfg.Dir)
@@ -154,14 +162,17 @@ func (c *Client) Leave() error {
 	}
 	c.left = true
 	c.disconnect()
+
 	p, err := dialRouter(c.ctx, c.cfg.Dir)
-	if err != nil && hasRun(c.cfg.Dir) { // a router that has died has left its tables behind
-		p, err = startRouter(c.ctx, c.cfg.Dir, c.cfg.Cgroup, c.cfg.Identity)
-	} else if err != nil {
-		return forget(c.cfg.Dir)
-	}
 	if err != nil {
-		return err
+		if !hasRun(c.cfg.Dir) {
+			return forget(c.cfg.Dir)
+		}
+		// A router that has crashed has left its tables behind, and only another one can remove them.
+		p, err = startRouter(c.ctx, c.cfg.Dir, c.cfg.Cgroup, c.cfg.Identity)
+		if err != nil {
+			return err
+		}
 	}
 	defer p.close()
 	return errors.Join(p.leave(c.ctx), forget(c.cfg.Dir))
@@ -178,18 +189,21 @@ func (c *Client) Close() {
 }
 
 func (c *Client) keepSaved() {
-	for tick := time.Tick(checkInterval); ; c.saveTable() {
+	tick := time.Tick(checkInterval)
+	for {
 		select {
 		case <-c.ctx.Done():
 			return
 		case <-tick:
+			c.saveTable()
 		}
 	}
 }
 
 func (c *Client) run() {
 	c.check()
-	for tick := time.Tick(checkInterval); ; {
+	tick := time.Tick(checkInterval)
+	for {
 		select {
 		case <-c.ctx.Done():
 			return
@@ -215,23 +229,28 @@ func (c *Client) Reached() []uint64 {
 func (c *Client) check() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.router != nil {
 		if err := c.router.call(c.ctx, "Status", struct{}{}); err != nil && c.ctx.Err() == nil {
 			c.cfg.Log.Warn("the router has ended; starting another one", "error", err, "log", string(lastWords(c.cfg.Dir)))
 			c.disconnect()
 		}
 	}
+
 	report := &logv1.HostNetwork{}
 	err := c.sync(false)
-	if c.reached.Store(nil); err == nil && c.router != nil {
+	c.reached.Store(nil)
+	if err == nil && c.router != nil {
 		c.reached.Store(new(slices.Clone(c.router.status.Reached)))
-		if err = proto.Unmarshal(c.router.status.Report, report); c.router.status.Problem != "" {
+		err = proto.Unmarshal(c.router.status.Report, report)
+		if c.router.status.Problem != "" {
 			err = errors.New(c.router.status.Problem)
 		}
 		if !c.allHostsRoute() { // this router remains from earlier VMs, and a newer host has none that could answer
 			report.UnreachablePeers = nil
 		}
 	}
+
 	if c.ctx.Err() == nil {
 		c.logProblem(err)
 		c.report(report, err)
@@ -240,34 +259,64 @@ func (c *Client) check() {
 
 // sync applies the inbox to the table, and sends the router what it lacks. A router that is needed is started.
 func (c *Client) sync(attachmentsChanged bool) (err error) {
-	c.inboxMu.Lock()
-	changes, extended := c.inbox, c.leaseDeadline != c.state.LeaseDeadline
-	c.inbox, c.state.LeaseDeadline = nil, c.leaseDeadline
-	c.inboxMu.Unlock()
-	for _, change := range changes {
-		c.state.Table.Apply(change)
-		c.current, c.unsaved = true, true
-	}
-	c.state.Table.Plan.Settle()
+	changes, leaseExtended := c.applyInbox()
 	defer func() {
-		if revision := c.state.Table.Revision(); err == nil && c.current && revision != c.routed && c.cfg.Routed != nil {
-			c.routed = revision
-			c.cfg.Routed(revision)
+		if err == nil {
+			c.reportRouted()
 		}
 	}()
-	switch {
-	case c.left:
-		return nil
-	case c.router == nil:
-		if c.router, err = c.connect(); c.router == nil {
-			return err
-		}
-		if changes = nil; c.current || !c.router.status.HasTable { // the file can be older than a running router's table
-			changes = append(changes, c.state.Table.Full())
-		}
-	case len(changes) == 0 && !attachmentsChanged && (!extended || c.state.Table.Plan.Floating.Len() == 0):
+	if c.left {
 		return nil
 	}
+
+	if c.router != nil {
+		needsLease := leaseExtended && c.state.Table.Plan.Floating.Len() > 0 // only floating addresses depend on the lease
+		if len(changes) == 0 && !attachmentsChanged && !needsLease {
+			return nil
+		}
+		return c.sendUpdate(changes)
+	}
+
+	c.router, err = c.connect()
+	if c.router == nil {
+		return err
+	}
+	if !c.current && c.router.status.HasTable { // the file can be older than a running router's table
+		return c.sendUpdate(nil)
+	}
+	return c.sendUpdate([]*logv1.NetworkTable{c.state.Table.Full()})
+}
+
+// applyInbox moves the waiting changes and the newest lease into c.state.
+func (c *Client) applyInbox() (changes []*logv1.NetworkTable, leaseExtended bool) {
+	c.inboxMu.Lock()
+	changes = c.inbox
+	c.inbox = nil
+	leaseExtended = c.leaseDeadline != c.state.LeaseDeadline
+	c.state.LeaseDeadline = c.leaseDeadline
+	c.inboxMu.Unlock()
+
+	for _, change := range changes {
+		c.state.Table.Apply(change)
+		c.current = true
+		c.unsaved = true
+	}
+	c.state.Table.Plan.Settle()
+	return changes, leaseExtended
+}
+
+func (c *Client) reportRouted() {
+	if !c.current || c.cfg.Routed == nil {
+		return
+	}
+	if revision := c.state.Table.Revision(); revision != c.routed {
+		c.routed = revision
+		c.cfg.Routed(revision)
+	}
+}
+
+// sendUpdate disconnects after a failed call, so that the next sync replaces the lost changes with the full table.
+func (c *Client) sendUpdate(changes []*logv1.NetworkTable) error {
 	request := Request{Attachments: c.state.Attachments, LeaseDeadline: c.state.LeaseDeadline}
 	for _, change := range changes {
 		encoded, err := proto.Marshal(change)
@@ -276,6 +325,7 @@ func (c *Client) sync(attachmentsChanged bool) (err error) {
 		}
 		request.Changes = append(request.Changes, encoded)
 	}
+
 	if err := c.router.call(c.ctx, "Update", request); err != nil {
 		c.disconnect()
 		return fmt.Errorf("update the router: %w", err)
@@ -290,15 +340,17 @@ func (c *Client) connect() (*process, error) {
 		switch {
 		case p.status.Identity.Mode != c.cfg.Mode:
 			err = p.leave(c.ctx)
-		case root && p.status.Program != program():
+		case root && p.status.Program != program(): // connections live in the kernel, and survive the upgrade
 			err = p.kill(c.ctx)
 		default:
 			return p, nil
 		}
-		if p.close(); err != nil {
+		p.close()
+		if err != nil {
 			return nil, fmt.Errorf("replace the router: %w", err)
 		}
 	}
+
 	if !c.needsRouter() {
 		return nil, nil
 	}
@@ -338,15 +390,18 @@ func (c *Client) disconnect() {
 func (c *Client) saveTable() {
 	c.fileMu.Lock()
 	defer c.fileMu.Unlock()
+
 	var table *logv1.NetworkTable
 	c.mu.Lock()
 	if c.unsaved && !c.left {
-		table, c.unsaved = c.state.Table.Full(), false
+		table = c.state.Table.Full()
+		c.unsaved = false
 	}
 	c.mu.Unlock()
 	if table == nil {
 		return
 	}
+
 	if err := saveTable(c.cfg.Dir, table); err != nil {
 		c.cfg.Log.Warn("failed to store the network table", "error", err)
 	}

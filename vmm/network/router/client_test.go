@@ -20,7 +20,8 @@ func TestPeersWithoutRootNeedARouterOnlyForVMs(t *testing.T) {
 			Full: true, Networks: []*logv1.ClusterNetwork{network}, Peers: []*logv1.Peer{peer},
 			Endpoints: []*logv1.Endpoint{{Uid: "1-1", Name: "web", NodeId: node, Interfaces: []*logv1.EndpointInterface{vm}}},
 		})
-		if c.state.Table.Plan.Settle(); c.allHostsRoute() != want {
+		c.state.Table.Plan.Settle()
+		if c.allHostsRoute() != want {
 			t.Errorf("with a VM on node %d, allHostsRoute is not %t", node, want)
 		}
 	}

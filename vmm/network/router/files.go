@@ -16,18 +16,24 @@ import (
 // load reads the files that exist.
 func (s *State) load(dir string) error {
 	var table logv1.NetworkTable
-	for name, decode := range map[string]func([]byte) error{
+	decoders := map[string]func([]byte) error{
 		tableFile:       func(b []byte) error { return proto.Unmarshal(b, &table) },
 		attachmentsFile: func(b []byte) error { return json.Unmarshal(b, &s.Attachments) },
-	} {
-		b, err := os.ReadFile(filepath.Join(dir, name))
-		if err == nil {
-			err = decode(b)
+	}
+	for name, decode := range decoders {
+		path := filepath.Join(dir, name)
+		b, err := os.ReadFile(path)
+		if errors.Is(err, os.ErrNotExist) {
+			continue
 		}
-		if err != nil && !errors.Is(err, os.ErrNotExist) {
-			return fmt.Errorf("read %s: %w", filepath.Join(dir, name), err)
+		if err != nil {
+			return fmt.Errorf("read %s: %w", path, err)
+		}
+		if err := decode(b); err != nil {
+			return fmt.Errorf("read %s: %w", path, err)
 		}
 	}
+
 	s.Table.Apply(&table)
 	return nil
 }

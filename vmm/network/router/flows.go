@@ -56,14 +56,16 @@ func (c *Client) SendFlows(ctx context.Context, uid string, open func(context.Co
 	if len(flows) == 0 {
 		return err
 	}
+
 	to, err := open(ctx)
 	if err != nil {
 		return err
 	}
 	context.AfterFunc(ctx, func() { to.Close() })
-	if err = json.NewEncoder(to).Encode(flows); err == nil {
-		_, err = io.ReadFull(to, make([]byte, 1))
+	if err := json.NewEncoder(to).Encode(flows); err != nil {
+		return err
 	}
+	_, err = io.ReadFull(to, make([]byte, 1)) // the target confirms that it has stored the flows
 	return err
 }
 
@@ -72,14 +74,15 @@ func (c *Client) ReceiveFlows(ctx context.Context, uid string, from Stream) erro
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
 	context.AfterFunc(ctx, func() { from.Close() })
+
 	move := Move{UID: uid}
-	err := json.NewDecoder(io.LimitReader(from, maxMoveBytes)).Decode(&move.Flows)
-	if err == nil {
-		_, err = c.callForFlows(ctx, "ImportFlows", move)
+	if err := json.NewDecoder(io.LimitReader(from, maxMoveBytes)).Decode(&move.Flows); err != nil {
+		return err
 	}
-	if err == nil {
-		_, err = from.Write([]byte{1})
+	if _, err := c.callForFlows(ctx, "ImportFlows", move); err != nil {
+		return err
 	}
+	_, err := from.Write([]byte{1})
 	return err
 }
 
@@ -99,10 +102,12 @@ func (c *Client) callForFlows(ctx context.Context, method string, move Move) ([]
 func (s service) ExportFlows(move Move, status *Status) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	*status = *s.status.Load()
 	translator, ok := s.backend.(Translator)
-	if *status = *s.status.Load(); !ok {
+	if !ok {
 		return errors.New("the router is ending")
 	}
+
 	all, err := translator.Flows(s.state.Table)
 	status.Flows = flowsOf(s.state.Table, move.UID, all)
 	s.moves[move.UID] = status.Flows
@@ -113,19 +118,36 @@ func (s service) ExportFlows(move Move, status *Status) error {
 func (s service) ImportFlows(move Move, status *Status) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	*status, s.moves[move.UID] = *s.status.Load(), flowsOf(s.state.Table, move.UID, move.Flows)
+	*status = *s.status.Load()
+	s.moves[move.UID] = flowsOf(s.state.Table, move.UID, move.Flows)
 	return nil
 }
 
 // flowsOf keeps the flows that a VM can have opened. Another host could send any.
 func flowsOf(t *netplan.Table, uid string, all []Flow) []Flow {
-	return slices.DeleteFunc(all, func(f Flow) bool {
-		client, _ := t.MemberAt(f.Client.Addr())
-		service, found := t.ServiceAt(f.Service.Addr())
-		loops := f.Source.Addr() == service.Address && f.Replica.Addr() == f.Client.Addr()
-		return !found || client.VM.GetUid() != uid || client.Interface.GetNetwork() != service.Network || f.Client.Addr().Is4() != service.Address.Is4() ||
-			t.ReplicaAt(f.Replica.Addr()).Service != service.Address || f.Source.Addr() != f.Client.Addr() && !loops
-	})
+	return slices.DeleteFunc(all, func(f Flow) bool { return !canHaveOpened(t, uid, f) })
+}
+
+func canHaveOpened(t *netplan.Table, uid string, f Flow) bool {
+	client, _ := t.MemberAt(f.Client.Addr())
+	if client.VM.GetUid() != uid {
+		return false
+	}
+
+	service, found := t.ServiceAt(f.Service.Addr())
+	if !found || client.Interface.GetNetwork() != service.Network {
+		return false
+	}
+	if f.Client.Addr().Is4() != service.Address.Is4() {
+		return false
+	}
+	if t.ReplicaAt(f.Replica.Addr()).Service != service.Address {
+		return false
+	}
+
+	// The source is translated only for a replica that reaches itself. Any other source would be forged.
+	reachesItself := f.Source.Addr() == service.Address && f.Replica.Addr() == f.Client.Addr()
+	return f.Source.Addr() == f.Client.Addr() || reachesItself
 }
 
 // finishMoves replaces the flows of the guests that have left or arrived. The backend must not have routed them yet.
@@ -134,13 +156,18 @@ func (s *server) finishMoves() error {
 	if !ok || len(s.moves) == 0 {
 		return nil
 	}
+
 	var old, added []Flow
 	for g := range s.state.Table.Plan.Guests.Added() {
-		added, s.moves[g.UID] = append(added, s.moves[g.UID]...), nil
+		added = append(added, s.moves[g.UID]...)
+		s.moves[g.UID] = nil
 	}
 	for g := range s.state.Table.Plan.Guests.Removed() {
-		old, s.moves[g.UID] = append(old, s.moves[g.UID]...), nil
+		old = append(old, s.moves[g.UID]...)
+		s.moves[g.UID] = nil
 	}
+
+	// A move can still finish only while its VM is attached to this host, or is one of its guests.
 	kept := map[string][]Flow{}
 	for _, a := range s.state.Attachments {
 		if flows := s.moves[a.UID]; len(flows) > 0 {
@@ -152,7 +179,9 @@ func (s *server) finishMoves() error {
 			kept[g.UID] = flows
 		}
 	}
-	if s.moves = kept; len(old)+len(added) == 0 {
+	s.moves = kept
+
+	if len(old)+len(added) == 0 {
 		return nil
 	}
 	return translator.ReplaceFlows(old, added)

@@ -69,14 +69,18 @@ func endRouter(ctx context.Context, dir string, end func(*process, context.Conte
 	return end(p, ctx)
 }
 
+// peerOf returns the process at the other end of a socket, or nil if it is unknown.
 func peerOf(conn *net.UnixConn) (peer *os.Process) {
-	if raw, err := conn.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			if cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil && cred.Pid > 0 {
-				peer, _ = os.FindProcess(int(cred.Pid)) // never fails on Unix
-			}
-		})
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return nil
 	}
+	_ = raw.Control(func(fd uintptr) {
+		cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+		if err == nil && cred.Pid > 0 {
+			peer, _ = os.FindProcess(int(cred.Pid)) // never fails on Unix
+		}
+	})
 	return peer
 }
 
@@ -86,12 +90,14 @@ func startRouter(ctx context.Context, dir, cgroup string, identity Identity) (*p
 	if err != nil {
 		return nil, err
 	}
+
 	_ = os.Remove(filepath.Join(dir, logFile)) // the daemon has logged its end
 	log, err := os.OpenFile(filepath.Join(dir, logFile), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	defer log.Close()
+
 	cmd := &exec.Cmd{
 		Path:        "/proc/self/exe", // an upgrade may have replaced the file
 		Args:        []string{Name, dir},
@@ -107,14 +113,17 @@ func startRouter(ctx context.Context, dir, cgroup string, identity Identity) (*p
 			return nil, err
 		}
 		defer f.Close()
-		cmd.SysProcAttr.UseCgroupFD, cmd.SysProcAttr.CgroupFD = true, int(f.Fd())
+		cmd.SysProcAttr.UseCgroupFD = true
+		cmd.SysProcAttr.CgroupFD = int(f.Fd())
 	}
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
+
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	for timeout := time.After(callTimeout); ; {
+	timeout := time.After(callTimeout)
+	for {
 		if p, err := dialRouter(ctx, dir); err == nil {
 			return p, nil
 		}
@@ -141,6 +150,7 @@ func (p *process) call(ctx context.Context, method string, request any) error {
 	var status Status
 	done := make(chan error, 1)
 	go func() { done <- p.calls.Call("Router."+method, request, &status) }() // sending can block too
+
 	select {
 	case err := <-done:
 		if err == nil {

@@ -26,20 +26,29 @@ const routesInterval = 10 * time.Second
 
 // report completes the backend's report, and passes it on if it is new. problem may be nil.
 func (c *Client) report(r *logv1.HostNetwork, problem error) {
-	r.Mode, r.PublicKey, r.Port = c.cfg.Mode, tunnel.PublicKey(c.cfg.Key), uint32(c.state.Table.Port())
-	if r.Detail = cmp.Or(c.cfg.Detail, r.Detail); problem != nil {
+	r.Mode = c.cfg.Mode
+	r.PublicKey = tunnel.PublicKey(c.cfg.Key)
+	r.Port = uint32(c.state.Table.Port())
+
+	r.Detail = cmp.Or(c.cfg.Detail, r.Detail)
+	if problem != nil {
 		r.Detail, _, _ = strings.Cut(problem.Error(), "\n")
 	}
 	r.Detail = strings.ToValidUTF8(r.Detail[:min(len(r.Detail), maxDetail)], "")
-	r.Addresses, r.Routes = c.reported.GetAddresses(), c.reported.GetRoutes() // for a failed look
+
+	// The last addresses and routes remain if they can't be read now.
+	r.Addresses = c.reported.GetAddresses()
+	r.Routes = c.reported.GetRoutes()
 	if addresses, err := links.Addresses(); err == nil {
 		r.Addresses = sortedTexts(addresses[:min(len(addresses), maxAddresses)])
 	}
 	if time.Since(c.routesAt) > routesInterval || !slices.Equal(r.Addresses, c.reported.GetAddresses()) {
 		if routes, err := links.Routes(); err == nil {
-			r.Routes, c.routesAt = routes[:min(len(routes), maxRoutes)], time.Now()
+			r.Routes = routes[:min(len(routes), maxRoutes)]
+			c.routesAt = time.Now()
 		}
 	}
+
 	if !proto.Equal(r, c.reported) {
 		c.reported = r
 		c.cfg.Report(r)

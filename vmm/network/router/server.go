@@ -89,20 +89,29 @@ type server struct {
 
 // Serve runs a router in dir until it has left the host. The identity is read from input, as JSON.
 func Serve(dir string, input io.Reader, open func(Env) (Backend, error)) error {
-	s := &server{env: Env{Dir: dir, Log: slog.New(slog.NewTextHandler(os.Stderr, nil))}, left: make(chan error, 1), moves: map[string][]Flow{}}
+	s := &server{
+		env:   Env{Dir: dir, Log: slog.New(slog.NewTextHandler(os.Stderr, nil))},
+		left:  make(chan error, 1),
+		moves: map[string][]Flow{},
+	}
 	if err := json.NewDecoder(input).Decode(&s.env.Identity); err != nil {
 		return fmt.Errorf("read the identity: %w", err)
 	}
+
 	lock, err := lockDir(dir)
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
-	s.state.Table, s.env.View = netplan.NewTable(s.env.Node), s.view
+
+	s.state.Table = netplan.NewTable(s.env.Node)
+	s.env.View = s.view
 	s.status.Store(&Status{Identity: Identity{Node: s.env.Node, Mode: s.env.Mode}, Program: program()})
-	if s.backend, err = open(s.env); err != nil {
+	s.backend, err = open(s.env)
+	if err != nil {
 		return err
 	}
+
 	path := filepath.Join(dir, socketFile)
 	_ = os.Remove(path) // of a router that was killed
 	listener, err := net.Listen("unix", path)
@@ -110,6 +119,7 @@ func Serve(dir string, input io.Reader, open func(Env) (Backend, error)) error {
 		return err
 	}
 	defer listener.Close()
+
 	calls := rpc.NewServer()
 	if err := calls.RegisterName("Router", service{s}); err != nil {
 		return err
@@ -156,10 +166,12 @@ func (s *server) accept(listener net.Listener, calls *rpc.Server) {
 		conn, err := listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
-		} else if err != nil {
+		}
+		if err != nil {
 			time.Sleep(checkInterval) // too many open files
 			continue
 		}
+
 		s.daemons.Add(1)
 		go func() {
 			defer s.daemons.Add(-1)
@@ -169,17 +181,22 @@ func (s *server) accept(listener net.Listener, calls *rpc.Server) {
 }
 
 func (s *server) run(socket string) error {
-	needed := time.Now()
-	for tick := time.Tick(checkInterval); ; {
+	neededAt := time.Now()
+	tick := time.Tick(checkInterval)
+	for {
 		select {
 		case err := <-s.left:
 			return err
 		case <-tick:
 		}
-		if hasWork := s.check(); hasWork || s.daemons.Load() > 0 {
-			needed = time.Now()
+
+		hasWork := s.check()
+		if hasWork || s.daemons.Load() > 0 {
+			neededAt = time.Now()
 		}
-		if _, err := os.Stat(socket); errors.Is(err, os.ErrNotExist) || time.Since(needed) > idleLimit {
+		_, err := os.Stat(socket)
+		isDeleted := errors.Is(err, os.ErrNotExist)
+		if isDeleted || time.Since(neededAt) > idleLimit {
 			s.leave()
 		}
 	}
@@ -203,12 +220,14 @@ func (s *server) update(change func(*State)) error {
 	if s.backend == nil {
 		return errors.New("the router is ending")
 	}
+
 	s.tableMu.Lock()
 	change(&s.state)
 	s.tableMu.Unlock()
 	if s.state.Table.Revision() == 0 {
 		return nil // the tables of an earlier router are better than empty ones
 	}
+
 	if err := s.finishMoves(); err != nil {
 		s.env.Log.Warn("failed to take over the connections of a guest", "error", err)
 	}
@@ -225,9 +244,9 @@ func (s *server) check() (hasWork bool) {
 	defer s.mu.Unlock()
 	if s.backend != nil && s.status.Load().HasTable {
 		var report logv1.HostNetwork
-		err := s.backend.Check(s.state, &report)
-		encoded, invalid := proto.Marshal(&report)
-		s.publish(errors.Join(err, invalid), encoded)
+		checkErr := s.backend.Check(s.state, &report)
+		encoded, marshalErr := proto.Marshal(&report)
+		s.publish(errors.Join(checkErr, marshalErr), encoded)
 	}
 	return s.state.hasWork()
 }
@@ -241,6 +260,7 @@ func (s *server) publish(problem error, report []byte) {
 	if problem != nil {
 		status.Problem = problem.Error()
 	}
+
 	if status.Problem != old.Problem && problem != nil {
 		s.env.Log.Error("failed to set up the network; trying again", "error", problem)
 	}
@@ -266,19 +286,21 @@ func (s *server) resolveNames() {
 			if time.Since(resolvedAt[name]) < resolveInterval {
 				continue
 			}
+
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
 			cancel()
 			if err != nil {
 				continue // the last answer stays
 			}
+
 			for i := range found {
 				found[i] = found[i].Unmap()
 			}
 			slices.SortFunc(found, netip.Addr.Compare) // IPv4 first, and the same choice each time
 			resolvedAt[name] = time.Now()
-			if s.update(func(s *State) { s.Table.Resolve(name, found) }) != nil {
-				return
+			if err := s.update(func(state *State) { state.Table.Resolve(name, found) }); err != nil {
+				return // the router is ending
 			}
 		}
 	}
@@ -295,11 +317,13 @@ func (s service) Update(request Request, status *Status) error {
 			return err
 		}
 	}
+
 	err := s.update(func(state *State) {
 		for i := range changes {
 			state.Table.Apply(&changes[i])
 		}
-		state.Attachments, state.LeaseDeadline = request.Attachments, cmp.Or(request.LeaseDeadline, state.LeaseDeadline)
+		state.Attachments = request.Attachments
+		state.LeaseDeadline = cmp.Or(request.LeaseDeadline, state.LeaseDeadline)
 	})
 	*status = *s.status.Load()
 	return err

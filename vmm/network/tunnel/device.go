@@ -49,26 +49,29 @@ type userspaceDevice struct{ device *device.Device }
 // one path for all network namespaces.
 func (d userspaceDevice) Configure(c wgtypes.Config) error {
 	var b strings.Builder
-	line := func(wanted bool, format string, args ...any) {
-		if wanted {
-			fmt.Fprintf(&b, format+"\n", args...)
-		}
-	}
 	if c.PrivateKey != nil {
-		line(true, "private_key=%x", c.PrivateKey[:])
+		fmt.Fprintf(&b, "private_key=%x\n", c.PrivateKey[:])
 	}
 	if c.ListenPort != nil {
-		line(true, "listen_port=%d", *c.ListenPort)
+		fmt.Fprintf(&b, "listen_port=%d\n", *c.ListenPort)
 	}
-	line(c.ReplacePeers, "replace_peers=true")
+	if c.ReplacePeers {
+		b.WriteString("replace_peers=true\n")
+	}
+
 	for _, p := range c.Peers {
-		line(true, "public_key=%x", p.PublicKey[:])
-		line(p.Remove, "remove=true")
-		line(p.Endpoint != nil, "endpoint=%v", p.Endpoint)
+		fmt.Fprintf(&b, "public_key=%x\n", p.PublicKey[:])
+		if p.Remove {
+			b.WriteString("remove=true\n")
+		}
+		if p.Endpoint != nil {
+			fmt.Fprintf(&b, "endpoint=%v\n", p.Endpoint)
+		}
 		for _, allowed := range p.AllowedIPs {
-			line(true, "allowed_ip=%v", &allowed)
+			fmt.Fprintf(&b, "allowed_ip=%v\n", &allowed)
 		}
 	}
+
 	if err := d.device.IpcSet(b.String()); err != nil {
 		return err
 	}

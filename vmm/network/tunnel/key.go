@@ -20,9 +20,11 @@ func LoadKey(path string) ([32]byte, error) {
 			return key, err
 		}
 		return key, durable.WriteFile(path, []byte(key.String()+"\n"), 0o600)
-	} else if err != nil {
+	}
+	if err != nil {
 		return [32]byte{}, err
 	}
+
 	key, err := wgtypes.ParseKey(strings.TrimSpace(string(text)))
 	if err != nil {
 		return key, fmt.Errorf("%s is not a WireGuard key: delete the file to get a new key", path)

@@ -36,24 +36,35 @@ type Prober struct {
 func (p *Prober) NextRound(plan *netplan.Plan) (due []netip.Addr, unreachable []uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.round++
 	interval := uint64(max(minInterval, plan.Peers.Len()/probesPerRound))
 	next := make(map[netip.Addr]int, plan.Peers.Len())
 	answered := map[netip.Addr]bool{}
 	p.reached = nil
+
 	for peer := range plan.Peers.All() {
 		misses, known := p.misses[peer.Address]
+		answeredLastProbe := known && misses == 0
 		if misses >= maxMisses {
 			unreachable = append(unreachable, peer.Node)
-		} else if known && misses == 0 || p.answered[peer.Address] {
-			answered[peer.Address], p.reached = true, append(p.reached, peer.Node)
+		} else if answeredLastProbe || p.answered[peer.Address] {
+			answered[peer.Address] = true
+			p.reached = append(p.reached, peer.Node)
 		}
-		if !known || misses > 0 && misses < maxMisses || (p.round+peer.Node)%interval == 0 {
-			due, misses = append(due, peer.Address), misses+1
+
+		// A peer in doubt is probed in each round. The node id spreads the other probes over the interval.
+		inDoubt := misses > 0 && misses < maxMisses
+		hasTurn := (p.round+peer.Node)%interval == 0
+		if !known || inDoubt || hasTurn {
+			due = append(due, peer.Address)
+			misses++
 		}
 		next[peer.Address] = misses
 	}
-	p.misses, p.answered = next, answered
+
+	p.misses = next
+	p.answered = answered
 	slices.Sort(unreachable)
 	return due, unreachable[:min(len(unreachable), maxUnreachable)]
 }

@@ -35,19 +35,26 @@ func (t *Tunnel) Close() error { return t.device.Close() }
 // Update carries out the changes of the table's plan. The first call, and the first after an error, replace all peers.
 // The device listens only while the node has a port.
 func (t *Tunnel) Update(table *netplan.Table) error {
-	var change wgtypes.Config
-	if port := table.Port(); port == 0 {
+	port := table.Port()
+	if port == 0 {
 		t.synced = false
 		return nil
-	} else if !t.synced || port != t.port {
-		t.port, t.keys = port, map[uint64]wgtypes.Key{}
+	}
+
+	var change wgtypes.Config
+	if !t.synced || port != t.port {
+		t.port = port
+		t.keys = map[uint64]wgtypes.Key{}
 		change = wgtypes.Config{PrivateKey: &t.key, ListenPort: new(int(port)), ReplacePeers: true}
 	}
-	if change.Peers = t.changePeers(&table.Plan, change.ReplacePeers); len(change.Peers) == 0 && !change.ReplacePeers {
+	change.Peers = t.changePeers(&table.Plan, change.ReplacePeers)
+	if len(change.Peers) == 0 && !change.ReplacePeers {
 		return nil
 	}
+
 	err := t.device.Configure(change)
-	if t.synced = err == nil; err != nil {
+	t.synced = err == nil
+	if err != nil {
 		return fmt.Errorf("configure WireGuard on UDP port %d: %w", t.port, err)
 	}
 	return nil
@@ -57,31 +64,41 @@ func (t *Tunnel) Update(table *netplan.Table) error {
 // they can move it to another peer, and remove that.
 var sink = wgtypes.Key{1}
 
+// changePeers returns the changes for the device in the order in which they must apply, and updates t.keys.
+// With all, the device starts without peers.
 func (t *Tunnel) changePeers(plan *netplan.Plan, all bool) (changes []wgtypes.PeerConfig) {
-	peers, routes := plan.Peers.Added(), plan.Routes.Added()
+	peers := plan.Peers.Added()
+	addedRoutes := plan.Routes.Added()
 	if all {
 		peers = plan.Peers.All()
 	}
-	old := map[uint64]wgtypes.Key{}
+
+	oldKeys := map[uint64]wgtypes.Key{}
 	for p := range plan.Peers.Removed() {
-		old[p.Node] = p.Key
+		oldKeys[p.Node] = p.Key
 		delete(t.keys, p.Node)
 	}
-	updated, created := map[uint64]*wgtypes.PeerConfig{}, map[uint64]bool{}
+
+	// WireGuard identifies a peer by its key, so a node with a new key is a new peer.
+	updated := map[uint64]*wgtypes.PeerConfig{}
+	created := map[uint64]bool{}
 	for p := range peers {
-		t.keys[p.Node], updated[p.Node] = p.Key, &wgtypes.PeerConfig{PublicKey: p.Key}
+		t.keys[p.Node] = p.Key
+		updated[p.Node] = &wgtypes.PeerConfig{PublicKey: p.Key}
 		if p.Endpoint.IsValid() {
 			updated[p.Node].Endpoint = net.UDPAddrFromAddrPort(p.Endpoint)
 		}
-		if all || old[p.Node] != p.Key {
+		if all || oldKeys[p.Node] != p.Key {
 			created[p.Node] = true
 		}
 	}
-	for node, key := range old {
+
+	for node, key := range oldKeys {
 		if t.keys[node] != key {
 			changes = append(changes, wgtypes.PeerConfig{PublicKey: key, Remove: true})
 		}
 	}
+
 	routed := map[netip.Addr]bool{}
 	allow := func(r netplan.Route) {
 		key, known := t.keys[r.Node]
@@ -94,7 +111,7 @@ func (t *Tunnel) changePeers(plan *netplan.Plan, all bool) (changes []wgtypes.Pe
 		routed[r.Address] = true
 		updated[r.Node].AllowedIPs = append(updated[r.Node].AllowedIPs, hostNet(r.Address))
 	}
-	for r := range routes {
+	for r := range addedRoutes {
 		if !created[r.Node] {
 			allow(r)
 		}
@@ -109,6 +126,8 @@ func (t *Tunnel) changePeers(plan *netplan.Plan, all bool) (changes []wgtypes.Pe
 	for _, p := range updated {
 		changes = append(changes, *p)
 	}
+
+	// An address that was given to another peer has already left its old one, and must not be dropped.
 	var dropped []net.IPNet
 	for r := range plan.Routes.Removed() {
 		if !routed[r.Address] {

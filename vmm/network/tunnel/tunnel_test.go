@@ -29,7 +29,8 @@ func (m *model) Configure(c wgtypes.Config) error {
 		return errors.New("out of memory")
 	}
 	if c.ReplacePeers {
-		m.peers, m.allowed = map[wgtypes.Key]bool{}, map[string]wgtypes.Key{}
+		m.peers = map[wgtypes.Key]bool{}
+		m.allowed = map[string]wgtypes.Key{}
 	}
 	for _, p := range c.Peers {
 		m.peers[p.PublicKey] = true
@@ -54,8 +55,11 @@ func peerRow(node uint64, keyVersion, port int) *logv1.Peer {
 
 func TestDeviceFollowsPlan(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		device, table := &model{}, netplan.NewTable(1)
-		tunnel, node, small := New(device, [32]byte{}), rapid.Uint64Range(1, 4), rapid.IntRange(1, 3)
+		device := &model{}
+		table := netplan.NewTable(1)
+		tunnel := New(device, [32]byte{})
+		node := rapid.Uint64Range(1, 4)
+		small := rapid.IntRange(1, 3)
 		table.Apply(&logv1.NetworkTable{Peers: []*logv1.Peer{peerRow(1, 1, 1)}})
 		t.Repeat(map[string]func(*rapid.T){
 			"peer": func(t *rapid.T) {
@@ -73,7 +77,8 @@ func TestDeviceFollowsPlan(t *testing.T) {
 			"update": func(t *rapid.T) {
 				device.fail = rapid.IntRange(0, 5).Draw(t, "fail") == 0
 				err := tunnel.Update(table)
-				if table.Plan.Settle(); err != nil {
+				table.Plan.Settle()
+				if err != nil {
 					return
 				}
 				want := model{peers: map[wgtypes.Key]bool{}, allowed: map[string]wgtypes.Key{}}
@@ -94,7 +99,8 @@ func TestDeviceFollowsPlan(t *testing.T) {
 }
 
 func TestProberReportsOnlySilentPeers(t *testing.T) {
-	table, silent := netplan.NewTable(1), netip.MustParseAddr("10.1.255.3")
+	table := netplan.NewTable(1)
+	silent := netip.MustParseAddr("10.1.255.3")
 	table.Apply(&logv1.NetworkTable{Peers: []*logv1.Peer{peerRow(1, 1, 1), peerRow(2, 1, 1), peerRow(3, 1, 1)}})
 	var p Prober
 	rounds := func(n int, answers func(netip.Addr) bool) (unreachable []uint64) {

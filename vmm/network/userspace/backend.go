@@ -73,13 +73,19 @@ func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Ba
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.local.Store(&localView{})
-	b.ports = publisher{dial: b.dialPublished, total: map[netplan.Protocol]limit{netplan.TCP: make(limit, maxClients), netplan.UDP: make(limit, maxClients)}}
+	b.ports = publisher{
+		dial:  b.dialPublished,
+		total: map[netplan.Protocol]limit{netplan.TCP: make(limit, maxClients), netplan.UDP: make(limit, maxClients)},
+	}
+
 	var err error
-	if b.stack, err = newNetStack(b.forwardTCP, b.forwardUDP); err != nil {
+	b.stack, err = newNetStack(b.forwardTCP, b.forwardUDP)
+	if err != nil {
 		return nil, err
 	}
 	b.tun = newTunDevice(b.routeFromTunnel)
 	b.tunnel = tunnel.New(tunnel.OpenUserspace(b.tun, conn.NewDefaultBind(), env.Log), env.Key)
+
 	b.workers.Go(func() { b.stack.readPackets(b.ctx, b.routeFromStack) })
 	if err := b.serveProbes(); err != nil {
 		return nil, errors.Join(err, b.Leave())
@@ -90,19 +96,31 @@ func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Ba
 // Update gives the userspace network stack the guests, peers and published ports of a new state.
 func (b *Backend) Update(s router.State) error {
 	b.updateLinks(s.Attachments)
+
 	view := &localView{peers: map[netip.Addr]bool{}, guests: map[netip.Addr]*attachedGuest{}, byLink: map[*link]*attachedGuest{}}
 	view.self, _ = s.Table.Self()
 	for p := range s.Table.Plan.Peers.All() {
-		view.peers[p.Address], view.peers[p.Address6] = true, true
+		view.peers[p.Address] = true
+		view.peers[p.Address6] = true
 	}
 	for g := range s.Table.Plan.Guests.All() {
 		attachment := s.Attachments[g.MAC]
-		if n, routed := s.Table.Network(g.Network); routed && attachment.UID == g.UID {
-			attached := &attachedGuest{gateway.GuestOf(g, n), g.UID, b.links[attachment], publishedPorts(s.Table, g.Address)}
-			view.guests[g.Address], view.guests[g.Address6], view.byLink[attached.link] = attached, attached, attached
+		network, routed := s.Table.Network(g.Network)
+		if !routed || attachment.UID != g.UID {
+			continue
 		}
+		attached := &attachedGuest{
+			Guest:     gateway.GuestOf(g, network),
+			uid:       g.UID,
+			link:      b.links[attachment],
+			published: publishedPorts(s.Table, g.Address),
+		}
+		view.guests[g.Address] = attached
+		view.guests[g.Address6] = attached
+		view.byLink[attached.link] = attached
 	}
 	b.local.Store(view)
+
 	if s.Table.Plan.Forwards.Changed() {
 		b.ports.update(b.ctx, s.Table)
 	}
@@ -116,6 +134,7 @@ func (b *Backend) Reached() []uint64 { return b.prober.Reached() }
 // peers and expires flows. It adds port conflicts and unreachable peers to report.
 func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	err := errors.Join(b.updateNameServers(), b.tunnel.Update(s.Table))
+
 	var due []netip.Addr
 	due, report.UnreachablePeers = b.prober.NextRound(&s.Table.Plan)
 	for _, peer := range due {
@@ -123,6 +142,7 @@ func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 			b.tun.send(echoRequest(self, peer))
 		}
 	}
+
 	b.translations.expire(s.Table, b.local.Load())
 	report.PortConflicts = b.ports.check(b.ctx, s.Table)
 	return err
@@ -160,6 +180,7 @@ func (b *Backend) updateLinks(attachments map[string]router.Attachment) {
 			flows[a.UID] = l.flows
 		}
 	}
+
 	for a := range maps.Values(attachments) {
 		if b.links[a] == nil {
 			if flows[a.UID] == nil {
@@ -178,12 +199,14 @@ func (b *Backend) updateNameServers() error {
 	for _, g := range b.local.Load().byLink {
 		wanted[g.Gateway] = true
 	}
+
 	for address, stop := range b.nameServers {
 		if !wanted[address] {
 			stop()
 			delete(b.nameServers, address)
 		}
 	}
+
 	for address := range wanted {
 		if b.nameServers[address] != nil {
 			continue
@@ -192,8 +215,14 @@ func (b *Backend) updateNameServers() error {
 		if err != nil {
 			return fmt.Errorf("start the name server at %s: %w", address, err)
 		}
+
 		ctx, cancel := context.WithCancel(b.ctx)
-		b.nameServers[address] = func() { cancel(); udp.Close(); tcp.Close() } // the address is free at once
+		b.nameServers[address] = func() {
+			cancel()
+			// Serve closes the sockets too, but the address must be free at once.
+			udp.Close()
+			tcp.Close()
+		}
 		b.workers.Go(func() {
 			if err := b.names.Serve(ctx, udp, tcp); err != nil {
 				b.env.Log.Error("the name server has failed", "address", address, "error", err)

@@ -49,8 +49,11 @@ func TestGuestsReachEachOtherByName(t *testing.T) {
 
 func TestForbiddenPacketsAreDropped(t *testing.T) {
 	r := newRig(t)
-	near, far := r.addGuest("near", "shop", 1), r.addGuest("far", "shop", 2)
-	friend, stranger, fenced := r.addGuest("friend", "shop", 1), r.addGuest("stranger", "default", 1), r.addGuest("fenced", "shop", 1)
+	near := r.addGuest("near", "shop", 1)
+	far := r.addGuest("far", "shop", 2)
+	friend := r.addGuest("friend", "shop", 1)
+	stranger := r.addGuest("stranger", "default", 1)
+	fenced := r.addGuest("fenced", "shop", 1)
 	fenced.row.NodeId = 0
 	r.update(2) // the host of a fenced instance has an old table
 	send := func(g *guest, from, to netip.Addr, text string) {
@@ -108,7 +111,8 @@ func TestWayOut(t *testing.T) {
 	// The host has 192.0.2.1. Another namespace, behind a veth, has 192.0.2.2 and the metadata address.
 	r := newRig(t)
 	outside := r.newNeighbour()
-	web, safe := r.addGuest("web", "shop", 1), r.addGuest("safe", "vault", 1)
+	web := r.addGuest("web", "shop", 1)
+	safe := r.addGuest("safe", "vault", 1)
 	port := freePort(t)
 	r.addGuest("db", "default", 2, &blixardv1.PortForward{HostPort: port, GuestPort: 7})
 	r.rows.Peers[0].Addresses = []string{"192.0.2.1/24"}
@@ -134,7 +138,8 @@ func TestWayOut(t *testing.T) {
 		}
 	}
 	for _, address := range []string{"127.0.0.1:7", "0.0.0.0:7", "[::1]:7", "[::]:7", "[::ffff:127.0.0.1]:7", "[::ffff:192.0.2.1]:7"} { // which a stack does not send
-		to, h := netip.MustParseAddrPort(address), r.hosts[1]
+		to := netip.MustParseAddrPort(address)
+		h := r.hosts[1]
 		if c, err := h.dialFor(h.local.Load().guests[web.address], netplan.TCP, to); err == nil {
 			t.Errorf("a guest has reached %s", c.RemoteAddr())
 		}
@@ -232,9 +237,11 @@ func TestProgramKeepsItsPort(t *testing.T) {
 func TestRouterWithOldTableGivesUpPorts(t *testing.T) {
 	r := newRig(t)
 	port := &blixardv1.PortForward{HostPort: freePort(t), GuestPort: 7}
-	lost, replacement := r.addGuest("lost", "shop", 1, port), r.addGuest("replacement", "shop", 2)
+	lost := r.addGuest("lost", "shop", 1, port)
+	replacement := r.addGuest("replacement", "shop", 2)
 	lost.link.close()
-	lost.row.Interfaces[0].Ports, replacement.row.Interfaces[0].Ports = nil, []*blixardv1.PortForward{port}
+	lost.row.Interfaces[0].Ports = nil
+	replacement.row.Interfaces[0].Ports = []*blixardv1.PortForward{port}
 	r.update(2)
 	for range 3 {
 		r.check(1)
@@ -245,7 +252,8 @@ func TestRouterWithOldTableGivesUpPorts(t *testing.T) {
 
 func TestDial(t *testing.T) {
 	r := newRig(t)
-	web, dir := r.addGuest("web", "vault", 1), r.hosts[1].env.Dir
+	web := r.addGuest("web", "vault", 1)
+	dir := r.hosts[1].env.Dir
 	r.must(echo(Dial(t.Context(), dir, netip.AddrPortFrom(web.address, 7))))
 	if _, err := Dial(t.Context(), dir, netip.AddrPortFrom(web.address, 8)); err == nil || !strings.Contains(err.Error(), "refused") {
 		t.Errorf("a closed port: got %v", err)
@@ -289,7 +297,8 @@ func TestOtherHostsReachOnlyPublishedPorts(t *testing.T) {
 
 func TestClientsOfOneVMLeaveRoomForOthers(t *testing.T) {
 	r := newRig(t)
-	busy, other := freePort(t), freePort(t)
+	busy := freePort(t)
+	other := freePort(t)
 	g := r.addGuest("busy", "shop", 1, &blixardv1.PortForward{HostPort: busy, GuestPort: 7})
 	r.addGuest("other", "shop", 1, &blixardv1.PortForward{HostPort: other, GuestPort: 7})
 	for port, l := range r.hosts[1].ports.ports {

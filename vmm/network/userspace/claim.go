@@ -29,16 +29,22 @@ const yieldFor = 2 * time.Second
 
 // take reports whether this router may listen on the ports.
 func (c *claim) take(t *netplan.Table) bool {
-	if c.socket != nil || time.Since(c.yielded) < yieldFor {
-		return c.socket != nil
+	if c.socket != nil {
+		return true
 	}
+	if time.Since(c.yielded) < yieldFor {
+		return false
+	}
+
 	network, _ := t.Network("default") // its IPv6 range is random, and identifies the cluster
 	address := &net.UnixAddr{Net: "unixgram", Name: fmt.Sprintf("@blixard-ports-%d-%s", os.Getuid(), network.Prefix6)}
 	if socket, err := net.ListenUnixgram(address.Net, address); err == nil {
-		c.socket, c.seen = socket, 0
+		c.socket = socket
+		c.seen = 0
 		c.control(func(fd int) { _ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) }) // without it, no message counts
 		return true
 	}
+
 	if holder, err := net.DialUnix(address.Net, nil, address); err == nil {
 		defer holder.Close()
 		_ = holder.SetWriteDeadline(time.Now().Add(10 * time.Millisecond))
@@ -57,8 +63,10 @@ func (c *claim) isOutdated(t *netplan.Table) bool {
 		c.yielded = time.Now()
 		return true
 	}
+
 	c.control(func(fd int) {
-		revision, control := make([]byte, 8), make([]byte, unix.CmsgSpace(unix.SizeofUcred))
+		revision := make([]byte, 8)
+		control := make([]byte, unix.CmsgSpace(unix.SizeofUcred))
 		for range queueLength {
 			_, size, _, _, err := unix.Recvmsg(fd, revision, control, unix.MSG_DONTWAIT)
 			if err != nil {

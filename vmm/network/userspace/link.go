@@ -89,7 +89,9 @@ func (l *link) exchange(c net.Conn, receive func(*link, []byte)) {
 	defer cancel()
 	context.AfterFunc(ctx, func() { c.Close() })
 	go l.writeFrames(ctx, c)
-	r, frame := bufio.NewReaderSize(c, maxFrame), make([]byte, maxFrame)
+
+	r := bufio.NewReaderSize(c, maxFrame)
+	frame := make([]byte, maxFrame)
 	for {
 		if _, err := io.ReadFull(r, frame[:4]); err != nil {
 			return
@@ -106,7 +108,8 @@ func (l *link) exchange(c net.Conn, receive func(*link, []byte)) {
 }
 
 func (l *link) writeFrames(ctx context.Context, c net.Conn) {
-	for w := bufio.NewWriterSize(c, maxFrame); ; {
+	w := bufio.NewWriterSize(c, maxFrame)
+	for {
 		select {
 		case <-ctx.Done():
 			return

@@ -28,20 +28,28 @@ var errClosed = errors.New("the address is closed to guests")
 // the guest learns of a refusal as it would without a router.
 func (b *Backend) forwardTCP(r *tcp.ForwarderRequest) {
 	g, to := b.flowOf(r.ID())
-	if g == nil || !g.link.startFlow(func() {
+	if g == nil {
+		r.Complete(true) // true sends a reset
+		return
+	}
+
+	started := g.link.startFlow(func() {
 		outer, err := b.dialFor(g, netplan.TCP, to)
 		if err != nil {
 			r.Complete(true)
 			return
 		}
+
 		var events waiter.Queue
 		endpoint, refused := r.CreateEndpoint(&events)
-		if r.Complete(refused != nil); refused != nil {
+		r.Complete(refused != nil)
+		if refused != nil {
 			outer.Close()
 			return
 		}
 		relay(g.link.ctx, newStackConn(&events, endpoint), outer)
-	}) {
+	})
+	if !started {
 		r.Complete(true)
 	}
 }
@@ -53,37 +61,46 @@ func (b *Backend) forwardUDP(r *udp.ForwarderRequest) {
 	if g == nil {
 		return
 	}
+
 	var events waiter.Queue
 	endpoint, err := r.CreateEndpoint(&events)
 	if err != nil {
 		return
 	}
 	inner := gonet.NewUDPConn(&events, endpoint)
-	if !g.link.startFlow(func() {
+
+	started := g.link.startFlow(func() {
 		defer inner.Close()
 		if outer, err := b.dialFor(g, netplan.UDP, to); err == nil {
 			relayDatagrams(g.link.ctx, inner, outer)
 		}
-	}) {
+	})
+	if !started {
 		inner.Close()
 	}
 }
 
 // flowOf returns the source and the destination of a new flow. The guest is nil if the flow comes from another host.
 func (b *Backend) flowOf(id stack.TransportEndpointID) (*attachedGuest, netip.AddrPort) {
-	return b.local.Load().guests[fromStackAddress(id.RemoteAddress)], netip.AddrPortFrom(fromStackAddress(id.LocalAddress), id.LocalPort)
+	source := b.local.Load().guests[fromStackAddress(id.RemoteAddress)]
+	return source, netip.AddrPortFrom(fromStackAddress(id.LocalAddress), id.LocalPort)
 }
 
 // dialFor opens the connection that a guest has asked for, if it is allowed.
 func (b *Backend) dialFor(g *attachedGuest, protocol netplan.Protocol, to netip.AddrPort) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(g.link.ctx, dialTimeout)
 	defer cancel()
+
 	var published publishedPort
 	b.env.View(func(t *netplan.Table) {
-		if n, _ := t.Network(g.Network); !n.Internal && (to.Addr() == g.Gateway || t.OffersPortsAt(to.Addr())) {
+		if network, _ := t.Network(g.Network); network.Internal {
+			return
+		}
+		if to.Addr() == g.Gateway || t.OffersPortsAt(to.Addr()) {
 			published = findPublished(t, protocol, to)
 		}
 	})
+
 	switch {
 	case published.at.IsValid():
 		return b.dialPublished(ctx, published)
@@ -96,7 +113,11 @@ func (b *Backend) dialFor(g *attachedGuest, protocol netplan.Protocol, to netip.
 // findPublished returns the published port at an address, or the zero value.
 func findPublished(t *netplan.Table, protocol netplan.Protocol, at netip.AddrPort) publishedPort {
 	for f := range t.Plan.Forwards.All() {
-		if f.Contains(protocol, at.Port()) && (f.Listen == at.Addr() || f.Listen.IsUnspecified() && f.Listen.Is4() == at.Addr().Is4()) {
+		if !f.Contains(protocol, at.Port()) {
+			continue
+		}
+		coversFamily := f.Listen.IsUnspecified() && f.Listen.Is4() == at.Addr().Is4()
+		if f.Listen == at.Addr() || coversFamily {
 			return portOf(f, at.Port())
 		}
 	}
@@ -108,11 +129,16 @@ func findPublished(t *netplan.Table, protocol netplan.Protocol, at netip.AddrPor
 func (b *Backend) mayLeave(network string, protocol netplan.Protocol, to netip.AddrPort) bool {
 	var outside, hostPort bool
 	b.env.View(func(t *netplan.Table) {
-		outside, hostPort = t.MayLeave(network, protocol, to), t.AllowsHostPort(network, protocol, to.Port())
+		outside = t.MayLeave(network, protocol, to)
+		hostPort = t.AllowsHostPort(network, protocol, to.Port())
 	})
-	if !outside || hostPort {
-		return outside
+	if !outside {
+		return false
 	}
+	if hostPort { // allowed even if the address is the host's own
+		return true
+	}
+
 	routes, err := netlink.RouteGet(to.Addr().AsSlice())
 	return err == nil && len(routes) > 0 && routes[0].Type == unix.RTN_UNICAST
 }
@@ -124,6 +150,7 @@ func (b *Backend) dialGuest(ctx context.Context, protocol netplan.Protocol, to n
 	if to.Addr().Is4() {
 		from = self.Address
 	}
+
 	var m netplan.Member
 	b.env.View(func(t *netplan.Table) { m, _ = t.MemberAt(to.Addr()) })
 	switch {

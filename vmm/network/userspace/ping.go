@@ -24,8 +24,16 @@ func (p packet) isICMPError() bool {
 }
 
 func (p packet) isICMP(v4 header.ICMPv4Type, v6 header.ICMPv6Type) bool {
-	return !p.laterFragment && len(p.payload) >= header.ICMPv4MinimumSize &&
-		(p.protocol == header.ICMPv4ProtocolNumber && p.payload[0] == byte(v4) || p.protocol == header.ICMPv6ProtocolNumber && p.payload[0] == byte(v6))
+	if p.laterFragment || len(p.payload) < header.ICMPv4MinimumSize {
+		return false
+	}
+	switch p.protocol {
+	case header.ICMPv4ProtocolNumber:
+		return p.payload[0] == byte(v4)
+	case header.ICMPv6ProtocolNumber:
+		return p.payload[0] == byte(v6)
+	}
+	return false
 }
 
 // forwardPing repeats an echo request with a socket of the host. The host must allow such sockets: see
@@ -34,7 +42,8 @@ func (b *Backend) forwardPing(g *attachedGuest, p packet) {
 	if !b.mayLeave(g.Network, 0, netip.AddrPortFrom(p.to, 0)) {
 		return
 	}
-	request, _ := parsePacket(bytes.Clone(p.data))
+
+	request, _ := parsePacket(bytes.Clone(p.data)) // the link reuses its buffer
 	g.link.startFlow(func() {
 		network := "udp6"
 		if request.to.Is4() {
@@ -45,13 +54,15 @@ func (b *Backend) forwardPing(g *attachedGuest, p packet) {
 			return
 		}
 		defer c.Close()
+
 		_ = c.SetDeadline(time.Now().Add(pingTimeout)) // fails only after Close
-		if _, err = c.WriteTo(request.payload, &net.UDPAddr{IP: request.to.AsSlice()}); err == nil {
-			_, _, err = c.ReadFrom(make([]byte, len(request.payload)))
+		if _, err := c.WriteTo(request.payload, &net.UDPAddr{IP: request.to.AsSlice()}); err != nil {
+			return
 		}
-		if err == nil {
-			g.link.send(g.Frame(request.echoReply()))
+		if _, _, err := c.ReadFrom(make([]byte, len(request.payload))); err != nil {
+			return
 		}
+		g.link.send(g.Frame(request.echoReply()))
 	})
 }
 

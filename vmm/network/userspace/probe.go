@@ -29,9 +29,12 @@ func Dial(ctx context.Context, dir string, to netip.AddrPort) (net.Conn, error) 
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNoRouter, err)
 	}
-	defer context.AfterFunc(ctx, func() { c.Close() })()
+	stopWatching := context.AfterFunc(ctx, func() { c.Close() })
+	defer stopWatching()
+
 	_, _ = fmt.Fprintln(c, to) // the read fails too
-	switch problem, err := readLine(c); {
+	problem, err := readLine(c)
+	switch {
 	case err == nil && problem == "":
 		return c, nil
 	case err == nil:
@@ -61,16 +64,19 @@ func (b *Backend) relayProbe(daemon net.Conn) {
 	defer daemon.Close()
 	line, _ := readLine(daemon)
 	to, err := netip.ParseAddrPort(line)
-	var guest net.Conn
-	if err == nil {
-		ctx, cancel := context.WithTimeout(b.ctx, time.Minute) // the longest timeout of a probe
-		defer cancel()
-		guest, err = b.dialGuest(ctx, netplan.TCP, to)
-	}
 	if err != nil {
 		fmt.Fprintln(daemon, err)
 		return
 	}
+
+	ctx, cancel := context.WithTimeout(b.ctx, time.Minute) // the longest timeout of a probe
+	defer cancel()
+	guest, err := b.dialGuest(ctx, netplan.TCP, to)
+	if err != nil {
+		fmt.Fprintln(daemon, err)
+		return
+	}
+
 	fmt.Fprintln(daemon)
 	relay(b.ctx, daemon, guest)
 }
@@ -78,9 +84,11 @@ func (b *Backend) relayProbe(daemon net.Conn) {
 // readLine reads nothing beyond the end of the line.
 func readLine(r io.Reader) (string, error) {
 	var line strings.Builder
-	for b := make([]byte, 1); ; line.Write(b) {
+	b := make([]byte, 1)
+	for {
 		if _, err := io.ReadFull(r, b); err != nil || b[0] == '\n' {
 			return line.String(), err
 		}
+		line.Write(b)
 	}
 }

@@ -88,29 +88,58 @@ func (p *publisher) update(ctx context.Context, t *netplan.Table) {
 			}
 		}
 	}
+
 	p.closeExcept(wanted)
+	p.addListeners(wanted)
+	p.openPorts(ctx)
+}
+
+// addListeners adds a closed listener for each new port.
+func (p *publisher) addListeners(wanted map[publishedPort]bool) {
 	if p.ports == nil {
 		p.ports = map[publishedPort]*listener{}
 	}
-	// A port is offered in both families or in none. Otherwise a client of localhost could reach the VM instead of the program.
-	taken, clients := map[portNumber]bool{}, map[portNumber]limit{}
+	clients := map[portNumber]limit{}
 	for port, l := range p.ports {
 		clients[port.owner()] = l.clients
 	}
-	for _, retry := range []bool{true, false} {
-		for port := range wanted {
-			if clients[port.owner()] == nil {
-				clients[port.owner()] = make(limit, maxClientsPerVM)
-			}
-			if p.ports[port] == nil {
-				p.ports[port] = &listener{clients: clients[port.owner()]}
-			}
-			if l := p.ports[port]; l.socket == nil && retry == (l.conflict != "") && (retry || !taken[port.number()]) {
-				l.open(ctx, port, p.dial, p.total[port.protocol])
-				taken[port.number()] = taken[port.number()] || l.conflict != ""
-			}
+
+	for port := range wanted {
+		if clients[port.owner()] == nil {
+			clients[port.owner()] = make(limit, maxClientsPerVM)
+		}
+		if p.ports[port] == nil {
+			p.ports[port] = &listener{clients: clients[port.owner()]}
 		}
 	}
+}
+
+// openPorts offers each port in both families or in none. Otherwise a client of localhost could reach the VM
+// instead of the program that has the port.
+func (p *publisher) openPorts(ctx context.Context) {
+	taken := map[portNumber]bool{}
+	open := func(port publishedPort, l *listener) {
+		l.open(ctx, port, p.dial, p.total[port.protocol])
+		if l.conflict != "" {
+			taken[port.number()] = true
+		}
+	}
+
+	// Known conflicts come first, so that the other family is not opened for a moment at each check.
+	for port, l := range p.ports {
+		if l.socket == nil && l.conflict != "" {
+			open(port, l)
+		}
+	}
+	for port, l := range p.ports {
+		if l.socket != nil || l.conflict != "" {
+			continue
+		}
+		if !taken[port.number()] {
+			open(port, l)
+		}
+	}
+
 	for port, l := range p.ports {
 		if l.socket != nil && taken[port.number()] {
 			l.socket.Close()
@@ -126,6 +155,7 @@ func (p *publisher) check(ctx context.Context, t *netplan.Table) (conflicts []*l
 		return nil
 	}
 	p.update(ctx, t)
+
 	for f := range t.Plan.Forwards.All() {
 		for port := range f.All() {
 			l := p.ports[portOf(f, port)]
@@ -133,11 +163,13 @@ func (p *publisher) check(ctx context.Context, t *netplan.Table) (conflicts []*l
 				continue
 			}
 			c := &logv1.PortConflict{VmUid: f.UID, Port: uint32(port), Protocol: blixardv1.Protocol_PROTOCOL_TCP, Program: l.conflict}
-			if conflicts = append(conflicts, c); f.Protocol == netplan.UDP {
+			if f.Protocol == netplan.UDP {
 				c.Protocol = blixardv1.Protocol_PROTOCOL_UDP
 			}
+			conflicts = append(conflicts, c)
 		}
 	}
+
 	byPort := func(a, b *logv1.PortConflict) int {
 		return cmp.Or(cmp.Compare(a.VmUid, b.VmUid), cmp.Compare(a.Port, b.Port), cmp.Compare(a.Protocol, b.Protocol))
 	}
@@ -154,7 +186,8 @@ func (p *publisher) close() {
 func (p *publisher) closeExcept(wanted map[publishedPort]bool) {
 	for port, l := range p.ports {
 		if !wanted[port] {
-			if delete(p.ports, port); l.socket != nil {
+			delete(p.ports, port)
+			if l.socket != nil {
 				l.socket.Close()
 			}
 		}
@@ -166,6 +199,7 @@ func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc, 
 	if port.at.Addr().Is4() {
 		network = protocolName(port.protocol) + "4"
 	}
+
 	connect := func(serve func(guest net.Conn)) {
 		for _, limit := range []limit{l.clients, total} {
 			if !limit.acquire() {
@@ -179,13 +213,15 @@ func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc, 
 			serve(guest)
 		}
 	}
+
 	listen := listenTCP
 	if port.protocol == netplan.UDP {
 		listen = listenUDP
 	}
 	var err error
 	var errno unix.Errno
-	switch l.socket, err = listen(ctx, network, port.at, connect); {
+	l.socket, err = listen(ctx, network, port.at, connect)
+	switch {
 	case err == nil, errors.Is(err, unix.EADDRNOTAVAIL), errors.Is(err, unix.EAFNOSUPPORT): // the address is that of another host
 		l.conflict = ""
 	case l.conflict != "": // the search for a program is slow
@@ -214,7 +250,8 @@ func listenTCP(ctx context.Context, network string, at netip.AddrPort, connect c
 // acceptAll handles each connection in a goroutine of its own, until the listener is closed.
 func acceptAll(l net.Listener, handle func(net.Conn)) {
 	for {
-		switch c, err := l.Accept(); {
+		c, err := l.Accept()
+		switch {
 		case err == nil:
 			go handle(c)
 		case errors.Is(err, net.ErrClosed):

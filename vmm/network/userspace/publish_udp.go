@@ -45,6 +45,7 @@ func listenUDP(ctx context.Context, network string, at netip.AddrPort, connect c
 	if err != nil {
 		return nil, err
 	}
+
 	p := &udpPort{socket: socket.(*net.UDPConn), connect: connect, flows: map[netip.AddrPort]*udpClient{}}
 	go p.run(ctx)
 	return socket, nil
@@ -53,16 +54,22 @@ func listenUDP(ctx context.Context, network string, at netip.AddrPort, connect c
 func (p *udpPort) run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	for datagram, control := make([]byte, maxDatagram), make([]byte, unix.CmsgSpace(unix.SizeofInet6Pktinfo)); ; {
+
+	datagram := make([]byte, maxDatagram)
+	control := make([]byte, unix.CmsgSpace(unix.SizeofInet6Pktinfo))
+	for {
 		n, controlSize, _, from, err := p.socket.ReadMsgUDPAddrPort(datagram, control)
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err == nil {
-			select {
-			case p.clientAt(ctx, from, control[:controlSize]).in <- bytes.Clone(datagram[:n]):
-			default:
-			}
+		if err != nil {
+			continue
+		}
+
+		client := p.clientAt(ctx, from, control[:controlSize])
+		select {
+		case client.in <- bytes.Clone(datagram[:n]):
+		default: // the full queue of one client must not block the others
 		}
 	}
 }
@@ -75,6 +82,7 @@ func (p *udpPort) clientAt(ctx context.Context, address netip.AddrPort, control 
 	if c := p.flows[address]; c != nil {
 		return c
 	}
+
 	for _, other := range p.flows {
 		if len(p.flows) < maxFlows {
 			break
@@ -82,6 +90,7 @@ func (p *udpPort) clientAt(ctx context.Context, address netip.AddrPort, control 
 		other.close()
 		delete(p.flows, other.address)
 	}
+
 	c := &udpClient{socket: p.socket, address: address, control: bytes.Clone(control), in: make(chan []byte, 64), closed: make(chan struct{})}
 	c.close = sync.OnceFunc(func() { close(c.closed) })
 	p.flows[address] = c

@@ -28,8 +28,13 @@ type stream interface {
 // relay copies between two streams until both directions have ended, and closes them. The end of one direction is
 // passed on. An error or the end of ctx resets both, so that no peer takes a broken stream for a complete one.
 func relay(ctx context.Context, a, b net.Conn) {
-	abort := func() { reset(a); reset(b) }
-	defer context.AfterFunc(ctx, abort)()
+	abort := func() {
+		reset(a)
+		reset(b)
+	}
+	stopWatching := context.AfterFunc(ctx, abort)
+	defer stopWatching()
+
 	pass := func(to, from net.Conn) {
 		if _, err := io.Copy(to, from); err != nil {
 			abort()
@@ -37,6 +42,7 @@ func relay(ctx context.Context, a, b net.Conn) {
 			_ = to.(stream).CloseWrite() // the other direction reports a broken connection
 		}
 	}
+
 	var reverse sync.WaitGroup
 	reverse.Go(func() { pass(a, b) })
 	pass(b, a)
@@ -54,18 +60,26 @@ func reset(c net.Conn) {
 
 // relayDatagrams copies between two connected sockets, and closes them when ctx ends or both have been idle.
 func relayDatagrams(ctx context.Context, a, b io.ReadWriteCloser) {
-	end := func() { a.Close(); b.Close() }
-	defer context.AfterFunc(ctx, end)()
+	end := func() {
+		a.Close()
+		b.Close()
+	}
+	stopWatching := context.AfterFunc(ctx, end)
+	defer stopWatching()
 	idle := time.AfterFunc(udpExchangeTimeout, end)
 	defer idle.Stop()
+
 	pass := func(to io.Writer, from io.Reader) {
 		defer end()
-		for datagram, timeout := make([]byte, maxDatagram), udpExchangeTimeout; ; timeout = udpStreamTimeout {
+		datagram := make([]byte, maxDatagram)
+		timeout := udpExchangeTimeout
+		for {
 			n, err := from.Read(datagram)
 			if err != nil { // after a refusal, the next datagram begins another flow
 				return
 			}
 			idle.Reset(timeout)
+			timeout = udpStreamTimeout // from the second datagram in one direction
 			if _, err := to.Write(datagram[:n]); errors.Is(err, net.ErrClosed) {
 				return
 			}

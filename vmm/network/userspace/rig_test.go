@@ -95,7 +95,8 @@ func (r *rig) address6(network, host int) string {
 }
 
 func (r *rig) must(err error) {
-	if r.Helper(); err != nil {
+	r.Helper()
+	if err != nil {
 		r.Fatal(err)
 	}
 }
@@ -138,7 +139,8 @@ func (r *rig) check(node uint64) *logv1.HostNetwork {
 }
 
 func (r *rig) addGuest(name, network string, node uint64, ports ...*blixardv1.PortForward) *guest {
-	n, number := networkNumbers[network], len(r.rows.Endpoints)+2
+	n := networkNumbers[network]
+	number := len(r.rows.Endpoints) + 2
 	g := &guest{
 		address: netip.AddrFrom4([4]byte{10, byte(n), 0, byte(number)}), address6: netip.MustParseAddr(r.address6(n, number)),
 		mac: net.HardwareAddr{2, 0, 0, 0, 0, byte(number)}, link: newLink(r.Context(), nil), received: make(chan string, 100),
@@ -172,7 +174,8 @@ func (r *rig) addGuest(name, network string, node uint64, ports ...*blixardv1.Po
 	go g.link.exchange(c, func(_ *link, frame []byte) { g.inject(frame[header.EthernetMinimumSize:]) })
 	go g.readPackets(r.Context(), func(packet []byte) {
 		frame := gateway.Guest{MAC: gateway.MAC}.Frame(packet)
-		if copy(frame[6:], g.mac); bytes.HasSuffix(frame, []byte("from another MAC")) {
+		copy(frame[6:], g.mac)
+		if bytes.HasSuffix(frame, []byte("from another MAC")) {
 			frame[11]++
 		}
 		g.link.send(frame)

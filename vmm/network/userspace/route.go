@@ -33,16 +33,30 @@ func parsePacket(data []byte) (p packet, valid bool) {
 	default:
 		return p, false
 	}
-	p = packet{data, fromStackAddress(ip.SourceAddress()), fromStackAddress(ip.DestinationAddress()), ip.TransportProtocol(), ip.Payload(), false, false}
-	if fragment := header.IPv6Fragment(p.payload); p.to.Is4() {
+
+	p = packet{
+		data:     data,
+		from:     fromStackAddress(ip.SourceAddress()),
+		to:       fromStackAddress(ip.DestinationAddress()),
+		protocol: ip.TransportProtocol(),
+		payload:  ip.Payload(),
+	}
+	fragment := header.IPv6Fragment(p.payload)
+	if p.to.Is4() {
 		p.laterFragment = header.IPv4(data).FragmentOffset() != 0
 		p.firstFragment = header.IPv4(data).More() && !p.laterFragment
 	} else if p.protocol == header.IPv6FragmentHeader && fragment.IsValid() {
-		p.protocol, p.payload, p.laterFragment = fragment.TransportProtocol(), fragment.Payload(), fragment.FragmentOffset() != 0
+		p.protocol = fragment.TransportProtocol()
+		p.payload = fragment.Payload()
+		p.laterFragment = fragment.FragmentOffset() != 0
 		p.firstFragment = !p.laterFragment
 	}
-	// A socket would treat ::ffff:127.0.0.1 as IPv4. A connection to a metadata address gets a reset, so that cloud-init does not wait.
-	return p, p.to.IsGlobalUnicast() && !p.to.Is4In6() || p.to.Is4() && p.to.IsLinkLocalUnicast()
+
+	// A socket would treat ::ffff:127.0.0.1 as IPv4.
+	isRoutable := p.to.IsGlobalUnicast() && !p.to.Is4In6()
+	// A connection to a metadata address gets a reset, so that cloud-init does not wait.
+	mayBeMetadata := p.to.Is4() && p.to.IsLinkLocalUnicast()
+	return p, isRoutable || mayBeMetadata
 }
 
 // routeFromGuest handles a frame of a guest. A guest may send from the address of any of its interfaces, because it
@@ -50,26 +64,41 @@ func parsePacket(data []byte) (p packet, valid bool) {
 func (b *Backend) routeFromGuest(l *link, frame []byte) {
 	view := b.local.Load()
 	g := view.byLink[l]
-	if g == nil || len(frame) < header.EthernetMinimumSize || !bytes.Equal([]byte(header.Ethernet(frame).SourceAddress()), g.MAC) {
+	if g == nil || len(frame) < header.EthernetMinimumSize {
 		return
 	}
+	if !bytes.Equal([]byte(header.Ethernet(frame).SourceAddress()), g.MAC) {
+		return
+	}
+
 	if replies := g.Answer(frame); len(replies) > 0 {
 		for _, reply := range replies {
 			l.send(reply)
 		}
 		return
 	}
+
 	p, valid := parsePacket(frame[header.EthernetMinimumSize:])
 	source := view.guests[p.from]
 	if !valid || source == nil || source.uid != g.uid {
 		return
 	}
-	switch network := b.networkOf(p.to); {
-	case network == source.Network:
+
+	network := b.networkOf(p.to)
+	if network == source.Network {
 		b.translations.bypass(p)
 		b.deliver(view, p)
-	case network != "", b.routeToService(view, source, p):
-	case view.peers[p.to]:
+		return
+	}
+	if network != "" { // the VMs of other networks are closed to the guest
+		return
+	}
+	if handled := b.routeToService(view, source, p); handled {
+		return
+	}
+
+	switch {
+	case view.peers[p.to]: // another host gets only the replies of published ports
 		if source.publishes(p, sourcePort) {
 			b.tun.send(p.data)
 		}
@@ -86,15 +115,28 @@ func (b *Backend) routeFromGuest(l *link, frame []byte) {
 func (b *Backend) routeFromTunnel(data []byte) {
 	view := b.local.Load()
 	p, valid := parsePacket(data)
-	switch g := view.guests[p.to]; {
-	case !valid:
-	case view.isSelf(p.to) && p.isEchoReply():
-		b.prober.Answered(p.from)
-	case view.isSelf(p.to) && p.isEchoRequest() && view.peers[p.from]:
-		b.tun.send(p.echoReply())
-	case view.isSelf(p.to):
-		b.stack.inject(data)
-	case g != nil && (view.peers[p.from] && g.publishes(p, destinationPort) || b.networkOf(p.from) == g.Network):
+	if !valid {
+		return
+	}
+
+	if view.isSelf(p.to) {
+		switch {
+		case p.isEchoReply():
+			b.prober.Answered(p.from)
+		case p.isEchoRequest() && view.peers[p.from]:
+			b.tun.send(p.echoReply())
+		default:
+			b.stack.inject(data)
+		}
+		return
+	}
+
+	g := view.guests[p.to]
+	if g == nil {
+		return
+	}
+	toPublishedPort := view.peers[p.from] && g.publishes(p, destinationPort)
+	if toPublishedPort || b.networkOf(p.from) == g.Network {
 		b.deliver(view, p)
 	}
 }
@@ -128,9 +170,11 @@ func (g *attachedGuest) publishes(p packet, offset int) bool {
 	if p.laterFragment || p.isICMPError() {
 		return len(g.published) > 0
 	}
-	return len(p.payload) >= offset+2 && slices.ContainsFunc(g.published, func(r netplan.Ports) bool {
-		return r.Contains(netplan.Protocol(p.protocol), binary.BigEndian.Uint16(p.payload[offset:]))
-	})
+	if len(p.payload) < offset+2 {
+		return false
+	}
+	port := binary.BigEndian.Uint16(p.payload[offset:])
+	return slices.ContainsFunc(g.published, func(r netplan.Ports) bool { return r.Contains(netplan.Protocol(p.protocol), port) })
 }
 
 // networkOf returns the network in which a VM has an address, or "".

@@ -18,21 +18,30 @@ func (b *Backend) routeToService(view *localView, source *attachedGuest, p packe
 	var replicas []netip.AddrPort
 	b.env.View(func(t *netplan.Table) {
 		service, _ = t.ServiceAt(p.to)
-		if r := t.ReplicaAt(p.from); r.Service == p.to && !r.Chosen {
-			replicas = []netip.AddrPort{netip.AddrPortFrom(p.from, 0)}
-		} else if replicas = t.Destinations(netplan.FrontAt(p.to)); len(replicas) == 1 && replicas[0].Addr() == p.to {
-			replicas = nil
-		}
+		replicas = replicasFor(t, p.from, p.to)
 	})
-	switch {
-	case service.Network != source.Network:
+	if service.Network != source.Network {
 		return false
-	case b.translations.toReplica(&p, replicas):
+	}
+
+	if translated := b.translations.toReplica(&p, replicas); translated {
 		b.deliver(view, p)
-	case !service.Waits && !p.isEchoRequest():
+	} else if !service.Waits && !p.isEchoRequest() {
 		b.stack.inject(p.data) // which refuses the connection
 	}
 	return true
+}
+
+// replicasFor returns the replicas that may get a client's new connection to a service.
+func replicasFor(t *netplan.Table, client, service netip.Addr) []netip.AddrPort {
+	if r := t.ReplicaAt(client); r.Service == service && !r.Chosen { // reaches itself: see netplan.Replica
+		return []netip.AddrPort{netip.AddrPortFrom(client, 0)}
+	}
+	replicas := t.Destinations(netplan.FrontAt(service))
+	if len(replicas) == 1 && replicas[0].Addr() == service { // no replica is suitable: see netplan.Choice
+		return nil
+	}
+	return replicas
 }
 
 // replicaTimeout is the time after which the client of a published port gets another replica, if the first one has not answered.
@@ -43,31 +52,45 @@ func (b *Backend) dialPublished(ctx context.Context, port publishedPort) (net.Co
 	if port.target.IsValid() {
 		return b.dialGuest(ctx, port.protocol, port.target)
 	}
+
 	destinations := func() (list []netip.AddrPort, waits bool) {
 		b.env.View(func(t *netplan.Table) {
-			if list = t.Destinations(netplan.Front{Protocol: port.protocol, At: port.at}); len(list) > 0 {
+			list = t.Destinations(netplan.Front{Protocol: port.protocol, At: port.at})
+			if len(list) > 0 {
 				s, _ := t.ServiceAt(list[0].Addr())
 				waits = s.Waits
 			}
 		})
 		return list, waits
 	}
+
 	for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
 		list, waits := destinations()
 		if len(list) == 0 {
 			return nil, errors.New("the port is no longer published")
-		} else if waits {
+		}
+		if waits {
 			continue
 		}
+
 		to := list[rand.N(len(list))]
 		attempt, cancel := context.WithTimeout(ctx, replicaTimeout)
 		c, err := b.dialGuest(attempt, port.protocol, to)
 		timedOut := attempt.Err() != nil
 		cancel()
-		isChosen := func() bool { now, _ := destinations(); return slices.Contains(now, to) }
+
+		isChosen := func() bool {
+			current, _ := destinations()
+			return slices.Contains(current, to)
+		}
 		if err == nil && port.protocol == netplan.UDP {
 			return replicaDatagrams{c, isChosen}, nil
-		} else if err == nil || !timedOut && isChosen() {
+		}
+		if err == nil {
+			return c, nil
+		}
+		// The client gets another try only if the replica did not respond, or was withdrawn meanwhile.
+		if !timedOut && isChosen() {
 			return c, err
 		}
 	}

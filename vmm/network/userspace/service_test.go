@@ -21,9 +21,11 @@ import (
 func (r *rig) addReplica(name string, node uint64, port uint32) *guest {
 	g := r.addGuest(name, "shop", node)
 	i := g.row.Interfaces[0]
-	i.ServiceAddress, i.ServiceAddress6 = "10.211.0.100", r.address6(211, 100)
+	i.ServiceAddress = "10.211.0.100"
+	i.ServiceAddress6 = r.address6(211, 100)
 	i.Ports = []*blixardv1.PortForward{{Address: "127.0.0.1", HostPort: port, GuestPort: 8}}
-	g.row.Service, g.row.Replica = "web", logv1.ReplicaState_REPLICA_STATE_SERVING
+	g.row.Service = "web"
+	g.row.Replica = logv1.ReplicaState_REPLICA_STATE_SERVING
 	for _, a := range []netip.Addr{g.address, g.address6} {
 		_, streams, err := g.listen(netip.AddrPortFrom(a, 8))
 		r.must(err)
@@ -54,11 +56,12 @@ func (r *rig) leadsTo(connectors []connector, want ...string) (open []net.Conn) 
 	r.update(1, 2)
 	for index, connect := range connectors {
 		seen := map[string]bool{}
-		for i := 0; i < 10 || len(seen) < len(want) && i < 500; i++ {
+		for i := 0; i < 10 || (len(seen) < len(want) && i < 500); i++ {
 			c, name, err := connect.greet(time.Minute)
 			r.must(err)
 			r.Cleanup(func() { c.Close() })
-			seen[name], open = true, append(open, c)
+			seen[name] = true
+			open = append(open, c)
 		}
 		if got := slices.Sorted(maps.Keys(seen)); !slices.Equal(got, want) {
 			r.Fatalf("way %d leads to %v, want %v", index, got, want)
@@ -68,9 +71,12 @@ func (r *rig) leadsTo(connectors []connector, want ...string) (open []net.Conn) 
 }
 
 func TestServiceLeadsToHealthyReplicas(t *testing.T) {
-	r, port := newRig(t), freePort(t)
-	a, b := r.addReplica("a", 1, port), r.addReplica("b", 2, port)
-	client, stranger := r.addGuest("client", "shop", 1), r.addGuest("stranger", "default", 1)
+	r := newRig(t)
+	port := freePort(t)
+	a := r.addReplica("a", 1, port)
+	b := r.addReplica("b", 2, port)
+	client := r.addGuest("client", "shop", 1)
+	stranger := r.addGuest("stranger", "default", 1)
 	addresses := []netip.Addr{netip.MustParseAddr("10.211.0.100"), netip.MustParseAddr(r.address6(211, 100))}
 	from := func(g *guest) (list []connector) {
 		for _, to := range addresses {
@@ -97,7 +103,8 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 	}
 	fail(from(stranger), false)
 
-	b.row.Replica, b.row.PortsReleased = logv1.ReplicaState_REPLICA_STATE_DOWN, true
+	b.row.Replica = logv1.ReplicaState_REPLICA_STATE_DOWN
+	b.row.PortsReleased = true
 	r.leadsTo(clients, "a")
 	r.leadsTo(from(b), "b")
 	h := r.hosts[1]
@@ -110,7 +117,9 @@ func TestServiceLeadsToHealthyReplicas(t *testing.T) {
 	}
 	a.row.Replica = logv1.ReplicaState_REPLICA_STATE_UNCHECKED
 	fail(clients, true)
-	b.row.Service, b.row.Interfaces[0].ServiceAddress, b.row.Interfaces[0].ServiceAddress6 = "", "", ""
+	b.row.Service = ""
+	b.row.Interfaces[0].ServiceAddress = ""
+	b.row.Interfaces[0].ServiceAddress6 = ""
 	r.leadsTo(from(client), "a")
 	fail(clients[2:], true)
 	a.row.Replica = logv1.ReplicaState_REPLICA_STATE_STARTING

@@ -38,10 +38,12 @@ func newNetStack(handleTCP func(*tcp.ForwarderRequest), handleUDP func(*udp.Forw
 		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol},
 		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol},
 	})}
+
 	const maxHandshakes = 16 * maxFlows // so that one VM can't use all
 	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcp.NewForwarder(s.Stack, 0, maxHandshakes, handleTCP).HandlePacket)
 	s.SetTransportProtocolHandler(udp.ProtocolNumber, udp.NewForwarder(s.Stack, handleUDP).HandlePacket)
 	s.SetRouteTable([]tcpip.Route{{Destination: header.IPv4EmptySubnet, NIC: nic}, {Destination: header.IPv6EmptySubnet, NIC: nic}})
+
 	return s, stackError(cmp.Or(
 		s.CreateNIC(nic, s.link), s.SetPromiscuousMode(nic, true), s.SetSpoofing(nic, true),
 		s.SetTransportProtocolOption(tcp.ProtocolNumber, new(tcpip.TCPSACKEnabled(true))),
@@ -88,6 +90,7 @@ func (s *netStack) dial(ctx context.Context, protocol netplan.Protocol, from net
 	if protocol == netplan.UDP {
 		return gonet.DialUDP(s.Stack, &local, new(fullAddress(to)), protocolOf(from))
 	}
+
 	var events waiter.Queue
 	endpoint, err := s.NewEndpoint(tcp.ProtocolNumber, protocolOf(from), &events)
 	if err != nil {
@@ -96,7 +99,9 @@ func (s *netStack) dial(ctx context.Context, protocol netplan.Protocol, from net
 	entry, writable := waiter.NewChannelEntry(waiter.WritableEvents)
 	events.EventRegister(&entry)
 	defer events.EventUnregister(&entry)
-	if err = endpoint.Bind(local); err == nil {
+
+	err = endpoint.Bind(local)
+	if err == nil {
 		err = endpoint.Connect(fullAddress(to))
 	}
 	if _, started := err.(*tcpip.ErrConnectStarted); started {

@@ -45,10 +45,15 @@ type flow struct {
 	request, reply flowKey
 	usedAt         time.Time
 	replied        bool
-	closed         [2]bool // by the client, and by the replica
+	closed         [2]bool // by clientSide and replicaSide
 }
 
-func (f *flow) isClosed() bool { return f.closed[0] && f.closed[1] }
+const (
+	clientSide = iota
+	replicaSide
+)
+
+func (f *flow) isClosed() bool { return f.closed[clientSide] && f.closed[replicaSide] }
 
 func newTranslations() *translations {
 	return &translations{flows: map[flowKey]*flow{}, counts: map[netip.Addr]int{}, fragments: map[ends]ends{}}
@@ -56,24 +61,38 @@ func newTranslations() *translations {
 
 // key returns the flow of a packet, and the offset of the checksum in its payload. The offset is 0 if the packet has no flow.
 func (p packet) key() (_ flowKey, checksumAt int) {
+	const udpChecksumOffset = 6
+	const icmpChecksumOffset = 2
+
 	var from, to uint16
-	switch word := binary.BigEndian.Uint16; {
+	word := binary.BigEndian.Uint16
+	switch {
 	case p.laterFragment:
 	case p.protocol == header.TCPProtocolNumber && len(p.payload) >= header.TCPMinimumSize:
-		from, to, checksumAt = word(p.payload), word(p.payload[2:]), header.TCPChecksumOffset
+		from = word(p.payload)
+		to = word(p.payload[2:])
+		checksumAt = header.TCPChecksumOffset
 	case p.protocol == header.UDPProtocolNumber && len(p.payload) >= header.UDPMinimumSize:
-		from, to, checksumAt = word(p.payload), word(p.payload[2:]), 6
+		from = word(p.payload)
+		to = word(p.payload[2:])
+		checksumAt = udpChecksumOffset
 	case p.isEchoRequest():
-		from, checksumAt = word(p.payload[4:]), 2
+		from = word(p.payload[4:])
+		checksumAt = icmpChecksumOffset
 	case p.isEchoReply():
-		to, checksumAt = word(p.payload[4:]), 2
+		to = word(p.payload[4:])
+		checksumAt = icmpChecksumOffset
 	}
 	return flowKey{p.protocol, netip.AddrPortFrom(p.from, from), netip.AddrPortFrom(p.to, to)}, checksumAt
 }
 
 // mayBeginFlow reports whether a packet that has a flow can be its first one.
 func (p packet) mayBeginFlow() bool {
-	return p.protocol != header.TCPProtocolNumber || header.TCP(p.payload).Flags()&(header.TCPFlagSyn|header.TCPFlagAck) == header.TCPFlagSyn
+	if p.protocol != header.TCPProtocolNumber {
+		return true
+	}
+	flags := header.TCP(p.payload).Flags()
+	return flags.Contains(header.TCPFlagSyn) && !flags.Contains(header.TCPFlagAck)
 }
 
 // toReplica translates a packet for a service, and reports whether it could. A new flow gets one of the replicas.
@@ -84,12 +103,18 @@ func (t *translations) toReplica(p *packet, replicas []netip.AddrPort) bool {
 	if checksumAt == 0 {
 		return t.translate(p)
 	}
-	f := t.flows[key]
-	if f != nil && f.request == key && p.mayBeginFlow() && (f.isClosed() || !slices.Contains(replicas, netip.AddrPortFrom(f.reply.from.Addr(), 0))) {
-		t.delete(key)
+
+	// A client that uses its ports again must not stay with a closed flow, or with a replica that gets no new ones.
+	if f := t.flows[key]; f != nil && f.request == key && p.mayBeginFlow() {
+		replica := netip.AddrPortFrom(f.reply.from.Addr(), 0)
+		if f.isClosed() || !slices.Contains(replicas, replica) {
+			t.delete(key)
+		}
 	}
+
 	if t.flows[key] == nil && len(replicas) > 0 && t.counts[p.from] < maxTranslations {
-		reply := flowKey{p.protocol, netip.AddrPortFrom(replicas[rand.N(len(replicas))].Addr(), key.to.Port()), key.from}
+		replica := replicas[rand.N(len(replicas))].Addr()
+		reply := flowKey{protocol: p.protocol, from: netip.AddrPortFrom(replica, key.to.Port()), to: key.from}
 		if reply.from.Addr() == p.from { // a guest drops a packet from its own address
 			reply.to = netip.AddrPortFrom(p.to, key.from.Port())
 		}
@@ -116,9 +141,13 @@ func (t *translations) bypass(p packet) {
 	}
 }
 
+// translate rewrites a packet of a known flow in either direction, and reports whether it did. The caller holds mu.
 func (t *translations) translate(p *packet) bool {
 	key, checksumAt := p.key()
-	was, f := ends{p.from, p.to}, t.flows[key]
+	was := ends{p.from, p.to}
+	f := t.flows[key]
+
+	// A later fragment has no ports, so it follows the first fragment between the same addresses.
 	if now, found := t.fragments[was]; found && p.laterFragment {
 		p.setEnds(now, 0)
 		return true
@@ -129,17 +158,27 @@ func (t *translations) translate(p *packet) bool {
 	if f == nil || checksumAt == 0 {
 		return false
 	}
-	opposite, side := f.reply, 0
+
+	opposite := f.reply
+	side := clientSide
 	if key != f.request {
-		opposite, side, f.replied = f.request, 1, true
+		opposite = f.request
+		side = replicaSide
+		f.replied = true
 	}
-	if f.usedAt = time.Now(); p.protocol == header.TCPProtocolNumber {
+	f.usedAt = time.Now()
+	if p.protocol == header.TCPProtocolNumber {
 		flags := header.TCP(p.payload).Flags()
-		if f.closed[side] = f.closed[side] || flags.Contains(header.TCPFlagFin); flags.Contains(header.TCPFlagRst) {
+		if flags.Contains(header.TCPFlagFin) {
+			f.closed[side] = true
+		}
+		if flags.Contains(header.TCPFlagRst) {
 			f.closed = [2]bool{true, true}
 		}
 	}
-	if p.setEnds(ends{opposite.to.Addr(), opposite.from.Addr()}, checksumAt); p.firstFragment {
+
+	p.setEnds(ends{from: opposite.to.Addr(), to: opposite.from.Addr()}, checksumAt)
+	if p.firstFragment {
 		t.fragments[was] = ends{p.from, p.to}
 	}
 	return true
@@ -151,25 +190,38 @@ func (p *packet) setEnds(e ends, checksumAt int) {
 	if p.to.Is4() {
 		addresses = p.data[12:]
 	}
+
 	now := append(e.from.AsSlice(), e.to.AsSlice()...)
 	change := checksum.Checksum(now, ^checksum.Checksum(addresses[:len(now)], 0))
 	update := func(field []byte) {
 		sum := ^checksum.Combine(^binary.BigEndian.Uint16(field), change)
 		binary.BigEndian.PutUint16(field, cmp.Or(sum, 0xffff)) // in UDP, 0 stands for no checksum
 	}
-	if copy(addresses, now); p.to.Is4() {
-		update(p.data[10:])
+
+	copy(addresses, now)
+	if p.to.Is4() {
+		update(p.data[10:]) // the checksum of the IP header
 	}
-	if checksumAt != 0 && p.protocol != header.ICMPv4ProtocolNumber && (p.protocol != header.UDPProtocolNumber || header.UDP(p.payload).Checksum() != 0) {
+	if checksumAt != 0 && p.checksumCoversAddresses() {
 		update(p.payload[checksumAt:])
 	}
-	p.from, p.to = e.from, e.to
+	p.from = e.from
+	p.to = e.to
+}
+
+// checksumCoversAddresses requires a packet that has a flow.
+func (p *packet) checksumCoversAddresses() bool {
+	if p.protocol == header.UDPProtocolNumber {
+		return header.UDP(p.payload).Checksum() != 0
+	}
+	return p.protocol != header.ICMPv4ProtocolNumber
 }
 
 func (t *translations) add(f *flow) {
 	t.delete(f.request)
 	t.delete(f.reply)
-	t.flows[f.request], t.flows[f.reply] = f, f
+	t.flows[f.request] = f
+	t.flows[f.reply] = f
 	t.counts[f.request.from.Addr()]++
 }
 
@@ -192,7 +244,11 @@ func (t *translations) expire(table *netplan.Table, view *localView) {
 		} else if key.protocol == header.TCPProtocolNumber && f.replied {
 			timeout = openTimeout
 		}
-		if time.Since(f.usedAt) > timeout || view.guests[f.request.from.Addr()] == nil || table.ReplicaAt(f.reply.from.Addr()).Service != f.request.to.Addr() {
+
+		isIdle := time.Since(f.usedAt) > timeout
+		guestIsGone := view.guests[f.request.from.Addr()] == nil
+		replicaIsGone := table.ReplicaAt(f.reply.from.Addr()).Service != f.request.to.Addr()
+		if isIdle || guestIsGone || replicaIsGone {
 			t.delete(key)
 			delete(t.fragments, ends{f.request.from.Addr(), f.request.to.Addr()})
 			delete(t.fragments, ends{f.reply.from.Addr(), f.reply.to.Addr()})

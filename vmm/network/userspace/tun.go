@@ -31,16 +31,20 @@ func (d *tunDevice) send(packet []byte) {
 	}
 }
 
+// Read waits for one packet, and adds those that are already queued.
 func (d *tunDevice) Read(buffers [][]byte, sizes []int, offset int) (n int, err error) {
-	for ; n == 0 || n < len(buffers) && len(d.out) > 0; n++ {
+	for {
 		select {
 		case packet := <-d.out:
 			sizes[n] = copy(buffers[n][offset:], packet)
+			n++
 		case <-d.events:
 			return 0, os.ErrClosed
 		}
+		if n == len(buffers) || len(d.out) == 0 {
+			return n, nil
+		}
 	}
-	return n, nil
 }
 
 func (d *tunDevice) Write(buffers [][]byte, offset int) (int, error) {

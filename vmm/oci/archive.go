@@ -46,7 +46,9 @@ func (a archive) indexFiles(f io.ReadSeeker) error {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	r, links := tar.NewReader(f), map[string]string{}
+
+	r := tar.NewReader(f)
+	links := map[string]string{}
 	for {
 		h, err := r.Next()
 		if err == io.EOF {
@@ -55,6 +57,7 @@ func (a archive) indexFiles(f io.ReadSeeker) error {
 		if err != nil {
 			return fmt.Errorf("%w: it is not a tar archive: %w", ErrInvalid, err)
 		}
+
 		name := path.Clean("/" + h.Name)[1:]
 		if len(a.files)+len(links) == maxArchiveFiles {
 			return fmt.Errorf("%w: the archive has more than %d files", ErrLimit, maxArchiveFiles)
@@ -70,6 +73,7 @@ func (a archive) indexFiles(f io.ReadSeeker) error {
 			links[name] = path.Join("/", path.Dir(name), h.Linkname)[1:]
 		}
 	}
+
 	for name, target := range links {
 		if p, ok := a.files[target]; ok {
 			a.files[name] = p
@@ -122,6 +126,7 @@ func (a archive) readDocker(architecture string) (*Image, error) {
 	if len(list) != 1 {
 		return nil, fmt.Errorf("%w: the archive has %d images, and should have one", ErrInvalid, len(list))
 	}
+
 	config, err := a.readSmall(list[0].Config)
 	if err != nil {
 		return nil, err
@@ -169,23 +174,27 @@ func (a archive) readLayout(architecture string) (*Image, error) {
 	if err := a.decodeJSON("index.json", &index); err != nil {
 		return nil, err
 	}
+
 	var names []string
 	for depth := 0; ; depth++ {
 		var fit []v1.Descriptor
 		for _, d := range index.Manifests {
-			if p := d.Platform; (d.MediaType.IsImage() || d.MediaType.IsIndex()) &&
-				(p == nil || p.OS == "" || p.OS == "linux" && p.Architecture == architecture) {
+			if fitsHost(d, architecture) {
 				fit = append(fit, d)
 			}
 		}
 		if len(fit) != 1 || depth > 3 {
 			return nil, fmt.Errorf("%w: the archive has %d images for linux/%s, and should have one", ErrInvalid, len(fit), architecture)
 		}
+
 		for _, key := range []string{"io.containerd.image.name", "org.opencontainers.image.ref.name"} {
-			if name := fit[0].Annotations[key]; name != "" && len(names) == 0 && (strings.Contains(name, "/") || strings.Contains(name, ":")) {
+			name := fit[0].Annotations[key]
+			isReference := strings.ContainsAny(name, "/:") // and not only a tag
+			if isReference && len(names) == 0 {
 				names = append(names, name)
 			}
 		}
+
 		b, err := a.readBlob(fit[0].Digest)
 		if err != nil {
 			return nil, err
@@ -197,13 +206,26 @@ func (a archive) readLayout(architecture string) (*Image, error) {
 			}
 			continue
 		}
+
 		i, err := a.readManifest(b, architecture)
 		if err != nil {
 			return nil, err
 		}
-		i.References, i.ManifestDigest = names, fit[0].Digest.Hex
+		i.References = names
+		i.ManifestDigest = fit[0].Digest.Hex
 		return i, nil
 	}
+}
+
+// fitsHost reports whether an entry of an index may lead to an image for Linux on an architecture.
+func fitsHost(d v1.Descriptor, architecture string) bool {
+	if !d.MediaType.IsImage() && !d.MediaType.IsIndex() {
+		return false
+	}
+	if d.Platform == nil || d.Platform.OS == "" {
+		return true // newImage checks the platform in the configuration
+	}
+	return d.Platform.OS == "linux" && d.Platform.Architecture == architecture
 }
 
 func (a archive) readManifest(b []byte, architecture string) (*Image, error) {
@@ -211,6 +233,7 @@ func (a archive) readManifest(b []byte, architecture string) (*Image, error) {
 	if err := json.Unmarshal(b, &m); err != nil {
 		return nil, fmt.Errorf("%w: its manifest: %w", ErrInvalid, err)
 	}
+
 	config, err := a.readBlob(m.Config.Digest)
 	if err != nil {
 		return nil, err
@@ -219,6 +242,7 @@ func (a archive) readManifest(b []byte, architecture string) (*Image, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var names []string
 	for _, l := range m.Layers {
 		names = append(names, "blobs/"+l.Digest.Algorithm+"/"+l.Digest.Hex)

@@ -20,14 +20,18 @@ func readHealth(config []byte) (Health, error) {
 			Shell       []string
 		}
 	}
-	err := json.Unmarshal(config, &file)
-	h, shell := file.Config.Healthcheck, file.Config.Shell
+	if err := json.Unmarshal(config, &file); err != nil {
+		return Health{}, err
+	}
+
+	h := file.Config.Healthcheck
+	shell := file.Config.Shell
 	if len(shell) == 0 {
 		shell = []string{"/bin/sh", "-c"}
 	}
 	switch {
-	case err != nil || len(h.Argv) == 0 || h.Argv[0] == "NONE":
-		return Health{}, err
+	case len(h.Argv) == 0 || h.Argv[0] == "NONE":
+		return Health{}, nil
 	case h.Argv[0] == "CMD":
 		h.Argv = h.Argv[1:]
 	case h.Argv[0] == "CMD-SHELL":

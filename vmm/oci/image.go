@@ -80,16 +80,27 @@ func newImage(config []byte, architecture string) (*Image, error) {
 	if err := json.Unmarshal(config, &c); err != nil {
 		return nil, fmt.Errorf("%w: its configuration: %w", ErrInvalid, err)
 	}
-	if c.OS != "" && c.OS != "linux" || c.Architecture != "" && c.Architecture != architecture {
+
+	otherOS := c.OS != "" && c.OS != "linux"
+	otherArchitecture := c.Architecture != "" && c.Architecture != architecture
+	if otherOS || otherArchitecture {
 		return nil, fmt.Errorf("%w here: it is for %s/%s, and this host is linux/%s", ErrInvalid, c.OS, c.Architecture, architecture)
 	}
+
 	i := &Image{ID: hex.EncodeToString(sum[:]), Config: Config{
-		Architecture: architecture, Entrypoint: c.Config.Entrypoint, Command: c.Config.Cmd, Env: map[string]string{},
-		WorkingDir: c.Config.WorkingDir, User: c.Config.User, StopSignal: c.Config.StopSignal, Volumes: slices.Sorted(maps.Keys(c.Config.Volumes)),
+		Architecture: architecture,
+		Entrypoint:   c.Config.Entrypoint,
+		Command:      c.Config.Cmd,
+		Env:          map[string]string{},
+		WorkingDir:   c.Config.WorkingDir,
+		User:         c.Config.User,
+		StopSignal:   c.Config.StopSignal,
+		Volumes:      slices.Sorted(maps.Keys(c.Config.Volumes)),
 		ExposedPorts: slices.Sorted(maps.Keys(c.Config.ExposedPorts)),
 	}}
 	var err error
-	if i.Config.Health, err = readHealth(config); err != nil {
+	i.Config.Health, err = readHealth(config)
+	if err != nil {
 		return nil, fmt.Errorf("%w: its health check: %w", ErrInvalid, err)
 	}
 	for _, e := range c.Config.Env {
@@ -97,6 +108,7 @@ func newImage(config []byte, architecture string) (*Image, error) {
 			i.Config.Env[k] = v
 		}
 	}
+
 	for _, d := range c.RootFS.DiffIDs {
 		if d.Algorithm != "sha256" {
 			return nil, fmt.Errorf("%w: a layer has a digest of the kind %.20q", ErrInvalid, d.Algorithm)
@@ -118,6 +130,7 @@ func (i *Image) Write(ctx context.Context, f erofs.File, limits Limits) error {
 			return fmt.Errorf("layer %d of %d: %w", n+1, len(i.layers), err)
 		}
 	}
+
 	id, err := hex.DecodeString(i.ID)
 	if err != nil {
 		return err
@@ -137,10 +150,12 @@ func (t *tree) addLayer(ctx context.Context, l layer) error {
 		return err
 	}
 	defer plain.Close()
+
 	in := &digestReader{ctx: ctx, r: plain, sum: sha256.New(), bytesLeft: &t.layerBytesLeft}
 	if err := t.applyLayer(in); err != nil {
 		return err
 	}
+
 	// Bytes after the end of the archive are part of the digest.
 	if _, err := io.Copy(io.Discard, in); err != nil {
 		return fmt.Errorf("read: %w", err)
@@ -184,7 +199,8 @@ func (m *digestReader) Read(p []byte) (int, error) {
 	}
 	n, err := m.r.Read(p)
 	m.sum.Write(p[:n])
-	if *m.bytesLeft -= int64(n); *m.bytesLeft < 0 {
+	*m.bytesLeft -= int64(n)
+	if *m.bytesLeft < 0 {
 		return n, fmt.Errorf("%w: its layers unpack to more than the limit", ErrLimit)
 	}
 	return n, err

@@ -85,7 +85,8 @@ func imageOf(t *testing.T, layers ...[]byte) v1.Image {
 		t.Fatal(err)
 	}
 	c = c.DeepCopy()
-	c.Architecture, c.OS = "amd64", "linux"
+	c.Architecture = "amd64"
+	c.OS = "linux"
 	if img, err = mutate.ConfigFile(img, c); err != nil {
 		t.Fatal(err)
 	}
@@ -276,7 +277,7 @@ func TestHarmfulImagesAreRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := convertImage(t, i, Limits{Bytes: 500 << 10, Files: 100}); err == nil || !strings.Contains(err.Error(), want) || !errors.Is(err, ErrInvalid) && !errors.Is(err, ErrLimit) {
+		if _, err := convertImage(t, i, Limits{Bytes: 500 << 10, Files: 100}); err == nil || !strings.Contains(err.Error(), want) || (!errors.Is(err, ErrInvalid) && !errors.Is(err, ErrLimit)) {
 			t.Errorf("the refusal is %v, want %q", err, want)
 		}
 	}
@@ -421,7 +422,8 @@ func TestPullEnforcesAddressAndIdleLimits(t *testing.T) {
 	if _, err := p.Pull(t.Context(), ref.Name(), "", nil); !errors.Is(err, ErrAddress) && !strings.Contains(err.Error(), "link-local") {
 		t.Errorf("a redirect to a link-local address: %v", err)
 	}
-	redirects, stops = false, false
+	redirects = false
+	stops = false
 	slow := &Puller{Registries: []string{host}, Architecture: "amd64", Idle: 500 * time.Millisecond}
 	if i, err = slow.Pull(t.Context(), ref.Name(), "", func(int64) {}); err != nil {
 		t.Fatal(err)

@@ -60,6 +60,7 @@ func (p *Puller) Pull(ctx context.Context, reference, token string, progress fun
 	if token != "" {
 		auth = authn.FromConfig(authn.AuthConfig{RegistryToken: token})
 	}
+
 	idle := &idleTimer{limit: p.Idle}
 	if idle.limit == 0 {
 		idle.limit = time.Minute
@@ -68,6 +69,7 @@ func (p *Puller) Pull(ctx context.Context, reference, token string, progress fun
 	idle.timer = time.AfterFunc(idle.limit, func() {
 		idle.cancel(fmt.Errorf("%w: the registry has sent nothing for %v", ErrTemporary, idle.limit))
 	})
+
 	img, err := remote.Image(ref, remote.WithContext(idle.ctx), remote.WithTransport(p.http), remote.WithAuth(auth),
 		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: p.Architecture}))
 	if err != nil {
@@ -77,6 +79,7 @@ func (p *Puller) Pull(ctx context.Context, reference, token string, progress fun
 	if err != nil {
 		return nil, idle.explainError(err)
 	}
+
 	layers, err := img.Layers()
 	if err != nil || len(layers) != len(i.layers) {
 		return nil, errors.Join(err, fmt.Errorf("%w: it has %d layers, and its configuration has %d", ErrInvalid, len(layers), len(i.layers)))
@@ -111,6 +114,7 @@ func (p *Puller) readImage(img v1.Image) (*Image, error) {
 	if size := manifest.Config.Size; size < 0 || size > maxConfig { // the library reads all of it into memory
 		return nil, fmt.Errorf("%w: its configuration has %d bytes", ErrLimit, size)
 	}
+
 	config, err := img.RawConfigFile()
 	if err != nil {
 		return nil, err
@@ -144,13 +148,20 @@ func (i *idleTimer) explainError(err error) error {
 }
 
 func explainRegistryError(err error) error {
+	status := 0
 	var refused *transport.Error
-	switch {
-	case errors.As(err, &refused) && (refused.StatusCode == http.StatusTooManyRequests || refused.StatusCode >= http.StatusInternalServerError),
-		errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET):
+	if errors.As(err, &refused) {
+		status = refused.StatusCode
+	}
+
+	unavailable := status == http.StatusTooManyRequests || status >= http.StatusInternalServerError
+	disconnected := errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
+	if unavailable || disconnected {
 		return fmt.Errorf("%w: %w", ErrTemporary, err)
-	case errors.As(err, &refused) && (refused.StatusCode == http.StatusNotFound || refused.StatusCode == http.StatusUnauthorized ||
-		refused.StatusCode == http.StatusForbidden):
+	}
+
+	switch status {
+	case http.StatusNotFound, http.StatusUnauthorized, http.StatusForbidden:
 		return ErrNotFound
 	}
 	return err

@@ -32,6 +32,7 @@ func FetchToken(ctx context.Context, reference string) (string, error) {
 	if err != nil || credentials == authn.Anonymous {
 		return "", err
 	}
+
 	challenge, err := transport.Ping(ctx, repository.Registry, http.DefaultTransport)
 	if err != nil || challenge.Scheme == "" {
 		return "", err
@@ -39,6 +40,7 @@ func FetchToken(ctx context.Context, reference string) (string, error) {
 	if !strings.EqualFold(challenge.Scheme, "bearer") {
 		return "", ErrNoTokens
 	}
+
 	token, err := transport.Exchange(ctx, repository.Registry, credentials, http.DefaultTransport, []string{repository.Scope(transport.PullScope)}, challenge)
 	if err != nil {
 		return "", err
@@ -55,8 +57,8 @@ func Download(ctx context.Context, reference, architecture string, w io.Writer) 
 	}
 	image, err := remote.Image(ref, remote.WithContext(ctx), remote.WithAuthFromKeychain(authn.DefaultKeychain),
 		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: architecture}))
-	if err == nil {
-		err = tarball.Write(ref, image, w)
+	if err != nil {
+		return explainRegistryError(err)
 	}
-	return explainRegistryError(err)
+	return explainRegistryError(tarball.Write(ref, image, w))
 }

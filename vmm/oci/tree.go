@@ -48,7 +48,8 @@ func newDir() *erofs.Inode {
 // applyLayer applies a layer: a tar archive in which whiteout entries remove files of the layers
 // below.
 func (t *tree) applyLayer(r io.Reader) error {
-	t.inLayer, t.cleared = map[*erofs.Inode]bool{}, map[*erofs.Inode]bool{}
+	t.inLayer = map[*erofs.Inode]bool{}
+	t.cleared = map[*erofs.Inode]bool{}
 	archive := tar.NewReader(r)
 	for {
 		h, err := archive.Next()
@@ -58,6 +59,7 @@ func (t *tree) applyLayer(r io.Reader) error {
 		if err != nil {
 			return wrapTarError(err)
 		}
+
 		size := len(h.Name) + len(h.Linkname)
 		for key, value := range h.PAXRecords {
 			size += len(key) + len(value) + recordBytes
@@ -73,7 +75,8 @@ func (t *tree) applyLayer(r io.Reader) error {
 
 // countFiles counts entries against the limit, which bounds the memory of the tree.
 func (t *tree) countFiles(n int) error {
-	if t.entriesLeft -= n; t.entriesLeft < 0 {
+	t.entriesLeft -= n
+	if t.entriesLeft < 0 {
 		return fmt.Errorf("%w: its layers have too many files", ErrLimit)
 	}
 	return nil
@@ -122,6 +125,7 @@ func (t *tree) applyEntry(h *tar.Header, data io.Reader) error {
 		}
 		return fmt.Errorf("%w: the root is not a directory", ErrInvalid)
 	}
+
 	dir, err := t.resolveDir(parts[:len(parts)-1])
 	if err != nil {
 		return err
@@ -140,26 +144,31 @@ func (t *tree) applyEntry(h *tar.Header, data io.Reader) error {
 		t.hideLower(dir, hidden)
 		return nil
 	}
+
 	i := &erofs.Inode{}
 	delete(t.devices, path.Join(parts...))
 	switch h.Typeflag {
 	case tar.TypeDir:
-		if i = dir.Entries[name]; i == nil || !i.IsDir() {
+		i = dir.Entries[name]
+		if i == nil || !i.IsDir() {
 			i = newDir()
 		}
 	case tar.TypeReg, tar.TypeGNUSparse:
-		if t.fileBytesLeft -= h.Size; t.fileBytesLeft < 0 {
+		t.fileBytesLeft -= h.Size
+		if t.fileBytesLeft < 0 {
 			return fmt.Errorf("%w: its files have more bytes than the limit", ErrLimit)
 		}
 		i.Mode = erofs.TypeRegular
-		if i.Data, err = t.w.Write(data); err != nil {
+		i.Data, err = t.w.Write(data)
+		if err != nil {
 			return err
 		}
 	case tar.TypeSymlink:
 		if h.Linkname == "" || len(h.Linkname) > maxPath || strings.ContainsRune(h.Linkname, 0) {
 			return fmt.Errorf("%w: the link has no valid target", ErrInvalid)
 		}
-		i.Mode, i.Target = erofs.TypeLink, h.Linkname
+		i.Mode = erofs.TypeLink
+		i.Target = h.Linkname
 	case tar.TypeLink:
 		if t.devices[path.Clean("/" + h.Linkname)[1:]] {
 			delete(dir.Entries, name)
@@ -168,7 +177,8 @@ func (t *tree) applyEntry(h *tar.Header, data io.Reader) error {
 		if i, err = t.hardLinkTarget(h.Linkname); err != nil {
 			return err
 		}
-		t.inLayer[i], dir.Entries[name] = true, i
+		t.inLayer[i] = true
+		dir.Entries[name] = i
 		return nil
 	case tar.TypeFifo:
 		i.Mode = erofs.TypeFifo
@@ -179,7 +189,8 @@ func (t *tree) applyEntry(h *tar.Header, data io.Reader) error {
 	default:
 		return fmt.Errorf("%w: it has a file of the unknown type %q", ErrInvalid, h.Typeflag)
 	}
-	t.inLayer[i], dir.Entries[name] = true, i
+	t.inLayer[i] = true
+	dir.Entries[name] = i
 	return copyMetadata(i, h)
 }
 
@@ -188,11 +199,15 @@ func (t *tree) hideLower(dir *erofs.Inode, name string) {
 	i := dir.Entries[name]
 	if !t.inLayer[i] {
 		delete(dir.Entries, name)
-	} else if !t.cleared[i] {
-		t.cleared[i] = true
-		for below := range i.Entries {
-			t.hideLower(i, below)
-		}
+		return
+	}
+	if t.cleared[i] {
+		return
+	}
+
+	t.cleared[i] = true
+	for below := range i.Entries {
+		t.hideLower(i, below)
 	}
 }
 
@@ -201,9 +216,13 @@ func copyMetadata(i *erofs.Inode, h *tar.Header) error {
 	if h.Uid < 0 || h.Gid < 0 || h.Uid >= 1<<32-1 || h.Gid >= 1<<32-1 {
 		return fmt.Errorf("%w: it has no valid owner", ErrInvalid)
 	}
+
 	i.Mode = i.Mode&erofs.TypeMask | uint32(h.Mode)&0o7777
-	i.UID, i.GID = uint32(h.Uid), uint32(h.Gid)
-	i.MtimeSec, i.MtimeNs = max(h.ModTime.Unix(), 0), uint32(h.ModTime.Nanosecond())
+	i.UID = uint32(h.Uid)
+	i.GID = uint32(h.Gid)
+	i.MtimeSec = max(h.ModTime.Unix(), 0)
+	i.MtimeNs = uint32(h.ModTime.Nanosecond())
+
 	i.Xattrs = nil
 	for key, value := range h.PAXRecords {
 		name, ok := strings.CutPrefix(key, "SCHILY.xattr.")
@@ -223,6 +242,7 @@ func (t *tree) hardLinkTarget(name string) (*erofs.Inode, error) {
 	if err != nil || len(parts) == 0 {
 		return nil, errors.Join(err, fmt.Errorf("%w: the link has no valid target", ErrInvalid))
 	}
+
 	dir, err := t.resolveDir(parts[:len(parts)-1])
 	if err != nil {
 		return nil, err
@@ -237,48 +257,56 @@ func (t *tree) hardLinkTarget(name string) (*erofs.Inode, error) {
 // resolveDir returns a directory, and creates it if necessary. Symbolic links are followed within
 // the tree, as they would be in the running VM.
 func (t *tree) resolveDir(parts []string) (*erofs.Inode, error) {
-	at, links := []*erofs.Inode{t.root}, 0
+	stack := []*erofs.Inode{t.root}
+	links := 0
 	for len(parts) > 0 {
-		name, dir := parts[0], at[len(at)-1]
+		name := parts[0]
+		dir := stack[len(stack)-1]
 		parts = parts[1:]
 		if name == ".." {
-			if at = at[:len(at)-1]; len(at) == 0 {
+			stack = stack[:len(stack)-1]
+			if len(stack) == 0 {
 				return nil, fmt.Errorf("%w: a link on the path leaves the root", ErrInvalid)
 			}
 			continue
 		}
-		i := dir.Entries[name]
+
+		entry := dir.Entries[name]
 		switch {
-		case i == nil:
+		case entry == nil:
 			if err := t.countFiles(1); err != nil {
 				return nil, err
 			}
-			i = newDir()
-			dir.Entries[name] = i
-		case i.Mode&erofs.TypeMask == erofs.TypeLink:
-			if links++; links > maxLinks {
+			entry = newDir()
+			dir.Entries[name] = entry
+		case entry.Mode&erofs.TypeMask == erofs.TypeLink:
+			links++
+			if links > maxLinks {
 				return nil, fmt.Errorf("%w: the path leads through too many links", ErrInvalid)
 			}
-			if path.IsAbs(i.Target) {
-				at = at[:1]
+			if path.IsAbs(entry.Target) {
+				stack = stack[:1]
 			}
 			var more []string
-			for p := range strings.SplitSeq(i.Target, "/") {
+			for p := range strings.SplitSeq(entry.Target, "/") {
 				if p != "" && p != "." {
 					more = append(more, p)
 				}
 			}
-			if parts = append(more, parts...); len(parts) > 2*maxPathDepth {
+			parts = append(more, parts...)
+			if len(parts) > 2*maxPathDepth {
 				return nil, fmt.Errorf("%w: the path has too many directories", ErrInvalid)
 			}
 			continue
-		case !i.IsDir():
+		case !entry.IsDir():
 			return nil, fmt.Errorf("%w: %.200q is a file and not a directory", ErrInvalid, name)
 		}
-		t.inLayer[i] = true
-		if at = append(at, i); len(at) > 2*maxPathDepth {
+
+		t.inLayer[entry] = true
+		stack = append(stack, entry)
+		if len(stack) > 2*maxPathDepth {
 			return nil, fmt.Errorf("%w: the path has too many directories", ErrInvalid)
 		}
 	}
-	return at[len(at)-1], nil
+	return stack[len(stack)-1], nil
 }

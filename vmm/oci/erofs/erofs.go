@@ -115,10 +115,11 @@ func (w *Writer) Write(r io.Reader) (*Extent, error) {
 			return nil, err
 		}
 	}
+
 	if e.size == 0 {
 		return nil, nil
 	}
-	blocks := (e.size + blockSize - 1) >> blockBits
+	blocks := blocksFor(e.size)
 	if uint64(w.nextBlock)+blocks > 1<<32-1 {
 		return nil, ErrTooLarge
 	}
@@ -136,6 +137,7 @@ func (w *Writer) Finish(root *Inode, uuid [16]byte) error {
 	if err := w.compactExtents(); err != nil {
 		return err
 	}
+
 	at := uint64(2) << slotBits // 0 is not a valid inode number, and tools expect a gap before the first
 	for _, i := range all {
 		at = i.assignNid(at)
@@ -143,14 +145,15 @@ func (w *Writer) Finish(root *Inode, uuid [16]byte) error {
 	for _, i := range all {
 		if whole := i.size - i.tail; i.Data == nil && whole > 0 {
 			i.block = w.nextBlock
-			w.nextBlock += uint32((whole + blockSize - 1) >> blockBits)
+			w.nextBlock += uint32(blocksFor(whole))
 		}
 	}
 	meta := w.nextBlock
-	total := uint64(meta) + (at+blockSize-1)>>blockBits
+	total := uint64(meta) + blocksFor(at)
 	if total > 1<<32-1 {
 		return ErrTooLarge
 	}
+
 	out := &writeBuffer{f: w.f, at: int64(meta) << blockBits}
 	for _, i := range all {
 		if err := w.writeInode(out, int64(meta)<<blockBits, i); err != nil {
@@ -183,6 +186,7 @@ func (w *Writer) collectInodes(root *Inode, all *[]*Inode) error {
 		if err := i.computeSizes(); err != nil {
 			return err
 		}
+
 		for _, name := range slices.Backward(slices.Sorted(maps.Keys(i.Entries))) {
 			child := i.Entries[name]
 			if child.IsDir() {
@@ -196,23 +200,28 @@ func (w *Writer) collectInodes(root *Inode, all *[]*Inode) error {
 }
 
 func (i *Inode) computeSizes() (err error) {
-	if i.packedXattrs, err = packXattrs(i.Xattrs); err != nil {
+	i.packedXattrs, err = packXattrs(i.Xattrs)
+	if err != nil {
 		return err
 	}
+
 	room := uint64(blockSize - inodeSize - len(i.packedXattrs))
 	switch i.Mode & TypeMask {
 	case TypeDir:
 		i.size = i.directorySize()
-		if i.tail = i.size % blockSize; i.tail > room {
+		i.tail = i.size % blockSize
+		if i.tail > room {
 			i.tail = 0
 		}
 	case TypeLink:
-		if i.size = uint64(len(i.Target)); i.size <= room {
+		i.size = uint64(len(i.Target))
+		if i.size <= room {
 			i.tail = i.size
 		}
 	case TypeRegular:
 		if i.Data != nil {
-			i.size, i.Data.live = i.Data.size, true
+			i.size = i.Data.size
+			i.Data.live = true
 		}
 	}
 	return nil
@@ -224,7 +233,7 @@ func (i *Inode) assignNid(at uint64) uint64 {
 	size := inodeSize + uint64(len(i.packedXattrs)) + i.tail
 	at = (at + 1<<slotBits - 1) >> slotBits << slotBits
 	if at>>blockBits != (at+size-1)>>blockBits {
-		at = (at + blockSize - 1) >> blockBits << blockBits
+		at = blocksFor(at) << blockBits
 	}
 	i.nid = at >> slotBits
 	return at + size
@@ -237,7 +246,7 @@ func (w *Writer) compactExtents() error {
 		if !e.live {
 			continue
 		}
-		blocks := uint32((e.size + blockSize - 1) >> blockBits)
+		blocks := uint32(blocksFor(e.size))
 		if e.block != next {
 			if err := w.moveData(int64(next)<<blockBits, int64(e.block)<<blockBits, int64(e.size)); err != nil {
 				return err
@@ -246,6 +255,7 @@ func (w *Writer) compactExtents() error {
 		}
 		next += blocks
 	}
+
 	if next != w.nextBlock { // later writes assume that the rest is zero
 		if err := w.f.Truncate(int64(next) << blockBits); err != nil {
 			return err
@@ -261,7 +271,10 @@ func (w *Writer) moveData(to, from, size int64) error {
 		if _, err := w.f.ReadAt(piece, from+done); err != nil && err != io.EOF {
 			return err
 		}
-		if rest := len(piece) % blockSize; rest != 0 && done+int64(len(piece)) == size { // zero the stale data in the last block
+
+		// Without padding, the last block would keep data of the file that was there before.
+		isLast := done+int64(len(piece)) == size
+		if rest := len(piece) % blockSize; isLast && rest != 0 {
 			piece = append(piece[:len(piece):len(piece)], make([]byte, blockSize-rest)...)
 		}
 		if _, err := w.f.WriteAt(piece, to+done); err != nil {
@@ -279,7 +292,8 @@ func (w *Writer) writeInode(out *writeBuffer, meta int64, i *Inode) error {
 		plain    = 0
 		inline   = 2
 	)
-	layout, data := uint16(plain), i.block
+	layout := uint16(plain)
+	data := i.block
 	if i.tail > 0 {
 		layout = inline
 	}
@@ -290,19 +304,22 @@ func (w *Writer) writeInode(out *writeBuffer, meta int64, i *Inode) error {
 	if i.IsDir() {
 		links = uint32(2 + i.subdirs)
 	}
-	var own []byte
+
+	var content []byte
 	switch i.Mode & TypeMask {
 	case TypeDir:
-		own = i.encodeDirectory()
+		content = i.encodeDirectory()
 	case TypeLink:
-		own = []byte(i.Target)
+		content = []byte(i.Target)
 	}
-	whole := uint64(len(own)) - min(i.tail, uint64(len(own)))
+	whole := uint64(len(content)) - min(i.tail, uint64(len(content)))
 	if whole > 0 {
-		if _, err := w.f.WriteAt(own[:whole], int64(i.block)<<blockBits); err != nil {
+		if _, err := w.f.WriteAt(content[:whole], int64(i.block)<<blockBits); err != nil {
 			return err
 		}
 	}
+
+	// The fields are those of struct erofs_inode_extended.
 	b := make([]byte, 0, inodeSize+len(i.packedXattrs)+int(i.tail))
 	b = binary.LittleEndian.AppendUint16(b, extended|layout<<1)
 	count := uint16(0)
@@ -322,6 +339,9 @@ func (w *Writer) writeInode(out *writeBuffer, meta int64, i *Inode) error {
 	b = binary.LittleEndian.AppendUint32(b, links)
 	b = append(b, make([]byte, 16)...)
 	b = append(b, i.packedXattrs...)
-	b = append(b, own[whole:]...)
+	b = append(b, content[whole:]...)
 	return out.writeAt(meta+int64(i.nid)<<slotBits, b)
 }
+
+// blocksFor returns the number of blocks that hold size bytes.
+func blocksFor(size uint64) uint64 { return (size + blockSize - 1) >> blockBits }

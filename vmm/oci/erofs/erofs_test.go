@@ -50,7 +50,9 @@ func TestFilesCanBeRead(t *testing.T) {
 		}
 		garbage := file(long + "not in the tree")
 		shared := file(long)
-		shared.UID, shared.MtimeSec, shared.Xattrs = 7, 1234, map[string]string{"security.capability": "\x01\x00", "user.a": "b"}
+		shared.UID = 7
+		shared.MtimeSec = 1234
+		shared.Xattrs = map[string]string{"security.capability": "\x01\x00", "user.a": "b"}
 		_ = garbage
 		return newDir(map[string]*Inode{
 			"many": newDir(many), "a": shared, "-b": shared, "empty": file(""), "one": file("1"),

@@ -31,10 +31,14 @@ func (i *Inode) sortedNames() []string {
 
 // splitIntoBlocks groups the names of a directory by the block that stores them.
 func splitIntoBlocks(names []string) (list [][]string) {
-	size, from := 0, 0
+	size := 0
+	from := 0
 	for n, name := range names {
-		if size += direntSize + len(name); size > blockSize {
-			list, from, size = append(list, names[from:n]), n, direntSize+len(name)
+		size += direntSize + len(name)
+		if size > blockSize {
+			list = append(list, names[from:n])
+			from = n
+			size = direntSize + len(name)
 		}
 	}
 	return append(list, names[from:])
@@ -82,11 +86,13 @@ func fileType(mode uint32) byte {
 	return map[uint32]byte{TypeRegular: 1, TypeDir: 2, TypeFifo: 5, TypeLink: 7}[mode&TypeMask]
 }
 
-// xattrPrefixes maps the supported name prefixes to their EROFS indexes.
-var xattrPrefixes = []struct {
+type xattrPrefix struct {
 	prefix string
 	number byte
-}{{"user.", 1}, {"trusted.", 4}, {"security.", 6}}
+}
+
+// xattrPrefixes maps the supported name prefixes to their EROFS indexes.
+var xattrPrefixes = []xattrPrefix{{"user.", 1}, {"trusted.", 4}, {"security.", 6}}
 
 // packXattrs returns extended attributes as they are stored with an inode.
 func packXattrs(all map[string]string) ([]byte, error) {
@@ -95,23 +101,22 @@ func packXattrs(all map[string]string) ([]byte, error) {
 	}
 	b := make([]byte, 12)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		i := slices.IndexFunc(xattrPrefixes, func(x struct {
-			prefix string
-			number byte
-		}) bool {
+		i := slices.IndexFunc(xattrPrefixes, func(x xattrPrefix) bool {
 			return strings.HasPrefix(name, x.prefix)
 		})
 		if i < 0 {
 			return nil, fmt.Errorf("the extended attribute %.80q is not supported", name)
 		}
-		rest, value := name[len(xattrPrefixes[i].prefix):], all[name]
+
+		rest := name[len(xattrPrefixes[i].prefix):]
+		value := all[name]
 		if len(rest) > 255 || len(b)+4+len(rest)+len(value) > maxXattrs {
 			return nil, fmt.Errorf("the extended attributes have more than %d bytes", maxXattrs)
 		}
 		b = append(b, byte(len(rest)), xattrPrefixes[i].number)
 		b = binary.LittleEndian.AppendUint16(b, uint16(len(value)))
 		b = append(append(b, rest...), value...)
-		b = append(b, make([]byte, -len(b)&3)...)
+		b = append(b, make([]byte, -len(b)&3)...) // entries are aligned to 4 bytes
 	}
 	return b, nil
 }

@@ -28,11 +28,17 @@ func WithAccess(u shim.User, needs Needs) *shim.User {
 	if resolved, err := filepath.EvalSymlinks(needs.Program); err == nil && needs.Program != "" {
 		paths = append(paths, needs.Program, filepath.Join(resolved, "../../share/qemu"), filepath.Join(resolved, "../../lib"))
 	}
+
 	for _, path := range paths {
-		if resolved, err := filepath.EvalSymlinks(path); err == nil && (hasClosedParent(path, &u) || hasClosedParent(resolved, &u)) {
+		resolved, err := filepath.EvalSymlinks(path)
+		if err != nil {
+			continue
+		}
+		if hasClosedParent(path, &u) || hasClosedParent(resolved, &u) {
 			u.Paths = append(u.Paths, path)
 		}
 	}
+
 	if needs.KVM && shimproc.Denies(kvmDevice, &u, unix.R_OK|unix.W_OK) {
 		u.Devices = append(u.Devices, kvmDevice)
 	}
@@ -44,21 +50,33 @@ func WithAccess(u shim.User, needs Needs) *shim.User {
 
 func hasClosedParent(path string, u *shim.User) bool {
 	dir := filepath.Dir(path)
-	return dir != path && (shimproc.Denies(dir, u, unix.X_OK) || hasClosedParent(dir, u))
+	if dir == path {
+		return false
+	}
+	return shimproc.Denies(dir, u, unix.X_OK) || hasClosedParent(dir, u)
 }
 
 // OutputAs runs a command as a user, which may be nil. The command ends with the daemon.
 func OutputAs(user *shim.User, cmd *exec.Cmd) (out []byte, err error) {
-	cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.Dir = "/"
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+
 	var done sync.WaitGroup
 	done.Go(func() {
-		runtime.LockOSThread()              // for Pdeathsig and the mounts; the thread ends with this goroutine
-		if unix.Gettid() == unix.Getpid() { // /proc/self must keep its mounts
+		runtime.LockOSThread() // for Pdeathsig and the mounts; the thread ends with this goroutine
+
+		// /proc/self must keep its mounts. While the main thread is locked here, the next call gets another.
+		if unix.Gettid() == unix.Getpid() {
 			defer runtime.UnlockOSThread()
 			out, err = OutputAs(user, cmd)
-		} else if err = shimproc.PrepareUser(user, cmd.SysProcAttr); err == nil {
-			out, err = cmd.CombinedOutput()
+			return
 		}
+
+		err = shimproc.PrepareUser(user, cmd.SysProcAttr)
+		if err != nil {
+			return
+		}
+		out, err = cmd.CombinedOutput()
 	})
 	done.Wait()
 	return out, err

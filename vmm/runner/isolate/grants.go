@@ -34,7 +34,11 @@ var grantsLock sync.Mutex
 
 // CheckOwner returns why this process can't serve shares with the rights of a user.
 func CheckOwner(u shim.User) error {
-	if own := os.Geteuid(); own != 0 && (own != int(u.UID) || os.Getegid() != int(u.GID)) {
+	own := os.Geteuid()
+	if own == 0 {
+		return nil
+	}
+	if own != int(u.UID) || os.Getegid() != int(u.GID) {
 		return fmt.Errorf("the daemon runs as %d:%d, and can't use the rights of %d:%d", own, os.Getegid(), u.UID, u.GID)
 	}
 	return nil
@@ -60,13 +64,15 @@ func (g Grants) Owner(sh *blixardv1.Share) (*shim.User, error) {
 	text, err := os.ReadFile(g.path(sh))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("the user %s of this host has not shared %s: create the VM on this host as that user", sh.User, sh.Source)
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	var r grant
 	if err := json.Unmarshal(text, &r); err != nil {
 		return nil, fmt.Errorf("%s: %w", g.path(sh), err)
 	}
+
 	now := accountGroups(sh.User)
 	isLost := func(group uint32) bool {
 		return slices.Contains(r.AccountGroups, group) && !slices.Contains(now, group)
@@ -100,6 +106,7 @@ func (g Grants) Sweep(before time.Time, inUse func() ([]*blixardv1.Share, error)
 	if len(entries) == 0 {
 		return nil
 	}
+
 	shares, err := inUse()
 	if err != nil {
 		return err
@@ -108,11 +115,16 @@ func (g Grants) Sweep(before time.Time, inUse func() ([]*blixardv1.Share, error)
 	for _, sh := range shares {
 		kept[g.path(sh)] = true
 	}
+
 	grantsLock.Lock()
 	defer grantsLock.Unlock()
 	for _, e := range entries {
 		path := filepath.Join(string(g), e.Name())
-		if info, missing := os.Stat(path); missing == nil && !kept[path] && info.ModTime().Before(before) {
+		info, statErr := os.Stat(path)
+		if statErr != nil {
+			continue
+		}
+		if !kept[path] && info.ModTime().Before(before) {
 			err = errors.Join(err, os.Remove(path))
 		}
 	}

@@ -12,7 +12,9 @@ import (
 )
 
 func TestSweepDeletesOnlyOldUnusedGrants(t *testing.T) {
-	g, used, unused := Grants(t.TempDir()), &blixardv1.Share{User: "7", Source: "/a"}, &blixardv1.Share{User: "7", Source: "/b"}
+	g := Grants(t.TempDir())
+	used := &blixardv1.Share{User: "7", Source: "/a"}
+	unused := &blixardv1.Share{User: "7", Source: "/b"}
 	if err := errors.Join(g.Add(used, shim.User{UID: 7}), g.Add(unused, shim.User{UID: 7})); err != nil {
 		t.Fatal(err)
 	}
@@ -30,7 +32,8 @@ func TestSweepDeletesOnlyOldUnusedGrants(t *testing.T) {
 }
 
 func TestOwnerHasOnlyTheGroupsOfTheCaller(t *testing.T) {
-	g, share := Grants(t.TempDir()), &blixardv1.Share{User: "0", Source: "/a"} // the account has the group 0
+	g := Grants(t.TempDir())
+	share := &blixardv1.Share{User: "0", Source: "/a"} // the account has the group 0
 	if err := g.Add(share, shim.User{GID: 5555, Groups: []uint32{6666}}); err != nil {
 		t.Fatal(err)
 	}

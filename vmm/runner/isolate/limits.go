@@ -24,7 +24,7 @@ const defaultShares = 1024
 
 // LimitsOf returns the cgroup limits of a VM.
 func LimitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
-	memory, cpus := a.GetSpec().MemoryMiB(), uint64(max(a.GetSpec().GetVcpus(), 1))
+	memory := a.GetSpec().MemoryMiB()
 	if memory == 0 {
 		memory = 512
 	}
@@ -37,7 +37,11 @@ func LimitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
 			memory += serverMiB
 		}
 	}
-	weight := cpus * 100 * uint64(cmp.Or(a.GetSpec().GetCpuShares(), defaultShares)) / defaultShares
+
+	cpus := uint64(max(a.GetSpec().GetVcpus(), 1))
+	shares := uint64(cmp.Or(a.GetSpec().GetCpuShares(), defaultShares))
+	weight := cpus * 100 * shares / defaultShares
+
 	l := cgroup.Limits{MemoryBytes: memory << 20, CPUs: cpus*100 + overheadCPU, Weight: weight, Processes: cpus + vmTasks}
 	if a.GetSpec().GetProcess() != nil {
 		l.Processes = programTasks

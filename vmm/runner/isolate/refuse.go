@@ -23,18 +23,23 @@ var ErrVMProcess = errors.New("the process belongs to a VM")
 // their guests have started. Such a process must not control the cluster, not even as root. users
 // is as for NewUsers, or NoUsers.
 func RefuseVMs(users string) (func(pid int, uid uint32) error, error) {
-	first, last := uint32(1), uint32(0)
+	// Without users of VMs, the range is empty.
+	first := uint32(1)
+	last := uint32(0)
 	if users != "" && users != NoUsers {
 		u, err := parseUsers(users)
 		if err != nil {
 			return nil, err
 		}
-		first, last = u.first, u.last
+		first = u.first
+		last = u.last
 	}
+
 	return func(pid int, uid uint32) error {
 		if first <= uid && uid <= last {
 			return fmt.Errorf("%w: user %d", ErrVMProcess, uid)
 		}
+
 		cgroups, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup")
 		if err != nil {
 			return err

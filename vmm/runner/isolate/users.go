@@ -68,7 +68,8 @@ func NewUsers(text, dataDir string) (*Users, error) {
 	}
 	u.scanOwners = func() (map[uint32]bool, error) { return ownersIn(dataDir) }
 	var st unix.Stat_t
-	if err := unix.Stat(kvmDevice, &st); err == nil && st.Mode&0o060 == 0o060 && st.Gid != 0 {
+	groupMayOpenKVM := unix.Stat(kvmDevice, &st) == nil && st.Mode&0o060 == 0o060
+	if groupMayOpenKVM && st.Gid != 0 {
 		u.kvmGroup = []uint32{st.Gid}
 	}
 	return u, nil
@@ -87,13 +88,17 @@ func parseUsers(text string) (*Users, error) {
 	if m := userRange.FindStringSubmatch(text); m != nil {
 		first, err1 := strconv.ParseUint(m[1], 10, 32)
 		last, err2 := strconv.ParseUint(m[2], 10, 32)
-		// The two highest ids are reserved.
-		if errors.Join(err1, err2) != nil || first == 0 || last < first || last > 1<<32-3 {
+		const maxID = 1<<32 - 3 // the two highest ids are reserved
+		isRange := 0 < first && first <= last && last <= maxID
+		if errors.Join(err1, err2) != nil || !isRange {
 			return nil, fmt.Errorf("%q is not a range of user ids: write FIRST-LAST, such as 200000-200999, with ids that no user has", text)
 		}
-		u.first, u.last, u.gid = uint32(first), uint32(last), uint32(first)
+		u.first = uint32(first)
+		u.last = uint32(last)
+		u.gid = uint32(first)
 		return u, nil
 	}
+
 	found, err := user.Lookup(text)
 	if err != nil {
 		return nil, fmt.Errorf("users of VMs: %w: create the user, or use a range of ids (200000-200999)", err)
@@ -103,7 +108,9 @@ func parseUsers(text string) (*Users, error) {
 	if err := errors.Join(err1, err2); err != nil || uid == 0 {
 		return nil, fmt.Errorf("users of VMs: %s can't be used, because it is root", text)
 	}
-	u.first, u.last, u.gid = uint32(uid), uint32(uid), uint32(gid)
+	u.first = uint32(uid)
+	u.last = uint32(uid)
+	u.gid = uint32(gid)
 	return u, nil
 }
 
@@ -135,30 +142,49 @@ func (u *Users) pickID() (uint32, error) {
 	for _, id := range u.assigned {
 		used[id]++
 	}
-	for scanned := false; ; scanned = true {
-		if u.mayOwnFiles != nil {
-			for id := u.first; id <= u.last; id++ {
-				if used[id] == 0 && !u.mayOwnFiles[id] && (id < u.last || scanned) {
-					u.mayOwnFiles[id] = true
-					return id, nil
-				}
-			}
-		}
-		if scanned {
-			break
-		}
-		owners, err := u.scanOwners()
-		if err != nil {
-			return 0, fmt.Errorf("find a user id that owns no files: %w", err)
-		}
-		if u.mayOwnFiles = owners; owners == nil {
-			u.mayOwnFiles = map[uint32]bool{}
+
+	// A scan walks the whole data directory, so the previous result is tried first. The last id
+	// is left out, because only a new scan can show that no other id is free.
+	if u.mayOwnFiles != nil {
+		if id, ok := u.claimFreeID(used, u.last-1); ok {
+			return id, nil
 		}
 	}
-	best, found := uint32(0), false
+
+	owners, err := u.scanOwners()
+	if err != nil {
+		return 0, fmt.Errorf("find a user id that owns no files: %w", err)
+	}
+	if owners == nil {
+		owners = map[uint32]bool{}
+	}
+	u.mayOwnFiles = owners
+	if id, ok := u.claimFreeID(used, u.last); ok {
+		return id, nil
+	}
+
+	return u.leastSharedID(used)
+}
+
+// claimFreeID allocates the lowest id, up to and including last, that has neither a VM nor files.
+func (u *Users) claimFreeID(used map[uint32]int, last uint32) (uint32, bool) {
+	for id := u.first; id <= last; id++ {
+		if used[id] == 0 && !u.mayOwnFiles[id] {
+			u.mayOwnFiles[id] = true
+			return id, true
+		}
+	}
+	return 0, false
+}
+
+// leastSharedID returns the id with the fewest VMs. Ids without a VM are skipped, because they own old files.
+func (u *Users) leastSharedID(used map[uint32]int) (uint32, error) {
+	var best uint32
+	found := false
 	for id := u.first; id <= u.last; id++ {
 		if used[id] > 0 && (!found || used[id] < used[best]) {
-			best, found = id, true
+			best = id
+			found = true
 		}
 	}
 	if !found {

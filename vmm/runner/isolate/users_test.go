@@ -24,7 +24,9 @@ func TestEachVMGetsOwnUser(t *testing.T) {
 		}
 		return user
 	}
-	a, b, c := of("a", nil), of("b", nil), of("c", nil)
+	a := of("a", nil)
+	b := of("b", nil)
+	c := of("c", nil)
 	if a.UID == b.UID || b.UID == c.UID || a.UID == c.UID || a.GID != 200 || c.UID > 202 {
 		t.Errorf("%+v %+v %+v", a, b, c)
 	}

@@ -19,7 +19,7 @@
 //
 // The daemon gets CPU time before its tree, and the shims before the VMs: see daemonWeight.
 //
-// A missing controller only turns its limit off: see Tree.Bounds and Tree.Lacks. Without any
+// A missing controller only turns its limit off: see Tree.Bounds and Tree.Missing. Without any
 // controller, the cgroups still contain all processes of a VM.
 package cgroup
 
@@ -87,39 +87,57 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 		}
 		return nil, fmt.Errorf("%s is not in a cgroup2 file system", base)
 	}
+
 	above := s.rootAbove(base)
 	t := &Tree{base: base, own: filepath.Join(base, Name(identity)), created: above != "" && named == "", lockFD: -1}
 	if err := t.createLocked(); err != nil {
 		return nil, fmt.Errorf("create the cgroup of the shims: %w", err)
 	}
+
 	missing := map[string][]string{}
 	for _, c := range Controllers {
-		var err error
-		for _, dir := range []string{above, base, t.own, t.vms()} { // a controller must be enabled at every level
-			if err == nil {
-				err = enableController(dir, c)
-			}
-		}
-		if err == nil && !slices.Contains(readFields(filepath.Join(t.Shims(), "cgroup.controllers")), c) {
-			err = errors.New("the kernel does not enable it in the cgroup of the shims")
-		}
-		if err == nil && c == "cpu" {
-			err = s.preferDaemon(t)
-		}
-		if err != nil {
+		if err := s.enableInTree(t, above, c); err != nil {
 			missing[err.Error()] = append(missing[err.Error()], c)
 			continue
 		}
 		t.Bounds = append(t.Bounds, c)
 	}
-	var why []string
-	for text, list := range missing {
-		why = append(why, strings.Join(list, ", ")+": "+text)
-	}
-	if slices.Sort(why); len(why) > 0 {
-		t.Missing = errors.New(strings.Join(why, "; "))
-	}
+	t.Missing = explainMissing(missing)
 	return t, nil
+}
+
+// enableInTree makes a controller available to the shims and the VMs. above is the result of rootAbove.
+func (s system) enableInTree(t *Tree, above, controller string) error {
+	// A cgroup has a controller only if every level above it enables the controller.
+	for _, dir := range []string{above, t.base, t.own, t.vms()} {
+		if err := enableController(dir, controller); err != nil {
+			return err
+		}
+	}
+
+	available := readFields(filepath.Join(t.Shims(), "cgroup.controllers"))
+	if !slices.Contains(available, controller) {
+		return errors.New("the kernel does not enable it in the cgroup of the shims")
+	}
+
+	if controller == "cpu" {
+		return s.preferDaemon(t)
+	}
+	return nil
+}
+
+// explainMissing returns one error for all missing controllers, or nil if there are none.
+func explainMissing(controllersByCause map[string][]string) error {
+	if len(controllersByCause) == 0 {
+		return nil
+	}
+
+	var reasons []string
+	for cause, controllers := range controllersByCause {
+		reasons = append(reasons, strings.Join(controllers, ", ")+": "+cause)
+	}
+	slices.Sort(reasons)
+	return errors.New(strings.Join(reasons, "; "))
 }
 
 // The CPU weights of the cgroups that compete with VMs.
@@ -133,7 +151,9 @@ const (
 
 // preferDaemon sets the weight of the shims, and of the daemon's cgroup if that is next to the tree.
 func (s system) preferDaemon(t *Tree) error {
-	if mount, own, err := s.findOwnCgroup(); err == nil && own != "/" && filepath.Join(mount, filepath.Dir(own)) == t.base {
+	mount, own, err := s.findOwnCgroup()
+	nextToTree := err == nil && own != "/" && filepath.Join(mount, filepath.Dir(own)) == t.base
+	if nextToTree {
 		_ = writeControl(filepath.Join(mount, own), "cpu.weight", daemonWeight) // in the slice, the service manager may own the file
 	}
 	return writeControl(t.Shims(), "cpu.weight", shimsWeight)
@@ -175,6 +195,7 @@ func (t *Tree) createLocked() error {
 		if err != nil {
 			return err
 		}
+
 		var owned, existing unix.Stat_t
 		if unix.Fstat(fd, &owned) == nil && unix.Stat(dir, &existing) == nil && owned.Ino == existing.Ino {
 			t.lockFD = fd
@@ -228,6 +249,7 @@ func (s system) findOwnCgroup() (mount, own string, err error) {
 	if mount == "" {
 		return "", "", errors.New("found no cgroup2 file system")
 	}
+
 	cgroups, err := os.ReadFile(filepath.Join(s.proc, "self/cgroup"))
 	if err != nil {
 		return "", "", err
@@ -248,8 +270,12 @@ func (s system) findBase() (string, error) {
 	if own == "/" {
 		return filepath.Join(mount, "blixard"), nil
 	}
+
 	parent := filepath.Join(mount, filepath.Dir(own))
-	if parent != mount && isDelegated(parent) || filepath.Base(parent) == slice {
+	if parent != mount && isDelegated(parent) {
+		return parent, nil
+	}
+	if filepath.Base(parent) == slice {
 		return parent, nil
 	}
 	return "", fmt.Errorf("the daemon can't create cgroups below its own (%s): "+
@@ -323,6 +349,7 @@ func (t *Tree) Prepare(uid, attempt string, l Limits) (string, error) {
 	if err := mkdir(dir); err != nil {
 		return "", fmt.Errorf("create the VM's cgroup: %w", err)
 	}
+
 	for _, c := range t.Bounds {
 		if err := l.applyTo(dir, c); err != nil {
 			return "", errors.Join(fmt.Errorf("set the limits of the VM's cgroup: %w", err), os.Remove(dir))
@@ -401,6 +428,7 @@ func (t *Tree) Sweep(uids []string) error {
 	if err != nil {
 		return err
 	}
+
 	var errs []error
 	for _, e := range all {
 		dir := filepath.Join(t.vms(), e.Name())
@@ -443,6 +471,7 @@ func sweepOther(dir string) error {
 	if !isEmpty(dir) {
 		return nil
 	}
+
 	below, err := os.ReadDir(dir)
 	errs := []error{err}
 	for _, e := range below {
@@ -476,7 +505,13 @@ func (t *Tree) Close() {
 	if rmdir(t.vms()) != nil {
 		return // VMs are left; other daemons need the lock directory to sweep the tree later
 	}
-	if unix.Rmdir(t.Shims()) == nil && unix.Rmdir(filepath.Join(t.own, lockName)) == nil && unix.Rmdir(t.own) == nil && t.created {
+
+	for _, dir := range []string{t.Shims(), filepath.Join(t.own, lockName), t.own} {
+		if unix.Rmdir(dir) != nil {
+			return
+		}
+	}
+	if t.created {
 		_ = unix.Rmdir(t.base) // other daemons may be in it
 	}
 }

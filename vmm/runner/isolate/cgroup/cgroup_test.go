@@ -34,7 +34,7 @@ func TestWhereWeAre(t *testing.T) {
 			}
 		}
 		base, err := system{dir}.findBase()
-		if base != c.base || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
+		if base != c.base || (err == nil) != (c.err == "") || (err != nil && !strings.Contains(err.Error(), c.err)) {
 			t.Errorf("%s: %q, %v", name, base, err)
 		}
 	}
@@ -129,7 +129,9 @@ func TestWhatAKilledDaemonLeaves(t *testing.T) {
 		})
 		return o
 	}
-	killed, lives, runs := other(" killed"), other(" lives"), other(" runs")
+	killed := other(" killed")
+	lives := other(" lives")
+	runs := other(" runs")
 	cmd := inside(t, filepath.Join(runs.vmDir("vm"), "1.1.1"), "/bin/sleep", "100")
 	killed.releaseLock()
 	runs.releaseLock()

@@ -40,6 +40,7 @@ func Relay(ctx context.Context, a, b Stream) error {
 	}
 	stop := context.AfterFunc(ctx, func() { fail(context.Cause(ctx)) })
 	defer stop()
+
 	var both sync.WaitGroup
 	direction := func(to, from Stream) func() {
 		return func() {
@@ -51,7 +52,8 @@ func Relay(ctx context.Context, a, b Stream) error {
 	both.Go(direction(a, b))
 	both.Go(direction(b, a))
 	both.Wait()
-	fail(nil)
+
+	fail(nil) // closes both streams, and keeps an earlier error
 	return failed
 }
 
@@ -66,6 +68,7 @@ func copyStream(to, from Stream) error {
 				return fmt.Errorf("write the data of a guest: %w", err)
 			}
 		}
+
 		if errors.Is(err, io.EOF) {
 			// A peer that has already closed needs no EOF.
 			if err := to.CloseWrite(); err != nil && !errors.Is(err, net.ErrClosed) && !isNotConnected(err) {

@@ -18,19 +18,21 @@ func ShapeWith(version, shape string) string { return "qemu=" + strconv.Quote(ve
 
 // CompareShapes returns an error with the first difference that prevents a migration.
 func CompareShapes(from, to string) error {
-	a, b := strings.Split(from, "\n"), strings.Split(to, "\n")
-	for i := range max(len(a), len(b)) {
-		var x, y string
-		if i < len(a) {
-			x = a[i]
+	sourceLines := strings.Split(from, "\n")
+	targetLines := strings.Split(to, "\n")
+	for i := range max(len(sourceLines), len(targetLines)) {
+		var source, target string
+		if i < len(sourceLines) {
+			source = sourceLines[i]
 		}
-		if i < len(b) {
-			y = b[i]
+		if i < len(targetLines) {
+			target = targetLines[i]
 		}
-		if x == y || IsSimilarTSC(x, y) {
+
+		if source == target || IsSimilarTSC(source, target) {
 			continue
 		}
-		return fmt.Errorf("the machines differ: there %.200q, here %.200q", x, y)
+		return fmt.Errorf("the machines differ: there %.200q, here %.200q", source, target)
 	}
 	return nil
 }
@@ -39,7 +41,14 @@ func CompareShapes(from, to string) error {
 func IsSimilarTSC(x, y string) bool {
 	x, okX := strings.CutPrefix(x, "tsc=")
 	y, okY := strings.CutPrefix(y, "tsc=")
+	if !okX || !okY {
+		return false
+	}
+
 	a, errA := strconv.ParseFloat(x, 64)
 	b, errB := strconv.ParseFloat(y, 64)
-	return okX && okY && errA == nil && errB == nil && a > b*(1-tscTolerance) && a < b*(1+tscTolerance)
+	if errA != nil || errB != nil {
+		return false
+	}
+	return a > b*(1-tscTolerance) && a < b*(1+tscTolerance)
 }

@@ -68,15 +68,18 @@ func (s *Source) Run(ctx context.Context) (err error) {
 	changed := s.migrator.BeginSend()
 	sending, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	broken, err := s.mirrorDisks(sending)
-	var relayed <-chan error
-	if err == nil {
-		relayed, err = s.sendMemory(sending)
-	}
 	if err != nil {
 		cancel(err)
 		return s.abort(ctx, err)
 	}
+	relayed, err := s.sendMemory(sending)
+	if err != nil {
+		cancel(err)
+		return s.abort(ctx, err)
+	}
+
 	var switchoverDeadline <-chan time.Time
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -96,26 +99,15 @@ func (s *Source) Run(ctx context.Context) (err error) {
 		case p.Phase == PreSwitchover && switchoverDeadline == nil:
 			switchoverDeadline = time.After(switchoverTimeout)
 			s.cfg.OnProgress(p)
-			s.cfg.OnStep("switchover")
-			if err := s.finishDisks(sending); err != nil {
+			if err := s.switchOver(sending); err != nil {
 				return s.abort(ctx, err)
 			}
-			s.cfg.OnStep("mirrored")
-			broken = nil
-			s.migrator.ForbidResume()
-			s.offered = true
-			if err := s.cfg.RecordOffer(sending); err != nil {
-				return s.abort(ctx, err)
-			}
-			s.cfg.OnStep("offered")
-			if err := s.migrator.SwitchOver(sending); err != nil {
-				return s.abort(ctx, err)
-			}
-			s.cfg.OnStep("switched")
+			broken = nil // the mirrors are complete, so their connections may end
 			continue
 		default:
 			s.cfg.OnProgress(p)
 		}
+
 		select {
 		case <-changed:
 		case <-tick.C:
@@ -132,6 +124,30 @@ func (s *Source) Run(ctx context.Context) (err error) {
 			return s.abort(ctx, context.Cause(ctx))
 		}
 	}
+}
+
+// switchOver completes the disks of the paused guest, and lets the hypervisor hand the guest over.
+func (s *Source) switchOver(ctx context.Context) error {
+	s.cfg.OnStep("switchover")
+	if err := s.finishDisks(ctx); err != nil {
+		return err
+	}
+	s.cfg.OnStep("mirrored")
+
+	// The offer is recorded first. Otherwise a daemon that restarts after the switchover would have
+	// no record that the guest may be on the target.
+	s.migrator.ForbidResume()
+	s.offered = true
+	if err := s.cfg.RecordOffer(ctx); err != nil {
+		return err
+	}
+	s.cfg.OnStep("offered")
+
+	if err := s.migrator.SwitchOver(ctx); err != nil {
+		return err
+	}
+	s.cfg.OnStep("switched")
+	return nil
 }
 
 // sendMemory starts the memory transfer. The channel receives the relay's result.
@@ -158,19 +174,23 @@ func (s *Source) startRelay(ctx context.Context, socket, drive string, connect f
 		l.Close()
 		return nil, err
 	}
+
 	l.SetDeadline(time.Now().Add(2 * driver.RequestTimeout))
 	stop := context.AfterFunc(ctx, func() { l.Close() })
-	accepted, relayed := make(chan error, 1), make(chan error, 1)
+	accepted := make(chan error, 1)
+	relayed := make(chan error, 1)
 	go func() {
 		local, err := l.AcceptUnix()
 		stop()
 		l.Close()
-		if accepted <- err; err != nil {
+		accepted <- err
+		if err != nil {
 			remote.Close()
 			return
 		}
 		relayed <- Relay(ctx, local, remote)
 	}()
+
 	if err := connect(); err != nil {
 		l.Close()
 		return nil, err
@@ -184,15 +204,17 @@ func (s *Source) startRelay(ctx context.Context, socket, drive string, connect f
 // mirrorDisks starts a mirror for each drive, and waits until all are in sync. The channel receives
 // an error when a mirror's connection ends, which is a failure until the mirrors are completed.
 func (s *Source) mirrorDisks(ctx context.Context) (<-chan error, error) {
-	if w, ok := s.migrator.(DriveLister); ok {
+	if lister, ok := s.migrator.(DriveLister); ok {
 		var err error
-		if s.cfg.Drives, err = w.WritableDrives(ctx); err != nil {
+		s.cfg.Drives, err = lister.WritableDrives(ctx)
+		if err != nil {
 			return nil, err
 		}
 	}
 	if len(s.cfg.Drives) == 0 {
 		return nil, nil
 	}
+
 	if err := s.migrator.RemoveMirrors(ctx); err != nil { // left over from an earlier attempt
 		return nil, err
 	}
@@ -212,6 +234,7 @@ func (s *Source) mirrorDisks(ctx context.Context) (<-chan error, error) {
 			}
 		}()
 	}
+
 	s.cfg.OnStep("copying")
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -220,6 +243,7 @@ func (s *Source) mirrorDisks(ctx context.Context) (<-chan error, error) {
 		if err != nil || ready {
 			return broken, err
 		}
+
 		select {
 		case <-tick.C:
 		case err := <-broken:
@@ -237,7 +261,9 @@ func (s *Source) mirrorsReady(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	ready, p := 0, Progress{}
+
+	ready := 0
+	var p Progress
 	for _, m := range states {
 		if m.Ended {
 			return false, fmt.Errorf("the disk %s can't be copied: %s", m.Drive, cmp.Or(m.Error, "QEMU has ended the transfer"))
@@ -273,9 +299,11 @@ func (s *Source) abort(ctx context.Context, cause error) error {
 		if !s.cfg.Alive() {
 			return fmt.Errorf("the VM ended during the migration: %w", cause)
 		}
+
 		p, err := s.migrator.Progress(ctx)
 		switch {
 		case err != nil:
+			// The guest may have left, so only a response of QEMU can decide.
 		case p.Phase == Completed && s.offered:
 			return nil
 		case p.ended():

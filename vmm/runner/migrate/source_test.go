@@ -38,7 +38,8 @@ func (f *fakeMigrator) SendTo(_ context.Context, socket string) error {
 }
 
 func (f *fakeMigrator) enter(p Phase, call string) error {
-	f.phase, f.calls = p, append(f.calls, call)
+	f.phase = p
+	f.calls = append(f.calls, call)
 	return nil
 }
 
@@ -47,7 +48,8 @@ func TestGuestLeavesOnlyAfterOfferIsRecorded(t *testing.T) {
 		"send forbid offer switch stays=false": nil,
 		"send forbid offer cancel stays=true":  errors.New("disk full"),
 	} {
-		dir, f := drivertest.SocketDir(t), &fakeMigrator{}
+		dir := drivertest.SocketDir(t)
+		f := &fakeMigrator{}
 		target, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(dir, "in")})
 		if err != nil {
 			t.Fatal(err)

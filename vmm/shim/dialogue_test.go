@@ -58,7 +58,8 @@ func parseInput(t *testing.T, w []string) (now uint64, in Input) {
 		}
 		return uint64(f * float64(second))
 	}
-	now, in.Kind = ns(w[0]), InputKind(w[1])
+	now = ns(w[0])
+	in.Kind = InputKind(w[1])
 	arg := func(i int) string {
 		if len(w) > i+2 {
 			return w[i+2]
@@ -73,7 +74,8 @@ func parseInput(t *testing.T, w []string) (now uint64, in Input) {
 	case Locked:
 		in.Held = arg(0) == "held"
 	case Loaded:
-		in.Start, in.Boot = testStart(arg(0)), testBoot
+		in.Start = testStart(arg(0))
+		in.Boot = testBoot
 	case Paged:
 		in.Path = arg(0)
 		if arg(1) == "fails" {
@@ -86,7 +88,8 @@ func parseInput(t *testing.T, w []string) (now uint64, in Input) {
 	case Swept:
 		in.Status.Code, _ = strconv.Atoi(arg(0))
 	case Asked:
-		in.Conn, in.Request = 1, Request{V: 1, ID: 1, Type: arg(0)}
+		in.Conn = 1
+		in.Request = Request{V: 1, ID: 1, Type: arg(0)}
 		if in.Request.Type == MsgKill {
 			in.Request.Signal, _ = strconv.Atoi(arg(1))
 		} else {

@@ -124,6 +124,7 @@ func (m *Machine) Step(now uint64, in Input) []Output {
 	if m.Passed(now) {
 		return m.endLapsed(now)
 	}
+
 	switch m.Phase {
 	case Fresh:
 		if in.Kind == Begin {
@@ -161,6 +162,7 @@ func (m *Machine) Step(now uint64, in Input) []Output {
 			return m.handleSwept(now, in)
 		}
 	}
+
 	if in.Kind == Asked {
 		return []Output{m.replyTo(in, ErrorPhase+": "+string(m.Phase))}
 	}

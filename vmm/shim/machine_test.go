@@ -51,7 +51,8 @@ func (w *world) advance(d uint64) {
 	if w.timer != 0 && w.now >= w.timer {
 		w.passed = true
 		if w.kernel {
-			w.alive, w.vm = false, false
+			w.alive = false
+			w.vm = false
 		}
 	}
 }
@@ -119,7 +120,8 @@ func (w *world) do(out Output) {
 		}
 		w.inbox = append(w.inbox, Input{Kind: Armed, Deadline: out.Deadline, Err: err})
 	case Fork:
-		if w.forks++; w.forks > 1 {
+		w.forks++
+		if w.forks > 1 {
 			w.t.Fatal("two forks")
 		}
 		w.vm = !fails
@@ -132,12 +134,14 @@ func (w *world) do(out Output) {
 		w.vm = false
 		w.inbox = append(w.inbox, Input{Kind: Swept})
 	case Die:
-		w.alive, w.vm = false, false
+		w.alive = false
+		w.vm = false
 	case End:
 		if w.vm {
 			w.t.Fatal("the shim ended before its VM")
 		}
-		w.alive, w.ended = false, true
+		w.alive = false
+		w.ended = true
 	}
 }
 
@@ -151,8 +155,11 @@ func (w *world) readPage(path, err string) {
 	in := Input{Kind: Paged, Path: path, Err: err}
 	if p == nil {
 		in.Err = "not there"
-	} else if in.Page = *p; err == "" && p.Deadline > w.now {
-		w.seen[p.Deadline] = true
+	} else {
+		in.Page = *p
+		if err == "" && p.Deadline > w.now {
+			w.seen[p.Deadline] = true
+		}
 	}
 	w.inbox = append(w.inbox, in)
 }
@@ -211,7 +218,9 @@ func (w *world) act() {
 }
 
 func TestRules(t *testing.T) {
-	ran, lapsed, rebound := 0, 0, 0
+	ran := 0
+	lapsed := 0
+	rebound := 0
 	property := func(t *rapid.T) {
 		w := &world{
 			t: t, alive: true, now: 100 * second, seen: map[uint64]bool{},

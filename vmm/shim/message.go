@@ -104,10 +104,18 @@ func DecodeRequest(line []byte) (Request, error) { return decodeLine[Request](li
 // DecodeMessage decodes a line from a shim.
 func DecodeMessage(line []byte) (Message, error) {
 	m, err := decodeLine[Message](line)
-	if err == nil && m.Type == MsgHello && (m.State == nil || m.Min < 1 || m.Max < m.Min) {
+	if err != nil {
+		return m, err
+	}
+	if m.Type != MsgHello {
+		return m, nil
+	}
+
+	hasVersions := 1 <= m.Min && m.Min <= m.Max
+	if m.State == nil || !hasVersions {
 		return Message{}, fmt.Errorf("%w: hello without versions or state", ErrMessage)
 	}
-	return m, err
+	return m, nil
 }
 
 func decodeLine[T any](line []byte) (T, error) {

@@ -44,7 +44,7 @@ func FuzzMessage(f *testing.F) {
 func TestNegotiateFindsHighestCommonVersion(t *testing.T) {
 	for _, c := range []struct{ min, max, want int }{{1, 1, 1}, {0, 1, 1}, {1, 9, 1}, {2, 3, 0}, {0, 0, 0}} {
 		v, err := Negotiate(Message{Min: c.min, Max: c.max})
-		if v != c.want || (err == nil) != (c.want > 0) || err != nil && !strings.Contains(err.Error(), fmt.Sprintf("protocol %d to %d,", c.min, c.max)) {
+		if v != c.want || (err == nil) != (c.want > 0) || (err != nil && !strings.Contains(err.Error(), fmt.Sprintf("protocol %d to %d,", c.min, c.max))) {
 			t.Errorf("%+v: %d, %v", c, v, err)
 		}
 	}
@@ -52,7 +52,8 @@ func TestNegotiateFindsHighestCommonVersion(t *testing.T) {
 
 func TestRequestIsOneShortLine(t *testing.T) {
 	const line = `{"v":1,"id":7,"type":"kill","signal":15}` + "\n"
-	want, longest := Request{V: 1, ID: 7, Type: MsgKill, Signal: 15}, strings.Repeat(" ", MaxLine-len(line))+line
+	want := Request{V: 1, ID: 7, Type: MsgKill, Signal: 15}
+	longest := strings.Repeat(" ", MaxLine-len(line)) + line
 	wantEqual(t, string(EncodeLine(want)), line)
 	got, err := DecodeRequest([]byte(longest))
 	wantEqual(t, err, nil)

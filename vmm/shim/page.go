@@ -60,6 +60,7 @@ func EncodePage(p Page) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrPage, err)
 	}
+
 	b := make([]byte, PageSize)
 	le := binary.LittleEndian
 	copy(b, pageMagic)
@@ -91,6 +92,7 @@ func DecodePage(b []byte) (Page, error) {
 	if le.Uint32(b[pageCRC:]) != crc32.Checksum(b[:pageCRC], castagnoli) {
 		return bad("checksum")
 	}
+
 	n := int(b[pageHostAt])
 	host := b[pageHostAt+1 : pageHostAt+pageHostSize]
 	if n > len(host) || len(bytes.Trim(host[n:], "\x00")) != 0 {
@@ -99,6 +101,7 @@ func DecodePage(b []byte) (Page, error) {
 	if le.Uint32(b[12:]) != 0 || le.Uint32(b[120:]) != 0 {
 		return bad("reserved bytes in use")
 	}
+
 	p := Page{
 		Host: Host{
 			ID:         string(host[:n]),

@@ -70,7 +70,8 @@ func (r *rig) wantOutputs(in Input, want ...Output) {
 		}
 	}
 	for i := range min(len(got), len(want)) {
-		if shorten(&got[i].Error, want[i].Error); got[i].Exit != nil && want[i].Exit != nil {
+		shorten(&got[i].Error, want[i].Error)
+		if got[i].Exit != nil && want[i].Exit != nil {
 			shorten(&got[i].Exit.Error, want[i].Exit.Error)
 		}
 	}
@@ -85,7 +86,9 @@ func (r *rig) wantOutputs(in Input, want ...Output) {
 // wantExit requires that the shim records the exit, and ends with the code.
 func (r *rig) wantExit(in Input, exit Exit, code int) {
 	r.t.Helper()
-	exit.Version, exit.Instance, exit.End = ExitVersion, testStart("").Instance, r.now
+	exit.Version = ExitVersion
+	exit.Instance = testStart("").Instance
+	exit.End = r.now
 	r.wantOutputs(in, Output{Kind: Record, Exit: &exit}, Output{Kind: End, Code: code})
 }
 

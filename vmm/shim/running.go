@@ -29,10 +29,12 @@ func (m *Machine) stepRunning(now uint64, in Input) []Output {
 	case Armed:
 		return m.handleRearmed(now, in)
 	case Exited:
-		m.Phase, m.Change = Sweeping, nil
+		m.Phase = Sweeping
+		m.Change = nil
 		return []Output{{Kind: Sweep}}
 	case Stopped:
-		m.Asked, m.Terminated = in.Signal, true
+		m.Asked = in.Signal
+		m.Terminated = true
 		return []Output{{Kind: Signal, Signal: in.Signal}}
 	case Asked:
 		return m.handleRequest(now, in)
@@ -52,8 +54,16 @@ func (m *Machine) handleRequest(now uint64, in Input) []Output {
 	case r.Type == MsgKill:
 		m.Asked = r.Signal
 		return []Output{{Kind: Signal, Signal: r.Signal}, m.replyTo(in, "")}
-	case r.Type != MsgRebind:
-		return []Output{m.replyTo(in, ErrorUnknown+": type")}
+	case r.Type == MsgRebind:
+		return m.handleRebind(in)
+	}
+	return []Output{m.replyTo(in, ErrorUnknown+": type")}
+}
+
+// handleRebind begins the switch to another page, or to none. If the timer must move, finishChange replies.
+func (m *Machine) handleRebind(in Input) []Output {
+	r := in.Request
+	switch {
 	case m.Change != nil:
 		return []Output{m.replyTo(in, ErrorPhase+": the timer is being moved")}
 	case r.Page == m.Path:
@@ -71,36 +81,66 @@ func (m *Machine) handleRequest(now uint64, in Input) []Output {
 // handlePage handles a read of the current page, or of the page in a rebind request.
 func (m *Machine) handlePage(now uint64, in Input) []Output {
 	c := m.Change
-	switch {
-	case c != nil && c.Rebind && !c.Armed && in.Path == c.Path:
-		if why := m.badPage(in); why != "" {
-			return m.finishChange(now, ErrorPage+": "+why)
-		}
-		if now >= in.Page.Deadline {
-			return m.finishChange(now, ErrorLapsed+": the page's deadline has passed")
-		}
-		c.Host, c.Deadline, c.Armed = in.Page.Host, in.Page.Deadline, true
-		return []Output{{Kind: Arm, Deadline: c.Deadline}}
-	case in.Path != m.Path || m.Path == "":
+	rebindAwaitsPage := c != nil && c.Rebind && !c.Armed
+	if rebindAwaitsPage && in.Path == c.Path {
+		return m.handleRebindPage(now, in)
+	}
+
+	// A read that was scheduled before a rebind belongs to a page that no longer applies.
+	if in.Path != m.Path || m.Path == "" {
 		return nil
-	case c != nil || m.badPage(in) != "" || in.Page.Host != m.Host || in.Page.Deadline <= m.Deadline:
-		// The page is unchanged or not valid, so the timer stays at D.
+	}
+	// A second change would replace the pending one, and lose its reply.
+	if c != nil {
 		return m.scheduleRead(now)
 	}
+	// Only a valid page of the same epoch extends the lease. Otherwise the timer stays at D.
+	if m.badPage(in) != "" || in.Page.Host != m.Host {
+		return m.scheduleRead(now)
+	}
+	if in.Page.Deadline <= m.Deadline {
+		return m.scheduleRead(now)
+	}
+
 	m.Change = &Change{Path: m.Path, Host: m.Host, Deadline: in.Page.Deadline, Armed: true}
 	return []Output{{Kind: Arm, Deadline: in.Page.Deadline}}
+}
+
+// handleRebindPage moves the timer to the deadline of the page in a rebind request.
+func (m *Machine) handleRebindPage(now uint64, in Input) []Output {
+	// The lease of another host, boot or older epoch is not a right to run this VM.
+	if why := m.badPage(in); why != "" {
+		return m.finishChange(now, ErrorPage+": "+why)
+	}
+	// A past deadline would kill a VM whose lease is valid, and a deadline of 0 would turn the timer off.
+	if now >= in.Page.Deadline {
+		return m.finishChange(now, ErrorLapsed+": the page's deadline has passed")
+	}
+
+	c := m.Change
+	c.Host = in.Page.Host
+	c.Deadline = in.Page.Deadline
+	c.Armed = true
+	return []Output{{Kind: Arm, Deadline: c.Deadline}}
 }
 
 // handleRearmed handles the result of moving the timer.
 func (m *Machine) handleRearmed(now uint64, in Input) []Output {
 	c := m.Change
-	if c == nil || !c.Armed || in.Err == "" && in.Deadline != c.Deadline {
+	if c == nil || !c.Armed {
 		return nil
 	}
 	if in.Err != "" {
 		return m.finishChange(now, ErrorTimer+": "+in.Err)
 	}
-	m.Path, m.Host, m.Deadline = c.Path, c.Host, c.Deadline
+	if in.Deadline != c.Deadline {
+		return nil // the result of another Arm
+	}
+
+	m.Path = c.Path
+	m.Host = c.Host
+	m.Deadline = c.Deadline
+	// Step has checked only the old deadline.
 	if m.Passed(now) {
 		return m.endLapsed(now)
 	}
@@ -111,6 +151,7 @@ func (m *Machine) handleRearmed(now uint64, in Input) []Output {
 func (m *Machine) finishChange(now uint64, err string) []Output {
 	c := m.Change
 	m.Change = nil
+
 	var out []Output
 	if c.Rebind {
 		if err == "" {
@@ -132,6 +173,7 @@ func (m *Machine) handleSwept(now uint64, in Input) []Output {
 	case m.Status.Signal != 0:
 		why = ReasonSignaled
 	}
+
 	m.Phase = Over
 	return []Output{{Kind: Record, Exit: m.exitReport(now, why, "")}, {Kind: End, Code: CodeEnded}}
 }

@@ -29,7 +29,8 @@ func TestPageIsReadMoreOftenNearDeadline(t *testing.T) {
 }
 
 func TestOnlyLaterDeadlineOfOwnPageMovesTimer(t *testing.T) {
-	r, extended := rigIn(t, Running), pageInput("/a", testHost, deadline+1)
+	r := rigIn(t, Running)
+	extended := pageInput("/a", testHost, deadline+1)
 	unreadable := extended
 	unreadable.Err = "checksum"
 	for _, in := range []Input{unreadable, pageInput("/a", testHost, deadline-1), pageInput("/a", laterHost, deadline+1)} {
@@ -131,7 +132,8 @@ func TestExitIsRecordedAfterSweep(t *testing.T) {
 		wantEqual(t, r.State().Asked, c.exit.Asked)
 		r.wantOutputs(Input{Kind: Exited}, Output{Kind: Sweep})
 		r.wantOutputs(requestInput(MsgKill, 9, ""), replyOutput("phase: sweeping"))
-		r.now, c.exit.Start = startTime+second, startTime
+		r.now = startTime + second
+		c.exit.Start = startTime
 		r.wantExit(Input{Kind: Swept, Status: Status{Code: c.exit.Code, Signal: c.exit.Signal}}, c.exit, CodeEnded)
 	}
 }

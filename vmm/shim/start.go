@@ -83,7 +83,7 @@ type Log struct {
 
 func (l Log) validate() error {
 	switch {
-	case !goodPath(l.File) || l.Pipe != "" && !goodPath(l.Pipe) || l.Socket != "" && !goodPath(l.Socket):
+	case !goodPath(l.File) || !goodOptionalPath(l.Pipe) || !goodOptionalPath(l.Socket):
 		return fmt.Errorf("a log's file, pipe and socket must be absolute paths of at most %d bytes", maxPath)
 	case l.Keep < 1<<12 || l.Keep > 1<<40:
 		return errors.New("a log must keep 4 KiB to 1 TiB")
@@ -163,6 +163,7 @@ func DecodeStart(b []byte) (Start, error) {
 	if len(b) > MaxStart {
 		return s, fmt.Errorf("%w: more than %d bytes", ErrStart, MaxStart)
 	}
+
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&s); err != nil {
@@ -189,13 +190,14 @@ func (s Start) Validate() error {
 	if err := s.Host.validate(); err != nil {
 		return bad(err.Error())
 	}
+
 	if len(s.Argv) == 0 || !path.IsAbs(s.Argv[0]) {
 		return bad("argv[0] must be an absolute path")
 	}
 	for _, f := range []struct{ name, path string }{
 		{"page", s.Page}, {"dir", s.Dir}, {"cgroup", s.Cgroup}, {"stdin", s.Stdin.Pipe}, {"inherit", s.Inherit.Path},
 	} {
-		if f.path != "" && !goodPath(f.path) {
+		if !goodOptionalPath(f.path) {
 			return bad(fmt.Sprintf("%s must be an absolute path of at most %d bytes", f.name, maxPath))
 		}
 	}
@@ -204,17 +206,21 @@ func (s Start) Validate() error {
 			return bad(fmt.Sprintf("locks must be absolute paths of at most %d bytes", maxPath))
 		}
 	}
-	if s.Console != (Log{}) && (s.Console.Pipe+s.Console.Socket != "" || s.Console.validate() != nil) {
+
+	consoleHasSource := s.Console.Pipe != "" || s.Console.Socket != ""
+	if s.Console != (Log{}) && (consoleHasSource || s.Console.validate() != nil) {
 		return bad("console must be a file with a limit, and without a pipe")
 	}
 	if len(s.Logs) > 16 {
 		return bad("at most 16 logs")
 	}
 	for _, l := range s.Logs {
-		if err := l.validate(); err != nil || (l.Pipe == "") == (l.Socket == "") {
+		hasOneSource := (l.Pipe == "") != (l.Socket == "")
+		if err := l.validate(); err != nil || !hasOneSource {
 			return bad(fmt.Sprintf("log %.100q needs a pipe or a socket, and a limit: %v", l.File, err))
 		}
 	}
+
 	for _, a := range s.Argv {
 		if strings.ContainsRune(a, 0) {
 			return bad("argv has a NUL")
@@ -238,6 +244,7 @@ func (s *Steps) validate() error {
 	if len(s.Before) > 16 || len(s.Beside) > 64 || len(s.Sockets) > 64 || max(s.Seconds, s.FinishSeconds) > 3600 {
 		return errors.New("steps: at most 16 before, 64 beside, 64 sockets and 3600 seconds")
 	}
+
 	for _, argv := range slices.Concat([][]string{s.Stop}, s.Beside, s.Before) {
 		if len(argv) > 0 && !goodPath(argv[0]) {
 			return errors.New("steps: argv[0] must be an absolute path")
@@ -253,6 +260,7 @@ func (s *Steps) validate() error {
 			return errors.New("steps: the list of programs is empty")
 		}
 	}
+
 	for _, p := range s.Sockets {
 		if p == "" || len(p) > maxPath || strings.ContainsRune(p, 0) {
 			return fmt.Errorf("steps: a socket must be a path of at most %d bytes", maxPath)
@@ -266,3 +274,5 @@ const maxPath = 1024
 func goodPath(p string) bool {
 	return path.IsAbs(p) && len(p) <= maxPath && !strings.ContainsRune(p, 0)
 }
+
+func goodOptionalPath(p string) bool { return p == "" || goodPath(p) }

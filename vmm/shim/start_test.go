@@ -49,7 +49,8 @@ func TestStartIsOneCompleteObject(t *testing.T) {
 func TestStartRejectsInvalidFields(t *testing.T) {
 	text := func(n int) string { return "/" + strings.Repeat("x", n-1) }
 	list := func(n int, item string) []string { return []string{item + strings.Repeat(","+item, n-1)} }
-	paths, badPaths := []string{"/a", text(1024)}, []string{"a", `/a\u0000`, text(1025)}
+	paths := []string{"/a", text(1024)}
+	badPaths := []string{"a", `/a\u0000`, text(1025)}
 	const log = `{"file":"/f","pipe":"/p","keep":4096}`
 	for _, c := range []struct {
 		layout    string

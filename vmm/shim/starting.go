@@ -17,13 +17,15 @@ func (m *Machine) handleLocked(in Input) []Output {
 }
 
 func (m *Machine) handleLoaded(now uint64, in Input) []Output {
-	m.Instance, m.Host = in.Start.Instance, in.Start.Host
+	m.Instance = in.Start.Instance
+	m.Host = in.Start.Host
 	if in.Err != "" {
 		return m.refuseStart(now, ReasonStart, CodeStart, in.Err)
 	}
 	if in.Boot != m.Host.Boot {
 		return m.refuseStart(now, ReasonStart, CodeStart, "the order to start is for boot "+m.Host.Boot+"; this is "+in.Boot)
 	}
+
 	if in.Start.Page == "" {
 		m.Phase = Forking
 		return []Output{{Kind: Fork}}
@@ -43,6 +45,8 @@ func (m *Machine) handleFirstPage(now uint64, in Input) []Output {
 	if now >= in.Page.Deadline {
 		return m.refuseStart(now, ReasonLapsed, CodeLapsed, "the page's deadline has passed")
 	}
+
+	// The timer is set before the fork, so that a shim that stalls can't start a VM after the deadline.
 	m.Change = &Change{Deadline: in.Page.Deadline}
 	m.Phase = Arming
 	return []Output{{Kind: Arm, Deadline: in.Page.Deadline}}
@@ -57,7 +61,9 @@ func (m *Machine) handleArmed(now uint64, in Input) []Output {
 	if in.Deadline != m.Change.Deadline {
 		return nil
 	}
-	m.Deadline, m.Change = in.Deadline, nil
+
+	m.Deadline = in.Deadline
+	m.Change = nil
 	if m.Passed(now) {
 		return m.endLapsed(now)
 	}
@@ -82,14 +88,19 @@ func (m *Machine) handleForked(now uint64, in Input) []Output {
 	if in.Err != "" {
 		return m.refuseStart(now, ReasonExec, CodeExec, in.Err)
 	}
-	m.Phase, m.PID, m.Started = Running, in.PID, now
+	m.Phase = Running
+	m.PID = in.PID
+	m.Started = now
 	return append([]Output{{Kind: Publish}}, m.scheduleRead(now)...)
 }
 
 // badStartPage also requires that the first page has exactly the epoch in start.json.
 func (m *Machine) badStartPage(in Input) string {
-	if why := m.badPage(in); why != "" || in.Page.Host == m.Host {
+	if why := m.badPage(in); why != "" {
 		return why
 	}
-	return "the lease page and the order to start have different epochs"
+	if in.Page.Host != m.Host {
+		return "the lease page and the order to start have different epochs"
+	}
+	return ""
 }

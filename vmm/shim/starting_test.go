@@ -59,8 +59,10 @@ func TestStartNeedsExactlyItsBootAndEpoch(t *testing.T) {
 
 func TestStartEndsAtDeadline(t *testing.T) {
 	for _, step := range goodStart[3:6] { // from Reading to Checking
-		early, late := rigIn(t, step.phase), rigIn(t, step.phase)
-		early.now, late.now = deadline-1, deadline
+		early := rigIn(t, step.phase)
+		late := rigIn(t, step.phase)
+		early.now = deadline - 1
+		late.now = deadline
 		early.wantOutputs(step.in, step.out...)
 		late.wantExit(step.in, Exit{Reason: ReasonLapsed, Error: "the "}, CodeLapsed)
 	}

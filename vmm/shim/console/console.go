@@ -45,6 +45,7 @@ func Mark(path string, attempt uint32) error {
 	if err != nil {
 		return fmt.Errorf("console log: %w", err)
 	}
+
 	line := fmt.Sprintf("--- attempt %d ---\n", attempt)
 	if !endsLine(path) {
 		line = "\n" + line
@@ -52,6 +53,7 @@ func Mark(path string, attempt uint32) error {
 	if start, err := f.Seek(0, io.SeekEnd); err == nil {
 		recordMark(path, start, start+int64(len(line)))
 	}
+
 	_, err = f.WriteString(line)
 	if err = errors.Join(err, f.Close()); err != nil {
 		return fmt.Errorf("console log: %w", err)
@@ -85,7 +87,7 @@ func firstOffset(f *os.File) int64 {
 	return at
 }
 
-// Tail returns up to most bytes from the end of a log.
+// Tail returns up to limit bytes from the end of a log.
 func Tail(path string, limit int64) ([]byte, error) {
 	r, err := Open(context.Background(), path, false, uint64(limit))
 	if err != nil {
@@ -122,6 +124,7 @@ func Open(ctx context.Context, path string, follow bool, tail uint64) (*Reader, 
 		f.Close()
 		return nil, fmt.Errorf("console log: %s is not a regular file", path)
 	}
+
 	r := &Reader{f: f, follow: follow, at: firstOffset(f), id: idOf(f)}
 	if size := st.Size(); tail > 0 && tail < uint64(size-r.at) {
 		r.at = size - int64(tail)
@@ -178,6 +181,7 @@ func (r *Reader) Read(b []byte) (int, error) {
 			over = true
 		default:
 		}
+
 		n, gone, err := r.readAvailable(b)
 		if n > 0 || err != nil {
 			return n, err
@@ -200,6 +204,7 @@ func (r *Reader) readAvailable(b []byte) (n int, gone bool, err error) {
 	if r.closed {
 		return 0, false, os.ErrClosed
 	}
+
 	var st unix.Stat_t
 	if err := unix.Fstat(int(r.f.Fd()), &st); err != nil {
 		return 0, false, err
@@ -212,6 +217,7 @@ func (r *Reader) readAvailable(b []byte) (n int, gone bool, err error) {
 			r.at = data
 		}
 	}
+
 	if r.timestamps {
 		n, err = r.readWithTimes(b)
 	} else {

@@ -64,6 +64,7 @@ func (r *Reader) readWithTimes(b []byte) (int, error) {
 	if len(b) <= len(timeLayout) {
 		return 0, io.ErrShortBuffer
 	}
+
 	// The times are read after the data, because they are written before them.
 	data := make([]byte, len(b))
 	n, err := r.f.ReadAt(data, r.at)
@@ -72,19 +73,26 @@ func (r *Reader) readWithTimes(b []byte) (int, error) {
 	}
 	times := openTimes(r.f.Name())
 	defer times.f.Close()
-	out, startsLine := b[:0], r.startsLine(times)
-	for data = data[:n]; len(data) > 0 && len(b)-len(out) > len(timeLayout); {
+
+	out := b[:0]
+	startsLine := r.startsLine(times)
+	data = data[:n]
+	for len(data) > 0 && len(b)-len(out) > len(timeLayout) {
 		unixNano, _, end := times.lookUp(r.at)
 		piece := data[:min(int64(len(data)), end-r.at)]
 		if unixNano != markTime {
 			if startsLine {
 				out = time.Unix(0, unixNano).UTC().AppendFormat(out, timeLayout)
 			}
-			piece = piece[:min(len(b)-len(out), cmp.Or(bytes.IndexByte(piece, '\n')+1, len(piece)))]
-			out, startsLine = append(out, piece...), piece[len(piece)-1] == '\n'
+			lineEnd := cmp.Or(bytes.IndexByte(piece, '\n')+1, len(piece))
+			piece = piece[:min(len(b)-len(out), lineEnd)]
+			out = append(out, piece...)
+			startsLine = piece[len(piece)-1] == '\n'
 		}
-		data, r.at = data[len(piece):], r.at+int64(len(piece))
+		data = data[len(piece):]
+		r.at += int64(len(piece))
 	}
+
 	if len(out) == 0 { // only marks were read
 		return r.readWithTimes(b)
 	}
@@ -93,7 +101,8 @@ func (r *Reader) readWithTimes(b []byte) (int, error) {
 
 // startsLine reports whether the next output begins a line, apart from the lines of Mark.
 func (r *Reader) startsLine(times *timeIndex) bool {
-	for at, first := r.at, firstOffset(r.f); at > first; {
+	first := firstOffset(r.f)
+	for at := r.at; at > first; {
 		unixNano, start, _ := times.lookUp(at - 1)
 		if unixNano != markTime {
 			var last [1]byte
@@ -132,18 +141,29 @@ func (t *timeIndex) record(i int) (offset, unixNano int64) {
 
 // lookUp returns the time of a byte, and the range of the bytes with that time. The time is 0 if its record is not kept.
 func (t *timeIndex) lookUp(at int64) (unixNano, start, end int64) {
-	if at < t.start || at >= t.end {
-		next := sort.Search(t.count, func(i int) bool { offset, _ := t.record(i); return offset > at })
-		t.unixNano, t.start, t.end = 0, 0, math.MaxInt64
-		if next > 0 {
-			t.start, t.unixNano = t.record(next - 1)
-		}
-		if next < t.count {
-			t.end, _ = t.record(next)
-		} else {
-			t.unixNano = max(t.unixNano, 0) // a mark without its end hides nothing
-		}
-		t.start, t.end = min(t.start, at), max(t.end, at+1) // the file may change during the search
+	if t.start <= at && at < t.end {
+		return t.unixNano, t.start, t.end
 	}
+
+	next := sort.Search(t.count, func(i int) bool {
+		offset, _ := t.record(i)
+		return offset > at
+	})
+
+	t.unixNano = 0
+	t.start = 0
+	t.end = math.MaxInt64
+	if next > 0 {
+		t.start, t.unixNano = t.record(next - 1)
+	}
+	if next < t.count {
+		t.end, _ = t.record(next)
+	} else {
+		t.unixNano = max(t.unixNano, 0) // a mark without its end hides nothing
+	}
+
+	// The range must contain at, even if the file has changed during the search.
+	t.start = min(t.start, at)
+	t.end = max(t.end, at+1)
 	return t.unixNano, t.start, t.end
 }

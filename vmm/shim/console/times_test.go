@@ -37,12 +37,16 @@ func TestTimestampsReplaceMarks(t *testing.T) {
 			r.Resume(position)
 			r.AddTimestamps()
 			n, err := r.Read(b)
-			text, position = text+string(b[:n]), r.Position()
-			if r.Close(); err != nil {
+			text = text + string(b[:n])
+			position = r.Position()
+			r.Close()
+			if err != nil {
 				break
 			}
 		}
-		if got, want := stamp.ReplaceAllString(text, "T "), "T one\nT two\nT cut off\nT --- attempt 9 ---\nT "+long+"\n"; got != want {
+		got := stamp.ReplaceAllString(text, "T ")
+		want := "T one\nT two\nT cut off\nT --- attempt 9 ---\nT " + long + "\n"
+		if got != want {
 			t.Fatalf("with %d bytes: got %q, want %q", size, got, want)
 		}
 		if s := stamp.FindAllString(text, -1); s[0] != s[1] || s[1] >= s[2] || s[2] >= s[3] || s[3] >= s[4] {

@@ -22,10 +22,11 @@ type Writer struct {
 // Append opens a log, which is created if it doesn't exist.
 func Append(path string, keep int64) (*Writer, error) {
 	w, err := openWriter(path, keep, os.O_CREATE)
-	if err == nil {
-		w.times, _ = openWriter(path+timesSuffix, keepTimes, 0) // only Mark creates the file
+	if err != nil {
+		return nil, err
 	}
-	return w, err
+	w.times, _ = openWriter(path+timesSuffix, keepTimes, 0) // only Mark creates the file
+	return w, nil
 }
 
 func openWriter(path string, keep int64, flags int) (*Writer, error) {
@@ -51,9 +52,11 @@ func (w *Writer) Write(b []byte) (int, error) {
 				return written, err
 			}
 		}
+
 		w.recordTime()
 		n, err := w.f.Write(piece)
-		written, w.used = written+n, w.used+int64(n)
+		written += n
+		w.used += int64(n)
 		if err != nil {
 			return written, err
 		}
@@ -71,6 +74,7 @@ func (w *Writer) releaseOldest() error {
 	if !st.Mode().IsRegular() {
 		return fmt.Errorf("log: %s is not a regular file", w.f.Name())
 	}
+
 	hole := (st.Size() - w.keep) / block * block
 	if hole <= 0 {
 		w.used = st.Size()
@@ -83,10 +87,12 @@ func (w *Writer) releaseOldest() error {
 			return nil
 		}
 	}
+
 	if err := w.f.Truncate(0); err != nil { // every write appends, so the next one is at 0
 		return fmt.Errorf("log: %w", err)
 	}
-	if w.used = 0; w.times != nil {
+	w.used = 0
+	if w.times != nil {
 		w.recorded = time.Time{}
 		_ = w.times.f.Truncate(0)
 	}

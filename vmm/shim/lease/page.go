@@ -31,6 +31,7 @@ func Create(dir string, p shim.Page) (*Page, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, fmt.Errorf("lease page: %w", err)
 	}
@@ -44,6 +45,7 @@ func Create(dir string, p shim.Page) (*Page, error) {
 	if err = errors.Join(err, f.Chmod(0o644), f.Close()); err != nil {
 		return nil, fmt.Errorf("lease page %s: %w", path, err)
 	}
+
 	// A rename would replace a file that shims have mapped.
 	if err := os.Link(f.Name(), path); err != nil && !errors.Is(err, os.ErrExist) {
 		return nil, fmt.Errorf("lease page: %w", err)
@@ -66,6 +68,7 @@ func mapPage(path string, flags, prot int) (*Page, error) {
 		return nil, fmt.Errorf("lease page %s: %w", path, err)
 	}
 	defer unix.Close(fd)
+
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
 		return nil, fmt.Errorf("lease page %s: %w", path, err)
@@ -73,11 +76,12 @@ func mapPage(path string, flags, prot int) (*Page, error) {
 	if st.Mode&unix.S_IFMT != unix.S_IFREG || st.Size != shim.PageSize {
 		return nil, fmt.Errorf("%w: %s is not a file of %d bytes", shim.ErrPage, path, shim.PageSize)
 	}
+
 	mem, err := unix.Mmap(fd, 0, shim.PageSize, prot, unix.MAP_SHARED)
 	if err != nil {
 		return nil, fmt.Errorf("lease page %s: %w", path, err)
 	}
-	p := &Page{path, mem}
+	p := &Page{path: path, mem: mem}
 	if _, err := p.Load(); err != nil {
 		p.Close()
 		return nil, fmt.Errorf("%s: %w", path, err)
@@ -92,12 +96,13 @@ func (p *Page) Path() string { return p.path }
 func (p *Page) Load() (shim.Page, error) {
 	var b [shim.PageSize]byte
 	copy(b[:], p.mem)
+	// The copy is not atomic, so a concurrent Extend could leave it with parts of two deadlines.
 	binary.NativeEndian.PutUint64(b[shim.DeadlineAt:], atomic.LoadUint64(p.deadlineWord()))
 	return shim.DecodePage(b[:])
 }
 
-// Extend raises the deadline, and never lowers it. Once the deadline has passed, Extend always
-// returns ErrLapsed.
+// Extend raises the deadline, which is in nanoseconds of [Now], and never lowers it. Once the
+// deadline has passed, Extend always returns ErrLapsed. The page must not come from Watch.
 func (p *Page) Extend(deadline uint64) error {
 	for {
 		raw := atomic.LoadUint64(p.deadlineWord())
@@ -108,9 +113,11 @@ func (p *Page) Extend(deadline uint64) error {
 		if deadline <= old {
 			return nil
 		}
+
 		if !atomic.CompareAndSwapUint64(p.deadlineWord(), raw, swapIfBigEndian(deadline)) {
 			continue
 		}
+
 		// We may have been stopped between the check and the store. Then the timers have ended the
 		// VMs, and the page must not start others. A VM that started meanwhile is safe: it ends at
 		// deadline, which was granted.

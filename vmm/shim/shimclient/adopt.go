@@ -51,6 +51,7 @@ func Adopt(dir string) (*Shim, State, error) {
 			st, err := readEnded(dir)
 			return nil, st, err
 		}
+
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		s, err := dialShim(ctx, dir)
 		cancel()
@@ -61,6 +62,7 @@ func Adopt(dir string) (*Shim, State, error) {
 		if errors.Is(err, errProtocol) {
 			return nil, State{}, err
 		}
+
 		if time.Now().After(deadline) {
 			st, err := readState(dir)
 			if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -77,6 +79,7 @@ func readEnded(dir string) (State, error) {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return State{}, err
 	}
+
 	e, err := readExit(dir)
 	switch {
 	case err == nil:
@@ -84,9 +87,13 @@ func readEnded(dir string) (State, error) {
 	case !errors.Is(err, os.ErrNotExist):
 		return State{}, err
 	}
-	if _, err := os.Lstat(filepath.Join(dir, vmdir.LockFile)); errors.Is(err, os.ErrNotExist) {
+
+	// Every start creates the lock file, so it distinguishes a killed shim from an unused directory.
+	_, err = os.Lstat(filepath.Join(dir, vmdir.LockFile))
+	if errors.Is(err, os.ErrNotExist) {
 		return State{Fate: None}, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return State{}, err
 	}
 	return State{Fate: Vanished, Shim: st}, nil
@@ -117,6 +124,7 @@ func unheldDead(dir string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
 	if vmdir.Alive(st.VM) || vmdir.Alive(st.Shim) {
 		return false, nil
 	}
@@ -136,6 +144,7 @@ func Sweep(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	var errs []error
 	for _, p := range []shim.Process{st.Shim, st.VM} {
 		if vmdir.Alive(p) {

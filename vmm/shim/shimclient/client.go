@@ -22,7 +22,7 @@ type Shim struct {
 	hello   shim.State
 
 	mu      sync.Mutex
-	last    uint64
+	lastID  uint64
 	waiting map[uint64]chan shim.Message
 
 	gone chan struct{} // closed when the connection has ended
@@ -50,11 +50,13 @@ func dialShim(ctx context.Context, dir string) (*Shim, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if d, ok := ctx.Deadline(); ok {
 		conn.SetReadDeadline(d)
 	}
 	stop := context.AfterFunc(ctx, func() { conn.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
+
 	in := bufio.NewReaderSize(conn, shim.MaxLine)
 	hello, err := readMessage(in)
 	if err == nil && hello.Type != shim.MsgHello {
@@ -69,11 +71,14 @@ func dialShim(ctx context.Context, dir string) (*Shim, error) {
 		conn.Close()
 		return nil, fmt.Errorf("%w: %w", errProtocol, err)
 	}
+
+	// If ctx has ended, its callback could set the deadline again after we have cleared it.
 	if !stop() {
 		conn.Close()
 		return nil, ctx.Err()
 	}
 	conn.SetReadDeadline(time.Time{})
+
 	s := &Shim{
 		dir: dir, conn: conn, version: version, hello: *hello.State,
 		waiting: map[uint64]chan shim.Message{}, gone: make(chan struct{}),
@@ -155,9 +160,11 @@ func (s *Shim) Rebind(ctx context.Context, page string) error {
 func (s *Shim) sendRequest(ctx context.Context, r shim.Request) (shim.State, error) {
 	answer := make(chan shim.Message, 1)
 	s.mu.Lock()
-	s.last++
-	r.V, r.ID = s.version, s.last
+	s.lastID++
+	r.V = s.version
+	r.ID = s.lastID
 	s.waiting[r.ID] = answer
+
 	// The write blocks only if a stopped shim has many unread requests. An incomplete line would
 	// corrupt the next request.
 	s.conn.SetWriteDeadline(time.Now().Add(dialTimeout))
@@ -174,6 +181,7 @@ func (s *Shim) sendRequest(ctx context.Context, r shim.Request) (shim.State, err
 	if err != nil {
 		return shim.State{}, fmt.Errorf("%w: %w", ErrGone, err)
 	}
+
 	select {
 	case m := <-answer:
 		return decodeReply(m)
@@ -207,18 +215,23 @@ func (s *Shim) Wait(ctx context.Context) (shim.Exit, error) {
 		return shim.Exit{}, ctx.Err()
 	case <-s.gone:
 	}
+
 	for pause := time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
-		if dead, err := checkDead(s.dir); err != nil {
+		dead, err := checkDead(s.dir)
+		if err != nil {
 			return shim.Exit{}, err
-		} else if dead {
+		}
+		if dead {
 			break
 		}
+
 		select {
 		case <-ctx.Done():
 			return shim.Exit{}, ctx.Err()
 		case <-time.After(pause):
 		}
 	}
+
 	if s.exit != nil {
 		return *s.exit, nil
 	}

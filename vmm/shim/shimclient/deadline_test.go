@@ -222,7 +222,8 @@ func TestBadPages(t *testing.T) {
 func TestRebind(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
-	a, b := h.page(1, 8*time.Second), h.page(2, time.Hour)
+	a := h.page(1, 8*time.Second)
+	b := h.page(2, time.Hour)
 	lapsed := h.page(1, time.Millisecond)
 	s := h.spawn(h.program("sleep", "300"))
 	if st := h.status(s); st.Deadline != 0 || st.Page != "" {

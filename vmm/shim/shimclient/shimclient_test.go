@@ -306,7 +306,9 @@ func TestProgramsSurroundings(t *testing.T) {
 		start := h.program("sh", "-c", `cat; echo "$0 $X $(id -u):$(id -g) $(pwd)"; echo err >&2; ls -l /proc/self/fd`)
 		start.Argv = append(start.Argv, "arg with space")
 		start.Env = append(start.Env, "X=y z")
-		start.Console, start.Dir, start.PIDNamespace = shim.Log{File: console, Keep: 1 << 20}, "/", namespace
+		start.Console = shim.Log{File: console, Keep: 1 << 20}
+		start.Dir = "/"
+		start.PIDNamespace = namespace
 		want := fmt.Sprintf("arg with space y z %d:%d /\nerr\n", os.Getuid(), os.Getgid())
 		if os.Getuid() == 0 {
 			start.User = &shim.User{UID: 65534, GID: 65533}
@@ -446,7 +448,8 @@ func TestARecordThatNamesStrangers(t *testing.T) {
 	}
 	was := is
 	was.Start--
-	st.Shim, st.VM = was, was
+	st.Shim = was
+	st.VM = was
 	if err := vmdir.WriteJSON(dir, vmdir.StateFile, st); err != nil {
 		t.Fatal(err)
 	}
@@ -465,7 +468,8 @@ func TestARecordThatNamesStrangers(t *testing.T) {
 	case <-time.After(50 * time.Millisecond):
 	}
 	// The very process is found, and ended.
-	st.Shim, st.VM = is, is
+	st.Shim = is
+	st.VM = is
 	if err := vmdir.WriteJSON(dir, vmdir.StateFile, st); err != nil {
 		t.Fatal(err)
 	}

@@ -57,16 +57,19 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 	if _, err := vmdir.SocketPath(dir); err != nil {
 		return nil, err
 	}
-	start.Version, start.Nice = shim.StartVersion, s.Nice
+	start.Version = shim.StartVersion
+	start.Nice = s.Nice
 	if err := start.Validate(); err != nil {
 		return nil, err
 	}
+
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
 	if err := writeStart(dir, start); err != nil {
 		return nil, err
 	}
+
 	binary, err := s.findBinary()
 	if err != nil {
 		return nil, err
@@ -75,18 +78,19 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 	if err != nil {
 		return nil, err
 	}
+
 	ended := make(chan error, 1)
-	output := make(chan bool, 1)
+	vmStarted := make(chan bool, 1)
 	go func() { // reaps the shim
 		b, _ := io.ReadAll(ready)
 		ready.Close()
-		output <- len(b) > 0
+		vmStarted <- len(b) > 0
 		ended <- cmd.Wait()
 	}()
 	select {
 	case <-ctx.Done():
 		return nil, fmt.Errorf("start VM in %s: %w", dir, ctx.Err())
-	case ok := <-output:
+	case ok := <-vmStarted:
 		if ok {
 			return connectStarted(ctx, dir)
 		}
@@ -132,11 +136,15 @@ func writeStart(dir string, start shim.Start) error {
 		return err
 	}
 	defer vmdir.Unlock(fd)
-	if dead, err := unheldDead(dir); err != nil {
+
+	dead, err := unheldDead(dir)
+	if err != nil {
 		return err
-	} else if !dead {
+	}
+	if !dead {
 		return fmt.Errorf("%w: %s", ErrLocked, dir)
 	}
+
 	for _, name := range []string{vmdir.ExitFile, vmdir.StateFile} {
 		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
@@ -157,6 +165,7 @@ func (s Spawner) startShim(binary, dir string) (*exec.Cmd, *os.File, error) {
 		return nil, nil, err
 	}
 	defer w.Close()
+
 	cmd := &exec.Cmd{
 		Path:        binary,
 		Args:        []string{shimproc.Name, "-dir", dir, "-ready", strconv.Itoa(3)},
@@ -173,8 +182,10 @@ func (s Spawner) startShim(binary, dir string) (*exec.Cmd, *os.File, error) {
 			return nil, nil, fmt.Errorf("cgroup of the shims: %w", err)
 		}
 		defer unix.Close(fd)
-		cmd.SysProcAttr.UseCgroupFD, cmd.SysProcAttr.CgroupFD = true, fd
+		cmd.SysProcAttr.UseCgroupFD = true
+		cmd.SysProcAttr.CgroupFD = fd
 	}
+
 	if err := cmd.Start(); err != nil {
 		r.Close()
 		return nil, nil, fmt.Errorf("start the shim: %w", err)
@@ -188,14 +199,20 @@ func startError(dir string, ended error) error {
 	if !errors.As(ended, &exit) {
 		return fmt.Errorf("the shim in %s ended before the VM ran: %v", dir, ended)
 	}
+
 	text := exit.String()
 	if e, err := readExit(dir); err == nil && e.Error != "" {
 		text = e.Error
 	}
-	why := map[int]error{
-		shim.CodeLocked: ErrLocked, shim.CodePage: ErrPage, shim.CodeLapsed: ErrLapsed,
-		shim.CodeStart: ErrStart, shim.CodeExec: ErrExec,
-	}[exit.ExitCode()]
+
+	errorsByCode := map[int]error{
+		shim.CodeLocked: ErrLocked,
+		shim.CodePage:   ErrPage,
+		shim.CodeLapsed: ErrLapsed,
+		shim.CodeStart:  ErrStart,
+		shim.CodeExec:   ErrExec,
+	}
+	why := errorsByCode[exit.ExitCode()]
 	if why == nil {
 		return fmt.Errorf("the shim in %s failed (see %s there): %s", dir, vmdir.LogFile, text)
 	}
@@ -209,6 +226,7 @@ func (s Spawner) findBinary() (string, error) {
 	if b := os.Getenv("BLIXARD_SHIM"); b != "" {
 		return b, nil
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return "", fmt.Errorf("find %s: %w", shimproc.Name, err)
@@ -222,6 +240,7 @@ func (s Spawner) findBinary() (string, error) {
 			return b, nil
 		}
 	}
+
 	// Not os.Executable: that file may have been replaced by an upgrade.
 	return "/proc/self/exe", nil
 }

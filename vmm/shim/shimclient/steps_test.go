@@ -20,7 +20,8 @@ import (
 // stepped is a Start with steps, and where its console is.
 func stepped(h *host, namespace bool, steps shim.Steps, script string) (shim.Start, string) {
 	start := h.program("sh", "-c", script)
-	start.PIDNamespace, start.Steps = namespace, &steps
+	start.PIDNamespace = namespace
+	start.Steps = &steps
 	start.Dir = filepath.Join(h.run, fmt.Sprint("cwd", h.n))
 	start.Console = shim.Log{File: start.Dir + "/console", Keep: 1 << 20}
 	if err := os.Mkdir(start.Dir, 0o777); err != nil {
@@ -269,7 +270,8 @@ func TestOnlyTheProgramGetsALowerPriority(t *testing.T) {
 			h := newHost(t)
 			repeat := "while :; do " + report + "; sleep 0.05; done"
 			start, console := stepped(h, kind == "namespace", shim.Steps{Beside: [][]string{append(sh(repeat), "helper", "0")}}, repeat)
-			if start.Argv = append(start.Argv, "program", "3"); kind != "steps" {
+			start.Argv = append(start.Argv, "program", "3")
+			if kind != "steps" {
 				start.Steps = nil
 			}
 			h.spawner.Nice = 3

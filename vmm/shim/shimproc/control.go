@@ -38,7 +38,8 @@ func (d *controlSocket) open(dir string) error {
 	if err != nil {
 		return err
 	}
-	d.path, d.fd = path, fd
+	d.path = path
+	d.fd = fd
 	return nil
 }
 
@@ -48,6 +49,7 @@ func listenUnix(path string) (int, error) {
 	if err != nil {
 		return -1, err
 	}
+
 	mask := unix.Umask(0o177)
 	err = unix.Bind(fd, &unix.SockaddrUnix{Name: path})
 	unix.Umask(mask)
@@ -70,7 +72,8 @@ func (d *controlSocket) close() {
 	for _, c := range d.conns {
 		unix.Close(c.fd)
 	}
-	d.conns, d.fd = nil, -1
+	d.conns = nil
+	d.fd = -1
 }
 
 // accept accepts a connection, and sends the hello.
@@ -83,6 +86,7 @@ func (d *controlSocket) accept(state shim.State) {
 		d.conns[0].gone = true
 		d.closeEnded()
 	}
+
 	d.last++
 	c := &conn{id: d.last, fd: fd}
 	d.conns = append(d.conns, c)
@@ -140,6 +144,7 @@ func (c *conn) readRequests(occurred func(shim.Input)) {
 		c.gone = true
 		return
 	}
+
 	c.buf = append(c.buf, chunk[:n]...)
 	for {
 		line, rest, whole := bytes.Cut(c.buf, []byte("\n"))

@@ -91,13 +91,15 @@ func (p *process) startVM() error {
 		}
 		defer unix.Close(fd)
 		p.vm.cgroup = s.Cgroup
-		attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, fd
+		attr.Sys.UseCgroupFD = true
+		attr.Sys.CgroupFD = fd
 		// If the shim is killed, the daemon must be able to find the cgroup.
 		if err := vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state()); err != nil {
 			p.vm.abortStart()
 			return fmt.Errorf("shim.json: %w", err)
 		}
 	}
+
 	if s.PIDNamespace || s.Steps != nil {
 		err = p.forkInit(attr)
 	} else {
@@ -111,6 +113,7 @@ func (p *process) startVM() error {
 		p.vm.abortStart()
 		return fmt.Errorf("start %s: %w", s.Argv[0], err)
 	}
+
 	p.vm.process = vmdir.Identify(p.vm.pid)
 	return nil
 }
@@ -132,10 +135,12 @@ func openInherited(f shim.File) error {
 		return err
 	}
 	defer unix.Close(fd)
+
 	var st unix.Stat_t
 	if unix.Fstat(fd, &st) != nil || st.Dev != f.Device || st.Ino != f.Inode {
 		return errors.New("the file was replaced")
 	}
+
 	if flags, err := unix.FcntlInt(shim.InheritedFD, unix.F_GETFD, 0); err == nil && flags == 0 {
 		unix.Close(shim.InheritedFD) // left open by the shell that has started the daemon
 	}
@@ -166,6 +171,7 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 	if err != nil {
 		return err
 	}
+
 	args := []string{Name, initFlag, "-nice", strconv.Itoa(p.start.Nice)}
 	if u := p.start.User; u != nil {
 		args = append(args, "-user", userArg(u))
@@ -175,7 +181,8 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 		if err != nil {
 			return err
 		}
-		if args = append(args, "-steps", string(text)); steps.PrivateMounts {
+		args = append(args, "-steps", string(text))
+		if steps.PrivateMounts {
 			attr.Sys.Unshareflags = unix.CLONE_NEWNS
 		}
 	}
@@ -183,6 +190,7 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 	if p.start.PIDNamespace {
 		attr.Sys.Cloneflags = unix.CLONE_NEWPID
 	}
+
 	attr.Files = append(attr.Files, uintptr(pair[1]))
 	p.vm.ctl = pair[0]
 	p.vm.pid, err = syscall.ForkExec("/proc/self/exe", args, attr)
@@ -190,6 +198,7 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 	if err != nil {
 		return err
 	}
+
 	p.vm.process = vmdir.Identify(p.vm.pid)
 	if err := vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state()); err != nil {
 		return fmt.Errorf("shim.json: %w", err)
@@ -197,6 +206,7 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 	if _, err := unix.Write(p.vm.ctl, []byte("go")); err != nil {
 		return fmt.Errorf("namespace's init: %w", err)
 	}
+
 	var b [512]byte
 	n, err := readRetrying(p.vm.ctl, b[:])
 	if err != nil || n == 0 {
@@ -231,6 +241,7 @@ func (v *vm) killRemaining() (shim.Status, error) {
 	if v.cgroup != "" {
 		err = vmdir.KillCgroup(v.cgroup, sweepTimeout)
 	}
+
 	end := v.reap()
 	if v.ctl >= 0 { // the child is init, which reports the program's status unless it was killed
 		if sent := readEnd(v.ctl); sent != nil {

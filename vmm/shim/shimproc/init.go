@@ -47,10 +47,16 @@ func initMain(args []string) int {
 		}
 		args = args[2:]
 	}
-	if len(args) < 2 || args[0] != "--" || steps == nil && unix.Getpid() != 1 {
+
+	if len(args) < 2 || args[0] != "--" {
+		return printFailure(shim.CodeUsage, usage)
+	}
+	// Without steps, an init exists only as the first process of a PID namespace.
+	if steps == nil && unix.Getpid() != 1 {
 		return printFailure(shim.CodeUsage, usage)
 	}
 	args = args[1:]
+
 	unix.CloseOnExec(initCtl)
 	var word [8]byte
 	if n, err := readRetrying(initCtl, word[:]); err != nil || string(word[:n]) != "go" {
@@ -59,6 +65,7 @@ func initMain(args []string) int {
 	if steps != nil {
 		return newStepRunner(steps, user, nice).run(args)
 	}
+
 	signals := make(chan os.Signal, 32)
 	signal.Notify(signals, forwardedSignals...)
 	attr := &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}}
@@ -69,6 +76,7 @@ func initMain(args []string) int {
 		return shim.CodeExec
 	}
 	unix.Write(initCtl, []byte("started"))
+
 	go func() {
 		for s := range signals {
 			unix.Kill(pid, s.(syscall.Signal)) // init exits right after it has reaped this pid

@@ -63,6 +63,7 @@ func (j Jail) mountRoot() error {
 	if err := unix.Mount("blixard-jail", j.At, "tmpfs", unix.MS_NOSUID, options); err != nil {
 		return os.NewSyscallError("mount tmpfs on "+j.At, err)
 	}
+
 	mask := unix.Umask(0o022) // the program must be able to enter directories of root
 	defer unix.Umask(mask)
 	root := filepath.Join(j.At, j.Root)
@@ -90,6 +91,7 @@ func (s BindMount) mountAt(at string) error {
 	if err := unix.Fstat(from, &st); err != nil {
 		return err
 	}
+
 	if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil {
 		return err
 	}
@@ -105,6 +107,7 @@ func (s BindMount) mountAt(at string) error {
 	default:
 		return errors.New("the path is not a file, a FIFO or a directory")
 	}
+
 	attr := uint64(unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NOEXEC)
 	if s.ReadOnly {
 		attr |= unix.MOUNT_ATTR_RDONLY

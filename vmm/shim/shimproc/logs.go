@@ -62,6 +62,7 @@ func (p *process) openConsole() (int, error) {
 	if p.start.Console.File == "" {
 		return openNull()
 	}
+
 	var pair [2]int
 	if err := unix.Pipe2(pair[:], unix.O_CLOEXEC); err != nil {
 		return -1, fmt.Errorf("console: %w", err)
@@ -103,6 +104,8 @@ func (c *copier) run() {
 			time.Sleep(copyPause)
 		}
 	}
+
+	// The deadline of flushLogs fails c.pipe.Read even if data remain, so the rest is read directly.
 	for left := maxFlushBytes; left > 0; {
 		n, err := unix.Read(c.fd, buf)
 		if errors.Is(err, unix.EINTR) {
@@ -123,6 +126,7 @@ func (v *vm) flushLogs() {
 	for _, c := range v.logs {
 		_ = c.pipe.SetReadDeadline(time.Unix(1, 0)) // closed: it has finished
 	}
+
 	late := time.After(copyTimeout)
 	for _, c := range v.logs {
 		select {

@@ -24,6 +24,7 @@ func listenForLog(l shim.Log) error {
 	if err := unix.Lstat(filepath.Dir(l.Socket), &dir); err != nil {
 		return err
 	}
+
 	_ = unix.Unlink(l.Socket) // of an earlier start
 	fd, err := listenUnix(l.Socket)
 	if err != nil {
@@ -33,6 +34,7 @@ func listenForLog(l shim.Log) error {
 	if err := unix.Lchown(l.Socket, int(dir.Uid), -1); err != nil {
 		return err
 	}
+
 	log, err := console.Append(l.File, l.Keep)
 	if err != nil {
 		return err
@@ -56,7 +58,10 @@ func serveLog(listener *os.File, token string, log io.Writer) {
 			if !beginsWith(conn, token) {
 				return
 			}
-			current.Swap(conn).Close()
+
+			// Closing the previous connection makes its goroutine release the lock.
+			previous := current.Swap(conn)
+			previous.Close()
 			storing.Lock()
 			defer storing.Unlock()
 			storeAndConfirm(conn, log)

@@ -41,22 +41,31 @@ func Main(args []string) int {
 	// Each VM has a shim, so minimise its memory.
 	runtime.GOMAXPROCS(1)
 	debug.SetGCPercent(10)
+
 	// A guest that crashes its hypervisor must not fill the disk with a copy of its memory.
 	var core unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_CORE, &core) == nil {
 		core.Cur = 0
 		_ = unix.Setrlimit(unix.RLIMIT_CORE, &core)
 	}
-	if len(args) > 0 && args[0] == initFlag {
-		return initMain(args[1:])
+
+	if len(args) > 0 {
+		switch args[0] {
+		case initFlag:
+			return initMain(args[1:])
+		case shareFlag:
+			return shareMain(args[1:])
+		case jailFlag:
+			return jailMain(args[1:])
+		}
 	}
-	if len(args) > 0 && args[0] == shareFlag {
-		return shareMain(args[1:])
-	}
-	if len(args) > 0 && args[0] == jailFlag {
-		return jailMain(args[1:])
-	}
-	dir, ready := "", -1
+	return shimMain(args)
+}
+
+// shimMain runs the shim itself, and returns the exit code.
+func shimMain(args []string) int {
+	dir := ""
+	ready := -1
 	for len(args) > 0 {
 		if len(args) < 2 {
 			return printFailure(shim.CodeUsage, usage)

@@ -23,15 +23,19 @@ const maxNice = 19
 
 // forkProgram starts the program of a VM, and adds nice to its nice value.
 func forkProgram(u *shim.User, nice int, path string, argv []string, attr *syscall.ProcAttr) (int, error) {
-	attr.Sys.Setpgid, attr.Sys.Setsid = false, true
-	if pidfd := -1; attr.Sys.PidFD == nil {
+	attr.Sys.Setpgid = false
+	attr.Sys.Setsid = true
+	if attr.Sys.PidFD == nil {
+		pidfd := -1
 		attr.Sys.PidFD = &pidfd
 		defer func() { unix.Close(pidfd) }()
 	}
+
 	pid, err := forkAs(u, path, argv, attr)
 	if err != nil || nice == 0 {
 		return pid, err
 	}
+
 	// A failure does not end the VM: the program may have ended, or the kernel has no autogroups.
 	if own, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil { // the system call returns 20 - nice
 		_ = unix.Setpriority(unix.PRIO_PGRP, pid, min(20-own+nice, maxNice))

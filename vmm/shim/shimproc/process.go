@@ -124,7 +124,8 @@ func (p *process) performOutput(out shim.Output) {
 	case shim.Die:
 		unix.Kill(unix.Getpid(), unix.SIGKILL)
 	case shim.End:
-		p.ended, p.code = true, out.Code
+		p.ended = true
+		p.code = out.Code
 	}
 }
 
@@ -137,31 +138,38 @@ func (p *process) loadStart() shim.Input {
 			return in
 		}
 	}
-	b, err := vmdir.ReadFile(filepath.Join(p.dir, vmdir.StartFile), shim.MaxStart)
-	if err == nil {
-		p.start, err = shim.DecodeStart(b)
+
+	var err error
+	p.start, err = vmdir.ReadStart(p.dir)
+	in.Start = p.start
+	if err != nil {
+		in.Err = err.Error()
+		return in
 	}
-	if err == nil {
-		in.Boot, err = lease.BootID()
+	in.Boot, err = lease.BootID()
+	if err != nil {
+		in.Err = err.Error()
+		return in
 	}
-	if err == nil {
-		err = p.control.open(p.dir)
-	}
-	in.Start, in.Err = p.start, errorText(err)
+
+	in.Err = errorText(p.control.open(p.dir))
 	return in
 }
 
 func (p *process) readPage(path string) shim.Input {
 	in := shim.Input{Kind: shim.Paged, Path: path}
-	page, err := p.pages[path], error(nil)
+	var err error
+	page := p.pages[path]
 	if page == nil {
-		if page, err = lease.Watch(path); err == nil {
-			p.pages[path] = page
+		page, err = lease.Watch(path)
+		if err != nil {
+			in.Err = err.Error()
+			return in
 		}
+		p.pages[path] = page
 	}
-	if err == nil {
-		in.Page, err = page.Load()
-	}
+
+	in.Page, err = page.Load()
 	in.Err = errorText(err)
 	return in
 }
@@ -181,7 +189,8 @@ func (p *process) forgetPages() {
 
 func (p *process) armTimer(deadline uint64) (err error) {
 	if p.timer == nil {
-		if p.timer, err = newTimer(); err != nil {
+		p.timer, err = newTimer()
+		if err != nil {
 			return err
 		}
 	}

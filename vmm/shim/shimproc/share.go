@@ -29,13 +29,14 @@ func shareMain(args []string) int {
 		return printFailure(shim.CodeUsage, usage)
 	}
 	server := args[2:]
+
 	var err error
 	switch {
 	case s.Owner == nil:
 		if err = unshareMounts(); err == nil {
 			err = errors.Join(s.mount(), s.listen())
 		}
-	case s.Socket != "":
+	case s.Socket != "": // runAsOwner repeats the step without a socket, which is the next case
 		if err = s.listen(); err == nil {
 			err = s.runAsOwner(server)
 		}
@@ -48,6 +49,7 @@ func shareMain(args []string) int {
 	if err != nil {
 		return printFailure(shim.CodeTrouble, fmt.Sprintf("blixard: share %s: %v\n", s.Source, err))
 	}
+
 	err = unix.Exec(server[0], server, os.Environ())
 	return printFailure(shim.CodeExec, fmt.Sprintf("blixard: share %s: %s: %v\n", s.Source, server[0], err))
 }
@@ -82,6 +84,7 @@ func (s ShareMount) mount() error {
 			return err
 		}
 	}
+
 	attr := uint64(unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID)
 	if s.ReadOnly {
 		attr |= unix.MOUNT_ATTR_RDONLY
@@ -100,6 +103,7 @@ func (s ShareMount) listen() error {
 	if err != nil {
 		return err
 	}
+
 	// The socket gets its final name only when it accepts connections.
 	fresh := s.Socket + "~"
 	if err := unix.Unlink(fresh); err != nil && !errors.Is(err, unix.ENOENT) {
@@ -120,6 +124,7 @@ func (s ShareMount) listen() error {
 	if err != nil {
 		return os.NewSyscallError("listen on "+s.Socket, err)
 	}
+
 	if fd == shareFD {
 		return nil
 	}

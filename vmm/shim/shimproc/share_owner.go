@@ -31,12 +31,16 @@ func ownerAttributes(u *shim.User) *syscall.SysProcAttr {
 	if u.UID == 0 {
 		return attr
 	}
+
 	groups := []uint32{u.GID}
 	if os.Geteuid() == 0 { // another user can't change its groups
 		groups = slices.Compact(slices.Sorted(slices.Values(append(groups, u.Groups...))))
-		attr.Credential, attr.GidMappingsEnableSetgroups = &syscall.Credential{Uid: u.UID, Gid: u.GID, Groups: groups}, true
+		attr.Credential = &syscall.Credential{Uid: u.UID, Gid: u.GID, Groups: groups}
+		attr.GidMappingsEnableSetgroups = true
 	}
-	attr.Cloneflags, attr.UidMappings = unix.CLONE_NEWUSER, []syscall.SysProcIDMap{{ContainerID: int(u.UID), HostID: int(u.UID), Size: 1}}
+
+	attr.Cloneflags = unix.CLONE_NEWUSER
+	attr.UidMappings = []syscall.SysProcIDMap{{ContainerID: int(u.UID), HostID: int(u.UID), Size: 1}}
 	for _, id := range groups {
 		attr.GidMappings = append(attr.GidMappings, syscall.SysProcIDMap{ContainerID: int(id), HostID: int(id), Size: 1})
 	}
@@ -87,9 +91,18 @@ func (s ShareMount) runAsOwner(server []string) error {
 			return os.NewSyscallError("mount /proc", err)
 		}
 	}
+
 	s.Socket = ""
-	cmd := &exec.Cmd{Path: shim.Self, Args: append([]string{Name}, s.Step(server...)[1:]...), Env: []string{}, Dir: "/", Stdout: os.Stdout, Stderr: os.Stderr,
-		ExtraFiles: []*os.File{os.NewFile(shareFD, "socket")}, SysProcAttr: ownerAttributes(s.Owner)}
+	cmd := &exec.Cmd{
+		Path:        shim.Self,
+		Args:        append([]string{Name}, s.Step(server...)[1:]...),
+		Env:         []string{},
+		Dir:         "/",
+		Stdout:      os.Stdout,
+		Stderr:      os.Stderr,
+		ExtraFiles:  []*os.File{os.NewFile(shareFD, "socket")},
+		SysProcAttr: ownerAttributes(s.Owner),
+	}
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("%s as the user %d: %w", filepath.Base(server[0]), s.Owner.UID, err)
 	}
@@ -109,10 +122,12 @@ func createMountPoint(source int, at string) error {
 	if err := unix.Fstat(source, &st); err != nil {
 		return err
 	}
-	tmpfs, kind := filepath.Dir(UserShareDir), st.Mode&unix.S_IFMT
+	tmpfs := filepath.Dir(UserShareDir)
+	kind := st.Mode & unix.S_IFMT
 	if kind != unix.S_IFDIR && kind != unix.S_IFREG {
 		return errors.New("it is not a regular file or a directory")
 	}
+
 	if err := unix.Mount("share", tmpfs, "tmpfs", 0, ""); err != nil {
 		return os.NewSyscallError("mount "+tmpfs, err)
 	}
@@ -135,7 +150,9 @@ var olderModeArguments = map[string][][2]uint32{"amd64": {{2, 2}, {85, 1}, {90, 
 // change of its user or groups succeeds without effect. So all users of the guest have the rights of the owner.
 func filterShareCalls(keepIDs bool) error {
 	const (
-		load, ifEqual, result   = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
+		load                    = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
+		result                  = unix.BPF_RET | unix.BPF_K
+		ifEqual                 = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
 		ifSet                   = unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K
 		number, arch, arguments = 0, 4, 16 // offsets in struct seccomp_data
 		x32                     = 1 << 30
@@ -145,10 +162,13 @@ func filterShareCalls(keepIDs bool) error {
 	if native == 0 {
 		return fmt.Errorf("shares of users are not supported on %s", runtime.GOARCH)
 	}
+
 	answer := func(errno unix.Errno) unix.SockFilter {
 		return unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ERRNO | uint32(errno)}
 	}
 	allow := unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ALLOW}
+
+	// Calls of another ABI have other numbers, so they would bypass the rules below.
 	filter := []unix.SockFilter{{Code: load, K: arch}, {Code: ifEqual, K: native, Jt: 1}, answer(unix.ENOSYS),
 		{Code: load, K: number}, {Code: ifSet, K: x32, Jf: 1}, answer(unix.ENOSYS),
 		{Code: ifEqual, K: unix.SYS_OPENAT2, Jf: 1}, answer(unix.ENOSYS), // a filter can't read the modes of these two
@@ -157,6 +177,7 @@ func filterShareCalls(keepIDs bool) error {
 		filter = append(filter, unix.SockFilter{Code: ifEqual, K: unix.SYS_SETRESUID, Jt: 2}, unix.SockFilter{Code: ifEqual, K: unix.SYS_SETGROUPS, Jt: 1},
 			unix.SockFilter{Code: ifEqual, K: unix.SYS_SETRESGID, Jf: 1}, answer(0))
 	}
+
 	reject := func(call, argument, bits uint32) {
 		filter = append(filter, unix.SockFilter{Code: ifEqual, K: call, Jf: 4}, unix.SockFilter{Code: load, K: arguments + 8*argument},
 			unix.SockFilter{Code: ifSet, K: bits, Jf: 1}, answer(unix.EPERM), allow)
@@ -166,6 +187,7 @@ func filterShareCalls(keepIDs bool) error {
 	}
 	reject(unix.SYS_RENAMEAT2, 4, unix.RENAME_WHITEOUT) // which leaves a character device
 	filter = append(filter, allow)
+
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	if _, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&program))); errno != 0 {
 		return os.NewSyscallError("seccomp", errno)

@@ -56,6 +56,7 @@ func openTerminal(pipe string) (int, error) {
 	if err != nil {
 		return -1, &os.PathError{Op: "open", Path: "/dev/ptmx", Err: err}
 	}
+
 	raw := unix.Termios{Cflag: unix.CS8 | unix.CREAD}
 	raw.Cc[unix.VMIN] = 1
 	if err := errors.Join(unix.IoctlSetPointerInt(master, unix.TIOCSPTLCK, 0), unix.IoctlSetTermios(master, unix.TCSETS, &raw)); err != nil {
@@ -65,6 +66,7 @@ func openTerminal(pipe string) (int, error) {
 	if errno != 0 {
 		return -1, fmt.Errorf("open a terminal: %w", errno)
 	}
+
 	go func() { _, _ = io.Copy(os.NewFile(uintptr(master), "terminal"), os.NewFile(uintptr(from), pipe)) }()
 	return int(slave), nil
 }

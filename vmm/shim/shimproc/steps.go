@@ -17,7 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// stepRunner is an init process that runs steps around its program. stepper forks only from its first
+// stepRunner is an init process that runs steps around its program. The process forks only from its first
 // thread.
 type stepRunner struct {
 	steps   *shim.Steps
@@ -71,8 +71,10 @@ func (s *stepRunner) runSteps(argv []string) shim.Status {
 	if end := s.startHelpers(); end != nil {
 		return *end
 	}
+
 	var err error
-	if s.main, err = s.startChild(argv, s.user, nil); err != nil {
+	s.main, err = s.startChild(argv, s.user, nil)
+	if err != nil {
 		return s.reportFailure(argv, err.Error())
 	}
 	for {
@@ -94,6 +96,7 @@ func (s *stepRunner) finishHelpers() {
 	for pid := range s.beside {
 		unix.Kill(pid, unix.SIGTERM) // not reaped yet, so the pid is valid
 	}
+
 	late := time.NewTimer(time.Duration(s.steps.FinishSeconds) * time.Second)
 	defer late.Stop()
 	for len(s.beside) > 0 {
@@ -112,7 +115,8 @@ func (s *stepRunner) awaitAfterHelper(argv []string, st shim.Status) shim.Status
 		late.Reset(0)
 	}
 	for {
-		switch ended, end := s.awaitChild(late.C); {
+		ended, end := s.awaitChild(late.C)
+		switch {
 		case end != nil:
 			return *end
 		case ended == nil:
@@ -127,6 +131,7 @@ func (s *stepRunner) runStep(argv []string) *shim.Status {
 	if err != nil {
 		return s.failureStatus(argv, err.Error())
 	}
+
 	late := time.NewTimer(s.stepTimeout())
 	defer late.Stop()
 	for {
@@ -155,6 +160,7 @@ func (s *stepRunner) startHelpers() *shim.Status {
 			os.Remove(p)
 		}
 	}
+
 	s.beside = map[int][]string{}
 	for _, argv := range s.steps.Beside {
 		pid, err := s.startChild(argv, nil, openNull)
@@ -163,6 +169,7 @@ func (s *stepRunner) startHelpers() *shim.Status {
 		}
 		s.beside[pid] = argv
 	}
+
 	poll := time.NewTicker(socketPollInterval)
 	defer poll.Stop()
 	for late := time.Now().Add(s.stepTimeout()); ; {
@@ -173,6 +180,7 @@ func (s *stepRunner) startHelpers() *shim.Status {
 		case ended != nil && ended.helper != nil:
 			return s.failureStatus(ended.helper, "the process ended with "+describeStatus(ended.status))
 		}
+
 		missing := ""
 		for _, p := range s.steps.Sockets {
 			if !isSocket(p) {
@@ -214,6 +222,7 @@ func (s *stepRunner) awaitChild(timer <-chan time.Time) (*childExit, *shim.Statu
 			delete(s.beside, pid)
 			return &childExit{pid, st, helper}, nil
 		}
+
 		select {
 		case <-timer:
 			return nil, nil
@@ -236,7 +245,8 @@ func (s *stepRunner) handleSignal(sig syscall.Signal) *shim.Status {
 		unix.Kill(s.main, sig) // not reaped yet, so the pid is valid
 	case s.stop == 0:
 		var err error
-		if s.stop, err = s.startChild(s.steps.Stop, s.user, openIdlePipe, "MAINPID="+strconv.Itoa(s.main)); err != nil {
+		s.stop, err = s.startChild(s.steps.Stop, s.user, openIdlePipe, "MAINPID="+strconv.Itoa(s.main))
+		if err != nil {
 			s.reportFailure(s.steps.Stop, err.Error())
 		}
 	}
@@ -259,6 +269,7 @@ func (s *stepRunner) startChild(argv []string, user *shim.User, openStdin func()
 		defer unix.Close(fd)
 		path = "/proc/self/fd/" + strconv.Itoa(fd)
 	}
+
 	if openStdin == nil {
 		return forkProgram(user, s.nice, path, argv, attr)
 	}
@@ -329,10 +340,11 @@ func isSocket(path string) bool {
 func raiseLimits() {
 	const files = 1048576
 	var l syscall.Rlimit
-	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: files, Max: files}); err != nil &&
-		syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l) == nil {
+	err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: files, Max: files})
+	if err != nil && syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l) == nil {
 		_ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: min(files, l.Max), Max: l.Max})
 	}
+
 	infinity := ^uint64(0)
 	_ = syscall.Setrlimit(unix.RLIMIT_MEMLOCK, &syscall.Rlimit{Cur: infinity, Max: infinity})
 }
@@ -349,12 +361,15 @@ func killChildren() {
 				continue
 			}
 			// After the name, which is in parentheses: state, and parent.
-			if i := strings.LastIndexByte(string(b), ')'); i > 0 && len(b) > i+4 && strings.HasPrefix(string(b[i+3:]), me) {
+			nameEnd := strings.LastIndexByte(string(b), ')')
+			isChild := nameEnd > 0 && len(b) > nameEnd+4 && strings.HasPrefix(string(b[nameEnd+3:]), me)
+			if isChild {
 				if pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file))); err == nil {
 					unix.Kill(pid, unix.SIGKILL)
 				}
 			}
 		}
+
 		var ws unix.WaitStatus
 		if _, err := unix.Wait4(-1, &ws, 0, nil); err == unix.ECHILD {
 			return

@@ -42,6 +42,7 @@ func forkAs(u *shim.User, path string, argv []string, attr *syscall.ProcAttr) (p
 		fork()
 		return pid, err
 	}
+
 	forked := make(chan struct{})
 	go func() {
 		runtime.LockOSThread()
@@ -79,35 +80,47 @@ func mountForUser(u *shim.User) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return os.NewSyscallError("mount", err)
 	}
-	defer unix.Umask(unix.Umask(0o022))
+	mask := unix.Umask(0o022)
+	defer unix.Umask(mask)
+
 	for _, device := range u.Devices {
 		if err := replaceDevice(u, device); err != nil {
 			return err
 		}
 	}
+
 	// All paths are opened before the first one is covered.
-	trees, targets := map[string]int{}, map[string]string{}
+	trees := map[string]int{}
+	targets := map[string]string{}
 	var all []string
 	for _, path := range u.Paths {
 		target, err := filepath.EvalSymlinks(path)
 		if err != nil {
 			return err
 		}
-		if trees[target], err = cloneTree(target); err != nil {
+		trees[target], err = cloneTree(target)
+		if err != nil {
 			return err
 		}
 		defer unix.Close(trees[target])
-		targets[path], all = target, append(all, target)
+		targets[path] = target
+		all = append(all, target)
 	}
+
 	slices.Sort(all) // a directory comes before its content
 	for _, path := range append(all, u.Paths...) {
-		err := coverClosedParents(u, path)
-		if _, missing := os.Lstat(path); err == nil && missing != nil {
-			if tree, ok := trees[path]; ok {
-				err = createMount(tree, path)
-			} else {
-				err = os.Symlink(targets[path], path)
-			}
+		if err := coverClosedParents(u, path); err != nil {
+			return err
+		}
+		if _, err := os.Lstat(path); err == nil {
+			continue // not covered, or part of a tree that is already mounted
+		}
+
+		var err error
+		if tree, ok := trees[path]; ok {
+			err = createMount(tree, path)
+		} else {
+			err = os.Symlink(targets[path], path)
 		}
 		if err != nil {
 			return err

@@ -15,6 +15,7 @@ import (
 // pollInputs blocks until there are inputs, and puts them into the inbox. Sleeping too long is safe,
 // because the kernel enforces the deadline.
 func (p *process) pollInputs() {
+	const wakeAt, controlAt, vmAt = 0, 1, 2 // positions in fds
 	fds := []unix.PollFd{
 		{Fd: int32(p.wake[0]), Events: unix.POLLIN},
 		{Fd: int32(p.control.fd), Events: unix.POLLIN}, // -1 is skipped
@@ -28,16 +29,18 @@ func (p *process) pollInputs() {
 	for _, c := range conns {
 		fds = append(fds, unix.PollFd{Fd: int32(c.fd), Events: unix.POLLIN})
 	}
+
 	if _, err := unix.Poll(fds, p.pollTimeout()); err != nil {
 		return // EINTR
 	}
+
 	// Read the page first, because an extension is urgent.
 	if p.pendingRead.Path != "" && lease.Now() >= p.pendingRead.At {
 		path := p.pendingRead.Path
 		p.pendingRead = shim.Output{}
 		p.queueInput(p.readPage(path))
 	}
-	if fds[0].Revents != 0 {
+	if fds[wakeAt].Revents != 0 {
 		var b [16]byte
 		readRetrying(p.wake[0], b[:])
 		p.queueInput(shim.Input{Kind: shim.Stopped, Signal: int(unix.SIGTERM)})
@@ -47,10 +50,10 @@ func (p *process) pollInputs() {
 			c.readRequests(p.queueInput)
 		}
 	}
-	if running && fds[2].Revents != 0 {
+	if running && fds[vmAt].Revents != 0 {
 		p.queueInput(shim.Input{Kind: shim.Exited})
 	}
-	if fds[1].Revents != 0 {
+	if fds[controlAt].Revents != 0 {
 		p.control.accept(p.state())
 	}
 	p.control.closeEnded()

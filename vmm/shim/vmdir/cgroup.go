@@ -35,15 +35,19 @@ func KillCgroup(dir string, timeout time.Duration) error {
 		if err := os.WriteFile(filepath.Join(dir, "cgroup.kill"), []byte("1"), 0); errors.Is(err, os.ErrNotExist) {
 			return nil
 		}
-		if empty, err := CgroupEmpty(dir); err != nil {
+
+		empty, err := CgroupEmpty(dir)
+		if err != nil {
 			return err
-		} else if empty {
+		}
+		if empty {
 			break
 		}
 		if time.Now().After(deadline) {
 			return fmt.Errorf("cgroup %s is not empty", dir)
 		}
 	}
+
 	if err := unix.Rmdir(dir); err != nil && !errors.Is(err, unix.ENOENT) {
 		return fmt.Errorf("cgroup %s: %w", dir, err)
 	}

@@ -26,10 +26,12 @@ func Lock(dir string) (fd int, err error) {
 	if fd, err = openLock(dir, unix.O_CREAT); err != nil {
 		return -1, err
 	}
+
 	err = unix.FcntlFlock(uintptr(fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK})
 	if err == nil {
 		return fd, nil
 	}
+
 	unix.Close(fd)
 	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) {
 		return -1, fmt.Errorf("%w: %s", ErrLocked, dir)
@@ -54,6 +56,7 @@ func Held(dir string) (bool, error) {
 		return false, err
 	}
 	defer unix.Close(fd)
+
 	q := unix.Flock_t{Type: unix.F_WRLCK}
 	if err := unix.FcntlFlock(uintptr(fd), unix.F_OFD_GETLK, &q); err != nil {
 		return false, fmt.Errorf("lock of %s: %w", dir, err)

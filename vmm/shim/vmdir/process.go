@@ -25,7 +25,15 @@ func Alive(p shim.Process) bool {
 		return false
 	}
 	now, err := readStat(p.PID)
-	return err == nil && now.start == p.Start && (now.state != 'Z' && now.state != 'X' || now.threads > 1)
+	if err != nil {
+		return false
+	}
+	if now.start != p.Start {
+		return false // another process has reused the pid
+	}
+
+	firstThreadEnded := now.state == 'Z' || now.state == 'X'
+	return !firstThreadEnded || now.threads > 1
 }
 
 // IsExiting reports whether the first thread of a process has begun its exit, or the process is gone.
@@ -60,21 +68,28 @@ func readStat(pid int) (s stats, err error) {
 	if err != nil {
 		return s, err
 	}
-	f := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-	if len(f) < 20 {
+
+	afterName := b[bytes.LastIndexByte(b, ')')+1:]
+	fields := bytes.Fields(afterName)
+	if len(fields) < 20 {
 		return s, fmt.Errorf("/proc/%d/stat: %q", pid, b)
 	}
-	s.state = f[0][0]
-	s.parent, err = strconv.Atoi(string(f[1]))
-	if err == nil {
-		s.flags, err = strconv.ParseUint(string(f[6]), 10, 64)
+
+	const first = 3 // the number of fields[0] in proc(5)
+	s.state = fields[0][0]
+	s.parent, err = strconv.Atoi(string(fields[4-first]))
+	if err != nil {
+		return s, err
 	}
-	if err == nil {
-		s.threads, err = strconv.Atoi(string(f[17]))
+	s.flags, err = strconv.ParseUint(string(fields[9-first]), 10, 64)
+	if err != nil {
+		return s, err
 	}
-	if err == nil {
-		s.start, err = strconv.ParseUint(string(f[19]), 10, 64)
+	s.threads, err = strconv.Atoi(string(fields[20-first]))
+	if err != nil {
+		return s, err
 	}
+	s.start, err = strconv.ParseUint(string(fields[22-first]), 10, 64)
 	return s, err
 }
 
@@ -88,6 +103,7 @@ func KillProcess(p shim.Process) error {
 		return fmt.Errorf("pidfd of %d: %w", p.PID, err)
 	}
 	defer unix.Close(fd)
+
 	if !Alive(p) { // checked after opening the pidfd, so the pid was not reused
 		return nil
 	}

@@ -59,23 +59,30 @@ func WriteJSON(dir, name string, v any) error {
 	return durable.WriteFile(filepath.Join(dir, name), append(b, '\n'), 0o600)
 }
 
-// ReadFile reads a regular file of up to most bytes. A FIFO is rejected, because it would block.
+// ReadFile reads a regular file of up to limit bytes. A FIFO is rejected, because it would block.
 func ReadFile(path string, limit int64) ([]byte, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	if st, err := f.Stat(); err != nil {
+
+	st, err := f.Stat()
+	if err != nil {
 		return nil, err
-	} else if !st.Mode().IsRegular() {
+	}
+	if !st.Mode().IsRegular() {
 		return nil, fmt.Errorf("%s is not a regular file", path)
 	}
+
 	b, err := io.ReadAll(io.LimitReader(f, limit+1))
-	if err == nil && int64(len(b)) > limit {
-		err = fmt.Errorf("%s has more than %d bytes", path, limit)
+	if err != nil {
+		return b, err
 	}
-	return b, err
+	if int64(len(b)) > limit {
+		return b, fmt.Errorf("%s has more than %d bytes", path, limit)
+	}
+	return b, nil
 }
 
 // ReadStart returns the start file in a run directory.
@@ -90,8 +97,9 @@ func ReadStart(dir string) (shim.Start, error) {
 // ReadState returns the state that the shim has last published in a run directory.
 func ReadState(dir string) (state shim.State, err error) {
 	b, err := ReadFile(filepath.Join(dir, StateFile), shim.MaxLine)
-	if err == nil {
-		err = json.Unmarshal(b, &state)
+	if err != nil {
+		return state, err
 	}
+	err = json.Unmarshal(b, &state)
 	return state, err
 }

@@ -69,7 +69,10 @@ func (w *Writer) sendCatchUp(l *link, m Message) {
 
 // overwriteKind returns Replace if the mirror's version of a range may be the good one, and otherwise Write.
 func (l *link) overwriteKind(r run) Kind {
-	if l.isInDoubt || l.isDisputed(r.offset, r.length) {
+	if l.isInDoubt {
+		return Replace
+	}
+	if l.isDisputed(r.offset, r.length) {
 		return Replace
 	}
 	return Write

@@ -154,7 +154,8 @@ func (w *Writer) storeLastLabel() error {
 	if !w.hasOpened {
 		return nil
 	}
-	last, log := w.label.Checkpoint, w.label.Log
+	last := w.label.Checkpoint
+	log := w.label.Log
 	if w.allCopiesHave(last) {
 		log = &logv1.ActivityLog{Since: last}
 	}

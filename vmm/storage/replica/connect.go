@@ -125,7 +125,8 @@ func (w *Writer) isNewer(l *link, has *logv1.CopyLabel) bool {
 
 // areLogsComplete reports whether the activity logs of the writer and of a mirror have all writes that only one of them has.
 func (w *Writer) areLogsComplete(l *link, has *logv1.CopyLabel) bool {
-	own, other := w.label.Log.GetSince(), has.Log.GetSince()
+	own := w.label.Log.GetSince()
+	other := has.Log.GetSince()
 	if l.peer.Superseded || own == nil || other == nil {
 		return false
 	}

@@ -139,7 +139,8 @@ func (w *Writer) rewriteUnreadable(f *fetch, data []byte) {
 	}
 
 	for at := uint64(0); at < f.length; at += w.config.Block {
-		offset, length := f.offset+at, min(w.config.Block, f.length-at)
+		offset := f.offset + at
+		length := min(w.config.Block, f.length-at)
 		if _, err := w.file.Read(offset, length); err == nil {
 			continue
 		}

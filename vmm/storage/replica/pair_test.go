@@ -66,7 +66,8 @@ func (*memoryCopy) DropCache(uint64, uint64)               {}
 
 // snapshot returns a function that puts the present file and label back.
 func (c *memoryCopy) snapshot() (putBack func()) {
-	data, label := bytes.Clone(c.data), c.label
+	data := bytes.Clone(c.data)
+	label := c.label
 	return func() {
 		c.data = bytes.Clone(data)
 		c.label = label

@@ -127,6 +127,7 @@ func (s *Stream) apply(m Message) (Ack, error) {
 	if m.Offset > s.size || m.Length > s.size-m.Offset {
 		return Ack{}, ErrProtocol
 	}
+	// The first message of a stream must adopt the copy, and no later one may.
 	isAdopt := m.Kind == Adopt || m.Kind == AdoptPartial
 	if isAdopt == s.adopted {
 		return Ack{}, ErrProtocol

@@ -85,7 +85,12 @@ func listNames(volume string) []string {
 		return []string{"."}
 	}
 	defer dir.Close()
-	names, _ := dir.Readdirnames(2)
+
+	// An unreadable volume must not pass for an empty one, which would be cleared.
+	names, err := dir.Readdirnames(2)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return []string{"."}
+	}
 	return names
 }
 

@@ -8,7 +8,6 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -52,37 +51,37 @@ func (v *vm) handOverVolumes(a vmm.Action) error {
 
 // ExportVolume writes a volume of a VM that was handed over in an offline move.
 func (h *Host) ExportVolume(ctx context.Context, uid string, migration uint64, volume string, w io.Writer) error {
-	leaving, err := h.findLeaving(uid, migration, volume)
+	leaving, isNix, err := h.findLeaving(uid, migration, volume)
 	if err != nil {
 		return err
 	}
 
 	// A start replaces the record before it opens a disk.
-	return h.volumes.Export(ctx, leaving, w, func() error {
-		_, err := h.findLeaving(uid, migration, volume)
+	return h.volumes.Export(ctx, leaving, isNix, w, func() error {
+		_, _, err := h.findLeaving(uid, migration, volume)
 		return err
 	})
 }
 
 // findLeaving returns a volume that a move may copy. The arguments come from another host.
-func (h *Host) findLeaving(uid string, migration uint64, volume string) (storage.OpenVolume, error) {
+func (h *Host) findLeaving(uid string, migration uint64, volume string) (_ storage.OpenVolume, isNix bool, _ error) {
 	if err := storage.CheckUID(uid); err != nil {
-		return storage.OpenVolume{}, err
+		return storage.OpenVolume{}, false, err
 	}
 	r, err := readRecord(h.paths.stateOf(uid))
 	if err != nil {
-		return storage.OpenVolume{}, err
+		return storage.OpenVolume{}, false, err
 	}
 	if r == nil || migration == 0 || r.HandedOver != migration {
-		return storage.OpenVolume{}, fmt.Errorf("the VM is not stopped for the move %d", migration)
+		return storage.OpenVolume{}, false, fmt.Errorf("the VM is not stopped for the move %d", migration)
 	}
 
 	for _, leaving := range r.Leaving {
 		if leaving.Volume == volume {
-			return leaving, nil
+			return leaving, r.Nix != nil, nil
 		}
 	}
-	return storage.OpenVolume{}, fmt.Errorf("the move %d has no volume %.80q", migration, volume)
+	return storage.OpenVolume{}, false, fmt.Errorf("the move %d has no volume %.80q", migration, volume)
 }
 
 // pullVolumes copies the arriving volumes from the source. It runs outside of the VM's queue.
@@ -108,11 +107,11 @@ func (v *vm) pullVolume(ctx context.Context, a *logv1.Assignment, o *logv1.Volum
 	}
 	defer stream.Close()
 
-	var hypervisor *shim.User
+	var runner *storage.NixDirectory
 	if isNixSpec(a.Spec) {
-		hypervisor = v.h.nix.User
+		runner = &storage.NixDirectory{Hypervisor: v.h.nix.User}
 	}
-	return v.h.volumes.Import(o, stream, hypervisor)
+	return v.h.volumes.Import(o, stream, runner)
 }
 
 // recordArrival records that all volumes of a move are complete.

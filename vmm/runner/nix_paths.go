@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -87,7 +88,24 @@ func (v *vm) claimRunnerPaths(a *logv1.Assignment, r *record) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := checkLinksBelow(v.realWorkDir(a), r.Paths); err != nil {
+		return err
+	}
 	return v.checkRunnerPaths(r.Paths)
+}
+
+// checkLinksBelow rejects the paths in dir that lead out of it. Another host or a guest may have written their links.
+func checkLinksBelow(dir string, paths []runnerPath) error {
+	for _, p := range paths {
+		name, isBelow := strings.CutPrefix(p.Path, dir+"/")
+		if !isBelow {
+			continue
+		}
+		if err := storage.CheckLinks(dir, name); err != nil {
+			return fmt.Errorf("%s: %w", dir, err)
+		}
+	}
+	return nil
 }
 
 // checkRunnerPaths returns an error if a path that the host has seen is missing, or smaller than it was.

@@ -44,7 +44,7 @@ func (v *vm) takeOverVolumes(ctx context.Context, a *logv1.Assignment, runner *l
 	}
 	defer os.RemoveAll(copied)
 
-	if err := storage.ReceiveDirectory(copied, stream, v.h.nix.User); err != nil {
+	if err := storage.ReceiveDirectory(copied, stream, &storage.NixDirectory{Hypervisor: v.h.nix.User}); err != nil {
 		return fmt.Errorf("copy the VM's disks: %w", storage.WrapDiskFull(err, storage.ErrDiskFull))
 	}
 	return v.splitIntoVolumes(ctx, a, copied)
@@ -113,7 +113,7 @@ func (h *Host) openMicrovmDirectory(ctx context.Context, dir string) (io.ReadClo
 		return nil, fmt.Errorf("can't take over %s: %w", dir, err)
 	}
 	r, w := io.Pipe()
-	go func() { w.CloseWithError(storage.SendDirectory(ctx, resolved, w, unused)) }()
+	go func() { w.CloseWithError(storage.SendDirectory(ctx, resolved, true, w, unused)) }()
 	return r, nil
 }
 

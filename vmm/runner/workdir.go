@@ -261,6 +261,7 @@ func (v *vm) recordRunnerFiles() {
 // followReplacedImages gives each volume the file that the runner has put in the place of its link. A preStart script
 // can delete an image at each start, as is usual for a writable overlay of the Nix store.
 func (v *vm) followReplacedImages() error {
+	var failures []error
 	for _, o := range v.rec.Volumes {
 		linked, isLinked := v.rec.Links[o.Disk]
 		file := filepath.Join(v.paths.WorkDir(), o.Disk)
@@ -273,10 +274,10 @@ func (v *vm) followReplacedImages() error {
 			continue
 		}
 		if err := v.h.volumes.ReplaceImage(o.Volume, file); err != nil {
-			return fmt.Errorf("keep the new image %s of the runner: %w", o.Disk, err)
+			failures = append(failures, fmt.Errorf("keep the new image %s of the runner: %w", o.Disk, err))
 		}
 	}
-	return nil
+	return errors.Join(failures...)
 }
 
 // replacedImage returns the name of an image that the runner has replaced since its start, or "".
@@ -297,16 +298,18 @@ func (v *vm) unlinkImages() error {
 	}
 	v.h.warnIfError("a file of a runner becomes an orphaned disk", v.followReplacedImages())
 
+	var failures []error
 	for _, o := range v.rec.Volumes {
 		if _, isLinked := v.rec.Links[o.Disk]; !isLinked {
 			continue
 		}
 		if err := v.freeImageName(o.Disk, o.Volume); err != nil {
-			return err
+			failures = append(failures, err)
+			continue
 		}
+		delete(v.rec.Links, o.Disk)
 	}
-	v.rec.Links = nil
-	return v.rec.writeFile(v.paths.State)
+	return errors.Join(errors.Join(failures...), v.rec.writeFile(v.paths.State))
 }
 
 // inodeOf returns the inode number of a path, or 0 if it is missing.

@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // markingRunner is a flake VM whose runner adds the number of each start to the text in its image, and exits.
@@ -170,4 +172,59 @@ func TestMissingImageOfTheHostIsNoticedWithoutTheRecordOfTheVM(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.wantMarks(a, image, "3")
+}
+
+func TestVolumeDoesNotFollowALargerImage(t *testing.T) {
+	t.Parallel()
+	r := newMarkingRunner(t, "", "var.img")
+	a := flakeWith(listedImage())
+	r.wantMarks(a, r.ownDisk("1-1", "var.img"), "1")
+	if err := os.WriteFile(r.workFile("larger"), make([]byte, 1<<20+1), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	err := r.h.volumes.ReplaceImage(a.Volumes[0].Volume.Uid, r.workFile("larger"))
+	if err == nil || !strings.Contains(err.Error(), "has 2 MiB") {
+		t.Errorf("the replacement has ended with %v", err)
+	}
+	r.wantMarks(a, r.ownDisk("1-1", "var.img"), "12")
+}
+
+func TestImageIsUnlinkedAfterAnotherHasFailed(t *testing.T) {
+	t.Parallel()
+	r := newMarkingRunner(t, "", "var.img")
+	a := flakeWith(listedImage())
+	disk := r.ownDisk("1-1", "var.img")
+	r.wantMarks(a, disk, "1")
+
+	v := r.h.newVM("2-2")
+	link := filepath.Join(v.paths.WorkDir(), "var.img")
+	if err := errors.Join(os.MkdirAll(v.paths.WorkDir(), 0o700), os.Link(disk, link)); err != nil {
+		t.Fatal(err)
+	}
+	tooLong := strings.Repeat("x", 300)
+	v.rec = &record{
+		Volumes: append([]storage.OpenVolume{{Volume: "9-9", Disk: tooLong}}, storage.VolumesOf(a)...),
+		Links:   map[string]uint64{tooLong: 1, "var.img": inodeOf(disk)},
+	}
+
+	if err := v.unlinkImages(); err == nil {
+		t.Error("the failure is not reported")
+	}
+	if fileExists(link) || len(v.rec.Links) != 1 {
+		t.Errorf("the second link is left, or the first is forgotten: %v", v.rec.Links)
+	}
+}
+
+func TestRunnerDoesNotFollowALinkOutOfItsDirectory(t *testing.T) {
+	t.Parallel()
+	r := newMarkingRunner(t, "mkdir -p sub", "sub/var.img")
+	image := r.workFile("sub/var.img")
+	r.wantMarks(flakeWith(nil), image, "1")
+
+	outside := filepath.Join(t.TempDir(), "var.img")
+	if err := errors.Join(os.Rename(image, outside), os.Symlink(outside, image)); err != nil {
+		t.Fatal(err)
+	}
+	r.wantRefusal(flakeWith(nil), "leaves the directory")
 }

@@ -46,29 +46,48 @@ func partReader(r *bufio.Reader) func() (*logv1.VolumeData, error) {
 	}
 }
 
-// SendDirectory writes a directory to a stream. verify is called before the end is written.
-func SendDirectory(ctx context.Context, dir string, w io.Writer, verify func() error) error {
+// NixDirectory marks a directory as that of a Nix runner. It is nil for that of a process, in which the host follows no link.
+type NixDirectory struct {
+	// Hypervisor, unless nil, receives the files at the top. The id of that user differs between hosts.
+	Hypervisor *shim.User
+}
+
+// SendDirectory writes the directory of a process or a Nix runner to a stream. verify is called before the end is written.
+func SendDirectory(ctx context.Context, dir string, isNix bool, w io.Writer, verify func() error) error {
+	if isNix { // the receiver would refuse these links only after the whole transfer
+		if err := checkTopLinks(dir); err != nil {
+			return fmt.Errorf("%s: %w", dir, err)
+		}
+	}
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
+
 	send := partWriter(w)
 	entries := uint64(0)
 	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
-		if err != nil || name == "." || name == nix.HostKeyImage || name == nix.AgentImage || e.Type()&(fs.ModeSocket|fs.ModeNamedPipe) != 0 {
+		if err != nil || name == "." {
 			return err
 		}
+		isWrittenByHost := isNix && (name == nix.HostKeyImage || name == nix.AgentImage)
+		hasNoData := e.Type()&(fs.ModeSocket|fs.ModeNamedPipe) != 0
+		if isWrittenByHost || hasNoData {
+			return nil
+		}
+
 		entries++
 		if err := sendEntry(ctx, root, name, send); err != nil {
 			return fmt.Errorf("%s: %w", filepath.Join(dir, name), err)
 		}
 		return ctx.Err()
 	})
-	if err == nil {
-		err = verify()
-	}
 	if err != nil {
+		return err
+	}
+
+	if err := verify(); err != nil {
 		return err
 	}
 	return send(&logv1.VolumeData{Part: &logv1.VolumeData_End{End: &logv1.VolumeEnd{Chunks: entries}}})
@@ -87,10 +106,6 @@ func sendEntry(ctx context.Context, root *os.Root, name string, send func(*logv1
 	case fs.ModeSymlink:
 		if a.LinkTarget, err = root.Readlink(name); err != nil {
 			return err
-		}
-		// In the place of a link to an image, microvm-run would create an empty image.
-		if filepath.Dir(name) == "." && !filepath.IsLocal(a.LinkTarget) && !strings.HasPrefix(a.LinkTarget, "/nix/store/") {
-			return fmt.Errorf("the link to %s leaves the directory: replace it with the file", a.LinkTarget)
 		}
 		return send(headerOnly)
 	case 0, fs.ModeDir:
@@ -140,15 +155,37 @@ func readExtendedAttributes(f *os.File) (list []*logv1.ExtendedAttribute, err er
 	return list, nil
 }
 
-// ReceiveDirectory fills an empty directory from a stream of SendDirectory, as part of a Fill. The files at
-// the top are given to the user of the hypervisor, whose id differs between hosts.
-func ReceiveDirectory(dir string, r io.Reader, hypervisor *shim.User) error {
+// ReceiveDirectory fills an empty directory from an untrusted stream of SendDirectory, as part of a Fill.
+func ReceiveDirectory(dir string, r io.Reader, runner *NixDirectory) error {
+	measure := func() *logv1.DiskShortage { return MeasureShortage(dir, nil) }
+	next := untilShortage(partReader(bufio.NewReader(r)), measure)
+	if runner == nil {
+		return receiveEntries(dir, next, nil)
+	}
+
+	if err := receiveEntries(dir, next, runner.Hypervisor); err != nil {
+		return err
+	}
+	return checkTopLinks(dir) // last, because each entry can change where an earlier link leads
+}
+
+// untilShortage ends a stream of unknown size before it takes the last space from the running guests.
+func untilShortage(next func() (*logv1.VolumeData, error), measure func() *logv1.DiskShortage) func() (*logv1.VolumeData, error) {
+	return func() (*logv1.VolumeData, error) {
+		if shortage := measure(); shortage != nil {
+			return nil, fmt.Errorf("%w: the last %d MiB are kept for running VMs: free some space, or choose another host", ErrDiskFull, shortage.FreeMib)
+		}
+		return next()
+	}
+}
+
+func receiveEntries(dir string, next func() (*logv1.VolumeData, error), hypervisor *shim.User) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
-	next := partReader(bufio.NewReader(r))
+
 	var directories []*logv1.VolumeHeader
 	for entries := uint64(0); ; entries++ {
 		part, err := next()
@@ -158,6 +195,7 @@ func ReceiveDirectory(dir string, r io.Reader, hypervisor *shim.User) error {
 		if end := part.GetEnd(); end != nil && end.Chunks == entries {
 			break
 		}
+
 		h := part.GetHeader()
 		if h.GetAttributes() == nil {
 			return fmt.Errorf("%w: the header of entry %d is missing", ErrTransfer, entries+1)
@@ -166,12 +204,14 @@ func ReceiveDirectory(dir string, r io.Reader, hypervisor *shim.User) error {
 		case kind == unix.S_IFDIR:
 			directories = append(directories, h)
 		case kind == unix.S_IFREG && filepath.Dir(h.Name) == "." && hypervisor != nil:
-			h.Attributes.Uid, h.Attributes.Gid = hypervisor.UID, hypervisor.GID
+			h.Attributes.Uid = hypervisor.UID
+			h.Attributes.Gid = hypervisor.GID
 		}
 		if err := createEntry(root, h, next); err != nil {
 			return fmt.Errorf("%.200s: %w", h.Name, err)
 		}
 	}
+
 	for _, h := range slices.Backward(directories) { // last, because new entries change times and inherit ACLs
 		if err := setAttributes(root, h); err != nil {
 			return fmt.Errorf("%.200s: %w", h.Name, err)

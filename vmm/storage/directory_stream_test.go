@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
 	"os"
@@ -27,7 +28,7 @@ func TestDirectoryIsCopiedWholeOrNotAtAll(t *testing.T) {
 	_ = os.Chown(from+"/share/run", 71, 72) // where this is allowed
 	hasAttribute := unix.Setxattr(from+"/share/run", "user.a", []byte("b"), 0) == nil
 	var stream bytes.Buffer
-	if err := SendDirectory(t.Context(), from, &stream, func() error { return nil }); err != nil {
+	if err := SendDirectory(t.Context(), from, true, &stream, func() error { return nil }); err != nil {
 		t.Fatal(err)
 	}
 	whole := stream.Bytes()
@@ -56,7 +57,7 @@ func TestDirectoryIsCopiedWholeOrNotAtAll(t *testing.T) {
 			t.Errorf("a stream was accepted: %s", name)
 		}
 	}
-	if err := errors.Join(os.Symlink("/srv/db.img", from+"/db.img"), SendDirectory(t.Context(), from, &stream, nil)); err == nil || !strings.Contains(err.Error(), "leaves the directory") {
+	if err := errors.Join(os.Symlink("/srv/db.img", from+"/db.img"), SendDirectory(t.Context(), from, true, &stream, nil)); err == nil || !strings.Contains(err.Error(), "leaves the directory") {
 		t.Errorf("a link to an image: %v", err)
 	}
 }
@@ -76,5 +77,71 @@ func TestCopiedDirectoryCannotEscape(t *testing.T) {
 		if err := ReceiveDirectory(to, &stream, nil); err == nil || hostfs.Exists(filepath.Join(to, "../escaped")) {
 			t.Errorf("%s was created: %v", name, err)
 		}
+	}
+}
+
+// streamOf returns the stream of a directory, without the rules for Nix.
+func streamOf(t *testing.T, dir string) *bytes.Buffer {
+	t.Helper()
+	stream := new(bytes.Buffer)
+	mustSucceed(t, SendDirectory(t.Context(), dir, false, stream, func() error { return nil }))
+	return stream
+}
+
+func TestReceiverChecksTheLinksOfARunner(t *testing.T) {
+	for target, isAllowed := range map[string]bool{
+		"sub/missing":          true,
+		"/nix/store/x-runner":  true,
+		"/etc":                 false,
+		"/nix/store/../../etc": false,
+		"sub/out":              false,
+		"missing/../sub/out":   false,
+		"sub/top/..":           false,
+		"link":                 false,
+	} {
+		from := t.TempDir()
+		mustSucceed(t, os.Mkdir(from+"/sub", 0o700))
+		mustSucceed(t, os.Symlink("/etc", from+"/sub/out"))
+		mustSucceed(t, os.Symlink("..", from+"/sub/top"))
+		mustSucceed(t, os.Symlink(target, from+"/link"))
+
+		err := ReceiveDirectory(t.TempDir(), streamOf(t, from), &NixDirectory{})
+		if (err == nil) != isAllowed {
+			t.Errorf("a link to %s gives %v", target, err)
+		}
+	}
+}
+
+func TestDirectoryOfAProcessKeepsAllNamesAndLinks(t *testing.T) {
+	from := t.TempDir()
+	to := t.TempDir()
+	mustSucceed(t, os.Symlink("/etc", from+"/link"))
+	mustSucceed(t, fillWith("data")(filepath.Join(from, nix.AgentImage)))
+	mustSucceed(t, ReceiveDirectory(to, streamOf(t, from), nil))
+
+	wantFilePrefix(t, filepath.Join(to, nix.AgentImage), "data")
+	if target, err := os.Readlink(to + "/link"); target != "/etc" {
+		t.Errorf("the link leads to %q (%v)", target, err)
+	}
+}
+
+func TestShortageEndsADirectoryWithinAFile(t *testing.T) {
+	from := t.TempDir()
+	to := t.TempDir()
+	mustSucceed(t, fillWith(strings.Repeat("x", 3*maxChunkBytes))(from+"/file"))
+	written := func() int {
+		content, _ := os.ReadFile(to + "/file")
+		return bytes.Count(content, []byte("x"))
+	}
+	next := untilShortage(partReader(bufio.NewReader(streamOf(t, from))), func() *logv1.DiskShortage {
+		if written() == 0 {
+			return nil
+		}
+		return &logv1.DiskShortage{}
+	})
+
+	err := receiveEntries(to, next, nil)
+	if !errors.Is(err, ErrDiskFull) || written() > maxChunkBytes {
+		t.Errorf("the copy has ended after %d bytes with %v", written(), err)
 	}
 }

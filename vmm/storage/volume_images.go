@@ -16,11 +16,18 @@ import (
 // CheckImageFits returns an error if a file is larger than its volume, because a move or a mirror would lack the rest.
 func CheckImageFits(o *logv1.VolumeOrder, file string) error {
 	info, err := os.Lstat(file)
-	isTooLarge := err == nil && info.Mode().IsRegular() && uint64(info.Size()) > o.SizeMib<<20
-	if !isTooLarge {
+	isImage := err == nil && info.Mode().IsRegular()
+	if !isImage {
 		return nil
 	}
-	return fmt.Errorf("the file %s has %d MiB, and the flake has %d: correct the volume's size", info.Name(), (info.Size()+1<<20-1)>>20, o.SizeMib)
+	return checkSizeFits(info.Name(), info.Size(), o.SizeMib)
+}
+
+func checkSizeFits(name string, bytes int64, sizeMib uint64) error {
+	if uint64(bytes) <= sizeMib<<20 {
+		return nil
+	}
+	return fmt.Errorf("the file %s has %d MiB, and the flake has %d: correct the volume's size", name, (bytes+1<<20-1)>>20, sizeMib)
 }
 
 // CreateFromImage moves a file into a new volume. The file keeps its name until the volume is complete.
@@ -69,6 +76,17 @@ func (v *Volumes) ReplaceImage(uid, file string) error {
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
+	// The list of orders may be missing or older than the start, which has grown the previous file to its size.
+	previous, err := os.Lstat(v.DiskPath(uid))
+	if err != nil {
+		return err
+	}
+	sizeMib := max(v.orders[uid].GetSizeMib(), uint64(previous.Size())>>20)
+	if err := checkSizeFits(filepath.Base(file), info.Size(), sizeMib); err != nil {
+		return err
+	}
+
 	if err := v.storeSize(uid, min(info.Size(), v.recordedSize(uid))); err != nil {
 		return err
 	}

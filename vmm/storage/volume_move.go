@@ -9,7 +9,6 @@ import (
 	"os"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/shim"
 )
 
 // In an offline move, the target pulls each volume as a stream of VolumeData:
@@ -58,7 +57,7 @@ func (v *Volumes) checkMovable(assigned *logv1.VolumeOrder) (isMade bool, err er
 
 // Export writes a volume that HandOver has returned. verify is called before the end is written, and returns an error if
 // the handover has ended.
-func (v *Volumes) Export(ctx context.Context, volume OpenVolume, w io.Writer, verify func() error) error {
+func (v *Volumes) Export(ctx context.Context, volume OpenVolume, isNix bool, w io.Writer, verify func() error) error {
 	send := partWriter(w)
 	if !volume.Made {
 		return send(newDataSum().endMessage())
@@ -88,11 +87,11 @@ func (v *Volumes) Export(ctx context.Context, volume OpenVolume, w io.Writer, ve
 	if err := send(&logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: header}}); err != nil {
 		return err
 	}
-	return SendDirectory(ctx, path, w, checkUnchanged)
+	return SendDirectory(ctx, path, isNix, w, checkUnchanged)
 }
 
-// Import atomically creates an arriving volume from the stream of Export. For hypervisor, see ReceiveDirectory.
-func (v *Volumes) Import(o *logv1.VolumeOrder, r io.Reader, hypervisor *shim.User) error {
+// Import atomically creates an arriving volume from the stream of Export.
+func (v *Volumes) Import(o *logv1.VolumeOrder, r io.Reader, runner *NixDirectory) error {
 	buffered := bufio.NewReader(r)
 	next := partReader(buffered)
 	first, err := next()
@@ -119,7 +118,7 @@ func (v *Volumes) Import(o *logv1.VolumeOrder, r io.Reader, hypervisor *shim.Use
 		if err := FillDirectory(path); err != nil {
 			return err
 		}
-		return ReceiveDirectory(path, buffered, hypervisor)
+		return ReceiveDirectory(path, buffered, runner)
 	})
 }
 

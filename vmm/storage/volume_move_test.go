@@ -17,7 +17,7 @@ func (s *volumeFixture) export(o *logv1.VolumeOrder) *bytes.Buffer {
 	mustSucceed(s.t, err)
 
 	stream := new(bytes.Buffer)
-	mustSucceed(s.t, s.Export(s.t.Context(), leaving[0], stream, func() error { return nil }))
+	mustSucceed(s.t, s.Export(s.t.Context(), leaving[0], false, stream, func() error { return nil }))
 	return stream
 }
 

@@ -125,6 +125,10 @@ func (tx *tx) planVolumeCopies(vm, old *logv1.VM, created []*logv1.ClusterVolume
 
 	if count > 1 {
 		for _, v := range created {
+			isOnlyRead := slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool { return hold.Uid == v.Uid && hold.ReadOnly })
+			if isOnlyRead { // a volume of a clone
+				continue
+			}
 			if v.Spec.SizeMib > vmspec.MaxReplicatedMiB {
 				return nil, &logv1.Response{Error: invalidField("spec.copies", text.CopiesTooLarge)}
 			}
@@ -283,6 +287,11 @@ func (tx *tx) setCopies(op *logv1.SetCopiesOp) *logv1.Response {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesBelowSpec, writer.Name, writer.Spec.Copies, count)
 		}
 		volumes = written
+
+		// The volumes of a stopped VM can differ. A request for more copies must take none from the others.
+		if int(count) >= copies.Wanted(v) {
+			volumes = slices.DeleteFunc(volumes, func(other *logv1.ClusterVolume) bool { return copies.Wanted(other) > int(count) })
+		}
 	}
 
 	edits, resp := tx.planCopyCount(writer, volumes, count)

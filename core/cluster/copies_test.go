@@ -700,3 +700,20 @@ func TestStoppedVMDoesNotLeaveForAMirrorThatIsBeingRemoved(t *testing.T) {
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.wantVM("db", fields{"Placement.Leaving": false})
 }
+
+func TestMoreCopiesOfOneVolumeTakeNoneFromAnother(t *testing.T) {
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Copies = 3 })
+	s.editVM("db", fields{"Run": false, "Deallocated": true})
+	s.lastTx().putRecord(volumeKey("data"), edited(s.Volume("data"), fields{"Spec.Copies": 1}))
+
+	s.lastTx().setCopies(&logv1.SetCopiesOp{Name: "data", Copies: 2})
+	wantEqual(t, copies.Wanted(s.Volume("data")), 2)
+	wantEqual(t, copies.Wanted(s.diskOf("db", "root")), 3)
+}
+
+func TestRevertWorksAfterARollbackToItsSpec(t *testing.T) {
+	s := restoringScene(t)
+	snapshot := s.Snapshot(s.VM("db").Restore.Name)
+	wantEqual(t, hasSystemOf(s.VM("db"), snapshot), true)
+	wantEqual(t, hasSystemOf(edited(s.VM("db"), fields{"Spec.Vcpus": 3}), snapshot), false)
+}

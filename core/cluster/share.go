@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/blixard/blixard/core/record"
@@ -96,6 +97,22 @@ func (s *State) whySharesStay(vm *logv1.VM) (why, advice string) {
 		return "", ""
 	}
 	return text.TiedByShare.With(path, s.Node(vm.ShareNodeId).GetName()), text.DeclareSharedPath.With(path)
+}
+
+// checkEarlierShares refuses a rollback to paths of a host that the VM has left. Elsewhere they are empty, or have other data.
+func (s *State) checkEarlierShares(vm *logv1.VM, earlier *logv1.Generation) *logv1.Response {
+	host := cmp.Or(vm.Placement.GetNodeId(), vm.ShareNodeId)
+	if earlier.ShareNodeId == 0 || earlier.ShareNodeId == host {
+		return nil
+	}
+
+	inUse := s.dataPaths(vm)
+	for _, path := range vmspec.DataPaths(earlier.Spec, earlier.Runner) {
+		if !slices.Contains(inUse, path) {
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RollbackWithoutShare, vm.Name, path)
+		}
+	}
+	return nil
 }
 
 // hasLostShare reports whether the only host with a directory of a VM was removed.

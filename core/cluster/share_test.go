@@ -185,3 +185,18 @@ func TestDataPathsIncludeTheSharesOfModules(t *testing.T) {
 	spec := specOf(t, `{"shares":[{"source":"/nix/store","readOnly":true}], "nixos":{"disks":[{"path":"own.img"},{"path":"/c.img"}]}}`)
 	wantValues(t, vmspec.DataPaths(spec, &logv1.Runner{HostShares: []string{"/mail"}}), "/c.img", "/mail")
 }
+
+func TestRollbackIsRefusedAwayFromItsShare(t *testing.T) {
+	s := equippedScene(t)
+	for _, host := range []string{"ant", "bee"} {
+		s.changeFacts(host, fields{"Shares": true, "AllowPaths": []string{"/srv"}})
+	}
+	s.runVM("web", specWithShares(&blixardv1.Share{Tag: "www", Source: "/srv/www"}))
+	s.accept(&logv1.UpdateVMOp{Name: "web", Spec: imageSpec(), Restart: true})
+	s.observe("web")
+	s.fork().accept(&logv1.RollbackVMOp{Name: "web"})
+
+	s.fence("ant", epochFenced, logv1.EpochState_EPOCH_STATE_FENCED_LONG)
+	s.wantHost("web", "bee")
+	s.refuse(&logv1.RollbackVMOp{Name: "web"}, codePrecondition, text.RollbackWithoutShare, "web", "/srv/www")
+}

@@ -119,6 +119,9 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RollbackWithoutDisk, vm.Name, disk.Name)
 		}
 	}
+	if resp := tx.checkEarlierShares(vm, next); resp != nil {
+		return resp
+	}
 
 	next = record.ImageChange{Old: vm, History: history, Meta: tx.meta}.Rollback(next)
 	return tx.replaceSpec(vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART})

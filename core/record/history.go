@@ -16,9 +16,15 @@ func NextHistory(history []*logv1.Generation, old *logv1.VM, restored uint32, li
 		return old.Placement != nil && !HasEnded(old) && g.SpecGeneration == old.Status.GetSpecGeneration()
 	}
 	history = slices.DeleteFunc(slices.Clone(history), func(g *logv1.Generation) bool { return g.SpecGeneration == restored && !runs(g) })
-	history = append(history, &logv1.Generation{
+
+	replaced := &logv1.Generation{
 		SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner, CreateTime: now, WrittenSpec: old.WrittenSpec,
-	})
+	}
+	if IsTiedByShare(old) {
+		replaced.ShareNodeId = old.ShareNodeId
+	}
+	history = append(history, replaced)
+
 	oldest := history[max(0, len(history)-limit)].SpecGeneration
 	return slices.DeleteFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration < oldest && !runs(g) })
 }

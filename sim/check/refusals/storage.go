@@ -243,11 +243,11 @@ func (p *prediction) snapshotMiB(spec *blixardv1.VMSpec) uint64 {
 	return mib
 }
 
-// revertedSpec has the refusals for a VM that has changed since a snapshot. A VM that Nix builds may have returned.
+// revertedSpec has the refusals for a VM that has changed since a snapshot. A rollback may have undone the change.
 func (p *prediction) revertedSpec(vm *logv1.VM, s *logv1.VMSnapshot) {
 	hasChanged := vm.GetSpecGeneration() != s.GetSpecGeneration()
 	hasReturned := logv1.Equal(vm.GetSpec(), s.GetSpec()) && vm.GetRunner().GetStorePath() == s.GetRunner().GetStorePath()
-	p.must(text.SnapshotOfOtherSpec, hasChanged && s.GetRunner() == nil)
+	p.must(text.SnapshotOfOtherSpec, hasChanged && s.GetRunner() == nil && !hasReturned)
 	p.must(text.SnapshotOfOtherSystem, hasChanged && s.GetRunner() != nil && !hasReturned)
 }
 

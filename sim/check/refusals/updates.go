@@ -31,6 +31,11 @@ func (p *prediction) earlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) {
 		return isInUse && v.Status.GetMade() && vmspec.MayKeepInDirectory(spec, v.Disk)
 	}))
 
+	hasLeftShares := slices.ContainsFunc(p.History(vm.Name), func(g *logv1.Generation) bool {
+		return g.ShareNodeId != 0 && g.ShareNodeId != vm.Placement.GetNodeId()
+	})
+	p.may(text.RollbackWithoutShare, hasLeftShares && p.cmd.GetRollbackVm() != nil)
+
 	for _, disk := range bootspec.OwnDisks(spec) {
 		if bootspec.HasOwnDisk(vm.Spec, disk.Name) {
 			continue

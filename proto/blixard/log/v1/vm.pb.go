@@ -1183,7 +1183,9 @@ type Generation struct {
 	Runner         *Runner                `protobuf:"bytes,4,opt,name=runner,proto3" json:"runner,omitempty"`
 	CreateTime     *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// See VM.
-	WrittenSpec   *v1.VMSpec `protobuf:"bytes,230,opt,name=written_spec,json=writtenSpec,proto3" json:"written_spec,omitempty"`
+	WrittenSpec *v1.VMSpec `protobuf:"bytes,230,opt,name=written_spec,json=writtenSpec,proto3" json:"written_spec,omitempty"`
+	// VM.share_node_id, if the paths of this spec tied the VM to that host.
+	ShareNodeId   uint64 `protobuf:"varint,6,opt,name=share_node_id,json=shareNodeId,proto3" json:"share_node_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1258,6 +1260,13 @@ func (x *Generation) GetWrittenSpec() *v1.VMSpec {
 		return x.WrittenSpec
 	}
 	return nil
+}
+
+func (x *Generation) GetShareNodeId() uint64 {
+	if x != nil {
+		return x.ShareNodeId
+	}
+	return 0
 }
 
 // RestoreFrom names the snapshot from which a VM starts next.
@@ -3160,7 +3169,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vhost_shares\x18\t \x03(\tR\n" +
 	"hostShares\x12\x1b\n" +
 	"\tneeds_kvm\x18\n" +
-	" \x01(\bR\bneedsKvm\"\xac\x02\n" +
+	" \x01(\bR\bneedsKvm\"\xd0\x02\n" +
 	"\n" +
 	"Generation\x12'\n" +
 	"\x0fspec_generation\x18\x01 \x01(\rR\x0especGeneration\x12&\n" +
@@ -3169,7 +3178,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06runner\x18\x04 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12;\n" +
 	"\vcreate_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x126\n" +
-	"\fwritten_spec\x18\xe6\x01 \x01(\v2\x12.blixard.v1.VMSpecR\vwrittenSpec\"\x90\x01\n" +
+	"\fwritten_spec\x18\xe6\x01 \x01(\v2\x12.blixard.v1.VMSpecR\vwrittenSpec\x12\"\n" +
+	"\rshare_node_id\x18\x06 \x01(\x04R\vshareNodeId\"\x90\x01\n" +
 	"\vRestoreFrom\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +

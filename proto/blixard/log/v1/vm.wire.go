@@ -9,7 +9,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9134) + uint(9134-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-9170) + uint(9170-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Device) SizeWire() (n int) {
 	if x == nil {
@@ -869,6 +869,9 @@ func (x *Generation) SizeWire() (n int) {
 	if x.CreateTime != nil {
 		n += 1 + protowire.SizeBytes(wire.SizeTime(x.CreateTime))
 	}
+	if x.ShareNodeId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.ShareNodeId))
+	}
 	if x.WrittenSpec != nil {
 		n += 2 + protowire.SizeBytes(x.WrittenSpec.SizeWire())
 	}
@@ -888,6 +891,10 @@ func (x *Generation) WriteWire(b []byte, i int) int {
 			i = wire.PutVarint(b, i, uint64(end-i))
 		}
 		i = wire.PutVarint(b, i, 1842)
+	}
+	if x.ShareNodeId != 0 {
+		i = wire.PutVarint(b, i, uint64(x.ShareNodeId))
+		i = wire.PutVarint(b, i, 48)
 	}
 	if x.CreateTime != nil {
 		{
@@ -948,6 +955,8 @@ func (x *Generation) ReadWire(r wire.Reader) {
 		case 1842:
 			r.Require(x.WrittenSpec == nil)
 			x.WrittenSpec = wire.ReadInto(new(v1.VMSpec), r.Nested())
+		case 48:
+			x.ShareNodeId = uint64(r.Varint())
 		default:
 			r.Require(false)
 		}
@@ -964,6 +973,7 @@ func (x *Generation) ShallowCopy() *Generation {
 		Pins:           x.Pins,
 		Runner:         x.Runner,
 		CreateTime:     x.CreateTime,
+		ShareNodeId:    x.ShareNodeId,
 		WrittenSpec:    x.WrittenSpec,
 		unknownFields:  wire.CloneList(x.unknownFields),
 	}
@@ -990,6 +1000,7 @@ func (x *Generation) EqualTo(y *Generation) bool {
 		x.Pins.EqualTo(y.Pins) &&
 		x.Runner.EqualTo(y.Runner) &&
 		wire.EqualTime(x.CreateTime, y.CreateTime) &&
+		x.ShareNodeId == y.ShareNodeId &&
 		x.WrittenSpec.EqualTo(y.WrittenSpec) &&
 		wire.EqualList(x.unknownFields, y.unknownFields)
 }

@@ -91,7 +91,9 @@ func (s clusterService) GetCluster(ctx context.Context, req *blixardv1.GetCluste
 	}
 	s.describeOutage(ctx, c.Status)
 	if req.Rehearse && c.Status.Quorum && c.Revision != 0 {
-		if view, _ := s.store.Read(ctx, true); view != nil {
+		// VMs that wait for a restore have no host to lose, so a rehearsal would call them safe.
+		view, _ := s.store.Read(ctx, true)
+		if view != nil && !view.AwaitsConfirmation() && !view.HasSearchedVolumes() {
 			c.Status.Rehearsal = describeSurvey(s.survey.Latest(ctx, view))
 		}
 	}

@@ -35,7 +35,8 @@ func (s clusterService) describeOutage(ctx context.Context, status *blixardv1.Cl
 	responding, subjects := backend.Responding(ctx, s.tls, others)
 	for i, r := range subjects {
 		if n := responding[i]; r.Kind == mtls.Server && r.Cluster == st.Identity.ClusterID && r.Generation > st.Identity.Generation {
-			status.Message = fmt.Sprintf("The cluster was restored, and %s has rejoined it. Run 'blixard cluster rejoin %s' on %s.",
+			status.Message = fmt.Sprintf("The cluster was restored, and %s belongs to the new one. Run 'blixard cluster rejoin %s' on %s. "+
+				"A machine that joined after the backup runs the line from 'blixard node invite' instead.",
 				n.Name, n.Address, st.Identity.Name)
 			return
 		}

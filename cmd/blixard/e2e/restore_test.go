@@ -122,6 +122,9 @@ func TestRestoreIsCold(t *testing.T) {
 	c.startDiarist(host, "new")
 	c.Must(server.atSocket("cluster", "restore", "-y", file)...)
 	c.expectOutput("cluster confirm-off", "cluster", "status")
+	if status := c.Must("cluster", "status"); strings.Contains(status, "Rehearsal") {
+		t.Errorf("the status makes a promise about VMs that wait:\n%s", status)
+	}
 	c.expectOutput("cluster confirm-off", "vm", "explain", "there")
 	c.Fails(failure.ExitConflict, []string{"confirm-off"}, "cluster", "accept-disks", "--all")
 	c.expectOutput(`^$`, "disk", "list", "--orphaned", "-o", "name")

@@ -41,6 +41,7 @@ func (*reviewAccessCmd) Run(s *session.Session) error {
 	if err := reviewAccess(s); err != nil {
 		return err
 	}
+	fmt.Fprintln(s.Err, "All of them have access again.")
 	return printProgress(s)
 }
 

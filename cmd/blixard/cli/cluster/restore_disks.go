@@ -44,11 +44,17 @@ func (c *acceptDisksCmd) Run(s *session.Session) error {
 	if err := s.Print(r, waitingTable(r.WaitingVolumes)); err != nil {
 		return err
 	}
-	if r.Confirmed {
+
+	hasDisk := func(volume *blixardv1.WaitingVolume) bool { return newestDisk(volume, "") != nil }
+	switch {
+	case !r.Confirmed:
+		fmt.Fprintln(s.Err, "These volumes wait for 'blixard cluster confirm-off'.")
+	case slices.ContainsFunc(r.WaitingVolumes, hasDisk):
 		fmt.Fprintln(s.Err, "These volumes wait. 'blixard cluster accept-disks --all' accepts the newest disks; names accept only some. "+
 			"'blixard cluster accept-disks --empty NAME' lets one begin without its data.")
-	} else {
-		fmt.Fprintln(s.Err, "These volumes wait for 'blixard cluster confirm-off'.")
+	default:
+		fmt.Fprintln(s.Err, "No complete disk of these volumes was found: they were never used, or their hosts are missing. "+
+			"'blixard cluster accept-disks --empty NAME' lets one begin without its data.")
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ type migrateCmd struct {
 	To      string        `placeholder:"NODE" help:"Target host (default: the host with the most free resources)." predictor:"node"`
 	Offline bool          `help:"Stop the VM, and start it on the target host."`
 	Cancel  bool          `help:"Cancel a move. The VM stays on its host."`
-	Within  time.Duration `placeholder:"TIME" help:"Maximum duration of a live move (default 10m)."`
+	Within  time.Duration `placeholder:"TIME" help:"Maximum duration of the move (default 10m)."`
 }
 
 func (c *migrateCmd) Run(s *session.Session) error {

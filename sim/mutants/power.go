@@ -16,8 +16,6 @@ var powerBugs = []Mutant{
 	{Name: "StartSkipsVolumes", What: "a stopped VM starts with a volume that another one writes", Caught: []string{oneWriter}, Story: lendVolume},
 }
 
-const releasedEarly = "only a VM that has ended is deallocated"
-
 // lend runs a second VM with the spec of a stopped one, and then tries to start the first one.
 func lend(s *sim.Story, vm *blixardv1.VMSpec) {
 	s.UploadImage()

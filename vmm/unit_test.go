@@ -31,7 +31,10 @@ func TestObservationSanitizesBuildError(t *testing.T) {
 
 func TestObservationDescribesInstance(t *testing.T) {
 	r := adoptedRig(t)
-	r.report.BootMiB, r.report.MemoryMiB, r.report.FromTemplate, r.report.Restored = 768, 512, true, 33
+	r.report.BootMiB = 768
+	r.report.MemoryMiB = 512
+	r.report.FromTemplate = true
+	r.report.Restored = 33
 	r.wantOrders()
 	want := &logv1.Observation{
 		Uid: "2-17", Incarnation: r.Want.Incarnation, Attempt: 4, Phase: running, Reason: "Running",
@@ -57,7 +60,10 @@ func TestObservationDescribesInstance(t *testing.T) {
 	wantEqual(t, r.Observation(), want)
 
 	r.replaceVM()
-	want.Incarnation, want.SpecGeneration, want.BuiltGeneration, want.Runner = r.Want.Incarnation, 0, 0, nil
+	want.Incarnation = r.Want.Incarnation
+	want.SpecGeneration = 0
+	want.BuiltGeneration = 0
+	want.Runner = nil
 	wantEqual(t, r.Observation(), want)
 }
 

@@ -20,7 +20,9 @@ type migrationsChecker struct {
 }
 
 func (ck *migrationsChecker) subscribe(w *env) {
-	ck.handed, ck.runner, ck.memory = map[shim.Instance]bool{}, map[incarnation]string{}, map[incarnation]uint64{}
+	ck.handed = map[shim.Instance]bool{}
+	ck.runner = map[incarnation]string{}
+	ck.memory = map[incarnation]uint64{}
 	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	on(w, func(e world.GuestHandedOver) { ck.onHandover(e.Guest) })

@@ -172,7 +172,7 @@ exec qemu-system-x86_64 -M microvm,acpi=on,pit=off,pic=off -global virtio-mmio.f
 	}
 	c.Close()
 
-	// The drive of a package is no volume, so a snapshot would lack it.
+	// The drive of a package is not a volume, so a snapshot would lack it.
 	if err := r.to.takeSnapshot(i, r.a); (err == nil) != (config != nil) {
 		t.Errorf("the snapshot: %v", err)
 	}

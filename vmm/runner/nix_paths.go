@@ -18,7 +18,7 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// A Nix runner can have data that is no volume of its own: shares, images with an absolute path, and images in a directory
+// A Nix runner can have data without a volume of its own: shares, images with an absolute path, and images in a directory
 // volume. A start creates these paths if they are missing, which would hide a loss. So the host lists the ones that it has
 // seen, with their sizes, in STATE/paths/<uid>.json. The list outlasts the VM's directory, as the data does.
 

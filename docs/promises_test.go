@@ -13,7 +13,8 @@ import (
 // The test reads the names from the sources, because importing the simulator would compile it.
 func TestEachPromiseHasAnExistingGuard(t *testing.T) {
 	list := findInFile(t, "../sim/check/check.go", `var Names = \[\]string\{([^}]*)`)
-	checkers, tests := splitNames(strings.Join(list, ",")), listTests(t)
+	checkers := splitNames(strings.Join(list, ","))
+	tests := listTests(t)
 	var used []string
 	for _, row := range findInFile(t, "spec/promises.md", `(?m)^\|(.*)`) {
 		if row == " promise | checkers | tests |" || row == "---|---|---|" {

@@ -58,7 +58,8 @@ func FuzzApply(f *testing.F) {
 		f.Add(b, seedCommands()[(i+1)%len(seedCommands())])
 	}
 	f.Fuzz(func(t *testing.T, first, second []byte) {
-		one, two := newState(), newState()
+		one := newState()
+		two := newState()
 		index := uint64(2)
 		for _, b := range append(seedCommands()[:1], first, second, first) {
 			cmd := &logv1.Command{}

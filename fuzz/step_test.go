@@ -72,7 +72,10 @@ func FuzzReceive(f *testing.F) {
 		if proto.Unmarshal(b, e) != nil || e.GetRaft() != nil {
 			return
 		}
-		e.ClusterId, e.Generation, e.From, e.To = "c", 1, 1, 1
+		e.ClusterId = "c"
+		e.Generation = 1
+		e.From = 1
+		e.To = 1
 		n := newLeader(t)
 		at := core.Time{Boot: 2e12} // all leases have expired
 		stepNode(t, n, &at, core.Receive{Envelope: e})

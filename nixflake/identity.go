@@ -41,7 +41,8 @@ func Identify(cluster, uid string) Identity {
 		generation, err1 := strconv.ParseUint(g, 10, 64)
 		index, err2 := strconv.ParseUint(i, 10, 64)
 		if err1 == nil && err2 == nil {
-			id.generation, id.index = generation, index
+			id.generation = generation
+			id.index = index
 			return id
 		}
 	}

@@ -19,7 +19,10 @@ func TestIdentityIsStable(t *testing.T) {
 }
 
 func TestIdentityIsUnique(t *testing.T) {
-	taps, macs, cids, machines := map[string]bool{}, map[string]bool{}, map[uint32]bool{}, map[string]bool{}
+	taps := map[string]bool{}
+	macs := map[string]bool{}
+	cids := map[uint32]bool{}
+	machines := map[string]bool{}
 	tap := regexp.MustCompile(`^bx[a-z2-7]{13}$`)
 	mac := regexp.MustCompile(`^[0-9a-f][26ae](:[0-9a-f]{2}){5}$`)
 	machine := regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-8[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`)
@@ -54,7 +57,8 @@ func TestIdentityIsUnique(t *testing.T) {
 
 // Two clusters may share a bridge.
 func TestIdentityDependsOnTheCluster(t *testing.T) {
-	a, b := Identify("a", "1-17"), Identify("b", "1-17")
+	a := Identify("a", "1-17")
+	b := Identify("b", "1-17")
 	if a.MAC(0) == b.MAC(0) || a.TapID(0) == b.TapID(0) || a.VsockCID() == b.VsockCID() || a.MachineID() == b.MachineID() {
 		t.Error("two clusters share an identity")
 	}

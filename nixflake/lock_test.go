@@ -57,7 +57,7 @@ func TestCheckLock(t *testing.T) {
 		{lock: change(`"root": "root"`, `"root": "toor"`), want: "it has no input"},
 	} {
 		err := nixflake.CheckLock([]byte(c.lock), c.pins)
-		if (err == nil) != (c.want == "") || err != nil && (!errors.Is(err, nixflake.ErrLock) || !strings.Contains(err.Error(), c.want)) {
+		if (err == nil) != (c.want == "") || (err != nil && (!errors.Is(err, nixflake.ErrLock) || !strings.Contains(err.Error(), c.want))) {
 			t.Errorf("want %q, got %v", c.want, err)
 		}
 	}

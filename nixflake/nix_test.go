@@ -38,7 +38,8 @@ func nixRun(t testing.TB, nix string, args ...string) ([]byte, string, error) {
 	cmd.Env = append(os.Environ(), "HOME="+home, "NIX_CONF_DIR="+home, "NIX_USER_CONF_FILES=", "NIX_STATE_DIR="+home,
 		"NIX_CONFIG=experimental-features = nix-command flakes\nstore = dummy://\nsubstituters =\nflake-registry =\n")
 	var out, errs bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &errs
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	err := cmd.Run()
 	return out.Bytes(), errs.String(), err
 }

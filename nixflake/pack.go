@@ -44,7 +44,8 @@ func Pack(dir fs.FS) ([]byte, error) {
 		case !d.Type().IsRegular():
 			return fmt.Errorf("%w: %s is not a regular file (links are not supported)", ErrPack, name)
 		}
-		if count++; count > maxPackedFiles {
+		count++
+		if count > maxPackedFiles {
 			return fmt.Errorf("%w: it has more than %d files", ErrPack, maxPackedFiles)
 		}
 		return packFile(w, dir, name, &b)

@@ -44,7 +44,8 @@ func versionsByName(packages []string) map[string][]string {
 
 // DiffPackages compares two results of Packages.
 func DiffPackages(from, to []string) (changes []PackageChange) {
-	before, after := versionsByName(from), versionsByName(to)
+	before := versionsByName(from)
+	after := versionsByName(to)
 	for _, name := range slices.Sorted(maps.Keys(versionsByName(slices.Concat(from, to)))) {
 		if !slices.Equal(before[name], after[name]) {
 			changes = append(changes, PackageChange{name, before[name], after[name]})

@@ -18,7 +18,9 @@ func packagesOf(names string) []string {
 
 func TestPackageChangesArePredictedFromBuildInputs(t *testing.T) {
 	installed := packagesOf("openssl-3.5.1 openssl-3.5.1-bin glibc-2.40-66 util-linux-2.41-lib bash-5.2p37 curl-8.1 etc unit-40-eth0.network")
-	if got, want := strings.Join(installed, ", "), "bash 5.2p37, curl 8.1, glibc 2.40-66, openssl 3.5.1, util-linux 2.41"; got != want {
+	got := strings.Join(installed, ", ")
+	want := "bash 5.2p37, curl 8.1, glibc 2.40-66, openssl 3.5.1, util-linux 2.41"
+	if got != want {
 		t.Errorf("packages: %s, want %s", got, want)
 	}
 	inputs := packagesOf("openssl-3.5.2.drv openssl-3.5.2.tar.gz.drv glibc-2.40-66.drv util-linux-2.41.drv bash-2.05b.drv bash-5.3p3.drv cmake-4.1.drv")

@@ -168,7 +168,8 @@ func TestRenderedFlakesAreData(t *testing.T) {
 		return a
 	}
 	for i, v := range vms {
-		g, n := got[i], v.spec.GetNixos()
+		g := got[i]
+		n := v.spec.GetNixos()
 		same := func(what string, got, want any) {
 			if !reflect.DeepEqual(got, want) && fmt.Sprintf("%q", got) != fmt.Sprintf("%q", want) {
 				t.Errorf("flake %d: %s is %q, want %q", i, what, got, want)

@@ -71,7 +71,7 @@ func TestRenderRejectsBadSpecs(t *testing.T) {
 		"a process":       {"a", process, nil},
 	} {
 		files, err := nixflake.Render("c", nixflake.VM{Name: c.name, UID: "1-7", Spec: c.spec}, nixflake.Pins{})
-		if err == nil || files != nil || c.want != nil && !errors.Is(err, c.want) {
+		if err == nil || files != nil || (c.want != nil && !errors.Is(err, c.want)) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -114,7 +114,7 @@ func TestPackedFlakeIsFound(t *testing.T) {
 		cmd.Env = append(os.Environ(), "HOME="+home, "NIX_CONF_DIR="+home, "NIX_USER_CONF_FILES=",
 			"NIX_CONFIG=experimental-features = nix-command flakes\nstore = local?root="+home+"/store\nsubstituters =\nbuild-users-group =\nflake-registry =\n")
 		out, err := cmd.CombinedOutput()
-		if err != nil || args[0] == "eval" && !strings.Contains(string(out), "-runner.drv") {
+		if err != nil || (args[0] == "eval" && !strings.Contains(string(out), "-runner.drv")) {
 			t.Fatalf("nix %v: %v\n%s", args, err, out)
 		}
 	}
@@ -155,7 +155,7 @@ func TestUnsupportedOptionsAreNamed(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, c := range cases {
-		if !strings.Contains(got[i], c[1]) || c[1] == "" && got[i] != "" {
+		if !strings.Contains(got[i], c[1]) || (c[1] == "" && got[i] != "") {
 			t.Errorf("%s: %q, want %q", c[0], got[i], c[1])
 		}
 	}

@@ -34,7 +34,8 @@ func (b *lateEnd) Read(p []byte) (int, error) {
 		time.Sleep(late)
 	}
 	n, err := b.ReadCloser.Read(p)
-	if b.left -= int64(n); n > 0 && err == io.EOF {
+	b.left -= int64(n)
+	if n > 0 && err == io.EOF {
 		err = nil // the next Read finds it
 	}
 	return n, err
@@ -42,7 +43,8 @@ func (b *lateEnd) Read(p []byte) (int, error) {
 
 // A server may respond before the forwarding host has read the EOF of the request.
 func TestForwardSurvivesEarlyResponse(t *testing.T) {
-	a, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	a := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, a, host)
 	w.BootHost(host.ID)
 	if _, err := rpctest.Dial(t, nil, a).API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "web", Spec: rpctest.PublicSpec()}); err != nil {
@@ -76,7 +78,8 @@ func TestForwardSurvivesEarlyResponse(t *testing.T) {
 // A host that reaches no server keeps the connection usable after its error, even if the request
 // body is unread.
 func TestRefusalKeepsTheConnection(t *testing.T) {
-	a, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	a := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(t, rpctest.NoTLS, a, host)
 	a.Server.Shutdown(t.Context())
 	var reused []bool
@@ -104,7 +107,8 @@ func TestRefusalKeepsTheConnection(t *testing.T) {
 
 // A forwarded upload with an invalid header returns the refusal, however much data remains.
 func TestForwardedUploadReturnsEarlyRefusal(t *testing.T) {
-	a, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	a := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(t, rpctest.NoTLS, a, host)
 	content := bytes.Repeat([]byte("kernel! "), 4<<20) // more than sockets hold
 	for range 3 {
@@ -118,9 +122,12 @@ func TestForwardedUploadReturnsEarlyRefusal(t *testing.T) {
 // A host that is not a server forwards requests, and skips a server that is down. The host answers
 // GetCluster itself.
 func TestHostForwards(t *testing.T) {
-	a, b, host := &rpctest.Node{}, &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(t, rpctest.NoTLS, a, b, host)
-	c, ctx := rpctest.Dial(t, nil, host), t.Context()
+	c := rpctest.Dial(t, nil, host)
+	ctx := t.Context()
 	down, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	a.Server.Shutdown(down)

@@ -120,7 +120,8 @@ func (l requestLog) WrapStreamingClient(next connect.StreamingClientFunc) connec
 
 // write writes the log line of a request. Internal errors are warnings, even for reads.
 func (l requestLog) write(ctx context.Context, spec connect.Spec, receipt *gate.Receipt, name string, err error, took time.Duration) {
-	level, code := slog.LevelInfo, "ok"
+	level := slog.LevelInfo
+	code := "ok"
 	if spec.IdempotencyLevel == connect.IdempotencyNoSideEffects || spec.StreamType == connect.StreamTypeServer || frequentProcedures[spec.Procedure] {
 		level = slog.LevelDebug
 	}

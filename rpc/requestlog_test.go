@@ -29,7 +29,8 @@ func TestRequestsAreInTheLog(t *testing.T) {
 	}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
 	w.BootHost(n.ID)
-	c, ctx := rpctest.Dial(t, nil, n), t.Context()
+	c := rpctest.Dial(t, nil, n)
+	ctx := t.Context()
 	has := func(m map[string]any, want map[string]any) {
 		t.Helper()
 		for k, v := range want {

@@ -70,7 +70,8 @@ const maxStreams = 10_000
 
 // NewServer returns a server. Call Serve with each listener to start it.
 func NewServer(cfg Config) *Server {
-	cfg.Log, cfg.Survey = cmp.Or(cfg.Log, slog.Default()), cmp.Or(cfg.Survey, new(backend.Survey))
+	cfg.Log = cmp.Or(cfg.Log, slog.Default())
+	cfg.Survey = cmp.Or(cfg.Survey, new(backend.Survey))
 	store := backend.Store{Node: cfg.Node}
 	changes := gate.NewSubmitter(store, cfg.GrantShare)
 	stopping, stop := context.WithCancel(context.Background())

@@ -80,7 +80,8 @@ func TestUnknownBinaryFieldIsRejected(t *testing.T) {
 }
 
 func TestServersAndHostsServeGRPC(t *testing.T) {
-	a, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	a := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(t, rpctest.NoTLS, a, host)
 	for _, n := range []*rpctest.Node{a, host} {
 		c := blixardv1connect.NewVMServiceClient(rpctest.H2CClient(), "http://"+n.Address, connect.WithGRPC())
@@ -124,7 +125,8 @@ func TestCancelEndsOnlyItsCall(t *testing.T) {
 }
 
 func TestServersAndHostsServeGRPCWeb(t *testing.T) {
-	server, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	server := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(t, rpctest.NoTLS, server, host).CreateVM("web")
 	for _, n := range []*rpctest.Node{server, host} {
 		c := blixardv1connect.NewVMServiceClient(http.DefaultClient, "http://"+n.Address, connect.WithGRPCWeb())
@@ -172,7 +174,8 @@ func TestSmallAnswersAreNotCompressed(t *testing.T) {
 	if how, text := ask("ListVMs", `{"pageSize": 1000}`); how != "gzip" {
 		t.Errorf("1,000 VMs, %d bytes, come as %q", len(text), how)
 	}
-	c, names := rpctest.Dial(t, nil, n), 0
+	c := rpctest.Dial(t, nil, n)
+	names := 0
 	for token := ""; ; {
 		r, err := c.API.VM.ListVMs(t.Context(), &blixardv1.ListVMsRequest{PageSize: 1000, PageToken: token})
 		if err != nil {

@@ -26,7 +26,8 @@ func coreSeconds(b *testing.B) float64 {
 func measureSpeed(b *testing.B, w *Simulation) {
 	b.Helper()
 	w.RunFor(10 * time.Second)
-	done, at := len(w.Clients.History), w.Now
+	done := len(w.Clients.History)
+	at := w.Now
 	begun := coreSeconds(b)
 	b.ResetTimer()
 	for range b.N {
@@ -128,7 +129,8 @@ func BenchmarkBareRaft(b *testing.B) {
 // BenchmarkSeed runs whole seeds of the default profile, and reports the CPU seconds per simulated
 // minute. No seed may fail.
 func BenchmarkSeed(b *testing.B) {
-	simulated, begun := 0.0, coreSeconds(b)
+	simulated := 0.0
+	begun := coreSeconds(b)
 	seed := uint64(0)
 	for b.Loop() {
 		seed++

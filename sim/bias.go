@@ -62,7 +62,8 @@ func Crashes(c *Config) {
 func SlowDisksAndCrashes(c *Config) {
 	Crashes(c)
 	c.Mix.Every = 500 * time.Millisecond
-	c.Mix.Weights["DiskSlow"], c.Mix.Weights["DiskStall"] = 10, 10
+	c.Mix.Weights["DiskSlow"] = 10
+	c.Mix.Weights["DiskStall"] = 10
 }
 
 // ShortLog compacts the log early, so that lagging servers need snapshots.
@@ -92,13 +93,19 @@ func SmallLimits(c *Config) {
 func LargeSpecs(c *Config) {
 	QuickConvergence(c)
 	reduceFaults(c)
-	c.Servers, c.Mix.LargeSpecs, c.Mix.Names, c.Mix.Safety = min(c.Servers, 3), true, 4, 30*time.Second
-	c.Mix.Weights, c.Mix.Every = map[string]int{"Crash": 1}, 4*time.Second
+	c.Servers = min(c.Servers, 3)
+	c.Mix.LargeSpecs = true
+	c.Mix.Names = 4
+	c.Mix.Safety = 30 * time.Second
+	c.Mix.Weights = map[string]int{"Crash": 1}
+	c.Mix.Every = 4 * time.Second
 }
 
 // busy has many clients, for a minute at most.
 func busy(c *Config) {
-	c.Mix.Clients, c.Mix.Think, c.Mix.Safety = 8, 100*time.Millisecond, time.Minute
+	c.Mix.Clients = 8
+	c.Mix.Think = 100 * time.Millisecond
+	c.Mix.Safety = time.Minute
 }
 
 // BusyAndCrashes combines Busy and Crashes.
@@ -111,43 +118,56 @@ func BusyAndCrashes(c *Config) {
 func LossyNetwork(c *Config) {
 	busy(c)
 	c.Servers = max(c.Servers, 3)
-	c.Mix.Drop, c.Mix.Late, c.Mix.Lateness = 0.2, 0.2, 2*time.Second
+	c.Mix.Drop = 0.2
+	c.Mix.Late = 0.2
+	c.Mix.Lateness = 2 * time.Second
 }
 
 // SlowNetwork delays and duplicates many messages.
 func SlowNetwork(c *Config) {
 	busy(c)
-	c.Mix.Drop, c.Mix.Duplicate, c.Mix.Late, c.Mix.Lateness = 0, 0.2, 0.3, 5*time.Second
+	c.Mix.Drop = 0
+	c.Mix.Duplicate = 0.2
+	c.Mix.Late = 0.3
+	c.Mix.Lateness = 5 * time.Second
 }
 
 // VeryLossyNetwork drops 40% of the messages, which exposes missing retries. The cluster is small and its
 // fences are short, or its hosts would never all have a lease at once.
 func VeryLossyNetwork(c *Config) {
 	LossyNetwork(c)
-	c.Servers, c.Hosts = 3, min(c.Hosts, 1)
+	c.Servers = 3
+	c.Hosts = min(c.Hosts, 1)
 	QuickConvergence(c)
-	c.Mix.Drop, c.Settings.KillMs = 0.4, min(c.Settings.KillMs, 5000)
+	c.Mix.Drop = 0.4
+	c.Settings.KillMs = min(c.Settings.KillMs, 5000)
 }
 
 // GuestExits has VMs end by themselves.
 func GuestExits(c *Config) {
 	reduceFaults(c)
-	c.Mix.EarlyExit, c.Mix.LateExit = 0.3, 0.6
+	c.Mix.EarlyExit = 0.3
+	c.Mix.LateExit = 0.6
 }
 
 // Disasters loses all servers at the end, in every seed, while much changes and
 // leases are long.
 func Disasters(c *Config) {
-	c.Mix.Disaster, c.Mix.Quorum = 1+c.Seed%1000, 0
-	c.Mix.Think, c.Settings.LongLeaseMs = min(c.Mix.Think, 500*time.Millisecond), 60_000
+	c.Mix.Disaster = 1 + c.Seed%1000
+	c.Mix.Quorum = 0
+	c.Mix.Think = min(c.Mix.Think, 500*time.Millisecond)
+	c.Settings.LongLeaseMs = 60_000
 	c.Mix.DuplicateLate = 0.2
 }
 
 // Resuming loses all servers in the middle of the run. Clients, intruders and faults continue in the restored cluster.
 func Resuming(c *Config) {
 	m := c.Mix
-	m.Disaster, m.Quorum, m.Intruders = 1+c.Seed%1000, 0, true
-	m.Safety, m.Afterwards = min(m.Safety, time.Minute), 40*time.Second
+	m.Disaster = 1 + c.Seed%1000
+	m.Quorum = 0
+	m.Intruders = true
+	m.Safety = min(m.Safety, time.Minute)
+	m.Afterwards = 40 * time.Second
 	if m.Deployers > 0 { // a deploy takes longer than a request
 		m.Afterwards = 2 * time.Minute
 	}
@@ -168,13 +188,16 @@ func QuorumOnly(c *Config) {
 // LateDuplicates delivers duplicates of requests after the deduplication window.
 func LateDuplicates(c *Config) {
 	c.Settings.DedupeWindowMs = 60_000
-	c.Mix.Safety, c.Mix.Think = 4*time.Minute, min(c.Mix.Think, time.Second)
-	c.Mix.DuplicateLate, c.Mix.RevisionAhead = 0.3, 0.1
+	c.Mix.Think = min(c.Mix.Think, time.Second)
+	c.Mix.Safety = 4 * time.Minute
+	c.Mix.DuplicateLate = 0.3
+	c.Mix.RevisionAhead = 0.1
 }
 
 // Upgrades upgrades and downgrades binaries.
 func Upgrades(c *Config) {
-	c.Hosts, c.Mix.Every = max(c.Hosts, 1), 2*time.Second
+	c.Hosts = max(c.Hosts, 1)
+	c.Mix.Every = 2 * time.Second
 	c.Mix.Weights = map[string]int{"Upgrade": 3, "Rolling": 2, "Crash": 1}
 	c.Mix.Longest = 20 * time.Second
 }
@@ -190,9 +213,14 @@ func BootHangs(c *Config) {
 // often.
 func reduceFaults(c *Config) {
 	c.Mix.Weights = map[string]int{"Clog": 1, "DiskSlow": 1, "WallJump": 1}
-	c.Mix.Longest, c.Mix.Drop, c.Mix.Points = time.Second, 0, nil
-	c.Mix.Clients, c.Mix.Names, c.Mix.Think = 4, 16, 2*time.Second
-	c.Mix.Repeats, c.Mix.Updates = 0, 0
+	c.Mix.Longest = time.Second
+	c.Mix.Drop = 0
+	c.Mix.Points = nil
+	c.Mix.Clients = 4
+	c.Mix.Names = 16
+	c.Mix.Think = 2 * time.Second
+	c.Mix.Repeats = 0
+	c.Mix.Updates = 0
 }
 
 // IgnoredShutdowns has VMs ignore their power button.
@@ -205,36 +233,58 @@ func IgnoredShutdowns(c *Config) {
 func Crowded(c *Config) {
 	busy(c)
 	QuickConvergence(c)
-	c.Hosts, c.Mix.Small, c.Mix.Names = min(c.Hosts, 1), true, 16
+	c.Hosts = min(c.Hosts, 1)
+	c.Mix.Small = true
+	c.Mix.Names = 16
 }
 
 // Contended has many VMs compete for the devices and ports of two hosts.
 func Contended(c *Config) {
 	c.useImageVMs()
-	c.Servers, c.Hosts, c.Spares = 1, 1, 0
-	c.Mix.Names, c.Mix.Think, c.Mix.Safety, c.Mix.Migrations, c.Mix.Backups = 20, 200*time.Millisecond, time.Minute, 0, 0
+	c.Servers = 1
+	c.Hosts = 1
+	c.Spares = 0
+	c.Mix.Names = 20
+	c.Mix.Think = 200 * time.Millisecond
+	c.Mix.Safety = time.Minute
+	c.Mix.Migrations = 0
+	c.Mix.Backups = 0
 	c.enablePoints(chance.Stream(c.Seed, "contended"), 2, false, crashpoint.Action[vmm.Remove].Names()...)
 }
 
 // RapidChanges makes clients change a VM again before its host has reported the previous change.
 func RapidChanges(c *Config) {
 	busy(c)
-	c.Mix.Clients, c.Mix.Repeats, c.Mix.Updates = 4, 0.8, 0
-	c.Mix.Late, c.Mix.Lateness = 0.2, 2*time.Second
+	c.Mix.Clients = 4
+	c.Mix.Repeats = 0.8
+	c.Mix.Updates = 0
+	c.Mix.Late = 0.2
+	c.Mix.Lateness = 2 * time.Second
 }
 
 // Updates updates a few VMs about as often as their builds finish. Messages are sometimes late, and
 // Nix collects garbage while two specs are in use.
 func Updates(c *Config) {
-	c.Mix.Clients, c.Mix.Names, c.Mix.Think = 4, 4, 4*time.Second
-	c.Mix.Repeats, c.Mix.Updates, c.Mix.Late, c.Mix.Lateness = 0, 0.5, 0.1, 5*time.Second
+	c.Mix.Clients = 4
+	c.Mix.Names = 4
+	c.Mix.Think = 4 * time.Second
+	c.Mix.Repeats = 0
+	c.Mix.Updates = 0.5
+	c.Mix.Late = 0.1
+	c.Mix.Lateness = 5 * time.Second
 	c.Mix.NixCollects = 0.3
 }
 
 // Snapshots takes and restores snapshots of a few VMs, while guests crash and leases expire.
 func Snapshots(c *Config) {
-	c.Servers, c.Mix.Names, c.Mix.Clients, c.Mix.Think = max(c.Servers, 3), 6, 4, time.Second
-	c.Mix.Files, c.Mix.Snapshots, c.Mix.Small, c.Mix.LateExit = 2, 0.8, false, 0.3
+	c.Servers = max(c.Servers, 3)
+	c.Mix.Names = 6
+	c.Mix.Clients = 4
+	c.Mix.Think = time.Second
+	c.Mix.Files = 2
+	c.Mix.Snapshots = 0.8
+	c.Mix.Small = false
+	c.Mix.LateExit = 0.3
 	c.Mix.Weights = map[string]int{"Crash": 3, "OneWay": 3, "Isolate": 2, "Freeze": 2}
 	c.Mix.Every = 6 * time.Second
 }
@@ -242,7 +292,9 @@ func Snapshots(c *Config) {
 // Lagging has servers fall behind while many ask them.
 func Lagging(c *Config) {
 	busy(c)
-	c.Servers, c.Mix.Every, c.Mix.Longest = max(c.Servers, 3), time.Second, 5*time.Second
+	c.Servers = max(c.Servers, 3)
+	c.Mix.Every = time.Second
+	c.Mix.Longest = 5 * time.Second
 	c.Mix.Weights = map[string]int{"Clog": 5, "DiskSlow": 3, "DiskStall": 3, "OneWay": 3, "Pause": 2, "Capacity": 3}
 }
 
@@ -251,10 +303,14 @@ func Lagging(c *Config) {
 func Migrations(c *Config) {
 	c.useImageVMs()
 	c.Hosts = max(c.Hosts, 2)
-	c.Mix.Migrations, c.Mix.Snapshots, c.Mix.Think = 0.6, 0, time.Second
+	c.Mix.Migrations = 0.6
+	c.Mix.Snapshots = 0
+	c.Mix.Think = time.Second
 	r := chance.Stream(c.Seed, "moving")
 	points := crashpoint.FromHandover
-	c.Mix.StreamBreaks, c.Mix.StreamEnds, c.Mix.StreamSlow = 0, 0, chance.Pick(r, 0, 0.2)
+	c.Mix.StreamSlow = chance.Pick(r, 0, 0.2)
+	c.Mix.StreamBreaks = 0
+	c.Mix.StreamEnds = 0
 	if r.IntN(3) == 0 {
 		points = crashpoint.BeforeHandover
 		c.Mix.StreamBreaks, c.Mix.StreamEnds = chance.Pick(r, 0, 0.2), chance.Pick(r, 0, 0.4)
@@ -270,7 +326,10 @@ func Migrations(c *Config) {
 func snapshotFailures(c *Config) {
 	c.useImageVMs()
 	r := chance.Stream(c.Seed, "saving")
-	c.Mix.Snapshots, c.Mix.SnapshotFails, c.Mix.Migrations, c.Mix.Think = 0.8, 0.4, 0, time.Second
+	c.Mix.Snapshots = 0.8
+	c.Mix.SnapshotFails = 0.4
+	c.Mix.Migrations = 0
+	c.Mix.Think = time.Second
 	c.enablePoints(r, 1, r.IntN(2) == 0, chance.Pick(r, crashpoint.Action[vmm.Snapshot], crashpoint.SnapshotSaved, crashpoint.SnapshotSaved).Names()...)
 	if r.IntN(2) == 0 {
 		c.Mix.Volumes = true
@@ -281,8 +340,13 @@ func snapshotFailures(c *Config) {
 func Backups(c *Config) {
 	c.useImageVMs()
 	r := chance.Stream(c.Seed, "backing up")
-	c.Servers, c.Mix.Clients = max(c.Servers, 3), 4
-	c.Mix.Snapshots, c.Mix.Backups, c.Mix.SnapshotFails, c.Mix.Migrations, c.Mix.Think = 0.9, 0.6, 0.2, 0, time.Second
+	c.Servers = max(c.Servers, 3)
+	c.Mix.Clients = 4
+	c.Mix.Snapshots = 0.9
+	c.Mix.Backups = 0.6
+	c.Mix.SnapshotFails = 0.2
+	c.Mix.Migrations = 0
+	c.Mix.Think = time.Second
 	c.enablePoints(r, 4, true, crashpoint.Action[vmm.Snapshot].Names()...)
 	for _, name := range slices.Concat(crashpoint.Uploaded.Names(), crashpoint.SnapshotAdded.Names()) { // few come that far
 		c.Mix.Points[name] = r.IntN(2) == 0
@@ -291,22 +355,29 @@ func Backups(c *Config) {
 
 // Intruders has intruders, traitors, and servers that come and go.
 func Intruders(c *Config) {
-	c.Servers, c.Hosts, c.Mix.Intruders = max(c.Servers, 3), max(c.Hosts, 2), true
+	c.Servers = max(c.Servers, 3)
+	c.Hosts = max(c.Hosts, 2)
+	c.Mix.Intruders = true
 	c.Mix.Weights = map[string]int{"Traitor": 4, "Evict": 1, "Replace": 2, "Join": 2, "Leave": 1, "Isolate": 2, "Crash": 1, "Readdress": 1}
 }
 
 // Relocating moves and clones servers, among crashes and partitions.
 func Relocating(c *Config) {
-	c.Servers, c.Hosts = max(c.Servers, 3), max(c.Hosts, 1)
-	c.Mix.Every, c.Mix.Longest = 4*time.Second, 30*time.Second
+	c.Servers = max(c.Servers, 3)
+	c.Hosts = max(c.Hosts, 1)
+	c.Mix.Every = 4 * time.Second
+	c.Mix.Longest = 30 * time.Second
 	c.Mix.Weights = map[string]int{"CloneServer": 10, "MoveServers": 2, "Readdress": 1, "Crash": 2, "Isolate": 1, "OneWay": 1, "DiskStall": 1, "Join": 1}
 }
 
 // Voting promotes, demotes and replaces servers, among crashes and partitions.
 func Voting(c *Config) {
-	c.Servers, c.Hosts, c.Spares = min(max(c.Servers, 3), 5), max(c.Hosts, 1), 2
+	c.Servers = min(max(c.Servers, 3), 5)
+	c.Hosts = max(c.Hosts, 1)
+	c.Spares = 2
 	c.Settings.ServerAbsenceMs = 10_000
-	c.Mix.Every, c.Mix.Longest = 4*time.Second, 45*time.Second
+	c.Mix.Every = 4 * time.Second
+	c.Mix.Longest = 45 * time.Second
 	c.Mix.Weights = map[string]int{
 		"Substitute": 6, "Demoted": 3, "Promoted": 3, "Leave": 1, "Crash": 2, "PowerLoss": 1, "Isolate": 2, "OneWay": 1, "DiskStall": 1, "Traitor": 1,
 		"Reproposal": 4,
@@ -317,15 +388,25 @@ func Voting(c *Config) {
 func Shares(c *Config) {
 	c.useImageVMs()
 	c.Servers = max(c.Servers, 3)
-	c.Mix.Shares, c.Mix.ShareFails, c.Mix.Snapshots, c.Mix.Migrations = 0.8, 0.3, 0, 0
+	c.Mix.Shares = 0.8
+	c.Mix.ShareFails = 0.3
+	c.Mix.Snapshots = 0
+	c.Mix.Migrations = 0
 }
 
 // Templates restarts a few VMs often, mostly from templates. Daemons crash while they save one or
 // extend leases.
 func Templates(c *Config) {
 	c.useImageVMs()
-	c.Mix.Names, c.Mix.Clients, c.Mix.Think, c.Mix.TemplateLimit = 8, 4, time.Second, 2
-	c.Mix.Templates, c.Mix.TemplateFails, c.Mix.LateExit, c.Mix.Snapshots, c.Mix.Migrations = 0.9, 0.3, 0.5, 0, 0
+	c.Mix.Names = 8
+	c.Mix.Clients = 4
+	c.Mix.Think = time.Second
+	c.Mix.TemplateLimit = 2
+	c.Mix.Templates = 0.9
+	c.Mix.TemplateFails = 0.3
+	c.Mix.LateExit = 0.5
+	c.Mix.Snapshots = 0
+	c.Mix.Migrations = 0
 	c.enablePoints(chance.Stream(c.Seed, "templates"), 2, true, slices.Concat(crashpoint.TemplateSaved.Names(), crashpoint.Extend.Names())...)
 	c.Mix.CrashGap = 15 * time.Second
 }
@@ -345,27 +426,47 @@ func Exploring(c *Config) {
 	reduceFaults(c)
 	QuickConvergence(c)
 	c.Mix.Files = max(c.Mix.Files, 1)
-	c.Servers, c.Hosts = 3, min(c.Hosts, 2)
-	c.Mix.Explorers, c.Mix.Clients, c.Mix.Think, c.Mix.Safety = 6, 2, 200*time.Millisecond, 40*time.Second
-	c.Mix.Weights["Crash"], c.Mix.Weights["Settle"], c.Mix.Weights["Relabel"] = 1, 1, 1
+	c.Servers = 3
+	c.Hosts = min(c.Hosts, 2)
+	c.Mix.Explorers = 6
+	c.Mix.Clients = 2
+	c.Mix.Think = 200 * time.Millisecond
+	c.Mix.Safety = 40 * time.Second
+	c.Mix.Weights["Crash"] = 1
+	c.Mix.Weights["Settle"] = 1
+	c.Mix.Weights["Relabel"] = 1
 }
 
 // Containers has clients pull and run container images, while hosts are lost and disks fill up.
 func Containers(c *Config) {
 	c.useImageVMs()
-	c.Servers, c.Hosts = 3, min(c.Hosts, 2)
-	c.Mix.Containers, c.Mix.Clients, c.Mix.Files, c.Mix.Think, c.Mix.Safety = 3, 1, 2, 500*time.Millisecond, 90*time.Second
+	c.Servers = 3
+	c.Hosts = min(c.Hosts, 2)
+	c.Mix.Containers = 3
+	c.Mix.Clients = 1
+	c.Mix.Files = 2
+	c.Mix.Think = 500 * time.Millisecond
+	c.Mix.Safety = 90 * time.Second
 	c.Mix.Weights = map[string]int{"Crash": 2, "PowerLoss": 2, "Isolate": 2, "Settle": 6, "HostFull": 1, "GuestDiskFull": 2, "Confirmed": 1}
-	c.Mix.Every, c.Mix.Longest, c.Mix.BuildFails = 4*time.Second, time.Minute, 0.1 // a host fails to fetch the image
+	// a host fails to fetch the image
+	c.Mix.Every = 4 * time.Second
+	c.Mix.Longest = time.Minute
+	c.Mix.BuildFails = 0.1
 }
 
 // Deploys has two users deploy one project among faults. Some deploys are killed, and some lose their lock.
 func Deploys(c *Config) {
 	c.useImageVMs()
 	m := c.Mix
-	c.Servers, c.Hosts = 3, min(c.Hosts, 1)
-	m.Deployers, m.Clients, m.Think, m.Safety, m.Small = 2, 1, 5*time.Second, 4*time.Minute, false
-	m.Every, m.Longest = max(m.Every, 15*time.Second), min(m.Longest, 30*time.Second)
+	c.Servers = 3
+	c.Hosts = min(c.Hosts, 1)
+	m.Deployers = 2
+	m.Clients = 1
+	m.Think = 5 * time.Second
+	m.Safety = 4 * time.Minute
+	m.Small = false
+	m.Every = max(m.Every, 15*time.Second)
+	m.Longest = min(m.Longest, 30*time.Second)
 	r := chance.Stream(c.Seed, "deploys")
 	if r.IntN(4) == 0 {
 		Resuming(c)
@@ -381,7 +482,8 @@ func Deploys(c *Config) {
 // Copies has clients run VMs with copies of their disks, while hosts, streams and disks fail.
 func Copies(c *Config) {
 	c.useImageVMs()
-	m, r := c.Mix, chance.Stream(c.Seed, "copies")
+	m := c.Mix
+	r := chance.Stream(c.Seed, "copies")
 	c.Servers, c.Hosts, c.Spares = chance.Pick(r, 1, 3, 3, 3), 1+r.IntN(2), 1
 	m.Copies, m.Clients, m.Containers, m.Think, m.Safety = 2, 1, r.IntN(4)/3, time.Duration(1+r.IntN(3))*time.Second, 2*time.Minute
 	m.CopyStreams, m.CopyFails = chance.Pick(r, 0, 0.003, 0.02), chance.Pick(r, 0, 0.003, 0.02, 0.04)
@@ -394,7 +496,8 @@ func Copies(c *Config) {
 		m.Weights[name] = r.IntN(3)
 	}
 	c.Settings.CopyAbsenceMs, c.Settings.CatchUpMib = chance.Pick[uint32](r, 10_000, 60_000), chance.Pick[uint32](r, 1, 100)
-	if c.Settings.DefaultCopies = uint32(1 + r.IntN(4)/3); r.IntN(4) == 0 {
+	c.Settings.DefaultCopies = uint32(1 + r.IntN(4)/3)
+	if r.IntN(4) == 0 {
 		m.Disaster = 1 + r.Uint64N(1000)
 	}
 	if r.IntN(2) == 0 {
@@ -406,7 +509,8 @@ func Copies(c *Config) {
 // are cloned. Users verify and repair their volumes.
 func Disks(c *Config) {
 	Copies(c)
-	m, r := c.Mix, chance.Stream(c.Seed, "misbehaving disks")
+	m := c.Mix
+	r := chance.Stream(c.Seed, "misbehaving disks")
 	m.HasColdSectors = true
 	m.Maintenance = chance.Pick(r, 0, 0.1, 0.3)
 	m.Think = time.Duration(1+r.IntN(8)) * time.Second // a copy ages only in a session that lasts
@@ -449,20 +553,30 @@ func orderCrashes(c *Config) {
 }
 
 // clones copies hosts to spare machines.
-func clones(c *Config) { c.Hosts, c.Spares, c.Mix.Weights["Clone"] = max(c.Hosts, 1), 2, 30 }
+func clones(c *Config) {
+	c.Hosts = max(c.Hosts, 1)
+	c.Spares = 2
+	c.Mix.Weights["Clone"] = 30
+}
 
 // orphans kills shims on hosts where process VMs can survive them.
 func orphans(c *Config) {
 	QuickConvergence(c)
 	reduceFaults(c)
-	c.Mix.Uncontained, c.Mix.Orphan = true, 1
-	c.Mix.Weights, c.Mix.Every = map[string]int{"ShimKill": 4, "Crash": 1}, 3*time.Second
+	c.Mix.Uncontained = true
+	c.Mix.Orphan = 1
+	c.Mix.Weights = map[string]int{"ShimKill": 4, "Crash": 1}
+	c.Mix.Every = 3 * time.Second
 }
 
 // Ballooning changes the memory and the leases of running VMs.
 func Ballooning(c *Config) {
 	c.useImageVMs()
-	c.Mix.Names, c.Mix.Updates, c.Mix.Snapshots, c.Mix.Migrations, c.Mix.Greedy = 2, 0.6, 0, 0.1, 0.1
+	c.Mix.Names = 2
+	c.Mix.Updates = 0.6
+	c.Mix.Snapshots = 0
+	c.Mix.Migrations = 0.1
+	c.Mix.Greedy = 0.1
 	points := slices.Concat(crashpoint.Action[vmm.Balloon].Names(), crashpoint.Action[vmm.Rebind].Names())
 	c.enablePoints(chance.Stream(c.Seed, "ballooning"), 1, true, points...)
 }
@@ -471,6 +585,14 @@ func Ballooning(c *Config) {
 func (c *Config) useImageVMs() {
 	QuickConvergence(c)
 	reduceFaults(c)
-	c.Mix.Files, c.Mix.Names, c.Mix.Small, c.Mix.Shares, c.Mix.Templates = 1, 6, false, 0, 0
-	c.Mix.BuildFails, c.Mix.ForkFails, c.Mix.EarlyExit, c.Mix.LateExit, c.Mix.BootHangs = 0, 0, 0, 0, 0
+	c.Mix.Files = 1
+	c.Mix.Names = 6
+	c.Mix.Small = false
+	c.Mix.Shares = 0
+	c.Mix.Templates = 0
+	c.Mix.BuildFails = 0
+	c.Mix.ForkFails = 0
+	c.Mix.EarlyExit = 0
+	c.Mix.LateExit = 0
+	c.Mix.BootHangs = 0
 }

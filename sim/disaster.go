@@ -143,7 +143,8 @@ func (s *Simulation) resumeFaults(length time.Duration) {
 	if s.NextBackup == nil {
 		s.RunLater(chance.Uniform(chance.Stream(s.config.Mix.Disaster, "next backup"), 0, length), s.TakeBackup)
 	}
-	if s.RunFor(length); !s.IsOver() {
+	s.RunFor(length)
+	if !s.IsOver() {
 		s.Faults.Heal()
 	}
 }

@@ -39,7 +39,8 @@ func (p *crashPoints) recordPoint(w *world.World, m *world.Machine, name string)
 	now := fault.Step{At: time.Duration(w.Now), Fault: f}
 	before, _ := p.last.Fault.(fault.Failpoint)
 	same := p.last.At == now.At && before.At == f.At && sameProcess(before.Name, name)
-	if p.last = now; same && strings.Contains(before.Name, "After") && strings.Contains(name, "Before") {
+	p.last = now
+	if same && strings.Contains(before.Name, "After") && strings.Contains(name, "Before") {
 		return
 	}
 	p.list = append(p.list, now)
@@ -60,7 +61,8 @@ func (s *Story) enumerate(on bool) {
 // is on.
 func CrashPoints(cfg Config, script func(*Story)) (list []fault.Step, r Result) {
 	cfg.Seed = max(cfg.Seed, 1)
-	s, points := New(cfg), &crashPoints{seen: map[fault.Failpoint]int{}}
+	s := New(cfg)
+	points := &crashPoints{seen: map[fault.Failpoint]int{}}
 	world.Observe(s.World, func(e world.CrashPointPassed) { points.recordPoint(s.World, e.Machine, e.Name) })
 	r = s.runStory(points, script)
 	return points.list, r

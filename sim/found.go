@@ -16,7 +16,8 @@ func (s *Simulation) Found() {
 	founders := s.initialMembers()
 	for _, m := range founders {
 		m.PowerOn()
-		m.NodeName, m.NamesUsed = m.Name, 1
+		m.NodeName = m.Name
+		m.NamesUsed = 1
 	}
 	if err := s.Bootstrap(); err != nil {
 		s.FailRun("a cluster can be founded", "%v", err)

@@ -13,7 +13,8 @@ import (
 // have a quorum without it.
 func TestServerLeavesWhileAnotherIsDown(t *testing.T) {
 	s := newStory(t, Config{})
-	down, leaver := s.Machines[1], s.Machines[2]
+	down := s.Machines[1]
+	leaver := s.Machines[2]
 	s.Inject(fault.PowerLoss{Node: world.Number(down.Index), For: 2 * time.Minute})
 	s.RunFor(10 * time.Second)
 	s.MustDo(client.RemoveNode, leaver.NodeName, nil)

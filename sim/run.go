@@ -62,7 +62,8 @@ func (s *Simulation) Run() {
 			s.FailRun(world.Panicked, "%v\n%s", r, debug.Stack())
 		}
 	}()
-	if s.Found(); s.IsOver() {
+	s.Found()
+	if s.IsOver() {
 		return
 	}
 	if s.config.Mix.Accounts {
@@ -72,7 +73,8 @@ func (s *Simulation) Run() {
 	if s.config.Mix.Afterwards != 0 {
 		s.Clients.CreateUnusedInvitation()
 	}
-	if s.runSafetyPhase(); s.IsOver() {
+	s.runSafetyPhase()
+	if s.IsOver() {
 		return
 	}
 	mix := s.config.Mix
@@ -82,7 +84,8 @@ func (s *Simulation) Run() {
 	if s.IsOver() {
 		return
 	}
-	if s.Faults.Heal(); mix.Disaster != 0 {
+	s.Faults.Heal()
+	if mix.Disaster != 0 {
 		s.runRestores()
 	}
 	if mix.VerifiesOften {
@@ -96,7 +99,8 @@ func (s *Simulation) Run() {
 
 // runSafetyPhase runs the phase with faults. If a disaster follows, a backup is taken at a random time.
 func (s *Simulation) runSafetyPhase() {
-	s.Phase, s.foundedAt = world.Safety, s.Now
+	s.Phase = world.Safety
+	s.foundedAt = s.Now
 	s.TraceText(nil, "faults begin")
 	s.Clients.Start()
 	s.resumeDeploys = deployer.Start(s.World, s.Clients)

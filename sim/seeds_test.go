@@ -49,7 +49,8 @@ func configOf(t *testing.T, profile string, seed uint64) sim.Config {
 	t.Helper()
 	cfg, err := sim.Profile(profile, seed)
 	if err == nil && *until != "" {
-		if cfg.UntilEvent, err = strconv.ParseUint(*until, 10, 64); err != nil {
+		cfg.UntilEvent, err = strconv.ParseUint(*until, 10, 64)
+		if err != nil {
 			cfg.Until, err = time.ParseDuration(*until)
 		}
 	}
@@ -227,7 +228,8 @@ func TestTapeYieldsValidTranscript(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%v:\n%s", err, text)
 		}
-		r, again := sim.Run(cfg), sim.Run(back.Config)
+		r := sim.Run(cfg)
+		again := sim.Run(back.Config)
 		if r.Hash != again.Hash {
 			t.Errorf("tape %d: its transcript is another world:\n%s", i, text)
 		}

@@ -18,9 +18,12 @@ import (
 func TestLargeClusterConverges(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	c := largeProfile(1)
-	c.Servers, c.Hosts, c.Spares = 3, 200, 2
+	c.Servers = 3
+	c.Hosts = 200
+	c.Spares = 2
 	c.scaleUp(1000)
-	c.Mix.Safety, c.Mix.Quorum = 10*time.Second, 0
+	c.Mix.Safety = 10 * time.Second
+	c.Mix.Quorum = 0
 	QuickConvergence(&c)
 	r := Run(c)
 	if f := r.Failure; f != nil {
@@ -41,7 +44,9 @@ func TestUntilGivesPrefixOfRun(t *testing.T) {
 	for _, stop := range []Config{{UntilEvent: 500}, {UntilEvent: whole.Events - 100}, {Until: 3 * time.Second}, {Until: whole.Simulated / 2}} {
 		var some strings.Builder
 		cfg := Swarm(3)
-		cfg.Log, cfg.Until, cfg.UntilEvent = &some, stop.Until, stop.UntilEvent
+		cfg.Log = &some
+		cfg.Until = stop.Until
+		cfg.UntilEvent = stop.UntilEvent
 		r := Run(cfg)
 		if r.Failure != nil {
 			t.Fatalf("until %v/%d: %s: %s", stop.Until, stop.UntilEvent, r.Failure.Promise, r.Failure.Text)

@@ -12,7 +12,8 @@ import (
 
 func vmWithMemory(mib uint64) *blixardv1.VMSpec {
 	vm := ImageVM()
-	vm.MemoryBytes, vm.OnUpdate = mib*blixardv1.MiB, blixardv1.OnUpdate_ON_UPDATE_NEXT_START
+	vm.MemoryBytes = mib * blixardv1.MiB
+	vm.OnUpdate = blixardv1.OnUpdate_ON_UPDATE_NEXT_START
 	return vm
 }
 

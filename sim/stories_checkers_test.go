@@ -20,7 +20,8 @@ func TestTemplateIsNotUsedWithAnotherCommandLine(t *testing.T) {
 	s.MustDo(client.Update, "a", spec)
 	s.MustDo(client.Restart, "a", nil)
 	s.Wait(time.Minute)
-	if s.AwaitRunning("a"); s.View().VM("a").Status.FromTemplate {
+	s.AwaitRunning("a")
+	if s.View().VM("a").Status.FromTemplate {
 		t.Error("the VM has started from the template with the old command line")
 	}
 }
@@ -52,10 +53,12 @@ func TestUnusedFileIsCollectedAfterAnHour(t *testing.T) {
 	s.MustDo(client.Announce, client.FileName(1), nil)
 	s.MustDo(client.Create, "a", ImageVM())
 	exists := func(i int) bool { return s.View().Artifact(client.File(client.FileName(i)).Digest) != nil }
-	if s.Wait(50 * time.Minute); !exists(1) {
+	s.Wait(50 * time.Minute)
+	if !exists(1) {
 		t.Error("the unused file is gone after 50 minutes")
 	}
-	if s.Wait(25 * time.Minute); exists(1) || !exists(0) {
+	s.Wait(25 * time.Minute)
+	if exists(1) || !exists(0) {
 		t.Errorf("after 75 minutes, the unused file exists: %t; the used file: %t", exists(1), exists(0))
 	}
 }
@@ -64,7 +67,8 @@ func TestUnusedFileIsCollectedAfterAnHour(t *testing.T) {
 func TestVMWithoutRestartsLeftStaysEndedAfterHostLoss(t *testing.T) {
 	s := newStory(t, Config{})
 	vm := ReplaceVM()
-	vm.RestartPolicy, vm.MaxRestarts = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE, 1
+	vm.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+	vm.MaxRestarts = 1
 	s.MustDo(client.Create, "a", vm)
 	for range 2 {
 		_, host := s.AwaitRunning("a")
@@ -74,7 +78,8 @@ func TestVMWithoutRestartsLeftStaysEndedAfterHostLoss(t *testing.T) {
 	s.Inject(fault.PowerLoss{Node: s.ByID(s.View().VM("a").Placement.NodeId).Number(), For: time.Minute})
 	s.Wait(time.Minute)
 	s.Heal()
-	if s.CheckEnd(); s.Failure != nil || s.View().VM("a").Placement != nil {
+	s.CheckEnd()
+	if s.Failure != nil || s.View().VM("a").Placement != nil {
 		t.Errorf("got the failure %v and the placement %v, want neither", s.Failure, s.View().VM("a").Placement)
 	}
 }

@@ -16,7 +16,8 @@ import (
 func loseUnleasedHost(t *testing.T, cut func(host *world.Machine) fault.Fault) (s *story, host *world.Machine) {
 	var late *world.Machine
 	s = newStoryWith(t, Config{Servers: 3, Hosts: 1}, func(w *world.World) {
-		w.Machines[1].Host, w.Machines[2].Host = false, false
+		w.Machines[1].Host = false
+		w.Machines[2].Host = false
 		late = w.Machines[3]
 		w.Machines = w.Machines[:3]
 	})
@@ -119,7 +120,8 @@ func TestReusedHostNameKeepsLeases(t *testing.T) {
 	s.Machines = append(s.Machines, spare)
 	spare.PowerOn()
 	op := s.Do(&client.Operation{Verb: client.AddNode, Name: host.Name, Machine: spare})
-	if s.checkNoFailure(); op.Error != nil || op.Node.GetId() == host.ID {
+	s.checkNoFailure()
+	if op.Error != nil || op.Node.GetId() == host.ID {
 		t.Fatalf("%v: %v", op, op.Error)
 	}
 	spare.NodeName = host.Name
@@ -165,9 +167,11 @@ func testRemovedHost(t *testing.T, restart bool) {
 		s.Inject(fault.Crash{Node: world.Number(host.Index), After: time.Second})
 		s.RunFor(10 * time.Second)
 	}
-	alive, files := 0, 0
+	alive := 0
+	files := 0
 	count := func() {
-		alive, files = 0, 0
+		alive = 0
+		files = 0
 		host.Dirs.Scan(func(_ string, d *world.Dir) bool {
 			files++
 			if d.HasProcess() {
@@ -176,13 +180,15 @@ func testRemovedHost(t *testing.T, restart bool) {
 			return true
 		})
 	}
-	if count(); alive != 3 {
+	count()
+	if alive != 3 {
 		t.Fatalf("%d are alive while the host hears nothing", alive)
 	}
 	s.Heal()
 	s.Until("their end", time.Minute, func() bool { count(); return alive == 0 })
 	s.RunFor(time.Minute)
-	if count(); alive != 0 || files != 3 {
+	count()
+	if alive != 0 || files != 3 {
 		t.Errorf("%d are alive, %d have files", alive, files)
 	}
 	s.CheckEnd()

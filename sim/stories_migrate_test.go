@@ -92,7 +92,8 @@ func TestGuestSurvivesDaemonCrashInMigration(t *testing.T) {
 		st := v.VM("a").GetMigration().GetState()
 		return st == doneState || st == failedState
 	})
-	if s.AwaitRunning("a"); s.Memory("a") != memory {
+	s.AwaitRunning("a")
+	if s.Memory("a") != memory {
 		t.Errorf("the VM runs with memory %d; before with %d", s.Memory("a"), memory)
 	}
 	s.Heal()

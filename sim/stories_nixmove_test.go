@@ -20,7 +20,8 @@ func TestNixMigrationMovesGCRoot(t *testing.T) {
 	s.MustDo(client.Announce, client.FileName(0), nil)
 	s.MustDo(client.Create, "a", MigratableNixVM())
 	uid, from := s.AwaitRunning("a")
-	memory, evaluations := s.Memory("a"), s.Counts["Evaluated"]
+	memory := s.Memory("a")
+	evaluations := s.Counts["Evaluated"]
 	dir, _ := from.Dirs.Get(uid)
 	runner := dir.Guest.Runner
 	s.MustDo(client.MigrateVM, "a", nil)
@@ -50,7 +51,8 @@ func TestNixMigrationMovesGCRoot(t *testing.T) {
 
 // migrateOffline returns a story in which the VM a is shutting down for a move with its disk.
 func migrateOffline(t *testing.T) (s *story, from, to *world.Machine) {
-	s, spec := newStory(t, Config{}), nixVMWithDisk()
+	s = newStory(t, Config{})
+	spec := nixVMWithDisk()
 	s.MustDo(client.Announce, client.FileName(0), nil)
 	s.MustDo(client.Create, "a", spec)
 	_, from = s.AwaitRunning("a")
@@ -85,8 +87,8 @@ func TestOfflineMigrationKeepsDisksWhateverFails(t *testing.T) {
 				_, host := s.AwaitRunning("a")
 				vm := s.View().VM("a")
 				moved := vm.Migration.State == doneState
-				if moved != (host == to) || vm.Volumes[0].Uid != disk || !moved && (name == "nothing" || state == switched) ||
-					moved && name == "cancel" && state == sendingState {
+				if moved != (host == to) || vm.Volumes[0].Uid != disk || (!moved && (name == "nothing" || state == switched)) ||
+					(moved && name == "cancel" && state == sendingState) {
 					t.Errorf("the VM runs on %s with %v after %v", host.Name, vm.Volumes, vm.Migration)
 				}
 				s.Heal()
@@ -107,7 +109,8 @@ func TestDeleteRightAfterTheSwitchRemovesBothCopies(t *testing.T) {
 }
 
 func TestOfflineMigrationReleasesMemoryOfReplacedSpec(t *testing.T) {
-	s, spec := newStory(t, Config{}), nixVMWithDisk()
+	s := newStory(t, Config{})
+	spec := nixVMWithDisk()
 	spec.MemoryBytes = 1024 << 20
 	s.MustDo(client.Announce, client.FileName(0), nil)
 	s.MustDo(client.Create, "a", spec)
@@ -120,14 +123,17 @@ func TestOfflineMigrationReleasesMemoryOfReplacedSpec(t *testing.T) {
 	s.KillVM(s.ByID(s.View().VM("a").Placement.NodeId), "a") // the source restarts the VM with the smaller spec
 	s.Until("the move ends", 5*time.Minute, func() bool { return s.Migration("a").GetState() == doneState })
 	s.AwaitRunning("a")
-	if got, want := s.View().VM("a").Placement.MemoryMib, nixVMWithDisk().MemoryMiB(); got != want {
+	got := s.View().VM("a").Placement.MemoryMib
+	want := nixVMWithDisk().MemoryMiB()
+	if got != want {
 		t.Errorf("the target reserves %d MiB, want %d", got, want)
 	}
 }
 
 func nixVMWithDisk() *blixardv1.VMSpec {
 	spec := MigratableNixVM()
-	spec.Hypervisor, spec.OnHostLoss = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	spec.GetNixos().Disks = []*blixardv1.NixosDisk{{MountPoint: "/", SizeBytes: 64 << 20}}
 	return spec
 }

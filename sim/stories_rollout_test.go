@@ -23,7 +23,8 @@ func TestRolloutIsCompletedAfterEachInterruption(t *testing.T) {
 				first.KillAt = at
 				for _, d := range []*deployer.Deploy{&first, &d} {
 					u.Begin(d)
-					if s.Until("the deploy ends", 10*time.Minute, func() bool { return d.Ended }); !d.Finished {
+					s.Until("the deploy ends", 10*time.Minute, func() bool { return d.Ended })
+					if !d.Finished {
 						killed = true
 						s.Wait(25 * time.Second)
 					}

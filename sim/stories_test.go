@@ -66,7 +66,8 @@ func TestLeaderCrashKeepsVMsRunning(t *testing.T) {
 	s := newStory(t, Config{})
 	s.MustDo(client.Create, "a", ReplaceVM())
 	uid, _ := s.AwaitRunning("a")
-	old, at := s.Leader(), s.Now
+	old := s.Leader()
+	at := s.Now
 	s.Inject(fault.Crash{Node: world.Number(old.Index), After: 10 * time.Second})
 	s.Until("another leader", 10*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
 	t.Logf("another leader after %v", time.Duration(s.Now-at))
@@ -209,7 +210,8 @@ func TestHostFindsNewLeaderWithinShortLease(t *testing.T) {
 	s.AwaitRunning("a")
 	memory := s.Memory("a")
 	s.Inject(fault.Isolate{Node: s.Leader().Number(), For: time.Minute})
-	if s.Wait(30 * time.Second); s.Memory("a") != memory {
+	s.Wait(30 * time.Second)
+	if s.Memory("a") != memory {
 		t.Error("the loss of the leader has ended a VM on another machine")
 	}
 }

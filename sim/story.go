@@ -173,7 +173,8 @@ func SharingVM() *blixardv1.VMSpec {
 // TemplateVM returns an ImageVM with a program, and the restart policy never.
 func TemplateVM() *blixardv1.VMSpec {
 	s := ImageVM()
-	s.Source, s.RestartPolicy = &blixardv1.VMSpec_Boot{Boot: client.ProgramImage()}, blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	s.Source = &blixardv1.VMSpec_Boot{Boot: client.ProgramImage()}
+	s.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 	return s
 }
 

@@ -56,7 +56,10 @@ func Profile(name string, seed uint64) (Config, error) {
 // restrictTo disables all faults except the named ones.
 func (m *Mix) restrictTo(names []string) {
 	m.Only = append([]string{}, names...)
-	m.Quorum, m.Disaster, m.Drill, m.Ambush = 0, 0, "", 0
+	m.Quorum = 0
+	m.Disaster = 0
+	m.Drill = ""
+	m.Ambush = 0
 	for _, name := range fault.Names {
 		if !slices.Contains(names, name) {
 			delete(m.Weights, name)
@@ -118,7 +121,8 @@ func baseProfile(seed uint64) Config {
 		Schedule: fault.Schedule{Every: 6 * time.Second, Longest: 30 * time.Second, Weights: map[string]int{}},
 		Safety:   time.Minute,
 	}
-	mix.Quorum, mix.Accounts = drawQuorum(seed), true
+	mix.Quorum = drawQuorum(seed)
+	mix.Accounts = true
 	for _, name := range fault.Names {
 		mix.Weights[name] = 1
 	}
@@ -146,8 +150,11 @@ func migratingProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "migrating"
 	Migrations(&c)
-	m, r := c.Mix, chance.Stream(seed, "roaming")
-	m.Names, m.Disaster, m.VolumeFull = 12, 0, 0.05
+	m := c.Mix
+	r := chance.Stream(seed, "roaming")
+	m.Names = 12
+	m.Disaster = 0
+	m.VolumeFull = 0.05
 	if r.IntN(2) == 0 { // fewer crash points, so that more migrations get far
 		for _, name := range slices.Concat(crashpoint.BeforeHandover, crashpoint.FromHandover) {
 			if r.IntN(2) == 0 {
@@ -156,11 +163,14 @@ func migratingProfile(seed uint64) Config {
 		}
 	}
 	if r.IntN(2) == 0 { // so that the states of a move last
-		m.Drop, m.Late, m.Lateness = 0.1, 0.1, 4*time.Second
+		m.Drop = 0.1
+		m.Late = 0.1
+		m.Lateness = 4 * time.Second
 	}
 	if r.IntN(3) > 0 {
 		m.Weights = map[string]int{"Crash": 3, "PowerLoss": 1, "Isolate": 2, "OneWay": 2, "Freeze": 1, "Clog": 1}
-		m.Every, m.Longest = time.Duration(3+r.IntN(8))*time.Second, 15*time.Second
+		m.Every = time.Duration(3+r.IntN(8)) * time.Second
+		m.Longest = 15 * time.Second
 	}
 	return c
 }
@@ -224,7 +234,8 @@ func votingProfile(seed uint64) Config {
 // restoringProfile is a swarm that always loses all servers, and is restored from a backup.
 func restoringProfile(seed uint64) Config {
 	c := Swarm(seed)
-	c.Profile, c.Mix.Disaster = "restoring", 1+seed%1000
+	c.Profile = "restoring"
+	c.Mix.Disaster = 1 + seed%1000
 	return c
 }
 
@@ -243,7 +254,9 @@ func leanProfile(seed uint64) Config {
 	if seed%3 == 0 {
 		c = restoringProfile(seed)
 	}
-	c.Profile, c.Servers, c.Hosts = "lean", 1, min(max(c.Hosts+c.Servers-1, 2), 4)
+	c.Profile = "lean"
+	c.Hosts = min(max(c.Hosts+c.Servers-1, 2), 4)
+	c.Servers = 1
 	return c
 }
 
@@ -266,10 +279,19 @@ func intrudedProfile(seed uint64) Config {
 // scaleUp sets the number of VMs, with the load and fault rates of a large cluster.
 func (c *Config) scaleUp(vms int) {
 	m := c.Mix
-	m.VMs, m.Names, m.Clients, m.Think, m.Small = vms, vms+vms/10, 16, 100*time.Millisecond, false
-	m.Every, m.Safety, m.Disaster, m.Drill = 500*time.Millisecond, time.Minute, 0, ""
+	m.VMs = vms
+	m.Names = vms + vms/10
+	m.Clients = 16
+	m.Think = 100 * time.Millisecond
+	m.Small = false
+	m.Every = 500 * time.Millisecond
+	m.Safety = time.Minute
+	m.Disaster = 0
+	m.Drill = ""
 	// With hundreds of hosts, the usual rates would always affect one of them.
-	m.Drop, m.Late, m.Duplicate = m.Drop/4, m.Late/4, m.Duplicate/4
+	m.Drop = m.Drop / 4
+	m.Late = m.Late / 4
+	m.Duplicate = m.Duplicate / 4
 }
 
 // drawQuorum returns Mix.Quorum, which is set in a third of the seeds.

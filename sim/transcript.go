@@ -120,11 +120,19 @@ func (s *Simulation) buildTranscript() Transcript {
 	t := Transcript{Config: s.config}
 	t.Config.Settings = logv1.Clone(s.config.Settings)
 	t.Config.Script = append([]fault.Step{}, s.Faults.Steps...)
-	t.Config.Log, t.Config.Record, t.Config.Profile = nil, false, ""
+	t.Config.Log = nil
+	t.Config.Record = false
+	t.Config.Profile = ""
 	mix := *s.config.Mix
 	t.Config.Mix = &mix
-	mix.Points, mix.CrashGap = nil, 0
-	mix.Every, mix.Think, mix.Longest, mix.Lateness, mix.Weights, mix.Only = 0, CalmMix().Think, 0, 0, nil, nil
+	mix.Points = nil
+	mix.CrashGap = 0
+	mix.Think = CalmMix().Think
+	mix.Every = 0
+	mix.Longest = 0
+	mix.Lateness = 0
+	mix.Weights = nil
+	mix.Only = nil
 	v := reflect.ValueOf(&mix).Elem()
 	for _, f := range reflect.VisibleFields(v.Type()) {
 		if f.Type.Kind() == reflect.Float64 { // probabilities are not used with a script

@@ -27,6 +27,7 @@ func (u *Unit) planBalloon(now int64, c Context) *Action {
 	if want == u.balloon.mib && u.waitsUntil(now, u.balloon.retryAt) {
 		return nil
 	}
-	u.balloon.mib, u.balloon.retryAt = want, now+balloonRetry
+	u.balloon.mib = want
+	u.balloon.retryAt = now + balloonRetry
 	return u.blockingAction(c, Balloon)
 }

@@ -9,7 +9,8 @@ import (
 // oversizedRig returns a guest with more memory than its spec.
 func oversizedRig(t *testing.T) *rig {
 	r := runningRig(t)
-	r.report.BootMiB, r.report.MemoryMiB = 1024, 768
+	r.report.BootMiB = 1024
+	r.report.MemoryMiB = 768
 	return r
 }
 
@@ -41,9 +42,12 @@ func TestBalloonOfNewAttemptDoesNotWait(t *testing.T) {
 
 func TestBalloonNeedsSettledGuest(t *testing.T) {
 	runCases(t, changes{
-		"no size":   func(r *rig) { r.Want.Spec.MemoryBytes = 0 },
-		"booting":   func(r *rig) { r.report.Ready = false },
-		"paused":    func(r *rig) { r.report.Paused, r.Want.Paused = true, true },
+		"no size": func(r *rig) { r.Want.Spec.MemoryBytes = 0 },
+		"booting": func(r *rig) { r.report.Ready = false },
+		"paused": func(r *rig) {
+			r.report.Paused = true
+			r.Want.Paused = true
+		},
 		"moving":    func(r *rig) { r.assignSource().Send = false },
 		"restoring": func(r *rig) { r.Want.Restore = &logv1.RestoreFrom{Index: 33} },
 	}, func(t *testing.T, change func(*rig)) {

@@ -59,7 +59,8 @@ func (k *dialogueState) runCommand(t *testing.T, d *datadriven.TestData) string 
 		// Second by second, as ticks come; only the last orders are shown.
 		var out string
 		for range seconds {
-			early, output := k.now+second < k.unit.Due(), k.formatStatus()
+			early := k.now+second < k.unit.Due()
+			output := k.formatStatus()
 			k.now += second
 			s := k.planActions()
 			if early && (s != "" || k.formatStatus() != output) {
@@ -143,13 +144,16 @@ func (k *dialogueState) setAssignment(d *datadriven.TestData) {
 		case "send":
 			a.Migration.Send = true
 		case "target":
-			a.Run, a.Migration = false, &logv1.MigrationOrder{Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET}
+			a.Run = false
+			a.Migration = &logv1.MigrationOrder{Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET}
 			fmt.Sscan(arg.Vals[0], &a.Migration.Id)
 			a.Incarnation.Index = a.Migration.Id
 		case "unbound":
-			a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_NONE, 0
+			a.Lease = logv1.LeaseClass_LEASE_CLASS_NONE
+			a.LeaseMs = 0
 		case "long":
-			a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_LONG, 3600000
+			a.Lease = logv1.LeaseClass_LEASE_CLASS_LONG
+			a.LeaseMs = 3600000
 		}
 	}
 	k.unit.Want = a
@@ -169,7 +173,9 @@ func (k *dialogueState) sendReport(t *testing.T, d *datadriven.TestData) {
 			r = Report{Instance: k.build.Instance, Liveness: Down}
 			r.Instance.Attempt = 0
 		case "rebound":
-			r.Lease, r.LeaseMs, r.Epoch = k.last.Assignment.Lease, k.last.Assignment.LeaseMs, k.last.Host.Epoch
+			r.Lease = k.last.Assignment.Lease
+			r.LeaseMs = k.last.Assignment.LeaseMs
+			r.Epoch = k.last.Host.Epoch
 		case "ready":
 			r.Ready = true
 		case "booted": // boot memory in MiB, with a balloon
@@ -180,11 +186,17 @@ func (k *dialogueState) sendReport(t *testing.T, d *datadriven.TestData) {
 		case "orphan":
 			r = Report{Instance: shim.Instance{UID: "u1", Generation: 1, Index: 3, Attempt: 4}, Liveness: Alive, Ready: true, RunGeneration: 1}
 		case "paused":
-			r.Paused, r.DiskFull = true, false
+			r.Paused = true
+			r.DiskFull = false
 		case "resumed":
-			r.Paused, r.DiskFull = false, false
+			r.Paused = false
+			r.DiskFull = false
 		case "down":
-			r.Liveness, r.Ready, r.Paused, r.Incoming, r.Outgoing = Down, false, false, 0, Outgoing{}
+			r.Liveness = Down
+			r.Ready = false
+			r.Paused = false
+			r.Incoming = 0
+			r.Outgoing = Outgoing{}
 		case "absent":
 			r = Report{Instance: r.Instance}
 		case "opening", "listening", "loaded":
@@ -195,12 +207,14 @@ func (k *dialogueState) sendReport(t *testing.T, d *datadriven.TestData) {
 			r.Outgoing = Outgoing{SentBytes: 1}
 			fmt.Sscan(arg.Vals[0], &r.Outgoing.Migration)
 		case "broken":
-			r.Outgoing.Failed, r.Outgoing.Message = true, "the stream broke"
+			r.Outgoing.Failed = true
+			r.Outgoing.Message = "the stream broke"
 		case "unsent":
 			r.Outgoing = Outgoing{}
 		case "handed-over":
 			fmt.Sscan(arg.Vals[0], &r.HandedOver)
-			r.Outgoing, r.Ready = Outgoing{}, false
+			r.Outgoing = Outgoing{}
+			r.Ready = false
 		case "code":
 			r.Exit = &Exit{Reason: "Exited", Message: "it ended by itself"}
 			fmt.Sscan(arg.Vals[0], &r.Exit.Code)
@@ -210,7 +224,8 @@ func (k *dialogueState) sendReport(t *testing.T, d *datadriven.TestData) {
 		case "lapsed":
 			r.Exit = &Exit{Code: 137, Reason: "Lapsed", Message: "its lease ended"}
 		case "full":
-			r.Paused, r.DiskFull = true, true
+			r.Paused = true
+			r.DiskFull = true
 		case "rebooted":
 			r.Exit = &Exit{Reason: Rebooted, Message: "the guest rebooted"}
 		case "interrupted":

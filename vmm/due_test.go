@@ -16,7 +16,10 @@ import (
 func TestPlanBeforeDueChangesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const short, none = logv1.LeaseClass_LEASE_CLASS_SHORT, logv1.LeaseClass_LEASE_CLASS_NONE
-		u, now, ids, deadline := NewUnit("u1"), 1000*int64(second), uint64(0), int64(0)
+		u := NewUnit("u1")
+		now := 1000 * int64(second)
+		ids := uint64(0)
+		deadline := int64(0)
 		context := Context{
 			Host:     shim.Host{ID: "1", Boot: "b", Epoch: 1},
 			Deadline: func(uint32) int64 { return deadline },
@@ -44,7 +47,10 @@ func TestPlanBeforeDueChangesNothing(t *testing.T) {
 				r := Report{Instance: u.Instance(), Liveness: Liveness(rapid.IntRange(0, 2).Draw(t, "liveness"))}
 				r.RunGeneration = u.runGeneration
 				if r.Liveness == Alive {
-					r.Ready, r.Lease, r.LeaseMs, r.Epoch = rapid.Bool().Draw(t, "ready"), short, 15000, 1
+					r.Ready = rapid.Bool().Draw(t, "ready")
+					r.Lease = short
+					r.LeaseMs = 15000
+					r.Epoch = 1
 				}
 				u.Observe(now, r)
 			case "done":

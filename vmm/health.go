@@ -70,7 +70,8 @@ func resolveProbe(h *blixardv1.Health, interfaces []*logv1.InterfaceConfig) *bli
 // planHealth orders a Probe when one is due. A guest that is starting, paused or migrating is not
 // probed.
 func (u *Unit) planHealth(now int64, c Context) *Action {
-	h, w := u.healthCheck(), &u.health
+	h := u.healthCheck()
+	w := &u.health
 	if h == nil {
 		*w = health{}
 		return nil
@@ -93,8 +94,11 @@ func (u *Unit) planHealth(now int64, c Context) *Action {
 		return nil
 	}
 	a := u.newAction(c, Probe)
-	a.Health, a.MayBoot = h, !w.everPassed && now-u.readyAt < bootTimeout
-	w.probeID, w.probedAt, w.nextProbeAt = a.ID, now, now+interval
+	a.Health = h
+	a.MayBoot = !w.everPassed && now-u.readyAt < bootTimeout
+	w.probeID = a.ID
+	w.probedAt = now
+	w.nextProbeAt = now + interval
 	return a
 }
 
@@ -110,7 +114,8 @@ func (u *Unit) isMigratingOut() bool {
 
 // finishProbe updates the health state with the result of a Probe.
 func (u *Unit) finishProbe(now int64, d Done) {
-	h, w := u.healthCheck(), &u.health
+	h := u.healthCheck()
+	w := &u.health
 	w.probeID = 0
 	if h == nil || u.Seen.Liveness != Alive || !u.Seen.Ready || u.isMigratingOut() {
 		return
@@ -121,16 +126,21 @@ func (u *Unit) finishProbe(now int64, d Done) {
 	late := now-w.probedAt > int64(h.TimeoutMs())*milli+probeSlack
 	switch {
 	case d.Err == "":
-		w.successes, w.failures, w.everPassed = w.successes+1, 0, true
+		w.successes = w.successes + 1
+		w.failures = 0
+		w.everPassed = true
 		if w.successes >= h.HealthyThreshold {
-			w.state, w.message = logv1.HealthState_HEALTH_STATE_HEALTHY, ""
+			w.state = logv1.HealthState_HEALTH_STATE_HEALTHY
+			w.message = ""
 		}
 	case d.Unknown, late:
 	case u.isInStartPeriod(now, h):
 	default:
-		w.successes, w.failures = 0, w.failures+1
+		w.successes = 0
+		w.failures = w.failures + 1
 		if w.failures >= h.UnhealthyThreshold && w.state != logv1.HealthState_HEALTH_STATE_UNHEALTHY {
-			w.state, w.message = logv1.HealthState_HEALTH_STATE_UNHEALTHY, sanitizeMessage(d.Err)
+			w.message = sanitizeMessage(d.Err)
+			w.state = logv1.HealthState_HEALTH_STATE_UNHEALTHY
 		}
 		restarts := u.Want.GetSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && h.GetCommand() == nil
 		w.mustRestart = w.failures >= h.UnhealthyThreshold && restarts

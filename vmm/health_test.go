@@ -70,7 +70,10 @@ func TestHealthChangesAfterConsecutiveResults(t *testing.T) {
 	} {
 		r := probedRig(t)
 		h := r.Want.Spec.Health
-		h.HealthyThreshold, h.UnhealthyThreshold, h.StartPeriod, r.Want.Spec.RestartPolicy = 2, 3, blixardv1.Milliseconds(2*h.IntervalMs()), restartNever
+		h.StartPeriod = blixardv1.Milliseconds(2 * h.IntervalMs())
+		h.HealthyThreshold = 2
+		h.UnhealthyThreshold = 3
+		r.Want.Spec.RestartPolicy = restartNever
 		for i, result := range results {
 			r.finishWith(Probe, Done{Err: strings.Trim(string(result), "+"), Unknown: result == '?'})
 			switch state := states[i : i+1]; state {
@@ -102,7 +105,8 @@ func TestStartPeriodBeginsWhenGuestIsReady(t *testing.T) {
 func TestBootDoesNotUseStartPeriodOfCommand(t *testing.T) {
 	r := adoptedRig(t)
 	h := r.addHealthCheck()
-	h.StartPeriod, h.Probe = blixardv1.Milliseconds(h.IntervalMs()+1), &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{}}
+	h.StartPeriod = blixardv1.Milliseconds(h.IntervalMs() + 1)
+	h.Probe = &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{}}
 	r.wantOrders()
 	r.wantOrdersAfter(probeInterval, Probe)
 	r.finishWith(Probe, Done{Err: "no agent", Unknown: true})
@@ -114,7 +118,8 @@ func TestBootDoesNotUseStartPeriodOfCommand(t *testing.T) {
 func TestUnhealthyVMIsRestartedAsFailure(t *testing.T) {
 	for exit, code := range map[*Exit]int32{powerOff: 1, {Code: 3, Reason: "Exited"}: 3, {Code: 143, Reason: "Crashed"}: 143} {
 		r := probedRig(t)
-		r.Want.Spec.RestartPolicy, r.Want.Spec.Health.UnhealthyThreshold = restartOnFailure, 2
+		r.Want.Spec.RestartPolicy = restartOnFailure
+		r.Want.Spec.Health.UnhealthyThreshold = 2
 		r.finishOrder(Probe, "timeout")
 		r.wantOrdersAfter(probeInterval, Probe)
 		r.now += probeTimeout + probeSlack
@@ -170,9 +175,11 @@ func TestRunIsStableOnlyAfterPassedProbe(t *testing.T) {
 			r := crashingRig(t)
 			r.addHealthCheck().Interval = blixardv1.Milliseconds(uint32(ran / milli))
 			r.wantOrders(Probe)
-			first, failures := Done{Err: "no agent", Unknown: true}, uint32(3)
+			first := Done{Err: "no agent", Unknown: true}
+			failures := uint32(3)
 			if passes {
-				first, failures = Done{}, 1
+				first = Done{}
+				failures = 1
 			}
 			r.finishWith(Probe, first)
 			r.wantOrdersAfter(ran, Probe)
@@ -194,8 +201,12 @@ func TestDisturbedProbeIsIgnored(t *testing.T) {
 		"not ready":     func(r *rig) { r.report.Ready = false },
 		"sending":       func(r *rig) { r.report.Outgoing.Migration = migrationID },
 		"handed over":   func(r *rig) { r.report.HandedOver = migrationID },
-		"paused":        func(r *rig) { r.report.Paused, r.report.DiskFull = true, true; r.wantOrders() },
-		"snapshot":      func(r *rig) { r.requestSnapshots("3-60"); r.wantOrders(Snapshot) },
+		"paused": func(r *rig) {
+			r.report.Paused = true
+			r.report.DiskFull = true
+			r.wantOrders()
+		},
+		"snapshot": func(r *rig) { r.requestSnapshots("3-60"); r.wantOrders(Snapshot) },
 	}, func(t *testing.T, disturb func(*rig)) {
 		r := adoptedRig(t)
 		r.addHealthCheck()
@@ -216,7 +227,9 @@ func TestPausedOrMigratingGuestIsNotProbed(t *testing.T) {
 		r.addHealthCheck()
 		change(r)
 		r.wantOrders()
-		r.Want.Paused, r.report.Paused, r.report.Outgoing.Failed = false, false, true
+		r.Want.Paused = false
+		r.report.Paused = false
+		r.report.Outgoing.Failed = true
 		r.wantOrders(Probe)
 	})
 }
@@ -249,7 +262,9 @@ func TestInstanceIsProbedWithItsOwnSpec(t *testing.T) {
 func TestCommandCheckWaitsOneIntervalAndNeverRestarts(t *testing.T) {
 	r := adoptedRig(t)
 	h := r.addHealthCheck()
-	h.Probe, h.StartPeriod, h.StartInterval = &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"check"}}}, blixardv1.Milliseconds(3000), blixardv1.Milliseconds(2000)
+	h.Probe = &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"check"}}}
+	h.StartPeriod = blixardv1.Milliseconds(3000)
+	h.StartInterval = blixardv1.Milliseconds(2000)
 	r.wantOrders()
 	wantEqual(t, r.wantOrdersAfter(2*second, Probe).MayBoot, true)
 	r.finishOrder(Probe, "starting")

@@ -49,14 +49,16 @@ func (u *Unit) isHandedOver() bool {
 // kept.
 func (u *Unit) failMigration(why string) {
 	if m := u.Want.GetMigration(); m != nil && u.migration.failedID != m.Id {
-		u.migration.failedID, u.migration.failure = m.Id, sanitizeMessage(cmp.Or(why, "the reason is not known"))
+		u.migration.failure = sanitizeMessage(cmp.Or(why, "the reason is not known"))
+		u.migration.failedID = m.Id
 	}
 }
 
 // planSend orders Send when the cluster allows it, or Unsend for a migration that is no longer in
 // the assignment.
 func (u *Unit) planSend(now int64, c Context) *Action {
-	m, out := u.Want.Migration, u.Seen.Outgoing
+	m := u.Want.Migration
+	out := u.Seen.Outgoing
 	if out.Migration != 0 && out.Migration != m.GetId() {
 		if u.waitsUntil(now, u.migration.retryAt) {
 			return nil
@@ -71,7 +73,8 @@ func (u *Unit) planSend(now int64, c Context) *Action {
 	case out.Failed:
 		u.failMigration(out.Message)
 	case m.Send && out.Migration == 0 && u.Seen.Ready && !u.Seen.Paused && !u.waitsUntil(now, u.migration.sendRetryAt):
-		u.migration.sentID, u.migration.sendRetryAt = m.Id, now+second
+		u.migration.sentID = m.Id
+		u.migration.sendRetryAt = now + second
 		return u.blockingAction(c, Send)
 	}
 	return nil
@@ -122,7 +125,9 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 	}
 	w := u.Want
 	u.attempt++
-	u.runGeneration, u.specGeneration, u.incarnation = w.RunGeneration, w.SpecGeneration, w.Incarnation.GetIndex()
+	u.incarnation = w.Incarnation.GetIndex()
+	u.runGeneration = w.RunGeneration
+	u.specGeneration = w.SpecGeneration
 	u.setStatus(logv1.Phase_PHASE_STARTING, "Incoming", "the VM is being copied to this host")
 	u.lease.ordered = leaseBound{w.Lease, w.LeaseMs}
 	a := u.blockingAction(c, Receive)
@@ -187,7 +192,8 @@ func (u *Unit) migrationReport() *logv1.MigrationReport {
 	case u.isHandedOver():
 		r.Step = logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
 	case u.migration.failedID == m.Id:
-		r.Step, r.Message = logv1.MigrationStep_MIGRATION_STEP_FAILED, u.migration.failure
+		r.Step = logv1.MigrationStep_MIGRATION_STEP_FAILED
+		r.Message = u.migration.failure
 	case m.Offline && u.isMigrationTarget() && u.hasCopiedDisks():
 		r.Step = logv1.MigrationStep_MIGRATION_STEP_LOADED
 	case m.Offline && u.isMigrationTarget() && u.build.builtSpec == u.assignedSpec():

@@ -5,7 +5,8 @@ import "testing"
 func TestOfflineSourceHandsOverAfterStop(t *testing.T) {
 	r := runningRig(t)
 	m := r.assignSource()
-	m.Offline, m.Send = true, false
+	m.Offline = true
+	m.Send = false
 	r.stopVM()
 	r.endGuest(powerOff)
 	r.wantNoMoreOrders()

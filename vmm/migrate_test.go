@@ -31,7 +31,10 @@ func (r *rig) assignTarget() *logv1.MigrationOrder {
 }
 
 // endMigration ends the migration, and lets the VM run on this host.
-func (r *rig) endMigration() { r.Want.Migration, r.Want.Run = nil, true }
+func (r *rig) endMigration() {
+	r.Want.Migration = nil
+	r.Want.Run = true
+}
 
 // wantStep requires a report of the step, or no report for 0.
 func (r *rig) wantStep(step logv1.MigrationStep) {
@@ -63,7 +66,8 @@ func sendingRig(t *testing.T) *rig {
 func incomingRig(t *testing.T, progress Incoming) *rig {
 	r := adoptedRig(t)
 	r.assignTarget()
-	r.report.Ready, r.report.Incoming = false, progress
+	r.report.Ready = false
+	r.report.Incoming = progress
 	r.wantOrders()
 	return r
 }
@@ -88,7 +92,10 @@ func TestSendNeedsListeningTargetAndRunningGuest(t *testing.T) {
 		"not listening": func(r *rig) { r.Want.Migration.Send = false },
 		"offline":       func(r *rig) { r.Want.Migration.Offline = true },
 		"booting":       func(r *rig) { r.report.Ready = false },
-		"paused":        func(r *rig) { r.report.Paused, r.Want.Paused = true, true },
+		"paused": func(r *rig) {
+			r.report.Paused = true
+			r.Want.Paused = true
+		},
 	}, func(t *testing.T, change func(*rig)) {
 		r := runningRig(t)
 		r.assignSource()
@@ -168,7 +175,8 @@ func TestHandedOverSourceWaitsForEndOfMigration(t *testing.T) {
 		r := sendingRig(t)
 		r.Want.Spec.RestartPolicy = restartNever
 		r.finishOrder(Send, "")
-		r.report.Ready, r.report.HandedOver = false, migrationID
+		r.report.Ready = false
+		r.report.HandedOver = migrationID
 		r.wantNoMoreOrders()
 		r.wantStatus(paused, "HandedOver", "has stopped here")
 		r.wantStep(stepHandedOver)
@@ -287,7 +295,8 @@ func TestTakeOverIsRetriedForLimitedTime(t *testing.T) {
 		r.endGuest(nil)
 		r.stopVM()
 		r.wantOrders()
-		r.report, r.Want.Run = loaded, true
+		r.report = loaded
+		r.Want.Run = true
 		r.report.Instance.Attempt++
 	}
 }

@@ -29,7 +29,9 @@ type Context struct {
 
 // Plan returns the next action for the VM, or nil, and updates the status that Observation returns.
 func (u *Unit) Plan(now int64, c Context) *Action {
-	u.due, u.starved, u.finished = never, false, false
+	u.due = never
+	u.starved = false
+	u.finished = false
 	u.recordExit(now)
 	u.updateFullVolumes()
 	a := u.planAbandon(now, c)
@@ -76,7 +78,8 @@ func (u *Unit) End(now int64, c Context) *Action {
 	if u.Seen.Liveness != Down {
 		return u.Plan(now, c)
 	}
-	u.due, u.starved = never, false
+	u.due = never
+	u.starved = false
 	u.recordExit(now)
 	if u.build.id != 0 {
 		return u.cancelBuild(c)
@@ -91,15 +94,26 @@ func (u *Unit) recordExit(now int64) {
 		return
 	}
 	u.failPendingSnapshots()
-	stopping, killed, hung := u.stopDeadline != 0, u.killedAt != 0, u.bootTimedOut
+	stopping := u.stopDeadline != 0
+	killed := u.killedAt != 0
+	hung := u.bootTimedOut
 	was := u.health
 	was.mustRestart = was.mustRestart && u.Want.GetRun() && !u.shouldRemove()
 	began := u.readyAt
 	ran := u.readyAt != 0 && now-u.readyAt >= stableRun && (!was.mustRestart || was.everPassed)
-	u.health, u.replica = health{}, replica{hadListened: u.replica.listens || u.replica.hadListened && !u.replica.overdue}
-	u.aliveAt, u.readyAt, u.stopDeadline, u.killedAt, u.bootTimedOut, u.lease.rebindFailed = 0, 0, 0, 0, false, false
-	u.pause.reason, u.pause.message, u.pause.retryAt = "", "", 0
-	u.balloon, u.shutdownOrdered = balloon{}, false
+	u.health = health{}
+	u.replica = replica{hadListened: u.replica.listens || u.replica.hadListened && !u.replica.overdue}
+	u.aliveAt = 0
+	u.readyAt = 0
+	u.stopDeadline = 0
+	u.killedAt = 0
+	u.bootTimedOut = false
+	u.lease.rebindFailed = false
+	u.pause.reason = ""
+	u.pause.message = ""
+	u.pause.retryAt = 0
+	u.balloon = balloon{}
+	u.shutdownOrdered = false
 	u.migration.takeOverAt = 0
 	if u.Seen.Liveness != Down || u.exitedAttempt >= u.Seen.Instance.Attempt {
 		return
@@ -125,16 +139,19 @@ func (u *Unit) recordExit(now int64) {
 			Message: fmt.Sprintf("the health check failed %d times in a row, so the VM was ended: %s", was.failures, was.message),
 		}
 	}
-	u.status.exitCode, u.lastExit = exit.Code, exit
+	u.status.exitCode = exit.Code
+	u.lastExit = exit
 	if ran {
 		u.failures = 0
 	}
 	switch {
 	case u.exitOrdered:
-		u.failures, u.retryAt = 0, 0
+		u.failures = 0
+		u.retryAt = 0
 		u.setStatus(logv1.Phase_PHASE_STOPPED, "Stopped", "the VM was stopped")
 	case exit.isBlameless():
-		if u.retryAt = 0; exit.Reason == Rebooted && began != 0 {
+		u.retryAt = 0
+		if exit.Reason == Rebooted && began != 0 {
 			u.retryAt = began + rebootPause
 		}
 		if exit.Reason == CopyLost {
@@ -197,7 +214,8 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	default:
 		reason, message := describeBoot(u.Seen.Boot)
 		if u.isBootOverdue(now) {
-			reason, message = BootOverdue, "the guest has not reached its default target within 5 minutes"
+			reason = BootOverdue
+			message = "the guest has not reached its default target within 5 minutes"
 		}
 		u.setStatus(logv1.Phase_PHASE_RUNNING, reason, message)
 	}
@@ -237,13 +255,16 @@ func (u *Unit) resetFailuresIfStable(now int64) {
 // planPause orders Pause or Resume if the guest's state differs from the assignment.
 func (u *Unit) planPause(now int64, c Context) *Action {
 	if !u.Seen.Ready || u.Want.Paused == (u.Seen.Paused && !u.Seen.DiskFull) {
-		u.pause.reason, u.pause.message, u.pause.retryAt = "", "", 0
+		u.pause.reason = ""
+		u.pause.message = ""
+		u.pause.retryAt = 0
 		return nil
 	}
 	if u.Want.Paused == u.pause.ordered && u.waitsUntil(now, u.pause.retryAt) {
 		return nil
 	}
-	u.pause.ordered, u.pause.retryAt = u.Want.Paused, now+pauseRetry
+	u.pause.ordered = u.Want.Paused
+	u.pause.retryAt = now + pauseRetry
 	if u.Want.Paused {
 		u.replica.snapshotResumes = false
 		return u.blockingAction(c, Pause)
@@ -276,7 +297,9 @@ func (u *Unit) planBuild(now int64, c Context) *Action {
 
 func (u *Unit) orderBuild(c Context) *Action {
 	a := u.newAction(c, Build)
-	u.build.id, u.build.spec, u.build.cancelled = a.ID, u.assignedSpec(), false
+	u.build.spec = u.assignedSpec()
+	u.build.id = a.ID
+	u.build.cancelled = false
 	return a
 }
 
@@ -301,7 +324,8 @@ func (u *Unit) planCancelStart(now int64, c Context) *Action {
 	if u.startCancelledAt != 0 && u.waitsUntil(now, u.startCancelledAt+killRetry) {
 		return nil
 	}
-	u.startCancelledAt, u.build.cancelled = now, u.build.id != 0
+	u.startCancelledAt = now
+	u.build.cancelled = u.build.id != 0
 	return u.newAction(c, Kill)
 }
 
@@ -315,10 +339,12 @@ func (u *Unit) isBusy() bool { return u.pendingVerb != 0 }
 
 // planStop presses the power button, and kills the instance after the grace period.
 func (u *Unit) planStop(now int64, c Context) *Action {
-	phase, reason := logv1.Phase_PHASE_STOPPING, "Stopping"
+	phase := logv1.Phase_PHASE_STOPPING
+	reason := "Stopping"
 	switch {
 	case u.shouldRemove():
-		phase, reason = logv1.Phase_PHASE_DELETING, "Deleting"
+		phase = logv1.Phase_PHASE_DELETING
+		reason = "Deleting"
 	case u.shutdownOrdered:
 		reason = HostShutdown
 	case u.health.mustRestart && u.Want.GetRun():
@@ -480,7 +506,8 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		return nil
 	}
 	if !w.Run {
-		u.failures, u.retryAt = 0, 0
+		u.failures = 0
+		u.retryAt = 0
 		message := "the VM was stopped by its user"
 		if u.exitForced {
 			message += "; it did not power off within its grace time, and was killed"
@@ -490,14 +517,17 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 	switch {
 	case w.RunGeneration > max(u.runGeneration, u.backoffResetRun):
-		u.backoffResetRun, u.failures, u.retryAt = w.RunGeneration, 0, 0
+		u.backoffResetRun = w.RunGeneration
+		u.failures = 0
+		u.retryAt = 0
 	case w.RunGeneration <= u.runGeneration && !u.mayRestart():
 		u.finished = true
 		return nil
 	}
 	if u.build.spec != (spec{}) && u.build.spec != u.assignedSpec() {
 		// The failures belong to an older spec, and the new spec may fix them.
-		u.failures, u.retryAt = 0, 0
+		u.failures = 0
+		u.retryAt = 0
 		u.build.failed = failedBuilds{}
 	}
 	if u.waitsUntil(now, u.retryAt) {
@@ -533,7 +563,9 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 	isFirst := u.countStart(w)
 	u.attempt++
-	u.runGeneration, u.specGeneration, u.incarnation = w.RunGeneration, w.SpecGeneration, w.Incarnation.GetIndex()
+	u.incarnation = w.Incarnation.GetIndex()
+	u.runGeneration = w.RunGeneration
+	u.specGeneration = w.SpecGeneration
 	u.setStatus(logv1.Phase_PHASE_STARTING, "Starting", fmt.Sprintf("attempt %d", u.attempt))
 	if u.needsRestore() {
 		u.setStatus(logv1.Phase_PHASE_STARTING, "Restoring", fmt.Sprintf("attempt %d, from the snapshot %s", u.attempt, w.Restore.Name))
@@ -542,7 +574,8 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	a := u.blockingAction(c, Start)
 	a.Assignment = withVolumesOfSpec(w)
 	a.Instance = u.instanceFor(u.attempt)
-	a.Restarts, a.AwaitClient = u.restarts, isFirst && awaitsClient(w)
+	a.AwaitClient = isFirst && awaitsClient(w)
+	a.Restarts = u.restarts
 	if u.needsRestore() {
 		a.Restore = w.Restore
 	}
@@ -566,7 +599,12 @@ func (u *Unit) fallbackSpec() *logv1.Generation {
 func (u *Unit) fallbackAssignment() *logv1.Assignment {
 	a := logv1.Clone(u.Want)
 	f := a.Fallback
-	a.Spec, a.SpecGeneration, a.Pins, a.Runner, a.Fallback, a.Fresh = f.Spec, f.SpecGeneration, f.Pins, f.Runner, nil, false
+	a.Spec = f.Spec
+	a.SpecGeneration = f.SpecGeneration
+	a.Pins = f.Pins
+	a.Runner = f.Runner
+	a.Fallback = nil
+	a.Fresh = false
 	if u.incarnation == a.Incarnation.GetIndex() && u.runGeneration != 0 {
 		a.RunGeneration = u.runGeneration
 	}
@@ -603,6 +641,7 @@ func (u *Unit) newAction(c Context, v Verb) *Action {
 // blockingAction returns an action, and marks the unit as busy until Finish gets the result.
 func (u *Unit) blockingAction(c Context, v Verb) *Action {
 	a := u.newAction(c, v)
-	u.pendingVerb, u.pendingID = v, a.ID
+	u.pendingVerb = v
+	u.pendingID = a.ID
 	return a
 }

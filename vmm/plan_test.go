@@ -413,7 +413,8 @@ func TestBuildThatReplacesCancelledOneCounts(t *testing.T) {
 // The next daemon begins with attempt 1, so it may start the instance that this order would have declared dead.
 func TestCancelledBuildNamesNoAttemptOfEarlierIncarnation(t *testing.T) {
 	r := newRig(t)
-	r.attempt, r.incarnation = 1, r.Want.Incarnation.Index-1
+	r.attempt = 1
+	r.incarnation = r.Want.Incarnation.Index - 1
 	r.wantOrders(Build)
 	r.stopVM()
 	wantEqual(t, r.wantOrders(Kill).Instance, instanceOf(0))
@@ -476,7 +477,8 @@ func (r *rig) updateWithFallback() {
 	w.Fallback = &logv1.Generation{
 		SpecGeneration: w.SpecGeneration, Spec: w.Spec, Pins: &logv1.Pins{Nixpkgs: "old"}, Runner: &logv1.Runner{StorePath: "/old"},
 	}
-	w.Spec, w.Fresh = &blixardv1.VMSpec{Vcpus: 2, RestartPolicy: w.Spec.RestartPolicy}, true
+	w.Spec = &blixardv1.VMSpec{Vcpus: 2, RestartPolicy: w.Spec.RestartPolicy}
+	w.Fresh = true
 	r.updateSpec()
 }
 
@@ -486,7 +488,8 @@ func TestFallbackRunsUntilNewSpecIsBuilt(t *testing.T) {
 	r.updateWithFallback()
 	r.restartVM()
 	want := newRig(t).Want
-	want.Pins, want.Runner = r.Want.Fallback.Pins, r.Want.Fallback.Runner
+	want.Pins = r.Want.Fallback.Pins
+	want.Runner = r.Want.Fallback.Runner
 	wantEqual(t, r.wantOrders(Build, Start).Assignment, want)
 	r.bootGuest()
 	r.endGuest(crash)
@@ -537,7 +540,8 @@ func TestFallbackStartsOncePerRequest(t *testing.T) {
 	r.Want.Spec.RestartPolicy = restartNever
 	r.endGuest(crash)
 	for range 2 {
-		if r.restartVM(); r.Want.Fallback == nil {
+		r.restartVM()
+		if r.Want.Fallback == nil {
 			r.updateWithFallback()
 		}
 		r.updateSpec()
@@ -591,7 +595,8 @@ func TestPauseAndResumeAreRepeatedUntilReported(t *testing.T) {
 	r.finishOrder(Pause, "")
 	r.wantOrders()
 	r.wantStatus(running, "Running", "")
-	r.report.Paused, r.Want.Paused = true, false
+	r.report.Paused = true
+	r.Want.Paused = false
 	r.wantOrders(Resume)
 	r.wantStatus(paused, "Resuming", "")
 	r.finishOrder(Resume, "no socket")
@@ -633,7 +638,8 @@ func TestResumeErrorEndsWhenGuestRuns(t *testing.T) {
 
 func TestFullDiskIsNotPauseByUser(t *testing.T) {
 	r := runningRig(t)
-	r.report.Paused, r.report.DiskFull = true, true
+	r.report.Paused = true
+	r.report.DiskFull = true
 	r.wantNoMoreOrders()
 	r.wantStatus(paused, DiskFull, "is full")
 	r.Want.Paused = true
@@ -652,7 +658,8 @@ func TestRebindReportsLooserLeaseUntilConfirmed(t *testing.T) {
 	} {
 		r := adoptedRig(t)
 		r.leases[shorter.ms] = never
-		r.report.Lease, r.report.LeaseMs = c.from.class, c.from.ms
+		r.report.Lease = c.from.class
+		r.report.LeaseMs = c.from.ms
 		r.assignLease(c.to)
 		r.wantOrders(Rebind)
 		r.wantLease(c.meanwhile)
@@ -660,7 +667,8 @@ func TestRebindReportsLooserLeaseUntilConfirmed(t *testing.T) {
 		r.wantLease(c.meanwhile)
 		r.wantOrdersAfter(second, Rebind)
 		r.finishOrder(Rebind, "")
-		r.report.Lease, r.report.LeaseMs = c.to.class, c.to.ms
+		r.report.Lease = c.to.class
+		r.report.LeaseMs = c.to.ms
 		r.wantNoMoreOrders()
 		r.wantLease(c.to)
 	}
@@ -719,7 +727,9 @@ func TestNewEpochRebindsOnceHostHasLease(t *testing.T) {
 func TestVMWithoutLeaseIgnoresEpoch(t *testing.T) {
 	r := adoptedRig(t)
 	r.assignLease(noLease)
-	r.report.Lease, r.report.LeaseMs, r.report.Epoch = noLease.class, 0, 0
+	r.report.Lease = noLease.class
+	r.report.LeaseMs = 0
+	r.report.Epoch = 0
 	r.wantNoMoreOrders()
 }
 
@@ -793,7 +803,9 @@ func TestRemoveUnlessRunKeepsVMThatMayHaveRun(t *testing.T) {
 		r := adoptedRig(t)
 		r.deleteVM()
 		r.Want.UnlessRun = true
-		r.report.Liveness, r.report.NeverRun, r.report.Ready = c.report.Liveness, c.report.NeverRun, false
+		r.report.Liveness = c.report.Liveness
+		r.report.NeverRun = c.report.NeverRun
+		r.report.Ready = false
 		r.wantOrders(c.orders...)
 		wantEqual(t, r.Observation().NeverRun, c.orders != nil)
 	}

@@ -130,10 +130,16 @@ func (r *rig) stopVM()     { r.Want.Run = false }
 func (r *rig) unassignVM() { r.Want = nil }
 func (r *rig) replaceVM()  { r.Want.Incarnation = &logv1.Incarnation{Generation: 3, Index: 77} }
 func (r *rig) deleteVM()   { r.Want.Remove = true }
-func (r *rig) restartVM()  { r.Want.Run, r.Want.RunGeneration = true, r.Want.RunGeneration+1 }
+func (r *rig) restartVM() {
+	r.Want.RunGeneration = r.Want.RunGeneration + 1
+	r.Want.Run = true
+}
 func (r *rig) updateSpec() { r.Want.SpecGeneration++ }
 
-func (r *rig) assignLease(l leaseBound) { r.Want.Lease, r.Want.LeaseMs = l.class, l.ms }
+func (r *rig) assignLease(l leaseBound) {
+	r.Want.Lease = l.class
+	r.Want.LeaseMs = l.ms
+}
 
 func (r *rig) deliverReport() {
 	if !reflect.DeepEqual(r.report, r.Seen) {
@@ -145,7 +151,8 @@ func (r *rig) finishOrder(v Verb, err string) { r.finishWith(v, Done{Err: err}) 
 
 func (r *rig) finishWith(v Verb, d Done) {
 	r.deliverReport()
-	d.Action, d.UID = r.last[v].ID, r.UID
+	d.Action = r.last[v].ID
+	d.UID = r.UID
 	r.Finish(r.now, d)
 }
 
@@ -164,7 +171,7 @@ func (r *rig) wantOrders(want ...Verb) (last *Action) {
 		if a == nil {
 			break
 		}
-		if a.ID != r.lastID || a.Host != r.host || a.Instance.UID != r.UID || a.Verb != Start && a.Assignment != r.Want {
+		if a.ID != r.lastID || a.Host != r.host || a.Instance.UID != r.UID || (a.Verb != Start && a.Assignment != r.Want) {
 			r.t.Fatalf("incomplete action %+v", a)
 		}
 		if a.Verb != Start && a.Verb != Receive && r.report.Liveness != Absent && a.Instance != r.report.Instance {
@@ -176,7 +183,9 @@ func (r *rig) wantOrders(want ...Verb) (last *Action) {
 		if o := r.Observation(); a.Verb == Build && r.report.Liveness != Alive && r.Want.Fallback == nil && o.Reason != "Building" {
 			r.t.Fatalf("the status during a Build is %v", o)
 		}
-		got, last, r.last[a.Verb] = append(got, a.Verb), a, a
+		got = append(got, a.Verb)
+		last = a
+		r.last[a.Verb] = a
 	}
 	if !slices.Equal(got, want) || r.Due() <= r.now {
 		r.t.Fatalf("orders %v, want %v; due in %d ns; status %v", got, want, r.Due()-r.now, r.Observation())
@@ -204,7 +213,8 @@ func (r *rig) wantNoMoreOrders() {
 func (r *rig) wantOrdersAfter(d int64, want ...Verb) *Action {
 	r.t.Helper()
 	r.wantNoOrdersFor(d - 1)
-	if r.now++; r.Due() != r.now {
+	r.now++
+	if r.Due() != r.now {
 		r.t.Fatalf("the unit is due %d ns too late", r.Due()-r.now)
 	}
 	return r.wantOrders(want...)
@@ -219,7 +229,7 @@ func (r *rig) wantBackoff(failures uint32, want ...Verb) *Action {
 // wantStatus requires a message that contains part. An empty part requires an empty message.
 func (r *rig) wantStatus(phase logv1.Phase, reason, part string) {
 	r.t.Helper()
-	if o := r.Observation(); o.Phase != phase || o.Reason != reason || !strings.Contains(o.Message, part) || part == "" && o.Message != "" {
+	if o := r.Observation(); o.Phase != phase || o.Reason != reason || !strings.Contains(o.Message, part) || (part == "" && o.Message != "") {
 		r.t.Fatalf("status %v %s %q, want %v %s %q", o.Phase, o.Reason, o.Message, phase, reason, part)
 	}
 }

@@ -27,7 +27,8 @@ func (r Runners) ForGeneration(generation uint32) string {
 // WithBuilt returns r with path as the newest build, for a spec generation.
 func (r Runners) WithBuilt(path string, generation uint32) Runners {
 	if path != r.Current {
-		r.Previous, r.Current = r.Current, path
+		r.Previous = r.Current
+		r.Current = path
 	}
 	r.Generation = generation
 	return r

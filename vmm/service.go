@@ -64,7 +64,8 @@ func (u *Unit) isReplica() bool { return u.Want.GetSpec().GetService() != "" }
 
 // replicaState returns Observation.replica.
 func (u *Unit) replicaState() logv1.ReplicaState {
-	r, unchecked := &u.replica, u.healthCheck() == nil
+	r := &u.replica
+	unchecked := u.healthCheck() == nil
 	switch {
 	case !u.isReplica() || !u.isCurrent() || u.Seen.Liveness != Alive && !u.isHandedOver():
 		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
@@ -85,7 +86,8 @@ func (u *Unit) replicaState() logv1.ReplicaState {
 // planReplica inspects a replica that is to keep running, until it listens.
 func (u *Unit) planReplica(now int64, c Context) *Action {
 	r := &u.replica
-	if r.check = u.healthCheck(); !u.isReplica() || !u.Seen.Ready || u.Seen.Paused {
+	r.check = u.healthCheck()
+	if !u.isReplica() || !u.Seen.Ready || u.Seen.Paused {
 		return nil
 	}
 	wait := int64(listenWait)
@@ -109,7 +111,8 @@ func (u *Unit) isBooting() bool { return u.Seen.Boot.GetState() == logv1.BootSta
 
 func (u *Unit) isBootOverdue(now int64) bool {
 	r := &u.replica
-	if r.bootingSince = cmp.Or(r.bootingSince, now); !u.isBooting() {
+	r.bootingSince = cmp.Or(r.bootingSince, now)
+	if !u.isBooting() {
 		r.bootingSince = 0
 	}
 	return u.isBooting() && !u.waitsUntil(now, r.bootingSince+bootOverdueAfter)
@@ -128,13 +131,16 @@ func (u *Unit) planInspect(now int64, c Context) *Action {
 	}
 	a := u.newAction(c, Probe)
 	a.Inspect = true
-	u.replica.inspectID, u.replica.nextInspectAt = a.ID, now+probeLost
+	u.replica.inspectID = a.ID
+	u.replica.nextInspectAt = now + probeLost
 	return a
 }
 
 func (u *Unit) finishInspect(now int64, d Done) {
 	r := &u.replica
-	if r.inspectID, r.nextInspectAt = 0, now+inspectInterval; r.begunAt == 0 && r.upAt != 0 && now-r.upAt > publishedListenWait {
+	r.inspectID = 0
+	r.nextInspectAt = now + inspectInterval
+	if r.begunAt == 0 && r.upAt != 0 && now-r.upAt > publishedListenWait {
 		r.nextInspectAt = now + slowInspectInterval
 	}
 	failed := d.Err != ""
@@ -142,7 +148,8 @@ func (u *Unit) finishInspect(now int64, d Done) {
 		return
 	}
 	r.idle = r.confirmedAt != 0 && d.Sockets.Connections == 0 && (!failed || now-r.confirmedAt >= shortWithdrawal)
-	if r.mayListen = len(d.Sockets.Listening) > 0 || failed && !u.isBooting(); u.isBooting() {
+	r.mayListen = len(d.Sockets.Listening) > 0 || failed && !u.isBooting()
+	if u.isBooting() {
 		return
 	}
 	published := publishedPorts(u.Want.GetSpec())
@@ -167,7 +174,8 @@ func (u *Unit) planWithdrawal(now int64, c Context) (_ *Action, waits bool) {
 	if c.ShutdownAt != 0 {
 		limit = min(limit, shortWithdrawal)
 	}
-	switch r.begunAt = cmp.Or(r.begunAt, now); {
+	r.begunAt = cmp.Or(r.begunAt, now)
+	switch {
 	case r.idle || !u.waitsUntil(now, r.begunAt+limit):
 		return nil, false
 	case u.isMigratingOut() && u.Want.Migration == nil && !u.isBusy():
@@ -186,6 +194,9 @@ func (u *Unit) AwaitsWithdrawal() bool {
 // ConfirmWithdrawal records that no host leads new connections to the VM. The leader was asked at askedAt.
 func (u *Unit) ConfirmWithdrawal(now, askedAt int64) {
 	if r := &u.replica; u.AwaitsWithdrawal() && askedAt >= r.begunAt {
-		r.confirmedAt, r.inspectID, r.nextInspectAt = now, 0, now+inspectInterval // a handshake may still be on its way
+		// a handshake may still be on its way
+		r.confirmedAt = now
+		r.inspectID = 0
+		r.nextInspectAt = now + inspectInterval
 	}
 }

@@ -10,7 +10,9 @@ import (
 // replicaRig returns a running replica whose first inspection is pending.
 func replicaRig(t *testing.T, ports ...*blixardv1.PortForward) *rig {
 	r := runningRig(t)
-	r.Want.Spec.Service, r.Want.Spec.Interfaces, r.Want.Interfaces = "web", []*blixardv1.Interface{{Ports: ports}}, []*logv1.InterfaceConfig{{}}
+	r.Want.Spec.Service = "web"
+	r.Want.Spec.Interfaces = []*blixardv1.Interface{{Ports: ports}}
+	r.Want.Interfaces = []*logv1.InterfaceConfig{{}}
 	r.wantOrders(Probe)
 	return r
 }
@@ -121,7 +123,8 @@ func TestReplicaIsWithdrawnAlthoughSnapshotHasPausedIt(t *testing.T) {
 func TestStopIsCompletedAfterItsRestartIsSuperseded(t *testing.T) {
 	for _, policy := range []blixardv1.RestartPolicy{blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS, blixardv1.RestartPolicy_RESTART_POLICY_NEVER} {
 		r := runningRig(t)
-		r.Want.Spec.RestartPolicy, r.Want.RestartWhenBuilt = policy, true
+		r.Want.Spec.RestartPolicy = policy
+		r.Want.RestartWhenBuilt = true
 		r.updateSpec()
 		r.wantOrders(Build)
 		r.finishOrder(Build, "")

@@ -11,7 +11,8 @@ func (c Context) forbidsStarts() bool {
 // ShutDown replaces Plan on a host that shuts down before it has received its assignments. ShutDown
 // stops the guest, and does nothing else.
 func (u *Unit) ShutDown(now int64, c Context) *Action {
-	u.due, u.starved = never, false
+	u.due = never
+	u.starved = false
 	u.recordExit(now)
 	var a *Action
 	switch {

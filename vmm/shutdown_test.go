@@ -23,7 +23,8 @@ func TestShutdownStopsGuestAndKeepsItsRun(t *testing.T) {
 		r.wantNoMoreOrders()
 		r.wantStatus(pending, HostShutdown, part)
 		wantEqual(t, r.MayHaveProcess() || r.Observation().Finished, false)
-		r.shutdownAt, r.held = 0, true
+		r.shutdownAt = 0
+		r.held = true
 		r.wantNoMoreOrders()
 		r.held = false
 		r.wantOrders(Start)
@@ -42,8 +43,10 @@ func TestVMStartsAfterRebootUnderAnyPolicy(t *testing.T) {
 
 func TestShutdownWithoutAssignmentUsesRecordedGrace(t *testing.T) {
 	r := adoptedRig(t)
-	r.Want, r.report.StopGraceMs = nil, 3000
-	r.plan, r.shutdownAt = r.ShutDown, r.now
+	r.Want = nil
+	r.report.StopGraceMs = 3000
+	r.plan = r.ShutDown
+	r.shutdownAt = r.now
 	r.wantOrders(Stop)
 	r.wantOrdersAfter(3*second, Kill)
 	r.endGuest(crash)
@@ -73,9 +76,12 @@ func TestShutdownInterruptsSnapshot(t *testing.T) {
 func TestShutdownWaitsForSwitchOfLoadedGuest(t *testing.T) {
 	for incoming, wait := range map[Incoming]int64{Listening: 0, Loaded: grace} {
 		r := adoptedRig(t)
-		r.Want.Run, r.Want.Migration = false, &logv1.MigrationOrder{Id: 41, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET}
-		r.report.Ready, r.report.Incoming = false, incoming
-		if r.shutdownAt = r.now; wait > 0 {
+		r.Want.Run = false
+		r.Want.Migration = &logv1.MigrationOrder{Id: 41, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET}
+		r.report.Ready = false
+		r.report.Incoming = incoming
+		r.shutdownAt = r.now
+		if wait > 0 {
 			r.wantOrdersAfter(wait, Kill)
 		} else {
 			r.wantOrders(Kill)

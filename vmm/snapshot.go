@@ -59,7 +59,8 @@ func (u *Unit) planSnapshot(c Context) *Action {
 			u.health.probeID = 0 // a pending probe could fail because of the pause
 			u.replica.snapshotResumes = !u.Seen.Paused || !u.Want.Paused
 			a := u.blockingAction(c, Snapshot)
-			a.Snapshot, u.pendingSnapshot = o.Uid, o.Uid
+			a.Snapshot = o.Uid
+			u.pendingSnapshot = o.Uid
 			return a
 		}
 	}
@@ -70,7 +71,8 @@ func (u *Unit) planSnapshot(c Context) *Action {
 func (u *Unit) finishSnapshot(d Done) {
 	r := &logv1.SnapshotResult{Uid: u.pendingSnapshot, Image: d.Image}
 	if d.Err != "" {
-		r.Image, r.Message = nil, sanitizeMessage(d.Err)
+		r.Message = sanitizeMessage(d.Err)
+		r.Image = nil
 	}
 	u.recordSnapshot(r)
 }

@@ -31,7 +31,9 @@ func TestKeepListWants(t *testing.T) {
 		"7-800": {false, false},
 		"9-701": {true, false}, // ordered after the list
 	} {
-		if wants, unknown := list.Wants(uid), list.Unknown(uid); wants != want.wants || unknown != want.unknown {
+		wants := list.Wants(uid)
+		unknown := list.Unknown(uid)
+		if wants != want.wants || unknown != want.unknown {
 			t.Errorf("%s: wanted %t, unknown %t", uid, wants, unknown)
 		}
 	}
@@ -45,7 +47,8 @@ func (r *rig) requestSnapshots(uids ...string) {
 }
 
 func TestEachSnapshotGetsOneResultInOrder(t *testing.T) {
-	r, image := adoptedRig(t), &logv1.SnapshotImage{SizeBytes: 99}
+	r := adoptedRig(t)
+	image := &logv1.SnapshotImage{SizeBytes: 99}
 	r.requestSnapshots("3-60", "3-61", "3-62")
 	r.report.Ready = false
 	r.wantOrders()

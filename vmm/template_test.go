@@ -26,7 +26,8 @@ func TestOnlyPlainStartsOfContainerImagesUseTemplates(t *testing.T) {
 	} {
 		s := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Program: &blixardv1.Program{}}}}
 		a := Action{Verb: Start, Assignment: &logv1.Assignment{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Spec: s}}
-		if change(&a, s); SuitsTemplate(a) != (name == "") {
+		change(&a, s)
+		if SuitsTemplate(a) != (name == "") {
 			t.Errorf("%q: Suits is %t", name, SuitsTemplate(a))
 		}
 	}

@@ -187,7 +187,10 @@ func (u *Unit) Observe(now int64, r Report) {
 		u.attempt = max(u.attempt, r.Instance.Attempt)
 		u.runGeneration = max(u.runGeneration, r.RunGeneration)
 		if r.Instance.Attempt >= u.attempt {
-			u.reportDeadline, u.incarnation, u.specGeneration, u.restarts = 0, r.Instance.Index, r.SpecGeneration, r.Restarts
+			u.reportDeadline = 0
+			u.incarnation = r.Instance.Index
+			u.specGeneration = r.SpecGeneration
+			u.restarts = r.Restarts
 		}
 	}
 	if r.Liveness != Alive && u.pendingVerb == 0 && u.reportDeadline == 0 {
@@ -230,17 +233,23 @@ func (u *Unit) Finish(now int64, d Done) {
 	if d.Action != u.pendingID || u.pendingVerb == 0 {
 		return
 	}
-	verb, cancelled := u.pendingVerb, u.startCancelledAt != 0
-	u.pendingVerb, u.pendingID, u.startCancelledAt = 0, 0, 0
+	verb := u.pendingVerb
+	cancelled := u.startCancelledAt != 0
+	u.pendingVerb = 0
+	u.pendingID = 0
+	u.startCancelledAt = 0
 	switch {
 	case verb == Snapshot:
 		u.finishSnapshot(d)
 	case verb == Rebind:
-		if u.lease.rebindFailed = d.Err != ""; !u.lease.rebindFailed {
+		u.lease.rebindFailed = d.Err != ""
+		if !u.lease.rebindFailed {
 			u.lease.ordered = u.lease.rebind
 		}
 	case verb == Pause || verb == Resume:
-		if u.pause.reason, u.pause.message = "", ""; d.Err != "" {
+		u.pause.reason = ""
+		u.pause.message = ""
+		if d.Err != "" {
 			u.pause.reason, u.pause.message = verb.String()+"Failed", sanitizeMessage(d.Err)
 		}
 	case verb == Balloon:
@@ -257,7 +266,9 @@ func (u *Unit) Finish(now int64, d Done) {
 		if u.Seen.Liveness != Absent && u.Seen.Instance.Attempt >= u.attempt {
 			return // the attempt was reported, so a report will show its exit
 		}
-		u.exitedAttempt, u.exitOrdered, u.exitForced = u.attempt, cancelled, false
+		u.exitedAttempt = u.attempt
+		u.exitOrdered = cancelled
+		u.exitForced = false
 		u.lastExit = &Exit{Code: 1, Reason: "StartFailed", Message: d.Err}
 		if cancelled {
 			return
@@ -277,14 +288,16 @@ func (u *Unit) Finish(now int64, d Done) {
 // running or can be started.
 func (u *Unit) finishBuild(now int64, d Done) {
 	cancelled := u.build.cancelled
-	u.build.id, u.build.cancelled = 0, false
+	u.build.id = 0
+	u.build.cancelled = false
 	switch {
 	case cancelled:
 		if u.Seen.Liveness != Alive {
 			u.setStatus(logv1.Phase_PHASE_PENDING, "Cancelled", "the build or download was cancelled")
 		}
 	case d.Err == "":
-		u.build.builtSpec, u.build.runner = u.build.spec, d.Runner
+		u.build.builtSpec = u.build.spec
+		u.build.runner = d.Runner
 		u.build.failed = failedBuilds{}
 	case u.Seen.Liveness == Alive || u.fallbackSpec() != nil:
 		u.build.failed.count++
@@ -310,7 +323,9 @@ func (u *Unit) failWithBackoff(now int64, reason, message string) {
 }
 
 func (u *Unit) setStatus(phase logv1.Phase, reason, message string) {
-	u.status.phase, u.status.reason, u.status.message = phase, reason, sanitizeMessage(message)
+	u.status.message = sanitizeMessage(message)
+	u.status.phase = phase
+	u.status.reason = reason
 }
 
 // maxMessageLen limits a message in bytes, because messages are replicated.
@@ -423,14 +438,18 @@ func (u *Unit) Observation() *logv1.Observation {
 		o.SpecGeneration = u.Seen.SpecGeneration
 	}
 	if u.Seen.Liveness == Alive {
-		o.BootedMemoryMib, o.MemoryMib, o.MemoryMessage = u.Seen.BootMiB, u.Seen.MemoryMiB, u.balloon.message
-		o.FromTemplate, o.Boot = u.Seen.FromTemplate, u.Seen.Boot
+		o.BootedMemoryMib = u.Seen.BootMiB
+		o.MemoryMib = u.Seen.MemoryMiB
+		o.MemoryMessage = u.balloon.message
+		o.FromTemplate = u.Seen.FromTemplate
+		o.Boot = u.Seen.Boot
 	} else if u.finished || u.Seen.HandedOver != 0 { // a finished guest may never have booted, and a target continues from this report
 		o.Boot = u.Seen.Boot
 	}
 	switch {
 	case u.build.builtSpec == u.assignedSpec():
-		o.BuiltGeneration, o.Runner = u.build.builtSpec.generation, u.build.runner
+		o.BuiltGeneration = u.build.builtSpec.generation
+		o.Runner = u.build.runner
 	case o.SpecGeneration == u.Want.GetSpecGeneration():
 		o.BuiltGeneration = o.SpecGeneration // a spec that has run was built
 	}

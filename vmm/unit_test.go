@@ -18,7 +18,8 @@ func TestObservationSanitizesBuildError(t *testing.T) {
 		text + "yz":      text + "y",
 		text + "ä":       text + "?", // the limit is within the character
 	} {
-		first, update := newRig(t), runningRig(t)
+		first := newRig(t)
+		update := runningRig(t)
 		for _, r := range []*rig{first, update} {
 			r.updateSpec()
 			r.wantOrders(Build)
@@ -48,15 +49,24 @@ func TestObservationDescribesInstance(t *testing.T) {
 	want.BuiltGeneration = 0
 	wantEqual(t, r.Observation(), want)
 
-	want.BuiltGeneration, want.Runner = 21, &logv1.Runner{StorePath: "/new"}
+	want.BuiltGeneration = 21
+	want.Runner = &logv1.Runner{StorePath: "/new"}
 	r.finishWith(Build, Done{Runner: want.Runner})
 	wantEqual(t, r.Observation(), want)
 
-	r.report.Liveness, r.report.Exit = Down, crash
+	r.report.Liveness = Down
+	r.report.Exit = crash
 	r.wantBackoff(1, Start) // the spec generation stays until the new attempt is reported
-	want.Attempt, want.Phase, want.Reason, want.Message, want.ExitCode, want.Failures = 5, starting, "Starting", "attempt 5", 139, 1
+	want.Attempt = 5
+	want.Phase = starting
+	want.Reason = "Starting"
+	want.Message = "attempt 5"
+	want.ExitCode = 139
+	want.Failures = 1
 	want.LastFailure = &logv1.Failure{Attempt: 4, Reason: crash.Reason, Message: crash.Message, ExitCode: 139}
-	want.BootedMemoryMib, want.MemoryMib, want.FromTemplate = 0, 0, false
+	want.BootedMemoryMib = 0
+	want.MemoryMib = 0
+	want.FromTemplate = false
 	wantEqual(t, r.Observation(), want)
 
 	r.replaceVM()
@@ -141,7 +151,8 @@ func TestUnexpectedResultIsIgnored(t *testing.T) {
 func TestOrderedStartCountsUntilInstanceIsGone(t *testing.T) {
 	for _, verb := range []Verb{Start, Receive} {
 		r := newRig(t)
-		if r.assignLease(longLease); verb == Receive {
+		r.assignLease(longLease)
+		if verb == Receive {
 			r.assignTarget()
 		}
 		r.wantOrders(Build)
@@ -162,7 +173,8 @@ func TestOrderedStartCountsUntilInstanceIsGone(t *testing.T) {
 
 func TestUnknownLeaseIsReportedAsNone(t *testing.T) {
 	r := adoptedRig(t)
-	r.report.Lease, r.report.LeaseMs = 0, 0
+	r.report.Lease = 0
+	r.report.LeaseMs = 0
 	r.deliverReport()
 	r.wantLease(noLease)
 }
@@ -180,7 +192,9 @@ func TestBackoffDoublesWithJitterOfOneTenth(t *testing.T) {
 		for i := range 500 {
 			delays = append(delays, backoffDelay(fmt.Sprint("2-", i), failures)/seconds)
 		}
-		if low, high := slices.Min(delays), slices.Max(delays); low < 900*milli || low > 905*milli || high < 1095*milli || high >= 1100*milli {
+		low := slices.Min(delays)
+		high := slices.Max(delays)
+		if low < 900*milli || low > 905*milli || high < 1095*milli || high >= 1100*milli {
 			t.Errorf("after %d failures, delays are %d to %d ns for each of %d s", failures, low, high, seconds)
 		}
 	}

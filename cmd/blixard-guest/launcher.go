@@ -42,7 +42,9 @@ type launch struct {
 
 // startLauncher starts a command through the launcher, and returns when the program runs.
 func startLauncher(cmd *exec.Cmd, l launch) error {
-	l.Path, l.User, l.Terminal = cmd.Path, cmd.SysProcAttr.Credential, cmd.SysProcAttr.Setctty
+	l.Path = cmd.Path
+	l.User = cmd.SysProcAttr.Credential
+	l.Terminal = cmd.SysProcAttr.Setctty
 	order, err := json.Marshal(l)
 	if err != nil {
 		return err
@@ -52,8 +54,11 @@ func startLauncher(cmd *exec.Cmd, l launch) error {
 		return err
 	}
 	defer failures.Close()
-	cmd.Path, cmd.Args, cmd.Env = container.AgentPath, append([]string{launcherName}, cmd.Args...), append(cmd.Env, launchVariable+"="+string(order))
-	cmd.SysProcAttr.Credential, cmd.ExtraFiles = nil, []*os.File{w}
+	cmd.Path = container.AgentPath
+	cmd.Args = append([]string{launcherName}, cmd.Args...)
+	cmd.Env = append(cmd.Env, launchVariable+"="+string(order))
+	cmd.SysProcAttr.Credential = nil
+	cmd.ExtraFiles = []*os.File{w}
 	if err := cmp.Or(cmd.Start(), w.Close()); err != nil {
 		return err
 	}
@@ -183,7 +188,8 @@ func becomeUser(u *syscall.Credential) error {
 func runInit(l launch) (failedStep string, err error) {
 	signals := make(chan os.Signal, 64)
 	signal.Notify(signals)
-	l.First, l.Init = false, false
+	l.First = false
+	l.Init = false
 	order, _ := json.Marshal(l) // it was JSON before
 	child, err := syscall.ForkExec(container.AgentPath, append([]string{launcherName}, os.Args[1:]...), &syscall.ProcAttr{
 		Env: append(os.Environ(), launchVariable+"="+string(order)), Files: []uintptr{0, 1, 2, failureFile},

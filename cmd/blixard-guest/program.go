@@ -74,20 +74,25 @@ func (g *guest) runProgram(p boot.Params, c *container.Config, pressed <-chan pi
 	}()
 	_, netErr := g.interfaces.Configure(p.Nets.List())
 	pid1.MarkTime("network configured")
-	log, err := g.log, g.err
+	log := g.log
+	err := g.err
 	if err == nil {
 		_, err = c.Enter(g.system, p, func(err error) { fmt.Fprintf(abi.LogWriter{To: log, Stderr: true}, "blixard: warning: %v\n", err) })
 	}
 	pid1.MarkTime("image mounted")
 
-	ns, program := &namespace{ready: make(chan struct{}), options: c.Options, standby: g.standby}, agent.NewMain(log)
+	ns := &namespace{ready: make(chan struct{}), options: c.Options, standby: g.standby}
+	program := agent.NewMain(log)
 	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname}, c.Env...), Dir: c.Dir, User: c.User, Groups: c.Groups}
 	if c.RunsSystemd() {
 		command.Env = append([]string{"container=blixard"}, command.Env...) // systemd before version 248 ignores /.dockerenv
 	}
 	secrets := newSecrets(c)
 	s := g.server
-	s.Defaults, s.Start, s.Main, s.Stop = command, ns.startInside, program, stop.setGrace
+	s.Defaults = command
+	s.Start = ns.startInside
+	s.Main = program
+	s.Stop = stop.setGrace
 	s.Restored, s.Freezer, s.Secrets, s.SecretEnv = refresher(c, &g.interfaces), pid1.FileSystems{Hidden: c.WritableLayer()}, secrets.receive, secrets.variables
 	close(s.Ready)
 	program.KeepInput = c.KeepInput

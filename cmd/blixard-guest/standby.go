@@ -33,11 +33,13 @@ func startStandby() (*standby, error) {
 	if err != nil {
 		return nil, err
 	}
-	s, other := &standby{socket: os.NewFile(uintptr(pair[0]), "launcher")}, os.NewFile(uintptr(pair[1]), "agent")
+	s := &standby{socket: os.NewFile(uintptr(pair[0]), "launcher")}
+	other := os.NewFile(uintptr(pair[1]), "agent")
 	s.process, err = os.StartProcess("/init", []string{launcherName}, &os.ProcAttr{
 		Env: []string{}, Files: []*os.File{os.Stdin, os.Stdout, os.Stderr, other}, Sys: &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWPID},
 	})
-	if other.Close(); err != nil {
+	other.Close()
+	if err != nil {
 		return nil, err
 	}
 	if _, err := s.socket.Read(make([]byte, 1)); err != nil {
@@ -51,7 +53,9 @@ func startStandby() (*standby, error) {
 // launch is startLauncher for the launcher that waits.
 func (s *standby) launch(cmd *exec.Cmd, l launch) error {
 	defer s.socket.Close()
-	l.Path, l.User, l.Terminal = cmd.Path, cmd.SysProcAttr.Credential, cmd.SysProcAttr.Setctty
+	l.Path = cmd.Path
+	l.User = cmd.SysProcAttr.Credential
+	l.Terminal = cmd.SysProcAttr.Setctty
 	root, err := unix.Open("/", unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -99,7 +103,8 @@ func awaitOrder() (l launch, argv, env []string, err error) {
 		err = unix.IoctlSetInt(0, unix.TIOCSCTTY, 1)
 	}
 	count, _ := strconv.Atoi(words[2])
-	argv, env = words[3:3+count], words[3+count:]
+	argv = words[3 : 3+count]
+	env = words[3+count:]
 	if err == nil && l.Init { // the launcher stays, so it needs its name and arguments
 		_, _ = unix.FcntlInt(failureFile, unix.F_SETFD, 0)
 		err = syscall.Exec(container.AgentPath, append([]string{initName}, argv...), append(env, launchVariable+"="+words[0]))

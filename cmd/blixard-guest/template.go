@@ -33,7 +33,8 @@ func (g *guest) awaitIdentity(out *pid1.Console) (id container.Identity) {
 	runtime.GC()
 
 	var once sync.Once
-	failure, done := g.err, make(chan struct{})
+	failure := g.err
+	done := make(chan struct{})
 	g.server.Identity = func(text []byte, r agent.Restored) error {
 		if text == nil {
 			return g.err

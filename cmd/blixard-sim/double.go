@@ -32,8 +32,11 @@ func doubleCommand(args []string) int {
 	if f.Parse(args) != nil {
 		return 2
 	}
-	start, shown := time.Now(), time.Now()
-	results, ends, stop := make(chan sim.Result), make(chan error, 2), make(chan struct{})
+	start := time.Now()
+	shown := time.Now()
+	results := make(chan sim.Result)
+	ends := make(chan error, 2)
+	stop := make(chan struct{})
 	for _, p := range []pool{
 		{which: *which, seeds: *seeds, jobs: 1, env: []string{"GOMAXPROCS=1"}},
 		{which: *which, seeds: *seeds, jobs: 1, env: secondEnv, program: *program},
@@ -131,7 +134,8 @@ func findDivergence(w worldSelector, r sim.Result, program string) string {
 	}
 	var marks [2][]world.Mark
 	for i, y := range ways {
-		if marks[i], err = sim.ReadMarks(bytes.NewReader(run(y, "marks"))); err != nil {
+		marks[i], err = sim.ReadMarks(bytes.NewReader(run(y, "marks")))
+		if err != nil {
 			return err.Error()
 		}
 	}

@@ -40,10 +40,12 @@ func enumerateCommand(args []string) int {
 			report.WriteFailure(r, os.Stdout, gitCommit())
 			return 1
 		}
-		ran, broken := 0, 0
+		ran := 0
+		broken := 0
 		p := pool{which: worldSelector{mutant: *mutant}, seeds: uint64(len(points)), jobs: *jobs, flags: []string{fmt.Sprintf("-story=%s/%d", name, *seed)}}
 		err := p.forEachResult(func(r sim.Result) bool {
-			if ran++; r.Failure != nil {
+			ran++
+			if r.Failure != nil {
 				broken++
 				fmt.Printf("BROKEN: %s: %s\n  %s\n", r.Failure.Promise, strings.Join(r.Injected, ", "), r.Failure.Text)
 			}

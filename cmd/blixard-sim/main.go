@@ -101,7 +101,8 @@ func parseFlags(f *flag.FlagSet, args []string) (rest []string, err error) {
 		if err := f.Parse(args); err != nil || f.NArg() == 0 {
 			return rest, err
 		}
-		rest, args = append(rest, f.Arg(0)), f.Args()[1:]
+		rest = append(rest, f.Arg(0))
+		args = f.Args()[1:]
 	}
 }
 

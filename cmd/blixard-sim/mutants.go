@@ -60,9 +60,11 @@ func printFinds(s search, list []mutants.Mutant, verbose bool) int {
 	soon := 0
 	for r := range s.results(list) {
 		finds = append(finds, r)
-		by, in := r.By, "a story"
+		by := r.By
+		in := "a story"
 		if !r.OK {
-			by, missed = "MISSED", append(missed, r.Name)
+			by = "MISSED"
+			missed = append(missed, r.Name)
 		} else if r.Simulated <= 1000*time.Second {
 			soon++
 		}
@@ -102,13 +104,16 @@ func searchInChild(name string, b batch) mutants.Find {
 	if err == nil {
 		var out []byte
 		cmd := exec.Command(self, "mutant", fmt.Sprint("-seeds=", b.seeds), fmt.Sprint("-first=", b.first), fmt.Sprint("-plain=", b.plain), name)
-		cmd.Stderr, cmd.Env = os.Stderr, append(os.Environ(), "GOMAXPROCS=1") // the other cores have searches of their own
+		// the other cores have searches of their own
+		cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
+		cmd.Stderr = os.Stderr
 		if out, err = cmd.Output(); err == nil {
 			err = json.Unmarshal(out, &r)
 		}
 	}
 	if err != nil {
-		r.By, r.Text = processEnded, err.Error()
+		r.Text = err.Error()
+		r.By = processEnded
 	}
 	return r
 }

@@ -49,7 +49,9 @@ func (s search) turns(list []mutants.Mutant) (turns []turn) {
 // results yields the result for each bug as soon as it is known. The last bugs use all processes.
 func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
 	return func(yield func(mutants.Find) bool) {
-		queue, left, sums := s.turns(list), map[string]int{}, map[string]mutants.Find{}
+		queue := s.turns(list)
+		left := map[string]int{}
+		sums := map[string]mutants.Find{}
 		for _, t := range queue {
 			left[t.name]++
 		}
@@ -67,12 +69,14 @@ func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
 				continue
 			}
 			t := <-ended
-			if running--; left[t.name] == 0 {
+			running--
+			if left[t.name] == 0 {
 				continue
 			}
 			sum := addTurn(sums[t.name], t)
 			sums[t.name] = sum
-			if left[t.name]--; sum.OK || sum.By == processEnded {
+			left[t.name]--
+			if sum.OK || sum.By == processEnded {
 				left[t.name] = 0
 			}
 			if left[t.name] == 0 && !yield(sum) {
@@ -85,9 +89,15 @@ func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
 // addTurn returns the result for a bug after one more turn.
 func addTurn(sum mutants.Find, t turn) mutants.Find {
 	r := t.result
-	sum.Name, sum.Seeds, sum.Simulated, sum.Wall = t.name, sum.Seeds+r.Seeds, sum.Simulated+r.Simulated, sum.Wall+r.Wall
+	sum.Name = t.name
+	sum.Seeds = sum.Seeds + r.Seeds
+	sum.Simulated = sum.Simulated + r.Simulated
+	sum.Wall = sum.Wall + r.Wall
 	if r.By != "" {
-		sum.OK, sum.By, sum.Text, sum.Seed = r.OK, r.By, r.Text, r.Seed
+		sum.OK = r.OK
+		sum.By = r.By
+		sum.Text = r.Text
+		sum.Seed = r.Seed
 	}
 	return sum
 }

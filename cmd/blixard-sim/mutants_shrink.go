@@ -18,7 +18,8 @@ const (
 // shrinkMutants shrinks the failure that reveals each planted bug, and fails unless 80% become
 // small. A hand-written story is counted as it is.
 func shrinkMutants(list []mutants.Mutant, jobs int, seeds batch) int {
-	start, small := time.Now(), 0
+	start := time.Now()
+	small := 0
 	fmt.Printf("%-22s %-38s %7s %6s %6s %6s %9s %7s\n", "MUTANT", "CAUGHT BY", "FROM", "FAULTS", "LINES", "TRIES", "CORE TIME", "WALL")
 	for _, m := range list {
 		f := searchInChild(m.Name, seeds)

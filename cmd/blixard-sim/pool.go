@@ -36,7 +36,8 @@ func (p pool) forEachResult(seen func(sim.Result) bool) error {
 		for i := uint64(0); i < p.seeds && binary.Write(feed, binary.BigEndian, p.which.seed+i) == nil; i++ {
 		}
 	}()
-	results, ends := make(chan sim.Result), make(chan error)
+	results := make(chan sim.Result)
+	ends := make(chan error)
 	stop := make(chan struct{})
 	var workers []*exec.Cmd
 	for range p.jobs {
@@ -60,7 +61,8 @@ func (p pool) forEachResult(seen func(sim.Result) bool) error {
 			ends <- cmd.Wait()
 		}()
 	}
-	enough, open := false, len(workers)
+	enough := false
+	open := len(workers)
 	for open > 0 {
 		select {
 		case r := <-results:
@@ -93,7 +95,8 @@ func (p pool) startWorker(queue *os.File) (*exec.Cmd, io.Reader, error) {
 		return nil, nil, err
 	}
 	cmd := exec.Command(cmp.Or(p.program, self), slices.Concat([]string{"worker"}, p.which.toFlags(), p.flags)...)
-	cmd.Stdin, cmd.Stderr = queue, os.Stderr
+	cmd.Stdin = queue
+	cmd.Stderr = os.Stderr
 	cmd.Env = slices.Concat(os.Environ(), []string{"GOMAXPROCS=1"}, p.env) // the other cores have workers too
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {

@@ -62,7 +62,7 @@ func TestSoakReportsCoverageGaps(t *testing.T) {
 		named := func(name string) bool {
 			return slices.ContainsFunc(missing, func(s string) bool { return strings.Contains(s, name) })
 		}
-		if len(missing) != c.missing || c.missing > 0 && !(named("Echo") && named("policy")) {
+		if len(missing) != c.missing || (c.missing > 0 && !(named("Echo") && named("policy"))) {
 			t.Errorf("%d of %d seeds are complete: %q is missing, want %d", c.complete, c.runs, missing, c.missing)
 		}
 	}

@@ -88,7 +88,8 @@ const quickSettleTime = 3 * time.Minute
 // If the failure does not recur, it shrinks again with the full limit. Each pass takes at most
 // within.
 func (s *shrinking) shrinkFailure(t sim.Transcript, failed sim.Result, within time.Duration) (sim.Transcript, sim.Result) {
-	s.start, s.initialFaults = time.Now(), t.Faults()
+	s.initialFaults = t.Faults()
+	s.start = time.Now()
 	small, r := s.runPass(t, failed, within, quickSettleTime)
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
@@ -135,11 +136,14 @@ func (s *shrinking) raceCandidates(ctx context.Context, list []sim.Transcript, w
 			ends <- end{i, r, used}
 		}()
 	}
-	found, as := -1, sim.Result{}
+	found := -1
+	as := sim.Result{}
 	for range list {
 		e := <-ends
-		if s.cpuUsed += e.used; found < 0 && shrink.SameFailure(e.r.Failure, want) {
-			found, as = e.i, e.r
+		s.cpuUsed += e.used
+		if found < 0 && shrink.SameFailure(e.r.Failure, want) {
+			found = e.i
+			as = e.r
 			cancel()
 		}
 	}

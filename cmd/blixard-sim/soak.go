@@ -30,7 +30,8 @@ func soakCommand(args []string) int {
 	if f.Parse(args) != nil {
 		return 2
 	}
-	start, shown := time.Now(), time.Now()
+	start := time.Now()
+	shown := time.Now()
 	p := pool{which: *which, seeds: *seeds, jobs: *jobs, flags: []string{fmt.Sprintf("-twice=%d", *twice)}}
 	most := 1
 	if *keepGoing || *hours > 0 {

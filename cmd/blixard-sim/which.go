@@ -56,7 +56,8 @@ func (w worldSelector) loadConfig(args []string) (cfg sim.Config, err error) {
 	if w.until == "" {
 		return cfg, nil
 	}
-	if cfg.UntilEvent, err = strconv.ParseUint(w.until, 10, 64); err != nil {
+	cfg.UntilEvent, err = strconv.ParseUint(w.until, 10, 64)
+	if err != nil {
 		cfg.Until, err = time.ParseDuration(w.until)
 	}
 	return cfg, err

@@ -26,7 +26,8 @@ type Networks func(name string) *logv1.ClusterNetwork
 // interface: the running guest may still use it, and a rollback needs it again. They are released with the
 // VM's record, when no instance can be running.
 func (x *Index) Attach(vm *logv1.VM, networks Networks) ([]*logv1.Attachment, *logv1.Error) {
-	want, unused := vm.Spec.NetworkInterfaces(), slices.Clone(vm.Attachments)
+	want := vm.Spec.NetworkInterfaces()
+	unused := slices.Clone(vm.Attachments)
 	list := make([]*logv1.Attachment, len(want))
 	for _, turn := range []fixedPart{fixedAddress, fixedMAC, fixedNothing} {
 		for i, w := range want {
@@ -35,11 +36,13 @@ func (x *Index) Attach(vm *logv1.VM, networks Networks) ([]*logv1.Attachment, *l
 			}
 			var err *logv1.Error
 			if j := slices.IndexFunc(unused, func(a *logv1.Attachment) bool { return matches(a, w) }); j >= 0 {
-				list[i], unused = logv1.Clone(unused[j]), slices.Delete(unused, j, j+1)
+				list[i] = logv1.Clone(unused[j])
+				unused = slices.Delete(unused, j, j+1)
 			} else if list[i], err = x.newAttachment(vm, i, slices.Concat(list, vm.Attachments), networks); err != nil {
 				return nil, err
 			}
-			list[i].FixedAddress, list[i].FixedMac = w.Address != "", w.Mac != ""
+			list[i].FixedAddress = w.Address != ""
+			list[i].FixedMac = w.Mac != ""
 		}
 	}
 	if list = append(list, unused...); len(list) > MaxAttachments {
@@ -126,7 +129,9 @@ func (x *Index) chooseAddress(vm *logv1.VM, i int, own []*logv1.Attachment, n *l
 			mine = append(mine, numberOf(o.Address))
 		}
 	}
-	p, fixed, field := poolOf(n.Spec), vm.Spec.NetworkInterfaces()[i].Address, interfaceField(vm, i)+".address"
+	p := poolOf(n.Spec)
+	fixed := vm.Spec.NetworkInterfaces()[i].Address
+	field := interfaceField(vm, i) + ".address"
 	if fixed == "" {
 		if number, ok := x.lowestFree(p, mine); ok {
 			return number, nil
@@ -176,9 +181,11 @@ func InterfaceConfigs(vm *logv1.VM, networks Networks) (list []*logv1.InterfaceC
 			continue
 		}
 		bits := netip.MustParsePrefix(spec.Cidr).Bits()
-		c.Address, c.Gateway = fmt.Sprintf("%s/%d", a.Address, bits), spec.Gateway
+		c.Address = fmt.Sprintf("%s/%d", a.Address, bits)
+		c.Gateway = spec.Gateway
 		if IsRouted(a) {
-			c.Address6, c.Dns = a.Address6+"/64", []string{spec.Gateway}
+			c.Address6 = a.Address6 + "/64"
+			c.Dns = []string{spec.Gateway}
 		} else {
 			c.BridgeAddress = fmt.Sprintf("%s/%d", spec.Gateway, bits)
 		}

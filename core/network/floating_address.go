@@ -44,7 +44,9 @@ func (s FloatingSite) CheckAdd(address string) *logv1.Error {
 	if canonical, _ := CanonicalAddress(address); canonical == "" || canonical != address {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, "address", text.FloatingInvalid, address)
 	}
-	switch old, limit := s.find(address), record.CurrentLimits().FloatingAddresses; {
+	old := s.find(address)
+	limit := record.CurrentLimits().FloatingAddresses
+	switch {
 	case old != nil && old.UsedBy == "":
 		return text.Error(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "", text.FloatingExists, address)
 	case old == nil && len(s.Addresses) >= limit:
@@ -52,7 +54,8 @@ func (s FloatingSite) CheckAdd(address string) *logv1.Error {
 	case old == nil && s.Owners.IsTaken(address):
 		return errState("", text.FloatingInNetwork, address)
 	}
-	a, hasHost := netip.MustParseAddr(address), false
+	a := netip.MustParseAddr(address)
+	hasHost := false
 	for _, n := range s.nodesNear(a) {
 		if !n.Lost && (HostOf(n.Address) == address || hasAddress(n, a)) {
 			return errState("", text.FloatingOfNode, address, n.Name)
@@ -70,7 +73,9 @@ func (s FloatingSite) CheckAdd(address string) *logv1.Error {
 
 // CheckDelete returns why an address can't be deleted, or nil. uid may be empty.
 func (s FloatingSite) CheckDelete(address, uid string) *logv1.Error {
-	switch old, vm := s.find(address), s.Owners.PublisherAt(address); {
+	old := s.find(address)
+	vm := s.Owners.PublisherAt(address)
+	switch {
 	case old == nil:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.FloatingNotFound, address)
 	case uid != "" && uid != old.Uid:

@@ -73,12 +73,14 @@ func (s FloatingSite) Place(now *timestamppb.Timestamp) (changes []HolderChange)
 		for _, decide := range []func(*logv1.FloatingAddress) (HolderChange, bool){s.recordProbe, s.move} {
 			if c, ok := decide(s.Addresses[i]); ok {
 				if c.Address.NodeId != s.Addresses[i].NodeId {
-					c.Address.MoveTime, c.Address.PreviousNodeId = now, 0
+					c.Address.MoveTime = now
+					c.Address.PreviousNodeId = 0
 					if old := s.Addresses[i]; old.Verified && standing(s.Node(old.NodeId)) > unresponsive {
 						c.Address.PreviousNodeId = old.NodeId
 					}
 				}
-				s.Addresses[i], changes = c.Address, append(changes, c)
+				s.Addresses[i] = c.Address
+				changes = append(changes, c)
 			}
 		}
 	}
@@ -122,7 +124,8 @@ func (s FloatingSite) recordProbe(f *logv1.FloatingAddress) (HolderChange, bool)
 	}
 	f = logv1.Clone(f)
 	if r.UsedBy != "" {
-		f.UsedBy, f.NodeId = r.UsedBy, 0
+		f.UsedBy = r.UsedBy
+		f.NodeId = 0
 		return HolderChange{f, "AddressInUse", host.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
 	}
 	f.Verified = true
@@ -130,7 +133,8 @@ func (s FloatingSite) recordProbe(f *logv1.FloatingAddress) (HolderChange, bool)
 }
 
 func (s FloatingSite) move(f *logv1.FloatingAddress) (HolderChange, bool) {
-	a, old := netip.MustParseAddr(f.Address), s.Node(f.NodeId)
+	a := netip.MustParseAddr(f.Address)
+	old := s.Node(f.NodeId)
 	has := rankOf(old, a)
 	// A host that is held back still serves the VMs from before the restore, and a new host can't reach them.
 	if f.UsedBy != "" || has == ready || has > unfit && f.Verified && s.IsHeldBack(old) {
@@ -141,7 +145,8 @@ func (s FloatingSite) move(f *logv1.FloatingAddress) (HolderChange, bool) {
 		for _, n := range s.nodesNear(a) { // the owner may have been off during the probe
 			if standing(n) == ready && hasAddress(n, a) {
 				f = logv1.Clone(f)
-				f.UsedBy, f.NodeId = n.Name, 0
+				f.UsedBy = n.Name
+				f.NodeId = 0
 				return HolderChange{f, "AddressInUse", n.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
 			}
 		}
@@ -150,7 +155,8 @@ func (s FloatingSite) move(f *logv1.FloatingAddress) (HolderChange, bool) {
 		return HolderChange{}, false
 	}
 	f = logv1.Clone(f)
-	if f.NodeId = best.GetId(); best == nil {
+	f.NodeId = best.GetId()
+	if best == nil {
 		return HolderChange{f, "AddressUnassigned", old.GetName(), text.FloatingUnassigned.With(f.Address)}, true
 	}
 	return HolderChange{f, "AddressAssigned", best.Name, text.FloatingAssigned.With(f.Address, best.Name)}, true
@@ -166,7 +172,8 @@ func (s FloatingSite) bestHost(a netip.Addr, above rank) (best *logv1.Node) {
 	misses := func(n *logv1.Node) int { return len(n.Host.Network.UnreachablePeers) }
 	for _, n := range s.nodesNear(a) {
 		if r := rankOf(n, a); r > above || r == above && best != nil && cmp.Or(misses(n)-misses(best), holds[n.Id]-holds[best.Id]) < 0 {
-			best, above = n, r
+			best = n
+			above = r
 		}
 	}
 	return best

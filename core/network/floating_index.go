@@ -54,7 +54,8 @@ func floatingKeys(n *logv1.Node) (keys []string) {
 func (x *FloatingIndex) near(a netip.Addr) (ids []uint64) {
 	add := func(prefix string, limit int) {
 		x.nodes.Ascend(prefix, func(key string, id uint64) bool {
-			if limit--; limit < 0 || !strings.HasPrefix(key, prefix) {
+			limit--
+			if limit < 0 || !strings.HasPrefix(key, prefix) {
 				return false
 			}
 			ids = append(ids, id)

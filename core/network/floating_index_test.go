@@ -23,7 +23,8 @@ func TestBestHostIsFoundAmongMany(t *testing.T) {
 		}
 		site.Index.Update(nil, nodes[id])
 	}
-	a, limit := netip.MustParseAddr("10.0.9.9"), record.CurrentLimits().FloatingAddresses
+	a := netip.MustParseAddr("10.0.9.9")
+	limit := record.CurrentLimits().FloatingAddresses
 	for want := uint64(cutOffHosts + 1); want <= uint64(cutOffHosts+limit); want++ {
 		got := site.bestHost(a, unresponsive).GetId()
 		if visited := len(site.Index.near(a)); got != want || visited > limit+1 {

@@ -38,7 +38,8 @@ func TestReportOfAHostIsBounded(t *testing.T) {
 	if CleanReport(owner, report, site).PublicKey == nil {
 		t.Error("the owner has lost its key")
 	}
-	if site.Owners.UpdateNode(owner, &logv1.Node{Id: 1, Host: owner.Host, Lost: true}); CleanReport(host, report, site).PublicKey == nil {
+	site.Owners.UpdateNode(owner, &logv1.Node{Id: 1, Host: owner.Host, Lost: true})
+	if CleanReport(host, report, site).PublicKey == nil {
 		t.Error("the key of a lost node is not free")
 	}
 }

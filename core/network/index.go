@@ -93,7 +93,9 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 
 // UpdateNode replaces the entries of the record old with those of now. Either may be nil.
 func (x *Index) UpdateNode(old, now *logv1.Node) {
-	if was, is := old.GetHost().GetTunnelAddress(), now.GetHost().GetTunnelAddress(); was != is {
+	was := old.GetHost().GetTunnelAddress()
+	is := now.GetHost().GetTunnelAddress()
+	if was != is {
 		if was != "" {
 			x.release(numberOf(was))
 		}

@@ -50,7 +50,8 @@ func haveSameAddresses(a, b *logv1.Node) bool {
 	if a == nil || b == nil || a.Address != b.Address || a.Lost != b.Lost || (a.Host == nil) != (b.Host == nil) {
 		return false
 	}
-	x, y := a.Host.GetNetwork(), b.Host.GetNetwork()
+	x := a.Host.GetNetwork()
+	y := b.Host.GetNetwork()
 	return slices.Equal(a.MachineAddresses, b.MachineAddresses) && (x == y || logv1.Equal(x, y))
 }
 

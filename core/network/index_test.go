@@ -35,14 +35,16 @@ func TestFreeAddressesAreThePoolWithoutUsedOnes(t *testing.T) {
 		used := map[int]bool{}
 		for step := range uint(32) { // a Gray code, which ends with the empty set
 			n := all[min(bits.TrailingZeros(step+1), 4)]
-			if used[n] = !used[n]; used[n] {
+			used[n] = !used[n]
+			if used[n] {
 				x.UpdateVM(nil, vmAt(address(n)))
 			} else {
 				x.UpdateVM(vmAt(address(n)), nil)
 			}
 			free := slices.DeleteFunc(slices.Clone(all), func(n int) bool { return used[n] })
 			lowest, ok := x.lowestFree(poolOf(spec), nil)
-			if wantEqual(t, ok, len(free) > 0); ok {
+			wantEqual(t, ok, len(free) > 0)
+			if ok {
 				wantEqual(t, addressOf(lowest).String(), address(free[0]))
 			}
 			wantEqual(t, fmt.Sprint(x.Use(spec)), fmt.Sprint(5, 5-len(free)))
@@ -74,7 +76,8 @@ func TestHostsGetTheHighestAddresses(t *testing.T) {
 func TestCopyIgnoresLaterChanges(t *testing.T) {
 	var x Index
 	x.UpdateVM(nil, vmAt("10.1.2.4"))
-	frozen, want := x.Copy(), x.String()
+	frozen := x.Copy()
+	want := x.String()
 	x.UpdateVM(vmAt("10.1.2.4"), nil)
 	wantEqual(t, frozen.String(), want)
 }

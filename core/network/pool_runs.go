@@ -8,7 +8,9 @@ type runs struct{ sorted.Map[uint32, uint32] }
 // with returns the run that contains n.
 func (r *runs) with(n uint32) (first, last uint32, ok bool) {
 	r.Descend(n, func(start, end uint32) bool {
-		first, last, ok = start, end, end >= n
+		first = start
+		last = end
+		ok = end >= n
 		return false
 	})
 	return first, last, ok
@@ -31,7 +33,8 @@ func (r *runs) remove(first, last uint32) {
 	if !ok {
 		return
 	}
-	if r.Delete(start); start < first {
+	r.Delete(start)
+	if start < first {
 		r.Set(start, first-1)
 	}
 	if last < end {

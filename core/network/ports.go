@@ -107,7 +107,8 @@ func (x *Index) findOverlap(p *blixardv1.PortForward, vm *logv1.VM) (found publi
 		below := "" // the service of the first range below p; an earlier range of that service may be longer
 		x.published.Descend(portKey(p.Protocol, address, last+1), func(_ string, o publication) bool {
 			overlaps := canonical(o.ports.Address) == address && vmspec.ForwardsOverlap(o.ports, p)
-			found, ok = o, overlaps && isForeign(o)
+			ok = overlaps && isForeign(o)
+			found = o
 			if overlaps {
 				return !ok
 			}
@@ -121,7 +122,8 @@ func (x *Index) findOverlap(p *blixardv1.PortForward, vm *logv1.VM) (found publi
 	if a, err := netip.ParseAddr(p.Address); err != nil || a.IsUnspecified() {
 		end := boundKey(p.Protocol, last+1)
 		x.bound.Ascend(boundKey(p.Protocol, p.HostPort), func(key string, o publication) bool {
-			found, ok = o, isForeign(o) && vmspec.ForwardsOverlap(o.ports, p)
+			ok = isForeign(o) && vmspec.ForwardsOverlap(o.ports, p)
+			found = o
 			return !ok && key < end
 		})
 	}
@@ -162,8 +164,10 @@ const (
 // CheckPorts returns an error if the VM can't publish the ports of its spec. old is the VM's stored record, or
 // nil. The ports of old need no right. They are checked again only for a start, so that they don't prevent other changes.
 func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
-	had, isStart := allWanted(old), old.GetDeallocated() && !vm.Deallocated
-	count, more := countPorts(allWanted(vm)), countPorts(allPublished(vm))-countPorts(allPublished(old))
+	had := allWanted(old)
+	isStart := old.GetDeallocated() && !vm.Deallocated
+	count := countPorts(allWanted(vm))
+	more := countPorts(allPublished(vm)) - countPorts(allPublished(old))
 	if rules.Lowest != 0 && (count > max(maxPortsOfVM, countPorts(had)) || more > 0 && x.portCount+more > maxPortsOfCluster) {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.TooManyPorts, count, x.portCount+more, maxPortsOfVM, maxPortsOfCluster)
 	}

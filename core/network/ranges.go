@@ -137,7 +137,8 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 		if name == vmspec.DefaultNetwork {
 			bits = defaultNetworkBits
 		}
-		if spec.Cidr = site.freeRange(bits); spec.Cidr == "" {
+		spec.Cidr = site.freeRange(bits)
+		if spec.Cidr == "" {
 			return nil, text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NoFreeRange, bits)
 		}
 	}
@@ -152,7 +153,8 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 	}
 	spec.Gateway = addressOf(poolOf(spec).gateway).String()
 	if spec.Bridge == "" {
-		if spec.Cidr6 = site.freeRange6(); spec.Cidr6 == "" {
+		spec.Cidr6 = site.freeRange6()
+		if spec.Cidr6 == "" {
 			return nil, text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NoFreeRange, 64)
 		}
 	}

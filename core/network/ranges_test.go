@@ -48,7 +48,8 @@ func TestNetworksGetRangesOfTheirOwn(t *testing.T) {
 
 func TestNewNetworkGetsTheLowestFreeRanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		site, slots := siteWith(nil), make([]*logv1.ClusterNetwork, 12)
+		site := siteWith(nil)
+		slots := make([]*logv1.ClusterNetwork, 12)
 		for _, i := range rapid.SliceOf(rapid.IntRange(0, len(slots)-1)).Draw(t, "slots") {
 			if slots[i] != nil {
 				site.Owners.UpdateNetwork(slots[i], nil)
@@ -82,11 +83,12 @@ func TestIndexFindsOverlappingRoutes(t *testing.T) {
 	})
 	rapid.Check(t, func(t *rapid.T) {
 		var x Index
-		routes, wanted := rapid.SliceOfN(prefix, 0, 4).Draw(t, "routes"), prefix.Draw(t, "wanted")
+		routes := rapid.SliceOfN(prefix, 0, 4).Draw(t, "routes")
+		wanted := prefix.Draw(t, "wanted")
 		for i, route := range routes {
 			x.UpdateNode(nil, &logv1.Node{Id: uint64(i + 1), Host: &logv1.HostState{Network: &logv1.HostNetwork{Routes: []string{route.String()}}}})
 		}
-		if id := x.nodeWithRoute(wanted); id == 0 && slices.ContainsFunc(routes, wanted.Overlaps) || id != 0 && !routes[id-1].Overlaps(wanted) {
+		if id := x.nodeWithRoute(wanted); (id == 0 && slices.ContainsFunc(routes, wanted.Overlaps)) || (id != 0 && !routes[id-1].Overlaps(wanted)) {
 			t.Fatalf("found the node %d", id)
 		}
 	})

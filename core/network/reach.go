@@ -64,7 +64,9 @@ func (x *Index) IsCutOff(network string, host uint64, vm *logv1.VM, nodes func(i
 	if len(report.GetPublicKey()) == 0 { // the host has no tunnel
 		return others(allHosts) > 2*others(host)
 	}
-	reached, missed, separated := others(allHosts), 0, others(host) > 0
+	reached := others(allHosts)
+	missed := 0
+	separated := others(host) > 0
 	for _, peer := range report.UnreachablePeers {
 		reached -= others(peer)
 	}

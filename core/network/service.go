@@ -58,7 +58,8 @@ func InService(vm *logv1.VM) bool {
 	if replicaStateOf(vm) < portless {
 		return false
 	}
-	st, mark := vm.Status, vm.RestartMark
+	st := vm.Status
+	mark := vm.RestartMark
 	restarts := vm.RestartWhenBuilt && st.SpecGeneration != vm.SpecGeneration ||
 		mark.GetIncarnation() == vm.Placement.Incarnation.GetIndex() && (st.Attempt <= mark.GetAttempt() || st.AssignmentRevision < mark.GetRevision())
 	leaves := vm.Placement.Leaving || record.IsMigrating(vm) && vm.Migration.Offline

@@ -34,14 +34,16 @@ func (x *Index) countReplica(vm *logv1.VM, delta int) {
 	if service == "" {
 		return
 	}
-	if x.replicas.Delete(service + " " + vm.Name); delta > 0 {
+	x.replicas.Delete(service + " " + vm.Name)
+	if delta > 0 {
 		x.replicas.Set(service+" "+vm.Name, struct{}{})
 	}
 	for _, a := range vm.Attachments {
 		if a.ServiceAddress == "" {
 			continue
 		}
-		key, number := service+" "+a.Network, numberOf(a.ServiceAddress)
+		key := service + " " + a.Network
+		number := numberOf(a.ServiceAddress)
 		old, _ := x.services.Delete(key)
 		if old.users == 0 {
 			x.take(number, Owner{Service: service})
@@ -61,8 +63,11 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 		own = append(own, numberOf(a.Address))
 	}
 	for i := range list {
-		a, service := logv1.Clone(list[i]), vm.Spec.GetService()
-		list[i], a.ServiceAddress, a.ServiceAddress6 = a, "", ""
+		a := logv1.Clone(list[i])
+		service := vm.Spec.GetService()
+		list[i] = a
+		a.ServiceAddress = ""
+		a.ServiceAddress6 = ""
 		if service == "" || !IsRouted(a) || i >= len(vm.Spec.NetworkInterfaces()) {
 			continue
 		}
@@ -83,7 +88,8 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 // freeForService searches from an address that depends on the service's name, above those of VMs and below those of hosts. A
 // service that had no replica for a while therefore gets its address again, unless another has taken it.
 func (x *Index) freeForService(p pool, service string, except []uint32) (uint32, bool) {
-	hash, upper := hashOf(service), p
+	hash := hashOf(service)
+	upper := p
 	upper.first += p.size()/2 + binary.BigEndian.Uint32(hash[:])%(p.size()/3+1)
 	if number, ok := x.lowestFree(upper, except); ok {
 		return number, true

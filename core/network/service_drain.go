@@ -81,7 +81,8 @@ func (s StoppedReplicas) Apply(replicas []*logv1.VM) []*logv1.VM {
 	for i, r := range replicas {
 		if leaves, ok := s[r.Name]; ok {
 			replicas[i] = logv1.Clone(r)
-			replicas[i].Placement.Leaving, replicas[i].Placement.Held = leaves, !leaves
+			replicas[i].Placement.Leaving = leaves
+			replicas[i].Placement.Held = !leaves
 		}
 	}
 	return replicas

@@ -31,7 +31,8 @@ func (s TableSource) Page(from *logv1.NetworkCursor, maxRows int) *logv1.Network
 	t := &logv1.NetworkTable{Revision: now, Config: &logv1.NetworkConfig{
 		Cidr: s.DefaultNetwork.GetCidr(), Cidr6: Prefix6(s.Meta.ClusterId).String(), BlockLan: s.Meta.Settings.GetBlockLan(),
 	}}
-	if t.Full = from.GetRemovals() < max(s.Meta.RemovedFloor, 1); t.Full {
+	t.Full = from.GetRemovals() < max(s.Meta.RemovedFloor, 1)
+	if t.Full {
 		from = nil
 	} else {
 		for r := range s.Removals(from.Removals) {
@@ -39,14 +40,16 @@ func (s TableSource) Page(from *logv1.NetworkCursor, maxRows int) *logv1.Network
 		}
 	}
 	page := &logv1.NetworkPage{From: from, To: &logv1.NetworkCursor{Rows: now, Removals: now}, Table: t}
-	count, last := 0, uint64(0)
+	count := 0
+	last := uint64(0)
 	for record := range s.Records(from.GetRows()) {
 		if count >= maxRows && RowRevision(record) != last {
 			page.To.Rows = last
 			break
 		}
 		s.addRow(t, record)
-		count, last = count+1, RowRevision(record)
+		count = count + 1
+		last = RowRevision(record)
 	}
 	return page
 }

@@ -37,14 +37,16 @@ func (r *TableReceiver) Receive(p *logv1.NetworkPage) (more bool) {
 	case has == nil || (p.From.GetRows() > has.Rows || p.From.GetRemovals() > has.Removals):
 		return true
 	}
-	r.cursor, r.pending = p.To, mergePage(r.pending, p.Table)
+	r.pending = mergePage(r.pending, p.Table)
+	r.cursor = p.To
 	return !isComplete(r.cursor)
 }
 
 // Take returns the change since its last result. The result is nil without a change, and while pages are missing.
 func (r *TableReceiver) Take() (change *logv1.NetworkTable) {
 	if isComplete(r.cursor) {
-		change, r.pending = r.pending, nil
+		change = r.pending
+		r.pending = nil
 	}
 	return change
 }

@@ -70,7 +70,8 @@ func TestEachChangeLeadsToTheTableOfOneRevision(t *testing.T) {
 		m := &model{networks: map[string]*logv1.ClusterNetwork{}, uids: map[uint64]string{}}
 		m.change([]string{"a"})
 		var r TableReceiver
-		table, revision := map[string]*logv1.ClusterNetwork{"left": {}}, uint64(0)
+		table := map[string]*logv1.ClusterNetwork{"left": {}}
+		revision := uint64(0)
 		receive := func(p *logv1.NetworkPage) {
 			r.Receive(p)
 			change := r.Take()

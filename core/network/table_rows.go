@@ -29,12 +29,14 @@ func StampRow(old, record proto.Message, index uint64) {
 	switch r := record.(type) {
 	case *logv1.VM:
 		o, _ := old.(*logv1.VM)
-		if r.EndpointRevision = o.GetEndpointRevision(); !sameEndpoint(o, r) {
+		r.EndpointRevision = o.GetEndpointRevision()
+		if !sameEndpoint(o, r) {
 			r.EndpointRevision = index
 		}
 	case *logv1.Node:
 		o, _ := old.(*logv1.Node)
-		if r.PeerRevision = o.GetPeerRevision(); o == nil || !samePeer(o, r) {
+		r.PeerRevision = o.GetPeerRevision()
+		if o == nil || !samePeer(o, r) {
 			r.PeerRevision = index
 		}
 	case *logv1.ClusterNetwork:
@@ -80,8 +82,12 @@ func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 	for i, a := range vm.GetAttachments() {
 		row := &logv1.EndpointInterface{Network: a.Network, Mac: a.Mac, Address: a.Address, Address6: a.Address6, Detached: true}
 		if current := vm.Spec.NetworkInterfaces(); i < len(current) {
-			row.Aliases, row.Ports, row.Detached = current[i].Aliases, publishedPorts(vm, current[i]), false
-			if row.ServiceAddress, row.ServiceAddress6 = a.ServiceAddress, a.ServiceAddress6; releasesPorts {
+			row.Ports = publishedPorts(vm, current[i])
+			row.Aliases = current[i].Aliases
+			row.Detached = false
+			row.ServiceAddress = a.ServiceAddress
+			row.ServiceAddress6 = a.ServiceAddress6
+			if releasesPorts {
 				row.Ports = current[i].Ports
 			}
 		}
@@ -106,7 +112,8 @@ func peerOf(n *logv1.Node, defaultNetwork *logv1.NetworkSpec) *logv1.Peer {
 	p.Addresses, p.Suspect = machineAddresses(n), isSuspect(n)
 	p.Mode, p.PublicKey, p.Port = report.GetMode(), report.GetPublicKey(), report.GetPort()
 	if a := n.Host.GetTunnelAddress(); a != "" && defaultNetwork != nil {
-		p.TunnelAddress, p.TunnelAddress6 = a, hostAddress6(defaultNetwork, a)
+		p.TunnelAddress6 = hostAddress6(defaultNetwork, a)
+		p.TunnelAddress = a
 	}
 	return p
 }

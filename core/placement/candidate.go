@@ -20,7 +20,8 @@ import (
 // HostLabels returns the labels of a node: those that users have set, and those that the host
 // was started with.
 func HostLabels(n *logv1.Node) map[string]string {
-	facts, set := n.GetHost().GetFacts().GetLabels(), n.GetTags().GetLabels()
+	facts := n.GetHost().GetFacts().GetLabels()
+	set := n.GetTags().GetLabels()
 	if len(set) == 0 {
 		return facts
 	}
@@ -52,7 +53,8 @@ func HostOf(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 // LoadOf returns a schedule.Host with only the node's capacity and usage.
 func LoadOf(n *logv1.Node, overcommitMilli uint64) schedule.Host {
 	h := n.GetHost()
-	used, capacity := h.GetAllocated(), h.GetFacts().GetCapacity()
+	used := h.GetAllocated()
+	capacity := h.GetFacts().GetCapacity()
 	return schedule.Host{
 		ID: n.Id,
 		Capacity: schedule.Resources{
@@ -100,7 +102,10 @@ func PortOf(p *logv1.HostPort) schedule.Port {
 
 // NeedOf returns need with the resources and ports that p reserves. They may still include those of another spec.
 func NeedOf(need schedule.Need, p *logv1.Placement) schedule.Need {
-	need.MilliCPU, need.MemoryMiB, need.DiskMiB, need.Ports = uint64(p.Vcpus)*1000, p.MemoryMib, p.DiskMib, nil
+	need.MilliCPU = uint64(p.Vcpus) * 1000
+	need.MemoryMiB = p.MemoryMib
+	need.DiskMiB = p.DiskMib
+	need.Ports = nil
 	for _, port := range p.Ports {
 		need.Ports = append(need.Ports, PortOf(port))
 	}
@@ -110,9 +115,11 @@ func NeedOf(need schedule.Need, p *logv1.Placement) schedule.Need {
 // WhyIncompatible returns the difference in hypervisor version, KVM or networking that prevents a live
 // migration between two hosts, or "". Versions don't matter for a Nix runner, which includes its hypervisor.
 func WhyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
-	a, b := record.HypervisorFact(from, vm.Placement.Hypervisor), record.HypervisorFact(to, vm.Placement.Hypervisor)
+	a := record.HypervisorFact(from, vm.Placement.Hypervisor)
+	b := record.HypervisorFact(to, vm.Placement.Hypervisor)
 	name := hypervisor.NameOf(vm.Placement.Hypervisor)
-	ka, kb := from.GetHost().GetFacts().GetKvm(), to.GetHost().GetFacts().GetKvm()
+	ka := from.GetHost().GetFacts().GetKvm()
+	kb := to.GetHost().GetFacts().GetKvm()
 	ownHypervisor := vmspec.NixBuilt(vm.Spec)
 	switch {
 	case slices.ContainsFunc(vm.Attachments, network.IsRouted) && from.Host.GetNetwork().GetMode() != to.Host.GetNetwork().GetMode():
@@ -142,7 +149,8 @@ func NeededLiveClasses(vm *logv1.VM, from *logv1.Node) (classes []string) {
 	if slices.ContainsFunc(vm.Attachments, network.IsRouted) {
 		classes = append(classes, networkClass(from))
 	}
-	h, ownHypervisor := record.HypervisorFact(from, vm.Placement.Hypervisor), vmspec.NixBuilt(vm.Spec)
+	h := record.HypervisorFact(from, vm.Placement.Hypervisor)
+	ownHypervisor := vmspec.NixBuilt(vm.Spec)
 	if h != nil && !ownHypervisor {
 		classes = append(classes, hypervisorClass(h))
 	}
@@ -169,7 +177,8 @@ func hypervisorClass(h *logv1.HypervisorFact) string {
 // WhyPortsConflict returns a reason if the VM forwards ports and both nodes share a port space, or
 // "". The target would need the ports while the source still uses them.
 func WhyPortsConflict(vm *logv1.VM, from, to *logv1.Node) string {
-	space, ports := from.GetHost().GetFacts().GetPortSpace(), vm.Placement.Ports
+	space := from.GetHost().GetFacts().GetPortSpace()
+	ports := vm.Placement.Ports
 	if len(ports) == 0 || space == "" || space != to.GetHost().GetFacts().GetPortSpace() {
 		return ""
 	}
@@ -199,7 +208,8 @@ func MayOfferMore(old, now *logv1.Node) bool {
 		return true
 	}
 
-	was, is := old.Host.Allocated, now.Host.Allocated
+	was := old.Host.Allocated
+	is := now.Host.Allocated
 	hasMoreRoom := is.GetVcpus() < was.GetVcpus() || is.GetMemoryMib() < was.GetMemoryMib() || is.GetDiskMib() < was.GetDiskMib()
 	hasSameFeatures := logv1.Equal(old.Host.Facts, now.Host.Facts) &&
 		logv1.Equal(old.Host.Network, now.Host.Network) &&

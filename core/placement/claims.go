@@ -52,7 +52,8 @@ func NewLedger(site Site) *Ledger {
 func (l *Ledger) Host(id uint64, need schedule.Need, uid string) *schedule.Host {
 	h := l.Describe(id, need, uid)
 	if c, ok := l.claims[id]; ok {
-		h.Used, h.Instances = c.used, c.instances
+		h.Used = c.used
+		h.Instances = c.instances
 		for _, d := range c.devices {
 			if free := h.Devices[d.Kind]; free > 0 {
 				h.Devices[d.Kind] = max(free-d.Count, 0)
@@ -123,14 +124,19 @@ func (l *Ledger) claimFirst(vm *logv1.VM, need schedule.Need, accepts func(id ui
 	if !ok {
 		return 0
 	}
-	h, c := l.Host(id, need, vm.Uid), l.claims[id]
-	c.used, c.instances, c.devices = h.Used.Add(need.Resources), h.Instances+1, append(c.devices, need.Devices...)
+	h := l.Host(id, need, vm.Uid)
+	c := l.claims[id]
+	c.used = h.Used.Add(need.Resources)
+	c.instances = h.Instances + 1
+	c.devices = append(c.devices, need.Devices...)
 	for _, p := range need.Ports {
 		c.ports = append(c.ports, schedule.Taken{Port: p, By: vm.Name})
 	}
-	h.Used, h.Instances = c.used, c.instances
+	h.Used = c.used
+	h.Instances = c.instances
 	l.Hosts.SetLoad(h)
-	if l.claims[id] = c; service != "" {
+	l.claims[id] = c
+	if service != "" {
 		l.replicas[service] = append(l.replicas[service], schedule.Replica{UID: vm.Uid, Host: id, Zone: h.Labels[schedule.ZoneLabel]})
 	}
 	return id

@@ -97,7 +97,10 @@ func (x *Index) SetLoad(load *schedule.Host) {
 
 // UpdateVM replaces the ports, interfaces and devices of the record old with those of now. Either may be nil.
 func (x *Index) UpdateVM(old, now *logv1.VM) {
-	was, is, from, to := usedBy(old), usedBy(now), old.GetPlacement().GetNodeId(), now.GetPlacement().GetNodeId()
+	was := usedBy(old)
+	is := usedBy(now)
+	from := old.GetPlacement().GetNodeId()
+	to := now.GetPlacement().GetNodeId()
 	if from != to || !slices.Equal(was, is) {
 		x.changeUsed(from, was, nil)
 		x.changeUsed(to, nil, is)
@@ -168,7 +171,9 @@ func newIndexedHost(n *logv1.Node) indexedHost {
 func (h indexedHost) withLoad(load schedule.Host, isSchedulable bool) indexedHost {
 	h.key, h.capacity, h.free, h.traits = load.Key(), front{amountsOf(load.Capacity)}, front{freeOf(&load)}, h.traits|schedulable
 	if !isSchedulable { // such hosts come last, and must not make their subtrees look free
-		h.key, h.free, h.traits = "\xff"+h.key, front{}, h.traits&^schedulable
+		h.key = "\xff" + h.key
+		h.free = front{}
+		h.traits = h.traits &^ schedulable
 	}
 	return h
 }
@@ -181,7 +186,9 @@ func (x *Index) Fitting(n *schedule.Need) iter.Seq[uint64] {
 
 func (x *Index) searchNow(n *schedule.Need, yield func(uint64) bool) {
 	want := demandOf(n)
-	want.free, want.deviceKind, want.traits = want.capacity, freeDevice, want.traits|schedulable
+	want.free = want.capacity
+	want.deviceKind = freeDevice
+	want.traits = want.traits | schedulable
 	if len(n.Accept) > 0 && !isBound(n) {
 		want.traits |= diskNotFull
 	}

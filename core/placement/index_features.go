@@ -91,10 +91,12 @@ func union(a, b *features) *features {
 	case b.covers(a):
 		return b
 	}
-	both, rest := make(features, 0, len(*a)+len(*b)), *b
+	both := make(features, 0, len(*a)+len(*b))
+	rest := *b
 	for _, f := range *a {
 		for len(rest) > 0 && compareFeatures(rest[0], f) < 0 {
-			both, rest = append(both, rest[0]), rest[1:]
+			both = append(both, rest[0])
+			rest = rest[1:]
 		}
 		both = append(both, f)
 	}
@@ -153,7 +155,8 @@ func featuresOf(n *logv1.Node, view *schedule.Host, used *features) *features {
 	counts := map[feature]int{}
 	for _, d := range n.Host.Facts.GetDevices() {
 		for _, name := range []string{d.Kind, d.Address} {
-			if counts[feature{kind: device, name: name}]++; !used.contains(feature{kind: usedDevice, name: d.Address}) {
+			counts[feature{kind: device, name: name}]++
+			if !used.contains(feature{kind: usedDevice, name: d.Address}) {
 				counts[feature{kind: freeDevice, name: name}]++
 			}
 		}

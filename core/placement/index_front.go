@@ -37,11 +37,13 @@ func (f *front) include(a amounts) {
 		}
 	}
 	if count == len(points) {
-		keep, drop := 0, 1
+		keep := 0
+		drop := 1
 		for i := range points {
 			for j := range i {
 				if distance(points[j], points[i]) < distance(points[keep], points[drop]) {
-					keep, drop = j, i
+					keep = j
+					drop = i
 				}
 			}
 		}

@@ -16,7 +16,8 @@ func TestSketchCoversTheLabelsOfEachHost(t *testing.T) {
 		for _, h := range hosts {
 			all.include(new(sketchOf(h)))
 		}
-		required, dropped := rapid.SampledFrom(hosts).Draw(t, "host"), labels.Draw(t, "dropped")
+		required := rapid.SampledFrom(hosts).Draw(t, "host")
+		dropped := labels.Draw(t, "dropped")
 		maps.DeleteFunc(required, func(key, _ string) bool { return dropped[key] != "" })
 		if !all.covers(new(sketchOf(required))) {
 			t.Fatalf("%v does not cover %v", all, required)

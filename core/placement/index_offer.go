@@ -61,7 +61,8 @@ func abilitiesOf(h *schedule.Host) offer {
 }
 
 func freeOf(h *schedule.Host) amounts {
-	all, used := h.Capacity, h.Used
+	all := h.Capacity
+	used := h.Used
 	return amountsOf(schedule.Resources{
 		MilliCPU:  all.MilliCPU - min(used.MilliCPU, all.MilliCPU),
 		MemoryMiB: all.MemoryMiB - min(used.MemoryMiB, all.MemoryMiB),

@@ -61,7 +61,8 @@ func (d dice) node(id uint64, old *logv1.Node) *logv1.Node {
 	if !d.rarely() {
 		h.Facts.Devices = []*logv1.Device{{Kind: "gpu", Address: "a"}, {Kind: "gpu", Address: "b"}}[:1+d.upTo(1)]
 	}
-	h.Facts.Links, h.Facts.AllowPaths = []string{fmt.Sprint("br", d.upTo(1))}, []string{fmt.Sprint("/srv/", d.upTo(1))}
+	h.Facts.Links = []string{fmt.Sprint("br", d.upTo(1))}
+	h.Facts.AllowPaths = []string{fmt.Sprint("/srv/", d.upTo(1))}
 	for i := range d.upTo(1) * maxFeatures / 2 {
 		h.Facts.Links = append(h.Facts.Links, fmt.Sprint("own", id, i))
 	}
@@ -99,8 +100,10 @@ type nodes map[uint64]*logv1.Node
 
 func (all nodes) obstacles(id uint64, n schedule.Need, empty bool) []schedule.Obstacle {
 	h := HostOf(all[id], overcommit)
-	if h.Devices = map[string]int{"gpu": len(all[id].Host.Facts.GetDevices())}; empty {
-		h.Empty, h.Used = true, schedule.Resources{}
+	h.Devices = map[string]int{"gpu": len(all[id].Host.Facts.GetDevices())}
+	if empty {
+		h.Empty = true
+		h.Used = schedule.Resources{}
 	}
 	return schedule.Obstacles(nil, h, n)
 }
@@ -119,7 +122,9 @@ func (all nodes) checkAgainstScan(t *rapid.T, x *Index, n schedule.Need) {
 	})
 	for empty, found := range map[bool][]uint64{false: slices.Collect(x.Fitting(&n)), true: slices.Collect(x.FittingWhenEmpty(&n))} {
 		unfit := func(id uint64) bool { return len(all.obstacles(id, n, empty)) > 0 }
-		if got, want := slices.DeleteFunc(slices.Clone(found), unfit), slices.DeleteFunc(slices.Clone(ids), unfit); !slices.Equal(got, want) {
+		got := slices.DeleteFunc(slices.Clone(found), unfit)
+		want := slices.DeleteFunc(slices.Clone(ids), unfit)
+		if !slices.Equal(got, want) {
 			t.Fatalf("the index finds the hosts %v, and a scan %v; as if empty: %t", got, want, empty)
 		}
 		if slices.ContainsFunc(found, func(id uint64) bool { return !slices.Contains(ids, id) || !IsSchedulable(all[id]) }) {
@@ -137,13 +142,17 @@ func (all nodes) checkAgainstScan(t *rapid.T, x *Index, n schedule.Need) {
 
 func TestIndexAgreesWithScan(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d, all := dice{t}, nodes{}
+		d := dice{t}
+		all := nodes{}
 		hosts := 1 + d.upTo(2*maxDescribedHosts)
 		var x, fresh Index
 		for range 3 * hosts {
-			id, before := 1+d.upTo(hosts-1), x.Copy()
-			was, now := before.String(), d.node(id, all[id])
-			if x.Update(all[id], now, overcommit); before.String() != was {
+			id := 1 + d.upTo(hosts-1)
+			before := x.Copy()
+			was := before.String()
+			now := d.node(id, all[id])
+			x.Update(all[id], now, overcommit)
+			if before.String() != was {
 				t.Fatal("an update has changed a copy")
 			}
 			all[id] = now
@@ -160,7 +169,8 @@ func TestIndexAgreesWithScan(t *testing.T) {
 
 // newIndexOfHosts returns hosts that each have 1 of 4 MiB free, and a label with their id.
 func newIndexOfHosts(count uint64) (*Index, nodes) {
-	x, all := &Index{}, nodes{}
+	x := &Index{}
+	all := nodes{}
 	for id := uint64(1); id <= count; id++ {
 		all[id] = &logv1.Node{Id: id, Name: fmt.Sprint("n", id), Host: &logv1.HostState{
 			EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Allocated: &logv1.Resources{MemoryMib: 3}, Facts: &logv1.HostFacts{
@@ -180,8 +190,12 @@ func TestSearchSkipsUnfitHosts(t *testing.T) {
 	for id, old := range all {
 		n := logv1.Clone(old)
 		f := n.Host.Facts
-		f.Capacity.Vcpus, f.Labels["zone"], f.Links, f.AllowPaths = 1, fmt.Sprint("z", id%2), []string{"br0"}, []string{"/srv"}
-		if f.Devices = []*logv1.Device{{Kind: "gpu", Address: "a"}}; id%2 == 0 {
+		f.Capacity.Vcpus = 1
+		f.Labels["zone"] = fmt.Sprint("z", id%2)
+		f.Links = []string{"br0"}
+		f.AllowPaths = []string{"/srv"}
+		f.Devices = []*logv1.Device{{Kind: "gpu", Address: "a"}}
+		if id%2 == 0 {
 			n.Host.Allocated.MemoryMib = 4
 		} else {
 			n.Host.Allocated.Vcpus = overcommit / 1000
@@ -191,28 +205,37 @@ func TestSearchSkipsUnfitHosts(t *testing.T) {
 		all[id] = n
 	}
 	for name, edit := range map[string]func(*schedule.Need){
-		"full":             func(n *schedule.Need) { n.MemoryMiB = 2 },
-		"too large":        func(n *schedule.Need) { n.MemoryMiB = 5 },
-		"label":            func(n *schedule.Need) { n.Require = map[string]string{"id": "0"} },
-		"rare label":       func(n *schedule.Need) { n.Require, n.MemoryMiB = map[string]string{"id": "900"}, 2 },
-		"hypervisor":       func(n *schedule.Need) { n.Accept[0].ID = 2 },
-		"nix":              func(n *schedule.Need) { n.Nix = true },
-		"vCPUs and memory": func(n *schedule.Need) { n.MilliCPU, n.MemoryMiB = 1000, 1 },
-		"link":             func(n *schedule.Need) { n.Links = []string{"br1"} },
-		"directory":        func(n *schedule.Need) { n.Directories = []string{"/home"} },
-		"taken device":     func(n *schedule.Need) { n.Devices = []schedule.Devices{{Kind: "gpu", Count: 1}} },
-		"taken port":       func(n *schedule.Need) { n.Ports = []schedule.Port{{Number: 80}} },
-		"zone":             func(n *schedule.Need) { n.AvoidedZones = []string{"z0", "z1"} },
-		"version":          func(n *schedule.Need) { n.LiveClasses = []string{"hypervisor 1 false 9"} },
+		"full":      func(n *schedule.Need) { n.MemoryMiB = 2 },
+		"too large": func(n *schedule.Need) { n.MemoryMiB = 5 },
+		"label":     func(n *schedule.Need) { n.Require = map[string]string{"id": "0"} },
+		"rare label": func(n *schedule.Need) {
+			n.Require = map[string]string{"id": "900"}
+			n.MemoryMiB = 2
+		},
+		"hypervisor": func(n *schedule.Need) { n.Accept[0].ID = 2 },
+		"nix":        func(n *schedule.Need) { n.Nix = true },
+		"vCPUs and memory": func(n *schedule.Need) {
+			n.MilliCPU = 1000
+			n.MemoryMiB = 1
+		},
+		"link":         func(n *schedule.Need) { n.Links = []string{"br1"} },
+		"directory":    func(n *schedule.Need) { n.Directories = []string{"/home"} },
+		"taken device": func(n *schedule.Need) { n.Devices = []schedule.Devices{{Kind: "gpu", Count: 1}} },
+		"taken port":   func(n *schedule.Need) { n.Ports = []schedule.Port{{Number: 80}} },
+		"zone":         func(n *schedule.Need) { n.AvoidedZones = []string{"z0", "z1"} },
+		"version":      func(n *schedule.Need) { n.LiveClasses = []string{"hypervisor 1 false 9"} },
 	} {
-		n, inspected := schedule.Need{Accept: []schedule.Choice{{ID: 1}}}, 0
+		n := schedule.Need{Accept: []schedule.Choice{{ID: 1}}}
+		inspected := 0
 		edit(&n)
 		x.WhyNoHostCan(&n, func(id uint64) (string, []schedule.Obstacle) {
 			inspected++
 			return all.inspect(n)(id)
 		})
-		want, visited := demandOf(&n), 0
-		want.free, want.deviceKind = want.capacity, freeDevice
+		want := demandOf(&n)
+		visited := 0
+		want.free = want.capacity
+		want.deviceKind = freeDevice
 		x.smallestTree(&n).search(func(o *offer) bool { visited++; return want.isMetBy(o) }, func(*indexedHost) bool { return true })
 		if found := slices.Collect(x.Fitting(&n)); len(found) > 0 || inspected > maxDescribedHosts || visited > 1 {
 			t.Errorf("%s: the search visits %d offers and yields %d hosts, and the reason looks at %d", name, visited, len(found), inspected)

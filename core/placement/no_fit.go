@@ -67,7 +67,8 @@ func groupByReason(hosts []*indexedHost, inspect Inspect) (reasons []string, nam
 			for _, o := range obstacles {
 				texts = append(texts, o.Text())
 			}
-			reason, previous = strings.Join(texts, ", "), obstacles
+			reason = strings.Join(texts, ", ")
+			previous = obstacles
 		}
 		if names[reason] == nil {
 			reasons = append(reasons, reason)

@@ -255,7 +255,8 @@ func checkProgramDisks(s *blixardv1.VMSpec) *logv1.Error {
 
 // checkGuestMounts checks where the agent of a guest mounts volumes and shares.
 func checkGuestMounts(s *blixardv1.VMSpec) *logv1.Error {
-	program, seen := s.GetBoot().GetProgram() != nil, map[string]bool{}
+	program := s.GetBoot().GetProgram() != nil
+	seen := map[string]bool{}
 	check := func(at, path string) *logv1.Error {
 		if path == "" {
 			return nil

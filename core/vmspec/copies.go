@@ -52,7 +52,8 @@ func DefaultCopies(spec *blixardv1.VMSpec, standard uint32, volume func(string) 
 	}
 	isTooLarge := func(m *blixardv1.VolumeMount) bool { return volume(m.Volume).GetSpec().GetSizeMib() > MaxReplicatedMiB }
 	with := logv1.Shallow(spec)
-	if with.Copies = standard; ValidateVM("a", with) != nil || slices.ContainsFunc(spec.Volumes, isTooLarge) {
+	with.Copies = standard
+	if ValidateVM("a", with) != nil || slices.ContainsFunc(spec.Volumes, isTooLarge) {
 		return 0
 	}
 	return standard

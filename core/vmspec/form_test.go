@@ -89,7 +89,8 @@ func vmForm(t *testing.T, field, layout string) form {
 
 // subForm appends to the field, and fills the gap with a layout that has a gap itself.
 func (f form) subForm(field, layout string) form {
-	f.field, f.layout = f.field+field, fmt.Sprintf(f.layout, layout)
+	f.field = f.field + field
+	f.layout = fmt.Sprintf(f.layout, layout)
 	return f
 }
 

@@ -147,7 +147,8 @@ func checkHealth(s *blixardv1.VMSpec) *logv1.Error {
 
 // probesOwnAddress reports whether a spec has a health check that connects to the VM's first address.
 func probesOwnAddress(s *blixardv1.VMSpec) bool {
-	tcp, http := s.GetHealth().GetTcp(), s.GetHealth().GetHttp()
+	tcp := s.GetHealth().GetTcp()
+	http := s.GetHealth().GetHttp()
 	return s.GetProcess() == nil && (tcp != nil || http != nil) && tcp.GetHost()+http.GetHost() == ""
 }
 

@@ -104,7 +104,8 @@ func checkHypervisor(s *blixardv1.VMSpec) *logv1.Error {
 	if s.GetMachine() != 0 && s.GetBoot() == nil {
 		return invalidField("spec.machine", text.MachineNeedsQEMU)
 	}
-	k, wanted := hypervisor.Get(h), Wanted(s)
+	k := hypervisor.Get(h)
+	wanted := Wanted(s)
 	if n := s.GetVcpus(); k != nil && n > k.MaxVCPUs {
 		return invalidField("spec.vcpus", text.TooManyVCPUs, k.Name, k.MaxVCPUs, n)
 	}

@@ -23,7 +23,9 @@ func checkBandwidths(field string, w *blixardv1.Interface) *logv1.Error {
 		if d.b == nil {
 			continue
 		}
-		f, rate, burst := field+"."+d.name, d.b.GetBytesPerSecond(), d.b.GetBurstBytes()
+		f := field + "." + d.name
+		rate := d.b.GetBytesPerSecond()
+		burst := d.b.GetBurstBytes()
 		switch {
 		case rate < minRate || rate > maxRate:
 			return invalidField(f+".bytes_per_second", text.OutOfRange, rate, minRate, maxRate)

@@ -49,7 +49,9 @@ func TestMerge(t *testing.T) {
 		{name: "field of a list", fields: []string{"boot.disks.name"}, refused: true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			old, change, want := parseSpec(t, spec), parseSpec(t, test.change), parseSpec(t, test.want)
+			old := parseSpec(t, spec)
+			change := parseSpec(t, test.change)
+			want := parseSpec(t, test.want)
 			got, replaces, err := Merge(old, change, test.fields)
 			wantEqual(t, old, parseSpec(t, spec))
 			if test.refused {

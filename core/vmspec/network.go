@@ -180,7 +180,8 @@ func CheckInterfaces(s *blixardv1.VMSpec) *logv1.Error {
 		return invalidField("spec.boot.cmdline", text.CmdlineWithInterfaces, len(s.GetBoot().GetCmdline()), len(list), most)
 	}
 	var ports []*blixardv1.PortForward
-	macs, addresses := map[string]bool{}, map[string]bool{}
+	macs := map[string]bool{}
+	addresses := map[string]bool{}
 	for i, w := range s.Interfaces {
 		if !w.IsOnNetwork() {
 			continue
@@ -196,14 +197,16 @@ func CheckInterfaces(s *blixardv1.VMSpec) *logv1.Error {
 			}
 			ports = append(ports, p)
 		}
-		mac, address := strings.ToLower(w.Mac), cmp.Or(w.GetNetwork(), DefaultNetwork)+" "+w.Address
+		mac := strings.ToLower(w.Mac)
+		address := cmp.Or(w.GetNetwork(), DefaultNetwork) + " " + w.Address
 		if mac != "" && macs[mac] {
 			return invalidField(field+".mac", text.InterfaceValueTaken)
 		}
 		if w.Address != "" && addresses[address] {
 			return invalidField(field+".address", text.InterfaceValueTaken)
 		}
-		macs[mac], addresses[address] = true, true
+		macs[mac] = true
+		addresses[address] = true
 	}
 	return nil
 }

@@ -87,7 +87,8 @@ func TestWhichVMsJoinTheDefaultNetwork(t *testing.T) {
 			if got := strings.Join(names, " "); got != c.want {
 				t.Errorf("%s, root %t, %s: got %q, want %q", c.spec, c.root, step, got, c.want)
 			}
-			spec, c.root = AsRequest(spec), true
+			spec = AsRequest(spec)
+			c.root = true
 		}
 	}
 }

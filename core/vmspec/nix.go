@@ -43,7 +43,8 @@ const (
 )
 
 func checkNixos(s *blixardv1.VMSpec) *logv1.Error {
-	n, field := s.GetNixos(), "spec.nixos"
+	n := s.GetNixos()
+	field := "spec.nixos"
 	h := s.GetHypervisor()
 	if h == blixardv1.Hypervisor_HYPERVISOR_QEMU && s.MemoryMiB() == qemuHangs {
 		return invalidField("spec.memory_bytes", text.QEMUHangsAt2048)
@@ -431,7 +432,9 @@ func CompleteNixos(spec *blixardv1.VMSpec) {
 		spec.StopGrace = blixardv1.Milliseconds(nixosStopGraceMs)
 	}
 	if c := spec.GetFlake().GetConfig(); c != nil {
-		spec.Hypervisor, spec.Vcpus, spec.MemoryBytes = c.Hypervisor, c.Vcpus, c.MemoryBytes
+		spec.Hypervisor = c.Hypervisor
+		spec.Vcpus = c.Vcpus
+		spec.MemoryBytes = c.MemoryBytes
 	}
 	if spec.GetNixos() != nil && spec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
 		spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR

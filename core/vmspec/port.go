@@ -32,7 +32,8 @@ func LastPort(r *logv1.PortRange) uint32 { return r.Port + max(r.Count, 1) - 1 }
 func FormatPorts(ranges ...*logv1.PortRange) string {
 	var list []string
 	for _, r := range ranges {
-		ports, protocol := fmt.Sprint(r.Port), "tcp"
+		ports := fmt.Sprint(r.Port)
+		protocol := "tcp"
 		if r.Count > 1 {
 			ports += fmt.Sprint("-", LastPort(r))
 		}

@@ -37,11 +37,14 @@ func ValidateSecret(name string, size int) *logv1.Error {
 
 // checkVariables checks the variables that a user has written. A secret may replace a variable of an image.
 func checkVariables(s *blixardv1.VMSpec) *logv1.Error {
-	field, env := "spec.boot.program.env", s.GetBoot().GetProgram().GetEnv()
+	field := "spec.boot.program.env"
+	env := s.GetBoot().GetProgram().GetEnv()
 	if c := s.GetImage(); c != nil {
-		field, env = "spec.image.env", c.Env
+		field = "spec.image.env"
+		env = c.Env
 	} else if p := s.GetProcess(); p != nil {
-		field, env = "spec.process.env", p.Env
+		field = "spec.process.env"
+		env = p.Env
 	}
 	for _, name := range keysOf(env) {
 		if env[name] == HiddenValue {
@@ -75,7 +78,8 @@ func checkSecrets(s *blixardv1.VMSpec) *logv1.Error {
 		}
 		check := checkSecretVariable
 		if m.Variable == "" {
-			check, hasFiles = checkSecretFile, true
+			check = checkSecretFile
+			hasFiles = true
 		}
 		if err := check(at, m, s.Secrets[:i], s.GetBoot().GetProgram() != nil); err != nil {
 			return err

@@ -40,7 +40,7 @@ func TestSecretsNeedAnAgentAndPlacesOfTheirOwn(t *testing.T) {
 		if err := prototext.Unmarshal([]byte(c.spec), spec); err != nil {
 			t.Fatal(err)
 		}
-		if err := ValidateVM("a", spec); (err == nil) != (c.refusal == nil) || err != nil && (err.Field != c.field || err.Reason != c.refusal.Name) {
+		if err := ValidateVM("a", spec); (err == nil) != (c.refusal == nil) || (err != nil && (err.Field != c.field || err.Reason != c.refusal.Name)) {
 			t.Errorf("%s: %v, want %v at %s", c.spec, err, c.refusal, c.field)
 		}
 	}

@@ -28,7 +28,8 @@ func SameGuest(a, b *blixardv1.VMSpec) bool {
 	bare := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		s = logv1.Clone(s)
 		for _, n := range s.NetworkInterfaces() {
-			n.Ports, n.Aliases = nil, nil
+			n.Ports = nil
+			n.Aliases = nil
 		}
 		return s
 	}
@@ -49,9 +50,11 @@ func CheckDisksKept(old, next *blixardv1.VMSpec) *logv1.Error {
 		var same *blixardv1.Disk
 		if i >= 0 {
 			same = logv1.Clone(next.GetBoot().Disks[i])
-			same.SizeBytes, same.Limit = d.SizeBytes, d.Limit
+			same.SizeBytes = d.SizeBytes
+			same.Limit = d.Limit
 		}
-		was, p := old.GetBoot().Program, next.GetBoot().GetProgram()
+		was := old.GetBoot().Program
+		p := next.GetBoot().GetProgram()
 		canChange := followsSource(old, d) && p != nil && (d.Name != bootspec.RootDisk || p.WritableLayer != was.WritableLayer)
 		if !logv1.Equal(d, same) && !canChange {
 			return invalidField("spec.boot.disks", text.DiskChanged, d.Name)

@@ -109,7 +109,8 @@ func (f form) wantEnvironment(argvSize int) {
 	f.t.Helper()
 	f.atField(".env").wantAtMost(256, `env {key: "A#"}`)
 	f.subForm(".env", "env {key: %q}").wantInvalid(text.VariableNameInvalid, "", "A=B")
-	value, fits := f.subForm("", `env {key: "KEY" value: %q}`), textOfSize(64<<10-argvSize-len("KEY"))
+	value := f.subForm("", `env {key: "KEY" value: %q}`)
+	fits := textOfSize(64<<10 - argvSize - len("KEY"))
 	value.wantValid(fits)
 	value.wantError(fits+"x", text.ProgramTooLong, 64<<10+1, 64<<10)
 }

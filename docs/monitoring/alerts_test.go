@@ -24,7 +24,8 @@ import (
 // Each alert fires when it should, and none fires in a healthy cluster. Prometheus's own engine
 // evaluates the rules over an hour, as 'promtool test rules' does.
 func TestAlertsFire(t *testing.T) {
-	rules, fired := alertRules(t), map[string]bool{}
+	rules := alertRules(t)
+	fired := map[string]bool{}
 	for _, test := range []struct {
 		name  string
 		world func(w scraped)
@@ -108,7 +109,8 @@ func TestAlertsFire(t *testing.T) {
 			fires = append(fires, list...)
 			fired[r.Alert] = fired[r.Alert] || len(list) > 0
 		}
-		if slices.Sort(fires); !slices.Equal(fires, test.want) {
+		slices.Sort(fires)
+		if !slices.Equal(fires, test.want) {
 			t.Errorf("%s: these fire: %q, want %q", test.name, fires, test.want)
 		}
 	}

@@ -162,7 +162,8 @@ func nonZeroExpr(f *protogen.Field, x string) string {
 
 // emitMap is emitField for a map, whose entries are sorted by key.
 func (g generator) emitMap(f *protogen.Field, x string, write bool) {
-	key, value := f.Message.Fields[0], f.Message.Fields[1]
+	key := f.Message.Fields[0]
+	value := f.Message.Fields[1]
 	if !write {
 		g.P("for k, v := range ", x, " {")
 		g.P("e := ", g.tagSize(key)+g.tagSize(value), " + ", g.sizeExpr(key, "k"), " + ", g.sizeExpr(value, "v"))

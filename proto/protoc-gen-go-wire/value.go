@@ -64,7 +64,9 @@ func (g generator) emitEqual(m *protogen.Message) {
 	g.P("if x == y || x == nil || y == nil { return x == y }")
 	var terms []any
 	for _, f := range fieldOrder(m) {
-		switch x, y := "x."+f.GoName, "y."+f.GoName; {
+		x := "x." + f.GoName
+		y := "y." + f.GoName
+		switch {
 		case inOneof(f):
 			g.P("switch o := x.", f.Oneof.GoName, ".(type) {")
 			for _, f := range f.Oneof.Fields {

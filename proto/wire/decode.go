@@ -29,7 +29,8 @@ func (r *Reader) More() bool { return len(r.b) > 0 }
 // Require makes the decoding fail unless condition is true, and returns condition.
 func (r *Reader) Require(condition bool) bool {
 	if !condition {
-		r.b, *r.ok = nil, false
+		r.b = nil
+		*r.ok = false
 	}
 	return condition
 }

@@ -106,7 +106,8 @@ const statusTimeout = time.Second
 // checkLocalViewer returns why a caller at the Unix socket may not view the cluster. The owner of
 // the node needs no decision of a server.
 func (s clusterService) checkLocalViewer(ctx context.Context) (err error) {
-	c, st := gate.CallerOf(ctx), s.store.Status()
+	c := gate.CallerOf(ctx)
+	st := s.store.Status()
 	if !c.Local || st.Identity.ClusterID == "" {
 		return nil
 	}

@@ -42,20 +42,23 @@ func (s clusterService) describeOutage(ctx context.Context, status *blixardv1.Cl
 		}
 	}
 	var missing []string
-	voters, missingVoters := 0, 0
+	voters := 0
+	missingVoters := 0
 	for _, n := range st.Servers {
 		isMissing := n.Id != st.Identity.ID && !slices.Contains(responding, n)
 		if isMissing {
 			missing = append(missing, n.Name)
 		}
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
-			if voters++; isMissing {
+			voters++
+			if isMissing {
 				missingVoters++
 			}
 		}
 	}
 	for _, n := range status.Nodes {
-		if withoutStalePhase(st, n); slices.Contains(missing, n.Name) && n.Status.Phase == blixardv1.NodePhase_NODE_PHASE_UNKNOWN {
+		withoutStalePhase(st, n)
+		if slices.Contains(missing, n.Name) && n.Status.Phase == blixardv1.NodePhase_NODE_PHASE_UNKNOWN {
 			n.Status.Phase = blixardv1.NodePhase_NODE_PHASE_UNREACHABLE
 		}
 	}

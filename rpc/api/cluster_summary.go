@@ -14,7 +14,11 @@ const thirdServer = "A small machine with 'blixard serve --role server' is enoug
 
 // clusterSummary describes the health of the cluster as this node sees it.
 func clusterSummary(st core.Status, nodes []*logv1.Node) string {
-	voters, learners, leader, leaving, absent := 0, 0, "", "", absentVoters(st, nodes)
+	voters := 0
+	learners := 0
+	leader := ""
+	leaving := ""
+	absent := absentVoters(st, nodes)
 	spare := "" // a server that can take an open vote
 	third := thirdServer
 	for _, n := range nodes {
@@ -24,7 +28,8 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
 			voters++
 		} else if cluster.IsServer(n) && !n.Demoted {
-			if learners++; record.Responds(n) && n.Server != logv1.ServerState_SERVER_STATE_LEAVING {
+			learners++
+			if record.Responds(n) && n.Server != logv1.ServerState_SERVER_STATE_LEAVING {
 				spare = n.Name
 			}
 		}

@@ -18,7 +18,8 @@ import (
 func TestClusterService(t *testing.T) {
 	n := &rpctest.Node{Name: "n1"}
 	rpctest.StartCluster(t, rpctest.NoTLS, n).BootHost(n.ID)
-	api, ctx := client.Dial([]string{n.Address}, nil).API, t.Context()
+	api := client.Dial([]string{n.Address}, nil).API
+	ctx := t.Context()
 	c, err := api.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
 	if err != nil || c.Id != "test" || c.Status.Node != "n1" || c.Status.Leader != "n1" || !c.Status.Quorum || c.Revision == 0 ||
 		len(c.Status.Nodes) != 1 || !c.Status.Nodes[0].Status.Voter {
@@ -46,9 +47,11 @@ func TestClusterService(t *testing.T) {
 }
 
 func TestNodesAndMembers(t *testing.T) {
-	a, b := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(t, rpctest.NoTLS, a, b)
-	c, ctx := rpctest.Dial(t, nil, a), t.Context()
+	c := rpctest.Dial(t, nil, a)
+	ctx := t.Context()
 	list, err := c.API.Node.ListNodes(ctx, &blixardv1.ListNodesRequest{})
 	if err != nil || len(list.Nodes) != 2 {
 		t.Fatalf("list: %v, %v", list, err)
@@ -89,7 +92,8 @@ func TestNodeWithoutClusterAdvisesInit(t *testing.T) {
 	n := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, n)
 	n.Outside = true
-	c, ctx := rpctest.Dial(t, nil, n), t.Context()
+	c := rpctest.Dial(t, nil, n)
+	ctx := t.Context()
 	_, err := c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "a"})
 	if d, _ := apierr.Refused(err); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(d.GetAdvice(), "cluster init") {
 		t.Errorf("get: %v", err)

@@ -22,14 +22,17 @@ func NewEventService(store backend.Store) blixardv1connect.EventServiceHandler {
 func (s eventService) ListEvents(ctx context.Context, req *blixardv1.ListEventsRequest) (*blixardv1.ListEventsResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Event) bool) {
 		// The key of an event is its revision, and its position among those of that revision.
-		from, position := req.AfterRevision, uint32(0)
+		from := req.AfterRevision
+		position := uint32(0)
 		if len(after) == 12 {
 			from = max(from, binary.BigEndian.Uint64([]byte(after))-1)
 		}
 		revision := uint64(0)
 		view.Events(from, func(e *logv1.Event) bool {
-			if position++; e.Index != revision {
-				revision, position = e.Index, 0
+			position++
+			if e.Index != revision {
+				revision = e.Index
+				position = 0
 			}
 			key := string(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, e.Index), position))
 			if key <= after || req.Vm != "" && e.Vm != req.Vm || req.VmUid != "" && e.VmUid != req.VmUid || req.Node != "" && e.Node != req.Node {

@@ -246,7 +246,8 @@ func (s guestService) collectStats(ctx context.Context, view *cluster.State, nam
 				if vm == nil || len(names) > 0 && !slices.Contains(names, vm.Name) {
 					continue
 				}
-				u.Name, u.Node = vm.Name, host.Name
+				u.Node = host.Name
+				u.Name = vm.Name
 				u.Vcpus, u.MemoryBytes = max(vm.GetPlacement().GetVcpus(), 1), vm.GetPlacement().GetMemoryMib()<<20
 				out.Vms = append(out.Vms, u)
 			}

@@ -146,7 +146,8 @@ func forwardInput(stream *execStream, session agent.Session) error {
 			_ = session.Signal(m.GetSignal())
 		case ended:
 		case m.GetStdinEnd():
-			ended, _ = true, session.CloseInput()
+			ended = true
+			_ = session.CloseInput()
 		default:
 			_, _ = session.Write(m.GetStdin())
 		}

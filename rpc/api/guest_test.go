@@ -36,7 +36,9 @@ func execVM(ctx context.Context, c *client.Client, start *blixardv1.ExecVMStart,
 
 // Every node routes guest calls to the VM's host.
 func TestGuestCallsReachHostThroughAnyNode(t *testing.T) {
-	a, b, c := &rpctest.Node{}, &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{}
+	c := &rpctest.Node{HostOnly: true}
 	all := []*rpctest.Node{a, b, c}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, all...)
 	for _, n := range all {

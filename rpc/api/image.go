@@ -124,7 +124,8 @@ func (s imageService) NameImage(ctx context.Context, req *blixardv1.NameImageReq
 	}
 	cmd := &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: req.Uid, Name: req.Name}}}
 	if req.Reference != "" {
-		if cmd.Op, err = s.addReferenceOp(ctx, req); err != nil {
+		cmd.Op, err = s.addReferenceOp(ctx, req)
+		if err != nil {
 			return nil, err
 		}
 	}

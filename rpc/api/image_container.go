@@ -231,7 +231,8 @@ func (s imageService) storeContainer(ctx context.Context, i *oci.Image, referenc
 	if err != nil {
 		return nil, err
 	}
-	c, h := i.Config, i.Config.Health
+	c := i.Config
+	h := i.Config.Health
 	resp, err := s.changes.Submit(ctx, "",
 		&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: root.Digest, Container: &logv1.ContainerConfig{
 			References: references, ManifestDigest: i.ManifestDigest, Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command,

@@ -87,7 +87,9 @@ func TestContainerImages(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	a, dir, kernels := &rpctest.Node{}, t.TempDir(), 0
+	a := &rpctest.Node{}
+	dir := t.TempDir()
+	kernels := 0
 	a.Containers = &api.Containers{Puller: &oci.Puller{Registries: []string{"127.0.0.1"}, Architecture: "amd64"}, Dir: dir, Kernel: func(_ context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
 		if !wanted("6.1", strings.Repeat("a", 64)) {
 			return nil, nil

@@ -101,7 +101,8 @@ func (s *Images) storeKernel(ctx context.Context, k *hostkernel.Packed) (err err
 			continue
 		}
 		sum := sha256.Sum256(f.data)
-		if *f.to, err = s.storeFile(ctx, bytes.NewReader(f.data), hex.EncodeToString(sum[:]), uint64(len(f.data))); err != nil {
+		*f.to, err = s.storeFile(ctx, bytes.NewReader(f.data), hex.EncodeToString(sum[:]), uint64(len(f.data)))
+		if err != nil {
 			return err
 		}
 	}

@@ -17,10 +17,13 @@ import (
 )
 
 func TestUploadIsStoredOnTwoServers(t *testing.T) {
-	a, b, c3 := &rpctest.Node{}, &rpctest.Node{}, &rpctest.Node{}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{}
+	c3 := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, a, b, c3)
 	rpctest.StartReplicator(t, b)
-	c, ctx := rpctest.Dial(t, nil, a), t.Context()
+	c := rpctest.Dial(t, nil, a)
+	ctx := t.Context()
 	data := bytes.Repeat([]byte("kernel "), 1<<20)
 	got, err := rpctest.UploadImage(ctx, c, data, rpctest.DigestOf(data), len(data), "debian")
 	if err != nil || got.Name != "debian" || len(got.Status.Nodes) < 2 {
@@ -106,7 +109,9 @@ func TestInvalidUploadsLeaveNothing(t *testing.T) {
 }
 
 func TestHeaderOfUploadKeepsUnusedImageLonger(t *testing.T) {
-	a, b, without := &rpctest.Node{}, &rpctest.Node{}, &rpctest.Node{}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{}
+	without := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, a, b, without)
 	rpctest.StartReplicator(t, b)
 	data := []byte("kernel")
@@ -120,14 +125,17 @@ func TestHeaderOfUploadKeepsUnusedImageLonger(t *testing.T) {
 		}
 		return view.Artifact(rpctest.DigestOf(data))
 	}
-	if first, second := upload(a, data), upload(without, nil); second.UnusedSince <= first.UnusedSince || len(second.Nodes) != 2 {
+	first := upload(a, data)
+	second := upload(without, nil)
+	if second.UnusedSince <= first.UnusedSince || len(second.Nodes) != 2 {
 		t.Errorf("the record was %v, and is %v", first, second)
 	}
 }
 
 // An image can be downloaded from a server that does not have it.
 func TestDownloadImage(t *testing.T) {
-	a, b := &rpctest.Node{Name: "n1"}, &rpctest.Node{Name: "n2"}
+	a := &rpctest.Node{Name: "n1"}
+	b := &rpctest.Node{Name: "n2"}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, a, b)
 	content := []byte(strings.Repeat("kernel", 100_000))
 	digest := rpctest.DigestOf(content)

@@ -161,7 +161,8 @@ func (u *upload) receiveChunk() ([]byte, error) {
 	if u.stream.Msg().GetHeader() != nil {
 		return nil, apierr.Invalid("header", "the stream has a second header", "send one artifact with each upload")
 	}
-	if u.receivedBytes += uint64(len(data)); u.receivedBytes > u.header.SizeBytes {
+	u.receivedBytes += uint64(len(data))
+	if u.receivedBytes > u.header.SizeBytes {
 		return nil, apierr.Invalid("header.size_bytes", fmt.Sprintf("the upload has more than the announced %d bytes", u.header.SizeBytes),
 			"use the size of the content in bytes")
 	}

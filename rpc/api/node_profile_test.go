@@ -48,7 +48,8 @@ func readProfile(ctx context.Context, c *client.Client, node, kind string, durat
 }
 
 func TestProfileNode(t *testing.T) {
-	server, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	server := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
 	w := rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, server, host)
 	admin := rpctest.Dial(t, rpctest.LoginAs(t, server, "ann", blixardv1.Role_ROLE_ADMIN), server)
 	w.Lock()
@@ -80,7 +81,9 @@ func TestProfileNode(t *testing.T) {
 
 func TestOnlyAdminsGetProfiles(t *testing.T) {
 	t.Parallel()
-	server, host, other := &rpctest.Node{}, &rpctest.Node{HostOnly: true}, &rpctest.Node{HostOnly: true}
+	server := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
+	other := &rpctest.Node{HostOnly: true}
 	ca := rpctest.NewAuthority(t)
 	rpctest.StartCluster(t, ca.NodeCert, server, host, other)
 	for name, key := range map[string]*mtls.TLS{

@@ -14,11 +14,13 @@ import (
 )
 
 func TestNodeServiceDrainsAndConfirmsOff(t *testing.T) {
-	a, b := &rpctest.Node{Name: "n1"}, &rpctest.Node{Name: "n2"}
+	a := &rpctest.Node{Name: "n1"}
+	b := &rpctest.Node{Name: "n2"}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, a, b)
 	w.BootHost(a.ID)
 	w.BootHost(b.ID)
-	api, ctx := client.Dial([]string{a.Address}, nil).API, t.Context()
+	api := client.Dial([]string{a.Address}, nil).API
+	ctx := t.Context()
 	spec := rpctest.PublicSpec()
 	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	vm, err := api.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: spec})

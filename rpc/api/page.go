@@ -73,7 +73,8 @@ func listPage[T proto.Message](
 			p.next = pageToken(last, p.revision)
 			return false
 		}
-		p.items, last = append(p.items, item), key
+		p.items = append(p.items, item)
+		last = key
 		return true
 	})
 	return p, nil

@@ -20,7 +20,8 @@ import (
 func TestListsHavePages(t *testing.T) {
 	n := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, n).BootHost(n.ID)
-	base, ctx := "http://"+n.Address, t.Context()
+	base := "http://" + n.Address
+	ctx := t.Context()
 	vms := vmClient(n)
 	volumes := blixardv1connect.NewVolumeServiceClient(http.DefaultClient, base)
 	networks := blixardv1connect.NewNetworkServiceClient(http.DefaultClient, base)
@@ -41,13 +42,16 @@ func TestListsHavePages(t *testing.T) {
 	// pages returns the names on all pages of two, and checks their revisions.
 	pages := func(one func(token string) (names []string, next string, revision uint64, err error)) (all []string) {
 		t.Helper()
-		first, token := uint64(0), ""
+		first := uint64(0)
+		token := ""
 		for {
 			names, next, revision, err := one(token)
-			if err != nil || len(names) > 2 || first != 0 && revision != first {
+			if err != nil || len(names) > 2 || (first != 0 && revision != first) {
 				t.Fatalf("%v at %d, after %d: %v", names, revision, first, err)
 			}
-			first, token, all = revision, next, append(all, names...)
+			first = revision
+			token = next
+			all = append(all, names...)
 			if token == "" {
 				return all
 			}
@@ -116,7 +120,8 @@ func TestListsHavePages(t *testing.T) {
 func TestListPages(t *testing.T) {
 	n := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
-	c, ctx := rpctest.Dial(t, nil, n), t.Context()
+	c := rpctest.Dial(t, nil, n)
+	ctx := t.Context()
 	for _, name := range []string{"a", "b", "c", "d", "e"} {
 		spec := rpctest.ProcessSpec()
 		labels := map[string]string{"odd": map[bool]string{true: "yes", false: "no"}[name == "a" || name == "c" || name == "e"]}
@@ -135,7 +140,8 @@ func TestListPages(t *testing.T) {
 			for _, vm := range got.Vms {
 				names += vm.Name
 			}
-			if req.PageToken = got.NextPageToken; req.PageToken == "" {
+			req.PageToken = got.NextPageToken
+			if req.PageToken == "" {
 				return names
 			}
 			names += " "
@@ -157,7 +163,8 @@ func TestListPages(t *testing.T) {
 func TestListVMsByProject(t *testing.T) {
 	n := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, n).BootHost(n.ID)
-	vms, ctx := vmClient(n), t.Context()
+	vms := vmClient(n)
+	ctx := t.Context()
 	for name, project := range map[string]string{"a": "shop", "b": "shop2", "c": "shop", "d": ""} {
 		req := &blixardv1.CreateVMRequest{Name: name, Spec: rpctest.PublicSpec(), Annotations: map[string]string{"blixard/project": project}}
 		if _, err := vms.CreateVM(ctx, req); err != nil {
@@ -175,7 +182,8 @@ func TestListVMsByProject(t *testing.T) {
 func TestListVMsByHostPort(t *testing.T) {
 	n := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, n).BootHost(n.ID)
-	vms, ctx := vmClient(n), t.Context()
+	vms := vmClient(n)
+	ctx := t.Context()
 	for name, p := range map[string]*blixardv1.PortForward{"one": {HostPort: 8000, GuestPort: 80}, "range": {HostPort: 8002, GuestPort: 80, Count: 40}} {
 		spec := rpctest.PublicSpec()
 		spec.Source = &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}
@@ -231,7 +239,8 @@ func TestLargeAnswersArriveInPieces(t *testing.T) {
 	for i := range count {
 		w.CreateVM(fmt.Sprintf("vm%d", i), strings.Repeat("x", 60_000))
 	}
-	listed, req := 0, &blixardv1.ListVMsRequest{PageSize: 1000}
+	listed := 0
+	req := &blixardv1.ListVMsRequest{PageSize: 1000}
 	for {
 		page, err := c.API.VM.ListVMs(t.Context(), req)
 		if err != nil {
@@ -241,7 +250,8 @@ func TestLargeAnswersArriveInPieces(t *testing.T) {
 			t.Errorf("a page has %d bytes", size)
 		}
 		listed += len(page.Vms)
-		if req.PageToken = page.NextPageToken; req.PageToken == "" {
+		req.PageToken = page.NextPageToken
+		if req.PageToken == "" {
 			break
 		}
 	}

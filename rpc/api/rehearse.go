@@ -56,7 +56,8 @@ func (s nodeService) RehearseLoss(ctx context.Context, req *blixardv1.RehearseLo
 	if err != nil {
 		return nil, err
 	}
-	b, name := rehearse.NewBaseline(view, nodes...), strings.Join(slices.Concat(req.Names, req.Labels), ", ")
+	b := rehearse.NewBaseline(view, nodes...)
+	name := strings.Join(slices.Concat(req.Names, req.Labels), ", ")
 	return &blixardv1.RehearseLossResponse{Revision: view.Revision(), Losses: []*blixardv1.Loss{resource.Loss(name, b.Lose(nodes...), b.Absent)}}, nil
 }
 
@@ -70,7 +71,8 @@ func selectNodes(view *cluster.State, names, labels []string) ([]*logv1.Node, er
 		if err := apierr.From(vmspec.ValidateName(name)); err != nil {
 			return nil, err
 		}
-		if byName[name] = view.NodeByName(name); byName[name] == nil {
+		byName[name] = view.NodeByName(name)
+		if byName[name] == nil {
 			return nil, backend.NotFound(text.NodeNotFound, name)
 		}
 	}
@@ -117,8 +119,10 @@ func rehearseEach(view *cluster.State, key, token string) (*blixardv1.RehearseLo
 	} else if len(groups) == 0 {
 		return nil, errNoLabel(key)
 	}
-	start, bytes := time.Now(), 0
-	b, out := rehearse.NewBaseline(view), &blixardv1.RehearseLossResponse{Revision: view.Revision()}
+	start := time.Now()
+	bytes := 0
+	b := rehearse.NewBaseline(view)
+	out := &blixardv1.RehearseLossResponse{Revision: view.Revision()}
 	for _, name := range slices.Sorted(maps.Keys(groups)) {
 		if name <= after {
 			continue
@@ -132,7 +136,9 @@ func rehearseEach(view *cluster.State, key, token string) (*blixardv1.RehearseLo
 			continue
 		}
 		loss := resource.Loss(name, l, b.Absent)
-		out.Losses, after, bytes = append(out.Losses, loss), name, bytes+proto.Size(loss)
+		after = name
+		bytes = bytes + proto.Size(loss)
+		out.Losses = append(out.Losses, loss)
 	}
 	return out, nil
 }

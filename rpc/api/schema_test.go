@@ -27,7 +27,9 @@ func TestResourcesHaveOneShape(t *testing.T) {
 			methods := f.Services().Get(i).Methods()
 			for j := range methods.Len() {
 				m := methods.Get(j)
-				name, in, out := string(m.Name()), fields(m.Input()), fields(m.Output())
+				name := string(m.Name())
+				in := fields(m.Input())
+				out := fields(m.Output())
 				if (unnamed[string(f.Services().Get(i).Name())] || name == "SetKernel") && !slices.Contains(in, "name") {
 					continue
 				}

@@ -20,8 +20,13 @@ import (
 )
 
 func TestOnlyTheHostOfAVMGetsItsSecrets(t *testing.T) {
-	ca, first, second, host, other := rpctest.NewAuthority(t), &rpctest.Node{}, &rpctest.Node{}, &rpctest.Node{HostOnly: true}, &rpctest.Node{HostOnly: true}
-	w, ctx := rpctest.StartCluster(t, ca.NodeCert, first, second, host, other), t.Context()
+	ca := rpctest.NewAuthority(t)
+	first := &rpctest.Node{}
+	second := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
+	other := &rpctest.Node{HostOnly: true}
+	w := rpctest.StartCluster(t, ca.NodeCert, first, second, host, other)
+	ctx := t.Context()
 	w.BootHost(host.ID)
 	admin := rpctest.Dial(t, rpctest.LoginAs(t, first, "ann", blixardv1.Role_ROLE_ADMIN), first).API
 	editor := rpctest.Dial(t, rpctest.LoginAs(t, first, "ed", blixardv1.Role_ROLE_EDITOR), second).API
@@ -90,9 +95,11 @@ func TestOnlyTheHostOfAVMGetsItsSecrets(t *testing.T) {
 }
 
 func TestOnlyEditorsSeeTheValuesOfVariables(t *testing.T) {
-	n, ctx := &rpctest.Node{}, t.Context()
+	n := &rpctest.Node{}
+	ctx := t.Context()
 	rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, n).BootHost(n.ID)
-	admin, spec := rpctest.Dial(t, rpctest.LoginAs(t, n, "ann", blixardv1.Role_ROLE_ADMIN), n).API, rpctest.PublicSpec()
+	admin := rpctest.Dial(t, rpctest.LoginAs(t, n, "ann", blixardv1.Role_ROLE_ADMIN), n).API
+	spec := rpctest.PublicSpec()
 	spec.GetProcess().Env = map[string]string{"DB_PASSWORD": "hunter2"}
 	if _, err := admin.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "db", Spec: spec}); err != nil {
 		t.Fatal(err)

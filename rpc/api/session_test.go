@@ -14,7 +14,8 @@ import (
 func TestSessionResumesVM(t *testing.T) {
 	n := &rpctest.Node{Name: "n1"}
 	rpctest.StartCluster(t, rpctest.NoTLS, n).BootHost(n.ID)
-	api, ctx := client.Dial([]string{n.Address}, nil).API, t.Context()
+	api := client.Dial([]string{n.Address}, nil).API
+	ctx := t.Context()
 	spec := rpctest.PublicSpec()
 	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_PROCESS
 	if _, err := api.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: spec}); err != nil {

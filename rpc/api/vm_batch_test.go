@@ -32,7 +32,9 @@ func TestBatchAnswersAndLogsEachRequest(t *testing.T) {
 	log := &rpctest.LogBuffer{}
 	n := &rpctest.Node{Log: slog.New(slog.NewJSONHandler(log, nil))}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
-	c, spec, own := rpctest.Dial(t, nil, n), rpctest.PublicSpec(), client.NewRequestID(1)
+	c := rpctest.Dial(t, nil, n)
+	spec := rpctest.PublicSpec()
+	own := client.NewRequestID(1)
 	batch := &blixardv1.BatchCreateVMsRequest{Requests: []*blixardv1.CreateVMRequest{
 		{Name: "a", Spec: spec}, {Name: "a", Spec: spec}, {Name: "no spec"}, {Name: "b", Spec: spec, RequestId: "7"},
 		{Name: "c", Spec: spec, ValidateOnly: true}, {Name: "d", Spec: spec, RequestId: own},
@@ -43,7 +45,9 @@ func TestBatchAnswersAndLogsEachRequest(t *testing.T) {
 	}
 	lines := log.AwaitRequests(t, "BatchCreateVMs", len(batch.Requests)+1)
 	for i, want := range []string{"ok", "already_exists", "invalid_argument", "invalid_argument", "ok", "ok"} {
-		r, req, got := resp.Results[i], batch.Requests[i], "ok"
+		r := resp.Results[i]
+		req := batch.Requests[i]
+		got := "ok"
 		if r.Error != nil {
 			got = connect.Code(r.Code).String()
 		} else if r.Vm.GetName() != req.Name {

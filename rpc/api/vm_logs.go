@@ -91,7 +91,8 @@ func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsReque
 	case err != nil:
 		return nil, nil, err
 	}
-	vm, host := one.VM, one.Node
+	vm := one.VM
+	host := one.Node
 	if err := checkHasLog(vm, host, req.Build); err != nil {
 		return nil, nil, err
 	}
@@ -103,9 +104,11 @@ func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsReque
 	}
 	r, err := s.hosts.OpenLog(ctx, host, q)
 	if errors.Is(err, fs.ErrNotExist) {
-		what, follow := "no console log on %s yet: the VM has not been started there", "logs -f "
+		what := "no console log on %s yet: the VM has not been started there"
+		follow := "logs -f "
 		if req.Build {
-			what, follow = "no build log on %s, because it was not built there; builds of other hosts are copied", "logs --build -f "
+			what = "no build log on %s, because it was not built there; builds of other hosts are copied"
+			follow = "logs --build -f "
 		}
 		err = apierr.FailedPrecondition(
 			fmt.Sprintf("the VM %s has "+what, vm.Name, host.Name),
@@ -129,8 +132,10 @@ func parseLogPosition(text string) (p logPosition, err error) {
 	}
 	fields := strings.SplitN(text, "/", 3)
 	if len(fields) == 3 && fields[0] != "" {
-		p.uid, p.at = fields[0], fields[2]
-		if p.node, err = strconv.ParseUint(fields[1], 10, 64); err == nil {
+		p.uid = fields[0]
+		p.at = fields[2]
+		p.node, err = strconv.ParseUint(fields[1], 10, 64)
+		if err == nil {
 			return p, nil
 		}
 	}
@@ -169,7 +174,9 @@ func (l *vmLog) Read(b []byte) (int, error) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.uid, l.node, l.log = one.VM.Uid, one.Node.Id, log
+	l.uid = one.VM.Uid
+	l.node = one.Node.Id
+	l.log = log
 	l.marked = one.VM.Spec.GetBoot().GetProgram() != nil
 	if l.closed {
 		log.Close()
@@ -187,7 +194,9 @@ func (l *vmLog) Position() string {
 // hasLeftHost reports whether the VM isn't on the host of this log any more.
 func (l *vmLog) hasLeftHost(ctx context.Context) bool {
 	l.mu.Lock()
-	uid, node, open := l.uid, l.node, l.log != nil
+	uid := l.uid
+	node := l.node
+	open := l.log != nil
 	l.mu.Unlock()
 	if !open {
 		return false

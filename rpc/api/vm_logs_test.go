@@ -14,7 +14,8 @@ import (
 )
 
 func TestLogsFromAnyServer(t *testing.T) {
-	a, b := &rpctest.Node{}, &rpctest.Node{}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, a, b)
 	w.BootHost(b.ID)
 	ctx := t.Context()
@@ -86,7 +87,9 @@ func TestLogsFromAnyServer(t *testing.T) {
 // A followed log resumes without gaps when its server stops, and when the VM moves. The log ends
 // when the VM is deleted.
 func TestFollowedLogsContinue(t *testing.T) {
-	a, b, c := &rpctest.Node{}, &rpctest.Node{}, &rpctest.Node{}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{}
+	c := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, a, b, c)
 	w.BootHost(b.ID)
 	ctx := t.Context()
@@ -179,7 +182,8 @@ func TestLogsRejectVMWithoutHost(t *testing.T) {
 
 // The build log is separate from the console log.
 func TestBuildLogsFromAnyServer(t *testing.T) {
-	a, b := &rpctest.Node{}, &rpctest.Node{}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, a, b)
 	ctx := t.Context()
 	flake := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}}}}

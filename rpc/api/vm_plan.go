@@ -25,7 +25,9 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 	if err != nil {
 		return nil, err
 	}
-	rehearsal, caller, out := rehearse.New(view), gate.CallerOf(ctx), &blixardv1.PlanVMsResponse{}
+	rehearsal := rehearse.New(view)
+	caller := gate.CallerOf(ctx)
+	out := &blixardv1.PlanVMsResponse{}
 	for _, change := range req.Changes {
 		var o rehearse.Outcome
 		cmd, err := s.plannedCommand(ctx, change)
@@ -36,7 +38,8 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case err == nil:
-			cmd.Principal, cmd.Credential = caller.Name, caller.Credential
+			cmd.Principal = caller.Name
+			cmd.Credential = caller.Credential
 			if req.BeforeUpload {
 				rehearsal.AssumeImages(cmp.Or(cmd.GetCreateVm().GetSpec(), cmd.GetUpdateVm().GetSpec()))
 			}
@@ -64,13 +67,15 @@ func (s vmService) plannedCommand(ctx context.Context, change *blixardv1.VMChang
 	case *blixardv1.VMChange_Create:
 		cmd, err := s.createCommand(ctx, req.Create)
 		if err == nil {
-			cmd.GetCreateVm().ValidateOnly, cmd.GetCreateVm().BeforeUpload = false, false
+			cmd.GetCreateVm().ValidateOnly = false
+			cmd.GetCreateVm().BeforeUpload = false
 		}
 		return cmd, err
 	case *blixardv1.VMChange_Update:
 		cmd, err := s.updateCommand(ctx, req.Update, false)
 		if err == nil {
-			cmd.IfUid, cmd.IfRevision = req.Update.Uid, req.Update.Revision
+			cmd.IfUid = req.Update.Uid
+			cmd.IfRevision = req.Update.Revision
 		}
 		return cmd, err
 	case *blixardv1.VMChange_CreateVolume:

@@ -12,7 +12,8 @@ func TestPlanVMsPlacesChangesTogether(t *testing.T) {
 	n := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
 	w.BootHost(n.ID)
-	host, req := w.State.Node(n.ID), &blixardv1.PlanVMsRequest{}
+	host := w.State.Node(n.ID)
+	req := &blixardv1.PlanVMsRequest{}
 	for _, name := range []string{"a", "b", "a", "b d"} {
 		spec := rpctest.PublicSpec()
 		spec.MemoryBytes = (host.Host.Facts.Capacity.MemoryMib/2 + 1) << 20

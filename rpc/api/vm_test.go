@@ -36,7 +36,8 @@ func vmClient(n *rpctest.Node) blixardv1connect.VMServiceClient {
 func TestUpdateVMChangesOnlyGivenFields(t *testing.T) {
 	n := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, n).BootHost(n.ID)
-	c, ctx := vmClient(n), t.Context()
+	c := vmClient(n)
+	ctx := t.Context()
 	update := func(m *blixardv1.UpdateVMRequest) (*blixardv1.VM, error) {
 		m.Name = "web"
 		resp, err := c.UpdateVM(ctx, m)
@@ -158,7 +159,8 @@ func TestWaitVM(t *testing.T) {
 	n := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
 	w.BootHost(n.ID)
-	c, ctx := vmClient(n), t.Context()
+	c := vmClient(n)
+	ctx := t.Context()
 	vm, err := c.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: rpctest.PublicSpec()})
 	if err != nil {
 		t.Fatal(err)
@@ -174,7 +176,8 @@ func TestWaitVM(t *testing.T) {
 	report := func(phase logv1.Phase, attempt uint32) {
 		w.Lock()
 		defer w.Unlock()
-		is, host := w.State.VM("web"), w.State.Node(n.ID).Host
+		is := w.State.VM("web")
+		host := w.State.Node(n.ID).Host
 		w.Apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
 			NodeId: n.ID, BootId: host.BootId, Epoch: host.Epoch, Observations: []*logv1.Observation{{
 				Uid: is.Uid, Incarnation: is.Placement.Incarnation, Attempt: attempt, Sequence: host.Sequence + 1, Phase: phase,
@@ -227,9 +230,11 @@ func TestWaitVM(t *testing.T) {
 func TestRequestIDsBelongToCalls(t *testing.T) {
 	n := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, n)
-	c, ctx := rpctest.Dial(t, nil, n), t.Context()
+	c := rpctest.Dial(t, nil, n)
+	ctx := t.Context()
 	n.CreateVM("web")
-	stop, start := &blixardv1.StopVMRequest{Name: "web"}, &blixardv1.StartVMRequest{Name: "web"}
+	stop := &blixardv1.StopVMRequest{Name: "web"}
+	start := &blixardv1.StartVMRequest{Name: "web"}
 	for range 2 {
 		if vm, err := c.API.VM.StopVM(ctx, stop); err != nil || vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_STOPPED {
 			t.Fatal(vm, err)
@@ -242,7 +247,8 @@ func TestRequestIDsBelongToCalls(t *testing.T) {
 		t.Errorf("the message has the request id %s", stop.RequestId)
 	}
 	const calls = 20
-	message, names := &blixardv1.CreateVMRequest{NamePrefix: "job-", Spec: rpctest.PublicSpec()}, make(chan string, calls)
+	message := &blixardv1.CreateVMRequest{NamePrefix: "job-", Spec: rpctest.PublicSpec()}
+	names := make(chan string, calls)
 	for range calls {
 		go func() {
 			vm, err := c.API.VM.CreateVM(ctx, message)
@@ -267,7 +273,8 @@ func TestVMLifecycle(t *testing.T) {
 	n := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
 	w.BootHost(n.ID)
-	c, ctx := rpctest.Dial(t, nil, n), t.Context()
+	c := rpctest.Dial(t, nil, n)
+	ctx := t.Context()
 	create := &blixardv1.CreateVMRequest{Name: "web-1", Spec: rpctest.PublicSpec(), RequestId: strings.ToUpper(client.NewRequestID(w.State.Revision()))}
 	first, call := connect.NewClientContext(ctx)
 	got, err := c.API.VM.CreateVM(first, create)

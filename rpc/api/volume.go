@@ -36,7 +36,8 @@ func (s volumeService) CreateVolume(ctx context.Context, req *blixardv1.CreateVo
 func createVolumeCommand(req *blixardv1.CreateVolumeRequest) (*logv1.Command, error) {
 	spec := &logv1.VolumeSpec{Format: logv1.VolumeFormat(req.GetSpec().GetFormat()), Copies: req.GetSpec().GetCopies()}
 	var err error
-	if spec.SizeMib, err = wholeMiB(req.GetSpec().GetSizeBytes()); err == nil {
+	spec.SizeMib, err = wholeMiB(req.GetSpec().GetSizeBytes())
+	if err == nil {
 		err = apierr.From(vmspec.ValidateVolume(req.Name, spec))
 	}
 	if err != nil {
@@ -145,9 +146,11 @@ func (s volumeService) changedFields(ctx context.Context, req *blixardv1.UpdateV
 				"change spec.size_bytes or spec.copies, or create another volume")
 		}
 	}
-	size, copies = slices.Contains(fields, "size_bytes"), slices.Contains(fields, "copies")
+	size = slices.Contains(fields, "size_bytes")
+	copies = slices.Contains(fields, "copies")
 	if len(req.UpdateMask) == 0 {
-		size, copies = req.GetSpec().GetSizeBytes() != 0, req.GetSpec().GetCopies() != 0
+		size = req.GetSpec().GetSizeBytes() != 0
+		copies = req.GetSpec().GetCopies() != 0
 	}
 	if !size || !copies {
 		return size, copies, nil

@@ -10,11 +10,13 @@ import (
 )
 
 func TestUpdateVolumeChangesSizeOrCopies(t *testing.T) {
-	a, b := &rpctest.Node{}, &rpctest.Node{}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, a, b)
 	w.BootHost(a.ID)
 	w.BootHost(b.ID)
-	volumes, ctx := rpctest.Dial(t, nil, a).API.Volume, t.Context()
+	volumes := rpctest.Dial(t, nil, a).API.Volume
+	ctx := t.Context()
 	if _, err := volumes.CreateVolume(ctx, &blixardv1.CreateVolumeRequest{Name: "data", Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 20}}); err != nil {
 		t.Fatal(err)
 	}

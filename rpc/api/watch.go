@@ -124,11 +124,15 @@ func appendMatching[R interface {
 		return list
 	}
 	for _, r := range changed {
-		labels, relabelled := r.GetTags().GetLabels(), r.GetTags().GetLabelsRevision() > w.after
+		labels := r.GetTags().GetLabels()
+		relabelled := r.GetTags().GetLabelsRevision() > w.after
 		if n, ok := any(r).(*logv1.Node); ok {
-			labels, relabelled = placement.HostLabels(n), true // also by a restart of the node
+			// also by a restart of the node
+			labels = placement.HostLabels(n)
+			relabelled = true
 		}
-		matching, left := matchesLabels(labels, w.request.Labels), relabelled
+		matching := matchesLabels(labels, w.request.Labels)
+		left := relabelled
 		if vm, ok := any(r).(*logv1.VM); ok && w.request.Node != "" {
 			matching = matching && vm.GetPlacement().GetNode() == w.request.Node
 			left = left || vm.Placement == nil || vm.AssignmentRevision > w.after
@@ -153,10 +157,14 @@ func itemAdder[M proto.Message](w *watchStep, item M, in func(*blixardv1.WatchRe
 	return func() {
 		size := proto.Size(item)
 		if w.count == maxWatchItems || w.count > 0 && w.bytes+size > maxMessageBytes {
-			w.last, w.count, w.bytes = &blixardv1.WatchResponse{}, 0, 0
+			w.last = &blixardv1.WatchResponse{}
+			w.count = 0
+			w.bytes = 0
 			w.list = append(w.list, w.last)
 		}
-		w.count, w.bytes, w.hasChanges = w.count+1, w.bytes+size, true
+		w.count = w.count + 1
+		w.bytes = w.bytes + size
+		w.hasChanges = true
 		to := in(w.last)
 		*to = append(*to, item)
 	}
@@ -267,7 +275,8 @@ func (s watchService) streamChanges(
 			fmt.Sprintf("the cluster is at revision %d, and has not reached %d", view.Revision(), revision),
 			"the revision is from another cluster, or from before a restore: begin with a List, or from 0")
 	}
-	after, beat := revision, time.Time{}
+	after := revision
+	beat := time.Time{}
 	for {
 		changes, ok := newsFor(req, view, after)
 		if !ok {

@@ -23,7 +23,8 @@ import (
 
 // followWatch starts a watch, and returns channels for its steps and its final error.
 func followWatch(t *testing.T, c *client.Client, req *blixardv1.WatchRequest) (steps chan *blixardv1.WatchResponse, end chan error) {
-	steps, end = make(chan *blixardv1.WatchResponse, 100), make(chan error, 1)
+	steps = make(chan *blixardv1.WatchResponse, 100)
+	end = make(chan error, 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -66,10 +67,12 @@ func hasVM(name string) func(*blixardv1.WatchResponse) bool {
 // A watch returns all resources and then their changes, without duplicate events, even if its server
 // stops.
 func TestWatchResumesWithoutDuplicates(t *testing.T) {
-	a, b := &rpctest.Node{}, &rpctest.Node{}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, a, b)
 	w.BootHost(a.ID)
-	c, ctx := rpctest.Dial(t, nil, a, b), t.Context()
+	c := rpctest.Dial(t, nil, a, b)
+	ctx := t.Context()
 	create := func(name string) {
 		t.Helper()
 		if _, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: name, Spec: rpctest.PublicSpec()}); err != nil {
@@ -253,7 +256,8 @@ func TestWatchFollowsLabels(t *testing.T) {
 
 // A watch of a node returns the VMs that come to the node, and removes those that leave.
 func TestWatchFollowsNode(t *testing.T) {
-	a, b := &rpctest.Node{}, &rpctest.Node{}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, a, b)
 	w.BootHost(a.ID)
 	w.BootHost(b.ID)
@@ -263,9 +267,11 @@ func TestWatchFollowsNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	from, to := a, b
+	from := a
+	to := b
 	if vm.Status.Node == b.Name {
-		from, to = b, a
+		from = b
+		to = a
 	}
 	watch := func(n *rpctest.Node) *connect.ServerStreamForClient[blixardv1.WatchResponse] {
 		stream, err := blixardv1connect.NewWatchServiceClient(http.DefaultClient, "http://"+a.Address).Watch(t.Context(),
@@ -275,7 +281,8 @@ func TestWatchFollowsNode(t *testing.T) {
 		}
 		return stream
 	}
-	leaves, comes := watch(from), watch(to)
+	leaves := watch(from)
+	comes := watch(to)
 	if len(leaves.Msg().Vms) != 1 || len(comes.Msg().Vms) != 0 {
 		t.Fatalf("at first there are %v and %v", leaves.Msg().Vms, comes.Msg().Vms)
 	}

@@ -15,7 +15,8 @@ import (
 // Responding connects to nodes in parallel. Responding returns those that show their key before ctx
 // ends, and the subject in the certificate of each.
 func Responding(ctx context.Context, t *mtls.TLS, nodes []*logv1.Node) (found []*logv1.Node, subjects []mtls.Subject) {
-	shown, failures := make([]mtls.Subject, len(nodes)), make([]error, len(nodes))
+	shown := make([]mtls.Subject, len(nodes))
+	failures := make([]error, len(nodes))
 	var all sync.WaitGroup
 	for i, n := range nodes {
 		all.Go(func() { shown[i], failures[i] = t.Probe(ctx, n.Address, n.Key) })
@@ -23,7 +24,8 @@ func Responding(ctx context.Context, t *mtls.TLS, nodes []*logv1.Node) (found []
 	all.Wait()
 	for i, n := range nodes {
 		if failures[i] == nil {
-			found, subjects = append(found, n), append(subjects, shown[i])
+			found = append(found, n)
+			subjects = append(subjects, shown[i])
 		}
 	}
 	return found, subjects

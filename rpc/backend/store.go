@@ -148,7 +148,8 @@ type Change struct {
 // Execute runs the changes that have no error yet, and sets their results. A change without a request id
 // gets one. If that id has expired because this server lags, the change is retried with a new id.
 func (s Store) Execute(ctx context.Context, changes ...*Change) {
-	sent, cmds := make([]*Change, 0, len(changes)), make([]*logv1.Command, 0, len(changes))
+	sent := make([]*Change, 0, len(changes))
+	cmds := make([]*logv1.Command, 0, len(changes))
 	for _, c := range changes {
 		if c.Err != nil {
 			continue
@@ -158,7 +159,8 @@ func (s Store) Execute(ctx context.Context, changes ...*Change) {
 			c.createID(s.Status().Applied)
 		}
 		c.Command.RequestId = c.RequestID
-		sent, cmds = append(sent, c), append(cmds, c.Command)
+		sent = append(sent, c)
+		cmds = append(cmds, c.Command)
 	}
 	if len(sent) == 0 {
 		return
@@ -166,7 +168,8 @@ func (s Store) Execute(ctx context.Context, changes ...*Change) {
 	responses, err := s.Do(ctx, cmds...)
 	var renewed []*Change
 	for i, c := range sent {
-		if c.Err = err; err != nil {
+		c.Err = err
+		if err != nil {
 			continue
 		}
 		c.Response = responses[i]
@@ -202,7 +205,8 @@ func setPayloadHash(cmd *logv1.Command) {
 func (s Store) Announce(ctx context.Context, op *logv1.AnnounceOp) (*logv1.ArtifactRecord, error) {
 	for {
 		c := &Change{Command: &logv1.Command{Principal: fmt.Sprintf("node %d", op.NodeId), Op: &logv1.Command_Announce{Announce: op}}}
-		if s.Execute(ctx, c); apierr.Code(c.Err) != logv1.ErrorCode_ERROR_CODE_NO_QUORUM {
+		s.Execute(ctx, c)
+		if apierr.Code(c.Err) != logv1.ErrorCode_ERROR_CODE_NO_QUORUM {
 			return c.Response.GetArtifact(), c.Err
 		}
 		select {

@@ -80,7 +80,8 @@ func (s *Survey) run(view *cluster.State, rest time.Duration) {
 	result.Summary = rehearse.Survey(view)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.last, s.took = result, time.Since(start)
+	s.last = result
+	s.took = time.Since(start)
 	s.restUntil = time.Now().Add(surveyRest * s.took)
 	close(s.done)
 	s.done = nil

@@ -17,11 +17,14 @@ func TestSurveyRestsAfterExpensiveRun(t *testing.T) {
 		t.Error("an unchanged state is surveyed again")
 	}
 	state.Apply(1, 1, nil)
-	s.took, s.restUntil, s.last.readAt = time.Minute, time.Now().Add(time.Hour), time.Now().Add(-time.Minute)
+	s.took = time.Minute
+	s.restUntil = time.Now().Add(time.Hour)
+	s.last.readAt = time.Now().Add(-time.Minute)
 	if r := s.Latest(t.Context(), state.Freeze()); r.Age < time.Minute || s.done != nil {
 		t.Errorf("during the rest, the result is %+v, and a survey runs: %v", r, s.done != nil)
 	}
-	s.took, s.restUntil = 0, time.Now()
+	s.took = 0
+	s.restUntil = time.Now()
 	for second := state.Freeze(); s.Latest(t.Context(), second).Age != 0; {
 	}
 }

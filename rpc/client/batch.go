@@ -66,7 +66,8 @@ func firstBatch(requests []*blixardv1.CreateVMRequest) []*blixardv1.CreateVMRequ
 
 func (c *Client) createBatch(ctx context.Context, id string, batch []*blixardv1.CreateVMRequest, results []Created) error {
 	for i, r := range batch {
-		if results[i].RequestID = r.GetRequestId(); r.GetRequestId() == "" {
+		results[i].RequestID = r.GetRequestId()
+		if r.GetRequestId() == "" {
 			results[i].RequestID = BatchRequestID(id, i)
 		}
 	}
@@ -78,7 +79,8 @@ func (c *Client) createBatch(ctx context.Context, id string, batch []*blixardv1.
 		return fmt.Errorf("the server has returned %d results for %d requests", len(resp.Results), len(batch))
 	}
 	for i, r := range resp.Results {
-		if results[i].VM = r.Vm; r.Error != nil {
+		results[i].VM = r.Vm
+		if r.Error != nil {
 			results[i].Err = errorOf(r)
 		}
 	}

@@ -106,7 +106,8 @@ func storeResources[R Resource](k *Cache, list []R) {
 func (k *Cache) Next(ctx context.Context, after uint64) (uint64, error) {
 	for {
 		k.mu.Lock()
-		revision, newer := k.revision, k.newer
+		revision := k.revision
+		newer := k.newer
 		k.mu.Unlock()
 		if revision > after {
 			return revision, nil

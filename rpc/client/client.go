@@ -121,7 +121,8 @@ func IsDuplex(r *http.Request) bool {
 // connection, a guest that does not read would use up the window of all calls.
 func DuplexTransport(t *mtls.TLS) *http.Transport {
 	duplex := Transport(t)
-	duplex.Protocols, duplex.DisableKeepAlives = new(http.Protocols), true
+	duplex.Protocols = new(http.Protocols)
+	duplex.DisableKeepAlives = true
 	duplex.Protocols.SetHTTP2(true)
 	duplex.Protocols.SetUnencryptedHTTP2(true)
 	return duplex
@@ -189,7 +190,9 @@ func (c *Client) retryInterceptor(next connect.UnaryFunc) connect.UnaryFunc {
 // callWithRetries repeats a call at the next server until it succeeds, fails permanently or ctx
 // ends.
 func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest, mutation bool) (connect.AnyResponse, error) {
-	refused, pause, seen := time.Now(), 10*time.Millisecond, false
+	refused := time.Now()
+	pause := 10 * time.Millisecond
+	seen := false
 	var last error // the last refusal of a server
 	tlsFailures := 0
 	for {
@@ -208,11 +211,14 @@ func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, re
 			last = err
 		}
 		if isTLS(err) {
-			if tlsFailures++; tlsFailures >= len(c.servers.get()) {
+			tlsFailures++
+			if tlsFailures >= len(c.servers.get()) {
 				return nil, err
 			}
 		} else if !isDial(err) {
-			refused, seen = time.Now(), mutation // it may have been executed: only a retry tells
+			// it may have been executed: only a retry tells
+			refused = time.Now()
+			seen = mutation
 		}
 		if !seen && time.Since(refused) > connectRetryTime {
 			return nil, err
@@ -230,7 +236,8 @@ func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, re
 // callOnce makes one attempt. With several servers, the attempt has its own timeout, so that time
 // remains for the others.
 func (c *Client) callOnce(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest) (connect.AnyResponse, error) {
-	one, cancel := ctx, func() {}
+	one := ctx
+	cancel := func() {}
 	if len(c.servers.get()) > 1 && !nodeSpecific[req.Spec().Procedure] {
 		one, cancel = context.WithTimeout(ctx, c.ResponseTimeout)
 	}

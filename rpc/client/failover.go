@@ -29,9 +29,11 @@ func (c *Cursor) Send(t http.RoundTripper, r *http.Request, servers []string) (*
 	var small []byte
 	var err error
 	if has && r.GetBody != nil && r.ContentLength > 0 && r.ContentLength <= maxSmallBody {
-		small, has = make([]byte, r.ContentLength), false
+		small = make([]byte, r.ContentLength)
+		has = false
 		_, err = io.ReadFull(r.Body, small)
-		if r.Body.Close(); err != nil {
+		r.Body.Close()
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -81,7 +83,8 @@ func (c *Cursor) sendWatched(t http.RoundTripper, r *http.Request, servers []str
 		out.Host = ""
 		dropPlainToken(out)
 		if r.GetBody != nil {
-			if out.Body, err = r.GetBody(); err != nil {
+			out.Body, err = r.GetBody()
+			if err != nil {
 				cancel()
 				break
 			}

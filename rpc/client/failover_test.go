@@ -94,7 +94,8 @@ func TestStreamDetectsUnresponsiveServer(t *testing.T) {
 	logs := func(timeout time.Duration, servers ...string) (string, error) {
 		c := client.Dial(servers, nil)
 		defer c.Close()
-		c.ResponseTimeout, c.IdleTimeout = timeout, timeout
+		c.ResponseTimeout = timeout
+		c.IdleTimeout = timeout
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		stream, err := c.API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: "web"})
@@ -151,7 +152,8 @@ func TestUploadFailsOver(t *testing.T) {
 }
 
 func TestClientRetriesUnderOneID(t *testing.T) {
-	a, b := &rpctest.Node{}, &rpctest.Node{}
+	a := &rpctest.Node{}
+	b := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, a, b)
 	c := rpctest.Dial(t, nil, a, b)
 	w.Lock()

@@ -19,7 +19,8 @@ import (
 //   - no server has responded to the first request for 30 s.
 func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchRequest, f func(*blixardv1.WatchResponse) error) error {
 	req = proto.CloneOf(req)
-	tries, tlsFailures := c.newBackoff(), 0
+	tries := c.newBackoff()
+	tlsFailures := 0
 	var last error // the last refusal of a server
 	for {
 		at := c.cursor.at.Load()
@@ -104,7 +105,10 @@ func (c *Client) newBackoff() *backoff {
 }
 
 func (t *backoff) resetBackoff() {
-	t.pause, t.last, t.begun, t.reported = followPause, time.Now(), true, false
+	t.pause = followPause
+	t.last = time.Now()
+	t.begun = true
+	t.reported = false
 }
 
 // awaitRetry waits before the next attempt, and reports whether there is to be one.

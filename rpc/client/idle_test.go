@@ -21,7 +21,8 @@ func TestStreamWaitsForSlowReader(t *testing.T) {
 		setIdleTimeout(resp, "n1", time.Second, cancel)
 		defer resp.Body.Close()
 		resp.Body.Read(make([]byte, 1))
-		if time.Sleep(time.Minute); ctx.Err() != nil {
+		time.Sleep(time.Minute)
+		if ctx.Err() != nil {
 			t.Error("the stream ended while its reader was busy")
 		}
 		if _, err := resp.Body.Read(make([]byte, 1)); connect.CodeOf(err) != connect.CodeUnavailable {

@@ -44,7 +44,9 @@ func (c *Client) approachLeader(procedure string) {
 	}
 	c.servers.mu.Lock()
 	defer c.servers.mu.Unlock()
-	l, list, at := &c.servers.leader, c.servers.get(), c.cursor.at.Load()
+	l := &c.servers.leader
+	list := c.servers.get()
+	at := c.cursor.at.Load()
 	i := slices.Index(list, l.named)
 	if i < 0 || i == int(at)%len(list) {
 		return
@@ -61,7 +63,9 @@ func (c *Client) approachLeader(procedure string) {
 	default:
 		l.pause *= 2
 	}
-	l.probed, l.probedAt, l.confirmedAt = l.named, time.Now(), time.Time{}
+	l.probed = l.named
+	l.probedAt = time.Now()
+	l.confirmedAt = time.Time{}
 	go c.probeLeader(l.named)
 }
 

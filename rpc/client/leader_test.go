@@ -25,8 +25,10 @@ type pair struct {
 
 // startPair starts both servers. lead may change the leader's answers, which are empty messages.
 func startPair(t *testing.T, lead http.HandlerFunc) *pair {
-	key, none := rpctest.NewAuthority(t).NodeCert("n1"), func() []string { return nil }
-	follower, leader := must(mtls.Listen("127.0.0.1:0", key, none)), must(mtls.Listen("127.0.0.1:0", key, none))
+	key := rpctest.NewAuthority(t).NodeCert("n1")
+	none := func() []string { return nil }
+	follower := must(mtls.Listen("127.0.0.1:0", key, none))
+	leader := must(mtls.Listen("127.0.0.1:0", key, none))
 	p := &pair{token: mtls.NewToken(rpctest.CA, []string{follower.Addr().String()})}
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(client.ServersHeader, follower.Addr().String()+","+leader.Addr().String())
@@ -75,7 +77,8 @@ func stopVM(c *client.Client) func(context.Context) error {
 func TestClientMovesToLeaderWithChangeOfVM(t *testing.T) {
 	t.Parallel()
 	p := startPair(t, func(http.ResponseWriter, *http.Request) {})
-	c, limited := client.DialToken(p.token), client.Dial(p.token.Addresses, p.token.TLS())
+	c := client.DialToken(p.token)
+	limited := client.Dial(p.token.Addresses, p.token.TLS())
 	defer c.Close()
 	defer limited.Close()
 	if got := p.repeatUntil(t, 0, stopVM(limited)); len(got) > 0 {
@@ -127,7 +130,8 @@ func TestClientStaysAtFollowerOfUselessLeader(t *testing.T) {
 
 func TestClientFindsLeaderOfRealServers(t *testing.T) {
 	t.Parallel()
-	leader, follower := &rpctest.Node{}, &rpctest.Node{}
+	leader := &rpctest.Node{}
+	follower := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, leader, follower).CreateVM("web")
 	c := rpctest.Dial(t, rpctest.CreateToken(t, leader, blixardv1.TokenKind_TOKEN_KIND_API, "ci", blixardv1.Role_ROLE_OPERATOR).TLS(), follower, leader)
 	responder := ""

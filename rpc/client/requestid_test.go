@@ -18,7 +18,8 @@ const (
 )
 
 func TestNewRequestID(t *testing.T) {
-	a, b := client.NewRequestID(184), client.NewRequestID(184)
+	a := client.NewRequestID(184)
+	b := client.NewRequestID(184)
 	if revision, ok := record.RequestRevision(a); a == b || revision != 184 || !ok {
 		t.Errorf("%s and %s", a, b)
 	}
@@ -29,7 +30,10 @@ func TestClientRenewsExpiredRequestID(t *testing.T) {
 	n := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
 	w.BootHost(n.ID)
-	sleeper, user, other, ctx := rpctest.Dial(t, nil, n), rpctest.Dial(t, nil, n), rpctest.Dial(t, nil, n), t.Context()
+	sleeper := rpctest.Dial(t, nil, n)
+	user := rpctest.Dial(t, nil, n)
+	other := rpctest.Dial(t, nil, n)
+	ctx := t.Context()
 	create := func(c *client.Client, name, id string) error {
 		_, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: name, Spec: rpctest.PublicSpec(), RequestId: id})
 		return err
@@ -64,7 +68,8 @@ func TestClientRenewsOnlyUnexecutedRequests(t *testing.T) {
 	n := &rpctest.Node{}
 	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
 	w.BootHost(n.ID)
-	c, ctx := rpctest.Dial(t, nil, n), t.Context()
+	c := rpctest.Dial(t, nil, n)
+	ctx := t.Context()
 	for _, x := range []struct {
 		name     string
 		refusals []logv1.ErrorCode

@@ -42,7 +42,8 @@ func DialToken(token *mtls.Token) *Client {
 func (c *Client) FollowServers(keep ...string) {
 	c.servers.mu.Lock()
 	defer c.servers.mu.Unlock()
-	c.servers.follows, c.servers.kept = true, keep
+	c.servers.follows = true
+	c.servers.kept = keep
 }
 
 // OnServers sets a function that gets the addresses of the servers, with the responding one first. The
@@ -58,7 +59,8 @@ var plainAddress = regexp.MustCompile(`^([\w.-]+|\[[\w:.%-]+\]):\d{1,5}$`)
 // learnServers uses the servers in an answer. Only TLS proves that the sender is a server of this
 // cluster: a Unix socket may belong to another one.
 func (c *Client) learnServers(resp *http.Response) {
-	header, from := resp.Header.Get(ServersHeader), resp.Request.URL
+	header := resp.Header.Get(ServersHeader)
+	from := resp.Request.URL
 	if header == "" || from.Scheme != "https" || resp.StatusCode != http.StatusOK {
 		return
 	}
@@ -86,5 +88,6 @@ func (c *Client) learnServers(resp *http.Response) {
 		cut := len(list) - int(c.cursor.at.Load())%len(list)
 		l.list.Store(new(slices.Concat(list[cut:], list[:cut])))
 	}
-	l.header, l.sender = header, from.Host
+	l.header = header
+	l.sender = from.Host
 }

@@ -19,7 +19,9 @@ const unixSuffix = ".unix"
 func urlAt(server string, u *url.URL) *url.URL {
 	out := &url.URL{Scheme: u.Scheme, Host: server, Path: u.Path, RawQuery: u.RawQuery}
 	if path, ok := strings.CutPrefix(server, UnixScheme); ok {
-		out.Scheme, out.Host = "http", hex.EncodeToString([]byte(path))+unixSuffix // no TLS: the kernel identifies both ends
+		// no TLS: the kernel identifies both ends
+		out.Host = hex.EncodeToString([]byte(path)) + unixSuffix
+		out.Scheme = "http"
 	}
 	return out
 }

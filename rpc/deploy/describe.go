@@ -42,12 +42,14 @@ func describeResource(req proto.Message) *blixardv1.DeployItem {
 	item := &blixardv1.DeployItem{Name: req.(interface{ GetName() string }).GetName()}
 	for verb, state := range map[string]string{"Create": "new", "Update": "changed", "Delete": "removed"} {
 		if kind, ok := strings.CutPrefix(string(proto.MessageName(req).Name()), verb); ok {
-			item.Kind, item.State = strings.ToLower(strings.TrimSuffix(kind, "Request")), state
+			item.Kind = strings.ToLower(strings.TrimSuffix(kind, "Request"))
+			item.State = state
 		}
 	}
 	if v, ok := req.(interface{ GetSpec() *blixardv1.VolumeSpec }); ok && v.GetSpec().GetSizeBytes() > 0 {
 		mib := v.GetSpec().SizeBytes >> 20
-		if item.Differences = []string{fmt.Sprint(mib, " MiB")}; mib%1024 == 0 {
+		item.Differences = []string{fmt.Sprint(mib, " MiB")}
+		if mib%1024 == 0 {
 			item.Differences[0] = fmt.Sprint(mib/1024, " GiB")
 		}
 	} else if item.State == "removed" {
@@ -77,14 +79,17 @@ func tallyOf(g *rollout.Group) (t tally) {
 }
 
 func describeService(p *rollout.Plan, g *rollout.Group) *blixardv1.DeployItem {
-	item, t := &blixardv1.DeployItem{Kind: "service", Name: g.Name, State: "unchanged"}, tallyOf(g)
+	item := &blixardv1.DeployItem{Kind: "service", Name: g.Name, State: "unchanged"}
+	t := tallyOf(g)
 	switch {
 	case g.Skipped:
 		item.State = "skipped"
 	case g.Removed && len(t.deleted) == 0:
-		item.State, item.Effect = "removed", "kept; --prune deletes it"
+		item.State = "removed"
+		item.Effect = "kept; --prune deletes it"
 	case g.Removed:
-		item.State, item.Effect = "removed", "delete"+describeDisks(p, t.deleted[0])
+		item.Effect = "delete" + describeDisks(p, t.deleted[0])
+		item.State = "removed"
 	case len(t.created) > 0 && len(t.kept) == 0:
 		item.State = "new"
 		item.Differences, item.Effect = describeNew(g, t.created)
@@ -92,8 +97,11 @@ func describeService(p *rollout.Plan, g *rollout.Group) *blixardv1.DeployItem {
 		item.State = "changed"
 		item.Differences, item.Effect = describeChanged(p, g, t)
 	case len(t.waiting) > 0:
-		if item.State, item.Effect = "not checked yet", "wait for it"; t.waiting[0].Down {
-			item.State, item.Differences = "not up", []string{t.waiting[0].Before.Status.GetReason()}
+		item.State = "not checked yet"
+		item.Effect = "wait for it"
+		if t.waiting[0].Down {
+			item.Differences = []string{t.waiting[0].Before.Status.GetReason()}
+			item.State = "not up"
 		}
 	default:
 		for _, c := range g.VMs {
@@ -126,7 +134,8 @@ func hosts(vms []*rollout.Change) string {
 }
 
 func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string, effect string) {
-	spec, config := vms[0].Spec, vms[0].Spec.GetFlake().GetConfig()
+	spec := vms[0].Spec
+	config := vms[0].Spec.GetFlake().GetConfig()
 	size := fmt.Sprintf("%d vCPU, %d MiB", cmp.Or(config.GetVcpus(), spec.Vcpus, 1), cmp.Or(config.GetMemoryBytes(), spec.MemoryBytes, 512<<20)>>20)
 	if spec.Copies > 1 {
 		size += fmt.Sprintf(", %d copies", spec.Copies)
@@ -185,12 +194,15 @@ func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 	if !c.Update && c.Restart && c.Running != nil {
 		old = c.Running.Spec
 	}
-	if from, to := old.GetImage().GetReference(), c.Spec.GetImage().GetReference(); from != to {
+	from := old.GetImage().GetReference()
+	to := c.Spec.GetImage().GetReference()
+	if from != to {
 		list = append(list, arrow(from, to))
 	} else if c.NewImage {
 		list = append(list, "another image for "+to)
 	}
-	a, b := specfile.Flatten(old), specfile.Flatten(c.Spec)
+	a := specfile.Flatten(old)
+	b := specfile.Flatten(c.Spec)
 	both := maps.Clone(a)
 	maps.Copy(both, b)
 	for _, field := range slices.Sorted(maps.Keys(both)) {

@@ -73,11 +73,13 @@ func Execute(ctx context.Context, c *client.Client, session uint64, r *rollout.R
 		case *blixardv1.BatchCreateVMsRequest:
 			res = rollout.Result{}
 			for _, created := range c.CreateVMs(stepCtx, req.Requests) {
-				res.Batch, unknown = append(res.Batch, rollout.Result{VM: created.VM, Err: created.Err}), cmp.Or(unknown, unlessRefusal(created.Err))
+				unknown = cmp.Or(unknown, unlessRefusal(created.Err))
+				res.Batch = append(res.Batch, rollout.Result{VM: created.VM, Err: created.Err})
 			}
 		default:
 			vm, err := call(stepCtx, api, req)
-			res, unknown = rollout.Result{VM: vm, Err: err}, unlessRefusal(err)
+			res = rollout.Result{VM: vm, Err: err}
+			unknown = unlessRefusal(err)
 		}
 		if ctx.Err() != nil {
 			return fmt.Errorf("%w: %w", ErrUnfinished, context.Cause(ctx))

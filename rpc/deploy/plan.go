@@ -93,7 +93,9 @@ func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error
 }
 
 func readDetails(ctx context.Context, api client.API, f *rollout.Project, c *rollout.Cluster) error {
-	c.Generations, c.Images, c.CurrentSecrets = map[string][]*blixardv1.VMGeneration{}, map[string]*blixardv1.Image{}, map[string]string{}
+	c.Generations = map[string][]*blixardv1.VMGeneration{}
+	c.Images = map[string]*blixardv1.Image{}
+	c.CurrentSecrets = map[string]string{}
 	for _, vm := range c.VMs {
 		if rollout.IsMember(vm, f.Name) || rollout.IsMember(vm, "") {
 			r, err := api.VM.ListVMGenerations(ctx, &blixardv1.ListVMGenerationsRequest{Name: vm.Name})
@@ -161,19 +163,23 @@ func rehearse(ctx context.Context, api client.API, p *rollout.Plan) error {
 	var resources []*blixardv1.DeployItem
 	for _, req := range p.Setup {
 		if change := asChange(req); change != nil {
-			changes, resources = append(changes, change), append(resources, describeResource(req))
+			changes = append(changes, change)
+			resources = append(resources, describeResource(req))
 		}
 	}
 	var vms []*rollout.Change
 	for _, c := range p.Submissions() {
 		if change := asChange(p.Request(c)); change != nil {
 			if spec := cmp.Or(change.GetCreate().GetSpec(), change.GetUpdate().GetSpec()); spec != nil && len(c.Replaces) > 0 {
-				spec.Volumes, spec.Interfaces = nil, nil // the cluster would find them in use
+				// the cluster would find them in use
+				spec.Volumes = nil
+				spec.Interfaces = nil
 				if config := spec.GetFlake().GetConfig(); config != nil {
 					config.Ports = nil
 				}
 			}
-			changes, vms = append(changes, change), append(vms, c)
+			changes = append(changes, change)
+			vms = append(vms, c)
 		}
 	}
 	outcomes, err := try(ctx, api, changes...)
@@ -186,7 +192,8 @@ func rehearse(ctx context.Context, api client.API, p *rollout.Plan) error {
 		}
 	}
 	for i, c := range vms {
-		if c.Outcome = outcomes[len(resources)+i]; len(c.Replaces) > 0 { // the deletion also frees memory
+		c.Outcome = outcomes[len(resources)+i]
+		if len(c.Replaces) > 0 { // the deletion also frees memory
 			c.Outcome = &blixardv1.VMOutcome{Refusal: c.Outcome.Refusal}
 		}
 	}

@@ -8,7 +8,9 @@ import (
 )
 
 func TestBudgetOfChangesRefills(t *testing.T) {
-	b, p, now := budgets{spent: map[string]spending{}}, cluster.Principal{Name: "ann"}, time.Now()
+	b := budgets{spent: map[string]spending{}}
+	p := cluster.Principal{Name: "ann"}
+	now := time.Now()
 	for _, want := range []int{budgetChanges, changesPerSecond} {
 		got := 0
 		for got <= want && b.spend(p, 1, now) == nil {

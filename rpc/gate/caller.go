@@ -87,10 +87,12 @@ func identifyCaller(r *http.Request, self core.Identity) (Caller, error) {
 		c.Credential.Key, c.Credential.LocalUser = mtls.KeyOf(c.Certificate), Truncate(strings.ToValidUTF8(r.Header.Get(LocalUserHeader), "?"))
 	}
 	c.use, c.ticket, c.address = useOf(r), r.Header.Get(ticketHeader), r.Host
-	c.use.Holder, c.use.Target = c.Credential.Key, self.Key
+	c.use.Holder = c.Credential.Key
+	c.use.Target = self.Key
 	if scheme, bearer, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(scheme, "Bearer") {
 		var err error
-		if c.Credential.Token, err = hashToken(r.Context(), bearer); err != nil {
+		c.Credential.Token, err = hashToken(r.Context(), bearer)
+		if err != nil {
 			return c, apierr.Unauthenticated(err.Error(), "send all of the token that 'blixard token create' has printed")
 		}
 	}

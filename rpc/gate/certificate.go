@@ -31,7 +31,8 @@ func AuthorityOf(view *cluster.State) mtls.Authority {
 func NodeSubject(member core.Identity, n *logv1.Node) mtls.Subject {
 	s := mtls.Subject{Kind: mtls.Host, Name: n.Name, Cluster: member.ClusterID, Generation: member.Generation}
 	if cluster.IsServer(n) {
-		s.Kind, s.Address = mtls.Server, n.Address
+		s.Kind = mtls.Server
+		s.Address = n.Address
 	}
 	return s
 }

@@ -98,7 +98,8 @@ func errUnknownCaller() error { return apierr.From(cluster.Principal{}.Allowed(a
 
 // authorize returns the caller with its principal, or why it may not use a path.
 func (g *Gate) authorize(ctx context.Context, c Caller, path string) (Caller, error) {
-	self, right := g.store.Identity(), rightFor(path)
+	self := g.store.Identity()
+	right := rightFor(path)
 	switch {
 	case c.Local && allowedLocally(c, self, path):
 		c.Name = "local/" + self.Name + "/" + c.Credential.LocalUser
@@ -111,7 +112,8 @@ func (g *Gate) authorize(ctx context.Context, c Caller, path string) (Caller, er
 		if user := c.Credential.LocalUser; user != "" {
 			c.Name = "local/" + self.Name + "/" + user
 		}
-		c.Role, c.Credential = logv1.Role_ROLE_ADMIN, &logv1.Credential{Key: self.Key}
+		c.Role = logv1.Role_ROLE_ADMIN
+		c.Credential = &logv1.Credential{Key: self.Key}
 		return c, g.store.Decide(ctx, func(view *cluster.State) *logv1.Error { return view.Allowed(c.Credential, right) })
 	}
 	// The state of a removed server gets no more revocations. The code makes clients try the next server.

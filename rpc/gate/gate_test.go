@@ -96,8 +96,12 @@ func openPaths(t *testing.T, tls *mtls.TLS, n *rpctest.Node) (open []string) {
 
 func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 	t.Parallel()
-	ca, quiet := rpctest.NewAuthority(t), slog.New(slog.DiscardHandler)
-	server, host, other, removed := &rpctest.Node{Log: quiet}, &rpctest.Node{HostOnly: true, Log: quiet}, &rpctest.Node{HostOnly: true}, &rpctest.Node{HostOnly: true}
+	ca := rpctest.NewAuthority(t)
+	quiet := slog.New(slog.DiscardHandler)
+	server := &rpctest.Node{Log: quiet}
+	host := &rpctest.Node{HostOnly: true, Log: quiet}
+	other := &rpctest.Node{HostOnly: true}
+	removed := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(t, ca.NodeCert, server, host, other, removed)
 	admin := rpctest.LoginAs(t, server, "ann", blixardv1.Role_ROLE_ADMIN)
 	if _, err := rpctest.Dial(t, admin, server).API.Cluster.RemoveNode(t.Context(), &blixardv1.RemoveNodeRequest{Name: removed.Name}); err != nil {
@@ -140,7 +144,8 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 
 func TestCertificateWithoutKeyUsageIsNotANode(t *testing.T) {
 	t.Parallel()
-	ca, n := rpctest.NewAuthority(t), &rpctest.Node{Log: slog.New(slog.DiscardHandler)}
+	ca := rpctest.NewAuthority(t)
+	n := &rpctest.Node{Log: slog.New(slog.DiscardHandler)}
 	rpctest.StartCluster(t, ca.NodeCert, n)
 	signer, err := x509.ParsePKCS8PrivateKey(rpctest.CA.PrivateKey)
 	if err != nil {
@@ -159,7 +164,8 @@ func TestCertificateWithoutKeyUsageIsNotANode(t *testing.T) {
 
 func TestHostPassesUsersOnAndCannotSpeakForThem(t *testing.T) {
 	t.Parallel()
-	server, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	server := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
 	w := rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, server, host)
 	create := &blixardv1.CreateVMRequest{Name: "web", Spec: rpctest.PublicSpec()}
 	if _, err := rpctest.Dial(t, rpctest.LoginAs(t, server, "ann", blixardv1.Role_ROLE_ADMIN), host).API.VM.CreateVM(t.Context(), create); err != nil {
@@ -184,7 +190,9 @@ func TestHostPassesUsersOnAndCannotSpeakForThem(t *testing.T) {
 func TestNodesCallOnlyTheKeyInTheState(t *testing.T) {
 	t.Parallel()
 	ca := rpctest.NewAuthority(t)
-	server, a, b := &rpctest.Node{}, &rpctest.Node{HostOnly: true}, &rpctest.Node{HostOnly: true}
+	server := &rpctest.Node{}
+	a := &rpctest.Node{HostOnly: true}
+	b := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(t, ca.NodeCert, server, a, b)
 	for _, from := range []*rpctest.Node{server, a} {
 		for _, to := range []*rpctest.Node{server, b} {
@@ -199,9 +207,11 @@ func TestNodesCallOnlyTheKeyInTheState(t *testing.T) {
 
 func TestInvitationIsSpentByTheFirstKey(t *testing.T) {
 	t.Parallel()
-	ca, n := rpctest.NewAuthority(t), &rpctest.Node{}
+	ca := rpctest.NewAuthority(t)
+	n := &rpctest.Node{}
 	rpctest.StartCluster(t, ca.NodeCert, n)
-	token, first := rpctest.CreateToken(t, n, blixardv1.TokenKind_TOKEN_KIND_NODE, "", 0), ca.UserCert("new")
+	token := rpctest.CreateToken(t, n, blixardv1.TokenKind_TOKEN_KIND_NODE, "", 0)
+	first := ca.UserCert("new")
 	join := func(key *mtls.TLS, address string) (uint64, error) {
 		r, err := rpctest.MemberClient(rpctest.Dial(t, key.WithToken(token), n)).AddMember(t.Context(), &logv1.AddMemberRequest{
 			Name: "n2", AnyName: true, Address: address, Host: true, Level: cluster.Level})
@@ -246,7 +256,8 @@ func TestStreamEndsWhenItsUserIsRemoved(t *testing.T) {
 // The client returns the reason instead of trying until its time is over, and the server's log has a warning.
 func TestRefusedCredentialIsReportedAtOnce(t *testing.T) {
 	t.Parallel()
-	ca, log := rpctest.NewAuthority(t), &rpctest.LogBuffer{}
+	ca := rpctest.NewAuthority(t)
+	log := &rpctest.LogBuffer{}
 	n := &rpctest.Node{Log: slog.New(slog.NewJSONHandler(log, nil))}
 	rpctest.StartCluster(t, ca.NodeCert, n)
 	for want, tls := range map[string]*mtls.TLS{
@@ -268,7 +279,9 @@ func TestRefusedCredentialIsReportedAtOnce(t *testing.T) {
 
 // BenchmarkGate measures the gate with an empty handler, and the request for a ticket over loopback.
 func BenchmarkGate(b *testing.B) {
-	leader, follower, host := &rpctest.Node{}, &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	leader := &rpctest.Node{}
+	follower := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(b, rpctest.NewAuthority(b).NodeCert, leader, follower, host)
 	requestTicket := func(b *testing.B) string {
 		issued, err := gate.RequestTicket(follower.Server.Gate, b.Context(), access.Use{Holder: follower.Key, Purpose: logv1.Purpose_PURPOSE_LOG}, host.Address)
@@ -279,12 +292,14 @@ func BenchmarkGate(b *testing.B) {
 	}
 	pass := func(at *rpctest.Node, path, ticket string) func(*testing.B) {
 		return func(b *testing.B) {
-			r, w := httptest.NewRequest(http.MethodGet, path, nil), httptest.NewRecorder()
+			r := httptest.NewRequest(http.MethodGet, path, nil)
+			w := httptest.NewRecorder()
 			r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{follower.TLS.Certificate()}}
 			r.Header.Set(gate.TicketHeader, ticket)
 			handler := at.Server.Gate.Wrap(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 			for b.Loop() {
-				if handler.ServeHTTP(w, r); w.Code != http.StatusOK {
+				handler.ServeHTTP(w, r)
+				if w.Code != http.StatusOK {
 					b.Fatal(w.Body)
 				}
 			}

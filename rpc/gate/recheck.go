@@ -41,7 +41,8 @@ func (g *Gate) watchRight(parent context.Context, w http.ResponseWriter, r *http
 		}
 	})
 	return ctx, func() {
-		if cancel(nil); !timer.Stop() {
+		cancel(nil)
+		if !timer.Stop() {
 			<-watched
 		}
 	}

@@ -57,9 +57,11 @@ func (s *Submitter) affectedSpecs(ctx context.Context, cmd *logv1.Command) (vm *
 	case *logv1.Command_CreateVm:
 		return nil, []*blixardv1.VMSpec{op.CreateVm.GetSpec()}, nil
 	case *logv1.Command_UpdateVm:
-		name, specs = op.UpdateVm.GetName(), []*blixardv1.VMSpec{op.UpdateVm.GetSpec()}
+		name = op.UpdateVm.GetName()
+		specs = []*blixardv1.VMSpec{op.UpdateVm.GetSpec()}
 	case *logv1.Command_RollbackVm:
-		name, specs = op.RollbackVm.GetName(), []*blixardv1.VMSpec{nil}
+		name = op.RollbackVm.GetName()
+		specs = []*blixardv1.VMSpec{nil}
 	default: // the spec of a snapshot has no shares
 		return nil, nil, nil
 	}

@@ -29,10 +29,12 @@ func (n nodeWithVM) One(context.Context, string, bool) (*cluster.One, error) { r
 
 func TestOnlyItsUserUsesAShare(t *testing.T) {
 	t.Parallel()
-	alone, first := &rpctest.Node{}, &rpctest.Node{}
+	alone := &rpctest.Node{}
+	first := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, alone)
 	rpctest.StartCluster(t, rpctest.NoTLS, first, &rpctest.Node{})
-	plain, shared := &blixardv1.VMSpec{}, &blixardv1.VMSpec{Shares: []*blixardv1.Share{{Source: "/home/ann", User: "1000"}}}
+	plain := &blixardv1.VMSpec{}
+	shared := &blixardv1.VMSpec{Shares: []*blixardv1.Share{{Source: "/home/ann", User: "1000"}}}
 	vmWith := func(older, newer *blixardv1.VMSpec, running uint32) *cluster.One {
 		return &cluster.One{Node: &logv1.Node{Id: alone.ID}, History: []*logv1.Generation{{SpecGeneration: 1, Spec: older}}, VM: &logv1.VM{
 			Spec: newer, SpecGeneration: 2, Status: &logv1.VMStatus{SpecGeneration: running}, Placement: &logv1.Placement{NodeId: alone.ID}}}
@@ -43,11 +45,14 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 	create := &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: shared}}}
 	rollback := &logv1.Command{Op: &logv1.Command_RollbackVm{RollbackVm: &logv1.RollbackVMOp{Name: "a"}}}
 	const admin, others = logv1.Role_ROLE_ADMIN, "has the rights of the user 1000"
-	owner, root, remote := asCaller(t, admin, true, 1000), asCaller(t, admin, true, 0), asCaller(t, admin, false, 1000)
-	neighbor, editor := asCaller(t, admin, true, 1001), asCaller(t, logv1.Role_ROLE_EDITOR, true, 1000)
+	owner := asCaller(t, admin, true, 1000)
+	root := asCaller(t, admin, true, 0)
+	remote := asCaller(t, admin, false, 1000)
+	neighbor := asCaller(t, admin, true, 1001)
+	editor := asCaller(t, logv1.Role_ROLE_EDITOR, true, 1000)
 	expect := func(what string, err error, want string) {
 		t.Helper()
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if (err == nil) != (want == "") || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: %v, want %q", what, err, want)
 		}
 	}
@@ -80,7 +85,8 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 		expect(name, s.AdmitShares(editor, c.cmd, false), "reach-host")
 		expect(name, s.AdmitShares(owner, c.cmd, true), c.refusal)
 		early := grants
-		if expect(name, s.AdmitShares(owner, c.cmd, false), c.refusal); early != 0 || (grants == 1) != (c.refusal == "") {
+		expect(name, s.AdmitShares(owner, c.cmd, false), c.refusal)
+		if early != 0 || (grants == 1) != (c.refusal == "") {
 			t.Errorf("%s: %d grants, %d of them for refusals and trials", name, grants, early)
 		}
 	}

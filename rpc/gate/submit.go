@@ -60,7 +60,8 @@ func (s *Submitter) SubmitBatch(ctx context.Context, batchID string, changes []*
 	var derived []*backend.Change
 	for i, c := range changes {
 		if c.RequestID == "" {
-			c.RequestID, derived = client.BatchRequestID(batchID, i), append(derived, c)
+			derived = append(derived, c)
+			c.RequestID = client.BatchRequestID(batchID, i)
 		} else if c.Err == nil {
 			c.RequestID, c.Err = s.parseID(c.RequestID)
 		}
@@ -69,9 +70,11 @@ func (s *Submitter) SubmitBatch(ctx context.Context, batchID string, changes []*
 		}
 	}
 	s.store.Execute(ctx, changes...)
-	receipt, isExecuted := Receipt{RequestID: batchID, Batch: changes}, false
+	receipt := Receipt{RequestID: batchID, Batch: changes}
+	isExecuted := false
 	for _, c := range changes {
-		receipt.Revision, isExecuted = max(receipt.Revision, c.Response.GetRevision()), isExecuted || c.Err == nil
+		receipt.Revision = max(receipt.Revision, c.Response.GetRevision())
+		isExecuted = isExecuted || c.Err == nil
 		if c.Err != nil && (apierr.Code(c.Err) == 0 || connect.CodeOf(apierr.Wire(c.Err)) == connect.CodeUnavailable) {
 			err = c.Err
 		}
@@ -100,10 +103,14 @@ func (s *Submitter) parseID(requestID string) (string, error) {
 
 // prepare adds the caller in ctx to a command, and returns why the command must not enter the log.
 func (s *Submitter) prepare(ctx context.Context, change *backend.Change) error {
-	c, cmd := CallerOf(ctx), change.Command
-	cmd.RequestId, cmd.Principal, cmd.Credential = change.RequestID, c.Name, c.Credential
+	c := CallerOf(ctx)
+	cmd := change.Command
+	cmd.RequestId = change.RequestID
+	cmd.Principal = c.Name
+	cmd.Credential = c.Credential
 	if call, ok := connect.CallInfoForHandlerContext(ctx); ok && call.RequestHeader().Get(client.IfSessionHeader) != "" {
-		if cmd.IfSession, _ = strconv.ParseUint(call.RequestHeader().Get(client.IfSessionHeader), 10, 64); cmd.IfSession == 0 {
+		cmd.IfSession, _ = strconv.ParseUint(call.RequestHeader().Get(client.IfSessionHeader), 10, 64)
+		if cmd.IfSession == 0 {
 			return apierr.Invalid(client.IfSessionHeader, "the header is not the id of a session", "use the id that CreateSession returned")
 		}
 	}

@@ -29,12 +29,14 @@ func TestLargeChangesOfOneUserStayOutOfTheLog(t *testing.T) {
 	t.Parallel()
 	n := &rpctest.Node{Log: slog.New(slog.DiscardHandler)}
 	w := rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, n)
-	ann, bob := rpctest.Dial(t, rpctest.LoginAs(t, n, "ann", blixardv1.Role_ROLE_ADMIN), n), rpctest.Dial(t, rpctest.LoginAs(t, n, "bob", blixardv1.Role_ROLE_ADMIN), n)
+	ann := rpctest.Dial(t, rpctest.LoginAs(t, n, "ann", blixardv1.Role_ROLE_ADMIN), n)
+	bob := rpctest.Dial(t, rpctest.LoginAs(t, n, "bob", blixardv1.Role_ROLE_ADMIN), n)
 	send := func(c *client.Client, size int) connect.Code {
 		_, err := c.API.VM.DeleteVM(t.Context(), &blixardv1.DeleteVMRequest{Name: "web", Uid: strings.Repeat("x", size)})
 		return connect.CodeOf(err)
 	}
-	before, sent := len(w.Commands), 0
+	before := len(w.Commands)
+	sent := 0
 	for ; send(ann, 3<<20) != connect.CodeResourceExhausted; sent++ {
 		if sent > 20 {
 			t.Fatal("there is no limit")
@@ -43,7 +45,9 @@ func TestLargeChangesOfOneUserStayOutOfTheLog(t *testing.T) {
 	if sent == 0 || len(w.Commands) != before+sent {
 		t.Errorf("%d requests were accepted, and the log has %d", sent, len(w.Commands)-before)
 	}
-	if small, other := send(ann, 1), send(bob, 3<<20); small != connect.CodeNotFound || other != connect.CodeNotFound {
+	small := send(ann, 1)
+	other := send(bob, 3<<20)
+	if small != connect.CodeNotFound || other != connect.CodeNotFound {
 		t.Errorf("a small change: %v; another user: %v", small, other)
 	}
 }

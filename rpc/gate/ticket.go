@@ -58,7 +58,8 @@ var guestPurposes = map[string]logv1.Purpose{
 
 // useOf returns the purpose and the object of a request. The purpose is 0 if no ticket permits the request.
 func useOf(r *http.Request) access.Use {
-	if uid, purpose := r.Header.Get(GuestHeader), guestPurposes[r.URL.Path]; uid != "" && purpose != 0 {
+	purpose := guestPurposes[r.URL.Path]
+	if uid := r.Header.Get(GuestHeader); uid != "" && purpose != 0 {
 		return access.Use{Purpose: purpose, Object: uid}
 	}
 	return access.Use{Purpose: purposes[r.URL.Path], Object: r.Header.Get(ObjectHeader)}
@@ -132,7 +133,8 @@ type targetKey struct{}
 
 // WithTicket returns a request to another node with the ticket that it needs, if any.
 func (g *Gate) WithTicket(r *http.Request) (*http.Request, error) {
-	st, use := g.store.Status(), useOf(r)
+	st := g.store.Status()
+	use := useOf(r)
 	if use.Purpose == 0 || g.tls == nil || slices.Contains(backend.ServerAddresses(st), r.URL.Host) {
 		return r, nil
 	}
@@ -180,7 +182,8 @@ func (t ticketTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // verifyTicket returns the ticket of a caller, if one of this host's servers has signed it for this use.
 func (g *Gate) verifyTicket(ctx context.Context, c Caller) (*logv1.Ticket, error) {
-	st, ticket := g.store.Status(), &logv1.Ticket{}
+	st := g.store.Status()
+	ticket := &logv1.Ticket{}
 	if c.ticket == "" || c.use.Purpose == 0 {
 		return nil, apierr.Unauthenticated("this node is a host, and the request has no ticket", "use the address of a server")
 	}

@@ -94,7 +94,8 @@ func (b *ticketFixture) evict(n *rpctest.Node) {
 func (b *ticketFixture) advance(d time.Duration, down bool) {
 	b.Lock()
 	defer b.Unlock()
-	b.Passed, b.Down = b.Passed+uint64(d), down
+	b.Passed = b.Passed + uint64(d)
+	b.Down = down
 }
 
 // passed is the response to a request of expect that has passed the gate, because streams require POST.
@@ -119,7 +120,8 @@ func (b *ticketFixture) expect(want string, from, to *rpctest.Node, path, object
 }
 
 func TestHostAcceptsOnlyTheRightTicket(t *testing.T) {
-	b, path := newTicketFixture(t, true), hostv1connect.HostServiceReadClosureProcedure
+	b := newTicketFixture(t, true)
+	path := hostv1connect.HostServiceReadClosureProcedure
 	use := access.Use{Holder: b.second.Key, Purpose: logv1.Purpose_PURPOSE_BUILD, Object: rpctest.StorePath}
 	issued, err := gate.RequestTicket(b.second.Server.Gate, t.Context(), use, b.first.Address)
 	if err != nil {
@@ -198,7 +200,7 @@ func TestHostDownloadsOnlyTheImagesOfItsVMs(t *testing.T) {
 			if err == nil {
 				r.Close()
 			}
-			if needed := n == b.first && a == b.kernel; needed && err != nil || !needed && !apierr.IsDenial(err) {
+			if needed := n == b.first && a == b.kernel; (needed && err != nil) || (!needed && !apierr.IsDenial(err)) {
 				t.Errorf("%s, needed: %t: %v", n.Name, needed, err)
 			}
 		}
@@ -275,8 +277,10 @@ func TestTicketDoesNotOpenAnotherObject(t *testing.T) {
 	b := newTicketFixture(t, false)
 	ctx, call := connect.NewClientContext(t.Context())
 	call.RequestHeader().Set(gate.ObjectHeader, "permitted")
-	withTickets, url := b.follower.Server.Gate.HTTPClient(), "https://"+b.first.Address
-	host, disk := hostv1connect.NewHostServiceClient(withTickets, url), &hostv1.Disk{VolumeUid: "1-1"}
+	withTickets := b.follower.Server.Gate.HTTPClient()
+	url := "https://" + b.first.Address
+	host := hostv1connect.NewHostServiceClient(withTickets, url)
+	disk := &hostv1.Disk{VolumeUid: "1-1"}
 	results := map[string]error{
 		hostv1connect.HostServiceReadArtifactProcedure:     firstError(host.ReadArtifact(ctx, &hostv1.ReadArtifactRequest{Digest: b.kernel.Digest})),
 		hostv1connect.HostServiceReadClosureProcedure:      firstError(host.ReadClosure(ctx, &hostv1.ReadClosureRequest{StorePath: rpctest.StorePath})),

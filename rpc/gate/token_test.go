@@ -8,7 +8,8 @@ import (
 
 func TestTokensOnOneConnectionKeepTheirOwnHashes(t *testing.T) {
 	ctx := ConnContext(t.Context(), nil)
-	ann, ben := &mtls.Token{Addresses: []string{"a:1"}, CA: "c", Secret: "ann"}, &mtls.Token{Addresses: []string{"a:1"}, CA: "c", Secret: "ben"}
+	ann := &mtls.Token{Addresses: []string{"a:1"}, CA: "c", Secret: "ann"}
+	ben := &mtls.Token{Addresses: []string{"a:1"}, CA: "c", Secret: "ben"}
 	for _, token := range []*mtls.Token{ann, ann, ben, ann} {
 		if hash, err := hashToken(ctx, token.String()); err != nil || hash != token.Hash() {
 			t.Errorf("the token of %s has the hash %q: %v", token.Secret, hash, err)

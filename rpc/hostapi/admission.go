@@ -21,7 +21,8 @@ func (s memberService) CheckAdmission(ctx context.Context, req *logv1.CheckAdmis
 	if err != nil {
 		return nil, err
 	}
-	self, key := s.store.Identity(), gate.CallerOf(ctx).Credential.Key
+	self := s.store.Identity()
+	key := gate.CallerOf(ctx).Credential.Key
 	out := &logv1.CheckAdmissionResponse{ClusterId: self.ClusterID, Generation: self.Generation, Server: self.Name, Member: view.Member(key) != nil}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

@@ -134,7 +134,8 @@ func (c *Client) WriteDisk(ctx context.Context, host *logv1.Node, d *hostv1.Disk
 		if errors.Is(err, io.EOF) {
 			m.Part = &hostv1.WriteDiskRequest_Commit{Commit: true}
 		} else {
-			m.Part, readErr = &hostv1.WriteDiskRequest_Data{Data: data}, err
+			m.Part = &hostv1.WriteDiskRequest_Data{Data: data}
+			readErr = err
 		}
 	}
 	resp, err := stream.CloseAndReceive()

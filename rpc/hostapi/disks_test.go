@@ -35,7 +35,8 @@ var errBroken = errors.New("the disk is broken")
 func (d fakeDisks) parts(end error) func() (*logv1.VolumeData, error) {
 	sent := 0
 	return func() (*logv1.VolumeData, error) {
-		if sent++; sent > d.chunks {
+		sent++
+		if sent > d.chunks {
 			return nil, end
 		}
 		return &logv1.VolumeData{Part: &logv1.VolumeData_Chunk{Chunk: &logv1.VolumeChunk{Offset: uint64(sent), Data: d.data}}}, nil
@@ -92,7 +93,8 @@ func startDisks(t testing.TB, mib int) (*hostapi.Client, *rpctest.Node, fakeDisk
 	disks := fakeDisks{chunks: mib << 20 / chunk.Size, data: make([]byte, chunk.Size), written: make(chan int, 1)}
 	rand.Read(disks.data)
 	quiet := slog.New(slog.DiscardHandler)
-	server, host := &rpctest.Node{Log: quiet}, &rpctest.Node{HostOnly: true, Disks: disks, Log: quiet}
+	server := &rpctest.Node{Log: quiet}
+	host := &rpctest.Node{HostOnly: true, Disks: disks, Log: quiet}
 	rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, server, host)
 	return server.Server.Hosts, host, disks
 }
@@ -124,7 +126,7 @@ func TestWriteDiskIsAtomic(t *testing.T) {
 		{"broken", io.EOF, -1, "n2: the disk is broken"},
 	} {
 		image, err := c.WriteDisk(t.Context(), host.State.Node(host.ID), &hostv1.Disk{SnapshotUid: test.uid}, disks.parts(test.end))
-		if written := <-disks.written; fmt.Sprint(err) != test.want || written != test.written || err == nil && image.GetVersion() != test.uid {
+		if written := <-disks.written; fmt.Sprint(err) != test.want || written != test.written || (err == nil && image.GetVersion() != test.uid) {
 			t.Errorf("%+v: %d chunks, %v, %v", test, written, image, err)
 		}
 	}
@@ -133,7 +135,8 @@ func TestWriteDiskIsAtomic(t *testing.T) {
 // The caller deletes the new volume after a failure. Without a response, that volume may have the only copy.
 func TestAttachOrphanedDiskDistinguishesFailureFromNoResponse(t *testing.T) {
 	c, host, _ := startDisks(t, 0)
-	ctx, n := t.Context(), host.State.Node(host.ID)
+	ctx := t.Context()
+	n := host.State.Node(host.ID)
 	list, err := c.ListOrphanedDisks(ctx, n)
 	if err = errors.Join(err, c.AttachOrphanedDisk(ctx, n, "a", "1-1"), c.DeleteOrphanedDisk(ctx, n, "a")); err != nil || len(list) != 1 {
 		t.Errorf("%v, %v", list, err)
@@ -151,7 +154,8 @@ func TestAttachOrphanedDiskDistinguishesFailureFromNoResponse(t *testing.T) {
 func BenchmarkDiskTransfer(b *testing.B) {
 	const mib = 256
 	c, host, disks := startDisks(b, mib)
-	n, disk := host.State.Node(host.ID), &hostv1.Disk{VolumeUid: "1-1"}
+	n := host.State.Node(host.ID)
+	disk := &hostv1.Disk{VolumeUid: "1-1"}
 	run := func(name string, transfer func() error) {
 		b.Run(name, func(b *testing.B) {
 			b.SetBytes(mib << 20)

@@ -13,7 +13,8 @@ var CheckStorePath = checkStorePath
 
 // SetIntervals shortens the times of a replicator.
 func (r *Replicator) SetIntervals(verify, grace time.Duration) {
-	r.verifyInterval, r.grace = verify, grace
+	r.verifyInterval = verify
+	r.grace = grace
 }
 
 // FetchMissing makes one pass as the node with id 1, and returns when an artifact is tried again.

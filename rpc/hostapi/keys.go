@@ -119,24 +119,28 @@ func (k *Keys) mergeKeyrings(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, mergeTimeout)
 	defer cancel()
-	servers, self := trustedServers(view), k.store.Identity()
+	servers := trustedServers(view)
+	self := k.store.Identity()
 	failures := make([]error, len(servers))
 	var wait sync.WaitGroup
 	for i, n := range servers {
 		if n.Id != self.ID {
 			wait.Go(func() {
 				resp, err := k.client.service(n.Address, "").MergeKeyrings(ctx, &hostv1.MergeKeyringsRequest{ClusterId: self.ClusterID, Secrets: secrets})
-				if failures[i] = callError(n, err); err == nil {
+				failures[i] = callError(n, err)
+				if err == nil {
 					failures[i] = k.keyring.AddSecrets(resp.Secrets)
 				}
 			})
 		}
 	}
 	wait.Wait()
-	voters, merged := 0, 0
+	voters := 0
+	merged := 0
 	for i, n := range servers {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
-			if voters++; failures[i] == nil {
+			voters++
+			if failures[i] == nil {
 				merged++
 			}
 		}

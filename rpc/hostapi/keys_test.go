@@ -16,7 +16,11 @@ import (
 )
 
 func TestOnlyTheHostOfAVMGetsItsKey(t *testing.T) {
-	ca, first, second, host, other := rpctest.NewAuthority(t), &rpctest.Node{}, &rpctest.Node{}, &rpctest.Node{HostOnly: true}, &rpctest.Node{HostOnly: true}
+	ca := rpctest.NewAuthority(t)
+	first := &rpctest.Node{}
+	second := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
+	other := &rpctest.Node{HostOnly: true}
 	w := rpctest.StartCluster(t, ca.NodeCert, first, second, host, other)
 	w.BootHost(host.ID)
 	w.Lock()

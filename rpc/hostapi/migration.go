@@ -167,7 +167,8 @@ func (h TransferHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // parseTransfer returns the transfer in a request, or an error with its HTTP status.
 func (h TransferHandler) parseTransfer(r *http.Request) (t Transfer, status int, err error) {
-	self, query := h.Store.Identity(), r.URL.Query()
+	self := h.Store.Identity()
+	query := r.URL.Query()
 	migration, migrationErr := strconv.ParseUint(query.Get("migration"), 10, 64)
 	shape, shapeErr := url.QueryUnescape(r.Header.Get(shapeHeader))
 	t = Transfer{Node: gate.CallerOf(r.Context()).Node.GetId(), UID: query.Get("uid"), Migration: migration, Shape: shape, Disk: query.Get("disk")}

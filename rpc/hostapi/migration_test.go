@@ -84,7 +84,8 @@ func TestTransferReportsRefusals(t *testing.T) {
 	ca := rpctest.NewAuthority(t)
 	target := rpctest.NewEchoMigrations()
 	target.Refuse = errors.New("the machines differ")
-	n, none := &rpctest.Node{Migrations: target}, &rpctest.Node{}
+	n := &rpctest.Node{Migrations: target}
+	none := &rpctest.Node{}
 	rpctest.StartCluster(t, ca.NodeCert, n, none)
 	to := hostapi.Transfer{Node: n.ID, Address: n.Address, UID: "1-7", Migration: 44}
 	for what, change := range map[string]struct {
@@ -93,12 +94,15 @@ func TestTransferReportsRefusals(t *testing.T) {
 		to   func(*hostapi.Transfer)
 		want string
 	}{
-		"the host refuses":  {none.TLS, core.Identity{ClusterID: "test", ID: 9}, func(*hostapi.Transfer) {}, "the machines differ (409"},
-		"a user":            {ca.UserCert("alice"), core.Identity{ClusterID: "test", ID: 9}, func(*hostapi.Transfer) {}, "401"},
-		"another cluster":   {none.TLS, core.Identity{ClusterID: "other", ID: 9}, func(*hostapi.Transfer) {}, "421"},
-		"another node":      {none.TLS, core.Identity{ClusterID: "test", ID: 9}, func(p *hostapi.Transfer) { p.Node = 77 }, "421"},
-		"not a member":      {ca.NodeCert("n2"), core.Identity{ClusterID: "test", ID: none.ID}, func(*hostapi.Transfer) {}, "401"},
-		"no host":           {none.TLS, core.Identity{ClusterID: "test", ID: 9}, func(p *hostapi.Transfer) { p.Node, p.Address = none.ID, none.Address }, "does not run VMs"},
+		"the host refuses": {none.TLS, core.Identity{ClusterID: "test", ID: 9}, func(*hostapi.Transfer) {}, "the machines differ (409"},
+		"a user":           {ca.UserCert("alice"), core.Identity{ClusterID: "test", ID: 9}, func(*hostapi.Transfer) {}, "401"},
+		"another cluster":  {none.TLS, core.Identity{ClusterID: "other", ID: 9}, func(*hostapi.Transfer) {}, "421"},
+		"another node":     {none.TLS, core.Identity{ClusterID: "test", ID: 9}, func(p *hostapi.Transfer) { p.Node = 77 }, "421"},
+		"not a member":     {ca.NodeCert("n2"), core.Identity{ClusterID: "test", ID: none.ID}, func(*hostapi.Transfer) {}, "401"},
+		"no host": {none.TLS, core.Identity{ClusterID: "test", ID: 9}, func(p *hostapi.Transfer) {
+			p.Node = none.ID
+			p.Address = none.Address
+		}, "does not run VMs"},
 		"a closed port":     {none.TLS, core.Identity{ClusterID: "test", ID: 9}, func(p *hostapi.Transfer) { p.Address = "127.0.0.1:1" }, "can't reach the host"},
 		"an absurd machine": {none.TLS, core.Identity{ClusterID: "test", ID: 9}, func(p *hostapi.Transfer) { p.Shape = strings.Repeat("x", 16<<10+1) }, "400"},
 	} {
@@ -130,7 +134,8 @@ func (c claimant) Status() core.Status {
 }
 
 func TestOpenVolume(t *testing.T) {
-	server, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	server := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, server, host)
 	r, err := server.Server.Hosts.OpenVolume(t.Context(), host.Address, "1-7", 44, "1-8")
 	if err != nil {

@@ -126,7 +126,8 @@ func (c *Client) receiveEvaluation(ctx context.Context, host *logv1.Node, req *h
 		case err != nil:
 			return nil, err
 		case m.Result != nil:
-			results, size = append(results, m.Result), size+proto.Size(m)
+			results = append(results, m.Result)
+			size = size + proto.Size(m)
 		}
 	}
 	// A list that ended early would let a deploy prune VMs, so the limit is an error.

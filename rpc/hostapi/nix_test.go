@@ -151,7 +151,8 @@ func TestClosureTimesOutOnlyWithoutHeartbeats(t *testing.T) {
 
 func TestEvaluateFlakeOnAnotherHost(t *testing.T) {
 	want := []*blixardv1.EvaluateFlakeResponse{{Project: "shop"}, {}, {Vm: &blixardv1.FlakeVM{Name: "web"}}}
-	server, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true, Flakes: func(f *blixardv1.Flake) ([]*blixardv1.EvaluateFlakeResponse, error) {
+	server := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true, Flakes: func(f *blixardv1.Flake) ([]*blixardv1.EvaluateFlakeResponse, error) {
 		if f.Attribute == "broken" {
 			return nil, errors.New("syntax error \xff")
 		}

@@ -39,7 +39,8 @@ func openStream[R, M any](
 	r.watchdog = time.AfterFunc(idleTimeout, func() { r.cancel(errIdle) })
 	defer r.watchdog.Stop()
 	var err error
-	if r.stream, err = call(r.ctx, req); err != nil {
+	r.stream, err = call(r.ctx, req)
+	if err != nil {
 		defer r.Close()
 		return nil, cmp.Or(context.Cause(r.ctx), err)
 	}
@@ -98,7 +99,9 @@ func openDownload[R any](
 			return nil, wrap(err)
 		}
 		data := m.Data
-		d.before, d.after, m = d.after, cmp.Or(m.Position, d.after), nil
+		d.before = d.after
+		d.after = cmp.Or(m.Position, d.after)
+		m = nil
 		return data, nil
 	})
 	return d, nil

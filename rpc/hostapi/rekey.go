@@ -74,8 +74,10 @@ func (k *Keys) awaitEvicted(ctx context.Context) (*cluster.State, error) {
 }
 
 func (k *Keys) replaceKeys(ctx context.Context, view *cluster.State, ca *logv1.Authority) (err error) {
-	old, next := view.Authority(), proto.CloneOf(ca)
-	if next.RetiredCas, err = gate.AuthorityOf(view).Retire(mtls.Authority{Certificate: ca.Certificate}); err != nil {
+	old := view.Authority()
+	next := proto.CloneOf(ca)
+	next.RetiredCas, err = gate.AuthorityOf(view).Retire(mtls.Authority{Certificate: ca.Certificate})
+	if err != nil {
 		return apierr.Invalid("ca", err.Error(), "use a CA with a new key, or leave --ca out")
 	}
 	if err := k.mergeKeyrings(ctx); err != nil {
@@ -86,8 +88,10 @@ func (k *Keys) replaceKeys(ctx context.Context, view *cluster.State, ca *logv1.A
 		return err
 	}
 	retired = append(slices.DeleteFunc(slices.Clone(old.GetRetiredSecretIds()), func(id []byte) bool { return hostkey.HasID(retired, id) }), retired...)
-	next.Revision, next.RetiredSecretIds = old.GetRevision(), retired[max(0, len(retired)-maxRetiredSecrets):]
-	if next.SecretId, err = k.keyring.CreateSecret(); err != nil {
+	next.Revision = old.GetRevision()
+	next.RetiredSecretIds = retired[max(0, len(retired)-maxRetiredSecrets):]
+	next.SecretId, err = k.keyring.CreateSecret()
+	if err != nil {
 		return err
 	}
 	if err := k.mergeKeyrings(ctx); err != nil {

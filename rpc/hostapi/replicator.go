@@ -45,8 +45,10 @@ const (
 
 // Run replicates until ctx ends, and idles while the node is not in a cluster.
 func (r *Replicator) Run(ctx context.Context) {
-	r.retryAt, r.orphanedAt = map[string]time.Time{}, map[string]time.Time{}
-	r.verifyInterval, r.grace = cmp.Or(r.verifyInterval, verifyEvery), cmp.Or(r.grace, orphanGrace)
+	r.retryAt = map[string]time.Time{}
+	r.orphanedAt = map[string]time.Time{}
+	r.verifyInterval = cmp.Or(r.verifyInterval, verifyEvery)
+	r.grace = cmp.Or(r.grace, orphanGrace)
 	ticker := time.NewTicker(replicateEvery)
 	defer ticker.Stop()
 	var seen uint64
@@ -178,7 +180,8 @@ func (r *Replicator) deleteOrphans(ctx context.Context, loadRecords func(context
 	if err != nil {
 		return
 	}
-	now, orphanedAt := time.Now(), map[string]time.Time{}
+	now := time.Now()
+	orphanedAt := map[string]time.Time{}
 	for _, digest := range all {
 		if isRecorded(digest) {
 			continue

@@ -13,10 +13,13 @@ import (
 
 // Servers and hosts keep recorded artifacts, and delete the others after the grace period.
 func TestReplicatorDeletesUnrecordedArtifacts(t *testing.T) {
-	a, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	a := &rpctest.Node{}
+	host := &rpctest.Node{HostOnly: true}
 	rpctest.StartCluster(t, rpctest.NoTLS, a, host)
-	c, ctx := rpctest.Dial(t, nil, a), t.Context()
-	known, stray := []byte("known"), []byte("forgotten")
+	c := rpctest.Dial(t, nil, a)
+	ctx := t.Context()
+	known := []byte("known")
+	stray := []byte("forgotten")
 	if _, err := rpctest.UploadImage(ctx, c, known, rpctest.DigestOf(known), len(known), ""); err != nil {
 		t.Fatal(err)
 	}

@@ -70,7 +70,8 @@ func encodeBech32(prefix string, data []byte) string {
 	}
 	checked := make([]byte, 2*len(prefix)+1)
 	for i, c := range []byte(prefix) {
-		checked[i], checked[len(prefix)+1+i] = c>>5, c&31
+		checked[i] = c >> 5
+		checked[len(prefix)+1+i] = c & 31
 	}
 	sum := uint32(1)
 	for _, group := range append(checked, groups...) {

@@ -14,7 +14,8 @@ func TestOpenSSHSignsWithTheKey(t *testing.T) {
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip(err)
 	}
-	k, dir := Generate(), t.TempDir()
+	k := Generate()
+	dir := t.TempDir()
 	for name, content := range map[string][]byte{"key": k.PrivateFile(), "signers": []byte("web " + k.Public() + "\n"), "text": []byte("text")} {
 		if err := os.WriteFile(filepath.Join(dir, name), content, 0o600); err != nil {
 			t.Fatal(err)
@@ -22,7 +23,8 @@ func TestOpenSSHSignsWithTheKey(t *testing.T) {
 	}
 	for _, args := range []string{"-Y sign -n test -f key text", "-Y verify -n test -f signers -I web -s text.sig"} {
 		cmd := exec.Command("ssh-keygen", strings.Fields(args)...)
-		cmd.Dir, cmd.Stdin = dir, strings.NewReader("text")
+		cmd.Dir = dir
+		cmd.Stdin = strings.NewReader("text")
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("ssh-keygen %s: %v\n%s", args, err, out)
 		}
@@ -37,7 +39,9 @@ func TestAgeRecipientIsThePublicKeyOnCurve25519(t *testing.T) {
 }
 
 func TestKeyNeedsItsSecretAndItsName(t *testing.T) {
-	own, other, k := NewKeyring(t.TempDir()), NewKeyring(t.TempDir()), Generate()
+	own := NewKeyring(t.TempDir())
+	other := NewKeyring(t.TempDir())
+	k := Generate()
 	if err := errors.Join(own.EnsureSecret(), other.EnsureSecret()); err != nil {
 		t.Fatal(err)
 	}

@@ -136,7 +136,8 @@ func (a Authority) issue(s Subject, key crypto.PublicKey, now time.Time) (*x509.
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
 	if s.Kind == Server {
-		c.ExtKeyUsage, c.DNSNames = append(c.ExtKeyUsage, x509.ExtKeyUsageServerAuth), []string{ServerName}
+		c.ExtKeyUsage = append(c.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
+		c.DNSNames = []string{ServerName}
 	}
 	if s.Kind == Server && len(a.Notices) > 0 {
 		value, err := asn1.Marshal(slices.Concat(a.Notices...))

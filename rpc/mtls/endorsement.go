@@ -34,7 +34,8 @@ func (t *TLS) Endorse(cluster string, generation, node, since uint64, key string
 	pair := t.pair.Load()
 	e := Endorsement{Node: node, Since: since, PublicKey: pair.Leaf.RawSubjectPublicKeyInfo}
 	var err error
-	if e.Signature, err = pair.PrivateKey.(crypto.Signer).Sign(rand.Reader, e.digest(cluster, generation, key), crypto.SHA256); err != nil {
+	e.Signature, err = pair.PrivateKey.(crypto.Signer).Sign(rand.Reader, e.digest(cluster, generation, key), crypto.SHA256)
+	if err != nil {
 		return "", err
 	}
 	chain := append([]Endorsement{e}, VerifyEndorsements(t.Endorsements(), cluster, generation, t.Key())...)

@@ -57,7 +57,8 @@ func (g *Guard) Accepts(key string, stored func() []Contact) bool {
 	doubt := refused || now.Sub(g.heard[key]) > silence
 	g.absent = g.absent || now.Sub(g.last) > silence
 	if !doubt {
-		g.heard[key], g.last = now, now
+		g.heard[key] = now
+		g.last = now
 	}
 	returned := g.absent && !refused // the last survey has missed this server
 	g.mu.Unlock()
@@ -69,7 +70,8 @@ func (g *Guard) Accepts(key string, stored func() []Contact) bool {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.heard[key], g.last = now, now
+	g.heard[key] = now
+	g.last = now
 	return true
 }
 
@@ -101,13 +103,16 @@ func (g *Guard) AcceptsCA(fingerprint string, stored []Contact) bool {
 func (g *Guard) refresh(stored []Contact, force bool) verdict {
 	g.surveying.Lock()
 	defer g.surveying.Unlock()
-	own, v := g.tls.Fingerprint(), g.verdict // only this function writes it
+	// only this function writes it
+	own := g.tls.Fingerprint()
+	v := g.verdict
 	if force || g.now().Sub(g.surveyed) >= surveyInterval || v.own != own {
 		v = judge(own, stored, g.tls.survey(stored), v)
 		g.surveyed = g.now()
 	}
 	g.mu.Lock()
-	g.verdict, g.absent = v, g.absent && (2*v.votes < len(stored) || v.votes < 2)
+	g.verdict = v
+	g.absent = g.absent && (2*v.votes < len(stored) || v.votes < 2)
 	g.mu.Unlock()
 	if v.votes == 0 && len(v.refused) > 0 {
 		g.warn("the cluster's CA was replaced, and the servers that this node has stored do not agree on the new one")
@@ -128,10 +133,14 @@ func (g *Guard) warn(message string) {
 // judge returns which stored servers are refused. The CA of more than half of them counts. Without such a
 // CA, the one that has a notice counts, if there is only one.
 func judge(own string, stored []Contact, answers []answer, previous verdict) verdict {
-	v, votes, successors := verdict{own: own, agreed: own}, map[string]int{}, map[string]bool{}
+	v := verdict{own: own, agreed: own}
+	votes := map[string]int{}
+	successors := map[string]bool{}
 	for _, a := range answers {
-		if votes[a.ca]++; retires(a.certificate, own) {
-			v.agreed, successors[a.ca] = a.ca, true
+		votes[a.ca]++
+		if retires(a.certificate, own) {
+			v.agreed = a.ca
+			successors[a.ca] = true
 		}
 	}
 	if len(successors) > 1 {

@@ -30,8 +30,10 @@ func servers(t *testing.T, cas ...Authority) (list []Contact) {
 }
 
 func TestNodeDoesNotActOnTheWordOfAnEvictedServer(t *testing.T) {
-	old, off := must(NewAuthority("", time.Now())), Authority{}
-	next, forged := successor(old), successor(old)
+	old := must(NewAuthority("", time.Now()))
+	off := Authority{}
+	next := successor(old)
+	forged := successor(old)
 	for name, c := range map[string]struct {
 		cas                  []Authority // the last server is the suspect
 		first, suspect, list bool
@@ -46,7 +48,10 @@ func TestNodeDoesNotActOnTheWordOfAnEvictedServer(t *testing.T) {
 		stored := servers(t, c.cas...)
 		g := NewGuard(issued(t, old, Subject{Kind: Host}, time.Now()), slog.New(slog.DiscardHandler))
 		accepts := func(i int) bool { return g.Accepts(stored[i].Key, func() []Contact { return stored }) }
-		if first, suspect, list := accepts(0), accepts(2), g.AcceptsList(stored); first != c.first || suspect != c.suspect || list != c.list {
+		first := accepts(0)
+		suspect := accepts(2)
+		list := g.AcceptsList(stored)
+		if first != c.first || suspect != c.suspect || list != c.list {
 			t.Errorf("%s: the first server %v, the suspect %v, a list %v", name, first, suspect, list)
 		}
 		if g.AcceptsCA(forged.Fingerprint(), stored) {
@@ -60,7 +65,8 @@ func TestOneOfTwoServersIntroducesNoOthers(t *testing.T) {
 	for want, other := range map[bool]Authority{true: old, false: {}} {
 		g := NewGuard(issued(t, old, Subject{Kind: Host}, time.Now()), slog.New(slog.DiscardHandler))
 		stored := servers(t, old, other)
-		if g.Accepts(stored[0].Key, func() []Contact { return stored }); g.AcceptsList(stored) != want {
+		g.Accepts(stored[0].Key, func() []Contact { return stored })
+		if g.AcceptsList(stored) != want {
 			t.Errorf("the other server responds: %t, and the list is accepted: %t", want, !want)
 		}
 	}
@@ -68,7 +74,8 @@ func TestOneOfTwoServersIntroducesNoOthers(t *testing.T) {
 
 func TestClientEndsItsTrustAtTheNoticeOfItsCA(t *testing.T) {
 	old := must(NewAuthority("", time.Now()))
-	next, user := successor(successor(old)), issued(t, old, Subject{Kind: User}, time.Now())
+	next := successor(successor(old))
+	user := issued(t, old, Subject{Kind: User}, time.Now())
 	list := servers(t, old, next, next)
 	user.ConfirmWith([]string{list[0].Address, list[1].Address, list[2].Address})
 	for _, command := range []func() *TLS{func() *TLS { return user }, func() *TLS { return must(Open(user.dir)) }} {
@@ -92,7 +99,8 @@ func TestClientEndsItsTrustAtTheNoticeOfItsCA(t *testing.T) {
 }
 
 func TestRenewalIntroducesNoOtherCA(t *testing.T) {
-	old, forged := must(NewAuthority("", time.Now())), must(NewAuthority("", time.Now()))
+	old := must(NewAuthority("", time.Now()))
+	forged := must(NewAuthority("", time.Now()))
 	user := issued(t, old, Subject{Kind: User}, time.Now())
 	issue := func(ca Authority) []byte {
 		return must(ca.Issue(Subject{Kind: User}, user.Certificate().PublicKey, time.Now()))
@@ -111,9 +119,11 @@ func TestRenewalIntroducesNoOtherCA(t *testing.T) {
 
 func TestRecordedServerEndsTheTrustOfAClientThatListsOnlyTheEvictedOne(t *testing.T) {
 	old := must(NewAuthority("", time.Now()))
-	user, list := issued(t, old, Subject{Kind: User}, time.Now()), servers(t, old, successor(old))
+	user := issued(t, old, Subject{Kind: User}, time.Now())
+	list := servers(t, old, successor(old))
 	user.ConfirmWith([]string{list[0].Address})
-	if user.Consult(list[0]); user.Replaced() {
+	user.Consult(list[0])
+	if user.Replaced() {
 		t.Fatal("a server without a notice has ended the trust")
 	}
 	user.Consult(list[1])

@@ -98,7 +98,8 @@ var errRelayed = errors.New("the connection was for a server")
 func (l *listener) route(hello *tls.ClientHelloInfo) error {
 	client := hello.Conn.(*recordingConn)
 	recorded := client.hello
-	client.hello, client.complete = nil, true
+	client.hello = nil
+	client.complete = true
 	if hello.ServerName != ServerName {
 		return nil
 	}

@@ -81,7 +81,8 @@ func retires(c *x509.Certificate, fingerprint string) bool {
 		}
 		list, _ := x509.ParseCertificates(notices)
 		for i := 0; i+1 < min(len(list), 2*maxNotices); i += 2 {
-			ca, notice := list[i], list[i+1]
+			ca := list[i]
+			notice := list[i+1]
 			if hash(ca.Raw) == fingerprint && notice.Subject.CommonName == noticeName && notice.CheckSignatureFrom(ca) == nil {
 				return true
 			}
@@ -123,14 +124,16 @@ func (t *TLS) survey(servers []Contact) []answer {
 		go func() { results <- t.ask(ctx, s) }()
 	}
 	var answers []answer
-	own, confirmed := t.Fingerprint(), 0
+	own := t.Fingerprint()
+	confirmed := 0
 	for range servers {
 		a := <-results
 		if a.ca != "" {
 			answers = append(answers, a)
 		}
 		if a.ca == own {
-			if confirmed++; 2*confirmed > len(servers) {
+			confirmed++
+			if 2*confirmed > len(servers) {
 				break
 			}
 		}

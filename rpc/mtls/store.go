@@ -100,7 +100,8 @@ func (t *TLS) NeedsRenewal(want Subject, now time.Time) bool {
 
 // IssuedToNode reports whether the CA of t has issued a certificate to a node, at any time.
 func (t *TLS) IssuedToNode(c *x509.Certificate) bool {
-	kind, ca := SubjectOf(c).Kind, t.CA()
+	kind := SubjectOf(c).Kind
+	ca := t.CA()
 	return (kind == Server || kind == Host) && ca != nil && c.CheckSignatureFrom(ca) == nil
 }
 

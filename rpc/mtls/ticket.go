@@ -24,7 +24,8 @@ func (t *TLS) SignTicket(cluster string, generation uint64, ticket []byte) (stri
 	pair := t.pair.Load()
 	s := signedTicket{Ticket: ticket, PublicKey: pair.Leaf.RawSubjectPublicKeyInfo}
 	var err error
-	if s.Signature, err = pair.PrivateKey.(crypto.Signer).Sign(rand.Reader, s.digest(cluster, generation), crypto.SHA256); err != nil {
+	s.Signature, err = pair.PrivateKey.(crypto.Signer).Sign(rand.Reader, s.digest(cluster, generation), crypto.SHA256)
+	if err != nil {
 		return "", err
 	}
 	b, err := json.Marshal(s)

@@ -164,7 +164,8 @@ var ErrOtherCA = errors.New("the node does not have the CA that the token or the
 
 // verifyServer accepts the certificate of a server of the cluster.
 func (t *TLS) verifyServer(chain []*x509.Certificate) error {
-	if t.noteNotice(chain[0]); t.replaced.Load() {
+	t.noteNotice(chain[0])
+	if t.replaced.Load() {
 		return ErrReplaced
 	}
 	roots := x509.NewCertPool()

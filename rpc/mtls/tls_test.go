@@ -40,8 +40,10 @@ func serve(t *testing.T, c *TLS) string {
 
 func TestClientsAcceptOnlyServersOfTheirCA(t *testing.T) {
 	now := time.Now()
-	ca, other := must(NewAuthority("", now)), must(NewAuthority("", now))
-	user, caFile := issued(t, ca, Subject{Kind: User}, now), filepath.Join(t.TempDir(), "ca.pem")
+	ca := must(NewAuthority("", now))
+	other := must(NewAuthority("", now))
+	user := issued(t, ca, Subject{Kind: User}, now)
+	caFile := filepath.Join(t.TempDir(), "ca.pem")
 	if err := os.WriteFile(caFile, ca.PEM(), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -80,14 +82,16 @@ func TestPortRequiresTLS13(t *testing.T) {
 }
 
 func TestRenewalIsDueAfterTwoThirds(t *testing.T) {
-	now, s := time.Now(), Subject{Kind: Server, Name: "n1", Cluster: "c", Generation: 2, Address: "n1.example:1"}
+	now := time.Now()
+	s := Subject{Kind: Server, Name: "n1", Cluster: "c", Generation: 2, Address: "n1.example:1"}
 	c := must(Open(issued(t, must(NewAuthority("", now)), s, now).dir))
 	for days, want := range map[int]bool{-2: true, 0: false, 59: false, 61: true, 400: true} {
 		if c.NeedsRenewal(s, now.Add(time.Duration(days)*day)) != want {
 			t.Errorf("after %d days: want %t", days, want)
 		}
 	}
-	if s.Address = "10.0.0.1:1"; !c.NeedsRenewal(s, now) {
+	s.Address = "10.0.0.1:1"
+	if !c.NeedsRenewal(s, now) {
 		t.Error("a new address needs no new certificate")
 	}
 }
@@ -95,7 +99,8 @@ func TestRenewalIsDueAfterTwoThirds(t *testing.T) {
 func TestImportedCAMustBeUsable(t *testing.T) {
 	now := time.Now()
 	ca := must(NewAuthority("", now))
-	whole, leaf := string(ca.PEM())+string(encodePEM("PRIVATE KEY", ca.PrivateKey)), issued(t, ca, Subject{Kind: Server}, now)
+	whole := string(ca.PEM()) + string(encodePEM("PRIVATE KEY", ca.PrivateKey))
+	leaf := issued(t, ca, Subject{Kind: Server}, now)
 	if got := must(NewAuthority(whole, now)); !reflect.DeepEqual(got, ca) {
 		t.Error("the CA has changed")
 	}
@@ -111,7 +116,8 @@ func TestImportedCAMustBeUsable(t *testing.T) {
 }
 
 func TestEndorsementsHoldForOneKeyAndGeneration(t *testing.T) {
-	a, b := must(Open(t.TempDir())), must(Open(t.TempDir()))
+	a := must(Open(t.TempDir()))
+	b := must(Open(t.TempDir()))
 	if err := b.SetEndorsements(must(a.Endorse("c", 1, 5, 5, b.Key()))); err != nil {
 		t.Fatal(err)
 	}

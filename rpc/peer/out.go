@@ -48,7 +48,8 @@ func (o *peer) sendLoop() {
 			continue
 		}
 		backoff = firstBackoff
-		if o.writeMessages(conn); o.ctx.Err() == nil && o.tentative == "" {
+		o.writeMessages(conn)
+		if o.ctx.Err() == nil && o.tentative == "" {
 			o.probeProcess()
 		}
 	}
@@ -109,7 +110,10 @@ func (o *peer) writeMessages(conn net.Conn) {
 				continue
 			}
 			buf = b
-			buf[at], buf[at+1], buf[at+2], buf[at+3] = byte(n>>24), byte(n>>16), byte(n>>8), byte(n)
+			buf[at] = byte(n >> 24)
+			buf[at+1] = byte(n >> 16)
+			buf[at+2] = byte(n >> 8)
+			buf[at+3] = byte(n)
 		}
 		if len(buf) > 0 {
 			conn.SetWriteDeadline(time.Now().Add(writeTimeout))
@@ -119,7 +123,8 @@ func (o *peer) writeMessages(conn net.Conn) {
 			idle.Reset(idlePeer)
 		}
 		if buf = buf[:0]; cap(buf) > 1<<20 {
-			buf, raft = nil, nil
+			buf = nil
+			raft = nil
 		}
 		select {
 		case <-ended:

@@ -205,7 +205,8 @@ func (q *sendQueue) take() []core.Message {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.list
-	q.list, q.bytes = nil, 0
+	q.list = nil
+	q.bytes = 0
 	return l
 }
 

@@ -99,7 +99,8 @@ func nonceOf(in core.Input) uint64 { return in.(core.Receive).Envelope.GetSync()
 
 func TestPeersDeliverInOrder(t *testing.T) {
 	for _, tls := range []*mtls.TLS{nil, newKey(t, "n")} {
-		a, b := newEnd(t, 1, "127.0.0.1:0", tls), newEnd(t, 2, "127.0.0.1:0", tls)
+		a := newEnd(t, 1, "127.0.0.1:0", tls)
+		b := newEnd(t, 2, "127.0.0.1:0", tls)
 		for i := range uint64(1000) {
 			a.Send(a.messageTo(b, i+1))
 		}
@@ -112,7 +113,8 @@ func TestPeersDeliverInOrder(t *testing.T) {
 }
 
 func TestPeersReconnect(t *testing.T) {
-	a, b := newEnd(t, 1, "127.0.0.1:0", nil), newEnd(t, 2, "127.0.0.1:0", nil)
+	a := newEnd(t, 1, "127.0.0.1:0", nil)
+	b := newEnd(t, 2, "127.0.0.1:0", nil)
 	a.Send(a.messageTo(b, 1))
 	b.nextInput(t)
 	b.shutDown()
@@ -155,7 +157,8 @@ func TestFullPeerQueueDropsOldest(t *testing.T) {
 }
 
 func TestPeersDropMisdirectedMessages(t *testing.T) {
-	a, b := newEnd(t, 1, "127.0.0.1:0", nil), newEnd(t, 2, "127.0.0.1:0", nil)
+	a := newEnd(t, 1, "127.0.0.1:0", nil)
+	b := newEnd(t, 2, "127.0.0.1:0", nil)
 	m := a.messageTo(b, 1)
 	m.Envelope.ClusterId = "other"
 	a.Send(m)
@@ -176,12 +179,14 @@ func TestPeersDropMisdirectedMessages(t *testing.T) {
 }
 
 func TestPeersVerifyKeysInBothDirections(t *testing.T) {
-	from, to := newKey(t, "a"), newKey(t, "b")
+	from := newKey(t, "a")
+	to := newKey(t, "b")
 	chain, err := to.Endorse("test", 0, 1, 7, from.Key())
 	if err = errors.Join(err, from.SetEndorsements(chain)); err != nil {
 		t.Fatal(err)
 	}
-	a, b := newEnd(t, 1, "127.0.0.1:0", from), newEnd(t, 2, "127.0.0.1:0", to)
+	a := newEnd(t, 1, "127.0.0.1:0", from)
+	b := newEnd(t, 2, "127.0.0.1:0", to)
 	if _, err := a.dial(t.Context(), 2, b.address, newKey(t, "b").Key(), false); err == nil || !strings.Contains(err.Error(), "another key") {
 		t.Errorf("a recipient with another key: %v", err)
 	}
@@ -216,9 +221,11 @@ func bigState(t *testing.T) *cluster.State {
 }
 
 func TestSnapshotLetsHeartbeatsPass(t *testing.T) {
-	a, b := newEnd(t, 1, "127.0.0.1:0", nil), newEnd(t, 2, "127.0.0.1:0", nil)
+	a := newEnd(t, 1, "127.0.0.1:0", nil)
+	b := newEnd(t, 2, "127.0.0.1:0", nil)
 	m := a.messageTo(b, 0)
-	m.Envelope.Body, m.Raft = nil, &raftpb.Message{Type: raftpb.MsgSnap.Enum()}
+	m.Envelope.Body = nil
+	m.Raft = &raftpb.Message{Type: raftpb.MsgSnap.Enum()}
 	m.State = bigState(t)
 	a.Send(m)
 	var worst time.Duration
@@ -314,7 +321,7 @@ func TestInvalidFrameClosesConnection(t *testing.T) {
 				conn.(*net.TCPConn).CloseWrite()
 			}
 			conn.SetReadDeadline(time.Now().Add(30 * time.Second))
-			if n, err := io.ReadAll(conn); len(n) != 0 || err != nil && strings.Contains(err.Error(), "timeout") {
+			if n, err := io.ReadAll(conn); len(n) != 0 || (err != nil && strings.Contains(err.Error(), "timeout")) {
 				t.Errorf("%s (bulk %v): the connection lives on: %q, %v", name, bulk, n, err)
 			}
 			conn.Close()
@@ -332,7 +339,8 @@ func FuzzFrame(f *testing.F) {
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff, 0})
 	f.Add([]byte{0, 0, 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		r, buf := bytes.NewReader(b), bytes.Buffer{}
+		r := bytes.NewReader(b)
+		buf := bytes.Buffer{}
 		read := 0
 		for readFrame(r, &buf, 1<<10) == nil {
 			if buf.Len() > 1<<10 {

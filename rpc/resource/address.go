@@ -14,7 +14,8 @@ func Address(f *logv1.FloatingAddress, host *logv1.Node) *blixardv1.Address {
 	case network.IsHeld(f, host):
 		st.Phase = blixardv1.AddressPhase_ADDRESS_PHASE_HELD
 	case f.UsedBy != "":
-		st.Phase, st.Message = blixardv1.AddressPhase_ADDRESS_PHASE_IN_USE, text.Sentence(text.FloatingInUse.With(f.Address, f.UsedBy))
+		st.Message = text.Sentence(text.FloatingInUse.With(f.Address, f.UsedBy))
+		st.Phase = blixardv1.AddressPhase_ADDRESS_PHASE_IN_USE
 	default:
 		st.Message = text.Sentence(network.WhyNotHeld(f, host))
 	}

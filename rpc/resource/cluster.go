@@ -48,7 +48,8 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 	out := &logv1.Settings{Level: s.GetLevel(), UnprivilegedPortStart: s.GetUnprivilegedPortStart(), DefaultCopies: s.GetDefaultCopies()}
 	rate := s.GetCatchUpBytesPerSecond()
-	if out.CatchUpMib = uint32(rate / mib); uint64(out.CatchUpMib)*mib != rate {
+	out.CatchUpMib = uint32(rate / mib)
+	if uint64(out.CatchUpMib)*mib != rate {
 		return nil, vmspec.Invalid("settings.catch_up_bytes_per_second", fmt.Sprintf("%d is out of range or not a multiple of 1 MiB", rate),
 			"use a rate such as 100 MiB")
 	}

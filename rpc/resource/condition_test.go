@@ -14,10 +14,16 @@ import (
 func TestFulfils(t *testing.T) {
 	type change = func(*logv1.VM)
 	phase := func(p logv1.Phase, reason string) change {
-		return func(v *logv1.VM) { v.Status.Phase, v.Status.Reason = p, reason }
+		return func(v *logv1.VM) {
+			v.Status.Phase = p
+			v.Status.Reason = reason
+		}
 	}
 	builtOn := func(nodes ...uint64) change {
-		return func(v *logv1.VM) { v.Status.BuiltGeneration, v.Runner = 3, &logv1.Runner{Nodes: nodes} }
+		return func(v *logv1.VM) {
+			v.Status.BuiltGeneration = 3
+			v.Runner = &logv1.Runner{Nodes: nodes}
+		}
 	}
 	migration := func(id uint64, state logv1.MigrationState) change {
 		return func(v *logv1.VM) { v.Migration = &logv1.Migration{Id: id, State: state} }
@@ -26,37 +32,46 @@ func TestFulfils(t *testing.T) {
 		return func(v *logv1.VM) { v.Status.Boot = &logv1.BootReport{State: state} }
 	}
 	changes := map[string]change{
-		"booting":            boot(logv1.BootState_BOOT_STATE_BOOTING),
-		"booted":             boot(logv1.BootState_BOOT_STATE_BOOTED),
-		"emergency":          boot(logv1.BootState_BOOT_STATE_FAILED),
-		"crash-loop":         func(v *logv1.VM) { v.Status.Failures = record.CrashLoops },
-		"restarted":          func(v *logv1.VM) { v.SpecRevision, v.RestartMark = 9, &logv1.RestartMark{Revision: 10} },
+		"booting":    boot(logv1.BootState_BOOT_STATE_BOOTING),
+		"booted":     boot(logv1.BootState_BOOT_STATE_BOOTED),
+		"emergency":  boot(logv1.BootState_BOOT_STATE_FAILED),
+		"crash-loop": func(v *logv1.VM) { v.Status.Failures = record.CrashLoops },
+		"restarted": func(v *logv1.VM) {
+			v.SpecRevision = 9
+			v.RestartMark = &logv1.RestartMark{Revision: 10}
+		},
 		"restart-when-built": func(v *logv1.VM) { v.RestartWhenBuilt = true },
 		"restart":            func(v *logv1.VM) { v.RestartMark = &logv1.RestartMark{Attempt: 1, Revision: 10} },
-		"stop":               func(v *logv1.VM) { v.Run, v.Deallocated = false, true },
-		"pause":              func(v *logv1.VM) { v.Paused = true },
-		"delete":             func(v *logv1.VM) { v.Deleting = true },
-		"restore":            func(v *logv1.VM) { v.Restore = &logv1.RestoreFrom{Name: "before"} },
-		"never":              func(v *logv1.VM) { v.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER },
-		"process":            func(v *logv1.VM) { v.Spec.Source = &blixardv1.VMSpec_Process{} },
-		"old-report":         func(v *logv1.VM) { v.Status.AssignmentRevision = 9 },
-		"runs-newest":        func(v *logv1.VM) { v.Status.SpecGeneration = 3 },
-		"build-error":        func(v *logv1.VM) { v.Status.BuildMessage = "error: no" },
-		"unhealthy":          func(v *logv1.VM) { v.Status.Health = logv1.HealthState_HEALTH_STATE_UNHEALTHY },
-		"too-much-memory":    func(v *logv1.VM) { v.Status.BootedMemoryMib, v.Status.MemoryMib = 128, 128 },
-		"built":              builtOn(1),
-		"prebuilt":           builtOn(1, 2),
-		"first-build-error":  phase(logv1.Phase_PHASE_FAILED, "BuildFailed"),
-		"crashed":            phase(logv1.Phase_PHASE_FAILED, "Crashed"),
-		"ended":              phase(logv1.Phase_PHASE_STOPPED, "Exited"),
-		"drained":            phase(logv1.Phase_PHASE_STOPPED, "HostDrained"),
-		"paused":             phase(logv1.Phase_PHASE_PAUSED, "Paused"),
-		"disk-full":          phase(logv1.Phase_PHASE_PAUSED, "DiskFull"),
-		"no-host":            phase(logv1.Phase_PHASE_PENDING, cluster.NoHostCan),
-		"moving":             migration(10, logv1.MigrationState_MIGRATION_STATE_SENDING),
-		"moved":              migration(10, logv1.MigrationState_MIGRATION_STATE_DONE),
-		"moved-later":        migration(11, logv1.MigrationState_MIGRATION_STATE_DONE),
-		"not-moved":          migration(10, logv1.MigrationState_MIGRATION_STATE_FAILED),
+		"stop": func(v *logv1.VM) {
+			v.Run = false
+			v.Deallocated = true
+		},
+		"pause":       func(v *logv1.VM) { v.Paused = true },
+		"delete":      func(v *logv1.VM) { v.Deleting = true },
+		"restore":     func(v *logv1.VM) { v.Restore = &logv1.RestoreFrom{Name: "before"} },
+		"never":       func(v *logv1.VM) { v.Spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER },
+		"process":     func(v *logv1.VM) { v.Spec.Source = &blixardv1.VMSpec_Process{} },
+		"old-report":  func(v *logv1.VM) { v.Status.AssignmentRevision = 9 },
+		"runs-newest": func(v *logv1.VM) { v.Status.SpecGeneration = 3 },
+		"build-error": func(v *logv1.VM) { v.Status.BuildMessage = "error: no" },
+		"unhealthy":   func(v *logv1.VM) { v.Status.Health = logv1.HealthState_HEALTH_STATE_UNHEALTHY },
+		"too-much-memory": func(v *logv1.VM) {
+			v.Status.BootedMemoryMib = 128
+			v.Status.MemoryMib = 128
+		},
+		"built":             builtOn(1),
+		"prebuilt":          builtOn(1, 2),
+		"first-build-error": phase(logv1.Phase_PHASE_FAILED, "BuildFailed"),
+		"crashed":           phase(logv1.Phase_PHASE_FAILED, "Crashed"),
+		"ended":             phase(logv1.Phase_PHASE_STOPPED, "Exited"),
+		"drained":           phase(logv1.Phase_PHASE_STOPPED, "HostDrained"),
+		"paused":            phase(logv1.Phase_PHASE_PAUSED, "Paused"),
+		"disk-full":         phase(logv1.Phase_PHASE_PAUSED, "DiskFull"),
+		"no-host":           phase(logv1.Phase_PHASE_PENDING, cluster.NoHostCan),
+		"moving":            migration(10, logv1.MigrationState_MIGRATION_STATE_SENDING),
+		"moved":             migration(10, logv1.MigrationState_MIGRATION_STATE_DONE),
+		"moved-later":       migration(11, logv1.MigrationState_MIGRATION_STATE_DONE),
+		"not-moved":         migration(10, logv1.MigrationState_MIGRATION_STATE_FAILED),
 	}
 	// A result is "true", "false", or a part of the error.
 	for state, results := range map[string]map[string]string{

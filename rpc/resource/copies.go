@@ -61,13 +61,16 @@ func writerCopy(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VolumeCo
 	out := &blixardv1.VolumeCopy{Node: v.Node, Writer: true, State: copyReady, InSync: v.Status.GetMade(), Obstacle: faultObstacle(v.Status.GetFault())}
 	switch phase := v.Status.GetPhase(); {
 	case phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
-		out.State, out.Message, out.InSync = copyFailed, text.Sentence(v.Status.Message), false
+		out.Message = text.Sentence(v.Status.Message)
+		out.State = copyFailed
+		out.InSync = false
 	case isAbsent(view.Node(v.NodeId)):
 		out.State = copyAbsent
 	case v.Deleting:
 		out.State = blixardv1.CopyState_COPY_STATE_REMOVING
 	case phase == logv1.VolumePhase_VOLUME_PHASE_FAILED:
-		out.State, out.Message = copyFailed, text.Sentence(v.Status.Message)
+		out.Message = text.Sentence(v.Status.Message)
+		out.State = copyFailed
 	case !out.InSync:
 		out.State = copyCreating
 	}
@@ -91,7 +94,8 @@ func mirrorCopy(host *logv1.Node, m *logv1.Mirror, writer *blixardv1.VolumeCopy)
 	case isAbsent(host):
 		out.State = copyAbsent
 	case m.Error != "":
-		out.State, out.Message = copyFailed, text.Sentence(m.Error)
+		out.Message = text.Sentence(m.Error)
+		out.State = copyFailed
 	case m.Retiring:
 		out.State = blixardv1.CopyState_COPY_STATE_REMOVING
 	case m.InSync:
@@ -218,7 +222,8 @@ func DrainCopies(view *cluster.State, n *logv1.Node) (list []*blixardv1.DrainCop
 		isMoving := !n.Drain.Done && r.RestartVm == "" && (copies.Site{Node: view.Node}.IsBeingCopied(v) || view.NeedsPlaceOp())
 		c := &blixardv1.DrainCopy{Volume: v.Name, Node: n.Name, Moving: isMoving}
 		if i := slices.IndexFunc(r.Copies, func(c *blixardv1.VolumeCopy) bool { return isPendingCopy(c) && c.Node != n.Name }); i >= 0 {
-			c.Target, c.Percent = r.Copies[i].Node, r.Copies[i].Percent
+			c.Target = r.Copies[i].Node
+			c.Percent = r.Copies[i].Percent
 		} else if m := copies.On(v, n.Id).GetMirror(); m.GetVerification() != nil {
 			c.Percent = m.Percent
 		}

@@ -34,12 +34,15 @@ func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 		out.Status.UnreachableSince = n.Absence.GetTime()
 		return out
 	}
-	st, f := out.Status, h.GetFacts()
+	st := out.Status
+	f := h.GetFacts()
 	st.Version, st.VmCount, st.Devices = f.GetVersion(), h.Instances, convertDevices(f.GetDevices())
 	st.NetworkMode, st.TunnelPort = blixardv1.NetworkMode(h.Network.GetMode()), h.Network.GetPort()
 	st.UnreachablePeers, st.CgroupControllers = unreachablePeers(view, n), f.GetIsolation().GetBounds()
-	if st.Capacity = convertResources(f.GetCapacity()); st.Capacity != nil {
-		if st.Allocated = convertResources(h.Allocated); st.Allocated == nil {
+	st.Capacity = convertResources(f.GetCapacity())
+	if st.Capacity != nil {
+		st.Allocated = convertResources(h.Allocated)
+		if st.Allocated == nil {
 			st.Allocated = &blixardv1.NodeResources{}
 		}
 	}
@@ -137,7 +140,10 @@ func Snapshot(p *logv1.VMSnapshot) *blixardv1.Snapshot {
 		},
 	}
 	if i := p.Image; i != nil {
-		out.Status.Pause, out.Status.HypervisorVersion, out.Status.Machine, out.Status.Digest = durationFromMs(i.PausedMs), i.Version, i.Machine, i.Sha256
+		out.Status.Pause = durationFromMs(i.PausedMs)
+		out.Status.HypervisorVersion = i.Version
+		out.Status.Machine = i.Machine
+		out.Status.Digest = i.Sha256
 	}
 	if why := p.GetImage().GetWhyNoMemory(); why != "" {
 		out.Status.DisksOnly = true

@@ -42,7 +42,8 @@ func desiredState(vm *logv1.VM) blixardv1.DesiredState {
 }
 
 func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
-	st, p := vm.GetStatus(), vm.GetPlacement()
+	st := vm.GetStatus()
+	p := vm.GetPlacement()
 	out := &blixardv1.VMStatus{
 		Phase: blixardv1.VMPhase(st.GetPhase()), Reason: st.GetReason(), Message: text.Sentence(st.GetMessage()), ChangeTime: st.GetChangeTime(),
 		ObservedRevision: observedRevision(vm), Node: p.GetNode(), Hypervisor: p.GetHypervisor(),
@@ -144,7 +145,8 @@ func acknowledgedRevision(vm *logv1.VM) uint64 {
 
 // observedRevision returns a revision whose changes the status of a VM reflects.
 func observedRevision(vm *logv1.VM) uint64 {
-	st, p := vm.GetStatus(), vm.GetPlacement()
+	st := vm.GetStatus()
+	p := vm.GetPlacement()
 	revision := acknowledgedRevision(vm)
 	if m := vm.RestartMark; m != nil && vm.Run && p.GetIncarnation().GetIndex() == m.Incarnation && st.GetAttempt() <= m.Attempt {
 		revision = min(revision, m.Revision-1) // the VM has not been restarted yet

@@ -132,7 +132,8 @@ func CreateToken(t *testing.T, n *Node, kind blixardv1.TokenKind, name string, r
 // LoginAs returns the key of a new user.
 func LoginAs(t *testing.T, n *Node, name string, role blixardv1.Role) *mtls.TLS {
 	t.Helper()
-	key, token := NewAuthority(t).UserCert(name), CreateToken(t, n, blixardv1.TokenKind_TOKEN_KIND_USER, name, role)
+	key := NewAuthority(t).UserCert(name)
+	token := CreateToken(t, n, blixardv1.TokenKind_TOKEN_KIND_USER, name, role)
 	if _, err := Dial(t, key.WithToken(token), n).API.Access.Login(t.Context(), &blixardv1.LoginRequest{}); err != nil {
 		t.Fatal(err)
 	}

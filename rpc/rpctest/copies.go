@@ -68,10 +68,14 @@ func (w *World) reportSession(r *logv1.ReplicationReport, o *logv1.ReplicationOr
 		case p.Verification != nil:
 			r.Progress = append(r.Progress, &logv1.CopyProgress{Id: p.Id, Percent: percent})
 		case p.InSync && p.Retiring:
-			r.Change, change.Kind, change.Id = change, logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, p.Id
+			r.Change = change
+			change.Kind = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
+			change.Id = p.Id
 		case p.InSync || p.Retiring:
 		case percent == 100:
-			r.Change, change.Kind, change.Id = change, logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD, p.Id
+			r.Change = change
+			change.Kind = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
+			change.Id = p.Id
 		default:
 			r.Progress = append(r.Progress, &logv1.CopyProgress{Id: p.Id, Percent: percent})
 		}
@@ -85,13 +89,15 @@ func (w *World) ReportVMs(id uint64) {
 	host := w.State.Node(id).Host
 	op := &logv1.HostReportOp{NodeId: id, BootId: host.BootId, Epoch: host.Epoch}
 	w.State.Placed(id, func(vm *logv1.VM) bool {
-		st, p := vm.Status, vm.Placement
+		st := vm.Status
+		p := vm.Placement
 		o := &logv1.Observation{
 			Uid: vm.Uid, Incarnation: p.Incarnation, Sequence: w.index, Phase: logv1.Phase_PHASE_RUNNING, Lease: p.TargetLease, LeaseMs: p.TargetLeaseMs,
 			AssignmentRevision: vm.AssignmentRevision, Attempt: st.GetAttempt(), SpecGeneration: st.GetSpecGeneration(), BuiltGeneration: vm.SpecGeneration,
 		}
 		if st.GetPhase() != o.Phase || o.Attempt <= vm.RestartMark.GetAttempt() {
-			o.Attempt, o.SpecGeneration = o.Attempt+1, vm.SpecGeneration
+			o.Attempt = o.Attempt + 1
+			o.SpecGeneration = vm.SpecGeneration
 		}
 		if o.Attempt != st.GetAttempt() || o.AssignmentRevision != st.GetAssignmentRevision() {
 			op.Observations = append(op.Observations, o)

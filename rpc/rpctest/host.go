@@ -105,7 +105,8 @@ func (l *Logs) Append(s string) {
 // Remove ends the log, as when its VM leaves the host.
 func (l *Logs) Remove() {
 	l.mu.Lock()
-	l.text, l.file = "", l.file+1
+	l.text = ""
+	l.file = l.file + 1
 	l.mu.Unlock()
 }
 
@@ -120,7 +121,8 @@ type logReader struct {
 func (r *logReader) Read(b []byte) (int, error) {
 	for {
 		r.logs.mu.Lock()
-		gone, rest := r.logs.file != r.file, r.logs.text
+		gone := r.logs.file != r.file
+		rest := r.logs.text
 		r.logs.mu.Unlock()
 		switch {
 		case !gone && r.at < len(rest):

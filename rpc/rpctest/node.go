@@ -75,7 +75,8 @@ func (n *Node) respond(cmd *logv1.Command) *logv1.Response {
 	}
 	var code logv1.ErrorCode
 	if len(n.Refusals) > 0 {
-		code, n.Refusals = n.Refusals[0], n.Refusals[1:]
+		code = n.Refusals[0]
+		n.Refusals = n.Refusals[1:]
 	}
 	if code == 0 {
 		return n.Apply(cmd)
@@ -123,7 +124,8 @@ func (n *Node) Status() core.Status {
 	st := core.Status{Servers: n.Servers}
 	if !n.Outside {
 		st.Identity = core.Identity{ClusterID: "test", Generation: 1, ID: n.ID, Name: n.Name, Address: n.Address, Server: !n.HostOnly, Host: true, Key: n.Key}
-		st.Quorum, st.Leader = true, 1
+		st.Quorum = true
+		st.Leader = 1
 		if n.World != nil && !n.HostOnly {
 			n.Lock()
 			st.Applied = n.State.Revision()
@@ -131,7 +133,9 @@ func (n *Node) Status() core.Status {
 		}
 		if n.World != nil && n.TLS != nil {
 			n.Lock()
-			st.Leading, st.Granted, st.Quorum = n.ID == 1 && !n.Down, !n.Down, !n.Down
+			st.Leading = n.ID == 1 && !n.Down
+			st.Granted = !n.Down
+			st.Quorum = !n.Down
 			st.LeaderTime = access.LeaderTime{Term: 1, Logged: n.Passed}
 			n.Unlock()
 		}
@@ -167,14 +171,17 @@ func StartCluster(t testing.TB, tlsOf func(name string) *mtls.TLS, nodes ...*Nod
 	listeners := make([]net.Listener, len(nodes))
 	for i, n := range nodes {
 		n.Name = cmp.Or(n.Name, fmt.Sprintf("n%d", i+1))
-		if n.TLS, n.Key = tlsOf(n.Name), n.Name; n.TLS != nil {
+		n.TLS = tlsOf(n.Name)
+		n.Key = n.Name
+		if n.TLS != nil {
 			n.Key = n.TLS.Key()
 		}
 		l, err := n.listen()
 		if err != nil {
 			t.Fatal(err)
 		}
-		listeners[i], n.Address = l, l.Addr().String()
+		n.Address = l.Addr().String()
+		listeners[i] = l
 	}
 	w := newWorld(t, nodes...)
 	for _, n := range nodes {
@@ -209,7 +216,9 @@ func (n *Node) listen() (net.Listener, error) {
 
 // newServer creates the server and its fakes. Without TLS, each caller has callerKey.
 func (n *Node) newServer(t testing.TB, callerKey string) {
-	n.Artifacts, n.Logs, n.Guests = Artifacts{t.TempDir()}, &Logs{Build: &Logs{}}, &Guests{node: n.Name}
+	n.Artifacts = Artifacts{t.TempDir()}
+	n.Logs = &Logs{Build: &Logs{}}
+	n.Guests = &Guests{node: n.Name}
 	n.Keyring = hostkey.NewKeyring(t.TempDir())
 	n.Server = rpc.NewServer(rpc.Config{
 		Node: n, Membership: n, Guests: n.Guests, Containers: n.Containers, CheckVM: n.CheckVM, Keyring: n.Keyring, TLS: n.TLS,

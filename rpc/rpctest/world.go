@@ -81,7 +81,8 @@ func newWorld(t testing.TB, nodes ...*Node) *World {
 func (w *World) Apply(cmd *logv1.Command) *logv1.Response {
 	w.index++
 	cmd = proto.Clone(cmd).(*logv1.Command)
-	cmd.LoggedTime, cmd.WallTime = w.index*1e6+w.Passed, time.Now().UnixNano()
+	cmd.WallTime = time.Now().UnixNano()
+	cmd.LoggedTime = w.index*1e6 + w.Passed
 	w.Commands = append(w.Commands, cmd)
 	return w.State.Apply(w.index, 1, cmd)
 }

@@ -58,7 +58,8 @@ func Listen(cfg Config) (*Listener, error) {
 	}
 	l := &Listener{cfg: cfg, path: filepath.Join(cfg.Dir, Name)}
 	var err error
-	if l.lock, err = os.OpenFile(l.path+".lock", os.O_CREATE|os.O_RDWR, 0o600); err != nil {
+	l.lock, err = os.OpenFile(l.path+".lock", os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
 		return nil, err
 	}
 	if err := unix.Flock(int(l.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
@@ -93,7 +94,8 @@ func (l *Listener) bindSocket() error {
 		return err
 	}
 	var err error
-	if l.UnixListener, err = net.ListenUnix("unix", &net.UnixAddr{Name: temporary, Net: "unix"}); err != nil {
+	l.UnixListener, err = net.ListenUnix("unix", &net.UnixAddr{Name: temporary, Net: "unix"})
+	if err != nil {
 		return err
 	}
 	l.SetUnlinkOnClose(false)

@@ -114,7 +114,8 @@ func (m *rightsModel) OnAnswer(before newest.Records, cmd *logv1.Command, resp *
 
 // setUser also revokes the tokens with which a user who is not an admin could get more rights.
 func (m *rightsModel) setUser(before newest.Records, name, key string, role logv1.Role) {
-	if m.users[name] = (&logv1.User{Key: key, Role: role}); role != adminRole {
+	m.users[name] = (&logv1.User{Key: key, Role: role})
+	if role != adminRole {
 		m.revoke(before, func(t *logv1.Token) bool {
 			return t.Creator == name || t.Kind == logv1.TokenKind_TOKEN_KIND_USER && t.Name == name
 		})
@@ -128,7 +129,8 @@ func (m *rightsModel) revoke(before newest.Records, matches func(*logv1.Token) b
 		if m.tokens[t.Hash] == nil || isCollected || !matches(t) {
 			continue
 		}
-		if delete(m.tokens, t.Hash); t.Kind == apiToken {
+		delete(m.tokens, t.Hash)
+		if t.Kind == apiToken {
 			m.revoke(before, func(child *logv1.Token) bool { return child.Creator == "token/"+t.Name })
 		}
 	}

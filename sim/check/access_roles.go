@@ -12,7 +12,8 @@ import (
 // needs returns the lowest role that may be allowed to send a command, and the lowest that must be (docs/security.md).
 // They differ where the model doesn't follow how a change could arrive at a VM that reaches its host.
 func needs(r newest.Records, cmd *logv1.Command) (least, enough logv1.Role) {
-	role, g := logv1.Role_ROLE_EDITOR, &guard{Records: r}
+	role := logv1.Role_ROLE_EDITOR
+	g := &guard{Records: r}
 	kind, name := record.SubjectOf(cmd)
 	switch op := newest.OpOf(cmd).(type) {
 	case *logv1.PowerOp:
@@ -23,7 +24,8 @@ func needs(r newest.Records, cmd *logv1.Command) (least, enough logv1.Role) {
 			g.resource(kind, name)
 		}
 	case *logv1.SessionOp:
-		role, g.certain = logv1.Role_ROLE_OPERATOR, r.Session(op.Id) != nil && r.Session(op.Id).Owner != cmd.Principal
+		role = logv1.Role_ROLE_OPERATOR
+		g.certain = r.Session(op.Id) != nil && r.Session(op.Id).Owner != cmd.Principal
 	case *logv1.PauseOp, *logv1.MigrateVMOp, *logv1.CancelMigrationOp, *logv1.CordonOp, *logv1.DrainOp:
 		role = logv1.Role_ROLE_OPERATOR
 	case *logv1.CreateVMOp:

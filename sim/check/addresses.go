@@ -104,7 +104,9 @@ func (ck *addressesChecker) onEntry(w *env, n *newest.State) {
 
 // loadState rebuilds the accounting from a whole state.
 func (ck *addressesChecker) loadState(w *env, n *newest.State) {
-	ck.owner, ck.byVM, ck.usedCount = map[string]string{}, map[string][]string{}, 0
+	ck.owner = map[string]string{}
+	ck.byVM = map[string][]string{}
+	ck.usedCount = 0
 	for _, vm := range world.SortedValues(n.VMs) {
 		ck.usedCount += addressesOf(vm)
 		ck.claimResources(w, n, vm)
@@ -140,7 +142,8 @@ func (ck *addressesChecker) claimResources(w *env, n *newest.State, vm *logv1.VM
 			}
 			w.FailRun(rule, "index %d: %s is %s's, and was %s's", n.Index, what, vm.Uid, by)
 		}
-		ck.owner[what], ck.byVM[vm.Uid] = vm.Uid, append(ck.byVM[vm.Uid], what)
+		ck.owner[what] = vm.Uid
+		ck.byVM[vm.Uid] = append(ck.byVM[vm.Uid], what)
 	}
 }
 

@@ -54,7 +54,8 @@ func (ck *blameChecker) onStep(e world.NodeStepped) {
 	}
 	now := e.Daemon.Node.Status().LeaderTime
 	from := blameLink{now.Term, sync.NodeId, sync.BootId}
-	if ck.received[from] = append(ck.received[from], now.Logged); len(ck.received[from]) == 1 {
+	ck.received[from] = append(ck.received[from], now.Logged)
+	if len(ck.received[from]) == 1 {
 		ck.boots[blameLink{now.Term, sync.NodeId, ""}]++
 	}
 }
@@ -70,7 +71,8 @@ func (ck *blameChecker) checkEntry(before newest.Records) (checks int) {
 			continue
 		}
 		checks++
-		silence, at := 3*uint64(ck.renewMs)*1e6, n.Meta.LoggedTime
+		silence := 3 * uint64(ck.renewMs) * 1e6
+		at := n.Meta.LoggedTime
 		if ck.boots[blameLink{n.Meta.AppliedTerm, id, ""}] > 1 {
 			silence /= 2
 		}

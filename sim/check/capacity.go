@@ -108,7 +108,8 @@ func refusesPossibleStart(n *newest.State, cmd *logv1.Command, err *logv1.Error)
 	switch {
 	case vm == nil:
 	case err.GetReason() == "StartDoesNotFit": // a Nix build also needs ports, and room for its fallback
-		node, disk := n.Nodes[vm.Placement.NodeId], containerMiB(n, vm)
+		node := n.Nodes[vm.Placement.NodeId]
+		disk := containerMiB(n, vm)
 		return !vm.Deallocated || !vmspec.NixBuilt(vm.Spec) && fit.HasFree(node, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB()) &&
 			(disk == 0 || node.Host.Allocated.DiskMib+disk <= node.Host.Facts.Capacity.DiskMib)
 	case err.GetReason() == "VolumeWritten":
@@ -129,9 +130,13 @@ func refusesPossibleStart(n *newest.State, cmd *logv1.Command, err *logv1.Error)
 
 // loadState recomputes and checks all sums from a whole state.
 func (ck *capacityChecker) loadState(w *env, n *newest.State, v *cluster.State) {
-	ck.vms, ck.used, ck.touchedNodes, ck.touchedVMs = map[string]reservation{}, map[uint64]reservation{}, nil, nil
+	ck.vms = map[string]reservation{}
+	ck.used = map[uint64]reservation{}
+	ck.touchedNodes = nil
+	ck.touchedVMs = nil
 	v.VMs("", func(vm *logv1.VM) bool {
-		if ck.trackVM(vm.Name, vm); vm.Deallocated {
+		ck.trackVM(vm.Name, vm)
+		if vm.Deallocated {
 			ck.checkDeallocated(w, n, vm)
 		}
 		ck.touchedVMs = append(ck.touchedVMs, vm.Name)
@@ -154,7 +159,8 @@ func (ck *capacityChecker) trackVM(name string, vm *logv1.VM) {
 }
 
 func (ck *capacityChecker) setReservation(name string, p *logv1.Placement) {
-	was, is := ck.vms[name], reservation{}
+	was := ck.vms[name]
+	is := reservation{}
 	if p != nil {
 		is = reservation{p.NodeId, uint64(p.Vcpus), p.MemoryMib, p.DiskMib, 1}
 	}
@@ -186,7 +192,8 @@ func (ck *capacityChecker) touchNode(node uint64) {
 
 // checkNode compares the sums for a node with its recorded allocation and its real capacity.
 func (ck *capacityChecker) checkNode(w *env, n *newest.State, v *cluster.State, id uint64) {
-	node, u := n.Nodes[id], ck.used[id]
+	node := n.Nodes[id]
+	u := ck.used[id]
 	if node == nil {
 		if u.vm > 0 {
 			w.FailRun("a VM is placed on a member", "index %d: a VM is placed on %d, which is not a node", n.Index, id)
@@ -214,7 +221,8 @@ func (ck *capacityChecker) checkNode(w *env, n *newest.State, v *cluster.State, 
 		return
 	}
 	w.checks["capacity"]++
-	factor, c := uint64(n.Meta.GetSettings().GetVcpuOvercommitMilli()), w.MachineOf(id).Capacity
+	factor := uint64(n.Meta.GetSettings().GetVcpuOvercommitMilli())
+	c := w.MachineOf(id).Capacity
 	mayExceed := u.disk <= before+foundMiB(n, id)
 	if u.vcpus*1000 > uint64(c.Vcpus)*factor || u.memory > c.MemoryMib || u.disk > c.DiskMib && !mayExceed {
 		w.FailRun("capacity is never exceeded", "index %d, %s: placed are %d vcpus, %d MiB memory, %d MiB disk; it has %d (x %d/1000), %d, %d",
@@ -258,7 +266,8 @@ func (ck *capacityChecker) runnableSpecs(v *cluster.State, vm *logv1.VM) []*blix
 		since = vm.SpecGeneration
 		ck.since[at] = since
 	}
-	list, runs := []*blixardv1.VMSpec{vm.Spec}, vm.GetStatus().GetSpecGeneration()
+	list := []*blixardv1.VMSpec{vm.Spec}
+	runs := vm.GetStatus().GetSpecGeneration()
 	if runs == vm.SpecGeneration {
 		return list
 	}

@@ -108,7 +108,8 @@ func (w *env) eachGeneration(reset func()) {
 // CheckEnd waits for a healed world to converge, and checks the whole run.
 func (c *Checkers) CheckEnd() {
 	w := c.w
-	if w.checkConvergence(); w.IsOver() {
+	w.checkConvergence()
+	if w.IsOver() {
 		return
 	}
 	w.quiet.awaitQuiet(w)

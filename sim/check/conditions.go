@@ -40,7 +40,8 @@ func (w *env) checkConditions() {
 			continue
 		}
 		w.checks["conditions"]++
-		certainly, perhaps := false, false
+		certainly := false
+		perhaps := false
 		for _, other := range changes[op.Name] {
 			between := other.at > c.Revision && other.at < op.Revision
 			certainly = certainly || between && other.uid == c.UID
@@ -76,10 +77,12 @@ func (w *env) checkLabels(v *cluster.State) {
 			w.checks["conditions"]++
 			labels, annotations := op.Condition.ExpectedTags()
 			for _, name := range []string{client.ConditionLabel, client.OddLabel} {
-				if is, want := vm.GetTags().GetLabels()[name], labels[name]; is != want {
+				want := labels[name]
+				if is := vm.GetTags().GetLabels()[name]; is != want {
 					w.FailRun("acknowledged is never lost", "%v: the label %s should be %q, and is %q", op, name, want, is)
 				}
-				if is, want := vm.GetTags().GetAnnotations()[name], annotations[name]; is != want {
+				is := vm.GetTags().GetAnnotations()[name]
+				if want := annotations[name]; is != want {
 					w.FailRun("acknowledged is never lost", "%v: the annotation %s should be %q, and is %q", op, name, want, is)
 				}
 			}

@@ -18,7 +18,8 @@ func (ck *contractChecker) subscribe(w *env) {
 	generations := map[*world.Machine]uint64{}
 	on(w, func(e world.DaemonStarted) {
 		if m := e.Daemon.Machine; generations[m] != m.Generation { // a restore brings deleted VMs back
-			generations[m], ck.hosts[m] = m.Generation, nil
+			generations[m] = m.Generation
+			ck.hosts[m] = nil
 		}
 		ck.contractOf(e.Daemon.Machine).Begins()
 	})

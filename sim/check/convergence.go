@@ -67,7 +67,8 @@ func (w *env) checkConvergence() {
 // limits than the rest.
 func (w *env) awaitConvergence(promise, healing string) {
 	var why []string
-	limit, wanting := cmp.Or(w.patience, w.convergenceLimit()), missingSince{}
+	limit := cmp.Or(w.patience, w.convergenceLimit())
+	wanting := missingSince{}
 	for deadline := w.Now + int64(limit); w.Now < deadline && !w.IsOver(); w.RunFor(time.Second) {
 		if why = w.listMismatches(); len(why) == 0 {
 			w.TraceText(nil, "all rests that can")
@@ -98,7 +99,8 @@ func (s missingSince) findOverdue(w *env) (long string) {
 		seen[what] = true
 		since, ok := s[what]
 		if !ok {
-			s[what], since = w.Now, w.Now
+			s[what] = w.Now
+			since = w.Now
 		}
 		if long == "" && time.Duration(w.Now-since) > limit {
 			long = fmt.Sprintf("for %v %s", limit, what)

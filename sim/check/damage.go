@@ -224,7 +224,8 @@ func (w *env) machineOf(uid string, c *blocks.Copy) string {
 
 // onClone records that the clone's file stays at this moment, while the original's continues.
 func (ck *damageChecker) onClone(w *env, e mirrors.Cloned) {
-	original, clone := ck.historyOf(e.Original.Volume().Blocks), ck.historyOf(e.Clone.Volume().Blocks)
+	original := ck.historyOf(e.Original.Volume().Blocks)
+	clone := ck.historyOf(e.Clone.Volume().Blocks)
 	original.twin = e.Clone
 	clone.twin = e.Original
 	clone.damage = original.damage
@@ -334,7 +335,8 @@ func (ck *damageChecker) onOpening(w *env, e mirrors.Opening) {
 }
 
 func (ck *damageChecker) findNewerCopies(w *env, e mirrors.Opening) {
-	writer, v := ck.historyOf(e.Writer), w.Newest.Volumes[e.Name]
+	writer := ck.historyOf(e.Writer)
+	v := w.Newest.Volumes[e.Name]
 	for _, c := range w.filesOf(e.UID) {
 		h := ck.historyOf(c)
 		if c == e.Writer || !h.isClearlyNewer(writer) {
@@ -362,7 +364,8 @@ func (ck *damageChecker) sourceOf(s *blocks.Session) *copyHistory {
 // checkOverwrite checks a sector that gets the value of another copy.
 func (ck *damageChecker) checkOverwrite(w *env, e mirrors.Overwriting) {
 	w.checks["damage"]++
-	source, target := ck.sourceOf(e.Source), ck.historyOf(e.Target)
+	source := ck.sourceOf(e.Source)
+	target := ck.historyOf(e.Target)
 
 	if target.isNewer || target.isClearlyNewer(source) {
 		w.FailRun(keepsNewer, "volume %s: sector %d on %s has %x, and gets %x from a copy that has lost later writes",

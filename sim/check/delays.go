@@ -85,7 +85,9 @@ func (ck *delaysChecker) onAction(w *env, d *world.Daemon, a vmm.Action) {
 			is.failures = 1
 		}
 		w.checks["delays"]++
-		if after, least := time.Duration(is.at-dir.EndedAt), leastDelay(is.failures); after < least {
+		after := time.Duration(is.at - dir.EndedAt)
+		least := leastDelay(is.failures)
+		if after < least {
 			w.FailRun("a VM that fails is started later each time",
 				"%s: %s is started %v after its end, and has failed %d times in a row: the delay is at least %v",
 				m.Name, a.Instance, after, is.failures, least)
@@ -116,7 +118,8 @@ func (ck *delaysChecker) failedBuilds(d *world.Daemon, a vmm.Action) (b attempt,
 // onBuildFailure records a build that has failed by itself.
 func (ck *delaysChecker) onBuildFailure(d *world.Daemon, a vmm.Action) {
 	if b, running := ck.failedBuilds(d, a); running {
-		b.failures, b.at = b.failures+1, d.Machine.BootTime()
+		b.at = d.Machine.BootTime()
+		b.failures = b.failures + 1
 		ck.builds[d.Machine.Name+"/"+a.Instance.UID] = b
 	}
 }

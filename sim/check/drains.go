@@ -33,7 +33,8 @@ func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
 		}
 	}
 	for _, c := range n.ChangedVMs {
-		was, is := c.Old.GetPlacement(), c.New.GetPlacement()
+		was := c.Old.GetPlacement()
+		is := c.New.GetPlacement()
 		if was != nil && was.Leaving && is != nil && !isSamePlacement(c.Old, c.New) &&
 			is.NodeId == was.NodeId && n.Nodes[is.NodeId].GetDrain() != nil {
 			w.FailRun("a drain empties its host", "index %d: %s comes back to %s, which is drained", n.Index, c.Name, is.Node)
@@ -42,7 +43,8 @@ func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
 			continue
 		}
 		w.checks["drains"]++
-		node, under := n.Nodes[is.NodeId], 0
+		node := n.Nodes[is.NodeId]
+		under := 0
 		// any order: a number
 		for _, vm := range n.VMs {
 			if p := vm.GetPlacement(); p != nil && p.NodeId == is.NodeId && p.Leaving && !p.Evacuated {
@@ -76,7 +78,8 @@ func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 	if p == nil {
 		return ""
 	}
-	d, ended := v.Node(p.NodeId).GetDrain(), vm.Run && !p.Held && newest.StaysEnded(vm)
+	d := v.Node(p.NodeId).GetDrain()
+	ended := vm.Run && !p.Held && newest.StaysEnded(vm)
 	switch {
 	case p.Leaving:
 		return "is still leaving its host"
@@ -101,7 +104,8 @@ func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 
 // isBlockedByReplica reports whether the drain tells its user that a broken replica blocks a VM, and is right.
 func (w *env) isBlockedByReplica(v *cluster.State, vm *logv1.VM) bool {
-	n, host := &w.Newest, v.Node(vm.Placement.NodeId)
+	n := &w.Newest
+	host := v.Node(vm.Placement.NodeId)
 	if host.Drain.Done || !isHealthy(n, vm) {
 		return false
 	}

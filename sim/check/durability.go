@@ -29,7 +29,9 @@ func (ck *durabilityChecker) subscribe(w *env) {
 func (ck *durabilityChecker) isStored(w *env, from *world.Machine, m *raftpb.Message) bool {
 	const termField, voteField, indexField = 1, 2, 2 // of HardState and SnapshotMetadata
 	hard := from.Disk.Get(core.Meta, []byte("hardstate"))
-	switch kind, term := m.GetType(), varintField(hard, termField); {
+	kind := m.GetType()
+	term := varintField(hard, termField)
+	switch {
 	case kind == raftpb.MsgPreVote, kind == raftpb.MsgPreVoteResp: // these name a term that has not begun
 	case term != m.GetTerm():
 		return term > m.GetTerm()
@@ -42,7 +44,8 @@ func (ck *durabilityChecker) isStored(w *env, from *world.Machine, m *raftpb.Mes
 		ck.sent[logAt{last.GetIndex(), term}] = last.GetTerm()
 	case kind == raftpb.MsgAppResp && !m.GetReject():
 		w.checks["durability"]++
-		entry, sent := from.Disk.Get(core.Log, binary.BigEndian.AppendUint64(nil, m.GetIndex())), ck.sent[logAt{m.GetIndex(), term}]
+		entry := from.Disk.Get(core.Log, binary.BigEndian.AppendUint64(nil, m.GetIndex()))
+		sent := ck.sent[logAt{m.GetIndex(), term}]
 		return entry != nil && (sent == 0 || termOf(entry) == sent) || m.GetIndex() <= varintField(from.Disk.Get(core.Meta, []byte("start")), indexField)
 	}
 	return true

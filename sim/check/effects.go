@@ -58,7 +58,9 @@ func (ck *effectsChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		if !hasRequestedValues(cmd, resp) {
 			w.FailRun(hasEffect, "index %d: %s %v returns %v", n.Index, name, cmd, resp)
 		}
-		if op, a := cmd.GetAnnounce(), resp.GetArtifact(); op != nil && !op.Gone && IsCollectable(a) && a.UnusedSince < n.Meta.LoggedTime {
+		op := cmd.GetAnnounce()
+		a := resp.GetArtifact()
+		if op != nil && !op.Gone && IsCollectable(a) && a.UnusedSince < n.Meta.LoggedTime {
 			w.FailRun(hasEffect, "index %d: the upload of the unused file %.8s has not restarted its hour", n.Index, a.Digest)
 		}
 		if why := tagsMismatch(cmd, resp); why != "" {
@@ -125,7 +127,9 @@ func refusesPlainVM(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool 
 
 // hasRequestedValues reports whether the result of an accepted command is what its client asked for.
 func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
-	vm, node, volume := resp.GetVm(), resp.GetNode(), resp.GetVolume()
+	vm := resp.GetVm()
+	node := resp.GetNode()
+	volume := resp.GetVolume()
 	switch op := newest.OpOf(cmd).(type) {
 	case *logv1.CreateVMOp:
 		return vm.Run != op.Stopped && vm.SpecGeneration == 1 && logv1.Equal(vm.WrittenSpec, op.Spec) &&
@@ -183,7 +187,9 @@ func tagsMismatch(cmd *logv1.Command, resp *logv1.Response) string {
 	if !ok {
 		return ""
 	}
-	switch c, tags := cmd.Tags, r.GetTags(); {
+	c := cmd.Tags
+	tags := r.GetTags()
+	switch {
 	case (c != nil || r.GetRevision() == resp.Revision) && r.GetChangeRevision() != resp.Revision:
 		return fmt.Sprintf("the change revision is %d", r.GetChangeRevision())
 	case !isPatched(tags.GetLabels(), c.GetLabels(), c.GetRemoveLabels()), !isPatched(tags.GetAnnotations(), c.GetAnnotations(), c.GetRemoveAnnotations()):

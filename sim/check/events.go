@@ -116,18 +116,21 @@ func (ck *eventsChecker) onEntry(w *env, n *newest.State, entry []cluster.Change
 		switch was := ck.records[c.Key].(type) {
 		case *logv1.VM:
 			is, _ := c.Record.(*logv1.VM)
-			name, missing = was.Name, missingEvent(vmEventRules, was, is, events, func(e *logv1.Event) bool {
+			name = was.Name
+			missing = missingEvent(vmEventRules, was, is, events, func(e *logv1.Event) bool {
 				return e.Vm == was.Name && e.VmUid == was.Uid &&
 					(e.Type != "VMDeleted" || was.Spec.DeleteAfterEnd || e.Principal != "" && e.Principal == was.DeletedBy)
 			})
 		case *logv1.Node:
 			is, _ := c.Record.(*logv1.Node)
-			name, missing = was.Name, missingEvent(nodeEventRules, was, is, events, func(e *logv1.Event) bool {
+			name = was.Name
+			missing = missingEvent(nodeEventRules, was, is, events, func(e *logv1.Event) bool {
 				return e.Node == was.Name || is != nil && e.Node == is.Name
 			})
 		}
 		w.checks["events"]++
-		if ck.records[c.Key] = c.Record; missing != nil {
+		ck.records[c.Key] = c.Record
+		if missing != nil {
 			w.FailRun(hasEvent, "index %d: the change of %s needs one of the events %v, and has %v", n.Index, name, missing, events)
 		}
 	}

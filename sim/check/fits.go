@@ -18,19 +18,23 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 	if staysOnHost(vm) && w.waitsForData(vm) && vm.GetStatus().GetReason() == "DiskMissing" {
 		return true // its owner is to decide
 	}
-	ok, vcpus, memory := true, vm.Spec.Vcpus, vm.Spec.MemoryMiB()
+	ok := true
+	vcpus := vm.Spec.Vcpus
+	memory := vm.Spec.MemoryMiB()
 	disk, only := volumeNeeds(v, vm, now)
 	disk += readOnlyMiB(vm.Spec)
 	if vm.Runner == nil {
 		for _, g := range slices.Backward(v.History(vm.Name)) {
 			if g.Runner != nil { // this spec runs until the newest is built
-				vcpus, memory = max(vcpus, g.Spec.Vcpus), max(memory, g.Spec.MemoryMiB())
+				vcpus = max(vcpus, g.Spec.Vcpus)
+				memory = max(memory, g.Spec.MemoryMiB())
 				break
 			}
 		}
 	}
 	v.Nodes(func(n *logv1.Node) bool {
-		c, a := n.GetHost().GetFacts().GetCapacity(), n.GetHost().GetAllocated()
+		c := n.GetHost().GetFacts().GetCapacity()
+		a := n.GetHost().GetAllocated()
 		if vm.Restore != nil && vm.Restore.NodeId != n.Id {
 			return true // the snapshot is on another host
 		}

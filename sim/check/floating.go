@@ -41,7 +41,8 @@ const (
 )
 
 func (ck *floatingChecker) subscribe(w *env) {
-	ck.held, ck.records = map[*world.Machine][]heldAddress{}, map[string]*logv1.FloatingAddress{}
+	ck.held = map[*world.Machine][]heldAddress{}
+	ck.records = map[string]*logv1.FloatingAddress{}
 	w.onGap(func(s *cluster.State) { ck.records = newest.All[*logv1.FloatingAddress](newest.RecordsOf(s)) })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
 	on(w, func(e world.HolderStepped) { ck.onStep(w, e) })
@@ -80,7 +81,8 @@ func (ck *floatingChecker) onStep(w *env, e world.HolderStepped) {
 		delete(ck.held, m)
 		return
 	}
-	hasLease, rows := m.Floating.LeaseDeadline > m.BootTime(), m.Floating.Rows
+	hasLease := m.Floating.LeaseDeadline > m.BootTime()
+	rows := m.Floating.Rows
 	for _, h := range ck.held[m] {
 		isAssigned := slices.ContainsFunc(rows, func(f *logv1.FloatingAddress) bool { return f.Uid == h.uid && f.NodeId == m.ID && f.Verified })
 		mayExpire := !slices.Contains(e.Actions, netplan.HolderAction{Verb: netplan.Release, Address: h.address}) && w.PausedSince(m, h.since-2e9) // until a tick

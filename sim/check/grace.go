@@ -34,7 +34,9 @@ func (ck *graceChecker) onAction(w *env, d *world.Daemon, a vmm.Action) {
 	if !ok || a.Verb != vmm.Stop && a.Verb != vmm.Kill {
 		return
 	}
-	g, as, now := dir.Guest, a.Assignment, d.Machine.BootTime()
+	g := dir.Guest
+	as := a.Assignment
+	now := d.Machine.BootTime()
 	s := ck.shutdowns[dir]
 	if s == nil || s.daemon != d.PID || s.instance != a.Instance {
 		s = &shutdown{daemon: d.PID, instance: a.Instance}

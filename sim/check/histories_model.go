@@ -74,11 +74,13 @@ type modelVM struct {
 var HistoryModel = (&porcupine.NondeterministicModel{
 	Init: func() []any { return []any{modelVM{}} },
 	Step: func(state, input, output any) []any {
-		s, op := state.(modelVM), input.(*client.Operation)
+		s := state.(modelVM)
+		op := input.(*client.Operation)
 		vm, _ := output.(*logv1.VM)
 		if op.Verb == client.RemoveLostNode && s.run { // the VM may have been bound to the lost host
 			stopped := s
-			stopped.run, stopped.paused = false, false
+			stopped.run = false
+			stopped.paused = false
 			return []any{s, stopped}
 		}
 		if op.Verb == client.RemoveLostNode {
@@ -162,9 +164,11 @@ func (s modelVM) applyOp(op *client.Operation) modelVM {
 	case !s.exists || s.deleting || op.Verb == client.Create:
 		return s
 	case op.Verb == client.Delete:
-		s.deleting, s.run = true, false
+		s.deleting = true
+		s.run = false
 	case op.Verb == client.Stop:
-		s.run, s.paused = false, false
+		s.run = false
+		s.paused = false
 	case op.Verb == client.PauseVM:
 		s.paused = s.run
 	case op.Verb == client.ResumeVM:
@@ -172,7 +176,8 @@ func (s modelVM) applyOp(op *client.Operation) modelVM {
 	case op.Verb == client.Update, op.Verb == client.Rollback && s.spec > 1:
 		s.spec++
 	case op.Verb == client.Start && !s.run, op.Verb == client.Restart, op.Verb == client.RestoreSnapshot:
-		s.run, s.paused = true, s.paused && op.Verb == client.Start
+		s.run = true
+		s.paused = s.paused && op.Verb == client.Start
 		s.gen++
 	}
 	return s
@@ -239,7 +244,9 @@ func (s modelVM) stepAnswered(op *client.Operation, vm *logv1.VM) (bool, modelVM
 		if !s.exists || vm == nil || s.uid != "" && vm.Uid != s.uid {
 			return false, s
 		}
-		s.uid, s.deleting, s.run = vm.Uid, true, false
+		s.uid = vm.Uid
+		s.deleting = true
+		s.run = false
 		return true, s
 	}
 	if !s.exists || s.deleting || (op.Verb == client.PauseVM || op.Verb == client.ResumeVM) && !s.run {
@@ -272,7 +279,8 @@ func historyText(ops []porcupine.Operation) string {
 		text := op.String()
 		if op.Verb == client.List {
 			one := *op
-			one.Verb, one.VM = client.Get, nil
+			one.Verb = client.Get
+			one.VM = nil
 			one.VM, _ = o.Output.(*logv1.VM)
 			text = one.String() + " (of a List)"
 		}
@@ -315,7 +323,8 @@ func provesLinearizable(executed map[string]uint64, ops []porcupine.Operation) b
 		}
 		return -1
 	})
-	state, asked := HistoryModel.Init(), int64(math.MinInt64)
+	state := HistoryModel.Init()
+	asked := int64(math.MinInt64)
 	for _, s := range steps {
 		if s.op.Return < asked {
 			return false

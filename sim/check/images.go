@@ -56,7 +56,8 @@ func (ck *imagesChecker) onEntry(w *env, n *newest.State, changes []cluster.Chan
 		if digest, ok := changes[i].Artifact(); ok {
 			a, _ := changes[i].Record.(*logv1.ArtifactRecord)
 			touched = append(touched, ck.images[digest], a)
-			if ck.images[digest] = a; a.GetContainer() == nil {
+			ck.images[digest] = a
+			if a.GetContainer() == nil {
 				delete(ck.images, digest)
 			}
 		}
@@ -90,7 +91,8 @@ func (ck *imagesChecker) checkTag(w *env, n *newest.State, tag, digest string) {
 
 func (ck *imagesChecker) checkVM(w *env, n *newest.State, c newest.VMChange) {
 	w.checks["images"]++
-	was, is := c.Old.GetSpec().GetBoot(), c.New.Spec.GetBoot()
+	was := c.Old.GetSpec().GetBoot()
+	is := c.New.Spec.GetBoot()
 	root := bootspec.RootOf(is).GetSource().GetDigest()
 	if c.Old.GetUid() != c.New.Uid {
 		tag, _ := vmspec.ImageReference("", c.New.WrittenSpec.GetImage().Reference)

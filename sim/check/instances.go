@@ -37,7 +37,8 @@ func (ck *instancesChecker) onGuestStart(w *env, g *world.Guest) {
 // checkSingleInstance counts the running instances of a VM whose guest starts or resumes.
 func (ck *instancesChecker) checkSingleInstance(w *env, g *world.Guest) {
 	w.checks["instances"]++
-	n, where := 0, ""
+	n := 0
+	where := ""
 	w.EachGuest(func(o *world.Guest) {
 		if o.Instance.UID == g.Instance.UID && o.MayRunCode() {
 			n++

@@ -28,7 +28,8 @@ func (ck *levelsChecker) subscribe(w *env) {
 }
 
 func (ck *levelsChecker) onEntry(w *env, n *newest.State) {
-	is, was := n.Meta.GetSettings().GetLevel(), ck.level
+	is := n.Meta.GetSettings().GetLevel()
+	was := ck.level
 	if is == was {
 		return
 	}

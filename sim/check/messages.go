@@ -19,7 +19,9 @@ type daemonModel struct {
 }
 
 func (w *env) subscribeMessages() {
-	models, rounds, leaders := map[*world.Machine]*daemonModel{}, map[string]bool{}, map[[2]uint64]uint64{}
+	models := map[*world.Machine]*daemonModel{}
+	rounds := map[string]bool{}
+	leaders := map[[2]uint64]uint64{}
 	on(w, func(e world.DaemonStarted) {
 		models[e.Daemon.Machine] = &daemonModel{forwardedAt: map[string]int64{}, deadlines: map[uint32]int64{}}
 	})
@@ -90,7 +92,8 @@ func checkDaemonStatus(n *core.Node, leaders map[[2]uint64]uint64) string {
 		return ""
 	}
 	st := n.Status()
-	id, term := st.Identity.ID, [2]uint64{st.Identity.Generation, st.Term}
+	id := st.Identity.ID
+	term := [2]uint64{st.Identity.Generation, st.Term}
 	if leaders[term] == 0 {
 		leaders[term] = st.Leader
 	}

@@ -52,7 +52,8 @@ var StepNames = map[logv1.MigrationState]string{
 
 // countTransition counts a change of a migration's state, for MigrationProbes.
 func (ck *migrationsChecker) countTransition(w *env, c newest.VMChange) {
-	was, is := c.Old.GetMigration(), c.New.GetMigration()
+	was := c.Old.GetMigration()
+	is := c.New.GetMigration()
 	switch {
 	case is.GetOffline() && is.State != was.GetState() && is.State == logv1.MigrationState_MIGRATION_STATE_DONE:
 		w.CountEvent("OfflineMigrationDone")
@@ -72,11 +73,13 @@ func (ck *migrationsChecker) onDaemonCrash(w *env, m *world.Machine) {
 	leads := w.Leader() == m
 	// any order: numbers
 	for _, vm := range w.Newest.VMs {
-		o, step := vm.GetMigration().GetOther(), StepNames[vm.GetMigration().GetState()]
+		o := vm.GetMigration().GetOther()
+		step := StepNames[vm.GetMigration().GetState()]
 		if o == nil || step == "" || vm.Placement == nil {
 			continue
 		}
-		source, target := vm.Placement.NodeId, o.NodeId
+		source := vm.Placement.NodeId
+		target := o.NodeId
 		if vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED {
 			source, target = target, source
 		}
@@ -123,7 +126,9 @@ func (ck *migrationsChecker) hasReservation(g *world.Guest, vm *logv1.VM) bool {
 
 func (ck *migrationsChecker) onHandover(g *world.Guest) {
 	target := incarnation{g.Instance.UID, g.Dir.HandedOver}
-	ck.handed[g.Instance], ck.memory[target], ck.runner[target] = true, g.Memory, g.Runner
+	ck.handed[g.Instance] = true
+	ck.memory[target] = g.Memory
+	ck.runner[target] = g.Runner
 }
 
 func (ck *migrationsChecker) onResume(w *env, g *world.Guest) {
@@ -171,7 +176,9 @@ func (ck *migrationsChecker) checkTarget(w *env, n *newest.State, vm *logv1.VM) 
 		return
 	}
 	version := func(p *logv1.Placement) string { return n.Nodes[p.NodeId].Host.Facts.Hypervisors[0].Version }
-	if from, to := version(vm.Placement), version(m.Other); from != to {
+	from := version(vm.Placement)
+	to := version(m.Other)
+	if from != to {
 		w.FailRun("a VM is placed where it may be", "index %d: %s moves live from QEMU %s to QEMU %s", n.Index, vm.Name, from, to)
 	}
 }

@@ -43,7 +43,8 @@ func (ck *ordersChecker) subscribe(w *env) {
 		}
 	})
 	on(w, func(e client.OperationEnded) {
-		op, want := e.Operation, ck.answers[e.Operation.Key]
+		op := e.Operation
+		want := ck.answers[e.Operation.Key]
 		if want != nil && !op.Unknown && op.Verb != client.UploadArchive && // an upload ends with the answer to its second request
 			(op.Revision != want.Revision || op.Error.GetReason() != want.Error.GetReason() || op.VM.GetUid() != want.GetVm().GetUid()) {
 			w.FailRun("a retry gets the first answer", "%v, and the log has %v", op, want)
@@ -91,7 +92,8 @@ func (e ordersEntry) wrongField(old, now proto.Message) string {
 		is, _ := now.(*logv1.Node)
 		return e.wrongInNode(was, is)
 	case *logv1.Meta:
-		want, is := was.Settings, now.(*logv1.Meta).Settings
+		want := was.Settings
+		is := now.(*logv1.Meta).Settings
 		if want != is {
 			want = logv1.Clone(want)
 			proto.Merge(want, e.cmd.GetSetSettings().GetSettings())
@@ -100,7 +102,8 @@ func (e ordersEntry) wrongField(old, now proto.Message) string {
 		return nameIf("the settings", want != is && !logv1.Equal(want, is))
 	case *logv1.Session:
 		is, _ := now.(*logv1.Session)
-		op, at := e.cmd.GetSessionOp(), e.after.Meta.LoggedTime
+		op := e.cmd.GetSessionOp()
+		at := e.after.Meta.LoggedTime
 		if op.GetId() == was.Id {
 			return nameIf("the renewal", !op.End && is.GetDeadline() != at+sessionLife)
 		}
@@ -193,7 +196,8 @@ func (e ordersEntry) wrongInNode(was, is *logv1.Node) string {
 	if e.isAbout(logv1.Kind_KIND_NODE, was.Name) {
 		op = e.op
 	}
-	cordoned, drain := was.Cordoned, was.Drain
+	cordoned := was.Cordoned
+	drain := was.Drain
 	switch op := op.(type) {
 	case *logv1.RemoveNodeOp:
 		return nameIf("the confirmation", is.GetHost().GetOff() && !was.Host.Off && !op.Off)
@@ -203,7 +207,8 @@ func (e ordersEntry) wrongInNode(was, is *logv1.Node) string {
 			drain = nil
 		}
 	case *logv1.DrainOp:
-		cordoned, drain = true, &logv1.Drain{Parallel: cmp.Or(op.Parallel, is.Drain.GetParallel()), StopLocal: op.StopLocal || drain.GetStopLocal()}
+		cordoned = true
+		drain = &logv1.Drain{Parallel: cmp.Or(op.Parallel, is.Drain.GetParallel()), StopLocal: op.StopLocal || drain.GetStopLocal()}
 	}
 	if is == nil {
 		return nameIf("the removal", !was.Lost && was.Server != logv1.ServerState_SERVER_STATE_LEAVING)

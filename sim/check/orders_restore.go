@@ -17,7 +17,9 @@ func checkRestoredOrders(w *world.World, saved, restored newest.Records) {
 		if endsWithRestore(saved, key) {
 			continue
 		}
-		if want, is := ordersOf(saved.Get(key)), ordersOf(restored.Get(key)); want != nil && !proto.Equal(want, is) {
+		want := ordersOf(saved.Get(key))
+		is := ordersOf(restored.Get(key))
+		if want != nil && !proto.Equal(want, is) {
 			w.FailRun(RestoresOrders, "the backup has %q with %v, and the restored cluster %v", key, want, is)
 		}
 	}

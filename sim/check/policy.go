@@ -48,7 +48,9 @@ func (ck *policyChecker) onEntry(w *env, n *newest.State) {
 }
 
 func (ck *policyChecker) checkFinished(w *env, n *newest.State, vm *logv1.VM) {
-	p, st, exit := vm.Placement, vm.Status, ck.lastExit[vm.Uid]
+	p := vm.Placement
+	st := vm.Status
+	exit := ck.lastExit[vm.Uid]
 	switch was := ck.finished[vm.Uid]; {
 	case was == nil:
 		reported := (st.Reason == "Exited" || st.Reason == "Crashed") && st.AssignmentRevision == vm.AssignmentRevision && st.Attempt == exit.instance.Attempt
@@ -147,7 +149,8 @@ func (ck *policyChecker) onGuestStart(w *env, g *world.Guest) {
 	w.checks["policy"]++
 	if limit := vm.GetSpec().GetMaxRestarts(); limit > 0 && vm.SpecGeneration == o.spec && g.Instance.Attempt == o.instance.Attempt+1 {
 		run := [4]any{vm.Uid, g.Instance.Index, o.run, o.spec}
-		if ck.restarts[run]++; ck.restarts[run] > limit {
+		ck.restarts[run]++
+		if ck.restarts[run] > limit {
 			w.FailRun("restarts follow the policy", "%s: %s exceeds the %d restarts of run %d", g.Machine.Name, g.Instance, limit, o.run)
 		}
 	}

@@ -168,7 +168,8 @@ func isStranded(n *newest.State, vm *logv1.VM) bool {
 	if vm.GetPlacement() == nil || vm.Status.Reason != "HostShutdown" || vm.Status.Phase != logv1.Phase_PHASE_PENDING {
 		return false
 	}
-	host, spec := n.Nodes[vm.Placement.NodeId], vm.Spec
+	host := n.Nodes[vm.Placement.NodeId]
+	spec := vm.Spec
 	hasData := spec.GetBoot() == nil || len(vm.Volumes)+len(spec.Shares) > 0
 	return host.Host.Shutdown != nil && fit.Responds(host) && vm.Run && !hasData && spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT &&
 		vm.Restore == nil && vm.Migration.GetOther() == nil && len(vm.StartFailures) == 0

@@ -47,7 +47,8 @@ func (w *env) checkQueries(v *cluster.State) {
 		w.FailRun("a node opens what its disk holds", "index %d: %v", v.Revision(), err)
 		return
 	}
-	is, want := w.runQueries(v), w.runQueries(loaded)
+	is := w.runQueries(v)
+	want := w.runQueries(loaded)
 	for i := range min(len(is), len(want)) {
 		if !proto.Equal(is[i], want[i]) {
 			w.FailRun("a restart changes no answer", "index %d: the answer is %v, and after a restart %v", v.Revision(), is[i], want[i])
@@ -119,7 +120,8 @@ func (w *env) predictDrain(v *cluster.State, hosts []*logv1.Node) []*logv1.Drain
 		})
 	}
 	slices.Sort(listed)
-	if slices.Sort(placed); !slices.Equal(listed, placed) {
+	slices.Sort(placed)
+	if !slices.Equal(listed, placed) {
 		w.FailRun(explained, "index %d: the dry run of a drain lists %v, want %v", v.Revision(), listed, placed)
 	}
 	return moves

@@ -47,7 +47,9 @@ func (ck *quietChecker) onStep(w *env, m *world.Machine, out *core.Output) {
 		return
 	}
 	if what := ck.describeWork(w, m, out); what != "" {
-		ck.busyAt, ck.who, ck.what = w.Now, m, what
+		ck.busyAt = w.Now
+		ck.who = m
+		ck.what = what
 	}
 }
 
@@ -73,7 +75,8 @@ func (ck *quietChecker) describeWork(w *env, m *world.Machine, out *core.Output)
 			continue
 		}
 		previous := ck.syncedAt[m]
-		if ck.syncedAt[m] = w.Now; len(s.Observations) > 0 || w.Now-previous < int64(minRenewal) {
+		ck.syncedAt[m] = w.Now
+		if len(s.Observations) > 0 || w.Now-previous < int64(minRenewal) {
 			return "sends more than renewals: " + s.String()
 		}
 	}

@@ -63,7 +63,8 @@ func (w *env) subscribeRecords() {
 					w.FailRun(Immutable, "index %d: the version of %q from the entry %d was modified to %v", n.Index, c.Key, old.Index, old.Record)
 				}
 				c.Value()
-				stored[c.Key], changed = c, append(changed, r)
+				stored[c.Key] = c
+				changed = append(changed, r)
 			}
 		}
 		checksAll = checksAll || slices.ContainsFunc(n.ChangedNodes, func(id uint64) bool { return e.before.Node(id).GetName() != e.node(id).GetName() })
@@ -71,7 +72,8 @@ func (w *env) subscribeRecords() {
 		if why := e.check(changed); why != "" {
 			w.FailRun(FollowsEntry, "index %d: %s", n.Index, why)
 		}
-		if e.checkReport(n); e.wrong != "" {
+		e.checkReport(n)
+		if e.wrong != "" {
 			w.FailRun(FollowsEntry, "index %d: %s differs from the report %v", n.Index, e.wrong, e.cmd.GetHostReport())
 		}
 	})
@@ -89,7 +91,8 @@ func (w *env) subscribeRecords() {
 func checkChangedRecords(s *cluster.State) string {
 	e := &recordsEntry{node: s.Node}
 	for _, r := range s.AllRecords() {
-		if e.checkReferences(r); e.wrong != "" {
+		e.checkReferences(r)
+		if e.wrong != "" {
 			return fmt.Sprintf("%s is wrong in %v", e.wrong, r)
 		}
 	}
@@ -172,7 +175,8 @@ func (e *recordsEntry) check(changed []proto.Message) string {
 		if cluster.UIDOf(was) == cluster.UIDOf(is) && is.GetChangeRevision() != was.GetChangeRevision() {
 			e.require("change_revision", is.GetChangeRevision() == e.meta.Applied && e.cmd.GetRequestId() != "")
 		}
-		if e.checkReferences(record); e.wrong != "" {
+		e.checkReferences(record)
+		if e.wrong != "" {
 			return fmt.Sprintf("%s is wrong\ncommand: %v\nbefore: %v\nafter: %v", e.wrong, e.cmd, was, is)
 		}
 	}
@@ -205,7 +209,8 @@ func isAscending(ids []uint64) bool {
 }
 
 func (e *recordsEntry) checkNode(was, is *logv1.Node) {
-	if e.created(was == nil, was.GetCreateTime(), is.CreateTime); was == nil {
+	e.created(was == nil, was.GetCreateTime(), is.CreateTime)
+	if was == nil {
 		return
 	}
 	e.stamp("server_since", was.ServerSince, is.ServerSince)
@@ -214,7 +219,8 @@ func (e *recordsEntry) checkNode(was, is *logv1.Node) {
 		e.stamp("drain.begun", was.Drain.GetBegun(), d.Begun)
 		e.require("the drain", d.Begun != 0 && d.Moved >= was.Drain.GetMoved() && is.Cordoned)
 	}
-	old, h := was.Host, is.Host
+	old := was.Host
+	h := is.Host
 	if old == nil || h == nil {
 		return
 	}

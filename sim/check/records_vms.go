@@ -11,8 +11,10 @@ import (
 )
 
 func (e *recordsEntry) checkVM(was, is *logv1.VM) {
-	index, isNew := e.meta.Applied, was.GetUid() != is.Uid
-	if e.created(isNew, was.GetCreateTime(), is.CreateTime); isNew {
+	index := e.meta.Applied
+	isNew := was.GetUid() != is.Uid
+	e.created(isNew, was.GetCreateTime(), is.CreateTime)
+	if isNew {
 		was = &logv1.VM{Run: is.Run}
 	}
 	e.stamp("assignment_revision", was.AssignmentRevision, is.AssignmentRevision)
@@ -39,7 +41,8 @@ func (e *recordsEntry) checkVM(was, is *logv1.VM) {
 
 // checkOrders checks the fields that describe the last start, stop or deletion.
 func (e *recordsEntry) checkOrders(was, is *logv1.VM) {
-	power, deletion := e.accepted.GetPower(), e.accepted.GetDeleteVm()
+	power := e.accepted.GetPower()
+	deletion := e.accepted.GetDeleteVm()
 	if power.GetName() == is.Name && power.Restart {
 		mark := &logv1.RestartMark{Incarnation: was.Placement.GetIncarnation().GetIndex(), Attempt: was.Status.GetAttempt(), Revision: e.meta.Applied}
 		e.require("restart_mark", logv1.Equal(is.RestartMark, mark))
@@ -62,7 +65,10 @@ func (e *recordsEntry) checkOrders(was, is *logv1.VM) {
 // reportedPart returns the fields of a status that only hosts set.
 func reportedPart(st *logv1.VMStatus) *logv1.VMStatus {
 	st = logv1.Shallow(cmp.Or(st, &logv1.VMStatus{}))
-	st.Phase, st.Reason, st.Message, st.ChangeTime = 0, "", "", nil
+	st.Phase = 0
+	st.Reason = ""
+	st.Message = ""
+	st.ChangeTime = nil
 	return st
 }
 
@@ -79,16 +85,20 @@ func (e *recordsEntry) checkStatus(was *logv1.VMStatus, vm *logv1.VM) {
 }
 
 func isSamePlacement(a, b *logv1.VM) bool {
-	p, q := a.GetPlacement(), b.GetPlacement()
+	p := a.GetPlacement()
+	q := b.GetPlacement()
 	return p != nil && q != nil && p.NodeId == q.NodeId && logv1.Equal(p.Incarnation, q.Incarnation)
 }
 
 func (e *recordsEntry) checkPlacement(was, is *logv1.VM) {
-	old, p, index := was.Placement, is.Placement, e.meta.Applied
+	old := was.Placement
+	p := is.Placement
+	index := e.meta.Applied
 	if p == nil {
 		return
 	}
-	host, isNew := e.node(p.NodeId), !isSamePlacement(was, is)
+	host := e.node(p.NodeId)
+	isNew := !isSamePlacement(was, is)
 	if isNew && e.cmd.GetSwitch() == nil {
 		e.require("the incarnation", p.Incarnation.GetGeneration() == e.meta.Generation && p.Incarnation.GetIndex() == index)
 	}
@@ -122,8 +132,10 @@ func (e *recordsEntry) checkDisks(was, is *logv1.VM) {
 }
 
 func (e *recordsEntry) checkMigration(was, is *logv1.VM) {
-	old, m := was.Migration, is.Migration
-	isNew, isOpen := m.Id != old.GetId(), record.HasOpenMigration(is)
+	old := was.Migration
+	m := is.Migration
+	isNew := m.Id != old.GetId()
+	isOpen := record.HasOpenMigration(is)
 	e.created(isNew, old.GetStartTime(), m.StartTime)
 	e.require("migration.other", (m.Other != nil) == (isOpen && !record.IsMigratingOffline(is)))
 	e.require("end_time", isOpen == (m.EndTime == nil))
@@ -209,7 +221,8 @@ func isPlain(v *logv1.ClusterVolume, node uint64) bool {
 }
 
 func (e *recordsEntry) checkObservation(was, is *logv1.VM, o *logv1.Observation) {
-	st, p := is.Status, is.Placement
+	st := is.Status
+	p := is.Placement
 	e.require("the sequence or assignment of a status", st.Sequence == o.Sequence && st.AssignmentRevision == o.AssignmentRevision)
 	if !record.HasFinished(was) { // the status of a finished VM keeps its end
 		want := &logv1.VMStatus{
@@ -228,7 +241,9 @@ func (e *recordsEntry) checkObservation(was, is *logv1.VM, o *logv1.Observation)
 		e.require("the runner", is.Runner.GetStorePath() == path && slices.Contains(is.Runner.Nodes, p.NodeId))
 	}
 	e.require("the restore", is.Restore == nil || o.Restored < is.Restore.Index)
-	if r, m := o.Migration, is.Migration; record.IsMigrating(was) && record.IsMigrating(is) && r.GetId() == m.Id {
+	r := o.Migration
+	m := is.Migration
+	if record.IsMigrating(was) && record.IsMigrating(is) && r.GetId() == m.Id {
 		isHandedOver := m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 		switch r.Step {
 		case logv1.MigrationStep_MIGRATION_STEP_SENDING:

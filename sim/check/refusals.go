@@ -17,7 +17,8 @@ func (*refusalsChecker) subscribe(w *env) {
 		if cmd == nil || !core.ClientOp(cmd) {
 			return
 		}
-		if w.checks["refusals"]++; resp.Error != nil {
+		w.checks["refusals"]++
+		if resp.Error != nil {
 			w.CountEvent("Refused" + resp.Error.Reason)
 		}
 		if promise, why := refusals.Check(w.before, cmd, resp.Error); promise != "" {

@@ -68,7 +68,8 @@ func (ck *replicasChecker) subscribe(w *env) {
 	})
 	on(w, func(e mirrors.Replaced) {
 		v := w.Newest.Volumes[e.Volume.Name]
-		if w.CountEvent("VolumeRestored"); v.GetUid() == e.Volume.UID && isInSyncOn(v, e.Machine.ID) && len(inSyncCopies(v)) > 1 {
+		w.CountEvent("VolumeRestored")
+		if v.GetUid() == e.Volume.UID && isInSyncOn(v, e.Machine.ID) && len(inSyncCopies(v)) > 1 {
 			w.FailRun(restoresAlone, "%s replaces its file of volume %s, whose in-sync copies are %v", e.Machine.Name, v.Name, inSyncCopies(v))
 		}
 	})
@@ -113,7 +114,8 @@ func (w *env) holders(v *logv1.ClusterVolume) []*world.Machine {
 func (ck *replicasChecker) checkFiles(w *env, v *logv1.ClusterVolume) {
 	w.checks["replicas"]++
 	for _, id := range inSyncCopies(v) {
-		c, m := w.fileOf(v, id), w.ByID(id.NodeId)
+		c := w.fileOf(v, id)
+		m := w.ByID(id.NodeId)
 		switch {
 		case c == nil, v.Deleting, w.damage.mayLackWrites(c):
 		case m.Volumes[v.Uid].HasSessions && c.Ledger.Lacks(c) != "":
@@ -122,7 +124,8 @@ func (ck *replicasChecker) checkFiles(w *env, v *logv1.ClusterVolume) {
 			w.FailRun(inSyncHasWrites, "index %d: volume %s on %s is in sync, and its label is partial", w.Newest.Index, v.Name, m.Name)
 		}
 	}
-	holders, isOutdated := w.holders(v), false
+	holders := w.holders(v)
+	isOutdated := false
 	for _, m := range holders {
 		c := m.Volumes[v.Uid].Blocks
 		if ck.abandoned[c] && replica.CompareEpochs(c.Label.Session, c.Label.Wrote) > 0 && replica.CompareEpochs(c.Label.Session, ck.recovered[v.Uid]) > 0 {
@@ -199,7 +202,8 @@ func (ck *replicasChecker) onEntry(w *env, n *newest.State, entry []cluster.Chan
 
 // checkChange checks a new writer, and the copies that are retired or removed.
 func (ck *replicasChecker) checkChange(w *env, was, is *logv1.ClusterVolume, accepted *logv1.Command) {
-	index, from := w.Newest.Index, was.Replication.GetRecoverFrom()
+	index := w.Newest.Index
+	from := was.Replication.GetRecoverFrom()
 	if next := is.Replication.RecoverFrom; next != 0 && next != from && w.Newest.Nodes[next].GetName() != accepted.GetRecoverVolume().GetFrom() {
 		w.FailRun(startsInSync, "index %d: volume %s is recovered from node %d without a request", index, is.Name, next)
 	}
@@ -221,7 +225,8 @@ func (ck *replicasChecker) checkChange(w *env, was, is *logv1.ClusterVolume, acc
 		old := copies.On(was, c.NodeId).GetMirror()
 		goes := c.Mirror.GetRetiring() && !old.GetRetiring() || c.Removing
 		if old.GetMade() && goes && w.fileOf(is, &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy}) != nil {
-			if w.CountEvent("CopyRetired"); len(staying) < int(is.Spec.Copies) || c.Removing && old.InSync {
+			w.CountEvent("CopyRetired")
+			if len(staying) < int(is.Spec.Copies) || c.Removing && old.InSync {
 				w.FailRun(keepsCopies, "index %d: volume %s needs %d copies, has %v, and gives up that on node %d",
 					index, is.Name, is.Spec.Copies, staying, c.NodeId)
 			}
@@ -304,7 +309,8 @@ func (w *env) checkCopyNodes(n *newest.State, vm *logv1.VM) {
 // checkUsesWriters checks that a guest starts with the writer's copy of each replicated volume.
 func (w *env) checkUsesWriters(g *world.Guest) {
 	for _, c := range g.Mounts {
-		v, file := w.Newest.Volumes[c.Volume.Name], g.Machine.Volumes[c.Volume.Uid]
+		v := w.Newest.Volumes[c.Volume.Name]
+		file := g.Machine.Volumes[c.Volume.Uid]
 		if file == nil || v.GetUid() != file.UID || v.Replication == nil || w.isOutsideCluster(g) {
 			continue
 		}

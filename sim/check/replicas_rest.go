@@ -46,7 +46,8 @@ func (w *env) copyMismatch(state *cluster.State, v *logv1.ClusterVolume) string 
 	case file.Session == nil && m.OpenedBy(v.Uid, "", false) != "":
 		return "" // a reader has it open, or a guest that has started before it had copies
 	}
-	count, absent := 1, 0
+	count := 1
+	absent := 0
 	for _, c := range v.Copies {
 		switch mirror := c.Mirror; {
 		case !w.isUsable(c.NodeId):
@@ -71,10 +72,12 @@ func (w *env) hasDrainedCopy(v *logv1.ClusterVolume) bool {
 // hasHostForCopy reports whether a host without a file of a volume could keep all data of its VM, and run that.
 func (w *env) hasHostForCopy(state *cluster.State, v *logv1.ClusterVolume) bool {
 	writer := copies.Writer(v, state.VolumeUses(v.Uid))
-	group, mib := []*logv1.ClusterVolume{v}, fit.ReservedMiB(v, v.Spec.SizeMib)
+	group := []*logv1.ClusterVolume{v}
+	mib := fit.ReservedMiB(v, v.Spec.SizeMib)
 	for _, h := range writer.GetVolumes() {
 		if o := state.Volume(h.Volume); o.Uid != v.Uid {
-			group, mib = append(group, o), mib+fit.ReservedMiB(o, o.Spec.SizeMib)
+			group = append(group, o)
+			mib = mib + fit.ReservedMiB(o, o.Spec.SizeMib)
 		}
 	}
 	return slices.ContainsFunc(w.Machines, func(m *world.Machine) bool {
@@ -109,7 +112,8 @@ func hostsOf(state *cluster.State, vm *logv1.VM, v *logv1.ClusterVolume) (hosts 
 //   - The writer's file of a volume is lost, has failed or is on another host, or a user has ordered a recovery.
 //   - The VM has begun to leave while another host had all its data.
 func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
-	n, p := &w.Newest, vm.Placement
+	n := &w.Newest
+	p := vm.Placement
 	h := n.Nodes[p.NodeId].GetHost()
 	return len(vm.CopyNodes) > 0 && (h == nil || h.EpochState == logv1.EpochState_EPOCH_STATE_OFF || w.clients.RemovedAsLost[p.NodeId]) ||
 		slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {

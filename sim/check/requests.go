@@ -40,7 +40,8 @@ func (ck *requestsChecker) onEntry(w *env, n *newest.State, entry []cluster.Chan
 		if d == nil || d.Index != entry[i].Index {
 			continue
 		}
-		if w.checks["requests"]++; cmp.Or(answered, d.Key) != d.Key {
+		w.checks["requests"]++
+		if cmp.Or(answered, d.Key) != d.Key {
 			w.FailRun("a request has a revision of its own", "%q and %q have the revision %d", answered, d.Key, d.Index)
 		}
 		answered = d.Key

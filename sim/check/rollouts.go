@@ -70,9 +70,12 @@ func (ck *rolloutsChecker) loadState(*cluster.State) { ck.restarts = nil }
 
 // checkEntry checks the newest entry, and reports whether a deploy has sent it. cmd is its accepted command, or nil.
 func (ck *rolloutsChecker) checkEntry(w *world.World, cmd *logv1.Command) bool {
-	n, session := &w.Newest, cmd.GetIfSession()
+	n := &w.Newest
+	session := cmd.GetIfSession()
 	if ck.restarts == nil {
-		ck.restarts, ck.healthySince, ck.restartedBy = map[string]endedStart{}, map[string]uint64{}, map[string]uint64{}
+		ck.restarts = map[string]endedStart{}
+		ck.healthySince = map[string]uint64{}
+		ck.restartedBy = map[string]uint64{}
 	}
 	if session != 0 && session < ck.session {
 		w.FailRun(NoMix, "index %d: the deploy %d changes the project after the deploy %d has done so", n.Index, session, ck.session)
@@ -88,7 +91,8 @@ func (ck *rolloutsChecker) checkEntry(w *world.World, cmd *logv1.Command) bool {
 			if since := ck.healthySince[vm.Uid]; since != 0 && since < session { // a replica that was down at the plan comes first
 				ck.checkOthers(w, vm, cmd)
 			}
-			ck.restarts[vm.Uid], ck.restartedBy[vm.Uid] = startOf(vm), session
+			ck.restarts[vm.Uid] = startOf(vm)
+			ck.restartedBy[vm.Uid] = session
 		}
 		ended, isRestarted := ck.restarts[vm.Uid]
 		if !isReportedHealthy(vm) || isRestarted && ended == startOf(vm) {

@@ -79,7 +79,8 @@ func (ck *routesChecker) onEntry(w *env, n *newest.State) {
 
 func (ck *routesChecker) checkPlan(w *env, m *world.Machine) {
 	w.checks["routes"]++
-	plan, revision := &m.Table.Plan, m.Table.Revision()
+	plan := &m.Table.Plan
+	revision := m.Table.Revision()
 	accepted := slices.Collect(plan.Routes.All())
 	for g := range plan.Guests.All() { // any order: sorted below
 		accepted = append(accepted, netplan.Route{Address: g.Address, Node: m.ID}, netplan.Route{Address: g.Address6, Node: m.ID})
@@ -120,7 +121,8 @@ func forwardsOf(vm *logv1.VM) (list []netplan.Forward) {
 				ports.Protocol = netplan.UDP
 			}
 			for _, family := range [][2]string{{"0.0.0.0", vm.Attachments[i].Address}, {"::", vm.Attachments[i].Address6}} {
-				listen, to := netip.MustParseAddr(cmp.Or(p.Address, family[0])), netip.MustParseAddr(family[1])
+				listen := netip.MustParseAddr(cmp.Or(p.Address, family[0]))
+				to := netip.MustParseAddr(family[1])
 				if listen.Is4() == to.Is4() {
 					list = append(list, netplan.Forward{
 						UID: vm.Uid, Listen: listen, Ports: ports, To: netip.AddrPortFrom(to, uint16(p.GuestPort)), Service: vm.Spec.Service,
@@ -186,7 +188,8 @@ func (w *env) tableMismatches(v *cluster.State, m *world.Machine) (why []string)
 	if m.Table == nil {
 		return []string{m.Name + " has no network table"}
 	}
-	want, has := expectedPlan(v, m.ID), describePlan(&m.Table.Plan)
+	want := expectedPlan(v, m.ID)
+	has := describePlan(&m.Table.Plan)
 	for _, entry := range slices.Sorted(maps.Keys(want)) {
 		if !has[entry] {
 			why = append(why, m.Name+" lacks the "+entry)
@@ -243,7 +246,9 @@ func expectedPlan(v *cluster.State, self uint64) entries {
 }
 
 func describePlan(plan *netplan.Plan) entries {
-	e, tunnelAddresses, self := entries{}, map[netip.Addr]bool{}, uint64(0)
+	e := entries{}
+	tunnelAddresses := map[netip.Addr]bool{}
+	self := uint64(0)
 	e.add("setting block_lan", plan.BlockLAN)
 	// any order, in all loops: they fill sets
 	for n := range plan.Networks.All() {
@@ -254,7 +259,8 @@ func describePlan(plan *netplan.Plan) entries {
 	}
 	for p := range plan.Peers.All() {
 		e.add("peer", p.Node, p.Key, p.Address)
-		tunnelAddresses[p.Address], tunnelAddresses[p.Address6] = true, true
+		tunnelAddresses[p.Address] = true
+		tunnelAddresses[p.Address6] = true
 	}
 	for p := range plan.Self.All() {
 		self = p.Node

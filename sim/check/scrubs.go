@@ -78,14 +78,16 @@ func (ck *scrubsChecker) onChange(w *env, was, is *logv1.ClusterVolume) {
 	delete(ck.mirrors, writer)
 
 	for _, record := range is.Copies {
-		m, file := record.Mirror, w.fileOf(is, &logv1.CopyID{NodeId: record.NodeId, Copy: record.Copy})
+		m := record.Mirror
+		file := w.fileOf(is, &logv1.CopyID{NodeId: record.NodeId, Copy: record.Copy})
 		if m == nil || file == nil {
 			continue
 		}
 		if ck.mirrors[file] == nil {
 			ck.mirrors[file] = &scrubbedMirror{}
 		}
-		s, now := ck.mirrors[file], w.coldDifferences(writer, file)
+		s := ck.mirrors[file]
+		now := w.coldDifferences(writer, file)
 
 		// A Drop or a promotion cancels a verification, and so does the next one.
 		hasEnded := s.verification != 0 && m.Verification == nil
@@ -120,7 +122,8 @@ func (w *env) coldDifferences(writer, mirror *blocks.Copy) (list []difference) {
 		return nil
 	}
 
-	own, other := writer.Content(), mirror.Content()
+	own := writer.Content()
+	other := mirror.Content()
 	for sector := range writer.Ledger.ColdSectors {
 		if own[sector] != other[sector] && !writer.IsUnreadable(sector) && !mirror.IsUnreadable(sector) {
 			list = append(list, difference{sector, own[sector], other[sector]})
@@ -181,7 +184,8 @@ func (ck *scrubsChecker) mayDiffer(file *blocks.Copy) bool {
 
 // checkRemoval checks the deletion of a mirror whose volume no user has deleted.
 func (ck *scrubsChecker) checkRemoval(w *env, m *world.Machine, file *world.Volume) {
-	s, v := ck.mirrors[file.Blocks], w.Newest.Volumes[file.Name]
+	s := ck.mirrors[file.Blocks]
+	v := w.Newest.Volumes[file.Name]
 	if s == nil || v.GetUid() != file.UID || w.volumes.deleted[file.UID] {
 		return
 	}

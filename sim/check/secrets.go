@@ -79,7 +79,8 @@ func (ck *secretsChecker) checkEntry(w *world.World, entry []cluster.Change, cmd
 		return false
 	}
 	for _, vm := range world.SortedValues(w.Newest.VMs) {
-		used, st := vm.Spec.Secrets, vm.Status
+		used := vm.Spec.Secrets
+		st := vm.Status
 		if cmd.GetDeleteSecret() != nil && vm.Placement != nil && st.GetPhase() == logv1.Phase_PHASE_RUNNING {
 			used = slices.Concat(used, slices.DeleteFunc(slices.Clone(ck.specs[vm.Uid][st.SpecGeneration]), func(m *blixardv1.SecretMount) bool {
 				return m.Secret != cmd.GetDeleteSecret().Name
@@ -103,11 +104,15 @@ func (ck *secretsChecker) checkValues(w *world.World, entry []cluster.Change, cm
 	var want []byte
 	switch op := cmd.GetOp().(type) {
 	case *logv1.Command_PutSecret:
-		if name, want = op.PutSecret.Name, op.PutSecret.Encrypted; ck.values[name] != nil && !op.PutSecret.Replace {
+		name = op.PutSecret.Name
+		want = op.PutSecret.Encrypted
+		if ck.values[name] != nil && !op.PutSecret.Replace {
 			w.FailRun(SecretKept, "index %d: the secret %s is created twice", w.Newest.Index, name)
 		}
 	case *logv1.Command_ResealSecret:
-		if name, want = op.ResealSecret.Name, ck.values[op.ResealSecret.Name]; want != nil && bytes.Equal(want, op.ResealSecret.Replaces) {
+		name = op.ResealSecret.Name
+		want = ck.values[op.ResealSecret.Name]
+		if want != nil && bytes.Equal(want, op.ResealSecret.Replaces) {
 			want = op.ResealSecret.Encrypted
 		}
 	case *logv1.Command_DeleteSecret:
@@ -116,7 +121,8 @@ func (ck *secretsChecker) checkValues(w *world.World, entry []cluster.Change, cm
 	for i := range entry {
 		if changed, ok := strings.CutPrefix(entry[i].Key, "p/"); ok {
 			r, _ := entry[i].Record.(*logv1.Secret)
-			if ck.values[changed] = r.GetEncrypted(); changed != name {
+			ck.values[changed] = r.GetEncrypted()
+			if changed != name {
 				w.FailRun(SecretKept, "index %d: the secret %s has changed without a request", w.Newest.Index, changed)
 			}
 		}

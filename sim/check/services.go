@@ -140,7 +140,8 @@ func isMissing(n *newest.State, vm *logv1.VM) bool {
 
 // isStoppedByDrain reports whether a change of a VM is a drain's order to leave, or to stop on its host.
 func isStoppedByDrain(old, vm *logv1.VM) bool {
-	was, is := old.GetPlacement(), vm.Placement
+	was := old.GetPlacement()
+	is := vm.Placement
 	if is == nil || was.GetLeaving() || was.GetHeld() {
 		return false
 	}
@@ -185,7 +186,8 @@ func (ck *servicesChecker) onObserved(e world.HostObserved) {
 
 // onAction checks a stop signal that comes before the end of the grace period.
 func (ck *servicesChecker) onAction(e world.ActionOrdered) {
-	m, a := e.Daemon.Machine, e.Action
+	m := e.Daemon.Machine
+	a := e.Action
 	dir, ok := m.Dirs.Get(a.Instance.UID)
 	if !ok || a.Verb != vmm.Stop {
 		return
@@ -196,7 +198,9 @@ func (ck *servicesChecker) onAction(e world.ActionOrdered) {
 		}
 		return
 	}
-	g, s, spec := dir.Guest, *ck.stops[dir.Guest], a.Assignment.GetSpec()
+	g := dir.Guest
+	s := *ck.stops[dir.Guest]
+	spec := a.Assignment.GetSpec()
 	ck.stops[g].index = 0 // only the first signal counts
 	grace := spec.StopGraceMs()
 	if _, ordered := newest.OrderedGrace(a.Assignment, a.Instance.Index, dir.RunGeneration); ordered {

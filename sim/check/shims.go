@@ -48,13 +48,15 @@ func stepCopy(s *world.Shim, in shim.Input) (shim.Machine, []shim.Output) {
 
 // step follows an input, and describes a wrong output or returns "".
 func (m *shimModel) step(s *world.Shim, in shim.Input) string {
-	want, now := &m.state, uint64(s.Machine.BootTime())
+	want := &m.state
+	now := uint64(s.Machine.BootTime())
 	next, outputs := stepCopy(s, in)
 	switch {
 	case in.Kind == shim.Loaded:
 		want.Instance = in.Start.Instance
 	case in.Kind == shim.Forked && in.Err == "":
-		want.VM.PID, want.Started = in.PID, now
+		want.VM.PID = in.PID
+		want.Started = now
 	case in.Kind == shim.Asked:
 		m.pending[[2]uint64{in.Conn, in.Request.ID}]++
 	case in.Kind == shim.Paged && slices.ContainsFunc(outputs, usesPage) && acceptsBadPage(s, in):
@@ -64,11 +66,13 @@ func (m *shimModel) step(s *world.Shim, in shim.Input) string {
 		switch out.Kind {
 		case shim.Reply:
 			request := [2]uint64{out.Conn, out.ID}
-			if m.pending[request]--; m.pending[request] < 0 {
+			m.pending[request]--
+			if m.pending[request] < 0 {
 				return "replies with a wrong connection or id"
 			}
 		case shim.Signal:
-			if want.Asked = in.Request.Signal; out.Signal != want.Asked {
+			want.Asked = in.Request.Signal
+			if out.Signal != want.Asked {
 				return "sends another signal than the requested one"
 			}
 		case shim.Publish:
@@ -101,10 +105,14 @@ func usesPage(out shim.Output) bool { return out.Kind == shim.Arm || out.Kind ==
 
 // acceptsBadPage reports whether a shim would also use an invalid variant of the page in an input.
 func acceptsBadPage(s *world.Shim, in shim.Input) bool {
-	bad, own := [...]shim.Input{in, in, in, in, in}, s.Logic.Host
-	bad[0].Err, bad[1].Page.Host.ID, bad[2].Page.Host.Boot = "unreadable", "other", "other"
+	bad := [...]shim.Input{in, in, in, in, in}
+	own := s.Logic.Host
+	bad[0].Err = "unreadable"
+	bad[1].Page.Host.ID = "other"
+	bad[2].Page.Host.Boot = "other"
 	bad[3].Page.Host.Generation = own.Generation - 1
-	bad[4].Page.Host.Generation, bad[4].Page.Host.Epoch = own.Generation, own.Epoch-1
+	bad[4].Page.Host.Generation = own.Generation
+	bad[4].Page.Host.Epoch = own.Epoch - 1
 	return own.Epoch != 0 && slices.ContainsFunc(bad[:], func(in shim.Input) bool {
 		_, outputs := stepCopy(s, in)
 		return slices.ContainsFunc(outputs, usesPage)

@@ -45,7 +45,8 @@ const (
 )
 
 func (ck *shutdownsChecker) subscribe(w *env) {
-	ck.nodes, ck.ordered = map[*world.Machine]*nodeShutdown{}, map[stopID]bool{}
+	ck.nodes = map[*world.Machine]*nodeShutdown{}
+	ck.ordered = map[stopID]bool{}
 	w.eachGeneration(func() { ck.stopped = map[string]shim.Instance{} })
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon, e.Input, e.Output.Actions) })
 	on(w, func(e world.GuestStarted) { w.checkShutDownHost(w.Newest.Nodes[e.Guest.Machine.ID]) })
@@ -58,7 +59,8 @@ func (ck *shutdownsChecker) subscribe(w *env) {
 }
 
 func (ck *shutdownsChecker) onStep(w *env, d *world.Daemon, in core.Input, actions []vmm.Action) {
-	m, s := d.Machine, ck.nodes[d.Machine]
+	m := d.Machine
+	s := ck.nodes[d.Machine]
 	if request, ok := in.(core.Shutdown); ok {
 		if s = nil; !request.Cancel {
 			s = &nodeShutdown{daemon: d.PID}
@@ -92,14 +94,16 @@ func (ck *shutdownsChecker) onEntry(w *env, n *newest.State) {
 		w.checkShutDownHost(n.Nodes[id])
 	}
 	for _, c := range n.ChangedVMs {
-		vm, p := c.New, c.New.GetPlacement()
+		vm := c.New
+		p := c.New.GetPlacement()
 		if p == nil {
 			continue
 		}
 		if p.Evacuated && !c.Old.GetPlacement().GetEvacuated() {
 			w.checkEvacuation(n, vm)
 		}
-		i, st := ck.stopped[vm.Uid], vm.Status
+		i := ck.stopped[vm.Uid]
+		st := vm.Status
 		isFinal := vm.FinishedRun == vm.RunGeneration && c.Old.GetFinishedRun() != vm.FinishedRun && st.Attempt == i.Attempt
 		hasFailed := st.LastFailure.GetAttempt() == i.Attempt && !logv1.Equal(st.LastFailure, c.Old.GetStatus().GetLastFailure())
 		if p.Incarnation.GetIndex() == i.Index && (isFinal || hasFailed) && wasAskedToStop(w.ByID(p.NodeId), i) {

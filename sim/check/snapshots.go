@@ -103,7 +103,8 @@ func (ck *snapshotsChecker) onRemoval(w *env, m *world.Machine, s *world.Snapsho
 
 // onResume checks a VM that is about to run from a snapshot.
 func (ck *snapshotsChecker) onResume(w *env, e world.SnapshotRestored) {
-	m, d := e.Machine, e.Dir
+	m := e.Machine
+	d := e.Dir
 	w.checks["snapshots"]++
 	w.CountEvent("SnapshotRestored")
 	key := fmt.Sprintf("%s/%d", d.UID, d.Restoring)

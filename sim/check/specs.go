@@ -77,7 +77,8 @@ func (ck *specsChecker) checkVM(w *env, n *newest.State, vm *logv1.VM) {
 	if old := ck.byGeneration[at]; old != nil && old != vm.Spec && !sameSpec(old, vm.Spec) {
 		w.FailRun("a spec generation is one spec", "index %d: spec %d of %s was another", n.Index, vm.SpecGeneration, vm.Name)
 	}
-	ck.byGeneration[at], ck.newest[vm.Uid] = vm.Spec, vm.SpecGeneration
+	ck.byGeneration[at] = vm.Spec
+	ck.newest[vm.Uid] = vm.SpecGeneration
 	if vm.RestartWhenBuilt {
 		ck.restart[vm.Uid] = vm.SpecGeneration
 	}
@@ -95,12 +96,16 @@ func (ck *specsChecker) checkVM(w *env, n *newest.State, vm *logv1.VM) {
 // without disks: a rollback keeps those that were added.
 func sameSpec(a, b *blixardv1.VMSpec) bool {
 	if a.GetBoot() != nil && b.GetBoot() != nil {
-		a, b = logv1.Clone(a), logv1.Clone(b)
-		a.GetBoot().Disks, b.GetBoot().Disks = nil, nil
+		a = logv1.Clone(a)
+		b = logv1.Clone(b)
+		a.GetBoot().Disks = nil
+		b.GetBoot().Disks = nil
 	}
 	if a.GetPrebuild() != b.GetPrebuild() {
-		a, b = logv1.Clone(a), logv1.Clone(b)
-		a.Prebuild, b.Prebuild = 0, 0
+		a = logv1.Clone(a)
+		b = logv1.Clone(b)
+		a.Prebuild = 0
+		b.Prebuild = 0
 	}
 	return logv1.Equal(a, b)
 }

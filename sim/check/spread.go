@@ -23,7 +23,8 @@ func (ck *spreadChecker) onEntry(w *env, n *newest.State) {
 	if len(n.ChangedVMs) == 0 || slices.ContainsFunc(n.ChangedVMs, func(c newest.VMChange) bool { return c.Name != n.ChangedVMs[0].Name }) {
 		return
 	}
-	was, vm := n.ChangedVMs[0].Old, n.VMs[n.ChangedVMs[0].Name]
+	was := n.ChangedVMs[0].Old
+	vm := n.VMs[n.ChangedVMs[0].Name]
 	p := vm.GetPlacement()
 	if p.GetIncarnation().GetIndex() != n.Index || was.GetMigration() != nil || len(vm.StartFailures) > 0 || !runsAnywhere(vm) {
 		return
@@ -32,7 +33,8 @@ func (ck *spreadChecker) onEntry(w *env, n *newest.State) {
 	chosen := n.Nodes[p.NodeId]
 	isSpread := slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool { return crowding(n, vm, o) > 0 })
 	rank := func(o *logv1.Node, without *logv1.Placement) float64 {
-		c, a := o.Host.Facts.Capacity, o.Host.Allocated
+		c := o.Host.Facts.Capacity
+		a := o.Host.Allocated
 		load := max(
 			float64(a.GetVcpus()-without.GetVcpus())*1000/float64(c.Vcpus*n.Meta.Settings.VcpuOvercommitMilli),
 			float64(a.GetMemoryMib()-without.GetMemoryMib())/float64(c.MemoryMib),

@@ -33,8 +33,10 @@ const (
 
 func (ck *startsChecker) subscribe(w *env) {
 	w.eachGeneration(func() {
-		ck.before, ck.recorded = map[uint64][]uint64{}, map[uint64][]recordedStart{}
-		ck.storedByOther, ck.mustWait = map[recordedStart]string{}, map[*world.Machine]bool{}
+		ck.before = map[uint64][]uint64{}
+		ck.recorded = map[uint64][]recordedStart{}
+		ck.storedByOther = map[recordedStart]string{}
+		ck.mustWait = map[*world.Machine]bool{}
 	})
 	w.onEntry(ck.onEntry)
 	on(w, func(e world.DaemonStarted) { ck.onDaemonStart(e.Daemon, e.Number) })
@@ -53,7 +55,8 @@ func (ck *startsChecker) onDaemonStart(d *world.Daemon, number uint64) {
 
 func (ck *startsChecker) onEntry(w *env, n *newest.State) {
 	for _, id := range n.ChangedNodes {
-		list, number := ck.recorded[id], n.Nodes[id].GetStart()
+		list := ck.recorded[id]
+		number := n.Nodes[id].GetStart()
 		if number == 0 || len(list) > 0 && list[len(list)-1].number == number {
 			continue
 		}
@@ -93,7 +96,8 @@ func (ck *startsChecker) onStep(w *env, d *world.Daemon, out *core.Output) {
 
 // checkStored fails if a disk stores the entry by which another clone replaces it.
 func (ck *startsChecker) checkStored(w *env, m *world.Machine, entry []byte) {
-	e, cmd := &raftpb.Entry{}, &logv1.Command{}
+	e := &raftpb.Entry{}
+	cmd := &logv1.Command{}
 	if proto.Unmarshal(entry, e) != nil || e.GetType() != raftpb.EntryNormal || logv1.Decode(e.Data, cmd) != nil {
 		return
 	}

@@ -17,7 +17,8 @@ import (
 //   - The recorded lease and the one that the shim enforces are those of the settings.
 //   - Each host that should keep the VM's build has it, if another host can supply it.
 func (w *env) statusMismatch(v *cluster.State, vm *logv1.VM) string {
-	p, st := vm.Placement, vm.Status
+	p := vm.Placement
+	st := vm.Status
 	m := w.ByID(p.GetNodeId())
 	if m == nil {
 		return ""
@@ -55,7 +56,8 @@ func (w *env) leaseClassFor(vm *logv1.VM, m *world.Machine) logv1.LeaseClass {
 	hosts := 0
 	for _, n := range w.Newest.Nodes { // any order: counts up to two
 		if n.Host != nil {
-			if hosts++; hosts == 2 {
+			hosts++
+			if hosts == 2 {
 				break
 			}
 		}

@@ -26,7 +26,9 @@ func (ck *templateChecker) subscribe(w *env) {
 	on(w, func(e world.TemplateLoaded) {
 		w.checks["templates"]++
 		a := e.Guest.Dir.TemplateStart.Assignment
-		if has, needs := describeMachine(e.Template.Origin), describeMachine(a); has != needs {
+		has := describeMachine(e.Template.Origin)
+		needs := describeMachine(a)
+		if has != needs {
 			w.FailRun(ownTemplate, "%s starts from a template with %s, and needs %s", e.Guest.Instance, has, needs)
 		}
 		if s := a.Spec; s.Template == blixardv1.TemplateUse_TEMPLATE_USE_OFF || len(s.Shares)+len(s.Devices) > 0 || s.GetBoot().GetProgram() == nil {
@@ -36,7 +38,8 @@ func (ck *templateChecker) subscribe(w *env) {
 }
 
 func describeMachine(a *logv1.Assignment) string {
-	s, i := a.Spec, a.Spec.GetBoot()
+	s := a.Spec
+	i := a.Spec.GetBoot()
 	return fmt.Sprintf("kernel %.8s, initrd %.8s, arguments %q, %d vCPUs, %d MiB, %d disks and %d interfaces",
 		i.GetKernel().GetDigest(), i.GetInitrd().GetDigest(), i.GetCmdline(), s.Vcpus, s.MemoryMiB(), len(i.GetDisks())+len(s.Volumes), len(a.Interfaces))
 }

@@ -45,7 +45,8 @@ func (ck *ticketsChecker) subscribe(w *env) {
 }
 
 func (w *env) requestTickets(leader *world.Machine) {
-	state, now := leader.Daemon.Node.State(), leader.Daemon.Node.Status().LeaderTime
+	state := leader.Daemon.Node.State()
+	now := leader.Daemon.Node.Status().LeaderTime
 	var uses []access.Use
 	state.VMs("", func(vm *logv1.VM) bool {
 		migration := access.MigrationObject(vm.Uid, vm.Migration.GetId())
@@ -65,7 +66,8 @@ func (w *env) requestTickets(leader *world.Machine) {
 				continue
 			}
 			for _, u := range uses {
-				u.Holder, u.Target = holder.Key, target.Sender.Key
+				u.Holder = holder.Key
+				u.Target = target.Sender.Key
 				w.checks["access"]++
 				if ticket, _ := state.IssueTicket(u, now); ticket != nil && !(isMember && needsTicket(state, holder.ID, u)) {
 					w.FailRun(ticketNeeded, "%s gets %v of %q at %s", holder.Name, u.Purpose, u.Object, target.Name)
@@ -82,7 +84,8 @@ func (w *env) requestTickets(leader *world.Machine) {
 func needsTicket(state *cluster.State, host uint64, u access.Use) (needs bool) {
 	target := state.Member(u.Target).GetId()
 	state.VMs("", func(vm *logv1.VM) bool {
-		from, to := vm.Placement.GetNodeId(), vm.Migration.GetOther().GetNodeId()
+		from := vm.Placement.GetNodeId()
+		to := vm.Migration.GetOther().GetNodeId()
 		isMigration := u.Object == access.MigrationObject(vm.Uid, vm.Migration.GetId())
 		mentions := func() bool {
 			return u.Object != "" && (bytes.Contains(logv1.Encode(vm), []byte(u.Object)) ||
@@ -118,7 +121,8 @@ func (w *env) showTicketLate(ticket *logv1.Ticket, u access.Use, host *world.Mac
 
 // ordersUse reports whether the orders of a state make a node send a request.
 func ordersUse(state *cluster.State, u access.Use) bool {
-	holder, target := state.Member(u.Holder), state.Member(u.Target)
+	holder := state.Member(u.Holder)
+	target := state.Member(u.Target)
 	if holder == nil || target == nil {
 		return false
 	}

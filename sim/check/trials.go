@@ -25,7 +25,8 @@ import (
 const entriesPerTrial = 4
 
 func (w *env) subscribeTrials() {
-	r, seen := chance.Stream(w.Config.Seed, "trials"), uint64(0)
+	r := chance.Stream(w.Config.Seed, "trials")
+	seen := uint64(0)
 	on(w, func(f world.StateFollowed) {
 		if index := f.State.Revision(); !f.Gap && index == w.Newest.Index && index != seen {
 			if seen = index; r.IntN(entriesPerTrial+len(w.Newest.VMs)/20) == 0 {
@@ -60,7 +61,8 @@ func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
 		ops = append(ops, &logv1.DeleteSecretOp{Name: secret.Name})
 	}
 	if vm := pickVM(r, s, func(*logv1.VM) bool { return true }); vm != nil {
-		name, grace := vm.Name, chance.Pick(r, nil, new(uint32(500)))
+		name := vm.Name
+		grace := chance.Pick(r, nil, new(uint32(500)))
 		ops = append(ops,
 			&logv1.PowerOp{Name: name, Run: true, Restart: toss(), AwaitClient: toss()}, &logv1.PowerOp{Name: name, StopGraceMs: grace},
 			&logv1.PauseOp{Name: name, Paused: toss()}, &logv1.DeleteVMOp{Name: name, Volumes: toss(), KeepDisks: toss(), StopGraceMs: grace},
@@ -99,8 +101,11 @@ func pickRecord[T any](r *rand.Rand, all func(func(*T) bool)) *T {
 // nextCommand returns the command of an operation, for the next entry of a state.
 func (w *env) nextCommand(s *cluster.State, op proto.Message) *logv1.Command {
 	cmd := client.NewOperation(op).Command
-	cmd.Principal, cmd.RequestId, cmd.PayloadHash = "trial", fmt.Sprintf("%d-%032x", s.Revision(), 0), []byte{1}
-	cmd.LoggedTime, cmd.WallTime = s.Meta().LoggedTime+1, w.Now
+	cmd.RequestId = fmt.Sprintf("%d-%032x", s.Revision(), 0)
+	cmd.Principal = "trial"
+	cmd.PayloadHash = []byte{1}
+	cmd.LoggedTime = s.Meta().LoggedTime + 1
+	cmd.WallTime = w.Now
 	if cmd.GetTagOnly() != nil {
 		cmd.Tags = &logv1.TagChange{Labels: map[string]string{"trial": "yes"}}
 	}
@@ -115,7 +120,8 @@ func (w *env) tryCommandAs(fork *cluster.State, op proto.Message, user *logv1.Us
 	}
 	fork.Apply(last.Applied+1, last.AppliedTerm, w.nextCommand(fork, &logv1.SetRoleOp{Name: user.Name, Role: role}))
 	cmd := w.nextCommand(fork, op)
-	cmd.Principal, cmd.Credential = user.Name, &logv1.Credential{Key: user.Key}
+	cmd.Principal = user.Name
+	cmd.Credential = &logv1.Credential{Key: user.Key}
 	var withRole newest.Records
 	if cmd.GetCreateVm().GetName() != "" || len(cmd.GetUpdateVm().GetSpec().NetworkInterfaces()) > 0 { // the role limits the ports
 		withRole = newest.RecordsOf(fork)
@@ -142,7 +148,8 @@ func (w *env) countRefusal(resp *logv1.Response) {
 
 // tryCommand applies an operation to a copy of a state, which has the records before.
 func (w *env) tryCommand(fork *cluster.State, before newest.Records, op proto.Message) {
-	last, cmd := fork.Meta(), w.nextCommand(fork, op)
+	last := fork.Meta()
+	cmd := w.nextCommand(fork, op)
 	resp := fork.Apply(last.Applied+1, last.AppliedTerm, cmd)
 	e := &recordsEntry{before: before, meta: fork.Meta(), node: fork.Node, cmd: cmd}
 	w.countRefusal(resp)

@@ -16,13 +16,16 @@ import (
 
 // drawNetworkOp returns an operation whose ports or addresses often collide with those of the state.
 func drawNetworkOp(r *rand.Rand, s *cluster.State) proto.Message {
-	network, numbers, addresses := vmspec.DefaultNetwork, []uint32{80, 81, 8000}, []string{"", "", "0.0.0.0", "192.0.2.9"}
+	network := vmspec.DefaultNetwork
+	numbers := []uint32{80, 81, 8000}
+	addresses := []string{"", "", "0.0.0.0", "192.0.2.9"}
 	if n := pickRecord(r, s.Networks); n != nil {
 		network = n.Name
 	}
 	ops := []proto.Message{&logv1.DeleteNetworkOp{Name: network}}
 	if f := pickRecord(r, slices.Values(s.FloatingAddresses())); f != nil {
-		ops, addresses = append(ops, &logv1.DeleteFloatingAddressOp{Address: f.Address}), append(addresses, f.Address)
+		ops = append(ops, &logv1.DeleteFloatingAddressOp{Address: f.Address})
+		addresses = append(addresses, f.Address)
 	}
 	vm := pickVM(r, s, func(vm *logv1.VM) bool { return len(vm.Spec.NetworkInterfaces()) > 0 })
 	for _, f := range publishedBy(vm) {
@@ -30,7 +33,8 @@ func drawNetworkOp(r *rand.Rand, s *cluster.State) proto.Message {
 	}
 	f := &blixardv1.PortForward{HostPort: chance.Pick(r, numbers...), GuestPort: 80, Count: chance.Pick[uint32](r, 0, 0, 2, 1001),
 		Protocol: chance.Pick(r, 0, blixardv1.Protocol_PROTOCOL_TCP, blixardv1.Protocol_PROTOCOL_UDP), Address: chance.Pick(r, addresses...)}
-	ports, routes := []*logv1.PortRange{{Port: f.HostPort, Count: f.Count % 1000, Protocol: f.Protocol}}, pickRecord(r, s.Nodes).Host.GetNetwork().GetRoutes()
+	ports := []*logv1.PortRange{{Port: f.HostPort, Count: f.Count % 1000, Protocol: f.Protocol}}
+	routes := pickRecord(r, s.Nodes).Host.GetNetwork().GetRoutes()
 	ops = append(ops, &logv1.AllowHostPortsOp{Name: network, Ports: ports, Remove: r.IntN(3) == 0},
 		&logv1.CreateNetworkOp{Name: "trial", Spec: &logv1.NetworkSpec{HostPorts: ports, Cidr: chance.Pick(r, append([]string{""}, routes...)...)}})
 	if vm != nil {
@@ -50,7 +54,8 @@ func (w *env) tryLateStart(r *rand.Rand, s *cluster.State) bool {
 	if vm == nil {
 		return false
 	}
-	f, fork := chance.Pick(r, publishedBy(vm)...), s.Freeze()
+	f := chance.Pick(r, publishedBy(vm)...)
+	fork := s.Freeze()
 	if f.Address != "" {
 		w.tryCommand(fork, w.before, &logv1.DeleteFloatingAddressOp{Address: f.Address})
 	} else {

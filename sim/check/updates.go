@@ -69,7 +69,10 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		}
 	}
 	change := imageChange{Old: was, New: is, Require: require}
-	pins, restart, rebuilt, restored := was.GetPins(), false, false, -1
+	pins := was.GetPins()
+	restart := false
+	rebuilt := false
+	restored := -1
 	switch op := oneofValue(cmd, "op").(type) {
 	case *logv1.CreateVMOp:
 		pins = n.Meta.Pins
@@ -84,7 +87,9 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		}
 	case *logv1.BuildVMOp:
 		require(op.Prebuild == nil || is.Spec.Prebuild == *op.Prebuild, asWritten, "prebuild is wrong")
-		if restart, rebuilt = op.Restart, op.Refresh; rebuilt {
+		restart = op.Restart
+		rebuilt = op.Refresh
+		if rebuilt {
 			pins = n.Meta.Pins
 		}
 	case *logv1.RollbackVMOp:
@@ -93,7 +98,8 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 			restored = slices.IndexFunc(list, func(g *logv1.Generation) bool { return g.SpecGeneration == op.SpecGeneration })
 		}
 		isRestored := restored >= 0 && sameSpec(withCopies(change.CheckRollback(list[restored].Spec), was.Spec.Copies), is.Spec)
-		if require(isRestored, rollsBack, "the spec is wrong"); w.IsOver() {
+		require(isRestored, rollsBack, "the spec is wrong")
+		if w.IsOver() {
 			return
 		}
 		require(hasEarlierDisks(n, was, is), FindsDisks, "a disk is new, lost or elsewhere")
@@ -188,7 +194,8 @@ func hasUpdate(before, after *blixardv1.VMSpec, op *logv1.UpdateVMOp) bool {
 	}
 	fields := after.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
-		f, from := fields.Get(i), before
+		f := fields.Get(i)
+		from := before
 		whole := slices.Contains(op.Fields, string(f.Name()))
 		part := slices.ContainsFunc(op.Fields, func(path string) bool { return strings.HasPrefix(path, string(f.Name())+".") })
 		if whole || part || len(op.Fields) == 0 && op.Spec.ProtoReflect().Has(f) {

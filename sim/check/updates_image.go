@@ -36,7 +36,9 @@ type imageChange struct {
 
 // CheckUpdate checks the image, the writable layer and the unnamed volumes. resolveTag returns the digests of the images with a tag.
 func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) []string) {
-	was, is, image := c.Old.WrittenSpec.GetImage(), c.New.WrittenSpec.GetImage(), imageOf(c.New.Spec)
+	was := c.Old.WrittenSpec.GetImage()
+	is := c.New.WrittenSpec.GetImage()
+	image := imageOf(c.New.Spec)
 	if was == nil || is == nil {
 		return
 	}
@@ -64,10 +66,12 @@ func (c imageChange) CheckRollback(earlier *blixardv1.VMSpec) *blixardv1.VMSpec 
 		return earlier
 	}
 	earlier = logv1.Clone(earlier)
-	had, has := earlier.GetBoot().Program, c.New.Spec.GetBoot().Program
+	had := earlier.GetBoot().Program
+	has := c.New.Spec.GetBoot().Program
 	c.Require(imageOf(earlier) == imageOf(c.New.Spec), KeepsImage, "the rollback has another image")
 	c.Require(hasLayer(c.Old.Spec, had.WritableLayer) == (has.WritableLayer == had.WritableLayer), keepsLayer, "the rollback has the wrong writable layer")
-	had.WritableLayer, had.KeptWritableLayers = has.WritableLayer, has.KeptWritableLayers
+	had.WritableLayer = has.WritableLayer
+	had.KeptWritableLayers = has.KeptWritableLayers
 	return earlier
 }
 
@@ -76,7 +80,9 @@ func (c imageChange) CheckKeptWritableLayers(history []*logv1.Generation) {
 	if c.Old.WrittenSpec.GetImage() == nil || c.New.WrittenSpec.GetImage() == nil {
 		return
 	}
-	old, next, st := c.Old.Spec, c.New.Spec, c.Old.GetStatus()
+	old := c.Old.Spec
+	next := c.New.Spec
+	st := c.Old.GetStatus()
 	mayHaveWorked := st.GetSpecGeneration() == c.Old.SpecGeneration && st.GetHealth() != logv1.HealthState_HEALTH_STATE_UNHEALTHY &&
 		st.GetPhase() != logv1.Phase_PHASE_FAILED
 	for _, g := range history {

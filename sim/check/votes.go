@@ -45,7 +45,8 @@ func (ck *votesChecker) subscribe(w *env) {
 func (ck *votesChecker) loadState(v *cluster.State) {
 	*ck = votesChecker{servers: map[uint64]*logv1.Node{}, voters: v.Meta().GetVoters(), demoted: map[uint64]bool{}, vacancies: int(v.Meta().GetOpenVotes())}
 	for n := range v.Nodes {
-		if ck.demoted[n.Id] = n.Demoted; cluster.IsServer(n) {
+		ck.demoted[n.Id] = n.Demoted
+		if cluster.IsServer(n) {
 			ck.servers[n.Id] = n
 		}
 	}
@@ -90,7 +91,8 @@ func (ck *votesChecker) keepsVote(n *logv1.Node) bool {
 }
 
 func (ck *votesChecker) follow(w *world.World, id uint64, cmd *logv1.Command) {
-	was, is := ck.servers[id], w.Newest.Nodes[id]
+	was := ck.servers[id]
+	is := w.Newest.Nodes[id]
 	switch {
 	case !cluster.IsServer(is):
 		delete(ck.servers, id)
@@ -106,7 +108,8 @@ func (ck *votesChecker) follow(w *world.World, id uint64, cmd *logv1.Command) {
 }
 
 func (ck *votesChecker) checkGain(w *world.World, id uint64) {
-	was, why := ck.servers[id], ""
+	was := ck.servers[id]
+	why := ""
 	switch machine := w.ByID(id); {
 	case was.GetServer() != learner:
 		why = fmt.Sprintf("it was %v", was.GetServer())
@@ -126,7 +129,9 @@ func (ck *votesChecker) checkGain(w *world.World, id uint64) {
 }
 
 func (ck *votesChecker) checkLoss(w *world.World, id uint64) {
-	was, meta, why := ck.servers[id], w.Newest.Meta, ""
+	was := ck.servers[id]
+	meta := w.Newest.Meta
+	why := ""
 	switch {
 	case was.GetServer() == leaving || ck.demoted[id]:
 	case was.GetAbsence() == nil:
@@ -151,7 +156,8 @@ func voteMismatches(w *world.World, v *cluster.State) (why []string) {
 	}
 	meta := v.Meta()
 	for n := range v.Servers {
-		m, votes := w.ByID(n.Id), slices.Contains(meta.Voters, n.Id)
+		m := w.ByID(n.Id)
+		votes := slices.Contains(meta.Voters, n.Id)
 		switch {
 		case m == nil || n.Server == leaving:
 		case !m.Server || n.Absence != nil || n.Server != voter && n.Server != learner:

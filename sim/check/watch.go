@@ -58,7 +58,8 @@ func (x *watcher) followEvents() {
 	x.eventsAfter = x.w.Newest.Index
 	on(x.w, func(e world.StateLoaded) {
 		if e.Gap {
-			x.events, x.eventsAfter = nil, e.State.Revision()
+			x.eventsAfter = e.State.Revision()
+			x.events = nil
 		}
 	})
 	on(x.w, func(e world.EntryApplied) {
@@ -102,7 +103,8 @@ func (x *watcher) checkPages(v *cluster.State) {
 		if !slices.EqualFunc(page, rest[:size], func(a, b *logv1.VM) bool { return shownOf(v.One(a.Name).VM) == shownOf(b) && a.Name == b.Name }) {
 			x.w.FailRun(ReadsOptions, "at revision %d, the %d VMs after %q differ from those of a watch", v.Revision(), size, after)
 		}
-		rest, after = rest[size:], rest[size-1].Name
+		after = rest[size-1].Name
+		rest = rest[size:]
 	}
 	x.checkFilters(v)
 	news, ok := v.Since(x.watchedRevision, true)
@@ -113,7 +115,11 @@ func (x *watcher) checkPages(v *cluster.State) {
 }
 
 func (x *watcher) resetCopy() {
-	x.watchedRevision, x.vms, x.nodes, x.others, x.needsQuorum = 0, map[string]watchedVM{}, map[uint64]uint64{}, map[string]uint64{}, true
+	x.watchedRevision = 0
+	x.vms = map[string]watchedVM{}
+	x.nodes = map[uint64]uint64{}
+	x.others = map[string]uint64{}
+	x.needsQuorum = true
 }
 
 func (x *watcher) schedulePoll(after time.Duration) {
@@ -127,13 +133,17 @@ func (x *watcher) pollServer() {
 	w := x.w
 	servers := w.ServerMachines()
 	if x.needsQuorum || chance.Occurs(x.rand, 0.05) {
-		x.server, x.needsQuorum = x.rand.IntN(len(servers)), true
+		x.server = x.rand.IntN(len(servers))
+		x.needsQuorum = true
 	}
-	in, sentAt := core.Request{Timeout: int64(watchTimeout) >> x.rand.IntN(2)}, w.Now
+	in := core.Request{Timeout: int64(watchTimeout) >> x.rand.IntN(2)}
+	sentAt := w.Now
 	if !x.needsQuorum { // most reads wait for the next revision, some for a later one, and some for none
-		in.After, in.Stale = chance.Pick(x.rand, x.watchedRevision, x.watchedRevision, x.watchedRevision+3, 0), true
+		in.After = chance.Pick(x.rand, x.watchedRevision, x.watchedRevision, x.watchedRevision+3, 0)
+		in.Stale = true
 	}
-	attempt, server := w.NextAttempt(), servers[x.server%len(servers)]
+	attempt := w.NextAttempt()
+	server := servers[x.server%len(servers)]
 	x.waiting = attempt
 	w.SendRequest(&world.Request{Server: server, Input: in, Rand: x.rand, OnResponse: func(o world.Response) {
 		if r := o.Reply; r != nil && r.View != nil && in.After != 0 && r.View.Revision() <= in.After && w.Now-sentAt < in.Timeout/2 {
@@ -176,7 +186,8 @@ func (x *watcher) applyChanges(v *cluster.State) {
 	if v.Revision() <= x.watchedRevision {
 		return
 	}
-	if x.checkEvents(v); x.rand.IntN(8) == 0 {
+	x.checkEvents(v)
+	if x.rand.IntN(8) == 0 {
 		x.checkPages(v)
 	}
 	news, ok := v.Since(x.watchedRevision, false)
@@ -201,7 +212,8 @@ func (x *watcher) applyChanges(v *cluster.State) {
 		if reported[vm.Uid] {
 			duplicate = vm.Uid
 		}
-		reported[vm.Uid], x.vms[vm.Uid] = true, shownOf(vm)
+		x.vms[vm.Uid] = shownOf(vm)
+		reported[vm.Uid] = true
 	}
 	for _, n := range news.Nodes {
 		x.nodes[n.Id] = n.Revision
@@ -228,7 +240,8 @@ func (x *watcher) applyChanges(v *cluster.State) {
 
 // findDifference describes a difference between the watcher's copy and the state, or returns "".
 func (x *watcher) findDifference(v *cluster.State) (why string) {
-	vms, nodes := 0, 0
+	vms := 0
+	nodes := 0
 	v.VMs("", func(vm *logv1.VM) bool {
 		vms++
 		if is := shownOf(v.Shown(vm)); x.vms[vm.Uid] != is {

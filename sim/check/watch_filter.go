@@ -41,7 +41,8 @@ func checkFilter[M listedRecord](x *watcher, v *cluster.State, all []M, matches 
 	if len(all) == 0 {
 		return
 	}
-	after, labels := chance.Pick(x.rand, "", chance.Pick(x.rand, all...).GetName()), maps.Clone(chance.Pick(x.rand, all...).GetTags().GetLabels())
+	after := chance.Pick(x.rand, "", chance.Pick(x.rand, all...).GetName())
+	labels := maps.Clone(chance.Pick(x.rand, all...).GetTags().GetLabels())
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		if x.rand.IntN(3) == 0 {
 			delete(labels, key)
@@ -62,7 +63,8 @@ func checkFilter[M listedRecord](x *watcher, v *cluster.State, all []M, matches 
 	for r := range cluster.Find[M](v, after, terms...) {
 		got = append(got, r.GetName())
 	}
-	if slices.Sort(want); !slices.Equal(got, want) {
+	slices.Sort(want)
+	if !slices.Equal(got, want) {
 		x.w.FailRun(ReadsOptions, "at revision %d, the list after %q with %q has %v, want %v", v.Revision(), after, terms, got, want)
 	}
 }

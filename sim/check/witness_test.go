@@ -32,7 +32,7 @@ func TestWitnessProvesOnlyValidHistories(t *testing.T) {
 		w := newEnv(t)
 		w.clients.History = c.history
 		w.checkHistories()
-		if (w.Failure != nil) != c.broken || w.checks["witness"] == 0 && !c.broken {
+		if (w.Failure != nil) != c.broken || (w.checks["witness"] == 0 && !c.broken) {
 			t.Errorf("%s: %v", c.what, w.Failure)
 		}
 		w.Close()

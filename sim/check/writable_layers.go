@@ -50,7 +50,9 @@ func (ck *writableLayersChecker) onEntry(w *env, n *newest.State) {
 			continue
 		}
 		w.checks["writable-layers"]++
-		if p, want := vm.Placement, readOnlyMiB(vm.Spec); p.GetIncarnation().GetIndex() == n.Index && p.DiskMib != want {
+		p := vm.Placement
+		want := readOnlyMiB(vm.Spec)
+		if p.GetIncarnation().GetIndex() == n.Index && p.DiskMib != want {
 			w.FailRun(layerCounted, "index %d: %s reserves %d MiB on %s, want %d", n.Index, vm.Name, p.DiskMib, p.Node, want)
 		}
 		if !strings.HasPrefix(vm.Name, "app-") { // explorers change the VOLUME paths of an image that is in use

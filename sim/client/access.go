@@ -66,8 +66,11 @@ func recent[T any](r *rand.Rand, list []T) (none T) {
 func (c *client) manageUsers() {
 	read := c.w.Newest.Authority // a server may be evicted before the new keys are submitted
 	c.afterThinking(func() {
-		r, a, cmd := c.choice, &c.pool.secrets, &logv1.Command{}
-		name, role := chance.Pick(r, UserNames...), min(logv1.Role(1+r.IntN(7)), logv1.Role_ROLE_ADMIN)
+		r := c.choice
+		a := &c.pool.secrets
+		cmd := &logv1.Command{}
+		name := chance.Pick(r, UserNames...)
+		role := min(logv1.Role(1+r.IntN(7)), logv1.Role_ROLE_ADMIN)
 		token := &logv1.Token{}
 		x := r.IntN(20)
 		if member.AreKeysExposed(c.w.Newest.Authority) && r.IntN(2) == 0 {
@@ -75,7 +78,8 @@ func (c *client) manageUsers() {
 		}
 		switch {
 		case x < 10:
-			token.Hash, token.Name = c.w.UniqueName("token"), name
+			token.Hash = c.w.UniqueName("token")
+			token.Name = name
 			a.tokens = append(a.tokens, token)
 			cmd.Op = &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{
 				Hash: token.Hash, Name: name, Role: role, LifetimeMs: chance.Pick[uint64](r, 2000, 60_000),
@@ -105,12 +109,18 @@ func (c *client) manageUsers() {
 
 // delegate lets a user or a token send some commands of the admin. Their tokens must end with their own rights.
 func (c *client) delegate(cmd *logv1.Command) {
-	r, a := c.choice, &c.pool.secrets
-	switch u, t, n := recent(r, a.logins), recent(r, a.tokens), r.IntN(5); {
+	r := c.choice
+	a := &c.pool.secrets
+	u := recent(r, a.logins)
+	t := recent(r, a.tokens)
+	n := r.IntN(5)
+	switch {
 	case n < 2 && u != nil:
-		cmd.Principal, cmd.Credential = u.Name, &logv1.Credential{Key: u.Key}
+		cmd.Principal = u.Name
+		cmd.Credential = &logv1.Credential{Key: u.Key}
 	case n == 2 && t != nil:
-		cmd.Principal, cmd.Credential = "token/"+t.Name, &logv1.Credential{Token: t.Hash}
+		cmd.Principal = "token/" + t.Name
+		cmd.Credential = &logv1.Credential{Token: t.Hash}
 	}
 }
 
@@ -131,7 +141,8 @@ func (c *client) intrude() {
 
 // drawIntrusion returns a command that disturbs no other client if it is rightly allowed.
 func (c *client) drawIntrusion() *logv1.Command {
-	r, a := c.choice, &c.pool.secrets
+	r := c.choice
+	a := &c.pool.secrets
 	token := recent(r, a.tokens).GetHash()
 	switch r.IntN(8) {
 	case 0, 1:

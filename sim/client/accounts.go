@@ -18,7 +18,8 @@ func keyOf(user string) string { return "key-of-" + user }
 
 // CreateAccounts invites the users of the workload as admins, and logs them in.
 func (p *Pool) CreateAccounts() {
-	m, names := p.Workload, []string{staffUser}
+	m := p.Workload
+	names := []string{staffUser}
 	for i := range (m.Clients + min(m.Files, 1) + m.Explorers + m.Containers + m.Copies + 1) / 2 {
 		names = append(names, fmt.Sprint("user", i+1))
 	}

@@ -17,7 +17,8 @@ type answers struct {
 }
 
 func (a *answers) follow(w *world.World) {
-	a.records, a.displaced = map[string]*logv1.DedupeRecord{}, map[string]uint64{}
+	a.records = map[string]*logv1.DedupeRecord{}
+	a.displaced = map[string]uint64{}
 	limit := record.CurrentLimits().Answers
 	world.Observe(w, func(e world.StateLoaded) {
 		if !e.Gap {
@@ -53,6 +54,7 @@ func (a *answers) set(key string, d *logv1.DedupeRecord) {
 		delete(a.records, key)
 	}
 	if d != nil {
-		a.records[key], a.count = d, a.count+1+logv1.Size(d)>>10
+		a.count = a.count + 1 + logv1.Size(d)>>10
+		a.records[key] = d
 	}
 }

@@ -13,7 +13,8 @@ import (
 
 // downloadArchive finishes a DownloadArchive: the client downloads the snapshot that the server's response lists.
 func (c *client) downloadArchive(server *world.Machine, view *cluster.State) {
-	op, attempt := c.op, c.attempt
+	op := c.op
+	attempt := c.attempt
 	fail := func(code logv1.ErrorCode, why string) {
 		c.finishOp(&core.Reply{Response: &logv1.Response{Revision: view.Revision(), Error: &logv1.Error{Code: code, Message: why}}})
 	}
@@ -34,7 +35,8 @@ func (c *client) downloadArchive(server *world.Machine, view *cluster.State) {
 
 // newUpload returns the upload of the current attempt, or nil if the operation has no archive.
 func (c *client) newUpload() *world.Upload {
-	op, attempt := c.op, c.attempt
+	op := c.op
+	attempt := c.attempt
 	if op.archive == nil {
 		return nil
 	}
@@ -42,7 +44,8 @@ func (c *client) newUpload() *world.Upload {
 		Archive: op.archive, Stamp: c.stampRequest,
 		IsOpen: func() bool { return c.op != nil && c.attempt == attempt },
 		OnRecord: func(p *logv1.VMSnapshot) {
-			if op.uploadUID = p.Uid; op.host != "" && p.Node != op.host && c.w.Newest.Nodes[p.NodeId].GetName() != op.host {
+			op.uploadUID = p.Uid
+			if op.host != "" && p.Node != op.host && c.w.Newest.Nodes[p.NodeId].GetName() != op.host {
 				c.w.FailRun("a snapshot is brought to the host that was chosen", "%v: %s was chosen, and it is brought to %s", op, op.host, p.Node)
 			}
 		},
@@ -59,7 +62,9 @@ func (c *client) isUploadReady(op *Operation) bool {
 func addCommand(a *world.Archive, vm, host string) *logv1.Command {
 	op := &logv1.AddSnapshotOp{Name: SnapshotName(vm), Vm: vm, Host: host}
 	if a != nil {
-		op.Spec, op.Hypervisor, op.Version = a.Spec, a.Hypervisor, a.HypervisorVersion
+		op.Spec = a.Spec
+		op.Hypervisor = a.Hypervisor
+		op.Version = a.HypervisorVersion
 	}
 	return &logv1.Command{Op: &logv1.Command_AddSnapshot{AddSnapshot: op}}
 }

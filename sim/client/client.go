@@ -67,9 +67,11 @@ const (
 func (c *client) beginOp(op *Operation, done func(*Operation)) {
 	c.pool.LongestOwnLeaseMs = max(c.pool.LongestOwnLeaseMs, op.Spec.LeaseMs(), // a transcript has the commands of explorers, but no draws
 		op.Command.GetCreateVm().GetSpec().LeaseMs(), op.Command.GetUpdateVm().GetSpec().LeaseMs())
-	op.Client, op.Call = c.index, c.w.Now
+	op.Client = c.index
+	op.Call = c.w.Now
 	if op.Verb == RemoveLostNode || op.Verb == ConfirmOff {
-		if op.node = c.w.Newest.NodeByName(op.Name).GetId(); op.node == 0 && c.w.Backup != nil {
+		op.node = c.w.Newest.NodeByName(op.Name).GetId()
+		if op.node == 0 && c.w.Backup != nil {
 			op.node = c.w.Backup.NodeByName(op.Name).GetId() // nothing was applied yet since the restore
 		}
 		c.pool.RemovedAsLost[op.node] = c.pool.RemovedAsLost[op.node] || op.Verb == RemoveLostNode
@@ -78,11 +80,15 @@ func (c *client) beginOp(op *Operation, done func(*Operation)) {
 		c.pool.WronglyOff[op.node] = c.pool.WronglyOff[op.node] || alive && (op.Verb == ConfirmOff || op.Off)
 	}
 	c.source.Seed(c.w.Config.Seed, chance.Scramble(uint64(c.w.Now)^uint64(c.index)<<56))
-	c.op, c.done, c.attempts, c.arrived = op, done, 0, 0
+	c.op = op
+	c.done = done
+	c.attempts = 0
+	c.arrived = 0
 	c.pool.History = append(c.pool.History, op)
 	c.w.LogEvent(nil, operationStart{op})
 	if op.Verb == UploadArchive && op.archive == nil {
-		if op.archive = c.pool.known.archives[op.Name]; c.random && c.rand.IntN(3) == 0 {
+		op.archive = c.pool.known.archives[op.Name]
+		if c.random && c.rand.IntN(3) == 0 {
 			op.host = chance.Pick(c.rand, c.w.Machines...).NodeName
 		}
 	}
@@ -107,7 +113,8 @@ func (c *client) requestID(revision uint64) string {
 func (c *client) readRevision() {
 	for _, m := range c.w.ServerMachines() {
 		if d := m.Daemon; d != nil && !d.Paused && d.Node.State() != nil {
-			c.revision, c.revisionTime = d.Node.State().Revision(), revisionStamp{}
+			c.revision = d.Node.State().Revision()
+			c.revisionTime = revisionStamp{}
 			return
 		}
 	}
@@ -118,7 +125,8 @@ func (c *client) updateRevision(o world.Response) {
 	if o.Applied == 0 {
 		return
 	}
-	c.revision, c.revisionTime = o.Applied, revisionStamp{}
+	c.revision = o.Applied
+	c.revisionTime = revisionStamp{}
 	if c.op.Verb != StaleGet {
 		c.revisionTime = revisionStamp{since: c.op.Call, generation: c.w.Generation}
 	}
@@ -150,7 +158,9 @@ func (c *client) renewRequestID() {
 	cmd := logv1.Clone(c.request.Command)
 	cmd.RequestId = c.requestID(c.revision)
 	c.op.Key = cmd.Principal + "\x00" + cmd.RequestId
-	c.request.Command, c.attempts, c.arrived = cmd, 0, 0
+	c.request.Command = cmd
+	c.attempts = 0
+	c.arrived = 0
 }
 
 // sendAttempt sends the request to the next server, or gives up.
@@ -190,7 +200,9 @@ func (c *client) sendAttempt() {
 
 // newRequest returns the current attempt, for a server.
 func (c *client) newRequest(server *world.Machine) *world.Request {
-	attempt, cmd, wasReady := c.attempt, c.request.Command, c.isUploadReady(c.op)
+	attempt := c.attempt
+	cmd := c.request.Command
+	wasReady := c.isUploadReady(c.op)
 	return &world.Request{
 		Server: server, Input: c.request, Rand: c.rand, Upload: c.newUpload(),
 		OnArrival: func() {
@@ -218,7 +230,8 @@ func (c *client) giveUpOrWait() {
 				if c.attempt != attempt { // the cluster was lost
 					return
 				}
-				if c.attempts = 0; w.Phase == world.Safety {
+				c.attempts = 0
+				if w.Phase == world.Safety {
 					c.sendAttempt()
 				} else {
 					c.finishOp(nil)
@@ -253,7 +266,8 @@ func (c *client) handleResponse(server *world.Machine, o world.Response, wasRead
 		c.retryAfter(chance.Uniform(c.rand, 50*time.Millisecond, time.Second))
 		return
 	}
-	w, op := c.w, c.op
+	w := c.w
+	op := c.op
 	if isIDExpired(r) {
 		c.checkExpired()
 		if c.arrived == 1 {
@@ -287,8 +301,10 @@ func (c *client) retryAfter(delay int64) {
 // finishOp records the result of the current operation. A nil reply means that the outcome is
 // unknown.
 func (c *client) finishOp(r *core.Reply) {
-	op, w := c.op, c.w
-	c.op, c.attempt = nil, 0
+	op := c.op
+	w := c.w
+	c.op = nil
+	c.attempt = 0
 	w.HashValue(uint64(op.Verb))
 	if r == nil || isIDExpired(r) {
 		op.Unknown = true

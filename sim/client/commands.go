@@ -12,7 +12,8 @@ func (c *client) buildRequest(op *Operation) core.Request {
 	in := core.Request{Timeout: int64(world.AttemptTimeout)}
 	switch op.Verb {
 	case StaleGet:
-		in.Stale, in.VM = true, op.Name
+		in.Stale = true
+		in.VM = op.Name
 		return in
 	case Get:
 		in.VM = op.Name
@@ -90,10 +91,15 @@ func (c *client) buildCommand(op *Operation) *logv1.Command {
 	case BeginSession, RenewSession, EndSession, SessionPause, SessionSnapshot, SessionVolume:
 		cmd = op.sessionCommand()
 	case Explore:
-		cmd.Op, cmd.Tags = op.Command.Op, op.Command.Tags
-		cmd.IfUid, cmd.IfRevision, cmd.IfSession = op.Command.IfUid, op.Command.IfRevision, op.Command.IfSession
+		cmd.Op = op.Command.Op
+		cmd.Tags = op.Command.Tags
+		cmd.IfUid = op.Command.IfUid
+		cmd.IfRevision = op.Command.IfRevision
+		cmd.IfSession = op.Command.IfSession
 	case Access:
-		cmd.Op, cmd.Credential, cmd.Principal = op.Command.Op, op.Command.Credential, op.Command.Principal
+		cmd.Op = op.Command.Op
+		cmd.Credential = op.Command.Credential
+		cmd.Principal = op.Command.Principal
 	case Announce:
 		f := File(op.Name)
 		cmd.Op = &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: f.Digest, Size: f.SizeBytes, NodeId: 1, DiskBytes: ImageMiB << 20}}

@@ -28,7 +28,8 @@ const (
 // ExpectedTags returns the labels and annotations of a VM after this change. Both contain
 // ConditionLabel, and the parity of its value decides which one contains OddLabel.
 func (c Condition) ExpectedTags() (labels, annotations map[string]string) {
-	labels, annotations = map[string]string{ConditionLabel: c.Label}, map[string]string{ConditionLabel: c.Label}
+	labels = map[string]string{ConditionLabel: c.Label}
+	annotations = map[string]string{ConditionLabel: c.Label}
 	if c.Label[len(c.Label)-1]%2 == 1 {
 		labels[OddLabel] = "yes"
 	} else {
@@ -40,7 +41,8 @@ func (c Condition) ExpectedTags() (labels, annotations map[string]string) {
 // tagChange returns a change that leads to ExpectedTags from any earlier state.
 func (c Condition) tagChange() *logv1.TagChange {
 	t := &logv1.TagChange{}
-	if t.Labels, t.Annotations = c.ExpectedTags(); t.Labels[OddLabel] == "" {
+	t.Labels, t.Annotations = c.ExpectedTags()
+	if t.Labels[OddLabel] == "" {
 		t.RemoveLabels = []string{OddLabel}
 	} else {
 		t.RemoveAnnotations = []string{"*"}
@@ -62,7 +64,8 @@ func (c *client) addCondition(op *Operation, cmd *logv1.Command) {
 		return
 	}
 	op.Condition = Condition{vm.Uid, vm.Revision, ""}
-	cmd.IfUid, cmd.IfRevision = vm.Uid, vm.Revision
+	cmd.IfUid = vm.Uid
+	cmd.IfRevision = vm.Revision
 	if op.Verb != Delete {
 		op.Condition.Label = fmt.Sprint(r.Uint64())
 		cmd.Tags = op.Condition.tagChange()

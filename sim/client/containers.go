@@ -20,11 +20,14 @@ import (
 // useContainers begins the next operation of such a client.
 func (c *client) useContainers() {
 	r := c.choice
-	name, tag := fmt.Sprint("app-", r.IntN(4)), chance.Pick(r, "app:1", "app:2")
-	vm, cmd := c.w.Newest.VMs[name], &logv1.Command{}
+	name := fmt.Sprint("app-", r.IntN(4))
+	tag := chance.Pick(r, "app:1", "app:2")
+	vm := c.w.Newest.VMs[name]
+	cmd := &logv1.Command{}
 	switch n := r.IntN(52); {
 	case c.pulled != nil:
-		cmd.Op, c.pulled = &logv1.Command_AddContainer{AddContainer: c.pulled}, nil
+		cmd.Op = &logv1.Command_AddContainer{AddContainer: c.pulled}
+		c.pulled = nil
 	case n < 6:
 		cmd.Op = c.beginPull(tag)
 	case n < 8:

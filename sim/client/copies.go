@@ -77,8 +77,11 @@ func (c *client) drawCopiedVolume() string { return fmt.Sprint("shared-", c.choi
 
 // drawSnapshotOp draws an operation on the snapshot of a VM. A clone takes the name of another VM of these clients.
 func (c *client) drawSnapshotOp(vm string) proto.Message {
-	r, name := c.choice, "of-"+vm
-	switch p, n := c.w.Newest.Snapshots[name], r.IntN(8); {
+	r := c.choice
+	name := "of-" + vm
+	p := c.w.Newest.Snapshots[name]
+	n := r.IntN(8)
+	switch {
 	case p == nil:
 		return &logv1.CreateSnapshotOp{Name: name, Vm: vm}
 	case n < 1:
@@ -93,13 +96,16 @@ func (c *client) drawSnapshotOp(vm string) proto.Message {
 
 // drawVolumeOp draws an operation on a volume, which may hold the disk of a VM.
 func (c *client) drawVolumeOp() proto.Message {
-	r, name := c.choice, c.drawCopiedVolume()
+	r := c.choice
+	name := c.drawCopiedVolume()
 	if volumes := world.SortedValues(c.w.Newest.Volumes); len(volumes) > 0 && r.IntN(3) == 0 {
 		if v := chance.Pick(r, volumes...); v.Owner != "" && strings.HasPrefix(v.Name, copiedPrefix) {
 			name = v.Name
 		}
 	}
-	switch v, n := c.w.Newest.Volumes[name], r.IntN(10); {
+	v := c.w.Newest.Volumes[name]
+	n := r.IntN(10)
+	switch {
 	case v == nil:
 		return &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: c.drawCopies()}, Written: n == 0}
 	case n < 1:
@@ -159,7 +165,8 @@ func drawCopiedNix(r *rand.Rand, s *blixardv1.VMSpec, isFlake bool) {
 		config.Volumes = append(config.Volumes, &blixardv1.MicrovmVolume{Image: image, SizeBytes: 64 * blixardv1.MiB})
 		config.DiskBytes += 64 * blixardv1.MiB
 	}
-	if s.Source = (&blixardv1.VMSpec_Nixos{Nixos: nixos}); isFlake {
+	s.Source = (&blixardv1.VMSpec_Nixos{Nixos: nixos})
+	if isFlake {
 		s.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/infra/", version)}, Config: config}}
 	}
 }

@@ -19,7 +19,8 @@ type UsedFields map[protoreflect.FullName]bool
 
 // AddEntry adds the fields of an entry of the log.
 func (u UsedFields) AddEntry(encoded []byte) {
-	e, cmd := &raftpb.Entry{}, &logv1.Command{}
+	e := &raftpb.Entry{}
+	cmd := &logv1.Command{}
 	if proto.Unmarshal(encoded, e) == nil && e.GetType() == raftpb.EntryNormal && logv1.Decode(e.Data, cmd) == nil {
 		u.AddMessage(cmd.ProtoReflect())
 	}

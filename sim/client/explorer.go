@@ -185,7 +185,9 @@ func (c *client) explore() {
 // result may be invalid.
 func (d fieldDrawer) editSpec(op *logv1.UpdateVMOp) {
 	if vm := d.w.Newest.VMs[op.Name]; vm != nil {
-		op.Spec, op.Uid, op.SpecGeneration = logv1.Clone(vm.WrittenSpec), vm.Uid, vm.SpecGeneration
+		op.Spec = logv1.Clone(vm.WrittenSpec)
+		op.Uid = vm.Uid
+		op.SpecGeneration = vm.SpecGeneration
 		d.varyField(op.Spec.ProtoReflect())
 	}
 }
@@ -197,7 +199,8 @@ func (c *client) beginCommand(cmd *logv1.Command) {
 
 // NewOperation returns the operation for a message of Command.op, such as a DeleteVMOp.
 func NewOperation(op proto.Message) *Operation {
-	m, cmd := op.ProtoReflect(), &logv1.Command{}
+	m := op.ProtoReflect()
+	cmd := &logv1.Command{}
 	fields := cmd.ProtoReflect().Descriptor().Fields()
 	f := fields.Get(0)
 	for f.Message() != m.Descriptor() {
@@ -337,11 +340,14 @@ func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
 			flake.Config = &blixardv1.MicrovmConfig{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Vcpus: s.Vcpus, MemoryBytes: s.MemoryBytes}
 			d.varyField(flake.Config.ProtoReflect())
 			flake.Config.HostPaths = append(flake.Config.HostPaths, flake.Config.HostVolumes...) // as an evaluation does
-			if s.Vcpus, s.MemoryBytes = 0, 0; vmspec.ValidateVM(name, &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: flake}}) != nil {
+			s.Vcpus = 0
+			s.MemoryBytes = 0
+			if vmspec.ValidateVM(name, &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: flake}}) != nil {
 				flake.Config = nil
 			}
 		}
-		s.Source, s.Hypervisor = &blixardv1.VMSpec_Flake{Flake: flake}, blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED
+		s.Source = &blixardv1.VMSpec_Flake{Flake: flake}
+		s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED
 		s.Shares = nil // a flake declares its own
 	}
 	if s.GetBoot() != nil && name == "web-15" {
@@ -351,7 +357,8 @@ func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
 		s.MaxRestarts = uint32(d.IntN(3))
 	}
 	if s.GetNixos() != nil && d.IntN(2) == 0 {
-		s.Hypervisor, s.MemoryBytes = blixardv1.Hypervisor_HYPERVISOR_QEMU, 500*blixardv1.MiB
+		s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
+		s.MemoryBytes = 500 * blixardv1.MiB
 	}
 	if err := vmspec.ValidateVM(name, s); err != nil {
 		panic("sim: a client draws a spec that is not valid: " + err.Field + ": " + err.Message)
@@ -375,13 +382,16 @@ func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
 
 // addSecret returns a spec with a secret, if that is valid.
 func (d fieldDrawer) addSecret(name string, s *blixardv1.VMSpec) *blixardv1.VMSpec {
-	next, m := logv1.Clone(s), &blixardv1.SecretMount{}
-	if d.fillMessage(m.ProtoReflect()); s.GetImage() == nil {
+	next := logv1.Clone(s)
+	m := &blixardv1.SecretMount{}
+	d.fillMessage(m.ProtoReflect())
+	if s.GetImage() == nil {
 		m.Variable = ""
 	} else if m.Variable != "" {
 		m = &blixardv1.SecretMount{Secret: m.Secret, Variable: m.Variable}
 	}
-	if next.Secrets = append(next.Secrets, m); vmspec.ValidateVM(name, next) != nil {
+	next.Secrets = append(next.Secrets, m)
+	if vmspec.ValidateVM(name, next) != nil {
 		return s
 	}
 	return next
@@ -428,8 +438,10 @@ func (d fieldDrawer) drawContainerSpec(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 	c := &blixardv1.ContainerImage{Reference: chance.Pick(d.Rand, vocabulary["reference"]...), Args: []string{"serve"}, SizeBytes: 1024 * blixardv1.MiB}
 	s.Source = &blixardv1.VMSpec_Image{Image: c}
 	if d.IntN(2) == 0 {
-		s.Health, c.Guest = drawCommandCheck(d.Rand), &blixardv1.GuestOptions{}
-		if d.fillMessage(c.Guest.ProtoReflect()); len(c.Guest.Tmpfs) > 1 { // a path can be mounted only once
+		s.Health = drawCommandCheck(d.Rand)
+		c.Guest = &blixardv1.GuestOptions{}
+		d.fillMessage(c.Guest.ProtoReflect())
+		if len(c.Guest.Tmpfs) > 1 { // a path can be mounted only once
 			c.Guest.Tmpfs = slices.Clone(vocabulary["tmpfs"])
 		}
 	}
@@ -437,7 +449,8 @@ func (d fieldDrawer) drawContainerSpec(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		c.Files = []*blixardv1.MountedFiles{{Source: File(FileName(0)), MountPoint: chance.Pick(d.Rand, "/site", "/etc/app")}}
 	}
 	for _, sh := range s.Shares {
-		sh.MountPoint, sh.User = "/shares/"+sh.Tag, chance.Pick(d.Rand, "", "1000")
+		sh.User = chance.Pick(d.Rand, "", "1000")
+		sh.MountPoint = "/shares/" + sh.Tag
 	}
 	for i := range s.Volumes {
 		s.Volumes[i].MountPoint = chance.Pick(d.Rand, "", fmt.Sprint("/data/", i))
@@ -565,7 +578,8 @@ func (d fieldDrawer) drawString(f protoreflect.FieldDescriptor) string {
 
 // drawUID returns the uid of a resource of the operation's kind, not necessarily the named one.
 func (d fieldDrawer) drawUID() string {
-	n, name := &d.w.Newest, chance.Pick(d.Rand, explored[d.resourceKind(d.op)]...)
+	n := &d.w.Newest
+	name := chance.Pick(d.Rand, explored[d.resourceKind(d.op)]...)
 	uid := ""
 	switch d.resourceKind(d.op) {
 	case "vm":

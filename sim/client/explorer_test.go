@@ -18,7 +18,8 @@ func TestExplorersSetEveryField(t *testing.T) {
 		m.NodeName = m.Name
 	}
 	r := rand.New(rand.NewPCG(1, 1))
-	c, used := p.newClient(true), UsedFields{}
+	c := p.newClient(true)
+	used := UsedFields{}
 	for _, f := range clientOps {
 		for i := range 16000 {
 			p.Workload.Templates = float64(i % 2) // with templates, explorers have no process VM

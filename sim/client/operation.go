@@ -155,7 +155,8 @@ func (op *Operation) recordResult(r *core.Reply) {
 	case r.View != nil:
 		op.Revision = r.View.Revision()
 	case r.One != nil:
-		op.Revision, op.VM = r.One.Revision, r.One.VM
+		op.Revision = r.One.Revision
+		op.VM = r.One.VM
 	default:
 		op.Error, op.Revision = r.Response.GetError(), r.Response.GetRevision()
 		op.VM, op.Node, op.Snapshot = r.Response.GetVm(), r.Response.GetNode(), r.Response.GetSnapshot()

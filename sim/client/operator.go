@@ -40,7 +40,8 @@ func (o *Operator) StartTask(begin func()) bool {
 
 // EndTask makes the operator available again.
 func (o *Operator) EndTask() {
-	o.m.Busy, o.RemovesServer = false, false
+	o.m.Busy = false
+	o.RemovesServer = false
 	o.pool.Tasks--
 }
 
@@ -62,7 +63,8 @@ func (o *Operator) JoinFresh() { o.JoinAs(o.freshName()) }
 func (o *Operator) freshName() string {
 	m := o.m
 	name := m.Name
-	if m.NamesUsed++; m.NamesUsed > 1 {
+	m.NamesUsed++
+	if m.NamesUsed > 1 {
 		name = fmt.Sprintf("%s-%d", m.Name, m.NamesUsed)
 	}
 	return name
@@ -183,7 +185,8 @@ func (o *Operator) whenGone(name string, then func()) {
 func (o *Operator) purgeNode(name string, then func()) {
 	var names, volumes []string
 	if node := o.w.Newest.NodeByName(name); node != nil {
-		names, volumes = o.w.Newest.VMsOn(node.Id), o.w.Newest.VolumesOn(node.Id)
+		names = o.w.Newest.VMsOn(node.Id)
+		volumes = o.w.Newest.VolumesOn(node.Id)
 	}
 	var next func()
 	next = func() {
@@ -238,7 +241,8 @@ func (p *Pool) ConfirmReboot(m *world.Machine) bool {
 }
 
 func (o *Operator) hasOwningBootEnded() bool {
-	m, h := o.m, o.w.Newest.Nodes[o.m.ID].GetHost()
+	m := o.m
+	h := o.w.Newest.Nodes[o.m.ID].GetHost()
 	copied := slices.ContainsFunc(o.w.Machines, func(c *world.Machine) bool { return c.CloneOf == m })
 	return m.IsMember && m.CloneOf == nil && !copied && h.GetEpoch() != 0 && !(m.On && h.BootId == m.BootID)
 }

@@ -89,10 +89,12 @@ func NewPool(w *world.World, mix *Workload) *Pool {
 
 // forgetCluster ends the open operations, and drops the history and all cached revisions.
 func (p *Pool) forgetCluster() {
-	p.History, p.admin.revision = nil, 0
+	p.History = nil
+	p.admin.revision = 0
 	clear(p.ahead)
 	for _, c := range p.all {
-		if c.lastRead = nil; c.op != nil { // the client gives up, but its request may still arrive
+		c.lastRead = nil
+		if c.op != nil { // the client gives up, but its request may still arrive
 			c.finishOp(nil)
 		}
 	}
@@ -176,7 +178,8 @@ func (p *Pool) NewCaller(number int, name string) func(*Operation, func(*Operati
 
 // RefreshRevision gives the client of Do the newest revision, as each blixard command reads it first.
 func (p *Pool) RefreshRevision() {
-	p.admin.revision, p.admin.revisionTime = p.w.Newest.Index, revisionStamp{}
+	p.admin.revision = p.w.Newest.Index
+	p.admin.revisionTime = revisionStamp{}
 }
 
 // Forge submits a command directly to the leader, like the late proposal of an old leader.
@@ -186,7 +189,8 @@ func (p *Pool) Forge(cmd *logv1.Command) {
 		return
 	}
 	cmd.PayloadHash = logv1.Encode(cmd)
-	cmd.RequestId, cmd.Principal = p.admin.requestID(l.Daemon.Node.State().Revision()), "an old leader"
+	cmd.RequestId = p.admin.requestID(l.Daemon.Node.State().Revision())
+	cmd.Principal = "an old leader"
 	p.w.DeliverRequest(&world.Request{Server: l, Input: core.Request{Command: cmd}, Rand: p.admin.rand, OnResponse: func(world.Response) {}})
 }
 
@@ -208,7 +212,8 @@ func (p *Pool) HasNoTasks() bool { return p.Tasks == 0 && p.w.ServersStable() }
 // CreateInitialVMs creates Mix.VMs VMs before faults begin, with up to 16 extra clients.
 func (p *Pool) CreateInitialVMs() {
 	w := p.w
-	next, open := 0, 0
+	next := 0
+	open := 0
 	var more func(c *client)
 	more = func(c *client) {
 		if next == p.Workload.VMs {

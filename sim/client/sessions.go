@@ -23,7 +23,8 @@ func (c *client) runSessions() {
 	c.afterThinking(func() {
 		e := &session{client: c, steps: 1 + c.choice.IntN(6)}
 		c.beginOp(&Operation{Verb: BeginSession}, func(op *Operation) {
-			if e.id = op.session; e.id == 0 {
+			e.id = op.session
+			if e.id == 0 {
 				c.runSessions()
 				return
 			}
@@ -34,7 +35,8 @@ func (c *client) runSessions() {
 
 func (e *session) nextSessionStep() {
 	e.afterThinking(func() {
-		if e.steps--; e.steps < 0 {
+		e.steps--
+		if e.steps < 0 {
 			if e.choice.IntN(2) == 0 {
 				e.w.CountEvent("SessionAbandoned")
 				e.runSessions()

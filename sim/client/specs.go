@@ -56,7 +56,8 @@ func drawImage(r *rand.Rand, s *blixardv1.VMSpec) {
 
 // drawFlake makes s a flake with a user network, whose host port other VMs compete for.
 func drawFlake(r *rand.Rand, s *blixardv1.VMSpec) {
-	if s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU; s.MemoryMiB() == 2048 { // microvm.nix's QEMU hangs with exactly 2048 MiB
+	s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
+	if s.MemoryMiB() == 2048 { // microvm.nix's QEMU hangs with exactly 2048 MiB
 		s.MemoryBytes -= blixardv1.MiB
 	}
 	s.Shares = nil // a flake declares its own
@@ -155,7 +156,8 @@ func DrawSpec(r *rand.Rand, name string, lease uint32, mix *Workload) *blixardv1
 	case 2, 3:
 		s.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 	case 4:
-		if s.Lease = blixardv1.Milliseconds(LongOwnLeaseMs); mark>>40%4 != 0 {
+		s.Lease = blixardv1.Milliseconds(LongOwnLeaseMs)
+		if mark>>40%4 != 0 {
 			s.Lease = blixardv1.Milliseconds(lease + uint32(r.IntN(10))*1000)
 		}
 	}

@@ -109,7 +109,9 @@ func (c *client) useVMs() {
 		op.Verb = c.pool.known.nextStepFor(Restart, name)
 	}
 	if m.Files > 0 && chance.Occurs(c.migrationRand, m.Migrations) {
-		op.Verb, op.Name = MigrateVM, fmt.Sprintf("vm%d", 1+4*c.migrationRand.IntN(2)+c.migrationRand.IntN(3)/2) // a third are nixos VMs
+		// a third are nixos VMs
+		op.Name = fmt.Sprintf("vm%d", 1+4*c.migrationRand.IntN(2)+c.migrationRand.IntN(3)/2)
+		op.Verb = MigrateVM
 		switch c.migrationRand.IntN(8) {
 		case 0:
 			op.Verb = CancelMigration
@@ -127,10 +129,13 @@ func (c *client) useVMs() {
 	if op.Verb == Create || op.Verb == Update {
 		op.Spec = DrawSpec(c.choice, op.Name, c.w.Settings.GetLeaseMs(), c.workload)
 		if m.Migrations > 0 && c.migrationRand.IntN(3) > 0 { // without local resources, the VM can migrate live
-			op.Spec.Devices, op.Spec.Volumes = nil, nil
+			op.Spec.Devices = nil
+			op.Spec.Volumes = nil
 		}
 		if m.Backups > 0 && c.backupRand.IntN(4) > 0 { // these would prevent the upload of a snapshot
-			op.Spec.Devices, op.Spec.Volumes, op.Spec.Shares = nil, nil, nil
+			op.Spec.Devices = nil
+			op.Spec.Volumes = nil
+			op.Spec.Shares = nil
 		}
 		if m.Migrations > 0 {
 			MakeNixMigratable(op.Spec, name)
@@ -172,7 +177,8 @@ func (c *client) useVolumes() {
 	case 0:
 		op.Verb = DeleteVolume
 	case 1, 2:
-		op.Verb, op.Name = GrowVolume, fmt.Sprintf("%s:%d", name, size)
+		op.Verb = GrowVolume
+		op.Name = fmt.Sprintf("%s:%d", name, size)
 	default:
 		op.Name = fmt.Sprintf("%s:%d", name, size)
 	}

@@ -33,7 +33,8 @@ func drillDeploy(w *env, r *rand.Rand) {
 		if w.IsOver() || fitsNowhere {
 			return
 		}
-		if w.checkers.Count("drills"); !d.Finished || d.Failure != nil {
+		w.checkers.Count("drills")
+		if !d.Finished || d.Failure != nil {
 			w.FailRun(deployer.Succeeds, "command %d has ended with the failure %v\nsource: %+v", i+1, d.Failure, d.Source)
 		}
 	}

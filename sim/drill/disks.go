@@ -120,7 +120,8 @@ func drillRot(w *env, r *rand.Rand) {
 	if !ok {
 		return
 	}
-	good, rotten := d.writer, d.mirror
+	good := d.writer
+	rotten := d.mirror
 	if r.IntN(2) == 0 {
 		good, rotten = rotten, good
 	}
@@ -155,7 +156,8 @@ func drillBadBlock(w *env, r *rand.Rand) {
 	if !ok {
 		return
 	}
-	broken, sector := chance.Pick(r, d.writer, d.mirror), r.IntN(world.ColdSectors)
+	broken := chance.Pick(r, d.writer, d.mirror)
+	sector := r.IntN(world.ColdSectors)
 	want := coldValues(broken)
 
 	broken.BreakSector(sector)
@@ -173,7 +175,8 @@ func drillLaggard(w *env, r *rand.Rand) {
 	if !ok {
 		return
 	}
-	delay, isHostile := chance.Pick(r, 100*time.Millisecond, 400*time.Millisecond, time.Second, fault.HostileDelay), r.IntN(2) == 0
+	delay := chance.Pick(r, 100*time.Millisecond, 400*time.Millisecond, time.Second, fault.HostileDelay)
+	isHostile := r.IntN(2) == 0
 	d.mirror.SetDelay(delay)
 	d.mirror.SetHostile(isHostile)
 

@@ -179,7 +179,8 @@ func (w *env) expectNoKill(guests []*world.Guest, d time.Duration, after string)
 // leaseLeft returns the real time until the first of a host's leases ends. Leases that have ended
 // before the drill don't count.
 func (w *env) leaseLeft(m *world.Machine) time.Duration {
-	left, epoch := time.Duration(math.MaxInt64), w.Newest.Nodes[m.ID].GetHost().GetEpoch()
+	left := time.Duration(math.MaxInt64)
+	epoch := w.Newest.Nodes[m.ID].GetHost().GetEpoch()
 	for _, p := range m.Pages { // any order: computes a minimum
 		if d := time.Duration(m.Clock.RealTimeOf(int64(p.Deadline)) - w.Now); p.Host.Epoch == epoch && w.Now+int64(d) > w.begun {
 			left = min(left, d)
@@ -228,7 +229,8 @@ func drillFailover(w *env, r *rand.Rand) {
 	if i := slices.IndexFunc(hosts, func(m *world.Machine) bool { return len(w.copiedVMs(m)) > 0 }); i >= 0 && r.IntN(4) > 0 {
 		m = hosts[i]
 	}
-	limit, copied := w.failoverTime(m), w.copiedVMs(m)
+	limit := w.failoverTime(m)
+	copied := w.copiedVMs(m)
 	forecast := w.forecastLoss(m)
 	m.PowerOff()
 	others := w.awaitLeader(w.steadyGuests())
@@ -275,7 +277,8 @@ func drillRestart(w *env, r *rand.Rand) {
 // drillOutage stops all servers until the short leases have ended. Guests with a long lease must
 // continue, if it lasts until their host has a new epoch.
 func drillOutage(w *env, _ *rand.Rand) {
-	guests, s := w.steadyGuests(), w.Newest.Meta.Settings
+	guests := w.steadyGuests()
+	s := w.Newest.Meta.Settings
 	for _, m := range w.ServerMachines() {
 		m.StopDaemon(true)
 		m.RestartDaemon(int64(w.realDuration(s.LeaseMs)))
@@ -323,7 +326,8 @@ func drillOrders(w *env, r *rand.Rand) {
 func (w *env) runningVMs() (guests []*world.Guest, vms []*logv1.VM) {
 	for _, g := range w.steadyGuests() {
 		if vm := w.Newest.VMByUID(g.Instance.UID); !g.Paused && vm.GetSpecGeneration() == g.Dir.SpecGeneration {
-			guests, vms = append(guests, g), append(vms, vm)
+			guests = append(guests, g)
+			vms = append(vms, vm)
 		}
 	}
 	return guests, vms
@@ -339,11 +343,13 @@ func drillHealth(w *env, _ *rand.Rand) {
 	}
 	w.expectNoKill(guests, 30*time.Second, "single failed probes")
 	for i, g := range guests {
-		h, start := vms[i].Spec.Health, w.Now
+		h := vms[i].Spec.Health
+		start := w.Now
 		if vms[i].Status.Health != logv1.HealthState_HEALTH_STATE_HEALTHY || g.Dir.Guest != g {
 			continue
 		}
-		g.Unhealthy, g.Dir.Unhealthy = true, true
+		g.Unhealthy = true
+		g.Dir.Unhealthy = true
 		limit := time.Duration(h.UnhealthyThreshold+1)*(w.realDuration(max(h.IntervalMs(), h.TimeoutMs()))+2*w.Config.Tick) + roundTrips
 		w.expect(failuresHandled, limit, vms[i].Name+" is not shown as unhealthy", func() bool {
 			return g.Dir.Guest != g || w.Newest.VMs[vms[i].Name].Status.Health == logv1.HealthState_HEALTH_STATE_UNHEALTHY

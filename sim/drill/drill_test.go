@@ -16,7 +16,8 @@ func TestEachDrillPassesInCalmWorld(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			cfg.Mix.Safety, cfg.Mix.Drill = 20*time.Second, name
+			cfg.Mix.Safety = 20 * time.Second
+			cfg.Mix.Drill = name
 			r := sim.Run(cfg)
 			if f := r.Failure; f != nil {
 				t.Fatalf("%s: %s", f.Promise, f.Text)

@@ -21,7 +21,8 @@ type forecast struct {
 
 // forecastLoss rehearses the loss of a host on the leader's state.
 func (w *env) forecastLoss(m *world.Machine) *forecast {
-	view, n := w.Leader().Daemon.Node.View(), &w.Newest
+	view := w.Leader().Daemon.Node.View()
+	n := &w.Newest
 	node := view.Node(m.ID)
 	f := &forecast{Loss: rehearse.NewBaseline(view, node).Lose(node), host: m.ID, placedOn: map[string]string{}}
 	others := w.describeOthers(m.ID)
@@ -63,7 +64,8 @@ func (f *forecast) compare(w *env, end int64) {
 		return
 	}
 	for _, vm := range f.VMs {
-		is, host := n.VMs[vm.Name], f.placedOn[vm.Name]
+		is := n.VMs[vm.Name]
+		host := f.placedOn[vm.Name]
 		isThere := is.GetPlacement().GetNodeId() == f.host
 		if isThere && vm.To != "" && vm.Delay > int64(w.failoverTime(w.ByID(f.host))) {
 			continue // the VM has a long lease

@@ -26,7 +26,8 @@ func (Clone) draw(d drawer) Fault {
 }
 
 func (f Clone) inject(w *target) bool {
-	m, c := w.idleHost(f.Node, true), w.idleHost(f.To, false)
+	m := w.idleHost(f.Node, true)
+	c := w.idleHost(f.To, false)
 	if m == nil || c == nil {
 		return false
 	}

@@ -75,7 +75,8 @@ func DrawFailpoint(r *rand.Rand, mix *Schedule, machines int) Failpoint {
 	case "Drop", "Duplicate", "Late":
 		f.At.To = d.drawNode()
 	}
-	if f.For = d.drawDuration(); f.Name == "SlowKill" {
+	f.For = d.drawDuration()
+	if f.Name == "SlowKill" {
 		f.For = min(f.For, 5*time.Second) // the kill time, which the guarantees assume
 	}
 	return f

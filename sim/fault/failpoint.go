@@ -38,7 +38,8 @@ func parseFailpoint(fields []string) (Fault, error) {
 	}
 	var err error
 	if len(fields) > 1 {
-		if f.For, err = time.ParseDuration(fields[1]); err != nil {
+		f.For, err = time.ParseDuration(fields[1])
+		if err != nil {
 			return nil, err
 		}
 	}

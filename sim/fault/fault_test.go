@@ -52,7 +52,10 @@ func TestFaultsPrintAndParse(t *testing.T) {
 
 func TestCallPrintsAndParses(t *testing.T) {
 	rich := client.PlainVM()
-	rich.Vcpus, rich.RestartPolicy, rich.Lease, rich.Priority = 2, blixardv1.RestartPolicy_RESTART_POLICY_NEVER, blixardv1.Milliseconds(7000), -3
+	rich.Vcpus = 2
+	rich.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	rich.Lease = blixardv1.Milliseconds(7000)
+	rich.Priority = -3
 	rich.Require = map[string]string{"a": "1", "b.c/d": "x y)=\u00e4"}
 	image := client.PlainVM()
 	image.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{

@@ -114,7 +114,8 @@ func (f GuestSick) inject(w *target) bool {
 	if s == nil || s.Dir.Guest == nil || s.Dir.Guest.Unhealthy {
 		return false
 	}
-	s.Dir.Guest.Unhealthy, s.Dir.Unhealthy = true, true
+	s.Dir.Guest.Unhealthy = true
+	s.Dir.Unhealthy = true
 	return true
 }
 
@@ -133,7 +134,8 @@ func (f GuestIll) inject(w *target) bool {
 	if s == nil || s.Dir.Guest == nil || s.Dir.Guest.Unhealthy {
 		return false
 	}
-	s.Dir.Guest.IllUntil, s.Dir.Unhealthy = w.Now+int64(f.For), true
+	s.Dir.Guest.IllUntil = w.Now + int64(f.For)
+	s.Dir.Unhealthy = true
 	return true
 }
 

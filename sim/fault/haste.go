@@ -49,10 +49,13 @@ const ambushGap = 8 * time.Second
 
 // startAmbushes lets faults strike a host, or the leader, while the order of a request is on its way between them.
 func (in *Injector) startAmbushes() {
-	w, r, next := in.w, in.w.Stream("ambushes"), int64(0)
+	w := in.w
+	r := in.w.Stream("ambushes")
+	next := int64(0)
 	world.Observe(w.World, func(e client.OperationEnded) {
 		op := e.Operation
-		m, rate := w.ByID(op.VM.GetPlacement().GetNodeId()), in.schedule.Ambush
+		m := w.ByID(op.VM.GetPlacement().GetNodeId())
+		rate := in.schedule.Ambush
 		if v := w.Newest.Volumes[subjectVolume(op)]; v != nil { // the writer, or a host with a copy
 			m = w.ByID(v.NodeId)
 			if len(v.Copies) > 0 && r.IntN(2) == 0 {
@@ -60,13 +63,15 @@ func (in *Injector) startAmbushes() {
 			}
 		}
 		if op.Node != nil { // commands about nodes are rare
-			m, rate = w.ByID(op.Node.Id), 5*rate
+			m = w.ByID(op.Node.Id)
+			rate = 5 * rate
 		}
 		if m == nil || op.Verb.IsRead() || w.Now < next || !chance.Occurs(r, rate) {
 			return
 		}
 		next = w.Now + int64(ambushGap)
-		node, length := chance.Pick(r, m, m, cmp.Or(w.Leader(), m)).Number(), drawer{r, in.schedule, 0}.drawDuration()
+		node := chance.Pick(r, m, m, cmp.Or(w.Leader(), m)).Number()
+		length := drawer{r, in.schedule, 0}.drawDuration()
 		f := chance.Pick[Fault](r, Crash{node, length}, PowerLoss{node, length}, Isolate{node, length}, Reboot{node, length})
 		w.ScheduleFault(chance.Exponential(r, 20*time.Millisecond, time.Second), func() { in.runStep(f) })
 	})

@@ -97,7 +97,8 @@ func (in *Injector) scheduleRandom() {
 			return
 		}
 		f := drawFault(in.rand, in.schedule, len(in.w.Machines))
-		if in.scheduleRandom(); f != nil {
+		in.scheduleRandom()
+		if f != nil {
 			in.Inject(f)
 		}
 	})

@@ -78,7 +78,9 @@ func (f Leave) inject(w *target) bool {
 	if m == nil || !m.IsMember || !w.mayRemove(m) {
 		return false
 	}
-	k, name, tries := w.clients.Operator(m), m.NodeName, 1
+	k := w.clients.Operator(m)
+	name := m.NodeName
+	tries := 1
 	k.RemovesServer = m.Server
 	if f.Purge != 0 {
 		tries = 10
@@ -113,7 +115,8 @@ func (f Replace) inject(w *target) bool {
 	if m == nil || !w.mayLose(m) {
 		return false
 	}
-	k, name := w.clients.Operator(m), m.NodeName
+	k := w.clients.Operator(m)
+	name := m.NodeName
 	k.RemovesServer = m.Server
 	m.PowerOff()
 	m.WipeDisk()
@@ -142,7 +145,9 @@ func (f Namesake) inject(w *target) bool {
 	if m == nil || !w.mayLose(m) {
 		return false
 	}
-	k, name, id := w.clients.Operator(m), m.NodeName, m.ID
+	k := w.clients.Operator(m)
+	name := m.NodeName
+	id := m.ID
 	k.RemovesServer = m.Server
 	Isolate{f.Node, f.After + time.Minute}.inject(w)
 	spare := w.idleHost(f.Node, false)
@@ -194,7 +199,8 @@ func (f Evict) inject(w *target) bool {
 	if m == nil || !w.mayLose(m) {
 		return false
 	}
-	k, id := w.clients.Operator(m), m.ID
+	k := w.clients.Operator(m)
+	id := m.ID
 	k.RemovesServer = m.Server
 	if f.Deaf == 1 {
 		Isolate{f.Node, f.After + time.Minute}.inject(w)
@@ -222,7 +228,8 @@ func (f Corrupt) inject(w *target) bool {
 	if m == nil || m.Daemon == nil || !w.mayLose(m) {
 		return false
 	}
-	k, name := w.clients.Operator(m), m.NodeName
+	k := w.clients.Operator(m)
+	name := m.NodeName
 	k.RemovesServer = m.Server
 	m.Disk.Corrupt = true
 	m.StopDaemon(true)
@@ -259,7 +266,8 @@ func (f Cordoned) inject(w *target) bool {
 	if m == nil || !m.IsMember {
 		return false
 	}
-	k, name := w.clients.Operator(m), m.NodeName
+	k := w.clients.Operator(m)
+	name := m.NodeName
 	return k.StartTask(func() {
 		k.RunOp(&client.Operation{Verb: client.Cordon, Name: name}, func(*client.Operation) {
 			k.RunAfter(f.For, func() {
@@ -290,7 +298,8 @@ func (f Drained) inject(w *target) bool {
 	if m == nil || !m.IsMember || !m.Host {
 		return false
 	}
-	k, name := w.clients.Operator(m), m.NodeName
+	k := w.clients.Operator(m)
+	name := m.NodeName
 	return k.StartTask(func() {
 		op := &logv1.DrainOp{Name: name, Parallel: uint32(f.Parallel), StopLocal: f.Local == 1}
 		k.RunOp(&client.Operation{Verb: client.Drain, Name: name, Drain: op}, func(*client.Operation) {

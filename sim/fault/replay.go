@@ -52,7 +52,8 @@ func (f Reproposal) inject(w *target) bool {
 		if logv1.Decode(old.Data, cmd) != nil || cmd.RequestId != "" {
 			continue
 		}
-		if back--; back >= 0 {
+		back--
+		if back >= 0 {
 			continue
 		}
 		msg := &core.Message{
@@ -79,7 +80,9 @@ var staleMessageNames = []string{"SyncOfOldBoot", "SyncOfOldEpoch", "GrantOfOldB
 // countStaleMessage counts a Sync or Grant of an earlier boot or epoch.
 func countStaleMessage(w *world.World, e world.NodeStepped) {
 	in, _ := e.Input.(core.Receive)
-	n, m, env := &w.Newest, e.Daemon.Machine, in.Envelope
+	n := &w.Newest
+	m := e.Daemon.Machine
+	env := in.Envelope
 	if s := env.GetSync(); s != nil && m.Daemon.Node.Leads() != 0 {
 		if from := w.ByID(s.NodeId); from != nil && from.BootID != s.BootId {
 			w.CountEvent("SyncOfOldBoot")

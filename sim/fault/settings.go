@@ -65,8 +65,10 @@ func (f Settle) inject(w *target) bool {
 	return k.StartTask(func() {
 		// The time limits of the checkers use the largest settings of the run.
 		longest := logv1.Clone(w.Settings)
-		longest.LeaseMs, longest.LongLeaseMs = max(longest.LeaseMs, next.LeaseMs), max(longest.LongLeaseMs, next.LongLeaseMs)
-		longest.KillMs, longest.DriftPpm = max(longest.KillMs, next.KillMs), max(longest.DriftPpm, next.DriftPpm)
+		longest.LeaseMs = max(longest.LeaseMs, next.LeaseMs)
+		longest.LongLeaseMs = max(longest.LongLeaseMs, next.LongLeaseMs)
+		longest.KillMs = max(longest.KillMs, next.KillMs)
+		longest.DriftPpm = max(longest.DriftPpm, next.DriftPpm)
 		w.Settings = longest
 		k.RunOp(&client.Operation{Verb: client.SetSettings, Settings: given}, func(op *client.Operation) {
 			w.killTimeInDoubt = w.killTimeInDoubt || op.Unknown && f.Kill != 0

@@ -25,7 +25,8 @@ func (f Traitor) inject(w *target) bool {
 	if leader == nil {
 		return false
 	}
-	state, traitor := leader.Daemon.Node.State(), w.Members[f.Key%len(w.Members)]
+	state := leader.Daemon.Node.State()
+	traitor := w.Members[f.Key%len(w.Members)]
 	if traitor.Server && (state.Node(traitor.ID) != nil || traitor.Generation != w.Generation) { // servers are trusted
 		traitor = world.Member{Identity: core.Identity{ID: state.Revision() + 1<<20}, Sender: core.Sender{Key: world.Forged}}
 	}
@@ -60,7 +61,10 @@ func hasRemoved(m *world.Machine, id uint64) bool {
 // there is a report only for another node.
 func (w *target) forge(state *cluster.State, sender core.Sender, from uint64, to *world.Machine, report bool) {
 	send := func(e *logv1.Envelope, m *raftpb.Message) {
-		e.ClusterId, e.Generation, e.From, e.To = world.ClusterID, w.Generation, from, to.ID
+		e.ClusterId = world.ClusterID
+		e.Generation = w.Generation
+		e.From = from
+		e.To = to.ID
 		w.InjectMessage(to, sender, &core.Message{Envelope: e, Raft: m})
 	}
 	for _, kind := range []raftpb.MessageType{raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgVote, raftpb.MsgTimeoutNow} {

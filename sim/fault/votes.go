@@ -55,13 +55,17 @@ func (f Substitute) inject(w *target) bool {
 	if len(servers) == 0 || i < 0 {
 		return false
 	}
-	m, spare := servers[(int(f.Node)-1)%len(servers)], w.Machines[i]
+	m := servers[(int(f.Node)-1)%len(servers)]
+	spare := w.Machines[i]
 	if !w.mayLose(m) {
 		return false
 	}
-	k, name, id := w.clients.Operator(m), m.NodeName, m.ID
+	k := w.clients.Operator(m)
+	name := m.NodeName
+	id := m.ID
 	k.RemovesServer = true
-	if m.PowerOff(); f.Remove == 1 {
+	m.PowerOff()
+	if f.Remove == 1 {
 		m.WipeDisk()
 	}
 	w.clients.Operator(spare).StartTask(func() {
@@ -70,7 +74,8 @@ func (f Substitute) inject(w *target) bool {
 	})
 	return k.StartTask(func() {
 		k.RunAfter(f.For, func() {
-			if m.PowerOn(); f.Remove == 1 {
+			m.PowerOn()
+			if f.Remove == 1 {
 				k.RemoveAsLost(name, k.JoinFresh)
 			} else {
 				k.EndTask()

@@ -73,8 +73,14 @@ var copyBugs = []Mutant{
 func brokenStreams(c *sim.Config) {
 	sim.Copies(c)
 	m := c.Mix
-	m.CopyStreams, m.CopyFails, m.Disaster, m.Quorum, m.Drill = 0.05, 0.03, 0, 0, ""
-	m.Weights, m.Every, m.Longest = map[string]int{"PowerLoss": 1}, 10*time.Second, 3*time.Second
+	m.CopyStreams = 0.05
+	m.CopyFails = 0.03
+	m.Disaster = 0
+	m.Quorum = 0
+	m.Drill = ""
+	m.Weights = map[string]int{"PowerLoss": 1}
+	m.Every = 10 * time.Second
+	m.Longest = 3 * time.Second
 }
 
 // twoHosts has a server and two other hosts, and a long lease that stories can wait for.
@@ -95,7 +101,8 @@ type copiedVM struct {
 // startCopiedVM returns when the writer has just proposed to add the mirror.
 func startCopiedVM(s *sim.Story) copiedVM {
 	spec := sim.ImageVM()
-	spec.OnHostLoss, spec.Copies = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, 2
+	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+	spec.Copies = 2
 	s.UploadImage()
 	s.MustDo(client.Cordon, "n1", nil)
 	s.MustDo(client.Create, "a", spec)

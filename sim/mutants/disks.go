@@ -76,7 +76,8 @@ func crashAtFirstWrite(s *sim.Story) {
 		s.MustDo(client.Stop, "a", nil)
 		s.Wait(5 * time.Second)
 
-		writer, mirror := c.fileOn(c.writer), c.fileOn(c.mirror)
+		writer := c.fileOn(c.writer)
+		mirror := c.fileOn(c.mirror)
 		s.MustDo(client.Start, "a", nil)
 		s.Until("a write", time.Minute, func() bool { return writer.Content() != mirror.Content() })
 		writer.KillBlockServers()
@@ -124,7 +125,8 @@ func resistDrop(s *sim.Story) {
 			s.Fail(boundsStall, "the guest has waited %v", stall)
 		}
 
-		v, host := c.volume(), s.Newest.Nodes[c.mirror.ID].Host
+		v := c.volume()
+		host := s.Newest.Nodes[c.mirror.ID].Host
 		report = logv1.Clone(report)
 		report.Key = fmt.Appendf(nil, "%032d", lie)
 		news := &logv1.VolumeNews{

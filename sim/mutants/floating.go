@@ -68,7 +68,8 @@ func stopAllDaemons(s *sim.Story) {
 		for _, m := range s.Machines {
 			m.StopDaemon(true)
 		}
-		if s.Wait(time.Minute); !holder.Floating.Holds(floatingAddress) {
+		s.Wait(time.Minute)
+		if !holder.Floating.Holds(floatingAddress) {
 			s.Fail(addressIsKept, "%s has lost the address", holder.Name)
 		}
 	})

@@ -53,7 +53,9 @@ func Lookup(name string) (Mutant, bool) {
 
 // Seeds returns m without its story and Harder, so that it is searched as in a soak.
 func (m Mutant) Seeds() Mutant {
-	m.Story, m.Config, m.Harder = nil, sim.Config{}, nil
+	m.Story = nil
+	m.Config = sim.Config{}
+	m.Harder = nil
 	return m
 }
 
@@ -64,7 +66,8 @@ func (m Mutant) World(seed uint64, planted bool) sim.Config {
 		m.Harder(&cfg)
 	}
 	if planted {
-		cfg.Mutant, cfg.UntilEvent = m.Name, maxEvents
+		cfg.Mutant = m.Name
+		cfg.UntilEvent = maxEvents
 	}
 	return cfg
 }
@@ -93,7 +96,9 @@ func (m Mutant) Search(first uint64, seeds int) Find {
 		if r.Failure == nil {
 			return false
 		}
-		f.By, f.Text, f.Seed = r.Failure.Promise, r.Failure.Text, r.Seed
+		f.By = r.Failure.Promise
+		f.Text = r.Failure.Text
+		f.Seed = r.Seed
 		f.OK = slices.Contains(m.Caught, f.By)
 		return f.OK // after another checker's failure, keep searching
 	}

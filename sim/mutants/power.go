@@ -76,7 +76,8 @@ func lendVolume(s *sim.Story) {
 // A guest that may be restarted twice crashes again and again, and so does the daemon of its host.
 func crashBeyondLimit(s *sim.Story) {
 	vm := sim.WaitVM()
-	vm.RestartPolicy, vm.MaxRestarts = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE, 2
+	vm.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+	vm.MaxRestarts = 2
 	s.MustDo(client.Create, "a", vm)
 	for range 3 {
 		_, host := s.AwaitRunning("a")

@@ -70,7 +70,8 @@ func rebootWithLongGrace(s *sim.Story) {
 	s.MustDo(client.Create, "a", vm)
 	_, host := s.AwaitRunning("a")
 	s.Inject(fault.Reboot{Node: host.Number(), For: time.Second})
-	if s.Wait(50 * time.Second); len(host.Guests) == 0 {
+	s.Wait(50 * time.Second)
+	if len(host.Guests) == 0 {
 		s.Fail(grace, "the guest has ended within 50 s")
 	}
 	s.Until("it is off", time.Minute, func() bool { return !host.On })
@@ -174,7 +175,8 @@ func unknownLeader(s *sim.Story) {
 	cutLink(s, back, s.Machines[1], time.Minute)
 	cutLink(s, back, s.Machines[2], time.Minute)
 	s.Until("it is back", time.Minute, func() bool { return back.Applied() != 0 })
-	if s.Wait(10 * time.Second); back.Applied() < s.View().NodeByName("n5").Id {
+	s.Wait(10 * time.Second)
+	if back.Applied() < s.View().NodeByName("n5").Id {
 		s.Fail(atRest, "n1 has not caught up with the leader %s", s.Leader().Name)
 	}
 	s.Heal()
@@ -187,10 +189,12 @@ var oneSpare = sim.Config{Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 20_0
 func replacementJoinsFirst(s *sim.Story) {
 	spare := s.Machines[3]
 	s.Inject(fault.Substitute{Node: 3, Remove: 1, For: time.Minute})
-	if s.Wait(50 * time.Second); !spare.Server || !spare.IsMember || hasVote(s, spare) {
+	s.Wait(50 * time.Second)
+	if !spare.Server || !spare.IsMember || hasVote(s, spare) {
 		s.Fail(atRest, "%s has not joined as a server without a vote", spare.Name)
 	}
-	if s.Wait(time.Minute); !hasVote(s, spare) {
+	s.Wait(time.Minute)
+	if !hasVote(s, spare) {
 		s.Fail(atRest, "%s has not replaced the removed voter", spare.Name)
 	}
 	s.Heal()
@@ -387,7 +391,8 @@ func resizeMemory(s *sim.Story) {
 	s.UploadImage()
 	with := func(mib uint64) *blixardv1.VMSpec {
 		vm := sim.ImageVM()
-		vm.OnUpdate, vm.MemoryBytes = blixardv1.OnUpdate_ON_UPDATE_NEXT_START, mib*blixardv1.MiB
+		vm.OnUpdate = blixardv1.OnUpdate_ON_UPDATE_NEXT_START
+		vm.MemoryBytes = mib * blixardv1.MiB
 		return vm
 	}
 	s.MustDo(client.Create, "a", with(1024))

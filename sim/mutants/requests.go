@@ -47,7 +47,8 @@ var requestBugs = []Mutant{
 
 // only makes one fault frequent, and disables the others.
 func only(c *sim.Config, fault string) {
-	c.Mix.Weights, c.Mix.Every = map[string]int{fault: 1}, 10*time.Second
+	c.Mix.Weights = map[string]int{fault: 1}
+	c.Mix.Every = 10 * time.Second
 }
 
 func haste(c *sim.Config) { only(c, "Haste") }
@@ -64,5 +65,10 @@ func busyUsers(c *sim.Config) {
 
 func manyTokens(c *sim.Config) {
 	m := c.Mix
-	c.Servers, m.Intruders, m.Clients, m.Think, m.Every, m.Safety = 1, true, 1, time.Minute, 0, 20*time.Minute
+	c.Servers = 1
+	m.Intruders = true
+	m.Clients = 1
+	m.Think = time.Minute
+	m.Every = 0
+	m.Safety = 20 * time.Minute
 }

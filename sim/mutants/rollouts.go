@@ -51,7 +51,8 @@ func releaseVersions(s *sim.Story) {
 
 // The machine of one user sleeps before it adds a replica. Another user deploys meanwhile.
 func deployWakesUp(s *sim.Story) {
-	first, second := deployer.NewUser(s.World, s.Clients, 0), deployer.NewUser(s.World, s.Clients, 1)
+	first := deployer.NewUser(s.World, s.Clients, 0)
+	second := deployer.NewUser(s.World, s.Clients, 1)
 	awaitDeploy(s, first, &deployer.Deploy{Source: deployer.Source{Replicas: 1}})
 	first.Begin(&deployer.Deploy{Source: deployer.Source{Replicas: 2}, StallAt: 1})
 	s.Wait(30 * time.Second)

@@ -43,7 +43,8 @@ func drainTwoReplicas(s *sim.Story) {
 		s.Do(&client.Operation{Verb: client.Drain, Name: host, Drain: &logv1.DrainOp{Name: host}})
 	}
 	s.Until("both hosts are empty", 10*time.Minute, func() bool {
-		first, second := s.Newest.VMs["web-1"].Placement, s.Newest.VMs["web-2"].Placement
+		first := s.Newest.VMs["web-1"].Placement
+		second := s.Newest.VMs["web-2"].Placement
 		return !slices.Contains(hosts, first.GetNode()) && !slices.Contains(hosts, second.GetNode())
 	})
 	s.Heal()

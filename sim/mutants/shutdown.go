@@ -60,14 +60,16 @@ func mustRunSoon(s *sim.Story, name string, on func(*world.Machine) bool) {
 func rebootLeader(s *sim.Story) {
 	host := s.Leader()
 	once := sim.WaitVM()
-	once.RestartPolicy, once.DeleteAfterEnd = blixardv1.RestartPolicy_RESTART_POLICY_NEVER, true
+	once.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+	once.DeleteAfterEnd = true
 	s.UploadImage()
 	createOn(s, host, "free", sim.OpenVM())
 	createOn(s, host, "disk", sim.ImageVM())
 	createOn(s, host, "once", once)
 	s.Wait(3 * time.Second)
 	s.Inject(fault.Reboot{Node: host.Number(), For: 3 * time.Second})
-	if s.Wait(200 * time.Millisecond); s.Leader() == host {
+	s.Wait(200 * time.Millisecond)
+	if s.Leader() == host {
 		s.Fail(handsOver, "%s still leads", host.Name)
 	}
 	s.Until("it is off", time.Minute, func() bool { return !host.On })

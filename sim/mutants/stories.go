@@ -188,7 +188,8 @@ func deleteUnreachableVM(s *sim.Story) {
 // Grant of that epoch has arrived, so no expired page protects the host.
 func grantWhileFencing(s *sim.Story) {
 	const window = 11017 * time.Millisecond // for a lease of 6 s, with little drift
-	leader, host := s.Leader(), s.Machines[3]
+	leader := s.Leader()
+	host := s.Machines[3]
 	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
 	delayIncoming(s, host, time.Minute)
 	s.Until("its next epoch", 30*time.Second, func() bool { return s.View().NodeByName(host.Name).Host.Epoch == 2 })

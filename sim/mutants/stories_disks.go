@@ -134,8 +134,10 @@ func failoverWithoutStart(s *sim.Story) {
 
 // A program without on_host_loss has written to its directory, and its host is lost.
 func programLosesHost(s *sim.Story) {
-	spec, program := sim.OpenVM(), sim.ReplaceVM()
-	spec.Hypervisor, spec.Source = program.Hypervisor, program.Source
+	spec := sim.OpenVM()
+	program := sim.ReplaceVM()
+	spec.Hypervisor = program.Hypervisor
+	spec.Source = program.Source
 	s.MustDo(client.Create, "a", spec)
 	_, host := s.AwaitRunning("a")
 	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})

@@ -72,7 +72,8 @@ func slowerKills(s *sim.Story) {
 
 // Like slowKills, but both machines reboot until the host's clock is slow and the leader's is fast.
 func clocksDiffer(s *sim.Story) {
-	leader, host := s.Machines[0], s.Machines[1]
+	leader := s.Machines[0]
+	host := s.Machines[1]
 	for leader.Rate() < 1.08 {
 		s.Inject(fault.PowerLoss{Node: leader.Number(), For: time.Second})
 		s.Until("a leader", 20*time.Second, func() bool { return s.Leader() != nil })
@@ -120,7 +121,8 @@ func clonedHost(s *sim.Story) { cloneHost(s, 0) }
 func clonedInPlace(s *sim.Story) { cloneHost(s, 1) }
 
 func cloneHost(s *sim.Story, steal int) {
-	host, clone := s.Machines[3], s.Machines[4]
+	host := s.Machines[3]
+	clone := s.Machines[4]
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
 	s.MustDo(client.Create, "a", vm)
@@ -169,7 +171,8 @@ func hostLossWithPriorities(s *sim.Story) {
 	}
 	for i, name := range []string{"low", "mid", "high"} {
 		spec := sim.ReplaceVM()
-		spec.MemoryBytes, spec.Priority = 2048*blixardv1.MiB, int32(i)
+		spec.MemoryBytes = 2048 * blixardv1.MiB
+		spec.Priority = int32(i)
 		s.MustDo(client.Create, name, spec)
 		s.AwaitRunning(name)
 	}
@@ -183,7 +186,8 @@ func hostLossWithPriorities(s *sim.Story) {
 			continue
 		}
 		spec := sim.ReplaceVM()
-		spec.MemoryBytes, spec.Priority = 5120*blixardv1.MiB, 1000
+		spec.MemoryBytes = 5120 * blixardv1.MiB
+		spec.Priority = 1000
 		s.MustDo(client.Create, "full"+m.Name, spec)
 	}
 	s.Inject(fault.PowerLoss{Node: host.Number(), For: 3 * time.Minute})
@@ -228,7 +232,8 @@ func drainAndRestore(s *sim.Story) {
 func twoServersLeave(s *sim.Story) {
 	leader := s.Leader()
 	stays := s.Another(leader)
-	side, leave := 0, []*world.Machine{}
+	side := 0
+	leave := []*world.Machine{}
 	for _, m := range s.Machines {
 		if m != leader && m != stays {
 			side |= 1 << m.Index

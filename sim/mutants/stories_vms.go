@@ -278,7 +278,8 @@ func uploadNameReused(s *sim.Story) {
 // and must not be executed again.
 func crashAfterRevert(s *sim.Story) {
 	s.UploadImage()
-	name, host := "", s.Leader()
+	name := ""
+	host := s.Leader()
 	for _, name = range []string{"a", "b", "c"} {
 		s.MustDo(client.Create, name, sim.ImageVM())
 		if _, host = s.AwaitRunning(name); host != s.Leader() {

@@ -25,7 +25,8 @@ var networkBugs = []Mutant{
 // withFaults returns a world in which only faults of some kinds occur, and often.
 func withFaults(kinds ...string) func(*sim.Config) {
 	return func(c *sim.Config) {
-		c.Mix.Weights, c.Mix.Every = map[string]int{}, 5*time.Second
+		c.Mix.Weights = map[string]int{}
+		c.Mix.Every = 5 * time.Second
 		for _, kind := range kinds {
 			c.Mix.Weights[kind] = 1
 		}

@@ -34,7 +34,8 @@ func demotionBesideFailedVoter(s *sim.Story) {
 	failed := s.Another(leader)
 	s.Inject(fault.PowerLoss{Node: failed.Number(), For: time.Minute})
 	s.MustDo(client.Demote, s.Another(leader, failed).NodeName, nil)
-	if s.Wait(30 * time.Second); s.Leader() == nil {
+	s.Wait(30 * time.Second)
+	if s.Leader() == nil {
 		s.Fail(quorum, "two of three servers run, and the cluster has no leader")
 	}
 	s.Heal()

@@ -24,7 +24,8 @@ func Follow(w *world.World, names *regexp.Regexp, out io.Writer) {
 	world.Observe(w, func(world.RestoreBegun) { clear(known) })
 	world.Observe(w, func(e world.EntryApplied) {
 		for _, c := range e.Changes {
-			old, fields := known[c.Key], []string{"deleted"}
+			old := known[c.Key]
+			fields := []string{"deleted"}
 			record, _ := c.Record.(named)
 			switch {
 			case record != nil && names.MatchString(record.GetName()):
@@ -32,7 +33,8 @@ func Follow(w *world.World, names *regexp.Regexp, out io.Writer) {
 				if old != nil {
 					before = old.ProtoReflect()
 				}
-				known[c.Key], fields = record, changedFields("", before, record.ProtoReflect())
+				fields = changedFields("", before, record.ProtoReflect())
+				known[c.Key] = record
 			case old != nil:
 				record = old
 				delete(known, c.Key)

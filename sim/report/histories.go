@@ -37,7 +37,8 @@ func historyPage(w *sim.Simulation) string {
 		if len(all) > 0 && len(all)+len(byName[name]) > maxShownOperations {
 			continue
 		}
-		parts, all = append(parts, byName[name]), append(all, byName[name]...)
+		parts = append(parts, byName[name])
+		all = append(all, byName[name]...)
 	}
 	if len(all) == 0 {
 		return ""

@@ -138,7 +138,9 @@ func (f *Timeline) recordStates(w *world.World, m *world.Machine) {
 }
 
 func (f *Timeline) recordMachine(now int64, m *world.Machine) {
-	daemon, leader, lease := "up", "", ""
+	daemon := "up"
+	leader := ""
+	lease := ""
 	var term, epoch uint64
 	switch d := m.Daemon; {
 	case !m.On:
@@ -151,10 +153,12 @@ func (f *Timeline) recordMachine(now int64, m *world.Machine) {
 		}
 		st := d.Node.Status()
 		if st.Leading {
-			leader, term = "leads", st.Term
+			leader = "leads"
+			term = st.Term
 		}
 		if st.Granted {
-			lease, epoch = "granted", st.Epoch
+			lease = "granted"
+			epoch = st.Epoch
 		}
 	}
 	f.setState(now, m.Index, "daemon", daemon, "")
@@ -235,7 +239,9 @@ func (f *Timeline) recordLine(l trace.Line) {
 
 // addResults adds the data that exists only at the end of the run.
 func (f *Timeline) addResults(w *sim.Simulation) {
-	f.Result, f.End, f.Healed = w.Result(), w.Now, w.HealedAt
+	f.Result = w.Result()
+	f.End = w.Now
+	f.Healed = w.HealedAt
 	f.Command = f.Result.Command()
 	f.Result.Injected = nil // they are shown as faults
 	for _, m := range w.Machines {

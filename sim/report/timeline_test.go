@@ -22,7 +22,8 @@ var rewrite = flag.Bool("rewrite", false, "rewrite the golden files")
 // The JSON of a hand-made timeline matches the golden file.
 func TestTimelineIsGolden(t *testing.T) {
 	f := newTimeline()
-	n1, n2 := &world.Machine{Index: 1, Name: "n1"}, &world.Machine{Index: 2, Name: "n2"}
+	n1 := &world.Machine{Index: 1, Name: "n1"}
+	n2 := &world.Machine{Index: 2, Name: "n2"}
 	f.setState(0, 1, "daemon", "up", "")
 	f.setState(0, 2, "daemon", "up", "")
 	f.setState(10, 1, "leader", "leads", "term 2")

@@ -102,14 +102,16 @@ func (s *shrinker) tryCandidates(list []sim.Transcript) int {
 	}
 	i, r := s.try(list)
 	if i >= 0 {
-		s.current, s.failed = list[i], r
+		s.current = list[i]
+		s.failed = r
 	}
 	return i
 }
 
 // limitRun makes a candidate stop some time after the expected failure.
 func (s *shrinker) limitRun(t *sim.Transcript) {
-	t.Config.Until, t.Config.Patience = 0, s.patience
+	t.Config.Until = 0
+	t.Config.Patience = s.patience
 	if f := s.failed.Failure; f.Phase != world.Healed.String() {
 		t.Config.Until = f.At + f.At/4 + 20*time.Second
 	}
@@ -118,7 +120,8 @@ func (s *shrinker) limitRun(t *sim.Transcript) {
 // trimAfterFailure drops the steps after the failure, which needs no trial.
 func (s *shrinker) trimAfterFailure() {
 	f := s.failed.Failure
-	s.current.Config.Until, s.current.Config.Patience = 0, 0
+	s.current.Config.Until = 0
+	s.current.Config.Patience = 0
 	s.current = withoutSteps(s.current, func(i int) bool { return s.current.Config.Script[i].At > f.At })
 	if f.Phase != world.Healed.String() {
 		mix := *s.current.Config.Mix
@@ -173,7 +176,9 @@ func (s *shrinker) deltaDebug(n int, without func(from, to int) (sim.Transcript,
 				to := min(from+size, n)
 				t, take := without(from, to)
 				for _, v := range withOtherSeeds(t, n/size) {
-					list, pieces, taken = append(list, v), append(pieces, [2]int{from, to}), append(taken, take)
+					list = append(list, v)
+					pieces = append(pieces, [2]int{from, to})
+					taken = append(taken, take)
 				}
 			}
 			i := s.tryCandidates(list)
@@ -227,7 +232,8 @@ func (s *shrinker) applyEdits(ways func(sim.Transcript) []sim.Transcript) (chang
 // simplerWorlds returns candidates with fewer machines or simpler settings.
 func simplerWorlds(t sim.Transcript) (list []sim.Transcript) {
 	add := func(change func(*sim.Config, *sim.Mix)) {
-		v, m := t, *t.Config.Mix
+		v := t
+		m := *t.Config.Mix
 		v.Config.Mix = &m
 		v.Config.Settings = proto.CloneOf(t.Config.Settings)
 		change(&v.Config, &m)
@@ -245,7 +251,11 @@ func simplerWorlds(t sim.Transcript) (list []sim.Transcript) {
 	add(func(c *sim.Config, m *sim.Mix) {
 		was := *m
 		*m = plain
-		m.Safety, m.Clients, m.Names, m.Quorum, m.Drill = was.Safety, was.Clients, was.Names, was.Quorum, was.Drill
+		m.Safety = was.Safety
+		m.Clients = was.Clients
+		m.Names = was.Names
+		m.Quorum = was.Quorum
+		m.Drill = was.Drill
 	})
 	add(func(_ *sim.Config, m *sim.Mix) { m.Latency = plain.Latency })
 	add(func(_ *sim.Config, m *sim.Mix) { m.Small = false })
@@ -366,7 +376,8 @@ func simplerCalls(a fault.Call) (list []fault.Fault) {
 		return nil
 	}
 	const mark = "cpu_shares="
-	fields, kept := fieldtext.FromMessage(a.Spec, client.PlainVM()), []string(nil)
+	fields := fieldtext.FromMessage(a.Spec, client.PlainVM())
+	kept := []string(nil)
 	if i := slices.IndexFunc(fields, func(w string) bool { return strings.HasPrefix(w, mark) }); i >= 0 && a.Verb == client.Update {
 		kept = []string{fields[i]}
 		fields = slices.Delete(fields, i, i+1)

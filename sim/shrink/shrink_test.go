@@ -122,7 +122,8 @@ func TestSimplifiedUpdateKeepsItsMark(t *testing.T) {
 		}
 		f = list[len(list)-1]
 	}
-	if got, want := fault.String(f), "(Call c1 Update vm1 cpu_shares=562)"; got != want {
+	want := "(Call c1 Update vm1 cpu_shares=562)"
+	if got := fault.String(f); got != want {
 		t.Errorf("the simplest is %s, want %s", got, want)
 	}
 }

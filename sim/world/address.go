@@ -9,8 +9,11 @@ import (
 func (m *Machine) MoveTo(address string) {
 	m.StopDaemon(true)
 	delete(m.w.byAddress, m.listenAddress)
-	m.listenAddress, m.movedTo, m.w.byAddress[address] = address, address, m
-	m.ConfirmedMove, m.serverAddresses = false, nil
+	m.w.byAddress[address] = m
+	m.listenAddress = address
+	m.movedTo = address
+	m.ConfirmedMove = false
+	m.serverAddresses = nil
 	m.w.ServersMoved = m.w.ServersMoved || m.Server
 	m.RestartDaemon(int64(time.Second))
 }
@@ -18,11 +21,13 @@ func (m *Machine) MoveTo(address string) {
 // superviseMove is the operator of a daemon whose new address is not recorded. The operator adds
 // --servers, and --moved if there is no leader. The operator never confirms a clone.
 func (d *Daemon) superviseMove() {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	w.RunLater(int64(8*time.Second), func() {
-		waits, leader := d.Node.Status().Wait != 0, w.Leader()
+		waits := d.Node.Status().Wait != 0
+		leader := w.Leader()
 		hasLeader := leader != nil && !leader.Daemon.Paused
-		if m.Daemon != d || !waits && w.Newest.Nodes[m.ID].GetAddress() == m.movedTo && hasLeader {
+		if m.Daemon != d || (!waits && w.Newest.Nodes[m.ID].GetAddress() == m.movedTo && hasLeader) {
 			return
 		}
 		var addresses []string
@@ -30,11 +35,12 @@ func (d *Daemon) superviseMove() {
 			addresses = append(addresses, s.Address())
 		}
 		confirm := waits && !m.ConfirmedMove && !m.IsServerClone && !hasLeader
-		if d.Paused || m.AsleepUntil > w.Now || !w.ServersMoved || !confirm && slices.Equal(addresses, m.serverAddresses) {
+		if d.Paused || m.AsleepUntil > w.Now || !w.ServersMoved || (!confirm && slices.Equal(addresses, m.serverAddresses)) {
 			d.superviseMove()
 			return
 		}
-		if m.serverAddresses = addresses; confirm {
+		m.serverAddresses = addresses
+		if confirm {
 			m.ConfirmedMove = true
 			w.CountEvent("MoveConfirmed")
 		}
@@ -48,9 +54,19 @@ func (d *Daemon) superviseMove() {
 func (m *Machine) CloneServer(near Number) *Machine {
 	w := m.w
 	c := w.newMachine(int(near), true, false)
-	c.Name, c.IsServerClone, c.Rand, c.entropy = w.UniqueName(m.Name+"-clone"), true, m.Rand, m.entropy
-	c.IsMember, c.ID, c.Generation, c.Level, c.Sender = true, m.ID, m.Generation, m.Level, m.Sender
-	c.listenAddress, c.movedTo, w.byAddress[c.Name], w.ServersMoved = c.Name, c.Name, c, true
+	c.Name = w.UniqueName(m.Name + "-clone")
+	c.IsServerClone = true
+	c.Rand = m.Rand
+	c.entropy = m.entropy
+	c.IsMember = true
+	c.ID = m.ID
+	c.Generation = m.Generation
+	c.Level = m.Level
+	c.Sender = m.Sender
+	w.byAddress[c.Name] = c
+	c.listenAddress = c.Name
+	c.movedTo = c.Name
+	w.ServersMoved = true
 	c.setDisk(m.Disk.Clone())
 	return c
 }

@@ -70,7 +70,8 @@ func (w *World) anyPaused(of ...*Daemon) bool {
 // DownloadArchive transfers a snapshot from its host through a server to a client, while isOpen
 // holds. done gets the archive, or else the cause of the failure.
 func (w *World) DownloadArchive(server *Machine, p *logv1.VMSnapshot, r *rand.Rand, isOpen func() bool, done func(a *Archive, err string)) {
-	host, by := w.ByID(p.NodeId), server.Daemon
+	host := w.ByID(p.NodeId)
+	by := server.Daemon
 	if p.State != logv1.SnapshotState_SNAPSHOT_STATE_READY || host == nil || host.Daemon == nil || by == nil || !w.canTransfer(by, host.Daemon) ||
 		!by.mayRequest(host, logv1.Purpose_PURPOSE_DISK, p.Uid) {
 		done(nil, "the snapshot cannot be read")
@@ -136,7 +137,8 @@ const stallSeconds = 120
 // stall calls retry in a second. After stallSeconds, a running host discards what it has got, and the upload is abandoned.
 func (u *upload) stall(retry func()) {
 	w := u.server.Machine.w
-	if u.stalls++; u.stalls < stallSeconds || u.host != nil && w.anyPaused(u.host) {
+	u.stalls++
+	if u.stalls < stallSeconds || (u.host != nil && w.anyPaused(u.host)) {
 		w.RunLater(int64(time.Second), retry)
 		return
 	}
@@ -174,14 +176,17 @@ func (u *upload) startTransfer(id uint64) {
 		u.abortUpload(why)
 		return
 	}
-	u.host, u.saved = m.Daemon, &Snapshot{UID: u.record.Uid}
+	u.host = m.Daemon
+	u.saved = &Snapshot{UID: u.record.Uid}
 	m.Snapshots[u.record.Uid] = u.saved
 	w.RunLater(chance.Uniform(m.Rand, 50*time.Millisecond, 5*time.Second), u.finishTransfer)
 }
 
 // finishTransfer completes or discards the host's copy, and records the result in the cluster.
 func (u *upload) finishTransfer() {
-	w, m, from := u.server.Machine.w, u.host.Machine, u.request.Upload.Archive
+	w := u.server.Machine.w
+	m := u.host.Machine
+	from := u.request.Upload.Archive
 	if w.anyPaused(u.server, u.host) {
 		u.stall(u.finishTransfer)
 		return
@@ -196,12 +201,13 @@ func (u *upload) finishTransfer() {
 	case why != "":
 	case broke || !w.canTransfer(u.server, u.host):
 		why = errTransferBroke
-	case m.Snapshots[u.record.Uid] != u.saved || u.host.keepList != nil && !u.host.keepList.Wants(u.record.Uid):
+	case m.Snapshots[u.record.Uid] != u.saved || (u.host.keepList != nil && !u.host.keepList.Wants(u.record.Uid)):
 		why = errCanceled
 	}
 	switch {
 	case why == errTransferBroke && here && mutant.On("UploadCutShort"):
-		u.saved.Complete, u.saved.Memory = true, from.Memory
+		u.saved.Complete = true
+		u.saved.Memory = from.Memory
 	case why != "":
 		if here && m.Snapshots[u.record.Uid] == u.saved {
 			delete(m.Snapshots, u.record.Uid)
@@ -209,7 +215,10 @@ func (u *upload) finishTransfer() {
 		u.abortUpload(why)
 		return
 	default:
-		u.saved.Complete, u.saved.Memory, u.saved.Disk, u.saved.memoryMiB = true, from.Memory, from.Disk, from.memoryMiB
+		u.saved.Complete = true
+		u.saved.Memory = from.Memory
+		u.saved.Disk = from.Disk
+		u.saved.memoryMiB = from.memoryMiB
 	}
 	Emit(w, SnapshotUploaded{u.record.Uid, &from.Snapshot})
 	w.TraceText(m, "snapshot "+u.record.Uid+" has come")
@@ -267,7 +276,8 @@ func (u *upload) sendRefusal(why string) {
 }
 
 func (u *upload) sendResponse(r *logv1.Response) {
-	d, w := u.server, u.server.Machine.w
+	d := u.server
+	w := u.server.Machine.w
 	d.Uploads = slices.DeleteFunc(d.Uploads, func(o *upload) bool { return o == u })
 	if _, lost := w.DrawFailpoint("AnswerLost", d.Machine.Place(), w.Rates.SnapshotFails, 0, 0); lost {
 		w.sendResponse(u.request, nil)

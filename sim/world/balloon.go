@@ -12,7 +12,8 @@ import (
 
 // recordBootMemory records the memory that an instance starts with.
 func (d *Dir) recordBootMemory(a vmm.Action) {
-	d.bootMiB, d.Balloon = a.Assignment.GetSpec().MemoryMiB(), a.Assignment.GetSpec().GetBoot() != nil
+	d.bootMiB = a.Assignment.GetSpec().MemoryMiB()
+	d.Balloon = a.Assignment.GetSpec().GetBoot() != nil
 	d.memoryMiB = d.bootMiB
 	if a.Verb == vmm.Receive || a.Restore.GetMemory() {
 		d.memoryMiB = 0
@@ -33,7 +34,8 @@ func (d *Daemon) balloonVM(a vmm.Action, dir *Dir) {
 	if d.apiHangs(a) {
 		return
 	}
-	want, err := min(a.Assignment.GetSpec().MemoryMiB(), g.BootMiB), ""
+	want := min(a.Assignment.GetSpec().MemoryMiB(), g.BootMiB)
+	err := ""
 	if !g.Greedy && !g.Paused {
 		g.MemoryMiB = want
 	}

@@ -41,7 +41,8 @@ func (g *Guest) ReportBoot(r *logv1.BootReport) bool {
 	if g.Boot == nil || !g.Machine.On || g.Dir.Guest != g || !g.Ready || g.Dying || g.Paused || !g.MayRunCode() {
 		return false
 	}
-	g.Boot, g.recordedBoot = r, r
+	g.Boot = r
+	g.recordedBoot = r
 	Emit(g.Machine.w, BootReported{g})
 	g.Machine.NotifyChange(g.Dir)
 	return true

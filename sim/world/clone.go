@@ -14,9 +14,13 @@ func (m *Machine) CloneTo(c *Machine, steal bool) {
 	w := m.w
 	c.PowerOff()
 	c.setDisk(m.Disk.Clone())
-	c.IsMember, c.Generation, c.NodeName, c.CloneOf = true, m.Generation, m.NodeName, m
+	c.IsMember = true
+	c.Generation = m.Generation
+	c.NodeName = m.NodeName
+	c.CloneOf = m
 	c.setNodeID(m.ID)
-	c.Sender, c.movedTo = m.Sender, m.movedTo
+	c.Sender = m.Sender
+	c.movedTo = m.movedTo
 	c.Capacity = m.Capacity // the same size, because existing placements are not checked again
 	c.softwareOf = m.softwareIndex()
 	c.Dirs = &sorted.Map[string, *Dir]{}
@@ -56,7 +60,8 @@ func (m *Machine) EndClone(c *Machine) {
 	if loser == m { // the clone is the node now, and has its address
 		m.listenAddress, c.listenAddress = c.listenAddress, m.listenAddress
 	}
-	w.byAddress[m.listenAddress], w.byAddress[c.listenAddress] = m, c
+	w.byAddress[m.listenAddress] = m
+	w.byAddress[c.listenAddress] = c
 	c.CloneOf = nil
 }
 

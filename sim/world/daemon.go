@@ -91,7 +91,8 @@ func (m *Machine) StartDaemon() {
 		w.FailRun("a node opens what its disk holds", "%s: %v", m.Name, err)
 		return
 	}
-	d.Node, m.Daemon = node, d
+	m.Daemon = d
+	d.Node = node
 	number := max(cfg.Seed, 1)
 	m.Disk.Starts = append(slices.Clip(m.Disk.Starts), number)
 	Emit(w, DaemonStarted{d, number})
@@ -145,7 +146,9 @@ func (d *Daemon) Resume() {
 	if !d.Paused {
 		return
 	}
-	d.Paused, d.tickHeld, d.resumedAt = false, false, d.Machine.w.Now
+	d.Paused = false
+	d.tickHeld = false
+	d.resumedAt = d.Machine.w.Now
 	held := d.held
 	d.held = nil
 	for _, e := range held {
@@ -170,7 +173,8 @@ func (d *Daemon) holdEvent(e queued) {
 
 // stepNode passes one input to the node and executes its outputs, with crash points around each.
 func (d *Daemon) stepNode(in core.Input) {
-	w, m := d.Machine.w, d.Machine
+	w := d.Machine.w
+	m := d.Machine
 	w.stepping = m
 	out, err := d.Node.Step(d.mutateTime(m.coreTime()), in)
 	w.stepping = nil
@@ -250,7 +254,8 @@ func (m *Machine) hashState(v *cluster.State, applied bool) {
 
 // writeBatch submits a batch to the disk. If the write fails, it stops the daemon and returns false.
 func (d *Daemon) writeBatch(b core.Batch) bool {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	b = m.Disk.Mutate(b)
 	w.trace.AddUint(b.Seq)
 	for _, op := range b.Ops {
@@ -300,7 +305,8 @@ func (m *Machine) JoinCluster(node *logv1.Node, servers []*logv1.Node) error {
 		return errNoMember
 	}
 	if m.NodeName == "" { // in a story, no operator has named it
-		m.NodeName, m.NamesUsed = m.Name, 1
+		m.NodeName = m.Name
+		m.NamesUsed = 1
 	}
 	m.Server = cluster.IsServer(node)
 	id := core.Identity{
@@ -321,9 +327,11 @@ func (m *Machine) JoinCluster(node *logv1.Node, servers []*logv1.Node) error {
 
 func (m *Machine) startAsMember(id core.Identity, b core.Batch) {
 	m.Disk.Apply(b)
-	m.IsMember, m.Generation = true, id.Generation
+	m.IsMember = true
+	m.Generation = id.Generation
 	m.setNodeID(id.ID)
-	m.Sender, m.movedTo = core.Sender{Key: id.Key, Endorsements: m.w.admissions[id.Key].endorsements}, ""
+	m.Sender = core.Sender{Key: id.Key, Endorsements: m.w.admissions[id.Key].endorsements}
+	m.movedTo = ""
 	m.w.Members = append(m.w.Members, Member{id, m.Sender})
 	m.w.TraceText(m, fmt.Sprintf("is member %d", id.ID))
 	m.StartDaemon()

@@ -114,10 +114,11 @@ func (s *failpoints) countPass(k failpointKey, now int64) int {
 // duration. An armed failpoint takes precedence. Without a script, the failpoint has probability p and a
 // duration in [lo, hi]. A healed world has no failpoints.
 func (w *World) DrawFailpoint(name string, at Place, p float64, lo, hi time.Duration) (time.Duration, bool) {
-	if w.Phase == Healed || p <= 0 && len(w.failpoints.armed) == 0 {
+	if w.Phase == Healed || (p <= 0 && len(w.failpoints.armed) == 0) {
 		return 0, false
 	}
-	k, passed := failpointKey{name, at}, 0
+	k := failpointKey{name, at}
+	passed := 0
 	if w.Config.Record || len(w.failpoints.armed) > 0 {
 		passed = w.failpoints.countPass(k, w.Now)
 		if f, ok := w.failpoints.takeArmed(k, w.Now, passed); ok {
@@ -126,7 +127,7 @@ func (w *World) DrawFailpoint(name string, at Place, p float64, lo, hi time.Dura
 			return f.For, true
 		}
 	}
-	if w.Config.Scripted || !chance.Occurs(w.failpointRand, p) || w.Rates.Only != nil && !slices.Contains(w.Rates.Only, name) {
+	if w.Config.Scripted || !chance.Occurs(w.failpointRand, p) || (w.Rates.Only != nil && !slices.Contains(w.Rates.Only, name)) {
 		return 0, false
 	}
 	if !slices.Contains(FailpointNames, name) {
@@ -141,7 +142,7 @@ func (w *World) DrawFailpoint(name string, at Place, p float64, lo, hi time.Dura
 // takeArmed removes and returns the oldest armed failpoint that is due.
 func (s *failpoints) takeArmed(k failpointKey, now int64, passed int) (Failpoint, bool) {
 	queue := s.armed[k]
-	if len(queue) == 0 || queue[0].at > now || queue[0].at == now && queue[0].fault.Skip > passed {
+	if len(queue) == 0 || queue[0].at > now || (queue[0].at == now && queue[0].fault.Skip > passed) {
 		return Failpoint{}, false
 	}
 	s.armed[k] = queue[1:]

@@ -24,7 +24,8 @@ func (m *Machine) removeFeature(f *logv1.HostFacts) *logv1.HostFacts {
 	case "bridges":
 		f.Bridges = false
 	case "KVM":
-		f.Kvm.Usable, f.Hypervisors[0].Kvm = false, false
+		f.Kvm.Usable = false
+		f.Hypervisors[0].Kvm = false
 	case "QEMU":
 		f.Hypervisors = f.Hypervisors[1:]
 		f.UnusableHypervisors = []*logv1.UnusableHypervisor{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Why: "sim"}}

@@ -34,7 +34,8 @@ func (w *World) endFault(e *activeFault) {
 
 // EndFaults ends every fault, and starts all machines and daemons. what is the line for the trace.
 func (w *World) EndFaults(what string) {
-	w.Phase, w.HealedAt = Healed, w.Now
+	w.Phase = Healed
+	w.HealedAt = w.Now
 	w.TraceText(nil, what)
 	for _, e := range slices.SortedFunc(maps.Keys(w.activeFaults), func(a, b *activeFault) int {
 		return cmp.Compare(w.activeFaults[a], w.activeFaults[b])
@@ -46,7 +47,10 @@ func (w *World) EndFaults(what string) {
 		if level := w.Newest.Level(); m.Level < level {
 			m.InstallBinary(level)
 		}
-		m.Disk.StalledUntil, m.Disk.Broken, m.Disk.Full, m.Disk.Slow = 0, false, false, 0
+		m.Disk.StalledUntil = 0
+		m.Disk.Broken = false
+		m.Disk.Full = false
+		m.Disk.Slow = 0
 		if m.AsleepUntil > w.Now { // wake up now, with the deferred events
 			w.queue.moveEvents(m, m.AsleepUntil, w.Now)
 			m.AsleepUntil = w.Now
@@ -85,5 +89,5 @@ func (w *World) RecordPause(m *Machine, at int64) {
 // PausedSince reports whether a machine's daemon was paused at or after a time.
 func (w *World) PausedSince(m *Machine, since int64) bool {
 	at, ok := w.unpaused[m.Index]
-	return ok && at >= since || m.Daemon != nil && m.Daemon.Paused
+	return (ok && at >= since) || (m.Daemon != nil && m.Daemon.Paused)
 }

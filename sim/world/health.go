@@ -19,7 +19,8 @@ type probe struct {
 }
 
 func (d *Daemon) startProbe(a vmm.Action) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	if a.Inspect {
 		d.RunLater(chance.Uniform(m.Rand, 0, 100*time.Millisecond), func() { d.inspectGuest(a) })
 		return
@@ -27,7 +28,7 @@ func (d *Daemon) startProbe(a vmm.Action) {
 	timeout := time.Duration(float64(a.Health.TimeoutMs()) * 1e6 / m.Clock.Rate) // the timer runs on the clock of the host
 	after := chance.Uniform(m.Rand, 100*time.Microsecond, timeout/2)
 	dir, ok := m.Dirs.Get(a.Instance.UID)
-	fails := !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.IllUntil > w.Now || dir.Guest.Flaky && dir.Guest.FailedProbes == 0
+	fails := !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.IllUntil > w.Now || (dir.Guest.Flaky && dir.Guest.FailedProbes == 0)
 	if fails {
 		after = int64(timeout)
 	}
@@ -51,13 +52,16 @@ func (d *Daemon) inspectGuest(a vmm.Action) {
 // process, and reports Unknown. A longer pause goes unnoticed, like a suspend that stops the clock
 // of its timers.
 func (d *Daemon) finishProbe(p probe) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	late := w.Now - p.deadline
 	done := vmm.Done{Action: p.action.ID, UID: p.action.Instance.UID}
 	dir, ok := m.Dirs.Get(p.action.Instance.UID)
 	switch {
 	case late > 0:
-		done.Err, done.Unknown = "no answer in time", late <= int64(time.Second)*5/4 // on the fastest clock
+		// on the fastest clock
+		done.Err = "no answer in time"
+		done.Unknown = late <= int64(time.Second)*5/4
 	case p.fails || !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.Paused:
 		done.Err = "no answer in time"
 	}
@@ -71,12 +75,14 @@ func (d *Daemon) finishProbe(p probe) {
 // first success. Failures that the host may have caused never count.
 func (g *Guest) countProbe(h *blixardv1.Health, d vmm.Done) {
 	const late = int64(time.Second) // the daemon may get the result this much later
-	if g.FailureThreshold = h.GetUnhealthyThreshold(); h.GetCommand() != nil {
+	g.FailureThreshold = h.GetUnhealthyThreshold()
+	if h.GetCommand() != nil {
 		g.FailureThreshold = math.MaxUint32 // a command only reports
 	}
 	switch {
 	case d.Err == "":
-		g.FailedProbes, g.answered = 0, true
+		g.FailedProbes = 0
+		g.answered = true
 	case d.Unknown, !g.answered && g.Machine.BootTime()-g.ReadyAt+late < int64(h.StartPeriodMs())*int64(time.Millisecond):
 	default:
 		g.FailedProbes++

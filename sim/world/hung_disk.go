@@ -9,7 +9,8 @@ import (
 
 // startAbandon kills a VM outside of its queue. The action succeeds when the signals are sent, as on a real host.
 func (d *Daemon) startAbandon(a vmm.Action) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	uid := a.Instance.UID
 	d.cancelSaves(uid)
 	d.endBuild(uid, "cancelled")

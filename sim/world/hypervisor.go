@@ -35,7 +35,8 @@ type actionQueue struct {
 }
 
 func (d *Daemon) dispatchAction(a vmm.Action) {
-	w, m := d.Machine.w, d.Machine
+	w := d.Machine.w
+	m := d.Machine
 	w.trace.AddUint(uint64(a.Verb)<<32 ^ a.ID)
 	w.trace.AddString(a.Instance.UID)
 	if a.Verb != vmm.Extend && a.Verb != vmm.Prepare && a.Verb != vmm.Keep {
@@ -96,7 +97,8 @@ func (d *Daemon) scheduleAction(o *actionQueue) {
 		return
 	}
 	o.busy = true
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	after := chance.Uniform(m.Rand, 100*time.Microsecond, 10*time.Millisecond)
 	if o.queue[0].Verb == vmm.Remove {
 		slow, _ := w.DrawFailpoint("RemoveSlow", m.Place(), w.Rates.EndFails, time.Second, 10*time.Second)
@@ -113,14 +115,17 @@ func (d *Daemon) finishAction(uid string, id uint64, err string) {
 		return
 	}
 	a := o.queue[0]
-	o.queue, o.busy, o.killing = o.queue[1:], false, false
+	o.queue = o.queue[1:]
+	o.busy = false
+	o.killing = false
 	d.reportDone(a, err)
 	d.scheduleAction(o)
 }
 
 // startBuild begins a Build outside the VM's queue, and cancels the previous one.
 func (d *Daemon) startBuild(a vmm.Action) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	if m.crashesAt(crashpoint.Action[vmm.Build].Before) {
 		return
 	}
@@ -189,7 +194,8 @@ func (d *Daemon) runNextAction(o *actionQueue) {
 }
 
 func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	dir, _ := m.Dirs.Get(a.Instance.UID)
 	switch a.Verb {
 	case vmm.Stop, vmm.Kill, vmm.Pause, vmm.Resume:
@@ -301,7 +307,8 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 		dir.Incoming = a.Verb == vmm.Receive // the real record has it from the start
 		m.Dirs.Set(dir.UID, dir)
 	}
-	if dir.shares = a.Assignment.GetSpec().AttachedShares(); len(dir.shares) > 0 && !m.CanServeShares(dir.shares) {
+	dir.shares = a.Assignment.GetSpec().AttachedShares()
+	if len(dir.shares) > 0 && !m.CanServeShares(dir.shares) {
 		d.finishAction(a.Instance.UID, a.ID, "nothing here can share such a folder")
 		return
 	}
@@ -312,18 +319,30 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	if nixBuilt(a.Assignment) {
 		d.rootBootRunner(dir, a.Assignment)
 	}
-	dir.Lease, dir.nextLease, dir.pendingMs = leaseOf(a), nil, 0
-	dir.Exit, dir.state, dir.Reason, dir.RunGeneration = nil, nil, "", a.Assignment.GetRunGeneration()
-	dir.Policy, dir.bootID = a.Assignment.GetSpec().GetRestartPolicy(), m.BootID
-	dir.StopGraceMs, dir.shutdown, dir.Restarts = a.Assignment.GetSpec().StopGraceMs(), false, a.Restarts
-	dir.nets, dir.devices = a.Assignment.GetInterfaces(), a.Assignment.GetDevices()
-	dir.Incoming, dir.incomingState, dir.HandedOver = a.Verb == vmm.Receive, 0, 0
+	dir.Lease = leaseOf(a)
+	dir.nextLease = nil
+	dir.pendingMs = 0
+	dir.Exit = nil
+	dir.state = nil
+	dir.Reason = ""
+	dir.RunGeneration = a.Assignment.GetRunGeneration()
+	dir.Policy = a.Assignment.GetSpec().GetRestartPolicy()
+	dir.bootID = m.BootID
+	dir.StopGraceMs = a.Assignment.GetSpec().StopGraceMs()
+	dir.shutdown = false
+	dir.Restarts = a.Restarts
+	dir.nets = a.Assignment.GetInterfaces()
+	dir.devices = a.Assignment.GetDevices()
+	dir.Incoming = a.Verb == vmm.Receive
+	dir.incomingState = 0
+	dir.HandedOver = 0
 	dir.mounts = a.Assignment.GetVolumes()
 	dir.startFailure = nil
 	dir.lastBoot = nil
 	dir.TemplateStart = TemplateStart{}
 	dir.recordBootMemory(a)
-	dir.SpecGeneration, dir.forks = a.Assignment.GetSpecGeneration(), a.Assignment.GetSpec().GetProcess() != nil
+	dir.SpecGeneration = a.Assignment.GetSpecGeneration()
+	dir.forks = a.Assignment.GetSpec().GetProcess() != nil
 	dir.start = &shim.Start{
 		Version: shim.StartVersion, Instance: a.Instance, Host: a.Host, Page: dir.Lease.Page, Argv: []string{"/bin/vm"},
 	}

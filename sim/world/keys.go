@@ -37,7 +37,7 @@ func (m *Machine) NewKey() string { return m.w.UniqueName("key-" + m.Name) }
 
 // endorse does what the API does when a server answers a node that joins.
 func (w *World) endorse(by *Machine, cmd *logv1.Command, n *logv1.Node) {
-	if cmd.GetAddNode() == nil && cmd.GetReadmit() == nil || !cluster.IsServer(n) || by.Daemon == nil {
+	if (cmd.GetAddNode() == nil && cmd.GetReadmit() == nil) || !cluster.IsServer(n) || by.Daemon == nil {
 		return
 	}
 	a := admission{endorsements: append([]core.Endorsement{{Node: n.Id, Since: n.ServerSince, Signer: by.Sender.Key}}, by.Sender.Endorsements...)}
@@ -50,7 +50,8 @@ func (w *World) endorse(by *Machine, cmd *logv1.Command, n *logv1.Node) {
 
 // becomeServer does what the daemon of a promoted host does: it repeats its join, and restarts its node.
 func (d *Daemon) becomeServer() {
-	m, leader := d.Machine, d.Machine.w.Leader()
+	m := d.Machine
+	leader := d.Machine.w.Leader()
 	if leader == nil || m.CloneOf != nil || !d.Node.Status().Promoted {
 		return
 	}

@@ -79,7 +79,8 @@ func (d *Daemon) rebindLease(a vmm.Action, dir *Dir) {
 func (d *Daemon) askShim(dir *Dir, a vmm.Action, next Lease, r shim.Request) {
 	d.nextConn++
 	d.conns[d.nextConn] = &shimRequest{uid: dir.UID, action: a, shim: dir.Shim.pid, next: next, request: r.Type}
-	r.V, r.ID = 1, a.ID
+	r.V = 1
+	r.ID = a.ID
 	dir.Shim.queueInput(shim.Input{Kind: shim.Asked, Conn: d.nextConn, Request: r})
 }
 
@@ -94,7 +95,8 @@ func (m *Machine) shimReply(s *Shim, out shim.Output) {
 		return
 	}
 	delete(d.conns, out.Conn)
-	dir, o := s.Dir, d.actions[q.uid]
+	dir := s.Dir
+	o := d.actions[q.uid]
 	if o == nil || !o.busy || len(o.queue) == 0 || o.queue[0].ID != out.ID {
 		return // the action has timed out
 	}
@@ -102,10 +104,13 @@ func (m *Machine) shimReply(s *Shim, out shim.Output) {
 	switch {
 	case q.request == shim.MsgStatus:
 		dir.resolveLease(s.Logic.State())
-		dir.nextLease, dir.pendingMs = nil, 0
+		dir.nextLease = nil
+		dir.pendingMs = 0
 		d.finishAction(q.uid, out.ID, q.refusal)
 	case out.Error == "":
-		dir.Lease, dir.nextLease, dir.pendingMs = q.next, nil, 0
+		dir.Lease = q.next
+		dir.nextLease = nil
+		dir.pendingMs = 0
 		d.finishAction(q.uid, out.ID, "")
 	case strings.HasPrefix(out.Error, shim.ErrorPhase):
 		d.finishAction(q.uid, out.ID, out.Error)
@@ -119,7 +124,8 @@ func (m *Machine) shimReply(s *Shim, out shim.Output) {
 // resolveLease records the lease that the shim reports as being in effect.
 func (d *Dir) resolveLease(st shim.State) {
 	if d.nextLease != nil && d.nextLease.Page == st.Page {
-		d.Lease, d.nextLease = *d.nextLease, nil
+		d.Lease = *d.nextLease
+		d.nextLease = nil
 	}
 	if d.Lease.Page == st.Page {
 		return
@@ -148,7 +154,8 @@ func (d *Daemon) extendLeases(a vmm.Action) {
 		return
 	}
 	defer d.Machine.crashesAt(crashpoint.Extend.After)
-	m, now := d.Machine, uint64(d.Machine.BootTime())
+	m := d.Machine
+	now := uint64(d.Machine.BootTime())
 	for _, ms := range a.Unused {
 		Emit(m.w, PageDeleting{m, pagePath(a.Host, ms)})
 		delete(m.Pages, pagePath(a.Host, ms))

@@ -41,11 +41,13 @@ func TestRecipientGetsItsOwnCopy(t *testing.T) {
 	if !proto.Equal(in.Raft, msg.Raft) || !proto.Equal(in.Envelope, msg.Envelope) {
 		t.Fatalf("the copy is %v", in)
 	}
-	in.Raft.Term, in.Raft.Entries[0].Index = nil, nil
+	in.Raft.Term = nil
+	in.Raft.Entries[0].Index = nil
 	if checksumOf(msg) != p.Sum {
 		t.Error("a change of the copy has changed the original")
 	}
-	if in.Raft.Entries[0].Data[0]++; checksumOf(msg) == p.Sum {
+	in.Raft.Entries[0].Data[0]++
+	if checksumOf(msg) == p.Sum {
 		t.Error("the checksum misses a change of the shared data")
 	}
 }

@@ -67,7 +67,7 @@ func (w *World) RunUntil(d time.Duration, cond func() bool) bool {
 
 // IsOver reports whether the run has failed or reached its configured end.
 func (w *World) IsOver() bool {
-	return w.Failure != nil || w.Config.Until > 0 && w.Now >= int64(w.Config.Until) || w.Config.UntilEvent > 0 && w.trace.Events >= w.Config.UntilEvent
+	return w.Failure != nil || (w.Config.Until > 0 && w.Now >= int64(w.Config.Until)) || (w.Config.UntilEvent > 0 && w.trace.Events >= w.Config.UntilEvent)
 }
 
 // runEvent advances the time to an event, and handles it if its target can receive it.
@@ -86,7 +86,8 @@ func (w *World) runEvent(e queued) {
 	}
 	w.trace.Events++
 	w.hashEvent(&e)
-	if Emit(w, EventBegun{w.markOf(&e)}); w.Failure != nil {
+	Emit(w, EventBegun{w.markOf(&e)})
+	if w.Failure != nil {
 		return
 	}
 	defer func() {
@@ -192,7 +193,8 @@ func (w *World) dispatchEvent(e queued) {
 	case evTimer:
 		e.ref.(*Shim).fireTimer(e.n)
 	case evReady:
-		if e.at += int64(300 * time.Millisecond); w.Replicator.IsWaiting(e.ref.(*Guest)) {
+		e.at += int64(300 * time.Millisecond)
+		if w.Replicator.IsWaiting(e.ref.(*Guest)) {
 			w.push(e)
 			return
 		}

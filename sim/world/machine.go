@@ -105,12 +105,14 @@ func (w *World) newMachine(index int, server, host bool) *Machine {
 	m.setDisk(disk.New(w.Stream(m.Name + "/disk")))
 	m.Capacity = &logv1.Resources{Vcpus: 8, MemoryMib: 8192, DiskMib: 100 << 10}
 	if w.Config.LargeMachines {
-		m.Capacity.Vcpus, m.Capacity.MemoryMib = 16, 16384
+		m.Capacity.Vcpus = 16
+		m.Capacity.MemoryMib = 16384
 	}
 	if w.Config.Small {
 		m.Capacity.Vcpus, m.Capacity.MemoryMib = uint32(1+m.Rand.IntN(4)), uint64(1024<<m.Rand.IntN(3))
 	}
-	m.Labels, m.Floating = map[string]string{"name": m.Name}, lan.NewHost(m.Name, m, w.Net.Caches)
+	m.Floating = lan.NewHost(m.Name, m, w.Net.Caches)
+	m.Labels = map[string]string{"name": m.Name}
 	return m
 }
 
@@ -155,7 +157,9 @@ func (m *Machine) PowerOff() {
 			d.Guest.flushDisks()
 		}
 		m.undoRestore(d)
-		d.Shim, d.Guest, d.zombie = nil, nil, nil
+		d.Shim = nil
+		d.Guest = nil
+		d.zombie = nil
 		return true
 	})
 	for _, g := range m.Guests {
@@ -167,7 +171,10 @@ func (m *Machine) PowerOff() {
 		v.Data = v.durable
 	}
 	clear(m.Pages)
-	m.On, m.ShuttingDown, m.AsleepUntil, m.Table = false, false, 0, nil
+	m.On = false
+	m.ShuttingDown = false
+	m.AsleepUntil = 0
+	m.Table = nil
 	m.followCopies()
 	m.Floating.Leave()
 	m.w.ProbePeers()
@@ -277,7 +284,9 @@ func (m *Machine) WipeDisk() {
 	m.vmFiles = newVMFiles()
 	m.followCopies()
 	clear(m.Templates)
-	m.IsMember, m.ID, m.Table = false, 0, nil
+	m.IsMember = false
+	m.ID = 0
+	m.Table = nil
 	m.Floating.Leave()
 }
 

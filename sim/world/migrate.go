@@ -51,7 +51,8 @@ func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.aw
 // haltForMigration stops a guest until resumeHalted.
 func (g *Guest) haltForMigration() {
 	if !g.Halted {
-		g.Halted, g.haltedAt = true, g.Machine.w.Now
+		g.Halted = true
+		g.haltedAt = g.Machine.w.Now
 		g.Machine.w.removeRunning(g)
 	}
 }
@@ -79,7 +80,8 @@ func (g *Guest) runOverdue() {
 
 // startListening makes a new hypervisor wait for an incoming migration.
 func (g *Guest) startListening() {
-	m, w := g.Machine, g.Machine.w
+	m := g.Machine
+	w := g.Machine.w
 	g.Incoming = vmm.Opening
 	if early, ok := w.DrawFailpoint("EarlyExit", m.Place(), w.Rates.EarlyExit, 0, 2*time.Second); ok {
 		g.exitIn(int64(early))
@@ -90,7 +92,8 @@ func (g *Guest) startListening() {
 	}
 	w.RunLater(chance.Uniform(m.Rand, 50*time.Millisecond, time.Second), func() {
 		if g.Dir.Guest == g && !g.Dying && g.Incoming == vmm.Opening {
-			g.Incoming, g.Dir.incomingState = vmm.Listening, vmm.Listening
+			g.Incoming = vmm.Listening
+			g.Dir.incomingState = vmm.Listening
 			m.NotifyChange(g.Dir)
 		}
 	})
@@ -108,7 +111,8 @@ func (g *Guest) mirrorDisks(data uint64) {
 
 // sendVM begins to send a guest.
 func (d *Daemon) sendVM(a vmm.Action, dir *Dir) {
-	m, order := d.Machine, a.Assignment.GetMigration()
+	m := d.Machine
+	order := a.Assignment.GetMigration()
 	switch {
 	case order.GetOffline():
 		d.finishAction(a.Instance.UID, a.ID, d.handOverVolumes(a))
@@ -149,7 +153,8 @@ func (d *Daemon) sendVM(a vmm.Action, dir *Dir) {
 
 // schedulePiece schedules the next transferPiece.
 func (g *Guest) schedulePiece(s *Transfer) {
-	m, w := g.Machine, g.Machine.w
+	m := g.Machine
+	w := g.Machine.w
 	after := chance.Uniform(m.Rand, 10*time.Millisecond, 400*time.Millisecond)
 	if slow, ok := w.DrawFailpoint("StreamSlow", m.Place(), w.Rates.StreamSlow, time.Second, 2*time.Minute); ok {
 		after = int64(slow)
@@ -170,7 +175,8 @@ func (s *Transfer) findReceiver(uid string) *Guest {
 }
 
 func (g *Guest) transferPiece(s *Transfer) {
-	m, w := g.Machine, g.Machine.w
+	m := g.Machine
+	w := g.Machine.w
 	if g.Dir.Guest != g || g.Outgoing != s || s.failed != "" || s.complete || g.Dying {
 		return
 	}
@@ -212,7 +218,8 @@ func (g *Guest) transferPiece(s *Transfer) {
 		return
 	}
 	if s.disks > 0 {
-		if s.disks--; s.disks == 0 { // the mirror is in sync
+		s.disks--
+		if s.disks == 0 { // the mirror is in sync
 			w.CountEvent("MirrorReady")
 			to.mirrorDisks(g.CurrentData())
 		}
@@ -224,7 +231,8 @@ func (g *Guest) transferPiece(s *Transfer) {
 		g.schedulePiece(s)
 		return
 	}
-	if s.left--; s.left > 0 {
+	s.left--
+	if s.left > 0 {
 		if s.left == 1 {
 			g.haltForMigration() // the last piece is sent while the guest is halted
 		}
@@ -252,10 +260,17 @@ func (g *Guest) failStream(s *Transfer, to *Guest, why string) {
 // completeTransfer loads the guest on the target. The source's hypervisor and adapter may still miss
 // that the transfer has succeeded.
 func (g *Guest) completeTransfer(s *Transfer, to *Guest) {
-	m, w := g.Machine, g.Machine.w
-	to.Incoming, to.Memory, to.Unhealthy, to.IllUntil, to.ignoresShutdown = vmm.Loaded, g.Memory, g.Unhealthy, g.IllUntil, g.ignoresShutdown
+	m := g.Machine
+	w := g.Machine.w
+	to.Incoming = vmm.Loaded
+	to.Memory = g.Memory
+	to.Unhealthy = g.Unhealthy
+	to.IllUntil = g.IllUntil
+	to.ignoresShutdown = g.ignoresShutdown
 	to.Dir.incomingState = vmm.Loaded
-	to.MemoryMiB, to.Greedy, to.Boot = g.MemoryMiB, g.Greedy, g.Boot
+	to.MemoryMiB = g.MemoryMiB
+	to.Greedy = g.Greedy
+	to.Boot = g.Boot
 	Emit(w, BootReported{to})
 	if s.disks == 0 && !mutant.On("MirrorUnsettled") { // flush the mirrors
 		to.mirrorDisks(g.CurrentData())
@@ -382,7 +397,11 @@ func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 
 func (g *Guest) recordTakeover() {
 	w := g.Machine.w
-	g.Incoming, g.Ready, g.Paused, g.pausedAt, g.Dir.Incoming = 0, true, true, w.Now, false
+	g.Incoming = 0
+	g.Ready = true
+	g.Paused = true
+	g.pausedAt = w.Now
+	g.Dir.Incoming = false
 	g.ReadyAt = g.Machine.BootTime()
 	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
 	w.TraceText(g.Machine, fmt.Sprintf("VM %s is taken over", g.Instance))

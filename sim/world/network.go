@@ -45,7 +45,8 @@ func (w *World) sendMessage(from *Machine, msg *core.Message) {
 // transmitPacket applies the network's faults to a packet, and reports whether a delivery was
 // scheduled.
 func (w *World) transmitPacket(from, to *Machine, p *Packet) bool {
-	r, mix := w.networkRand, w.Rates
+	r := w.networkRand
+	mix := w.Rates
 	l := Link{From: from.Index, To: to.Index}
 	if w.Net.Cut[l] > 0 {
 		Emit(w, PacketSent{from, to, p, w.Now, "cut off"})
@@ -97,7 +98,7 @@ func (w *World) deliverPacket(to *Machine, from int, p *Packet) {
 	if p.Msg != nil && checksumOf(p.Msg) != p.Sum {
 		w.FailRun("a message arrives as it was sent", "from n%d to %s: a message of Raft was changed under way", from, to.Name)
 	}
-	if w.Net.IsCut(from, to.Index) || to.Daemon == nil || to.AsleepUntil > w.Now || p.Key != "" && p.Key != to.Sender.Key {
+	if w.Net.IsCut(from, to.Index) || to.Daemon == nil || to.AsleepUntil > w.Now || (p.Key != "" && p.Key != to.Sender.Key) {
 		Emit(w, PacketArrived{to, p, "nobody there"})
 		return
 	}

@@ -43,7 +43,8 @@ func (m *Machine) NixCollect() {
 // drawBuildResult draws the duration and error of a build. A runner that is local or can be copied
 // never fails.
 func (d *Daemon) drawBuildResult(a *logv1.Assignment) (after int64, err string) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	if copiesFromPeer(a) {
 		return chance.Uniform(m.Rand, 10*time.Millisecond, 10*time.Second), ""
 	}
@@ -107,7 +108,8 @@ func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 		r.HostShares = append(r.HostShares, share.Source)
 	}
 	if r.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
-		r.Stays, r.NeedsKvm = "the runner does not support live migration", r.Hypervisor != 0
+		r.Stays = "the runner does not support live migration"
+		r.NeedsKvm = r.Hypervisor != 0
 	}
 	return r
 }
@@ -153,7 +155,7 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 // buildAndStart executes a Start. A fallback spec had no Build, so its runner may have to be built or
 // copied first. Later actions of the VM wait for that, but Kill and Remove cancel it.
 func (d *Daemon) buildAndStart(o *actionQueue, a vmm.Action, dir *Dir) {
-	if !nixBuilt(a.Assignment) || dir != nil && (dir.HasProcess() || d.Machine.Nix.Paths[dir.Nix.ForGeneration(a.Assignment.SpecGeneration)]) {
+	if !nixBuilt(a.Assignment) || (dir != nil && (dir.HasProcess() || d.Machine.Nix.Paths[dir.Nix.ForGeneration(a.Assignment.SpecGeneration)])) {
 		d.startVM(a, dir)
 		return
 	}
@@ -164,7 +166,8 @@ func (d *Daemon) buildAndStart(o *actionQueue, a vmm.Action, dir *Dir) {
 		if o.building != a.ID {
 			return
 		}
-		if o.building = 0; err != "" {
+		o.building = 0
+		if err != "" {
 			d.finishAction(o.uid, a.ID, err)
 			return
 		}
@@ -224,7 +227,8 @@ func (d *Daemon) fetchPrebuilds(order uint64) {
 	if order != d.preparing.ID {
 		return
 	}
-	ready, missing := []*logv1.Prepared{}, false
+	ready := []*logv1.Prepared{}
+	missing := false
 	for _, p := range d.preparing.Preparations {
 		if !d.isRunnerAvailable(p.Runner, p.Addresses) {
 			missing = true

@@ -87,11 +87,16 @@ func (d *Dir) adoptVM() {
 func (m *Machine) buildReport(dir *Dir) vmm.Report {
 	r := vmm.Report{}
 	if dir.start != nil {
-		r.Instance, r.RunGeneration, r.SpecGeneration = dir.start.Instance, dir.RunGeneration, dir.SpecGeneration
+		r.Instance = dir.start.Instance
+		r.RunGeneration = dir.RunGeneration
+		r.SpecGeneration = dir.SpecGeneration
 	} else {
 		r.Instance.UID = dir.UID
 	}
-	r.Restored, r.StopGraceMs, r.Shutdown, r.Restarts = dir.Restored, dir.StopGraceMs, dir.shutdown, dir.Restarts
+	r.Restored = dir.Restored
+	r.StopGraceMs = dir.StopGraceMs
+	r.Shutdown = dir.shutdown
+	r.Restarts = dir.Restarts
 	if now, ok := m.Dirs.Get(dir.UID); !ok || now != dir {
 		r.Liveness = vmm.Absent
 		if ok {
@@ -109,7 +114,8 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		case dir.Incoming && g == nil:
 			r.Incoming = max(dir.incomingState, vmm.Opening)
 		case g != nil:
-			r.Incoming, r.Boot = g.Incoming, g.recordedBoot
+			r.Incoming = g.Incoming
+			r.Boot = g.recordedBoot
 			if s := g.Outgoing; s != nil {
 				r.Outgoing = vmm.Outgoing{
 					Migration: s.id, Failed: s.failed != "", Message: s.failed,
@@ -121,16 +127,23 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		r.DiskFull = r.Paused && dir.Guest.DiskFull
 		r.FromTemplate = r.Ready && dir.Guest.FromTemplate
 		if dir.Balloon {
-			r.BootMiB, r.MemoryMiB = dir.bootMiB, dir.memoryMiB
+			r.BootMiB = dir.bootMiB
+			r.MemoryMiB = dir.memoryMiB
 		}
 		b := dir.LooserLease()
-		r.Lease, r.LeaseMs, r.Epoch, r.PendingLeaseMs = b.Class, b.Ms, b.epoch, dir.pendingMs
+		r.Lease = b.Class
+		r.LeaseMs = b.Ms
+		r.Epoch = b.epoch
+		r.PendingLeaseMs = dir.pendingMs
 		if b != dir.Lease {
 			r.PendingLeaseMs = max(r.PendingLeaseMs, dir.Lease.Ms)
 		}
 		return r
 	}
-	r.Liveness, r.HandedOver, r.NeverRun, r.Boot = vmm.Down, dir.HandedOver, !dir.Ran, dir.lastBoot
+	r.Liveness = vmm.Down
+	r.HandedOver = dir.HandedOver
+	r.NeverRun = !dir.Ran
+	r.Boot = dir.lastBoot
 	switch {
 	case dir.startFailure != nil:
 		r.Exit = dir.startFailure

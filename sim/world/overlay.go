@@ -52,7 +52,8 @@ func (d *Daemon) updateRouter(out core.Output) {
 		m.Floating.Leave()
 	}
 	if out.Network != nil {
-		if m.reportNetwork(); m.Table.Plan.Services.Len() > 0 { // only replicas wait for it
+		m.reportNetwork()
+		if m.Table.Plan.Services.Len() > 0 { // only replicas wait for it
 			d.RunLater(0, func() { d.sendObservation(core.Observed{Routed: out.Network.Revision}) })
 		}
 	}
@@ -69,7 +70,8 @@ func (HolderStepped) isEvent() {}
 // HolderStepped shows the checkers a step of the simulated machine's holder of floating addresses, and
 // reports any effect to the cluster.
 func (m *Machine) HolderStepped(step lan.Step) {
-	if Emit(m.w, HolderStepped{m, step}); len(step.Actions) > 0 || step.Answered.IsValid() {
+	Emit(m.w, HolderStepped{m, step})
+	if len(step.Actions) > 0 || step.Answered.IsValid() {
 		m.reportNetwork()
 	}
 }
@@ -106,7 +108,8 @@ func (m *Machine) HostNetwork() *logv1.HostNetwork {
 		Addresses: []string{m.LANAddress() + "/24"}, Routes: []string{LAN}, Floating: m.Floating.Reports(),
 	}
 	if m.IsRootless() {
-		r.Mode, r.Detail = logv1.NetworkMode_NETWORK_MODE_ROOTLESS, "the daemon is not root"
+		r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS
+		r.Detail = "the daemon is not root"
 	}
 	if m.Table == nil {
 		return r

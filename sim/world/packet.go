@@ -54,9 +54,16 @@ func (p *Packet) Input() core.Receive {
 		logv1.Envelope
 		m raftpb.Message
 	}{}
-	e, to := p.Msg.Envelope, &own.Envelope
-	to.ClusterId, to.Generation, to.From, to.To = e.ClusterId, e.Generation, e.From, e.To
-	to.Snapshot, to.Level, to.Address, to.ToStart = e.Snapshot, e.Level, e.Address, e.ToStart
+	e := p.Msg.Envelope
+	to := &own.Envelope
+	to.ClusterId = e.ClusterId
+	to.Generation = e.Generation
+	to.From = e.From
+	to.To = e.To
+	to.Snapshot = e.Snapshot
+	to.Level = e.Level
+	to.Address = e.Address
+	to.ToStart = e.ToStart
 	copyInto(&own.m, p.Msg.Raft)
 	return core.Receive{Envelope: to, Raft: &own.m}
 }
@@ -64,8 +71,17 @@ func (p *Packet) Input() core.Receive {
 // copyInto makes c a copy of a message of Raft that its recipient may change. Only
 // the entries' data is shared.
 func copyInto(c, m *raftpb.Message) {
-	c.Type, c.To, c.From, c.Term, c.LogTerm, c.Index, c.Commit = m.Type, m.To, m.From, m.Term, m.LogTerm, m.Index, m.Commit
-	c.Vote, c.Reject, c.RejectHint, c.Context = m.Vote, m.Reject, m.RejectHint, m.Context
+	c.Type = m.Type
+	c.To = m.To
+	c.From = m.From
+	c.Term = m.Term
+	c.LogTerm = m.LogTerm
+	c.Index = m.Index
+	c.Commit = m.Commit
+	c.Vote = m.Vote
+	c.Reject = m.Reject
+	c.RejectHint = m.RejectHint
+	c.Context = m.Context
 	if m.Snapshot != nil {
 		c.Snapshot = proto.CloneOf(m.Snapshot)
 	}
@@ -73,7 +89,10 @@ func copyInto(c, m *raftpb.Message) {
 		c.Entries = make([]*raftpb.Entry, len(m.Entries))
 		own := make([]raftpb.Entry, len(m.Entries))
 		for i, e := range m.Entries {
-			own[i].Term, own[i].Index, own[i].Type, own[i].Data = e.Term, e.Index, e.Type, e.Data
+			own[i].Term = e.Term
+			own[i].Index = e.Index
+			own[i].Type = e.Type
+			own[i].Data = e.Data
 			c.Entries[i] = &own[i]
 		}
 	}

@@ -222,12 +222,15 @@ func (s *Shim) stepMachine() {
 }
 
 func (s *Shim) executeOutput(out shim.Output) {
-	m, w, d := s.Machine, s.Machine.w, s.Dir
+	m := s.Machine
+	w := s.Machine.w
+	d := s.Dir
 	switch out.Kind {
 	case shim.Lock:
 		s.queueInput(shim.Input{Kind: shim.Locked, Held: d.Guest != nil || d.zombie != nil})
 	case shim.Load:
-		d.Exit, d.state = nil, nil
+		d.Exit = nil
+		d.state = nil
 		s.queueInput(shim.Input{Kind: shim.Loaded, Start: *d.start, Boot: m.BootID})
 	case shim.Read:
 		if out.At == 0 {
@@ -254,7 +257,8 @@ func (s *Shim) executeOutput(out shim.Output) {
 		s.queueInput(shim.Input{Kind: shim.Swept, Status: s.Logic.Status})
 	case shim.Record:
 		d.EndedAt = m.BootTime()
-		if d.Exit = out.Exit; d.TemplateStart.loading != nil && (d.Exit.Reason == shim.ReasonExited || d.Exit.Reason == shim.ReasonSignaled) {
+		d.Exit = out.Exit
+		if d.TemplateStart.loading != nil && (d.Exit.Reason == shim.ReasonExited || d.Exit.Reason == shim.ReasonSignaled) {
 			d.Reason = ReasonInterrupted // its guest has not run
 		}
 		Emit(w, ExitRecorded{d})
@@ -317,7 +321,9 @@ func (s *Shim) finishPoll(n uint64) {
 }
 
 func (s *Shim) armTimer(deadline uint64) {
-	s.Timer, s.wall, s.SawExtension = deadline, s.Machine.Clock.Wall, false
+	s.Timer = deadline
+	s.wall = s.Machine.Clock.Wall
+	s.SawExtension = false
 	s.armCount++
 	s.queueInput(shim.Input{Kind: shim.Armed, Deadline: deadline})
 	if deadline != 0 && !mutant.On("NoTimer") {
@@ -343,7 +349,9 @@ func (s *Shim) fireTimer(n uint64) {
 }
 
 func (s *Shim) forkGuest() {
-	m, w, here := s.Machine, s.Machine.w, s.Machine.Place()
+	m := s.Machine
+	w := s.Machine.w
+	here := s.Machine.Place()
 	if _, fails := w.DrawFailpoint("ForkFails", here, w.Rates.ForkFails, 0, 0); fails {
 		s.queueInput(shim.Input{Kind: shim.Forked, Err: "exec format error"})
 		return
@@ -352,7 +360,9 @@ func (s *Shim) forkGuest() {
 		Dir: s.Dir, Machine: m, pid: m.nextPID(), Instance: s.Dir.start.Instance, Runner: s.Dir.Nix.Booted, Nets: s.Dir.nets,
 		Devices: s.Dir.devices, Mounts: s.Dir.mounts, BootMiB: s.Dir.bootMiB, MemoryMiB: s.Dir.bootMiB, Shares: s.Dir.shares, ForkedAt: w.Now,
 	}
-	s.Dir.Guest, s.Dir.Unhealthy, s.Dir.Ran = g, false, true
+	s.Dir.Guest = g
+	s.Dir.Unhealthy = false
+	s.Dir.Ran = true
 	m.Guests = append(m.Guests, g)
 	g.expectBootReport()
 	if s.Dir.TemplateStart.loading != nil {
@@ -390,7 +400,8 @@ func (s *Shim) forkGuest() {
 
 // scheduleBoot schedules the guest's readiness, or an early exit.
 func (g *Guest) scheduleBoot() {
-	m, w := g.Machine, g.Machine.w
+	m := g.Machine
+	w := g.Machine.w
 	if early, ok := w.DrawFailpoint("EarlyExit", m.Place(), w.Rates.EarlyExit, 0, 2*time.Second); ok {
 		g.exitIn(int64(early))
 		return
@@ -466,7 +477,8 @@ func (g *Guest) becomesOrphan() bool {
 func (g *Guest) Pause() {
 	g.DiskFull = false
 	if !g.Paused {
-		g.Paused, g.pausedAt = true, g.Machine.w.Now
+		g.Paused = true
+		g.pausedAt = g.Machine.w.Now
 	}
 }
 
@@ -479,7 +491,8 @@ func (g *Guest) Resume() {
 		g.Dir.commitRestore(g.Machine.w, g.Machine)
 		g.Frozen = false
 	}
-	g.Paused, g.DiskFull = false, false
+	g.Paused = false
+	g.DiskFull = false
 	if !g.Halted {
 		g.runOverdue()
 	}
@@ -520,7 +533,8 @@ func (g *Guest) TerminateWith(st shim.Status) {
 	}
 	g.flushDisks()
 	g.Machine.undoRestore(d)
-	d.Guest, d.lastBoot = nil, g.recordedBoot
+	d.Guest = nil
+	d.lastBoot = g.recordedBoot
 	g.Machine.Guests = slices.DeleteFunc(g.Machine.Guests, func(o *Guest) bool { return o == g })
 	g.Machine.w.removeRunning(g)
 	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is gone, code %d, signal %d", g.Instance, st.Code, st.Signal))

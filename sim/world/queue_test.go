@@ -8,7 +8,9 @@ import (
 
 // A machine that wakes early gets its deferred events first, in their original order.
 func TestMoveEventsKeepsOrder(t *testing.T) {
-	q, m, other := queue{}, &Machine{}, &Machine{}
+	q := queue{}
+	m := &Machine{}
+	other := &Machine{}
 	for n, at := range []int64{50, 100, 70, 100, 60, 100} {
 		q.push(queued{at: at, kind: evObserved, m: m, n: uint64(n)})
 		q.push(queued{at: at, kind: evObserved, m: other, n: 90})

@@ -51,10 +51,12 @@ func backupRoundTrip(view *cluster.State) *cluster.State {
 
 // NextGeneration sets the state of a lost cluster aside.
 func (w *World) NextGeneration() {
-	if w.Generation++; w.NextBackup != nil {
+	w.Generation++
+	if w.NextBackup != nil {
 		w.Backup, w.Saved, w.NextBackup = backupRoundTrip(w.NextBackup), newest.RecordsOf(w.NextBackup), nil
 	}
-	w.BeforeDisaster, w.Newest = w.Newest, newest.State{}
+	w.BeforeDisaster = w.Newest
+	w.Newest = newest.State{}
 	Emit(w, ClusterLost{})
 }
 
@@ -63,8 +65,10 @@ func (w *World) RestoreCluster(m *Machine) {
 	id := core.Identity{ID: m.ID, Name: m.NodeName, Address: m.Address(), Server: true, Host: m.Host, Key: m.Sender.Key}
 	clear(w.admissions) // a signature is for one generation
 	if id.ID == 0 {     // a wiped machine uses its original name, even if the backup has it
-		m.NamesUsed, m.NodeName = m.NamesUsed+1, m.Name
-		id.Name, id.Key = m.Name, m.NewKey()
+		m.NamesUsed = m.NamesUsed + 1
+		m.NodeName = m.Name
+		id.Name = m.Name
+		id.Key = m.NewKey()
 	}
 	Emit(w, RestoreBegun{})
 	id, b, err := core.Restore(id, w.Backup, core.Restoring{Level: m.Level}, m.coreTime())

@@ -61,7 +61,8 @@ func (m *Machine) skipFinishedRestore(a *vmm.Action, dir *Dir) {
 
 // restoreDisks gives the volumes of a VM the content of the action's snapshot, if it has one.
 func (d *Daemon) restoreDisks(dir *Dir, a vmm.Action) (err string) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	m.undoRestore(dir)
 	dir.FromSnapshot = nil
 	dir.loader = d.PID

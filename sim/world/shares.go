@@ -75,7 +75,8 @@ func (m *Machine) qemuFact() *logv1.HypervisorFact {
 
 // startVirtiofsd draws the faults of a guest's virtiofsd, and reports whether it starts.
 func (g *Guest) startVirtiofsd() bool {
-	m, w := g.Machine, g.Machine.w
+	m := g.Machine
+	w := g.Machine.w
 	fails := func(at int64) {
 		g.Exits = true
 		w.push(queued{at: w.Now + at, kind: evExit, m: m, owner: g.pid, n: shim.StepFailed, ref: g})

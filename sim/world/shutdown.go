@@ -13,7 +13,7 @@ type shutdownState struct {
 
 // ShutdownSince reports whether a shutdown was in effect on the machine at or after a time.
 func (m *Machine) ShutdownSince(since int64) bool {
-	return m.ShuttingDown || m.resumedAt >= since || m.Daemon != nil && m.Daemon.Node.Status().Shutdown.Begun
+	return m.ShuttingDown || m.resumedAt >= since || (m.Daemon != nil && m.Daemon.Node.Status().Shutdown.Begun)
 }
 
 // BeginShutdown does what 'blixard shutdown' does. The request lasts until CancelShutdown or the end of
@@ -27,7 +27,8 @@ func (m *Machine) BeginShutdown() {
 // CancelShutdown does what 'blixard shutdown --cancel' does.
 func (m *Machine) CancelShutdown() {
 	m.w.TraceText(m, "shutdown is cancelled")
-	m.ShuttingDown, m.resumedAt = false, m.w.Now
+	m.ShuttingDown = false
+	m.resumedAt = m.w.Now
 	m.announceShutdown()
 }
 
@@ -45,6 +46,7 @@ func (m *Machine) HasShutDown() bool {
 // recordShutdown records that a shutdown ends the live instance, as the runner does for Stop and Kill.
 func (d *Dir) recordShutdown(a vmm.Action) {
 	if d != nil && a.Shutdown && d.HasProcess() {
-		d.shutdown, d.AskedToStop = true, a.Instance
+		d.shutdown = true
+		d.AskedToStop = a.Instance
 	}
 }

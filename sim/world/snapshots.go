@@ -59,7 +59,8 @@ func (g *Guest) CurrentData() uint64 {
 
 // takeSnapshot begins a snapshot.
 func (d *Daemon) takeSnapshot(o *actionQueue, a vmm.Action, dir *Dir) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	if s := m.Snapshots[a.Snapshot]; s != nil && s.Complete {
 		d.reportSnapshot(o, a, s, "")
 		return
@@ -68,7 +69,7 @@ func (d *Daemon) takeSnapshot(o *actionQueue, a vmm.Action, dir *Dir) {
 		d.reportSnapshot(o, a, nil, "the VM does not run")
 		return
 	}
-	if s := dir.Guest.Outgoing; s != nil && s.failed == "" || dir.HandedOver != 0 {
+	if s := dir.Guest.Outgoing; (s != nil && s.failed == "") || dir.HandedOver != 0 {
 		d.reportSnapshot(o, a, nil, "the VM is being moved")
 		return
 	}
@@ -81,7 +82,8 @@ func (d *Daemon) takeSnapshot(o *actionQueue, a vmm.Action, dir *Dir) {
 	if !mutant.On("SnapshotWhileRunning") {
 		g.Pause()
 	}
-	s.memory, s.saved.memoryMiB = g.CurrentData(), g.MemoryMiB
+	s.memory = g.CurrentData()
+	s.saved.memoryMiB = g.MemoryMiB
 	s.saved.Runner = g.Runner
 	if nixBuilt(a.Assignment) && a.Assignment.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU {
 		s.saved.WhyNoMemory = "the runner can't save memory"
@@ -103,9 +105,10 @@ const errCanceled = "the snapshot is not wanted any more"
 
 // finishSnapshot completes a snapshot, or discards it if err is set, and resumes the guest.
 func (d *Daemon) finishSnapshot(s *snapshotSave, err string) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	uid := s.action.Instance.UID
-	if d.snapshotSaves[uid] != s || err == "" && m.crashesAt(crashpoint.SnapshotSaved.Before) {
+	if d.snapshotSaves[uid] != s || (err == "" && m.crashesAt(crashpoint.SnapshotSaved.Before)) {
 		return
 	}
 	delete(d.snapshotSaves, uid)
@@ -122,7 +125,9 @@ func (d *Daemon) finishSnapshot(s *snapshotSave, err string) {
 	if err != "" {
 		delete(m.Snapshots, s.saved.UID)
 	} else {
-		s.saved.Memory, s.saved.Disk, s.saved.Complete = s.memory, g.CurrentData(), true
+		s.saved.Memory = s.memory
+		s.saved.Disk = g.CurrentData()
+		s.saved.Complete = true
 		w.TraceText(m, fmt.Sprintf("snapshot %s of VM %s is taken", s.saved.UID, g.Instance))
 		w.CountEvent("SnapshotTaken")
 		Emit(w, SnapshotTaken{m, s.saved})
@@ -159,7 +164,8 @@ func (d *Daemon) keepSnapshots(a vmm.Action) {
 }
 
 func (d *Daemon) pruneSnapshots(a vmm.Action) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	if m.crashesAt(crashpoint.Action[vmm.KeepSnapshots].Before) {
 		return
 	}
@@ -220,7 +226,10 @@ func (m *Machine) removeIncompleteSnapshots() {
 func (g *Guest) startLoad() {
 	m := g.Machine
 	g.MemoryMiB = g.Dir.FromSnapshot.memoryMiB
-	g.Frozen, g.Paused, g.snapshotMemory, g.pausedAt = true, true, g.Dir.FromSnapshot.Memory, m.w.Now
+	g.Frozen = true
+	g.Paused = true
+	g.snapshotMemory = g.Dir.FromSnapshot.Memory
+	g.pausedAt = m.w.Now
 	m.w.push(queued{at: m.w.Now + chance.Uniform(m.Rand, 50*time.Millisecond, 2*time.Second), kind: evLoaded, m: m, owner: g.pid, ref: g})
 }
 
@@ -229,7 +238,8 @@ func (g *Guest) finishLoad() {
 		g.finishBootLoad()
 		return
 	}
-	m, w := g.Machine, g.Machine.w
+	m := g.Machine
+	w := g.Machine.w
 	_, fails := w.DrawFailpoint("LoadFails", m.Place(), w.Rates.SnapshotFails, 0, 0)
 	switch d := m.Daemon; {
 	case g.Dying:
@@ -247,7 +257,8 @@ func (g *Guest) finishLoad() {
 		g.kill()
 		return
 	default:
-		if g.Ready = true; !g.Dir.keepPaused {
+		g.Ready = true
+		if !g.Dir.keepPaused {
 			g.Resume()
 		}
 	}

@@ -37,7 +37,9 @@ const ReasonInterrupted = "Interrupted"
 
 // planTemplateStart decides whether a new instance loads a template.
 func (d *Daemon) planTemplateStart(dir *Dir, a vmm.Action) {
-	m, w, s := d.Machine, d.Machine.w, a.Assignment.GetSpec()
+	m := d.Machine
+	w := d.Machine.w
+	s := a.Assignment.GetSpec()
 	dir.TemplateStart = TemplateStart{Assignment: a.Assignment, starter: d.PID}
 	if !vmm.SuitsTemplate(a) {
 		return
@@ -45,7 +47,8 @@ func (d *Daemon) planTemplateStart(dir *Dir, a vmm.Action) {
 	machine := fmt.Sprint(s.Vcpus, s.MemoryMiB(), len(s.GetBoot().Disks)+len(s.Volumes), len(a.Assignment.Interfaces))
 	name := vmm.TemplateKey{Kernel: s.GetBoot().Kernel.GetDigest(), Initrd: s.GetBoot().Initrd.GetDigest(), Machine: []string{machine}}.Name()
 	if t := m.Templates[name]; t != nil {
-		dir.TemplateStart.loading, t.used = t, w.Now
+		dir.TemplateStart.loading = t
+		t.used = w.Now
 		if after, ok := w.DrawFailpoint("TemplateDeleted", m.Place(), w.Rates.TemplateFails, 0, 3*time.Second); ok {
 			w.RunLater(int64(after), func() { delete(m.Templates, name) })
 		}
@@ -56,12 +59,14 @@ func (d *Daemon) planTemplateStart(dir *Dir, a vmm.Action) {
 
 // saveTemplate stores a new template, and deletes the unused ones.
 func (d *Daemon) saveTemplate(t *Template) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	if m.Daemon != d || d.Paused || m.AsleepUntil > w.Now || m.Templates[t.name] != nil || m.crashesAt(crashpoint.TemplateSaved.Before) {
 		return
 	}
 	defer m.crashesAt(crashpoint.TemplateSaved.After)
-	m.Templates[t.name], t.used = t, w.Now
+	m.Templates[t.name] = t
+	t.used = w.Now
 	w.TraceText(m, "the template "+t.name+" is saved")
 	w.CountEvent("TemplateSaved")
 	var all []vmm.TemplateUse
@@ -80,7 +85,8 @@ func (w *World) MaxTemplates() int { return cmp.Or(w.Config.TemplateLimit, vmm.M
 
 // startBootLoad makes a new guest load its template.
 func (g *Guest) startBootLoad() {
-	m, w := g.Machine, g.Machine.w
+	m := g.Machine
+	w := g.Machine.w
 	g.awaitsTemplate = true
 	w.TraceText(m, fmt.Sprintf("VM %s waits for its template", g.Instance))
 	w.push(queued{at: w.Now + chance.Uniform(m.Rand, 50*time.Millisecond, 2*time.Second), kind: evLoaded, m: m, owner: g.pid, ref: g})
@@ -88,7 +94,10 @@ func (g *Guest) startBootLoad() {
 
 // finishBootLoad resumes a guest from its template, unless a fault intervenes.
 func (g *Guest) finishBootLoad() {
-	m, w, dir, d := g.Machine, g.Machine.w, g.Dir, g.Machine.Daemon
+	m := g.Machine
+	w := g.Machine.w
+	dir := g.Dir
+	d := g.Machine.Daemon
 	switch {
 	case g.Dying || d == nil || d.PID != dir.TemplateStart.starter:
 		return // the guest was killed, or its daemon has crashed
@@ -108,7 +117,11 @@ func (g *Guest) finishBootLoad() {
 	}
 	b := dir.TemplateStart.loading
 	w.memories++
-	dir.TemplateStart.loading, g.awaitsTemplate, g.FromTemplate, g.NeedsIdentity, g.Memory = nil, false, true, true, w.memories
+	dir.TemplateStart.loading = nil
+	g.awaitsTemplate = false
+	g.FromTemplate = true
+	g.NeedsIdentity = true
+	g.Memory = w.memories
 	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
 	w.TraceText(m, fmt.Sprintf("VM %s continues from its template", g.Instance))
 	w.CountEvent("TemplateStart")
@@ -125,7 +138,9 @@ func (g *Guest) finishBootLoad() {
 
 // retryColdBoot kills a guest whose template was rejected, and repeats the same action without it.
 func (d *Daemon) retryColdBoot(dir *Dir) {
-	m, w, o := d.Machine, d.Machine.w, d.actions[dir.UID]
+	m := d.Machine
+	w := d.Machine.w
+	o := d.actions[dir.UID]
 	delete(m.Templates, dir.TemplateStart.loading.name)
 	if o == nil || !o.busy || dir.Shim == nil {
 		return
@@ -159,7 +174,8 @@ func (d *Daemon) betweenBoots(dir *Dir) bool {
 
 // sendIdentity gives a guest from a template its identity as soon as it runs.
 func (d *Daemon) sendIdentity(g *Guest) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	w.RunLater(chance.Uniform(m.Rand, 100*time.Millisecond, 3*time.Second), func() {
 		switch {
 		case m.Daemon != d || g.Dir.Guest != g || g.Dying:

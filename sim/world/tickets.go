@@ -11,7 +11,8 @@ import (
 // mayRequest reports whether a peer admits a request of this daemon, as in package rpc/gate. A server decides
 // from its own state, and confirms a refusal with a linearizable read. A host requires a ticket of the leader.
 func (d *Daemon) mayRequest(peer *Machine, purpose logv1.Purpose, object string) bool {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	if peer == m {
 		return true
 	}
@@ -23,7 +24,8 @@ func (d *Daemon) mayRequest(peer *Machine, purpose logv1.Purpose, object string)
 		}
 		return state != nil && w.allowsUse(state, u, state.AllowedUse(u))
 	}
-	host, leader := peer.Daemon.Node.Status(), w.Leader()
+	host := peer.Daemon.Node.Status()
+	leader := w.Leader()
 	if m.Server && !host.Granted {
 		return true
 	}

@@ -196,11 +196,13 @@ func (m *Machine) awaitsUpload(o *logv1.VolumeOrder) bool {
 
 // importVolume begins the upload of a volume that is created with content. A client uploads only once.
 func (d *Daemon) importVolume(o *logv1.VolumeOrder) {
-	m, w := d.Machine, d.Machine.w
+	m := d.Machine
+	w := d.Machine.w
 	if w.importedVolumes[o.Uid] || m.Busy { // of two clones, the one with the data might be wiped
 		return
 	}
-	w.importedVolumes[o.Uid], d.Importing[o.Uid] = true, true
+	w.importedVolumes[o.Uid] = true
+	d.Importing[o.Uid] = true
 	d.RunLater(chance.Uniform(m.Rand, 50*time.Millisecond, 10*time.Second), func() {
 		delete(d.Importing, o.Uid)
 		if _, breaks := w.DrawFailpoint("ImportBreaks", m.Place(), w.Rates.VolumeFull, 0, 0); !breaks && !m.Busy {
@@ -298,7 +300,9 @@ func (d *Daemon) ReportVolumes() { d.sendObservation(core.Observed{Volumes: d.vo
 
 // volumeInventory returns the report of a machine's volumes.
 func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
-	m, a, failed := d.Machine, d.appliedVolumes, d.volumeErrors
+	m := d.Machine
+	a := d.appliedVolumes
+	failed := d.volumeErrors
 	inv := &logv1.VolumeInventory{Revision: a.Revision}
 	for _, v := range SortedValues(m.Volumes) {
 		d.seenVolumes[v.UID] = !v.Arriving

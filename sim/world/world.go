@@ -105,7 +105,7 @@ func New(cfg Config) *World {
 	w.Net = newNetwork()
 	for i := 1; i <= cfg.Servers+cfg.Hosts+cfg.Spares; i++ {
 		spare := i - cfg.Servers - cfg.Hosts
-		m := w.newMachine(i, i <= cfg.Servers || spare > 0 && (spare+cfg.Hosts)%2 == 0, true)
+		m := w.newMachine(i, i <= cfg.Servers || (spare > 0 && (spare+cfg.Hosts)%2 == 0), true)
 		m.Spare = spare > 0
 		w.Machines = append(w.Machines, m)
 		w.byAddress[m.Address()] = m
@@ -219,7 +219,8 @@ func (w *World) Leader() *Machine {
 			continue
 		}
 		if st := m.Daemon.Node.Status(); st.Leading && st.Quorum && st.Term > term {
-			best, term = m, st.Term
+			best = m
+			term = st.Term
 		}
 	}
 	return best
@@ -247,7 +248,8 @@ func (w *World) EachGuest(f func(*Guest)) {
 // removeRunning takes a guest out of the index of those that run.
 func (w *World) removeRunning(g *Guest) {
 	uid := g.Instance.UID
-	if w.RunningGuests[uid] = slices.DeleteFunc(w.RunningGuests[uid], func(o *Guest) bool { return o == g }); len(w.RunningGuests[uid]) == 0 {
+	w.RunningGuests[uid] = slices.DeleteFunc(w.RunningGuests[uid], func(o *Guest) bool { return o == g })
+	if len(w.RunningGuests[uid]) == 0 {
 		delete(w.RunningGuests, uid)
 	}
 }

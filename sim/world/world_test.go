@@ -47,7 +47,7 @@ func TestArmedFailpointFiresOnce(t *testing.T) {
 	at := w.Machines[0].Place()
 	w.Arm(0, Failpoint{Name: "BootSlow", At: at, For: time.Second, Skip: 1})
 	for i, want := range []bool{false, true, false} {
-		if d, fires := w.DrawFailpoint("BootSlow", at, 0, 0, 0); fires != want || fires && d != time.Second {
+		if d, fires := w.DrawFailpoint("BootSlow", at, 0, 0, 0); fires != want || (fires && d != time.Second) {
 			t.Errorf("operation %d: fires %t for %v, want %t", i, fires, d, want)
 		}
 	}

@@ -86,11 +86,14 @@ func UsesQ35(spec *blixardv1.VMSpec) bool {
 
 // AddSteps adds the block servers, and a virtiofsd for each share, to c.
 func (b Boot) AddSteps(c Command) Command {
-	if c.Steps = b.Servers; len(b.Shares) == 0 {
+	c.Steps = b.Servers
+	if len(b.Shares) == 0 {
 		return c
 	}
 	c.PIDNamespace = os.Geteuid() == 0
-	c.Shape, c.Steps = "", cmp.Or(c.Steps, new(shim.Steps)) // no shape: open files in a share cannot migrate
+	// no shape: open files in a share cannot migrate
+	c.Shape = ""
+	c.Steps = cmp.Or(c.Steps, new(shim.Steps))
 	for _, s := range b.Shares {
 		c.Steps.Beside = append(c.Steps.Beside, s.Step)
 		c.Steps.Sockets = append(c.Steps.Sockets, s.Socket)

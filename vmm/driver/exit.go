@@ -36,7 +36,9 @@ const (
 // StepFailure returns the exit of an instance whose helper step failed, based on the shim's output.
 // The result is nil for any other exit.
 func StepFailure(e shim.Exit, output string) *vmm.Exit {
-	line, cause := "", "" // the guest may print more after them
+	// the guest may print more after them
+	line := ""
+	cause := ""
 	for l := range strings.Lines(output) {
 		if strings.HasPrefix(l, shim.StepSays) {
 			line = strings.TrimSpace(l)

@@ -39,18 +39,21 @@ func AddProgram(a *logv1.Assignment, b *Boot) error {
 		return err
 	}
 	config := programOf(a)
-	config.Token, config.AwaitClient = b.Token, b.AwaitClient
+	config.Token = b.Token
+	config.AwaitClient = b.AwaitClient
 	if err := guest.Write(to, []guest.File{{Path: container.ConfigFile, Data: config.Encode()}}); err != nil {
 		return err
 	}
-	b.Initrd, b.Program = path, true
+	b.Initrd = path
+	b.Program = true
 	return to.Commit()
 }
 
 // Identity returns the values that a guest from a template gets in place of its kernel arguments and its initrd.
 func (b Boot) Identity() container.Identity {
 	id := container.Identity{Config: programOf(b.Assignment)}
-	id.Config.Token, id.Config.AwaitClient = b.Token, b.AwaitClient
+	id.Config.Token = b.Token
+	id.Config.AwaitClient = b.AwaitClient
 	for _, d := range b.Disks {
 		id.Disks = append(id.Disks, container.Disk{Name: d.Name, ReadOnly: d.ReadOnly})
 	}

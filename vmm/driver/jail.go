@@ -28,7 +28,8 @@ func (d Dir) SnapshotTarget(dir string) (path, seenAs string) {
 
 // ResetJail removes the VM's jail directories, and creates empty ones if jailed is set.
 func (d Dir) ResetJail(jailed bool) error {
-	jail, saved := filepath.Join(d.Run, JailDir), filepath.Join(d.State, SavedDir)
+	jail := filepath.Join(d.Run, JailDir)
+	saved := filepath.Join(d.State, SavedDir)
 	if err := errors.Join(os.RemoveAll(jail), os.RemoveAll(saved)); err != nil || !jailed {
 		return err
 	}

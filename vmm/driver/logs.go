@@ -45,7 +45,8 @@ func (b Boot) VsockLogs() []shim.Log {
 		return nil
 	}
 	from := func(c agent.Channel, l shim.Log) shim.Log {
-		l.Socket, l.Token = fmt.Sprintf("%s_%d", b.Dir.SocketPath(VsockSocket), c.Vsock), b.Token
+		l.Socket = fmt.Sprintf("%s_%d", b.Dir.SocketPath(VsockSocket), c.Vsock)
+		l.Token = b.Token
 		return l
 	}
 	return []shim.Log{from(container.LogPort, b.Dir.ConsoleLog()), from(container.ExitPort, b.Dir.HypervisorLog(ExitLog))}

@@ -51,7 +51,8 @@ func (t ProcessTree) PIDs() []int {
 			b, _ := os.ReadFile(file)
 			for _, word := range bytes.Fields(b) {
 				if child, err := strconv.Atoi(string(word)); err == nil {
-					list, queue = append(list, child), append(queue, child)
+					list = append(list, child)
+					queue = append(queue, child)
 				}
 			}
 		}
@@ -68,7 +69,8 @@ func (t ProcessTree) Signal(s unix.Signal) error {
 			if signalled[pid] {
 				continue
 			}
-			signalled[pid], foundNew = true, true
+			signalled[pid] = true
+			foundNew = true
 			if err := unix.Kill(pid, s); err != nil && !errors.Is(err, unix.ESRCH) {
 				return fmt.Errorf("signal %d to process %d: %w", s, pid, err)
 			}

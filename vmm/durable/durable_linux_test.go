@@ -48,7 +48,8 @@ func TestOnlyCommitReplacesFile(t *testing.T) {
 }
 
 func TestWriteFileFollowsNoSymlink(t *testing.T) {
-	target, link := filepath.Join(t.TempDir(), "target"), filepath.Join(t.TempDir(), "link")
+	target := filepath.Join(t.TempDir(), "target")
+	link := filepath.Join(t.TempDir(), "link")
 	must(t, os.WriteFile(target, []byte("old"), 0o600), os.Symlink(target, link), WriteFile(link, []byte("new"), 0o600))
 	wantOnlyFile(t, target, "old")
 	wantOnlyFile(t, link, "new")

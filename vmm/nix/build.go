@@ -170,7 +170,8 @@ func (b *Builder) inspectRoot(ctx context.Context, l *log, dir, path string, kno
 	if err != nil {
 		return nil, err
 	}
-	closure, packages := known.GetClosureBytes(), known.GetPackages()
+	closure := known.GetClosureBytes()
+	packages := known.GetPackages()
 	if closure == 0 {
 		if closure, packages, err = b.measureClosure(ctx, l, path); err != nil {
 			return nil, err
@@ -222,7 +223,8 @@ func (b *Builder) measureClosure(ctx context.Context, l *log, path string) (size
 		if err != nil || !isStorePath(words[0]) {
 			return 0, "", fmt.Errorf("the size of %s: nix path-info prints %.120q", path, words)
 		}
-		size, paths = size+n, append(paths, words[0])
+		size = size + n
+		paths = append(paths, words[0])
 	}
 	packages = strings.Join(nixflake.Packages(paths), "\n")
 	if len(packages) > maxPackages {

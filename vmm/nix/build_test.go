@@ -103,7 +103,8 @@ func TestKeyCoversExactlyNixInput(t *testing.T) {
 		"digest": func(o *Order) { o.Files[1].Digest = "e" },
 		"unpack": func(o *Order) { o.Files[1].Unpack = true },
 		"text for digest": func(o *Order) {
-			o.Files[1].Text, o.Files[1].Digest = "d", ""
+			o.Files[1].Text = "d"
+			o.Files[1].Digest = ""
 		},
 		"lock":           func(o *Order) { o.Files = append(o.Files, nixflake.File{Path: "flake.lock", Text: "{}"}) },
 		"locked":         func(o *Order) { o.Want = &logv1.Runner{Locked: "{ }"} },
@@ -266,7 +267,8 @@ func TestHoldProtectsPathsFromGC(t *testing.T) {
 	holding := func(want map[string][]string) {
 		t.Helper()
 		for range 2 {
-			if got, w := fmt.Sprint(b.Roots()), fmt.Sprint(want); got != w {
+			w := fmt.Sprint(want)
+			if got := fmt.Sprint(b.Roots()); got != w {
 				t.Errorf("%s, not %s", got, w)
 			}
 			b.Close()
@@ -332,7 +334,8 @@ func TestEqualOrdersShareBuild(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
 	b := h.openBuilder()
-	count, gate := filepath.Join(h.dir, "count"), filepath.Join(h.dir, "gate")
+	count := filepath.Join(h.dir, "count")
+	gate := filepath.Join(h.dir, "gate")
 	script := fmt.Sprintf("PATH=/usr/bin:/bin\necho once >>%s\nuntil [ -e %s ]; do sleep 0.02; done\n%s", count, gate, runnerScript)
 	type result struct {
 		r   *logv1.Runner

@@ -196,7 +196,8 @@ func (b *Builder) findNix() error {
 		return exec.LookPath(name)
 	}
 	var err error
-	if b.tools.nix, err = find("nix"); err == nil {
+	b.tools.nix, err = find("nix")
+	if err == nil {
 		b.tools.store, err = find("nix-store")
 	}
 	if err != nil {

@@ -42,7 +42,8 @@ func (h *host) runWithMount(name, mount string, stdin io.Reader, extra ...*os.Fi
 	cmd.ExtraFiles = extra
 	cmd.Stdin = stdin
 	var out, errs bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &errs
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	if err := cmd.Run(); err != nil {
 		return nil, fmt.Errorf("%w: %s", err, &errs)
 	}
@@ -115,10 +116,13 @@ func init() {
 			order.Files = nil
 		}
 		var res fetched
-		if res.Runner, err = b.Build(context.Background(), order); err != nil {
+		res.Runner, err = b.Build(context.Background(), order)
+		if err != nil {
 			res.Err = err.Error()
 		}
-		res.Log, res.Calls, res.Holding = log.String(), h.takeCalls(), b.Roots()
+		res.Log = log.String()
+		res.Calls = h.takeCalls()
+		res.Holding = b.Roots()
 		if err == nil {
 			order.Want = res.Runner
 			for range 2 {
@@ -216,7 +220,9 @@ func TestBuildCopiesFromPeer(t *testing.T) {
 
 	get := func(name string, o fetchOrder, extra ...*os.File) fetched {
 		t.Helper()
-		o.Want, o.Closures, o.Flake = r, closures, flake
+		o.Want = r
+		o.Closures = closures
+		o.Flake = flake
 		in, err := json.Marshal(o)
 		if err != nil {
 			t.Fatal(err)

@@ -158,7 +158,8 @@ func (e evaluation) findAttributes(
 			if selection.Includes(c) || ctx.Err() != nil {
 				return nil, nil, err
 			}
-			unreadable, hidden = append(unreadable, c), cmp.Or(hidden, err)
+			unreadable = append(unreadable, c)
+			hidden = cmp.Or(hidden, err)
 		}
 		for _, attribute := range found {
 			name := nameOf(attribute)

@@ -62,7 +62,9 @@ func (b *Builder) runFlight(ctx context.Context, id string, f *flight, j *job) {
 		r.busy--
 		b.releaseIfUnused(r)
 	}
-	f.runner, f.locked, f.err = r, locked, err
+	f.runner = r
+	f.locked = locked
+	f.err = err
 }
 
 // awaitResult returns the result of a flight. If ctx ends for the last caller, it cancels the flight

@@ -14,14 +14,15 @@ func TestRunnerThatDropsFlushesIsRefused(t *testing.T) {
 		`"is_read_only": true`: false, `"cache_type": "Writeback"`: false, `"is_read_only": false`: true, `"cache_type": "Unsafe"`: true,
 	} {
 		store := t.TempDir()
-		runner, config := filepath.Join(store, "runner"), filepath.Join(store, "firecracker.json")
+		runner := filepath.Join(store, "runner")
+		config := filepath.Join(store, "firecracker.json")
 		if err := errors.Join(
 			os.CopyFS(runner, fstest.MapFS{"bin/microvm-run": {Data: []byte("exec firecracker --config-file " + config + " --api-sock a.sock")}}),
 			os.WriteFile(config, []byte(`{"drives": [{"path_on_host": "db.img", `+drive+`}]}`), 0o644),
 		); err != nil {
 			t.Fatal(err)
 		}
-		if err := CheckFlushes(runner); (err != nil) != refused || refused && !strings.Contains(err.Error(), "db.img") {
+		if err := CheckFlushes(runner); (err != nil) != refused || (refused && !strings.Contains(err.Error(), "db.img")) {
 			t.Errorf("%s: %v", drive, err)
 		}
 	}

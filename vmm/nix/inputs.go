@@ -103,7 +103,8 @@ func (b *Builder) lookupEnv(name string) string {
 
 // readablePaths returns the allowed inputs, and the programs, settings and stores of Nix.
 func (b *Builder) readablePaths() []string {
-	env, home := b.lookupEnv, b.lookupEnv("HOME")
+	env := b.lookupEnv
+	home := b.lookupEnv("HOME")
 	paths := []string{
 		env("NIX_STORE_DIR"), env("NIX_STATE_DIR"), env("NIX_LOG_DIR"),
 		cmp.Or(env("XDG_CACHE_HOME"), home+"/.cache") + "/nix", cmp.Or(env("XDG_DATA_HOME"), home+"/.local/share") + "/nix",

@@ -22,9 +22,11 @@ func TestFlakesGetOnlyAllowedInputs(t *testing.T) {
 	if landlockVersion() < landlockFiles {
 		t.Skip("the kernel lacks Landlock")
 	}
-	h.cfg.Path, h.cfg.LimitInputs = realNix(t), true
+	h.cfg.Path = realNix(t)
+	h.cfg.LimitInputs = true
 	h.cfg.Env = append(h.cfg.Env, "GIT_SSH_COMMAND=ssh -o BatchMode=yes")
-	secret, public := filepath.Join(h.dir, "tls"), t.TempDir()
+	secret := filepath.Join(h.dir, "tls")
+	public := t.TempDir()
 	script := `command -v ssh; mkdir $0; cd $0; echo private >key; git init -qb main; git add key
 		git -c user.name=a -c user.email=a@b commit -qm key; git update-server-info; ln -s $0 $1/link; mkdir $1/flake $1/locked
 		echo '{ inputs.x = { url = "path:'$0'"; flake = false; }; outputs = { x, ... }: { inherit x; }; }' | tee $1/flake/flake.nix $1/locked/flake.nix`

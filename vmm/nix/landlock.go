@@ -36,7 +36,8 @@ func landlockVersion() int {
 
 // confineThread applies the confinement in the environment to this thread and its later children.
 func confineThread() error {
-	text, version := os.Getenv(confinementVariable), landlockVersion()
+	text := os.Getenv(confinementVariable)
+	version := landlockVersion()
 	if text == "" {
 		return nil
 	}

@@ -42,7 +42,8 @@ func (s *sink) writeLine(line string) {
 	if s.w == nil {
 		return
 	}
-	if s.left -= len(line) + 1; s.left < 0 {
+	s.left -= len(line) + 1
+	if s.left < 0 {
 		line = fmt.Sprintf("the log exceeds %d MiB: the rest is omitted", maxLog>>20)
 	}
 	if _, err := io.WriteString(s.w, line+"\n"); err != nil || s.left < 0 {
@@ -105,7 +106,8 @@ func (v *stderrTail) Write(p []byte) (int, error) {
 
 func (v *stderrTail) appendToLine(p []byte) {
 	if remaining := maxLine - len(v.part); len(p) > remaining {
-		p, v.dropped = p[:max(remaining, 0)], true
+		p = p[:max(remaining, 0)]
+		v.dropped = true
 	}
 	v.part = append(v.part, p...)
 }
@@ -116,7 +118,8 @@ func (v *stderrTail) endLine() {
 	if v.dropped {
 		line += " ..."
 	}
-	v.part, v.dropped = v.part[:0], false
+	v.part = v.part[:0]
+	v.dropped = false
 	if v.log != nil {
 		v.log.writeLine(line)
 	}
@@ -126,7 +129,8 @@ func (v *stderrTail) endLine() {
 	if len(line) > tailLine {
 		line = strings.ToValidUTF8(line[:tailLine], "") + " ..."
 	}
-	if v.last = append(v.last, line); len(v.last) > tailLines {
+	v.last = append(v.last, line)
+	if len(v.last) > tailLines {
 		v.last = v.last[1:]
 	}
 }
@@ -153,7 +157,8 @@ func (v *stderrTail) lastError() string {
 
 // lastLines returns the last lines that fit in tailBytes.
 func (v *stderrTail) lastLines() string {
-	lines, total := v.last, 0
+	lines := v.last
+	total := 0
 	first := len(lines)
 	for first > 0 && total+len(lines[first-1])+1 <= tailBytes {
 		first--

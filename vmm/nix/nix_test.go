@@ -223,7 +223,8 @@ func TestBuildCachesRunner(t *testing.T) {
 		t.Errorf("%v\n%v\n%v", r, again, third)
 	}
 	// With Want, the files are ignored.
-	o.Want, o.Files = r, []nixflake.File{{Path: "flake.nix", Text: "not even Nix"}}
+	o.Want = r
+	o.Files = []nixflake.File{{Path: "flake.nix", Text: "not even Nix"}}
 	if got := mustBuild(t, b, o); got.StorePath != r.StorePath || got.Locked != r.Locked {
 		t.Error(got)
 	}

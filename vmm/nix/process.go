@@ -48,7 +48,8 @@ type limitedWriter struct {
 }
 
 func (l *limitedWriter) Write(p []byte) (int, error) {
-	if l.left -= len(p); l.left < 0 {
+	l.left -= len(p)
+	if l.left < 0 {
 		return 0, errors.New("too much output")
 	}
 	return l.w.Write(p)
@@ -66,10 +67,12 @@ func (b *Builder) runCommand(ctx context.Context, c command) error {
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = append([]string{keeperName, strconv.FormatUint(c.memoryMiB, 10), c.program}, c.args...)
 	cmd.Env = append(b.commandEnv(), c.env...)
-	if cmd.Dir = c.dir; cmd.Dir == "" {
+	cmd.Dir = c.dir
+	if cmd.Dir == "" {
 		cmd.Dir = b.cfg.Dir
 	}
-	cmd.Stdout, cmd.Stderr = c.stdout, v
+	cmd.Stdout = c.stdout
+	cmd.Stderr = v
 	cmd.ExtraFiles = []*os.File{cancelPipe, b.guard}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = owned.Close

@@ -216,7 +216,8 @@ func TestRootsStayConsistentAfterCrash(t *testing.T) {
 	// Initialize the store first. Nix writes db/schema in place, so a kill during initialization
 	// corrupts the store.
 	h.runNix("nix-store", "--init")
-	held, swept := 0, 0
+	held := 0
+	swept := 0
 	for n := range 10 {
 		cmd := exec.Command("/proc/self/exe")
 		cmd.Env = append(append(os.Environ(), h.cfg.Env...), helperEnv+"=life", "DIR="+h.cfg.Dir, "NIXPATH="+h.cfg.Path)
@@ -306,7 +307,8 @@ func TestKeeperEndsBuildOfKilledDaemon(t *testing.T) {
 	var out bytes.Buffer
 	cmd := exec.Command("/proc/self/exe")
 	cmd.Env = append(append(os.Environ(), h.cfg.Env...), helperEnv+"=build", "DIR="+h.cfg.Dir, "NIXPATH="+h.cfg.Path, "FLAKE="+flake)
-	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -424,7 +426,7 @@ exit 3`),
 			var log bytes.Buffer
 			c.order.Log = &log
 			_, err := b.Build(context.Background(), c.order)
-			if err == nil || c.want != nil && !errors.Is(err, c.want) {
+			if err == nil || (c.want != nil && !errors.Is(err, c.want)) {
 				t.Fatal(err)
 			}
 			t.Log(err)

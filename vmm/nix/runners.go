@@ -231,7 +231,8 @@ const nix32 = "0123456789abcdfghijklmnpqrsvwxyz"
 func nixBase32(b []byte) string {
 	var s strings.Builder
 	for n := (len(b)*8 - 1) / 5; n >= 0; n-- {
-		i, j := n*5/8, n*5%8
+		i := n * 5 / 8
+		j := n * 5 % 8
 		c := b[i] >> j
 		if i+1 < len(b) {
 			c |= b[i+1] << (8 - j)
@@ -255,7 +256,9 @@ func (b *Builder) addRunner(found *runner) (*runner, error) {
 	}
 	found.Keys = map[string]string{}
 	if old != nil { // the old root was lost, so replace it
-		found.UIDs, found.Keys, found.busy = old.UIDs, old.Keys, old.busy
+		found.UIDs = old.UIDs
+		found.Keys = old.Keys
+		found.busy = old.busy
 		if err := found.saveFile(); err != nil {
 			os.RemoveAll(found.dir)
 			return nil, err
@@ -274,7 +277,8 @@ func (b *Builder) addRunner(found *runner) (*runner, error) {
 func (b *Builder) setKey(r *runner, key, locked string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	r.Keys[key], r.changed = locked, true
+	r.Keys[key] = locked
+	r.changed = true
 	before := b.keys[key]
 	b.keys[key] = r
 	if before == nil || before == r {
@@ -289,7 +293,8 @@ func (b *Builder) addHolders(r *runner, uids ...string) error {
 	before := r.UIDs
 	after := append(slices.Clone(before), uids...)
 	slices.Sort(after)
-	if r.UIDs = slices.Compact(after); len(r.UIDs) == len(before) && !r.changed {
+	r.UIDs = slices.Compact(after)
+	if len(r.UIDs) == len(before) && !r.changed {
 		return nil
 	}
 	if err := r.saveFile(); err != nil {

@@ -90,7 +90,8 @@ func (v *vm) adoptInstance() {
 		v.h.cfg.Log.Warn("failed to read the record of a VM; using its run directory instead", "uid", v.uid, "err", err)
 	}
 	start, startErr := vmdir.ReadStart(v.paths.Run)
-	if v.recordLost = rec == nil; v.recordLost {
+	v.recordLost = rec == nil
+	if v.recordLost {
 		// Without a record, the guest's right to run is unknown. So a QEMU with -incoming counts as a
 		// migration target, and a stopped guest is not resumed.
 		rec = &record{Instance: shim.Instance{UID: v.uid}, Incoming: startErr == nil && slices.Contains(start.Argv, "-incoming") && start.Inherit.Path == ""}
@@ -118,7 +119,8 @@ func (v *vm) adoptInstance() {
 		v.h.cfg.Log.Error("failed to inspect a VM, which counts as running", "vm", rec.Instance, "err", err)
 		v.alive = true
 	case st.Fate == shimclient.Alive || st.Fate == shimclient.Silent:
-		v.shim, v.alive = s, true
+		v.shim = s
+		v.alive = true
 		if st.Shim != nil {
 			rec.Instance = st.Shim.Instance
 			if st.Fate == shimclient.Alive { // only a responding shim is reliable: shim.json may predate a Rebind
@@ -126,7 +128,8 @@ func (v *vm) adoptInstance() {
 			}
 		}
 	case ran && rec.Exit == nil:
-		rec.Exit, rec.Boot = v.readExit(), ""
+		rec.Exit = v.readExit()
+		rec.Boot = ""
 	case rec.Exit == nil && rec.HandedOver == 0 && rec.Boot != "" && rec.Boot != v.h.bootID:
 		rec.Exit = &vmm.Exit{Code: 137, Reason: driver.HostRestarted, Message: "the host was restarted, or lost power, while the VM ran"}
 	}
@@ -135,10 +138,12 @@ func (v *vm) adoptInstance() {
 		v.cancelStart()
 	}
 	if v.alive {
-		if v.h.volumes.Adopt(v.uid, rec.Volumes); !rec.Incoming && rec.HandedOver == 0 {
+		v.h.volumes.Adopt(v.uid, rec.Volumes)
+		if !rec.Incoming && rec.HandedOver == 0 {
 			v.h.volumes.BeginSessions(v.uid, nil)
 		}
-		rec.Exit, rec.NeverRan = nil, false
+		rec.Exit = nil
+		rec.NeverRan = false
 	} else {
 		v.releaseResources()
 	}

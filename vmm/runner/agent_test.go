@@ -23,7 +23,8 @@ func testAgent(t *testing.T, r rig) {
 	if !r.agent {
 		t.Skip("only a real guest has an agent")
 	}
-	i, a := newInstance("c-agent", 1), r.vm("c-agent", "")
+	i := newInstance("c-agent", 1)
+	a := r.vm("c-agent", "")
 	a.Spec.GetBoot().Cmdline = "" // no ticks between the echoes of the console
 	r.checkAgent(t, i, a)
 }
@@ -45,7 +46,10 @@ func TestNixRunnerHasAgentOverVsock(t *testing.T) {
 		t.Run(program, func(t *testing.T) {
 			skipWithoutVMMs(t, []string{program, "blixard-guest"})
 			s := newFakeNix(t)
-			b := newGuestBench(t, func(c *Config) { c.Nix, c.Agent = s, vmmPath("blixard-guest") })
+			b := newGuestBench(t, func(c *Config) {
+				c.Nix = s
+				c.Agent = vmmPath("blixard-guest")
+			})
 			kernel, kernelErr := b.store.Path(t.Context(), b.kernel.Digest)
 			initrd, initrdErr := b.store.Path(t.Context(), b.initrd.Digest)
 			if err := errors.Join(kernelErr, initrdErr); err != nil {

@@ -49,7 +49,8 @@ func (v *vm) resizeMemory(ctx context.Context, a vmm.Action) error {
 			return fmt.Errorf("read the size of the balloon: %w", err)
 		}
 		if actual != previous {
-			previous, changed = actual, time.Now()
+			previous = actual
+			changed = time.Now()
 		}
 		if late := time.Since(changed) > balloonStall || time.Since(begin) > balloonWait; actual == want || late {
 			if v.rec.MemoryMiB != actual {

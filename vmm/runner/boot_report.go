@@ -105,7 +105,8 @@ func (w *bootWatcher) poll(ctx context.Context, changed func()) {
 		case <-time.After(delay):
 		}
 		if r := w.readNewest(ctx); !proto.Equal(r, last) {
-			last, changes = r, changes+1
+			last = r
+			changes = changes + 1
 			changed()
 		} else if changes > freeBootReports {
 			changes = 0

@@ -139,7 +139,8 @@ func TestConformance(t *testing.T) {
 
 // A guest boots, writes to its console and survives a daemon restart.
 func testBoot(t *testing.T, r rig) {
-	i, a := newInstance("c-boot", 1), r.vm("c-boot", "")
+	i := newInstance("c-boot", 1)
+	a := r.vm("c-boot", "")
 	r.must(vmm.Build, i, a)
 	r.must(vmm.Start, i, a)
 	if got := r.awaitReady(i); got.Paused || got.Liveness != vmm.Alive {
@@ -164,7 +165,8 @@ func testBoot(t *testing.T, r rig) {
 }
 
 func testPowerButton(t *testing.T, r rig) {
-	i, a := newInstance("c-button", 1), r.vm("c-button", "")
+	i := newInstance("c-button", 1)
+	a := r.vm("c-button", "")
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "tick 1 ")
 	r.must(vmm.Stop, i, a)
@@ -180,7 +182,8 @@ func testPowerButton(t *testing.T, r rig) {
 }
 
 func testDeafGuest(t *testing.T, r rig) {
-	i, a := newInstance("c-deaf", 1), r.vm("c-deaf", "deaf")
+	i := newInstance("c-deaf", 1)
+	a := r.vm("c-deaf", "deaf")
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "tick 1 ")
 	r.must(vmm.Stop, i, a)
@@ -211,7 +214,8 @@ func testExitReasons(t *testing.T, r rig) {
 
 // A hypervisor crash is reported, and the next attempt runs.
 func testCrash(t *testing.T, r rig) {
-	i, a := newInstance("c-crash", 1), r.vm("c-crash", "")
+	i := newInstance("c-crash", 1)
+	a := r.vm("c-crash", "")
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	killProcess(t, r.hypervisorPID(i))
@@ -228,7 +232,8 @@ func testCrash(t *testing.T, r rig) {
 }
 
 func testKilledShim(t *testing.T, r rig) {
-	i, a := newInstance("c-shim", 1), r.vm("c-shim", "")
+	i := newInstance("c-shim", 1)
+	a := r.vm("c-shim", "")
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	pid := r.hypervisorPID(i)
@@ -247,7 +252,8 @@ func testHungHypervisor(t *testing.T, r rig) {
 	if r.socket == "" {
 		t.Skip("it has no socket that could hang")
 	}
-	i, a := newInstance("c-hang", 1), r.vm("c-hang", "")
+	i := newInstance("c-hang", 1)
+	a := r.vm("c-hang", "")
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	freezeProcess(t, r.hypervisorPID(i))
@@ -271,7 +277,8 @@ func testStaleSocket(t *testing.T, r rig) {
 	if r.socket == "" {
 		t.Skip("it has no socket that could be stale")
 	}
-	i, a := newInstance("c-stale", 1), r.vm("c-stale", "")
+	i := newInstance("c-stale", 1)
+	a := r.vm("c-stale", "")
 	run := r.h.paths.runOf(i.UID)
 	if err := os.MkdirAll(run, 0o700); err != nil {
 		t.Fatal(err)
@@ -297,7 +304,8 @@ func testStaleSocket(t *testing.T, r rig) {
 
 // A guest stays paused across a daemon restart, and resumes where it stopped.
 func testPause(t *testing.T, r rig) {
-	i, a := newInstance("c-pause", 1), r.vm("c-pause", "")
+	i := newInstance("c-pause", 1)
+	a := r.vm("c-pause", "")
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	r.awaitConsole(i.UID, "tick 2 ")
@@ -360,7 +368,8 @@ func (r rig) clockAfterPause(t *testing.T, i shim.Instance, a *logv1.Assignment)
 // The balloon sets the guest's memory to the spec's size, up to the boot size. A restarted daemon
 // reports the same size.
 func testBalloon(t *testing.T, r rig) {
-	i, a := newInstance("c-balloon", 1), r.vm("c-balloon", "")
+	i := newInstance("c-balloon", 1)
+	a := r.vm("c-balloon", "")
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "up name=")
 	boot := a.Spec.MemoryMiB()
@@ -386,13 +395,17 @@ func testBalloon(t *testing.T, r rig) {
 		r.must(vmm.Remove, i, nil) // another real boot would test nothing new
 		return
 	}
-	i.Attempt, a.Spec.MemoryBytes = 2, (boot-16)*blixardv1.MiB // a new attempt starts with an empty balloon
+	// a new attempt starts with an empty balloon
+	i.Attempt = 2
+	a.Spec.MemoryBytes = (boot - 16) * blixardv1.MiB
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "attempt=2")
 	r.awaitReport("restarted", i, func(v vmm.Report) bool { return v.Ready && v.BootMiB == boot-16 && v.MemoryMiB == boot-16 })
 	r.must(vmm.Kill, i, nil)
 	r.awaitExit(i, driver.Killed)
-	i.Attempt, a.Spec.MemoryBytes = 3, boot*blixardv1.MiB // a guest without a balloon driver
+	// a guest without a balloon driver
+	i.Attempt = 3
+	a.Spec.MemoryBytes = boot * blixardv1.MiB
 	a.Spec.GetBoot().Cmdline += " fake.greedy=1"
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
@@ -408,7 +421,8 @@ func testBalloon(t *testing.T, r rig) {
 
 // Stop resumes a paused guest, so that it can handle the power button.
 func testStopWhilePaused(t *testing.T, r rig) {
-	i, a := newInstance("c-pstop", 1), r.vm("c-pstop", "")
+	i := newInstance("c-pstop", 1)
+	a := r.vm("c-pstop", "")
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "tick 1 ")
 	r.must(vmm.Pause, i, a)
@@ -418,7 +432,8 @@ func testStopWhilePaused(t *testing.T, r rig) {
 	}
 	r.must(vmm.Remove, i, nil)
 	// A guest that ignores the button is reported as running.
-	i, a = newInstance("c-pdeaf", 1), r.vm("c-pdeaf", "deaf")
+	i = newInstance("c-pdeaf", 1)
+	a = r.vm("c-pdeaf", "deaf")
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	r.awaitConsole(i.UID, "tick 1 ")
@@ -434,7 +449,8 @@ func testStopWhilePaused(t *testing.T, r rig) {
 
 // Usage lists a VM only while it runs, and the counters grow.
 func testUsage(t *testing.T, r rig) {
-	i, a := newInstance("c-stats", 1), r.vm("c-stats", "")
+	i := newInstance("c-stats", 1)
+	a := r.vm("c-stats", "")
 	if a.Spec.GetBoot() != nil {
 		a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 8 << 20}}
 		a.Spec.GetBoot().Cmdline += " blixard.note=data" // makes the guest write to the disk
@@ -489,7 +505,8 @@ func (b *bench) usageOf(uid string) *Usage {
 
 // A VM's own disk starts with its source's content, survives a restart, and is removed with the VM.
 func testOwnDisks(t *testing.T, r rig) {
-	i, a := newInstance("c-disk", 1), r.vm("c-disk", "")
+	i := newInstance("c-disk", 1)
+	a := r.vm("c-disk", "")
 	seed := r.putArtifact([]byte(strings.Repeat("data on a disk ", 1000)))
 	a.Spec.GetBoot().Disks = []*blixardv1.Disk{
 		{Name: "seed", Source: seed, SizeBytes: 1 << 20}, {Name: "blank", SizeBytes: (1 << 10) * blixardv1.MiB, Limit: &blixardv1.DiskLimit{BytesPerSecond: 64 << 20, OpsPerSecond: 1000}}, {Name: "ro", Source: seed, ReadOnly: true},
@@ -566,7 +583,8 @@ func testVolumes(t *testing.T, r rig) {
 		list = append(list, &logv1.VolumeConfig{Volume: volumeOrder("9-3", 16, qcow2Format), Disk: "qcow"})
 	}
 	start := func(uid string) (shim.Instance, *logv1.Assignment) {
-		i, a := newInstance(uid, 1), r.vm(uid, "")
+		i := newInstance(uid, 1)
+		a := r.vm(uid, "")
 		a.Spec.GetBoot().Cmdline += " blixard.note=raw,fixed,qcow"
 		a.Volumes = list
 		r.must(vmm.Start, i, a)
@@ -587,7 +605,8 @@ func testVolumes(t *testing.T, r rig) {
 	r.awaitExit(i, driver.Killed)
 	r.must(vmm.Remove, i, nil)
 	for _, m := range list {
-		m.Volume.Made, m.Volume.SizeMib = true, 32
+		m.Volume.Made = true
+		m.Volume.SizeMib = 32
 	}
 	r.must(vmm.Remove, newInstance("c-second", 1), nil)
 	i, _ = start("c-third")
@@ -684,8 +703,10 @@ func testNetwork(t *testing.T, r rig) {
 			t.Errorf("%s there are %v, want %v (%v)", when, got, want, err)
 		}
 	}
-	a, b := newInstance("c-net-a", 1), newInstance("c-net-b", 1)
-	tapA, tapB := r.h.links.Tap(a.UID, 0), r.h.links.Tap(b.UID, 0)
+	a := newInstance("c-net-a", 1)
+	b := newInstance("c-net-b", 1)
+	tapA := r.h.links.Tap(a.UID, 0)
+	tapB := r.h.links.Tap(b.UID, 0)
 	links("at first")
 	r.must(vmm.Start, a, vms[0])
 	r.must(vmm.Start, b, vms[1])

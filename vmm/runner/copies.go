@@ -69,7 +69,9 @@ func (h *Host) serveDisks(r *record, b *driver.Boot) error {
 			Size: uint64(d.Bytes), User: r.User,
 		}
 		if r.Nix != nil { // the runner has the name of the file
-			served.Path, served.IsFile, served.User = filepath.Join(b.Dir.WorkDir(), d.Name), true, h.nix.User
+			served.Path = filepath.Join(b.Dir.WorkDir(), d.Name)
+			served.IsFile = true
+			served.User = h.nix.User
 		}
 		if served.IsFile && !h.canMountDisks() {
 			return fmt.Errorf("the disk %s has copies, for which %s needs a daemon that runs as root, and %s: use QEMU on this host",

@@ -42,8 +42,10 @@ func (b *bench) grant(o *logv1.VolumeOrder, kind logv1.InSyncChangeKind) *logv1.
 	c := b.awaitProposal(o, kind)
 	o = proto.CloneOf(o)
 	r := o.Replication
-	if r.Version++; kind == openChange {
-		r.Epoch, r.SessionKey = &logv1.Incarnation{Generation: 1, Index: r.Version}, c.SessionKey
+	r.Version++
+	if kind == openChange {
+		r.Epoch = &logv1.Incarnation{Generation: 1, Index: r.Version}
+		r.SessionKey = c.SessionKey
 	} else {
 		r.Peers[0].InSync = kind == addChange
 	}
@@ -64,7 +66,8 @@ func testCopies(t *testing.T, r rig) {
 	}
 	o := volumeOrder("9-1", 16, rawFormat)
 	o.Replication = &logv1.ReplicationOrder{Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true}
-	i, a := newInstance("c-copies", 1), r.vm("c-copies", "")
+	i := newInstance("c-copies", 1)
+	a := r.vm("c-copies", "")
 	a.Spec.GetBoot().Cmdline += " blixard.note=data"
 	a.Volumes = []*logv1.VolumeConfig{{Volume: o, Disk: "data"}}
 	r.must(vmm.Start, i, a)
@@ -119,13 +122,15 @@ func testSyncReachesMirror(t *testing.T, r rig) {
 	} else if !needsDiskFiles(r.kind.Hypervisor) {
 		testtier.SkipUnlessSlow(t) // the short suite has TestCopiesSurviveTheirHost
 	}
-	dir, sockets := t.TempDir(), r.h.paths.serversDir()+"2"
+	dir := t.TempDir()
+	sockets := r.h.paths.serversDir() + "2"
 	mirror, peer := startMirror(t, dir, sockets)
 	o := volumeOrder("9-1", 16, rawFormat)
 	o.Replication = &logv1.ReplicationOrder{
 		Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true, Peers: []*logv1.CopyPeer{peer}, CatchUpBytesPerSecond: 1 << 30,
 	}
-	i, a := newInstance("c-sync", 1), r.vm("c-sync", "")
+	i := newInstance("c-sync", 1)
+	a := r.vm("c-sync", "")
 	a.Spec.GetBoot().Cmdline += " blixard.count=data"
 	a.Volumes = []*logv1.VolumeConfig{{Volume: o, Disk: "data"}}
 	r.must(vmm.Start, i, a)

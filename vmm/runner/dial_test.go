@@ -23,7 +23,8 @@ func TestDialHypervisorRejectsReplacedSocket(t *testing.T) {
 		t.Skip("only root can run VMs as other users")
 	}
 	b := fakeBench(t, firecrackerKind)
-	i, other := newInstance("1-5", 1), newInstance("1-6", 1)
+	i := newInstance("1-5", 1)
+	other := newInstance("1-6", 1)
 	a := b.fakeVM(firecrackerKind, i.UID, "blixard.tick=50ms")
 	b.must(vmm.Start, i, a)
 	b.must(vmm.Start, other, b.fakeVM(firecrackerKind, other.UID, "blixard.tick=50ms"))

@@ -285,7 +285,8 @@ func firstError(list ...error) error {
 func TestRemoveKeepsProgramDirectory(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	a, i := scriptVM("1-5", "echo some >file; chown 1234 file 2>/dev/null; exit 0"), newInstance("1-5", 1)
+	a := scriptVM("1-5", "echo some >file; chown 1234 file 2>/dev/null; exit 0")
+	i := newInstance("1-5", 1)
 	b.must(vmm.Start, i, a)
 	b.awaitDown(i)
 	if st, err := os.Stat(b.h.paths.stateOf("1-5")); err != nil || st.Mode().Perm() != 0o700 {
@@ -396,7 +397,8 @@ func TestNewPlacementReusesDisks(t *testing.T) {
 	b.startVM()
 	b.writeMark("data")
 	b.killVM()
-	b.i.Index, b.i.Attempt = 9, 2
+	b.i.Index = 9
+	b.i.Attempt = 2
 	b.a.Incarnation = &logv1.Incarnation{Generation: 1, Index: 9}
 	if err := b.doVerb(vmm.Start, b.i, b.a); err == nil || !strings.Contains(err.Error(), "must be removed first") {
 		t.Fatalf("it uses the files of another placement: %v", err)

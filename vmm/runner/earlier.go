@@ -161,7 +161,8 @@ func EndEarlierHosts(ctx context.Context, cfg Config) error {
 		runs = append(runs, last.Run)
 	}
 
-	state, present := identifyDir(cfg.StateDir), newLayout(&cfg).run
+	state := identifyDir(cfg.StateDir)
+	present := newLayout(&cfg).run
 	for _, run := range runs {
 		if isSameDir(run, present) {
 			continue

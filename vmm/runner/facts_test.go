@@ -25,7 +25,9 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 		}
 		return path
 	}
-	ch, fc, q := blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER, blixardv1.Hypervisor_HYPERVISOR_QEMU
+	ch := blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	fc := blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	q := blixardv1.Hypervisor_HYPERVISOR_QEMU
 	good := program("good", "echo cloud-hypervisor v53.0")
 	for _, c := range []struct {
 		name     string
@@ -42,7 +44,10 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 		} else {
 			firstTestTimeout = waitTimeout
 		}
-		b := newBench(t, func(cfg *Config) { cfg.Programs, cfg.Hypervisors = c.programs, c.allowed })
+		b := newBench(t, func(cfg *Config) {
+			cfg.Programs = c.programs
+			cfg.Hypervisors = c.allowed
+		})
 		f := b.awaitObserved("facts", func(o vmm.Observed) bool { return o.Facts != nil }).Facts
 		var got []blixardv1.Hypervisor
 		for _, h := range f.Hypervisors {
@@ -77,7 +82,8 @@ func TestTimeOutIsNotALastingFact(t *testing.T) {
 	for _, slow := range []string{"--version", "-M"} {
 		program := writeScript(t, `[ "$1" = `+slow+` ] && until [ -e "$0.fast" ]; do sleep 0.1; done; echo QEMU 9.0`)
 		b := newBench(t, func(c *Config) {
-			c.Programs, c.Hypervisors = map[blixardv1.Hypervisor]string{q: program}, []blixardv1.Hypervisor{q}
+			c.Programs = map[blixardv1.Hypervisor]string{q: program}
+			c.Hypervisors = []blixardv1.Hypervisor{q}
 		})
 		f := b.awaitObserved("facts", func(o vmm.Observed) bool { return o.Inventory }).Facts
 		if len(f.Hypervisors) != 0 || len(f.UnusableHypervisors) != 1 || !strings.Contains(f.UnusableHypervisors[0].Why, "did not answer in time") {
@@ -96,7 +102,8 @@ func TestUpgradeOfHypervisorChangesItsCapabilities(t *testing.T) {
 	t.Parallel()
 	program := writeScript(t, "echo Firecracker v1.12.1")
 	b := newBench(t, func(c *Config) {
-		c.Programs, c.Hypervisors = map[blixardv1.Hypervisor]string{firecrackerKind: program}, []blixardv1.Hypervisor{firecrackerKind}
+		c.Programs = map[blixardv1.Hypervisor]string{firecrackerKind: program}
+		c.Hypervisors = []blixardv1.Hypervisor{firecrackerKind}
 	})
 	awaitSnapshots := func(want bool) {
 		b.awaitObserved("Firecracker", func(o vmm.Observed) bool {
@@ -115,7 +122,8 @@ func TestUpgradeOfHypervisorChangesItsCapabilities(t *testing.T) {
 func TestGuestSurvivesFailedTestOfItsHypervisor(t *testing.T) {
 	t.Parallel()
 	r := cloudRig(t)
-	i, a := newInstance("1-1", 1), r.vm("1-1", "")
+	i := newInstance("1-1", 1)
+	a := r.vm("1-1", "")
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "tick 1 ")
 	program := r.cfg.Programs[cloudKind]

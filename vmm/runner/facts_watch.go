@@ -30,7 +30,8 @@ func (h *Host) findLinks(facts *logv1.HostFacts) {
 		return
 	}
 	if names, err := links.Uplinks(maxLinks); err == nil {
-		facts.Links, facts.BridgeHelper = names, hostfs.Exists(nix.BridgeHelper)
+		facts.BridgeHelper = hostfs.Exists(nix.BridgeHelper)
+		facts.Links = names
 	}
 }
 

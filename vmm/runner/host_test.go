@@ -150,7 +150,8 @@ func (l logTo) Write(b []byte) (int, error) {
 func (b *bench) openHost() {
 	b.t.Helper()
 	b.mu.Lock()
-	b.seen, b.more = nil, make(chan struct{}, 1)
+	b.seen = nil
+	b.more = make(chan struct{}, 1)
 	b.contract.Begins()
 	b.mu.Unlock()
 	b.cfg.Observe = func(o vmm.Observed) {
@@ -243,7 +244,8 @@ func (b *bench) doVerb(verb vmm.Verb, i shim.Instance, a *logv1.Assignment) erro
 func (b *bench) doAction(a vmm.Action) (done vmm.Done, err error) {
 	b.t.Helper()
 	b.lastID++
-	a.ID, a.Host = b.lastID, b.hostEpoch()
+	a.ID = b.lastID
+	a.Host = b.hostEpoch()
 	b.sendAction(a)
 	b.awaitObserved(fmt.Sprintf("answer to %v", a.Verb), func(o vmm.Observed) bool {
 		for _, d := range o.Done {
@@ -442,7 +444,10 @@ func TestRestartedHostAdoptsAllVMs(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	const forever = `while :; do sleep 0.05; done`
-	alive, died, lost, failed := newInstance("1-1", 1), newInstance("1-2", 1), newInstance("1-3", 1), newInstance("1-4", 1)
+	alive := newInstance("1-1", 1)
+	died := newInstance("1-2", 1)
+	lost := newInstance("1-3", 1)
+	failed := newInstance("1-4", 1)
 	b.must(vmm.Start, alive, scriptVM("1-1", forever))
 	b.must(vmm.Start, died, scriptVM("1-2", `sleep 0.3; exit 5`))
 	b.must(vmm.Start, lost, scriptVM("1-3", forever))
@@ -495,7 +500,8 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
 	a := scriptVM("1-1", `while :; do sleep 0.05; done`)
-	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_SHORT, 1500
+	a.Lease = logv1.LeaseClass_LEASE_CLASS_SHORT
+	a.LeaseMs = 1500
 	i := newInstance("1-1", 1)
 	if err := b.doVerb(vmm.Start, i, a); err == nil {
 		t.Fatal("started without a page")
@@ -516,7 +522,8 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 		class logv1.LeaseClass
 		ms    uint32
 	}{{logv1.LeaseClass_LEASE_CLASS_LONG, 60_000}, {logv1.LeaseClass_LEASE_CLASS_NONE, 0}, {logv1.LeaseClass_LEASE_CLASS_SHORT, 1501}} {
-		a.Lease, a.LeaseMs = c.class, c.ms
+		a.Lease = c.class
+		a.LeaseMs = c.ms
 		if c.ms > 0 {
 			b.extendLease(c.ms, 10*time.Second)
 		}
@@ -526,7 +533,8 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 		b.reopenHost()
 		b.awaitReport("rebound, after a restart", i, has)
 	}
-	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_SHORT, 9999
+	a.Lease = logv1.LeaseClass_LEASE_CLASS_SHORT
+	a.LeaseMs = 9999
 	if err := b.doVerb(vmm.Rebind, i, a); err == nil {
 		t.Error("bound by a page that is not there")
 	}
@@ -601,7 +609,9 @@ func TestGuardRejectsSecondDaemon(t *testing.T) {
 		}
 	}
 	cfg := b.cfg
-	cfg.HostID, cfg.StateDir, cfg.Observe = "2", t.TempDir(), func(vmm.Observed) {}
+	cfg.HostID = "2"
+	cfg.StateDir = t.TempDir()
+	cfg.Observe = func(vmm.Observed) {}
 	h, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)

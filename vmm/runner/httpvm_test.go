@@ -147,7 +147,8 @@ func TestNixVMPausesAndResumes(t *testing.T) {
 func TestFirecrackerRestoresSnapshotWithoutHostTime(t *testing.T) {
 	t.Parallel()
 	b := fakeBench(t, firecrackerKind)
-	i, a := newInstance("1-1", 1), b.fakeVM(firecrackerKind, "1-1", "blixard.tick=20ms fake.clockless=1")
+	i := newInstance("1-1", 1)
+	a := b.fakeVM(firecrackerKind, "1-1", "blixard.tick=20ms fake.clockless=1")
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
 	b.awaitConsole(i.UID, "tick 2 ")

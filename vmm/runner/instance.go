@@ -74,7 +74,9 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 		v.releaseResources()
 	}
 	if !dead { // it may run after all
-		v.alive, v.ready, v.paused = true, false, false
+		v.alive = true
+		v.ready = false
+		v.paused = false
 		v.ensureWatched()
 		return fmt.Errorf("start: %w", err)
 	}
@@ -89,7 +91,10 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 
 // attachShim marks the instance of a new shim as alive, and monitors it.
 func (v *vm) attachShim(s *shimclient.Shim) {
-	v.shim, v.alive, v.ready, v.paused = s, true, false, false
+	v.shim = s
+	v.alive = true
+	v.ready = false
+	v.paused = false
 	v.rec.Exit = nil
 	v.watchInstance()
 }
@@ -143,7 +148,8 @@ func (v *vm) watchInstance() {
 			if !v.alive || v.rec.Instance != attempt {
 				return
 			}
-			if v.checkExit(); !v.alive {
+			v.checkExit()
+			if !v.alive {
 				v.sendReport()
 			}
 		})
@@ -178,7 +184,9 @@ func (v *vm) onGuestState(s driver.State) {
 		v.diskFull = s == driver.OutOfSpace
 		v.reportBootTime()
 		wasPaused := v.paused
-		if v.ready, v.paused = true, s != driver.Running; !v.paused {
+		v.ready = true
+		v.paused = s != driver.Running
+		if !v.paused {
 			if wasPaused {
 				v.resyncAfterPause()
 			}
@@ -211,10 +219,14 @@ func (v *vm) checkExit() {
 		return
 	}
 	v.rec.Exit, v.rec.NeverRan = v.readExit(), v.rec.NeverRan && !v.ready
-	v.rec.Next, v.rec.Offered, v.rec.Boot = nil, 0, ""
+	v.rec.Next = nil
+	v.rec.Offered = 0
+	v.rec.Boot = ""
 	v.rec.setBoot(v.bootWatcher.readNewest(v.h.ctx)) // a short job ends between two polls
 	v.stopWatching()
-	v.alive, v.ready, v.paused = false, false, false
+	v.alive = false
+	v.ready = false
+	v.paused = false
 	v.saveRecord()
 	v.releaseResources()
 	v.h.cfg.Log.Info("a VM has ended", "vm", v.rec.Instance, "exit", v.rec.Exit)
@@ -257,7 +269,8 @@ func (v *vm) readExit() *vmm.Exit {
 		}
 		e := translateExit(*st.Exit, s, v.ready || st.Shim != nil && v.session == nil)
 		if e.Reason == driver.Crashed && v.wasOOMKilled() {
-			e.Reason, e.Message = driver.OOMKilled, oomMessage
+			e.Reason = driver.OOMKilled
+			e.Message = oomMessage
 		}
 		if v.rec.Incoming && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
 			e = &vmm.Exit{Code: 1, Reason: driver.MigrationFailed, Message: "the guest has not arrived: " + e.Message}

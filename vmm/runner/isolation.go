@@ -28,7 +28,8 @@ func (h *Host) setUpIsolation() (found *logv1.Isolation, err error) {
 			h.cfg.Spawner.Cgroup = h.cgroups.Shims()
 		}
 	}
-	if found.UsersWhy, err = h.findUsers(); err != nil {
+	found.UsersWhy, err = h.findUsers()
+	if err != nil {
 		return nil, err
 	}
 	if h.users != nil {

@@ -37,7 +37,8 @@ func TestVMRunsInOwnCgroup(t *testing.T) {
 		}
 		return string(text)
 	}
-	a, i := scriptVM("1-5", "sleep 100 & setsid sleep 100 & echo up; wait"), newInstance("1-5", 1)
+	a := scriptVM("1-5", "sleep 100 & setsid sleep 100 & echo up; wait")
+	i := newInstance("1-5", 1)
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
 	if text := in("1-5"); !strings.Contains(text, "/1.7.1\n") || !strings.Contains(text, "blixard.") {
@@ -118,13 +119,15 @@ func shimState(t *testing.T, run string) (st shim.State) {
 func TestDiskLimitThrottlesReads(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	b := newGuestBench(t)
-	a, i := b.imageVM("1-5", "blixard.tick=1s"), newInstance("1-5", 1)
+	a := b.imageVM("1-5", "blixard.tick=1s")
+	i := newInstance("1-5", 1)
 	a.Spec.GetBoot().Disks = []*blixardv1.Disk{
 		{Name: "free", SizeBytes: 6 << 20}, {Name: "bytes", SizeBytes: 6 << 20, Limit: &blixardv1.DiskLimit{BytesPerSecond: 2 << 20}},
 	}
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
-	if got, want := b.diskRates(i.UID), map[string]uint64{"d0": 0, "d1": 2 << 20}; !maps.Equal(got, want) {
+	want := map[string]uint64{"d0": 0, "d1": 2 << 20}
+	if got := b.diskRates(i.UID); !maps.Equal(got, want) {
 		t.Errorf("QEMU has the limits %v, want %v", got, want)
 	}
 	begin := time.Now()

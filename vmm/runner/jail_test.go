@@ -49,7 +49,8 @@ func fakeJail(t *testing.T) (firecracker, jailer string) {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	firecracker, jailer = filepath.Join(dir, fakevmm.Firecracker), filepath.Join(dir, fakevmm.Jailer)
+	firecracker = filepath.Join(dir, fakevmm.Firecracker)
+	jailer = filepath.Join(dir, fakevmm.Jailer)
 	if err := errors.Join(hostfs.CopyFile(t.Context(), program, firecracker), os.Link(firecracker, jailer), os.Chmod(firecracker, 0o755)); err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +62,8 @@ func jailBench(t *testing.T, h blixardv1.Hypervisor) *bench {
 	t.Helper()
 	firecracker, jailer := fakeJail(t)
 	return newBench(t, onlyHypervisor(h), func(c *Config) {
-		c.Programs, c.Jailer = map[blixardv1.Hypervisor]string{h: firecracker}, jailer
+		c.Programs = map[blixardv1.Hypervisor]string{h: firecracker}
+		c.Jailer = jailer
 	})
 }
 
@@ -76,14 +78,16 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 	if f := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory }).Facts; f.Isolation.Jailer != "1.16.1" || f.Isolation.JailerWhy != "" {
 		t.Errorf("facts %v", f.Isolation)
 	}
-	a, i := b.fakeVM(firecrackerKind, "1-5", "blixard.tick=50ms"), newInstance("1-5", 1)
+	a := b.fakeVM(firecrackerKind, "1-5", "blixard.tick=50ms")
+	i := newInstance("1-5", 1)
 	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 1 << 20}}
 	a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 16, rawFormat), Disk: "vol"}}
 	mounts := b.ownMounts()
 	b.must(vmm.Start, i, a)
 	b.awaitConsole("1-5", "tick 2 ")
 	b.awaitReady(i)
-	run, state := b.h.paths.runOf("1-5"), b.h.paths.stateOf("1-5")
+	run := b.h.paths.runOf("1-5")
+	state := b.h.paths.stateOf("1-5")
 	all, err := driver.ReadProcessTree(run)
 	if err != nil || len(all.PIDs()) != 1 {
 		t.Fatalf("its processes: %v %v", all.PIDs(), err)
@@ -97,7 +101,8 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 		return err
 	})
 	want := []string{"config.json", "dev/kvm", "dev/net/tun", "dev/urandom", "drives/data", "drives/vol", "firecracker", "firecracker.pid", "kernel", "run/api", "vmm.log"}
-	if slices.Sort(saw); err != nil || !slices.Equal(saw, want) {
+	slices.Sort(saw)
+	if err != nil || !slices.Equal(saw, want) {
 		t.Errorf("it sees %v (%v), not %v", saw, err, want)
 	}
 	status, _ := os.ReadFile(proc + "status")
@@ -109,7 +114,7 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 	fds, err := os.ReadDir(proc + "fd")
 	for _, fd := range fds {
 		to, _ := os.Readlink(proc + "fd/" + fd.Name())
-		if strings.HasPrefix(to, run) && to != filepath.Join(run, driver.InputPipe) || strings.Contains(to, "/lock") {
+		if (strings.HasPrefix(to, run) && to != filepath.Join(run, driver.InputPipe)) || strings.Contains(to, "/lock") {
 			t.Errorf("it has %s open", to)
 		}
 	}
@@ -204,7 +209,9 @@ func TestUnusableJailerIsExplained(t *testing.T) {
 	} {
 		t.Run(c.why, func(t *testing.T) {
 			cfg := base
-			cfg.HostID, cfg.Users, cfg.Jailer = "2", c.users, c.jailer
+			cfg.HostID = "2"
+			cfg.Users = c.users
+			cfg.Jailer = c.jailer
 			cfg.Programs = map[blixardv1.Hypervisor]string{firecrackerKind: c.program}
 			facts := make(chan *logv1.HostFacts, 1)
 			cfg.Observe = func(o vmm.Observed) {
@@ -291,7 +298,8 @@ func TestSnapshotRestoresWithAndWithoutJail(t *testing.T) {
 	for _, c := range []struct{ uid, taken, goesOn string }{{"1-5", jailer, noJailer}, {"1-6", noJailer, jailer}} {
 		b.cfg.Jailer = c.taken
 		b.reopenHost()
-		i, a := newInstance(c.uid, 1), b.fakeVM(firecrackerKind, c.uid, "blixard.tick=20ms")
+		i := newInstance(c.uid, 1)
+		a := b.fakeVM(firecrackerKind, c.uid, "blixard.tick=20ms")
 		a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 1 << 20}}
 		b.must(vmm.Start, i, a)
 		b.awaitReady(i)

@@ -44,8 +44,10 @@ func TestRestartedHostReportsLeasePages(t *testing.T) {
 func TestRestartedHostReportsUnansweredRebind(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	i, a := newInstance("1-1", 1), scriptVM("1-1", `exec sleep 600`)
-	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_LONG, 300_000
+	i := newInstance("1-1", 1)
+	a := scriptVM("1-1", `exec sleep 600`)
+	a.Lease = logv1.LeaseClass_LEASE_CLASS_LONG
+	a.LeaseMs = 300_000
 	b.extendLease(300_000, 5*time.Minute)
 	b.extendLease(600_000, 5*time.Minute)
 	b.must(vmm.Start, i, a)
@@ -71,15 +73,18 @@ func TestRestartedHostReportsUnansweredRebind(t *testing.T) {
 func TestUnansweredRebindToLooserClassKeepsLongerLease(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	i, a := newInstance("1-1", 1), scriptVM("1-1", `exec sleep 600`)
-	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_SHORT, 600_000
+	i := newInstance("1-1", 1)
+	a := scriptVM("1-1", `exec sleep 600`)
+	a.Lease = logv1.LeaseClass_LEASE_CLASS_SHORT
+	a.LeaseMs = 600_000
 	b.extendLease(300_000, 5*time.Minute)
 	b.extendLease(600_000, 5*time.Minute)
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
 	pid := b.queryShim(i).Shim.PID
 	freezeProcess(t, pid)
-	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_LONG, 300_000
+	a.Lease = logv1.LeaseClass_LEASE_CLASS_LONG
+	a.LeaseMs = 300_000
 	if err := b.doVerb(vmm.Rebind, i, a); err == nil {
 		t.Error("a stopped shim has responded")
 	}
@@ -99,8 +104,10 @@ func TestDeletedLeasePageCanBeCreatedAgain(t *testing.T) {
 	b.extendLease(300_000, -time.Second)
 	b.sendAction(vmm.Action{Verb: vmm.Extend, Host: b.hostEpoch(), Unused: []uint32{300_000}})
 	b.extendLease(300_000, 5*time.Minute)
-	i, a := newInstance("1-1", 1), scriptVM("1-1", `exec sleep 600`)
-	a.Lease, a.LeaseMs = logv1.LeaseClass_LEASE_CLASS_LONG, 300_000
+	i := newInstance("1-1", 1)
+	a := scriptVM("1-1", `exec sleep 600`)
+	a.Lease = logv1.LeaseClass_LEASE_CLASS_LONG
+	a.LeaseMs = 300_000
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
 	b.must(vmm.Kill, i, nil)

@@ -68,7 +68,8 @@ var placeholders = []string{
 // such as "Default string", or has fewer than four different characters.
 func isPlaceholder(text string) bool {
 	short := strings.NewReplacer("-", "", ":", "", " ", "").Replace(text)
-	different, digits := map[rune]bool{}, 0
+	different := map[rune]bool{}
+	digits := 0
 	for _, r := range short {
 		different[r] = true
 		if r >= '0' && r <= '9' {

@@ -38,7 +38,7 @@ func TestMachineIDs(t *testing.T) {
 		if again := machineIDs(root); !slices.Equal(got, again) {
 			t.Errorf("%q: %v, then %v", c.text, got, again)
 		}
-		if c.kind == "" && len(got) != 0 || c.kind != "" && (len(got) != 1 || !strings.HasPrefix(got[0], c.kind+":")) {
+		if (c.kind == "" && len(got) != 0) || (c.kind != "" && (len(got) != 1 || !strings.HasPrefix(got[0], c.kind+":"))) {
 			t.Errorf("%s %q: %v, want one of kind %q", c.file, c.text, got, c.kind)
 		}
 	}

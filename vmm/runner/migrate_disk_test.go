@@ -140,7 +140,9 @@ func TestMigrationKeepsDiskWrites(t *testing.T) {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {
-			r.from.t, r.to.t, r.t = t, t, t
+			r.from.t = t
+			r.to.t = t
+			r.t = t
 			if c.spoil == nil {
 				r.restartDaemonAt(c.at)
 			} else {
@@ -151,7 +153,9 @@ func TestMigrationKeepsDiskWrites(t *testing.T) {
 			r.mu.Unlock()
 		})
 	}
-	r.from.t, r.to.t, r.t = t, t, t
+	r.from.t = t
+	r.to.t = t
+	r.t = t
 	target := r.mustMigrate()
 	if err := r.from.doVerb(vmm.Resume, r.source, nil); err == nil {
 		t.Error("a guest that has left was let run")
@@ -188,7 +192,8 @@ func (r *migrationFixture) failAtStep(at string, spoil func(shim.Instance) func(
 func (r *migrationFixture) restartDaemonAt(at string) {
 	r.t.Helper()
 	target := r.startTarget()
-	reached, proceed := make(chan struct{}), make(chan struct{})
+	reached := make(chan struct{})
+	proceed := make(chan struct{})
 	r.atStep(at, func() { close(reached); <-proceed })
 	r.startSend()
 	<-reached
@@ -211,7 +216,8 @@ func (r *migrationFixture) checkAdmission() {
 		"another node, a disk": {Node: sourceNode + 1, Disk: "d0"},
 		"a disk it has not":    {Node: sourceNode, Disk: "d1"},
 	} {
-		p.UID, p.Migration = migratingUID, r.index
+		p.UID = migratingUID
+		p.Migration = r.index
 		if _, err := r.to.h.Admit(r.t.Context(), p); err == nil {
 			r.t.Errorf("%s: admitted", name)
 		} else if !regexp.MustCompile(`not from node|has no writable disk`).MatchString(err.Error()) {

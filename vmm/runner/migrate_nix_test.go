@@ -91,7 +91,8 @@ func testNixGuestMigrates(t *testing.T, config *blixardv1.MicrovmConfig) {
 	s := newFakeNix(t)
 	with := func(c *Config) { c.Nix = s }
 	r := &migrationFixture{t: t, from: newGuestBench(t, with), to: newGuestBench(t, with), source: newInstance(migratingUID, 1), index: 100}
-	r.from.h.cfg.OpenMigration, r.from.cfg.OpenMigration = r.openMigration, r.openMigration
+	r.from.h.cfg.OpenMigration = r.openMigration
+	r.from.cfg.OpenMigration = r.openMigration
 	for _, h := range []*Host{r.from.h, r.to.h} {
 		h.nix.User = &shim.User{UID: 65534, GID: 65533}
 	}

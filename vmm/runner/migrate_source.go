@@ -91,7 +91,8 @@ func (v *vm) startSend(a vmm.Action) error {
 
 	l := &outgoingMigration{migration: order.Id, instance: a.Instance, done: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancel(v.h.ctx)
-	v.sending, v.outgoing = l, vmm.Outgoing{Migration: order.Id}
+	v.sending = l
+	v.outgoing = vmm.Outgoing{Migration: order.Id}
 	shape := v.rec.Shape
 	p := MigrationStream{Node: order.PeerNodeId, Address: order.PeerAddress, UID: v.uid, Migration: order.Id}
 	source := migrate.NewSource(m, migrate.Config{
@@ -102,7 +103,8 @@ func (v *vm) startSend(a vmm.Action) error {
 				return nil, err
 			}
 			p := p
-			p.Shape, p.Disk = migrate.ShapeWith(version, shape), drive
+			p.Shape = migrate.ShapeWith(version, shape)
+			p.Disk = drive
 			return v.h.cfg.OpenMigration(ctx, p)
 		},
 		RecordOffer: func(ctx context.Context) error {
@@ -141,7 +143,8 @@ func (v *vm) progressReporter(l *outgoingMigration) func(migrate.Progress) {
 			if v.sending != l {
 				return
 			}
-			v.outgoing.SentBytes, v.outgoing.LeftBytes = m.SentBytes, m.RemainingBytes
+			v.outgoing.SentBytes = m.SentBytes
+			v.outgoing.LeftBytes = m.RemainingBytes
 			v.outgoing.ExpectedDowntimeMs = uint32(min(max(m.ExpectedDowntimeMs, 0), 1<<31))
 			v.sendReport()
 		})
@@ -201,7 +204,8 @@ func (v *vm) finishSend(l *outgoingMigration) {
 // is retried every second, while the guest runs on neither host.
 func (v *vm) recordHandover(migration uint64) {
 	v.h.volumes.CloseSessions(v.uid) // so that the target's sessions compare nothing
-	if v.checkExit(); !v.alive || v.rec.HandedOver != 0 {
+	v.checkExit()
+	if !v.alive || v.rec.HandedOver != 0 {
 		// An instance that has exited was reported as Down, and may be restarted here soon. So it must not
 		// be handed over any more.
 		v.sendReport()
@@ -222,7 +226,9 @@ func (v *vm) recordHandover(migration uint64) {
 		})
 		return
 	}
-	v.outgoing, v.ready, v.paused = vmm.Outgoing{}, true, true
+	v.outgoing = vmm.Outgoing{}
+	v.ready = true
+	v.paused = true
 	v.h.cfg.Log.Info("a guest was handed over", "vm", v.rec.Instance, "migration", migration)
 	v.sendReport()
 }

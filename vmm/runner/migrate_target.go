@@ -42,7 +42,9 @@ func (v *vm) startCommand(ctx context.Context, d driver.Driver, a vmm.Action) (d
 	if err := v.recordRunnerPaths(false); err != nil {
 		return c, err
 	}
-	v.rec.Shape, v.rec.WritableDrives, v.rec.BootMiB = c.Shape, c.WritableDrives, c.BalloonMiB
+	v.rec.Shape = c.Shape
+	v.rec.WritableDrives = c.WritableDrives
+	v.rec.BootMiB = c.BalloonMiB
 	if a.Verb != vmm.Receive && !a.Restore.GetMemory() {
 		v.rec.MemoryMiB = c.BalloonMiB
 	}
@@ -127,8 +129,12 @@ func (v *vm) takeOver(ctx context.Context, i shim.Instance, a *logv1.Assignment)
 		v.rec.Incoming = true
 		return err
 	}
-	v.h.volumes.BeginSessions(v.uid, a.GetVolumes())                        // the guest's requests wait for them
-	v.incoming, v.ready, v.paused, v.startedAt = 0, true, true, time.Time{} // don't measure a boot time for a migrated guest
+	v.h.volumes.BeginSessions(v.uid, a.GetVolumes()) // the guest's requests wait for them
+	// don't measure a boot time for a migrated guest
+	v.incoming = 0
+	v.ready = true
+	v.paused = true
+	v.startedAt = time.Time{}
 	migrationStepHook(v.paths.Run, "resuming")
 	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
 	defer cancel()
@@ -188,9 +194,11 @@ func (h *Host) Admit(ctx context.Context, p MigrationStream) (func(context.Conte
 	if p.Disk == flowsStream {
 		return func(ctx context.Context, from migrate.Stream) error { return h.router.ReceiveFlows(ctx, p.UID, from) }, nil
 	}
-	gone, socket := func() { v.q.push(func() { v.receiving = false }) }, driver.IncomingSocket
+	gone := func() { v.q.push(func() { v.receiving = false }) }
+	socket := driver.IncomingSocket
 	if p.Disk != "" {
-		gone, socket = func() {}, driver.DiskSocket
+		gone = func() {}
+		socket = driver.DiskSocket
 	}
 	version, err := m.QueryVersion(ctx)
 	if err == nil {

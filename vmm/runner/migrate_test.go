@@ -82,7 +82,8 @@ func newMigrationFixture(t testing.TB, cmdline string, change ...func(*logv1.Ass
 		}
 		f.Close()
 	}
-	r.from.h.cfg.OpenMigration, r.from.cfg.OpenMigration = r.openMigration, r.openMigration
+	r.from.h.cfg.OpenMigration = r.openMigration
+	r.from.cfg.OpenMigration = r.openMigration
 	migrationFixtures.Store(r, nil)
 	t.Cleanup(func() { migrationFixtures.Delete(r) })
 	r.a = r.from.imageVM(migratingUID, cmdline)
@@ -172,7 +173,8 @@ func (r *migrationFixture) startTarget() shim.Instance {
 	a.Incarnation.Index = r.index
 	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
 	for _, m := range a.Volumes {
-		m.Volume.Copy, m.Volume.Arriving = r.index, true
+		m.Volume.Copy = r.index
+		m.Volume.Arriving = true
 	}
 	r.to.must(vmm.Receive, i, a)
 	r.to.awaitReport("listening", i, func(p vmm.Report) bool { return p.Incoming == vmm.Listening && !p.Ready && !p.Paused })
@@ -203,7 +205,7 @@ func (r *migrationFixture) startSend() {
 func (r *migrationFixture) awaitOutcome() vmm.Report {
 	r.t.Helper()
 	return r.from.awaitReport("end of the move", r.source, func(p vmm.Report) bool {
-		return p.HandedOver == r.index || p.Outgoing.Migration == r.index && p.Outgoing.Failed || p.Liveness == vmm.Down
+		return p.HandedOver == r.index || (p.Outgoing.Migration == r.index && p.Outgoing.Failed) || p.Liveness == vmm.Down
 	})
 }
 
@@ -350,7 +352,9 @@ func TestFailedMigrationKeepsGuestOnSource(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r.from.t, r.to.t, r.t = t, t, t
+			r.from.t = t
+			r.to.t = t
+			r.t = t
 			r.cutAfter = 0
 			r.from.h.cfg.OpenMigration = r.openMigration
 			target := r.startTarget()
@@ -371,13 +375,16 @@ func TestFailedMigrationKeepsGuestOnSource(t *testing.T) {
 				t.Errorf("nothing is under way: %v", err)
 			}
 			r.mu.Lock()
-			r.onStep, r.cutAfter = nil, 0
+			r.onStep = nil
+			r.cutAfter = 0
 			r.mu.Unlock()
 			r.removeTarget(target)
 			r.from.h.cfg.OpenMigration = r.openMigration
 		})
 	}
-	r.from.t, r.to.t, r.t = t, t, t
+	r.from.t = t
+	r.to.t = t
+	r.t = t
 	if !strings.HasPrefix(r.from.readConsole(migratingUID), start) {
 		t.Error("the console has changed")
 	}
@@ -410,9 +417,12 @@ func TestUnsendKeepsGuestOrReportsHandover(t *testing.T) {
 	r := newMigrationFixture(t, "blixard.tick=50ms")
 	for _, at := range []string{"open", "send", "switchover", "offered", "switched"} {
 		t.Run(at, func(t *testing.T) {
-			r.from.t, r.to.t, r.t = t, t, t
+			r.from.t = t
+			r.to.t = t
+			r.t = t
 			target := r.startTarget()
-			reached, proceed := make(chan struct{}), make(chan struct{})
+			reached := make(chan struct{})
+			proceed := make(chan struct{})
 			r.atStep(at, func() { close(reached); <-proceed })
 			r.startSend()
 			<-reached
@@ -452,14 +462,18 @@ func TestDaemonRestartCancelsMigration(t *testing.T) {
 	r := newMigrationFixture(t, "blixard.tick=50ms")
 	for _, at := range []string{"open", "send", "switchover", "offered"} {
 		t.Run(at, func(t *testing.T) {
-			r.from.t, r.to.t, r.t = t, t, t
+			r.from.t = t
+			r.to.t = t
+			r.t = t
 			r.restartDaemonAt(at)
 			r.mu.Lock()
 			r.onStep = nil
 			r.mu.Unlock()
 		})
 	}
-	r.from.t, r.to.t, r.t = t, t, t
+	r.from.t = t
+	r.to.t = t
+	r.t = t
 	target := r.mustMigrate()
 	r.to.must(vmm.Kill, target, nil)
 }
@@ -528,7 +542,8 @@ func TestPausedGuestMigrates(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	r := newMigrationFixture(t, "blixard.tick=50ms")
-	less, boot := proto.CloneOf(r.a), r.a.Spec.MemoryMiB()
+	less := proto.CloneOf(r.a)
+	boot := r.a.Spec.MemoryMiB()
 	less.Spec.MemoryBytes -= 16 << 20
 	has := func(b guestBench, i shim.Instance) {
 		t.Helper()

@@ -66,7 +66,9 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {
-			r.from.t, r.to.t, r.t = t, t, t
+			r.from.t = t
+			r.to.t = t
+			r.t = t
 			if c.spoil == nil {
 				r.restartDaemonAt(c.at)
 			} else {
@@ -80,7 +82,9 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 			r.index++ // the orders' revision
 		})
 	}
-	r.from.t, r.to.t, r.t = t, t, t
+	r.from.t = t
+	r.to.t = t
+	r.t = t
 	target := r.startTarget()
 	r.startSend()
 	if p := r.awaitOutcome(); p.HandedOver == 0 {
@@ -97,7 +101,8 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 		t.Errorf("a backup reads it: %v", err)
 	}
 	// The daemon exits after clearing the mark, but before resuming the guest.
-	reached, on := make(chan struct{}), make(chan struct{})
+	reached := make(chan struct{})
+	on := make(chan struct{})
 	r.atStep("unmarked", func() { r.to.h.cancel(); close(reached); <-on })
 	r.to.sendAction(vmm.Action{ID: 1 << 41, Verb: vmm.TakeOver, Instance: target, Assignment: switchedAssignment(r.a, r.index), Host: r.to.hostEpoch()})
 	<-reached
@@ -143,7 +148,8 @@ func (b guestBench) convertToRaw(o *logv1.VolumeOrder) string {
 		b.t.Fatal(err)
 	}
 	at64 := func(at uint64) uint64 { return binary.BigEndian.Uint64(is[at:]) & (1<<56 - 1) &^ 511 }
-	bits, l1 := binary.BigEndian.Uint32(is[20:]), at64(40)
+	bits := binary.BigEndian.Uint32(is[20:])
+	l1 := at64(40)
 	cluster := uint64(1) << bits
 	raw := make([]byte, o.SizeMib<<20)
 	for at := uint64(0); at < uint64(len(raw)); at += cluster {

@@ -77,18 +77,21 @@ func (h *Host) endOldRouters() {
 func (h *Host) reportNetwork(r *logv1.HostNetwork) {
 	h.factsMu.Lock()
 	defer h.factsMu.Unlock()
-	if h.network = r; h.inventorySent {
+	h.network = r
+	if h.inventorySent {
 		h.sendObservation(vmm.Observed{Network: r})
 	}
 }
 
 // chooseNetworkMode returns the mode, and why it is not ROOT.
 func (h *Host) chooseNetworkMode() (mode logv1.NetworkMode, why string, err error) {
-	mode, why = modeRootless, "the node's network mode is rootless"
+	mode = modeRootless
+	why = "the node's network mode is rootless"
 	if wanted := h.cfg.NetworkMode; wanted == NetworkAuto || wanted == NetworkRoot {
 		switch err := kernel.Check(h.paths.routerDir()); {
 		case err == nil:
-			mode, why = modeRoot, ""
+			mode = modeRoot
+			why = ""
 		case wanted == NetworkRoot:
 			return 0, "", fmt.Errorf("the network mode root is not possible: %w", err)
 		default:
@@ -96,7 +99,8 @@ func (h *Host) chooseNetworkMode() (mode logv1.NetworkMode, why string, err erro
 		}
 	}
 	if inUse := router.ModeInUse(h.paths.routerDir()); inUse != 0 && inUse != mode {
-		mode, why = inUse, "running VMs use this mode; it changes when the daemon starts without them"
+		mode = inUse
+		why = "running VMs use this mode; it changes when the daemon starts without them"
 		h.cfg.Log.Warn("the network mode is not the configured one", "mode", mode, "why", why)
 	}
 	return mode, why, nil

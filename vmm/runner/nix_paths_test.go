@@ -15,11 +15,17 @@ import (
 
 func TestShareIsCreatedOnlyBeforeFirstStart(t *testing.T) {
 	t.Parallel()
-	s, allowed := newFakeNix(t), filepath.Join(t.TempDir(), "allowed")
-	b := newBench(t, func(c *Config) { c.Nix, c.AllowPaths = s, []string{allowed} })
+	s := newFakeNix(t)
+	allowed := filepath.Join(t.TempDir(), "allowed")
+	b := newBench(t, func(c *Config) {
+		c.Nix = s
+		c.AllowPaths = []string{allowed}
+	})
 	s.useDefaultScripts(filepath.Join(t.TempDir(), "tap"))
-	s.script["share/microvm/virtiofs/journal/source"], s.script["share/microvm/virtiofs/data/source"] = allowed+"/web/journal", "./data"
-	a, attempt := flakeVM("1-1", 1), uint32(0)
+	s.script["share/microvm/virtiofs/journal/source"] = allowed + "/web/journal"
+	s.script["share/microvm/virtiofs/data/source"] = "./data"
+	a := flakeVM("1-1", 1)
+	attempt := uint32(0)
 	a.Spec.GetFlake().Config = &blixardv1.MicrovmConfig{HostVolumes: []string{allowed + "/disks/db.img"}, OtherStorage: []string{"./data"}}
 	run := func() (vmm.Done, error) {
 		attempt++
@@ -59,11 +65,16 @@ func TestShareIsCreatedOnlyBeforeFirstStart(t *testing.T) {
 
 func TestShareIsNotCreatedThroughLink(t *testing.T) {
 	t.Parallel()
-	s, allowed, outside := newFakeNix(t), t.TempDir(), t.TempDir()
+	s := newFakeNix(t)
+	allowed := t.TempDir()
+	outside := t.TempDir()
 	if err := os.Symlink(outside, allowed+"/link"); err != nil {
 		t.Fatal(err)
 	}
-	b := newBench(t, func(c *Config) { c.Nix, c.AllowPaths = s, []string{allowed} })
+	b := newBench(t, func(c *Config) {
+		c.Nix = s
+		c.AllowPaths = []string{allowed}
+	})
 	s.script = map[string]string{"microvm-run": "", "share/microvm/virtiofs/data/source": allowed + "/link/data"}
 	b.buildRunner(newInstance("1-1", 1), flakeVM("1-1", 1))
 	if err := b.doVerb(vmm.Start, newInstance("1-1", 1), flakeVM("1-1", 1)); err == nil || fileExists(outside+"/data") {
@@ -94,13 +105,17 @@ func TestNixHypervisorOpensAllowedBlockDevice(t *testing.T) {
 	device := strings.TrimSpace(string(out))
 	t.Cleanup(func() { exec.Command("losetup", "--detach", device).Run() })
 	s := newFakeNix(t)
-	b := newBench(t, func(c *Config) { c.Nix, c.AllowPaths = s, []string{device} })
+	b := newBench(t, func(c *Config) {
+		c.Nix = s
+		c.AllowPaths = []string{device}
+	})
 	b.h.nix.User = &shim.User{UID: 65534, GID: 65534}
 	if err := errors.Join(os.Chmod(filepath.Dir(s.dir), 0o755), os.Chmod(s.dir, 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	s.script = map[string]string{"microvm-run": "echo $(id -u) reads $(head -n 1 <>" + device + ")"}
-	a, i := flakeVM("1-1", 1), newInstance("1-1", 1)
+	a := flakeVM("1-1", 1)
+	i := newInstance("1-1", 1)
 	a.Spec.GetFlake().Config = &blixardv1.MicrovmConfig{HostPaths: []string{device}, HostVolumes: []string{device}}
 	b.buildRunner(i, a)
 	b.must(vmm.Start, i, a)

@@ -42,7 +42,8 @@ func (b *nixRunners) recordBoot(a *logv1.Assignment) *nixRunners {
 	if b != nil {
 		n = *b
 	}
-	n.Runners, n.Up = n.WithBooted(a.GetRunner().GetStorePath(), a.SpecGeneration), true
+	n.Runners = n.WithBooted(a.GetRunner().GetStorePath(), a.SpecGeneration)
+	n.Up = true
 	return &n
 }
 

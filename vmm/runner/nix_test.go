@@ -74,9 +74,11 @@ func (s *fakeNix) Build(ctx context.Context, o nix.Order) (*logv1.Runner, error)
 
 func (s *fakeNix) writeRunner(path string) {
 	for name, text := range s.script {
-		file, mode := filepath.Join(path, "bin", name), os.FileMode(0o755)
+		file := filepath.Join(path, "bin", name)
+		mode := os.FileMode(0o755)
 		if strings.HasPrefix(name, "share/") {
-			file, mode = filepath.Join(path, name), 0o644
+			file = filepath.Join(path, name)
+			mode = 0o644
 		} else {
 			text = "#!/bin/sh\n" + text
 		}
@@ -224,7 +226,8 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 	tap := filepath.Join(t.TempDir(), "tap")
 	s.useDefaultScripts(tap)
 	t.Setenv("NOTIFY_SOCKET", "/nowhere") // process-wide, so this test is not parallel
-	one, two := newInstance("1-7", 1), newInstance("1-7", 2)
+	one := newInstance("1-7", 1)
+	two := newInstance("1-7", 2)
 	v1 := b.buildRunner(one, flakeVM("1-7", 1))
 	// After a Build, the VM has a directory and is Down with attempt 0.
 	b.awaitReport("never run", newInstance("1-7", 0), func(r vmm.Report) bool { return r.Liveness == vmm.Down && r.Exit == nil && r.SpecGeneration == 0 })
@@ -294,7 +297,8 @@ func TestNixVMSurvivesDaemonRestart(t *testing.T) {
 	b, s := nixBench(t)
 	tap := filepath.Join(t.TempDir(), "tap")
 	s.useDefaultScripts(tap)
-	i, lost := newInstance("1-1", 1), newInstance("1-2", 1)
+	i := newInstance("1-1", 1)
+	lost := newInstance("1-2", 1)
 	for _, i := range []shim.Instance{i, lost} {
 		b.buildRunner(i, flakeVM(i.UID, 1))
 		b.must(vmm.Start, i, flakeVM(i.UID, 1))
@@ -302,7 +306,8 @@ func TestNixVMSurvivesDaemonRestart(t *testing.T) {
 	}
 	never := newInstance("1-3", 1)
 	b.buildRunner(never, flakeVM("1-3", 1))
-	held, before := s.Roots(), b.queryShim(i)
+	held := s.Roots()
+	before := b.queryShim(i)
 	s.held["gone"] = map[string]bool{"x": true} // as if left by an interrupted build
 	b.h.Close()
 	_ = shimclient.Sweep(b.h.paths.runOf("1-2"))
@@ -344,7 +349,8 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 	b.buildRunner(i, flakeVM("1-1", 1))
 	b.must(vmm.Start, i, flakeVM("1-1", 1))
 	b.awaitReady(i)
-	began, ended := make(chan string, 10), make(chan string, 10)
+	began := make(chan string, 10)
+	ended := make(chan string, 10)
 	s.mu.Lock()
 	s.before = func(ctx context.Context, o nix.Order) error {
 		began <- o.Files[0].Text
@@ -497,7 +503,8 @@ func TestFreshBuildIsNotRepeated(t *testing.T) {
 	t.Parallel()
 	b, s := nixBench(t)
 	s.useDefaultScripts(filepath.Join(t.TempDir(), "tap"))
-	i, a := newInstance("1-1", 1), flakeVM("1-1", 2)
+	i := newInstance("1-1", 1)
+	a := flakeVM("1-1", 2)
 	a.Fresh = true
 	s.before = func(_ context.Context, o nix.Order) error {
 		if o.Fresh {
@@ -536,7 +543,7 @@ func TestNixBootFailureIsExplained(t *testing.T) {
 		i := newInstance("1-1", 1)
 		b.buildRunner(i, flakeVM("1-1", 1))
 		b.must(vmm.Start, i, flakeVM("1-1", 1))
-		if e := b.awaitExit(i, driver.BootFailed); words != "fs.sock" && !strings.Contains(e.Message, words) || strings.Contains(b.readConsole("1-1"), "never") {
+		if e := b.awaitExit(i, driver.BootFailed); (words != "fs.sock" && !strings.Contains(e.Message, words)) || strings.Contains(b.readConsole("1-1"), "never") {
 			t.Errorf("%+v, not %q\n%s", e, words, b.readConsole("1-1"))
 		}
 	}
@@ -587,7 +594,10 @@ func TestNixHypervisorRunsAsMicrovmUser(t *testing.T) {
 func TestNixBuildEnforcesAllowPaths(t *testing.T) {
 	t.Parallel()
 	s := newFakeNix(t)
-	b := newBench(t, func(c *Config) { c.Nix, c.AllowPaths = s, []string{"/srv/vms", "/data/"} })
+	b := newBench(t, func(c *Config) {
+		c.Nix = s
+		c.AllowPaths = []string{"/srv/vms", "/data/"}
+	})
 	s.useDefaultScripts("/nowhere/tap")
 	nixos := func(path, source string) *logv1.Assignment {
 		a := flakeVM("1-1", 1)
@@ -607,7 +617,7 @@ func TestNixBuildEnforcesAllowPaths(t *testing.T) {
 		{"/srv/vms2/db.img", "", false}, {"/etc/shadow", "", false}, {"/srv/vms/../shadow", "", false}, {"db.img", "/", false}, {"db.img", "/srv", false},
 	} {
 		err := b.doVerb(vmm.Build, i, nixos(c.path, c.source))
-		if (err == nil) != c.ok || err != nil && !strings.Contains(err.Error(), "nix.allow_paths") {
+		if (err == nil) != c.ok || (err != nil && !strings.Contains(err.Error(), "nix.allow_paths")) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}

@@ -34,7 +34,8 @@ func testPowerCut(t *testing.T, r rig) {
 	r.openHost()
 	t.Cleanup(func() { r.h.Close() })
 
-	i, a := newInstance("c-cut", 1), r.vm("c-cut", "")
+	i := newInstance("c-cut", 1)
+	a := r.vm("c-cut", "")
 	disks := []string{"own", "raw"}
 	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "own", SizeBytes: 16 << 20}}
 	a.Volumes = []*logv1.VolumeConfig{{Volume: volumeOrder("9-1", 16, rawFormat), Disk: "raw"}}

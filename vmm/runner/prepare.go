@@ -39,7 +39,8 @@ func (h *Host) startPrepare(list []*logv1.Preparation) {
 		p.stop()
 	}
 	ctx, cancel := context.WithCancel(h.ctx)
-	p.stop, p.done = cancel, make(chan struct{})
+	p.stop = cancel
+	p.done = make(chan struct{})
 	done := p.done
 	h.workers.Go(func() {
 		defer close(done)

@@ -31,7 +31,8 @@ func (h *Host) runProbe(a vmm.Action) {
 	timeout := a.Health.GetTimeout().AsDuration()
 	ctx, cancel := context.WithTimeout(h.ctx, timeout)
 	defer cancel()
-	meter, start := newStallMeter(), time.Now()
+	meter := newStallMeter()
+	start := time.Now()
 	err := h.agents.CheckHealth(ctx, a.Health, h.paths.runOf(a.Instance.UID), h.dialGuest)
 	stall := meter.stopAndMeasure()
 	if h.ctx.Err() != nil {
@@ -39,7 +40,8 @@ func (h *Host) runProbe(a vmm.Action) {
 	}
 	d := vmm.Done{Action: a.ID, UID: a.Instance.UID}
 	if err != nil {
-		if d.Err = err.Error(); errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.ETIMEDOUT) {
+		d.Err = err.Error()
+		if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.ETIMEDOUT) {
 			d.Err = fmt.Sprintf("no answer within %s", timeout)
 		}
 		d.Unknown = guestconn.CausedByHost(err) || errors.Is(err, userspace.ErrNoRouter) || stall > timeout/4 || h.wasPausedSince(a.Instance.UID, start) ||
@@ -75,7 +77,8 @@ type pauseTracker struct {
 func (s *pauseTracker) setPaused(now bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.active, s.changedAt = now, time.Now()
+	s.active = now
+	s.changedAt = time.Now()
 }
 
 func (s *pauseTracker) pausedSince(t time.Time) bool {
@@ -98,7 +101,8 @@ func newStallMeter() *stallMeter {
 	go func() {
 		t := time.NewTicker(stallSampleInterval)
 		defer t.Stop()
-		limit, last := time.Duration(0), time.Now()
+		limit := time.Duration(0)
+		last := time.Now()
 		for {
 			ended := false
 			select {
@@ -107,7 +111,8 @@ func newStallMeter() *stallMeter {
 				ended = true
 			}
 			now := time.Now()
-			limit, last = max(limit, now.Sub(last)-stallSampleInterval), now
+			limit = max(limit, now.Sub(last)-stallSampleInterval)
+			last = now
 			if ended {
 				p.longestStall <- limit
 				return

@@ -34,7 +34,8 @@ func (q *queue) push(f func()) bool {
 func (q *queue) close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.closed, q.todo = true, nil
+	q.closed = true
+	q.todo = nil
 	q.wake.Signal()
 }
 

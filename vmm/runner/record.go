@@ -149,7 +149,8 @@ func readRecord(dir string) (*record, error) {
 // because a Rebind from this or an earlier daemon may still arrive.
 func (r *record) reconcileLease(state shim.State) {
 	if r.Next != nil && r.Next.Page == state.Page {
-		r.Lease, r.Next = *r.Next, nil
+		r.Lease = *r.Next
+		r.Next = nil
 	}
 	if r.Lease.Page == state.Page {
 		return

@@ -23,7 +23,8 @@ func TestReconcileLeaseFollowsShim(t *testing.T) {
 		l := leases{dir: "/run/x/leases"}
 		return l.pagePath(shim.Host{ID: "1", Generation: 1, Boot: "01234567-89ab-cdef-0123-456789abcdef", Epoch: 3}, ms)
 	}
-	was, next := leaseBinding{short, 15000, 3, page(15000)}, leaseBinding{long, 3600000, 3, page(3600000)}
+	was := leaseBinding{short, 15000, 3, page(15000)}
+	next := leaseBinding{long, 3600000, 3, page(3600000)}
 	for name, c := range map[string]struct {
 		next *leaseBinding
 		page string
@@ -61,7 +62,9 @@ func TestRunDirectoriesLeaveRoomForSockets(t *testing.T) {
 			t.Errorf("%s is longer than what was checked: %s", name, path)
 		}
 	}
-	if a, b := hostfs.ShortHash(12, "ab", "c"), hostfs.ShortHash(12, "a", "bc"); a == b {
+	a := hostfs.ShortHash(12, "ab", "c")
+	b := hostfs.ShortHash(12, "a", "bc")
+	if a == b {
 		t.Error("two identities have one run directory")
 	}
 	l = newLayout(&Config{RunRoot: "/" + strings.Repeat("r", 80)})

@@ -74,7 +74,8 @@ func TestGuestThatRanIsNotReportedAsNeverRun(t *testing.T) {
 	t.Parallel()
 	for name, watched := range map[string]bool{"with a daemon": true, "without a daemon": false} {
 		t.Run(name, func(t *testing.T) {
-			r, i := qemuRig(t), newInstance("1-1", 1)
+			r := qemuRig(t)
+			i := newInstance("1-1", 1)
 			r.must(vmm.Start, i, r.vm(i.UID, "exit=1"))
 			r.awaitReady(i)
 			run := r.h.paths.runOf(i.UID)
@@ -88,7 +89,8 @@ func TestGuestThatRanIsNotReportedAsNeverRun(t *testing.T) {
 			for !shimclient.Dead(run) {
 				unix.Nanosleep(&unix.Timespec{Nsec: 1e7}, nil)
 			}
-			if r.openHost(); r.awaitDown(i).NeverRun {
+			r.openHost()
+			if r.awaitDown(i).NeverRun {
 				t.Error("the next daemon reports that the guest never ran")
 			}
 		})

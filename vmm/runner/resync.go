@@ -31,7 +31,9 @@ func (v *vm) resyncGuest() {
 		return
 	}
 	v.resyncing = true
-	name, i, nets := v.rec.ResyncName, v.rec.Instance, v.rec.Nets
+	name := v.rec.ResyncName
+	i := v.rec.Instance
+	nets := v.rec.Nets
 	v.h.workers.Go(func() {
 		ctx, cancel := context.WithTimeout(v.h.ctx, resyncTimeout)
 		defer cancel()

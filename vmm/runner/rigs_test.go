@@ -24,7 +24,8 @@ func processRig(t *testing.T) rig {
 	return rig{
 		bench: newBench(t), kind: hypervisor.Get(blixardv1.Hypervisor_HYPERVISOR_PROCESS), button: "power button",
 		vm: func(uid, behave string) *logv1.Assignment {
-			onTerm, first := `echo "power button, shutting down"; exit 0`, ":"
+			onTerm := `echo "power button, shutting down"; exit 0`
+			first := ":"
 			switch word, code, _ := strings.Cut(behave, "="); word {
 			case "deaf":
 				onTerm = `echo "power button, ignored"`
@@ -81,10 +82,12 @@ func fakeRig(h blixardv1.Hypervisor, b *bench) rig {
 func realRig(h blixardv1.Hypervisor, jailer string) func(*testing.T) rig {
 	return func(t *testing.T) rig {
 		r := httpRig(h, newGuestBench(t, func(c *Config) {
-			c.Hypervisors, c.Jailer = []blixardv1.Hypervisor{h}, jailer
+			c.Hypervisors = []blixardv1.Hypervisor{h}
+			c.Jailer = jailer
 			c.Programs = map[blixardv1.Hypervisor]string{h: vmmPath(hypervisor.Get(h).Program)}
 		}))
-		r.real, r.agent = true, true
+		r.real = true
+		r.agent = true
 		return r
 	}
 }
@@ -96,7 +99,8 @@ func httpRig(h blixardv1.Hypervisor, b guestBench) rig {
 		exits: map[string]vmm.Exit{"exit": {Reason: driver.Exited}, "panic": {Reason: driver.Panicked, Code: 1}, "reboot": {Reason: driver.Rebooted}},
 	}
 	if h == firecrackerKind { // Firecracker cannot distinguish a power-off from a reset
-		r.button, r.exits["reboot"] = "ctrl-alt-del", vmm.Exit{Reason: driver.Exited}
+		r.button = "ctrl-alt-del"
+		r.exits["reboot"] = vmm.Exit{Reason: driver.Exited}
 	}
 	return r
 }
@@ -155,7 +159,10 @@ func fakeBench(t *testing.T, h blixardv1.Hypervisor) *bench {
 	if err := os.Link(self, fake); err != nil { // a symlink would lead through directories that other users cannot enter
 		t.Fatal(err)
 	}
-	b := newBench(t, onlyHypervisor(h), func(c *Config) { c.Programs, c.Jailer = map[blixardv1.Hypervisor]string{h: fake}, noJailer })
+	b := newBench(t, onlyHypervisor(h), func(c *Config) {
+		c.Programs = map[blixardv1.Hypervisor]string{h: fake}
+		c.Jailer = noJailer
+	})
 	if b.h.installed(h).driver == nil {
 		t.Fatal("the host has not found the fake")
 	}

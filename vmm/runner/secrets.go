@@ -30,7 +30,8 @@ func (v *vm) deliverSecrets() {
 				return
 			}
 			cancel()
-			switch v.stopDelivery = nil; {
+			v.stopDelivery = nil
+			switch {
 			case err != nil && v.paused: // repeated after the pause
 			case err != nil && !rec.Resumed && v.rec.HandedOver == 0 && v.killInstance(v.h.ctx, rec.Instance) == nil:
 				_ = v.failStart(driver.BootFailed, fmt.Errorf("the guest has not received its secrets: %w", err))

@@ -83,7 +83,7 @@ func TestSnapshotTransferIsAtomic(t *testing.T) {
 			bad[bit/8] ^= 1 << (bit % 8)
 			p := &logv1.VolumeData{}
 			was := parts[n].GetHeader()
-			if proto.Unmarshal(bad, p) != nil || proto.Equal(p, parts[n]) || was != nil && p.GetHeader().GetName() == was.Name && p.GetHeader().GetBytes() == was.Bytes {
+			if proto.Unmarshal(bad, p) != nil || proto.Equal(p, parts[n]) || (was != nil && p.GetHeader().GetName() == was.Name && p.GetHeader().GetBytes() == was.Bytes) {
 				continue // this bit has no effect
 			}
 			list := slices.Clone(parts)
@@ -123,7 +123,8 @@ func TestWriteSnapshotRejectsMismatchAndFullDisk(t *testing.T) {
 			continue // under KVM, the TSC frequency is irrelevant
 		}
 		parts := r.partsOf(t, "1-50")
-		seen, next := 0, streamOf(parts)
+		seen := 0
+		next := streamOf(parts)
 		_, err := r.h.WriteSnapshot(t.Context(), "1-51", func() (*logv1.VolumeData, error) {
 			seen++
 			return next()
@@ -151,10 +152,12 @@ func TestWriteSnapshotRejectsMismatchAndFullDisk(t *testing.T) {
 		}
 	}
 	// The disk fills up just before the last parts.
-	n, next := 0, streamOf(parts)
+	n := 0
+	next := streamOf(parts)
 	filler := filepath.Join(small, "filler")
 	_, err := r.h.WriteSnapshot(t.Context(), "1-51", func() (*logv1.VolumeData, error) {
-		if n++; n == len(parts)-2 {
+		n++
+		if n == len(parts)-2 {
 			f, err := os.Create(filler)
 			if err == nil {
 				_, _ = io.Copy(f, zeros{})

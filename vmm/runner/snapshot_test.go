@@ -28,7 +28,8 @@ import (
 // A snapshot captures memory and disk at one moment, and the guest continues. A restore resumes both
 // from that moment. The restore happens once: after a later crash, the VM boots with its newer data.
 func testSnapshot(t *testing.T, r rig) {
-	i, a := newInstance("c-snap", 1), r.vm("c-snap", "")
+	i := newInstance("c-snap", 1)
+	a := r.vm("c-snap", "")
 	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 8 << 20}}
 	r.must(vmm.Build, i, a)
 	r.must(vmm.Start, i, a)
@@ -106,8 +107,10 @@ func testSnapshot(t *testing.T, r rig) {
 	// starts paused, and is resumed after a daemon restart. The other clone boots.
 	clone := func(uid string, memory bool) shim.Instance {
 		t.Helper()
-		c, b := newInstance(uid, 1), r.vm(uid, "")
-		b.Spec.GetBoot().Disks, b.Paused = a.Spec.GetBoot().Disks, memory
+		c := newInstance(uid, 1)
+		b := r.vm(uid, "")
+		b.Spec.GetBoot().Disks = a.Spec.GetBoot().Disks
+		b.Paused = memory
 		if _, err := r.doAction(vmm.Action{Verb: vmm.Start, Instance: c, Assignment: b, Restore: &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 65, Memory: memory, Clone: true}}); err != nil {
 			t.Fatal(err)
 		}
@@ -184,7 +187,8 @@ func (r rig) awaitResync(i shim.Instance, name string) string {
 	}
 	before := time.Now()
 	now, err := time.Parse(time.RFC3339Nano, run("date"))
-	if early, late := before.Sub(now), time.Until(now); err != nil || early > 3*time.Second || late > time.Second {
+	late := time.Until(now)
+	if early := before.Sub(now); err != nil || early > 3*time.Second || late > time.Second {
 		r.t.Errorf("its clock is %v, and it is %v (%v)", now, before, err)
 	}
 	if got := run("cat", "/proc/sys/kernel/hostname"); got != name {
@@ -258,7 +262,8 @@ func TestFullDiskFailsSnapshot(t *testing.T) {
 			if full == "" {
 				t.Skip("no tmpfs can be mounted here (needs root)")
 			}
-			i, a := newInstance("1-1", 1), r.vm("1-1", "")
+			i := newInstance("1-1", 1)
+			a := r.vm("1-1", "")
 			r.h.Close()
 			r.cfg.StateDir = full
 			r.openHost()
@@ -313,7 +318,8 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 	for _, s := range savers {
 		t.Run(s.name, func(t *testing.T) {
 			r := s.rig(t)
-			i, a := newInstance("1-1", 1), r.vm("1-1", "")
+			i := newInstance("1-1", 1)
+			a := r.vm("1-1", "")
 			a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 8 << 20}}
 			r.must(vmm.Start, i, a)
 			r.awaitConsole(i.UID, "tick 2 ")
@@ -354,7 +360,8 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 				t.Helper()
 				one := make([]byte, 1)
 				_, err := memory.ReadAt(one, st.Size()/2)
-				if one[0] ^= 1; err == nil {
+				one[0] ^= 1
+				if err == nil {
 					_, err = memory.WriteAt(one, st.Size()/2)
 				}
 				if err != nil {
@@ -393,7 +400,8 @@ func TestHypervisorFailureLeavesNoSnapshot(t *testing.T) {
 				t.Skip("the real one does not do this when asked")
 			}
 			start := func(uid, word string) (shim.Instance, *logv1.Assignment) {
-				i, a := newInstance(uid, 1), r.vm(uid, "")
+				i := newInstance(uid, 1)
+				a := r.vm(uid, "")
 				a.Spec.GetBoot().Cmdline += " " + word
 				a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 8 << 20}}
 				r.must(vmm.Start, i, a)
@@ -465,7 +473,8 @@ func TestSnapshotHasDisksOfRunningSpec(t *testing.T) {
 		}
 		return list
 	}
-	i, a := newInstance("1-1", 1), r.vm("1-1", "")
+	i := newInstance("1-1", 1)
+	a := r.vm("1-1", "")
 	a.Spec.GetBoot().Disks = disks("data", "old")
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
@@ -514,7 +523,8 @@ func TestFakesRejectInvalidSnapshotRequests(t *testing.T) {
 			if r.real {
 				t.Skip("it is no fake")
 			}
-			i, a := newInstance("1-1", 1), r.vm("1-1", "")
+			i := newInstance("1-1", 1)
+			a := r.vm("1-1", "")
 			r.must(vmm.Start, i, a)
 			r.awaitConsole(i.UID, "tick 1 ")
 			dir := t.TempDir()
@@ -527,7 +537,8 @@ func TestFakesRejectInvalidSnapshotRequests(t *testing.T) {
 					return at.Call(ctx, http.MethodPut, path, json.RawMessage(strings.ReplaceAll(body, "DIR", dir)), nil)
 				}
 			}
-			save, load := put("/api/v1/vm.snapshot", `{"destination_url":"file://DIR"}`), put("/api/v1/vm.restore", `{"source_url":"file://DIR"}`)
+			save := put("/api/v1/vm.snapshot", `{"destination_url":"file://DIR"}`)
+			load := put("/api/v1/vm.restore", `{"source_url":"file://DIR"}`)
 			if s.name == "firecracker" {
 				save = put("/snapshot/create", `{"snapshot_type":"Full","snapshot_path":"DIR/state","mem_file_path":"DIR/memory"}`)
 				load = put("/snapshot/load", `{"snapshot_path":"DIR/state","mem_backend":{"backend_type":"File","backend_path":"DIR/memory"}}`)
@@ -573,11 +584,13 @@ func (b *bench) updateChecksums(t *testing.T, uid string) {
 func TestStopLeavesNoPartialSnapshot(t *testing.T) {
 	t.Parallel()
 	r := qemuRig(t)
-	i, a := newInstance("1-1", 1), r.vm("1-1", "")
+	i := newInstance("1-1", 1)
+	a := r.vm("1-1", "")
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "tick 2 ")
 	r.lastID += 2
-	snap, stop := r.lastID-1, r.lastID
+	snap := r.lastID - 1
+	stop := r.lastID
 	r.sendAction(vmm.Action{ID: snap, Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50", Host: r.hostEpoch()})
 	r.sendAction(vmm.Action{ID: stop, Verb: vmm.Stop, Instance: i, Assignment: a, Host: r.hostEpoch()})
 	var err string
@@ -594,7 +607,7 @@ func TestStopLeavesNoPartialSnapshot(t *testing.T) {
 		t.Error(e)
 	}
 	left, _ := os.ReadDir(r.h.snapshots.Dir(""))
-	if err != "" && len(left) != 0 || err == "" && len(left) != 1 {
+	if (err != "" && len(left) != 0) || (err == "" && len(left) != 1) {
 		t.Errorf("%q, and there is %v", err, left)
 	}
 }

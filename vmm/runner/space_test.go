@@ -39,7 +39,8 @@ func TestGuestCannotFillDisk(t *testing.T) {
 	i := shim.Instance{UID: "1-1", Generation: 1, Index: 7, Attempt: 1}
 	b.must(vmm.Start, i, scriptVM("1-1", "cat /dev/zero"))
 	b.awaitReady(i)
-	limit, written := uint64(0), int64(0)
+	limit := uint64(0)
+	written := int64(0)
 	for begin := time.Now(); written < 256<<20; time.Sleep(time.Millisecond) {
 		if time.Since(begin) > waitTimeout {
 			t.Fatalf("the program has written only %d bytes", written)

@@ -53,7 +53,8 @@ func TestVolumeTransferIsAtomic(t *testing.T) {
 	for _, format := range []logv1.VolumeFormat{rawFormat, qcow2Format} {
 		t.Run(format.String(), func(t *testing.T) {
 			b := newBench(t)
-			source, target := volumeOrder("1-1", 4, format), volumeOrder("1-2", 4, format)
+			source := volumeOrder("1-1", 4, format)
+			target := volumeOrder("1-2", 4, format)
 			target.Written = true
 			b.sendAction(vmm.Action{ID: 1 << 40, Verb: vmm.Keep, Volumes: orderList(source, target), Revision: 3})
 			b.awaitObserved("the volume", func(o vmm.Observed) bool { return len(o.Volumes.GetVolumes()) == 1 })
@@ -95,7 +96,7 @@ func TestVolumeTransferIsAtomic(t *testing.T) {
 					bad := bytes.Clone(whole)
 					bad[bit/8] ^= 1 << (bit % 8)
 					p := &logv1.VolumeData{}
-					if proto.Unmarshal(bad, p) != nil || proto.Equal(p, parts[n]) || n == 0 && isEquivalentHeader(p, parts[0]) {
+					if proto.Unmarshal(bad, p) != nil || proto.Equal(p, parts[n]) || (n == 0 && isEquivalentHeader(p, parts[0])) {
 						continue
 					}
 					list := append([]*logv1.VolumeData{}, parts...)

@@ -83,7 +83,8 @@ func (v *vm) completeTemplateStart(parent context.Context) (err error) {
 	}
 	if err == nil {
 		err = v.h.agents.SendIdentity(ctx, v.paths.Run, func() error {
-			v.rec.Loading, v.rec.NeverRan = false, false
+			v.rec.Loading = false
+			v.rec.NeverRan = false
 			return v.rec.writeFile(v.paths.State)
 		})
 	}

@@ -109,7 +109,8 @@ func (h *Host) findTools(timeout time.Duration) *tools {
 	}
 	if t.sharesErr != nil {
 		var found *virtiofsd
-		if found, t.sharesErr = h.findVirtiofsd(timeout); t.sharesErr == nil {
+		found, t.sharesErr = h.findVirtiofsd(timeout)
+		if t.sharesErr == nil {
 			t.virtiofsd = found
 		}
 		h.logIfNew("this host can't share directories with VMs of images", old.sharesErr, t.sharesErr)
@@ -157,15 +158,20 @@ func (h *Host) logIfNew(message string, old, err error) {
 // describeTools sets the facts that follow from t.
 func (h *Host) describeTools(t *tools, f *logv1.HostFacts) {
 	f.Kvm = &logv1.KVM{Usable: t.kvm.Usable, Why: t.kvm.Why}
-	if f.Shares, f.SharesWhy = t.sharesErr == nil, ""; !f.Shares {
+	f.Shares = t.sharesErr == nil
+	f.SharesWhy = ""
+	if !f.Shares {
 		f.SharesWhy = t.sharesErr.Error()
 	}
 	f.Bridges = t.bridgesErr == nil
 	fc := t.hypervisors[blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER]
-	if f.Isolation.Jailer, f.Isolation.JailerWhy = "", fc.jailerWhy; fc.jailer != nil {
+	f.Isolation.Jailer = ""
+	f.Isolation.JailerWhy = fc.jailerWhy
+	if fc.jailer != nil {
 		f.Isolation.Jailer = fc.jailer.Version
 	}
-	f.Hypervisors, f.UnusableHypervisors = nil, nil
+	f.Hypervisors = nil
+	f.UnusableHypervisors = nil
 	for _, k := range hypervisor.Table {
 		switch found := t.hypervisors[k.Hypervisor]; {
 		case found.err != nil && !errors.Is(found.err, errNotInstalled):

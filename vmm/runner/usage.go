@@ -61,7 +61,9 @@ func (h *Host) Usage() (all []Usage) {
 			v.mu.Unlock()
 			if disks != nil {
 				if r, w, err := disks(ctx); err == nil {
-					found[i].Disks, found[i].DiskRead, found[i].DiskWritten = true, r, w
+					found[i].Disks = true
+					found[i].DiskRead = r
+					found[i].DiskWritten = w
 				}
 			}
 			if rec, err := readRecord(v.paths.State); err == nil && rec != nil && rec.Plugs > 0 {

@@ -37,7 +37,8 @@ func (h *Host) findUsers() (why string, err error) {
 	case os.Geteuid() != 0:
 		return "", errors.New("--vm-users: only root can run VMs as other users; remove it, or start the daemon as root")
 	}
-	if h.users, err = isolate.NewUsers(h.cfg.Users, h.cfg.StateDir); err != nil {
+	h.users, err = isolate.NewUsers(h.cfg.Users, h.cfg.StateDir)
+	if err != nil {
 		return "", err
 	}
 	if err = h.checkUsers(); err == nil {

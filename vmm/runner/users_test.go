@@ -58,7 +58,8 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 	}
 	b.cfg.Users = ""
 	b.reopenHost()
-	a, i := b.imageVM("1-5", "blixard.tick=50ms"), newInstance("1-5", 1)
+	a := b.imageVM("1-5", "blixard.tick=50ms")
+	i := newInstance("1-5", 1)
 	a.Spec.GetBoot().Disks = []*blixardv1.Disk{{Name: "data", SizeBytes: 1 << 20}}
 	b.must(vmm.Start, i, a)
 	b.awaitReady(i)
@@ -72,15 +73,18 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 	b.must(vmm.Resume, i, a)
 	b.must(vmm.Kill, i, a)
 	b.awaitExit(i, driver.Killed)
-	second, mark := newInstance("1-5", 2), len(b.readConsole("1-5"))
+	second := newInstance("1-5", 2)
+	mark := len(b.readConsole("1-5"))
 	b.must(vmm.Start, second, a)
 	b.awaitConsoleFrom("1-5", mark, "tick 3 ")
-	run, state := b.h.paths.runOf("1-5"), b.h.paths.stateOf("1-5")
+	run := b.h.paths.runOf("1-5")
+	state := b.h.paths.stateOf("1-5")
 	uid := hypervisorUser(t, run)
 	if uid < 262144 || uid > 262207 {
 		t.Errorf("it runs as %d", uid)
 	}
-	other, oi := b.imageVM("1-6", "blixard.tick=50ms"), newInstance("1-6", 1)
+	other := b.imageVM("1-6", "blixard.tick=50ms")
+	oi := newInstance("1-6", 1)
 	b.must(vmm.Start, oi, other)
 	b.awaitReady(oi)
 	if u := hypervisorUser(t, b.h.paths.runOf("1-6")); u == uid || u == 0 {
@@ -107,7 +111,7 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 		wantAccess(path, false, unix.R_OK)
 	}
 	for _, dir := range []string{b.cfg.RunRoot, b.cfg.StateDir} {
-		if st, err := os.Stat(dir); err != nil || st.Mode()&0o007 != 0 && dir == b.cfg.RunRoot {
+		if st, err := os.Stat(dir); err != nil || (st.Mode()&0o007 != 0 && dir == b.cfg.RunRoot) {
 			t.Errorf("%s: %v %v", dir, st.Mode(), err)
 		}
 	}

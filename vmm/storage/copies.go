@@ -218,8 +218,10 @@ func (v *Volumes) openCopy(vm string, o *logv1.VolumeOrder, isIncoming bool, d *
 	case hasOther && v.servers.Failure(o.Uid) != "": // a session would drop the copies that the VM can move to
 		return errors.New(v.servers.Failure(o.Uid))
 	}
-	d.Server, d.Bytes = blockserver.NewGuestName(), int64(current.SizeMib)<<20
-	v.guests[o.Uid], v.assigned[o.Uid] = &guestServer{vm, d.Server, !isIncoming}, o
+	d.Server = blockserver.NewGuestName()
+	d.Bytes = int64(current.SizeMib) << 20
+	v.guests[o.Uid] = &guestServer{vm, d.Server, !isIncoming}
+	v.assigned[o.Uid] = o
 	return nil
 }
 
@@ -248,7 +250,8 @@ func (v *Volumes) CloseSessions(vm string) {
 func (v *Volumes) setActive(vm string, isActive bool) (names []string) {
 	for _, g := range v.guests {
 		if g.vm == vm {
-			g.isActive, names = isActive, append(names, g.name)
+			g.isActive = isActive
+			names = append(names, g.name)
 		}
 	}
 	if len(names) > 0 {
@@ -308,7 +311,8 @@ func (v *Volumes) startConversion(r volumeRecord) error {
 		return err
 	}
 	done := make(chan struct{})
-	v.busy[r.UID], v.conversions[r.UID] = "the volume is being converted to raw", done
+	v.busy[r.UID] = "the volume is being converted to raw"
+	v.conversions[r.UID] = done
 	go func() {
 		defer close(done)
 		err := v.convert(r)

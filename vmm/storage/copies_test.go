@@ -87,14 +87,16 @@ func TestOrphanCopyIsKeptAndAttachedWithoutItsLabel(t *testing.T) {
 	}
 	plain := &logv1.VolumeOrder{Uid: "1-1", Format: other.Format, SizeMib: 2}
 	for _, o := range []*logv1.VolumeOrder{other, plain} {
-		if h.keep(o); o == plain {
+		h.keep(o)
+		if o == plain {
 			h.keep()
 		}
 		if _, err := h.Acquire("vm", volumeMount(o, false)); err == nil {
 			t.Errorf("a guest writes the copy with the order %v", o)
 		}
 	}
-	plain.Uid, plain.Written = "2-2", true
+	plain.Uid = "2-2"
+	plain.Written = true
 	h.keep(other, plain)
 	left := NewOrphans(state, state, h.log, h.Volumes, NewSnapshots(state, state, h.log, nil))
 	h.check(left.Recover())

@@ -104,7 +104,8 @@ func sendEntry(ctx context.Context, root *os.Root, name string, send func(*logv1
 	headerOnly := &logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: header}}
 	switch info.Mode().Type() {
 	case fs.ModeSymlink:
-		if a.LinkTarget, err = root.Readlink(name); err != nil {
+		a.LinkTarget, err = root.Readlink(name)
+		if err != nil {
 			return err
 		}
 		return send(headerOnly)
@@ -117,7 +118,8 @@ func sendEntry(ctx context.Context, root *os.Root, name string, send func(*logv1
 		return err
 	}
 	defer f.Close()
-	if a.Extended, err = readExtendedAttributes(f); err != nil {
+	a.Extended, err = readExtendedAttributes(f)
+	if err != nil {
 		return err
 	}
 	if info.IsDir() {

@@ -18,7 +18,8 @@ import (
 )
 
 func TestDirectoryIsCopiedWholeOrNotAtAll(t *testing.T) {
-	from, to := t.TempDir(), t.TempDir()
+	from := t.TempDir()
+	to := t.TempDir()
 	if err := errors.Join(
 		os.WriteFile(from+"/data.img", []byte("content"), 0o640), os.Truncate(from+"/data.img", 64<<20), os.WriteFile(from+"/"+nix.HostKeyImage, []byte("key"), 0o600),
 		os.Mkdir(from+"/share", 0o750), os.WriteFile(from+"/share/run", []byte("script"), 0o755), os.Symlink("/etc/passwd", from+"/share/link"),

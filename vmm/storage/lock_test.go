@@ -53,7 +53,8 @@ func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
 		upload.Written = true
 		s.SetOrders(orderList(upload), 2)
 
-		state, log := filepath.Dir(s.Dir()), slog.New(slog.DiscardHandler)
+		state := filepath.Dir(s.Dir())
+		log := slog.New(slog.DiscardHandler)
 		snapshots := NewSnapshots(state, s.trash, log, nil)
 		left := NewOrphans(state, s.trash, log, s.Volumes, snapshots)
 		if err := errors.Join(snapshots.Recover(), left.Recover()); err != nil {

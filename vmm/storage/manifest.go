@@ -135,7 +135,8 @@ func (m *Manifest) Verify(ctx context.Context, dir string) error {
 		if err != nil {
 			return fmt.Errorf("the snapshot is damaged: %w", err)
 		}
-		if got.Name = want.Name; got != want {
+		got.Name = want.Name
+		if got != want {
 			return fmt.Errorf("the snapshot is damaged, because %s has changed: delete the snapshot, and take another", want.Name)
 		}
 	}
@@ -144,7 +145,8 @@ func (m *Manifest) Verify(ctx context.Context, dir string) error {
 
 // Seal records the size and checksum of each file below dir, and writes the manifest there.
 func (m *Manifest) Seal(ctx context.Context, dir string) (err error) {
-	if m.Files, err = checksumFiles(ctx, dir); err != nil {
+	m.Files, err = checksumFiles(ctx, dir)
+	if err != nil {
 		return err
 	}
 	return vmdir.WriteJSON(dir, ManifestName, m)

@@ -51,7 +51,8 @@ func (s *volumeFixture) wantShrunk(o *logv1.VolumeOrder, size int64) {
 
 func (s *volumeFixture) orphans() *Orphans {
 	s.t.Helper()
-	state, log := filepath.Dir(s.root), slog.New(slog.DiscardHandler)
+	state := filepath.Dir(s.root)
+	log := slog.New(slog.DiscardHandler)
 	left := NewOrphans(state, s.trash, log, s.Volumes, NewSnapshots(state, s.trash, log, nil))
 	if err := left.Recover(); err != nil {
 		s.t.Fatal(err)

@@ -73,7 +73,8 @@ func (s *Snapshots) Create(ctx context.Context, uid string, fill func(ctx contex
 		return nil, err
 	}
 	defer s.unregister(uid)
-	dir, tmp := s.Dir(uid), s.Dir(uid)+tempSuffix
+	dir := s.Dir(uid)
+	tmp := s.Dir(uid) + tempSuffix
 	defer os.RemoveAll(tmp)
 	err := errors.Join(os.RemoveAll(tmp), os.MkdirAll(tmp, 0o700))
 	if err == nil {

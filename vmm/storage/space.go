@@ -44,7 +44,8 @@ func MeasureShortage(dir string, before *logv1.DiskShortage) *logv1.DiskShortage
 	if unix.Statfs(dir, &st) != nil {
 		return before
 	}
-	free, threshold := st.Bavail*uint64(st.Bsize), minFreeSpace(st.Blocks*uint64(st.Bsize))
+	free := st.Bavail * uint64(st.Bsize)
+	threshold := minFreeSpace(st.Blocks * uint64(st.Bsize))
 	enough := threshold + threshold/2
 	if before == nil && free >= threshold || free >= enough {
 		return nil

@@ -134,7 +134,8 @@ func receiveChunks(f *os.File, size, limit uint64, next func() (*logv1.VolumeDat
 	if err := f.Truncate(int64(size)); err != nil {
 		return err
 	}
-	sum, at := newDataSum(), uint64(0)
+	sum := newDataSum()
+	at := uint64(0)
 	for {
 		part, err := next()
 		if errors.Is(err, io.EOF) {

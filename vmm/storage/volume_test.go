@@ -68,7 +68,9 @@ func TestVolumeIsCreatedGrownAndRemoved(t *testing.T) {
 			if r := s.reportOf("1-1"); s.last.Revision != 5 || r.SizeMib != 16 || r.Error != "" || r.Format != format || r.Name != "v1-1" {
 				t.Fatal(s.last)
 			}
-			o.SizeMib, o.Made = 3<<20, true // far more than its first L1 entries reach
+			// far more than its first L1 entries reach
+			o.SizeMib = 3 << 20
+			o.Made = true
 			if room := s.checkSpace(3 << 40); room == nil {
 				t.Skip("a disk with 3 TiB free")
 			}
@@ -107,7 +109,8 @@ func TestOpenVolumeIsNotChanged(t *testing.T) {
 			t.Fatal(readOnly, err)
 		}
 	}
-	o.SizeMib, o.Made = 16, true
+	o.SizeMib = 16
+	o.Made = true
 	s.SetOrders(orderList(o), 2)
 	if r := s.reportOf("1-1"); r.SizeMib != 8 || r.Error != "" {
 		t.Fatal("it grew under a VM, or could not: ", r)
@@ -166,7 +169,8 @@ func TestLockedVolumeIsNotRemoved(t *testing.T) {
 func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
 	state := t.TempDir()
 	s := newVolumeFixture(t, state)
-	a, b := volumeOrder("1-1", 8, rawFormat), volumeOrder("1-2", 8, qcow2Format)
+	a := volumeOrder("1-1", 8, rawFormat)
+	b := volumeOrder("1-2", 8, qcow2Format)
 	s.SetOrders(orderList(a, b), 1)
 	if err := os.WriteFile(s.DiskPath("1-2"), make([]byte, 2<<20), 0o600); err != nil {
 		t.Fatal(err)
@@ -243,7 +247,8 @@ func TestVanishedVolumeIsNotRecreated(t *testing.T) {
 
 // The orders lack Made until the cluster has recorded the volume.
 func TestVolumeThatVanishesBeforeItsFirstOrderIsNotCreatedAgain(t *testing.T) {
-	state, o := t.TempDir(), volumeOrder("1-1", 8, rawFormat)
+	state := t.TempDir()
+	o := volumeOrder("1-1", 8, rawFormat)
 	creator := newVolumeFixture(t, state)
 	if _, err := creator.Acquire("a", volumeMount(o, false)); err != nil {
 		t.Fatal(err)

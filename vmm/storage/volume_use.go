@@ -206,7 +206,8 @@ func (v *Volumes) Adopt(vm string, list []OpenVolume) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, o := range list {
-		if v.markOpen(vm, o); o.Server != "" {
+		v.markOpen(vm, o)
+		if o.Server != "" {
 			v.guests[o.Volume] = &guestServer{vm: vm, name: o.Server}
 		}
 	}

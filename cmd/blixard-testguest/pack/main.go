@@ -32,7 +32,8 @@ func main() {
 	flag.StringVar(&o.vmlinuz, "vmlinuz", "", "a compressed kernel (bzImage)")
 	flag.StringVar(&o.vmlinux, "vmlinux", "", "where to write the same kernel as ELF")
 	flag.Parse()
-	initrd, kernel := o.out != "" && o.kernelDir != "", o.vmlinux != "" && o.vmlinuz != ""
+	initrd := o.out != "" && o.kernelDir != ""
+	kernel := o.vmlinux != "" && o.vmlinuz != ""
 	if !initrd && !kernel || flag.NArg() > 0 {
 		flag.Usage()
 		os.Exit(2)

@@ -64,7 +64,7 @@ func textOf(e ast.Expr) (string, bool) {
 	case *ast.BinaryExpr:
 		x, okX := textOf(e.X)
 		y, okY := textOf(e.Y)
-		if !okX && !okY || e.Op != token.ADD {
+		if (!okX && !okY) || e.Op != token.ADD {
 			return "", false
 		}
 		if !okX {

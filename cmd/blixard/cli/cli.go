@@ -52,7 +52,8 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		}
 		return printUsageError(t, command, usageError(args, command, err))
 	}
-	t.Format, t.Yes = output.Format(root.Output), root.Yes
+	t.Format = output.Format(root.Output)
+	t.Yes = root.Yes
 	if _, writesDir := k.Selected().Target.Addr().Interface().(dirWriter); !writesDir && !t.Format.IsValid() {
 		if f := explainFlag(k.Selected(), "-o"); f != nil && strings.Contains(root.Output, "=") {
 			f.What = "-o " + root.Output + " is not supported"

@@ -66,7 +66,8 @@ type trigger struct {
 }
 
 func (w *trigger) Write(b []byte) (int, error) {
-	if w.all = append(w.all, b...); w.do != nil && bytes.Contains(b, []byte(w.text)) {
+	w.all = append(w.all, b...)
+	if w.do != nil && bytes.Contains(b, []byte(w.text)) {
 		w.do()
 		w.do = nil
 	}

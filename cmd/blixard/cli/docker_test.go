@@ -137,7 +137,8 @@ func TestCreateVolumeAcceptsExistingOne(t *testing.T) {
 func (c *copyCluster) reportNetwork(vms ...string) {
 	c.Lock()
 	defer c.Unlock()
-	n, network := c.State.Node(c.nodes[0].ID), &logv1.HostNetwork{Mode: logv1.NetworkMode_NETWORK_MODE_ROOTLESS}
+	n := c.State.Node(c.nodes[0].ID)
+	network := &logv1.HostNetwork{Mode: logv1.NetworkMode_NETWORK_MODE_ROOTLESS}
 	for _, name := range vms {
 		network.PortConflicts = append(network.PortConflicts, &logv1.PortConflict{VmUid: c.State.VM(name).Uid, Port: 18080, Program: "python3"})
 	}

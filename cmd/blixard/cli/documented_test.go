@@ -27,7 +27,9 @@ var (
 func shellWords(line string) (commands [][]string) {
 	var words []string
 	var word strings.Builder
-	quote, open, depth := rune(0), false, 0
+	quote := rune(0)
+	open := false
+	depth := 0
 	endWord := func() {
 		if open {
 			words = append(words, word.String())
@@ -36,7 +38,8 @@ func shellWords(line string) (commands [][]string) {
 		open = false
 	}
 	endCommand := func() {
-		if endWord(); len(words) > 0 {
+		endWord()
+		if len(words) > 0 {
 			commands = append(commands, words)
 		}
 		words = nil
@@ -50,7 +53,8 @@ func shellWords(line string) (commands [][]string) {
 			}
 			word.WriteRune(r)
 		case r == '\'' || r == '"':
-			quote, open = r, true
+			quote = r
+			open = true
 		case r == '(':
 			depth++
 			word.WriteRune(r)
@@ -88,7 +92,9 @@ func TestDocumentedCommandsParse(t *testing.T) {
 	}
 	pages = append(pages, nested...)
 
-	root, parsed, k := Grammar().Node, 0, newParser(new(rootCmd), kong.Writers(io.Discard, io.Discard))
+	root := Grammar().Node
+	parsed := 0
+	k := newParser(new(rootCmd), kong.Writers(io.Discard, io.Discard))
 	for _, page := range append(pages, "../../../README.md", "../../../CONTRIBUTING.md") {
 		b, err := os.ReadFile(page)
 		if err != nil {

@@ -19,7 +19,7 @@ func TestNarrowGrammarHasTheWholeCommand(t *testing.T) {
 		root := newParser(new(rootCmd), kong.IgnoreFields(otherCommands(reflect.TypeFor[rootCmd](), args)...)).Model
 		found := false
 		for _, got := range root.Leaves(false) {
-			found = found || got.Summary() == want.Summary() && fmt.Sprint(got.AllFlags(false)) == fmt.Sprint(want.AllFlags(false))
+			found = found || (got.Summary() == want.Summary() && fmt.Sprint(got.AllFlags(false)) == fmt.Sprint(want.AllFlags(false)))
 		}
 		if !found || len(root.Children) != 1 {
 			t.Errorf("%s: found %t among %d commands", strings.Join(words, " "), found, len(root.Children))

@@ -197,7 +197,8 @@ type evaluated struct {
 // TestMatrix evaluates every spec with the real nixpkgs, microvm.nix and flake-parts. An evaluation
 // takes 5 s of CPU and 0.7 GB, so they run sequentially.
 func TestMatrix(t *testing.T) {
-	nix, work := os.Getenv("BLIXARD_NIX"), os.Getenv("BLIXARD_NIX_WORK")
+	nix := os.Getenv("BLIXARD_NIX")
+	work := os.Getenv("BLIXARD_NIX_WORK")
 	if nix == "" || work == "" {
 		t.Skip("scripts/nix-matrix runs this, where BLIXARD_NIX_MIRROR names copies of nixpkgs, microvm.nix and flake-parts")
 	}
@@ -263,7 +264,8 @@ func TestMatrix(t *testing.T) {
 			"nixpkgs has no kernel packages linuxPackages_best"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			spec, dir := filepath.Join(t.TempDir(), "spec.yaml"), filepath.Join(t.TempDir(), "flake")
+			spec := filepath.Join(t.TempDir(), "spec.yaml")
+			dir := filepath.Join(t.TempDir(), "flake")
 			if err := os.WriteFile(spec, []byte(c.spec), 0o644); err != nil {
 				t.Fatal(err)
 			}
@@ -309,7 +311,8 @@ func mustEvaluate(t *testing.T, nix, dir, name string) []byte {
 // matrixTemplate checks that the template of 'nix flake init' evaluates without a daemon, using
 // local copies of its inputs.
 func matrixTemplate(t *testing.T, nix string, input func(string) string) {
-	dir, own := filepath.Join(t.TempDir(), "flake"), filepath.Join(t.TempDir(), "modules")
+	dir := filepath.Join(t.TempDir(), "flake")
+	own := filepath.Join(t.TempDir(), "modules")
 	var out, errs bytes.Buffer
 	if code := Run(t.Context(), []string{"modules", "-o", own}, nil, &out, &errs); code != 0 {
 		t.Fatal(&errs)
@@ -367,7 +370,7 @@ func (e *evaluated) checkAgainstSpec(t *testing.T, d *draft.VM) {
 	if e.Vcpu != s.Vcpus || e.Mem != s.MemoryMiB() || e.Hypervisor != hypervisor || e.HostName != d.Name || !e.Runs || !e.Packaged || len(e.Warnings) > 0 {
 		t.Errorf("%+v", e)
 	}
-	if (e.Vsock == nil) != (hypervisor == "qemu" && n.GetVsockCid() == 0) || n.GetVsockCid() != 0 && *e.Vsock != n.GetVsockCid() {
+	if (e.Vsock == nil) != (hypervisor == "qemu" && n.GetVsockCid() == 0) || (n.GetVsockCid() != 0 && *e.Vsock != n.GetVsockCid()) {
 		t.Errorf("vsock %v", e.Vsock)
 	}
 	if len(e.Interfaces) != len(s.NixosInterfaces()) || len(e.Volumes) != len(n.Disks) || len(e.Shares) != len(s.Shares) {
@@ -377,7 +380,7 @@ func (e *evaluated) checkAgainstSpec(t *testing.T, d *draft.VM) {
 	for i, w := range s.NixosInterfaces() {
 		g := e.Interfaces[i]
 		if (g.Type == "tap") != (w.GetTap() != nil) || len(g.ID) > 15 || len(g.Mac) != 17 ||
-			w.GetTap().GetName() != "" && w.GetTap().GetName() != g.ID || w.GetMac() != "" && w.GetMac() != g.Mac {
+			(w.GetTap().GetName() != "" && w.GetTap().GetName() != g.ID) || (w.GetMac() != "" && w.GetMac() != g.Mac) {
 			t.Errorf("network %d: %+v", i, g)
 		}
 		if b := w.GetTap().GetBridge(); b != "" {
@@ -389,7 +392,9 @@ func (e *evaluated) checkAgainstSpec(t *testing.T, d *draft.VM) {
 	}
 	for i, w := range n.Disks {
 		g := e.Volumes[i]
-		image, mount, size := w.GetPath(), w.GetMountPoint(), w.SizeMiB()
+		image := w.GetPath()
+		mount := w.GetMountPoint()
+		size := w.SizeMiB()
 		if w.IsRoot() {
 			image = "root.img"
 		}

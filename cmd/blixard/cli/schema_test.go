@@ -80,7 +80,8 @@ func (s schemas) messageSchema(d protoreflect.MessageDescriptor) object {
 	}
 	def := object{"type": "object"}
 	s.defs[name] = def
-	properties, required := object{}, []string{}
+	properties := object{}
+	required := []string{}
 	for i := range d.Fields().Len() {
 		f := d.Fields().Get(i)
 		properties[string(f.Name())] = s.fieldSchema(f)
@@ -89,7 +90,8 @@ func (s schemas) messageSchema(d protoreflect.MessageDescriptor) object {
 		}
 	}
 	slices.Sort(required)
-	def["properties"], def["required"] = properties, required
+	def["properties"] = properties
+	def["required"] = required
 	return ref
 }
 
@@ -127,7 +129,8 @@ func (s schemas) valueSchema(f protoreflect.FieldDescriptor) object {
 
 // outputSchema returns a JSON schema with one property per command, which describes its output.
 func outputSchema() []byte {
-	s, commands := schemas{object{}}, object{}
+	s := schemas{object{}}
+	commands := object{}
 	for _, name := range slices.Sorted(maps.Keys(printed)) {
 		commands[name] = s.messageSchema(printed[name].ProtoReflect().Descriptor())
 	}
@@ -218,7 +221,8 @@ func commandOf(t testing.TB, args []string) string {
 	var names []string
 	for i := 0; i < len(args); i++ {
 		if c := clitest.FindSubcommand(n, args[i]); c != nil {
-			n, names = c, append(names, c.Name)
+			n = c
+			names = append(names, c.Name)
 		} else if args[i] == "--server" {
 			i++
 		}

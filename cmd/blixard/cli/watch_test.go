@@ -71,7 +71,8 @@ func TestWatchContinuesAfterForgottenChanges(t *testing.T) {
 	if want := []string{"kept", "deleted", "deleted", "kept", "new"}; !slices.Equal(said, want) {
 		t.Errorf("it shows %q, want %q", said, want)
 	}
-	if <-ended; !strings.Contains(errs.String(), "are not shown") {
+	<-ended
+	if !strings.Contains(errs.String(), "are not shown") {
 		t.Errorf("it reports %s", &errs)
 	}
 }

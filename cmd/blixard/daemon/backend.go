@@ -24,7 +24,8 @@ func (d *daemon) Do(ctx context.Context, cmds ...*logv1.Command) ([]*logv1.Respo
 	if d.leaving.Load() {
 		return nil, errLeaving
 	}
-	requests, responses := make([]core.Request, len(cmds)), make([]*logv1.Response, len(cmds))
+	requests := make([]core.Request, len(cmds))
+	responses := make([]*logv1.Response, len(cmds))
 	for i, cmd := range cmds {
 		requests[i].Command = cmd
 	}

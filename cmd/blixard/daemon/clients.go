@@ -53,14 +53,17 @@ func (c *clients) sendRequests(ctx context.Context, l *loop, requests []core.Req
 	}
 	count := uint64(len(requests))
 	first := c.lastID.Add(count) - count + 1
-	answers, inputs := make(chan core.Reply, count), make([]core.Input, count)
+	answers := make(chan core.Reply, count)
+	inputs := make([]core.Input, count)
 	c.mu.Lock()
 	if c.waiting == nil {
 		c.waiting = map[uint64]chan core.Reply{}
 	}
 	for i, r := range requests {
-		r.ID, r.Timeout = first+uint64(i), timeout
-		c.waiting[r.ID], inputs[i] = answers, r
+		r.ID = first + uint64(i)
+		r.Timeout = timeout
+		c.waiting[r.ID] = answers
+		inputs[i] = r
 	}
 	c.mu.Unlock()
 	l.inbox.put(inputs...)

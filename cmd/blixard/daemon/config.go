@@ -170,7 +170,8 @@ func (c *Config) Defaults() (err error) {
 			return failure.Usagef("this machine has no name (%v): set --name", err)
 		}
 		host, _, _ = strings.Cut(strings.ToLower(host), ".")
-		c.Name, c.AnyName = host, true
+		c.Name = host
+		c.AnyName = true
 		if c.Listen == NoPort && !nodeName.MatchString(host) { // the local cluster must start with any host name
 			c.Name = "local"
 		}
@@ -181,7 +182,8 @@ func (c *Config) Defaults() (err error) {
 		if *d == "" {
 			continue // Nix.Path is optional
 		}
-		if *d, err = filepath.Abs(*d); err != nil {
+		*d, err = filepath.Abs(*d)
+		if err != nil {
 			return err
 		}
 	}

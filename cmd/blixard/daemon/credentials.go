@@ -33,11 +33,14 @@ func (d *daemon) openCredentials(id core.Identity, member bool) (err error) {
 		return err
 	}
 	const advice = "restore the directory, or delete it and blixard.db next to it, and join as a new node"
-	if d.tls, err = mtls.Open(dir); err != nil {
+	d.tls, err = mtls.Open(dir)
+	if err != nil {
 		return &failure.Failure{Code: failure.ExitError, What: "cannot open the credentials in " + dir, Why: err.Error(), Next: advice}
 	}
-	d.guard, d.tls.Distrusts = mtls.NewGuard(d.tls, d.log), d.distrusts
-	if d.self.Key = d.tls.Key(); member && id.Key != d.self.Key {
+	d.guard = mtls.NewGuard(d.tls, d.log)
+	d.tls.Distrusts = d.distrusts
+	d.self.Key = d.tls.Key()
+	if member && id.Key != d.self.Key {
 		return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("%s does not have the key of the node %s", dir, id.Name), Next: advice}
 	}
 	return nil
@@ -89,7 +92,8 @@ func (d *daemon) renewCertificate(ctx context.Context) error {
 	if err != nil || view.Node(st.Identity.ID) == nil {
 		return err
 	}
-	ca, subject := gate.AuthorityOf(view), gate.NodeSubject(st.Identity, view.Node(st.Identity.ID))
+	ca := gate.AuthorityOf(view)
+	subject := gate.NodeSubject(st.Identity, view.Node(st.Identity.ID))
 	if issuer := d.tls.CA(); issuer != nil && bytes.Equal(issuer.Raw, ca.Certificate) && !d.tls.NeedsRenewal(subject, time.Now()) {
 		return nil
 	}
@@ -184,7 +188,8 @@ func (d *daemon) screenMessage(r core.Receive) bool {
 		}
 	}
 	if len(stored) > 1 && !d.guard.AcceptsList(stored) {
-		if *list = nil; changed {
+		*list = nil
+		if changed {
 			d.guard.WarnOfList()
 		}
 	} else if changed {
@@ -198,7 +203,11 @@ func (d *daemon) takeAdmission(id core.Identity, m *logv1.AddMemberResponse) (co
 	if err := errors.Join(d.tls.Install(m.GetCertificates()), d.tls.SetEndorsements(m.GetEndorsements())); err != nil {
 		return core.Batch{}, err
 	}
-	id.ClusterID, id.Generation, id.ID, id.Name, id.Server = m.ClusterId, m.Generation, m.NodeId, m.Name, m.Server
+	id.ClusterID = m.ClusterId
+	id.Generation = m.Generation
+	id.ID = m.NodeId
+	id.Name = m.Name
+	id.Server = m.Server
 	id.ServerSince = m.ServerSince
 	return core.Join(id, m.Servers)
 }

@@ -157,7 +157,8 @@ func (d *daemon) startUp() (listeners []net.Listener, err error) {
 		return nil, err
 	}
 	d.recordRunDir()
-	if d.shutdownListener, err = d.serveShutdown(); err != nil {
+	d.shutdownListener, err = d.serveShutdown()
+	if err != nil {
 		return nil, fmt.Errorf("open the socket for 'blixard shutdown': %w", err)
 	}
 	id, known, err := core.ReadIdentity(image)
@@ -167,7 +168,8 @@ func (d *daemon) startUp() (listeners []net.Listener, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if d.store, err = artifact.Open(filepath.Join(d.cfg.DataDir, "artifacts")); err != nil {
+	d.store, err = artifact.Open(filepath.Join(d.cfg.DataDir, "artifacts"))
+	if err != nil {
 		return nil, err
 	}
 	defer func() {

@@ -158,7 +158,8 @@ func (l localHost) Stats(context.Context) (all []*blixardv1.VMStats) {
 			NetworkReceivedBytes: u.Received, NetworkSentBytes: u.Sent, ProcessCount: uint32(u.Processes),
 		}
 		if u.Disks {
-			s.DiskReadBytes, s.DiskWrittenBytes = &u.DiskRead, &u.DiskWritten
+			s.DiskReadBytes = &u.DiskRead
+			s.DiskWrittenBytes = &u.DiskWritten
 		}
 		all = append(all, s)
 	}

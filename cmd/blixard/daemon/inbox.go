@@ -25,7 +25,8 @@ const inboxCapacity = 4096
 
 func newInbox() *inbox {
 	b := &inbox{}
-	b.notEmpty.L, b.notFull.L = &b.mu, &b.mu
+	b.notEmpty.L = &b.mu
+	b.notFull.L = &b.mu
 	return b
 }
 
@@ -64,7 +65,8 @@ func (b *inbox) takeAll(spare []core.Input) []core.Input {
 		return nil
 	}
 	all := b.queue
-	b.queue, b.tickQueued = spare[:0], false
+	b.queue = spare[:0]
+	b.tickQueued = false
 	b.notFull.Broadcast()
 	return all
 }
@@ -72,7 +74,8 @@ func (b *inbox) takeAll(spare []core.Input) []core.Input {
 func (b *inbox) close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.closed, b.queue = true, nil
+	b.closed = true
+	b.queue = nil
 	b.notEmpty.Broadcast()
 	b.notFull.Broadcast()
 }

@@ -251,7 +251,8 @@ func (d *daemon) checkAllowed(j api.Joining, isMember bool) error {
 			"add that to the node's configuration or its 'blixard serve', restart the node, and repeat the command")
 	}
 	next := *d.cfg
-	next.Allow, next.Nix.AllowInputs = j.Allow, j.AllowInputs
+	next.Allow = j.Allow
+	next.Nix.AllowInputs = j.AllowInputs
 	if err := next.Validate(); err != nil {
 		return apierr.Invalid("", err.Error(), "")
 	}

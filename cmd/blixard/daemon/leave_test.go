@@ -23,7 +23,8 @@ func TestServerThatIsBehindJoinsOnlyItsRestoredCluster(t *testing.T) {
 	}
 	defer d.close(0)
 	d.stayBehind(core.Identity{ClusterID: "own", ID: 3, Name: "n3", Server: true}, core.ErrBehind)
-	key, j := d.self.Key, api.Joining{Invitation: &mtls.Token{Addresses: []string{"192.0.2.1:7946"}}}
+	key := d.self.Key
+	j := api.Joining{Invitation: &mtls.Token{Addresses: []string{"192.0.2.1:7946"}}}
 	for _, target := range []*logv1.CheckAdmissionResponse{{ClusterId: "other"}, {ClusterId: "own", Member: true}} {
 		if err := d.prepareToLeave(t.Context(), nil, target, j); err == nil || d.Status().Behind == nil {
 			t.Fatalf("%v: the node has left its cluster: %v", target, err)

@@ -53,7 +53,8 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 		return nil, err
 	}
 	cfg := core.Config{Tick: int64(tickInterval), Seed: randomSeed(), BootID: boot, Address: d.self.Address, Moved: d.cfg.Moved, ServerAddresses: d.cfg.Servers}
-	if cfg.MachineAddresses, err = serverAddresses(id); err != nil {
+	cfg.MachineAddresses, err = serverAddresses(id)
+	if err != nil {
 		return nil, err
 	}
 	node, err := core.Open(cfg, image, readTime(bootClock{}))
@@ -78,10 +79,12 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 		in.put(core.Shutdown{})
 	}
 	if id.Host {
-		if live.builder, err = d.openBuilder(); err != nil {
+		live.builder, err = d.openBuilder()
+		if err != nil {
 			return nil, err
 		}
-		if live.host, err = d.openHost(id, in, live.builder); err != nil {
+		live.host, err = d.openHost(id, in, live.builder)
+		if err != nil {
 			return nil, errors.Join(err, live.closeBuilder())
 		}
 		env.Hypervisor = live.host

@@ -102,7 +102,8 @@ func (l *loop) stepNode(now core.Time, in core.Input) error {
 // publishStatus stores the node's status for other goroutines.
 func (l *loop) publishStatus() {
 	s := l.node.Status()
-	if l.status.Store(&s); s.Removed && l.onRemoved != nil {
+	l.status.Store(&s)
+	if s.Removed && l.onRemoved != nil {
 		l.onRemoved()
 		l.onRemoved = nil
 	}

@@ -77,7 +77,8 @@ func TestCreateStaysCheap(t *testing.T) {
 		{"bytes of the VM's record", size(core.State, "v/"), 860},
 		{"bytes of the remembered answer", size(core.State, "d/"), 355},
 	} {
-		if t.Logf("%s: %.0f", cost.name, cost.got); cost.got == 0 || cost.got > cost.limit {
+		t.Logf("%s: %.0f", cost.name, cost.got)
+		if cost.got == 0 || cost.got > cost.limit {
 			t.Errorf("%s: got %.0f, want at most %.0f", cost.name, cost.got, cost.limit)
 		}
 	}
@@ -139,7 +140,8 @@ func TestLoopReadsTheClockAfterTheInbox(t *testing.T) {
 	clock.in.put(core.PeerLost{Peer: 99})
 	env := live.loop.env
 	env.Clock = clock
-	if newLoop(live.loop.node, env, clock.in).run(); clock.waiting > 0 {
+	newLoop(live.loop.node, env, clock.in).run()
+	if clock.waiting > 0 {
 		t.Error("an input has left the inbox after its time was read")
 	}
 }

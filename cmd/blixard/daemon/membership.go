@@ -33,9 +33,12 @@ func (d *daemon) Init(ctx context.Context, founding core.Founding) error {
 		return err
 	}
 	id := d.self
-	id.ClusterID, id.Generation, id.ID = newClusterID(), 1, cluster.FirstID
+	id.ClusterID = newClusterID()
+	id.Generation = 1
+	id.ID = cluster.FirstID
 	var err error
-	if founding.Routes, err = d.machineRanges(); err != nil {
+	founding.Routes, err = d.machineRanges()
+	if err != nil {
 		return err
 	}
 	batch, err := core.Found(id, founding, readTime(bootClock{}))

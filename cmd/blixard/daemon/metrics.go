@@ -157,7 +157,8 @@ func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...
 			return true
 		}
 		states[hostState(n)]++
-		c, a := n.Host.GetFacts().GetCapacity(), n.Host.GetAllocated()
+		c := n.Host.GetFacts().GetCapacity()
+		a := n.Host.GetAllocated()
 		for resource, v := range map[string][2]float64{
 			"vcpus":        {float64(c.GetVcpus()) * overcommit, float64(a.GetVcpus())},
 			"memory_bytes": {float64(c.GetMemoryMib() << 20), float64(a.GetMemoryMib() << 20)},

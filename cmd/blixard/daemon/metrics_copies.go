@@ -51,7 +51,8 @@ func collectCopies(view *cluster.State, gauge func(*prometheus.Desc, float64, ..
 		r := resource.Replication(view, v)
 		missing := float64(r.GetWantedCopies())
 		for _, c := range r.GetCopies() {
-			if states[c.State]++; c.InSync && c.State != blixardv1.CopyState_COPY_STATE_ABSENT {
+			states[c.State]++
+			if c.InSync && c.State != blixardv1.CopyState_COPY_STATE_ABSENT {
 				missing--
 			}
 			if bytes := resource.DifferingBytes(c); bytes > 0 {

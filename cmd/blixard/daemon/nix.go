@@ -37,7 +37,8 @@ func (l localHost) ExportClosure(ctx context.Context, storePath string, to io.Wr
 // EvaluateFlake lists the selected VMs of a flake with this node's Nix. It fetches a packed flake from other
 // nodes if necessary.
 func (l localHost) EvaluateFlake(ctx context.Context, req *hostv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
-	d, flake := l.daemon, req.Flake
+	d := l.daemon
+	flake := req.Flake
 	live := d.live.Load()
 	if live == nil || live.builder == nil {
 		return nil, errNoNix
@@ -67,7 +68,8 @@ func FlakeVMs(flake *blixardv1.Flake, project *nix.Project) (list []*blixardv1.F
 		if project.LockedRef != "" {
 			f.From = &blixardv1.Flake_Ref{Ref: project.LockedRef}
 		}
-		if f.Config, err = vm.Config.Record(); err != nil {
+		f.Config, err = vm.Config.Record()
+		if err != nil {
 			return nil, fmt.Errorf("the VM %s: %w", vm.Name, err)
 		}
 		spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: f}}

@@ -148,12 +148,14 @@ func (d *daemon) borrowPort(advertise, server string) (restore func(), err error
 		if d.port != nil {
 			d.port.Close()
 		}
-		d.port, d.self.Address = nil, ""
+		d.port = nil
+		d.self.Address = ""
 	}
 	old, readErr := os.ReadFile(d.addressFile())
 	closePort()
 	return func() {
-		if closePort(); readErr != nil {
+		closePort()
+		if readErr != nil {
 			os.Remove(d.addressFile())
 			return
 		}

@@ -92,7 +92,8 @@ func (d *daemon) endBeforeRestore() error {
 // checkRestore checks that this node can restore a backup. checkRestore returns the node's identity,
 // and its live node or nil.
 func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *liveNode, error) {
-	id, was := d.self, d.live.Load()
+	id := d.self
+	was := d.live.Load()
 	if d.ended {
 		return id, nil, context.Canceled
 	}
@@ -111,7 +112,8 @@ func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *liveNode, 
 		return id, was, d.checkEmpty(context.Background())
 	}
 	id = d.Status().Identity
-	id.Server, id.Address = true, d.self.Address
+	id.Server = true
+	id.Address = d.self.Address
 	switch n := backup.Node(id.ID); {
 	case id.ClusterID != m.GetClusterId() || n == nil:
 		return id, nil, failedPrecondition(fmt.Sprintf("this node is %s of the cluster %s, and is not in the backup", id.Name, id.ClusterID),
@@ -138,7 +140,8 @@ func (d *daemon) rejoinedNodes(ctx context.Context, backup *cluster.State, self 
 // oldServers returns a sentence for each node of the backup that responds as a server, except this node. A
 // host may have been promoted since, and such servers can have a quorum of their own.
 func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uint64) []string {
-	nodes, m := slices.Collect(backup.Servers), backup.Meta()
+	nodes := slices.Collect(backup.Servers)
+	m := backup.Meta()
 	for n := range backup.Nodes {
 		if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && !n.Lost {
 			nodes = append(nodes, n)

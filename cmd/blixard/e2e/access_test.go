@@ -62,7 +62,8 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 		m.wrapper = wrapper
 		machines = append(machines, m)
 	}
-	first, host := machines[0], machines[3]
+	first := machines[0]
+	host := machines[3]
 	first.Must("vm", "create", "web", "--process", "--", "/bin/sh", "-c", "echo started; exec sleep 1000")
 	t.Cleanup(func() { first.Must("vm", "delete", "-y", "web") })
 	var line []string
@@ -71,7 +72,7 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 			machines[i+1].Fails(failure.ExitDenied, []string{"token is not valid"}, line...)
 		}
 		invite := first.Run("node", "invite")
-		if invite.code != 0 || i == 1 && !strings.Contains(invite.err, "--role server' is enough as the third") {
+		if invite.code != 0 || (i == 1 && !strings.Contains(invite.err, "--role server' is enough as the third")) {
 			t.Fatal(invite)
 		}
 		line = strings.Fields(invite.out)[1:]
@@ -122,7 +123,8 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 
 func TestRolesGrantAndRefuseRights(t *testing.T) {
 	t.Parallel()
-	c, user := startCluster(t, 1), laptop(t)
+	c := startCluster(t, 1)
+	user := laptop(t)
 	c.Must("vm", "create", "shell", "--process", "--", "/bin/sleep", "1000")
 	token := c.Must("user", "invite", "ann", "-o", "name")
 	if r := user.RunInput(token, "login", "-", "--name", "work"); r.code != 0 {
@@ -133,7 +135,9 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 		t.Errorf("a repeated login: %s", out)
 	}
 	user.AwaitOutput("work", "context", "list")
-	if want, got := c.Must("vm", "key", "web"), user.Must("vm", "key", "web"); got != want {
+	want := c.Must("vm", "key", "web")
+	got := user.Must("vm", "key", "web")
+	if got != want {
 		t.Errorf("a viewer gets the key %s", got)
 	}
 	file := filepath.Join(c.dir, "file")
@@ -224,7 +228,8 @@ func TestStrangersGetNothing(t *testing.T) {
 	} {
 		f := strings.Fields(request)
 		r, _ := http.NewRequest(f[0], f[1]+"://"+n.Address+f[2], strings.NewReader("{}"))
-		r.Host, r.Header = "evil.example", http.Header{"Origin": {"http://evil.example"}, "Content-Type": {"application/json"}, "Blixard-Local-User": {"0"}}
+		r.Host = "evil.example"
+		r.Header = http.Header{"Origin": {"http://evil.example"}, "Content-Type": {"application/json"}, "Blixard-Local-User": {"0"}}
 		resp, err := browser.Do(r)
 		if err != nil {
 			t.Fatal(err)
@@ -243,7 +248,8 @@ func TestStrangersGetNothing(t *testing.T) {
 	}
 	defer program.Close()
 	cmd := exec.CommandContext(testContext(t), "/proc/self/fd/3", "--server", n.Socket(), "vm", "list")
-	cmd.ExtraFiles, cmd.Dir = []*os.File{program}, "/"
+	cmd.ExtraFiles = []*os.File{program}
+	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 	if r := runAndCapture(t, cmd, ""); r.code == 0 || !strings.Contains(r.err, "permission denied") {
 		t.Errorf("a local user outside the group: %v", r)
@@ -306,7 +312,8 @@ func writeOwnCA(t *testing.T, created time.Time) (mtls.Authority, string) {
 func TestEndOfOwnCAIsInStatusAndLog(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	n, end := c.Add(), time.Now().UTC().AddDate(0, 0, 30)
+	n := c.Add()
+	end := time.Now().UTC().AddDate(0, 0, 30)
 	n.Start().Await()
 	_, file := writeOwnCA(t, end.AddDate(0, 0, -20*365))
 	c.Must("cluster", "init", "--ca", file)
@@ -341,7 +348,8 @@ func TestEditorPullsNothingFromTheLoopbackOfAServer(t *testing.T) {
 	t.Parallel()
 	guestFiles(t)
 	p := newPage(t)
-	n1, editor := p.startCluster(1), p.On("laptop")
+	n1 := p.startCluster(1)
+	editor := p.On("laptop")
 	editor.Must("login", strings.TrimSpace(n1.Must("user", "invite", "ann", "--role", "editor", "-o", "name")))
 	for _, registry := range []string{"127.0.0.1:7946", "localhost:7946", n1.address} {
 		editor.Fails(failure.ExitConflict, []string{"not public"}, "image", "pull", registry+"/x")

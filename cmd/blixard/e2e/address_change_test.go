@@ -36,7 +36,8 @@ func TestServersMoveAndCloneIsRefused(t *testing.T) {
 
 	n3 := c.Node(3)
 	old := *n3
-	old.DataDir, old.LogFile = n3.DataDir+"-clone", n3.LogFile+"-clone"
+	old.DataDir = n3.DataDir + "-clone"
+	old.LogFile = n3.LogFile + "-clone"
 	readdress(n3, "127.0.0.2")
 	if out, err := exec.Command("cp", "-a", "--sparse=always", n3.DataDir, old.DataDir).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

@@ -23,7 +23,9 @@ import (
 
 func TestJoinBehindFirewallNamesThePort(t *testing.T) {
 	ms := newMachines(t, 3)
-	n1, n2, n3 := ms[0], ms[1], ms[2]
+	n1 := ms[0]
+	n2 := ms[1]
+	n3 := ms[2]
 	joinAll(n1, n2)
 	line := n1.invitation()
 	for _, c := range []struct {
@@ -58,7 +60,10 @@ func TestJoinBehindFirewallNamesThePort(t *testing.T) {
 
 func TestMachineThatHasTriedBlixardJoins(t *testing.T) {
 	ms := newMachines(t, 4)
-	first, ran, initialized, keeps := ms[0], ms[1], ms[2], ms[3]
+	first := ms[0]
+	ran := ms[1]
+	initialized := ms[2]
+	keeps := ms[3]
 	joinAll(first)
 	const create = "blixard vm create web --process -- /bin/sleep 1000"
 	first.refused("$(blixard node invite)", "already a member")
@@ -105,7 +110,10 @@ func TestMachineThatHasTriedBlixardJoins(t *testing.T) {
 
 func TestMemberMovesToAnotherCluster(t *testing.T) {
 	ms := newMachines(t, 4)
-	old, removed, orphan, next := ms[0], ms[1], ms[2], ms[3]
+	old := ms[0]
+	removed := ms[1]
+	orphan := ms[2]
+	next := ms[3]
 	joinAll(old, removed, orphan)
 	joinAll(next)
 	line := next.invitation()
@@ -124,7 +132,9 @@ func TestMemberMovesToAnotherCluster(t *testing.T) {
 
 func TestAdviceOfRemovalsWorks(t *testing.T) {
 	ms := newMachines(t, 3)
-	n1, n2, n3 := ms[0], ms[1], ms[2]
+	n1 := ms[0]
+	n2 := ms[1]
+	n3 := ms[2]
 	n1.paste("blixard cluster init --allow process")
 	n1.follow(n1.refused("blixard cluster remove -y n9", "no node named").next(0))
 	line := n1.follow(n1.refused("blixard cluster remove -y n1", "last server").next(0)).out
@@ -156,7 +166,8 @@ func TestAdviceOfRemovalsWorks(t *testing.T) {
 
 func TestAdviceEmptiesHostWithData(t *testing.T) {
 	ms := newMachines(t, 2)
-	n1, n2 := ms[0], ms[1]
+	n1 := ms[0]
+	n2 := ms[1]
 	kernel, initrd := guestFiles(t)
 	joinAll(n1)
 	n2.paste(n1.paste("blixard node invite --role host").out)
@@ -202,14 +213,17 @@ func TestAdviceEmptiesHostWithData(t *testing.T) {
 
 func TestAdviceAboutServersWorks(t *testing.T) {
 	ms := newMachines(t, member.MaxServers+1)
-	n1, n2, last := ms[0], ms[1], ms[member.MaxServers]
+	n1 := ms[0]
+	n2 := ms[1]
+	last := ms[member.MaxServers]
 	joinAll(n1)
 	n2.env = append(n2.env, "BLIXARD_ROLES=server")
 	n2.paste(n1.follow(n2.refused(n1.paste("blixard node invite --role host").out, "does not run VMs").next(0)).out)
 	n1.paste("blixard node demote -y n2") // the advised role votes as soon as it has caught up
 
 	for _, step := range [][2]string{{"blixard node demote -y n1", "n2"}, {"blixard cluster remove -y n2", "n1"}} {
-		line, other := step[0], step[1]
+		line := step[0]
+		other := step[1]
 		n1.follow(strings.Replace(n1.refused(line, "only server with a vote").next(0), "NAME", other, 1))
 		n1.paste(line)
 	}
@@ -226,7 +240,8 @@ func TestAdviceAboutServersWorks(t *testing.T) {
 
 func TestOldVersionJoinsAfterItsUpgrade(t *testing.T) {
 	ms := newMachines(t, 2)
-	n1, n2 := ms[0], ms[1]
+	n1 := ms[0]
+	n2 := ms[1]
 	n1.Install(nextBuild())
 	joinAll(n1)
 	line := n1.invitation()
@@ -238,7 +253,8 @@ func TestOldVersionJoinsAfterItsUpgrade(t *testing.T) {
 
 func TestCompletedEvictionReportsNewNodeWithTheSameName(t *testing.T) {
 	ms := newMachines(t, 2)
-	n1, n2 := ms[0], ms[1]
+	n1 := ms[0]
+	n2 := ms[1]
 	joinAll(n1, n2)
 	local := n1.node.Dial()
 	defer local.Close()
@@ -255,7 +271,11 @@ func TestCompletedEvictionReportsNewNodeWithTheSameName(t *testing.T) {
 
 func TestClientsOutliveTheFirstMachine(t *testing.T) {
 	ms := newMachines(t, 5)
-	n1, n2, n3, laptop, idle := ms[0], ms[1], ms[2], ms[3], ms[4]
+	n1 := ms[0]
+	n2 := ms[1]
+	n3 := ms[2]
+	laptop := ms[3]
+	idle := ms[4]
 	joinAll(n1)
 	invitation := n1.paste("blixard user invite ann --role admin").out
 	laptop.refused("echo '"+invitation+"' | blixard cluster join -", "pass it to 'blixard login'")
@@ -297,7 +317,9 @@ func TestClientsOutliveTheFirstMachine(t *testing.T) {
 
 func TestSecondOfTwoMachinesShowsTheWayOut(t *testing.T) {
 	ms := newMachines(t, 3)
-	n1, n2, n3 := ms[0], ms[1], ms[2]
+	n1 := ms[0]
+	n2 := ms[1]
+	n3 := ms[2]
 	joinAll(n1, n2)
 	n1.paste("blixard network create shop")
 	n2.AwaitOutput("shop", "network", "list")
@@ -336,7 +358,10 @@ func TestSecondOfTwoMachinesShowsTheWayOut(t *testing.T) {
 
 func TestLateServerRejoinsInsteadOfRestoringAgain(t *testing.T) {
 	ms := newMachines(t, 4)
-	n1, n2, n3, fresh := ms[0], ms[1], ms[2], ms[3]
+	n1 := ms[0]
+	n2 := ms[1]
+	n3 := ms[2]
+	fresh := ms[3]
 	n1.env = append(n1.env, "BLIXARD_ALLOW=process")
 	joinAll(n1, n2, n3)
 	n1.paste("blixard vm create web --process -- /bin/sleep 1000 && blixard cluster backup " + fresh.home + "/last.backup")
@@ -369,7 +394,8 @@ func TestEvictionNamesHostThatIsLost(t *testing.T) {
 
 func TestMachineThatHasTriedBlixardRestores(t *testing.T) {
 	ms := newMachines(t, 2)
-	lost, next := ms[0], ms[1]
+	lost := ms[0]
+	next := ms[1]
 	lost.paste("blixard cluster init && blixard network create shop && blixard cluster backup " + next.home + "/last.backup")
 	lost.PowerOff()
 	next.paste("blixard vm create web --process -- /bin/sleep 1000")
@@ -393,8 +419,10 @@ func (s skewedServer) CheckAdmission(context.Context, *logv1.CheckAdmissionReque
 
 // invitation starts the server with a new certificate, and returns a token for it.
 func (s skewedServer) invitation(t *testing.T) string {
-	now, address := time.Now().Add(s.skew), freeAddress(t)
-	ca, key := orPanic(mtls.NewAuthority("", now)), orPanic(mtls.Open(t.TempDir()))
+	now := time.Now().Add(s.skew)
+	address := freeAddress(t)
+	ca := orPanic(mtls.NewAuthority("", now))
+	key := orPanic(mtls.Open(t.TempDir()))
 	if err := key.Install(orPanic(ca.Issue(mtls.Subject{Kind: mtls.Server, Address: address}, key.Certificate().PublicKey, now))); err != nil {
 		t.Fatal(err)
 	}
@@ -412,7 +440,8 @@ func TestWrongClockIsNamed(t *testing.T) {
 	c.Add().Start().Await()
 	const day = 24 * time.Hour
 	for skew, canLogIn := range map[time.Duration]bool{3 * day: false, -3 * day: true, -100 * day: false} {
-		token, words := skewedServer{skew: skew}.invitation(t), []string{"the clock", "timedatectl"}
+		token := skewedServer{skew: skew}.invitation(t)
+		words := []string{"the clock", "timedatectl"}
 		if r := c.Fails(failure.ExitConflict, words, "cluster", "join", token); strings.Contains(r.err, "firewall") {
 			t.Error(r)
 		}

@@ -42,7 +42,8 @@ curl() {
 		t.Fatalf("there are %d commands", commands)
 	}
 	shell := exec.CommandContext(testContext(t), "bash", "-x")
-	shell.Dir, shell.Env = t.TempDir(), append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "BLIXARD_SERVER="+c.Node(1).Socket())
+	shell.Dir = t.TempDir()
+	shell.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "BLIXARD_SERVER="+c.Node(1).Socket())
 	if r := runAndCapture(t, shell, script); r.code != 0 {
 		t.Error(r)
 	}

@@ -51,7 +51,8 @@ func installRecipe(t *testing.T, c *Cluster) *recipe {
 func (r *recipe) shell(commands string) result {
 	r.t.Helper()
 	cmd := exec.CommandContext(r.t.Context(), "bash", "-e", "-o", "pipefail", "-c", strings.ReplaceAll(commands, "enable --now", "enable --root ."))
-	cmd.Dir, cmd.Env = r.root, append(r.Command(r.t.Context()).Env, "PATH="+bin+":"+os.Getenv("PATH"))
+	cmd.Dir = r.root
+	cmd.Env = append(r.Command(r.t.Context()).Env, "PATH="+bin+":"+os.Getenv("PATH"))
 	return runAndCapture(r.t, cmd, "")
 }
 
@@ -192,7 +193,8 @@ func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
 // A restored VM gets the copies of its backup, as far as the cluster has hosts for them.
 func TestRestoredVMGetsItsCopies(t *testing.T) {
 	c := startSlowCluster(t)
-	source, file := filepath.Join(t.TempDir(), "source"), filepath.Join(t.TempDir(), "backup")
+	source := filepath.Join(t.TempDir(), "source")
+	file := filepath.Join(t.TempDir(), "backup")
 	putFile(t, source, "content")
 	c.Must("image", "push", source, "source")
 	c.Must("volume", "create", "data", "--size", "8", "--copies", "3")

@@ -112,11 +112,13 @@ func (c *Cluster) Add(flags ...string) *Node {
 		c.t.Fatal(err)
 	}
 	n := &Node{Node: *node, t: c.t, cluster: c}
-	n.Program, n.Env = filepath.Join(bin, "blixard"), []string{"BLIXARD_ALLOW=process,nix"}
+	n.Program = filepath.Join(bin, "blixard")
+	n.Env = []string{"BLIXARD_ALLOW=process,nix"}
 	n.Flags = append([]string{"--vcpus", "8", "--memory", "4096", "--disk", "8192"}, flags...)
 	c.nodes = append(c.nodes, n)
 	if c.network != nil {
-		n.Address, n.Wrapper = c.network.addressOf(len(c.nodes))+":7946", c.network.addNamespace(len(c.nodes))
+		n.Address = c.network.addressOf(len(c.nodes)) + ":7946"
+		n.Wrapper = c.network.addNamespace(len(c.nodes))
 	}
 	return n
 }

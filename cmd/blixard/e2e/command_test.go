@@ -50,7 +50,9 @@ func (c *Cluster) RunInput(input string, args ...string) result {
 func runAndCapture(t testing.TB, cmd *exec.Cmd, input string) result {
 	t.Helper()
 	var out, errs bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(input), &out, &errs
+	cmd.Stdin = strings.NewReader(input)
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	err := cmd.Run()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {

@@ -41,7 +41,8 @@ eval "$command blixard"`
 			cmd.Env = append(os.Environ(), "PATH="+bin+string(filepath.ListSeparator)+os.Getenv("PATH"), "BLIXARD_SERVER="+c.serverList(), "BLIXARD_TOKEN="+c.tls.Bearer())
 			out, err := cmd.CombinedOutput()
 			got := strings.Fields(string(out))
-			if slices.Sort(got); err != nil || !slices.Equal(got, want) {
+			slices.Sort(got)
+			if err != nil || !slices.Equal(got, want) {
 				return fmt.Errorf("completed to %q, want %q (%v)", got, want, err)
 			}
 			return nil

@@ -69,7 +69,8 @@ secrets: {key: {file: app.env}}
 func TestComposeKeysReachTheGuest(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c, dir := upForImages(t, 1), t.TempDir()+"/keys"
+	c := upForImages(t, 1)
+	dir := t.TempDir() + "/keys"
 	c.importImage("debian:12")
 	c.importImage("nginx")
 	for name, content := range map[string]string{"compose.yaml": composeKeys, "app.env": "B=file", "site/a": "one", "seed/a": "seed", "lib/a": "", "empty": ""} {
@@ -108,12 +109,14 @@ func TestComposeKeysReachTheGuest(t *testing.T) {
 func TestComposeMountKeepsTheFormWithItsData(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	dir, c := newWorkDir(t)+"/shop", upForImages(t, 1)
+	dir := newWorkDir(t) + "/shop"
+	c := upForImages(t, 1)
 	c.importImage("debian:12")
 	write := func(service, source string) {
 		putFile(t, dir+"/compose.yaml", "services: {"+service+": {image: 'debian:12', tty: true, stop_signal: KILL, volumes: ['"+source+":/data']}}")
 	}
-	remote, local := c.env, slices.Concat(c.env, []string{"BLIXARD_SERVER=" + c.Node(1).Socket(), "BLIXARD_TOKEN="})
+	remote := c.env
+	local := slices.Concat(c.env, []string{"BLIXARD_SERVER=" + c.Node(1).Socket(), "BLIXARD_TOKEN="})
 	write("db", "./a")
 	c.mustPrint([]string{"a is copied into the volume"}, "deploy", dir)
 	c.Must("deploy", dir, "--down")
@@ -133,7 +136,8 @@ func TestComposeBuild(t *testing.T) {
 			if _, err := exec.LookPath(builder); err != nil || os.Geteuid() != 0 {
 				t.Skipf("the test needs root and %s, which 'scripts/setup --slow' installs", builder)
 			}
-			c, dir := upForImages(t, 1), t.TempDir()
+			c := upForImages(t, 1)
+			dir := t.TempDir()
 			if builder == "docker" {
 				c.env = append(startDockerEngine(t).env, c.env...)
 			} else {
@@ -196,7 +200,9 @@ func TestComposeRecipeForHTTPS(t *testing.T) {
 	caddy := startRegistry(t).Add("caddy:2", testImage{base: "caddy", config: v1.Config{
 		Env: []string{"XDG_CONFIG_HOME=/config", "XDG_DATA_HOME=/data"}, Cmd: strings.Fields("caddy run --config /etc/caddy/Caddyfile --adapter caddyfile"),
 	}})
-	c, dir, port := upForImages(t, 1), t.TempDir()+"/site", freePort(t)
+	c := upForImages(t, 1)
+	dir := t.TempDir() + "/site"
+	port := freePort(t)
 	c.importImage("nginx")
 	recipe := regexp.MustCompile("(?s)## HTTPS.*?```yaml\n(.*?)```").FindSubmatch(orPanic(os.ReadFile("../../../docs/deploy.md")))[1]
 	putFile(t, dir+"/compose.yaml", strings.NewReplacer("caddy:2", caddy, "shop.example.com", "localhost",
@@ -233,7 +239,8 @@ func TestAwesomeCompose(t *testing.T) {
 	const file = "testdata/awesome-compose.txt"
 	_, want, _ := strings.Cut(string(orPanic(os.ReadFile(file))), "\n\n")
 	for _, hosts := range []int{1, 3} {
-		c, got := upForImages(t, hosts), ""
+		c := upForImages(t, hosts)
+		got := ""
 		c.env = append(c.env, "BLIXARD_SERVER="+c.Node(1).Socket(), "BLIXARD_TOKEN=", "BLIXARD_BUILDER=false", "HOME=/home/me")
 		for _, path := range orPanic(filepath.Glob(root + "/*/compose.y*ml")) {
 			args := []string{"deploy", "--dry-run", filepath.Dir(path)}
@@ -243,7 +250,8 @@ func TestAwesomeCompose(t *testing.T) {
 				r = c.Run(slices.Concat(args, allowed)...)
 			}
 			outcome := "plan\n"
-			if t.Log(path, r); r.code != 0 {
+			t.Log(path, r)
+			if r.code != 0 {
 				outcome = "refused\n" + regexp.MustCompile(`(?m)^(.)`).ReplaceAllString(r.err, "    $1")
 			}
 			got += strings.Join(append([]string{filepath.Base(args[2])}, allowed...), " ") + ": " + outcome
@@ -258,7 +266,9 @@ func TestAwesomeCompose(t *testing.T) {
 func TestComposeFollowsProfilesEnvFilesAndMovedTags(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	registry, c, dir := startRegistry(t), upForImages(t, 1), t.TempDir()+"/shop"
+	registry := startRegistry(t)
+	c := upForImages(t, 1)
+	dir := t.TempDir() + "/shop"
 	release := func(version string) string {
 		return registry.Add("shop:1", idleImage(v1.Config{Env: []string{"V=" + version}}))
 	}

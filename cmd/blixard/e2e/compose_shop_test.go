@@ -79,7 +79,8 @@ func TestComposeShopServesThroughRolloutsDrainsAndPowerCut(t *testing.T) {
 	s.poll("the list of orders", func() (err error) { stored, err = s.request("/orders", time.Minute); return err })
 	count := 0
 	for id := range s.confirmed.Range {
-		if count++; !slices.Contains(stored, id.(string)) {
+		count++
+		if !slices.Contains(stored, id.(string)) {
 			t.Errorf("the confirmed order %s is lost", id)
 		}
 	}
@@ -108,7 +109,8 @@ func startShopProject(t *testing.T) *shopProject {
 func (s *shopProject) runLong(succeeds bool, args ...string) string {
 	s.t.Helper()
 	r := runAndCapture(s.t, s.Command(s.t.Context(), append(args, "--timeout", "10m")...), "")
-	if s.t.Logf("blixard %s: %v", strings.Join(args, " "), r); (r.code == 0) != succeeds {
+	s.t.Logf("blixard %s: %v", strings.Join(args, " "), r)
+	if (r.code == 0) != succeeds {
 		s.t.FailNow()
 	}
 	return r.out + r.err
@@ -156,7 +158,8 @@ func (s *shopProject) expectVersion(version string) {
 		if err != nil || !strings.HasSuffix(words[0], "/"+version) {
 			s.t.Fatalf("got %.40s and %v, want the version %s", strings.Join(words, " "), err, version)
 		}
-		if seen[words[0]] = true; len(seen) == 3 {
+		seen[words[0]] = true
+		if len(seen) == 3 {
 			return
 		}
 	}

@@ -57,7 +57,8 @@ func TestControllersSurviveLeaderCrashes(t *testing.T) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	c := startCluster(t, 3, shortLease)
-	servers, ca := c.serverList(), filepath.Join(c.dir, "ca.pem")
+	servers := c.serverList()
+	ca := filepath.Join(c.dir, "ca.pem")
 	if err := os.WriteFile(ca, []byte(c.Must("cluster", "ca")), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -76,7 +77,9 @@ func TestControllersSurviveLeaderCrashes(t *testing.T) {
 			t.Fatal(err)
 		}
 		cmd.Env = append(os.Environ(), "BLIXARD_TOKEN="+c.tls.Bearer(), "SSL_CERT_FILE="+ca, "NODE_EXTRA_CA_CERTS="+ca)
-		cmd.Dir, cmd.Stdout, cmd.Stderr = x.directory, log, log
+		cmd.Dir = x.directory
+		cmd.Stdout = log
+		cmd.Stderr = log
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
@@ -104,12 +107,14 @@ func TestControllersSurviveLeaderCrashes(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				wanted, up := 0, 0
+				wanted := 0
+				up := 0
 				for _, vm := range r.Vms {
 					if vm.DesiredState == blixardv1.DesiredState_DESIRED_STATE_DELETED {
 						continue
 					}
-					if wanted++; vm.Status.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING {
+					wanted++
+					if vm.Status.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING {
 						up++
 					}
 					if wanted == 1 {

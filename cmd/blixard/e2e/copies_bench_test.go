@@ -45,7 +45,8 @@ func BenchmarkCopies(b *testing.B) {
 	rounds := map[string][]float64{}
 	for b.Loop() {
 		for name, measure := range loads {
-			one, two := measure(vms[0]), measure(vms[1])
+			one := measure(vms[0])
+			two := measure(vms[1])
 			for unit, value := range map[string]float64{"-one-µs": one, "-two-µs": two, "-ratio": two / one} {
 				rounds[name+unit] = append(rounds[name+unit], value)
 			}

@@ -162,7 +162,8 @@ func TestDamagedCopyRottenByte(t *testing.T) {
 	g.awaitOldWrites()
 
 	t.Log("a power cut does not spread the writer's byte")
-	rotten, healthy := g.writer, g.mirror
+	rotten := g.writer
+	healthy := g.mirror
 	before := g.status()
 	overwrite(g.fileOn(rotten), coldOffset, "f")
 	g.cutPower(rotten)

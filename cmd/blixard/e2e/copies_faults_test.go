@@ -208,7 +208,9 @@ func (d *database) watchHypervisors(ctx context.Context) {
 		d.t.Error("the hypervisor of the running VM was not found")
 	}
 	for ; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
-		if wasMoving, names := d.isMoving.Load(), hosts(); len(names) > 1 && !wasMoving && !d.isMoving.Load() {
+		wasMoving := d.isMoving.Load()
+		names := hosts()
+		if len(names) > 1 && !wasMoving && !d.isMoving.Load() {
 			d.t.Errorf("THE VM RUNS TWICE: on %v", names)
 			return
 		}
@@ -303,7 +305,8 @@ func (d *database) query(sql string) (column []string) {
 // checkCommits ends the test if a confirmed row is missing, and returns their number.
 func (d *database) checkCommits() int {
 	d.t.Helper()
-	confirmed, stored := d.commits(), map[string]bool{}
+	confirmed := d.commits()
+	stored := map[string]bool{}
 	for id := range strings.FieldsSeq(d.query("select string_agg(id::text, ' ') from records")[0]) {
 		stored[id] = true
 	}
@@ -486,7 +489,8 @@ func (d *database) checkFiles() {
 
 // hashDisk returns a hash of a file's content that doesn't depend on its holes.
 func hashDisk(ctx context.Context, path string) string {
-	file, hash := orPanic(os.Open(path)), sha256.New()
+	file := orPanic(os.Open(path))
+	hash := sha256.New()
 	defer file.Close()
 	orPanic(0, hostfs.EachBlock(ctx, file, orPanic(file.Stat()).Size(), func(at int64, data []byte) error {
 		for sector := range slices.Chunk(data, 512) {

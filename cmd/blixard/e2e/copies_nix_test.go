@@ -51,7 +51,9 @@ func testCopiesOfAFlake(t *testing.T, isNew bool) {
 		c.mustPrint([]string{"roamer changed copies", "restart"}, "--timeout", "300s", "deploy", "-y", flake("copies = 2;", ""))
 		c.mustPrint([]string{"Nothing to change."}, "deploy", "-y", flake("", ""))
 	}
-	writer, mirror, runner := c.HostOf("roamer"), r.awaitCopy(), c.runnerPath("roamer")
+	writer := c.HostOf("roamer")
+	mirror := r.awaitCopy()
+	runner := c.runnerPath("roamer")
 	r.awaitCounting(writer.Name)
 	c.Eventually(60*time.Second, "the mirror has fetched the build", func() error {
 		_, err := os.Stat(c.pathOnHost(mirror, runner))

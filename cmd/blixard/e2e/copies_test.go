@@ -79,7 +79,8 @@ func TestCopiesSurviveTheirHost(t *testing.T) {
 	c := startCluster(t, 3, restartLease)
 	c.Must(pushGuest(c)("roamer", "--copies", "2", "--disk", roamDisk, "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
-	writer, mirror := c.HostOf("roamer"), r.awaitCopy()
+	writer := c.HostOf("roamer")
+	mirror := r.awaitCopy()
 	r.awaitCounting(writer.Name)
 	for _, n := range []*Node{writer, mirror} {
 		pids := blockServers(n)
@@ -133,7 +134,8 @@ func TestCopiesThroughRestartsAndMoves(t *testing.T) {
 	c.Must(pushGuest(c)("roamer", "--disk", "name=data,source=filled", "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
 	c.Must("--timeout", "180s", "vm", "update", "roamer", "--copies", "2", "--now")
-	writer, mirror := c.HostOf("roamer"), r.awaitCopy()
+	writer := c.HostOf("roamer")
+	mirror := r.awaitCopy()
 	r.awaitCounting(writer.Name)
 	if old, _ := filepath.Glob(filepath.Join(writer.DataDir, "host", "vms", "*", "disks", "*")); len(old) > 0 {
 		t.Errorf("the disk is still in %q", old)
@@ -220,7 +222,9 @@ func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
 	c := startSlowCluster(t)
 	c.Must(pushGuest(c)("roamer", "--copies", "2", "--disk", roamDisk, "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
-	writer, mirror, release := c.HostOf("roamer"), r.awaitCopy(), filepath.Join(c.dir, "release")
+	writer := c.HostOf("roamer")
+	mirror := r.awaitCopy()
+	release := filepath.Join(c.dir, "release")
 	program := fmt.Sprintf("trap 'echo stopping; until test -e %s; do sleep 0.1; done; exit' TERM; echo up; while :; do sleep 0.1; done", release)
 	c.Must("node", "label", mirror.Name, "slow=yes")
 	c.Must("vm", "create", "slow", "--require", "slow=yes", "--stop-timeout", "5m", "--process", "--", "/bin/sh", "-c", program)
@@ -244,7 +248,8 @@ func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
 	c := startSlowCluster(t, restartLease)
 	c.Must(pushGuest(c)("roamer", "--copies", "2", "--disk", roamDisk, "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
-	writer, mirror := c.HostOf("roamer"), r.awaitCopy()
+	writer := c.HostOf("roamer")
+	mirror := r.awaitCopy()
 	// The guest uses only the start of its disk. So these bytes show which state of the disk a file has.
 	const markAt = 32 << 20
 	diskOn := func(n *Node) string { return filepath.Join(copyDirs(n)[0], blockserver.DiskFile) }
@@ -282,7 +287,8 @@ func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
 	var found int
 	fmt.Sscan(countLine.FindStringSubmatch(string(orPanic(os.ReadFile(r.consolePath(mirror)))))[2], &found)
 	mark := string(orPanic(os.ReadFile(diskOn(mirror)))[markAt:][:5])
-	if t.Logf("saved at %d, paused at %d, and found %d", saved, paused, found); found < paused || found > paused+2 || mark != "saved" {
+	t.Logf("saved at %d, paused at %d, and found %d", saved, paused, found)
+	if found < paused || found > paused+2 || mark != "saved" {
 		t.Errorf("the other host has the count %d and the mark %q, want %d and the mark of the snapshot", found, mark, paused)
 	}
 
@@ -304,7 +310,8 @@ func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
 	c.Must("volume", "create", "data", "--size", "32", "--copies", "2")
 	c.Must(create("roamer", "--volume", "data", "--cmdline", "blixard.note=data "+roamCmdline)...)
 	r := watchRoamer(c)
-	writer, mirror := c.HostOf("roamer"), r.awaitCopy()
+	writer := c.HostOf("roamer")
+	mirror := r.awaitCopy()
 	c.Must("volume", "grow", "data", "--size", "48")
 	third := c.nodes[slices.IndexFunc(c.nodes, func(n *Node) bool { return n != writer && n != mirror })]
 	for _, to := range []*Node{mirror, third} {

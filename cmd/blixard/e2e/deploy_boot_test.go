@@ -49,7 +49,8 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 	flake := func(boot string) string {
 		return c.projectFlake(guestLine("db", boot, writableVolume)+guestLine("web", boot, ""), sleepingLines...)
 	}
-	good, bad := flake("booted"), flake("emergency")
+	good := flake("booted")
+	bad := flake("emergency")
 	c.Must("deploy", "-y", good)
 	c.Fails(failure.ExitError, []string{"db was not rolled back", "'blixard vm rollback db --to 1 --now'"}, "deploy", "-y", bad)
 	c.mustPrint([]string{"db n1 BootFailed", "failed units: data.mount"}, "vm", "get", "db")
@@ -82,7 +83,8 @@ func TestDeployRemembersFailure(t *testing.T) {
 	flake := func(boot string) string {
 		return c.projectFlake(guestLine("db1", boot, writableVolume)+guestLine("db2", boot, writableVolume), sleepingLines...)
 	}
-	good, degraded := flake("booted"), flake("degraded")
+	good := flake("booted")
+	degraded := flake("degraded")
 	c.Must("deploy", "-y", good)
 	for _, bad := range []string{degraded, degraded, flake("emergency")} {
 		c.Fails(failure.ExitError, []string{"The deploy has stopped at db1", "rollback db1 --to 1 --now"}, "deploy", "-y", bad)
@@ -143,7 +145,9 @@ func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
 		t.Fatalf("the refused deploys have created %q", names)
 	}
 
-	a, b, old := guestLine("a", "booted", ""), guestLine("b", "booted", ""), guestLine("old", "booted", "")
+	a := guestLine("a", "booted", "")
+	b := guestLine("b", "booted", "")
+	old := guestLine("old", "booted", "")
 	planned := regexp.MustCompile(`(\w+) +new .* start on (n\d)`).FindAllStringSubmatch(c.Must("deploy", "-y", c.projectFlake(shop+a+b+old, sleepingLines...)), -1)
 	if len(planned) != 3 || planned[0][2] == planned[1][2] {
 		t.Fatalf("the plan has the hosts %q", planned)

@@ -44,7 +44,8 @@ func TestSystemdReportsItsBootToDeploy(t *testing.T) {
 		{"initrd-emergency", true, early, "initrd.target.requires", failure.ExitError, emergency},
 		{"initrd-only", true, oneshot, "none.target.wants", failure.ExitError, "has not booted within"},
 	}
-	dir, guests := t.TempDir(), ""
+	dir := t.TempDir()
+	guests := ""
 	for _, tc := range cases {
 		files := c.withBootUnits(system, tc.initrd, tc.link)
 		files = append(files, guest.File{Path: "etc/systemd/system/test.service", Data: []byte("[Unit]\nBefore=" + orderedBefore(tc.link) + "\n" + tc.unit + "\n")})
@@ -124,9 +125,11 @@ func (c *nixCluster) withBootUnits(system []guest.File, initrd bool, testLink st
 	if err := json.Unmarshal(orPanic(cmd.Output()), &module); err != nil {
 		c.t.Fatal(err)
 	}
-	files, target := append([]guest.File{{Path: "report", Data: []byte(module.Script)}}, system...), "multi-user"
+	files := append([]guest.File{{Path: "report", Data: []byte(module.Script)}}, system...)
+	target := "multi-user"
 	if initrd {
-		files, target = append(files, guest.File{Path: "etc/initrd-release"}), "initrd"
+		files = append(files, guest.File{Path: "etc/initrd-release"})
+		target = "initrd"
 	}
 	script := "#!/bin/sh\nPATH=/bin\ncd /etc/systemd/system\nln -s /usr/lib/systemd/system/" + target + ".target default.target\n"
 	link := func(dir, unit string) { script += fmt.Sprintf("mkdir -p %s && ln -s ../%s %[1]s/\n", dir, unit) }

@@ -126,7 +126,9 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 		_ = errors.Join(archive.AddFS(os.DirFS(remote)), archive.Close()) // Nix reports a broken archive
 	}))
 	defer server.Close()
-	if n, address := c.Node(1), server.Listener.Addr().String(); !slices.Contains(n.Env, "BLIXARD_ALLOW_INPUTS=any") {
+	n := c.Node(1)
+	address := server.Listener.Addr().String()
+	if !slices.Contains(n.Env, "BLIXARD_ALLOW_INPUTS=any") {
 		c.Fails(failure.ExitError, []string{"--allow-input " + address}, "deploy", "-y", server.URL+"/flake.tar")
 		thief := t.TempDir()
 		putFile(t, thief+"/flake.nix", `{ inputs.tls = { url = "path:`+n.DataDir+`/tls"; flake = false; };
@@ -172,7 +174,8 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 	put("microvms/db/data.img", "original\n")
 	put("bin/systemctl", "#!/bin/sh\nexec cat \""+dir+"/$3\"\n")
 	c := startNixCluster(t, 3, func(o *options) {
-		flags, change := o.flags, o.change
+		flags := o.flags
+		change := o.change
 		o.flags = func(i int) []string { return append(flags(i), "--allow-path", dir+"/microvms") }
 		o.change = func(i int, n *Node) {
 			change(i, n)

@@ -273,7 +273,8 @@ func newMatrix(t *testing.T) *matrix {
 			}
 		}
 	})
-	kernel, initrd := filepath.Join(programs, "kernel"), ""
+	kernel := filepath.Join(programs, "kernel")
+	initrd := ""
 	if m.real {
 		kernel, initrd = guestFiles(t)
 		m.Must("image", "push", initrd, "guest")
@@ -298,7 +299,7 @@ func newMatrix(t *testing.T) *matrix {
 	m.Must(m.createArgs("image", "own,seeded", "--disk", "name=own,size=8", "--disk", "name=seeded,source=seed")...)
 	m.Must(m.createArgs("data", "raw,packed", "--volume", "raw", "--volume", "packed")...)
 	m.Must(m.createArgs("reader", "archive", "--volume", "archive")...)
-	if _, err := os.Stat(fusedisk.Device); m.real || err == nil && os.Geteuid() == 0 {
+	if _, err := os.Stat(fusedisk.Device); m.real || (err == nil && os.Geteuid() == 0) {
 		m.copied = []string{"twice", "mirrored"}
 		m.Must("volume", "create", "safe", "--size", "16", "--copies", "2")
 		m.Must(m.createArgs("twice", "own", "--disk", "name=own,size=8", "--copies", "2")...)
@@ -445,7 +446,7 @@ func (m *matrix) checkCell(s storage, cell byte) error {
 func (m *matrix) recordMarks(t *testing.T, vms ...string) {
 	t.Helper()
 	for _, s := range storages {
-		if s.vm == "" || m.isSkipped(s) || len(vms) > 0 && !slices.Contains(vms, s.vm) {
+		if s.vm == "" || m.isSkipped(s) || (len(vms) > 0 && !slices.Contains(vms, s.vm)) {
 			continue
 		}
 		got, err := m.marksOn(s.vm, s.disk)
@@ -739,7 +740,8 @@ func (m *matrix) recoverVolume() {
 		return
 	}
 	id := m.awaitCopies("mirrored", 2)[0]
-	writer, mirror := m.HostOf("mirrored"), m.Named(orPanic(stateOf(testContext(m.t), m.Client())).Node(id).GetName())
+	writer := m.HostOf("mirrored")
+	mirror := m.Named(orPanic(stateOf(testContext(m.t), m.Client())).Node(id).GetName())
 	mirror.Lose()
 	m.awaitCopies("mirrored", 1)
 	writer.Lose()
@@ -770,7 +772,8 @@ func (m *matrix) attachOrphan() {
 			if v.GetVolume() != "raw" {
 				continue
 			}
-			from, to := filepath.Join(volumes, v.GetUid()), filepath.Join(volumes, uid)
+			from := filepath.Join(volumes, v.GetUid())
+			to := filepath.Join(volumes, uid)
 			if err := os.CopyFS(to, os.DirFS(from)); err != nil {
 				m.t.Fatal(err)
 			}
@@ -826,7 +829,7 @@ func (m *matrix) loseHost() {
 		for _, vm := range m.existingVMs() {
 			m.Await(vm, 90*time.Second, "runs elsewhere, or has lost its host", func(v *logv1.VM, node string) bool {
 				p := v.GetStatus().GetPhase()
-				return node != n.Name && p == logv1.Phase_PHASE_RUNNING || p == logv1.Phase_PHASE_UNREACHABLE
+				return (node != n.Name && p == logv1.Phase_PHASE_RUNNING) || p == logv1.Phase_PHASE_UNREACHABLE
 			})
 		}
 		n.Start().Await()

@@ -95,7 +95,9 @@ func newBlixardEngine(t testing.TB) *engine {
 		return server.Listener.Addr().String()
 	})
 	e.env = slices.Concat(e.env, newLocal(t).env, []string{"BLIXARD_TIMEOUT=" + bootTimeout.String(), "SMALL=--size 64m"})
-	e.listContainers, e.listVolumes, e.load = "docker vm list -o name", "docker volume list -o name", `docker image import "$1" "$2"`
+	e.listContainers = "docker vm list -o name"
+	e.listVolumes = "docker volume list -o name"
+	e.load = `docker image import "$1" "$2"`
 	orPanic(0, e.setUp("debian")) // starts the cluster
 	return e
 }
@@ -105,19 +107,25 @@ func startDockerEngine(t testing.TB) *engine {
 	if _, err := exec.LookPath("dockerd"); err != nil {
 		t.Skip("there is no dockerd: 'scripts/setup --slow' installs it")
 	}
-	network, dir := netnstest.New(t), orPanic(os.MkdirTemp("", "dk")) // the paths of sockets must be short
+	// the paths of sockets must be short
+	network := netnstest.New(t)
+	dir := orPanic(os.MkdirTemp("", "dk"))
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	e := newEngine(t, "/usr/bin/docker", func(h http.Handler) string {
 		listener, _ := network.Listen("127.0.0.1:0")
 		go http.Serve(listener, h)
 		return listener.Addr().String()
 	})
-	e.env, e.wrapper = append(e.env, "DOCKER_HOST=unix://"+dir+"/socket"), []string{"nsenter", "--net=" + network.Path()}
-	e.listContainers, e.listVolumes, e.load = "docker ps -a --format {{.Names}}", "docker volume ls -q", `docker load -i "$1"`
+	e.env = append(e.env, "DOCKER_HOST=unix://"+dir+"/socket")
+	e.wrapper = []string{"nsenter", "--net=" + network.Path()}
+	e.listContainers = "docker ps -a --format {{.Names}}"
+	e.listVolumes = "docker volume ls -q"
+	e.load = `docker load -i "$1"`
 	var log bytes.Buffer
 	daemon := e.shell(context.Background(), `echo {} >$1/config; exec unshare --mount sh -c "mount -t tmpfs none /run &&
 		exec dockerd --config-file $1/config --host $DOCKER_HOST --data-root $1/data"`, dir)
-	daemon.Stdout, daemon.Stderr = &log, &log
+	daemon.Stdout = &log
+	daemon.Stderr = &log
 	orPanic(0, daemon.Start())
 	t.Cleanup(func() {
 		e.deleteAll(".")
@@ -136,8 +144,11 @@ func startDockerEngine(t testing.TB) *engine {
 func (e *engine) shell(ctx context.Context, script string, args ...string) *exec.Cmd {
 	argv := slices.Concat(e.wrapper, []string{"bash", "-c", casePrelude + script, "bash"}, args)
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Env, cmd.Dir, cmd.SysProcAttr = slices.Clip(e.env), e.t.TempDir(), &syscall.SysProcAttr{Setsid: true}
-	cmd.Cancel, cmd.WaitDelay = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }, time.Second
+	cmd.Env = slices.Clip(e.env)
+	cmd.Dir = e.t.TempDir()
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.WaitDelay = time.Second
 	return cmd
 }
 
@@ -189,10 +200,12 @@ func (e *engine) runCase(t *testing.T, c *dockerCase) (session, errors string) {
 	cmd := e.shell(ctx, `for command; do eval "$command"; printf '`+separator+`%d`+separator+`' $?; done`, c.commands...)
 	var names []string
 	for _, v := range [][2]string{{"C", prefix}, {"BOX", "shared-box"}, {"REGISTRY", e.registry}, {"PRIVATE", e.private}, {"PORT", strconv.Itoa(freePort(t))}} {
-		cmd.Env, names = append(cmd.Env, v[0]+"="+v[1]), append(names, v[1], "$"+v[0])
+		cmd.Env = append(cmd.Env, v[0]+"="+v[1])
+		names = append(names, v[1], "$"+v[0])
 	}
 	var out, errs bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &errs
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	if err := cmd.Run(); err != nil {
 		t.Error(err)
 	}

@@ -64,7 +64,8 @@ func readCaseFiles(t *testing.T) (files []caseFile, all []*dockerCase) {
 			if len(c.commands) == 0 || slices.ContainsFunc(all, func(o *dockerCase) bool { return o.name == c.name }) {
 				t.Fatalf("%s: the case %s is empty, or its name is taken", path, c.name)
 			}
-			f.cases, all = append(f.cases, c), append(all, c)
+			f.cases = append(f.cases, c)
+			all = append(all, c)
 		}
 		files = append(files, f)
 	}
@@ -145,14 +146,16 @@ func TestDockerCases(t *testing.T) {
 		cases = slices.DeleteFunc(cases, func(c *dockerCase) bool { return !c.quick })
 	}
 	var mu sync.Mutex
-	same, total := 0, 0
+	same := 0
+	total := 0
 	newBlixardEngine(t).runCases(t, cases, func(t *testing.T, c *dockerCase, session, errors string) {
 		mu.Lock()
 		defer mu.Unlock()
 		total++
 		switch isListed := slices.Contains(listed, c.name); {
 		case session == c.session:
-			if same++; isListed {
+			same++
+			if isListed {
 				t.Error("Blixard gives Docker's answer: remove the case from the differences in docs/run.md")
 			}
 		case isListed:

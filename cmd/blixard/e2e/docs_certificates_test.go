@@ -25,7 +25,8 @@ var _ = documented("certificates.md", "Use your own CA", func(p *page) {
 		return &x509.Certificate{Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().AddDate(0, 0, -1), NotAfter: time.Now().AddDate(2, 0, 0),
 			IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
 	}
-	rootKey, key := orPanic(ecdsa.GenerateKey(elliptic.P256(), rand.Reader)), orPanic(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	rootKey := orPanic(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	key := orPanic(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
 	encode := func(kind string, der []byte) string {
 		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
 	}
@@ -42,7 +43,8 @@ var _ = documented("certificates.md", "Use your own CA", func(p *page) {
 })
 
 var _ = documented("certificates.md", "Replace the CA", func(p *page) {
-	n1, user := p.startCluster(2), p.On("laptop")
+	n1 := p.startCluster(2)
+	user := p.On("laptop")
 	n1.Must(createTicker("web")...)
 	login := func() { user.Must("login", strings.TrimSpace(n1.Must("user", "invite", "ann", "-o", "name"))) }
 	login()
@@ -57,7 +59,8 @@ var _ = documented("certificates.md", "Replace the CA", func(p *page) {
 })
 
 var _ = documented("certificates.md", "Evict a server", func(p *page) {
-	n1, host := p.startCluster(3), p.On("n4")
+	n1 := p.startCluster(3)
+	host := p.On("n4")
 	host.Must("cluster", "join", n1.invite())
 	n1.AwaitReady(4)
 	for _, name := range []string{"laptop", "laptop2"} {

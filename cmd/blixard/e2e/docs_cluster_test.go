@@ -67,7 +67,8 @@ var _ = documented("cluster.md", "When an address changes", func(p *page) {
 })
 
 var _ = documented("cluster.md", "A node has lost its database", func(p *page) {
-	n1, n2 := p.startCluster(2, "--role", "host"), p.On("n2")
+	n1 := p.startCluster(2, "--role", "host")
+	n2 := p.On("n2")
 	n1.createOn("n2", createCounter("db")...)
 	n1.AwaitOutput("start 1", "logs", "db")
 

@@ -62,9 +62,10 @@ func readSections(t *testing.T, file string) (list []*section) {
 		case fence == "" && strings.HasPrefix(line, "#"):
 			list = append(list, &section{heading: strings.TrimLeft(line, "# ")})
 		case fence == "```console" && promptedLine.MatchString(line):
-			m, last := promptedLine.FindStringSubmatch(line), list[len(list)-1]
+			m := promptedLine.FindStringSubmatch(line)
+			last := list[len(list)-1]
 			last.commands = append(last.commands, &printedCommand{machine: m[1], text: m[2]})
-		case fence != "" && (promptedLine.MatchString(line) || strings.HasPrefix(line, "blixard ") && fence != "```bash"):
+		case fence != "" && (promptedLine.MatchString(line) || (strings.HasPrefix(line, "blixard ") && fence != "```bash")):
 			t.Errorf("%s: the command %q needs a prompt and a console block", file, line)
 		}
 	}
@@ -76,7 +77,8 @@ func TestDocumentedSectionsHaveScenarios(t *testing.T) {
 	for _, file := range executedPages {
 		for _, s := range readSections(t, file) {
 			key := [2]string{file, s.heading}
-			if found[key] = true; scenarios[key] == nil {
+			found[key] = true
+			if scenarios[key] == nil {
 				t.Errorf("no test runs the commands of %q in %s: register one with documented", s.heading, file)
 			}
 		}
@@ -158,7 +160,8 @@ func (p *page) On(name string) *docMachine {
 	m.Install(bin)
 	p.machines[name] = m
 	p.Cleanup(func() {
-		if m.PowerOff(); p.Failed() {
+		m.PowerOff()
+		if p.Failed() {
 			p.Logf("--- the end of %s's log\n%s", name, m.node.LogTail(3000))
 		}
 		if err := m.node.Release(); err != nil {
@@ -236,7 +239,8 @@ func (p *page) startCluster(n int, inviteFlags ...string) *docMachine {
 	for i := 2; i <= n; i++ {
 		p.On(fmt.Sprint("n", i)).Must("cluster", "join", first.invite(inviteFlags...))
 	}
-	if first.AwaitReady(n); n >= 3 && len(inviteFlags) == 0 {
+	first.AwaitReady(n)
+	if n >= 3 && len(inviteFlags) == 0 {
 		first.AwaitOutput("quorum of 3 servers", "cluster", "status")
 	}
 	return first

@@ -18,7 +18,8 @@ const nextVersion = "next-level"
 
 // nextBuild returns a directory with the programs of this source, changed only to support the next level.
 var nextBuild = sync.OnceValue(func() string {
-	dir, source := filepath.Join(bin, "next"), orPanic(filepath.Abs("../../../core/record/settings.go"))
+	dir := filepath.Join(bin, "next")
+	source := orPanic(filepath.Abs("../../../core/record/settings.go"))
 	orPanic(0, os.Mkdir(dir, 0o755))
 	declare := func(level int) string { return fmt.Sprintf("\nconst Level = %d\n", level) }
 	before, after, found := strings.Cut(string(orPanic(os.ReadFile(source))), declare(record.Level))
@@ -46,7 +47,8 @@ func (p *page) upgrade(names ...string) {
 }
 
 var _ = documented("upgrade.md", "Upgrade Blixard", func(p *page) {
-	next, n1 := nextBuild(), p.startCluster(3)
+	next := nextBuild()
+	n1 := p.startCluster(3)
 	n1.Must("cluster", "settings", "set", "--lease", "2m") // a busy machine restarts a daemon slowly
 	n1.createOn("n2", createCounter("db")...)
 	p.Run("cluster backup")

@@ -63,7 +63,8 @@ func (c *Cluster) steal(t *testing.T, n *Node, tokens ...string) *thief {
 
 // mint returns a new key with a certificate of the stolen CA.
 func (th *thief) mint(kind mtls.Kind, name string) *mtls.TLS {
-	key, m := orPanic(mtls.Open(th.TempDir())), th.state.Meta()
+	key := orPanic(mtls.Open(th.TempDir()))
+	m := th.state.Meta()
 	subject := mtls.Subject{Kind: kind, Name: name, Cluster: m.ClusterId, Generation: m.Generation}
 	if err := key.Install(orPanic(gate.AuthorityOf(th.state).Issue(subject, key.Certificate().PublicKey, time.Now()))); err != nil {
 		th.Fatal(err)
@@ -93,7 +94,8 @@ func (th *thief) call(server *Node, fingerprint string) {
 		credentials[fmt.Sprint("token ", i)] = th.mint(mtls.User, "x").WithToken(&mtls.Token{Addresses: token.Addresses, CA: fingerprint, Secret: token.Secret})
 	}
 	for name, key := range credentials {
-		c, ctx := client.Dial([]string{server.Address}, key), testContext(th.T)
+		c := client.Dial([]string{server.Address}, key)
+		ctx := testContext(th.T)
 		_, list := c.API.Access.ListUsers(ctx, &blixardv1.ListUsersRequest{})
 		_, login := c.API.Access.Login(ctx, &blixardv1.LoginRequest{})
 		_, join := client.Service(c, logv1connect.NewMemberServiceClient).AddMember(ctx, &logv1.AddMemberRequest{
@@ -110,7 +112,9 @@ func (th *thief) call(server *Node, fingerprint string) {
 
 // lure tells a host, until the test ends, that the thief is its only server.
 func (th *thief) lure(host *Node) {
-	self, to, m := th.state.NodeByName(th.node.Name), th.state.NodeByName(host.Name), th.state.Meta()
+	self := th.state.NodeByName(th.node.Name)
+	to := th.state.NodeByName(host.Name)
+	m := th.state.Meta()
 	p := peer.New(peer.Config{TLS: th.key, Deliver: func(core.Input) {}})
 	p.Identify(core.Identity{ClusterID: m.ClusterId, Generation: m.Generation, ID: self.Id})
 	done := make(chan struct{})
@@ -146,7 +150,8 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3)
-	online, offline := c.Add("--role", "host", "--label", "zone=b").Start(), c.Add("--role", "host").Start()
+	online := c.Add("--role", "host", "--label", "zone=b").Start()
+	offline := c.Add("--role", "host").Start()
 	online.Join(c.Node(1))
 	offline.Join(c.Node(1))
 	c.AwaitReady()
@@ -155,9 +160,11 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	if r := c.RunInput("hunter2", "secret", "create", "password", "-"); r.code != 0 {
 		t.Fatal(r)
 	}
-	victim, survivor := c.Node(1), c.Node(2)
+	victim := c.Node(1)
+	survivor := c.Node(2)
 	atVictim := laptop(t, "BLIXARD_SERVER=unix://"+strings.TrimPrefix(victim.Socket(), "unix://")) // its address is the first one in each login
-	boss, ann := atVictim.newLogin(t, "boss", "admin"), atVictim.newLogin(t, "ann", "viewer")
+	boss := atVictim.newLogin(t, "boss", "admin")
+	ann := atVictim.newLogin(t, "ann", "viewer")
 	program := laptop(t, "BLIXARD_TOKEN="+atVictim.Must("token", "create", "ci", "--role", "admin"))
 	th := c.steal(t, victim, c.tls.Bearer(), c.invite("--role", "server"), c.Must("user", "invite", "eve", "--role", "admin", "-o", "name"))
 	vm, _ := c.VM("web")
@@ -188,7 +195,8 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	if bytes.Contains(orPanic(os.ReadFile(database)), state.Authority().PrivateKey) {
 		t.Error("the evicted server has the key of the new CA")
 	}
-	stolen, password := orPanic(th.keyring.Secrets()), state.Secret("password").Encrypted
+	stolen := orPanic(th.keyring.Secrets())
+	password := state.Secret("password").Encrypted
 	for _, keyring := range []*hostkey.Keyring{th.keyring, hostkey.NewKeyring(victim.DataDir)} {
 		if _, err := keyring.Decrypt("db", state.HostKey("db").Encrypted); err == nil {
 			t.Error("the evicted server can decrypt the host key")
@@ -256,7 +264,8 @@ func TestInterruptedEvictionIsCompletedByRepeatingIt(t *testing.T) {
 	for i := range 50 {
 		orPanic(c.Client().API.Flake.EnsureHostKey(testContext(t), &blixardv1.EnsureHostKeyRequest{Name: fmt.Sprint("vm", i)}))
 	}
-	boss, victim := c.newLogin(t, "boss", "admin"), c.Node(3)
+	boss := c.newLogin(t, "boss", "admin")
+	victim := c.Node(3)
 	th := c.steal(t, victim, c.tls.Bearer())
 	// Only the first step of an eviction.
 	orPanic(c.Node(1).Local().API.Cluster.RemoveNode(testContext(t), &blixardv1.RemoveNodeRequest{Name: victim.Name, Evict: true}))
@@ -267,7 +276,8 @@ func TestInterruptedEvictionIsCompletedByRepeatingIt(t *testing.T) {
 	// The command and all servers crash as soon as the CA is replaced, usually while records are encrypted again.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	cmd, local := boss.Command(ctx, evict...), c.Node(1).Local()
+	cmd := boss.Command(ctx, evict...)
+	local := c.Node(1).Local()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -285,7 +295,8 @@ func TestInterruptedEvictionIsCompletedByRepeatingIt(t *testing.T) {
 	t.Log("interrupted with", orPanic(c.Node(1).Local().API.Access.GetAuthority(testContext(t), &blixardv1.GetAuthorityRequest{})).Evictions)
 	boss.Must(evict...)
 	fingerprint := boss.Must("cluster", "ca", "fingerprint")
-	if boss.Must(evict...); boss.Must("cluster", "ca", "fingerprint") != fingerprint || strings.Contains(fingerprint, th.key.Fingerprint()) {
+	boss.Must(evict...)
+	if boss.Must("cluster", "ca", "fingerprint") != fingerprint || strings.Contains(fingerprint, th.key.Fingerprint()) {
 		t.Error("the CA was not replaced exactly once")
 	}
 	if out := boss.Must("cluster", "status"); strings.Contains(out, "evicted") {

@@ -29,7 +29,8 @@ func TestRunFlakeVMWithOwnUserNetwork(t *testing.T) {
 
 func checkFlakeGuest(t *testing.T, settings ...string) {
 	settings = append(settings, bootingLines(t)...)
-	c, address := startNixCluster(t, 1), fmt.Sprint("127.0.0.1:", freePort(t))
+	c := startNixCluster(t, 1)
+	address := fmt.Sprint("127.0.0.1:", freePort(t))
 	const mac = "02:00:00:00:00:07" // the test guest has no DHCP client, so its addresses are fixed
 	gateway := netip.MustParseAddr(regexp.MustCompile(`"gateway":\s*"(.*?)"`).FindStringSubmatch(c.Must("network", "get", "default", "-o", "json"))[1])
 	own := gateway.Next()

@@ -22,8 +22,10 @@ func TestFlakeVMMovesLive(t *testing.T) {
 	boot := countingLines(t)
 	c := startNixCluster(t, 2, ownStores(t))
 	c.Must("--timeout", "180s", "vm", "create", "roamer", "--memory", "192", "--flake", c.writeFlake("one", append(boot, "boot=degraded")...))
-	r, one := watchRoamer(c.Cluster), c.runnerPath("roamer")
-	from, to := c.HostOf("roamer"), c.Named(r.otherHost())
+	r := watchRoamer(c.Cluster)
+	one := c.runnerPath("roamer")
+	from := c.HostOf("roamer")
+	to := c.Named(r.otherHost())
 	if v, _ := c.VM("roamer"); v.GetRunner() == nil || v.GetRunner().GetStays() != "" {
 		t.Fatalf("its runner: %v", v.GetRunner())
 	}

@@ -102,7 +102,7 @@ func (c *nixCluster) takeCalls(node *Node) (list []string) {
 // query.
 func anyEvaluates(calls []string) bool {
 	return slices.ContainsFunc(calls, func(call string) bool {
-		return !strings.HasPrefix(call, "nix-store ") && !strings.HasPrefix(call, "nix path-info") || strings.Contains(call, ".drv")
+		return (!strings.HasPrefix(call, "nix-store ") && !strings.HasPrefix(call, "nix path-info")) || strings.Contains(call, ".drv")
 	})
 }
 
@@ -367,7 +367,8 @@ func TestFlakeVMFailsOverWithoutRebuild(t *testing.T) {
 	c := startNixCluster(t, 3, shortLease)
 	c.Must("--timeout", "180s", "vm", "create", "web", "--memory", "192", "--on-host-loss", "replace", "--flake", c.writeFlake("one", boot...))
 	c.awaitBoots("web", "web-one", 1)
-	lost, one := c.HostOf("web"), c.runnerPath("web")
+	lost := c.HostOf("web")
+	one := c.runnerPath("web")
 	for _, n := range c.nodes {
 		c.takeCalls(n)
 	}
@@ -489,7 +490,8 @@ func TestFlakeVMIsCopied(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 3, shortLease, ownStores(t))
 	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "64", "--on-host-loss", "replace", "--prebuild", "1", "--flake", c.writeFlake("one", sleepingLines...))
-	host, one := c.HostOf("web"), c.runnerPath("web")
+	host := c.HostOf("web")
+	one := c.runnerPath("web")
 	var holder, third *Node
 	c.Eventually(60*time.Second, "another host holds it ready", func() error {
 		v, _ := c.VM("web")
@@ -498,7 +500,8 @@ func TestFlakeVMIsCopied(t *testing.T) {
 		}
 		for i, n := range c.nodes {
 			if strings.HasSuffix(n.Identity(), fmt.Sprintf(" %d", v.PreparedNodes[0])) {
-				holder, third = n, c.nodes[3-i-slices.Index(c.nodes, host)]
+				holder = n
+				third = c.nodes[3-i-slices.Index(c.nodes, host)]
 			}
 		}
 		if holder == nil || !fileExists(c.pathOnHost(holder, one)) {
@@ -550,7 +553,8 @@ func TestFlakeVMShareRunsVirtiofsd(t *testing.T) {
 	t.Parallel()
 	boot := bootingLines(t)
 	folders := t.TempDir()
-	allowed, other := filepath.Join(folders, "allowed", "data"), filepath.Join(folders, "other")
+	allowed := filepath.Join(folders, "allowed", "data")
+	other := filepath.Join(folders, "other")
 	config := filepath.Join(folders, "blixard.toml")
 	err := errors.Join(os.MkdirAll(allowed, 0o755), os.MkdirAll(other, 0o755),
 		os.WriteFile(config, []byte(fmt.Sprintf("[nix]\nallow_paths = [%q]\njobs = 1\ntimeout = \"2m\"\n", filepath.Dir(allowed))), 0o600))

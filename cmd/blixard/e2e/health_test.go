@@ -116,7 +116,8 @@ health:
 	}
 	c.Await("web", 90*time.Second, "is well", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
 	vm, _ := c.VM("web")
-	attempt, pid := vm.GetStatus().GetAttempt(), c.Node(1).PIDOf(vm)
+	attempt := vm.GetStatus().GetAttempt()
+	pid := c.Node(1).PIDOf(vm)
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}

@@ -125,7 +125,8 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := startNixCluster(t, 1, func(o *options) {
-		flags, change := o.flags, o.change
+		flags := o.flags
+		change := o.change
 		o.flags = func(i int) []string { return append(flags(i), "--allow-path", "/srv/mail") }
 		o.change = func(i int, n *Node) {
 			change(i, n)

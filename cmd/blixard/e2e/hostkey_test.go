@@ -71,7 +71,9 @@ func TestGuestHasOneHostKeyOnAllHosts(t *testing.T) {
 	}
 	vm, _ := c.VM("web")
 	own := filepath.Join(first.DataDir, "host", "vms", vm.Uid)
-	if got, want := strings.Join(copies, " "), own+"/ssh_host_ed25519_key "+own+"/vm/.host-key.img"; got != want {
+	got := strings.Join(copies, " ")
+	want := own + "/ssh_host_ed25519_key " + own + "/vm/.host-key.img"
+	if got != want {
 		t.Errorf("the key is in clear text in %s, want %s", got, want)
 	}
 	if strings.Contains(c.Must("vm", "key", "web", "--replace"), key.Public()) {

@@ -136,7 +136,8 @@ func checkPrivatePull(t *testing.T, c *Cluster, r *Registry) {
 		}
 	}))
 	defer server.Close()
-	host, dir := server.Listener.Addr().String(), t.TempDir()
+	host := server.Listener.Addr().String()
+	dir := t.TempDir()
 	c.env = append(c.env, "DOCKER_CONFIG="+dir)
 	logIn := func(password string) {
 		config := fmt.Appendf(nil, `{"auths":{%q:{"auth":%q}}}`, host, base64.StdEncoding.EncodeToString([]byte("me:"+password)))
@@ -169,7 +170,8 @@ func TestKernelOfServerIsStoredIfNewerAndBootable(t *testing.T) {
 	if installed, _ := filepath.Glob("/lib/modules/*/kernel"); len(installed) > 0 {
 		t.Skip("the server would prefer the kernel of this machine")
 	}
-	image, cache := startRegistry(t).Add("app", tinyImage("/app")), t.TempDir()
+	image := startRegistry(t).Add("app", tinyImage("/app"))
+	cache := t.TempDir()
 	kernel, notKernel := guestFiles(t)
 	modules := orPanic(filepath.Glob(filepath.Dir(kernel) + "/kernel-*/modules"))[0]
 	install := func(version, file string) {

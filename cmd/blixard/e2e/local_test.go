@@ -157,7 +157,8 @@ func TestLocalClusterSurvivesDamagedStateAndCron(t *testing.T) {
 	t.Parallel()
 	l := newLocal(t)
 	l.Must("vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
-	daemon, vms := l.daemonPID(), l.node.RunningVMs()
+	daemon := l.daemonPID()
+	vms := l.node.RunningVMs()
 	l.Must("node", "restart")
 	for uid, now := range l.node.RunningVMs() {
 		if now.VM == vms[uid].VM {

@@ -71,7 +71,8 @@ func TestHostWithoutDatabaseEndsItsGuestBeforeItJoins(t *testing.T) {
 	c.Must("volume", "create", "data", "--size", "32", "--copies", "2")
 	c.Must(create("roamer", "--restart", "always", "--on-host-loss", "wait", "--volume", "data", "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
-	writer, mirror := c.HostOf("roamer"), r.awaitCopy()
+	writer := c.HostOf("roamer")
+	mirror := r.awaitCopy()
 	r.awaitCounting(writer.Name)
 	volume := filepath.Base(copyDirs(writer)[0])
 	earlier := writer.processesOfVMs()
@@ -99,7 +100,8 @@ func TestMirrorWithoutDatabaseEndsItsReceiverBeforeItJoins(t *testing.T) {
 	c.Must("node", "cordon", "n1") // the token of the test ends with n1
 	c.Must(pushGuest(c)("roamer", "--copies", "2", "--disk", roamDisk, "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
-	writer, mirror := c.HostOf("roamer"), r.awaitCopy()
+	writer := c.HostOf("roamer")
+	mirror := r.awaitCopy()
 	earlier := mirror.processesOfVMs()
 	for _, receiver := range earlier { // or it would end by itself when the writer drops it
 		mirror.must(unix.Kill(receiver.PID, unix.SIGSTOP))
@@ -186,7 +188,8 @@ func TestOlderDatabaseEndsTheInstancesOfTheNewerIdentity(t *testing.T) {
 	t.Parallel()
 	c, n := startHostWithCounter(t)
 	n.Stop()
-	saved, address := t.TempDir(), n.Address
+	saved := t.TempDir()
+	address := n.Address
 	identityFiles := []string{daemon.DatabaseFile, "tls"}
 	for _, name := range identityFiles {
 		n.must(os.Rename(filepath.Join(n.DataDir, name), filepath.Join(saved, name)))

@@ -83,7 +83,8 @@ func guestFiles(t testing.TB) (kernel, initrd string) {
 		}
 		cache = filepath.Join(user, "blixard")
 	}
-	kernel, initrd = filepath.Join(cache, "vmlinuz"), filepath.Join(cache, "initrd")
+	kernel = filepath.Join(cache, "vmlinuz")
+	initrd = filepath.Join(cache, "initrd")
 	for _, f := range []string{kernel, initrd} {
 		if !fileExists(f) {
 			t.Skipf("there is no %s: scripts/setup makes it", f)

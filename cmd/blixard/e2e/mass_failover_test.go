@@ -54,7 +54,7 @@ func TestTenVMs(t *testing.T) {
 		c.Eventually(patience, what, func() error {
 			for _, name := range names {
 				v, on := c.VM(name)
-				if s := v.GetStatus(); !right(on) || s.GetPhase() != logv1.Phase_PHASE_RUNNING || real && s.GetFailures() > 0 {
+				if s := v.GetStatus(); !right(on) || s.GetPhase() != logv1.Phase_PHASE_RUNNING || (real && s.GetFailures() > 0) {
 					return fmt.Errorf("%s is %s on %q: %s", name, recordPhase(v), on, s.GetMessage())
 				}
 			}

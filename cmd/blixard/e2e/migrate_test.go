@@ -153,7 +153,8 @@ var countLine = regexp.MustCompile(`tick (\d+) name=roamer|disk data has counted
 // The guest flushes each number before it prints it.
 func (r *roamer) checkNoLostWrites() {
 	r.t.Helper()
-	last, boots := 0, 0
+	last := 0
+	boots := 0
 	for _, m := range countLine.FindAllStringSubmatch(r.consoleOutput(), -1) {
 		n, _ := strconv.Atoi(m[1] + m[2])
 		switch {
@@ -271,7 +272,8 @@ func TestLiveMigration(t *testing.T) {
 	k := talkTo(t, subnet+".2:7")
 	n := migrationRounds(t, 2)
 	for i := range n {
-		from, to := r.HostOf("roamer").Name, r.otherHost()
+		from := r.HostOf("roamer").Name
+		to := r.otherHost()
 		k.gap.Store(0)
 		begin := time.Now()
 		m := r.migrateTo(to)
@@ -279,7 +281,8 @@ func TestLiveMigration(t *testing.T) {
 			t.Fatalf("move %d, from %s to %s: %v", i+1, from, to, m)
 		}
 		took := time.Since(begin)
-		said, before := k.echoed.Load(), r.lastCount()
+		said := k.echoed.Load()
+		before := r.lastCount()
 		r.Eventually(60*time.Second, "the guest counts and answers on "+to, func() error {
 			select {
 			case err := <-k.err:
@@ -363,7 +366,8 @@ func TestKillWhileItMoves(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				id, reached := resp.GetStatus().GetMigration().GetId(), state(0)
+				id := resp.GetStatus().GetMigration().GetId()
+				reached := state(0)
 				for end := time.Now().Add(60 * time.Second); reached < at && time.Now().Before(end); {
 					v, _ := c.VM("roamer")
 					if v.GetMigration().GetId() != id {
@@ -397,7 +401,7 @@ func TestKillWhileItMoves(t *testing.T) {
 				c.Eventually(150*time.Second, "one guest that runs, and no move", func() error {
 					v, node := c.VM("roamer")
 					m := v.GetMigration()
-					if s := m.GetState(); s != logv1.MigrationState_MIGRATION_STATE_DONE && s != logv1.MigrationState_MIGRATION_STATE_FAILED || m.GetOther() != nil {
+					if s := m.GetState(); (s != logv1.MigrationState_MIGRATION_STATE_DONE && s != logv1.MigrationState_MIGRATION_STATE_FAILED) || m.GetOther() != nil {
 						return fmt.Errorf("the move is %v", m)
 					}
 					if !isRunning(v, node) {

@@ -58,7 +58,8 @@ func (n *testNetwork) addressOf(i int) string   { return fmt.Sprintf("%s.%d", n.
 // addNamespace creates the namespace of the i-th node, and returns a command that execs a program in it.
 func (n *testNetwork) addNamespace(i int) (wrapper []string) {
 	n.t.Helper()
-	ns, port := n.namespaceOf(i), fmt.Sprintf("%sp%d", n.name, i)
+	ns := n.namespaceOf(i)
+	port := fmt.Sprintf("%sp%d", n.name, i)
 	n.runIP("netns add " + ns)
 	n.t.Cleanup(func() { n.runIP("netns del " + ns) })
 	n.runIP("link add " + port + " type veth peer name eth0 netns " + ns)

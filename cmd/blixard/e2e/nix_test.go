@@ -157,7 +157,8 @@ func onTerminal(t *testing.T, cmd *exec.Cmd) result {
 		t.Fatal(err)
 	}
 	var out, shown bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, terminal
+	cmd.Stdout = &out
+	cmd.Stderr = terminal
 	read := make(chan struct{})
 	go func() {
 		defer close(read)

@@ -31,7 +31,8 @@ func TestOverlayCommandsOfDocs(t *testing.T) {
 	run := func(args []string) {
 		t.Helper()
 		r := o.Run(args...)
-		if t.Logf("blixard %s: %v", strings.Join(args, " "), r); r.code != 0 {
+		t.Logf("blixard %s: %v", strings.Join(args, " "), r)
+		if r.code != 0 {
 			t.FailNow()
 		}
 	}

@@ -59,7 +59,8 @@ func newOverlay(t testing.TB, modes ...string) *overlay {
 	o.Cluster = newCluster(t)
 	for i, mode := range modes {
 		n := o.Add("--network-mode", mode, "--label", fmt.Sprintf("name=n%d", i+1))
-		n.Address, n.Wrapper = netnstest.Address(i+1)+":7946", enterNamespace(machines[i])
+		n.Address = netnstest.Address(i+1) + ":7946"
+		n.Wrapper = enterNamespace(machines[i])
 		o.machines[n] = machines[i]
 	}
 	return o
@@ -183,7 +184,8 @@ func (o *overlay) echoAtOnce(clients int, address string) {
 	for i := range errs {
 		all.Go(func() { errs[i] = echoFrom(o.client, "tcp", address, 2*time.Minute) })
 	}
-	if all.Wait(); errors.Join(errs...) != nil {
+	all.Wait()
+	if errors.Join(errs...) != nil {
 		o.t.Errorf("clients of %s have failed:\n%v", address, errors.Join(errs...))
 	}
 }
@@ -234,7 +236,8 @@ func (c *tapCounter) from(address string) int {
 func (o *overlay) watchTap(name string) *tapCounter {
 	o.t.Helper()
 	vm, node := o.VM(name)
-	host, fd := o.Named(node), -1
+	host := o.Named(node)
+	fd := -1
 	tap := links.New("", host.Identity()).Tap(vm.GetUid(), 0)
 	err := o.machines[host].Do(func() error {
 		link, err := netlink.LinkByName(tap)

@@ -40,7 +40,8 @@ func echoTo(address string) error {
 func TestOverlayWithoutRoot(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	o, port := startRootless(t, 2), fmt.Sprint(freePort(t))
+	o := startRootless(t, 2)
+	port := fmt.Sprint(freePort(t))
 	o.run(o.Node(1), "db", "-p", port+":7", "--health", "tcp://:7")
 	o.run(o.Node(2), "web")
 	o.Fails(failure.ExitConflict, []string{port + "/tcp", "db"}, o.create("again", "-p", port+":7")...)
@@ -55,7 +56,8 @@ func TestOverlayWithoutRoot(t *testing.T) {
 	for i := range errs {
 		clients.Go(func() { errs[i] = echoTo("127.0.0.1:" + port) })
 	}
-	if clients.Wait(); errors.Join(errs...) != nil {
+	clients.Wait()
+	if errors.Join(errs...) != nil {
 		t.Errorf("clients have failed:\n%v", errors.Join(errs...))
 	}
 

@@ -137,7 +137,10 @@ func TestOverlayIsClosedByDefault(t *testing.T) {
 	serveEcho(o.client.Listen(":7"))
 	o.guestReaches("web", "tcp4", "db:7")
 	o.guestReaches("other", "tcp4", netnstest.Address(overlayClient)+":7")
-	db, web, other, atDB := o.addressesOf("db"), o.addressesOf("web"), o.addressesOf("other"), o.watchTap("db")
+	db := o.addressesOf("db")
+	web := o.addressesOf("web")
+	other := o.addressesOf("other")
+	atDB := o.watchTap("db")
 
 	o.guestFails("other", "tcp4", "db:7")
 	o.guestFails("other", "udp4", db[0]+":7")
@@ -151,7 +154,8 @@ func TestOverlayIsClosedByDefault(t *testing.T) {
 			t.Errorf("%d packets from %s have reached db", n, source)
 		}
 	}
-	if o.guestReaches("web", "udp4", "db:7"); atDB.from(web[0]) == 0 {
+	o.guestReaches("web", "udp4", "db:7")
+	if atDB.from(web[0]) == 0 {
 		t.Error("the test does not see the packets of the tap")
 	}
 
@@ -205,7 +209,9 @@ func TestOverlayCutsOffFencedInstance(t *testing.T) {
 	}
 
 	o.Must("vm", "stop", "web") // only the old instance sends from now on
-	atDB, reached, ticks := o.watchTap("db"), count("reached"), count("tick")
+	atDB := o.watchTap("db")
+	reached := count("reached")
+	ticks := count("tick")
 	o.Eventually(time.Minute, "the old instance runs", func() error {
 		if now := count("tick"); now < ticks+25 {
 			return fmt.Errorf("%d more ticks", now-ticks)
@@ -221,7 +227,8 @@ func TestOverlayReportsProblemsAndCleansUp(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := startOverlay(t, patientLease(), threeHosts...)
-	n2, n3 := o.Node(2), o.Node(3)
+	n2 := o.Node(2)
+	n3 := o.Node(3)
 	if _, err := o.machines[n3].Try("nft --version"); err != nil {
 		t.Skip("there is no nft: run scripts/setup")
 	}

@@ -147,7 +147,9 @@ func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 		t.Error("it has the uid of the old one")
 	}
 	c.awaitBeat(vm.GetUid(), 1)
-	if was, is := c.instancesOf(old.GetUid()), c.instancesOf(vm.GetUid()); len(was) != 1 || was[0].last >= is[0].first {
+	was := c.instancesOf(old.GetUid())
+	is := c.instancesOf(vm.GetUid())
+	if len(was) != 1 || was[0].last >= is[0].first {
 		t.Errorf("the old one lived %v, the new one %v", was, is)
 	}
 	heal()

@@ -24,7 +24,9 @@ func TestHostOnlyNodeRunsVMs(t *testing.T) {
 	c.AwaitReady()
 	c.Must("--server", c.Node(2).Address, "vm", "list")
 	// The host forwards requests for the settings to a server.
-	if one, other := c.Must("cluster", "settings"), c.Must("--server", c.Node(2).Address, "cluster", "settings"); one != other || !strings.Contains(one, "lease") {
+	one := c.Must("cluster", "settings")
+	other := c.Must("--server", c.Node(2).Address, "cluster", "settings")
+	if one != other || !strings.Contains(one, "lease") {
 		t.Errorf("a server says\n%s, and a host\n%s", one, other)
 	}
 	c.Must("--server", c.Node(2).Address, "cluster", "settings", "set", "--lease", "16s")

@@ -35,7 +35,8 @@ func TestRolloutOfFlakeReplicasOrphansDisks(t *testing.T) {
 func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	c, nix := newNixCluster(t)
-	d, o := startMachines(t, &logv1.Settings{}), options{}
+	d := startMachines(t, &logv1.Settings{})
+	o := options{}
 	nix(&o)
 	ownStores(t)(&o)
 	c.Cluster = d.Cluster
@@ -43,7 +44,8 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 		n.Kill()
 		machine := n.Wrapper
 		o.change(i+1, n)
-		n.Flags, n.Wrapper = append(n.Flags, o.flags(i+1)...), append(machine, n.Wrapper...)
+		n.Flags = append(n.Flags, o.flags(i+1)...)
+		n.Wrapper = append(machine, n.Wrapper...)
 		n.Start().Await()
 	}
 	c.AwaitReady()
@@ -72,11 +74,15 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 		}
 		return nil
 	}
-	confirmed, last, silence := 0, time.Now(), time.Duration(0)
+	confirmed := 0
+	last := time.Now()
+	silence := time.Duration(0)
 	put := func() error {
 		err := ask("ok", "put %d record%[1]d", confirmed)
 		if err == nil {
-			confirmed, last, silence = confirmed+1, time.Now(), time.Since(last)
+			confirmed = confirmed + 1
+			silence = time.Since(last)
+			last = time.Now()
 		}
 		return err
 	}
@@ -84,7 +90,8 @@ func TestRolloutOfFlakeSurvivesPowerCut(t *testing.T) {
 		c.Eventually(bootTimeout, "a record is confirmed", put)
 	}
 	c.awaitOutput("can take over with all its data", "vm", "explain", "db")
-	lost, stopped := c.HostOf("db"), make(chan struct{})
+	lost := c.HostOf("db")
+	stopped := make(chan struct{})
 	go func() {
 		for put() == nil {
 		}

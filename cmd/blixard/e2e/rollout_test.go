@@ -32,7 +32,8 @@ size: 16MiB
 
 func TestRolloutOfSpecFiles(t *testing.T) {
 	t.Parallel()
-	c, dir := startCluster(t, 1), t.TempDir()+"/shop"
+	c := startCluster(t, 1)
+	dir := t.TempDir() + "/shop"
 	writeWorkers(t, dir, "one", 2)
 	c.Fails(failure.ExitWouldChange, nil, "deploy", dir, "--dry-run", "--exit-code")
 	c.mustPrint([]string{"web new", "2 replicas on n1", "volume shop-data new", "web-2 running after"}, "deploy", dir)
@@ -52,7 +53,8 @@ func TestRolloutOfSpecFiles(t *testing.T) {
 
 func TestRolloutWithoutItsLockChangesNothing(t *testing.T) {
 	t.Parallel()
-	api, ctx := startCluster(t, 1).Client().API, testContext(t)
+	api := startCluster(t, 1).Client().API
+	ctx := testContext(t)
 	id := orPanic(api.Session.CreateSession(ctx, &blixardv1.CreateSessionRequest{Lock: "project/shop"})).Id
 	orPanic(api.Volume.CreateVolume(client.IfSession(ctx, id), &blixardv1.CreateVolumeRequest{Name: "a", Spec: &blixardv1.VolumeSpec{SizeBytes: 1 << 20}}))
 	orPanic(api.Session.DeleteSession(ctx, &blixardv1.DeleteSessionRequest{Id: id}))
@@ -65,7 +67,8 @@ func TestRolloutWithoutItsLockChangesNothing(t *testing.T) {
 func TestRolloutPrefetchReachesHostWithoutVM(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c, file := startCluster(t, 1), t.TempDir()+"/kernel"
+	c := startCluster(t, 1)
+	file := t.TempDir() + "/kernel"
 	host := c.Add("--role", "host").Start().Await()
 	host.Join(c.Node(1))
 	putFile(t, file, "a new kernel")
@@ -73,7 +76,8 @@ func TestRolloutPrefetchReachesHostWithoutVM(t *testing.T) {
 	c.Must("--server", c.Node(1).Address, "image", "push", file)
 	image := orPanic(api.ListImages(testContext(t), &blixardv1.ListImagesRequest{})).Images[0]
 	isOnHost := func() bool { return orPanic(runTool("find", host.DataDir, "-name", "*"+image.Uid+"*")) != "" }
-	before, stream := isOnHost(), orPanic(api.PrefetchImage(testContext(t), &blixardv1.PrefetchImageRequest{Name: image.Uid, Node: host.Name}))
+	before := isOnHost()
+	stream := orPanic(api.PrefetchImage(testContext(t), &blixardv1.PrefetchImageRequest{Name: image.Uid, Node: host.Name}))
 	defer stream.Close()
 	for stream.Receive() {
 	}
@@ -85,7 +89,10 @@ func TestRolloutPrefetchReachesHostWithoutVM(t *testing.T) {
 func TestRolloutsExcludeEachOther(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c, dir, copied, blog := startCluster(t, 1), t.TempDir()+"/shop", t.TempDir()+"/shop", t.TempDir()+"/blog"
+	c := startCluster(t, 1)
+	dir := t.TempDir() + "/shop"
+	copied := t.TempDir() + "/shop"
+	blog := t.TempDir() + "/blog"
 	writeWorkers(t, dir, "one", 3)
 	writeWorkers(t, blog, "one", 1)
 	c.Must("deploy", dir)
@@ -126,7 +133,8 @@ func TestRolloutsExcludeEachOther(t *testing.T) {
 func TestComposeCommandsOnTerminal(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c, dir := upForImages(t, 1), t.TempDir()+"/shop"
+	c := upForImages(t, 1)
+	dir := t.TempDir() + "/shop"
 	c.importImage("debian:12")
 	open := func(args ...string) *screen {
 		cmd := c.Command(t.Context(), append(args, "--timeout", "10m")...)

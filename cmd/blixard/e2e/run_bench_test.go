@@ -15,7 +15,8 @@ import (
 // BenchmarkRun measures 'run --rm IMAGE true' under Docker and Blixard in turn, and reports the medians.
 // Another run measures the parts: its program prints the times at which the agent took its steps.
 func BenchmarkRun(b *testing.B) {
-	docker, blixard := startDockerEngine(b), newBlixardEngine(b)
+	docker := startDockerEngine(b)
+	blixard := newBlixardEngine(b)
 	orPanic(0, docker.setUp("debian"))
 	orPanic(0, blixard.runScript(`await 'docker run --rm debian grep -q blixard.template /proc/cmdline'`))
 	seconds := map[string][]float64{}
@@ -34,7 +35,10 @@ func BenchmarkRun(b *testing.B) {
 		measure("template", blixard, "debian true")
 		measure("boot", blixard, "--template off debian true")
 		last, end, out := run(blixard, `debian bash -c 'echo now $EPOCHREALTIME >/dev/kmsg; dmesg; echo $EPOCHREALTIME'`)
-		lap := func(part string, at float64) { seconds[part], last = append(seconds[part], at-last), at }
+		lap := func(part string, at float64) {
+			seconds[part] = append(seconds[part], at-last)
+			last = at
+		}
 		now := regexp.MustCompile(`(?s)([\d.]+)\] now (\S+).*\n(\S+)\n\S+\n$`).FindStringSubmatch(out)
 		for i, m := range regexp.MustCompile(`([\d.]+)\] blixard-guest: (identity|network|image|program)`).FindAllStringSubmatch(out, -1) {
 			lap(fmt.Sprint(i+1, "-", m[2]), number(now[2])-number(now[1])+number(m[1]))
@@ -49,7 +53,8 @@ func BenchmarkRun(b *testing.B) {
 
 // BenchmarkThirtyVMs starts 30 idle VMs at once, and reports the memory that each hypervisor does not share.
 func BenchmarkThirtyVMs(b *testing.B) {
-	m, image := newLocal(b), startRegistry(b).Image("debian:12")
+	m := newLocal(b)
+	image := startRegistry(b).Image("debian:12")
 	m.env = append(m.env, "BLIXARD_DISK=100GiB") // each VM reserves 2.2 GiB
 	m.runIdle("first", image, "-m", "128m")
 	m.restartFromTemplate("first")

@@ -72,13 +72,16 @@ func checkRights(t *testing.T, dir, output string, caller uint32) {
 func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	ofRoot, dir := newWorkDir(t), newWorkDir(t)
-	c, image := upForImages(t, 1), startRegistry(t).Image("debian")
+	ofRoot := newWorkDir(t)
+	dir := newWorkDir(t)
+	c := upForImages(t, 1)
+	image := startRegistry(t).Image("debian")
 	socket := c.Node(1).Socket()
 	c.Must("image", "pull", image)
 	as := func(user uint32, args ...string) result {
 		cmd := c.Command(t.Context(), args...)
-		cmd.Dir, cmd.Env = dir, []string{"BLIXARD_SERVER=" + socket, "BLIXARD_TIMEOUT=" + bootTimeout.String(), "HOME=" + dir}
+		cmd.Dir = dir
+		cmd.Env = []string{"BLIXARD_SERVER=" + socket, "BLIXARD_TIMEOUT=" + bootTimeout.String(), "HOME=" + dir}
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user, Groups: []uint32{team}}}
 		return runAndCapture(t, cmd, "")
 	}
@@ -112,7 +115,8 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 
 	c.Must("user", "set-role", fmt.Sprint("local/n1/", nobody), "editor")
 	r := as(nobody, "run", "--rm", "-v", "./fresh:/site", image, "touch", "/site/file")
-	if must(r); !strings.Contains(r.err, "is copied into the volume") || fileExists(dir+"/fresh/file") {
+	must(r)
+	if !strings.Contains(r.err, "is copied into the volume") || fileExists(dir+"/fresh/file") {
 		t.Errorf("a user without the right reach-host: %v", r)
 	}
 	c.Must("user", "set-role", fmt.Sprint("local/n1/", nobody), "admin")
@@ -156,7 +160,9 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 func TestRunCopiesLocalFilesToAnotherHost(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c, image, dir := upForImages(t, 1), startRegistry(t).Image("debian"), t.TempDir()
+	c := upForImages(t, 1)
+	image := startRegistry(t).Image("debian")
+	dir := t.TempDir()
 	c.Add("--role", "host", "--label", "zone=b", "--disk", "102400").Start().Join(c.Node(1))
 	c.AwaitReady()
 	orPanic(0, os.Mkdir(dir+"/data", 0o755))
@@ -188,7 +194,9 @@ func TestRunCopiesLocalFilesToAnotherHost(t *testing.T) {
 func TestLocalFilesAndModulesFollowTheirVM(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	c, image, dir := upForImages(t, 2), startRegistry(t).Image("debian"), t.TempDir()
+	c := upForImages(t, 2)
+	image := startRegistry(t).Image("debian")
+	dir := t.TempDir()
 	putFile(t, dir+"/page", "page\n")
 	orPanic(0, errors.Join(os.Link(dir+"/page", dir+"/copy"), os.Symlink("page", dir+"/link")))
 	c.Must("run", "-d", "--name", "a", "--init", "-m", "64m", "-v", dir+":/srv:ro", "-v", dir+"/page:/etc/page:ro", image, "sleep", "10000")

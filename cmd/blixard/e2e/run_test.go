@@ -47,7 +47,9 @@ func (c *Cluster) openScreenOf(cmd *exec.Cmd) *screen {
 	tty := orPanic(os.OpenFile(fmt.Sprint("/dev/pts/", orPanic(unix.IoctlGetUint32(fd, unix.TIOCGPTN))), os.O_RDWR|unix.O_NOCTTY, 0))
 	defer tty.Close()
 	s.setSize(30, 200)
-	s.cmd.Stdin, s.cmd.Stdout, s.cmd.Stderr = tty, tty, tty
+	s.cmd.Stdin = tty
+	s.cmd.Stdout = tty
+	s.cmd.Stderr = tty
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	orPanic(0, s.cmd.Start())
 	go func() {

@@ -65,7 +65,8 @@ func commandOf(t testing.TB, args []string) string {
 	var names []string
 	for i := 0; i < len(args); i++ {
 		if c := clitest.FindSubcommand(n, args[i]); c != nil {
-			n, names = c, append(names, c.Name)
+			n = c
+			names = append(names, c.Name)
 		} else if args[i] == "--server" {
 			i++
 		}

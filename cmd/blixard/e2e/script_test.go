@@ -110,7 +110,8 @@ func (s script) await(args []string) {
 func (s script) run(args []string) result {
 	input := ""
 	if file, ok := strings.CutPrefix(args[0], "<"); ok {
-		input, args = s.ReadFile(file), args[1:]
+		input = s.ReadFile(file)
+		args = args[1:]
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), bootTimeout)
 	defer cancel()

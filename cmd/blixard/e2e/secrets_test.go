@@ -60,7 +60,8 @@ func TestSecretReachesOnlyItsGuest(t *testing.T) {
 	})
 	server := c.Node(1)
 	c.Must("node", "cordon", "n1")
-	first, second := rand.Text(), rand.Text()
+	first := rand.Text()
+	second := rand.Text()
 	run := []string{"run", "-d", "--name", "db", "--size", "64m", "--read-only", "--restart", "always", "-e", "PLAIN=plain-of-spec",
 		"--secret", "pw", "--secret", "pw,type=env,target=PASSWORD", "--secret", "source=pw,target=/etc/app/key,uid=8,mode=0400", image}
 	c.Fails(125, []string{"blixard secret create pw FILE"}, run...)
@@ -154,7 +155,8 @@ func TestSecretSurvivesFailoverAndRestore(t *testing.T) {
 	c.Await("web", bootTimeout, "runs elsewhere", runsElsewhereThan(c.Node(3)))
 	expect(c, "hunter2")
 
-	backup, keyring := filepath.Join(c.dir, "backup"), filepath.Join(c.Node(1).DataDir, hostkey.KeyringFile)
+	backup := filepath.Join(c.dir, "backup")
+	keyring := filepath.Join(c.Node(1).DataDir, hostkey.KeyringFile)
 	c.Must("cluster", "backup", backup)
 	saved := orPanic(os.ReadFile(keyring))
 	c.Node(1).Lose()

@@ -29,10 +29,12 @@ func askDuring(ask func() error, change func()) (count int, failures []error) {
 			for ctx.Err() == nil {
 				err := ask()
 				mu.Lock()
-				if count++; err != nil {
+				count++
+				if err != nil {
 					failures = append(failures, fmt.Errorf("%s: %w", time.Now().Format(time.StampMilli), err))
 				}
-				if mu.Unlock(); err != nil {
+				mu.Unlock()
+				if err != nil {
 					time.Sleep(200 * time.Millisecond)
 				}
 			}
@@ -71,7 +73,8 @@ func TestServiceAnswersThroughStopsWithAndWithoutRoot(t *testing.T) {
 			t.Errorf("in %s, the name web leads to %v, want %v", client, got, want)
 		}
 	}
-	if keepsAddresses("web-2"); o.HostOf("web-1") == o.HostOf("web-2") {
+	keepsAddresses("web-2")
+	if o.HostOf("web-1") == o.HostOf("web-2") {
 		t.Error("both replicas are on one host")
 	}
 	ask := func() error {

@@ -31,7 +31,9 @@ func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
 	c.Fails(failure.ExitUsage, []string{"--lease 0 is out of range: want 1s to 1h"}, "cluster", "settings", "set", "--lease", "0s")
 	c.Fails(failure.ExitUsage, []string{"--overcommit 0 is out of range"}, "cluster", "settings", "set", "--overcommit", "0")
 	for _, alone := range []string{"settings", "pins"} {
-		if one, other := c.Must("cluster", alone), c.Must("cluster", alone, "show"); one != other {
+		one := c.Must("cluster", alone)
+		other := c.Must("cluster", alone, "show")
+		if one != other {
 			t.Errorf("cluster %s says\n%s, and with show\n%s", alone, one, other)
 		}
 	}

@@ -45,7 +45,8 @@ func wantSaves(t *testing.T, n *Node, file string, want int) {
 func TestShutdownStopsVMsUntilItIsCancelled(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	n, file := c.Node(1), filepath.Join(t.TempDir(), "saved")
+	n := c.Node(1)
+	file := filepath.Join(t.TempDir(), "saved")
 	awaitAttempt := createSaver(c, "db", file)
 
 	c.Must("vm", "pause", "db")
@@ -71,7 +72,8 @@ func TestShutdownReplacesHungDaemon(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 1)
-	n, file := c.Node(1), filepath.Join(t.TempDir(), "saved")
+	n := c.Node(1)
+	file := filepath.Join(t.TempDir(), "saved")
 	createSaver(c, "db", file)
 	n.Signal(syscall.SIGSTOP)
 	c.shutDown(n)

@@ -26,7 +26,8 @@ func TestDaemonSurvivesHangupAndBrokenPipe(t *testing.T) {
 		t.Fatal(err)
 	}
 	logFile := n.LogFile
-	n.LogFile, n.Flags = fmt.Sprint("/proc/self/fd/", writer.Fd()), append(n.Flags, "--log-level", "debug")
+	n.LogFile = fmt.Sprint("/proc/self/fd/", writer.Fd())
+	n.Flags = append(n.Flags, "--log-level", "debug")
 	n.Start().LogFile = logFile
 	writer.Close()
 	reader.Close()

@@ -43,9 +43,10 @@ func (c *Cluster) awaitOutput(pattern string, args ...string) {
 
 // seededImage has a health check, and a directory /seed with more than bytes.
 func seededImage() testImage {
-	i, then := idleImage(v1.Config{Healthcheck: &v1.HealthConfig{
+	i := idleImage(v1.Config{Healthcheck: &v1.HealthConfig{
 		Test: []string{"CMD-SHELL", "cat /ready"}, Interval: 2 * time.Second, Retries: 1,
-	}}), time.Unix(1e9, 0)
+	}})
+	then := time.Unix(1e9, 0)
 	i.entries = []tar.Header{
 		{Name: "seed/", Typeflag: tar.TypeDir, Mode: 0o750, Uid: 7, ModTime: then},
 		{Name: "seed/a", Mode: 0o4755, Uid: 7, ModTime: then, PAXRecords: map[string]string{

@@ -22,7 +22,8 @@ func (c *Cluster) isFromTemplate(name string) bool {
 func (c *Cluster) restartFromTemplate(name string) {
 	c.t.Helper()
 	c.Eventually(bootTimeout, name+" starts from a template", func() error {
-		if c.Must("exec", name, "true"); c.isFromTemplate(name) {
+		c.Must("exec", name, "true")
+		if c.isFromTemplate(name) {
 			return nil
 		}
 		time.Sleep(5 * time.Second)
@@ -78,7 +79,8 @@ func checkOwnIdentities(c *Cluster, image string) {
 func TestOneTemplateServesAllImages(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	registry, c := startRegistry(t), upForImages(t, 1, ownTemplates)
+	registry := startRegistry(t)
+	c := upForImages(t, 1, ownTemplates)
 	const secret = "a-value-for-one-vm"
 	c.RunInput(secret, "secret", "create", "key", "-")
 	c.Must("network", "create", "second", "10.253.43.0/24")
@@ -100,7 +102,8 @@ func TestOneTemplateServesAllImages(t *testing.T) {
 	c.expectOutput(`(?s)^`+secret+`.*refused.*refused.*second.*refused`, "exec", "systemd", "bash", "-c",
 		`cat /run/secrets/key; for n in default second; do (: </dev/tcp/`+secret+`.$n.blixard.internal/1) 2>&1; done; true`)
 	id := c.Must("exec", "systemd", "cat", "/etc/machine-id")
-	if c.runIdle("second", registry.Image("systemd"), append(flags, "--entrypoint", "")...); c.Must("exec", "second", "cat", "/etc/machine-id") == id {
+	c.runIdle("second", registry.Image("systemd"), append(flags, "--entrypoint", "")...)
+	if c.Must("exec", "second", "cat", "/etc/machine-id") == id {
 		t.Error("two VMs have the machine id", id)
 	}
 	c.Must("vm", "restart", "systemd")
@@ -110,7 +113,8 @@ func TestOneTemplateServesAllImages(t *testing.T) {
 func TestVMFromTemplateIsSavedAndMovedWithoutIt(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	registry, c := startRegistry(t), upForImages(t, 2, ownTemplates)
+	registry := startRegistry(t)
+	c := upForImages(t, 2, ownTemplates)
 	c.runIdle("a", registry.Image("debian:12"), "-m", "128m", "--size", "64m", "--copies", "1")
 	c.restartFromTemplate("a")
 	source := c.HostOf("a")
@@ -124,7 +128,8 @@ func TestVMFromTemplateIsSavedAndMovedWithoutIt(t *testing.T) {
 	c.Must("vm", "clone", "--memory", "saved", "clone")
 	check("clone")
 	c.Must("vm", "migrate", "a")
-	if check("a"); c.HostOf("a") == source || len(templatesOf(c.HostOf("a"))) > 0 {
+	check("a")
+	if c.HostOf("a") == source || len(templatesOf(c.HostOf("a"))) > 0 {
 		t.Error("the VM has not moved to a host without a template")
 	}
 }
@@ -154,7 +159,8 @@ func TestSyncedWritesOfVMFromTemplateSurvivePowerCut(t *testing.T) {
 func TestStartFromTemplateSurvivesFaults(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	registry, c := startRegistry(t), upForImages(t, 1, ownTemplates)
+	registry := startRegistry(t)
+	c := upForImages(t, 1, ownTemplates)
 	n := c.Node(1)
 	c.runIdle("a", registry.Image("debian:12"), "-m", "128m")
 	c.restartFromTemplate("a")

@@ -21,7 +21,8 @@ func startUp(c *Cluster, env string, args ...string) (cmd *exec.Cmd, out string,
 	c.t.Helper()
 	cmd = c.Command(testContext(c.t), append([]string{"up"}, args...)...)
 	said = &strings.Builder{}
-	cmd.Env, cmd.Stderr = append(cmd.Env, env), said
+	cmd.Env = append(cmd.Env, env)
+	cmd.Stderr = said
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {
 		c.t.Fatal(err)

@@ -28,7 +28,8 @@ func TestVMBackupRestoresDisks(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "web.backup")
 	for _, args := range [][]string{{"vm", "backup", "web", "-"}, {"vm", "restore", "-"}} {
 		cmd := c.Command(testContext(t), args...)
-		cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `exec "$@" <&2 >&2`, "sh"}, cmd.Args...)
+		cmd.Path = "/bin/sh"
+		cmd.Args = append([]string{"sh", "-c", `exec "$@" <&2 >&2`, "sh"}, cmd.Args...)
 		if r := onTerminal(t, cmd); r.code != failure.ExitUsage || !strings.Contains(r.String(), "a terminal") {
 			t.Errorf("%v: %s", args, tailOf(r.String(), 300))
 		}

@@ -67,7 +67,9 @@ var _ = documented("cluster.md", "Replace a lost server", func(p *page) {
 })
 
 var _ = documented("cluster.md", "A host has missed all new servers", func(p *page) {
-	n1, n2, n3 := p.startCluster(2, "--role", "host"), p.On("n2"), p.On("n3")
+	n1 := p.startCluster(2, "--role", "host")
+	n2 := p.On("n2")
+	n3 := p.On("n3")
 	n1.createOn("n2", "vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
 	n2.PowerOff()
 	n3.Must("cluster", "join", n1.invite("--role", "server"))
@@ -121,7 +123,8 @@ func TestHostPromotedAfterBackupRejoinsAsHost(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	p := newPage(t)
-	n1, n2 := p.startCluster(2, "--role", "host"), p.On("n2")
+	n1 := p.startCluster(2, "--role", "host")
+	n2 := p.On("n2")
 	n1.Must("cluster", "backup", "state.backup")
 	n1.Must("node", "promote", "n2")
 	n1.Fails(failure.ExitConflict, []string{"still running", "n2 responds"}, "cluster", "restore", "-y", "state.backup")

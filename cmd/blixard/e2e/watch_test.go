@@ -57,7 +57,8 @@ func TestWatchSurvivesServerCrash(t *testing.T) {
 			}
 		}
 	}
-	vms, events := lines("vm", "list", "-w"), lines("events", "-f", "--vm", "web")
+	vms := lines("vm", "list", "-w")
+	events := lines("events", "-f", "--vm", "web")
 	c.Must(createTicker("web", "--on-host-loss", "replace")...) // its host may be the node that is killed
 	await(vms, "web", "Running")
 	await(events, "VMPlaced", "web on ")

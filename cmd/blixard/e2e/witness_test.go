@@ -74,10 +74,11 @@ func (c *Cluster) instancesOf(uid string) (all []instanceSpan) {
 	for s := bufio.NewScanner(f); s.Scan(); {
 		var l instanceSpan
 		var now int64
-		if _, err := fmt.Sscan(s.Text(), &l.uid, &l.attempt, &l.instanceID, &now, &l.workDir); err != nil || uid != "" && l.uid != uid {
+		if _, err := fmt.Sscan(s.Text(), &l.uid, &l.attempt, &l.instanceID, &now, &l.workDir); err != nil || (uid != "" && l.uid != uid) {
 			continue // the last line may be half written
 		}
-		l.first, l.last = time.Duration(now), time.Duration(now)
+		l.first = time.Duration(now)
+		l.last = time.Duration(now)
 		if i, ok := at[l.instanceID]; ok {
 			all[i].last = l.last
 			continue

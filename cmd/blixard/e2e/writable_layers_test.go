@@ -21,7 +21,8 @@ import (
 
 // idleImage returns an image whose program waits.
 func idleImage(config v1.Config) testImage {
-	config.Cmd, config.StopSignal = []string{"sleep", "infinity"}, "SIGKILL"
+	config.Cmd = []string{"sleep", "infinity"}
+	config.StopSignal = "SIGKILL"
 	return testImage{base: "debian", config: config}
 }
 
@@ -195,7 +196,8 @@ func TestRunWithoutRoot(t *testing.T) {
 	must := func(args ...string) string {
 		t.Helper()
 		cmd := exec.Command(filepath.Join(bin, "blixard"), args...)
-		cmd.Dir, cmd.Env = home, []string{"HOME=" + home, "XDG_RUNTIME_DIR=" + home, "PATH=" + os.Getenv("PATH"), "BLIXARD_KVM=no", "BLIXARD_GUEST_NICE=1"}
+		cmd.Dir = home
+		cmd.Env = []string{"HOME=" + home, "XDG_RUNTIME_DIR=" + home, "PATH=" + os.Getenv("PATH"), "BLIXARD_KVM=no", "BLIXARD_GUEST_NICE=1"}
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user, Groups: []uint32{team}}}
 		r := runAndCapture(t, cmd, "")
 		if r.code != 0 {
@@ -287,7 +289,8 @@ func TestImageUpdateAndRollback(t *testing.T) {
 	c.AwaitReady()
 	change("with the writable layer of that image", "vm", "rollback", "web", "--to", "1")
 	visit("web", "11 122e3e1")
-	other, volume := release("4", "4", "/other"), strings.TrimSpace(c.Must("inspect", "-f", "{{(index .Mounts 0).Name}}", "web"))
+	other := release("4", "4", "/other")
+	volume := strings.TrimSpace(c.Must("inspect", "-f", "{{(index .Mounts 0).Name}}", "web"))
 	c.Fails(failure.ExitConflict, []string{"unused", "--volume " + volume + ":/data"}, "vm", "update", "web", "--image", other)
 	change("is replaced", "vm", "update", "web", "--image", other, "--volume", volume+":/data")
 	visit("web", "4 122e3e14")

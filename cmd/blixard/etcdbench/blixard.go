@@ -19,10 +19,12 @@ const hostCount = 3
 
 // blixard returns a system whose VMs are all placed, or all too large for each host.
 func blixard(name, program string, placed bool) system {
-	kind, spec := ", VMs that fit no host", &blixardv1.VMSpec{MemoryBytes: 1 << 40, Source: &blixardv1.VMSpec_Process{
+	kind := ", VMs that fit no host"
+	spec := &blixardv1.VMSpec{MemoryBytes: 1 << 40, Source: &blixardv1.VMSpec_Process{
 		Process: &blixardv1.Process{Argv: []string{"/bin/echo", text}}}}
 	if placed {
-		kind, spec.MemoryBytes = ", VMs that are placed", 32<<20
+		kind = ", VMs that are placed"
+		spec.MemoryBytes = 32 << 20
 	}
 	return system{name: name + kind, start: func(ctx context.Context, c *cluster) error {
 		token, servers, err := startBlixard(ctx, c, program)
@@ -54,7 +56,8 @@ func startBlixard(ctx context.Context, c *cluster, program string) (_ *mtls.Toke
 		return token, err
 	}
 	for i, address := range addresses {
-		name, role := fmt.Sprintf("n%d", i), "server"
+		name := fmt.Sprintf("n%d", i)
+		role := "server"
 		if i >= serverCount {
 			role = "host"
 		}

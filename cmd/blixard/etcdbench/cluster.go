@@ -45,7 +45,9 @@ func (c *cluster) startProcess(name, program string, args ...string) error {
 	}
 	defer log.Close()
 	cmd := exec.Command(program, args...)
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.Stdout = log
+	cmd.Stderr = log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		return err
 	}
@@ -71,7 +73,8 @@ func (c *cluster) usage() (cpu, resident float64, err error) {
 		if err != nil {
 			return 0, 0, err
 		}
-		cpu, resident = cpu+stat.CPUTime(), resident+float64(stat.ResidentMemory())
+		cpu = cpu + stat.CPUTime()
+		resident = resident + float64(stat.ResidentMemory())
 	}
 	return cpu, resident, nil
 }
@@ -85,7 +88,8 @@ func (c *cluster) awaitIdle(ctx context.Context) (cpu float64, err error) {
 	earlier := -1.0
 	err = await(ctx, "idle servers", func(context.Context) (err error) {
 		if cpu, _, err = c.usage(); err == nil && cpu-earlier > retryInterval.Seconds()/4 {
-			earlier, err = cpu, errors.New("the servers are busy")
+			earlier = cpu
+			err = errors.New("the servers are busy")
 		}
 		return err
 	})

@@ -21,10 +21,16 @@ const etcdCommand = "etcd"
 // serveEtcd runs a server with etcd's defaults. The arguments are its name, directory, client and peer addresses, and the cluster.
 func serveEtcd(ctx context.Context, args []string) error {
 	cfg := embed.NewConfig()
-	cfg.Name, cfg.Dir, cfg.InitialCluster = args[0], args[1], args[4]
-	cfg.ListenClientUrls, cfg.ListenPeerUrls = []url.URL{{Scheme: "https", Host: args[2]}}, []url.URL{{Scheme: "https", Host: args[3]}}
-	cfg.AdvertiseClientUrls, cfg.AdvertisePeerUrls = cfg.ListenClientUrls, cfg.ListenPeerUrls
-	cfg.ClientAutoTLS, cfg.PeerAutoTLS, cfg.SelfSignedCertValidity = true, true, 1
+	cfg.Name = args[0]
+	cfg.Dir = args[1]
+	cfg.InitialCluster = args[4]
+	cfg.ListenClientUrls = []url.URL{{Scheme: "https", Host: args[2]}}
+	cfg.ListenPeerUrls = []url.URL{{Scheme: "https", Host: args[3]}}
+	cfg.AdvertiseClientUrls = cfg.ListenClientUrls
+	cfg.AdvertisePeerUrls = cfg.ListenPeerUrls
+	cfg.ClientAutoTLS = true
+	cfg.PeerAutoTLS = true
+	cfg.SelfSignedCertValidity = 1
 	// Without a port for HTTP, etcd serves gRPC through net/http, which its manual advises against.
 	cfg.ListenClientHttpUrls = []url.URL{{Scheme: "https", Host: "127.0.0.1:0"}}
 	e, err := embed.StartEtcd(cfg)
@@ -49,7 +55,8 @@ func startEtcd(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	servers, peers := addresses[:serverCount], addresses[serverCount:]
+	servers := addresses[:serverCount]
+	peers := addresses[serverCount:]
 	var members []string
 	for i, peer := range peers {
 		members = append(members, fmt.Sprintf("e%d=https://%s", i, peer))

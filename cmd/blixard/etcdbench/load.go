@@ -79,11 +79,13 @@ func withClusters(ctx context.Context, systems []system, use func([]*cluster) er
 	var clusters []*cluster
 	for _, s := range systems {
 		c := &cluster{}
-		if c.dir, err = os.MkdirTemp("", "bx-bench-"); err != nil {
+		c.dir, err = os.MkdirTemp("", "bx-bench-")
+		if err != nil {
 			return err
 		}
 		defer func() {
-			if c.kill(); err != nil && ctx.Err() == nil {
+			c.kill()
+			if err != nil && ctx.Err() == nil {
 				err = fmt.Errorf("%w\nthe logs of %s are in %s", err, s.name, c.dir)
 			} else {
 				_ = os.RemoveAll(c.dir) // a temporary directory
@@ -120,7 +122,8 @@ func runLoads(ctx context.Context, clusters []*cluster, results []result) error 
 	}
 	for j, c := range clusters {
 		_, resident, err := c.usage()
-		if results[j].memoryMiB = resident / (1 << 20); err != nil {
+		results[j].memoryMiB = resident / (1 << 20)
+		if err != nil {
 			return err
 		}
 	}
@@ -147,7 +150,8 @@ func (c *cluster) runBatches(ctx context.Context, r *result) error {
 // takeTurns makes a number of calls to each cluster from concurrent clients, and returns a sample for each cluster.
 // Before that, each client opens its connection.
 func takeTurns(ctx context.Context, clusters []*cluster, clients, calls, turns int, do call) ([]sample, error) {
-	conns, samples := make([][]conn, len(clusters)), make([]sample, len(clusters))
+	conns := make([][]conn, len(clusters))
+	samples := make([]sample, len(clusters))
 	for j, c := range clusters {
 		for i := range clients {
 			to, err := c.dial(i)
@@ -188,7 +192,8 @@ func (c *cluster) runTurn(ctx context.Context, s *sample, conns []conn, calls in
 	if err != nil {
 		return err
 	}
-	s.elapsed, s.took = s.elapsed+time.Since(start), append(s.took, took...)
+	s.elapsed = s.elapsed + time.Since(start)
+	s.took = append(s.took, took...)
 	cpu, err := c.awaitIdle(ctx)
 	s.cpuSeconds += cpu - cpuBefore
 	return err

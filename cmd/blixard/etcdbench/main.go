@@ -86,7 +86,8 @@ func compare(ctx context.Context, systems []system, rounds int) error {
 		}
 	}
 	for i, s := range systems {
-		if printFigures(s.name, results[i]); i > 0 {
+		printFigures(s.name, results[i])
+		if i > 0 {
 			printRatios(systems[0].name+", against "+s.name, results[0], results[i], s.name == "etcd")
 		}
 	}

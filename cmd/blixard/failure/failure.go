@@ -109,7 +109,8 @@ func fromConnect(err error, c *connect.Error) *Failure {
 	f.request = id
 	// If the caller has wrapped the error, its text becomes the headline.
 	if doing, ok := strings.CutSuffix(err.Error(), ": "+c.Error()); ok && doing != "" {
-		f.What, f.Why = doing, f.What
+		f.Why = f.What
+		f.What = doing
 	}
 	if detail == nil {
 		explainTLSError(f, c.Message())
@@ -129,7 +130,8 @@ func fromConnect(err error, c *connect.Error) *Failure {
 			f.Code = ExitConflict
 		}
 	case connect.CodeDeadlineExceeded:
-		if f.Code = ExitTimeout; !connect.IsWireError(err) && strings.HasPrefix(c.Message(), "no answer from ") && !strings.Contains(c.Message(), "unix://") {
+		f.Code = ExitTimeout
+		if !connect.IsWireError(err) && strings.HasPrefix(c.Message(), "no answer from ") && !strings.Contains(c.Message(), "unix://") {
 			f.Next = unreachableAdvice + "; if the node is only slow, increase --timeout"
 		}
 		f.Next = cmp.Or(f.Next, "increase --timeout; repeating the command with the same --request-id is safe")
@@ -156,15 +158,18 @@ func CAReplaced() *Failure {
 func explainTLSError(f *Failure, message string) {
 	switch {
 	case message == "400 Bad Request": // Go's answer to plain HTTP on a TLS port
-		f.What, f.Why = "the server requires TLS", "the client has no credentials"
+		f.What = "the server requires TLS"
+		f.Why = "the client has no credentials"
 		f.Next = "run 'blixard login TOKEN' or set BLIXARD_TOKEN; on a node, leave --server out"
 	case strings.Contains(message, "server gave HTTP response to HTTPS client"), strings.Contains(message, "does not look like a TLS handshake"):
-		f.What, f.Why = "the server does not use TLS", message
+		f.What = "the server does not use TLS"
+		f.Why = message
 		f.Next = "check the address in --server"
 	case strings.Contains(message, mtls.ErrReplaced.Error()):
 		*f = *CAReplaced()
 	case strings.Contains(message, "x509: "), strings.Contains(message, "tls: "):
-		f.What, f.Why = "TLS certificate verification failed", message
+		f.What = "TLS certificate verification failed"
+		f.Why = message
 		f.Next = "check that the address belongs to the cluster of your context or token; after a change of the CA, see 'blixard context trust'"
 	}
 }

@@ -40,7 +40,8 @@ func testTemplate(m machine) {
 	defer m.run("blixard rm -f second")
 	m.expect(fromTemplate, "blixard vm get second")
 	m.await("^second$", fetch("127.0.0.1", 8081))
-	pid, id := m.newGuest(others), m.run("blixard exec second"+bootID)
+	pid := m.newGuest(others)
+	id := m.run("blixard exec second" + bootID)
 	if m.run("blixard exec first"+bootID) == id {
 		m.t.Error("two VMs have the same boot id")
 	}
@@ -100,7 +101,8 @@ func testAgent(m machine) {
 
 // A write that a guest has synced survives a power cut of its host, in the writable layer and in a volume.
 func testPowerCut(m machine) {
-	vms, text := m.ensureVMs(), time.Now().Format(time.RFC3339)
+	vms := m.ensureVMs()
+	text := time.Now().Format(time.RFC3339)
 	m.restartFromTemplate("qemu")
 	m.cutPowerAfter(func() {
 		for _, vm := range vms {
@@ -116,7 +118,8 @@ func testPowerCut(m machine) {
 // A reboot stops the guests cleanly. They run again without a command or a login, also those of a user.
 func testReboot(m machine) {
 	const mark, history = " sh -c 'echo reboot >>/history'", `^reboot\nstopped\nstarted\z`
-	vms, user := m.ensureVMs(), m.asUser()
+	vms := m.ensureVMs()
+	user := m.asUser()
 	user.ensureVM("qemu")
 	user.run("blixard exec qemu" + mark)
 	for _, vm := range vms {

@@ -77,9 +77,11 @@ func (m machine) forEachHypervisor(test func(m machine, hypervisor string)) {
 // deleteNode makes the next command of the login a first start.
 func (m machine) deleteNode() {
 	m.t.Helper()
-	data, settings := "/var/lib/blixard", "/etc/blixard/environment"
+	data := "/var/lib/blixard"
+	settings := "/etc/blixard/environment"
 	if m.login != "root" {
-		data, settings = "~/.local/share/blixard", "~/.config/blixard"
+		data = "~/.local/share/blixard"
+		settings = "~/.config/blixard"
 	}
 	m.run(fmt.Sprintf("[ ! -e %[1]s/local.json ] || blixard down; rm -rf %[1]s %[2]s", data, settings))
 }
@@ -92,7 +94,8 @@ func (m machine) expectUndisturbed(vms []string, step func()) {
 	for _, vm := range vms {
 		script += "; blixard exec " + vm + " cat /proc/sys/kernel/random/boot_id /history"
 	}
-	oldDaemon, before := m.run(daemon), m.run(script)
+	oldDaemon := m.run(daemon)
+	before := m.run(script)
 	step()
 	if m.run(daemon) == oldDaemon {
 		m.t.Error("the daemon was not restarted")

@@ -66,7 +66,8 @@ func OpenDevCluster(cfg DevConfig, out Output) (*DevCluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	if d.lock, err = tryLock(filepath.Join(d.Dir, devLockFile)); err != nil {
+	d.lock, err = tryLock(filepath.Join(d.Dir, devLockFile))
+	if err != nil {
 		return nil, fmt.Errorf("%s: another 'blixard up' runs that cluster: %w", d.Dir, err)
 	}
 	removeAbandoned(os.TempDir(), out.Messages)
@@ -85,7 +86,8 @@ func (d *DevCluster) ensureDir() (err error) {
 		return err
 	}
 	unusable := &failure.Failure{Code: failure.ExitUsage, What: "cannot use --dir " + d.Dir, Next: "use a new or empty directory"}
-	if d.Dir, err = filepath.Abs(d.Dir); err != nil {
+	d.Dir, err = filepath.Abs(d.Dir)
+	if err != nil {
 		return err
 	}
 	entries, err := os.ReadDir(d.Dir)
@@ -195,7 +197,8 @@ func (d *DevCluster) initOrJoin(ctx context.Context, n *Node) error {
 	if n == d.Nodes[0] {
 		settings := &blixardv1.Settings{}
 		if d.Lease != 0 {
-			settings.Lease, settings.Renew = durationpb.New(d.Lease), durationpb.New((d.Lease / 5).Truncate(time.Millisecond))
+			settings.Renew = durationpb.New((d.Lease / 5).Truncate(time.Millisecond))
+			settings.Lease = durationpb.New(d.Lease)
 		}
 		return n.Init(ctx, settings)
 	}

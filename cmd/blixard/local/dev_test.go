@@ -41,7 +41,9 @@ func TestDevClusterIsLockedAndKept(t *testing.T) {
 
 func TestOnlyAbandonedClustersAreRemoved(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
-	running, kept, abandoned := openDev(t, DevConfig{Size: 1}), openDev(t, DevConfig{Size: 1, Keep: true}), openDev(t, DevConfig{Size: 1})
+	running := openDev(t, DevConfig{Size: 1})
+	kept := openDev(t, DevConfig{Size: 1, Keep: true})
+	abandoned := openDev(t, DevConfig{Size: 1})
 	defer kept.Close()
 	kept.lock.Close()
 	abandoned.lock.Close()

@@ -111,7 +111,8 @@ func activeVMs(ctx context.Context, c *client.Client) (list []*blixardv1.VM, err
 			return nil, err
 		}
 		for _, vm := range r.GetVms() {
-			phase, wanted := vm.GetStatus().GetPhase(), vm.GetDesiredState()
+			phase := vm.GetStatus().GetPhase()
+			wanted := vm.GetDesiredState()
 			if (wanted == blixardv1.DesiredState_DESIRED_STATE_RUNNING || wanted == blixardv1.DesiredState_DESIRED_STATE_PAUSED) &&
 				phase != blixardv1.VMPhase_VM_PHASE_STOPPED && phase != blixardv1.VMPhase_VM_PHASE_FAILED {
 				list = append(list, vm)

@@ -134,7 +134,8 @@ func (m *Machine) configure() {
 	}
 	m.ConfigError = cmp.Or(m.ConfigError, m.Config.Defaults())
 	if cmp.Or(m.dataDir, m.Config.DataDir) != m.Config.DataDir || cmp.Or(m.runDir, m.Config.RunDir) != m.Config.RunDir {
-		m.Service, m.ConfigFile = nil, os.Getenv(configVariable)
+		m.ConfigFile = os.Getenv(configVariable)
+		m.Service = nil
 		m.Config = daemon.Config{}
 		m.ConfigError = daemon.ReadConfig(m.ConfigFile, &m.Config)
 		daemon.Set(&m.Config.DataDir, m.dataDir)
@@ -142,7 +143,9 @@ func (m *Machine) configure() {
 		m.ConfigError = cmp.Or(m.ConfigError, m.Config.Defaults())
 		m.SettingsFile = filepath.Join(m.Config.DataDir, "local.env")
 	}
-	m.Node.DataDir, m.Node.RunDir, m.Node.LogFile = m.Config.DataDir, m.Config.RunDir, filepath.Join(m.Config.DataDir, "local.log")
+	m.Node.RunDir = m.Config.RunDir
+	m.Node.LogFile = filepath.Join(m.Config.DataDir, "local.log")
+	m.Node.DataDir = m.Config.DataDir
 }
 
 func (m *Machine) stateFile() string { return filepath.Join(m.Node.DataDir, "local.json") }
@@ -275,14 +278,16 @@ func (m *Machine) lockExisting(ctx context.Context, verb string) (*os.File, erro
 	f := &failure.Failure{Code: failure.ExitConflict, What: "there is no local cluster to " + verb, Why: "'blixard run' has not started one on this machine",
 		Next: verb + " a node of another cluster with its 'blixard serve'"}
 	if os.Geteuid() != 0 && !errors.Is(unix.Access(SystemSocket, unix.F_OK), unix.ENOENT) {
-		f.Why, f.Next = "the node of this machine belongs to root", "repeat the command with sudo"
+		f.Why = "the node of this machine belongs to root"
+		f.Next = "repeat the command with sudo"
 	}
 	return nil, cmp.Or[error](m.ConfigError, f)
 }
 
 // start starts the daemon, and the VMs that Down has stopped. The caller has the lock.
 func (m *Machine) start(ctx context.Context, demand session.Demand) error {
-	state, first := m.readState(), !m.Exists() && !exists(m.databaseFile())
+	state := m.readState()
+	first := !m.Exists() && !exists(m.databaseFile())
 	if !m.IsRunning() {
 		if err := m.startWithSettings(ctx, demand); err != nil {
 			if first && m.Service.isUsable() { // a service that has never worked must not keep restarting

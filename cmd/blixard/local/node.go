@@ -94,7 +94,8 @@ func (n *Node) Command(flags ...string) *exec.Cmd {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM} // Ctrl-C must reach only this process
 	if n.Detached {
 		cmd.Env = append([]string{}, n.Env...)
-		cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Setsid: true}
+		cmd.Dir = "/"
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	}
 	return cmd
 }
@@ -117,8 +118,10 @@ func (n *Node) Start() error {
 	}
 	defer log.Close()
 	cmd := n.Command()
-	cmd.Stdout, cmd.Stderr = log, log
-	p, started := &process{exited: make(chan struct{})}, make(chan error)
+	cmd.Stdout = log
+	cmd.Stderr = log
+	p := &process{exited: make(chan struct{})}
+	started := make(chan error)
 	go func() {
 		runtime.LockOSThread() // Pdeathsig fires when the thread that has started the child ends
 		err := cmd.Start()
@@ -133,7 +136,8 @@ func (n *Node) Start() error {
 		return fmt.Errorf("start %s: %w", n, err)
 	}
 	p.Process = cmd.Process
-	n.process, n.PID = p, p.Pid
+	n.process = p
+	n.PID = p.Pid
 	return nil
 }
 
@@ -164,7 +168,8 @@ func (n *Node) Attach() error {
 		}
 		close(p.exited)
 	}()
-	n.process, n.PID = p, p.Pid
+	n.process = p
+	n.PID = p.Pid
 	return nil
 }
 

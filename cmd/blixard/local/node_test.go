@@ -26,7 +26,9 @@ func startScript(t *testing.T, script string) *Node {
 			t.Errorf("the run directory remains: %v", err)
 		}
 	})
-	n.Program, n.Wrapper, n.Flags = "blixard", []string{"/bin/sh", "-c", script, "sh"}, []string{"--role", "host"}
+	n.Program = "blixard"
+	n.Wrapper = []string{"/bin/sh", "-c", script, "sh"}
+	n.Flags = []string{"--role", "host"}
 	if err := n.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -60,7 +62,8 @@ func TestStopGivesUpAtDeadline(t *testing.T) {
 	if err := n.Stop(ctx); !errors.Is(err, context.DeadlineExceeded) || !n.Alive() {
 		t.Errorf("Stop: %v", err)
 	}
-	if n.Kill(); n.Alive() {
+	n.Kill()
+	if n.Alive() {
 		t.Error("the daemon has survived Kill")
 	}
 }

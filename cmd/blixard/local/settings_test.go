@@ -15,7 +15,8 @@ import (
 func TestSettingsPassOnNoSecretOfTheCommand(t *testing.T) {
 	const proxy = "http://u:a\"b\\c$d`e '@proxy:3128"
 	t.Setenv("GITHUB_TOKEN", "secret")
-	newDir, oldDir := t.TempDir(), t.TempDir()
+	newDir := t.TempDir()
+	oldDir := t.TempDir()
 	for name, value := range map[string]string{
 		"HTTPS_PROXY": proxy, "BLIXARD_KVM": "no", "BLIXARD_LABELS": "", "PATH": newDir + ":.",
 		"BLIXARD_TOKEN": "secret", "BLIXARD_MOVED": "true", "BLIXARD_MOVED_SERVERS": "a:1", "BLIXARD_SERVER": "a:1", "BLIXARD_TLS_KEY": "key",
@@ -59,13 +60,16 @@ func TestRootTrustsNoPathOfOtherUsers(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("the test needs root")
 	}
-	own, open, foreign := t.TempDir(), t.TempDir(), t.TempDir()
+	own := t.TempDir()
+	open := t.TempDir()
+	foreign := t.TempDir()
 	if err := errors.Join(os.Chmod(open, 0o777|os.ModeSticky), os.Chown(foreign, 1000, 1000), os.Mkdir(foreign+"/bin", 0o755),
 		os.Symlink(foreign+"/bin", own+"/link"), os.Symlink(own, foreign+"/link")); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", strings.Join([]string{open, foreign + "/bin", own + "/link", foreign + "/link", open + "/missing", own}, ":"))
-	if got, want := (settings{}).withCallers()["PATH"], own+":"+strings.Join(systemPath, ":"); got != want {
+	want := own + ":" + strings.Join(systemPath, ":")
+	if got := (settings{}).withCallers()["PATH"]; got != want {
 		t.Errorf("PATH = %s, want %s", got, want)
 	}
 }

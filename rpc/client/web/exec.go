@@ -43,7 +43,8 @@ func execHandler(guests blixardv1connect.GuestServiceClient) http.Handler {
 		defer socket.Close(websocket.StatusNormalClosure, "")
 		socket.SetReadLimit(maxRequestBytes)
 		b := &execBridge{socket: socket, input: make(chan *blixardv1.ExecVMRequest, maxQueuedInput), unacknowledged: make(chan struct{}, maxUnacknowledged)}
-		if b.call, err = guests.ExecVM(ctx); err != nil {
+		b.call, err = guests.ExecVM(ctx)
+		if err != nil {
 			return
 		}
 		go func() {

@@ -105,7 +105,8 @@ func TestLoginWorksOnce(t *testing.T) {
 
 func TestOnlyThePageGetsIn(t *testing.T) {
 	cluster := startCluster(t)
-	c, earlier := startConsole(t, cluster).logIn(t), startConsole(t, cluster).logIn(t)
+	c := startConsole(t, cluster).logIn(t)
+	earlier := startConsole(t, cluster).logIn(t)
 	host := strings.TrimPrefix(c.origin, "http://")
 	rebound := strings.Replace(host, "127.0.0.1", "evil.test", 1)
 	for _, test := range []struct {
@@ -122,7 +123,8 @@ func TestOnlyThePageGetsIn(t *testing.T) {
 		{"the code in the browser's history", host, c.origin, c.code, 401, 401},
 		{"the token of another command", host, c.origin, earlier.token, 401, 401},
 	} {
-		call, socket := c.request(http.MethodPost, getPath, `{"name":"db"}`), c.request(http.MethodGet, "/exec", "")
+		call := c.request(http.MethodPost, getPath, `{"name":"db"}`)
+		socket := c.request(http.MethodGet, "/exec", "")
 		call.Header.Set("Authorization", "Bearer "+test.token)
 		socket.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}, "Sec-Websocket-Version": {"13"},
 			"Sec-Websocket-Key": {"AAAAAAAAAAAAAAAAAAAAAA=="}, "Sec-Websocket-Protocol": {"blixard.exec, " + test.token}}
@@ -137,7 +139,8 @@ func TestOnlyThePageGetsIn(t *testing.T) {
 }
 
 func TestOnlyTheCallsOfThePageArePassedOn(t *testing.T) {
-	used, source := map[string]bool{}, os.DirFS("../../../web/src")
+	used := map[string]bool{}
+	source := os.DirFS("../../../web/src")
 	call := regexp.MustCompile(`\bapi\.(\w+)\s*\.(\w+)`)
 	for _, file := range must(fs.Glob(source, "*/*.ts*")) {
 		for _, m := range call.FindAllSubmatch(must(fs.ReadFile(source, file)), -1) {
@@ -209,7 +212,8 @@ func TestPageHasAStrictPolicy(t *testing.T) {
 	c := startConsole(t, startCluster(t))
 	res := must(http.Get(c.origin))
 	defer res.Body.Close()
-	policy, nonce := res.Header.Get("Content-Security-Policy"), string(must(io.ReadAll(res.Body)))
+	policy := res.Header.Get("Content-Security-Policy")
+	nonce := string(must(io.ReadAll(res.Body)))
 	for _, want := range []string{"default-src 'none'", "frame-ancestors 'none'", "script-src 'self';", "'nonce-" + nonce + "'"} {
 		if !strings.Contains(policy, want) || strings.Contains(policy, "unsafe") {
 			t.Errorf("the policy %q lacks %q, or is unsafe", policy, want)

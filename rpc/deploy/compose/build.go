@@ -24,24 +24,29 @@ func (c converter) convertBuild() {
 		Context: c.resolveInput(c.at("build", "context"), in.Context, true), Inline: in.DockerfileInline, Flags: c.buildFlags(),
 		Contexts: map[string]string{}, Secrets: map[string][]byte{}, Always: in.NoCache || in.Pull || c.in.PullPolicy == "build",
 	}
-	if c.out.Build = b; b.Always {
+	c.out.Build = b
+	if b.Always {
 		c.out.Pull = blixardv1.PullPolicy_PULL_POLICY_ALWAYS
 	}
 	if at := c.at("build", "dockerfile"); b.Inline == "" && b.Context != "" {
-		if b.Dockerfile = c.resolveInput(at, specfile.JoinPath(in.Context, in.Dockerfile), false); strings.HasSuffix(b.Dockerfile, ".in") {
+		b.Dockerfile = c.resolveInput(at, specfile.JoinPath(in.Context, in.Dockerfile), false)
+		if strings.HasSuffix(b.Dockerfile, ".in") {
 			c.refuse(at, "Podman passes a file named *.in to the C preprocessor, which can read any local file", "rename the file")
 		}
 	}
 	for _, name := range sortedKeys(in.AdditionalContexts) {
-		at, source := c.at("build", "additional_contexts", name), in.AdditionalContexts[name]
-		if b.Contexts[name] = source; strings.ContainsAny(name, "=,") {
+		at := c.at("build", "additional_contexts", name)
+		source := in.AdditionalContexts[name]
+		b.Contexts[name] = source
+		if strings.ContainsAny(name, "=,") {
 			c.allow(at, name, "rename the context")
 		} else if !strings.HasPrefix(source, "docker-image://") {
 			b.Contexts[name] = c.resolveInput(at, source, true)
 		}
 	}
 	for _, s := range in.Secrets {
-		id, secret := filepath.Base(cmp.Or(s.Target, s.Source)), c.model.Secrets[s.Source]
+		id := filepath.Base(cmp.Or(s.Target, s.Source))
+		secret := c.model.Secrets[s.Source]
 		if strings.ContainsAny(id, "=,\"\n") || bool(secret.External) {
 			c.allow(c.at("build", "secrets", s.Source), id, "use a plain name, and a secret with file or environment")
 		}

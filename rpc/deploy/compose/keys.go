@@ -117,7 +117,8 @@ func (r *reader) checkKeys(value any, pattern string, path []string) {
 		r.refuse(r.locate(path...), "the value is not a mapping", "write {copies: 2}")
 	}
 	for _, key := range slices.Sorted(maps.Keys(children)) {
-		next, at := pattern+"."+key, append(slices.Clip(path), key)
+		next := pattern + "." + key
+		at := append(slices.Clip(path), key)
 		if _, isName := keyGroups[pattern+".*"]; isName {
 			next = pattern + ".*"
 		}

@@ -105,14 +105,16 @@ func TestDocsListComposeKeys(t *testing.T) {
 		if i == 0 || Keys[i-1].Support != g.Support {
 			want += "\n" + heads[g.Support] + "\n"
 		}
-		parent, last := strings.Replace("`"+g.Parent+"`", "``", "the top", 1), []string{"", " " + g.Why + " |", " " + g.Alternative + " |"}[g.Support]
+		parent := strings.Replace("`"+g.Parent+"`", "``", "the top", 1)
+		last := []string{"", " " + g.Why + " |", " " + g.Alternative + " |"}[g.Support]
 		want += fmt.Sprintf("| %s | `%s` |%s\n", parent, strings.ReplaceAll(g.Keys, " ", "`, `"), last)
 	}
 	page, err := os.ReadFile(file)
 	before, rest, _ := strings.Cut(string(page), heading)
 	got, after, _ := strings.Cut(rest, "\n## ")
 	if *rewrite && err == nil {
-		got, err = want, os.WriteFile(file, []byte(before+heading+want+"\n## "+after), 0o644)
+		got = want
+		err = os.WriteFile(file, []byte(before+heading+want+"\n## "+after), 0o644)
 	}
 	if got != want || err != nil {
 		t.Errorf("%s is outdated (%v): run this test with -rewrite", file, err)

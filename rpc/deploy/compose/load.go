@@ -90,7 +90,8 @@ func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 	options := &loader.Options{Profiles: o.Profiles, SkipResolveEnvironment: true, SkipResolveLabels: true}
 	options.SetProjectName(r.Name, true)
 	keys := escape(model).(mapping) // a copy, because the next call changes the model
-	if r.model, err = loader.ModelToProject(model, options, details); err != nil {
+	r.model, err = loader.ModelToProject(model, options, details)
+	if err != nil {
 		return err
 	}
 	r.model, r.Inactive = r.model.WithoutUnnecessaryResources(), r.model.DisabledServiceNames()
@@ -159,14 +160,18 @@ const maxIncludes = 100
 func (r *reader) loadModel(ctx context.Context, d types.ConfigDetails, isMain bool) (mapping, error) {
 	common := func(o *loader.Options) {
 		o.SetProjectName(cmp.Or(r.Name, DefaultName(r.Dir)), r.Name != "")
-		o.SkipInclude, o.SkipNormalization = true, !isMain
+		o.SkipInclude = true
+		o.SkipNormalization = !isMain
 		b := &baseLoader{reader: r, dir: d.WorkingDir}
 		o.ResourceLoaders = []loader.ResourceLoader{b}
 		o.Listeners = []loader.Listener{func(_ string, extends mapping) { b.announced = extends["file"] != nil }}
 	}
 	var included []types.ConfigFile
 	own, err := loader.LoadModelWithContext(ctx, d, common, func(o *loader.Options) {
-		o.SkipExtends, o.SkipNormalization, o.SkipDefaultValues, o.ResolvePaths = true, true, true, false
+		o.SkipExtends = true
+		o.SkipNormalization = true
+		o.SkipDefaultValues = true
+		o.ResolvePaths = false
 	})
 	var includes []types.IncludeConfig
 	if err := cmp.Or(err, loader.Transform(own["include"], &includes)); err != nil {
@@ -174,7 +179,8 @@ func (r *reader) loadModel(ctx context.Context, d types.ConfigDetails, isMain bo
 	}
 	r.Name = d.Environment[nameVariable]
 	for _, p := range includes {
-		if r.includes++; r.includes > maxIncludes || len(p.Path) == 0 {
+		r.includes++
+		if r.includes > maxIncludes || len(p.Path) == 0 {
 			return nil, &specfile.Error{Position: r.locate("include"),
 				Message: "an entry has no path, or the files include each other", Advice: "correct the paths"}
 		}
@@ -261,7 +267,8 @@ var loggerMu sync.Mutex
 func (r *reader) captureWarnings() (restore func()) {
 	loggerMu.Lock()
 	logger := logrus.StandardLogger()
-	out, hooks := logger.Out, logger.ReplaceHooks(logrus.LevelHooks{logrus.WarnLevel: {noteHook{r.Project}}})
+	out := logger.Out
+	hooks := logger.ReplaceHooks(logrus.LevelHooks{logrus.WarnLevel: {noteHook{r.Project}}})
 	logger.SetOutput(io.Discard)
 	return func() {
 		logger.SetOutput(out)

@@ -19,7 +19,8 @@ import (
 func (c converter) convertVolumes() {
 	for i, v := range c.in.Volumes {
 		v.Target = path.Clean(v.Target)
-		at, noCopy := c.at("volumes", v.Target), v.Volume != nil && v.Volume.NoCopy
+		at := c.at("volumes", v.Target)
+		noCopy := v.Volume != nil && v.Volume.NoCopy
 		switch {
 		case v.Type == types.VolumeTypeBind:
 			c.convertBind(at, v)
@@ -93,7 +94,9 @@ func (c converter) convertSecrets() {
 		mountSecret(c.model.Secrets[s.Source].Name, cmp.Or(s.Target, s.Source), c.fileOf(c.at("secrets", s.Source), types.FileReferenceConfig(s)))
 	}
 	for _, use := range c.in.Configs {
-		at, config, target := c.at("configs", use.Source), c.model.Configs[use.Source], path.Join("/", cmp.Or(use.Target, use.Source))
+		at := c.at("configs", use.Source)
+		config := c.model.Configs[use.Source]
+		target := path.Join("/", cmp.Or(use.Target, use.Source))
 		file := c.fileOf(at, types.FileReferenceConfig(use))
 		if config.External {
 			mountSecret(config.Name, target, file)

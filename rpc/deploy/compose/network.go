@@ -31,7 +31,8 @@ func (c converter) convertNetworks() {
 	slices.SortStableFunc(keys, func(a, b string) int { return cmp.Compare(config(b).GatewayPriority, config(a).GatewayPriority) })
 	var internal []*blixardv1.Interface // come last, because the first interface has the published ports
 	for _, key := range keys {
-		n, network := config(key), c.model.Networks[key]
+		n := config(key)
+		network := c.model.Networks[key]
 		aliases := slices.DeleteFunc(append(c.otherNames(), n.Aliases...), func(name string) bool { return name == "" || name == in.Name })
 		i := &blixardv1.Interface{Kind: &blixardv1.Interface_Network{Network: network.Name}, Address: n.Ipv4Address, Mac: n.MacAddress,
 			Aliases: slices.Compact(slices.Sorted(slices.Values(aliases)))}
@@ -47,9 +48,11 @@ func (c converter) convertNetworks() {
 	if len(in.Ports) > 0 && (len(c.spec.Interfaces) == 0 || in.NetworkMode == "none") {
 		c.refuse(c.at("ports"), "no network of the service is reachable from outside", "add a network that is not internal")
 	}
-	if c.spec.Interfaces = append(c.spec.Interfaces, internal...); len(c.spec.Interfaces) > 0 {
+	c.spec.Interfaces = append(c.spec.Interfaces, internal...)
+	if len(c.spec.Interfaces) > 0 {
 		first := c.spec.Interfaces[0]
-		first.Ports, first.Mac = c.convertPorts(), cmp.Or(first.Mac, in.MacAddress)
+		first.Ports = c.convertPorts()
+		first.Mac = cmp.Or(first.Mac, in.MacAddress)
 	}
 }
 
@@ -82,7 +85,8 @@ func (c converter) convertPorts() (ports []*blixardv1.PortForward) {
 		}
 		if in.Published != "" && in.Published != "0" {
 			r, err := specfile.ParsePortRange(in.Published)
-			if p.HostPort = r.GetPort(); err != nil {
+			p.HostPort = r.GetPort()
+			if err != nil {
 				c.errors.Add(at(), err)
 			} else if r.Count > 1 {
 				c.Notes = append(c.Notes, fmt.Sprintf("%s: all replicas share the port %d of %s", at(), r.Port, in.Published))
@@ -95,7 +99,8 @@ func (c converter) convertPorts() (ports []*blixardv1.PortForward) {
 		if last.HostPort != 0 && p.HostPort == last.HostPort+n && p.GuestPort == last.GuestPort+n && p.Address == last.Address && p.Protocol == last.Protocol {
 			last.Count = n + 1
 		} else {
-			ports, last = append(ports, p), p
+			ports = append(ports, p)
+			last = p
 		}
 	}
 	return ports

@@ -41,12 +41,14 @@ func (r *reader) locate(path ...string) (at specfile.Position) {
 	if len(r.documents) > 0 {
 		at = specfile.Position{File: r.documents[0].file, Field: strings.Join(path, ".")}
 	}
-	best, wanted := 0, slices.Clone(path)
+	best := 0
+	wanted := slices.Clone(path)
 	for range 10 { // the bases of a service
 		base := ""
 		for _, d := range slices.Backward(r.documents) {
 			if depth, line, _ := descend(d.root, wanted); depth > best {
-				best, at = depth, specfile.Position{File: d.file, Line: line, Field: strings.Join(path, ".")}
+				best = depth
+				at = specfile.Position{File: d.file, Line: line, Field: strings.Join(path, ".")}
 				if _, _, parent := descend(d.root, wanted[:max(len(wanted)-1, 0)]); parent.Kind != yaml.MappingNode && len(path) > 1 {
 					at.Field = strings.Join(path[:len(path)-1], ".")
 				}
@@ -71,7 +73,9 @@ func descend(n *yaml.Node, path []string) (depth, line int, last *yaml.Node) {
 		if key == nil {
 			break
 		}
-		depth, line, n = depth+1, key.Line, cmp.Or(value.Alias, value)
+		depth = depth + 1
+		line = key.Line
+		n = cmp.Or(value.Alias, value)
 	}
 	return depth, line, n
 }
@@ -136,7 +140,8 @@ var (
 
 // addLoadError adds an error of compose-go, at the keys that its message names.
 func (r *reader) addLoadError(file string, err error) {
-	at, text := specfile.Position{File: file}, err.Error()
+	at := specfile.Position{File: file}
+	text := err.Error()
 	if _, isOwn := errors.AsType[*specfile.Error](err); isOwn || errors.Is(err, errReported) {
 		if isOwn {
 			r.errors.Add(at, err)
@@ -157,7 +162,8 @@ func (r *reader) addLoadError(file string, err error) {
 		at.File = m[1]
 		at.Line, _ = strconv.Atoi(m[2])
 	} else if found := r.locate(path...); found.Line > 0 {
-		at.File, at.Line = found.File, found.Line
+		at.File = found.File
+		at.Line = found.Line
 	} else if m := valueInError.FindStringSubmatch(text); m != nil {
 		at = r.locateText("", m[1])
 	}

@@ -48,7 +48,9 @@ func (r *reader) convertProject() {
 		}
 	}
 	for _, key := range sortedKeys(p.Volumes) {
-		s, v, options := r.within("volumes", key), p.Volumes[key], &blixardv1.VolumeDocument{Spec: &blixardv1.VolumeSpec{}}
+		s := r.within("volumes", key)
+		v := p.Volumes[key]
+		options := &blixardv1.VolumeDocument{Spec: &blixardv1.VolumeSpec{}}
 		s.allow(s.at("driver"), v.Driver, "remove the key: x-blixard.copies keeps a volume on several hosts", "local")
 		s.readExtension(v.Extensions, options, "size", "copies", "per_replica")
 		if v.External && v.Extensions[extension] != nil {
@@ -60,7 +62,8 @@ func (r *reader) convertProject() {
 		r.Networks = append(r.Networks, r.within("networks", key).convertNetwork(p.Networks[key]))
 	}
 	for _, key := range sortedKeys(mounted) {
-		s, c := r.within("secrets", key), p.Secrets[key]
+		s := r.within("secrets", key)
+		c := p.Secrets[key]
 		r.Secrets = append(r.Secrets, &specfile.Secret{Resource: s.resource(c.Name, c.External, c.Labels), Value: s.readContent(types.FileObjectConfig(c))})
 	}
 	for _, key := range sortedKeys(p.Configs) {
@@ -78,7 +81,8 @@ func (s scope) resource(name string, external types.External, labels map[string]
 
 // SplitLabels divides Docker's labels, which can have any value. Those that a label can't have become annotations.
 func SplitLabels(all map[string]string) (labels, annotations map[string]string) {
-	labels, annotations = map[string]string{}, map[string]string{}
+	labels = map[string]string{}
+	annotations = map[string]string{}
 	for key, value := range all {
 		if vmspec.ValidateLabels("", map[string]string{key: value}) == nil {
 			labels[key] = value
@@ -111,7 +115,9 @@ func (s scope) convertNetwork(n types.NetworkConfig) *specfile.Network {
 		}
 	}
 	for i, pool := range n.Ipam.Config {
-		if spec.Cidr, spec.Gateway = pool.Subnet, pool.Gateway; i > 0 {
+		spec.Cidr = pool.Subnet
+		spec.Gateway = pool.Gateway
+		if i > 0 {
 			s.refuse(s.at("ipam", "config", pool.Subnet), "a network has one IPv4 range, and Blixard chooses its IPv6 range", "keep only one subnet")
 		}
 	}

@@ -85,14 +85,18 @@ func (c converter) convertImage() {
 	c.allow(c.at("pull_policy"), in.PullPolicy, "use always, or 'blixard deploy --pull'", "always", "never", "missing", "if_not_present", "build")
 	c.out.Pull = blixardv1.PullPolicy(blixardv1.PullPolicy_value["PULL_POLICY_"+strings.ToUpper(in.PullPolicy)])
 	if in.Entrypoint != nil && strings.Join(in.Entrypoint, "") == "" {
-		if c.image.Entrypoint, c.image.Args = in.Command, nil; len(in.Command) == 0 {
+		c.image.Entrypoint = in.Command
+		c.image.Args = nil
+		if len(in.Command) == 0 {
 			c.refuse(c.at("entrypoint"), "an empty entrypoint also removes the command of the image", "add command")
 		}
 	}
 }
 
 func (c converter) convertVariables() {
-	own, env, labels := types.Mapping{}, types.Mapping{}, types.Mapping{}
+	own := types.Mapping{}
+	env := types.Mapping{}
+	labels := types.Mapping{}
 	for name, value := range c.in.Environment.Resolve(c.model.Environment.Resolve) {
 		if value != nil {
 			own[name] = *value
@@ -122,7 +126,8 @@ func (c converter) convertGuest() {
 		Init: in.Init != nil && *in.Init, Groups: in.GroupAdd, Sysctls: in.Sysctls.Values(),
 	}
 	if !in.Privileged {
-		g.CapAdd, g.CapDrop = in.CapAdd, in.CapDrop
+		g.CapAdd = in.CapAdd
+		g.CapDrop = in.CapDrop
 	}
 	for _, option := range in.SecurityOpt {
 		switch name, value, _ := strings.Cut(strings.Replace(option, "=", ":", 1), ":"); {
@@ -154,7 +159,8 @@ func saturate[N int | int64 | uint64 | float64](n N) uint32 {
 func (c converter) convertLimits() {
 	const mib, defaultMemory = 1 << 20, 512 << 20
 	in := c.in
-	limit, reserved := cmp.Or(in.Deploy.Resources.Limits, &types.Resource{}), cmp.Or(in.Deploy.Resources.Reservations, &types.Resource{})
+	limit := cmp.Or(in.Deploy.Resources.Limits, &types.Resource{})
+	reserved := cmp.Or(in.Deploy.Resources.Reservations, &types.Resource{})
 	memory := max(limit.MemoryBytes, in.MemLimit, 0)
 	if least := max(reserved.MemoryBytes, in.MemReservation); least > cmp.Or(memory, defaultMemory) {
 		memory = least
@@ -197,9 +203,12 @@ func (c converter) convertRestart() {
 	policy, count, _ := strings.Cut(c.in.Restart, ":")
 	attempts, err := strconv.ParseUint(cmp.Or(count, "0"), 10, 32)
 	if p := c.in.Deploy.RestartPolicy; p != nil {
-		at, policy, attempts = c.at("deploy", "restart_policy"), cmp.Or(p.Condition, "any"), *cmp.Or(p.MaxAttempts, new(uint64))
+		at = c.at("deploy", "restart_policy")
+		policy = cmp.Or(p.Condition, "any")
+		attempts = *cmp.Or(p.MaxAttempts, new(uint64))
 	}
-	switch c.spec.MaxRestarts = saturate(attempts); policy {
+	c.spec.MaxRestarts = saturate(attempts)
+	switch policy {
 	case "", "no", "none":
 		c.spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 	case "always", "unless-stopped", "any":
@@ -223,7 +232,8 @@ func (c converter) convertDeploy() {
 	d := c.in.Deploy
 	c.allow(c.at("deploy", "mode"), d.Mode, "use replicas, which are spread over the hosts", "replicated")
 	if n := cmp.Or(d.Replicas, c.in.Scale); n != nil {
-		if c.out.Replicas = new(saturate(*n)); *n < 0 {
+		c.out.Replicas = new(saturate(*n))
+		if *n < 0 {
 			c.refuse(c.at("deploy", "replicas"), "the number is negative", "use 0 or more")
 		}
 	}

@@ -48,11 +48,13 @@ func Validate(f *specfile.Project) error {
 func withPlaceholders(s *specfile.Service) *blixardv1.VMSpec {
 	for _, r := range s.References {
 		if r.Target.Digest == "" {
-			r.Target.Digest, r.Target.SizeBytes = strings.Repeat("0", 64), 1
+			r.Target.Digest = strings.Repeat("0", 64)
+			r.Target.SizeBytes = 1
 			defer r.Target.Reset()
 		}
 	}
-	spec, free := proto.CloneOf(s.Spec), uint32(65536)
+	spec := proto.CloneOf(s.Spec)
+	free := uint32(65536)
 	for _, i := range spec.Interfaces {
 		for _, p := range i.Ports {
 			if p.HostPort == 0 && p.Count <= 1 {

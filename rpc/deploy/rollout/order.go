@@ -197,7 +197,8 @@ func prefetches(all []*Change) (list []proto.Message) {
 		}
 		for _, name := range names {
 			if key := [2]string{name, node}; name != "" && !seen[key] {
-				list, seen[key] = append(list, &blixardv1.PrefetchImageRequest{Name: name, Node: node}), true
+				list = append(list, &blixardv1.PrefetchImageRequest{Name: name, Node: node})
+				seen[key] = true
 			}
 		}
 	}

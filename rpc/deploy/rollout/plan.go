@@ -119,7 +119,8 @@ func (p *Plan) group(name string) *Group {
 
 // groupVMs creates the groups with the existing VMs, and finds the last release.
 func (p *Plan) groupVMs() {
-	f, hasSource := p.Project, !p.Options.Down && !p.Options.Rollback
+	f := p.Project
+	hasSource := !p.Options.Down && !p.Options.Rollback
 	if hasSource {
 		for _, s := range f.Services {
 			p.Groups = append(p.Groups, &Group{Service: s})
@@ -205,14 +206,16 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 			return nil, err
 		}
 		c = &Change{Name: name, Create: true, Build: g.Spec.GetFlake() != nil, group: g, record: Record{Service: g.Name, Replica: replica}}
-		g.VMs, p.taken[name] = append(g.VMs, c), nil
+		g.VMs = append(g.VMs, c)
+		p.taken[name] = nil
 	} else if isDeleted(c.Before) {
 		return nil, refuse("deploy again when it is gone", "the VM %s is being deleted", c.Name)
 	}
 	c.Spec = proto.CloneOf(g.Spec)
 	c.Spec.OnUpdate = 0 // the rollout orders each restart
 	if c.Spec.Service == "" && (c.Name != g.Name || g.Replicas != nil || c.Spec.GetImage() != nil) {
-		if c.Spec.Service = g.Name; p.Project.Name != "" {
+		c.Spec.Service = g.Name
+		if p.Project.Name != "" {
 			c.Spec.Service = p.Project.Name + "/" + g.Name
 		}
 	}
@@ -228,7 +231,8 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 		return nil, err
 	}
 	p.warnOfSharing(c)
-	if p.setSurvival(c); !c.Create {
+	p.setSurvival(c)
+	if !c.Create {
 		p.compare(c)
 	}
 	return c, nil
@@ -261,8 +265,11 @@ func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 
 // compare decides what an existing VM needs. The running generation counts, so that a deploy completes an interrupted one.
 func (p *Plan) compare(c *Change) {
-	vm, running := c.Before, c.Running.GetSpec()
-	if f, old := c.Spec.GetFlake(), vm.Spec.GetFlake(); f != nil && f.StorePath != "" {
+	vm := c.Before
+	running := c.Running.GetSpec()
+	f := c.Spec.GetFlake()
+	old := vm.Spec.GetFlake()
+	if f != nil && f.StorePath != "" {
 		c.Build = old.GetStorePath() != f.StorePath || !proto.Equal(old.GetConfig(), f.Config) ||
 			p.Options.BuildHere && old.GetClosure() == nil && vm.Status.GetBuild().GetPath() == ""
 		if !c.Build { // other parts of the flake may have changed
@@ -270,7 +277,8 @@ func (p *Plan) compare(c *Change) {
 		}
 	}
 	if reference := c.Spec.GetImage().GetReference(); reference != "" {
-		if c.NewImage = reference != vm.Spec.GetImage().GetReference(); p.cluster.Images[reference] != nil {
+		c.NewImage = reference != vm.Spec.GetImage().GetReference()
+		if p.cluster.Images[reference] != nil {
 			c.NewImage = p.cluster.Images[reference].Uid != named(vm.EffectiveSpec.GetBoot().GetDisks(), bootspec.RootDisk).GetSource().GetDigest()
 		}
 	}
@@ -332,7 +340,8 @@ func differing(prefix string, old, wanted map[string]string) (mask []string) {
 // version proves itself where a failure costs least: VMs of an earlier deploy, then new VMs, then restarts.
 func (p *Plan) planDependencies() error {
 	rank := func(g *Group) int {
-		isBroken, isUpdated := g.has(func(c *Change) bool { return c.Pending && c.Down }), g.has(func(c *Change) bool { return c.Update })
+		isBroken := g.has(func(c *Change) bool { return c.Pending && c.Down })
+		isUpdated := g.has(func(c *Change) bool { return c.Update })
 		return slices.Index([]bool{isBroken && isUpdated, isBroken, !g.has(func(c *Change) bool { return c.Restart }), true}, true)
 	}
 	rest := slices.SortedStableFunc(slices.Values(p.Groups), func(a, b *Group) int { return rank(a) - rank(b) })
@@ -382,7 +391,8 @@ func (p *Plan) checkDependency(g, other *Group, d Dependency) error {
 
 // planRemovals decides about all that the project no longer has, and completes the records.
 func (p *Plan) planRemovals() error {
-	all, o := p.Changes(), p.Options
+	all := p.Changes()
+	o := p.Options
 	for _, c := range all {
 		c.Delete = c.Delete || c.group.Removed && (o.Prune || o.Down)
 		if c.Delete && o.DeleteData && c.Spec.GetImage() == nil {
@@ -392,21 +402,29 @@ func (p *Plan) planRemovals() error {
 	deleted := filter(all, func(c *Change) bool { return c.Delete && !c.isInRelease() })
 	release := Release{Owner: o.Owner, Number: p.last.Number + 1, Deleted: len(deleted) > 0}
 	if slices.ContainsFunc(all, func(c *Change) bool { return c.Pending && c.record.Number == p.last.Number }) {
-		release.Number, release.Deleted = p.last.Number, release.Deleted || p.last.Deleted // this deploy completes that one
+		// this deploy completes that one
+		release.Number = p.last.Number
+		release.Deleted = release.Deleted || p.last.Deleted
 	}
 	for _, c := range filter(all, (*Change).isInRelease) {
 		c.Replaces = filter(deleted, func(old *Change) bool { return old.group != c.group && competes(old.Spec, c.Spec) })
 		r := &c.record
 		if !c.Pending {
-			r.Prior, r.FailedUnits = r.Release, c.Before.GetStatus().GetBoot().GetFailedUnits()
+			r.FailedUnits = c.Before.GetStatus().GetBoot().GetFailedUnits()
+			r.Prior = r.Release
 			r.Added = c.Create && c.group.has(func(o *Change) bool { return !o.Create && !(o.Pending && o.record.Created) })
-			if r.From, r.Created = 0, c.Create; c.Update {
+			r.From = 0
+			r.Created = c.Create
+			if c.Update {
 				r.From = c.Before.Generation
 			}
 		} else if r.From == 0 && !r.Created && c.Update { // the pending change was a restart or a rollback
 			r.From = c.Before.Generation
 		}
-		r.Owner, r.Number, r.Deleted, r.Job = release.Owner, release.Number, release.Deleted, c.group.Job
+		r.Owner = release.Owner
+		r.Number = release.Number
+		r.Deleted = release.Deleted
+		r.Job = c.group.Job
 	}
 	p.planCleanup()
 	// One VM that a rollback would not delete must have the release. Otherwise that rollback would undo an earlier one.
@@ -461,13 +479,16 @@ func (p *Plan) planRollback() error {
 		case slices.ContainsFunc(from.Spec.Shares, func(s *blixardv1.Share) bool { return isMounted(c.Before.Spec.Volumes, s.MountPoint) && s.User != "" }):
 			return refuse("deploy the earlier source instead", "the VM %s would return to a live share, which lacks the newer data of its volume", c.Name)
 		default:
-			c.Update, c.Spec, c.target = true, from.Spec, from.Generation
+			c.Update = true
+			c.Spec = from.Spec
+			c.target = from.Generation
 			if writesData(c.Before.Spec) {
 				p.Notes = append(p.Notes, c.Name+" keeps its data as the newer version has left them.")
 			}
 		}
 		c.Restart = shouldRun(c.Before) && !c.group.Job && (c.Update || c.Pending && c.Before.Status.GetGeneration() != c.Before.Generation)
-		c.record.From, c.Down = 0, c.isInRelease() && isDown(c.Before)
+		c.Down = c.isInRelease() && isDown(c.Before)
+		c.record.From = 0
 	}
 	// As in planRemovals, one VM must keep the release. An interrupted deploy may have stored it only on added replicas.
 	kept := filter(p.Changes(), func(c *Change) bool { return !c.Delete })
@@ -483,10 +504,12 @@ func (p *Plan) planRollback() error {
 // Request returns the request that gives a VM its new spec or record. The request fails if a user has changed the VM since the plan.
 func (p *Plan) Request(c *Change) proto.Message {
 	r := c.record
-	if r.Pending = c.Before.GetGeneration(); c.Create || c.Update {
+	r.Pending = c.Before.GetGeneration()
+	if c.Create || c.Update {
 		r.Pending++
 	}
-	vm, annotations := c.Before, r.annotate(p.Project.Name, c.group.Annotations)
+	vm := c.Before
+	annotations := r.annotate(p.Project.Name, c.group.Annotations)
 	switch {
 	case c.Create:
 		req := &blixardv1.CreateVMRequest{Name: c.Name, Spec: c.Spec, Labels: c.group.Labels, Annotations: annotations}

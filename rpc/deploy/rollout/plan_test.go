@@ -41,15 +41,18 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 				c.t.Errorf("the update of %s would be refused without a restart", name)
 			}
 			vm.Status.Generation = max(vm.Status.Generation, 1) // it has started since the plan
-			vm.Spec, vm.Generation = req.Spec, vm.Generation+1
+			vm.Spec = req.Spec
+			vm.Generation = vm.Generation + 1
 		}
 	case *blixardv1.RestartVMRequest:
-		vm.Status.Generation, line = vm.Generation, "restart:"+name
+		vm.Status.Generation = vm.Generation
+		line = "restart:" + name
 	case *blixardv1.DeleteVMRequest:
 		vm.DesiredState = blixardv1.DesiredState_DESIRED_STATE_DELETED
 		return vm, "-" + name
 	case *blixardv1.CreateVolumeRequest:
-		c.Volumes, line = append(c.Volumes, &blixardv1.Volume{Name: name, Spec: req.Spec, Annotations: req.Annotations}), "+"+name
+		c.Volumes = append(c.Volumes, &blixardv1.Volume{Name: name, Spec: req.Spec, Annotations: req.Annotations})
+		line = "+" + name
 	case *blixardv1.DeleteVolumeRequest:
 		line = "-" + name
 	case *blixardv1.GetVolumeRequest:
@@ -66,7 +69,8 @@ func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
 // answer sets the result of a request. The cluster refuses to create a VM that exists.
 func (c *fake) answer(req proto.Message, res *Result) (line string) {
 	batch, ok := req.(*blixardv1.BatchCreateVMsRequest)
-	if res.Batch = nil; !ok {
+	res.Batch = nil
+	if !ok {
 		res.VM, line = c.apply(req)
 		return line
 	}
@@ -76,7 +80,8 @@ func (c *fake) answer(req proto.Message, res *Result) (line string) {
 			continue
 		}
 		vm, created := c.apply(create)
-		res.Batch, line = append(res.Batch, Result{VM: vm}), line+created
+		res.Batch = append(res.Batch, Result{VM: vm})
+		line = line + created
 	}
 	return line
 }
@@ -90,7 +95,8 @@ func (c *fake) expect(f *Project, o Options, want string) *Plan {
 	}
 	var lines []string
 	for r, res := New(p), (Result{}); ; res.NowMs += 1000 {
-		step, line := r.Next(res), ""
+		step := r.Next(res)
+		line := ""
 		for _, e := range filter(step.Events, func(e Event) bool { return e.Text != "deleted" }) {
 			lines = append(lines, "up:"+e.VM)
 		}
@@ -136,8 +142,11 @@ func TestRolloutRestartsVMThatStartedAfterThePlan(t *testing.T) {
 }
 
 func TestRolloutFollowsDependenciesAndUpdateConfig(t *testing.T) {
-	c, web, db := newFake(t, 1), service("web", "w:1"), service("db", "d:1")
-	web.Replicas, web.DependsOn = new(uint32(3)), []Dependency{{Service: "db", Condition: Healthy, Restart: true}}
+	c := newFake(t, 1)
+	web := service("web", "w:1")
+	db := service("db", "d:1")
+	web.Replicas = new(uint32(3))
+	web.DependsOn = []Dependency{{Service: "db", Condition: Healthy, Restart: true}}
 	c.expect(shop(web, db), Options{}, "+data +db +web-1+web-2+web-3 up:db up:web-1 up:web-2 up:web-3")
 	web.Update = UpdateConfig{Parallelism: 2, DelayMs: 5000}
 	db = service("db", "d:2")
@@ -167,7 +176,8 @@ func TestRolloutFollowsDependenciesAndUpdateConfig(t *testing.T) {
 }
 
 func TestRolloutKeepsVolumesWhileScaling(t *testing.T) {
-	c, db := newFake(t, 1), service("db", "d:1", "data")
+	c := newFake(t, 1)
+	db := service("db", "d:1", "data")
 	f := shop(db)
 	c.expect(f, Options{}, "+data +db up:db")
 	c.refuses(shop(db, service("backup", "b:1", "data")), "db and backup can't both use")
@@ -192,19 +202,25 @@ func TestRolloutKeepsVolumesWhileScaling(t *testing.T) {
 
 // Seed 94: a deploy just after --down --volumes has failed, because the old volume still had the name.
 func TestDownWaitsForDeletedVolumes(t *testing.T) {
-	c, f := newFake(t, 1), shop(service("db", "d:1", "data"))
+	c := newFake(t, 1)
+	f := shop(service("db", "d:1", "data"))
 	c.expect(f, Options{}, "+data +db up:db")
-	r, res, polls := New(c.expect(f, Options{Down: true, DeleteData: true}, "-db -data await:data")), Result{}, 0
+	r := New(c.expect(f, Options{Down: true, DeleteData: true}, "-db -data await:data"))
+	res := Result{}
+	polls := 0
 	step := r.Next(res)
 	for ; step.Request != nil; step = r.Next(res) {
-		if _, res.TimedOut = step.Request.(*blixardv1.GetVolumeRequest); res.TimedOut { // the host is down
-			polls, res.NowMs = polls+1, res.NowMs+VolumeDeletionMs/3
+		_, res.TimedOut = step.Request.(*blixardv1.GetVolumeRequest)
+		if res.TimedOut { // the host is down
+			polls = polls + 1
+			res.NowMs = res.NowMs + VolumeDeletionMs/3
 		}
 	}
 	if polls != 4 || r.Failure != nil || !strings.Contains(fmt.Sprint(step.Events), "still being deleted") {
 		t.Errorf("the rollout ends after %d polls with %v and %v", polls, r.Failure, step.Events)
 	}
-	c.VMs, c.Volumes[0].Status = nil, &blixardv1.VolumeStatus{Phase: blixardv1.VolumePhase_VOLUME_PHASE_DELETING}
+	c.VMs = nil
+	c.Volumes[0].Status = &blixardv1.VolumeStatus{Phase: blixardv1.VolumePhase_VOLUME_PHASE_DELETING}
 	c.refuses(f, "the volume data is being deleted")
 }
 
@@ -221,7 +237,8 @@ func TestRolloutKeepsUnnamedVolumesByPath(t *testing.T) {
 }
 
 func TestRolloutChangesOnlyItsProject(t *testing.T) {
-	c, ann := newFake(t, 1), Options{Owner: Owner{"ann", "/a"}}
+	c := newFake(t, 1)
+	ann := Options{Owner: Owner{"ann", "/a"}}
 	c.expect(shop(service("web", "w:1")), ann, "+data +web up:web")
 	blog := shop(service("web", "w:1", "data"))
 	blog.Name = "blog"
@@ -251,8 +268,10 @@ func TestRolloutChangesOnlyItsProject(t *testing.T) {
 }
 
 func TestRolloutPlanNamesWhatWouldNotSurvive(t *testing.T) {
-	shared, pinned := service("shared", "a"), service("pinned", "a")
-	shared.Spec.Shares, pinned.Spec.Require = []*blixardv1.Share{{Source: "/src", User: "0"}}, map[string]string{"gpu": "yes"}
+	shared := service("shared", "a")
+	pinned := service("pinned", "a")
+	shared.Spec.Shares = []*blixardv1.Share{{Source: "/src", User: "0"}}
+	pinned.Spec.Require = map[string]string{"gpu": "yes"}
 	for _, c := range []struct {
 		hosts, copies int
 		service       *Service
@@ -274,14 +293,16 @@ func TestRolloutPlanNamesWhatWouldNotSurvive(t *testing.T) {
 }
 
 func TestRolloutTakesNoReplicaOfTheFirstDeployForAnAddedOne(t *testing.T) {
-	c, web := newFake(t, 1), service("web", "w:1")
+	c := newFake(t, 1)
+	web := service("web", "w:1")
 	web.Replicas = new(uint32(2))
 	c.expect(shop(web), Options{}, "+data +web-1+web-2 up:web-1 up:web-2")
 	failed := named(c.VMs, "web-2")
 	record := RecordOf(failed.Annotations)
 	record.Pending = failed.Generation
 	failed.Annotations = record.annotate("shop", nil)
-	web.Spec.Vcpus, *web.Replicas = 2, 3
+	web.Spec.Vcpus = 2
+	*web.Replicas = 3
 	p, _ := NewPlan(shop(web), &c.Cluster, Options{})
 	if added := filter(p.Changes(), (*Change).isAddedReplica); len(added) != 1 || added[0].Name != "web-3" {
 		t.Errorf("a failure would delete %d replicas", len(added))
@@ -290,7 +311,8 @@ func TestRolloutTakesNoReplicaOfTheFirstDeployForAnAddedOne(t *testing.T) {
 
 // Seed 1109043.
 func TestSecondRollbackOfInterruptedDeployChangesNothing(t *testing.T) {
-	c, web := newFake(t, 1), service("web", "w:1")
+	c := newFake(t, 1)
+	web := service("web", "w:1")
 	web.Replicas = new(uint32(1))
 	c.expect(shop(web), Options{}, "+data +web-1 up:web-1")
 	*web.Replicas = 2
@@ -303,10 +325,12 @@ func TestSecondRollbackOfInterruptedDeployChangesNothing(t *testing.T) {
 }
 
 func TestRolloutGivesDependencyALimitedHeadStart(t *testing.T) {
-	c, web := newFake(t, 1), service("web", "w:1")
+	c := newFake(t, 1)
+	web := service("web", "w:1")
 	web.DependsOn = []Dependency{{Service: "db", Condition: Started}}
 	p, _ := NewPlan(shop(web, service("db", "d:1")), &c.Cluster, Options{})
-	r, res := New(p), Result{}
+	r := New(p)
+	res := Result{}
 	for line := ""; line != "+web" && res.NowMs < 2*headStartMs; res.NowMs += 1000 {
 		if line = c.answer(r.Next(res).Request, &res); line == "+db" {
 			res.Batch[0].VM.Status.InService = false
@@ -318,7 +342,8 @@ func TestRolloutGivesDependencyALimitedHeadStart(t *testing.T) {
 }
 
 func TestRefusalInBatchRemovesLaterReplicas(t *testing.T) {
-	c, web := newFake(t, 1), service("web", "w:1")
+	c := newFake(t, 1)
+	web := service("web", "w:1")
 	c.expect(shop(web), Options{}, "+data +web up:web")
 	web.Replicas = new(uint32(4))
 	p, err := NewPlan(shop(web), &c.Cluster, Options{})
@@ -326,7 +351,9 @@ func TestRefusalInBatchRemovesLaterReplicas(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.VMs = append(c.VMs, &blixardv1.VM{Name: "web-3"})
-	r, res, lines := New(p), Result{}, ""
+	r := New(p)
+	res := Result{}
+	lines := ""
 	for req := r.Next(res).Request; req != nil; req = r.Next(res).Request {
 		lines += c.answer(req, &res)
 	}
@@ -336,14 +363,17 @@ func TestRefusalInBatchRemovesLaterReplicas(t *testing.T) {
 }
 
 func TestEachRefusalInBatchIsShown(t *testing.T) {
-	c, web := newFake(t, 1), service("web", "w:1")
+	c := newFake(t, 1)
+	web := service("web", "w:1")
 	web.Replicas = new(uint32(2))
 	p, err := NewPlan(shop(web), &c.Cluster, Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.VMs = append(c.VMs, &blixardv1.VM{Name: "web-1"}, &blixardv1.VM{Name: "web-2"})
-	r, res, events := New(p), Result{}, ""
+	r := New(p)
+	res := Result{}
+	events := ""
 	for step := (Step{Request: r.Next(res).Request}); step.Request != nil; events += fmt.Sprint(step.Events) {
 		c.answer(step.Request, &res)
 		step = r.Next(res)
@@ -358,7 +388,8 @@ func TestFailedDeployKeepsStoppedVMWithData(t *testing.T) {
 	c := newFake(t, 1)
 	c.expect(shop(service("db", "d:1", "data"), service("web", "w:1")), Options{}, "+data +db+web up:db up:web")
 	db := named(c.VMs, "db")
-	db.DesiredState, db.Status = blixardv1.DesiredState_DESIRED_STATE_STOPPED, &blixardv1.VMStatus{}
+	db.DesiredState = blixardv1.DesiredState_DESIRED_STATE_STOPPED
+	db.Status = &blixardv1.VMStatus{}
 	c.Generations = map[string][]*blixardv1.VMGeneration{"db": {{Generation: 1, Spec: db.Spec}}}
 	p, err := NewPlan(shop(service("db", "d:2", "data"), service("web", "w:2")), &c.Cluster, Options{})
 	if err != nil {
@@ -367,7 +398,8 @@ func TestFailedDeployKeepsStoppedVMWithData(t *testing.T) {
 	r := New(p)
 	for step := r.Next(Result{}); step.Request != nil; {
 		var res Result
-		switch res.VM, _ = c.apply(step.Request); req := step.Request.(type) {
+		res.VM, _ = c.apply(step.Request)
+		switch req := step.Request.(type) {
 		case *blixardv1.RestartVMRequest:
 			res.Err = fmt.Errorf("%s does not start", req.Name)
 		case *blixardv1.RollbackVMRequest:

@@ -55,7 +55,9 @@ func RecordOf(annotations map[string]string) (r Record) {
 
 // accepted returns the record without its pending state.
 func (r Record) accepted() Record {
-	r.Pending, r.Prior, r.FailedUnits = 0, Release{}, nil
+	r.Pending = 0
+	r.Prior = Release{}
+	r.FailedUnits = nil
 	return r
 }
 
@@ -64,7 +66,8 @@ func (r Record) annotate(project string, own map[string]string) map[string]strin
 	text, _ := json.Marshal(r) // all fields have plain types
 	all := map[string]string{}
 	maps.Copy(all, own)
-	all[vmspec.ProjectAnnotation], all[vmspec.RecordAnnotation] = project, string(text)
+	all[vmspec.ProjectAnnotation] = project
+	all[vmspec.RecordAnnotation] = string(text)
 	return all
 }
 

@@ -31,11 +31,13 @@ func (r *Rollout) fail(t task, err *Error) {
 	case r.Failure != nil:
 		return
 	}
-	r.Failure, r.failed = err, t.Change
+	r.Failure = err
+	r.failed = t.Change
 	s := &schedule{}
 	if t.verb == awaitStarted || t.verb == awaitUp || t.verb == awaitStable {
 		s.send(&blixardv1.StreamVMLogsRequest{Name: t.Name, TailBytes: outputBytes})
-		if err.Next = "correct the source, and deploy again"; !t.isAddedReplica() {
+		err.Next = "correct the source, and deploy again"
+		if !t.isAddedReplica() {
 			err.Next += fmt.Sprintf("; 'blixard logs %s' shows all output", t.Name)
 		}
 		if len(r.plan.Groups) > 1 {
@@ -77,8 +79,11 @@ func (r *Rollout) abandonService(t task, err *Error) {
 
 // recoverVM returns the tasks for a VM of a failed deploy, which was just read.
 func (r *Rollout) recoverVM(c *Change) []task {
-	v, s, one := r.vms[c], &schedule{}, []*Change{c}
-	started, from := v.seen.Status.GetGeneration(), r.plan.generation(c.Before, c.record.From)
+	v := r.vms[c]
+	s := &schedule{}
+	one := []*Change{c}
+	started := v.seen.Status.GetGeneration()
+	from := r.plan.generation(c.Before, c.record.From)
 	isPaused := r.failed != nil && r.failed.group.Update.NoRollback
 	// The guest may also have started with the new spec by itself, after a crash.
 	hasRunNew := v.restarted || v.seen.Status.GetRestartPending() || started > c.record.From || started == 0 && c.Running != nil
@@ -111,7 +116,8 @@ func (r *Rollout) recoverVM(c *Change) []task {
 		s.tasks = append(s.tasks, task{verb: revert, Change: c, request: &blixardv1.RollbackVMRequest{Name: c.Name, Uid: v.changed.Uid,
 			Revision: v.changed.Revision, Generation: from.Generation, Restart: restarts || takesAway(v.seen.Spec, from.Spec),
 			Annotations: prior.annotate(r.plan.Project.Name, nil)}})
-		if v.reverted = true; restarts {
+		v.reverted = true
+		if restarts {
 			s.add(one, restart, awaitStable)
 		}
 	}

@@ -60,7 +60,8 @@ func (p *Plan) planResources() error {
 		if s.External && named(p.cluster.Secrets, name) == nil {
 			return missingExternal("secret", name)
 		}
-		if p.secrets[name] = p.cluster.CurrentSecrets[name]; s.External || p.secrets[name] != "" {
+		p.secrets[name] = p.cluster.CurrentSecrets[name]
+		if s.External || p.secrets[name] != "" {
 			continue
 		}
 		req := proto.CloneOf(s.Create)
@@ -68,7 +69,8 @@ func (p *Plan) planResources() error {
 			req.Name = fmt.Sprint(shorten(name, 58), ".", n)
 		}
 		req.Annotations = p.annotate(req.Annotations)
-		req.Annotations[secretAnnotation], p.secrets[name] = name, req.Name
+		req.Annotations[secretAnnotation] = name
+		p.secrets[name] = req.Name
 		p.Setup = append(p.Setup, req)
 	}
 	for _, v := range filter(p.Project.Volumes, func(v Resource[*blixardv1.CreateVolumeRequest]) bool { return !v.PerReplica }) {
@@ -106,9 +108,11 @@ func (p *Plan) planVolume(name string, v Resource[*blixardv1.CreateVolumeRequest
 		return nil
 	}
 	p.volumes = append(p.volumes, name)
-	old, spec := named(p.cluster.Volumes, name), v.Create.GetSpec()
+	old := named(p.cluster.Volumes, name)
+	spec := v.Create.GetSpec()
 	update := func(req *blixardv1.UpdateVolumeRequest) {
-		req.Name, req.Uid = name, old.Uid
+		req.Name = name
+		req.Uid = old.Uid
 		p.Setup = append(p.Setup, req)
 	}
 	switch other := old.GetAnnotations()[vmspec.ProjectAnnotation]; {
@@ -147,11 +151,13 @@ func (p *Plan) planMounts(c *Change) error {
 	replica := fmt.Sprint(c.group.Name, "-", c.record.Replica)
 	for _, m := range c.Spec.Volumes {
 		v := declared(p.Project.Volumes, m.Volume)
-		if m.Disk = cmp.Or(m.Disk, shorten(m.Volume, 20)); !v.PerReplica {
+		m.Disk = cmp.Or(m.Disk, shorten(m.Volume, 20))
+		if !v.PerReplica {
 			continue
 		}
 		// The first replica keeps the volume from the time when there was only one.
-		own, single := shorten(m.Volume+"-"+replica, vmspec.MaxName), named(p.cluster.Volumes, m.Volume)
+		own := shorten(m.Volume+"-"+replica, vmspec.MaxName)
+		single := named(p.cluster.Volumes, m.Volume)
 		isFree := single != nil && len(single.Status.GetUsers()) == 0 && c.record.Replica == 1 && named(p.cluster.Volumes, own) == nil
 		if !isFree && !mounts(c.Before.GetSpec(), m.Volume) || slices.Contains(p.volumes, m.Volume) {
 			m.Volume = own
@@ -219,8 +225,10 @@ func (p *Plan) planCleanup() {
 	var current, earlier []*blixardv1.VMSpec
 	others := maps.Clone(p.taken)
 	for _, c := range p.Changes() {
-		if delete(others, c.Name); !c.Delete {
-			current, earlier = append(current, c.Spec), append(earlier, c.Before.GetSpec(), c.Running.GetSpec())
+		delete(others, c.Name)
+		if !c.Delete {
+			current = append(current, c.Spec)
+			earlier = append(earlier, c.Before.GetSpec(), c.Running.GetSpec())
 			for _, g := range p.cluster.Generations[c.Name] {
 				earlier = append(earlier, g.Spec)
 			}

@@ -96,7 +96,8 @@ func (r *Rollout) Next(res Result) (step Step) {
 		if !done && err == nil {
 			return Step{Request: r.request(t), PauseMs: pollMs, Repeated: true}
 		}
-		if r.tasks = r.tasks[1:]; err != nil {
+		r.tasks = r.tasks[1:]
+		if err != nil {
 			r.fail(t, err)
 		} else if t.verb == inspect {
 			r.tasks = append(r.recoverVM(t.Change), r.tasks...)
@@ -110,14 +111,17 @@ func (r *Rollout) Next(res Result) (step Step) {
 			step.PauseMs = t.group.Update.DelayMs
 		} else if t.creates() {
 			batch := r.nextBatch()
-			step.Request, r.sent = batch, len(batch.Requests)
+			step.Request = batch
+			r.sent = len(batch.Requests)
 			break
 		} else if !r.isNeedless(t) {
-			step.Request, r.sent = r.request(t), 1
+			step.Request = r.request(t)
+			r.sent = 1
 			break
 		}
 	}
-	step.Events, r.events = r.events, nil
+	step.Events = r.events
+	r.events = nil
 	return step
 }
 
@@ -134,7 +138,8 @@ func (r *Rollout) nextBatch() *blixardv1.BatchCreateVMsRequest {
 
 // judgeBatch records all results before the first failure, because the recovery includes the VMs after it.
 func (r *Rollout) judgeBatch(res Result) {
-	sent, errs := slices.Clone(r.tasks[:r.sent]), make([]*Error, r.sent)
+	sent := slices.Clone(r.tasks[:r.sent])
+	errs := make([]*Error, r.sent)
 	for i, t := range sent {
 		one := res.Batch[i]
 		one.NowMs = res.NowMs
@@ -171,8 +176,10 @@ func (r *Rollout) request(t task) proto.Message {
 	if t.Change == nil {
 		return t.request
 	}
-	v, o := r.vms[t.Change], r.plan.Options
-	uid, revision := v.changed.GetUid(), v.changed.GetRevision()
+	v := r.vms[t.Change]
+	o := r.plan.Options
+	uid := v.changed.GetUid()
+	revision := v.changed.GetRevision()
 	switch t.verb {
 	case submit:
 		return r.plan.Request(t.Change)
@@ -212,13 +219,18 @@ func (r *Rollout) judge(t task, res Result) (bool, *Error) {
 	v.seen = cmp.Or(res.VM, v.seen)
 	switch t.verb {
 	case submit, restart, revert:
-		v.changed, v.orderedMs, v.runsMs, v.upMs = res.VM, res.NowMs, nil, nil
-		v.submitted, v.restarted = true, v.restarted || t.verb == restart || res.VM.Status.GetRestartPending()
+		v.changed = res.VM
+		v.orderedMs = res.NowMs
+		v.runsMs = nil
+		v.upMs = nil
+		v.restarted = v.restarted || t.verb == restart || res.VM.Status.GetRestartPending()
+		v.submitted = true
 		v.isDone = v.isDone && t.verb == submit && !t.Update
 	case unstage:
 		r.report(t.Change, "was not restarted, and has its earlier spec again.")
 	case remove:
-		v.changed, v.isDone = res.VM, false
+		v.changed = res.VM
+		v.isDone = false
 	case awaitGone:
 		if !res.TimedOut && !v.isDone {
 			v.isDone = true
@@ -242,13 +254,16 @@ func (r *Rollout) judgeDeletion(volume string, res Result) bool {
 
 // judgeStart reports whether a VM has come as far as a task requires, or returns why it will not.
 func (r *Rollout) judgeStart(t task, v *progress, res Result) (bool, *Error) {
-	o, st := r.plan.Options, v.seen.Status
+	o := r.plan.Options
+	st := v.seen.Status
 	problem := func(what, why string) (bool, *Error) {
 		return false, &Error{What: "VM " + t.Name + " " + what, Why: why}
 	}
 	if res.TimedOut {
-		if v.upMs = nil; isRunning(res.VM) && st.ObservedRevision >= v.changed.Revision {
-			if v.runsMs = cmp.Or(v.runsMs, &res.NowMs); st.Boot != nil && res.NowMs-*v.runsMs > o.BootTimeoutMs {
+		v.upMs = nil
+		if isRunning(res.VM) && st.ObservedRevision >= v.changed.Revision {
+			v.runsMs = cmp.Or(v.runsMs, &res.NowMs)
+			if st.Boot != nil && res.NowMs-*v.runsMs > o.BootTimeoutMs {
 				return problem(fmt.Sprintf("has not booted within %gs (--boot-timeout)", float64(o.BootTimeoutMs)/1000), st.Message)
 			}
 		}
@@ -274,7 +289,8 @@ func (r *Rollout) judgeStart(t task, v *progress, res Result) (bool, *Error) {
 		return false, nil
 	}
 	if v.upMs == nil || v.upStart != st.StartCount {
-		v.upMs, v.upStart = &res.NowMs, st.StartCount
+		v.upMs = &res.NowMs
+		v.upStart = st.StartCount
 	}
 	if t.verb == awaitUp || v.isDone || !t.isInRelease() && !t.Down {
 		return true, nil
@@ -290,7 +306,8 @@ func (r *Rollout) judgeStart(t task, v *progress, res Result) (bool, *Error) {
 	if st.Health == 0 && !isNix(t.Spec) {
 		monitor = cmp.Or(monitor, defaultMonitorMs)
 	}
-	if v.isDone = hasEnded || res.NowMs-*v.upMs >= monitor; v.isDone && v.reverted {
+	v.isDone = hasEnded || res.NowMs-*v.upMs >= monitor
+	if v.isDone && v.reverted {
 		r.report(t.Change, "was rolled back to generation %d, and %s", t.record.From, r.describeStart(v, "is "))
 	} else if v.isDone {
 		r.report(t.Change, "%s", r.describeStart(v, ""))
@@ -306,7 +323,8 @@ func (r *Rollout) hasStartedTooEarly(c *Change, v *progress) bool {
 
 // describeStart returns what is known about a VM that is up. The copula precedes an adjective.
 func (r *Rollout) describeStart(v *progress, copula string) string {
-	st, seconds := v.seen.Status, (*v.upMs-v.orderedMs+500)/1000
+	st := v.seen.Status
+	seconds := (*v.upMs - v.orderedMs + 500) / 1000
 	switch on := " on " + st.Node; {
 	case st.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED:
 		return "has run" + on + ", and has ended."

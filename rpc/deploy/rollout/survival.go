@@ -21,7 +21,9 @@ func (p *Plan) countHosts(labels map[string]string) int {
 
 // setSurvival sets copies and on_host_loss where the source has none. Only container images get them without Options.Copies.
 func (p *Plan) setSurvival(c *Change) {
-	spec, old, wanted := c.Spec, c.Before.GetSpec(), p.Options.Copies
+	spec := c.Spec
+	old := c.Before.GetSpec()
+	wanted := p.Options.Copies
 	for _, m := range c.group.Spec.Volumes {
 		if c.group.Spec.Copies == 0 && !m.ReadOnly {
 			spec.Copies = max(spec.Copies, declared(p.Project.Volumes, m.Volume).Create.GetSpec().GetCopies())
@@ -43,7 +45,8 @@ func (p *Plan) setSurvival(c *Change) {
 
 // whyBound returns why neither copies nor a new writable layer let a VM start on another host, or "".
 func (p *Plan) whyBound(c *Change) string {
-	spec, config := c.Spec, c.Spec.GetFlake().GetConfig()
+	spec := c.Spec
+	config := c.Spec.GetFlake().GetConfig()
 	readOnly := find(spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.ReadOnly })
 	switch {
 	case len(spec.Shares) > 0 && spec.Shares[0].User != "":

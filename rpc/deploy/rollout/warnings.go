@@ -31,7 +31,8 @@ func networksOf(spec *blixardv1.VMSpec) (names []string) {
 
 // warnOfSharing reports what a VM shares with others outside its project, because a source may come from a stranger.
 func (p *Plan) warnOfSharing(c *Change) {
-	old, service := c.Before.GetSpec(), c.group.Name
+	old := c.Before.GetSpec()
+	service := c.group.Name
 	use := func(kind, name string, annotations map[string]string, isNew bool) {
 		if other := annotations[vmspec.ProjectAnnotation]; other != "" && other != p.Project.Name && isNew {
 			addOnce(&p.Warnings, "%s gets the %s %s of the project %s.", service, kind, name, other)

@@ -84,7 +84,10 @@ func (list Errors) Err() error {
 func invalid(message, advice string) *Error { return &Error{Message: message, Advice: advice} }
 
 // SetLines tells Locate the file of a VM that is not from a spec file, and the lines of its fields. The VM itself is the field "".
-func (vm *VM) SetLines(file string, lines map[string]int) { vm.file, vm.lines = file, lines }
+func (vm *VM) SetLines(file string, lines map[string]int) {
+	vm.file = file
+	vm.lines = lines
+}
 
 // Locate translates an error of the API about this VM into the names of a file. The line is that of
 // the field, or of the nearest parent if the file lacks the field.

@@ -65,7 +65,8 @@ func ReadProject(m Machine, files ...string) (*Project, error) {
 	if len(r.errors)+len(r.defined) == 0 {
 		r.errors.Add(Position{File: r.Relative(files[0])}, invalid("the file defines nothing", "begin a VM with a line such as name: web"))
 	}
-	if r.Sort(); len(r.errors) == 0 {
+	r.Sort()
+	if len(r.errors) == 0 {
 		r.checkDependencies()
 	}
 	return r.Project, r.errors.Err()
@@ -118,13 +119,15 @@ func (f *projectReader) readDocument(doc *yaml.Node, at Position, dir string) (e
 		GetExternal() bool
 		GetLabels() map[string]string
 	}); ok {
-		if resource.Labels, resource.External = d.GetLabels(), d.GetExternal(); resource.External && len(r.lines) > 2 {
+		resource.Labels, resource.External = d.GetLabels(), d.GetExternal()
+		if resource.External && len(r.lines) > 2 {
 			return invalid("a deploy does not change an external "+kind, "remove all fields except kind, name and external")
 		}
 	}
 	switch d := m.(type) {
 	case *blixardv1.ProjectDocument:
-		if f.Name = cmp.Or(f.Name, d.Name); f.Name != d.Name {
+		f.Name = cmp.Or(f.Name, d.Name)
+		if f.Name != d.Name {
 			return invalid("another document names the project "+f.Name, "choose the files of one project with -f")
 		}
 	case *blixardv1.VolumeDocument:

@@ -20,7 +20,7 @@ func TestParsePortAcceptsRangesAndIPv6(t *testing.T) {
 		"localhost:80:80":         "not an IP address",
 		"80:80/sctp":              "neither tcp nor udp",
 	} {
-		if p, err := ParsePort(text); err != nil && !strings.Contains(err.Error(), want) || err == nil && formatPort(p) != want {
+		if p, err := ParsePort(text); (err != nil && !strings.Contains(err.Error(), want)) || (err == nil && formatPort(p) != want) {
 			t.Errorf("%s: got %v, %v, want %s", text, p, err, want)
 		}
 	}

@@ -23,7 +23,8 @@ func Read(file string, content []byte) ([]*VM, error) {
 		if hasOnlyExtensions(doc) {
 			continue
 		}
-		r, m := newReader(file, document), &blixardv1.VM{Spec: &blixardv1.VMSpec{}}
+		r := newReader(file, document)
+		m := &blixardv1.VM{Spec: &blixardv1.VMSpec{}}
 		if kind := takeKind(doc); !strings.EqualFold(kind.Value, vmKind) {
 			return nil, r.errorAt(kind, kindKey, fmt.Sprintf("this command reads only VMs, and not %.40q", kind.Value), deployAdvice)
 		}
@@ -109,7 +110,8 @@ func (r *reader) readMapping(n *yaml.Node, m protoreflect.Message, path string) 
 		if path == "" && strings.HasPrefix(key.Value, extensionPrefix) {
 			continue
 		}
-		f, at := findField(m.Descriptor(), key.Value), join(".", path, fmt.Sprintf("%.80s", key.Value))
+		f := findField(m.Descriptor(), key.Value)
+		at := join(".", path, fmt.Sprintf("%.80s", key.Value))
 		if f == nil {
 			return r.errorAt(key, at, "unknown field", r.suggest(m.Descriptor(), key.Value, value.Value))
 		}

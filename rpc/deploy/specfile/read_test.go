@@ -56,7 +56,8 @@ process:
 		spec {hypervisor: HYPERVISOR_CLOUD_HYPERVISOR vcpus: 2 memory_bytes: 268435456 stop_grace {seconds: 90}
 		boot {kernel {} disks {name: "root" source {} size_bytes: 1073741824 read_only: true}}}`,
 		`name: "two" spec {process {argv: ["/bin/sleep", "1000"]}}`)
-	boot, refs := vms[0].Spec.GetBoot(), vms[0].References
+	boot := vms[0].Spec.GetBoot()
+	refs := vms[0].References
 	if len(refs) != 2 || refs[0] != (Reference{Position{"f", 9, "boot.kernel"}, "./vmlinuz", "blixard.v1.BootImage.kernel", boot.Kernel, nil, false}) ||
 		refs[1] != (Reference{Position{"f", 11, "boot.disks[0].source"}, "sha256:00", "blixard.v1.Disk.source", boot.Disks[0].Source, nil, false}) {
 		t.Errorf("references: %+v", refs)

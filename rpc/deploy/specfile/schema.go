@@ -24,7 +24,8 @@ func Schema() map[string]any {
 	var cases []object
 	names := slices.Sorted(maps.Keys(kinds))
 	for _, kind := range names {
-		condition, s := object{"properties": object{kindKey: object{"const": kind}}}, c.mappingSchema(kinds[kind].ProtoReflect().Descriptor())
+		condition := object{"properties": object{kindKey: object{"const": kind}}}
+		s := c.mappingSchema(kinds[kind].ProtoReflect().Descriptor())
 		if kind != vmKind {
 			condition["required"] = []string{kindKey}
 		}
@@ -82,7 +83,8 @@ func (c comments) describe(f protoreflect.FieldDescriptor) string {
 }
 
 func (c comments) mappingSchema(m protoreflect.MessageDescriptor) object {
-	properties, exclusions := object{}, object{}
+	properties := object{}
+	exclusions := object{}
 	for _, f := range fieldsOf(m) {
 		s := c.fieldSchema(f)
 		if text := c.describe(f); text != "" {

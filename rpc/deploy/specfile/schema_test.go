@@ -55,7 +55,9 @@ func validate(schema *jsonschema.Schema, file []byte) error {
 
 // The schema and the reader accept each example file, and each example of the documentation.
 func TestExamplesAreValid(t *testing.T) {
-	schema, block, name := compileSchema(t), regexp.MustCompile("(?s)```yaml\n(.*?)```"), regexp.MustCompile(`(?m)^name:`)
+	schema := compileSchema(t)
+	block := regexp.MustCompile("(?s)```yaml\n(.*?)```")
+	name := regexp.MustCompile(`(?m)^name:`)
 	for pattern, least := range map[string]int{"../../../testdata/specs/*.yaml": 30, "../../../docs/*.md": 10, "../../../docs/*/*.md": 0, "../../../*.md": 0} {
 		files, _ := filepath.Glob(pattern) // the pattern is valid
 		checked := 0
@@ -109,7 +111,8 @@ func TestSchemaDescribesEachTopLevelField(t *testing.T) {
 	properties := object{}
 	for _, kind := range Schema()["allOf"].([]object) {
 		for key, s := range kind["then"].(object)["properties"].(object) {
-			if properties[key] = s; key != kindKey && s.(object)["description"] == nil {
+			properties[key] = s
+			if key != kindKey && s.(object)["description"] == nil {
 				t.Errorf("%s has no description", key)
 			}
 		}
@@ -137,7 +140,7 @@ func TestSchemaAndReaderAgreeOnKinds(t *testing.T) {
 		if _, err := ReadProject(anyFiles{file}, PastedFile); (err == nil) != valid || (validate(schema, file) == nil) != valid {
 			t.Errorf("%s: the reader reports %v, and the schema %v", fields, err, validate(schema, file))
 		}
-		if _, err := Read("f", file); err == nil || valid && !strings.Contains(err.Error(), "blixard deploy") {
+		if _, err := Read("f", file); err == nil || (valid && !strings.Contains(err.Error(), "blixard deploy")) {
 			t.Errorf("%s: a command for single VMs reports %v", fields, err)
 		}
 	}

@@ -13,7 +13,8 @@ const secretSyntax = "NAME[,target=FILE][,uid=N][,gid=N][,mode=0400] or NAME,typ
 
 // ParseSecret parses the value of --secret. Docker's source=NAME and Podman's type=env are both accepted.
 func ParseSecret(text string) (*blixardv1.SecretMount, error) {
-	m, isVariable := &blixardv1.SecretMount{}, false
+	m := &blixardv1.SecretMount{}
+	isVariable := false
 	for i, part := range strings.Split(text, ",") {
 		key, value, hasValue := strings.Cut(part, "=")
 		id, idErr := strconv.ParseUint(value, 10, 32)
@@ -42,7 +43,8 @@ func ParseSecret(text string) (*blixardv1.SecretMount, error) {
 		return nil, fmt.Errorf("the name of the secret is missing: want %s", secretSyntax)
 	}
 	if isVariable {
-		m.Variable, m.Path = cmp.Or(m.Path, m.Secret), ""
+		m.Variable = cmp.Or(m.Path, m.Secret)
+		m.Path = ""
 	}
 	return m, nil
 }

@@ -12,7 +12,8 @@ import (
 // with dots, such as health.interval. An empty value removes the field. A list, a mapping or a quoted
 // string is parsed as YAML, and any other value is taken literally. The flag is used in positions.
 func (vm *VM) Set(flag, path, value string) error {
-	r, m := newReader(flag, document), vm.message()
+	r := newReader(flag, document)
+	m := vm.message()
 	n, err := r.parseFlagValue(path, value)
 	if err == nil {
 		err = r.set(n, m.ProtoReflect(), path, path)
@@ -20,7 +21,9 @@ func (vm *VM) Set(flag, path, value string) error {
 	if err != nil {
 		return err
 	}
-	vm.Labels, vm.Spec, vm.References = m.Labels, m.Spec, append(vm.References, r.references...)
+	vm.Labels = m.Labels
+	vm.Spec = m.Spec
+	vm.References = append(vm.References, r.references...)
 	return nil
 }
 
@@ -67,13 +70,16 @@ func (r *reader) set(n *yaml.Node, m protoreflect.Message, path, rest string) er
 	case indexed || nested && !f.IsMap() && (f.IsList() || !isMapping(f)):
 		return r.errorAt(n, path, key+" can only be set as a whole", "write a list as KEY=[a, b]")
 	case !nested:
-		if m.Clear(f); isNull(n) {
+		m.Clear(f)
+		if isNull(n) {
 			return nil
 		}
 		return r.readField(n, m, f, path)
 	case f.IsMap():
-		entries, entry := m.Mutable(f).Map(), protoreflect.ValueOfString(rest).MapKey()
-		if entries.Clear(entry); isNull(n) {
+		entries := m.Mutable(f).Map()
+		entry := protoreflect.ValueOfString(rest).MapKey()
+		entries.Clear(entry)
+		if isNull(n) {
 			return nil
 		}
 		v, err := r.readValue(n, entries.NewValue(), f.MapValue(), path)

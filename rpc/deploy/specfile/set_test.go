@@ -25,7 +25,8 @@ func TestSetFlagMatchesSpecFile(t *testing.T) {
 		{"", "image=nginx:1.29", "image: nginx:1.29"},
 		{"image: nginx", "image.user=www", "image: {reference: nginx, user: www}"},
 	} {
-		got, want := readOne(t, "{name: web, "+c.before+"}"), readOne(t, "{name: web, "+c.after+"}")
+		got := readOne(t, "{name: web, "+c.before+"}")
+		want := readOne(t, "{name: web, "+c.after+"}")
 		path, value, _ := strings.Cut(c.flag, "=")
 		if err := got.Set("--set", path, value); err != nil || !proto.Equal(got.message(), want.message()) {
 			t.Errorf("--set %s: got %v, %v; want %v", c.flag, got.message(), err, want.message())

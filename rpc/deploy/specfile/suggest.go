@@ -24,9 +24,11 @@ var (
 // suggest returns the advice for a key that a message does not have.
 func (r *reader) suggest(m protoreflect.MessageDescriptor, key, value string) string {
 	snake := strings.ToLower(strings.ReplaceAll(capital.ReplaceAllString(fmt.Sprintf("%.80s", key), "${1}_$2"), "-", "_"))
-	word, unit := snake, ""
+	word := snake
+	unit := ""
 	if parts := unitSuffix.FindStringSubmatch(snake); parts != nil {
-		word, unit = parts[1], parts[2]
+		word = parts[1]
+		unit = parts[2]
 	}
 	if m == document && document.Fields().ByName(protoreflect.Name(word)) != nil && findField(m, word) == nil {
 		return "'blixard vm get NAME --spec' prints a VM as a spec file"
@@ -82,7 +84,8 @@ func nearestKey(word string, keys []string) (nearest string) {
 			return key
 		}
 		if d := editDistance(word, key); d < least {
-			nearest, least = key, d
+			nearest = key
+			least = d
 		}
 	}
 	return nearest
@@ -102,7 +105,8 @@ func editDistance(a, b string) int {
 			if a[i] != b[j] {
 				cost = 1 + min(diagonal, row[j], row[j+1])
 			}
-			diagonal, row[j+1] = row[j+1], cost
+			diagonal = row[j+1]
+			row[j+1] = cost
 		}
 	}
 	return row[len(b)]

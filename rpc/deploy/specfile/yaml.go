@@ -89,7 +89,8 @@ func (e *expander) expand(n *yaml.Node) (*yaml.Node, error) {
 		return e.expand(n.Alias)
 	}
 	if e.depth > 0 {
-		if e.copies += 1 + len(n.Value)/64; e.copies > maxCopies {
+		e.copies += 1 + len(n.Value)/64
+		if e.copies > maxCopies {
 			return nil, e.errorAt(n, fmt.Sprintf("aliases copy more than %d values", maxCopies), "use fewer aliases, or divide the file")
 		}
 	}
@@ -105,7 +106,8 @@ func (e *expander) expand(n *yaml.Node) (*yaml.Node, error) {
 	expanded.Content = make([]*yaml.Node, len(n.Content))
 	for i, child := range n.Content {
 		var err error
-		if expanded.Content[i], err = e.expand(child); err != nil {
+		expanded.Content[i], err = e.expand(child)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -123,13 +125,16 @@ func (e *expander) merge(n *yaml.Node) error {
 	for key, value := range pairs(n) {
 		switch {
 		case key.ShortTag() != "!!merge":
-			own, origin[key.Value] = append(own, key, value), n
+			own = append(own, key, value)
+			origin[key.Value] = n
 		case mergeKey != nil:
 			return e.errorAt(key, "<< occurs twice", "merge several mappings with <<: [*a, *b]")
 		case value.Kind == yaml.SequenceNode:
-			mergeKey, sources = key, value.Content
+			mergeKey = key
+			sources = value.Content
 		default:
-			mergeKey, sources = key, []*yaml.Node{value}
+			mergeKey = key
+			sources = []*yaml.Node{value}
 		}
 	}
 	for _, source := range sources {
@@ -138,7 +143,8 @@ func (e *expander) merge(n *yaml.Node) error {
 		}
 		for key, value := range pairs(source) {
 			if o := origin[key.Value]; o == nil || o == source { // the reader reports a key that one source has twice
-				own, origin[key.Value] = append(own, key, value), source
+				own = append(own, key, value)
+				origin[key.Value] = source
 			}
 		}
 	}

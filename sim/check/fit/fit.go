@@ -20,7 +20,8 @@ func ReservedMiB(v *logv1.ClusterVolume, sizeMiB uint64) uint64 {
 
 // HasFree reports whether a host has so many free CPUs, with overcommit, and so much free memory.
 func HasFree(n *logv1.Node, s *logv1.Settings, vcpus uint32, memoryMiB uint64) bool {
-	c, a := n.GetHost().GetFacts().GetCapacity(), n.GetHost().GetAllocated()
+	c := n.GetHost().GetFacts().GetCapacity()
+	a := n.GetHost().GetAllocated()
 	return uint64(a.GetVcpus()+vcpus)*1000 <= uint64(c.GetVcpus())*uint64(s.GetVcpuOvercommitMilli()) && a.GetMemoryMib()+memoryMiB <= c.GetMemoryMib()
 }
 
@@ -36,7 +37,8 @@ func HasLabels(n *logv1.Node, vm *logv1.VM) bool {
 
 // HasFeatures reports whether a host has the Nix, bridges, KVM and hypervisor that a VM needs.
 func HasFeatures(n *logv1.Node, vm *logv1.VM) bool {
-	f, s := n.GetHost().GetFacts(), vm.Spec
+	f := n.GetHost().GetFacts()
+	s := vm.Spec
 	for i, w := range s.NetworkInterfaces() {
 		needsRoot := w.Send != nil || w.Receive != nil || cmp.Or(s.Hypervisor, blixardv1.Hypervisor_HYPERVISOR_QEMU) != blixardv1.Hypervisor_HYPERVISOR_QEMU
 		if a := vm.Attachments[i]; IsBridged(a) && !f.GetBridges() || IsRouted(a) && !canRoute(n, needsRoot) {
@@ -127,7 +129,8 @@ func HasFreePortsAndDevices(v *cluster.State, n *logv1.Node, vm *logv1.VM) bool 
 
 // nodesSharingPorts returns n and the other nodes on its machine.
 func nodesSharingPorts(v *cluster.State, n *logv1.Node) []*logv1.Node {
-	list, space := []*logv1.Node{n}, n.GetHost().GetFacts().GetPortSpace()
+	list := []*logv1.Node{n}
+	space := n.GetHost().GetFacts().GetPortSpace()
 	if space == "" {
 		return list
 	}

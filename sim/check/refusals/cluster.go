@@ -70,7 +70,8 @@ func (p *prediction) isRetired(encrypted []byte) bool {
 
 func (p *prediction) settings(s *logv1.Settings) {
 	old := p.Meta().Settings
-	renew, longest := cmp.Or(s.RenewMs, old.RenewMs), cmp.Or(s.MaxVmLeaseMs, old.MaxVmLeaseMs)
+	renew := cmp.Or(s.RenewMs, old.RenewMs)
+	longest := cmp.Or(s.MaxVmLeaseMs, old.MaxVmLeaseMs)
 	p.must(text.LeasesTooShort, newest.Any(p.Records, func(vm *logv1.VM) bool { return vm.Spec.LeaseMs() != 0 && vm.Spec.LeaseMs() < 3*renew }))
 	p.must(text.LeasesTooLong, newest.Any(p.Records, func(vm *logv1.VM) bool { return vm.Spec.LeaseMs() > longest }))
 	milli := cmp.Or(s.VcpuOvercommitMilli, old.VcpuOvercommitMilli)

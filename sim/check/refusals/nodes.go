@@ -136,7 +136,8 @@ func (p *prediction) removal(op *logv1.RemoveNodeOp, n *logv1.Node) {
 
 func (p *prediction) vote(op *logv1.SetVoteOp, n *logv1.Node) {
 	isHost := n.Server == 0
-	if p.must(text.VoteOfRemoved, n.Lost || !isHost && !isServer(n)); op.Vote {
+	p.must(text.VoteOfRemoved, n.Lost || !isHost && !isServer(n))
+	if op.Vote {
 		p.must(text.PromoteSilent, isHost && !hasLease(n))
 		p.may(text.PromoteSilent, n.Server != voter && n.Absence != nil)
 		p.must(text.PromoteHostOnly, isHost && n.Host.GetFacts().GetHostOnly())
@@ -144,7 +145,8 @@ func (p *prediction) vote(op *logv1.SetVoteOp, n *logv1.Node) {
 		return
 	}
 	votes := func(o *logv1.Node) bool { return o != n && o.Server == voter && !o.Demoted }
-	others, absent := newest.Count(p.Records, votes), newest.Count(p.Records, func(o *logv1.Node) bool { return votes(o) && o.Absence != nil })
+	others := newest.Count(p.Records, votes)
+	absent := newest.Count(p.Records, func(o *logv1.Node) bool { return votes(o) && o.Absence != nil })
 	p.must(text.DemoteHost, isHost)
 	p.must(text.OnlyVoter, !n.Demoted && others == 0)
 	p.must(text.DemoteLosesQuorum, !n.Demoted && n.Server == voter && 2*absent >= others)

@@ -67,7 +67,8 @@ func (p *prediction) isPublished(r *logv1.PortRange) bool {
 
 // portRights has the refusals for the ports and services that only an admin may use. A VM keeps those that it has.
 func (p *prediction) portRights(vm *logv1.VM, spec *blixardv1.VMSpec) {
-	rule, lowest := p.may, p.Meta().Settings.GetUnprivilegedPortStart()
+	rule := p.may
+	lowest := p.Meta().Settings.GetUnprivilegedPortStart()
 	if p.isRestricted() {
 		rule = p.must
 	} else if p.cmd.Credential == nil {

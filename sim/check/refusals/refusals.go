@@ -36,7 +36,8 @@ type prediction struct {
 }
 
 func (p *prediction) must(t *text.Template, holds bool) {
-	if p.may(t, holds); holds {
+	p.may(t, holds)
+	if holds {
 		p.required = append(p.required, t.Name)
 	}
 }

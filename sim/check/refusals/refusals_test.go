@@ -19,7 +19,8 @@ var unpredicted = map[string]string{
 
 // TestEachRefusalIsListed fails for a refusal in package core that depends on the state, and that no operation here has.
 func TestEachRefusalIsListed(t *testing.T) {
-	listed, excused := readSources(t, "*.go"), strings.Fields(strings.Join(slices.Collect(maps.Values(unpredicted)), " "))
+	listed := readSources(t, "*.go")
+	excused := strings.Fields(strings.Join(slices.Collect(maps.Values(unpredicted)), " "))
 	refusal := regexp.MustCompile(`(?:refuse|refuseField|refusal|errState|text\.Error)\((.*?)text\.(\w+)`)
 	all := refusal.FindAllStringSubmatch(readSources(t, "../../../core/*/*.go"), -1)
 	if len(all) < 100 {

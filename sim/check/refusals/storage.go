@@ -27,7 +27,8 @@ func (p *prediction) volumeOp(op proto.Message) {
 		needsHost := op.Host == "" && op.Written
 		mib := fit.ReservedMiB(&logv1.ClusterVolume{OvercommitMilli: p.Meta().Settings.DiskOvercommitMilli}, op.Spec.GetSizeMib())
 		p.must(text.NoRoomForVolume, needsHost && !newest.Any(p.Records, func(n *logv1.Node) bool { return takesVMs(n) && mib <= freeMiB(n) }))
-		if p.may(text.NoRoomForVolume, needsHost && op.Beside != nil); op.Host != "" {
+		p.may(text.NoRoomForVolume, needsHost && op.Beside != nil)
+		if op.Host != "" {
 			n := p.node(op.Host)
 			p.must(text.VolumeHostUnready, n.GetHost().GetFacts() == nil)
 			p.must(text.NotEnoughDisk, mib > freeMiB(n))
@@ -35,7 +36,8 @@ func (p *prediction) volumeOp(op proto.Message) {
 	case *logv1.GrowVolumeOp:
 		v := p.changedVolume(op.Name)
 		size := v.GetSpec().GetSizeMib()
-		if p.must(text.VolumeShrinks, op.SizeMib < size); v == nil || op.SizeMib <= size {
+		p.must(text.VolumeShrinks, op.SizeMib < size)
+		if v == nil || op.SizeMib <= size {
 			return
 		}
 		p.must(text.VolumeLost, isLost(v))
@@ -51,8 +53,10 @@ func (p *prediction) volumeOp(op proto.Message) {
 		p.must(text.VolumeNotFound, v == nil || differs(op.Uid, v.Uid))
 		p.must(text.VolumeInUse, p.isHeld(v))
 	case *logv1.RecoverVolumeOp:
-		v, from := p.Volume(op.Name), p.node(op.From)
-		if p.must(text.VolumeNotFound, v == nil); v != nil && from != nil {
+		v := p.Volume(op.Name)
+		from := p.node(op.From)
+		p.must(text.VolumeNotFound, v == nil)
+		if v != nil && from != nil {
 			p.recovery(v, from)
 		}
 	case *logv1.VerifyVolumeOp:
@@ -60,7 +64,8 @@ func (p *prediction) volumeOp(op proto.Message) {
 		p.must(text.RepairUnderWay, v.GetReplication().GetRepairFrom() != 0)
 		p.must(text.VerifyWithoutCopies, !slices.ContainsFunc(v.GetCopies(), isStayingMirror))
 	case *logv1.RepairVolumeOp:
-		v, from := p.comparedVolume(op.Name), p.node(op.From)
+		v := p.comparedVolume(op.Name)
+		from := p.node(op.From)
 		if v.GetReplication() != nil && from != nil {
 			p.repair(v, from)
 		}
@@ -128,7 +133,8 @@ func (p *prediction) recovery(v *logv1.ClusterVolume, from *logv1.Node) {
 	p.may(text.RecoverPartial, hasOthers)
 	p.may(text.RecoverHasInSyncCopy, hasOthers)
 	p.may(text.RecoverNeedless, hasOthers)
-	m, writer := copies.On(v, from.Id).GetMirror(), p.Node(v.NodeId)
+	m := copies.On(v, from.Id).GetMirror()
+	writer := p.Node(v.NodeId)
 	p.must(text.RecoverWithoutCopy, !m.GetMade() && writer != from)
 	p.must(text.RecoverPartial, m.GetPartial() && !m.InSync)
 	hasGoneBack := isLost(v) && v.Status.Fault == logv1.FileFault_FILE_FAULT_OUTDATED && v.Replication != nil
@@ -180,10 +186,13 @@ func (p *prediction) snapshotOp(op proto.Message) {
 	case *logv1.CreateSnapshotOp:
 		vm := p.VM(op.Vm)
 		p.must(text.SnapshotExists, p.Snapshot(op.Name) != nil)
-		if p.must(text.VMNotFound, vm == nil); vm == nil {
+		p.must(text.VMNotFound, vm == nil)
+		if vm == nil {
 			return
 		}
-		phase, host, runsOlder := vm.Status.Phase, p.Node(vm.Placement.GetNodeId()), vm.Status.SpecGeneration != vm.SpecGeneration
+		phase := vm.Status.Phase
+		host := p.Node(vm.Placement.GetNodeId())
+		runsOlder := vm.Status.SpecGeneration != vm.SpecGeneration
 		p.must(text.CannotSnapshot, !vm.Run || phase != logv1.Phase_PHASE_RUNNING && phase != logv1.Phase_PHASE_PAUSED ||
 			vm.Restore != nil || hasOpenMove(vm) || vm.Placement.GetLeaving() || len(vm.Spec.Devices) > 0 || vmspec.WhyNoSnapshot(vm.Spec) != "")
 		p.must(text.CannotSnapshot, runsOlder && !slices.ContainsFunc(p.History(op.Vm), func(g *logv1.Generation) bool {

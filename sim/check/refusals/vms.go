@@ -49,7 +49,8 @@ func (p *prediction) vmOp(op proto.Message) {
 		p.must(text.VMNotFound, differs(op.Uid, p.VM(op.Name).GetUid()))
 	case *logv1.PowerOp:
 		vm := p.VM(op.Name)
-		if p.must(text.VMDeleting, vm.GetDeleting()); vm != nil && op.Run {
+		p.must(text.VMDeleting, vm.GetDeleting())
+		if vm != nil && op.Run {
 			p.start(vm)
 			p.newDisks(vm, op.NewDisks)
 		}
@@ -101,7 +102,8 @@ func (p *prediction) changedVM(name string) *logv1.VM {
 }
 
 func (p *prediction) update(op *logv1.UpdateVMOp) {
-	vm, spec := p.changedVM(op.Name), op.Spec
+	vm := p.changedVM(op.Name)
+	spec := op.Spec
 	if vm == nil {
 		return
 	}
@@ -121,7 +123,8 @@ func (p *prediction) update(op *logv1.UpdateVMOp) {
 }
 
 func (p *prediction) lease(spec *blixardv1.VMSpec) {
-	ms, s := spec.LeaseMs(), p.Meta().Settings
+	ms := spec.LeaseMs()
+	s := p.Meta().Settings
 	p.must(text.LeaseTooShort, ms != 0 && ms < 3*s.RenewMs)
 	p.must(text.LeaseTooLong, ms > s.MaxVmLeaseMs)
 }
@@ -134,7 +137,8 @@ func (p *prediction) resolvedSpec(spec *blixardv1.VMSpec, old *logv1.VM, isBefor
 	for _, d := range spec.GetBoot().GetDisks() {
 		p.must(text.DiskBelowImage, d.SizeMiB() != 0 && d.SizeBytes < p.file(d.Source.GetDigest()).GetDiskBytes() && !isBeforeUpload)
 	}
-	c, was := spec.GetImage(), old.GetWrittenSpec().GetImage()
+	c := spec.GetImage()
+	was := old.GetWrittenSpec().GetImage()
 	if c == nil {
 		return
 	}
@@ -324,7 +328,8 @@ func (p *prediction) move(op *logv1.MigrateVMOp) {
 	}
 	p.must(text.NoHostForMove, op.To == "" && !newest.Any(p.Records, mayFit))
 	p.may(text.NoHostForMove, op.To == "" && !newest.Any(p.Records, fits))
-	if p.must(text.CannotMove, !hasLease(from)); from == nil {
+	p.must(text.CannotMove, !hasLease(from))
+	if from == nil {
 		return
 	}
 	p.obstaclesToMove(vm, from, op.Offline)

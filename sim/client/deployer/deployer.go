@@ -71,7 +71,8 @@ func NewUser(w *world.World, pool *client.Pool, number int) *User {
 func Start(w *world.World, pool *client.Pool) (resume func()) {
 	var idle []func()
 	for i := range pool.Workload.Deployers {
-		u, r := NewUser(w, pool, i), w.Stream(fmt.Sprint("deploys", i))
+		u := NewUser(w, pool, i)
+		r := w.Stream(fmt.Sprint("deploys", i))
 		var source Source
 		var next func()
 		next = func() {
@@ -101,20 +102,23 @@ func Start(w *world.World, pool *client.Pool) (resume func()) {
 
 // Begin starts a deploy. The deploy ends at once if another one has the lock.
 func (u *User) Begin(d *Deploy) {
-	d.user, d.Options.BootTimeoutMs = u, 30_000
+	d.user = u
+	d.Options.BootTimeoutMs = 30_000
 	d.send(client.NewOperation(&logv1.SessionOp{Lock: rollout.Lock(projectName)}), func(op *client.Operation) {
 		if op.Error != nil {
 			d.end("DeployExcluded")
 			return
 		}
-		d.Session, d.renewedAt = op.Revision, u.w.Now
+		d.Session = op.Revision
+		d.renewedAt = u.w.Now
 		d.read(func(view *cluster.State) { d.provide(missingImages(view)) })
 	})
 }
 
 func (d *Deploy) end(event string) {
 	d.user.w.CountEvent(event)
-	if d.Ended = true; d.then != nil {
+	d.Ended = true
+	if d.then != nil {
 		d.then()
 	}
 }
@@ -129,7 +133,8 @@ func (d *Deploy) send(op *client.Operation, then func(*client.Operation)) {
 		return
 	}
 	u.begin(op, func(op *client.Operation) {
-		if u.revision = max(u.revision, op.Revision); op.Unknown {
+		u.revision = max(u.revision, op.Revision)
+		if op.Unknown {
 			d.end("DeployKilled")
 		} else if op.Error.GetReason() == "SessionEnded" {
 			d.end("DeployFenced")
@@ -159,7 +164,8 @@ func (d *Deploy) provide(ops []*client.Operation) {
 	d.read(func(view *cluster.State) {
 		var err error
 		d.plan, err = d.Plan(view)
-		if d.checkRefusal(view, err); err != nil {
+		d.checkRefusal(view, err)
+		if err != nil {
 			d.release("DeployRefused")
 			return
 		}
@@ -197,8 +203,10 @@ func (d *Deploy) perform(view *cluster.State, step rollout.Step) {
 	w := d.user.w
 	switch req := step.Request.(type) {
 	case nil:
-		d.Finished, d.Failure = true, d.rollout.Failure
-		if d.checkResult(view); d.Failure == nil {
+		d.Finished = true
+		d.Failure = d.rollout.Failure
+		d.checkResult(view)
+		if d.Failure == nil {
 			d.release("DeploySucceeded")
 		} else {
 			w.TraceText(nil, "deploy: "+d.Failure.Error())
@@ -210,7 +218,8 @@ func (d *Deploy) perform(view *cluster.State, step rollout.Step) {
 		d.next(rollout.Result{TimedOut: view.Volume(req.Name) != nil})
 	case *blixardv1.GetVMRequest:
 		res := observe(view, &blixardv1.WaitVMRequest{Name: req.Name, Condition: blixardv1.VMCondition_VM_CONDITION_DELETED})
-		if res.TimedOut = false; res.VM == nil {
+		res.TimedOut = false
+		if res.VM == nil {
 			res.Err = errGone
 		}
 		d.next(res)
@@ -237,9 +246,11 @@ func (d *Deploy) createAll(view *cluster.State, requests []*blixardv1.CreateVMRe
 }
 
 func (d *Deploy) change(view *cluster.State, req proto.Message, then func(rollout.Result)) {
-	op, delay := operationOf(req), int64(0)
+	op := operationOf(req)
+	delay := int64(0)
 	op.Command.IfSession = d.Session
-	if d.changes++; d.changes == d.KillAt {
+	d.changes++
+	if d.changes == d.KillAt {
 		d.end("DeployKilled")
 		return
 	} else if d.changes == d.StallAt {

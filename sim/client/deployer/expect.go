@@ -36,8 +36,10 @@ func (d *Deploy) checkRefusal(view *cluster.State, err error) {
 		return true
 	})
 	has := func(matches func(*logv1.VM) bool) bool { return slices.ContainsFunc(vms, matches) }
-	db, hasSource := view.VM(DB), !d.Options.Down && !d.Options.Rollback
-	isDBDown, isDataDeleted := hasSource && db != nil && (!db.Run || db.Paused), hasSource && view.Volume(projectName).GetDeleting()
+	db := view.VM(DB)
+	hasSource := !d.Options.Down && !d.Options.Rollback
+	isDBDown := hasSource && db != nil && (!db.Run || db.Paused)
+	isDataDeleted := hasSource && view.Volume(projectName).GetDeleting()
 	isPossible := err == nil
 	for _, refusal := range []struct {
 		text      string
@@ -68,7 +70,8 @@ func lacksEarlierSpec(view *cluster.State, vm *logv1.VM) bool {
 
 // checkRequest compares a change with what its user has allowed.
 func (d *Deploy) checkRequest(view *cluster.State, cmd *logv1.Command) {
-	deletion, rolledBack := cmd.GetDeleteVm(), view.VM(cmd.GetRollbackVm().GetName())
+	deletion := cmd.GetDeleteVm()
+	rolledBack := view.VM(cmd.GetRollbackVm().GetName())
 	if !d.Options.DeleteData && (cmd.GetDeleteVolume() != nil || deletion.GetVolumes() || deletion.GetName() == Nix && !deletion.KeepDisks) {
 		d.user.w.FailRun(KeepsData, "the deploy %d deletes data without --volumes", d.Session)
 	}
@@ -96,7 +99,8 @@ func (d *Deploy) checkResult(view *cluster.State) {
 	if d.Failure != nil {
 		isPaused := d.Update.NoRollback && strings.HasPrefix(d.rollout.FailedVM(), Web)
 		for _, c := range d.plan.Changes() {
-			vm, wasGood := view.VM(c.Name), c.Before != nil && c.Before.Spec.Priority != BrokenVersion && !c.Pending
+			vm := view.VM(c.Name)
+			wasGood := c.Before != nil && c.Before.Spec.Priority != BrokenVersion && !c.Pending
 			if ServiceOf(vm) == Web && wasGood && versionOf(vm.Spec) == BrokenVersion && !d.recoveryFailed && !d.Options.Rollback && !isPaused {
 				w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.Session, vm.Name)
 			}
@@ -118,10 +122,12 @@ func (d *Deploy) checkResult(view *cluster.State) {
 	if d.Options.Rollback {
 		return
 	}
-	versions, missing := map[string]int{Web: d.Web, DB: d.DB, Nix: d.Nix}, 1+int(d.Replicas)+min(d.Nix, 1)
+	versions := map[string]int{Web: d.Web, DB: d.DB, Nix: d.Nix}
+	missing := 1 + int(d.Replicas) + min(d.Nix, 1)
 	view.VMs("", func(vm *logv1.VM) bool {
 		if service := ServiceOf(vm); service != "" && (service != Nix || d.Nix != 0 || d.Options.Prune || d.Options.Down) {
-			if missing--; d.Options.Down || versionOf(vm.Spec) != versions[service] || versions[service] == BrokenVersion && !d.leavesStopped(vm) {
+			missing--
+			if d.Options.Down || versionOf(vm.Spec) != versions[service] || versions[service] == BrokenVersion && !d.leavesStopped(vm) {
 				w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has the version %d", d.Session, d.Source, vm.Name, versionOf(vm.Spec))
 			}
 			d.checkGuest(view, vm)

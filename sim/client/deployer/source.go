@@ -67,8 +67,10 @@ func newSpec(version int) *blixardv1.VMSpec {
 }
 
 func (s Source) project() *rollout.Project {
-	db, nix := newSpec(s.DB), newSpec(s.Nix)
-	db.Volumes, db.Secrets = []*blixardv1.VolumeMount{{Volume: projectName, MountPoint: "/data"}}, []*blixardv1.SecretMount{{Secret: projectName}}
+	db := newSpec(s.DB)
+	nix := newSpec(s.Nix)
+	db.Volumes = []*blixardv1.VolumeMount{{Volume: projectName, MountPoint: "/data"}}
+	db.Secrets = []*blixardv1.SecretMount{{Secret: projectName}}
 	nix.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/forum/", s.Nix)},
 		Config: &blixardv1.MicrovmConfig{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Vcpus: 1, MemoryBytes: nix.MemoryBytes,
 			DiskBytes: 64 << 20, Volumes: []*blixardv1.MicrovmVolume{{Image: "a.img", SizeBytes: 64 << 20}}}}}
@@ -85,7 +87,8 @@ func (s Source) project() *rollout.Project {
 	}
 	if web := f.Services[1]; s.Entangled {
 		shared := &blixardv1.SecretMount{Secret: "shared"}
-		db.Secrets, web.Spec.Secrets = append(db.Secrets, shared), []*blixardv1.SecretMount{shared}
+		db.Secrets = append(db.Secrets, shared)
+		web.Spec.Secrets = []*blixardv1.SecretMount{shared}
 		f.Secrets = append(f.Secrets, rollout.Resource[*blixardv1.CreateSecretRequest]{
 			Create: &blixardv1.CreateSecretRequest{Name: shared.Secret, Spec: &blixardv1.SecretSpec{Value: fmt.Append(nil, "shared ", s.Nix%2)}}})
 		web.Spec.Interfaces[0].Ports = []*blixardv1.PortForward{{HostPort: 9000, GuestPort: 80}, {HostPort: uint32(9001 + s.Web%2), GuestPort: 81}}
@@ -136,6 +139,7 @@ func IsOfProject(vm *logv1.VM) bool { return ServiceOf(vm) != "" }
 // breakGuest makes a guest with the broken version unhealthy.
 func breakGuest(w *world.World, g *world.Guest) {
 	if vm := w.Newest.VMByUID(g.Dir.UID); ServiceOf(vm) != "" && vm.SpecGeneration == g.Dir.SpecGeneration && versionOf(vm.Spec) == BrokenVersion {
-		g.Unhealthy, g.Dir.Unhealthy = true, true
+		g.Unhealthy = true
+		g.Dir.Unhealthy = true
 	}
 }

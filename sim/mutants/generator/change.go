@@ -66,7 +66,8 @@ func (c *change) firstLine() int {
 
 // statementOffset returns the start of the innermost statement of a block that contains the change.
 func (c *change) statementOffset() (offset int) {
-	from, to := c.edits[0].from, c.edits[len(c.edits)-1].to
+	from := c.edits[0].from
+	to := c.edits[len(c.edits)-1].to
 	ast.Inspect(c.fn.Body, func(n ast.Node) bool {
 		var list []ast.Stmt
 		switch n := n.(type) {
@@ -89,7 +90,8 @@ func (c *change) statementOffset() (offset int) {
 // affectsWording reports whether a change is in the validation of specs, or in the arguments of a message.
 func (c *change) affectsWording() bool {
 	found := c.source.dir == "core/vmspec" || wordingFunction.MatchString(c.fn.Name.Name)
-	from, to := c.shown[0].from, c.shown[len(c.shown)-1].to
+	from := c.shown[0].from
+	to := c.shown[len(c.shown)-1].to
 	ast.Inspect(c.fn.Body, func(n ast.Node) bool {
 		if call, ok := n.(*ast.CallExpr); ok && c.source.offsetOf(call.Lparen) < from && to <= c.source.offsetOf(call.Rparen) {
 			found = found || wordingCall.MatchString(c.source.textOf(call.Fun))
@@ -128,7 +130,9 @@ func (c *change) stableKey() string {
 
 // diffLines returns the changed lines, each after - or +, without indentation.
 func (c *change) diffLines() string {
-	text, from, to := c.source.text, c.shown[0].from, 0
+	text := c.source.text
+	from := c.shown[0].from
+	to := 0
 	for _, e := range c.shown {
 		to = max(to, e.to)
 	}
@@ -265,7 +269,8 @@ func (f *finder) mutateCondition(e ast.Expr, parent *ast.BinaryExpr) {
 	} else {
 		f.addChange(condition, f.source.replaceNode(e, "!"+text))
 	}
-	always, never := f.source.replaceNode(e, "("+text+" || true)"), f.source.replaceNode(e, "("+text+" && false)")
+	always := f.source.replaceNode(e, "("+text+" || true)")
+	never := f.source.replaceNode(e, "("+text+" && false)")
 	switch {
 	case parent == nil:
 		f.addShown(condition, []edit{f.source.replaceNode(e, "true")}, []edit{always})
@@ -324,7 +329,8 @@ func (f *finder) mutateSelector(n *ast.SelectorExpr) {
 	if s == nil || s.Kind() == types.MethodExpr {
 		return
 	}
-	name, getter := n.Sel.Name, ""
+	name := n.Sel.Name
+	getter := ""
 	if s.Kind() == types.MethodVal {
 		getter = "Get"
 		var ok bool
@@ -377,8 +383,10 @@ func nextField(t types.Type, name string, taken []string) string {
 // swapNeighbours exchanges neighbours of the same type.
 func (f *finder) swapNeighbours(list []ast.Expr) {
 	for i := 1; i < len(list); i++ {
-		x, y := list[i-1], list[i]
-		tx, ty := f.info.TypeOf(x), f.info.TypeOf(y)
+		x := list[i-1]
+		y := list[i]
+		tx := f.info.TypeOf(x)
+		ty := f.info.TypeOf(y)
 		if tx == nil || ty == nil || !types.Identical(tx, ty) || f.source.textOf(x) == f.source.textOf(y) {
 			continue
 		}

@@ -88,7 +88,8 @@ func TestPlantedFilesCompile(t *testing.T) {
 	if _, err := new(types.Config).Check("p", fset, []*ast.File{file}, nil); err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
-	before, after := strings.Split(sampleCode, "\n"), strings.Split(text, "\n")
+	before := strings.Split(sampleCode, "\n")
+	after := strings.Split(text, "\n")
 	if i := slices.Index(before, "	return x, y + 1"); !strings.HasSuffix(after[i], "); return x, y + 1") {
 		t.Errorf("line %d has moved:\n%s", i+1, text)
 	}
@@ -165,8 +166,10 @@ func TestRunLimited(t *testing.T) {
 
 func TestFreshSampleSharesNoChangeWithOthers(t *testing.T) {
 	p, s := parseSample(t)
-	all, files := findChanges(p, []*source{s}), regexp.MustCompile("")
-	fresh, others := shuffleChanges(all, 1, true, files), shuffleChanges(all, 2, false, files)
+	all := findChanges(p, []*source{s})
+	files := regexp.MustCompile("")
+	fresh := shuffleChanges(all, 1, true, files)
+	others := shuffleChanges(all, 2, false, files)
 	if len(fresh) == 0 || len(others) == 0 {
 		t.Fatalf("%d changes are held out, and %d are not", len(fresh), len(others))
 	}

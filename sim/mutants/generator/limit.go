@@ -39,7 +39,8 @@ func runLimited(cmd *exec.Cmd, maxCPU time.Duration, maxBytes int64) (exit, erro
 		defer close(ended)
 		_ = cmd.Wait() // ProcessState has the result
 	}()
-	killed, start := "", time.Now()
+	killed := ""
+	start := time.Now()
 	for {
 		select {
 		case <-ended:

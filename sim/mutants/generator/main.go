@@ -85,7 +85,8 @@ func runCommand(args []string) error {
 	if err != nil {
 		return err
 	}
-	if *dir, err = filepath.Abs(*dir); err != nil {
+	*dir, err = filepath.Abs(*dir)
+	if err != nil {
 		return err
 	}
 	equivalent, err := readRecords("sim/mutants/generator/equivalent.txt")
@@ -159,7 +160,8 @@ func (s *search) prepareSample(packages []string, seedCPU time.Duration, draw fu
 // shuffleChanges returns the held-out changes in the files, or the others. The kinds take turns.
 // The order comes from hashes, so a seed draws mostly the same changes after the code has changed.
 func shuffleChanges(all []*change, seed uint64, heldOut bool, files *regexp.Regexp) (order []*change) {
-	byKind, rank := map[string][]*change{}, map[*change]uint64{}
+	byKind := map[string][]*change{}
+	rank := map[*change]uint64{}
 	for _, c := range all {
 		key := c.stableKey()
 		if (hashText(key)%4 == 0) == heldOut && files.MatchString(c.source.dir+"/"+filepath.Base(c.source.path)) {
@@ -194,7 +196,8 @@ func (t *tree) drawChanges(n int, order []*change) (list []*change, err error) {
 		if err != nil {
 			return nil, err
 		}
-		list, order = append(list, ok...), order[k:]
+		list = append(list, ok...)
+		order = order[k:]
 	}
 	return list[:min(n, len(list))], nil
 }

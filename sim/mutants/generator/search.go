@@ -127,7 +127,8 @@ func (s *search) recordTrial(t trial) (time.Duration, error) {
 		}
 		t.Reaches = append(t.Reaches, number)
 	}
-	t.CPU, t.Hash = r.cpu, r.hash
+	t.CPU = r.cpu
+	t.Hash = r.hash
 	s.Trials = append(s.Trials, t)
 	return t.CPU, nil
 }
@@ -169,7 +170,8 @@ func (s *search) findBug(number int, f finding) (finding, error) {
 		}
 		f.Trials++
 		f.CPU += r.cpu
-		f.By, f.Simulated = r.failure, r.failure != "" && t.Package == simulator
+		f.By = r.failure
+		f.Simulated = r.failure != "" && t.Package == simulator
 		if t.Seed != 0 {
 			f.Seeds++
 		}
@@ -199,7 +201,8 @@ func (s *search) runTrial(t trial, variable string, maxCPU time.Duration) (outco
 		cmd.Stdin = bytes.NewReader(binary.BigEndian.AppendUint64(nil, t.Seed))
 	}
 	var out bytes.Buffer
-	cmd.Dir, cmd.Stdout = filepath.Join(s.root, t.Package), &out
+	cmd.Dir = filepath.Join(s.root, t.Package)
+	cmd.Stdout = &out
 	// Property tests must draw the same values in each run, and write nothing into the working tree.
 	cmd.Env = append(os.Environ(), variable, "GOMAXPROCS=1", "GOGC=400", "RAPID_SEED=1", "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=0s")
 	end, err := runLimited(cmd, maxCPU, maxMemory)

@@ -5,7 +5,8 @@ import (
 )
 
 func TestStreamsDoNotDisturbEachOther(t *testing.T) {
-	a, b := Stream(7, "a"), Stream(7, "a")
+	a := Stream(7, "a")
+	b := Stream(7, "a")
 	other := Stream(7, "b")
 	same := 0
 	for range 100 {

@@ -234,7 +234,8 @@ func parseScalar(f protoreflect.FieldDescriptor, text string) (protoreflect.Valu
 // FromStruct returns the scalar fields in which the struct x differs from base, except those in
 // leftOut.
 func FromStruct(x, base any, leftOut ...string) (pairs []string) {
-	v, b := reflect.ValueOf(x), reflect.ValueOf(base)
+	v := reflect.ValueOf(x)
+	b := reflect.ValueOf(base)
 	for _, f := range reflect.VisibleFields(v.Type()) {
 		value := v.FieldByIndex(f.Index)
 		if isScalar(value) && !value.Equal(b.FieldByIndex(f.Index)) && !slices.Contains(leftOut, f.Name) {

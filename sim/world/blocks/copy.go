@@ -86,8 +86,10 @@ func (c *Copy) Update(o *logv1.ReplicationOrder) {
 	if c.Order != nil && cmp.Or(cmp.Compare(o.Generation, c.Order.Generation), cmp.Compare(o.Version, c.Order.Version)) <= 0 {
 		return
 	}
-	if c.Order = o; o.Writer {
-		c.receiver, c.Error = nil, nil
+	c.Order = o
+	if o.Writer {
+		c.receiver = nil
+		c.Error = nil
 	}
 	if s := c.Session; s != nil {
 		s.call(func() { s.writer.Update(o) })
@@ -108,7 +110,9 @@ func (c *Copy) Report() *logv1.ReplicationReport {
 
 // StopDaemon ends the receiver, and a session without a guest. The order is lost.
 func (c *Copy) StopDaemon() {
-	c.receiver, c.Order, c.Error = nil, nil, nil
+	c.receiver = nil
+	c.Order = nil
+	c.Error = nil
 	if c.Session != nil && c.Session.Guest == nil {
 		c.Session.Kill()
 	}
@@ -124,7 +128,8 @@ func (c *Copy) KillBlockServers() {
 
 // PowerOff ends the block servers, and loses the cache.
 func (c *Copy) PowerOff() {
-	if c.StopDaemon(); c.Session != nil {
+	c.StopDaemon()
+	if c.Session != nil {
 		c.Session.Kill()
 	}
 	c.file.powerOff()
@@ -155,7 +160,7 @@ func (c *Copy) accept(s *stream) bool {
 
 // recordResult updates Error after a call of the receiver.
 func (c *Copy) recordResult(err error, isFlush bool) {
-	if (errors.Is(err, ErrIO) || errors.Is(err, ErrFull) || err == nil && isFlush) && !errors.Is(c.Error, err) {
+	if (errors.Is(err, ErrIO) || errors.Is(err, ErrFull) || (err == nil && isFlush)) && !errors.Is(c.Error, err) {
 		c.Error = err
 		c.Host.Changed()
 	}

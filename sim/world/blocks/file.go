@@ -54,7 +54,8 @@ func (h *history) end() (p position) {
 func (h *history) forgetBefore(p position) {
 	for i := range p {
 		if n := p[i] - h.forgotten[i]; n > 0 {
-			h.values[i], h.forgotten[i] = h.values[i][n:], p[i]
+			h.values[i] = h.values[i][n:]
+			h.forgotten[i] = p[i]
 		}
 	}
 }
@@ -135,7 +136,8 @@ func (f *file) Read(offset, length uint64) (data []byte, err error) {
 func (f *file) Write(offset, length uint64, data []byte) (err error) {
 	first, end := f.checkRange(offset, length)
 	if f.fails("CopyFull") {
-		end, err = first+f.owner.Host.Random().IntN(end-first+1), ErrFull
+		end = first + f.owner.Host.Random().IntN(end-first+1)
+		err = ErrFull
 	}
 	for i := first; i < end; i++ {
 		value := valueAt(data, i-first)

@@ -33,7 +33,10 @@ type view struct {
 }
 
 // Reset accepts the loss of all data up to an epoch. The first session with a later one may open with any content.
-func (l *Ledger) Reset(epoch *logv1.Incarnation) { l.current, l.abandoned = nil, epoch }
+func (l *Ledger) Reset(epoch *logv1.Incarnation) {
+	l.current = nil
+	l.abandoned = epoch
+}
 
 // Permit lets guests find a value in a sector, as if it had been written and not acknowledged.
 func (l *Ledger) Permit(sector int, value uint32) {
@@ -85,7 +88,8 @@ func (l *Ledger) open(epoch *logv1.Incarnation, content Content) *view {
 
 // acknowledge records that a flush has covered the writes up to a position.
 func (l *Ledger) acknowledge(v *view, p position) {
-	if v.forgetBefore(p); v.next != nil {
+	v.forgetBefore(p)
+	if v.next != nil {
 		start := newHistory(v.next.start)
 		if text := v.rejects(&start); text != "" {
 			l.OnLoss("an old writer acknowledges data that the next one lacks: " + text)

@@ -87,7 +87,8 @@ func (m *model) send(f func()) {
 }
 
 func (h *host) Changed() {
-	if change, id := h.copy.Report().Change, h.id; change != nil {
+	id := h.id
+	if change := h.copy.Report().Change; change != nil {
 		h.send(func() { h.apply(change, id) })
 	}
 }
@@ -156,13 +157,16 @@ func (h *host) order() *logv1.ReplicationOrder {
 }
 
 func (h *host) sendOrder() {
-	o, c, sectors := h.order(), h.copy, h.sectors
+	o := h.order()
+	c := h.copy
+	sectors := h.sectors
 	h.send(func() {
-		if c != h.copy || c.Session != nil && !o.Writer && h.rates != nil && h.rand.IntN(8) > 0 { // the old writer survives
+		if c != h.copy || (c.Session != nil && !o.Writer && h.rates != nil && h.rand.IntN(8) > 0) { // the old writer survives
 			return
 		}
 		c.Sectors = max(c.Sectors, sectors)
-		if c.Update(o); c.Order.Writer && c.Session == nil {
+		c.Update(o)
+		if c.Order.Writer && c.Session == nil {
 			c.StartSession(h, func(error) {})
 		}
 	})
@@ -170,7 +174,9 @@ func (h *host) sendOrder() {
 
 // replaceCopy gives the host a new, empty file.
 func (h *host) replaceCopy() {
-	h.id, h.inSync, h.retiring = &logv1.CopyID{NodeId: h.node, Copy: h.version}, false, false
+	h.id = &logv1.CopyID{NodeId: h.node, Copy: h.version}
+	h.inSync = false
+	h.retiring = false
 	h.copy = NewCopy(h, &h.ledger, replica.NewLabel(h.order()), h.sectors, Content{})
 	h.leftAt = nil
 	h.verification = nil
@@ -299,7 +305,8 @@ func (m *model) couldBeRestored(label *logv1.CopyLabel) bool {
 func (m *model) runFor(d time.Duration) {
 	for end := m.now + int64(d); m.failure == "" && m.queue[0].at < end; {
 		c := m.queue[0]
-		m.queue, m.now = m.queue[1:], c.at
+		m.queue = m.queue[1:]
+		m.now = c.at
 		c.f()
 	}
 }
@@ -313,7 +320,8 @@ func runModel(seed uint64) *model {
 		h.replaceCopy()
 	}
 	m.writer = m.hosts[0]
-	m.writer.inSync, m.writer.copy.Label = true, &logv1.CopyLabel{}
+	m.writer.inSync = true
+	m.writer.copy.Label = &logv1.CopyLabel{}
 	for _, name := range append(Failpoints, "Late") {
 		m.rates[name] = chance.Pick(m.rand, 0, 0, 0.003, 0.03)
 	}
@@ -334,7 +342,7 @@ func runModel(seed uint64) *model {
 	s := m.writer.copy.Session
 	if s == nil || slices.ContainsFunc(m.hosts, func(h *host) bool { return !h.inSync }) {
 		m.fail("the copies are not in sync again")
-	} else if s.WaitingSince != 0 && m.now-s.WaitingSince > int64(time.Second) || !s.IsOpen {
+	} else if (s.WaitingSince != 0 && m.now-s.WaitingSince > int64(time.Second)) || !s.IsOpen {
 		m.fail("the guest's requests are not answered")
 	} else {
 		m.checkEqual()
@@ -362,13 +370,15 @@ func (m *model) checkEqual() {
 }
 
 func TestInSyncCopiesKeepAcknowledgedWrites(t *testing.T) {
-	values, versions := 0, uint64(0)
+	values := 0
+	versions := uint64(0)
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		m := runModel(seed)
 		if m.failure != "" {
 			t.Fatalf("seed %d, %s", seed, m.failure)
 		}
-		values, versions = values+int(m.ledger.lastValue), versions+m.version
+		values = values + int(m.ledger.lastValue)
+		versions = versions + m.version
 	}
 	t.Logf("%d sectors written, %d versions of the list of in-sync copies", values, versions)
 }

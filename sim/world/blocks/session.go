@@ -86,7 +86,8 @@ func (c *Copy) StartSession(guest Guest, onEnd func(error)) *Session {
 	s.StartedAt = c.Host.BootTime()
 	sized := c.config()
 	sized.HasGuest = guest != nil
-	c.Session, c.receiver = s, nil
+	c.Session = s
+	c.receiver = nil
 	s.writer = replica.NewWriter(sized, &c.file, c.Label, s.key, s, c.Host.BootTime())
 	s.call(func() { s.writer.Update(c.Order) })
 	return s
@@ -135,7 +136,8 @@ func (s *Session) Stall() time.Duration {
 func (s *Session) call(f func()) {
 	host := s.copy.Host
 	now := host.BootTime()
-	if s.writer.Tick(now); s.isRunning() {
+	s.writer.Tick(now)
+	if s.isRunning() {
 		f()
 	}
 	if !s.isRunning() {
@@ -147,7 +149,8 @@ func (s *Session) call(f func()) {
 		for _, p := range peers {
 			if s.streamTo(p.Id) == nil {
 				t := &stream{session: s, peer: p, epoch: s.writer.Epoch(), target: host.Find(p), deadline: now + handshakeTimeout}
-				s.streams, s.nextDial = append(s.streams, t), now+chance.Uniform(host.Random(), 50*time.Millisecond, 600*time.Millisecond)
+				s.streams = append(s.streams, t)
+				s.nextDial = now + chance.Uniform(host.Random(), 50*time.Millisecond, 600*time.Millisecond)
 				t.scheduleSend(t.delay())
 			}
 		}
@@ -195,12 +198,15 @@ func (s *Session) work() {
 }
 
 func (s *Session) write() {
-	r, ledger, sectors := s.copy.Host.Random(), s.copy.Ledger, int(s.size/SectorBytes)
+	r := s.copy.Host.Random()
+	ledger := s.copy.Ledger
+	sectors := int(s.size / SectorBytes)
 	first := r.IntN(sectors)
 	if sectors > ledger.ColdSectors {
 		first = ledger.ColdSectors + r.IntN(sectors-ledger.ColdSectors)
 	}
-	end, isZero := min(first+1+r.IntN(maxWriteSectors), sectors), r.IntN(8) == 0
+	end := min(first+1+r.IntN(maxWriteSectors), sectors)
+	isZero := r.IntN(8) == 0
 	if !s.writer.CanWrite(uint64((end - first) * SectorBytes)) {
 		s.blockedAt = cmp.Or(s.blockedAt, s.copy.Host.BootTime())
 		return
@@ -212,7 +218,8 @@ func (s *Session) write() {
 		value := uint32(0)
 		if !isZero {
 			ledger.lastValue++
-			value, data = ledger.lastValue, binary.LittleEndian.AppendUint32(data, ledger.lastValue)
+			value = ledger.lastValue
+			data = binary.LittleEndian.AppendUint32(data, ledger.lastValue)
 		}
 		s.view.values[i] = append(s.view.values[i], value)
 	}
@@ -251,7 +258,8 @@ func (s *Session) Fetched(id uint64, data []byte) {
 		return
 	}
 
-	read, got := s.reads[id], valueAt(data, 0)
+	read := s.reads[id]
+	got := valueAt(data, 0)
 	if got != read.value && !IsRotten(got) && !IsRotten(read.value) {
 		s.copy.Ledger.OnLoss(fmt.Sprintf("a guest reads %d from another copy of sector %d, which has %d", got, read.sector, read.value))
 	}
@@ -294,7 +302,8 @@ func (s *Session) HangUp(id *logv1.CopyID) {
 
 // Sync makes the writer's simulated file durable after a random delay, and then passes the result to the writer.
 func (s *Session) Sync(number uint64) {
-	host, p := s.copy.Host, s.copy.file.end()
+	host := s.copy.Host
+	p := s.copy.file.end()
 	slow, _ := host.Draw("SyncSlow", 10*time.Millisecond, 5*time.Second)
 	slow += s.copy.Delay
 	s.syncedAt = max(s.syncedAt, host.BootTime()) + int64(slow) + chance.Uniform(host.Random(), time.Millisecond, 20*time.Millisecond)
@@ -321,7 +330,8 @@ func (s *Session) Open() {
 		panic("blocks: a session opens twice, or after its end")
 	}
 	s.copy.Ledger.witness().Opening(s.copy)
-	s.IsOpen, s.view = true, s.copy.Ledger.open(s.writer.Epoch(), s.copy.Content())
+	s.view = s.copy.Ledger.open(s.writer.Epoch(), s.copy.Content())
+	s.IsOpen = true
 	if s.Guest != nil {
 		s.copy.Host.RunLater(1, s.work)
 	}
@@ -329,12 +339,15 @@ func (s *Session) Open() {
 
 // Complete acknowledges the simulated guest's oldest flush. It panics if flushes complete out of order.
 func (s *Session) Complete(id uint64) {
-	if s.Flushes++; id != uint64(s.Flushes) || !s.isRunning() {
+	s.Flushes++
+	if id != uint64(s.Flushes) || !s.isRunning() {
 		panic("blocks: a flush completes out of order, or after the end of its session")
 	}
 	s.acknowledge(s.flushes[0])
 	s.flushedAt = s.flushedAt[1:]
-	if s.flushes, s.WaitingSince = s.flushes[1:], s.copy.Host.BootTime(); len(s.flushes) == 0 {
+	s.WaitingSince = s.copy.Host.BootTime()
+	s.flushes = s.flushes[1:]
+	if len(s.flushes) == 0 {
 		s.WaitingSince = 0
 	}
 }
@@ -354,7 +367,8 @@ func (s *Session) End(err error) {
 	if !s.isRunning() {
 		panic("blocks: a session ends twice")
 	}
-	s.copy.Session, s.streams = nil, nil
+	s.copy.Session = nil
+	s.streams = nil
 	if err == nil && s.IsOpen {
 		s.acknowledge(s.written)
 		s.copy.Ledger.witness().Closed(s.copy)

@@ -66,7 +66,8 @@ func (s *stream) scheduleAnswer(after int64) {
 
 // deliverMessages passes the handshake, or some of the waiting messages, to the mirror.
 func (s *stream) deliverMessages() {
-	host, c := s.session.copy.Host, s.target
+	host := s.session.copy.Host
+	c := s.target
 	s.sending = false
 	switch {
 	case s.broken, !s.isOpen() && host.BootTime() > s.deadline:
@@ -110,7 +111,8 @@ func (s *stream) handle(m replica.Message) bool {
 	s.target.file.sender = s.session
 	ack, err := s.accepted.Handle(m)
 	s.target.file.sender = nil
-	if s.target.recordResult(err, m.Kind >= replica.Flush); err != nil {
+	s.target.recordResult(err, m.Kind >= replica.Flush)
+	if err != nil {
 		return false
 	}
 	if garbled {
@@ -135,8 +137,10 @@ var invalidMessages = []replica.Message{
 
 // deliverAcks passes the answer to the handshake, or the waiting answers, to the writer.
 func (s *stream) deliverAcks() {
-	session, id := s.session, s.peer.Id
-	switch s.answering = false; {
+	session := s.session
+	id := s.peer.Id
+	s.answering = false
+	switch {
 	case !s.isOpen():
 		return
 	case s.target != nil && !session.copy.Host.Reaches(s.target.Host):
@@ -144,7 +148,8 @@ func (s *stream) deliverAcks() {
 		return
 	case !s.connected && !s.broken:
 		session.call(func() {
-			if s.connected = s.isOpen() && session.writer.Connected(id, s.label); !s.connected {
+			s.connected = s.isOpen() && session.writer.Connected(id, s.label)
+			if !s.connected {
 				session.HangUp(id)
 			}
 		})

@@ -64,12 +64,15 @@ func init() {
 	}
 	for _, p := range []Point{Write, Durable, Send, Order, Extend} {
 		add(p)
-		Busy[p.Before], Busy[p.After] = true, true
+		Busy[p.Before] = true
+		Busy[p.After] = true
 	}
 	add(Reply)
 	add(HandOver)
 	Names = append(Names, InTakeOver)
-	Rare[HandOver.Before], Rare[HandOver.After], Rare[InTakeOver] = true, true, true
+	Rare[HandOver.Before] = true
+	Rare[HandOver.After] = true
+	Rare[InTakeOver] = true
 	for _, v := range []vmm.Verb{vmm.Build, vmm.Start, vmm.Stop, vmm.Kill, vmm.Rebind, vmm.Remove, vmm.Receive, vmm.TakeOver, vmm.Unsend} {
 		Action[v] = add(daemonPoint(v.String()))
 	}
@@ -82,26 +85,33 @@ func init() {
 		Action[vmm.Receive], Action[vmm.TakeOver], Action[vmm.Send], Action[vmm.Unsend],
 		Shim[shim.Signal], Shim[shim.Sweep], Shim[shim.Record], Shim[shim.Reply],
 	} {
-		Rare[p.Before], Rare[p.After] = true, true
+		Rare[p.Before] = true
+		Rare[p.After] = true
 	}
 	add(Volume)
-	Rare[Volume.Before], Rare[Volume.After] = true, true
+	Rare[Volume.Before] = true
+	Rare[Volume.After] = true
 	for _, p := range []Point{Action[vmm.Start], Shim[shim.Lock], Shim[shim.Arm], Shim[shim.Fork], Shim[shim.Publish]} {
-		startPoints[p.Before], startPoints[p.After] = true, true
+		startPoints[p.Before] = true
+		startPoints[p.After] = true
 	}
 	// New points go last, so that existing seeds keep their worlds.
 	for _, v := range []vmm.Verb{vmm.Snapshot, vmm.KeepSnapshots} {
 		Action[v] = add(daemonPoint(v.String()))
-		Rare[Action[v].Before], Rare[Action[v].After] = true, true
+		Rare[Action[v].Before] = true
+		Rare[Action[v].After] = true
 	}
 	add(SnapshotSaved)
-	Rare[SnapshotSaved.Before], Rare[SnapshotSaved.After] = true, true
+	Rare[SnapshotSaved.Before] = true
+	Rare[SnapshotSaved.After] = true
 	for _, p := range []Point{Uploaded, SnapshotAdded, TemplateSaved} {
 		add(p)
-		Rare[p.Before], Rare[p.After] = true, true
+		Rare[p.Before] = true
+		Rare[p.After] = true
 	}
 	Action[vmm.Balloon] = add(daemonPoint(vmm.Balloon.String()))
-	Rare[Action[vmm.Balloon].Before], Rare[Action[vmm.Balloon].After] = true, true
+	Rare[Action[vmm.Balloon].Before] = true
+	Rare[Action[vmm.Balloon].After] = true
 	for _, v := range []vmm.Verb{vmm.Receive, vmm.Send} {
 		BeforeHandover = append(BeforeHandover, Action[v].Before, Action[v].After)
 	}
@@ -119,7 +129,7 @@ func Draw(r *rand.Rand) map[string]bool {
 	open := map[string]bool{}
 	rare := r.IntN(3) == 0
 	for _, name := range Names {
-		if n := r.IntN(4); n == 0 && (!rare || Rare[name]) || n < 3 && Rare[name] {
+		if n := r.IntN(4); (n == 0 && (!rare || Rare[name])) || (n < 3 && Rare[name]) {
 			open[name] = true
 		} else if n == 1 && !rare && startPoints[name] {
 			open[name] = false // once

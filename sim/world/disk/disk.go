@@ -53,7 +53,8 @@ func (d *Disk) Clone() *Disk {
 	for t := range d.tables {
 		c.tables[t] = maps.Clone(d.tables[t])
 	}
-	c.log, c.Starts = slices.Clone(d.log), d.Starts
+	c.log = slices.Clone(d.log)
+	c.Starts = d.Starts
 	return c
 }
 
@@ -85,7 +86,8 @@ func (d *Disk) LosePending() {
 	for _, b := range d.Pending[kept:] {
 		d.Apply(mutateLoss(b))
 	}
-	d.Pending, d.last = nil, 0
+	d.Pending = nil
+	d.last = 0
 }
 
 // Apply makes a batch durable at once.
@@ -99,7 +101,8 @@ func (d *Disk) Apply(b core.Batch) {
 		t := d.tables[op.Table]
 		switch {
 		case op.Range:
-			from, end := string(op.Key), string(op.End)
+			from := string(op.Key)
+			end := string(op.End)
 			maps.DeleteFunc(t, func(k string, _ []byte) bool { return k >= from && (end == "" || k < end) })
 		case op.Value == nil:
 			delete(t, string(op.Key))

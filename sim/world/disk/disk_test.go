@@ -22,7 +22,8 @@ func (h *diskHarness) Write(b core.Batch) {
 }
 
 func (h *diskHarness) Open() (core.Disk, core.Image) {
-	h.due, h.reports = nil, nil
+	h.due = nil
+	h.reports = nil
 	return h, h.disk.Image()
 }
 

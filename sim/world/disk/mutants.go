@@ -56,8 +56,8 @@ func mutateRead(op core.Op) []byte {
 // nothing.
 func mutateLoss(b core.Batch) core.Batch {
 	return core.Batch{Ops: slices.DeleteFunc(slices.Clone(b.Ops), func(op core.Op) bool {
-		return !(mutant.On("HardStateFirst") && hardState(op) != nil ||
-			mutant.On("AppliedApart") && op.Table == core.State && string(op.Key) == "m")
+		return !((mutant.On("HardStateFirst") && hardState(op) != nil) ||
+			(mutant.On("AppliedApart") && op.Table == core.State && string(op.Key) == "m"))
 	})}
 }
 

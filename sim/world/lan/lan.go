@@ -79,7 +79,7 @@ func (h *Host) Rival(a netip.Addr) *Host {
 
 // IsBusy reports whether the host has a router that holds, probes or has yet to release an address.
 func (h *Host) IsBusy() bool {
-	return h.holder != nil && (len(h.holder.Addresses()) > 0 || len(h.expiries) > 0 && len(h.Held()) > 0)
+	return h.holder != nil && (len(h.holder.Addresses()) > 0 || (len(h.expiries) > 0 && len(h.Held()) > 0))
 }
 
 // Reports returns HostNetwork.floating.
@@ -92,7 +92,9 @@ func (h *Host) Reports() []*logv1.FloatingReport {
 
 // Update passes the table of a node and its lease to the router, which starts if necessary. The deadline may be 0.
 func (h *Host) Update(node uint64, rows []*logv1.FloatingAddress, leaseDeadline int64) {
-	h.node, h.Rows, h.LeaseDeadline = node, rows, cmp.Or(leaseDeadline, h.LeaseDeadline)
+	h.node = node
+	h.Rows = rows
+	h.LeaseDeadline = cmp.Or(leaseDeadline, h.LeaseDeadline)
 	if h.crashed {
 		return
 	}
@@ -110,7 +112,8 @@ func (h *Host) Crash() bool {
 	if h.holder == nil {
 		return false
 	}
-	h.holder, h.crashed = nil, true
+	h.holder = nil
+	h.crashed = true
 	h.machine.HolderStepped(Step{Ended: true})
 	return true
 }
@@ -126,14 +129,18 @@ func (h *Host) Restart() {
 
 // Leave ends the router and its addresses, as a loss of power or the removal of the node does.
 func (h *Host) Leave() {
-	h.holder, h.crashed, h.Rows, h.LeaseDeadline = nil, false, nil, 0
+	h.holder = nil
+	h.crashed = false
+	h.Rows = nil
+	h.LeaseDeadline = 0
 	clear(h.expiries)
 	h.machine.HolderStepped(Step{Ended: true})
 }
 
 // scheduleTick omits the ticks that can have no effect.
 func (h *Host) scheduleTick() {
-	if h.ticking = h.IsBusy(); !h.ticking {
+	h.ticking = h.IsBusy()
+	if !h.ticking {
 		return
 	}
 	h.machine.RunLater(int64(time.Second), func() {

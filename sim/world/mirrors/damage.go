@@ -87,8 +87,10 @@ func (d Disk) Shrink(sectors int) bool {
 
 // Snapshot saves the file and its label. The result puts both back, which ends the block servers of the file.
 func (d Disk) Snapshot() (putBack func()) {
-	w, c := d.file.w, d.file.volume.Blocks
-	image, takenAt := c.TakeImage(), w.Now
+	w := d.file.w
+	c := d.file.volume.Blocks
+	image := c.TakeImage()
+	takenAt := w.Now
 
 	return func() {
 		d.trace("goes back by %v", time.Duration(w.Now-takenAt))
@@ -180,7 +182,8 @@ func (f *file) watchForOrphan() {
 
 // isOrphaned reports whether 'disk list --orphaned' shows the file, and its volume has a writer or is deleted.
 func (f *file) isOrphaned() bool {
-	m, v := f.machine, f.volume
+	m := f.machine
+	v := f.volume
 	if f.isRemoved() || m.Daemon == nil || m.OpenedBy(v.UID, "", false) != "" {
 		return false
 	}

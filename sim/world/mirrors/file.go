@@ -55,12 +55,13 @@ func (f *file) fault() error {
 
 // mayVanish reports whether the cluster has recorded the file, and nothing has it open for a VM.
 func (f *file) mayVanish() bool {
-	m, record := f.machine, f.w.Newest.Volumes[f.volume.Name]
+	m := f.machine
+	record := f.w.Newest.Volumes[f.volume.Name]
 	if record.GetUid() != f.volume.UID || f.isRemoved() || m.Busy || m.OpenedBy(record.Uid, "", false) != "" {
 		return false
 	}
 	return slices.ContainsFunc(record.Copies, func(c *logv1.VolumeCopy) bool {
-		return c.Mirror.GetMade() && (c.NodeId == m.ID && c.Copy == f.volume.Copy || record.NodeId == m.ID && c.Mirror.InSync)
+		return c.Mirror.GetMade() && ((c.NodeId == m.ID && c.Copy == f.volume.Copy) || (record.NodeId == m.ID && c.Mirror.InSync))
 	})
 }
 
@@ -75,26 +76,35 @@ func (f *file) guest() *world.Guest {
 
 // follow starts and ends the block servers, according to the machine, its daemon and its guests.
 func (f *file) follow() {
-	m, c := f.machine, f.volume.Blocks
+	m := f.machine
+	c := f.volume.Blocks
 	if !m.On || f.isRemoved() {
 		if f.boots != 0 {
 			c.PowerOff()
 		}
-		f.boots, f.daemon, f.failure, f.isEnding, f.reporting = 0, nil, nil, false, false
+		f.boots = 0
+		f.daemon = nil
+		f.failure = nil
+		f.isEnding = false
+		f.reporting = false
 		return
 	}
-	if f.boots = m.Boots; f.daemon != m.Daemon {
+	f.boots = m.Boots
+	if f.daemon != m.Daemon {
 		if f.daemon != nil {
 			c.StopDaemon()
 		}
-		f.daemon, f.failure, f.reporting = m.Daemon, nil, false
+		f.daemon = m.Daemon
+		f.failure = nil
+		f.reporting = false
 	}
-	s, g := c.Session, f.guest()
+	s := c.Session
+	g := f.guest()
 	isNeeded := m.Daemon != nil && replica.NeedsSession(c.Order) && m.OpenedBy(f.volume.UID, "", false) == ""
 	switch {
 	case s != nil && s.Guest != nil && f.served.Dying && f.served.Dir.Shim == nil:
 		s.Kill() // the block server ends with its shim
-	case s != nil && !s.IsClosing && (f.served != g || g == nil && !isNeeded):
+	case s != nil && !s.IsClosing && (f.served != g || (g == nil && !isNeeded)):
 		s.Close()
 		f.RunLater(int64(closeLimit), s.Kill)
 	case s != nil || f.isEnding:
@@ -114,7 +124,9 @@ func (g runningGuest) MayWrite() bool {
 }
 
 func (f *file) startSession(g *world.Guest) {
-	w, m, v := f.w, f.machine, f.volume
+	w := f.w
+	m := f.machine
+	v := f.volume
 	world.Emit(w, SessionStarting{Machine: m, Volume: v, Guest: g})
 	w.TraceText(m, fmt.Sprintf("a session of volume %s (%s) begins, with a guest: %t", v.Name, v.UID, g != nil))
 	w.CountEvent("SessionStarted")
@@ -122,7 +134,9 @@ func (f *file) startSession(g *world.Guest) {
 	if g != nil {
 		guest = runningGuest{g}
 	}
-	f.served, f.isEnding, v.HasSessions = g, true, true
+	f.served = g
+	f.isEnding = true
+	v.HasSessions = true
 	s := v.Blocks.StartSession(guest, f.onEnd)
 	if after, killed := w.DrawFailpoint("SessionKilled", m.Place(), 5*w.Rates.CopyFails, 0, 20*time.Second); killed {
 		f.RunLater(int64(after), s.Kill)
@@ -133,7 +147,8 @@ func (f *file) startSession(g *world.Guest) {
 func (f *file) onEnd(err error) {
 	f.w.TraceText(f.machine, fmt.Sprintf("the session of volume %s (%s) ends: %v", f.volume.Name, f.volume.UID, err))
 	world.Emit(f.w, SessionEnded{UID: f.volume.UID, Err: err})
-	if f.isEnding = false; err != nil {
+	f.isEnding = false
+	if err != nil {
 		f.retryAt = f.w.Now + int64(retryTime)
 		f.RunLater(int64(retryTime), f.follow)
 	}
@@ -159,7 +174,8 @@ func (f *file) BootTime() int64    { return f.w.Now }
 func (f *file) Random() *rand.Rand { return f.rand }
 
 func (f *file) RunLater(after int64, call func()) {
-	m, boots := f.machine, f.machine.Boots
+	m := f.machine
+	boots := f.machine.Boots
 	m.RunLater(after, func() {
 		switch {
 		case !m.On || m.Boots != boots:
@@ -190,7 +206,9 @@ func (f *file) Find(p *logv1.CopyPeer) *blocks.Copy {
 }
 
 func (f *file) Reaches(other blocks.Host) bool {
-	from, to, net := f.machine, other.(*file).machine, f.w.Net
+	from := f.machine
+	to := other.(*file).machine
+	net := f.w.Net
 	clogged := max(net.Clog[world.Link{From: from.Index, To: to.Index}], net.Clog[world.Link{From: to.Index, To: from.Index}])
 	if to.IsDiskHung() {
 		return false

@@ -148,7 +148,8 @@ func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
 	}
 	v := world.NewVolume(o)
 	v.HasSessions = true
-	m.Volumes[o.Uid], k.created[id] = v, m.Daemon
+	m.Volumes[o.Uid] = v
+	k.created[id] = m.Daemon
 	k.label(m, v, replica.NewLabel(o.Replication), blocks.Content{})
 	k.w.TraceText(m, fmt.Sprintf("copy %d of volume %s (%s) is made", o.Copy, o.Name, o.Uid))
 	k.w.CountEvent("MirrorCreated")
@@ -157,7 +158,8 @@ func (k *keeper) CreateMirror(m *world.Machine, o *logv1.VolumeOrder) string {
 
 // Update passes an order to an existing copy on a simulated machine. It returns the reason for a failure, or "".
 func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
-	v, f := m.Volumes[o.Uid], k.find(m, o.Uid)
+	v := m.Volumes[o.Uid]
+	f := k.find(m, o.Uid)
 	switch {
 	case v == nil || o.Replication == nil:
 		return ""
@@ -255,7 +257,8 @@ func (k *keeper) Mount(m *world.Machine, dir *world.Dir, c *logv1.VolumeConfig) 
 	case f.volume.Blocks.Order == nil:
 		return "the volume has copies, and can be written only through a session"
 	default:
-		f.user, f.startOrder = dir, f.volume.Blocks.Order
+		f.user = dir
+		f.startOrder = f.volume.Blocks.Order
 	}
 	return ""
 }

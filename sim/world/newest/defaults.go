@@ -8,22 +8,27 @@ import (
 
 // HasDefaults reports whether spec has the written values, and otherwise the defaults of docs/vms.md.
 func HasDefaults(written, spec *blixardv1.VMSpec) bool {
-	flake, h, full := written.GetFlake().GetConfig(), written.Health, spec.Health
+	flake := written.GetFlake().GetConfig()
+	h := written.Health
+	full := spec.Health
 	grace := uint32(20_000)
 	if written.GetNixos() != nil || written.GetFlake() != nil {
 		grace = 150_000
 	}
-	memory, interval, startPeriod := cmp.Or(written.MemoryMiB(), flake.MemoryMiB(), 512), uint32(10_000), uint32(30_000)
+	memory := cmp.Or(written.MemoryMiB(), flake.MemoryMiB(), 512)
+	interval := uint32(10_000)
+	startPeriod := uint32(30_000)
 	if written.GetImage() != nil { // docs/run.md
 		memory += 96 + memory/32 + min(memory/32, 128) + 2*uint64(spec.Vcpus-1)
 	}
 	if full.GetCommand() != nil { // the simulated images set no times
-		interval, startPeriod = 30_000, 0
+		interval = 30_000
+		startPeriod = 0
 	}
 	return spec.Vcpus == cmp.Or(written.Vcpus, flake.GetVcpus(), 1) && spec.MemoryMiB() == memory &&
 		spec.RestartPolicy == cmp.Or(written.RestartPolicy, blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS) &&
 		spec.OnUpdate == cmp.Or(written.OnUpdate, blixardv1.OnUpdate_ON_UPDATE_NEXT_START) &&
 		spec.StopGraceMs() == cmp.Or(written.StopGraceMs(), grace) && spec.Prebuild == written.Prebuild &&
-		(h == nil || full.IntervalMs() == cmp.Or(h.IntervalMs(), interval) && full.StartPeriodMs() == cmp.Or(h.StartPeriodMs(), startPeriod) &&
-			full.HealthyThreshold == cmp.Or(h.HealthyThreshold, 1) && full.UnhealthyThreshold == cmp.Or(h.UnhealthyThreshold, 3))
+		(h == nil || (full.IntervalMs() == cmp.Or(h.IntervalMs(), interval) && full.StartPeriodMs() == cmp.Or(h.StartPeriodMs(), startPeriod) &&
+			full.HealthyThreshold == cmp.Or(h.HealthyThreshold, 1) && full.UnhealthyThreshold == cmp.Or(h.UnhealthyThreshold, 3)))
 }

@@ -101,7 +101,9 @@ func (n *State) VMsOn(id uint64) (names []string) {
 // Apply applies the changes of one log entry.
 func (n *State) Apply(entry []cluster.Change) {
 	n.Index = entry[0].Index
-	n.ChangedVMs, n.ChangedNodes, n.ChangedSnapshots = n.ChangedVMs[:0], n.ChangedNodes[:0], n.ChangedSnapshots[:0]
+	n.ChangedVMs = n.ChangedVMs[:0]
+	n.ChangedNodes = n.ChangedNodes[:0]
+	n.ChangedSnapshots = n.ChangedSnapshots[:0]
 	n.ChangedVolumes = n.ChangedVolumes[:0]
 	for i := range entry {
 		c := &entry[i]
@@ -113,7 +115,8 @@ func (n *State) Apply(entry []cluster.Change) {
 		if name, ok := c.Snapshot(); ok {
 			p, _ := c.Record.(*logv1.VMSnapshot)
 			n.ChangedSnapshots = append(n.ChangedSnapshots, SnapshotChange{n.Snapshots[name], p})
-			if n.Snapshots[name] = p; p == nil {
+			n.Snapshots[name] = p
+			if p == nil {
 				delete(n.Snapshots, name)
 			}
 		}
@@ -230,5 +233,5 @@ func (n *State) Level() uint32 { return n.Meta.GetSettings().GetLevel() }
 
 // ForbidsRestart reports whether a policy leaves a VM stopped after an exit. good means the exit code 0.
 func ForbidsRestart(policy blixardv1.RestartPolicy, good bool) bool {
-	return policy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER || policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good
+	return policy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER || (policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good)
 }

@@ -10,7 +10,8 @@ import (
 )
 
 func TestApplyListsEachChangeOfAnEntry(t *testing.T) {
-	first, second := &logv1.VM{Name: "a", Uid: "1-5", Run: true, Spec: &blixardv1.VMSpec{}}, &logv1.VM{Name: "a", Uid: "1-6"}
+	first := &logv1.VM{Name: "a", Uid: "1-5", Run: true, Spec: &blixardv1.VMSpec{}}
+	second := &logv1.VM{Name: "a", Uid: "1-6"}
 	n := &State{VMs: map[string]*logv1.VM{}, Names: map[string]string{}, Waiting: map[string]*logv1.VM{}}
 	n.Apply([]cluster.Change{{Index: 5, Key: "v/a", Record: first}})
 	if n.Index != 5 || n.VMByUID("1-5") != first || n.Waiting["a"] != first {

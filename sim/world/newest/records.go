@@ -113,7 +113,8 @@ func Find[M proto.Message](r Records, matches func(M) bool) (found M) {
 	var lowest *string
 	for name, m := range r[kindOf[M]()] { // any order: computes a minimum
 		if (lowest == nil || name < *lowest) && matches(m.(M)) {
-			lowest, found = new(name), m.(M)
+			lowest = new(name)
+			found = m.(M)
 		}
 	}
 	return found

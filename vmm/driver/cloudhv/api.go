@@ -91,7 +91,8 @@ func (a api) DiskCounters(ctx context.Context) (read, written uint64, err error)
 		return 0, 0, err
 	}
 	for _, d := range devices {
-		read, written = read+d.Read, written+d.Written
+		read = read + d.Read
+		written = written + d.Written
 	}
 	return read, written, nil
 }

@@ -113,7 +113,8 @@ func TestOnlyNewResetsEndVM(t *testing.T) {
 		fmt.Fprint(w, "{\n  \"source\": \"virtio-device\",\n  \"event\": \"reset\"\n}\n\n")
 	}
 	fmt.Fprint(w, "{\n  \"source\": \"vm\",\n  \"event\": \"rebooting\"\n}\n\n")
-	if r.shutDownIfReset(t.Context()); !r.reset {
+	r.shutDownIfReset(t.Context())
+	if !r.reset {
 		t.Error("a reset after many events was not seen")
 	}
 }

@@ -70,7 +70,8 @@ func (r *resetWatcher) readEvents() {
 	if st, err := f.Stat(); err != nil || st.Size() < r.offset {
 		r.offset = 0 // truncated, where the file system has no holes
 	}
-	if r.offset, err = f.Seek(r.offset, unix.SEEK_DATA); err != nil {
+	r.offset, err = f.Seek(r.offset, unix.SEEK_DATA)
+	if err != nil {
 		return // there is nothing new
 	}
 	b, err := io.ReadAll(io.LimitReader(f, maxEventBytes))
@@ -82,7 +83,8 @@ func (r *resetWatcher) readEvents() {
 		if !whole {
 			return
 		}
-		r.offset, b = r.offset+int64(len(b)-len(rest)), rest
+		r.offset = r.offset + int64(len(b)-len(rest))
+		b = rest
 		var e struct {
 			Source string `json:"source"`
 			Event  string `json:"event"`
@@ -102,7 +104,8 @@ func (r *resetWatcher) readEvents() {
 func (r *resetWatcher) classifyExit(e shim.Exit, ready bool, console string, dir driver.Dir) *vmm.Exit {
 	r.mu.Lock()
 	r.readEvents()
-	reset, panicked := r.reset, r.panicked
+	reset := r.reset
+	panicked := r.panicked
 	r.mu.Unlock()
 	details := driver.LastLines(console, 3, 600)
 	if text := driver.TailFile(filepath.Join(dir.Run, httpvm.LogFile), 3, 600); e.Code != 0 && text != "" {

@@ -98,7 +98,8 @@ func (d *value) checkValue(at string, v any) error {
 	case bool:
 		is["boolean"] = true
 	case float64:
-		is["number"], is["integer"] = true, v == float64(int64(v))
+		is["number"] = true
+		is["integer"] = v == float64(int64(v))
 	case []any:
 		is["array"] = true
 		for i, one := range v {

@@ -144,7 +144,8 @@ func (f *fake) parseOptions(args []string) map[string][]string {
 			if !ok {
 				f.failViolation("--%s is not an option that Blixard uses", n)
 			}
-			name, all[n] = n, []string{}
+			name = n
+			all[n] = []string{}
 			continue
 		}
 		if name == "" {
@@ -269,7 +270,8 @@ func (f *fake) createMachine(m machine) error {
 			return err
 		}
 	}
-	f.machine, f.created = m, true
+	f.machine = m
+	f.created = true
 	return nil
 }
 
@@ -437,7 +439,8 @@ func (f *fake) runGuest() {
 	}
 	for ; ; ticks = 0 {
 		f.mu.Lock()
-		f.button, f.ticks = make(chan struct{}, 1), ticks
+		f.button = make(chan struct{}, 1)
+		f.ticks = ticks
 		if ticks == 0 {
 			f.state = "Running"
 		}
@@ -499,7 +502,8 @@ func (f *fake) writeMarks(p testparams.Params) {
 			fmt.Printf("blixard-guest: error: disk %s: not found\n", serial)
 			continue
 		}
-		mark, at := fmt.Sprintf("%d-%s", p.Attempt, rand.Text()[:6]), int64(testmarks.Offset)
+		mark := fmt.Sprintf("%d-%s", p.Attempt, rand.Text()[:6])
+		at := int64(testmarks.Offset)
 		if f.machine.Drives[i].ReadOnly {
 			mark = ""
 		}

@@ -30,9 +30,11 @@ var jailerOptions = map[string]struct{ value, many, ours bool }{
 // runJailer is the jailer's main function, and does not return.
 func (f *fake) runJailer(args []string) {
 	runtime.LockOSThread() // the thread that changes its mounts and user must call exec
-	words, rest := args, []string{}
+	words := args
+	rest := []string{}
 	if i := slices.Index(args, "--"); i >= 0 {
-		words, rest = args[:i], args[i+1:]
+		words = args[:i]
+		rest = args[i+1:]
 	}
 	given := map[string]string{}
 	for i := 0; i < len(words); i++ {
@@ -47,7 +49,8 @@ func (f *fake) runJailer(args []string) {
 		case twice && !o.many:
 			f.failViolation("--%s is given twice", name)
 		}
-		if i++; i == len(words) || strings.HasPrefix(words[i], "--") {
+		i++
+		if i == len(words) || strings.HasPrefix(words[i], "--") {
 			f.failViolation("--%s has no value", name)
 		}
 		given[name] = words[i]

@@ -148,7 +148,8 @@ func (f *fake) loadSnapshot(body []byte) string {
 	if memory.Ticks == 0 {
 		f.failViolation("a snapshot of a guest that had not come up")
 	}
-	f.state, f.ticks = "Paused", memory.Ticks
+	f.state = "Paused"
+	f.ticks = memory.Ticks
 	f.started <- memory.Ticks
 	f.writeEvent("vm", "restored")
 	return ""
@@ -196,11 +197,15 @@ func (f *fake) overrideTaps(body []byte, taps map[string]string) error {
 
 func (m machine) cloudConfig() vmConfig {
 	var c vmConfig
-	c.Payload.Kernel, c.Payload.Cmdline, c.Memory.Size = m.Kernel, m.Cmdline, int64(m.MemoryMiB)<<20
+	c.Payload.Kernel = m.Kernel
+	c.Payload.Cmdline = m.Cmdline
+	c.Memory.Size = int64(m.MemoryMiB) << 20
 	if m.Initramfs != "" {
 		c.Payload.Initramfs = &m.Initramfs
 	}
-	c.Serial.Mode, c.Pvpanic, c.Disks = "Tty", true, m.Drives
+	c.Serial.Mode = "Tty"
+	c.Pvpanic = true
+	c.Disks = m.Drives
 	if m.Balloon {
 		c.Balloon = &balloon{int64(m.TakenMiB) << 20}
 	}
@@ -228,7 +233,8 @@ func readCloudConfig(path string) (machine, error) {
 	for _, n := range c.Net {
 		m.Taps[n.ID] = n.Tap
 	}
-	if m.Balloon = c.Balloon != nil; m.Balloon {
+	m.Balloon = c.Balloon != nil
+	if m.Balloon {
 		m.TakenMiB = int(c.Balloon.Size >> 20)
 	}
 	return m, nil

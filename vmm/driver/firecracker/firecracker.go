@@ -104,6 +104,8 @@ func (d *Driver) newCommand(b driver.Boot, j *jail, file string, content any, op
 	}
 	var err error
 	c.Argv, err = d.jailer.buildArgv(j, d.program, args...)
-	c.Jailed, c.PIDNamespace, c.Steps = true, true, cmp.Or(c.Steps, new(shim.Steps))
+	c.Jailed = true
+	c.PIDNamespace = true
+	c.Steps = cmp.Or(c.Steps, new(shim.Steps))
 	return c, err
 }

@@ -69,7 +69,8 @@ func cancelOnStall(ctx context.Context, dir string) (context.Context, func()) {
 			case <-poll.C:
 			}
 			if now := hostfs.Usage(dir); now != size {
-				size, since = now, time.Now()
+				size = now
+				since = time.Now()
 			} else if time.Since(since) > driver.StallTimeout {
 				cancel(ErrStalled)
 			}

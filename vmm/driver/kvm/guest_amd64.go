@@ -165,11 +165,22 @@ func enterLongMode(vcpu int) error {
 	if _, err := ioctl(vcpu, getSregs, unsafe.Pointer(&s), 0); err != nil {
 		return fmt.Errorf("read the processor's registers: %w", err)
 	}
-	s.cr3, s.cr4, s.cr0, s.efer = pml4, 1<<5, 1<<31|1<<0, 1<<10|1<<8 // PAE; PG, PE; LMA, LME
+	// PAE; PG, PE; LMA, LME
+	s.cr3 = pml4
+	s.cr4 = 1 << 5
+	s.cr0 = 1<<31 | 1<<0
+	s.efer = 1<<10 | 1<<8
 	flat := segment{limit: 0xffffffff, selector: 8, typ: 11, present: 1, s: 1, l: 1, g: 1}
 	s.cs = flat
-	flat.typ, flat.selector, flat.l, flat.db = 3, 16, 0, 1
-	s.ds, s.es, s.fs, s.gs, s.ss = flat, flat, flat, flat, flat
+	flat.typ = 3
+	flat.selector = 16
+	flat.l = 0
+	flat.db = 1
+	s.ds = flat
+	s.es = flat
+	s.fs = flat
+	s.gs = flat
+	s.ss = flat
 	if _, err := ioctl(vcpu, setSregs, unsafe.Pointer(&s), 0); err != nil {
 		return fmt.Errorf("enter long mode: %w", err)
 	}

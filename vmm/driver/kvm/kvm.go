@@ -105,7 +105,8 @@ func Probe(use Use, dir, boot string) (Result, error) {
 		}
 	}
 	a := runProbe()
-	if a.Boot = boot; a.Usable {
+	a.Boot = boot
+	if a.Usable {
 		// Without the file, the next start of the daemon probes again.
 		_ = vmdir.WriteJSON(dir, cache, a)
 	}
@@ -120,7 +121,8 @@ func runProbe() Result {
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = []string{name}
 	cmd.Env = []string{}
-	cmd.Stdout, cmd.Stderr = &out, &stderr
+	cmd.Stdout = &out
+	cmd.Stderr = &stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	cmd.WaitDelay = probeTimeout
 	err := cmd.Run()

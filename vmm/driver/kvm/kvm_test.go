@@ -11,7 +11,10 @@ import (
 )
 
 func TestKernelStructSizes(t *testing.T) {
-	if a, b, c := unsafe.Sizeof(regs{}), unsafe.Sizeof(sregs{}), unsafe.Sizeof(memoryRegion{}); a != 144 || b != 312 || c != 32 {
+	a := unsafe.Sizeof(regs{})
+	b := unsafe.Sizeof(sregs{})
+	c := unsafe.Sizeof(memoryRegion{})
+	if a != 144 || b != 312 || c != 32 {
 		t.Fatal(a, b, c)
 	}
 }

@@ -14,10 +14,14 @@ import (
 
 func TestFormatRunsOnlyThePartOfOneVolumeAsTheUser(t *testing.T) {
 	const script = "#!/bin/sh\ntouch started\nif [ ! -e 'a.img' ]; then\n  id -u >a.img\nfi\nif [ ! -e 'b.img' ]; then\n  false\n  touch b.img\nfi\n"
-	runner, dir, d, uid := t.TempDir(), t.TempDir(), &Driver{}, os.Geteuid()
+	runner := t.TempDir()
+	dir := t.TempDir()
+	d := &Driver{}
+	uid := os.Geteuid()
 	err := errors.Join(os.Chmod(filepath.Dir(dir), 0o700), os.Mkdir(runner+"/bin", 0o755), os.WriteFile(runner+"/bin/microvm-run", []byte(script), 0o755))
 	if uid == 0 {
-		d.User, uid = &shim.User{UID: 65534, GID: 65534}, 65534
+		d.User = &shim.User{UID: 65534, GID: 65534}
+		uid = 65534
 	}
 	if err := errors.Join(err, d.FormatImage(t.Context(), runner, dir, "a.img")); err != nil {
 		t.Fatal(err)

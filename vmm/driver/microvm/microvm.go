@@ -85,13 +85,16 @@ func LookupUser(logger *slog.Logger) *shim.User {
 
 // PrepareCommand returns the command that starts the microvm.nix runner of a NixOS VM.
 func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Command, error) {
-	p, a, i := b.Dir, b.Assignment, b.Instance
+	p := b.Dir
+	a := b.Assignment
+	i := b.Instance
 	if !d.HasPIDNamespaces && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 		// A runner's scripts fork, and their children could survive the lease.
 		return driver.Command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a NixOS VM; " +
 			"the host starts the VM as soon as the cluster has recorded this")
 	}
-	dir, runner := p.WorkDir(), a.Runner.StorePath
+	dir := p.WorkDir()
+	runner := a.Runner.StorePath
 	shares, err := d.allowedShares(runner) // a recorded runner is not built again
 	if err := errors.Join(err, nix.CheckFlushes(runner), checkBridgeHelper(runner), checkCopiedShares(a.Spec, shares), os.MkdirAll(dir, 0o700)); err != nil {
 		return driver.Command{}, err

@@ -13,7 +13,8 @@ import (
 )
 
 func TestRunnersGetInterfacesAfterTheirOwn(t *testing.T) {
-	store, outside := t.TempDir(), filepath.Join(t.TempDir(), "secret.json")
+	store := t.TempDir()
+	outside := filepath.Join(t.TempDir(), "secret.json")
 	config := filepath.Join(store, "firecracker.json")
 	for _, path := range []string{config, outside} {
 		if err := os.WriteFile(path, []byte(`{"machine-config": {"mem_size_mib": 1048576}, "network-interfaces": [{"iface_id": "own"}]}`), 0o600); err != nil {
@@ -32,7 +33,8 @@ func TestRunnersGetInterfacesAfterTheirOwn(t *testing.T) {
 		{"qemu", "exec qemu", "accepts no arguments"},
 	} {
 		runner, err := os.MkdirTemp(store, "runner")
-		dir, script := driver.Dir{State: t.TempDir()}, filepath.Join(runner, "microvm-run")
+		dir := driver.Dir{State: t.TempDir()}
+		script := filepath.Join(runner, "microvm-run")
 		if err := cmp.Or(err, os.MkdirAll(runner+"/share/microvm", 0o700), os.Mkdir(dir.WorkDir(), 0o700),
 			os.WriteFile(runner+"/share/microvm/hypervisor", []byte(c.hypervisor), 0o600),
 			os.WriteFile(script, []byte("#!/bin/sh -e\n"+c.script+"\n"), 0o600)); err != nil {

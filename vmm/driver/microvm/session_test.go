@@ -65,7 +65,8 @@ func TestQueryStateUsesEachHypervisorsAPI(t *testing.T) {
 }
 
 func TestDifferentRunnersHaveDifferentShapes(t *testing.T) {
-	a, b := migrate.ShapeWith("9.2", runnerShape("/nix/store/a", false)), migrate.ShapeWith("9.2", runnerShape("/nix/store/b", false))
+	a := migrate.ShapeWith("9.2", runnerShape("/nix/store/a", false))
+	b := migrate.ShapeWith("9.2", runnerShape("/nix/store/b", false))
 	if err := migrate.CompareShapes(a, b); err == nil || !strings.Contains(err.Error(), "/nix/store/a") {
 		t.Error(err)
 	}

@@ -44,7 +44,8 @@ func runScript(ctx context.Context, dir driver.Dir, program string) error {
 	ctx, cancel := context.WithTimeout(ctx, teardownTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program)
-	if cmd.Dir = dir.WorkDir(); !hostfs.Exists(cmd.Dir) {
+	cmd.Dir = dir.WorkDir()
+	if !hostfs.Exists(cmd.Dir) {
 		cmd.Dir = "/"
 	}
 	return runAs(cmd, nil)
@@ -53,7 +54,9 @@ func runScript(ctx context.Context, dir driver.Dir, program string) error {
 // runAs runs a command of a Nix runner as a user, or with nil as the daemon's. An error has the last lines of the output.
 func runAs(cmd *exec.Cmd, user *shim.User) error {
 	var out bytes.Buffer
-	cmd.Env, cmd.Stdout, cmd.Stderr = []string{runnerPath}, &out, &out
+	cmd.Env = []string{runnerPath}
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if user != nil {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: user.UID, Gid: user.GID}

@@ -62,7 +62,9 @@ func (Driver) BuildVM(context.Context, *logv1.Assignment, io.Writer) (*logv1.Run
 
 // PrepareCommand returns the command of a program that runs without a hypervisor.
 func (d Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command, error) {
-	p, a, i := b.Dir, b.Assignment, b.Instance
+	p := b.Dir
+	a := b.Assignment
+	i := b.Instance
 	if !d.PIDNamespace && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 		// The program's children could survive the lease, while the cluster starts a second instance.
 		return driver.Command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a program; " +

@@ -65,9 +65,11 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	accel, cpu := "tcg", emulatedCPU
+	accel := "tcg"
+	cpu := emulatedCPU
 	if m.KVM {
-		accel, cpu = "kvm", "max"
+		accel = "kvm"
+		cpu = "max"
 	}
 	socket := func(name string) string { return escapeCommas(b.Dir.SocketPath(name)) + ",server=on,wait=off" }
 	argv := []string{
@@ -112,9 +114,11 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 		if d.OpsPerSecond > 0 {
 			access += fmt.Sprintf(",throttling.iops-total=%d", d.OpsPerSecond)
 		}
-		file, geometry := "file="+escapeCommas(d.Path), ""
+		file := "file=" + escapeCommas(d.Path)
+		geometry := ""
 		if d.Socket != "" {
-			file, geometry = nbdFile+escapeCommas(d.Socket), nbdGeometry
+			file = nbdFile + escapeCommas(d.Socket)
+			geometry = nbdGeometry
 		}
 		argv = append(argv,
 			"-drive", fmt.Sprintf("id=%s,%s,if=none,format=%s,cache=writeback,discard=unmap%s", driveID(i), file, d.Format, access),
@@ -218,7 +222,9 @@ func moveKernelArgs(c *driver.Command, file string) error {
 	if !ok || c.Argv[last-1] != "-append" {
 		return nil
 	}
-	c.KernelArgs, c.ConfigFiles = c.Argv[last], []string{file}
-	c.Argv[last-1], c.Argv[last] = "-readconfig", file
+	c.KernelArgs = c.Argv[last]
+	c.ConfigFiles = []string{file}
+	c.Argv[last-1] = "-readconfig"
+	c.Argv[last] = file
 	return durable.WriteFile(file, config, 0o600)
 }

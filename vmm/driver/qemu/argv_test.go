@@ -57,7 +57,8 @@ func TestCommandLine(t *testing.T) {
 		t.Errorf("with KVM: %s %v", line, err)
 	}
 	b := drivertest.SampleBoot()
-	b.Q35, b.NICs = true, []network.NIC{{MAC: "02:00:00:00:00:01", Tap: "t"}}
+	b.Q35 = true
+	b.NICs = []network.NIC{{MAC: "02:00:00:00:00:01", Tap: "t"}}
 	argv, err = Machine{Program: "q"}.buildArgv(b)
 	line = strings.Join(argv, " ")
 	if n := strings.Count(line, "-pci"); err != nil || n != 6 || !strings.Contains(line, "-M q35,") || strings.Contains(line, "-mmio") || regexp.MustCompile(`virtio-[a-z]+-device`).MatchString(line) {
@@ -72,10 +73,12 @@ func TestCommandLineHasInterfaces(t *testing.T) {
 	}}
 	b := drivertest.SampleBoot()
 	var err error
-	if b.NICs, err = network.NICsOf(a); err != nil {
+	b.NICs, err = network.NICsOf(a)
+	if err != nil {
 		t.Fatal(err)
 	}
-	b.NICs[0].Socket, b.NICs[1].Tap = "/r/a,b/net0", "t1"
+	b.NICs[0].Socket = "/r/a,b/net0"
+	b.NICs[1].Tap = "t1"
 	argv, err := Machine{Program: "q"}.buildArgv(b)
 	if err != nil {
 		t.Fatal(err)
@@ -128,7 +131,8 @@ func TestCommandLineEscapesUserInput(t *testing.T) {
 			t.Errorf("%q: taken", name)
 		}
 	}
-	b.Name, b.Image.Cmdline = "web", strings.Repeat("x", 2000)
+	b.Name = "web"
+	b.Image.Cmdline = strings.Repeat("x", 2000)
 	if _, err := (Machine{}).buildArgv(b); err == nil || !strings.Contains(err.Error(), "shorten") {
 		t.Error(err)
 	}

@@ -62,7 +62,8 @@ func (s *Session) PrepareCapture(ctx context.Context, names []string, abort func
 		if err := s.removeCapture(ctx, c); err != nil {
 			return err
 		}
-		s.captures.active, s.captures.clean = p, false
+		s.captures.active = p
+		s.captures.clean = false
 		return p.addNodes(ctx, c, names)
 	})
 	if err != nil {
@@ -98,7 +99,9 @@ func (p *capture) addNodes(ctx context.Context, c *qmp.Client, names []string) e
 			return fmt.Errorf("the running VM has no disk %.40q", name)
 		}
 		d := all[i]
-		if all, p.disks = slices.Delete(all, i, i+1), append(p.disks, d); d.Inserted.ReadOnly {
+		all = slices.Delete(all, i, i+1)
+		p.disks = append(p.disks, d)
+		if d.Inserted.ReadOnly {
 			continue
 		}
 		path := filepath.Join(p.s.dir.State, scratchFile)

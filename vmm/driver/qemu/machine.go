@@ -35,7 +35,8 @@ func Detect(ctx context.Context, program string, kvm bool, log *slog.Logger) (Ma
 	}
 	if !kvm {
 		var err error
-		if m.TSCKHz, err = tsc.KHz(); err != nil {
+		m.TSCKHz, err = tsc.KHz()
+		if err != nil {
 			log.Warn("guests may hang at boot on a busy host", "err", err)
 		}
 	}

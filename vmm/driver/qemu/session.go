@@ -66,8 +66,11 @@ func Attach(dir driver.Dir, log *slog.Logger, onState func(driver.State)) *Sessi
 // openSession completes s, and connects in the background.
 func openSession(s *Session) *Session {
 	ctx, cancel := context.WithCancel(context.Background())
-	s.cancel, s.done = cancel, make(chan struct{})
-	s.stateChanged, s.migrationChanged, s.pressed = make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{}, 1)
+	s.cancel = cancel
+	s.done = make(chan struct{})
+	s.stateChanged = make(chan struct{}, 1)
+	s.migrationChanged = make(chan struct{}, 1)
+	s.pressed = make(chan struct{}, 1)
 	go s.connectLoop(ctx)
 	return s
 }
@@ -276,7 +279,8 @@ func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err e
 		return 0, 0, err
 	}
 	for _, d := range all {
-		read, written = read+d.Stats.Read, written+d.Stats.Written
+		read = read + d.Stats.Read
+		written = written + d.Stats.Written
 	}
 	return read, written, nil
 }
@@ -345,7 +349,8 @@ func (s *Session) queryState(ctx context.Context, c *qmp.Client) (driver.State, 
 	case status == "io-error", status == "paused" && lacksSpace:
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.diskFull = true; s.pauseOrdered {
+		s.diskFull = true
+		if s.pauseOrdered {
 			return driver.Paused, nil
 		}
 		return driver.OutOfSpace, nil

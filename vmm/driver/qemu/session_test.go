@@ -61,7 +61,8 @@ func TestGuestResumesAfterFullDisk(t *testing.T) {
 		}
 		defer c.Close()
 		fmt.Fprintln(c, `{"QMP":{}}`)
-		status, asked := "running", 0
+		status := "running"
+		asked := 0
 		lines := bufio.NewScanner(c)
 		for id := 1; lines.Scan(); id++ {
 			commands <- lines.Text()
@@ -83,7 +84,8 @@ func TestGuestResumesAfterFullDisk(t *testing.T) {
 	}()
 	warned := make(chan struct{}, 1)
 	q := New(Machine{}, slog.New(slog.NewTextHandler(notifyWriter(warned), nil)))
-	ready, isPaused := make(chan struct{}), make(chan struct{})
+	ready := make(chan struct{})
+	isPaused := make(chan struct{})
 	sent := map[driver.State]chan struct{}{driver.Running: ready, driver.OutOfSpace: isPaused}
 	s := q.OpenSession(driver.Dir{Run: dir}, func(s driver.State) {
 		if c := sent[s]; c != nil {
@@ -128,7 +130,8 @@ func TestKVMInternalErrorEndsQEMU(t *testing.T) {
 		}
 		defer c.Close()
 		fmt.Fprintln(c, `{"QMP":{}}`)
-		status, asked := "running", 0
+		status := "running"
+		asked := 0
 		lines := bufio.NewScanner(c)
 		for id := 1; lines.Scan(); id++ {
 			answer := `{}`

@@ -57,7 +57,8 @@ func (s *Session) measureSparseDisks() (bytes int64) {
 // resumeIfSpace for the reverse.
 func (s *Session) guardSpace(ctx context.Context, c *qmp.Client) {
 	before := s.sparseBytes
-	if s.sparseBytes = s.measureSparseDisks(); s.sparseBytes <= before {
+	s.sparseBytes = s.measureSparseDisks()
+	if s.sparseBytes <= before {
 		return
 	}
 	shortage := storage.MeasureShortage(s.dir.State, nil)

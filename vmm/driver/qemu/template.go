@@ -36,8 +36,11 @@ func (m Machine) SealsTemplates() bool { return bootspec.CompareVersions(m.Versi
 func (m Machine) TemplateFor(b driver.Boot, user *shim.User) (templates.Recipe, bool) {
 	p := placeholdersOf(b)
 	// Each daemon has its own paths and its own measurement of the TSC.
-	named, general := p, m
-	named.Kernel, named.Initrd, general.TSCKHz = "kernel", "initrd", (m.TSCKHz+2500)/5000
+	named := p
+	general := m
+	named.Kernel = "kernel"
+	named.Initrd = "initrd"
+	general.TSCKHz = (m.TSCKHz + 2500) / 5000
 	argv, err := general.buildArgv(named)
 	program, statErr := os.Stat(m.Program)
 	var host unix.Utsname
@@ -98,7 +101,8 @@ func pathOfFD(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }
 
 // PrepareFromTemplate is like PrepareCommand, but QEMU waits for LoadTemplate. The method also writes driver.IdentityFile.
 func (d *Driver) PrepareFromTemplate(ctx context.Context, b driver.Boot, t *templates.Template) (driver.Command, error) {
-	b.Kernel, b.Program = "", true
+	b.Kernel = ""
+	b.Program = true
 	c, err := d.PrepareRestore(ctx, b, "")
 	if err != nil {
 		return c, err

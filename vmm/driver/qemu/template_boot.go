@@ -36,7 +36,8 @@ type templateGuest struct {
 
 // pass gives QEMU a descriptor, and returns its number there.
 func (g *templateGuest) pass(fd int, err error) int {
-	if g.err = cmp.Or(g.err, err); err == nil {
+	g.err = cmp.Or(g.err, err)
+	if err == nil {
 		g.files = append(g.files, os.NewFile(uintptr(fd), "template"))
 	}
 	return 2 + len(g.files)
@@ -46,7 +47,8 @@ func (g *templateGuest) pass(fd int, err error) int {
 func (g *templateGuest) passCopy(path string) string {
 	fd := g.pass(unix.MemfdCreate("copy", unix.MFD_CLOEXEC))
 	from, err := os.Open(path)
-	if g.err = cmp.Or(g.err, err); g.err == nil {
+	g.err = cmp.Or(g.err, err)
+	if g.err == nil {
 		_, g.err = io.Copy(g.files[fd-3], from)
 	}
 	from.Close()
@@ -59,7 +61,8 @@ func (g *templateGuest) passSocket(conn *net.Conn) int {
 	if err == nil {
 		own := os.NewFile(uintptr(pair[0]), "template")
 		defer own.Close()
-		if *conn, err = net.FileConn(own); err == nil {
+		*conn, err = net.FileConn(own)
+		if err == nil {
 			g.conns = append(g.conns, *conn)
 		} else {
 			unix.Close(pair[1])
@@ -94,7 +97,8 @@ func (g *templateGuest) replaceBackends(argv []string) []string {
 		fields := strings.Split(argv[i+1], ",") // a kind, an id, and more
 		switch value := &argv[i+1]; {
 		case option == "-qmp":
-			argv[i], *value = "-mon", "chardev=qmp,mode=control"
+			argv[i] = "-mon"
+			*value = "chardev=qmp,mode=control"
 		case option == "-chardev" && fields[1] == "id=ag":
 			*value = fmt.Sprint("socket,id=ag,fd=", g.passSocket(&g.agent))
 		case option == "-chardev":
@@ -130,7 +134,8 @@ func (m Machine) bootTemplate(ctx context.Context, b driver.Boot, user *shim.Use
 	defer cancel()
 	ctx, ended := context.WithCancelCause(ctx)
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Env, cmd.ExtraFiles = []string{"PATH=/usr/bin:/bin"}, g.files
+	cmd.Env = []string{"PATH=/usr/bin:/bin"}
+	cmd.ExtraFiles = g.files
 	process.Go(func() {
 		out, err := isolate.OutputAs(user, cmd)
 		ended(fmt.Errorf("QEMU has ended (%v): %s", err, driver.LastLines(string(out), 2, 400)))

@@ -35,8 +35,14 @@ func TestTemplateNameHasMachineAndNothingOfVM(t *testing.T) {
 		return r.Name
 	}
 	first := name()
-	b.Name, b.Instance.UID, b.Token, b.Kernel, b.Dir.Run, m.TSCKHz = "web", "1-2", "token", "/kernel", "/run", 2_000_010
-	b.Disks[0], b.NICs[0].MAC = storage.Disk{Name: "root", Path: "/image", ReadOnly: true, Bytes: 512}, "02:01:02:03:04:05"
+	b.Name = "web"
+	b.Instance.UID = "1-2"
+	b.Token = "token"
+	b.Kernel = "/kernel"
+	b.Dir.Run = "/run"
+	m.TSCKHz = 2_000_010
+	b.Disks[0] = storage.Disk{Name: "root", Path: "/image", ReadOnly: true, Bytes: 512}
+	b.NICs[0].MAC = "02:01:02:03:04:05"
 	if name() != first {
 		t.Error("another VM has another template")
 	}
@@ -54,7 +60,8 @@ func TestTemplateNameHasMachineAndNothingOfVM(t *testing.T) {
 		"MTU":       func() { b.NICs[0].GuestConfig.Network = "default" },
 	} {
 		before := name()
-		if change(); name() == before {
+		change()
+		if name() == before {
 			t.Errorf("the name does not depend on the %s", what)
 		}
 	}
@@ -65,7 +72,8 @@ func TestHostileBalloonCannotChangeTemplate(t *testing.T) {
 	if err != nil {
 		t.Skip(err)
 	}
-	log, m := slog.New(slog.DiscardHandler), Machine{Program: program, Version: version}
+	log := slog.New(slog.DiscardHandler)
+	m := Machine{Program: program, Version: version}
 	b := driver.Boot{VCPUs: 1, MemoryMiB: 4}
 	content := bytes.Repeat([]byte{0xaa}, 5<<20)
 	isIntact := func(path string) bool {
@@ -74,7 +82,8 @@ func TestHostileBalloonCannotChangeTemplate(t *testing.T) {
 	}
 	plain := filepath.Join(t.TempDir(), "memory")
 	os.WriteFile(plain, content, 0o600)
-	if inflateBalloon(t, program, plain, m.fileMemoryArgs(b, shim.InheritedFD, "share=off")); isIntact(plain) {
+	inflateBalloon(t, program, plain, m.fileMemoryArgs(b, shim.InheritedFD, "share=off"))
+	if isIntact(plain) {
 		t.Fatal("the attack has not changed an unprotected file, so this test proves nothing")
 	}
 
@@ -94,7 +103,8 @@ func TestHostileBalloonCannotChangeTemplate(t *testing.T) {
 		}
 	}
 	defer open.Close()
-	if inflateBalloon(t, program, open.Memory.Path, m.templateMemoryArgs(b)); !isIntact(open.Memory.Path) {
+	inflateBalloon(t, program, open.Memory.Path, m.templateMemoryArgs(b))
+	if !isIntact(open.Memory.Path) {
 		t.Errorf("a balloon has changed the template under QEMU %s", version)
 	}
 }
@@ -109,7 +119,8 @@ func inflateBalloon(t *testing.T, program, memory string, args []string) {
 	defer f.Close()
 	cmd := exec.Command(program, slices.Concat(args, strings.Fields(
 		"-M microvm -accel tcg -S -nodefaults -display none -qtest stdio -qtest-log none -device virtio-balloon-device,bus=virtio-mmio-bus.0"))...)
-	cmd.ExtraFiles, cmd.Stderr = append(make([]*os.File, shim.InheritedFD-3), f), t.Output()
+	cmd.ExtraFiles = append(make([]*os.File, shim.InheritedFD-3), f)
+	cmd.Stderr = t.Output()
 	in, _ := cmd.StdinPipe()
 	out, _ := cmd.StdoutPipe()
 	if err := cmd.Start(); err != nil {
@@ -119,7 +130,8 @@ func inflateBalloon(t *testing.T, program, memory string, args []string) {
 	defer cmd.Process.Kill()
 	lines := bufio.NewScanner(out)
 	send := func(words ...any) string {
-		if fmt.Fprintln(in, words...); !lines.Scan() || !strings.HasPrefix(lines.Text(), "OK") {
+		fmt.Fprintln(in, words...)
+		if !lines.Scan() || !strings.HasPrefix(lines.Text(), "OK") {
 			t.Fatalf("%v: %q", words, lines.Text())
 		}
 		return lines.Text()

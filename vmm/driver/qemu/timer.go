@@ -41,7 +41,8 @@ func (b *bootWatch) resetIfStuck(ctx context.Context, c *qmp.Client) {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	was := b.stuck
-	if b.stuck = isTimerDisabled(ctx, c); !b.stuck || !was {
+	b.stuck = isTimerDisabled(ctx, c)
+	if !b.stuck || !was {
 		return
 	}
 	b.stuck = false

@@ -202,9 +202,11 @@ func (c *Client) RemoveMirrors(ctx context.Context) error {
 		}
 		for _, m := range states {
 			id := mirrorPrefix + m.Drive
-			name, args := "job-dismiss", map[string]any{"id": id}
+			name := "job-dismiss"
+			args := map[string]any{"id": id}
 			if !m.Ended {
-				name, args = "block-job-cancel", map[string]any{"device": id, "force": true}
+				name = "block-job-cancel"
+				args = map[string]any{"device": id, "force": true}
 			}
 			if err := c.Execute(ctx, name, args, nil); err != nil && ctx.Err() != nil {
 				return err

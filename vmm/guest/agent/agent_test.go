@@ -23,7 +23,8 @@ func socketPair(t testing.TB) (host, guest *os.File) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	host, guest = os.NewFile(uintptr(fds[0]), "host"), os.NewFile(uintptr(fds[1]), "guest")
+	host = os.NewFile(uintptr(fds[0]), "host")
+	guest = os.NewFile(uintptr(fds[1]), "guest")
 	host.SetDeadline(time.Now().Add(2 * time.Minute))
 	t.Cleanup(func() { host.Close(); guest.Close() })
 	return host, guest
@@ -296,7 +297,8 @@ func TestMainProgramOutlivesItsClient(t *testing.T) {
 }
 
 func TestCopyReportsErrorsOfTheGuest(t *testing.T) {
-	c, none := connectTo(t, &Server{}), Copy{Path: filepath.Join(t.TempDir(), "none")}
+	c := connectTo(t, &Server{})
+	none := Copy{Path: filepath.Join(t.TempDir(), "none")}
 	for _, err := range []error{c.CopyFrom(t.Context(), none, io.Discard), c.CopyTo(t.Context(), none, rand.Reader)} {
 		if !errors.As(err, new(Error)) {
 			t.Error(err)

@@ -101,7 +101,8 @@ func awaitResult(s *stream, out Output) (result, error) {
 		f, err := s.receive()
 		switch {
 		case f.kind == kindStarted && out.Started != nil:
-			err, out.Started = out.Started(), nil
+			err = out.Started()
+			out.Started = nil
 		case f.kind == kindData && out.Stdout != nil:
 			_, err = out.Stdout.Write(f.payload)
 		case f.kind == kindStderr && out.Stderr != nil:

@@ -45,7 +45,8 @@ func resolveCommand(c Command) (*exec.Cmd, error) {
 
 // lookupProgram searches the PATH of the command. exec.LookPath would use the agent's.
 func lookupProgram(cmd *exec.Cmd) (string, error) {
-	name, path := cmd.Args[0], ""
+	name := cmd.Args[0]
+	path := ""
 	if strings.Contains(name, "/") {
 		return name, nil
 	}

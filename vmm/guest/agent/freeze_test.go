@@ -37,12 +37,13 @@ func TestFileSystemsAreAlwaysThawed(t *testing.T) {
 			defer client.Close()
 			err := client.WhileFrozen(t.Context(), func() error {
 				c.meanwhile(client)
-				if synctest.Wait(); (f.frozen.Err() == nil) != c.frozen {
+				synctest.Wait()
+				if (f.frozen.Err() == nil) != c.frozen {
 					t.Errorf("%s: the freeze has the state %v", name, f.frozen.Err())
 				}
 				return nil
 			})
-			if (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) || f.frozen.Err() == nil {
+			if (err == nil) != (c.err == "") || (err != nil && !strings.Contains(err.Error(), c.err)) || f.frozen.Err() == nil {
 				t.Errorf("%s: got %v, want %q; the freeze has the state %v", name, err, c.err, f.frozen.Err())
 			}
 		})

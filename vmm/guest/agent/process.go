@@ -46,7 +46,9 @@ func startProcess(c Command, start func(*exec.Cmd) error) (*process, error) {
 	}
 	if err == nil {
 		p.resize(c.Terminal)
-		cmd.Stdin, cmd.Stdout, cmd.Stderr = files[0], files[1], files[2]
+		cmd.Stdin = files[0]
+		cmd.Stdout = files[1]
+		cmd.Stderr = files[2]
 		err = start(cmd)
 	}
 	if err != nil {
@@ -76,7 +78,8 @@ func (p *process) openFiles() (files [3]*os.File, err error) {
 		p.stderr, files[2], errs[2] = os.Pipe()
 		return files, errors.Join(errs[:]...)
 	}
-	if p.stdin, err = os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0); err != nil {
+	p.stdin, err = os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	if err != nil {
 		return files, fmt.Errorf("create a terminal: %v", err)
 	}
 	p.stdout = p.stdin
@@ -167,7 +170,8 @@ func (p *process) wait(stdout, stderr io.Writer) Exit {
 		copies.Go(func() { copyOutput(stderr, p.stderr) })
 	}
 	<-p.exited
-	_, _ = p.stdout.SetReadDeadline(time.Now()), p.stderr.SetReadDeadline(time.Now())
+	_ = p.stdout.SetReadDeadline(time.Now())
+	_ = p.stderr.SetReadDeadline(time.Now())
 	copies.Wait()
 	if status, ok := p.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		return Exit{Code: 128 + uint8(status.Signal())}

@@ -100,7 +100,9 @@ func readProcess(root fs.FS, pid string, uptime time.Duration) (p Process, ok bo
 		return string(text)
 	}
 	stat := read("stat")
-	open, end := strings.Index(stat, "("), strings.LastIndex(stat, ")") // the name between them may have any characters
+	// the name between them may have any characters
+	open := strings.Index(stat, "(")
+	end := strings.LastIndex(stat, ")")
 	fields := strings.Fields(stat[end+1:])
 	_, ids, _ := strings.Cut(read("status"), "\nUid:")
 	if _, err := fmt.Sscan(ids, new(string), &p.User); err != nil || open < 0 || end < open || len(fields) < 20 {
@@ -110,9 +112,12 @@ func readProcess(root fs.FS, pid string, uptime time.Duration) (p Process, ok bo
 		n, _ := strconv.ParseInt(fields[field-3], 10, 64)
 		return n
 	}
-	p.PID, p.ParentPID = uint32(id), uint32(number(4))
+	p.ParentPID = uint32(number(4))
+	p.PID = uint32(id)
 	p.CPUTime, p.Age = time.Duration(number(14)+number(15))*tick, max(uptime-time.Duration(number(22))*tick, 0)
-	switch major, minor := number(7)>>8&0xfff, number(7)&0xff|number(7)>>20<<8; {
+	major := number(7) >> 8 & 0xfff
+	minor := number(7)&0xff | number(7)>>20<<8
+	switch {
 	case major == 136:
 		p.Terminal = fmt.Sprint("pts/", minor)
 	case major == 4 && minor >= 64:

@@ -72,7 +72,8 @@ func (s *Server) serveConn(r io.Reader, w io.Writer) error {
 	if _, err := w.Write(nonce); err != nil {
 		return err
 	}
-	c, written := newConn(), make(chan struct{})
+	c := newConn()
+	written := make(chan struct{})
 	go func() {
 		defer close(written)
 		c.writeFrames(w)
@@ -118,7 +119,8 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 		return res, s.Identity(r.Identity, r.Restored)
 	}
 	if s.Ready != nil {
-		if <-s.Ready; st.ctx.Err() != nil {
+		<-s.Ready
+		if st.ctx.Err() != nil {
 			return res, context.Cause(st.ctx)
 		}
 	}
@@ -172,7 +174,9 @@ func (s *Server) startCommand(c Command) (*process, Exit) {
 		c.Env = slices.Concat(s.SecretEnv(), c.Env)
 	}
 	c.Env = slices.Concat(s.Defaults.Env, c.Env)
-	c.Dir, c.User, c.Groups = cmp.Or(c.Dir, s.Defaults.Dir), cmp.Or(c.User, s.Defaults.User), s.Defaults.Groups
+	c.Dir = cmp.Or(c.Dir, s.Defaults.Dir)
+	c.User = cmp.Or(c.User, s.Defaults.User)
+	c.Groups = s.Defaults.Groups
 	p, err := startProcess(c, s.Start)
 	if err != nil {
 		return nil, startFailure(err)

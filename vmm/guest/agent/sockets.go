@@ -38,7 +38,8 @@ const (
 
 // readSockets reads the tables of process 1. /proc belongs to the PID namespace of a container, in which the agent has no /proc/self.
 func readSockets(root fs.FS) (s Sockets) {
-	listens, connections := map[uint16]bool{}, map[uint16]int{}
+	listens := map[uint16]bool{}
+	connections := map[uint16]int{}
 	for _, name := range []string{"tcp", "tcp6", "udp", "udp6"} {
 		table, _ := fs.ReadFile(root, "proc/1/net/"+name) // a kernel may lack IPv6
 		for line := range strings.Lines(string(table)) {
@@ -56,7 +57,8 @@ func readSockets(root fs.FS) (s Sockets) {
 		}
 	}
 	for port := range listens {
-		s.Listening, s.Connections = append(s.Listening, port), s.Connections+connections[port]
+		s.Listening = append(s.Listening, port)
+		s.Connections = s.Connections + connections[port]
 	}
 	slices.Sort(s.Listening)
 	s.Listening = s.Listening[:min(len(s.Listening), maxListening)]

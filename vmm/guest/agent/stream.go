@@ -143,7 +143,8 @@ func (c *conn) deliverFrame(f frame) error {
 	defer c.mu.Unlock()
 	s := c.streams[f.stream]
 	if s == nil {
-		if c.late--; c.late < 0 {
+		c.late--
+		if c.late < 0 {
 			return errors.New("too many frames for closed streams")
 		}
 		return nil
@@ -203,7 +204,8 @@ func (s *stream) receive() (f frame, err error) {
 		}
 		return <-s.in, nil
 	}
-	if s.received++; s.received%(window/2) == 0 {
+	s.received++
+	if s.received%(window/2) == 0 {
 		_ = s.conn.sendFrame(s.ctx, frame{stream: s.id, kind: kindAck}) // the next call reports the end
 	}
 	return f, nil
@@ -235,7 +237,8 @@ type streamReader struct {
 func (r *streamReader) Read(p []byte) (int, error) {
 	for len(r.rest) == 0 && r.err == nil {
 		var f frame
-		switch f, r.err = r.stream.receive(); f.kind {
+		f, r.err = r.stream.receive()
+		switch f.kind {
 		case kindData:
 			r.rest = f.payload
 		case kindEOF:

@@ -23,7 +23,8 @@ func lookupUser(root fs.FS, spec string, more []string) (credential *syscall.Cre
 	if err != nil {
 		return nil, "", fmt.Errorf("the user %q is not in /etc/passwd", name)
 	}
-	groups, names := readEntries(root, "etc/group", 4), []string{cmp.Or(group, user[3])}
+	groups := readEntries(root, "etc/group", 4)
+	names := []string{cmp.Or(group, user[3])}
 	for _, g := range groups {
 		if group == "" && user[0] != "" && slices.Contains(strings.Split(g[3], ","), user[0]) {
 			names = append(names, g[2])

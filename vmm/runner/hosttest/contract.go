@@ -46,10 +46,14 @@ type history struct {
 
 // Begins records a start of the daemon.
 func (c *Contract) Begins() {
-	c.daemonRun, c.hasInventory = c.daemonRun+1, false
-	c.orders, c.lanes = map[uint64]vmm.Action{}, map[string][]uint64{}
-	c.epochs, c.keepLists = map[uint64]bool{}, nil
-	c.volumeLists, c.volumes = map[uint64]bool{0: true}, nil
+	c.daemonRun = c.daemonRun + 1
+	c.hasInventory = false
+	c.orders = map[uint64]vmm.Action{}
+	c.lanes = map[string][]uint64{}
+	c.epochs = map[uint64]bool{}
+	c.keepLists = nil
+	c.volumeLists = map[uint64]bool{0: true}
+	c.volumes = nil
 	if c.vms == nil {
 		c.vms = map[string]*history{}
 	}
@@ -108,7 +112,9 @@ func (c *Contract) Observed(o vmm.Observed) (broken []string) {
 		c.hasInventory = true
 		for uid, h := range c.vms { // any order: each alike
 			if !slices.ContainsFunc(o.Reports, func(r vmm.Report) bool { return r.Instance.UID == uid }) {
-				h.files, h.lastReady = shim.Instance{}, shim.Instance{} // the earlier daemon may not have reported the removal
+				// the earlier daemon may not have reported the removal
+				h.files = shim.Instance{}
+				h.lastReady = shim.Instance{}
 			}
 		}
 		for _, r := range o.Reports { // started by an earlier daemon, or by the original of a cloned host
@@ -213,7 +219,8 @@ func (c *Contract) checkDone(d vmm.Done) {
 		if f := h.files; f.UID != "" && !placedAs(f, a.Instance.Generation, a.Instance.Index) {
 			c.addViolation("the files of %s are removed by an order for %s", f, a.Instance)
 		}
-		h.files, h.lastReady = shim.Instance{}, shim.Instance{}
+		h.files = shim.Instance{}
+		h.lastReady = shim.Instance{}
 	}
 	switch a.Verb {
 	case vmm.Start:
@@ -255,8 +262,11 @@ func compareInstances(a, b shim.Instance) int {
 
 func (c *Contract) checkReport(r vmm.Report) {
 	h := c.historyOf(r.Instance.UID)
-	was, sent := h.last, h.reportedInRun
-	h.last, h.reportedInRun, h.files = r, c.daemonRun, r.Instance
+	was := h.last
+	sent := h.reportedInRun
+	h.last = r
+	h.reportedInRun = c.daemonRun
+	h.files = r.Instance
 	same := was.Instance == r.Instance && was.Liveness != vmm.Absent
 	moving := r.Incoming != 0 || r.Outgoing != vmm.Outgoing{}
 	switch r.Liveness {

@@ -91,7 +91,7 @@ func TestContractReportsEachViolation(t *testing.T) {
 			case vmm.Observed:
 				sent = c.Observed(s)
 			}
-			if i == len(story)-1 && (want == "" && len(sent) > 0 || want != "" && (len(sent) == 0 || !strings.Contains(sent[0], want))) {
+			if i == len(story)-1 && ((want == "" && len(sent) > 0) || (want != "" && (len(sent) == 0 || !strings.Contains(sent[0], want)))) {
 				t.Errorf("want %q, told %q", want, sent)
 			}
 		}

@@ -115,7 +115,8 @@ func (s *Store) checkSpace(digest string, size uint64) error {
 	if err := unix.Statfs(s.dir, &fs); err != nil {
 		return fmt.Errorf("artifact store %s: %w", s.dir, err)
 	}
-	free, reserve := fs.Bavail*uint64(fs.Bsize), reserveOf(fs.Blocks*uint64(fs.Bsize))
+	free := fs.Bavail * uint64(fs.Bsize)
+	reserve := reserveOf(fs.Blocks * uint64(fs.Bsize))
 	if free < reserve || size > free-reserve {
 		return fmt.Errorf("%w: %s has %d MiB, the disk of %s has %d MiB free and reserves %d: free disk space",
 			ErrFull, shortDigest(digest), size>>20, s.dir, free>>20, reserve>>20)

@@ -261,7 +261,9 @@ func TestPutLeavesReserveFree(t *testing.T) {
 			t.Skip("only root can mount a small disk:", err)
 		}
 		t.Cleanup(func() { syscall.Unmount(dir, syscall.MNT_DETACH) })
-		s, limit, errAdmitted := open(t, dir), (diskMiB-reserveMiB)<<20, errors.New("the content was read")
+		s := open(t, dir)
+		limit := (diskMiB - reserveMiB) << 20
+		errAdmitted := errors.New("the content was read")
 		for size, want := range map[uint64]error{limit: errAdmitted, limit + 1: ErrFull} {
 			if err := s.Put(ctx, iotest.ErrReader(errAdmitted), digestOf(nil), size); !errors.Is(err, want) {
 				t.Errorf("%d bytes on a disk of %d MiB: got %v, want %v", size, diskMiB, err, want)

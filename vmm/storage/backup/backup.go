@@ -127,7 +127,8 @@ func sendDisk(ctx context.Context, c driver.Capture, name, file string, send fun
 	if err != nil {
 		return err
 	}
-	if e.saved = c.SavedData(name); file != "" {
+	e.saved = c.SavedData(name)
+	if file != "" {
 		f, err := os.Open(file)
 		if err != nil {
 			return err

@@ -74,7 +74,8 @@ func startMachine(t *testing.T) *machine {
 	for _, d := range disks {
 		m.devices[d.Serial] = d.Device
 	}
-	m.remote, m.graph = filepath.Join(files, "remote"), m.describe()
+	m.graph = m.describe()
+	m.remote = filepath.Join(files, "remote")
 	m.openSession()
 	return m
 }
@@ -98,7 +99,8 @@ func (m *machine) eventually(try func() error) {
 func (m *machine) startQEMU(dir, name string, args ...string) (c *qmp.Client) {
 	socket := filepath.Join(m.dir.Run, name)
 	cmd := exec.Command("qemu-system-x86_64", append(args, "-nodefaults", "-display", "none", "-qmp", "unix:"+socket+",server=on,wait=off")...)
-	cmd.Dir, cmd.Stderr = dir, os.Stderr
+	cmd.Dir = dir
+	cmd.Stderr = os.Stderr
 	m.check(cmd.Start())
 	m.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
 	m.eventually(func() (err error) {
@@ -157,7 +159,8 @@ func (m *machine) source() Source {
 // backUp returns for each disk the first byte of each MiB that has data.
 func (m *machine) backUp(atMoment func()) map[string]map[uint64]byte {
 	m.Helper()
-	content, i := map[string]map[uint64]byte{}, -1
+	content := map[string]map[uint64]byte{}
+	i := -1
 	m.check(m.source().Send(m.Context(), allDisks, func(string) error { atMoment(); return nil }, func(d *logv1.VolumeData) error {
 		if d.GetHeader() != nil {
 			i++
@@ -201,7 +204,8 @@ func TestBackupIgnoresLaterWrites(t *testing.T) {
 // The guest writes each number to one disk after the other, so the disks of one moment differ by at most 1.
 func TestBackupHasOneMomentOfAllDisks(t *testing.T) {
 	m := startMachine(t)
-	stop, stopped := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	stopped := make(chan struct{})
 	defer func() { close(stop); <-stopped }()
 	m.request("write -q -P 1 0 4k")
 	go func() {
@@ -217,7 +221,9 @@ func TestBackupHasOneMomentOfAllDisks(t *testing.T) {
 	}()
 	for range 10 {
 		got := m.backUp(func() {})
-		a, b, c := got["raw"][0], got["packed"][0], got["remote"][0]
+		a := got["raw"][0]
+		b := got["packed"][0]
+		c := got["remote"][0]
 		if a-b > 1 || b-c > 1 || a-c > 1 {
 			t.Fatalf("the disks have the numbers %d, %d and %d", a, b, c)
 		}

@@ -94,7 +94,8 @@ func openExport(conn io.ReadWriter, name string) (*export, error) {
 	if err != nil {
 		return nil, err
 	}
-	if e.size = int64(be.Uint64(info)); e.size < 0 {
+	e.size = int64(be.Uint64(info))
+	if e.size < 0 {
 		return nil, errProtocol
 	}
 	return e, nil
@@ -176,7 +177,8 @@ func (e *export) skipByStatus(offset int64) (int64, error) {
 		case be.Uint32(body[8:])&stateZero != 0:
 			offset += length
 		default:
-			e.dataStart, e.dataEnd = offset, offset+length
+			e.dataStart = offset
+			e.dataEnd = offset + length
 		}
 	}
 	return max(offset, e.dataStart), nil

@@ -35,14 +35,16 @@ func TestGuestWritesBothCopiesAndClosesCleanly(t *testing.T) {
 	g.expectSilence(200 * time.Millisecond)
 	r.activate(g)
 	data := make([]byte, 4)
-	if g.expect(nbd.OK, data); string(data) != "old!" {
+	g.expect(nbd.OK, data)
+	if string(data) != "old!" {
 		t.Fatalf("read %q", data)
 	}
 	g.write(5<<20, strings.Repeat("x", nbd.MaxData))
 	for _, before := range []int{1, 0, 4096} { // the first range has more pages than the pipe
 		large := make([]byte, nbd.MaxData)
 		g.send(nbd.Read, uint64(5<<20-before), nbd.MaxData, nil)
-		if g.expect(nbd.OK, large); !bytes.Equal(large, r.writer.content()[5<<20-before:][:nbd.MaxData]) {
+		g.expect(nbd.OK, large)
+		if !bytes.Equal(large, r.writer.content()[5<<20-before:][:nbd.MaxData]) {
 			t.Fatalf("a large read from %d bytes before the write has other data", before)
 		}
 	}
@@ -59,7 +61,8 @@ func TestGuestWritesBothCopiesAndClosesCleanly(t *testing.T) {
 	g.write(0, "not flushed")
 	g.send(nbd.Disconnect, 0, 0, nil)
 	check(t, g.server.Wait())
-	if r.requireEqual(); !r.writer.isSettled() || !r.mirror.isSettled() {
+	r.requireEqual()
+	if !r.writer.isSettled() || !r.mirror.isSettled() {
 		t.Fatal("the labels are not settled")
 	}
 }
@@ -82,7 +85,8 @@ func TestFlushWaitsForTheDropOfALostMirror(t *testing.T) {
 	r.writer.restartDaemon() // the proposal must outlast it
 	g.expectSilence(200 * time.Millisecond)
 	r.with(func() { r.noQuorum = false })
-	if g.expect(nbd.OK, nil); r.isInSync() {
+	g.expect(nbd.OK, nil)
+	if r.isInSync() {
 		t.Fatal("the flush was answered while the lost mirror counted as in sync")
 	}
 	r.mirror.restartDaemon()
@@ -96,7 +100,8 @@ func TestStreamSurvivesDaemonsAndStrangers(t *testing.T) {
 	g.write(0, "first")
 	g.flush()
 	await(t, "the mirror is in sync", r.isInSync)
-	key, epoch := r.mirror.report().Key, r.mirror.label().Epoch
+	key := r.mirror.report().Key
+	epoch := r.mirror.label().Epoch
 	dial := func() net.Conn {
 		c, err := net.Dial("tcp", r.mirror.port.Addr().String())
 		check(t, err)
@@ -137,7 +142,8 @@ func TestHandOverClosesTheSessionAndKeepsTheProcess(t *testing.T) {
 	await(t, "the mirror is in sync", r.isInSync)
 	r.with(func() { r.guest = ""; r.step() })
 	r.writer.daemon.Load().AwaitClosed(g.name)
-	if r.requireEqual(); !r.writer.isSettled() || !r.mirror.isSettled() {
+	r.requireEqual()
+	if !r.writer.isSettled() || !r.mirror.isSettled() {
 		t.Fatal("the labels are not settled")
 	}
 	g.send(nbd.Write, 0, 4, []byte("late"))
@@ -236,7 +242,8 @@ func TestSyncOfTheFileReachesTheMirror(t *testing.T) {
 	file := fmt.Sprintf("/proc/%d/root%s", g.server.Process.Pid, path)
 	write := func(text string, flags ...string) *exec.Cmd {
 		cmd := exec.Command("dd", append([]string{"of=" + file, "bs=512", "seek=1", "conv=notrunc", "status=none"}, flags...)...)
-		cmd.Stdin, cmd.Stderr = strings.NewReader(text), os.Stderr
+		cmd.Stdin = strings.NewReader(text)
+		cmd.Stderr = os.Stderr
 		return cmd
 	}
 	check(t, write("first", "conv=fsync").Run())
@@ -248,7 +255,8 @@ func TestSyncOfTheFileReachesTheMirror(t *testing.T) {
 	for _, flag := range []string{"conv=fsync", "conv=fdatasync", "oflag=dsync"} {
 		r.mirror.crash()
 		check(t, write("cached").Run())
-		cmd, done := write(flag, flag), make(chan error, 1)
+		cmd := write(flag, flag)
+		done := make(chan error, 1)
 		go func() { done <- cmd.Run() }()
 		select {
 		case err := <-done:
@@ -256,7 +264,8 @@ func TestSyncOfTheFileReachesTheMirror(t *testing.T) {
 		case <-time.After(300 * time.Millisecond):
 		}
 		r.mirror.restartDaemon()
-		if check(t, <-done); !bytes.Contains(r.mirror.content(), []byte(flag)) {
+		check(t, <-done)
+		if !bytes.Contains(r.mirror.content(), []byte(flag)) {
 			t.Fatalf("the mirror lacks the write of dd %s", flag)
 		}
 	}
@@ -288,7 +297,8 @@ func TestFailedDisks(t *testing.T) {
 	receivers, _ := filepath.Glob(filepath.Join(r.mirror.run, "b", "*"))
 	failWrites(t, receivers[0])
 	g.write(2<<20, "second")
-	if g.flush(); r.isInSync() || r.mirror.daemon.Load().Report(volume, nil) == "" {
+	g.flush()
+	if r.isInSync() || r.mirror.daemon.Load().Report(volume, nil) == "" {
 		t.Fatal("the failed mirror is in sync, or reports no error")
 	}
 	check(t, Kill(filepath.Dir(receivers[0])))
@@ -315,7 +325,8 @@ func TestDeletedMirrorFallsOutOfSyncBeforeTheNextFlushEnds(t *testing.T) {
 	await(t, "the mirror is in sync", r.isInSync)
 	check(t, os.Remove(r.mirror.disk()))
 	g.write(0, "second")
-	if g.flush(); r.isInSync() {
+	g.flush()
+	if r.isInSync() {
 		t.Fatal("the deleted mirror is in sync")
 	}
 }

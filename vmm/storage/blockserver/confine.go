@@ -62,7 +62,8 @@ func filterSystemCalls() error {
 		ifSet                       = unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K
 		number, arch, first, second = 0, 4, 16, 24 // offsets in struct seccomp_data
 	)
-	allow, deny := unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ALLOW}, unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)}
+	allow := unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ALLOW}
+	deny := unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)}
 	native := map[string]uint32{"amd64": unix.AUDIT_ARCH_X86_64, "arm64": unix.AUDIT_ARCH_AARCH64}[runtime.GOARCH]
 	if native == 0 {
 		return fmt.Errorf("copies are not supported on %s", runtime.GOARCH)

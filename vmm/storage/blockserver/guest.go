@@ -32,7 +32,8 @@ type nbdDevice struct {
 
 func (d *nbdDevice) Next() (q nbd.Request, err error) {
 	if d.conn == nil {
-		if d.conn, err = d.listener.AcceptUnix(); err != nil {
+		d.conn, err = d.listener.AcceptUnix()
+		if err != nil {
 			return q, err
 		}
 		d.listener.Close()

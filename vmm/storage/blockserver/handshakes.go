@@ -21,7 +21,8 @@ type handshakes struct {
 func (h *handshakes) add(c net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.conns = append(h.conns, c); len(h.conns) <= maxHandshakes {
+	h.conns = append(h.conns, c)
+	if len(h.conns) <= maxHandshakes {
 		return
 	}
 	counts := map[netip.Addr]int{}

@@ -63,7 +63,8 @@ func readSlots(f io.ReaderAt) (label *logv1.CopyLabel, number uint64, err error)
 	}
 	err = errLabelDamaged
 	for i, slot := range [][]byte{b[:slotBytes], b[slotBytes:]} {
-		n, end := be.Uint64(slot[4:]), slotHeader+int(be.Uint16(slot[12:]))
+		n := be.Uint64(slot[4:])
+		end := slotHeader + int(be.Uint16(slot[12:]))
 		if be.Uint32(slot) == crc32.ChecksumIEEE(slot[4:]) && end <= slotBytes && n%2 == uint64(i) && n >= number {
 			number = n
 			label, err = replica.DecodeLabel(slot[slotHeader:end])

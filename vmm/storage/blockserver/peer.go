@@ -49,7 +49,8 @@ func (s *session) connectPeers() {
 		epoch := s.writer.Epoch()
 		go func() {
 			began := time.Now()
-			if s.servePeer(p, target, epoch); time.Since(began) > 2*handshakeTimeout {
+			s.servePeer(p, target, epoch)
+			if time.Since(began) > 2*handshakeTimeout {
 				p.retry = 0
 			}
 			p.retry = min(max(p.retry*3/2, minRetry), maxRetry)
@@ -82,7 +83,8 @@ func (s *session) servePeer(p *peer, target *logv1.CopyPeer, epoch *logv1.Incarn
 	stream := &outStream{conn: raw, queued: make(chan struct{}, 1)}
 	go s.sendLoop(stream, c)
 	s.with(func() {
-		if p.stream = stream; !s.writer.Connected(target.Id, label) {
+		p.stream = stream
+		if !s.writer.Connected(target.Id, label) {
 			s.HangUp(target.Id)
 		}
 	})
@@ -129,7 +131,8 @@ func (s *session) Send(id *logv1.CopyID, m replica.Message) {
 func (s *session) HangUp(id *logv1.CopyID) {
 	p := s.peers[keyOf(id)]
 	if stream := p.stream; stream != nil {
-		p.stream, stream.queue = nil, nil
+		p.stream = nil
+		stream.queue = nil
 		close(stream.queued)
 		go stream.conn.Close() // Close waits for the calls in progress
 	}

@@ -238,7 +238,8 @@ func (p *process) runCommand(cmd command, files []*os.File) {
 			p.fail(err)
 			return
 		}
-		files, now.Begun = nil, true
+		files = nil
+		now.Begun = true
 		p.report(func(s *status) { s.Begun = true })
 	}
 	closeAll(files)

@@ -84,7 +84,8 @@ func (r *receiver) accept(f *os.File) {
 		}
 		c.Close()
 		r.mu.Lock()
-		if r.handshakes.remove(c); r.current == c {
+		r.handshakes.remove(c)
+		if r.current == c {
 			r.current = nil
 		}
 		r.mu.Unlock()
@@ -109,7 +110,8 @@ func (r *receiver) serve(raw net.Conn, order *logv1.ReplicationOrder) error {
 	if err := errors.Join(raw.SetDeadline(time.Time{}), writeWelcome(c, label)); err != nil {
 		return err
 	}
-	in, out := bufio.NewReaderSize(c, streamBuffer), bufio.NewWriter(c)
+	in := bufio.NewReaderSize(c, streamBuffer)
+	out := bufio.NewWriter(c)
 	for messages, answered := (messageReader{r: in}), time.Now(); ; {
 		m, err := messages.next()
 		if err != nil {
@@ -126,7 +128,8 @@ func (r *receiver) serve(raw net.Conn, order *logv1.ReplicationOrder) error {
 		}
 		// Answers to small writes are collected while more of them wait.
 		if err = writeAck(out, ack); in.Buffered() == 0 || m.Kind != replica.Write || time.Since(answered) > time.Millisecond {
-			err, answered = out.Flush(), time.Now()
+			err = out.Flush()
+			answered = time.Now()
 		}
 		if err != nil {
 			return err

@@ -176,7 +176,8 @@ func newRig(t testing.TB, user *shim.User) *rig {
 		Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true, CatchUpBytesPerSecond: 1 << 30,
 		Peers: []*logv1.CopyPeer{{Id: &logv1.CopyID{NodeId: 2, Copy: 7}, Address: r.mirror.port.Addr().String(), Key: r.mirror.report().Key}},
 	}
-	stop, stopped := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		for {
@@ -205,9 +206,12 @@ func (r *rig) step() {
 	report := &logv1.ReplicationReport{}
 	r.writer.daemon.Load().Report(volume, report)
 	if c := report.Change; c.GetVersion() == r.order.Version && !r.noQuorum {
-		r.order, r.changes = proto.CloneOf(r.order), append(r.changes, c.Kind)
-		if r.order.Version++; c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN {
-			r.order.Epoch, r.order.SessionKey = &logv1.Incarnation{Generation: 1, Index: r.order.Version}, c.SessionKey
+		r.order = proto.CloneOf(r.order)
+		r.changes = append(r.changes, c.Kind)
+		r.order.Version++
+		if c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN {
+			r.order.Epoch = &logv1.Incarnation{Generation: 1, Index: r.order.Version}
+			r.order.SessionKey = c.SessionKey
 		} else if c.Kind == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED {
 			r.order.Peers[0].Verification = nil
 			r.order.Peers[0].Differences = c.Differences
@@ -230,7 +234,10 @@ func (r *rig) isInSync() (inSync bool) {
 }
 
 func (r *rig) takeChanges() (changes []logv1.InSyncChangeKind) {
-	r.with(func() { changes, r.changes = r.changes, nil })
+	r.with(func() {
+		changes = r.changes
+		r.changes = nil
+	})
 	return changes
 }
 
@@ -251,11 +258,13 @@ type guest struct {
 
 // startServer starts the block server of a guest as a shim would. The guest may not run before activate.
 func (r *rig) startServer(isFile bool) (g *guest, path string) {
-	g, path = &guest{t: r.t, name: NewGuestName()}, filepath.Join(r.writer.run, "disk")
+	g = &guest{t: r.t, name: NewGuestName()}
+	path = filepath.Join(r.writer.run, "disk")
 	var steps shim.Steps
 	check(r.t, r.writer.daemon.Load().AddStep(&steps, GuestDisk{g.name, path, isFile, r.mib << 20, r.writer.user}))
 	g.server = &exec.Cmd{Path: "/proc/self/exe", Args: steps.Beside[0]}
-	if g.server.Stderr = os.Stderr; steps.PrivateMounts {
+	g.server.Stderr = os.Stderr
+	if steps.PrivateMounts {
 		g.server.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
 	}
 	err := g.server.Start()

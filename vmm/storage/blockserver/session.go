@@ -90,7 +90,8 @@ func (s *session) begin(_ command, files []*os.File) error {
 		return err
 	}
 	public, private, _ := ed25519.GenerateKey(nil) // never fails
-	if s.certificate, err = certificateOf(private); err != nil {
+	s.certificate, err = certificateOf(private)
+	if err != nil {
 		return err
 	}
 	s.mu.Lock()
@@ -133,7 +134,8 @@ func (s *session) close() {
 // releaseGuest lets the process exit when the session has ended.
 func (s *session) releaseGuest() {
 	s.with(func() {
-		if s.hasGuest = false; s.isEnded {
+		s.hasGuest = false
+		if s.isEnded {
 			s.process.end(nil)
 		}
 	})
@@ -174,12 +176,14 @@ func (s *session) tickLoop() {
 	for last := time.Now(); ; {
 		time.Sleep(tickInterval)
 		s.with(func() {
-			now, last = now+min(time.Since(last), 2*tickInterval), time.Now()
+			now = now + min(time.Since(last), 2*tickInterval)
+			last = time.Now()
 			s.writer.Tick(int64(now))
 			s.connectPeers()
 			progress := s.writer.Progress()
 			if now >= progressAt && !slices.EqualFunc(progress, reported, func(a, b *logv1.CopyProgress) bool { return proto.Equal(a, b) }) {
-				reported, progressAt = progress, now+progressInterval
+				reported = progress
+				progressAt = now + progressInterval
 				s.process.report(func(st *status) { st.Progress = progress })
 			}
 		})
@@ -208,7 +212,8 @@ func (s *session) Fetched(id uint64, data []byte) {
 }
 
 func (s *session) End(err error) {
-	s.isOpen, s.isEnded = false, true
+	s.isOpen = false
+	s.isEnded = true
 	if s.file != nil {
 		s.file.releaseLocks()
 	}
@@ -219,7 +224,8 @@ func (s *session) End(err error) {
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "%s: %v\n", Name, err)
 	}
-	if s.process.report(func(st *status) { st.Ended = true }); !s.hasGuest {
+	s.process.report(func(st *status) { st.Ended = true })
+	if !s.hasGuest {
 		s.process.end(nil)
 	}
 }

@@ -127,8 +127,10 @@ func (s *Supervisor) AddStep(steps *shim.Steps, d GuestDisk) error {
 	}
 	o := options{Control: filepath.Join(s.cfg.Dir, d.Name), Disk: d.Path, IsFile: d.IsFile, Size: d.Size, User: d.User}
 	steps.Programs = map[string]shim.Process{"/" + Name: vmdir.Identify(pid)}
-	steps.Beside, steps.Sockets = append(steps.Beside, []string{"/" + Name, o.String()}), append(steps.Sockets, o.Control)
-	steps.FinishSeconds, steps.PrivateMounts = uint32(closeTimeout/time.Second)+1, steps.PrivateMounts || d.IsFile
+	steps.Beside = append(steps.Beside, []string{"/" + Name, o.String()})
+	steps.Sockets = append(steps.Sockets, o.Control)
+	steps.FinishSeconds = uint32(closeTimeout/time.Second) + 1
+	steps.PrivateMounts = steps.PrivateMounts || d.IsFile
 	return nil
 }
 
@@ -136,9 +138,11 @@ func (s *Supervisor) AddStep(steps *shim.Steps, d GuestDisk) error {
 func (s *Supervisor) Set(wants []Want) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	names, orders := map[string]bool{}, map[string]*logv1.VolumeOrder{}
+	names := map[string]bool{}
+	orders := map[string]*logv1.VolumeOrder{}
 	for _, want := range wants {
-		if orders[want.Volume] = want.Order; want.IsIdle {
+		orders[want.Volume] = want.Order
+		if want.IsIdle {
 			continue
 		}
 		name := want.socketName()

@@ -154,7 +154,8 @@ func (w *worker) spawn() (*net.UnixConn, error) {
 			return nil, errors.Join(err, log.Close())
 		}
 		defer f.Close()
-		cmd.SysProcAttr.UseCgroupFD, cmd.SysProcAttr.CgroupFD = true, int(f.Fd())
+		cmd.SysProcAttr.CgroupFD = int(f.Fd())
+		cmd.SysProcAttr.UseCgroupFD = true
 	}
 	if err := cmd.Start(); err != nil {
 		return nil, errors.Join(err, log.Close())
@@ -162,9 +163,11 @@ func (w *worker) spawn() (*net.UnixConn, error) {
 	ended := make(chan error, 1)
 	go func() {
 		defer log.Close()
-		err, text := cmd.Wait(), make([]byte, 1024)
+		err := cmd.Wait()
+		text := make([]byte, 1024)
 		n, _ := log.ReadAt(text, 0)
-		if ended <- fmt.Errorf("%q (%w)", bytes.TrimSpace(text[:n]), err); err != nil && w.s.ctx.Err() == nil {
+		ended <- fmt.Errorf("%q (%w)", bytes.TrimSpace(text[:n]), err)
+		if err != nil && w.s.ctx.Err() == nil {
 			w.s.cfg.Log.Warn("the block server of a copy has failed", "volume", w.want.Volume, "err", err, "output", string(text[:n]))
 		}
 	}()
@@ -226,7 +229,11 @@ func (w *worker) serve(c *net.UnixConn) (hasStopped bool) {
 		for range statuses {
 		}
 		w.change(w.endStall)
-		w.change(func() { w.control, w.status.Change, w.status.Progress = nil, nil, nil })
+		w.change(func() {
+			w.control = nil
+			w.status.Change = nil
+			w.status.Progress = nil
+		})
 	}()
 	var (
 		sent            *logv1.VolumeOrder
@@ -316,7 +323,10 @@ func (w *worker) sendOrder(c *net.UnixConn, order *logv1.VolumeOrder) error {
 	}
 	key, err := readKey(w.want.Dir)
 	if err == nil {
-		w.change(func() { w.control, w.key = c, key.Public().(ed25519.PublicKey) })
+		w.change(func() {
+			w.key = key.Public().(ed25519.PublicKey)
+			w.control = c
+		})
 	}
 	return err
 }
@@ -354,7 +364,8 @@ func (w *worker) begin(c *net.UnixConn) bool {
 		cmd.Key, err = readKey(w.want.Dir)
 	}
 	if err != nil {
-		cmd, fds = command{Fail: err.Error()}, nil
+		cmd = command{Fail: err.Error()}
+		fds = nil
 	}
 	return sendPacket(c, cmd, fds...) == nil
 }
@@ -374,7 +385,8 @@ func killPeer(c *net.UnixConn) (err error) {
 			return
 		}
 		// A process closes its sockets before its pid is free. So while the connection is open, p is that process.
-		p, state := vmdir.Identify(int(peer.Pid)), []unix.PollFd{{Fd: int32(fd)}}
+		p := vmdir.Identify(int(peer.Pid))
+		state := []unix.PollFd{{Fd: int32(fd)}}
 		for err = unix.EINTR; err == unix.EINTR; {
 			_, err = unix.Poll(state, 0)
 		}

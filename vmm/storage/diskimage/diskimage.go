@@ -54,7 +54,8 @@ func Recognise(head []byte) (uint64, error) {
 		return 0, fmt.Errorf("%w: the qcow2 image has only %d bytes", ErrRefused, len(head))
 	}
 	be := binary.BigEndian
-	version, size := be.Uint32(head[4:]), be.Uint64(head[24:])
+	version := be.Uint32(head[4:])
+	size := be.Uint64(head[24:])
 	var features uint64
 	if version >= 3 && len(head) >= 104 {
 		features = be.Uint64(head[72:])

@@ -10,7 +10,8 @@ import (
 )
 
 func TestCopyFileKeepsHoles(t *testing.T) {
-	from, to := filepath.Join(t.TempDir(), "a"), filepath.Join(t.TempDir(), "b")
+	from := filepath.Join(t.TempDir(), "a")
+	to := filepath.Join(t.TempDir(), "b")
 	if err := errors.Join(os.WriteFile(from, []byte("data"), 0o600), os.Truncate(from, 32<<20), CopyFile(t.Context(), from, to)); err != nil {
 		t.Fatal(err)
 	}
@@ -20,7 +21,8 @@ func TestCopyFileKeepsHoles(t *testing.T) {
 }
 
 func TestSymlinksAreNotFollowed(t *testing.T) {
-	file, link := filepath.Join(t.TempDir(), "file"), filepath.Join(t.TempDir(), "link")
+	file := filepath.Join(t.TempDir(), "file")
+	link := filepath.Join(t.TempDir(), "link")
 	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Symlink(file, link)); err != nil {
 		t.Fatal(err)
 	}
@@ -30,7 +32,8 @@ func TestSymlinksAreNotFollowed(t *testing.T) {
 }
 
 func TestPunchZerosKeepsContent(t *testing.T) {
-	page, path := os.Getpagesize(), filepath.Join(t.TempDir(), "memory")
+	page := os.Getpagesize()
+	path := filepath.Join(t.TempDir(), "memory")
 	want := make([]byte, 1000*page+5)
 	for _, at := range []int{3 * page, 5*page - 1, 700 * page} {
 		want[at] = 1

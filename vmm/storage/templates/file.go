@@ -71,7 +71,8 @@ func checksum(ctx context.Context, from *os.File, size int64, to *os.File) (uint
 			return nil
 		}
 		sum.Write(binary.BigEndian.AppendUint64(nil, uint64(at)))
-		if sum.Write(b); to != nil {
+		sum.Write(b)
+		if to != nil {
 			_, err = to.WriteAt(b, at)
 		}
 		return err
@@ -116,7 +117,8 @@ func readFile(ctx context.Context, path string, sealed bool) (*Template, error) 
 	if err != nil {
 		return nil, err
 	}
-	trailer, stateEnd := make([]byte, trailerSize), info.Size()-trailerSize
+	trailer := make([]byte, trailerSize)
+	stateEnd := info.Size() - trailerSize
 	_, err = f.ReadAt(trailer, stateEnd)
 	size := int64(binary.BigEndian.Uint64(trailer))
 	if err != nil || size <= 0 || size > stateEnd || stateEnd-size > MaxState {

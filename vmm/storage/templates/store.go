@@ -83,7 +83,8 @@ func (s *Store) Open(ctx context.Context, r Recipe) *Template {
 	if !errors.Is(err, os.ErrNotExist) {
 		s.log.Warn("can't use a template", "template", r.Name, "err", err)
 	}
-	if s.unload(r.Name); errors.Is(err, errDamaged) || errors.Is(err, unix.EIO) {
+	s.unload(r.Name)
+	if errors.Is(err, errDamaged) || errors.Is(err, unix.EIO) {
 		s.remove(r.Name)
 	}
 	if time.Now().After(s.blocked[r.Name]) {
@@ -178,7 +179,8 @@ func (s *Store) Run(ctx context.Context, inUse func() map[string]bool) {
 		case r := <-s.wanted:
 			err := s.create(ctx, r)
 			s.mu.Lock()
-			if delete(s.blocked, r.Name); err != nil && ctx.Err() == nil {
+			delete(s.blocked, r.Name)
+			if err != nil && ctx.Err() == nil {
 				s.log.Warn("failed to create a template: VMs boot their kernel", "template", r.Name, "err", err)
 				s.blocked[r.Name] = time.Now().Add(retryDelay)
 			}

@@ -58,7 +58,8 @@ func TestDamagedTemplateIsReplaced(t *testing.T) {
 
 func TestInterruptedCreationLeavesNoFile(t *testing.T) {
 	s, r := newTestStore(t, false)
-	if s.Discard(r.Name); s.Open(t.Context(), r) != nil || len(s.wanted) != 0 {
+	s.Discard(r.Name)
+	if s.Open(t.Context(), r) != nil || len(s.wanted) != 0 {
 		t.Error("a discarded template is used, or created again at once")
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -71,7 +72,8 @@ func TestInterruptedCreationLeavesNoFile(t *testing.T) {
 
 func TestDirectoryOfOtherUsersIsRefused(t *testing.T) {
 	s, r := newTestStore(t, false)
-	if os.Chmod(s.dir, 0o770); s.Open(t.Context(), r) != nil || s.create(t.Context(), r) == nil {
+	os.Chmod(s.dir, 0o770)
+	if s.Open(t.Context(), r) != nil || s.create(t.Context(), r) == nil {
 		t.Error("the directory is used")
 	}
 }

@@ -57,7 +57,8 @@ func WrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 		word := strings.TrimLeft(words[i], `'"(`)
 		n := root
 		if word == "blixard" {
-			if i++; i == len(words) {
+			i++
+			if i == len(words) {
 				return wrong
 			}
 		}

@@ -22,7 +22,8 @@ func (c *authCanICmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	m, answer := r, "no"
+	m := r
+	answer := "no"
 	if m.Allowed {
 		answer = "yes"
 	}

@@ -57,7 +57,8 @@ func (c *profileCmd) download(s *session.Session, to io.Writer) error {
 		return err
 	}
 	defer stream.Close()
-	progress, began := s.NewProgress(), time.Now()
+	progress := s.NewProgress()
+	began := time.Now()
 	defer progress.Clear()
 	for stream.Receive() {
 		if data := stream.Msg().Data; len(data) == 0 {

@@ -73,7 +73,8 @@ func (c *nodeDrainCmd) Run(s *session.Session) error {
 		}
 		n := d[name].seen
 		tab := nodeTable(n)
-		if tab.Notes = drainNotes(n); len(names) > 1 && len(tab.Notes) > 0 {
+		tab.Notes = drainNotes(n)
+		if len(names) > 1 && len(tab.Notes) > 0 {
 			tab.Notes[0] = name + ": " + tab.Notes[0]
 		}
 		results = append(results, output.Result{Message: n, Table: tab})
@@ -142,7 +143,8 @@ func awaitDrains(s *session.Session, names []string) map[string]*drainState {
 				Why:  "last seen: " + d.last,
 				Next: fmt.Sprintf("'blixard node get %s' shows the progress, 'blixard node uncordon %s' ends the drain", name, name)}
 			if errors.Is(s.Context().Err(), context.Canceled) {
-				f.Code, f.What = failure.ExitInterrupted, fmt.Sprintf("node %s: interrupted; the cluster continues the drain", name)
+				f.Code = failure.ExitInterrupted
+				f.What = fmt.Sprintf("node %s: interrupted; the cluster continues the drain", name)
 			}
 			d.err = f
 		}
@@ -161,7 +163,9 @@ func pollDrain(s *session.Session, name string, d *drainState) {
 			Why:  "the node was uncordoned during the drain",
 		}
 	case err == nil:
-		d.seen, d.last, d.done = n, drainText(n), true
+		d.last = drainText(n)
+		d.seen = n
+		d.done = true
 		for _, m := range n.GetStatus().GetDrain().GetMoves() {
 			d.done = d.done && isFinalStep(m.GetStep())
 		}
@@ -189,7 +193,8 @@ func isFinalStep(s blixardv1.DrainStep) bool {
 // drainText returns the progress of a drain in one line.
 func drainText(n *blixardv1.Node) string {
 	moved := int(n.GetStatus().GetDrain().GetMovedVms())
-	byStep, remaining := map[blixardv1.DrainStep][]string{}, 0
+	byStep := map[blixardv1.DrainStep][]string{}
+	remaining := 0
 	for _, m := range n.GetStatus().GetDrain().GetMoves() {
 		byStep[m.GetStep()] = append(byStep[m.GetStep()], m.GetVm())
 		switch m.GetStep() {

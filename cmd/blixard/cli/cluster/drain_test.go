@@ -16,7 +16,8 @@ func TestBlockedDrainEndsWithRemedy(t *testing.T) {
 	if !isFinalStep(move.Step) {
 		t.Error("the command waits for a broken replica")
 	}
-	if got, want := drainText(node), "0 of 1 moved; waiting for the health of web-1"; got != want {
+	want := "0 of 1 moved; waiting for the health of web-1"
+	if got := drainText(node); got != want {
 		t.Errorf("the progress is %q, want %q", got, want)
 	}
 

@@ -117,8 +117,10 @@ func (c *removeCmd) connectSafely(s *session.Session) (e evictor, err error) {
 		return evictor{unsafe: "a token or --tls-ca identifies servers only by that CA"}, nil
 	}
 	store := contexts.Open()
-	e.context, e.key = s.Flags.Context, s.Credentials()
-	if e.login, err = store.Read(e.context); err != nil {
+	e.key = s.Credentials()
+	e.context = s.Flags.Context
+	e.login, err = store.Read(e.context)
+	if err != nil {
 		return e, err
 	}
 	name, _, _ := strings.Cut(c.Name, "-lost")
@@ -188,7 +190,8 @@ func renewContext(ctx context.Context, remote *client.Client, name string, key *
 	// The keys come first: a context with the new CA must not have the key of the evicted server.
 	store := contexts.Open()
 	if err := store.Edit(name, func(l *contexts.Login) {
-		l.Keys, l.Servers = contactsOf(r.ServerKeys), nil
+		l.Keys = contactsOf(r.ServerKeys)
+		l.Servers = nil
 		for _, k := range l.Keys {
 			l.Servers = append(l.Servers, k.Address)
 		}
@@ -301,7 +304,8 @@ func (c *contextTrustCmd) Run(ctx context.Context, g *session.Flags, t *output.T
 		return err
 	}
 	if len(g.Server) > 0 {
-		if l.Servers, err = session.ParseServers(g.Server); err != nil {
+		l.Servers, err = session.ParseServers(g.Server)
+		if err != nil {
 			return err
 		}
 	}

@@ -27,7 +27,8 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	if err != nil {
 		return err
 	}
-	store, servers := contexts.Open(), token.Addresses
+	store := contexts.Open()
+	servers := token.Addresses
 	if err := contexts.CheckName(c.Name); err != nil && c.Name != "" {
 		return err
 	}

@@ -55,7 +55,8 @@ func showNetwork(s *session.Session, n *blixardv1.Network) error {
 func networkTable(list ...*blixardv1.Network) output.Table {
 	t := output.Table{Head: []string{"NAME", "KIND", "CIDR", "GATEWAY", "HOST PORTS", "AGE"}, Wide: []string{"IPV6", "DNS"}}
 	for _, n := range list {
-		spec, kind := n.GetSpec(), "routed"
+		spec := n.GetSpec()
+		kind := "routed"
 		if spec.GetInternal() {
 			kind = "internal"
 		} else if spec.GetBridge() != "" {
@@ -118,7 +119,8 @@ func (c *networkGetCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	tab, st := networkTable(r), r.GetStatus()
+	tab := networkTable(r)
+	st := r.GetStatus()
 	if r.GetSpec().GetCidr() != "" {
 		tab.Notes = append(tab.Notes, fmt.Sprintf("%d of %d addresses are in use", st.GetUsedAddresses(), st.GetAddressCount()))
 	}

@@ -127,7 +127,8 @@ type nodeLabelCmd struct {
 }
 
 func (c *nodeLabelCmd) Run(s *session.Session) error {
-	set, mask := map[string]string{}, []string{}
+	set := map[string]string{}
+	mask := []string{}
 	for _, text := range c.Labels {
 		key, value, sets := strings.Cut(text, "=")
 		if sets {
@@ -178,10 +179,15 @@ func nodeTable(nodes ...*blixardv1.Node) output.Table {
 	}
 	for _, n := range nodes {
 		st := n.GetStatus()
-		host, vms, vcpus, memory, disk := "no", "", "", "", ""
+		host := "no"
+		vms := ""
+		vcpus := ""
+		memory := ""
+		disk := ""
 		if st.GetHost() {
 			host = "yes"
-			c, a := st.GetCapacity(), st.GetAllocated()
+			c := st.GetCapacity()
+			a := st.GetAllocated()
 			vms = fmt.Sprint(st.GetVmCount())
 			vcpus = fmt.Sprintf("%d/%d", a.GetVcpus(), c.GetVcpus())
 			memory = output.Size(a.GetMemoryBytes()) + "/" + output.Size(c.GetMemoryBytes())

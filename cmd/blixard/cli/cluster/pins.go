@@ -96,7 +96,8 @@ func (c *pinsSetCmd) Run(s *session.Session) error {
 	if c.File != "" && *c != (pinsSetCmd{File: c.File}) {
 		return failure.Usagef("-f replaces all pins, and cannot be combined with other flags")
 	}
-	d, pins := &draft.VM{}, &blixardv1.Pins{}
+	d := &draft.VM{}
+	pins := &blixardv1.Pins{}
 	if c.File != "" {
 		if err := draft.ReadMessage(c.File, s.In, d, pins); err != nil {
 			return err

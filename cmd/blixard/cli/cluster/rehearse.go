@@ -51,7 +51,8 @@ func (c *RehearseCmd) Run(open session.Opener) error {
 	for _, what := range c.Lose {
 		switch key, _, isLabel := strings.Cut(what, "="); {
 		case isAny(what) && isLabel:
-			req.Each, req.EachLabel = true, key
+			req.Each = true
+			req.EachLabel = key
 		case isAny(what):
 			req.Each = true
 		case isLabel:
@@ -67,7 +68,9 @@ func (c *RehearseCmd) Run(open session.Opener) error {
 		if err != nil {
 			return err
 		}
-		all.Losses, all.Revision, req.PageToken = append(all.Losses, page.Losses...), cmp.Or(all.Revision, page.Revision), page.NextPageToken
+		all.Losses = append(all.Losses, page.Losses...)
+		all.Revision = cmp.Or(all.Revision, page.Revision)
+		req.PageToken = page.NextPageToken
 	}
 	switch {
 	case s.Format != output.FormatTable:
@@ -87,15 +90,19 @@ func (c *RehearseCmd) Run(open session.Opener) error {
 // checkLosses returns an error unless the cluster survives each loss.
 func checkLosses(losses []*blixardv1.Loss) error {
 	var names []string
-	hasProcesses, hasOthers, hasVMs := false, false, false
+	hasProcesses := false
+	hasOthers := false
+	hasVMs := false
 	for _, l := range losses {
 		if l.Survives {
 			continue
 		}
-		names, hasVMs = append(names, l.Name), hasVMs || l.Quorum && len(l.Vms) > 0
+		names = append(names, l.Name)
+		hasVMs = hasVMs || l.Quorum && len(l.Vms) > 0
 		for _, vm := range l.Vms {
 			isProcess := strings.Contains(vm.Message, "--on-host-loss replace")
-			hasProcesses, hasOthers = hasProcesses || isProcess, hasOthers || vm.Reason == "OneCopy" && !isProcess
+			hasProcesses = hasProcesses || isProcess
+			hasOthers = hasOthers || vm.Reason == "OneCopy" && !isProcess
 		}
 	}
 	next := "'blixard node invite' adds a machine"
@@ -217,12 +224,14 @@ func printLoss(w io.Writer, l *blixardv1.Loss) {
 	}
 	tw := tabwriter.NewWriter(w, 0, 8, 3, ' ', 0)
 	for _, line := range lines {
-		n, vm := len(line.names), line.first
+		n := len(line.names)
+		vm := line.first
 		text := strings.Repeat(" ", width-len(fmt.Sprint(n))) + output.Count(n, "VM") + " " + outcomeText(vm, n)
 		if vm.Outcome != blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS {
 			text += ": " + abbreviateNames(line.names)
 		}
-		if fmt.Fprint(tw, output.OneLine(text)); vm.Message != "" {
+		fmt.Fprint(tw, output.OneLine(text))
+		if vm.Message != "" {
 			fmt.Fprint(tw, "\t", output.OneLine(vm.Message))
 		}
 		fmt.Fprintln(tw)
@@ -238,18 +247,24 @@ func printLoss(w io.Writer, l *blixardv1.Loss) {
 
 // outcomeText returns the predicate for n VMs with the outcome of vm.
 func outcomeText(vm *blixardv1.LossVM, n int) string {
-	verb, rest := "stay", "stopped"
+	verb := "stay"
+	rest := "stopped"
 	switch vm.Outcome {
 	case blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS:
-		verb, rest = "run", "elsewhere after about "+delayText(vm)+" and a boot"
+		verb = "run"
+		rest = "elsewhere after about " + delayText(vm) + " and a boot"
 	case blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS_EMPTY:
-		verb, rest = "run", "elsewhere after about "+delayText(vm)+" and a boot, with empty disks"
+		verb = "run"
+		rest = "elsewhere after about " + delayText(vm) + " and a boot, with empty disks"
 	case blixardv1.LossOutcome_LOSS_OUTCOME_WAITS:
-		verb, rest = "wait", "for "+vm.Node
+		verb = "wait"
+		rest = "for " + vm.Node
 	case blixardv1.LossOutcome_LOSS_OUTCOME_NO_HOST:
-		verb, rest = "find", "no host"
+		verb = "find"
+		rest = "no host"
 	case blixardv1.LossOutcome_LOSS_OUTCOME_ENDS:
-		verb, rest = "end", "on other hosts within "+delayText(vm)
+		verb = "end"
+		rest = "on other hosts within " + delayText(vm)
 	default:
 		if vm.Reason != "" {
 			rest += ", and can't start without " + vm.Node

@@ -131,7 +131,8 @@ func awaitRemoved(s *session.Session, n *blixardv1.Node) error {
 				What: fmt.Sprintf("remove %s: not done within %s; the cluster continues", n.GetName(), s.TimeLimit()),
 				Why:  "a majority of the servers must agree to the removal", Next: "blixard cluster status"}
 			if errors.Is(s.Context().Err(), context.Canceled) {
-				f.Code, f.What = failure.ExitInterrupted, fmt.Sprintf("remove %s: interrupted; the cluster continues", n.GetName())
+				f.What = fmt.Sprintf("remove %s: interrupted; the cluster continues", n.GetName())
+				f.Code = failure.ExitInterrupted
 			}
 			return f
 		}

@@ -70,16 +70,19 @@ func (f *SettingsFlags) ToSettings(command string, current *blixardv1.Settings) 
 		}
 	}
 	if f.Overcommit != nil {
-		if s.VcpuOvercommit = *f.Overcommit; !(s.VcpuOvercommit > 0) || math.IsInf(s.VcpuOvercommit, 0) {
+		s.VcpuOvercommit = *f.Overcommit
+		if !(s.VcpuOvercommit > 0) || math.IsInf(s.VcpuOvercommit, 0) {
 			return nil, failure.Usagef("--overcommit %v is out of range: want a number from 1 to 100", *f.Overcommit)
 		}
 	}
 	if f.DiskOvercommit != nil {
-		if s.DiskOvercommit = *f.DiskOvercommit; !(s.DiskOvercommit > 0) || math.IsInf(s.DiskOvercommit, 0) {
+		s.DiskOvercommit = *f.DiskOvercommit
+		if !(s.DiskOvercommit > 0) || math.IsInf(s.DiskOvercommit, 0) {
 			return nil, failure.Usagef("--disk-overcommit %v is out of range: want a number from 1 to 100", *f.DiskOvercommit)
 		}
 	}
-	lease, renew := current.GetLease().AsDuration(), current.GetRenew().AsDuration()
+	lease := current.GetLease().AsDuration()
+	renew := current.GetRenew().AsDuration()
 	if s.Lease != nil {
 		lease = s.Lease.AsDuration()
 	}

@@ -59,7 +59,11 @@ func nodeStatsTable(nodes []*blixardv1.Node, before, now *blixardv1.ListVMStatsR
 	}
 	t := output.Table{Head: []string{"NAME", "VMS", "CPU", "OF", "MEMORY", "OF", "RECV/S", "SENT/S"}}
 	for _, n := range nodes {
-		vms, cpu, memory, received, sent := 0, 0.0, uint64(0), 0.0, 0.0
+		vms := 0
+		cpu := 0.0
+		memory := uint64(0)
+		received := 0.0
+		sent := 0.0
 		for _, v := range now.GetVms() {
 			if v.GetNode() != n.GetName() {
 				continue

@@ -65,7 +65,8 @@ func (c *tokenListCmd) Run(s *session.Session) error {
 	}
 	tab := output.Table{Head: []string{"ID", "KIND", "NAME", "ROLE", "EXPIRES", "CREATOR"}}
 	for _, t := range r.Tokens {
-		id, role := fmt.Sprint(t.Id), RoleText(t.Role)
+		id := fmt.Sprint(t.Id)
+		role := RoleText(t.Role)
 		if t.Kind == blixardv1.TokenKind_TOKEN_KIND_NODE {
 			if role = "auto"; t.NodeRole != 0 {
 				role = output.KebabCase(t.NodeRole.String(), "NODE_ROLE_")

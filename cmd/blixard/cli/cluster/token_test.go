@@ -19,7 +19,7 @@ func TestReadTokenAcceptsWhatInvitePrints(t *testing.T) {
 		"":                                                                         false,
 	} {
 		got, err := ReadToken(&output.Terminal{In: strings.NewReader(input)}, "-", JoinCommand)
-		if (err == nil) != isValid || isValid && got.String() != token {
+		if (err == nil) != isValid || (isValid && got.String() != token) {
 			t.Errorf("%q: %v, %v", input, got, err)
 		}
 	}

@@ -33,10 +33,12 @@ func (c *userInviteCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	role, note := blixardv1.Role_ROLE_VIEWER, ""
+	role := blixardv1.Role_ROLE_VIEWER
+	note := ""
 	for _, u := range r.Users {
 		if u.Name == c.Name {
-			role, note = u.Role, "The user exists: the login replaces the key, and keeps the role "+RoleText(u.Role)+". "
+			role = u.Role
+			note = "The user exists: the login replaces the key, and keeps the role " + RoleText(u.Role) + ". "
 		}
 	}
 	if c.Role != nil {

@@ -69,7 +69,9 @@ func changeVote(s *session.Session, vote bool, request func(id string) (*blixard
 
 // awaitVote returns a node once it votes, or once it no longer does.
 func awaitVote(s *session.Session, n *blixardv1.Node, vote bool) (*blixardv1.Node, error) {
-	name, uid, verb := n.GetName(), n.GetUid(), "demote"
+	name := n.GetName()
+	uid := n.GetUid()
+	verb := "demote"
 	if vote {
 		verb = "promote"
 	}
@@ -97,7 +99,8 @@ func awaitVote(s *session.Session, n *blixardv1.Node, vote bool) (*blixardv1.Nod
 			f := &failure.Failure{Code: failure.ExitTimeout,
 				What: fmt.Sprintf("%s %s: not done within %s; the cluster continues", verb, name, s.TimeLimit()), Why: why, Next: "blixard cluster status"}
 			if errors.Is(s.Context().Err(), context.Canceled) {
-				f.Code, f.What = failure.ExitInterrupted, fmt.Sprintf("%s %s: interrupted; the cluster continues", verb, name)
+				f.Code = failure.ExitInterrupted
+				f.What = fmt.Sprintf("%s %s: interrupted; the cluster continues", verb, name)
 			}
 			return nil, f
 		}
@@ -106,7 +109,8 @@ func awaitVote(s *session.Session, n *blixardv1.Node, vote bool) (*blixardv1.Nod
 
 // printStandbyNote explains an invitation for a standby server. asked is the role that the user has chosen.
 func printStandbyNote(s *session.Session, asked blixardv1.NodeRole) {
-	subject, absence := "The machine", "too long"
+	subject := "The machine"
+	absence := "too long"
 	if asked != blixardv1.NodeRole_NODE_ROLE_STANDBY {
 		subject = "A voter is lost, so the machine"
 	}

@@ -46,7 +46,8 @@ func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Ope
 	defer listener.Close()
 
 	var login loginFile
-	config.Client, config.Deployer = s.Client, deploy.PastedDeployer{Session: s}
+	config.Client = s.Client
+	config.Deployer = deploy.PastedDeployer{Session: s}
 	config.Address = strings.TrimSuffix(listener.Addr().String(), ":80") // as browsers write it
 	config.OnLogin = func() {
 		login.remove()

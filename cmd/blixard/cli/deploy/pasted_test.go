@@ -14,7 +14,8 @@ import (
 )
 
 func TestPastedTextReadsNothingLocal(t *testing.T) {
-	n, dir := &rpctest.Node{}, t.TempDir()
+	n := &rpctest.Node{}
+	dir := t.TempDir()
 	rpctest.StartCluster(t, rpctest.NoTLS, n)
 	d := PastedDeployer{&session.Session{Client: rpctest.Dial(t, nil, n), Flags: &session.Flags{}}}
 	t.Chdir(dir)

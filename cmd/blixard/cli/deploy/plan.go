@@ -32,7 +32,8 @@ func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.D
 	}
 	text := deploy.Describe(p)
 	if src.files != nil && c.usesServices() {
-		text.Paths, text.Notes = src.files.Paths, append(text.Notes, src.files.Notes...)
+		text.Paths = src.files.Paths
+		text.Notes = append(text.Notes, src.files.Notes...)
 	}
 	for _, name := range c.refreshedLater(src) {
 		text.Notes = append(text.Notes, "Each deploy pulls or builds the image of "+name+" again, and updates the service if the image differs.")
@@ -50,11 +51,13 @@ func firstObstacle(p *rollout.Plan) error {
 	for _, g := range blocked {
 		names = append(names, output.OneLine(g.Name))
 	}
-	g, c := blocked[0], deploy.Blocked(blocked[0])
+	g := blocked[0]
+	c := deploy.Blocked(blocked[0])
 	f := &failure.Failure{Code: failure.ExitConflict, Why: c.Outcome.NoHostReason, Next: "change the VM or the hosts",
 		What: output.OneLine(strings.TrimPrefix(g.Position+": cannot deploy the VM "+c.Name+"; nothing was changed", ": "))}
 	if r := c.Outcome.Refusal; r != nil {
-		f.Why, f.Next = strings.TrimPrefix(r.Field+": "+r.Message, ": "), cmp.Or(r.Advice, "change the VM")
+		f.Why = strings.TrimPrefix(r.Field+": "+r.Message, ": ")
+		f.Next = cmp.Or(r.Advice, "change the VM")
 		f.Code = cmp.Or(map[string]int{"Invalid": failure.ExitUsage, "PermissionDenied": failure.ExitDenied}[r.Reason], f.Code)
 	}
 	if c.Spec.Copies > max(g.Spec.GetCopies(), 1) && strings.Contains(f.Why, "cop") {
@@ -71,7 +74,8 @@ func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
 	var text strings.Builder
 	columns := tabwriter.NewWriter(&text, 0, 0, 3, ' ', 0)
 	for _, item := range plan.Items {
-		name, state := strings.TrimPrefix(item.Kind+" "+item.Name, "service "), item.State
+		name := strings.TrimPrefix(item.Kind+" "+item.Name, "service ")
+		state := item.State
 		if state == "removed" && item.Kind == "service" && !c.Down {
 			state = "no longer in the " + src.noun()
 		}

@@ -41,12 +41,14 @@ type progress struct {
 
 // execute carries out a plan while a session has the lock of its project. ctx ends with that session.
 func execute(ctx context.Context, s *session.Session, lock uint64, plan *rollout.Plan) error {
-	p, r := &progress{s: s, plan: plan, line: s.NewProgress()}, rollout.New(plan)
+	p := &progress{s: s, plan: plan, line: s.NewProgress()}
+	r := rollout.New(plan)
 	for _, c := range plan.Changes() {
 		p.width = max(p.width, len(c.Name))
 	}
 	err := deploy.Execute(ctx, s.Client, lock, r, p)
-	if p.line.Clear(); err == nil {
+	p.line.Clear()
+	if err == nil {
 		return nil
 	}
 	if errors.Is(err, deploy.ErrUnfinished) {
@@ -61,7 +63,9 @@ func execute(ctx context.Context, s *session.Session, lock uint64, plan *rollout
 	if r.Failure.Cause != nil {
 		cause := failure.AsFailure(r.Failure.Cause)
 		what, why, _ := strings.Cut(cause.What, ": ")
-		f.What, f.Why, f.Next = what, output.ElideLines(cmp.Or(why, cause.Why), 12), cmp.Or(f.Next, cause.Next)
+		f.Why = output.ElideLines(cmp.Or(why, cause.Why), 12)
+		f.What = what
+		f.Next = cmp.Or(f.Next, cause.Next)
 		if cause.Code == failure.ExitTimeout || cause.Code == failure.ExitDenied {
 			f.Code = cause.Code
 		}
@@ -82,7 +86,8 @@ func textOutput(s *session.Session) io.Writer {
 
 func (p *progress) BeginStep(req proto.Message, recovers bool) context.Context {
 	wait, _ := req.(*blixardv1.WaitVMRequest)
-	p.began, p.condition = time.Now(), wait.GetCondition()
+	p.condition = wait.GetCondition()
+	p.began = time.Now()
 	limit := startTimeout + time.Duration(p.plan.Options.BootTimeoutMs)*time.Millisecond
 	for _, g := range p.plan.Groups {
 		for _, c := range g.VMs {
@@ -103,7 +108,8 @@ func (p *progress) BeginStep(req proto.Message, recovers bool) context.Context {
 }
 
 func (p *progress) Event(e rollout.Event) {
-	if p.line.Clear(); e.Problem {
+	p.line.Clear()
+	if e.Problem {
 		fmt.Fprintln(p.s.Err, e.VM, output.OneLine(e.Text))
 	} else {
 		fmt.Fprintf(textOutput(p.s), "  %-*s   %s\n", p.width, e.VM, output.OneLine(e.Text))
@@ -128,7 +134,8 @@ func (p *progress) Copying(req *blixardv1.PrefetchImageRequest, m *blixardv1.Pre
 // show updates the line of a terminal. Without one, it prints the state of slow steps from time to time.
 func (p *progress) show(state string) {
 	took := time.Since(p.began)
-	if p.line.Set("%s (%ds)", state, int(took.Seconds())); !p.line.IsVisible() && took > 5*time.Second && p.throttle.ShouldPrint(state, time.Now()) {
+	p.line.Set("%s (%ds)", state, int(took.Seconds()))
+	if !p.line.IsVisible() && took > 5*time.Second && p.throttle.ShouldPrint(state, time.Now()) {
 		fmt.Fprintln(p.s.Err, state)
 	}
 }

@@ -114,7 +114,8 @@ func (c *Cmd) openSource(ctx context.Context, openBuilder BuilderOpener) (*sourc
 	case c.BuildHere || c.TakeOver != "" || !c.BootCheck && !project.IsSpecFile(files[0]):
 		return nil, failure.Usagef("--build-here, --take-over and --no-boot-check are for flakes, and the source is %s", files[0])
 	default:
-		if src.origin = realPath(files[0]); project.IsSpecFile(files[0]) {
+		src.origin = realPath(files[0])
+		if project.IsSpecFile(files[0]) {
 			src.origin = filepath.Join(filepath.Dir(src.origin), "*.blixard.yaml")
 		}
 		src.files, err = project.Load(ctx, project.Options{Files: files, Name: c.Project, Profiles: c.Profile, EnvFiles: c.EnvFile, AllowPaths: c.AllowPath})
@@ -151,11 +152,13 @@ func (c *Cmd) resolve(s *session.Session, src *source) error {
 	if err != nil {
 		return err
 	}
-	existing, names := map[string]*blixardv1.VM{}, slices.Concat(src.project.Skipped, src.unreadable)
+	existing := map[string]*blixardv1.VM{}
+	names := slices.Concat(src.project.Skipped, src.unreadable)
 	for _, vm := range all.Vms {
 		if service := rollout.RecordOf(vm.Annotations).Service; rollout.IsMember(vm, src.project.Name) && src.project.Name != "" {
 			if existing[service] == nil || len(vm.Spec.Shares) > 0 { // a live share is never replaced
-				existing[service], names = vm, append(names, service)
+				existing[service] = vm
+				names = append(names, service)
 			}
 		}
 	}
@@ -221,7 +224,8 @@ func (c *Cmd) provide(s *session.Session, src *source, plan *rollout.Plan) error
 // readFlake evaluates a flake, and sets the project of its source.
 func (c *Cmd) readFlake(s *session.Session, src *source) error {
 	e, err := c.evaluateFlake(s, src)
-	switch src.project.Name = cmp.Or(c.Project, e.Project); {
+	src.project.Name = cmp.Or(c.Project, e.Project)
+	switch {
 	case err != nil:
 		return err
 	case e.Project != "" && e.Project != src.project.Name:
@@ -238,7 +242,9 @@ func (c *Cmd) readFlake(s *session.Session, src *source) error {
 		return &failure.Failure{Code: failure.ExitNotFound, What: "the flake " + src.flake + " has no VMs",
 			Next: "add them to blixard.vms, to microvm.vms of a host, or to nixosConfigurations with the module of microvm.nix"}
 	}
-	src.project.Skipped, src.project.Partial, src.unreadable = e.Skipped, len(e.Unreadable) > 0, e.Unreadable
+	src.project.Skipped = e.Skipped
+	src.project.Partial = len(e.Unreadable) > 0
+	src.unreadable = e.Unreadable
 	for _, vm := range e.Vms {
 		src.project.Services = append(src.project.Services, &rollout.Service{
 			Name: vm.Name, Spec: vm.Spec, Replicas: vm.Replicas, BuildInputs: vm.BuildInputs, TakeOver: draft.ParseTakeOver(c.TakeOver, vm.Name)})

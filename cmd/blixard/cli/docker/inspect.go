@@ -85,10 +85,13 @@ func InspectVM(s *session.Session, name string) (any, error) {
 }
 
 func newContainer(vm *blixardv1.VM, image *blixardv1.ContainerConfig) container {
-	st, spec, status := vm.Status, vm.EffectiveSpec, State(vm)
+	st := vm.Status
+	spec := vm.EffectiveSpec
+	status := State(vm)
 	c := container{ID: vm.Name, Name: "/" + vm.Name, Created: vm.CreateTime.AsTime(), Image: ImageID(vm), Mounts: mountsOf(vm), RestartCount: restartCount(vm)}
 	if argv := Command(vm); len(argv) > 0 {
-		c.Path, c.Args = argv[0], argv[1:]
+		c.Path = argv[0]
+		c.Args = argv[1:]
 	}
 	c.State = state{
 		Status: status, Running: status == "running" || status == "paused" || status == "restarting", Paused: status == "paused",
@@ -106,16 +109,19 @@ func newContainer(vm *blixardv1.VM, image *blixardv1.ContainerConfig) container 
 	}
 	c.Config = vmConfig(vm, image)
 	c.HostConfig = hostConfig{AutoRemove: spec.DeleteAfterEnd, Memory: vmview.SpecMemory(vm), NanoCpus: uint64(spec.Vcpus) * 1e9}
-	c.HostConfig.CpuShares, c.HostConfig.PidsLimit = spec.CpuShares, spec.GetBoot().GetProgram().GetGuest().GetPidsLimit()
+	c.HostConfig.PidsLimit = spec.GetBoot().GetProgram().GetGuest().GetPidsLimit()
+	c.HostConfig.CpuShares = spec.CpuShares
 	policies := strings.NewReplacer("never", "no", "always", "unless-stopped") // a stopped VM stays stopped
 	c.HostConfig.RestartPolicy.Name = policies.Replace(output.KebabCase(spec.RestartPolicy.String(), "RESTART_POLICY_"))
 	c.HostConfig.RestartPolicy.MaximumRetryCount = spec.MaxRestarts
 	n := &c.NetworkSettings
-	n.Ports, n.Networks = map[string][]binding{}, map[string]endpoint{}
+	n.Ports = map[string][]binding{}
+	n.Networks = map[string]endpoint{}
 	for _, p := range Ports(vm) {
 		n.Ports[p.Guest] = append(n.Ports[p.Guest], binding{p.Address, fmt.Sprint(p.Host)})
 	}
-	if c.HostConfig.PortBindings = n.Ports; HasEnded(vm) {
+	c.HostConfig.PortBindings = n.Ports
+	if HasEnded(vm) {
 		n.Ports = map[string][]binding{}
 	}
 	for _, i := range slices.Backward(st.Interfaces) {
@@ -128,7 +134,8 @@ func newContainer(vm *blixardv1.VM, image *blixardv1.ContainerConfig) container 
 
 // restartCount returns how often the restart policy has restarted a VM in a row.
 func restartCount(vm *blixardv1.VM) uint32 {
-	st, spec := vm.Status, vm.EffectiveSpec
+	st := vm.Status
+	spec := vm.EffectiveSpec
 	switch {
 	case HasEnded(vm) && spec.MaxRestarts > 0 && st.LastFailure != nil && st.LastFailure.Start == st.StartCount:
 		return min(spec.MaxRestarts, st.StartCount-1) // the host resets its count after a long run, and for a stop
@@ -139,11 +146,14 @@ func restartCount(vm *blixardv1.VM) uint32 {
 }
 
 func vmConfig(vm *blixardv1.VM, image *blixardv1.ContainerConfig) config {
-	c, written, program := imageConfig(image), vm.Spec.GetImage(), vm.EffectiveSpec.GetBoot().GetProgram()
+	c := imageConfig(image)
+	written := vm.Spec.GetImage()
+	program := vm.EffectiveSpec.GetBoot().GetProgram()
 	c.Image, c.Labels, c.Env, c.Tty = imageName(vm), labelsOf(vm), envList(program.GetEnv()), program.GetTerminal()
 	c.User, c.WorkingDir, c.StopSignal = program.GetUser(), program.GetWorkingDir(), program.GetStopSignal()
 	if len(written.GetEntrypoint()) > 0 {
-		c.Entrypoint, c.Cmd = written.Entrypoint, nil
+		c.Entrypoint = written.Entrypoint
+		c.Cmd = nil
 	}
 	if len(written.GetArgs()) > 0 {
 		c.Cmd = written.Args
@@ -233,7 +243,8 @@ func ImageRows(i *blixardv1.Image, whole bool) (rows []ImageRow) {
 		named := row
 		named.Repository, _, _ = strings.Cut(reference, "@")
 		if at := strings.LastIndexAny(named.Repository, ":/"); at >= 0 && named.Repository[at] == ':' {
-			named.Repository, named.Tag = named.Repository[:at], named.Repository[at+1:]
+			named.Tag = named.Repository[at+1:]
+			named.Repository = named.Repository[:at]
 		}
 		rows = append(rows, named)
 	}

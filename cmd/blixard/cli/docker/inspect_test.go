@@ -30,13 +30,19 @@ func TestInspectShowsProgramAndItsEnd(t *testing.T) {
 	if kept, _ := VMFilters.Filter([]*blixardv1.VM{vm}, []string{"health=none"}); len(kept) != 1 {
 		t.Error("health=none does not match")
 	}
-	vm.Status.Phase, vm.Status.Finished, vm.Status.ExitCode, vm.Status.FailureCount = blixardv1.VMPhase_VM_PHASE_FAILED, true, new(int32(3)), 0
-	vm.Status.StartCount, vm.Status.LastFailure = 3, &blixardv1.VMFailure{Start: 3}
+	vm.Status.Phase = blixardv1.VMPhase_VM_PHASE_FAILED
+	vm.Status.Finished = true
+	vm.Status.ExitCode = new(int32(3))
+	vm.Status.FailureCount = 0
+	vm.Status.StartCount = 3
+	vm.Status.LastFailure = &blixardv1.VMFailure{Start: 3}
 	c = newContainer(vm, nil)
 	if !c.State.FinishedAt.Equal(changed) || c.RestartCount != 2 || !regexp.MustCompile(`^Exited \(3\) \d+d ago$`).MatchString(Status(vm)) {
 		t.Errorf("finished: got %s, %+v", Status(vm), c)
 	}
-	vm.DesiredState, vm.Status.Phase, vm.Status.Finished = blixardv1.DesiredState_DESIRED_STATE_STOPPED, blixardv1.VMPhase_VM_PHASE_STOPPED, false
+	vm.DesiredState = blixardv1.DesiredState_DESIRED_STATE_STOPPED
+	vm.Status.Phase = blixardv1.VMPhase_VM_PHASE_STOPPED
+	vm.Status.Finished = false
 	if c = newContainer(vm, nil); c.RestartCount != 2 || Status(vm) != "Exited (3)" {
 		t.Errorf("stopped: got %s, %+v", Status(vm), c)
 	}

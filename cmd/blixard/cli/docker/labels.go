@@ -48,7 +48,8 @@ func Sources(annotations map[string]string) map[string]string {
 
 // RecordSource adds a path to the result of Sources, unless the annotations would become too large.
 func RecordSource(annotations map[string]string, mountPoint, source string) {
-	sources, changed := Sources(annotations), maps.Clone(annotations)
+	sources := Sources(annotations)
+	changed := maps.Clone(annotations)
 	sources[mountPoint] = source
 	changed[sourcesKey], _ = marshal(sources, "") // strings can always be encoded
 	if vmspec.ValidateAnnotations("", changed) == nil {

@@ -77,7 +77,8 @@ func (w *LogWriter) filter(p []byte) (parts []logPart) {
 	for piece := range bytes.Lines(p) {
 		endsLine := piece[len(piece)-1] == '\n'
 		if n := min(stampBytes-len(w.stamp), len(piece)); n > 0 && !w.LacksTimes {
-			w.stamp, piece = append(w.stamp, piece[:n]...), piece[n:]
+			w.stamp = append(w.stamp, piece[:n]...)
+			piece = piece[n:]
 			if len(w.stamp) < stampBytes && !endsLine {
 				break
 			}
@@ -92,7 +93,8 @@ func (w *LogWriter) filter(p []byte) (parts []logPart) {
 			parts = w.appendPiece(parts, piece)
 		}
 		if endsLine {
-			w.stamp, w.inStderr = w.stamp[:0], false
+			w.stamp = w.stamp[:0]
+			w.inStderr = false
 		}
 	}
 	return parts
@@ -108,14 +110,16 @@ func (w *LogWriter) appendPiece(parts []logPart, piece []byte) []logPart {
 		if len(parts) == 0 || parts[len(parts)-1].stderr != w.inStderr {
 			parts = append(parts, logPart{stderr: w.inStderr})
 		}
-		last, inLine := &parts[len(parts)-1], &w.inLine[0]
+		last := &parts[len(parts)-1]
+		inLine := &w.inLine[0]
 		if w.inStderr {
 			inLine = &w.inLine[1]
 		}
 		if w.Timestamps && !*inLine && w.stamp[0] != 0 {
 			last.data = append(last.data, w.stamp...)
 		}
-		last.data, *inLine = append(last.data, b), b != '\n'
+		last.data = append(last.data, b)
+		*inLine = b != '\n'
 	}
 	return parts
 }

@@ -47,7 +47,9 @@ func State(vm *blixardv1.VM) string {
 
 // Status returns the column STATUS of 'blixard ps'.
 func Status(vm *blixardv1.VM) string {
-	switch st, phase := vm.GetStatus(), vmview.Phase(vm); {
+	st := vm.GetStatus()
+	phase := vmview.Phase(vm)
+	switch {
 	case HasEnded(vm) && st.ExitCode != nil && st.Finished && st.ChangeTime != nil: // any report of the host changes the time of other VMs
 		return fmt.Sprintf("Exited (%d) %s ago", st.GetExitCode(), output.Age(st.ChangeTime))
 	case HasEnded(vm) && st.ExitCode != nil:

@@ -76,7 +76,8 @@ func (d *VM) LocateRefusal(err error) error {
 func (d *VM) SetFlake(flag, text string) error {
 	where, attribute, _ := strings.Cut(text, "#")
 	f := &blixardv1.Flake{Attribute: attribute}
-	d.Spec.Source, d.hasNewFlake = &blixardv1.VMSpec_Flake{Flake: f}, true
+	d.Spec.Source = &blixardv1.VMSpec_Flake{Flake: f}
+	d.hasNewFlake = true
 	if path, local := localFlake(where); local {
 		f.From = &blixardv1.Flake_Packed{Packed: d.Refer(flag, path, packedFlake)}
 		return nil

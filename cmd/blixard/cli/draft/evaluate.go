@@ -68,7 +68,8 @@ func Prepare(s *session.Session, d *VM) error {
 	if old := d.Existing.GetSpec(); old != nil && old.GetFlake() == nil && old.GetNixos() == nil {
 		return nil // the server rejects the change of kind, so an evaluation would only delay that
 	}
-	f.Config, f.StorePath = nil, ""
+	f.Config = nil
+	f.StorePath = ""
 	if err := d.Validate(); err != nil {
 		return err
 	}

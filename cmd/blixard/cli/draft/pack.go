@@ -76,7 +76,8 @@ func packDirectory(dir string) (*os.File, string, error) {
 	if len(ignored) > 0 {
 		more := ""
 		if len(ignored) > 3 {
-			ignored, more = ignored[:3], ", ..."
+			ignored = ignored[:3]
+			more = ", ..."
 		}
 		said += fmt.Sprintf(", without the files that git ignores (%s%s)", output.OneLine(strings.Join(ignored, ", ")), more)
 	}

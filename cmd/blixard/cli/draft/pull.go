@@ -31,7 +31,8 @@ func PullImage(s *session.Session, name string, policy blixardv1.PullPolicy) (*b
 	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
 	defer cancel()
 	var err error
-	switch request.Token, err = oci.FetchToken(ctx, name); {
+	request.Token, err = oci.FetchToken(ctx, name)
+	switch {
 	case request.Token != "":
 		if image, err := sendPull(s, request); connect.CodeOf(err) != connect.CodeNotFound {
 			return image, err
@@ -76,7 +77,8 @@ func pullHere(s *session.Session, name string) (*blixardv1.Image, error) {
 func downloadFailure(name string, err error) error {
 	f := &failure.Failure{Code: failure.ExitError, What: "cannot download " + name, Why: output.OneLine(err.Error())}
 	if errors.Is(err, oci.ErrNotFound) {
-		f.Code, f.Next = failure.ExitNotFound, "check the name, or run 'docker login' or 'podman login' again"
+		f.Code = failure.ExitNotFound
+		f.Next = "check the name, or run 'docker login' or 'podman login' again"
 	} else if errors.Is(err, oci.ErrTemporary) {
 		f.Next = "try again"
 	}

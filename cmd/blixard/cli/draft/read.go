@@ -40,14 +40,17 @@ func ReadMessage(path string, stdin io.Reader, d *VM, m proto.Message) error {
 
 // readFile returns the content of a file, its name for errors, and its directory.
 func readFile(path string, stdin io.Reader) (content []byte, name, dir string, err error) {
-	r, name := stdin, "standard input"
+	r := stdin
+	name = "standard input"
 	if path != "-" {
 		f, err := os.Open(path)
 		if err != nil {
 			return nil, "", "", failure.Usagef("%v", err)
 		}
 		defer f.Close()
-		r, name, dir = f, path, filepath.Dir(path)
+		r = f
+		name = path
+		dir = filepath.Dir(path)
 	}
 	content, err = io.ReadAll(io.LimitReader(r, maxSpecFile+1))
 	if err != nil {

@@ -79,7 +79,8 @@ func (d *VM) ReadLocally() (map[string][]byte, error) {
 		}
 		sum := sha256.Sum256(b)
 		digest := hex.EncodeToString(sum[:])
-		r.Target.Digest, r.Target.SizeBytes = digest, uint64(len(b))
+		r.Target.Digest = digest
+		r.Target.SizeBytes = uint64(len(b))
 		contents[digest] = b
 	}
 	return contents, nil

@@ -197,7 +197,8 @@ func (m *meter) Read(b []byte) (int, error) {
 
 func (m *meter) Seek(offset int64, whence int) (int64, error) {
 	at, err := m.r.Seek(offset, whence)
-	m.done, m.shown = at, at
+	m.done = at
+	m.shown = at
 	return at, err
 }
 

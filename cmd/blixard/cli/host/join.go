@@ -135,7 +135,8 @@ func checkTunnels(self *blixardv1.Node, all []*blixardv1.Node, reached []string,
 	var missed []string
 	patience := tunnelPatience
 	for _, n := range all {
-		a, b := self.GetStatus().GetNetworkMode(), n.GetStatus().GetNetworkMode()
+		a := self.GetStatus().GetNetworkMode()
+		b := n.GetStatus().GetNetworkMode()
 		if n == self || max(a, b) != root || min(a, b) < rootless || n.GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_READY ||
 			slices.Contains(reached, n.GetUid()) {
 			continue

@@ -23,7 +23,8 @@ func localMachine(t *output.Terminal) *local.Machine {
 func localOutput(t *output.Terminal) local.Output {
 	p := t.NewProgress()
 	return local.Output{Messages: t.Err, Progress: func(line string) {
-		if p.Clear(); line != "" {
+		p.Clear()
+		if line != "" {
 			p.Set("%s", line)
 		}
 	}}

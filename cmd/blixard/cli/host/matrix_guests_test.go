@@ -182,7 +182,8 @@ func checkFormat(t *testing.T, runner, image string, mib uint64) {
 		t.Fatal(err)
 	}
 	cmd := exec.Command(argv[0], argv[1], argv[2]+"\ne2fsck -fn "+image)
-	cmd.Dir, cmd.Env = t.TempDir(), []string{"PATH=/usr/sbin:/usr/bin"}
+	cmd.Dir = t.TempDir()
+	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin"}
 	out, err := cmd.CombinedOutput()
 	st, _ := os.Stat(filepath.Join(cmd.Dir, image))
 	files, _ := os.ReadDir(cmd.Dir)

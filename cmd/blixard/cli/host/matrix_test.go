@@ -95,8 +95,10 @@ func TestMatrixProject(t *testing.T) {
 			has_interfaces: true stateless: true } }
 			copies: 2 require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
 	} {
-		got, want := e.Vms[i].Spec, &blixardv1.VMSpec{}
-		got.GetFlake().From, got.GetFlake().StorePath = nil, ""
+		got := e.Vms[i].Spec
+		want := &blixardv1.VMSpec{}
+		got.GetFlake().From = nil
+		got.GetFlake().StorePath = ""
 		if err := prototext.Unmarshal([]byte(text), want); err != nil || !proto.Equal(got, want) {
 			t.Errorf("%s has %v, want %v (%v)", e.Vms[i].Name, got, want, err)
 		}

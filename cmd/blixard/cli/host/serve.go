@@ -104,12 +104,14 @@ func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 	daemon.Set(&cfg.Cache, c.Cache)
 	daemon.Set(&cfg.Listen, c.Listen)
 	daemon.Set(&cfg.Advertise, c.Advertise)
-	cfg.Moved, cfg.Servers = c.Moved, c.Servers
+	cfg.Moved = c.Moved
+	cfg.Servers = c.Servers
 	if g.TLSCert != "" || g.TLSKey != "" || g.TLSCA != "" {
 		return nil, failure.Usagef("a node gets its certificate from its cluster, not from --tls-cert: 'blixard cluster init --ca FILE' uses your own CA")
 	}
 	cfg.AllowStore = allowStore{cfg, cfg.Allow, cfg.Nix.AllowInputs}
-	cfg.Allow, cfg.Init = append(cfg.Allow, c.Allow...), c.Init
+	cfg.Allow = append(cfg.Allow, c.Allow...)
+	cfg.Init = c.Init
 	daemon.Set(&cfg.Capacity.Vcpus, c.Vcpus)
 	daemon.Set(&cfg.Capacity.Memory, c.Memory)
 	daemon.Set(&cfg.Capacity.Disk, c.Disk)
@@ -174,6 +176,7 @@ func (a allowStore) Replace(allow, inputs []string) error {
 	if err := a.machine().StoreFlags(session.Demand{Allow: allow, AllowInputs: inputs}); err != nil {
 		return err
 	}
-	a.cfg.Allow, a.cfg.Nix.AllowInputs = slices.Concat(a.allow, allow), slices.Concat(a.inputs, inputs)
+	a.cfg.Allow = slices.Concat(a.allow, allow)
+	a.cfg.Nix.AllowInputs = slices.Concat(a.inputs, inputs)
 	return nil
 }

@@ -27,7 +27,7 @@ func TestConfigValidatesDevices(t *testing.T) {
 	} {
 		c := &ServeCmd{Name: "n1", DataDir: t.TempDir(), Device: []string{"gpu=0000:65:00.0", flag}}
 		_, err := c.loadConfig(&session.Flags{})
-		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+		if (want == "" && err != nil) || (want != "" && (err == nil || !strings.Contains(err.Error(), want))) {
 			t.Errorf("--device %s: %v", flag, err)
 		}
 	}
@@ -53,7 +53,8 @@ func TestLocalNodeInheritsSettingsOfServe(t *testing.T) {
 		}
 	}
 	got := slices.DeleteFunc(slices.Clone(local.InheritedVariables), func(name string) bool { return !strings.HasPrefix(name, "BLIXARD_") })
-	if slices.Sort(want); !slices.Equal(got, want) {
+	slices.Sort(want)
+	if !slices.Equal(got, want) {
 		t.Errorf("local.InheritedVariables has %v, want %v", got, want)
 	}
 }

@@ -45,7 +45,8 @@ func (f *escapeFilter) Write(p []byte) (int, error) {
 	rest := append(f.partial, p...)
 	for utf8.FullRune(rest) {
 		r, size := utf8.DecodeRune(rest)
-		out, rest = f.appendRune(out, r), rest[size:]
+		out = f.appendRune(out, r)
+		rest = rest[size:]
 	}
 	f.partial = rest
 	if _, err := f.w.Write(out); err != nil {
@@ -57,7 +58,8 @@ func (f *escapeFilter) Write(p []byte) (int, error) {
 func (f *escapeFilter) appendRune(out []byte, r rune) []byte {
 	switch {
 	case r == '\x1b':
-		f.escape, f.inText = append(f.escape[:0], '\x1b'), false
+		f.escape = append(f.escape[:0], '\x1b')
+		f.inText = false
 		return out
 	case f.inText && r != '\n': // a text without an end hides only its line
 		f.inText = r != '\a'
@@ -65,7 +67,8 @@ func (f *escapeFilter) appendRune(out []byte, r rune) []byte {
 	case len(f.escape) > 0 && len(f.escape) < maxEscape && r >= ' ' && r <= '~':
 		return f.continueEscape(out, byte(r))
 	}
-	f.escape, f.inText = f.escape[:0], false
+	f.escape = f.escape[:0]
+	f.inText = false
 	if r < ' ' && !strings.ContainsRune("\a\b\t\n\r", r) || r >= 0x7f && r < 0xa0 {
 		return out
 	}
@@ -81,6 +84,7 @@ func (f *escapeFilter) continueEscape(out []byte, b byte) []byte {
 	if f.allowed.Match(f.escape) {
 		out = append(out, f.escape...)
 	}
-	f.escape, f.inText = f.escape[:0], second && strings.IndexByte("]PX^_k", b) >= 0
+	f.escape = f.escape[:0]
+	f.inText = second && strings.IndexByte("]PX^_k", b) >= 0
 	return out
 }

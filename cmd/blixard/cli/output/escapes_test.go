@@ -30,7 +30,9 @@ var escapeCases = []struct{ in, colors, screen string }{
 
 func TestFilterKeepsColorsAndDropsDangerousEscapes(t *testing.T) {
 	for _, c := range escapeCases {
-		if colors, screen := filterText(c.in, ColorEscapes, 100), filterText(c.in, ScreenEscapes, 100); colors != c.colors || screen != c.screen {
+		colors := filterText(c.in, ColorEscapes, 100)
+		screen := filterText(c.in, ScreenEscapes, 100)
+		if colors != c.colors || screen != c.screen {
 			t.Errorf("%q: got %q and %q, want %q and %q", c.in, colors, screen, c.colors, c.screen)
 		}
 	}

@@ -90,7 +90,8 @@ func (t *Terminal) PrintAll(results []Result) error {
 			fmt.Fprint(t.Out, r.Text)
 			continue
 		}
-		all.Head, all.Wide = r.Table.Head, r.Table.Wide
+		all.Head = r.Table.Head
+		all.Wide = r.Table.Wide
 		all.Rows = append(all.Rows, r.Table.Rows...)
 		all.Notes = append(all.Notes, r.Table.Notes...)
 	}

@@ -17,7 +17,8 @@ type Table struct {
 
 // AddRow appends a row. name is what -o name prints for it.
 func (t *Table) AddRow(name string, cells ...string) {
-	t.Names, t.Rows = append(t.Names, name), append(t.Rows, cells)
+	t.Names = append(t.Names, name)
+	t.Rows = append(t.Rows, cells)
 }
 
 // Print writes the table and its notes. An empty cell is shown as "-".

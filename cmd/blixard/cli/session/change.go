@@ -37,7 +37,8 @@ func (s *Session) ChangeAll(names []string, prepare func(name string) error, req
 		return s.RunChange(func(id string) error {
 			c, err := request(id, name)
 			if err == nil {
-				c.name, c.requestID = name, id
+				c.name = name
+				c.requestID = id
 				accepted = append(accepted, c)
 			}
 			return err

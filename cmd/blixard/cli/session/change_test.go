@@ -46,7 +46,8 @@ func TestWaitContinuesWithoutLeader(t *testing.T) {
 	s := openOffline(t, Flags{})
 	polls := 0
 	w := NewWait("create web", "", func() (int, error) {
-		if polls++; polls == 1 {
+		polls++
+		if polls == 1 {
 			return 0, connect.NewError(connect.CodeUnavailable, errors.New("no leader"))
 		}
 		return polls, nil

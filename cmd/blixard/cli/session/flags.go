@@ -62,7 +62,8 @@ func ParseServers(given []string) ([]string, error) {
 		}
 		host, port, err := net.SplitHostPort(a)
 		if err != nil {
-			host, port = strings.Trim(a, "[]"), client.DefaultPort
+			host = strings.Trim(a, "[]")
+			port = client.DefaultPort
 		}
 		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || strings.ContainsAny(host, "/ ") {
 			return nil, failure.Usagef("--server %s: want HOST:PORT, such as 10.0.0.1:%s", a, client.DefaultPort)
@@ -103,7 +104,8 @@ func (f *Flags) credentials(node Demand) (*mtls.TLS, []string, error) {
 		return token.TLS(), contexts.Open().TokenServers(token), nil
 	}
 	store := contexts.Open()
-	if f.Context = cmp.Or(f.Context, store.Current()); f.Context == contexts.Local {
+	f.Context = cmp.Or(f.Context, store.Current())
+	if f.Context == contexts.Local {
 		return nil, nil, nil
 	}
 	l, err := store.Read(f.Context)

@@ -66,7 +66,8 @@ func Open(ctx context.Context, flags *Flags, t *output.Terminal, node Demand, fi
 		}
 		flags.Server = []string{server}
 	}
-	if flags.Server, err = ParseServers(flags.Server); err != nil {
+	flags.Server, err = ParseServers(flags.Server)
+	if err != nil {
 		return nil, err
 	}
 	if len(servers) > 0 {

@@ -119,7 +119,8 @@ func (s *Session) awaitAll(all []*poller) {
 		case <-s.ctx.Done():
 		}
 		for _, w := range waiting {
-			w.ended, w.err = true, s.unfinishedError(w)
+			w.err = s.unfinishedError(w)
+			w.ended = true
 		}
 		return
 	}
@@ -138,7 +139,8 @@ func (s *Session) pollChange(w *poller, maxWait time.Duration) {
 	case connect.CodeOf(err) == connect.CodeUnavailable:
 		w.state = failure.AsFailure(err).What
 	default:
-		w.ended, w.err = true, err
+		w.ended = true
+		w.err = err
 	}
 }
 
@@ -148,7 +150,8 @@ func (s *Session) unfinishedError(w *poller) error {
 		What: fmt.Sprintf("%s: not done within %s; the cluster continues", w.what, s.timeLimit),
 		Why:  "last seen: " + w.state, Next: w.next}
 	if s.parent.Err() != nil {
-		f.Code, f.What = failure.ExitInterrupted, w.what+": interrupted; the cluster continues"
+		f.Code = failure.ExitInterrupted
+		f.What = w.what + ": interrupted; the cluster continues"
 	}
 	return f
 }

@@ -82,14 +82,17 @@ func (s *Session) CreateAll(
 			}
 			results[name] = r
 		}
-		requests, sentAt = nil, time.Now()
+		requests = nil
+		sentAt = time.Now()
 	}
 	var accepted []*Change
 	err := s.ForEachName(names, func(name string) error {
 		r := results[name]
 		if r.Err == nil {
 			c := s.NewVMChange("create", r.VM, true, goal(r.VM)...)
-			c.name, c.requestID, accepted = name, r.RequestID, append(accepted, c)
+			accepted = append(accepted, c)
+			c.name = name
+			c.requestID = r.RequestID
 		}
 		return r.Err
 	})
@@ -115,7 +118,8 @@ func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 	w.get = func(maxWait time.Duration) error {
 		for ; len(conditions) > 0; conditions = conditions[1:] {
 			now, reached, err := s.CheckCondition(vm, conditions[0], maxWait)
-			if w.last = cmp.Or(now, w.last); !reached {
+			w.last = cmp.Or(now, w.last)
+			if !reached {
 				return err
 			}
 		}

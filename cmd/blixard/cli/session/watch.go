@@ -36,18 +36,21 @@ func NewWatch(s *Session) (*Watch, error) {
 // during an interruption. The next step then contains all resources, and since is the last revision
 // shown before. Otherwise, since is 0.
 func (w *Watch) FollowChanges(ctx context.Context, req *blixardv1.WatchRequest, f func(step *blixardv1.WatchResponse, since uint64) error) error {
-	shown, since := uint64(0), uint64(0)
+	shown := uint64(0)
+	since := uint64(0)
 	for {
 		err := w.FollowResources(ctx, req, func(step *blixardv1.WatchResponse) error {
 			err := f(step, since)
-			shown, since = step.Revision, 0
+			shown = step.Revision
+			since = 0
 			return err
 		})
 		if shown == 0 || connect.CodeOf(err) != connect.CodeOutOfRange { // ERROR_CODE_COMPACTED
 			return err
 		}
 		fmt.Fprintln(w.Err, "Some changes during the interruption are not shown: the cluster doesn't keep them any more.")
-		req.Revision, since = 0, shown
+		req.Revision = 0
+		since = shown
 	}
 }
 

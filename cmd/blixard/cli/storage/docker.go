@@ -102,7 +102,8 @@ func (c *RmiCmd) Run(s *session.Session) error {
 			}
 			text := "Deleted: sha256:" + after.Uid + "\n"
 			if kept := imageNames(after); len(kept) < len(untagged) {
-				text, untagged = "", slices.DeleteFunc(untagged, func(n string) bool { return slices.Contains(kept, n) })
+				text = ""
+				untagged = slices.DeleteFunc(untagged, func(n string) bool { return slices.Contains(kept, n) })
 			}
 			for _, n := range slices.Backward(untagged) {
 				text = "Untagged: " + n + "\n" + text

@@ -62,9 +62,11 @@ func snapshotTable(list ...*blixardv1.Snapshot) output.Table {
 	t := output.Table{Head: []string{"NAME", "VM", "STATE", "SIZE", "PAUSED", "NODE", "AGE"}, Wide: []string{"UID", "HYPERVISOR", "SHA256"}}
 	for _, snapshot := range list {
 		st := snapshot.GetStatus()
-		size, paused := "-", "-"
+		size := "-"
+		paused := "-"
 		if st.GetPause() != nil {
-			size, paused = fmt.Sprintf("%d MiB", (st.GetSizeBytes()+1<<20-1)>>20), fmt.Sprintf("%d ms", st.GetPause().AsDuration().Milliseconds())
+			size = fmt.Sprintf("%d MiB", (st.GetSizeBytes()+1<<20-1)>>20)
+			paused = fmt.Sprintf("%d ms", st.GetPause().AsDuration().Milliseconds())
 		}
 		t.AddRow(snapshot.GetName(),
 			snapshot.GetName(), snapshot.GetSpec().GetVm(), output.KebabCase(st.GetPhase().String(), "SNAPSHOT_PHASE_"), size, paused, st.GetNode(),

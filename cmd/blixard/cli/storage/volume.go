@@ -77,8 +77,11 @@ func (c *volumeCreateCmd) showExisting(s *session.Session, want *blixardv1.Creat
 		return &failure.Failure{Code: failure.ExitConflict, What: "the volume " + c.Name + " already exists", Why: why, Next: next}
 	}
 	const rename = "choose another name, or remove the flag"
-	format, copies := cmp.Or(old.Spec.GetFormat(), blixardv1.VolumeFormat_VOLUME_FORMAT_RAW), cmp.Or(old.Spec.GetCopies(), 1)
-	switch size, host := old.Spec.GetSizeBytes(), old.Status.GetNode(); {
+	format := cmp.Or(old.Spec.GetFormat(), blixardv1.VolumeFormat_VOLUME_FORMAT_RAW)
+	copies := cmp.Or(old.Spec.GetCopies(), 1)
+	size := old.Spec.GetSizeBytes()
+	host := old.Status.GetNode()
+	switch {
 	case c.Size != nil && want.Spec.SizeBytes != size:
 		return refuse("--size differs from its size, "+output.Size(size), rename+"; 'blixard volume grow "+c.Name+" --size SIZE' enlarges it")
 	case c.Copies != nil && *c.Copies != copies:
@@ -236,7 +239,8 @@ func (c *volumeListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	if all.Volumes, err = docker.VolumeFilters.Filter(all.Volumes, c.Filter); err != nil {
+	all.Volumes, err = docker.VolumeFilters.Filter(all.Volumes, c.Filter)
+	if err != nil {
 		return err
 	}
 	if c.Quiet {

@@ -55,7 +55,9 @@ func (c *backupCmd) Run(s *session.Session) error {
 			f.Why = "the output is incomplete, and the VM is unchanged"
 		}
 		if errors.Is(s.Context().Err(), context.Canceled) {
-			f.Code, f.What, f.Next = failure.ExitInterrupted, "the backup of "+c.Name+" was interrupted", ""
+			f.Code = failure.ExitInterrupted
+			f.What = "the backup of " + c.Name + " was interrupted"
+			f.Next = ""
 		}
 		return f
 	}
@@ -132,9 +134,11 @@ func (c *backupCmd) printResult(s *session.Session, header *blixardv1.VMBackup, 
 	if s.Format.IsData() {
 		return s.PrintData(header)
 	}
-	to, name := s.Out, c.File
+	to := s.Out
+	name := c.File
 	if c.File == backupfile.Standard {
-		to, name = s.Err, "The backup"
+		to = s.Err
+		name = "The backup"
 	}
 	fmt.Fprintf(to, "%s contains VM %s with %s.\n", name, header.GetName(), content)
 	if note != "" {
@@ -153,7 +157,9 @@ func getVMToCopy(s *session.Session, name string) (*blixardv1.VM, error) {
 	refuse := func(why, next string) error {
 		return &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up", name), Why: why, Next: next}
 	}
-	switch p, runs := vm.GetStatus().GetPhase(), vm.GetStatus().GetGeneration(); {
+	p := vm.GetStatus().GetPhase()
+	runs := vm.GetStatus().GetGeneration()
+	switch {
 	case vm.GetEffectiveSpec().GetBoot() == nil:
 		return nil, refuse("the VM does not boot from an image", "copy its data from inside the VM")
 	case p == blixardv1.VMPhase_VM_PHASE_STOPPED, p == blixardv1.VMPhase_VM_PHASE_FAILED:
@@ -254,7 +260,8 @@ func addImageNames(s *session.Session, h *blixardv1.VMBackup) error {
 			h.ImageNames[image.Uid] = image.Name
 		}
 		if c := image.GetSpec().GetContainer(); c != nil && image.Uid == rootDigest(h) {
-			h.Container, c.References = c, nil
+			h.Container = c
+			c.References = nil
 			if name, refusal := vmspec.ImageReference("", h.Spec.GetBoot().GetProgram().GetImage()); refusal == nil && !strings.HasPrefix(name, "sha256:") {
 				c.References = []string{name}
 			}
@@ -288,7 +295,8 @@ func captureDisks(s *session.Session, vm *blixardv1.VM, disks []*blixardv1.VMBac
 	if !stream.Receive() {
 		return nil, cmp.Or(stream.Err(), backupfile.ErrIncomplete)
 	}
-	moment, missing := stream.Msg().GetMoment(), len(disks)
+	moment := stream.Msg().GetMoment()
+	missing := len(disks)
 	if err := checkUnchanged(s, vm); err != nil { // later changes don't affect the content
 		return nil, err
 	}

@@ -124,7 +124,8 @@ func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
 		return cmp.Or(stream.Err(), backupfile.ErrIncomplete)
 	}
 	snapshot := stream.Msg().GetSnapshot()
-	p, st := snapshot.GetSpec(), snapshot.GetStatus()
+	p := snapshot.GetSpec()
+	st := snapshot.GetStatus()
 	if p.GetVm() != vm {
 		return &failure.Failure{
 			Code: failure.ExitUsage,

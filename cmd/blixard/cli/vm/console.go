@@ -36,7 +36,8 @@ type consoleCmd struct {
 func (c *consoleCmd) Run(s *session.Session) error {
 	ctx, cancel := context.WithCancel(s.CommandContext())
 	defer cancel()
-	inputErr, restore := make(chan error, 1), func() {}
+	inputErr := make(chan error, 1)
+	restore := func() {}
 	defer func() { restore() }()
 	begin := sync.OnceValue(func() error {
 		if c.ReadOnly {
@@ -83,9 +84,11 @@ func forwardConsoleInput(ctx context.Context, s *session.Session, name string, i
 	buf := make([]byte, 4096)
 	for {
 		n, err := in.Read(buf)
-		data, escaped := buf[:n], false
+		data := buf[:n]
+		escaped := false
 		if i := bytes.IndexByte(data, consoleEscape); i >= 0 {
-			data, escaped = data[:i], true
+			data = data[:i]
+			escaped = true
 		}
 		if len(data) > 0 {
 			callCtx, cancel := context.WithTimeout(ctx, s.Flags.TimeLimit())

@@ -47,7 +47,9 @@ func (c *diffCmd) Run(s *session.Session) error {
 func diffTable(from, to *blixardv1.VMGeneration) output.Table {
 	t := output.Table{Head: []string{"WHAT", fmt.Sprint("GENERATION ", from.Generation), fmt.Sprint("GENERATION ", to.Generation)}}
 	list := vmview.DiffSpecs(from.Spec, to.Spec)
-	switch a, b := from.Build.GetPath(), to.Build.GetPath(); {
+	a := from.Build.GetPath()
+	b := to.Build.GetPath()
+	switch {
 	case to.Spec.GetFlake() == nil && to.Spec.GetNixos() == nil:
 	case a == "" || b == "":
 		t.Notes = []string{"The packages can't be compared, because a generation was not built."}
@@ -58,7 +60,8 @@ func diffTable(from, to *blixardv1.VMGeneration) output.Table {
 		t.Notes = []string{"Runners: " + a + " → " + b}
 	}
 	for _, d := range list {
-		t.Names, t.Rows = append(t.Names, d.What), append(t.Rows, []string{d.What, d.From, d.To})
+		t.Names = append(t.Names, d.What)
+		t.Rows = append(t.Rows, []string{d.What, d.From, d.To})
 	}
 	return t
 }

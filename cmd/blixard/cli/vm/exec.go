@@ -197,7 +197,8 @@ func runProgram(s *session.Session, start *blixardv1.ExecVMStart, o streams) err
 	// The server gets no deadline, so that the client always reports the timeout itself.
 	call, endCall := context.WithCancel(context.WithoutCancel(p.ctx))
 	var err error
-	if p.stream, err = s.API.Guest.ExecVM(call); err != nil {
+	p.stream, err = s.API.Guest.ExecVM(call)
+	if err != nil {
 		endCall()
 		return err
 	}
@@ -246,7 +247,8 @@ func (p *remoteProgram) sendMessage(m *blixardv1.ExecVMRequest) {
 
 // exchangeData copies input and output, and returns the message with the program's end.
 func (p *remoteProgram) exchangeData(o streams, detachable bool) (*blixardv1.ExecVMResponse, error) {
-	in, allowed := p.In, output.ColorEscapes
+	in := p.In
+	allowed := output.ColorEscapes
 	if !o.input {
 		in = strings.NewReader("")
 	}
@@ -261,7 +263,8 @@ func (p *remoteProgram) exchangeData(o streams, detachable bool) (*blixardv1.Exe
 		defer term.Restore(int(f.Fd()), old)
 	}
 	go p.forwardInput(in, o.tty && detachable)
-	stdout, stderr := output.FilterEscapes(p.Out, allowed), output.FilterEscapes(p.Err, allowed)
+	stdout := output.FilterEscapes(p.Out, allowed)
+	stderr := output.FilterEscapes(p.Err, allowed)
 	for {
 		m, err := p.stream.Receive()
 		if b := m.GetStdout(); len(b) > 0 && !o.noStdout {

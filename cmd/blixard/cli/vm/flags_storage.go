@@ -161,7 +161,8 @@ func unusedName(d *draft.VM, prefix string) string {
 func parseVolumeFlag(text string) (*blixardv1.VolumeMount, error) {
 	name, rest, named := strings.Cut(text, ":")
 	if !named {
-		name, rest = "", text
+		name = ""
+		rest = text
 	}
 	target, options, _ := strings.Cut(rest, ":")
 	readOnly, noCopy, err := parseMountOptions(text, options, !isLocalPath(name))
@@ -195,7 +196,10 @@ func parseMountOptions(flag, options string, isVolume bool) (readOnly, noCopy bo
 
 // translateMount adds a value of --mount to --volume or --tmpfs.
 func (f *SpecFlags) translateMount(text string) error {
-	kind, source, target, options := "volume", "", "", []string{}
+	kind := "volume"
+	source := ""
+	target := ""
+	options := []string{}
 	for field := range strings.SplitSeq(text, ",") {
 		switch key, value, _ := strings.Cut(field, "="); key {
 		case "type":

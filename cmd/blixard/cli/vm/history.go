@@ -49,7 +49,9 @@ func historyTable(vm *blixardv1.VM, generations []*blixardv1.VMGeneration) outpu
 		Wide: []string{"RUNNER"},
 	}
 	for _, g := range generations {
-		n, memory, size := g.GetGeneration(), "default", ""
+		n := g.GetGeneration()
+		memory := "default"
+		size := ""
 		if bytes := g.GetSpec().GetMemoryBytes(); bytes > 0 {
 			memory = output.Size(bytes)
 		}

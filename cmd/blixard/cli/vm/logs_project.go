@@ -27,7 +27,8 @@ func (c *LogsCmd) showProject(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	vms, width := keepProject(all.Vms, c.Project), 0
+	vms := keepProject(all.Vms, c.Project)
+	width := 0
 	if len(vms) == 0 {
 		return &failure.Failure{Code: failure.ExitNotFound, What: "the project " + c.Project + " has no VMs", Next: "check the name, or run 'blixard deploy'"}
 	}
@@ -37,7 +38,8 @@ func (c *LogsCmd) showProject(s *session.Session) error {
 	var mu sync.Mutex
 	show := func(name string) error {
 		prefix := fmt.Sprintf("%-*s | ", width, name)
-		stdout, stderr := &linePrefixer{mu: &mu, prefix: prefix}, &linePrefixer{mu: &mu, prefix: prefix}
+		stdout := &linePrefixer{mu: &mu, prefix: prefix}
+		stderr := &linePrefixer{mu: &mu, prefix: prefix}
 		stdout.w, stderr.w = output.FilterEscapes(s.Out, output.ColorEscapes), output.FilterEscapes(s.Err, output.ColorEscapes)
 		defer stdout.flush()
 		defer stderr.flush()
@@ -84,7 +86,8 @@ type linePrefixer struct {
 
 func (l *linePrefixer) Write(p []byte) (int, error) {
 	for part := range bytes.Lines(p) {
-		if l.line = append(l.line, part...); part[len(part)-1] == '\n' || len(l.line) >= maxLine {
+		l.line = append(l.line, part...)
+		if part[len(part)-1] == '\n' || len(l.line) >= maxLine {
 			l.flush()
 		}
 	}

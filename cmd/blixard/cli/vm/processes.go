@@ -35,7 +35,9 @@ func (c *ProcessesCmd) Run(s *session.Session) error {
 	}
 	t := output.Table{Head: []string{"UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"}}
 	for _, p := range list.Processes {
-		pid, age, used := fmt.Sprint(p.Pid), p.Age.AsDuration(), p.CpuTime.AsDuration()
+		pid := fmt.Sprint(p.Pid)
+		age := p.Age.AsDuration()
+		used := p.CpuTime.AsDuration()
 		layout := "15:04"
 		if age >= 24*time.Hour {
 			layout = "Jan02"

@@ -33,7 +33,8 @@ func (c *PsCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	if list.Vms, err = c.selectVMs(list.Vms); err != nil {
+	list.Vms, err = c.selectVMs(list.Vms)
+	if err != nil {
 		return err
 	}
 	var rows []docker.VMRow

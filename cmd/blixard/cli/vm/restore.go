@@ -39,7 +39,8 @@ func (c *restoreCmd) Run(s *session.Session) error {
 	var start bytes.Buffer
 	resume := s.SuspendTimeout()
 	header, err := backupfile.ReadHeader(s.Context(), io.TeeReader(in, &start))
-	if resume(); err != nil {
+	resume()
+	if err != nil {
 		return c.errDamaged(s, err)
 	}
 	if err := confirmSecrets(s, header); err != nil {
@@ -125,7 +126,9 @@ func storeInput(s *session.Session, in io.Reader) (*os.File, error) {
 }
 
 func (c *restoreCmd) runRestore(s *session.Session, id uint64, plan *restorePlan, f io.Reader) error {
-	name, header, spec := plan.name, plan.header, plan.spec
+	name := plan.name
+	header := plan.header
+	spec := plan.spec
 	b, err := backupfile.NewReader(f)
 	if err != nil {
 		return err

@@ -52,7 +52,8 @@ func (c *restoreCmd) planRestore(s *session.Session, h *blixardv1.VMBackup) (*re
 		}
 		volumes = append(volumes, name)
 	}
-	if p.spec = restoredSpec(h, volumes); p.spec.Service != "" && p.name != h.GetName() { // old data must not get a share of the clients
+	p.spec = restoredSpec(h, volumes)
+	if p.spec.Service != "" && p.name != h.GetName() { // old data must not get a share of the clients
 		fmt.Fprintf(s.Err, "%s does not join the service %s, because the backup is of %s.\n", p.name, p.spec.Service, h.GetName())
 		p.spec.Service = ""
 	}
@@ -98,9 +99,11 @@ func prefixedName(vm, name string) string {
 // nameVolume returns an unused name for the volume of a disk. A VM with another name may run beside the original, so its
 // volumes get other names if necessary.
 func (c *restoreCmd) nameVolume(s *session.Session, p *restorePlan, d *blixardv1.VMBackupDisk, chosen []string) (string, error) {
-	names, next := []string{prefixedName(p.name, d.Disk)}, "restore the VM under another name with --name"
+	names := []string{prefixedName(p.name, d.Disk)}
+	next := "restore the VM under another name with --name"
 	if slices.Contains(namedVolumes(p.header), d.Volume) {
-		names, next = []string{cmp.Or(c.Volume[d.Volume], d.Volume)}, "give the restored volume another name with --volume "+d.Volume+"=NAME"
+		names = []string{cmp.Or(c.Volume[d.Volume], d.Volume)}
+		next = "give the restored volume another name with --volume " + d.Volume + "=NAME"
 		if p.name != p.header.Name && c.Volume[d.Volume] == "" {
 			names = append(names, prefixedName(p.name, d.Volume))
 		}
@@ -144,7 +147,8 @@ func restoredSpec(h *blixardv1.VMBackup, volumes []string) *blixardv1.VMSpec {
 	spec.Volumes = nil
 	for i, d := range h.GetDisks() {
 		m := proto.CloneOf(cmp.Or(mounts[d.GetDisk()], &blixardv1.VolumeMount{}))
-		m.Volume, m.Disk = volumes[i], d.GetDisk()
+		m.Disk = d.GetDisk()
+		m.Volume = volumes[i]
 		spec.Volumes = append(spec.Volumes, m)
 	}
 	if len(volumes) > 0 && spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE { // volumes are never replaced

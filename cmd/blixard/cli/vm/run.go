@@ -174,7 +174,8 @@ func showDetached(s *session.Session, vm *blixardv1.VM) error {
 	if s.Format != output.FormatTable {
 		return showVM(s, vm)
 	}
-	name, host := vm.GetName(), strings.TrimSpace("the host "+vm.GetStatus().GetNode())
+	name := vm.GetName()
+	host := strings.TrimSpace("the host " + vm.GetStatus().GetNode())
 	switch spec := vm.GetEffectiveSpec(); {
 	case spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
 		fmt.Fprintf(s.Err, "If %s is lost, %s starts on another host, without the files that it has written.\n", host, name)

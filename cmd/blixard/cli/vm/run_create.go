@@ -47,7 +47,8 @@ func (c *RunCmd) createVM(s *session.Session, d *draft.VM, stopped bool, made *c
 	for try := 2; ; try++ {
 		err := s.RunChange(func(id string) error {
 			request := createRequest(id, d)
-			request.Stopped, request.AwaitClient = stopped, !stopped && (s.Flags.Wait || !c.Detach)
+			request.Stopped = stopped
+			request.AwaitClient = !stopped && (s.Flags.Wait || !c.Detach)
 			vm, err := s.API.VM.CreateVM(s.Context(), request)
 			if err == nil {
 				made.vm = vm
@@ -125,7 +126,8 @@ func awaitHost(s *session.Session, vm *blixardv1.VM, isOld bool) (err error) {
 	why := explainRejections(s, now)
 	f := &failure.Failure{Code: failure.ExitConflict, What: "no host can run the VM", Why: why, Next: adviseOnRejections(why)}
 	if isOld {
-		f.What, f.Next = f.What+" "+vm.Name, adviseUpdate(vm.Name, f.Next)
+		f.Next = adviseUpdate(vm.Name, f.Next)
+		f.What = f.What + " " + vm.Name
 	}
 	return f
 }

@@ -55,9 +55,11 @@ func statsTable(before, now *blixardv1.ListVMStatsResponse, sortKey string) outp
 	}
 	for _, v := range list {
 		o := old[v.GetUid()+" "+v.GetNode()]
-		read, written := (*blixardv1.VMStats).GetStorageReadBytes, (*blixardv1.VMStats).GetStorageWrittenBytes
+		read := (*blixardv1.VMStats).GetStorageReadBytes
+		written := (*blixardv1.VMStats).GetStorageWrittenBytes
 		if v.DiskReadBytes != nil { // the guest's I/O is more useful than the host's writeback
-			read, written = (*blixardv1.VMStats).GetDiskReadBytes, (*blixardv1.VMStats).GetDiskWrittenBytes
+			read = (*blixardv1.VMStats).GetDiskReadBytes
+			written = (*blixardv1.VMStats).GetDiskWrittenBytes
 		}
 		rate := func(counter func(*blixardv1.VMStats) uint64) string {
 			if o == nil {

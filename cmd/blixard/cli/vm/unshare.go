@@ -93,9 +93,11 @@ func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
 
 // replaceShares gives a stopped VM volumes and uploads in place of its live shares. The update fails if a user has started the VM meanwhile.
 func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
-	d, annotations := draft.Of(vm), map[string]string{}
+	d := draft.Of(vm)
+	annotations := map[string]string{}
 	if name, ok := vm.Annotations[vmspec.ProjectAnnotation]; ok {
-		annotations[vmspec.ProjectAnnotation], annotations[vmspec.RecordAnnotation] = name, vm.Annotations[vmspec.RecordAnnotation]
+		annotations[vmspec.ProjectAnnotation] = name
+		annotations[vmspec.RecordAnnotation] = vm.Annotations[vmspec.RecordAnnotation]
 	}
 	shares := slices.DeleteFunc(slices.Clone(vm.Spec.Shares), func(share *blixardv1.Share) bool { return !isLiveShare(share) })
 	d.Spec.Shares = slices.DeleteFunc(d.Spec.Shares, isLiveShare)

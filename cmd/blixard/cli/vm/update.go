@@ -168,7 +168,8 @@ func (c *updateCmd) prepare(s *session.Session, d *draft.VM) error {
 
 // reportWritableLayer tells the user if a change of a VM has replaced its writable layer.
 func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM) {
-	was, is := old.GetEffectiveSpec().GetBoot().GetProgram(), vm.GetEffectiveSpec().GetBoot().GetProgram()
+	was := old.GetEffectiveSpec().GetBoot().GetProgram()
+	is := vm.GetEffectiveSpec().GetBoot().GetProgram()
 	switch {
 	case was == nil || is == nil || was.WritableLayer == is.WritableLayer:
 	case slices.Contains(was.KeptWritableLayers, is.WritableLayer):
@@ -272,7 +273,8 @@ func (c *buildCmd) Run(s *session.Session) error {
 // detachVolumes removes the volumes of --detach-volume from a spec.
 func (c *updateCmd) detachVolumes(d *draft.VM) error {
 	for _, name := range c.DetachVolume {
-		hasName, all := func(o *blixardv1.VolumeMount) bool { return o.Volume == name }, d.Existing.GetEffectiveSpec().GetVolumes()
+		hasName := func(o *blixardv1.VolumeMount) bool { return o.Volume == name }
+		all := d.Existing.GetEffectiveSpec().GetVolumes()
 		if i := slices.IndexFunc(d.Spec.Volumes, hasName); i >= 0 {
 			d.Spec.Volumes = slices.Delete(d.Spec.Volumes, i, i+1)
 		} else if i, image := slices.IndexFunc(all, hasName), d.Spec.GetImage(); i >= 0 && image != nil && all[i].MountPoint != "" {

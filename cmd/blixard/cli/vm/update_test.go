@@ -79,7 +79,10 @@ func TestUpdateFlagsChangeOnlyTheirFields(t *testing.T) {
 	}{
 		{"--memory 1024", func(s *blixardv1.VMSpec) { s.MemoryBytes = 1 << 30 }},
 		{"--memory 1.5GiB", func(s *blixardv1.VMSpec) { s.MemoryBytes = 1536 << 20 }},
-		{"--priority 0 --prebuild 0", func(s *blixardv1.VMSpec) { s.Priority, s.Prebuild = 0, 0 }},
+		{"--priority 0 --prebuild 0", func(s *blixardv1.VMSpec) {
+			s.Priority = 0
+			s.Prebuild = 0
+		}},
 		{"--now --restart no", func(s *blixardv1.VMSpec) { s.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER }},
 		{"--on-update restart", func(s *blixardv1.VMSpec) { s.OnUpdate = blixardv1.OnUpdate_ON_UPDATE_RESTART }},
 		{"--cmdline=", func(s *blixardv1.VMSpec) { s.GetBoot().Cmdline = "" }},

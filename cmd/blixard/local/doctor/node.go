@@ -34,7 +34,9 @@ func (d doctor) checkService(ctx context.Context) *check {
 	if d.ofRoot {
 		restart = "run 'sudo blixard node restart'"
 	}
-	switch active, enabled := d.Service.IsActive(ctx), d.Service.IsEnabled(ctx); {
+	active := d.Service.IsActive(ctx)
+	enabled := d.Service.IsEnabled(ctx)
+	switch {
 	case !active && enabled:
 		return failed(unit+" does not run", "see '"+d.Service.Command("journalctl", "-u "+unit)+"', and "+restart)
 	case !active && d.IsRunning():
@@ -58,9 +60,12 @@ func checkAccess() *check {
 
 // checkPort checks the port that the node has, or would open for other machines.
 func (d doctor) checkPort(ctx context.Context) *check {
-	address, problem := d.Setting("BLIXARD_LISTEN", d.Config.Listen), failed
+	address := d.Setting("BLIXARD_LISTEN", d.Config.Listen)
+	problem := failed
 	if address == daemon.NoPort {
-		address, problem = ":"+client.DefaultPort, warning // only other machines need the port
+		// only other machines need the port
+		address = ":" + client.DefaultPort
+		problem = warning
 	}
 	if status, err := d.Node.Status(ctx); err == nil {
 		for _, n := range status.GetStatus().GetNodes() {

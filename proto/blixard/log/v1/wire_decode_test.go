@@ -35,7 +35,8 @@ func TestDecodeMatchesProto(t *testing.T) {
 }
 
 func FuzzDecode(f *testing.F) {
-	r, mt := rand.New(rand.NewPCG(7, 8)), (&Envelope{}).ProtoReflect().Type()
+	r := rand.New(rand.NewPCG(7, 8))
+	mt := (&Envelope{}).ProtoReflect().Type()
 	for range 20 {
 		m := mt.New()
 		fillRandomly(r, m, 3)
@@ -45,10 +46,13 @@ func FuzzDecode(f *testing.F) {
 }
 
 func compareDecoders(t *testing.T, mt protoreflect.MessageType, b []byte) {
-	got, want, input := mt.New().Interface(), mt.New().Interface(), slices.Clone(b)
-	err, wantErr := Decode(input, got), proto.Unmarshal(b, want)
+	got := mt.New().Interface()
+	want := mt.New().Interface()
+	input := slices.Clone(b)
+	err := Decode(input, got)
+	wantErr := proto.Unmarshal(b, want)
 	clear(input)
-	if (err == nil) != (wantErr == nil) || err == nil && !proto.Equal(got, want) {
+	if (err == nil) != (wantErr == nil) || (err == nil && !proto.Equal(got, want)) {
 		t.Fatalf("%x is decoded as %v (%v), and by proto as %v (%v)", b, got, err, want, wantErr)
 	}
 }

@@ -25,7 +25,8 @@ func testValue[M interface {
 	for range 300 {
 		m := Clone(empty)
 		fillRandomly(r, m.ProtoReflect(), 4)
-		before, c := Encode(m), Clone(m)
+		before := Encode(m)
+		c := Clone(m)
 		if !proto.Equal(m, c) || !proto.Equal(m, Shallow(m)) || !Equal(m, c) {
 			t.Fatalf("%v\nis copied as\n%v", m, c)
 		}

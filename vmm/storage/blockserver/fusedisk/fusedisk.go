@@ -71,20 +71,25 @@ func (f *File) Next() (nbd.Request, error) {
 		if err != nil {
 			return nbd.Request{}, os.NewSyscallError("read "+Device, err)
 		}
-		op, in := native.Uint32(f.buffer[4:]), f.buffer[headerBytes:]
+		op := native.Uint32(f.buffer[4:])
+		in := f.buffer[headerBytes:]
 		q := nbd.Request{Cookie: native.Uint64(f.buffer[8:]), Offset: native.Uint64(in[8:]), Length: uint64(native.Uint32(in[16:]))}
 		switch {
 		case op == opFsync:
 			return nbd.Request{Command: nbd.Flush, Cookie: q.Cookie}, nil
 		case op == opRead:
-			q.Command, q.Offset = nbd.Read, min(q.Offset, f.size)
+			q.Command = nbd.Read
+			q.Offset = min(q.Offset, f.size)
 			q.Length = min(q.Length, f.size-q.Offset, nbd.MaxData)
 		case op == opWrite:
-			q.Command, q.FUA = nbd.Write, native.Uint32(in[32:])&unix.O_DSYNC != 0
+			q.FUA = native.Uint32(in[32:])&unix.O_DSYNC != 0
+			q.Command = nbd.Write
 			q.Data = append([]byte{}, f.buffer[2*headerBytes:n]...)
 			q.Length = uint64(len(q.Data))
 		case op == opFallocate && native.Uint32(in[24:])&(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) != 0:
-			q.Command, q.Offset = nbd.WriteZeroes, min(q.Offset, f.size) // as for a file, a hole may reach beyond the end
+			// as for a file, a hole may reach beyond the end
+			q.Command = nbd.WriteZeroes
+			q.Offset = min(q.Offset, f.size)
 			q.Length = min(native.Uint64(in[16:]), f.size-q.Offset)
 		default:
 			f.answer(op, q.Cookie)

@@ -86,7 +86,8 @@ func Negotiate(r io.Reader, w io.Writer, size uint64) error {
 		if _, err := io.ReadFull(r, b[:]); err != nil {
 			return err
 		}
-		option, length := be.Uint32(b[8:]), be.Uint32(b[12:])
+		option := be.Uint32(b[8:])
+		length := be.Uint32(b[12:])
 		if string(b[:8]) != optionMagic || length > maxOptionBytes {
 			break
 		}

@@ -28,8 +28,8 @@ func FuzzServer(f *testing.F) {
 				continue
 			}
 			isKnown := q.Command <= WriteZeroes && q.Command != 5
-			if !isKnown || q.Offset > size || q.Offset+q.Length > size || q.Command <= Write && q.Length > MaxData ||
-				q.Command == Write && uint64(len(q.Data)) != q.Length {
+			if !isKnown || q.Offset > size || q.Offset+q.Length > size || (q.Command <= Write && q.Length > MaxData) ||
+				(q.Command == Write && uint64(len(q.Data)) != q.Length) {
 				t.Fatalf("accepted the command %d with %d bytes at %d", q.Command, q.Length, q.Offset)
 			}
 		}

@@ -66,7 +66,8 @@ func linkBuilds(f *specfile.Project) error {
 	}
 	for _, s := range f.Services {
 		if builder := builderOf(s.Spec.GetImage().GetReference()); s.Build == nil && builder != nil {
-			s.Build, s.Pull = builder.Build, builder.Pull
+			s.Build = builder.Build
+			s.Pull = builder.Pull
 		}
 	}
 	return nil
@@ -123,7 +124,8 @@ func hashInputs(h io.Writer, b *specfile.Build, skips func(path string) bool) er
 	}
 	err = cmp.Or(err, hashDirectory(h, b.Context, ignored, skips))
 	for _, name := range slices.Sorted(maps.Keys(b.Contexts)) {
-		if fmt.Fprintf(h, "%q\n", name); filepath.IsAbs(b.Contexts[name]) {
+		fmt.Fprintf(h, "%q\n", name)
+		if filepath.IsAbs(b.Contexts[name]) {
 			err = cmp.Or(err, hashDirectory(h, b.Contexts[name], nil, skips))
 		} else {
 			fmt.Fprintln(h, b.Contexts[name])
@@ -154,7 +156,8 @@ func hashDirectory(h io.Writer, dir string, dockerignore []byte, skips func(path
 			return err
 		}
 		target, _ := os.Readlink(path) // empty for other files
-		if fmt.Fprintf(h, "%q %o %q\n", name, info.Mode(), target); !info.Mode().IsRegular() {
+		fmt.Fprintf(h, "%q %o %q\n", name, info.Mode(), target)
+		if !info.Mode().IsRegular() {
 			return nil
 		}
 		f, err := os.Open(path)
@@ -228,14 +231,18 @@ type builder struct {
 
 func (r builder) run(ctx context.Context, env []string, args ...string) error {
 	cmd := exec.CommandContext(ctx, r.program, args...)
-	cmd.Env, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = env, r.log, r.log, 10*time.Second
+	cmd.Env = env
+	cmd.Stdout = r.log
+	cmd.Stderr = r.log
+	cmd.WaitDelay = 10 * time.Second
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	return cmd.Run()
 }
 
 // buildArchive returns the archive of an image. The bases are built too, because their local tags may be outdated.
 func (r builder) buildArchive(ctx context.Context, last *specfile.Build, pull bool) (*os.File, error) {
-	idFile, archive := filepath.Join(r.dir, "id"), filepath.Join(r.dir, "image.tar")
+	idFile := filepath.Join(r.dir, "id")
+	archive := filepath.Join(r.dir, "image.tar")
 	for _, b := range appendWithBases(nil, last) {
 		if err := r.build(ctx, b, idFile, pull && len(b.Bases) == 0); err != nil { // no registry has a base
 			return nil, err
@@ -254,7 +261,9 @@ func (r builder) buildArchive(ctx context.Context, last *specfile.Build, pull bo
 }
 
 func (r builder) build(ctx context.Context, b *specfile.Build, idFile string, pull bool) error {
-	env, kind, dockerfile := os.Environ(), filepath.Base(r.program), b.Dockerfile
+	env := os.Environ()
+	kind := filepath.Base(r.program)
+	dockerfile := b.Dockerfile
 	if b.Inline != "" {
 		dockerfile = filepath.Join(r.dir, "Dockerfile")
 		if err := os.WriteFile(dockerfile, []byte(b.Inline), 0o600); err != nil {
@@ -279,7 +288,8 @@ func (r builder) build(ctx context.Context, b *specfile.Build, idFile string, pu
 	}
 	for id, value := range b.Secrets {
 		variable := fmt.Sprint("BLIXARD_BUILD_SECRET_", len(env))
-		env, args = append(env, variable+"="+string(value), "DOCKER_BUILDKIT=1"), append(args, "--secret=id="+id+",env="+variable)
+		env = append(env, variable+"="+string(value), "DOCKER_BUILDKIT=1")
+		args = append(args, "--secret=id="+id+",env="+variable)
 	}
 	return r.run(ctx, env, append(args, b.Context)...)
 }

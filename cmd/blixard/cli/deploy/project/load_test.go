@@ -76,7 +76,8 @@ func TestComposeAndSpecFiles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		want, got := &a.Files[len(a.Files)-1], describe(t, writeProject(t, a.Files))
+		want := &a.Files[len(a.Files)-1]
+		got := describe(t, writeProject(t, a.Files))
 		if *rewrite {
 			want.Data = []byte(got)
 			err = os.WriteFile(path, txtar.Format(a), 0o644)

@@ -29,7 +29,8 @@ func Resolve(s *session.Session, f *specfile.Project, existing map[string]*blixa
 	p := s.NewProgress()
 	defer p.Clear()
 	for _, service := range f.Services {
-		if p.Set("reading the files of %s", service.Name); service.Build != nil {
+		p.Set("reading the files of %s", service.Name)
+		if service.Build != nil {
 			if err := nameBuild(f, service); err != nil {
 				return err
 			}
@@ -42,7 +43,8 @@ func Resolve(s *session.Session, f *specfile.Project, existing map[string]*blixa
 		}
 		d := &draft.VM{VM: service.VM}
 		err := d.DigestImages(s)
-		if p.Clear(); err == nil && service.Spec.GetFlake() != nil {
+		p.Clear()
+		if err == nil && service.Spec.GetFlake() != nil {
 			err = draft.Prepare(s, d)
 		}
 		if err != nil {
@@ -82,7 +84,8 @@ func choosePorts(s *session.Session, f *specfile.Project, existing map[string]*b
 			old := find(portsOf(existing[service.Name].GetSpec()), func(o *blixardv1.PortForward) bool {
 				return o.GuestPort == p.GuestPort && o.Protocol == p.Protocol && o.Address == p.Address && !slices.Contains(taken, o.HostPort)
 			})
-			if p.HostPort = cmp.Or(p.HostPort, old.GetHostPort()); p.HostPort == 0 {
+			p.HostPort = cmp.Or(p.HostPort, old.GetHostPort())
+			if p.HostPort == 0 {
 				missing = append(missing, p)
 			}
 		}
@@ -120,7 +123,9 @@ func (m mounter) add(mount specfile.LocalMount, name string) error {
 		m.addCopy(mount)
 		return nil
 	}
-	spec, old, shown := m.service.Spec, m.existing[m.service.Name], m.project.Relative(mount.Source)
+	spec := m.service.Spec
+	old := m.existing[m.service.Name]
+	shown := m.project.Relative(mount.Source)
 	volume := LocalVolumeName(m.project.Name, shown)
 	stored, err := m.s.API.Volume.GetVolume(m.s.Context(), &blixardv1.GetVolumeRequest{Name: volume})
 	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
@@ -140,7 +145,8 @@ func (m mounter) add(mount specfile.LocalMount, name string) error {
 		spec.Shares = append(spec.Shares, share)
 		m.notef("%s is a live share, which the VM can write", shown)
 	case live != nil:
-		share.Source, share.User = live.Source, live.User
+		share.Source = live.Source
+		share.User = live.User
 		spec.Shares = append(spec.Shares, share)
 		m.notef("%s stays a live share of %s; 'blixard vm unshare %s' copies it into a volume", live.Source, old.GetStatus().GetNode(), old.Name)
 	case missing == nil && !info.IsDir():
@@ -198,7 +204,8 @@ func (m mounter) addVolume(mount specfile.LocalMount, name, disk string) error {
 
 // addFirstFiles adds the files that fill a volume. An existing one needs them too, because its first start may have failed.
 func (m mounter) addFirstFiles(mount specfile.LocalMount, volume string) error {
-	old, image := m.existing[m.service.Name].GetSpec(), m.service.Spec.GetImage()
+	old := m.existing[m.service.Name].GetSpec()
+	image := m.service.Spec.GetImage()
 	if v := find(old.GetVolumes(), func(v *blixardv1.VolumeMount) bool { return v.Volume == volume }); v != nil {
 		if files := find(old.GetImage().GetFiles(), func(f *blixardv1.MountedFiles) bool { return f.MountPoint == v.MountPoint }); files != nil {
 			image.Files = append(image.Files, &blixardv1.MountedFiles{Source: files.Source, MountPoint: mount.Target})

@@ -38,7 +38,8 @@ func DiffPackages(from, to []string) (list []Difference) {
 
 // DiffSpecs compares two specs, without the places where their flakes come from.
 func DiffSpecs(from, to *blixardv1.VMSpec) (list []Difference) {
-	a, b := specfile.Flatten(from), specfile.Flatten(to)
+	a := specfile.Flatten(from)
+	b := specfile.Flatten(to)
 	both := maps.Clone(a)
 	maps.Copy(both, b)
 	for _, field := range slices.Sorted(maps.Keys(both)) {

@@ -48,9 +48,11 @@ func StatusNotes(v *blixardv1.VM) []string {
 
 // lastEnd returns how a VM ended last. A VM that did not start has no exit code.
 func lastEnd(st *blixardv1.VMStatus) string {
-	reason, code := st.GetLastFailure().GetReason(), st.GetLastFailure().GetExitCode()
+	reason := st.GetLastFailure().GetReason()
+	code := st.GetLastFailure().GetExitCode()
 	if st.GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED {
-		reason, code = st.GetReason(), st.GetExitCode()
+		reason = st.GetReason()
+		code = st.GetExitCode()
 	}
 	if code == 0 && reason != "" {
 		return "by " + reason
@@ -107,7 +109,8 @@ func networkNotes(vm *blixardv1.VM) (notes []string) {
 
 // NetworkWarnings returns a line for each part of a VM's networking that a user may expect, and the VM lacks.
 func NetworkWarnings(vm *blixardv1.VM) []string {
-	spec, flake := vm.GetEffectiveSpec(), vm.GetEffectiveSpec().GetFlake()
+	spec := vm.GetEffectiveSpec()
+	flake := vm.GetEffectiveSpec().GetFlake()
 	joins := spec.GetBoot() != nil || spec.GetImage() != nil || spec.GetNixos() != nil || flake.GetConfig() != nil && !flake.Config.HasInterfaces
 	if joins && len(vm.GetSpec().GetInterfaces())+len(spec.GetInterfaces()) == 0 {
 		return []string{"the VM has no network, because no host has root, and only QEMU can join a network without it"}
@@ -126,7 +129,9 @@ func PortConflicts(vm *blixardv1.VM) (notes []string) {
 
 // memoryNotes returns notes if the memory of a guest differs from its spec.
 func memoryNotes(v *blixardv1.VM) (notes []string) {
-	if program, all := SpecMemory(v), v.GetEffectiveSpec().GetMemoryBytes(); program < all {
+	program := SpecMemory(v)
+	all := v.GetEffectiveSpec().GetMemoryBytes()
+	if program < all {
 		notes = append(notes, fmt.Sprintf("Memory: %s for the program, and %s for its kernel and agent", output.Size(program), output.Size(all-program)))
 	}
 	if m := v.GetStatus().GetMemoryMessage(); m != "" {
@@ -147,7 +152,8 @@ func SpecMemory(v *blixardv1.VM) uint64 {
 // start.
 func buildNotes(v *blixardv1.VM) (notes []string) {
 	note := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
-	st, gen := v.GetStatus(), v.GetGeneration()
+	st := v.GetStatus()
+	gen := v.GetGeneration()
 	build := st.GetBuild()
 	if build.GetPath() != "" {
 		note("Runner: %s (%s with its dependencies), on %s", build.GetPath(), output.Bytes(build.GetSizeBytes()),

@@ -28,7 +28,8 @@ func TestBuildNotes(t *testing.T) {
 	const up = logv1.Phase_PHASE_RUNNING
 	with := func(v *logv1.VM) {
 		v.Runner = &logv1.Runner{StorePath: "/nix/store/abc-web", ClosureBytes: 3 << 30, Nodes: []uint64{1}}
-		v.PreparedNodes, v.Spec.Prebuild = []uint64{2}, 3
+		v.PreparedNodes = []uint64{2}
+		v.Spec.Prebuild = 3
 	}
 	for want, v := range map[string]*logv1.VM{
 		"": {Name: "a", Spec: &blixardv1.VMSpec{}, SpecGeneration: 1},
@@ -41,7 +42,7 @@ func TestBuildNotes(t *testing.T) {
 	} {
 		notes := strings.Join(buildNotes(resource.VM(v, nodeName)), "\n")
 		for w := range strings.SplitSeq(want, "|") {
-			if !strings.Contains(notes, w) || want == "" && notes != "" {
+			if !strings.Contains(notes, w) || (want == "" && notes != "") {
 				t.Errorf("want %s\n got %s", w, notes)
 			}
 		}

@@ -35,7 +35,8 @@ func Phase(v *blixardv1.VM) string {
 
 // ProgramNote returns what 'blixard ps' adds to the status of a VM, such as " (healthy)", or "".
 func ProgramNote(v *blixardv1.VM) string {
-	st, note := v.GetStatus(), map[blixardv1.HealthState]string{
+	st := v.GetStatus()
+	note := map[blixardv1.HealthState]string{
 		blixardv1.HealthState_HEALTH_STATE_UNKNOWN: " (health: starting)", blixardv1.HealthState_HEALTH_STATE_HEALTHY: " (healthy)",
 		blixardv1.HealthState_HEALTH_STATE_UNHEALTHY: " (unhealthy)",
 	}

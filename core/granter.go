@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // This file is the leader's side of the lease protocol. The leader grants a lease only if all of
@@ -102,7 +103,7 @@ func (l *leader) detectClone(view *hostView, node *logv1.Node, boot string) {
 	}
 
 	ownerSyncedSince := view.lastSyncAt > firstSyncAt
-	if ownerSyncedSince && l.mayProposeAgain(view.cloneProposedAt) && !member.HasEvent(node, member.EventCloned, boot) {
+	if ownerSyncedSince && l.mayProposeAgain(view.cloneProposedAt) && !member.HasEvent(node, vocab.EventHostCloned, boot) {
 		view.cloneProposedAt = l.now.Boot
 		l.propose(&logv1.Command{Op: &logv1.Command_Clone{Clone: &logv1.CloneOp{
 			NodeId: node.Id, BootId: boot, Epoch: node.Host.Epoch,
@@ -166,7 +167,7 @@ func (l *leader) mayBeginEpoch(node *logv1.Node, sync *logv1.Sync) bool {
 func (l *leader) proposeBoot(view *hostView, node *logv1.Node, sync *logv1.Sync) {
 	// A boot that is already recorded as refused must not use up the rate limit, or it would starve a
 	// valid boot.
-	wasRefused := member.HasEvent(node, member.EventRefused, sync.BootId)
+	wasRefused := member.HasEvent(node, vocab.EventHostRefused, sync.BootId)
 	if wasRefused && l.state.MayNotBoot(node, sync.BootId, sync.Facts.GetMachineIds()) != "" {
 		return
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // largeCluster has one server, and hosts with ten VMs and room for 21 more. The hosts differ in their
@@ -180,10 +181,10 @@ func (c *largeCluster) measureCreates() {
 		s.Interfaces = []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{{HostPort: 2000 + port%100, GuestPort: 80}}}}
 	})
 	measure("no-room", "NoHostFits", func(s *blixardv1.VMSpec) { s.MemoryBytes = (30 << 10) * blixardv1.MiB })
-	measure("too-large", cluster.NoHostCan, func(s *blixardv1.VMSpec) { s.MemoryBytes = (40 << 10) * blixardv1.MiB })
-	measure("no-label", cluster.NoHostCan, func(s *blixardv1.VMSpec) { s.Require = map[string]string{"zone": "mars"} })
-	measure("no-label-pair", cluster.NoHostCan, func(s *blixardv1.VMSpec) { s.Require = map[string]string{"zone": "east", "disk": "hdd"} })
-	measure("no-hypervisor", cluster.NoHostCan, func(s *blixardv1.VMSpec) { s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER })
+	measure("too-large", string(vocab.NoHostCan), func(s *blixardv1.VMSpec) { s.MemoryBytes = (40 << 10) * blixardv1.MiB })
+	measure("no-label", string(vocab.NoHostCan), func(s *blixardv1.VMSpec) { s.Require = map[string]string{"zone": "mars"} })
+	measure("no-label-pair", string(vocab.NoHostCan), func(s *blixardv1.VMSpec) { s.Require = map[string]string{"zone": "east", "disk": "hdd"} })
+	measure("no-hypervisor", string(vocab.NoHostCan), func(s *blixardv1.VMSpec) { s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER })
 }
 
 func (c *largeCluster) measureHostChanges() {
@@ -239,7 +240,7 @@ func (c *largeCluster) measureHostChanges() {
 	})
 	waiting := c.fork(c.TB)
 	for i := range uint64(1000) { // each is smaller than the older ones, so that their failure proves nothing about it
-		waiting.create(fmt.Sprint("large", i), cluster.NoHostCan, func(s *blixardv1.VMSpec) { s.MemoryBytes = (40<<10 - i) * blixardv1.MiB })
+		waiting.create(fmt.Sprint("large", i), string(vocab.NoHostCan), func(s *blixardv1.VMSpec) { s.MemoryBytes = (40<<10 - i) * blixardv1.MiB })
 	}
 	waiting.state = waiting.state.Freeze()
 	waiting.measure("replan-with-1000-unfit", 1, func(c *largeCluster, _ int) { c.state.NeedsReplan(nil) })

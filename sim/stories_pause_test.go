@@ -7,10 +7,10 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/vmm"
 )
 
 // awaitPaused waits until a VM is paused and reported as paused.
@@ -104,7 +104,7 @@ func TestFullDiskPausesVM(t *testing.T) {
 	_, host := s.AwaitRunning("a")
 	s.Inject(fault.GuestDiskFull{Node: world.Number(host.Index), For: time.Minute})
 	s.awaitPaused("a")
-	if st := s.View().VM("a").Status; st.Reason != vmm.DiskFull || st.Message == "" {
+	if st := s.View().VM("a").Status; vocab.ReasonOf(st) != vocab.DiskFull || st.Message == "" {
 		t.Errorf("the status is %v", st)
 	}
 	if e, _ := s.View().Explain("a", 0); !strings.Contains(e.GetSummary(), "disk of its host is full") {

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
@@ -58,9 +58,9 @@ func (s *Story) mustSucceed(op *client.Operation) {
 }
 
 // wantWaiting lets more time pass than any lease of RestoreConfig lasts, after which a VM must still wait for a reason.
-func (s *Story) wantWaiting(name, reason string) {
+func (s *Story) wantWaiting(name string, reason vocab.VMReason) {
 	s.Wait(4 * time.Minute)
-	if status := s.View().VM(name).GetStatus(); status.GetReason() != reason {
+	if status := s.View().VM(name).GetStatus(); vocab.ReasonOf(status) != reason {
 		s.Fail("a story continues", "%s has the status %v, want %s", name, status, reason)
 	}
 }
@@ -109,7 +109,7 @@ func ProcessOutlivesBackup(s *Story) {
 	s.Restore()
 	s.Rejoin(s.Machines[1])
 	s.MustDo(client.Uncordon, "n2", nil)
-	s.wantWaiting("a", cluster.ReasonUnconfirmed)
+	s.wantWaiting("a", vocab.RestoreUnconfirmed)
 	if !slices.ContainsFunc(later.Guests, (*world.Guest).MayRunCode) {
 		s.Fail("a story continues", "the process has not survived")
 	}
@@ -129,11 +129,11 @@ func DiskOnAbsentHost(s *Story) {
 	s.Rejoin(s.Machines[1])
 	s.MustDo(client.Uncordon, "n2", nil)
 	s.ConfirmOldOff()
-	s.wantWaiting("a", cluster.ReasonSearching)
+	s.wantWaiting("a", vocab.DisksSearched)
 
 	// Other machines may be missing too, so the file needs the admin.
 	s.Rejoin(later)
-	s.wantWaiting("a", cluster.ReasonSearching)
+	s.wantWaiting("a", vocab.DisksSearched)
 	s.Clients.FinishRestore(client.RestoreHabits{})
 	s.wantRunningOn("a", later)
 }
@@ -158,7 +158,7 @@ func MoveAfterBackup(s *Story) {
 
 	s.Restore()
 	s.ConfirmOldOff()
-	s.wantWaiting("a", cluster.ReasonSearching)
+	s.wantWaiting("a", vocab.DisksSearched)
 	s.Rejoin(target)
 	s.wantRunningOn("stays", s.Machines[0])
 	s.wantRunningOn("a", target)
@@ -177,7 +177,7 @@ func ForgottenMachine(s *Story) {
 
 	s.Restore()
 	s.MustDo(client.RemoveLostNode, host.NodeName, nil)
-	s.wantWaiting("a", cluster.ReasonUnconfirmed)
+	s.wantWaiting("a", vocab.RestoreUnconfirmed)
 	if len(host.Guests) == 0 {
 		s.Fail("a story continues", "the VM has ended before the confirmation")
 	}

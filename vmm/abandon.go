@@ -2,6 +2,7 @@ package vmm
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // A VM with copies leaves a disk that hangs or is full. A hung disk keeps processes in the kernel, where no signal
@@ -46,7 +47,7 @@ func (u *Unit) planAbandon(now int64, c Context) *Action {
 		u.stopDeadline = now // the exit is not a failure
 		u.killedAt = now
 	}
-	u.setStatus(logv1.Phase_PHASE_DELETING, "Abandoned", "the VM is killed, because the disk of its host hangs or is full")
+	u.setStatus(logv1.Phase_PHASE_DELETING, vocab.Abandoned, "the VM is killed, because the disk of its host hangs or is full")
 
 	action := u.newAction(c, Abandon)
 	a.incarnation = u.Want.Incarnation

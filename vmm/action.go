@@ -5,6 +5,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -272,8 +273,8 @@ type Outgoing struct {
 type Exit struct {
 	// Code is the program's exit code, or 128 + the signal.
 	Code int32
-	// Reason is one word: Exited, Rebooted, Crashed, Panicked, Lapsed, Interrupted, HostRestarted, BootFailed, ...
-	Reason string
+	// Reason is one of the reasons that say how an instance has ended, such as Exited or Crashed.
+	Reason vocab.VMReason
 	// Message is one sentence for the user, with the last console output if that helps.
 	Message string
 }
@@ -282,25 +283,18 @@ type Exit struct {
 // the probe in flight, so it is the cause of a failed health check rather than its result.
 func (e *Exit) isSignalCrash() bool {
 	const sigkill, sigterm = 128 + 9, 128 + 15
-	return e.Reason == "Crashed" && e.Code > 128 && e.Code != sigkill && e.Code != sigterm
+	return e.Reason == vocab.Crashed && e.Code > 128 && e.Code != sigkill && e.Code != sigterm
 }
 
 // isBlameless reports whether the host ended the VM or refused its copy, or the guest rebooted. Such a VM is restarted
 // regardless of its policy, and no failure is counted.
 func (e *Exit) isBlameless() bool {
 	switch e.Reason {
-	case "Lapsed", "Interrupted", "HostRestarted", HostShutdown, Rebooted, CopyLost:
+	case vocab.Lapsed, vocab.Interrupted, vocab.HostRestarted, vocab.HostShutdown, vocab.Rebooted, vocab.CopyLost:
 		return true
 	}
 	return false
 }
-
-// CopyLost is the exit reason of a start that has found a copy shrunk or outdated. The cluster then moves the VM to
-// another copy, if there is one.
-const CopyLost = "CopyLost"
-
-// Rebooted is the exit reason of a guest that requested a reboot.
-const Rebooted = "Rebooted"
 
 // Done is the result of an action. Err is empty on success. The Err of a Build or Start is shown to
 // the user.

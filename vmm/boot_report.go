@@ -4,27 +4,25 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
-
-// BootOverdue is the reason of a VM whose guest has been booting for bootOverdueAfter. A drain reports such a replica as broken.
-const BootOverdue = "BootOverdue"
 
 const bootOverdueAfter = 300 * second
 
 // describeBoot returns the status of a VM whose hypervisor runs. A report never causes an action, because
 // an emergency shell must stay available for repairs.
-func describeBoot(r *logv1.BootReport) (reason, message string) {
+func describeBoot(r *logv1.BootReport) (reason vocab.VMReason, message string) {
 	units := ""
 	if len(r.GetFailedUnits()) > 0 {
 		units = "; failed units: " + strings.Join(r.FailedUnits, ", ")
 	}
 	switch {
 	case r.GetState() == logv1.BootState_BOOT_STATE_BOOTING:
-		return "Booting", "the guest has not reached its default target yet"
+		return vocab.Booting, "the guest has not reached its default target yet"
 	case r.GetState() == logv1.BootState_BOOT_STATE_FAILED:
-		return "BootFailed", "the guest is in emergency mode, or can't reach its default target" + units
+		return vocab.BootFailed, "the guest is in emergency mode, or can't reach its default target" + units
 	case units != "":
-		return "Degraded", "the guest has booted" + units
+		return vocab.Degraded, "the guest has booted" + units
 	}
-	return "Running", ""
+	return vocab.Running, ""
 }

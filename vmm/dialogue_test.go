@@ -9,6 +9,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -227,7 +228,7 @@ func (k *dialogueState) sendReport(t *testing.T, d *datadriven.TestData) {
 			r.Paused = true
 			r.DiskFull = true
 		case "rebooted":
-			r.Exit = &Exit{Reason: Rebooted, Message: "the guest rebooted"}
+			r.Exit = &Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"}
 		case "interrupted":
 			r.Exit = &Exit{Code: 1, Reason: "Interrupted", Message: "the daemon ended while it was started"}
 		default:

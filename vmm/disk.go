@@ -10,9 +10,6 @@ import (
 // All data of a VM are in volumes, which only the orders of Keep delete. So a host removes the directory of an
 // incarnation that is not assigned to it, without asking the cluster.
 
-// DiskMissing is the reason of a start that has not found an own disk which existed before, or has found it shrunk.
-const DiskMissing = "DiskMissing"
-
 // ObserveVolumes reports whether the volumes that the newest start has missed are back. That ends the backoff, so the
 // caller must then call Plan.
 func (u *Unit) ObserveVolumes(inventory *logv1.VolumeInventory) bool {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // In a live migration, the source sends the running guest until the handover, and the target
@@ -84,10 +85,10 @@ func (u *Unit) planSend(now int64, c Context) *Action {
 // the migration lasts, and then killed.
 func (u *Unit) planHandedOver(now int64, c Context) *Action {
 	if u.isHandedOver() && !u.shouldRemove() {
-		u.setStatus(logv1.Phase_PHASE_PAUSED, "HandedOver", "the VM has stopped here, and resumes on another host")
+		u.setStatus(logv1.Phase_PHASE_PAUSED, vocab.HandedOver, "the VM has stopped here, and resumes on another host")
 		return u.planRebind(now, c)
 	}
-	u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "the move failed after the guest had stopped for it, so the VM is restarted")
+	u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotMigrated, "the move failed after the guest had stopped for it, so the VM is restarted")
 	return u.planKill(now, c)
 }
 
@@ -114,13 +115,13 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 		u.failMigration("this host can't build or fetch the VM's files: " + u.status.message)
 		return nil
 	case !u.hasLease(now, c):
-		u.setStatus(logv1.Phase_PHASE_PENDING, "NoLease", "the host has no lease")
+		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.NoLease, "the host has no lease")
 		return nil
 	case u.build.builtSpec != u.assignedSpec():
 		if u.build.id != 0 && u.build.spec == u.assignedSpec() {
 			return nil
 		}
-		u.setStatus(logv1.Phase_PHASE_BUILDING, "Building", buildingMessage)
+		u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
 		return u.orderBuild(c)
 	}
 	w := u.Want
@@ -128,7 +129,7 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 	u.incarnation = w.Incarnation.GetIndex()
 	u.runGeneration = w.RunGeneration
 	u.specGeneration = w.SpecGeneration
-	u.setStatus(logv1.Phase_PHASE_STARTING, "Incoming", "the VM is being copied to this host")
+	u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Incoming, "the VM is being copied to this host")
 	u.lease.ordered = leaseBound{w.Lease, w.LeaseMs}
 	a := u.blockingAction(c, Receive)
 	a.Assignment = withVolumesOfSpec(w)
@@ -142,17 +143,17 @@ func (u *Unit) planIncoming(now int64, c Context) *Action {
 	w := u.Want
 	switch {
 	case u.shouldRemove(), !u.isMigrationTarget() && (!w.Run || u.Seen.Incoming == Listening):
-		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "the move failed")
+		u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotMigrated, "the move failed")
 		return u.planKill(now, c)
 	case !u.isMigrationTarget() && u.Seen.Incoming == Opening:
 		// The guest may run here, but a restarted daemon has not yet checked whether it arrived.
-		u.setStatus(logv1.Phase_PHASE_STARTING, "TakingOver", "the host is checking whether its guest has arrived")
+		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.TakingOver, "the host is checking whether its guest has arrived")
 		if !u.waitsUntil(now, u.aliveAt+bootTimeout) {
 			return u.planKill(now, c)
 		}
 		return u.planRebind(now, c)
 	case u.isMigrationTarget():
-		u.setStatus(logv1.Phase_PHASE_STARTING, "Incoming", fmt.Sprintf("the VM is being copied to this host: %v", u.Seen.Incoming))
+		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Incoming, fmt.Sprintf("the VM is being copied to this host: %v", u.Seen.Incoming))
 		if u.Seen.Incoming == Opening && !u.waitsUntil(now, u.aliveAt+bootTimeout) {
 			return u.planKill(now, c)
 		}
@@ -160,14 +161,14 @@ func (u *Unit) planIncoming(now int64, c Context) *Action {
 	case u.waitsUntil(now, u.migration.retryAt):
 		return nil
 	case u.migration.takeOverAt != 0 && now-u.migration.takeOverAt >= takeOverTime:
-		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "the guest has arrived but can't resume, so the VM is restarted")
+		u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotMigrated, "the guest has arrived but can't resume, so the VM is restarted")
 		return u.planKill(now, c)
 	}
 	if u.migration.takeOverAt == 0 {
 		u.migration.takeOverAt = now
 	}
 	u.migration.retryAt = now + second
-	u.setStatus(logv1.Phase_PHASE_STARTING, "TakingOver", "the VM has arrived, and resumes")
+	u.setStatus(logv1.Phase_PHASE_STARTING, vocab.TakingOver, "the VM has arrived, and resumes")
 	return u.blockingAction(c, TakeOver)
 }
 

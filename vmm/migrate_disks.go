@@ -1,6 +1,9 @@
 package vmm
 
-import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
 
 // An offline move uses three orders while nothing of the VM is alive:
 //
@@ -19,7 +22,7 @@ func (u *Unit) hasCopiedDisks() bool {
 // planHandOverDisks hands over the volumes of a VM that has stopped for its move.
 func (u *Unit) planHandOverDisks(now int64, c Context) *Action {
 	m := u.Want.Migration
-	u.setStatus(logv1.Phase_PHASE_PENDING, "Moving", "the disks are being copied to another host")
+	u.setStatus(logv1.Phase_PHASE_PENDING, vocab.Moving, "the disks are being copied to another host")
 	if u.isHandedOver() || u.migration.failedID == m.Id {
 		return nil
 	}
@@ -46,13 +49,13 @@ func (u *Unit) planCopyDisks(c Context) *Action {
 	case u.build.builtSpec == u.assignedSpec():
 		return nil
 	}
-	u.setStatus(logv1.Phase_PHASE_BUILDING, "Building", buildingMessage)
+	u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
 	return u.orderBuild(c)
 }
 
 // planTakeOverDisks confirms the copied volumes, so that the source may delete its own.
 func (u *Unit) planTakeOverDisks(now int64, c Context) *Action {
-	u.setStatus(logv1.Phase_PHASE_PENDING, "TakingOver", "the disks have arrived")
+	u.setStatus(logv1.Phase_PHASE_PENDING, vocab.TakingOver, "the disks have arrived")
 	if u.waitsUntil(now, u.migration.retryAt) {
 		return nil
 	}

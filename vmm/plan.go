@@ -6,6 +6,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -123,19 +124,19 @@ func (u *Unit) recordExit(now int64) {
 	u.exitForced = u.exitOrdered && killed
 	exit := u.Seen.Exit
 	if exit == nil {
-		exit = &Exit{Code: 137, Reason: "Killed", Message: "the shim was killed, and the VM with it"}
+		exit = &Exit{Code: 137, Reason: vocab.Killed, Message: "the shim was killed, and the VM with it"}
 	}
 	if u.Seen.Shutdown && !exit.isBlameless() {
-		exit = &Exit{Code: exit.Code, Reason: HostShutdown, Message: "the VM was stopped for a shutdown of its host"}
+		exit = &Exit{Code: exit.Code, Reason: vocab.HostShutdown, Message: "the VM was stopped for a shutdown of its host"}
 	} else if hung {
 		exit = &Exit{
-			Code: exit.Code, Reason: "BootTimedOut",
+			Code: exit.Code, Reason: vocab.BootTimedOut,
 			Message: "the VM did not become ready within two minutes of its start, and was killed; its console may show the reason",
 		}
 	}
 	if was.mustRestart && !exit.isBlameless() && !exit.isSignalCrash() {
 		exit = &Exit{
-			Code: max(exit.Code, 1), Reason: "Unhealthy",
+			Code: max(exit.Code, 1), Reason: vocab.Unhealthy,
 			Message: fmt.Sprintf("the health check failed %d times in a row, so the VM was ended: %s", was.failures, was.message),
 		}
 	}
@@ -148,13 +149,13 @@ func (u *Unit) recordExit(now int64) {
 	case u.exitOrdered:
 		u.failures = 0
 		u.retryAt = 0
-		u.setStatus(logv1.Phase_PHASE_STOPPED, "Stopped", "the VM was stopped")
+		u.setStatus(logv1.Phase_PHASE_STOPPED, vocab.Stopped, "the VM was stopped")
 	case exit.isBlameless():
 		u.retryAt = 0
-		if exit.Reason == Rebooted && began != 0 {
+		if exit.Reason == vocab.Rebooted && began != 0 {
 			u.retryAt = began + rebootPause
 		}
-		if exit.Reason == CopyLost {
+		if exit.Reason == vocab.CopyLost {
 			u.retryAt = now + lostCopyPause
 		}
 		u.setStatus(logv1.Phase_PHASE_PENDING, exit.Reason, exit.Message)
@@ -170,7 +171,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	w := u.Want
 	switch {
 	case w == nil || !u.isCurrent():
-		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotAssigned", "the VM is not assigned to this host any more")
+		u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotAssigned, "the VM is not assigned to this host any more")
 		return u.planKill(now, c)
 	case u.abandonsMigration(now, c):
 		return u.planKill(now, c)
@@ -185,7 +186,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	case u.needsRestart(), u.stopDeadline != 0 && !u.bootTimedOut: // a stop continues if a later update supersedes its restart
 		// The old instance runs until the new spec is built, because a build may be slow or fail.
 		if u.needsRestore() && u.build.builtSpec == u.assignedSpec() { // no clean shutdown: the restore discards the guest's state
-			u.setStatus(logv1.Phase_PHASE_STOPPING, "Restoring", "the VM resumes from the snapshot "+w.Restore.Name)
+			u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.Restoring, "the VM resumes from the snapshot "+w.Restore.Name)
 			return u.planKill(now, c)
 		}
 		if u.stopDeadline != 0 || u.build.builtSpec == u.assignedSpec() {
@@ -202,19 +203,19 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	}
 	switch {
 	case !u.Seen.Ready:
-		u.setStatus(logv1.Phase_PHASE_STARTING, "Starting", "the hypervisor has not reported yet that the VM runs")
+		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Starting, "the hypervisor has not reported yet that the VM runs")
 	case u.Seen.DiskFull:
-		u.setStatus(logv1.Phase_PHASE_PAUSED, DiskFull, "the disk of its host is full or nearly full; the VM continues when there is free space")
+		u.setStatus(logv1.Phase_PHASE_PAUSED, vocab.DiskFull, "the disk of its host is full or nearly full; the VM continues when there is free space")
 	case u.Seen.Paused && w.Paused:
-		u.setStatus(logv1.Phase_PHASE_PAUSED, "Paused", "")
+		u.setStatus(logv1.Phase_PHASE_PAUSED, vocab.Paused, "")
 	case u.Seen.Paused:
-		u.setStatus(logv1.Phase_PHASE_PAUSED, cmp.Or(u.pause.reason, "Resuming"), u.pause.message)
+		u.setStatus(logv1.Phase_PHASE_PAUSED, cmp.Or(u.pause.reason, vocab.Resuming), u.pause.message)
 	case w.Paused:
-		u.setStatus(logv1.Phase_PHASE_RUNNING, cmp.Or(u.pause.reason, "Running"), u.pause.message)
+		u.setStatus(logv1.Phase_PHASE_RUNNING, cmp.Or(u.pause.reason, vocab.Running), u.pause.message)
 	default:
 		reason, message := describeBoot(u.Seen.Boot)
 		if u.isBootOverdue(now) {
-			reason = BootOverdue
+			reason = vocab.BootOverdue
 			message = "the guest has not reached its default target within 5 minutes"
 		}
 		u.setStatus(logv1.Phase_PHASE_RUNNING, reason, message)
@@ -240,9 +241,6 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	}
 	return u.planHealth(now, c)
 }
-
-// DiskFull is the reason of a VM that is paused because its host's disk is full.
-const DiskFull = "DiskFull"
 
 // resetFailuresIfStable clears the failure count once the instance has been ready for stableRun. An
 // instance with a health check must also have passed it once.
@@ -340,15 +338,15 @@ func (u *Unit) isBusy() bool { return u.pendingVerb != 0 }
 // planStop presses the power button, and kills the instance after the grace period.
 func (u *Unit) planStop(now int64, c Context) *Action {
 	phase := logv1.Phase_PHASE_STOPPING
-	reason := "Stopping"
+	reason := vocab.Stopping
 	switch {
 	case u.shouldRemove():
 		phase = logv1.Phase_PHASE_DELETING
-		reason = "Deleting"
+		reason = vocab.Deleting
 	case u.shutdownOrdered:
-		reason = HostShutdown
+		reason = vocab.HostShutdown
 	case u.health.mustRestart && u.Want.GetRun():
-		reason = "Unhealthy"
+		reason = vocab.Unhealthy
 	}
 	if a, waits := u.planWithdrawal(now, c); waits {
 		u.setStatus(phase, reason, "the replica gets no new connections, and finishes its open ones")
@@ -436,7 +434,7 @@ func (u *Unit) planDown(now int64, c Context) *Action {
 		if u.build.id != 0 {
 			return u.cancelBuild(c)
 		}
-		if u.status.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) {
+		if u.status.reason == vocab.RemoveFailed && u.waitsUntil(now, u.retryAt) {
 			return nil
 		}
 		return u.blockingAction(c, Remove)
@@ -460,10 +458,10 @@ func (u *Unit) planAbsent(now int64, c Context) *Action {
 		return nil
 	case u.shouldRemove():
 		if u.removed {
-			u.setStatus(logv1.Phase_PHASE_DELETING, "Removed", "nothing of it is left on this host")
+			u.setStatus(logv1.Phase_PHASE_DELETING, vocab.Removed, "nothing of it is left on this host")
 			return nil
 		}
-		if u.status.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) {
+		if u.status.reason == vocab.RemoveFailed && u.waitsUntil(now, u.retryAt) {
 			return nil
 		}
 		return u.blockingAction(c, Remove)
@@ -491,14 +489,14 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 	if w.Migration != nil && !w.Migration.Offline {
 		if u.isHandedOver() {
-			u.setStatus(logv1.Phase_PHASE_PAUSED, "HandedOver", "the VM has ended here, and resumes on another host")
+			u.setStatus(logv1.Phase_PHASE_PAUSED, vocab.HandedOver, "the VM has ended here, and resumes on another host")
 			return nil
 		}
 		u.failMigration("the VM ended during its move")
 		if w.Migration.Send {
 			// The cluster may have recorded a handover that this host has no record of. Wait until the cluster
 			// ends the migration.
-			u.setStatus(logv1.Phase_PHASE_PENDING, "NotMigrated", "the VM ended during its move, and is restarted when the cluster has ended the move")
+			u.setStatus(logv1.Phase_PHASE_PENDING, vocab.NotMigrated, "the VM ended during its move, and is restarted when the cluster has ended the move")
 			return nil
 		}
 	}
@@ -512,7 +510,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		if u.exitForced {
 			message += "; it did not power off within its grace time, and was killed"
 		}
-		u.setStatus(logv1.Phase_PHASE_STOPPED, "Stopped", message)
+		u.setStatus(logv1.Phase_PHASE_STOPPED, vocab.Stopped, message)
 		return nil
 	}
 	switch {
@@ -534,23 +532,23 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		return nil
 	}
 	if c.forbidsStarts() {
-		u.setStatus(logv1.Phase_PHASE_PENDING, HostShutdown, u.shutdownMessage())
+		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.HostShutdown, u.shutdownMessage())
 		return nil
 	}
 	if !u.hasLease(now, c) {
-		u.setStatus(logv1.Phase_PHASE_PENDING, "NoLease", "the host has no lease, because it can't reach the cluster's leader")
+		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.NoLease, "the host has no lease, because it can't reach the cluster's leader")
 		return nil
 	}
 	if u.build.builtSpec != u.assignedSpec() {
 		if (u.build.id == 0 || u.build.spec != u.assignedSpec()) && !u.waitsUntil(now, u.build.failed.retryAt) {
 			if u.fallbackSpec() == nil {
-				u.setStatus(logv1.Phase_PHASE_BUILDING, "Building", buildingMessage)
+				u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
 			}
 			return u.orderBuild(c)
 		}
 		if u.fallbackSpec() == nil {
 			if u.build.id != 0 {
-				u.setStatus(logv1.Phase_PHASE_BUILDING, "Building", buildingMessage)
+				u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
 			}
 			return nil
 		}
@@ -566,9 +564,9 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	u.incarnation = w.Incarnation.GetIndex()
 	u.runGeneration = w.RunGeneration
 	u.specGeneration = w.SpecGeneration
-	u.setStatus(logv1.Phase_PHASE_STARTING, "Starting", fmt.Sprintf("attempt %d", u.attempt))
+	u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Starting, fmt.Sprintf("attempt %d", u.attempt))
 	if u.needsRestore() {
-		u.setStatus(logv1.Phase_PHASE_STARTING, "Restoring", fmt.Sprintf("attempt %d, from the snapshot %s", u.attempt, w.Restore.Name))
+		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Restoring, fmt.Sprintf("attempt %d, from the snapshot %s", u.attempt, w.Restore.Name))
 	}
 	u.lease.ordered = leaseBound{w.Lease, w.LeaseMs}
 	a := u.blockingAction(c, Start)
@@ -619,7 +617,7 @@ func (u *Unit) mayRestart() bool {
 		return true
 	}
 	policy := u.Want.GetSpec().GetRestartPolicy()
-	good := u.lastExit.Code == 0 && u.lastExit.Reason == "Exited"
+	good := u.lastExit.Code == 0 && u.lastExit.Reason == vocab.Exited
 	if policy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && !(policy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good) && u.hasRestartsLeft() {
 		return true
 	}

@@ -6,6 +6,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 func TestAssignedVMIsBuiltAndStartedOnce(t *testing.T) {
@@ -129,12 +130,12 @@ func TestFinishedVMStartsOnlyOnRequest(t *testing.T) {
 }
 
 func TestBlamelessExitRestartsAtOnceUnderAnyPolicy(t *testing.T) {
-	for _, reason := range []string{"Lapsed", "Interrupted", "HostRestarted", Rebooted} {
+	for _, reason := range []vocab.VMReason{"Lapsed", "Interrupted", "HostRestarted", vocab.Rebooted} {
 		r := runningRig(t)
 		r.Want.Spec.RestartPolicy = restartNever
 		r.now += 3 * second
 		r.endGuest(&Exit{137, reason, "the cause"})
-		if reason == Rebooted {
+		if reason == vocab.Rebooted {
 			r.wantNoOrdersFor(rebootPause - 3*second - 1)
 			r.wantStatus(pending, reason, "the cause")
 			r.now++
@@ -148,7 +149,7 @@ func TestBlamelessExitRestartsAtOnceUnderAnyPolicy(t *testing.T) {
 func TestNothingWaitsJustAfterBootOfHost(t *testing.T) {
 	r := adoptedRig(t)
 	r.now = second
-	r.endGuest(&Exit{Reason: Rebooted})
+	r.endGuest(&Exit{Reason: vocab.Rebooted})
 	r.wantOrders(Build)
 	r.finishOrder(Build, "")
 	r.wantOrders(Start)
@@ -641,7 +642,7 @@ func TestFullDiskIsNotPauseByUser(t *testing.T) {
 	r.report.Paused = true
 	r.report.DiskFull = true
 	r.wantNoMoreOrders()
-	r.wantStatus(paused, DiskFull, "is full")
+	r.wantStatus(paused, vocab.DiskFull, "is full")
 	r.Want.Paused = true
 	r.wantOrders(Pause)
 }

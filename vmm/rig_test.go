@@ -10,6 +10,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -227,9 +228,9 @@ func (r *rig) wantBackoff(failures uint32, want ...Verb) *Action {
 }
 
 // wantStatus requires a message that contains part. An empty part requires an empty message.
-func (r *rig) wantStatus(phase logv1.Phase, reason, part string) {
+func (r *rig) wantStatus(phase logv1.Phase, reason vocab.VMReason, part string) {
 	r.t.Helper()
-	if o := r.Observation(); o.Phase != phase || o.Reason != reason || !strings.Contains(o.Message, part) || (part == "" && o.Message != "") {
+	if o := r.Observation(); o.Phase != phase || vocab.ReasonOf(o) != reason || !strings.Contains(o.Message, part) || (part == "" && o.Message != "") {
 		r.t.Fatalf("status %v %s %q, want %v %s %q", o.Phase, o.Reason, o.Message, phase, reason, part)
 	}
 }

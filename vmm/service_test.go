@@ -5,6 +5,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // replicaRig returns a running replica whose first inspection is pending.
@@ -45,7 +46,7 @@ func TestBootIsOverdueAfterFiveMinutesOfOneBoot(t *testing.T) {
 	r.wantNoOrdersFor(bootOverdueAfter - second)
 	r.wantStatus(logv1.Phase_PHASE_RUNNING, "Booting", "yet")
 	r.wantNoOrdersFor(2 * second)
-	r.wantStatus(logv1.Phase_PHASE_RUNNING, BootOverdue, "5 minutes")
+	r.wantStatus(logv1.Phase_PHASE_RUNNING, vocab.BootOverdue, "5 minutes")
 }
 
 func TestReplicaWithoutPortsWaitsLongerIfItHadOne(t *testing.T) {

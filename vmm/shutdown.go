@@ -1,9 +1,5 @@
 package vmm
 
-// HostShutdown is the reason of a VM that is stopped because its host shuts down. Such a stop is not a
-// failure, and the VM starts again regardless of its restart policy.
-const HostShutdown = "HostShutdown"
-
 func (c Context) forbidsStarts() bool {
 	return c.ShutdownAt != 0 || c.Held
 }

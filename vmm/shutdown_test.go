@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 func TestShutdownStopsGuestAndKeepsItsRun(t *testing.T) {
@@ -12,7 +13,7 @@ func TestShutdownStopsGuestAndKeepsItsRun(t *testing.T) {
 		r.Want.Spec.RestartPolicy = restartNever
 		r.shutdownAt = r.now
 		wantEqual(t, r.wantOrders(Stop).Shutdown, true)
-		r.wantStatus(stopping, HostShutdown, "asked to power off")
+		r.wantStatus(stopping, vocab.HostShutdown, "asked to power off")
 		part := "starts again"
 		if ignored {
 			r.wantOrdersAfter(grace, Kill)
@@ -21,7 +22,7 @@ func TestShutdownStopsGuestAndKeepsItsRun(t *testing.T) {
 		wantEqual(t, r.MayHaveProcess(), true)
 		r.endGuest(powerOff)
 		r.wantNoMoreOrders()
-		r.wantStatus(pending, HostShutdown, part)
+		r.wantStatus(pending, vocab.HostShutdown, part)
 		wantEqual(t, r.MayHaveProcess() || r.Observation().Finished, false)
 		r.shutdownAt = 0
 		r.held = true

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -98,9 +99,10 @@ type buildState struct {
 
 // pauseState tracks the newest Pause or Resume.
 type pauseState struct {
-	ordered         bool   // Pause was ordered more recently than Resume
-	retryAt         int64  // when that action may be repeated
-	reason, message string // why that action failed
+	ordered bool           // Pause was ordered more recently than Resume
+	retryAt int64          // when that action may be repeated
+	reason  vocab.VMReason // PauseFailed or ResumeFailed, if that action failed
+	message string         // why it failed
 }
 
 // diskState tracks the problems of the VM's volumes on this host.
@@ -112,7 +114,7 @@ type diskState struct {
 // status is what Observation reports to the cluster.
 type status struct {
 	phase       logv1.Phase
-	reason      string
+	reason      vocab.VMReason
 	message     string
 	exitCode    int32
 	lastFailure *logv1.Failure // the newest failed attempt; replaced, never modified
@@ -250,7 +252,11 @@ func (u *Unit) Finish(now int64, d Done) {
 		u.pause.reason = ""
 		u.pause.message = ""
 		if d.Err != "" {
-			u.pause.reason, u.pause.message = verb.String()+"Failed", sanitizeMessage(d.Err)
+			u.pause.reason = vocab.PauseFailed
+			if verb == Resume {
+				u.pause.reason = vocab.ResumeFailed
+			}
+			u.pause.message = sanitizeMessage(d.Err)
 		}
 	case verb == Balloon:
 		u.balloon.message = sanitizeMessage(d.Err)
@@ -269,18 +275,18 @@ func (u *Unit) Finish(now int64, d Done) {
 		u.exitedAttempt = u.attempt
 		u.exitOrdered = cancelled
 		u.exitForced = false
-		u.lastExit = &Exit{Code: 1, Reason: "StartFailed", Message: d.Err}
+		u.lastExit = &Exit{Code: 1, Reason: vocab.StartFailed, Message: d.Err}
 		if cancelled {
 			return
 		}
 		u.disks.missing = d.Missing
 		if len(d.Missing) > 0 {
-			u.lastExit.Reason = DiskMissing
+			u.lastExit.Reason = vocab.DiskMissing
 		}
 		u.recordFailedAttempt(now)
 	case verb == Remove:
 		u.retryAt = now + second
-		u.setStatus(logv1.Phase_PHASE_DELETING, "RemoveFailed", d.Err)
+		u.setStatus(logv1.Phase_PHASE_DELETING, vocab.RemoveFailed, d.Err)
 	}
 }
 
@@ -293,7 +299,7 @@ func (u *Unit) finishBuild(now int64, d Done) {
 	switch {
 	case cancelled:
 		if u.Seen.Liveness != Alive {
-			u.setStatus(logv1.Phase_PHASE_PENDING, "Cancelled", "the build or download was cancelled")
+			u.setStatus(logv1.Phase_PHASE_PENDING, vocab.Cancelled, "the build or download was cancelled")
 		}
 	case d.Err == "":
 		u.build.builtSpec = u.build.spec
@@ -303,26 +309,26 @@ func (u *Unit) finishBuild(now int64, d Done) {
 		u.build.failed.count++
 		u.build.failed.message, u.build.failed.retryAt = sanitizeMessage(d.Err), now+backoffDelay(u.UID, u.build.failed.count)
 	default:
-		u.failWithBackoff(now, "BuildFailed", d.Err)
+		u.failWithBackoff(now, vocab.BuildFailed, d.Err)
 	}
 }
 
 // recordFailedAttempt stores the newest exit as the last failure, and begins the backoff.
 func (u *Unit) recordFailedAttempt(now int64) {
 	u.status.lastFailure = &logv1.Failure{
-		Attempt: u.exitedAttempt, Reason: u.lastExit.Reason, Message: sanitizeMessage(u.lastExit.Message), ExitCode: u.lastExit.Code,
+		Attempt: u.exitedAttempt, Reason: string(u.lastExit.Reason), Message: sanitizeMessage(u.lastExit.Message), ExitCode: u.lastExit.Code,
 	}
 	u.failWithBackoff(now, u.lastExit.Reason, u.lastExit.Message)
 }
 
 // failWithBackoff counts a failure, sets the phase to Failed and schedules the next try.
-func (u *Unit) failWithBackoff(now int64, reason, message string) {
+func (u *Unit) failWithBackoff(now int64, reason vocab.VMReason, message string) {
 	u.failures++
 	u.retryAt = now + backoffDelay(u.UID, u.failures)
 	u.setStatus(logv1.Phase_PHASE_FAILED, reason, message)
 }
 
-func (u *Unit) setStatus(phase logv1.Phase, reason, message string) {
+func (u *Unit) setStatus(phase logv1.Phase, reason vocab.VMReason, message string) {
 	u.status.message = sanitizeMessage(message)
 	u.status.phase = phase
 	u.status.reason = reason
@@ -423,7 +429,7 @@ func (u *Unit) Observation() *logv1.Observation {
 	lease := u.effectiveLease()
 	o := &logv1.Observation{
 		Uid: u.UID, Incarnation: u.Want.GetIncarnation(), Attempt: u.attempt,
-		Phase: u.status.phase, Reason: u.status.reason, Message: u.status.message, ExitCode: u.status.exitCode, Failures: u.failures,
+		Phase: u.status.phase, Reason: string(u.status.reason), Message: u.status.message, ExitCode: u.status.exitCode, Failures: u.failures,
 		Lease: lease.class, LeaseMs: lease.ms, Removed: u.Removed(), AssignmentRevision: u.Want.GetRevision(),
 		BuildMessage: u.build.failed.message, Health: u.health.state, HealthMessage: u.health.message,
 		Migration: u.migrationReport(), LastFailure: u.status.lastFailure, Replica: u.replicaState(),

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // A build error reaches the cluster's log, so it must be short and valid UTF-8.
@@ -63,7 +64,7 @@ func TestObservationDescribesInstance(t *testing.T) {
 	want.Message = "attempt 5"
 	want.ExitCode = 139
 	want.Failures = 1
-	want.LastFailure = &logv1.Failure{Attempt: 4, Reason: crash.Reason, Message: crash.Message, ExitCode: 139}
+	want.LastFailure = &logv1.Failure{Attempt: 4, Reason: string(crash.Reason), Message: crash.Message, ExitCode: 139}
 	want.BootedMemoryMib = 0
 	want.MemoryMib = 0
 	want.FromTemplate = false
@@ -90,20 +91,20 @@ func TestLastFailureSurvivesRestartAndStop(t *testing.T) {
 	r.wantOrders(Stop)
 	r.endGuest(powerOff)
 	r.wantOrders()
-	wantEqual(t, r.Observation().LastFailure, &logv1.Failure{Attempt: 2, Reason: crash.Reason, Message: crash.Message, ExitCode: 139})
+	wantEqual(t, r.Observation().LastFailure, &logv1.Failure{Attempt: 2, Reason: string(crash.Reason), Message: crash.Message, ExitCode: 139})
 }
 
 func TestFailedStartIsFailedAttempt(t *testing.T) {
 	r := runningRig(t)
 	r.endGuest(crash)
 	for i, c := range []struct {
-		reason  string
+		reason  vocab.VMReason
 		missing []string
 	}{{"DiskMissing", []string{"d1"}}, {"StartFailed", nil}} {
 		r.wantBackoff(uint32(i+1), Start)
 		r.finishWith(Start, Done{Err: "the cause", Missing: c.missing})
 		r.wantStatus(failed, c.reason, "the cause")
-		wantEqual(t, r.Observation().LastFailure, &logv1.Failure{Attempt: uint32(i + 2), Reason: c.reason, Message: "the cause", ExitCode: 1})
+		wantEqual(t, r.Observation().LastFailure, &logv1.Failure{Attempt: uint32(i + 2), Reason: string(c.reason), Message: "the cause", ExitCode: 1})
 	}
 }
 
@@ -123,7 +124,7 @@ func TestReportOfAttemptOverridesResultOfStart(t *testing.T) {
 		r.endGuest(crash)
 		r.finishOrder(Start, err)
 		r.wantBackoff(1, Start)
-		wantEqual(t, r.Observation().LastFailure.Reason, crash.Reason)
+		wantEqual(t, vocab.ReasonOf(r.Observation().LastFailure), crash.Reason)
 	}
 }
 

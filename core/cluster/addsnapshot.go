@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -59,7 +60,7 @@ func (tx *tx) addSnapshot(op *logv1.AddSnapshotOp) *logv1.Response {
 	tx.putRecord(snapshotKey(p.Name), p)
 
 	tx.addSessionItem(&logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
-	tx.addEvent("SnapshotOrdered", "", node.Name, text.SnapshotUploading.With(p.Name, p.Vm))
+	tx.addEvent(vocab.EventSnapshotOrdered, "", node.Name, text.SnapshotUploading.With(p.Name, p.Vm))
 	return snapshotResponse(p)
 }
 
@@ -153,7 +154,7 @@ func (tx *tx) snapshotAdded(op *logv1.SnapshotAddedOp) *logv1.Response {
 	node = copyNode(node)
 	p := tx.markSnapshotReady(node, old, op.Image)
 	tx.putRecord(nodeKey(node.Id), node)
-	tx.addEvent("SnapshotTaken", "", node.Name, text.SnapshotUploaded.With(p.Name, p.DiskMib))
+	tx.addEvent(vocab.EventSnapshotTaken, "", node.Name, text.SnapshotUploaded.With(p.Name, p.DiskMib))
 	return snapshotResponse(p)
 }
 

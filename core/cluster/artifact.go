@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // checkArtifacts returns a refusal if the cluster lacks one of the artifacts.
@@ -154,7 +155,7 @@ func (tx *tx) collectGarbage() *logv1.Response {
 		}
 		_, digest, _ := tx.idx.UnusedArtifacts.Min()
 		tx.forgetArtifact(tx.Artifact(digest))
-		tx.addEvent("ArtifactCollected", "", "", text.ArtifactUnused.With(digest))
+		tx.addEvent(vocab.EventArtifactCollected, "", "", text.ArtifactUnused.With(digest))
 	}
 	return nil
 }

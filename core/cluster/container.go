@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -182,7 +183,7 @@ func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
 	}
 
 	tx.forgetArtifact(image)
-	tx.addEvent("ImageDeleted", "", "", text.ImageDeleted.With(op.Name))
+	tx.addEvent(vocab.EventImageDeleted, "", "", text.ImageDeleted.With(op.Name))
 	return artifactResponse(image)
 }
 
@@ -247,7 +248,7 @@ func (tx *tx) setKernel(op *logv1.SetKernelOp) *logv1.Response {
 	}
 
 	if len(old) == 0 || old[0].Version != next[0].Version {
-		tx.addEvent("KernelSet", "", "", text.KernelSet.With(next[0].Version))
+		tx.addEvent(vocab.EventKernelSet, "", "", text.KernelSet.With(next[0].Version))
 	}
 	return &logv1.Response{Result: &logv1.Response_Kernel{Kernel: next[0]}}
 }

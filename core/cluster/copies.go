@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Package copies decides about replicated volumes. This file passes the state to it, stores the results, and lets
@@ -211,7 +212,7 @@ func (tx *tx) restartForRepair(v *logv1.ClusterVolume) {
 	vm = copyVM(vm)
 	vm.Placement.Starts++
 	tx.putAssignment(vm, copyNode(tx.Node(v.NodeId)))
-	tx.addEvent("VMRestartOrdered", vm.Name, v.Node, text.RestartsForRepair.With(v.Name))
+	tx.addEvent(vocab.EventVMRestartOrdered, vm.Name, v.Node, text.RestartsForRepair.With(v.Name))
 }
 
 // storeEdit stores a changed volume. If its reservations have changed, the caller must not hold a copy of their nodes.
@@ -342,7 +343,7 @@ func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 		vm.Placement.Evacuated = true
 		vm.Placement.Held = false
 		tx.putAssignment(vm, host)
-		tx.addEvent("VMMoving", vm.Name, host.Name, text.LeavesFailedDisk.With())
+		tx.addEvent(vocab.EventVMMoving, vm.Name, host.Name, text.LeavesFailedDisk.With())
 	}
 }
 

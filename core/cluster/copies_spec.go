@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // All volumes that a VM writes have the same number of copies: the highest among them and the VM's spec. Only a request
@@ -223,7 +224,7 @@ func (tx *tx) storeVolumeCopies(vm *logv1.VM, edits []*copies.Edit, created []*l
 	for _, v := range created {
 		tx.putRecord(volumeKey(v.Name), v)
 		if v.Owner != vm.Uid {
-			tx.addEvent("VolumeCreated", "", "", text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
+			tx.addEvent(vocab.EventVolumeCreated, "", "", text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -235,7 +236,7 @@ func (tx *tx) replaceDisks(vm *logv1.VM, host *logv1.Node) {
 		vm.Restore = clone(vm.Restore)
 		vm.Restore.Index = tx.index
 	}
-	tx.addEvent("DisksReplaced", vm.Name, host.Name, text.DisksReplaced.With(strings.Join(replaced, ", ")))
+	tx.addEvent(vocab.EventDisksReplaced, vm.Name, host.Name, text.DisksReplaced.With(strings.Join(replaced, ", ")))
 }
 
 // setAside frees the name of an own volume for its successor, and returns the renamed record.
@@ -326,7 +327,7 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 		record.RenewHold(vm, tx.giveUpVolume(v))
 	}
 	if len(orphaned) > 0 {
-		tx.addEvent("DisksOrphaned", vm.Name, node.Name, text.DisksOrphaned.With(node.Name, strings.Join(orphaned, ", ")))
+		tx.addEvent(vocab.EventDisksOrphaned, vm.Name, node.Name, text.DisksOrphaned.With(node.Name, strings.Join(orphaned, ", ")))
 	}
 }
 
@@ -379,7 +380,7 @@ func (tx *tx) loseDisk(v *logv1.ClusterVolume, own *logv1.Node) {
 	tx.orphanOldCopies(v, own)
 
 	if !getsNewDisksAnyway(vm) {
-		tx.addEvent("DiskMissing", vm.Name, v.Node, text.DiskMissing.With(v.Disk, v.Status.Message))
+		tx.addEvent(vocab.EventDiskMissing, vm.Name, v.Node, text.DiskMissing.With(v.Disk, v.Status.Message))
 	}
 }
 
@@ -404,15 +405,15 @@ func (s *State) MissingDisks(vm *logv1.VM) []*logv1.ClusterVolume {
 }
 
 // whyDisksBlock returns the status of a VM that can't start because its disks are missing, or empty strings.
-func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
+func (s *State) whyDisksBlock(vm *logv1.VM) (reason vocab.VMReason, message string) {
 	missing := s.MissingDisks(vm)
 	if len(missing) == 0 && s.hasLostShare(vm) {
-		return "ShareMissing", text.ShareHostRemoved.With(vm.Name, s.tyingPath(vm))
+		return vocab.ShareMissing, text.ShareHostRemoved.With(vm.Name, s.tyingPath(vm))
 	}
 	if len(missing) == 0 {
 		return "", ""
 	}
-	return "DiskMissing", text.DiskMissingWhy.With(missing[0].Disk, missing[0].Status.Message, record.MissingDisksAdvice(vm, missing))
+	return vocab.DiskMissing, text.DiskMissingWhy.With(missing[0].Disk, missing[0].Status.Message, record.MissingDisksAdvice(vm, missing))
 }
 
 // renewDisks replaces the named missing disks of vm with new ones. The start is refused if another
@@ -445,7 +446,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	if vm.Placement != nil {
 		tx.bindVolumesTo(vm, vm.Placement.NodeId)
 	}
-	tx.addEvent("DisksGivenUp", vm.Name, vm.GetPlacement().GetNode(), text.DisksGivenUp.With(strings.Join(names, ", ")))
+	tx.addEvent(vocab.EventDisksGivenUp, vm.Name, vm.GetPlacement().GetNode(), text.DisksGivenUp.With(strings.Join(names, ", ")))
 	return nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // A drain moves all VMs off a node. The node's record holds the drain, and each VM's record holds
@@ -37,7 +38,6 @@ const (
 	// defaultParallel is low, because each move may stop a VM and copy a Nix closure.
 	defaultParallel = 2
 	maxParallel     = 1000
-	hostShutdown    = "HostShutdown" // vmm.HostShutdown
 )
 
 // isBeingRemoved reports whether the VM's host must stop and remove it.
@@ -94,7 +94,7 @@ func (tx *tx) startDrain(op *logv1.DrainOp) *logv1.Response {
 
 	if old.Drain == nil {
 		d.Begun = tx.index
-		tx.addEvent("NodeDraining", "", n.Name, text.NodeDraining.With(d.Parallel))
+		tx.addEvent(vocab.EventNodeDraining, "", n.Name, text.NodeDraining.With(d.Parallel))
 	}
 	n.Drain = d
 	n.Cordoned = true
@@ -110,9 +110,9 @@ func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 	n.Cordoned = false
 
 	if n.Host != nil && isUnresponsive(n) {
-		tx.addEvent("NodeUncordoned", "", n.Name, text.DrainEndedSilent.With())
+		tx.addEvent(vocab.EventNodeUncordoned, "", n.Name, text.DrainEndedSilent.With())
 	} else {
-		tx.addEvent("NodeUncordoned", "", n.Name, text.DrainEnded.With())
+		tx.addEvent(vocab.EventNodeUncordoned, "", n.Name, text.DrainEnded.With())
 	}
 
 	for _, vm := range tx.placedByPriority(n.Id) {
@@ -123,7 +123,7 @@ func (tx *tx) endDrain(old *logv1.Node) *logv1.Response {
 		vm.Placement.Held = false
 		if vm.Run {
 			vm.Placement.Starts++
-			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "Uncordoned", text.StartedAfterDrain.With())
+			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.Uncordoned, text.StartedAfterDrain.With())
 		}
 		tx.putAssignment(vm, n)
 	}
@@ -199,7 +199,7 @@ func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
 	}
 
 	for _, vm := range tx.placedByPriority(n.Id) {
-		stopped := vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING && vm.Status.GetReason() == hostShutdown
+		stopped := vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING && vocab.ReasonOf(vm.Status) == vocab.HostShutdown
 		busy := isBeingRemoved(vm) || vm.Restore != nil || vm.GetMigration().GetOther() != nil
 		if !stopped || busy || !vm.Run {
 			continue
@@ -217,7 +217,7 @@ func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
 			vm.Placement.Leaving = true
 			vm.Placement.Evacuated = true
 			tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
-			tx.addEvent("VMMoving", vm.Name, n.Name, text.VMEvacuated.With())
+			tx.addEvent(vocab.EventVMMoving, vm.Name, n.Name, text.VMEvacuated.With())
 		}
 	}
 }
@@ -285,7 +285,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 			vm.Placement.Leaving = true
 			vm.Placement.Held = false
 			tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
-			tx.addEvent("VMMoving", vm.Name, n.Name, text.VMDrained.With())
+			tx.addEvent(vocab.EventVMMoving, vm.Name, n.Name, text.VMDrained.With())
 		}
 	}
 
@@ -302,7 +302,7 @@ func (tx *tx) setDrainDone(node uint64, isDone bool) {
 	n.Drain.Done = isDone
 	tx.putRecord(nodeKey(n.Id), n)
 	if isDone {
-		tx.addEvent("NodeDrained", "", n.Name, text.NodeDrained.With(n.Drain.Moved))
+		tx.addEvent(vocab.EventNodeDrained, "", n.Name, text.NodeDrained.With(n.Drain.Moved))
 	}
 }
 
@@ -314,7 +314,7 @@ func (tx *tx) holdStopped(n *logv1.Node, vm *logv1.VM) {
 	vm = copyVM(vm)
 	vm.Placement.Held = true
 	tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
-	tx.addEvent("VMHeld", vm.Name, n.Name, text.VMHeld.With())
+	tx.addEvent(vocab.EventVMHeld, vm.Name, n.Name, text.VMHeld.With())
 }
 
 // drainLive starts a live migration if possible, and reports whether it did. A VM whose migration

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 const (
@@ -76,7 +77,7 @@ func TestShutdownDoesNotWaitForPlaceOp(t *testing.T) {
 	s.addVM("web", statelessSpec())
 	s.addHost("bee")
 	s.retention.Drains = 0
-	s.editVM("web", fields{"Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": hostShutdown})
+	s.editVM("web", fields{"Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": vocab.HostShutdown})
 	ant := s.NodeByName("ant")
 	s.accept(&logv1.HostReportOp{NodeId: ant.Id, BootId: ant.Host.BootId, Epoch: ant.Host.Epoch, Shutdown: &logv1.Shutdown{}})
 	s.wantVM("web", fields{"Placement.Evacuated": true})

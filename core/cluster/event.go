@@ -2,10 +2,11 @@ package cluster
 
 import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // addEvent stores an event. The message is a marker of package text. vm and node may be empty.
-func (tx *tx) addEvent(kind, vm, node, message string) {
+func (tx *tx) addEvent(kind vocab.EventType, vm, node, message string) {
 	subject := tx.VM(vm)
 	if tx.subjectVM.GetName() == vm {
 		subject = tx.subjectVM
@@ -15,13 +16,13 @@ func (tx *tx) addEvent(kind, vm, node, message string) {
 
 // eventBy stores an event that a principal has caused, possibly with an earlier entry. The VM with
 // the uid may no longer exist.
-func (tx *tx) eventBy(principal, kind, vm, uid, node, message string) {
+func (tx *tx) eventBy(principal string, kind vocab.EventType, vm, uid, node, message string) {
 	if tx.eventCount > 0xffff {
 		return
 	}
 
 	tx.putRecord(eventKey(tx.index, tx.eventCount), &logv1.Event{
-		Index: tx.index, WallTime: tx.cmd.GetWallTime(), Type: kind, Vm: vm, Node: node, VmUid: uid,
+		Index: tx.index, WallTime: tx.cmd.GetWallTime(), Type: string(kind), Vm: vm, Node: node, VmUid: uid,
 		Message: message, Principal: principal, LoggedTime: tx.meta.LoggedTime,
 	})
 	tx.eventCount++

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Explain returns the scheduler's current verdicts for a VM, and a summary. The verdicts are on the oldest maxHosts hosts, or on all with 0.
@@ -148,9 +149,9 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		if awaited := network.AwaitedReplica(vm, s.otherReplicas(vm)); awaited != nil {
 			why += "; " + text.DrainAwaitsReplica.With(awaited.Name)
 		}
-	case vm.GetStatus().GetReason() == diskFull:
+	case vocab.ReasonOf(vm.GetStatus()) == vocab.DiskFull:
 		why += "; the VM is paused: " + vm.Status.Message
-	case vm.GetStatus().GetReason() == "DiskMissing", runsWithMessage:
+	case vocab.ReasonOf(vm.GetStatus()) == vocab.DiskMissing, runsWithMessage:
 		why += "; but " + vm.Status.Message
 	case record.DescribeCrashLoop(vm) != "":
 		why += "; " + record.DescribeCrashLoop(vm)

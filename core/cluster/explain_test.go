@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 func TestVerdictsIgnoreOwnReservation(t *testing.T) {
@@ -73,7 +74,7 @@ func TestSummaryNamesMostImportantCondition(t *testing.T) {
 		{fields{"Run": true}, "the VM is in a crash loop: it has failed 3 times in a row, each time within a minute, " +
 			"so the delay before each restart grows to at most 5 minutes; the last time it ended with exit code 9; " +
 			"'blixard vm get web' shows the failure, and 'blixard logs web' its last output"},
-		{fields{"Status.Reason": diskFull, "Status.Message": "full"}, "the VM is paused: full"},
+		{fields{"Status.Reason": vocab.DiskFull, "Status.Message": "full"}, "the VM is paused: full"},
 		{fields{"Placement.Held": true}, "this host is drained, and the VM stays stopped there until 'blixard node uncordon ant'"},
 		{fields{"Placement.Leaving": true}, "the VM is leaving this host, which is being drained, and starts on another one"},
 		{fields{"Placement.UnlessRun": true}, "the VM did not start there, and another host tries"},

@@ -4,6 +4,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // applyFence ends a host's epoch, and releases the VMs that can no longer be running.
@@ -65,9 +66,9 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 	}
 	if op.Off {
 		n.Host.Off = false
-		tx.addEvent("HostFenced", "", n.Name, text.HostFencedOff.With(n.Host.Epoch))
+		tx.addEvent(vocab.EventHostFenced, "", n.Name, text.HostFencedOff.With(n.Host.Epoch))
 	} else {
-		tx.addEvent("HostFenced", "", n.Name, text.HostFenced.With(n.Host.Epoch))
+		tx.addEvent(vocab.EventHostFenced, "", n.Name, text.HostFenced.With(n.Host.Epoch))
 	}
 
 	// A switch requires active epochs on both hosts, so no migration from or to this one can complete.
@@ -113,7 +114,7 @@ func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 func (tx *tx) markHostLoss(vm *logv1.VM, n *logv1.Node, isOff bool) {
 	vm.HostLoss = lossOf(vm, n)
 	if vm.HostLoss != nil {
-		tx.addEvent("VMHostLost", vm.Name, n.Name, text.HostLostVMStays.With(record.DescribeSilence(n)))
+		tx.addEvent(vocab.EventVMHostLost, vm.Name, n.Name, text.HostLostVMStays.With(record.DescribeSilence(n)))
 	}
 
 	message := text.HostLostMayRun.With(n.Name)
@@ -123,7 +124,7 @@ func (tx *tx) markHostLoss(vm *logv1.VM, n *logv1.Node, isOff bool) {
 	if r := vm.Restore; r != nil {
 		message += "; " + text.SnapshotIsThereToo.With(r.Name)
 	}
-	tx.setPhase(vm, logv1.Phase_PHASE_UNREACHABLE, "HostLost", message)
+	tx.setPhase(vm, logv1.Phase_PHASE_UNREACHABLE, vocab.HostLost, message)
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 

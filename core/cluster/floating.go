@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // FloatingAddress returns the record of an address in canonical form, or nil.
@@ -36,7 +37,7 @@ func (tx *tx) addFloatingAddress(address string) *logv1.Response {
 	}
 	uid := fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index)
 	tx.putRecord(floatingPrefix+address, &logv1.FloatingAddress{Address: address, Uid: uid, CreateTime: tx.wallTime()})
-	tx.addEvent("AddressAdded", "", "", text.FloatingAdded.With(address))
+	tx.addEvent(vocab.EventAddressAdded, "", "", text.FloatingAdded.With(address))
 	tx.placeFloatingAddresses()
 	return floatingResponse(tx.FloatingAddress(address))
 }
@@ -48,7 +49,7 @@ func (tx *tx) deleteFloatingAddress(address string) *logv1.Response {
 	f := tx.FloatingAddress(address)
 	tx.deleteRecord(floatingPrefix + address)
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_FLOATING_ADDRESS, Uid: f.Uid, Name: address})
-	tx.addEvent("AddressDeleted", "", "", text.FloatingDeleted.With(address))
+	tx.addEvent(vocab.EventAddressDeleted, "", "", text.FloatingDeleted.With(address))
 	return floatingResponse(f)
 }
 

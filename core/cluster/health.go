@@ -4,6 +4,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Hosts run the health checks (package vmm). This file adds events for changes, and describes failures.
@@ -13,24 +14,20 @@ func (tx *tx) recordHealthChange(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 	const healthy, unhealthy = logv1.HealthState_HEALTH_STATE_HEALTHY, logv1.HealthState_HEALTH_STATE_UNHEALTHY
 	switch was := vm.GetStatus().GetHealth(); {
 	case o.Health == unhealthy && was != unhealthy:
-		tx.addEvent("VMUnhealthy", vm.Name, n.Name, o.HealthMessage)
+		tx.addEvent(vocab.EventVMUnhealthy, vm.Name, n.Name, o.HealthMessage)
 	case o.Health == healthy && was == unhealthy:
-		tx.addEvent("VMHealthy", vm.Name, n.Name, text.VMHealthy.With())
+		tx.addEvent(vocab.EventVMHealthy, vm.Name, n.Name, text.VMHealthy.With())
 	}
 }
 
-// diskFull is the reason of a VM that is paused because its host's disk is full, as package
-// vmm reports it.
-const diskFull = "DiskFull"
-
 // recordDiskFull adds an event when a full disk pauses a VM, and when the VM runs again.
 func (tx *tx) recordDiskFull(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
-	wasFull := vm.GetStatus().GetReason() == diskFull
+	wasFull := vocab.ReasonOf(vm.GetStatus()) == vocab.DiskFull
 	switch {
-	case o.Reason == diskFull && !wasFull:
-		tx.addEvent("VMPaused", vm.Name, n.Name, o.Message)
+	case vocab.ReasonOf(o) == vocab.DiskFull && !wasFull:
+		tx.addEvent(vocab.EventVMPaused, vm.Name, n.Name, o.Message)
 	case wasFull && o.Phase == logv1.Phase_PHASE_RUNNING:
-		tx.addEvent("VMResumed", vm.Name, n.Name, text.VMResumed.With())
+		tx.addEvent(vocab.EventVMResumed, vm.Name, n.Name, text.VMResumed.With())
 	}
 }
 
@@ -44,10 +41,10 @@ func (tx *tx) recordFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observation, s
 		f = clone(f)
 		f.Time = tx.wallTime()
 		st.LastFailure = f
-		tx.addEvent("VMFailed", vm.Name, n.Name, text.VMFailed.With(f.Attempt, f.Reason, record.FirstLine(f.Message)))
+		tx.addEvent(vocab.EventVMFailed, vm.Name, n.Name, text.VMFailed.With(f.Attempt, f.Reason, record.FirstLine(f.Message)))
 	}
 
 	if vm.Run && o.Failures >= record.CrashLoops && vm.GetStatus().GetFailures() < record.CrashLoops {
-		tx.addEvent("VMCrashLoop", vm.Name, n.Name, text.VMCrashLoop.With(o.Failures))
+		tx.addEvent(vocab.EventVMCrashLoop, vm.Name, n.Name, text.VMCrashLoop.With(o.Failures))
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -228,7 +229,7 @@ func TestEachChangeOfConditionAddsOneEvent(t *testing.T) {
 		{fields{"Health": healthy}, "", ""},
 		{fields{"Health": unhealthy, "HealthMessage": "refused"}, "VMUnhealthy", "refused"},
 		{fields{"Health": healthy}, "VMHealthy", text.VMHealthy.With()},
-		{fields{"Phase": vmPaused, "Reason": diskFull, "Message": "full"}, "VMPaused", "full"},
+		{fields{"Phase": vmPaused, "Reason": vocab.DiskFull, "Message": "full"}, "VMPaused", "full"},
 		{nil, "VMResumed", text.VMResumed.With()},
 		{failure(2, "Crashed"), "VMFailed", text.VMFailed.With(2, "Crashed", "first")},
 		{failure(3, "Crashed"), "VMFailed", text.VMFailed.With(3, "Crashed", "first")},

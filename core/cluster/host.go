@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // hostBoot starts a new epoch for one boot of a host's kernel.
@@ -30,7 +31,7 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 		return nil
 	}
 	if why := tx.MayNotBoot(old, op.BootId, op.Facts.GetMachineIds()); why != "" {
-		tx.recordRefusedBoot(old, member.EventRefused, op, why)
+		tx.recordRefusedBoot(old, vocab.EventHostRefused, op, why)
 		return nil
 	}
 
@@ -47,7 +48,7 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 
 	tx.carryOverVMs(n, reboot)
 	tx.updateLeasesForFacts(old, op.Facts)
-	tx.addEvent("HostEpoch", "", n.Name, text.HostEpoch.With(h.Epoch, h.BootId))
+	tx.addEvent(vocab.EventHostEpoch, "", n.Name, text.HostEpoch.With(h.Epoch, h.BootId))
 	return nodeResponse(n)
 }
 
@@ -153,22 +154,22 @@ func (tx *tx) recordClone(op *logv1.CloneOp) *logv1.Response {
 	if n.GetHost() == nil || n.Host.Epoch != op.Epoch || n.Host.BootId == op.BootId {
 		return nil
 	}
-	tx.recordRefusedBoot(n, member.EventCloned, &logv1.HostBootOp{BootId: op.BootId}, text.TwoMachines.With(n.Host.BootId))
+	tx.recordRefusedBoot(n, vocab.EventHostCloned, &logv1.HostBootOp{BootId: op.BootId}, text.TwoMachines.With(n.Host.BootId))
 	return nil
 }
 
 // recordRefusedBoot records that a boot was refused, with only one event per boot and kind.
-func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBootOp, why string) {
+func (tx *tx) recordRefusedBoot(old *logv1.Node, kind vocab.EventType, op *logv1.HostBootOp, why string) {
 	if member.HasEvent(old, kind, op.BootId) {
 		return
 	}
 
 	n := clone(old)
-	n.Host.RefusedBoots = append(n.Host.RefusedBoots, kind+" "+op.BootId)
+	n.Host.RefusedBoots = append(n.Host.RefusedBoots, string(kind)+" "+op.BootId)
 	if excess := len(n.Host.RefusedBoots) - tx.retention.RefusedBoots; excess > 0 {
 		n.Host.RefusedBoots = n.Host.RefusedBoots[excess:]
 	}
-	if n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE && kind != member.EventCloned { // a fence may overtake the report of a clone
+	if n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE && kind != vocab.EventHostCloned { // a fence may overtake the report of a clone
 		n.Host.Suspect = false
 		n.Host.RefusedBoot = op.BootId
 		n.Host.RefusedMachineIds = op.Facts.GetMachineIds()
@@ -247,7 +248,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	responds := !op.Suspect || op.Lapsed
 	if responds && h.Off {
 		h.Off = false
-		tx.addEvent("HostNotOff", "", n.Name, text.HostNotOff.With())
+		tx.addEvent(vocab.EventHostNotOff, "", n.Name, text.HostNotOff.With())
 	}
 	if h.RefusedBoot != "" {
 		member.ForgetRefusal(h)
@@ -257,11 +258,11 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	tx.putRecord(nodeKey(n.Id), n)
 	switch {
 	case op.Lapsed:
-		tx.addEvent("HostSuspect", "", n.Name, text.HostLapsed.With())
+		tx.addEvent(vocab.EventHostSuspect, "", n.Name, text.HostLapsed.With())
 	case op.Suspect:
-		tx.addEvent("HostSuspect", "", n.Name, text.HostSuspect.With())
+		tx.addEvent(vocab.EventHostSuspect, "", n.Name, text.HostSuspect.With())
 	default:
-		tx.addEvent("HostHeard", "", n.Name, text.HostHeard.With())
+		tx.addEvent(vocab.EventHostHeard, "", n.Name, text.HostHeard.With())
 	}
 	return nil
 }
@@ -283,9 +284,9 @@ func (tx *tx) cordonNode(op *logv1.CordonOp) *logv1.Response {
 	n.Cordoned = op.Cordoned
 	tx.putRecord(nodeKey(n.Id), n)
 	if op.Cordoned {
-		tx.addEvent("NodeCordoned", "", n.Name, text.NodeCordoned.With())
+		tx.addEvent(vocab.EventNodeCordoned, "", n.Name, text.NodeCordoned.With())
 	} else {
-		tx.addEvent("NodeUncordoned", "", n.Name, text.NodeUncordoned.With())
+		tx.addEvent(vocab.EventNodeUncordoned, "", n.Name, text.NodeUncordoned.With())
 	}
 	return nodeResponse(n)
 }

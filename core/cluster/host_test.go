@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 func TestBootStartsNextEpochAfterFence(t *testing.T) {
@@ -36,7 +37,7 @@ func TestBootStartsNextEpochAfterFence(t *testing.T) {
 			"BootId": "again", "Epoch": 3, "EpochState": epochActive, "Facts": boot.Facts, "HeardRevision": s.index, "Revision": s.index,
 			"Suspect": false, "Off": false, "SilentSince": nil, "Sequence": 0, "VolumeSequence": 0, "RefusedBoot": "", "RefusedMachineIds": nil,
 		})
-		wantEqual(t, member.HasEvent(s.NodeByName("ant"), member.EventRefused, "clone"), false) // a later refusal must be recorded again
+		wantEqual(t, member.HasEvent(s.NodeByName("ant"), vocab.EventHostRefused, "clone"), false) // a later refusal must be recorded again
 		s.wantEvent("HostEpoch", "", "ant", text.HostEpoch.With(3, "again"))
 		s.wantStatus("web", vmPending, "HostReturned", text.NewEpochUnreported.With())
 		s.wantVM("old", fields{"Status.Phase": vmDeleting, "Placement.Epoch": 3, "AssignmentRevision": s.index})

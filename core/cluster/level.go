@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Level is the highest Settings.level that this code supports.
@@ -55,7 +56,7 @@ func (tx *tx) raiseLevel() {
 
 	tx.meta.Settings = clone(tx.meta.Settings)
 	tx.meta.Settings.Level = least
-	tx.addEvent("LevelRaised", "", "", text.LevelRaised.With(least))
+	tx.addEvent(vocab.EventLevelRaised, "", "", text.LevelRaised.With(least))
 }
 
 // limitsLevel reports whether the cluster must stay at a level that a node supports.

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // A host that does not respond is in one of three situations:
@@ -78,12 +79,12 @@ func (tx *tx) confirmOff(op *logv1.ConfirmOffOp) *logv1.Response {
 // markOff records the confirmation in n, which the caller stores.
 func (tx *tx) markOff(n *logv1.Node) {
 	n.Host.Off = true
-	tx.addEvent("HostOff", "", n.Name, text.HostOff.With())
+	tx.addEvent(vocab.EventHostOff, "", n.Name, text.HostOff.With())
 }
 
 // loseNode removes a node that does not respond or is evicted. The copy n is modified, and then stored or deleted.
 func (tx *tx) loseNode(n *logv1.Node, off bool) {
-	tx.addEvent("NodeLost", "", n.Name, text.NodeLost.With())
+	tx.addEvent(vocab.EventNodeLost, "", n.Name, text.NodeLost.With())
 	n.Lost = true
 	tx.deleteLocalUsers(n.Id)
 	tx.revokeTokens(func(t *logv1.Token) bool { return ActsAtNode(t.Creator, n.Name) })

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 func noNode(name string) *logv1.Response {
@@ -74,7 +75,7 @@ func (tx *tx) addNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
 	}
 
 	tx.putRecord(nodeKey(n.Id), n)
-	tx.addEvent("NodeAdded", "", n.Name, text.NodeAddress(n.Address))
+	tx.addEvent(vocab.EventNodeAdded, "", n.Name, text.NodeAddress(n.Address))
 	if op.Host && tx.hostCount == 2 { // the first host has needed no leases
 		tx.updateLeases()
 	}
@@ -161,10 +162,10 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 	switch owner := tx.NodeAt(n.Address); {
 	case n.Address == old.Address:
 	case owner != nil && !IsServer(n): // the host releases its old address, so that two hosts can swap theirs
-		tx.addEvent("NodeMoved", "", n.Name, text.AddressOfOtherNode.With(n.Address, owner.Name))
+		tx.addEvent(vocab.EventNodeMoved, "", n.Name, text.AddressOfOtherNode.With(n.Address, owner.Name))
 		n.Address = ""
 	default:
-		tx.addEvent("NodeMoved", "", n.Name, text.NodeWithAddress.With(n.Address))
+		tx.addEvent(vocab.EventNodeMoved, "", n.Name, text.NodeWithAddress.With(n.Address))
 	}
 
 	tx.putRecord(nodeKey(n.Id), n)
@@ -239,7 +240,7 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 	if op.Lost {
 		tx.loseNode(n, op.Off)
 	} else {
-		tx.addEvent("NodeRemoved", "", n.Name, text.NodeRemoved.With())
+		tx.addEvent(vocab.EventNodeRemoved, "", n.Name, text.NodeRemoved.With())
 		tx.retireNode(n)
 	}
 	return nodeResponse(n)

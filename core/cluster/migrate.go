@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -315,7 +316,7 @@ func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.Migrat
 	if !vm.Run || record.HasFinished(vm) {
 		what = text.VMMigratingStopped.With(to.Name)
 	}
-	tx.addEvent("VMMigrating", vm.Name, p.Node, what)
+	tx.addEvent(vocab.EventVMMigrating, vm.Name, p.Node, what)
 	return vm
 }
 
@@ -340,7 +341,7 @@ func (tx *tx) migrateOffline(vm *logv1.VM, to *logv1.Node, validateOnly bool) *l
 	}
 
 	tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
-	tx.addEvent("VMMigrating", vm.Name, vm.Placement.Node, text.VMMigratingOffline.With())
+	tx.addEvent(vocab.EventVMMigrating, vm.Name, vm.Placement.Node, text.VMMigratingOffline.With())
 	return vmResponse(vm)
 }
 
@@ -391,7 +392,7 @@ func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
 	m.AssignmentRevision = tx.index
 	vm.Migration = m
 	tx.abandonVolumes(vm)
-	tx.addEvent("VMNotMigrated", vm.Name, m.From, text.VMNotMigrated.With(m.To, why))
+	tx.addEvent(vocab.EventVMNotMigrated, vm.Name, m.From, text.VMNotMigrated.With(m.To, why))
 
 	tx.notifyHost(m.Other.NodeId, own)
 	if vm.Placement != nil {
@@ -418,7 +419,7 @@ func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 		m.State = logv1.MigrationState_MIGRATION_STATE_FAILED
 	}
 	vm.Migration = m
-	tx.addEvent("VMReleased", vm.Name, node.Name, why)
+	tx.addEvent(vocab.EventVMReleased, vm.Name, node.Name, why)
 
 	if vm.Deleting && vm.Placement == nil {
 		tx.dropVM(vm)
@@ -437,7 +438,7 @@ func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation
 		m = clone(m)
 		m.DowntimeMs = uint32(max((tx.meta.LoggedTime-m.HandedOverAt)/1e6, 1))
 		vm.Migration = m
-		tx.addEvent("VMMigrated", vm.Name, n.Name, text.VMMigrated.With(n.Name, m.DowntimeMs))
+		tx.addEvent(vocab.EventVMMigrated, vm.Name, n.Name, text.VMMigrated.With(n.Name, m.DowntimeMs))
 		return
 	}
 
@@ -471,7 +472,7 @@ func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation
 				tx.notifyHost(m.Other.NodeId, n)
 			}
 			vm.Migration = m
-			tx.addEvent("VMHandedOver", vm.Name, n.Name, text.VMHandedOver.With())
+			tx.addEvent(vocab.EventVMHandedOver, vm.Name, n.Name, text.VMHandedOver.With())
 		}
 	}
 }
@@ -560,7 +561,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	vm.Migration = m
 	vm.HostLoss = nil
 	vm.Status = tx.switchedStatus(vm, to)
-	tx.addEvent("VMSwitched", vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
+	tx.addEvent(vocab.EventVMSwitched, vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
 
 	tx.notifyHost(from.Id, nil)
 	tx.choosePrebuildHosts(vm) // the new host no longer counts as a prebuild host
@@ -584,7 +585,7 @@ func (tx *tx) switchedStatus(vm *logv1.VM, to *logv1.Node) *logv1.VMStatus {
 	}
 
 	status.Phase = logv1.Phase_PHASE_STARTING
-	status.Reason = "Switched"
+	status.Reason = string(vocab.Switched)
 	status.Message = text.ResumesOn.With(to.Name)
 	status.ChangeTime = tx.wallTime()
 	status.Attempt = 1 // each host counts its own attempts

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // A volume moves with its VM, live or offline, if no other VM holds it. The volume's record
@@ -292,7 +293,7 @@ func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
 			c.SizeMib = 0
 		}
 		if v.Owner == "" {
-			tx.addEvent("VolumeMoved", "", to.Name, text.VolumeMoved.With(v.Name, from, vm.Name))
+			tx.addEvent(vocab.EventVolumeMoved, "", to.Name, text.VolumeMoved.With(v.Name, from, vm.Name))
 		}
 	})
 }

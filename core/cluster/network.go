@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Package network decides on ranges, addresses and published ports, and carries them to the hosts.
@@ -59,7 +60,7 @@ func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 
 	n := &logv1.ClusterNetwork{Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Spec: spec, CreateTime: tx.wallTime()}
 	tx.putRecord(networkKey(n.Name), n)
-	tx.addEvent("NetworkCreated", "", "", text.NetworkCreated.With(n.Name, cmp.Or(spec.Cidr, spec.Bridge)))
+	tx.addEvent(vocab.EventNetworkCreated, "", "", text.NetworkCreated.With(n.Name, cmp.Or(spec.Cidr, spec.Bridge)))
 	return networkResponse(n)
 }
 
@@ -80,11 +81,13 @@ func (tx *tx) allowHostPorts(op *logv1.AllowHostPortsOp) *logv1.Response {
 	}
 
 	tx.putRecord(networkKey(n.Name), n)
+	event := vocab.EventHostPortsAllowed
 	sentence := text.HostPortsAllowed
 	if op.Remove {
+		event = vocab.EventHostPortsClosed
 		sentence = text.HostPortsClosed
 	}
-	tx.addEvent(sentence.Name, "", "", sentence.With(n.Name, vmspec.FormatPorts(op.Ports...)))
+	tx.addEvent(event, "", "", sentence.With(n.Name, vmspec.FormatPorts(op.Ports...)))
 	return networkResponse(n)
 }
 
@@ -103,7 +106,7 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 
 	tx.deleteRecord(networkKey(op.Name))
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_NETWORK, Uid: n.Uid, Name: n.Name})
-	tx.addEvent("NetworkDeleted", "", "", text.NetworkDeleted.With(op.Name))
+	tx.addEvent(vocab.EventNetworkDeleted, "", "", text.NetworkDeleted.With(op.Name))
 	return networkResponse(n)
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 var aKernel = &blixardv1.ImageRef{Digest: strings.Repeat("a", 64), SizeBytes: 1}
@@ -336,7 +337,7 @@ func TestPortsOfOneMachineArePlacedOnce(t *testing.T) {
 	second("here")
 	s.request(createCmd("b", flakeWithPorts(1, 64, 0, 8080)))
 	const why = "no host can run it: n1 already forwards its port 8080/tcp to the VM a; n2 has the same address as n1, which forwards port 8080/tcp to the VM a"
-	if st := s.VM("b").Status; s.VM("b").Placement != nil || st.Reason != NoHostCan || text.Sentence(st.Message) != why {
+	if st := s.VM("b").Status; s.VM("b").Placement != nil || vocab.ReasonOf(st) != vocab.NoHostCan || text.Sentence(st.Message) != why {
 		t.Fatal(s.VM("b").Placement, st)
 	}
 	s.request(createCmd("other", flakeWithPorts(1, 64, 0, 8081)))

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -56,10 +57,10 @@ func (tx *tx) setPaused(vm *logv1.VM, paused bool) {
 	if paused {
 		vm.Paused = true
 		vm.PauseRevision = tx.index
-		tx.addEvent("VMPauseOrdered", vm.Name, vm.GetPlacement().GetNode(), text.VMPauseOrdered.With())
+		tx.addEvent(vocab.EventVMPauseOrdered, vm.Name, vm.GetPlacement().GetNode(), text.VMPauseOrdered.With())
 	} else {
 		clearPause(vm)
-		tx.addEvent("VMResumeOrdered", vm.Name, vm.GetPlacement().GetNode(), text.VMResumeOrdered.With())
+		tx.addEvent(vocab.EventVMResumeOrdered, vm.Name, vm.GetPlacement().GetNode(), text.VMResumeOrdered.With())
 	}
 
 	if vm.Placement == nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
@@ -252,7 +253,7 @@ func (tx *tx) endOffline(vm *logv1.VM, node *logv1.Node) {
 // copy vm is modified and stored.
 func (tx *tx) placeVM(vm *logv1.VM) bool {
 	if reason, message := tx.whyBlocked(vm); reason != "" {
-		vm.Status = &logv1.VMStatus{Phase: logv1.Phase_PHASE_PENDING, Reason: reason, ChangeTime: tx.wallTime(), Message: message}
+		vm.Status = &logv1.VMStatus{Phase: logv1.Phase_PHASE_PENDING, Reason: string(reason), ChangeTime: tx.wallTime(), Message: message}
 		tx.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
@@ -288,7 +289,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 
 	vm.AssignmentRevision = tx.index
 	vm.Status = &logv1.VMStatus{
-		Phase: logv1.Phase_PHASE_PENDING, Reason: "Placed", ChangeTime: tx.wallTime(),
+		Phase: logv1.Phase_PHASE_PENDING, Reason: string(vocab.Placed), ChangeTime: tx.wallTime(),
 		Message: text.PlacedUnreported.With(node.Name),
 	}
 
@@ -299,18 +300,18 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 	tx.choosePrebuildHosts(vm)
 	tx.putRecord(vmKey(vm.Name), vm)
 	tx.settleReservations()
-	tx.addEvent("VMPlaced", vm.Name, node.Name, text.VMPlaced.With(node.Name))
+	tx.addEvent(vocab.EventVMPlaced, vm.Name, node.Name, text.VMPlaced.With(node.Name))
 	return true
 }
 
 // unplacedStatus returns the status of a VM for which no host was found.
 func (tx *tx) unplacedStatus(vm *logv1.VM, need schedule.Need) *logv1.VMStatus {
 	status := &logv1.VMStatus{
-		Phase: logv1.Phase_PHASE_PENDING, Reason: "NoHostFits", ChangeTime: tx.wallTime(),
+		Phase: logv1.Phase_PHASE_PENDING, Reason: string(vocab.NoHostFits), ChangeTime: tx.wallTime(),
 		Message: text.NoSuitableHost.With(vm.Name),
 	}
 	if why := tx.whyNoHostCan(need); why != "" {
-		status.Reason = NoHostCan
+		status.Reason = string(vocab.NoHostCan)
 		status.Message = why
 	}
 	if from := tx.Node(vm.Restore.GetNodeId()); from != nil && isUnresponsive(from) {
@@ -320,15 +321,12 @@ func (tx *tx) unplacedStatus(vm *logv1.VM, need schedule.Need) *logv1.VMStatus {
 }
 
 // whyBlocked returns the status of a VM that no host may take now, or "".
-func (s *State) whyBlocked(vm *logv1.VM) (reason, message string) {
+func (s *State) whyBlocked(vm *logv1.VM) (reason vocab.VMReason, message string) {
 	if reason, message := s.whyRestoreBlocks(vm); reason != "" {
 		return reason, message
 	}
 	return s.whyDisksBlock(vm)
 }
-
-// NoHostCan is the status reason of a VM that would not fit on any current host, even an empty one.
-const NoHostCan = "NoHostCan"
 
 // whyNoHostCan returns why no host could satisfy n even if it were empty. The result is "" if a host
 // may fit later, or has not reported its facts yet.
@@ -483,7 +481,7 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	}
 
 	dropOldHolds(vm)
-	tx.addEvent("VMReleased", vm.Name, node.Name, why)
+	tx.addEvent(vocab.EventVMReleased, vm.Name, node.Name, why)
 	tx.retryPending() // the VM is down until it has a new host
 	if vm.Deleting && vm.GetMigration().GetOther() == nil {
 		tx.dropVM(vm)
@@ -492,7 +490,7 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 
 	last := vm.Status
 	vm.Status = &logv1.VMStatus{
-		Phase: logv1.Phase_PHASE_PENDING, Reason: "Released", ChangeTime: tx.wallTime(),
+		Phase: logv1.Phase_PHASE_PENDING, Reason: string(vocab.Released), ChangeTime: tx.wallTime(),
 		Message: why,
 	}
 	switch {
@@ -543,7 +541,7 @@ func (s *State) NeedsPlaceOp() bool { return s.meta.PlaceMore || s.meta.DrainMor
 // so a need at least as large skips the search. The result is the updated list.
 func (tx *tx) placeWaiting(vm *logv1.VM, unmet []schedule.Need) []schedule.Need {
 	if reason, message := tx.whyBlocked(vm); reason != "" {
-		if vm.GetStatus().GetReason() != reason || vm.Status.Message != message {
+		if vocab.ReasonOf(vm.GetStatus()) != reason || vm.Status.Message != message {
 			tx.placeVM(copyVM(vm)) // only updates the status
 		}
 		return unmet
@@ -568,10 +566,10 @@ func (tx *tx) placeWaiting(vm *logv1.VM, unmet []schedule.Need) []schedule.Need 
 
 // sameObstacles reports whether the status of a waiting VM is still right.
 func (s *State) sameObstacles(vm *logv1.VM, n schedule.Need) bool {
-	switch st := vm.GetStatus(); st.GetReason() {
-	case "NoHostFits":
+	switch st := vm.GetStatus(); vocab.ReasonOf(st) {
+	case vocab.NoHostFits:
 		return s.whyNoHostCan(n) == ""
-	case NoHostCan:
+	case vocab.NoHostCan:
 		return s.whyNoHostCan(n) == st.GetMessage()
 	}
 	return false

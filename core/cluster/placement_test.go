@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 var placePerEntry = New().retention.PerEntry
@@ -27,7 +28,7 @@ func TestUnplaceableVMStatusNamesObstacles(t *testing.T) {
 			t.Errorf("%s %q, want %s %q", st.Reason, st.Message, reason, message)
 		}
 	}
-	is(NoHostCan, "no host can run it: n1 has no Firecracker")
+	is(string(vocab.NoHostCan), "no host can run it: n1 has no Firecracker")
 	was := s.VM("web").Status
 	says := func(change func(*logv1.HostFacts)) {
 		f := clone(s.Node(1).Host.Facts)
@@ -45,7 +46,7 @@ func TestUnplaceableVMStatusNamesObstacles(t *testing.T) {
 		f.Capacity = small
 		f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER}}
 	})
-	is(NoHostCan, "no host can run it: n1 has only 0 vCPUs, and 1 are needed, has only 32 MiB of memory, and 64 are needed")
+	is(string(vocab.NoHostCan), "no host can run it: n1 has only 0 vCPUs, and 1 are needed, has only 32 MiB of memory, and 64 are needed")
 }
 
 // A VM gets the reason NoHostCan if it is larger than every host, or needs a missing label or
@@ -73,7 +74,7 @@ func TestUnplaceableVMsAreReportedAtOnce(t *testing.T) {
 		"device": {func(spec *blixardv1.VMSpec) { spec.Devices = []*blixardv1.DeviceRequest{{Kind: "gpu"}} }, "has only 0 devices of the kind gpu, and 1 are needed"},
 		"label":  {func(spec *blixardv1.VMSpec) { spec.Require = map[string]string{"zone": "mars"} }, "does not have the label zone=mars"},
 	} {
-		if st := create(name, c.change); st.Reason != NoHostCan || !strings.Contains(text.Sentence(st.Message), c.why) {
+		if st := create(name, c.change); vocab.ReasonOf(st) != vocab.NoHostCan || !strings.Contains(text.Sentence(st.Message), c.why) {
 			t.Errorf("%s: %s %q, want %q", name, st.Reason, st.Message, c.why)
 		}
 	}
@@ -136,12 +137,12 @@ func TestNoHostCanGroupsHostsByObstacle(t *testing.T) {
 	s := newScene(t, "ant", "bee", "cat", "dog")
 	s.addVM("web", statelessSpec(fields{"MemoryBytes": 9000 << 20}))
 	has := func(hosts string, mib int) string { return hosts + " " + text.HostMemoryOnly.With(mib, 9000, "") }
-	s.wantStatus("web", vmPending, NoHostCan, text.NoHostCanRun.With(has(text.EachOfMore.With("ant", "bee", 2), 8192)))
+	s.wantStatus("web", vmPending, string(vocab.NoHostCan), text.NoHostCanRun.With(has(text.EachOfMore.With("ant", "bee", 2), 8192)))
 	s.changeFacts("ant", fields{"Capacity.MemoryMib": 100})
-	s.wantStatus("web", vmPending, NoHostCan, text.NoHostCanRun.With(clauses(has("ant", 100), has(text.EachOf.With("bee, cat", "dog"), 8192))))
+	s.wantStatus("web", vmPending, string(vocab.NoHostCan), text.NoHostCanRun.With(clauses(has("ant", 100), has(text.EachOf.With("bee, cat", "dog"), 8192))))
 	s.changeFacts("bee", fields{"Capacity.MemoryMib": 200})
 	s.changeFacts("cat", fields{"Capacity.MemoryMib": 300})
-	s.wantStatus("web", vmPending, NoHostCan, text.NoHostCanRunAbridged.With(clauses(has("ant", 100), has("bee", 200), has("cat", 300))))
+	s.wantStatus("web", vmPending, string(vocab.NoHostCan), text.NoHostCanRunAbridged.With(clauses(has("ant", 100), has("bee", 200), has("cat", 300))))
 	s.apply(&logv1.PlaceOp{Replan: true})
 	s.wantVM("web", fields{"Revision": s.index - 1})
 	s.request(&logv1.CordonOp{Name: "ant", Cordoned: true})
@@ -169,12 +170,12 @@ func TestPortsAndInterfacesAreTakenUntilVMIsRemoved(t *testing.T) {
 		s.addVM("web", spec)
 		s.wantReasons("web", 0)
 		s.addVM("db", spec)
-		s.wantStatus("db", vmPending, NoHostCan, text.NoHostCanRun.With("ant "+why))
+		s.wantStatus("db", vmPending, string(vocab.NoHostCan), text.NoHostCanRun.With("ant "+why))
 		s.accept(&logv1.DeleteVMOp{Name: "web"})
 		wantFields(t, s.addVM("late", spec), fields{"Status.Reason": "NoHostFits"})
 		s.observe("web", asRemoved)
 		s.wantHost("db", "ant")
-		s.wantVM("late", fields{"Status.Reason": NoHostCan})
+		s.wantVM("late", fields{"Status.Reason": string(vocab.NoHostCan)})
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/network"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // allowedReadmit returns why a caller may not return as the node in op. The right Join is checked apart.
@@ -71,7 +72,7 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 
 	tx.noteRejoined(n.Id)
 	tx.raiseLevel()
-	tx.addEvent("NodeReadmitted", "", n.Name, text.NodeReadmitted.With(op.Generation, text.NodeAddress(n.Address)))
+	tx.addEvent(vocab.EventNodeReadmitted, "", n.Name, text.NodeReadmitted.With(op.Generation, text.NodeAddress(n.Address)))
 	if n.Address != old.Address {
 		tx.resendAddress(n)
 	}

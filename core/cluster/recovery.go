@@ -7,17 +7,12 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // After a restore, a VM of the backup may run on any machine, even one that the backup lacks. No lease bounds that,
 // because any setting may have changed since. So only an operator ends the wait, by confirming that each
 // machine of the old cluster has rejoined, or stays off. A machine ends all its VMs before it rejoins.
-
-// The status reasons of a VM that waits for a step of the restore.
-const (
-	ReasonUnconfirmed = "RestoreUnconfirmed"
-	ReasonSearching   = "DisksSearched"
-)
 
 // AwaitsConfirmation reports whether the cluster was restored, and a machine of the old one may still run VMs.
 func (s *State) AwaitsConfirmation() bool {
@@ -43,9 +38,9 @@ func (s *State) mayRunOldVMs(n *logv1.Node) bool {
 }
 
 // whyRestoreBlocks returns the status of a VM that can't be placed before a step of the restore, or "".
-func (s *State) whyRestoreBlocks(vm *logv1.VM) (reason, message string) {
+func (s *State) whyRestoreBlocks(vm *logv1.VM) (reason vocab.VMReason, message string) {
 	if s.IsHeldBack(vm) {
-		return ReasonUnconfirmed, text.RestoreUnconfirmed.With()
+		return vocab.RestoreUnconfirmed, text.RestoreUnconfirmed.With()
 	}
 
 	v := s.searchedVolumeOf(vm)
@@ -53,9 +48,9 @@ func (s *State) whyRestoreBlocks(vm *logv1.VM) (reason, message string) {
 	case v == nil:
 		return "", ""
 	case v.Owner != "":
-		return ReasonSearching, text.DiskSearched.With(v.Disk, text.VolumeSearched.With())
+		return vocab.DisksSearched, text.DiskSearched.With(v.Disk, text.VolumeSearched.With())
 	}
-	return ReasonSearching, text.ItsVolumeNotReady.With(v.Name, text.VolumeSearched.With())
+	return vocab.DisksSearched, text.ItsVolumeNotReady.With(v.Name, text.VolumeSearched.With())
 }
 
 // checkRestoreAllows refuses the new spec of a placed VM if an unplaced one would have to wait with it.
@@ -102,7 +97,7 @@ func (tx *tx) confirmOldOff(op *logv1.ConfirmOldOffOp) *logv1.Response {
 	if !op.NoOtherMachines {
 		recovery.LacksReports = true
 	}
-	tx.addEvent("OldClusterOff", "", "", text.OldMachinesOff.With(tx.earlierGeneration()))
+	tx.addEvent(vocab.EventOldClusterOff, "", "", text.OldMachinesOff.With(tx.earlierGeneration()))
 
 	tx.endProvenSearches()
 	tx.replan() // the VMs of the backup come before new ones

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 func TestOldVMsWaitForConfirmation(t *testing.T) {
@@ -17,7 +18,7 @@ func TestOldVMsWaitForConfirmation(t *testing.T) {
 	// Neither of these commands implies the confirmation.
 	s.accept(&logv1.ConfirmOffOp{Name: "bee"})
 	s.accept(&logv1.RemoveNodeOp{Name: "bee", Lost: true, Off: true})
-	s.wantVM("web", fields{"Placement": nil, "Status.Reason": ReasonUnconfirmed})
+	s.wantVM("web", fields{"Placement": nil, "Status.Reason": vocab.RestoreUnconfirmed})
 	s.refuse(&logv1.ConfirmOldOffOp{NodeIds: []uint64{FirstID}}, codePrecondition, text.MachineNotListed, "bee")
 
 	s.confirmOld()

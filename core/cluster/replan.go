@@ -85,7 +85,7 @@ func (tx *tx) offerRoom(old, now proto.Message) {
 	switch old := old.(type) {
 	case *logv1.Node:
 		offersMore = placement.MayOfferMore(old, now.(*logv1.Node))
-	case *logv1.VM: // a VM that waits for the port has the status NoHostCan, at which 'vm start' gives up
+	case *logv1.VM: // a VM that waits for the port has the status vocab.NoHostCan, at which 'vm start' gives up
 		offersMore = releasesPort(old.Placement, now.(*logv1.VM).Placement)
 	}
 	if offersMore {

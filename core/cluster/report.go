@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // hostReport applies a host's report. Reports from another epoch or a fenced one are ignored. So are
@@ -189,7 +190,7 @@ func (tx *tx) deleteAfterEnd(n *logv1.Node, vm *logv1.VM) {
 
 	vm.Deleting = true
 	vm.Run = false
-	st.Reason = "Deleting"
+	st.Reason = string(vocab.Deleting)
 	st.Message = text.DeletedAfterEnd.With(st.Message)
 	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, n, text.WasDeleted.With())

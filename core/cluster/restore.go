@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // A restore starts the cluster's next generation from a backup. Anything may have moved since the backup, so the
@@ -68,7 +69,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		tx.resetNode(clone(tx.Node(n.Id)), op)
 	}
 
-	tx.addEvent("ClusterRestored", "", op.Node.GetName(), text.ClusterRestored.With(tx.meta.Generation, tx.index-RestoreGap))
+	tx.addEvent(vocab.EventClusterRestored, "", op.Node.GetName(), text.ClusterRestored.With(tx.meta.Generation, tx.index-RestoreGap))
 	resp := tx.admitRestorer(op)
 	if resp.Error == nil {
 		tx.suspendAccess(op)
@@ -177,10 +178,10 @@ func (tx *tx) resetVM(vm *logv1.VM) {
 	switch {
 	case record.NeedsHost(vm):
 		vm.Status = nil
-		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, ReasonUnconfirmed, text.RestoreUnconfirmed.With())
+		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.RestoreUnconfirmed, text.RestoreUnconfirmed.With())
 	case !vm.Run:
 		vm.Status = nil
-		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, "Released", text.ClusterWasRestored.With())
+		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, vocab.Released, text.ClusterWasRestored.With())
 	}
 	tx.putRecord(vmKey(vm.Name), vm)
 }

@@ -3,6 +3,7 @@ package cluster
 import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // A backup has the users, tokens and nodes that were revoked after it, and nothing shows which they are. So a
@@ -64,6 +65,6 @@ func (tx *tx) reviewAccess() *logv1.Response {
 
 	tx.editRecovery().Reviewed = true
 	tx.rightsRevision = tx.index
-	tx.addEvent("AccessReviewed", "", "", text.AccessReviewed.With())
+	tx.addEvent(vocab.EventAccessReviewed, "", "", text.AccessReviewed.With())
 	return &logv1.Response{}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // A runner is the result of a VM's Nix build, and is built only once. The first host reports its
@@ -34,7 +35,7 @@ func (tx *tx) setPins(op *logv1.SetPinsOp) *logv1.Response {
 	tx.addReferences(record.InputArtifacts(nil, op.Pins), +1)
 	tx.addReferences(record.InputArtifacts(nil, tx.meta.Pins), -1)
 	tx.meta.Pins = op.Pins
-	tx.addEvent("PinsSet", "", "", text.PinsSet.With())
+	tx.addEvent(vocab.EventPinsSet, "", "", text.PinsSet.With())
 	return nil
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // In a restored cluster, each volume of the backup is searched. Such a volume has no host, and no VM is placed with it.
@@ -338,7 +339,7 @@ func (tx *tx) beginEmpty(old *logv1.ClusterVolume, uid string) {
 
 	tx.passHoldsOn(old, v)
 	tx.putRecord(volumeKey(v.Name), v)
-	tx.addEvent("VolumeAccepted", "", "", text.VolumeEmptied.With(v.Name))
+	tx.addEvent(vocab.EventVolumeAccepted, "", "", text.VolumeEmptied.With(v.Name))
 	tx.retryPending() // as in storeFound
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // storeScene returns a cluster whose VM web runs on ant, with the volumes "store" and "logs".
@@ -56,7 +57,7 @@ func TestVolumeIsReadyWhenAllHostsHaveReported(t *testing.T) {
 
 	s.confirmOld()
 	s.wantSearched("store", text.SearchAwaitsHost.With("ant"))
-	s.wantVM("web", fields{"Placement": nil, "Status.Reason": ReasonSearching})
+	s.wantVM("web", fields{"Placement": nil, "Status.Reason": vocab.DisksSearched})
 
 	s.reportVolumes("ant")
 	s.wantHost("web", "bee")
@@ -132,7 +133,7 @@ func TestNewVMWaitsForOldVolume(t *testing.T) {
 	s.refuse(&logv1.UpdateVMOp{Name: "placed", Spec: withStore}, codePrecondition, text.VolumeStillSearched, "store")
 
 	s.addVM("new", withStore)
-	s.wantVM("new", fields{"Placement": nil, "Status.Reason": ReasonSearching})
+	s.wantVM("new", fields{"Placement": nil, "Status.Reason": vocab.DisksSearched})
 }
 
 func TestVolumeThatWasCreatedAgainIsFoundByName(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Secret returns the secret with a name, or nil.
@@ -52,9 +53,9 @@ func (tx *tx) putSecret(op *logv1.PutSecretOp) *logv1.Response {
 	case err != nil:
 		return &logv1.Response{Error: err}
 	case old == nil:
-		tx.addEvent("SecretCreated", "", "", text.SecretCreated.With(op.Name))
+		tx.addEvent(vocab.EventSecretCreated, "", "", text.SecretCreated.With(op.Name))
 	case !bytes.Equal(old.Encrypted, next.Encrypted):
-		tx.addEvent("SecretReplaced", "", "", text.SecretReplaced.With(op.Name))
+		tx.addEvent(vocab.EventSecretReplaced, "", "", text.SecretReplaced.With(op.Name))
 	}
 
 	if next != old {
@@ -80,6 +81,6 @@ func (tx *tx) deleteSecret(name string) *logv1.Response {
 		return &logv1.Response{Error: err}
 	}
 	tx.deleteRecord(secretPrefix + name)
-	tx.addEvent("SecretDeleted", "", "", text.SecretDeleted.With(name))
+	tx.addEvent(vocab.EventSecretDeleted, "", "", text.SecretDeleted.With(name))
 	return access.SecretResponse(old)
 }

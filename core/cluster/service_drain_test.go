@@ -6,7 +6,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 const (
@@ -104,8 +104,8 @@ func TestDrainNamesReplicaThatItWaitsFor(t *testing.T) {
 		{"listening, but not checked yet", fields{"Replica": logv1.ReplicaState_REPLICA_STATE_UNCHECKED}, stepNext},
 		{"unhealthy", asDownReplica, stepBlocked},
 		{"starting after a crash", fields{"Failures": 1}, stepBlocked},
-		{"hanging in its boot", fields{"Reason": vmm.BootOverdue}, stepBlocked},
-		{"paused by a full disk", fields{"Reason": diskFull}, stepBlocked},
+		{"hanging in its boot", fields{"Reason": vocab.BootOverdue}, stepBlocked},
+		{"paused by a full disk", fields{"Reason": vocab.DiskFull}, stepBlocked},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := replicasOnAnt(t, "web-1", "web-2")

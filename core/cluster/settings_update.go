@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // setSettings changes the settings of a running cluster. A longer lease extends the fencing window
@@ -41,7 +42,7 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 		tx.editReplicated(tx.idx.Replicated.Keys(), (*copies.Edit).Reorder)
 	}
 
-	tx.addEvent("SettingsChanged", "", "", record.DescribeSettingChanges(old, next))
+	tx.addEvent(vocab.EventSettingsChanged, "", "", record.DescribeSettingChanges(old, next))
 	if next.LeaseMs != old.LeaseMs || next.LongLeaseMs != old.LongLeaseMs {
 		tx.updateLeases()
 	}

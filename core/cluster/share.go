@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -127,7 +128,7 @@ func (s *State) hasLostShare(vm *logv1.VM) bool {
 // giveUpLostShare lets a VM that its user starts do without a removed host. The caller must store the modified vm.
 func (tx *tx) giveUpLostShare(vm *logv1.VM) {
 	if tx.hasLostShare(vm) {
-		tx.addEvent("ShareGivenUp", vm.Name, "", text.ShareGivenUp.With(tx.tyingPath(vm)))
+		tx.addEvent(vocab.EventShareGivenUp, vm.Name, "", text.ShareGivenUp.With(tx.tyingPath(vm)))
 		vm.ShareNodeId = 0
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -39,7 +40,7 @@ func TestSharesArePlaced(t *testing.T) {
 		t.Helper()
 		x, _ := s.Explain("web", 0)
 		st := s.VM("web").Status
-		if reason := x.Verdicts[0].Reasons[0]; !strings.Contains(reason, want) || st.Reason != NoHostCan || !strings.Contains(text.Sentence(st.Message), "no host can run it: n1 "+reason) {
+		if reason := x.Verdicts[0].Reasons[0]; !strings.Contains(reason, want) || vocab.ReasonOf(st) != vocab.NoHostCan || !strings.Contains(text.Sentence(st.Message), "no host can run it: n1 "+reason) {
 			t.Errorf("%q, %s %q; want %q", reason, st.Reason, st.Message, want)
 		}
 	}

@@ -3,10 +3,8 @@ package cluster
 import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
-
-// diskHung is the reason of a running VM whose host has a disk that does not respond.
-const diskHung = "DiskHung"
 
 // recordDiskHang adds an event when the disk of a host stops responding, and when it responds again. The caller must
 // store the modified n.
@@ -17,9 +15,9 @@ func (tx *tx) recordDiskHang(n *logv1.Node, facts *logv1.HostFacts) {
 
 	n.Host.HeardRevision = tx.index // Shown depends on the fact
 	if facts.GetDiskHangs() {
-		tx.addEvent("HostDiskHung", "", n.Name, text.NodeDiskHangs.With())
+		tx.addEvent(vocab.EventHostDiskHung, "", n.Name, text.NodeDiskHangs.With())
 	} else {
-		tx.addEvent("HostDiskResponds", "", n.Name, text.NodeDiskResponds.With())
+		tx.addEvent(vocab.EventHostDiskResponds, "", n.Name, text.NodeDiskResponds.With())
 	}
 }
 
@@ -32,7 +30,7 @@ func showDiskHang(vm *logv1.VM, host *logv1.Node) *logv1.VM {
 	}
 
 	vm = clone(vm)
-	vm.Status.Reason = diskHung
+	vm.Status.Reason = string(vocab.DiskHung)
 	vm.Status.Message = text.NodeDiskHangs.With()
 	return vm
 }
@@ -55,7 +53,7 @@ func (tx *tx) abandon(vm *logv1.VM, host *logv1.Node) {
 	p.Abandoned = true
 	p.Held = false
 	tx.putAssignment(vm, host)
-	tx.addEvent("VMMoving", vm.Name, host.Name, text.LeavesFailedDisk.With())
+	tx.addEvent(vocab.EventVMMoving, vm.Name, host.Name, text.LeavesFailedDisk.With())
 }
 
 // couldRun reports whether a host could run a placed VM now, if the VM had lost its own.

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 const (
@@ -81,7 +82,7 @@ func TestHungHostNeedNotCarryOutItsOrders(t *testing.T) {
 func TestHungDiskIsShown(t *testing.T) {
 	s := copiesScene(t)
 	s.changeFacts("ant", hangDisk)
-	wantFields(t, s.Shown(s.VM("db")), fields{"Status.Reason": diskHung})
+	wantFields(t, s.Shown(s.VM("db")), fields{"Status.Reason": vocab.DiskHung})
 	wantEqual(t, strings.Contains(s.explain(), "the disk of the host does not respond"), true)
 	wantEqual(t, s.Unready(s.node("ant")) != "", true)
 	wantEqual(t, s.couldRun(s.VM("db"), s.node("ant")), false)

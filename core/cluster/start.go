@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // A VM may fail to start because of its host: the disk is full, a port is taken, a program is
@@ -56,7 +57,7 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 
 	// A disk that is missing, or that was written before, is the VM's data: its owner decides.
 	hasOnlyCopy := p.HasDisks && slices.ContainsFunc(tx.disksOf(vm), isPlainDisk)
-	if hasOnlyCopy || o.Reason == "DiskMissing" || len(tx.MissingDisks(vm)) > 0 {
+	if hasOnlyCopy || vocab.ReasonOf(o) == vocab.DiskMissing || len(tx.MissingDisks(vm)) > 0 {
 		return
 	}
 
@@ -85,9 +86,9 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 	vm.AssignmentRevision = tx.index
 	n.Host.Revision = tx.index
 	st.Phase = logv1.Phase_PHASE_PENDING
-	st.Reason = "NotStarted"
+	st.Reason = string(vocab.NotStarted)
 	st.Message = text.DidNotStartOn.With(n.Name, why)
-	tx.addEvent("VMNotStarted", vm.Name, n.Name, text.TriedElsewhereBecause.With(why))
+	tx.addEvent(vocab.EventVMNotStarted, vm.Name, n.Name, text.TriedElsewhereBecause.With(why))
 }
 
 // needsHostToLeave reports whether a VM may leave only when its host confirms that it has never run.

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 const (
@@ -32,7 +33,7 @@ func (tx *tx) setAuthority(op *logv1.SetAuthorityOp) *logv1.Response {
 	}
 	tx.putRecord(caKey, a)
 	tx.deleteTokens(func(*logv1.Token) bool { return true })
-	tx.addEvent("AuthorityReplaced", "", "", text.AuthorityReplaced.With())
+	tx.addEvent(vocab.EventAuthorityReplaced, "", "", text.AuthorityReplaced.With())
 	return nil
 }
 
@@ -111,7 +112,7 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 	}
 
 	tx.putRecord(tokenPrefix+t.Hash, t)
-	tx.addEvent("TokenCreated", "", "", record.DescribeToken(t))
+	tx.addEvent(vocab.EventTokenCreated, "", "", record.DescribeToken(t))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: t}}
 }
 
@@ -120,7 +121,7 @@ func (tx *tx) deleteToken(op *logv1.DeleteTokenOp) *logv1.Response {
 	if len(deleted) == 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.TokenNotFound, op.GetId())
 	}
-	tx.addEvent("TokenRevoked", "", "", record.DescribeToken(deleted[0]))
+	tx.addEvent(vocab.EventTokenRevoked, "", "", record.DescribeToken(deleted[0]))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: deleted[0]}}
 }
 

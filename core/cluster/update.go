@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -64,7 +65,7 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		return resp
 	}
 	return tx.replaceSpec(vm, next, change{
-		validateOnly: op.ValidateOnly, event: "VMUpdated", volumes: volumes,
+		validateOnly: op.ValidateOnly, event: vocab.EventVMUpdated, volumes: volumes,
 		restart: op.Restart || next.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART,
 	})
 }
@@ -124,7 +125,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 	}
 
 	next = record.ImageChange{Old: vm, History: history, Meta: tx.meta}.Rollback(next)
-	return tx.replaceSpec(vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART})
+	return tx.replaceSpec(vm, next, change{event: vocab.EventVMRolledBack, restart: op.Restart || next.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART})
 }
 
 func (tx *tx) buildVM(op *logv1.BuildVMOp) *logv1.Response {
@@ -158,7 +159,7 @@ func (tx *tx) buildVM(op *logv1.BuildVMOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClosureNotRebuilt, op.Name)
 	}
 	next := &logv1.Generation{Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Pins: tx.pinsFor(vm.Spec)}
-	return tx.replaceSpec(vm, next, change{event: "VMRefreshed", fresh: true, restart: op.Restart || vm.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART})
+	return tx.replaceSpec(vm, next, change{event: vocab.EventVMRefreshed, fresh: true, restart: op.Restart || vm.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART})
 }
 
 func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
@@ -177,7 +178,7 @@ func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
 
 // change holds the options of replaceSpec.
 type change struct {
-	event                        string
+	event                        vocab.EventType
 	validateOnly, fresh, restart bool
 	volumes                      []*logv1.ClusterVolume // of the next spec, and not stored yet
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 const (
@@ -62,7 +63,7 @@ func (tx *tx) login() *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
 	}
 
-	resp := tx.putUser("UserLoggedIn", &logv1.User{Name: t.Name, Role: t.Role, Key: c.Key, CreateTime: tx.wallTime()})
+	resp := tx.putUser(vocab.EventUserLoggedIn, &logv1.User{Name: t.Name, Role: t.Role, Key: c.Key, CreateTime: tx.wallTime()})
 	if resp.Error == nil {
 		tx.spendToken(c)
 	}
@@ -87,10 +88,10 @@ func (tx *tx) setRole(op *logv1.SetRoleOp) *logv1.Response {
 
 	u = clone(u)
 	u.Role = op.Role
-	return tx.putUser("UserChanged", u)
+	return tx.putUser(vocab.EventUserChanged, u)
 }
 
-func (tx *tx) putUser(event string, u *logv1.User) *logv1.Response {
+func (tx *tx) putUser(event vocab.EventType, u *logv1.User) *logv1.Response {
 	if tx.User(u.Name) == nil && tx.records.Count(userPrefix, userPrefix+"\xff") >= maxUsers {
 		return refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.TooManyUsers, maxUsers)
 	}
@@ -109,7 +110,7 @@ func (tx *tx) deleteUser(op *logv1.DeleteUserOp) *logv1.Response {
 	}
 	tx.deleteRecord(userPrefix + u.Name)
 	tx.revokeTokensOf(u)
-	tx.addEvent("UserRemoved", "", "", text.UserRemoved.With(u.Name))
+	tx.addEvent(vocab.EventUserRemoved, "", "", text.UserRemoved.With(u.Name))
 	return userResponse(u)
 }
 

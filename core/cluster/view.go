@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // All records that a State returns are shared, and must not be modified.
@@ -43,9 +44,9 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 	st := vm.GetStatus()
 	refused := s.Refused(n)
 	if n.Host.Shutdown.GetComplete() && refused == "" {
-		if st.GetPhase() == logv1.Phase_PHASE_PENDING && st.Reason != hostShutdown { // a start was ordered after the last report
+		if st.GetPhase() == logv1.Phase_PHASE_PENDING && vocab.ReasonOf(st) != vocab.HostShutdown { // a start was ordered after the last report
 			vm = clone(vm)
-			vm.Status.Reason = hostShutdown
+			vm.Status.Reason = string(vocab.HostShutdown)
 			vm.Status.Message = text.NodeShutDown.With()
 		}
 		return vm
@@ -65,9 +66,9 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 		return vm
 	}
 	vm.Status.Phase = logv1.Phase_PHASE_UNREACHABLE
-	vm.Status.Reason = "HostSilent"
+	vm.Status.Reason = string(vocab.HostSilent)
 	if refused != "" {
-		vm.Status.Reason = "HostRefused"
+		vm.Status.Reason = string(vocab.HostRefused)
 		vm.Status.Message = fmt.Sprintf("the host %s responds, but gets no lease: %s", n.Name, refused)
 		return vm
 	}

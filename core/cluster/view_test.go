@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 func TestActiveVMOfUnresponsiveHostIsShownAsUnreachable(t *testing.T) {
@@ -75,5 +76,5 @@ func TestStartOnShutDownHostShowsTheShutdown(t *testing.T) {
 	s := webScene(t, statefulSpec())
 	s.editVM("web", fields{"Status.Phase": logv1.Phase_PHASE_PENDING, "Status.Reason": "StartAsked"})
 	s.editNode("ant", fields{"Host.Shutdown": &logv1.Shutdown{Index: 1, Complete: true}, "Host.Suspect": true})
-	wantFields(t, s.Shown(s.VM("web")), fields{"Status.Reason": hostShutdown})
+	wantFields(t, s.Shown(s.VM("web")), fields{"Status.Reason": vocab.HostShutdown})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 func (tx *tx) createVM(op *logv1.CreateVMOp) *logv1.Response {
@@ -105,7 +106,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if vm.Run {
 		tx.placeVM(vm)
 	} else {
-		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, "Created", text.NotStartedYet.With())
+		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, vocab.Created, text.NotStartedYet.With())
 		tx.putRecord(vmKey(vm.Name), vm)
 	}
 	return vmResponse(vm)
@@ -175,7 +176,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	vm.DeleteVolumes = op.Volumes
 	vm.PowerOrder = record.NewPowerOrder(vm, tx.index, op.StopGraceMs, false)
 	vm.DeletedBy = tx.cmd.GetPrincipal()
-	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
+	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, vocab.Deleting, text.DeletedByUser.With())
 	vm.KeepDisks = op.KeepDisks
 	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
@@ -215,7 +216,7 @@ func (tx *tx) dropVM(vm *logv1.VM) {
 	if vm.KeepDisks {
 		message = text.VMDeletedDisksKept.With()
 	}
-	tx.eventBy(vm.DeletedBy, "VMDeleted", vm.Name, vm.Uid, "", message)
+	tx.eventBy(vm.DeletedBy, vocab.EventVMDeleted, vm.Name, vm.Uid, "", message)
 }
 
 // describeDeletion returns what the deletion of a VM is waiting for.
@@ -277,7 +278,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 		vm.HostLoss = nil
 		vm.StartFailures = nil
 		if record.HasEnded(vm) && !vm.Placement.GetHeld() { // a client that waits for this start must not see the old exit
-			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "StartAsked", text.StartRequested.With())
+			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.StartAsked, text.StartRequested.With())
 		}
 	}
 	if record.IsMigrating(vm) { // a stop or restart ends the guest on both hosts
@@ -298,7 +299,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 			tx.endOffline(vm, nil)
 		}
 		vm.Deallocated = true
-		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, "Stopped", text.StoppedBeforePlaced.With())
+		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, vocab.Stopped, text.StoppedBeforePlaced.With())
 		tx.putRecord(vmKey(vm.Name), vm)
 	}
 	return vmResponse(vm)
@@ -308,22 +309,22 @@ func (tx *tx) addPowerEvent(vm *logv1.VM, op *logv1.PowerOp) {
 	host := vm.GetPlacement().GetNode()
 	switch {
 	case op.Restart:
-		tx.addEvent("VMRestartOrdered", vm.Name, host, text.RestartOrdered.With())
+		tx.addEvent(vocab.EventVMRestartOrdered, vm.Name, host, text.RestartOrdered.With())
 	case op.Run:
-		tx.addEvent("VMStartOrdered", vm.Name, host, text.StartOrdered.With())
+		tx.addEvent(vocab.EventVMStartOrdered, vm.Name, host, text.StartOrdered.With())
 	default:
-		tx.addEvent("VMStopOrdered", vm.Name, host, text.StopOrdered.With())
+		tx.addEvent(vocab.EventVMStopOrdered, vm.Name, host, text.StopOrdered.With())
 	}
 }
 
 // setPhase sets the phase, reason and message of vm, which the caller stores.
-func (tx *tx) setPhase(vm *logv1.VM, phase logv1.Phase, reason, message string) {
+func (tx *tx) setPhase(vm *logv1.VM, phase logv1.Phase, reason vocab.VMReason, message string) {
 	st := &logv1.VMStatus{}
 	if vm.Status != nil {
 		st = clone(vm.Status)
 	}
 	st.Phase = phase
-	st.Reason = reason
+	st.Reason = string(reason)
 	st.Message = message
 	st.ChangeTime = tx.wallTime()
 	vm.Status = st

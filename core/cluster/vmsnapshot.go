@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -197,7 +198,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 	tx.putRecord(snapshotKey(p.Name), p)
 	tx.putAssignment(copyVM(vm), node)
 	tx.addSessionItem(&logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
-	tx.addEvent("SnapshotOrdered", vm.Name, node.Name, text.SnapshotOrdered.With(p.Name))
+	tx.addEvent(vocab.EventSnapshotOrdered, vm.Name, node.Name, text.SnapshotOrdered.With(p.Name))
 	return snapshotResponse(p)
 }
 
@@ -260,7 +261,7 @@ func (tx *tx) cancelRestore(vm *logv1.VM, node *logv1.Node, why *text.Template) 
 	}
 	vm = copyVM(vm)
 	vm.Restore = nil
-	tx.addEvent("RestoreLost", vm.Name, node.Name, why.With(r.Name))
+	tx.addEvent(vocab.EventRestoreLost, vm.Name, node.Name, why.With(r.Name))
 	return vm, true
 }
 
@@ -314,7 +315,7 @@ func (tx *tx) dropSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
 	tx.addReferences(record.InputArtifacts(p.Spec, p.Pins), -1)
 	tx.deleteRecord(snapshotKey(p.Name))
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: p.Uid, Name: p.Name})
-	tx.eventBy(tx.cmd.GetPrincipal(), "SnapshotDeleted", p.Vm, p.VmUid, p.Node, text.SnapshotNote.With(p.Name, why))
+	tx.eventBy(tx.cmd.GetPrincipal(), vocab.EventSnapshotDeleted, p.Vm, p.VmUid, p.Node, text.SnapshotNote.With(p.Name, why))
 }
 
 // loseSnapshots deletes the snapshots of a removed node.
@@ -371,7 +372,7 @@ func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, o *logv1.Observat
 			continue
 		}
 		p := tx.markSnapshotReady(node, old, r.Image)
-		tx.addEvent("SnapshotTaken", vm.Name, node.Name, text.SnapshotTaken.With(p.Name, p.DiskMib))
+		tx.addEvent(vocab.EventSnapshotTaken, vm.Name, node.Name, text.SnapshotTaken.With(p.Name, p.DiskMib))
 	}
 	return news
 }
@@ -384,7 +385,7 @@ func (tx *tx) failSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
 	p.Message = why
 	tx.putRecord(snapshotKey(p.Name), p)
 	tx.markKeepListChanged(node)
-	tx.eventBy(tx.cmd.GetPrincipal(), "SnapshotFailed", p.Vm, p.VmUid, node.Name, text.SnapshotNote.With(p.Name, why))
+	tx.eventBy(tx.cmd.GetPrincipal(), vocab.EventSnapshotFailed, p.Vm, p.VmUid, node.Name, text.SnapshotNote.With(p.Name, why))
 }
 
 // failPendingSnapshots fails the snapshots still to be taken of a VM on node. The caller must store
@@ -475,13 +476,13 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	hasMemory := p.Image.GetWhyNoMemory() == ""
 	vm.Restore = &logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: hasMemory, NodeId: p.NodeId}
 	if record.HasEnded(vm) && !vm.Placement.GetHeld() {
-		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "RestoreAsked", text.RestoreRequested.With(p.Name))
+		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.RestoreAsked, text.RestoreRequested.With(p.Name))
 	}
 
 	node := tx.reaccount(vm)
 	tx.failPendingSnapshots(node, vm)
 	tx.putAssignment(vm, node)
-	tx.addEvent("RestoreOrdered", vm.Name, p.Node, text.FromSnapshot.With(p.Name))
+	tx.addEvent(vocab.EventRestoreOrdered, vm.Name, p.Node, text.FromSnapshot.With(p.Name))
 	return vmResponse(vm)
 }
 
@@ -520,7 +521,7 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 func (tx *tx) observeRestore(node *logv1.Node, vm *logv1.VM, index uint64) {
 	if r := vm.Restore; r != nil && index >= r.Index {
 		vm.Restore = nil
-		tx.addEvent("VMRestored", vm.Name, node.Name, text.FromSnapshot.With(r.Name))
+		tx.addEvent(vocab.EventVMRestored, vm.Name, node.Name, text.FromSnapshot.With(r.Name))
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -133,7 +134,7 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 	}
 	tx.putRecord(volumeKey(v.Name), v)
 	tx.addSessionItem(&logv1.SessionItem{Volume: v.Name, Uid: v.Uid})
-	tx.addEvent("VolumeCreated", "", v.Node, text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
+	tx.addEvent(vocab.EventVolumeCreated, "", v.Node, text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
 	return volumeResponse(v)
 }
 
@@ -219,7 +220,7 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 	next := e.Volume
 	tx.storeEdit(e)
 	tx.notifyVolumeUsers(next)
-	tx.addEvent("VolumeGrown", "", next.Node, text.VolumeGrown.With(v.Name, v.Spec.SizeMib, next.Spec.SizeMib))
+	tx.addEvent(vocab.EventVolumeGrown, "", next.Node, text.VolumeGrown.With(v.Name, v.Spec.SizeMib, next.Spec.SizeMib))
 	return volumeResponse(next)
 }
 
@@ -288,7 +289,7 @@ func (tx *tx) dropVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 func (tx *tx) forgetVolume(v *logv1.ClusterVolume) {
 	tx.deleteVolumeRecord(v)
 	if v.Owner == "" {
-		tx.addEvent("VolumeDeleted", "", v.Node, text.VolumeDeleted.With(v.Name))
+		tx.addEvent(vocab.EventVolumeDeleted, "", v.Node, text.VolumeDeleted.With(v.Name))
 	}
 }
 
@@ -812,7 +813,7 @@ func (tx *tx) observeVolume(n *logv1.Node, old *logv1.ClusterVolume, r *logv1.Vo
 		v.Spec.SizeMib = status.SizeMib
 		v.OrderRevision = tx.index
 		record.ReserveDisk(n, int64(record.VolumeMiB(v)-record.VolumeMiB(old)))
-		tx.addEvent("VolumeGrown", "", n.Name, text.VolumeFoundLarger.With(v.Name, v.Spec.SizeMib, old.Spec.SizeMib))
+		tx.addEvent(vocab.EventVolumeGrown, "", n.Name, text.VolumeFoundLarger.With(v.Name, v.Spec.SizeMib, old.Spec.SizeMib))
 	}
 	tx.putRecord(volumeKey(v.Name), v)
 
@@ -829,16 +830,16 @@ func (tx *tx) announceStatus(old, v *logv1.ClusterVolume) {
 	hasGoneBack := v.Status.Fault == logv1.FileFault_FILE_FAULT_OUTDATED && old.Status.GetFault() != v.Status.Fault
 	if hasGoneBack && v.Replication != nil {
 		writer, _ := tx.usersOf(v)
-		tx.addEvent("CopyOutdated", writer.GetName(), v.Node, text.CopyOutdated.With(v.Name, v.Node))
+		tx.addEvent(vocab.EventCopyOutdated, writer.GetName(), v.Node, text.CopyOutdated.With(v.Name, v.Node))
 	}
 
 	switch {
 	case isPlainDisk(v) && isLost(old) && !isLost(v):
-		tx.addEvent("DiskFound", tx.VMByUID(v.Owner).GetName(), v.Node, text.DiskFound.With(v.Disk))
+		tx.addEvent(vocab.EventDiskFound, tx.VMByUID(v.Owner).GetName(), v.Node, text.DiskFound.With(v.Disk))
 	case v.Owner == "" && v.Status.Made && !old.Status.GetMade():
-		tx.addEvent("VolumeMade", "", v.Node, text.VolumeNamed.With(v.Name))
+		tx.addEvent(vocab.EventVolumeMade, "", v.Node, text.VolumeNamed.With(v.Name))
 	case v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_READY && v.Status.Phase != old.Status.Phase:
-		tx.addEvent("VolumeFailed", "", v.Node, text.VolumeNote.With(v.Name, v.Status.Message))
+		tx.addEvent(vocab.EventVolumeFailed, "", v.Node, text.VolumeNote.With(v.Name, v.Status.Message))
 	}
 }
 
@@ -851,7 +852,7 @@ func (tx *tx) loseVolume(old *logv1.ClusterVolume, host *logv1.Node, why string)
 	tx.putRecord(volumeKey(v.Name), v)
 
 	if !isPlainDisk(v) {
-		tx.addEvent("VolumeLost", "", v.Node, text.VolumeNote.With(v.Name, why))
+		tx.addEvent(vocab.EventVolumeLost, "", v.Node, text.VolumeNote.With(v.Name, why))
 	} else if !isLost(old) {
 		tx.loseDisk(v, host)
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/member"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Voting returns the servers of a state, for the queries of package member.
@@ -55,9 +56,9 @@ func (tx *tx) setAbsence(op *logv1.AbsenceOp) {
 	n := copyNode(old)
 	if op.Absent {
 		n.Absence = &logv1.Absence{LoggedTime: tx.meta.LoggedTime, Time: tx.timeBefore(member.VoterSilence(tx.meta.Settings))}
-		tx.putServer(n, member.VoteEvent{Type: "ServerAbsent", Message: text.ServerAbsent.With()})
+		tx.putServer(n, member.VoteEvent{Type: vocab.EventServerAbsent, Message: text.ServerAbsent.With()})
 	} else {
 		n.Absence = nil
-		tx.putServer(n, member.VoteEvent{Type: "ServerReturned", Message: text.ServerReturned.With()})
+		tx.putServer(n, member.VoteEvent{Type: vocab.EventServerReturned, Message: text.ServerReturned.With()})
 	}
 }

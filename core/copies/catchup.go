@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // maxCatchUps is the number of mirrors that catch up on one host at a time.
@@ -63,7 +64,7 @@ func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 
 		m.Condition = condition
 		if stall := e.site.describeStall(e.Volume, c); stall != "" {
-			e.Events = append(e.Events, Event{"CopyStalled", e.site.Node(c.NodeId).GetName(), stall})
+			e.Events = append(e.Events, Event{vocab.EventCopyStalled, e.site.Node(c.NodeId).GetName(), stall})
 		}
 	}
 }

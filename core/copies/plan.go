@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // maxMirrors leaves room for the replacement of a copy, and for the target of a live move.
@@ -489,7 +490,7 @@ func (e *Edit) addMirrors(hosts []uint64) {
 
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Copy: e.site.Index, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Partial: true}})
 		e.Reorder()
-		e.addEvent("CopyPlanned", id, text.CopyPlanned)
+		e.addEvent(vocab.EventCopyPlanned, id, text.CopyPlanned)
 	}
 }
 
@@ -503,13 +504,13 @@ func (e *Edit) giveUpMirror(c *logv1.VolumeCopy) {
 	m := c.Mirror
 	switch {
 	case len(m.Differences) > 0:
-		e.addEvent("CopyRemoved", c.NodeId, text.CopyKept)
+		e.addEvent(vocab.EventCopyRemoved, c.NodeId, text.CopyKept)
 		e.forget(c.NodeId)
 	case m.Verification != nil && !responds(e.site.Node(c.NodeId)):
-		e.addEvent("CopyRemoved", c.NodeId, text.CopyKeptUnverified)
+		e.addEvent(vocab.EventCopyRemoved, c.NodeId, text.CopyKeptUnverified)
 		e.forget(c.NodeId)
 	default:
-		e.addEvent("CopyRemoved", c.NodeId, text.CopyRemoved)
+		e.addEvent(vocab.EventCopyRemoved, c.NodeId, text.CopyRemoved)
 		e.remove(c)
 	}
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -112,11 +113,11 @@ func (e *Edit) markInSync(c *logv1.VolumeCopy) {
 	if m.VerifiedAt == 0 { // the first catch-up has compared everything
 		e.noteCompared(m)
 	}
-	e.addEvent("CopyAdded", c.NodeId, text.CopyAdded)
+	e.addEvent(vocab.EventCopyAdded, c.NodeId, text.CopyAdded)
 
 	if m.FillsUnreadable {
 		e.endRepair()
-		e.addEvent("CopyRepaired", e.Volume.NodeId, text.CopyFilled, e.site.Node(c.NodeId).GetName())
+		e.addEvent(vocab.EventCopyRepaired, e.Volume.NodeId, text.CopyFilled, e.site.Node(c.NodeId).GetName())
 	}
 }
 
@@ -124,7 +125,7 @@ func (e *Edit) markInSync(c *logv1.VolumeCopy) {
 func (e *Edit) drop(c *logv1.VolumeCopy) {
 	e.markOutOfSync(c)
 	if !c.Mirror.Retiring {
-		e.addEvent("CopyDropped", c.NodeId, text.CopyDropped)
+		e.addEvent(vocab.EventCopyDropped, c.NodeId, text.CopyDropped)
 	}
 }
 
@@ -150,7 +151,7 @@ func (e *Edit) noteNewer(c *logv1.VolumeCopy, confirmed *logv1.Checkpoint) {
 	switch {
 	case !c.Mirror.InSync: // each copy has writes that the other lacks, so only a user can choose
 		e.forget(c.NodeId)
-		e.addEvent("CopyOutdated", c.NodeId, text.CopyHasLostWrites)
+		e.addEvent(vocab.EventCopyOutdated, c.NodeId, text.CopyHasLostWrites)
 	case isPlausible: // the writer's host now reports its file as outdated, and a mirror is promoted
 		e.raiseConfirmed(confirmed)
 	default:

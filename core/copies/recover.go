@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // hasOutdatedWriter reports whether the writer's file is complete, but has gone back in time.
@@ -53,7 +54,7 @@ func (s Site) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error)
 		}
 		e := s.Edit(v)
 		e.Volume.Replication.RecoverFrom = from.Id
-		e.addEvent("RecoveryOrdered", from.Id, text.RecoveryOrdered)
+		e.addEvent(vocab.EventRecoveryOrdered, from.Id, text.RecoveryOrdered)
 		edits = append(edits, e)
 	}
 	return edits, nil
@@ -66,7 +67,7 @@ func (e *Edit) continueRecovery(isInUse bool) {
 	from := e.site.Node(v.Replication.RecoverFrom)
 	switch {
 	case from == nil || e.site.WhyNotRecoverable(v, from) != nil:
-		e.addEvent("RecoveryCancelled", v.Replication.RecoverFrom, text.RecoveryCancelled)
+		e.addEvent(vocab.EventRecoveryCancelled, v.Replication.RecoverFrom, text.RecoveryCancelled)
 		v.Replication.RecoverFrom = 0
 		return
 	case isInUse:
@@ -74,7 +75,7 @@ func (e *Edit) continueRecovery(isInUse bool) {
 	}
 
 	e.recoverFrom(from.Id)
-	e.addEvent("VolumeRecovered", from.Id, text.VolumeRecovered)
+	e.addEvent(vocab.EventVolumeRecovered, from.Id, text.VolumeRecovered)
 }
 
 // recoverFrom continues with a copy that lacks writes: an out-of-sync mirror, or the writer's outdated file.

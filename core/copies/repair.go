@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -151,17 +152,17 @@ func (e *Edit) finishRepairStep(c *logv1.VolumeCopy, resolution logv1.Resolution
 	case stillDiffers: // another attempt would fail in the same way
 		e.cancelRepair(text.CopyStillDiffers.With(e.site.Node(c.NodeId).GetName()))
 	case resolution == keepMirror:
-		e.addEvent("CopyRepaired", v.NodeId, text.CopyRepaired, source)
+		e.addEvent(vocab.EventCopyRepaired, v.NodeId, text.CopyRepaired, source)
 	case resolution == keepWriter:
-		e.addEvent("CopyRepaired", c.NodeId, text.CopyRepaired, source)
+		e.addEvent(vocab.EventCopyRepaired, c.NodeId, text.CopyRepaired, source)
 	default:
-		e.addEvent("CopyRepaired", c.NodeId, text.CopyNoLongerDiffers)
+		e.addEvent(vocab.EventCopyRepaired, c.NodeId, text.CopyNoLongerDiffers)
 	}
 }
 
 // cancelRepair ends an unfinished repair. why is a marker of package text.
 func (e *Edit) cancelRepair(why string) {
-	e.addEvent("RepairCancelled", e.Volume.Replication.RepairFrom, text.RepairCancelled, why)
+	e.addEvent(vocab.EventRepairCancelled, e.Volume.Replication.RepairFrom, text.RepairCancelled, why)
 	e.endRepair()
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -96,7 +97,7 @@ func (e *Edit) noteHealed(healed []*logv1.CopyID) {
 		}
 
 		r.Healed = append(r.Healed, id)
-		e.addEvent("CopyHealed", id.NodeId, text.CopyHealed)
+		e.addEvent(vocab.EventCopyHealed, id.NodeId, text.CopyHealed)
 	}
 }
 
@@ -129,9 +130,9 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	if hasVanished || isOtherFile {
 		e.remove(c) // a host removes only the file with this id
 		if hasVanished {
-			e.addEvent("CopyLost", c.NodeId, text.CopyLost)
+			e.addEvent(vocab.EventCopyLost, c.NodeId, text.CopyLost)
 		} else {
-			e.addEvent("CopyLost", c.NodeId, text.CopyInTheWay)
+			e.addEvent(vocab.EventCopyLost, c.NodeId, text.CopyInTheWay)
 		}
 		return
 	}
@@ -144,7 +145,7 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 
 	why := strings.ToValidUTF8(r.Error[:min(len(r.Error), maxErrorBytes)], "")
 	if why != "" && m.Error == "" {
-		e.addEvent("CopyFailed", c.NodeId, text.CopyFailed, why)
+		e.addEvent(vocab.EventCopyFailed, c.NodeId, text.CopyFailed, why)
 	}
 	if m.InSync && (why == "") != (m.Error == "") { // see CopyPeer.failing
 		e.Reorder()
@@ -162,7 +163,7 @@ func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	switch {
 	case m.InSync && r.Fault == outdated:
 		e.markOutOfSync(c)
-		e.addEvent("CopyOutdated", c.NodeId, text.CopyOutdated)
+		e.addEvent(vocab.EventCopyOutdated, c.NodeId, text.CopyOutdated)
 	case m.InSync && r.Fault == shrunk:
 		e.drop(c)
 	}

@@ -94,7 +94,7 @@ func (s *scene) enter(change func(*Edit)) {
 		s.volume = e.Volume
 		s.restarts = s.restarts || e.MustRestartGuest
 		for _, event := range e.Events {
-			s.events = append(s.events, event.Type+" "+event.Node)
+			s.events = append(s.events, string(event.Type)+" "+event.Node)
 		}
 
 		s.group.Volumes = []*logv1.ClusterVolume{s.volume}

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -169,7 +170,7 @@ func idOf(file *logv1.FoundCopy) *logv1.CopyID {
 // because each may have data that the chosen one lacks.
 func (e *Edit) Accept(file *logv1.FoundCopy) {
 	e.bindTo(file)
-	e.addEvent("VolumeAccepted", file.NodeId, text.VolumeAccepted)
+	e.addEvent(vocab.EventVolumeAccepted, file.NodeId, text.VolumeAccepted)
 }
 
 // EndSearch continues with the newest file, about which WhyInDoubt has no doubt. Its mirrors catch up again.
@@ -178,7 +179,7 @@ func (e *Edit) EndSearch() {
 	found := v.Search.Found
 	writer := Newest(v)
 	e.bindTo(writer)
-	e.addEvent("VolumeFound", writer.NodeId, text.VolumeFound)
+	e.addEvent(vocab.EventVolumeFound, writer.NodeId, text.VolumeFound)
 	if v.Replication == nil {
 		return
 	}

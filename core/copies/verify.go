@@ -3,6 +3,7 @@ package copies
 import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/storage/replica"
 )
 
@@ -112,11 +113,11 @@ func (e *Edit) finishVerification(c *logv1.VolumeCopy, differences []*logv1.Exte
 	differs := len(m.Differences) > 0
 	switch {
 	case differs && m.Retiring:
-		e.addEvent("CopyDiffers", c.NodeId, text.RetiredCopyDiffers, e.Volume.Node, DifferingKiB(m))
+		e.addEvent(vocab.EventCopyDiffers, c.NodeId, text.RetiredCopyDiffers, e.Volume.Node, DifferingKiB(m))
 	case differs:
-		e.addEvent("CopyDiffers", c.NodeId, text.CopyDiffers, e.Volume.Node, DifferingKiB(m))
+		e.addEvent(vocab.EventCopyDiffers, c.NodeId, text.CopyDiffers, e.Volume.Node, DifferingKiB(m))
 	case wasRequested:
-		e.addEvent("CopyVerified", c.NodeId, text.CopyVerified)
+		e.addEvent(vocab.EventCopyVerified, c.NodeId, text.CopyVerified)
 	}
 }
 

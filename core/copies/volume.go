@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Wanted returns the number of copies that a volume should have, including the writer's.
@@ -46,7 +47,10 @@ func On(v *logv1.ClusterVolume, node uint64) *logv1.VolumeCopy {
 }
 
 // Event describes a change of a volume for people.
-type Event struct{ Type, Node, Message string }
+type Event struct {
+	Type          vocab.EventType
+	Node, Message string
+}
 
 // Edit is a new version of a replicated volume.
 type Edit struct {
@@ -77,7 +81,7 @@ func (e *Edit) Reorder() {
 	}
 }
 
-func (e *Edit) addEvent(kind string, node uint64, t *text.Template, args ...any) {
+func (e *Edit) addEvent(kind vocab.EventType, node uint64, t *text.Template, args ...any) {
 	name := e.site.Node(node).GetName()
 	e.Events = append(e.Events, Event{kind, name, t.With(append([]any{e.Volume.Name, name}, args...)...)})
 }
@@ -166,7 +170,7 @@ func (e *Edit) Promote(node uint64) {
 		e.forget(from)
 	}
 	e.Reorder()
-	e.addEvent("CopyPromoted", node, text.CopyPromoted)
+	e.addEvent(vocab.EventCopyPromoted, node, text.CopyPromoted)
 }
 
 // remove orders a host to delete its mirror, which no longer counts as in sync.

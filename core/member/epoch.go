@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // This file decides when a new boot of a host may follow the previous one.
@@ -15,17 +16,9 @@ import (
 // the previous boot can be running. Usually a fence and the identities of the hardware show that.
 // After an orderly shutdown, the previous boot has reported it: see [NextShutdown].
 
-// The events of a boot that gets no epoch.
-const (
-	// EventRefused is the event of a boot that may run on another machine.
-	EventRefused = "HostRefused"
-	// EventCloned is the event of a boot that runs at the same time as the boot with the epoch.
-	EventCloned = "HostCloned"
-)
-
-// HasEvent reports whether EventRefused or EventCloned was already added for a boot.
-func HasEvent(n *logv1.Node, event, boot string) bool {
-	return slices.Contains(n.GetHost().GetRefusedBoots(), event+" "+boot)
+// HasEvent reports whether the event HostRefused or HostCloned was already added for a boot.
+func HasEvent(n *logv1.Node, event vocab.EventType, boot string) bool {
+	return slices.Contains(n.GetHost().GetRefusedBoots(), string(event)+" "+boot)
 }
 
 // PreviousBoot is the newest epoch of a host, as a new boot finds it.
@@ -69,7 +62,7 @@ func (p PreviousBoot) Refusal(boot string, machine []string) string {
 	confirm := "; " + text.ConfirmOffGivesLeases.With(p.Node.Name)
 
 	lacksIdentities := len(was) == 0 && len(machine) == 0
-	isClone := HasEvent(p.Node, EventCloned, boot)
+	isClone := HasEvent(p.Node, vocab.EventHostCloned, boot)
 	longLeaseVM := p.VMs[logv1.LeaseClass_LEASE_CLASS_LONG]
 	noLeaseVM := p.VMs[logv1.LeaseClass_LEASE_CLASS_NONE]
 	needsLongWindow := longLeaseVM != "" || (noLeaseVM != "" && isOtherMachine)
@@ -93,7 +86,7 @@ func (p PreviousBoot) Refusal(boot string, machine []string) string {
 func (p PreviousBoot) NeedsFence(boot string, machine []string) bool {
 	h := p.Node.Host
 	// The previous boot has not ended if it is this one, or has synced beside this one.
-	if h.BootId == boot || HasEvent(p.Node, EventCloned, boot) {
+	if h.BootId == boot || HasEvent(p.Node, vocab.EventHostCloned, boot) {
 		return true
 	}
 	if p.Refusal(boot, machine) != "" {
@@ -128,19 +121,19 @@ func NextShutdown(recorded, reported *logv1.Shutdown, index uint64) *logv1.Shutd
 }
 
 // ShutdownEvent returns the event of a new result of NextShutdown.
-func ShutdownEvent(s *logv1.Shutdown) (kind, message string) {
+func ShutdownEvent(s *logv1.Shutdown) (kind vocab.EventType, message string) {
 	switch {
 	case s == nil:
-		return "HostShutdownCancelled", text.ShutdownCancelled.With()
+		return vocab.EventHostShutdownCancelled, text.ShutdownCancelled.With()
 	case s.Complete:
-		return "HostShutDown", text.NodeShutDown.With()
+		return vocab.EventHostShutDown, text.NodeShutDown.With()
 	}
-	return "HostShuttingDown", text.HostShutsDown.With()
+	return vocab.EventHostShuttingDown, text.HostShutsDown.With()
 }
 
 // ForgetRefusal deletes the refused boot of a host and the marks of all refusals, so that the next one of any boot is recorded again.
 func ForgetRefusal(h *logv1.HostState) {
-	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return strings.HasPrefix(b, EventRefused+" ") })
+	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return strings.HasPrefix(b, string(vocab.EventHostRefused)+" ") })
 	h.RefusedBoot = ""
 	h.RefusedMachineIds = nil
 }

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 func TestNeedsFence(t *testing.T) {
@@ -42,7 +43,7 @@ func TestNeedsFence(t *testing.T) {
 	} {
 		host := &logv1.HostState{
 			BootId: "old", EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Shutdown: c.shutdown,
-			Facts: &logv1.HostFacts{MachineIds: same}, RefusedBoots: []string{EventCloned + " clone"},
+			Facts: &logv1.HostFacts{MachineIds: same}, RefusedBoots: []string{string(vocab.EventHostCloned) + " clone"},
 		}
 		p := PreviousBoot{Node: &logv1.Node{Host: host}, VMs: map[logv1.LeaseClass]string{c.lease: "db"}, OnlyVoter: c.onlyVoter}
 		if got := p.NeedsFence(c.boot, c.machine); got != c.want {
@@ -62,7 +63,7 @@ func TestShutdownReplacesTheProofOfAMachineWithoutIdentity(t *testing.T) {
 // Seed 1327474: the clone of a host got the leases after a fence, and started a VM with old data.
 func TestCloneBesideItsOriginalNeedsConfirmation(t *testing.T) {
 	h := &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_FENCED_LONG, Facts: &logv1.HostFacts{MachineIds: []string{"dmi:original"}},
-		RefusedBoots: []string{EventCloned + " clone"}}
+		RefusedBoots: []string{string(vocab.EventHostCloned) + " clone"}}
 	p := PreviousBoot{Node: &logv1.Node{Host: h}}
 	other := []string{"dmi:other"}
 	if p.Refusal("clone", other) == "" || p.Refusal("moved disk", other) != "" {
@@ -94,9 +95,9 @@ func TestReportCompletesOnlyTheShutdownThatItNames(t *testing.T) {
 
 // Seed 1240418: a late Sync of an earlier boot was refused last, and the refusal of the present boot was never shown again.
 func TestForgetRefusalForgetsEachRefusedBoot(t *testing.T) {
-	n := &logv1.Node{Host: &logv1.HostState{RefusedBoot: "late", RefusedBoots: []string{EventRefused + " present", EventCloned + " clone", EventRefused + " late"}}}
+	n := &logv1.Node{Host: &logv1.HostState{RefusedBoot: "late", RefusedBoots: []string{string(vocab.EventHostRefused) + " present", string(vocab.EventHostCloned) + " clone", string(vocab.EventHostRefused) + " late"}}}
 	ForgetRefusal(n.Host)
-	if HasEvent(n, EventRefused, "present") || HasEvent(n, EventRefused, "late") || !HasEvent(n, EventCloned, "clone") {
+	if HasEvent(n, vocab.EventHostRefused, "present") || HasEvent(n, vocab.EventHostRefused, "late") || !HasEvent(n, vocab.EventHostCloned, "clone") {
 		t.Errorf("the marks are %q", n.Host.RefusedBoots)
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // This file decides which servers of a cluster vote.
@@ -46,7 +47,10 @@ type Group struct {
 }
 
 // VoteEvent describes a change of a server. The zero value stands for none.
-type VoteEvent struct{ Type, Message string }
+type VoteEvent struct {
+	Type    vocab.EventType
+	Message string
+}
 
 func stays(n *logv1.Node) bool   { return n.Server != leaving }
 func mayVote(n *logv1.Node) bool { return stays(n) && !n.Demoted }
@@ -208,7 +212,7 @@ func (g Group) promote(n *logv1.Node, index uint64) (VoteEvent, *logv1.Error) {
 	n.Demoted = false
 	n.Standby = false
 	g.setOpen(n, open)
-	return VoteEvent{"NodePromoted", message.With()}, nil
+	return VoteEvent{vocab.EventNodePromoted, message.With()}, nil
 }
 
 // demote orders that a server does not vote. The vote is not opened for another server.
@@ -230,7 +234,7 @@ func (g Group) demote(n *logv1.Node) (VoteEvent, *logv1.Error) {
 
 	n.Demoted = true
 	g.setOpen(n, g.open())
-	return VoteEvent{"NodeDemoted", text.DemoteOrdered.With()}, nil
+	return VoteEvent{vocab.EventNodeDemoted, text.DemoteOrdered.With()}, nil
 }
 
 // Follow updates a server that is not leaving to the Raft configuration in Meta.
@@ -248,17 +252,17 @@ func (g Group) Follow(n *logv1.Node) VoteEvent {
 		if n.Standby {
 			g.setOpen(n, g.open()-1)
 		}
-		return VoteEvent{"VoteGained", text.VoteGained.With(len(g.Meta.Voters))}
+		return VoteEvent{vocab.EventVoteGained, text.VoteGained.With(len(g.Meta.Voters))}
 	case was != voter || n.Server != learner:
 		return VoteEvent{}
 	case n.Demoted:
-		return VoteEvent{"VoteLost", text.VoteGivenUp.With(len(g.Meta.Voters))}
+		return VoteEvent{vocab.EventVoteLost, text.VoteGivenUp.With(len(g.Meta.Voters))}
 	}
 
 	// The voter has lost its vote by its absence, so another server may take it.
 	n.Standby = true
 	g.setOpen(n, g.open()+1)
-	return VoteEvent{"VoteLost", text.VoteOfAbsent.With(g.absenceLimit())}
+	return VoteEvent{vocab.EventVoteLost, text.VoteOfAbsent.With(g.absenceLimit())}
 }
 
 // VoterSilence returns the nanoseconds without an answer after which a server is absent. A lost machine is

@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // A rank orders hosts as holders of an address, worst first.
@@ -63,7 +64,8 @@ func AffectsHolders(old, now proto.Message) bool {
 type HolderChange struct {
 	Address *logv1.FloatingAddress
 	// Type, Node and Message are those of the event.
-	Type, Node, Message string
+	Type          vocab.EventType
+	Node, Message string
 }
 
 // Place returns the changes that the hosts' probes and ranks call for. The addresses of s are updated in place,
@@ -126,10 +128,10 @@ func (s FloatingSite) recordProbe(f *logv1.FloatingAddress) (HolderChange, bool)
 	if r.UsedBy != "" {
 		f.UsedBy = r.UsedBy
 		f.NodeId = 0
-		return HolderChange{f, "AddressInUse", host.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
+		return HolderChange{f, vocab.EventAddressInUse, host.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
 	}
 	f.Verified = true
-	return HolderChange{f, "AddressVerified", host.Name, text.FloatingVerified.With(f.Address)}, true
+	return HolderChange{f, vocab.EventAddressVerified, host.Name, text.FloatingVerified.With(f.Address)}, true
 }
 
 func (s FloatingSite) move(f *logv1.FloatingAddress) (HolderChange, bool) {
@@ -147,7 +149,7 @@ func (s FloatingSite) move(f *logv1.FloatingAddress) (HolderChange, bool) {
 				f = logv1.Clone(f)
 				f.UsedBy = n.Name
 				f.NodeId = 0
-				return HolderChange{f, "AddressInUse", n.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
+				return HolderChange{f, vocab.EventAddressInUse, n.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
 			}
 		}
 	}
@@ -157,9 +159,9 @@ func (s FloatingSite) move(f *logv1.FloatingAddress) (HolderChange, bool) {
 	f = logv1.Clone(f)
 	f.NodeId = best.GetId()
 	if best == nil {
-		return HolderChange{f, "AddressUnassigned", old.GetName(), text.FloatingUnassigned.With(f.Address)}, true
+		return HolderChange{f, vocab.EventAddressUnassigned, old.GetName(), text.FloatingUnassigned.With(f.Address)}, true
 	}
-	return HolderChange{f, "AddressAssigned", best.Name, text.FloatingAssigned.With(f.Address, best.Name)}, true
+	return HolderChange{f, vocab.EventAddressAssigned, best.Name, text.FloatingAssigned.With(f.Address, best.Name)}, true
 }
 
 // bestHost returns the host with the highest rank above a rank, or nil. Among equal hosts, it prefers the one that

@@ -3,6 +3,7 @@ package network
 import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // A drain stops a healthy replica only while all other replicas that should run are in service. A replica is out of
@@ -53,25 +54,16 @@ func IsBroken(vm *logv1.VM) bool {
 	case vm.Placement.GetLeaving(): // the next host may cure it
 		return false
 	case vm.Placement == nil:
-		return status.GetReason() != released
+		return vocab.ReasonOf(status) != vocab.Released
 	}
 
-	switch status.GetReason() {
-	case bootOverdue, diskFull, diskHung, hostShutdown:
+	switch vocab.ReasonOf(status) {
+	case vocab.BootOverdue, vocab.DiskFull, vocab.DiskHung, vocab.HostShutdown:
 		return true
 	}
 	hasFailed := status.GetFailures() > 0 || status.GetBuildMessage() != ""
 	return hasFailed || replicaStateOf(vm) == down
 }
-
-// The reasons of a status that IsBroken distinguishes.
-const (
-	released     = "Released"     // the cluster has not looked for the next host yet
-	bootOverdue  = "BootOverdue"  // vmm.BootOverdue
-	diskFull     = "DiskFull"     // the guest is paused until its host has space
-	diskHung     = "DiskHung"     // the disk of the host does not respond
-	hostShutdown = "HostShutdown" // vmm.HostShutdown
-)
 
 // StoppedReplicas has the replicas that the earlier steps of a dry run stop. The value reports whether the replica then starts on another host.
 type StoppedReplicas map[string]bool

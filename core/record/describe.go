@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // This file turns records of the state into the clauses of events, refusals and explanations. Most
@@ -32,7 +33,7 @@ func DescribeRestart(vm *logv1.VM) string {
 	}
 
 	why := f.Reason + ": " + FirstLine(f.Message)
-	if f.Reason == "Unhealthy" {
+	if vocab.ReasonOf(f) == vocab.Unhealthy {
 		why = FirstLine(f.Message)
 	}
 	return fmt.Sprintf("the VM was restarted at %s, because attempt %d had ended: %s",
@@ -47,20 +48,20 @@ func DescribeStop(st *logv1.VMStatus, vm *logv1.VM, movesOffline, isStoppedForMo
 	switch {
 	case p.Leaving && st.Phase == logv1.Phase_PHASE_DELETING:
 		st.Phase = logv1.Phase_PHASE_STOPPING
-		st.Reason = "Moving"
+		st.Reason = string(vocab.Moving)
 		st.Message = text.LeavesDrained.With(p.Node)
 		if movesOffline || p.UnlessRun || p.Evacuated {
 			st.Message = text.Leaves.With(p.Node)
 		}
 	case isStoppedForMove && st.Phase == logv1.Phase_PHASE_STOPPING:
-		st.Reason = "Moving"
+		st.Reason = string(vocab.Moving)
 		st.Message = text.Leaves.With(p.Node)
 	case isKeptStopped && p.Held:
-		st.Reason = "HostDrained"
+		st.Reason = string(vocab.HostDrained)
 		st.Message = text.HeldByDrain.With(p.Node)
-	case isKeptStopped && st.Reason == "Stopped" && isStoppedForMove:
+	case isKeptStopped && vocab.ReasonOf(st) == vocab.Stopped && isStoppedForMove:
 		st.Message = text.Leaves.With(p.Node)
-	case isKeptStopped && st.Reason == "Stopped" && awaitsDisks:
+	case isKeptStopped && vocab.ReasonOf(st) == vocab.Stopped && awaitsDisks:
 		st.Message = text.StoppedForDisks.With(vm.Name)
 	}
 }

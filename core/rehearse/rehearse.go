@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Rehearsal is a private copy of the state, with the effects of the commands that were tried.
@@ -53,7 +54,7 @@ const maxHosts = 3
 // whyNoHost returns the obstacles of the first hosts, or the VM's status if that has the reason.
 func (r *Rehearsal) whyNoHost(vm *logv1.VM) string {
 	status := text.Sentence(vm.GetStatus().GetMessage())
-	if vm.GetStatus().GetReason() != "NoHostFits" {
+	if vocab.ReasonOf(vm.GetStatus()) != vocab.NoHostFits {
 		return status
 	}
 

@@ -11,6 +11,7 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // API has the services of the public API, which docs/api.md describes.
@@ -69,7 +70,7 @@ func (c *Client) WaitVM(ctx context.Context, m *blixardv1.WaitVMRequest) (*blixa
 		if err == nil {
 			return resp, nil
 		}
-		if detail := ErrorDetail(err); detail.GetReason() != "TimedOut" || ctx.Err() != nil {
+		if detail := ErrorDetail(err); vocab.ErrorReasonOf(detail) != vocab.ErrorTimedOut || ctx.Err() != nil {
 			return nil, err
 		}
 	}

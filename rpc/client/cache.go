@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Resource is a VM, Node, Volume, Network, Snapshot or Image of the public API.
@@ -58,7 +59,7 @@ func (k *Cache) Run(ctx context.Context, c *Client, req *blixardv1.WatchRequest)
 			again = false
 			return nil
 		})
-		if detail := ErrorDetail(err); ctx.Err() != nil || detail.GetReason() != "Compacted" {
+		if detail := ErrorDetail(err); ctx.Err() != nil || vocab.ErrorReasonOf(detail) != vocab.ErrorCompacted {
 			return err
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -202,7 +203,7 @@ func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, re
 			return nil, last // more useful than the deadline, which a server may notice first
 		}
 		if err == nil || ctx.Err() != nil || !isRetryable(err) {
-			if detail := ErrorDetail(err); mutation && !seen && detail.GetReason() == "RequestIdExpired" {
+			if detail := ErrorDetail(err); mutation && !seen && vocab.ErrorReasonOf(detail) == vocab.ErrorRequestIDExpired {
 				err = unexecutedError{err}
 			}
 			return resp, err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
@@ -40,10 +41,10 @@ func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
 // describeResource takes the kind and the state from the name of a request, such as CreateVolumeRequest.
 func describeResource(req proto.Message) *blixardv1.DeployItem {
 	item := &blixardv1.DeployItem{Name: req.(interface{ GetName() string }).GetName()}
-	for verb, state := range map[string]string{"Create": "new", "Update": "changed", "Delete": "removed"} {
+	for verb, state := range map[string]vocab.ItemState{"Create": vocab.ItemNew, "Update": vocab.ItemChanged, "Delete": vocab.ItemRemoved} {
 		if kind, ok := strings.CutPrefix(string(proto.MessageName(req).Name()), verb); ok {
 			item.Kind = strings.ToLower(strings.TrimSuffix(kind, "Request"))
-			item.State = state
+			item.State = string(state)
 		}
 	}
 	if v, ok := req.(interface{ GetSpec() *blixardv1.VolumeSpec }); ok && v.GetSpec().GetSizeBytes() > 0 {
@@ -52,7 +53,7 @@ func describeResource(req proto.Message) *blixardv1.DeployItem {
 		if mib%1024 == 0 {
 			item.Differences[0] = fmt.Sprint(mib/1024, " GiB")
 		}
-	} else if item.State == "removed" {
+	} else if vocab.StateOf(item) == vocab.ItemRemoved {
 		item.Effect = "delete"
 	}
 	return item
@@ -79,29 +80,29 @@ func tallyOf(g *rollout.Group) (t tally) {
 }
 
 func describeService(p *rollout.Plan, g *rollout.Group) *blixardv1.DeployItem {
-	item := &blixardv1.DeployItem{Kind: "service", Name: g.Name, State: "unchanged"}
+	item := &blixardv1.DeployItem{Kind: string(vocab.KindService), Name: g.Name, State: string(vocab.ItemUnchanged)}
 	t := tallyOf(g)
 	switch {
 	case g.Skipped:
-		item.State = "skipped"
+		item.State = string(vocab.ItemSkipped)
 	case g.Removed && len(t.deleted) == 0:
-		item.State = "removed"
+		item.State = string(vocab.ItemRemoved)
 		item.Effect = "kept; --prune deletes it"
 	case g.Removed:
 		item.Effect = "delete" + describeDisks(p, t.deleted[0])
-		item.State = "removed"
+		item.State = string(vocab.ItemRemoved)
 	case len(t.created) > 0 && len(t.kept) == 0:
-		item.State = "new"
+		item.State = string(vocab.ItemNew)
 		item.Differences, item.Effect = describeNew(g, t.created)
 	case len(t.changed)+len(t.created)+len(t.deleted) > 0:
-		item.State = "changed"
+		item.State = string(vocab.ItemChanged)
 		item.Differences, item.Effect = describeChanged(p, g, t)
 	case len(t.waiting) > 0:
-		item.State = "not checked yet"
+		item.State = string(vocab.ItemNotChecked)
 		item.Effect = "wait for it"
 		if t.waiting[0].Down {
 			item.Differences = []string{t.waiting[0].Before.Status.GetReason()}
-			item.State = "not up"
+			item.State = string(vocab.ItemNotUp)
 		}
 	default:
 		for _, c := range g.VMs {

@@ -5,12 +5,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Fulfils reports whether a VM fulfils a condition, after the change with a revision. An error means
@@ -100,7 +100,7 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 		return w.failWait("was stopped", "blixard vm start NAME")
 	case !w.isAcknowledged():
 		return false, nil
-	case st.GetReason() == "HostDrained" && w.inPhase(logv1.Phase_PHASE_STOPPED):
+	case vocab.ReasonOf(st) == vocab.HostDrained && w.inPhase(logv1.Phase_PHASE_STOPPED):
 		return w.failWait("does not start: "+st.Message, "blixard node uncordon "+w.Placement.GetNode())
 	case w.Restore != nil && w.inPhase(logv1.Phase_PHASE_FAILED):
 		disks := "its earlier disks"
@@ -166,7 +166,7 @@ func (w waitedVM) isPaused() (bool, *logv1.Error) {
 		return w.failWait("has ended and will not be restarted: "+w.Status.Message, "blixard vm restart NAME")
 	}
 	// A guest that waits for disk space has the same phase, and continues by itself.
-	return w.isAcknowledged() && w.inPhase(logv1.Phase_PHASE_PAUSED) && w.Status.Reason == "Paused", nil
+	return w.isAcknowledged() && w.inPhase(logv1.Phase_PHASE_PAUSED) && vocab.ReasonOf(w.Status) == vocab.Paused, nil
 }
 
 func (w waitedVM) isStopped() (bool, *logv1.Error) {
@@ -185,7 +185,7 @@ func (w waitedVM) isStopped() (bool, *logv1.Error) {
 func (w waitedVM) isBuilt() (bool, *logv1.Error) {
 	const showLog = "'blixard logs --build NAME' shows the build log; the host retries; "
 	switch st := w.Status; {
-	case w.Run && st.GetReason() == cluster.NoHostCan:
+	case w.Run && vocab.ReasonOf(st) == vocab.NoHostCan:
 		return w.failWait("was accepted, but no host can run it now: "+st.Message,
 			"the VM starts when a host can run it; 'blixard vm explain NAME' shows what each host lacks, 'blixard vm delete NAME' deletes the VM")
 	case !staysActive(w.VM) || max(st.GetBuiltGeneration(), st.GetSpecGeneration()) >= w.SpecGeneration:
@@ -195,7 +195,7 @@ func (w waitedVM) isBuilt() (bool, *logv1.Error) {
 		return w.failWait(fmt.Sprintf("continues with spec generation %d, because generation %d could not be built: %s", st.SpecGeneration, w.SpecGeneration,
 			st.BuildMessage),
 			showLog+"'blixard vm rollback NAME' restores the earlier spec")
-	case w.inPhase(logv1.Phase_PHASE_FAILED) && st.Reason == "BuildFailed":
+	case w.inPhase(logv1.Phase_PHASE_FAILED) && vocab.ReasonOf(st) == vocab.BuildFailed:
 		return w.failWait("could not be built: "+st.Message, showLog+"'blixard vm update NAME' changes the spec, 'blixard vm delete NAME' deletes the VM")
 	}
 	return false, nil

@@ -5,10 +5,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 func TestFulfils(t *testing.T) {
@@ -67,7 +67,7 @@ func TestFulfils(t *testing.T) {
 		"drained":           phase(logv1.Phase_PHASE_STOPPED, "HostDrained"),
 		"paused":            phase(logv1.Phase_PHASE_PAUSED, "Paused"),
 		"disk-full":         phase(logv1.Phase_PHASE_PAUSED, "DiskFull"),
-		"no-host":           phase(logv1.Phase_PHASE_PENDING, cluster.NoHostCan),
+		"no-host":           phase(logv1.Phase_PHASE_PENDING, string(vocab.NoHostCan)),
 		"moving":            migration(10, logv1.MigrationState_MIGRATION_STATE_SENDING),
 		"moved":             migration(10, logv1.MigrationState_MIGRATION_STATE_DONE),
 		"moved-later":       migration(11, logv1.MigrationState_MIGRATION_STATE_DONE),

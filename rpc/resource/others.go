@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // Node converts a node of a state.
@@ -20,7 +21,7 @@ func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 		Name: n.Name, Uid: cluster.UIDOf(n), Labels: placement.HostLabels(n), Annotations: n.GetTags().GetAnnotations(),
 		Revision: n.Revision, CreateTime: n.CreateTime, Spec: &blixardv1.NodeSpec{Cordoned: n.Cordoned, Demoted: n.Demoted && cluster.IsServer(n)},
 		Status: &blixardv1.NodeStatus{Phase: nodePhase(n), Address: n.Address, Server: n.Server != 0, Voter: n.Server == logv1.ServerState_SERVER_STATE_VOTER,
-			Host: n.Host != nil, Message: text.Sentence(view.Unready(n)), Reason: nodeReason(n)},
+			Host: n.Host != nil, Message: text.Sentence(view.Unready(n)), Reason: string(nodeReason(n))},
 	}
 	if d := n.Drain; d != nil {
 		out.Spec.Drain = &blixardv1.NodeDrain{Parallel: d.Parallel, StopLocal: d.StopLocal}
@@ -56,22 +57,22 @@ func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 }
 
 // nodeReason returns a one-word reason that refines the phase of a node.
-func nodeReason(n *logv1.Node) string {
+func nodeReason(n *logv1.Node) vocab.NodeReason {
 	switch h := n.Host; {
 	case n.Lost:
-		return "Removed"
+		return vocab.NodeRemoved
 	case h.GetRefusedBoot() != "", h.GetLapsed():
-		return "NoLease"
+		return vocab.NodeNoLease
 	case h.GetEpochState() == logv1.EpochState_EPOCH_STATE_OFF:
-		return "MachineOff"
+		return vocab.NodeMachineOff
 	case h.GetShutdown().GetComplete():
-		return "ShutDown"
+		return vocab.NodeShutDown
 	case h.GetShutdown() != nil:
-		return "ShuttingDown"
+		return vocab.NodeShuttingDown
 	case h.GetFacts().GetDiskHangs():
-		return "DiskHung"
+		return vocab.NodeDiskHung
 	case h.GetFacts().GetDiskShortage() != nil:
-		return "DiskFull"
+		return vocab.NodeDiskFull
 	}
 	return ""
 }

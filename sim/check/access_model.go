@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
@@ -199,7 +200,7 @@ func (m *rightsModel) check(before newest.Records, cmd *logv1.Command, err *logv
 }
 
 func isDenial(err *logv1.Error) bool {
-	return slices.Contains([]string{"CallerUnknown", "TokenInvalid", "RoleTooLow", "NodesOnly", "AccessUnreviewed"}, err.GetReason())
+	return slices.Contains([]string{text.CallerUnknown.Name, text.TokenInvalid.Name, text.RoleTooLow.Name, text.NodesOnly.Name, text.AccessUnreviewed.Name}, err.GetReason())
 }
 
 // checkRole compares the answer to a command with the role of its caller, which is 0 for a stranger.

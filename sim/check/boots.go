@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 )
@@ -54,7 +55,7 @@ func (ck *bootsChecker) onEntry(w *env, n *newest.State) {
 func bootMismatch(vm *logv1.VM, g *world.Guest) string {
 	st := vm.GetStatus()
 	up := g.Boot == nil || g.Boot.State == logv1.BootState_BOOT_STATE_BOOTED && len(g.Boot.FailedUnits) == 0
-	if !logv1.Equal(st.GetBoot(), g.Boot) || !vm.Paused && st.GetPhase() == logv1.Phase_PHASE_RUNNING && (st.Reason == "Running") != up {
+	if !logv1.Equal(st.GetBoot(), g.Boot) || !vm.Paused && st.GetPhase() == logv1.Phase_PHASE_RUNNING && (vocab.ReasonOf(st) == vocab.Running) != up {
 		return fmt.Sprintf("has reported the boot %v, and the status is %v", g.Boot, st)
 	}
 	return ""

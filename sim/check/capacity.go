@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -107,12 +108,12 @@ func refusesPossibleStart(n *newest.State, cmd *logv1.Command, err *logv1.Error)
 	vm := n.VMs[cmd.GetPower().GetName()]
 	switch {
 	case vm == nil:
-	case err.GetReason() == "StartDoesNotFit": // a Nix build also needs ports, and room for its fallback
+	case err.GetReason() == text.StartDoesNotFit.Name: // a Nix build also needs ports, and room for its fallback
 		node := n.Nodes[vm.Placement.NodeId]
 		disk := containerMiB(n, vm)
 		return !vm.Deallocated || !vmspec.NixBuilt(vm.Spec) && fit.HasFree(node, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB()) &&
 			(disk == 0 || node.Host.Allocated.DiskMib+disk <= node.Host.Facts.Capacity.DiskMib)
-	case err.GetReason() == "VolumeWritten":
+	case err.GetReason() == text.VolumeWritten.Name:
 		return !slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool {
 			isReverting := o.Restore != nil // a revert writes all volumes of its VM
 			if o == vm || (o.Deallocated && !isReverting) {

@@ -13,10 +13,10 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
-	"github.com/blixard/blixard/vmm"
 )
 
 // writeTimeLimit is how long a write may take after healing.
@@ -240,10 +240,10 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		return at("is still in a move")
 	case w.drainMismatch(v, vm) != "":
 		return at(w.drainMismatch(v, vm))
-	case st.GetLastFailure().GetReason() == vmm.Rebooted:
+	case vocab.ReasonOf(st.GetLastFailure()) == vocab.Rebooted:
 		return at("has a reboot counted as a failure")
 	case vm.Spec.DeleteAfterEnd && n == 0 && st.GetAttempt() > 0 && vm.Placement != nil && !vm.Placement.Held &&
-		(!vm.Run || vm.Spec.RestartPolicy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER && st.GetReason() == "Exited"):
+		(!vm.Run || vm.Spec.RestartPolicy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER && vocab.ReasonOf(st) == vocab.Exited):
 		return at("has ended, and is not deleted")
 	case !vm.Deallocated && (!vm.Run || record.HasFinished(vm)):
 		return at("has ended, and is not deallocated")
@@ -262,11 +262,11 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		v.Snapshot(vm.Restore.Name).GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY: // the snapshot was deleted
 	case vm.Spec.RestartPolicy != blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS && n == 0:
 		if p := st.GetPhase(); p != logv1.Phase_PHASE_STOPPED && p != logv1.Phase_PHASE_FAILED ||
-			st.GetReason() == world.ReasonInterrupted || st.GetReason() == vmm.Rebooted || st.GetReason() == vmm.HostShutdown {
+			vocab.ReasonOf(st) == vocab.Interrupted || vocab.ReasonOf(st) == vocab.Rebooted || vocab.ReasonOf(st) == vocab.HostShutdown {
 			return at("has ended")
 		}
-		if !newest.HasUsedAllRestarts(vm) && !newest.ForbidsRestart(vm.Spec.RestartPolicy, st.ExitCode == 0 && st.Reason == "Exited") ||
-			st.Reason == "Lapsed" || st.Reason == "HostRestarted" {
+		if !newest.HasUsedAllRestarts(vm) && !newest.ForbidsRestart(vm.Spec.RestartPolicy, st.ExitCode == 0 && vocab.ReasonOf(st) == vocab.Exited) ||
+			vocab.ReasonOf(st) == vocab.Lapsed || vocab.ReasonOf(st) == vocab.HostRestarted {
 			return at("has ended, and must be started again")
 		}
 	default:
@@ -367,7 +367,7 @@ func (w *env) sessionsLeft(v *cluster.State) (why []string) {
 // name that cause. A VM that has no data on its host must have been tried on another one.
 func (w *env) waitsForPort(v *cluster.State, vm *logv1.VM) bool {
 	m := w.ByID(vm.Placement.GetNodeId())
-	if m == nil || vm.Status.GetReason() != world.ReasonPortTaken || !m.HasTakenPort(vm.Spec) {
+	if m == nil || vocab.ReasonOf(vm.Status) != vocab.PortTaken || !m.HasTakenPort(vm.Spec) {
 		return false
 	}
 

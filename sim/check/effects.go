@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
@@ -121,7 +122,7 @@ func oneofValue(of proto.Message, name protoreflect.Name) proto.Message {
 func refusesPlainVM(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool {
 	op := cmd.GetUpdateVm()
 	spec := n.VMs[op.GetName()].GetSpec()
-	return op != nil && strings.HasPrefix(err.GetReason(), "CopiesWith") && max(op.Spec.GetCopies(), spec.GetCopies()) <= 1 &&
+	return op != nil && excludesCopies(err) && max(op.Spec.GetCopies(), spec.GetCopies()) <= 1 &&
 		len(op.Spec.GetVolumes())+len(spec.GetVolumes()) == 0
 }
 
@@ -207,4 +208,9 @@ func isPatched(m, set map[string]string, removed []string) bool {
 	}
 	maps.Copy(want, set)
 	return maps.Equal(m, want)
+}
+
+// excludesCopies reports whether a spec was refused for a feature that a VM with copies can't have.
+func excludesCopies(err *logv1.Error) bool {
+	return slices.Contains([]string{text.CopiesWithDevices.Name, text.CopiesWithReplace.Name, text.CopiesWithShares.Name}, err.GetReason())
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -23,7 +24,7 @@ const hasEvent = "an important change has an event"
 // eventRule requires an event of one of the types if a record has changed in a certain way. The
 // argument is of applies is nil for a deletion.
 type eventRule[T any] struct {
-	types   []string
+	types   []vocab.EventType
 	applies func(was, is *T) bool
 }
 
@@ -33,44 +34,44 @@ func (ck *eventsChecker) subscribe(w *env) {
 }
 
 var vmEventRules = []eventRule[logv1.VM]{
-	{[]string{"VMDeleted"}, func(_, is *logv1.VM) bool { return is == nil }},
-	{[]string{"VMPlaced", "VMSwitched"}, func(was, is *logv1.VM) bool { return is.GetPlacement() != nil && !samePlacement(was, is) }},
-	{[]string{"VMReleased", "VMSwitched"}, func(was, is *logv1.VM) bool { return was.Placement != nil && !samePlacement(was, is) }},
-	{[]string{"VMMigrating"}, func(was, is *logv1.VM) bool { return is.GetMigration().GetId() > was.Migration.GetId() }},
-	{[]string{"VMHeld"}, func(was, is *logv1.VM) bool { return is.GetPlacement().GetHeld() && !was.Placement.GetHeld() }},
-	{[]string{"VMMoving", "VMMigrating", "VMNotStarted"}, func(was, is *logv1.VM) bool {
+	{[]vocab.EventType{vocab.EventVMDeleted}, func(_, is *logv1.VM) bool { return is == nil }},
+	{[]vocab.EventType{vocab.EventVMPlaced, vocab.EventVMSwitched}, func(was, is *logv1.VM) bool { return is.GetPlacement() != nil && !samePlacement(was, is) }},
+	{[]vocab.EventType{vocab.EventVMReleased, vocab.EventVMSwitched}, func(was, is *logv1.VM) bool { return was.Placement != nil && !samePlacement(was, is) }},
+	{[]vocab.EventType{vocab.EventVMMigrating}, func(was, is *logv1.VM) bool { return is.GetMigration().GetId() > was.Migration.GetId() }},
+	{[]vocab.EventType{vocab.EventVMHeld}, func(was, is *logv1.VM) bool { return is.GetPlacement().GetHeld() && !was.Placement.GetHeld() }},
+	{[]vocab.EventType{vocab.EventVMMoving, vocab.EventVMMigrating, vocab.EventVMNotStarted}, func(was, is *logv1.VM) bool {
 		return is.GetPlacement().GetLeaving() && !was.Placement.GetLeaving()
 	}},
-	{[]string{"VMStartOrdered", "VMRestartOrdered", "RestoreOrdered"}, func(was, is *logv1.VM) bool { return is.GetRun() && !was.Run }},
-	{[]string{"VMPauseOrdered", "RestoreOrdered"}, func(was, is *logv1.VM) bool { return is.GetPaused() && !was.Paused }},
-	{[]string{"VMUnhealthy"}, func(was, is *logv1.VM) bool {
+	{[]vocab.EventType{vocab.EventVMStartOrdered, vocab.EventVMRestartOrdered, vocab.EventRestoreOrdered}, func(was, is *logv1.VM) bool { return is.GetRun() && !was.Run }},
+	{[]vocab.EventType{vocab.EventVMPauseOrdered, vocab.EventRestoreOrdered}, func(was, is *logv1.VM) bool { return is.GetPaused() && !was.Paused }},
+	{[]vocab.EventType{vocab.EventVMUnhealthy}, func(was, is *logv1.VM) bool {
 		const unhealthy = logv1.HealthState_HEALTH_STATE_UNHEALTHY
 		return is.GetStatus().GetHealth() == unhealthy && was.Status.GetHealth() != unhealthy
 	}},
 }
 
 var nodeEventRules = []eventRule[logv1.Node]{
-	{[]string{"NodeRemoved", "NodeLost"}, func(was, is *logv1.Node) bool { return is == nil && !was.Lost && !cluster.IsServer(was) }},
-	{[]string{"NodeLost"}, func(was, is *logv1.Node) bool { return is.GetLost() && !was.Lost }},
-	{[]string{"NodeCordoned", "NodeDraining", "NodeLost", "NodeRemoved"}, func(was, is *logv1.Node) bool { return is.GetCordoned() && !was.Cordoned }},
-	{[]string{"NodeUncordoned"}, func(was, is *logv1.Node) bool { return is != nil && !is.Cordoned && was.Cordoned }},
-	{[]string{"NodeDrained"}, func(was, is *logv1.Node) bool { return is.GetDrain().GetDone() && !was.Drain.GetDone() }},
-	{[]string{"HostShuttingDown", "HostShutDown", "HostShutdownCancelled", "HostEpoch"}, func(was, is *logv1.Node) bool {
+	{[]vocab.EventType{vocab.EventNodeRemoved, vocab.EventNodeLost}, func(was, is *logv1.Node) bool { return is == nil && !was.Lost && !cluster.IsServer(was) }},
+	{[]vocab.EventType{vocab.EventNodeLost}, func(was, is *logv1.Node) bool { return is.GetLost() && !was.Lost }},
+	{[]vocab.EventType{vocab.EventNodeCordoned, vocab.EventNodeDraining, vocab.EventNodeLost, vocab.EventNodeRemoved}, func(was, is *logv1.Node) bool { return is.GetCordoned() && !was.Cordoned }},
+	{[]vocab.EventType{vocab.EventNodeUncordoned}, func(was, is *logv1.Node) bool { return is != nil && !is.Cordoned && was.Cordoned }},
+	{[]vocab.EventType{vocab.EventNodeDrained}, func(was, is *logv1.Node) bool { return is.GetDrain().GetDone() && !was.Drain.GetDone() }},
+	{[]vocab.EventType{vocab.EventHostShuttingDown, vocab.EventHostShutDown, vocab.EventHostShutdownCancelled, vocab.EventHostEpoch}, func(was, is *logv1.Node) bool {
 		return is.GetHost() != nil && !logv1.Equal(is.Host.Shutdown, was.Host.GetShutdown())
 	}},
-	{[]string{"HostEpoch"}, func(was, is *logv1.Node) bool { return is.GetHost().GetEpoch() > was.Host.GetEpoch() }},
-	{[]string{"HostSuspect", "HostFenced", "NodeLost"}, func(was, is *logv1.Node) bool { return is.GetHost().GetSuspect() && !was.Host.GetSuspect() }},
-	{[]string{"ServerAbsent"}, func(was, is *logv1.Node) bool { return is.GetAbsence() != nil && was.Absence == nil }},
-	{[]string{"NodeDemoted"}, func(was, is *logv1.Node) bool { return is.GetDemoted() && !was.Demoted }},
-	{[]string{"NodeMoved", "NodeReadmitted", "NodeLost"}, func(was, is *logv1.Node) bool { return is != nil && is.Address != was.Address }},
+	{[]vocab.EventType{vocab.EventHostEpoch}, func(was, is *logv1.Node) bool { return is.GetHost().GetEpoch() > was.Host.GetEpoch() }},
+	{[]vocab.EventType{vocab.EventHostSuspect, vocab.EventHostFenced, vocab.EventNodeLost}, func(was, is *logv1.Node) bool { return is.GetHost().GetSuspect() && !was.Host.GetSuspect() }},
+	{[]vocab.EventType{vocab.EventServerAbsent}, func(was, is *logv1.Node) bool { return is.GetAbsence() != nil && was.Absence == nil }},
+	{[]vocab.EventType{vocab.EventNodeDemoted}, func(was, is *logv1.Node) bool { return is.GetDemoted() && !was.Demoted }},
+	{[]vocab.EventType{vocab.EventNodeMoved, vocab.EventNodeReadmitted, vocab.EventNodeLost}, func(was, is *logv1.Node) bool { return is != nil && is.Address != was.Address }},
 }
 
 // requestEvents has the event that each accepted request of a kind must leave, by its operation.
-var requestEvents = map[string]string{
-	"create_token": "TokenCreated", "delete_token": "TokenRevoked", "delete_user": "UserRemoved", "set_pins": "PinsSet",
-	"create_network": "NetworkCreated", "delete_network": "NetworkDeleted", "create_volume": "VolumeCreated",
-	"delete_secret": "SecretDeleted", "add_floating_address": "AddressAdded", "delete_floating_address": "AddressDeleted",
-	"create_snapshot": "SnapshotOrdered", "restore_snapshot": "RestoreOrdered", "migrate_vm": "VMMigrating",
+var requestEvents = map[string]vocab.EventType{
+	"create_token": vocab.EventTokenCreated, "delete_token": vocab.EventTokenRevoked, "delete_user": vocab.EventUserRemoved, "set_pins": vocab.EventPinsSet,
+	"create_network": vocab.EventNetworkCreated, "delete_network": vocab.EventNetworkDeleted, "create_volume": vocab.EventVolumeCreated,
+	"delete_secret": vocab.EventSecretDeleted, "add_floating_address": vocab.EventAddressAdded, "delete_floating_address": vocab.EventAddressDeleted,
+	"create_snapshot": vocab.EventSnapshotOrdered, "restore_snapshot": vocab.EventRestoreOrdered, "migrate_vm": vocab.EventVMMigrating,
 }
 
 func (ck *eventsChecker) checkRequest(w *env, cmd *logv1.Command, events []*logv1.Event) {
@@ -78,7 +79,7 @@ func (ck *eventsChecker) checkRequest(w *env, cmd *logv1.Command, events []*logv
 		return
 	}
 	name := client.OpName(cmd)
-	if want := requestEvents[name]; want != "" && !slices.ContainsFunc(events, func(e *logv1.Event) bool { return e.Type == want && e.Principal != "" }) {
+	if want := requestEvents[name]; want != "" && !slices.ContainsFunc(events, func(e *logv1.Event) bool { return vocab.TypeOf(e) == want && e.Principal != "" }) {
 		w.FailRun(hasEvent, "index %d: %s needs the event %s with its user, and has %v", w.Newest.Index, name, want, events)
 	}
 }
@@ -88,9 +89,9 @@ func samePlacement(a, b *logv1.VM) bool {
 }
 
 // missingEvent returns the types of the first rule that applies and is not met, or nil.
-func missingEvent[T any](rules []eventRule[T], was, is *T, events []*logv1.Event, isAbout func(*logv1.Event) bool) []string {
+func missingEvent[T any](rules []eventRule[T], was, is *T, events []*logv1.Event, isAbout func(*logv1.Event) bool) []vocab.EventType {
 	for _, rule := range rules {
-		if rule.applies(was, is) && !slices.ContainsFunc(events, func(e *logv1.Event) bool { return slices.Contains(rule.types, e.Type) && isAbout(e) }) {
+		if rule.applies(was, is) && !slices.ContainsFunc(events, func(e *logv1.Event) bool { return slices.Contains(rule.types, vocab.TypeOf(e)) && isAbout(e) }) {
 			return rule.types
 		}
 	}
@@ -112,14 +113,14 @@ func (ck *eventsChecker) onEntry(w *env, n *newest.State, entry []cluster.Change
 			continue
 		}
 		var name string
-		var missing []string
+		var missing []vocab.EventType
 		switch was := ck.records[c.Key].(type) {
 		case *logv1.VM:
 			is, _ := c.Record.(*logv1.VM)
 			name = was.Name
 			missing = missingEvent(vmEventRules, was, is, events, func(e *logv1.Event) bool {
 				return e.Vm == was.Name && e.VmUid == was.Uid &&
-					(e.Type != "VMDeleted" || was.Spec.DeleteAfterEnd || e.Principal != "" && e.Principal == was.DeletedBy)
+					(vocab.TypeOf(e) != vocab.EventVMDeleted || was.Spec.DeleteAfterEnd || e.Principal != "" && e.Principal == was.DeletedBy)
 			})
 		case *logv1.Node:
 			is, _ := c.Record.(*logv1.Node)

@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/check/fit"
 )
 
@@ -15,7 +16,7 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 	if w.awaitsRestore(vm) {
 		return true
 	}
-	if staysOnHost(vm) && w.waitsForData(vm) && vm.GetStatus().GetReason() == "DiskMissing" {
+	if staysOnHost(vm) && w.waitsForData(vm) && vocab.ReasonOf(vm.GetStatus()) == vocab.DiskMissing {
 		return true // its owner is to decide
 	}
 	ok := true

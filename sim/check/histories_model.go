@@ -6,10 +6,10 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strings"
 
 	"github.com/anishathalye/porcupine"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/seed/trace"
@@ -184,7 +184,7 @@ func (s modelVM) applyOp(op *client.Operation) modelVM {
 }
 
 // startRefusals are the reasons why the servers may not admit a start. The checker effects tests that they are true.
-var startRefusals = []string{"StartWithoutDisk", "StartDoesNotFit", "VolumeWritten", "PortIsPublished"}
+var startRefusals = []string{text.StartWithoutDisk.Name, text.StartDoesNotFit.Name, text.VolumeWritten.Name, text.PortIsPublished.Name}
 
 // stepAnswered reports whether an operation's response is possible in this state, and returns the
 // next state.
@@ -201,25 +201,25 @@ func (s modelVM) stepAnswered(op *client.Operation, vm *logv1.VM) (bool, modelVM
 	case logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS:
 		return op.Verb == client.Create && s.exists, s
 	case logv1.ErrorCode_ERROR_CODE_INVALID: // the cluster's leases have changed
-		if op.Verb == client.Start && op.Error.Reason == "DiskNotMissing" { // the disk was found, or given up already
+		if op.Verb == client.Start && op.Error.Reason == text.DiskNotMissing.Name { // the disk was found, or given up already
 			return s.exists, s
 		}
 		// Another client has added a disk.
-		if (op.Verb == client.Update || op.Verb == client.Rollback) && op.Error.Reason == "DiskChanged" {
+		if (op.Verb == client.Update || op.Verb == client.Rollback) && op.Error.Reason == text.DiskChanged.Name {
 			return s.exists, s
 		}
 		// The checker effects tests that the VM has copies.
-		if (op.Verb == client.Update || op.Verb == client.Rollback) && strings.HasPrefix(op.Error.Reason, "CopiesWith") {
+		if (op.Verb == client.Update || op.Verb == client.Rollback) && excludesCopies(op.Error) {
 			return s.exists, s
 		}
-		outside := op.Error.Reason == "LeaseTooShort" || op.Error.Reason == "LeaseTooLong"
+		outside := op.Error.Reason == text.LeaseTooShort.Name || op.Error.Reason == text.LeaseTooLong.Name
 		return outside && (op.Verb == client.Create || op.Verb == client.Update || op.Verb == client.Rollback), s
 	case logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION:
 		// Valid reasons:
 		//   - The new spec doesn't fit the host, or a rollback has no earlier spec.
 		//   - A stopped VM can't be paused or resumed.
 		//   - A migrating VM can't be changed or paused.
-		if (op.Error.Reason == "BusyMoving" || op.Error.Reason == "VolumesWhileMoving") && op.Verb != client.Create && op.Verb != client.Delete {
+		if (op.Error.Reason == text.BusyMoving.Name || op.Error.Reason == text.VolumesWhileMoving.Name) && op.Verb != client.Create && op.Verb != client.Delete {
 			return s.exists, s
 		}
 		if op.Verb == client.MigrateVM || op.Verb == client.CancelMigration || op.Verb == client.MigrateOffline {

@@ -4,9 +4,9 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
-	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -53,7 +53,7 @@ func (ck *policyChecker) checkFinished(w *env, n *newest.State, vm *logv1.VM) {
 	exit := ck.lastExit[vm.Uid]
 	switch was := ck.finished[vm.Uid]; {
 	case was == nil:
-		reported := (st.Reason == "Exited" || st.Reason == "Crashed") && st.AssignmentRevision == vm.AssignmentRevision && st.Attempt == exit.instance.Attempt
+		reported := (vocab.ReasonOf(st) == vocab.Exited || vocab.ReasonOf(st) == vocab.Crashed) && st.AssignmentRevision == vm.AssignmentRevision && st.Attempt == exit.instance.Attempt
 		if reported && vm.Run && !p.GetLeaving() && vm.Migration.GetOther() == nil && exit.run == requestedRuns(vm) &&
 			newest.ForbidsRestart(vm.Spec.RestartPolicy, st.Phase == logv1.Phase_PHASE_STOPPED) {
 			ck.finished[vm.Uid] = vm
@@ -108,7 +108,7 @@ type finalExit struct {
 
 // onExit records the exit that a shim has written.
 func (ck *policyChecker) onExit(w *env, d *world.Dir) {
-	if d.AskedToStop == d.Exit.Instance || d.Reason == world.ReasonInterrupted || d.Reason == vmm.Rebooted { // the restart policy doesn't apply to these exits
+	if d.AskedToStop == d.Exit.Instance || d.Reason == vocab.Interrupted || d.Reason == vocab.Rebooted { // the restart policy doesn't apply to these exits
 		delete(ck.lastExit, d.UID)
 		return
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
@@ -165,7 +166,7 @@ func checkPromptEvacuation(w *world.World, s *cluster.State) {
 
 // isStranded reports whether a shutdown has stopped a VM that any host could start. The VM may be nil.
 func isStranded(n *newest.State, vm *logv1.VM) bool {
-	if vm.GetPlacement() == nil || vm.Status.Reason != "HostShutdown" || vm.Status.Phase != logv1.Phase_PHASE_PENDING {
+	if vm.GetPlacement() == nil || vocab.ReasonOf(vm.Status) != vocab.HostShutdown || vm.Status.Phase != logv1.Phase_PHASE_PENDING {
 		return false
 	}
 	host := n.Nodes[vm.Placement.NodeId]

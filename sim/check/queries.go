@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -83,7 +84,7 @@ func (w *env) runQueries(v *cluster.State) (answers []proto.Message) {
 // explainVM checks and returns the explanation of a VM, with at most limit hosts. 0: all.
 func (w *env) explainVM(v *cluster.State, vm *logv1.VM, limit int) proto.Message {
 	e, _ := v.Explain(vm.Name, limit)
-	waits := slices.Contains([]string{"NoHostFits", cluster.NoHostCan}, vm.Status.GetReason()) && !v.Meta().PlaceMore && vm.Migration.GetOther() == nil
+	waits := slices.Contains([]vocab.VMReason{vocab.NoHostFits, vocab.NoHostCan}, vocab.ReasonOf(vm.Status)) && !v.Meta().PlaceMore && vm.Migration.GetOther() == nil
 	for _, verdict := range e.Verdicts {
 		if verdict.Chosen != (verdict.NodeId == vm.Placement.GetNodeId()) || (verdict.Fits && waits && !isPlacementDue(v)) {
 			w.FailRun(explained, "index %d: %s has the status %v and the placement %v, and the verdict is %v",
@@ -96,7 +97,7 @@ func (w *env) explainVM(v *cluster.State, vm *logv1.VM, limit int) proto.Message
 // isPlacementDue reports whether the leader's next pass will place a VM. promptChecker limits the time until then.
 func isPlacementDue(v *cluster.State) (isDue bool) {
 	replanned(v.Freeze()).Events(v.Revision(), func(e *logv1.Event) bool {
-		isDue = e.Type == "VMPlaced"
+		isDue = vocab.TypeOf(e) == vocab.EventVMPlaced
 		return !isDue
 	})
 	return isDue

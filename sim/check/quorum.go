@@ -5,8 +5,8 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/vmm"
 )
 
 // checkQuorum checks liveness while only a quorum is healed. A write must succeed within
@@ -30,7 +30,7 @@ func (w *env) brokenHostMismatch(v *cluster.State, vm *logv1.VM, m *world.Machin
 	switch st.GetPhase() {
 	case logv1.Phase_PHASE_UNREACHABLE, logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED, logv1.Phase_PHASE_DELETING:
 	case logv1.Phase_PHASE_PENDING:
-		if st.Reason == vmm.HostShutdown && v.Node(m.ID).Host.Shutdown.GetComplete() {
+		if vocab.ReasonOf(st) == vocab.HostShutdown && v.Node(m.ID).Host.Shutdown.GetComplete() {
 			break
 		}
 		fallthrough

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text/texttest"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -126,7 +127,7 @@ func (e *recordsEntry) checkDisks(was, is *logv1.VM) {
 		}
 
 		hasEvent := e.meta.EventFloor == e.meta.Applied || // a small limit may drop the event at once
-			slices.ContainsFunc(e.events, func(v *logv1.Event) bool { return v.Type == "DisksReplaced" && v.VmUid == is.Uid })
+			slices.ContainsFunc(e.events, func(v *logv1.Event) bool { return vocab.TypeOf(v) == vocab.EventDisksReplaced && v.VmUid == is.Uid })
 		e.require("the replacement of a disk", hasEvent && (is.Restore == nil || is.Restore.Index == e.meta.Applied))
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -31,7 +32,7 @@ func (w *env) statusMismatch(v *cluster.State, vm *logv1.VM) string {
 	case d == nil:
 		return ""
 	case d.Guest == nil:
-		if e := d.Exit; e != nil && st.Reason == "Exited" &&
+		if e := d.Exit; e != nil && vocab.ReasonOf(st) == vocab.Exited &&
 			(st.Attempt != e.Instance.Attempt || st.ExitCode != world.ExitReport(*e).Code || st.Message != world.ExitReport(*e).Message) {
 			return fmt.Sprintf("has ended with %+v, and the status is %v", *e, st)
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -35,7 +36,7 @@ func (w *env) lacksData(v *logv1.ClusterVolume) bool {
 func (w *env) waitsForData(vm *logv1.VM) bool {
 	return slices.ContainsFunc(w.Newest.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
 		isPlainDisk := v.Owner != "" && v.Replication == nil
-		return w.lacksData(v) && (!isPlainDisk || vm.Status.GetReason() == "DiskMissing")
+		return w.lacksData(v) && (!isPlainDisk || vocab.ReasonOf(vm.Status) == vocab.DiskMissing)
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -226,7 +227,7 @@ func (p *Pool) needsConfirmation(node uint64) bool {
 	n := &p.w.Newest
 	h := n.Nodes[node].GetHost()
 	isContained := h.GetFacts().GetHoldsForks()
-	isClone := len(h.GetRefusedMachineIds()) > 0 && member.HasEvent(n.Nodes[node], member.EventCloned, h.RefusedBoot)
+	isClone := len(h.GetRefusedMachineIds()) > 0 && member.HasEvent(n.Nodes[node], vocab.EventHostCloned, h.RefusedBoot)
 	return !p.Workload.Frugal || isClone || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
 		at := record.PlacementOn(vm, node)
 		return at != nil && (at.Lease == logv1.LeaseClass_LEASE_CLASS_NONE || !isContained && vm.Spec.GetBoot() == nil)
@@ -250,5 +251,5 @@ func (o *Operator) hasOwningBootEnded() bool {
 // awaitsRebootConfirmation reports whether the machine gets no lease until its operator confirms the reboot.
 func (o *Operator) awaitsRebootConfirmation() bool {
 	n := o.w.Newest.Nodes[o.m.ID] // a late Sync of an earlier boot may be the last that was refused
-	return n.GetHost().GetRefusedBoot() != "" && member.HasEvent(n, member.EventRefused, o.m.BootID) && o.hasOwningBootEnded()
+	return n.GetHost().GetRefusedBoot() != "" && member.HasEvent(n, vocab.EventHostRefused, o.m.BootID) && o.hasOwningBootEnded()
 }

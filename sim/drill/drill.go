@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -94,7 +95,7 @@ func Run(name string, of *world.World, clients *client.Pool, faults *fault.Injec
 	}
 }
 
-var blames = []string{"HostSuspect", "HostFenced", "ServerAbsent", "CopyFailed", "CopyLost", "CopyDropped"}
+var blames = []vocab.EventType{vocab.EventHostSuspect, vocab.EventHostFenced, vocab.EventServerAbsent, vocab.EventCopyFailed, vocab.EventCopyLost, vocab.EventCopyDropped}
 
 // expectNoBlame fails the run if a later entry reports the failure of a host, a server or a copy.
 // A copy may fall out of sync if the last writer has not closed its session (docs/copies.md).
@@ -113,7 +114,7 @@ func (w *env) expectNoBlame() {
 			return isUnclosed[v.GetUid()]
 		})
 		for _, c := range e.Changes {
-			if e, _ := c.Record.(*logv1.Event); slices.Contains(blames, e.GetType()) && !(mayDrop && e.Type == "CopyDropped") {
+			if e, _ := c.Record.(*logv1.Event); slices.Contains(blames, vocab.TypeOf(e)) && !(mayDrop && vocab.TypeOf(e) == vocab.EventCopyDropped) {
 				w.FailRun(check.NotBlamed, "index %d: no machine has failed, and %s has the event %s", c.Index, e.Node, e.Type)
 			}
 		}
@@ -376,7 +377,7 @@ func drillCrash(w *env, _ *rand.Rand) {
 		g.TerminateWith(shim.Status{Signal: 11})
 		w.expect(failuresHandled, roundTrips, "the crash of "+name+" is not shown", func() bool {
 			f := status().GetLastFailure()
-			return f.GetAttempt() == g.Instance.Attempt && f.Reason == "Crashed" && f.ExitCode == 128+11
+			return f.GetAttempt() == g.Instance.Attempt && vocab.ReasonOf(f) == vocab.Crashed && f.ExitCode == 128+11
 		})
 		if vms[i].Spec.RestartPolicy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER {
 			w.expect(failuresHandled, w.realDuration(1100<<failures)+roundTrips, name+" is not started again", func() bool {

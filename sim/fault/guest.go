@@ -5,8 +5,8 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
-	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -68,7 +68,7 @@ func (f GuestReboot) inject(w *target) bool {
 	if s == nil || s.Dir.Guest == nil || s.Dir.Guest.Paused || s.Dir.Guest.Halted {
 		return false
 	}
-	s.Dir.Reason = vmm.Rebooted
+	s.Dir.Reason = vocab.Rebooted
 	s.Dir.Guest.TerminateWith(shim.Status{Code: 0})
 	return true
 }

@@ -3,6 +3,7 @@ package mutants
 import (
 	"time"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
@@ -40,12 +41,12 @@ func revertFlake(s *sim.Story) {
 	s.Wait(time.Minute)
 
 	revert := &logv1.RestoreSnapshotOp{Name: client.SnapshotName("db")}
-	requireAnswer(s, revert, "SnapshotOfOtherSystem")
+	requireAnswer(s, revert, text.SnapshotOfOtherSystem.Name)
 	s.MustDo(client.Rollback, "db", nil)
 	requireAnswer(s, revert, "")
 	s.Wait(time.Minute)
 
-	requireAnswer(s, &logv1.CloneSnapshotOp{Name: revert.Name, Vm: "twin", Memory: true}, "NixCloneWithMemory")
+	requireAnswer(s, &logv1.CloneSnapshotOp{Name: revert.Name, Vm: "twin", Memory: true}, text.NixCloneWithMemory.Name)
 	requireAnswer(s, &logv1.CloneSnapshotOp{Name: revert.Name, Vm: "twin"}, "")
 	s.AwaitRunning("twin")
 	s.CheckEnd()
@@ -60,6 +61,6 @@ func listImageOfFlake(s *sim.Story) {
 	s.MustDo(client.Update, "db", flakeWithImage("github:me/infra/1"))
 	s.Wait(2 * time.Minute)
 
-	requireAnswer(s, &logv1.RollbackVMOp{Name: "db"}, "ImageWouldBeHidden")
+	requireAnswer(s, &logv1.RollbackVMOp{Name: "db"}, text.ImageWouldBeHidden.Name)
 	s.CheckEnd()
 }

@@ -3,6 +3,7 @@ package mutants
 import (
 	"time"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/check"
@@ -48,11 +49,11 @@ func revertBesideReader(s *sim.Story) {
 	s.Wait(10 * time.Second)
 
 	revert := &logv1.RestoreSnapshotOp{Name: client.SnapshotName("a")}
-	requireAnswer(s, revert, "SnapshotVolumeInUse")
+	requireAnswer(s, revert, text.SnapshotVolumeInUse.Name)
 
 	s.MustDo(client.Stop, "b", nil)
 	s.Wait(time.Minute)
 	requireAnswer(s, revert, "")
-	requireAnswer(s, &logv1.PowerOp{Name: "b", Run: true}, "VolumeWritten")
+	requireAnswer(s, &logv1.PowerOp{Name: "b", Run: true}, text.VolumeWritten.Name)
 	s.CheckEnd()
 }

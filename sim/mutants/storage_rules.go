@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim"
@@ -87,10 +88,10 @@ func rollBackToDisk(s *sim.Story) {
 	s.Wait(2 * time.Minute)
 	s.StartMigration("a")
 	s.Wait(2 * time.Minute)
-	requireAnswer(s, &logv1.RollbackVMOp{Name: "a"}, "EarlierDiskElsewhere")
+	requireAnswer(s, &logv1.RollbackVMOp{Name: "a"}, text.EarlierDiskElsewhere.Name)
 
 	requireAnswer(s, &logv1.DeleteVolumeOp{Name: disk}, "")
 	s.Wait(time.Minute)
-	requireAnswer(s, &logv1.RollbackVMOp{Name: "a"}, "RollbackWithoutDisk")
+	requireAnswer(s, &logv1.RollbackVMOp{Name: "a"}, text.RollbackWithoutDisk.Name)
 	s.Checkers.AwaitConvergence(atRest, "the refusal") // the history of the VM lacks the requests of requireAnswer
 }

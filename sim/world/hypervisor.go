@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
@@ -374,16 +375,16 @@ func (d *Daemon) failForMissingDisks(a vmm.Action, dir *Dir) bool {
 }
 
 // acquireResources runs the steps of a start that follow the record of the attempt.
-func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason, err string) {
+func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason vocab.VMReason, err string) {
 	if err := d.Machine.openPorts(a.Assignment.GetSpec()); err != "" {
-		return ReasonPortTaken, err
+		return vocab.PortTaken, err
 	}
 	if err := d.restoreDisks(dir, a); err != "" {
-		return "StartFailed", err
+		return vocab.StartFailed, err
 	}
 	if err := d.mountVolumes(dir); err != "" {
 		d.Machine.undoRestore(dir)
-		return "StartFailed", err
+		return vocab.StartFailed, err
 	}
 
 	if a.Restore != nil && !a.Restore.Memory { // the guest boots from the restored disks at once

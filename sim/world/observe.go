@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/vmm"
@@ -147,18 +148,18 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 	switch {
 	case dir.startFailure != nil:
 		r.Exit = dir.startFailure
-	case dir.Exit == nil && dir.Reason == ReasonInterrupted:
-		r.Exit = &vmm.Exit{Code: 1, Reason: ReasonInterrupted, Message: "the daemon ended while it was started from its template"}
+	case dir.Exit == nil && dir.Reason == vocab.Interrupted:
+		r.Exit = &vmm.Exit{Code: 1, Reason: vocab.Interrupted, Message: "the daemon ended while it was started from its template"}
 	case dir.Exit != nil:
 		r.Exit = ExitReport(*dir.Exit)
 		if dir.Reason != "" {
 			r.Exit.Reason = dir.Reason
 		}
 	case dir.bootID != "" && dir.bootID != m.BootID:
-		r.Exit = &vmm.Exit{Code: 137, Reason: "HostRestarted", Message: "the host was restarted, or lost power, while it ran"}
-	case dir.Reason == "Lapsed" || m.hasLapsed(dir):
-		dir.Reason = "Lapsed" // the real record keeps the exit, also after the page is deleted
-		r.Exit = &vmm.Exit{Code: 137, Reason: "Lapsed", Message: "the lease of its host passed"}
+		r.Exit = &vmm.Exit{Code: 137, Reason: vocab.HostRestarted, Message: "the host was restarted, or lost power, while it ran"}
+	case dir.Reason == vocab.Lapsed || m.hasLapsed(dir):
+		dir.Reason = vocab.Lapsed // the real record keeps the exit, also after the page is deleted
+		r.Exit = &vmm.Exit{Code: 137, Reason: vocab.Lapsed, Message: "the lease of its host passed"}
 	}
 	if dir.bootID == m.BootID {
 		dir.bootID = ""
@@ -174,13 +175,13 @@ func ExitReport(e shim.Exit) *vmm.Exit {
 	}
 	switch e.Reason {
 	case shim.ReasonExited, shim.ReasonKilled:
-		out.Reason = "Exited"
+		out.Reason = vocab.Exited
 	case shim.ReasonSignaled:
-		out.Reason = "Crashed"
+		out.Reason = vocab.Crashed
 	case shim.ReasonLapsed:
-		out.Reason = "Lapsed"
+		out.Reason = vocab.Lapsed
 	default:
-		out.Reason = "BootFailed"
+		out.Reason = vocab.BootFailed
 	}
 	if out.Message == "" {
 		out.Message = fmt.Sprintf("the guest ended with code %d", out.Code)

@@ -10,9 +10,6 @@ import (
 // Another program may use a port that the flake of a starting VM forwards: during one start (PortBusy), or
 // permanently (PortTaken). Healing doesn't release a port. The cluster has no record of such programs.
 
-// ReasonPortTaken is the exit reason of that start.
-const ReasonPortTaken = "PortTaken"
-
 func forwardedPorts(spec *blixardv1.VMSpec) (ports []uint32) {
 	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
 		ports = append(ports, p.HostPort)

@@ -7,6 +7,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
@@ -73,7 +74,7 @@ type Dir struct {
 	bootID        string                  // of the machine, when it was started last; empty once its end was noticed
 	TemplateStart TemplateStart
 	shares        []*blixardv1.Share // host directories of the newest start
-	Reason        string             // why the newest guest exited, if the host can detect it
+	Reason        vocab.VMReason     // why the newest guest exited, if the host can detect it
 }
 
 // dirRestore is the state of a VM's restore from a snapshot.
@@ -259,7 +260,7 @@ func (s *Shim) executeOutput(out shim.Output) {
 		d.EndedAt = m.BootTime()
 		d.Exit = out.Exit
 		if d.TemplateStart.loading != nil && (d.Exit.Reason == shim.ReasonExited || d.Exit.Reason == shim.ReasonSignaled) {
-			d.Reason = ReasonInterrupted // its guest has not run
+			d.Reason = vocab.Interrupted // its guest has not run
 		}
 		Emit(w, ExitRecorded{d})
 	case shim.Reply:

@@ -8,6 +8,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/mutants/mutant"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
@@ -98,9 +99,9 @@ func (g *Guest) handleShareLoss() {
 	if mutant.On("ShareLossUnseen") && g.Ready {
 		return
 	}
-	g.Dir.Reason = "BootFailed"
+	g.Dir.Reason = vocab.BootFailed
 	if g.Ready {
-		g.Dir.Reason = "ShareLost"
+		g.Dir.Reason = vocab.ShareLost
 	}
 	g.TerminateWith(shim.Status{Code: shim.StepFailed})
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world/crashpoint"
 	"github.com/blixard/blixard/vmm"
@@ -31,9 +32,6 @@ type TemplateStart struct {
 	starter    uint64 // the daemon that started the instance
 	retrying   bool   // the template was rejected, and a boot follows
 }
-
-// ReasonInterrupted is the exit reason of a start from a template whose daemon has crashed.
-const ReasonInterrupted = "Interrupted"
 
 // planTemplateStart decides whether a new instance loads a template.
 func (d *Daemon) planTemplateStart(dir *Dir, a vmm.Action) {
@@ -194,7 +192,7 @@ func (d *Daemon) adoptTemplateStart(dir *Dir) {
 	switch {
 	case g == nil:
 	case g.awaitsTemplate:
-		dir.Reason = ReasonInterrupted
+		dir.Reason = vocab.Interrupted
 		dir.KillProcesses()
 	case g.NeedsIdentity:
 		d.sendIdentity(g)

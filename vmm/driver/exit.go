@@ -6,31 +6,12 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
-)
-
-// The values of vmm.Exit.Reason.
-const (
-	Exited          = "Exited"      // the guest or program exited
-	OutOfMemory     = "OutOfMemory" // the program failed after its guest had killed a process for lack of memory
-	Rebooted        = vmm.Rebooted  // the guest requested a reboot
-	Crashed         = "Crashed"     // the hypervisor failed, or got an unexpected signal
-	Panicked        = "Panicked"    // the guest's kernel panicked
-	Killed          = "Killed"      // the runner killed the instance
-	Lapsed          = "Lapsed"      // the host's lease expired
-	BootFailed      = "BootFailed"  // the hypervisor could not start the guest
-	StartFailed     = "StartFailed" // the runner could not start the hypervisor
-	PortTaken       = "PortTaken"   // another program uses a forwarded host port
-	OOMKilled       = "Starved"     // the instance exceeded its memory limit
-	MigrationFailed = "NotArrived"  // an incoming migration failed
-	ShareLost       = "ShareLost"   // virtiofsd exited
-	Interrupted     = "Interrupted" // the daemon exited while loading a template
-
-	HostRestarted = "HostRestarted" // the host lost power, or was restarted
 )
 
 // StepFailure returns the exit of an instance whose helper step failed, based on the shim's output.
@@ -50,12 +31,12 @@ func StepFailure(e shim.Exit, output string) *vmm.Exit {
 	case e.Code != shim.StepFailed || line == "":
 		return nil
 	case strings.HasSuffix(line, shim.WhileItRan) && strings.HasPrefix(line, shim.StepSays+blockserver.Name):
-		return &vmm.Exit{Code: shim.StepFailed, Reason: Crashed, Message: "the block server of a disk with copies has ended: " + LastLines(cause+line, 2, 600)}
+		return &vmm.Exit{Code: shim.StepFailed, Reason: vocab.Crashed, Message: "the block server of a disk with copies has ended: " + LastLines(cause+line, 2, 600)}
 	case strings.HasSuffix(line, shim.WhileItRan):
-		return &vmm.Exit{Code: shim.StepFailed, Reason: ShareLost, Message: "virtiofsd, which serves its shared directories, has ended: " +
+		return &vmm.Exit{Code: shim.StepFailed, Reason: vocab.ShareLost, Message: "virtiofsd, which serves its shared directories, has ended: " +
 			LastLines(strings.TrimPrefix(line, shim.StepSays), 1, 300)}
 	}
-	return &vmm.Exit{Code: shim.StepFailed, Reason: BootFailed, Message: LastLines(output, 3, 600)}
+	return &vmm.Exit{Code: shim.StepFailed, Reason: vocab.BootFailed, Message: LastLines(output, 3, 600)}
 }
 
 // ShowsReboot reports whether a Linux guest printed that it reboots. The kernel prints this
@@ -96,7 +77,7 @@ func PanicExit(console string) *vmm.Exit {
 			break
 		}
 	}
-	return &vmm.Exit{Code: 1, Reason: Panicked, Message: "the guest's kernel panicked: " + LastLines(cause, 1, 300)}
+	return &vmm.Exit{Code: 1, Reason: vocab.Panicked, Message: "the guest's kernel panicked: " + LastLines(cause, 1, 300)}
 }
 
 // ShowsPanic reports whether a Linux guest printed that its kernel has panicked.
@@ -110,12 +91,12 @@ func (d Dir) ProgramExit() *vmm.Exit {
 	}
 	if exit.Message != "" {
 		return &vmm.Exit{
-			Code: int32(exit.Code), Reason: Exited, Message: fmt.Sprintf("the program did not start: %.300s", agent.Printable(exit.Message)),
+			Code: int32(exit.Code), Reason: vocab.Exited, Message: fmt.Sprintf("the program did not start: %.300s", agent.Printable(exit.Message)),
 		}
 	}
 	if exit.OutOfMemory && exit.Code != 0 {
-		return &vmm.Exit{Code: int32(exit.Code), Reason: OutOfMemory, Message: fmt.Sprintf(
+		return &vmm.Exit{Code: int32(exit.Code), Reason: vocab.OutOfMemory, Message: fmt.Sprintf(
 			"the guest's kernel killed a process for lack of memory, and the program ended with exit code %d", exit.Code)}
 	}
-	return &vmm.Exit{Code: int32(exit.Code), Reason: Exited, Message: fmt.Sprintf("the program ended with exit code %d", exit.Code)}
+	return &vmm.Exit{Code: int32(exit.Code), Reason: vocab.Exited, Message: fmt.Sprintf("the program ended with exit code %d", exit.Code)}
 }

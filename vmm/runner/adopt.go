@@ -9,8 +9,8 @@ import (
 	"sort"
 	"sync"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -131,7 +131,7 @@ func (v *vm) adoptInstance() {
 		rec.Exit = v.readExit()
 		rec.Boot = ""
 	case rec.Exit == nil && rec.HandedOver == 0 && rec.Boot != "" && rec.Boot != v.h.bootID:
-		rec.Exit = &vmm.Exit{Code: 137, Reason: driver.HostRestarted, Message: "the host was restarted, or lost power, while the VM ran"}
+		rec.Exit = &vmm.Exit{Code: 137, Reason: vocab.HostRestarted, Message: "the host was restarted, or lost power, while the VM ran"}
 	}
 	if !v.alive && startErr == nil {
 		v.saveRecord() // save the exit before the start file is removed

@@ -12,8 +12,8 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -99,7 +99,7 @@ func (r rig) checkAgent(t *testing.T, i shim.Instance, a *logv1.Assignment) {
 		r.awaitReady(i)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	if _, err := runInGuest(t.Context(), r.h, i.UID, "true"); !errors.Is(err, ErrNotRunning) {
 		t.Errorf("after the exit: %v", err)
 	}

@@ -18,6 +18,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/hypervisor"
@@ -157,7 +158,7 @@ func testBoot(t *testing.T, r rig) {
 	ticks := r.lastTick(i.UID)
 	r.awaitTicks(i.UID, ticks+3)
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
 	if left, _ := os.ReadDir(r.h.paths.runOf(i.UID)); len(left) != 0 {
 		t.Errorf("left %v", left)
@@ -170,7 +171,7 @@ func testPowerButton(t *testing.T, r rig) {
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "tick 1 ")
 	r.must(vmm.Stop, i, a)
-	if e := r.awaitExit(i, driver.Exited); e.Code != 0 {
+	if e := r.awaitExit(i, vocab.Exited); e.Code != 0 {
 		t.Error(e)
 	}
 	r.awaitConsole(i.UID, r.button+", shutting down")
@@ -191,7 +192,7 @@ func testDeafGuest(t *testing.T, r rig) {
 	ticks := r.lastTick(i.UID)
 	r.awaitTicks(i.UID, ticks+3)
 	r.must(vmm.Kill, i, nil)
-	if e := r.awaitExit(i, driver.Killed); e.Code != 137 {
+	if e := r.awaitExit(i, vocab.Killed); e.Code != 137 {
 		t.Error(e)
 	}
 	r.must(vmm.Remove, i, nil)
@@ -219,7 +220,7 @@ func testCrash(t *testing.T, r rig) {
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	killProcess(t, r.hypervisorPID(i))
-	if e := r.awaitExit(i, driver.Crashed); e.Code != 137 {
+	if e := r.awaitExit(i, vocab.Crashed); e.Code != 137 {
 		t.Error(e)
 	}
 	i.Attempt = 2
@@ -227,7 +228,7 @@ func testCrash(t *testing.T, r rig) {
 	r.awaitReady(i)
 	r.awaitConsole(i.UID, "attempt=2")
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -268,7 +269,7 @@ func testHungHypervisor(t *testing.T, r rig) {
 	r.reopenHost() // a starting daemon is not blocked either
 	r.awaitReport("alive", i, func(v vmm.Report) bool { return v.Liveness == vmm.Alive && !v.Ready })
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -293,12 +294,12 @@ func testStaleSocket(t *testing.T, r rig) {
 	r.awaitReady(i)
 	r.awaitConsole(i.UID, "tick 1 ")
 	killProcess(t, r.hypervisorPID(i))
-	r.awaitExit(i, driver.Crashed) // the crash leaves another stale socket
+	r.awaitExit(i, vocab.Crashed) // the crash leaves another stale socket
 	i.Attempt = 2
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -334,7 +335,7 @@ func testPause(t *testing.T, r rig) {
 	}
 	r.must(vmm.Pause, i, a)
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -390,7 +391,7 @@ func testBalloon(t *testing.T, r rig) {
 	has(2*boot, boot)
 	r.awaitTicks(i.UID, r.lastTick(i.UID)+2)
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	if r.real {
 		r.must(vmm.Remove, i, nil) // another real boot would test nothing new
 		return
@@ -402,7 +403,7 @@ func testBalloon(t *testing.T, r rig) {
 	r.awaitConsole(i.UID, "attempt=2")
 	r.awaitReport("restarted", i, func(v vmm.Report) bool { return v.Ready && v.BootMiB == boot-16 && v.MemoryMiB == boot-16 })
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	// a guest without a balloon driver
 	i.Attempt = 3
 	a.Spec.MemoryBytes = boot * blixardv1.MiB
@@ -415,7 +416,7 @@ func testBalloon(t *testing.T, r rig) {
 	}
 	r.awaitReport("all of it", i, func(v vmm.Report) bool { return v.MemoryMiB == boot })
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -427,7 +428,7 @@ func testStopWhilePaused(t *testing.T, r rig) {
 	r.awaitConsole(i.UID, "tick 1 ")
 	r.must(vmm.Pause, i, a)
 	r.must(vmm.Stop, i, a)
-	if e := r.awaitExit(i, driver.Exited); e.Code != 0 {
+	if e := r.awaitExit(i, vocab.Exited); e.Code != 0 {
 		t.Error(e)
 	}
 	r.must(vmm.Remove, i, nil)
@@ -443,7 +444,7 @@ func testStopWhilePaused(t *testing.T, r rig) {
 	r.must(vmm.Stop, i, a)
 	r.awaitReport("going on", i, func(v vmm.Report) bool { return v.Ready && !v.Paused })
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
 }
 
@@ -486,7 +487,7 @@ func testUsage(t *testing.T, r rig) {
 		t.Errorf("%+v, and before %+v", u, now)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	if u := r.usageOf(i.UID); u != nil {
 		t.Errorf("what has ended takes %+v", u)
 	}
@@ -522,7 +523,7 @@ func testOwnDisks(t *testing.T, r rig) {
 		t.Error(len(b), err)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	mark := []byte("written during the copy")
 	f, err := os.OpenFile(path("blank"), os.O_WRONLY, 0)
 	if err == nil {
@@ -553,7 +554,7 @@ func testOwnDisks(t *testing.T, r rig) {
 		f.Close()
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
 	r.keepOnly(removeOrder(&logv1.VolumeOrder{Uid: i.UID + ".blank"}, 0))
 	if _, err := os.Stat(path("blank")); err == nil {
@@ -602,7 +603,7 @@ func testVolumes(t *testing.T, r rig) {
 		t.Errorf("two have one volume: %v", err)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
 	for _, m := range list {
 		m.Volume.Made = true
@@ -620,7 +621,7 @@ func testVolumes(t *testing.T, r rig) {
 		}
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 }
 
 // publishEcho puts a VM on a routed network, as the cluster would, and returns the address at which the host publishes
@@ -728,7 +729,7 @@ func testNetwork(t *testing.T, r rig) {
 	r.awaitReady(a)
 	links("with another daemon,", bridge, tapA, tapB)
 	killProcess(t, r.hypervisorPID(a))
-	r.awaitExit(a, driver.Crashed)
+	r.awaitExit(a, vocab.Crashed)
 	links("one has crashed:", bridge, tapB)
 	a.Attempt = 2
 	r.must(vmm.Start, a, vms[0])
@@ -741,7 +742,7 @@ func testNetwork(t *testing.T, r rig) {
 	links("one has died unseen:", bridge, tapA)
 	r.must(vmm.Remove, b, nil)
 	r.must(vmm.Kill, a, nil)
-	r.awaitExit(a, driver.Killed)
+	r.awaitExit(a, vocab.Killed)
 	links("all have ended:")
 	r.must(vmm.Remove, a, nil)
 }

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -75,7 +75,7 @@ func testCopies(t *testing.T, r rig) {
 	r.awaitConsole(i.UID, "disk data has the marks 1-")
 	r.awaitConsole(i.UID, "tick 1 ")
 	r.must(vmm.Stop, i, a)
-	r.awaitExit(i, driver.Exited)
+	r.awaitExit(i, vocab.Exited)
 	file := r.h.volumes.DiskPath(o.Uid)
 	data, _ := os.ReadFile(file)
 	if label, err := blockserver.ReadLabel(filepath.Dir(file)); err != nil || label.Confirmed == nil || len(label.Log.GetBitmap()) > 0 || !bytes.Contains(data, []byte("1-")) {
@@ -89,7 +89,7 @@ func testCopies(t *testing.T, r rig) {
 	if err := blockserver.Kill(r.h.paths.serversDir()); err != nil {
 		t.Fatal(err)
 	}
-	if e := r.awaitExit(i, driver.Crashed); !strings.Contains(e.Message, "block server") || !strings.Contains(e.Message, "signal 9") {
+	if e := r.awaitExit(i, vocab.Crashed); !strings.Contains(e.Message, "block server") || !strings.Contains(e.Message, "signal 9") {
 		t.Errorf("the exit is %+v", e)
 	}
 }

@@ -10,8 +10,8 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 )
 
 // A hypervisor that fails to start, hangs or is not allowed is left out of the facts.
@@ -133,7 +133,7 @@ func TestGuestSurvivesFailedTestOfItsHypervisor(t *testing.T) {
 	r.reopenHost()
 	r.must(vmm.Stop, i, a)
 	r.awaitConsole(i.UID, "power button, shutting down")
-	r.awaitExit(i, driver.Exited)
+	r.awaitExit(i, vocab.Exited)
 	if err := os.Rename(program+".away", program); err != nil {
 		t.Fatal(err)
 	}

@@ -23,9 +23,9 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/network/router/routerproc"
@@ -305,7 +305,7 @@ func (b *bench) awaitDown(i shim.Instance) vmm.Report {
 	return b.awaitReport("end", i, func(r vmm.Report) bool { return r.Liveness == vmm.Down })
 }
 
-func (b *bench) awaitExit(i shim.Instance, reason string) *vmm.Exit {
+func (b *bench) awaitExit(i shim.Instance, reason vocab.VMReason) *vmm.Exit {
 	b.t.Helper()
 	r := b.awaitDown(i)
 	if r.Exit == nil || r.Exit.Reason != reason || r.Exit.Message == "" {
@@ -399,7 +399,7 @@ func TestProcessVMStartsStopsAndIsRemoved(t *testing.T) {
 		t.Error("an order for another instance was carried out")
 	}
 	b.must(vmm.Stop, i, a)
-	if e := b.awaitExit(i, driver.Exited); e.Code != 3 {
+	if e := b.awaitExit(i, vocab.Exited); e.Code != 3 {
 		t.Errorf("exit %+v", e)
 	}
 	second := newInstance("1-5", 2)
@@ -418,7 +418,7 @@ func TestProcessVMStartsStopsAndIsRemoved(t *testing.T) {
 		ended <- fmt.Sprint(all.String(), err)
 	}()
 	b.must(vmm.Kill, second, nil)
-	if e := b.awaitExit(second, driver.Killed); e.Code != 137 {
+	if e := b.awaitExit(second, vocab.Killed); e.Code != 137 {
 		t.Errorf("exit %+v", e)
 	}
 	if err := b.doVerb(vmm.Start, shim.Instance{UID: "1-5", Generation: 1, Index: 8, Attempt: 1}, a); err == nil || !strings.Contains(err.Error(), "removed first") {
@@ -456,7 +456,7 @@ func TestRestartedHostAdoptsAllVMs(t *testing.T) {
 	if err := b.doVerb(vmm.Start, failed, broken); err == nil || !strings.Contains(err.Error(), "/no/such/program") {
 		t.Fatal(err)
 	}
-	b.awaitExit(failed, driver.BootFailed)
+	b.awaitExit(failed, vocab.BootFailed)
 	before := b.queryShim(alive)
 	b.h.Close()
 	_ = shimclient.Sweep(b.h.paths.runOf("1-3")) // kills the shim too
@@ -474,13 +474,13 @@ func TestRestartedHostAdoptsAllVMs(t *testing.T) {
 	if b.queryShim(alive).VM != before.VM {
 		t.Error("the VM was disturbed")
 	}
-	if e := b.awaitExit(died, driver.Exited); e.Code != 5 {
+	if e := b.awaitExit(died, vocab.Exited); e.Code != 5 {
 		t.Errorf("%+v", e)
 	}
 	if r := b.awaitDown(lost); r.Exit != nil {
 		t.Errorf("nobody saw it, and yet: %+v", r.Exit)
 	}
-	b.awaitExit(failed, driver.BootFailed)
+	b.awaitExit(failed, vocab.BootFailed)
 	b.must(vmm.Stop, alive, nil)
 	b.awaitDown(alive)
 }
@@ -506,7 +506,7 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	if err := b.doVerb(vmm.Start, i, a); err == nil {
 		t.Fatal("started without a page")
 	}
-	b.awaitExit(i, driver.StartFailed)
+	b.awaitExit(i, vocab.StartFailed)
 	if !b.awaitDown(i).NeverRun {
 		t.Error("it has not run, and that is not reported")
 	}
@@ -542,7 +542,7 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	// The VM runs while its lease is extended, and is killed when it expires.
 	deadline := time.Now().Add(12 * time.Second)
 	b.extendLease(1501, 12*time.Second)
-	b.awaitExit(i, driver.Lapsed)
+	b.awaitExit(i, vocab.Lapsed)
 	if left := time.Until(deadline); left > 0 {
 		t.Fatalf("the VM has ended %v before its extended lease", left)
 	}
@@ -553,7 +553,7 @@ func TestVMRunsOnlyWhileLeased(t *testing.T) {
 	if err := b.doVerb(vmm.Start, i, a); err == nil {
 		t.Error("started under a lease that had lapsed")
 	}
-	b.awaitExit(i, driver.Lapsed)
+	b.awaitExit(i, vocab.Lapsed)
 }
 
 func TestKillEndsUnresponsiveShim(t *testing.T) {
@@ -566,7 +566,7 @@ func TestKillEndsUnresponsiveShim(t *testing.T) {
 		t.Error("a stopped shim pressed the button")
 	}
 	b.must(vmm.Kill, i, nil)
-	b.awaitExit(i, driver.Killed)
+	b.awaitExit(i, vocab.Killed)
 	b.must(vmm.Remove, i, nil)
 }
 
@@ -642,7 +642,7 @@ func TestHostRejectsInvalidActions(t *testing.T) {
 	a.Spec.GetProcess().Argv = []string{"/bin/echo", "$(id)", "--", ";", "\n", "ü"}
 	a.Spec.GetProcess().Env = map[string]string{"A": "$(id) \n", "BLIXARD_NAME": "mine"}
 	b.must(vmm.Start, newInstance("1-1", 1), a)
-	b.awaitExit(newInstance("1-1", 1), driver.Exited)
+	b.awaitExit(newInstance("1-1", 1), vocab.Exited)
 	if got := b.readConsole("1-1"); !strings.Contains(got, "$(id) -- ; \n ü\n") {
 		t.Errorf("%q", got)
 	}
@@ -679,7 +679,7 @@ func TestHungBuildBlocksNoOtherVM(t *testing.T) {
 	i := newInstance("1-1", 1)
 	b.sendAction(vmm.Action{ID: 1000, Verb: vmm.Build, Instance: i, Assignment: slow, Host: b.hostEpoch()})
 	b.must(vmm.Start, newInstance("1-2", 1), scriptVM("1-2", "echo hi"))
-	b.awaitExit(newInstance("1-2", 1), driver.Exited)
+	b.awaitExit(newInstance("1-2", 1), vocab.Exited)
 	time.Sleep(50 * time.Millisecond)
 	b.must(vmm.Remove, i, nil) // ends the Build
 	b.awaitObserved("the Build's answer", func(o vmm.Observed) bool {

@@ -9,6 +9,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
@@ -23,19 +24,20 @@ const (
 func TestHypervisorExitCodesAreExplained(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		kind         blixardv1.Hypervisor
-		word, reason string
-		code         int32
-		says         string
+		kind   blixardv1.Hypervisor
+		word   string
+		reason vocab.VMReason
+		code   int32
+		says   string
 	}{
-		{firecrackerKind, "fake.exit=148", driver.Crashed, 148, "seccomp"},
-		{firecrackerKind, "fake.exit=149", driver.Crashed, 149, "SIGBUS"},
-		{firecrackerKind, "fake.exit=157", driver.Crashed, 157, "SIGILL"},
-		{firecrackerKind, "fake.exit=77", driver.Crashed, 77, "no known meaning"},
-		{firecrackerKind, "fake.early=153", driver.BootFailed, 153, "invalid arguments"},
-		{firecrackerKind, "fake.early=1", driver.BootFailed, 1, "it ends before its guest is up"},
-		{cloudKind, "fake.exit=1", driver.Crashed, 1, "exit code 1"},
-		{cloudKind, "fake.early=1", driver.BootFailed, 1, "it ends before its guest is up"},
+		{firecrackerKind, "fake.exit=148", vocab.Crashed, 148, "seccomp"},
+		{firecrackerKind, "fake.exit=149", vocab.Crashed, 149, "SIGBUS"},
+		{firecrackerKind, "fake.exit=157", vocab.Crashed, 157, "SIGILL"},
+		{firecrackerKind, "fake.exit=77", vocab.Crashed, 77, "no known meaning"},
+		{firecrackerKind, "fake.early=153", vocab.BootFailed, 153, "invalid arguments"},
+		{firecrackerKind, "fake.early=1", vocab.BootFailed, 1, "it ends before its guest is up"},
+		{cloudKind, "fake.exit=1", vocab.Crashed, 1, "exit code 1"},
+		{cloudKind, "fake.early=1", vocab.BootFailed, 1, "it ends before its guest is up"},
 	} {
 		t.Run(c.kind.String()+" "+c.word, func(t *testing.T) {
 			b := fakeBench(t, c.kind)
@@ -64,7 +66,7 @@ func TestFirecrackerConfigErrorIsReported(t *testing.T) {
 	a := b.fakeVM(firecrackerKind, i.UID, "")
 	a.Spec.Vcpus = 64
 	b.must(vmm.Start, i, a)
-	if e := b.awaitExit(i, driver.BootFailed); e.Code != 152 || !strings.Contains(e.Message, "an invalid configuration") || !strings.Contains(e.Message, "single json failed") {
+	if e := b.awaitExit(i, vocab.BootFailed); e.Code != 152 || !strings.Contains(e.Message, "an invalid configuration") || !strings.Contains(e.Message, "single json failed") {
 		t.Errorf("%+v", e)
 	}
 }
@@ -83,7 +85,7 @@ func TestHungAPITimesOut(t *testing.T) {
 			}
 		}
 		b.must(vmm.Kill, i, nil)
-		b.awaitExit(i, driver.Killed)
+		b.awaitExit(i, vocab.Killed)
 	}
 }
 
@@ -98,7 +100,7 @@ func TestFakeRejectsUnknownRequests(t *testing.T) {
 		b.must(vmm.Start, i, b.fakeVM(kind, i.UID, ""))
 		b.awaitReady(i)
 		_ = httpvm.Client{Socket: filepath.Join(b.h.paths.runOf(i.UID), driver.APISocket)}.Call(t.Context(), call[0], call[1], nil, nil)
-		if e := b.awaitExit(i, driver.Crashed); e.Code != fakevmm.CodeViolation || !strings.Contains(b.readConsole(i.UID), "VIOLATION: "+call[0]+" "+call[1]) {
+		if e := b.awaitExit(i, vocab.Crashed); e.Code != fakevmm.CodeViolation || !strings.Contains(b.readConsole(i.UID), "VIOLATION: "+call[0]+" "+call[1]) {
 			t.Errorf("%+v", e)
 		}
 	}
@@ -156,7 +158,7 @@ func TestFirecrackerRestoresSnapshotWithoutHostTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.must(vmm.Kill, i, nil)
-	b.awaitExit(i, driver.Killed)
+	b.awaitExit(i, vocab.Killed)
 	i.Attempt++
 	from := &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 60, Memory: true}
 	if _, err := b.doAction(vmm.Action{Verb: vmm.Start, Instance: i, Assignment: a, Restore: from}); err != nil {

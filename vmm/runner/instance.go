@@ -7,6 +7,7 @@ import (
 	"time"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/microvm"
@@ -27,27 +28,27 @@ const (
 // unless it certainly cannot run.
 func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) error {
 	if err := console.Mark(v.paths.Console, a.Instance.Attempt); err != nil {
-		return v.failStart(driver.StartFailed, err)
+		return v.failStart(vocab.StartFailed, err)
 	}
 	if err := v.rec.expectBoot(v.paths); err != nil {
 		v.releaseResources()
-		return v.failStart(driver.StartFailed, err)
+		return v.failStart(vocab.StartFailed, err)
 	}
 	if err := v.grantFileAccess(a, c); err != nil {
 		v.releaseResources()
-		return v.failStart(driver.StartFailed, err)
+		return v.failStart(vocab.StartFailed, err)
 	}
 	if v.rec.User != nil && !c.Jailed {
 		c.User = v.h.withAccess(*v.rec.User, c.Argv[0], v.rec.Plugs > 0)
 	}
 	if err := v.dirWithUser().CreatePipes(c); err != nil {
 		v.releaseResources()
-		return v.failStart(driver.StartFailed, err)
+		return v.failStart(vocab.StartFailed, err)
 	}
 	cgroup, err := v.prepareCgroup(a)
 	if err != nil {
 		v.releaseResources()
-		return v.failStart(driver.StartFailed, err)
+		return v.failStart(vocab.StartFailed, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, spawnTimeout)
 	defer cancel()
@@ -82,11 +83,11 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 	}
 	switch {
 	case errors.Is(err, shimclient.ErrLapsed):
-		return v.failStart(driver.Lapsed, err)
+		return v.failStart(vocab.Lapsed, err)
 	case errors.Is(err, shimclient.ErrExec):
-		return v.failStart(driver.BootFailed, err)
+		return v.failStart(vocab.BootFailed, err)
 	}
-	return v.failStart(driver.StartFailed, err)
+	return v.failStart(vocab.StartFailed, err)
 }
 
 // attachShim marks the instance of a new shim as alive, and monitors it.
@@ -268,21 +269,21 @@ func (v *vm) readExit() *vmm.Exit {
 			defer s.Close()
 		}
 		e := translateExit(*st.Exit, s, v.ready || st.Shim != nil && v.session == nil)
-		if e.Reason == driver.Crashed && v.wasOOMKilled() {
-			e.Reason = driver.OOMKilled
+		if e.Reason == vocab.Crashed && v.wasOOMKilled() {
+			e.Reason = vocab.Starved
 			e.Message = oomMessage
 		}
-		if v.rec.Incoming && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
-			e = &vmm.Exit{Code: 1, Reason: driver.MigrationFailed, Message: "the guest has not arrived: " + e.Message}
+		if v.rec.Incoming && e.Reason != vocab.Killed && e.Reason != vocab.Lapsed {
+			e = &vmm.Exit{Code: 1, Reason: vocab.NotArrived, Message: "the guest has not arrived: " + e.Message}
 		}
 		if v.rec.Loading && !isEndedByHost(e) {
 			e = interruptedExit
 		}
 		return e
 	case v.killed:
-		return &vmm.Exit{Code: 137, Reason: driver.Killed, Message: "the VM was killed together with its shim, which did not respond"}
+		return &vmm.Exit{Code: 137, Reason: vocab.Killed, Message: "the VM was killed together with its shim, which did not respond"}
 	case st.Shim != nil && st.Shim.Page != "" && isPageExpired(st.Shim.Page):
-		return &vmm.Exit{Code: 137, Reason: driver.Lapsed, Message: "the lease of its host expired, so it was ended and can run elsewhere"}
+		return &vmm.Exit{Code: 137, Reason: vocab.Lapsed, Message: "the lease of its host expired, so it was ended and can run elsewhere"}
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
@@ -63,9 +64,9 @@ func TestVMRunsInOwnCgroup(t *testing.T) {
 	b.awaitReady(old)
 	cgroup := st.Cgroup
 	b.must(vmm.Kill, i, a)
-	b.awaitExit(i, driver.Killed)
+	b.awaitExit(i, vocab.Killed)
 	b.must(vmm.Kill, old, nil)
-	b.awaitExit(old, driver.Killed)
+	b.awaitExit(old, vocab.Killed)
 	if !shimclient.Dead(b.h.paths.runOf("1-5")) {
 		t.Error("it is not dead")
 	}

@@ -17,6 +17,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
@@ -136,7 +137,7 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 	jailer := b.cfg.Jailer
 	for n, how := range []string{noJailer, jailer} {
 		b.must(vmm.Kill, i, a)
-		b.awaitExit(i, driver.Killed)
+		b.awaitExit(i, vocab.Killed)
 		b.cfg.Jailer = how
 		b.reopenHost()
 		i.Attempt++
@@ -280,7 +281,7 @@ func TestJailerFailureIsReported(t *testing.T) {
 				}
 			}
 			b.must(vmm.Start, i, a)
-			if e := b.awaitExit(i, driver.BootFailed); e.Code != c.code || !strings.Contains(e.Message, c.says) {
+			if e := b.awaitExit(i, vocab.BootFailed); e.Code != c.code || !strings.Contains(e.Message, c.says) {
 				t.Errorf("%+v", e)
 			}
 		})
@@ -311,7 +312,7 @@ func TestSnapshotRestoresWithAndWithoutJail(t *testing.T) {
 			t.Errorf("%v is left where it was written (%v)", left, err)
 		}
 		b.must(vmm.Kill, i, a)
-		b.awaitExit(i, driver.Killed)
+		b.awaitExit(i, vocab.Killed)
 		b.cfg.Jailer = c.goesOn
 		b.reopenHost()
 		i.Attempt++

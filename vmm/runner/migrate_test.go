@@ -19,8 +19,8 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/runner/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -324,7 +324,7 @@ func TestMigrationNeverRunsGuestTwice(t *testing.T) {
 	}
 	// The migrated VM responds to its power button like any other.
 	r.to.must(vmm.Stop, target, nil)
-	r.to.awaitExit(target, driver.Exited)
+	r.to.awaitExit(target, vocab.Exited)
 }
 
 // After each failure, the guest continues on the source without a gap. A later migration succeeds.
@@ -491,7 +491,7 @@ func TestSourceCrashEndsMigrationTarget(t *testing.T) {
 			if p.HandedOver != 0 {
 				t.Errorf("%+v", p)
 			}
-			r.to.awaitExit(target, driver.MigrationFailed)
+			r.to.awaitExit(target, vocab.NotArrived)
 			assertNoTicks(r.to)
 			// The source host can restart the VM.
 			next := newInstance(migratingUID, 2)

@@ -21,8 +21,8 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
@@ -251,7 +251,7 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 		}
 	}
 	b.must(vmm.Stop, one, nil)
-	if e := b.awaitExit(one, driver.Exited); e.Code != 0 {
+	if e := b.awaitExit(one, vocab.Exited); e.Code != 0 {
 		t.Errorf("%+v", e)
 	}
 	b.awaitConsole("1-7", "powered off")
@@ -277,7 +277,7 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 		t.Errorf("held %v", got)
 	}
 	b.must(vmm.Kill, two, nil)
-	b.awaitExit(two, driver.Killed)
+	b.awaitExit(two, vocab.Killed)
 	b.must(vmm.Remove, two, nil)
 	if got := s.Roots(); len(got) != 0 {
 		t.Errorf("held after the end: %v", got)
@@ -333,7 +333,7 @@ func TestNixVMSurvivesDaemonRestart(t *testing.T) {
 		t.Error("a start built again")
 	}
 	b.must(vmm.Stop, i, nil)
-	b.awaitExit(i, driver.Exited)
+	b.awaitExit(i, vocab.Exited)
 	b.reopenHost()
 	b.must(vmm.Remove, i, nil)
 	if got := s.Roots()["1-1"]; got != nil {
@@ -388,7 +388,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 		t.Errorf("builds %s", text)
 	}
 	b.must(vmm.Stop, i, nil)
-	b.awaitExit(i, driver.Exited)
+	b.awaitExit(i, vocab.Exited)
 	i.Attempt = 2
 	b.must(vmm.Start, i, flakeVM("1-1", 1)) // an older spec, while the newer is built
 	b.awaitReady(i)
@@ -415,7 +415,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 	if d := answer(third); !strings.Contains(d.Err, vmm.ErrSuperseded.Error()) {
 		t.Errorf("%+v", d)
 	}
-	b.awaitExit(i, driver.Killed)
+	b.awaitExit(i, vocab.Killed)
 	<-ended
 	fourth := order(4)
 	<-began
@@ -495,7 +495,7 @@ func TestKillCancelsBuildAndStart(t *testing.T) {
 	b.must(vmm.Start, i, flakeVM("1-1", 9)) // a new spec that builds at once
 	b.awaitReady(i)
 	b.must(vmm.Kill, i, nil)
-	b.awaitExit(i, driver.Killed)
+	b.awaitExit(i, vocab.Killed)
 	fails(build)
 }
 
@@ -543,7 +543,7 @@ func TestNixBootFailureIsExplained(t *testing.T) {
 		i := newInstance("1-1", 1)
 		b.buildRunner(i, flakeVM("1-1", 1))
 		b.must(vmm.Start, i, flakeVM("1-1", 1))
-		if e := b.awaitExit(i, driver.BootFailed); (words != "fs.sock" && !strings.Contains(e.Message, words)) || strings.Contains(b.readConsole("1-1"), "never") {
+		if e := b.awaitExit(i, vocab.BootFailed); (words != "fs.sock" && !strings.Contains(e.Message, words)) || strings.Contains(b.readConsole("1-1"), "never") {
 			t.Errorf("%+v, not %q\n%s", e, words, b.readConsole("1-1"))
 		}
 	}

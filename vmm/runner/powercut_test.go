@@ -8,8 +8,8 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
@@ -66,5 +66,5 @@ func testPowerCut(t *testing.T, r rig) {
 		}
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 }

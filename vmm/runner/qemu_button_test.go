@@ -3,8 +3,8 @@ package runner
 import (
 	"testing"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -18,7 +18,7 @@ func TestStopRepeatsButtonDuringBoot(t *testing.T) {
 	r.must(vmm.Start, i, a)
 	r.awaitReady(i)
 	r.must(vmm.Stop, i, a)
-	if e := r.awaitExit(i, driver.Exited); e.Code != 0 {
+	if e := r.awaitExit(i, vocab.Exited); e.Code != 0 {
 		t.Error(e)
 	}
 }

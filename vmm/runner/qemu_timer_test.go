@@ -8,6 +8,7 @@ import (
 	"time"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
@@ -43,7 +44,7 @@ func TestGuestWithoutTimerIsReset(t *testing.T) {
 				t.Errorf("it was not reset, or too often: %s", b.readConsole(i.UID))
 			}
 			b.must(vmm.Kill, i, nil)
-			b.awaitExit(i, driver.Killed)
+			b.awaitExit(i, vocab.Killed)
 			return
 		}
 		b.must(vmm.Kill, i, nil)

@@ -12,8 +12,8 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -104,7 +104,7 @@ type record struct {
 // neverRun reports whether a VM that is not alive has never run on this host.
 func (r *record) neverRun() bool {
 	return r.Instance.Attempt == 0 || r.NeverRan && r.Exit != nil &&
-		slices.Contains([]string{driver.StartFailed, driver.PortTaken, driver.BootFailed, vmm.CopyLost}, r.Exit.Reason)
+		slices.Contains([]vocab.VMReason{vocab.StartFailed, vocab.PortTaken, vocab.BootFailed, vocab.CopyLost}, r.Exit.Reason)
 }
 
 // leaseBinding is the lease that limits how long an instance may run.

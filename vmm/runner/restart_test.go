@@ -7,8 +7,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -41,7 +41,7 @@ func TestPowerCutIsReportedAsHostRestarted(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.openHost()
-	b.awaitExit(i, driver.HostRestarted)
+	b.awaitExit(i, vocab.HostRestarted)
 	if b.awaitDown(i).NeverRun {
 		t.Error("it has run, and is reported as one that never did")
 	}

@@ -9,6 +9,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/runner/migrate"
@@ -121,7 +122,7 @@ func (v *vm) resumeFromSnapshot(parent context.Context, a vmm.Action) error {
 			v.clockless = a.Restore.Uid // only the agent sets the clock then
 			return v.startInstance(parent, a)
 		}
-		return v.failStart(driver.StartFailed, err)
+		return v.failStart(vocab.StartFailed, err)
 	}
 	if a.Assignment.GetPaused() {
 		return nil

@@ -13,6 +13,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/kvm"
@@ -34,7 +35,7 @@ func processRig(t *testing.T) rig {
 			}
 			return scriptVM(uid, fmt.Sprintf(script, onTerm, first))
 		},
-		exits: map[string]vmm.Exit{"exit": {Reason: driver.Exited}, "exit=7": {Reason: driver.Exited, Code: 7}},
+		exits: map[string]vmm.Exit{"exit": {Reason: vocab.Exited}, "exit=7": {Reason: vocab.Exited, Code: 7}},
 	}
 }
 
@@ -45,8 +46,8 @@ func qemuRig(t *testing.T) rig {
 		socket: driver.QMPSocket, hasDiskStats: true, agent: true, real: true,
 		vm: b.tickingVM(blixardv1.Hypervisor_HYPERVISOR_QEMU),
 		exits: map[string]vmm.Exit{
-			"exit": {Reason: driver.Exited}, "exit=7": {Reason: driver.Exited, Code: 7},
-			"panic": {Reason: driver.Panicked, Code: 1}, "reboot": {Reason: driver.Rebooted},
+			"exit": {Reason: vocab.Exited}, "exit=7": {Reason: vocab.Exited, Code: 7},
+			"panic": {Reason: vocab.Panicked, Code: 1}, "reboot": {Reason: vocab.Rebooted},
 		},
 	}
 }
@@ -96,11 +97,11 @@ func realRig(h blixardv1.Hypervisor, jailer string) func(*testing.T) rig {
 func httpRig(h blixardv1.Hypervisor, b guestBench) rig {
 	r := rig{
 		bench: b.bench, kind: hypervisor.Get(h), button: "power button", socket: driver.APISocket, hasDiskStats: h == cloudKind, vm: b.tickingVM(h),
-		exits: map[string]vmm.Exit{"exit": {Reason: driver.Exited}, "panic": {Reason: driver.Panicked, Code: 1}, "reboot": {Reason: driver.Rebooted}},
+		exits: map[string]vmm.Exit{"exit": {Reason: vocab.Exited}, "panic": {Reason: vocab.Panicked, Code: 1}, "reboot": {Reason: vocab.Rebooted}},
 	}
 	if h == firecrackerKind { // Firecracker cannot distinguish a power-off from a reset
 		r.button = "ctrl-alt-del"
-		r.exits["reboot"] = vmm.Exit{Reason: driver.Exited}
+		r.exits["reboot"] = vmm.Exit{Reason: vocab.Exited}
 	}
 	return r
 }

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // prefetchSecrets gets missing values in the background, so that a later start needs no server.
@@ -34,7 +34,7 @@ func (v *vm) deliverSecrets() {
 			switch {
 			case err != nil && v.paused: // repeated after the pause
 			case err != nil && !rec.Resumed && v.rec.HandedOver == 0 && v.killInstance(v.h.ctx, rec.Instance) == nil:
-				_ = v.failStart(driver.BootFailed, fmt.Errorf("the guest has not received its secrets: %w", err))
+				_ = v.failStart(vocab.BootFailed, fmt.Errorf("the guest has not received its secrets: %w", err))
 				v.sendReport()
 			default:
 				v.h.warnIfError("failed to pass secrets to a guest", err)

@@ -15,6 +15,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
@@ -57,7 +58,7 @@ func testSnapshot(t *testing.T, r rig) {
 	r.writeDiskWord(i.UID, "after")
 	later := r.lastTick(i.UID)
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 
 	from := &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 60, Memory: true}
 	i.Attempt = 2
@@ -84,7 +85,7 @@ func testSnapshot(t *testing.T, r rig) {
 
 	r.writeDiskWord(i.UID, "since")
 	killProcess(t, r.hypervisorPID(i))
-	r.awaitExit(i, driver.Crashed)
+	r.awaitExit(i, vocab.Crashed)
 	r.reopenHost()
 	r.awaitReport("known to be restored", i, func(v vmm.Report) bool { return v.Restored == 60 })
 	i.Attempt = 3
@@ -95,7 +96,7 @@ func testSnapshot(t *testing.T, r rig) {
 		t.Errorf("the disk holds %q", s)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	r.must(vmm.Remove, i, nil)
 
 	// A hypervisor that opens the paths in its snapshot must not find the disk of the original.
@@ -145,7 +146,7 @@ func testSnapshot(t *testing.T, r rig) {
 	r.writeDiskWord(i.UID, "since")
 	for _, c := range []shim.Instance{c, i} {
 		r.must(vmm.Kill, c, nil)
-		r.awaitExit(c, driver.Killed)
+		r.awaitExit(c, vocab.Killed)
 	}
 	r.must(vmm.Remove, c, nil)
 
@@ -328,7 +329,7 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 			}
 			r.writeDiskWord(i.UID, "own")
 			r.must(vmm.Kill, i, nil)
-			r.awaitExit(i, driver.Killed)
+			r.awaitExit(i, vocab.Killed)
 			dir := r.h.snapshots.Dir("1-50")
 			m, _, err := storage.ReadManifest(dir)
 			if err != nil {
@@ -419,7 +420,7 @@ func TestHypervisorFailureLeavesNoSnapshot(t *testing.T) {
 			if err := r.takeSnapshot(dies, a); err == nil {
 				t.Error("what died has kept its guest")
 			}
-			r.awaitExit(dies, driver.Crashed)
+			r.awaitExit(dies, vocab.Crashed)
 			r.assertNoSnapshot()
 			hangs, a := start("1-3", "fake.save=3")
 			driver.StallTimeout = 500 * time.Millisecond
@@ -436,7 +437,7 @@ func TestHypervisorFailureLeavesNoSnapshot(t *testing.T) {
 			}
 			r.writeDiskWord(i.UID, "own")
 			r.must(vmm.Kill, i, nil)
-			r.awaitExit(i, driver.Killed)
+			r.awaitExit(i, vocab.Killed)
 			r.assertRestoreFails(&i, a, "can't load its guest")
 			// The state file has another version, which the manifest does not show.
 			state := filepath.Join(r.h.snapshots.Dir("1-50"), storage.VMDir, map[string]string{"firecracker": "state"}[s.name])
@@ -500,7 +501,7 @@ func TestSnapshotHasDisksOfRunningSpec(t *testing.T) {
 		t.Errorf("it has %v", names)
 	}
 	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
+	r.awaitExit(i, vocab.Killed)
 	for _, memory := range []bool{true, false} {
 		i.Attempt++
 		from := &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 60, Memory: memory}
@@ -603,7 +604,7 @@ func TestStopLeavesNoPartialSnapshot(t *testing.T) {
 		}
 		return false
 	})
-	if e := r.awaitExit(i, driver.Exited); e.Code != 0 {
+	if e := r.awaitExit(i, vocab.Exited); e.Code != 0 {
 		t.Error(e)
 	}
 	left, _ := os.ReadDir(r.h.snapshots.Dir(""))

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -172,7 +172,7 @@ func TestOpenVolumesSurviveDaemonRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.must(vmm.Kill, i, nil)
-	b.awaitExit(i, driver.Killed)
+	b.awaitExit(i, vocab.Killed)
 	if _, err := b.h.volumes.Acquire("other", volumeMount(o, false)); err != nil {
 		t.Fatal(err)
 	}

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
@@ -24,11 +25,11 @@ import (
 const templateTimeout = 3 * time.Minute
 
 // interruptedExit is the exit of an instance whose daemon ended while record.Loading was set. The VM restarts without a failure.
-var interruptedExit = &vmm.Exit{Code: 1, Reason: driver.Interrupted, Message: "the daemon ended while the VM started from a template"}
+var interruptedExit = &vmm.Exit{Code: 1, Reason: vocab.Interrupted, Message: "the daemon ended while the VM started from a template"}
 
 // isEndedByHost reports whether an exit, which may be nil, has a cause outside of the guest and its template.
 func isEndedByHost(e *vmm.Exit) bool {
-	return e != nil && (e.Reason == driver.Killed || e.Reason == driver.Lapsed || e.Reason == vmm.HostShutdown)
+	return e != nil && (e.Reason == vocab.Killed || e.Reason == vocab.Lapsed || e.Reason == vocab.HostShutdown)
 }
 
 // openTemplate returns the template for a start, or nil if the VM must boot.
@@ -94,7 +95,7 @@ func (v *vm) completeTemplateStart(parent context.Context) (err error) {
 	refused := errors.As(err, new(agent.Error)) // the agent then never runs the program
 	v.rec.Loading = v.rec.Loading || refused
 	ended := !refused && parent.Err() == nil && v.waitForExit(driver.RequestTimeout)
-	crashed := ended && v.rec.Exit != nil && (v.rec.Exit.Reason == driver.Panicked || v.rec.Exit.Reason == driver.Interrupted && !v.wasOOMKilled())
+	crashed := ended && v.rec.Exit != nil && (v.rec.Exit.Reason == vocab.Panicked || v.rec.Exit.Reason == vocab.Interrupted && !v.wasOOMKilled())
 	if connected && (refused || crashed || ctx.Err() == context.DeadlineExceeded) { // the host causes the other errors
 		v.h.templates.Discard(v.rec.Template)
 	}
@@ -110,7 +111,7 @@ func (v *vm) completeTemplateStart(parent context.Context) (err error) {
 	if parent.Err() != nil {
 		err = vmm.ErrSuperseded
 	}
-	return v.failStart(driver.StartFailed, fmt.Errorf("start from a template: %w", err))
+	return v.failStart(vocab.StartFailed, fmt.Errorf("start from a template: %w", err))
 }
 
 // adoptTemplateStart ends or completes a start that an earlier daemon has begun.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/runner/isolate"
@@ -72,7 +73,7 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 	b.must(vmm.Pause, i, a)
 	b.must(vmm.Resume, i, a)
 	b.must(vmm.Kill, i, a)
-	b.awaitExit(i, driver.Killed)
+	b.awaitExit(i, vocab.Killed)
 	second := newInstance("1-5", 2)
 	mark := len(b.readConsole("1-5"))
 	b.must(vmm.Start, second, a)
@@ -118,13 +119,13 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 	b.must(vmm.Pause, second, a)
 	b.must(vmm.Resume, second, a)
 	b.must(vmm.Stop, second, a)
-	b.awaitExit(second, driver.Exited)
+	b.awaitExit(second, vocab.Exited)
 	// A daemon without --vm-users adopts the running VMs.
 	b.cfg.Users = ""
 	b.reopenHost()
 	b.awaitReady(oi)
 	b.must(vmm.Kill, oi, other)
-	b.awaitExit(oi, driver.Killed)
+	b.awaitExit(oi, vocab.Killed)
 	b.must(vmm.Remove, oi, other)
 	b.must(vmm.Remove, second, a)
 }

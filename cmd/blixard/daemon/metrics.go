@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/backend"
 )
 
@@ -180,7 +181,7 @@ func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...
 	gauge(descRestore, isRestoring)
 
 	phases := map[string]int{}
-	waiting := map[string]int{"NoHostFits": 0, cluster.NoHostCan: 0, cluster.ReasonUnconfirmed: 0, cluster.ReasonSearching: 0}
+	waiting := map[vocab.VMReason]int{vocab.NoHostFits: 0, vocab.NoHostCan: 0, vocab.RestoreUnconfirmed: 0, vocab.DisksSearched: 0}
 	for _, name := range logv1.Phase_name {
 		if name != "PHASE_UNSPECIFIED" {
 			phases[PhaseLabel(name)] = 0
@@ -191,7 +192,7 @@ func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...
 		st := vm.GetStatus()
 		phases[PhaseLabel(st.GetPhase().String())]++
 		if record.NeedsHost(vm) {
-			waiting[st.GetReason()]++
+			waiting[vocab.ReasonOf(st)]++
 		}
 		if st.GetFailures() > 0 {
 			gauge(descFailing, float64(st.GetFailures()), vm.Name, vm.GetPlacement().GetNode())
@@ -202,7 +203,7 @@ func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...
 		gauge(descVMs, float64(n), phase)
 	}
 	for reason, n := range waiting {
-		gauge(descWaiting, float64(n), reason)
+		gauge(descWaiting, float64(n), string(reason))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/vmm"
 )
@@ -29,10 +30,10 @@ type eventMetrics struct {
 
 // initialEventTypes are exported as 0 from the start, so that Prometheus sees their first occurrence
 // as an increase.
-var initialEventTypes = []string{
-	"VMPlaced", "VMReleased", "VMFailed", "VMCrashLoop", "VMUnhealthy",
-	"VMMigrating", "VMMigrated", "VMNotMigrated", "VMMoving",
-	"HostSuspect", "HostFenced", "NodeDraining", "NodeDrained",
+var initialEventTypes = []vocab.EventType{
+	vocab.EventVMPlaced, vocab.EventVMReleased, vocab.EventVMFailed, vocab.EventVMCrashLoop, vocab.EventVMUnhealthy,
+	vocab.EventVMMigrating, vocab.EventVMMigrated, vocab.EventVMNotMigrated, vocab.EventVMMoving,
+	vocab.EventHostSuspect, vocab.EventHostFenced, vocab.EventNodeDraining, vocab.EventNodeDrained,
 }
 
 func newEventMetrics() *eventMetrics {
@@ -61,7 +62,7 @@ func newEventMetrics() *eventMetrics {
 			Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10}}),
 	}
 	for _, kind := range initialEventTypes {
-		c.events.WithLabelValues(kind)
+		c.events.WithLabelValues(string(kind))
 	}
 	c.openStreams.WithLabelValues(gate.Method(blixardv1connect.WatchServiceWatchProcedure))
 	return c

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -136,7 +137,7 @@ func (d *Deploy) send(op *client.Operation, then func(*client.Operation)) {
 		u.revision = max(u.revision, op.Revision)
 		if op.Unknown {
 			d.end("DeployKilled")
-		} else if op.Error.GetReason() == "SessionEnded" {
+		} else if op.Error.GetReason() == text.SessionEnded.Name {
 			d.end("DeployFenced")
 		} else {
 			then(op)

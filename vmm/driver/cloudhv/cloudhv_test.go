@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/drivertest"
 	"github.com/blixard/blixard/vmm/network"
@@ -97,7 +98,7 @@ func TestOnlyNewResetsEndVM(t *testing.T) {
 	if err := os.WriteFile(vm.Console, []byte("Kernel panic - not syncing: x\n"+strings.Repeat("the next boot\n", 2000)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if e := r.classifyExit(shim.Exit{}, true, vm.ConsoleTail(), vm); e.Reason != driver.Panicked || !strings.HasSuffix(e.Message, "not syncing: x") {
+	if e := r.classifyExit(shim.Exit{}, true, vm.ConsoleTail(), vm); e.Reason != vocab.Panicked || !strings.HasSuffix(e.Message, "not syncing: x") {
 		t.Errorf("%+v", e)
 	}
 

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
@@ -117,11 +118,11 @@ func (r *resetWatcher) classifyExit(e shim.Exit, ready bool, console string, dir
 	case reset && driver.ShowsPanic(console):
 		return driver.PanicExit(console)
 	case reset:
-		return &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"}
+		return &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"}
 	case e.Code != 0 && !ready:
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("cloud-hypervisor ended with exit code %d: %s", e.Code, details)}
+		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.BootFailed, Message: fmt.Sprintf("cloud-hypervisor ended with exit code %d: %s", e.Code, details)}
 	case e.Code != 0:
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Crashed, Message: fmt.Sprintf("cloud-hypervisor ended with exit code %d: %s", e.Code, details)}
+		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.Crashed, Message: fmt.Sprintf("cloud-hypervisor ended with exit code %d: %s", e.Code, details)}
 	}
-	return cmp.Or(dir.ProgramExit(), &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"})
+	return cmp.Or(dir.ProgramExit(), &vmm.Exit{Reason: vocab.Exited, Message: "the guest powered off"})
 }

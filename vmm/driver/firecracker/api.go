@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
@@ -111,12 +112,12 @@ func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
 	log := driver.TailFile(filepath.Join(a.dir.Run, httpvm.LogFile), 3, 600)
 	if what := jailerFailure(a.dir, e, log); what != "" && !ready {
 		message := fmt.Sprintf("Firecracker was not started: exit code %d, %s: %s", e.Code, what, driver.LastLines(console, 3, 600))
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: message}
+		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.BootFailed, Message: message}
 	}
 	end := ExplainExit(e, ready, console, log)
-	if end.Reason != driver.Exited || !hostfs.Exists(filepath.Join(a.dir.Run, driver.ExitLog)) {
+	if end.Reason != vocab.Exited || !hostfs.Exists(filepath.Join(a.dir.Run, driver.ExitLog)) {
 		return end
 	}
 	// Each guest ends with a reset. A guest with a program reports its exit before, unless it reboots.
-	return cmp.Or(a.dir.ProgramExit(), &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"})
+	return cmp.Or(a.dir.ProgramExit(), &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"})
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
@@ -31,13 +32,13 @@ func ExplainExit(e shim.Exit, ready bool, console, log string) *vmm.Exit {
 	case e.Code == 0 && driver.ShowsPanic(console):
 		return driver.PanicExit(console)
 	case e.Code == 0:
-		return &vmm.Exit{Reason: driver.Exited, Message: "the guest ended"}
+		return &vmm.Exit{Reason: vocab.Exited, Message: "the guest ended"}
 	case !ready || e.Code == 152 || e.Code == 153:
 		return &vmm.Exit{
-			Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("Firecracker ended with exit code %d, %s: %s", e.Code, meaning, details),
+			Code: int32(e.Code), Reason: vocab.BootFailed, Message: fmt.Sprintf("Firecracker ended with exit code %d, %s: %s", e.Code, meaning, details),
 		}
 	}
-	return &vmm.Exit{Code: int32(e.Code), Reason: driver.Crashed, Message: fmt.Sprintf("Firecracker ended with exit code %d, %s: %s", e.Code, meaning, details)}
+	return &vmm.Exit{Code: int32(e.Code), Reason: vocab.Crashed, Message: fmt.Sprintf("Firecracker ended with exit code %d, %s: %s", e.Code, meaning, details)}
 }
 
 // jailerFailure describes an exit of the jailer before Firecracker started, or returns "".

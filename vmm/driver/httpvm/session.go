@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
@@ -199,7 +200,7 @@ func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 		return end
 	}
 	if e.Signal != 0 {
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Crashed, Message: s.name + " was ended by a signal. " + driver.LastLines(console, 3, 600)}
+		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: vocab.Crashed, Message: s.name + " was ended by a signal. " + driver.LastLines(console, 3, 600)}
 	}
 	return s.api.ExplainExit(e, ready, console)
 }

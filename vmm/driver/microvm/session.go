@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/cloudhv"
@@ -197,24 +198,24 @@ func (s *socketSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	}
 	switch {
 	case e.Signal == int(unix.SIGTERM) && e.Asked == e.Signal:
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Exited, Message: "the VM was stopped before its guest had booted"}
+		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: vocab.Exited, Message: "the VM was stopped before its guest had booted"}
 	case e.Signal != 0:
 		return &vmm.Exit{
-			Code: int32(128 + e.Signal), Reason: driver.Crashed, Message: "the hypervisor was ended by signal " + strconv.Itoa(e.Signal) + ". " + details,
+			Code: int32(128 + e.Signal), Reason: vocab.Crashed, Message: "the hypervisor was ended by signal " + strconv.Itoa(e.Signal) + ". " + details,
 		}
 	case driver.ShowsPanic(console):
 		return driver.PanicExit(console)
 	case firecracker.IsExitCode(e.Code) && hypervisorOf(s.bootedRunner()) == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
 		return firecracker.ExplainExit(e, ready, console, "")
 	case e.Code != 0 && !ready:
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("the runner ended with exit code %d: %s", e.Code, details)}
+		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.BootFailed, Message: fmt.Sprintf("the runner ended with exit code %d: %s", e.Code, details)}
 	case e.Code != 0:
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Exited, Message: fmt.Sprintf("the hypervisor ended with exit code %d: %s", e.Code, details)}
+		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.Exited, Message: fmt.Sprintf("the hypervisor ended with exit code %d: %s", e.Code, details)}
 		// a Firecracker guest powers off by rebooting
 	case driver.ShowsReboot(console) && hypervisorOf(s.bootedRunner()) != blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
-		return &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"}
+		return &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"}
 	}
-	return &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"}
+	return &vmm.Exit{Reason: vocab.Exited, Message: "the guest powered off"}
 }
 
 func (s *socketSession) Close() {

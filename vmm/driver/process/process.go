@@ -18,6 +18,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
@@ -122,11 +123,11 @@ func (s session) signalAll(sig syscall.Signal) error {
 func (session) ClassifyExit(e shim.Exit, _ bool) *vmm.Exit {
 	switch {
 	case e.Signal != 0:
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Exited, Message: "the program was ended by the signal that asked it to stop"}
+		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: vocab.Exited, Message: "the program was ended by the signal that asked it to stop"}
 	case e.Code == 0:
-		return &vmm.Exit{Reason: driver.Exited, Message: "the program ended with exit code 0"}
+		return &vmm.Exit{Reason: vocab.Exited, Message: "the program ended with exit code 0"}
 	}
-	return &vmm.Exit{Code: int32(e.Code), Reason: driver.Exited, Message: fmt.Sprintf("the program ended with exit code %d", e.Code)}
+	return &vmm.Exit{Code: int32(e.Code), Reason: vocab.Exited, Message: fmt.Sprintf("the program ended with exit code %d", e.Code)}
 }
 
 func (session) Close() {}

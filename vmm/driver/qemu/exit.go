@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
@@ -36,17 +37,17 @@ func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	case s.kvmFailed:
 		return kvmExit()
 	case e.Signal != 0:
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Crashed, Message: "QEMU was ended by a signal. " + logTail}
+		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: vocab.Crashed, Message: "QEMU was ended by a signal. " + logTail}
 	case e.Code != 0 && (!ready || e.Code == 1 && logTail != ""):
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("QEMU ended with exit code %d: %s", e.Code, logTail)}
+		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.BootFailed, Message: fmt.Sprintf("QEMU ended with exit code %d: %s", e.Code, logTail)}
 	case s.panicked || driver.ShowsPanic(console) && (s.shutdown.Reason == "guest-reset" || s.shutdown.Reason == ""):
 		return driver.PanicExit(console)
 	case s.shutdown.Reason == "guest-reset", s.shutdown.Reason == "" && e.Code == 0 && driver.ShowsReboot(console):
-		return &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"}
+		return &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"}
 	case e.Code != 0:
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Exited, Message: fmt.Sprintf("the guest ended with exit code %d", e.Code)}
+		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.Exited, Message: fmt.Sprintf("the guest ended with exit code %d", e.Code)}
 	}
-	return cmp.Or(s.dir.ProgramExit(), &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"})
+	return cmp.Or(s.dir.ProgramExit(), &vmm.Exit{Reason: vocab.Exited, Message: "the guest powered off"})
 }
 
 // KVMExit returns the exit of a guest that KVM could not continue, or nil if KVM has not failed.
@@ -60,7 +61,7 @@ func (s *Session) KVMExit() *vmm.Exit {
 }
 
 func kvmExit() *vmm.Exit {
-	return &vmm.Exit{Code: 1, Reason: driver.Crashed, Message: "KVM could not continue the guest (internal error)"}
+	return &vmm.Exit{Code: 1, Reason: vocab.Crashed, Message: "KVM could not continue the guest (internal error)"}
 }
 
 // readLog returns the output of QEMU and its helper processes.

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/drivertest"
 	"github.com/blixard/blixard/vmm/shim"
@@ -161,7 +162,7 @@ func TestKVMInternalErrorEndsQEMU(t *testing.T) {
 	case <-time.After(waitTimeout):
 		t.Fatal("QEMU was not ended")
 	}
-	if e := s.ClassifyExit(shim.Exit{}, true); e.Reason != driver.Crashed || e.Code == 0 {
+	if e := s.ClassifyExit(shim.Exit{}, true); e.Reason != vocab.Crashed || e.Code == 0 {
 		t.Errorf("it ended by %+v", e)
 	}
 }

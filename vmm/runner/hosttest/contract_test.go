@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -22,7 +23,7 @@ func TestContractReportsEachViolation(t *testing.T) {
 	comes := func(i vmm.Incoming) vmm.Observed {
 		return says(vmm.Report{Instance: one, Liveness: vmm.Alive, Incoming: i})
 	}
-	ended := func(reason string) vmm.Observed {
+	ended := func(reason vocab.VMReason) vmm.Observed {
 		return says(vmm.Report{Instance: one, Liveness: vmm.Down, Exit: &vmm.Exit{Reason: reason}})
 	}
 	volumes := func(revision uint64, list ...*logv1.VolumeReport) vmm.Observed {

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/client"
 )
 
@@ -229,7 +230,7 @@ func nodeStatus(n *blixardv1.Node) string {
 		s = append(s, "Drained")
 	case n.GetSpec().GetDrain() != nil:
 		s = append(s, "Draining")
-	case n.GetSpec().GetCordoned() && st.GetReason() != "Removed":
+	case n.GetSpec().GetCordoned() && vocab.NodeReasonOf(st) != vocab.NodeRemoved:
 		s = append(s, "Cordoned")
 	}
 	return strings.Join(s, ",")

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/rehearse"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -102,7 +103,7 @@ func checkLosses(losses []*blixardv1.Loss) error {
 		for _, vm := range l.Vms {
 			isProcess := strings.Contains(vm.Message, "--on-host-loss replace")
 			hasProcesses = hasProcesses || isProcess
-			hasOthers = hasOthers || vm.Reason == "OneCopy" && !isProcess
+			hasOthers = hasOthers || rehearse.Reason(vm.Reason) == rehearse.OneCopy && !isProcess
 		}
 	}
 	next := "'blixard node invite' adds a machine"

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	webv1 "github.com/blixard/blixard/proto/blixard/web/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
@@ -75,7 +76,7 @@ func isSameChange(a, b *blixardv1.DeployItem) bool { return slices.Equal(changeO
 
 func changeOf(item *blixardv1.DeployItem) []string {
 	change := []string{item.Kind, item.Name, item.State}
-	if item.State != "changed" && item.State != "removed" {
+	if state := vocab.StateOf(item); state != vocab.ItemChanged && state != vocab.ItemRemoved {
 		return change // the details follow from the text, or only report a status
 	}
 	for _, difference := range item.Differences {

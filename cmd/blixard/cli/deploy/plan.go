@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/deploy"
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
@@ -58,7 +59,12 @@ func firstObstacle(p *rollout.Plan) error {
 	if r := c.Outcome.Refusal; r != nil {
 		f.Why = strings.TrimPrefix(r.Field+": "+r.Message, ": ")
 		f.Next = cmp.Or(r.Advice, "change the VM")
-		f.Code = cmp.Or(map[string]int{"Invalid": failure.ExitUsage, "PermissionDenied": failure.ExitDenied}[r.Reason], f.Code)
+		switch vocab.ErrorReasonOf(r) {
+		case vocab.ErrorInvalid:
+			f.Code = failure.ExitUsage
+		case vocab.ErrorPermissionDenied:
+			f.Code = failure.ExitDenied
+		}
 	}
 	if c.Spec.Copies > max(g.Spec.GetCopies(), 1) && strings.Contains(f.Why, "cop") {
 		f.Next += "; --copies 1 deploys without copies"
@@ -76,7 +82,7 @@ func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
 	for _, item := range plan.Items {
 		name := strings.TrimPrefix(item.Kind+" "+item.Name, "service ")
 		state := item.State
-		if state == "removed" && item.Kind == "service" && !c.Down {
+		if vocab.StateOf(item) == vocab.ItemRemoved && vocab.KindOf(item) == vocab.KindService && !c.Down {
 			state = "no longer in the " + src.noun()
 		}
 		differences := strings.Join(item.Differences[:min(len(item.Differences), maxDifferences)], ", ")

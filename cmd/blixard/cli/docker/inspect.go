@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // The results of 'blixard inspect' have a part of Docker's fields. They are structs, so that a template
@@ -95,7 +96,7 @@ func newContainer(vm *blixardv1.VM, image *blixardv1.ContainerConfig) container 
 	}
 	c.State = state{
 		Status: status, Running: status == "running" || status == "paused" || status == "restarting", Paused: status == "paused",
-		Restarting: status == "restarting", OOMKilled: st.Reason == "OutOfMemory" || st.Reason == "OOMKilled", ExitCode: st.GetExitCode(),
+		Restarting: status == "restarting", OOMKilled: vocab.ReasonOf(st) == vocab.OutOfMemory || st.Reason == "OOMKilled", ExitCode: st.GetExitCode(),
 	}
 	switch {
 	case st.ChangeTime == nil:

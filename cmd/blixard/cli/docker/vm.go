@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -48,22 +49,21 @@ func State(vm *blixardv1.VM) string {
 // Status returns the column STATUS of 'blixard ps'.
 func Status(vm *blixardv1.VM) string {
 	st := vm.GetStatus()
-	phase := vmview.Phase(vm)
 	switch {
 	case HasEnded(vm) && st.ExitCode != nil && st.Finished && st.ChangeTime != nil: // any report of the host changes the time of other VMs
 		return fmt.Sprintf("Exited (%d) %s ago", st.GetExitCode(), output.Age(st.ChangeTime))
 	case HasEnded(vm) && st.ExitCode != nil:
 		return fmt.Sprintf("Exited (%d)", st.GetExitCode())
-	case st.GetReason() == "Created":
+	case vocab.ReasonOf(st) == vocab.Created:
 		return "Created"
 	case st.ExitCode != nil:
 		return fmt.Sprintf("Restarting (%d)", st.GetExitCode())
-	case phase == "Running":
+	case st.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING && vmview.BootReason(vm) == "":
 		return "Up"
-	case phase == "Paused":
+	case st.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED:
 		return "Up (Paused)"
 	default:
-		return phase
+		return vmview.Phase(vm)
 	}
 }
 

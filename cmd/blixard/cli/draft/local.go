@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/text"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
@@ -33,7 +34,7 @@ func WhyNotShared(s *session.Session, d *VM, share *blixardv1.Share) (why string
 	if code := connect.CodeOf(err); code == connect.CodePermissionDenied || code == connect.CodeFailedPrecondition {
 		return failure.AsFailure(err).What, nil
 	}
-	if detail, _ := apierr.Refused(err); detail.GetReason() == "ContainerMissing" { // a deploy plans before it pulls
+	if detail, _ := apierr.Refused(err); detail.GetReason() == text.ContainerMissing.Name { // a deploy plans before it pulls
 		return "", nil
 	}
 	return "", d.LocateRefusal(err)

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // startWithRm returns the change for the start of a VM with --rm. The VM may end and be deleted before the
@@ -91,7 +92,7 @@ func (s *Session) awaitRemoval(vm *blixardv1.VM) error {
 func (s *Session) FindFailure(vm *blixardv1.VM) string {
 	if r, err := s.API.Event.ListEvents(s.Context(), &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision}); err == nil {
 		for _, e := range r.Events {
-			if e.Type == "VMFailed" {
+			if vocab.TypeOf(e) == vocab.EventVMFailed {
 				return e.Message
 			}
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/client"
 )
 
@@ -155,16 +156,16 @@ func (s *Session) CheckCondition(vm *blixardv1.VM, condition blixardv1.VMConditi
 		return r, true, nil
 	}
 	detail := client.ErrorDetail(err)
-	switch detail.GetReason() {
-	case "TimedOut":
+	switch vocab.ErrorReasonOf(detail) {
+	case vocab.ErrorTimedOut:
 		now, _ = s.GetVM(vm.GetName()) // only for the progress: the next WaitVM reports an error
 		return now, false, nil
-	case "NotFound":
+	case vocab.ErrorNotFound:
 		if condition == VMStopped && vm.GetSpec().GetDeleteAfterEnd() {
 			return nil, true, nil
 		}
 		err = &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.GetName() + " is gone", Why: GoneReason}
-	case "FailedPrecondition":
+	case vocab.ErrorFailedPrecondition:
 		now, _ = s.GetVM(vm.GetName())
 		what, why, _ := strings.Cut(detail.Message, ": ")
 		f := &failure.Failure{Code: failure.ExitConflict, What: what, Why: output.ElideLines(why, 12), Next: detail.Advice}

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // These commands change the spec of an existing VM. Each version of the spec is a generation. Nix
@@ -236,7 +237,7 @@ func update(s *session.Session, requestID string, d *draft.VM, validateOnly, res
 // spec. A VM that restarts for the change, or does not run yet, must also have started.
 func upToDate(vm *blixardv1.VM) []blixardv1.VMCondition {
 	phase := vm.GetStatus().GetPhase()
-	retries := vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER || vm.GetStatus().GetReason() == "BuildFailed"
+	retries := vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER || vocab.ReasonOf(vm.GetStatus()) == vocab.BuildFailed
 	switch {
 	case !vmview.ShouldRun(vm):
 		return nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
@@ -37,10 +38,10 @@ func StatusNotes(v *blixardv1.VM) []string {
 		return notes
 	}
 	note := st.GetReason() + ": " + output.FirstLine(st.GetMessage())
-	if st.GetReason() == "BuildFailed" && UsesNix(v) {
+	if vocab.ReasonOf(st) == vocab.BuildFailed && UsesNix(v) {
 		note += " (blixard logs --build " + v.GetName() + ")"
 	}
-	if st.GetReason() == outOfMemory {
+	if vocab.ReasonOf(st) == vocab.OutOfMemory {
 		note += " (blixard vm resize " + v.GetName() + " --memory SIZE)"
 	}
 	return append(notes, note)

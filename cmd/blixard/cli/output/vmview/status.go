@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/core/record"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 // ShouldRun reports whether a VM was neither stopped nor deleted.
@@ -21,16 +22,24 @@ func ShouldPause(v *blixardv1.VM) bool {
 // Phase returns the phase of a VM as one word, such as "Running". A guest that reports its boot is
 // Booting, BootFailed or Degraded until it has booted without a failed unit.
 func Phase(v *blixardv1.VM) string {
+	if reason := BootReason(v); reason != "" {
+		return string(reason)
+	}
+	return output.CamelCase(v.GetStatus().GetPhase().String(), "VM_PHASE_")
+}
+
+// BootReason returns Booting, BootFailed or Degraded for a running guest that has not booted without a failed unit, and else "".
+func BootReason(v *blixardv1.VM) vocab.VMReason {
 	switch boot := v.GetStatus().GetBoot(); {
 	case v.GetStatus().GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING:
 	case boot.GetState() == blixardv1.BootState_BOOT_STATE_BOOTING:
-		return "Booting"
+		return vocab.Booting
 	case boot.GetState() == blixardv1.BootState_BOOT_STATE_FAILED:
-		return "BootFailed"
+		return vocab.BootFailed
 	case len(boot.GetFailedUnits()) > 0:
-		return "Degraded"
+		return vocab.Degraded
 	}
-	return output.CamelCase(v.GetStatus().GetPhase().String(), "VM_PHASE_")
+	return ""
 }
 
 // ProgramNote returns what 'blixard ps' adds to the status of a VM, such as " (healthy)", or "".
@@ -41,16 +50,13 @@ func ProgramNote(v *blixardv1.VM) string {
 		blixardv1.HealthState_HEALTH_STATE_UNHEALTHY: " (unhealthy)",
 	}
 	switch f := st.GetLastFailure(); {
-	case st.GetReason() == outOfMemory:
+	case vocab.ReasonOf(st) == vocab.OutOfMemory:
 		return " (out of memory)"
-	case f.GetReason() == outOfMemory && f.GetStart()+1 == st.GetStartCount() && st.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING:
+	case vocab.ReasonOf(f) == vocab.OutOfMemory && f.GetStart()+1 == st.GetStartCount() && st.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING:
 		return note[st.GetHealth()] + " (was out of memory)"
 	}
 	return note[st.GetHealth()]
 }
-
-// outOfMemory is the reason of a VM whose guest has killed a process for lack of memory.
-const outOfMemory = "OutOfMemory"
 
 // healthText returns the HEALTH column: the result of the probes, or CrashLoop.
 func healthText(v *blixardv1.VM) string {
@@ -62,7 +68,7 @@ func healthText(v *blixardv1.VM) string {
 
 // isCrashLooping reports whether a VM that should run fails repeatedly. A VM without its disk only waits.
 func isCrashLooping(v *blixardv1.VM) bool {
-	return ShouldRun(v) && v.GetStatus().GetFailureCount() >= record.CrashLoops && v.GetStatus().GetReason() != "DiskMissing"
+	return ShouldRun(v) && v.GetStatus().GetFailureCount() >= record.CrashLoops && vocab.ReasonOf(v.GetStatus()) != vocab.DiskMissing
 }
 
 func hypervisorText(v *blixardv1.VM) string {

@@ -72,7 +72,7 @@ func (s SecretSite) IsFor(vm *logv1.VM, name string) bool {
 func (s SecretSite) CheckSpec(spec *blixardv1.VMSpec) *logv1.Error {
 	for i, m := range spec.GetSecrets() {
 		if s.Secret(m.Secret) == nil {
-			return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, fmt.Sprintf("spec.secrets[%d]", i), text.SpecSecretNotFound, m.Secret)
+			return text.FailedPrecondition(fmt.Sprintf("spec.secrets[%d]", i), text.SpecSecretNotFound, m.Secret)
 		}
 	}
 	return nil
@@ -154,7 +154,7 @@ func (s SecretSite) CheckDelete(name, uid string, revision uint64) *logv1.Error 
 	}
 
 	if users := s.Users(name); len(users) > 0 {
-		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.SecretInUse, name, record.DescribeNames(users), users[0])
+		return text.FailedPrecondition("", text.SecretInUse, name, record.DescribeNames(users), users[0])
 	}
 	return nil
 }

@@ -86,14 +86,9 @@ func refuse(code logv1.ErrorCode, t *text.Template, args ...any) *logv1.Response
 	return &logv1.Response{Error: text.Error(code, "", t, args...)}
 }
 
-// invalidField returns an error about a field that is invalid in every state.
-func invalidField(field string, t *text.Template, args ...any) *logv1.Error {
-	return text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, field, t, args...)
-}
-
 // refuseField refuses an operation because of one of its fields.
 func refuseField(field string, t *text.Template, args ...any) *logv1.Response {
-	return &logv1.Response{Error: text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, field, t, args...)}
+	return &logv1.Response{Error: text.FailedPrecondition(field, t, args...)}
 }
 
 func vmResponse(vm *logv1.VM) *logv1.Response {

@@ -30,7 +30,7 @@ func (s *State) checkImages(spec *blixardv1.VMSpec) *logv1.Response {
 	}
 	for i, d := range spec.GetBoot().GetDisks() {
 		if least := s.sourceDiskMiB(d); d.SizeMiB() != 0 && d.SizeMiB() < least {
-			return &logv1.Response{Error: invalidField(fmt.Sprintf("spec.boot.disks[%d].size_bytes", i), text.DiskBelowImage, d.Name, d.SizeMiB(), least)}
+			return &logv1.Response{Error: text.Invalid(fmt.Sprintf("spec.boot.disks[%d].size_bytes", i), text.DiskBelowImage, d.Name, d.SizeMiB(), least)}
 		}
 	}
 	return nil

@@ -25,7 +25,7 @@ func (s *State) resolveContainer(spec *blixardv1.VMSpec, op *logv1.UpdateVMOp) (
 	old := s.VM(op.GetName())
 	previous := record.WrittenSpec(old).GetImage()
 	if wanted == nil && previous != nil { // a plain spec could name another kernel
-		return nil, &logv1.Response{Error: invalidField("spec", text.KindChanged)}
+		return nil, &logv1.Response{Error: text.Invalid("spec", text.KindChanged)}
 	}
 	if wanted == nil {
 		return spec, nil
@@ -115,7 +115,7 @@ func (s *State) Kernels() []*logv1.GuestKernel {
 
 func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 	if op.Container == nil {
-		return &logv1.Response{Error: invalidField("container", text.ContainerEmpty)}
+		return &logv1.Response{Error: text.Invalid("container", text.ContainerEmpty)}
 	}
 	if err := vmspec.ValidateContainer("container", op.Container); err != nil {
 		return &logv1.Response{Error: err}

@@ -131,7 +131,7 @@ func (tx *tx) planVolumeCopies(vm, old *logv1.VM, created []*logv1.ClusterVolume
 				continue
 			}
 			if v.Spec.SizeMib > vmspec.MaxReplicatedMiB {
-				return nil, &logv1.Response{Error: invalidField("spec.copies", text.CopiesTooLarge)}
+				return nil, &logv1.Response{Error: text.Invalid("spec.copies", text.CopiesTooLarge)}
 			}
 			v.Spec.Copies = count
 			v.Spec.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW // a clone may get a qcow2 volume
@@ -247,7 +247,7 @@ func (s *State) growCopies(e *copies.Edit, mib uint64) *logv1.Response {
 		return nil
 	}
 	if v.Replication != nil && mib > vmspec.MaxReplicatedMiB {
-		return &logv1.Response{Error: invalidField("spec.size_bytes", text.CopiesTooLarge)}
+		return &logv1.Response{Error: text.Invalid("spec.size_bytes", text.CopiesTooLarge)}
 	}
 	for _, id := range e.Grow(mib) {
 		if n := s.Node(id); n.GetHost() != nil {

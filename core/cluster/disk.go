@@ -422,7 +422,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	missing := tx.MissingDisks(vm)
 	for _, name := range names {
 		if !slices.ContainsFunc(missing, func(v *logv1.ClusterVolume) bool { return v.Disk == name }) {
-			return &logv1.Response{Error: invalidField("new_disks", text.DiskNotMissing, vm.Name, name)}
+			return &logv1.Response{Error: text.Invalid("new_disks", text.DiskNotMissing, vm.Name, name)}
 		}
 	}
 	for _, v := range missing {

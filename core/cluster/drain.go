@@ -63,7 +63,7 @@ func mayNeedDrainStep(n *logv1.Node) bool {
 func (s *State) MayDrain(op *logv1.DrainOp) *logv1.Error {
 	switch n := s.NodeByName(op.Name); {
 	case op.Parallel > maxParallel:
-		return invalidField("parallel", text.ParallelOutOfRange, op.Parallel, maxParallel)
+		return text.Invalid("parallel", text.ParallelOutOfRange, op.Parallel, maxParallel)
 	case n == nil:
 		return noNode(op.Name).Error
 	case n.Host == nil:

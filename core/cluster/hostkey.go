@@ -32,7 +32,7 @@ func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 	}
 	sizeBytes := len(k.PublicKey) + len(k.AgeRecipient) + len(k.Encrypted)
 	if k.PublicKey == "" || len(k.Encrypted) == 0 || sizeBytes > maxHostKeyBytes {
-		return &logv1.Response{Error: invalidField("key", text.HostKeyInvalid)}
+		return &logv1.Response{Error: text.Invalid("key", text.HostKeyInvalid)}
 	}
 	if err := member.CheckEncrypted(tx.Authority(), k.Encrypted); err != nil {
 		return &logv1.Response{Error: err}

@@ -240,7 +240,7 @@ func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.Upd
 		return nil, &logv1.Response{Error: err}
 	}
 	if replaces && ifRevision == 0 {
-		return nil, &logv1.Response{Error: invalidField("revision", text.RevisionMissing)}
+		return nil, &logv1.Response{Error: text.Invalid("revision", text.RevisionMissing)}
 	}
 
 	return &logv1.UpdateVMOp{

@@ -73,15 +73,15 @@ func (s *State) tokenDue(loggedTime uint64) bool {
 func ValidateToken(op *logv1.CreateTokenOp) *logv1.Error {
 	switch {
 	case op.GetKind() < logv1.TokenKind_TOKEN_KIND_NODE || op.Kind > logv1.TokenKind_TOKEN_KIND_API:
-		return invalidField("kind", text.TokenKindInvalid)
+		return text.Invalid("kind", text.TokenKindInvalid)
 	case op.NodeRole < 0 || op.NodeRole > logv1.NodeRole_NODE_ROLE_STANDBY:
-		return invalidField("node_role", text.TokenKindInvalid)
+		return text.Invalid("node_role", text.TokenKindInvalid)
 	case op.LifetimeMs < 1000 || op.LifetimeMs > maxTokenLifetimeMs:
-		return invalidField("lifetime", text.TokenLifetime)
+		return text.Invalid("lifetime", text.TokenLifetime)
 	case op.Kind == logv1.TokenKind_TOKEN_KIND_NODE:
 		return nil
 	case !validRole(op.Role):
-		return invalidField("role", text.RoleInvalid)
+		return text.Invalid("role", text.RoleInvalid)
 	}
 	return vmspec.ValidateDNSLabel(op.Name)
 }

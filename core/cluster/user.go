@@ -72,7 +72,7 @@ func (tx *tx) login() *logv1.Response {
 
 func (tx *tx) setRole(op *logv1.SetRoleOp) *logv1.Response {
 	if !validRole(op.GetRole()) {
-		return &logv1.Response{Error: invalidField("role", text.RoleInvalid)}
+		return &logv1.Response{Error: text.Invalid("role", text.RoleInvalid)}
 	}
 
 	u := tx.User(op.Name)

@@ -203,7 +203,7 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 	case op.SizeMib == v.Spec.SizeMib:
 		return volumeResponse(v)
 	case op.SizeMib < v.Spec.SizeMib:
-		return &logv1.Response{Error: invalidField("size_bytes", text.VolumeShrinks, v.Name, v.Spec.SizeMib, op.SizeMib)}
+		return &logv1.Response{Error: text.Invalid("size_bytes", text.VolumeShrinks, v.Name, v.Spec.SizeMib, op.SizeMib)}
 	case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeLost, v.Name, v.Status.Message)
 	case record.IsVolumeMigrating(v):

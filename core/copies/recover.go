@@ -16,7 +16,7 @@ func hasOutdatedWriter(v *logv1.ClusterVolume) bool {
 // WhyNotRecoverable returns why a volume can't be recovered from the copy on a host, or nil.
 func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1.Error {
 	refuse := func(t *text.Template, args ...any) *logv1.Error {
-		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", t, append([]any{v.Name, from.Name}, args...)...)
+		return text.FailedPrecondition("", t, append([]any{v.Name, from.Name}, args...)...)
 	}
 
 	m := On(v, from.Id).GetMirror()

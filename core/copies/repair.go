@@ -35,7 +35,7 @@ func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
 	case from.Id:
 		return nil
 	default:
-		return refusal(text.RepairUnderWay, v.Name, e.site.Node(running).GetName())
+		return text.FailedPrecondition("", text.RepairUnderWay, v.Name, e.site.Node(running).GetName())
 	}
 
 	source := On(v, from.Id).GetMirror()
@@ -43,15 +43,15 @@ func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
 	hasDifferences := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return canBeRepaired(c.Mirror) })
 	switch {
 	case fillsUnreadable && isFailing(source), !responds(from):
-		return refusal(text.RepairWithoutSource, v.Name, from.Name)
+		return text.FailedPrecondition("", text.RepairWithoutSource, v.Name, from.Name)
 	case fillsUnreadable:
 	case from.Id != v.NodeId && !staysInSync(source):
-		return refusal(text.RepairWithoutSource, v.Name, from.Name)
+		return text.FailedPrecondition("", text.RepairWithoutSource, v.Name, from.Name)
 	case !hasDifferences:
-		return refusal(text.RepairNeedless, v.Name)
+		return text.FailedPrecondition("", text.RepairNeedless, v.Name)
 	}
 	if obstacle := g.repairObstacle(source); obstacle != nil {
-		return refusal(obstacle, v.Name)
+		return text.FailedPrecondition("", obstacle, v.Name)
 	}
 
 	v.Replication.RepairFrom = from.Id

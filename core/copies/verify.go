@@ -28,21 +28,17 @@ func DifferingKiB(m *logv1.Mirror) uint64 {
 	return (bytes + 1023) / 1024
 }
 
-func refusal(t *text.Template, args ...any) *logv1.Error {
-	return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", t, args...)
-}
-
 // whyNotComparable returns why no session could compare the copies of a volume now, or nil.
 func (s Site) whyNotComparable(v *logv1.ClusterVolume) *logv1.Error {
 	switch {
 	case v.Deleting:
-		return refusal(text.VolumeDeleting, v.Name)
+		return text.FailedPrecondition("", text.VolumeDeleting, v.Name)
 	case v.Replication == nil:
-		return refusal(text.VerifyWithoutCopies, v.Name)
+		return text.FailedPrecondition("", text.VerifyWithoutCopies, v.Name)
 	case !s.hasUsableWriter(v):
-		return refusal(text.VerifyWithoutWriter, v.Name)
+		return text.FailedPrecondition("", text.VerifyWithoutWriter, v.Name)
 	case v.Replication.Restoring:
-		return refusal(text.VerifyDuringRestore, v.Name)
+		return text.FailedPrecondition("", text.VerifyDuringRestore, v.Name)
 	}
 	return nil
 }
@@ -54,7 +50,7 @@ func (e *Edit) Verify() *logv1.Error {
 		return err
 	}
 	if from := v.Replication.RepairFrom; from != 0 {
-		return refusal(text.RepairUnderWay, v.Name, e.site.Node(from).GetName())
+		return text.FailedPrecondition("", text.RepairUnderWay, v.Name, e.site.Node(from).GetName())
 	}
 
 	hasMirror := false
@@ -73,7 +69,7 @@ func (e *Edit) Verify() *logv1.Error {
 	}
 
 	if !hasMirror {
-		return refusal(text.VerifyWithoutCopies, v.Name)
+		return text.FailedPrecondition("", text.VerifyWithoutCopies, v.Name)
 	}
 	return nil
 }

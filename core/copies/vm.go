@@ -427,7 +427,7 @@ func WhyHostStays(n *logv1.Node, volumes []*logv1.ClusterVolume) *logv1.Error {
 		hasWriter := v.NodeId == n.Id && Wanted(v) > 1
 		hasMirror := On(v, n.Id).GetMirror() != nil
 		if !v.Deleting && (hasWriter || hasMirror) {
-			return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.NodeHasReplica, n.Name, v.Name)
+			return text.FailedPrecondition("", text.NodeHasReplica, n.Name, v.Name)
 		}
 	}
 	return nil

@@ -55,11 +55,11 @@ func EvictedListener(a *logv1.Authority, node func(id uint64) *logv1.Node) *logv
 // creation, because a server that was evicted meanwhile may have them.
 func ReplaceKeys(old, keys *logv1.Authority, node func(id uint64) *logv1.Node, index uint64) (*logv1.Authority, *logv1.Error) {
 	if keys.Revision != old.GetRevision() {
-		return nil, refusal(text.KeysChanged)
+		return nil, text.FailedPrecondition("", text.KeysChanged)
 	}
 	// An evicted server in the Raft configuration would receive the entry with the new keys.
 	if EvictedListener(old, node) != nil {
-		return nil, refusal(text.KeysChanged)
+		return nil, text.FailedPrecondition("", text.KeysChanged)
 	}
 
 	a := logv1.Clone(keys)
@@ -95,7 +95,7 @@ func UsesRetiredKey(a *logv1.Authority, encrypted []byte) bool {
 // CheckEncrypted returns why a value must not be stored.
 func CheckEncrypted(a *logv1.Authority, encrypted []byte) *logv1.Error {
 	if UsesRetiredKey(a, encrypted) {
-		return refusal(text.KeysChanged)
+		return text.FailedPrecondition("", text.KeysChanged)
 	}
 	return nil
 }

@@ -160,9 +160,9 @@ func (g Group) Readmit(n *logv1.Node, index uint64) {
 func (g Group) Remove(n *logv1.Node) *logv1.Error {
 	switch others := g.without(n.Id); {
 	case stays(n) && others.count(stays) == 0:
-		return refusal(text.LastServer, n.Name)
+		return text.FailedPrecondition("", text.LastServer, n.Name)
 	case slices.Equal(g.Meta.Voters, []uint64{n.Id}), mayVote(n) && others.count(mayVote) == 0:
-		return refusal(text.OnlyVoter, n.Name)
+		return text.FailedPrecondition("", text.OnlyVoter, n.Name)
 	}
 
 	open := g.open()
@@ -178,7 +178,7 @@ func (g Group) Remove(n *logv1.Node) *logv1.Error {
 func (g Group) SetVote(n *logv1.Node, vote bool, index uint64) (VoteEvent, *logv1.Error) {
 	switch {
 	case n.Lost || !stays(n):
-		return VoteEvent{}, refusal(text.VoteOfRemoved, n.Name)
+		return VoteEvent{}, text.FailedPrecondition("", text.VoteOfRemoved, n.Name)
 	case vote:
 		return g.promote(n, index)
 	}
@@ -193,11 +193,11 @@ func (g Group) promote(n *logv1.Node, index uint64) (VoteEvent, *logv1.Error) {
 	case !isHost && shallVote(n):
 		return VoteEvent{}, nil
 	case n.Server != voter && n.Absence != nil, isHost && !isReachable:
-		return VoteEvent{}, refusal(text.PromoteSilent, n.Name)
+		return VoteEvent{}, text.FailedPrecondition("", text.PromoteSilent, n.Name)
 	case isHost && n.Host.GetFacts().GetHostOnly():
-		return VoteEvent{}, refusal(text.PromoteHostOnly, n.Name)
+		return VoteEvent{}, text.FailedPrecondition("", text.PromoteHostOnly, n.Name)
 	case isHost && g.IsFull():
-		return VoteEvent{}, refusal(text.PromoteBeyondLimit, MaxServers)
+		return VoteEvent{}, text.FailedPrecondition("", text.PromoteBeyondLimit, MaxServers)
 	}
 
 	open := g.open()
@@ -222,14 +222,14 @@ func (g Group) demote(n *logv1.Node) (VoteEvent, *logv1.Error) {
 	responding := others.count(func(n *logv1.Node) bool { return keepsVote(n) && n.Absence == nil })
 	switch {
 	case n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED:
-		return VoteEvent{}, refusal(text.DemoteHost, n.Name)
+		return VoteEvent{}, text.FailedPrecondition("", text.DemoteHost, n.Name)
 	case n.Demoted:
 		return VoteEvent{}, nil
 	case rest == 0:
-		return VoteEvent{}, refusal(text.OnlyVoter, n.Name)
+		return VoteEvent{}, text.FailedPrecondition("", text.OnlyVoter, n.Name)
 	case n.Server == voter && responding <= rest/2:
 		absent := others.Servers[slices.IndexFunc(others.Servers, isAbsentVoter)]
-		return VoteEvent{}, refusal(text.DemoteLosesQuorum, n.Name, responding, rest, absent.Name)
+		return VoteEvent{}, text.FailedPrecondition("", text.DemoteLosesQuorum, n.Name, responding, rest, absent.Name)
 	}
 
 	n.Demoted = true
@@ -290,8 +290,4 @@ func (g Group) Explain(n *logv1.Node) string {
 		return n.Name + " votes when a third server has joined"
 	}
 	return n.Name + " votes when it has copied the state of the cluster"
-}
-
-func refusal(t *text.Template, args ...any) *logv1.Error {
-	return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", t, args...)
 }

@@ -46,7 +46,7 @@ func (x *Index) Attach(vm *logv1.VM, networks Networks) ([]*logv1.Attachment, *l
 		}
 	}
 	if list = append(list, unused...); len(list) > MaxAttachments {
-		return nil, errState("", text.TooManyAddresses, vm.Name, len(list), MaxAttachments)
+		return nil, text.FailedPrecondition("", text.TooManyAddresses, vm.Name, len(list), MaxAttachments)
 	}
 	return list, x.attachService(vm, list, networks)
 }
@@ -100,7 +100,7 @@ func (x *Index) newAttachment(vm *logv1.VM, i int, own []*logv1.Attachment, netw
 	}
 	if isTaken(a.Mac) && a.Mac != "" {
 		owner, _ := x.macs.Get(a.Mac)
-		return nil, errState(interfaceField(vm, i)+".mac", text.AddressInUse, a.Mac, describeOwner(Owner{VM: owner}, vm))
+		return nil, text.FailedPrecondition(interfaceField(vm, i)+".mac", text.AddressInUse, a.Mac, describeOwner(Owner{VM: owner}, vm))
 	}
 	for try := 0; a.Mac == "" || isTaken(a.Mac); try++ {
 		a.Mac = deriveMAC(vm.Uid, i, try)
@@ -108,9 +108,9 @@ func (x *Index) newAttachment(vm *logv1.VM, i int, own []*logv1.Attachment, netw
 	n := networks(a.Network)
 	switch {
 	case n == nil:
-		return nil, errState(interfaceField(vm, i)+".network", text.SpecNetworkNotFound, a.Network)
+		return nil, text.FailedPrecondition(interfaceField(vm, i)+".network", text.SpecNetworkNotFound, a.Network)
 	case n.Spec.Cidr == "" && w.Address != "":
-		return nil, errState(interfaceField(vm, i)+".address", text.NetworkWithoutRange, a.Network)
+		return nil, text.FailedPrecondition(interfaceField(vm, i)+".address", text.NetworkWithoutRange, a.Network)
 	case n.Spec.Cidr == "":
 		return a, nil
 	case n.Spec.Cidr6 != "":
@@ -141,11 +141,11 @@ func (x *Index) chooseAddress(vm *logv1.VM, i int, own []*logv1.Attachment, n *l
 	number := numberOf(fixed)
 	switch owner, taken := x.owners.Get(number); {
 	case number == p.gateway:
-		return 0, errInvalid(field, text.AddressIsGateway, fixed, n.Name)
+		return 0, text.Invalid(field, text.AddressIsGateway, fixed, n.Name)
 	case !p.has(number):
-		return 0, errInvalid(field, text.AddressOutside, fixed, n.Name, n.Spec.Cidr)
+		return 0, text.Invalid(field, text.AddressOutside, fixed, n.Name, n.Spec.Cidr)
 	case taken || slices.Contains(mine, number):
-		return 0, errState(field, text.AddressInUse, fixed, describeOwner(owner, vm))
+		return 0, text.FailedPrecondition(field, text.AddressInUse, fixed, describeOwner(owner, vm))
 	}
 	return number, nil
 }
@@ -195,13 +195,4 @@ func InterfaceConfigs(vm *logv1.VM, networks Networks) (list []*logv1.InterfaceC
 
 func errFull(n *logv1.ClusterNetwork) *logv1.Error {
 	return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NetworkFull, n.Name, poolOf(n.Spec).size())
-}
-
-// errState returns an error about a request that another state could accept. The field may be empty.
-func errState(field string, t *text.Template, args ...any) *logv1.Error {
-	return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, field, t, args...)
-}
-
-func errInvalid(field string, t *text.Template, args ...any) *logv1.Error {
-	return text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, field, t, args...)
 }

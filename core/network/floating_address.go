@@ -26,7 +26,7 @@ type FloatingSite struct {
 func CanonicalAddress(address string) (string, *logv1.Error) {
 	a, err := netip.ParseAddr(address)
 	if a = a.Unmap(); err != nil || !a.IsGlobalUnicast() || a.Zone() != "" {
-		return "", text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, "address", text.FloatingInvalid, address)
+		return "", text.Invalid("address", text.FloatingInvalid, address)
 	}
 	return a.String(), nil
 }
@@ -42,7 +42,7 @@ func HostOf(hostPort string) string {
 // CheckAdd returns why an address can't be added, or nil. An address that was found in use may be added again.
 func (s FloatingSite) CheckAdd(address string) *logv1.Error {
 	if canonical, _ := CanonicalAddress(address); canonical == "" || canonical != address {
-		return text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, "address", text.FloatingInvalid, address)
+		return text.Invalid("address", text.FloatingInvalid, address)
 	}
 	old := s.find(address)
 	limit := record.CurrentLimits().FloatingAddresses
@@ -52,21 +52,21 @@ func (s FloatingSite) CheckAdd(address string) *logv1.Error {
 	case old == nil && len(s.Addresses) >= limit:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.FloatingLimit, limit)
 	case old == nil && s.Owners.IsTaken(address):
-		return errState("", text.FloatingInNetwork, address)
+		return text.FailedPrecondition("", text.FloatingInNetwork, address)
 	}
 	a := netip.MustParseAddr(address)
 	hasHost := false
 	for _, n := range s.nodesNear(a) {
 		if !n.Lost && (HostOf(n.Address) == address || hasAddress(n, a)) {
-			return errState("", text.FloatingOfNode, address, n.Name)
+			return text.FailedPrecondition("", text.FloatingOfNode, address, n.Name)
 		}
 		if subnet, ok := hostSubnetOf(n, a); ok && isReserved(a, subnet) {
-			return errState("", text.FloatingReserved, address, subnet.String())
+			return text.FailedPrecondition("", text.FloatingReserved, address, subnet.String())
 		}
 		hasHost = hasHost || rankOf(n, a) > unfit
 	}
 	if !hasHost {
-		return errState("", text.FloatingNoHost, address)
+		return text.FailedPrecondition("", text.FloatingNoHost, address)
 	}
 	return nil
 }
@@ -81,7 +81,7 @@ func (s FloatingSite) CheckDelete(address, uid string) *logv1.Error {
 	case uid != "" && uid != old.Uid:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.UIDDiffers, address, old.Uid, uid)
 	case vm != "" && old.Verified:
-		return errState("", text.FloatingHasPorts, address, vm)
+		return text.FailedPrecondition("", text.FloatingHasPorts, address, vm)
 	}
 	return nil
 }
@@ -94,9 +94,9 @@ func (s FloatingSite) CheckJoin(op *logv1.AddNodeOp) *logv1.Error {
 		switch {
 		case f.UsedBy != "":
 		case HostOf(op.Address) == f.Address:
-			return errState("", text.FloatingAdvertised, f.Address)
+			return text.FailedPrecondition("", text.FloatingAdvertised, f.Address)
 		case slices.Contains(op.Routes, netip.PrefixFrom(a, a.BitLen()).String()):
-			return errState("", text.FloatingOfMachine, f.Address)
+			return text.FailedPrecondition("", text.FloatingOfMachine, f.Address)
 		}
 	}
 	return nil

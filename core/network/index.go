@@ -170,7 +170,7 @@ func (x *Index) Use(spec *logv1.NetworkSpec) (size, used uint32) {
 // HostAddress returns the highest free address of the default network, so that VMs get the low ones.
 func (x *Index) HostAddress(n *logv1.ClusterNetwork) (string, *logv1.Error) {
 	if n == nil { // a damaged state
-		return "", errState("", text.NetworkNotFound, vmspec.DefaultNetwork)
+		return "", text.FailedPrecondition("", text.NetworkNotFound, vmspec.DefaultNetwork)
 	}
 	p := poolOf(n.Spec)
 	a := p.last

@@ -177,9 +177,9 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 			field := fmt.Sprintf("%s.ports[%d]", interfaceField(vm, i), j)
 			switch spec := rules.Network(w.GetNetwork()).GetSpec(); {
 			case spec.GetBridge() != "":
-				return errState(field, text.PortsOnBridge, w.GetNetwork())
+				return text.FailedPrecondition(field, text.PortsOnBridge, w.GetNetwork())
 			case spec.GetInternal():
-				return errState(field, text.PortsOnInternal, w.GetNetwork())
+				return text.FailedPrecondition(field, text.PortsOnInternal, w.GetNetwork())
 			case isOld && !isStart && old.Spec.Service == vm.Spec.Service:
 				continue
 			case !isOld && p.HostPort < rules.Lowest:
@@ -214,7 +214,7 @@ func (r PortRules) checkAllowed(field string, p *blixardv1.PortForward) *logv1.E
 	for n := range r.ReachingHosts {
 		for _, allowed := range n.Spec.HostPorts {
 			if vmspec.ForwardsOverlap(forwardOf(allowed), p) {
-				return errState(field, text.PortIsAllowed, vmspec.FormatPorts(allowed), n.Name)
+				return text.FailedPrecondition(field, text.PortIsAllowed, vmspec.FormatPorts(allowed), n.Name)
 			}
 		}
 	}
@@ -233,7 +233,7 @@ func (x *Index) CheckHostPorts(ranges []*logv1.PortRange) *logv1.Error {
 
 func errPublished(field string, p *blixardv1.PortForward, o publication) *logv1.Error {
 	shared := &logv1.PortRange{Port: max(p.HostPort, o.ports.HostPort), Protocol: p.Protocol}
-	return errState(field, text.PortIsPublished, vmspec.FormatPorts(shared), o.vm)
+	return text.FailedPrecondition(field, text.PortIsPublished, vmspec.FormatPorts(shared), o.vm)
 }
 
 func sameHostPorts(a, b *blixardv1.PortForward) bool {
@@ -250,12 +250,12 @@ func (x *Index) checkNodes(field string, p *blixardv1.PortForward, r PortRules) 
 		n := r.Node(id)
 		for _, own := range portsOfNode(n) {
 			if p.HostPort <= own && own <= last {
-				return errState(field, text.PortOfNode, own, n.Name)
+				return text.FailedPrecondition(field, text.PortOfNode, own, n.Name)
 			}
 		}
 	}
 	if !known {
-		return errState(field+".address", text.PortAddressUnknown, p.Address)
+		return text.FailedPrecondition(field+".address", text.PortAddressUnknown, p.Address)
 	}
 	return nil
 }
@@ -320,15 +320,15 @@ func AllowHostPorts(old *logv1.ClusterNetwork, op *logv1.AllowHostPortsOp) (*log
 	}
 	switch {
 	case len(op.Ports) == 0:
-		return nil, errInvalid("ports", text.PortsMissing)
+		return nil, text.Invalid("ports", text.PortsMissing)
 	case old.Spec.Bridge != "" || old.Spec.Internal:
-		return nil, errState("", text.HostPortsUnfiltered, old.Name)
+		return nil, text.FailedPrecondition("", text.HostPortsUnfiltered, old.Name)
 	}
 	n := logv1.Clone(old)
 	for _, r := range withDefaults(op.Ports) {
 		switch i := slices.IndexFunc(n.Spec.HostPorts, func(o *logv1.PortRange) bool { return logv1.Equal(o, r) }); {
 		case op.Remove && i < 0:
-			return nil, errState("", text.HostPortNotAllowed, n.Name, vmspec.FormatPorts(r))
+			return nil, text.FailedPrecondition("", text.HostPortNotAllowed, n.Name, vmspec.FormatPorts(r))
 		case op.Remove:
 			n.Spec.HostPorts = slices.Delete(n.Spec.HostPorts, i, i+1)
 		case i < 0:

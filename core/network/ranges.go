@@ -145,11 +145,11 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 	prefix := netip.MustParsePrefix(spec.Cidr)
 	switch u, found := site.overlap(prefix, spec.Bridge == ""); {
 	case name == vmspec.DefaultNetwork && prefix.Bits() > maxDefaultNetworkBits:
-		return nil, errInvalid("network_cidr", text.DefaultNetworkTooSmall, spec.Cidr, maxDefaultNetworkBits)
+		return nil, text.Invalid("network_cidr", text.DefaultNetworkTooSmall, spec.Cidr, maxDefaultNetworkBits)
 	case found && u.network != "":
-		return nil, errState("", text.NetworkOverlaps, spec.Cidr, u.network, u.Prefix)
+		return nil, text.FailedPrecondition("", text.NetworkOverlaps, spec.Cidr, u.network, u.Prefix)
 	case found:
-		return nil, errState("", text.HostRangeOverlaps, spec.Cidr, u.Prefix, u.host)
+		return nil, text.FailedPrecondition("", text.HostRangeOverlaps, spec.Cidr, u.Prefix, u.host)
 	}
 	spec.Gateway = addressOf(poolOf(spec).gateway).String()
 	if spec.Bridge == "" {
@@ -231,7 +231,7 @@ func (s Site) freeRange6() string {
 func (x *Index) CheckRoutes(host string, routes []string) *logv1.Error {
 	for _, u := range parseRoutes(host, routes) {
 		if n := x.networkIn(u.Prefix, false); n != nil {
-			return errState("", text.RouteOverlaps, host, u.Prefix, n.Name, n.Spec.Cidr)
+			return text.FailedPrecondition("", text.RouteOverlaps, host, u.Prefix, n.Name, n.Spec.Cidr)
 		}
 	}
 	return nil

@@ -84,6 +84,16 @@ func Error(code logv1.ErrorCode, field string, t *Template, args ...any) *logv1.
 	return err
 }
 
+// Invalid returns an error about a field whose value is wrong in every state of the cluster.
+func Invalid(field string, t *Template, args ...any) *logv1.Error {
+	return Error(logv1.ErrorCode_ERROR_CODE_INVALID, field, t, args...)
+}
+
+// FailedPrecondition returns an error about a request that another state could accept. Field may be empty.
+func FailedPrecondition(field string, t *Template, args ...any) *logv1.Error {
+	return Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, field, t, args...)
+}
+
 // With returns a marker for the state. [Sentence] turns it into the message of the template.
 func (t *Template) With(args ...any) string {
 	var b strings.Builder

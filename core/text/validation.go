@@ -163,3 +163,11 @@ var (
 		"the share can't have the user %[1]q", "use the number of your user id, with a container image and a mount point")
 	WordInvalid = define("WordInvalid", "%[1]q is too long, or has characters that are not allowed", "use another value")
 )
+
+// Errors in other messages of the public API.
+var (
+	CatchUpRateInvalid = define("CatchUpRateInvalid", "%[1]s is out of range or not a multiple of 1 MiB", "use a rate such as 100 MiB")
+	ConditionUnknown   = define("ConditionUnknown", "%[1]s is not a condition", "use a value of VMCondition")
+	DiskDataMissing    = define("DiskDataMissing", "the message has no data", "send a header, chunks and an end")
+	FactorOutOfRange   = define("FactorOutOfRange", "%[1]s is out of range", "leave the field empty for its present value")
+)

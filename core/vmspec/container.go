@@ -40,7 +40,7 @@ func ImageReference(field, name string) (string, *logv1.Error) {
 	}
 	ok := last != "" && len(r) <= maxReference && consistsOf(r, referenceRune) && !strings.Contains(r, "//") && !strings.Contains(r, "..")
 	if !ok || strings.ContainsAny(r[:1], "-./:@_") || strings.HasSuffix(r, ":") || strings.HasSuffix(r, "@") {
-		return "", invalidField(field, text.ReferenceInvalid, name)
+		return "", text.Invalid(field, text.ReferenceInvalid, name)
 	}
 	return r, nil
 }
@@ -50,7 +50,7 @@ func referenceRune(r rune) bool { return labelRune(r) || r == ':' || r == '@' }
 // ValidateImageName checks the name of a kernel, an initrd or a disk image, such as debian.img.
 func ValidateImageName(name string) *logv1.Error {
 	if name == "" || len(name) > MaxName || strings.ContainsAny(name[:1], "-._/") || strings.Contains(name, "/") || !consistsOf(name, labelRune) {
-		return invalidField("name", text.ImageNameInvalid, name)
+		return text.Invalid("name", text.ImageNameInvalid, name)
 	}
 	return nil
 }
@@ -58,7 +58,7 @@ func ValidateImageName(name string) *logv1.Error {
 // ValidateContainer checks the configuration of a container image.
 func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 	if n := len(c.GetReferences()); n > maxReferences {
-		return invalidField(field+".references", text.TooMany, n, maxReferences)
+		return text.Invalid(field+".references", text.TooMany, n, maxReferences)
 	}
 	for i, r := range c.GetReferences() {
 		at := fmt.Sprintf("%s.references[%d]", field, i)
@@ -66,7 +66,7 @@ func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 		case err != nil:
 			return err
 		case name != r, strings.HasPrefix(r, "sha256:"): // that names a digest
-			return invalidField(at, text.ReferenceInvalid, r)
+			return text.Invalid(at, text.ReferenceInvalid, r)
 		}
 	}
 	if m := c.GetManifestDigest(); m != "" {
@@ -76,11 +76,11 @@ func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 	}
 	for _, w := range []string{c.GetArchitecture(), c.GetWorkingDir(), c.GetUser(), c.GetStopSignal()} {
 		if len(w) > maxHostPath || !consistsOf(w, func(r rune) bool { return r >= ' ' }) {
-			return invalidField(field, text.WordInvalid, w)
+			return text.Invalid(field, text.WordInvalid, w)
 		}
 	}
 	if n := len(c.GetVolumes()); n > maxLabels {
-		return invalidField(field+".volumes", text.TooMany, n, maxLabels)
+		return text.Invalid(field+".volumes", text.TooMany, n, maxLabels)
 	}
 	if h := c.GetHealth(); h != nil {
 		if err := cmp.Or(checkHealthUnits(field+".health", h), checkCommandCheck(field+".health", h)); err != nil {
@@ -150,13 +150,13 @@ func checkContainer(c *blixardv1.ContainerImage) *logv1.Error {
 		return err
 	}
 	if n := c.SizeMiB(); n != 0 && (n < minWritableLayerMiB || n > MaxDiskMiB/2) {
-		return invalidField(field+".size_bytes", text.SizeOutOfRange, n, minWritableLayerMiB, MaxDiskMiB/2)
+		return text.Invalid(field+".size_bytes", text.SizeOutOfRange, n, minWritableLayerMiB, MaxDiskMiB/2)
 	}
 	if err := checkProgramWords(field, slices.Concat(c.GetEntrypoint(), c.GetArgs()), c.GetEnv()); err != nil {
 		return err
 	}
 	if n := len(c.GetVolumes()); n > maxDisks {
-		return invalidField(field+".volumes", text.TooMany, n, maxDisks)
+		return text.Invalid(field+".volumes", text.TooMany, n, maxDisks)
 	}
 	seen := map[string]bool{}
 	for i, path := range c.GetVolumes() {
@@ -175,42 +175,42 @@ func checkProgram(i *blixardv1.BootImage) *logv1.Error {
 		return nil
 	}
 	if i.GetInitrd() == nil {
-		return invalidField("spec.boot.initrd", text.ProgramNeedsAgent)
+		return text.Invalid("spec.boot.initrd", text.ProgramNeedsAgent)
 	}
 	if len(p.GetArgv()) == 0 {
-		return invalidField(field+".argv", text.ProgramMissing)
+		return text.Invalid(field+".argv", text.ProgramMissing)
 	}
 	if err := checkProgramWords(field, p.GetArgv(), p.GetEnv()); err != nil {
 		return err
 	}
 	if n := len(p.GetKeptWritableLayers()); n > maxKeptWritableLayers {
-		return invalidField(field+".kept_writable_layers", text.TooMany, n, maxKeptWritableLayers)
+		return text.Invalid(field+".kept_writable_layers", text.TooMany, n, maxKeptWritableLayers)
 	}
 	if name := p.GetImage(); len(name) > 2*maxReference || !consistsOf(name, referenceRune) {
-		return invalidField(field+".image", text.ReferenceInvalid, name)
+		return text.Invalid(field+".image", text.ReferenceInvalid, name)
 	}
 	if s := p.GetStopSignal(); len(s) > 20 || !consistsOf(s, func(r rune) bool { return labelRune(r) || r == '+' }) {
-		return invalidField(field+".stop_signal", text.WordInvalid, s)
+		return text.Invalid(field+".stop_signal", text.WordInvalid, s)
 	}
 	return cmp.Or(checkDirAndUser(field, p.GetWorkingDir(), p.GetUser()), checkGuestOptions(field+".guest", p.GetGuest()))
 }
 
 func checkDirAndUser(field, dir, user string) *logv1.Error {
 	if dir != "" && (dir[0] != '/' || len(dir) > maxHostPath || strings.ContainsRune(dir, 0) || !consistsOf(dir, func(rune) bool { return true })) {
-		return invalidField(field+".working_dir", text.PathInvalid, dir)
+		return text.Invalid(field+".working_dir", text.PathInvalid, dir)
 	}
 	if len(user) > maxReference || !consistsOf(user, func(r rune) bool { return r > ' ' && r < 0x7f && r != '/' }) {
-		return invalidField(field+".user", text.WordInvalid, user)
+		return text.Invalid(field+".user", text.WordInvalid, user)
 	}
 	return nil
 }
 
 func checkProgramWords(field string, argv []string, env map[string]string) *logv1.Error {
 	if n := len(argv); n > maxArgv {
-		return invalidField(field, text.TooMany, n, maxArgv)
+		return text.Invalid(field, text.TooMany, n, maxArgv)
 	}
 	if n := len(env); n > maxEnv {
-		return invalidField(field+".env", text.TooMany, n, maxEnv)
+		return text.Invalid(field+".env", text.TooMany, n, maxEnv)
 	}
 	size := 0
 	for _, a := range argv {
@@ -221,7 +221,7 @@ func checkProgramWords(field string, argv []string, env map[string]string) *logv
 	}
 	for _, k := range keysOf(env) {
 		if k == "" || strings.Contains(k, "=") {
-			return invalidField(field+".env", text.VariableNameInvalid, k)
+			return text.Invalid(field+".env", text.VariableNameInvalid, k)
 		}
 		for _, w := range []string{k, env[k]} {
 			if err := checkWord(field+".env", w); err != nil {
@@ -231,7 +231,7 @@ func checkProgramWords(field string, argv []string, env map[string]string) *logv
 		}
 	}
 	if size > maxProgram {
-		return invalidField(field, text.ProgramTooLong, size, maxProgram)
+		return text.Invalid(field, text.ProgramTooLong, size, maxProgram)
 	}
 	return nil
 }
@@ -246,9 +246,9 @@ func checkProgramDisks(s *blixardv1.VMSpec) *logv1.Error {
 	switch {
 	case s.GetBoot().GetProgram() == nil:
 	case !bootspec.RootOf(s.GetBoot()).GetReadOnly():
-		return invalidField(field, text.ProgramNeedsDisk, bootspec.RootDisk)
+		return text.Invalid(field, text.ProgramNeedsDisk, bootspec.RootDisk)
 	case !bootspec.HasOwnDisk(s, bootspec.WritableLayerDisk) && !slices.ContainsFunc(s.Volumes, isLayer):
-		return invalidField(field, text.ProgramNeedsDisk, bootspec.WritableLayerDisk)
+		return text.Invalid(field, text.ProgramNeedsDisk, bootspec.WritableLayerDisk)
 	}
 	return nil
 }
@@ -266,10 +266,10 @@ func checkGuestMounts(s *blixardv1.VMSpec) *logv1.Error {
 	for i, v := range s.GetVolumes() {
 		at := fmt.Sprintf("spec.volumes[%d]", i)
 		if v.GetMountPoint() != "" && !program {
-			return invalidField(at+".mount_point", text.VolumeMountPoint)
+			return text.Invalid(at+".mount_point", text.VolumeMountPoint)
 		}
 		if v.GetNoCopy() && v.GetMountPoint() == "" {
-			return invalidField(at+".no_copy", text.VolumeNoCopy)
+			return text.Invalid(at+".no_copy", text.VolumeNoCopy)
 		}
 		if err := check(at, v.GetMountPoint()); err != nil {
 			return err
@@ -278,7 +278,7 @@ func checkGuestMounts(s *blixardv1.VMSpec) *logv1.Error {
 	for i, sh := range s.AttachedShares() {
 		at := fmt.Sprintf("spec.shares[%d]", i)
 		if sh.GetMountPoint() != "" && !program {
-			return invalidField(at+".mount_point", text.ShareMountPoint, sh.GetTag(), sh.GetMountPoint())
+			return text.Invalid(at+".mount_point", text.ShareMountPoint, sh.GetTag(), sh.GetMountPoint())
 		}
 		if err := check(at, sh.GetMountPoint()); err != nil {
 			return err
@@ -290,7 +290,7 @@ func checkGuestMounts(s *blixardv1.VMSpec) *logv1.Error {
 // ValidateKernel checks a kernel for VMs with container images.
 func ValidateKernel(k *logv1.GuestKernel) *logv1.Error {
 	if v := k.GetVersion(); v == "" || len(v) > maxLabel || !consistsOf(v, func(r rune) bool { return labelRune(r) || r == '+' || r == '~' }) {
-		return invalidField("kernel.version", text.WordInvalid, v)
+		return text.Invalid("kernel.version", text.WordInvalid, v)
 	}
 	if err := ValidateArtifact("kernel.kernel", k.GetKernel().GetDigest(), k.GetKernel().GetSizeBytes()); err != nil {
 		return err

@@ -26,18 +26,18 @@ func checkCopies(s *blixardv1.VMSpec) *logv1.Error {
 	const field = "spec.copies"
 	switch {
 	case s.Copies > MaxCopies:
-		return invalidField(field, text.OutOfRange, s.Copies, 1, MaxCopies)
+		return text.Invalid(field, text.OutOfRange, s.Copies, 1, MaxCopies)
 	case s.Copies <= 1:
 	case s.GetProcess() != nil:
-		return invalidField(field, text.CopiesOfProcess)
+		return text.Invalid(field, text.CopiesOfProcess)
 	case len(s.AttachedShares()) > 0:
-		return invalidField(field, text.CopiesWithShares)
+		return text.Invalid(field, text.CopiesWithShares)
 	case len(s.Devices) > 0:
-		return invalidField(field, text.CopiesWithDevices)
+		return text.Invalid(field, text.CopiesWithDevices)
 	case s.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
-		return invalidField(field, text.CopiesWithReplace)
+		return text.Invalid(field, text.CopiesWithReplace)
 	case slices.ContainsFunc(s.GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return !d.GetReadOnly() && d.SizeMiB() > MaxReplicatedMiB }):
-		return invalidField(field, text.CopiesTooLarge)
+		return text.Invalid(field, text.CopiesTooLarge)
 	case NixBuilt(s):
 		return checkNixCopies(s)
 	}

@@ -26,9 +26,9 @@ func checkDevices(s *blixardv1.VMSpec) *logv1.Error {
 	const field = "spec.devices"
 	switch {
 	case s.GetBoot() == nil:
-		return invalidField(field, text.DevicesNeedImage)
+		return text.Invalid(field, text.DevicesNeedImage)
 	case len(list) > maxDeviceKinds:
-		return invalidField(field, text.TooMany, len(list), maxDeviceKinds)
+		return text.Invalid(field, text.TooMany, len(list), maxDeviceKinds)
 	}
 	for i, d := range list {
 		at := fmt.Sprintf("%s[%d]", field, i)
@@ -37,10 +37,10 @@ func checkDevices(s *blixardv1.VMSpec) *logv1.Error {
 			return err
 		}
 		if n := d.GetCount(); n > maxDeviceCount {
-			return invalidField(at+".count", text.TooMany, n, maxDeviceCount)
+			return text.Invalid(at+".count", text.TooMany, n, maxDeviceCount)
 		}
 		if slices.ContainsFunc(list[:i], func(o *blixardv1.DeviceRequest) bool { return o.GetKind() == d.GetKind() }) {
-			return invalidField(at+".kind", text.Duplicate, d.GetKind())
+			return text.Invalid(at+".kind", text.Duplicate, d.GetKind())
 		}
 	}
 	return nil
@@ -55,7 +55,7 @@ func ValidateDevice(d *logv1.Device) *logv1.Error {
 		return err
 	}
 	if !deviceAddress.MatchString(d.GetAddress()) {
-		return invalidField("device.address", text.PCIAddressInvalid, d.GetAddress())
+		return text.Invalid("device.address", text.PCIAddressInvalid, d.GetAddress())
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func checkFiles(s *blixardv1.VMSpec) *logv1.Error {
 		return nil
 	}
 	if len(paths) > maxFiles {
-		return invalidField(field, text.TooMany, len(paths), maxFiles)
+		return text.Invalid(field, text.TooMany, len(paths), maxFiles)
 	}
 	seen := map[string]bool{}
 	for _, v := range s.Volumes {
@@ -40,7 +40,7 @@ func checkFiles(s *blixardv1.VMSpec) *logv1.Error {
 	for i, path := range paths {
 		name := bootspec.FilesDisk(i)
 		if !slices.ContainsFunc(s.GetBoot().Disks, func(d *blixardv1.Disk) bool { return d.GetName() == name && d.Source != nil }) {
-			return invalidField(fmt.Sprintf("%s[%d].source", field, i), text.ProgramNeedsDisk, name)
+			return text.Invalid(fmt.Sprintf("%s[%d].source", field, i), text.ProgramNeedsDisk, name)
 		}
 		seen[path] = seen[path] || bootspec.HasTmpfs(s.GetBoot().Program.GetGuest().GetTmpfs(), path)
 		if err := checkMountPoint(fmt.Sprintf("%s[%d].mount_point", field, i), path, seen); err != nil {

@@ -24,19 +24,19 @@ func checkMicrovmConfig(s *blixardv1.VMSpec) *logv1.Error {
 	case c == nil:
 		return nil
 	case c.Hypervisor < blixardv1.Hypervisor_HYPERVISOR_QEMU || c.Hypervisor > blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
-		return invalidField(field+"hypervisor", text.Unknown, int32(c.Hypervisor), "qemu, cloud-hypervisor or firecracker")
+		return text.Invalid(field+"hypervisor", text.Unknown, int32(c.Hypervisor), "qemu, cloud-hypervisor or firecracker")
 	case c.Vcpus < 1 || c.Vcpus > maxVCPUs:
-		return invalidField(field+"vcpus", text.OutOfRange, c.Vcpus, 1, maxVCPUs)
+		return text.Invalid(field+"vcpus", text.OutOfRange, c.Vcpus, 1, maxVCPUs)
 	case c.MemoryMiB() < minMemoryMiB || c.MemoryMiB() > maxMemoryMiB:
-		return invalidField(field+"memory_bytes", text.SizeOutOfRange, c.MemoryMiB(), minMemoryMiB, maxMemoryMiB)
+		return text.Invalid(field+"memory_bytes", text.SizeOutOfRange, c.MemoryMiB(), minMemoryMiB, maxMemoryMiB)
 	case c.DiskMiB() > MaxDiskMiB:
-		return invalidField(field+"disk_bytes", text.DisksTooLarge, c.DiskMiB())
+		return text.Invalid(field+"disk_bytes", text.DisksTooLarge, c.DiskMiB())
 	case cmp.Or(s.Vcpus, c.Vcpus) != c.Vcpus:
-		return invalidField("spec.vcpus", text.FlakeDecides, "microvm.vcpu", c.Vcpus, s.Vcpus)
+		return text.Invalid("spec.vcpus", text.FlakeDecides, "microvm.vcpu", c.Vcpus, s.Vcpus)
 	case cmp.Or(s.MemoryMiB(), c.MemoryMiB()) != c.MemoryMiB():
-		return invalidField("spec.memory_bytes", text.FlakeDecides, "microvm.mem", c.MemoryMiB(), s.MemoryMiB())
+		return text.Invalid("spec.memory_bytes", text.FlakeDecides, "microvm.mem", c.MemoryMiB(), s.MemoryMiB())
 	case cmp.Or(s.Hypervisor, c.Hypervisor) != c.Hypervisor:
-		return invalidField("spec.hypervisor", text.FlakeDecides, "microvm.hypervisor", hypervisor.NameOf(c.Hypervisor), hypervisor.NameOf(s.Hypervisor))
+		return text.Invalid("spec.hypervisor", text.FlakeDecides, "microvm.hypervisor", hypervisor.NameOf(c.Hypervisor), hypervisor.NameOf(s.Hypervisor))
 	}
 	var images []string
 	for _, v := range c.Volumes {
@@ -59,24 +59,24 @@ func isInterfaceName(name string) bool { return name != "" && len(name) <= inter
 
 func checkItems(field string, list []string, refusal *text.Template, valid func(string) bool) *logv1.Error {
 	if len(list) > maxConfigItems {
-		return invalidField(field, text.TooMany, len(list), maxConfigItems)
+		return text.Invalid(field, text.TooMany, len(list), maxConfigItems)
 	}
 	if i := slices.IndexFunc(list, func(s string) bool { return !valid(s) }); i >= 0 {
-		return invalidField(fmt.Sprintf("%s[%d]", field, i), refusal, list[i])
+		return text.Invalid(fmt.Sprintf("%s[%d]", field, i), refusal, list[i])
 	}
 	return nil
 }
 
 func checkConfigPorts(field string, ports []*blixardv1.PortForward) *logv1.Error {
 	if len(ports) > maxConfigItems {
-		return invalidField(field, text.TooMany, len(ports), maxConfigItems)
+		return text.Invalid(field, text.TooMany, len(ports), maxConfigItems)
 	}
 	for i, p := range ports {
 		if p.HostPort < 1 || p.HostPort > 65535 {
-			return invalidField(fmt.Sprintf("%s[%d].host_port", field, i), text.OutOfRange, p.HostPort, 1, 65535)
+			return text.Invalid(fmt.Sprintf("%s[%d].host_port", field, i), text.OutOfRange, p.HostPort, 1, 65535)
 		}
 		if _, known := blixardv1.Protocol_name[int32(p.Protocol)]; !known {
-			return invalidField(fmt.Sprintf("%s[%d].protocol", field, i), text.Unknown, int32(p.Protocol), "tcp or udp")
+			return text.Invalid(fmt.Sprintf("%s[%d].protocol", field, i), text.Unknown, int32(p.Protocol), "tcp or udp")
 		}
 	}
 	return nil
@@ -85,10 +85,10 @@ func checkConfigPorts(field string, ports []*blixardv1.PortForward) *logv1.Error
 // ValidateTakeOver checks that a VM can take over a directory.
 func ValidateTakeOver(spec *blixardv1.VMSpec, directory string) *logv1.Error {
 	if spec.GetFlake() != nil && spec.Copies > 1 {
-		return invalidField("take_over", text.TakeOverWithCopies)
+		return text.Invalid("take_over", text.TakeOverWithCopies)
 	}
 	if spec.GetFlake() == nil || !WaitsForHost(spec) {
-		return invalidField("take_over", text.TakeOverNeedsFlake)
+		return text.Invalid("take_over", text.TakeOverNeedsFlake)
 	}
 	return checkPath("take_over.directory", directory)
 }

@@ -53,7 +53,7 @@ func TestTakeOverNeedsFlakeThatWaitsForHost(t *testing.T) {
 	f.wantValid(flake)
 	f.wantError(process, text.TakeOverNeedsFlake)
 	f.wantError(flake+"on_host_loss: ON_HOST_LOSS_REPLACE", text.TakeOverNeedsFlake)
-	wantEqual(t, ValidateTakeOver(parseSpec(t, flake), "web"), invalidField("take_over.directory", text.PathInvalid, "web"))
+	wantEqual(t, ValidateTakeOver(parseSpec(t, flake), "web"), text.Invalid("take_over.directory", text.PathInvalid, "web"))
 }
 
 func TestOnlyReadOnlyStoreCountsAsSharedStore(t *testing.T) {

@@ -117,7 +117,7 @@ func (f form) wantValid(values ...any) {
 
 func (f form) wantError(value any, reason *text.Template, args ...any) {
 	f.t.Helper()
-	f.wantResult(value, text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, f.field, reason, args...))
+	f.wantResult(value, text.Invalid(f.field, reason, args...))
 }
 
 // wantInvalid requires for each value an error that shows it.

@@ -30,7 +30,7 @@ func guestMemoryMiB(s *blixardv1.VMSpec) uint64 {
 func checkProgramMemory(s *blixardv1.VMSpec) *logv1.Error {
 	const most = maxMemoryMiB / 16 * 15 // leaves enough for the guest
 	if n := s.MemoryMiB(); n != 0 && (n < minProgramMiB || n > most) {
-		return invalidField("spec.memory_bytes", text.SizeOutOfRange, n, minProgramMiB, most)
+		return text.Invalid("spec.memory_bytes", text.SizeOutOfRange, n, minProgramMiB, most)
 	}
 	return nil
 }
@@ -38,11 +38,11 @@ func checkProgramMemory(s *blixardv1.VMSpec) *logv1.Error {
 func checkGuestOptions(field string, g *blixardv1.GuestOptions) *logv1.Error {
 	for _, name := range []struct{ field, value string }{{"hostname", g.GetHostname()}, {"domain_name", g.GetDomainName()}} {
 		if name.value != "" && (len(name.value) > maxHostname || !bootspec.IsHostName(name.value)) {
-			return invalidField(field+"."+name.field, text.GuestNameInvalid, name.value)
+			return text.Invalid(field+"."+name.field, text.GuestNameInvalid, name.value)
 		}
 	}
 	if n := g.GetPidsLimit(); n > maxPids {
-		return invalidField(field+".pids_limit", text.OutOfRange, n, 0, maxPids)
+		return text.Invalid(field+".pids_limit", text.OutOfRange, n, 0, maxPids)
 	}
 	isWord := func(w string) bool { return w != "" && consistsOf(w, func(r rune) bool { return r > ' ' && r < 0x7f }) }
 	isCapability := func(name string) bool { return bootspec.CapabilityMask(name) != 0 }
@@ -64,11 +64,11 @@ func checkGuestOptions(field string, g *blixardv1.GuestOptions) *logv1.Error {
 		{"sysctls", g.GetSysctls(), func(v string) bool { _, _, ok := bootspec.ParseSysctl(v); return ok }, text.SysctlInvalid},
 	} {
 		if n := len(list.values); n > maxGuestOptions {
-			return invalidField(field+"."+list.field, text.TooMany, n, maxGuestOptions)
+			return text.Invalid(field+"."+list.field, text.TooMany, n, maxGuestOptions)
 		}
 		for i, v := range list.values {
 			if len(v) > maxHostPath || !list.isValid(v) {
-				return invalidField(fmt.Sprintf("%s.%s[%d]", field, list.field, i), list.refusal, v)
+				return text.Invalid(fmt.Sprintf("%s.%s[%d]", field, list.field, i), list.refusal, v)
 			}
 		}
 	}

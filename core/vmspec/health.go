@@ -83,11 +83,11 @@ func checkCommandCheck(field string, h *blixardv1.Health) *logv1.Error {
 	}
 	switch {
 	case h.HealthyThreshold > maxCommandThreshold:
-		return invalidField(field+".healthy_threshold", text.OutOfRange, h.HealthyThreshold, 0, maxCommandThreshold)
+		return text.Invalid(field+".healthy_threshold", text.OutOfRange, h.HealthyThreshold, 0, maxCommandThreshold)
 	case h.UnhealthyThreshold > maxCommandThreshold:
-		return invalidField(field+".unhealthy_threshold", text.OutOfRange, h.UnhealthyThreshold, 0, maxCommandThreshold)
+		return text.Invalid(field+".unhealthy_threshold", text.OutOfRange, h.UnhealthyThreshold, 0, maxCommandThreshold)
 	case len(h.GetCommand().GetArgv()) == 0:
-		return invalidField(field+".command.argv", text.ProgramMissing)
+		return text.Invalid(field+".command.argv", text.ProgramMissing)
 	}
 	return checkProgramWords(field+".command.argv", h.GetCommand().Argv, nil)
 }
@@ -98,16 +98,16 @@ func checkHealth(s *blixardv1.VMSpec) *logv1.Error {
 	case h == nil:
 		return nil
 	case h.GetCommand() != nil && s.GetProcess() != nil:
-		return invalidField("spec.health.command", text.AgentNeedsImage)
+		return text.Invalid("spec.health.command", text.AgentNeedsImage)
 	case h.GetCommand() != nil:
 		return checkCommandCheck("spec.health", h)
 	case h.Probe == nil:
-		return invalidField("spec.health", text.HealthProbeMissing)
+		return text.Invalid("spec.health", text.HealthProbeMissing)
 	case h.StartIntervalMs() != 0:
-		return invalidField("spec.health.start_interval", text.HealthNeedsCommand)
+		return text.Invalid("spec.health.start_interval", text.HealthNeedsCommand)
 	}
 	countOutOfRange := func(field string, n, low, high uint32) *logv1.Error {
-		return invalidField(field, text.OutOfRange, n, low, high)
+		return text.Invalid(field, text.OutOfRange, n, low, high)
 	}
 	interval := cmp.Or(h.IntervalMs(), 10_000)
 	for _, f := range []struct {
@@ -128,17 +128,17 @@ func checkHealth(s *blixardv1.VMSpec) *logv1.Error {
 	switch p := h.Probe.(type) {
 	case *blixardv1.Health_Agent:
 		if s.GetProcess() != nil {
-			return invalidField("spec.health.agent", text.AgentNeedsImage)
+			return text.Invalid("spec.health.agent", text.AgentNeedsImage)
 		}
 	case *blixardv1.Health_Tcp:
 		return checkProbeAddress(s, "spec.health.tcp", p.Tcp.GetHost(), p.Tcp.GetPort())
 	case *blixardv1.Health_Http:
 		if path := p.Http.GetPath(); path != "" && path[0] != '/' || len(path) > maxProbePath ||
 			strings.ContainsFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f }) {
-			return invalidField("spec.health.http.path", text.ProbePathInvalid, path)
+			return text.Invalid("spec.health.http.path", text.ProbePathInvalid, path)
 		}
 		if n := p.Http.GetStatus(); n != 0 && (n < 100 || n > 599) {
-			return invalidField("spec.health.http.status", text.OutOfRange, n, 100, 599)
+			return text.Invalid("spec.health.http.status", text.OutOfRange, n, 100, 599)
 		}
 		return checkProbeAddress(s, "spec.health.http", p.Http.GetHost(), p.Http.GetPort())
 	}
@@ -154,7 +154,7 @@ func probesOwnAddress(s *blixardv1.VMSpec) bool {
 
 func checkProbeAddress(s *blixardv1.VMSpec, field, host string, port uint32) *logv1.Error {
 	if port == 0 || port > 65535 {
-		return invalidField(field+".port", text.OutOfRange, port, 1, 65535)
+		return text.Invalid(field+".port", text.OutOfRange, port, 1, 65535)
 	}
 	if host == "" && (s.GetProcess() != nil || JoinsDefaultNetwork(s) || len(s.NetworkInterfaces()) > 0 && !HasNoNetwork(s)) {
 		return nil
@@ -162,13 +162,13 @@ func checkProbeAddress(s *blixardv1.VMSpec, field, host string, port uint32) *lo
 	a, err := netip.ParseAddr(host)
 	switch {
 	case host == "":
-		return invalidField(field+".port", text.ProbeNeedsNetwork, port)
+		return text.Invalid(field+".port", text.ProbeNeedsNetwork, port)
 	case err != nil || a.Zone() != "":
-		return invalidField(field+".host", text.ProbeAddressInvalid, host)
+		return text.Invalid(field+".host", text.ProbeAddressInvalid, host)
 	case s.GetProcess() != nil || s.GetFlake() != nil: // a process uses the host's addresses, and a flake's networks are not in the spec
 		return nil
 	case (a.IsLoopback() || a.IsUnspecified()) && !isForwardedHostPort(s, a, port):
-		return invalidField(field+".host", text.ProbeReachesHost, host, port)
+		return text.Invalid(field+".host", text.ProbeReachesHost, host, port)
 	}
 	return nil
 }

@@ -30,7 +30,7 @@ func TestHealthCheckNeedsUsableProbe(t *testing.T) {
 
 	spec := parseSpec(t, process+"health {}")
 	spec.Health.Probe = &blixardv1.Health_Agent{} // without a message, so that no capability is required
-	wantEqual(t, ValidateVM("web", spec), invalidField("spec.health.agent", text.AgentNeedsImage))
+	wantEqual(t, ValidateVM("web", spec), text.Invalid("spec.health.agent", text.AgentNeedsImage))
 }
 
 func TestProbeAddressMustReachGuest(t *testing.T) {

@@ -102,12 +102,12 @@ func checkHypervisor(s *blixardv1.VMSpec) *logv1.Error {
 		h = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR // see CompleteNixos
 	}
 	if s.GetMachine() != 0 && s.GetBoot() == nil {
-		return invalidField("spec.machine", text.MachineNeedsQEMU)
+		return text.Invalid("spec.machine", text.MachineNeedsQEMU)
 	}
 	k := hypervisor.Get(h)
 	wanted := Wanted(s)
 	if n := s.GetVcpus(); k != nil && n > k.MaxVCPUs {
-		return invalidField("spec.vcpus", text.TooManyVCPUs, k.Name, k.MaxVCPUs, n)
+		return text.Invalid("spec.vcpus", text.TooManyVCPUs, k.Name, k.MaxVCPUs, n)
 	}
 	able := hypervisor.Able(wanted)
 	if k == nil && len(able) > 0 || slices.Contains(able, k) {
@@ -123,11 +123,11 @@ func checkHypervisor(s *blixardv1.VMSpec) *logv1.Error {
 		switch {
 		case len(left) > 0:
 		case len(able) > 0 && w.field == "spec.hypervisor":
-			return invalidField(w.field, text.HypervisorWrong, before, hypervisor.Names(able))
+			return text.Invalid(w.field, text.HypervisorWrong, before, hypervisor.Names(able))
 		case len(able) > 0:
-			return invalidField(w.field, text.HypervisorUnable, before, hypervisor.Name(w.capability), hypervisor.Names(able))
+			return text.Invalid(w.field, text.HypervisorUnable, before, hypervisor.Name(w.capability), hypervisor.Names(able))
 		default:
-			return invalidField(w.field, text.HypervisorsUnable, before, hypervisor.Name(w.capability))
+			return text.Invalid(w.field, text.HypervisorsUnable, before, hypervisor.Name(w.capability))
 		}
 	}
 	return nil
@@ -142,7 +142,7 @@ func checkSlots(s *blixardv1.VMSpec) *logv1.Error {
 	qemu := s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED || s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
 	microvm := s.Machine == blixardv1.Machine_MACHINE_MICROVM || s.Machine == blixardv1.Machine_MACHINE_UNSPECIFIED && len(s.Devices) == 0
 	if n := len(s.GetBoot().GetDisks()) + len(s.Volumes) + len(s.NetworkInterfaces()) + len(s.AttachedShares()); qemu && microvm && n > microvmDevices {
-		return invalidField("spec.machine", text.TooManyDevices, n, microvmDevices)
+		return text.Invalid("spec.machine", text.TooManyDevices, n, microvmDevices)
 	}
 	return nil
 }

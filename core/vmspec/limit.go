@@ -28,9 +28,9 @@ func checkBandwidths(field string, w *blixardv1.Interface) *logv1.Error {
 		burst := d.b.GetBurstBytes()
 		switch {
 		case rate < minRate || rate > maxRate:
-			return invalidField(f+".bytes_per_second", text.OutOfRange, rate, minRate, maxRate)
+			return text.Invalid(f+".bytes_per_second", text.OutOfRange, rate, minRate, maxRate)
 		case burst != 0 && (burst < minBurst || burst > maxBurst || burst > 60*rate):
-			return invalidField(f+".burst_bytes", text.BurstOutOfRange, burst)
+			return text.Invalid(f+".burst_bytes", text.BurstOutOfRange, burst)
 		}
 	}
 	return nil
@@ -38,10 +38,10 @@ func checkBandwidths(field string, w *blixardv1.Interface) *logv1.Error {
 
 func checkDiskLimit(field string, l *blixardv1.DiskLimit) *logv1.Error {
 	if r := l.GetBytesPerSecond(); r != 0 && (r < minDiskRate || r > maxRate) {
-		return invalidField(field+".limit.bytes_per_second", text.OutOfRange, r, minDiskRate, maxRate)
+		return text.Invalid(field+".limit.bytes_per_second", text.OutOfRange, r, minDiskRate, maxRate)
 	}
 	if n := l.GetOpsPerSecond(); n > maxOps {
-		return invalidField(field+".limit.ops_per_second", text.OutOfRange, n, 0, maxOps)
+		return text.Invalid(field+".limit.ops_per_second", text.OutOfRange, n, 0, maxOps)
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func Merge(spec, change *blixardv1.VMSpec, fields []string) (merged *blixardv1.V
 		}
 		whole, ok := mergeField(merged.ProtoReflect(), from.ProtoReflect(), path)
 		if !ok {
-			return nil, false, invalidField("update_mask", text.MaskUnknown, path)
+			return nil, false, text.Invalid("update_mask", text.MaskUnknown, path)
 		}
 		replaces = replaces || whole
 	}
@@ -121,14 +121,14 @@ const (
 // ValidateAnnotations checks the annotations of a resource.
 func ValidateAnnotations(field string, annotations map[string]string) *logv1.Error {
 	if n := len(annotations); n > maxAnnotations {
-		return invalidField(field, text.TooManyAnnotations, n)
+		return text.Invalid(field, text.TooManyAnnotations, n)
 	}
 	for _, k := range keysOf(annotations) {
 		if err := ValidateLabels(field, map[string]string{k: ""}); err != nil {
 			return err
 		}
 		if n := len(annotations[k]); n > maxAnnotation {
-			return invalidField(field, text.AnnotationTooLong, k, n)
+			return text.Invalid(field, text.AnnotationTooLong, k, n)
 		}
 	}
 	return nil

@@ -55,7 +55,7 @@ func TestMerge(t *testing.T) {
 			got, replaces, err := Merge(old, change, test.fields)
 			wantEqual(t, old, parseSpec(t, spec))
 			if test.refused {
-				wantEqual(t, err, invalidField("update_mask", text.MaskUnknown, test.fields[0]))
+				wantEqual(t, err, text.Invalid("update_mask", text.MaskUnknown, test.fields[0]))
 				return
 			}
 			wantEqual(t, err, nil)

@@ -37,21 +37,21 @@ func ValidateNetwork(name string, spec *logv1.NetworkSpec) *logv1.Error {
 	}
 	switch bridged := spec.GetBridge() != ""; {
 	case name == NoNetwork:
-		return invalidField("name", text.NetworkNameReserved)
+		return text.Invalid("name", text.NetworkNameReserved)
 	case spec.GetCidr6() != "":
-		return invalidField("spec.cidr6", text.Range6IsChosen)
+		return text.Invalid("spec.cidr6", text.Range6IsChosen)
 	case bridged && spec.Internal:
-		return invalidField("spec.internal", text.RoutedNetworkOnly)
+		return text.Invalid("spec.internal", text.RoutedNetworkOnly)
 	case bridged && len(spec.HostPorts) > 0:
-		return invalidField("spec.host_ports", text.RoutedNetworkOnly)
+		return text.Invalid("spec.host_ports", text.RoutedNetworkOnly)
 	case spec.GetInternal() && len(spec.HostPorts) > 0:
-		return invalidField("spec.host_ports", text.InternalHasNoHostPorts)
+		return text.Invalid("spec.host_ports", text.InternalHasNoHostPorts)
 	case !bridged && len(spec.GetDns()) > 0:
-		return invalidField("spec.dns", text.BridgeNetworkOnly)
+		return text.Invalid("spec.dns", text.BridgeNetworkOnly)
 	case spec.GetCidr() == "" && spec.GetGateway() != "":
-		return invalidField("spec.gateway", text.GatewayNeedsRange)
+		return text.Invalid("spec.gateway", text.GatewayNeedsRange)
 	case spec.GetCidr() == "" && len(spec.GetDns()) > 0:
-		return invalidField("spec.dns", text.GatewayNeedsRange)
+		return text.Invalid("spec.dns", text.GatewayNeedsRange)
 	}
 	if err := cmp.Or(checkCIDR(spec), ValidateHostPorts("spec.host_ports", spec.GetHostPorts())); err != nil {
 		return err
@@ -61,11 +61,11 @@ func ValidateNetwork(name string, spec *logv1.NetworkSpec) *logv1.Error {
 			return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("_.-", r)
 		})
 		if bad || len(b) > 15 || b == "." || b == ".." || b[0] == '-' {
-			return invalidField("spec.bridge", text.BridgeNameInvalid, b)
+			return text.Invalid("spec.bridge", text.BridgeNameInvalid, b)
 		}
 	}
 	if n := len(spec.GetDns()); n > maxNameserver {
-		return invalidField("spec.dns", text.TooMany, n, maxNameserver)
+		return text.Invalid("spec.dns", text.TooMany, n, maxNameserver)
 	}
 	for i, d := range spec.GetDns() {
 		if _, err := parseIPv4(fmt.Sprintf("spec.dns[%d]", i), d); err != nil {
@@ -85,19 +85,19 @@ func checkCIDR(spec *logv1.NetworkSpec) *logv1.Error {
 	case spec.GetCidr() == "":
 		return nil
 	case err != nil || !prefix.Addr().Is4():
-		return invalidField("spec.cidr", text.RangeInvalid, spec.Cidr)
+		return text.Invalid("spec.cidr", text.RangeInvalid, spec.Cidr)
 	case prefix.Bits() < 8 || prefix.Bits() > 30:
-		return invalidField("spec.cidr", text.PrefixOutOfRange, prefix.Bits())
+		return text.Invalid("spec.cidr", text.PrefixOutOfRange, prefix.Bits())
 	case prefix != prefix.Masked():
-		return invalidField("spec.cidr", text.RangeStart, prefix.Addr(), prefix.Masked().String())
+		return text.Invalid("spec.cidr", text.RangeStart, prefix.Addr(), prefix.Masked().String())
 	case slices.ContainsFunc(reservedRanges, func(r string) bool { return netip.MustParsePrefix(r).Overlaps(prefix) }):
-		return invalidField("spec.cidr", text.RangeReserved, prefix.String())
+		return text.Invalid("spec.cidr", text.RangeReserved, prefix.String())
 	case spec.Gateway == "":
 		return nil
 	}
 	a, refusal := parseIPv4("spec.gateway", spec.Gateway)
 	if refusal == nil && (!prefix.Contains(a.Prev()) || !prefix.Contains(a.Next())) { // also the first and the last address
-		return invalidField("spec.gateway", text.GatewayOutside, spec.Gateway, spec.Cidr)
+		return text.Invalid("spec.gateway", text.GatewayOutside, spec.Gateway, spec.Cidr)
 	}
 	return refusal
 }
@@ -106,7 +106,7 @@ func checkCIDR(spec *logv1.NetworkSpec) *logv1.Error {
 func parseIPv4(field, addr string) (netip.Addr, *logv1.Error) {
 	a, err := netip.ParseAddr(addr)
 	if err != nil || !a.Is4() || a.String() != addr {
-		return a, invalidField(field, text.AddressInvalid, addr)
+		return a, text.Invalid(field, text.AddressInvalid, addr)
 	}
 	return a, nil
 }
@@ -170,14 +170,14 @@ func CheckInterfaces(s *blixardv1.VMSpec) *logv1.Error {
 	}
 	switch {
 	case s.GetProcess() != nil:
-		return invalidField("spec.interfaces", text.NetworksOfProcess)
+		return text.Invalid("spec.interfaces", text.NetworksOfProcess)
 	case s.GetBoot() == nil && !NixBuilt(s):
-		return invalidField("spec.interfaces", text.NetworksNeedImage)
+		return text.Invalid("spec.interfaces", text.NetworksNeedImage)
 	case len(list) > maxInterfaces:
-		return invalidField("spec.interfaces", text.TooMany, len(list), maxInterfaces)
+		return text.Invalid("spec.interfaces", text.TooMany, len(list), maxInterfaces)
 	}
 	if most := maxCmdline - cmdlinePerInterface*(len(list)-1); len(s.GetBoot().GetCmdline()) > most {
-		return invalidField("spec.boot.cmdline", text.CmdlineWithInterfaces, len(s.GetBoot().GetCmdline()), len(list), most)
+		return text.Invalid("spec.boot.cmdline", text.CmdlineWithInterfaces, len(s.GetBoot().GetCmdline()), len(list), most)
 	}
 	var ports []*blixardv1.PortForward
 	macs := map[string]bool{}
@@ -193,17 +193,17 @@ func CheckInterfaces(s *blixardv1.VMSpec) *logv1.Error {
 		}
 		for j, p := range w.Ports {
 			if i := slices.IndexFunc(ports, func(o *blixardv1.PortForward) bool { return ForwardsOverlap(o, p) }); i >= 0 {
-				return invalidField(fmt.Sprintf("%s.ports[%d]", field, j), text.PortForwardedTwice, max(p.HostPort, ports[i].HostPort))
+				return text.Invalid(fmt.Sprintf("%s.ports[%d]", field, j), text.PortForwardedTwice, max(p.HostPort, ports[i].HostPort))
 			}
 			ports = append(ports, p)
 		}
 		mac := strings.ToLower(w.Mac)
 		address := cmp.Or(w.GetNetwork(), DefaultNetwork) + " " + w.Address
 		if mac != "" && macs[mac] {
-			return invalidField(field+".mac", text.InterfaceValueTaken)
+			return text.Invalid(field+".mac", text.InterfaceValueTaken)
 		}
 		if w.Address != "" && addresses[address] {
-			return invalidField(field+".address", text.InterfaceValueTaken)
+			return text.Invalid(field+".address", text.InterfaceValueTaken)
 		}
 		macs[mac] = true
 		addresses[address] = true
@@ -217,10 +217,10 @@ func checkInterfaceKinds(s *blixardv1.VMSpec) *logv1.Error {
 	}
 	for i, w := range s.GetInterfaces() {
 		if w.GetTap() != nil {
-			return invalidField(fmt.Sprintf("spec.interfaces[%d].tap", i), text.TapNeedsNixos)
+			return text.Invalid(fmt.Sprintf("spec.interfaces[%d].tap", i), text.TapNeedsNixos)
 		}
 		if w.GetUser() != nil {
-			return invalidField(fmt.Sprintf("spec.interfaces[%d].user", i), text.UserNetworkNeedsNixos)
+			return text.Invalid(fmt.Sprintf("spec.interfaces[%d].user", i), text.UserNetworkNeedsNixos)
 		}
 	}
 	return nil
@@ -232,10 +232,10 @@ func checkAttached(field string, w *blixardv1.Interface) *logv1.Error {
 		return err
 	}
 	if w.GetNetwork() == NoNetwork {
-		return invalidField(field, text.NoneIsAlone)
+		return text.Invalid(field, text.NoneIsAlone)
 	}
 	if len(w.Aliases) > maxAliases {
-		return invalidField(field+".aliases", text.TooMany, len(w.Aliases), maxAliases)
+		return text.Invalid(field+".aliases", text.TooMany, len(w.Aliases), maxAliases)
 	}
 	for i, alias := range w.Aliases {
 		if err := ValidateName(alias); err != nil {
@@ -252,10 +252,10 @@ func checkAttached(field string, w *blixardv1.Interface) *logv1.Error {
 		return err
 	}
 	if w.Mac != "" && !unicastMAC(w.Mac) {
-		return invalidField(field+".mac", text.MACInvalid, w.Mac)
+		return text.Invalid(field+".mac", text.MACInvalid, w.Mac)
 	}
 	if n := len(w.Ports); n > maxForwards {
-		return invalidField(field+".ports", text.TooMany, n, maxForwards)
+		return text.Invalid(field+".ports", text.TooMany, n, maxForwards)
 	}
 	for i, p := range w.Ports {
 		if err := checkPort(fmt.Sprintf("%s.ports[%d]", field, i), p); err != nil {
@@ -268,7 +268,7 @@ func checkAttached(field string, w *blixardv1.Interface) *logv1.Error {
 func checkService(s *blixardv1.VMSpec) *logv1.Error {
 	for _, part := range strings.SplitN(s.Service, "/", 2) {
 		if s.Service != "" && ValidateName(part) != nil {
-			return invalidField("spec.service", text.ServiceInvalid, s.Service)
+			return text.Invalid("spec.service", text.ServiceInvalid, s.Service)
 		}
 	}
 	return nil

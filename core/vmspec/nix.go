@@ -47,13 +47,13 @@ func checkNixos(s *blixardv1.VMSpec) *logv1.Error {
 	field := "spec.nixos"
 	h := s.GetHypervisor()
 	if h == blixardv1.Hypervisor_HYPERVISOR_QEMU && s.MemoryMiB() == qemuHangs {
-		return invalidField("spec.memory_bytes", text.QEMUHangsAt2048)
+		return text.Invalid("spec.memory_bytes", text.QEMUHangsAt2048)
 	}
 	if h == blixardv1.Hypervisor_HYPERVISOR_QEMU && len(n.GetDisks())+len(s.NixosInterfaces()) > microvmSlots {
-		return invalidField(field, text.QEMUTooManyDevices)
+		return text.Invalid(field, text.QEMUTooManyDevices)
 	}
 	if c := n.GetVsockCid(); c != 0 && (c < minCID || c > maxCID) {
-		return invalidField(field+".vsock_cid", text.OutOfRange, c, minCID, maxCID)
+		return text.Invalid(field+".vsock_cid", text.OutOfRange, c, minCID, maxCID)
 	}
 	for _, check := range []func() *logv1.Error{
 		func() *logv1.Error { return checkNixosInterfaces(s) },
@@ -73,7 +73,7 @@ func checkNixos(s *blixardv1.VMSpec) *logv1.Error {
 func checkNixosInterfaces(s *blixardv1.VMSpec) *logv1.Error {
 	const field = "spec.interfaces"
 	if n := len(s.NixosInterfaces()); n > maxNetworks {
-		return invalidField(field, text.TooMany, n, maxNetworks)
+		return text.Invalid(field, text.TooMany, n, maxNetworks)
 	}
 
 	var earlier []*blixardv1.Interface
@@ -91,7 +91,7 @@ func checkNixosInterfaces(s *blixardv1.VMSpec) *logv1.Error {
 
 func checkNixosInterface(at string, w *blixardv1.Interface, earlier []*blixardv1.Interface) *logv1.Error {
 	if !logv1.Equal(w, &blixardv1.Interface{Kind: w.Kind, Mac: w.Mac}) {
-		return invalidField(at, text.NixosInterfaceHasOnlyMAC)
+		return text.Invalid(at, text.NixosInterfaceHasOnlyMAC)
 	}
 
 	tap := w.GetTap()
@@ -99,17 +99,17 @@ func checkNixosInterface(at string, w *blixardv1.Interface, earlier []*blixardv1
 		return err
 	}
 	if w.Mac != "" && !unicastMAC(w.Mac) {
-		return invalidField(at+".mac", text.MACInvalid, w.Mac)
+		return text.Invalid(at+".mac", text.MACInvalid, w.Mac)
 	}
 
 	for _, other := range earlier {
 		switch {
 		case tap.GetName() != "" && tap.Name == other.GetTap().GetName():
-			return invalidField(at+".tap.name", text.Duplicate, tap.Name)
+			return text.Invalid(at+".tap.name", text.Duplicate, tap.Name)
 		case w.GetUser() != nil && other.GetUser() != nil:
-			return invalidField(at+".user", text.SecondUserNetwork)
+			return text.Invalid(at+".user", text.SecondUserNetwork)
 		case w.Mac != "" && strings.EqualFold(w.Mac, other.Mac):
-			return invalidField(at+".mac", text.Duplicate, strings.ToLower(w.Mac))
+			return text.Invalid(at+".mac", text.Duplicate, strings.ToLower(w.Mac))
 		}
 	}
 	return nil
@@ -117,10 +117,10 @@ func checkNixosInterface(at string, w *blixardv1.Interface, earlier []*blixardv1
 
 func checkInterface(field, name string) *logv1.Error {
 	if len(name) > interfaceNameLen {
-		return invalidField(field, text.InterfaceNameInvalid, name)
+		return text.Invalid(field, text.InterfaceNameInvalid, name)
 	}
 	if !consistsOf(name, func(r rune) bool { return wordRune(r) }) || strings.HasPrefix(name, "-") {
-		return invalidField(field, text.InterfaceNameInvalid, name)
+		return text.Invalid(field, text.InterfaceNameInvalid, name)
 	}
 	return nil
 }
@@ -143,10 +143,10 @@ func checkMounts(s *blixardv1.VMSpec) *logv1.Error {
 	const field = "spec.nixos.disks"
 	disks := s.GetNixos().GetDisks()
 	if len(disks) > maxVolumes {
-		return invalidField(field, text.TooMany, len(disks), maxVolumes)
+		return text.Invalid(field, text.TooMany, len(disks), maxVolumes)
 	}
 	if len(s.Shares) > maxShares {
-		return invalidField("spec.shares", text.TooMany, len(s.Shares), maxShares)
+		return text.Invalid("spec.shares", text.TooMany, len(s.Shares), maxShares)
 	}
 
 	mounts := map[string]bool{}
@@ -158,7 +158,7 @@ func checkMounts(s *blixardv1.VMSpec) *logv1.Error {
 		images[bootspec.ImageOf(d)] = true
 	}
 	if total := NixosDiskMiB(s.GetNixos()); total > MaxDiskMiB {
-		return invalidField(field, text.DisksTooLarge, total)
+		return text.Invalid(field, text.DisksTooLarge, total)
 	}
 
 	tags := map[string]bool{}
@@ -181,10 +181,10 @@ func checkMounts(s *blixardv1.VMSpec) *logv1.Error {
 func checkNixosDisk(at string, d *blixardv1.NixosDisk, images, mounts map[string]bool) *logv1.Error {
 	if d.IsRoot() {
 		if d.Path != "" || d.ReadOnly {
-			return invalidField(at, text.RootDiskInvalid)
+			return text.Invalid(at, text.RootDiskInvalid)
 		}
 		if images[bootspec.RootImage] {
-			return invalidField(at, text.SecondRootVolume)
+			return text.Invalid(at, text.SecondRootVolume)
 		}
 		return checkVolumeSize(at, d.SizeMiB())
 	}
@@ -193,7 +193,7 @@ func checkNixosDisk(at string, d *blixardv1.NixosDisk, images, mounts map[string
 		return err
 	}
 	if images[d.Path] {
-		return invalidField(at+".path", text.Duplicate, d.Path)
+		return text.Invalid(at+".path", text.Duplicate, d.Path)
 	}
 	if d.MountPoint == "" {
 		return nil
@@ -203,7 +203,7 @@ func checkNixosDisk(at string, d *blixardv1.NixosDisk, images, mounts map[string
 
 func checkVolumeSize(field string, mib uint64) *logv1.Error {
 	if mib < minVolumeMiB || mib > MaxDiskMiB {
-		return invalidField(field+".size_bytes", text.SizeOutOfRange, mib, minVolumeMiB, MaxDiskMiB)
+		return text.Invalid(field+".size_bytes", text.SizeOutOfRange, mib, minVolumeMiB, MaxDiskMiB)
 	}
 	return nil
 }
@@ -219,37 +219,37 @@ func checkDataDisk(field string, d *blixardv1.NixosDisk) *logv1.Error {
 		stem := strings.TrimSuffix(p, ".img")
 		switch {
 		case bad, strings.ContainsAny(p, "/+@"), len(p) > 64, stem == p, stem == "", stem[0] == '.', stem[0] == '-':
-			return invalidField(field+".path", text.VolumeImageInvalid, p)
+			return text.Invalid(field+".path", text.VolumeImageInvalid, p)
 		case p == bootspec.RootImage:
-			return invalidField(field+".path", text.RootImageReserved)
+			return text.Invalid(field+".path", text.RootImageReserved)
 		}
 	}
 	if d.SizeMiB() == 0 {
 		if !strings.HasPrefix(p, "/") {
-			return invalidField(field+".size_bytes", text.VolumeSizeMissing)
+			return text.Invalid(field+".size_bytes", text.VolumeSizeMissing)
 		}
 		return nil
 	}
 	if d.GetReadOnly() {
-		return invalidField(field+".read_only", text.ReadOnlyBlankVolume)
+		return text.Invalid(field+".read_only", text.ReadOnlyBlankVolume)
 	}
 	return checkVolumeSize(field, d.SizeMiB())
 }
 
 func checkMountPoint(field, m string, seen map[string]bool) *logv1.Error {
 	if m == "/" {
-		return invalidField(field, text.MountPointIsRoot)
+		return text.Invalid(field, text.MountPointIsRoot)
 	}
 	if err := checkPath(field, m); err != nil {
 		return err
 	}
 	for _, own := range []string{"/proc", "/sys", "/dev"} {
 		if m == own || strings.HasPrefix(m, own+"/") {
-			return invalidField(field, text.MountPointReserved, m)
+			return text.Invalid(field, text.MountPointReserved, m)
 		}
 	}
 	if seen[m] {
-		return invalidField(field, text.MountPointTaken, m)
+		return text.Invalid(field, text.MountPointTaken, m)
 	}
 	seen[m] = true
 	return nil
@@ -257,20 +257,20 @@ func checkMountPoint(field, m string, seen map[string]bool) *logv1.Error {
 
 func checkPath(field, p string) *logv1.Error {
 	if p == "" {
-		return invalidField(field, text.PathInvalid, p)
+		return text.Invalid(field, text.PathInvalid, p)
 	}
 	if !consistsOf(p, pathRune) {
-		return invalidField(field, text.PathInvalid, p)
+		return text.Invalid(field, text.PathInvalid, p)
 	}
 	if p[0] != '/' || p == "/" || path.Clean(p) != p || len(p) > maxHostPath {
-		return invalidField(field, text.PathInvalid, p)
+		return text.Invalid(field, text.PathInvalid, p)
 	}
 	return nil
 }
 
 func checkModules(field string, n *blixardv1.Nixos) *logv1.Error {
 	if c := len(n.GetModules()); c > maxModules {
-		return invalidField(field+".modules", text.TooMany, c, maxModules)
+		return text.Invalid(field+".modules", text.TooMany, c, maxModules)
 	}
 	total := 0
 	for i, m := range n.GetModules() {
@@ -279,13 +279,13 @@ func checkModules(field string, n *blixardv1.Nixos) *logv1.Error {
 		case *blixardv1.NixosModule_Inline:
 			at += ".inline"
 			if strings.TrimSpace(src.Inline) == "" {
-				return invalidField(at, text.ModuleEmpty)
+				return text.Invalid(at, text.ModuleEmpty)
 			}
 			if err := checkText(at, src.Inline, maxInlineBytes); err != nil {
 				return err
 			}
 			if total += len(src.Inline); total > maxInlineBytes {
-				return invalidField(field+".modules", text.InlineModulesTooLarge)
+				return text.Invalid(field+".modules", text.InlineModulesTooLarge)
 			}
 		case *blixardv1.NixosModule_File:
 			if err := checkPacked(at+".file", src.File, maxModuleBytes); err != nil {
@@ -296,11 +296,11 @@ func checkModules(field string, n *blixardv1.Nixos) *logv1.Error {
 				return err
 			}
 		default:
-			return invalidField(at, text.ModuleSourceMissing)
+			return text.Invalid(at, text.ModuleSourceMissing)
 		}
 	}
 	if c := len(n.GetFlakeModules()); c > maxFlakeModules {
-		return invalidField(field+".flake_modules", text.TooMany, c, maxFlakeModules)
+		return text.Invalid(field+".flake_modules", text.TooMany, c, maxFlakeModules)
 	}
 	seen := map[string]bool{}
 	for i, name := range n.GetFlakeModules() {
@@ -309,7 +309,7 @@ func checkModules(field string, n *blixardv1.Nixos) *logv1.Error {
 			return err
 		}
 		if seen[name] {
-			return invalidField(at, text.Duplicate, name)
+			return text.Invalid(at, text.Duplicate, name)
 		}
 		seen[name] = true
 	}
@@ -318,7 +318,7 @@ func checkModules(field string, n *blixardv1.Nixos) *logv1.Error {
 
 func checkModuleName(field, name string) *logv1.Error {
 	if !consistsOf(name, wordRune) || name == "" || len(name) > 64 || name[0] == '-' || isDigit(name[0]) {
-		return invalidField(field, text.ModuleNameInvalid, name)
+		return text.Invalid(field, text.ModuleNameInvalid, name)
 	}
 	return nil
 }
@@ -330,18 +330,18 @@ func checkKernel(field string, k *blixardv1.Kernel) *logv1.Error {
 		}
 	}
 	if c := len(k.GetParams()); c > maxKernelParams {
-		return invalidField(field+".params", text.TooMany, c, maxKernelParams)
+		return text.Invalid(field+".params", text.TooMany, c, maxKernelParams)
 	}
 	size := 0
 	for i, p := range k.GetParams() {
 		bad := !consistsOf(p, func(r rune) bool { return r > ' ' && r <= '~' && r != '"' && r != '\'' })
 		if bad || p == "" {
-			return invalidField(fmt.Sprintf("%s.params[%d]", field, i), text.KernelArgumentInvalid, p)
+			return text.Invalid(fmt.Sprintf("%s.params[%d]", field, i), text.KernelArgumentInvalid, p)
 		}
 		size += len(p) + 1
 	}
 	if size > maxParamBytes {
-		return invalidField(field+".params", text.TextTooLong, size, maxParamBytes)
+		return text.Invalid(field+".params", text.TextTooLong, size, maxParamBytes)
 	}
 	return nil
 }
@@ -358,7 +358,7 @@ func checkFlake(s *blixardv1.VMSpec) *logv1.Error {
 		return err
 	}
 	if p := f.GetStorePath(); (p != "" || f.GetClosure() != nil) && (!path.IsAbs(p) || len(p) > maxHostPath) {
-		return invalidField(field+".store_path", text.PathInvalid, p)
+		return text.Invalid(field+".store_path", text.PathInvalid, p)
 	}
 	switch from := f.GetFrom().(type) {
 	case *blixardv1.Flake_Closure:
@@ -368,19 +368,19 @@ func checkFlake(s *blixardv1.VMSpec) *logv1.Error {
 	case *blixardv1.Flake_Packed:
 		return checkPacked(field+".packed", from.Packed, maxFlakeBytes)
 	}
-	return invalidField(field, text.FlakeMissing)
+	return text.Invalid(field, text.FlakeMissing)
 }
 
 func checkFlakeRef(field, ref string) *logv1.Error {
 	if !consistsOf(ref, func(r rune) bool { return r > ' ' && r <= '~' && !strings.ContainsRune("\"'`\\#${}<>", r) }) {
-		return invalidField(field, text.FlakeRefInvalid, ref)
+		return text.Invalid(field, text.FlakeRefInvalid, ref)
 	}
 	scheme, rest, ok := strings.Cut(ref, ":")
 	if !ok || rest == "" || len(ref) > maxFlakeRef || scheme == "" || scheme[0] < 'a' || scheme[0] > 'z' {
-		return invalidField(field, text.FlakeRefInvalid, ref)
+		return text.Invalid(field, text.FlakeRefInvalid, ref)
 	}
 	if scheme == "path" || scheme == "file" || scheme == "flake" || strings.HasSuffix(scheme, "+file") {
-		return invalidField(field, text.FlakeRefInvalid, ref)
+		return text.Invalid(field, text.FlakeRefInvalid, ref)
 	}
 	return nil
 }
@@ -389,7 +389,7 @@ func checkFlakeRef(field, ref string) *logv1.Error {
 func checkAttribute(field, attribute string) *logv1.Error {
 	for part := range strings.SplitSeq(attribute, ".") {
 		if !consistsOf(part, func(r rune) bool { return wordRune(r) || r == '+' }) || part == "" || part[0] == '-' || len(attribute) > 256 {
-			return invalidField(field, text.AttributeInvalid, attribute)
+			return text.Invalid(field, text.AttributeInvalid, attribute)
 		}
 	}
 	return nil
@@ -400,7 +400,7 @@ func checkPacked(field string, a *blixardv1.ImageRef, most uint64) *logv1.Error 
 		return err
 	}
 	if a.GetSizeBytes() > most {
-		return invalidField(field+".size_bytes", text.TextTooLong, a.GetSizeBytes(), most)
+		return text.Invalid(field+".size_bytes", text.TextTooLong, a.GetSizeBytes(), most)
 	}
 	return nil
 }
@@ -408,11 +408,11 @@ func checkPacked(field string, a *blixardv1.ImageRef, most uint64) *logv1.Error 
 func checkText(field, content string, most int) *logv1.Error {
 	switch {
 	case len(content) > most:
-		return invalidField(field, text.TextTooLong, len(content), most)
+		return text.Invalid(field, text.TextTooLong, len(content), most)
 	case strings.ContainsRune(content, 0):
-		return invalidField(field, text.NULByte)
+		return text.Invalid(field, text.NULByte)
 	case !utf8.ValidString(content):
-		return invalidField(field, text.NotUTF8)
+		return text.Invalid(field, text.NotUTF8)
 	}
 	return nil
 }
@@ -486,7 +486,7 @@ func CheckPrebuild(n uint32) *logv1.Error {
 	if n <= maxPrebuild {
 		return nil
 	}
-	return invalidField("spec.prebuild", text.OutOfRange, n, 0, maxPrebuild)
+	return text.Invalid("spec.prebuild", text.OutOfRange, n, 0, maxPrebuild)
 }
 
 // MayOutliveShim reports whether a VM is a program that can fork, on a host that can't contain its children.

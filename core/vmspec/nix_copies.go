@@ -16,7 +16,7 @@ func checkNixCopies(s *blixardv1.VMSpec) *logv1.Error {
 	config := s.GetFlake().GetConfig()
 	for i, v := range config.GetVolumes() {
 		if !bootspec.IsPlainImage(config, i) {
-			return invalidField(field, text.CopiesOfImageName, v.GetImage())
+			return text.Invalid(field, text.CopiesOfImageName, v.GetImage())
 		}
 	}
 
@@ -24,17 +24,17 @@ func checkNixCopies(s *blixardv1.VMSpec) *logv1.Error {
 	other := otherNixStorage(s)
 	switch {
 	case slices.ContainsFunc(disks, func(d OwnDisk) bool { return d.SizeMiB > MaxReplicatedMiB }):
-		return invalidField(field, text.CopiesTooLarge)
+		return text.Invalid(field, text.CopiesTooLarge)
 	case slices.ContainsFunc(s.NixosShares(), func(share *blixardv1.Share) bool { return !bootspec.SharesStore(share) }):
-		return invalidField(field, text.CopiesWithShares)
+		return text.Invalid(field, text.CopiesWithShares)
 	case len(other) > 0:
-		return invalidField(field, text.CopiesOfOtherStorage, other[0])
+		return text.Invalid(field, text.CopiesOfOtherStorage, other[0])
 	case len(disks) > maxVolumes:
-		return invalidField(field, text.TooMany, len(disks), maxVolumes)
+		return text.Invalid(field, text.TooMany, len(disks), maxVolumes)
 	case bootspec.HasDirectory(s):
-		return invalidField(field, text.CopiesNeedConfig)
+		return text.Invalid(field, text.CopiesNeedConfig)
 	case s.GetFlake() != nil && len(disks) == 0:
-		return invalidField(field, text.CopiesNeedVolume)
+		return text.Invalid(field, text.CopiesNeedVolume)
 	}
 	return nil
 }

@@ -23,5 +23,5 @@ func TestOnlyVolumesInTheDirectoryOfANixVMCanHaveCopies(t *testing.T) {
 	f.wantError(`nixos {disks {path: "/srv/a.img"}}`, text.CopiesOfOtherStorage, "/srv/a.img")
 	f.wantError(flake, text.CopiesNeedConfig)
 	f.wantError(process, text.CopiesOfProcess)
-	wantEqual(t, ValidateTakeOver(parseSpec(t, flake+"copies: 2"), "/srv/web"), invalidField("take_over", text.TakeOverWithCopies))
+	wantEqual(t, ValidateTakeOver(parseSpec(t, flake+"copies: 2"), "/srv/web"), text.Invalid("take_over", text.TakeOverWithCopies))
 }

@@ -128,7 +128,7 @@ func TestInitScriptIsShortText(t *testing.T) {
 	f.wantError("\x00", text.NULByte)
 	spec := parseSpec(t, nixos)
 	spec.GetNixos().Init = "\xff"
-	wantEqual(t, ValidateVM("web", spec), invalidField("spec.nixos.init", text.NotUTF8))
+	wantEqual(t, ValidateVM("web", spec), text.Invalid("spec.nixos.init", text.NotUTF8))
 }
 
 func TestKernelParametersAreSingleWords(t *testing.T) {

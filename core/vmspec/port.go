@@ -58,7 +58,7 @@ func ForwardsOverlap(a, b *blixardv1.PortForward) bool {
 // ValidateHostPorts checks the ports of the hosts that a network may connect to.
 func ValidateHostPorts(field string, list []*logv1.PortRange) *logv1.Error {
 	if len(list) > maxHostPorts {
-		return invalidField(field, text.TooMany, len(list), maxHostPorts)
+		return text.Invalid(field, text.TooMany, len(list), maxHostPorts)
 	}
 	for i, r := range list {
 		if err := checkRange(fmt.Sprintf("%s[%d]", field, i), "port", r); err != nil {
@@ -71,13 +71,13 @@ func ValidateHostPorts(field string, list []*logv1.PortRange) *logv1.Error {
 // checkRange checks ports. The first one is in the field with a name, below field.
 func checkRange(field, name string, r *logv1.PortRange) *logv1.Error {
 	if r.GetPort() < 1 || r.Port > math.MaxUint16 {
-		return invalidField(field+"."+name, text.OutOfRange, r.GetPort(), 1, math.MaxUint16)
+		return text.Invalid(field+"."+name, text.OutOfRange, r.GetPort(), 1, math.MaxUint16)
 	}
 	if most := math.MaxUint16 - r.Port + 1; r.Count > most {
-		return invalidField(field+".count", text.OutOfRange, r.Count, 1, most)
+		return text.Invalid(field+".count", text.OutOfRange, r.Count, 1, most)
 	}
 	if _, known := blixardv1.Protocol_name[int32(r.Protocol)]; !known {
-		return invalidField(field+".protocol", text.Unknown, r.Protocol, "PROTOCOL_TCP or PROTOCOL_UDP")
+		return text.Invalid(field+".protocol", text.Unknown, r.Protocol, "PROTOCOL_TCP or PROTOCOL_UDP")
 	}
 	return nil
 }
@@ -90,7 +90,7 @@ func checkPort(field string, p *blixardv1.PortForward) *logv1.Error {
 		return err
 	}
 	if a, err := netip.ParseAddr(p.Address); p.Address != "" && (err != nil || a.Unmap().WithZone("").String() != p.Address) {
-		return invalidField(field+".address", text.PortAddressInvalid, p.Address)
+		return text.Invalid(field+".address", text.PortAddressInvalid, p.Address)
 	}
 	return nil
 }

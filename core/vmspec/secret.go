@@ -28,9 +28,9 @@ func ValidateSecret(name string, size int) *logv1.Error {
 	case err != nil:
 		return err
 	case size == 0:
-		return invalidField("spec.value", text.SecretEmpty)
+		return text.Invalid("spec.value", text.SecretEmpty)
 	case size > MaxSecretBytes:
-		return invalidField("spec.value", text.SecretTooLarge, MaxSecretBytes>>10)
+		return text.Invalid("spec.value", text.SecretTooLarge, MaxSecretBytes>>10)
 	}
 	return nil
 }
@@ -48,12 +48,12 @@ func checkVariables(s *blixardv1.VMSpec) *logv1.Error {
 	}
 	for _, name := range keysOf(env) {
 		if env[name] == HiddenValue {
-			return invalidField(field, text.ValueHidden, name)
+			return text.Invalid(field, text.ValueHidden, name)
 		}
 	}
 	for i, m := range s.GetSecrets() {
 		if _, isSet := s.GetImage().GetEnv()[m.GetVariable()]; isSet && m.GetVariable() != "" {
-			return invalidField(fmt.Sprintf("spec.secrets[%d].variable", i), text.SecretVariableIsSet, m.Variable)
+			return text.Invalid(fmt.Sprintf("spec.secrets[%d].variable", i), text.SecretVariableIsSet, m.Variable)
 		}
 	}
 	return nil
@@ -65,9 +65,9 @@ func checkSecrets(s *blixardv1.VMSpec) *logv1.Error {
 	case n == 0:
 		return nil
 	case n > maxSecrets:
-		return invalidField(field, text.TooMany, n, maxSecrets)
+		return text.Invalid(field, text.TooMany, n, maxSecrets)
 	case s.GetProcess() != nil:
-		return invalidField(field, text.SecretsNeedAgent)
+		return text.Invalid(field, text.SecretsNeedAgent)
 	}
 	hasFiles := false
 	for i, m := range s.Secrets {
@@ -93,7 +93,7 @@ func checkSecrets(s *blixardv1.VMSpec) *logv1.Error {
 		points = append(points, share.GetMountPoint())
 	}
 	if i := slices.IndexFunc(points, func(p string) bool { return isWithin(p, bootspec.SecretsDir) }); i >= 0 && hasFiles {
-		return invalidField(field, text.SecretHidesMount, points[i])
+		return text.Invalid(field, text.SecretHidesMount, points[i])
 	}
 	return nil
 }
@@ -101,13 +101,13 @@ func checkSecrets(s *blixardv1.VMSpec) *logv1.Error {
 func checkSecretVariable(field string, m *blixardv1.SecretMount, earlier []*blixardv1.SecretMount, hasProgram bool) *logv1.Error {
 	switch name := m.Variable; {
 	case !hasProgram:
-		return invalidField(field+".variable", text.SecretVariableNeedsProgram)
+		return text.Invalid(field+".variable", text.SecretVariableNeedsProgram)
 	case m.Path != "" || m.Mode != "" || m.Uid != 0 || m.Gid != 0:
-		return invalidField(field, text.SecretVariableHasFile)
+		return text.Invalid(field, text.SecretVariableHasFile)
 	case len(name) > maxSecretTarget || !consistsOf(name, func(r rune) bool { return r > ' ' && r < 0x7f && r != '=' }):
-		return invalidField(field+".variable", text.VariableNameInvalid, name)
+		return text.Invalid(field+".variable", text.VariableNameInvalid, name)
 	case slices.ContainsFunc(earlier, func(o *blixardv1.SecretMount) bool { return o.Variable == name }):
-		return invalidField(field+".variable", text.Duplicate, name)
+		return text.Invalid(field+".variable", text.Duplicate, name)
 	}
 	return nil
 }
@@ -121,17 +121,17 @@ func checkSecretFile(field string, m *blixardv1.SecretMount, earlier []*blixardv
 	switch _, isMode := bootspec.SecretMode(m); {
 	case len(m.Path) > maxSecretTarget || path.Clean(file) != file || file == "/" || isWithin(bootspec.SecretsDir, file) ||
 		!consistsOf(file, func(r rune) bool { return r >= ' ' && r < 0x7f }):
-		return invalidField(field+".path", text.SecretPathInvalid, m.Path)
+		return text.Invalid(field+".path", text.SecretPathInvalid, m.Path)
 	case !hasProgram && !isWithin(file, bootspec.SecretsDir):
-		return invalidField(field+".path", text.SecretPathNeedsProgram)
+		return text.Invalid(field+".path", text.SecretPathNeedsProgram)
 	case slices.ContainsFunc(earlier, collides):
-		return invalidField(field+".path", text.SecretPathTaken, file)
+		return text.Invalid(field+".path", text.SecretPathTaken, file)
 	case !isMode:
-		return invalidField(field+".mode", text.SecretModeInvalid, m.Mode)
+		return text.Invalid(field+".mode", text.SecretModeInvalid, m.Mode)
 	case m.Uid >= 1<<31:
-		return invalidField(field+".uid", text.OutOfRange, m.Uid, 0, 1<<31-1)
+		return text.Invalid(field+".uid", text.OutOfRange, m.Uid, 0, 1<<31-1)
 	case m.Gid >= 1<<31:
-		return invalidField(field+".gid", text.OutOfRange, m.Gid, 0, 1<<31-1)
+		return text.Invalid(field+".gid", text.OutOfRange, m.Gid, 0, 1<<31-1)
 	}
 	return nil
 }

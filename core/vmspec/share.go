@@ -21,9 +21,9 @@ func checkShares(s *blixardv1.VMSpec) *logv1.Error {
 	case len(list) == 0:
 		return nil
 	case s.GetBoot() == nil:
-		return invalidField(field, text.SharesNeedImage)
+		return text.Invalid(field, text.SharesNeedImage)
 	case len(list) > maxImageShares:
-		return invalidField(field, text.TooMany, len(list), maxImageShares)
+		return text.Invalid(field, text.TooMany, len(list), maxImageShares)
 	}
 	tags := map[string]bool{}
 	for i, sh := range list {
@@ -39,10 +39,10 @@ func checkShares(s *blixardv1.VMSpec) *logv1.Error {
 func checkShare(at string, sh *blixardv1.Share, tags map[string]bool) *logv1.Error {
 	tag := sh.GetTag()
 	if !consistsOf(tag, wordRune) || tag == "" || len(tag) > 36 || tag[0] == '-' {
-		return invalidField(at+".tag", text.TagInvalid, tag)
+		return text.Invalid(at+".tag", text.TagInvalid, tag)
 	}
 	if tags[tag] {
-		return invalidField(at+".tag", text.Duplicate, tag)
+		return text.Invalid(at+".tag", text.Duplicate, tag)
 	}
 	tags[tag] = true
 	if sh.GetUser() != "" {
@@ -58,13 +58,13 @@ func checkUserShare(at string, sh *blixardv1.Share) *logv1.Error {
 		return invalidShareUser(at, sh)
 	}
 	if p := sh.Source; !path.IsAbs(p) || path.Clean(p) != p || len(p) > maxHostPath || !consistsOf(p, func(r rune) bool { return r >= ' ' }) {
-		return invalidField(at+".source", text.PathInvalid, p)
+		return text.Invalid(at+".source", text.PathInvalid, p)
 	}
 	return nil
 }
 
 func invalidShareUser(at string, sh *blixardv1.Share) *logv1.Error {
-	return invalidField(at+".user", text.ShareUserInvalid, sh.User[:min(len(sh.User), 20)])
+	return text.Invalid(at+".user", text.ShareUserInvalid, sh.User[:min(len(sh.User), 20)])
 }
 
 // DataPaths returns the paths of its host that a VM uses as shares or disks, except the Nix store. runner is the

@@ -33,7 +33,7 @@ func checkUnits(s *blixardv1.VMSpec) *logv1.Error {
 // CheckWholeMiB checks that a size is a multiple of 1 MiB.
 func CheckWholeMiB(field string, bytes uint64) *logv1.Error {
 	if bytes%blixardv1.MiB != 0 {
-		return invalidField(field, text.NotWholeMiB, bytes, Mebibytes(bytes))
+		return text.Invalid(field, text.NotWholeMiB, bytes, Mebibytes(bytes))
 	}
 	return nil
 }
@@ -68,12 +68,12 @@ func checkDuration(field string, d *durationpb.Duration) *logv1.Error {
 	ms := d.AsDuration().Milliseconds()
 	isWhole := d.IsValid() && d.Nanos%1e6 == 0
 	if !isWhole || ms < 0 || ms > math.MaxUint32 {
-		return invalidField(field, text.DurationInvalid, d.AsDuration().String())
+		return text.Invalid(field, text.DurationInvalid, d.AsDuration().String())
 	}
 
 	// All code that reads milliseconds takes 0 for the default.
 	if ms == 0 {
-		return invalidField(field, text.DurationZero)
+		return text.Invalid(field, text.DurationZero)
 	}
 	return nil
 }

@@ -40,10 +40,10 @@ func SameGuest(a, b *blixardv1.VMSpec) bool {
 // disk is created once, and can only grow. Mounted files can change, and a container image can change with its writable layer.
 func CheckDisksKept(old, next *blixardv1.VMSpec) *logv1.Error {
 	if fmt.Sprintf("%T", old.Source) != fmt.Sprintf("%T", next.Source) {
-		return invalidField("spec", text.KindChanged)
+		return text.Invalid("spec", text.KindChanged)
 	}
 	if was := old.GetBoot(); was.GetProgram() != nil && !logv1.Equal(bootspec.KernelOf(was), bootspec.KernelOf(next.GetBoot())) {
-		return invalidField("spec.boot.kernel", text.KernelChanged)
+		return text.Invalid("spec.boot.kernel", text.KernelChanged)
 	}
 	for _, d := range old.GetBoot().GetDisks() {
 		i := slices.IndexFunc(next.GetBoot().GetDisks(), func(n *blixardv1.Disk) bool { return n.Name == d.Name })
@@ -57,7 +57,7 @@ func CheckDisksKept(old, next *blixardv1.VMSpec) *logv1.Error {
 		p := next.GetBoot().GetProgram()
 		canChange := followsSource(old, d) && p != nil && (d.Name != bootspec.RootDisk || p.WritableLayer != was.WritableLayer)
 		if !logv1.Equal(d, same) && !canChange {
-			return invalidField("spec.boot.disks", text.DiskChanged, d.Name)
+			return text.Invalid("spec.boot.disks", text.DiskChanged, d.Name)
 		}
 	}
 	if err := CheckNoDiskShrinks(old, next); err != nil {
@@ -79,9 +79,9 @@ func checkNoImageShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 		size, existed := sizes[image]
 		switch {
 		case existed && path.IsAbs(image) && d.SizeMiB() != size:
-			return invalidField(field, text.HostImageResized, image, size)
+			return text.Invalid(field, text.HostImageResized, image, size)
 		case d.SizeMiB() < size:
-			return invalidField(field, text.DiskShrinks, image, size, d.SizeMiB())
+			return text.Invalid(field, text.DiskShrinks, image, size, d.SizeMiB())
 		}
 	}
 	return nil
@@ -116,7 +116,7 @@ func CheckNoDiskShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 	for i, n := range next.GetBoot().GetDisks() {
 		for _, d := range old.GetBoot().GetDisks() {
 			if n.Name == d.Name && n.SizeMiB() < d.SizeMiB() && !followsSource(old, d) {
-				return invalidField(fmt.Sprintf("spec.boot.disks[%d].size_bytes", i), text.DiskShrinks, d.Name, d.SizeMiB(), n.SizeMiB())
+				return text.Invalid(fmt.Sprintf("spec.boot.disks[%d].size_bytes", i), text.DiskShrinks, d.Name, d.SizeMiB(), n.SizeMiB())
 			}
 		}
 	}

@@ -43,7 +43,7 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 		return err
 	}
 	if spec == nil {
-		return invalidField("spec", text.SpecMissing)
+		return text.Invalid("spec", text.SpecMissing)
 	}
 	if err := ValidateDNSLabel(name); err != nil && NixBuilt(spec) {
 		return err
@@ -71,11 +71,11 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 // ValidateName checks the name of a VM, a volume, a network or a snapshot. The characters are those of Docker.
 func ValidateName(name string) *logv1.Error {
 	if name == "" || len(name) > MaxName || strings.ContainsAny(name[:1], "-._") || strings.Contains(name, "/") || !consistsOf(name, labelRune) {
-		return invalidField("name", text.NameInvalid, name)
+		return text.Invalid("name", text.NameInvalid, name)
 	}
 	// Requests must not reach the disk of a VM by the name of its volume.
 	if IsOwnVolumeName(name) {
-		return invalidField("name", text.NameReserved, name)
+		return text.Invalid("name", text.NameReserved, name)
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func isUID(s string) bool {
 // also in certificates or Nix expressions, so they are DNS labels in lower case.
 func ValidateDNSLabel(name string) *logv1.Error {
 	if name == "" || len(name) > MaxName || name[0] == '-' || name[len(name)-1] == '-' || !consistsOf(name, nameRune) {
-		return invalidField("name", text.DNSLabelInvalid, name)
+		return text.Invalid("name", text.DNSLabelInvalid, name)
 	}
 	return nil
 }
@@ -101,11 +101,11 @@ func ValidateDNSLabel(name string) *logv1.Error {
 // ValidateDigest checks the name of an artifact.
 func ValidateDigest(field, digest string) *logv1.Error {
 	if len(digest) != 64 {
-		return invalidField(field, text.DigestInvalid, digest)
+		return text.Invalid(field, text.DigestInvalid, digest)
 	}
 	for _, c := range []byte(digest) {
 		if (c < '0' || c > '9') && (c < 'a' || c > 'f') {
-			return invalidField(field, text.DigestInvalid, digest)
+			return text.Invalid(field, text.DigestInvalid, digest)
 		}
 	}
 	return nil
@@ -117,10 +117,10 @@ func ValidateArtifact(field string, digest string, size uint64) *logv1.Error {
 		return err
 	}
 	if size == 0 {
-		return invalidField(field+".size_bytes", text.ArtifactEmpty)
+		return text.Invalid(field+".size_bytes", text.ArtifactEmpty)
 	}
 	if size > maxBlobBytes {
-		return invalidField(field+".size_bytes", text.ArtifactTooLarge, size)
+		return text.Invalid(field+".size_bytes", text.ArtifactTooLarge, size)
 	}
 	return nil
 }
@@ -138,7 +138,7 @@ func checkEnums(s *blixardv1.VMSpec) *logv1.Error {
 		{"spec.on_host_loss", int32(s.GetOnHostLoss()), blixardv1.OnHostLoss_name},
 	} {
 		if _, ok := e.names[e.number]; !ok {
-			return invalidField(e.field, text.Unknown, e.number, strings.Join(inOrder(e.names), ", "))
+			return text.Invalid(e.field, text.Unknown, e.number, strings.Join(inOrder(e.names), ", "))
 		}
 	}
 	return nil
@@ -146,10 +146,10 @@ func checkEnums(s *blixardv1.VMSpec) *logv1.Error {
 
 func checkSize(s *blixardv1.VMSpec) *logv1.Error {
 	if n := s.GetVcpus(); n > maxVCPUs {
-		return invalidField("spec.vcpus", text.OutOfRange, n, 1, maxVCPUs)
+		return text.Invalid("spec.vcpus", text.OutOfRange, n, 1, maxVCPUs)
 	}
 	if n := s.MemoryMiB(); n != 0 && (n < minMemoryMiB || n > maxMemoryMiB) {
-		return invalidField("spec.memory_bytes", text.SizeOutOfRange, n, minMemoryMiB, maxMemoryMiB)
+		return text.Invalid("spec.memory_bytes", text.SizeOutOfRange, n, minMemoryMiB, maxMemoryMiB)
 	}
 	return nil
 }
@@ -165,12 +165,12 @@ func checkSource(s *blixardv1.VMSpec) *logv1.Error {
 	case *blixardv1.VMSpec_Flake:
 		return checkFlake(s)
 	}
-	return invalidField("spec.source", text.SourceMissing)
+	return text.Invalid("spec.source", text.SourceMissing)
 }
 
 func checkBoot(i *blixardv1.BootImage) *logv1.Error {
 	if i.GetKernel() == nil {
-		return invalidField("spec.boot.kernel", text.KernelMissing)
+		return text.Invalid("spec.boot.kernel", text.KernelMissing)
 	}
 	if err := ValidateArtifact("spec.boot.kernel", i.GetKernel().GetDigest(), i.GetKernel().GetSizeBytes()); err != nil {
 		return err
@@ -187,7 +187,7 @@ func checkBoot(i *blixardv1.BootImage) *logv1.Error {
 		return err
 	}
 	if n := len(i.GetDisks()); n > maxDisks {
-		return invalidField("spec.boot.disks", text.TooMany, n, maxDisks)
+		return text.Invalid("spec.boot.disks", text.TooMany, n, maxDisks)
 	}
 	seen := map[string]bool{}
 	total := uint64(0)
@@ -200,14 +200,14 @@ func checkBoot(i *blixardv1.BootImage) *logv1.Error {
 			return err
 		}
 		if seen[d.GetName()] {
-			return invalidField(field+".name", text.Duplicate, d.GetName())
+			return text.Invalid(field+".name", text.Duplicate, d.GetName())
 		}
 		seen[d.GetName()] = true
 		// Each is at most 64 TiB and there are at most 16: no overflow.
 		total += max(d.SizeMiB(), Mebibytes(d.GetSource().GetSizeBytes()))
 	}
 	if total > MaxDiskMiB {
-		return invalidField("spec.boot.disks", text.DisksTooLarge, total)
+		return text.Invalid("spec.boot.disks", text.DisksTooLarge, total)
 	}
 	return nil
 }
@@ -215,31 +215,31 @@ func checkBoot(i *blixardv1.BootImage) *logv1.Error {
 func checkCmdline(c string) *logv1.Error {
 	const field = "spec.boot.cmdline"
 	if len(c) > maxCmdline {
-		return invalidField(field, text.TextTooLong, len(c), maxCmdline)
+		return text.Invalid(field, text.TextTooLong, len(c), maxCmdline)
 	}
 	if !consistsOf(c, func(r rune) bool { return r >= ' ' && r <= '~' }) {
-		return invalidField(field, text.CmdlineInvalid)
+		return text.Invalid(field, text.CmdlineInvalid)
 	}
 	return nil
 }
 
 func checkDisk(field string, d *blixardv1.Disk) *logv1.Error {
 	if n := len(d.GetName()); n == 0 || n > 20 {
-		return invalidField(field+".name", text.DiskNameInvalid, d.GetName())
+		return text.Invalid(field+".name", text.DiskNameInvalid, d.GetName())
 	}
 	if !consistsOf(d.GetName(), nameRune) {
-		return invalidField(field+".name", text.DiskNameInvalid, d.GetName())
+		return text.Invalid(field+".name", text.DiskNameInvalid, d.GetName())
 	}
 	if d.SizeMiB() > MaxDiskMiB {
-		return invalidField(field+".size_bytes", text.SizeOutOfRange, d.SizeMiB(), 1, MaxDiskMiB)
+		return text.Invalid(field+".size_bytes", text.SizeOutOfRange, d.SizeMiB(), 1, MaxDiskMiB)
 	}
 	src := d.GetSource()
 	if src == nil {
 		if d.SizeMiB() == 0 {
-			return invalidField(field+".size_bytes", text.DiskSizeMissing)
+			return text.Invalid(field+".size_bytes", text.DiskSizeMissing)
 		}
 		if d.GetReadOnly() {
-			return invalidField(field+".read_only", text.ReadOnlyBlankDisk)
+			return text.Invalid(field+".read_only", text.ReadOnlyBlankDisk)
 		}
 		return nil
 	}
@@ -247,7 +247,7 @@ func checkDisk(field string, d *blixardv1.Disk) *logv1.Error {
 		return err
 	}
 	if need := Mebibytes(src.GetSizeBytes()); d.SizeMiB() != 0 && d.SizeMiB() < need {
-		return invalidField(field+".size_bytes", text.DiskSmallerThanSource, d.SizeMiB(), need)
+		return text.Invalid(field+".size_bytes", text.DiskSmallerThanSource, d.SizeMiB(), need)
 	}
 	return nil
 }
@@ -255,16 +255,16 @@ func checkDisk(field string, d *blixardv1.Disk) *logv1.Error {
 func checkProcess(p *blixardv1.Process) *logv1.Error {
 	const argv, env = "spec.process.argv", "spec.process.env"
 	if len(p.GetArgv()) == 0 {
-		return invalidField(argv, text.ProgramMissing)
+		return text.Invalid(argv, text.ProgramMissing)
 	}
 	if a := p.GetArgv()[0]; !strings.HasPrefix(a, "/") || strings.HasSuffix(a, "/") {
-		return invalidField(argv+"[0]", text.ProgramPathInvalid, a)
+		return text.Invalid(argv+"[0]", text.ProgramPathInvalid, a)
 	}
 	if n := len(p.GetArgv()); n > maxArgv {
-		return invalidField(argv, text.TooMany, n, maxArgv)
+		return text.Invalid(argv, text.TooMany, n, maxArgv)
 	}
 	if n := len(p.GetEnv()); n > maxEnv {
-		return invalidField(env, text.TooMany, n, maxEnv)
+		return text.Invalid(env, text.TooMany, n, maxEnv)
 	}
 	size := 0
 	for i, a := range p.GetArgv() {
@@ -276,7 +276,7 @@ func checkProcess(p *blixardv1.Process) *logv1.Error {
 	}
 	for _, k := range keysOf(p.GetEnv()) {
 		if k == "" || strings.Contains(k, "=") {
-			return invalidField(env, text.VariableNameInvalid, k)
+			return text.Invalid(env, text.VariableNameInvalid, k)
 		}
 		field := fmt.Sprintf("%s[%+q]", env, k)
 		if err := checkWord(field, k); err != nil {
@@ -288,7 +288,7 @@ func checkProcess(p *blixardv1.Process) *logv1.Error {
 		size += len(k) + len(p.GetEnv()[k])
 	}
 	if size > maxProgram {
-		return invalidField("spec.process", text.ProgramTooLong, size, maxProgram)
+		return text.Invalid("spec.process", text.ProgramTooLong, size, maxProgram)
 	}
 	return nil
 }
@@ -296,10 +296,10 @@ func checkProcess(p *blixardv1.Process) *logv1.Error {
 // checkWord checks an argument or variable for execve: valid UTF-8 without NUL.
 func checkWord(field, w string) *logv1.Error {
 	if strings.ContainsRune(w, 0) {
-		return invalidField(field, text.NULByte)
+		return text.Invalid(field, text.NULByte)
 	}
 	if !utf8.ValidString(w) {
-		return invalidField(field, text.NotUTF8)
+		return text.Invalid(field, text.NotUTF8)
 	}
 	return nil
 }
@@ -325,18 +325,18 @@ func checkRequire(s *blixardv1.VMSpec) *logv1.Error {
 // ValidateLabels checks labels, of a VM, of a host or of a selector.
 func ValidateLabels(field string, labels map[string]string) *logv1.Error {
 	if n := len(labels); n > maxLabels {
-		return invalidField(field, text.TooMany, n, maxLabels)
+		return text.Invalid(field, text.TooMany, n, maxLabels)
 	}
 	for _, k := range keysOf(labels) {
 		if k == "" {
-			return invalidField(field, text.LabelKeyMissing)
+			return text.Invalid(field, text.LabelKeyMissing)
 		}
 		for _, w := range []string{k, labels[k]} {
 			if len(w) > maxLabel {
-				return invalidField(field, text.LabelInvalid, w)
+				return text.Invalid(field, text.LabelInvalid, w)
 			}
 			if !consistsOf(w, labelRune) {
-				return invalidField(field, text.LabelInvalid, w)
+				return text.Invalid(field, text.LabelInvalid, w)
 			}
 		}
 	}
@@ -354,35 +354,21 @@ func checkTimes(s *blixardv1.VMSpec) *logv1.Error {
 		return durationOutOfRange("spec.stop_grace", n, 0, MaxGraceMs)
 	}
 	if n := s.GetPriority(); n < -maxPriority || n > maxPriority {
-		return invalidField("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)
+		return text.Invalid("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)
 	}
 	if n := s.GetCpuShares(); n != 0 && (n < minCPUShares || n > maxCPUShares) {
-		return invalidField("spec.cpu_shares", text.OutOfRange, n, minCPUShares, maxCPUShares)
+		return text.Invalid("spec.cpu_shares", text.OutOfRange, n, minCPUShares, maxCPUShares)
 	}
 	if s.GetMaxRestarts() != 0 && s.GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
-		return invalidField("spec.max_restarts", text.MaxRestartsNeedsPolicy)
+		return text.Invalid("spec.max_restarts", text.MaxRestartsNeedsPolicy)
 	}
 	if s.GetPrebuild() != 0 && !NixBuilt(s) {
-		return invalidField("spec.prebuild", text.PrebuildNeedsNix)
+		return text.Invalid("spec.prebuild", text.PrebuildNeedsNix)
 	}
 	if _, known := blixardv1.OnUpdate_name[int32(s.GetOnUpdate())]; !known {
-		return invalidField("spec.on_update", text.Unknown, s.GetOnUpdate(), "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART")
+		return text.Invalid("spec.on_update", text.Unknown, s.GetOnUpdate(), "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART")
 	}
 	return CheckPrebuild(s.GetPrebuild())
-}
-
-func invalidField(field string, t *text.Template, args ...any) *logv1.Error {
-	return text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, field, t, args...)
-}
-
-// Invalid returns an error about a field.
-func Invalid(field, message, advice string) *logv1.Error {
-	return &logv1.Error{
-		Code:    logv1.ErrorCode_ERROR_CODE_INVALID,
-		Field:   field,
-		Message: message,
-		Advice:  advice,
-	}
 }
 
 func nameRune(r rune) bool { return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '-' }
@@ -413,5 +399,5 @@ func inOrder(names map[int32]string) []string {
 }
 
 func durationOutOfRange(field string, ms, low, high uint32) *logv1.Error {
-	return invalidField(field, text.DurationOutOfRange, text.Millis(ms), text.Millis(low), text.Millis(high))
+	return text.Invalid(field, text.DurationOutOfRange, text.Millis(ms), text.Millis(low), text.Millis(high))
 }

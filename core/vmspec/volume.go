@@ -23,18 +23,18 @@ func ValidateVolume(name string, spec *logv1.VolumeSpec) *logv1.Error {
 	}
 	switch n := spec.GetSizeMib(); {
 	case n == 0:
-		return invalidField("spec.size_bytes", text.SizeOutOfRange, 0, 1, MaxDiskMiB)
+		return text.Invalid("spec.size_bytes", text.SizeOutOfRange, 0, 1, MaxDiskMiB)
 	case n > MaxDiskMiB:
-		return invalidField("spec.size_bytes", text.SizeOutOfRange, n, 1, MaxDiskMiB)
+		return text.Invalid("spec.size_bytes", text.SizeOutOfRange, n, 1, MaxDiskMiB)
 	}
 	if format := spec.GetFormat(); format < 0 || format > logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		return invalidField("spec.format", text.Unknown, spec.GetFormat(), "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
+		return text.Invalid("spec.format", text.Unknown, spec.GetFormat(), "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
 	}
 	switch {
 	case spec.Copies > MaxCopies:
-		return invalidField("spec.copies", text.OutOfRange, spec.Copies, 1, MaxCopies)
+		return text.Invalid("spec.copies", text.OutOfRange, spec.Copies, 1, MaxCopies)
 	case spec.Copies > 1 && spec.SizeMib > MaxReplicatedMiB:
-		return invalidField("spec.copies", text.CopiesTooLarge)
+		return text.Invalid("spec.copies", text.CopiesTooLarge)
 	}
 	return nil
 }
@@ -55,13 +55,13 @@ func checkVolumes(s *blixardv1.VMSpec) *logv1.Error {
 	own := s.GetBoot().GetDisks()
 	switch {
 	case NixBuilt(s):
-		return invalidField("spec.volumes", text.VolumesOfNix)
+		return text.Invalid("spec.volumes", text.VolumesOfNix)
 	case s.GetBoot() == nil:
-		return invalidField("spec.volumes", text.VolumesNeedImage)
+		return text.Invalid("spec.volumes", text.VolumesNeedImage)
 	case len(list)+len(own) > maxDisks:
-		return invalidField("spec.volumes", text.TooMany, len(list)+len(own), maxDisks)
+		return text.Invalid("spec.volumes", text.TooMany, len(list)+len(own), maxDisks)
 	case s.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
-		return invalidField("spec.on_host_loss", text.VolumesNeedWait)
+		return text.Invalid("spec.on_host_loss", text.VolumesNeedWait)
 	}
 	for i, m := range list {
 		field := fmt.Sprintf("spec.volumes[%d]", i)
@@ -73,18 +73,18 @@ func checkVolumes(s *blixardv1.VMSpec) *logv1.Error {
 			return err
 		}
 		if n := len(DiskOf(m)); n > 20 {
-			return invalidField(field+".disk", text.DiskNameInvalid, DiskOf(m))
+			return text.Invalid(field+".disk", text.DiskNameInvalid, DiskOf(m))
 		}
 		if !consistsOf(DiskOf(m), nameRune) {
-			return invalidField(field+".disk", text.DiskNameInvalid, DiskOf(m))
+			return text.Invalid(field+".disk", text.DiskNameInvalid, DiskOf(m))
 		}
 		before := list[:i]
 		if slices.ContainsFunc(before, func(o *blixardv1.VolumeMount) bool { return o.GetVolume() == m.GetVolume() }) {
-			return invalidField(field+".volume", text.Duplicate, m.GetVolume())
+			return text.Invalid(field+".volume", text.Duplicate, m.GetVolume())
 		}
 		if slices.ContainsFunc(before, func(o *blixardv1.VolumeMount) bool { return DiskOf(o) == DiskOf(m) }) ||
 			slices.ContainsFunc(own, func(d *blixardv1.Disk) bool { return d.GetName() == DiskOf(m) }) {
-			return invalidField(field+".disk", text.Duplicate, DiskOf(m))
+			return text.Invalid(field+".disk", text.Duplicate, DiskOf(m))
 		}
 	}
 	return nil

@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -54,5 +53,5 @@ func checkSessionID(id uint64) error {
 	if id != 0 {
 		return nil
 	}
-	return apierr.From(vmspec.Invalid("id", "the session is missing", "use the id that CreateSession returned"))
+	return apierr.Invalid("id", "the session is missing", "use the id that CreateSession returned")
 }

@@ -1,7 +1,6 @@
 package resource
 
 import (
-	"fmt"
 	"math"
 	"time"
 
@@ -10,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -50,8 +50,7 @@ func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 	rate := s.GetCatchUpBytesPerSecond()
 	out.CatchUpMib = uint32(rate / mib)
 	if uint64(out.CatchUpMib)*mib != rate {
-		return nil, vmspec.Invalid("settings.catch_up_bytes_per_second", fmt.Sprintf("%d is out of range or not a multiple of 1 MiB", rate),
-			"use a rate such as 100 MiB")
+		return nil, text.Invalid("settings.catch_up_bytes_per_second", text.CatchUpRateInvalid, rate)
 	}
 	if s != nil {
 		out.BlockLan = s.BlockLan
@@ -71,8 +70,7 @@ func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 		}
 		d := f.given.AsDuration()
 		if !f.given.IsValid() || d%time.Millisecond != 0 || d <= 0 || d > math.MaxUint32*time.Millisecond {
-			return nil, vmspec.Invalid("settings."+f.name, fmt.Sprintf("%s is out of range or has a fraction of a millisecond", d),
-				"use a duration such as 10s")
+			return nil, text.Invalid("settings."+f.name, text.DurationInvalid, d)
 		}
 		*f.to = uint32(d / time.Millisecond)
 	}
@@ -89,7 +87,7 @@ func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 			*f.to = uint32(n)
 			continue
 		}
-		return nil, vmspec.Invalid("settings."+f.name, fmt.Sprintf("%v is out of range", f.given), "leave the field empty for its present value")
+		return nil, text.Invalid("settings."+f.name, text.FactorOutOfRange, f.given)
 	}
 	return out, nil
 }
@@ -153,5 +151,5 @@ func DiskRecord(p *blixardv1.DiskData) (*logv1.VolumeData, *logv1.Error) {
 	case *blixardv1.DiskData_End:
 		return &logv1.VolumeData{Part: &logv1.VolumeData_End{End: &logv1.VolumeEnd{Chunks: p.End.ChunkCount, Sha256: p.End.Sha256}}}, nil
 	}
-	return nil, vmspec.Invalid("data", "the message has no data", "send a header, chunks and an end")
+	return nil, text.Invalid("data", text.DiskDataMissing)
 }

@@ -59,7 +59,7 @@ func Fulfils(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bo
 		state := vm.Migration.GetState()
 		return state == 0 || state == logv1.MigrationState_MIGRATION_STATE_DONE || state == logv1.MigrationState_MIGRATION_STATE_FAILED, nil
 	}
-	return false, vmspec.Invalid("condition", fmt.Sprintf("%d is not a condition", condition), "use a value of VMCondition")
+	return false, text.Invalid("condition", text.ConditionUnknown, int32(condition))
 }
 
 // waitedVM is a VM with the revision of the change that a client waits for.

@@ -268,7 +268,7 @@ func (d *daemon) checkAddress(id core.Identity, state *cluster.State) error {
 func refuseFloating(advertise string, state *cluster.State) error {
 	host := network.HostOf(advertise)
 	if links.IsFloating(net.ParseIP(host)) || state != nil && state.FloatingAddress(host).GetVerified() {
-		return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.FloatingAdvertised, host)}
+		return &apierr.Refusal{Detail: text.FailedPrecondition("", text.FloatingAdvertised, host)}
 	}
 	return nil
 }

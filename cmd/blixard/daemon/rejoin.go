@@ -51,7 +51,7 @@ func (d *daemon) Rejoin(ctx context.Context, server, caFingerprint string) error
 		err = failedPrecondition(fmt.Sprintf("%s has generation %d of cluster %s, which does not follow this node's generation %d of %s",
 			server, target.Generation, target.ClusterId, id.Generation, id.ClusterID), "use the address of a server of the restored cluster")
 	case id.Server:
-		err = apierr.From(text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.RejoinMember, id.Generation))
+		err = apierr.From(text.FailedPrecondition("", text.RejoinMember, id.Generation))
 	case caFingerprint == "": // an evicted server has the CA that this host has stored
 		err = failedPrecondition("this host is still a member, and takes new servers only together with their CA",
 			"if it has no lease, run 'blixard cluster ca fingerprint' on a server, and repeat this command with --ca-fingerprint FINGERPRINT")

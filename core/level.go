@@ -17,7 +17,7 @@ var ErrBehind = cluster.ErrBehind
 
 func (s *server) checkLevel(state *cluster.State) error {
 	if level := state.Settings().GetLevel(); level > s.cfg.Level {
-		return fmt.Errorf("%w: the cluster is at level %d, and this version of Blixard supports only %d", ErrBehind, level, s.cfg.Level)
+		return &cluster.BehindError{Why: fmt.Sprintf("the cluster is at level %d, and this version of Blixard supports only %d", level, s.cfg.Level)}
 	}
 	return nil
 }

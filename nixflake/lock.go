@@ -11,7 +11,7 @@ import (
 )
 
 // ErrLock is returned for a flake.lock that is invalid or does not match the pins.
-var ErrLock = errors.New("nixflake: the flake.lock can't be used")
+var ErrLock = errors.New("the flake.lock can't be used")
 
 // lockFile holds the parts of a flake.lock that CheckLock needs.
 type lockFile struct {

@@ -17,6 +17,12 @@ const Level = record.Level
 // ErrBehind means that a state requires a newer program.
 var ErrBehind = errors.New("this version of Blixard is older than the cluster")
 
+// BehindError is ErrBehind with the part of the state that this version does not support.
+type BehindError struct{ Why string }
+
+func (e *BehindError) Error() string { return ErrBehind.Error() + ": " + e.Why }
+func (e *BehindError) Unwrap() error { return ErrBehind }
+
 // setNodeLevel records the level that a node supports.
 func (tx *tx) setNodeLevel(op *logv1.LevelOp) *logv1.Response {
 	old := tx.Node(op.NodeId)

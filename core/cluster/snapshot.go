@@ -107,7 +107,7 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 	case vmPrefix:
 		m = &logv1.VM{}
 	default:
-		return nil, fmt.Errorf("%w: the state has a record %q that this version does not support", ErrBehind, key)
+		return nil, &BehindError{Why: fmt.Sprintf("the state has a record %q that this version does not support", key)}
 	}
 
 	if err := logv1.Decode(value, m); err != nil {

@@ -147,6 +147,9 @@ func Wire(err error) error {
 			out.AddDetail(d)
 		}
 		out.Meta().Set(reasonHeader, reasonOf(detail.Code))
+		if detail.Reason == behindReason {
+			out.Meta().Set(behindHeader, "true")
+		}
 	case errors.Is(err, context.Canceled):
 		out = connect.NewError(connect.CodeCanceled, err)
 	case errors.Is(err, context.DeadlineExceeded):

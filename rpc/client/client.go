@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -259,9 +260,17 @@ func (c *Client) callOnce(ctx context.Context, next connect.UnaryFunc, req conne
 	return nil, err
 }
 
-func (c *Client) noAnswer() error {
-	return fmt.Errorf("no answer from %s in time", strings.Join(c.servers.get(), ", "))
+// NoAnswerError is the cause of a call that no server has answered before its deadline.
+type NoAnswerError struct {
+	// Servers has the addresses of all servers of the client.
+	Servers []string
 }
+
+func (e *NoAnswerError) Error() string {
+	return fmt.Sprintf("no answer from %s in time", strings.Join(e.Servers, ", "))
+}
+
+func (c *Client) noAnswer() error { return &NoAnswerError{Servers: slices.Clone(c.servers.get())} }
 
 // nodeSpecific lists the calls that change the called node itself, and have no request id for a
 // retry.

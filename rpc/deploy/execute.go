@@ -3,7 +3,6 @@ package deploy
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -28,8 +27,14 @@ type Observer interface {
 	Output(vm string, log []byte, err error)
 }
 
-// ErrUnfinished is part of the error of a rollout that has ended without a recovery. Repeating the deploy completes it.
-var ErrUnfinished = errors.New("the deploy has not finished")
+// UnfinishedError is the error of a rollout that has ended without a recovery. Repeating the deploy completes it.
+type UnfinishedError struct {
+	// Cause is the end of the session, or the error of a change whose outcome is unknown.
+	Cause error
+}
+
+func (e *UnfinishedError) Error() string { return "the deploy has not finished: " + e.Cause.Error() }
+func (e *UnfinishedError) Unwrap() error { return e.Cause }
 
 // Execute runs a rollout until its end, and returns its failure. The session must have held rollout.Lock since before the plan.
 func Execute(ctx context.Context, c *client.Client, session uint64, r *rollout.Rollout, o Observer) error {
@@ -82,9 +87,9 @@ func Execute(ctx context.Context, c *client.Client, session uint64, r *rollout.R
 			unknown = unlessRefusal(err)
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("%w: %w", ErrUnfinished, context.Cause(ctx))
+			return &UnfinishedError{Cause: context.Cause(ctx)}
 		} else if unknown != nil {
-			return fmt.Errorf("%w: %w", ErrUnfinished, unknown)
+			return &UnfinishedError{Cause: unknown}
 		}
 	}
 }

@@ -40,7 +40,7 @@ func Loss(name string, l *rehearse.Loss, absent []string) *blixardv1.Loss {
 			Vm: vm.Name, Outcome: blixardv1.LossOutcome(vm.Fate), Node: vm.From, Target: vm.To, Reason: string(vm.Reason), Message: lossMessages[vm.Reason],
 		}
 		if vm.Reason == rehearse.OneCopy && l.HasOnlyDirectory(vm.Name) {
-			v.Message = "the directory of a process is only on its host; with --on-host-loss replace it gets an empty one elsewhere"
+			v.Message = rehearse.OnlyDirectoryMessage
 		}
 		if vm.Delay != 0 {
 			v.Delay = durationpb.New(time.Duration(vm.Delay).Round(time.Millisecond))

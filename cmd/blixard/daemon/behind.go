@@ -3,9 +3,10 @@ package daemon
 import (
 	"errors"
 	"net"
-	"strings"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/rpc/apierr"
 )
 
 // A server whose program is older than its data can't run its node. The daemon still serves its Unix socket,
@@ -14,14 +15,15 @@ import (
 
 // stayBehind records that a node can't run, and reports whether err is the cause of that.
 func (d *daemon) stayBehind(id core.Identity, err error) bool {
-	if !errors.Is(err, core.ErrBehind) {
+	behind, ok := errors.AsType[*cluster.BehindError](err)
+	if !ok {
 		return false
 	}
 	const advice = "install the newer version again; or return to this one with 'blixard cluster restore FILE' on one server, " +
 		"and 'blixard cluster rejoin ADDRESS' on each other node"
-	message := err.Error()[strings.Index(err.Error(), core.ErrBehind.Error()):]
+	message := behind.Error()
 	d.hidesPort.Store(true)
-	d.behind.Store(&core.Status{Identity: id, Behind: failedPrecondition(message, advice)})
+	d.behind.Store(&core.Status{Identity: id, Behind: apierr.Behind(message, advice)})
 	d.log.Error("this node takes no part in the cluster; its VMs run until their leases expire", "why", message, "next", advice)
 	return true
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"debug/elf"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -49,16 +48,21 @@ func ReadAgent() ([]byte, error) {
 	path := AgentPath()
 	program, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("the agent for VMs with container images is missing: install %s together with blixard", path)
+		return nil, &AgentError{Problem: "the agent for VMs with container images is missing", Remedy: "install " + path + " together with blixard"}
 	}
 	if err != nil {
 		return nil, err
 	}
 	if f, err := elf.NewFile(bytes.NewReader(program)); err != nil || f.Section(".interp") != nil {
-		return nil, fmt.Errorf("the agent %s is not a static program: build it with CGO_ENABLED=0", path)
+		return nil, &AgentError{Problem: "the agent " + path + " is not a static program", Remedy: "build it with CGO_ENABLED=0"}
 	}
 	return program, nil
 }
+
+// AgentError is the error of ReadAgent for an agent that is missing, or can't run in a guest.
+type AgentError struct{ Problem, Remedy string }
+
+func (e *AgentError) Error() string { return e.Problem + ": " + e.Remedy }
 
 // FindKernel is [hostkernel.Find] for this machine.
 func FindKernel(accept func(*hostkernel.Kernel) error) (*hostkernel.Kernel, error) {

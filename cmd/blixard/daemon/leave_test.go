@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -22,7 +23,7 @@ func TestServerThatIsBehindJoinsOnlyItsRestoredCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.close(0)
-	d.stayBehind(core.Identity{ClusterID: "own", ID: 3, Name: "n3", Server: true}, core.ErrBehind)
+	d.stayBehind(core.Identity{ClusterID: "own", ID: 3, Name: "n3", Server: true}, &cluster.BehindError{Why: "the cluster is at a newer level"})
 	key := d.self.Key
 	j := api.Joining{Invitation: &mtls.Token{Addresses: []string{"192.0.2.1:7946"}}}
 	for _, target := range []*logv1.CheckAdmissionResponse{{ClusterId: "other"}, {ClusterId: "own", Member: true}} {

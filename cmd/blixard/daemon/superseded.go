@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/durable"
 )
@@ -22,8 +23,8 @@ import (
 //
 // The daemon then serves only a join, a rejoin or a restore, as in behind.go.
 
-// ErrSuperseded begins the status of such a node.
-var ErrSuperseded = errors.New("the cluster of this node was restored from a backup")
+// supersededMessage begins the status of such a node.
+const supersededMessage = "the cluster of this node was restored from a backup"
 
 // supersededMarker names the generation that has ended, so it has no effect once the node has another.
 type supersededMarker struct {
@@ -79,7 +80,7 @@ func (d *daemon) supersedeAndUnlock(id core.Identity, server string) {
 		return
 	}
 
-	d.log.Error(ErrSuperseded.Error()+": the node ends its VMs, and keeps their disks", "next", rejoinAdvice(server))
+	d.log.Error(supersededMessage+": the node ends its VMs, and keeps their disks", "next", rejoinAdvice(server))
 	if err := d.supersede(id, server); err != nil {
 		d.log.Error("failed to end the VMs of the old cluster permanently, so they may run twice", "error", err)
 	}
@@ -111,7 +112,7 @@ func rejoinAdvice(server string) string {
 // showSuperseded sets the status of the daemon. The port stays open, so that the machine doesn't seem to be off.
 func (d *daemon) showSuperseded(id core.Identity, advice string) {
 	d.hidesPort.Store(false)
-	d.behind.Store(&core.Status{Identity: id, Behind: failedPrecondition(ErrSuperseded.Error()+", so the node starts no VMs", advice)})
+	d.behind.Store(&core.Status{Identity: id, Behind: apierr.Behind(supersededMessage+", so the node starts no VMs", advice)})
 }
 
 // endNodeAndVMs stops the node, if it runs, and shuts down its guests. The result is nil only if no process of a VM

@@ -5,11 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/rpc/mtls"
 )
@@ -107,13 +109,13 @@ func fromConnect(err error, c *connect.Error) *Failure {
 		}
 	}
 	f.request = id
-	// If the caller has wrapped the error, its text becomes the headline.
+	// If the caller has wrapped the error, its text becomes the headline. fmt.Errorf keeps that text nowhere else.
 	if doing, ok := strings.CutSuffix(err.Error(), ": "+c.Error()); ok && doing != "" {
 		f.Why = f.What
 		f.What = doing
 	}
 	if detail == nil {
-		explainTLSError(f, c.Message())
+		explainTLSError(f, c)
 		explainClock(f, err)
 	}
 	switch c.Code() {
@@ -131,7 +133,7 @@ func fromConnect(err error, c *connect.Error) *Failure {
 		}
 	case connect.CodeDeadlineExceeded:
 		f.Code = ExitTimeout
-		if !connect.IsWireError(err) && strings.HasPrefix(c.Message(), "no answer from ") && !strings.Contains(c.Message(), "unix://") {
+		if isUnansweredOverTCP(err) {
 			f.Next = unreachableAdvice + "; if the node is only slow, increase --timeout"
 		}
 		f.Next = cmp.Or(f.Next, "increase --timeout; repeating the command with the same --request-id is safe")
@@ -146,6 +148,13 @@ func fromConnect(err error, c *connect.Error) *Failure {
 	return f
 }
 
+// isUnansweredOverTCP reports whether a call has got no answer in time, and a firewall could be the cause.
+func isUnansweredOverTCP(err error) bool {
+	unanswered, ok := errors.AsType[*client.NoAnswerError](err)
+	isSocket := func(address string) bool { return strings.HasPrefix(address, client.UnixScheme) }
+	return ok && !slices.ContainsFunc(unanswered.Servers, isSocket)
+}
+
 // CAReplaced returns the failure of a client whose CA was replaced.
 func CAReplaced() *Failure {
 	return &Failure{Code: ExitDenied, What: mtls.ErrReplaced.Error(),
@@ -154,8 +163,10 @@ func CAReplaced() *Failure {
 			"for a token or an invitation, ask for a new one"}
 }
 
-// explainTLSError rewrites f if message indicates a TLS mismatch between client and server.
-func explainTLSError(f *Failure, message string) {
+// explainTLSError rewrites f if err indicates a TLS mismatch between client and server. Most cases compare text,
+// because net/http and crypto/tls have no types for these errors, and a server may pass them on.
+func explainTLSError(f *Failure, err *connect.Error) {
+	message := err.Message()
 	switch {
 	case message == "400 Bad Request": // Go's answer to plain HTTP on a TLS port
 		f.What = "the server requires TLS"
@@ -165,7 +176,7 @@ func explainTLSError(f *Failure, message string) {
 		f.What = "the server does not use TLS"
 		f.Why = message
 		f.Next = "check the address in --server"
-	case strings.Contains(message, mtls.ErrReplaced.Error()):
+	case errors.Is(err, mtls.ErrReplaced):
 		*f = *CAReplaced()
 	case strings.Contains(message, "x509: "), strings.Contains(message, "tls: "):
 		f.What = "TLS certificate verification failed"

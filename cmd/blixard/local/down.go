@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/vmm/network/router"
 )
@@ -52,7 +53,7 @@ func (m *Machine) stop(ctx context.Context, state *machineState) error {
 	defer c.Close()
 	defer m.out.Progress("")
 	self, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
-	if (connect.CodeOf(err) == connect.CodePermissionDenied || IsBehind(err)) && len(m.Node.RunningVMs()) == 0 {
+	if (connect.CodeOf(err) == connect.CodePermissionDenied || apierr.IsBehind(err)) && len(m.Node.RunningVMs()) == 0 {
 		return m.stopDaemon(ctx)
 	}
 	if err != nil {

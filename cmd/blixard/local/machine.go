@@ -20,8 +20,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/packaging"
-	"github.com/blixard/blixard/core"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/durable"
@@ -227,19 +227,10 @@ func (m *Machine) Restart(ctx context.Context) error {
 	if err := m.start(ctx, session.Demand{NoInit: true}); err != nil {
 		return err
 	}
-	if _, err := m.Node.Status(ctx); IsBehind(err) {
+	if _, err := m.Node.Status(ctx); apierr.IsBehind(err) {
 		return fmt.Errorf("the daemon has restarted, but can't run the node: %w", err)
 	}
 	return nil
-}
-
-// IsBehind reports whether a request for a node's status has failed because its program is older than its data,
-// or because its cluster has a newer generation.
-func IsBehind(err error) bool {
-	if err == nil {
-		return false
-	}
-	return strings.Contains(err.Error(), core.ErrBehind.Error()) || strings.Contains(err.Error(), daemon.ErrSuperseded.Error())
 }
 
 func isListening(path string) bool {
@@ -395,7 +386,7 @@ func (m *Machine) startDaemon(ctx context.Context) (err error) {
 func (m *Machine) awaitReady(ctx context.Context) error {
 	return poll(ctx, []*Node{m.Node}, func() error {
 		c, err := m.Node.Status(ctx)
-		if connect.CodeOf(err) == connect.CodePermissionDenied || IsBehind(err) {
+		if connect.CodeOf(err) == connect.CodePermissionDenied || apierr.IsBehind(err) {
 			return nil
 		}
 		if s := c.GetStatus(); isOnlyNode(c) &&

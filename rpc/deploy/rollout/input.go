@@ -117,7 +117,21 @@ type Error struct {
 	What, Why, Next string
 	// Cause is the error of a request. The fields What and Why are empty then.
 	Cause error
+	// Obstacle is set if the state of the project, rather than a mistake in its files, prevents a plan.
+	Obstacle Obstacle
 }
+
+// Obstacle is a state of a project in which no plan is possible. The zero value stands for any other error.
+type Obstacle string
+
+// The obstacles to a plan.
+const (
+	VMIsDeleting      Obstacle = "VMIsDeleting"
+	VolumeIsDeleting  Obstacle = "VolumeIsDeleting"
+	DependencyIsDown  Obstacle = "DependencyIsDown"  // a service depends on one that is stopped or paused
+	NothingToRollBack Obstacle = "NothingToRollBack" // the project has no VMs
+	GenerationIsGone  Obstacle = "GenerationIsGone"  // the earlier spec has left the history of a VM
+)
 
 func (e *Error) Error() string {
 	if e.Cause != nil {
@@ -127,7 +141,11 @@ func (e *Error) Error() string {
 }
 
 func refuse(next, format string, args ...any) error {
-	return &Error{What: fmt.Sprintf(format, args...), Next: next + "; nothing was changed"}
+	return refuseFor("", next, format, args...)
+}
+
+func refuseFor(obstacle Obstacle, next, format string, args ...any) error {
+	return &Error{Obstacle: obstacle, What: fmt.Sprintf(format, args...), Next: next + "; nothing was changed"}
 }
 
 // Lock returns the lock of the session in which a deploy must read the cluster and send all changes.

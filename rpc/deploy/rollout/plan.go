@@ -209,7 +209,7 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 		g.VMs = append(g.VMs, c)
 		p.taken[name] = nil
 	} else if isDeleted(c.Before) {
-		return nil, refuse("deploy again when it is gone", "the VM %s is being deleted", c.Name)
+		return nil, refuseFor(VMIsDeleting, "deploy again when it is gone", "the VM %s is being deleted", c.Name)
 	}
 	c.Spec = proto.CloneOf(g.Spec)
 	c.Spec.OnUpdate = 0 // the rollout orders each restart
@@ -382,7 +382,7 @@ func (p *Plan) checkDependency(g, other *Group, d Dependency) error {
 	case other == nil || other.Spec == nil && len(other.VMs) == 0:
 		return refuse("deploy that service, too", "%s depends on %s, which is not deployed", g.title(), d.Service)
 	case len(other.VMs) > 0 && d.Condition != Completed && !other.has(func(c *Change) bool { return c.Create || shouldRun(c.Before) }):
-		return refuse("run 'blixard start "+other.VMs[0].Name+"'", "%s depends on %s, which is stopped or paused", g.title(), d.Service)
+		return refuseFor(DependencyIsDown, "run 'blixard start "+other.VMs[0].Name+"'", "%s depends on %s, which is stopped or paused", g.title(), d.Service)
 	case other.Spec != nil && d.Condition == Completed && other.Spec.RestartPolicy <= blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS:
 		return refuse("change the restart policy of "+d.Service, "%s waits for the end of %s, which always restarts", g.title(), d.Service)
 	}
@@ -462,7 +462,7 @@ func (c *Change) isAddedReplica() bool {
 // planRollback returns the VMs of the last release to their earlier generations. A second rollback changes nothing.
 func (p *Plan) planRollback() error {
 	if len(p.Groups) == 0 {
-		return refuse("check the name of the project", "the project %q has no VMs", p.Project.Name)
+		return refuseFor(NothingToRollBack, "check the name of the project", "the project %q has no VMs", p.Project.Name)
 	}
 	for _, c := range filter(p.Changes(), func(c *Change) bool { return c.record.Number == p.last.Number || c.record.Pending != 0 }) {
 		switch from := p.generation(c.Before, c.record.From); {
@@ -475,7 +475,7 @@ func (p *Plan) planRollback() error {
 		case c.record.From == 0 || c.record.From == c.Before.Generation:
 			c.Pending = c.record.Pending != 0
 		case from == nil:
-			return refuse("deploy the earlier source instead", "the VM %s no longer has its generation %d", c.Name, c.record.From)
+			return refuseFor(GenerationIsGone, "deploy the earlier source instead", "the VM %s no longer has its generation %d", c.Name, c.record.From)
 		case slices.ContainsFunc(from.Spec.Shares, func(s *blixardv1.Share) bool { return isMounted(c.Before.Spec.Volumes, s.MountPoint) && s.User != "" }):
 			return refuse("deploy the earlier source instead", "the VM %s would return to a live share, which lacks the newer data of its volume", c.Name)
 		default:

@@ -117,7 +117,7 @@ func (p *Plan) planVolume(name string, v Resource[*blixardv1.CreateVolumeRequest
 	}
 	switch other := old.GetAnnotations()[vmspec.ProjectAnnotation]; {
 	case old.GetStatus().GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
-		return refuse("deploy again when it is gone", "the volume %s is being deleted", name)
+		return refuseFor(VolumeIsDeleting, "deploy again when it is gone", "the volume %s is being deleted", name)
 	case old == nil && v.External:
 		return missingExternal("volume", name)
 	case old == nil:

@@ -1,6 +1,7 @@
 package deployer
 
 import (
+	"errors"
 	"slices"
 	"strings"
 
@@ -40,21 +41,26 @@ func (d *Deploy) checkRefusal(view *cluster.State, err error) {
 	hasSource := !d.Options.Down && !d.Options.Rollback
 	isDBDown := hasSource && db != nil && (!db.Run || db.Paused)
 	isDataDeleted := hasSource && view.Volume(projectName).GetDeleting()
+	var obstacle rollout.Obstacle
+	if refused, ok := errors.AsType[*rollout.Error](err); ok {
+		obstacle = refused.Obstacle
+	}
+
 	isPossible := err == nil
 	for _, refusal := range []struct {
-		text      string
+		obstacle  rollout.Obstacle
 		may, must bool
 	}{
-		{"is being deleted", hasSource && has((*logv1.VM).GetDeleting), hasSource && (db.GetDeleting() || view.VM(Web+"-1").GetDeleting())},
-		{"the volume forum is being deleted", isDataDeleted, isDataDeleted},
-		{"is stopped or paused", isDBDown, isDBDown && view.VM(Web+"-1") == nil},
-		{"has no VMs", d.Options.Rollback && len(vms) == 0, d.Options.Rollback && len(vms) == 0},
-		{"no longer has its generation", d.Options.Rollback && has(func(vm *logv1.VM) bool { return lacksEarlierSpec(view, vm) }), false},
+		{rollout.VMIsDeleting, hasSource && has((*logv1.VM).GetDeleting), hasSource && (db.GetDeleting() || view.VM(Web+"-1").GetDeleting())},
+		{rollout.VolumeIsDeleting, isDataDeleted || (hasSource && has((*logv1.VM).GetDeleting)), isDataDeleted},
+		{rollout.DependencyIsDown, isDBDown, isDBDown && view.VM(Web+"-1") == nil},
+		{rollout.NothingToRollBack, d.Options.Rollback && len(vms) == 0, d.Options.Rollback && len(vms) == 0},
+		{rollout.GenerationIsGone, d.Options.Rollback && has(func(vm *logv1.VM) bool { return lacksEarlierSpec(view, vm) }), false},
 	} {
 		if err == nil && refusal.must {
-			d.user.w.FailRun(refusals.Refused, "the deploy %d has a plan, want %q", d.Session, refusal.text)
+			d.user.w.FailRun(refusals.Refused, "the deploy %d has a plan, want %q", d.Session, refusal.obstacle)
 		}
-		isPossible = isPossible || refusal.may && strings.Contains(err.Error(), refusal.text)
+		isPossible = isPossible || refusal.may && obstacle == refusal.obstacle
 	}
 	if !isPossible {
 		d.user.w.FailRun(refusals.Accepted, "the deploy %d is refused: %v", d.Session, err)

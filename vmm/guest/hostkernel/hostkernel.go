@@ -43,6 +43,8 @@ var requiredModules = []string{"erofs", "overlay", "ext4", "virtio_blk"}
 type NotFoundError struct {
 	// Rejected lists the kernels that were found, each with the reason.
 	Rejected []string
+	// Denied is set if this user may not read one of these kernels.
+	Denied bool
 	// Advice tells the user how to install what is missing.
 	Advice string
 }
@@ -61,15 +63,16 @@ func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...stri
 	all := installedKernels(root, release, caches)
 	missing := &NotFoundError{Advice: distro.Detect(root).Kernel}
 	for _, k := range all {
-		why := k.whyUnusable()
-		if why == "" {
+		why := k.checkUsable()
+		if why == nil {
 			err := accept(k)
 			if err == nil {
 				return k, nil
 			}
-			why = "failed its test: " + err.Error()
+			why = fmt.Errorf("failed its test: %w", err)
 		}
-		missing.Rejected = append(missing.Rejected, k.Version+" "+why)
+		missing.Rejected = append(missing.Rejected, k.Version+" "+why.Error())
+		missing.Denied = missing.Denied || errors.Is(why, fs.ErrPermission)
 	}
 	return nil, missing
 }
@@ -129,11 +132,11 @@ func listDir(root fs.FS, dir string) (list []string) {
 	return list
 }
 
-// whyUnusable returns why the kernel cannot be used, or "".
-func (k *Kernel) whyUnusable() string {
+// checkUsable returns why the kernel cannot be used, as a clause that follows its version.
+func (k *Kernel) checkUsable() error {
 	f, err := k.root.Open(k.image)
 	if err != nil {
-		return "cannot be read: " + err.Error()
+		return fmt.Errorf("cannot be read: %w", err)
 	}
 	f.Close()
 
@@ -144,17 +147,17 @@ func (k *Kernel) whyUnusable() string {
 	}
 	paths, err := guest.ModulePaths(k.root, k.modules)
 	if err != nil {
-		return "cannot be read: " + err.Error()
+		return fmt.Errorf("cannot be read: %w", err)
 	}
 
 	for _, n := range requiredModules {
 		// Without modules.builtin, as in an unpacked package, ext4 may be in the kernel.
 		mustBeListed := builtin != nil || n == "erofs" || n == "overlay"
 		if mustBeListed && !have[n] && paths[n] == "" {
-			return "has no module " + n
+			return errors.New("has no module " + n)
 		}
 	}
-	return ""
+	return nil
 }
 
 // Packed is a kernel and an initrd, ready to boot.

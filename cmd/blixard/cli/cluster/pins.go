@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"strings"
 
 	"github.com/alecthomas/kong"
 
@@ -172,7 +171,7 @@ func checkLock(lock []byte, p *blixardv1.Pins) error {
 	if err == nil {
 		return nil
 	}
-	return &failure.Failure{Code: failure.ExitUsage, What: "the pins are not changed", Why: strings.TrimPrefix(err.Error(), "nixflake: "),
+	return &failure.Failure{Code: failure.ExitUsage, What: "the pins are not changed", Why: err.Error(),
 		Next: "run 'blixard vm render -f SPEC -o DIR' with the same references; then run 'nix flake lock path:DIR', and use DIR/flake.lock"}
 }
 

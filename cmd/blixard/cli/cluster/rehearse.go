@@ -101,7 +101,7 @@ func checkLosses(losses []*blixardv1.Loss) error {
 		names = append(names, l.Name)
 		hasVMs = hasVMs || l.Quorum && len(l.Vms) > 0
 		for _, vm := range l.Vms {
-			isProcess := strings.Contains(vm.Message, "--on-host-loss replace")
+			isProcess := vm.Message == rehearse.OnlyDirectoryMessage
 			hasProcesses = hasProcesses || isProcess
 			hasOthers = hasOthers || rehearse.Reason(vm.Reason) == rehearse.OneCopy && !isProcess
 		}

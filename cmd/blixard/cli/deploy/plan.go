@@ -66,6 +66,7 @@ func firstObstacle(p *rollout.Plan) error {
 			f.Code = failure.ExitDenied
 		}
 	}
+	// The API has only a sentence for why no host fits, and one reason for many refusals. A wrong match only adds advice.
 	if c.Spec.Copies > max(g.Spec.GetCopies(), 1) && strings.Contains(f.Why, "cop") {
 		f.Next += "; --copies 1 deploys without copies"
 	}

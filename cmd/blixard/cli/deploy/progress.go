@@ -51,17 +51,18 @@ func execute(ctx context.Context, s *session.Session, lock uint64, plan *rollout
 	if err == nil {
 		return nil
 	}
-	if errors.Is(err, deploy.ErrUnfinished) {
-		f := failure.AsFailure(err)
+	if unfinished, ok := errors.AsType[*deploy.UnfinishedError](err); ok {
+		f := failure.AsFailure(unfinished.Cause)
 		if s.CommandContext().Err() != nil {
 			f = &failure.Failure{Code: failure.ExitInterrupted, What: "interrupted"}
 		}
-		return &failure.Failure{Code: f.Code, What: deploy.ErrUnfinished.Error(), Why: strings.TrimPrefix(f.What, deploy.ErrUnfinished.Error()+": "),
+		return &failure.Failure{Code: f.Code, What: "the deploy has not finished", Why: f.What,
 			Next: "repeat the command to complete the deploy"}
 	}
 	f := &failure.Failure{Code: failure.ExitError, What: r.Failure.What, Why: output.OneLine(r.Failure.Why), Next: r.Failure.Next}
 	if r.Failure.Cause != nil {
 		cause := failure.AsFailure(r.Failure.Cause)
+		// The API has one sentence for an error. Its first clause becomes the headline, which is only a matter of layout.
 		what, why, _ := strings.Cut(cause.What, ": ")
 		f.Why = output.ElideLines(cmp.Or(why, cause.Why), 12)
 		f.What = what

@@ -12,9 +12,9 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/cmd/blixard/local"
 	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
 )
 
 // RestoreCmd is 'blixard cluster restore'.
@@ -35,7 +35,7 @@ func (c *RestoreCmd) Run(s *session.Session) error {
 		return failure.Usagef("use either a file or --own-state")
 	}
 	present, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
-	mayReplace := c.File != "" && local.IsBehind(err)
+	mayReplace := c.File != "" && apierr.IsBehind(err)
 	if err != nil && !mayReplace {
 		return err
 	}
@@ -224,7 +224,7 @@ func (*RejoinCmd) LocalNode() session.Demand {
 
 func (c *RejoinCmd) Run(s *session.Session) error {
 	before, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
-	if err != nil && !local.IsBehind(err) {
+	if err != nil && !apierr.IsBehind(err) {
 		return err
 	}
 

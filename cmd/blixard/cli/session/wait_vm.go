@@ -167,6 +167,7 @@ func (s *Session) CheckCondition(vm *blixardv1.VM, condition blixardv1.VMConditi
 		err = &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.GetName() + " is gone", Why: GoneReason}
 	case vocab.ErrorFailedPrecondition:
 		now, _ = s.GetVM(vm.GetName())
+		// The API has one sentence for an error. Its first clause becomes the headline, which is only a matter of layout.
 		what, why, _ := strings.Cut(detail.Message, ": ")
 		f := &failure.Failure{Code: failure.ExitConflict, What: what, Why: output.ElideLines(why, 12), Next: detail.Advice}
 		if hasFailedSince(now, vm.GetRevision()) {

@@ -67,6 +67,7 @@ func (c *StartCmd) start(s *session.Session, requestID string, old *blixardv1.VM
 // explainRefusedStart adds the name of the VM to a refusal, and removes the field of its spec, which the command line lacks.
 func explainRefusedStart(what, name string, err error) error {
 	detail := client.ErrorDetail(err)
+	// This is a question about the wording: a sentence that has the name already should not get it twice.
 	namesVM := slices.Contains(strings.Fields(strings.ReplaceAll(detail.GetMessage(), ":", "")), name)
 	if detail == nil || !strings.HasPrefix(detail.Field, "spec.") && (namesVM || connect.CodeOf(err) != connect.CodeFailedPrecondition) {
 		return err

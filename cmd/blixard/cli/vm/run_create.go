@@ -160,6 +160,7 @@ func explainRejections(s *session.Session, vm *blixardv1.VM) string {
 }
 
 // remedies has the advice for the reasons why a host can't run a VM, by a part of their sentences in core/text.
+// The API has only these sentences. A sentence that matches no entry gets general advice.
 var remedies = []struct{ reason, advice string }{
 	{"of free memory", "use a smaller --memory, or end a VM of 'blixard ps'"},
 	{"MiB of memory", "use a smaller --memory"},

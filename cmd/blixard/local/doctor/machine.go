@@ -69,7 +69,10 @@ func installAdvice() distro.Advice { return distro.Detect(os.DirFS("/")) }
 
 func checkAgent() *check {
 	if _, err := daemon.ReadAgent(); err != nil {
-		message, _, _ := strings.Cut(err.Error(), ": ")
+		message := err.Error()
+		if unusable, ok := errors.AsType[*daemon.AgentError](err); ok {
+			message = unusable.Problem
+		}
 		return failed(message, "install the package, or run 'CGO_ENABLED=0 go install ./cmd/...' in the source")
 	}
 	return ok("%s", daemon.AgentPath())
@@ -83,7 +86,7 @@ func (d doctor) checkKernel() *check {
 		return ok("guests can boot Linux %s", k.Version)
 	case !isMissing:
 		return failed(err.Error(), "run 'blixard kernel list' to see whether the cluster has a kernel")
-	case !strings.Contains(err.Error(), unix.EACCES.Error()):
+	case !missing.Denied:
 		return failed(err.Error(), missing.Advice)
 	case d.ofRoot:
 		return warning("only root can read the kernels", "run 'sudo blixard doctor' to check them")

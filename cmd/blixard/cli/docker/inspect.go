@@ -94,9 +94,10 @@ func newContainer(vm *blixardv1.VM, image *blixardv1.ContainerConfig) container 
 		c.Path = argv[0]
 		c.Args = argv[1:]
 	}
+	lackedMemory := vocab.ReasonOf(st) == vocab.OutOfMemory || vocab.ReasonOf(st) == vocab.Starved
 	c.State = state{
 		Status: status, Running: status == "running" || status == "paused" || status == "restarting", Paused: status == "paused",
-		Restarting: status == "restarting", OOMKilled: vocab.ReasonOf(st) == vocab.OutOfMemory || st.Reason == "OOMKilled", ExitCode: st.GetExitCode(),
+		Restarting: status == "restarting", OOMKilled: lackedMemory, ExitCode: st.GetExitCode(),
 	}
 	switch {
 	case st.ChangeTime == nil:

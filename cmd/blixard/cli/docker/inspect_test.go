@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
 )
 
 func TestInspectShowsProgramAndItsEnd(t *testing.T) {
@@ -45,5 +46,18 @@ func TestInspectShowsProgramAndItsEnd(t *testing.T) {
 	vm.Status.Finished = false
 	if c = newContainer(vm, nil); c.RestartCount != 2 || Status(vm) != "Exited (3)" {
 		t.Errorf("stopped: got %s, %+v", Status(vm), c)
+	}
+}
+
+func TestInspectShowsLackOfMemoryInGuestAndOnHost(t *testing.T) {
+	for reason, want := range map[vocab.VMReason]bool{vocab.OutOfMemory: true, vocab.Starved: true, vocab.Crashed: false} {
+		vm := &blixardv1.VM{
+			Spec:          &blixardv1.VMSpec{},
+			EffectiveSpec: &blixardv1.VMSpec{},
+			Status:        &blixardv1.VMStatus{Phase: blixardv1.VMPhase_VM_PHASE_FAILED, Reason: string(reason)},
+		}
+		if got := newContainer(vm, nil).State.OOMKilled; got != want {
+			t.Errorf("%s: OOMKilled is %v, want %v", reason, got, want)
+		}
 	}
 }

@@ -186,7 +186,10 @@ func TestRecordedInventoryIsSentAgainOnlyInANewEpoch(t *testing.T) {
 }
 
 func TestHostRenewsEarlyOnlyWithReason(t *testing.T) {
-	const early, usual = minSyncInterval, renewMs * milli
+	const (
+		early = minSyncInterval
+		usual = renewMs * milli
+	)
 	observes := func(o Observed) func(*rig) { return func(r *rig) { r.step(o) } }
 	pushed := func(g *logv1.Grant) func(*rig) { return func(r *rig) { g.Epoch = rigEpoch; r.push(g) } }
 	answered := func(g *logv1.Grant) func(*rig) { return func(r *rig) { r.answer(g) } }

@@ -15,7 +15,11 @@ import (
 
 func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 	// Times are since the election. The fencing window starts when the leader first checks the epoch.
-	const checked, synced, missed = 300 * milli, 1700 * milli, 3 * renewMs * milli
+	const (
+		checked = 300 * milli
+		synced  = 1700 * milli
+		missed  = 3 * renewMs * milli
+	)
 	window := func(ms uint32) int64 { return record.FenceWindow(record.DefaultSettings(), ms) }
 	short := window(shortMs)
 	long := window(longMs)
@@ -103,7 +107,10 @@ func TestLoggedTimeContinuesFromTheNewestEntry(t *testing.T) {
 }
 
 func TestLeaderMovesTheConfigurationTowardsTheState(t *testing.T) {
-	const fourth, last = 14, diskRevision + 1
+	const (
+		fourth = 14
+		last   = diskRevision + 1
+	)
 	server := func(id uint64, state logv1.ServerState) func(*rig) {
 		return func(r *rig) {
 			n := r.addNode(id, state)
@@ -241,7 +248,10 @@ func TestHandoverChoosesTheVoterWithTheLongestLog(t *testing.T) {
 }
 
 func TestNewLeaderDatesSilenceBeforeTheOutage(t *testing.T) {
-	const outage, missed = 600 * second, 3 * renewMs * milli
+	const (
+		outage = 600 * second
+		missed = 3 * renewMs * milli
+	)
 	r := newRig(t).follow()
 	for range 1 + steadyAfter/second {
 		r.wait(second).tick()

@@ -20,7 +20,11 @@ import (
 
 // The numbers of a rig all differ, so that a value in the wrong field fails a test.
 const (
-	selfID, peerID, thirdID, hostID, strangerID = 11, 12, 13, 17, 19
+	selfID     = 11
+	peerID     = 12
+	thirdID    = 13
+	hostID     = 17
+	strangerID = 19
 
 	rigGeneration = 4
 	rigEpoch      = 9
@@ -32,7 +36,9 @@ const (
 	diskTime      = 77 * second // the logged time
 	openedAt      = 1000 * second
 
-	renewMs, shortMs, longMs = 2000, 14_000, 90_000
+	renewMs = 2000
+	shortMs = 14_000
+	longMs  = 90_000
 )
 
 const (

@@ -107,7 +107,10 @@ var errLiteral = errors.New("a string literal does not end, or holds an interpol
 // nixSkeleton returns Nix code without comments and with all string literals emptied. nixSkeleton
 // skips the attribute lookup of user flakes, which has intended interpolations but no user input.
 func nixSkeleton(nix string) (string, error) {
-	const from, to = "      at = path: set:", "\n    in\n"
+	const (
+		from = "      at = path: set:"
+		to   = "\n    in\n"
+	)
 	if i := strings.Index(nix, from); i >= 0 {
 		j := strings.Index(nix[i:], to)
 		if j < 0 {

@@ -25,7 +25,8 @@ func TestPackageChangesArePredictedFromBuildInputs(t *testing.T) {
 	}
 	inputs := packagesOf("openssl-3.5.2.drv openssl-3.5.2.tar.gz.drv glibc-2.40-66.drv util-linux-2.41.drv bash-2.05b.drv bash-5.3p3.drv cmake-4.1.drv")
 	changes := nixflake.DiffPackages(installed, nixflake.PredictPackages(installed, inputs))
-	if got, want := fmt.Sprint(changes), "[{bash [5.2p37] [5.3p3]} {curl [8.1] []} {openssl [3.5.1] [3.5.2]}]"; got != want {
-		t.Errorf("changes: %s, want %s", got, want)
+	const wantText = "[{bash [5.2p37] [5.3p3]} {curl [8.1] []} {openssl [3.5.1] [3.5.2]}]"
+	if got := fmt.Sprint(changes); got != wantText {
+		t.Errorf("changes: %s, want %s", got, wantText)
 	}
 }

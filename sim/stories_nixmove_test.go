@@ -63,7 +63,10 @@ func migrateOffline(t *testing.T) (s *story, from, to *world.Machine) {
 
 // volumesChecker compares the disks at each start with what the VM wrote last.
 func TestOfflineMigrationKeepsDisksWhateverFails(t *testing.T) {
-	const copying, switched = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, logv1.MigrationState_MIGRATION_STATE_SWITCHED
+	const (
+		copying  = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
+		switched = logv1.MigrationState_MIGRATION_STATE_SWITCHED
+	)
 	for name, disturb := range map[string]func(s *story, from, to *world.Machine){
 		"nothing":             func(*story, *world.Machine, *world.Machine) {},
 		"cancel":              func(s *story, _, _ *world.Machine) { s.Do(&client.Operation{Verb: client.CancelMigration, Name: "a"}) },

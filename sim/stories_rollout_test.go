@@ -14,7 +14,8 @@ import (
 func TestRolloutIsCompletedAfterEachInterruption(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
-	for at, killed := 1, true; killed; at++ {
+	killed := true
+	for at := 1; killed; at++ {
 		killed = false
 		r := RunStory(Config{Seed: uint64(at)}, func(s *Story) {
 			u := deployer.NewUser(s.World, s.Clients, 0)

@@ -15,7 +15,10 @@ import (
 // status unchanged.
 func TestPlanBeforeDueChangesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		const short, none = logv1.LeaseClass_LEASE_CLASS_SHORT, logv1.LeaseClass_LEASE_CLASS_NONE
+		const (
+			short = logv1.LeaseClass_LEASE_CLASS_SHORT
+			none  = logv1.LeaseClass_LEASE_CLASS_NONE
+		)
 		u := NewUnit("u1")
 		now := 1000 * int64(second)
 		ids := uint64(0)

@@ -134,7 +134,11 @@ func TestEventsOfTokensHaveNameAndRole(t *testing.T) {
 
 func TestInvitationsDecideWhoIsAServer(t *testing.T) {
 	s := singleNodeScene(t)
-	const auto, server, host = logv1.NodeRole_NODE_ROLE_UNSPECIFIED, logv1.NodeRole_NODE_ROLE_SERVER, logv1.NodeRole_NODE_ROLE_HOST
+	const (
+		auto   = logv1.NodeRole_NODE_ROLE_UNSPECIFIED
+		server = logv1.NodeRole_NODE_ROLE_SERVER
+		host   = logv1.NodeRole_NODE_ROLE_HOST
+	)
 	var servers []bool
 	for i, role := range []logv1.NodeRole{host, auto, auto, auto, server} {
 		servers = append(servers, IsServer(s.invitedNode(fmt.Sprint("m", i), role)))
@@ -203,7 +207,10 @@ func TestEachCredentialHasItsNameAndRights(t *testing.T) {
 	forUser := s.addToken("", userToken, "bob").Hash
 	forNode := s.addToken("", nodeToken, "").Hash
 	s.accept(&logv1.CreateTokenOp{Kind: nodeToken, LifetimeMs: 60_000}) // an empty hash matches no credential
-	const editor, admin = "known view operate edit exec", "known view operate edit exec reach-host administer"
+	const (
+		editor = "known view operate edit exec"
+		admin  = "known view operate edit exec reach-host administer"
+	)
 	for c, want := range map[*logv1.Credential]string{
 		nil:                            ":",
 		{Key: "new"}:                   ":",

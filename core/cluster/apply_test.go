@@ -434,7 +434,10 @@ func BenchmarkPlace(b *testing.B) {
 
 // A VM with delete_after_end is deleted when it is stopped, or ends without a restart.
 func TestDeleteAfterEnd(t *testing.T) {
-	const never, onFailure = blixardv1.RestartPolicy_RESTART_POLICY_NEVER, blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+	const (
+		never     = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+		onFailure = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+	)
 	for _, test := range []struct {
 		name    string
 		restart blixardv1.RestartPolicy

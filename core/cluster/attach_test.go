@@ -35,7 +35,10 @@ func TestAssignmentConfiguresEachInterface(t *testing.T) {
 }
 
 func TestUpdateReusesMatchingAttachment(t *testing.T) {
-	const address, mac = "10.1.2.2", "02:00:00:00:00:ab"
+	const (
+		address = "10.1.2.2"
+		mac     = "02:00:00:00:00:ab"
+	)
 	for _, c := range []struct {
 		from, to *blixardv1.Interface
 		reused   bool
@@ -77,7 +80,10 @@ func TestFixedInterfacesChooseTheirAttachmentsFirst(t *testing.T) {
 
 func TestUnavailableAddressIsRefusedWithItsOwner(t *testing.T) {
 	s := equippedScene(t)
-	const ownMAC, otherMAC = "02:00:00:00:00:08", "02:00:00:00:00:09"
+	const (
+		ownMAC   = "02:00:00:00:00:08"
+		otherMAC = "02:00:00:00:00:09"
+	)
 	s.addNetwork("lan", "10.1.2.0/24")
 	s.request(createCmd("web", imageSpec(fixedInterface("10.1.2.8", ownMAC))))
 	s.request(createCmd("db", imageSpec(fixedInterface("10.1.2.9", otherMAC))))
@@ -132,7 +138,10 @@ func TestLastAttachmentIsAccepted(t *testing.T) {
 }
 
 func TestHostPortsAreSortedAndUnique(t *testing.T) {
-	const tcp, udp = blixardv1.Protocol_PROTOCOL_TCP, blixardv1.Protocol_PROTOCOL_UDP
+	const (
+		tcp = blixardv1.Protocol_PROTOCOL_TCP
+		udp = blixardv1.Protocol_PROTOCOL_UDP
+	)
 	want := []*logv1.HostPort{{Port: 53, Protocol: tcp}, {Port: 90, Protocol: tcp}, {Port: 53, Protocol: udp}}
 	ports := []*blixardv1.PortForward{{HostPort: 90, GuestPort: 9}, {HostPort: 53, Protocol: udp}, {HostPort: 53}}
 	wantList(t, record.HostPorts(flakeSpec(&blixardv1.MicrovmConfig{Ports: slices.Repeat(ports, 2)})), want...)

@@ -126,7 +126,10 @@ func TestReadBackupNamesTheDamage(t *testing.T) {
 		return &logv1.BackupHeader{ClusterId: cluster, Revision: revision, Records: records}
 	}
 	meta := &logv1.Record{Key: []byte(metaKey), Value: logv1.Encode(&logv1.Meta{ClusterId: "c", Applied: 9})}
-	const damaged, mismatch = "this is not a complete backup: ", "the header does not match the records"
+	const (
+		damaged  = "this is not a complete backup: "
+		mismatch = "the header does not match the records"
+	)
 	for content, want := range map[string]string{
 		"blixard backup 3\n":                   damaged + "the file does not begin with the header of this version",
 		file():                                 damaged + "decode the header: the file ends here",

@@ -586,7 +586,10 @@ func (s *scene) changeInSyncCopies(volume string, kind logv1.InSyncChangeKind, h
 	}})
 }
 
-const addCopy, dropCopy = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD, logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
+const (
+	addCopy  = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
+	dropCopy = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
+)
 
 func TestDrainKeepsAllOldCopiesUntilTheLastDiskHasCaughtUp(t *testing.T) {
 	s := copiesScene(t)

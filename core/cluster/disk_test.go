@@ -513,7 +513,10 @@ func TestTakeOverTiesVMToHost(t *testing.T) {
 }
 
 func TestVMThatBeginsToWaitForARemovedHostHasMissingDisks(t *testing.T) {
-	const replace, wait = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	const (
+		replace = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+		wait    = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	)
 	s := keyedScene(t, withDisks(replace, "data"))
 	s.observe("web")
 	host := s.accept(&logv1.PowerOp{Name: "web"}).GetVm().Placement.NodeId

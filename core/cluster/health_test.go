@@ -115,7 +115,10 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 		})
 		return n
 	}
-	const well, ill = logv1.HealthState_HEALTH_STATE_HEALTHY, logv1.HealthState_HEALTH_STATE_UNHEALTHY
+	const (
+		well = logv1.HealthState_HEALTH_STATE_HEALTHY
+		ill  = logv1.HealthState_HEALTH_STATE_UNHEALTHY
+	)
 	for i, state := range []logv1.HealthState{well, ill, ill, well, well} {
 		o := observationOf(s.VM("a"), logv1.Phase_PHASE_RUNNING)
 		o.Health = state
@@ -181,7 +184,10 @@ func TestFailureAddsOneEvent(t *testing.T) {
 
 // A VM that never ran must not be described with exit code 0.
 func TestLastEndNamesReasonOrExitCode(t *testing.T) {
-	const failed, runs = logv1.Phase_PHASE_FAILED, logv1.Phase_PHASE_RUNNING
+	const (
+		failed = logv1.Phase_PHASE_FAILED
+		runs   = logv1.Phase_PHASE_RUNNING
+	)
 	for want, st := range map[string]*logv1.VMStatus{
 		"by BuildFailed":   {Phase: failed, Reason: "BuildFailed"},
 		"by Unhealthy":     {Phase: runs, Reason: "Running", LastFailure: &logv1.Failure{Reason: "Unhealthy"}},
@@ -217,7 +223,10 @@ func TestHealthDefaultsKeepGivenValues(t *testing.T) {
 }
 
 func TestEachChangeOfConditionAddsOneEvent(t *testing.T) {
-	const healthy, unhealthy = logv1.HealthState_HEALTH_STATE_HEALTHY, logv1.HealthState_HEALTH_STATE_UNHEALTHY
+	const (
+		healthy   = logv1.HealthState_HEALTH_STATE_HEALTHY
+		unhealthy = logv1.HealthState_HEALTH_STATE_UNHEALTHY
+	)
 	s := webScene(t, statelessSpec())
 	failure := func(attempt uint32, reason string) fields {
 		return fields{"LastFailure": &logv1.Failure{Attempt: attempt, Reason: reason, Message: "first\nsecond"}}

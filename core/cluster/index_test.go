@@ -62,7 +62,10 @@ func TestIndexesFollowEveryChangeOfAVM(t *testing.T) {
 }
 
 func TestIndexesFollowEveryChangeOfANode(t *testing.T) {
-	const voter, learner = logv1.ServerState_SERVER_STATE_VOTER, logv1.ServerState_SERVER_STATE_LEARNER
+	const (
+		voter   = logv1.ServerState_SERVER_STATE_VOTER
+		learner = logv1.ServerState_SERVER_STATE_LEARNER
+	)
 	host := &logv1.HostState{Facts: defaultFacts(), EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}
 	versions := []*logv1.Node{
 		{Host: host}, {Host: host, Address: "b", Cordoned: true, Drain: &logv1.Drain{}, Key: "k1"},

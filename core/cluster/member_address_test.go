@@ -18,7 +18,10 @@ func TestSetAddressRecordsMovesAndStarts(t *testing.T) {
 		}
 		return events
 	}
-	const server, host = FirstID, 2
+	const (
+		server = FirstID
+		host   = 2
+	)
 	first := &logv1.AddNodeOp{Name: "server", Address: "a", Server: true, Level: Level}
 	apply(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "c", Generation: 1, Settings: record.DefaultSettings(), Node: first}}})
 	alone := s.HasOnly(server)

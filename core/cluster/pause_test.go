@@ -56,7 +56,10 @@ func TestPauseNeedsCapableHypervisor(t *testing.T) {
 	s.refuse(pauseCmd("web", true, 0), codePrecondition, text.CannotPause, "web", text.HostHypervisorLacks.With("QEMU", "ant", hypervisor.Name(logv1.Capability_CAPABILITY_PAUSE)))
 	s.accept(pauseCmd("system", true, 0))
 
-	const balloon, process = logv1.Capability_CAPABILITY_BALLOON, blixardv1.Hypervisor_HYPERVISOR_PROCESS
+	const (
+		balloon = logv1.Capability_CAPABILITY_BALLOON
+		process = blixardv1.Hypervisor_HYPERVISOR_PROCESS
+	)
 	for _, c := range []fields{{"Runner.Hypervisor": process}, {"Runner": nil, "Placement.Hypervisor": process}, {"Runner": nil, "Placement": nil, "Spec.Hypervisor": process}} {
 		wantEqual(t, s.whyUnsupported(edited(s.VM("system"), c), balloon), hypervisor.Get(process).Why(balloon))
 	}

@@ -90,7 +90,10 @@ func TestFrozenStateIsNeverWritten(t *testing.T) {
 
 // The hashes of records are added up, so differences must not cancel each other.
 func TestEachBitOfARecordAffectsEachBitOfItsHash(t *testing.T) {
-	const samples, keyBytes = 400, 3
+	const (
+		samples  = 400
+		keyBytes = 3
+	)
 	hash := func(b []byte) uint64 { return record.Hash(string(b[:keyBytes]), b[keyBytes:]) }
 	for _, size := range []int{keyBytes + 16, keyBytes + 15} {
 		flips := make([][64]int, 8*size)

@@ -130,7 +130,10 @@ func use(holder, target string, purpose logv1.Purpose, object string) access.Use
 func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
 	s := keyedScene(t, replaceableImageSpec())
 	now := access.LeaderTime{Term: 3, Logged: 5e9}
-	const exec, image = logv1.Purpose_PURPOSE_EXEC, logv1.Purpose_PURPOSE_IMAGE
+	const (
+		exec  = logv1.Purpose_PURPOSE_EXEC
+		image = logv1.Purpose_PURPOSE_IMAGE
+	)
 	want := &logv1.Ticket{
 		Holder:    &logv1.Node{Id: s.NodeByName("s").Id, Name: "s", Address: "s:1", Server: logv1.ServerState_SERVER_STATE_JOINING, Key: "s"},
 		TargetKey: "a", Purpose: exec, Object: "x", Term: 3, Deadline: 65e9,

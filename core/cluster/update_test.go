@@ -16,7 +16,10 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-const lock1, lock2 = "1111111111111111111111111111111111111111111111111111111111111111", "2222222222222222222222222222222222222222222222222222222222222222"
+const (
+	lock1 = "1111111111111111111111111111111111111111111111111111111111111111"
+	lock2 = "2222222222222222222222222222222222222222222222222222222222222222"
+)
 
 // nixScene returns a cluster with three hosts that have Nix, and two lock files.
 func nixScene(t *testing.T) *scene {
@@ -408,7 +411,11 @@ func TestUpdateMayUseTheWholeHost(t *testing.T) {
 	// These states prevent only new placements.
 	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
 	s.suspect("ant", true)
-	const vcpus, memory, disk = 8 - 1, 8192 - 64, 50000 - 53
+	const (
+		vcpus  = 8 - 1
+		memory = 8192 - 64
+		disk   = 50000 - 53
+	)
 	withVolume := sized(vcpus, memory, disk)
 	withVolume.Volumes = specWithVolumes("data").Volumes
 	for _, spec := range []*blixardv1.VMSpec{sized(vcpus+1, memory, disk), sized(vcpus, memory+1, disk)} {
@@ -491,7 +498,10 @@ func TestUpdateNamesTheDiskThatItWouldDamage(t *testing.T) {
 	s.refuseField(rollbackCmd("web", 0), codeInvalid, "spec.boot.disks[1].size_bytes", text.DiskShrinks, "b", 31, 30)
 
 	nixos := func(volumes string) *blixardv1.VMSpec { return specOf(t, `{"nixos":{"disks":[`+volumes+`]}}`) }
-	const root, data = `{"mountPoint":"/","sizeBytes":104857600}`, `{"path":"data.img","mountPoint":"/data","sizeBytes":%d}`
+	const (
+		root = `{"mountPoint":"/","sizeBytes":104857600}`
+		data = `{"path":"data.img","mountPoint":"/data","sizeBytes":%d}`
+	)
 	s.addVM("db", nixos(root))
 	s.observe("db", withoutBuild)
 	s.accept(updateCmd("db", nixos(fmt.Sprintf(data+","+root, 70<<20))))

@@ -13,7 +13,10 @@ import (
 )
 
 func TestActiveVMOfUnresponsiveHostIsShownAsUnreachable(t *testing.T) {
-	const running, unreachable = logv1.Phase_PHASE_RUNNING, logv1.Phase_PHASE_UNREACHABLE
+	const (
+		running     = logv1.Phase_PHASE_RUNNING
+		unreachable = logv1.Phase_PHASE_UNREACHABLE
+	)
 	s := equippedScene(t)
 	vm := s.runVM("web", snapshotSpec())
 	wantShown := func(phase logv1.Phase, want *logv1.VMStatus) {

@@ -24,7 +24,11 @@ func TestSnapshotReservesSpaceForNamedVolumes(t *testing.T) {
 	s := volumeSnapshotScene(t, "pg")
 	s.accept(&logv1.CreateSnapshotOp{Name: "next", Vm: "web"})
 
-	const memory, devices, ownDisk = 100, 16, 50
+	const (
+		memory  = 100
+		devices = 16
+		ownDisk = 50
+	)
 	want := memory + devices + ownDisk + record.VolumeMiB(s.Volume("pg"))
 	if got := s.Snapshot("next").DiskMib; got != want {
 		t.Errorf("the snapshot reserves %d MiB, want %d", got, want)

@@ -265,7 +265,11 @@ func TestSinceResumesFromItsFloors(t *testing.T) {
 }
 
 func TestWatchResumesAfterTheDocumentedNumberOfDeletions(t *testing.T) {
-	const seen, kept = 7, 65_536 // docs/api.md
+	// docs/api.md
+	const (
+		seen = 7
+		kept = 65_536
+	)
 	s := New()
 	for i := range uint64(kept + 1) {
 		s.txAt(seen + i).addTombstone(&logv1.Removed{})

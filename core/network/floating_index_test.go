@@ -12,7 +12,11 @@ import (
 func TestBestHostIsFoundAmongMany(t *testing.T) {
 	nodes := map[uint64]*logv1.Node{}
 	site := FloatingSite{Index: &FloatingIndex{}, Node: func(id uint64) *logv1.Node { return nodes[id] }}
-	const drainedHosts, cutOffHosts, hosts = 100, 200, 1000
+	const (
+		drainedHosts = 100
+		cutOffHosts  = 200
+		hosts        = 1000
+	)
 	for id := uint64(1); id <= hosts; id++ {
 		network := &logv1.HostNetwork{Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, Addresses: []string{fmt.Sprintf("10.0.%d.%d/16", id/250, id%250)}}
 		nodes[id] = &logv1.Node{Id: id, Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Network: network}}

@@ -39,7 +39,10 @@ func TestKindsAreNamedHypervisorOrAllAbleOnes(t *testing.T) {
 }
 
 func TestHypervisorMustSupportSpec(t *testing.T) {
-	const q35, userNetwork = "machine: MACHINE_Q35", "nixos {} interfaces {user {}}"
+	const (
+		q35         = "machine: MACHINE_Q35"
+		userNetwork = "nixos {} interfaces {user {}}"
+	)
 	f := vmForm(t, "", "%s")
 	f.wantValid(image+q35, qemu+userNetwork, qemu+container, firecracker+container, firecracker+image+"vcpus: 32", process+"hypervisor: HYPERVISOR_PROCESS")
 	f.atField(".vcpus").wantError(firecracker+image+"vcpus: 33", text.TooManyVCPUs, "Firecracker", 32, 33)
@@ -58,7 +61,11 @@ func TestHypervisorMustSupportSpec(t *testing.T) {
 func TestMicrovmHasLimitedSlots(t *testing.T) {
 	full := "boot {" + kernel + repeatItem(10, `disks {name: "d#" size_bytes: 1MiB}`) + "}" +
 		repeatItem(6, `volumes {volume: "v#"}`) + repeatItem(5, `interfaces {network: "lan"}`)
-	const share, nic, gpu = `shares {tag: "a" source: "/a"} `, `interfaces {network: "lan"} `, `devices {kind: "gpu"} `
+	const (
+		share = `shares {tag: "a" source: "/a"} `
+		nic   = `interfaces {network: "lan"} `
+		gpu   = `devices {kind: "gpu"} `
+	)
 	f := vmForm(t, ".machine", full+"%s")
 	f.wantValid(share, share+nic+"machine: MACHINE_Q35")
 	f.wantValid(share+nic+gpu, share+nic+"hypervisor: HYPERVISOR_CLOUD_HYPERVISOR")

@@ -46,7 +46,10 @@ func TestOnlyGuestsHaveInterfaces(t *testing.T) {
 	const ports = "interfaces {ports {host_port: 8080 guest_port: 80}} "
 	f := vmForm(t, ".interfaces", qemu+"%s")
 	f.wantValid(image+ports, nixos+ports, flake+ports)
-	const lan, none = `interfaces {network: "lan" ports {host_port: 80 guest_port: 80}} `, `interfaces {network: "none"} `
+	const (
+		lan  = `interfaces {network: "lan" ports {host_port: 80 guest_port: 80}} `
+		none = `interfaces {network: "none"} `
+	)
 	f.wantValid(nixos+lan, flake+lan+ports, image+none, flake+none)
 	f.atField("[0]").wantError(image+none+lan, text.NoneIsAlone)
 	f.atField("[0]").wantError(image+`interfaces {network: "none" aliases: "db"}`, text.NoneIsAlone)

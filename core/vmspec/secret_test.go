@@ -10,7 +10,10 @@ import (
 )
 
 func TestSecretsNeedAnAgentAndPlacesOfTheirOwn(t *testing.T) {
-	const container, key = `image {reference: "db" env {key: "SET" value: "1"}} `, ` secrets {secret: "key"} `
+	const (
+		container = `image {reference: "db" env {key: "SET" value: "1"}} `
+		key       = ` secrets {secret: "key"} `
+	)
 	for _, c := range []struct {
 		spec, field string
 		refusal     *text.Template

@@ -68,7 +68,10 @@ func TestBatchAnswersAndLogsEachRequest(t *testing.T) {
 
 func TestRepeatedBatchCreatesEachVMOnce(t *testing.T) {
 	t.Parallel()
-	const expired, unknown = logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED, logv1.ErrorCode_ERROR_CODE_NO_QUORUM
+	const (
+		expired = logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED
+		unknown = logv1.ErrorCode_ERROR_CODE_NO_QUORUM
+	)
 	for name, x := range map[string]struct {
 		refusals []logv1.ErrorCode
 		vms      int

@@ -37,7 +37,10 @@ func checkHistory(t *testing.T, ops ...*client.Operation) *world.Failure {
 }
 
 func TestHistoriesMustBeLinearizable(t *testing.T) {
-	const taken, none = logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, logv1.ErrorCode_ERROR_CODE_NOT_FOUND
+	const (
+		taken = logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS
+		none  = logv1.ErrorCode_ERROR_CODE_NOT_FOUND
+	)
 	create := func(uid string) *client.Operation {
 		return &client.Operation{Verb: client.Create, VM: vmOf(uid, true, 1, false)}
 	}

@@ -198,7 +198,8 @@ func (w *World) dispatchEvent(e queued) {
 			w.push(e)
 			return
 		}
-		e.ref.(*Guest).Ready, e.ref.(*Guest).ReadyAt = true, m.BootTime()
+		e.ref.(*Guest).Ready = true
+		e.ref.(*Guest).ReadyAt = m.BootTime()
 		e.ref.(*Guest).FinishBootLater()
 		m.NotifyChange(e.ref.(*Guest).Dir)
 	case evLoaded:

@@ -109,7 +109,8 @@ func (w *World) newMachine(index int, server, host bool) *Machine {
 		m.Capacity.MemoryMib = 16384
 	}
 	if w.Config.Small {
-		m.Capacity.Vcpus, m.Capacity.MemoryMib = uint32(1+m.Rand.IntN(4)), uint64(1024<<m.Rand.IntN(3))
+		m.Capacity.Vcpus = uint32(1 + m.Rand.IntN(4))
+		m.Capacity.MemoryMib = uint64(1024 << m.Rand.IntN(3))
 	}
 	m.Floating = lan.NewHost(m.Name, m, w.Net.Caches)
 	m.Labels = map[string]string{"name": m.Name}
@@ -297,7 +298,10 @@ func (m *Machine) IsOutdated() bool {
 }
 
 // DeviceKind is a kind of device that some hosts have a few of. They also have one of OtherDeviceKind.
-const DeviceKind, OtherDeviceKind = "gpu", "nic"
+const (
+	DeviceKind      = "gpu"
+	OtherDeviceKind = "nic"
+)
 
 // Rate is how fast the machine's clock is, in this boot.
 func (m *Machine) Rate() float64 { return m.Clock.Rate }

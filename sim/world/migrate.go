@@ -42,7 +42,10 @@ type Transfer struct {
 }
 
 // The number of pieces in which memory and disks are sent.
-const pieces, diskPieces = 5, 2
+const (
+	pieces     = 5
+	diskPieces = 2
+)
 
 // MayRunCode reports whether a guest is neither incoming, halted for a migration, nor waiting for a
 // template.

@@ -53,7 +53,9 @@ func backupRoundTrip(view *cluster.State) *cluster.State {
 func (w *World) NextGeneration() {
 	w.Generation++
 	if w.NextBackup != nil {
-		w.Backup, w.Saved, w.NextBackup = backupRoundTrip(w.NextBackup), newest.RecordsOf(w.NextBackup), nil
+		w.Backup = backupRoundTrip(w.NextBackup)
+		w.Saved = newest.RecordsOf(w.NextBackup)
+		w.NextBackup = nil
 	}
 	w.BeforeDisaster = w.Newest
 	w.Newest = newest.State{}

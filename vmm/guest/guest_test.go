@@ -46,7 +46,10 @@ func TestInitramfsHasInitAndOrderedModules(t *testing.T) {
 	if err := Write(&b, files); err != nil {
 		t.Fatal(err)
 	}
-	const dir, file = cpio.TypeDir | 0o755, cpio.TypeReg | 0o644
+	const (
+		dir  = cpio.TypeDir | 0o755
+		file = cpio.TypeReg | 0o644
+	)
 	want := []entry{
 		{"dev", dir, ""},
 		{"init", cpio.TypeReg | 0o755, "the init"},

@@ -20,7 +20,10 @@ func TestDocsMatchTable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const begin, end = "<!-- table: written by go test ./vmm/hypervisor -rewrite -->\n", "<!-- end of the table -->"
+	const (
+		begin = "<!-- table: written by go test ./vmm/hypervisor -rewrite -->\n"
+		end   = "<!-- end of the table -->"
+	)
 	before, rest, ok := strings.Cut(string(b), begin)
 	_, after, ended := strings.Cut(rest, end)
 	if !ok || !ended {

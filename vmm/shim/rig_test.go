@@ -27,7 +27,10 @@ var goodStart = []struct {
 	{Forking, Input{Kind: Forked, PID: 42}, []Output{{Kind: Publish}, pollOutput("/a")}},
 }
 
-var laterHost, earlierHost = Host{"h1", 3, testBoot, 8}, Host{"h1", 3, testBoot, 6}
+var (
+	laterHost   = Host{"h1", 3, testBoot, 8}
+	earlierHost = Host{"h1", 3, testBoot, 6}
+)
 
 func pageInput(path string, h Host, deadline uint64) Input {
 	return Input{Kind: Paged, Path: path, Page: Page{Host: h, Lease: 15 * second, Deadline: deadline}}

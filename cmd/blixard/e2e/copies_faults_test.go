@@ -272,7 +272,8 @@ func (d *database) awaitRest() {
 		return s.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING && s.SurvivesHostLoss && len(copiesOf(s)) == 4 &&
 			!slices.ContainsFunc(copiesOf(s), func(c *blixardv1.VolumeCopy) bool { return c.State != blixardv1.CopyState_COPY_STATE_READY })
 	})
-	d.writer, d.mirror = d.Named(status.Node), d.Named(status.CopyNodes[0])
+	d.writer = d.Named(status.Node)
+	d.mirror = d.Named(status.CopyNodes[0])
 	d.third = d.nodes[slices.IndexFunc(d.nodes, func(n *Node) bool { return n != d.writer && n != d.mirror })]
 	d.env = append(d.env, "BLIXARD_SERVER="+d.third.Socket())
 }

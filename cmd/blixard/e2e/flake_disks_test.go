@@ -69,7 +69,10 @@ func TestFlakeVMIsRevertedAndCloned(t *testing.T) {
 }
 
 func testFlakeSnapshot(t *testing.T, hasMemory bool) {
-	const tick, found = "tick", "has counted to"
+	const (
+		tick  = "tick"
+		found = "has counted to"
+	)
 	c := startNixCluster(t, 1)
 	lines := append(countingLines(t), "boot=degraded", "hostkey=yes")
 	if !hasMemory {

@@ -34,7 +34,10 @@ func eventually(t testing.TB, d time.Duration, what string, try func() error) {
 // pollInterval grows with the time that a test has waited. Most polls run a command or read the whole state
 // of the cluster, so frequent ones would take the CPU from the guests that the test waits for.
 func pollInterval(waited time.Duration) time.Duration {
-	const shortest, longest = 30 * time.Millisecond, 400 * time.Millisecond
+	const (
+		shortest = 30 * time.Millisecond
+		longest  = 400 * time.Millisecond
+	)
 	return min(shortest+waited/4, longest)
 }
 

@@ -112,7 +112,10 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 			}
 		}
 	}
-	const virtiofsd, microvm = "/usr/lib/qemu/virtiofsd", 64123
+	const (
+		virtiofsd = "/usr/lib/qemu/virtiofsd"
+		microvm   = 64123
+	)
 	if os.Geteuid() != 0 || !fileExists(virtiofsd) {
 		t.Skip("the rest needs root and " + virtiofsd)
 	}

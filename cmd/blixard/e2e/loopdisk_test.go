@@ -39,7 +39,8 @@ func (d loopDisk) cutPower() {
 func (d loopDisk) fill() (release func()) {
 	filler := orPanic(os.CreateTemp(d.Dir, "filler"))
 	defer filler.Close()
-	for at, size := int64(0), int64(1<<30); size >= 4096; {
+	at := int64(0)
+	for size := int64(1 << 30); size >= 4096; {
 		if unix.Fallocate(int(filler.Fd()), 0, at, size) == nil {
 			at += size
 		} else {

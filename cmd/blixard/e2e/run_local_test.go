@@ -15,7 +15,10 @@ import (
 )
 
 // The processes of the user 65534 get the supplementary group team, which the account lacks.
-const nobody, team = 65534, 65533
+const (
+	nobody = 65534
+	team   = 65533
+)
 
 // newWorkDir returns a directory of the user 65534 with a file of that user, and with files of root that others can't use.
 func newWorkDir(t *testing.T) string {

@@ -19,7 +19,11 @@ import (
 
 // freeze makes each write to the disk hang in the kernel, where no signal ends it. thaw may be called repeatedly.
 func (d loopDisk) freeze(t testing.TB) (thaw func()) {
-	const freezeRequest, thawRequest = 0xc0045877, 0xc0045878 // FIFREEZE and FITHAW
+	// FIFREEZE and FITHAW
+	const (
+		freezeRequest = 0xc0045877
+		thawRequest   = 0xc0045878
+	)
 
 	request := func(number uint) error {
 		dir := orPanic(os.Open(d.Dir))

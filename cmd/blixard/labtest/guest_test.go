@@ -117,7 +117,10 @@ func testPowerCut(m machine) {
 
 // A reboot stops the guests cleanly. They run again without a command or a login, also those of a user.
 func testReboot(m machine) {
-	const mark, history = " sh -c 'echo reboot >>/history'", `^reboot\nstopped\nstarted\z`
+	const (
+		mark    = " sh -c 'echo reboot >>/history'"
+		history = `^reboot\nstopped\nstarted\z`
+	)
 	vms := m.ensureVMs()
 	user := m.asUser()
 	user.ensureVM("qemu")

@@ -98,7 +98,10 @@ func TestSyntaxErrorNamesItsLine(t *testing.T) {
 var rewrite = flag.Bool("rewrite", false, "replace the table of keys in docs/deploy.md")
 
 func TestDocsListComposeKeys(t *testing.T) {
-	const file, heading = "../../../docs/deploy.md", "### Keys\n"
+	const (
+		file    = "../../../docs/deploy.md"
+		heading = "### Keys\n"
+	)
 	heads := []string{"| below | supported |\n|---|---|", "| below | without effect | reason |\n|---|---|---|", "| below | refused | alternative |\n|---|---|---|"}
 	want := ""
 	for i, g := range Keys {

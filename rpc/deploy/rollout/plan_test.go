@@ -94,7 +94,8 @@ func (c *fake) expect(f *Project, o Options, want string) *Plan {
 		c.t.Fatal(err)
 	}
 	var lines []string
-	for r, res := New(p), (Result{}); ; res.NowMs += 1000 {
+	r := New(p)
+	for res := (Result{}); ; res.NowMs += 1000 {
 		step := r.Next(res)
 		line := ""
 		for _, e := range filter(step.Events, func(e Event) bool { return e.Text != "deleted" }) {
@@ -158,7 +159,9 @@ func TestRolloutFollowsDependenciesAndUpdateConfig(t *testing.T) {
 	web.Spec.Vcpus = 2
 	early, _ := NewPlan(shop(web, db), &c.Cluster, Options{})
 	named(c.VMs, "web-3").Status.Health = blixardv1.HealthState_HEALTH_STATE_UNHEALTHY
-	for r, res := New(early), (Result{}); ; {
+	r := New(early)
+	var res Result
+	for {
 		req := r.Next(res).Request
 		if update, ok := req.(*blixardv1.UpdateVMRequest); ok {
 			if update.Name != "web-3" {

@@ -198,7 +198,10 @@ func TestGuestCannotFillTablesOfItsHost(t *testing.T) {
 	w.must(greedy.Do(func() (err error) { socket, err = net.ListenPacket("udp4", greedy.Address+":0"); return err }))
 	defer socket.Close()
 	h.Run("echo 600 > /proc/sys/net/netfilter/nf_conntrack_udp_timeout")
-	const limit, tried = 16384, 18000
+	const (
+		limit = 16384
+		tried = 18000
+	)
 	for port := range tried {
 		socket.WriteTo([]byte("?"), &net.UDPAddr{IP: net.ParseIP(internet), Port: 1000 + port})
 	}

@@ -66,7 +66,11 @@ func exchange(b *testing.B, conn net.Conn, size int) {
 // BenchmarkLargeCluster measures what 1,000 hosts with 20,000 VMs cost the router of one host. Each tenth VM publishes
 // a port. No peer answers, so the time at rest includes a handshake for each peer every 5 s.
 func BenchmarkLargeCluster(b *testing.B) {
-	const hosts, vms, local = 1000, 20_000, 20
+	const (
+		hosts = 1000
+		vms   = 20_000
+		local = 20
+	)
 	w := newWorld(b, 1)
 	h := w.hosts[0]
 	for i := range local {

@@ -17,7 +17,10 @@ import (
 	"github.com/blixard/blixard/vmm/network/router"
 )
 
-const serviceAddress, serviceAddress6 = "10.211.200.1", "fd0b:0:0:1::c801"
+const (
+	serviceAddress  = "10.211.200.1"
+	serviceAddress6 = "fd0b:0:0:1::c801"
+)
 
 // addReplica returns a healthy replica of a service in the network shop, which publishes port 80.
 func (h *host) addReplica(name string) *guest {

@@ -62,9 +62,11 @@ type world struct {
 }
 
 const (
-	outsideNumber       = 100
-	internet, internet6 = "203.0.113.1", "2001:db8:ffff::1"
-	metadata, metadata6 = "169.254.169.254", "fd00:ec2::254"
+	outsideNumber = 100
+	internet      = "203.0.113.1"
+	internet6     = "2001:db8:ffff::1"
+	metadata      = "169.254.169.254"
+	metadata6     = "fd00:ec2::254"
 )
 
 var networkNumbers = map[string]int{"default": 0, "shop": 1, "vault": 2}

@@ -12,7 +12,10 @@ import (
 func TestRatesHold(t *testing.T) {
 	namespace(t)
 	l := New(t.TempDir(), "me")
-	const rate, burst = 400_000, 64 << 10
+	const (
+		rate  = 400_000
+		burst = 64 << 10
+	)
 	vms := map[string]Plug{
 		"free":     {Bridge: "lan", Address: "10.1.0.1/24"},
 		"free2":    {Bridge: "lan", Address: "10.1.0.1/24"},

@@ -15,7 +15,11 @@ import (
 
 // A helper that is stuck in the kernel keeps its PID namespace from ending, and must not keep the program alive.
 func TestHaltEndsProgramBesideStuckHelper(t *testing.T) {
-	const freeze, thaw = 0xc0045877, 0xc0045878 // FIFREEZE and FITHAW
+	// FIFREEZE and FITHAW
+	const (
+		freeze = 0xc0045877
+		thaw   = 0xc0045878
+	)
 
 	for name, hasNamespace := range map[string]bool{"with a PID namespace": true, "without": false} {
 		t.Run(name, func(t *testing.T) {

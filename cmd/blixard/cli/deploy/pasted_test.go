@@ -25,7 +25,10 @@ func TestPastedTextReadsNothingLocal(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	const noFiles, service = "pasted text can't use local files", "services: {a: {image: a, "
+	const (
+		noFiles = "pasted text can't use local files"
+		service = "services: {a: {image: a, "
+	)
 	for _, test := range []struct{ text, want string }{
 		{"{name: a, boot: {kernel: FILE}}", noFiles},
 		{"{name: a, boot: {kernel: private}}", "private does not exist"},

@@ -25,7 +25,10 @@ func TestLogWriterSelectsLinesInAnyPieces(t *testing.T) {
 }
 
 func TestLogWriterSeparatesStreamsInAnyPieces(t *testing.T) {
-	const first, second = "2026-01-01T00:00:01.000000000Z ", "2026-01-01T00:00:02.000000000Z "
+	const (
+		first  = "2026-01-01T00:00:01.000000000Z "
+		second = "2026-01-01T00:00:02.000000000Z "
+	)
 	const log = first + "out\xfeerr\xffput\xfeor\n" + second + "\n" + second + "\xfelast\xff"
 	for size := 1; size <= len(log); size++ {
 		var stdout, stderr strings.Builder

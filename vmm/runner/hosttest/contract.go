@@ -44,16 +44,17 @@ type history struct {
 	lastReady shim.Instance
 }
 
-// Begins records a start of the daemon.
+// Begins records a start of the daemon. It must be the first call.
 func (c *Contract) Begins() {
-	c.daemonRun = c.daemonRun + 1
+	c.daemonRun++
 	c.hasInventory = false
 	c.orders = map[uint64]vmm.Action{}
 	c.lanes = map[string][]uint64{}
 	c.epochs = map[uint64]bool{}
 	c.keepLists = nil
-	c.volumeLists = map[uint64]bool{0: true}
+	c.volumeLists = map[uint64]bool{0: true} // the revision before the first Keep
 	c.volumes = nil
+
 	if c.vms == nil {
 		c.vms = map[string]*history{}
 	}
@@ -70,6 +71,7 @@ func (c *Contract) historyOf(uid string) *history {
 
 // Ordered records an action. Call it before the runner gets the action.
 func (c *Contract) Ordered(a vmm.Action) {
+	// These actions concern the whole host, and have no Done.
 	switch a.Verb {
 	case vmm.Extend:
 		c.epochs[a.Host.Epoch] = true
@@ -83,6 +85,7 @@ func (c *Contract) Ordered(a vmm.Action) {
 	case vmm.Prepare:
 		return
 	}
+
 	h := c.historyOf(a.Instance.UID)
 	switch a.Verb {
 	case vmm.Start, vmm.Receive:
@@ -93,6 +96,7 @@ func (c *Contract) Ordered(a vmm.Action) {
 	case vmm.TakeOver:
 		h.takenOver = a.Instance
 	}
+
 	c.orders[a.ID] = a
 	if isQueued(a.Verb) {
 		c.lanes[a.Instance.UID] = append(c.lanes[a.Instance.UID], a.ID)
@@ -100,53 +104,78 @@ func (c *Contract) Ordered(a vmm.Action) {
 }
 
 // isQueued reports whether an action waits for the earlier ones of its VM.
-func isQueued(v vmm.Verb) bool { return v != vmm.Build && v != vmm.Probe && v != vmm.Abandon }
+func isQueued(verb vmm.Verb) bool {
+	return verb != vmm.Build && verb != vmm.Probe && verb != vmm.Abandon
+}
 
 // Observed records an observation, and returns its violations of the contract.
-func (c *Contract) Observed(o vmm.Observed) (broken []string) {
+func (c *Contract) Observed(observed vmm.Observed) (broken []string) {
 	c.violations = nil
-	if o.Inventory == c.hasInventory {
-		c.addViolation("the inventory must come first, and once: this is an inventory: %v", o.Inventory)
+
+	mustBeInventory := !c.hasInventory
+	if observed.Inventory != mustBeInventory {
+		c.addViolation("the inventory must come first, and once: this is an inventory: %v", observed.Inventory)
 	}
-	if o.Inventory {
-		c.hasInventory = true
-		for uid, h := range c.vms { // any order: each alike
-			if !slices.ContainsFunc(o.Reports, func(r vmm.Report) bool { return r.Instance.UID == uid }) {
-				// the earlier daemon may not have reported the removal
-				h.files = shim.Instance{}
-				h.lastReady = shim.Instance{}
-			}
-		}
-		for _, r := range o.Reports { // started by an earlier daemon, or by the original of a cloned host
-			if h := c.historyOf(r.Instance.UID); len(h.started) == 0 && r.Liveness == vmm.Alive {
-				h.started[r.Instance] = r.Incoming != 0
-			}
-		}
+	if observed.Inventory {
+		c.recordInventory(observed.Reports)
 	}
-	if o.Volumes != nil {
-		c.checkVolumes(o.Volumes)
+
+	if observed.Volumes != nil {
+		c.checkVolumes(observed.Volumes)
 	}
-	for _, d := range o.Done {
-		c.checkDone(d)
+	for _, done := range observed.Done {
+		c.checkDone(done)
 	}
-	for _, r := range o.Reports {
-		c.checkReport(r)
+	for _, report := range observed.Reports {
+		c.checkReport(report)
 	}
-	if o.Lapsed != 0 && !c.epochs[o.Lapsed] {
-		c.addViolation("epoch %d has lapsed, and none of its pages was to be extended", o.Lapsed)
+
+	if observed.Lapsed != 0 && !c.epochs[observed.Lapsed] {
+		c.addViolation("epoch %d has lapsed, and none of its pages was to be extended", observed.Lapsed)
 	}
-	if o.Kept != 0 {
-		i := slices.IndexFunc(c.keepLists, func(k *vmm.KeepList) bool { return k.Revision == o.Kept })
-		if i < 0 {
-			c.addViolation("snapshots of revision %d are kept without an order", o.Kept)
-		}
-		for _, uid := range o.Missing {
-			if i >= 0 && !slices.Contains(c.keepLists[i].UIDs, uid) {
-				c.addViolation("the snapshot %s is missing, which is not on the list of revision %d", uid, o.Kept)
-			}
-		}
+	if observed.Kept != 0 {
+		c.checkKept(observed.Kept, observed.Missing)
 	}
 	return c.violations
+}
+
+// recordInventory accepts the changes that the contract could not see before this daemon started.
+func (c *Contract) recordInventory(reports []vmm.Report) {
+	c.hasInventory = true
+
+	// The earlier daemon may not have reported a removal.
+	isListed := map[string]bool{}
+	for _, report := range reports {
+		isListed[report.Instance.UID] = true
+	}
+	for uid, past := range c.vms { // any order: each alike
+		if !isListed[uid] {
+			past.forgetFiles()
+		}
+	}
+
+	// An instance may have been started by an earlier daemon, or by the original of a cloned host.
+	for _, report := range reports {
+		past := c.historyOf(report.Instance.UID)
+		if len(past.started) == 0 && report.Liveness == vmm.Alive {
+			past.started[report.Instance] = report.Incoming != 0
+		}
+	}
+}
+
+// checkKept checks the result of a KeepSnapshots.
+func (c *Contract) checkKept(revision uint64, missing []string) {
+	i := slices.IndexFunc(c.keepLists, func(list *vmm.KeepList) bool { return list.Revision == revision })
+	if i < 0 {
+		c.addViolation("snapshots of revision %d are kept without an order", revision)
+		return
+	}
+
+	for _, uid := range missing {
+		if !slices.Contains(c.keepLists[i].UIDs, uid) {
+			c.addViolation("the snapshot %s is missing, which is not on the list of revision %d", uid, revision)
+		}
+	}
 }
 
 func (c *Contract) addViolation(format string, args ...any) {
@@ -166,73 +195,103 @@ func (c *Contract) checkVolumes(inv *logv1.VolumeInventory) {
 }
 
 // checkMounts checks the volumes of a successful Start.
-func (c *Contract) checkMounts(a vmm.Action) {
-	for _, m := range a.Assignment.GetVolumes() {
-		if !slices.ContainsFunc(c.volumes.GetVolumes(), func(v *logv1.VolumeReport) bool { return v.Uid == m.Volume.GetUid() && !v.Absent && !v.Arriving }) {
-			c.addViolation("%s is started without its volume %s", a.Instance, m.Volume.GetUid())
+func (c *Contract) checkMounts(action vmm.Action) {
+	for _, mount := range action.Assignment.GetVolumes() {
+		uid := mount.Volume.GetUid()
+		isComplete := func(volume *logv1.VolumeReport) bool { return volume.Uid == uid && !volume.Absent && !volume.Arriving }
+		if !slices.ContainsFunc(c.volumes.GetVolumes(), isComplete) {
+			c.addViolation("%s is started without its volume %s", action.Instance, uid)
 		}
 	}
 }
 
-func (c *Contract) checkDone(d vmm.Done) {
-	a, ok := c.orders[d.Action]
+// checkDone checks the answer to an action, and removes that action from the unanswered ones.
+func (c *Contract) checkDone(done vmm.Done) {
+	action, ok := c.orders[done.Action]
 	if !ok {
-		c.addViolation("order %d of %s is answered, which was not given in this life or was answered already", d.Action, d.UID)
+		c.addViolation("order %d of %s is answered, which was not given in this life or was answered already", done.Action, done.UID)
 		return
 	}
-	delete(c.orders, d.Action)
-	uid := a.Instance.UID
-	if d.UID != uid {
-		c.addViolation("the answer to %v of %s is one for %s", a.Verb, uid, d.UID)
+	delete(c.orders, done.Action)
+
+	uid := action.Instance.UID
+	if done.UID != uid {
+		c.addViolation("the answer to %v of %s is one for %s", action.Verb, uid, done.UID)
 	}
-	if lane := c.lanes[uid]; isQueued(a.Verb) {
-		if lane[0] != d.Action {
-			c.addViolation("%v of %s (%d) is answered before %v (%d)", a.Verb, uid, d.Action, c.orders[lane[0]].Verb, lane[0])
+	if isQueued(action.Verb) {
+		lane := c.lanes[uid]
+		if first := lane[0]; first != done.Action {
+			c.addViolation("%v of %s (%d) is answered before %v (%d)", action.Verb, uid, done.Action, c.orders[first].Verb, first)
 		}
-		c.lanes[uid] = slices.DeleteFunc(lane, func(id uint64) bool { return id == d.Action })
+		c.lanes[uid] = slices.DeleteFunc(lane, func(id uint64) bool { return id == done.Action })
 	}
+
+	c.checkResult(action, done)
+	if done.Err == "" {
+		c.checkSuccess(action)
+	}
+}
+
+// checkResult checks that an answer has only the values that belong to its action.
+func (c *Contract) checkResult(action vmm.Action, done vmm.Done) {
+	uid := action.Instance.UID
+	hasFailed := done.Err != ""
+	mayHaveRunner := action.Verb == vmm.Build && !hasFailed
+	needsImage := action.Verb == vmm.Snapshot && !hasFailed
+	mayBeUnknown := action.Verb == vmm.Probe && hasFailed
+
 	switch {
-	case d.Runner != nil && (a.Verb != vmm.Build || d.Err != ""):
-		c.addViolation("%v of %s gave a runner (%s)", a.Verb, uid, d.Err)
-	case d.Image != nil && (a.Verb != vmm.Snapshot || d.Err != ""):
-		c.addViolation("%v of %s gave an image (%s)", a.Verb, uid, d.Err)
-	case d.Image == nil && a.Verb == vmm.Snapshot && d.Err == "":
+	case done.Runner != nil && !mayHaveRunner:
+		c.addViolation("%v of %s gave a runner (%s)", action.Verb, uid, done.Err)
+	case done.Image != nil && !needsImage:
+		c.addViolation("%v of %s gave an image (%s)", action.Verb, uid, done.Err)
+	case done.Image == nil && needsImage:
 		c.addViolation("a snapshot of %s gave no image", uid)
-	case d.Unknown && (a.Verb != vmm.Probe || d.Err == ""):
-		c.addViolation("%v of %s has an unknown result (%s)", a.Verb, uid, d.Err)
+	case done.Unknown && !mayBeUnknown:
+		c.addViolation("%v of %s has an unknown result (%s)", action.Verb, uid, done.Err)
 	}
-	if d.Err != "" {
-		return
-	}
-	h := c.historyOf(uid)
-	switch a.Verb {
+}
+
+// checkSuccess checks that an action was allowed to succeed, and records its effect.
+func (c *Contract) checkSuccess(action vmm.Action) {
+	uid := action.Instance.UID
+	past := c.historyOf(uid)
+	hasOtherFiles := past.files.UID != "" && !isSameIncarnation(past.files, action.Instance)
+
+	switch action.Verb {
 	case vmm.Stop, vmm.Kill, vmm.Pause, vmm.Resume:
-		if h.reportedInRun == c.daemonRun && h.last.Liveness == vmm.Alive && h.last.Instance != a.Instance {
-			c.addViolation("%v of %s is carried out, and %s is alive", a.Verb, a.Instance, h.last.Instance)
+		isAlive := past.reportedInRun == c.daemonRun && past.last.Liveness == vmm.Alive
+		if isAlive && past.last.Instance != action.Instance {
+			c.addViolation("%v of %s is carried out, and %s is alive", action.Verb, action.Instance, past.last.Instance)
 		}
+		if action.Verb == vmm.Kill {
+			past.markEnded(past.last.Instance, action.Instance)
+		}
+
 	case vmm.Start, vmm.Receive:
-		if f := h.files; f.UID != "" && !placedAs(f, a.Instance.Generation, a.Instance.Index) {
-			c.addViolation("%s is started in the files of %s", a.Instance, f)
+		if hasOtherFiles {
+			c.addViolation("%s is started in the files of %s", action.Instance, past.files)
 		}
-		h.files = a.Instance
-	case vmm.Remove:
-		if f := h.files; f.UID != "" && !placedAs(f, a.Instance.Generation, a.Instance.Index) {
-			c.addViolation("the files of %s are removed by an order for %s", f, a.Instance)
+		past.files = action.Instance
+		if action.Verb == vmm.Start {
+			c.checkMounts(action)
 		}
-		h.files = shim.Instance{}
-		h.lastReady = shim.Instance{}
-	}
-	switch a.Verb {
-	case vmm.Start:
-		c.checkMounts(a)
-	case vmm.Kill:
-		h.markEnded(h.last.Instance, a.Instance)
+
 	case vmm.Remove:
-		h.mustBeAbsent = !slices.ContainsFunc(c.lanes[uid], func(id uint64) bool {
-			v := c.orders[id].Verb
-			return v == vmm.Start || v == vmm.Receive
-		}) && !c.isBuilding(uid)
+		if hasOtherFiles {
+			c.addViolation("the files of %s are removed by an order for %s", past.files, action.Instance)
+		}
+		past.forgetFiles()
+		past.mustBeAbsent = !c.isStarting(uid) && !c.isBuilding(uid)
 	}
+}
+
+// isStarting reports whether a VM has an unanswered Start or Receive.
+func (c *Contract) isStarting(uid string) bool {
+	return slices.ContainsFunc(c.lanes[uid], func(id uint64) bool {
+		verb := c.orders[id].Verb
+		return verb == vmm.Start || verb == vmm.Receive
+	})
 }
 
 // isBuilding reports whether a VM has an unanswered Build.
@@ -245,13 +304,20 @@ func (c *Contract) isBuilding(uid string) bool {
 	return false
 }
 
-// placedAs reports whether an instance belongs to the given incarnation.
-func placedAs(i shim.Instance, generation, index uint64) bool {
-	return i.Generation == generation && i.Index == index
+// isSameIncarnation reports whether two instances of one VM differ at most in their attempt.
+func isSameIncarnation(a, b shim.Instance) bool {
+	return a.Generation == b.Generation && a.Index == b.Index
 }
 
-func (h *history) markEnded(i ...shim.Instance) {
-	h.lastEnded = slices.MaxFunc(append(i, h.lastEnded), compareInstances)
+// forgetFiles records that the VM has no files on this host.
+func (h *history) forgetFiles() {
+	h.files = shim.Instance{}
+	h.lastReady = shim.Instance{}
+}
+
+// markEnded records that some instances, and all earlier ones, can't be alive any more.
+func (h *history) markEnded(ended ...shim.Instance) {
+	h.lastEnded = slices.MaxFunc(append(ended, h.lastEnded), compareInstances)
 	maps.DeleteFunc(h.started, func(i shim.Instance, _ bool) bool { return compareInstances(i, h.lastEnded) <= 0 })
 }
 
@@ -260,85 +326,130 @@ func compareInstances(a, b shim.Instance) int {
 	return cmp.Or(cmp.Compare(a.Generation, b.Generation), cmp.Compare(a.Index, b.Index), cmp.Compare(a.Attempt, b.Attempt))
 }
 
-func (c *Contract) checkReport(r vmm.Report) {
-	h := c.historyOf(r.Instance.UID)
-	was := h.last
-	sent := h.reportedInRun
-	h.last = r
-	h.reportedInRun = c.daemonRun
-	h.files = r.Instance
-	same := was.Instance == r.Instance && was.Liveness != vmm.Absent
-	moving := r.Incoming != 0 || r.Outgoing != vmm.Outgoing{}
-	switch r.Liveness {
+// checkReport checks a report by itself and against the previous one of its VM, and records it.
+func (c *Contract) checkReport(report vmm.Report) {
+	past := c.historyOf(report.Instance.UID)
+	previous := past.last
+	isSameDaemon := past.reportedInRun == c.daemonRun
+	past.last = report
+	past.reportedInRun = c.daemonRun
+	past.files = report.Instance
+
+	switch report.Liveness {
 	case vmm.Absent:
-		h.files = shim.Instance{}
-		h.lastReady = shim.Instance{}
-		if r.Ready || r.Paused || moving || r.Exit != nil || r.HandedOver != 0 {
-			c.addViolation("%s is absent, and yet %+v", r.Instance, r)
+		past.forgetFiles()
+		hasHistory := report.Exit != nil || report.HandedOver != 0
+		if hasGuest(report) || hasHistory {
+			c.addViolation("%s is absent, and yet %+v", report.Instance, report)
 		}
 		return
+
 	case vmm.Down:
-		if r.Ready || r.Paused || moving {
-			c.addViolation("%s is down, and yet %+v", r.Instance, r)
-		}
-		if same && was.Liveness == vmm.Down && was.Exit != nil && (sent == c.daemonRun || r.Exit != nil) && !sameExit(was.Exit, r.Exit) {
-			c.addViolation("%s had ended by %+v, and now by %+v", r.Instance, was.Exit, r.Exit)
-		}
-		h.markEnded(r.Instance)
+		c.checkDown(previous, report, isSameDaemon)
+		past.markEnded(report.Instance)
+
 	case vmm.Alive:
-		c.checkAlive(h, was, r, sent == c.daemonRun)
+		c.checkAlive(past, report)
+		if previous.Instance == report.Instance && previous.Liveness == vmm.Alive {
+			c.checkStillAlive(previous, report, isSameDaemon)
+		}
 	}
-	if r.Ready {
-		h.lastReady = r.Instance
+
+	if report.Ready {
+		past.lastReady = report.Instance
 	}
-	if r.NeverRun && h.lastReady.UID != "" && placedAs(h.lastReady, r.Instance.Generation, r.Instance.Index) {
-		c.addViolation("%s has never run, and %s was ready", r.Instance, h.lastReady)
+	wasReady := past.lastReady.UID != "" && isSameIncarnation(past.lastReady, report.Instance)
+	if report.NeverRun && wasReady {
+		c.addViolation("%s has never run, and %s was ready", report.Instance, past.lastReady)
 	}
-	if h.mustBeAbsent {
-		c.addViolation("%s was removed, nothing was ordered since, and it is %v", r.Instance, r.Liveness)
+	if past.mustBeAbsent {
+		c.addViolation("%s was removed, nothing was ordered since, and it is %v", report.Instance, report.Liveness)
 	}
-	// After a failed offline move, a later one hands the same files over again.
-	again := r.Liveness == vmm.Down && r.HandedOver > was.HandedOver
-	if same && was.HandedOver != 0 && r.HandedOver != was.HandedOver && !again {
-		c.addViolation("%s was handed over by migration %d, and now by %d", r.Instance, was.HandedOver, r.HandedOver)
+
+	if previous.Instance == report.Instance && previous.Liveness != vmm.Absent {
+		c.checkPermanentFacts(previous, report)
 	}
-	if same && was.Restored > r.Restored {
-		c.addViolation("%s had run of the restore at %d, and now of %d", r.Instance, was.Restored, r.Restored)
+}
+
+// hasGuest reports whether a report has a state that only a live instance can have.
+func hasGuest(report vmm.Report) bool {
+	isMigrating := report.Incoming != 0 || report.Outgoing != vmm.Outgoing{}
+	return report.Ready || report.Paused || isMigrating
+}
+
+// checkDown checks the report of an instance that is down. isSameDaemon is true if this daemon has also sent the
+// previous report.
+func (c *Contract) checkDown(previous, report vmm.Report, isSameDaemon bool) {
+	if hasGuest(report) {
+		c.addViolation("%s is down, and yet %+v", report.Instance, report)
+	}
+
+	wasDown := previous.Instance == report.Instance && previous.Liveness == vmm.Down
+	if !wasDown || previous.Exit == nil {
+		return
+	}
+	isLostInRestart := !isSameDaemon && report.Exit == nil
+	if !isLostInRestart && !sameExit(previous.Exit, report.Exit) {
+		c.addViolation("%s had ended by %+v, and now by %+v", report.Instance, previous.Exit, report.Exit)
 	}
 }
 
 func sameExit(a, b *vmm.Exit) bool { return b != nil && a.Reason == b.Reason && a.Code == b.Code }
 
-// checkAlive checks the report of an alive instance. thisLife is true if the previous report came
-// from the same daemon. A new daemon may report an earlier Incoming stage again.
-func (c *Contract) checkAlive(h *history, was, r vmm.Report, thisLife bool) {
-	received, may := h.started[r.Instance]
+// checkAlive checks that an instance may be alive, and that its report is consistent.
+func (c *Contract) checkAlive(past *history, report vmm.Report) {
+	wasReceived, wasOrdered := past.started[report.Instance]
+	hasEnded := past.lastEnded.UID != "" && compareInstances(report.Instance, past.lastEnded) <= 0
+	isIncoming := report.Incoming != 0
+	belongsElsewhere := isIncoming || report.HandedOver != 0
+	awaitsTakeOver := wasReceived && past.takenOver != report.Instance
+
 	switch {
-	case h.lastEnded.UID != "" && compareInstances(r.Instance, h.lastEnded) <= 0:
-		c.addViolation("%s is alive, and %s was dead already", r.Instance, h.lastEnded)
-	case !may:
-		c.addViolation("%s is alive without an order to run", r.Instance)
-	case r.Exit != nil:
-		c.addViolation("%s is alive, and has ended: %+v", r.Instance, r.Exit)
-	case r.Paused && !r.Ready:
-		c.addViolation("%s is paused, and not ready", r.Instance)
-	case (r.Incoming != 0 || r.HandedOver != 0) && r.Ready:
-		c.addViolation("%s is ready, and coming (%v) or handed over (%d)", r.Instance, r.Incoming, r.HandedOver)
-	case r.Incoming != 0 && !received:
-		c.addViolation("%s was started, and waits for its guest: %v", r.Instance, r.Incoming)
-	case r.Incoming == 0 && received && h.takenOver != r.Instance:
-		c.addViolation("%s runs without an order to take over", r.Instance)
+	case hasEnded:
+		c.addViolation("%s is alive, and %s was dead already", report.Instance, past.lastEnded)
+	case !wasOrdered:
+		c.addViolation("%s is alive without an order to run", report.Instance)
+	case report.Exit != nil:
+		c.addViolation("%s is alive, and has ended: %+v", report.Instance, report.Exit)
+	case report.Paused && !report.Ready:
+		c.addViolation("%s is paused, and not ready", report.Instance)
+	case report.Ready && belongsElsewhere:
+		c.addViolation("%s is ready, and coming (%v) or handed over (%d)", report.Instance, report.Incoming, report.HandedOver)
+	case isIncoming && !wasReceived:
+		c.addViolation("%s was started, and waits for its guest: %v", report.Instance, report.Incoming)
+	case !isIncoming && awaitsTakeOver:
+		c.addViolation("%s runs without an order to take over", report.Instance)
 	}
-	if was.Instance != r.Instance || was.Liveness != vmm.Alive {
-		return
-	}
+}
+
+// checkStillAlive compares two successive reports of one live instance.
+func (c *Contract) checkStillAlive(previous, report vmm.Report, isSameDaemon bool) {
+	// A new daemon may report an earlier stage again, but an instance never becomes incoming after its start.
+	hasBecomeIncoming := previous.Incoming == 0 && report.Incoming != 0
+	hasEarlierStage := report.Incoming != 0 && report.Incoming < previous.Incoming
+	hasGoneBack := hasBecomeIncoming || (isSameDaemon && hasEarlierStage)
+
 	switch {
-	case was.RunGeneration != r.RunGeneration || was.SpecGeneration != r.SpecGeneration:
+	case previous.RunGeneration != report.RunGeneration || previous.SpecGeneration != report.SpecGeneration:
 		c.addViolation("%s was started with generation %d, spec %d, and now %d, %d",
-			r.Instance, was.RunGeneration, was.SpecGeneration, r.RunGeneration, r.SpecGeneration)
-	case was.Incoming == 0 && r.Incoming != 0, thisLife && r.Incoming != 0 && r.Incoming < was.Incoming:
-		c.addViolation("%s was %q, and is %q", r.Instance, was.Incoming, r.Incoming)
-	case was.BootMiB != 0 && r.BootMiB != was.BootMiB:
-		c.addViolation("%s was started with %d MiB, and now with %d", r.Instance, was.BootMiB, r.BootMiB)
+			report.Instance, previous.RunGeneration, previous.SpecGeneration, report.RunGeneration, report.SpecGeneration)
+	case hasGoneBack:
+		c.addViolation("%s was %q, and is %q", report.Instance, previous.Incoming, report.Incoming)
+	case previous.BootMiB != 0 && report.BootMiB != previous.BootMiB:
+		c.addViolation("%s was started with %d MiB, and now with %d", report.Instance, previous.BootMiB, report.BootMiB)
+	}
+}
+
+// checkPermanentFacts checks that two successive reports of one instance undo no handover and no restore.
+func (c *Contract) checkPermanentFacts(previous, report vmm.Report) {
+	// After a failed offline move, a later one hands the same files over again.
+	isLaterMove := report.Liveness == vmm.Down && report.HandedOver > previous.HandedOver
+	hasHandoverChanged := previous.HandedOver != 0 && report.HandedOver != previous.HandedOver
+	if hasHandoverChanged && !isLaterMove {
+		c.addViolation("%s was handed over by migration %d, and now by %d", report.Instance, previous.HandedOver, report.HandedOver)
+	}
+
+	if previous.Restored > report.Restored {
+		c.addViolation("%s had run of the restore at %d, and now of %d", report.Instance, previous.Restored, report.Restored)
 	}
 }

@@ -22,11 +22,20 @@ func WriteFile(path string, content []byte, perm fs.FileMode) error {
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer f.Close() // Commit syncs the file, so the close can't lose data
+
 	if _, err := f.Write(content); err != nil {
 		return err
 	}
 	return f.Commit()
+}
+
+// WriteFileWithParents is [WriteFile], and first creates the missing directories of path with mode 0755.
+func WriteFileWithParents(path string, content []byte, mode fs.FileMode) error {
+	if err := MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	return WriteFile(path, content, mode)
 }
 
 // File is a new file that has no name until Commit, so that even a killed process leaves nothing behind.
@@ -49,6 +58,7 @@ func createNamed(path string, perm fs.FileMode) (*File, error) {
 	temp := tempName(path)
 	f, err := os.OpenFile(temp, os.O_CREATE|os.O_EXCL|os.O_RDWR, perm)
 	if err != nil {
+		// The temporary name means nothing to the caller.
 		return nil, &fs.PathError{Op: "create", Path: path, Err: errors.Unwrap(err)}
 	}
 	return &File{File: f, path: path, temp: temp}, nil
@@ -68,6 +78,7 @@ func (f *File) Commit() error {
 		}
 		f.temp = temp
 	}
+
 	if err := f.Sync(); err != nil { // after the link, because btrfs skips a file without a name
 		return err
 	}
@@ -80,7 +91,7 @@ func (f *File) Name() string { return f.path }
 // Close closes the file, and discards it unless it was committed.
 func (f *File) Close() error {
 	if f.temp != "" {
-		os.Remove(f.temp) // no effect after the rename
+		_ = os.Remove(f.temp) // fails after Commit, which has renamed the file
 	}
 	return f.File.Close()
 }
@@ -90,8 +101,12 @@ func Rename(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err
 	}
-	if err := SyncDir(filepath.Dir(to)); err != nil || filepath.Dir(from) == filepath.Dir(to) {
+
+	if err := SyncDir(filepath.Dir(to)); err != nil {
 		return err
+	}
+	if filepath.Dir(from) == filepath.Dir(to) {
+		return nil
 	}
 	return SyncDir(filepath.Dir(from))
 }
@@ -99,9 +114,12 @@ func Rename(from, to string) error {
 // MkdirAll is [os.MkdirAll], and also syncs the parent of each new directory.
 func MkdirAll(path string, perm fs.FileMode) error {
 	parent := filepath.Dir(filepath.Clean(path))
-	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) || parent == path {
-		return os.MkdirAll(path, perm)
+	_, err := os.Stat(path)
+	isMissing := errors.Is(err, fs.ErrNotExist)
+	if !isMissing || parent == path {
+		return os.MkdirAll(path, perm) // creates nothing, but reports a path that is not a directory
 	}
+
 	if err := MkdirAll(parent, perm); err != nil {
 		return err
 	}
@@ -144,12 +162,4 @@ func syncPath(path string, flags int) error {
 		return err
 	}
 	return errors.Join(f.Sync(), f.Close())
-}
-
-// WriteFileWithParents writes a file, and creates its directory if it is missing.
-func WriteFileWithParents(path string, content []byte, mode fs.FileMode) error {
-	if err := MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return err
-	}
-	return WriteFile(path, content, mode)
 }

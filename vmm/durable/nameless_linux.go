@@ -22,8 +22,10 @@ func openNameless(path string, perm fs.FileMode) *os.File {
 	if err != nil {
 		return nil
 	}
+
+	// linkNameless needs /proc, which may not be mounted.
 	if _, err := os.Lstat(procPath(fd)); err != nil {
-		unix.Close(fd)
+		_ = unix.Close(fd)
 		return nil
 	}
 	return os.NewFile(uintptr(fd), path)
@@ -32,7 +34,8 @@ func openNameless(path string, perm fs.FileMode) *os.File {
 // linkNameless names a file of openNameless. The data are written first, so that a crash rarely leaves the name behind.
 func linkNameless(f *os.File, name string) error {
 	fd := int(f.Fd())
-	if err := unix.SyncFileRange(fd, 0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT); err != nil && !errors.Is(err, unix.ENOSYS) {
+	err := unix.SyncFileRange(fd, 0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT) // a length of 0 is the whole file
+	if err != nil && !errors.Is(err, unix.ENOSYS) {
 		return err
 	}
 	return unix.Linkat(unix.AT_FDCWD, procPath(fd), unix.AT_FDCWD, name, unix.AT_SYMLINK_FOLLOW)

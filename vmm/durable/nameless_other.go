@@ -10,7 +10,10 @@ import (
 
 // Other systems run only the client library, which stores credentials.
 
-const fileFlags, dirFlags = 0, 0
+const (
+	fileFlags = 0
+	dirFlags  = 0
+)
 
 func openNameless(string, fs.FileMode) *os.File { return nil }
 

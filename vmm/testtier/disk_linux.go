@@ -45,6 +45,14 @@ const (
 	unsyncedFile = "unsynced"
 )
 
+// The sizes of the two file systems' tables. The medium has only one file.
+const (
+	mediumInodes     = 16
+	mediumJournalMiB = 4
+	driveInodes      = 20000
+	driveJournalMiB  = 32
+)
+
 // NewDisk returns a disk of 1 GiB that lasts until the end of the test. See MountDisk.
 func NewDisk(t testing.TB) *Disk {
 	t.Helper()
@@ -62,14 +70,14 @@ func MountDisk(t testing.TB, dir string, bytes int64) *Disk {
 
 	d := &Disk{Dir: dir, t: t}
 	d.check(os.MkdirAll(filepath.Dir(d.medium()), 0o700))
-	if err := makeExt4(d.medium(), 2*bytes, "-N", "16", "-J", "size=4"); err != nil {
+	if err := makeExt4(d.medium(), 2*bytes, mediumInodes, mediumJournalMiB); err != nil {
 		t.Skipf("the test needs mkfs.ext4: %v", err)
 	}
 	if err := d.mountCache(); err != nil {
 		t.Skipf("the test needs loop devices: %v", err)
 	}
 
-	d.check(makeExt4(d.drive(), bytes, "-N", "20000", "-J", "size=32"))
+	d.check(makeExt4(d.drive(), bytes, driveInodes, driveJournalMiB))
 	d.check(d.mountDrive())
 	return d
 }
@@ -149,11 +157,16 @@ func (d *Disk) check(err error) {
 }
 
 // makeExt4 creates a sparse file with an empty file system.
-func makeExt4(path string, bytes int64, flags ...string) error {
-	command := []string{"mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-E", "lazy_journal_init=1", "-O", "^resize_inode"}
-	command = append(command, flags...)
-	command = append(command, path, fmt.Sprintf("%dk", bytes>>10))
-	_, err := runTool(command...)
+func makeExt4(path string, bytes int64, inodes, journalMiB int) error {
+	_, err := runTool("mkfs.ext4", "-q",
+		"-b", "4096", // bytes in a block
+		"-m", "0", // no blocks are reserved for root
+		"-E", "lazy_journal_init=1",
+		"-O", "^resize_inode",
+		"-N", fmt.Sprint(inodes),
+		"-J", fmt.Sprintf("size=%d", journalMiB),
+		path, fmt.Sprintf("%dk", bytes>>10),
+	)
 	return err
 }
 
@@ -163,6 +176,7 @@ func stopExt4(dir string) error {
 		shutdown   = 0x8004587d // EXT4_IOC_SHUTDOWN
 		noLogFlush = 2          // EXT4_GOING_FLAGS_NOLOGFLUSH
 	)
+
 	f, err := os.Open(dir)
 	if err != nil {
 		return err
@@ -173,6 +187,7 @@ func stopExt4(dir string) error {
 
 // runTool runs a program of e2fsprogs or util-linux, and returns its output.
 func runTool(command ...string) (string, error) {
+	// The programs are in sbin, which PATH may lack.
 	shellArgs := []string{"-c", `PATH=$PATH:/usr/sbin:/sbin; exec "$@"`, "sh"}
 	out, err := exec.Command("sh", append(shellArgs, command...)...).CombinedOutput()
 	if err != nil {

@@ -34,8 +34,9 @@ func Relay(ctx context.Context, a, b Stream) error {
 	fail := func(err error) {
 		once.Do(func() {
 			failed = err
-			a.Close()
-			b.Close()
+			// Either the relay has failed, or copyStream has ended both directions with CloseWrite.
+			_ = a.Close()
+			_ = b.Close()
 		})
 	}
 	stop := context.AfterFunc(ctx, func() { fail(context.Cause(ctx)) })
@@ -63,7 +64,7 @@ func copyStream(to, from Stream) error {
 	for {
 		n, err := from.Read(buf)
 		if n > 0 {
-			to.SetWriteDeadline(time.Now().Add(relayWriteTimeout))
+			_ = to.SetWriteDeadline(time.Now().Add(relayWriteTimeout)) // fails on a closed stream, which Write reports
 			if _, err := to.Write(buf[:n]); err != nil {
 				return fmt.Errorf("write the data of a guest: %w", err)
 			}

@@ -175,7 +175,7 @@ func (s *Source) startRelay(ctx context.Context, socket, drive string, connect f
 		return nil, err
 	}
 
-	l.SetDeadline(time.Now().Add(2 * driver.RequestTimeout))
+	_ = l.SetDeadline(time.Now().Add(2 * driver.RequestTimeout)) // fails only on a closed listener
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	accepted := make(chan error, 1)
 	relayed := make(chan error, 1)
@@ -185,7 +185,7 @@ func (s *Source) startRelay(ctx context.Context, socket, drive string, connect f
 		l.Close()
 		accepted <- err
 		if err != nil {
-			remote.Close()
+			_ = remote.Close()
 			return
 		}
 		relayed <- Relay(ctx, local, remote)

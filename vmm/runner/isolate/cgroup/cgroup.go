@@ -83,7 +83,7 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 	}
 	if !isCgroup(base) {
 		if named != "" {
-			os.Remove(base) // which we have made
+			_ = os.Remove(base) // which we have made
 		}
 		return nil, fmt.Errorf("%s is not in a cgroup2 file system", base)
 	}
@@ -201,7 +201,7 @@ func (t *Tree) createLocked() error {
 			t.lockFD = fd
 			return errors.Join(mkdir(t.Shims()), mkdir(t.vms()))
 		}
-		unix.Close(fd) // another daemon has removed the directory meanwhile
+		_ = unix.Close(fd) // another daemon has removed the directory meanwhile
 	}
 }
 
@@ -216,7 +216,7 @@ func lockCgroup(dir string, how int) (int, error) {
 			return fd, nil
 		}
 		if !errors.Is(err, unix.EINTR) {
-			unix.Close(fd)
+			_ = unix.Close(fd)
 			return -1, err
 		}
 	}
@@ -494,7 +494,7 @@ func isEmpty(dir string) bool {
 
 func (t *Tree) releaseLock() {
 	if t.lockFD >= 0 {
-		unix.Close(t.lockFD)
+		_ = unix.Close(t.lockFD) // a directory, which was only locked
 	}
 	t.lockFD = -1
 }

@@ -126,7 +126,10 @@ func bounds() string {
 
 // weights moves this process to a delegated cgroup, and returns the CPU weights of the daemon, its tree and the shims.
 func weights() string {
-	const root, own = "/sys/fs/cgroup", "/sys/fs/cgroup/service/daemon"
+	const (
+		root = "/sys/fs/cgroup"
+		own  = "/sys/fs/cgroup/service/daemon"
+	)
 	if err := errors.Join(mkdir(own), enableController(root, "cpu"), writeControl(own, "cgroup.procs", "0"),
 		unix.Setxattr(filepath.Dir(own), "user.delegate", []byte("1"), 0)); err != nil {
 		return err.Error()

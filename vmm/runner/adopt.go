@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"sort"
 	"sync"
 
 	"github.com/blixard/blixard/proto/vocab"
@@ -17,30 +16,33 @@ import (
 	"github.com/blixard/blixard/vmm/storage"
 )
 
+// maxParallelAdoptions limits how many VMs are inspected at once. A shim that does not respond takes seconds.
+const maxParallelAdoptions = 32
+
 // adoptVMs recovers every VM that has a directory here, whether or not it is running.
 func (h *Host) adoptVMs() ([]*vm, error) {
 	uids, err := h.listUIDs()
 	if err != nil {
 		return nil, fmt.Errorf("list the VMs of this host: %w", err)
 	}
+
 	found := make([]*vm, len(uids))
-	var wait sync.WaitGroup
-	slots := make(chan struct{}, 32)
+	slots := make(chan struct{}, maxParallelAdoptions)
+	var adoptions sync.WaitGroup
 	for i, uid := range uids {
-		wait.Go(func() {
+		adoptions.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
 			found[i] = h.newVM(uid)
 			found[i].adoptInstance()
 		})
 	}
-	wait.Wait()
+	adoptions.Wait()
 	return found, nil
 }
 
-// listUIDs returns the uids of all VMs that have a state directory, a run directory or an unsettled revert.
+// listUIDs returns the sorted uids of all VMs that have a state directory, a run directory or an unsettled revert.
 func (h *Host) listUIDs() ([]string, error) {
-	set := map[string]bool{}
 	states, err := os.ReadDir(h.paths.statesDir())
 	if err != nil {
 		return nil, err
@@ -49,18 +51,31 @@ func (h *Host) listUIDs() ([]string, error) {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	for _, e := range slices.Concat(states, reverts) {
-		if e.IsDir() && storage.CheckUID(e.Name()) == nil {
-			set[e.Name()] = true
-		}
-	}
-	runs, err := os.ReadDir(h.paths.runsDir())
+	uids, err := h.listUIDsOfRunDirs()
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range runs {
-		dir := filepath.Join(h.paths.runsDir(), e.Name())
-		s, err := vmdir.ReadStart(dir)
+
+	for _, entry := range slices.Concat(states, reverts) {
+		if entry.IsDir() && storage.CheckUID(entry.Name()) == nil {
+			uids = append(uids, entry.Name())
+		}
+	}
+	slices.Sort(uids)
+	return slices.Compact(uids), nil
+}
+
+// listUIDsOfRunDirs returns the uids in the start files, because the name of a run directory is only a hash.
+func (h *Host) listUIDsOfRunDirs() ([]string, error) {
+	entries, err := os.ReadDir(h.paths.runsDir())
+	if err != nil {
+		return nil, err
+	}
+
+	var uids []string
+	for _, entry := range entries {
+		dir := filepath.Join(h.paths.runsDir(), entry.Name())
+		start, err := vmdir.ReadStart(dir)
 		if err != nil {
 			// Without a start file, the VM is unknown. An unused directory is removed, and a running VM ends
 			// when its lease expires.
@@ -70,15 +85,12 @@ func (h *Host) listUIDs() ([]string, error) {
 			h.cfg.Log.Warn("ignoring a run directory that belongs to no VM", "dir", dir, "err", err)
 			continue
 		}
-		if storage.CheckUID(s.Instance.UID) == nil && h.paths.runOf(s.Instance.UID) == dir {
-			set[s.Instance.UID] = true
+
+		uid := start.Instance.UID
+		if storage.CheckUID(uid) == nil && h.paths.runOf(uid) == dir {
+			uids = append(uids, uid)
 		}
 	}
-	uids := make([]string, 0, len(set))
-	for uid := range set {
-		uids = append(uids, uid)
-	}
-	sort.Strings(uids)
 	return uids, nil
 }
 
@@ -89,74 +101,93 @@ func (v *vm) adoptInstance() {
 	if err != nil {
 		v.h.cfg.Log.Warn("failed to read the record of a VM; using its run directory instead", "uid", v.uid, "err", err)
 	}
-	start, startErr := vmdir.ReadStart(v.paths.Run)
+	start, err := vmdir.ReadStart(v.paths.Run)
+	hasStartFile := err == nil
+
 	v.recordLost = rec == nil
 	if v.recordLost {
 		// Without a record, the guest's right to run is unknown. So a QEMU with -incoming counts as a
 		// migration target, and a stopped guest is not resumed.
-		rec = &record{Instance: shim.Instance{UID: v.uid}, Incoming: startErr == nil && slices.Contains(start.Argv, "-incoming") && start.Inherit.Path == ""}
+		rec = &record{Instance: shim.Instance{UID: v.uid}}
+		rec.Incoming = hasStartFile && slices.Contains(start.Argv, "-incoming") && start.Inherit.Path == ""
 	}
+
 	// The record is written before the start file. If they differ, the recorded attempt never started,
 	// and the run directory belongs to the previous attempt.
-	ran := startErr == nil && (start.Instance == rec.Instance || rec.Instance.Attempt == 0)
-	if ran {
+	wasSpawned := hasStartFile && (start.Instance == rec.Instance || rec.Instance.Attempt == 0)
+	if wasSpawned {
 		rec.Instance = start.Instance
 	}
 	if rec.Exit == nil { // the guest may have run under the earlier daemon, or without one
 		rec.NeverRan = false
 	}
 	v.rec = rec
+
 	v.h.volumes.Remember(rec.Volumes)
 	v.prefetchSecrets(rec.Secrets)
 	if rec.User != nil && v.h.users != nil {
 		_, err := v.h.users.Assign(v.uid, rec.User)
 		v.h.warnIfError("failed to find the user of a VM", err)
 	}
-	s, st, err := shimclient.Adopt(v.paths.Run)
-	switch {
-	case err != nil:
-		// In doubt, the VM counts as alive.
-		v.h.cfg.Log.Error("failed to inspect a VM, which counts as running", "vm", rec.Instance, "err", err)
-		v.alive = true
-	case st.Fate == shimclient.Alive || st.Fate == shimclient.Silent:
-		v.shim = s
-		v.alive = true
-		if st.Shim != nil {
-			rec.Instance = st.Shim.Instance
-			if st.Fate == shimclient.Alive { // only a responding shim is reliable: shim.json may predate a Rebind
-				rec.reconcileLease(*st.Shim)
-			}
-		}
-	case ran && rec.Exit == nil:
-		rec.Exit = v.readExit()
-		rec.Boot = ""
-	case rec.Exit == nil && rec.HandedOver == 0 && rec.Boot != "" && rec.Boot != v.h.bootID:
-		rec.Exit = &vmm.Exit{Code: 137, Reason: vocab.HostRestarted, Message: "the host was restarted, or lost power, while the VM ran"}
+
+	v.alive = v.adoptShim()
+	if !v.alive && rec.Exit == nil {
+		v.recoverExit(wasSpawned)
 	}
-	if !v.alive && startErr == nil {
+	if !v.alive && hasStartFile {
 		v.saveRecord() // save the exit before the start file is removed
-		v.cancelStart()
+		v.alive = !v.cancelStart()
 	}
-	if v.alive {
-		v.h.volumes.Adopt(v.uid, rec.Volumes)
-		if !rec.Incoming && rec.HandedOver == 0 {
-			v.h.volumes.BeginSessions(v.uid, nil)
-		}
-		rec.Exit = nil
-		rec.NeverRan = false
-	} else {
+	if !v.alive {
 		v.releaseResources()
+		return
 	}
+
+	v.h.volumes.Adopt(v.uid, rec.Volumes)
+	if !v.belongsElsewhere() {
+		v.h.volumes.BeginSessions(v.uid, nil)
+	}
+	rec.Exit = nil
+	rec.NeverRan = false
 }
 
-// cancelStart prevents a late shim from starting an instance that counts as Down. If that fails, the
-// instance counts as alive.
-func (v *vm) cancelStart() {
-	switch gone, err := withdrawStart(v.paths.Run); {
-	case err != nil:
-		v.h.cfg.Log.Error("failed to cancel the start of a VM, which counts as running", "vm", v.rec.Instance, "err", err)
-		v.alive = true
-	case !gone:
-		v.alive = true
+// adoptShim connects to the shim of an earlier daemon, and reports whether the instance may be alive. The shim's
+// instance and lease replace those in the record.
+func (v *vm) adoptShim() bool {
+	conn, state, err := shimclient.Adopt(v.paths.Run)
+	if err != nil {
+		v.h.cfg.Log.Error("failed to inspect a VM, which counts as running", "vm", v.rec.Instance, "err", err)
+		return true
+	}
+	if state.Fate != shimclient.Alive && state.Fate != shimclient.Silent {
+		return false
+	}
+
+	v.shim = conn
+	if state.Shim != nil {
+		v.rec.Instance = state.Shim.Instance
+		if state.Fate == shimclient.Alive { // only a responding shim is reliable: shim.json may predate a Rebind
+			v.rec.reconcileLease(*state.Shim)
+		}
+	}
+	return true
+}
+
+// recoverExit determines how an instance ended while no daemon was running.
+func (v *vm) recoverExit(wasSpawned bool) {
+	if wasSpawned {
+		v.rec.Exit = v.readExit()
+		v.rec.Boot = ""
+		return
+	}
+
+	// A restart of the host removes the run directory, so only the boot id shows it.
+	wasHostRestarted := v.rec.Boot != "" && v.rec.Boot != v.h.bootID
+	if wasHostRestarted && v.rec.HandedOver == 0 {
+		v.rec.Exit = &vmm.Exit{
+			Code:    killedExitCode,
+			Reason:  vocab.HostRestarted,
+			Message: "the host was restarted, or lost power, while the VM ran",
+		}
 	}
 }

@@ -10,34 +10,30 @@ import (
 	"github.com/blixard/blixard/vmm/storage/backup"
 )
 
-// CaptureDisks sends the content that disks of a running VM have at one moment: see backup.Source.Send.
-func (h *Host) CaptureDisks(ctx context.Context, uid string, disks []string, moment func(unfrozen string) error, send func(*logv1.VolumeData) error) error {
-	h.mu.Lock()
-	v := h.vms[uid]
-	h.mu.Unlock()
-	sessions := make(chan driver.Session, 1)
-	files := map[string]string{}
-	if v == nil || !v.q.push(func() {
-		if v.session != nil {
-			for _, o := range v.rec.Volumes {
-				if o.Server != "" {
-					files[o.Disk] = h.volumes.DiskPath(o.Volume)
-				}
-			}
-		}
-		sessions <- v.session
-	}) {
+// CaptureDisks sends the content that disks of a running VM have at one moment: see backup.Source.Send. The error is
+// ErrNotRunning if the VM does not run on this host.
+func (h *Host) CaptureDisks(
+	ctx context.Context, uid string, disks []string, moment func(unfrozen string) error, send func(*logv1.VolumeData) error,
+) error {
+	v := h.findVM(uid)
+	if v == nil {
 		return ErrNotRunning
 	}
+
 	var session driver.Session
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case session = <-sessions:
+	var files map[string]string
+	err := v.q.call(ctx, ErrNotRunning, func() error {
+		if v.session == nil {
+			return ErrNotRunning
+		}
+		session = v.session
+		files = v.replicatedFiles()
+		return nil
+	})
+	if err != nil {
+		return err
 	}
-	if session == nil {
-		return ErrNotRunning
-	}
+
 	if err := v.awaitSizeCheck(ctx); err != nil {
 		return err
 	}
@@ -48,15 +44,31 @@ func (h *Host) CaptureDisks(ctx context.Context, uid string, disks []string, mom
 
 	// A file may shrink during the backup. Without its end message, a disk is incomplete.
 	sendChecked := func(data *logv1.VolumeData) error {
-		if data.GetEnd() == nil {
-			return send(data)
-		}
-		if err := v.awaitSizeCheck(ctx); err != nil {
-			return err
+		if data.GetEnd() != nil {
+			if err := v.awaitSizeCheck(ctx); err != nil {
+				return err
+			}
 		}
 		return send(data)
 	}
-	return backup.Source{Session: capturer, Dir: v.paths.State, Files: files, WithAgent: func(ctx context.Context, do func(*agent.Client) error) error {
-		return h.agents.WithConn(ctx, v.paths.Run, do)
-	}}.Send(ctx, disks, moment, sendChecked)
+	source := backup.Source{
+		Session: capturer,
+		Dir:     v.paths.State,
+		Files:   files,
+		WithAgent: func(ctx context.Context, do func(*agent.Client) error) error {
+			return h.agents.WithConn(ctx, v.paths.Run, do)
+		},
+	}
+	return source.Send(ctx, disks, moment, sendChecked)
+}
+
+// replicatedFiles returns the files of the disks that block servers serve to the instance, by the name of the disk.
+func (v *vm) replicatedFiles() map[string]string {
+	files := map[string]string{}
+	for _, open := range v.rec.Volumes {
+		if open.Server != "" {
+			files[open.Disk] = v.h.volumes.DiskPath(open.Volume)
+		}
+	}
+	return files
 }

@@ -17,51 +17,71 @@ const (
 	balloonWait  = 10 * time.Second
 )
 
-func (v *vm) resizeMemory(ctx context.Context, a vmm.Action) error {
+// resizeMemory executes a Balloon action.
+func (v *vm) resizeMemory(ctx context.Context, action vmm.Action) error {
 	v.checkExit()
 	if !v.alive {
 		return nil
 	}
-	if err := v.checkInstance(a.Instance); err != nil {
+	if err := v.checkInstance(action.Instance); err != nil {
 		return err
 	}
-	if v.sending != nil || v.rec.Incoming || v.rec.HandedOver != 0 {
+	if v.isMigrating() {
 		return errNotOwner
 	}
-	s, ok := v.session.(driver.Ballooner)
-	boot := v.rec.BootMiB
-	if !ok || boot == 0 {
+
+	balloon, ok := v.session.(driver.Ballooner)
+	if !ok || v.rec.BootMiB == 0 {
 		return errors.New("the VM has no balloon")
 	}
-	want := min(a.Assignment.GetSpec().MemoryMiB(), boot)
-	if want == 0 {
+	wantMiB := min(action.Assignment.GetSpec().MemoryMiB(), v.rec.BootMiB)
+	if wantMiB == 0 {
 		return errors.New("the VM's memory size is not known")
 	}
-	callCtx, cancel := context.WithTimeout(ctx, balloonWait+driver.RequestTimeout)
+
+	ctx, cancel := context.WithTimeout(ctx, balloonWait+driver.RequestTimeout)
 	defer cancel()
-	if err := s.SetGuestMemory(callCtx, want, boot); err != nil {
-		return fmt.Errorf("set the balloon target to %d MiB: %w", want, err)
+	if err := balloon.SetGuestMemory(ctx, wantMiB, v.rec.BootMiB); err != nil {
+		return fmt.Errorf("set the balloon target to %d MiB: %w", wantMiB, err)
 	}
+
 	begin := time.Now()
-	for previous, changed := uint64(0), begin; ; time.Sleep(20 * time.Millisecond) {
-		actual, err := s.GuestMemory(callCtx, boot)
+	actualMiB, err := awaitBalloon(ctx, balloon, wantMiB, v.rec.BootMiB)
+	if err != nil {
+		return err
+	}
+	if v.rec.MemoryMiB != actualMiB {
+		v.rec.MemoryMiB = actualMiB
+		v.saveRecord()
+	}
+
+	if actualMiB != wantMiB {
+		return fmt.Errorf("the guest has %d MiB, and was asked %d s ago to change this to %d: "+
+			"the guest uses the rest, or has no balloon driver; Blixard asks again",
+			actualMiB, time.Since(begin)/time.Second, wantMiB)
+	}
+	return nil
+}
+
+// awaitBalloon waits until the guest has wantMiB or is too slow, and returns its size in MiB.
+func awaitBalloon(ctx context.Context, balloon driver.Ballooner, wantMiB, bootMiB uint64) (uint64, error) {
+	begin := time.Now()
+	lastProgress := begin
+	var previousMiB uint64
+	for {
+		actualMiB, err := balloon.GuestMemory(ctx, bootMiB)
 		if err != nil {
-			return fmt.Errorf("read the size of the balloon: %w", err)
+			return 0, fmt.Errorf("read the size of the balloon: %w", err)
 		}
-		if actual != previous {
-			previous = actual
-			changed = time.Now()
+		if actualMiB != previousMiB {
+			previousMiB = actualMiB
+			lastProgress = time.Now()
 		}
-		if late := time.Since(changed) > balloonStall || time.Since(begin) > balloonWait; actual == want || late {
-			if v.rec.MemoryMiB != actual {
-				v.rec.MemoryMiB = actual
-				v.saveRecord()
-			}
-			if late && actual != want {
-				return fmt.Errorf("the guest has %d MiB, and was asked %d s ago to change this to %d: "+
-					"the guest uses the rest, or has no balloon driver; Blixard asks again", actual, time.Since(begin)/time.Second, want)
-			}
-			return nil
+
+		isTooSlow := time.Since(lastProgress) > balloonStall || time.Since(begin) > balloonWait
+		if actualMiB == wantMiB || isTooSlow {
+			return actualMiB, nil
 		}
+		time.Sleep(20 * time.Millisecond)
 	}
 }

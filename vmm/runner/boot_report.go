@@ -43,17 +43,20 @@ func (r *record) expectBoot(dir driver.Dir) error {
 	if r.GuestBoot != nil { // from a snapshot
 		report = r.GuestBoot.Report
 	}
-	r.GuestBoot = &guestBoot{end, report}
+	r.GuestBoot = &guestBoot{Console: end, Report: report}
 	return r.writeFile(dir.State)
 }
 
 // setBoot replaces the report of a guest that reports its boot, and reports whether that has changed
 // it. A nil report changes nothing.
 func (r *record) setBoot(report *logv1.BootReport) bool {
-	if r.GuestBoot == nil || report == nil || proto.Equal(report, r.GuestBoot.Report) {
+	if r.GuestBoot == nil || report == nil {
 		return false
 	}
-	r.GuestBoot = &guestBoot{r.GuestBoot.Console, report}
+	if proto.Equal(report, r.GuestBoot.Report) {
+		return false
+	}
+	r.GuestBoot = &guestBoot{Console: r.GuestBoot.Console, Report: report}
 	return true
 }
 
@@ -70,15 +73,21 @@ func (v *vm) watchBoot(ctx context.Context) *bootWatcher {
 	if v.rec.GuestBoot == nil {
 		return nil
 	}
-	w := &bootWatcher{reader: guestconn.NewBootReader(v.paths.Console, v.rec.GuestBoot.Console)}
+
+	watcher := &bootWatcher{reader: guestconn.NewBootReader(v.paths.Console, v.rec.GuestBoot.Console)}
 	update := func() {
-		if v.alive && v.bootWatcher == w && v.rec.setBoot(w.readNewest(ctx)) {
+		if !v.alive || v.bootWatcher != watcher {
+			return
+		}
+		if v.rec.setBoot(watcher.readNewest(ctx)) {
 			v.saveRecord() // the log keeps only its newest output
 			v.sendReport()
 		}
 	}
-	v.h.workers.Go(func() { w.poll(ctx, func() { v.q.push(update) }) })
-	return w
+	v.h.workers.Go(func() {
+		watcher.poll(ctx, func() { v.q.push(update) })
+	})
+	return watcher
 }
 
 // readNewest reads the new output, and returns the newest report, or nil. The receiver may be nil.
@@ -86,10 +95,11 @@ func (w *bootWatcher) readNewest(ctx context.Context) *logv1.BootReport {
 	if w == nil {
 		return nil
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if r, _ := w.reader.Next(ctx); r != nil { // after an error, the next call continues
-		w.newest = r
+	if report, _ := w.reader.Next(ctx); report != nil { // after an error, the next call continues
+		w.newest = report
 	}
 	return w.newest
 }
@@ -98,20 +108,20 @@ func (w *bootWatcher) readNewest(ctx context.Context) *logv1.BootReport {
 // can enter emergency mode later, and cloud-hypervisor reboots a guest in the same process.
 func (w *bootWatcher) poll(ctx context.Context, changed func()) {
 	var last *logv1.BootReport
-	for changes, delay := 0, time.Duration(0); ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(delay):
-		}
-		if r := w.readNewest(ctx); !proto.Equal(r, last) {
-			last = r
-			changes = changes + 1
+	var delay time.Duration
+	changes := 0
+	for sleep(ctx, delay) {
+		report := w.readNewest(ctx)
+		if !proto.Equal(report, last) {
+			last = report
+			changes++
 			changed()
-		} else if changes > freeBootReports {
+		} else if changes > freeBootReports { // the report has not changed during a slow poll
 			changes = 0
 		}
-		if delay = bootPoll; changes > freeBootReports {
+
+		delay = bootPoll
+		if changes > freeBootReports {
 			delay = slowBootPoll
 		}
 	}

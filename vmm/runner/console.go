@@ -11,7 +11,8 @@ import (
 // ErrNoConsole means that a VM's console does not accept input.
 var ErrNoConsole = errors.New("the console does not support input")
 
-// WriteConsole sends input to the console of a VM on this host.
+// WriteConsole sends input to the console of a VM on this host. The error is ErrNotRunning or ErrNoConsole if the VM
+// can't accept input.
 func (h *Host) WriteConsole(ctx context.Context, uid string, data []byte) error {
 	if err := h.checkRunning(uid); err != nil {
 		return err

@@ -1,7 +1,6 @@
 package runner
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -10,7 +9,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -24,21 +22,32 @@ import (
 )
 
 // startSupervisor prepares the block servers of replicated volumes, before the VMs are adopted.
-func (h *Host) startSupervisor() (err error) {
+func (h *Host) startSupervisor() error {
+	// One Refresh covers all changes until it begins.
 	var isQueued atomic.Bool
-	cfg := blockserver.Config{Dir: h.paths.serversDir(), Cgroup: h.cfg.Spawner.Cgroup, Log: h.cfg.Log, Changed: func() {
-		if !isQueued.Swap(true) {
-			h.volumeQueue.push(func() {
-				isQueued.Store(false)
-				h.volumes.Refresh()
-			})
+	queueRefresh := func() {
+		if isQueued.Swap(true) {
+			return
 		}
-	}}
+		h.volumeQueue.push(func() {
+			isQueued.Store(false)
+			h.volumes.Refresh()
+		})
+	}
+
+	cfg := blockserver.Config{
+		Dir:     h.paths.serversDir(),
+		Cgroup:  h.cfg.Spawner.Cgroup,
+		Log:     h.cfg.Log,
+		Changed: queueRefresh,
+	}
 	if h.users != nil {
 		cfg.User = new(h.users.Last())
 	}
-	h.servers, err = blockserver.NewSupervisor(cfg)
-	h.volumes.UseServers(h.servers)
+
+	servers, err := blockserver.NewSupervisor(cfg)
+	h.servers = servers
+	h.volumes.UseServers(servers)
 	return err
 }
 
@@ -53,46 +62,65 @@ func (h *Host) canMountDisks() bool {
 	if os.Geteuid() != 0 || !h.hasPIDNamespaces { // the same right permits mounts
 		return false
 	}
-	f, err := os.OpenFile(fusedisk.Device, os.O_RDWR, 0)
-	return err == nil && f.Close() == nil
+
+	device, err := os.OpenFile(fusedisk.Device, os.O_RDWR, 0)
+	if err != nil {
+		return false
+	}
+	return device.Close() == nil
 }
 
 // serveDisks gives the replicated disks of a boot their sockets or files, and records their block servers.
-func (h *Host) serveDisks(r *record, b *driver.Boot) error {
-	for i := range b.Disks {
-		d := &b.Disks[i]
-		if d.Server == "" {
+func (h *Host) serveDisks(rec *record, boot *driver.Boot) error {
+	for i := range boot.Disks {
+		disk := &boot.Disks[i]
+		if disk.Server == "" {
 			continue
 		}
-		served := blockserver.GuestDisk{
-			Name: d.Server, Path: filepath.Join(b.Dir.Run, fmt.Sprintf("disk%d", i)), IsFile: needsDiskFiles(r.Hypervisor),
-			Size: uint64(d.Bytes), User: r.User,
-		}
-		if r.Nix != nil { // the runner has the name of the file
-			served.Path = filepath.Join(b.Dir.WorkDir(), d.Name)
-			served.IsFile = true
-			served.User = h.nix.User
-		}
+
+		served := h.guestDiskOf(rec, boot, i)
 		if served.IsFile && !h.canMountDisks() {
 			return fmt.Errorf("the disk %s has copies, for which %s needs a daemon that runs as root, and %s: use QEMU on this host",
-				d.Name, hypervisor.NameOf(r.Hypervisor), fusedisk.Device)
+				disk.Name, hypervisor.NameOf(rec.Hypervisor), fusedisk.Device)
 		}
-		b.Servers = cmp.Or(b.Servers, new(shim.Steps))
-		if err := h.servers.AddStep(b.Servers, served); err != nil {
-			return fmt.Errorf("prepare the block server of the disk %s: %w", d.Name, err)
+		if boot.Servers == nil {
+			boot.Servers = new(shim.Steps)
 		}
-		for j, o := range r.Volumes {
-			if h.volumes.DiskPath(o.Volume) == d.Path {
-				r.Volumes[j].Server = d.Server
+		if err := h.servers.AddStep(boot.Servers, served); err != nil {
+			return fmt.Errorf("prepare the block server of the disk %s: %w", disk.Name, err)
+		}
+
+		// The volume is found by the path of its own file, so the record comes before the change of that path.
+		for j, open := range rec.Volumes {
+			if h.volumes.DiskPath(open.Volume) == disk.Path {
+				rec.Volumes[j].Server = disk.Server
 			}
 		}
 		if served.IsFile {
-			d.Path = served.Path
+			disk.Path = served.Path
 		} else {
-			d.Socket = served.Path
+			disk.Socket = served.Path
 		}
 	}
 	return nil
+}
+
+// guestDiskOf returns how a block server shows one disk of a boot to the hypervisor.
+func (h *Host) guestDiskOf(rec *record, boot *driver.Boot, index int) blockserver.GuestDisk {
+	disk := boot.Disks[index]
+	served := blockserver.GuestDisk{
+		Name:   disk.Server,
+		Path:   filepath.Join(boot.Dir.Run, fmt.Sprintf("disk%d", index)),
+		IsFile: needsDiskFiles(rec.Hypervisor),
+		Size:   uint64(disk.Bytes),
+		User:   rec.User,
+	}
+	if rec.Nix != nil { // the runner has the name of the file
+		served.Path = filepath.Join(boot.Dir.WorkDir(), disk.Name)
+		served.IsFile = true
+		served.User = h.nix.User
+	}
+	return served
 }
 
 // prefetcher fetches the artifacts that the VMs of this host's mirrors need for a start. The store keeps an artifact
@@ -107,9 +135,10 @@ type prefetcher struct {
 func (p *prefetcher) setOrders(h *Host, orders []*logv1.VolumeOrder) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.wanted = nil
-	for _, o := range orders {
-		p.wanted = append(p.wanted, o.GetReplication().GetPrefetch()...)
+	for _, order := range orders {
+		p.wanted = append(p.wanted, order.GetReplication().GetPrefetch()...)
 	}
 	if len(p.wanted) > 0 && !p.isRunning {
 		p.isRunning = true
@@ -117,29 +146,42 @@ func (p *prefetcher) setOrders(h *Host, orders []*logv1.VolumeOrder) {
 	}
 }
 
+// run fetches in rounds, until the newest list is complete.
 func (p *prefetcher) run(ctx context.Context, h *Host) {
 	var fetched []*logv1.ArtifactSource // the list of the last round, if that has succeeded
 	for ctx.Err() == nil {
-		p.mu.Lock()
-		wanted := p.wanted
-		p.isRunning = !slices.EqualFunc(wanted, fetched, func(a, b *logv1.ArtifactSource) bool { return proto.Equal(a, b) })
-		isRunning := p.isRunning
-		p.mu.Unlock()
-		if !isRunning {
+		wanted, hasWork := p.nextRound(fetched)
+		if !hasWork {
 			return
 		}
-		fetched = wanted
-		for _, source := range wanted {
-			if err := h.cfg.Store.Ensure(ctx, h.cfg.Fetcher, source); err != nil && ctx.Err() == nil {
-				h.cfg.Log.Warn("failed to fetch a file for the VM of a copy; trying again", "err", err)
-				fetched = nil
-			}
-		}
-		if fetched == nil && wanted != nil {
-			select {
-			case <-ctx.Done():
-			case <-time.After(prepareRetry):
-			}
+
+		if h.prefetchAll(ctx, wanted) {
+			fetched = wanted
+		} else {
+			fetched = nil
+			sleep(ctx, prepareRetry)
 		}
 	}
+}
+
+// nextRound returns the newest list, and reports whether it differs from fetched. If not, the goroutine must end,
+// because the next setOrders starts another one.
+func (p *prefetcher) nextRound(fetched []*logv1.ArtifactSource) ([]*logv1.ArtifactSource, bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	isEqual := func(a, b *logv1.ArtifactSource) bool { return proto.Equal(a, b) }
+	p.isRunning = !slices.EqualFunc(p.wanted, fetched, isEqual)
+	return p.wanted, p.isRunning
+}
+
+// prefetchAll tries to fetch each artifact, and reports whether no retry is needed.
+func (h *Host) prefetchAll(ctx context.Context, sources []*logv1.ArtifactSource) bool {
+	isComplete := true
+	for _, source := range sources {
+		if err := h.cfg.Store.Ensure(ctx, h.cfg.Fetcher, source); err != nil && ctx.Err() == nil {
+			h.cfg.Log.Warn("failed to fetch a file for the VM of a copy; trying again", "err", err)
+			isComplete = false
+		}
+	}
+	return isComplete
 }

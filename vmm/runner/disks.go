@@ -22,7 +22,13 @@ import (
 // Each disk that a guest may write is a volume: see package storage. The VM's directory has only read-only disks, in
 // STATE/vms/<uid>/disks/NAME.raw, which a start can create again.
 
-func isOwn(m *logv1.VolumeConfig) bool { return m.GetVolume().GetOwner() != "" }
+// isOwn reports whether a volume is a disk of the VM itself, as opposed to a named volume.
+func isOwn(mount *logv1.VolumeConfig) bool { return mount.GetVolume().GetOwner() != "" }
+
+// listReadOnlyDisks returns the paths of the files in the VM's directory of disks.
+func (v *vm) listReadOnlyDisks() ([]string, error) {
+	return filepath.Glob(storage.DiskPath(v.paths.State, "*"))
+}
 
 // missingDisks is the error of a start that has not found data which existed before.
 type missingDisks struct {
@@ -37,46 +43,64 @@ func (m *missingDisks) add(uid string, cause error) {
 
 func (m *missingDisks) Error() string { return strings.Join(m.causes, "; ") }
 
-// claimDisks checks the disks and host paths of a start, before its record r replaces the previous one.
-func (v *vm) claimDisks(a vmm.Action, r *record) error {
-	missing := &missingDisks{}
-	for _, m := range a.Assignment.Volumes {
-		if !isOwn(m) || a.Restore != nil { // a snapshot provides all disks
-			continue
-		}
-		if err := v.h.volumes.CheckNotLost(m.Volume); err != nil {
-			missing.add(m.Volume.Uid, err)
-		}
+// orNil returns nil if no disk is missing.
+func (m *missingDisks) orNil() error {
+	if len(m.uids) == 0 {
+		return nil
 	}
-	if len(missing.uids) > 0 {
-		return missing
-	}
-
-	if a.Assignment.Spec.GetBoot() != nil {
-		return v.claimReadOnlyDisks(a.Assignment.Spec, r)
-	}
-	return v.claimRunnerPaths(a.Assignment, r)
+	return m
 }
 
-// claimReadOnlyDisks records the sources of a spec's read-only disks in r, and removes all files that are not complete
-// copies of these.
-func (v *vm) claimReadOnlyDisks(spec *blixardv1.VMSpec, r *record) error {
-	files, err := filepath.Glob(storage.DiskPath(v.paths.State, "*"))
+// claimDisks checks the disks and host paths of a start, before its record replaces the previous one.
+func (v *vm) claimDisks(action vmm.Action, rec *record) error {
+	if action.Restore == nil { // a snapshot provides all disks
+		if err := v.h.checkOwnDisksExist(action.Assignment); err != nil {
+			return err
+		}
+	}
+
+	if action.Assignment.Spec.GetBoot() != nil {
+		return v.claimReadOnlyDisks(action.Assignment.Spec, rec)
+	}
+	return v.claimRunnerPaths(action.Assignment, rec)
+}
+
+// checkOwnDisksExist returns a *missingDisks if this host lacks a disk of the VM that has existed.
+func (h *Host) checkOwnDisksExist(assignment *logv1.Assignment) error {
+	missing := &missingDisks{}
+	for _, mount := range assignment.Volumes {
+		if !isOwn(mount) {
+			continue
+		}
+		if err := h.volumes.CheckNotLost(mount.Volume); err != nil {
+			missing.add(mount.Volume.Uid, err)
+		}
+	}
+	return missing.orNil()
+}
+
+// claimReadOnlyDisks records the sources of a spec's read-only disks in the new record, and removes all files that are
+// not complete copies of these.
+func (v *vm) claimReadOnlyDisks(spec *blixardv1.VMSpec, rec *record) error {
+	files, err := v.listReadOnlyDisks()
 	if err != nil {
 		return err
 	}
 
-	r.Copies = map[string]string{}
+	rec.Copies = map[string]string{}
 	isCurrent := map[string]bool{}
-	for _, d := range spec.GetBoot().GetDisks() {
-		if !d.ReadOnly {
+	for _, disk := range spec.GetBoot().GetDisks() {
+		if !disk.ReadOnly {
 			continue
 		}
-		r.Copies[d.Name] = cmp.Or(d.Source.GetDigest(), "none")
+		source := cmp.Or(disk.Source.GetDigest(), "none")
+		rec.Copies[disk.Name] = source
 
-		file := storage.DiskPath(v.paths.State, d.Name)
-		isComplete := storage.CheckSize(file, int64(max(d.SizeBytes, d.Source.GetSizeBytes()))) == nil
-		isCurrent[file] = isComplete && v.rec != nil && v.rec.Copies[d.Name] == r.Copies[d.Name]
+		file := storage.DiskPath(v.paths.State, disk.Name)
+		size := max(disk.SizeBytes, disk.Source.GetSizeBytes())
+		isComplete := storage.CheckSize(file, int64(size)) == nil
+		hasSameSource := v.rec != nil && v.rec.Copies[disk.Name] == source
+		isCurrent[file] = isComplete && hasSameSource
 	}
 
 	for _, file := range files {
@@ -103,10 +127,11 @@ func (v *vm) removeDiskFile(file, why string) error {
 // keepStrayFiles orphans the data that a user, a script or a hypervisor has put in the directory of a VM.
 func (v *vm) keepStrayFiles() error {
 	const why = "the VM was removed from this host"
-	files, err := filepath.Glob(storage.DiskPath(v.paths.State, "*"))
+	files, err := v.listReadOnlyDisks()
 	if err != nil {
 		return err
 	}
+
 	for _, file := range files {
 		if err := v.removeDiskFile(file, why); err != nil {
 			return err
@@ -121,37 +146,38 @@ func (v *vm) moveToOrphans(file, name, why string) error {
 		return os.RemoveAll(file)
 	}
 
-	d := storage.Orphan{VMUID: v.uid, Disk: name, Reason: why}
+	orphan := storage.Orphan{VMUID: v.uid, Disk: name, Reason: why}
 	if v.rec != nil {
-		d.VM = v.rec.Name
+		orphan.VM = v.rec.Name
 	}
-	return v.h.orphans.Add(file, d)
+	return v.h.orphans.Add(file, orphan)
 }
 
 // holdsData reports whether a file, or any file in a directory, has content.
 func holdsData(path string) bool {
-	errFound := errors.New("some")
-	return filepath.WalkDir(path, func(p string, e fs.DirEntry, err error) error {
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
+	found := false
+	_ = filepath.WalkDir(path, func(file string, entry fs.DirEntry, err error) error { // the callback returns no error
 		if err != nil {
-			return errFound // an unreadable file may hold data
+			found = !errors.Is(err, fs.ErrNotExist) // an unreadable file may hold data
+		} else {
+			found = entry.Type().IsRegular() && hostfs.Usage(file) > 0
 		}
-		if e.Type().IsRegular() && hostfs.Usage(p) > 0 {
-			return errFound
+
+		if found {
+			return fs.SkipAll
 		}
 		return nil
-	}) != nil
+	})
+	return found
 }
 
 // dirsToLock returns the directories with the disks that the instance writes. Block servers lock their disks
 // themselves. Package storage describes the locks.
 func (v *vm) dirsToLock() []string {
 	dirs := []string{v.paths.State}
-	for _, o := range v.rec.Volumes {
-		dir := filepath.Dir(v.h.volumes.DiskPath(o.Volume))
-		writesDirectly := o.Writes && o.Server == ""
+	for _, open := range v.rec.Volumes {
+		dir := filepath.Dir(v.h.volumes.DiskPath(open.Volume))
+		writesDirectly := open.Writes && open.Server == ""
 		if writesDirectly && !slices.Contains(dirs, dir) {
 			dirs = append(dirs, dir)
 		}
@@ -162,9 +188,9 @@ func (v *vm) dirsToLock() []string {
 // checkOpenSizes returns storage.ErrShrunk if a volume of the instance is smaller than it was. A hypervisor
 // reads zeros beyond the end of such a file, so a copy would look complete.
 func (v *vm) checkOpenSizes() error {
-	for _, o := range v.rec.Volumes {
-		if err := v.h.volumes.CheckSize(o.Volume); err != nil {
-			return fmt.Errorf("disk %s: %w", o.Disk, err)
+	for _, open := range v.rec.Volumes {
+		if err := v.h.volumes.CheckSize(open.Volume); err != nil {
+			return fmt.Errorf("disk %s: %w", open.Disk, err)
 		}
 	}
 	return v.checkRunnerPaths(v.rec.Paths)
@@ -172,22 +198,10 @@ func (v *vm) checkOpenSizes() error {
 
 // awaitSizeCheck is checkOpenSizes for a caller outside of the VM's queue.
 func (v *vm) awaitSizeCheck(ctx context.Context) error {
-	result := make(chan error, 1)
-	isQueued := v.q.push(func() {
+	return v.q.call(ctx, ErrNotRunning, func() error {
 		if v.rec == nil {
-			result <- ErrNotRunning
-			return
+			return ErrNotRunning
 		}
-		result <- v.checkOpenSizes()
+		return v.checkOpenSizes()
 	})
-	if !isQueued {
-		return ErrNotRunning
-	}
-
-	select {
-	case err := <-result:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

@@ -29,6 +29,9 @@ import (
 
 const hostFile = "host.json"
 
+// maxRecordBytes limits the size of host.json and of instance.json.
+const maxRecordBytes = 64 << 10
+
 // hostRecord is the content of host.json.
 type hostRecord struct {
 	ClusterID string    `json:"cluster"`
@@ -43,17 +46,19 @@ const stateFormat = 2
 
 // CheckFormat returns an error if a STATE has disks in a layout that this version does not support.
 func CheckFormat(state string) error {
-	r, _ := readHostRecord(state) // New replaces a damaged record
-	if r.Format == stateFormat || ClusterOfDisks(state) == "" {
+	stored, _ := readHostRecord(state) // New replaces a damaged record
+	if stored.Format == stateFormat || ClusterOfDisks(state) == "" {
 		return nil
 	}
-	return fmt.Errorf("%s has format %d, and this version requires format %d", state, max(r.Format, 1), stateFormat)
+
+	format := max(stored.Format, 1) // records of the first format lack the field
+	return fmt.Errorf("%s has format %d, and this version requires format %d", state, format, stateFormat)
 }
 
 // readHostRecord returns the record in a directory, or the zero record if there is none.
 func readHostRecord(dir string) (hostRecord, error) {
 	var r hostRecord
-	data, err := vmdir.ReadFile(filepath.Join(dir, hostFile), 64<<10)
+	data, err := vmdir.ReadFile(filepath.Join(dir, hostFile), maxRecordBytes)
 	if errors.Is(err, os.ErrNotExist) {
 		return r, nil
 	}
@@ -69,17 +74,23 @@ func readHostRecord(dir string) (hostRecord, error) {
 
 // recordHost stores the record of this host. The call must precede the start of any instance.
 func (h *Host) recordHost() error {
-	r := hostRecord{ClusterID: h.cfg.ClusterID, HostID: h.cfg.HostID, Run: h.paths.run, State: identifyDir(h.paths.state), Format: stateFormat}
-	if err := vmdir.WriteJSON(h.paths.run, hostFile, r); err != nil {
+	current := hostRecord{
+		ClusterID: h.cfg.ClusterID,
+		HostID:    h.cfg.HostID,
+		Run:       h.paths.run,
+		State:     identifyDir(h.paths.state),
+		Format:    stateFormat,
+	}
+	if err := vmdir.WriteJSON(h.paths.run, hostFile, current); err != nil {
 		return err
 	}
 
 	stored, _ := readHostRecord(h.paths.state) // a damaged record is replaced
-	if stored == r {
+	if stored == current {
 		return nil
 	}
 
-	isNewHost := stored.ClusterID != r.ClusterID || stored.HostID != r.HostID
+	isNewHost := stored.ClusterID != current.ClusterID || stored.HostID != current.HostID
 	if isNewHost {
 		h.releasePreparedRunners()
 	}
@@ -90,11 +101,11 @@ func (h *Host) recordHost() error {
 		if err := h.orphans.AddAllSnapshots("the snapshot was taken under an earlier identity of this node"); err != nil {
 			return err
 		}
-		return vmdir.WriteJSON(h.paths.state, hostFile, r)
+		return vmdir.WriteJSON(h.paths.state, hostFile, current)
 	}
 
 	// A full disk must not stop the daemon, because only the daemon can delete VMs.
-	h.warnIfError("failed to record the host in its data directory", vmdir.WriteJSON(h.paths.state, hostFile, r))
+	h.warnIfError("failed to record the host in its data directory", vmdir.WriteJSON(h.paths.state, hostFile, current))
 	return nil
 }
 
@@ -137,7 +148,8 @@ func ClusterOfDisks(state string) string {
 		entries, _ := os.ReadDir(filepath.Join(state, name)) // New reports a directory that can't be read
 		return len(entries) > 0
 	}
-	if !slices.ContainsFunc([]string{"vms", "volumes", "snapshots", "orphaned", "saved"}, hasEntries) {
+	dirsWithDisks := []string{"vms", "volumes", "snapshots", "orphaned", "saved"}
+	if !slices.ContainsFunc(dirsWithDisks, hasEntries) {
 		return ""
 	}
 
@@ -150,15 +162,9 @@ func ClusterOfDisks(state string) string {
 //
 // Only the ids, the directories and the log of cfg are used. The ids are empty for a node without an identity.
 func EndEarlierHosts(ctx context.Context, cfg Config) error {
-	runs, err := filepath.Glob(filepath.Join(cfg.RunRoot, "*", hostFile))
+	runs, err := listRunDirsOfHosts(cfg)
 	if err != nil {
 		return err
-	}
-	for i, file := range runs {
-		runs[i] = filepath.Dir(file)
-	}
-	if last, _ := readHostRecord(cfg.StateDir); last.Run != "" { // a damaged record leaves the hosts in RUNROOT
-		runs = append(runs, last.Run)
 	}
 
 	state := identifyDir(cfg.StateDir)
@@ -181,6 +187,23 @@ func EndEarlierHosts(ctx context.Context, cfg Config) error {
 		}
 	}
 	return nil
+}
+
+// listRunDirsOfHosts returns the RUN of each host in cfg.RunRoot, and that of the last host that has used cfg.StateDir.
+func listRunDirsOfHosts(cfg Config) ([]string, error) {
+	files, err := filepath.Glob(filepath.Join(cfg.RunRoot, "*", hostFile))
+	if err != nil {
+		return nil, err
+	}
+
+	var runs []string
+	for _, file := range files {
+		runs = append(runs, filepath.Dir(file))
+	}
+	if last, _ := readHostRecord(cfg.StateDir); last.Run != "" { // a damaged record leaves the hosts in RUNROOT
+		runs = append(runs, last.Run)
+	}
+	return runs, nil
 }
 
 func isSameDir(a, b string) bool {
@@ -218,7 +241,7 @@ func endHost(ctx context.Context, cfg Config, paths layout, earlier hostRecord) 
 	}
 
 	// The old router and taps only occupy ports and addresses, so they don't keep the node from starting.
-	taps := links.New(filepath.Dir(paths.run), earlier.ClusterID+" "+earlier.HostID)
+	taps := links.New(filepath.Dir(paths.run), hostIdentity(earlier.ClusterID, earlier.HostID))
 	if err := errors.Join(router.Leave(ctx, paths.routerDir()), taps.Sweep(nil)); err != nil {
 		cfg.Log.Warn("failed to remove the network of an earlier identity", "err", err)
 	}
@@ -250,10 +273,8 @@ func killUntilEnded(ctx context.Context, instances []string, serversDir string) 
 			return nil
 		}
 
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, 20*time.Millisecond) {
 			return remaining
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }

@@ -7,35 +7,172 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
+
+// signalExitCode returns the exit code of a process that a signal has ended, as a shell reports it.
+func signalExitCode(signal syscall.Signal) int32 { return 128 + int32(signal) }
+
+// killedExitCode is the signalExitCode of SIGKILL.
+const killedExitCode = 128 + int32(syscall.SIGKILL)
+
+// checkExit checks whether a live instance has exited. If so, it records the exit and releases the
+// instance's resources.
+func (v *vm) checkExit() {
+	if !v.alive || !shimclient.Dead(v.paths.Run) {
+		return
+	}
+
+	v.rec.Exit = v.readExit()
+	if v.ready {
+		v.rec.NeverRan = false
+	}
+	v.rec.Next = nil
+	v.rec.Offered = 0
+	v.rec.Boot = ""
+	v.rec.setBoot(v.bootWatcher.readNewest(v.h.ctx)) // a short job ends between two polls
+
+	v.stopWatching()
+	v.alive = false
+	v.ready = false
+	v.paused = false
+
+	v.saveRecord()
+	v.releaseResources()
+	v.h.cfg.Log.Info("a VM has ended", "vm", v.rec.Instance, "exit", v.rec.Exit)
+}
+
+// readExit returns how an instance ended, or nil if that is unknown.
+func (v *vm) readExit() *vmm.Exit {
+	_, state, err := shimclient.Adopt(v.paths.Run)
+	if err != nil {
+		v.h.cfg.Log.Warn("failed to read how a VM has ended", "vm", v.rec.Instance, "err", err)
+		return nil
+	}
+	if state.Fate == shimclient.Ended && state.Exit.Instance == v.rec.Instance {
+		return v.interpretExit(state)
+	}
+
+	// The shim has recorded no exit, as when the runner or the end of the lease kills it.
+	if v.killed {
+		return &vmm.Exit{
+			Code:    killedExitCode,
+			Reason:  vocab.Killed,
+			Message: "the VM was killed together with its shim, which did not respond",
+		}
+	}
+	hadLease := state.Shim != nil && state.Shim.Page != ""
+	if hadLease && isPageExpired(state.Shim.Page) {
+		return &vmm.Exit{
+			Code:    killedExitCode,
+			Reason:  vocab.Lapsed,
+			Message: "the lease of its host expired, so it was ended and can run elsewhere",
+		}
+	}
+	return nil
+}
+
+// interpretExit returns the exit that a shim has recorded, with the cause that only the runner can determine.
+func (v *vm) interpretExit(state shimclient.State) *vmm.Exit {
+	session := v.session
+	wasReady := v.ready
+	if session == nil { // the instance exited while no daemon was running
+		session = v.h.driverOf(v.rec).OpenSession(v.paths, func(driver.State) {})
+		defer session.Close()
+		wasReady = wasReady || state.Shim != nil
+	}
+
+	exit := translateExit(*state.Exit, session, wasReady)
+	if exit.Reason == vocab.Crashed && v.wasOOMKilled() {
+		exit.Reason = vocab.Starved
+		exit.Message = oomMessage
+	}
+
+	wasEndedOnPurpose := exit.Reason == vocab.Killed || exit.Reason == vocab.Lapsed
+	if v.rec.Incoming && !wasEndedOnPurpose {
+		exit = &vmm.Exit{Code: 1, Reason: vocab.NotArrived, Message: "the guest has not arrived: " + exit.Message}
+	}
+	if v.rec.Loading && !isEndedByHost(exit) {
+		return interruptedExit
+	}
+	return exit
+}
 
 // translateExit converts the exit that a shim recorded. The session interprets exits of the
 // hypervisor itself.
-func translateExit(e shim.Exit, s driver.Session, ready bool) *vmm.Exit {
-	switch e.Reason {
+func translateExit(exit shim.Exit, session driver.Session, wasReady bool) *vmm.Exit {
+	switch exit.Reason {
 	case shim.ReasonExited:
-		return s.ClassifyExit(e, ready)
+		return session.ClassifyExit(exit, wasReady)
+
 	case shim.ReasonKilled:
-		if e.Asked != int(syscall.SIGKILL) {
-			return s.ClassifyExit(e, ready)
+		if exit.Asked != int(syscall.SIGKILL) {
+			return session.ClassifyExit(exit, wasReady)
 		}
-		return &vmm.Exit{Code: 128 + int32(syscall.SIGKILL), Reason: vocab.Killed, Message: "the VM was killed"}
+		return &vmm.Exit{Code: killedExitCode, Reason: vocab.Killed, Message: "the VM was killed"}
+
 	case shim.ReasonTerminated:
 		return &vmm.Exit{
-			Code: 128 + int32(syscall.SIGTERM), Reason: vocab.HostShutdown,
+			Code:    signalExitCode(syscall.SIGTERM),
+			Reason:  vocab.HostShutdown,
 			Message: "another program sent SIGTERM to the VM's shim, as at a shutdown without 'blixard shutdown'; the guest may have lost data",
 		}
+
 	case shim.ReasonSignaled:
-		sig := syscall.Signal(e.Signal)
+		signal := syscall.Signal(exit.Signal)
 		return &vmm.Exit{
-			Code: 128 + int32(sig), Reason: vocab.Crashed,
-			Message: fmt.Sprintf("the VM's process was ended by signal %d (%v), which Blixard did not send", sig, sig),
+			Code:    signalExitCode(signal),
+			Reason:  vocab.Crashed,
+			Message: fmt.Sprintf("the VM's process was ended by signal %d (%v), which Blixard did not send", signal, signal),
 		}
+
 	case shim.ReasonLapsed:
 		return &vmm.Exit{Code: 1, Reason: vocab.Lapsed, Message: "the lease of its host had expired before it was started"}
+
 	case shim.ReasonExec:
-		return &vmm.Exit{Code: 1, Reason: vocab.BootFailed, Message: e.Error}
+		return &vmm.Exit{Code: 1, Reason: vocab.BootFailed, Message: exit.Error}
+
+	default:
+		message := fmt.Sprintf("the shim did not start the VM (%s): %s", exit.Reason, exit.Error)
+		return &vmm.Exit{Code: 1, Reason: vocab.StartFailed, Message: message}
 	}
-	return &vmm.Exit{Code: 1, Reason: vocab.StartFailed, Message: fmt.Sprintf("the shim did not start the VM (%s): %s", e.Reason, e.Error)}
+}
+
+// releaseResources releases the volumes, disk ownership and taps of an instance that has no process.
+// For a Nix VM, it also runs the booted runner's teardown scripts, which are idempotent.
+func (v *vm) releaseResources() {
+	// These steps use the volumes, so they precede the release.
+	v.h.warnIfError("failed to record the shares and images of a VM", v.recordRunnerPaths(keepSizes))
+	v.h.warnIfError("failed to remove the links to the images of a VM", v.unlinkImages())
+	v.h.warnIfError("failed to put back the disks from before a restore", v.resolveRestore())
+
+	if v.h.volumes.Release(v.uid) {
+		v.h.volumeQueue.push(v.h.volumes.ApplyPending)
+	}
+	v.reclaimDisks()
+	if v.rec == nil {
+		return
+	}
+
+	if err := v.detachNetworks(v.rec.Plugs > 0); err != nil {
+		v.h.cfg.Log.Warn("failed to detach a VM from its networks; trying again when it is started or removed", "vm", v.rec.Instance, "err", err)
+	}
+	if v.rec.Nix != nil && v.rec.Nix.Up {
+		v.tearDownRunner()
+	}
+}
+
+// tearDownRunner removes the host interfaces of the booted Nix runner.
+func (v *vm) tearDownRunner() {
+	microvm.Teardown(v.h.ctx, v.h.cfg.Log.With("vm", v.rec.Instance), v.paths, v.rec.Nix.Booted)
+	if v.h.ctx.Err() != nil {
+		return // interrupted: the next daemon repeats the teardown
+	}
+
+	runners := *v.rec.Nix
+	runners.Up = false
+	v.rec.Nix = &runners
+	v.saveRecord()
 }

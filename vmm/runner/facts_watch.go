@@ -35,15 +35,18 @@ func (h *Host) findLinks(facts *logv1.HostFacts) {
 	}
 }
 
+// measureShortage updates HostFacts.disk_shortage, and logs a change.
 func (h *Host) measureShortage(facts *logv1.HostFacts) {
-	switch now := storage.MeasureShortage(h.paths.statesDir(), facts.DiskShortage); {
-	case now == facts.DiskShortage:
-	case now != nil:
-		facts.DiskShortage = now
-		h.cfg.Log.Warn("the disk is nearly full: no new VMs are placed on this host",
-			"free_mib", now.FreeMib, "needed_mib", now.NeededMib, "dir", h.paths.statesDir())
-	default:
-		facts.DiskShortage = nil
-		h.cfg.Log.Info("the disk has enough free space again: new VMs are placed on this host")
+	shortage := storage.MeasureShortage(h.paths.statesDir(), facts.DiskShortage)
+	if shortage == facts.DiskShortage {
+		return
 	}
+
+	facts.DiskShortage = shortage
+	if shortage == nil {
+		h.cfg.Log.Info("the disk has enough free space again: new VMs are placed on this host")
+		return
+	}
+	h.cfg.Log.Warn("the disk is nearly full: no new VMs are placed on this host",
+		"free_mib", shortage.FreeMib, "needed_mib", shortage.NeededMib, "dir", h.paths.statesDir())
 }

@@ -1,7 +1,6 @@
 package runner
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,23 +34,27 @@ func (h *Host) checkRunning(uid string) error {
 }
 
 // whyUnsupported returns why a VM lacks a capability, or "" if it has it.
-func (h *Host) whyUnsupported(uid string, c logv1.Capability) string {
+func (h *Host) whyUnsupported(uid string, capability logv1.Capability) string {
 	rec, err := readRecord(h.paths.stateOf(uid))
-	switch {
-	case err != nil:
+	if err != nil {
 		return err.Error()
-	case rec == nil:
+	}
+	if rec == nil {
 		return ErrNotRunning.Error()
-	case rec.Nix != nil:
-		if c == logv1.Capability_CAPABILITY_AGENT && !microvm.HasAgent(h.paths.runOf(uid)) {
+	}
+
+	if rec.Nix != nil {
+		if capability == logv1.Capability_CAPABILITY_AGENT && !microvm.HasAgent(h.paths.runOf(uid)) {
 			return "a NixOS VM needs the service blixard-agent, and its host needs the program blixard-guest"
 		}
 		return ""
 	}
-	if k := hypervisor.Get(rec.Hypervisor); k != nil {
-		return k.Why(c)
+
+	kind := hypervisor.Get(rec.Hypervisor)
+	if kind == nil {
+		return "this version of Blixard does not support the hypervisor " + rec.Hypervisor.String()
 	}
-	return "this version of Blixard does not support the hypervisor " + rec.Hypervisor.String()
+	return kind.Why(capability)
 }
 
 // ErrNoAgent means that the agent of a guest can't be reached.
@@ -60,7 +63,8 @@ var ErrNoAgent = errors.New("the guest agent does not respond")
 // agentTimeout is how long the agent of a guest may take to respond, which includes a boot.
 const agentTimeout = 90 * time.Second
 
-// WithAgent waits until the agent of a guest responds, and calls do with its connection.
+// WithAgent waits up to 90 seconds until the agent of a guest responds, and calls do with its connection. The error is
+// ErrNotRunning or ErrNoAgent if the agent can't be reached.
 func (h *Host) WithAgent(ctx context.Context, uid string, do func(*agent.Client) error) error {
 	if err := h.checkRunning(uid); err != nil {
 		return err
@@ -68,14 +72,18 @@ func (h *Host) WithAgent(ctx context.Context, uid string, do func(*agent.Client)
 	if why := h.whyUnsupported(uid, logv1.Capability_CAPABILITY_AGENT); why != "" {
 		return fmt.Errorf("%w: %s", ErrNoAgent, why)
 	}
+
 	run := h.paths.runOf(uid)
-	waiting, cancel := context.WithTimeout(ctx, agentTimeout)
+	pingCtx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
-	switch err := h.agents.Ping(waiting, run); {
+	err := h.agents.Ping(pingCtx, run)
+	switch {
 	case err == nil:
 		return h.agents.WithConn(ctx, run, do)
-	case waiting.Err() != nil:
-		return cmp.Or(ctx.Err(), fmt.Errorf("%w within %s", ErrNoAgent, agentTimeout))
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case pingCtx.Err() != nil:
+		return fmt.Errorf("%w within %s", ErrNoAgent, agentTimeout)
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ECONNREFUSED):
 		return fmt.Errorf("%w: the VM is starting or has ended", ErrNoAgent)
 	default:

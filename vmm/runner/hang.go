@@ -1,11 +1,13 @@
 package runner
 
 import (
+	"context"
 	"errors"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -30,25 +32,24 @@ func (h *Host) watchDisk() {
 func (h *Host) startAbandon(a vmm.Action) {
 	h.withVM(a.Instance.UID, func(v *vm) bool {
 		v.cancelSuperseded(vmm.Kill)
-		h.workers.Go(func() {
-			begin := time.Now()
-			err := v.abandon(a)
-
-			done := vmm.Done{Action: a.ID, UID: v.uid}
-			result := "ok"
-			if err != nil {
-				done.Err = err.Error()
-				result = "failed"
-			}
-			h.sendObservation(vmm.Observed{Done: []vmm.Done{done}})
-
-			if h.cfg.Answered != nil {
-				h.cfg.Answered(a.Verb, result, time.Since(begin))
-			}
-			h.warnIfError("failed to abandon a VM; trying again", err)
-		})
+		h.workers.Go(func() { v.runAbandon(a) })
 		return true
 	})
+}
+
+// runAbandon executes an Abandon and reports its result. Any goroutine may call it.
+func (v *vm) runAbandon(action vmm.Action) {
+	begin := time.Now()
+	err := v.abandon(action)
+
+	done := vmm.Done{Action: action.ID, UID: v.uid}
+	if err != nil {
+		done.Err = err.Error()
+	}
+	v.h.sendObservation(vmm.Observed{Done: []vmm.Done{done}})
+
+	v.h.reportAnswered(action.Verb, begin, err)
+	v.h.warnIfError("failed to abandon a VM; trying again", err)
 }
 
 // errAbandoned refuses a start that was stuck in the VM's queue while the VM has left the host.
@@ -62,12 +63,12 @@ func (v *vm) abandon(a vmm.Action) error {
 	return shimclient.Halt(v.paths.Run)
 }
 
-// spawnUnlessAbandoned calls spawn, unless an Abandon has overtaken the action.
-func (v *vm) spawnUnlessAbandoned(a vmm.Action, spawn func() (*shimclient.Shim, error)) (*shimclient.Shim, error) {
+// spawnUnlessAbandoned starts a shim, unless an Abandon has overtaken the action.
+func (v *vm) spawnUnlessAbandoned(ctx context.Context, a vmm.Action, start shim.Start) (*shimclient.Shim, error) {
 	v.spawning.Lock()
 	defer v.spawning.Unlock()
 	if a.ID < v.abandonedBy {
 		return nil, errAbandoned
 	}
-	return spawn()
+	return v.h.cfg.Spawner.Spawn(ctx, v.paths.Run, start)
 }

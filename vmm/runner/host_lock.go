@@ -24,54 +24,60 @@ type hostLock struct {
 
 const hostLockFile = "host.lock"
 
-// hostLockTimeout is how long to wait for the guard of a daemon that has just exited. A child of that
+// hostLockTimeout is how long to wait for the lock of a daemon that has just exited. A child of that
 // daemon holds the lock and socket until its exec.
 const hostLockTimeout = time.Second
 
-func (l layout) lockHost(clusterID, hostID string) (g *hostLock, err error) {
-	for end := time.Now().Add(hostLockTimeout); ; time.Sleep(20 * time.Millisecond) {
-		if g, err = l.tryLockHost(clusterID, hostID); !errors.Is(err, ErrTaken) || time.Now().After(end) {
-			return g, err
+// lockHost takes the lock of a host identity, or returns ErrTaken.
+func (l layout) lockHost(clusterID, hostID string) (*hostLock, error) {
+	deadline := time.Now().Add(hostLockTimeout)
+	for {
+		lock, err := l.tryLockHost()
+		if !errors.Is(err, ErrTaken) {
+			return lock, err
 		}
+		if time.Now().After(deadline) {
+			return nil, fmt.Errorf("%w: cluster %s, host %s. Stop the other daemon, or start this one with an empty data directory and let it join",
+				err, clusterID, hostID)
+		}
+		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-func (l layout) tryLockHost(clusterID, hostID string) (*hostLock, error) {
+func (l layout) tryLockHost() (*hostLock, error) {
 	if err := os.MkdirAll(l.run, 0o700); err != nil {
 		return nil, fmt.Errorf("run directory: %w", err)
 	}
 	if err := checkPrivateDir(filepath.Dir(l.run)); err != nil {
 		return nil, err
 	}
-	taken := func() error {
-		return fmt.Errorf("%w: cluster %s, host %s. Stop the other daemon, or start this one with an empty data directory and let it join",
-			ErrTaken, clusterID, hostID)
-	}
-	f, err := os.OpenFile(filepath.Join(l.run, hostLockFile), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+
+	file, err := os.OpenFile(filepath.Join(l.run, hostLockFile), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("run directory: %w", err)
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
+	if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		_ = file.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, taken()
+			return nil, ErrTaken
 		}
-		return nil, fmt.Errorf("lock %s: %w", f.Name(), err)
+		return nil, fmt.Errorf("lock %s: %w", file.Name(), err)
 	}
-	s, err := net.Listen("unix", "@blixard/"+filepath.Base(l.run))
+
+	socket, err := net.Listen("unix", "@blixard/"+filepath.Base(l.run))
 	if err != nil {
-		f.Close()
+		_ = file.Close()
 		if errors.Is(err, unix.EADDRINUSE) {
-			return nil, taken()
+			return nil, ErrTaken
 		}
 		return nil, fmt.Errorf("lock of the host: %w", err)
 	}
-	return &hostLock{f, s}, nil
+	return &hostLock{lock: file, socket: socket}, nil
 }
 
-func (g *hostLock) release() {
-	g.socket.Close()
-	g.lock.Close()
+func (l *hostLock) release() {
+	l.socket.Close()
+	_ = l.lock.Close() // the file is never written
 }
 
 // checkPrivateDir returns an error if another user owns or can write to dir.
@@ -80,7 +86,9 @@ func checkPrivateDir(dir string) error {
 	if err := unix.Stat(dir, &st); err != nil {
 		return fmt.Errorf("run directory %s: %w", dir, err)
 	}
-	if int(st.Uid) != os.Geteuid() || st.Mode&0o022 != 0 {
+
+	const writableByOthers = unix.S_IWGRP | unix.S_IWOTH
+	if int(st.Uid) != os.Geteuid() || st.Mode&writableByOthers != 0 {
 		return fmt.Errorf("run directory %s: the directory belongs to user %d and has mode %04o, "+
 			"and only the user of the daemon may write to it: use another", dir, st.Uid, st.Mode&0o7777)
 	}

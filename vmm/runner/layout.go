@@ -15,7 +15,8 @@ import (
 type layout struct{ run, state string }
 
 func newLayout(c *Config) layout {
-	return layout{filepath.Join(c.RunRoot, hostfs.ShortHash(12, c.ClusterID, c.HostID)), c.StateDir}
+	hostDir := hostfs.ShortHash(12, c.ClusterID, c.HostID)
+	return layout{run: filepath.Join(c.RunRoot, hostDir), state: c.StateDir}
 }
 
 func (l layout) runsDir() string { return filepath.Join(l.run, "v") }
@@ -36,26 +37,40 @@ const buildLogFile = "build.log"
 
 // createDirs creates the host's directories and empties the trash. Run directories and leases from
 // an earlier boot are removed.
-func (l layout) createDirs(boot string) error {
+func (l layout) createDirs(bootID string) error {
+	// All run directories have paths of the same length, which must leave room for the name of a socket.
 	if _, err := vmdir.SocketPath(l.runOf("")); err != nil {
 		return err
 	}
+
+	const maxBootIDBytes = 100
 	bootFile := filepath.Join(l.run, "boot")
-	if last, err := vmdir.ReadFile(bootFile, 100); err == nil && string(last) != boot {
-		if err := errors.Join(os.RemoveAll(l.runsDir()), os.RemoveAll(l.leasesDir()), os.RemoveAll(l.routerDir()), os.RemoveAll(l.serversDir())); err != nil {
+	if lastBootID, err := vmdir.ReadFile(bootFile, maxBootIDBytes); err == nil && string(lastBootID) != bootID {
+		if err := l.removeRunFiles(); err != nil {
 			return fmt.Errorf("remove the files of the last boot: %w", err)
 		}
 	}
-	if err := durable.WriteFile(bootFile, []byte(boot), 0o600); err != nil {
+	if err := durable.WriteFile(bootFile, []byte(bootID), 0o600); err != nil {
 		return err
 	}
+
 	if err := os.RemoveAll(l.trashDir()); err != nil {
 		return fmt.Errorf("empty the trash: %w", err)
 	}
-	for _, d := range []string{l.runsDir(), l.leasesDir(), l.statesDir(), l.trashDir()} {
-		if err := durable.MkdirAll(d, 0o700); err != nil {
+	for _, dir := range []string{l.runsDir(), l.leasesDir(), l.statesDir(), l.trashDir()} {
+		if err := durable.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// removeRunFiles removes the directories that are valid only during one boot.
+func (l layout) removeRunFiles() error {
+	return errors.Join(
+		os.RemoveAll(l.runsDir()),
+		os.RemoveAll(l.leasesDir()),
+		os.RemoveAll(l.routerDir()),
+		os.RemoveAll(l.serversDir()),
+	)
 }

@@ -25,70 +25,78 @@ func (l *leases) pagePath(host shim.Host, ms uint32) string {
 	if ms == 0 {
 		return ""
 	}
-	return filepath.Join(l.dir, shim.PageName(shim.Page{Host: host, Lease: uint64(ms) * 1e6}))
+	name := shim.PageName(shim.Page{Host: host, Lease: uint64(ms) * nanosPerMs})
+	return filepath.Join(l.dir, name)
 }
 
+// nanosPerMs converts the lease lengths of actions, in milliseconds, to those of pages.
+const nanosPerMs = 1_000_000
+
 // listPages returns the pages of all epochs of this boot.
-func (l *leases) listPages() (all []shim.Page, err error) {
+func (l *leases) listPages() ([]shim.Page, error) {
 	files, err := os.ReadDir(l.dir)
 	if err != nil {
 		return nil, err
 	}
-	for _, f := range files {
-		if filepath.Ext(f.Name()) != ".lease" {
+
+	var pages []shim.Page
+	for _, file := range files {
+		if filepath.Ext(file.Name()) != ".lease" {
 			continue
 		}
-		p, err := lease.Watch(filepath.Join(l.dir, f.Name()))
+		mapped, err := lease.Watch(filepath.Join(l.dir, file.Name()))
 		if err != nil {
-			l.log.Warn("failed to read a lease page", "page", f.Name(), "err", err)
+			l.log.Warn("failed to read a lease page", "page", file.Name(), "err", err)
 			continue
 		}
-		if page, err := p.Load(); err == nil {
-			all = append(all, page)
+		if page, err := mapped.Load(); err == nil {
+			pages = append(pages, page)
 		}
-		p.Close()
+		_ = mapped.Close() // it was only read
 	}
-	return all, nil
+	return pages, nil
 }
 
 // extendAll raises the deadlines, and reports whether a page had already expired. The core may have
 // missed that, for example while the daemon was down.
-func (l *leases) extendAll(host shim.Host, all []vmm.Lease) (lapsed bool) {
-	for _, x := range all {
-		path := l.pagePath(host, x.Length)
-		err := l.extendOne(path, host, x)
+func (l *leases) extendAll(host shim.Host, grants []vmm.Lease) bool {
+	hasLapsed := false
+	for _, grant := range grants {
+		path := l.pagePath(host, grant.Length)
+		err := l.extendOne(path, host, grant)
 		if errors.Is(err, lease.ErrLapsed) {
-			lapsed = true
+			hasLapsed = true
 			l.log.Debug("not extending an expired lease", "page", path)
 		} else if err != nil {
 			l.log.Error("failed to extend a lease: its VMs will end", "page", path, "err", err)
 		}
 	}
-	return lapsed
+	return hasLapsed
 }
 
-func (l *leases) extendOne(path string, host shim.Host, x vmm.Lease) error {
-	if x.Length == 0 || x.Deadline <= 0 {
+// extendOne raises the deadline of one page, which is created if necessary.
+func (l *leases) extendOne(path string, host shim.Host, grant vmm.Lease) error {
+	if grant.Length == 0 || grant.Deadline <= 0 {
 		return errors.New("the lease has no length or no deadline")
 	}
-	p := l.pages[path]
-	if p == nil {
-		var err error
-		p, err = lease.Create(l.dir, shim.Page{Host: host, Lease: uint64(x.Length) * 1e6, Deadline: uint64(x.Deadline)})
+	deadline := uint64(grant.Deadline)
+
+	if l.pages[path] == nil {
+		page, err := lease.Create(l.dir, shim.Page{Host: host, Lease: uint64(grant.Length) * nanosPerMs, Deadline: deadline})
 		if err != nil {
 			return err
 		}
-		l.pages[path] = p
+		l.pages[path] = page
 	}
-	return p.Extend(uint64(x.Deadline))
+	return l.pages[path].Extend(deadline)
 }
 
 // deletePages deletes the pages of an epoch with the given lengths.
 func (l *leases) deletePages(host shim.Host, lengths []uint32) {
 	for _, ms := range lengths {
 		path := l.pagePath(host, ms)
-		if p := l.pages[path]; p != nil {
-			p.Close()
+		if page := l.pages[path]; page != nil {
+			_ = page.Close() // the file is deleted next
 			delete(l.pages, path)
 		}
 		if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -98,18 +106,19 @@ func (l *leases) deletePages(host shim.Host, lengths []uint32) {
 }
 
 func (l *leases) close() {
-	for _, p := range l.pages {
-		p.Close()
+	for _, page := range l.pages {
+		_ = page.Close() // a page is shared memory, so the shims have seen each write
 	}
 }
 
 // isPageExpired reports whether the page's deadline has passed.
 func isPageExpired(path string) bool {
-	p, err := lease.Watch(path)
+	mapped, err := lease.Watch(path)
 	if err != nil {
 		return false
 	}
-	defer p.Close()
-	page, err := p.Load()
+	defer mapped.Close()
+
+	page, err := mapped.Load()
 	return err == nil && lease.Now() >= page.Deadline
 }

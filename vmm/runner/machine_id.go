@@ -30,13 +30,16 @@ func machineIDs(root string) []string {
 		readSerial("dmi", filepath.Join(root, "sys/class/dmi/id/product_uuid")),
 		readSerial("tree", filepath.Join(root, "proc/device-tree/serial-number")),
 	)
-	all, _ := links.Dump(netlink.LinkList) // without the list, a machine has no such identity
-	for _, l := range all {
-		bus, _ := os.Readlink(filepath.Join(root, "sys/class/net", l.Attrs().Name, "device/subsystem"))
-		if isBuiltInMAC(l.Attrs().PermHWAddr, filepath.Base(bus)) {
-			ids = append(ids, hashIdentity("mac", l.Attrs().PermHWAddr.String()))
+
+	interfaces, _ := links.Dump(netlink.LinkList) // without the list, a machine has no such identity
+	for _, link := range interfaces {
+		attrs := link.Attrs()
+		bus, _ := os.Readlink(filepath.Join(root, "sys/class/net", attrs.Name, "device/subsystem")) // a virtual interface has none
+		if isBuiltInMAC(attrs.PermHWAddr, filepath.Base(bus)) {
+			ids = append(ids, hashIdentity("mac", attrs.PermHWAddr.String()))
 		}
 	}
+
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }
@@ -47,9 +50,13 @@ func hashIdentity(kind, value string) string {
 
 // readSerial returns the identity in a file, or nil if the file is unreadable or has a placeholder.
 func readSerial(kind, path string) []string {
-	b, err := os.ReadFile(path)
-	text := strings.ToLower(strings.Trim(string(b), "\x00 \n"))
-	if err != nil || isPlaceholder(text) {
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return nil
+	}
+
+	text := strings.ToLower(strings.Trim(string(content), "\x00 \n"))
+	if isPlaceholder(text) {
 		return nil
 	}
 	return []string{hashIdentity(kind, text)}
@@ -68,6 +75,10 @@ var placeholders = []string{
 // such as "Default string", or has fewer than four different characters.
 func isPlaceholder(text string) bool {
 	short := strings.NewReplacer("-", "", ":", "", " ", "").Replace(text)
+	if len(short) < 8 || slices.Contains(placeholders, short) {
+		return true
+	}
+
 	different := map[rune]bool{}
 	digits := 0
 	for _, r := range short {
@@ -76,7 +87,7 @@ func isPlaceholder(text string) bool {
 			digits++
 		}
 	}
-	return len(short) < 8 || digits < 3 || len(different) < 4 || slices.Contains(placeholders, short)
+	return digits < 3 || len(different) < 4
 }
 
 // virtualCards are the first three bytes of addresses that hypervisors give to the cards of
@@ -92,9 +103,21 @@ var virtualCards = []string{
 // isBuiltInMAC reports whether a permanent address belongs to this machine's hardware: the vendor has
 // given it to a card that is built in. A USB adapter moves between machines.
 func isBuiltInMAC(mac net.HardwareAddr, bus string) bool {
-	if len(mac) != 6 || bus != "pci" && bus != "platform" {
+	isBuiltInBus := bus == "pci" || bus == "platform"
+	if len(mac) != 6 || !isBuiltInBus {
 		return false
 	}
-	const group, local = 1, 2
-	return mac[0]&(group|local) == 0 && !slices.Contains(virtualCards, mac.String()[:8]) && mac[3]|mac[4]|mac[5] != 0
+
+	// A vendor sets neither of these bits in the first byte.
+	const (
+		groupBit = 1
+		localBit = 2
+	)
+	if mac[0]&(groupBit|localBit) != 0 {
+		return false
+	}
+
+	vendor := mac[:3].String()
+	hasSerial := mac[3]|mac[4]|mac[5] != 0
+	return hasSerial && !slices.Contains(virtualCards, vendor)
 }

@@ -15,23 +15,24 @@ import (
 
 // isOfflineTarget reports whether an assignment moves the volumes of a stopped VM to this host.
 func isOfflineTarget(a *logv1.Assignment) bool {
-	m := a.GetMigration()
-	return m.GetOffline() && m.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
+	migration := a.GetMigration()
+	return migration.GetOffline() && migration.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
 }
 
 // mustPullVolumes reports whether the Build of an assignment copies its volumes.
 func mustPullVolumes(a *logv1.Assignment) bool { return isOfflineTarget(a) && a.Migration.Send }
 
 // handOverVolumes lets the target copy the VM's volumes, until the next start.
-func (v *vm) handOverVolumes(a vmm.Action) error {
+func (v *vm) handOverVolumes(action vmm.Action) error {
 	if v.rec == nil {
-		if err := v.createRecord(a); err != nil {
+		if err := v.createRecord(action); err != nil {
 			return err
 		}
 	}
-	if v.alive || !v.ownsFiles(a) {
+	if v.alive || !v.ownsFiles(action) {
 		return errors.New("the disks can't be copied, because the VM is running or not on this host")
 	}
+
 	if err := v.resolveRestore(); err != nil {
 		return fmt.Errorf("put back the disks from before a restore: %w", err)
 	}
@@ -39,17 +40,18 @@ func (v *vm) handOverVolumes(a vmm.Action) error {
 		return err
 	}
 
-	volumes, err := v.h.volumes.HandOver(a.Assignment)
+	volumes, err := v.h.volumes.HandOver(action.Assignment)
 	if err != nil {
 		return err
 	}
-	r := *v.rec
-	r.HandedOver = a.Assignment.Migration.Id
-	r.Leaving = volumes
-	return v.replaceRecord(r)
+	rec := *v.rec
+	rec.HandedOver = action.Assignment.Migration.Id
+	rec.Leaving = volumes
+	return v.replaceRecord(rec)
 }
 
-// ExportVolume writes a volume of a VM that was handed over in an offline move.
+// ExportVolume writes a volume of a VM that was handed over in an offline move. The export fails if the VM starts
+// on this host before its end.
 func (h *Host) ExportVolume(ctx context.Context, uid string, migration uint64, volume string, w io.Writer) error {
 	leaving, isNix, err := h.findLeaving(uid, migration, volume)
 	if err != nil {
@@ -57,10 +59,11 @@ func (h *Host) ExportVolume(ctx context.Context, uid string, migration uint64, v
 	}
 
 	// A start replaces the record before it opens a disk.
-	return h.volumes.Export(ctx, leaving, isNix, w, func() error {
+	checkStillLeaving := func() error {
 		_, _, err := h.findLeaving(uid, migration, volume)
 		return err
-	})
+	}
+	return h.volumes.Export(ctx, leaving, isNix, w, checkStillLeaving)
 }
 
 // findLeaving returns a volume that a move may copy. The arguments come from another host.
@@ -68,58 +71,63 @@ func (h *Host) findLeaving(uid string, migration uint64, volume string) (_ stora
 	if err := storage.CheckUID(uid); err != nil {
 		return storage.OpenVolume{}, false, err
 	}
-	r, err := readRecord(h.paths.stateOf(uid))
+	rec, err := readRecord(h.paths.stateOf(uid))
 	if err != nil {
 		return storage.OpenVolume{}, false, err
 	}
-	if r == nil || migration == 0 || r.HandedOver != migration {
+	isHandedOver := rec != nil && migration != 0 && rec.HandedOver == migration
+	if !isHandedOver {
 		return storage.OpenVolume{}, false, fmt.Errorf("the VM is not stopped for the move %d", migration)
 	}
 
-	for _, leaving := range r.Leaving {
+	for _, leaving := range rec.Leaving {
 		if leaving.Volume == volume {
-			return leaving, r.Nix != nil, nil
+			return leaving, rec.Nix != nil, nil
 		}
 	}
 	return storage.OpenVolume{}, false, fmt.Errorf("the move %d has no volume %.80q", migration, volume)
 }
 
 // pullVolumes copies the arriving volumes from the source. It runs outside of the VM's queue.
-func (v *vm) pullVolumes(ctx context.Context, a *logv1.Assignment) error {
-	for _, m := range a.Volumes {
-		if !m.GetVolume().GetArriving() {
+func (v *vm) pullVolumes(ctx context.Context, assignment *logv1.Assignment) error {
+	for _, mount := range assignment.Volumes {
+		if !mount.GetVolume().GetArriving() {
 			continue // the mirror on this host has the data
 		}
-		if err := v.pullVolume(ctx, a, m.Volume); err != nil {
-			return fmt.Errorf("copy the disk %s: %w", m.Disk, storage.WrapDiskFull(err, storage.ErrDiskFull))
+		if err := v.pullVolume(ctx, assignment, mount.Volume); err != nil {
+			return fmt.Errorf("copy the disk %s: %w", mount.Disk, storage.WrapDiskFull(err, storage.ErrDiskFull))
 		}
 	}
 	return nil
 }
 
-func (v *vm) pullVolume(ctx context.Context, a *logv1.Assignment, o *logv1.VolumeOrder) error {
+func (v *vm) pullVolume(ctx context.Context, assignment *logv1.Assignment, order *logv1.VolumeOrder) error {
 	if v.h.cfg.OpenVolume == nil {
 		return errNoMigration
 	}
-	stream, err := v.h.cfg.OpenVolume(ctx, a.Migration.PeerAddress, v.uid, a.Migration.Id, o.Uid)
+	stream, err := v.h.cfg.OpenVolume(ctx, assignment.Migration.PeerAddress, v.uid, assignment.Migration.Id, order.Uid)
 	if err != nil {
 		return err
 	}
 	defer stream.Close()
 
 	var runner *storage.NixDirectory
-	if isNixSpec(a.Spec) {
+	if isNixSpec(assignment.Spec) {
 		runner = &storage.NixDirectory{Hypervisor: v.h.nix.User}
 	}
-	return v.h.volumes.Import(o, stream, runner)
+	return v.h.volumes.Import(order, stream, runner)
 }
 
 // recordArrival records that all volumes of a move are complete.
-func (v *vm) recordArrival(a vmm.Action) error {
-	if v.rec == nil || !v.ownsFiles(a) || v.alive {
+func (v *vm) recordArrival(action vmm.Action) error {
+	if v.rec == nil || !v.ownsFiles(action) {
 		return vmm.ErrSuperseded
 	}
-	r := *v.rec
-	r.Incoming = true
-	return v.replaceRecord(r)
+	if v.alive {
+		return vmm.ErrSuperseded
+	}
+
+	rec := *v.rec
+	rec.Incoming = true
+	return v.replaceRecord(rec)
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/network/router"
@@ -52,78 +53,107 @@ const progressInterval = 2 * time.Second
 var migrationStepHook = func(run, name string) {}
 
 // startSend starts an outgoing migration in the background.
-func (v *vm) startSend(a vmm.Action) error {
+func (v *vm) startSend(action vmm.Action) error {
 	v.checkExit()
-	if a.Assignment.GetMigration().GetOffline() {
-		return v.handOverVolumes(a)
+	if action.Assignment.GetMigration().GetOffline() {
+		return v.handOverVolumes(action)
 	}
+
 	if !v.alive {
 		return errors.New("the VM can't be sent, because it is not running")
 	}
-	if err := v.checkInstance(a.Instance); err != nil {
+	if err := v.checkInstance(action.Instance); err != nil {
 		return err
 	}
-	order := a.Assignment.GetMigration()
-	if v.rec.HandedOver != 0 || v.sending != nil && v.sending.migration == order.GetId() {
+
+	// A repeated Send succeeds without another transfer.
+	order := action.Assignment.GetMigration()
+	isInProgress := v.sending != nil && v.sending.migration == order.GetId()
+	if isInProgress || v.rec.HandedOver != 0 {
 		return nil
 	}
-	if err := v.checkOpenSizes(); err != nil {
-		return fmt.Errorf("the VM can't be sent: %w", err)
-	}
-	m, ok := v.session.(migrate.Migrator)
-	switch {
-	case order.GetId() == 0 || order.GetPeerAddress() == "":
-		return errors.New("the VM can't be sent, because the target host is not known")
-	case v.sending != nil:
-		return fmt.Errorf("the VM is already being sent by another migration (%d)", v.sending.migration)
-	case v.rec.Incoming:
-		return errNotOwner
-	case !ok || v.rec.Shape == "":
-		return errors.New("the VM can't be sent, because its hypervisor or its devices don't support live migration")
-	case v.h.cfg.OpenMigration == nil:
-		return errNoMigration
+
+	migrator, err := v.checkSendable(order)
+	if err != nil {
+		return err
 	}
 
 	// After a restore of the cluster, the labels must show that the target may have newer data.
-	if err := v.h.volumes.Claim(a.Assignment.Volumes); err != nil {
+	if err := v.h.volumes.Claim(action.Assignment.Volumes); err != nil {
 		return fmt.Errorf("the VM can't be sent: %w", err)
 	}
 
-	l := &outgoingMigration{migration: order.Id, instance: a.Instance, done: make(chan struct{})}
-	l.ctx, l.cancel = context.WithCancel(v.h.ctx)
-	v.sending = l
+	send := &outgoingMigration{migration: order.Id, instance: action.Instance, done: make(chan struct{})}
+	send.ctx, send.cancel = context.WithCancel(v.h.ctx)
+	v.sending = send
 	v.outgoing = vmm.Outgoing{Migration: order.Id}
-	shape := v.rec.Shape
-	p := MigrationStream{Node: order.PeerNodeId, Address: order.PeerAddress, UID: v.uid, Migration: order.Id}
-	source := migrate.NewSource(m, migrate.Config{
-		Alive: v.mayBeAlive, Socket: v.paths.OutgoingPath(), Drives: v.rec.WritableDrives,
-		OpenStream: func(ctx context.Context, drive string) (migrate.Stream, error) {
-			version, err := m.QueryVersion(ctx)
-			if err != nil {
-				return nil, err
-			}
-			p := p
-			p.Shape = migrate.ShapeWith(version, shape)
-			p.Disk = drive
-			return v.h.cfg.OpenMigration(ctx, p)
-		},
-		RecordOffer: func(ctx context.Context) error {
-			p := p
-			p.Disk = flowsStream
-			err := v.h.router.SendFlows(ctx, v.uid, func(ctx context.Context) (router.Stream, error) { return v.h.cfg.OpenMigration(ctx, p) })
-			v.h.warnIfError("failed to move a guest's connections to services", err)
-			return v.recordOffer(ctx, l)
-		},
-		OnProgress: v.progressReporter(l),
-		OnStep:     func(name string) { migrationStepHook(v.paths.Run, name) },
-	})
+
+	target := MigrationStream{Node: order.PeerNodeId, Address: order.PeerAddress, UID: v.uid, Migration: order.Id}
+	source := v.newSource(migrator, send, target)
 	v.h.workers.Go(func() {
-		defer l.cancel()
-		l.err = source.Run(l.ctx)
-		close(l.done)
-		v.q.push(func() { v.finishSend(l) })
+		defer send.cancel()
+		send.err = source.Run(send.ctx)
+		close(send.done)
+		v.q.push(func() { v.finishSend(send) })
 	})
 	return nil
+}
+
+// checkSendable returns the session that can send the live guest, or why the guest can't be sent.
+func (v *vm) checkSendable(order *logv1.MigrationOrder) (migrate.Migrator, error) {
+	if err := v.checkOpenSizes(); err != nil {
+		return nil, fmt.Errorf("the VM can't be sent: %w", err)
+	}
+
+	migrator, canMigrate := v.session.(migrate.Migrator)
+	switch {
+	case order.GetId() == 0 || order.GetPeerAddress() == "":
+		return nil, errors.New("the VM can't be sent, because the target host is not known")
+	case v.sending != nil:
+		return nil, fmt.Errorf("the VM is already being sent by another migration (%d)", v.sending.migration)
+	case v.rec.Incoming:
+		return nil, errNotOwner
+	case !canMigrate || v.rec.Shape == "":
+		return nil, errors.New("the VM can't be sent, because its hypervisor or its devices don't support live migration")
+	case v.h.cfg.OpenMigration == nil:
+		return nil, errNoMigration
+	}
+	return migrator, nil
+}
+
+// newSource returns the transfer of an outgoing migration. Its callbacks run outside of the VM's queue.
+func (v *vm) newSource(migrator migrate.Migrator, send *outgoingMigration, target MigrationStream) *migrate.Source {
+	shape := v.rec.Shape
+	openStream := func(ctx context.Context, drive string) (migrate.Stream, error) {
+		version, err := migrator.QueryVersion(ctx)
+		if err != nil {
+			return nil, err
+		}
+		stream := target
+		stream.Shape = migrate.ShapeWith(version, shape)
+		stream.Disk = drive
+		return v.h.cfg.OpenMigration(ctx, stream)
+	}
+
+	return migrate.NewSource(migrator, migrate.Config{
+		Alive:      v.mayBeAlive,
+		Socket:     v.paths.OutgoingPath(),
+		Drives:     v.rec.WritableDrives,
+		OpenStream: openStream,
+		RecordOffer: func(ctx context.Context) error {
+			v.h.sendFlows(ctx, target)
+			return v.recordOffer(ctx, send)
+		},
+		OnProgress: v.progressReporter(send),
+		OnStep:     func(name string) { migrationStepHook(v.paths.Run, name) },
+	})
+}
+
+// sendFlows passes a guest's connections to services to the target. A failure does not end the migration.
+func (h *Host) sendFlows(ctx context.Context, stream MigrationStream) {
+	stream.Disk = flowsStream
+	open := func(ctx context.Context) (router.Stream, error) { return h.cfg.OpenMigration(ctx, stream) }
+	h.warnIfError("failed to move a guest's connections to services", h.router.SendFlows(ctx, stream.UID, open))
 }
 
 // mayBeAlive reports whether the host is open and the VM may have a process. Any goroutine may call
@@ -132,20 +162,22 @@ func (v *vm) mayBeAlive() bool { return v.h.ctx.Err() == nil && !shimclient.Dead
 
 // progressReporter returns a function that reports a migration's progress, at most once per
 // progressInterval.
-func (v *vm) progressReporter(l *outgoingMigration) func(migrate.Progress) {
-	var last time.Time
-	return func(m migrate.Progress) {
-		if time.Since(last) < progressInterval {
+func (v *vm) progressReporter(send *outgoingMigration) func(migrate.Progress) {
+	var lastReport time.Time
+	return func(progress migrate.Progress) {
+		if time.Since(lastReport) < progressInterval {
 			return
 		}
-		last = time.Now()
+		lastReport = time.Now()
+
 		v.q.push(func() {
-			if v.sending != l {
+			if v.sending != send {
 				return
 			}
-			v.outgoing.SentBytes = m.SentBytes
-			v.outgoing.LeftBytes = m.RemainingBytes
-			v.outgoing.ExpectedDowntimeMs = uint32(min(max(m.ExpectedDowntimeMs, 0), 1<<31))
+			v.outgoing.SentBytes = progress.SentBytes
+			v.outgoing.LeftBytes = progress.RemainingBytes
+			downtimeMs := max(progress.ExpectedDowntimeMs, 0)
+			v.outgoing.ExpectedDowntimeMs = uint32(min(downtimeMs, 1<<31))
 			v.sendReport()
 		})
 	}
@@ -153,49 +185,41 @@ func (v *vm) progressReporter(l *outgoingMigration) func(migrate.Progress) {
 
 // recordOffer durably records that the guest may leave, before the switchover. The call comes from
 // outside the VM's queue, and waits for it.
-func (v *vm) recordOffer(ctx context.Context, l *outgoingMigration) error {
-	recorded := make(chan error, 1)
-	if !v.q.push(func() {
-		if v.sending != l || l.ctx.Err() != nil {
-			recorded <- vmm.ErrSuperseded
-			return
+func (v *vm) recordOffer(ctx context.Context, send *outgoingMigration) error {
+	return v.q.call(ctx, vmm.ErrSuperseded, func() error {
+		if v.sending != send || send.ctx.Err() != nil {
+			return vmm.ErrSuperseded
 		}
 		if err := v.checkOpenSizes(); err != nil { // a file may have shrunk during the transfer
-			recorded <- err
-			return
+			return err
 		}
-		v.rec.Offered = l.migration
-		err := v.rec.writeFile(v.paths.State)
-		if err != nil {
+
+		v.rec.Offered = send.migration
+		if err := v.rec.writeFile(v.paths.State); err != nil {
 			v.rec.Offered = 0
+			return err
 		}
-		recorded <- err
-	}) {
-		return vmm.ErrSuperseded
-	}
-	select {
-	case err := <-recorded:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+		return nil
+	})
 }
 
 // finishSend records and reports the result of an outgoing migration.
-func (v *vm) finishSend(l *outgoingMigration) {
-	if v.sending != l || v.h.ctx.Err() != nil {
+func (v *vm) finishSend(send *outgoingMigration) {
+	if v.sending != send || v.h.ctx.Err() != nil {
 		return
 	}
 	v.sending = nil
-	if v.rec == nil || v.rec.Instance != l.instance {
+	if v.rec == nil || v.rec.Instance != send.instance {
 		return
 	}
-	if l.err == nil {
-		v.recordHandover(l.migration)
+
+	if send.err == nil {
+		v.recordHandover(send.migration)
 		return
 	}
+
 	v.clearOffer()
-	v.outgoing = vmm.Outgoing{Migration: l.migration, Failed: true, Message: l.err.Error()}
+	v.outgoing = vmm.Outgoing{Migration: send.migration, Failed: true, Message: send.err.Error()}
 	v.checkExit()
 	v.sendReport()
 }
@@ -211,26 +235,32 @@ func (v *vm) recordHandover(migration uint64) {
 		v.sendReport()
 		return
 	}
+
 	v.rec.setBoot(v.bootWatcher.readNewest(v.h.ctx)) // the target gets this report, and not the console
 	v.rec.HandedOver = migration
 	if err := v.rec.writeFile(v.paths.State); err != nil {
 		v.rec.HandedOver = 0
 		v.h.cfg.Log.Error("failed to record that a guest was handed over; trying again", "vm", v.rec.Instance, "err", err)
-		instance := v.rec.Instance
-		time.AfterFunc(time.Second, func() {
-			v.q.push(func() {
-				if v.rec != nil && v.rec.Instance == instance && v.alive {
-					v.recordHandover(migration)
-				}
-			})
-		})
+		v.retryHandover(migration)
 		return
 	}
+
 	v.outgoing = vmm.Outgoing{}
 	v.ready = true
 	v.paused = true
 	v.h.cfg.Log.Info("a guest was handed over", "vm", v.rec.Instance, "migration", migration)
 	v.sendReport()
+}
+
+// retryHandover calls recordHandover after a second, if the instance is still alive then.
+func (v *vm) retryHandover(migration uint64) {
+	instance := v.rec.Instance
+	retry := func() {
+		if v.isAliveAs(instance) {
+			v.recordHandover(migration)
+		}
+	}
+	time.AfterFunc(time.Second, func() { v.q.push(retry) })
 }
 
 // clearOffer records that the guest has not left.
@@ -245,22 +275,22 @@ func (v *vm) clearOffer() {
 // cancelSend cancels an outgoing migration, and returns nil only if the guest certainly stays here.
 // If the hypervisor does not respond within driver.RequestTimeout, the outcome is unknown and the result is
 // an error.
-func (v *vm) cancelSend(i shim.Instance) error {
-	l := v.sending
-	if l != nil {
-		if err := v.checkInstance(i); err != nil {
+func (v *vm) cancelSend(instance shim.Instance) error {
+	if send := v.sending; send != nil {
+		if err := v.checkInstance(instance); err != nil {
 			return err
 		}
-		l.cancel()
+		send.cancel()
 		select {
-		case <-l.done:
-			v.finishSend(l)
+		case <-send.done:
+			v.finishSend(send)
 		case <-time.After(driver.RequestTimeout):
 			return errors.New("the hypervisor has not reported whether the guest has left")
 		}
 	}
+
 	switch {
-	case v.rec == nil || v.rec.Instance != i:
+	case v.rec == nil || v.rec.Instance != instance:
 		return nil
 	case v.rec.HandedOver != 0:
 		return fmt.Errorf("the VM was handed over by migration %d", v.rec.HandedOver)

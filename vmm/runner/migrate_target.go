@@ -22,128 +22,112 @@ import (
 // guest to run. The flag is written before the hypervisor starts, and cleared before the guest
 // resumes.
 
-// startCommand prepares a Start or Receive, saves the machine's properties in the record, and
-// returns the command for the shim.
-func (v *vm) startCommand(ctx context.Context, d driver.Driver, a vmm.Action) (driver.Command, error) {
-	v.rec.Secrets = a.Assignment.GetSpec().GetSecrets()
-	v.rec.SecretsDue, v.rec.Resumed = len(v.rec.Secrets) > 0, a.Verb == vmm.Receive || a.Restore.GetMemory()
-	fetching, cancel := v.withCancel(ctx, &v.stopStart)
-	defer cancel()
-	if err := v.secrets.Refresh(fetching, v.rec.Secrets); err != nil {
-		return driver.Command{}, err
+// incomingCommand changes the command of a start, so that the hypervisor waits for its guest.
+func (v *vm) incomingCommand(drv driver.Driver, command driver.Command) (driver.Command, error) {
+	receiver, ok := drv.(driver.Receiver)
+	if !ok || command.Shape == "" {
+		return command, errors.New("this hypervisor can't take over a running guest")
 	}
-	c, err := v.prepareStart(ctx, d, a)
-	if err != nil {
-		return c, err
-	}
-	for i := range v.rec.Volumes {
-		v.rec.Volumes[i].Made = !v.rec.Incoming
-	}
-	if err := v.recordRunnerPaths(false); err != nil {
-		return c, err
-	}
-	v.rec.Shape = c.Shape
-	v.rec.WritableDrives = c.WritableDrives
-	v.rec.BootMiB = c.BalloonMiB
-	if a.Verb != vmm.Receive && !a.Restore.GetMemory() {
-		v.rec.MemoryMiB = c.BalloonMiB
-	}
-	if err := v.rec.writeFile(v.paths.State); err != nil {
-		return c, err
-	}
-	if v.rec.SecretsDue {
-		if why := v.h.whyUnsupported(v.uid, logv1.Capability_CAPABILITY_AGENT); why != "" {
-			return c, errors.New("the guest can't get its secrets: " + why)
-		}
-	}
-	if a.Verb != vmm.Receive {
-		return c, nil
-	}
-	r, ok := d.(driver.Receiver)
-	if !ok || c.Shape == "" {
-		return c, errors.New("this hypervisor can't take over a running guest")
-	}
-	return r.PrepareIncoming(v.dirWithUser(), c)
+	return receiver.PrepareIncoming(v.dirWithUser(), command)
 }
 
 // onIncomingState handles a state change of a guest that may not run here yet. The disks are synced
 // before the guest is reported as Loaded.
-func (v *vm) onIncomingState(s driver.State) {
-	now := map[driver.State]vmm.Incoming{driver.Waiting: vmm.Listening, driver.Paused: vmm.Loaded}[s]
-	switch {
-	case s == driver.Running: // without a TakeOver, this could be a second instance
+func (v *vm) onIncomingState(state driver.State) {
+	switch state {
+	case driver.Running: // without a TakeOver, this could be a second instance
 		v.h.cfg.Log.Error("killing a guest that runs without permission", "vm", v.rec.Instance)
 		if err := v.killInstance(v.h.ctx, v.rec.Instance); err != nil {
 			v.h.cfg.Log.Error("failed to kill a guest that runs without permission", "vm", v.rec.Instance, "err", err)
 		}
 		v.sendReport()
-	case now > v.incoming:
-		if now == vmm.Loaded {
-			if err := v.syncDisks(); err != nil {
-				v.h.cfg.Log.Error("killing a guest that has arrived: failed to write its disks", "vm", v.rec.Instance, "err", err)
-				if err := v.killInstance(v.h.ctx, v.rec.Instance); err != nil {
-					v.h.cfg.Log.Error("failed to kill the guest", "vm", v.rec.Instance, "err", err)
-				}
-				v.sendReport()
-				return
-			}
-			migrationStepHook(v.paths.Run, "synced")
+
+	case driver.Waiting:
+		if v.incoming < vmm.Listening {
+			v.incoming = vmm.Listening
+			v.sendReport()
 		}
-		v.incoming = now
-		v.sendReport()
+
+	case driver.Paused:
+		if v.incoming < vmm.Loaded {
+			v.completeLoad()
+			v.sendReport()
+		}
 	}
+}
+
+// completeLoad marks a guest that has arrived as Loaded, or kills it if its disks can't be synced.
+func (v *vm) completeLoad() {
+	if err := v.syncDisks(); err != nil {
+		v.h.cfg.Log.Error("killing a guest that has arrived: failed to write its disks", "vm", v.rec.Instance, "err", err)
+		if err := v.killInstance(v.h.ctx, v.rec.Instance); err != nil {
+			v.h.cfg.Log.Error("failed to kill the guest", "vm", v.rec.Instance, "err", err)
+		}
+		return
+	}
+
+	migrationStepHook(v.paths.Run, "synced")
+	v.incoming = vmm.Loaded
 }
 
 // takeOver resumes a guest that has arrived, after durably clearing the incoming marks of its
 // volumes and record.
-func (v *vm) takeOver(ctx context.Context, i shim.Instance, a *logv1.Assignment) error {
+func (v *vm) takeOver(ctx context.Context, instance shim.Instance, assignment *logv1.Assignment) error {
 	v.checkExit()
-	if v.rec != nil && v.rec.Instance == i && !v.alive { // only its disks are here
-		if err := v.h.volumes.Claim(a.GetVolumes()); err != nil {
-			return err
-		}
-		r := *v.rec
-		r.Incoming = false
-		return v.replaceRecord(r)
-	}
 	if !v.alive {
-		return errors.New("the VM can't be taken over, because it is not running")
+		return v.takeOverDisks(instance, assignment)
 	}
-	if err := v.checkInstance(i); err != nil {
+	if err := v.checkInstance(instance); err != nil {
 		return err
 	}
 	if !v.rec.Incoming {
-		return nil
+		return nil // an earlier TakeOver has succeeded
 	}
-	m, ok := v.session.(migrate.Target)
+	target, ok := v.session.(migrate.Target)
 	if !ok || v.incoming != vmm.Loaded {
 		return fmt.Errorf("the VM can't be taken over, because its guest has not arrived yet (%v)", v.incoming)
 	}
-	if err := v.h.volumes.Claim(a.GetVolumes()); err != nil {
+
+	if err := v.h.volumes.Claim(assignment.GetVolumes()); err != nil {
 		return err
 	}
 	migrationStepHook(v.paths.Run, "unmarked")
+
 	v.rec.Incoming = false
-	v.rec.setBoot(a.GetArrivingBoot())
+	v.rec.setBoot(assignment.GetArrivingBoot())
 	if err := v.rec.writeFile(v.paths.State); err != nil {
 		v.rec.Incoming = true
 		return err
 	}
-	v.h.volumes.BeginSessions(v.uid, a.GetVolumes()) // the guest's requests wait for them
-	// don't measure a boot time for a migrated guest
+
+	// The guest now belongs to this host, and is an ordinary paused one.
+	v.h.volumes.BeginSessions(v.uid, assignment.GetVolumes()) // the guest's requests wait for them
 	v.incoming = 0
 	v.ready = true
 	v.paused = true
-	v.startedAt = time.Time{}
+	v.startedAt = time.Time{} // a migrated guest has no boot time
+
 	migrationStepHook(v.paths.Run, "resuming")
-	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
-	defer cancel()
-	if err := m.ResumeIncoming(ctx); err != nil {
+	if err := withRequestTimeout(ctx, target.ResumeIncoming); err != nil {
 		return fmt.Errorf("resume the guest: %w", err) // Plan sees a paused guest and orders Resume
 	}
 	v.paused = false
 	v.h.cfg.Log.Info("a guest has arrived, and is running", "vm", v.rec.Instance)
 	return nil
+}
+
+// takeOverDisks is takeOver for an instance that has no process, and of which only the disks are here.
+func (v *vm) takeOverDisks(instance shim.Instance, assignment *logv1.Assignment) error {
+	if v.rec == nil || v.rec.Instance != instance {
+		return errors.New("the VM can't be taken over, because it is not running")
+	}
+
+	if err := v.h.volumes.Claim(assignment.GetVolumes()); err != nil {
+		return err
+	}
+	rec := *v.rec
+	rec.Incoming = false
+	return v.replaceRecord(rec)
 }
 
 // incomingTimeout limits connecting an incoming stream to the hypervisor.
@@ -155,117 +139,167 @@ const flowsStream = "/flows"
 // Admit checks whether this host expects a migration stream with a guest's memory or disk. The
 // stream must come from the recorded source host, and the machines must be compatible. The returned
 // function relays the stream to QEMU until it ends. QEMU loads the guest, but does not run it.
-func (h *Host) Admit(ctx context.Context, p MigrationStream) (func(context.Context, migrate.Stream) error, error) {
-	if err := storage.CheckUID(p.UID); err != nil {
+func (h *Host) Admit(ctx context.Context, stream MigrationStream) (func(context.Context, migrate.Stream) error, error) {
+	if err := storage.CheckUID(stream.UID); err != nil {
 		return nil, err
 	}
-	h.mu.Lock()
-	v := h.vms[p.UID]
-	h.mu.Unlock()
+	v := h.findVM(stream.UID)
 	if v == nil {
-		return nil, fmt.Errorf("this host does not expect a guest of the VM %s", p.UID)
+		return nil, fmt.Errorf("this host does not expect a guest of the VM %s", stream.UID)
 	}
-	type answer struct {
-		m   migrate.Target
-		err error
+
+	target, err := v.awaitAdmission(ctx, stream)
+	if err != nil {
+		return nil, err
 	}
-	admitted := make(chan answer, 1)
-	if !v.q.push(func() {
-		m, err := v.admitStream(p)
-		admitted <- answer{m, err}
-	}) {
+	if stream.Disk == flowsStream {
+		return func(ctx context.Context, from migrate.Stream) error {
+			return h.router.ReceiveFlows(ctx, stream.UID, from)
+		}, nil
+	}
+
+	if err := v.prepareForStream(ctx, target, stream); err != nil {
+		v.endAdmission(stream)
+		return nil, err
+	}
+	return func(ctx context.Context, from migrate.Stream) error {
+		defer v.endAdmission(stream)
+		return v.relayIncoming(ctx, target, stream, from)
+	}, nil
+}
+
+// isMemory reports whether the stream carries the guest's memory.
+func (s MigrationStream) isMemory() bool { return s.Disk == "" }
+
+// awaitAdmission is admitStream for a caller outside of the VM's queue.
+func (v *vm) awaitAdmission(ctx context.Context, stream MigrationStream) (migrate.Target, error) {
+	type admission struct {
+		target migrate.Target
+		err    error
+	}
+	result := make(chan admission, 1)
+	isQueued := v.q.push(func() {
+		target, err := v.admitStream(stream)
+		result <- admission{target, err}
+	})
+	if !isQueued {
 		return nil, vmm.ErrSuperseded
 	}
-	var m migrate.Target
+
 	select {
-	case a := <-admitted:
-		if a.err != nil {
-			return nil, a.err
-		}
-		m = a.m
+	case admitted := <-result:
+		return admitted.target, admitted.err
 	case <-ctx.Done():
+		// The caller is gone, so an admission must be undone. The queue runs this function after the one above.
 		v.q.push(func() {
-			if a := <-admitted; a.err == nil && p.Disk == "" { // undo the admission: the caller is gone
+			admitted := <-result
+			if admitted.err == nil && stream.isMemory() {
 				v.receiving = false
 			}
 		})
 		return nil, ctx.Err()
 	}
-	if p.Disk == flowsStream {
-		return func(ctx context.Context, from migrate.Stream) error { return h.router.ReceiveFlows(ctx, p.UID, from) }, nil
-	}
-	gone := func() { v.q.push(func() { v.receiving = false }) }
-	socket := driver.IncomingSocket
-	if p.Disk != "" {
-		gone = func() {}
-		socket = driver.DiskSocket
-	}
-	version, err := m.QueryVersion(ctx)
-	if err == nil {
-		err = migrate.CompareShapes(p.Shape, migrate.ShapeWith(version, v.readShape()))
-	}
-	if err == nil && p.Disk != "" {
-		err = m.ExportDisk(ctx, p.Disk)
-	}
-	if err != nil {
-		gone()
-		return nil, err
-	}
-	return func(ctx context.Context, from migrate.Stream) error {
-		defer gone()
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		defer context.AfterFunc(h.ctx, cancel)()
-		dialCtx, cancelDial := context.WithTimeout(ctx, incomingTimeout)
-		to, err := driver.DialHypervisor(dialCtx, filepath.Join(v.paths.Run, socket))
-		cancelDial()
-		if err != nil {
-			from.Close()
-			return fmt.Errorf("the hypervisor does not accept the guest or its disks: %w", err)
-		}
-		defer m.RefreshState()
-		return migrate.Relay(ctx, to, from)
-	}, nil
 }
 
 // admitStream checks that the instance is waiting for this stream. Only one memory stream is
 // admitted at a time.
-func (v *vm) admitStream(p MigrationStream) (migrate.Target, error) {
+func (v *vm) admitStream(stream MigrationStream) (migrate.Target, error) {
 	v.checkExit()
-	m, ok := v.session.(migrate.Target)
-	switch {
-	case v.rec == nil || !v.alive || !ok || !v.rec.Incoming || v.rec.Instance.Index != p.Migration:
-		return nil, fmt.Errorf("this host does not expect a guest of the VM %s by migration %d", p.UID, p.Migration)
-	case p.Node != v.rec.SourceNode:
-		return nil, fmt.Errorf("this host expects the guest of the VM %s from node %d, not from node %d", p.UID, v.rec.SourceNode, p.Node)
-	case p.Disk == flowsStream:
-		return m, nil
-	case v.incoming == vmm.Loaded || v.receiving:
-		return nil, fmt.Errorf("the guest of the VM %s has arrived already, or is on its way", p.UID)
-	case p.Disk != "" && v.rec.Nix == nil && !slices.Contains(v.rec.WritableDrives, p.Disk): // the session of a Nix VM checks its drives
-		return nil, fmt.Errorf("the VM %s has no writable disk %.20q on this host", p.UID, p.Disk)
+	target, canReceive := v.session.(migrate.Target)
+	isExpected := v.alive && v.rec.Incoming && v.rec.Instance.Index == stream.Migration
+	if !isExpected || !canReceive {
+		return nil, fmt.Errorf("this host does not expect a guest of the VM %s by migration %d", stream.UID, stream.Migration)
 	}
-	v.receiving = p.Disk == ""
-	return m, nil
+	if stream.Node != v.rec.SourceNode {
+		return nil, fmt.Errorf("this host expects the guest of the VM %s from node %d, not from node %d",
+			stream.UID, v.rec.SourceNode, stream.Node)
+	}
+
+	// The connections arrive during the transfer of the memory.
+	if stream.Disk == flowsStream {
+		return target, nil
+	}
+	if v.incoming == vmm.Loaded || v.receiving {
+		return nil, fmt.Errorf("the guest of the VM %s has arrived already, or is on its way", stream.UID)
+	}
+	if stream.isMemory() {
+		v.receiving = true
+		return target, nil
+	}
+
+	// The session of a Nix VM checks its drives itself.
+	if v.rec.Nix == nil && !slices.Contains(v.rec.WritableDrives, stream.Disk) {
+		return nil, fmt.Errorf("the VM %s has no writable disk %.20q on this host", stream.UID, stream.Disk)
+	}
+	return target, nil
+}
+
+// endAdmission lets the VM admit another memory stream after this one. Any goroutine may call it.
+func (v *vm) endAdmission(stream MigrationStream) {
+	if stream.isMemory() {
+		v.q.push(func() { v.receiving = false })
+	}
+}
+
+// prepareForStream checks that the machines are compatible, and lets the hypervisor accept the stream of a disk. Any
+// goroutine may call it.
+func (v *vm) prepareForStream(ctx context.Context, target migrate.Target, stream MigrationStream) error {
+	version, err := target.QueryVersion(ctx)
+	if err != nil {
+		return err
+	}
+	ownShape := migrate.ShapeWith(version, v.readShape())
+	if err := migrate.CompareShapes(stream.Shape, ownShape); err != nil {
+		return err
+	}
+
+	if stream.isMemory() {
+		return nil
+	}
+	return target.ExportDisk(ctx, stream.Disk)
+}
+
+// relayIncoming connects an admitted stream to the hypervisor, until the stream ends or the host is closed. Any
+// goroutine may call it.
+func (v *vm) relayIncoming(ctx context.Context, target migrate.Target, stream MigrationStream, from migrate.Stream) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stopWatchingHost := context.AfterFunc(v.h.ctx, cancel)
+	defer stopWatchingHost()
+
+	socket := driver.DiskSocket
+	if stream.isMemory() {
+		socket = driver.IncomingSocket
+	}
+	dialCtx, cancelDial := context.WithTimeout(ctx, incomingTimeout)
+	to, err := driver.DialHypervisor(dialCtx, filepath.Join(v.paths.Run, socket))
+	cancelDial()
+	if err != nil {
+		_ = from.Close()
+		return fmt.Errorf("the hypervisor does not accept the guest or its disks: %w", err)
+	}
+
+	defer target.RefreshState()
+	return migrate.Relay(ctx, to, from)
 }
 
 // readShape reads the machine's shape from instance.json. Any goroutine may call it, because the
 // shape is constant while the hypervisor runs.
 func (v *vm) readShape() string {
-	r, err := readRecord(v.paths.State)
-	if err != nil || r == nil {
+	rec, err := readRecord(v.paths.State)
+	if err != nil || rec == nil {
 		return ""
 	}
-	return r.Shape
+	return rec.Shape
 }
 
 // syncDisks makes an incoming guest's disks durable, before the guest is reported as Loaded.
 func (v *vm) syncDisks() error {
-	var all []error
-	for _, o := range v.rec.Volumes {
-		if o.Writes && o.Server == "" {
-			all = append(all, durable.SyncTree(v.h.volumes.DiskPath(o.Volume)))
+	var failures []error
+	for _, open := range v.rec.Volumes {
+		if open.Writes && open.Server == "" {
+			failures = append(failures, durable.SyncTree(v.h.volumes.DiskPath(open.Volume)))
 		}
 	}
-	return errors.Join(all...)
+	return errors.Join(failures...)
 }

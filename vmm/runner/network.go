@@ -44,18 +44,23 @@ func (h *Host) openRouter() error {
 	if err != nil {
 		return err
 	}
+
 	h.endOldRouters()
 	mode, why, err := h.chooseNetworkMode()
 	if err != nil {
 		return err
 	}
+
 	node, _ := strconv.ParseUint(h.cfg.HostID, 10, 64) // a host with another id is in no table
 	h.networkMode = mode
 	h.router, err = router.Open(router.Config{
 		Identity: router.Identity{Node: node, Mode: mode, Key: key},
-		Dir:      h.paths.routerDir(), Cgroup: h.cfg.Spawner.Cgroup, Detail: why, Log: h.cfg.Log,
-		Routed: func(revision uint64) { h.sendObservation(vmm.Observed{Routed: revision}) },
-		Report: h.reportNetwork,
+		Dir:      h.paths.routerDir(),
+		Cgroup:   h.cfg.Spawner.Cgroup,
+		Detail:   why,
+		Log:      h.cfg.Log,
+		Routed:   func(revision uint64) { h.sendObservation(vmm.Observed{Routed: revision}) },
+		Report:   h.reportNetwork,
 	})
 	return err
 }
@@ -63,47 +68,63 @@ func (h *Host) openRouter() error {
 // endOldRouters ends the routers that have neither a daemon nor a VM. A machine that joins again with an empty data
 // directory is another host. The router of the old one would keep the tunnel and its port.
 func (h *Host) endOldRouters() {
-	hosts, _ := os.ReadDir(h.cfg.RunRoot)
+	isAlive := func(dir string) bool { return !shimclient.Dead(dir) }
+
+	hosts, _ := os.ReadDir(h.cfg.RunRoot) // without the list, old routers stay
 	for _, entry := range hosts {
 		other := layout{run: filepath.Join(h.cfg.RunRoot, entry.Name())}
-		vms, _ := filepath.Glob(filepath.Join(other.runsDir(), "*"))
-		if other.run != h.paths.run && router.IsRunning(other.routerDir()) && !slices.ContainsFunc(vms, func(dir string) bool { return !shimclient.Dead(dir) }) {
+		if other.run == h.paths.run || !router.IsRunning(other.routerDir()) {
+			continue
+		}
+
+		instances, _ := filepath.Glob(filepath.Join(other.runsDir(), "*"))
+		if !slices.ContainsFunc(instances, isAlive) {
 			h.warnIfError("failed to end the router of an earlier host", router.LeaveAbandoned(h.ctx, other.routerDir()))
 		}
 	}
 }
 
 // reportNetwork passes the router's report on. The first one is part of the inventory.
-func (h *Host) reportNetwork(r *logv1.HostNetwork) {
+func (h *Host) reportNetwork(report *logv1.HostNetwork) {
 	h.factsMu.Lock()
 	defer h.factsMu.Unlock()
-	h.network = r
+	h.network = report
 	if h.inventorySent {
-		h.sendObservation(vmm.Observed{Network: r})
+		h.sendObservation(vmm.Observed{Network: report})
 	}
 }
 
 // chooseNetworkMode returns the mode, and why it is not ROOT.
 func (h *Host) chooseNetworkMode() (mode logv1.NetworkMode, why string, err error) {
-	mode = modeRootless
-	why = "the node's network mode is rootless"
-	if wanted := h.cfg.NetworkMode; wanted == NetworkAuto || wanted == NetworkRoot {
-		switch err := kernel.Check(h.paths.routerDir()); {
-		case err == nil:
-			mode = modeRoot
-			why = ""
-		case wanted == NetworkRoot:
-			return 0, "", fmt.Errorf("the network mode root is not possible: %w", err)
-		default:
-			why = err.Error()
-		}
+	mode, why, err = h.configuredNetworkMode()
+	if err != nil {
+		return 0, "", err
 	}
+
 	if inUse := router.ModeInUse(h.paths.routerDir()); inUse != 0 && inUse != mode {
 		mode = inUse
 		why = "running VMs use this mode; it changes when the daemon starts without them"
 		h.cfg.Log.Warn("the network mode is not the configured one", "mode", mode, "why", why)
 	}
 	return mode, why, nil
+}
+
+// configuredNetworkMode returns the mode of a host without running VMs, and why it is not ROOT.
+func (h *Host) configuredNetworkMode() (mode logv1.NetworkMode, why string, err error) {
+	wanted := h.cfg.NetworkMode
+	if wanted != NetworkAuto && wanted != NetworkRoot {
+		return modeRootless, "the node's network mode is rootless", nil
+	}
+
+	err = kernel.Check(h.paths.routerDir())
+	switch {
+	case err == nil:
+		return modeRoot, "", nil
+	case wanted == NetworkRoot:
+		return 0, "", fmt.Errorf("the network mode root is not possible: %w", err)
+	default:
+		return modeRootless, err.Error(), nil
+	}
 }
 
 // ApplyNetworkTable passes a change of the cluster's table to the router, without blocking.
@@ -120,10 +141,25 @@ func (h *Host) LeaveNetworks() {
 	h.warnIfError("failed to remove the network of this host", h.router.Leave())
 }
 
-// plugsOf returns the taps that a VM needs on this host.
-func (h *Host) plugsOf(a *logv1.Assignment) ([]links.Plug, error) {
-	plugs, err := network.PlugsOf(a)
-	return slices.DeleteFunc(plugs, func(p links.Plug) bool { return p.Bridge == "" && h.networkMode != modeRoot }), err
+// planNetworks adds the interfaces of a start to its record, and returns the taps that the VM needs on this host.
+func (h *Host) planNetworks(assignment *logv1.Assignment, rec *record) ([]links.Plug, error) {
+	plugs, err := network.PlugsOf(assignment)
+	if err != nil {
+		return nil, err
+	}
+	if h.networkMode != modeRoot { // routed networks then use sockets
+		plugs = slices.DeleteFunc(plugs, func(plug links.Plug) bool { return plug.Bridge == "" })
+	}
+	rec.Plugs = len(plugs)
+
+	nics, err := network.NICsOf(assignment)
+	if err != nil {
+		return nil, err
+	}
+	for _, nic := range nics {
+		rec.Nets = append(rec.Nets, nic.GuestConfig)
+	}
+	return plugs, nil
 }
 
 // attachmentOf returns the host's end of a VM's interface on a routed network. run is the VM's run directory.
@@ -135,67 +171,91 @@ func (h *Host) attachmentOf(uid, run string, index int, mac string) router.Attac
 }
 
 // nicsOf returns the interfaces of a VM, with the taps or sockets that its hypervisor must use.
-func (v *vm) nicsOf(a *logv1.Assignment) ([]network.NIC, error) {
-	nics, err := network.NICsOf(a)
-	for i, n := range nics {
+func (v *vm) nicsOf(assignment *logv1.Assignment) ([]network.NIC, error) {
+	nics, err := network.NICsOf(assignment)
+	if err != nil {
+		return nil, err
+	}
+
+	// Only its build shows the hypervisor of a Nix runner, so the assignment may have none.
+	mayBeQEMU := assignment.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU || assignment.Hypervisor == 0
+	for i, nic := range nics {
+		isRouted := nic.GuestConfig.Network != ""
 		switch {
-		case n.GuestConfig.Network == "" || v.h.networkMode == modeRoot:
+		case !isRouted || v.h.networkMode == modeRoot:
 			nics[i].Tap = v.h.links.Tap(v.uid, i)
-		case a.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU, a.Hypervisor == 0: // only its build shows the hypervisor of a runner
+		case mayBeQEMU:
 			nics[i].Socket = v.dirWithUser().SocketPath(driver.NetworkSocket(i))
 		default:
-			return nil, fmt.Errorf("without root, only QEMU can join the network %s", n.GuestConfig.Network)
+			return nil, fmt.Errorf("without root, only QEMU can join the network %s", nic.GuestConfig.Network)
 		}
 	}
-	return nics, err
+	return nics, nil
 }
 
 // attachNetworks creates the taps of a VM that has no process, and connects its interfaces to the router.
-func (v *vm) attachNetworks(a *logv1.Assignment, plugs []links.Plug) error {
+func (v *vm) attachNetworks(assignment *logv1.Assignment, plugs []links.Plug) error {
 	if len(plugs) > 0 {
 		owner := v.rec.User
-		if isNixSpec(a.Spec) {
+		if isNixSpec(assignment.Spec) {
 			owner = v.h.nix.User
 		}
 		if err := v.h.links.Plug(v.uid, plugs, owner); err != nil {
 			return err
 		}
 	}
+
 	var routed []router.Attachment
-	for i, c := range a.GetInterfaces() {
-		if c.Bridge == "" {
-			routed = append(routed, v.h.attachmentOf(v.uid, v.paths.Run, i, c.Mac))
+	for i, config := range assignment.GetInterfaces() {
+		if config.Bridge == "" {
+			routed = append(routed, v.h.attachmentOf(v.uid, v.paths.Run, i, config.Mac))
 		}
 	}
 	if len(routed) == 0 {
 		return nil
 	}
-	if err := v.h.router.Attach(v.uid, routed); err != nil || v.h.networkMode != modeRoot {
+
+	if err := v.h.router.Attach(v.uid, routed); err != nil {
 		return err
 	}
-	return v.h.awaitTaps(routed)
+	if v.h.networkMode == modeRoot {
+		return v.h.awaitTaps(routed)
+	}
+	return nil
 }
 
 // tapTimeout is how long a start waits for the router. The cluster's table can arrive after the VM's assignment.
 const tapTimeout = 30 * time.Second
 
 // awaitTaps waits until the router has brought up the taps, which it does after writing its rules.
-func (h *Host) awaitTaps(list []router.Attachment) error {
-	isDown := func(a router.Attachment) bool { return !links.IsUp(a.Tap) }
-	for end := time.Now().Add(tapTimeout); slices.ContainsFunc(list, isDown); time.Sleep(4 * time.Millisecond) {
-		if h.ctx.Err() != nil || time.Now().After(end) {
-			h.factsMu.Lock()
-			defer h.factsMu.Unlock()
-			return fmt.Errorf("the router has not set up the taps: %s", cmp.Or(h.network.Detail, "it has no table from the cluster"))
+func (h *Host) awaitTaps(attachments []router.Attachment) error {
+	isDown := func(attachment router.Attachment) bool { return !links.IsUp(attachment.Tap) }
+
+	deadline := time.Now().Add(tapTimeout)
+	for slices.ContainsFunc(attachments, isDown) {
+		if h.ctx.Err() != nil || time.Now().After(deadline) {
+			return fmt.Errorf("the router has not set up the taps: %s", h.whyNoTaps())
 		}
+		time.Sleep(4 * time.Millisecond)
 	}
 	return nil
 }
 
-// detachNetworks undoes attachNetworks. hasTaps is false if the VM certainly has none.
-func (v *vm) detachNetworks(hasTaps bool) error {
-	if err := v.h.router.Detach(func(uid string) bool { return uid == v.uid }); err != nil || !hasTaps {
+func (h *Host) whyNoTaps() string {
+	h.factsMu.Lock()
+	defer h.factsMu.Unlock()
+	return cmp.Or(h.network.GetDetail(), "it has no table from the cluster")
+}
+
+// detachNetworks undoes attachNetworks. mayHaveTaps is false if the VM certainly has none.
+func (v *vm) detachNetworks(mayHaveTaps bool) error {
+	isThisVM := func(uid string) bool { return uid == v.uid }
+	if err := v.h.router.Detach(isThisVM); err != nil {
 		return err
+	}
+
+	if !mayHaveTaps {
+		return nil
 	}
 	return v.h.links.Unplug(v.uid)
 }

@@ -42,6 +42,7 @@ func (v *vm) readSeenPaths() (map[string]int64, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := json.Unmarshal(content, &seen); err != nil {
 		return nil, fmt.Errorf("read %s: %w", v.seenPathsFile(), err)
 	}
@@ -49,49 +50,53 @@ func (v *vm) readSeenPaths() (map[string]int64, error) {
 }
 
 // runnerPathsOf returns the paths of an assignment's runner.
-func (v *vm) runnerPathsOf(a *logv1.Assignment) (paths []runnerPath, err error) {
-	shares, err := nix.Shares(a.Runner.StorePath)
+func (v *vm) runnerPathsOf(assignment *logv1.Assignment) (paths []runnerPath, err error) {
+	shares, err := nix.Shares(assignment.Runner.StorePath)
 	if err != nil {
 		return nil, err
 	}
 
-	hasDirectory := bootspec.HasDirectory(a.Spec)
+	hasDirectory := bootspec.HasDirectory(assignment.Spec)
 	for _, share := range shares {
 		switch {
 		case share.OnHost:
 			paths = append(paths, runnerPath{Path: share.Source, IsShare: true})
-		case filepath.IsAbs(share.Source): // in the Nix store
+		case filepath.IsAbs(share.Source):
+			// The share is in the Nix store, which has no data of the VM.
 		case !hasDirectory:
 			return nil, fmt.Errorf("the share %s has the relative path %s, so no disk of the VM would keep its data: "+
-				"use a disk or an absolute path, or read the flake again with 'blixard vm update %s --flake REF'", share.Tag, share.Source, a.Name)
+				"use a disk or an absolute path, or read the flake again with 'blixard vm update %s --flake REF'", share.Tag, share.Source, assignment.Name)
 		default:
-			paths = append(paths, runnerPath{Path: filepath.Join(v.realWorkDir(a), share.Source), IsShare: true})
+			paths = append(paths, runnerPath{Path: filepath.Join(v.realWorkDir(assignment), share.Source), IsShare: true})
 		}
 	}
-	for _, image := range bootspec.HostVolumes(a.Spec) {
+
+	for _, image := range bootspec.HostVolumes(assignment.Spec) {
 		paths = append(paths, runnerPath{Path: image})
 	}
-	for _, image := range nix.VolumeImages(a.Runner.StorePath) {
-		if hasDirectory && filepath.IsLocal(image) && !bootspec.HasOwnDisk(a.Spec, image) {
-			paths = append(paths, runnerPath{Path: filepath.Join(v.realWorkDir(a), image), IsReplaceable: true})
+	for _, image := range nix.VolumeImages(assignment.Runner.StorePath) {
+		isInDirectory := hasDirectory && filepath.IsLocal(image) && !bootspec.HasOwnDisk(assignment.Spec, image)
+		if isInDirectory {
+			paths = append(paths, runnerPath{Path: filepath.Join(v.realWorkDir(assignment), image), IsReplaceable: true})
 		}
 	}
 	return paths, nil
 }
 
-// claimRunnerPaths checks the paths of a start, and lists them in its record r.
-func (v *vm) claimRunnerPaths(a *logv1.Assignment, r *record) (err error) {
-	if !isNixSpec(a.Spec) {
+// claimRunnerPaths checks the paths of a start, and lists them in its record.
+func (v *vm) claimRunnerPaths(assignment *logv1.Assignment, rec *record) (err error) {
+	if !isNixSpec(assignment.Spec) {
 		return nil
 	}
-	r.Paths, err = v.runnerPathsOf(a)
+
+	rec.Paths, err = v.runnerPathsOf(assignment)
 	if err != nil {
 		return err
 	}
-	if err := checkLinksBelow(v.realWorkDir(a), r.Paths); err != nil {
+	if err := checkLinksBelow(v.realWorkDir(assignment), rec.Paths); err != nil {
 		return err
 	}
-	return v.checkRunnerPaths(r.Paths)
+	return v.checkRunnerPaths(rec.Paths)
 }
 
 // checkLinksBelow rejects the paths in dir that lead out of it. Another host or a guest may have written their links.
@@ -119,37 +124,43 @@ func (v *vm) checkRunnerPaths(paths []runnerPath) error {
 	}
 
 	missing := &missingDisks{}
-	for _, p := range paths {
-		size, wasSeen := seen[p.Path]
+	for _, path := range paths {
+		size, wasSeen := seen[path.Path]
 		if !wasSeen {
 			continue
 		}
-		if err := v.checkSeenPath(p, size); err != nil {
-			missing.add(p.Path, err) // no volume has this uid, so only the backoff repeats the start
+		if err := v.checkSeenPath(path, size); err != nil {
+			missing.add(path.Path, err) // no volume has this uid, so only the backoff repeats the start
 		}
 	}
-	if len(missing.uids) > 0 {
-		return missing
-	}
-	return nil
+	return missing.orNil()
 }
 
 // checkSeenPath returns the loss of a path that had size bytes, with its remedy.
-func (v *vm) checkSeenPath(p runnerPath, size int64) error {
+func (v *vm) checkSeenPath(path runnerPath, size int64) error {
 	switch {
-	case hostfs.Exists(p.Path):
-		return storage.CheckSize(p.Path, size)
-	case p.IsReplaceable:
+	case hostfs.Exists(path.Path):
+		return storage.CheckSize(path.Path, size)
+	case path.IsReplaceable:
 		return nil
-	case p.IsShare:
-		return fmt.Errorf("this host had the share %s, and the directory is missing; restore it, or create it to start the VM with an empty one", p.Path)
+	case path.IsShare:
+		return fmt.Errorf("this host had the share %s, and the directory is missing; restore it, or create it to start the VM with an empty one", path.Path)
 	}
-	return fmt.Errorf("this host had %s, and the file is missing; restore it, or delete %s to start the VM with an empty one", p.Path, v.seenPathsFile())
+	return fmt.Errorf("this host had %s, and the file is missing; restore it, or delete %s to start the VM with an empty one", path.Path, v.seenPathsFile())
 }
 
-// recordRunnerPaths adds the existing paths of the instance to the list. A size can only grow, except that of a replaceable
-// image directly after a start, which has checked the earlier file.
-func (v *vm) recordRunnerPaths(isAfterStart bool) error {
+// sizePolicy is how recordRunnerPaths treats the recorded size of a replaceable image.
+type sizePolicy int
+
+const (
+	// keepSizes lets a size only grow, as that of any other path.
+	keepSizes sizePolicy = iota
+	// resetSizes accepts a smaller image. That is right directly after a start, which has checked the earlier file.
+	resetSizes
+)
+
+// recordRunnerPaths adds the existing paths of the instance to the list.
+func (v *vm) recordRunnerPaths(policy sizePolicy) error {
 	if v.rec == nil || len(v.rec.Paths) == 0 {
 		return nil
 	}
@@ -159,19 +170,21 @@ func (v *vm) recordRunnerPaths(isAfterStart bool) error {
 	}
 
 	seen := maps.Clone(before)
-	for _, p := range v.rec.Paths {
-		exists := hostfs.Exists(p.Path)
-		if p.IsReplaceable && (isAfterStart || !exists) {
-			delete(seen, p.Path)
+	for _, path := range v.rec.Paths {
+		exists := hostfs.Exists(path.Path)
+		mayBeReplaced := policy == resetSizes || !exists
+		if path.IsReplaceable && mayBeReplaced {
+			delete(seen, path.Path)
 		}
 		if !exists {
 			continue
 		}
-		size, err := storage.SizeToRecord(p.Path, seen[p.Path])
+
+		size, err := storage.SizeToRecord(path.Path, seen[path.Path])
 		if err != nil {
 			return err
 		}
-		seen[p.Path] = size
+		seen[path.Path] = size
 	}
 	if maps.Equal(seen, before) {
 		return nil

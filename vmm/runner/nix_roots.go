@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
@@ -18,59 +19,96 @@ type nixRunners struct {
 	Up bool `json:"up,omitempty"`
 }
 
-// runnerFor returns the newest runner if it was built for a spec generation, and "" otherwise.
-func (b *nixRunners) runnerFor(generation uint32) string {
-	if b == nil {
+// runnerFor returns the newest runner if it was built for a spec generation, and "" otherwise. The receiver may be nil.
+func (r *nixRunners) runnerFor(generation uint32) string {
+	if r == nil {
 		return ""
 	}
-	return b.ForGeneration(generation)
+	return r.ForGeneration(generation)
 }
 
-// recordBuild returns a copy of b with path as the runner of a spec generation.
-func (b *nixRunners) recordBuild(path string, generation uint32) *nixRunners {
-	n := nixRunners{}
-	if b != nil {
-		n = *b
+// clone returns a copy, or an empty value if the receiver is nil.
+func (r *nixRunners) clone() *nixRunners {
+	if r == nil {
+		return &nixRunners{}
 	}
-	n.Runners = n.WithBuilt(path, generation)
-	return &n
+	return new(*r)
 }
 
-// recordBoot returns a copy of b for an attempt that starts the assignment's runner.
-func (b *nixRunners) recordBoot(a *logv1.Assignment) *nixRunners {
-	n := nixRunners{}
-	if b != nil {
-		n = *b
-	}
-	n.Runners = n.WithBooted(a.GetRunner().GetStorePath(), a.SpecGeneration)
-	n.Up = true
-	return &n
+// recordBuild returns a copy with path as the runner of a spec generation.
+func (r *nixRunners) recordBuild(path string, generation uint32) *nixRunners {
+	next := r.clone()
+	next.Runners = next.WithBuilt(path, generation)
+	return next
+}
+
+// recordBoot returns a copy for an attempt that starts the assignment's runner.
+func (r *nixRunners) recordBoot(a *logv1.Assignment) *nixRunners {
+	next := r.clone()
+	next.Runners = next.WithBooted(a.GetRunner().GetStorePath(), a.SpecGeneration)
+	next.Up = true
+	return next
 }
 
 // updateNixRoots makes exactly the VM's runners its GC roots, and updates the symlinks to them.
 func (v *vm) updateNixRoots() {
-	if v.h.cfg.Nix == nil || v.rec != nil && v.rec.Nix == nil {
-		return // without a record of the runners, keep the existing roots
+	if v.h.cfg.Nix == nil {
+		return
 	}
+
 	var err error
-	if v.rec == nil {
+	switch {
+	case v.rec == nil:
 		err = v.h.cfg.Nix.SetRoots(v.uid)
-	} else {
-		err = errors.Join(v.h.cfg.Nix.SetRoots(v.uid, v.rec.Nix.Paths()...),
-			replaceSymlink(v.paths.State, "booted", v.rec.Nix.Booted), replaceSymlink(v.paths.State, "current", v.rec.Nix.Current))
+	case v.rec.Nix == nil:
+	// Without a record of the runners, keep the existing roots.
+	default:
+		err = errors.Join(
+			v.h.cfg.Nix.SetRoots(v.uid, v.rec.Nix.Paths()...),
+			replaceSymlink(v.paths.State, "booted", v.rec.Nix.Booted),
+			replaceSymlink(v.paths.State, "current", v.rec.Nix.Current),
+		)
 	}
 	if err != nil {
 		v.h.cfg.Log.Warn("failed to update the Nix roots of a VM: its build may be collected, or kept too long", "uid", v.uid, "err", err)
 	}
 }
 
-// replaceSymlink atomically points dir/name at to. An empty target changes nothing.
-func replaceSymlink(dir, name, to string) error {
-	path := filepath.Join(dir, name)
-	if at, err := os.Readlink(path); err == nil && at == to || to == "" {
+// replaceSymlink atomically points dir/name at target. An empty target changes nothing.
+func replaceSymlink(dir, name, target string) error {
+	if target == "" {
 		return nil
 	}
-	tmp := path + ".new"
-	_ = os.Remove(tmp)
-	return errors.Join(os.Symlink(to, tmp), durable.Rename(tmp, path))
+	path := filepath.Join(dir, name)
+	if current, err := os.Readlink(path); err == nil && current == target {
+		return nil
+	}
+
+	temp := path + ".new"
+	_ = os.Remove(temp) // a crash may have left it
+	if err := os.Symlink(target, temp); err != nil {
+		return err
+	}
+	return durable.Rename(temp, path)
+}
+
+// syncNixRoots keeps the GC roots of the adopted VMs, and releases those of other VMs. Prepared
+// runners are kept until the next Prepare, and those of snapshots until the next KeepSnapshots.
+func (h *Host) syncNixRoots(adopted []*vm) {
+	if h.cfg.Nix == nil {
+		return
+	}
+
+	present := map[string]bool{}
+	for _, v := range adopted {
+		present[v.uid] = true
+		v.updateNixRoots()
+	}
+
+	for name := range h.cfg.Nix.Roots() {
+		isOfVM := !strings.HasPrefix(name, preparedPrefix) && !strings.HasPrefix(name, snapshotRootPrefix)
+		if isOfVM && !present[name] {
+			h.warnIfError("failed to release the build of a VM", h.cfg.Nix.SetRoots(name))
+		}
+	}
 }

@@ -29,14 +29,17 @@ func (v *vm) nixManifest(ctx context.Context) (*storage.Manifest, error) {
 		return nil, err
 	}
 
-	m := &storage.Manifest{
-		Instance: v.rec.Instance, Hypervisor: v.rec.Hypervisor,
-		Runner: v.rec.Nix.Booted, Shape: v.rec.Shape, WhyNoMemory: v.whyNoNixMemory(),
+	manifest := &storage.Manifest{
+		Instance:    v.rec.Instance,
+		Hypervisor:  v.rec.Hypervisor,
+		Runner:      v.rec.Nix.Booted,
+		Shape:       v.rec.Shape,
+		WhyNoMemory: v.whyNoNixMemory(),
 	}
 	if v.rec.GuestBoot != nil {
-		m.Boot = v.rec.GuestBoot.Report
+		manifest.Boot = v.rec.GuestBoot.Report
 	}
-	return m, nil
+	return manifest, nil
 }
 
 // checkHasOnlyVolumes returns an error if a module has given the guest storage that its spec does not list.
@@ -46,7 +49,8 @@ func (v *vm) checkHasOnlyVolumes(ctx context.Context) error {
 		return err
 	}
 	for _, share := range shares {
-		if share.OnHost || !filepath.IsAbs(share.Source) {
+		isInNixStore := !share.OnHost && filepath.IsAbs(share.Source)
+		if !isInNixStore {
 			return fmt.Errorf("a snapshot can't contain the share %s: use a volume in its place", share.Tag)
 		}
 	}
@@ -81,39 +85,45 @@ func (v *vm) whyNoNixMemory() string {
 
 // withSnapshotRunner returns the assignment of a start, for a revert with the runner of the snapshot. A host may have
 // built the same spec again since, with another result.
-func (v *vm) withSnapshotRunner(a *logv1.Assignment, from *logv1.RestoreFrom) *logv1.Assignment {
-	if from == nil || from.Clone || storage.CheckUID(from.Uid) != nil {
-		return a
-	}
-	m, _, err := storage.ReadManifest(v.h.snapshots.Dir(from.Uid))
-	if err != nil || m.Runner == "" { // restoreDisks reports the error
-		return a
+func (v *vm) withSnapshotRunner(assignment *logv1.Assignment, from *logv1.RestoreFrom) *logv1.Assignment {
+	isRevert := from != nil && !from.Clone
+	if !isRevert {
+		return assignment
 	}
 
-	assignment := logv1.Shallow(a)
-	assignment.Runner = &logv1.Runner{StorePath: m.Runner}
-	return assignment
+	// restoreDisks reports an invalid uid and an unreadable manifest.
+	if storage.CheckUID(from.Uid) != nil {
+		return assignment
+	}
+	manifest, _, err := storage.ReadManifest(v.h.snapshots.Dir(from.Uid))
+	if err != nil || manifest.Runner == "" {
+		return assignment
+	}
+
+	reverted := logv1.Shallow(assignment)
+	reverted.Runner = &logv1.Runner{StorePath: manifest.Runner}
+	return reverted
 }
 
 // nixResumeCommand returns the command of a runner that waits for the memory of the snapshot in dir.
-func (v *vm) nixResumeCommand(ctx context.Context, b driver.Boot, dir string) (driver.Command, error) {
-	m, _, err := storage.ReadManifest(dir)
+func (v *vm) nixResumeCommand(ctx context.Context, boot driver.Boot, dir string) (driver.Command, error) {
+	manifest, _, err := storage.ReadManifest(dir)
 	if err != nil {
 		return driver.Command{}, err
 	}
-	c, err := v.h.nix.PrepareCommand(ctx, b)
+	command, err := v.h.nix.PrepareCommand(ctx, boot)
 	if err != nil {
 		return driver.Command{}, err
 	}
-	if err := migrate.CompareShapes(m.Shape, c.Shape); err != nil {
+	if err := migrate.CompareShapes(manifest.Shape, command.Shape); err != nil {
 		return driver.Command{}, fmt.Errorf("the guest can't continue from the snapshot, but a clone can boot from its disks: %w", err)
 	}
 
 	// The guest does not boot, so it does not repeat its report.
-	if m.Boot != nil {
-		v.rec.GuestBoot = &guestBoot{Report: m.Boot}
+	if manifest.Boot != nil {
+		v.rec.GuestBoot = &guestBoot{Report: manifest.Boot}
 	}
-	return v.h.nix.PrepareIncoming(b.Dir, c)
+	return v.h.nix.PrepareIncoming(boot.Dir, command)
 }
 
 // holdSnapshotRunner makes the runner of a snapshot in progress a GC root, if it has one.

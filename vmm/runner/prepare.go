@@ -2,6 +2,7 @@ package runner
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -33,100 +34,105 @@ func (h *Host) startPrepare(list []*logv1.Preparation) {
 	if h.cfg.Nix == nil {
 		return
 	}
-	p := &h.preparations
-	before := p.done
-	if p.stop != nil {
-		p.stop()
+
+	previousDone := h.preparations.done
+	if h.preparations.stop != nil {
+		h.preparations.stop()
 	}
+
 	ctx, cancel := context.WithCancel(h.ctx)
-	p.stop = cancel
-	p.done = make(chan struct{})
-	done := p.done
+	done := make(chan struct{})
+	h.preparations.stop = cancel
+	h.preparations.done = done
 	h.workers.Go(func() {
 		defer close(done)
-		if before != nil {
-			<-before
+		if previousDone != nil {
+			<-previousDone
 		}
 		h.prepareRunners(ctx, list)
 	})
 }
 
+// prepareRunners keeps exactly the listed runners, and retries those that fail until ctx ends.
 func (h *Host) prepareRunners(ctx context.Context, list []*logv1.Preparation) {
 	wanted := map[string]*logv1.Preparation{}
-	for _, p := range list {
-		if storage.CheckUID(p.GetUid()) == nil && p.GetRunner().GetStorePath() != "" {
-			wanted[p.Uid] = p
+	for _, preparation := range list {
+		isValid := storage.CheckUID(preparation.GetUid()) == nil && preparation.GetRunner().GetStorePath() != ""
+		if isValid {
+			wanted[preparation.Uid] = preparation
 		}
 	}
-	have := map[string]string{}
+
+	ready := h.releaseUnwantedRunners(wanted)
+	for {
+		h.reportPrepared(ready)
+		h.buildMissingRunners(ctx, wanted, ready)
+		if len(ready) == len(wanted) || ctx.Err() != nil {
+			return
+		}
+		if !sleep(ctx, prepareRetry) {
+			return
+		}
+	}
+}
+
+// releaseUnwantedRunners releases the prepared runners that are not wanted, and returns the store paths of the others by uid.
+func (h *Host) releaseUnwantedRunners(wanted map[string]*logv1.Preparation) map[string]string {
+	ready := map[string]string{}
 	for name, paths := range h.cfg.Nix.Roots() {
-		uid, owned := strings.CutPrefix(name, preparedPrefix)
-		if !owned {
+		uid, isPrepared := strings.CutPrefix(name, preparedPrefix)
+		if !isPrepared {
 			continue
 		}
-		path := wanted[uid].GetRunner().GetStorePath()
-		if slices.Contains(paths, path) {
-			have[uid] = path
-			paths = []string{path}
-		} else {
-			paths = nil
+
+		var kept []string
+		if path := wanted[uid].GetRunner().GetStorePath(); slices.Contains(paths, path) {
+			ready[uid] = path
+			kept = []string{path}
 		}
-		h.warnIfError("failed to release a prepared build", h.cfg.Nix.SetRoots(name, paths...))
+		h.warnIfError("failed to release a prepared build", h.cfg.Nix.SetRoots(name, kept...))
 	}
-	for {
-		h.reportPrepared(have)
-		missing := false
-		for uid, p := range wanted {
-			if have[uid] != "" {
-				continue
-			}
-			r, err := h.cfg.Nix.Build(ctx, nix.Order{UID: preparedPrefix + uid, Name: uid, Want: p.Runner, Addresses: p.Addresses})
-			if ctx.Err() != nil {
-				return
-			}
-			if err == nil {
-				err = h.cfg.Nix.SetRoots(preparedPrefix+uid, r.StorePath)
-			}
-			if err != nil {
-				h.warnIfError("failed to prepare a build", err)
-				missing = true
-				continue
-			}
-			have[uid] = r.StorePath
-			h.reportPrepared(have)
+	return ready
+}
+
+// buildMissingRunners tries once to get each wanted runner that is not ready. Each success is added to ready, and reported.
+func (h *Host) buildMissingRunners(ctx context.Context, wanted map[string]*logv1.Preparation, ready map[string]string) {
+	for uid, preparation := range wanted {
+		if ready[uid] != "" {
+			continue
 		}
-		if !missing {
+
+		root := preparedPrefix + uid
+		order := nix.Order{UID: root, Name: uid, Want: preparation.Runner, Addresses: preparation.Addresses}
+		runner, err := h.cfg.Nix.Build(ctx, order)
+		if ctx.Err() != nil {
 			return
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(prepareRetry):
+		if err != nil {
+			h.warnIfError("failed to prepare a build", err)
+			continue
 		}
+		if err := h.cfg.Nix.SetRoots(root, runner.StorePath); err != nil {
+			h.warnIfError("failed to prepare a build", err)
+			continue
+		}
+
+		ready[uid] = runner.StorePath
+		h.reportPrepared(ready)
 	}
 }
 
-// reportPrepared reports the prepared runners, if they have changed.
-func (h *Host) reportPrepared(have map[string]string) {
-	p := &h.preparations
-	same := p.ready != nil && len(p.ready) == len(have)
-	all := []*logv1.Prepared{}
-	ready := map[string]string{}
-	for uid, path := range have {
-		ready[uid] = path
-		same = same && p.ready[uid] == path
-		all = append(all, &logv1.Prepared{Uid: uid, StorePath: path})
-	}
-	if same {
+// reportPrepared reports the prepared runners, unless the last report had the same ones.
+func (h *Host) reportPrepared(ready map[string]string) {
+	reported := h.preparations.ready
+	if reported != nil && maps.Equal(reported, ready) {
 		return
 	}
-	p.ready = ready
-	slices.SortFunc(all, func(a, b *logv1.Prepared) int { return strings.Compare(a.Uid, b.Uid) })
-	h.sendObservation(vmm.Observed{Prepared: all})
-}
+	h.preparations.ready = maps.Clone(ready)
 
-func (h *Host) warnIfError(what string, err error) {
-	if err != nil {
-		h.cfg.Log.Warn(what, "err", err)
+	prepared := []*logv1.Prepared{} // not nil, so that an empty list is a report too
+	for _, uid := range slices.Sorted(maps.Keys(ready)) {
+		prepared = append(prepared, &logv1.Prepared{Uid: uid, StorePath: ready[uid]})
 	}
+	h.sendObservation(vmm.Observed{Prepared: prepared})
 }

@@ -22,47 +22,64 @@ import (
 //   - The host paused the guest to save its memory.
 //   - The guest may still boot, and has not started the command of the check.
 
+// startProbe executes a Probe action in the background, unless the host is closed.
+func (h *Host) startProbe(a vmm.Action) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !h.closed {
+		h.workers.Go(func() { h.runProbe(a) })
+	}
+}
+
 // runProbe executes a Probe action and reports the result.
-func (h *Host) runProbe(a vmm.Action) {
-	if a.Inspect {
-		h.sendObservation(vmm.Observed{Done: []vmm.Done{h.agents.Inspect(h.ctx, a, h.paths.runOf(a.Instance.UID))}})
+func (h *Host) runProbe(action vmm.Action) {
+	uid := action.Instance.UID
+	if action.Inspect {
+		done := h.agents.Inspect(h.ctx, action, h.paths.runOf(uid))
+		h.sendObservation(vmm.Observed{Done: []vmm.Done{done}})
 		return
 	}
-	timeout := a.Health.GetTimeout().AsDuration()
+
+	timeout := action.Health.GetTimeout().AsDuration()
 	ctx, cancel := context.WithTimeout(h.ctx, timeout)
 	defer cancel()
+
 	meter := newStallMeter()
-	start := time.Now()
-	err := h.agents.CheckHealth(ctx, a.Health, h.paths.runOf(a.Instance.UID), h.dialGuest)
+	begin := time.Now()
+	err := h.agents.CheckHealth(ctx, action.Health, h.paths.runOf(uid), h.dialGuest)
 	stall := meter.stopAndMeasure()
 	if h.ctx.Err() != nil {
 		return // the host is closing
 	}
-	d := vmm.Done{Action: a.ID, UID: a.Instance.UID}
+
+	done := vmm.Done{Action: action.ID, UID: uid}
 	if err != nil {
-		d.Err = err.Error()
+		done.Err = err.Error()
 		if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.ETIMEDOUT) {
-			d.Err = fmt.Sprintf("no answer within %s", timeout)
+			done.Err = fmt.Sprintf("no answer within %s", timeout)
 		}
-		d.Unknown = guestconn.CausedByHost(err) || errors.Is(err, userspace.ErrNoRouter) || stall > timeout/4 || h.wasPausedSince(a.Instance.UID, start) ||
-			a.MayBoot && errors.Is(err, guestconn.ErrNoCommand)
+
+		couldNotStart := guestconn.CausedByHost(err) || errors.Is(err, userspace.ErrNoRouter)
+		wasDelayedByHost := stall > timeout/4 || h.wasPausedSince(uid, begin)
+		mayStillBoot := action.MayBoot && errors.Is(err, guestconn.ErrNoCommand)
+		done.Unknown = couldNotStart || wasDelayedByHost || mayStillBoot
 	}
-	h.sendObservation(vmm.Observed{Done: []vmm.Done{d}})
+	h.sendObservation(vmm.Observed{Done: []vmm.Done{done}})
 }
 
 // dialGuest connects to an address of a guest. Without root, only the router reaches those of routed networks.
 func (h *Host) dialGuest(ctx context.Context, network, address string) (net.Conn, error) {
-	if to, err := netip.ParseAddrPort(address); err == nil && h.networkMode == modeRootless && h.router.HasVMAt(to.Addr()) {
-		return userspace.Dial(ctx, h.paths.routerDir(), to)
+	if h.networkMode == modeRootless {
+		if to, err := netip.ParseAddrPort(address); err == nil && h.router.HasVMAt(to.Addr()) {
+			return userspace.Dial(ctx, h.paths.routerDir(), to)
+		}
 	}
 	return new(net.Dialer).DialContext(ctx, network, address)
 }
 
 // wasPausedSince reports whether a guest was paused to save its memory at any time after since.
 func (h *Host) wasPausedSince(uid string, since time.Time) bool {
-	h.mu.Lock()
-	v := h.vms[uid]
-	h.mu.Unlock()
+	v := h.findVM(uid)
 	return v != nil && v.savePause.pausedSince(since)
 }
 
@@ -74,10 +91,10 @@ type pauseTracker struct {
 	changedAt time.Time
 }
 
-func (s *pauseTracker) setPaused(now bool) {
+func (s *pauseTracker) setPaused(isPaused bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.active = now
+	s.active = isPaused
 	s.changedAt = time.Now()
 }
 
@@ -97,33 +114,34 @@ type stallMeter struct {
 const stallSampleInterval = 20 * time.Millisecond
 
 func newStallMeter() *stallMeter {
-	p := &stallMeter{make(chan struct{}), make(chan time.Duration, 1)}
-	go func() {
-		t := time.NewTicker(stallSampleInterval)
-		defer t.Stop()
-		limit := time.Duration(0)
-		last := time.Now()
-		for {
-			ended := false
-			select {
-			case <-t.C:
-			case <-p.done:
-				ended = true
-			}
-			now := time.Now()
-			limit = max(limit, now.Sub(last)-stallSampleInterval)
-			last = now
-			if ended {
-				p.longestStall <- limit
-				return
-			}
+	meter := &stallMeter{done: make(chan struct{}), longestStall: make(chan time.Duration, 1)}
+	go meter.run()
+	return meter
+}
+
+// run takes samples until the measurement ends. A stall is the time by which a sample is late.
+func (m *stallMeter) run() {
+	ticker := time.NewTicker(stallSampleInterval)
+	defer ticker.Stop()
+
+	var longest time.Duration
+	lastSample := time.Now()
+	for isDone := false; !isDone; {
+		select {
+		case <-ticker.C:
+		case <-m.done:
+			isDone = true
 		}
-	}()
-	return p
+
+		now := time.Now()
+		longest = max(longest, now.Sub(lastSample)-stallSampleInterval)
+		lastSample = now
+	}
+	m.longestStall <- longest
 }
 
 // stopAndMeasure ends the measurement, and returns the longest stall.
-func (p *stallMeter) stopAndMeasure() time.Duration {
-	close(p.done)
-	return <-p.longestStall
+func (m *stallMeter) stopAndMeasure() time.Duration {
+	close(m.done)
+	return <-m.longestStall
 }

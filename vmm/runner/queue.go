@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"context"
 	"sync"
 )
 
@@ -30,6 +31,23 @@ func (q *queue) push(f func()) bool {
 	return true
 }
 
+// call runs f in the queue and returns its error, or returns errClosed if the queue is closed. If ctx ends first, f may
+// still run later. So the caller may read the variables that f sets only if the result is nil.
+func (q *queue) call(ctx context.Context, errClosed error, f func() error) error {
+	result := make(chan error, 1)
+	isQueued := q.push(func() { result <- f() })
+	if !isQueued {
+		return errClosed
+	}
+
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 // close discards the pending functions. runLoop returns after the current one.
 func (q *queue) close() {
 	q.mu.Lock()
@@ -53,18 +71,27 @@ func (q *queue) closeIfIdle() bool {
 // runLoop calls the functions in order until the queue is closed.
 func (q *queue) runLoop() {
 	for {
-		q.mu.Lock()
-		for len(q.todo) == 0 && !q.closed {
-			q.wake.Wait()
-		}
-		if q.closed {
-			q.mu.Unlock()
+		f := q.pop()
+		if f == nil {
 			return
 		}
-		f := q.todo[0]
-		q.todo[0] = nil
-		q.todo = q.todo[1:]
-		q.mu.Unlock()
 		f()
 	}
+}
+
+// pop waits for the next function. The result is nil once the queue is closed.
+func (q *queue) pop() func() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for len(q.todo) == 0 && !q.closed {
+		q.wake.Wait()
+	}
+	if q.closed {
+		return nil
+	}
+
+	f := q.todo[0]
+	q.todo[0] = nil // lets the garbage collector free it
+	q.todo = q.todo[1:]
+	return f
 }

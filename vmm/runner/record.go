@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -30,10 +29,12 @@ type record struct {
 	// SpecGeneration identifies the spec that the instance was started with.
 	SpecGeneration uint32       `json:"specGeneration,omitempty"`
 	Lease          leaseBinding `json:"bound"`
+
 	// Nix holds the runners of a Nix VM. A VM that was built but never started has attempt 0.
 	Nix *nixRunners `json:"nix,omitempty"`
 	// GuestBoot is set if the guest reports its boot.
 	GuestBoot *guestBoot `json:"guestBoot,omitempty"`
+
 	// Plugs is the number of taps that may exist: see package links.
 	Plugs int `json:"plugs,omitempty"`
 	// Nets is the guest's configuration of its interfaces, for a resync.
@@ -42,11 +43,13 @@ type record struct {
 	Volumes []storage.OpenVolume `json:"volumes,omitempty"`
 	// User is the hypervisor's user, or nil for the daemon's user.
 	User *shim.User `json:"user,omitempty"`
-	// Next is the target of an unconfirmed Rebind. The instance has either Bound or Next, and only its
+
+	// Next is the target of an unconfirmed Rebind. The instance has either Lease or Next, and only its
 	// shim can tell which.
 	Next *leaseBinding `json:"next,omitempty"`
 	// PendingMs is the longest lease of all unconfirmed Rebinds.
 	PendingMs uint32 `json:"pendingMs,omitempty"`
+
 	// Incoming marks a migration target, whose guest must not run here yet.
 	Incoming bool `json:"incoming,omitempty"`
 	// Offered is the migration by which the guest may have left, and HandedOver the migration by which
@@ -58,6 +61,7 @@ type record struct {
 	Shape string `json:"shape,omitempty"`
 	// Leaving lists the volumes that the target of the offline move in HandedOver may copy.
 	Leaving []storage.OpenVolume `json:"leaving,omitempty"`
+
 	// Paths has the data of a Nix runner that are not volumes: see nix_paths.go.
 	Paths []runnerPath `json:"paths,omitempty"`
 	// Links maps each image that may be linked into the working directory to its inode at the start: see workdir.go.
@@ -70,6 +74,7 @@ type record struct {
 	WritableDrives []string `json:"written,omitempty"`
 	// SourceNode is the source node of an Incoming instance.
 	SourceNode uint64 `json:"from,omitempty"`
+
 	// Machine is the driver's MachineName, if the driver supports snapshots.
 	Machine string `json:"machine,omitempty"`
 	// HypervisorVersion is that of the hypervisor when it was started.
@@ -80,16 +85,19 @@ type record struct {
 	// query, or 0 if unknown.
 	BootMiB   uint64 `json:"bootMiB,omitempty"`
 	MemoryMiB uint64 `json:"memoryMiB,omitempty"`
+
 	// Restoring is the RestoreFrom.Index of a restore whose guest has not run yet.
 	Restoring uint64 `json:"restoring,omitempty"`
 	// Restored is the index of the newest restore whose guest may have run.
 	Restored uint64 `json:"restored,omitempty"`
 	// ResyncName is the VM's name while the guest needs a resync, and otherwise empty: see resync.go.
 	ResyncName string `json:"resyncName,omitempty"`
+
 	// Template is the name of the template that the guest has started from. For Loading, see template.go.
 	Template string `json:"template,omitempty"`
 	Loading  bool   `json:"loading,omitempty"`
 	startValues
+
 	// Shutdown is set if a shutdown of the host ends the instance.
 	Shutdown bool `json:"shutdown,omitempty"`
 	// Exit is how the instance ended, once that is known.
@@ -103,8 +111,20 @@ type record struct {
 
 // neverRun reports whether a VM that is not alive has never run on this host.
 func (r *record) neverRun() bool {
-	return r.Instance.Attempt == 0 || r.NeverRan && r.Exit != nil &&
-		slices.Contains([]vocab.VMReason{vocab.StartFailed, vocab.PortTaken, vocab.BootFailed, vocab.CopyLost}, r.Exit.Reason)
+	if r.Instance.Attempt == 0 {
+		return true
+	}
+	if !r.NeverRan || r.Exit == nil {
+		return false
+	}
+
+	// The earlier attempts have not run, so the exit of this one decides.
+	switch r.Exit.Reason {
+	case vocab.StartFailed, vocab.PortTaken, vocab.BootFailed, vocab.CopyLost:
+		return true
+	default:
+		return false
+	}
 }
 
 // leaseBinding is the lease that limits how long an instance may run.
@@ -131,21 +151,22 @@ func (r record) writeFile(dir string) error {
 
 // readRecord reads instance.json in dir. A missing file gives a nil record without an error.
 func readRecord(dir string) (*record, error) {
-	b, err := vmdir.ReadFile(filepath.Join(dir, recordFile), 64<<10)
+	content, err := vmdir.ReadFile(filepath.Join(dir, recordFile), maxRecordBytes)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	r := new(record)
-	if err := json.Unmarshal(b, r); err != nil {
+
+	rec := new(record)
+	if err := json.Unmarshal(content, rec); err != nil {
 		return nil, fmt.Errorf("%s in %s: %w", recordFile, dir, err)
 	}
-	return r, nil
+	return rec, nil
 }
 
-// reconcileLease sets Bound to the lease that the shim reports. Next is kept unless it is in effect,
+// reconcileLease sets Lease to the lease that the shim reports. Next is kept unless it is in effect,
 // because a Rebind from this or an earlier daemon may still arrive.
 func (r *record) reconcileLease(state shim.State) {
 	if r.Next != nil && r.Next.Page == state.Page {
@@ -155,21 +176,29 @@ func (r *record) reconcileLease(state shim.State) {
 	if r.Lease.Page == state.Page {
 		return
 	}
+
 	// The page is not in the record. Assuming the loosest lease is safe.
-	r.Lease = leaseBinding{Lease: logv1.LeaseClass_LEASE_CLASS_NONE}
-	if state.Page != "" {
-		r.Lease = leaseBinding{logv1.LeaseClass_LEASE_CLASS_LONG, pageMs(state.Page), state.Host.Epoch, state.Page}
+	if state.Page == "" {
+		r.Lease = leaseBinding{Lease: logv1.LeaseClass_LEASE_CLASS_NONE}
+		return
+	}
+	r.Lease = leaseBinding{
+		Lease: logv1.LeaseClass_LEASE_CLASS_LONG,
+		Ms:    pageMs(state.Page),
+		Epoch: state.Host.Epoch,
+		Page:  state.Page,
 	}
 }
 
-// pageMs returns the lease length in a page's name: see shim.PageName.
+// pageMs returns the lease length in a page's name, or 0: see shim.PageName.
 func pageMs(path string) uint32 {
 	name := strings.TrimSuffix(filepath.Base(path), "ns.lease")
-	ns, err := strconv.ParseUint(name[strings.LastIndexByte(name, '-')+1:], 10, 64)
+	lastField := name[strings.LastIndexByte(name, '-')+1:]
+	ns, err := strconv.ParseUint(lastField, 10, 64)
 	if err != nil {
 		return 0
 	}
-	return uint32(ns / 1e6)
+	return uint32(ns / nanosPerMs)
 }
 
 // String returns the record's instance. The receiver may be nil.
@@ -193,6 +222,14 @@ type startValues struct {
 	Resumed bool `json:"resumed,omitempty"`
 }
 
+// saveRecord writes the VM's record for a caller that continues after a failure.
+func (v *vm) saveRecord() {
+	if err := v.rec.writeFile(v.paths.State); err != nil {
+		v.h.cfg.Log.Warn("failed to write instance.json", "vm", v.rec.Instance, "err", err)
+	}
+}
+
+// replaceRecord makes r the VM's record, once it is durable. After an error, the VM keeps its record.
 func (v *vm) replaceRecord(r record) error {
 	if err := r.writeFile(v.paths.State); err != nil {
 		return err

@@ -20,49 +20,51 @@ import (
 // restore is committed, and is never repeated. If the instance ends earlier, the revert is undone.
 
 // restoreDisks verifies a snapshot, and then gives the VM's volumes its content.
-func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, a *logv1.Assignment, from *logv1.RestoreFrom, r *record) error {
+func (v *vm) restoreDisks(ctx context.Context, drv driver.Driver, assignment *logv1.Assignment, from *logv1.RestoreFrom, rec *record) error {
 	if err := storage.CheckUID(from.Uid); err != nil {
 		return err
 	}
 	dir := v.h.snapshots.Dir(from.Uid)
-	m, _, err := storage.ReadManifest(dir)
+	manifest, _, err := storage.ReadManifest(dir)
 	if err != nil {
 		return err
 	}
-	if from.Memory && r.Nix == nil { // nixResumeCommand compares the machines of a runner
-		if err := checkCompatible(m, d, r.Hypervisor, v.h.installed(r.Hypervisor).version, r.Machine); err != nil {
+
+	if from.Memory && rec.Nix == nil { // nixResumeCommand compares the machines of a runner
+		version := v.h.installed(rec.Hypervisor).version
+		if err := checkCompatible(manifest, drv, rec.Hypervisor, version, rec.Machine); err != nil {
 			return err
 		}
 	}
-	if err := m.Verify(ctx, dir); err != nil {
+	if err := manifest.Verify(ctx, dir); err != nil {
 		return err
 	}
 
-	if err := v.h.volumes.Revert(ctx, a, from, dir); err != nil {
+	if err := v.h.volumes.Revert(ctx, assignment, from, dir); err != nil {
 		return err
 	}
 
-	r.Restoring = from.Index
+	rec.Restoring = from.Index
 	if from.Memory {
-		r.ResyncName = a.GetName()
-		r.Token = m.Token
+		rec.ResyncName = assignment.GetName()
+		rec.Token = manifest.Token
 	}
 	return nil
 }
 
 // skipFinishedRestore makes a start an ordinary one if the volumes show that its restore was committed. The record of
 // the VM lacks that after a crash in commitRestore, and in a new incarnation.
-func (v *vm) skipFinishedRestore(a *vmm.Action, r *record) error {
-	if a.Restore == nil {
+func (v *vm) skipFinishedRestore(action *vmm.Action, rec *record) error {
+	if action.Restore == nil {
 		return nil
 	}
-	isDone, err := v.h.volumes.IsReverted(v.uid, a.Restore.Index, storage.VolumesOf(a.Assignment))
+	isDone, err := v.h.volumes.IsReverted(v.uid, action.Restore.Index, storage.VolumesOf(action.Assignment))
 	if err != nil || !isDone {
 		return err
 	}
 
-	r.Restored = a.Restore.Index
-	a.Restore = nil
+	rec.Restored = max(rec.Restored, action.Restore.Index)
+	action.Restore = nil
 	return nil
 }
 
@@ -79,13 +81,12 @@ func (v *vm) commitRestore() error {
 		return err
 	}
 
-	r := *v.rec
-	r.Restored = r.Restoring
-	r.Restoring = 0
-	if err := r.writeFile(v.paths.State); err != nil {
+	rec := *v.rec
+	rec.Restored = rec.Restoring
+	rec.Restoring = 0
+	if err := v.replaceRecord(rec); err != nil {
 		return err
 	}
-	v.rec = &r
 
 	v.h.warnIfError("failed to release the disks from before a restore", v.resolveRestore())
 	return nil
@@ -93,70 +94,100 @@ func (v *vm) commitRestore() error {
 
 // resumeFromSnapshot loads a snapshot's memory into a new instance, and resumes the guest unless it
 // should be paused. If loading fails, the instance is killed and its disks are rolled back.
-func (v *vm) resumeFromSnapshot(parent context.Context, a vmm.Action) error {
+func (v *vm) resumeFromSnapshot(parent context.Context, action vmm.Action) error {
 	ctx, cancel := v.withCancel(parent, &v.stopStart)
 	defer cancel()
-	s, ok := v.session.(driver.Saver)
+	saver, ok := v.session.(driver.Saver)
 	if !ok {
 		return errors.New("the hypervisor can't take snapshots")
 	}
-	err := s.LoadMemory(ctx, v.h.snapshots.Dir(a.Restore.Uid))
-	if image := v.replacedImage(); image != "" {
-		err = fmt.Errorf("the runner has replaced %s, which the guest's memory depends on", image)
+
+	if err := v.loadSnapshot(ctx, saver, action.Restore.Uid); err != nil {
+		return v.undoResume(parent, action, fmt.Errorf("resume from the snapshot %s: %w", action.Restore.Name, err))
 	}
-	if err == nil && ctx.Err() != nil {
-		err = vmm.ErrSuperseded
-	}
-	if err == nil {
-		err = v.commitRestore()
-	}
-	if err != nil {
-		v.killed = true
-		err = fmt.Errorf("resume from the snapshot %s: %w", a.Restore.Name, err)
-		if killErr := v.killInstance(context.WithoutCancel(ctx), a.Instance); killErr != nil {
-			return errors.Join(err, killErr)
-		}
-		if rollbackErr := v.resolveRestore(); rollbackErr != nil {
-			err = errors.Join(err, rollbackErr)
-		} else if errors.Is(err, driver.ErrNoClock) && v.clockless != a.Restore.Uid {
-			v.clockless = a.Restore.Uid // only the agent sets the clock then
-			return v.startInstance(parent, a)
-		}
-		return v.failStart(vocab.StartFailed, err)
-	}
-	if a.Assignment.GetPaused() {
+
+	if action.Assignment.GetPaused() {
 		return nil
 	}
-	if err := v.withTimeout(ctx, v.session.Resume); err != nil {
+	if err := withRequestTimeout(ctx, v.session.Resume); err != nil {
 		v.h.cfg.Log.Warn("failed to resume a restored VM; trying again", "vm", v.rec.Instance, "err", err)
 	}
 	return nil
 }
 
+// loadSnapshot loads the memory of a snapshot into the waiting hypervisor, and commits the restore.
+func (v *vm) loadSnapshot(ctx context.Context, saver driver.Saver, uid string) error {
+	loadErr := saver.LoadMemory(ctx, v.h.snapshots.Dir(uid))
+
+	// A replaced image is the cause to report, even if the load has failed too.
+	if image := v.replacedImage(); image != "" {
+		return fmt.Errorf("the runner has replaced %s, which the guest's memory depends on", image)
+	}
+	if loadErr != nil {
+		return loadErr
+	}
+
+	if ctx.Err() != nil {
+		return vmm.ErrSuperseded
+	}
+	return v.commitRestore()
+}
+
+// undoResume kills an instance whose loadSnapshot has failed with cause, and puts the earlier disks back. The result
+// is that of the start.
+func (v *vm) undoResume(ctx context.Context, action vmm.Action, cause error) error {
+	v.killed = true
+	if err := v.killInstance(context.WithoutCancel(ctx), action.Instance); err != nil {
+		return errors.Join(cause, err)
+	}
+	if err := v.resolveRestore(); err != nil {
+		return v.failStart(vocab.StartFailed, errors.Join(cause, err))
+	}
+
+	// If the hypervisor can't set the guest's clock, the start is repeated once, and only the agent sets it.
+	if errors.Is(cause, driver.ErrNoClock) && v.clockless != action.Restore.Uid {
+		v.clockless = action.Restore.Uid
+		return v.startInstance(ctx, action)
+	}
+	return v.failStart(vocab.StartFailed, cause)
+}
+
 // checkRestorable returns an error unless this host can restore the memory of a snapshot.
-func (h *Host) checkRestorable(m *storage.Manifest) error {
-	d, err := h.hypervisorDriver(m.Hypervisor)
+func (h *Host) checkRestorable(manifest *storage.Manifest) error {
+	drv, err := h.hypervisorDriver(manifest.Hypervisor)
 	if err != nil {
 		return err
 	}
+
 	var machines []string // the machine names that this host supports
-	if r, ok := d.(driver.Restorer); ok {
-		for _, t := range []blixardv1.Machine{blixardv1.Machine_MACHINE_MICROVM, blixardv1.Machine_MACHINE_Q35} {
-			machines = append(machines, r.MachineName(&blixardv1.VMSpec{Machine: t}))
+	if restorer, ok := drv.(driver.Restorer); ok {
+		for _, machine := range []blixardv1.Machine{blixardv1.Machine_MACHINE_MICROVM, blixardv1.Machine_MACHINE_Q35} {
+			machines = append(machines, restorer.MachineName(&blixardv1.VMSpec{Machine: machine}))
 		}
 	}
-	return checkCompatible(m, d, m.Hypervisor, h.installed(m.Hypervisor).version, slices.Compact(machines)...)
+
+	version := h.installed(manifest.Hypervisor).version
+	return checkCompatible(manifest, drv, manifest.Hypervisor, version, slices.Compact(machines)...)
 }
 
 // checkCompatible returns an error unless the driver can restore the snapshot's memory on one of the
 // machines.
-func checkCompatible(m *storage.Manifest, d driver.Driver, h blixardv1.Hypervisor, version string, machines ...string) error {
-	if _, ok := d.(driver.Restorer); !ok || m.Hypervisor != h || m.Version != version || !slices.Contains(machines, m.Machine) {
-		return fmt.Errorf("the snapshot was taken by %s on %s, and this host has %s on %s", m.Version, m.Machine, version, strings.Join(machines, " or "))
+func checkCompatible(manifest *storage.Manifest, drv driver.Driver, kind blixardv1.Hypervisor, version string, machines ...string) error {
+	_, canRestore := drv.(driver.Restorer)
+	isSameProgram := manifest.Hypervisor == kind && manifest.Version == version
+	isCompatible := canRestore && isSameProgram && slices.Contains(machines, manifest.Machine)
+	if !isCompatible {
+		return fmt.Errorf("the snapshot was taken by %s on %s, and this host has %s on %s",
+			manifest.Version, manifest.Machine, version, strings.Join(machines, " or "))
 	}
-	if d, usesTSC := d.(driver.TSCReporter); usesTSC && m.TSC != "" && !migrate.IsSimilarTSC(m.TSC, d.TSCFrequency()) {
+
+	reporter, reportsTSC := drv.(driver.TSCReporter)
+	if !reportsTSC || manifest.TSC == "" {
+		return nil
+	}
+	if !migrate.IsSimilarTSC(manifest.TSC, reporter.TSCFrequency()) {
 		return fmt.Errorf("the guest uses the time stamp counter of its host, which has %s kHz there and %s kHz on this host: its clock would be wrong",
-			strings.TrimPrefix(m.TSC, "tsc="), strings.TrimPrefix(d.TSCFrequency(), "tsc="))
+			strings.TrimPrefix(manifest.TSC, "tsc="), strings.TrimPrefix(reporter.TSCFrequency(), "tsc="))
 	}
 	return nil
 }

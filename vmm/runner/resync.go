@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
 // A guest cannot detect that it was restored from saved memory. The clock is behind, and all guests
@@ -27,36 +28,41 @@ func (v *vm) resyncAfterPause() {
 
 // resyncGuest starts a pending resync in the background, if the guest is running.
 func (v *vm) resyncGuest() {
-	if v.rec.ResyncName == "" || v.resyncing || !v.ready || v.paused {
+	isDue := v.rec.ResyncName != "" && !v.resyncing
+	if !isDue || !v.isGuestRunning() {
 		return
 	}
+
 	v.resyncing = true
-	name := v.rec.ResyncName
-	i := v.rec.Instance
-	nets := v.rec.Nets
+	instance := v.rec.Instance
+	identity := agent.Restored{Name: v.rec.ResyncName, UID: instance.UID, Attempt: uint64(instance.Attempt), Nets: v.rec.Nets}
 	v.h.workers.Go(func() {
 		ctx, cancel := context.WithTimeout(v.h.ctx, resyncTimeout)
 		defer cancel()
-		step, err := v.h.agents.NotifyRestored(ctx, v.paths.Run,
-			agent.Restored{Name: name, UID: i.UID, Attempt: uint64(i.Attempt), Nets: nets})
+		step, err := v.h.agents.NotifyRestored(ctx, v.paths.Run, identity)
 		if v.h.ctx.Err() != nil {
 			return // the next daemon repeats the resync
 		}
-		v.q.push(func() {
-			v.resyncing = false
-			switch {
-			case v.rec == nil || v.rec.ResyncName == "":
-				return
-			case v.rec.Instance != i:
-				v.resyncGuest() // a newer instance needs its own resync
-				return
-			case err != nil:
-				v.h.cfg.Log.Warn("failed to set the clock of a paused or restored guest, and to seed its random numbers", "vm", i, "err", err)
-			default:
-				v.h.cfg.Log.Info("set the clock of a paused or restored guest", "vm", i, "step", step)
-			}
-			v.rec.ResyncName = ""
-			v.saveRecord()
-		})
+		v.q.push(func() { v.finishResync(instance, step, err) })
 	})
+}
+
+// finishResync records the end of a resync, which has moved the clock of an instance by step. A failure is not retried.
+func (v *vm) finishResync(instance shim.Instance, step time.Duration, err error) {
+	v.resyncing = false
+	if v.rec == nil || v.rec.ResyncName == "" {
+		return
+	}
+	if v.rec.Instance != instance {
+		v.resyncGuest() // a newer instance needs its own resync
+		return
+	}
+
+	if err != nil {
+		v.h.cfg.Log.Warn("failed to set the clock of a paused or restored guest, and to seed its random numbers", "vm", instance, "err", err)
+	} else {
+		v.h.cfg.Log.Info("set the clock of a paused or restored guest", "vm", instance, "step", step)
+	}
+	v.rec.ResyncName = ""
+	v.saveRecord()
 }

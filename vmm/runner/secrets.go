@@ -17,12 +17,16 @@ func (v *vm) prefetchSecrets(mounts []*blixardv1.SecretMount) {
 
 // deliverSecrets passes the secrets to a running guest in the background, once. A guest that has booted without them is ended.
 func (v *vm) deliverSecrets() {
-	if !v.alive || !v.rec.SecretsDue || v.stopDelivery != nil || !v.ready || v.paused {
+	if !v.alive || !v.isGuestRunning() {
 		return
 	}
+	if !v.rec.SecretsDue || v.stopDelivery != nil {
+		return
+	}
+
 	ctx, cancel := context.WithCancel(v.h.ctx)
 	v.stopDelivery = cancel
-	rec := *v.rec
+	rec := *v.rec // a copy, because the delivery runs outside of the queue
 	v.h.workers.Go(func() {
 		err := v.sendSecrets(ctx, &rec)
 		v.q.push(func() {
@@ -30,20 +34,31 @@ func (v *vm) deliverSecrets() {
 				return
 			}
 			cancel()
-			v.stopDelivery = nil
-			switch {
-			case err != nil && v.paused: // repeated after the pause
-			case err != nil && !rec.Resumed && v.rec.HandedOver == 0 && v.killInstance(v.h.ctx, rec.Instance) == nil:
-				_ = v.failStart(vocab.BootFailed, fmt.Errorf("the guest has not received its secrets: %w", err))
-				v.sendReport()
-			default:
-				v.h.warnIfError("failed to pass secrets to a guest", err)
-				v.rec.SecretsDue = false
-				v.saveRecord()
-				v.sendReport()
-			}
+			v.finishDelivery(&rec, err)
 		})
 	})
+}
+
+// finishDelivery handles the result of sendSecrets. rec is the record from the beginning of the delivery.
+func (v *vm) finishDelivery(rec *record, err error) {
+	v.stopDelivery = nil
+	if err != nil && v.paused {
+		return // the delivery is repeated after the pause
+	}
+
+	hasBootedHere := !rec.Resumed && v.rec.HandedOver == 0
+	if err != nil && hasBootedHere {
+		if killErr := v.killInstance(v.h.ctx, rec.Instance); killErr == nil {
+			_ = v.failStart(vocab.BootFailed, fmt.Errorf("the guest has not received its secrets: %w", err)) // the report has the error
+			v.sendReport()
+			return
+		}
+	}
+
+	v.h.warnIfError("failed to pass secrets to a guest", err)
+	v.rec.SecretsDue = false
+	v.saveRecord()
+	v.sendReport()
 }
 
 func (v *vm) sendSecrets(ctx context.Context, rec *record) error {
@@ -56,5 +71,7 @@ func (v *vm) sendSecrets(ctx context.Context, rec *record) error {
 
 // mayLackAgent reports whether a guest needs secrets, and has not shown that it can take them. Such a VM does not count as running.
 func (r *record) mayLackAgent() bool {
-	return r.SecretsDue && !r.Resumed && r.Token == "" && r.Nix == nil
+	// A container, which has a token, always has an agent. startCommand has checked that of a Nix VM.
+	hasAgent := r.Token != "" || r.Nix != nil
+	return r.SecretsDue && !r.Resumed && !hasAgent
 }

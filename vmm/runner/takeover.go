@@ -21,52 +21,56 @@ import (
 
 // takeOverVolumes creates the volumes of an assignment that begin with a directory of microvm.nix's host module. It runs
 // outside of the VM's queue, and no start succeeds before its end. The copy is in the trash, so a crash leaves nothing.
-func (v *vm) takeOverVolumes(ctx context.Context, a *logv1.Assignment, runner *logv1.Runner) error {
-	a = logv1.Shallow(a)
-	a.Runner = runner
-	a.Volumes = slices.DeleteFunc(slices.Clone(a.Volumes), func(m *logv1.VolumeConfig) bool { return !bootspec.HasOwnDisk(a.Spec, m.Disk) })
+func (v *vm) takeOverVolumes(ctx context.Context, assignment *logv1.Assignment, runner *logv1.Runner) error {
+	assignment = logv1.Shallow(assignment)
+	assignment.Runner = runner
+	assignment.Volumes = slices.DeleteFunc(slices.Clone(assignment.Volumes), func(mount *logv1.VolumeConfig) bool {
+		return !bootspec.HasOwnDisk(assignment.Spec, mount.Disk)
+	})
 
-	i := slices.IndexFunc(a.Volumes, func(m *logv1.VolumeConfig) bool {
-		return m.GetVolume().GetTakeOver() != "" && v.h.volumes.IsNew(m.Volume)
+	i := slices.IndexFunc(assignment.Volumes, func(mount *logv1.VolumeConfig) bool {
+		return mount.GetVolume().GetTakeOver() != "" && v.h.volumes.IsNew(mount.Volume)
 	})
 	if i < 0 || runner == nil {
 		return nil
 	}
 
-	stream, err := v.h.openMicrovmDirectory(ctx, a.Volumes[i].Volume.TakeOver)
+	stream, err := v.h.openMicrovmDirectory(ctx, assignment.Volumes[i].Volume.TakeOver)
 	if err != nil {
 		return err
 	}
 	defer stream.Close()
+
 	copied, err := os.MkdirTemp(v.h.paths.trashDir(), "copy-")
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(copied)
+	defer func() { _ = os.RemoveAll(copied) }() // the next daemon empties the trash
 
 	if err := storage.ReceiveDirectory(copied, stream, &storage.NixDirectory{Hypervisor: v.h.nix.User}); err != nil {
 		return fmt.Errorf("copy the VM's disks: %w", storage.WrapDiskFull(err, storage.ErrDiskFull))
 	}
-	return v.splitIntoVolumes(ctx, a, copied)
+	return v.splitIntoVolumes(ctx, assignment, copied)
 }
 
 // splitIntoVolumes moves each image in a directory to its volume, and all other files to the VM's working directory.
-func (v *vm) splitIntoVolumes(ctx context.Context, a *logv1.Assignment, dir string) error {
+func (v *vm) splitIntoVolumes(ctx context.Context, assignment *logv1.Assignment, dir string) error {
 	// All images are checked first, because the user may run the original again before another attempt.
-	images := slices.DeleteFunc(slices.Clone(a.Volumes), isDirectoryMount)
+	images := slices.DeleteFunc(slices.Clone(assignment.Volumes), isDirectoryMount)
 	var names []string
-	for _, m := range images {
-		if err := errors.Join(checkImageName(m.Disk), storage.CheckImageFits(m.Volume, filepath.Join(dir, m.Disk))); err != nil {
+	for _, image := range images {
+		file := filepath.Join(dir, image.Disk)
+		if err := errors.Join(checkImageName(image.Disk), storage.CheckImageFits(image.Volume, file)); err != nil {
 			return err
 		}
-		names = append(names, m.Disk)
+		names = append(names, image.Disk)
 	}
 
-	if err := v.keepOtherFiles(a, dir, names); err != nil {
+	if err := v.keepOtherFiles(assignment, dir, names); err != nil {
 		return err
 	}
-	for _, m := range images {
-		if err := v.createImageFrom(ctx, a, m, dir); err != nil {
+	for _, image := range images {
+		if err := v.createImageFrom(ctx, assignment, image, dir); err != nil {
 			return err
 		}
 	}
@@ -74,7 +78,7 @@ func (v *vm) splitIntoVolumes(ctx context.Context, a *logv1.Assignment, dir stri
 }
 
 // keepOtherFiles moves all entries of dir except the images to the working directory of an assignment.
-func (v *vm) keepOtherFiles(a *logv1.Assignment, dir string, images []string) error {
+func (v *vm) keepOtherFiles(assignment *logv1.Assignment, dir string, images []string) error {
 	fill := func(path string) error {
 		if err := durable.MkdirAll(path, 0o700); err != nil {
 			return err
@@ -82,8 +86,8 @@ func (v *vm) keepOtherFiles(a *logv1.Assignment, dir string, images []string) er
 		return moveEntries(dir, path, images)
 	}
 
-	if i := slices.IndexFunc(a.Volumes, isDirectoryMount); i >= 0 {
-		return v.h.volumes.Create(a.Volumes[i].Volume, fill)
+	if i := slices.IndexFunc(assignment.Volumes, isDirectoryMount); i >= 0 {
+		return v.h.volumes.Create(assignment.Volumes[i].Volume, fill)
 	}
 	if err := durable.SyncTree(dir); err != nil {
 		return err
@@ -97,44 +101,62 @@ func (h *Host) openMicrovmDirectory(ctx context.Context, dir string) (io.ReadClo
 	if err != nil {
 		return nil, fmt.Errorf("take over %s: %w", dir, err)
 	}
-	if !slices.ContainsFunc(append([]string{bootspec.MicrovmStateDir}, h.cfg.AllowPaths...), func(allowed string) bool {
-		allowed, err := filepath.EvalSymlinks(allowed)
-		return err == nil && hostfs.IsWithin(resolved, allowed)
-	}) {
+	if !h.mayTakeOver(resolved) {
 		return nil, isolate.AllowedPaths(h.cfg.AllowPaths).Refusal("the directory to take over", resolved)
 	}
-	unused := func() error {
+
+	checkUnused := func() error {
 		if err := checkServiceIsOff(ctx, "microvm@"+filepath.Base(dir)+".service"); err != nil {
 			return err
 		}
 		return storage.CheckDisksUnlocked(resolved) // a user can start the runner without its service
 	}
-	if err := unused(); err != nil {
+	if err := checkUnused(); err != nil {
 		return nil, fmt.Errorf("can't take over %s: %w", dir, err)
 	}
-	r, w := io.Pipe()
-	go func() { w.CloseWithError(storage.SendDirectory(ctx, resolved, true, w, unused)) }()
-	return r, nil
+
+	reader, writer := io.Pipe()
+	go func() {
+		const isNix = true
+		writer.CloseWithError(storage.SendDirectory(ctx, resolved, isNix, writer, checkUnused))
+	}()
+	return reader, nil
+}
+
+// mayTakeOver reports whether a path without symlinks is in the state directory of microvm.nix, or in AllowPaths.
+func (h *Host) mayTakeOver(path string) bool {
+	for _, allowed := range append([]string{bootspec.MicrovmStateDir}, h.cfg.AllowPaths...) {
+		resolved, err := filepath.EvalSymlinks(allowed)
+		if err == nil && hostfs.IsWithin(path, resolved) {
+			return true
+		}
+	}
+	return false
 }
 
 // checkServiceIsOff fails if a service of systemd runs, or starts at the next boot.
 func checkServiceIsOff(ctx context.Context, service string) error {
 	out, err := exec.CommandContext(ctx, "systemctl", "show", "--property=ActiveState,UnitFileState,WantedBy,RequiredBy", service).Output()
 	if err != nil {
-		if !hostfs.Exists("/run/systemd/system") {
+		if hasSystemd := hostfs.Exists("/run/systemd/system"); !hasSystemd {
 			return nil
 		}
 		return fmt.Errorf("systemctl show %s: %w", service, err)
 	}
+
 	property := map[string]string{}
 	for line := range strings.Lines(string(out)) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 		property[name] = value
 	}
-	switch state := property["ActiveState"]; {
-	case state != "inactive" && state != "failed":
+
+	if state := property["ActiveState"]; state != "inactive" && state != "failed" {
 		return fmt.Errorf("the service %[1]s is %[2]s, so the VM would run twice; stop it with 'systemctl stop %[1]s'", service, state)
-	case strings.HasPrefix(property["UnitFileState"], "enabled"), property["WantedBy"]+property["RequiredBy"] != "": // NixOS enables it by Wants=
+	}
+
+	isEnabled := strings.HasPrefix(property["UnitFileState"], "enabled")
+	isWanted := property["WantedBy"] != "" || property["RequiredBy"] != "" // NixOS enables it by Wants=
+	if isEnabled || isWanted {
 		return fmt.Errorf("the service %s is enabled, so the VM would run twice after a reboot; "+
 			"set autostart = false in microvm.vms, or remove the VM from microvm.autostart", service)
 	}

@@ -28,83 +28,106 @@ const templateTimeout = 3 * time.Minute
 var interruptedExit = &vmm.Exit{Code: 1, Reason: vocab.Interrupted, Message: "the daemon ended while the VM started from a template"}
 
 // isEndedByHost reports whether an exit, which may be nil, has a cause outside of the guest and its template.
-func isEndedByHost(e *vmm.Exit) bool {
-	return e != nil && (e.Reason == vocab.Killed || e.Reason == vocab.Lapsed || e.Reason == vocab.HostShutdown)
+func isEndedByHost(exit *vmm.Exit) bool {
+	if exit == nil {
+		return false
+	}
+	return exit.Reason == vocab.Killed || exit.Reason == vocab.Lapsed || exit.Reason == vocab.HostShutdown
+}
+
+// wasTemplateStartInterrupted reports whether the previous attempt has ended with interruptedExit.
+func (v *vm) wasTemplateStartInterrupted() bool {
+	return v.rec != nil && v.rec.Exit != nil && v.rec.Exit.Reason == vocab.Interrupted
 }
 
 // openTemplate returns the template for a start, or nil if the VM must boot.
-func (v *vm) openTemplate(ctx context.Context, d driver.Driver, a vmm.Action, b driver.Boot) *templates.Template {
-	q, ok := d.(*qemu.Driver)
-	if !ok || !vmm.SuitsTemplate(a) || v.mustBoot == a.Instance {
+func (v *vm) openTemplate(ctx context.Context, drv driver.Driver, action vmm.Action, boot driver.Boot) *templates.Template {
+	qemuDriver, isQEMU := drv.(*qemu.Driver)
+	if !isQEMU || !vmm.SuitsTemplate(action) {
 		return nil
 	}
+	if v.mustBoot == action.Instance {
+		return nil
+	}
+
+	// Templates have a user of their own, because any other process of that user could change one while it boots.
 	var user *shim.User
-	if v.h.users != nil { // any other process of this user could change a template while it boots
+	if v.h.users != nil {
 		own, err := v.h.users.Assign("templates", nil)
 		if err != nil {
 			return nil
 		}
-		user = v.h.withAccess(*own, q.Machine().Program, false)
+		user = v.h.withAccess(*own, qemuDriver.Machine().Program, withoutTaps)
 	}
-	if recipe, ok := q.Machine().TemplateFor(b, user); ok {
-		return v.h.templates.Open(ctx, recipe)
+
+	recipe, ok := qemuDriver.Machine().TemplateFor(boot, user)
+	if !ok {
+		return nil
 	}
-	return nil
+	return v.h.templates.Open(ctx, recipe)
 }
 
 // startFromTemplate spawns an instance, loads its template and sends its identity.
-func (v *vm) startFromTemplate(parent context.Context, a vmm.Action, c driver.Command) error {
+func (v *vm) startFromTemplate(parent context.Context, action vmm.Action, command driver.Command) error {
 	ctx, cancel := v.withCancel(parent, &v.stopStart)
 	defer cancel()
-	err := v.spawnShim(parent, a, c)
+
+	err := v.spawnShim(parent, action, command)
 	if v.alive { // also if the shim has not confirmed the start
 		err = v.completeTemplateStart(ctx)
 	}
-	if err == nil || v.alive || !v.rec.Loading || ctx.Err() != nil {
+	if err == nil {
+		return nil
+	}
+
+	// The VM may boot instead only if the failed instance has ended before it could run the program.
+	hasEndedUnused := !v.alive && v.rec.Loading
+	if !hasEndedUnused || ctx.Err() != nil {
 		return err
 	}
-	v.h.cfg.Log.Warn("failed to start a VM from its template; booting it", "vm", a.Instance, "err", err)
-	v.mustBoot = a.Instance
-	return v.startInstance(parent, a)
+	v.h.cfg.Log.Warn("failed to start a VM from its template; booting it", "vm", action.Instance, "err", err)
+	v.mustBoot = action.Instance
+	return v.startInstance(parent, action)
 }
 
 // completeTemplateStart runs the missing parts of a start. After a failure, the instance is killed.
-func (v *vm) completeTemplateStart(parent context.Context) (err error) {
+func (v *vm) completeTemplateStart(parent context.Context) error {
 	ctx, cancel := context.WithTimeout(parent, templateTimeout)
 	defer cancel()
-	defer context.AfterFunc(v.exited, cancel)()
-	connected := false // QEMU has opened the VM's own files
-	if v.rec.Loading {
-		loaded := make(chan struct{})
-		err = v.session.(*qemu.Session).LoadTemplate(ctx, v.template, func() error {
-			connected = true
-			return v.h.agents.ConnectEarly(ctx, v.paths.Run, loaded)
-		})
-		close(loaded)
-	}
+	stopWatchingExit := context.AfterFunc(v.exited, cancel)
+	defer stopWatchingExit()
+
+	hasOpenedFiles, err := v.loadAndIdentify(ctx)
 	if err == nil {
-		err = v.h.agents.SendIdentity(ctx, v.paths.Run, func() error {
-			v.rec.Loading = false
-			v.rec.NeverRan = false
-			return v.rec.writeFile(v.paths.State)
-		})
+		return nil
 	}
-	if err == nil || v.h.ctx.Err() != nil { // the next daemon continues
-		return err
+	if v.h.ctx.Err() != nil {
+		return err // the next daemon continues
 	}
-	refused := errors.As(err, new(agent.Error)) // the agent then never runs the program
-	v.rec.Loading = v.rec.Loading || refused
-	ended := !refused && parent.Err() == nil && v.waitForExit(driver.RequestTimeout)
-	crashed := ended && v.rec.Exit != nil && (v.rec.Exit.Reason == vocab.Panicked || v.rec.Exit.Reason == vocab.Interrupted && !v.wasOOMKilled())
-	if connected && (refused || crashed || ctx.Err() == context.DeadlineExceeded) { // the host causes the other errors
+
+	// An agent that has refused its identity never runs the program. Any other error may come from an exit.
+	isRefused := errors.As(err, new(agent.Error))
+	hasEnded := false
+	if isRefused {
+		v.rec.Loading = true
+	} else if parent.Err() == nil {
+		hasEnded = v.waitForExit(driver.RequestTimeout)
+	}
+
+	// Only these failures point to a bad template. The host causes the others.
+	hasCrashed := hasEnded && v.hasGuestCrashed()
+	mayBeBadTemplate := isRefused || hasCrashed || ctx.Err() == context.DeadlineExceeded
+	if hasOpenedFiles && mayBeBadTemplate {
 		v.h.templates.Discard(v.rec.Template)
 	}
-	if ended && isEndedByHost(v.rec.Exit) {
+
+	if hasEnded && isEndedByHost(v.rec.Exit) {
 		return nil // the report has the cause, and Plan decides about another start
 	}
-	if ended && !v.rec.Loading {
+	if hasEnded && !v.rec.Loading {
 		return nil // the program may have run, as a short one that ends before its guest responds
 	}
+
 	if killErr := v.killInstance(v.h.ctx, v.rec.Instance); killErr != nil {
 		return errors.Join(err, killErr)
 	}
@@ -114,17 +137,58 @@ func (v *vm) completeTemplateStart(parent context.Context) (err error) {
 	return v.failStart(vocab.StartFailed, fmt.Errorf("start from a template: %w", err))
 }
 
+// loadAndIdentify loads the template if that is still due, and sends the guest its identity. Even after an error,
+// hasOpenedFiles reports whether QEMU has opened the VM's own files during this call.
+func (v *vm) loadAndIdentify(ctx context.Context) (hasOpenedFiles bool, _ error) {
+	if v.rec.Loading {
+		loaded := make(chan struct{})
+		err := v.session.(*qemu.Session).LoadTemplate(ctx, v.template, func() error {
+			hasOpenedFiles = true
+			return v.h.agents.ConnectEarly(ctx, v.paths.Run, loaded)
+		})
+		close(loaded)
+		if err != nil {
+			return hasOpenedFiles, err
+		}
+	}
+
+	recordMayRun := func() error {
+		v.rec.Loading = false
+		v.rec.NeverRan = false
+		return v.rec.writeFile(v.paths.State)
+	}
+	return hasOpenedFiles, v.h.agents.SendIdentity(ctx, v.paths.Run, recordMayRun)
+}
+
+// hasGuestCrashed reports whether a guest from a template has ended by itself, and not because of its memory limit.
+func (v *vm) hasGuestCrashed() bool {
+	if v.rec.Exit == nil {
+		return false
+	}
+	if v.rec.Exit.Reason == vocab.Interrupted { // interpretExit gives this reason to most exits during the load
+		return !v.wasOOMKilled()
+	}
+	return v.rec.Exit.Reason == vocab.Panicked
+}
+
 // adoptTemplateStart ends or completes a start that an earlier daemon has begun.
 func (v *vm) adoptTemplateStart() {
-	switch {
-	case v.alive && v.rec.Loading:
+	if !v.alive {
+		return
+	}
+
+	if v.rec.Loading {
 		v.h.warnIfError("failed to end a VM that waits for its template", v.killInstance(v.h.ctx, v.rec.Instance))
 		if !v.alive {
 			v.rec.Exit = interruptedExit
 			v.saveRecord()
 		}
 		v.sendReport()
-	case v.alive && v.rec.Template != "" && hostfs.Exists(filepath.Join(v.paths.Run, driver.IdentityFile)):
+		return
+	}
+
+	isIdentityDue := v.rec.Template != "" && hostfs.Exists(filepath.Join(v.paths.Run, driver.IdentityFile))
+	if isIdentityDue {
 		ctx, cancel := v.withCancel(v.h.ctx, &v.stopStart)
 		defer cancel()
 		v.h.warnIfError("failed to complete the start of a VM", v.completeTemplateStart(ctx))
@@ -137,8 +201,8 @@ func (l layout) templatesInUse() map[string]bool {
 	names := map[string]bool{}
 	dirs, _ := filepath.Glob(l.stateOf("*"))
 	for _, dir := range dirs {
-		if r, _ := readRecord(dir); r != nil && r.Exit == nil {
-			names[r.Template] = true
+		if rec, _ := readRecord(dir); rec != nil && rec.Exit == nil {
+			names[rec.Template] = true
 		}
 	}
 	return names

@@ -12,23 +12,25 @@ import (
 // BootKernel boots a kernel under QEMU, with an initrd whose agent powers off at once, and returns the
 // output of the console. The host is nil on a node that runs no VMs: the guest is then emulated.
 func (h *Host) BootKernel(ctx context.Context, kernel, initrd []byte) (string, error) {
-	m := h.testMachine()
-	return m.TestBoot(ctx, h.testUser(m.Program), kernel, initrd)
+	machine := h.testMachine()
+	return machine.TestBoot(ctx, h.testUser(machine.Program), kernel, initrd)
 }
 
 func (h *Host) testUser(program string) *shim.User {
 	if h == nil || h.users == nil {
 		return nil
 	}
-	return h.withAccess(h.users.Last(), program, false)
+	return h.withAccess(h.users.Last(), program, withoutTaps)
 }
 
+// testMachine returns the machine of this host's QEMU, or an emulated one. The receiver may be nil.
 func (h *Host) testMachine() qemu.Machine {
 	if h != nil {
-		if q, ok := h.installed(blixardv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver); ok {
-			return q.Machine()
+		if drv, ok := h.installed(blixardv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver); ok {
+			return drv.Machine()
 		}
 	}
+
 	khz, _ := tsc.KHz() // without it, the guest measures the frequency
 	return qemu.Machine{Program: "qemu-system-x86_64", TSCKHz: khz}
 }

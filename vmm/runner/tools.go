@@ -46,47 +46,70 @@ func (i installedHypervisor) isReplaced() bool {
 		return false
 	}
 	now, err := os.Stat(i.program)
-	return err != nil || !os.SameFile(now, i.file) || !now.ModTime().Equal(i.file.ModTime())
+	if err != nil {
+		return true
+	}
+	return !os.SameFile(now, i.file) || !now.ModTime().Equal(i.file.ModTime())
 }
 
 // areDoubtfulFor reports whether another test could change how a VM starts.
 func (t *tools) areDoubtfulFor(a *logv1.Assignment, use kvm.Use) bool {
 	found := t.hypervisors[a.GetHypervisor()]
-	return found.err != nil || found.isReplaced() || len(a.GetSpec().AttachedShares()) > 0 && t.sharesErr != nil || t.isKVMDoubtful(use)
+	if found.err != nil || found.isReplaced() {
+		return true
+	}
+
+	lacksShares := t.sharesErr != nil && len(a.GetSpec().AttachedShares()) > 0
+	return lacksShares || t.isKVMDoubtful(use)
 }
 
 // isKVMDoubtful reports whether a failed test of KVM should be repeated now.
 func (t *tools) isKVMDoubtful(use kvm.Use) bool {
-	return use != kvm.No && !t.kvm.Usable && time.Now().After(t.kvmRetry)
+	return use != kvm.No && t.isKVMTestDue()
+}
+
+func (t *tools) isKVMTestDue() bool {
+	return !t.kvm.Usable && time.Now().After(t.kvmRetry)
 }
 
 // The limits of one test of a program. The first is short, because the daemon's start waits for it.
-var firstTestTimeout, laterTestTimeout = 10 * time.Second, time.Minute
+var (
+	firstTestTimeout = 10 * time.Second
+	laterTestTimeout = time.Minute
+)
 
 // The delay before failed tests are repeated doubles from minRetest to maxRetest.
-const minRetest, maxRetest = 2 * time.Second, time.Minute
+const (
+	minRetest = 2 * time.Second
+	maxRetest = time.Minute
+)
 
 // untestedTools returns the tools before the first findTools. The error means that the configuration
 // requires KVM, which is missing.
 func (h *Host) untestedTools() (*tools, error) {
 	acceleration, err := kvm.Probe(h.cfg.KVM, h.paths.run, h.bootID)
+	if err != nil {
+		return nil, err
+	}
+
 	return &tools{
-		kvm: acceleration, since: time.Now(), kvmRetry: time.Now().Add(minRetest),
-		virtiofsd: &virtiofsd{allowed: h.cfg.AllowPaths}, sharesErr: errNotTested, bridgesErr: errNotTested,
-	}, err
+		since:      time.Now(),
+		kvm:        acceleration,
+		kvmRetry:   time.Now().Add(minRetest),
+		virtiofsd:  &virtiofsd{allowed: h.cfg.AllowPaths},
+		sharesErr:  errNotTested,
+		bridgesErr: errNotTested,
+	}, nil
 }
 
 var errNotTested = errors.New("not tested yet")
 
 // retestTools repeats failed tests until the host is closed.
 func (h *Host) retestTools() {
-	for delay := minRetest; ; delay = min(2*delay, maxRetest) {
-		select {
-		case <-h.ctx.Done():
-			return
-		case <-time.After(delay):
-			h.findTools(laterTestTimeout)
-		}
+	delay := minRetest
+	for sleep(h.ctx, delay) {
+		h.findTools(laterTestTimeout)
+		delay = min(2*delay, maxRetest)
 	}
 }
 
@@ -95,53 +118,75 @@ func (h *Host) findTools(timeout time.Duration) *tools {
 	h.toolsMu.Lock()
 	defer h.toolsMu.Unlock()
 	old := h.tools.Load()
-	t := *old
-	if !t.kvm.Usable && time.Now().After(t.kvmRetry) {
-		if now, err := kvm.Probe(h.cfg.KVM, h.paths.run, h.bootID); err == nil && now.Usable {
-			h.cfg.Log.Info("KVM is usable now: VMs use it from their next start", "why", now.Why)
-			t.kvm = now
+	next := *old
+
+	if next.isKVMTestDue() {
+		h.retestKVM(&next)
+	}
+	if next.bridgesErr != nil {
+		next.bridgesErr = h.links.Check()
+		h.logIfNew("this host can't attach VMs to networks", old.bridgesErr, next.bridgesErr)
+	}
+	if next.sharesErr != nil {
+		found, err := h.findVirtiofsd(timeout)
+		next.sharesErr = err
+		if err == nil {
+			next.virtiofsd = found
 		}
-		t.kvmRetry = time.Now().Add(min(time.Since(t.since), time.Hour)) // a probe can take seconds
+		h.logIfNew("this host can't share directories with VMs of images", old.sharesErr, next.sharesErr)
 	}
-	if t.bridgesErr != nil {
-		t.bridgesErr = h.links.Check()
-		h.logIfNew("this host can't attach VMs to networks", old.bridgesErr, t.bridgesErr)
-	}
-	if t.sharesErr != nil {
-		var found *virtiofsd
-		found, t.sharesErr = h.findVirtiofsd(timeout)
-		if t.sharesErr == nil {
-			t.virtiofsd = found
+
+	hasKVMChanged := next.kvm != old.kvm
+	next.hypervisors = map[blixardv1.Hypervisor]installedHypervisor{}
+	for _, kind := range hypervisor.Table {
+		found := old.hypervisors[kind.Hypervisor]
+		if h.cfg.allowsHypervisor(kind.Hypervisor) && (hasKVMChanged || found.needsRetest()) {
+			found = h.retestHypervisor(kind, found, next.kvm.Usable, timeout)
 		}
-		h.logIfNew("this host can't share directories with VMs of images", old.sharesErr, t.sharesErr)
+		next.hypervisors[kind.Hypervisor] = found
 	}
-	t.hypervisors = map[blixardv1.Hypervisor]installedHypervisor{}
-	for _, k := range hypervisor.Table {
-		found := old.hypervisors[k.Hypervisor]
-		if h.cfg.allowsHypervisor(k.Hypervisor) && (found.driver == nil || found.isReplaced() || found.jailerWhy != "" || t.kvm != old.kvm) {
-			found = h.retestHypervisor(k, found, t.kvm.Usable, timeout)
-		}
-		t.hypervisors[k.Hypervisor] = found
-	}
+
+	// Closing the host cancels the tests, so their failures mean nothing.
 	if h.ctx.Err() != nil {
 		return old
 	}
-	h.tools.Store(&t)
-	h.updateFacts(func(f *logv1.HostFacts) { h.describeTools(&t, f) })
-	return &t
+	h.tools.Store(&next)
+	h.updateFacts(func(facts *logv1.HostFacts) { h.describeTools(&next, facts) })
+	return &next
+}
+
+// retestKVM probes an unusable KVM again, and stores the result in next.
+func (h *Host) retestKVM(next *tools) {
+	if result, err := kvm.Probe(h.cfg.KVM, h.paths.run, h.bootID); err == nil && result.Usable {
+		h.cfg.Log.Info("KVM is usable now: VMs use it from their next start", "why", result.Why)
+		next.kvm = result
+	}
+
+	// A probe can take seconds, so the delay grows with the time since the first test.
+	delay := min(time.Since(next.since), time.Hour)
+	next.kvmRetry = time.Now().Add(delay)
+}
+
+// needsRetest reports whether the hypervisor or its jailer was unusable at the last test, or was replaced since.
+func (i installedHypervisor) needsRetest() bool {
+	return i.driver == nil || i.jailerWhy != "" || i.isReplaced()
 }
 
 // retestHypervisor looks for a hypervisor, and logs what is new.
-func (h *Host) retestHypervisor(k hypervisor.Kind, old installedHypervisor, kvm bool, timeout time.Duration) installedHypervisor {
+func (h *Host) retestHypervisor(kind hypervisor.Kind, old installedHypervisor, useKVM bool, timeout time.Duration) installedHypervisor {
 	ctx, cancel := context.WithTimeout(h.ctx, timeout)
 	defer cancel()
-	found := h.findHypervisor(ctx, k, kvm)
-	h.logIfNew(k.Name+" is not available", old.err, found.err)
-	switch {
-	case old.driver != nil && errors.Is(found.err, driver.ErrNoAnswer):
+	found := h.findHypervisor(ctx, kind, useKVM)
+	h.logIfNew(kind.Name+" is not available", old.err, found.err)
+
+	// A test without a result does not replace a driver that has worked.
+	if old.driver != nil && errors.Is(found.err, driver.ErrNoAnswer) {
 		return old
-	case found.driver != nil && (old.driver == nil || old.version != found.version):
-		h.cfg.Log.Info("found a hypervisor", "hypervisor", k.Name, "program", found.program, "version", found.version, "kvm", kvm)
+	}
+
+	isNew := old.driver == nil || old.version != found.version
+	if found.driver != nil && isNew {
+		h.cfg.Log.Info("found a hypervisor", "hypervisor", kind.Name, "program", found.program, "version", found.version, "kvm", useKVM)
 	}
 	if found.jailerWhy != "" && found.jailerWhy != old.jailerWhy {
 		h.cfg.Log.Info("Firecracker runs without its jailer", "why", found.jailerWhy)
@@ -149,45 +194,75 @@ func (h *Host) retestHypervisor(k hypervisor.Kind, old installedHypervisor, kvm 
 	return found
 }
 
+// logIfNew logs the failure of a test, unless the previous test has failed in the same way.
 func (h *Host) logIfNew(message string, old, err error) {
-	if err != nil && h.ctx.Err() == nil && (old == nil || old.Error() != err.Error()) {
+	if err == nil || h.ctx.Err() != nil {
+		return
+	}
+	if old == nil || old.Error() != err.Error() {
 		h.cfg.Log.Info(message, "why", err)
 	}
 }
 
-// describeTools sets the facts that follow from t.
-func (h *Host) describeTools(t *tools, f *logv1.HostFacts) {
-	f.Kvm = &logv1.KVM{Usable: t.kvm.Usable, Why: t.kvm.Why}
-	f.Shares = t.sharesErr == nil
-	f.SharesWhy = ""
-	if !f.Shares {
-		f.SharesWhy = t.sharesErr.Error()
+// describeTools sets the facts that follow from the tests.
+func (h *Host) describeTools(tested *tools, facts *logv1.HostFacts) {
+	facts.Kvm = &logv1.KVM{Usable: tested.kvm.Usable, Why: tested.kvm.Why}
+	facts.Bridges = tested.bridgesErr == nil
+
+	facts.Shares = tested.sharesErr == nil
+	facts.SharesWhy = ""
+	if !facts.Shares {
+		facts.SharesWhy = tested.sharesErr.Error()
 	}
-	f.Bridges = t.bridgesErr == nil
-	fc := t.hypervisors[blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER]
-	f.Isolation.Jailer = ""
-	f.Isolation.JailerWhy = fc.jailerWhy
-	if fc.jailer != nil {
-		f.Isolation.Jailer = fc.jailer.Version
+
+	jailed := tested.hypervisors[blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER]
+	facts.Isolation.JailerWhy = jailed.jailerWhy
+	facts.Isolation.Jailer = ""
+	if jailed.jailer != nil {
+		facts.Isolation.Jailer = jailed.jailer.Version
 	}
-	f.Hypervisors = nil
-	f.UnusableHypervisors = nil
-	for _, k := range hypervisor.Table {
-		switch found := t.hypervisors[k.Hypervisor]; {
-		case found.err != nil && !errors.Is(found.err, errNotInstalled):
-			f.UnusableHypervisors = append(f.UnusableHypervisors, &logv1.UnusableHypervisor{Hypervisor: k.Hypervisor, Why: found.err.Error()})
-		case found.driver == nil, h.cfg.DenyProcess && k.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_PROCESS:
+
+	h.describeHypervisors(tested, facts)
+}
+
+// describeHypervisors lists the hypervisors that VMs can use, and those that are installed but unusable.
+func (h *Host) describeHypervisors(tested *tools, facts *logv1.HostFacts) {
+	facts.Hypervisors = nil
+	facts.UnusableHypervisors = nil
+	for _, kind := range hypervisor.Table {
+		found := tested.hypervisors[kind.Hypervisor]
+		if found.err != nil && !errors.Is(found.err, errNotInstalled) {
+			unusable := &logv1.UnusableHypervisor{Hypervisor: kind.Hypervisor, Why: found.err.Error()}
+			facts.UnusableHypervisors = append(facts.UnusableHypervisors, unusable)
+			continue
+		}
+
+		isDenied := h.cfg.DenyProcess && kind.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_PROCESS
+		if found.driver == nil || isDenied {
+			continue
+		}
+		facts.Hypervisors = append(facts.Hypervisors, &logv1.HypervisorFact{
+			Hypervisor:   kind.Hypervisor,
+			Version:      found.version,
+			Kvm:          tested.kvm.Usable && kind.Program != "",
+			Capabilities: h.capabilitiesOf(kind, found.version),
+		})
+	}
+}
+
+// capabilitiesOf returns the capabilities of a hypervisor, without those for which this host lacks something.
+func (h *Host) capabilitiesOf(kind hypervisor.Kind, version string) []logv1.Capability {
+	isUnavailable := func(capability logv1.Capability) bool {
+		switch capability {
+		case logv1.Capability_CAPABILITY_MIGRATE:
+			return h.cfg.OpenMigration == nil
+		case logv1.Capability_CAPABILITY_COPIES:
+			return needsDiskFiles(kind.Hypervisor) && !h.canMountDisks()
 		default:
-			f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{
-				Hypervisor: k.Hypervisor, Version: found.version, Kvm: t.kvm.Usable && k.Program != "",
-				// Live migration needs a connection to other hosts.
-				Capabilities: slices.DeleteFunc(k.CanAt(found.version).List(), func(c logv1.Capability) bool {
-					return c == logv1.Capability_CAPABILITY_MIGRATE && h.cfg.OpenMigration == nil ||
-						c == logv1.Capability_CAPABILITY_COPIES && needsDiskFiles(k.Hypervisor) && !h.canMountDisks()
-				}),
-			})
+			return false
 		}
 	}
+	return slices.DeleteFunc(kind.CanAt(version).List(), isUnavailable)
 }
 
 // hasKVM reports whether VMs that start now use KVM.

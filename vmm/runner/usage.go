@@ -31,71 +31,86 @@ type Usage struct {
 	Received, Sent uint64
 }
 
+// diskStatsFunc returns the bytes that a guest has read from its disks, and written to them.
+type diskStatsFunc func(context.Context) (read, written uint64, err error)
+
 // diskStatsTimeout is short, so that one hung hypervisor does not delay the usage of all VMs.
 var diskStatsTimeout = 500 * time.Millisecond
 
 // Usage returns the usage of all running VMs, sorted by uid. Reading /proc takes a few hundred
 // microseconds per VM.
-func (h *Host) Usage() (all []Usage) {
-	fs, err := procfs.NewDefaultFS()
+func (h *Host) Usage() []Usage {
+	proc, err := procfs.NewDefaultFS()
 	if err != nil {
 		return nil
 	}
 	h.mu.Lock()
 	vms := slices.Collect(maps.Values(h.vms))
 	h.mu.Unlock()
+
 	ctx, cancel := context.WithTimeout(h.ctx, diskStatsTimeout)
 	defer cancel()
-	found := make([]*Usage, len(vms))
-	var wait sync.WaitGroup
+	measured := make([]*Usage, len(vms))
+	var measurements sync.WaitGroup
 	for i, v := range vms {
-		f, err := driver.ReadProcessTree(v.paths.Run)
+		processes, err := driver.ReadProcessTree(v.paths.Run)
 		if err != nil {
 			continue // the VM is not running
 		}
-		found[i] = &Usage{UID: v.uid}
-		wait.Go(func() {
-			found[i].addProcesses(fs, f)
-			v.mu.Lock()
-			disks := v.diskStats
-			v.mu.Unlock()
-			if disks != nil {
-				if r, w, err := disks(ctx); err == nil {
-					found[i].Disks = true
-					found[i].DiskRead = r
-					found[i].DiskWritten = w
-				}
-			}
-			if rec, err := readRecord(v.paths.State); err == nil && rec != nil && rec.Plugs > 0 {
-				found[i].Received, found[i].Sent = h.links.Traffic(v.uid, rec.Plugs)
-			}
-		})
+		measurements.Go(func() { measured[i] = v.measureUsage(ctx, proc, processes) })
 	}
-	wait.Wait()
-	for _, u := range found {
-		if u != nil {
-			all = append(all, *u)
+	measurements.Wait()
+
+	var running []Usage
+	for _, usage := range measured {
+		if usage != nil {
+			running = append(running, *usage)
 		}
 	}
-	slices.SortFunc(all, func(a, b Usage) int { return strings.Compare(a.UID, b.UID) })
-	return all
+	slices.SortFunc(running, func(a, b Usage) int { return strings.Compare(a.UID, b.UID) })
+	return running
+}
+
+// measureUsage returns the usage of a running VM, without the values that can't be read. Any goroutine may call it.
+func (v *vm) measureUsage(ctx context.Context, proc procfs.FS, processes driver.ProcessTree) *Usage {
+	usage := &Usage{UID: v.uid}
+	usage.addProcesses(proc, processes)
+
+	v.mu.Lock()
+	diskStats := v.diskStats
+	v.mu.Unlock()
+	if diskStats != nil {
+		if read, written, err := diskStats(ctx); err == nil {
+			usage.Disks = true
+			usage.DiskRead = read
+			usage.DiskWritten = written
+		}
+	}
+
+	rec, _ := readRecord(v.paths.State) // nil after an error
+	if rec != nil && rec.Plugs > 0 {
+		usage.Received, usage.Sent = v.h.links.Traffic(v.uid, rec.Plugs)
+	}
+	return usage
 }
 
 // addProcesses adds the usage of all processes of a VM to u.
-func (u *Usage) addProcesses(fs procfs.FS, f driver.ProcessTree) {
-	for _, pid := range f.PIDs() {
-		p, err := fs.Proc(pid)
+func (u *Usage) addProcesses(proc procfs.FS, processes driver.ProcessTree) {
+	for _, pid := range processes.PIDs() {
+		process, err := proc.Proc(pid)
 		if err != nil {
 			continue // it has just ended
 		}
-		s, err := p.Stat()
+		stat, err := process.Stat()
 		if err != nil {
 			continue
 		}
+
+		reapedChildrenSeconds := float64(stat.CUTime+stat.CSTime) / userHz
 		u.Processes++
-		u.CPUSeconds += s.CPUTime() + float64(s.CUTime+s.CSTime)/userHz
-		u.MemoryBytes += uint64(s.ResidentMemory())
-		if io, err := p.IO(); err == nil {
+		u.CPUSeconds += stat.CPUTime() + reapedChildrenSeconds
+		u.MemoryBytes += uint64(stat.ResidentMemory())
+		if io, err := process.IO(); err == nil {
 			u.ReadBytes += io.ReadBytes
 			u.WrittenBytes += io.WriteBytes
 		}

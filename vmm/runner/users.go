@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -23,7 +24,13 @@ import (
 
 // hypervisorSockets are the sockets that hypervisors listen on.
 var hypervisorSockets = []string{
-	driver.QMPSocket, driver.ConsoleSocket, driver.AgentSocket, driver.VsockSocket, driver.IncomingSocket, driver.DiskSocket, driver.APISocket,
+	driver.QMPSocket,
+	driver.ConsoleSocket,
+	driver.AgentSocket,
+	driver.VsockSocket,
+	driver.IncomingSocket,
+	driver.DiskSocket,
+	driver.APISocket,
 }
 
 // findUsers sets h.users from the configuration, or returns why hypervisors run as the daemon's
@@ -37,13 +44,17 @@ func (h *Host) findUsers() (why string, err error) {
 	case os.Geteuid() != 0:
 		return "", errors.New("--vm-users: only root can run VMs as other users; remove it, or start the daemon as root")
 	}
+
 	h.users, err = isolate.NewUsers(h.cfg.Users, h.cfg.StateDir)
 	if err != nil {
 		return "", err
 	}
-	if err = h.checkUsers(); err == nil {
+	err = h.checkUsers()
+	if err == nil {
 		return "", nil
 	}
+
+	// Only the automatic choice may fall back to root.
 	if h.cfg.Users != isolate.AutoUsers {
 		return "", fmt.Errorf("--vm-users: %w", err)
 	}
@@ -54,31 +65,48 @@ func (h *Host) findUsers() (why string, err error) {
 
 // checkUsers returns why hypervisors can't run as h.users, as in some containers.
 func (h *Host) checkUsers() error {
-	last := h.users.Last()
-	f, err := os.CreateTemp(h.paths.trashDir(), "user")
-	if err == nil { // a full disk must not decide this
-		if err := errors.Join(os.Remove(f.Name()), f.Chown(int(last.UID), int(last.GID)), f.Close()); err != nil {
+	user := h.users.Last()
+	if file, err := os.CreateTemp(h.paths.trashDir(), "user"); err == nil { // a full disk must not decide this
+		removeErr := os.Remove(file.Name())
+		chownErr := file.Chown(int(user.UID), int(user.GID))
+		if err := errors.Join(removeErr, chownErr, file.Close()); err != nil {
 			return fmt.Errorf("the users %s can't own files here: %w", h.users, err)
 		}
 	}
 	if h.hasPIDNamespaces {
 		return nil
 	}
-	if u := h.withAccess(last, "", h.links.Check() == nil); shimproc.NeedsMounts(u) {
-		return fmt.Errorf("other users can't open %s, and the daemon can't create namespaces", strings.Join(append(u.Paths, u.Devices...), ", "))
+
+	// Without namespaces, the shim can't mount the paths that the users are not allowed to open.
+	canUseTaps := h.links.Check() == nil
+	access := h.withAccess(user, "", canUseTaps)
+	if shimproc.NeedsMounts(access) {
+		closed := strings.Join(slices.Concat(access.Paths, access.Devices), ", ")
+		return fmt.Errorf("other users can't open %s, and the daemon can't create namespaces", closed)
 	}
 	return nil
 }
 
-// withAccess returns u with the paths and devices that its hypervisor needs on this host.
-func (h *Host) withAccess(u shim.User, program string, taps bool) *shim.User {
-	return isolate.WithAccess(u, isolate.Needs{Dirs: []string{filepath.Dir(h.cfg.StateDir), h.cfg.RunRoot}, Program: program, KVM: h.hasKVM(), Taps: taps})
+// withoutTaps is the argument of withAccess for a hypervisor that opens no tap.
+const withoutTaps = false
+
+// withAccess returns user with the paths and devices that its hypervisor needs on this host.
+func (h *Host) withAccess(user shim.User, program string, needsTaps bool) *shim.User {
+	return isolate.WithAccess(user, isolate.Needs{
+		Dirs:    []string{filepath.Dir(h.cfg.StateDir), h.cfg.RunRoot},
+		Program: program,
+		KVM:     h.hasKVM(),
+		Taps:    needsTaps,
+	})
 }
 
 // userFor returns the user for an assignment's hypervisor, or nil if it gets no dedicated user. Nix
 // VMs have the microvm user, plain programs run as the daemon, and PCI passthrough needs root.
 func (v *vm) userFor(a *logv1.Assignment, previous *shim.User) (*shim.User, error) {
-	if v.h.users == nil || a.GetSpec().GetBoot() == nil || len(a.GetSpec().GetDevices()) > 0 {
+	isImageVM := a.GetSpec().GetBoot() != nil
+	needsRoot := len(a.GetSpec().GetDevices()) > 0
+	canHaveUser := isImageVM && !needsRoot
+	if v.h.users == nil || !canHaveUser {
 		return nil, nil
 	}
 	return v.h.users.Assign(v.uid, previous)
@@ -86,9 +114,9 @@ func (v *vm) userFor(a *logv1.Assignment, previous *shim.User) (*shim.User, erro
 
 // dirWithUser returns the instance's paths, together with its user.
 func (v *vm) dirWithUser() driver.Dir {
-	p := v.paths
-	p.User = v.rec.User
-	return p
+	dir := v.paths
+	dir.User = v.rec.User
+	return dir
 }
 
 // grantFileAccess sets owners and modes before a start, so that an unprivileged hypervisor can use
@@ -100,82 +128,127 @@ func (v *vm) dirWithUser() driver.Dir {
 //
 // For a VM without a dedicated user, the function only removes the socket directory and jail of the
 // previous attempt. reclaimDisks takes the disks back after the exit.
-func (v *vm) grantFileAccess(a vmm.Action, c driver.Command) error {
-	p := v.dirWithUser()
-	own := filepath.Join(p.Run, driver.HypervisorDir)
-	if err := errors.Join(os.RemoveAll(own), p.ResetJail(c.Jailed)); err != nil {
+func (v *vm) grantFileAccess(action vmm.Action, command driver.Command) error {
+	dir := v.dirWithUser()
+	socketDir := filepath.Join(dir.Run, driver.HypervisorDir)
+	if err := errors.Join(os.RemoveAll(socketDir), dir.ResetJail(command.Jailed)); err != nil {
 		return err
 	}
-	if p.User == nil {
+	user := dir.User
+	if user == nil {
 		return nil
 	}
-	// The hypervisor creates its sockets here, and the daemon finds them through symlinks.
-	if err := errors.Join(os.Mkdir(own, 0o700), os.Lchown(own, int(p.User.UID), int(p.User.GID))); err != nil {
+
+	if err := createSocketDir(dir.Run, user); err != nil {
 		return err
 	}
-	for _, name := range hypervisorSockets {
-		path := filepath.Join(p.Run, name)
-		if err := hostfs.RemoveStale(p.Run, name); err != nil {
-			return err
-		}
-		if err := os.Symlink(filepath.Join(driver.HypervisorDir, name), path); err != nil {
-			return err
-		}
-	}
-	// Private files. The directories stay with root, so the hypervisor cannot replace a file with a
-	// symlink.
-	files, err := filepath.Glob(storage.DiskPath(p.State, "*"))
+	private, err := v.listPrivateFiles(command)
 	if err != nil {
 		return err
 	}
-	for _, name := range []string{filepath.Join(p.State, driver.KernelFile), filepath.Join(p.State, driver.ProgramFile)} {
-		if hostfs.Exists(name) {
-			files = append(files, name)
+	shared, err := v.listSharedFiles(action)
+	if err != nil {
+		return err
+	}
+
+	// The directories stay with root, so the hypervisor cannot replace a file with a symlink.
+	for _, file := range private {
+		if err := v.h.grantFile(file, user.UID, user.GID, 0o600); err != nil {
+			return err
 		}
 	}
-	files = append(files, c.ConfigFiles...)
-	var shared []string
-	for _, o := range v.rec.Volumes {
-		if o.Server != "" { // the block server gets descriptors
-			continue
-		}
-		if o.Writes {
-			files = append(files, v.h.volumes.DiskPath(o.Volume))
-		} else {
-			shared = append(shared, v.h.volumes.DiskPath(o.Volume))
+	const root = 0
+	for _, file := range shared {
+		if err := v.h.grantFile(file, root, user.GID, 0o440); err != nil {
+			return err
 		}
 	}
-	// Read-only files, which other VMs may also use.
-	image := a.Assignment.GetSpec().GetBoot()
-	for _, artifact := range append(bootspec.KernelFiles(bootspec.KernelOf(image)), bootspec.RootOf(image).GetSource()) {
+
+	// The console's directory is the state directory, which is Firecracker's working directory.
+	return errors.Join(v.h.allowTraversal(user.GID, socketDir), v.h.allowTraversal(user.GID, dir.Console))
+}
+
+// createSocketDir creates the directory in which a hypervisor creates its sockets. The daemon finds them through
+// symlinks in the run directory.
+func createSocketDir(run string, user *shim.User) error {
+	dir := filepath.Join(run, driver.HypervisorDir)
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return err
+	}
+	if err := os.Lchown(dir, int(user.UID), int(user.GID)); err != nil {
+		return err
+	}
+
+	for _, name := range hypervisorSockets {
+		if err := hostfs.RemoveStale(run, name); err != nil {
+			return err
+		}
+		if err := os.Symlink(filepath.Join(driver.HypervisorDir, name), filepath.Join(run, name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// listPrivateFiles returns the files that only this VM's hypervisor may open.
+func (v *vm) listPrivateFiles(command driver.Command) ([]string, error) {
+	files, err := v.listReadOnlyDisks()
+	if err != nil {
+		return nil, err
+	}
+
+	for _, name := range []string{driver.KernelFile, driver.ProgramFile} {
+		if file := filepath.Join(v.paths.State, name); hostfs.Exists(file) {
+			files = append(files, file)
+		}
+	}
+	files = append(files, command.ConfigFiles...)
+
+	for _, open := range v.rec.Volumes {
+		if open.Writes && open.Server == "" { // a block server gets descriptors
+			files = append(files, v.h.volumes.DiskPath(open.Volume))
+		}
+	}
+	return files, nil
+}
+
+// listSharedFiles returns the read-only files of a start, which other VMs may also use.
+func (v *vm) listSharedFiles(action vmm.Action) ([]string, error) {
+	var files []string
+	for _, open := range v.rec.Volumes {
+		if !open.Writes && open.Server == "" {
+			files = append(files, v.h.volumes.DiskPath(open.Volume))
+		}
+	}
+
+	image := action.Assignment.GetSpec().GetBoot()
+	artifacts := bootspec.KernelFiles(bootspec.KernelOf(image))
+	artifacts = append(artifacts, bootspec.RootOf(image).GetSource())
+	for _, artifact := range artifacts {
 		if artifact == nil {
 			continue
 		}
-		path, err := v.h.cfg.Store.Path(v.h.ctx, artifact.Digest)
+		file, err := v.h.cfg.Store.Path(v.h.ctx, artifact.Digest)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		shared = append(shared, path)
+		files = append(files, file)
 	}
-	if a.Restore.GetMemory() {
-		saved, err := filepath.Glob(filepath.Join(v.h.snapshots.Dir(a.Restore.Uid), storage.VMDir, "*"))
+
+	if action.Restore.GetMemory() {
+		snapshotDir := v.h.snapshots.Dir(action.Restore.Uid)
+		saved, err := filepath.Glob(filepath.Join(snapshotDir, storage.VMDir, "*"))
 		if err != nil {
-			return err
+			return nil, err
 		}
-		shared = append(shared, saved...)
+		files = append(files, saved...)
 	}
-	for _, f := range files {
-		if err := errors.Join(hostfs.SetOwnerAndMode(f, p.User.UID, p.User.GID, 0o600), v.h.allowTraversal(p.User.GID, f)); err != nil {
-			return err
-		}
-	}
-	for _, f := range shared {
-		if err := errors.Join(hostfs.SetOwnerAndMode(f, 0, p.User.GID, 0o440), v.h.allowTraversal(p.User.GID, f)); err != nil {
-			return err
-		}
-	}
-	// The console's directory is the state directory, which is Firecracker's working directory.
-	return errors.Join(v.h.allowTraversal(p.User.GID, own), v.h.allowTraversal(p.User.GID, p.Console))
+	return files, nil
+}
+
+// grantFile sets the owner and the mode of a file, and lets its group reach it.
+func (h *Host) grantFile(file string, uid, gid, mode uint32) error {
+	return errors.Join(hostfs.SetOwnerAndMode(file, uid, gid, mode), h.allowTraversal(gid, file))
 }
 
 // reclaimDisks makes the daemon's user the owner of a stopped VM's disks.
@@ -183,7 +256,8 @@ func (v *vm) reclaimDisks() {
 	if v.rec == nil || v.rec.User == nil {
 		return
 	}
-	disks, err := filepath.Glob(storage.DiskPath(v.paths.State, "*"))
+
+	disks, err := v.listReadOnlyDisks()
 	for _, file := range disks {
 		err = errors.Join(err, hostfs.ReclaimFile(file))
 	}
@@ -194,19 +268,32 @@ func (v *vm) reclaimDisks() {
 // handles the others.
 func (h *Host) allowTraversal(gid uint32, path string) error {
 	for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {
-		var st unix.Stat_t
-		if err := unix.Stat(dir, &st); err != nil {
-			return &fs.PathError{Op: "stat", Path: dir, Err: err}
-		}
-		switch {
-		case st.Mode&0o001 != 0 || st.Gid == gid && st.Mode&0o010 != 0:
-		case hostfs.IsWithin(dir, filepath.Dir(h.cfg.StateDir)) || hostfs.IsWithin(dir, h.cfg.RunRoot):
-			if err := errors.Join(os.Lchown(dir, int(st.Uid), int(gid)), os.Chmod(dir, fs.FileMode(st.Mode&0o700|0o010))); err != nil {
-				return err
-			}
+		if err := h.allowSearch(gid, dir); err != nil {
+			return err
 		}
 		if dir == "/" {
 			return nil
 		}
 	}
+}
+
+// allowSearch gives the group gid the search permission for one directory, if it is Blixard's own.
+func (h *Host) allowSearch(gid uint32, dir string) error {
+	var st unix.Stat_t
+	if err := unix.Stat(dir, &st); err != nil {
+		return &fs.PathError{Op: "stat", Path: dir, Err: err}
+	}
+
+	isOpenToAll := st.Mode&unix.S_IXOTH != 0
+	isOpenToGroup := st.Gid == gid && st.Mode&unix.S_IXGRP != 0
+	if isOpenToAll || isOpenToGroup {
+		return nil
+	}
+	isOwnDir := hostfs.IsWithin(dir, filepath.Dir(h.cfg.StateDir)) || hostfs.IsWithin(dir, h.cfg.RunRoot)
+	if !isOwnDir {
+		return nil
+	}
+
+	mode := fs.FileMode((st.Mode & unix.S_IRWXU) | unix.S_IXGRP)
+	return errors.Join(os.Lchown(dir, int(st.Uid), int(gid)), os.Chmod(dir, mode))
 }

@@ -8,6 +8,17 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
+// cancelStart prevents a late shim from starting an instance that counts as Down, and reports whether that has
+// succeeded. Otherwise the instance must count as alive.
+func (v *vm) cancelStart() bool {
+	isWithdrawn, err := withdrawStart(v.paths.Run)
+	if err != nil {
+		v.h.cfg.Log.Error("failed to cancel the start of a VM, which counts as running", "vm", v.rec.Instance, "err", err)
+		return false
+	}
+	return isWithdrawn
+}
+
 // withdrawStart removes the start file from a run directory, and reports whether that happened
 // before a shim took the lock.
 //
@@ -24,6 +35,7 @@ func withdrawStart(run string) (bool, error) {
 		return false, err
 	}
 	defer vmdir.Unlock(lock)
+
 	if err := os.Remove(filepath.Join(run, vmdir.StartFile)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return false, err
 	}

@@ -34,14 +34,14 @@ func isDirectoryMount(m *logv1.VolumeConfig) bool {
 }
 
 // openWorkDir creates and opens the volumes of a process or a Nix runner, and shows them in the working directory.
-func (v *vm) openWorkDir(ctx context.Context, b *driver.Boot) error {
-	a := b.Assignment
-	if err := v.checkNoImageIsHidden(a); err != nil {
+func (v *vm) openWorkDir(ctx context.Context, boot *driver.Boot) error {
+	assignment := boot.Assignment
+	if err := v.checkNoImageIsHidden(assignment); err != nil {
 		return err
 	}
-	for _, m := range a.Volumes {
-		if err := v.createWorkVolume(ctx, a, m); err != nil {
-			return fmt.Errorf("create the disk %.80s: %w", m.Disk, storage.WrapDiskFull(err, storage.ErrDiskFull))
+	for _, mount := range assignment.Volumes {
+		if err := v.createWorkVolume(ctx, assignment, mount); err != nil {
+			return fmt.Errorf("create the disk %.80s: %w", mount.Disk, storage.WrapDiskFull(err, storage.ErrDiskFull))
 		}
 	}
 
@@ -49,26 +49,26 @@ func (v *vm) openWorkDir(ctx context.Context, b *driver.Boot) error {
 	if v.rec.Incoming {
 		acquire = v.h.volumes.AcquireIncoming
 	}
-	if err := v.h.volumes.AwaitConversions(ctx, a.Volumes); err != nil {
+	if err := v.h.volumes.AwaitConversions(ctx, assignment.Volumes); err != nil {
 		return err
 	}
-	disks, err := acquire(v.uid, a.Volumes)
+	disks, err := acquire(v.uid, assignment.Volumes)
 	if err != nil {
 		return err
 	}
-	if err := v.pointWorkDirAt(v.realWorkDir(a)); err != nil {
+	if err := v.pointWorkDirAt(v.realWorkDir(assignment)); err != nil {
 		return fmt.Errorf("prepare the VM's directory: %w", err)
 	}
 
 	for i, disk := range disks {
-		if isDirectoryMount(a.Volumes[i]) {
+		if isDirectoryMount(assignment.Volumes[i]) {
 			continue
 		}
-		if err := v.showImage(b, a.Volumes[i].Volume.Uid, disk); err != nil {
+		if err := v.showImage(boot, assignment.Volumes[i].Volume.Uid, disk); err != nil {
 			return fmt.Errorf("put the disk %s into the VM's directory: %w", disk.Name, err)
 		}
 	}
-	return v.h.serveDisks(v.rec, b)
+	return v.h.serveDisks(v.rec, boot)
 }
 
 // realWorkDir returns the directory that is the working directory for an assignment.
@@ -82,86 +82,89 @@ func (v *vm) realWorkDir(a *logv1.Assignment) string {
 
 // checkNoImageIsHidden rejects a runner that would create an empty image, because another spec has made that image a
 // volume. The cluster refuses such a spec, but only after this host has reported the volume.
-func (v *vm) checkNoImageIsHidden(a *logv1.Assignment) error {
-	if a.Spec.GetFlake() == nil {
+func (v *vm) checkNoImageIsHidden(assignment *logv1.Assignment) error {
+	if assignment.Spec.GetFlake() == nil {
 		return nil
 	}
 
-	for _, image := range nix.VolumeImages(a.Runner.StorePath) {
+	for _, image := range nix.VolumeImages(assignment.Runner.StorePath) {
 		image = filepath.Clean(image)
-		if !bootspec.HasOwnDisk(a.Spec, image) && v.h.volumes.HasDiskOf(v.uid, image) {
+		if !bootspec.HasOwnDisk(assignment.Spec, image) && v.h.volumes.HasDiskOf(v.uid, image) {
 			return fmt.Errorf("the image %s is a disk of the VM, and spec generation %d would start with an empty one: "+
-				"return to a spec that lists it, with 'blixard vm rollback %s'", image, a.SpecGeneration, a.Name)
+				"return to a spec that lists it, with 'blixard vm rollback %s'", image, assignment.SpecGeneration, assignment.Name)
 		}
 	}
 	return nil
 }
 
 // createWorkVolume creates the volume of a mount, unless it has existed.
-func (v *vm) createWorkVolume(ctx context.Context, a *logv1.Assignment, m *logv1.VolumeConfig) error {
-	if err := checkImageName(m.Disk); err != nil {
+func (v *vm) createWorkVolume(ctx context.Context, assignment *logv1.Assignment, mount *logv1.VolumeConfig) error {
+	if err := checkImageName(mount.Disk); err != nil {
 		return err
 	}
-	if err := storage.CheckUID(m.Directory.GetUid()); err != nil && m.Directory != nil {
-		return err
+	if mount.Directory != nil {
+		if err := storage.CheckUID(mount.Directory.Uid); err != nil {
+			return err
+		}
 	}
 
-	dir := v.h.volumes.DiskPath(m.Directory.GetUid())
-	isNew := v.h.volumes.IsNew(m.Volume)
+	dir := v.h.volumes.DiskPath(mount.Directory.GetUid())
+	isNew := v.h.volumes.IsNew(mount.Volume)
 	switch {
-	case !isNew && m.Directory != nil: // a crash may have left the old name of the image
-		return v.h.volumes.RemoveLink(m.Volume.Uid, filepath.Join(dir, m.Disk))
+	case !isNew && mount.Directory != nil: // a crash may have left the old name of the image
+		return v.h.volumes.RemoveLink(mount.Volume.Uid, filepath.Join(dir, mount.Disk))
 	case !isNew:
 		return nil
-	case m.Volume.TakeOver != "":
-		return fmt.Errorf("%s was not taken over yet", m.Volume.TakeOver)
-	case isDirectoryMount(m):
-		return v.h.volumes.Create(m.Volume, storage.FillDirectory)
-	case m.Directory == nil:
-		return v.createBlankImage(ctx, a, m)
+	case mount.Volume.TakeOver != "":
+		return fmt.Errorf("%s was not taken over yet", mount.Volume.TakeOver)
+	case isDirectoryMount(mount):
+		return v.h.volumes.Create(mount.Volume, storage.FillDirectory)
+	case mount.Directory == nil:
+		return v.createBlankImage(ctx, assignment, mount)
 	}
 
 	// An earlier spec may have kept this image in the directory, so an empty one could hide its data.
-	if m.Directory.Made && !hostfs.Exists(dir) {
+	if mount.Directory.Made && !hostfs.Exists(dir) {
 		return fmt.Errorf("the VM's earlier directory may contain this image, and is not on this host: "+
-			"to start with an empty image, run 'blixard volume delete %s', and restart the VM", m.Directory.Name)
+			"to start with an empty image, run 'blixard volume delete %s', and restart the VM", mount.Directory.Name)
 	}
-	return v.createImageFrom(ctx, a, m, dir)
+	return v.createImageFrom(ctx, assignment, mount, dir)
 }
 
 func checkImageName(name string) error {
-	if !filepath.IsLocal(name) || filepath.Base(name) != name || name == "." {
+	isFileName := filepath.IsLocal(name) && filepath.Base(name) == name && name != "."
+	if !isFileName {
 		return fmt.Errorf("%.80q is not the name of a file", name)
 	}
 	return nil
 }
 
 // createImageFrom moves the image of a mount from dir into its new volume. If dir lacks the image, the volume is blank.
-func (v *vm) createImageFrom(ctx context.Context, a *logv1.Assignment, m *logv1.VolumeConfig, dir string) error {
-	file := filepath.Join(dir, m.Disk)
+func (v *vm) createImageFrom(ctx context.Context, assignment *logv1.Assignment, mount *logv1.VolumeConfig, dir string) error {
+	file := filepath.Join(dir, mount.Disk)
 	info, err := os.Lstat(file)
 	isMountPoint := err == nil && info.Size() == 0 // of the block server of an earlier start
 	if errors.Is(err, fs.ErrNotExist) || isMountPoint {
-		return v.createBlankImage(ctx, a, m)
+		return v.createBlankImage(ctx, assignment, mount)
 	}
 	if err != nil {
 		return err
 	}
-	return v.h.volumes.CreateFromImage(m.Volume, file)
+	return v.h.volumes.CreateFromImage(mount.Volume, file)
 }
 
 // createBlankImage creates the volume of a mount with the commands of the VM's runner.
-func (v *vm) createBlankImage(ctx context.Context, a *logv1.Assignment, m *logv1.VolumeConfig) error {
+func (v *vm) createBlankImage(ctx context.Context, assignment *logv1.Assignment, mount *logv1.VolumeConfig) error {
 	dir, err := os.MkdirTemp(v.h.paths.trashDir(), "image-")
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }() // the next daemon empties the trash
 
-	if err := v.h.nix.FormatImage(ctx, a.Runner.StorePath, dir, m.Disk); err != nil {
+	if err := v.h.nix.FormatImage(ctx, assignment.Runner.StorePath, dir, mount.Disk); err != nil {
 		return err
 	}
-	return v.h.volumes.CreateFromImage(m.Volume, filepath.Join(dir, m.Disk))
+	return v.h.volumes.CreateFromImage(mount.Volume, filepath.Join(dir, mount.Disk))
 }
 
 // pointWorkDirAt makes dir the working directory. The files of a plain directory move into a volume that succeeds it.
@@ -207,7 +210,7 @@ func moveEntries(from, to string, except []string) error {
 }
 
 // showImage links an open volume into the working directory, or adds it to the disks that block servers show there.
-func (v *vm) showImage(b *driver.Boot, volume string, disk storage.Disk) error {
+func (v *vm) showImage(boot *driver.Boot, volume string, disk storage.Disk) error {
 	if err := v.freeImageName(disk.Name, volume); err != nil {
 		return err
 	}
@@ -215,7 +218,7 @@ func (v *vm) showImage(b *driver.Boot, volume string, disk storage.Disk) error {
 		if !v.h.canMountDisks() {
 			return fmt.Errorf("a NixOS VM with copies needs a daemon that runs as root, and %s", fusedisk.Device)
 		}
-		b.Disks = append(b.Disks, disk)
+		boot.Disks = append(boot.Disks, disk)
 		return nil
 	}
 
@@ -248,8 +251,11 @@ func (v *vm) freeImageName(name, volume string) error {
 // recordRunnerFiles takes note of the files that a runner has created before its hypervisor. If that fails, the
 // instance is killed, because the guest's writes would not reach its volume.
 func (v *vm) recordRunnerFiles() {
-	wasStartedByThisDaemon := !v.startedAt.IsZero()
-	v.h.warnIfError("failed to record the shares and images of a VM", v.recordRunnerPaths(wasStartedByThisDaemon))
+	policy := keepSizes
+	if wasStartedByThisDaemon := !v.startedAt.IsZero(); wasStartedByThisDaemon {
+		policy = resetSizes
+	}
+	v.h.warnIfError("failed to record the shares and images of a VM", v.recordRunnerPaths(policy))
 
 	if err := v.followReplacedImages(); err != nil {
 		v.h.cfg.Log.Error("killing a guest whose image is not its volume", "vm", v.rec.Instance, "err", err)
@@ -262,19 +268,22 @@ func (v *vm) recordRunnerFiles() {
 // can delete an image at each start, as is usual for a writable overlay of the Nix store.
 func (v *vm) followReplacedImages() error {
 	var failures []error
-	for _, o := range v.rec.Volumes {
-		linked, isLinked := v.rec.Links[o.Disk]
-		file := filepath.Join(v.paths.WorkDir(), o.Disk)
-		if !isLinked || inodeOf(file) == 0 || inodeOf(file) == linked {
+	for _, open := range v.rec.Volumes {
+		linkedInode, isLinked := v.rec.Links[open.Disk]
+		if !isLinked {
+			continue
+		}
+		file := filepath.Join(v.paths.WorkDir(), open.Disk)
+		if inode := inodeOf(file); inode == 0 || inode == linkedInode {
 			continue
 		}
 
 		// The volume has followed already, or an operator has replaced its file.
-		if inodeOf(v.h.volumes.DiskPath(o.Volume)) != linked {
+		if inodeOf(v.h.volumes.DiskPath(open.Volume)) != linkedInode {
 			continue
 		}
-		if err := v.h.volumes.ReplaceImage(o.Volume, file); err != nil {
-			failures = append(failures, fmt.Errorf("keep the new image %s of the runner: %w", o.Disk, err))
+		if err := v.h.volumes.ReplaceImage(open.Volume, file); err != nil {
+			failures = append(failures, fmt.Errorf("keep the new image %s of the runner: %w", open.Disk, err))
 		}
 	}
 	return errors.Join(failures...)
@@ -282,10 +291,10 @@ func (v *vm) followReplacedImages() error {
 
 // replacedImage returns the name of an image that the runner has replaced since its start, or "".
 func (v *vm) replacedImage() string {
-	for _, o := range v.rec.Volumes {
-		linked, isLinked := v.rec.Links[o.Disk]
-		if isLinked && inodeOf(filepath.Join(v.paths.WorkDir(), o.Disk)) != linked {
-			return o.Disk
+	for _, open := range v.rec.Volumes {
+		linkedInode, isLinked := v.rec.Links[open.Disk]
+		if isLinked && inodeOf(filepath.Join(v.paths.WorkDir(), open.Disk)) != linkedInode {
+			return open.Disk
 		}
 	}
 	return ""
@@ -299,17 +308,19 @@ func (v *vm) unlinkImages() error {
 	v.h.warnIfError("a file of a runner becomes an orphaned disk", v.followReplacedImages())
 
 	var failures []error
-	for _, o := range v.rec.Volumes {
-		if _, isLinked := v.rec.Links[o.Disk]; !isLinked {
+	for _, open := range v.rec.Volumes {
+		if _, isLinked := v.rec.Links[open.Disk]; !isLinked {
 			continue
 		}
-		if err := v.freeImageName(o.Disk, o.Volume); err != nil {
+		if err := v.freeImageName(open.Disk, open.Volume); err != nil {
 			failures = append(failures, err)
 			continue
 		}
-		delete(v.rec.Links, o.Disk)
+		delete(v.rec.Links, open.Disk)
 	}
-	return errors.Join(errors.Join(failures...), v.rec.writeFile(v.paths.State))
+
+	failures = append(failures, v.rec.writeFile(v.paths.State))
+	return errors.Join(failures...)
 }
 
 // inodeOf returns the inode number of a path, or 0 if it is missing.

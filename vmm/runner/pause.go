@@ -1,0 +1,64 @@
+package runner
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// pauseGuest executes a Pause, which cancels an outgoing migration.
+func (v *vm) pauseGuest(ctx context.Context, instance shim.Instance) error {
+	v.checkExit()
+	if !v.alive {
+		return nil
+	}
+	if err := v.checkInstance(instance); err != nil {
+		return err
+	}
+
+	if v.sending != nil {
+		if err := v.cancelSend(instance); err != nil {
+			return fmt.Errorf("pause the VM: %w", err)
+		}
+	}
+	if v.belongsElsewhere() {
+		return errNotOwner
+	}
+
+	if err := withRequestTimeout(ctx, v.session.Pause); err != nil {
+		return fmt.Errorf("pause the VM: %w", err)
+	}
+	v.paused = true
+	v.diskFull = false
+	return nil
+}
+
+// resumeGuest executes a Resume.
+func (v *vm) resumeGuest(ctx context.Context, instance shim.Instance) error {
+	v.checkExit()
+	if !v.alive {
+		return nil
+	}
+	if err := v.checkInstance(instance); err != nil {
+		return err
+	}
+	if v.belongsElsewhere() {
+		return errNotOwner
+	}
+
+	// An earlier daemon may have left a restore uncommitted.
+	if err := v.commitRestore(); err != nil {
+		return err
+	}
+	if err := withRequestTimeout(ctx, v.session.Resume); err != nil {
+		return fmt.Errorf("resume the VM: %w", err)
+	}
+
+	v.diskFull = false
+	if v.paused {
+		v.paused = false
+		v.resyncAfterPause()
+	}
+	return nil
+}

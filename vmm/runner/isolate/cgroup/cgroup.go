@@ -78,14 +78,13 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 			return nil, err
 		}
 	}
+
+	// The check comes first, so that a wrong path changes nothing in another file system.
+	if err := checkInCgroupFS(base); err != nil {
+		return nil, err
+	}
 	if err := mkdir(base); err != nil {
 		return nil, fmt.Errorf("create the cgroup %s: %w", base, err)
-	}
-	if !isCgroup(base) {
-		if named != "" {
-			_ = os.Remove(base) // which we have made
-		}
-		return nil, fmt.Errorf("%s is not in a cgroup2 file system", base)
 	}
 
 	above := s.rootAbove(base)
@@ -298,9 +297,23 @@ func isDelegated(dir string) bool {
 	return false
 }
 
-func isCgroup(dir string) bool {
+// checkInCgroupFS returns an error unless dir is a cgroup, or would be one if it were created.
+func checkInCgroupFS(dir string) error {
 	var st unix.Statfs_t
-	return unix.Statfs(dir, &st) == nil && st.Type == unix.CGROUP2_SUPER_MAGIC
+	existing := dir
+	err := unix.Statfs(existing, &st)
+	for errors.Is(err, unix.ENOENT) && existing != filepath.Dir(existing) {
+		existing = filepath.Dir(existing)
+		err = unix.Statfs(existing, &st)
+	}
+	if err != nil {
+		return fmt.Errorf("find the file system of the cgroup %s: %w", dir, err)
+	}
+
+	if st.Type != unix.CGROUP2_SUPER_MAGIC {
+		return fmt.Errorf("%s is not in a cgroup2 file system", dir)
+	}
+	return nil
 }
 
 // enableController enables a controller for the children of a cgroup.

@@ -204,3 +204,21 @@ func TestBounds(t *testing.T) {
 		}
 	}
 }
+
+func TestOpenChangesNothingInAnotherFileSystem(t *testing.T) {
+	for name, below := range map[string]string{
+		"an empty directory":               "",
+		"a directory with missing parents": "a/b",
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			if _, err := Open(filepath.Join(dir, below), "x"); err == nil || !strings.Contains(err.Error(), "not in a cgroup2") {
+				t.Errorf("the error is %v", err)
+			}
+
+			if entries, err := os.ReadDir(dir); err != nil || len(entries) > 0 {
+				t.Errorf("the directory should exist and be empty, and has %v (%v)", entries, err)
+			}
+		})
+	}
+}

@@ -314,9 +314,6 @@ const spawnTimeout = 30 * time.Second
 // spawnShim starts the shim and monitors the instance. After an error, the instance counts as alive
 // unless it certainly cannot run.
 func (v *vm) spawnShim(ctx context.Context, action vmm.Action, command driver.Command) error {
-	if err := console.Mark(v.paths.Console, action.Instance.Attempt); err != nil {
-		return v.failStart(vocab.StartFailed, err)
-	}
 	start, err := v.prepareShim(action, command)
 	if err != nil {
 		return v.abortStart(vocab.StartFailed, err)
@@ -338,6 +335,9 @@ func (v *vm) spawnShim(ctx context.Context, action vmm.Action, command driver.Co
 
 // prepareShim creates the files, pipes and cgroup that a command needs, and returns the content of the start file.
 func (v *vm) prepareShim(action vmm.Action, command driver.Command) (shim.Start, error) {
+	if err := console.Mark(v.paths.Console, action.Instance.Attempt); err != nil {
+		return shim.Start{}, err
+	}
 	if err := v.rec.expectBoot(v.paths); err != nil {
 		return shim.Start{}, err
 	}

@@ -22,6 +22,9 @@ func (v *vm) pauseGuest(ctx context.Context, instance shim.Instance) error {
 			return fmt.Errorf("pause the VM: %w", err)
 		}
 	}
+	if !v.alive { // cancelSend has found that the instance has ended, and has closed its session
+		return nil
+	}
 	if v.belongsElsewhere() {
 		return errNotOwner
 	}

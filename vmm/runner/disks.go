@@ -108,7 +108,7 @@ func (v *vm) claimReadOnlyDisks(spec *blixardv1.VMSpec, rec *record) error {
 			continue
 		}
 		if err := v.removeDiskFile(file, "the VM has no such disk"); err != nil {
-			return err
+			return fmt.Errorf("remove an outdated read-only disk: %w", err)
 		}
 	}
 	return nil

@@ -164,7 +164,7 @@ func ClusterOfDisks(state string) string {
 func EndEarlierHosts(ctx context.Context, cfg Config) error {
 	runs, err := listRunDirsOfHosts(cfg)
 	if err != nil {
-		return err
+		return fmt.Errorf("list the hosts of this machine: %w", err)
 	}
 
 	state := identifyDir(cfg.StateDir)
@@ -176,7 +176,7 @@ func EndEarlierHosts(ctx context.Context, cfg Config) error {
 
 		earlier, err := readHostRecord(run)
 		if err != nil {
-			return err
+			return fmt.Errorf("read the record of another host: %w", err)
 		}
 		if !earlier.hasUsed(state) {
 			continue
@@ -248,9 +248,12 @@ func endHost(ctx context.Context, cfg Config, paths layout, earlier hostRecord) 
 
 	// The record goes last, so that the next daemon continues after a crash.
 	if err := errors.Join(os.RemoveAll(paths.runsDir()), os.RemoveAll(paths.serversDir())); err != nil {
-		return err
+		return fmt.Errorf("remove the run directories of an earlier host: %w", err)
 	}
-	return os.Remove(filepath.Join(paths.run, hostFile))
+	if err := os.Remove(filepath.Join(paths.run, hostFile)); err != nil {
+		return fmt.Errorf("remove the record of an earlier host: %w", err)
+	}
+	return nil
 }
 
 // endTimeout is how long the processes of an earlier host may take to end after SIGKILL.

@@ -47,7 +47,7 @@ func (v *vm) removeFiles(action vmm.Action) error {
 	}
 	if action.Assignment.GetDeleted() {
 		if err := os.RemoveAll(v.seenPathsFile()); err != nil {
-			return err
+			return fmt.Errorf("remove the list of the VM's shares and images: %w", err)
 		}
 	} else if err := v.keepStrayFiles(); err != nil {
 		return fmt.Errorf("keep the stray files of the VM: %w", err)

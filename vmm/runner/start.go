@@ -70,7 +70,7 @@ func (v *vm) startInstance(ctx context.Context, action vmm.Action) error {
 		return err
 	}
 	if err := v.createDirs(); err != nil {
-		return err
+		return fmt.Errorf("create the VM's directories: %w", err)
 	}
 	rec.User, err = v.userFor(action.Assignment, rec.User)
 	if err != nil {
@@ -296,7 +296,7 @@ func (v *vm) recordCommand(command driver.Command) error {
 		v.rec.Volumes[i].Made = !v.rec.Incoming
 	}
 	if err := v.recordRunnerPaths(keepSizes); err != nil {
-		return err
+		return fmt.Errorf("record the shares and images of the VM: %w", err)
 	}
 
 	v.rec.Shape = command.Shape
@@ -339,11 +339,11 @@ func (v *vm) prepareShim(action vmm.Action, command driver.Command) (shim.Start,
 		return shim.Start{}, err
 	}
 	if err := v.rec.expectBoot(v.paths); err != nil {
-		return shim.Start{}, err
+		return shim.Start{}, fmt.Errorf("prepare for the guest's boot report: %w", err)
 	}
 
 	if err := v.grantFileAccess(action, command); err != nil {
-		return shim.Start{}, err
+		return shim.Start{}, fmt.Errorf("give the hypervisor access to the VM's files: %w", err)
 	}
 	if v.rec.User != nil && !command.Jailed {
 		needsTaps := v.rec.Plugs > 0
@@ -351,7 +351,7 @@ func (v *vm) prepareShim(action vmm.Action, command driver.Command) (shim.Start,
 	}
 
 	if err := v.dirWithUser().CreatePipes(command); err != nil {
-		return shim.Start{}, err
+		return shim.Start{}, fmt.Errorf("create the pipes of the hypervisor: %w", err)
 	}
 	cgroup, err := v.prepareCgroup(action)
 	if err != nil {

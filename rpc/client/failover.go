@@ -98,12 +98,13 @@ func (c *Cursor) sendWatched(t http.RoundTripper, r *http.Request, servers []str
 		}
 		if err == nil {
 			resp.Body.Close()
+			err = context.Canceled
 		}
 		cancel()
 		if r.Context().Err() != nil {
 			break
 		}
-		if errors.Is(err, context.Canceled) || err == nil {
+		if errors.Is(err, context.Canceled) {
 			err = connect.NewError(connect.CodeUnavailable, fmt.Errorf("%s: %w", server, errNoResponse))
 		}
 		c.advanceFrom(at)

@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"context"
-	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -32,8 +31,12 @@ func (w wireErrors) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			ctx, cancel = untilShutdown(ctx, w.stopping)
 			defer cancel()
 		}
+
 		resp, err := next(ctx, req)
-		if err != nil && (waits || spec.IdempotencyLevel == connect.IdempotencyNoSideEffects) { // a change may have been executed
+
+		// A change keeps its own error. It may have been executed, and a refusal would deny that.
+		isRead := spec.IdempotencyLevel == connect.IdempotencyNoSideEffects
+		if err != nil && (waits || isRead) {
 			err = apierr.Cause(ctx, err)
 		}
 		return resp, gate.WireError(spec.Procedure, err)
@@ -48,12 +51,15 @@ func (w wireErrors) WrapStreamingHandler(next connect.StreamingHandlerFunc) conn
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
 		running, cancel := untilShutdown(ctx, w.stopping)
 		defer cancel()
+
 		err := next(running, conn)
 		if err != nil {
 			err = apierr.Cause(running, err)
 		}
+
 		// A stream that has lost its right may look complete to its handler.
-		return gate.WireError(conn.Spec().Procedure, apierr.Cause(ctx, err))
+		err = apierr.Cause(ctx, err)
+		return gate.WireError(conn.Spec().Procedure, err)
 	}
 }
 
@@ -95,6 +101,7 @@ func checkNoUnknown(m any) error {
 	if !ok {
 		return nil
 	}
+
 	if path, found := findUnknownField(msg.ProtoReflect()); found {
 		return apierr.Invalid(path,
 			"the message has a field that this server does not support", "use a client of this server's version, or upgrade the server")
@@ -103,33 +110,53 @@ func checkNoUnknown(m any) error {
 }
 
 // findUnknownField returns the path of the first nested message that has unknown fields.
-func findUnknownField(m protoreflect.Message) (path string, found bool) {
-	if len(m.GetUnknown()) > 0 {
+func findUnknownField(message protoreflect.Message) (path string, found bool) {
+	if len(message.GetUnknown()) > 0 {
 		return "", true
 	}
-	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		switch {
-		case f.IsMap():
-			if f.MapValue().Message() != nil {
-				v.Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
-					path, found = findUnknownField(v.Message())
-					return !found
-				})
-			}
-		case f.Message() == nil:
-		case f.IsList():
-			for i := 0; i < v.List().Len() && !found; i++ {
-				path, found = findUnknownField(v.List().Get(i).Message())
-			}
-		default:
-			path, found = findUnknownField(v.Message())
+
+	for field, value := range message.Range {
+		inner, found := findUnknownInValue(field, value)
+		if !found {
+			continue
 		}
-		if found {
-			path = strings.TrimSuffix(string(f.Name())+"."+path, ".")
+		if inner == "" {
+			return string(field.Name()), true
 		}
-		return !found
-	})
-	return path, found
+		return string(field.Name()) + "." + inner, true
+	}
+	return "", false
+}
+
+// findUnknownInValue is findUnknownField for all messages in the value of one field.
+func findUnknownInValue(field protoreflect.FieldDescriptor, value protoreflect.Value) (path string, found bool) {
+	switch {
+	case field.IsMap():
+		if field.MapValue().Message() == nil {
+			return "", false
+		}
+		for _, element := range value.Map().Range {
+			if path, found := findUnknownField(element.Message()); found {
+				return path, true
+			}
+		}
+		return "", false
+
+	case field.Message() == nil:
+		return "", false
+
+	case field.IsList():
+		list := value.List()
+		for i := range list.Len() {
+			if path, found := findUnknownField(list.Get(i).Message()); found {
+				return path, true
+			}
+		}
+		return "", false
+
+	default:
+		return findUnknownField(value.Message())
+	}
 }
 
 // hideVariables is an interceptor that passes each answer through gate.HideVariables, so that no handler can omit that.
@@ -155,6 +182,7 @@ func (hideVariables) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 	}
 }
 
+// hidingStream is a stream that passes each answer through gate.HideVariables.
 type hidingStream struct {
 	connect.StreamingHandlerConn
 	ctx context.Context

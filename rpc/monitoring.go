@@ -21,11 +21,14 @@ type health struct {
 }
 
 func (h health) Check(ctx context.Context, req *grpchealth.CheckRequest) (*grpchealth.CheckResponse, error) {
-	out, err := h.static.Check(ctx, req)
-	if err == nil && h.stopping.Err() != nil {
-		out = &grpchealth.CheckResponse{Status: grpchealth.StatusNotServing}
+	status, err := h.static.Check(ctx, req)
+	if err != nil {
+		return nil, err
 	}
-	return out, err
+	if h.stopping.Err() != nil {
+		return &grpchealth.CheckResponse{Status: grpchealth.StatusNotServing}, nil
+	}
+	return status, nil
 }
 
 func (h health) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
@@ -33,10 +36,10 @@ func (h health) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, "stopping", http.StatusServiceUnavailable)
 		return
 	}
-	io.WriteString(w, "ok\n")
+	_, _ = io.WriteString(w, "ok\n") // fails only if the client has left
 }
 
-// maxMetrics bounds the response of another node.
+// maxMetrics bounds the response of another node, in bytes.
 const maxMetrics = 64 << 20
 
 // metrics responds with the metrics of this node, or of the one in the parameter node. Hosts
@@ -54,19 +57,22 @@ func (m metrics) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		m.local.ServeHTTP(w, r)
 		return
 	}
-	_, n, err := backend.Find(r.Context(), m.store, name, true, (*cluster.State).NodeByName, text.NodeNotFound)
+
+	const stale = true
+	_, node, err := backend.Find(r.Context(), m.store, name, stale, (*cluster.State).NodeByName, text.NodeNotFound)
 	if err != nil {
 		m.gate.Reject(w, r, err)
 		return
 	}
-	body, err := m.hosts.Metrics(r.Context(), n)
+	body, err := m.hosts.Metrics(r.Context(), node)
 	if err != nil {
 		m.gate.Reject(w, r, err)
 		return
 	}
 	defer body.Close()
+
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	if _, err := io.Copy(w, io.LimitReader(body, maxMetrics)); err != nil {
-		panic(http.ErrAbortHandler) // a part must not pass for the whole
+		panic(http.ErrAbortHandler) // breaks the connection, or the scraper would take a part for the whole
 	}
 }

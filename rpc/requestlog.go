@@ -1,7 +1,6 @@
 package rpc
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -40,51 +39,67 @@ var frequentProcedures = map[string]bool{
 func (l requestLog) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		begin := time.Now()
+		spec := req.Spec()
 		ctx, receipt := gate.WithReceipt(ctx)
 		givenID, isChange := requestID(req)
+
 		resp, err := next(ctx, req)
+
+		// The client needs the revision for its next request id, and the id of a change to repeat that change.
 		header := responseHeader(resp, err)
-		if revision := max(receipt.Revision, l.store.Status().Applied); revision != 0 {
+		revision := max(receipt.Revision, l.store.Status().Applied)
+		if revision != 0 {
 			header.Set(apierr.RevisionHeader, strconv.FormatUint(revision, 10))
 		}
 		if isChange && receipt.RequestID != "" {
 			header.Set(apierr.RequestIDHeader, receipt.RequestID)
 		}
+
 		took := time.Since(begin)
 		if l.onRequest != nil {
-			l.onRequest(req.Spec().Procedure, err, took)
+			l.onRequest(spec.Procedure, err, took)
 		}
-		name := ""
-		if m, ok := req.Any().(interface{ GetName() string }); ok {
-			name = m.GetName()
+
+		if receipt.RequestID == "" { // the request has not reached the Submitter
+			receipt.RequestID = strings.ToLower(givenID)
 		}
-		receipt.RequestID = cmp.Or(receipt.RequestID, strings.ToLower(givenID))
 		if batch, ok := req.Any().(*blixardv1.BatchCreateVMsRequest); ok {
-			for i, c := range receipt.Batch {
-				part := &gate.Receipt{RequestID: c.RequestID, Revision: c.Response.GetRevision()}
-				l.write(ctx, req.Spec(), part, batch.Requests[i].Name, gate.WireError(req.Spec().Procedure, c.Err), took)
-			}
+			l.writeBatch(ctx, spec, batch, receipt.Batch, took)
 		}
-		l.write(ctx, req.Spec(), receipt, name, err, took)
+		l.write(ctx, spec, receipt, resourceName(req), err, took)
 		return resp, err
 	}
+}
+
+// resourceName returns the field name of a request, or "".
+func resourceName(req connect.AnyRequest) string {
+	if named, ok := req.Any().(interface{ GetName() string }); ok {
+		return named.GetName()
+	}
+	return ""
 }
 
 // requestID returns the field request_id, and reports whether the request has one. An empty field is
 // first filled from the header.
 func requestID(req connect.AnyRequest) (id string, ok bool) {
-	m, ok := req.Any().(interface {
-		proto.Message
-		GetRequestId() string
-	})
+	change, ok := req.Any().(changeRequest)
 	if !ok {
 		return "", false
 	}
-	if id := req.Header().Get(apierr.RequestIDHeader); id != "" && m.GetRequestId() == "" {
-		msg := m.ProtoReflect()
-		msg.Set(msg.Descriptor().Fields().ByName("request_id"), protoreflect.ValueOfString(id))
+
+	headerID := req.Header().Get(apierr.RequestIDHeader)
+	if headerID != "" && change.GetRequestId() == "" {
+		message := change.ProtoReflect()
+		field := message.Descriptor().Fields().ByName("request_id")
+		message.Set(field, protoreflect.ValueOfString(headerID))
 	}
-	return m.GetRequestId(), true
+	return change.GetRequestId(), true
+}
+
+// changeRequest is a request that changes the cluster.
+type changeRequest interface {
+	proto.Message
+	GetRequestId() string
 }
 
 // responseHeader returns the header of a response, which may be an error.
@@ -101,14 +116,17 @@ func responseHeader(resp connect.AnyResponse, err error) http.Header {
 func (l requestLog) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
 		conn.ResponseHeader().Set("X-Accel-Buffering", "no") // nginx would hold the stream back
+
 		begin := time.Now()
 		ctx, receipt := gate.WithReceipt(ctx)
 		ended := func(error) {}
 		if l.onStream != nil {
 			ended = l.onStream(conn.Spec().Procedure)
 		}
+
 		err := next(ctx, conn)
 		ended(err)
+
 		l.write(ctx, conn.Spec(), receipt, "", err, time.Since(begin))
 		return err
 	}
@@ -118,41 +136,71 @@ func (l requestLog) WrapStreamingClient(next connect.StreamingClientFunc) connec
 	return next
 }
 
-// write writes the log line of a request. Internal errors are warnings, even for reads.
+// writeBatch writes one log line for each change of a batch.
+func (l requestLog) writeBatch(ctx context.Context, spec connect.Spec, batch *blixardv1.BatchCreateVMsRequest, changes []*backend.Change, took time.Duration) {
+	for i, change := range changes {
+		receipt := &gate.Receipt{RequestID: change.RequestID, Revision: change.Response.GetRevision()}
+		err := gate.WireError(spec.Procedure, change.Err)
+		l.write(ctx, spec, receipt, batch.Requests[i].Name, err, took)
+	}
+}
+
+// write writes the log line of a request. Each string that the client controls is truncated.
 func (l requestLog) write(ctx context.Context, spec connect.Spec, receipt *gate.Receipt, name string, err error, took time.Duration) {
-	level := slog.LevelInfo
-	code := "ok"
-	if spec.IdempotencyLevel == connect.IdempotencyNoSideEffects || spec.StreamType == connect.StreamTypeServer || frequentProcedures[spec.Procedure] {
-		level = slog.LevelDebug
-	}
-	message := ""
-	if err != nil {
-		c := connect.CodeOf(err)
-		if code = c.String(); c == connect.CodeInternal || c == connect.CodeUnknown || c == connect.CodeDataLoss {
-			level = slog.LevelWarn
-		}
-		message = err.Error()
-		if e := (*connect.Error)(nil); errors.As(err, &e) {
-			message = e.Message() // the line has the code already
-		}
-	}
+	level := logLevel(spec, err)
 	if !l.log.Enabled(ctx, level) {
 		return
 	}
-	attrs := []slog.Attr{
-		slog.String("procedure", gate.Method(spec.Procedure)), slog.String("principal", gate.CallerOf(ctx).Name),
-		slog.String("code", code), slog.Duration("took", took.Round(time.Microsecond)),
+
+	code := "ok"
+	if err != nil {
+		code = connect.CodeOf(err).String()
 	}
-	add := func(a slog.Attr, present bool) {
-		if present {
-			attrs = append(attrs, a)
+	attrs := []slog.Attr{
+		slog.String("procedure", gate.Method(spec.Procedure)),
+		slog.String("principal", gate.CallerOf(ctx).Name),
+		slog.String("code", code),
+		slog.Duration("took", took.Round(time.Microsecond)),
+	}
+	if receipt.RequestID != "" {
+		attrs = append(attrs, slog.String("request_id", gate.Truncate(receipt.RequestID)))
+	}
+	if name != "" {
+		attrs = append(attrs, slog.String("name", gate.Truncate(name)))
+	}
+	if receipt.Revision != 0 {
+		attrs = append(attrs, slog.Uint64("revision", receipt.Revision))
+	}
+	if err != nil {
+		attrs = append(attrs, slog.String("error", gate.Truncate(messageWithoutCode(err))))
+	}
+
+	// The handler is called directly, because the logger would look up its caller for each line.
+	line := slog.NewRecord(time.Now(), level, "request", 0)
+	line.AddAttrs(attrs...)
+	_ = l.log.Handler().Handle(ctx, line) // the logger ignores this error too
+}
+
+// logLevel returns the level of a request's log line. Internal errors are warnings, even for reads.
+func logLevel(spec connect.Spec, err error) slog.Level {
+	if err != nil {
+		switch connect.CodeOf(err) {
+		case connect.CodeInternal, connect.CodeUnknown, connect.CodeDataLoss:
+			return slog.LevelWarn
 		}
 	}
-	add(slog.String("request_id", gate.Truncate(receipt.RequestID)), receipt.RequestID != "")
-	add(slog.String("name", gate.Truncate(name)), name != "")
-	add(slog.Uint64("revision", receipt.Revision), receipt.Revision != 0)
-	add(slog.String("error", gate.Truncate(message)), err != nil)
-	line := slog.NewRecord(time.Now(), level, "request", 0) // the logger would look up its caller for each line
-	line.AddAttrs(attrs...)
-	_ = l.log.Handler().Handle(ctx, line) // as the logger does
+
+	isRead := spec.IdempotencyLevel == connect.IdempotencyNoSideEffects || spec.StreamType == connect.StreamTypeServer
+	if isRead || frequentProcedures[spec.Procedure] {
+		return slog.LevelDebug
+	}
+	return slog.LevelInfo
+}
+
+// messageWithoutCode returns the text of an error without the prefix that Connect adds.
+func messageWithoutCode(err error) string {
+	if connectErr, ok := errors.AsType[*connect.Error](err); ok {
+		return connectErr.Message()
+	}
+	return err.Error()
 }

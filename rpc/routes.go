@@ -11,6 +11,7 @@ import (
 	"connectrpc.com/grpchealth"
 	"connectrpc.com/grpcreflect"
 
+	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/api"
@@ -29,6 +30,8 @@ const (
 	// compressFrom is the size of the smallest response that is compressed. For small responses, gzip
 	// halves the throughput.
 	compressFrom = 256 << 10
+	// maxHealthRequest bounds a health check, which anyone may send.
+	maxHealthRequest = 1 << 10
 )
 
 // routes returns the handler for all paths of a node. stopping ends at Shutdown.
@@ -36,67 +39,96 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	base := connect.WithHandlerOptions(
 		connect.WithReadMaxBytes(maxRequest),
 		connect.WithCompressMinBytes(compressFrom),
-		connect.WithInterceptors(requestLog{store, cfg.Log, cfg.OnRequest, cfg.OnStream}, wireErrors{stopping}, rejectUnknown{}, hideVariables{}),
+		connect.WithInterceptors( // the outermost one first
+			requestLog{store: store, log: cfg.Log, onRequest: cfg.OnRequest, onStream: cfg.OnStream},
+			wireErrors{stopping},
+			rejectUnknown{},
+			hideVariables{},
+		),
 	)
 	opts := connect.WithHandlerOptions(base, api.WithCodecs())
 	mux := http.NewServeMux()
 
-	var public []string
-	handlePublic := func(path string, h http.Handler) {
-		mux.Handle(path, h)
-		public = append(public, strings.Trim(path, "/"))
-	}
-	handlePublic(blixardv1connect.NewAccessServiceHandler(api.NewAccessService(store, changes, cfg.Membership, s.Keys), opts))
-	clusterService := api.NewClusterService(store, changes, cfg.Membership, cfg.TLS, cfg.Version, cfg.Survey, s.Keys)
-	handlePublic(blixardv1connect.NewClusterServiceHandler(clusterService, opts))
-	handlePublic(blixardv1connect.NewDiskServiceHandler(api.NewDiskService(store, changes, s.Hosts), opts))
-	handlePublic(blixardv1connect.NewEventServiceHandler(api.NewEventService(store), opts))
-	handlePublic(blixardv1connect.NewFlakeServiceHandler(api.NewFlakeService(store, s.Hosts, s.Keys, s.Images), opts))
-	handlePublic(blixardv1connect.NewGuestServiceHandler(api.NewGuestService(store, s.Hosts, cfg.Guests), opts))
-	handlePublic(blixardv1connect.NewImageServiceHandler(api.NewImageService(s.Images), opts))
-	handlePublic(blixardv1connect.NewAddressServiceHandler(api.NewAddressService(store, changes), opts))
-	handlePublic(blixardv1connect.NewNetworkServiceHandler(api.NewNetworkService(store, changes), opts))
-	handlePublic(blixardv1connect.NewNodeServiceHandler(api.NewNodeService(store, changes, s.Hosts), opts))
-	handlePublic(blixardv1connect.NewSecretServiceHandler(api.NewSecretService(store, changes, s.Keys), opts))
-	handlePublic(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(changes), opts))
-	handlePublic(blixardv1connect.NewSnapshotServiceHandler(api.NewSnapshotService(store, changes, s.Hosts), opts))
-	handlePublic(blixardv1connect.NewVMServiceHandler(api.NewVMService(store, changes, s.Hosts, s.Keys, cfg.CheckVM), opts))
-	handlePublic(blixardv1connect.NewVolumeServiceHandler(api.NewVolumeService(store, changes), opts))
-	handlePublic(blixardv1connect.NewWatchServiceHandler(api.NewWatchService(store), opts))
+	// The public API.
+	publicServices := s.addPublicServices(mux, cfg, store, changes, opts)
 	mux.Handle("GET "+gate.WatchPath, endAtShutdown(stopping, api.NewWatchHandler(store)))
-	reflector := grpcreflect.NewStaticReflector(public...)
+	reflector := grpcreflect.NewStaticReflector(publicServices...)
 	mux.Handle(grpcreflect.NewHandlerV1(reflector))
 	mux.Handle(grpcreflect.NewHandlerV1Alpha(reflector))
 
-	mux.Handle(logv1connect.NewMemberServiceHandler(hostapi.NewMemberService(store, changes, s.Gate, cfg.TLS), opts))
+	// The calls of other nodes.
+	members := hostapi.NewMemberService(store, changes, s.Gate, cfg.TLS)
+	mux.Handle(logv1connect.NewMemberServiceHandler(members, opts))
 	mux.Handle(hostapi.NewHandler(store, cfg.Host, s.Keys, base))
 	mux.Handle(gate.MigrationPath, hostapi.TransferHandler{Store: store, Migrations: cfg.Host.Migrations, Stopping: stopping, Log: cfg.Log})
 	mux.Handle(peer.Path, cfg.Peers)
 	mux.Handle("POST "+gate.RestoredPath, hostapi.ProofHandler(cfg.Membership.TakeProof))
 
-	health := health{stopping, grpchealth.NewStaticChecker(public...)}
-	mux.Handle(grpchealth.NewHandler(health, connect.WithReadMaxBytes(1<<10)))
-	mux.Handle("GET "+gate.HealthPath, health)
-	mux.Handle("GET "+gate.MetricsPath, metrics{store, s.Gate, s.Hosts, cfg.Metrics})
+	// Monitoring.
+	checker := health{stopping: stopping, static: grpchealth.NewStaticChecker(publicServices...)}
+	mux.Handle(grpchealth.NewHandler(checker, connect.WithReadMaxBytes(maxHealthRequest)))
+	mux.Handle("GET "+gate.HealthPath, checker)
+	mux.Handle("GET "+gate.MetricsPath, metrics{store: store, gate: s.Gate, hosts: s.Hosts, local: cfg.Metrics})
 
-	return rejectOversized(forwardToServer(store, s.Gate, cfg.TLS, cfg.Log, nameServers(store, mux)))
+	// A request passes these wrappers from the last to the first.
+	handler := nameServers(store, mux)
+	handler = forwardToServer(store, s.Gate, cfg.TLS, cfg.Log, handler)
+	return rejectOversized(handler)
 }
 
-// nameServers adds the addresses of the servers and of the leader to the answers of the public API. Without a
-// quorum, the list may be older than the client's.
+// addPublicServices adds the services of the public API to mux, and returns their full names.
+func (s *Server) addPublicServices(mux *http.ServeMux, cfg Config, store backend.Store, changes *gate.Submitter, opts connect.HandlerOption) []string {
+	var names []string
+	add := func(path string, handler http.Handler) {
+		mux.Handle(path, handler)
+		names = append(names, strings.Trim(path, "/"))
+	}
+
+	clusterService := api.NewClusterService(store, changes, cfg.Membership, cfg.TLS, cfg.Version, cfg.Survey, s.Keys)
+	add(blixardv1connect.NewAccessServiceHandler(api.NewAccessService(store, changes, cfg.Membership, s.Keys), opts))
+	add(blixardv1connect.NewClusterServiceHandler(clusterService, opts))
+	add(blixardv1connect.NewDiskServiceHandler(api.NewDiskService(store, changes, s.Hosts), opts))
+	add(blixardv1connect.NewEventServiceHandler(api.NewEventService(store), opts))
+	add(blixardv1connect.NewFlakeServiceHandler(api.NewFlakeService(store, s.Hosts, s.Keys, s.Images), opts))
+	add(blixardv1connect.NewGuestServiceHandler(api.NewGuestService(store, s.Hosts, cfg.Guests), opts))
+	add(blixardv1connect.NewImageServiceHandler(api.NewImageService(s.Images), opts))
+	add(blixardv1connect.NewAddressServiceHandler(api.NewAddressService(store, changes), opts))
+	add(blixardv1connect.NewNetworkServiceHandler(api.NewNetworkService(store, changes), opts))
+	add(blixardv1connect.NewNodeServiceHandler(api.NewNodeService(store, changes, s.Hosts), opts))
+	add(blixardv1connect.NewSecretServiceHandler(api.NewSecretService(store, changes, s.Keys), opts))
+	add(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(changes), opts))
+	add(blixardv1connect.NewSnapshotServiceHandler(api.NewSnapshotService(store, changes, s.Hosts), opts))
+	add(blixardv1connect.NewVMServiceHandler(api.NewVMService(store, changes, s.Hosts, s.Keys, cfg.CheckVM), opts))
+	add(blixardv1connect.NewVolumeServiceHandler(api.NewVolumeService(store, changes), opts))
+	add(blixardv1connect.NewWatchServiceHandler(api.NewWatchService(store), opts))
+	return names
+}
+
+// nameServers adds the addresses of the servers and of the leader to the answers of the public API.
 func nameServers(store backend.Store, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if st := store.Status(); r.TLS != nil && gate.IsPublic(r.URL.Path) && st.Identity.Server && st.Quorum && !st.Removed {
-			for _, n := range st.Servers {
-				if n.Id == st.Leader && n.Id != st.Identity.ID {
-					w.Header().Set(client.LeaderHeader, n.Address)
-				}
-			}
-			st.Leader = 0 // the order does not change with an election
-			w.Header().Set(client.ServersHeader, strings.Join(backend.ServerAddresses(st), ","))
+		// Without a quorum, the list may be older than the client's.
+		status := store.Status()
+		hasCurrentList := status.Identity.Server && status.Quorum && !status.Removed
+		isRemoteClient := r.TLS != nil && gate.IsPublic(r.URL.Path)
+		if hasCurrentList && isRemoteClient {
+			setServerHeaders(w.Header(), status)
 		}
+
 		next.ServeHTTP(w, r)
 	})
+}
+
+func setServerHeaders(header http.Header, status core.Status) {
+	for _, server := range status.Servers {
+		if server.Id == status.Leader && server.Id != status.Identity.ID {
+			header.Set(client.LeaderHeader, server.Address)
+		}
+	}
+
+	// ServerAddresses puts the leader first, but this list must not change with an election.
+	status.Leader = 0
+	header.Set(client.ServersHeader, strings.Join(backend.ServerAddresses(status), ","))
 }
 
 // endAtShutdown ends the context of a plain HTTP stream when stopping ends.
@@ -112,19 +144,25 @@ func endAtShutdown(stopping context.Context, next http.Handler) http.Handler {
 // Connect would return RESOURCE_EXHAUSTED (HTTP 429), which invites a useless retry.
 func rejectOversized(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		stream := strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+") || strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
-		if stream || r.ContentLength <= maxRequest {
+		// The limit is for one message, and a stream may have many.
+		contentType := r.Header.Get("Content-Type")
+		isStream := strings.HasPrefix(contentType, "application/connect+") || strings.HasPrefix(contentType, "application/grpc")
+		if isStream || r.ContentLength <= maxRequest {
 			next.ServeHTTP(w, r)
 			return
 		}
-		err := apierr.Invalid("",
+
+		// A client without "Expect: 100-continue" is already sending, and would lose an early response.
+		if r.Header.Get("Expect") == "" {
+			_, _ = io.CopyN(io.Discard, r.Body, chunk.MaxDrain)
+		}
+
+		refusal := apierr.Invalid("",
 			fmt.Sprintf("the request has %d bytes, and the limit is %d", r.ContentLength, maxRequest),
 			"divide a batch; upload kernels, initrds and disks with 'blixard image push', and use their digests in the spec")
-		if r.Header.Get("Expect") == "" { // the client is sending, and would lose an early response
-			io.CopyN(io.Discard, r.Body, chunk.MaxDrain)
-		}
 		w.Header().Set("Connection", "close")
-		connect.NewErrorWriter().Write(withStatus{w, http.StatusRequestEntityTooLarge}, r, gate.WireError(r.URL.Path, err))
+		tooLarge := withStatus{w, http.StatusRequestEntityTooLarge}
+		_ = connect.NewErrorWriter().Write(tooLarge, r, gate.WireError(r.URL.Path, refusal)) // fails only if the client has left
 	})
 }
 

@@ -72,6 +72,7 @@ const maxStreams = 10_000
 func NewServer(cfg Config) *Server {
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	cfg.Survey = cmp.Or(cfg.Survey, new(backend.Survey))
+
 	store := backend.Store{Node: cfg.Node}
 	changes := gate.NewSubmitter(store, cfg.GrantShare)
 	stopping, stop := context.WithCancel(context.Background())
@@ -82,6 +83,7 @@ func NewServer(cfg Config) *Server {
 	s.Hosts = hostapi.NewClient(store, s.Gate, cfg.TLS, cfg.Host)
 	s.Keys = hostapi.NewKeys(store, changes, s.Hosts, cfg.Keyring)
 	s.Images = api.NewImages(store, changes, s.Hosts, cfg.Host.Artifacts, cfg.Containers, cfg.Log)
+
 	s.Server = &http.Server{
 		Handler:           s.Gate.Wrap(s.routes(stopping, cfg, store, changes)),
 		Protocols:         new(http.Protocols),
@@ -101,10 +103,12 @@ func NewServer(cfg Config) *Server {
 // until ctx ends. Peer connections stay open: close them afterwards.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop()
+
 	err := s.Server.Shutdown(ctx)
 	if err != nil {
-		s.Close()
+		_ = s.Close() // ends the calls that still run
 	}
+
 	s.Gate.HTTPClient().CloseIdleConnections()
 	return err
 }

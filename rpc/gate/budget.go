@@ -29,33 +29,55 @@ type budgets struct {
 	spent map[string]spending
 }
 
+// spending is how much of its budget a principal has used at a time.
 type spending struct {
 	bytes, changes float64
 	at             time.Time
 }
 
+// refilled returns what remains of the spending at a later time.
 func (s spending) refilled(now time.Time) spending {
 	seconds := max(0, now.Sub(s.at).Seconds())
-	return spending{max(0, s.bytes-seconds*bytesPerSecond), max(0, s.changes-seconds*changesPerSecond), now}
+	return spending{
+		bytes:   max(0, s.bytes-seconds*bytesPerSecond),
+		changes: max(0, s.changes-seconds*changesPerSecond),
+		at:      now,
+	}
 }
 
-// spend charges a principal for a change of a size, or returns how long it must wait.
-func (b *budgets) spend(p cluster.Principal, size int, now time.Time) error {
+// spend charges a principal for a change with a size in bytes. If that exceeds the budget, spend charges
+// nothing, and returns a refusal that says how long to wait.
+func (b *budgets) spend(principal cluster.Principal, size int, now time.Time) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	s, known := b.spent[p.Name]
+
+	spent, known := b.spent[principal.Name]
 	if !known {
-		maps.DeleteFunc(b.spent, func(_ string, s spending) bool { return s.refilled(now) == spending{at: now} })
+		b.forgetRefilled(now)
 	}
-	s = s.refilled(now)
-	s.bytes += float64(max(0, size-freeBytes))
-	if p.Role != logv1.Role_ROLE_ADMIN {
-		s.changes++
+
+	spent = spent.refilled(now)
+	spent.bytes += float64(max(0, size-freeBytes))
+	if principal.Role != logv1.Role_ROLE_ADMIN {
+		spent.changes++
 	}
-	if wait := max((s.bytes-budgetBytes)/bytesPerSecond, (s.changes-budgetChanges)/changesPerSecond); wait > 0 {
-		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", p.Name+" has sent too many or too large changes",
-			fmt.Sprintf("try again in %.0f s, and upload large content as files", math.Ceil(wait)))
+
+	secondsForBytes := (spent.bytes - budgetBytes) / bytesPerSecond
+	secondsForChanges := (spent.changes - budgetChanges) / changesPerSecond
+	waitSeconds := max(secondsForBytes, secondsForChanges)
+	if waitSeconds > 0 {
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", principal.Name+" has sent too many or too large changes",
+			fmt.Sprintf("try again in %.0f s, and upload large content as files", math.Ceil(waitSeconds)))
 	}
-	b.spent[p.Name] = s
+
+	b.spent[principal.Name] = spent
 	return nil
+}
+
+// forgetRefilled removes the principals whose budgets are full again, so that the map does not grow forever.
+func (b *budgets) forgetRefilled(now time.Time) {
+	maps.DeleteFunc(b.spent, func(_ string, spent spending) bool {
+		left := spent.refilled(now)
+		return left.bytes == 0 && left.changes == 0
+	})
 }

@@ -36,29 +36,43 @@ type Caller struct {
 	Peer socket.Peer
 	// Owner reports whether the local caller is root or the daemon's user, who can read the node's key.
 	Owner bool
-	// use, ticket and address are what another node requests, shows and has called.
-	use             access.Use
-	ticket, address string
+
+	// use is what another node requests, and ticket is the leader's signed permission for that.
+	use    access.Use
+	ticket string
+	// address is where the caller has reached this node.
+	address string
 }
 
 type callerKey struct{}
 
-// lastTokenKey is the key of the last token on a connection, with its hash. Parsing it again would take as long as the whole access check.
-type (
-	lastTokenKey struct{}
-	hashedToken  struct{ bearer, hash string }
-)
+// lastTokenKey is the context key of the last token on a connection. Parsing the token again would take as
+// long as the whole access check.
+type lastTokenKey struct{}
 
-// ConnContext stores the process at the other end of a local connection.
+// hashedToken is a token as a caller has sent it, with its hash.
+type hashedToken struct{ bearer, hash string }
+
+// ConnContext is the ConnContext of the node's http.Server. For a connection at the Unix socket, it stores the
+// process at the other end as the caller.
 func ConnContext(ctx context.Context, conn net.Conn) context.Context {
-	c, ok := conn.(*socket.Conn)
+	local, ok := conn.(*socket.Conn)
 	if !ok {
 		return context.WithValue(ctx, lastTokenKey{}, new(atomic.Pointer[hashedToken]))
 	}
+
+	uid := local.Peer.UID
 	return WithCaller(ctx, Caller{
-		Credential: &logv1.Credential{LocalUser: strconv.FormatUint(uint64(c.Peer.UID), 10)},
-		Local:      true, Peer: c.Peer, Owner: c.Peer.UID == 0 || int(c.Peer.UID) == os.Geteuid(),
+		Credential: &logv1.Credential{LocalUser: strconv.FormatUint(uint64(uid), 10)},
+		Local:      true,
+		Peer:       local.Peer,
+		Owner:      uid == 0 || int(uid) == os.Geteuid(),
 	})
+}
+
+// isLocalUser reports whether the caller is at the Unix socket with a user id, which is decimal.
+func (c Caller) isLocalUser(uid string) bool {
+	return c.Local && strconv.FormatUint(uint64(c.Peer.UID), 10) == uid
 }
 
 // WithCaller returns a context with a caller.
@@ -76,27 +90,40 @@ func CallerOf(ctx context.Context) Caller {
 
 // identifyCaller returns the caller with what it has proven, but without a principal.
 func identifyCaller(r *http.Request, self core.Identity) (Caller, error) {
-	c := CallerOf(r.Context())
-	c.Credential = logv1.Clone(c.Credential)
-	if c.Local {
-		c.Credential.Key = self.Key
-		return c, nil
+	caller := CallerOf(r.Context())
+	caller.Credential = logv1.Clone(caller.Credential) // the requests of a connection share the original
+
+	// The kernel has named a local user, who acts with the key of this node. No header can change that.
+	if caller.Local {
+		caller.Credential.Key = self.Key
+		return caller, nil
 	}
+
+	// The handshake has proven only the key. The state decides whether its owner may speak for a local user.
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
-		c.Certificate = r.TLS.PeerCertificates[0]
-		c.Credential.Key, c.Credential.LocalUser = mtls.KeyOf(c.Certificate), Truncate(strings.ToValidUTF8(r.Header.Get(LocalUserHeader), "?"))
+		caller.Certificate = r.TLS.PeerCertificates[0]
+		caller.Credential.Key = mtls.KeyOf(caller.Certificate)
+		localUser := strings.ToValidUTF8(r.Header.Get(LocalUserHeader), "?")
+		caller.Credential.LocalUser = Truncate(localUser)
 	}
-	c.use, c.ticket, c.address = useOf(r), r.Header.Get(ticketHeader), r.Host
-	c.use.Holder = c.Credential.Key
-	c.use.Target = self.Key
-	if scheme, bearer, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(scheme, "Bearer") {
-		var err error
-		c.Credential.Token, err = hashToken(r.Context(), bearer)
-		if err != nil {
-			return c, apierr.Unauthenticated(err.Error(), "send all of the token that 'blixard token create' has printed")
-		}
+
+	// The holder and the target come from the connection, so a ticket for other nodes does not match.
+	caller.use = useOf(r)
+	caller.use.Holder = caller.Credential.Key
+	caller.use.Target = self.Key
+	caller.ticket = r.Header.Get(ticketHeader)
+	caller.address = r.Host
+
+	scheme, bearer, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	if !strings.EqualFold(scheme, "Bearer") {
+		return caller, nil
 	}
-	return c, nil
+	tokenHash, err := hashToken(r.Context(), bearer)
+	if err != nil {
+		return caller, apierr.Unauthenticated(err.Error(), "send all of the token that 'blixard token create' has printed")
+	}
+	caller.Credential.Token = tokenHash
+	return caller, nil
 }
 
 // hashToken returns the hash under which the state would have a token.
@@ -105,23 +132,27 @@ func hashToken(ctx context.Context, bearer string) (string, error) {
 	if !ok {
 		last = new(atomic.Pointer[hashedToken])
 	}
-	// The users of a proxy share its connections.
-	if t := last.Load(); t != nil && subtle.ConstantTimeCompare([]byte(t.bearer), []byte(bearer)) == 1 {
-		return t.hash, nil
+
+	// The users of a proxy share its connections, so the time of the comparison must not reveal another user's token.
+	cached := last.Load()
+	if cached != nil && subtle.ConstantTimeCompare([]byte(cached.bearer), []byte(bearer)) == 1 {
+		return cached.hash, nil
 	}
+
 	token, err := mtls.ParseToken(bearer)
 	if err != nil {
 		return "", err
 	}
-	t := &hashedToken{bearer, token.Hash()}
-	last.Store(t)
-	return t.hash, nil
+	hash := token.Hash()
+	last.Store(&hashedToken{bearer: bearer, hash: hash})
+	return hash, nil
 }
 
 // AsServer returns a context for a change that a server makes with its own rights.
 func AsServer(ctx context.Context, self core.Identity) context.Context {
 	return WithCaller(ctx, Caller{
-		Principal: cluster.Principal{Name: "node/" + self.Name, Role: logv1.Role_ROLE_ADMIN}, Credential: &logv1.Credential{Key: self.Key},
+		Principal:  cluster.Principal{Name: "node/" + self.Name, Role: logv1.Role_ROLE_ADMIN},
+		Credential: &logv1.Credential{Key: self.Key},
 	})
 }
 
@@ -133,10 +164,11 @@ func Require(ctx context.Context, right access.Right) error {
 // GuestHeader carries the VM's uid in calls between nodes, or any other value for ListVMStats.
 const GuestHeader = "Blixard-Guest"
 
-// ForwardedUID returns GuestHeader if the caller is a server. Such a request is handled locally.
+// ForwardedUID returns GuestHeader if the caller is a server, and otherwise "". Such a request is handled
+// locally, because the server has checked its user. Any other caller could skip that check with the header.
 func ForwardedUID(ctx context.Context, h http.Header) (uid string) {
-	if cluster.IsServer(CallerOf(ctx).Node) {
-		uid = h.Get(GuestHeader)
+	if !cluster.IsServer(CallerOf(ctx).Node) {
+		return ""
 	}
-	return uid
+	return h.Get(GuestHeader)
 }

@@ -23,29 +23,35 @@ func NewAuthority(pem string) (*logv1.Authority, error) {
 
 // AuthorityOf returns the CA in a state.
 func AuthorityOf(view *cluster.State) mtls.Authority {
-	a := view.Authority()
-	return mtls.Authority{Certificate: a.GetCertificate(), PrivateKey: a.GetPrivateKey(), Notices: a.GetRetiredCas()}
+	authority := view.Authority()
+	return mtls.Authority{
+		Certificate: authority.GetCertificate(),
+		PrivateKey:  authority.GetPrivateKey(),
+		Notices:     authority.GetRetiredCas(),
+	}
 }
 
 // NodeSubject returns what the certificate of a node states, in the cluster of a member.
 func NodeSubject(member core.Identity, n *logv1.Node) mtls.Subject {
-	s := mtls.Subject{Kind: mtls.Host, Name: n.Name, Cluster: member.ClusterID, Generation: member.Generation}
+	subject := mtls.Subject{Kind: mtls.Host, Name: n.Name, Cluster: member.ClusterID, Generation: member.Generation}
 	if cluster.IsServer(n) {
-		s.Kind = mtls.Server
-		s.Address = n.Address
+		subject.Kind = mtls.Server
+		subject.Address = n.Address
 	}
-	return s
+	return subject
 }
 
-// Certify issues a certificate for the key that the caller has proven.
+// Certify issues a certificate for the key that the caller has proven. The result is PEM, and ends with the
+// CA's certificate. A caller without a client certificate has proven no key, and is refused.
 func Certify(ctx context.Context, store backend.Store, subject mtls.Subject) ([]byte, error) {
-	view, err := store.State(ctx, true)
+	view, err := store.State(ctx, staleRead)
 	if err != nil {
 		return nil, err
 	}
-	c := CallerOf(ctx).Certificate
-	if c == nil {
+
+	shown := CallerOf(ctx).Certificate
+	if shown == nil {
 		return nil, errUnknownCaller()
 	}
-	return AuthorityOf(view).Issue(subject, c.PublicKey, time.Now())
+	return AuthorityOf(view).Issue(subject, shown.PublicKey, time.Now())
 }

@@ -12,58 +12,87 @@ import (
 // recheckEvery is how often the right to an open request is checked again.
 const recheckEvery = 2 * time.Second
 
-// watchRight returns a context that ends when the caller loses the right to its request. apierr.Cause returns the reason.
+// watchRight returns a context that ends when the caller loses the right to its request, so that a stream does
+// not outlast the removal of its user. apierr.Cause returns the reason. The handler must call stop before it returns.
 func (g *Gate) watchRight(parent context.Context, w http.ResponseWriter, r *http.Request) (ctx context.Context, stop func()) {
 	path := r.URL.Path
 	if localProcedures[path] && IsPublic(path) { // these calls replace the state that has allowed them
 		return parent, func() {}
 	}
+
+	// Most requests end before the first check, so they need only a timer, and no goroutine.
 	ctx, cancel := context.WithCancelCause(parent)
-	watched := make(chan struct{})
+	watchEnded := make(chan struct{})
 	timer := time.AfterFunc(recheckEvery, func() {
-		defer close(watched)
-		for c := CallerOf(parent); ; {
-			if err := g.recheckRight(ctx, &c, path); apierr.IsDenial(err) {
-				detail, _ := apierr.Refused(err)
-				cancel(apierr.PermissionDenied("permission denied while the request was open: "+detail.Message, detail.Advice))
-				control := http.NewResponseController(w) // a handler may be blocked on its client
-				if r.ContentLength < 0 || path == MigrationPath {
-					control.SetReadDeadline(time.Now())
-				}
-				control.SetWriteDeadline(time.Now().Add(recheckEvery))
-				return
-			}
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(recheckEvery):
-			}
+		defer close(watchEnded)
+		if denial := g.awaitDenial(ctx, CallerOf(parent), path); denial != nil {
+			cancel(denial)
+			interruptHandler(w, r)
 		}
 	})
+
+	// The watch must not use w after the handler has returned.
 	return ctx, func() {
 		cancel(nil)
 		if !timer.Stop() {
-			<-watched
+			<-watchEnded
 		}
 	}
 }
 
-// recheckRight returns a denial if the caller of an open request has lost its right.
-func (g *Gate) recheckRight(ctx context.Context, c *Caller, path string) error {
-	if c.ticket != "" && !g.store.Identity().Server {
-		if g.knownMember(ctx, c.Credential.Key) != nil { // a server ends the requests of its users
+// awaitDenial checks the right of a caller again and again. The result is the denial, or nil when ctx ends.
+// Other errors leave the request open, because they are not a decision.
+func (g *Gate) awaitDenial(ctx context.Context, caller Caller, path string) error {
+	for {
+		if err := g.recheckRight(ctx, &caller, path); apierr.IsDenial(err) {
+			detail, _ := apierr.Refused(err)
+			return apierr.PermissionDenied("permission denied while the request was open: "+detail.Message, detail.Advice)
+		}
+
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(recheckEvery):
+		}
+	}
+}
+
+// interruptHandler ends the reads and writes of a handler, which may be blocked on its client and so not see
+// its context. Writes get some time, so that the denial can still be sent.
+func interruptHandler(w http.ResponseWriter, r *http.Request) {
+	control := http.NewResponseController(w)
+	clientStillSends := r.ContentLength < 0 || r.URL.Path == MigrationPath
+	if clientStillSends {
+		_ = control.SetReadDeadline(time.Now()) // fails only if the connection has ended
+	}
+	_ = control.SetWriteDeadline(time.Now().Add(recheckEvery))
+}
+
+// recheckRight returns a denial if the caller of an open request has lost its right. At a host, it also renews
+// the caller's ticket.
+func (g *Gate) recheckRight(ctx context.Context, caller *Caller, path string) error {
+	if caller.ticket != "" && !g.store.Identity().Server {
+		// A server ends the requests of its users itself.
+		isFromServer := g.knownMember(ctx, caller.Credential.Key) != nil
+		if isFromServer {
 			return nil
 		}
-		if err := g.renewTicket(ctx, c); apierr.IsDenial(err) {
+		if err := g.renewTicket(ctx, caller); apierr.IsDenial(err) {
 			return err
 		}
 	}
-	now, err := g.authorize(ctx, *c, path)
-	switch detail, _ := apierr.Refused(err); {
-	case detail.GetCode() == logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED:
-		return apierr.Refuse(detail.Code, "", c.Name+" was removed or revoked, or has expired", "ask an admin for a new invitation or token")
-	case err == nil && now.Role < c.Role: // the handler may have required more than the path does
-		return apierr.PermissionDenied(c.Name+" has a lower role now", "repeat the command")
+
+	current, err := g.authorize(ctx, *caller, path)
+	if code := apierr.Code(err); code == logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED {
+		return apierr.Refuse(code, "", caller.Name+" was removed or revoked, or has expired", "ask an admin for a new invitation or token")
 	}
-	return err
+	if err != nil {
+		return err
+	}
+
+	// The handler may have required more than the path does, so any lower role ends the request.
+	if current.Role < caller.Role {
+		return apierr.PermissionDenied(caller.Name+" has a lower role now", "repeat the command")
+	}
+	return nil
 }

@@ -24,6 +24,11 @@ const (
 
 const grpcHealthPath = "/grpc.health.v1.Health/Check"
 
+// isOpenPath reports whether anyone may use a path, without a key or a token.
+func isOpenPath(path string) bool {
+	return path == HealthPath || path == grpcHealthPath || path == RestoredPath
+}
+
 // methodRights has the right that each method of the public API requires at least. A change may
 // require more: see cluster.State.AllowedCommand.
 var methodRights = invertRights(map[access.Right][]string{
@@ -64,13 +69,19 @@ var methodRights = invertRights(map[access.Right][]string{
 var pathRights = invertRights(map[access.Right][]string{
 	access.View: {WatchPath, MetricsPath},
 	access.Join: {
-		logv1connect.MemberServiceAddMemberProcedure, logv1connect.MemberServiceCheckAdmissionProcedure, logv1connect.MemberServiceReadmitProcedure,
+		logv1connect.MemberServiceAddMemberProcedure,
+		logv1connect.MemberServiceCheckAdmissionProcedure,
+		logv1connect.MemberServiceReadmitProcedure,
 	},
 	access.AsNode: {
 		logv1connect.MemberServiceRenewCertificateProcedure,
-		logv1connect.MemberServiceIssueTicketProcedure, hostv1connect.HostServiceGetHostKeyProcedure,
-		hostv1connect.HostServiceReadArtifactProcedure, hostv1connect.HostServiceReadClosureProcedure,
-		hostv1connect.HostServiceReadMovingVolumeProcedure, hostv1connect.HostServiceGetVMSecretProcedure, MigrationPath,
+		logv1connect.MemberServiceIssueTicketProcedure,
+		hostv1connect.HostServiceGetHostKeyProcedure,
+		hostv1connect.HostServiceReadArtifactProcedure,
+		hostv1connect.HostServiceReadClosureProcedure,
+		hostv1connect.HostServiceReadMovingVolumeProcedure,
+		hostv1connect.HostServiceGetVMSecretProcedure,
+		MigrationPath,
 	},
 })
 
@@ -84,7 +95,8 @@ func invertRights(lists map[access.Right][]string) map[string]access.Right {
 	return rights
 }
 
-// rightFor returns the right that a path requires.
+// rightFor returns the right that a path requires. A path that the tables lack gets the strictest right of its
+// kind, so that a forgotten entry opens nothing.
 func rightFor(path string) access.Right {
 	switch {
 	case strings.HasPrefix(path, "/blixard.v1."):
@@ -115,7 +127,10 @@ var localProcedures = map[string]bool{
 
 // NeedsServer reports whether a host must forward the requests for a path to a server.
 func NeedsServer(path string) bool {
-	return !localProcedures[path] && (IsPublic(path) || strings.HasPrefix(path, "/blixard.log.v1."))
+	if localProcedures[path] {
+		return false
+	}
+	return IsPublic(path) || strings.HasPrefix(path, "/blixard.log.v1.")
 }
 
 // IsPublic reports whether a path belongs to the public API.
@@ -129,5 +144,6 @@ func Method(procedure string) string {
 	if IsPublic(procedure) {
 		return method
 	}
-	return service[strings.LastIndexByte(service, '.')+1:] + "." + method
+	afterPackage := strings.LastIndexByte(service, '.') + 1
+	return service[afterPackage:] + "." + method
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 
 	"github.com/blixard/blixard/core/access"
 	"github.com/blixard/blixard/core/cluster"
@@ -26,22 +25,29 @@ type ShareGranter func(share *blixardv1.Share, user socket.Peer, validateOnly bo
 // AdmitShares returns why the caller's command must not use the shares of users. Otherwise it grants them, unless validateOnly is set.
 func (s *Submitter) AdmitShares(ctx context.Context, cmd *logv1.Command, validateOnly bool) error {
 	vm, specs, err := s.affectedSpecs(ctx, cmd)
-	shares := sharesOfUsers(specs)
-	if err != nil || len(shares) == 0 {
+	if err != nil {
 		return err
 	}
+	shares := sharesOfUsers(specs)
+	if len(shares) == 0 {
+		return nil
+	}
+
 	if err := Require(ctx, access.ReachHost); err != nil {
 		return err
 	}
+	// Otherwise an admin could read the files of another user through a guest.
 	caller := CallerOf(ctx)
 	for _, share := range shares {
 		if !caller.isLocalUser(share.User) {
 			return refuseShare(share)
 		}
 	}
-	if err := s.checkStaysHere(ctx, vm, specs[0]); err != nil {
+	newSpec := specs[0]
+	if err := s.checkStaysHere(ctx, vm, newSpec); err != nil {
 		return err
 	}
+
 	for _, share := range shares {
 		if err := s.grant(share, caller.Peer, validateOnly); err != nil {
 			return apierr.FailedPrecondition(err.Error(), "")
@@ -50,34 +56,48 @@ func (s *Submitter) AdmitShares(ctx context.Context, cmd *logv1.Command, validat
 	return nil
 }
 
-// affectedSpecs returns the spec that a command gives a VM, and then those that the VM may still run with. vm is nil for a new VM.
+// affectedSpecs returns the spec that a command gives a VM, and then those that the VM may still run with. vm is nil
+// for a new VM. The first spec is nil for a rollback to a generation that the VM does not have.
 func (s *Submitter) affectedSpecs(ctx context.Context, cmd *logv1.Command) (vm *logv1.VM, specs []*blixardv1.VMSpec, err error) {
 	var name string
+	var newSpec *blixardv1.VMSpec
 	switch op := cmd.Op.(type) {
 	case *logv1.Command_CreateVm:
 		return nil, []*blixardv1.VMSpec{op.CreateVm.GetSpec()}, nil
 	case *logv1.Command_UpdateVm:
 		name = op.UpdateVm.GetName()
-		specs = []*blixardv1.VMSpec{op.UpdateVm.GetSpec()}
+		newSpec = op.UpdateVm.GetSpec()
 	case *logv1.Command_RollbackVm:
 		name = op.RollbackVm.GetName()
-		specs = []*blixardv1.VMSpec{nil}
 	default: // the spec of a snapshot has no shares
 		return nil, nil, nil
 	}
-	one, err := s.store.VM(ctx, name, false)
-	if code := apierr.Code(err); code == logv1.ErrorCode_ERROR_CODE_NOT_FOUND || code == logv1.ErrorCode_ERROR_CODE_INVALID {
-		return nil, specs, nil // Apply answers, also a repeated request
-	} else if err != nil {
+
+	// A missing VM is left to Apply, which also has the earlier answer to a repeated request.
+	one, err := s.store.VM(ctx, name, linearizableRead)
+	switch apierr.Code(err) {
+	case logv1.ErrorCode_ERROR_CODE_NOT_FOUND, logv1.ErrorCode_ERROR_CODE_INVALID:
+		return nil, []*blixardv1.VMSpec{newSpec}, nil
+	}
+	if err != nil {
 		return nil, nil, err
 	}
-	for _, g := range one.History {
-		if op := cmd.GetRollbackVm(); op != nil && (op.SpecGeneration == 0 || op.SpecGeneration == g.SpecGeneration) {
-			specs[0] = g.Spec
-		}
+
+	if rollback := cmd.GetRollbackVm(); rollback != nil {
+		newSpec = rollbackSpec(one, rollback.SpecGeneration)
 	}
 	running, _ := RunningSpecs(one)
-	return one.VM, append(specs, running...), nil
+	return one.VM, append([]*blixardv1.VMSpec{newSpec}, running...), nil
+}
+
+// rollbackSpec returns the spec of an earlier generation of a VM, or nil. Generation 0 means the last of the history.
+func rollbackSpec(one *cluster.One, generation uint32) *blixardv1.VMSpec {
+	for _, earlier := range slices.Backward(one.History) {
+		if generation == 0 || generation == earlier.SpecGeneration {
+			return earlier.Spec
+		}
+	}
+	return nil
 }
 
 // checkStaysHere returns why a VM, which may be nil, could run on another host. A user id means another person there.
@@ -85,58 +105,73 @@ func (s *Submitter) checkStaysHere(ctx context.Context, vm *logv1.VM, spec *blix
 	if spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
 		return apierr.Invalid("spec.on_host_loss", "a VM with the share of a user can't start on another host", "use wait")
 	}
-	if vm.GetPlacement().GetNodeId() == s.store.Identity().ID {
+
+	self := s.store.Identity().ID
+	if vm.GetPlacement().GetNodeId() == self {
 		return nil
 	}
-	view, err := s.store.State(ctx, false)
+
+	// The VM is not placed here yet, so the scheduler must have no other choice.
+	view, err := s.store.State(ctx, linearizableRead)
 	if err != nil {
 		return err
 	}
-	view.Nodes(func(n *logv1.Node) bool {
-		if n.Id != s.store.Identity().ID {
-			err = apierr.FailedPrecondition("the share of a user requires a cluster of only this machine", "copy the files into a volume")
+	for node := range view.Nodes {
+		if node.Id != self {
+			return apierr.FailedPrecondition("the share of a user requires a cluster of only this machine", "copy the files into a volume")
 		}
-		return err == nil
-	})
-	return err
+	}
+	return nil
 }
 
 // RunningSpecs returns the specs of a VM since the one that it was started with. complete is false if the history may lack any of them.
 func RunningSpecs(one *cluster.One) (specs []*blixardv1.VMSpec, complete bool) {
 	running := one.VM.GetStatus().GetSpecGeneration()
-	complete = running == 0 || running == one.VM.SpecGeneration
-	for _, g := range one.History {
-		if g.SpecGeneration >= running {
-			specs = append(specs, g.Spec)
+	hasRunningSpec := running == 0 || running == one.VM.SpecGeneration
+	for _, earlier := range one.History {
+		if earlier.SpecGeneration >= running {
+			specs = append(specs, earlier.Spec)
 		}
-		complete = complete || g.SpecGeneration == running
+		if earlier.SpecGeneration == running {
+			hasRunningSpec = true
+		}
 	}
-	hasGap := len(one.History) > record.CurrentLimits().Generations && running == one.History[0].SpecGeneration
-	return append(specs, one.VM.Spec), complete && !hasGap
+	specs = append(specs, one.VM.Spec)
+
+	// The history keeps the running generation beyond its limit, and may have dropped those after it.
+	exceedsLimit := len(one.History) > record.CurrentLimits().Generations
+	hasGap := exceedsLimit && running == one.History[0].SpecGeneration
+	return specs, hasRunningSpec && !hasGap
 }
 
 // RequireEntry returns why the caller may not enter a VM. self is the id of this node.
 func RequireEntry(ctx context.Context, one *cluster.One, self uint64) error {
+	// A guest keeps the access of the spec that it was started with, so an update must not open it to editors.
+	// A spec that the history lacks may have reached the host too.
 	specs, complete := RunningSpecs(one)
-	if complete && !slices.ContainsFunc(specs, vmspec.ReachesHost) {
+	mayReachHost := !complete || slices.ContainsFunc(specs, vmspec.ReachesHost)
+	if !mayReachHost {
 		return nil
 	}
 	if err := Require(ctx, access.ReachHost); err != nil {
 		return err
 	}
+
+	// A user id counts only on the VM's own host. Root can read the files there anyway.
 	caller := CallerOf(ctx)
+	isAtHost := one.Node.GetId() == self
 	for _, share := range sharesOfUsers(specs) {
-		if one.Node.GetId() != self || !caller.isLocalUser(share.User) && !caller.isLocalUser("0") {
+		hasUsersRights := caller.isLocalUser(share.User) || caller.isLocalUser(rootUID)
+		if !isAtHost || !hasUsersRights {
 			return refuseShare(share)
 		}
 	}
 	return nil
 }
 
-func (c Caller) isLocalUser(id string) bool {
-	return c.Local && strconv.FormatUint(uint64(c.Peer.UID), 10) == id
-}
+const rootUID = "0"
 
+// sharesOfUsers returns the shares in specs that have the rights of a user. A spec may be nil.
 func sharesOfUsers(specs []*blixardv1.VMSpec) (list []*blixardv1.Share) {
 	for _, spec := range specs {
 		for _, share := range spec.AttachedShares() {

@@ -44,7 +44,8 @@ func TestOnlyItsUserUsesAShare(t *testing.T) {
 	}
 	create := &logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: shared}}}
 	rollback := &logv1.Command{Op: &logv1.Command_RollbackVm{RollbackVm: &logv1.RollbackVMOp{Name: "a"}}}
-	const admin, others = logv1.Role_ROLE_ADMIN, "has the rights of the user 1000"
+	const admin = logv1.Role_ROLE_ADMIN
+	const others = "has the rights of the user 1000"
 	owner := asCaller(t, admin, true, 1000)
 	root := asCaller(t, admin, true, 0)
 	remote := asCaller(t, admin, false, 1000)

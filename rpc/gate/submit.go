@@ -3,6 +3,7 @@ package gate
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -36,11 +37,13 @@ func (s *Submitter) Submit(ctx context.Context, requestID string, cmd *logv1.Com
 	if err != nil {
 		return nil, err
 	}
-	c := &backend.Change{RequestID: id, Command: cmd}
-	c.Err = s.prepare(ctx, c)
-	s.store.Execute(ctx, c)
-	recordReceipt(ctx, Receipt{RequestID: c.RequestID, Revision: c.Response.GetRevision()})
-	return c.Response, c.Err
+
+	change := &backend.Change{RequestID: id, Command: cmd}
+	change.Err = s.prepare(ctx, change)
+	s.store.Execute(ctx, change) // skips a change with an error
+
+	recordReceipt(ctx, Receipt{RequestID: change.RequestID, Revision: change.Response.GetRevision()})
+	return change.Response, change.Err
 }
 
 // SubmitBatch is Submit for the changes that have no error yet, which enter the node together. A change
@@ -57,35 +60,58 @@ func (s *Submitter) SubmitBatch(ctx context.Context, batchID string, changes []*
 	if batchID == "" {
 		batchID = client.NewRequestID(s.store.Status().Applied)
 	}
-	var derived []*backend.Change
-	for i, c := range changes {
-		if c.RequestID == "" {
-			derived = append(derived, c)
-			c.RequestID = client.BatchRequestID(batchID, i)
-		} else if c.Err == nil {
-			c.RequestID, c.Err = s.parseID(c.RequestID)
+
+	var withDerivedID []*backend.Change
+	for i, change := range changes {
+		if change.RequestID == "" {
+			change.RequestID = client.BatchRequestID(batchID, i)
+			withDerivedID = append(withDerivedID, change)
+		} else if change.Err == nil {
+			change.RequestID, change.Err = s.parseID(change.RequestID)
 		}
-		if c.Err == nil {
-			c.Err = s.prepare(ctx, c)
+		if change.Err == nil {
+			change.Err = s.prepare(ctx, change)
 		}
 	}
+
 	s.store.Execute(ctx, changes...)
+
 	receipt := Receipt{RequestID: batchID, Batch: changes}
-	isExecuted := false
-	for _, c := range changes {
-		receipt.Revision = max(receipt.Revision, c.Response.GetRevision())
-		isExecuted = isExecuted || c.Err == nil
-		if c.Err != nil && (apierr.Code(c.Err) == 0 || connect.CodeOf(apierr.Wire(c.Err)) == connect.CodeUnavailable) {
-			err = c.Err
-		}
-	}
-	for _, c := range derived {
-		if err == nil && !isExecuted && apierr.Code(c.Err) == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
-			err = c.Err
-		}
+	for _, change := range changes {
+		receipt.Revision = max(receipt.Revision, change.Response.GetRevision())
 	}
 	recordReceipt(ctx, receipt)
-	return err
+	return reasonToRepeat(changes, withDerivedID)
+}
+
+// reasonToRepeat returns why the caller must repeat an executed batch, or nil. withDerivedID are the changes whose
+// ids depend on that of the batch.
+func reasonToRepeat(changes, withDerivedID []*backend.Change) error {
+	for _, change := range slices.Backward(changes) {
+		if isOutcomeUnknown(change.Err) {
+			return change.Err
+		}
+	}
+
+	// A batch with a new id would execute a successful change a second time.
+	if slices.ContainsFunc(changes, func(change *backend.Change) bool { return change.Err == nil }) {
+		return nil
+	}
+	for _, change := range withDerivedID {
+		if apierr.Code(change.Err) == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
+			return change.Err
+		}
+	}
+	return nil
+}
+
+// isOutcomeUnknown reports whether a change may have been executed despite its error.
+func isOutcomeUnknown(err error) bool {
+	if err == nil {
+		return false
+	}
+	isRefusal := apierr.Code(err) != 0
+	return !isRefusal || connect.CodeOf(apierr.Wire(err)) == connect.CodeUnavailable
 }
 
 // parseID returns a request id, which may be empty, in lower case. A node outside of a cluster accepts none.
@@ -93,8 +119,10 @@ func (s *Submitter) parseID(requestID string) (string, error) {
 	if err := s.store.CheckMember(); err != nil {
 		return "", err
 	}
+
 	id := strings.ToLower(requestID)
-	if _, ok := record.RequestRevision(id); !ok && id != "" {
+	_, isValid := record.RequestRevision(id)
+	if id != "" && !isValid {
 		return "", apierr.Invalid("request_id", fmt.Sprintf("%.80q is not REVISION-RANDOM", requestID),
 			"leave the field empty, or send an id such as "+client.NewRequestID(s.store.Status().Applied))
 	}
@@ -103,27 +131,40 @@ func (s *Submitter) parseID(requestID string) (string, error) {
 
 // prepare adds the caller in ctx to a command, and returns why the command must not enter the log.
 func (s *Submitter) prepare(ctx context.Context, change *backend.Change) error {
-	c := CallerOf(ctx)
+	caller := CallerOf(ctx)
 	cmd := change.Command
 	cmd.RequestId = change.RequestID
-	cmd.Principal = c.Name
-	cmd.Credential = c.Credential
-	if call, ok := connect.CallInfoForHandlerContext(ctx); ok && call.RequestHeader().Get(client.IfSessionHeader) != "" {
-		cmd.IfSession, _ = strconv.ParseUint(call.RequestHeader().Get(client.IfSessionHeader), 10, 64)
+	cmd.Principal = caller.Name
+	cmd.Credential = caller.Credential
+
+	if header := requestHeader(ctx, client.IfSessionHeader); header != "" {
+		cmd.IfSession, _ = strconv.ParseUint(header, 10, 64) // 0 for a text that is not a number
 		if cmd.IfSession == 0 {
 			return apierr.Invalid(client.IfSessionHeader, "the header is not the id of a session", "use the id that CreateSession returned")
 		}
 	}
+
 	if err := s.admit(ctx, cmd); err != nil {
 		return err
 	}
-	return s.AdmitShares(ctx, cmd, cmd.GetCreateVm().GetValidateOnly() || cmd.GetUpdateVm().GetValidateOnly())
+	validateOnly := cmd.GetCreateVm().GetValidateOnly() || cmd.GetUpdateVm().GetValidateOnly()
+	return s.AdmitShares(ctx, cmd, validateOnly)
 }
 
-// admit returns why the caller's command must not enter the log.
+// requestHeader returns a header of the call that ctx belongs to, or "".
+func requestHeader(ctx context.Context, name string) string {
+	call, ok := connect.CallInfoForHandlerContext(ctx)
+	if !ok {
+		return ""
+	}
+	return call.RequestHeader().Get(name)
+}
+
+// admit returns an error if a command exceeds the cluster's quota for records, or the budget of its caller.
 func (s *Submitter) admit(ctx context.Context, cmd *logv1.Command) error {
 	if record.AddsData(cmd) {
-		if err := s.store.DecideRecent(ctx, func(view *cluster.State) *logv1.Error { return view.CheckQuota(cmd) }); err != nil {
+		checkQuota := func(view *cluster.State) *logv1.Error { return view.CheckQuota(cmd) }
+		if err := s.store.DecideRecent(ctx, checkQuota); err != nil {
 			return err
 		}
 	}
@@ -132,7 +173,9 @@ func (s *Submitter) admit(ctx context.Context, cmd *logv1.Command) error {
 
 // AdmitImage returns why the caller may not add an image, which the server announces in its own name.
 func (s *Submitter) AdmitImage(ctx context.Context) error {
-	return s.admit(ctx, &logv1.Command{Credential: CallerOf(ctx).Credential, Op: &logv1.Command_Tag{Tag: &logv1.TagOp{}}})
+	// The quota and the budget need a command, so an empty tag stands for the image.
+	standIn := &logv1.Command{Credential: CallerOf(ctx).Credential, Op: &logv1.Command_Tag{Tag: &logv1.TagOp{}}}
+	return s.admit(ctx, standIn)
 }
 
 // Receipt identifies the first command of a request: the client's change, and not a later rollback.
@@ -147,9 +190,11 @@ type Receipt struct {
 
 type receiptKey struct{}
 
+// recordReceipt fills the receipt of the request in ctx, unless an earlier command of that request has entered the log.
 func recordReceipt(ctx context.Context, receipt Receipt) {
-	if r, ok := ctx.Value(receiptKey{}).(*Receipt); ok && r.Revision == 0 {
-		*r = receipt
+	recorded, ok := ctx.Value(receiptKey{}).(*Receipt)
+	if ok && recorded.Revision == 0 {
+		*recorded = receipt
 	}
 }
 

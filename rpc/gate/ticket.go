@@ -32,6 +32,8 @@ const (
 	ObjectHeader = "Blixard-Object"
 	// ticketTimeout bounds the wait for a ticket, which may include an election.
 	ticketTimeout = 8 * time.Second
+	// ticketRetryStep is how much the pause grows with each failed attempt to get a ticket.
+	ticketRetryStep = 20 * time.Millisecond
 )
 
 // purposes lists the paths that need a ticket for the object in ObjectHeader.
@@ -66,7 +68,8 @@ func useOf(r *http.Request) access.Use {
 }
 
 // RequireObject returns an error unless the gate has decided about this object. The handler of each
-// path in purposes must call RequireObject with the object in its request.
+// path in purposes must call RequireObject with the object in its request. Otherwise a host could show the
+// ticket for an object of its own VM, and request another one in the body.
 func RequireObject(ctx context.Context, object string) error {
 	if object != CallerOf(ctx).use.Object {
 		return apierr.PermissionDenied("the request and its header "+ObjectHeader+" name different objects", "")
@@ -75,86 +78,115 @@ func RequireObject(ctx context.Context, object string) error {
 }
 
 // IssueTicket returns a ticket to its holder or its target. Only the leader succeeds.
-func (g *Gate) IssueTicket(ctx context.Context, callerKey string, m *logv1.IssueTicketRequest) (*logv1.IssueTicketResponse, error) {
-	st := g.store.Status()
-	if !st.Leading {
+func (g *Gate) IssueTicket(ctx context.Context, callerKey string, req *logv1.IssueTicketRequest) (*logv1.IssueTicketResponse, error) {
+	// A ticket expires by the leader's time.
+	status := g.store.Status()
+	if !status.Leading {
 		return nil, apierr.Unavailable("this server is not the leader", "'blixard cluster status' shows the servers")
 	}
-	view, err := g.store.State(ctx, false)
+	view, err := g.store.State(ctx, linearizableRead)
 	if err != nil {
 		return nil, err
 	}
-	use := access.Use{Holder: m.HolderKey, Target: view.NodeAt(m.TargetAddress).GetKey(), Purpose: m.Purpose, Object: m.Object}
+
+	use := access.Use{
+		Holder:  req.HolderKey,
+		Target:  view.NodeAt(req.TargetAddress).GetKey(),
+		Purpose: req.Purpose,
+		Object:  req.Object,
+	}
+	// The holder asks before its request, and the target while that request is open.
 	if callerKey != use.Holder && callerKey != use.Target {
 		return nil, apierr.PermissionDenied("only the holder and the target of a ticket may request it", "")
 	}
-	ticket, refusal := view.IssueTicket(use, st.LeaderTime)
+
+	ticket, refusal := view.IssueTicket(use, status.LeaderTime)
 	if refusal != nil {
 		return nil, apierr.From(refusal)
 	}
-	signed, err := g.tls.SignTicket(st.Identity.ClusterID, st.Identity.Generation, logv1.Encode(ticket))
-	return &logv1.IssueTicketResponse{Ticket: ticket, Signed: signed}, err
+	signed, err := g.tls.SignTicket(status.Identity.ClusterID, status.Identity.Generation, logv1.Encode(ticket))
+	if err != nil {
+		return nil, err
+	}
+	return &logv1.IssueTicketResponse{Ticket: ticket, Signed: signed}, nil
 }
 
-// requestTicket asks the leader for a ticket, until ctx ends.
-func (g *Gate) requestTicket(ctx context.Context, u access.Use, address string) (*logv1.IssueTicketResponse, error) {
-	m := &logv1.IssueTicketRequest{HolderKey: u.Holder, TargetAddress: address, Purpose: u.Purpose, Object: u.Object}
+// requestTicket asks the leader for a ticket for a use at the node with an address. requestTicket tries the
+// servers in turn, until one issues or denies the ticket, or ctx ends.
+func (g *Gate) requestTicket(ctx context.Context, use access.Use, address string) (*logv1.IssueTicketResponse, error) {
+	req := &logv1.IssueTicketRequest{HolderKey: use.Holder, TargetAddress: address, Purpose: use.Purpose, Object: use.Object}
 	for attempt := 0; ; attempt++ {
-		out, err := g.askForTicket(ctx, m, attempt)
+		issued, err := g.askForTicket(ctx, req, attempt)
+		if err == nil {
+			return issued, nil
+		}
 		if apierr.IsDenial(err) {
 			detail, _ := apierr.Refused(err)
 			return nil, apierr.From(detail)
 		}
-		if err == nil {
-			return out, nil
-		}
+
 		select {
 		case <-ctx.Done():
 			return nil, fmt.Errorf("no leader has issued a ticket: %v", err)
-		case <-time.After(time.Duration(attempt) * 20 * time.Millisecond):
+		case <-time.After(time.Duration(attempt) * ticketRetryStep):
 		}
 	}
 }
 
 // askForTicket asks one server. The first attempt goes to the presumed leader.
-func (g *Gate) askForTicket(ctx context.Context, m *logv1.IssueTicketRequest, attempt int) (*logv1.IssueTicketResponse, error) {
+func (g *Gate) askForTicket(ctx context.Context, req *logv1.IssueTicketRequest, attempt int) (*logv1.IssueTicketResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, backend.DecisionTimeout/2)
 	defer cancel()
-	st := g.store.Status()
-	servers := backend.ServerAddresses(st)
-	if st.Leading || len(servers) == 0 {
-		return g.IssueTicket(ctx, st.Identity.Key, m)
+
+	status := g.store.Status()
+	servers := backend.ServerAddresses(status)
+	if status.Leading || len(servers) == 0 {
+		return g.IssueTicket(ctx, status.Identity.Key, req)
 	}
-	return logv1connect.NewMemberServiceClient(g.http, "https://"+servers[attempt%len(servers)], client.Plain()).IssueTicket(ctx, m)
+
+	server := servers[attempt%len(servers)]
+	members := logv1connect.NewMemberServiceClient(g.http, "https://"+server, client.Plain())
+	return members.IssueTicket(ctx, req)
 }
 
 // targetKey is the context key of Ticket.target_key, for VerifyNode.
 type targetKey struct{}
 
-// WithTicket returns a request to another node with the ticket that it needs, if any.
+// WithTicket returns a copy of a request to another node with the ticket that it needs, or r if it gets none.
 func (g *Gate) WithTicket(r *http.Request) (*http.Request, error) {
-	st := g.store.Status()
 	use := useOf(r)
-	if use.Purpose == 0 || g.tls == nil || slices.Contains(backend.ServerAddresses(st), r.URL.Host) {
+	if use.Purpose == 0 || g.tls == nil {
 		return r, nil
 	}
+
+	// A server decides by its own state.
+	status := g.store.Status()
+	targetIsServer := slices.Contains(backend.ServerAddresses(status), r.URL.Host)
+	if targetIsServer {
+		return r, nil
+	}
+
+	// A server without a quorum will probably get no ticket, so it does not wait for an election.
 	timeout := ticketTimeout
-	if st.Identity.Server && !st.Quorum {
+	if status.Identity.Server && !status.Quorum {
 		timeout = backend.DecisionTimeout / 2
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
-	use.Holder = st.Identity.Key
+
+	use.Holder = status.Identity.Key
 	issued, err := g.requestTicket(ctx, use, r.URL.Host)
-	switch {
-	case err != nil && st.Identity.Server && !apierr.IsDenial(err):
-		return r, nil // the host may have no leader either: see authorizeAtHost
-	case err != nil:
+	if err != nil {
+		// The host may have no leader either, and then accepts its servers without a ticket: see callingNode.
+		if status.Identity.Server && !apierr.IsDenial(err) {
+			return r, nil
+		}
 		return nil, err
 	}
-	r = r.Clone(context.WithValue(r.Context(), targetKey{}, issued.Ticket.GetTargetKey()))
-	r.Header.Set(ticketHeader, issued.Signed)
-	return r, nil
+
+	out := r.Clone(context.WithValue(r.Context(), targetKey{}, issued.Ticket.GetTargetKey()))
+	out.Header.Set(ticketHeader, issued.Signed)
+	return out, nil
 }
 
 // Transport returns a transport that adds tickets to the requests of base.
@@ -170,39 +202,58 @@ func (t ticketTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	out, err := t.gate.WithTicket(r)
 	if err != nil {
 		if r.Body != nil {
-			r.Body.Close()
+			_ = r.Body.Close() // a RoundTripper always closes the body
 		}
 		return nil, err
 	}
-	if out != r && !t.gate.store.Identity().Server {
-		out.Close = true // the next ticket may name another key for this address
+
+	// A host has verified the connection by this ticket, and the next ticket may name another key for the address.
+	hasTicket := out != r
+	if hasTicket && !t.gate.store.Identity().Server {
+		out.Close = true
 	}
 	return t.Transport.RoundTrip(out)
 }
 
 // verifyTicket returns the ticket of a caller, if one of this host's servers has signed it for this use.
-func (g *Gate) verifyTicket(ctx context.Context, c Caller) (*logv1.Ticket, error) {
-	st := g.store.Status()
-	ticket := &logv1.Ticket{}
-	if c.ticket == "" || c.use.Purpose == 0 {
+func (g *Gate) verifyTicket(ctx context.Context, caller Caller) (*logv1.Ticket, error) {
+	if caller.ticket == "" || caller.use.Purpose == 0 {
 		return nil, apierr.Unauthenticated("this node is a host, and the request has no ticket", "use the address of a server")
 	}
-	encoded, signer, ok := mtls.VerifyTicket(c.ticket, st.Identity.ClusterID, st.Identity.Generation)
-	if !ok || g.knownMember(ctx, signer) == nil || proto.Unmarshal(encoded, ticket) != nil {
-		return nil, apierr.Unauthenticated("the ticket is not signed by a server of this host", "")
+
+	// The signature covers the cluster and its generation, so a ticket from before a restore is not valid.
+	status := g.store.Status()
+	encoded, signer, isSigned := mtls.VerifyTicket(caller.ticket, status.Identity.ClusterID, status.Identity.Generation)
+	if !isSigned {
+		return nil, errForgedTicket()
 	}
-	return ticket, apierr.From(access.CheckTicket(ticket, c.use, st.LeaderTime))
+	// Anyone can sign a ticket with a key of their own.
+	if g.knownMember(ctx, signer) == nil {
+		return nil, errForgedTicket()
+	}
+
+	ticket := &logv1.Ticket{}
+	if err := proto.Unmarshal(encoded, ticket); err != nil {
+		return nil, errForgedTicket()
+	}
+	return ticket, apierr.From(access.CheckTicket(ticket, caller.use, status.LeaderTime))
 }
 
 // renewTicket replaces the ticket of an open request at a host. Without a leader, the old ticket stays.
-func (g *Gate) renewTicket(ctx context.Context, c *Caller) error {
+func (g *Gate) renewTicket(ctx context.Context, caller *Caller) error {
 	ctx, cancel := context.WithTimeout(ctx, backend.DecisionTimeout)
 	defer cancel()
-	issued, err := g.requestTicket(ctx, c.use, c.address)
-	if err == nil {
-		c.ticket = issued.Signed
+
+	issued, err := g.requestTicket(ctx, caller.use, caller.address)
+	if err != nil {
+		return err
 	}
-	return err
+	caller.ticket = issued.Signed
+	return nil
+}
+
+func errForgedTicket() error {
+	return apierr.Unauthenticated("the ticket is not signed by a server of this host", "")
 }
 
 // errNoTicket is a host's answer to one of its servers. The user's right is not in doubt, so this is not a denial.

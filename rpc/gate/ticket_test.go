@@ -50,7 +50,8 @@ func newTicketFixture(t *testing.T, nix bool) *ticketFixture {
 		*n = &rpctest.Node{HostOnly: true, Log: quiet, Closures: endless, Migrations: b.migrations}
 	}
 	b.World = rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, b.leader, b.follower, b.first, b.second, b.third)
-	b.kernel, b.unused = b.addImage("kernel"), b.addImage("unused")
+	b.kernel = b.addImage("kernel")
+	b.unused = b.addImage("unused")
 	spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: b.kernel}}}
 	if nix {
 		spec = &blixardv1.VMSpec{Prebuild: 1, Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}}

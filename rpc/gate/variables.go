@@ -11,7 +11,10 @@ import (
 
 // HideVariables removes the values of environment variables from an answer, unless the caller may edit VMs.
 func HideVariables(ctx context.Context, answer any) {
-	if m, ok := answer.(proto.Message); ok && CallerOf(ctx).Role < access.Edit.Role() {
-		resource.HideVariables(m)
+	if CallerOf(ctx).Role >= access.Edit.Role() {
+		return
+	}
+	if message, ok := answer.(proto.Message); ok {
+		resource.HideVariables(message)
 	}
 }

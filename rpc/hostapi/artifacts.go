@@ -1,7 +1,6 @@
 package hostapi
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +28,9 @@ type Artifacts interface {
 	Put(ctx context.Context, r io.Reader, digest string, size uint64) error
 	// Open returns the verified file of an artifact.
 	Open(ctx context.Context, digest string) (*os.File, error)
+	// Has reports whether the store has an artifact, and returns its size in bytes.
 	Has(digest string) (size uint64, ok bool)
+	// Delete removes an artifact from the store.
 	Delete(digest string) error
 }
 
@@ -37,11 +38,13 @@ func (s service) ReadArtifact(ctx context.Context, req *hostv1.ReadArtifactReque
 	if err := gate.RequireObject(ctx, req.Digest); err != nil {
 		return err
 	}
-	return SendArtifact(ctx, s.host.Artifacts, req.Digest, 0, func(data []byte) error { return stream.Send(&hostv1.Chunk{Data: data}) })
+	send := func(data []byte) error { return stream.Send(&hostv1.Chunk{Data: data}) }
+	return SendArtifact(ctx, s.host.Artifacts, req.Digest, 0, send)
 }
 
-// SendArtifact sends an artifact of the local store, from an offset on.
+// SendArtifact sends an artifact of the local store, from an offset in bytes on. send must not keep its argument.
 func SendArtifact(ctx context.Context, artifacts Artifacts, digest string, offset uint64, send func([]byte) error) error {
+	// The digest becomes the name of a file, so it must not be a path.
 	if err := apierr.From(vmspec.ValidateDigest("digest", digest)); err != nil {
 		return err
 	}
@@ -52,6 +55,7 @@ func SendArtifact(ctx context.Context, artifacts Artifacts, digest string, offse
 	if offset > size {
 		return apierr.Invalid("offset", fmt.Sprintf("%d is beyond the end of the file (%d bytes)", offset, size), "begin with 0")
 	}
+
 	f, err := artifacts.Open(ctx, digest)
 	if err != nil {
 		return err
@@ -60,12 +64,18 @@ func SendArtifact(ctx context.Context, artifacts Artifacts, digest string, offse
 	if _, err := f.Seek(int64(offset), io.SeekStart); err != nil {
 		return err
 	}
+	return sendChunks(ctx, f, send)
+}
+
+// sendChunks sends the data of r until io.EOF, or until ctx ends.
+func sendChunks(ctx context.Context, r io.Reader, send func([]byte) error) error {
 	buf := make([]byte, chunk.Size)
 	for {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		n, err := f.Read(buf)
+
+		n, err := r.Read(buf)
 		if n > 0 {
 			if err := send(buf[:n]); err != nil {
 				return err
@@ -80,8 +90,8 @@ func SendArtifact(ctx context.Context, artifacts Artifacts, digest string, offse
 	}
 }
 
-// Fetch opens the artifact at the first address of its source that answers, or else at a server. The order
-// of a host has the addresses of its time, and a restored cluster has none at first.
+// Fetch opens the artifact at the first address of its source that answers, or else at a server. The addresses
+// in the source may be out of date, and after a restore it has none at first.
 // Nothing is verified here: the store does that.
 func (c *Client) Fetch(ctx context.Context, source *logv1.ArtifactSource) (io.ReadCloser, error) {
 	addresses := slices.Clone(source.GetAddresses())
@@ -93,16 +103,18 @@ func (c *Client) Fetch(ctx context.Context, source *logv1.ArtifactSource) (io.Re
 	return c.fetchFrom(ctx, source.GetArtifact().GetDigest(), addresses)
 }
 
+// fetchFrom opens an artifact at the first of the addresses that has it.
 func (c *Client) fetchFrom(ctx context.Context, digest string, addresses []string) (io.ReadCloser, error) {
 	req := &hostv1.ReadArtifactRequest{Digest: digest}
-	errs := []error{fmt.Errorf("fetch %s", req.Digest)}
+	errs := []error{fmt.Errorf("fetch %s", digest)}
 	for _, address := range addresses {
-		r, err := openDownload(ctx, c.service(address, req.Digest).ReadArtifact, req, cause)
+		body, err := openDownload(ctx, c.service(address, digest).ReadArtifact, req, cause)
 		if err == nil {
-			return r, nil
+			return body, nil
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", address, cause(err)))
 	}
+
 	if len(addresses) == 0 {
 		errs = append(errs, errors.New("no node has the file: upload it again"))
 	}
@@ -112,42 +124,54 @@ func (c *Client) fetchFrom(ctx context.Context, digest string, addresses []strin
 // Retrieve copies an artifact to the store of this server, from the first of the holders that responds.
 func (c *Client) Retrieve(ctx context.Context, view *cluster.State, a *logv1.ArtifactRecord, holders ...uint64) error {
 	self := c.store.Identity().ID
-	body, err := c.fetchFrom(ctx, a.Digest, backend.Addresses(view, slices.DeleteFunc(slices.Clone(holders), func(id uint64) bool { return id == self })))
+	others := slices.DeleteFunc(slices.Clone(holders), func(id uint64) bool { return id == self })
+	body, err := c.fetchFrom(ctx, a.Digest, backend.Addresses(view, others))
 	if err != nil {
 		return err
 	}
 	defer body.Close()
+
 	return c.local.Artifacts.Put(ctx, body, a.Digest, a.Size)
 }
 
 func (s service) WriteArtifact(ctx context.Context, stream *connect.ClientStream[hostv1.WriteArtifactRequest]) (*hostv1.WriteArtifactResponse, error) {
 	defer chunk.Drain(ctx, stream) // Put does not read an existing artifact
+
 	first, err := chunk.Receive(stream)
-	a := first.GetArtifact()
-	if err = cmp.Or(err, apierr.From(vmspec.ValidateDigest("digest", a.GetDigest()))); err != nil {
+	if err != nil {
 		return nil, refusal(err)
 	}
+	artifact := first.GetArtifact()
+	if err := apierr.From(vmspec.ValidateDigest("digest", artifact.GetDigest())); err != nil {
+		return nil, refusal(err)
+	}
+
 	data := chunk.NewReader(func() ([]byte, error) {
-		m, err := chunk.Receive(stream)
-		return m.GetData(), err
+		part, err := chunk.Receive(stream)
+		return part.GetData(), err
 	})
-	return &hostv1.WriteArtifactResponse{}, refusal(s.host.Artifacts.Put(ctx, data, a.Digest, a.SizeBytes))
+	err = s.host.Artifacts.Put(ctx, data, artifact.Digest, artifact.SizeBytes)
+	return &hostv1.WriteArtifactResponse{}, refusal(err)
 }
 
 // WriteArtifact stores an artifact on another node, which verifies it. content sends the data.
 func (c *Client) WriteArtifact(ctx context.Context, host *logv1.Node, a *blixardv1.ImageRef, content func(send func([]byte) error) error) error {
-	stream, err := c.service(host.Address, "").WriteArtifact(ctx)
+	stream, err := c.service(host.Address, noObject).WriteArtifact(ctx)
 	if err != nil {
 		return callError(host, err)
 	}
+
 	sendErr := stream.Send(&hostv1.WriteArtifactRequest{Part: &hostv1.WriteArtifactRequest_Artifact{Artifact: a}})
 	if sendErr == nil {
 		sendErr = content(func(data []byte) error {
 			return stream.Send(&hostv1.WriteArtifactRequest{Part: &hostv1.WriteArtifactRequest_Data{Data: data}})
 		})
 	}
+
+	// Send returns io.EOF if the response has the cause. After any other error, the host sees only that data is missing.
 	_, err = stream.CloseAndReceive()
-	if err != nil && sendErr != nil && !errors.Is(sendErr, io.EOF) { // Send returns io.EOF if the response has the cause
+	failedHere := sendErr != nil && !errors.Is(sendErr, io.EOF)
+	if err != nil && failedHere {
 		return sendErr
 	}
 	return callError(host, err)

@@ -33,26 +33,38 @@ type Client struct {
 
 // NewClient returns the client of a node.
 func NewClient(store backend.Store, g *gate.Gate, tls *mtls.TLS, local Host) *Client {
-	return &Client{store: store, gate: g, tls: tls, local: local, duplex: g.Transport(client.DuplexTransport(tls))}
+	return &Client{
+		store:  store,
+		gate:   g,
+		tls:    tls,
+		local:  local,
+		duplex: g.Transport(client.DuplexTransport(tls)),
+	}
 }
 
-// maxResponse bounds one message of another node. The largest is a list of orphaned disks.
-const maxResponse = 16 << 20
+const (
+	// maxResponse bounds one message of another node. The largest is a list of orphaned disks.
+	maxResponse = 16 << 20
+	// maxErrorBody is how many bytes of a plain HTTP response become the text of an error.
+	maxErrorBody = 1000
+	// noObject is the object of a call that needs no ticket.
+	noObject = ""
+)
 
 func (c *Client) isSelf(n *logv1.Node) bool { return n.Id == c.store.Identity().ID }
 
 func (c *Client) url(address string) string { return c.tls.Scheme() + "://" + address }
 
-// service returns the HostService at an address, for calls about an object. The object is empty for
-// calls that need no ticket.
+// service returns the HostService at an address, for calls about an object or about noObject.
 func (c *Client) service(address, object string) hostv1connect.HostServiceClient {
-	return hostv1connect.NewHostServiceClient(withHeader{c, gate.ObjectHeader, object}, c.url(address),
-		client.Plain(), connect.WithReadMaxBytes(maxResponse))
+	httpClient := withHeader{client: c, name: gate.ObjectHeader, value: object}
+	return hostv1connect.NewHostServiceClient(httpClient, c.url(address), client.Plain(), connect.WithReadMaxBytes(maxResponse))
 }
 
 // Guest returns the GuestService of a host, for calls about the VM with a uid.
 func (c *Client) Guest(host *logv1.Node, uid string) blixardv1connect.GuestServiceClient {
-	return blixardv1connect.NewGuestServiceClient(withHeader{c, gate.GuestHeader, uid}, c.url(host.Address), client.Plain())
+	httpClient := withHeader{client: c, name: gate.GuestHeader, value: uid}
+	return blixardv1connect.NewGuestServiceClient(httpClient, c.url(host.Address), client.Plain())
 }
 
 // withHeader is a connect.HTTPClient that adds a header to each request.
@@ -70,38 +82,40 @@ func (h withHeader) Do(r *http.Request) (*http.Response, error) {
 }
 
 // Metrics opens the metrics of another node, in the text format of Prometheus.
-func (c *Client) Metrics(ctx context.Context, n *logv1.Node) (io.ReadCloser, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.url(n.Address)+gate.MetricsPath, nil)
+func (c *Client) Metrics(ctx context.Context, node *logv1.Node) (io.ReadCloser, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.url(node.Address)+gate.MetricsPath, nil)
 	if err != nil {
 		return nil, err
 	}
+
 	resp, err := c.gate.HTTPClient().Do(req)
 	if err != nil {
-		return nil, callError(n, err)
+		return nil, callError(node, err)
 	}
 	if resp.StatusCode != http.StatusOK {
 		defer resp.Body.Close()
-		return nil, fmt.Errorf("%s: %w", n.Name, statusError(resp))
+		return nil, fmt.Errorf("%s: %w", node.Name, statusError(resp))
 	}
 	return resp.Body, nil
 }
 
 // statusError returns the error in the response to a plain HTTP request.
 func statusError(resp *http.Response) error {
-	body, _ := io.ReadAll(io.LimitReader(resp.Body, 1000))
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBody)) // the status alone is still useful
 	return fmt.Errorf("%s (%s)", bytes.TrimSpace(body), resp.Status)
 }
 
 // callError converts the error of a call to a node. The result is an *apierr.Refusal only if the node
 // has not responded, so that the call may have been executed.
-func callError(n *logv1.Node, err error) error {
+func callError(node *logv1.Node, err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case connect.IsWireError(err):
-		return fmt.Errorf("%s: %v", n.Name, cause(err))
+		return fmt.Errorf("%s: %v", node.Name, cause(err))
 	}
-	return apierr.Unavailable(fmt.Sprintf("can't reach the host %s (%s): %v", n.Name, n.Address, cause(err)), "see 'blixard node get "+n.Name+"'")
+	return apierr.Unavailable(fmt.Sprintf("can't reach the host %s (%s): %v", node.Name, node.Address, cause(err)),
+		"see 'blixard node get "+node.Name+"'")
 }
 
 // cause returns the error of a call without Connect's code and the internal URL, which mean nothing to users.
@@ -109,11 +123,11 @@ func cause(err error) error {
 	if detail, _ := apierr.Refused(err); detail != nil {
 		return apierr.From(detail)
 	}
-	if e, ok := errors.AsType[*url.Error](err); ok {
-		return e.Err
+	if urlErr, ok := errors.AsType[*url.Error](err); ok {
+		return urlErr.Err
 	}
-	if e, ok := errors.AsType[*connect.Error](err); ok && e.Unwrap() != nil {
-		return e.Unwrap()
+	if connectErr, ok := errors.AsType[*connect.Error](err); ok && connectErr.Unwrap() != nil {
+		return connectErr.Unwrap()
 	}
 	return err
 }

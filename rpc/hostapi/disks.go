@@ -1,7 +1,6 @@
 package hostapi
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -25,14 +24,15 @@ type Disks interface {
 	CaptureDisks(ctx context.Context, vm string, disks []string, moment func(unfrozen string) error, send func(*logv1.VolumeData) error) error
 	// WriteVolume atomically fills a newly created volume with the data that next returns.
 	WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error
-	// ReadSnapshot sends the files of a snapshot. WriteSnapshot atomically creates a snapshot from such
-	// files.
+	// ReadSnapshot sends the files of a snapshot.
 	ReadSnapshot(ctx context.Context, snapshot string, send func(*logv1.VolumeData) error) error
+	// WriteSnapshot atomically creates a snapshot from the files of ReadSnapshot.
 	WriteSnapshot(ctx context.Context, snapshot string, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error)
 	// ListOrphanedDisks returns the disks that no VM uses and that no user has deleted.
 	ListOrphanedDisks() ([]*logv1.OrphanedDisk, error)
 	// AttachOrphanedDisk uses an orphaned disk as the data of a newly created volume.
 	AttachOrphanedDisk(ctx context.Context, id, volume string) error
+	// DeleteOrphanedDisk deletes the data of an orphaned disk.
 	DeleteOrphanedDisk(id string) error
 }
 
@@ -55,25 +55,29 @@ func (s service) ReadDisk(ctx context.Context, req *hostv1.ReadDiskRequest, stre
 	if err := gate.RequireObject(ctx, diskObject(req.Disk)); err != nil {
 		return err
 	}
-	return refusal(readDisk(ctx, s.host.Disks, req.Disk, func(data *logv1.VolumeData) error {
+
+	send := func(data *logv1.VolumeData) error {
 		limitWrite(ctx, diskStalled)
 		return stream.Send(&hostv1.ReadDiskResponse{Data: data})
-	}))
+	}
+	return refusal(readDisk(ctx, s.host.Disks, req.Disk, send))
 }
 
 // ReadDisk sends the content of a disk of a host. The data is valid only if ReadDisk returns nil.
-func (c *Client) ReadDisk(ctx context.Context, host *logv1.Node, d *hostv1.Disk, send func(*logv1.VolumeData) error) error {
+func (c *Client) ReadDisk(ctx context.Context, host *logv1.Node, disk *hostv1.Disk, send func(*logv1.VolumeData) error) error {
 	if c.isSelf(host) {
-		return readDisk(ctx, c.local.Disks, d, send)
+		return readDisk(ctx, c.local.Disks, disk, send)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
-	stream, err := c.service(host.Address, diskObject(d)).ReadDisk(ctx, &hostv1.ReadDiskRequest{Disk: d})
+	stream, err := c.service(host.Address, diskObject(disk)).ReadDisk(ctx, &hostv1.ReadDiskRequest{Disk: disk})
 	if err != nil {
 		cancel()
 		return callError(host, err)
 	}
 	defer stream.Close()
-	defer cancel() // first, or Close would continue to read
+	defer cancel() // runs before Close, which would otherwise read the rest of the stream
+
 	for stream.Receive() {
 		if err := send(stream.Msg().Data); err != nil {
 			return err
@@ -90,59 +94,86 @@ func writeDisk(ctx context.Context, disks Disks, d *hostv1.Disk, next func() (*l
 }
 
 func (s service) WriteDisk(ctx context.Context, stream *connect.ClientStream[hostv1.WriteDiskRequest]) (*hostv1.WriteDiskResponse, error) {
-	receive := func() (*hostv1.WriteDiskRequest, error) {
-		limitRead(ctx, diskStalled)
-		m, err := chunk.Receive(stream)
-		if err == io.EOF {
-			err = io.ErrUnexpectedEOF
-		}
-		return m, err
-	}
 	defer chunk.Drain(ctx, stream)
-	first, err := receive()
-	if err = cmp.Or(err, gate.RequireObject(ctx, diskObject(first.GetDisk()))); err != nil {
+
+	first, err := receiveDiskPart(ctx, stream)
+	if err != nil {
 		return nil, refusal(err)
 	}
+	if err := gate.RequireObject(ctx, diskObject(first.GetDisk())); err != nil {
+		return nil, refusal(err)
+	}
+
 	committed := false
-	image, err := writeDisk(ctx, s.host.Disks, first.GetDisk(), func() (*logv1.VolumeData, error) {
+	next := func() (*logv1.VolumeData, error) {
 		if committed {
 			return nil, io.EOF
 		}
-		m, err := receive()
-		if committed = m.GetCommit(); committed {
+		part, err := receiveDiskPart(ctx, stream)
+		if part.GetCommit() {
+			committed = true
 			return nil, io.EOF
 		}
-		return m.GetData(), err
-	})
+		return part.GetData(), err
+	}
+	image, err := writeDisk(ctx, s.host.Disks, first.GetDisk(), next)
 	return &hostv1.WriteDiskResponse{Image: image}, refusal(err)
+}
+
+// receiveDiskPart returns the next message of WriteDisk. Only a commit ends the data, so the end of the stream is an
+// error. Otherwise a sender that has failed would leave a truncated disk that looks complete.
+func receiveDiskPart(ctx context.Context, stream *connect.ClientStream[hostv1.WriteDiskRequest]) (*hostv1.WriteDiskRequest, error) {
+	limitRead(ctx, diskStalled)
+	part, err := chunk.Receive(stream)
+	if err == io.EOF {
+		return nil, io.ErrUnexpectedEOF
+	}
+	return part, err
 }
 
 // WriteDisk fills a new volume or snapshot of a host with the data that next returns before io.EOF.
 // After any other error of next, nothing is written. The image is nil for a volume.
-func (c *Client) WriteDisk(ctx context.Context, host *logv1.Node, d *hostv1.Disk, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
+func (c *Client) WriteDisk(ctx context.Context, host *logv1.Node, disk *hostv1.Disk, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
 	if c.isSelf(host) {
-		return writeDisk(ctx, c.local.Disks, d, next)
+		return writeDisk(ctx, c.local.Disks, disk, next)
 	}
-	stream, err := c.service(host.Address, diskObject(d)).WriteDisk(ctx)
+
+	stream, err := c.service(host.Address, diskObject(disk)).WriteDisk(ctx)
 	if err != nil {
 		return nil, callError(host, err)
 	}
-	var readErr error
-	m := &hostv1.WriteDiskRequest{Part: &hostv1.WriteDiskRequest_Disk{Disk: d}}
-	for readErr == nil && stream.Send(m) == nil && !m.GetCommit() { // CloseAndReceive reports why Send failed
+
+	readErr := sendDisk(stream.Send, disk, next)
+	resp, err := stream.CloseAndReceive()
+	switch {
+	case err == nil:
+		return resp.Image, nil
+	case readErr != nil: // the host reports only that the commit is missing
+		return nil, readErr
+	default:
+		return nil, callError(host, err)
+	}
+}
+
+// sendDisk sends the name of a disk, its data, and a commit. The result is the error of next, after which no commit is
+// sent. An error of send only stops the sending, because the response has its cause.
+func sendDisk(send func(*hostv1.WriteDiskRequest) error, disk *hostv1.Disk, next func() (*logv1.VolumeData, error)) error {
+	part := &hostv1.WriteDiskRequest{Part: &hostv1.WriteDiskRequest_Disk{Disk: disk}}
+	for {
+		if err := send(part); err != nil || part.GetCommit() {
+			return nil
+		}
+
 		data, err := next()
-		if errors.Is(err, io.EOF) {
-			m.Part = &hostv1.WriteDiskRequest_Commit{Commit: true}
-		} else {
-			m.Part = &hostv1.WriteDiskRequest_Data{Data: data}
-			readErr = err
+		switch {
+		case errors.Is(err, io.EOF):
+			part.Part = &hostv1.WriteDiskRequest_Commit{Commit: true}
+		case err != nil:
+			return err
+		default:
+			part.Part = &hostv1.WriteDiskRequest_Data{Data: data}
 		}
 	}
-	resp, err := stream.CloseAndReceive()
-	if err != nil {
-		return nil, cmp.Or(readErr, callError(host, err))
-	}
-	return resp.Image, nil
 }
 
 func (s service) ListOrphanedDisks(context.Context, *hostv1.ListOrphanedDisksRequest) (*hostv1.ListOrphanedDisksResponse, error) {
@@ -155,7 +186,7 @@ func (c *Client) ListOrphanedDisks(ctx context.Context, host *logv1.Node) ([]*lo
 	if c.isSelf(host) {
 		return c.local.Disks.ListOrphanedDisks()
 	}
-	resp, err := c.service(host.Address, "").ListOrphanedDisks(ctx, &hostv1.ListOrphanedDisksRequest{})
+	resp, err := c.service(host.Address, noObject).ListOrphanedDisks(ctx, &hostv1.ListOrphanedDisksRequest{})
 	return resp.GetDisks(), callError(host, err)
 }
 
@@ -169,7 +200,7 @@ func (c *Client) AttachOrphanedDisk(ctx context.Context, host *logv1.Node, id, v
 	if c.isSelf(host) {
 		return c.local.Disks.AttachOrphanedDisk(ctx, id, volume)
 	}
-	_, err := c.service(host.Address, "").AttachOrphanedDisk(ctx, &hostv1.AttachOrphanedDiskRequest{Id: id, VolumeUid: volume})
+	_, err := c.service(host.Address, noObject).AttachOrphanedDisk(ctx, &hostv1.AttachOrphanedDiskRequest{Id: id, VolumeUid: volume})
 	return callError(host, err)
 }
 
@@ -182,6 +213,6 @@ func (c *Client) DeleteOrphanedDisk(ctx context.Context, host *logv1.Node, id st
 	if c.isSelf(host) {
 		return c.local.Disks.DeleteOrphanedDisk(id)
 	}
-	_, err := c.service(host.Address, "").DeleteOrphanedDisk(ctx, &hostv1.DeleteOrphanedDiskRequest{Id: id})
+	_, err := c.service(host.Address, noObject).DeleteOrphanedDisk(ctx, &hostv1.DeleteOrphanedDiskRequest{Id: id})
 	return callError(host, err)
 }

@@ -3,8 +3,9 @@
 //	api, vmm/runner ──► Client ── HostService, with a ticket ──► gate ──► service ──► Host
 //	                       └───────────── this node itself ───────────────────────────┘
 //
-// Each file has one subject with both of its sides: logs, disks, artifacts, Nix builds, SSH host keys
-// and migrations. members.go admits nodes to a cluster.
+// Each file has one subject with both of its sides: logs, disks, artifacts, Nix builds, SSH host keys,
+// secrets and migrations. members.go admits nodes to a cluster. The servers share the keyring that encrypts
+// host keys and secrets (keyring.go), and replace it together with the CA (rekey.go).
 //
 // All calls are Connect procedures, except the stream of a live migration: see migration.go. Raft
 // messages and leases travel through package peer.

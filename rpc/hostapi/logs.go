@@ -39,15 +39,18 @@ func (s service) ReadLog(ctx context.Context, req *hostv1.ReadLogRequest, stream
 	if err != nil {
 		return refusal(err)
 	}
+
 	send := func(data []byte, position string) error {
 		return stream.Send(&hostv1.Chunk{Data: data, Position: position})
 	}
 	beat := func() error { return send(nil, "") }
-	if err := beat(); err != nil { // the caller waits for a first message
-		log.Close()
+
+	// The caller waits for a first message, which shows that the log exists.
+	if err := beat(); err != nil {
+		_ = log.Close()
 		return err
 	}
-	return refusal(chunk.Pump(ctx, log, send, beat))
+	return refusal(chunk.Pump(ctx, log, send, beat)) // Pump closes the log
 }
 
 // OpenLog opens a log of a host, or returns fs.ErrNotExist. With req.Follow, the reader waits for a
@@ -56,6 +59,7 @@ func (c *Client) OpenLog(ctx context.Context, host *logv1.Node, req *hostv1.Read
 	if c.isSelf(host) {
 		return openLog(ctx, c.local.Logs, req)
 	}
+
 	unreachable := func(err error) error {
 		return apierr.Unavailable(fmt.Sprintf("the log is on the host %s (%s), which does not respond: %v", host.Name, host.Address, cause(err)),
 			"see 'blixard node get "+host.Name+"'; repeat the command when the VM has moved")
@@ -74,14 +78,24 @@ func (c *Client) OpenLog(ctx context.Context, host *logv1.Node, req *hostv1.Read
 	return nil, fmt.Errorf("the host %s (%s) can't show the log: %v", host.Name, host.Address, cause(err))
 }
 
+// openLog opens a log of this host. With req.Follow, a log that doesn't exist yet is not an error.
 func openLog(ctx context.Context, logs Logs, req *hostv1.ReadLogRequest) (Log, error) {
 	log, err := logs.OpenLog(ctx, req)
-	if !req.Follow || !errors.Is(err, fs.ErrNotExist) {
+	mustWait := req.Follow && errors.Is(err, fs.ErrNotExist)
+	if !mustWait {
 		return log, err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
-	return &pendingLog{open: func() (Log, error) { return logs.OpenLog(ctx, req) }, ctx: ctx, cancel: cancel}, nil
+	return &pendingLog{
+		open:   func() (Log, error) { return logs.OpenLog(ctx, req) },
+		ctx:    ctx,
+		cancel: cancel,
+	}, nil
 }
+
+// logPollInterval is the pause between two attempts of a pendingLog.
+const logPollInterval = 200 * time.Millisecond
 
 // pendingLog is a Log whose Read polls until the log can be opened.
 type pendingLog struct {
@@ -92,22 +106,30 @@ type pendingLog struct {
 }
 
 func (p *pendingLog) Read(b []byte) (int, error) {
-	for p.log == nil {
-		r, err := p.open()
-		if err == nil {
-			p.log = r
-			break
-		}
-		if !errors.Is(err, fs.ErrNotExist) {
+	if p.log == nil {
+		log, err := p.awaitLog()
+		if err != nil {
 			return 0, err
 		}
-		select {
-		case <-p.ctx.Done():
-			return 0, p.ctx.Err()
-		case <-time.After(200 * time.Millisecond):
-		}
+		p.log = log
 	}
 	return p.log.Read(b)
+}
+
+// awaitLog opens the log as soon as it exists.
+func (p *pendingLog) awaitLog() (Log, error) {
+	for {
+		log, err := p.open()
+		if !errors.Is(err, fs.ErrNotExist) {
+			return log, err
+		}
+
+		select {
+		case <-p.ctx.Done():
+			return nil, p.ctx.Err()
+		case <-time.After(logPollInterval):
+		}
+	}
 }
 
 func (p *pendingLog) Position() string {

@@ -35,9 +35,17 @@ func (s memberService) AddMember(ctx context.Context, req *logv1.AddMemberReques
 	if err := backend.CheckAddress("address", req.Address); err != nil {
 		return nil, err
 	}
-	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
-		Name: req.Name, Address: req.Address, Server: req.Server, Host: req.Host, Level: req.Level, AnyName: req.AnyName,
-		Routes: network.CleanRoutes(req.Routes)}}})
+
+	op := &logv1.AddNodeOp{
+		Name:    req.Name,
+		AnyName: req.AnyName,
+		Address: req.Address,
+		Server:  req.Server,
+		Host:    req.Host,
+		Level:   req.Level,
+		Routes:  network.CleanRoutes(req.Routes),
+	}
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddNode{AddNode: op}})
 	if err != nil {
 		return nil, err
 	}
@@ -46,24 +54,40 @@ func (s memberService) AddMember(ctx context.Context, req *logv1.AddMemberReques
 
 // admissionResponse returns the identity and the servers for a node that was just admitted. A stale
 // read suffices, because this server has applied the admission.
-func (s memberService) admissionResponse(ctx context.Context, n *logv1.Node) (*logv1.AddMemberResponse, error) {
-	view, err := s.store.State(ctx, true)
+func (s memberService) admissionResponse(ctx context.Context, node *logv1.Node) (*logv1.AddMemberResponse, error) {
+	view, err := s.store.State(ctx, staleRead)
 	if err != nil {
 		return nil, err
 	}
-	out := &logv1.AddMemberResponse{
-		ClusterId: view.Meta().GetClusterId(), Generation: view.Meta().GetGeneration(), NodeId: n.GetId(), Name: n.GetName(),
+	resp := &logv1.AddMemberResponse{
+		ClusterId:   view.Meta().GetClusterId(),
+		Generation:  view.Meta().GetGeneration(),
+		NodeId:      node.GetId(),
+		Name:        node.GetName(),
+		Server:      cluster.IsServer(node),
+		ServerSince: node.GetServerSince(),
+		Servers:     backend.Servers(view),
 	}
-	out.Server, out.ServerSince, out.Servers = cluster.IsServer(n), n.GetServerSince(), backend.Servers(view)
-	out.Certificates, err = gate.Certify(ctx, s.store, gate.NodeSubject(s.store.Identity(), n))
-	if err == nil && out.Server {
-		out.Endorsements, err = s.tls.Endorse(out.ClusterId, out.Generation, n.Id, n.ServerSince, n.Key)
+
+	resp.Certificates, err = gate.Certify(ctx, s.store, gate.NodeSubject(s.store.Identity(), node))
+	if err != nil {
+		return nil, err
 	}
-	return out, err
+
+	// A server that is off now will not have the new one in its state, and accepts it by this server's signature.
+	if resp.Server {
+		resp.Endorsements, err = s.tls.Endorse(resp.ClusterId, resp.Generation, node.Id, node.ServerSince, node.Key)
+		if err != nil {
+			return nil, err
+		}
+	}
+	return resp, nil
 }
 
 func (s memberService) RenewCertificate(ctx context.Context, _ *logv1.RenewCertificateRequest) (*logv1.RenewCertificateResponse, error) {
-	certificates, err := gate.Certify(ctx, s.store, gate.NodeSubject(s.store.Identity(), gate.CallerOf(ctx).Node))
+	// The subject comes from the state, so a host can't ask for the certificate of a server.
+	subject := gate.NodeSubject(s.store.Identity(), gate.CallerOf(ctx).Node)
+	certificates, err := gate.Certify(ctx, s.store, subject)
 	return &logv1.RenewCertificateResponse{Certificates: certificates}, err
 }
 
@@ -71,7 +95,8 @@ func (s memberService) Readmit(ctx context.Context, req *logv1.ReadmitRequest) (
 	if err := backend.CheckAddress("member.address", req.GetMember().GetAddress()); err != nil {
 		return nil, err
 	}
-	view, err := s.store.State(ctx, true)
+
+	view, err := s.store.State(ctx, staleRead)
 	if err != nil {
 		return nil, err
 	}
@@ -80,8 +105,15 @@ func (s memberService) Readmit(ctx context.Context, req *logv1.ReadmitRequest) (
 			fmt.Sprintf("this is cluster %s, and the node belongs to %s", own, req.ClusterId), "use the address of a server of the restored cluster")
 	}
 
-	n := req.Member
-	node := &logv1.AddNodeOp{Name: n.Name, AnyName: n.AnyName, Address: n.Address, Server: n.Server, Host: n.Host, Level: n.Level}
+	member := req.Member
+	node := &logv1.AddNodeOp{
+		Name:    member.Name,
+		AnyName: member.AnyName,
+		Address: member.Address,
+		Server:  member.Server,
+		Host:    member.Host,
+		Level:   member.Level,
+	}
 	if known := view.Node(req.NodeId); known != nil && known.ServerSince == 0 {
 		node.Server = false // a host that was promoted after the backup is a host again
 	}
@@ -91,8 +123,8 @@ func (s memberService) Readmit(ctx context.Context, req *logv1.ReadmitRequest) (
 	if err != nil {
 		return nil, err
 	}
-	out, err := s.admissionResponse(ctx, resp.GetNode())
-	return &logv1.ReadmitResponse{Member: out}, err
+	admission, err := s.admissionResponse(ctx, resp.GetNode())
+	return &logv1.ReadmitResponse{Member: admission}, err
 }
 
 func (s memberService) IssueTicket(ctx context.Context, req *logv1.IssueTicketRequest) (*logv1.IssueTicketResponse, error) {

@@ -33,6 +33,7 @@ const (
 	targetHeader      = "Blixard-To"
 	shapeHeader       = "Blixard-Shape"
 
+	// maxShape bounds Transfer.Shape, in bytes.
 	maxShape = 16 << 10
 	// admitTimeout is how long the target may take to accept a transfer, and dialTimeout how long to connect.
 	admitTimeout = 10 * time.Second
@@ -76,46 +77,66 @@ type upgraded struct {
 
 func (u upgraded) Read(b []byte) (int, error) { return u.in.Read(b) }
 
-// OpenTransfer opens a transfer to another host, and returns after that host has accepted it.
+// OpenTransfer opens a transfer to another host, and returns after that host has accepted it. ctx does not limit
+// the stream, which the caller must close.
 func (c *Client) OpenTransfer(ctx context.Context, t Transfer) (Stream, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout+admitTimeout)
 	defer cancel()
-	query := url.Values{"uid": {t.UID}, "migration": {strconv.FormatUint(t.Migration, 10)}, "disk": {t.Disk}}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.url(t.Address)+gate.MigrationPath+"?"+query.Encode(), nil)
+
+	req, err := c.transferRequest(ctx, t)
 	if err != nil {
 		return nil, err
 	}
-	req.Header.Set("Connection", "Upgrade")
-	req.Header.Set("Upgrade", migrationProtocol)
-	req.Header.Set(clusterHeader, c.store.Identity().ClusterID)
-	req.Header.Set(targetHeader, strconv.FormatUint(t.Node, 10))
-	req.Header.Set(shapeHeader, url.QueryEscape(t.Shape))
-	req.Header.Set(gate.ObjectHeader, access.MigrationObject(t.UID, t.Migration))
-	if req, err = c.gate.WithTicket(req); err != nil {
-		return nil, err
-	}
+
+	// The context of the request has the key that the ticket names for the target.
 	conn, err := c.tls.Dial(req.Context(), t.Address, "http/1.1")
 	if err != nil {
 		return nil, fmt.Errorf("can't reach the host %s: %w", t.Address, err)
 	}
 	in, err := requestUpgrade(ctx, conn, req)
 	if err != nil {
-		conn.Close()
+		_ = conn.Close()
 		return nil, fmt.Errorf("the host %s rejected the migration: %w", t.Address, err)
 	}
 	return upgraded{conn.(Stream), in}, nil
 }
 
+// transferRequest returns the Upgrade request for a transfer, with its ticket. parseTransfer reads it.
+func (c *Client) transferRequest(ctx context.Context, t Transfer) (*http.Request, error) {
+	query := url.Values{
+		"uid":       {t.UID},
+		"migration": {strconv.FormatUint(t.Migration, 10)},
+		"disk":      {t.Disk},
+	}
+	target := c.url(t.Address) + gate.MigrationPath + "?" + query.Encode()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
+	if err != nil {
+		return nil, err
+	}
+
+	req.Header.Set("Connection", "Upgrade")
+	req.Header.Set("Upgrade", migrationProtocol)
+	req.Header.Set(clusterHeader, c.store.Identity().ClusterID)
+	req.Header.Set(targetHeader, strconv.FormatUint(t.Node, 10))
+	req.Header.Set(shapeHeader, url.QueryEscape(t.Shape))
+	req.Header.Set(gate.ObjectHeader, access.MigrationObject(t.UID, t.Migration))
+	return c.gate.WithTicket(req)
+}
+
 // requestUpgrade sends an Upgrade request, and returns a reader for the data after the response
 // header.
 func requestUpgrade(ctx context.Context, conn net.Conn, req *http.Request) (*bufio.Reader, error) {
+	// ctx limits only the upgrade, and not the stream after it.
 	deadline, _ := ctx.Deadline()
 	conn.SetDeadline(deadline)
 	defer conn.SetDeadline(time.Time{})
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	stopClosing := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	defer stopClosing()
+
 	if err := req.Write(conn); err != nil {
 		return nil, err
 	}
+
 	in := bufio.NewReader(conn)
 	resp, err := http.ReadResponse(in, req)
 	if err != nil {
@@ -137,18 +158,20 @@ type TransferHandler struct {
 }
 
 func (h TransferHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	t, status, err := h.parseTransfer(r)
+	transfer, status, err := h.parseTransfer(r)
 	if err != nil {
 		http.Error(w, err.Error(), status)
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(r.Context(), admitTimeout)
-	receive, err := h.Migrations.AdmitTransfer(ctx, t)
+	receive, err := h.Migrations.AdmitTransfer(ctx, transfer)
 	cancel()
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusConflict)
 		return
 	}
+
 	conn, rw, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		h.Log.Warn("can't receive a guest", "err", err)
@@ -156,32 +179,54 @@ func (h TransferHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_ = receive(ctx, closedStream{}) // ctx has ended, so this only releases what was admitted
 		return
 	}
-	conn.SetDeadline(time.Time{})
-	if _, err := io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+migrationProtocol+"\r\n\r\n"); err != nil {
-		conn.Close()
+
+	conn.SetDeadline(time.Time{}) // the timeouts of the HTTP server don't apply to a transfer
+	const accepted = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + migrationProtocol + "\r\n\r\n"
+	if _, err := io.WriteString(conn, accepted); err != nil {
+		_ = conn.Close() // receive then fails, and releases what was admitted
 	}
 	if err := receive(h.Stopping, upgraded{conn.(Stream), rw.Reader}); err != nil {
-		h.Log.Info("the transfer of a guest ended", "from", t.Node, "uid", t.UID, "migration", t.Migration, "disk", t.Disk, "err", err)
+		h.Log.Info("the transfer of a guest ended", "from", transfer.Node, "uid", transfer.UID, "migration", transfer.Migration, "disk", transfer.Disk, "err", err)
 	}
 }
 
 // parseTransfer returns the transfer in a request, or an error with its HTTP status.
-func (h TransferHandler) parseTransfer(r *http.Request) (t Transfer, status int, err error) {
-	self := h.Store.Identity()
-	query := r.URL.Query()
-	migration, migrationErr := strconv.ParseUint(query.Get("migration"), 10, 64)
-	shape, shapeErr := url.QueryUnescape(r.Header.Get(shapeHeader))
-	t = Transfer{Node: gate.CallerOf(r.Context()).Node.GetId(), UID: query.Get("uid"), Migration: migration, Shape: shape, Disk: query.Get("disk")}
-	switch {
-	case r.Header.Get("Upgrade") != migrationProtocol:
-		return t, http.StatusUpgradeRequired, errors.New("this path is for live migrations, and requires Upgrade: " + migrationProtocol)
-	case r.Header.Get(clusterHeader) != self.ClusterID || r.Header.Get(targetHeader) != strconv.FormatUint(self.ID, 10):
-		return t, http.StatusMisdirectedRequest, fmt.Errorf("this is node %d, and the request is for another node or cluster", self.ID)
-	case migrationErr != nil || shapeErr != nil || len(shape) > maxShape:
-		return t, http.StatusBadRequest, errors.New("the headers do not name the guest")
+func (h TransferHandler) parseTransfer(r *http.Request) (transfer Transfer, status int, err error) {
+	if r.Header.Get("Upgrade") != migrationProtocol {
+		return Transfer{}, http.StatusUpgradeRequired, errors.New("this path is for live migrations, and requires Upgrade: " + migrationProtocol)
 	}
-	return t, http.StatusForbidden, gate.RequireObject(r.Context(), access.MigrationObject(t.UID, t.Migration))
+
+	// Another node may have got the address of the target.
+	self := h.Store.Identity()
+	isForThisNode := r.Header.Get(clusterHeader) == self.ClusterID && r.Header.Get(targetHeader) == strconv.FormatUint(self.ID, 10)
+	if !isForThisNode {
+		return Transfer{}, http.StatusMisdirectedRequest, fmt.Errorf("this is node %d, and the request is for another node or cluster", self.ID)
+	}
+
+	query := r.URL.Query()
+	migration, err := strconv.ParseUint(query.Get("migration"), 10, 64)
+	if err != nil {
+		return Transfer{}, http.StatusBadRequest, errNoGuestNamed
+	}
+	shape, err := url.QueryUnescape(r.Header.Get(shapeHeader))
+	if err != nil || len(shape) > maxShape {
+		return Transfer{}, http.StatusBadRequest, errNoGuestNamed
+	}
+
+	transfer = Transfer{
+		Node:      gate.CallerOf(r.Context()).Node.GetId(), // from the gate, so that a host can't pose as the source
+		UID:       query.Get("uid"),
+		Migration: migration,
+		Shape:     shape,
+		Disk:      query.Get("disk"),
+	}
+	if err := gate.RequireObject(r.Context(), access.MigrationObject(transfer.UID, transfer.Migration)); err != nil {
+		return Transfer{}, http.StatusForbidden, err
+	}
+	return transfer, http.StatusOK, nil
 }
+
+var errNoGuestNamed = errors.New("the headers do not name the guest")
 
 // closedStream is a Stream that has ended.
 type closedStream struct{}

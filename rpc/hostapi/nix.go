@@ -1,7 +1,6 @@
 package hostapi
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -33,18 +32,27 @@ type Nix interface {
 // name.
 var storePathPattern = regexp.MustCompile(`^(/[A-Za-z0-9_+][A-Za-z0-9._+-]*)+/[0-9abcdfghijklmnpqrsvwxyz]{32}-[A-Za-z0-9+._?=-]{1,211}$`)
 
+// maxStorePath bounds a store path, in bytes.
+const maxStorePath = 1024
+
+// checkStorePath keeps other files, and options for Nix, out of the commands that get a store path.
 func checkStorePath(p string) error {
-	if len(p) > 1024 || !storePathPattern.MatchString(p) {
+	if len(p) > maxStorePath || !storePathPattern.MatchString(p) {
 		return fmt.Errorf("%.100q is not a path in a Nix store", p)
 	}
 	return nil
 }
 
 func (s service) ReadClosure(ctx context.Context, req *hostv1.ReadClosureRequest, stream *connect.ServerStream[hostv1.Chunk]) error {
-	if err := cmp.Or(gate.RequireObject(ctx, req.StorePath), refusal(checkStorePath(req.StorePath))); err != nil {
+	if err := gate.RequireObject(ctx, req.StorePath); err != nil {
 		return err
 	}
-	return sendExport(ctx, stream, func(ctx context.Context, w io.Writer) error { return s.host.Nix.ExportClosure(ctx, req.StorePath, w) })
+	if err := checkStorePath(req.StorePath); err != nil {
+		return refusal(err)
+	}
+	return sendExport(ctx, stream, func(ctx context.Context, w io.Writer) error {
+		return s.host.Nix.ExportClosure(ctx, req.StorePath, w)
+	})
 }
 
 // OpenClosure opens the closure of a store path on another host. The error is fs.ErrNotExist if that
@@ -54,15 +62,18 @@ func (c *Client) OpenClosure(ctx context.Context, address, storePath string) (io
 	if err := checkStorePath(storePath); err != nil {
 		return nil, err
 	}
-	return openExport(ctx, c.service(address, storePath).ReadClosure, &hostv1.ReadClosureRequest{StorePath: storePath}, address, storePath)
+	req := &hostv1.ReadClosureRequest{StorePath: storePath}
+	return openExport(ctx, c.service(address, storePath).ReadClosure, req, address, storePath)
 }
 
 // CheckFlake returns an error unless a flake is valid as the source of a VM.
 func CheckFlake(f *blixardv1.Flake) error {
-	return apierr.From(vmspec.ValidateVM("a", &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: f}}))
+	const anyValidName = "a"
+	spec := &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: f}}
+	return apierr.From(vmspec.ValidateVM(anyValidName, spec))
 }
 
-// evaluateFlake evaluates a flake on the host with a name, which is this node.
+// evaluateFlake evaluates a flake on this node. host is the node's name, for the advice in an error.
 func evaluateFlake(ctx context.Context, nix Nix, host string, req *hostv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
 	results, err := nix.EvaluateFlake(ctx, req)
 	if err != nil {
@@ -80,17 +91,26 @@ func (s service) EvaluateFlake(ctx context.Context, req *hostv1.EvaluateFlakeReq
 	if err := CheckFlake(req.Flake); err != nil {
 		return err
 	}
+
 	send := func(result *blixardv1.EvaluateFlakeResponse) error {
 		limitWrite(ctx, exportStalled)
 		return stream.Send(&hostv1.EvaluateFlakeResponse{Result: result})
 	}
-	results, err := chunk.Await(ctx, func(ctx context.Context) ([]*blixardv1.EvaluateFlakeResponse, error) {
+	beat := func() error { return send(nil) }
+	evaluate := func(ctx context.Context) ([]*blixardv1.EvaluateFlakeResponse, error) {
 		return evaluateFlake(ctx, s.host.Nix, s.store.Identity().Name, req)
-	}, func() error { return send(nil) })
-	for i := 0; err == nil && i < len(results); i++ {
-		err = send(results[i])
 	}
-	return err
+	results, err := chunk.Await(ctx, evaluate, beat)
+	if err != nil {
+		return err
+	}
+
+	for _, result := range results {
+		if err := send(result); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // maxEvaluationBytes bounds the results of one flake.
@@ -101,35 +121,42 @@ func (c *Client) EvaluateFlake(ctx context.Context, host *logv1.Node, req *hostv
 	if c.isSelf(host) {
 		return evaluateFlake(ctx, c.local.Nix, host.Name, req)
 	}
+
 	results, err := c.receiveEvaluation(ctx, host, req)
 	switch {
 	case err == nil:
 		return results, nil
-	case apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION:
+	case apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION: // the flake is wrong, and not the host
 		return nil, cause(err)
 	}
 	return nil, apierr.Unavailable(fmt.Sprintf("can't evaluate the flake on the host %s (%s): %v", host.Name, host.Address, cause(err)),
 		"try again; 'blixard node get "+host.Name+"' shows the host")
 }
 
+// receiveEvaluation lets another host evaluate a flake, and collects the results.
 func (c *Client) receiveEvaluation(ctx context.Context, host *logv1.Node, req *hostv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
-	r, err := openStream(ctx, c.service(host.Address, "").EvaluateFlake, req)
+	stream, err := openStream(ctx, c.service(host.Address, noObject).EvaluateFlake, req)
 	if err != nil {
 		return nil, err
 	}
-	defer r.Close()
+	defer stream.Close()
+
 	var results []*blixardv1.EvaluateFlakeResponse
-	for size := 0; size <= maxEvaluationBytes; {
-		switch m, err := r.next(); {
-		case err == io.EOF:
+	size := 0
+	for size <= maxEvaluationBytes {
+		message, err := stream.next()
+		if err == io.EOF {
 			return results, nil
-		case err != nil:
+		}
+		if err != nil {
 			return nil, err
-		case m.Result != nil:
-			results = append(results, m.Result)
-			size = size + proto.Size(m)
+		}
+		if message.Result != nil { // otherwise a heartbeat
+			results = append(results, message.Result)
+			size += proto.Size(message)
 		}
 	}
+
 	// A list that ended early would let a deploy prune VMs, so the limit is an error.
 	return nil, apierr.FailedPrecondition(fmt.Sprintf("the VMs of the flake have more than %d MiB", maxEvaluationBytes>>20), "divide the flake")
 }

@@ -23,6 +23,8 @@ import (
 const (
 	defaultRecording = 30 * time.Second
 	maxRecording     = 10 * time.Minute
+	// pprofBinary is the value of pprof's argument debug for the binary format.
+	pprofBinary = 0
 )
 
 func (s service) ReadProfile(ctx context.Context, req *hostv1.ReadProfileRequest, stream *connect.ServerStream[hostv1.Chunk]) error {
@@ -34,33 +36,49 @@ func (c *Client) Profile(ctx context.Context, n *logv1.Node, req *blixardv1.Prof
 	if c.isSelf(n) {
 		return sendProfile(ctx, req, send)
 	}
-	r, err := openStream(ctx, c.service(n.Address, "").ReadProfile, &hostv1.ReadProfileRequest{Request: req})
-	if err == nil {
-		defer r.Close()
-	}
-	for err == nil {
-		var m *hostv1.Chunk
-		if m, err = r.next(); err == nil {
-			err = send(m.Data)
-		}
-	}
-	switch {
-	case err == io.EOF:
-		return nil
-	case apierr.Code(err) != 0:
+
+	err := c.relayProfile(ctx, n, req, send)
+	if apierr.Code(err) != 0 {
 		return cause(err)
 	}
 	return callError(n, err)
 }
 
-func sendProfile(ctx context.Context, req *blixardv1.ProfileNodeRequest, send func([]byte) error) error {
-	profile, err := chunk.Await(ctx, func(ctx context.Context) (*bytes.Buffer, error) {
-		var b bytes.Buffer
-		return &b, writeProfile(ctx, req, &b)
-	}, func() error { return send(nil) })
+// relayProfile passes each chunk of another node's profile to send.
+func (c *Client) relayProfile(ctx context.Context, node *logv1.Node, req *blixardv1.ProfileNodeRequest, send func([]byte) error) error {
+	stream, err := openStream(ctx, c.service(node.Address, noObject).ReadProfile, &hostv1.ReadProfileRequest{Request: req})
 	if err != nil {
 		return err
 	}
+	defer stream.Close()
+
+	for {
+		part, err := stream.next()
+		if err == io.EOF {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := send(part.Data); err != nil {
+			return err
+		}
+	}
+}
+
+// sendProfile sends a profile of this process, and heartbeats until it is complete.
+func sendProfile(ctx context.Context, req *blixardv1.ProfileNodeRequest, send func([]byte) error) error {
+	collect := func(ctx context.Context) (*bytes.Buffer, error) {
+		var profile bytes.Buffer
+		err := writeProfile(ctx, req, &profile)
+		return &profile, err
+	}
+	beat := func() error { return send(nil) }
+	profile, err := chunk.Await(ctx, collect, beat)
+	if err != nil {
+		return err
+	}
+
 	for data := range slices.Chunk(profile.Bytes(), chunk.Size) {
 		if err := send(data); err != nil {
 			return err
@@ -70,7 +88,8 @@ func sendProfile(ctx context.Context, req *blixardv1.ProfileNodeRequest, send fu
 }
 
 func writeProfile(ctx context.Context, req *blixardv1.ProfileNodeRequest, w io.Writer) error {
-	switch kind := req.GetKind(); kind {
+	kind := req.GetKind()
+	switch kind {
 	case "cpu", "mutex", "block":
 		return recordProfile(ctx, req, w)
 	case "heap", "allocs", "goroutine":
@@ -80,9 +99,9 @@ func writeProfile(ctx context.Context, req *blixardv1.ProfileNodeRequest, w io.W
 		if kind != "goroutine" {
 			runtime.GC() // the numbers are those of the last collection
 		}
-		return pprof.Lookup(kind).WriteTo(w, 0)
+		return pprof.Lookup(kind).WriteTo(w, pprofBinary)
 	}
-	return apierr.Invalid("kind", fmt.Sprintf("%.40q is not a kind of profile", req.GetKind()), "use cpu, mutex, block, heap, allocs or goroutine")
+	return apierr.Invalid("kind", fmt.Sprintf("%.40q is not a kind of profile", kind), "use cpu, mutex, block, heap, allocs or goroutine")
 }
 
 // recording is held while a profile is recorded, because the profilers belong to the whole process.
@@ -97,10 +116,12 @@ func recordProfile(ctx context.Context, req *blixardv1.ProfileNodeRequest, w io.
 	if duration <= 0 || duration > maxRecording {
 		return apierr.Invalid("duration", duration.String()+" is out of range", "use more than 0, and at most 10 min")
 	}
+
 	if !recording.TryLock() {
 		return apierr.FailedPrecondition(req.Name+" is recording another profile", "try again when that one has ended")
 	}
 	defer recording.Unlock()
+
 	switch req.Kind {
 	case "cpu":
 		if err := pprof.StartCPUProfile(w); err != nil {
@@ -114,13 +135,15 @@ func recordProfile(ctx context.Context, req *blixardv1.ProfileNodeRequest, w io.
 		runtime.SetBlockProfileRate(int(10 * time.Microsecond))
 		defer runtime.SetBlockProfileRate(0)
 	}
+
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-time.After(duration):
 	}
+
 	if req.Kind == "cpu" {
 		return nil // StopCPUProfile writes the profile
 	}
-	return pprof.Lookup(req.Kind).WriteTo(w, 0)
+	return pprof.Lookup(req.Kind).WriteTo(w, pprofBinary)
 }

@@ -1,7 +1,6 @@
 package hostapi
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -30,20 +29,23 @@ type receiver[M any] struct {
 	stream   *connect.ServerStreamForClient[M]
 }
 
+// streamCall is a method of a Connect client that sends the request R, and receives a stream of messages M.
+type streamCall[R, M any] = func(context.Context, *R) (*connect.ServerStreamForClient[M], error)
+
 // openStream begins a call. The caller must close the result.
-func openStream[R, M any](
-	ctx context.Context, call func(context.Context, *R) (*connect.ServerStreamForClient[M], error), req *R,
-) (*receiver[M], error) {
+func openStream[R, M any](ctx context.Context, call streamCall[R, M], req *R) (*receiver[M], error) {
 	r := &receiver[M]{}
 	r.ctx, r.cancel = context.WithCancelCause(ctx)
 	r.watchdog = time.AfterFunc(idleTimeout, func() { r.cancel(errIdle) })
 	defer r.watchdog.Stop()
-	var err error
-	r.stream, err = call(r.ctx, req)
+
+	stream, err := call(r.ctx, req)
 	if err != nil {
-		defer r.Close()
-		return nil, cmp.Or(context.Cause(r.ctx), err)
+		err = r.explain(err) // before cancel, which sets a cause of its own
+		r.cancel(nil)
+		return nil, err
 	}
+	r.stream = stream
 	return r, nil
 }
 
@@ -51,12 +53,21 @@ func openStream[R, M any](
 func (r *receiver[M]) next() (*M, error) {
 	r.watchdog.Reset(idleTimeout)
 	defer r.watchdog.Stop()
-	m, err := chunk.Receive(r.stream)
+
+	message, err := chunk.Receive(r.stream)
 	if err != nil {
 		_ = r.stream.Close() // releases the connection
-		return nil, cmp.Or(context.Cause(r.ctx), err)
+		return nil, r.explain(err)
 	}
-	return m, nil
+	return message, nil
+}
+
+// explain returns why the call was cancelled, such as errIdle, or else err.
+func (r *receiver[M]) explain(err error) error {
+	if reason := context.Cause(r.ctx); reason != nil {
+		return reason
+	}
+	return err
 }
 
 // Close ends the call, and interrupts next.
@@ -68,44 +79,67 @@ func (r *receiver[M]) Close() error {
 // download reads the data of a stream of chunks.
 type download struct {
 	*chunk.Reader
-	io.Closer
+	stream *receiver[hostv1.Chunk]
+	// wrap converts the errors of the stream.
+	wrap func(error) error
+	// first is the message that openDownload has received, until it is read.
+	first *hostv1.Chunk
+	// isEmpty means that the stream has ended without a message.
+	isEmpty bool
 	// before and after are the positions around the current chunk.
 	before, after string
 }
 
 // openDownload begins a call, and waits for its first message, which shows whether the sender has
 // the data. wrap converts later errors.
-func openDownload[R any](
-	ctx context.Context, call func(context.Context, *R) (*connect.ServerStreamForClient[hostv1.Chunk], error), req *R, wrap func(error) error,
-) (*download, error) {
-	r, err := openStream(ctx, call, req)
+func openDownload[R any](ctx context.Context, call streamCall[R, hostv1.Chunk], req *R, wrap func(error) error) (*download, error) {
+	stream, err := openStream(ctx, call, req)
 	if err != nil {
 		return nil, err
 	}
-	m, err := r.next()
-	if err != nil && err != io.EOF {
-		r.Close()
+
+	first, err := stream.next()
+	isEmpty := err == io.EOF
+	if err != nil && !isEmpty {
+		_ = stream.Close()
 		return nil, err
 	}
-	d := &download{Closer: r}
-	d.Reader = chunk.NewReader(func() ([]byte, error) {
-		if m == nil && err == nil {
-			m, err = r.next()
-		}
-		if err == io.EOF {
-			return nil, err
-		}
-		if err != nil {
-			return nil, wrap(err)
-		}
-		data := m.Data
-		d.before = d.after
-		d.after = cmp.Or(m.Position, d.after)
-		m = nil
-		return data, nil
-	})
+
+	d := &download{stream: stream, wrap: wrap, first: first, isEmpty: isEmpty}
+	d.Reader = chunk.NewReader(d.nextData)
 	return d, nil
 }
+
+// nextData returns the data of the next chunk, and moves the positions to that chunk.
+func (d *download) nextData() ([]byte, error) {
+	message, err := d.nextMessage()
+	if err == io.EOF {
+		return nil, io.EOF
+	}
+	if err != nil {
+		return nil, d.wrap(err)
+	}
+
+	d.before = d.after
+	if message.Position != "" { // a heartbeat has none
+		d.after = message.Position
+	}
+	return message.Data, nil
+}
+
+func (d *download) nextMessage() (*hostv1.Chunk, error) {
+	if d.isEmpty {
+		return nil, io.EOF
+	}
+	if first := d.first; first != nil {
+		d.first = nil
+		return first, nil
+	}
+	return d.stream.next()
+}
+
+// Close ends the call, and interrupts a Read.
+func (d *download) Close() error { return d.stream.Close() }
 
 // Position returns the position of a log after the last chunk that was read completely.
 func (d *download) Position() string {
@@ -117,15 +151,14 @@ func (d *download) Position() string {
 
 // openExport opens a stream of sendExport. The error is fs.ErrNotExist if the host does not have the
 // content, which the name describes.
-func openExport[R any](
-	ctx context.Context, call func(context.Context, *R) (*connect.ServerStreamForClient[hostv1.Chunk], error), req *R, address, name string,
-) (io.ReadCloser, error) {
+func openExport[R any](ctx context.Context, call streamCall[R, hostv1.Chunk], req *R, address, name string) (io.ReadCloser, error) {
 	wrap := func(err error) error {
 		if isNotFound(err) {
 			return fmt.Errorf("the host at %s does not have %s: %w", address, name, fs.ErrNotExist)
 		}
 		return fmt.Errorf("copy %s from the host at %s: %w", name, address, cause(err))
 	}
+
 	d, err := openDownload(ctx, call, req, wrap)
 	if err != nil {
 		return nil, wrap(err)

@@ -2,7 +2,6 @@ package hostapi
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -19,86 +18,131 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// maxRetiredSecrets bounds Authority.retired_secret_ids.
-const maxRetiredSecrets = 256
+const (
+	// maxRetiredSecrets bounds Authority.retired_secret_ids.
+	maxRetiredSecrets = 256
+	// evictionPollInterval is the pause between two looks at an evicted server that has not left yet.
+	evictionPollInterval = 50 * time.Millisecond
+)
 
 // Replace gives the cluster the CA in ca and a new secret, and encrypts all records with that. With onlyExposed,
 // keys that no evicted server has had are kept. core/member/keys.go describes the steps.
 func (k *Keys) Replace(ctx context.Context, ca *logv1.Authority, onlyExposed bool) (*cluster.State, error) {
 	k.replacing.Lock()
 	defer k.replacing.Unlock()
+
 	view, err := k.awaitEvicted(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if !onlyExposed || member.AreKeysExposed(view.Authority()) {
-		replaceErr := k.replaceKeys(ctx, view, ca)
-		if view, err = k.store.State(ctx, false); err != nil {
-			return nil, err
-		}
-		if replaceErr != nil && (!onlyExposed || member.AreKeysExposed(view.Authority())) { // otherwise another call was first
-			return nil, replaceErr
-		}
-	}
-	// The token of the caller is revoked by now.
-	if err := k.reseal(gate.AsServer(ctx, k.store.Identity()), view); err != nil {
-		return nil, err
-	}
-	if view, err = k.store.State(ctx, false); err != nil {
-		return nil, err
-	}
-	return view, cmp.Or(k.mergeKeyrings(ctx), k.Renew(ctx)) // the others drop the old secret, and renew their certificates
-}
 
-// awaitEvicted returns a state once no evicted server receives the log, or the commands that this server forwards.
-func (k *Keys) awaitEvicted(ctx context.Context) (*cluster.State, error) {
-	for left := false; ; {
-		view, err := k.store.State(ctx, false)
+	needsNewKeys := func(view *cluster.State) bool {
+		return !onlyExposed || member.AreKeysExposed(view.Authority())
+	}
+	if needsNewKeys(view) {
+		replaceErr := k.replaceKeys(ctx, view, ca)
+		view, err = k.store.State(ctx, linearizableRead)
 		if err != nil {
 			return nil, err
 		}
-		listener := member.EvictedListener(view.Authority(), view.Node)
-		// The evicted server may have answered the first read, as the leader.
-		if listener == nil && left {
-			return view, nil
+		// A failure does not matter if another call has replaced the keys first.
+		if replaceErr != nil && needsNewKeys(view) {
+			return nil, replaceErr
 		}
-		if left = listener == nil; left {
+	}
+
+	// The token of the caller is revoked by now, so the server continues with its own rights.
+	asServer := gate.AsServer(ctx, k.store.Identity())
+	if err := k.reseal(asServer, view); err != nil {
+		return nil, err
+	}
+	view, err = k.store.State(ctx, linearizableRead)
+	if err != nil {
+		return nil, err
+	}
+
+	// The merge makes the others drop the old secret, and renew their certificates. This server renews its
+	// own even if the merge fails.
+	mergeErr := k.mergeKeyrings(ctx)
+	renewErr := k.Renew(ctx)
+	if mergeErr != nil {
+		return view, mergeErr
+	}
+	return view, renewErr
+}
+
+// awaitEvicted returns a state once no evicted server receives the log, or the commands that this server forwards.
+// Until then, that server would get the new key of the CA.
+func (k *Keys) awaitEvicted(ctx context.Context) (*cluster.State, error) {
+	// The evicted server may have answered the first read, as the leader. So two reads in a row must show that it has left.
+	hadLeft := false
+	for {
+		view, err := k.store.State(ctx, linearizableRead)
+		if err != nil {
+			return nil, err
+		}
+
+		listener := member.EvictedListener(view.Authority(), view.Node)
+		if listener == nil {
+			if hadLeft {
+				return view, nil
+			}
+			hadLeft = true
 			continue
 		}
+
+		hadLeft = false
 		select {
 		case <-ctx.Done():
 			return nil, apierr.Unavailable("the evicted server "+listener.Name+" has not left the group of servers yet", "repeat the command")
-		case <-time.After(50 * time.Millisecond):
+		case <-time.After(evictionPollInterval):
 		}
 	}
 }
 
-func (k *Keys) replaceKeys(ctx context.Context, view *cluster.State, ca *logv1.Authority) (err error) {
-	old := view.Authority()
-	next := proto.CloneOf(ca)
-	next.RetiredCas, err = gate.AuthorityOf(view).Retire(mtls.Authority{Certificate: ca.Certificate})
+// replaceKeys submits the CA in ca and a new secret, in place of those in view.
+func (k *Keys) replaceKeys(ctx context.Context, view *cluster.State, ca *logv1.Authority) error {
+	notices, err := gate.AuthorityOf(view).Retire(mtls.Authority{Certificate: ca.Certificate})
 	if err != nil {
 		return apierr.Invalid("ca", err.Error(), "use a CA with a new key, or leave --ca out")
 	}
+
+	// An evicted server may have had any secret of any server, so collect all of them, and retire them.
 	if err := k.mergeKeyrings(ctx); err != nil {
 		return err
 	}
-	retired, err := k.keyring.IDs()
+	exposedIDs, err := k.keyring.IDs()
 	if err != nil {
 		return err
 	}
-	retired = append(slices.DeleteFunc(slices.Clone(old.GetRetiredSecretIds()), func(id []byte) bool { return hostkey.HasID(retired, id) }), retired...)
+
+	// Most servers must have the new secret before the log names it.
+	secretID, err := k.keyring.CreateSecret()
+	if err != nil {
+		return err
+	}
+	if err := k.mergeKeyrings(ctx); err != nil {
+		return err
+	}
+
+	old := view.Authority()
+	next := proto.CloneOf(ca)
 	next.Revision = old.GetRevision()
-	next.RetiredSecretIds = retired[max(0, len(retired)-maxRetiredSecrets):]
-	next.SecretId, err = k.keyring.CreateSecret()
-	if err != nil {
-		return err
-	}
-	if err := k.mergeKeyrings(ctx); err != nil {
-		return err
-	}
-	_, err = k.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: next}}})
+	next.RetiredCas = notices
+	next.RetiredSecretIds = appendRetired(old.GetRetiredSecretIds(), exposedIDs)
+	next.SecretId = secretID
+	op := &logv1.SetAuthorityOp{Authority: next}
+	_, err = k.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_SetAuthority{SetAuthority: op}})
 	return err
+}
+
+// appendRetired returns a new list with the ids in retired, and then those in added. An id in both comes only at
+// the end. The oldest ids above maxRetiredSecrets are dropped.
+func appendRetired(retired, added [][]byte) [][]byte {
+	all := slices.DeleteFunc(slices.Clone(retired), func(id []byte) bool { return hostkey.HasID(added, id) })
+	all = append(all, added...)
+	excess := max(0, len(all)-maxRetiredSecrets)
+	return all[excess:]
 }
 
 // sealed is a record that secrets.key encrypts.
@@ -109,21 +153,29 @@ type sealed struct {
 	replace func(encrypted []byte) *logv1.Command
 }
 
-func sealedRecords(view *cluster.State) (list []sealed) {
-	for _, h := range view.HostKeys() {
-		list = append(list, sealed{h.Vm, h.Encrypted, func(encrypted []byte) *logv1.Command {
-			key := &logv1.HostKey{Vm: h.Vm, PublicKey: h.PublicKey, AgeRecipient: h.AgeRecipient, Encrypted: encrypted}
-			return &logv1.Command{Op: &logv1.Command_SetHostKey{SetHostKey: &logv1.SetHostKeyOp{Key: key, Replaces: h.PublicKey}}}
-		}})
+// sealedRecords returns all SSH host keys and secrets of a state.
+func sealedRecords(view *cluster.State) []sealed {
+	var records []sealed
+	for _, key := range view.HostKeys() {
+		replace := func(encrypted []byte) *logv1.Command {
+			resealed := &logv1.HostKey{Vm: key.Vm, PublicKey: key.PublicKey, AgeRecipient: key.AgeRecipient, Encrypted: encrypted}
+			return setHostKeyCommand(resealed, key.PublicKey)
+		}
+		records = append(records, sealed{label: key.Vm, encrypted: key.Encrypted, replace: replace})
 	}
-	for _, s := range view.Secrets() {
-		list = append(list, sealed{hostkey.SecretLabel(s.Name), s.Encrypted, func(encrypted []byte) *logv1.Command {
-			op := &logv1.ResealSecretOp{Name: s.Name, Encrypted: encrypted, Replaces: s.Encrypted}
+
+	for _, secret := range view.Secrets() {
+		replace := func(encrypted []byte) *logv1.Command {
+			op := &logv1.ResealSecretOp{Name: secret.Name, Encrypted: encrypted, Replaces: secret.Encrypted}
 			return &logv1.Command{Op: &logv1.Command_ResealSecret{ResealSecret: op}}
-		}})
+		}
+		records = append(records, sealed{label: hostkey.SecretLabel(secret.Name), encrypted: secret.Encrypted, replace: replace})
 	}
-	return list
+	return records
 }
+
+// isSealedWith reports whether the secret with an id has encrypted the record.
+func (r sealed) isSealedWith(secretID []byte) bool { return bytes.HasPrefix(r.encrypted, secretID) }
 
 // reseal encrypts each record with the present secret.
 func (k *Keys) reseal(ctx context.Context, view *cluster.State) error {
@@ -134,35 +186,45 @@ func (k *Keys) reseal(ctx context.Context, view *cluster.State) error {
 	if err != nil {
 		return err
 	}
-	for _, r := range sealedRecords(view) {
-		if bytes.HasPrefix(r.encrypted, ids[0]) {
+
+	for _, record := range sealedRecords(view) {
+		if record.isSealedWith(ids[0]) {
 			continue
 		}
-		value, err := k.keyring.Open(r.label, r.encrypted)
-		if errors.Is(err, hostkey.ErrNoSecret) { // the cluster was restored without the file
-			continue
-		}
-		if err == nil {
-			value, err = k.keyring.Seal(r.label, value)
-		}
-		if err == nil {
-			_, err = k.changes.Submit(ctx, "", r.replace(value))
-		}
-		if err != nil {
+		if err := k.resealRecord(ctx, record); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// resealRecord encrypts one record with the first secret of the keyring.
+func (k *Keys) resealRecord(ctx context.Context, record sealed) error {
+	value, err := k.keyring.Open(record.label, record.encrypted)
+	if errors.Is(err, hostkey.ErrNoSecret) { // the cluster was restored without the file
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	encrypted, err := k.keyring.Seal(record.label, value)
+	if err != nil {
+		return err
+	}
+	_, err = k.changes.Submit(ctx, "", record.replace(encrypted))
+	return err
+}
+
 // arrangeKeyring puts the present secret first, and deletes the replaced ones that encrypt no record.
 func (k *Keys) arrangeKeyring(view *cluster.State) error {
-	a := view.Authority()
-	unused := slices.Clone(a.GetRetiredSecretIds())
+	authority := view.Authority()
+	retired := authority.GetRetiredSecretIds()
+	unused := slices.Clone(retired)
 	if len(unused) > 0 {
-		for _, r := range sealedRecords(view) {
-			unused = slices.DeleteFunc(unused, func(id []byte) bool { return bytes.HasPrefix(r.encrypted, id) })
+		for _, record := range sealedRecords(view) {
+			unused = slices.DeleteFunc(unused, record.isSealedWith)
 		}
 	}
-	return k.keyring.Arrange(a.GetSecretId(), a.GetRetiredSecretIds(), unused)
+	return k.keyring.Arrange(authority.GetSecretId(), retired, unused)
 }

@@ -27,10 +27,15 @@ type Replicator struct {
 	List func() ([]string, error)
 	Log  *slog.Logger
 
+	// retryMu guards retryAt while fetchMissing runs its downloads.
+	retryMu        sync.Mutex
 	retryAt        map[string]time.Time // by digest: the earliest next attempt
 	orphanedAt     map[string]time.Time // by digest: since when the cluster has had no record
 	verifyInterval time.Duration        // 0: verifyEvery
 	grace          time.Duration        // 0: orphanGrace
+
+	fetchedRevision uint64    // of the state at the last fetchMissing
+	verifiedAt      time.Time // of the last deleteOrphans
 }
 
 const (
@@ -41,6 +46,8 @@ const (
 	// orphanGrace protects uploads that are stored but not yet announced.
 	orphanGrace     = time.Hour
 	parallelFetches = 2
+	// callTimeout bounds an announcement, and the listing of the images at a server.
+	callTimeout = 30 * time.Second
 )
 
 // Run replicates until ctx ends, and idles while the node is not in a cluster.
@@ -49,31 +56,11 @@ func (r *Replicator) Run(ctx context.Context) {
 	r.orphanedAt = map[string]time.Time{}
 	r.verifyInterval = cmp.Or(r.verifyInterval, verifyEvery)
 	r.grace = cmp.Or(r.grace, orphanGrace)
+
 	ticker := time.NewTicker(replicateEvery)
 	defer ticker.Stop()
-	var seen uint64
-	var verifiedAt time.Time
 	for {
-		due := time.Since(verifiedAt) > r.verifyInterval
-		switch st := r.Client.store.Status(); {
-		case st.Identity.ClusterID == "" || st.Removed:
-		case st.Identity.Server:
-			view, err := r.Client.store.Read(ctx, true)
-			if err != nil || view == nil {
-				break
-			}
-			if view.Revision() != seen || len(r.retryAt) > 0 || due {
-				seen = view.Revision()
-				r.fetchMissing(ctx, view, st.Identity.ID)
-			}
-			if due {
-				verifiedAt = time.Now()
-				r.deleteOrphans(ctx, r.recordsInState)
-			}
-		case due:
-			verifiedAt = time.Now()
-			r.deleteOrphans(ctx, r.recordsAtServers)
-		}
+		r.replicateOnce(ctx)
 		select {
 		case <-ctx.Done():
 			return
@@ -82,55 +69,98 @@ func (r *Replicator) Run(ctx context.Context) {
 	}
 }
 
-// fetchMissing downloads the artifacts that this server lacks, and announces its unrecorded copies.
-func (r *Replicator) fetchMissing(ctx context.Context, view *cluster.State, self uint64) {
-	var (
-		wg    sync.WaitGroup
-		slots = make(chan struct{}, parallelFetches)
-		mu    sync.Mutex
-	)
-	now := time.Now()
-	view.Artifacts(func(a *logv1.ArtifactRecord) bool {
-		size, has := r.Client.local.Artifacts.Has(a.Digest)
-		if has = has && size == a.Size; has && slices.Contains(a.Nodes, self) {
-			return ctx.Err() == nil
+// replicateOnce does the work that is due.
+func (r *Replicator) replicateOnce(ctx context.Context) {
+	mustVerify := time.Since(r.verifiedAt) > r.verifyInterval
+	status := r.Client.store.Status()
+	if status.Identity.ClusterID == "" || status.Removed {
+		return
+	}
+
+	loadRecords := r.recordsAtServers
+	if status.Identity.Server {
+		loadRecords = r.recordsInState
+
+		view, err := r.Client.store.Read(ctx, staleRead)
+		if err != nil || view == nil {
+			return
 		}
-		mu.Lock()
-		wait := r.retryAt[a.Digest].After(now)
-		if !wait {
-			delete(r.retryAt, a.Digest)
+		mayLackArtifacts := view.Revision() != r.fetchedRevision || len(r.retryAt) > 0
+		if mayLackArtifacts || mustVerify {
+			r.fetchedRevision = view.Revision()
+			r.fetchMissing(ctx, view, status.Identity.ID)
 		}
-		mu.Unlock()
-		if wait {
-			return true
-		}
-		slots <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-slots }()
-			if err := r.replicateArtifact(ctx, view, a, self, has); err != nil && ctx.Err() == nil {
-				r.Log.Warn("failed to copy an artifact; trying again", "digest", a.Digest, "error", err)
-				mu.Lock()
-				r.retryAt[a.Digest] = time.Now().Add(retryDelay)
-				mu.Unlock()
-			}
-		})
-		return ctx.Err() == nil
-	})
-	wg.Wait()
+	}
+
+	if mustVerify {
+		r.verifiedAt = time.Now()
+		r.deleteOrphans(ctx, loadRecords)
+	}
 }
 
-func (r *Replicator) replicateArtifact(ctx context.Context, view *cluster.State, a *logv1.ArtifactRecord, self uint64, has bool) error {
-	if !has {
-		if err := r.Client.Retrieve(ctx, view, a, a.Nodes...); err != nil && !r.searchHosts(ctx, view, a, self) {
+// fetchMissing downloads the artifacts that this server lacks, and announces its unrecorded copies.
+func (r *Replicator) fetchMissing(ctx context.Context, view *cluster.State, self uint64) {
+	var fetches sync.WaitGroup
+	defer fetches.Wait()
+	slots := make(chan struct{}, parallelFetches)
+
+	now := time.Now()
+	for artifact := range view.Artifacts {
+		size, exists := r.Client.local.Artifacts.Has(artifact.Digest)
+		isStored := exists && size == artifact.Size
+		isDone := isStored && slices.Contains(artifact.Nodes, self)
+
+		if !isDone && r.mayAttempt(artifact.Digest, now) {
+			slots <- struct{}{}
+			fetches.Go(func() {
+				defer func() { <-slots }()
+				err := r.replicateArtifact(ctx, view, artifact, self, isStored)
+				if err != nil && ctx.Err() == nil {
+					r.retryLater(artifact.Digest, err)
+				}
+			})
+		}
+		if ctx.Err() != nil {
+			return
+		}
+	}
+}
+
+// mayAttempt reports whether the delay after the last failure of an artifact has passed, and then forgets that failure.
+func (r *Replicator) mayAttempt(digest string, now time.Time) bool {
+	r.retryMu.Lock()
+	defer r.retryMu.Unlock()
+
+	if r.retryAt[digest].After(now) {
+		return false
+	}
+	delete(r.retryAt, digest)
+	return true
+}
+
+func (r *Replicator) retryLater(digest string, err error) {
+	r.Log.Warn("failed to copy an artifact; trying again", "digest", digest, "error", err)
+
+	r.retryMu.Lock()
+	defer r.retryMu.Unlock()
+	r.retryAt[digest] = time.Now().Add(retryDelay)
+}
+
+// replicateArtifact fetches an artifact unless it is stored, and announces this server's copy unless it is recorded.
+func (r *Replicator) replicateArtifact(ctx context.Context, view *cluster.State, artifact *logv1.ArtifactRecord, self uint64, isStored bool) error {
+	if !isStored {
+		err := r.Client.Retrieve(ctx, view, artifact, artifact.Nodes...)
+		if err != nil && !r.searchHosts(ctx, view, artifact, self) {
 			return err
 		}
 	}
-	if slices.Contains(a.Nodes, self) {
+	if slices.Contains(artifact.Nodes, self) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	_, err := r.Client.store.Announce(ctx, &logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: self})
+	_, err := r.Client.store.Announce(ctx, &logv1.AnnounceOp{Digest: artifact.Digest, Size: artifact.Size, NodeId: self})
 	return err
 }
 
@@ -139,26 +169,15 @@ const maxHostsAsked = 16
 
 // searchHosts asks some hosts at random for an artifact, first those whose VMs need it, and reports whether it has stored
 // the file. After a restore on a new machine, no recorded holder has it.
-func (r *Replicator) searchHosts(ctx context.Context, view *cluster.State, a *logv1.ArtifactRecord, self uint64) bool {
-	users := map[uint64]bool{}
-	for name := range view.Usage().OfArtifact(a.Digest) {
-		users[view.VM(name).GetPlacement().GetNodeId()] = true
-	}
-	var likely, others []uint64
-	for n := range view.Nodes {
-		switch {
-		case n.Host == nil || n.Lost || n.Host.Unsearched || n.Host.Suspect:
-		case n.Id == self || slices.Contains(a.Nodes, n.Id):
-		case users[n.Id]:
-			likely = append(likely, n.Id)
-		default:
-			others = append(others, n.Id)
-		}
-	}
+func (r *Replicator) searchHosts(ctx context.Context, view *cluster.State, artifact *logv1.ArtifactRecord, self uint64) bool {
+	likely, others := hostsToAsk(view, artifact, self)
 	for _, ids := range [][]uint64{likely, others} {
 		rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
-		for _, id := range ids[:min(len(ids), maxHostsAsked/2)] {
-			if r.Client.Retrieve(ctx, view, a, id) == nil { // the store rejects wrong content
+		chosen := ids[:min(len(ids), maxHostsAsked/2)]
+
+		// Any host may be asked, because the store rejects wrong content.
+		for _, id := range chosen {
+			if err := r.Client.Retrieve(ctx, view, artifact, id); err == nil {
 				return true
 			}
 		}
@@ -166,67 +185,110 @@ func (r *Replicator) searchHosts(ctx context.Context, view *cluster.State, a *lo
 	return false
 }
 
+// hostsToAsk returns the ids of the hosts that may have an unrecorded copy of an artifact. The likely ones have a VM that uses it.
+func hostsToAsk(view *cluster.State, artifact *logv1.ArtifactRecord, self uint64) (likely, others []uint64) {
+	hasUser := map[uint64]bool{}
+	for vm := range view.Usage().OfArtifact(artifact.Digest) {
+		hasUser[view.VM(vm).GetPlacement().GetNodeId()] = true
+	}
+
+	for node := range view.Nodes {
+		if node.Host == nil || node.Lost {
+			continue
+		}
+		// Such a host has not reported since the restore, or has stopped responding.
+		if node.Host.Unsearched || node.Host.Suspect {
+			continue
+		}
+		wasAsked := slices.Contains(artifact.Nodes, node.Id)
+		if node.Id == self || wasAsked {
+			continue
+		}
+
+		if hasUser[node.Id] {
+			likely = append(likely, node.Id)
+		} else {
+			others = append(others, node.Id)
+		}
+	}
+	return likely, others
+}
+
+// recordSet reports whether the cluster has the record of an artifact.
+type recordSet func(digest string) bool
+
 // deleteOrphans deletes artifacts that have had no record in the cluster for the grace period.
-func (r *Replicator) deleteOrphans(ctx context.Context, loadRecords func(context.Context) (func(digest string) bool, error)) {
-	all, err := r.List()
+func (r *Replicator) deleteOrphans(ctx context.Context, loadRecords func(context.Context) (recordSet, error)) {
+	stored, err := r.List()
 	if err != nil {
 		r.Log.Warn("failed to list the artifacts", "error", err)
 		return
 	}
-	if len(all) == 0 {
+	if len(stored) == 0 {
 		return
 	}
 	isRecorded, err := loadRecords(ctx)
 	if err != nil {
-		return
+		return // nothing is deleted without a current list, and the next round asks again
 	}
+
 	now := time.Now()
-	orphanedAt := map[string]time.Time{}
-	for _, digest := range all {
+	inGrace := map[string]time.Time{}
+	for _, digest := range stored {
 		if isRecorded(digest) {
 			continue
 		}
-		first, ok := r.orphanedAt[digest]
-		if !ok {
-			first = now
+
+		since, wasOrphan := r.orphanedAt[digest]
+		if !wasOrphan {
+			since = now
 		}
-		if now.Sub(first) < r.grace {
-			orphanedAt[digest] = first
+		if now.Sub(since) < r.grace {
+			inGrace[digest] = since
 			continue
 		}
+
 		if err := r.Client.local.Artifacts.Delete(digest); err != nil {
 			r.Log.Warn("failed to delete an unused artifact", "digest", digest, "error", err)
 		}
 	}
-	r.orphanedAt = orphanedAt
+	r.orphanedAt = inGrace
 }
 
-// recordsInState returns a function that reports whether the cluster has an artifact. The read is
-// linearizable, because a stale state could cause a wrong deletion.
-func (r *Replicator) recordsInState(ctx context.Context) (func(digest string) bool, error) {
-	view, err := r.Client.store.Read(ctx, false)
-	if err != nil || view == nil {
-		return nil, cmp.Or(err, errors.New("the node has no state yet"))
+// recordsInState returns the artifacts that the cluster has. The read is linearizable, because a stale state could
+// cause a wrong deletion.
+func (r *Replicator) recordsInState(ctx context.Context) (recordSet, error) {
+	view, err := r.Client.store.Read(ctx, linearizableRead)
+	if err != nil {
+		return nil, err
+	}
+	if view == nil {
+		return nil, errors.New("the node has no state yet")
 	}
 	return func(digest string) bool { return view.Artifact(digest) != nil }, nil
 }
 
 // recordsAtServers is recordsInState for a host without a state.
-func (r *Replicator) recordsAtServers(ctx context.Context) (func(digest string) bool, error) {
-	c := client.Dial(backend.ServerAddresses(r.Client.store.Status()), r.Client.tls)
-	defer c.Close()
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+func (r *Replicator) recordsAtServers(ctx context.Context) (recordSet, error) {
+	addresses := backend.ServerAddresses(r.Client.store.Status())
+	servers := client.Dial(addresses, r.Client.tls)
+	defer servers.Close()
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+
 	digests := map[string]bool{}
-	for token := ""; ; {
-		page, err := c.API.Image.ListImages(ctx, &blixardv1.ListImagesRequest{PageToken: token})
+	token := ""
+	for {
+		page, err := servers.API.Image.ListImages(ctx, &blixardv1.ListImagesRequest{PageToken: token})
 		if err != nil {
 			return nil, err
 		}
 		for _, image := range page.Images {
 			digests[image.Uid] = true
 		}
-		if token = page.NextPageToken; token == "" {
+
+		token = page.NextPageToken
+		if token == "" {
 			return func(digest string) bool { return digests[digest] }, nil
 		}
 	}

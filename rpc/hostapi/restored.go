@@ -62,7 +62,7 @@ func CallOldMachines(ctx context.Context, node backend.Node, t *mtls.TLS) {
 		if !status.Leading {
 			continue
 		}
-		view, err := node.Read(ctx, true)
+		view, err := node.Read(ctx, staleRead)
 		if err != nil {
 			continue
 		}
@@ -74,6 +74,7 @@ func CallOldMachines(ctx context.Context, node backend.Node, t *mtls.TLS) {
 	}
 }
 
+// sendProofs calls each old machine once. server is the address at which the machines can rejoin.
 func sendProofs(ctx context.Context, t *mtls.TLS, recovery *logv1.Recovery, server string) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
@@ -99,6 +100,7 @@ func sendProof(ctx context.Context, t *mtls.TLS, machine *logv1.Node, proof []by
 	request.Header.Set(proofHeader, base64.StdEncoding.EncodeToString(proof))
 	request.Header.Set(serverHeader, server)
 
+	// The machine is not a member of this generation, so only the key in its old record can verify it.
 	transport := client.Transport(t.WithKeys([]mtls.Contact{{Key: machine.Key}}))
 	transport.DisableKeepAlives = true
 	defer transport.CloseIdleConnections()

@@ -20,19 +20,25 @@ import (
 
 // SealSecret encrypts a value for a PutSecretOp. If the secret has that value, the result is the bytes of its record.
 func (k *Keys) SealSecret(ctx context.Context, name string, value []byte) ([]byte, error) {
-	view, err := k.store.State(ctx, false)
+	view, err := k.store.State(ctx, linearizableRead)
 	if err != nil {
 		return nil, err
 	}
 	if err := k.replicateKeyring(ctx, view); err != nil {
 		return nil, err
 	}
-	if old := view.Secret(name); old != nil && !member.UsesRetiredKey(view.Authority(), old.Encrypted) {
-		if was, err := k.keyring.Open(hostkey.SecretLabel(name), old.Encrypted); err == nil && bytes.Equal(was, value) {
+
+	// Each encryption gives other bytes, so an unchanged value would look like a change. But a record with a
+	// retired secret must be encrypted again.
+	label := hostkey.SecretLabel(name)
+	old := view.Secret(name)
+	if old != nil && !member.UsesRetiredKey(view.Authority(), old.Encrypted) {
+		oldValue, err := k.keyring.Open(label, old.Encrypted)
+		if err == nil && bytes.Equal(oldValue, value) {
 			return old.Encrypted, nil
 		}
 	}
-	return k.keyring.Seal(hostkey.SecretLabel(name), value)
+	return k.keyring.Seal(label, value)
 }
 
 // SecretDiffers reports whether a record certainly has another value.
@@ -51,20 +57,25 @@ func (s service) GetVMSecret(ctx context.Context, req *hostv1.GetVMSecretRequest
 
 // openSecret returns the value of a secret if a VM of a node uses it.
 func (k *Keys) openSecret(ctx context.Context, node uint64, uid, name string) ([]byte, error) {
-	view, err := k.store.State(ctx, false)
+	view, err := k.store.State(ctx, linearizableRead)
 	if err != nil {
 		return nil, err
 	}
+
+	// Both cases get the same answer, so that a host can't find out which secrets exist.
 	record := view.Secret(name)
 	if record == nil || !view.MayReadSecret(node, uid, name) {
 		return nil, apierr.PermissionDenied(guestconn.ErrSecretDenied.Error(), "")
 	}
-	value, err := k.keyring.Open(hostkey.SecretLabel(name), record.Encrypted)
+
+	// This server may have missed the secret of the keyring, which another one then has.
+	label := hostkey.SecretLabel(name)
+	value, err := k.keyring.Open(label, record.Encrypted)
 	if errors.Is(err, hostkey.ErrNoSecret) {
 		if err := k.mergeKeyrings(ctx); err != nil {
 			return nil, err
 		}
-		value, err = k.keyring.Open(hostkey.SecretLabel(name), record.Encrypted)
+		value, err = k.keyring.Open(label, record.Encrypted)
 	}
 	if errors.Is(err, hostkey.ErrNoSecret) {
 		return nil, fmt.Errorf("no server's file %s can decrypt it; restore that file on a server (docs/backup.md), "+
@@ -74,7 +85,8 @@ func (k *Keys) openSecret(ctx context.Context, node uint64, uid, name string) ([
 	return value, err
 }
 
-// FetchSecret returns the value of a secret for a VM of this node, from the first server that has it.
+// FetchSecret returns the value of a secret for a VM of this node, from the first server that has it. The error is
+// guestconn.ErrSecretDenied if the secret does not exist, or the VM may not read it.
 func (k *Keys) FetchSecret(ctx context.Context, uid, name string) ([]byte, error) {
 	status := k.store.Status()
 	if status.Identity.Server {
@@ -84,12 +96,13 @@ func (k *Keys) FetchSecret(ctx context.Context, uid, name string) ([]byte, error
 		}
 		return value, err
 	}
-	return askServers(ctx, status.Servers, func(ctx context.Context, n *logv1.Node) ([]byte, error) {
-		resp, err := k.client.service(n.Address, "").GetVMSecret(ctx, &hostv1.GetVMSecretRequest{VmUid: uid, Name: name})
+
+	return askServers(ctx, status.Servers, func(ctx context.Context, server *logv1.Node) ([]byte, error) {
+		resp, err := k.client.service(server.Address, noObject).GetVMSecret(ctx, &hostv1.GetVMSecretRequest{VmUid: uid, Name: name})
 		if connect.CodeOf(err) == connect.CodePermissionDenied {
 			return nil, guestconn.ErrSecretDenied
 		}
-		return resp.GetValue(), callError(n, err)
+		return resp.GetValue(), callError(server, err)
 	})
 }
 
@@ -97,25 +110,18 @@ func (k *Keys) FetchSecret(ctx context.Context, uid, name string) ([]byte, error
 func askServers(ctx context.Context, servers []*logv1.Node, ask func(context.Context, *logv1.Node) ([]byte, error)) ([]byte, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	type result struct {
-		value []byte
-		err   error
-	}
-	results := make(chan result, len(servers))
-	for _, n := range servers {
-		go func() {
-			value, err := ask(ctx, n)
-			results <- result{value, err}
-		}()
-	}
+	answers := askAll(ctx, servers, ask)
+
 	failure := errors.New("this host has the address of no server")
 	for i := range servers {
-		r := <-results
-		if r.err == nil {
-			return r.value, nil
+		answer := <-answers
+		if answer.err == nil {
+			return answer.value, nil
 		}
-		if i == 0 || apierr.Code(r.err) == 0 {
-			failure = r.err
+
+		hasResponded := apierr.Code(answer.err) == 0 // see callError
+		if i == 0 || hasResponded {
+			failure = answer.err
 		}
 	}
 	return nil, failure
@@ -123,8 +129,8 @@ func askServers(ctx context.Context, servers []*logv1.Node, ask func(context.Con
 
 // CountUnreadable returns how many secrets and SSH host keys of a state this server's keyring can't decrypt.
 func (k *Keys) CountUnreadable(view *cluster.State) (secrets, hostKeys int) {
-	for _, s := range view.Secrets() {
-		if _, err := k.keyring.Open(hostkey.SecretLabel(s.Name), s.Encrypted); err != nil {
+	for _, secret := range view.Secrets() {
+		if _, err := k.keyring.Open(hostkey.SecretLabel(secret.Name), secret.Encrypted); err != nil {
 			secrets++
 		}
 	}

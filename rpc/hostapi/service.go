@@ -19,6 +19,12 @@ import (
 	"github.com/blixard/blixard/rpc/chunk"
 )
 
+// The values of the argument stale of backend.Store.
+const (
+	staleRead        = true
+	linearizableRead = false
+)
+
 // Host is the data of this node that other nodes may request. All fields must be set. On a node that
 // does not run VMs, the methods return errors.
 type Host struct {
@@ -41,35 +47,44 @@ type service struct {
 func NewHandler(store backend.Store, host Host, keys *Keys, opts ...connect.HandlerOption) (string, http.Handler) {
 	path, handler := hostv1connect.NewHostServiceHandler(service{store, host, keys}, opts...)
 	return path, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), controllerKey{}, http.NewResponseController(w))))
+		ctx := context.WithValue(r.Context(), controllerKey{}, http.NewResponseController(w))
+		handler.ServeHTTP(w, r.WithContext(ctx))
 	})
 }
 
+// controllerKey is the context key of a call's http.ResponseController, which Connect does not give to handlers.
 type controllerKey struct{}
+
+func controllerOf(ctx context.Context) *http.ResponseController {
+	return ctx.Value(controllerKey{}).(*http.ResponseController)
+}
 
 // limitWrite bounds the time of the next write of a handler, so that a stalled caller can't hold a resource.
 func limitWrite(ctx context.Context, timeout time.Duration) {
 	if ctx.Err() == nil { // otherwise the gate may have set an earlier deadline
-		_ = ctx.Value(controllerKey{}).(*http.ResponseController).SetWriteDeadline(time.Now().Add(timeout))
+		_ = controllerOf(ctx).SetWriteDeadline(time.Now().Add(timeout))
 	}
 }
 
 // limitRead is limitWrite for the next read.
 func limitRead(ctx context.Context, timeout time.Duration) {
 	if ctx.Err() == nil {
-		_ = ctx.Value(controllerKey{}).(*http.ResponseController).SetReadDeadline(time.Now().Add(timeout))
+		_ = controllerOf(ctx).SetReadDeadline(time.Now().Add(timeout))
 	}
 }
 
 // refusal converts an error of the Host for the calling node. Such an error is not a defect of this node.
 func refusal(err error) error {
-	switch {
-	case err == nil, apierr.Code(err) != 0, errors.Is(err, context.Canceled):
+	isRefusal := apierr.Code(err) != 0
+	if err == nil || isRefusal || errors.Is(err, context.Canceled) {
 		return err
-	case errors.Is(err, fs.ErrNotExist):
-		return apierr.NotFound(strings.ToValidUTF8(err.Error(), "?"), "")
 	}
-	return apierr.FailedPrecondition(strings.ToValidUTF8(err.Error(), "?"), "")
+
+	message := strings.ToValidUTF8(err.Error(), "?") // Protobuf rejects other strings
+	if errors.Is(err, fs.ErrNotExist) {
+		return apierr.NotFound(message, "")
+	}
+	return apierr.FailedPrecondition(message, "")
 }
 
 // exportStalled is how long the receiver of an export may stop reading. The receiver's disk may be slow, but a
@@ -78,15 +93,19 @@ const exportStalled = 5 * time.Minute
 
 // sendExport streams what export writes, with heartbeats.
 func sendExport(ctx context.Context, stream *connect.ServerStream[hostv1.Chunk], export func(context.Context, io.Writer) error) error {
+	// At the return, cancel runs first and ends the export, so that Wait does not block.
 	var exporting sync.WaitGroup
 	defer exporting.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r, w := io.Pipe()
+
+	exported, w := io.Pipe()
 	exporting.Go(func() { w.CloseWithError(export(ctx, w)) })
+
 	send := func(data []byte, _ string) error {
 		limitWrite(ctx, exportStalled)
 		return stream.Send(&hostv1.Chunk{Data: data})
 	}
-	return refusal(chunk.Pump(ctx, r, send, func() error { return send(nil, "") }))
+	beat := func() error { return send(nil, "") }
+	return refusal(chunk.Pump(ctx, exported, send, beat))
 }

@@ -2,7 +2,6 @@ package hostkey
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/sha256"
@@ -22,6 +21,11 @@ import (
 // KeyringFile is the name of a server's keyring in its data directory.
 const KeyringFile = "secrets.key"
 
+const (
+	secretBytes = 32 // AES-256
+	idBytes     = 8
+)
+
 // ErrNoSecret reports that the keyring lacks the secret for a key.
 var ErrNoSecret = errors.New("the file " + KeyringFile + " does not have the secret that the key is encrypted with")
 
@@ -37,32 +41,39 @@ type Keyring struct {
 func NewKeyring(dir string) *Keyring { return &Keyring{path: filepath.Join(dir, KeyringFile)} }
 
 func newCipher(secret string) (cipher.AEAD, error) {
-	b, err := hex.DecodeString(secret)
-	if err != nil || len(b) != 32 {
+	key, err := hex.DecodeString(secret)
+	if err != nil || len(key) != secretBytes {
 		return nil, errors.New("a secret must be 64 hexadecimal digits")
 	}
-	block, err := aes.NewCipher(b)
+	block, err := aes.NewCipher(key)
 	if err != nil {
 		return nil, err
 	}
 	return cipher.NewGCMWithRandomNonce(block)
 }
 
-// Secrets returns the lines of the file.
+// Secrets returns the lines of the file. A missing file has none.
 func (r *Keyring) Secrets() ([]string, error) {
-	b, err := os.ReadFile(r.path)
+	content, err := os.ReadFile(r.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	return strings.Fields(string(b)), err
+	if err != nil {
+		return nil, err
+	}
+	return strings.Fields(string(content)), nil
 }
 
 // EnsureSecret creates a secret if the keyring has none.
 func (r *Keyring) EnsureSecret() error {
-	if secrets, err := r.Secrets(); err != nil || len(secrets) > 0 {
+	secrets, err := r.Secrets()
+	if err != nil {
 		return err
 	}
-	_, err := r.CreateSecret()
+	if len(secrets) > 0 {
+		return nil
+	}
+	_, err = r.CreateSecret()
 	return err
 }
 
@@ -73,10 +84,10 @@ func (r *Keyring) CreateSecret() ([]byte, error) {
 	return idOf(secret), r.AddSecrets([]string{secret})
 }
 
-// idOf returns the id of a secret, with which each value begins that the secret has encrypted.
+// idOf returns the id of a secret. Each value that the secret has encrypted begins with that id.
 func idOf(secret string) []byte {
 	sum := sha256.Sum256([]byte("blixard-secret-id " + strings.ToLower(secret)))
-	return sum[:8]
+	return sum[:idBytes]
 }
 
 // HasID reports whether a list has an id.
@@ -87,36 +98,43 @@ func HasID(list [][]byte, id []byte) bool {
 // IDs returns the ids of the lines of the file.
 func (r *Keyring) IDs() (ids [][]byte, err error) {
 	secrets, err := r.Secrets()
+	if err != nil {
+		return nil, err
+	}
 	for _, secret := range secrets {
 		ids = append(ids, idOf(secret))
 	}
-	return ids, err
+	return ids, nil
 }
 
-// Arrange moves the secret with the id present to the first line, moves the retired ones to the end, and deletes the unused ones.
+// Arrange moves the secret with the id present to the first line, and the retired ones to the end. A retired secret
+// that is also in unused is deleted. All other secrets stay, because the state may not name a new one yet.
 func (r *Keyring) Arrange(present []byte, retired, unused [][]byte) error {
-	rank := func(secret string) int {
-		switch id := idOf(secret); {
-		case bytes.Equal(id, present):
-			return 0
-		case HasID(retired, id):
-			return 2
-		}
-		return 1
-	}
 	return r.edit(func(all []string) []string {
-		slices.SortStableFunc(all, func(a, b string) int { return rank(a) - rank(b) })
-		return slices.DeleteFunc(all, func(secret string) bool { return rank(secret) == 2 && HasID(unused, idOf(secret)) })
+		var first, middle, last []string
+		for _, secret := range all {
+			id := idOf(secret)
+			switch {
+			case bytes.Equal(id, present):
+				first = append(first, secret)
+			case !HasID(retired, id):
+				middle = append(middle, secret)
+			case !HasID(unused, id):
+				last = append(last, secret)
+			}
+		}
+		return slices.Concat(first, middle, last)
 	})
 }
 
-// AddSecrets stores secrets durably.
+// AddSecrets appends the secrets that the file lacks, durably. If any secret is not valid, none is stored.
 func (r *Keyring) AddSecrets(secrets []string) error {
 	for _, secret := range secrets {
 		if _, err := newCipher(secret); err != nil {
 			return err
 		}
 	}
+
 	return r.edit(func(all []string) []string {
 		for _, secret := range secrets {
 			if !slices.Contains(all, secret) {
@@ -127,13 +145,16 @@ func (r *Keyring) AddSecrets(secrets []string) error {
 	})
 }
 
+// edit replaces the lines of the file with the result of change, atomically and durably.
 func (r *Keyring) edit(change func([]string) []string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	before, err := r.Secrets()
 	if err != nil {
 		return err
 	}
+
 	after := change(slices.Clone(before))
 	if slices.Equal(before, after) {
 		return nil
@@ -147,29 +168,38 @@ type lineCipher struct {
 	id []byte
 }
 
-func (r *Keyring) loadCiphers() (list []lineCipher, err error) {
+// loadCiphers returns the ciphers in the order of the file. For an empty keyring, the error is ErrNoSecret.
+func (r *Keyring) loadCiphers() ([]lineCipher, error) {
 	secrets, err := r.Secrets()
+	if err != nil {
+		return nil, err
+	}
+	if len(secrets) == 0 {
+		return nil, ErrNoSecret
+	}
+
+	var ciphers []lineCipher
 	for i, secret := range secrets {
-		c, err := newCipher(secret)
+		aead, err := newCipher(secret)
 		if err != nil {
 			return nil, fmt.Errorf("%s, line %d: %w", r.path, i+1, err)
 		}
-		list = append(list, lineCipher{c, idOf(secret)})
+		ciphers = append(ciphers, lineCipher{aead, idOf(secret)})
 	}
-	if err == nil && len(list) == 0 {
-		err = ErrNoSecret
-	}
-	return list, err
+	return ciphers, nil
 }
 
 // Encrypt encrypts the key of a VM with the first secret.
 func (r *Keyring) Encrypt(vm string, k Key) ([]byte, error) { return r.Seal(vm, k[:]) }
 
-// Decrypt returns a key that was encrypted for this VM with any of the secrets.
+// Decrypt returns a key that was encrypted for this VM with any of the secrets, or else ErrNoSecret.
 func (r *Keyring) Decrypt(vm string, encrypted []byte) (Key, error) {
 	seed, err := r.Open(vm, encrypted)
-	if err != nil || len(seed) != len(Key{}) {
-		return Key{}, cmp.Or(err, ErrNoSecret)
+	if err != nil {
+		return Key{}, err
+	}
+	if len(seed) != len(Key{}) {
+		return Key{}, ErrNoSecret
 	}
 	return Key(seed), nil
 }

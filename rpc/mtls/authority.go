@@ -38,16 +38,22 @@ func NewAuthority(pem string, now time.Time) (Authority, error) {
 	if pem != "" {
 		return importAuthority([]byte(pem), now)
 	}
-	key, der, err := newKey()
+
+	key, keyDER, err := newKey()
 	if err != nil {
 		return Authority{}, err
 	}
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "Blixard CA " + rand.Text()[:8]}, NotBefore: time.Unix(0, 0), NotAfter: now.Add(caLifetime),
-		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
+		Subject:               pkix.Name{CommonName: "Blixard CA " + rand.Text()[:8]},
+		NotBefore:             time.Unix(0, 0),
+		NotAfter:              now.Add(caLifetime),
+		KeyUsage:              x509.KeyUsageCertSign,
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		MaxPathLenZero:        true,
 	}
 	certificate, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	return Authority{Certificate: certificate, PrivateKey: der}, err
+	return Authority{Certificate: certificate, PrivateKey: keyDER}, err
 }
 
 func importAuthority(pem []byte, now time.Time) (Authority, error) {
@@ -55,13 +61,14 @@ func importAuthority(pem []byte, now time.Time) (Authority, error) {
 	if err != nil {
 		return Authority{}, err
 	}
-	der, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
+	keyDER, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
 	if err != nil {
 		return Authority{}, err
 	}
-	a := Authority{Certificate: pair.Leaf.Raw, PrivateKey: der}
+	authority := Authority{Certificate: pair.Leaf.Raw, PrivateKey: keyDER}
+
 	// A trial finds dates, usages and name constraints that would lock all users out.
-	trial, err := a.issue(Subject{Kind: Server, Name: "trial"}, pair.Leaf.PublicKey, now)
+	trial, err := authority.issue(Subject{Kind: Server, Name: "trial"}, pair.Leaf.PublicKey, now)
 	if err != nil {
 		return Authority{}, err
 	}
@@ -70,7 +77,7 @@ func importAuthority(pem []byte, now time.Time) (Authority, error) {
 	if _, err := trial.Verify(x509.VerifyOptions{Roots: roots, DNSName: ServerName, CurrentTime: now}); err != nil {
 		return Authority{}, fmt.Errorf("the CA can't issue a certificate for %s: %w", ServerName, err)
 	}
-	return a, nil
+	return authority, nil
 }
 
 // PEM returns the CA's certificate.
@@ -98,18 +105,22 @@ type Subject struct {
 
 // SubjectOf returns what a certificate states, without verifying it.
 func SubjectOf(c *x509.Certificate) Subject {
-	s := c.Subject
-	generation, _ := strconv.ParseUint(s.SerialNumber, 10, 64)
+	name := c.Subject
+	generation, _ := strconv.ParseUint(name.SerialNumber, 10, 64) // 0 in a self-signed certificate
 	return Subject{
-		Kind: Kind(strings.Join(s.OrganizationalUnit, "")), Name: strings.TrimPrefix(s.CommonName, commonPrefix),
-		Cluster: strings.Join(s.Organization, ""), Generation: generation, Address: strings.Join(s.Locality, ""),
+		Kind:       Kind(strings.Join(name.OrganizationalUnit, "")),
+		Name:       strings.TrimPrefix(name.CommonName, commonPrefix),
+		Cluster:    strings.Join(name.Organization, ""),
+		Generation: generation,
+		Address:    strings.Join(name.Locality, ""),
 	}
 }
 
 // commonPrefix keeps clients from taking a common name for a DNS name.
 const commonPrefix = "@"
 
-// Issue returns a certificate for a key, followed by the CA's; PEM.
+// Issue returns a certificate for a key, followed by the CA's, as PEM. The certificate is valid from a day before now
+// until 90 days after now.
 func (a Authority) Issue(s Subject, key crypto.PublicKey, now time.Time) ([]byte, error) {
 	c, err := a.issue(s, key, now)
 	if err != nil {
@@ -119,46 +130,75 @@ func (a Authority) Issue(s Subject, key crypto.PublicKey, now time.Time) ([]byte
 }
 
 func (a Authority) issue(s Subject, key crypto.PublicKey, now time.Time) (*x509.Certificate, error) {
-	ca, err := x509.ParseCertificate(a.Certificate)
+	ca, signer, err := a.parse()
 	if err != nil {
 		return nil, err
 	}
-	signer, err := parseKey(a.PrivateKey)
-	if err != nil {
-		return nil, err
-	}
-	c := &x509.Certificate{
+
+	template := &x509.Certificate{
 		Subject: pkix.Name{
-			CommonName: commonPrefix + s.Name, OrganizationalUnit: []string{string(s.Kind)},
-			Organization: []string{s.Cluster}, SerialNumber: strconv.FormatUint(s.Generation, 10),
+			CommonName:         commonPrefix + s.Name,
+			OrganizationalUnit: []string{string(s.Kind)},
+			Organization:       []string{s.Cluster},
+			SerialNumber:       strconv.FormatUint(s.Generation, 10),
 		},
-		NotBefore: now.Add(-backdate), NotAfter: now.Add(certificateLifetime), BasicConstraintsValid: true,
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		NotBefore:             now.Add(-backdate),
+		NotAfter:              now.Add(certificateLifetime),
+		KeyUsage:              x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		BasicConstraintsValid: true,
 	}
+	// Clients send their tokens to any node with such a certificate, so a host or a user must not get one.
 	if s.Kind == Server {
-		c.ExtKeyUsage = append(c.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
-		c.DNSNames = []string{ServerName}
-	}
-	if s.Kind == Server && len(a.Notices) > 0 {
-		value, err := asn1.Marshal(slices.Concat(a.Notices...))
-		if err != nil {
+		if err := a.addServerFields(template, s.Address); err != nil {
 			return nil, err
 		}
-		c.ExtraExtensions = []pkix.Extension{{Id: noticesExtension, Value: value}}
 	}
-	if host, _, err := net.SplitHostPort(s.Address); s.Kind == Server && err == nil { // a server may have no port
-		c.Subject.Locality = []string{s.Address}
-		if ip := net.ParseIP(host); ip != nil {
-			c.IPAddresses = []net.IP{ip}
-		} else {
-			c.DNSNames = append(c.DNSNames, host)
-		}
-	}
-	der, err := x509.CreateCertificate(rand.Reader, c, ca, key, signer)
+
+	der, err := x509.CreateCertificate(rand.Reader, template, ca, key, signer)
 	if err != nil {
 		return nil, err
 	}
 	return x509.ParseCertificate(der)
+}
+
+// addServerFields makes a certificate valid for a TLS server at an address, and adds the notices of earlier CAs.
+func (a Authority) addServerFields(template *x509.Certificate, address string) error {
+	template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
+	template.DNSNames = []string{ServerName}
+
+	if len(a.Notices) > 0 {
+		notices, err := asn1.Marshal(slices.Concat(a.Notices...))
+		if err != nil {
+			return err
+		}
+		template.ExtraExtensions = []pkix.Extension{{Id: noticesExtension, Value: notices}}
+	}
+
+	host, _, err := net.SplitHostPort(address)
+	if err != nil {
+		return nil // a server may have no port yet, and so no address
+	}
+	template.Subject.Locality = []string{address}
+	if ip := net.ParseIP(host); ip != nil {
+		template.IPAddresses = []net.IP{ip}
+	} else {
+		template.DNSNames = append(template.DNSNames, host)
+	}
+	return nil
+}
+
+// parse returns the certificate and the key of the CA.
+func (a Authority) parse() (*x509.Certificate, crypto.Signer, error) {
+	ca, err := x509.ParseCertificate(a.Certificate)
+	if err != nil {
+		return nil, nil, err
+	}
+	signer, err := parseKey(a.PrivateKey)
+	if err != nil {
+		return nil, nil, err
+	}
+	return ca, signer, nil
 }
 
 func parseKey(der []byte) (crypto.Signer, error) {

@@ -18,8 +18,12 @@ type Endorsement struct {
 	PublicKey, Signature []byte
 }
 
-// maxEndorsements bounds a chain. The oldest admissions are dropped.
-const maxEndorsements = 32
+const (
+	// maxEndorsements bounds a chain. The oldest admissions are dropped.
+	maxEndorsements = 32
+	// maxChainBytes bounds the text of a chain, and so the signatures that a stranger can make a node verify.
+	maxChainBytes = 512 * maxEndorsements
+)
 
 // Signer returns the hash of the signer's key.
 func (e Endorsement) Signer() string { return hash(e.PublicKey) }
@@ -29,37 +33,56 @@ func (e Endorsement) digest(cluster string, generation uint64, key string) []byt
 	return sum[:]
 }
 
-// Endorse returns the chain for a new server: this server's signature, followed by its own chain.
+// Endorse returns the chain for a new server with a key: this server's signature, followed by its own chain.
+// node and since are the id and the ServerSince of the new server.
 func (t *TLS) Endorse(cluster string, generation, node, since uint64, key string) (string, error) {
-	pair := t.pair.Load()
-	e := Endorsement{Node: node, Since: since, PublicKey: pair.Leaf.RawSubjectPublicKeyInfo}
+	endorsement := Endorsement{Node: node, Since: since}
 	var err error
-	e.Signature, err = pair.PrivateKey.(crypto.Signer).Sign(rand.Reader, e.digest(cluster, generation, key), crypto.SHA256)
+	endorsement.PublicKey, endorsement.Signature, err = t.sign(endorsement.digest(cluster, generation, key))
 	if err != nil {
 		return "", err
 	}
-	chain := append([]Endorsement{e}, VerifyEndorsements(t.Endorsements(), cluster, generation, t.Key())...)
-	b, err := json.Marshal(chain[:min(len(chain), maxEndorsements)])
-	return string(b), err
+
+	ownChain := VerifyEndorsements(t.Endorsements(), cluster, generation, t.Key())
+	chain := append([]Endorsement{endorsement}, ownChain...)
+	if len(chain) > maxEndorsements {
+		chain = chain[:maxEndorsements]
+	}
+	text, err := json.Marshal(chain)
+	return string(text), err
 }
 
-// VerifyEndorsements returns the chain of a key, up to the first invalid signature.
+// VerifyEndorsements returns the chain of a key, up to the first invalid signature. The caller must decide whether
+// it trusts any of the signers.
 func VerifyEndorsements(text, cluster string, generation uint64, key string) []Endorsement {
-	var chain []Endorsement
-	if len(text) > 512*maxEndorsements || json.Unmarshal([]byte(text), &chain) != nil {
+	if len(text) > maxChainBytes {
 		return nil
 	}
-	for i, e := range chain {
-		if !verifySignature(e.PublicKey, e.digest(cluster, generation, key), e.Signature) {
+	var chain []Endorsement
+	if err := json.Unmarshal([]byte(text), &chain); err != nil {
+		return nil
+	}
+
+	// The first link endorses the key, and each further one the signer of the link before it.
+	endorsed := key
+	for i, link := range chain {
+		if !verifySignature(link.PublicKey, link.digest(cluster, generation, endorsed), link.Signature) {
 			return chain[:i]
 		}
-		key = e.Signer()
+		endorsed = link.Signer()
 	}
 	return chain
 }
 
+// sign signs a SHA-256 digest with the node's own key. publicKey is DER.
+func (t *TLS) sign(digest []byte) (publicKey, signature []byte, err error) {
+	pair := t.pair.Load()
+	signature, err = pair.PrivateKey.(crypto.Signer).Sign(rand.Reader, digest, crypto.SHA256)
+	return pair.Leaf.RawSubjectPublicKeyInfo, signature, err
+}
+
 func verifySignature(publicKey, digest, signature []byte) bool {
-	parsed, _ := x509.ParsePKIXPublicKey(publicKey)
+	parsed, _ := x509.ParsePKIXPublicKey(publicKey) // nil after an error
 	signer, ok := parsed.(*ecdsa.PublicKey)
 	return ok && ecdsa.VerifyASN1(signer, digest, signature)
 }

@@ -12,6 +12,8 @@ const (
 	silence = 10 * time.Second
 	// surveyInterval is the shortest time between two surveys.
 	surveyInterval = 2 * time.Second
+	// warnInterval is the shortest time between two warnings.
+	warnInterval = time.Minute
 )
 
 // Guard protects a node that has missed the eviction of a server, and so still has that server's key stored.
@@ -23,12 +25,14 @@ type Guard struct {
 	log *slog.Logger
 	now func() time.Time
 
+	// surveying lets one survey run at a time, and guards surveyed.
 	surveying sync.Mutex
 	surveyed  time.Time
 
-	mu      sync.Mutex
-	heard   map[string]time.Time // by key
-	last    time.Time            // of any server
+	mu    sync.Mutex
+	heard map[string]time.Time // by key: when the server was last accepted
+	last  time.Time            // when any server was last accepted
+	// verdict is written with both locks held, so either is enough to read it.
 	verdict verdict
 	// absent is true from a time without contact until half of the servers, and at least two, have agreed on a CA.
 	absent bool
@@ -37,12 +41,17 @@ type Guard struct {
 
 // verdict is the result of a survey.
 type verdict struct {
-	own     string // the node's CA at that time
-	refused []string
+	own     string   // the fingerprint of the node's CA at that time
+	refused []string // the keys of the servers that the node must ignore
 	// agreed is the CA of the accepted servers, and votes their number.
 	agreed string
 	votes  int
 }
+
+func (v verdict) refuses(key string) bool { return slices.Contains(v.refused, key) }
+
+// isMajority reports whether count is more than half of total.
+func isMajority(count, total int) bool { return 2*count > total }
 
 // NewGuard returns the guard of a node.
 func NewGuard(t *TLS, log *slog.Logger) *Guard {
@@ -50,43 +59,53 @@ func NewGuard(t *TLS, log *slog.Logger) *Guard {
 }
 
 // Accepts reports whether the node may act on the word of a stored server. Accepts may block for a second.
+// stored returns the servers that the node has stored, and is called only for a survey.
 func (g *Guard) Accepts(key string, stored func() []Contact) bool {
 	g.mu.Lock()
 	now := g.now()
-	refused := slices.Contains(g.verdict.refused, key)
-	doubt := refused || now.Sub(g.heard[key]) > silence
-	g.absent = g.absent || now.Sub(g.last) > silence
-	if !doubt {
-		g.heard[key] = now
-		g.last = now
+	if now.Sub(g.last) > silence {
+		g.absent = true
 	}
-	returned := g.absent && !refused // the last survey has missed this server
-	g.mu.Unlock()
-	if !doubt {
+	wasRefused := g.verdict.refuses(key)
+	wasSilent := now.Sub(g.heard[key]) > silence
+	if !wasRefused && !wasSilent {
+		g.recordContact(key, now)
+		g.mu.Unlock()
 		return true
 	}
-	if slices.Contains(g.refresh(stored(), returned).refused, key) {
+	// After a time without contact, the last survey has missed this server, however recent it is.
+	needsNewSurvey := g.absent && !wasRefused
+	g.mu.Unlock()
+
+	if g.refresh(stored(), needsNewSurvey).refuses(key) {
 		return false
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	g.recordContact(key, now)
+	return true
+}
+
+// recordContact notes that a server was accepted. The caller holds mu.
+func (g *Guard) recordContact(key string, now time.Time) {
 	g.heard[key] = now
 	g.last = now
-	return true
 }
 
 // AcceptsList reports whether the node may replace its stored servers. After a time without contact, the
 // word of one server is not enough.
 func (g *Guard) AcceptsList(stored []Contact) bool {
-	isAbsent := func() bool {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		return g.absent
+	if g.isAbsent() {
+		g.recentVerdict(stored) // may end the absence
 	}
-	if isAbsent() {
-		g.refresh(stored, false)
-	}
-	return !isAbsent()
+	return !g.isAbsent()
+}
+
+func (g *Guard) isAbsent() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.absent
 }
 
 // WarnOfList logs that a list with other servers was not accepted.
@@ -96,72 +115,112 @@ func (g *Guard) WarnOfList() {
 
 // AcceptsCA reports whether more than half of the stored servers have the CA with a fingerprint.
 func (g *Guard) AcceptsCA(fingerprint string, stored []Contact) bool {
-	v := g.refresh(stored, false)
-	return v.agreed == fingerprint && 2*v.votes > len(stored)
+	v := g.recentVerdict(stored)
+	return v.agreed == fingerprint && isMajority(v.votes, len(stored))
 }
 
+// recentVerdict is refresh for a caller that needs no new survey.
+func (g *Guard) recentVerdict(stored []Contact) verdict {
+	const force = false
+	return g.refresh(stored, force)
+}
+
+// refresh returns the verdict about the stored servers. refresh surveys them if force is set, or if the last
+// verdict is out of date.
 func (g *Guard) refresh(stored []Contact, force bool) verdict {
 	g.surveying.Lock()
 	defer g.surveying.Unlock()
-	// only this function writes it
+
 	own := g.tls.Fingerprint()
-	v := g.verdict
-	if force || g.now().Sub(g.surveyed) >= surveyInterval || v.own != own {
-		v = judge(own, stored, g.tls.survey(stored), v)
+	current := g.verdict
+	isOutOfDate := g.now().Sub(g.surveyed) >= surveyInterval || current.own != own
+	if force || isOutOfDate {
+		current = judge(own, stored, g.tls.survey(stored), current)
 		g.surveyed = g.now()
 	}
+
+	// A single server could be the evicted one.
+	isConfirmed := 2*current.votes >= len(stored) && current.votes >= 2
 	g.mu.Lock()
-	g.verdict = v
-	g.absent = g.absent && (2*v.votes < len(stored) || v.votes < 2)
+	g.verdict = current
+	if isConfirmed {
+		g.absent = false
+	}
 	g.mu.Unlock()
-	if v.votes == 0 && len(v.refused) > 0 {
+
+	if current.votes == 0 && len(current.refused) > 0 {
 		g.warn("the cluster's CA was replaced, and the servers that this node has stored do not agree on the new one")
 	}
-	return v
+	return current
 }
 
 func (g *Guard) warn(message string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.now().Sub(g.warned) > time.Minute {
-		g.warned = g.now()
-		g.log.Warn(message, "next", "if this lasts, run 'blixard cluster rejoin ADDRESS --ca-fingerprint FINGERPRINT' on this machine; "+
-			"'blixard cluster ca fingerprint' on a server prints the fingerprint")
+
+	if g.now().Sub(g.warned) <= warnInterval {
+		return
 	}
+	g.warned = g.now()
+	g.log.Warn(message, "next", "if this lasts, run 'blixard cluster rejoin ADDRESS --ca-fingerprint FINGERPRINT' on this machine; "+
+		"'blixard cluster ca fingerprint' on a server prints the fingerprint")
 }
 
-// judge returns which stored servers are refused. The CA of more than half of them counts. Without such a
-// CA, the one that has a notice counts, if there is only one.
+// judge returns which stored servers are refused, by their answers to a survey. own is the CA of this node.
 func judge(own string, stored []Contact, answers []answer, previous verdict) verdict {
-	v := verdict{own: own, agreed: own}
-	votes := map[string]int{}
-	successors := map[string]bool{}
-	for _, a := range answers {
-		votes[a.ca]++
-		if retires(a.certificate, own) {
-			v.agreed = a.ca
-			successors[a.ca] = true
-		}
-	}
-	if len(successors) > 1 {
-		v.agreed = ""
-	}
-	for ca, n := range votes {
-		if 2*n > len(stored) {
-			v.agreed = ca
-		}
-	}
-	v.votes = votes[v.agreed]
-	if v.agreed == own {
-		if 2*v.votes <= len(stored) && previous.own == own && len(previous.refused) > 0 { // the remaining servers do not respond now
+	agreed, votes := agreedCA(own, len(stored), answers)
+	result := verdict{own: own, agreed: agreed, votes: votes}
+
+	if agreed == own {
+		// The remaining servers may only be unreachable now, while the evicted one still answers with the old CA.
+		// So only a majority lifts a refusal.
+		hadRefused := previous.own == own && len(previous.refused) > 0
+		if hadRefused && !isMajority(votes, len(stored)) {
 			return previous
 		}
-		return v
+		return result
 	}
-	for _, s := range stored {
-		if !slices.ContainsFunc(answers, func(a answer) bool { return a.ca == v.agreed && KeyOf(a.certificate) == s.Key }) {
-			v.refused = append(v.refused, s.Key)
+
+	// The CA was replaced. A server that does not show the new one may be the evicted one.
+	hasAgreedCA := map[string]bool{}
+	for _, a := range answers {
+		if a.ca == agreed {
+			hasAgreedCA[KeyOf(a.certificate)] = true
 		}
 	}
-	return v
+	for _, server := range stored {
+		if !hasAgreedCA[server.Key] {
+			result.refused = append(result.refused, server.Key)
+		}
+	}
+	return result
+}
+
+// agreedCA returns the CA that counts among a number of servers, and how many answers have it. That is the CA
+// of more than half of the servers. Without such a CA, it is the one that has the notice of own, or else own.
+func agreedCA(own string, servers int, answers []answer) (ca string, votes int) {
+	votesOf := map[string]int{}
+	var successors []string
+	for _, a := range answers {
+		votesOf[a.ca]++
+		if retires(a.certificate, own) && !slices.Contains(successors, a.ca) {
+			successors = append(successors, a.ca)
+		}
+	}
+
+	for ca, votes := range votesOf {
+		if isMajority(votes, servers) {
+			return ca, votes
+		}
+	}
+
+	switch len(successors) {
+	case 0:
+		return own, votesOf[own]
+	case 1:
+		return successors[0], votesOf[successors[0]]
+	default:
+		// The evicted server has the old key, and can sign a notice for a CA of its own. So none counts.
+		return "", 0
+	}
 }

@@ -29,15 +29,17 @@ func Listen(address string, t *TLS, relayTo func() []string, others ...Protocol)
 	if err != nil {
 		return nil, err
 	}
+
 	l := &listener{Listener: inner, relayTo: relayTo, others: others, relays: make(chan struct{}, maxRelays)}
 	l.closed, l.cancel = context.WithCancel(context.Background())
 	return tls.NewListener(l, &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		NextProtos:             []string{"h2", "http/1.1"},
-		ClientAuth:             tls.RequestClientCert,
+		ClientAuth:             tls.RequestClientCert, // package gate decides by the key, and a client with a token has none
 		SessionTicketsDisabled: true,
 		GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return t.pair.Load(), nil },
-		GetConfigForClient:     func(hello *tls.ClientHelloInfo) (*tls.Config, error) { return nil, l.route(hello) },
+		// This is the first hook that sees the name that a client asks for. It changes no configuration.
+		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) { return nil, l.route(hello) },
 	}), nil
 }
 
@@ -45,8 +47,8 @@ type listener struct {
 	net.Listener
 	relayTo func() []string
 	others  []Protocol
-	relays  chan struct{}
-	closed  context.Context
+	relays  chan struct{}   // has one token for each relayed connection
+	closed  context.Context // ends at Close
 	cancel  context.CancelFunc
 }
 
@@ -63,7 +65,8 @@ func (l *listener) Close() error {
 	return l.Listener.Close()
 }
 
-// recordingConn keeps the bytes that are read until the client's hello is complete.
+// recordingConn keeps the bytes that are read until the client's hello is complete, so that a relay can send them
+// again. If the first byte is the marker of another protocol, that protocol gets the connection.
 type recordingConn struct {
 	net.Conn
 	others   []Protocol // nil after the first byte
@@ -72,34 +75,47 @@ type recordingConn struct {
 }
 
 func (c *recordingConn) Read(b []byte) (int, error) {
+	// The first byte is read alone, because the data after a marker belongs to its protocol.
 	if c.others != nil && len(b) > 0 {
 		b = b[:1]
 	}
 	n, err := c.Conn.Read(b)
-	for _, p := range c.others {
-		if n > 0 && b[0] == p.Marker {
-			p.Accept(c.Conn.(*net.TCPConn))
-			c.Close()
+	if n == 0 {
+		return 0, err
+	}
+
+	for _, protocol := range c.others {
+		if b[0] == protocol.Marker {
+			protocol.Accept(c.Conn.(*net.TCPConn))
+			_ = c.Close() // the protocol may have closed it
 			return 0, io.EOF
 		}
 	}
-	if n > 0 {
-		c.others = nil
-	}
+	c.others = nil
+
 	if !c.complete {
 		c.hello = append(c.hello, b[:n]...)
 	}
 	return n, err
 }
 
+// stopRecording returns the bytes of the client's hello.
+func (c *recordingConn) stopRecording() []byte {
+	hello := c.hello
+	c.hello = nil
+	c.complete = true
+	return hello
+}
+
+// errRelayed ends this node's handshake with a connection that it does not answer.
 var errRelayed = errors.New("the connection was for a server")
 
 // route returns nil for a connection that this node answers. route relays any other one until it ends.
 func (l *listener) route(hello *tls.ClientHelloInfo) error {
 	client := hello.Conn.(*recordingConn)
-	recorded := client.hello
-	client.hello = nil
-	client.complete = true
+	recorded := client.stopRecording()
+
+	// Only a client that trusts the CA asks for ServerName. A member verifies the key, and sends no name.
 	if hello.ServerName != ServerName {
 		return nil
 	}
@@ -107,15 +123,19 @@ func (l *listener) route(hello *tls.ClientHelloInfo) error {
 	if len(servers) == 0 {
 		return nil
 	}
+
 	defer client.Close()
 	select {
 	case l.relays <- struct{}{}:
 		defer func() { <-l.relays }()
-	default:
+	default: // anyone can connect, so the connections above maxRelays are dropped
 		return errRelayed
 	}
+
+	dialer := &net.Dialer{Timeout: connectTimeout}
 	for _, address := range servers {
-		if server, err := (&net.Dialer{Timeout: connectTimeout}).DialContext(l.closed, "tcp", address); err == nil {
+		server, err := dialer.DialContext(l.closed, "tcp", address)
+		if err == nil {
 			l.relay(client.Conn, server, recorded)
 			break
 		}
@@ -123,16 +143,21 @@ func (l *listener) route(hello *tls.ClientHelloInfo) error {
 	return errRelayed
 }
 
+// relay sends the hello of a client to a server, and then copies in both directions until one of them ends. Errors
+// are not reported, because the TLS between the two detects a connection that ends early.
 func (l *listener) relay(client, server net.Conn, hello []byte) {
 	defer server.Close()
-	defer context.AfterFunc(l.closed, func() { server.Close() })()
-	client.SetDeadline(time.Time{})
+	stopClosing := context.AfterFunc(l.closed, func() { _ = server.Close() })
+	defer stopClosing()
+
+	client.SetDeadline(time.Time{}) // the HTTP server has set one for the handshake
 	if _, err := server.Write(hello); err != nil {
 		return
 	}
+
 	go func() {
-		io.Copy(server, client)
-		server.Close()
+		_, _ = io.Copy(server, client)
+		_ = server.Close() // ends the other direction
 	}()
-	io.Copy(client, server)
+	_, _ = io.Copy(client, server)
 }

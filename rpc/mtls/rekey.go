@@ -15,10 +15,11 @@ func (t *TLS) Rekey() error {
 	if err != nil {
 		return err
 	}
+
 	t.pair.Store(fresh.pair.Load())
 	t.endorsements.Store(fresh.endorsements.Load())
 	for conn := range t.dialed.Range {
-		conn.(*dialedConn).Close()
+		_ = conn.(*dialedConn).Close() // its user may have closed it meanwhile
 	}
 	return nil
 }
@@ -29,10 +30,11 @@ type dialedConn struct {
 	owner *TLS
 }
 
+// track returns a connection that is in t.dialed until it is closed.
 func (t *TLS) track(conn net.Conn) net.Conn {
-	c := &dialedConn{conn, t}
-	t.dialed.Store(c, nil)
-	return c
+	tracked := &dialedConn{Conn: conn, owner: t}
+	t.dialed.Store(tracked, nil)
+	return tracked
 }
 
 func (c *dialedConn) Close() error {

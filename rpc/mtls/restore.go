@@ -4,7 +4,6 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"errors"
 	"strconv"
 )
 
@@ -16,23 +15,28 @@ const proofName = "restored"
 // The statement stays true, so it has no expiry, and anyone may pass it on. The CA of the backup signs it once,
 // because the old machines don't have a CA that replaces this one later.
 func (a Authority) ProveRestore(cluster string, generation uint64) ([]byte, error) {
-	ca, errCertificate := x509.ParseCertificate(a.Certificate)
-	signer, errKey := parseKey(a.PrivateKey)
-	if err := errors.Join(errCertificate, errKey); err != nil {
+	ca, signer, err := a.parse()
+	if err != nil {
 		return nil, err
 	}
 
-	subject := pkix.Name{CommonName: proofName, Organization: []string{cluster}, SerialNumber: strconv.FormatUint(generation, 10)}
+	subject := pkix.Name{
+		CommonName:   proofName,
+		Organization: []string{cluster},
+		SerialNumber: strconv.FormatUint(generation, 10),
+	}
 	return x509.CreateCertificate(rand.Reader, &x509.Certificate{Subject: subject}, ca, ca.PublicKey, signer)
 }
 
 // IsSuperseded reports whether proof is the statement of this node's CA that its cluster has a newer generation.
 func (t *TLS) IsSuperseded(proof []byte, cluster string, generation uint64) bool {
+	// The CA has also signed the certificates of nodes and users, which state a generation too.
 	statement, err := x509.ParseCertificate(proof)
 	if err != nil || statement.Subject.CommonName != proofName {
 		return false
 	}
 
+	// Anyone can repeat an old proof, so it must not stop the generation that it has begun.
 	subject := SubjectOf(statement)
 	if subject.Cluster != cluster || subject.Generation <= generation {
 		return false

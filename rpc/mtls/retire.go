@@ -35,14 +35,19 @@ var noticesExtension = asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 32473, 7946, 1}
 // Fingerprint returns the SHA-256 of the CA's certificate.
 func (a Authority) Fingerprint() string { return hash(a.Certificate) }
 
-// FingerprintOf returns the fingerprint of the CA in a result of Issue.
+// FingerprintOf returns the fingerprint of the CA in a result of Issue, or "" for any other text.
 func FingerprintOf(certificates []byte) string {
 	leaf, rest := pem.Decode(certificates)
-	// Install skips blocks of other types, so such a block could hide another CA.
-	if ca, _ := pem.Decode(rest); leaf != nil && ca != nil && leaf.Type == "CERTIFICATE" && ca.Type == leaf.Type {
-		return hash(ca.Bytes)
+	ca, _ := pem.Decode(rest)
+	if leaf == nil || ca == nil {
+		return ""
 	}
-	return ""
+
+	// Install skips blocks of other types, so such a block could hide another CA.
+	if leaf.Type != "CERTIFICATE" || ca.Type != "CERTIFICATE" {
+		return ""
+	}
+	return hash(ca.Bytes)
 }
 
 // Renew is Install for a client that has verified the sender only by its CA. Such a sender can't introduce another CA.
@@ -55,37 +60,61 @@ func (t *TLS) Renew(certificates []byte) error {
 
 // Retire returns Authority.Notices for the CA that follows a. A notice is the certificate of a CA, and one that it has signed.
 func (a Authority) Retire(next Authority) ([][]byte, error) {
-	ca, errOld := x509.ParseCertificate(a.Certificate)
-	successor, errNew := x509.ParseCertificate(next.Certificate)
-	signer, errKey := parseKey(a.PrivateKey)
-	if err := errors.Join(errOld, errNew, errKey); err != nil {
-		return nil, err
-	}
-	notice, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{Subject: pkix.Name{CommonName: noticeName}}, ca, ca.PublicKey, signer)
+	ca, signer, err := a.parse()
 	if err != nil {
 		return nil, err
 	}
-	notices := append(slices.Clone(a.Notices), slices.Concat(a.Certificate, notice))
+	successor, err := x509.ParseCertificate(next.Certificate)
+	if err != nil {
+		return nil, err
+	}
+
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: noticeName}}
+	statement, err := x509.CreateCertificate(rand.Reader, template, ca, ca.PublicKey, signer)
+	if err != nil {
+		return nil, err
+	}
+	notice := slices.Concat(a.Certificate, statement)
+	notices := append(slices.Clone(a.Notices), notice)
+
+	// The notices contain the public keys of the earlier CAs.
 	if bytes.Contains(slices.Concat(notices...), successor.RawSubjectPublicKeyInfo) {
 		return nil, errors.New("the cluster has used the key of this CA before, so former servers have it")
 	}
-	return notices[max(0, len(notices)-maxNotices):], nil
+
+	excess := max(0, len(notices)-maxNotices)
+	return notices[excess:], nil
 }
 
 // retires reports whether a certificate contains the notice of the CA with a fingerprint.
 func retires(c *x509.Certificate, fingerprint string) bool {
-	for _, e := range c.Extensions {
-		var notices []byte
-		if _, err := asn1.Unmarshal(e.Value, &notices); err != nil || !e.Id.Equal(noticesExtension) {
-			continue
+	for _, extension := range c.Extensions {
+		if extension.Id.Equal(noticesExtension) && hasNotice(extension.Value, fingerprint) {
+			return true
 		}
-		list, _ := x509.ParseCertificates(notices)
-		for i := 0; i+1 < min(len(list), 2*maxNotices); i += 2 {
-			ca := list[i]
-			notice := list[i+1]
-			if hash(ca.Raw) == fingerprint && notice.Subject.CommonName == noticeName && notice.CheckSignatureFrom(ca) == nil {
-				return true
-			}
+	}
+	return false
+}
+
+// hasNotice reports whether the value of a noticesExtension has a valid notice of the CA with a fingerprint.
+func hasNotice(extension []byte, fingerprint string) bool {
+	var notices []byte
+	if _, err := asn1.Unmarshal(extension, &notices); err != nil {
+		return false
+	}
+	certificates, err := x509.ParseCertificates(notices)
+	if err != nil {
+		return false
+	}
+
+	// Each notice is two certificates. The sender is not verified, so it must not cause any number of checks.
+	for i := range min(len(certificates)/2, maxNotices) {
+		ca := certificates[2*i]
+		statement := certificates[2*i+1]
+		// Without the name, the certificate of any node or user would pass as a notice.
+		claimsRetirement := hash(ca.Raw) == fingerprint && statement.Subject.CommonName == noticeName
+		if claimsRetirement && statement.CheckSignatureFrom(ca) == nil {
+			return true
 		}
 	}
 	return false
@@ -119,42 +148,54 @@ type answer struct {
 func (t *TLS) survey(servers []Contact) []answer {
 	ctx, cancel := context.WithTimeout(context.Background(), surveyTimeout)
 	defer cancel()
+
 	results := make(chan answer, len(servers))
-	for _, s := range servers {
-		go func() { results <- t.ask(ctx, s) }()
+	for _, server := range servers {
+		go func() { results <- t.ask(ctx, server) }()
 	}
+
 	var answers []answer
 	own := t.Fingerprint()
-	confirmed := 0
+	confirmations := 0
 	for range servers {
-		a := <-results
-		if a.ca != "" {
-			answers = append(answers, a)
+		result := <-results
+		if result.ca != "" {
+			answers = append(answers, result)
 		}
-		if a.ca == own {
-			confirmed++
-			if 2*confirmed > len(servers) {
-				break
-			}
+		if result.ca == own {
+			confirmations++
+		}
+		if isMajority(confirmations, len(servers)) {
+			break
 		}
 	}
 	return answers
 }
 
-func (t *TLS) ask(ctx context.Context, s Contact) answer {
-	if s.Key != "" && s.Key == t.Key() {
+// ask returns the certificate that a server shows. The answer is empty if the server does not respond, or has no CA.
+func (t *TLS) ask(ctx context.Context, server Contact) answer {
+	isSelf := server.Key != "" && server.Key == t.Key()
+	if isSelf {
 		return answer{t.Certificate(), t.Fingerprint()}
 	}
-	conn, err := t.DialKey(ctx, s.Address, s.Key)
+
+	conn, err := t.DialKey(ctx, server.Address, server.Key)
 	if err != nil {
 		return answer{}
 	}
 	defer conn.Close()
+
+	// The certificate of a CA is public, so an evicted server could show the new one after its own.
 	chain := conn.(*tls.Conn).ConnectionState().PeerCertificates
-	if len(chain) != 2 || chain[0].CheckSignatureFrom(chain[1]) != nil {
+	if len(chain) != 2 {
 		return answer{}
 	}
-	return answer{chain[0], hash(chain[1].Raw)}
+	leaf := chain[0]
+	ca := chain[1]
+	if err := leaf.CheckSignatureFrom(ca); err != nil {
+		return answer{}
+	}
+	return answer{leaf, hash(ca.Raw)}
 }
 
 // ConfirmWith makes a client ask its servers for the notice of its CA, before its first request. Otherwise
@@ -174,35 +215,47 @@ func (t *TLS) Consult(server Contact) {
 	}
 }
 
-// Replaced reports whether a server has shown the notice of the client's CA.
+// Replaced reports whether a server has shown the notice of the client's CA. The first call asks the servers of
+// ConfirmWith, and may block for a second.
 func (t *TLS) Replaced() bool {
-	t.confirmed.Do(func() {
-		if len(t.witnesses) > 1 && !t.replaced.Load() {
-			for _, a := range t.survey(t.witnesses) {
-				t.noteNotice(a.certificate)
-			}
-		}
-	})
+	t.confirmed.Do(t.askWitnesses)
 	return t.replaced.Load()
+}
+
+func (t *TLS) askWitnesses() {
+	// A single server shows its certificate anyway when the client connects.
+	if len(t.witnesses) <= 1 || t.replaced.Load() {
+		return
+	}
+	for _, a := range t.survey(t.witnesses) {
+		t.noteNotice(a.certificate)
+	}
 }
 
 // noteNotice ends the trust in the CA if a certificate has its notice, also for later commands.
 func (t *TLS) noteNotice(c *x509.Certificate) {
-	if retires(c, t.Fingerprint()) && !t.replaced.Swap(true) && t.dir != "" {
-		_ = t.writeFile(replacedFile, nil) // otherwise the next command asks again
+	if !retires(c, t.Fingerprint()) {
+		return
+	}
+
+	wasKnown := t.replaced.Swap(true)
+	if !wasKnown && t.dir != "" {
+		_ = t.writeFile(replacedFile, nil) // after a failure, the next command asks again
 	}
 }
 
 // WithKeys returns credentials with the key of t, for a client that trusts these servers and no CA.
 func (t *TLS) WithKeys(servers []Contact) *TLS {
-	c := t.WithToken(nil)
-	c.VerifyNode = func(_ context.Context, address, key string) error {
-		if !slices.ContainsFunc(servers, func(s Contact) bool { return s.Key == key }) {
-			return errors.New("the node at " + address + " does not have the key of a server that this context has recorded")
+	credentials := t.WithToken(nil)
+	credentials.VerifyNode = func(_ context.Context, address, key string) error {
+		for _, server := range servers {
+			if server.Key == key {
+				return nil
+			}
 		}
-		return nil
+		return errors.New("the node at " + address + " does not have the key of a server that this context has recorded")
 	}
-	return c
+	return credentials
 }
 
 // WithCA returns credentials with the key of t, for a client that trusts the CA with a fingerprint.

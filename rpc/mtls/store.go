@@ -28,10 +28,7 @@ const (
 // is self-signed until Install is called.
 func Open(dir string) (*TLS, error) {
 	t := &TLS{dir: dir}
-	key, err := t.readOrCreate(keyFile, func() ([]byte, error) {
-		_, der, err := newKey()
-		return encodePEM("PRIVATE KEY", der), err
-	})
+	key, err := t.readOrCreate(keyFile, newKeyPEM)
 	if err != nil {
 		return nil, err
 	}
@@ -44,11 +41,13 @@ func Open(dir string) (*TLS, error) {
 		return nil, fmt.Errorf("read the credentials in %s: %w", dir, err)
 	}
 	t.pair.Store(&pair)
+
 	endorsements, err := os.ReadFile(filepath.Join(dir, endorsementsFile))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
 	t.endorsements.Store(new(string(endorsements)))
+
 	_, err = os.Stat(filepath.Join(dir, replacedFile))
 	t.replaced.Store(err == nil)
 	return t, nil
@@ -64,10 +63,14 @@ func (t *TLS) Install(certificates []byte) error {
 	if err != nil {
 		return err
 	}
-	t.pair.Store(&pair) // also if the disk is full
+
+	// The new certificate is used even if the disk is full.
+	t.pair.Store(&pair)
 	if err := t.writeFile(certificateFile, certificates); err != nil {
 		return err
 	}
+
+	// The credentials now trust the CA of this certificate, so the notice of an earlier one no longer applies.
 	t.replaced.Store(false)
 	return os.RemoveAll(filepath.Join(t.dir, replacedFile))
 }
@@ -83,28 +86,39 @@ func (t *TLS) CA() *x509.Certificate {
 	if t == nil || t.pair.Load() == nil {
 		return nil
 	}
+
 	chain := t.pair.Load().Certificate
-	if len(chain) < 2 {
+	if len(chain) < 2 { // self-signed
 		return nil
 	}
-	ca, _ := x509.ParseCertificate(chain[1])
+	ca, _ := x509.ParseCertificate(chain[1]) // nil after an error
 	return ca
 }
 
 // NeedsRenewal reports whether the certificate has another subject, is not valid yet, or has
 // passed two thirds of its life.
 func (t *TLS) NeedsRenewal(want Subject, now time.Time) bool {
-	c := t.Certificate()
-	return SubjectOf(c) != want || now.Before(c.NotBefore) || now.After(c.NotAfter.Add(-c.NotAfter.Sub(c.NotBefore)/3))
+	present := t.Certificate()
+	if SubjectOf(present) != want {
+		return true
+	}
+
+	lifetime := present.NotAfter.Sub(present.NotBefore)
+	renewAt := present.NotAfter.Add(-lifetime / 3)
+	return now.Before(present.NotBefore) || now.After(renewAt)
 }
 
 // IssuedToNode reports whether the CA of t has issued a certificate to a node, at any time.
 func (t *TLS) IssuedToNode(c *x509.Certificate) bool {
 	kind := SubjectOf(c).Kind
+	if kind != Server && kind != Host {
+		return false
+	}
 	ca := t.CA()
-	return (kind == Server || kind == Host) && ca != nil && c.CheckSignatureFrom(ca) == nil
+	return ca != nil && c.CheckSignatureFrom(ca) == nil
 }
 
+// newKey returns a new key, and its PKCS #8 encoding.
 func newKey() (*ecdsa.PrivateKey, []byte, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -114,6 +128,15 @@ func newKey() (*ecdsa.PrivateKey, []byte, error) {
 	return key, der, err
 }
 
+func newKeyPEM() ([]byte, error) {
+	_, der, err := newKey()
+	if err != nil {
+		return nil, err
+	}
+	return encodePEM("PRIVATE KEY", der), nil
+}
+
+// selfSign returns a certificate that only proves a key, as PEM.
 func selfSign(keyPEM []byte) ([]byte, error) {
 	block, _ := pem.Decode(keyPEM)
 	if block == nil {
@@ -123,6 +146,7 @@ func selfSign(keyPEM []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	template := &x509.Certificate{NotBefore: time.Now(), NotAfter: time.Now().Add(certificateLifetime)}
 	template.Subject.CommonName = "not in a cluster"
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
@@ -133,12 +157,15 @@ func encodePEM(kind string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 }
 
+// readOrCreate returns the content of a file in t.dir. A missing file is written with the result of create.
 func (t *TLS) readOrCreate(name string, create func() ([]byte, error)) ([]byte, error) {
 	content, err := os.ReadFile(filepath.Join(t.dir, name))
 	if !errors.Is(err, os.ErrNotExist) {
 		return content, err
 	}
-	if content, err = create(); err != nil {
+
+	content, err = create()
+	if err != nil {
 		return nil, err
 	}
 	return content, t.writeFile(name, content)

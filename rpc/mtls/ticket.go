@@ -1,16 +1,17 @@
 package mtls
 
 import (
-	"crypto"
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 )
 
+// signedTicket is the JSON in the header of a request.
 type signedTicket struct {
+	Ticket []byte
 	// PublicKey is the signer's; DER.
-	Ticket, PublicKey, Signature []byte
+	PublicKey []byte
+	Signature []byte
 }
 
 func (s signedTicket) digest(cluster string, generation uint64) []byte {
@@ -21,22 +22,25 @@ func (s signedTicket) digest(cluster string, generation uint64) []byte {
 // SignTicket returns an encoded ticket with a signature, as the value of a header. The node's own
 // key signs, because each former server has the CA's key.
 func (t *TLS) SignTicket(cluster string, generation uint64, ticket []byte) (string, error) {
-	pair := t.pair.Load()
-	s := signedTicket{Ticket: ticket, PublicKey: pair.Leaf.RawSubjectPublicKeyInfo}
+	signed := signedTicket{Ticket: ticket}
 	var err error
-	s.Signature, err = pair.PrivateKey.(crypto.Signer).Sign(rand.Reader, s.digest(cluster, generation), crypto.SHA256)
+	signed.PublicKey, signed.Signature, err = t.sign(signed.digest(cluster, generation))
 	if err != nil {
 		return "", err
 	}
-	b, err := json.Marshal(s)
-	return string(b), err
+	text, err := json.Marshal(signed)
+	return string(text), err
 }
 
-// VerifyTicket returns the ticket in a result of SignTicket, and the hash of the signer's key.
+// VerifyTicket returns the ticket in a result of SignTicket, and the hash of the signer's key. ok reports whether the
+// signature is valid for this cluster and generation. The caller must still decide whether it trusts the signer.
 func VerifyTicket(text, cluster string, generation uint64) (ticket []byte, signer string, ok bool) {
-	var s signedTicket
-	if json.Unmarshal([]byte(text), &s) != nil || !verifySignature(s.PublicKey, s.digest(cluster, generation), s.Signature) {
+	var signed signedTicket
+	if err := json.Unmarshal([]byte(text), &signed); err != nil {
 		return nil, "", false
 	}
-	return s.Ticket, hash(s.PublicKey), true
+	if !verifySignature(signed.PublicKey, signed.digest(cluster, generation), signed.Signature) {
+		return nil, "", false
+	}
+	return signed.Ticket, hash(signed.PublicKey), true
 }

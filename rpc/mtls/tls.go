@@ -43,6 +43,7 @@ func LoadTLS(cert, key, ca string) (*TLS, error) {
 	if cert == "" || key == "" || ca == "" {
 		return nil, errors.New("tls: cert, key and ca are needed together")
 	}
+
 	pem, err := os.ReadFile(ca)
 	if err != nil {
 		return nil, fmt.Errorf("tls: read the CA: %w", err)
@@ -51,6 +52,7 @@ func LoadTLS(cert, key, ca string) (*TLS, error) {
 	if !t.roots.AppendCertsFromPEM(pem) {
 		return nil, fmt.Errorf("tls: %s has no PEM certificate: use the output of 'blixard cluster ca show'", ca)
 	}
+
 	pair, err := tls.LoadX509KeyPair(cert, key)
 	if err != nil {
 		return nil, fmt.Errorf("tls: read the certificate %s and its key %s: %w", cert, key, err)
@@ -69,7 +71,10 @@ func (t *TLS) WithToken(token *Token) *TLS {
 
 // Bearer returns the token for the Authorization header, or "".
 func (t *TLS) Bearer() string {
-	if t == nil || t.token == nil || t.token.Secret == "" {
+	if t == nil || t.token == nil {
+		return ""
+	}
+	if t.token.Secret == "" { // the token of WithCA names only a CA
 		return ""
 	}
 	return t.token.String()
@@ -84,29 +89,36 @@ func (t *TLS) Scheme() string {
 }
 
 const (
-	connectTimeout   = 3 * time.Second
-	handshakeTimeout = 10 * time.Second
+	connectTimeout    = 3 * time.Second
+	handshakeTimeout  = 10 * time.Second
+	keepAliveInterval = 5 * time.Second
+
+	// noServerName is what a node asks for. A host answers such a connection itself, and does not relay it.
+	noServerName = ""
 )
 
-// Dial opens a verified connection with an application protocol: h2 or http/1.1.
+// Dial opens a verified connection with an application protocol: h2 or http/1.1. With nil credentials, the
+// connection is plain TCP. An error of the handshake is a *net.OpError of "dial", unless it is a timeout.
 func (t *TLS) Dial(ctx context.Context, address, protocol string) (net.Conn, error) {
 	if t == nil {
-		return t.dial(ctx, address, "", protocol, nil)
+		return dialTCP(ctx, address)
 	}
-	if t.VerifyNode == nil {
-		if t.Replaced() {
-			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: &tls.CertificateVerificationError{Err: ErrReplaced}}
-		}
-		return t.dial(ctx, address, ServerName, protocol, t.verifyServer)
+
+	if t.VerifyNode != nil {
+		verifyKey := func(chain []*x509.Certificate) error { return t.VerifyNode(ctx, address, KeyOf(chain[0])) }
+		return t.dial(ctx, address, noServerName, protocol, verifyKey)
 	}
-	return t.dial(ctx, address, "", protocol, func(chain []*x509.Certificate) error {
-		return t.VerifyNode(ctx, address, KeyOf(chain[0]))
-	})
+
+	// A former server has the key of a replaced CA, so no certificate of that CA proves anything.
+	if t.Replaced() {
+		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: &tls.CertificateVerificationError{Err: ErrReplaced}}
+	}
+	return t.dial(ctx, address, ServerName, protocol, t.verifyServer)
 }
 
 // DialKey opens an HTTP/1.1 connection to the node that has a key. An empty key accepts any node.
 func (t *TLS) DialKey(ctx context.Context, address, key string) (net.Conn, error) {
-	return t.dial(ctx, address, "", "http/1.1", func(chain []*x509.Certificate) error {
+	return t.dial(ctx, address, noServerName, "http/1.1", func(chain []*x509.Certificate) error {
 		if key != "" && KeyOf(chain[0]) != key {
 			return fmt.Errorf("the node at %s has another key", address)
 		}
@@ -121,42 +133,61 @@ func (t *TLS) Probe(ctx context.Context, address, key string) (Subject, error) {
 		return Subject{}, err
 	}
 	defer conn.Close()
+
 	if t == nil {
 		return Subject{}, nil
 	}
 	return SubjectOf(conn.(*tls.Conn).ConnectionState().PeerCertificates[0]), nil
 }
 
-func (t *TLS) dial(ctx context.Context, address, name, protocol string, verify func([]*x509.Certificate) error) (net.Conn, error) {
-	raw, err := (&net.Dialer{Timeout: connectTimeout, KeepAlive: 5 * time.Second}).DialContext(ctx, "tcp", address)
-	if err != nil || t == nil {
-		return raw, err
+func dialTCP(ctx context.Context, address string) (net.Conn, error) {
+	dialer := &net.Dialer{Timeout: connectTimeout, KeepAlive: keepAliveInterval}
+	return dialer.DialContext(ctx, "tcp", address)
+}
+
+// dial opens a connection whose certificates verify has accepted, or a plain one if t is nil.
+func (t *TLS) dial(ctx context.Context, address, serverName, protocol string, verify func([]*x509.Certificate) error) (net.Conn, error) {
+	raw, err := dialTCP(ctx, address)
+	if err != nil {
+		return nil, err
 	}
+	if t == nil {
+		return raw, nil
+	}
+
 	raw = t.track(raw) // before the key is read, so that Rekey misses no connection
+	conn := tls.Client(raw, t.clientConfig(serverName, protocol, verify))
+
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	if err := conn.HandshakeContext(ctx); err != nil {
+		_ = raw.Close()
+		if ctx.Err() != nil {
+			return nil, fmt.Errorf("%s accepts connections, but does not respond", address)
+		}
+		// The operation "dial" shows the caller that no request was sent, so it may try another server.
+		return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: raw.RemoteAddr(), Err: err}
+	}
+	return conn, nil
+}
+
+func (t *TLS) clientConfig(serverName, protocol string, verify func([]*x509.Certificate) error) *tls.Config {
 	config := &tls.Config{
-		MinVersion: tls.VersionTLS13, ServerName: name, NextProtos: []string{protocol},
+		MinVersion:         tls.VersionTLS13,
+		ServerName:         serverName,
+		NextProtos:         []string{protocol},
 		InsecureSkipVerify: true, // VerifyConnection replaces the default verification
-		VerifyConnection: func(s tls.ConnectionState) error {
-			if err := verify(s.PeerCertificates); err != nil {
-				return &tls.CertificateVerificationError{UnverifiedCertificates: s.PeerCertificates, Err: err}
+		VerifyConnection: func(state tls.ConnectionState) error {
+			if err := verify(state.PeerCertificates); err != nil {
+				return &tls.CertificateVerificationError{UnverifiedCertificates: state.PeerCertificates, Err: err}
 			}
 			return nil
 		},
 	}
-	if pair := t.pair.Load(); pair != nil {
+	if pair := t.pair.Load(); pair != nil { // a client with only a token has no key
 		config.Certificates = []tls.Certificate{*pair}
 	}
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
-	defer cancel()
-	conn := tls.Client(raw, config)
-	if err = conn.HandshakeContext(ctx); err == nil {
-		return conn, nil
-	}
-	raw.Close()
-	if ctx.Err() != nil {
-		return nil, fmt.Errorf("%s accepts connections, but does not respond", address)
-	}
-	return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: raw.RemoteAddr(), Err: err} // no request was sent
+	return config
 }
 
 // ErrOtherCA is the error for a node of another cluster.
@@ -164,22 +195,28 @@ var ErrOtherCA = errors.New("the node does not have the CA that the token or the
 
 // verifyServer accepts the certificate of a server of the cluster.
 func (t *TLS) verifyServer(chain []*x509.Certificate) error {
-	t.noteNotice(chain[0])
+	leaf := chain[0]
+	t.noteNotice(leaf)
 	if t.replaced.Load() {
 		return ErrReplaced
 	}
+
+	// The pool is never nil, because that would mean the roots of the system.
 	roots := x509.NewCertPool()
-	switch last := chain[len(chain)-1]; {
-	case t.token != nil:
-		if hash(last.Raw) != t.token.CA {
+	switch {
+	case t.token != nil: // a token has only the hash of the CA, so the server sends the certificate
+		ca := chain[len(chain)-1]
+		if hash(ca.Raw) != t.token.CA {
 			return ErrOtherCA
 		}
-		roots.AddCert(last)
+		roots.AddCert(ca)
 	case t.roots != nil:
 		roots = t.roots
 	case t.CA() != nil:
 		roots.AddCert(t.CA())
 	}
-	_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, DNSName: ServerName})
+
+	// Only servers have ServerName, so a host can't pose as one.
+	_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: ServerName})
 	return err
 }

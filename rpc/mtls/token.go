@@ -31,17 +31,28 @@ func ParseToken(text string) (*Token, error) {
 	if !ok {
 		return nil, errors.New("the token does not begin with '" + TokenPrefix + "'")
 	}
-	t := &Token{}
-	b, err := base64.RawURLEncoding.DecodeString(encoded)
-	if err != nil || json.Unmarshal(b, t) != nil || t.CA == "" || t.Secret == "" || len(t.Addresses) == 0 {
-		return nil, errors.New("the token is incomplete or damaged")
+
+	content, err := base64.RawURLEncoding.DecodeString(encoded)
+	if err != nil {
+		return nil, errDamagedToken
 	}
-	return t, nil
+	token := &Token{}
+	if err := json.Unmarshal(content, token); err != nil {
+		return nil, errDamagedToken
+	}
+
+	isComplete := token.CA != "" && token.Secret != "" && len(token.Addresses) > 0
+	if !isComplete {
+		return nil, errDamagedToken
+	}
+	return token, nil
 }
+
+var errDamagedToken = errors.New("the token is incomplete or damaged")
 
 // String returns the token as users copy it.
 func (t *Token) String() string {
-	b, _ := json.Marshal(t) // only strings
+	b, _ := json.Marshal(t) // can't fail, because a token has only strings
 	return TokenPrefix + base64.RawURLEncoding.EncodeToString(b)
 }
 

@@ -15,6 +15,8 @@ const (
 	maxFrame = 64 << 20
 	// bulkFrameSize is the frame size of bulk transfers.
 	bulkFrameSize = 256 << 10
+	// maxKeptBuffer is the largest buffer that a connection keeps for its next frame.
+	maxKeptBuffer = 1 << 20
 )
 
 // appendFrame appends one frame to a buffer.
@@ -30,13 +32,14 @@ func readFrame(r io.Reader, buf *bytes.Buffer, limit uint32) error {
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return err
 	}
-	n := binary.BigEndian.Uint32(head[:])
-	if n > limit {
-		return fmt.Errorf("a frame of %d bytes is longer than %d", n, limit)
+	size := binary.BigEndian.Uint32(head[:])
+	if size > limit {
+		return fmt.Errorf("a frame of %d bytes is longer than %d", size, limit)
 	}
+
 	buf.Reset()
-	got, err := io.CopyN(buf, r, int64(n))
-	if err == io.EOF && got < int64(n) {
+	_, err := io.CopyN(buf, r, int64(size))
+	if err == io.EOF { // within the frame
 		return io.ErrUnexpectedEOF
 	}
 	return err

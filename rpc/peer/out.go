@@ -3,6 +3,7 @@ package peer
 import (
 	"bufio"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -18,10 +19,26 @@ import (
 	"github.com/blixard/blixard/core"
 )
 
+// The limits of probeProcess.
+const (
+	maxProbes    = 20
+	probeTimeout = 250 * time.Millisecond
+	probePause   = 5 * time.Millisecond
+)
+
+// maxRefusalBytes is how much of the response to a refused upgrade becomes the text of an error.
+const maxRefusalBytes = 500
+
+// The values of the argument bulk of dial.
+const (
+	forMessages = false
+	forSnapshot = true
+)
+
 // peer is the queue and outgoing connection to one other node.
 type peer struct {
 	route
-	p       *Peers
+	peers   *Peers
 	address string
 	key     string
 	queue   sendQueue
@@ -29,26 +46,37 @@ type peer struct {
 	cancel  context.CancelFunc
 }
 
-func newPeer(p *Peers, r route, address, key string) *peer {
-	o := &peer{p: p, route: r, address: address, key: key, queue: sendQueue{ready: make(chan struct{}, 1)}}
-	o.ctx, o.cancel = context.WithCancel(p.ctx)
+func newPeer(peers *Peers, r route, address, key string) *peer {
+	o := &peer{
+		route:   r,
+		peers:   peers,
+		address: address,
+		key:     key,
+		queue:   sendQueue{ready: make(chan struct{}, 1)},
+	}
+	o.ctx, o.cancel = context.WithCancel(peers.ctx)
 	return o
 }
 
+// sendLoop connects whenever there are messages, until the peer is closed or idle.
 func (o *peer) sendLoop() {
 	defer o.cancel()
+
 	backoff := firstBackoff
 	for o.awaitMessages() {
-		conn, err := o.p.dial(o.ctx, o.id, o.address, o.key, false)
+		conn, err := o.peers.dial(o.ctx, o.id, o.address, o.key, forMessages)
 		if err != nil {
-			o.p.cfg.Log.Debug("can't connect to a peer", "peer", o.id, "address", o.address, "error", err)
+			o.peers.cfg.Log.Debug("can't connect to a peer", "peer", o.id, "address", o.address, "error", err)
 			o.sleep(backoff)
 			backoff = min(2*backoff, lastBackoff)
-			o.queue.take() // stale by now
+			o.queue.take() // the messages are stale by now, so drop them
 			continue
 		}
+
 		backoff = firstBackoff
 		o.writeMessages(conn)
+
+		// A closed port at a guessed address does not show that the node's process has ended.
 		if o.ctx.Err() == nil && o.tentative == "" {
 			o.probeProcess()
 		}
@@ -65,12 +93,13 @@ func (o *peer) awaitMessages() bool {
 		if !o.queue.isEmpty() {
 			return true
 		}
+
 		idle := time.NewTimer(idlePeer)
 		select {
 		case <-o.ctx.Done():
 		case <-o.queue.ready:
 		case <-idle.C:
-			if o.p.removeIfIdle(o) {
+			if o.peers.removeIfIdle(o) {
 				return false
 			}
 		}
@@ -88,50 +117,39 @@ func (o *peer) sleep(d time.Duration) {
 // writeMessages writes queued messages until the connection ends.
 func (o *peer) writeMessages(conn net.Conn) {
 	defer conn.Close()
-	defer context.AfterFunc(o.ctx, func() { conn.Close() })()
+	defer closeWhenDone(o.ctx, conn)()
+
 	// The peer sends nothing here. Reading only detects at once that the connection has closed.
 	ended := make(chan struct{})
-	o.p.wg.Go(func() {
+	o.peers.wg.Go(func() {
 		defer close(ended)
-		io.Copy(io.Discard, conn)
+		_, _ = io.Copy(io.Discard, conn)
 	})
+
 	idle := time.NewTimer(idlePeer)
 	defer idle.Stop()
-	var buf, raft []byte
+	var batch frameBuffer
 	for {
-		for _, m := range o.queue.take() {
-			at := len(buf)
-			buf = append(buf, 0, 0, 0, 0)
-			b, err := proto.MarshalOptions{}.MarshalAppend(buf, m.PackInto(&raft))
-			n := len(b) - at - frameHeaderSize
-			if err != nil || n > maxFrame {
-				o.p.cfg.Log.Error("dropped a message to a peer: it is too large or can't be encoded", "peer", o.id, "bytes", n, "error", err)
-				buf = buf[:at]
-				continue
+		for _, message := range o.queue.take() {
+			if size, err := batch.add(message); err != nil {
+				o.peers.cfg.Log.Error("dropped a message to a peer: it is too large or can't be encoded", "peer", o.id, "bytes", size, "error", err)
 			}
-			buf = b
-			buf[at] = byte(n >> 24)
-			buf[at+1] = byte(n >> 16)
-			buf[at+2] = byte(n >> 8)
-			buf[at+3] = byte(n)
 		}
-		if len(buf) > 0 {
+		if len(batch.frames) > 0 {
 			conn.SetWriteDeadline(time.Now().Add(writeTimeout))
-			if _, err := conn.Write(buf); err != nil {
+			if _, err := conn.Write(batch.frames); err != nil {
 				return
 			}
 			idle.Reset(idlePeer)
 		}
-		if buf = buf[:0]; cap(buf) > 1<<20 {
-			buf = nil
-			raft = nil
-		}
+		batch.reset()
+
 		select {
 		case <-ended:
 			return
 		case <-o.queue.ready:
 		case <-idle.C:
-			if o.p.removeIfIdle(o) {
+			if o.peers.removeIfIdle(o) {
 				o.cancel()
 				return
 			}
@@ -139,67 +157,127 @@ func (o *peer) writeMessages(conn net.Conn) {
 	}
 }
 
+// frameBuffer collects the frames for one write. Its memory is used again for the next write.
+type frameBuffer struct {
+	frames []byte
+	raft   []byte // the scratch space of core.Message.PackInto
+}
+
+var errFrameTooLarge = errors.New("the frame exceeds the limit")
+
+// add appends a message as a frame, unless it returns an error. size is that of the encoded message, in bytes.
+func (b *frameBuffer) add(message core.Message) (size int, err error) {
+	// The message is encoded in place, so its length is filled in afterwards.
+	start := len(b.frames)
+	frames := append(b.frames, make([]byte, frameHeaderSize)...)
+	frames, err = proto.MarshalOptions{}.MarshalAppend(frames, message.PackInto(&b.raft))
+	size = len(frames) - start - frameHeaderSize
+	if err != nil {
+		return size, err
+	}
+	if size > maxFrame {
+		return size, errFrameTooLarge
+	}
+
+	binary.BigEndian.PutUint32(frames[start:], uint32(size))
+	b.frames = frames
+	return size, nil
+}
+
+// reset empties the buffer, and releases its memory after a large write.
+func (b *frameBuffer) reset() {
+	if cap(b.frames) > maxKeptBuffer {
+		*b = frameBuffer{}
+		return
+	}
+	b.frames = b.frames[:0]
+}
+
+// closeWhenDone closes a connection when ctx ends, which interrupts its reads and writes. stop cancels that.
+func closeWhenDone(ctx context.Context, conn net.Conn) (stop func() bool) {
+	return context.AfterFunc(ctx, func() { _ = conn.Close() })
+}
+
 // probeProcess dials again after a connection has ended, and delivers PeerLost if the port is
 // closed. An exiting process may still accept a connection and then drop it, so that case is
 // retried.
 func (o *peer) probeProcess() {
-	for range 20 {
-		ctx, cancel := context.WithTimeout(o.ctx, 250*time.Millisecond)
-		conn, err := o.p.dial(ctx, o.id, o.address, o.key, false)
+	for range maxProbes {
+		ctx, cancel := context.WithTimeout(o.ctx, probeTimeout)
+		conn, err := o.peers.dial(ctx, o.id, o.address, o.key, forMessages)
 		cancel()
+
 		switch {
 		case err == nil:
-			conn.Close()
+			_ = conn.Close() // nothing was sent
 			return
 		case errors.Is(err, syscall.ECONNREFUSED):
-			o.p.cfg.Log.Info("the process of a peer has ended", "peer", o.id, "address", o.address)
-			o.p.cfg.Deliver(core.PeerLost{Peer: o.id})
+			o.peers.cfg.Log.Info("the process of a peer has ended", "peer", o.id, "address", o.address)
+			o.peers.cfg.Deliver(core.PeerLost{Peer: o.id})
 			return
-		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
-			o.sleep(5 * time.Millisecond)
+		case wasDropped(err):
+			o.sleep(probePause)
 		default:
 			return // unreachable, or rejected by a running process
 		}
 	}
 }
 
-// dial opens a connection to a peer and upgrades it.
+// wasDropped reports whether the other side has accepted a connection, and closed it without an answer.
+func wasDropped(err error) bool {
+	hasEnded := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	wasReset := errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	return hasEnded || wasReset
+}
+
+// dial opens a connection to the node with an id and a key, and upgrades it.
 func (p *Peers) dial(ctx context.Context, id uint64, address, key string, bulk bool) (net.Conn, error) {
 	self := p.ownIdentity()
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
+
 	conn, err := p.cfg.TLS.DialKey(ctx, address, key)
 	if err != nil {
 		return nil, err
 	}
-	if err := p.upgrade(ctx, conn, address, self, id, bulk); err != nil {
-		conn.Close()
+	if err := upgrade(ctx, conn, address, p.upgradeHeader(self, id, bulk)); err != nil {
+		_ = conn.Close()
 		return nil, err
 	}
 	return conn, nil
 }
 
-func (p *Peers) upgrade(ctx context.Context, conn net.Conn, address string, self core.Identity, id uint64, bulk bool) error {
+// upgradeHeader returns the header of a request to the node with the id to. parseUpgrade reads it.
+func (p *Peers) upgradeHeader(self core.Identity, to uint64, bulk bool) http.Header {
+	header := http.Header{}
+	header.Set("Connection", "Upgrade")
+	header.Set("Upgrade", upgradeName)
+	header.Set(clusterHeader, self.ClusterID)
+	header.Set(fromHeader, strconv.FormatUint(self.ID, 10))
+	header.Set(toHeader, strconv.FormatUint(to, 10))
+	header.Set(endorsementsHeader, p.cfg.TLS.Endorsements())
+	if bulk {
+		header.Set(bulkHeader, "1")
+	}
+	return header
+}
+
+// upgrade turns an HTTP connection into one for frames. ctx limits only the upgrade.
+func upgrade(ctx context.Context, conn net.Conn, address string, header http.Header) error {
 	deadline, _ := ctx.Deadline()
 	conn.SetDeadline(deadline)
 	defer conn.SetDeadline(time.Time{})
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	defer closeWhenDone(ctx, conn)()
+
 	req, err := http.NewRequest(http.MethodGet, "http://"+address+Path, nil)
 	if err != nil {
 		return err
 	}
-	req.Header.Set("Connection", "Upgrade")
-	req.Header.Set("Upgrade", upgradeName)
-	req.Header.Set(clusterHeader, self.ClusterID)
-	req.Header.Set(fromHeader, strconv.FormatUint(self.ID, 10))
-	req.Header.Set(toHeader, strconv.FormatUint(id, 10))
-	req.Header.Set(endorsementsHeader, p.cfg.TLS.Endorsements())
-	if bulk {
-		req.Header.Set(bulkHeader, "1")
-	}
+	req.Header = header
 	if err := req.Write(conn); err != nil {
 		return err
 	}
+
 	// The peer sends nothing after its header until a snapshot is complete, so the buffered reader can
 	// be discarded.
 	resp, err := http.ReadResponse(bufio.NewReader(conn), req)
@@ -207,7 +285,7 @@ func (p *Peers) upgrade(ctx context.Context, conn net.Conn, address string, self
 		return err
 	}
 	if resp.StatusCode != http.StatusSwitchingProtocols {
-		why, _ := io.ReadAll(io.LimitReader(resp.Body, 500))
+		why, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusalBytes)) // the status alone is still useful
 		return fmt.Errorf("the peer refused the connection: %s: %s", resp.Status, strings.TrimSpace(string(why)))
 	}
 	return nil

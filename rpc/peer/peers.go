@@ -7,8 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/rpc/mtls"
 )
@@ -56,8 +54,10 @@ type Config struct {
 	Log *slog.Logger
 }
 
+// Path is where a node accepts the connections of other nodes.
+const Path = "/blixard.peer/v1"
+
 const (
-	Path               = "/blixard.peer/v1"
 	clusterHeader      = "Blixard-Cluster"
 	fromHeader         = "Blixard-From"
 	toHeader           = "Blixard-To"
@@ -65,7 +65,7 @@ const (
 	endorsementsHeader = "Blixard-Endorsements"
 	upgradeName        = "blixard-peer-v3"
 
-	maxQueue     = 4096
+	maxQueue     = 4096     // messages
 	maxQueued    = 64 << 20 // bytes
 	dialTimeout  = 2 * time.Second
 	writeTimeout = 5 * time.Second
@@ -84,8 +84,11 @@ func New(cfg Config) *Peers {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	return &Peers{
-		cfg: cfg, ctx: ctx, cancel: cancel,
-		out: map[route]*peer{}, in: map[net.Conn]struct{}{},
+		cfg:    cfg,
+		ctx:    ctx,
+		cancel: cancel,
+		out:    map[route]*peer{},
+		in:     map[net.Conn]struct{}{},
 	}
 }
 
@@ -108,26 +111,34 @@ func (p *Peers) Send(m core.Message) {
 		p.startGoroutine(func() { p.sendSnapshot(m) })
 		return
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.self.ClusterID == "" || p.ctx.Err() != nil || m.Address == "" || m.To == p.self.ID {
-		return
+	isRunning := p.self.ClusterID != "" && p.ctx.Err() == nil
+	hasDestination := m.Address != "" && m.To != p.self.ID
+	if isRunning && hasDestination {
+		p.peerFor(m).queue.push(m)
 	}
+}
+
+// peerFor returns the peer that sends a message, and starts one if needed. The caller holds mu.
+func (p *Peers) peerFor(m core.Message) *peer {
 	r := route{id: m.To}
 	if m.Envelope.GetHello() != nil || m.Envelope.GetDirectory() != nil {
 		r.tentative = m.Address
 	}
-	o := p.out[r]
-	if o != nil && (o.address != m.Address || o.key != m.Key) {
-		o.cancel()
-		o = nil
+
+	if existing := p.out[r]; existing != nil {
+		if existing.address == m.Address && existing.key == m.Key {
+			return existing
+		}
+		existing.cancel() // the node has another address or key now
 	}
-	if o == nil {
-		o = newPeer(p, r, m.Address, m.Key)
-		p.out[r] = o
-		p.wg.Go(o.sendLoop)
-	}
-	o.queue.push(m)
+
+	started := newPeer(p, r, m.Address, m.Key)
+	p.out[r] = started
+	p.wg.Go(started.sendLoop)
+	return started
 }
 
 // startGoroutine runs f unless the channel is closed; Close waits for it.
@@ -143,10 +154,11 @@ func (p *Peers) startGoroutine(f func()) {
 func (p *Peers) Close() {
 	p.mu.Lock()
 	p.cancel()
-	for c := range p.in {
-		c.Close()
+	for conn := range p.in {
+		_ = conn.Close() // interrupts its reader
 	}
 	p.mu.Unlock()
+
 	p.wg.Wait()
 }
 
@@ -154,64 +166,12 @@ func (p *Peers) Close() {
 func (p *Peers) removeIfIdle(o *peer) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if !o.queue.isEmpty() {
 		return false
 	}
-	if p.out[o.route] == o {
+	if p.out[o.route] == o { // a peer with another address may have replaced it
 		delete(p.out, o.route)
 	}
 	return true
-}
-
-// sendQueue holds the unsent messages for one peer.
-type sendQueue struct {
-	mu    sync.Mutex
-	list  []core.Message
-	bytes int
-	ready chan struct{} // one token: something was pushed
-}
-
-// estimateSize returns the approximate size of a message in bytes. The node's loop calls it, so it
-// must be cheap.
-func estimateSize(m core.Message) int {
-	if m.Raft == nil {
-		return proto.Size(m.Envelope)
-	}
-	n := 64
-	for _, e := range m.Raft.Entries {
-		n += len(e.Data) + 32
-	}
-	return n
-}
-
-func (q *sendQueue) push(m core.Message) {
-	q.mu.Lock()
-	q.list = append(q.list, m)
-	q.bytes += estimateSize(m)
-	for len(q.list) > 1 && (len(q.list) > maxQueue || q.bytes > maxQueued) {
-		q.bytes -= estimateSize(q.list[0])
-		q.list[0] = core.Message{}
-		q.list = q.list[1:]
-	}
-	q.mu.Unlock()
-	select {
-	case q.ready <- struct{}{}:
-	default:
-	}
-}
-
-// take removes and returns all messages.
-func (q *sendQueue) take() []core.Message {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	l := q.list
-	q.list = nil
-	q.bytes = 0
-	return l
-}
-
-func (q *sendQueue) isEmpty() bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return len(q.list) == 0
 }

@@ -3,11 +3,11 @@ package peer
 import (
 	"bufio"
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -19,6 +19,9 @@ import (
 // as frames of a chunk each, and an empty frame. The receiver answers one byte
 // once it has delivered the whole.
 const snapshotAck = 1
+
+// snapshotReadTimeout is how long the receiver waits for each frame, and the sender for the answer.
+const snapshotReadTimeout = 30 * time.Second
 
 // sendSnapshot transfers a snapshot, and delivers the result as SnapshotSent.
 func (p *Peers) sendSnapshot(m core.Message) {
@@ -33,76 +36,87 @@ func (p *Peers) transferSnapshot(m core.Message) error {
 	if m.Address == "" || p.ownIdentity().ClusterID == "" {
 		return errors.New("the peer has no address")
 	}
-	conn, err := p.dial(p.ctx, m.To, m.Address, m.Key, true)
+	conn, err := p.dial(p.ctx, m.To, m.Address, m.Key, forSnapshot)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(p.ctx, func() { conn.Close() })()
+	defer closeWhenDone(p.ctx, conn)()
+
 	state, err := proto.Marshal(m.State.Encode())
 	if err != nil {
 		return err
 	}
-	head, err := proto.Marshal(m.Pack())
+	envelope, err := proto.Marshal(m.Pack())
 	if err != nil {
 		return err
 	}
-	if len(state) > maxSnapshot || len(head) > maxFrame {
+	if len(state) > maxSnapshot || len(envelope) > maxFrame {
 		return fmt.Errorf("the state has %d bytes, more than the limit for a snapshot", len(state))
 	}
-	send := func(b []byte) error {
-		conn.SetWriteDeadline(time.Now().Add(writeTimeout))
-		_, err := conn.Write(appendFrame(nil, b))
+
+	if err := writeSnapshot(conn, envelope, state); err != nil {
 		return err
 	}
-	if err := send(head); err != nil {
-		return err
-	}
-	for len(state) > 0 {
-		n := min(bulkFrameSize, len(state))
-		if err := send(state[:n]); err != nil {
-			return err
-		}
-		state = state[n:]
-	}
-	if err := send(nil); err != nil {
-		return err
-	}
-	conn.SetReadDeadline(time.Now().Add(30 * time.Second))
-	var answer [1]byte
-	if _, err := io.ReadFull(conn, answer[:]); err != nil {
+
+	conn.SetReadDeadline(time.Now().Add(snapshotReadTimeout))
+	var ack [1]byte
+	if _, err := io.ReadFull(conn, ack[:]); err != nil {
 		return fmt.Errorf("the peer did not accept it: %w", err)
 	}
 	return nil
 }
 
-func (p *Peers) receiveSnapshot(conn net.Conn, r *bufio.Reader, from origin) error {
-	var frame bytes.Buffer
-	read := func(limit uint32) error {
-		conn.SetReadDeadline(time.Now().Add(30 * time.Second))
-		return readFrame(r, &frame, limit)
-	}
-	if err := read(maxFrame); err != nil {
+// writeSnapshot writes all frames of a snapshot. Each has its own timeout.
+func writeSnapshot(conn net.Conn, envelope, state []byte) error {
+	writeFrame := func(payload []byte) error {
+		conn.SetWriteDeadline(time.Now().Add(writeTimeout))
+		_, err := conn.Write(appendFrame(nil, payload))
 		return err
 	}
-	e, err := decodeEnvelope(frame.Bytes())
+
+	if err := writeFrame(envelope); err != nil {
+		return err
+	}
+	for chunk := range slices.Chunk(state, bulkFrameSize) {
+		if err := writeFrame(chunk); err != nil {
+			return err
+		}
+	}
+	return writeFrame(nil)
+}
+
+// receiveSnapshot reads a snapshot from r, which is the buffer of conn. It answers after the delivery.
+func (p *Peers) receiveSnapshot(conn net.Conn, r *bufio.Reader, from origin) error {
+	var frame bytes.Buffer
+	nextFrame := func(limit uint32) error {
+		conn.SetReadDeadline(time.Now().Add(snapshotReadTimeout))
+		return readFrame(r, &frame, limit)
+	}
+
+	if err := nextFrame(maxFrame); err != nil {
+		return err
+	}
+	envelope, err := decodeEnvelope(frame.Bytes())
 	if err != nil {
 		return err
 	}
-	e.Snapshot = nil
+
+	envelope.Snapshot = nil // only the following frames count
 	for {
-		if err := read(bulkFrameSize); err != nil {
+		if err := nextFrame(bulkFrameSize); err != nil {
 			return err
 		}
 		if frame.Len() == 0 {
 			break
 		}
-		if len(e.Snapshot)+frame.Len() > maxSnapshot {
+		if len(envelope.Snapshot)+frame.Len() > maxSnapshot {
 			return errors.New("the snapshot is larger than the limit")
 		}
-		e.Snapshot = append(e.Snapshot, frame.Bytes()...)
+		envelope.Snapshot = append(envelope.Snapshot, frame.Bytes()...)
 	}
-	if err := p.deliverEnvelope(e, from); err != nil {
+
+	if err := p.deliverEnvelope(envelope, from); err != nil {
 		return err
 	}
 	conn.SetWriteDeadline(time.Now().Add(writeTimeout))

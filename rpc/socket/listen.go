@@ -29,8 +29,8 @@ var ErrInUse = errors.New("another daemon serves this socket")
 type Config struct {
 	// Dir is the directory of the socket.
 	Dir string
-	// Group is the name of the group that may connect; empty, or a group that does not exist: only
-	// the user of the daemon may.
+	// Group is the name of the group that may connect. If the name is empty, or the group does not exist,
+	// only the user of the daemon may.
 	Group string
 	// Refuse returns why a process may not connect. A nil Refuse admits all.
 	Refuse func(Peer) error
@@ -51,23 +51,26 @@ type Conn struct {
 	Peer Peer
 }
 
-// Listen opens the socket, and replaces that of a killed daemon.
+// Listen opens the socket, and replaces that of a killed daemon. The error wraps ErrInUse if another daemon runs.
 func Listen(cfg Config) (*Listener, error) {
 	if err := CheckDir(cfg.Dir); err != nil {
 		return nil, err
 	}
-	l := &Listener{cfg: cfg, path: filepath.Join(cfg.Dir, Name)}
-	var err error
-	l.lock, err = os.OpenFile(l.path+".lock", os.O_CREATE|os.O_RDWR, 0o600)
+
+	// The kernel releases the lock of a killed daemon, whose socket stays in the directory.
+	path := filepath.Join(cfg.Dir, Name)
+	lock, err := os.OpenFile(path+".lock", os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Flock(int(l.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		l.lock.Close()
-		return nil, fmt.Errorf("%s: %w", l.path, ErrInUse)
+	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		_ = lock.Close()
+		return nil, fmt.Errorf("%s: %w", path, ErrInUse)
 	}
+
+	l := &Listener{cfg: cfg, path: path, lock: lock}
 	if err := l.bindSocket(); err != nil {
-		l.lock.Close()
+		_ = lock.Close()
 		return nil, err
 	}
 	return l, nil
@@ -76,12 +79,18 @@ func Listen(cfg Config) (*Listener, error) {
 // CheckDir fails if any user could have created a directory, as in /tmp, and another user did: the
 // socket in it may be that user's.
 func CheckDir(dir string) error {
-	var st, above unix.Stat_t
-	if err := errors.Join(unix.Stat(dir, &st), unix.Stat(filepath.Dir(dir), &above)); err != nil {
+	var own, parent unix.Stat_t
+	if err := unix.Stat(dir, &own); err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
 	}
-	if int(st.Uid) != os.Geteuid() && above.Mode&0o002 != 0 {
-		return fmt.Errorf("%s belongs to user %d, who can replace what is in it", dir, st.Uid)
+	if err := unix.Stat(filepath.Dir(dir), &parent); err != nil {
+		return fmt.Errorf("%s: %w", dir, err)
+	}
+
+	belongsToOther := int(own.Uid) != os.Geteuid()
+	anyoneCanCreate := parent.Mode&unix.S_IWOTH != 0
+	if belongsToOther && anyoneCanCreate {
+		return fmt.Errorf("%s belongs to user %d, who can replace what is in it", dir, own.Uid)
 	}
 	return nil
 }
@@ -93,73 +102,108 @@ func (l *Listener) bindSocket() error {
 	if err := os.Remove(temporary); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	var err error
-	l.UnixListener, err = net.ListenUnix("unix", &net.UnixAddr{Name: temporary, Net: "unix"})
+
+	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: temporary, Net: "unix"})
 	if err != nil {
 		return err
 	}
-	l.SetUnlinkOnClose(false)
-	if err = l.setPermissions(temporary); err == nil {
-		err = durable.Rename(temporary, l.path)
+	listener.SetUnlinkOnClose(false) // it would remove the temporary name
+
+	if err := l.publish(temporary); err != nil {
+		_ = listener.Close()
+		_ = os.Remove(temporary)
+		return err
 	}
-	if err != nil {
-		l.UnixListener.Close()
-		os.Remove(temporary)
+	l.UnixListener = listener
+	return nil
+}
+
+// publish gives a new socket its permissions, and then its final name.
+func (l *Listener) publish(temporary string) error {
+	if err := l.setPermissions(temporary); err != nil {
+		return err
 	}
-	return err
+	return durable.Rename(temporary, l.path)
 }
 
 // setPermissions restricts the socket to the daemon's user and, if possible, the configured group.
 func (l *Listener) setPermissions(socket string) error {
-	if l.cfg.Group == "" {
+	hasGroup, err := l.giveToGroup(socket)
+	if err != nil {
+		return err
+	}
+	if !hasGroup {
 		return os.Chmod(socket, 0o600)
+	}
+
+	if err := makeSearchable(l.cfg.Dir); err != nil {
+		return err
+	}
+	return os.Chmod(socket, 0o660)
+}
+
+// giveToGroup changes the group of the socket to the configured one, and reports whether that was possible.
+func (l *Listener) giveToGroup(socket string) (bool, error) {
+	if l.cfg.Group == "" {
+		return false, nil
 	}
 	group, err := user.LookupGroup(l.cfg.Group)
 	if errors.As(err, new(user.UnknownGroupError)) {
-		return os.Chmod(socket, 0o600)
+		return false, nil
 	}
 	if err != nil {
-		return err
+		return false, err
 	}
-	id, err := strconv.Atoi(group.Gid)
+	gid, err := strconv.Atoi(group.Gid)
 	if err != nil {
-		return err
+		return false, err
 	}
-	if err := os.Chown(socket, -1, id); err != nil {
+
+	const sameOwner = -1
+	if err := os.Chown(socket, sameOwner, gid); err != nil {
 		l.cfg.Log.Warn("only the user of this daemon can use the socket: the daemon is not a member of the group", "group", l.cfg.Group, "error", err)
-		return os.Chmod(socket, 0o600)
+		return false, nil
 	}
-	// The members of the group must reach the socket. The other files have modes of their own.
-	st, err := os.Stat(l.cfg.Dir)
-	if err == nil && st.Mode()&0o001 == 0 {
-		err = os.Chmod(l.cfg.Dir, st.Mode().Perm()|0o011)
+	return true, nil
+}
+
+// makeSearchable lets all users pass through a directory, so that the members of the group reach the socket.
+// The other files have modes of their own.
+func makeSearchable(dir string) error {
+	info, err := os.Stat(dir)
+	if err != nil {
+		return err
 	}
-	return errors.Join(err, os.Chmod(socket, 0o660))
+	if info.Mode()&unix.S_IXOTH != 0 {
+		return nil
+	}
+	return os.Chmod(dir, info.Mode().Perm()|unix.S_IXGRP|unix.S_IXOTH)
 }
 
 // Accept returns the next connection of a process that may connect. The others are closed.
 func (l *Listener) Accept() (net.Conn, error) {
 	for {
-		c, err := l.AcceptUnix()
+		conn, err := l.AcceptUnix()
 		if err != nil {
 			return nil, err
 		}
-		peer, err := l.checkPeer(c)
+
+		peer, err := l.checkPeer(conn)
 		if err == nil {
-			return &Conn{c, peer}, nil
+			return &Conn{UnixConn: conn, Peer: peer}, nil
 		}
 		l.cfg.Log.Warn("a process was refused on the Unix socket", "pid", peer.PID, "uid", peer.UID, "error", err)
-		c.Close()
+		_ = conn.Close()
 	}
 }
 
 // Addr returns the address of the socket.
 func (l *Listener) Addr() net.Addr { return &net.UnixAddr{Name: l.path, Net: "unix"} }
 
-// Close removes the socket.
+// Close stops listening, removes the socket and releases its lock.
 func (l *Listener) Close() error {
 	err := l.UnixListener.Close()
-	if errors.Is(err, net.ErrClosed) {
+	if errors.Is(err, net.ErrClosed) { // a second call must not remove the socket of the next daemon
 		return nil
 	}
 	return errors.Join(err, os.Remove(l.path), l.lock.Close())

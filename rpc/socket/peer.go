@@ -22,9 +22,11 @@ func PeerOf(c syscall.Conn) (Peer, error) {
 	var cred *unix.Ucred
 	var groups []uint32
 	err := withFD(c, func(fd int) (err error) {
-		if cred, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
-			groups, err = peerGroups(fd)
+		cred, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+		if err != nil {
+			return err
 		}
+		groups, err = peerGroups(fd)
 		return err
 	})
 	if err != nil {
@@ -33,14 +35,21 @@ func PeerOf(c syscall.Conn) (Peer, error) {
 	return Peer{PID: int(cred.Pid), UID: cred.Uid, GID: cred.Gid, Groups: groups}, nil
 }
 
+// peerGroups returns the supplementary groups of the peer. Package unix has no function for SO_PEERGROUPS.
 func peerGroups(fd int) ([]uint32, error) {
-	for size := uint32(256); ; { // in bytes; with ERANGE, the kernel returns the required size
-		groups := make([]uint32, size/4)
-		switch _, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_PEERGROUPS,
-			uintptr(unsafe.Pointer(&groups[0])), uintptr(unsafe.Pointer(&size)), 0); errno {
+	const gidBytes = 4
+	sizeBytes := uint32(64 * gidBytes)
+	for {
+		// The kernel sets sizeBytes to the size of the list, also if that does not fit.
+		groups := make([]uint32, sizeBytes/gidBytes)
+		_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_PEERGROUPS,
+			uintptr(unsafe.Pointer(&groups[0])), uintptr(unsafe.Pointer(&sizeBytes)), 0)
+
+		switch errno {
 		case 0:
-			return groups[:size/4], nil
+			return groups[:sizeBytes/gidBytes], nil
 		case unix.ERANGE:
+			continue
 		case unix.ENOPROTOOPT: // sandboxes such as gVisor
 			return nil, nil
 		default:
@@ -49,21 +58,30 @@ func peerGroups(fd int) ([]uint32, error) {
 	}
 }
 
+// withFD calls do with the descriptor of a connection, which stays open meanwhile.
 func withFD(c syscall.Conn, do func(fd int) error) error {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return err
 	}
-	var failed error
-	return errors.Join(raw.Control(func(fd uintptr) { failed = do(int(fd)) }), failed)
+
+	var doErr error
+	if err := raw.Control(func(fd uintptr) { doErr = do(int(fd)) }); err != nil {
+		return err
+	}
+	return doErr
 }
 
 // checkPeer returns the peer, and why it may not connect.
 func (l *Listener) checkPeer(c *net.UnixConn) (Peer, error) {
 	peer, err := PeerOf(c)
-	if err != nil || l.cfg.Refuse == nil {
-		return peer, err
+	if err != nil {
+		return Peer{}, err
 	}
+	if l.cfg.Refuse == nil {
+		return peer, nil
+	}
+
 	if peer.PID <= 0 {
 		return peer, errors.New("the process is in another PID namespace, so it can't be checked")
 	}
@@ -88,7 +106,10 @@ func checkPeerRunning(c *net.UnixConn) error {
 		return fmt.Errorf("the process has ended: %w", err)
 	}
 	defer unix.Close(pidfd)
-	if err := unix.PidfdSendSignal(pidfd, 0, nil, 0); err != nil && !errors.Is(err, unix.EPERM) {
+
+	// Signal 0 only tests whether the process exists. EPERM means that it does, and belongs to another user.
+	err = unix.PidfdSendSignal(pidfd, 0, nil, 0)
+	if err != nil && !errors.Is(err, unix.EPERM) {
 		return fmt.Errorf("the process has ended: %w", err)
 	}
 	return nil

@@ -6,7 +6,6 @@
 package chunk
 
 import (
-	"cmp"
 	"context"
 	"io"
 	"time"
@@ -50,6 +49,7 @@ func (r *Reader) Read(b []byte) (int, error) {
 		}
 		r.rest, r.err = r.next()
 	}
+
 	n := copy(b, r.rest)
 	r.rest = r.rest[n:]
 	return n, nil
@@ -75,16 +75,25 @@ type Stream[M any] interface {
 
 // Receive returns the next message of a stream, or io.EOF after the last one.
 func Receive[M any](stream Stream[M]) (*M, error) {
-	if !stream.Receive() {
-		return nil, cmp.Or(stream.Err(), io.EOF)
+	if stream.Receive() {
+		return stream.Msg(), nil
 	}
-	return stream.Msg(), nil
+	if err := stream.Err(); err != nil {
+		return nil, err
+	}
+	return nil, io.EOF
 }
 
 // Drain discards up to MaxDrain bytes of what a client still sends. An HTTP/1.1 client may lose a
 // response that arrives before it has sent its whole request.
 func Drain[M any](ctx context.Context, stream Stream[M]) {
-	for n := 0; n < MaxDrain && ctx.Err() == nil && stream.Receive(); {
-		n += 1 + proto.Size(any(stream.Msg()).(proto.Message))
+	drained := 0
+	for drained < MaxDrain && ctx.Err() == nil {
+		if !stream.Receive() {
+			return
+		}
+		// An empty message counts too, or a client could send such messages forever.
+		message := any(stream.Msg()).(proto.Message)
+		drained += 1 + proto.Size(message)
 	}
 }

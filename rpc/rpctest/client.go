@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -50,21 +51,24 @@ func UploadImage(ctx context.Context, c *client.Client, data []byte, digest stri
 	if err != nil {
 		return nil, err
 	}
-	err = stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Header{
-		Header: &blixardv1.UploadImageHeader{Digest: digest, SizeBytes: uint64(size), Name: name}}})
-	for len(data) > 0 && err == nil {
-		n := min(len(data), 1<<20)
-		err = stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Data{Data: data[:n]}})
-		data = data[n:]
+
+	header := &blixardv1.UploadImageHeader{Digest: digest, SizeBytes: uint64(size), Name: name}
+	parts := []*blixardv1.UploadImageRequest{{Part: &blixardv1.UploadImageRequest_Header{Header: header}}}
+	const maxPart = 1 << 20
+	for chunk := range slices.Chunk(data, maxPart) {
+		parts = append(parts, &blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Data{Data: chunk}})
 	}
-	if err != nil && !errors.Is(err, io.EOF) {
-		return nil, err
+
+	for _, part := range parts {
+		err := stream.Send(part)
+		if errors.Is(err, io.EOF) { // the response has the cause
+			break
+		}
+		if err != nil {
+			return nil, err
+		}
 	}
-	resp, err := stream.CloseAndReceive()
-	if err != nil {
-		return nil, err
-	}
-	return resp, nil
+	return stream.CloseAndReceive()
 }
 
 // Post returns the status and the body of a plain HTTP request.
@@ -75,8 +79,9 @@ func Post(t *testing.T, url, contentType, body string) (int, string) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	b, _ := io.ReadAll(resp.Body)
-	return resp.StatusCode, string(b)
+
+	answer, _ := io.ReadAll(resp.Body) // the test compares what has arrived
+	return resp.StatusCode, string(answer)
 }
 
 // CA is the CA of all worlds.
@@ -87,15 +92,19 @@ type Authority struct{ t testing.TB }
 
 func (a *Authority) issueCert(kind mtls.Kind, name string, at time.Time) *mtls.TLS {
 	a.t.Helper()
-	t, err := mtls.Open(a.t.TempDir())
+	credentials, err := mtls.Open(a.t.TempDir())
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	certificates, err := CA.Issue(mtls.Subject{Kind: kind, Name: name}, t.Certificate().PublicKey, at)
-	if err = errors.Join(err, t.Install(certificates)); err != nil {
+
+	certificates, err := CA.Issue(mtls.Subject{Kind: kind, Name: name}, credentials.Certificate().PublicKey, at)
+	if err != nil {
 		a.t.Fatal(err)
 	}
-	return t
+	if err := credentials.Install(certificates); err != nil {
+		a.t.Fatal(err)
+	}
+	return credentials
 }
 
 // NodeCert returns a new key with the certificate of a server.
@@ -118,11 +127,13 @@ func Trusting(t *mtls.TLS) *mtls.TLS {
 // CreateToken returns a new token of a server.
 func CreateToken(t *testing.T, n *Node, kind blixardv1.TokenKind, name string, role blixardv1.Role) *mtls.Token {
 	t.Helper()
-	r, err := Dial(t, n.TLS, n).API.Access.CreateToken(t.Context(), &blixardv1.CreateTokenRequest{Kind: kind, Name: name, Role: role})
+	req := &blixardv1.CreateTokenRequest{Kind: kind, Name: name, Role: role}
+	resp, err := Dial(t, n.TLS, n).API.Access.CreateToken(t.Context(), req)
 	if err != nil {
 		t.Fatal(err)
 	}
-	token, err := mtls.ParseToken(r.Secret)
+
+	token, err := mtls.ParseToken(resp.Secret)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -134,7 +145,8 @@ func LoginAs(t *testing.T, n *Node, name string, role blixardv1.Role) *mtls.TLS 
 	t.Helper()
 	key := NewAuthority(t).UserCert(name)
 	token := CreateToken(t, n, blixardv1.TokenKind_TOKEN_KIND_USER, name, role)
-	if _, err := Dial(t, key.WithToken(token), n).API.Access.Login(t.Context(), &blixardv1.LoginRequest{}); err != nil {
+	invited := Dial(t, key.WithToken(token), n)
+	if _, err := invited.API.Access.Login(t.Context(), &blixardv1.LoginRequest{}); err != nil {
 		t.Fatal(err)
 	}
 	return key

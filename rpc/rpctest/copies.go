@@ -14,70 +14,92 @@ import (
 func (w *World) ReportVolumes(id uint64, percent uint32) {
 	w.Lock()
 	defer w.Unlock()
+
 	host := w.State.Node(id).Host
 	revision, orders := w.State.VolumeOrders(id)
 	inventory := &logv1.VolumeInventory{Revision: revision, Sequence: host.VolumeSequence + 1}
-	for _, o := range orders {
-		r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: o.Copy}
-		r.Label = &logv1.CopyLabel{Wrote: o.Epoch, Members: o.Members}
-		if o.Replication != nil {
-			r.Replication = &logv1.ReplicationReport{Key: fmt.Appendf(nil, "%32d", id)}
-		}
-
-		// A guest that was started before its disk got copies writes the file without a session.
-		owner := w.State.VMByUID(o.Owner)
-		awaitsSpec := owner != nil && owner.Status.GetSpecGeneration() != owner.SpecGeneration
-		writesDirectly := awaitsSpec && o.Replication.GetSessionKey() == nil
-		if o.Replication.GetWriter() && !writesDirectly {
-			w.reportSession(r.Replication, o.Replication, percent)
-		}
-
-		isWriter := o.Replication == nil || o.Replication.Writer
-		awaitsStart := awaitsSpec && isWriter && !o.Made
-		if !o.Remove && !awaitsStart {
-			inventory.Volumes = append(inventory.Volumes, r)
+	for _, order := range orders {
+		report, exists := w.reportVolume(id, order, percent)
+		if exists {
+			inventory.Volumes = append(inventory.Volumes, report)
 		}
 	}
+
 	if news := w.State.UnrecordedVolumes(id, inventory); news != nil {
 		op := &logv1.HostReportOp{NodeId: id, BootId: host.BootId, Epoch: host.Epoch, Volumes: news}
 		w.Apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: op}})
 	}
 }
 
-func (w *World) reportSession(r *logv1.ReplicationReport, o *logv1.ReplicationOrder, percent uint32) {
-	change := &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN, Version: o.Version, SessionKey: r.Key}
-	if !slices.Equal(o.SessionKey, r.Key) {
-		r.Change = change
+// reportVolume returns the report of a host that has carried out one order, and whether the host has the volume then.
+func (w *World) reportVolume(hostID uint64, order *logv1.VolumeOrder, percent uint32) (report *logv1.VolumeReport, exists bool) {
+	report = &logv1.VolumeReport{
+		Uid:     order.Uid,
+		Name:    order.Name,
+		Format:  order.Format,
+		SizeMib: order.SizeMib,
+		Copy:    order.Copy,
+		Label:   &logv1.CopyLabel{Wrote: order.Epoch, Members: order.Members},
+	}
+	if order.Replication != nil {
+		report.Replication = &logv1.ReplicationReport{Key: fmt.Appendf(nil, "%32d", hostID)} // any 32 bytes of this host
+	}
+
+	// A guest that was started before its disk got copies writes the file without a session.
+	owner := w.State.VMByUID(order.Owner)
+	awaitsSpec := owner != nil && owner.Status.GetSpecGeneration() != owner.SpecGeneration
+	writesDirectly := awaitsSpec && order.Replication.GetSessionKey() == nil
+	if order.Replication.GetWriter() && !writesDirectly {
+		w.reportSession(report.Replication, order.Replication, percent)
+	}
+
+	isWriter := order.Replication == nil || order.Replication.Writer
+	awaitsStart := awaitsSpec && isWriter && !order.Made
+	return report, !order.Remove && !awaitsStart
+}
+
+// heldPercent is the progress of a verification while World.HoldsVerifications is set.
+const heldPercent = 42
+
+// reportSession adds the work of a writer's session to its report. A report has only one change, so that of a later
+// mirror replaces that of an earlier one.
+func (w *World) reportSession(report *logv1.ReplicationReport, order *logv1.ReplicationOrder, percent uint32) {
+	propose := func(kind logv1.InSyncChangeKind) *logv1.InSyncChange {
+		report.Change = &logv1.InSyncChange{Kind: kind, Version: order.Version, SessionKey: report.Key}
+		return report.Change
+	}
+	if !slices.Equal(order.SessionKey, report.Key) {
+		propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_OPEN)
 		return
 	}
-	for _, p := range o.Peers {
+
+	for _, mirror := range order.Peers {
+		isVerifying := mirror.Verification != nil
 		switch {
-		case p.Verification != nil && w.IsDropping.Load():
-			r.Change = &logv1.InSyncChange{Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP, Version: o.Version, SessionKey: r.Key, Id: p.Id}
-		case p.Verification != nil && w.HoldsVerifications.Load():
-			r.Progress = append(r.Progress, &logv1.CopyProgress{Id: p.Id, Percent: 42})
-		case p.Verification != nil && percent == 100:
-			r.Change = &logv1.InSyncChange{
-				Kind: logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED, Version: o.Version, SessionKey: r.Key, Id: p.Id, Verification: p.Verification.Id,
-			}
-			if p.Verification.Resolution != logv1.Resolution_RESOLUTION_UNSPECIFIED {
+		case isVerifying && w.IsDropping.Load():
+			propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP).Id = mirror.Id
+		case isVerifying && w.HoldsVerifications.Load():
+			report.Progress = append(report.Progress, &logv1.CopyProgress{Id: mirror.Id, Percent: heldPercent})
+		case isVerifying && percent == 100:
+			repairs := mirror.Verification.Resolution != logv1.Resolution_RESOLUTION_UNSPECIFIED
+			if repairs {
 				w.Rot = nil
 			}
-			r.Change.Differences = w.Rot
+			verified := propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_VERIFIED)
+			verified.Id = mirror.Id
+			verified.Verification = mirror.Verification.Id
+			verified.Differences = w.Rot
 			return
-		case p.Verification != nil:
-			r.Progress = append(r.Progress, &logv1.CopyProgress{Id: p.Id, Percent: percent})
-		case p.InSync && p.Retiring:
-			r.Change = change
-			change.Kind = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP
-			change.Id = p.Id
-		case p.InSync || p.Retiring:
+		case isVerifying:
+			report.Progress = append(report.Progress, &logv1.CopyProgress{Id: mirror.Id, Percent: percent})
+
+		case mirror.InSync && mirror.Retiring:
+			propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_DROP).Id = mirror.Id
+		case mirror.InSync || mirror.Retiring: // nothing is left to copy
 		case percent == 100:
-			r.Change = change
-			change.Kind = logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
-			change.Id = p.Id
+			propose(logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD).Id = mirror.Id
 		default:
-			r.Progress = append(r.Progress, &logv1.CopyProgress{Id: p.Id, Percent: percent})
+			report.Progress = append(report.Progress, &logv1.CopyProgress{Id: mirror.Id, Percent: percent})
 		}
 	}
 }
@@ -86,43 +108,65 @@ func (w *World) reportSession(r *logv1.ReplicationReport, o *logv1.ReplicationOr
 func (w *World) ReportVMs(id uint64) {
 	w.Lock()
 	defer w.Unlock()
+
 	host := w.State.Node(id).Host
 	op := &logv1.HostReportOp{NodeId: id, BootId: host.BootId, Epoch: host.Epoch}
 	w.State.Placed(id, func(vm *logv1.VM) bool {
-		st := vm.Status
-		p := vm.Placement
-		o := &logv1.Observation{
-			Uid: vm.Uid, Incarnation: p.Incarnation, Sequence: w.index, Phase: logv1.Phase_PHASE_RUNNING, Lease: p.TargetLease, LeaseMs: p.TargetLeaseMs,
-			AssignmentRevision: vm.AssignmentRevision, Attempt: st.GetAttempt(), SpecGeneration: st.GetSpecGeneration(), BuiltGeneration: vm.SpecGeneration,
-		}
-		if st.GetPhase() != o.Phase || o.Attempt <= vm.RestartMark.GetAttempt() {
-			o.Attempt = o.Attempt + 1
-			o.SpecGeneration = vm.SpecGeneration
-		}
-		if o.Attempt != st.GetAttempt() || o.AssignmentRevision != st.GetAssignmentRevision() {
-			op.Observations = append(op.Observations, o)
+		observed := w.observeRunning(vm)
+		isNews := observed.Attempt != vm.Status.GetAttempt() || observed.AssignmentRevision != vm.Status.GetAssignmentRevision()
+		if isNews {
+			op.Observations = append(op.Observations, observed)
 		}
 		return true
 	})
+
 	if len(op.Observations) > 0 {
 		w.Apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: op}})
 	}
+}
+
+// observeRunning returns what the host of a VM reports once the VM runs as it is assigned.
+func (w *World) observeRunning(vm *logv1.VM) *logv1.Observation {
+	observed := &logv1.Observation{
+		Uid:                vm.Uid,
+		Incarnation:        vm.Placement.Incarnation,
+		Sequence:           w.index,
+		Phase:              logv1.Phase_PHASE_RUNNING,
+		Lease:              vm.Placement.TargetLease,
+		LeaseMs:            vm.Placement.TargetLeaseMs,
+		AssignmentRevision: vm.AssignmentRevision,
+		Attempt:            vm.Status.GetAttempt(),
+		SpecGeneration:     vm.Status.GetSpecGeneration(),
+		BuiltGeneration:    vm.SpecGeneration,
+	}
+
+	mustStart := vm.Status.GetPhase() != logv1.Phase_PHASE_RUNNING
+	mustRestart := observed.Attempt <= vm.RestartMark.GetAttempt()
+	if mustStart || mustRestart {
+		observed.Attempt++
+		observed.SpecGeneration = vm.SpecGeneration
+	}
+	return observed
 }
 
 // SilenceHost makes a host suspect, and does not end its leases.
 func (w *World) SilenceHost(id uint64) {
 	w.Lock()
 	defer w.Unlock()
-	w.Apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: id, Epoch: w.State.Node(id).Host.Epoch, Suspect: true}}})
+	op := &logv1.SuspectOp{NodeId: id, Epoch: w.State.Node(id).Host.Epoch, Suspect: true}
+	w.Apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
 }
 
 // AnnounceKernel records that each node has a file, and returns the file.
 func (w *World) AnnounceKernel() *blixardv1.ImageRef {
 	w.Lock()
 	defer w.Unlock()
-	ref := &blixardv1.ImageRef{Digest: DigestOf([]byte("kernel")), SizeBytes: 6}
-	for _, n := range slices.Collect(w.State.Nodes) {
-		w.Apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: ref.Digest, Size: ref.SizeBytes, NodeId: n.Id}}})
+
+	content := []byte("kernel")
+	ref := &blixardv1.ImageRef{Digest: DigestOf(content), SizeBytes: uint64(len(content))}
+	for _, node := range slices.Collect(w.State.Nodes) {
+		op := &logv1.AnnounceOp{Digest: ref.Digest, Size: ref.SizeBytes, NodeId: node.Id}
+		w.Apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: op}})
 	}
 	return ref
 }

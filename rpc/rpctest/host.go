@@ -51,12 +51,12 @@ func (d Artifacts) Delete(digest string) error { return os.Remove(filepath.Join(
 
 // List returns the stored digests.
 func (d Artifacts) List() ([]string, error) {
-	es, err := os.ReadDir(d.dir)
-	var out []string
-	for _, e := range es {
-		out = append(out, e.Name())
+	entries, err := os.ReadDir(d.dir)
+	var digests []string
+	for _, entry := range entries {
+		digests = append(digests, entry.Name())
 	}
-	return out, err
+	return digests, err
 }
 
 // DigestOf returns the digest of an artifact.
@@ -74,8 +74,8 @@ type Logs struct {
 	Build *Logs
 }
 
-func (l *Logs) OpenLog(ctx context.Context, q *hostv1.ReadLogRequest) (hostapi.Log, error) {
-	if q.Build {
+func (l *Logs) OpenLog(ctx context.Context, req *hostv1.ReadLogRequest) (hostapi.Log, error) {
+	if req.Build {
 		l = l.Build
 	}
 	l.mu.Lock()
@@ -83,16 +83,19 @@ func (l *Logs) OpenLog(ctx context.Context, q *hostv1.ReadLogRequest) (hostapi.L
 	if l.text == "" {
 		return nil, fs.ErrNotExist
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
-	r := &logReader{logs: l, ctx: ctx, cancel: cancel, follow: q.Follow, file: l.file}
-	if q.TailBytes != 0 {
-		r.at = max(0, len(l.text)-int(q.TailBytes))
+	reader := &logReader{logs: l, ctx: ctx, cancel: cancel, follow: req.Follow, file: l.file}
+	if req.TailBytes != 0 {
+		reader.at = max(0, len(l.text)-int(req.TailBytes))
 	}
+
+	// A position in a log that was removed does not count.
 	var file, at int
-	if n, _ := fmt.Sscanf(q.Position, "%d.%d", &file, &at); n == 2 && file == l.file {
-		r.at = at
+	if _, err := fmt.Sscanf(req.Position, "%d.%d", &file, &at); err == nil && file == l.file {
+		reader.at = at
 	}
-	return r, nil
+	return reader, nil
 }
 
 // Append writes to the log.
@@ -106,7 +109,7 @@ func (l *Logs) Append(s string) {
 func (l *Logs) Remove() {
 	l.mu.Lock()
 	l.text = ""
-	l.file = l.file + 1
+	l.file++
 	l.mu.Unlock()
 }
 
@@ -121,17 +124,22 @@ type logReader struct {
 func (r *logReader) Read(b []byte) (int, error) {
 	for {
 		r.logs.mu.Lock()
-		gone := r.logs.file != r.file
-		rest := r.logs.text
+		isRemoved := r.logs.file != r.file
+		text := r.logs.text
 		r.logs.mu.Unlock()
-		switch {
-		case !gone && r.at < len(rest):
-			n := copy(b, rest[r.at:])
-			r.at += n
-			return n, nil
-		case gone || !r.follow:
+
+		if isRemoved {
 			return 0, io.EOF
 		}
+		if r.at < len(text) {
+			n := copy(b, text[r.at:])
+			r.at += n
+			return n, nil
+		}
+		if !r.follow {
+			return 0, io.EOF
+		}
+
 		select {
 		case <-r.ctx.Done():
 			return 0, r.ctx.Err()
@@ -166,12 +174,16 @@ func (g *Guests) WithAgent(ctx context.Context, uid string, do func(*agent.Clien
 	server := &agent.Server{Defaults: agent.Command{Env: []string{"GUEST=" + g.node + " " + uid}}}
 	if len(g.Program) > 0 {
 		server.Main = agent.NewMain(io.Discard)
-		go func() { server.Main.Finish(ctx, server.Main.Run(agent.Command{Argv: g.Program}, nil)) }()
+		go func() {
+			exit := server.Main.Run(agent.Command{Argv: g.Program}, nil)
+			server.Main.Finish(ctx, exit)
+		}()
 	}
-	go server.Serve(guest)
-	c := agent.NewClient(host)
-	defer c.Close()
-	return do(c)
+	go func() { _ = server.Serve(guest) }() // the client's calls fail if the agent does
+
+	agentClient := agent.NewClient(host)
+	defer agentClient.Close()
+	return do(agentClient)
 }
 
 func (g *Guests) WriteConsole(_ context.Context, uid string, data []byte) error {
@@ -226,16 +238,25 @@ func (m *EchoMigrations) AdmitTransfer(_ context.Context, t hostapi.Transfer) (f
 	if m.Refuse != nil {
 		return nil, m.Refuse
 	}
+
 	return func(ctx context.Context, source hostapi.Stream) error {
 		defer source.Close()
-		defer context.AfterFunc(ctx, func() { source.Close() })()
-		all, err := io.ReadAll(source)
-		if err == nil {
-			_, err = source.Write(bytes.ToUpper(all))
-		}
+		stopClosing := context.AfterFunc(ctx, func() { _ = source.Close() })
+		defer stopClosing()
+
+		err := echoInUpperCase(source)
 		m.Ended <- err
 		return err
 	}, nil
+}
+
+func echoInUpperCase(stream io.ReadWriter) error {
+	input, err := io.ReadAll(stream)
+	if err != nil {
+		return err
+	}
+	_, err = stream.Write(bytes.ToUpper(input))
+	return err
 }
 
 // ExportVolume writes its arguments.

@@ -3,7 +3,6 @@ package rpctest
 import (
 	"bytes"
 	"encoding/json"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -26,42 +25,58 @@ func (l *LogBuffer) Write(b []byte) (int, error) {
 // its response.
 func (l *LogBuffer) AwaitRequests(t *testing.T, procedure string, n int) (all []map[string]any) {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); len(all) < n && time.Now().Before(end); time.Sleep(time.Millisecond) {
-		all = nil
-		l.mu.Lock()
-		text := l.b.String()
-		l.mu.Unlock()
-		for line := range strings.Lines(text) {
-			m := map[string]any{}
-			if err := json.Unmarshal([]byte(line), &m); err != nil {
-				t.Fatalf("%s: %v", line, err)
-			}
-			if m["msg"] == "request" && m["procedure"] == procedure {
-				all = append(all, m)
-			}
-		}
+	deadline := time.Now().Add(10 * time.Second)
+	for len(all) < n && time.Now().Before(deadline) {
+		all = l.requests(t, procedure)
+		time.Sleep(time.Millisecond)
 	}
+
 	if len(all) != n {
 		t.Fatalf("%s is in the log %d times, want %d: %v", procedure, len(all), n, all)
 	}
 	return all
 }
 
+// requests returns the attributes of each line that the log has for a procedure.
+func (l *LogBuffer) requests(t *testing.T, procedure string) []map[string]any {
+	t.Helper()
+	var found []map[string]any
+	for line := range strings.Lines(l.String()) {
+		attributes := map[string]any{}
+		if err := json.Unmarshal([]byte(line), &attributes); err != nil {
+			t.Fatalf("%s: %v", line, err)
+		}
+		if attributes["msg"] == "request" && attributes["procedure"] == procedure {
+			found = append(found, attributes)
+		}
+	}
+	return found
+}
+
 // AwaitLine waits for a line with all of these parts.
 func (l *LogBuffer) AwaitLine(t *testing.T, parts ...string) {
 	t.Helper()
 	text := ""
-	for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-		l.mu.Lock()
-		text = l.b.String()
-		l.mu.Unlock()
+	deadline := time.Now().Add(30 * time.Second)
+	for time.Now().Before(deadline) {
+		text = l.String()
 		for line := range strings.Lines(text) {
-			if !slices.ContainsFunc(parts, func(p string) bool { return !strings.Contains(line, p) }) {
+			if containsAll(line, parts) {
 				return
 			}
 		}
+		time.Sleep(10 * time.Millisecond)
 	}
 	t.Errorf("no line has %q:\n%s", parts, text)
+}
+
+func containsAll(line string, parts []string) bool {
+	for _, part := range parts {
+		if !strings.Contains(line, part) {
+			return false
+		}
+	}
+	return true
 }
 
 func (l *LogBuffer) String() string {

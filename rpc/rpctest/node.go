@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -73,6 +74,7 @@ func (n *Node) respond(cmd *logv1.Command) *logv1.Response {
 	if n.Down {
 		return &logv1.Response{Error: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_NO_QUORUM, Message: "no leader", Advice: "retry"}}
 	}
+
 	var code logv1.ErrorCode
 	if len(n.Refusals) > 0 {
 		code = n.Refusals[0]
@@ -81,6 +83,7 @@ func (n *Node) respond(cmd *logv1.Command) *logv1.Response {
 	if code == 0 {
 		return n.Apply(cmd)
 	}
+
 	n.index++
 	return &logv1.Response{Revision: n.index, Error: &logv1.Error{Code: code, Message: "refused by the test"}}
 }
@@ -121,26 +124,43 @@ func (n *Node) Await(ctx context.Context, after uint64) (*cluster.State, error) 
 }
 
 func (n *Node) Status() core.Status {
-	st := core.Status{Servers: n.Servers}
-	if !n.Outside {
-		st.Identity = core.Identity{ClusterID: "test", Generation: 1, ID: n.ID, Name: n.Name, Address: n.Address, Server: !n.HostOnly, Host: true, Key: n.Key}
-		st.Quorum = true
-		st.Leader = 1
-		if n.World != nil && !n.HostOnly {
-			n.Lock()
-			st.Applied = n.State.Revision()
-			n.Unlock()
-		}
-		if n.World != nil && n.TLS != nil {
-			n.Lock()
-			st.Leading = n.ID == 1 && !n.Down
-			st.Granted = !n.Down
-			st.Quorum = !n.Down
-			st.LeaderTime = access.LeaderTime{Term: 1, Logged: n.Passed}
-			n.Unlock()
-		}
+	status := core.Status{Servers: n.Servers}
+	if n.Outside {
+		return status
 	}
-	return st
+
+	status.Identity = core.Identity{
+		ClusterID:  "test",
+		Generation: 1,
+		ID:         n.ID,
+		Name:       n.Name,
+		Address:    n.Address,
+		Server:     !n.HostOnly,
+		Host:       true,
+		Key:        n.Key,
+	}
+	status.Quorum = true
+	status.Leader = leaderID
+	if n.World == nil { // StartCluster has not created it yet
+		return status
+	}
+
+	if !n.HostOnly {
+		n.Lock()
+		status.Applied = n.State.Revision()
+		n.Unlock()
+	}
+
+	// The leader and its leases matter for tickets, which need keys.
+	if n.TLS != nil {
+		n.Lock()
+		status.Leading = n.ID == leaderID && !n.Down
+		status.Granted = !n.Down
+		status.Quorum = !n.Down
+		status.LeaderTime = access.LeaderTime{Term: term, Logged: n.Passed}
+		n.Unlock()
+	}
+	return status
 }
 
 // Init and the following methods implement api.Membership.
@@ -168,6 +188,8 @@ func (n *Node) Join(context.Context, api.Joining) error {
 // StartCluster starts nodes as one cluster. tlsOf returns the key of a node, and may be NoTLS.
 func StartCluster(t testing.TB, tlsOf func(name string) *mtls.TLS, nodes ...*Node) *World {
 	t.Helper()
+
+	// The state records the addresses, so the nodes listen before it exists, and serve afterwards.
 	listeners := make([]net.Listener, len(nodes))
 	for i, n := range nodes {
 		n.Name = cmp.Or(n.Name, fmt.Sprintf("n%d", i+1))
@@ -176,30 +198,36 @@ func StartCluster(t testing.TB, tlsOf func(name string) *mtls.TLS, nodes ...*Nod
 		if n.TLS != nil {
 			n.Key = n.TLS.Key()
 		}
-		l, err := n.listen()
+
+		listener, err := n.listen()
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.Address = l.Addr().String()
-		listeners[i] = l
+		n.Address = listener.Addr().String()
+		listeners[i] = listener
 	}
-	w := newWorld(t, nodes...)
+
+	world := newWorld(t, nodes...)
 	for _, n := range nodes {
-		w.State.Servers(func(server *logv1.Node) bool {
-			n.Servers = append(n.Servers, server)
-			return true
-		})
+		n.Servers = slices.AppendSeq(n.Servers, world.State.Servers)
 	}
+
 	for i, n := range nodes {
 		n.newServer(t, nodes[0].Key)
-		go n.Server.Serve(listeners[i])
-		t.Cleanup(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-			defer cancel()
-			_ = n.Server.Shutdown(ctx)
-		})
+		n.serve(t, listeners[i])
 	}
-	return w
+	return world
+}
+
+// serve runs the server of a node until the test ends.
+func (n *Node) serve(t testing.TB, listener net.Listener) {
+	server := n.Server
+	go func() { _ = server.Serve(listener) }() // always returns an error, also after Shutdown
+	t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		_ = n.Server.Shutdown(ctx) // after the timeout, Shutdown ends the calls that a test has left open
+	})
 }
 
 func (n *Node) listen() (net.Listener, error) {
@@ -220,11 +248,29 @@ func (n *Node) newServer(t testing.TB, callerKey string) {
 	n.Logs = &Logs{Build: &Logs{}}
 	n.Guests = &Guests{node: n.Name}
 	n.Keyring = hostkey.NewKeyring(t.TempDir())
+
 	n.Server = rpc.NewServer(rpc.Config{
-		Node: n, Membership: n, Guests: n.Guests, Containers: n.Containers, CheckVM: n.CheckVM, Keyring: n.Keyring, TLS: n.TLS,
-		Host:  hostapi.Host{Artifacts: n.Artifacts, Logs: n.Logs, Disks: n.Disks, Nix: nix{n.Closures, n.Flakes}, Migrations: n.Migrations},
-		Peers: http.NotFoundHandler(), Metrics: http.NotFoundHandler(), OnStream: n.OnStream, Version: "test", Log: n.Log,
+		Node:       n,
+		Membership: n,
+		Host: hostapi.Host{
+			Artifacts:  n.Artifacts,
+			Logs:       n.Logs,
+			Disks:      n.Disks,
+			Nix:        nix{n.Closures, n.Flakes},
+			Migrations: n.Migrations,
+		},
+		Guests:     n.Guests,
+		Containers: n.Containers,
+		CheckVM:    n.CheckVM,
+		Keyring:    n.Keyring,
+		TLS:        n.TLS,
+		Peers:      http.NotFoundHandler(),
+		Metrics:    http.NotFoundHandler(),
+		OnStream:   n.OnStream,
+		Version:    "test",
+		Log:        n.Log,
 	})
+
 	if n.TLS == nil {
 		n.Server.ConnContext = func(ctx context.Context, _ net.Conn) context.Context {
 			n.Lock()
@@ -240,6 +286,7 @@ func StartReplicator(t testing.TB, n *Node, configure ...func(*hostapi.Replicato
 	for _, f := range configure {
 		f(r)
 	}
+
 	var running sync.WaitGroup
 	running.Go(func() { r.Run(t.Context()) })
 	t.Cleanup(running.Wait)

@@ -20,6 +20,12 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// A World has no elections: its first node is the leader, in the first term.
+const (
+	leaderID = 1
+	term     = 1
+)
+
 // World is a cluster without Raft: one state that its nodes share. Hold its lock to use the fields
 // while nodes run.
 type World struct {
@@ -46,68 +52,78 @@ type World struct {
 
 func newWorld(t testing.TB, nodes ...*Node) *World {
 	w := &World{State: cluster.New()}
-	settings := record.DefaultSettings()
+	var voters []uint64
 	for i, n := range nodes {
 		add := &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: !n.HostOnly, Host: true, Level: cluster.Level, Key: n.Key}
 		cmd := &logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}
 		if i == 0 {
-			cmd.Op = &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "test", Generation: 1, Settings: settings,
-				Authority: &logv1.Authority{Certificate: CA.Certificate, PrivateKey: CA.PrivateKey}, Node: add}}
+			cmd = initCommand(add)
 		}
-		resp := w.Apply(cmd)
-		if resp.GetError() != nil {
+		if resp := w.Apply(cmd); resp.GetError() != nil {
 			t.Fatal(resp.Error)
 		}
+
 		n.World = w
-		w.State.Nodes(func(x *logv1.Node) bool {
-			if x.Name == n.Name {
-				n.ID = x.Id
-			}
-			return true
-		})
-	}
-	var voters []uint64
-	for _, n := range nodes {
+		n.ID = w.State.NodeByName(n.Name).GetId()
 		if !n.HostOnly {
 			voters = append(voters, n.ID)
 		}
 	}
+
 	w.index++
-	w.State.Reconfigure(w.index, 1, voters, nil, nil)
+	w.State.Reconfigure(w.index, term, voters, nil, nil)
 	return w
+}
+
+// initCommand returns the command that creates the cluster with its first node.
+func initCommand(first *logv1.AddNodeOp) *logv1.Command {
+	op := &logv1.InitOp{
+		ClusterId:  "test",
+		Generation: 1,
+		Settings:   record.DefaultSettings(),
+		Authority:  &logv1.Authority{Certificate: CA.Certificate, PrivateKey: CA.PrivateKey},
+		Node:       first,
+	}
+	return &logv1.Command{Op: &logv1.Command_Init{Init: op}}
 }
 
 // Apply applies a command. The caller holds the lock.
 func (w *World) Apply(cmd *logv1.Command) *logv1.Response {
 	w.index++
-	cmd = proto.Clone(cmd).(*logv1.Command)
+	cmd = proto.CloneOf(cmd)
 	cmd.WallTime = time.Now().UnixNano()
-	cmd.LoggedTime = w.index*1e6 + w.Passed
+	cmd.LoggedTime = w.index*uint64(time.Millisecond) + w.Passed
 	w.Commands = append(w.Commands, cmd)
-	return w.State.Apply(w.index, 1, cmd)
+	return w.State.Apply(w.index, term, cmd)
 }
 
 // BootHost makes a node a host that VMs can be placed on.
 func (w *World) BootHost(id uint64) {
 	w.Lock()
 	defer w.Unlock()
-	w.Apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
-		NodeId: id, BootId: fmt.Sprint("boot", id),
-		Facts: &logv1.HostFacts{
-			Capacity:    &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 10000},
-			Hypervisors: []*logv1.HypervisorFact{{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}, {Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU}},
-			HoldsForks:  true, Nix: true, DiskFiles: true,
-		}}}})
+
+	facts := &logv1.HostFacts{
+		Capacity: &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 10000},
+		Hypervisors: []*logv1.HypervisorFact{
+			{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS},
+			{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU},
+		},
+		HoldsForks: true,
+		Nix:        true,
+		DiskFiles:  true,
+	}
+	op := &logv1.HostBootOp{NodeId: id, BootId: fmt.Sprint("boot", id), Facts: facts}
+	w.Apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: op}})
 }
 
 // FenceHost ends the epoch of a host, whose VMs go to others.
 func (w *World) FenceHost(id uint64) {
 	w.Lock()
 	defer w.Unlock()
+
 	for _, long := range []bool{false, true} {
-		w.Apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{
-			NodeId: id, Epoch: w.State.Node(id).Host.Epoch, Term: 1, WaitedNs: math.MaxInt64, Long: long,
-		}}})
+		op := &logv1.FenceOp{NodeId: id, Epoch: w.State.Node(id).Host.Epoch, Term: term, WaitedNs: math.MaxInt64, Long: long}
+		w.Apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
 	}
 }
 

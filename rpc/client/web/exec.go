@@ -1,7 +1,6 @@
 package web
 
 import (
-	"cmp"
 	"context"
 	"net/http"
 
@@ -26,9 +25,11 @@ const (
 
 // An execBridge connects one WebSocket to one program in a VM.
 type execBridge struct {
-	socket         *websocket.Conn
-	call           *connect.BidiStreamForClientSimple[blixardv1.ExecVMRequest, blixardv1.ExecVMResponse]
-	input          chan *blixardv1.ExecVMRequest
+	socket *websocket.Conn
+	call   *connect.BidiStreamForClientSimple[blixardv1.ExecVMRequest, blixardv1.ExecVMResponse]
+	// input has the messages of the page that the guest has not taken yet.
+	input chan *blixardv1.ExecVMRequest
+	// unacknowledged has one token for each response that the page has not acknowledged.
 	unacknowledged chan struct{}
 }
 
@@ -42,33 +43,50 @@ func execHandler(guests blixardv1connect.GuestServiceClient) http.Handler {
 		defer cancel()
 		defer socket.Close(websocket.StatusNormalClosure, "")
 		socket.SetReadLimit(maxRequestBytes)
-		b := &execBridge{socket: socket, input: make(chan *blixardv1.ExecVMRequest, maxQueuedInput), unacknowledged: make(chan struct{}, maxUnacknowledged)}
-		b.call, err = guests.ExecVM(ctx)
+
+		call, err := guests.ExecVM(ctx)
 		if err != nil {
 			return
 		}
+		bridge := &execBridge{
+			socket:         socket,
+			call:           call,
+			input:          make(chan *blixardv1.ExecVMRequest, maxQueuedInput),
+			unacknowledged: make(chan struct{}, maxUnacknowledged),
+		}
+
 		go func() {
-			defer close(b.input)
+			defer close(bridge.input)
 			defer cancel() // ends the program
-			b.readSocket(ctx)
+			bridge.readSocket(ctx)
 		}()
-		go b.sendInput()
-		b.sendOutput(ctx)
+		go bridge.sendInput()
+		bridge.sendOutput(ctx)
 	})
 }
 
+// readSocket returns when the page has left, or has sent an invalid frame.
 func (b *execBridge) readSocket(ctx context.Context) {
 	for {
 		_, frame, err := b.socket.Read(ctx)
-		req := &blixardv1.ExecVMRequest{}
-		if err != nil || proto.Unmarshal(frame, req) != nil {
+		if err != nil {
 			return
 		}
-		if len(frame) > 0 {
-			b.input <- req
-		} else if len(b.unacknowledged) > 0 {
-			<-b.unacknowledged
+
+		isAcknowledgement := len(frame) == 0
+		if isAcknowledgement {
+			select {
+			case <-b.unacknowledged:
+			default: // the page has acknowledged too much, which must not block this loop
+			}
+			continue
 		}
+
+		req := &blixardv1.ExecVMRequest{}
+		if err := proto.Unmarshal(frame, req); err != nil {
+			return
+		}
+		b.input <- req
 	}
 }
 
@@ -87,14 +105,30 @@ func (b *execBridge) sendOutput(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+
 		res, err := b.call.Receive()
 		if err != nil {
-			exit := &blixardv1.ExecVMExit{Message: cmp.Or(client.ErrorDetail(err).GetMessage(), "the connection to the VM was lost")}
-			res = &blixardv1.ExecVMResponse{Part: &blixardv1.ExecVMResponse_Exit{Exit: exit}}
+			res = exitForError(err)
 		}
 		frame, err := proto.Marshal(res)
-		if err != nil || b.socket.Write(ctx, websocket.MessageBinary, frame) != nil || res.GetExit() != nil {
+		if err != nil {
+			return
+		}
+		if err := b.socket.Write(ctx, websocket.MessageBinary, frame); err != nil {
+			return
+		}
+		if res.GetExit() != nil {
 			return
 		}
 	}
+}
+
+// exitForError returns the last response of a call that has failed.
+func exitForError(err error) *blixardv1.ExecVMResponse {
+	message := client.ErrorDetail(err).GetMessage()
+	if message == "" {
+		message = "the connection to the VM was lost"
+	}
+	exit := &blixardv1.ExecVMExit{Message: message}
+	return &blixardv1.ExecVMResponse{Part: &blixardv1.ExecVMResponse_Exit{Exit: exit}}
 }

@@ -16,6 +16,8 @@ func requireHost(address string, next http.Handler) http.Handler {
 		h.Set("Referrer-Policy", "same-origin")
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Cache-Control", "no-store")
+
+		// With DNS rebinding, the page of another site reaches this port, but under that site's name.
 		if r.Host != address {
 			http.Error(w, "The console is only available at http://"+address, http.StatusMisdirectedRequest)
 			return
@@ -35,6 +37,7 @@ func requireOrigin(next http.Handler) http.Handler {
 	})
 }
 
+// requireToken rejects requests without the token of the login. Other local users can set any Origin.
 func requireToken(token string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !isSecret(tokenOf(r), token) {
@@ -53,6 +56,7 @@ func tokenOf(r *http.Request) string {
 	return strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")
 }
 
+// isSecret reports whether given equals secret, in a time that does not reveal how much of it matches.
 func isSecret(given, secret string) bool {
 	return subtle.ConstantTimeCompare([]byte(given), []byte(secret)) == 1
 }

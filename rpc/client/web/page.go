@@ -40,10 +40,12 @@ func pageHandler(page fs.FS) http.Handler {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 			return
 		}
+
 		nonce := rand.Text()
 		w.Header().Set("Content-Security-Policy", fmt.Sprintf(pagePolicy, nonce))
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
-		_, _ = w.Write(bytes.ReplaceAll(index, []byte("{{nonce}}"), []byte(nonce)))
+		index = bytes.ReplaceAll(index, []byte("{{nonce}}"), []byte(nonce))
+		_, _ = w.Write(index) // fails only if the browser has left
 	})
 	return gzhttp.GzipHandler(mux)
 }

@@ -94,13 +94,23 @@ func only[Req, Res any](isAllowed func(*Req) bool, call unaryCall[Req, Res]) una
 
 // invitesNode reports whether a request invites one machine for one hour.
 func invitesNode(r *blixardv1.CreateTokenRequest) bool {
-	return proto.Equal(r, &blixardv1.CreateTokenRequest{Kind: blixardv1.TokenKind_TOKEN_KIND_NODE, NodeRole: r.NodeRole, Lifetime: durationpb.New(time.Hour)})
+	allowed := &blixardv1.CreateTokenRequest{
+		Kind:     blixardv1.TokenKind_TOKEN_KIND_NODE,
+		NodeRole: r.NodeRole,
+		Lifetime: durationpb.New(time.Hour),
+	}
+	return proto.Equal(r, allowed) // so that no other field is set
 }
 
+// runsImage reports whether a request creates a VM from a container image, without files or devices of its host.
 func runsImage(r *blixardv1.CreateVMRequest) bool {
-	return r.Spec.GetImage() != nil && len(r.Spec.Shares)+len(r.Spec.Devices) == 0
+	if r.Spec.GetImage() == nil {
+		return false
+	}
+	return len(r.Spec.Shares) == 0 && len(r.Spec.Devices) == 0
 }
 
+// resizes reports whether a request changes only the CPUs or the memory of a VM. An empty mask would not limit the update.
 func resizes(r *blixardv1.UpdateVMRequest) bool {
 	for _, path := range r.UpdateMask {
 		if path != "spec.vcpus" && path != "spec.memory_bytes" {

@@ -24,16 +24,26 @@ type Deployer interface {
 // service answers the web console's own calls (WebService): logging in, listing specs and deploying.
 type service struct {
 	Config
+	// code is in the login URL, and token is what the page gets for it.
 	code, token string
 	codeUsed    atomic.Bool
 }
 
 func (s *service) Login(_ context.Context, req *webv1.LoginRequest) (*webv1.LoginResponse, error) {
-	if !isSecret(req.Code, s.code) || s.codeUsed.Swap(true) {
-		return nil, connect.NewError(connect.CodeUnauthenticated, errors.New("the login is not valid, or was already used"))
+	// The code works only once, so a wrong one must not use it up.
+	if !isSecret(req.Code, s.code) {
+		return nil, errInvalidLogin()
 	}
+	if wasUsed := s.codeUsed.Swap(true); wasUsed {
+		return nil, errInvalidLogin()
+	}
+
 	s.OnLogin()
 	return &webv1.LoginResponse{Token: s.token, Flags: s.Flags}, nil
+}
+
+func errInvalidLogin() error {
+	return connect.NewError(connect.CodeUnauthenticated, errors.New("the login is not valid, or was already used"))
 }
 
 func (s *service) ListSpecs(ctx context.Context, req *webv1.ListSpecsRequest) (*webv1.ListSpecsResponse, error) {
@@ -41,14 +51,20 @@ func (s *service) ListSpecs(ctx context.Context, req *webv1.ListSpecsRequest) (*
 	if err != nil {
 		return nil, err
 	}
+
 	res := &webv1.ListSpecsResponse{}
-	for _, g := range history.Generations {
-		yaml, err := (&specfile.VM{Name: req.Name, Spec: g.Spec}).Marshal()
+	for _, generation := range history.Generations {
+		file := &specfile.VM{Name: req.Name, Spec: generation.Spec}
+		yaml, err := file.Marshal()
 		if err != nil {
 			return nil, err
 		}
 		res.Specs = append(res.Specs, &webv1.Spec{
-			Generation: g.Generation, ReplaceTime: g.ReplaceTime, Yaml: string(yaml), Fields: specfile.Flatten(g.Spec), WritableLayer: g.WritableLayer,
+			Generation:    generation.Generation,
+			ReplaceTime:   generation.ReplaceTime,
+			Yaml:          string(yaml),
+			Fields:        specfile.Flatten(generation.Spec),
+			WritableLayer: generation.WritableLayer,
 		})
 	}
 	return res, nil

@@ -21,6 +21,7 @@ func stream[Req, Res any](procedure string, call streamCall[Req, Res]) route {
 	return route{procedure, connect.NewServerStreamHandlerSimple(procedure, serve, handlerOptions())}
 }
 
+// relay returns a call that passes on each message of a stream of the API.
 func relay[Req, Res any](open func(context.Context, *Req) (*connect.ServerStreamForClient[Res], error)) streamCall[Req, Res] {
 	return func(ctx context.Context, req *Req, send func(*Res) error) error {
 		from, err := open(ctx, req)
@@ -28,6 +29,7 @@ func relay[Req, Res any](open func(context.Context, *Req) (*connect.ServerStream
 			return err
 		}
 		defer from.Close()
+
 		for from.Receive() {
 			if err := send(from.Msg()); err != nil {
 				return err
@@ -43,19 +45,11 @@ const (
 	eventsPerPart = 500
 )
 
-// inParts divides each step of a watch into small messages. As in the API, removals come first and the revision last.
+// inParts returns a watch that sends each step in small messages.
 func inParts(watch watchCall) watchCall {
 	return func(ctx context.Context, req *blixardv1.WatchRequest, send func(*blixardv1.WatchResponse) error) error {
 		return watch(ctx, req, func(step *blixardv1.WatchResponse) error {
-			parts := []*blixardv1.WatchResponse{{Removed: step.Removed, Nodes: step.Nodes}}
-			for vms := range slices.Chunk(step.Vms, vmsPerPart) {
-				parts = append(parts, &blixardv1.WatchResponse{Vms: vms})
-			}
-			for events := range slices.Chunk(step.Events, eventsPerPart) {
-				parts = append(parts, &blixardv1.WatchResponse{Events: events})
-			}
-			parts[len(parts)-1].Revision = step.Revision
-			for _, part := range parts {
+			for _, part := range divideStep(step) {
 				if err := send(part); err != nil {
 					return err
 				}
@@ -63,4 +57,17 @@ func inParts(watch watchCall) watchCall {
 			return nil
 		})
 	}
+}
+
+// divideStep returns the parts of a step. As in the API, removals come first and the revision last.
+func divideStep(step *blixardv1.WatchResponse) []*blixardv1.WatchResponse {
+	parts := []*blixardv1.WatchResponse{{Removed: step.Removed, Nodes: step.Nodes}}
+	for vms := range slices.Chunk(step.Vms, vmsPerPart) {
+		parts = append(parts, &blixardv1.WatchResponse{Vms: vms})
+	}
+	for events := range slices.Chunk(step.Events, eventsPerPart) {
+		parts = append(parts, &blixardv1.WatchResponse{Events: events})
+	}
+	parts[len(parts)-1].Revision = step.Revision
+	return parts
 }

@@ -35,19 +35,24 @@ type Config struct {
 // New returns the handler of a console, and the secret URL that logs one browser in.
 func New(c Config) (handler http.Handler, loginURL string) {
 	s := &service{Config: c, code: rand.Text(), token: rand.Text()}
-	path, own := webv1connect.NewWebServiceHandler(s, handlerOptions())
+	ownPath, ownHandler := webv1connect.NewWebServiceHandler(s, handlerOptions())
 	calls := http.NewServeMux()
-	calls.Handle(path, own)
+	calls.Handle(ownPath, ownHandler)
 	for _, r := range clusterRoutes(c.Client) {
 		calls.Handle(r.procedure, r.handler)
 	}
+
+	// Only the page itself and the login need no token.
+	afterLogin := func(next http.Handler) http.Handler { return requireOrigin(requireToken(s.token, next)) }
 	mux := http.NewServeMux()
 	mux.Handle("GET /", pageHandler(c.Page))
-	mux.Handle("POST "+webv1connect.WebServiceLoginProcedure, requireOrigin(own))
-	mux.Handle("POST /", requireOrigin(requireToken(s.token, calls)))
-	mux.Handle("GET /exec", requireOrigin(requireToken(s.token, execHandler(c.Client.API.Guest))))
+	mux.Handle("POST "+webv1connect.WebServiceLoginProcedure, requireOrigin(ownHandler))
+	mux.Handle("POST /", afterLogin(calls))
+	mux.Handle("GET /exec", afterLogin(execHandler(c.Client.API.Guest)))
+
 	// Browsers don't send the fragment of a URL to any server.
-	return requireHost(c.Address, mux), "http://" + c.Address + "/#login=" + s.code
+	loginURL = "http://" + c.Address + "/#login=" + s.code
+	return requireHost(c.Address, mux), loginURL
 }
 
 func handlerOptions() connect.HandlerOption {

@@ -78,23 +78,26 @@ func (c *Client) WaitVM(ctx context.Context, m *blixardv1.WaitVMRequest) (*blixa
 
 // ErrorDetail returns the reason, message and advice in an error of a server, or nil for any other error.
 func ErrorDetail(err error) *blixardv1.Error {
-	var e *connect.Error
-	if !errors.As(err, &e) {
+	connectErr, ok := errors.AsType[*connect.Error](err)
+	if !ok {
 		return nil
 	}
-	for _, d := range e.Details() {
-		m, _ := d.Value() // fails for types that this program does not have
-		if detail, ok := m.(*blixardv1.Error); ok {
+
+	for _, encoded := range connectErr.Details() {
+		value, _ := encoded.Value() // fails for types that this program does not have
+		if detail, ok := value.(*blixardv1.Error); ok {
 			return detail
 		}
 	}
-	if reason := e.Meta().Get(reasonHeader); reason != "" { // of a service for nodes
-		return &blixardv1.Error{Reason: reason, Message: e.Message()}
+
+	// The services for nodes have other details, but their reason is in a header too.
+	if reason := connectErr.Meta().Get(reasonHeader); reason != "" {
+		return &blixardv1.Error{Reason: reason, Message: connectErr.Message()}
 	}
 	return nil
 }
 
-// Headers of the API. Package apierr has them for servers, and would link the records of the log.
+// Headers of the API. Package apierr has them too, but importing it would link the records of the log into each client.
 const (
 	requestIDHeader = "Blixard-Request-Id"
 	revisionHeader  = "Blixard-Revision"

@@ -38,39 +38,60 @@ const (
 // batch fails, the later requests are not sent, and have the same error.
 func (c *Client) CreateVMs(ctx context.Context, requests []*blixardv1.CreateVMRequest) []Created {
 	results := make([]Created, len(requests))
-	// An old revision can expire in the middle of a batch, whose id the client then must not renew.
-	_, err := c.API.Cluster.GetRevision(ctx, &blixardv1.GetRevisionRequest{})
-	done := 0
-	for err == nil && done < len(requests) {
-		batch := firstBatch(requests[done:])
-		if err = c.Change(ctx, func(id string) error { return c.createBatch(ctx, id, batch, results[done:]) }); err == nil {
-			done += len(batch)
-		}
-	}
+	done, err := c.createInBatches(ctx, requests, results)
 	for i := done; i < len(results); i++ {
 		results[i].Err = err
 	}
 	return results
 }
 
-// firstBatch returns the requests for the next call. A batch ends with a NixOS spec, because a server runs Nix to check each.
+// createInBatches fills results until a batch fails. done is the number of requests before that batch.
+func (c *Client) createInBatches(ctx context.Context, requests []*blixardv1.CreateVMRequest, results []Created) (done int, err error) {
+	// The answer refreshes the client's revision. An old one can expire in the middle of a batch, whose id the
+	// client then must not renew.
+	if _, err := c.API.Cluster.GetRevision(ctx, &blixardv1.GetRevisionRequest{}); err != nil {
+		return 0, err
+	}
+
+	for done < len(requests) {
+		batch := firstBatch(requests[done:])
+		create := func(id string) error { return c.createBatch(ctx, id, batch, results[done:]) }
+		if err := c.Change(ctx, create); err != nil {
+			return done, err
+		}
+		done += len(batch)
+	}
+	return done, nil
+}
+
+// firstBatch returns the requests for the next call, and at least one.
 func firstBatch(requests []*blixardv1.CreateVMRequest) []*blixardv1.CreateVMRequest {
 	size := 0
-	for i, r := range requests {
-		if size += proto.Size(r); i == batchLength || i > 0 && (size > batchBytes || requests[i-1].GetSpec().GetNixos() != nil) {
+	for i, request := range requests {
+		size += proto.Size(request)
+		if i > 0 && size > batchBytes {
 			return requests[:i]
+		}
+
+		// A server runs Nix to check each NixOS spec, which is slow. So such a spec ends its batch.
+		isFull := i+1 == batchLength
+		if isFull || request.GetSpec().GetNixos() != nil {
+			return requests[:i+1]
 		}
 	}
 	return requests
 }
 
+// createBatch sends one batch with an id, and stores the result of batch[i] in results[i].
 func (c *Client) createBatch(ctx context.Context, id string, batch []*blixardv1.CreateVMRequest, results []Created) error {
-	for i, r := range batch {
-		results[i].RequestID = r.GetRequestId()
-		if r.GetRequestId() == "" {
+	// The ids are set first, because the caller needs them most if the call fails.
+	for i, request := range batch {
+		results[i].RequestID = request.GetRequestId()
+		if request.GetRequestId() == "" {
 			results[i].RequestID = BatchRequestID(id, i)
 		}
 	}
+
 	resp, err := c.API.VM.BatchCreateVMs(ctx, &blixardv1.BatchCreateVMsRequest{RequestId: id, Requests: batch})
 	if err != nil {
 		return err
@@ -78,19 +99,26 @@ func (c *Client) createBatch(ctx context.Context, id string, batch []*blixardv1.
 	if len(resp.Results) != len(batch) {
 		return fmt.Errorf("the server has returned %d results for %d requests", len(resp.Results), len(batch))
 	}
-	for i, r := range resp.Results {
-		results[i].VM = r.Vm
-		if r.Error != nil {
-			results[i].Err = errorOf(r)
+
+	for i, result := range resp.Results {
+		results[i].VM = result.Vm
+		if result.Error != nil {
+			results[i].Err = errorOf(result)
 		}
 	}
 	return nil
 }
 
-func errorOf(r *blixardv1.CreateVMResult) error {
-	err := connect.NewWireError(connect.Code(r.Code), errors.New(strings.TrimPrefix(r.Error.Field+": ", ": ")+r.Error.Message))
-	if detail, derr := connect.NewErrorDetail(r.Error); derr == nil {
-		err.AddDetail(detail)
+// errorOf returns the error that CreateVM would have returned for a result.
+func errorOf(result *blixardv1.CreateVMResult) error {
+	message := result.Error.Message
+	if field := result.Error.Field; field != "" {
+		message = field + ": " + message
 	}
-	return err
+
+	wireErr := connect.NewWireError(connect.Code(result.Code), errors.New(message))
+	if detail, err := connect.NewErrorDetail(result.Error); err == nil {
+		wireErr.AddDetail(detail)
+	}
+	return wireErr
 }

@@ -53,10 +53,10 @@ func NewCache() *Cache {
 // cluster no longer has all changes since the last revision, Run reads everything again.
 func (k *Cache) Run(ctx context.Context, c *Client, req *blixardv1.WatchRequest) error {
 	for {
-		again := true // the first step has everything
+		isFirstStep := true
 		err := c.FollowResources(ctx, req, func(step *blixardv1.WatchResponse) error {
-			k.applyStep(step, again)
-			again = false
+			k.applyStep(step, isFirstStep)
+			isFirstStep = false
 			return nil
 		})
 		if detail := ErrorDetail(err); ctx.Err() != nil || vocab.ErrorReasonOf(detail) != vocab.ErrorCompacted {
@@ -65,10 +65,12 @@ func (k *Cache) Run(ctx context.Context, c *Client, req *blixardv1.WatchRequest)
 	}
 }
 
-func (k *Cache) applyStep(step *blixardv1.WatchResponse, everything bool) {
+// applyStep changes the copy, and wakes the callers of Next. The first step of a watch has all resources.
+func (k *Cache) applyStep(step *blixardv1.WatchResponse, isFirstStep bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if everything {
+
+	if isFirstStep {
 		clear(k.items)
 	}
 	for _, r := range step.Removed {
@@ -80,6 +82,7 @@ func (k *Cache) applyStep(step *blixardv1.WatchResponse, everything bool) {
 	storeResources(k, step.Networks)
 	storeResources(k, step.Snapshots)
 	storeResources(k, step.Images)
+
 	k.revision = step.Revision
 	close(k.newer)
 	k.newer = make(chan struct{})
@@ -102,8 +105,8 @@ func storeResources[R Resource](k *Cache, list []R) {
 	}
 }
 
-// Next returns the revision of the copy as soon as it is greater than after. After a change of
-// its own, a controller passes the revision of the answer minus 1, and then reads that change.
+// Next returns the revision of the copy as soon as it is greater than after. To wait until the copy has a
+// change of its own, a controller passes the revision of that change minus 1.
 func (k *Cache) Next(ctx context.Context, after uint64) (uint64, error) {
 	for {
 		k.mu.Lock()
@@ -113,6 +116,7 @@ func (k *Cache) Next(ctx context.Context, after uint64) (uint64, error) {
 		if revision > after {
 			return revision, nil
 		}
+
 		select {
 		case <-newer:
 		case <-ctx.Done():
@@ -125,11 +129,13 @@ func (k *Cache) Next(ctx context.Context, after uint64) (uint64, error) {
 func Cached[R Resource](k *Cache) (list []R) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	for _, r := range k.items {
-		if r, ok := r.(R); ok {
-			list = append(list, r)
+		if typed, ok := r.(R); ok {
+			list = append(list, typed)
 		}
 	}
+
 	slices.SortFunc(list, func(a, b R) int {
 		return cmp.Or(cmp.Compare(a.GetName(), b.GetName()), cmp.Compare(a.GetUid(), b.GetUid()))
 	})

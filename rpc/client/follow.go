@@ -19,44 +19,59 @@ import (
 //   - no server has responded to the first request for 30 s.
 func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchRequest, f func(*blixardv1.WatchResponse) error) error {
 	req = proto.CloneOf(req)
-	tries := c.newBackoff()
+	retries := c.newBackoff()
 	tlsFailures := 0
-	var last error // the last refusal of a server
+	var lastRefusal error // since the last step
+	var callerErr error   // returned by f
+	handleStep := func(step *blixardv1.WatchResponse) error {
+		retries.resetBackoff()
+		lastRefusal = nil
+		callerErr = f(step)
+		if callerErr == nil {
+			req.Revision = step.GetRevision() // the next stream continues from here
+		}
+		return callerErr
+	}
+
 	for {
 		at := c.cursor.at.Load()
-		var broken error // returned by f
-		err := c.followOnce(ctx, req, func(step *blixardv1.WatchResponse) error {
-			tries.resetBackoff()
-			last = nil
-			if broken = f(step); broken == nil {
-				req.Revision = step.GetRevision()
-			}
-			return broken
-		})
-		if broken != nil {
-			return broken
+		err := c.followOnce(ctx, req, handleStep)
+		if callerErr != nil {
+			return callerErr
 		}
-		// An error that no server sent is a broken connection, whatever its code.
+
+		// A refusal is more useful than the deadline.
+		if ErrorDetail(err) != nil {
+			lastRefusal = err
+		}
+		isOutOfTime := errors.Is(ctx.Err(), context.DeadlineExceeded) || connect.CodeOf(err) == connect.CodeDeadlineExceeded
+		if isOutOfTime && lastRefusal != nil {
+			return lastRefusal
+		}
+		if ctx.Err() != nil {
+			return err
+		}
+
+		// A rejected certificate stays rejected, so each server is tried once.
 		if isTLS(err) {
 			tlsFailures++
 		}
-		if detail := ErrorDetail(err); detail != nil {
-			last = err
-		}
-		if last != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || connect.CodeOf(err) == connect.CodeDeadlineExceeded) {
-			return last // more useful than the deadline
-		}
-		if ctx.Err() != nil || tlsFailures >= len(c.servers.get()) || connect.IsWireError(err) && !isRetryable(err) {
+		if tlsFailures >= len(c.servers.get()) {
 			return err
 		}
+		// An error that no server sent is a broken connection, whatever its code.
+		if connect.IsWireError(err) && !isRetryable(err) {
+			return err
+		}
+
 		c.cursor.advanceFrom(at)
-		if !tries.awaitRetry(ctx, err) {
+		if !retries.awaitRetry(ctx, err) {
 			return err
 		}
 	}
 }
 
-// followOnce follows one stream until it ends.
+// followOnce follows one stream until it ends. The result is never nil.
 func (c *Client) followOnce(ctx context.Context, req *blixardv1.WatchRequest, f func(*blixardv1.WatchResponse) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -65,21 +80,25 @@ func (c *Client) followOnce(ctx context.Context, req *blixardv1.WatchRequest, f 
 		return err
 	}
 	defer stream.Close()
+
+	// A large step comes in several messages, and only the last one has the revision.
 	var step *blixardv1.WatchResponse
 	for stream.Receive() {
-		if m := stream.Msg(); step == nil {
-			step = m
+		if step == nil {
+			step = stream.Msg()
 		} else {
-			proto.Merge(step, m)
+			proto.Merge(step, stream.Msg())
 		}
 		if step.GetRevision() == 0 {
 			continue
 		}
+
 		if err := f(step); err != nil {
 			return err
 		}
 		step = nil
 	}
+
 	if err := stream.Err(); err != nil {
 		return err
 	}
@@ -91,41 +110,43 @@ var errEnded = errors.New("the stream ended")
 
 // backoff is the state of a stream that is reopened after each interruption.
 type backoff struct {
-	c        *Client
+	client   *Client
 	pause    time.Duration
 	last     time.Time // when a server answered last
 	begun    bool      // a server has responded at least once
 	reported bool      // Interrupted was called for this interruption
 }
 
-const followPause = 10 * time.Millisecond
-
 func (c *Client) newBackoff() *backoff {
-	return &backoff{c: c, pause: followPause, last: time.Now()}
+	return &backoff{client: c, pause: firstRetryPause, last: time.Now()}
 }
 
-func (t *backoff) resetBackoff() {
-	t.pause = followPause
-	t.last = time.Now()
-	t.begun = true
-	t.reported = false
+// resetBackoff records that a server has answered.
+func (b *backoff) resetBackoff() {
+	b.pause = firstRetryPause
+	b.last = time.Now()
+	b.begun = true
+	b.reported = false
 }
 
 // awaitRetry waits before the next attempt, and reports whether there is to be one.
-func (t *backoff) awaitRetry(ctx context.Context, err error) bool {
-	silent := time.Since(t.last)
-	if !t.begun && silent > DefaultTimeout {
+func (b *backoff) awaitRetry(ctx context.Context, err error) bool {
+	silence := time.Since(b.last)
+	if !b.begun && silence > DefaultTimeout {
 		return false
 	}
-	if t.begun && !t.reported && silent > responseTimeout && t.c.Interrupted != nil {
-		t.reported = true
-		t.c.Interrupted(err)
+
+	isInterrupted := b.begun && silence > responseTimeout
+	if isInterrupted && !b.reported && b.client.Interrupted != nil {
+		b.reported = true
+		b.client.Interrupted(err)
 	}
+
 	select {
 	case <-ctx.Done():
 		return false
-	case <-time.After(t.pause):
+	case <-time.After(b.pause):
 	}
-	t.pause = min(2*t.pause, 500*time.Millisecond)
+	b.pause = min(2*b.pause, maxRetryPause)
 	return true
 }

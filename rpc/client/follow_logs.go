@@ -16,32 +16,42 @@ import (
 func (c *Client) FollowLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequest, f func(*blixardv1.StreamVMLogsResponse) error) error {
 	req = proto.CloneOf(req)
 	req.Follow = true
-	tries := c.newBackoff()
+	retries := c.newBackoff()
 	for {
 		at := c.cursor.at.Load()
-		var broken error // returned by f
-		open := false    // the log was found; earlier heartbeats are not progress
-		err := c.logsOnce(ctx, req, func(m *blixardv1.StreamVMLogsResponse) error {
-			if open = open || m.Position != ""; open {
-				tries.resetBackoff()
+		var callerErr error // returned by f
+		isOpen := false     // the log was found; earlier heartbeats are not progress
+		err := c.logsOnce(ctx, req, func(piece *blixardv1.StreamVMLogsResponse) error {
+			hasPosition := piece.Position != ""
+			isOpen = isOpen || hasPosition
+			if isOpen {
+				retries.resetBackoff()
 			}
-			if broken = f(m); broken == nil && m.Position != "" {
-				req.Position = m.Position
+
+			callerErr = f(piece)
+			if callerErr == nil && hasPosition {
+				req.Position = piece.Position // the next stream continues from here
 			}
-			return broken
+			return callerErr
 		})
-		switch {
-		case broken != nil:
-			return broken
-		case err == nil:
+		if callerErr != nil {
+			return callerErr
+		}
+		if err == nil {
 			return nil
-		case req.Position == "" || ctx.Err() != nil || permanentCodes[connect.CodeOf(err)]:
+		}
+
+		code := connect.CodeOf(err)
+		canResume := req.Position != "" && !permanentCodes[code]
+		if !canResume || ctx.Err() != nil {
 			return err
 		}
-		if connect.CodeOf(err) != connect.CodeFailedPrecondition { // the VM has no host, so another server won't help
+
+		// FAILED_PRECONDITION means that the VM has no host, so another server won't help.
+		if code != connect.CodeFailedPrecondition {
 			c.cursor.advanceFrom(at)
 		}
-		if !tries.awaitRetry(ctx, err) {
+		if !retries.awaitRetry(ctx, err) {
 			return err
 		}
 	}
@@ -49,10 +59,14 @@ func (c *Client) FollowLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequ
 
 // permanentCodes are the errors that FollowLogs doesn't retry.
 var permanentCodes = map[connect.Code]bool{
-	connect.CodeInvalidArgument: true, connect.CodeNotFound: true, connect.CodePermissionDenied: true,
-	connect.CodeUnauthenticated: true, connect.CodeUnimplemented: true,
+	connect.CodeInvalidArgument:  true,
+	connect.CodeNotFound:         true,
+	connect.CodePermissionDenied: true,
+	connect.CodeUnauthenticated:  true,
+	connect.CodeUnimplemented:    true,
 }
 
+// logsOnce follows one stream until it ends.
 func (c *Client) logsOnce(ctx context.Context, req *blixardv1.StreamVMLogsRequest, f func(*blixardv1.StreamVMLogsResponse) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -61,6 +75,7 @@ func (c *Client) logsOnce(ctx context.Context, req *blixardv1.StreamVMLogsReques
 		return err
 	}
 	defer stream.Close()
+
 	for stream.Receive() {
 		if err := f(stream.Msg()); err != nil {
 			return err

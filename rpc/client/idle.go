@@ -26,6 +26,7 @@ type watched struct {
 	timedOut    bool
 }
 
+// setIdleTimeout makes the body of a response fail when a Read gets no data for timeout. cancel ends the request.
 func setIdleTimeout(resp *http.Response, server string, timeout time.Duration, cancel context.CancelFunc) {
 	w := &watched{ReadCloser: resp.Body, idleTimeout: timeout, cancel: cancel, server: server}
 	w.timer = time.AfterFunc(timeout, func() {
@@ -39,8 +40,9 @@ func setIdleTimeout(resp *http.Response, server string, timeout time.Duration, c
 
 func (w *watched) Read(b []byte) (int, error) {
 	w.timer.Reset(w.idleTimeout)
-	defer w.timer.Stop() // Time between reads is not silence.
+	defer w.timer.Stop() // a slow caller is not a silent server
 	n, err := w.ReadCloser.Read(b)
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err != nil && w.timedOut {

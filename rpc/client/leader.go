@@ -42,55 +42,81 @@ func (c *Client) approachLeader(procedure string) {
 	if !strings.HasPrefix(procedure, "/"+blixardv1connect.VMServiceName+"/") {
 		return
 	}
+
 	c.servers.mu.Lock()
 	defer c.servers.mu.Unlock()
-	l := &c.servers.leader
-	list := c.servers.get()
+	search := &c.servers.leader
+	servers := c.servers.get()
 	at := c.cursor.at.Load()
-	i := slices.Index(list, l.named)
-	if i < 0 || i == int(at)%len(list) {
+
+	// The client calls only the addresses in its list.
+	leaderIndex := slices.Index(servers, search.named)
+	if leaderIndex < 0 {
 		return
 	}
+	currentIndex := int(at) % len(servers)
+	if leaderIndex == currentIndex {
+		return
+	}
+
 	switch {
-	case l.named != l.probed:
-		l.pause = firstProbePause
-	case time.Since(l.confirmedAt) < probeLifetime:
-		c.cursor.at.CompareAndSwap(at, at+uint32(len(list)+i-int(at)%len(list)))
-		l.confirmedAt = time.Time{}
+	case search.named != search.probed: // a new leader
+		search.pause = firstProbePause
+	case time.Since(search.confirmedAt) < probeLifetime:
+		stepsForward := len(servers) + leaderIndex - currentIndex
+		c.cursor.at.CompareAndSwap(at, at+uint32(stepsForward))
+		search.confirmedAt = time.Time{}
 		return
-	case time.Since(l.probedAt) < l.pause:
+	case time.Since(search.probedAt) < search.pause:
 		return
-	default:
-		l.pause *= 2
+	default: // the last probe of this leader has failed, or is too old
+		search.pause *= 2
 	}
-	l.probed = l.named
-	l.probedAt = time.Now()
-	l.confirmedAt = time.Time{}
-	go c.probeLeader(l.named)
+
+	search.probed = search.named
+	search.probedAt = time.Now()
+	search.confirmedAt = time.Time{}
+	go c.probeLeader(search.named)
 }
 
-// probeLeader records whether a server accepts this client, has a quorum, and names no other leader.
+// probeLeader records whether a server responds as the leader.
 func (c *Client) probeLeader(address string) {
-	ctx, cancel := context.WithTimeout(context.Background(), c.ResponseTimeout)
-	defer cancel()
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+address+blixardv1connect.ClusterServiceGetRevisionProcedure, nil)
-	if err != nil {
+	if !c.respondsAsLeader(address) {
 		return
 	}
-	r.Header.Set("Content-Type", "application/proto")
-	if c.bearer != "" {
-		r.Header.Set("Authorization", "Bearer "+c.bearer)
-	}
-	resp, err := c.http.RoundTrip(r)
-	if err != nil {
-		return
-	}
-	io.CopyN(io.Discard, resp.Body, 1<<10) // the next change can use the connection
-	resp.Body.Close()
+
 	c.servers.mu.Lock()
 	defer c.servers.mu.Unlock()
-	leads := resp.StatusCode == http.StatusOK && resp.Header.Get(ServersHeader) != "" && resp.Header.Get(LeaderHeader) == ""
-	if l := &c.servers.leader; leads && l.probed == address {
-		l.confirmedAt = time.Now()
+	if search := &c.servers.leader; search.probed == address { // a probe of another address may have begun
+		search.confirmedAt = time.Now()
 	}
+}
+
+// respondsAsLeader reports whether a server accepts this client, has a quorum, and names no other leader.
+func (c *Client) respondsAsLeader(address string) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), c.ResponseTimeout)
+	defer cancel()
+
+	url := "https://" + address + blixardv1connect.ClusterServiceGetRevisionProcedure
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, nil)
+	if err != nil {
+		return false
+	}
+	req.Header.Set("Content-Type", "application/proto")
+	if c.bearer != "" {
+		req.Header.Set("Authorization", "Bearer "+c.bearer)
+	}
+
+	resp, err := c.http.RoundTrip(req)
+	if err != nil {
+		return false
+	}
+	defer resp.Body.Close()
+	// After the whole body is read, the next change can use the connection.
+	const maxBody = 1 << 10
+	_, _ = io.CopyN(io.Discard, resp.Body, maxBody)
+
+	hasQuorum := resp.Header.Get(ServersHeader) != ""
+	namesOtherLeader := resp.Header.Get(LeaderHeader) != ""
+	return resp.StatusCode == http.StatusOK && hasQuorum && !namesOtherLeader
 }

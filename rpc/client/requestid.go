@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 
+	"connectrpc.com/connect"
+
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -31,11 +33,27 @@ func (c *Client) NewRequestID(ctx context.Context) (string, error) {
 	return NewRequestID(revision), nil
 }
 
+// requestIDKey is the key of a request id that the client has made, in the context of a call.
+type requestIDKey struct{}
+
+// requestID returns the field request_id of a mutation, and reports whether the
+// request is one.
+func requestID(req connect.AnyRequest) (id string, isMutation bool) {
+	mutation, ok := req.Any().(interface{ GetRequestId() string })
+	if !ok {
+		return "", false
+	}
+	return mutation.GetRequestId(), true
+}
+
 // unexecutedError is the refusal of a request whose id had expired when the request
 // first reached the cluster. So the request was not executed.
 type unexecutedError struct{ error }
 
 func (e unexecutedError) Unwrap() error { return e.error }
+
+// maxRequestIDs is how many request ids Change tries for one change.
+const maxRequestIDs = 10
 
 // Change runs do with a new request id. When the id expired on its way, Change runs
 // do again with the next one.
@@ -45,8 +63,11 @@ func (c *Client) Change(ctx context.Context, do func(requestID string) error) er
 		if err != nil {
 			return err
 		}
+
 		err = do(id)
-		if !errors.As(err, new(unexecutedError)) || ctx.Err() != nil || try == 10 {
+		needsNewID := errors.As(err, new(unexecutedError))
+		mayTryAgain := ctx.Err() == nil && try < maxRequestIDs
+		if !needsNewID || !mayTryAgain {
 			return err
 		}
 	}

@@ -20,9 +20,9 @@ type serverList struct {
 	list atomic.Pointer[[]string]
 
 	mu      sync.Mutex
-	follows bool
-	kept    []string
-	report  func([]string)
+	follows bool           // FollowServers was called
+	kept    []string       // of FollowServers
+	report  func([]string) // of OnServers
 	// header and sender are those of the last answer that was used.
 	header, sender string
 	leader         leaderSearch
@@ -54,40 +54,72 @@ func (c *Client) OnServers(report func(addresses []string)) {
 	c.servers.report = report
 }
 
+// plainAddress matches HOST:PORT. So an answer can't direct the client to a Unix socket.
 var plainAddress = regexp.MustCompile(`^([\w.-]+|\[[\w:.%-]+\]):\d{1,5}$`)
 
-// learnServers uses the servers in an answer. Only TLS proves that the sender is a server of this
-// cluster: a Unix socket may belong to another one.
+// learnServers uses the servers in an answer.
 func (c *Client) learnServers(resp *http.Response) {
 	header := resp.Header.Get(ServersHeader)
-	from := resp.Request.URL
-	if header == "" || from.Scheme != "https" || resp.StatusCode != http.StatusOK {
+	if header == "" || resp.StatusCode != http.StatusOK {
 		return
 	}
-	l := &c.servers
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.leader.named = resp.Header.Get(LeaderHeader)
-	if !l.follows && l.report == nil || header == l.header && from.Host == l.sender {
+	// Only TLS proves that the sender is a server of this cluster: a Unix socket may belong to another one.
+	if resp.Request.URL.Scheme != "https" {
 		return
 	}
-	named := slices.DeleteFunc(strings.Split(header, ","), func(a string) bool { return !plainAddress.MatchString(a) })
+	sender := resp.Request.URL.Host
+
+	known := &c.servers
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	known.leader.named = resp.Header.Get(LeaderHeader)
+
+	isWanted := known.follows || known.report != nil
+	isNew := header != known.header || sender != known.sender
+	if !isWanted || !isNew {
+		return
+	}
+	named := parseServers(header)
 	if len(named) == 0 {
 		return
 	}
-	var list []string
-	for _, a := range slices.Concat([]string{from.Host}, l.kept, named) {
-		if !slices.Contains(list, a) && (slices.Contains(named, a) || slices.Contains(l.kept, a)) {
-			list = append(list, a)
+
+	addresses := mergeServers(sender, known.kept, named)
+	if known.report != nil {
+		known.report(addresses)
+	}
+	if known.follows && header != known.header {
+		rotated := rotateTo(addresses, c.cursor.at.Load()) // the client stays with the sender
+		known.list.Store(&rotated)
+	}
+	known.header = header
+	known.sender = sender
+}
+
+// parseServers returns the valid addresses in a ServersHeader.
+func parseServers(header string) []string {
+	return slices.DeleteFunc(strings.Split(header, ","), func(address string) bool {
+		return !plainAddress.MatchString(address)
+	})
+}
+
+// mergeServers returns each address in kept and named once. If sender is among them, it comes first.
+func mergeServers(sender string, kept, named []string) []string {
+	all := slices.Concat(kept, named)
+	var merged []string
+	if slices.Contains(all, sender) {
+		merged = append(merged, sender)
+	}
+	for _, address := range all {
+		if !slices.Contains(merged, address) {
+			merged = append(merged, address)
 		}
 	}
-	if l.report != nil {
-		l.report(list)
-	}
-	if l.follows && header != l.header { // rotated, so that the cursor stays at the sender
-		cut := len(list) - int(c.cursor.at.Load())%len(list)
-		l.list.Store(new(slices.Concat(list[cut:], list[:cut])))
-	}
-	l.header = header
-	l.sender = from.Host
+	return merged
+}
+
+// rotateTo returns a rotation of addresses in which a cursor with the value at points to the first of them.
+func rotateTo(addresses []string, at uint32) []string {
+	cut := len(addresses) - int(at)%len(addresses)
+	return slices.Concat(addresses[cut:], addresses[:cut])
 }

@@ -19,9 +19,8 @@ const unixSuffix = ".unix"
 func urlAt(server string, u *url.URL) *url.URL {
 	out := &url.URL{Scheme: u.Scheme, Host: server, Path: u.Path, RawQuery: u.RawQuery}
 	if path, ok := strings.CutPrefix(server, UnixScheme); ok {
-		// no TLS: the kernel identifies both ends
 		out.Host = hex.EncodeToString([]byte(path)) + unixSuffix
-		out.Scheme = "http"
+		out.Scheme = "http" // the kernel identifies both ends, so TLS is not needed
 	}
 	return out
 }
@@ -32,12 +31,20 @@ type dialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 // come from the network.
 func dialUnix(dial dialFunc) dialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		host, _, _ := net.SplitHostPort(address)
-		if name, ok := strings.CutSuffix(host, unixSuffix); ok {
-			if path, err := hex.DecodeString(name); err == nil {
-				return new(net.Dialer).DialContext(ctx, "unix", string(path))
-			}
+		if path, ok := socketPath(address); ok {
+			return new(net.Dialer).DialContext(ctx, "unix", path)
 		}
 		return dial(ctx, network, address)
 	}
+}
+
+// socketPath returns the path that urlAt has encoded in an address, and reports whether there is one.
+func socketPath(address string) (string, bool) {
+	host, _, _ := net.SplitHostPort(address) // empty for an invalid address
+	encoded, ok := strings.CutSuffix(host, unixSuffix)
+	if !ok {
+		return "", false
+	}
+	path, err := hex.DecodeString(encoded)
+	return string(path), err == nil
 }

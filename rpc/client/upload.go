@@ -21,7 +21,7 @@ const UploadWait = 60 * time.Second
 func (c *Client) Upload(ctx context.Context, header *blixardv1.UploadImageHeader, content io.ReadSeeker) (*blixardv1.Image, error) {
 	for try := 1; ; try++ {
 		if _, err := content.Seek(0, io.SeekStart); err != nil {
-			return nil, err
+			return nil, fmt.Errorf("go to the start of the image: %w", err)
 		}
 
 		at := c.cursor.at.Load()
@@ -64,7 +64,7 @@ func (c *Client) uploadOnce(ctx context.Context, header *blixardv1.UploadImageHe
 	image, err := stream.CloseAndReceive()
 	switch {
 	case readErr != nil: // the server reports only that data is missing
-		return nil, readErr
+		return nil, fmt.Errorf("read the image: %w", readErr)
 	case err == nil:
 		return image, nil
 	case context.Cause(ctx) == errStuck:

@@ -62,7 +62,7 @@ func SendArtifact(ctx context.Context, artifacts Artifacts, digest string, offse
 	}
 	defer f.Close()
 	if _, err := f.Seek(int64(offset), io.SeekStart); err != nil {
-		return err
+		return fmt.Errorf("go to byte %d of the file %s: %w", offset, digest, err)
 	}
 	return sendChunks(ctx, f, send)
 }

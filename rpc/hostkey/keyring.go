@@ -59,7 +59,7 @@ func (r *Keyring) Secrets() ([]string, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the keyring: %w", err)
 	}
 	return strings.Fields(string(content)), nil
 }
@@ -159,7 +159,11 @@ func (r *Keyring) edit(change func([]string) []string) error {
 	if slices.Equal(before, after) {
 		return nil
 	}
-	return durable.WriteFile(r.path, []byte(strings.Join(after, "\n")+"\n"), 0o600)
+	content := strings.Join(after, "\n") + "\n"
+	if err := durable.WriteFile(r.path, []byte(content), 0o600); err != nil {
+		return fmt.Errorf("store the keyring: %w", err)
+	}
+	return nil
 }
 
 // lineCipher is the cipher of one line of the file.

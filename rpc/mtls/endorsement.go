@@ -40,7 +40,7 @@ func (t *TLS) Endorse(cluster string, generation, node, since uint64, key string
 	var err error
 	endorsement.PublicKey, endorsement.Signature, err = t.sign(endorsement.digest(cluster, generation, key))
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("sign the admission of node %d: %w", node, err)
 	}
 
 	ownChain := VerifyEndorsements(t.Endorsements(), cluster, generation, t.Key())
@@ -98,5 +98,8 @@ func (t *TLS) Endorsements() string {
 // SetEndorsements stores this node's chain.
 func (t *TLS) SetEndorsements(chain string) error {
 	t.endorsements.Store(&chain)
-	return t.writeFile(endorsementsFile, []byte(chain))
+	if err := t.writeFile(endorsementsFile, []byte(chain)); err != nil {
+		return fmt.Errorf("store the endorsements: %w", err)
+	}
+	return nil
 }

@@ -1,6 +1,7 @@
 package mtls
 
 import (
+	"fmt"
 	"net"
 	"os"
 )
@@ -9,11 +10,11 @@ import (
 // connections that were dialed with the old key, because transports would reuse them.
 func (t *TLS) Rekey() error {
 	if err := os.RemoveAll(t.dir); err != nil {
-		return err
+		return fmt.Errorf("delete the old key: %w", err)
 	}
 	fresh, err := Open(t.dir)
 	if err != nil {
-		return err
+		return fmt.Errorf("create a new key: %w", err)
 	}
 
 	t.pair.Store(fresh.pair.Load())

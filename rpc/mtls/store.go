@@ -57,22 +57,25 @@ func Open(dir string) (*TLS, error) {
 func (t *TLS) Install(certificates []byte) error {
 	key, err := os.ReadFile(filepath.Join(t.dir, keyFile))
 	if err != nil {
-		return err
+		return fmt.Errorf("read the key for the new certificate: %w", err)
 	}
 	pair, err := tls.X509KeyPair(certificates, key)
 	if err != nil {
-		return err
+		return fmt.Errorf("check the new certificate: %w", err)
 	}
 
 	// The new certificate is used even if the disk is full.
 	t.pair.Store(&pair)
 	if err := t.writeFile(certificateFile, certificates); err != nil {
-		return err
+		return fmt.Errorf("store the new certificate: %w", err)
 	}
 
 	// The credentials now trust the CA of this certificate, so the notice of an earlier one no longer applies.
 	t.replaced.Store(false)
-	return os.RemoveAll(filepath.Join(t.dir, replacedFile))
+	if err := os.RemoveAll(filepath.Join(t.dir, replacedFile)); err != nil {
+		return fmt.Errorf("remove the mark of the replaced CA: %w", err)
+	}
+	return nil
 }
 
 // Certificate returns the present certificate.

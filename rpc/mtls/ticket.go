@@ -26,7 +26,7 @@ func (t *TLS) SignTicket(cluster string, generation uint64, ticket []byte) (stri
 	var err error
 	signed.PublicKey, signed.Signature, err = t.sign(signed.digest(cluster, generation))
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("sign a ticket: %w", err)
 	}
 	text, err := json.Marshal(signed)
 	return string(text), err

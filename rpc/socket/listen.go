@@ -61,7 +61,7 @@ func Listen(cfg Config) (*Listener, error) {
 	path := filepath.Join(cfg.Dir, Name)
 	lock, err := os.OpenFile(path+".lock", os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("open the lock of the socket: %w", err)
 	}
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		_ = lock.Close()
@@ -100,7 +100,7 @@ func CheckDir(dir string) error {
 func (l *Listener) bindSocket() error {
 	temporary := l.path + ".new"
 	if err := os.Remove(temporary); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
+		return fmt.Errorf("remove an unfinished socket: %w", err)
 	}
 
 	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: temporary, Net: "unix"})
@@ -121,7 +121,7 @@ func (l *Listener) bindSocket() error {
 // publish gives a new socket its permissions, and then its final name.
 func (l *Listener) publish(temporary string) error {
 	if err := l.setPermissions(temporary); err != nil {
-		return err
+		return fmt.Errorf("set the permissions of the socket: %w", err)
 	}
 	return durable.Rename(temporary, l.path)
 }

@@ -14,7 +14,14 @@ import (
 var errNoCluster = &apierr.Refusal{Detail: &logv1.Error{
 	Code:    logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION,
 	Message: "this node is not in a cluster",
-	Advice:  "run 'blixard cluster init' to create a cluster, or 'blixard cluster join TOKEN' to join one"}}
+	Advice:  "run 'blixard cluster init' to create a cluster, or 'blixard cluster join TOKEN' to join one",
+}}
+
+// The values of the argument stale of Read.
+const (
+	staleRead   = true // from the local copy of the state, which needs no quorum
+	currentRead = false
+)
 
 func (d *daemon) Do(ctx context.Context, cmds ...*logv1.Command) ([]*logv1.Response, error) {
 	live := d.live.Load()
@@ -24,12 +31,14 @@ func (d *daemon) Do(ctx context.Context, cmds ...*logv1.Command) ([]*logv1.Respo
 	if d.leaving.Load() {
 		return nil, errLeaving
 	}
+
 	requests := make([]core.Request, len(cmds))
-	responses := make([]*logv1.Response, len(cmds))
 	for i, cmd := range cmds {
 		requests[i].Command = cmd
 	}
-	return responses, live.sendRequests(ctx, live.loop, requests, func(i int, r core.Reply) { responses[i] = r.Response })
+	responses := make([]*logv1.Response, len(cmds))
+	err := live.sendRequests(ctx, live.loop, requests, func(i int, reply core.Reply) { responses[i] = reply.Response })
+	return responses, err
 }
 
 func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {
@@ -37,12 +46,14 @@ func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {
 	if live == nil {
 		return nil, d.errNoNode()
 	}
+
 	live.loop.viewWasRead.Store(true)
 	if view := live.loop.view.Load(); stale && view != nil {
 		return view, nil
 	}
-	r, err := live.callNode(ctx, live.loop, core.Request{Stale: stale})
-	return r.View, err
+
+	reply, err := live.callNode(ctx, live.loop, core.Request{Stale: stale})
+	return reply.View, err
 }
 
 func (d *daemon) Recent() *cluster.State {
@@ -57,8 +68,8 @@ func (d *daemon) One(ctx context.Context, name string, stale bool) (*cluster.One
 	if live == nil {
 		return nil, d.errNoNode()
 	}
-	r, err := live.callNode(ctx, live.loop, core.Request{Stale: stale, VM: name})
-	return r.One, err
+	reply, err := live.callNode(ctx, live.loop, core.Request{Stale: stale, VM: name})
+	return reply.One, err
 }
 
 func (d *daemon) Await(ctx context.Context, after uint64) (*cluster.State, error) {
@@ -66,8 +77,8 @@ func (d *daemon) Await(ctx context.Context, after uint64) (*cluster.State, error
 	if live == nil {
 		return nil, d.errNoNode()
 	}
-	r, err := live.callNode(ctx, live.loop, core.Request{After: after})
-	return r.View, err
+	reply, err := live.callNode(ctx, live.loop, core.Request{After: after})
+	return reply.View, err
 }
 
 func (d *daemon) Status() core.Status {

@@ -2,8 +2,11 @@ package daemon
 
 import (
 	"errors"
+	"fmt"
 	"net"
+	"path/filepath"
 
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -19,9 +22,11 @@ func (d *daemon) stayBehind(id core.Identity, err error) bool {
 	if !ok {
 		return false
 	}
+
 	const advice = "install the newer version again; or return to this one with 'blixard cluster restore FILE' on one server, " +
 		"and 'blixard cluster rejoin ADDRESS' on each other node"
 	message := behind.Error()
+
 	d.hidesPort.Store(true)
 	d.behind.Store(&core.Status{Identity: id, Behind: apierr.Behind(message, advice)})
 	d.log.Error("this node takes no part in the cluster; its VMs run until their leases expire", "why", message, "next", advice)
@@ -34,11 +39,29 @@ func (d *daemon) handleLoopError(live *liveNode) {
 		d.reportFatal(d.explainOutdated(live.loop.err))
 		return
 	}
+
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
-	if !d.ended && d.live.Load() == live {
+	if d.runs(live) {
 		d.stayBehind(live.loop.status.Load().Identity, live.loop.err)
 		_ = d.retireNode(live) // an error ends the daemon
+	}
+}
+
+// explainOutdated adds the next step to core.ErrOutdated, and returns other errors unchanged.
+func (d *daemon) explainOutdated(err error) error {
+	if !errors.Is(err, core.ErrOutdated) {
+		return err
+	}
+
+	name := d.Status().Identity.Name
+	database := filepath.Join(d.cfg.DataDir, DatabaseFile)
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: fmt.Sprintf("the data directory %s is an outdated clone of the server %s", d.cfg.DataDir, name),
+		Why:  core.ErrOutdated.Error(),
+		Next: fmt.Sprintf("use the newer data directory; if it is gone, run 'blixard cluster remove --lost %s', delete %s, and join as a new node",
+			name, database),
 	}
 }
 
@@ -59,10 +82,16 @@ type nodePort struct {
 func (p nodePort) Accept() (net.Conn, error) {
 	for {
 		conn, err := p.Listener.Accept()
-		isHidden := p.d.behind.Load() != nil && p.d.hidesPort.Load() && !p.d.rejoining.Load()
-		if err != nil || !isHidden {
+		if err != nil || !p.isHidden() {
 			return conn, err
 		}
 		conn.Close()
 	}
+}
+
+func (p nodePort) isHidden() bool {
+	if p.d.behind.Load() == nil {
+		return false
+	}
+	return p.d.hidesPort.Load() && !p.d.rejoining.Load()
 }

@@ -21,8 +21,8 @@ type clients struct {
 // Reply delivers a reply, or drops it if the caller has left. Reply never blocks, because each
 // channel has a buffer for all of its replies.
 func (c *clients) Reply(r core.Reply) {
-	if w := c.take(r.ID); w != nil {
-		w <- r
+	if replies := c.take(r.ID); replies != nil {
+		replies <- r
 	}
 }
 
@@ -30,59 +30,82 @@ func (c *clients) Reply(r core.Reply) {
 func (c *clients) take(id uint64) chan core.Reply {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	w := c.waiting[id]
+	replies := c.waiting[id]
 	delete(c.waiting, id)
-	return w
+	return replies
 }
 
 // callNode sends a request to the node, and waits for the reply.
-func (c *clients) callNode(ctx context.Context, l *loop, r core.Request) (reply core.Reply, err error) {
-	err = c.sendRequests(ctx, l, []core.Request{r}, func(_ int, r core.Reply) { reply = r })
+func (c *clients) callNode(ctx context.Context, l *loop, request core.Request) (core.Reply, error) {
+	var reply core.Reply
+	err := c.sendRequests(ctx, l, []core.Request{request}, func(_ int, r core.Reply) { reply = r })
 	if reply.Error != nil {
-		err = &apierr.Refusal{Detail: reply.Error}
+		return reply, &apierr.Refusal{Detail: reply.Error}
 	}
 	return reply, err
 }
 
 // sendRequests sends requests to the node together, and passes each reply to receive, with the position of its request.
 func (c *clients) sendRequests(ctx context.Context, l *loop, requests []core.Request, receive func(int, core.Reply)) error {
-	var timeout int64
-	if d, ok := ctx.Deadline(); ok {
-		// The node times out first, because its refusal explains more than an expired deadline.
-		timeout = max(int64(time.Until(d))*9/10, int64(time.Millisecond))
-	}
+	// The requests get consecutive ids, so the id of a reply gives the position of its request.
 	count := uint64(len(requests))
-	first := c.lastID.Add(count) - count + 1
-	answers := make(chan core.Reply, count)
+	firstID := c.lastID.Add(count) - count + 1
+	timeout := nodeTimeout(ctx)
 	inputs := make([]core.Input, count)
+	for i, request := range requests {
+		request.ID = firstID + uint64(i)
+		request.Timeout = int64(timeout)
+		inputs[i] = request
+	}
+
+	replies := c.expect(firstID, count)
+	l.inbox.put(inputs...)
+
+	for range count {
+		select {
+		case reply := <-replies:
+			receive(int(reply.ID-firstID), reply)
+		case <-ctx.Done():
+			c.abandon(firstID, count)
+			return context.Cause(ctx)
+		case <-l.done:
+			c.abandon(firstID, count)
+			return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_SHUTTING_DOWN, "",
+				"this node is shutting down; whether the change was made is not known",
+				"repeat the request at another server, with the same request id")
+		}
+	}
+	return nil
+}
+
+// nodeTimeout returns how long the node may take for a request, or 0 if ctx has no deadline. The node times out
+// first, because its refusal explains more than an expired deadline.
+func nodeTimeout(ctx context.Context) time.Duration {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		return 0
+	}
+	return max(time.Until(deadline)*9/10, time.Millisecond)
+}
+
+// expect returns the channel for the replies to count requests with consecutive ids.
+func (c *clients) expect(firstID, count uint64) <-chan core.Reply {
+	replies := make(chan core.Reply, count)
+
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	if c.waiting == nil {
 		c.waiting = map[uint64]chan core.Reply{}
 	}
-	for i, r := range requests {
-		r.ID = first + uint64(i)
-		r.Timeout = timeout
-		c.waiting[r.ID] = answers
-		inputs[i] = r
+	for i := range count {
+		c.waiting[firstID+i] = replies
 	}
-	c.mu.Unlock()
-	l.inbox.put(inputs...)
-	var err error
-	for left := count; left > 0 && err == nil; left-- {
-		select {
-		case a := <-answers:
-			receive(int(a.ID-first), a)
-		case <-ctx.Done():
-			err = context.Cause(ctx)
-		case <-l.done:
-			err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_SHUTTING_DOWN, "",
-				"this node is shutting down; whether the change was made is not known", "repeat the request at another server, with the same request id")
-		}
+	return replies
+}
+
+// abandon undoes expect, so that later replies are dropped.
+func (c *clients) abandon(firstID, count uint64) {
+	for i := range count {
+		c.take(firstID + i)
 	}
-	if err != nil {
-		for i := range count {
-			c.take(first + i)
-		}
-	}
-	return err
 }

@@ -7,23 +7,16 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"net"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	toml "github.com/pelletier/go-toml/v2"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/rpc/api/nixsyntax"
-	"github.com/blixard/blixard/rpc/backend"
-	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/runner"
@@ -97,6 +90,15 @@ type Config struct {
 	Version string `toml:"-"`
 }
 
+// NoPort is the value of Config.Listen for a node without a port.
+const NoPort = "none"
+
+// The values of Config.Roles.
+const (
+	roleServer = "server"
+	roleHost   = "host"
+)
+
 // defaultGuestNice gives a guest a third of the weight of other processes. With 10, guests on a busy machine failed to boot in time.
 const defaultGuestNice = 5
 
@@ -127,238 +129,128 @@ type CapacityConfig struct {
 	Disk   specfile.Size `toml:"disk"`
 }
 
+// LogConfig configures the log of the daemon.
 type LogConfig struct {
-	Level  string `toml:"level"`
+	// Level is debug, info, warn or error (default info).
+	Level string `toml:"level"`
+	// Format is text or json (default text).
 	Format string `toml:"format"`
 }
 
-func Set[T comparable](field *T, v T) {
+// Set overrides a field with a value, such as that of a flag, unless the value is zero.
+func Set[T comparable](field *T, value T) {
 	var zero T
-	if v != zero {
-		*field = v
+	if value != zero {
+		*field = value
 	}
 }
 
-func ParseConfig(b []byte, cfg *Config) error {
-	err := toml.NewDecoder(bytes.NewReader(b)).DisallowUnknownFields().Decode(cfg)
-	var strict *toml.StrictMissingError
-	var syntax *toml.DecodeError
-	switch {
-	case errors.As(err, &strict):
-		var s []string
-		for _, e := range strict.Errors {
-			line, _ := e.Position()
-			s = append(s, fmt.Sprintf("line %d: unknown key %s", line, strings.Join(e.Key(), ".")))
+// ParseConfig reads the TOML of a configuration file into cfg. An unknown key is an error. Errors name the line.
+func ParseConfig(content []byte, cfg *Config) error {
+	err := toml.NewDecoder(bytes.NewReader(content)).DisallowUnknownFields().Decode(cfg)
+
+	if unknown, ok := errors.AsType[*toml.StrictMissingError](err); ok {
+		var problems []string
+		for _, keyErr := range unknown.Errors {
+			line, _ := keyErr.Position()
+			problems = append(problems, fmt.Sprintf("line %d: unknown key %s", line, strings.Join(keyErr.Key(), ".")))
 		}
-		return errors.New(strings.Join(s, "; "))
-	case errors.As(err, &syntax):
+		return errors.New(strings.Join(problems, "; "))
+	}
+
+	if syntax, ok := errors.AsType[*toml.DecodeError](err); ok {
 		line, column := syntax.Position()
 		return fmt.Errorf("line %d, column %d: %s", line, column, strings.TrimPrefix(syntax.Error(), "toml: "))
 	}
 	return err
 }
 
-func (c *Config) Defaults() (err error) {
+// Defaults fills the empty fields of c, and makes DataDir, RunDir and Nix.Path absolute. Call it before [Config.Validate].
+func (c *Config) Defaults() error {
 	if c.Listen == "" && c.Advertise != "" {
 		_, port, _ := net.SplitHostPort(c.Advertise) // Validate reports a bad address
 		c.Listen = ":" + port
 	}
 	c.Listen = cmp.Or(c.Listen, NoPort)
+
 	if c.Name == "" {
-		host, err := os.Hostname()
-		if err != nil {
-			return failure.Usagef("this machine has no name (%v): set --name", err)
-		}
-		host, _, _ = strings.Cut(strings.ToLower(host), ".")
-		c.Name = host
-		c.AnyName = true
-		if c.Listen == NoPort && !nodeName.MatchString(host) { // the local cluster must start with any host name
-			c.Name = "local"
-		}
-	}
-	c.DataDir = cmp.Or(c.DataDir, DefaultDataDir())
-	c.RunDir = cmp.Or(c.RunDir, runDirInUse(c.DataDir), runner.DefaultRunRoot())
-	for _, d := range []*string{&c.DataDir, &c.RunDir, &c.Nix.Path} {
-		if *d == "" {
-			continue // Nix.Path is optional
-		}
-		*d, err = filepath.Abs(*d)
-		if err != nil {
+		if err := c.nameAfterMachine(); err != nil {
 			return err
 		}
 	}
-	c.Cache = cmp.Or(c.Cache, filepath.Join(c.DataDir, "cache"))
+	if err := c.defaultPaths(); err != nil {
+		return err
+	}
+
 	c.VMUsers = cmp.Or(c.VMUsers, isolate.AutoUsers)
 	c.KVM = cmp.Or(c.KVM, kvm.Auto)
 	c.NetworkMode = cmp.Or(c.NetworkMode, runner.NetworkAuto)
 	c.Log.Level = cmp.Or(c.Log.Level, "info")
 	c.Log.Format = cmp.Or(c.Log.Format, "text")
 	if len(c.Roles) == 0 {
-		c.Roles = []string{"server", "host"}
+		c.Roles = []string{roleServer, roleHost}
 	}
 	return nil
 }
 
-var nodeName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
+// nameAfterMachine sets Name to the first label of the host name.
+func (c *Config) nameAfterMachine() error {
+	hostname, err := os.Hostname()
+	if err != nil {
+		return failure.Usagef("this machine has no name (%v): set --name", err)
+	}
+	c.Name, _, _ = strings.Cut(strings.ToLower(hostname), ".")
+	c.AnyName = true
 
-// maxRunDir leaves room for an instance's directory and its socket in the 107
-// bytes that a Unix socket's path may have.
-const maxRunDir = 60
-
-func (c *Config) Validate() error {
-	if !nodeName.MatchString(c.Name) {
-		return failure.Usagef("name %q: use 1 to 63 characters a-z, 0-9 and -, with a letter or digit at both ends; --name sets it", c.Name)
-	}
-	if len(c.RunDir) > maxRunDir {
-		return failure.Usagef("run_dir %s has %d bytes, and the limit for sockets is %d: use a shorter path", c.RunDir, len(c.RunDir), maxRunDir)
-	}
-	for _, r := range c.Roles {
-		if r != "server" && r != "host" {
-			return failure.Usagef("role %q: want server or host", r)
-		}
-	}
-	if c.Listen == NoPort && c.Advertise != "" {
-		return failure.Usagef("advertise %q needs a port: set listen, too", c.Advertise)
-	}
-	for key, a := range map[string]string{"listen": c.Listen, "advertise": c.Advertise} {
-		if a == "" || a == NoPort {
-			continue
-		}
-		if _, _, err := net.SplitHostPort(a); err != nil {
-			return failure.Usagef("%s %q: %v; want HOST:PORT", key, a, err)
-		}
-	}
-	if host, _, _ := net.SplitHostPort(c.Listen); c.Advertise == "" && c.Listen != NoPort {
-		if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-			return failure.Usagef("listen %q means all addresses of this machine: set --advertise HOST:PORT to the one that other nodes use", c.Listen)
-		}
-	}
-	for _, a := range c.Servers {
-		if backend.CheckAddress("", a) != nil {
-			return failure.Usagef("--servers %q: want HOST:PORT, such as 10.0.0.1:%s", a, client.DefaultPort)
-		}
-	}
-	if c.Advertise != "" && backend.CheckAddress("", c.Advertise) != nil {
-		return failure.Usagef("advertise %q: want a HOST:PORT that other nodes can use, such as n1.example.org:%s", c.Advertise, client.DefaultPort)
-	}
-	for _, kind := range c.Allow {
-		if kind != "process" && kind != "nix" {
-			return failure.Usagef("allow %q: want process or nix", kind)
-		}
-	}
-	if _, err := c.PCIDevices(); err != nil {
-		return err
-	}
-	if c.Cgroup != "" && c.Cgroup != "none" && !filepath.IsAbs(c.Cgroup) {
-		return failure.Usagef("cgroup %q: want a directory below /sys/fs/cgroup, or none", c.Cgroup)
-	}
-	if c.Templates != "" && !filepath.IsAbs(c.Templates) {
-		return failure.Usagef("templates %q: want the absolute path of a directory", c.Templates)
-	}
-	if n := c.GuestNice; n != nil && (*n < 0 || *n > 19) {
-		return failure.Usagef("guest_nice %d: want 0 to 19", *n)
-	}
-	if !slices.Contains(kvm.Uses(), c.KVM) {
-		return failure.Usagef("kvm %q: want auto, yes or no", c.KVM)
-	}
-	if m := c.NetworkMode; m != runner.NetworkAuto && m != runner.NetworkRoot && m != runner.NetworkRootless {
-		return failure.Usagef("network_mode %q: want auto, root or rootless", m)
-	}
-	if err := c.validateSharedPaths(); err != nil {
-		return err
-	}
-	if err := c.Nix.validate(); err != nil {
-		return err
-	}
-	if _, err := c.Log.newLogger(io.Discard); err != nil {
-		return err
+	// The local cluster must start with any host name.
+	if c.Listen == NoPort && !nodeName.MatchString(c.Name) {
+		c.Name = "local"
 	}
 	return nil
 }
 
-// PCIDevices validates c.Devices, and returns them sorted by kind.
-func (c *Config) PCIDevices() (list []*logv1.Device, err error) {
-	seen := map[string]string{}
-	for _, kind := range slices.Sorted(maps.Keys(c.Devices)) {
-		for _, address := range c.Devices[kind] {
-			d := &logv1.Device{Kind: kind, Address: strings.ToLower(address)}
-			if why := vmspec.ValidateDevice(d); why != nil {
-				return nil, failure.Usagef("device %s=%s: %s; %s", kind, address, why.Message, why.Advice)
-			}
-			if other, twice := seen[d.Address]; twice {
-				return nil, failure.Usagef("device %s=%s: the device is already listed as %s", kind, address, other)
-			}
-			seen[d.Address] = kind
-			list = append(list, d)
+func (c *Config) defaultPaths() (err error) {
+	c.DataDir = cmp.Or(c.DataDir, DefaultDataDir())
+	c.RunDir = cmp.Or(c.RunDir, runDirInUse(c.DataDir), runner.DefaultRunRoot())
+
+	for _, path := range []*string{&c.DataDir, &c.RunDir, &c.Nix.Path} {
+		if *path == "" {
+			continue // Nix.Path is optional
+		}
+		*path, err = filepath.Abs(*path)
+		if err != nil {
+			return err
 		}
 	}
-	if len(list) > vmspec.MaxDevices {
-		return nil, failure.Usagef("%d devices are too many: the limit is %d", len(list), vmspec.MaxDevices)
-	}
-	return list, nil
-}
 
-// maxAllowPaths limits AllowPaths and SharedPaths, because they are stored in the replicated state.
-const maxAllowPaths = 64
-
-func (c *Config) validateSharedPaths() error {
-	if n := len(c.SharedPaths); n > maxAllowPaths {
-		return failure.Usagef("shared_paths: %d directories are too many; the limit is %d", n, maxAllowPaths)
-	}
-	for _, path := range c.SharedPaths {
-		if !filepath.IsAbs(path) {
-			return failure.Usagef("--shared-path (shared_paths): %q is not an absolute path", path)
-		}
-	}
+	c.Cache = cmp.Or(c.Cache, filepath.Join(c.DataDir, "cache"))
 	return nil
-}
-
-func (c *NixConfig) validate() error {
-	if c.Path != "" && nixsyntax.FindParser(c.Path, nil) == nil {
-		return failure.Usagef("nix.path %s: there is no nix-instantiate next to it; use the nix program of an installed Nix, "+
-			"or remove it to use the one in PATH", c.Path)
-	}
-	if _, err := c.parseTimeout(); err != nil || c.Jobs < 0 {
-		return failure.Usagef("nix.timeout %q, nix.jobs %d: want a time such as 30m, and a number above 0", c.Timeout, c.Jobs)
-	}
-	if n := len(c.AllowPaths); n > maxAllowPaths {
-		return failure.Usagef("nix.allow_paths: %d directories are too many; the limit is %d", n, maxAllowPaths)
-	}
-	for _, input := range c.AllowInputs {
-		if !filepath.IsAbs(input) && (input == "" || strings.ContainsAny(input, "/@ ")) {
-			return failure.Usagef("--allow-input %q: want an absolute path, HOST, HOST:PORT or any", input)
-		}
-	}
-	for _, p := range c.AllowPaths {
-		if !filepath.IsAbs(p) {
-			return failure.Usagef("--allow-path (nix.allow_paths): %q is not an absolute path", p)
-		}
-	}
-	return nil
-}
-
-func (c *NixConfig) parseTimeout() (time.Duration, error) {
-	if c.Timeout == "" {
-		return 0, nil
-	}
-	d, err := time.ParseDuration(c.Timeout)
-	if err == nil && d <= 0 {
-		err = errors.New("must be greater than 0")
-	}
-	return d, err
 }
 
 // networkModeAt returns the mode of a node with an address. A node on loopback leaves the machine's network alone,
 // unless it is the machine's own node. The nodes of 'blixard up' share their machine.
 func (c *Config) networkModeAt(address string) runner.NetworkMode {
+	if c.NetworkMode != runner.NetworkAuto {
+		return c.NetworkMode
+	}
+
 	host, _, _ := net.SplitHostPort(address)
-	if c.NetworkMode == runner.NetworkAuto && c.DataDir != SystemDataDir && (host == "localhost" || net.ParseIP(host).IsLoopback()) {
+	isLoopback := host == "localhost" || net.ParseIP(host).IsLoopback()
+	isMachinesOwn := c.DataDir == SystemDataDir
+	if isLoopback && !isMachinesOwn {
 		return runner.NetworkRootless
 	}
-	return c.NetworkMode
+	return runner.NetworkAuto
 }
 
 func (c *Config) hasRole(role string) bool { return slices.Contains(c.Roles, role) }
+
+func (c *Config) guestNice() int {
+	if c.GuestNice == nil {
+		return defaultGuestNice
+	}
+	return *c.GuestNice
+}
 
 func (c *Config) capacityOverride() *logv1.Resources {
 	return &logv1.Resources{Vcpus: c.Capacity.Vcpus, MemoryMib: c.Capacity.Memory.MiB(), DiskMib: c.Capacity.Disk.MiB()}
@@ -369,15 +261,13 @@ func (c LogConfig) newLogger(w io.Writer) (*slog.Logger, error) {
 	if err := level.UnmarshalText([]byte(c.Level)); err != nil {
 		return nil, failure.Usagef("log level %q: want debug, info, warn or error", c.Level)
 	}
-	o := &slog.HandlerOptions{Level: level}
+
+	options := &slog.HandlerOptions{Level: level}
 	switch c.Format {
 	case "text":
-		return slog.New(slog.NewTextHandler(w, o)), nil
+		return slog.New(slog.NewTextHandler(w, options)), nil
 	case "json":
-		return slog.New(slog.NewJSONHandler(w, o)), nil
+		return slog.New(slog.NewJSONHandler(w, options)), nil
 	}
 	return nil, failure.Usagef("log format %q: want text or json", c.Format)
 }
-
-// NoPort is the value of Config.Listen for a node without a port.
-const NoPort = "none"

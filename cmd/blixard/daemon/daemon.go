@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +13,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -26,9 +24,7 @@ import (
 	"github.com/blixard/blixard/rpc/hostkey"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/peer"
-	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/runner/isolate"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 )
 
@@ -49,9 +45,9 @@ type daemon struct {
 	server  *rpc.Server
 	self    core.Identity // from the configuration, without ids
 
-	lifecycleMu sync.Mutex // serializes starting and stopping the node
-	disk        *bolt.Disk // only the live node writes to it while there is one
-	ended       bool
+	lifecycleMu sync.Mutex                  // serializes starting and stopping the node
+	disk        *bolt.Disk                  // only the live node writes to it while there is one
+	ended       bool                        // close has run, so no node may start
 	live        atomic.Pointer[liveNode]    // nil: in no cluster, or behind
 	behind      atomic.Pointer[core.Status] // set while the program is older than the data, or the node is superseded
 	hidesPort   atomic.Bool                 // with behind: other nodes get no answer
@@ -60,8 +56,8 @@ type daemon struct {
 	leaving     atomic.Bool                 // a join or restore has found the cluster empty, so it takes no changes
 	port        net.Listener                // nil without one
 
-	renewing            sync.Mutex
-	askedForCertificate time.Time
+	renewing            sync.Mutex // serializes the renewals of the certificate
+	askedForCertificate time.Time  // when a host last asked a server for one; guarded by renewing
 	// serversChanged is when a host last got other servers, in Unix seconds.
 	serversChanged atomic.Int64
 
@@ -73,43 +69,45 @@ type daemon struct {
 	failed chan error // the first fatal error
 }
 
-// shutdownGrace is how long running requests may take during a shutdown.
-const shutdownGrace = 10 * time.Second
+// How long running requests may take when the daemon stops: on request, and after a fatal error.
+const (
+	shutdownGrace = 10 * time.Second
+	failureGrace  = time.Second
+)
 
 // gcBallast is the size of memory that a server allocates and never touches. Go collects garbage when the heap
 // has doubled, so a server with a small state would do that every hundred requests.
 const gcBallast = 32 << 20
 
-// RunDaemon runs a node until ctx ends.
+// RunDaemon runs a node until ctx ends or a fatal error occurs, and writes its log to stderr. cfg must have its
+// defaults, and be valid. The VMs continue to run after RunDaemon has returned.
 func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	log, err := cfg.Log.newLogger(stderr)
 	if err != nil {
 		return err
 	}
-	defer ignoreHangups(log)()
+	stopIgnoring := ignoreHangups(log)
+	defer stopIgnoring()
 	systemd := newNotifier()
+
 	d, err := newDaemon(cfg, log)
 	if err != nil {
 		return err
 	}
 	if d.self.Server {
-		defer runtime.KeepAlive(make([]byte, gcBallast))
+		ballast := make([]byte, gcBallast)
+		defer runtime.KeepAlive(ballast)
 	}
-	awake := inhibitSleep(log)
-	defer awake()
+	allowSleep := inhibitSleep(log)
+	defer allowSleep()
+
 	listeners, err := d.startUp()
 	if err != nil {
-		d.close(0)
+		_ = d.close(0) // clean-up after a failure
 		return err
 	}
-	served := make(chan error, len(listeners))
-	for _, l := range listeners {
-		go func() {
-			if err := d.server.Serve(l); !errors.Is(err, net.ErrClosed) { // a join can move the port
-				served <- err
-			}
-		}()
-	}
+	listenerFailed := d.serveListeners(listeners)
+
 	log.Info("ready", "name", cfg.Name, "address", d.self.Address, "roles", cfg.Roles, "version", cfg.Version)
 	if d.Status().Identity.ClusterID == "" {
 		log.Info("this node is not in a cluster yet: run 'blixard cluster init' to create one, or 'blixard cluster join TOKEN' to join one")
@@ -125,92 +123,110 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 		systemd.sendState("STOPPING=1")
 		return d.close(shutdownGrace)
 	case err = <-d.failed:
-	case err = <-served:
+	case err = <-listenerFailed:
 		err = fmt.Errorf("the listener ended: %w", err)
 	}
+
 	log.Error("this daemon can't continue; the VMs run until their leases expire", "error", err)
 	systemd.sendState("STOPPING=1")
-	d.close(time.Second)
+	_ = d.close(failureGrace) // clean-up after a failure
 	return err
 }
 
+// newDaemon creates the directories of a daemon, and opens nothing yet.
 func newDaemon(cfg *Config, log *slog.Logger) (*daemon, error) {
-	d := &daemon{cfg: cfg, log: log, keyring: hostkey.NewKeyring(cfg.DataDir), failed: make(chan error, 1)}
-	d.self = core.Identity{Name: cfg.Name, Server: cfg.hasRole("server"), Host: cfg.hasRole("host")}
+	d := &daemon{
+		cfg:     cfg,
+		log:     log,
+		keyring: hostkey.NewKeyring(cfg.DataDir),
+		self:    core.Identity{Name: cfg.Name, Server: cfg.hasRole(roleServer), Host: cfg.hasRole(roleHost)},
+		failed:  make(chan error, 1),
+	}
 	d.metrics = newMetrics(d)
+
 	for _, dir := range []string{cfg.DataDir, cfg.Cache, cfg.RunDir} {
 		if err := durable.MkdirAll(dir, 0o700); err != nil {
-			return nil, &failure.Failure{Code: failure.ExitError, What: "cannot create " + dir, Why: err.Error(),
-				Next: "use another user, or set --data-dir and --run-dir"}
+			return nil, &failure.Failure{
+				Code: failure.ExitError,
+				What: "cannot create " + dir,
+				Why:  err.Error(),
+				Next: "use another user, or set --data-dir and --run-dir",
+			}
 		}
 	}
-	var err error
-	d.shutdown, err = newShutdownFiles(cfg)
-	return d, err
+
+	shutdown, err := newShutdownFiles(cfg)
+	if err != nil {
+		return nil, err
+	}
+	d.shutdown = shutdown
+	return d, nil
 }
 
 // startUp opens the disk and the listeners, and starts the node if it is in a cluster. The database
 // is locked first, so that a second daemon on the same directory changes nothing.
-func (d *daemon) startUp() (listeners []net.Listener, err error) {
+func (d *daemon) startUp() ([]net.Listener, error) {
 	image, in, err := d.openDisk()
 	if err != nil {
 		return nil, err
 	}
+
 	d.recordRunDir()
 	d.shutdownListener, err = d.serveShutdown()
 	if err != nil {
 		return nil, fmt.Errorf("open the socket for 'blixard shutdown': %w", err)
 	}
-	id, known, err := core.ReadIdentity(image)
-	if err == nil {
-		err = d.openCredentials(id, known)
-	}
+
+	id, isMember, err := core.ReadIdentity(image)
 	if err != nil {
+		return nil, err
+	}
+	if err := d.openCredentials(id, isMember); err != nil {
 		return nil, err
 	}
 	d.store, err = artifact.Open(filepath.Join(d.cfg.DataDir, "artifacts"))
 	if err != nil {
 		return nil, err
 	}
-	defer func() {
-		if err != nil {
-			for _, l := range listeners {
-				l.Close()
-			}
-		}
-	}()
-	if listeners, err = d.openListeners(); err != nil {
-		return listeners, err
+
+	listeners, err := d.openListeners()
+	if err != nil {
+		return nil, err
 	}
 	d.peers = peer.New(peer.Config{TLS: d.tls, Deliver: d.deliverInput, Log: d.log})
 	d.server = d.newServer()
 	d.server.Keys.Renew = d.renewCertificate
-	if known {
-		if d.cfg.AnyName && (isNumberedName(id.Name, d.self.Name) || d.cfg.Listen == NoPort) { // the host name of a standalone machine may change
-			d.self.Name = id.Name
-		}
+
+	switch {
+	case isMember:
 		err = d.resumeNode(id, image, in)
-	}
-	if err == nil && !known && d.cfg.Init {
+	case d.cfg.Init:
 		err = d.initAlone()
 	}
-	return listeners, err
+	if err != nil {
+		closeListeners(listeners)
+		return nil, err
+	}
+	return listeners, nil
 }
 
 // resumeNode starts the node that the daemon has found on its disk, unless the node is superseded or behind.
 func (d *daemon) resumeNode(id core.Identity, image core.Image, in *inbox) error {
+	if d.acceptsStoredName(id.Name) {
+		d.self.Name = id.Name
+	}
 	if err := d.checkIdentity(id); err != nil {
 		return err
 	}
-	server, err := d.supersededBy(id)
+	restoredServer, err := d.supersededBy(id)
 	if err != nil {
 		return err
 	}
 
-	d.lifecycleMu.Lock() // for handleLoopError
-	if server != "" {
-		d.showSuperseded(id, rejoinAdvice(server))
-		go d.supersedeAndUnlock(id, server) // the last daemon may have ended before the guests
+	d.lifecycleMu.Lock() // handleLoopError must wait until the node is stored in d.live
+	if restoredServer != "" {
+		d.showSuperseded(id, rejoinAdvice(restoredServer))
+		go d.supersedeAndUnlock(id, restoredServer) // the last daemon may have ended before the guests
 		return nil
 	}
 	defer d.lifecycleMu.Unlock()
@@ -220,6 +236,49 @@ func (d *daemon) resumeNode(id core.Identity, image core.Image, in *inbox) error
 		return nil
 	}
 	return err
+}
+
+// acceptsStoredName reports whether the name in the database replaces the one in the configuration.
+func (d *daemon) acceptsStoredName(stored string) bool {
+	if !d.cfg.AnyName {
+		return false
+	}
+	isStandalone := d.cfg.Listen == NoPort // the host name of such a machine may change
+	return isStandalone || isNumberedName(stored, d.self.Name)
+}
+
+// isNumberedName reports whether a name is the one that a cluster gives to a node whose own name is
+// taken: base-2, base-3 and so on.
+func isNumberedName(name, base string) bool {
+	suffix, hasBase := strings.CutPrefix(name, base+"-")
+	if !hasBase {
+		return false
+	}
+	number, err := strconv.Atoi(suffix)
+	return err == nil && number > 1
+}
+
+// checkIdentity rejects a data directory whose name or roles differ from the configuration.
+func (d *daemon) checkIdentity(id core.Identity) error {
+	// The opposite is allowed, because an invitation may have admitted only the host.
+	lostServerRole := id.Server && !d.self.Server
+
+	var why string
+	switch {
+	case id.Name != d.self.Name:
+		why = fmt.Sprintf("the directory belongs to the node %s, and this node is %s", id.Name, d.self.Name)
+	case lostServerRole || id.Host != d.self.Host:
+		why = fmt.Sprintf("the node %s joined with other roles (server %t, host %t)", id.Name, id.Server, id.Host)
+	default:
+		return nil
+	}
+
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: fmt.Sprintf("the data directory %s does not match this node", d.cfg.DataDir),
+		Why:  why,
+		Next: "correct --name or --role, or use another --data-dir",
+	}
 }
 
 func (d *daemon) newServer() *rpc.Server {
@@ -241,84 +300,10 @@ func (d *daemon) newServer() *rpc.Server {
 		Version:    d.cfg.Version,
 		Log:        d.log,
 	}
-	if p := nixsyntax.FindParser(d.cfg.Nix.Path, d.log); p != nil {
-		cfg.CheckVM = p.Check
+	if parser := nixsyntax.FindParser(d.cfg.Nix.Path, d.log); parser != nil {
+		cfg.CheckVM = parser.Check
 	}
 	return rpc.NewServer(cfg)
-}
-
-func (d *daemon) openDisk() (core.Image, *inbox, error) {
-	in := newInbox()
-	disk, image, err := bolt.Open(filepath.Join(d.cfg.DataDir, DatabaseFile), bolt.Options{
-		Wrote:  func(w core.Wrote) { in.put(w) },
-		Failed: d.reportFatal,
-		Took:   d.metrics.observeWrite,
-		// VMs can fill the disk, and the daemon must still be able to delete them.
-		Reserve: 64 << 20,
-	})
-	if err != nil {
-		return image, nil, explainOpenError(d.cfg.DataDir, err)
-	}
-	d.disk = disk
-	return image, in, nil
-}
-
-// explainOpenError adds the remedy to an error of [bolt.Open] if the database belongs to another daemon or version.
-func explainOpenError(dataDir string, err error) error {
-	f := &failure.Failure{Code: failure.ExitError, What: "can't use the data directory " + dataDir}
-	switch {
-	case errors.Is(err, bolt.ErrInUse):
-		f.What = "another daemon uses the data directory " + dataDir
-		f.Next = "stop the other daemon ('systemctl stop blixard' if it is the service), or use another --data-dir"
-	case errors.Is(err, bolt.ErrOlder):
-		f.Next = "the database is unchanged: start the older version again, or create a new cluster with another --data-dir"
-	case errors.Is(err, bolt.ErrNewer):
-		f.Next = "the database is unchanged: start the newer version again"
-	default:
-		return err
-	}
-
-	f.Why = cmp.Or(errors.Unwrap(err), err).Error() // the cause, without the advice of package bolt
-	return f
-}
-
-// isNumberedName reports whether a name is the one that a cluster gives to a node whose own name is
-// taken: base-2, base-3 and so on.
-func isNumberedName(name, base string) bool {
-	number, ok := strings.CutPrefix(name, base+"-")
-	n, err := strconv.Atoi(number)
-	return ok && err == nil && n > 1
-}
-
-// checkIdentity rejects a data directory whose name or roles differ from the configuration.
-func (d *daemon) checkIdentity(id core.Identity) error {
-	what := ""
-	switch {
-	case id.Name != d.self.Name:
-		what = fmt.Sprintf("the directory belongs to the node %s, and this node is %s", id.Name, d.self.Name)
-	case id.Server && !d.self.Server || id.Host != d.self.Host: // an invitation may have admitted only the host
-		what = fmt.Sprintf("the node %s joined with other roles (server %t, host %t)", id.Name, id.Server, id.Host)
-	default:
-		return nil
-	}
-	return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("the data directory %s does not match this node", d.cfg.DataDir), Why: what,
-		Next: "correct --name or --role, or use another --data-dir"}
-}
-
-// startNode starts the node. From then on, only that node writes to the disk.
-func (d *daemon) startNode(id core.Identity, image core.Image, in *inbox) error {
-	live, err := newLiveNode(d, id, image, in)
-	if err != nil {
-		return err
-	}
-	d.live.Store(live)
-	d.behind.Store(nil)
-	if id.Server {
-		if err := d.renewCertificate(context.Background()); err != nil {
-			d.log.Warn("failed to renew this node's certificate", "error", err)
-		}
-	}
-	return nil
 }
 
 // reportFatal makes the daemon exit. Only the first error is kept.
@@ -329,40 +314,16 @@ func (d *daemon) reportFatal(err error) {
 	}
 }
 
-func (d *daemon) deliverInput(in core.Input) {
-	if r, ok := in.(core.Receive); ok {
-		if !d.screenMessage(r) {
-			return
-		}
-		if len(r.Sender.Endorsements) > 0 {
-			r.Sender.Endorsements = trustedEndorsements(r.Sender, d.Status().Servers, d.distrusts)
-			in = r
-		}
-		if len(r.Envelope.GetSnapshot()) > 0 {
-			r.LoadSnapshot(d.Status) // on the goroutine of the connection
-			in = r
-		}
-	}
-	if live := d.live.Load(); live != nil {
-		live.inbox.put(in)
-	}
-}
-
 // close waits at most timeout for running requests, and releases all resources. VMs keep running.
+// close also accepts a daemon whose startUp has failed halfway.
 func (d *daemon) close(timeout time.Duration) error {
 	d.closing.Store(true)
+	serverErr := d.stopServer(timeout)
 
-	var errs []error
-	if d.server != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), timeout)
-		defer cancel()
-		if err := d.server.Shutdown(ctx); err != nil && !errors.Is(err, context.DeadlineExceeded) {
-			errs = append(errs, err)
-		}
-	}
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
 	d.ended = true
+
 	live := d.live.Load()
 	if live != nil {
 		live.stopNode()
@@ -371,59 +332,44 @@ func (d *daemon) close(timeout time.Duration) error {
 		d.peers.Close()
 	}
 	if live != nil {
+		// The router outlives a restart of the daemon, but no VM needs it after a shutdown of the machine.
 		if d.shutdown.isRequested() && !hasLiveVMs(d.cfg.RunDir) {
 			live.leaveNetworks()
 		}
 		live.close()
 	}
+
 	if d.shutdownListener != nil {
 		d.shutdownListener.Close()
 	}
+	var diskErr error
 	if d.disk != nil {
-		errs = append(errs, d.disk.Close())
+		diskErr = d.disk.Close()
 	}
-	return errors.Join(errs...)
+	return errors.Join(serverErr, diskErr)
 }
 
-// openListeners opens the Unix socket, and the port if the node has one.
-func (d *daemon) openListeners() (listeners []net.Listener, err error) {
-	refuse, err := isolate.RefuseVMs(d.cfg.VMUsers)
-	if err != nil {
-		return nil, err
+// stopServer waits at most timeout for running requests. A request that takes longer is not an error.
+func (d *daemon) stopServer(timeout time.Duration) error {
+	if d.server == nil {
+		return nil
 	}
-	local, err := socket.Listen(socket.Config{Dir: d.cfg.RunDir, Group: socket.Group, Log: d.log,
-		Refuse: func(p socket.Peer) error { return refuse(p.PID, p.UID) }})
-	switch {
-	case err == nil:
-		listeners = append(listeners, local)
-	case errors.Is(err, socket.ErrInUse) && d.cfg.Listen != NoPort:
-		d.log.Info("another daemon serves the Unix socket of this run directory; this one serves only its port", "run", d.cfg.RunDir)
-	default:
-		return nil, &failure.Failure{Code: failure.ExitError, What: "cannot serve the Unix socket", Why: err.Error(),
-			Next: "stop the other daemon, or use another --run-dir"}
+
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	err := d.server.Shutdown(ctx)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil
 	}
-	if d.cfg.Listen == NoPort {
-		port, err := d.reopenPort()
-		return append(listeners, port...), err
-	}
-	port, err := d.listenAt(d.cfg.Listen)
-	if err != nil {
-		return listeners, listenError(d.cfg.Listen, err)
-	}
-	d.self.Address = cmp.Or(d.cfg.Advertise, port.Addr().String())
-	return append(listeners, port), nil
+	return err
 }
 
-func listenError(address string, err error) error {
-	f := &failure.Failure{Code: failure.ExitError, What: "cannot listen on " + address, Why: err.Error()}
-	switch {
-	case errors.Is(err, syscall.EADDRINUSE):
-		_, port, _ := net.SplitHostPort(address)
-		f.Next = fmt.Sprintf("another program uses this port (ss -ltnp 'sport = :%s' shows it): stop it, or use another --listen HOST:PORT", port)
-	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		f.Next = "this machine does not have that address ('ip addr' shows its addresses): use another --listen HOST:PORT"
-	case errors.Is(err, syscall.EACCES):
-		f.Next = "only root can use ports below 1024: use another --listen HOST:PORT"
+// sleep waits for a duration, and reports whether ctx is still active.
+func sleep(ctx context.Context, duration time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(duration):
+		return true
 	}
-	return f
 }

@@ -16,8 +16,8 @@ const hostDir = "host"
 // leaveEarlierIdentities prepares the data directory for the node id. The node may have lost its database, or have
 // got another one.
 func (d *daemon) leaveEarlierIdentities(id core.Identity) error {
-	if f := d.endEarlierInstances(id); f != nil {
-		return f
+	if problem := d.endEarlierInstances(id); problem != nil {
+		return problem
 	}
 
 	// Each cluster counts its uids from 1, so the node would give the disks of another cluster to its own VMs.

@@ -5,18 +5,85 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"net"
+	"path/filepath"
+	"slices"
+	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/blixard/blixard/core"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/runner/migrate"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
+
+// openHost opens the runner of the node id, which sends its observations to in. builder is nil without Nix.
+func (d *daemon) openHost(id core.Identity, in *inbox, builder *nix.Builder) (*runner.Host, error) {
+	devices, err := d.cfg.PCIDevices()
+	if err != nil {
+		return nil, err
+	}
+
+	observe := func(observed vmm.Observed) {
+		observed = d.addRole(observed)
+		in.put(core.Observed(observed))
+	}
+	openMigration := func(ctx context.Context, stream runner.MigrationStream) (migrate.Stream, error) {
+		return d.server.Hosts.OpenTransfer(ctx, hostapi.Transfer(stream))
+	}
+
+	cfg := runner.Config{
+		ClusterID:   id.ClusterID,
+		HostID:      strconv.FormatUint(id.ID, 10),
+		Version:     d.cfg.Version,
+		StateDir:    filepath.Join(d.cfg.DataDir, hostDir),
+		RunRoot:     d.cfg.RunDir,
+		TemplateDir: d.cfg.Templates,
+		Store:       d.store,
+		Agent:       AgentPath(),
+
+		// Where the runner reports.
+		Observe:  observe,
+		Log:      d.log,
+		Answered: d.metrics.observeOrder,
+		Booted:   d.metrics.observeBoot,
+
+		// What the runner gets from other nodes.
+		Fetcher:       d.server.Hosts,
+		OpenVolume:    d.server.Hosts.OpenVolume,
+		OpenMigration: openMigration,
+		HostKey:       d.server.Keys.Fetch,
+		Secret:        d.server.Keys.FetchSecret,
+
+		// What the host offers, and how its VMs run.
+		Capacity:    d.cfg.capacityOverride(),
+		Labels:      d.cfg.Labels,
+		Devices:     devices,
+		Cgroup:      d.cfg.Cgroup,
+		Spawner:     shimclient.Spawner{Nice: d.cfg.guestNice()},
+		Users:       d.cfg.VMUsers,
+		Jailer:      d.cfg.Jailer,
+		KVM:         d.cfg.KVM,
+		NetworkMode: d.cfg.networkModeAt(d.self.Address),
+		DenyProcess: !slices.Contains(d.cfg.Allow, "process"),
+		AllowPaths:  d.cfg.Nix.AllowPaths,
+		SharedPaths: d.cfg.SharedPaths,
+	}
+	if builder != nil { // avoid a typed nil in the interface
+		cfg.Nix = builder
+	}
+	return runner.New(cfg)
+}
 
 // localHost implements the parts of hostapi.Host, and api.Guests. The node's runner exists only while
 // the node is a host in a cluster.
@@ -33,42 +100,54 @@ func (l localHost) runner() (*runner.Host, error) {
 
 // ReachedHosts returns the ids of the hosts that answer this node through WireGuard, or nil if the node has no runner.
 func (d *daemon) ReachedHosts() []uint64 {
-	if h, err := (localHost{d}).runner(); err == nil {
-		return h.ReachedPeers()
+	host, err := localHost{d}.runner()
+	if err != nil {
+		return nil
 	}
-	return nil
+	return host.ReachedPeers()
 }
 
+// acceptCopyStream passes a stream for the mirror of a volume to the runner, if the node has one.
+func (l localHost) acceptCopyStream(conn *net.TCPConn) {
+	if host, err := l.runner(); err == nil {
+		host.AcceptCopyStream(conn)
+	}
+}
+
+// OpenLog returns the log of a VM or of its build. The error is fs.ErrNotExist if this node has no such log.
 func (l localHost) OpenLog(ctx context.Context, req *hostv1.ReadLogRequest) (hostapi.Log, error) {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return nil, fs.ErrNotExist
 	}
-	open := h.Logs
+
+	open := host.Logs
 	if req.Build {
-		open = h.BuildLogs
+		open = host.BuildLogs
 	}
-	r, err := open(ctx, req.VmUid, req.Follow, req.TailBytes)
-	switch {
-	case errors.Is(err, runner.ErrNoLog):
+	reader, err := open(ctx, req.VmUid, req.Follow, req.TailBytes)
+	if errors.Is(err, runner.ErrNoLog) {
 		return nil, fs.ErrNotExist
-	case err != nil:
+	}
+	if err != nil {
 		return nil, err
-	case req.Position != "":
-		r.Resume(req.Position)
+	}
+
+	if req.Position != "" {
+		reader.Resume(req.Position)
 	}
 	if req.Timestamps {
-		r.AddTimestamps()
+		reader.AddTimestamps()
 	}
-	return r, nil
+	return reader, nil
 }
 
 func (l localHost) AdmitTransfer(ctx context.Context, t hostapi.Transfer) (func(context.Context, hostapi.Stream) error, error) {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return nil, err
 	}
-	receive, err := h.Admit(ctx, runner.MigrationStream(t))
+	receive, err := host.Admit(ctx, runner.MigrationStream(t))
 	if err != nil {
 		return nil, err
 	}
@@ -76,92 +155,101 @@ func (l localHost) AdmitTransfer(ctx context.Context, t hostapi.Transfer) (func(
 }
 
 func (l localHost) ExportVolume(ctx context.Context, uid string, migration uint64, volume string, w io.Writer) error {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.ExportVolume(ctx, uid, migration, volume, w)
+	return host.ExportVolume(ctx, uid, migration, volume, w)
 }
 
 func (l localHost) ReadDisk(ctx context.Context, volume string, send func(*logv1.VolumeData) error) error {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.ReadDisk(ctx, volume, send)
+	return host.ReadDisk(ctx, volume, send)
 }
 
 func (l localHost) CaptureDisks(ctx context.Context, vm string, disks []string, moment func(string) error, send func(*logv1.VolumeData) error) error {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.CaptureDisks(ctx, vm, disks, moment, send)
+	return host.CaptureDisks(ctx, vm, disks, moment, send)
 }
 
 func (l localHost) WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.WriteVolume(ctx, volume, next)
+	return host.WriteVolume(ctx, volume, next)
 }
 
 func (l localHost) ReadSnapshot(ctx context.Context, snapshot string, send func(*logv1.VolumeData) error) error {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.ReadSnapshot(ctx, snapshot, send)
+	return host.ReadSnapshot(ctx, snapshot, send)
 }
 
 func (l localHost) WriteSnapshot(ctx context.Context, snapshot string, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return nil, err
 	}
-	return h.WriteSnapshot(ctx, snapshot, next)
+	return host.WriteSnapshot(ctx, snapshot, next)
 }
 
 func (l localHost) ListOrphanedDisks() ([]*logv1.OrphanedDisk, error) {
-	if h, err := l.runner(); err == nil {
-		return h.ListOrphans()
+	if host, err := l.runner(); err == nil {
+		return host.ListOrphans()
 	}
 	return nil, nil
 }
 
 func (l localHost) AttachOrphanedDisk(ctx context.Context, id, volume string) error {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.AttachOrphan(ctx, id, volume)
+	return host.AttachOrphan(ctx, id, volume)
 }
 
 func (l localHost) DeleteOrphanedDisk(id string) error {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.DeleteOrphan(id)
+	return host.DeleteOrphan(id)
 }
 
-func (l localHost) Stats(context.Context) (all []*blixardv1.VMStats) {
-	h, err := l.runner()
+func (l localHost) Stats(context.Context) []*blixardv1.VMStats {
+	host, err := l.runner()
 	if err != nil {
 		return nil
 	}
-	for _, u := range h.Usage() {
-		s := &blixardv1.VMStats{
-			Uid: u.UID, Clock: durationpb.New(sinceBoot()), CpuTime: durationpb.New(time.Duration(u.CPUSeconds * 1e9)), MemoryUsedBytes: u.MemoryBytes,
-			StorageReadBytes: u.ReadBytes, StorageWrittenBytes: u.WrittenBytes,
-			NetworkReceivedBytes: u.Received, NetworkSentBytes: u.Sent, ProcessCount: uint32(u.Processes),
+
+	var all []*blixardv1.VMStats
+	for _, usage := range host.Usage() {
+		cpuTime := time.Duration(usage.CPUSeconds * float64(time.Second))
+		stats := &blixardv1.VMStats{
+			Uid:                  usage.UID,
+			Clock:                durationpb.New(sinceBoot()),
+			CpuTime:              durationpb.New(cpuTime),
+			MemoryUsedBytes:      usage.MemoryBytes,
+			StorageReadBytes:     usage.ReadBytes,
+			StorageWrittenBytes:  usage.WrittenBytes,
+			NetworkReceivedBytes: usage.Received,
+			NetworkSentBytes:     usage.Sent,
+			ProcessCount:         uint32(usage.Processes),
 		}
-		if u.Disks {
-			s.DiskReadBytes = &u.DiskRead
-			s.DiskWrittenBytes = &u.DiskWritten
+		if usage.Disks {
+			stats.DiskReadBytes = &usage.DiskRead
+			stats.DiskWrittenBytes = &usage.DiskWritten
 		}
-		all = append(all, s)
+		all = append(all, stats)
 	}
 	return all
 }
@@ -173,17 +261,17 @@ func sinceBoot() time.Duration {
 }
 
 func (l localHost) WithAgent(ctx context.Context, uid string, do func(*agent.Client) error) error {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.WithAgent(ctx, uid, do)
+	return host.WithAgent(ctx, uid, do)
 }
 
 func (l localHost) WriteConsole(ctx context.Context, uid string, data []byte) error {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return err
 	}
-	return h.WriteConsole(ctx, uid, data)
+	return host.WriteConsole(ctx, uid, data)
 }

@@ -33,12 +33,15 @@ func (d *daemon) containerConfig() *api.Containers {
 
 // AgentPath returns the path of the program that runs in guests. The file is next to blixard, or in ../libexec/blixard.
 func AgentPath() string {
-	self, _ := os.Executable()
+	self, _ := os.Executable() // after an error, ReadAgent reports that the agent is missing
 	dir := filepath.Join("/", filepath.Dir(self))
-	if packaged := filepath.Join(dir, "..", "libexec", "blixard", agentName); !hostfs.Exists(filepath.Join(dir, agentName)) && hostfs.Exists(packaged) {
+
+	adjacent := filepath.Join(dir, agentName)
+	packaged := filepath.Join(dir, "..", "libexec", "blixard", agentName)
+	if !hostfs.Exists(adjacent) && hostfs.Exists(packaged) {
 		return packaged
 	}
-	return filepath.Join(dir, agentName)
+	return adjacent
 }
 
 const agentName = "blixard-guest"
@@ -53,10 +56,17 @@ func ReadAgent() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if f, err := elf.NewFile(bytes.NewReader(program)); err != nil || f.Section(".interp") != nil {
+
+	if !isStatic(program) {
 		return nil, &AgentError{Problem: "the agent " + path + " is not a static program", Remedy: "build it with CGO_ENABLED=0"}
 	}
 	return program, nil
+}
+
+// isStatic reports whether program is an ELF file that needs no dynamic linker.
+func isStatic(program []byte) bool {
+	file, err := elf.NewFile(bytes.NewReader(program))
+	return err == nil && file.Section(".interp") == nil
 }
 
 // AgentError is the error of ReadAgent for an agent that is missing, or can't run in a guest.
@@ -70,39 +80,48 @@ func FindKernel(accept func(*hostkernel.Kernel) error) (*hostkernel.Kernel, erro
 	if err := unix.Uname(&name); err != nil {
 		return nil, err
 	}
-	return hostkernel.Find(os.DirFS("/"), unix.ByteSliceToString(name.Release[:]), accept, SetupCache())
+	release := unix.ByteSliceToString(name.Release[:])
+	return hostkernel.Find(os.DirFS("/"), release, accept, SetupCache())
 }
 
-// findKernel packs a kernel of this machine with the guest agent, and verifies it with a test boot.
+// findKernel packs a kernel of this machine with the guest agent, and verifies it with a test boot. The result is
+// nil, without an error, if the search reaches a kernel that is not wanted.
 func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
-	program, err := ReadAgent()
+	agent, err := ReadAgent()
 	if err != nil {
 		return nil, err
 	}
-	var host *runner.Host
+	var host *runner.Host // BootKernel also works without one
 	if live := d.live.Load(); live != nil {
 		host = live.host
 	}
+
 	var tested *hostkernel.Packed
-	var bootErr error
-	_, err = FindKernel(func(k *hostkernel.Kernel) error {
-		if !wanted(k.Version, hostkernel.AgentDigest(program)) {
+	var lacksQEMU bool
+	test := func(kernel *hostkernel.Kernel) error {
+		if !wanted(kernel.Version, hostkernel.AgentDigest(agent)) {
 			return nil
 		}
-		packed, err := k.Pack(program)
+		packed, err := kernel.Pack(agent)
 		if err != nil {
 			return err
 		}
-		var console string
-		if console, bootErr = host.BootKernel(ctx, packed.Kernel, packed.Initrd); bootErr != nil {
-			return bootErr
+
+		console, err := host.BootKernel(ctx, packed.Kernel, packed.Initrd)
+		lacksQEMU = errors.Is(err, exec.ErrNotFound)
+		if err != nil {
+			return err
 		}
-		if err = hostkernel.CheckConsole(console); err == nil {
-			tested = packed
+		if err := hostkernel.CheckConsole(console); err != nil {
+			return err
 		}
-		return err
-	})
-	if missing := new(hostkernel.NotFoundError); errors.Is(bootErr, exec.ErrNotFound) && errors.As(err, &missing) {
+		tested = packed
+		return nil
+	}
+	_, err = FindKernel(test)
+
+	// Without QEMU no kernel passes the test, so the remedy is not another kernel.
+	if missing, ok := errors.AsType[*hostkernel.NotFoundError](err); ok && lacksQEMU {
 		missing.Advice = distro.Detect(os.DirFS("/")).QEMU
 	}
 	return tested, err

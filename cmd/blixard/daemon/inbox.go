@@ -34,6 +34,7 @@ func newInbox() *inbox {
 func (b *inbox) put(inputs ...core.Input) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	switch inputs[0].(type) {
 	case core.Receive, core.Request:
 		for len(b.queue) >= inboxCapacity && !b.closed {
@@ -45,6 +46,7 @@ func (b *inbox) put(inputs ...core.Input) {
 		}
 		b.tickQueued = true
 	}
+
 	if b.closed {
 		return
 	}
@@ -52,10 +54,11 @@ func (b *inbox) put(inputs ...core.Input) {
 	b.notEmpty.Signal()
 }
 
-// takeAll waits for inputs and returns all of them in order, or nil once the inbox is closed. spare
-// becomes the buffer of the queue.
+// takeAll waits for inputs and returns all of them in order, or nil once the inbox is closed. The caller
+// passes its previous result as spare, which becomes the buffer of the queue.
 func (b *inbox) takeAll(spare []core.Input) []core.Input {
 	clear(spare)
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for len(b.queue) == 0 && !b.closed {
@@ -64,6 +67,7 @@ func (b *inbox) takeAll(spare []core.Input) []core.Input {
 	if b.closed {
 		return nil
 	}
+
 	all := b.queue
 	b.queue = spare[:0]
 	b.tickQueued = false

@@ -16,22 +16,25 @@ import (
 // A child process holds the inhibitor lock and reads a pipe from the daemon, so the lock ends even
 // if the daemon is killed.
 func inhibitSleep(log *slog.Logger) (stop func()) {
-	ctx, stop := context.WithCancel(context.Background())
-	go func() {
-		// During the boot of a machine, logind may not respond yet.
-		for delay, warned := time.Second, ""; ; delay = min(2*delay, time.Hour) {
-			if why := holdInhibitor(ctx); ctx.Err() == nil && why != warned {
-				log.Warn("can't prevent this machine from suspending: make sure that it never does", "why", why)
-				warned = why
-			}
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(delay):
-			}
+	ctx, cancel := context.WithCancel(context.Background())
+	go keepInhibitor(ctx, log)
+	return cancel
+}
+
+// keepInhibitor takes the lock again whenever it has failed, until ctx ends. During the boot of a machine, logind may not
+// respond yet.
+func keepInhibitor(ctx context.Context, log *slog.Logger) {
+	var logged string
+	for delay := time.Second; ; delay = min(2*delay, time.Hour) {
+		why := holdInhibitor(ctx)
+		if ctx.Err() == nil && why != logged {
+			log.Warn("can't prevent this machine from suspending: make sure that it never does", "why", why)
+			logged = why
 		}
-	}()
-	return stop
+		if !sleep(ctx, delay) {
+			return
+		}
+	}
 }
 
 // holdInhibitor holds the lock until ctx ends, or returns why it can't.
@@ -42,7 +45,8 @@ func holdInhibitor(ctx context.Context) (why string) {
 	if err != nil {
 		return err.Error()
 	}
-	cmd.Cancel = pipe.Close
+	cmd.Cancel = pipe.Close // cat exits at the end of its input
+
 	output, err := cmd.CombinedOutput()
 	return fmt.Sprintf("systemd-inhibit ended (%v): %s", err, bytes.TrimSpace(output))
 }

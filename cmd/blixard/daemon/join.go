@@ -9,7 +9,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -18,7 +17,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
@@ -32,85 +30,108 @@ func (d *daemon) invitationFile() string { return filepath.Join(d.cfg.DataDir, "
 
 // Join makes this node a member of an existing cluster. Until a server admits the node, a failure leaves the
 // node as it was, unless the cluster is a newer generation of its own.
-func (d *daemon) Join(ctx context.Context, j api.Joining) (err error) {
+func (d *daemon) Join(ctx context.Context, joining api.Joining) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
-	first := j.Invitation.Addresses[0]
-	spent, _ := os.ReadFile(d.invitationFile())
-	isRepeat := d.live.Load() != nil && string(spent) == j.Invitation.Hash() && !d.Status().Removed
 	if d.ended {
 		return context.Canceled
 	}
-	if err := d.checkAllowed(j, isRepeat); err != nil || isRepeat {
+
+	isRepeat := d.hasJoinedWith(joining.Invitation)
+	if err := d.checkAllowed(joining, isRepeat); err != nil {
 		return err
+	}
+	if isRepeat {
+		return nil
 	}
 
 	d.rejoining.Store(true)
 	defer d.rejoining.Store(false)
-	restorePort, err := d.borrowPort(j.Advertise, first)
-	defer func() {
-		if err != nil {
-			restorePort()
-		}
-	}()
+	defer d.leaving.Store(false) // enrol may set it
+
+	// The port is final only with the admission, in which the cluster records the address.
+	restorePort, err := d.borrowPort(joining.Advertise, joining.Invitation.Addresses[0])
 	if err != nil {
+		restorePort()
 		return err
 	}
-	if client.IsLoopback(d.self.Address) && !client.IsLoopback(first) {
-		return failedPrecondition("the servers can't reach this node at "+d.self.Address, d.addressAdvice())
-	}
-	target, err := d.checkConnections(ctx, j.Invitation.Addresses, d.tls.WithToken(j.Invitation))
+	admission, err := d.checkAndEnrol(ctx, joining)
 	if err != nil {
-		return err
-	}
-	if err := checkClock(target, time.Now()); err != nil {
+		restorePort()
 		return err
 	}
 
-	defer d.leaving.Store(false)
-	admission, err := d.enrol(ctx, target, j)
-	if err != nil {
-		return err
+	return d.finishJoin(joining, admission)
+}
+
+// hasJoinedWith reports whether the node is a member of its cluster because of an invitation.
+func (d *daemon) hasJoinedWith(invitation *mtls.Token) bool {
+	if d.live.Load() == nil || d.Status().Removed {
+		return false
 	}
-	was := d.live.Load()    // the node of an empty cluster runs until its successor is admitted
-	restorePort = func() {} // the cluster has recorded the address
-	if was != nil || j.HasFlags() {
-		if err := d.replaceAllowed(j); err != nil {
+	spent, _ := os.ReadFile(d.invitationFile()) // missing if the node has never joined
+	return string(spent) == invitation.Hash()
+}
+
+// checkAndEnrol checks the connections and the clock, which changes nothing, and then calls enrol.
+func (d *daemon) checkAndEnrol(ctx context.Context, joining api.Joining) (*logv1.AddMemberResponse, error) {
+	servers := joining.Invitation.Addresses
+	if client.IsLoopback(d.self.Address) && !client.IsLoopback(servers[0]) {
+		return nil, failedPrecondition("the servers can't reach this node at "+d.self.Address, d.addressAdvice())
+	}
+	target, err := d.checkConnections(ctx, servers, d.tls.WithToken(joining.Invitation))
+	if err != nil {
+		return nil, err
+	}
+	if err := checkClock(target, time.Now()); err != nil {
+		return nil, err
+	}
+
+	return d.enrol(ctx, target, joining)
+}
+
+// finishJoin starts the node that a server has admitted.
+func (d *daemon) finishJoin(joining api.Joining, admission *logv1.AddMemberResponse) error {
+	// The node of an empty cluster has run until now, so that a failed join leaves it as it was.
+	old := d.live.Load()
+	if old != nil || joining.HasFlags() {
+		if err := d.replaceAllowed(joining); err != nil {
 			return err
 		}
 	}
-	if was != nil {
-		if err := d.forgetCluster(was); err != nil {
+	if old != nil {
+		if err := d.forgetCluster(old); err != nil {
 			return err
 		}
 	}
 
 	batch, err := d.takeAdmission(d.self, admission)
-	if err = cmp.Or(err, durable.WriteFile(d.invitationFile(), []byte(j.Invitation.Hash()), 0o600), CancelShutdown(d.cfg, io.Discard)); err != nil {
+	if err = cmp.Or(err, durable.WriteFile(d.invitationFile(), []byte(joining.Invitation.Hash()), 0o600), CancelShutdown(d.cfg, io.Discard)); err != nil {
 		return err
 	}
+
 	d.self.Name = admission.Name
 	return d.enterCluster(batch)
 }
 
 // enrol returns the admission of this node: under its old id to its restored cluster, and otherwise as a new node.
-func (d *daemon) enrol(ctx context.Context, target *logv1.CheckAdmissionResponse, j api.Joining) (*logv1.AddMemberResponse, error) {
-	admission, err := d.rejoinInvited(ctx, target, j)
+func (d *daemon) enrol(ctx context.Context, target *logv1.CheckAdmissionResponse, joining api.Joining) (*logv1.AddMemberResponse, error) {
+	admission, err := d.rejoinInvited(ctx, target, joining)
 	if admission != nil || err != nil {
 		return admission, err
 	}
 
 	if d.Status().Identity.ClusterID != "" {
-		if err := d.prepareToLeave(ctx, d.live.Load(), target, j); err != nil {
+		if err := d.prepareToLeave(ctx, d.live.Load(), target, joining); err != nil {
 			return nil, err
 		}
 	}
 
-	// The start of the node repeats this. But by then the cluster lists the new node, as if the old one were gone.
-	if f := d.endEarlierInstances(d.Status().Identity); f != nil {
-		return nil, failedPrecondition(f.What+": "+f.Why, f.Next)
+	// The start of the node ends these VMs too. But by then the cluster lists the new node, as if the old one were gone.
+	if problem := d.endEarlierInstances(d.Status().Identity); problem != nil {
+		return nil, failedPrecondition(problem.What+": "+problem.Why, problem.Next)
 	}
-	return d.requestAdmission(ctx, j.Invitation)
+	return d.requestAdmission(ctx, joining.Invitation)
 }
 
 // requestAdmission spends an invitation. The same key can repeat that.
@@ -119,15 +140,22 @@ func (d *daemon) requestAdmission(ctx context.Context, invitation *mtls.Token) (
 	if err = cmp.Or(err, durable.WriteFile(d.joinIDFile(), nil, 0o600)); err != nil {
 		return nil, err
 	}
-	c := client.Dial(invitation.Addresses, d.tls.WithToken(invitation))
-	defer c.Close()
-	r, err := client.Service(c, logv1connect.NewMemberServiceClient).AddMember(ctx, &logv1.AddMemberRequest{
-		Name: d.cfg.Name, AnyName: d.cfg.AnyName, Address: d.self.Address,
-		Server: d.self.Server, Host: d.self.Host, Level: cluster.Level, Routes: routes})
+
+	servers := client.Dial(invitation.Addresses, d.tls.WithToken(invitation))
+	defer servers.Close()
+	admission, err := memberService(servers).AddMember(ctx, &logv1.AddMemberRequest{
+		Name:    d.cfg.Name,
+		AnyName: d.cfg.AnyName,
+		Address: d.self.Address,
+		Server:  d.self.Server,
+		Host:    d.self.Host,
+		Level:   cluster.Level,
+		Routes:  routes,
+	})
 	if err != nil {
 		return nil, notAdmitted(strings.Join(invitation.Addresses, ", "), err)
 	}
-	return r, nil
+	return admission, nil
 }
 
 // notAdmitted returns why a server did not admit this node. The code is never UNAVAILABLE for a failed
@@ -136,10 +164,11 @@ func notAdmitted(server string, err error) error {
 	if detail, _ := apierr.Refused(err); detail != nil {
 		return &apierr.Refusal{Detail: detail}
 	}
+
 	what := "cannot ask " + server + " to admit this node: "
-	if errors.As(err, new(*tls.CertificateVerificationError)) {
-		f := failure.AsFailure(err)
-		return failedPrecondition(what+f.Error(), f.Next)
+	if isCertificateError(err) {
+		explained := failure.AsFailure(err)
+		return failedPrecondition(what+explained.Error(), explained.Next)
 	}
 	return failedPrecondition(what+backend.DescribeDial(err),
 		"check that a server runs there, and allow TCP from this machine to port "+portOf(server)+" of the servers; then repeat the command")
@@ -153,51 +182,69 @@ const checkTimeout = 20 * time.Second
 
 // checkConnections returns an error unless this node and each running server can connect to each other. The
 // result is the answer of one of the given servers.
-func (d *daemon) checkConnections(ctx context.Context, servers []string, t *mtls.TLS) (*logv1.CheckAdmissionResponse, error) {
-	call := func(server string, list bool) (*logv1.CheckAdmissionResponse, error) {
-		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
-		defer cancel()
-		c := client.Dial([]string{server}, t)
-		defer c.Close()
-		request := &logv1.CheckAdmissionRequest{Address: d.self.Address, ListServers: list}
-		return client.Service(c, logv1connect.NewMemberServiceClient).CheckAdmission(ctx, request)
+func (d *daemon) checkConnections(ctx context.Context, servers []string, credentials *mtls.TLS) (*logv1.CheckAdmissionResponse, error) {
+	first, err := d.checkFirstServer(ctx, servers, credentials)
+	if err != nil {
+		return nil, err
 	}
-	var first *logv1.CheckAdmissionResponse
-	var refusal error
-	for _, server := range servers {
-		var err error
-		if first, err = call(server, true); err == nil {
-			break
-		} else if refusal == nil || !isUnanswered(err) { // any answer explains more than a server that is off
-			refusal = notAdmitted(server, err)
-		}
-	}
-	if first == nil {
-		return nil, refusal
-	}
-	if first.Failure != "" {
+	if first.GetFailure() != "" {
 		return nil, d.notReached(first)
 	}
-	for _, n := range first.Servers {
-		r, err := call(n.Address, false)
+
+	for _, server := range first.GetServers() {
+		request := &logv1.CheckAdmissionRequest{Address: d.self.Address}
+		answer, err := checkAdmission(ctx, server.Address, credentials, request)
+		// Any other error is that of an unhealthy server, which must not prevent its replacement.
 		if err != nil && isUnanswered(err) {
-			return nil, notAdmitted(n.Name+" at "+n.Address, err)
+			return nil, notAdmitted(server.Name+" at "+server.Address, err)
 		}
-		if r.GetFailure() != "" { // any other error is that of an unhealthy server, which must not prevent its replacement
-			return nil, d.notReached(r)
+		if answer.GetFailure() != "" {
+			return nil, d.notReached(answer)
 		}
 	}
 	return first, nil
 }
 
+// checkFirstServer returns the answer of the first of servers whose call succeeds, with the list of all running servers.
+func (d *daemon) checkFirstServer(ctx context.Context, servers []string, credentials *mtls.TLS) (*logv1.CheckAdmissionResponse, error) {
+	var refusal error
+	for _, server := range servers {
+		request := &logv1.CheckAdmissionRequest{Address: d.self.Address, ListServers: true}
+		answer, err := checkAdmission(ctx, server, credentials, request)
+		if err == nil {
+			return answer, nil
+		}
+
+		// Any answer explains more than a server that is off.
+		if refusal == nil || !isUnanswered(err) {
+			refusal = notAdmitted(server, err)
+		}
+	}
+	return nil, refusal
+}
+
+// checkAdmission calls CheckAdmission at one server.
+func checkAdmission(ctx context.Context, server string, credentials *mtls.TLS, request *logv1.CheckAdmissionRequest) (*logv1.CheckAdmissionResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	c := client.Dial([]string{server}, credentials)
+	defer c.Close()
+	return memberService(c).CheckAdmission(ctx, request)
+}
+
 // isUnanswered reports whether a call has failed without an answer or a certificate of the server.
 func isUnanswered(err error) bool {
-	return !connect.IsWireError(err) && !errors.As(err, new(*tls.CertificateVerificationError))
+	return !connect.IsWireError(err) && !isCertificateError(err)
+}
+
+func isCertificateError(err error) bool {
+	_, ok := errors.AsType[*tls.CertificateVerificationError](err)
+	return ok
 }
 
 // notReached returns the error for a server that can't connect to this node.
-func (d *daemon) notReached(r *logv1.CheckAdmissionResponse) error {
-	return failedPrecondition(fmt.Sprintf("the server %s can't connect to this node at %s: %s", r.Server, d.self.Address, r.Failure),
+func (d *daemon) notReached(answer *logv1.CheckAdmissionResponse) error {
+	return failedPrecondition(fmt.Sprintf("the server %s can't connect to this node at %s: %s", answer.Server, d.self.Address, answer.Failure),
 		"allow TCP and UDP from the other nodes to port "+portOf(d.self.Address)+" of this machine, and repeat the command; "+
 			"if they reach it at another address, "+d.addressAdvice())
 }
@@ -219,49 +266,8 @@ func checkClock(server *logv1.CheckAdmissionResponse, now time.Time) error {
 	if now.Sub(theirs).Abs() <= maxClockSkew {
 		return nil
 	}
-	return failedPrecondition(fmt.Sprintf("the clock of this machine shows %s, and that of the server %s shows %s",
-		failure.ClockText(now), server.Server, failure.ClockText(theirs)), failure.ClockAdvice)
-}
 
-// AllowStore changes the values of --allow and --allow-input that commands have stored for the node.
-type AllowStore interface {
-	// IsUsed reports whether the node gets its flags from the store.
-	IsUsed() bool
-	// Replace stores other values, and applies them to the node's Config.
-	Replace(allow, inputs []string) error
-}
-
-func (d *daemon) hasAllowStore() bool { return d.cfg.AllowStore != nil && d.cfg.AllowStore.IsUsed() }
-
-// checkAllowed returns an error if a join has flags that the node lacks, and can't get.
-func (d *daemon) checkAllowed(j api.Joining, isMember bool) error {
-	var missing []string
-	for _, kind := range j.Allow {
-		if !slices.Contains(d.cfg.Allow, kind) {
-			missing = append(missing, "--allow="+kind)
-		}
-	}
-	for _, input := range j.AllowInputs {
-		if !slices.Contains(d.cfg.Nix.AllowInputs, input) {
-			missing = append(missing, "--allow-input="+input)
-		}
-	}
-	if list := strings.Join(missing, " "); list != "" && (isMember || !d.hasAllowStore()) {
-		return failedPrecondition(list+" can't be applied: the node is already running with other settings",
-			"add that to the node's configuration or its 'blixard serve', restart the node, and repeat the command")
-	}
-	next := *d.cfg
-	next.Allow = j.Allow
-	next.Nix.AllowInputs = j.AllowInputs
-	if err := next.Validate(); err != nil {
-		return apierr.Invalid("", err.Error(), "")
-	}
-	return nil
-}
-
-func (d *daemon) replaceAllowed(j api.Joining) error {
-	if !d.hasAllowStore() {
-		return nil
-	}
-	return d.cfg.AllowStore.Replace(j.Allow, j.AllowInputs)
+	message := fmt.Sprintf("the clock of this machine shows %s, and that of the server %s shows %s",
+		failure.ClockText(now), server.Server, failure.ClockText(theirs))
+	return failedPrecondition(message, failure.ClockAdvice)
 }

@@ -8,8 +8,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/hostkey"
@@ -29,48 +31,67 @@ func (d *daemon) isAlone() bool {
 	if !id.Server {
 		return false
 	}
-	view, err := d.Read(context.Background(), true)
+	view, err := d.Read(context.Background(), staleRead)
 	return err == nil && view.HasOnly(id.ID)
 }
 
 // prepareToLeave returns why the node must stay in its cluster. A node that is no longer a member forgets
-// that cluster at once, because it needs a new key. was is nil if the node is behind.
-func (d *daemon) prepareToLeave(ctx context.Context, was *liveNode, target *logv1.CheckAdmissionResponse, j api.Joining) error {
-	st := d.Status()
-	id := st.Identity
-	isSame := target.ClusterId == id.ClusterID
-	switch {
-	case isSame && target.Member:
+// that cluster at once, because it needs a new key. old is nil if the node is behind.
+func (d *daemon) prepareToLeave(ctx context.Context, old *liveNode, target *logv1.CheckAdmissionResponse, joining api.Joining) error {
+	status := d.Status()
+	id := status.Identity
+	isSameCluster := target.ClusterId == id.ClusterID
+
+	if isSameCluster && target.Member {
 		return failedPrecondition("this node is already a member of that cluster, as "+id.Name,
 			"use the invitation on another machine")
-	case st.Behind != nil && !isSame: // this version can't read what would be lost
-		return st.Behind
-	case !st.Removed && d.isAlone():
-		return d.checkEmpty(ctx)
-	case !st.Removed && !isSame:
-		return failedPrecondition(fmt.Sprintf("this node is %s of the cluster %s, which has other nodes", id.Name, id.ClusterID),
-			"let an admin of that cluster run 'blixard cluster remove "+id.Name+"', and repeat the command; if that cluster is gone, "+
-				"first run 'blixard shutdown', "+d.setAsideAdvice())
-	case hasLiveVMs(d.cfg.RunDir):
+	}
+	if status.Behind != nil && !isSameCluster { // this version can't read what would be lost
+		return status.Behind
+	}
+
+	if !status.Removed {
+		if d.isAlone() {
+			return d.checkEmpty(ctx) // Join forgets that cluster after the admission
+		}
+		if !isSameCluster {
+			return failedPrecondition(fmt.Sprintf("this node is %s of the cluster %s, which has other nodes", id.Name, id.ClusterID),
+				"let an admin of that cluster run 'blixard cluster remove "+id.Name+"', and repeat the command; if that cluster is gone, "+
+					"first run 'blixard shutdown', "+d.setAsideAdvice())
+		}
+	}
+
+	// The node is no longer a member: it has learned of its removal, or a server of its own cluster doesn't list it.
+	if hasLiveVMs(d.cfg.RunDir) {
 		return failedPrecondition("this node is no longer a member of its cluster, and still runs VMs",
 			"stop them with 'blixard shutdown', and repeat the command; their disks are kept")
 	}
-	if !isSame {
-		if err := d.replaceAllowed(j); err != nil {
+	if !isSameCluster {
+		if err := d.replaceAllowed(joining); err != nil {
 			return err
 		}
 	}
-	if err := d.forgetCluster(was); err != nil {
+	if err := d.forgetCluster(old); err != nil {
 		return err
 	}
-	err := d.tls.Rekey()
-	if err == nil && !isSame { // the other cluster may give the uids of these disks to its own VMs
-		err = d.setAside(hostDir, id.ClusterID)
-	}
-	d.self.Key = d.tls.Key()
-	if err != nil {
+	if err := d.replaceKey(); err != nil {
 		d.reportFatal(err)
+		return err
 	}
+
+	// The other cluster may give the uids of these disks to its own VMs.
+	if !isSameCluster {
+		if err := d.setAside(hostDir, id.ClusterID); err != nil {
+			d.reportFatal(err)
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *daemon) replaceKey() error {
+	err := d.tls.Rekey()
+	d.self.Key = d.tls.Key()
 	return err
 }
 
@@ -79,86 +100,123 @@ func (d *daemon) setAsideAdvice() string {
 	return fmt.Sprintf("'blixard down' and 'mv -T %s %[1]s.old'", d.cfg.DataDir)
 }
 
-// checkEmpty returns an error if the cluster of only this node has data of its users. The advice has the
-// command for one kind, because the deletion of a VM can take its volumes along. The node takes no
+// checkEmpty returns an error if the cluster of only this node has data of its users. The node takes no
 // changes from then on, until the caller resets d.leaving.
 func (d *daemon) checkEmpty(ctx context.Context) error {
 	d.leaving.Store(true)
-	view, err := d.Read(ctx, false)
+	view, err := d.Read(ctx, currentRead)
 	if err != nil {
 		return err
 	}
 	if !view.HasOnly(d.Status().Identity.ID) { // isAlone has read an older state
 		return failedPrecondition("another node has joined the cluster of this node", "'blixard node list' shows it")
 	}
-	left, err := localHost{d}.ListOrphanedDisks()
+
+	kinds, err := d.listUserData(view)
 	if err != nil {
 		return err
 	}
+	if len(kinds) == 0 {
+		return nil
+	}
+
+	var counts []string
+	for _, kind := range kinds {
+		counts = append(counts, fmt.Sprintf("%s: %d", kind.plural, len(kind.names)))
+	}
+
+	// The advice has the command for only one kind, because the deletion of a VM can take its volumes along.
+	// Without --context, the command could delete something of the cluster that the user has logged in to.
+	command := "blixard --context local " + kinds[0].deleteCommand()
+	return failedPrecondition("this machine has a cluster of its own, whose data would be lost ("+strings.Join(counts, ", ")+")",
+		"run '"+command+"', and repeat the command; to keep the data instead, first run "+d.setAsideAdvice())
+}
+
+// userData lists the things of one kind that users have created.
+type userData struct {
+	plural string // for messages
+	noun   string // in commands
+	names  []string
+}
+
+// deleteCommand returns the arguments of blixard that delete the first of these things.
+func (u userData) deleteCommand() string {
+	const maxNames = 20
+	names := u.names[:min(len(u.names), maxNames)]
+	return u.noun + " delete " + strings.Join(names, " ")
+}
+
+// listUserData returns the kinds of data that the cluster of only this node has, without the empty ones.
+func (d *daemon) listUserData(view *cluster.State) ([]userData, error) {
+	orphans, err := localHost{d}.ListOrphanedDisks()
+	if err != nil {
+		return nil, err
+	}
+
 	var vms, snapshots, volumes, secrets, disks []string
 	view.VMs("", func(vm *logv1.VM) bool {
 		vms = append(vms, vm.Name)
 		return true
 	})
-	for p := range view.Snapshots {
-		snapshots = append(snapshots, p.Name)
+	for snapshot := range view.Snapshots {
+		snapshots = append(snapshots, snapshot.Name)
 	}
-	for v := range view.Volumes {
-		if v.Owner == "" { // the others go with their VMs
-			volumes = append(volumes, v.Name)
+	for volume := range view.Volumes {
+		if volume.Owner == "" { // the others are deleted with their VMs
+			volumes = append(volumes, volume.Name)
 		}
 	}
-	for _, s := range view.Secrets() {
-		secrets = append(secrets, s.Name)
+	for _, secret := range view.Secrets() {
+		secrets = append(secrets, secret.Name)
 	}
-	for _, disk := range left {
-		disks = append(disks, view.Node(d.Status().Identity.ID).GetName()+"/"+disk.Id)
+	nodeName := view.Node(d.Status().Identity.ID).GetName()
+	for _, disk := range orphans {
+		disks = append(disks, nodeName+"/"+disk.Id)
 	}
-	var found []string
-	command := ""
-	for _, kind := range []struct {
-		plural, command string
-		names           []string
-	}{
-		{"VMs", "vm delete", vms}, {"snapshots", "snapshot delete", snapshots}, {"volumes", "volume delete", volumes},
-		{"secrets", "secret delete", secrets}, {"orphaned disks", "disk delete", disks},
-	} {
-		const maxNames = 20
-		if n := len(kind.names); n > 0 {
-			found = append(found, fmt.Sprintf("%s: %d", kind.plural, n))
-			command = cmp.Or(command, kind.command+" "+strings.Join(kind.names[:min(n, maxNames)], " "))
-		}
+
+	kinds := []userData{
+		{plural: "VMs", noun: "vm", names: vms},
+		{plural: "snapshots", noun: "snapshot", names: snapshots},
+		{plural: "volumes", noun: "volume", names: volumes},
+		{plural: "secrets", noun: "secret", names: secrets},
+		{plural: "orphaned disks", noun: "disk", names: disks},
 	}
-	if command == "" {
-		return nil
-	}
-	// Without --context, the command could delete something of the cluster that the user has logged in to.
-	return failedPrecondition("this machine has a cluster of its own, whose data would be lost ("+strings.Join(found, ", ")+")",
-		"run 'blixard --context local "+command+"', and repeat the command; to keep the data instead, first run "+d.setAsideAdvice())
+	return slices.DeleteFunc(kinds, func(kind userData) bool { return len(kind.names) == 0 }), nil
 }
 
-// forgetCluster stops the node, if one runs, and deletes its database. The key stays, and so do the disks of VMs.
-func (d *daemon) forgetCluster(was *liveNode) error {
-	id := d.Status().Identity
-	d.log.Info("leaving the cluster", "cluster", id.ClusterID)
+// forgetCluster stops the old node, which may be nil, and deletes its database. The key stays, and so do the disks of VMs.
+// An error ends the daemon.
+func (d *daemon) forgetCluster(old *liveNode) error {
+	clusterID := d.Status().Identity.ClusterID
+	d.log.Info("leaving the cluster", "cluster", clusterID)
+
 	d.live.Store(nil)
 	d.behind.Store(nil)
-	if was != nil {
-		was.stopNode()
-		was.leaveNetworks()
-		was.close()
+	if old != nil {
+		old.stopNode()
+		old.leaveNetworks()
+		old.close()
 	}
-	err := d.disk.Close()
-	d.disk = nil
-	if err == nil { // servers merge their keyrings, so the next cluster would get this one's secrets
-		err = cmp.Or(d.setAside(hostkey.KeyringFile, id.ClusterID), os.Remove(filepath.Join(d.cfg.DataDir, DatabaseFile)))
-	}
-	if err == nil {
-		_, _, err = d.openDisk()
-	}
-	if err != nil {
+
+	if err := d.resetDatabase(clusterID); err != nil {
 		d.reportFatal(err)
+		return err
 	}
+	return nil
+}
+
+// resetDatabase replaces the database of a cluster with an empty one.
+func (d *daemon) resetDatabase(clusterID string) error {
+	if err := d.closeDisk(); err != nil {
+		return err
+	}
+
+	// Servers merge their keyrings, so the next cluster would get this one's secrets.
+	if err := cmp.Or(d.setAside(hostkey.KeyringFile, clusterID), os.Remove(filepath.Join(d.cfg.DataDir, DatabaseFile))); err != nil {
+		return err
+	}
+
+	_, _, err := d.openDisk()
 	return err
 }
 
@@ -166,18 +224,26 @@ func (d *daemon) forgetCluster(was *liveNode) error {
 // follows if the node has left that cluster before.
 func (d *daemon) setAside(name, clusterID string) error {
 	path := filepath.Join(d.cfg.DataDir, name)
-	to := path + "." + clusterID
-	for i := 2; ; i++ {
-		if _, err := os.Lstat(to); err != nil {
-			break
-		}
-		to = fmt.Sprintf("%s.%s.%d", path, clusterID, i)
-	}
-	if err := durable.Rename(path, to); errors.Is(err, fs.ErrNotExist) {
+	newPath := unusedPath(path + "." + clusterID)
+
+	err := durable.Rename(path, newPath)
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
-	d.log.Warn("keeping data of the earlier cluster", "path", to)
+	d.log.Warn("keeping data of the earlier cluster", "path", newPath)
 	return nil
+}
+
+// unusedPath returns the first of base, base.2, base.3 and so on that does not exist.
+func unusedPath(base string) string {
+	path := base
+	for number := 2; ; number++ {
+		if _, err := os.Lstat(path); err != nil {
+			return path
+		}
+		path = fmt.Sprintf("%s.%d", base, number)
+	}
 }

@@ -1,16 +1,12 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
-	"slices"
-	"strconv"
 	"sync"
 
 	"github.com/blixard/blixard/core"
@@ -19,9 +15,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/runner"
-	"github.com/blixard/blixard/vmm/runner/migrate"
 	"github.com/blixard/blixard/vmm/shim/lease"
-	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // liveNode is a running core.Node with its goroutines and I/O:
@@ -42,24 +36,15 @@ type liveNode struct {
 
 	stopTicks chan struct{}
 	stopOnce  sync.Once
-	cancel    context.CancelFunc // stops the replicator
-	working   sync.WaitGroup
+	cancel    context.CancelFunc // stops the background work
+	working   sync.WaitGroup     // counts the goroutines of that work
 }
 
-// newLiveNode opens the node, and starts its loop, ticks and replicator.
+// newLiveNode opens the node, and starts its loop, its ticks and its background work.
 func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liveNode, error) {
-	boot, err := lease.BootID()
+	node, err := d.openNode(id, image)
 	if err != nil {
 		return nil, err
-	}
-	cfg := core.Config{Tick: int64(tickInterval), Seed: randomSeed(), BootID: boot, Address: d.self.Address, Moved: d.cfg.Moved, ServerAddresses: d.cfg.Servers}
-	cfg.MachineAddresses, err = serverAddresses(id)
-	if err != nil {
-		return nil, err
-	}
-	node, err := core.Open(cfg, image, readTime(bootClock{}))
-	if err != nil {
-		return nil, fmt.Errorf("the data directory %s: %w", d.cfg.DataDir, err)
 	}
 	if err := d.checkAddress(id, node.State()); err != nil {
 		return nil, err
@@ -67,17 +52,21 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 	if err := d.leaveEarlierIdentities(id); err != nil {
 		return nil, err
 	}
-	waits := node.Status().Wait != 0
-	if d.cfg.Moved && !waits {
+
+	hasNewAddress := node.Status().Wait != 0
+	if d.cfg.Moved && !hasNewAddress {
 		d.log.Warn("--moved is not needed: remove it, or a clone of this machine would confirm itself")
 	}
-	live := &liveNode{inbox: in, log: d.log, stopTicks: make(chan struct{})}
-	env := core.Env{Clock: bootClock{}, Disk: d.disk, Network: d.peers, Clients: &live.clients, Hypervisor: noHost{}}
+
+	// The node must get the shutdown before the runner's inventory, so that it starts no VM in between.
 	shuttingDown := d.shutdown.isRequested()
-	if shuttingDown { // before the runner's inventory
+	if shuttingDown {
 		d.log.Warn("this machine is shutting down: no VM starts until the next boot, or 'blixard shutdown --cancel'")
 		in.put(core.Shutdown{})
 	}
+
+	live := &liveNode{inbox: in, log: d.log, stopTicks: make(chan struct{})}
+	env := core.Env{Clock: bootClock{}, Disk: d.disk, Network: d.peers, Clients: &live.clients, Hypervisor: noHost{}}
 	if id.Host {
 		live.builder, err = d.openBuilder()
 		if err != nil {
@@ -90,6 +79,47 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 		env.Hypervisor = live.host
 	}
 	live.loop = newLoop(node, env, in)
+
+	ctx, cancel := context.WithCancel(context.Background())
+	live.cancel = cancel
+	d.startLoop(ctx, live, id)
+	d.startWorkers(ctx, live, id)
+	live.working.Go(func() { d.shutdown.followShutdown(ctx, in, shuttingDown) })
+	if hasNewAddress {
+		live.working.Go(func() { d.logWait(ctx, live.loop) })
+	}
+	return live, nil
+}
+
+// openNode creates the core.Node from the content of the database.
+func (d *daemon) openNode(id core.Identity, image core.Image) (*core.Node, error) {
+	bootID, err := lease.BootID()
+	if err != nil {
+		return nil, err
+	}
+	machineAddresses, err := serverAddresses(id)
+	if err != nil {
+		return nil, err
+	}
+
+	cfg := core.Config{
+		Tick:             int64(tickInterval),
+		Seed:             randomSeed(),
+		BootID:           bootID,
+		Address:          d.self.Address,
+		Moved:            d.cfg.Moved,
+		ServerAddresses:  d.cfg.Servers,
+		MachineAddresses: machineAddresses,
+	}
+	node, err := core.Open(cfg, image, readTime(bootClock{}))
+	if err != nil {
+		return nil, fmt.Errorf("the data directory %s: %w", d.cfg.DataDir, err)
+	}
+	return node, nil
+}
+
+// startLoop sets the callbacks of a node's loop, and starts the loop and its ticks. ctx ends when the node stops.
+func (d *daemon) startLoop(ctx context.Context, live *liveNode, id core.Identity) {
 	live.loop.onStep = func(out core.Output) {
 		d.metrics.observeStep(out)
 		if out.Network != nil {
@@ -104,118 +134,38 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 			"node", id.ID, "data", d.cfg.DataDir)
 		live.working.Go(live.leaveNetworks)
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	live.cancel = cancel
-	live.loop.onPromoted = func() { go d.followPromotion(ctx, live) } // not in working, because it stops the node
+	live.loop.onPromoted = func() {
+		// The promotion stops the node, which waits for live.working, so it can't be a part of that.
+		go d.followPromotion(ctx, live)
+	}
+
 	d.peers.Identify(id)
 	go live.loop.run()
-	go sendTicks(in, live.stopTicks)
+	go sendTicks(live.inbox, live.stopTicks)
 	go func() {
 		<-live.loop.done
 		if live.loop.err != nil {
 			d.handleLoopError(live)
 		}
 	}()
-	r := &hostapi.Replicator{Client: d.server.Hosts, List: d.listArtifacts, Log: d.log}
-	live.working.Go(func() { r.Run(ctx) })
-	live.working.Go(func() { d.shutdown.followShutdown(ctx, in, shuttingDown) })
-	if id.Server {
-		live.working.Go(func() { d.server.Keys.Sync(ctx) })
+}
+
+// startWorkers starts the background work that the roles of a node require. The work ends with ctx.
+func (d *daemon) startWorkers(ctx context.Context, live *liveNode, id core.Identity) {
+	replicator := &hostapi.Replicator{Client: d.server.Hosts, List: d.listArtifacts, Log: d.log}
+	live.working.Go(func() { replicator.Run(ctx) })
+	live.working.Go(func() { d.keepCertificate(ctx) })
+	if !id.Server {
+		return
 	}
-	if id.Server && id.Generation > 1 {
+
+	live.working.Go(func() { d.server.Keys.Sync(ctx) })
+	if wasRestored := id.Generation > 1; wasRestored {
 		live.working.Go(func() { hostapi.CallOldMachines(ctx, d, d.tls) })
 	}
-	if id.Server && live.host != nil {
+	if live.host != nil {
 		live.working.Go(func() { d.sweepGrants(ctx, live.host.ShareGrants()) })
 	}
-	live.working.Go(func() { d.keepCertificate(ctx) })
-	if waits {
-		live.working.Go(func() { d.logWait(ctx, live.loop) })
-	}
-	return live, nil
-}
-
-// openBuilder returns the Nix builder, or nil if Nix is neither configured nor in PATH.
-func (d *daemon) openBuilder() (*nix.Builder, error) {
-	if !slices.Contains(d.cfg.Allow, "nix") {
-		d.log.Info("this host runs no NixOS VMs and flakes: 'serve --allow nix' allows them")
-		return nil, nil
-	}
-	cfg := d.cfg.Nix
-	timeout, err := cfg.parseTimeout()
-	if err != nil {
-		return nil, err
-	}
-	dir := ""
-	if cfg.Path != "" {
-		dir = filepath.Dir(cfg.Path)
-	}
-	b, err := nix.Open(nix.Config{
-		Dir: filepath.Join(d.cfg.DataDir, "nix"), Path: dir, Timeout: timeout,
-		MemoryMiB: cfg.Memory.MiB(), Jobs: cfg.Jobs, Peer: d.server.Hosts.OpenClosure, Log: d.log,
-		LimitInputs: !slices.Contains(cfg.AllowInputs, "any"), Inputs: cfg.AllowInputs,
-	})
-	if errors.Is(err, nix.ErrNoNix) && cfg.Path == "" {
-		d.log.Info("this host can't run NixOS VMs", "why", err)
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	d.log.Info("found Nix", "version", b.Version(), "system", b.System())
-	return b, nil
-}
-
-func (live *liveNode) closeBuilder() error {
-	if live.builder == nil {
-		return nil
-	}
-	return live.builder.Close()
-}
-
-func (d *daemon) openHost(id core.Identity, in *inbox, b *nix.Builder) (*runner.Host, error) {
-	devices, err := d.cfg.PCIDevices()
-	if err != nil {
-		return nil, err
-	}
-	cfg := runner.Config{
-		ClusterID:   id.ClusterID,
-		HostID:      strconv.FormatUint(id.ID, 10),
-		StateDir:    filepath.Join(d.cfg.DataDir, hostDir),
-		RunRoot:     d.cfg.RunDir,
-		Store:       d.store,
-		Fetcher:     d.server.Hosts,
-		Agent:       AgentPath(),
-		Observe:     func(o vmm.Observed) { in.put(core.Observed(d.addRole(o))) },
-		Log:         d.log,
-		Answered:    d.metrics.observeOrder,
-		Booted:      d.metrics.observeBoot,
-		Capacity:    d.cfg.capacityOverride(),
-		Labels:      d.cfg.Labels,
-		Devices:     devices,
-		Cgroup:      d.cfg.Cgroup,
-		TemplateDir: d.cfg.Templates,
-		Spawner:     shimclient.Spawner{Nice: *cmp.Or(d.cfg.GuestNice, new(defaultGuestNice))},
-		Users:       d.cfg.VMUsers,
-		Jailer:      d.cfg.Jailer,
-		KVM:         d.cfg.KVM,
-		Version:     d.cfg.Version,
-
-		NetworkMode: d.cfg.networkModeAt(d.self.Address),
-		OpenVolume:  d.server.Hosts.OpenVolume,
-		HostKey:     d.server.Keys.Fetch,
-		Secret:      d.server.Keys.FetchSecret,
-		DenyProcess: !slices.Contains(d.cfg.Allow, "process"),
-		AllowPaths:  d.cfg.Nix.AllowPaths,
-		SharedPaths: d.cfg.SharedPaths,
-		OpenMigration: func(ctx context.Context, stream runner.MigrationStream) (migrate.Stream, error) {
-			return d.server.Hosts.OpenTransfer(ctx, hostapi.Transfer(stream))
-		},
-	}
-	if b != nil { // avoid a typed nil in the interface
-		cfg.Nix = b
-	}
-	return runner.New(cfg)
 }
 
 // listArtifacts returns the digests in the local store.
@@ -228,7 +178,7 @@ func (d *daemon) listArtifacts() ([]string, error) {
 	return digests, err
 }
 
-// stopNode stops the loop and the replicator, and waits for them.
+// stopNode stops the loop and the background work, and waits for them.
 func (live *liveNode) stopNode() {
 	live.stopOnce.Do(func() {
 		live.cancel()
@@ -253,6 +203,13 @@ func (live *liveNode) close() {
 	if err := live.closeBuilder(); err != nil {
 		live.log.Warn("failed to close the Nix builder", "err", err)
 	}
+}
+
+func (live *liveNode) closeBuilder() error {
+	if live.builder == nil {
+		return nil
+	}
+	return live.builder.Close()
 }
 
 // noHost is the hypervisor of a server-only node, which must never get an order.

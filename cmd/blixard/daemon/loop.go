@@ -48,12 +48,16 @@ func (l *loop) run() {
 	defer close(l.done)
 	defer l.view.Store(nil)
 	defer l.recent.Store(nil)
+
 	var batch []core.Input
 	for {
-		if batch = l.inbox.takeAll(batch); batch == nil {
+		batch = l.inbox.takeAll(batch)
+		if batch == nil {
 			return
 		}
-		// No input may be newer than its time: a lease would seem older than it is, and be fenced too early.
+
+		// The clock is read after the inputs were taken, because no input may be newer than its time. Otherwise a
+		// lease would seem older than it is, and be fenced too early.
 		now := readTime(l.env.Clock)
 		for _, in := range batch {
 			if err := l.stepNode(now, in); err != nil {
@@ -62,52 +66,77 @@ func (l *loop) run() {
 				return
 			}
 		}
+
 		l.publishStatus()
-		if l.view.Load() == nil && l.viewWasRead.Swap(false) {
-			l.view.Store(l.node.View())
-			l.recent.Store(l.node.View())
-		}
+		l.renewViews()
 	}
 }
 
+// stepNode passes one input to the node, and dispatches the outputs.
 func (l *loop) stepNode(now core.Time, in core.Input) error {
 	out, err := l.node.Step(now, in)
 	if err != nil {
 		return fmt.Errorf("the node can't continue after %T: %w", in, err)
 	}
-	if v := l.recent.Load(); v != nil && v.Revision() != l.node.State().Revision() { // before the replies, so that a client reads its own writes
-		l.view.Store(nil)
-		if in == (core.Tick{}) || v.Revision() < l.node.State().RightsRevision() {
-			l.recent.Store(nil)
-		}
-	}
+
+	// This precedes the replies, so that a client reads its own writes.
+	l.dropOutdatedViews(in)
+
 	if l.onStep != nil {
 		l.onStep(out)
 	}
 	if out.Write != nil {
 		l.env.Disk.Write(*out.Write)
 	}
-	for _, m := range out.Messages {
-		l.env.Network.Send(m)
+	for _, message := range out.Messages {
+		l.env.Network.Send(message)
 	}
-	for _, a := range out.Actions {
-		l.env.Hypervisor.Do(a)
+	for _, action := range out.Actions {
+		l.env.Hypervisor.Do(action)
 	}
-	for _, r := range out.Replies {
-		l.env.Clients.Reply(r)
+	for _, reply := range out.Replies {
+		l.env.Clients.Reply(reply)
 	}
 	return nil
 }
 
+// dropOutdatedViews clears view if the state has changed since it was frozen. recent lasts until the next tick,
+// unless the change concerns rights.
+func (l *loop) dropOutdatedViews(in core.Input) {
+	recent := l.recent.Load()
+	if recent == nil || recent.Revision() == l.node.State().Revision() {
+		return
+	}
+	l.view.Store(nil)
+
+	_, isTick := in.(core.Tick)
+	rightsChanged := recent.Revision() < l.node.State().RightsRevision()
+	if isTick || rightsChanged {
+		l.recent.Store(nil)
+	}
+}
+
+// renewViews freezes the state if there is no view, and a client has asked for one.
+func (l *loop) renewViews() {
+	if l.view.Load() != nil {
+		return
+	}
+	if wasRead := l.viewWasRead.Swap(false); wasRead {
+		l.view.Store(l.node.View())
+		l.recent.Store(l.node.View())
+	}
+}
+
 // publishStatus stores the node's status for other goroutines.
 func (l *loop) publishStatus() {
-	s := l.node.Status()
-	l.status.Store(&s)
-	if s.Removed && l.onRemoved != nil {
+	status := l.node.Status()
+	l.status.Store(&status)
+
+	if status.Removed && l.onRemoved != nil {
 		l.onRemoved()
 		l.onRemoved = nil
 	}
-	if s.Promoted && l.onPromoted != nil {
+	if status.Promoted && l.onPromoted != nil {
 		l.onPromoted()
 		l.onPromoted = nil
 	}
@@ -115,11 +144,12 @@ func (l *loop) publishStatus() {
 
 // sendTicks puts a Tick into the inbox every tickInterval, until stop is closed.
 func sendTicks(in *inbox, stop <-chan struct{}) {
-	t := time.NewTicker(tickInterval)
-	defer t.Stop()
+	ticker := time.NewTicker(tickInterval)
+	defer ticker.Stop()
+
 	for {
 		select {
-		case <-t.C:
+		case <-ticker.C:
 			in.put(core.Tick{})
 		case <-stop:
 			return

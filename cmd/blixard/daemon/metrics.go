@@ -7,19 +7,20 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/vmm/runner"
 )
 
-// metrics serves /metrics in Prometheus's text format. Except for those in counted, values are read
+// metrics serves /metrics in Prometheus's text format. Except for those in eventMetrics, values are read
 // at each scrape.
 //
 // Each server reports the whole cluster from its own copy of the state, so queries should use one
@@ -58,135 +59,172 @@ var (
 	descRenewals = newDesc("host_lease_renewals_total", "Renewals of this host's lease.")
 	descLate     = newDesc("host_lease_late_renewals_total", "Renewals of this host's lease after more than half of it had passed.")
 
-	descRestore = newDesc("restore_unfinished", "1 if the cluster was restored, and a step of the restore waits for an admin.")
-	descNodes   = newDesc("nodes", "Hosts by state.", "state")
-	descVMs     = newDesc("vms", "VMs by phase.", "phase")
-	descWaiting = newDesc("vms_waiting", "VMs that should run but have no host, by reason.", "reason")
-	descFailing = newDesc("vm_failures", "Consecutive failures of a VM. VMs without failures are not listed.", "vm", "node")
-	descCap     = newDesc("host_capacity", "Capacity of a host: vCPUs (multiplied by the overcommit), and bytes of memory and disk.", "node", "resource")
-	descUsed    = newDesc("host_allocated", "Capacity of a host that is reserved for VMs.", "node", "resource")
+	descRestore   = newDesc("restore_unfinished", "1 if the cluster was restored, and a step of the restore waits for an admin.")
+	descNodes     = newDesc("nodes", "Hosts by state.", "state")
+	descVMs       = newDesc("vms", "VMs by phase.", "phase")
+	descWaiting   = newDesc("vms_waiting", "VMs that should run but have no host, by reason.", "reason")
+	descFailing   = newDesc("vm_failures", "Consecutive failures of a VM. VMs without failures are not listed.", "vm", "node")
+	descCapacity  = newDesc("host_capacity", "Capacity of a host: vCPUs (multiplied by the overcommit), and bytes of memory and disk.", "node", "resource")
+	descAllocated = newDesc("host_allocated", "Capacity of a host that is reserved for VMs.", "node", "resource")
 
-	descCPU     = newDesc("vm_cpu_seconds_total", "CPU time (user and system) used by a VM on this host.", "vm", "uid")
-	descMemory  = newDesc("vm_resident_memory_bytes", "Resident memory of a VM on this host.", "vm", "uid")
-	descRead    = newDesc("vm_storage_read_bytes_total", "Bytes read from storage by a VM on this host.", "vm", "uid")
-	descWritten = newDesc("vm_storage_written_bytes_total", "Bytes written to storage by a VM on this host.", "vm", "uid")
-	descDiskR   = newDesc("vm_disk_read_bytes_total", "Bytes that a guest on this host has read from its disks, if its hypervisor reports them.", "vm", "uid")
-	descDiskW   = newDesc("vm_disk_written_bytes_total", "Bytes that a guest on this host has written to its disks, if its hypervisor reports them.", "vm",
-		"uid")
-	descNetR     = newDesc("vm_network_received_bytes_total", "Bytes that a guest on this host has received on cluster networks.", "vm", "uid")
-	descNetS     = newDesc("vm_network_sent_bytes_total", "Bytes that a guest on this host has sent on cluster networks.", "vm", "uid")
-	descOrphaned = newDesc("host_orphaned_disk_bytes", "Disk space used by orphaned disks on this host. No VM uses them, and no user has deleted them.")
-	descProcs    = newDesc("vm_processes", "Processes of a VM on this host.", "vm", "uid")
+	descCPU      = newDesc("vm_cpu_seconds_total", "CPU time (user and system) used by a VM on this host.", "vm", "uid")
+	descMemory   = newDesc("vm_resident_memory_bytes", "Resident memory of a VM on this host.", "vm", "uid")
+	descRead     = newDesc("vm_storage_read_bytes_total", "Bytes read from storage by a VM on this host.", "vm", "uid")
+	descWritten  = newDesc("vm_storage_written_bytes_total", "Bytes written to storage by a VM on this host.", "vm", "uid")
+	descDiskRead = newDesc("vm_disk_read_bytes_total",
+		"Bytes that a guest on this host has read from its disks, if its hypervisor reports them.", "vm", "uid")
+	descDiskWritten = newDesc("vm_disk_written_bytes_total",
+		"Bytes that a guest on this host has written to its disks, if its hypervisor reports them.", "vm", "uid")
+	descReceived  = newDesc("vm_network_received_bytes_total", "Bytes that a guest on this host has received on cluster networks.", "vm", "uid")
+	descSent      = newDesc("vm_network_sent_bytes_total", "Bytes that a guest on this host has sent on cluster networks.", "vm", "uid")
+	descOrphaned  = newDesc("host_orphaned_disk_bytes", "Disk space used by orphaned disks on this host. No VM uses them, and no user has deleted them.")
+	descProcesses = newDesc("vm_processes", "Processes of a VM on this host.", "vm", "uid")
 )
 
 func newMetrics(d *daemon) *metrics {
 	m := &metrics{eventMetrics: newEventMetrics(), d: d}
-	r := prometheus.NewRegistry()
-	r.MustRegister(append(m.collectors(), m, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))...)
-	m.handler = promhttp.HandlerFor(r, promhttp.HandlerOpts{ErrorLog: slog.NewLogLogger(d.log.Handler(), slog.LevelWarn),
-		ErrorHandling: promhttp.ContinueOnError})
+
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(m.collectors()...)
+	registry.MustRegister(m, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+
+	m.handler = promhttp.HandlerFor(registry, promhttp.HandlerOpts{
+		ErrorLog:      slog.NewLogLogger(d.log.Handler(), slog.LevelWarn),
+		ErrorHandling: promhttp.ContinueOnError,
+	})
 	return m
 }
 
-func codeOf(err error) string {
-	if err == nil {
-		return "ok"
-	}
-	return connect.CodeOf(err).String()
+// scrape receives the series for one request of Prometheus.
+type scrape chan<- prometheus.Metric
+
+func (s scrape) gauge(desc *prometheus.Desc, value float64, labels ...string) {
+	s <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
 }
+
+func (s scrape) counter(desc *prometheus.Desc, value float64, labels ...string) {
+	s <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, value, labels...)
+}
+
+// gaugeFunc is the type of scrape.gauge.
+type gaugeFunc func(desc *prometheus.Desc, value float64, labels ...string)
+
+func oneIf(condition bool) float64 {
+	if condition {
+		return 1
+	}
+	return 0
+}
+
+// enumLabel returns the name of a value of an enum as a label: COPY_STATE_READY becomes ready.
+func enumLabel(name, prefix string) string { return strings.ToLower(strings.TrimPrefix(name, prefix)) }
+
+// PhaseLabel returns the value of the label "phase" for the name of a logv1.Phase: PHASE_RUNNING becomes running.
+func PhaseLabel(name string) string { return enumLabel(name, "PHASE_") }
 
 // Describe implements prometheus.Collector, and sends nothing, because the series depend on the
 // node's roles.
 func (m *metrics) Describe(chan<- *prometheus.Desc) {}
 
+// scrapeTimeout limits how long a scrape waits for the state and for the survey.
+const scrapeTimeout = 5 * time.Second
+
 // Collect sends the daemon's current metrics to Prometheus. Most exist only while the node is in a cluster.
-func (m *metrics) Collect(out chan<- prometheus.Metric) {
-	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
-		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
-	}
-	count := func(d *prometheus.Desc, n uint64) {
-		out <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n))
-	}
-	yes := func(b bool) float64 {
-		if b {
-			return 1
-		}
-		return 0
-	}
-	gauge(descInfo, 1, m.d.cfg.Version, m.d.self.Name)
-	st := m.d.Status()
-	gauge(descMember, yes(st.Identity.ClusterID != ""))
-	if st.Identity.ClusterID == "" {
+func (m *metrics) Collect(series chan<- prometheus.Metric) {
+	out := scrape(series)
+	out.gauge(descInfo, 1, m.d.cfg.Version, m.d.self.Name)
+
+	status := m.d.Status()
+	isMember := status.Identity.ClusterID != ""
+	out.gauge(descMember, oneIf(isMember))
+	if !isMember {
 		return
 	}
+
 	if ca := m.d.tls.CA(); ca != nil {
-		gauge(descExpiry, float64(m.d.tls.Certificate().NotAfter.Unix()), "node")
-		gauge(descExpiry, float64(ca.NotAfter.Unix()), "ca")
+		out.gauge(descExpiry, float64(m.d.tls.Certificate().NotAfter.Unix()), "node")
+		out.gauge(descExpiry, float64(ca.NotAfter.Unix()), "ca")
 	}
-	if st.Identity.Host {
-		gauge(descLease, yes(st.Granted))
-		count(descRenewals, st.Counts.Renewals)
-		count(descLate, st.Counts.Late)
+	if status.Identity.Host {
+		out.gauge(descLease, oneIf(status.Granted))
+		out.counter(descRenewals, float64(status.Counts.Renewals))
+		out.counter(descLate, float64(status.Counts.Late))
 	}
+
 	var view *cluster.State
-	if st.Identity.Server {
-		gauge(descQuorum, yes(st.Quorum))
-		gauge(descLeads, yes(st.Leading))
-		gauge(descTerm, float64(st.Term))
-		gauge(descCommit, float64(st.Committed))
-		gauge(descApplied, float64(st.Applied))
-		count(descLeaders, st.Counts.LeaderChanges)
-		count(descProposed, st.Counts.Proposed)
-		count(descDropped, st.Counts.Dropped)
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	if status.Identity.Server {
+		collectRaft(status, out)
+
+		ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
 		defer cancel()
-		if view, _ = m.d.Read(ctx, true); view != nil {
-			collectState(view, gauge)
-			collectCopies(view, gauge)
-			collectSurvey(m.survey.Latest(ctx, view), gauge)
+		view, _ = m.d.Read(ctx, staleRead) // without a view, the scrape only has fewer series
+		if view != nil {
+			collectHosts(view, out.gauge)
+			collectRestore(view, out.gauge)
+			collectVMs(view, out.gauge)
+			collectCopies(view, out.gauge)
+			collectSurvey(m.survey.Latest(ctx, view), out.gauge)
 		}
 	}
-	m.collectHost(view, out)
+	m.collectLocalHost(view, out)
 }
 
-// collectState reports the hosts and VMs in a server's copy of the state.
-func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...string)) {
+func collectRaft(status core.Status, out scrape) {
+	out.gauge(descQuorum, oneIf(status.Quorum))
+	out.gauge(descLeads, oneIf(status.Leading))
+	out.gauge(descTerm, float64(status.Term))
+	out.gauge(descCommit, float64(status.Committed))
+	out.gauge(descApplied, float64(status.Applied))
+	out.counter(descLeaders, float64(status.Counts.LeaderChanges))
+	out.counter(descProposed, float64(status.Counts.Proposed))
+	out.counter(descDropped, float64(status.Counts.Dropped))
+}
+
+// collectHosts reports the hosts in a server's copy of the state.
+func collectHosts(view *cluster.State, gauge gaugeFunc) {
+	const mib = 1 << 20
 	overcommit := float64(view.Settings().GetVcpuOvercommitMilli()) / 1000
+
+	// Each state has a series, also if no host is in it.
 	states := map[string]int{"ready": 0, "cordoned": 0, "suspect": 0, "lost": 0, "joining": 0}
-	view.Nodes(func(n *logv1.Node) bool {
-		if n.Host == nil {
-			return true
+	for node := range view.Nodes {
+		if node.Host == nil {
+			continue
 		}
-		states[hostState(n)]++
-		c := n.Host.GetFacts().GetCapacity()
-		a := n.Host.GetAllocated()
-		for resource, v := range map[string][2]float64{
-			"vcpus":        {float64(c.GetVcpus()) * overcommit, float64(a.GetVcpus())},
-			"memory_bytes": {float64(c.GetMemoryMib() << 20), float64(a.GetMemoryMib() << 20)},
-			"disk_bytes":   {float64(c.GetDiskMib() << 20), float64(a.GetDiskMib() << 20)},
-		} {
-			gauge(descCap, v[0], n.Name, resource)
-			gauge(descUsed, v[1], n.Name, resource)
-		}
-		return true
-	})
-	for state, n := range states {
-		gauge(descNodes, float64(n), state)
+		states[hostState(node)]++
+
+		capacity := node.Host.GetFacts().GetCapacity()
+		gauge(descCapacity, float64(capacity.GetVcpus())*overcommit, node.Name, "vcpus")
+		gauge(descCapacity, float64(capacity.GetMemoryMib()*mib), node.Name, "memory_bytes")
+		gauge(descCapacity, float64(capacity.GetDiskMib()*mib), node.Name, "disk_bytes")
+
+		allocated := node.Host.GetAllocated()
+		gauge(descAllocated, float64(allocated.GetVcpus()), node.Name, "vcpus")
+		gauge(descAllocated, float64(allocated.GetMemoryMib()*mib), node.Name, "memory_bytes")
+		gauge(descAllocated, float64(allocated.GetDiskMib()*mib), node.Name, "disk_bytes")
 	}
 
-	isRestoring := 0.0
-	if view.AwaitsReview() || view.AwaitsConfirmation() || view.HasSearchedVolumes() {
-		isRestoring = 1
+	for state, count := range states {
+		gauge(descNodes, float64(count), state)
 	}
-	gauge(descRestore, isRestoring)
+}
 
-	phases := map[string]int{}
+func collectRestore(view *cluster.State, gauge gaugeFunc) {
+	isUnfinished := view.AwaitsReview() || view.AwaitsConfirmation() || view.HasSearchedVolumes()
+	gauge(descRestore, oneIf(isUnfinished))
+}
+
+// collectVMs reports the VMs in a server's copy of the state.
+func collectVMs(view *cluster.State, gauge gaugeFunc) {
+	// Each phase and each of these reasons has a series, also if no VM has it.
 	waiting := map[vocab.VMReason]int{vocab.NoHostFits: 0, vocab.NoHostCan: 0, vocab.RestoreUnconfirmed: 0, vocab.DisksSearched: 0}
+	phases := map[string]int{}
 	for _, name := range logv1.Phase_name {
 		if name != "PHASE_UNSPECIFIED" {
 			phases[PhaseLabel(name)] = 0
 		}
 	}
+
 	view.VMs("", func(vm *logv1.VM) bool {
 		vm = view.Shown(vm)
 		st := vm.GetStatus()
@@ -199,6 +237,7 @@ func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...
 		}
 		return true
 	})
+
 	for phase, n := range phases {
 		gauge(descVMs, float64(n), phase)
 	}
@@ -207,57 +246,57 @@ func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...
 	}
 }
 
-func PhaseLabel(name string) string { return strings.ToLower(strings.TrimPrefix(name, "PHASE_")) }
-
 // hostState returns the value of the label "state" for a host.
-func hostState(n *logv1.Node) string {
-	switch h := n.Host; {
-	case h.EpochState == logv1.EpochState_EPOCH_STATE_UNSPECIFIED:
+func hostState(node *logv1.Node) string {
+	switch {
+	case node.Host.EpochState == logv1.EpochState_EPOCH_STATE_UNSPECIFIED:
 		return "joining"
-	case n.Lost, h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE:
+	case node.Lost || node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE:
 		return "lost"
-	case h.Suspect:
+	case node.Host.Suspect:
 		return "suspect"
-	case n.Cordoned:
+	case node.Cordoned:
 		return "cordoned"
 	}
 	return "ready"
 }
 
-// collectHost reports the resource usage of the VMs on this host. Their names are empty if view is
+// collectLocalHost reports the resource usage of the VMs on this host. Their names are empty if view is
 // nil.
-func (m *metrics) collectHost(view *cluster.State, out chan<- prometheus.Metric) {
-	live := m.d.live.Load()
-	if live == nil || live.host == nil {
+func (m *metrics) collectLocalHost(view *cluster.State, out scrape) {
+	host, err := localHost{m.d}.runner()
+	if err != nil {
 		return
 	}
-	if left, err := live.host.ListOrphans(); err == nil {
-		bytes := uint64(0)
-		for _, d := range left {
-			bytes += d.SizeBytes
+
+	if orphans, err := host.ListOrphans(); err == nil {
+		var totalBytes uint64
+		for _, disk := range orphans {
+			totalBytes += disk.SizeBytes
 		}
-		out <- prometheus.MustNewConstMetric(descOrphaned, prometheus.GaugeValue, float64(bytes))
+		out.gauge(descOrphaned, float64(totalBytes))
 	}
-	for _, u := range live.host.Usage() {
+
+	for _, usage := range host.Usage() {
 		name := ""
 		if view != nil {
-			if vm := view.VMByUID(u.UID); vm != nil {
-				name = vm.Name
-			}
+			name = view.VMByUID(usage.UID).GetName()
 		}
-		put := func(d *prometheus.Desc, t prometheus.ValueType, v float64) {
-			out <- prometheus.MustNewConstMetric(d, t, v, name, u.UID)
-		}
-		put(descCPU, prometheus.CounterValue, u.CPUSeconds)
-		put(descMemory, prometheus.GaugeValue, float64(u.MemoryBytes))
-		put(descRead, prometheus.CounterValue, float64(u.ReadBytes))
-		put(descWritten, prometheus.CounterValue, float64(u.WrittenBytes))
-		if u.Disks {
-			put(descDiskR, prometheus.CounterValue, float64(u.DiskRead))
-			put(descDiskW, prometheus.CounterValue, float64(u.DiskWritten))
-		}
-		put(descNetR, prometheus.CounterValue, float64(u.Received))
-		put(descNetS, prometheus.CounterValue, float64(u.Sent))
-		put(descProcs, prometheus.GaugeValue, float64(u.Processes))
+		collectUsage(name, usage, out)
 	}
+}
+
+func collectUsage(vmName string, usage runner.Usage, out scrape) {
+	labels := []string{vmName, usage.UID}
+	out.counter(descCPU, usage.CPUSeconds, labels...)
+	out.gauge(descMemory, float64(usage.MemoryBytes), labels...)
+	out.counter(descRead, float64(usage.ReadBytes), labels...)
+	out.counter(descWritten, float64(usage.WrittenBytes), labels...)
+	if usage.Disks {
+		out.counter(descDiskRead, float64(usage.DiskRead), labels...)
+		out.counter(descDiskWritten, float64(usage.DiskWritten), labels...)
+	}
+	out.counter(descReceived, float64(usage.Received), labels...)
+	out.counter(descSent, float64(usage.Sent), labels...)
+	out.gauge(descProcesses, float64(usage.Processes), labels...)
 }

@@ -1,11 +1,6 @@
 package daemon
 
 import (
-	"slices"
-	"strings"
-
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
@@ -24,49 +19,90 @@ var (
 )
 
 // collectCopies reports how well the data in a server's copy of the state is protected.
-func collectCopies(view *cluster.State, gauge func(*prometheus.Desc, float64, ...string)) {
+func collectCopies(view *cluster.State, gauge gaugeFunc) {
+	collectHostLossRisks(view, gauge)
+	collectVolumes(view, gauge)
+}
+
+// collectHostLossRisks reports which VMs would start elsewhere with their data if their host were lost.
+func collectHostLossRisks(view *cluster.State, gauge gaugeFunc) {
 	var survivors, others float64
 	view.VMs("", func(vm *logv1.VM) bool {
-		needsData := vmspec.KeepsData(vm.Spec) && vm.Spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
-		needsData = needsData || record.IsTiedByShare(vm)
-		if !needsData || !vm.Run || vm.Deleting || vm.Placement == nil || record.HasFinished(vm) {
+		if !needsItsData(vm) || !isStarted(vm) {
 			return true
 		}
+
 		risk := view.HostLossRisk(vm)
 		if risk == "" {
 			survivors++
 			return true
 		}
 		others++
-		if slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return !h.ReadOnly && copies.Wanted(view.VolumeByUID(h.Uid)) > 1 }) {
+		if writesToCopies(view, vm) {
 			gauge(descAtRisk, 1, vm.Name, string(risk))
 		}
 		return true
 	})
+
 	gauge(descWithData, survivors, "true")
 	gauge(descWithData, others, "false")
+}
 
+// needsItsData reports whether a VM can start on another host only together with its data.
+func needsItsData(vm *logv1.VM) bool {
+	if record.IsTiedByShare(vm) {
+		return true
+	}
+	return vmspec.KeepsData(vm.Spec) && vm.Spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+}
+
+// isStarted reports whether a VM should run, and has a host.
+func isStarted(vm *logv1.VM) bool {
+	if !vm.Run || vm.Deleting {
+		return false
+	}
+	return vm.Placement != nil && !record.HasFinished(vm)
+}
+
+// writesToCopies reports whether a VM writes to a volume that should have more than one copy.
+func writesToCopies(view *cluster.State, vm *logv1.VM) bool {
+	for _, hold := range vm.Volumes {
+		if !hold.ReadOnly && copies.Wanted(view.VolumeByUID(hold.Uid)) > 1 {
+			return true
+		}
+	}
+	return false
+}
+
+// collectVolumes reports the copies of all volumes.
+func collectVolumes(view *cluster.State, gauge gaugeFunc) {
 	states := map[blixardv1.CopyState]float64{}
-	view.Volumes(func(v *logv1.ClusterVolume) bool {
-		r := resource.Replication(view, v)
-		missing := float64(r.GetWantedCopies())
-		for _, c := range r.GetCopies() {
+	for volume := range view.Volumes {
+		replication := resource.Replication(view, volume)
+		missing := float64(replication.GetWantedCopies())
+		for _, c := range replication.GetCopies() {
 			states[c.State]++
 			if c.InSync && c.State != blixardv1.CopyState_COPY_STATE_ABSENT {
 				missing--
 			}
-			if bytes := resource.DifferingBytes(c); bytes > 0 {
-				gauge(descDiffers, float64(bytes), v.Name, c.Node)
+			if differing := resource.DifferingBytes(c); differing > 0 {
+				gauge(descDiffers, float64(differing), volume.Name, c.Node)
 			}
 		}
-		if missing > 0 && !v.Deleting && (v.Status.GetMade() || r.RestartVm != "") { // otherwise it has no data yet
-			gauge(descMissing, missing, v.Name)
+
+		if missing <= 0 || volume.Deleting {
+			continue
 		}
-		return true
-	})
-	for state, name := range blixardv1.CopyState_name {
-		if state != 0 {
-			gauge(descCopies, states[blixardv1.CopyState(state)], strings.ToLower(strings.TrimPrefix(name, "COPY_STATE_")))
+		hasData := volume.Status.GetMade() || replication.RestartVm != ""
+		if hasData {
+			gauge(descMissing, missing, volume.Name)
+		}
+	}
+
+	for number, name := range blixardv1.CopyState_name {
+		state := blixardv1.CopyState(number)
+		if state != blixardv1.CopyState_COPY_STATE_UNSPECIFIED {
+			gauge(descCopies, states[state], enumLabel(name, "COPY_STATE_"))
 		}
 	}
 }

@@ -1,9 +1,9 @@
 package daemon
 
 import (
-	"strings"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/blixard/blixard/core"
@@ -36,31 +36,61 @@ var initialEventTypes = []vocab.EventType{
 	vocab.EventHostSuspect, vocab.EventHostFenced, vocab.EventNodeDraining, vocab.EventNodeDrained,
 }
 
+// The upper bounds of the buckets of histograms, in seconds.
+var (
+	writeBuckets   = []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10}
+	requestBuckets = []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30}
+	vmBuckets      = []float64{.01, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300, 1800}
+)
+
 func newEventMetrics() *eventMetrics {
-	histogram := func(name, help string, buckets []float64, labels ...string) *prometheus.HistogramVec {
-		return prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "blixard_" + name, Help: help, Buckets: buckets}, labels)
-	}
-	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: "blixard_" + name, Help: help}, labels)
-	}
-	long := []float64{.01, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300, 1800}
 	c := &eventMetrics{
-		requests: histogram("request_duration_seconds", "Duration of client requests that this node has answered, without streams.",
-			[]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30}, "method", "code"),
-		openStreams: prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "blixard_streams_open",
-			Help: "Open client streams on this node, such as watches, logs and uploads."}, []string{"method"}),
-		endedStreams: counter("streams_ended_total", "Ended client streams on this node. The code out_of_range means that a watch resumed too late.",
-			"method", "code"),
-		events: counter("events_total", "Cluster events that this server has applied.", "type"),
-		snapshots: prometheus.NewCounter(prometheus.CounterOpts{Name: "blixard_raft_snapshots_sent_total",
-			Help: "Snapshots of the state that this server has started to send to servers that were far behind."}),
-		orders: histogram("vm_order_duration_seconds", "Duration of VM operations on this host, by result: ok, failed, or overtaken by a later operation.",
-			long, "order", "result"),
-		boots: histogram("vm_boot_duration_seconds", "Time from the start of a VM on this host until its guest runs.", long, "hypervisor"),
-		writes: prometheus.NewHistogram(prometheus.HistogramOpts{Name: "blixard_disk_write_duration_seconds",
+		requests: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "blixard_request_duration_seconds",
+			Help:    "Duration of client requests that this node has answered, without streams.",
+			Buckets: requestBuckets,
+		}, []string{"method", "code"}),
+
+		openStreams: prometheus.NewGaugeVec(prometheus.GaugeOpts{
+			Name: "blixard_streams_open",
+			Help: "Open client streams on this node, such as watches, logs and uploads.",
+		}, []string{"method"}),
+
+		endedStreams: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "blixard_streams_ended_total",
+			Help: "Ended client streams on this node. The code out_of_range means that a watch resumed too late.",
+		}, []string{"method", "code"}),
+
+		events: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "blixard_events_total",
+			Help: "Cluster events that this server has applied.",
+		}, []string{"type"}),
+
+		snapshots: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "blixard_raft_snapshots_sent_total",
+			Help: "Snapshots of the state that this server has started to send to servers that were far behind.",
+		}),
+
+		orders: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "blixard_vm_order_duration_seconds",
+			Help:    "Duration of VM operations on this host, by result: ok, failed, or overtaken by a later operation.",
+			Buckets: vmBuckets,
+		}, []string{"order", "result"}),
+
+		boots: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "blixard_vm_boot_duration_seconds",
+			Help:    "Time from the start of a VM on this host until its guest runs.",
+			Buckets: vmBuckets,
+		}, []string{"hypervisor"}),
+
+		writes: prometheus.NewHistogram(prometheus.HistogramOpts{
+			Name:    "blixard_disk_write_duration_seconds",
 			Help:    "Duration of database writes on this node until they are on disk.",
-			Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10}}),
+			Buckets: writeBuckets,
+		}),
 	}
+
+	// The first use of a label creates its series, with the value 0.
 	for _, kind := range initialEventTypes {
 		c.events.WithLabelValues(string(kind))
 	}
@@ -74,6 +104,14 @@ func (c *eventMetrics) collectors() []prometheus.Collector {
 
 func (c *eventMetrics) observeRequest(procedure string, err error, took time.Duration) {
 	c.requests.WithLabelValues(gate.Method(procedure), codeOf(err)).Observe(took.Seconds())
+}
+
+// codeOf returns the value of the label "code" for the result of a request.
+func codeOf(err error) string {
+	if err == nil {
+		return "ok"
+	}
+	return connect.CodeOf(err).String()
 }
 
 // observeStream counts a stream as open until ended is called.
@@ -104,8 +142,9 @@ func (c *eventMetrics) observeOrder(order vmm.Verb, result string, took time.Dur
 	c.orders.WithLabelValues(order.String(), result).Observe(took.Seconds())
 }
 
-func (c *eventMetrics) observeBoot(h blixardv1.Hypervisor, took time.Duration) {
-	c.boots.WithLabelValues(strings.ToLower(strings.TrimPrefix(h.String(), "HYPERVISOR_"))).Observe(took.Seconds())
+func (c *eventMetrics) observeBoot(hypervisor blixardv1.Hypervisor, took time.Duration) {
+	label := enumLabel(hypervisor.String(), "HYPERVISOR_")
+	c.boots.WithLabelValues(label).Observe(took.Seconds())
 }
 
 // observeWrite records the duration of a write to the database.

@@ -1,10 +1,6 @@
 package daemon
 
 import (
-	"slices"
-
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/blixard/blixard/rpc/backend"
 )
 
@@ -14,13 +10,14 @@ var (
 )
 
 // collectSurvey reports the result of 'rehearse --lose any'. A large cluster has none at the first scrape.
-func collectSurvey(r *backend.SurveyResult, gauge func(*prometheus.Desc, float64, ...string)) {
-	if r == nil {
+func collectSurvey(survey *backend.SurveyResult, gauge gaugeFunc) {
+	if survey == nil {
 		return
 	}
-	waits := slices.Concat(r.Waits, r.Awaited)
-	for effect, nodes := range map[string][]string{"NoQuorum": r.NoQuorum, "NoHost": r.NoHost, "Waits": waits, "NoAddress": r.NoAddress} {
-		gauge(descCritical, float64(len(nodes)), effect)
-	}
-	gauge(descSurveyAge, r.Age.Seconds())
+
+	gauge(descCritical, float64(len(survey.NoQuorum)), "NoQuorum")
+	gauge(descCritical, float64(len(survey.NoHost)), "NoHost")
+	gauge(descCritical, float64(len(survey.Waits)+len(survey.Awaited)), "Waits")
+	gauge(descCritical, float64(len(survey.NoAddress)), "NoAddress")
+	gauge(descSurveyAge, survey.Age.Seconds())
 }

@@ -6,16 +6,20 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
 const (
-	// SystemConfigDir and SystemDataDir are the directories of root's node.
-	SystemConfigDir, SystemDataDir = "/etc/blixard", "/var/lib/blixard"
+	// SystemConfigDir has the settings of root's node.
+	SystemConfigDir = "/etc/blixard"
+	// SystemDataDir is the default data directory of root's node.
+	SystemDataDir = "/var/lib/blixard"
 	// ConfigName is the name of the configuration file in ConfigDir.
 	ConfigName = "blixard.toml"
 	// DatabaseFile is the name of the node's database in the data directory.
@@ -45,11 +49,12 @@ func ReadConfig(path string, cfg *Config) error {
 	if path == "" {
 		return nil
 	}
-	b, err := os.ReadFile(path)
+
+	content, err := os.ReadFile(path)
 	if err != nil {
 		return failure.Usagef("configuration: %v", err)
 	}
-	if err := ParseConfig(b, cfg); err != nil {
+	if err := ParseConfig(content, cfg); err != nil {
 		return failure.Usagef("configuration: %s: %v", path, err)
 	}
 	return nil
@@ -61,6 +66,7 @@ func DefaultDataDir() string {
 	if os.Geteuid() == 0 || err != nil {
 		return SystemDataDir
 	}
+
 	data := os.Getenv("XDG_DATA_HOME")
 	if !filepath.IsAbs(data) {
 		data = filepath.Join(home, ".local", "share")
@@ -72,33 +78,42 @@ func DefaultDataDir() string {
 // depends on the environment, which differs between a login, cron and sudo.
 const runDirFile = "run-dir"
 
+// recordRunDir updates runDirFile. A failure is only logged, because a full disk must not stop the daemon.
 func (d *daemon) recordRunDir() {
 	path := filepath.Join(d.cfg.DataDir, runDirFile)
-	if b, _ := os.ReadFile(path); string(b) == d.cfg.RunDir {
+	if recorded, _ := os.ReadFile(path); string(recorded) == d.cfg.RunDir {
 		return
 	}
-	if err := durable.WriteFile(path, []byte(d.cfg.RunDir), 0o600); err != nil { // a full disk must not stop the daemon
+	if err := durable.WriteFile(path, []byte(d.cfg.RunDir), 0o600); err != nil {
 		d.log.Warn("failed to record the run directory", "error", err)
 	}
 }
 
 // runDirInUse returns the run directory of the last daemon if it still has a socket or VMs, and "" otherwise.
 func runDirInUse(dataDir string) string {
-	b, _ := os.ReadFile(filepath.Join(dataDir, runDirFile))
-	dir := string(b)
+	recorded, _ := os.ReadFile(filepath.Join(dataDir, runDirFile)) // missing before the first start
+	dir := string(recorded)
 	if !filepath.IsAbs(dir) || socket.CheckDir(dir) != nil {
 		return ""
 	}
-	if _, err := os.Stat(filepath.Join(dir, socket.Name)); err != nil && len(VMDirs(dir)) == 0 {
-		return ""
+
+	_, err := os.Stat(filepath.Join(dir, socket.Name))
+	hasSocket := err == nil
+	if hasSocket || len(VMDirs(dir)) > 0 {
+		return dir
 	}
-	return dir
+	return ""
 }
 
 // VMDirs returns the directory of each VM in a run directory. The daemon need not be running.
 func VMDirs(runDir string) []string {
 	dirs, _ := filepath.Glob(filepath.Join(runDir, "*", "v", "*"))
 	return dirs
+}
+
+// hasLiveVMs reports whether a VM in a run directory may still be running.
+func hasLiveVMs(runDir string) bool {
+	return slices.ContainsFunc(VMDirs(runDir), func(dir string) bool { return !shimclient.Dead(dir) })
 }
 
 // KillBlockServers kills the block servers below runDir, as a loss of power would.

@@ -3,7 +3,6 @@ package daemon
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -37,19 +36,37 @@ const detectedMark = "detected"
 // currentAddress returns the address for the content of the file. A detected address is detected
 // again if the machine no longer has it, and has a route of the same family. Otherwise the machine
 // may still be waiting for DHCP.
-func currentAddress(file string) string {
-	address, origin, _ := strings.Cut(strings.TrimSpace(file), "\n")
-	server, detected := strings.CutPrefix(origin, detectedMark)
+func currentAddress(content string) string {
+	address, origin, _ := strings.Cut(strings.TrimSpace(content), "\n")
+	server, wasDetected := strings.CutPrefix(origin, detectedMark)
 	host, port, _ := net.SplitHostPort(address)
-	if !detected || net.ParseIP(host) == nil {
+	if !wasDetected || net.ParseIP(host) == nil {
 		return address
 	}
-	if l, err := net.ListenPacket("udp", net.JoinHostPort(host, "0")); err == nil {
-		l.Close()
-	} else if ip := routeAddress(strings.TrimSpace(server)); ip != nil && (ip.To4() == nil) == strings.Contains(host, ":") {
-		return net.JoinHostPort(ip.String(), port)
+	if machineHas(host) {
+		return address
 	}
-	return address
+
+	ip := routeAddress(strings.TrimSpace(server))
+	if ip == nil {
+		return address
+	}
+	wasIPv6 := strings.Contains(host, ":")
+	isIPv6 := ip.To4() == nil
+	if isIPv6 != wasIPv6 {
+		return address
+	}
+	return net.JoinHostPort(ip.String(), port)
+}
+
+// machineHas reports whether a socket of this machine can be bound to an IP address.
+func machineHas(ip string) bool {
+	conn, err := net.ListenPacket("udp", net.JoinHostPort(ip, "0"))
+	if err != nil {
+		return false
+	}
+	conn.Close()
+	return true
 }
 
 const addressFileName = "address"
@@ -60,63 +77,85 @@ func (d *daemon) addressFile() string { return filepath.Join(d.cfg.DataDir, addr
 func (d *daemon) OpenPort(ctx context.Context, advertise string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
-	if err := d.openPort(advertise, ""); err != nil || d.live.Load() == nil {
+
+	if err := d.openPort(advertise, ""); err != nil {
 		return err
+	}
+	if d.live.Load() == nil {
+		return nil
 	}
 	return d.publishAddress(ctx)
 }
 
-// publishAddress records the address of a server that is the only node of its cluster.
+// publishAddress records the address of a server that is the only node of its cluster, and renews the certificate.
 func (d *daemon) publishAddress(ctx context.Context) error {
-	view, err := d.Read(ctx, true)
+	view, err := d.Read(ctx, staleRead)
 	if err != nil {
 		return err
 	}
-	if id := d.Status().Identity.ID; view.HasOnly(id) && view.Node(id).GetAddress() != d.self.Address {
-		resp, err := d.Do(ctx, &logv1.Command{RequestId: client.NewRequestID(view.Revision()), Principal: "node/" + d.self.Name,
-			Op: &logv1.Command_SetAddress{SetAddress: &logv1.SetAddressOp{NodeId: id, Address: d.self.Address}}})
+
+	id := d.Status().Identity.ID
+	if view.HasOnly(id) && view.Node(id).GetAddress() != d.self.Address {
+		responses, err := d.Do(ctx, &logv1.Command{
+			RequestId: client.NewRequestID(view.Revision()),
+			Principal: "node/" + d.self.Name,
+			Op:        &logv1.Command_SetAddress{SetAddress: &logv1.SetAddressOp{NodeId: id, Address: d.self.Address}},
+		})
 		if err != nil {
 			return err
 		}
-		if resp[0].Error != nil {
-			return &apierr.Refusal{Detail: resp[0].Error}
+		if refusal := responses[0].Error; refusal != nil {
+			return &apierr.Refusal{Detail: refusal}
 		}
 	}
+
 	return d.renewCertificate(ctx)
 }
 
-// openPort serves a port, unless the node has one. The default address is the one that reaches a server.
+// hasPortAt reports whether the node already has the port that advertise asks for. An empty advertise accepts any port.
+func (d *daemon) hasPortAt(advertise string) bool {
+	if d.self.Address == "" {
+		return false
+	}
+	return advertise == "" || advertise == d.self.Address
+}
+
+// openPort serves a port at advertise, unless the node has one. Without advertise, the address is the one that
+// reaches server, or else that of the default route.
 func (d *daemon) openPort(advertise, server string) error {
-	if d.self.Address != "" {
-		if advertise != "" && advertise != d.self.Address {
-			next := "leave --advertise out, or restart the node with another address"
-			if d.cfg.Listen == NoPort {
-				next = "leave --advertise out, or stop the node and delete " + d.addressFile()
-			}
-			return failedPrecondition("this node already has the address "+d.self.Address, next)
-		}
+	if d.hasPortAt(advertise) {
 		return nil
 	}
-	origin := ""
+	if d.self.Address != "" {
+		next := "leave --advertise out, or restart the node with another address"
+		if d.cfg.Listen == NoPort {
+			next = "leave --advertise out, or stop the node and delete " + d.addressFile()
+		}
+		return failedPrecondition("this node already has the address "+d.self.Address, next)
+	}
+
+	originLine := ""
 	if advertise == "" {
-		origin = strings.TrimSpace(detectedMark+" "+server) + "\n"
 		ip := machineAddress(server)
 		if ip == nil {
 			return failedPrecondition("this machine has no address that other machines can reach", "set --advertise HOST:PORT")
 		}
 		advertise = net.JoinHostPort(ip.String(), client.DefaultPort)
+		originLine = strings.TrimSpace(detectedMark+" "+server) + "\n"
 	}
 	if err := refuseFloating(advertise, nil); err != nil {
 		return err
 	}
+
 	port, err := d.listenFor(advertise)
 	if err != nil {
 		return failedPrecondition(err.Error(), "use another --advertise HOST:PORT")
 	}
-	if err := durable.WriteFile(d.addressFile(), []byte(advertise+"\n"+origin), 0o600); err != nil {
+	if err := durable.WriteFile(d.addressFile(), []byte(advertise+"\n"+originLine), 0o600); err != nil {
 		port.Close()
 		return err
 	}
+
 	d.self.Address = advertise
 	d.log.Info("opened a port for other machines", "address", advertise)
 	d.servePort(port)
@@ -132,64 +171,83 @@ func (d *daemon) servePort(port net.Listener) {
 	}()
 }
 
+func (d *daemon) closePort() {
+	if d.port != nil {
+		d.port.Close()
+	}
+	d.port = nil
+	d.self.Address = ""
+}
+
 // canMovePort reports whether commands choose the node's port, and no other node depends on it.
 func (d *daemon) canMovePort() bool {
-	return d.cfg.Listen == NoPort && (d.live.Load() == nil || d.Status().Removed || d.isAlone())
+	if d.cfg.Listen != NoPort {
+		return false
+	}
+	isMember := d.live.Load() != nil && !d.Status().Removed
+	return !isMember || d.isAlone()
 }
 
 // borrowPort is openPort for a join, which may also move a port that no other node uses. restore undoes that,
-// so that the user can repeat a failed join with another address.
+// so that the user can repeat a failed join with another address. The caller must also call restore after an error.
 func (d *daemon) borrowPort(advertise, server string) (restore func(), err error) {
-	isKept := d.self.Address != "" && (advertise == "" || advertise == d.self.Address)
-	if isKept || !d.canMovePort() {
+	if d.hasPortAt(advertise) || !d.canMovePort() {
 		return func() {}, d.openPort(advertise, server)
 	}
-	closePort := func() {
-		if d.port != nil {
-			d.port.Close()
+
+	oldContent, err := os.ReadFile(d.addressFile())
+	hadFile := err == nil
+	restore = func() {
+		d.closePort()
+		if hadFile {
+			d.restorePort(oldContent)
+		} else {
+			_ = os.Remove(d.addressFile()) // clean-up after a failure
 		}
-		d.port = nil
-		d.self.Address = ""
 	}
-	old, readErr := os.ReadFile(d.addressFile())
-	closePort()
-	return func() {
-		closePort()
-		if readErr != nil {
-			os.Remove(d.addressFile())
-			return
-		}
-		err := durable.WriteFile(d.addressFile(), old, 0o600)
-		ports, openErr := d.reopenPort()
-		for _, port := range ports {
-			d.servePort(port)
-		}
-		if err = errors.Join(err, openErr); err != nil {
-			d.reportFatal(err)
-		}
-	}, d.openPort(advertise, server)
+
+	d.closePort()
+	return restore, d.openPort(advertise, server)
 }
 
-// reopenPort returns the port that an earlier start has opened, if any.
-func (d *daemon) reopenPort() ([]net.Listener, error) {
-	b, err := os.ReadFile(d.addressFile())
+// restorePort writes the earlier content of the address file, and serves that port again. An error ends the daemon.
+func (d *daemon) restorePort(content []byte) {
+	writeErr := durable.WriteFile(d.addressFile(), content, 0o600)
+	port, openErr := d.reopenPort()
+	if port != nil {
+		d.servePort(port)
+	}
+	if err := errors.Join(writeErr, openErr); err != nil {
+		d.reportFatal(err)
+	}
+}
+
+// reopenPort opens the port in the address file. The result is nil if there is no such file.
+func (d *daemon) reopenPort() (net.Listener, error) {
+	content, err := os.ReadFile(d.addressFile())
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	d.self.Address = currentAddress(string(b))
+
+	d.self.Address = currentAddress(string(content))
 	if _, _, err := net.SplitHostPort(d.self.Address); err != nil {
-		return nil, &failure.Failure{Code: failure.ExitError, What: d.addressFile() + " is damaged", Why: err.Error(),
-			Next: "write this node's HOST:PORT into the file; 'blixard node list -o wide' on another node shows it"}
+		return nil, &failure.Failure{
+			Code: failure.ExitError,
+			What: d.addressFile() + " is damaged",
+			Why:  err.Error(),
+			Next: "write this node's HOST:PORT into the file; 'blixard node list -o wide' on another node shows it",
+		}
 	}
+
 	port, err := d.listenFor(d.self.Address)
 	if err != nil {
 		return nil, listenError(d.self.Address, err)
 	}
 	d.port = port
-	return []net.Listener{port}, nil
+	return port, nil
 }
 
 // listenFor listens at an advertised address. For a DNS name or the address of a NAT, it listens on all addresses.
@@ -198,25 +256,25 @@ func (d *daemon) listenFor(advertise string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	if net.ParseIP(host) != nil {
-		if l, err := d.listenAt(advertise); !errors.Is(err, syscall.EADDRNOTAVAIL) {
-			return l, err
-		}
+	if net.ParseIP(host) == nil { // a DNS name
+		return d.listenAt(":" + port)
 	}
-	return d.listenAt(":" + port)
+
+	listener, err := d.listenAt(advertise)
+	if errors.Is(err, syscall.EADDRNOTAVAIL) { // the address of a NAT
+		return d.listenAt(":" + port)
+	}
+	return listener, err
 }
 
 // listenAt opens the port of the node, which also takes the streams for the mirrors of volumes.
 func (d *daemon) listenAt(address string) (net.Listener, error) {
-	l, err := mtls.Listen(address, d.tls, d.relayTargets, mtls.Protocol{Marker: blockserver.Marker, Accept: func(c *net.TCPConn) {
-		if h, err := (localHost{d}).runner(); err == nil {
-			h.AcceptCopyStream(c)
-		}
-	}})
+	copyStreams := mtls.Protocol{Marker: blockserver.Marker, Accept: localHost{d}.acceptCopyStream}
+	listener, err := mtls.Listen(address, d.tls, d.relayTargets, copyStreams)
 	if err != nil {
 		return nil, err
 	}
-	return nodePort{l, d}, nil
+	return nodePort{listener, d}, nil
 }
 
 // relayTargets returns the servers to which a host passes the connections of users.
@@ -230,12 +288,20 @@ func (d *daemon) relayTargets() []string {
 // routeAddress returns the source address of the route to a server, or of the default route, or nil.
 // No packet is sent.
 func routeAddress(server string) net.IP {
-	for _, to := range []string{server, "192.0.2.1:9", "[2001:db8::1]:9"} {
-		if conn, err := net.Dial("udp", to); err == nil {
-			conn.Close()
-			if ip := conn.LocalAddr().(*net.UDPAddr).IP; !links.IsFloating(ip) {
-				return ip
-			}
+	// These addresses are reserved for documentation, so the default route leads to them.
+	const anyIPv4 = "192.0.2.1:9"
+	const anyIPv6 = "[2001:db8::1]:9"
+
+	for _, destination := range []string{server, anyIPv4, anyIPv6} {
+		conn, err := net.Dial("udp", destination)
+		if err != nil {
+			continue
+		}
+		conn.Close()
+
+		source := conn.LocalAddr().(*net.UDPAddr).IP
+		if !links.IsFloating(source) {
+			return source
 		}
 	}
 	return nil
@@ -246,10 +312,15 @@ func machineAddress(server string) net.IP {
 	if ip := routeAddress(server); ip != nil {
 		return ip
 	}
-	addresses, _ := net.InterfaceAddrs()
-	for _, a := range addresses {
-		if a, ok := a.(*net.IPNet); ok && a.IP.IsGlobalUnicast() && !links.IsFloating(a.IP) {
-			return a.IP
+
+	addresses, _ := net.InterfaceAddrs() // the caller reports that there is none
+	for _, address := range addresses {
+		subnet, ok := address.(*net.IPNet)
+		if !ok {
+			continue
+		}
+		if subnet.IP.IsGlobalUnicast() && !links.IsFloating(subnet.IP) {
+			return subnet.IP
 		}
 	}
 	return nil
@@ -257,8 +328,11 @@ func machineAddress(server string) net.IP {
 
 // checkAddress refuses a floating address, and a node without a port unless the cluster has no other node.
 func (d *daemon) checkAddress(id core.Identity, state *cluster.State) error {
-	if d.self.Address == "" && !(id.Server && state.HasOnly(id.ID)) {
-		return failure.Usagef("the node %s needs a port for the other nodes: set --listen HOST:PORT", id.Name)
+	if d.self.Address == "" {
+		isOnlyNode := id.Server && state.HasOnly(id.ID)
+		if !isOnlyNode {
+			return failure.Usagef("the node %s needs a port for the other nodes: set --listen HOST:PORT", id.Name)
+		}
 	}
 	return refuseFloating(d.self.Address, state)
 }
@@ -267,7 +341,8 @@ func (d *daemon) checkAddress(id core.Identity, state *cluster.State) error {
 // state. The state may be nil.
 func refuseFloating(advertise string, state *cluster.State) error {
 	host := network.HostOf(advertise)
-	if links.IsFloating(net.ParseIP(host)) || state != nil && state.FloatingAddress(host).GetVerified() {
+	isInState := state != nil && state.FloatingAddress(host).GetVerified()
+	if isInState || links.IsFloating(net.ParseIP(host)) {
 		return &apierr.Refusal{Detail: text.FailedPrecondition("", text.FloatingAdvertised, host)}
 	}
 	return nil
@@ -275,14 +350,11 @@ func refuseFloating(advertise string, state *cluster.State) error {
 
 // logWait logs each reason for which a server at a new address waits, until the wait or ctx ends.
 func (d *daemon) logWait(ctx context.Context, l *loop) {
+	const interval = 4 * time.Second // longer than a move usually takes
 	d.log.Info("this server has a new address, and asks the other servers to record it")
+
 	var logged core.Wait
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(4 * time.Second): // longer than a move usually takes
-		}
+	for sleep(ctx, interval) {
 		wait := l.status.Load().Wait
 		if wait == 0 {
 			d.log.Info("this server takes part in the cluster at its new address")
@@ -293,16 +365,4 @@ func (d *daemon) logWait(ctx context.Context, l *loop) {
 			d.log.Warn(api.DescribeWait(wait))
 		}
 	}
-}
-
-// explainOutdated adds the next step to core.ErrOutdated, and returns other errors unchanged.
-func (d *daemon) explainOutdated(err error) error {
-	if !errors.Is(err, core.ErrOutdated) {
-		return err
-	}
-	name := d.Status().Identity.Name
-	return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("the data directory %s is an outdated clone of the server %s", d.cfg.DataDir, name),
-		Why: core.ErrOutdated.Error(),
-		Next: fmt.Sprintf("use the newer data directory; if it is gone, run 'blixard cluster remove --lost %s', delete %s, and join as a new node",
-			name, filepath.Join(d.cfg.DataDir, DatabaseFile))}
 }

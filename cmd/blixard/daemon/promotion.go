@@ -9,15 +9,21 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/vmm"
 )
 
+const (
+	// promotionTimeout limits one request for the credentials of a server.
+	promotionTimeout = 10 * time.Second
+	// maxPromotionPause is the longest time between two such requests.
+	maxPromotionPause = 30 * time.Second
+)
+
 // addRole adds to the facts of a host whether its configuration keeps it from becoming a server.
 func (d *daemon) addRole(o vmm.Observed) vmm.Observed {
-	if o.Facts != nil && !d.cfg.hasRole("server") {
+	if o.Facts != nil && !d.cfg.hasRole(roleServer) {
 		o.Facts = proto.CloneOf(o.Facts)
 		o.Facts.HostOnly = true
 	}
@@ -27,43 +33,53 @@ func (d *daemon) addRole(o vmm.Observed) vmm.Observed {
 // followPromotion restarts the node of a promoted host as a server, in this process. VMs keep running.
 // ctx ends with that node.
 func (d *daemon) followPromotion(ctx context.Context, host *liveNode) {
-	if !d.cfg.hasRole("server") {
+	if !d.cfg.hasRole(roleServer) {
 		d.log.Error("the cluster has promoted this host to a server: restart it without --role host")
 		return
 	}
-	for pause := time.Second; ; pause = min(2*pause, 30*time.Second) {
+
+	for pause := time.Second; ; pause = min(2*pause, maxPromotionPause) {
 		err := d.becomeServer(ctx, host)
 		if ctx.Err() != nil {
-			return
+			return // a success stops the host's node too
 		}
+
 		d.log.Warn("failed to become a server; trying again", "error", err)
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, pause) {
 			return
-		case <-time.After(pause):
 		}
 	}
 }
 
 // becomeServer repeats the host's request to join, which now returns the credentials of a server.
 func (d *daemon) becomeServer(ctx context.Context, host *liveNode) error {
-	st := *host.loop.status.Load()
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	status := *host.loop.status.Load()
+	id := status.Identity
+
+	ctx, cancel := context.WithTimeout(ctx, promotionTimeout)
 	defer cancel()
-	c := client.Dial(backend.ServerAddresses(st), d.tls)
-	defer c.Close()
-	r, err := client.Service(c, logv1connect.NewMemberServiceClient).AddMember(ctx, &logv1.AddMemberRequest{
-		Name: st.Identity.Name, Address: st.Identity.Address, Server: true, Host: true, Level: cluster.Level})
+	servers := client.Dial(backend.ServerAddresses(status), d.tls)
+	defer servers.Close()
+	admission, err := memberService(servers).AddMember(ctx, &logv1.AddMemberRequest{
+		Name:    id.Name,
+		Address: id.Address,
+		Server:  true,
+		Host:    true,
+		Level:   cluster.Level,
+	})
 	if err != nil {
 		return err
 	}
+
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
-	if d.ended || d.live.Load() != host || !r.Server || r.Generation != st.Identity.Generation {
+	isAdmitted := admission.Server && admission.Generation == id.Generation
+	if !d.runs(host) || !isAdmitted {
 		return errors.New("the cluster has not admitted this node as a server")
 	}
+
 	d.log.Info("the cluster has promoted this host: it continues as a server, and its VMs keep running")
-	batch, err := d.takeAdmission(st.Identity, r)
+	batch, err := d.takeAdmission(id, admission)
 	if err != nil {
 		return err
 	}

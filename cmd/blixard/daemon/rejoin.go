@@ -11,7 +11,6 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
@@ -23,6 +22,7 @@ import (
 func (d *daemon) Rejoin(ctx context.Context, server, caFingerprint string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
+
 	id := d.Status().Identity
 	if id.ClusterID == "" || d.ended {
 		return failedPrecondition("this node is not in a cluster", "blixard cluster join TOKEN")
@@ -31,31 +31,20 @@ func (d *daemon) Rejoin(ctx context.Context, server, caFingerprint string) error
 	d.rejoining.Store(true)
 	defer d.rejoining.Store(false)
 
-	credentials := d.tls.WithCA(cmp.Or(caFingerprint, d.tls.Fingerprint())) // the server may be new, so the CA verifies it
-	if err := checkCA(ctx, server, credentials); err != nil {
-		return err
-	}
-	target, err := d.checkConnections(ctx, []string{server}, credentials)
-	if apierr.IsDenial(err) && reasonOf(err) != text.AccessUnreviewed.Name {
-		return apierr.From(text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.RejoinUnknown, id.ID, id.Generation))
-	}
+	// The server may be new, so the CA verifies it.
+	credentials := d.tls.WithCA(cmp.Or(caFingerprint, d.tls.Fingerprint()))
+	target, err := d.checkRejoinServer(ctx, id, server, credentials)
 	if err != nil {
 		return err
 	}
 
 	var admission *logv1.AddMemberResponse
-	switch {
-	case isRestoredFrom(target, id):
+	if isRestoredFrom(target, id) {
 		admission, err = d.requestReadmission(ctx, id, []string{server}, credentials)
-	case target.ClusterId != id.ClusterID || target.Generation != id.Generation || d.behind.Load() != nil:
-		err = failedPrecondition(fmt.Sprintf("%s has generation %d of cluster %s, which does not follow this node's generation %d of %s",
-			server, target.Generation, target.ClusterId, id.Generation, id.ClusterID), "use the address of a server of the restored cluster")
-	case id.Server:
-		err = apierr.From(text.FailedPrecondition("", text.RejoinMember, id.Generation))
-	case caFingerprint == "": // an evicted server has the CA that this host has stored
-		err = failedPrecondition("this host is still a member, and takes new servers only together with their CA",
-			"if it has no lease, run 'blixard cluster ca fingerprint' on a server, and repeat this command with --ca-fingerprint FINGERPRINT")
-	default:
+	} else {
+		if err := d.checkMissedServers(id, server, target, caFingerprint); err != nil {
+			return err
+		}
 		admission, err = repeatAdmission(ctx, id, server, credentials)
 	}
 	if err != nil {
@@ -69,11 +58,47 @@ func (d *daemon) Rejoin(ctx context.Context, server, caFingerprint string) error
 	return d.reenterCluster(d.live.Load(), batch)
 }
 
+// checkRejoinServer returns the answer of a server that has the right CA, accepts the node's key, and reaches the node.
+func (d *daemon) checkRejoinServer(ctx context.Context, id core.Identity, server string, credentials *mtls.TLS) (*logv1.CheckAdmissionResponse, error) {
+	if err := checkCA(ctx, server, credentials); err != nil {
+		return nil, err
+	}
+
+	target, err := d.checkConnections(ctx, []string{server}, credentials)
+	isUnknownNode := apierr.IsDenial(err) && reasonOf(err) != text.AccessUnreviewed.Name
+	if isUnknownNode {
+		return nil, apierr.From(text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.RejoinUnknown, id.ID, id.Generation))
+	}
+	return target, err
+}
+
+// checkMissedServers checks a rejoin without a restore, which is only for a host that has missed a change of the servers.
+// target is the answer of server.
+func (d *daemon) checkMissedServers(id core.Identity, server string, target *logv1.CheckAdmissionResponse, caFingerprint string) error {
+	isSameGeneration := target.ClusterId == id.ClusterID && target.Generation == id.Generation
+	if !isSameGeneration || d.behind.Load() != nil {
+		message := fmt.Sprintf("%s has generation %d of cluster %s, which does not follow this node's generation %d of %s",
+			server, target.Generation, target.ClusterId, id.Generation, id.ClusterID)
+		return failedPrecondition(message, "use the address of a server of the restored cluster")
+	}
+	if id.Server {
+		return apierr.From(text.FailedPrecondition("", text.RejoinMember, id.Generation))
+	}
+
+	// The CA that this host has stored proves nothing, because an evicted server has it too.
+	if caFingerprint == "" {
+		return failedPrecondition("this host is still a member, and takes new servers only together with their CA",
+			"if it has no lease, run 'blixard cluster ca fingerprint' on a server, and repeat this command with --ca-fingerprint FINGERPRINT")
+	}
+	return nil
+}
+
 // isRestoredFrom reports whether a server has a newer generation of a node's cluster.
 func isRestoredFrom(server *logv1.CheckAdmissionResponse, id core.Identity) bool {
 	return server.ClusterId == id.ClusterID && server.Generation > id.Generation
 }
 
+// reasonOf returns the reason of a refusal, and "" for each other error.
 func reasonOf(err error) string {
 	detail, _ := apierr.Refused(err)
 	return detail.GetReason()
@@ -91,23 +116,28 @@ func (d *daemon) requestReadmission(ctx context.Context, id core.Identity, serve
 
 	c := client.Dial(servers, credentials)
 	defer c.Close()
-	r, err := client.Service(c, logv1connect.NewMemberServiceClient).Readmit(ctx, &logv1.ReadmitRequest{
+	response, err := memberService(c).Readmit(ctx, &logv1.ReadmitRequest{
 		ClusterId:  id.ClusterID,
 		NodeId:     id.ID,
 		Generation: id.Generation,
 		Member: &logv1.AddMemberRequest{
-			Name: id.Name, AnyName: d.cfg.AnyName, Address: d.self.Address, Server: id.Server, Host: id.Host, Level: cluster.Level,
+			Name:    id.Name,
+			AnyName: d.cfg.AnyName,
+			Address: d.self.Address,
+			Server:  id.Server,
+			Host:    id.Host,
+			Level:   cluster.Level,
 		},
 	})
 	if err != nil {
 		return nil, notAdmitted(servers[0], err)
 	}
-	return r.Member, nil
+	return response.Member, nil
 }
 
 // rejoinInvited returns the admission of this node under its old id, if the invitation is from its restored cluster.
 // The result is nil if the node must join as a new one.
-func (d *daemon) rejoinInvited(ctx context.Context, target *logv1.CheckAdmissionResponse, j api.Joining) (*logv1.AddMemberResponse, error) {
+func (d *daemon) rejoinInvited(ctx context.Context, target *logv1.CheckAdmissionResponse, joining api.Joining) (*logv1.AddMemberResponse, error) {
 	id := d.Status().Identity
 	if !isRestoredFrom(target, id) || d.Status().Removed {
 		return nil, nil
@@ -116,7 +146,7 @@ func (d *daemon) rejoinInvited(ctx context.Context, target *logv1.CheckAdmission
 		id.Server = d.self.Server
 	}
 
-	admission, err := d.requestReadmission(ctx, id, j.Invitation.Addresses, d.tls.WithToken(j.Invitation))
+	admission, err := d.requestReadmission(ctx, id, joining.Invitation.Addresses, d.tls.WithToken(joining.Invitation))
 	if reasonOf(err) == text.RejoinUnknown.Name {
 		return nil, nil
 	}
@@ -128,7 +158,7 @@ func repeatAdmission(ctx context.Context, id core.Identity, server string, crede
 	c := client.Dial([]string{server}, credentials)
 	defer c.Close()
 
-	admission, err := client.Service(c, logv1connect.NewMemberServiceClient).AddMember(ctx, &logv1.AddMemberRequest{Name: id.Name, Address: id.Address})
+	admission, err := memberService(c).AddMember(ctx, &logv1.AddMemberRequest{Name: id.Name, Address: id.Address})
 	if err != nil {
 		return nil, notAdmitted(server, err)
 	}

@@ -22,52 +22,74 @@ import (
 func (d *daemon) Restore(ctx context.Context, backup *cluster.State, localUser string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
-	defer d.leaving.Store(false)
-	id, was, err := d.checkRestore(backup)
+	defer d.leaving.Store(false) // checkRestore may set it
+
+	id, old, err := d.checkRestore(backup)
 	if err != nil {
 		return err
 	}
-
-	if newer := d.rejoinedNodes(ctx, backup, id); len(newer) > 0 {
-		return failedPrecondition("the cluster has been restored already: "+strings.Join(newer, "; "),
-			"run 'blixard cluster rejoin ADDRESS' with a server of the restored cluster; if all of its servers are lost too, restore on a new machine")
-	}
-	if alive := d.oldServers(ctx, backup, id.ID); len(alive) > 0 {
-		return failedPrecondition(fmt.Sprintf("the old cluster is still running: %s", strings.Join(alive, "; ")),
-			"stop all of its servers first with 'blixard down --keep-vms', and start a surviving one again only for its 'blixard cluster rejoin': "+
-				"as long as one of them can lead, hosts continue to run their VMs, and each VM would run twice")
+	if err := d.checkNoClusterResponds(ctx, backup, id); err != nil {
+		return err
 	}
 
+	// The other nodes of the backup need a port to rejoin at.
 	if !backup.HasOnly(id.ID) {
 		if err := d.openPort("", ""); err != nil {
 			return err
 		}
 		id.Address = d.self.Address
 	}
-
-	now := readTime(bootClock{})
-	proof, err := gate.AuthorityOf(backup).ProveRestore(backup.Meta().ClusterId, backup.NextGeneration(now.Wall))
+	id, batch, err := restoringBatch(id, backup, localUser)
 	if err != nil {
-		return fmt.Errorf("sign with the CA of the backup: %w", err)
-	}
-	id, batch, err := core.Restore(id, backup, core.Restoring{Level: cluster.Level, LocalUser: localUser, Proof: proof}, now)
-	if err != nil {
-		return failedPrecondition(err.Error(), "give this node another --name, or another --role")
+		return err
 	}
 
-	if was != nil && d.Status().Identity.ClusterID != id.ClusterID {
+	// The flags that were stored for the node's own cluster don't apply to another one.
+	changesCluster := old != nil && d.Status().Identity.ClusterID != id.ClusterID
+	if changesCluster {
 		if err := d.replaceAllowed(api.Joining{}); err != nil {
 			return err
 		}
 	}
+
 	if err := d.endBeforeRestore(); err != nil {
 		return err
 	}
 	if err := d.enterCluster(batch); err != nil {
 		return err
 	}
-	d.leaving.Store(false)
+	d.leaving.Store(false) // the new node takes changes at once
 	return d.awaitLeader(ctx)
+}
+
+// checkNoClusterResponds returns an error if the nodes of a backup show that its cluster still runs, or runs again.
+func (d *daemon) checkNoClusterResponds(ctx context.Context, backup *cluster.State, self core.Identity) error {
+	if newer := d.rejoinedNodes(ctx, backup, self); len(newer) > 0 {
+		return failedPrecondition("the cluster has been restored already: "+strings.Join(newer, "; "),
+			"run 'blixard cluster rejoin ADDRESS' with a server of the restored cluster; if all of its servers are lost too, restore on a new machine")
+	}
+	if alive := d.oldServers(ctx, backup, self.ID); len(alive) > 0 {
+		return failedPrecondition("the old cluster is still running: "+strings.Join(alive, "; "),
+			"stop all of its servers first with 'blixard down --keep-vms', and start a surviving one again only for its 'blixard cluster rejoin': "+
+				"as long as one of them can lead, hosts continue to run their VMs, and each VM would run twice")
+	}
+	return nil
+}
+
+// restoringBatch returns the identity and the first batch of the node that starts the next generation of a backup.
+func restoringBatch(id core.Identity, backup *cluster.State, localUser string) (core.Identity, core.Batch, error) {
+	now := readTime(bootClock{})
+	proof, err := gate.AuthorityOf(backup).ProveRestore(backup.Meta().ClusterId, backup.NextGeneration(now.Wall))
+	if err != nil {
+		return id, core.Batch{}, fmt.Errorf("sign with the CA of the backup: %w", err)
+	}
+
+	restoring := core.Restoring{Level: cluster.Level, LocalUser: localUser, Proof: proof}
+	id, batch, err := core.Restore(id, backup, restoring, now)
+	if err != nil {
+		return id, core.Batch{}, failedPrecondition(err.Error(), "give this node another --name, or another --role")
+	}
+	return id, batch, nil
 }
 
 // endBeforeRestore ends the node and its VMs. The new generation exists only with its first batch, so the node needs no
@@ -79,51 +101,67 @@ func (d *daemon) endBeforeRestore() error {
 		d.showSuperseded(id, "wait until its guests have shut down, and continue with 'blixard cluster restore'")
 	}
 
-	err := d.endNodeAndVMs(id)
-	if err == nil {
-		return CancelShutdown(d.cfg, io.Discard)
+	if err := d.endNodeAndVMs(id); err != nil {
+		if wasRunning && d.disk != nil {
+			_ = d.startStoredNode() // an error ends the daemon
+		}
+		return err
 	}
-	if wasRunning && d.disk != nil {
-		_ = d.startStoredNode() // an error ends the daemon
-	}
-	return err
+	return CancelShutdown(d.cfg, io.Discard)
 }
 
-// checkRestore checks that this node can restore a backup. checkRestore returns the node's identity,
-// and its live node or nil.
+// checkRestore checks that this node can restore a backup. The results are the identity with which the node does
+// that, and the node that runs now, or nil.
 func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *liveNode, error) {
 	id := d.self
-	was := d.live.Load()
+	old := d.live.Load()
 	if d.ended {
 		return id, nil, context.Canceled
 	}
 	if !id.Server {
 		return id, nil, failedPrecondition("a cluster can only be restored on a server, and this node is not one", "serve --role server --role host")
 	}
-	m := backup.Meta()
-	if level := m.GetSettings().GetLevel(); level > cluster.Level {
-		return id, nil, failedPrecondition(fmt.Sprintf("the backup has level %d, and this version of Blixard supports only level %d", level, cluster.Level),
+	meta := backup.Meta()
+	if level := meta.GetSettings().GetLevel(); level > cluster.Level {
+		return id, nil, failedPrecondition(
+			fmt.Sprintf("the backup has level %d, and this version of Blixard supports only level %d", level, cluster.Level),
 			"use a backup from before the upgrade, or install the newer version on this node")
 	}
-	if d.Status().Identity.ClusterID == "" {
+
+	present := d.Status().Identity
+	if present.ClusterID == "" {
 		return id, nil, nil
 	}
-	if was != nil && d.Status().Identity.ClusterID != m.GetClusterId() && d.isAlone() { // this machine has tried 'run' or 'cluster init'
-		return id, was, d.checkEmpty(context.Background())
+
+	// A machine that has only tried 'run' or 'cluster init' counts as a new one, if its own cluster is empty.
+	runsOtherCluster := old != nil && present.ClusterID != meta.GetClusterId()
+	if runsOtherCluster && d.isAlone() {
+		return id, old, d.checkEmpty(context.Background())
 	}
-	id = d.Status().Identity
+
+	if err := checkMemberOfBackup(present, backup); err != nil {
+		return id, nil, err
+	}
+	id = present
 	id.Server = true
 	id.Address = d.self.Address
-	switch n := backup.Node(id.ID); {
-	case id.ClusterID != m.GetClusterId() || n == nil:
-		return id, nil, failedPrecondition(fmt.Sprintf("this node is %s of the cluster %s, and is not in the backup", id.Name, id.ClusterID),
+	return id, old, nil
+}
+
+// checkMemberOfBackup returns an error unless a backup lists the node, and is not of an earlier generation than the node.
+func checkMemberOfBackup(id core.Identity, backup *cluster.State) error {
+	meta := backup.Meta()
+	if id.ClusterID != meta.GetClusterId() || backup.Node(id.ID) == nil {
+		return failedPrecondition(
+			fmt.Sprintf("this node is %s of the cluster %s, and is not in the backup", id.Name, id.ClusterID),
 			"restore on a node that is in the backup, or on a new one with an empty data directory")
-	case id.Generation > m.GetGeneration():
-		return id, nil, failedPrecondition(fmt.Sprintf("this node already has generation %d, and the backup has generation %d", id.Generation,
-			m.GetGeneration()),
+	}
+	if id.Generation > meta.GetGeneration() {
+		return failedPrecondition(
+			fmt.Sprintf("this node already has generation %d, and the backup has generation %d", id.Generation, meta.GetGeneration()),
 			"the cluster has been restored already: 'blixard cluster status' shows it")
 	}
-	return id, was, nil
+	return nil
 }
 
 // rejoinedNodes returns a sentence for each node that has a newer generation than the backup, if self is a member.
@@ -132,24 +170,27 @@ func (d *daemon) rejoinedNodes(ctx context.Context, backup *cluster.State, self 
 	if self.ClusterID != backup.Meta().GetClusterId() {
 		return nil
 	}
-	return d.describeResponding(ctx, slices.Collect(backup.Nodes), func(r mtls.Subject) bool {
-		return r.Cluster == self.ClusterID && r.Generation > backup.Meta().GetGeneration()
+	return d.describeResponding(ctx, slices.Collect(backup.Nodes), func(node mtls.Subject) bool {
+		return node.Cluster == self.ClusterID && node.Generation > backup.Meta().GetGeneration()
 	})
 }
 
 // oldServers returns a sentence for each node of the backup that responds as a server, except this node. A
 // host may have been promoted since, and such servers can have a quorum of their own.
-func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uint64) []string {
-	nodes := slices.Collect(backup.Servers)
-	m := backup.Meta()
-	for n := range backup.Nodes {
-		if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && !n.Lost {
-			nodes = append(nodes, n)
+func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, selfID uint64) []string {
+	candidates := slices.Collect(backup.Servers)
+	for node := range backup.Nodes {
+		isOnlyHost := node.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED
+		if isOnlyHost && !node.Lost {
+			candidates = append(candidates, node)
 		}
 	}
-	nodes = slices.DeleteFunc(nodes, func(n *logv1.Node) bool { return n.Id == self })
-	return d.describeResponding(ctx, nodes, func(r mtls.Subject) bool {
-		return r.Kind == mtls.Server && r.Cluster == m.GetClusterId() && r.Generation >= m.GetGeneration()
+	candidates = slices.DeleteFunc(candidates, func(node *logv1.Node) bool { return node.Id == selfID })
+
+	meta := backup.Meta()
+	return d.describeResponding(ctx, candidates, func(node mtls.Subject) bool {
+		isOfCluster := node.Cluster == meta.GetClusterId() && node.Generation >= meta.GetGeneration()
+		return isOfCluster && node.Kind == mtls.Server
 	})
 }
 
@@ -157,47 +198,25 @@ func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uin
 // from another generation of the cluster.
 func (d *daemon) UnrestoredNodes(ctx context.Context, state *cluster.State) []string {
 	meta := state.Meta()
-	return d.describeResponding(ctx, meta.GetRecovery().GetOldMachines(), func(r mtls.Subject) bool {
-		return r.Cluster == meta.GetClusterId() && r.Generation != meta.GetGeneration()
+	return d.describeResponding(ctx, meta.GetRecovery().GetOldMachines(), func(node mtls.Subject) bool {
+		return node.Cluster == meta.GetClusterId() && node.Generation != meta.GetGeneration()
 	})
 }
 
-// describeResponding returns a sentence for each node that responds with a certificate that satisfies listed.
-func (d *daemon) describeResponding(ctx context.Context, nodes []*logv1.Node, listed func(mtls.Subject) bool) (alive []string) {
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+// probeTimeout is how long describeResponding waits for the nodes.
+const probeTimeout = 3 * time.Second
+
+// describeResponding returns a sentence for each node that responds with a certificate whose subject matches.
+func (d *daemon) describeResponding(ctx context.Context, nodes []*logv1.Node, matches func(mtls.Subject) bool) []string {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	nodes, subjects := backend.Responding(ctx, d.tls, nodes)
-	for i, n := range nodes {
-		if listed(subjects[i]) {
-			alive = append(alive, fmt.Sprintf("%s responds at %s, with generation %d", n.Name, n.Address, subjects[i].Generation))
+	responding, subjects := backend.Responding(ctx, d.tls, nodes)
+
+	var sentences []string
+	for i, node := range responding {
+		if matches(subjects[i]) {
+			sentences = append(sentences, fmt.Sprintf("%s responds at %s, with generation %d", node.Name, node.Address, subjects[i].Generation))
 		}
 	}
-	return alive
-}
-
-// reenterCluster shuts down the old node, if any, and starts the node with a new first batch. VMs
-// keep running.
-func (d *daemon) reenterCluster(was *liveNode, first core.Batch) error {
-	if was != nil {
-		if err := d.retireNode(was); err != nil {
-			return err
-		}
-	}
-	return d.enterCluster(first)
-}
-
-// retireNode shuts down a node, and opens the disk again for the next one. VMs keep running.
-func (d *daemon) retireNode(was *liveNode) error {
-	d.live.Store(nil)
-	was.stopNode()
-	was.close()
-	err := d.disk.Close()
-	d.disk = nil
-	if err == nil {
-		_, _, err = d.openDisk()
-	}
-	if err != nil {
-		d.reportFatal(err)
-	}
-	return err
+	return sentences
 }

@@ -16,18 +16,22 @@ import (
 // grantShare records on this host that VMs may use a shared directory with the rights of the user who calls
 // on the local socket.
 func (l localHost) grantShare(share *blixardv1.Share, peer socket.Peer, validateOnly bool) error {
-	h, err := l.runner()
+	host, err := l.runner()
 	if err != nil {
 		return err
 	}
+	if err := host.WhyNoShares(); err != nil {
+		return err
+	}
 	user := shim.User{UID: peer.UID, GID: peer.GID, Groups: peer.Groups}
-	if err := h.WhyNoShares(); err != nil {
+	if err := isolate.CheckOwner(user); err != nil {
 		return err
 	}
-	if err := isolate.CheckOwner(user); err != nil || validateOnly {
-		return err
+
+	if validateOnly {
+		return nil
 	}
-	return h.ShareGrants().Add(share, user)
+	return host.ShareGrants().Add(share, user)
 }
 
 // grantLifetime is how long the request that has granted a share may take to create its VM.
@@ -35,30 +39,37 @@ const grantLifetime = time.Minute
 
 // sweepGrants deletes the grants that no VM uses, until ctx ends.
 func (d *daemon) sweepGrants(ctx context.Context, grants isolate.Grants) {
-	inUse := func() (shares []*blixardv1.Share, err error) {
-		ctx, cancel := context.WithTimeout(ctx, backend.DecisionTimeout)
-		defer cancel()
-		view, err := d.Read(ctx, false)
-		if err != nil {
-			return nil, err
-		}
-		view.VMs("", func(vm *logv1.VM) bool {
-			specs, _ := gate.RunningSpecs(view.One(vm.Name))
-			for _, spec := range specs {
-				shares = append(shares, spec.AttachedShares()...)
-			}
-			return true
-		})
-		return shares, nil
-	}
-	for tick := time.Tick(grantLifetime); ; {
+	inUse := func() ([]*blixardv1.Share, error) { return d.sharesInUse(ctx) }
+	ticks := time.Tick(grantLifetime)
+	for {
 		select {
 		case <-ctx.Done():
 			return
-		case now := <-tick:
-			if err := grants.Sweep(now.Add(-grantLifetime), inUse); err != nil && ctx.Err() == nil {
+		case now := <-ticks:
+			err := grants.Sweep(now.Add(-grantLifetime), inUse)
+			if err != nil && ctx.Err() == nil {
 				d.log.Warn("failed to delete the grants of unused shares", "error", err)
 			}
 		}
 	}
+}
+
+// sharesInUse returns the shares of all VMs of the cluster.
+func (d *daemon) sharesInUse(ctx context.Context) ([]*blixardv1.Share, error) {
+	ctx, cancel := context.WithTimeout(ctx, backend.DecisionTimeout)
+	defer cancel()
+	view, err := d.Read(ctx, currentRead)
+	if err != nil {
+		return nil, err
+	}
+
+	var shares []*blixardv1.Share
+	view.VMs("", func(vm *logv1.VM) bool {
+		specs, _ := gate.RunningSpecs(view.One(vm.Name))
+		for _, spec := range specs {
+			shares = append(shares, spec.AttachedShares()...)
+		}
+		return true
+	})
+	return shares, nil
 }

@@ -10,7 +10,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -21,7 +20,6 @@ import (
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim/lease"
-	"github.com/blixard/blixard/vmm/shim/shimclient"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -46,9 +44,24 @@ const (
 type shutdownFiles struct{ marker, socket string }
 
 func newShutdownFiles(cfg *Config) (shutdownFiles, error) {
-	boot, err := lease.BootID()
-	base := filepath.Join(cfg.RunDir, "shutdown-"+hostfs.ShortHash(12, cfg.DataDir))
-	return shutdownFiles{marker: base + "." + boot, socket: base + ".sock"}, err
+	bootID, err := lease.BootID()
+	if err != nil {
+		return shutdownFiles{}, err
+	}
+
+	const hashLength = 12
+	base := filepath.Join(cfg.RunDir, "shutdown-"+hostfs.ShortHash(hashLength, cfg.DataDir))
+	return shutdownFiles{marker: base + "." + bootID, socket: base + ".sock"}, nil
+}
+
+// request creates the marker. The error is fs.ErrNotExist if the run directory is missing.
+func (f shutdownFiles) request() error {
+	marker, err := os.OpenFile(f.marker, os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	_ = marker.Close() // the marker has no content
+	return nil
 }
 
 func (f shutdownFiles) isRequested() bool {
@@ -71,46 +84,55 @@ func (d *daemon) serveShutdown() (net.Listener, error) {
 	if err := os.Remove(d.shutdown.socket); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	l, err := net.Listen("unix", d.shutdown.socket)
+	listener, err := net.Listen("unix", d.shutdown.socket)
 	if err != nil {
 		return nil, err
 	}
 	if err := os.Chmod(d.shutdown.socket, 0o600); err != nil {
-		return nil, errors.Join(err, l.Close())
+		return nil, errors.Join(err, listener.Close())
 	}
+
 	go func() {
 		for {
-			c, err := l.Accept()
+			conn, err := listener.Accept()
 			if err != nil {
 				return
 			}
-			go d.reportShutdown(c)
+			go d.reportShutdown(conn)
 		}
 	}()
-	return l, nil
+	return listener, nil
 }
 
 // reportShutdown sends the progress until the reader or the node is gone. A node that hangs causes no line.
-func (d *daemon) reportShutdown(c net.Conn) {
-	defer c.Close()
-	out := json.NewEncoder(c)
-	for sent := (*core.Status)(nil); ; time.Sleep(shutdownPoll) {
+func (d *daemon) reportShutdown(conn net.Conn) {
+	defer conn.Close()
+	out := json.NewEncoder(conn)
+
+	var sent *core.Status
+	for ; ; time.Sleep(shutdownPoll) {
 		live := d.live.Load()
 		if live == nil { // the node is starting, or in no cluster
-			if out.Encode(core.ShutdownStatus{Done: !hasLiveVMs(d.cfg.RunDir)}) != nil {
+			if err := out.Encode(core.ShutdownStatus{Done: !hasLiveVMs(d.cfg.RunDir)}); err != nil {
 				return
 			}
 			continue
 		}
+
 		select {
 		case <-live.loop.done:
 			return
 		default:
 		}
-		if st := live.loop.status.Load(); st != sent {
-			if sent = st; out.Encode(st.Shutdown) != nil {
-				return
-			}
+
+		// The loop publishes another pointer after each batch of inputs, so the same pointer means no progress.
+		status := live.loop.status.Load()
+		if status == sent {
+			continue
+		}
+		sent = status
+		if err := out.Encode(status.Shutdown); err != nil {
+			return
 		}
 	}
 }
@@ -127,12 +149,15 @@ func CancelShutdown(cfg *Config, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	switch err := os.Remove(files.marker); {
-	case err == nil:
-		fmt.Fprintln(stderr, "The shutdown is cancelled, and the VMs of this machine start again.")
-	case !errors.Is(err, fs.ErrNotExist):
+
+	err = os.Remove(files.marker)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
 		return err
 	}
+	fmt.Fprintln(stderr, "The shutdown is cancelled, and the VMs of this machine start again.")
 	return nil
 }
 
@@ -146,23 +171,33 @@ func Shutdown(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	marker, err := os.OpenFile(files.marker, os.O_CREATE|os.O_WRONLY, 0o600)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
+
+	err = files.request()
+	if errors.Is(err, fs.ErrNotExist) {
 		fmt.Fprintf(stderr, "No node has run in %s, so no VM is stopped.\n", cfg.RunDir)
 		return nil
-	case err != nil:
-		return &failure.Failure{Code: failure.ExitError, What: "cannot request the shutdown", Why: err.Error(),
-			Next: "run the command as the user of the daemon"}
 	}
-	marker.Close()
+	if err != nil {
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "cannot request the shutdown",
+			Why:  err.Error(),
+			Next: "run the command as the user of the daemon",
+		}
+	}
+
 	ctx, cancel := context.WithTimeoutCause(ctx, shutdownLimit, fmt.Errorf("they still run after %v", shutdownLimit))
 	defer cancel()
 	s := &shutdown{cfg: cfg, files: files, stderr: stderr}
 	if err := s.run(ctx); err != nil {
-		return &failure.Failure{Code: failure.ExitError, What: "the VMs of this machine were not stopped", Why: err.Error(),
-			Next: "repeat the command with the flags of the node's 'blixard serve'; 'blixard shutdown --cancel' starts the VMs again"}
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "the VMs of this machine were not stopped",
+			Why:  err.Error(),
+			Next: "repeat the command with the flags of the node's 'blixard serve'; 'blixard shutdown --cancel' starts the VMs again",
+		}
 	}
+
 	fmt.Fprintln(stderr, "No VM runs on this machine. VMs start again at the next boot, or after 'blixard shutdown --cancel'.")
 	return nil
 }
@@ -177,11 +212,14 @@ type shutdown struct {
 
 var errCancelled = errors.New("the shutdown was cancelled")
 
+// run returns nil when no guest runs.
 func (s *shutdown) run(ctx context.Context) error {
 	done, err := s.awaitDaemon(ctx)
 	if done || err != nil {
 		return err
 	}
+
+	// Guests run without a daemon.
 	if _, err := os.Stat(filepath.Join(s.cfg.DataDir, DatabaseFile)); err != nil {
 		return fmt.Errorf("the VMs in %s belong to another node: %w", s.cfg.RunDir, err)
 	}
@@ -189,36 +227,52 @@ func (s *shutdown) run(ctx context.Context) error {
 		return errors.New("the daemon is not running, and can't be replaced without its configuration")
 	}
 	fmt.Fprintln(s.stderr, "The daemon is not running, so this process stops the VMs.")
+	return s.actAsDaemon(ctx)
+}
+
+// actAsDaemon runs a daemon in this process until the shutdown is done.
+func (s *shutdown) actAsDaemon(ctx context.Context) error {
 	cfg := *s.cfg
 	cfg.Cgroup = "none" // no VM starts, and this process is outside the daemon's cgroup
+
 	ctx, stop := context.WithCancelCause(ctx)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		stop(RunDaemon(ctx, &cfg, s.stderr))
+		err := RunDaemon(ctx, &cfg, s.stderr)
+		stop(err) // awaitDaemon returns the cause
 	}()
-	for !done && err == nil {
-		done, err = s.awaitDaemon(ctx)
+	defer func() {
+		stop(nil)
+		<-ended
+	}()
+
+	for {
+		done, err := s.awaitDaemon(ctx)
+		if done || err != nil {
+			return err
+		}
 	}
-	stop(nil)
-	<-ended
-	return err
 }
 
 // awaitDaemon follows the daemon through its restarts until the shutdown is done. The result is false
 // if guests have run without a daemon for restartDelay.
 func (s *shutdown) awaitDaemon(ctx context.Context) (done bool, err error) {
-	for seen := time.Now(); time.Since(seen) < restartDelay; {
-		c, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: s.files.socket, Net: "unix"})
-		if err != nil && !hasLiveVMs(s.cfg.RunDir) {
-			return true, EndRouters(ctx, s.cfg.RunDir, router.Leave) // a daemon does that when it stops
-		}
-		if err == nil {
-			if done, err := s.readProgress(ctx, c); done || err != nil {
+	lastSeen := time.Now()
+	for time.Since(lastSeen) < restartDelay {
+		conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: s.files.socket, Net: "unix"})
+		hasDaemon := err == nil
+
+		if hasDaemon {
+			done, err := s.readProgress(ctx, conn)
+			if done || err != nil {
 				return done, err
 			}
-			seen = time.Now()
+			lastSeen = time.Now()
+		} else if !hasLiveVMs(s.cfg.RunDir) {
+			return true, EndRouters(ctx, s.cfg.RunDir, router.Leave) // a daemon does that when it stops
 		}
+
 		if !sleep(ctx, shutdownPoll) {
 			return false, context.Cause(ctx)
 		}
@@ -227,64 +281,62 @@ func (s *shutdown) awaitDaemon(ctx context.Context) (done bool, err error) {
 }
 
 // readProgress prints the progress of one daemon. The result is false if the daemon has ended, or was killed.
-func (s *shutdown) readProgress(ctx context.Context, c *net.UnixConn) (done bool, err error) {
-	defer c.Close()
-	for in := json.NewDecoder(c); ctx.Err() == nil; {
-		var st core.ShutdownStatus
-		if err := c.SetReadDeadline(time.Now().Add(hungAfter)); err != nil {
+func (s *shutdown) readProgress(ctx context.Context, conn *net.UnixConn) (done bool, err error) {
+	defer conn.Close()
+	in := json.NewDecoder(conn)
+
+	for ctx.Err() == nil {
+		if err := conn.SetReadDeadline(time.Now().Add(hungAfter)); err != nil {
 			return false, err
 		}
-		switch err := in.Decode(&st); {
-		case errors.Is(err, os.ErrDeadlineExceeded):
-			return false, s.killDaemon(c)
-		case err != nil:
-			return false, nil
-		case !s.files.isRequested():
+		var status core.ShutdownStatus
+		err := in.Decode(&status)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			return false, s.killDaemon(conn)
+		}
+		if err != nil {
+			return false, nil // the daemon has ended
+		}
+
+		if !s.files.isRequested() {
 			return false, errCancelled
-		case st.Done:
+		}
+		if status.Done {
 			return true, nil
 		}
-		s.printRunning(st.Running)
+		s.printRunning(status.Running)
 	}
 	return false, context.Cause(ctx)
 }
 
-// killDaemon kills the process at the other end of c, unless that is this process.
-func (s *shutdown) killDaemon(c *net.UnixConn) error {
-	peer, err := socket.PeerOf(c)
-	if err != nil || peer.PID <= 0 || peer.PID == os.Getpid() {
+// killDaemon kills the process at the other end of conn, unless that is this process.
+func (s *shutdown) killDaemon(conn *net.UnixConn) error {
+	peer, err := socket.PeerOf(conn)
+	if err != nil {
 		return err
 	}
+	if peer.PID <= 0 || peer.PID == os.Getpid() {
+		return nil
+	}
+
 	fmt.Fprintf(s.stderr, "The daemon (process %d) has not responded for %v, and is killed.\n", peer.PID, hungAfter)
-	if err := syscall.Kill(peer.PID, syscall.SIGKILL); !errors.Is(err, syscall.ESRCH) {
-		return err
+	err = syscall.Kill(peer.PID, syscall.SIGKILL)
+	if errors.Is(err, syscall.ESRCH) {
+		return nil // the daemon has ended meanwhile
 	}
-	return nil
+	return err
 }
 
 // printRunning prints the VMs that the shutdown waits for, if they have changed.
 func (s *shutdown) printRunning(names []string) {
-	const most = 8
-	line := strings.Join(names[:min(len(names), most)], ", ")
-	if len(names) > most {
-		line += fmt.Sprintf(" and %d more", len(names)-most)
+	const maxNames = 8
+	line := strings.Join(names[:min(len(names), maxNames)], ", ")
+	if len(names) > maxNames {
+		line += fmt.Sprintf(" and %d more", len(names)-maxNames)
 	}
+
 	if line != s.printed && line != "" {
 		fmt.Fprintf(s.stderr, "Waiting for VMs to stop: %s\n", line)
 	}
 	s.printed = line
-}
-
-func hasLiveVMs(runDir string) bool {
-	return slices.ContainsFunc(VMDirs(runDir), func(dir string) bool { return !shimclient.Dead(dir) })
-}
-
-// sleep waits for d, and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }

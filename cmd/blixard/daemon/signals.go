@@ -12,17 +12,18 @@ import (
 //
 // signal.Ignore is unsuitable, because child processes would inherit it.
 func ignoreHangups(log *slog.Logger) (stop func()) {
-	c := make(chan os.Signal, 1)
-	signal.Notify(c, syscall.SIGHUP, syscall.SIGPIPE)
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGHUP, syscall.SIGPIPE)
 	go func() {
-		for s := range c {
-			if s == syscall.SIGHUP { // logging a SIGPIPE would cause another
+		for received := range signals {
+			if received == syscall.SIGHUP { // logging a SIGPIPE would cause another
 				log.Info("SIGHUP has no effect: the daemon reads its configuration only when it starts, and writes its log to the standard error")
 			}
 		}
 	}()
+
 	return func() {
-		signal.Stop(c)
-		close(c)
+		signal.Stop(signals)
+		close(signals)
 	}
 }

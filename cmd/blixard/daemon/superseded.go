@@ -112,7 +112,8 @@ func rejoinAdvice(server string) string {
 // showSuperseded sets the status of the daemon. The port stays open, so that the machine doesn't seem to be off.
 func (d *daemon) showSuperseded(id core.Identity, advice string) {
 	d.hidesPort.Store(false)
-	d.behind.Store(&core.Status{Identity: id, Behind: apierr.Behind(supersededMessage+", so the node starts no VMs", advice)})
+	why := apierr.Behind(supersededMessage+", so the node starts no VMs", advice)
+	d.behind.Store(&core.Status{Identity: id, Behind: why})
 }
 
 // endNodeAndVMs stops the node, if it runs, and shuts down its guests. The result is nil only if no process of a VM
@@ -124,15 +125,16 @@ func (d *daemon) endNodeAndVMs(id core.Identity) error {
 		}
 	}
 
-	if id.ClusterID != "" && id.Host && hasLiveVMs(d.cfg.RunDir) {
+	isHost := id.ClusterID != "" && id.Host
+	if isHost && hasLiveVMs(d.cfg.RunDir) {
 		if err := d.shutDownGuests(id); err != nil {
 			return failedPrecondition("cannot shut down the guests of this machine: "+err.Error(), "reboot this machine, and repeat the command")
 		}
 	}
 
 	// Without an identity, the present one counts as an earlier one too.
-	if f := d.endEarlierInstances(core.Identity{}); f != nil {
-		return failedPrecondition("a VM of the old cluster may still run on this machine: "+f.Why, f.Next)
+	if problem := d.endEarlierInstances(core.Identity{}); problem != nil {
+		return failedPrecondition("a VM of the old cluster may still run on this machine: "+problem.Why, problem.Next)
 	}
 	return nil
 }
@@ -146,6 +148,7 @@ func (d *daemon) shutDownGuests(id core.Identity) (err error) {
 	defer close(stopTicks)
 	go sendTicks(in, stopTicks)
 
+	// A liveNode without a loop closes the builder and the host.
 	guests := &liveNode{log: d.log}
 	defer guests.close()
 	guests.builder, err = d.openBuilder()

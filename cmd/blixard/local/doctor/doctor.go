@@ -22,14 +22,18 @@ type doctor struct {
 // Examine runs all checks for the node m. If a normal user has no node, and the machine has one, Examine checks that one.
 func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	d := doctor{Machine: m}
-	if system := local.SystemMachine(); os.Geteuid() != 0 && !m.Exists() && system.Service.IsEnabled(ctx) {
+	system := local.SystemMachine()
+	isUserWithoutNode := os.Geteuid() != 0 && !m.Exists()
+	if isUserWithoutNode && system.Service.IsEnabled(ctx) {
 		d = doctor{Machine: system, ofRoot: true}
 	}
+
 	report := new(blixardv1.MachineReport)
 	add := func(name string, c *check) {
 		c.Name = name
 		report.Checks = append(report.Checks, c)
 	}
+
 	add("config", d.checkConfig())
 	add("kvm", d.checkKVM())
 	add("qemu", checkQEMU(ctx))
@@ -47,6 +51,9 @@ func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	add("disk", checkDisk(d.Config.DataDir))
 	return report
 }
+
+// nodeRunsAsRoot reports whether the daemon of the examined node is a process of root.
+func (d doctor) nodeRunsAsRoot() bool { return d.ofRoot || os.Geteuid() == 0 }
 
 func ok(format string, args ...any) *check {
 	return &check{Result: blixardv1.CheckResult_CHECK_RESULT_OK, Message: fmt.Sprintf(format, args...)}

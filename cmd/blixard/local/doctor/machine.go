@@ -24,37 +24,47 @@ import (
 )
 
 func (d doctor) checkKVM() *check {
-	const device, emulated = "/dev/kvm", ", so QEMU emulates the VMs"
+	const device = "/dev/kvm"
 	use := kvm.Use(d.Setting("BLIXARD_KVM", string(d.Config.KVM)))
-	problem := warning
-	if use == kvm.Yes {
-		problem = func(message, advice string) *check { return failed(strings.TrimSuffix(message, emulated), advice) }
+	if use == kvm.No {
+		return kvmProblem(use, "the node's settings turn KVM off", "remove kvm or BLIXARD_KVM from the files in "+filepath.Dir(d.SettingsFile))
 	}
-	switch err := unix.Access(device, unix.R_OK|unix.W_OK); {
-	case use == kvm.No:
-		return warning("the node's settings turn KVM off"+emulated, "remove kvm or BLIXARD_KVM from the files in "+filepath.Dir(d.SettingsFile))
+
+	err := unix.Access(device, unix.R_OK|unix.W_OK)
+	switch {
 	case errors.Is(err, unix.ENOENT):
-		return problem(device+" does not exist"+emulated, "turn virtualization on in the firmware, or nested virtualization for this VM")
-	case err != nil && d.ofRoot:
+		return kvmProblem(use, device+" does not exist", "turn virtualization on in the firmware, or nested virtualization for this VM")
+	case err != nil && d.ofRoot: // the node is root's, so the caller needs no access
 		return ok("%s exists", device)
 	case err != nil:
-		return problem("you can't open "+device+emulated, "run 'sudo usermod -aG kvm $USER', and reboot")
+		return kvmProblem(use, "you can't open "+device, "run 'sudo usermod -aG kvm $USER', and reboot")
 	}
+
 	dir, err := os.MkdirTemp("", "blixard-doctor-")
 	if err != nil {
 		return warning("KVM was not tested: "+err.Error(), "set TMPDIR to a directory that you can write to")
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }() // a temporary directory
+
 	result, err := kvm.Probe(use, dir, "")
 	if err != nil || !result.Usable {
-		return problem(result.Why+emulated, "use a machine with working KVM, or set kvm = \"yes\" to use it anyway")
+		return kvmProblem(use, result.Why, "use a machine with working KVM, or set kvm = \"yes\" to use it anyway")
 	}
 	return ok("%s", result.Why)
+}
+
+// kvmProblem returns a failure if the node requires KVM, and otherwise a warning.
+func kvmProblem(use kvm.Use, message, advice string) *check {
+	if use == kvm.Yes {
+		return failed(message, advice)
+	}
+	return warning(message+", so QEMU emulates the VMs", advice)
 }
 
 func checkQEMU(ctx context.Context) *check {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+
 	path, version, err := driver.FindProgram(ctx, "qemu-system-x86_64")
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
@@ -99,7 +109,9 @@ func (d doctor) checkNix() *check {
 	if err != nil {
 		return ok("not installed; only NixOS VMs need it")
 	}
-	if _, err := user.Lookup("microvm"); err != nil && (os.Geteuid() == 0 || d.ofRoot) {
+
+	_, err = user.Lookup("microvm")
+	if err != nil && d.nodeRunsAsRoot() {
 		return warning("the user microvm is missing, so hypervisors of NixOS VMs run as root",
 			"run 'sudo useradd -r -g kvm microvm', and 'sudo blixard node restart'")
 	}
@@ -108,39 +120,65 @@ func (d doctor) checkNix() *check {
 
 func (d doctor) checkCgroups() *check {
 	const unlimited = ", so VMs have no limits"
-	switch named := d.Setting("BLIXARD_CGROUP", d.Config.Cgroup); {
-	case named == "none":
+	configured := d.Setting("BLIXARD_CGROUP", d.Config.Cgroup)
+	if configured == "none" {
 		return warning("the node's settings turn cgroups off"+unlimited, "remove cgroup or BLIXARD_CGROUP from the files in "+filepath.Dir(d.SettingsFile))
-	case named == "" && d.Service == nil && os.Geteuid() != 0:
+	}
+
+	// A normal user gets a cgroup only from the configuration, or from systemd.
+	canHaveCgroup := configured != "" || d.Service != nil
+	if !canHaveCgroup && os.Geteuid() != 0 {
 		return warning("the node is not a service"+unlimited, "see the check of the service")
 	}
-	const root = "/sys/fs/cgroup"
-	if lacking := lackingControllers(root); lacking != "" {
+
+	if lacking := lackingControllers(cgroupRoot); lacking != "" {
 		return warning("cgroup v2 lacks "+lacking+unlimited, "boot with systemd.unified_cgroup_hierarchy=1, and without cgroup_disable")
 	}
-	own := fmt.Sprintf("%s/user.slice/user-%[2]d.slice/user@%[2]d.service", root, os.Geteuid())
-	if _, err := os.Stat(own); err == nil && os.Geteuid() != 0 && !d.ofRoot && lackingControllers(own) != "" {
-		return warning("your systemd lacks "+lackingControllers(own), "set Delegate=cpu memory pids with 'sudo systemctl edit user@.service', and reboot")
+	if !d.nodeRunsAsRoot() {
+		if lacking := undelegatedControllers(); lacking != "" {
+			return warning("your systemd lacks "+lacking, "set Delegate=cpu memory pids with 'sudo systemctl edit user@.service', and reboot")
+		}
 	}
 	return ok("version 2, with %s", strings.Join(cgroup.Controllers, ", "))
 }
 
+const cgroupRoot = "/sys/fs/cgroup"
+
+// undelegatedControllers returns lackingControllers for the systemd of this user, or "" if that does not run.
+func undelegatedControllers() string {
+	uid := os.Geteuid()
+	dir := fmt.Sprintf("%s/user.slice/user-%d.slice/user@%d.service", cgroupRoot, uid, uid)
+	if _, err := os.Stat(dir); err != nil {
+		return ""
+	}
+	return lackingControllers(dir)
+}
+
 // lackingControllers returns the controllers for the limits of VMs that a cgroup does not have.
 func lackingControllers(dir string) string {
-	text, _ := os.ReadFile(filepath.Join(dir, "cgroup.controllers"))
-	have := strings.Fields(string(text))
-	return strings.Join(slices.DeleteFunc(slices.Clone(cgroup.Controllers), func(c string) bool { return slices.Contains(have, c) }), ", ")
+	text, _ := os.ReadFile(filepath.Join(dir, "cgroup.controllers")) // without the file, all are lacking
+	present := strings.Fields(string(text))
+
+	var lacking []string
+	for _, controller := range cgroup.Controllers {
+		if !slices.Contains(present, controller) {
+			lacking = append(lacking, controller)
+		}
+	}
+	return strings.Join(lacking, ", ")
 }
 
 func checkClock() *check {
-	if state, err := unix.Adjtimex(new(unix.Timex)); err != nil || state == unix.TIME_ERROR {
-		advice := "run 'sudo timedatectl set-ntp true'"
-		if _, err := os.Stat("/usr/lib/systemd/systemd-timesyncd"); err != nil {
-			advice = installAdvice().Clock
-		}
-		return warning("the clock is not synchronized, so guests and events can have the wrong time", advice)
+	state, err := unix.Adjtimex(new(unix.Timex))
+	if err == nil && state != unix.TIME_ERROR {
+		return ok("synchronized")
 	}
-	return ok("synchronized")
+
+	advice := "run 'sudo timedatectl set-ntp true'"
+	if _, err := os.Stat("/usr/lib/systemd/systemd-timesyncd"); err != nil {
+		advice = installAdvice().Clock
+	}
+	return warning("the clock is not synchronized, so guests and events can have the wrong time", advice)
 }
 
 // The free space below which an image does not fit, and below which few VMs do.
@@ -150,11 +188,24 @@ const (
 )
 
 func checkDisk(dataDir string) *check {
-	var fs unix.Statfs_t
-	for dir := dataDir; unix.Statfs(dir, &fs) != nil && dir != filepath.Dir(dir); {
-		dir = filepath.Dir(dir) // the first start creates the data directory
+	stat := nearestFileSystem(dataDir)
+	freeBytes := stat.Bavail * uint64(stat.Bsize)
+	inMemory := stat.Type == unix.TMPFS_MAGIC
+	return judgeDisk(dataDir, freeBytes, inMemory)
+}
+
+// nearestFileSystem describes the file system of dir, or of its nearest existing parent, because only the first start
+// creates the data directory.
+func nearestFileSystem(dir string) unix.Statfs_t {
+	for {
+		var stat unix.Statfs_t
+		err := unix.Statfs(dir, &stat)
+		parent := filepath.Dir(dir)
+		if err == nil || parent == dir {
+			return stat
+		}
+		dir = parent
 	}
-	return judgeDisk(dataDir, fs.Bavail*uint64(fs.Bsize), fs.Type == unix.TMPFS_MAGIC)
 }
 
 func judgeDisk(dataDir string, freeBytes uint64, inMemory bool) *check {

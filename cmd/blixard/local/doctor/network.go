@@ -12,7 +12,8 @@ import (
 
 func (d doctor) checkNetwork(ctx context.Context) *check {
 	const rootless = "only QEMU's VMs get a network, through sockets"
-	switch mode := runner.NetworkMode(d.Setting("BLIXARD_NETWORK_MODE", string(d.Config.NetworkMode))); {
+	mode := runner.NetworkMode(d.Setting("BLIXARD_NETWORK_MODE", string(d.Config.NetworkMode)))
+	switch {
 	case mode == runner.NetworkRootless:
 		return ok("the node's mode is rootless: %s", rootless)
 	case d.ofRoot:
@@ -20,6 +21,7 @@ func (d doctor) checkNetwork(ctx context.Context) *check {
 	case os.Geteuid() != 0 && mode != runner.NetworkRoot:
 		return ok("without root, %s", rootless)
 	}
+
 	if err := kernel.CheckSystem(); err != nil {
 		return warning(err.Error()+", so "+rootless, "run the node as root, on a kernel with nftables and /dev/net/tun")
 	}
@@ -39,7 +41,7 @@ func (d doctor) checkNetwork(ctx context.Context) *check {
 // legacyPolicyDrops reports whether the firewall that preceded nftables is in use, and drops by default.
 func legacyPolicyDrops(ctx context.Context) bool {
 	if tables, _ := os.ReadFile("/proc/net/ip_tables_names"); !strings.Contains(string(tables), "filter") {
-		return false // the question would load its modules
+		return false // iptables-legacy would load its modules
 	}
 	rules, _ := exec.CommandContext(ctx, "iptables-legacy", "-S").Output()
 	return strings.Contains(string(rules), "-P FORWARD DROP") && !strings.Contains(string(rules), "blx+")

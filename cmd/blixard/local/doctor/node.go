@@ -30,6 +30,7 @@ func (d doctor) checkService(ctx context.Context) *check {
 	if what, next := d.BootProblem(); what != "" {
 		return warning(what, next)
 	}
+
 	restart := "run 'blixard node restart'"
 	if d.ofRoot {
 		restart = "run 'sudo blixard node restart'"
@@ -52,7 +53,7 @@ func (d doctor) checkService(ctx context.Context) *check {
 }
 
 func checkAccess() *check {
-	if errors.Is(unix.Access(local.SystemSocket, unix.W_OK), unix.EACCES) {
+	if err := unix.Access(local.SystemSocket, unix.W_OK); errors.Is(err, unix.EACCES) {
 		return warning("you can use the node of this machine only with sudo", "run 'sudo usermod -aG "+socket.Group+" $USER', and log in again")
 	}
 	return ok("you can use the node of this machine")
@@ -60,32 +61,51 @@ func checkAccess() *check {
 
 // checkPort checks the port that the node has, or would open for other machines.
 func (d doctor) checkPort(ctx context.Context) *check {
+	if own := d.publishedAddress(ctx); own != "" {
+		return ok("the node listens at %s; firewalls must admit that port for TCP and UDP", own)
+	}
+
+	const defaultAddress = ":" + client.DefaultPort
 	address := d.Setting("BLIXARD_LISTEN", d.Config.Listen)
 	problem := failed
 	if address == daemon.NoPort {
-		// only other machines need the port
-		address = ":" + client.DefaultPort
-		problem = warning
+		address = defaultAddress
+		problem = warning // only other machines need the port
 	}
-	if status, err := d.Node.Status(ctx); err == nil {
-		for _, n := range status.GetStatus().GetNodes() {
-			if own := n.GetStatus().GetAddress(); n.GetName() == status.GetStatus().GetNode() && own != "" {
-				return ok("the node listens at %s; firewalls must admit that port for TCP and UDP", own)
-			}
-		}
-	}
-	l, err := net.Listen("tcp", address)
-	switch {
-	case err == nil:
-		l.Close()
+
+	listener, err := net.Listen("tcp", address)
+	if err == nil {
+		listener.Close()
 		return ok("%s is free", address)
-	case !errors.Is(err, unix.EADDRINUSE):
+	}
+	if !errors.Is(err, unix.EADDRINUSE) {
 		return problem(err.Error(), "correct listen in blixard.toml")
-	case d.ofRoot && d.Service.IsActive(ctx) && !d.IsRunning():
+	}
+
+	// The port is in use, which may be by the node itself.
+	rootsNodeRuns := d.ofRoot && d.Service.IsActive(ctx)
+	if rootsNodeRuns && !d.IsRunning() { // this user can't connect to the node
 		return ok("%s is in use; 'sudo blixard doctor' checks that the node has it", address)
-	case d.IsRunning() && address != ":"+client.DefaultPort:
+	}
+	if d.IsRunning() && address != defaultAddress {
 		return ok("the node listens at %s", address)
 	}
 	_, port, _ := net.SplitHostPort(address)
 	return problem("another program uses "+address, "stop the program that \"sudo ss -ltnp 'sport = :"+port+"'\" shows, or set listen in blixard.toml")
+}
+
+// publishedAddress returns the address that the cluster has for the node, or "" if it has none, or the node doesn't respond.
+func (d doctor) publishedAddress(ctx context.Context) string {
+	cluster, err := d.Node.Status(ctx)
+	if err != nil {
+		return ""
+	}
+
+	status := cluster.GetStatus()
+	for _, node := range status.GetNodes() {
+		if node.GetName() == status.GetNode() {
+			return node.GetStatus().GetAddress()
+		}
+	}
+	return ""
 }

@@ -29,16 +29,21 @@ func removeAbandoned(tmp string, messages io.Writer) {
 	}
 }
 
-func isOwnDir(dir string) bool {
-	var st unix.Stat_t
-	return unix.Lstat(dir, &st) == nil && st.Mode&unix.S_IFMT == unix.S_IFDIR && int(st.Uid) == os.Getuid()
+// isOwnDir reports whether a path is a directory of this user, and not a link to one.
+func isOwnDir(path string) bool {
+	var stat unix.Stat_t
+	if err := unix.Lstat(path, &stat); err != nil {
+		return false
+	}
+	isDir := stat.Mode&unix.S_IFMT == unix.S_IFDIR
+	return isDir && int(stat.Uid) == os.Getuid()
 }
 
 // removeIfAbandoned kills the VMs of an abandoned cluster and removes its directory.
 // removeIfAbandoned returns a message for the user, or "" if dir is not abandoned.
 func removeIfAbandoned(dir string) string {
 	var state devState
-	if readJSON(filepath.Join(dir, devStateFile), &state) != nil || state.Protected {
+	if err := readJSON(filepath.Join(dir, devStateFile), &state); err != nil || state.Protected {
 		return ""
 	}
 	lock, err := tryLock(filepath.Join(dir, devLockFile))
@@ -46,25 +51,27 @@ func removeIfAbandoned(dir string) string {
 		return "" // still running
 	}
 	defer lock.Close()
-	for _, n := range state.Nodes {
-		if n.PID != 0 && syscall.Kill(n.PID, 0) == nil {
+
+	for _, node := range state.Nodes {
+		isRunning := node.PID != 0 && syscall.Kill(node.PID, 0) == nil // signal 0 only tests for the process
+		if isRunning {
 			return fmt.Sprintf("A 'blixard up' was killed (%s); its node %s, process %d, has not ended yet: the next 'blixard up' cleans up.",
-				dir, n.Name, n.PID)
+				dir, node.Name, node.PID)
 		}
 	}
-	vms := 0
-	for _, n := range state.Nodes {
-		vms += len(n.RunningVMs())
-		if err := n.Release(); err != nil {
+
+	outcome := "No VMs were left"
+	for _, node := range state.Nodes {
+		if node.hasRunningVMs() {
+			outcome = "The remaining VMs were ended"
+		}
+		if err := node.Release(); err != nil {
 			return fmt.Sprintf("A 'blixard up' was killed (%s), and its processes cannot be ended: %v", dir, err)
 		}
 	}
+
 	if err := os.RemoveAll(dir); err != nil {
 		return fmt.Sprintf("A 'blixard up' was killed, and its directory cannot be removed: %v", err)
 	}
-	ended := "No VMs were left"
-	if vms > 0 {
-		ended = "The remaining VMs were ended"
-	}
-	return fmt.Sprintf("A 'blixard up' was killed (%s). %s, and its directory was removed.", dir, ended)
+	return fmt.Sprintf("A 'blixard up' was killed (%s). %s, and its directory was removed.", dir, outcome)
 }

@@ -14,18 +14,27 @@ var chosenAddresses sync.Map
 // the ephemeral range (32768 to 60999 by default, see ip_local_port_range). The kernel could give an
 // ephemeral port to another socket before the node listens, or while it restarts.
 func FreeAddress() (string, error) {
-	var last error
-	for range 1000 {
-		address := fmt.Sprintf("127.0.0.1:%d", 10_000+rand.IntN(10_000))
+	const (
+		firstPort = 10_000
+		lastPort  = 19_999
+		attempts  = 1000
+	)
+
+	var lastErr error
+	for range attempts {
+		port := firstPort + rand.IntN(lastPort-firstPort+1)
+		address := fmt.Sprintf("127.0.0.1:%d", port)
 		if _, taken := chosenAddresses.LoadOrStore(address, true); taken {
 			continue
 		}
-		l, err := net.Listen("tcp", address)
-		if err == nil {
-			l.Close()
-			return address, nil
+
+		listener, err := net.Listen("tcp", address)
+		if err != nil {
+			lastErr = err
+			continue
 		}
-		last = err
+		listener.Close()
+		return address, nil
 	}
-	return "", fmt.Errorf("no free port from 10000 to 19999 on loopback: %w", last)
+	return "", fmt.Errorf("no free port from %d to %d on loopback: %w", firstPort, lastPort, lastErr)
 }

@@ -11,6 +11,12 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
+const (
+	pollInterval = 20 * time.Millisecond
+	// statusTimeout limits one call of [Node.Status].
+	statusTimeout = 3 * time.Second
+)
+
 // poll calls try until it succeeds. poll fails if ctx ends, or if the daemon of one of nodes exits.
 func poll(ctx context.Context, nodes []*Node, try func() error) error {
 	for {
@@ -18,38 +24,44 @@ func poll(ctx context.Context, nodes []*Node, try func() error) error {
 		if err == nil {
 			return nil
 		}
+
 		for _, n := range nodes {
 			if state := n.ExitState(); state != nil {
 				return fmt.Errorf("%s has ended: %s", n, state)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("not ready in time: %w", err)
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(pollInterval):
 		}
 	}
 }
 
-// Status returns the node's own view of its cluster.
+// Status returns the node's own view of its cluster. The id of the result is empty if the node is in no cluster.
 func (n *Node) Status(ctx context.Context) (*blixardv1.Cluster, error) {
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	c := n.Dial()
 	defer c.Close()
-	r, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
+
+	status, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
 	if err != nil {
 		return nil, err
 	}
-	return r, nil
+	return status, nil
 }
 
 // Await waits until the daemon responds, and returns its Status.
-func (n *Node) Await(ctx context.Context) (status *blixardv1.Cluster, err error) {
-	err = poll(ctx, []*Node{n}, func() error {
-		if status, err = n.Status(ctx); err != nil {
+func (n *Node) Await(ctx context.Context) (*blixardv1.Cluster, error) {
+	var status *blixardv1.Cluster
+	err := poll(ctx, []*Node{n}, func() error {
+		answer, err := n.Status(ctx)
+		if err != nil {
 			return fmt.Errorf("%s does not respond: %w", n, err)
 		}
+		status = answer
 		return nil
 	})
 	return status, err
@@ -71,6 +83,7 @@ func (n *Node) Join(ctx context.Context, admin *client.Client, role blixardv1.No
 	if err != nil {
 		return fmt.Errorf("invite %s: %w", n.Name, err)
 	}
+
 	c := n.Dial()
 	defer c.Close()
 	if _, err := c.API.Cluster.JoinCluster(ctx, &blixardv1.JoinClusterRequest{Token: invitation.Secret}); err != nil {
@@ -81,16 +94,18 @@ func (n *Node) Join(ctx context.Context, admin *client.Client, role blixardv1.No
 
 // AwaitReady waits until each of nodes is a ready member of the cluster of c, and returns all members.
 // With needVotes, the servers among nodes must also be voters.
-func AwaitReady(ctx context.Context, c *client.Client, nodes []*Node, needVotes bool) (members []*blixardv1.Node, err error) {
-	err = poll(ctx, nodes, func() error {
-		r, err := c.API.Node.ListNodes(ctx, &blixardv1.ListNodesRequest{})
+func AwaitReady(ctx context.Context, c *client.Client, nodes []*Node, needVotes bool) ([]*blixardv1.Node, error) {
+	var members []*blixardv1.Node
+	err := poll(ctx, nodes, func() error {
+		list, err := c.API.Node.ListNodes(ctx, &blixardv1.ListNodesRequest{})
 		if err != nil {
 			return err
 		}
-		members = r.GetNodes()
+
+		members = list.GetNodes()
 		var errs []error
-		for _, n := range nodes {
-			errs = append(errs, n.checkReady(members, needVotes))
+		for _, node := range nodes {
+			errs = append(errs, node.checkReady(members, needVotes))
 		}
 		return errors.Join(errs...)
 	})
@@ -102,14 +117,17 @@ func (n *Node) checkReady(members []*blixardv1.Node, needVote bool) error {
 	if i < 0 {
 		return fmt.Errorf("%s is not a member", n)
 	}
-	switch status := members[i].GetStatus(); {
+
+	status := members[i].GetStatus()
+	lacksVote := status.GetServer() && !status.GetVoter()
+	switch {
 	case status.GetPhase() != blixardv1.NodePhase_NODE_PHASE_READY:
 		return fmt.Errorf("%s is in %s", n, status.GetPhase())
 	case status.GetReason() != "":
 		return fmt.Errorf("%s is not ready: %s", n, status.GetReason())
 	case lacksNetwork(status):
 		return fmt.Errorf("%s has not reported its network yet", n)
-	case needVote && status.GetServer() && !status.GetVoter():
+	case needVote && lacksVote:
 		return fmt.Errorf("%s is not a voter", n)
 	}
 	return nil

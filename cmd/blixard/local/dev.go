@@ -66,10 +66,11 @@ func OpenDevCluster(cfg DevConfig, out Output) (*DevCluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	d.lock, err = tryLock(filepath.Join(d.Dir, devLockFile))
+	d.lock, err = tryLock(d.lockFile())
 	if err != nil {
 		return nil, fmt.Errorf("%s: another 'blixard up' runs that cluster: %w", d.Dir, err)
 	}
+
 	removeAbandoned(os.TempDir(), out.Messages)
 	if err := d.loadNodes(); err != nil {
 		return nil, errors.Join(err, d.Close())
@@ -85,25 +86,31 @@ func (d *DevCluster) ensureDir() (err error) {
 		d.Dir, err = os.MkdirTemp("", devDirPrefix)
 		return err
 	}
+
 	unusable := &failure.Failure{Code: failure.ExitUsage, What: "cannot use --dir " + d.Dir, Next: "use a new or empty directory"}
 	d.Dir, err = filepath.Abs(d.Dir)
 	if err != nil {
 		return err
 	}
 	entries, err := os.ReadDir(d.Dir)
-	switch {
-	case errors.Is(err, os.ErrNotExist):
+	if errors.Is(err, os.ErrNotExist) {
 		d.createdDir = true
 		return os.MkdirAll(d.Dir, 0o700)
-	case err != nil:
+	}
+	if err != nil {
 		unusable.Why = err.Error()
 		return unusable
-	case len(entries) > 0 && !exists(d.stateFile()) && !exists(filepath.Join(d.Dir, devLockFile)):
+	}
+
+	hasCluster := exists(d.stateFile()) || exists(d.lockFile())
+	if len(entries) > 0 && !hasCluster {
 		unusable.Why = fmt.Sprintf("the directory contains other files, such as %s, and no cluster of 'blixard up'", entries[0].Name())
 		return unusable
 	}
 	return nil
 }
+
+func (d *DevCluster) lockFile() string { return filepath.Join(d.Dir, devLockFile) }
 
 func (d *DevCluster) stateFile() string { return filepath.Join(d.Dir, devStateFile) }
 
@@ -118,6 +125,7 @@ func (d *DevCluster) loadNodes() error {
 		d.Nodes = state.Nodes
 		return nil
 	}
+
 	for i := range d.Size {
 		n, err := NewNode(d.Dir, "n"+strconv.Itoa(i+1))
 		if err != nil {
@@ -136,6 +144,7 @@ func (d *DevCluster) Start(ctx context.Context) ([]*blixardv1.Node, error) {
 	if err == nil {
 		return members, nil
 	}
+
 	for _, n := range d.Nodes {
 		n.printLogTail(d.out.Messages)
 	}
@@ -146,69 +155,105 @@ func (d *DevCluster) Start(ctx context.Context) ([]*blixardv1.Node, error) {
 }
 
 func (d *DevCluster) start(ctx context.Context) ([]*blixardv1.Node, error) {
-	flags := slices.Concat([]string{"--allow", "process,nix", "--allow-input", "any"}, d.capacityFlags(), d.Flags)
-	for _, n := range d.Nodes {
-		n.Flags = flags
-		if err := errors.Join(os.MkdirAll(n.DataDir, 0o700), os.MkdirAll(n.RunDir, 0o700)); err != nil {
-			return nil, err
-		}
-		if err := n.Start(); err != nil {
-			return nil, err
-		}
-	}
-	if err := writeJSON(d.stateFile(), devState{Protected: d.Keep || !d.temporary, Nodes: d.Nodes}); err != nil {
+	if err := d.startDaemons(); err != nil {
 		return nil, err
 	}
-	for _, n := range d.Nodes {
-		d.out.Progress("starting " + n.Name)
-		if err := d.initOrJoin(ctx, n); err != nil {
+	state := devState{Protected: d.Keep || !d.temporary, Nodes: d.Nodes}
+	if err := writeJSON(d.stateFile(), state); err != nil {
+		return nil, err
+	}
+
+	for _, node := range d.Nodes {
+		d.out.Progress("starting " + node.Name)
+		if err := d.initOrJoin(ctx, node); err != nil {
 			return nil, err
 		}
 	}
+
 	d.out.Progress("waiting until every node is ready")
 	c := client.Dial(d.Sockets(), nil)
 	defer c.Close()
-	return AwaitReady(ctx, c, d.Nodes, len(d.Nodes) > 2) // a second server votes only when there is a third
+	needVotes := len(d.Nodes) > 2 // a second server votes only when there is a third
+	return AwaitReady(ctx, c, d.Nodes, needVotes)
+}
+
+func (d *DevCluster) startDaemons() error {
+	allowAll := []string{"--allow", "process,nix", "--allow-input", "any"}
+	flags := slices.Concat(allowAll, d.capacityFlags(), d.Flags)
+
+	for _, node := range d.Nodes {
+		for _, dir := range []string{node.DataDir, node.RunDir} {
+			if err := os.MkdirAll(dir, 0o700); err != nil {
+				return err
+			}
+		}
+		node.Flags = flags
+		if err := node.Start(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // capacityFlags returns the flags that give each node an equal share of the machine.
 func (d *DevCluster) capacityFlags() []string {
-	n := uint64(len(d.Nodes))
-	flags := []string{"--vcpus", fmt.Sprint((uint64(runtime.NumCPU()) + n - 1) / n)}
-	share := func(bytes uint64) string { return fmt.Sprint(max(256, bytes>>20*8/10/n)) }
+	nodes := uint64(len(d.Nodes))
+	vcpus := (uint64(runtime.NumCPU()) + nodes - 1) / nodes // rounded up
+	flags := []string{"--vcpus", fmt.Sprint(vcpus)}
+
 	var memory unix.Sysinfo_t
-	if unix.Sysinfo(&memory) == nil {
-		flags = append(flags, "--memory", share(memory.Totalram*uint64(memory.Unit)))
+	if err := unix.Sysinfo(&memory); err == nil {
+		totalBytes := memory.Totalram * uint64(memory.Unit)
+		flags = append(flags, "--memory", fmt.Sprint(shareMiB(totalBytes, nodes)))
 	}
-	var fs unix.Statfs_t
-	if unix.Statfs(d.Dir, &fs) == nil {
-		flags = append(flags, "--disk", share(fs.Bavail*uint64(fs.Bsize)))
+
+	var disk unix.Statfs_t
+	if err := unix.Statfs(d.Dir, &disk); err == nil {
+		freeBytes := disk.Bavail * uint64(disk.Bsize)
+		flags = append(flags, "--disk", fmt.Sprint(shareMiB(freeBytes, nodes)))
 	}
 	return flags
 }
 
+// shareMiB divides 80% of a size among nodes, and gives each at least 256 MiB.
+func shareMiB(sizeBytes, nodes uint64) uint64 {
+	sizeMiB := sizeBytes >> 20
+	usableMiB := sizeMiB * 8 / 10
+	return max(256, usableMiB/nodes)
+}
+
 // initOrJoin waits until a node responds. Unless it is already a member, the first node creates the
 // cluster. The others join, and their local users get all rights.
-func (d *DevCluster) initOrJoin(ctx context.Context, n *Node) error {
-	status, err := n.Await(ctx)
-	if err != nil || status.GetId() != "" {
+func (d *DevCluster) initOrJoin(ctx context.Context, node *Node) error {
+	status, err := node.Await(ctx)
+	if err != nil {
 		return err
 	}
-	if n == d.Nodes[0] {
-		settings := &blixardv1.Settings{}
-		if d.Lease != 0 {
-			settings.Renew = durationpb.New((d.Lease / 5).Truncate(time.Millisecond))
-			settings.Lease = durationpb.New(d.Lease)
-		}
-		return n.Init(ctx, settings)
+	if isMember := status.GetId() != ""; isMember {
+		return nil
 	}
+	if node == d.Nodes[0] {
+		return node.Init(ctx, d.clusterSettings())
+	}
+
 	first := d.Nodes[0].Dial()
 	defer first.Close()
-	if err := n.Join(ctx, first, blixardv1.NodeRole_NODE_ROLE_UNSPECIFIED); err != nil {
+	if err := node.Join(ctx, first, blixardv1.NodeRole_NODE_ROLE_UNSPECIFIED); err != nil {
 		return err
 	}
-	_, err = first.API.Access.SetUserRole(ctx, &blixardv1.SetUserRoleRequest{Name: "local/" + n.Name, Role: blixardv1.Role_ROLE_ADMIN})
+	_, err = first.API.Access.SetUserRole(ctx, &blixardv1.SetUserRoleRequest{Name: "local/" + node.Name, Role: blixardv1.Role_ROLE_ADMIN})
 	return err
+}
+
+// clusterSettings returns the settings of a new cluster.
+func (d *DevCluster) clusterSettings() *blixardv1.Settings {
+	if d.Lease == 0 {
+		return &blixardv1.Settings{}
+	}
+
+	const renewalsPerLease = 5
+	renew := (d.Lease / renewalsPerLease).Truncate(time.Millisecond)
+	return &blixardv1.Settings{Lease: durationpb.New(d.Lease), Renew: durationpb.New(renew)}
 }
 
 // Sockets returns the addresses of the nodes' Unix sockets.
@@ -222,13 +267,17 @@ func (d *DevCluster) Sockets() (sockets []string) {
 // Wait blocks until ctx ends, and meanwhile prints each node that exits. Start must have succeeded.
 func (d *DevCluster) Wait(ctx context.Context) {
 	exits := make(chan *Node, len(d.Nodes))
-	for _, n := range d.Nodes {
-		go func() { <-n.process.exited; exits <- n }()
+	for _, node := range d.Nodes {
+		go func() {
+			<-node.process.exited
+			exits <- node
+		}()
 	}
+
 	for {
 		select {
-		case n := <-exits:
-			fmt.Fprintf(d.out.Messages, "%s ended: %s (log: %s)\n", n, n.ExitState(), n.LogFile)
+		case node := <-exits:
+			fmt.Fprintf(d.out.Messages, "%s ended: %s (log: %s)\n", node, node.ExitState(), node.LogFile)
 		case <-ctx.Done():
 			return
 		}
@@ -238,20 +287,22 @@ func (d *DevCluster) Wait(ctx context.Context) {
 // Close stops the nodes, kills their VMs, and removes the files unless they are kept.
 func (d *DevCluster) Close() error {
 	defer d.lock.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), 15*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), exitTimeout)
 	defer cancel()
+
 	var stops sync.WaitGroup
-	for _, n := range d.Nodes {
+	for _, node := range d.Nodes {
 		stops.Go(func() {
-			if n.Stop(ctx) != nil {
-				n.Kill()
+			if err := node.Stop(ctx); err != nil {
+				node.Kill()
 			}
 		})
 	}
 	stops.Wait()
+
 	var errs []error
-	for _, n := range d.Nodes {
-		errs = append(errs, n.Release())
+	for _, node := range d.Nodes {
+		errs = append(errs, node.Release())
 	}
 	if !d.Keep {
 		errs = append(errs, d.removeFiles())
@@ -261,7 +312,7 @@ func (d *DevCluster) Close() error {
 
 // removeFiles removes the files of the cluster, and the directory if it is new and has no other files.
 func (d *DevCluster) removeFiles() error {
-	errs := []error{os.RemoveAll(d.stateFile()), os.RemoveAll(filepath.Join(d.Dir, devLockFile))}
+	errs := []error{os.RemoveAll(d.stateFile()), os.RemoveAll(d.lockFile())}
 	for _, n := range d.Nodes {
 		errs = append(errs, os.RemoveAll(filepath.Join(d.Dir, n.Name)))
 	}

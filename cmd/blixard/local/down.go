@@ -9,12 +9,9 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
-	"github.com/blixard/blixard/vmm/network/router"
 )
 
 // Down stops the daemon, and the VMs unless keepVMs is set. The next start runs these VMs again.
@@ -24,105 +21,149 @@ func (m *Machine) Down(ctx context.Context, keepVMs bool) error {
 		return err
 	}
 	defer lock.Close()
-	if !keepVMs && !m.IsRunning() && len(m.Node.RunningVMs()) > 0 { // only a daemon can shut guests down
+
+	// Only a daemon can shut guests down.
+	needsDaemon := !keepVMs && !m.IsRunning()
+	if needsDaemon && m.Node.hasRunningVMs() {
 		if err := m.start(ctx, session.Demand{NoInit: true}); err != nil {
 			return err
 		}
 	}
+
 	state := m.readState()
 	state.Starting = false
 	if !keepVMs && m.IsRunning() {
-		err = m.stop(ctx, &state)
+		err = m.stopVMsAndDaemon(ctx, &state)
 	} else {
 		err = m.stopDaemon(ctx)
 	}
 	if err != nil {
 		return err
 	}
+
+	// The daemon has ended, so each remaining step is taken even if another one fails.
 	state.Down = true
-	if err = errors.Join(m.Service.disable(ctx), writeJSON(m.stateFile(), state)); keepVMs {
-		return err
+	disableErr := m.Service.disable(ctx)
+	stateErr := writeJSON(m.stateFile(), state)
+	var processesErr error
+	if !keepVMs {
+		// A daemon that is only stopped leaves its router, and VMs may not have stopped in time.
+		processesErr = m.Node.endProcesses(ctx)
 	}
-	// A daemon that is only stopped leaves its router, and VMs may not have stopped in time.
-	return errors.Join(err, m.Node.KillVMs(), daemon.EndRouters(ctx, m.Node.RunDir, router.Leave))
+	return errors.Join(disableErr, stateErr, processesErr)
 }
 
-// stop shuts the VMs down, then ends the daemon.
-func (m *Machine) stop(ctx context.Context, state *machineState) error {
+// stopVMsAndDaemon shuts the VMs down and adds them to state, and then ends the daemon.
+func (m *Machine) stopVMsAndDaemon(ctx context.Context, state *machineState) error {
 	c := m.Node.Dial()
 	defer c.Close()
 	defer m.out.Progress("")
-	self, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
-	if (connect.CodeOf(err) == connect.CodePermissionDenied || apierr.IsBehind(err)) && len(m.Node.RunningVMs()) == 0 {
+
+	cluster, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
+	if isRefusedStatus(err) && !m.Node.hasRunningVMs() {
 		return m.stopDaemon(ctx)
 	}
 	if err != nil {
 		return err
 	}
-	if !isOnlyNode(self) { // the VMs of other machines must continue
-		if name := self.GetStatus().GetNode(); len(m.Node.RunningVMs()) > 0 {
-			next := "blixard node drain --stop-local " + name
-			if !self.GetStatus().GetQuorum() {
-				next = "no VM can move without a quorum, but 'blixard down --keep-vms' stops only the daemon"
-			}
-			return &failure.Failure{Code: failure.ExitConflict, What: "the node " + name + " runs VMs of a cluster with other machines", Next: next}
+
+	// The VMs of a cluster with other machines must continue.
+	if !isOnlyNode(cluster) {
+		if m.Node.hasRunningVMs() {
+			return drainFirstError(cluster)
 		}
 		return m.stopDaemon(ctx)
 	}
+
 	m.out.Progress("stopping the VMs")
-	running, err := activeVMs(ctx, c)
+	vms, err := activeVMs(ctx, c)
 	if err != nil {
 		return err
 	}
+
+	// The VMs are recorded before the first one is stopped, because this command can be killed.
 	if state.VMs == nil {
 		state.VMs = map[string]string{}
 	}
-	for _, vm := range running {
+	for _, vm := range vms {
 		state.VMs[vm.GetName()] = vm.GetUid()
 	}
-	if err := writeJSON(m.stateFile(), state); err != nil { // before the first VM is stopped: this command can be killed
+	if err := writeJSON(m.stateFile(), state); err != nil {
 		return err
 	}
+
+	vmsErr := m.stopVMs(ctx, c, vms)
+	m.out.Progress("stopping the local cluster")
+	daemonErr := m.stopDaemon(ctx)
+	return errors.Join(vmsErr, daemonErr)
+}
+
+// drainFirstError returns the error for a node that runs VMs, and is not the only one of its cluster.
+func drainFirstError(cluster *blixardv1.Cluster) error {
+	name := cluster.GetStatus().GetNode()
+	next := "blixard node drain --stop-local " + name
+	if !cluster.GetStatus().GetQuorum() {
+		next = "no VM can move without a quorum, but 'blixard down --keep-vms' stops only the daemon"
+	}
+	return &failure.Failure{Code: failure.ExitConflict, What: "the node " + name + " runs VMs of a cluster with other machines", Next: next}
+}
+
+// stopVMs requests the stop of all VMs, and then waits for each. A VM that was deleted meanwhile is not an error.
+func (m *Machine) stopVMs(ctx context.Context, c *client.Client, vms []*blixardv1.VM) error {
 	var errs []error
-	for _, vm := range running {
-		r, err := c.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()})
+	for _, vm := range vms {
+		stopped, err := c.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()})
 		if err == nil {
-			vm.Revision = r.GetRevision()
+			vm.Revision = stopped.GetRevision()
 		} else if connect.CodeOf(err) != connect.CodeNotFound {
 			errs = append(errs, err)
 		}
 	}
-	for i, vm := range running {
-		m.out.Progress(fmt.Sprintf("stopping the VMs: %d of %d", i, len(running)))
-		_, err := c.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(),
-			Condition: blixardv1.VMCondition_VM_CONDITION_STOPPED})
+
+	for i, vm := range vms {
+		m.out.Progress(fmt.Sprintf("stopping the VMs: %d of %d", i, len(vms)))
+		_, err := c.WaitVM(ctx, &blixardv1.WaitVMRequest{
+			Name:      vm.GetName(),
+			Uid:       vm.GetUid(),
+			Revision:  vm.GetRevision(),
+			Condition: blixardv1.VMCondition_VM_CONDITION_STOPPED,
+		})
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			errs = append(errs, err)
 		}
 	}
-	m.out.Progress("stopping the local cluster")
-	return errors.Join(errors.Join(errs...), m.stopDaemon(ctx))
+	return errors.Join(errs...)
 }
 
 // activeVMs returns the VMs that run, or will run without another command.
-func activeVMs(ctx context.Context, c *client.Client) (list []*blixardv1.VM, err error) {
-	for token := ""; ; {
-		r, err := c.API.VM.ListVMs(ctx, &blixardv1.ListVMsRequest{PageToken: token})
+func activeVMs(ctx context.Context, c *client.Client) ([]*blixardv1.VM, error) {
+	var active []*blixardv1.VM
+	pageToken := ""
+	for {
+		page, err := c.API.VM.ListVMs(ctx, &blixardv1.ListVMsRequest{PageToken: pageToken})
 		if err != nil {
 			return nil, err
 		}
-		for _, vm := range r.GetVms() {
-			phase := vm.GetStatus().GetPhase()
-			wanted := vm.GetDesiredState()
-			if (wanted == blixardv1.DesiredState_DESIRED_STATE_RUNNING || wanted == blixardv1.DesiredState_DESIRED_STATE_PAUSED) &&
-				phase != blixardv1.VMPhase_VM_PHASE_STOPPED && phase != blixardv1.VMPhase_VM_PHASE_FAILED {
-				list = append(list, vm)
+		for _, vm := range page.GetVms() {
+			if isActive(vm) {
+				active = append(active, vm)
 			}
 		}
-		if token = r.GetNextPageToken(); token == "" {
-			return list, nil
+
+		pageToken = page.GetNextPageToken()
+		if pageToken == "" {
+			return active, nil
 		}
 	}
+}
+
+func isActive(vm *blixardv1.VM) bool {
+	desired := vm.GetDesiredState()
+	isWanted := desired == blixardv1.DesiredState_DESIRED_STATE_RUNNING || desired == blixardv1.DesiredState_DESIRED_STATE_PAUSED
+
+	phase := vm.GetStatus().GetPhase()
+	hasEnded := phase == blixardv1.VMPhase_VM_PHASE_STOPPED || phase == blixardv1.VMPhase_VM_PHASE_FAILED
+	return isWanted && !hasEnded
 }
 
 // stopDaemon ends the daemon, whether it is the service or a plain process.
@@ -130,29 +171,36 @@ func (m *Machine) stopDaemon(ctx context.Context) error {
 	if err := m.Service.stop(ctx); err != nil {
 		return err
 	}
+
 	if m.IsRunning() {
-		if err := errors.Join(m.Node.Attach(), m.Node.Stop(ctx)); err != nil {
+		attachErr := m.Node.Attach()
+		stopErr := m.Node.Stop(ctx) // needs no Attach if this command has started the daemon
+		if err := errors.Join(attachErr, stopErr); err != nil {
 			return err
 		}
 	}
+	return m.awaitUnlockedDatabase(ctx)
+}
+
+// awaitUnlockedDatabase waits until no daemon uses the data directory. A daemon closes its socket before its database.
+func (m *Machine) awaitUnlockedDatabase(ctx context.Context) error {
 	if !exists(m.databaseFile()) {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, exitTimeout)
 	defer cancel()
-	if poll(ctx, nil, func() error {
-		f, err := tryLock(m.databaseFile())
-		if err == nil {
-			f.Close()
-		}
-		return err
-	}) != nil {
-		return &failure.Failure{Code: failure.ExitError, What: "the daemon was not stopped",
+	err := poll(ctx, nil, func() error { return probeLock(m.databaseFile()) })
+	if err != nil {
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "the daemon was not stopped",
 			Why:  "a process uses " + m.Node.DataDir + ", but does not listen on " + m.Node.socketPath(),
-			Next: "end the process that 'fuser " + m.databaseFile() + "' shows, and repeat the command"}
+			Next: "end the process that 'fuser " + m.databaseFile() + "' shows, and repeat the command",
+		}
 	}
 	return nil
 }
 
-// exitTimeout is how long a daemon that has closed its socket may need to exit.
+// exitTimeout is how long a daemon that was asked to stop may need to exit.
 const exitTimeout = 15 * time.Second

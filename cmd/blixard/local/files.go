@@ -16,10 +16,20 @@ func tryLock(path string) (*os.File, error) {
 		return nil, err
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
+		_ = f.Close()
 		return nil, err
 	}
 	return f, nil
+}
+
+// probeLock returns the error of tryLock, and releases the lock at once.
+func probeLock(path string) error {
+	f, err := tryLock(path)
+	if err != nil {
+		return err
+	}
+	_ = f.Close() // nothing was written
+	return nil
 }
 
 func readJSON(path string, v any) error {

@@ -14,7 +14,11 @@ func TestStartPolicies(t *testing.T) {
 	if exists(SystemSocket) {
 		t.Skip("the test would use the daemon of this machine")
 	}
-	const missing, stopped, started = "there is no cluster", "is stopped", "the daemon has ended"
+	const (
+		missing = "there is no cluster"
+		stopped = "is stopped"
+		started = "the daemon has ended"
+	)
 	for _, test := range []struct {
 		state *machineState
 		want  [3]string // by policy

@@ -1,7 +1,6 @@
 package local
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,22 +62,37 @@ func NewNode(dir, name string) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	base := "/dev/shm" // paths of sockets must be short, and lease pages should be in memory
-	if unix.Access(base, unix.W_OK) != nil {
-		base = "/tmp"
+
+	// Paths of sockets must be short, and lease pages should be in memory.
+	runParent := "/dev/shm"
+	if unix.Access(runParent, unix.W_OK) != nil {
+		runParent = "/tmp"
 	}
-	run, err := os.MkdirTemp(base, runDirPrefix)
+	runDir, err := os.MkdirTemp(runParent, runDirPrefix)
 	if err != nil {
 		return nil, err
 	}
-	dir = filepath.Join(dir, name)
-	return &Node{Name: name, Address: address, DataDir: filepath.Join(dir, "data"), RunDir: run, LogFile: filepath.Join(dir, "log")}, os.MkdirAll(dir, 0o755)
+
+	nodeDir := filepath.Join(dir, name)
+	node := &Node{
+		Name:    name,
+		Address: address,
+		DataDir: filepath.Join(nodeDir, "data"),
+		RunDir:  runDir,
+		LogFile: filepath.Join(nodeDir, "log"),
+	}
+	return node, os.MkdirAll(nodeDir, 0o755)
 }
 
 // Command returns the command that runs the daemon. The arguments override the flags of the node.
 func (n *Node) Command(flags ...string) *exec.Cmd {
-	self, err := os.Executable()
-	args := []string{cmp.Or(n.Program, self), "serve", "--data-dir", n.DataDir, "--run-dir", n.RunDir}
+	program := n.Program
+	var programErr error
+	if program == "" {
+		program, programErr = os.Executable()
+	}
+
+	args := []string{program, "serve", "--data-dir", n.DataDir, "--run-dir", n.RunDir}
 	if n.Address != "" {
 		args = append(args, "--listen", n.Address)
 	}
@@ -86,16 +100,19 @@ func (n *Node) Command(flags ...string) *exec.Cmd {
 		args = append(args, "--name", n.Name)
 	}
 	args = slices.Concat(n.Wrapper, args, n.Flags, flags)
+
 	cmd := exec.Command(args[0], args[1:]...)
-	if n.Program == "" && err != nil {
-		cmd.Err = err
+	if programErr != nil {
+		cmd.Err = programErr // Start returns it
 	}
-	cmd.Env = append(daemonEnvironment(os.Environ()), n.Env...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM} // Ctrl-C must reach only this process
+
 	if n.Detached {
-		cmd.Env = append([]string{}, n.Env...)
+		cmd.Env = append([]string{}, n.Env...) // with nil, the daemon would inherit the environment
 		cmd.Dir = "/"
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	} else {
+		cmd.Env = append(daemonEnvironment(os.Environ()), n.Env...)
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM} // Ctrl-C must reach only this process
 	}
 	return cmd
 }
@@ -103,11 +120,22 @@ func (n *Node) Command(flags ...string) *exec.Cmd {
 // daemonEnvironment omits NOTIFY_SOCKET and most BLIXARD_ variables, which are meant for this command
 // or another daemon.
 func daemonEnvironment(env []string) []string {
-	kept := []string{"LOG_", "SHIM=", "KVM=", "GUEST_NICE=", "NETWORK_MODE=", "VM_USERS=", "CACHE=", "TEMPLATES=", "NIX"}
-	return slices.DeleteFunc(env, func(e string) bool {
-		name, isBlixard := strings.CutPrefix(e, "BLIXARD_")
-		return strings.HasPrefix(e, "NOTIFY_SOCKET=") || isBlixard && !slices.ContainsFunc(kept, func(k string) bool { return strings.HasPrefix(name, k) })
-	})
+	return slices.DeleteFunc(env, isOmittedVariable)
+}
+
+// isOmittedVariable reports whether daemonEnvironment omits an entry of the form NAME=VALUE.
+func isOmittedVariable(entry string) bool {
+	name, isBlixard := strings.CutPrefix(entry, "BLIXARD_")
+	if !isBlixard {
+		return strings.HasPrefix(entry, "NOTIFY_SOCKET=")
+	}
+
+	for _, kept := range []string{"LOG_", "SHIM=", "KVM=", "GUEST_NICE=", "NETWORK_MODE=", "VM_USERS=", "CACHE=", "TEMPLATES=", "NIX"} {
+		if strings.HasPrefix(name, kept) {
+			return false
+		}
+	}
+	return true
 }
 
 // Start starts the daemon, for the first time or again, and appends its output to LogFile.
@@ -116,29 +144,44 @@ func (n *Node) Start() error {
 	if err != nil {
 		return err
 	}
-	defer log.Close()
+	defer log.Close() // only the daemon writes, to its own descriptor
+
 	cmd := n.Command()
 	cmd.Stdout = log
 	cmd.Stderr = log
-	p := &process{exited: make(chan struct{})}
-	started := make(chan error)
-	go func() {
-		runtime.LockOSThread() // Pdeathsig fires when the thread that has started the child ends
-		err := cmd.Start()
-		started <- err
-		if err == nil {
-			_ = cmd.Wait() // ProcessState has the result
-			p.state = cmd.ProcessState
-			close(p.exited)
-		}
-	}()
-	if err := <-started; err != nil {
+	child, err := startChild(cmd)
+	if err != nil {
 		return fmt.Errorf("start %s: %w", n, err)
 	}
-	p.Process = cmd.Process
-	n.process = p
-	n.PID = p.Pid
+
+	n.process = child
+	n.PID = child.Pid
 	return nil
+}
+
+// startChild starts a command on a thread that lasts until the command exits, because Pdeathsig fires when the
+// thread that has started the child ends.
+func startChild(cmd *exec.Cmd) (*process, error) {
+	child := &process{exited: make(chan struct{})}
+	started := make(chan error)
+	go func() {
+		runtime.LockOSThread()
+		err := cmd.Start()
+		started <- err
+		if err != nil {
+			return
+		}
+
+		_ = cmd.Wait() // ProcessState has the result
+		child.state = cmd.ProcessState
+		close(child.exited)
+	}()
+
+	if err := <-started; err != nil {
+		return nil, err
+	}
+	child.Process = cmd.Process
+	return child, nil
 }
 
 // Attach finds the daemon that listens on the node's socket, so that this process can stop it.
@@ -152,6 +195,8 @@ func (n *Node) Attach() error {
 	if err != nil {
 		return err
 	}
+
+	// The daemon is not a child of this process, so only a pidfd reports its exit.
 	pidfd, err := unix.PidfdOpen(peer.PID, 0)
 	if errors.Is(err, unix.ESRCH) {
 		return nil // the daemon has exited since
@@ -159,18 +204,28 @@ func (n *Node) Attach() error {
 	if err != nil {
 		return err
 	}
-	p := &process{exited: make(chan struct{})}
-	p.Process, _ = os.FindProcess(peer.PID) // never fails on Unix
+	found := &process{exited: make(chan struct{})}
+	found.Process, _ = os.FindProcess(peer.PID) // never fails on Unix
 	go func() {
 		defer unix.Close(pidfd)
-		for ready := 0; ready < 1; { // a signal interrupts Poll
-			ready, _ = unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, -1)
-		}
-		close(p.exited)
+		awaitExit(pidfd)
+		close(found.exited)
 	}()
-	n.process = p
-	n.PID = p.Pid
+
+	n.process = found
+	n.PID = found.Pid
 	return nil
+}
+
+// awaitExit blocks until the process of a pidfd has exited.
+func awaitExit(pidfd int) {
+	const noTimeout = -1
+	fds := []unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}
+	for {
+		if ready, _ := unix.Poll(fds, noTimeout); ready > 0 { // a signal interrupts Poll
+			return
+		}
+	}
 }
 
 // String returns the node's name for messages.
@@ -215,6 +270,7 @@ func (n *Node) end(ctx context.Context, signal syscall.Signal) error {
 	if err := n.process.Signal(signal); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("stop %s, process %d: %w", n, n.PID, err)
 	}
+
 	select {
 	case <-n.process.exited:
 		return nil
@@ -238,13 +294,16 @@ func (n *Node) LogTail(limit int64) string {
 		return err.Error()
 	}
 	defer f.Close()
-	end, _ := f.Seek(0, io.SeekEnd)
-	b, _ := io.ReadAll(io.NewSectionReader(f, max(0, end-limit), limit))
-	return strings.TrimSpace(string(b))
+
+	size, _ := f.Seek(0, io.SeekEnd) // the tail only explains another failure
+	start := max(0, size-limit)
+	tail, _ := io.ReadAll(io.NewSectionReader(f, start, limit))
+	return strings.TrimSpace(string(tail))
 }
 
 func (n *Node) printLogTail(w io.Writer) {
-	fmt.Fprintf(w, "--- the end of %s\n%s\n", n.LogFile, n.LogTail(2000))
+	const tailBytes = 2000
+	fmt.Fprintf(w, "--- the end of %s\n%s\n", n.LogFile, n.LogTail(tailBytes))
 }
 
 // VMDirs returns the run directory of each VM on the node. The daemon need not be running.
@@ -254,16 +313,21 @@ func (n *Node) VMDirs() []string { return daemon.VMDirs(n.RunDir) }
 func (n *Node) RunningVMs() map[string]shim.State {
 	running := map[string]shim.State{}
 	for _, dir := range n.VMDirs() {
-		s, state, err := shimclient.Adopt(dir)
-		if s != nil {
-			s.Close()
+		conn, state, err := shimclient.Adopt(dir)
+		if conn != nil {
+			_ = conn.Close() // only the state was needed
 		}
-		if err == nil && state.Shim != nil && vmdir.Alive(state.Shim.VM) {
+		if err != nil || state.Shim == nil {
+			continue
+		}
+		if vmdir.Alive(state.Shim.VM) {
 			running[state.Shim.Instance.UID] = *state.Shim
 		}
 	}
 	return running
 }
+
+func (n *Node) hasRunningVMs() bool { return len(n.RunningVMs()) > 0 }
 
 // KillVMs kills the shims, VMs and block servers that a stopped daemon has left running.
 func (n *Node) KillVMs() error {
@@ -271,7 +335,15 @@ func (n *Node) KillVMs() error {
 	for _, dir := range n.VMDirs() {
 		errs = append(errs, shimclient.Sweep(dir))
 	}
-	return errors.Join(append(errs, daemon.KillBlockServers(n.RunDir))...)
+	errs = append(errs, daemon.KillBlockServers(n.RunDir))
+	return errors.Join(errs...)
+}
+
+// endProcesses ends all that a stopped daemon has left running: VMs, block servers and the router.
+func (n *Node) endProcesses(ctx context.Context) error {
+	vmsErr := n.KillVMs()
+	routersErr := daemon.EndRouters(ctx, n.RunDir, router.Leave)
+	return errors.Join(vmsErr, routersErr)
 }
 
 // Release ends the VMs and the router of a stopped node, and removes the run directory that NewNode has created.
@@ -279,7 +351,7 @@ func (n *Node) Release() error {
 	if !strings.HasPrefix(filepath.Base(n.RunDir), runDirPrefix) { // the path may come from a file
 		return fmt.Errorf("%s is not a temporary run directory", n.RunDir)
 	}
-	if err := errors.Join(n.KillVMs(), daemon.EndRouters(context.Background(), n.RunDir, router.Leave)); err != nil {
+	if err := n.endProcesses(context.Background()); err != nil {
 		return err
 	}
 	return os.RemoveAll(n.RunDir)

@@ -20,7 +20,8 @@ import (
 	"github.com/blixard/blixard/vmm/durable"
 )
 
-// Service is blixard.service in the systemd of the machine, or in that of a user.
+// Service is blixard.service in the systemd of the machine, or in that of a user. IsActive, IsEnabled and StopsGuests
+// also accept nil, which stands for no service.
 type Service struct {
 	user *user.User // nil for the machine's
 }
@@ -35,11 +36,16 @@ func findService() *Service {
 	if os.Geteuid() == 0 {
 		return &Service{}
 	}
-	u, err := user.LookupId(strconv.Itoa(os.Geteuid()))
-	if home, _ := os.UserHomeDir(); err != nil || filepath.Clean(u.HomeDir) != filepath.Clean(home) { // the service would use other directories
+
+	account, err := user.LookupId(strconv.Itoa(os.Geteuid()))
+	if err != nil {
 		return nil
 	}
-	return &Service{u}
+	home, _ := os.UserHomeDir() // empty without HOME
+	if filepath.Clean(account.HomeDir) != filepath.Clean(home) {
+		return nil // the service would use other directories
+	}
+	return &Service{user: account}
 }
 
 // Command returns a command line of systemctl or journalctl for messages.
@@ -57,14 +63,19 @@ func (s *Service) run(ctx context.Context, program string, args ...string) (stri
 		cmd.Args = slices.Insert(cmd.Args, 1, "--user")
 		cmd.Env = append(os.Environ(), "XDG_RUNTIME_DIR="+s.runtimeDir(), "DBUS_SESSION_BUS_ADDRESS=unix:path="+s.runtimeDir()+"/bus")
 	}
-	out, err := cmd.CombinedOutput()
-	switch {
-	case err != nil && ctx.Err() != nil:
-		err = fmt.Errorf("%s did not finish: %w", strings.Join(cmd.Args, " "), context.Cause(ctx))
-	case err != nil:
-		err = fmt.Errorf("%s: %w: %s", strings.Join(cmd.Args, " "), err, strings.Join(strings.Fields(string(out)), " "))
+
+	rawOutput, err := cmd.CombinedOutput()
+	output := strings.TrimSpace(string(rawOutput))
+	if err == nil {
+		return output, nil
 	}
-	return strings.TrimSpace(string(out)), err
+
+	commandLine := strings.Join(cmd.Args, " ")
+	if ctx.Err() != nil {
+		return output, fmt.Errorf("%s did not finish: %w", commandLine, context.Cause(ctx))
+	}
+	oneLine := strings.Join(strings.Fields(output), " ")
+	return output, fmt.Errorf("%s: %w: %s", commandLine, err, oneLine)
 }
 
 func (s *Service) systemctl(ctx context.Context, args ...string) error {
@@ -76,7 +87,10 @@ func (s *Service) runtimeDir() string { return "/run/user/" + s.user.Uid }
 
 // hasManager reports whether the service's systemd runs. A user's runs during a login, or always with lingering.
 func (s *Service) hasManager() bool {
-	return s != nil && (s.user == nil || exists(s.runtimeDir()+"/systemd/private"))
+	if s == nil {
+		return false
+	}
+	return s.user == nil || exists(s.runtimeDir()+"/systemd/private")
 }
 
 // IsActive reports whether the daemon runs as the service.
@@ -104,13 +118,20 @@ func (s *Service) LingerCommand() string {
 
 // tryLinger turns lingering on if polkit allows that, and waits for the user's systemd.
 func (s *Service) tryLinger(ctx context.Context) {
-	if s.LingerCommand() != "" && exec.CommandContext(ctx, "loginctl", "--no-ask-password", "enable-linger", s.user.Username).Run() == nil {
-		ctx, cancel := context.WithTimeout(ctx, managerTimeout)
-		defer cancel()
-		_ = poll(ctx, nil, func() error { return s.systemctl(ctx, "show", "--property=Version") }) // without it, the daemon is a plain process
+	if s.LingerCommand() == "" {
+		return
 	}
+	if err := exec.CommandContext(ctx, "loginctl", "--no-ask-password", "enable-linger", s.user.Username).Run(); err != nil {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, managerTimeout)
+	defer cancel()
+	ping := func() error { return s.systemctl(ctx, "show", "--property=Version") }
+	_ = poll(ctx, nil, ping) // without that systemd, the daemon is a plain process
 }
 
+// managerTimeout is how long the systemd of a user may need to start.
 const managerTimeout = 30 * time.Second
 
 func (s *Service) unitDir() string {
@@ -122,12 +143,22 @@ func (s *Service) unitDir() string {
 
 // isDeclared reports whether the configuration of the system determines the service, as on NixOS.
 func (s *Service) isDeclared() bool {
-	return s.user == nil && errors.Is(unix.Access(s.unitDir(), unix.W_OK), unix.EROFS)
+	if s.user != nil {
+		return false
+	}
+	err := unix.Access(s.unitDir(), unix.W_OK)
+	return errors.Is(err, unix.EROFS)
 }
 
 // isUsable reports whether the daemon can be started as the service.
 func (s *Service) isUsable() bool {
-	return s.hasManager() && (!s.isDeclared() || exists(filepath.Join(s.unitDir(), packaging.DaemonUnit)))
+	if !s.hasManager() {
+		return false
+	}
+	if s.isDeclared() { // the unit can't be installed, so it must exist
+		return exists(filepath.Join(s.unitDir(), packaging.DaemonUnit))
+	}
+	return true
 }
 
 // unitHeader marks the units that installUnits may replace.
@@ -145,27 +176,58 @@ func (s *Service) installUnits(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	manager := "system"
-	if s.user != nil {
-		manager = "user"
-	}
-	for name, text := range packaging.Units(program, s.user != nil) {
-		path := filepath.Join(s.unitDir(), name)
-		old, readErr := os.ReadFile(path)
-		st, _ := os.Lstat(path)
-		switch {
-		case st != nil && (!st.Mode().IsRegular() || len(old) > 0 && !strings.HasPrefix(string(old), unitHeader)):
-			continue
-		case !exists("/usr/lib/systemd/"+manager+"/"+name) && !exists("/usr/local/lib/systemd/"+manager+"/"+name):
-			err = errors.Join(durable.MkdirAll(s.unitDir(), 0o755), durable.WriteFile(path, []byte(unitHeader+text), 0o644))
-		case readErr == nil: // the file would hide the unit of the package
-			err = errors.Join(s.systemctl(ctx, "disable", name), os.Remove(path))
-		}
-		if err != nil {
+
+	isUser := s.user != nil
+	for name, text := range packaging.Units(program, isUser) {
+		if err := s.installUnit(ctx, name, text); err != nil {
 			return err
 		}
 	}
 	return s.systemctl(ctx, "daemon-reload")
+}
+
+func (s *Service) installUnit(ctx context.Context, name, text string) error {
+	path := filepath.Join(s.unitDir(), name)
+	if isAdministratorsUnit(path) {
+		return nil
+	}
+
+	if !s.hasPackagedUnit(name) {
+		if err := durable.MkdirAll(s.unitDir(), 0o755); err != nil {
+			return err
+		}
+		return durable.WriteFile(path, []byte(unitHeader+text), 0o644)
+	}
+
+	// A unit that was written before the package was installed would hide the unit of the package.
+	if _, err := os.ReadFile(path); err != nil {
+		return nil
+	}
+	disableErr := s.systemctl(ctx, "disable", name)
+	removeErr := os.Remove(path)
+	return errors.Join(disableErr, removeErr)
+}
+
+// isAdministratorsUnit reports whether a path has a unit that installUnits has not written, or a link, as for a masked unit.
+func isAdministratorsUnit(path string) bool {
+	info, err := os.Lstat(path)
+	if err != nil {
+		return false
+	}
+	if !info.Mode().IsRegular() {
+		return true
+	}
+
+	text, _ := os.ReadFile(path) // an unreadable file counts as empty
+	return len(text) > 0 && !strings.HasPrefix(string(text), unitHeader)
+}
+
+func (s *Service) hasPackagedUnit(name string) bool {
+	manager := "system"
+	if s.user != nil {
+		manager = "user"
+	}
+	return exists("/usr/lib/systemd/"+manager+"/"+name) || exists("/usr/local/lib/systemd/"+manager+"/"+name)
 }
 
 // start starts the service, now and at each boot.
@@ -205,10 +267,20 @@ func (s *Service) disable(ctx context.Context) error {
 	return s.setEnabled(ctx, "disable")
 }
 
+// stopAndDisable disables the service even if the stop fails.
+func (s *Service) stopAndDisable(ctx context.Context) error {
+	stopErr := s.stop(ctx)
+	disableErr := s.disable(ctx)
+	return errors.Join(stopErr, disableErr)
+}
+
 // setEnabled runs 'systemctl enable' or 'systemctl disable', and syncs the result, which systemctl does not.
 func (s *Service) setEnabled(ctx context.Context, verb string) error {
-	if err := s.systemctl(ctx, verb, packaging.DaemonUnit); err != nil || !exists(s.unitDir()) {
+	if err := s.systemctl(ctx, verb, packaging.DaemonUnit); err != nil {
 		return err
+	}
+	if !exists(s.unitDir()) {
+		return nil
 	}
 	return durable.SyncTree(s.unitDir())
 }

@@ -11,10 +11,10 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/vmm/durable"
-
-	"golang.org/x/sys/unix"
 )
 
 // settings are the environment variables of a Machine's daemon. Their file is the EnvironmentFile of the systemd
@@ -50,16 +50,18 @@ func defaultSettingsFile() string { return filepath.Join(daemon.ConfigDir(), set
 
 // LoadSettings adds the settings of this machine's node to the environment. Existing variables are kept.
 func LoadSettings() error {
-	s, err := readSettings(defaultSettingsFile())
-	for name, value := range s {
-		if _, exists := os.LookupEnv(name); !exists {
-			err = errors.Join(err, os.Setenv(name, value))
+	stored, readErr := readSettings(defaultSettingsFile())
+	errs := []error{readErr}
+	for name, value := range stored {
+		if _, isSet := os.LookupEnv(name); !isSet {
+			errs = append(errs, os.Setenv(name, value))
 		}
 	}
-	return err
+	return errors.Join(errs...)
 }
 
 var (
+	// assignment matches NAME=VALUE, with the value in double quotes, in single quotes, or without quotes.
 	assignment = regexp.MustCompile(`(?m)^[ \t]*(\w+)[ \t]*=[ \t]*(?:"(.*)"|'(.*)'|(.*?))[ \t]*$`)
 	// Between double quotes, systemd.exec(5) requires a backslash before these characters.
 	special = regexp.MustCompile("[\"\\\\`$]")
@@ -73,22 +75,35 @@ func readSettings(path string) (settings, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return s, nil
 	}
-	for _, m := range assignment.FindAllStringSubmatch(string(text), -1) {
-		s[m[1]] = escaped.ReplaceAllString(m[2], "$1") + m[3] + m[4]
+
+	for _, match := range assignment.FindAllStringSubmatch(string(text), -1) {
+		name := match[1]
+		doubleQuoted := escaped.ReplaceAllString(match[2], "$1")
+		singleQuoted := match[3]
+		unquoted := match[4]
+		s[name] = doubleQuoted + singleQuoted + unquoted // at most one of them is not empty
 	}
 	return s, err
 }
 
+// list returns the items of a variable whose value is separated by commas.
+func (s settings) list(name string) []string {
+	return strings.FieldsFunc(s[name], func(r rune) bool { return r == ',' })
+}
+
+// write replaces a file with the variables that are not empty.
 func (s settings) write(path string) error {
 	text := settingsHeader
 	for _, name := range slices.Sorted(maps.Keys(s)) {
-		if strings.ContainsAny(s[name], "\r\n") {
+		value := s[name]
+		if strings.ContainsAny(value, "\r\n") {
 			return fmt.Errorf("the variable %s contains a line break", name)
 		}
-		if s[name] != "" {
-			text += name + `="` + special.ReplaceAllString(s[name], `\$0`) + "\"\n"
+		if value != "" {
+			text += name + `="` + special.ReplaceAllString(value, `\$0`) + "\"\n"
 		}
 	}
+
 	if err := durable.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
@@ -103,26 +118,42 @@ func (s settings) withCallers() settings {
 			s[name] = value
 		}
 	}
+
+	// The daemon has another working directory.
 	if s[configVariable] != "" {
 		s[configVariable], _ = filepath.Abs(s[configVariable])
 	}
-	if cache := daemon.SetupCache(); exists(filepath.Join(cache, "kernel-version")) && isTrusted(cache) {
+
+	cache := daemon.SetupCache()
+	hasKernel := exists(filepath.Join(cache, "kernel-version"))
+	if hasKernel && isTrusted(cache) {
 		s["BLIXARD_CACHE"] = cache
 	}
-	if s[dataHomeVariable] == "" && os.Geteuid() != 0 { // cron and systemd must find the same data as this command
+
+	// Commands that cron or systemd run must find the same data as this one.
+	if s[dataHomeVariable] == "" && os.Geteuid() != 0 {
 		s[dataHomeVariable] = filepath.Dir(daemon.DefaultDataDir())
 	}
-	var path []string // grows only, so that cron's short PATH hides no hypervisor
-	for _, dir := range slices.Concat(filepath.SplitList(os.Getenv("PATH")), filepath.SplitList(s["PATH"]), systemPath) {
-		if filepath.IsAbs(dir) && !slices.Contains(path, dir) && (isTrusted(dir) || slices.Contains(systemPath, dir)) {
-			path = append(path, dir)
-		}
-	}
-	s["PATH"] = strings.Join(path, ":")
+
+	s["PATH"] = mergePaths(os.Getenv("PATH"), s["PATH"])
 	return s
 }
 
 var systemPath = []string{"/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"}
+
+// mergePaths returns the daemon's PATH. The stored directories remain, so that cron's short PATH hides no hypervisor.
+func mergePaths(callers, stored string) string {
+	var merged []string
+	for _, dir := range slices.Concat(filepath.SplitList(callers), filepath.SplitList(stored), systemPath) {
+		if !filepath.IsAbs(dir) || slices.Contains(merged, dir) {
+			continue
+		}
+		if isTrusted(dir) || slices.Contains(systemPath, dir) {
+			merged = append(merged, dir)
+		}
+	}
+	return strings.Join(merged, ":")
+}
 
 // isTrusted reports whether this user's daemon may run programs from a path. Root's may only if no other user can replace them.
 func isTrusted(path string) bool {
@@ -130,16 +161,33 @@ func isTrusted(path string) bool {
 		return true
 	}
 	resolved, err := filepath.EvalSymlinks(path)
-	return err == nil && isOnlyRoots(path, false) && isOnlyRoots(resolved, false)
-}
-
-// isOnlyRoots reports whether only root can change a path and its parents. Others can't replace root's files in a sticky parent.
-func isOnlyRoots(path string, isParent bool) bool {
-	var st unix.Stat_t
-	if unix.Stat(path, &st) != nil || st.Uid != 0 || st.Mode&0o022 != 0 && (!isParent || st.Mode&unix.S_ISVTX == 0) {
+	if err != nil {
 		return false
 	}
-	return path == filepath.Dir(path) || isOnlyRoots(filepath.Dir(path), true)
+	return isOnlyRoots(path) && isOnlyRoots(resolved)
+}
+
+// isOnlyRoots reports whether only root can change a path and its parents.
+func isOnlyRoots(path string) bool {
+	for isParent := false; ; isParent = true {
+		var stat unix.Stat_t
+		if err := unix.Stat(path, &stat); err != nil || stat.Uid != 0 {
+			return false
+		}
+
+		// Other users can't replace root's files in a sticky parent.
+		othersCanWrite := stat.Mode&(unix.S_IWGRP|unix.S_IWOTH) != 0
+		isStickyParent := isParent && stat.Mode&unix.S_ISVTX != 0
+		if othersCanWrite && !isStickyParent {
+			return false
+		}
+
+		parent := filepath.Dir(path)
+		if parent == path {
+			return true
+		}
+		path = parent
+	}
 }
 
 // environ returns the environment of a daemon that is not a service. Like the service, that daemon gets no secrets of the caller.

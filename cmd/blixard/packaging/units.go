@@ -21,17 +21,25 @@ var files embed.FS
 // Units returns the text of each unit by its name, for the system's service manager or for a user's.
 // program is the absolute path of blixard, or empty if systemd finds it in /usr/local/bin or /usr/bin.
 func Units(program string, user bool) map[string]string {
-	var changes []string
+	var changes []string // pairs of an old text and a new one
 	if program != "" {
-		changes = append(changes, "=blixard ", `="`+strings.NewReplacer(`\`, `\\`, `"`, `\"`, `%`, `%%`, "\n", `\n`).Replace(program)+`" `)
+		changes = append(changes, "=blixard ", "="+quoteForSystemd(program)+" ")
 	}
 	if user {
 		changes = append(changes, "multi-user.target", "default.target")
 	}
+	replacer := strings.NewReplacer(changes...)
+
 	units := map[string]string{}
 	for _, name := range []string{DaemonUnit, GuestsUnit} {
 		text, _ := files.ReadFile("systemd/" + name) // embedded
-		units[name] = strings.NewReplacer(changes...).Replace(string(text))
+		units[name] = replacer.Replace(string(text))
 	}
 	return units
+}
+
+// quoteForSystemd returns a path as one word of a command line in a unit; see systemd.syntax(7).
+func quoteForSystemd(path string) string {
+	escaper := strings.NewReplacer(`\`, `\\`, `"`, `\"`, `%`, `%%`, "\n", `\n`)
+	return `"` + escaper.Replace(path) + `"`
 }

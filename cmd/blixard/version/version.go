@@ -10,11 +10,15 @@ func String() string {
 	if linked != "dev" {
 		return linked
 	}
-	if b, ok := debug.ReadBuildInfo(); ok {
-		for _, s := range b.Settings {
-			if s.Key == "vcs.revision" && len(s.Value) >= 12 {
-				return "dev-" + s.Value[:12]
-			}
+
+	build, ok := debug.ReadBuildInfo()
+	if !ok {
+		return linked
+	}
+	const commitDigits = 12
+	for _, setting := range build.Settings {
+		if setting.Key == "vcs.revision" && len(setting.Value) >= commitDigits {
+			return "dev-" + setting.Value[:commitDigits]
 		}
 	}
 	return linked

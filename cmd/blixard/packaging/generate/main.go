@@ -4,7 +4,6 @@
 package main
 
 import (
-	"errors"
 	"log"
 	"os"
 	"path/filepath"
@@ -18,16 +17,27 @@ func main() {
 	if len(os.Args) != 4 {
 		log.Fatal("usage: generate PREFIX VERSION DATE")
 	}
-	for dir, files := range map[string]map[string]string{
-		"lib/systemd/system": packaging.Units("", false),
-		"lib/systemd/user":   packaging.Units("", true),
-		"share/man/man1":     manPages(cli.Grammar(), os.Args[2], os.Args[3]),
-	} {
-		dir = filepath.Join(os.Args[1], dir)
-		for name, text := range files {
-			if err := errors.Join(os.MkdirAll(dir, 0o755), durable.WriteFile(filepath.Join(dir, name), []byte(text), 0o644)); err != nil {
-				log.Fatal(err)
-			}
+	prefix := os.Args[1]
+	version := os.Args[2]
+	date := os.Args[3]
+
+	const (
+		forSystem = false
+		forUser   = true
+	)
+	mustWrite(filepath.Join(prefix, "lib/systemd/system"), packaging.Units("", forSystem))
+	mustWrite(filepath.Join(prefix, "lib/systemd/user"), packaging.Units("", forUser))
+	mustWrite(filepath.Join(prefix, "share/man/man1"), manPages(cli.Grammar(), version, date))
+}
+
+// mustWrite creates a directory with files, or exits.
+func mustWrite(dir string, textByName map[string]string) {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		log.Fatal(err)
+	}
+	for name, text := range textByName {
+		if err := durable.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
+			log.Fatal(err)
 		}
 	}
 }

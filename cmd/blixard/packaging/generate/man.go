@@ -9,18 +9,14 @@ import (
 
 // manPages returns blixard.1 and a page for each of its commands, by file name.
 func manPages(app *kong.Application, version, date string) map[string]string {
-	pages := map[string]string{}
-	begin := func(name, summary string) *page {
-		p := new(page)
-		fmt.Fprintf(p, ".TH %s 1 %s \"Blixard %s\"\n.nh\n.ad l\n.SH NAME\n%s \\- %s\n", strings.ToUpper(name), date, version, name, escape(summary))
-		return p
-	}
 	summary, description, _ := strings.Cut(app.Help, "\n")
-	root := begin(app.Name, summary)
+	root := newPage(app.Name, summary, version, date)
 	root.WriteString(".SH SYNOPSIS\n.B blixard\nCOMMAND [flags]\n.SH DESCRIPTION\n")
 	root.addVerbatim(description)
 	root.WriteString(".SH FLAGS OF EVERY COMMAND\n")
 	root.addFlags(app.Node)
+
+	pages := map[string]string{}
 	root.WriteString(".SH COMMANDS\n")
 	for _, command := range app.Children {
 		if command.Hidden {
@@ -28,17 +24,9 @@ func manPages(app *kong.Application, version, date string) map[string]string {
 		}
 		name := app.Name + "-" + command.Name
 		root.addItem(name+"(1)", command.Help)
-		p := begin(name, command.Help)
-		p.WriteString(".SH DESCRIPTION\n")
-		for _, leaf := range command.Leaves(true) {
-			p.addCommand(leaf)
-		}
-		if command.Leaf() {
-			p.addCommand(command)
-		}
-		p.WriteString(".SH SEE ALSO\n.BR blixard (1)\n")
-		pages[name+".1"] = p.String()
+		pages[name+".1"] = commandPage(name, command, version, date)
 	}
+
 	root.WriteString(".SH FILES\n")
 	root.addItem("/etc/blixard/blixard.toml", "The configuration of this machine's node, which is the service blixard.service.")
 	root.addItem("/var/lib/blixard", "The VMs, their disks and the state of the cluster.")
@@ -47,22 +35,48 @@ func manPages(app *kong.Application, version, date string) map[string]string {
 	return pages
 }
 
+// commandPage returns the page of a command, with all of its subcommands.
+func commandPage(name string, command *kong.Node, version, date string) string {
+	p := newPage(name, command.Help, version, date)
+	p.WriteString(".SH DESCRIPTION\n")
+
+	const withoutHidden = true
+	for _, leaf := range command.Leaves(withoutHidden) {
+		p.addCommand(leaf)
+	}
+	if command.Leaf() {
+		p.addCommand(command)
+	}
+
+	p.WriteString(".SH SEE ALSO\n.BR blixard (1)\n")
+	return p.String()
+}
+
 // page is the source of a man page; see man(7).
 type page struct{ strings.Builder }
 
-func (p *page) addCommand(n *kong.Node) {
-	fmt.Fprintf(p, ".SS %s\n.B blixard %s\n.PP\n%s\n", escape(n.FullPath()), escape(n.Summary()), escape(n.Help))
-	p.addVerbatim(n.Detail)
-	for _, arg := range n.Positional {
-		p.addItem(arg.Summary(), arg.Help)
-	}
-	p.addFlags(n)
+// newPage returns a page with its title and the section NAME.
+func newPage(name, summary, version, date string) *page {
+	p := new(page)
+	fmt.Fprintf(p, ".TH %s 1 %s \"Blixard %s\"\n", strings.ToUpper(name), date, version)
+	p.WriteString(".nh\n.ad l\n") // no hyphenation, and no justification
+	fmt.Fprintf(p, ".SH NAME\n%s \\- %s\n", name, escape(summary))
+	return p
 }
 
-func (p *page) addFlags(n *kong.Node) {
-	for _, f := range n.Flags {
-		if !f.Hidden {
-			p.addItem(f.String(), kong.DefaultHelpValueFormatter(f.Value))
+func (p *page) addCommand(command *kong.Node) {
+	fmt.Fprintf(p, ".SS %s\n.B blixard %s\n.PP\n%s\n", escape(command.FullPath()), escape(command.Summary()), escape(command.Help))
+	p.addVerbatim(command.Detail)
+	for _, arg := range command.Positional {
+		p.addItem(arg.Summary(), arg.Help)
+	}
+	p.addFlags(command)
+}
+
+func (p *page) addFlags(command *kong.Node) {
+	for _, flag := range command.Flags {
+		if !flag.Hidden {
+			p.addItem(flag.String(), kong.DefaultHelpValueFormatter(flag.Value))
 		}
 	}
 }

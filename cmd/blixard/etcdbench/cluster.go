@@ -43,7 +43,8 @@ func (c *cluster) startProcess(name, program string, args ...string) error {
 	if err != nil {
 		return err
 	}
-	defer log.Close()
+	defer log.Close() // only the program writes, to its own descriptor
+
 	cmd := exec.Command(program, args...)
 	cmd.Stdout = log
 	cmd.Stderr = log
@@ -73,27 +74,34 @@ func (c *cluster) usage() (cpu, resident float64, err error) {
 		if err != nil {
 			return 0, 0, err
 		}
-		cpu = cpu + stat.CPUTime()
-		resident = resident + float64(stat.ResidentMemory())
+		cpu += stat.CPUTime()
+		resident += float64(stat.ResidentMemory())
 	}
 	return cpu, resident, nil
 }
 
 // awaitIdle returns the CPU seconds of the servers, once they use less than a quarter of a core.
-func (c *cluster) awaitIdle(ctx context.Context) (cpu float64, err error) {
+func (c *cluster) awaitIdle(ctx context.Context) (float64, error) {
 	if created := c.names.Load(); created > c.flushed {
 		time.Sleep(500 * time.Millisecond) // Blixard writes its state that long after a change
 		c.flushed = created
 	}
-	earlier := -1.0
-	err = await(ctx, "idle servers", func(context.Context) (err error) {
-		if cpu, _, err = c.usage(); err == nil && cpu-earlier > retryInterval.Seconds()/4 {
-			earlier = cpu
-			err = errors.New("the servers are busy")
+
+	idleSeconds := retryInterval.Seconds() / 4 // a quarter of a core between two tries
+	cpuSeconds := -1.0                         // so that the first try finds the servers busy
+	err := await(ctx, "idle servers", func(context.Context) error {
+		now, _, err := c.usage()
+		if err != nil {
+			return err
 		}
-		return err
+		used := now - cpuSeconds
+		cpuSeconds = now
+		if used > idleSeconds {
+			return errors.New("the servers are busy")
+		}
+		return nil
 	})
-	return cpu, err
+	return cpuSeconds, err
 }
 
 // freeAddresses returns n different loopback addresses.
@@ -103,7 +111,7 @@ func freeAddresses(n int) (addresses []string, err error) {
 		if err != nil {
 			return nil, err
 		}
-		defer l.Close()
+		defer l.Close() // only at the end, so that no port is returned twice
 		addresses = append(addresses, l.Addr().String())
 	}
 	return addresses, nil
@@ -115,12 +123,17 @@ const retryInterval = 100 * time.Millisecond
 func await(ctx context.Context, what string, try func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	for cause := error(nil); ; {
-		if err := try(ctx); err == nil {
+
+	var cause error
+	for {
+		err := try(ctx)
+		if err == nil {
 			return nil
-		} else if cause == nil || ctx.Err() == nil { // an interrupted try does not show the cause
+		}
+		if cause == nil || ctx.Err() == nil { // an interrupted try does not show the cause
 			cause = err
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("wait for %s: %w", what, errors.Join(cause, ctx.Err()))

@@ -17,7 +17,11 @@ import (
 var text = strings.Repeat("0123456789", 60)
 
 // loads lists the numbers of clients. The speed of a shared machine changes within seconds, so the systems take turns within each load.
-var loads = [...]struct{ clients, turns int }{{1, 10}, {64, 5}, {256, 4}}
+var loads = [...]struct{ clients, turns int }{
+	{clients: 1, turns: 10},
+	{clients: 64, turns: 5},
+	{clients: 256, turns: 4},
+}
 
 // operations has the number of calls in each load. Each system gets the same number of creates, so that memory is comparable.
 // The creates come first, while the paused hosts are ready.
@@ -27,14 +31,27 @@ var operations = [...]struct {
 	calls   [len(loads)]int
 	samples func(*result) []sample
 }{
-	{"creates", create, [...]int{1500, 13_500, 16_000}, func(r *result) []sample { return r.creates[:] }},
-	{"reads", read, [...]int{2500, 16_000, 24_000}, func(r *result) []sample { return r.reads[:] }},
+	{
+		name:    "creates",
+		do:      create,
+		calls:   [...]int{1500, 13_500, 16_000},
+		samples: func(r *result) []sample { return r.creates[:] },
+	},
+	{
+		name:    "reads",
+		do:      read,
+		calls:   [...]int{2500, 16_000, 24_000},
+		samples: func(r *result) []sample { return r.reads[:] },
+	},
 }
 
 // batchSizes are the VMs in one request. batchedVMs are created with each size, by batchClients.
 var batchSizes = [...]int{10, 100}
 
-const batchedVMs, batchClients = 20_000, 16
+const (
+	batchedVMs   = 20_000
+	batchClients = 16
+)
 
 // A sample describes the requests of one load.
 type sample struct {
@@ -47,7 +64,9 @@ func (s sample) perSecond() float64 { return float64(len(s.took)) / s.elapsed.Se
 func (s sample) cpuUs() float64     { return s.cpuSeconds * 1e6 / float64(len(s.took)) }
 
 func (s sample) p99Ms() float64 {
-	return slices.Sorted(slices.Values(s.took))[len(s.took)*99/100].Seconds() * 1e3
+	sorted := slices.Sorted(slices.Values(s.took))
+	p99 := sorted[len(sorted)*99/100]
+	return p99.Seconds() * 1e3
 }
 
 // A result has the figures of one system in one round.
@@ -62,12 +81,20 @@ type result struct {
 func measureRound(ctx context.Context, systems []system) ([]result, error) {
 	results := make([]result, len(systems))
 	err := withClusters(ctx, systems, func(clusters []*cluster) error { return runLoads(ctx, clusters, results) })
+	if err != nil {
+		return nil, err
+	}
+
 	for i, s := range systems {
-		if s.hasBatches && err == nil {
-			err = withClusters(ctx, systems[i:i+1], func(c []*cluster) error { return c[0].runBatches(ctx, &results[i]) })
+		if !s.hasBatches {
+			continue
+		}
+		err := withClusters(ctx, []system{s}, func(clusters []*cluster) error { return clusters[0].runBatches(ctx, &results[i]) })
+		if err != nil {
+			return nil, err
 		}
 	}
-	return results, err
+	return results, nil
 }
 
 // withClusters calls use with a new cluster of each system. After an error, the directories with the logs are kept.
@@ -76,6 +103,7 @@ func withClusters(ctx context.Context, systems []system, use func([]*cluster) er
 	if unix.Statfs(os.TempDir(), &fs) == nil && fs.Type == unix.TMPFS_MAGIC {
 		return fmt.Errorf("%s is in memory, where a sync costs nothing: set TMPDIR to a directory on a disk", os.TempDir())
 	}
+
 	var clusters []*cluster
 	for _, s := range systems {
 		c := &cluster{}
@@ -85,13 +113,14 @@ func withClusters(ctx context.Context, systems []system, use func([]*cluster) er
 		}
 		defer func() {
 			c.kill()
-			if err != nil && ctx.Err() == nil {
+			keepsLogs := err != nil && ctx.Err() == nil // err is the result of withClusters
+			if keepsLogs {
 				err = fmt.Errorf("%w\nthe logs of %s are in %s", err, s.name, c.dir)
 			} else {
 				_ = os.RemoveAll(c.dir) // a temporary directory
 			}
 		}()
-		if err = s.start(ctx, c); err != nil {
+		if err := s.start(ctx, c); err != nil {
 			return err
 		}
 		clusters = append(clusters, c)
@@ -120,25 +149,29 @@ func runLoads(ctx context.Context, clusters []*cluster, results []result) error 
 			}
 		}
 	}
+
 	for j, c := range clusters {
 		_, resident, err := c.usage()
-		results[j].memoryMiB = resident / (1 << 20)
 		if err != nil {
 			return err
 		}
+		results[j].memoryMiB = resident / (1 << 20)
 	}
 	return nil
 }
 
 func (c *cluster) runBatches(ctx context.Context, r *result) error {
 	for i, size := range batchSizes {
-		samples, err := takeTurns(ctx, []*cluster{c}, batchClients, batchedVMs/size, 1, func(ctx context.Context, c *cluster, to conn) error {
-			list := make([]string, size)
-			for i := range list {
-				list[i] = c.newName()
+		createBatch := func(ctx context.Context, c *cluster, to conn) error {
+			names := make([]string, size)
+			for i := range names {
+				names[i] = c.newName()
 			}
-			return to.createAll(ctx, list)
-		})
+			return to.createAll(ctx, names)
+		}
+
+		const turns = 1 // there is no other cluster
+		samples, err := takeTurns(ctx, []*cluster{c}, batchClients, batchedVMs/size, turns, createBatch)
 		if err != nil {
 			return err
 		}
@@ -151,7 +184,6 @@ func (c *cluster) runBatches(ctx context.Context, r *result) error {
 // Before that, each client opens its connection.
 func takeTurns(ctx context.Context, clusters []*cluster, clients, calls, turns int, do call) ([]sample, error) {
 	conns := make([][]conn, len(clusters))
-	samples := make([]sample, len(clusters))
 	for j, c := range clusters {
 		for i := range clients {
 			to, err := c.dial(i)
@@ -170,6 +202,8 @@ func takeTurns(ctx context.Context, clusters []*cluster, clients, calls, turns i
 			return nil, err
 		}
 	}
+
+	samples := make([]sample, len(clusters))
 	for range turns {
 		for j, c := range clusters {
 			if err := c.runTurn(ctx, &samples[j], conns[j], calls/turns, do); err != nil {
@@ -187,12 +221,14 @@ func (c *cluster) runTurn(ctx context.Context, s *sample, conns []conn, calls in
 	if err != nil {
 		return err
 	}
+
 	start := time.Now()
 	took, err := c.callAll(ctx, conns, calls, do)
 	if err != nil {
 		return err
 	}
-	s.elapsed = s.elapsed + time.Since(start)
+
+	s.elapsed += time.Since(start)
 	s.took = append(s.took, took...)
 	cpu, err := c.awaitIdle(ctx)
 	s.cpuSeconds += cpu - cpuBefore
@@ -201,18 +237,22 @@ func (c *cluster) runTurn(ctx context.Context, s *sample, conns []conn, calls in
 
 // callAll makes a number of calls, at least one with each client, and returns their durations.
 func (c *cluster) callAll(ctx context.Context, conns []conn, calls int, do call) ([]time.Duration, error) {
+	// The calls are numbered from 1. Client i begins with call i+1, and then takes the next number that is free.
 	var begun atomic.Int64
 	begun.Store(int64(len(conns)))
 	took := make([]time.Duration, calls)
+
 	group, ctx := errgroup.WithContext(ctx)
 	for i, conn := range conns {
-		group.Go(func() (err error) {
-			for n := int64(i + 1); n <= int64(calls) && err == nil; n = begun.Add(1) {
+		group.Go(func() error {
+			for number := int64(i + 1); number <= int64(calls); number = begun.Add(1) {
 				sent := time.Now()
-				err = do(ctx, c, conn)
-				took[n-1] = time.Since(sent)
+				if err := do(ctx, c, conn); err != nil {
+					return err
+				}
+				took[number-1] = time.Since(sent)
 			}
-			return err
+			return nil
 		})
 	}
 	return took, group.Wait()

@@ -29,6 +29,7 @@ func main() {
 	rounds := flag.Int("rounds", 3, "How often each system runs. The tables have medians.")
 	only := flag.String("only", "", "Run only the systems whose name contains this `text`, as for a profile.")
 	flag.Parse()
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
@@ -57,6 +58,7 @@ func compareKinds(ctx context.Context, program, before, only string, rounds int)
 		if before != "" {
 			systems = append(systems, blixard("the earlier program", before, placed))
 		}
+
 		systems = slices.DeleteFunc(systems, func(s system) bool { return !strings.Contains(s.name, only) })
 		if len(systems) == 0 {
 			continue
@@ -66,6 +68,7 @@ func compareKinds(ctx context.Context, program, before, only string, rounds int)
 			return err
 		}
 	}
+
 	if matches == 0 {
 		return fmt.Errorf("no system has %q in its name: try Blixard, etcd, placed or \"no host\"", only)
 	}
@@ -85,10 +88,12 @@ func compare(ctx context.Context, systems []system, rounds int) error {
 			results[i] = append(results[i], r)
 		}
 	}
+
 	for i, s := range systems {
 		printFigures(s.name, results[i])
 		if i > 0 {
-			printRatios(systems[0].name+", against "+s.name, results[0], results[i], s.name == "etcd")
+			withGoals := s.name == "etcd"
+			printRatios(systems[0].name+", against "+s.name, results[0], results[i], withGoals)
 		}
 	}
 	return nil

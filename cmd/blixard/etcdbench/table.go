@@ -14,16 +14,19 @@ type row struct {
 }
 
 var rows = []row{
-	{"creates a second", "", "1.2", func(r result, i int) float64 { return r.creates[i].perSecond() }},
-	{"CPU for a create", ", µs", "1.0", func(r result, i int) float64 { return r.creates[i].cpuUs() }},
-	{"99th percentile of a create", ", ms", "1.0", func(r result, i int) float64 { return r.creates[i].p99Ms() }},
-	{"linearizable reads a second", "", "1.5", func(r result, i int) float64 { return r.reads[i].perSecond() }},
-	{"memory of the three servers afterwards", ", MiB", "1.5", func(r result, i int) float64 {
-		if i < len(loads)-1 {
-			return 0
-		}
-		return r.memoryMiB
-	}},
+	{name: "creates a second", goal: "1.2", value: func(r result, load int) float64 { return r.creates[load].perSecond() }},
+	{name: "CPU for a create", unit: ", µs", goal: "1.0", value: func(r result, load int) float64 { return r.creates[load].cpuUs() }},
+	{name: "99th percentile of a create", unit: ", ms", goal: "1.0", value: func(r result, load int) float64 { return r.creates[load].p99Ms() }},
+	{name: "linearizable reads a second", goal: "1.5", value: func(r result, load int) float64 { return r.reads[load].perSecond() }},
+	{name: "memory of the three servers afterwards", unit: ", MiB", goal: "1.5", value: memoryAfterLoads},
+}
+
+// memoryAfterLoads has a figure only in the last column, because memory is measured once.
+func memoryAfterLoads(r result, load int) float64 {
+	if load < len(loads)-1 {
+		return 0
+	}
+	return r.memoryMiB
 }
 
 // printFigures prints the medians of one system, as a table in Markdown.
@@ -34,8 +37,10 @@ func printFigures(name string, rounds []result) {
 			return median(len(rounds), func(i int) float64 { return r.value(rounds[i], load) })
 		})
 	}
+
 	for j, size := range batchSizes {
-		if rate := median(len(rounds), func(i int) float64 { return rounds[i].batched[j] }); rate > 0 {
+		rate := median(len(rounds), func(i int) float64 { return rounds[i].batched[j] })
+		if rate > 0 {
 			fmt.Printf("\nWith %d in a request: %.0f VMs a second.\n", size, rate)
 		}
 	}
@@ -49,6 +54,7 @@ func printRatios(name string, rounds, others []result, withGoals bool) {
 		}
 		return ""
 	}
+
 	printHeader(name, lastColumn("goal"))
 	for _, r := range rows {
 		printRow(r.name, lastColumn(r.goal), "%.2f", func(load int) float64 {
@@ -59,7 +65,8 @@ func printRatios(name string, rounds, others []result, withGoals bool) {
 
 func printHeader(name, last string) {
 	header := fmt.Sprintf("| %s | 1 client | %d | %d |%s", name, loads[1].clients, loads[2].clients, last)
-	fmt.Printf("\n%s\n%s|\n", header, strings.Repeat("|---", strings.Count(header, "|")-1))
+	columns := strings.Count(header, "|") - 1
+	fmt.Printf("\n%s\n%s|\n", header, strings.Repeat("|---", columns))
 }
 
 func printRow(name, last, format string, value func(load int) float64) {
@@ -73,6 +80,7 @@ func printRow(name, last, format string, value func(load int) float64) {
 	fmt.Println(last)
 }
 
+// median returns the median of value(0) to value(n-1).
 func median(n int, value func(int) float64) float64 {
 	values := make([]float64, n)
 	for i := range values {

@@ -24,46 +24,61 @@ import (
 	"github.com/blixard/blixard/vmm/guest/pid1"
 )
 
+// exitWrongPlace is the exit code if the program is run outside of its roles.
+const exitWrongPlace = 127
+
 func main() {
-	switch name := filepath.Base(os.Args[0]); {
+	name := filepath.Base(os.Args[0])
+	switch {
 	case name == pid1.ServiceName:
 		runService()
 		os.Exit(1)
-	case name == modprobe.Name && len(os.Args) > 1: // the kernel calls "modprobe -q -- NAME"
-		if modprobe.Load(container.ModulesDir, os.Args[len(os.Args)-1]) != nil {
+	case name == modprobe.Name && len(os.Args) > 1:
+		module := os.Args[len(os.Args)-1] // the kernel calls "modprobe -q -- NAME"
+		if err := modprobe.Load(container.ModulesDir, module); err != nil {
 			os.Exit(1)
 		}
-		return
 	case name == launcherName || name == initName:
 		runLauncher()
 		os.Exit(abi.ExitFailed)
-	case os.Getpid() != 1:
+	case os.Getpid() == 1:
+		runFirstProcess()
+	default:
 		fmt.Fprintf(os.Stderr, "%s is the init of a Blixard guest: it runs as PID 1 inside a microVM, and does nothing elsewhere\n", name)
-		os.Exit(127)
+		os.Exit(exitWrongPlace)
 	}
+}
+
+// runFirstProcess is process 1 of a guest. It returns only if the configuration of the image can't be read.
+func runFirstProcess() {
 	out, cmdline := pid1.Mount()
 	params, err := boot.Parse(cmdline)
 	if err != nil {
 		out.Printf("error: %v", err)
 	}
 	pressed := pid1.Start(out, params.Name)
-	switch config, err := container.Read("/"); {
-	case err == nil:
+
+	config, err := container.Read("/")
+	switch {
+	case err == nil: // a VM that boots with its configuration
 		g := prepareGuest(out, params, config.Token)
 		go func() {
 			<-g.server.Ready // /dev is missing while the root directory changes
 			pid1.ServeAgent(out, params, g.server)
 		}()
 		g.runProgram(params, config, pressed)
-	case params.Template:
+
+	case params.Template: // each VM that is restored from the template gets its configuration from the host
 		g := prepareGuest(out, params, "")
 		identity := g.awaitIdentity(out)
 		copy(params.Nets[:], identity.Nets)
 		g.runProgram(params, identity.Config, pressed)
-	case errors.Is(err, os.ErrNotExist):
+
+	case errors.Is(err, os.ErrNotExist): // the test of a kernel
 		out.Printf("up")
 		out.Drain()
 		pid1.PowerOff()
+
 	default:
 		out.Printf("error: %v", err)
 	}
@@ -73,6 +88,7 @@ func main() {
 func runService() {
 	cmdline, _ := os.ReadFile("/proc/cmdline")
 	params, _ := boot.Parse(string(cmdline)) // the system may use other forms of ip=
+
 	pid1.ServeAgent(&pid1.Console{File: os.Stderr}, params, &agent.Server{
 		Defaults: agent.Command{Env: []string{"PATH=" + os.Getenv("PATH")}},
 		Freezer:  pid1.FileSystems{},

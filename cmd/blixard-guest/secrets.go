@@ -3,7 +3,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/blixard/blixard/vmm/guest/agent"
@@ -32,16 +31,23 @@ func (s *secrets) receive(list []agent.Secret) error {
 		return nil // the guest has moved here, and its spec has changed since its start
 	}
 	defer close(s.arrived)
+
 	s.env, s.err = agent.SecretVariables(list)
-	s.err = cmp.Or(s.err, s.config.WithWritableRoot(func() error {
-		if s.config.RunsSystemd() { // which would mount its own /run over the secrets
-			if err := agent.EnsureInMemory("/run"); err != nil {
-				return err
-			}
-		}
-		return agent.WriteSecrets(list)
-	}))
+	if s.err != nil {
+		return nil
+	}
+	s.err = s.config.WithWritableRoot(func() error { return s.writeFiles(list) })
 	return nil
+}
+
+func (s *secrets) writeFiles(list []agent.Secret) error {
+	// systemd would mount its own /run over the secrets.
+	if s.config.RunsSystemd() {
+		if err := agent.EnsureInMemory("/run"); err != nil {
+			return err
+		}
+	}
+	return agent.WriteSecrets(list)
 }
 
 // variables is agent.Server.SecretEnv.

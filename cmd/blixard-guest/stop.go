@@ -6,6 +6,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/blixard/blixard/vmm/guest/pid1"
 )
 
 // stopper has the state of the requests to stop the main program.
@@ -22,6 +24,15 @@ func newStopper() *stopper {
 	s.requested, s.request = context.WithCancel(context.Background())
 	s.expired, s.expire = context.WithCancel(context.Background())
 	return s
+}
+
+// followButton requests the stop at each press of the power button. The host kills the whole VM at the end of
+// hostGrace, so some of that time is reserved for writing cached data.
+func (s *stopper) followButton(pressed <-chan pid1.Press, hostGrace time.Duration) {
+	reserve := min(hostGrace/4, 5*time.Second)
+	for range pressed {
+		s.begin(hostGrace - reserve)
+	}
 }
 
 // begin requests the stop. The grace period of an earlier request stays.

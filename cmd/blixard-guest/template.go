@@ -3,7 +3,6 @@
 package main
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"os"
@@ -22,7 +21,8 @@ const minSeed = 32
 
 // awaitIdentity serves the agent's port, and returns when the guest has become one VM. The host saves the
 // template during this wait. After a failure, the function never returns.
-func (g *guest) awaitIdentity(out *pid1.Console) (id container.Identity) {
+func (g *guest) awaitIdentity(out *pid1.Console) container.Identity {
+	// The work up to the wait is done once, and not by each VM that starts from the template.
 	disks := container.FindPlaceholders()
 	g.interfaces.FindPlaceholders()
 	_, _ = json.Marshal(struct { // fills the caches of package json
@@ -32,33 +32,54 @@ func (g *guest) awaitIdentity(out *pid1.Console) (id container.Identity) {
 	time.Sleep(200 * time.Millisecond) // a kernel whose timer has failed must not become a template
 	runtime.GC()
 
-	var once sync.Once
-	failure := g.err
+	// Only the first identity counts, and each repetition gets the same answer.
+	var (
+		once     sync.Once
+		identity container.Identity
+		failure  error
+	)
 	done := make(chan struct{})
-	g.server.Identity = func(text []byte, r agent.Restored) error {
-		if text == nil {
+	g.server.Identity = func(text []byte, restored agent.Restored) error {
+		// A request without an identity only waits for the agent, and gets the result of its preparation.
+		if text == nil || g.err != nil {
 			return g.err
 		}
 		once.Do(func() {
-			failure = cmp.Or(failure, becomeUnique(r), json.Unmarshal(text, &id))
-			if failure = cmp.Or(failure, disks.Replace(id.Disks), g.interfaces.ReplacePlaceholders(id.Nets)); failure == nil {
+			identity, failure = g.takeIdentity(text, restored, disks)
+			if failure == nil {
 				close(done)
 			}
 		})
 		return failure
 	}
+
 	go pid1.ServeAgent(out, boot.Params{}, g.server)
 	<-done
 	runtime.Gosched() // the response goes first
-	return id
+	return identity
+}
+
+// takeIdentity turns a restored template into the VM that text describes in JSON.
+func (g *guest) takeIdentity(text []byte, restored agent.Restored, disks container.Placeholders) (container.Identity, error) {
+	var identity container.Identity
+	if err := becomeUnique(restored); err != nil {
+		return identity, err
+	}
+	if err := json.Unmarshal(text, &identity); err != nil {
+		return identity, err
+	}
+	if err := disks.Replace(identity.Disks); err != nil {
+		return identity, err
+	}
+	return identity, g.interfaces.ReplacePlaceholders(identity.Nets)
 }
 
 // becomeUnique gives the kernel its own random numbers, time and boot id.
-func becomeUnique(r agent.Restored) error {
-	if len(r.Seed) < minSeed {
+func becomeUnique(restored agent.Restored) error {
+	if len(restored.Seed) < minSeed {
 		return errors.New("the host has sent no seed")
 	}
-	if _, err := pid1.RefreshAfterRestore(r); err != nil {
+	if _, err := pid1.RefreshAfterRestore(restored); err != nil {
 		return err
 	}
 	_, err := os.ReadFile("/proc/sys/kernel/random/boot_id") // the kernel draws the id at its first use

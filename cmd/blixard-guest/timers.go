@@ -14,11 +14,21 @@ import (
 // slowMonitor makes the monitor thread of a Go process sleep until the kernel's next tick. The monitor sleeps for 20 µs at
 // a time, and each sleep programs the guest's timer and switches threads twice. After a failure, the guest is only slower.
 func slowMonitor(pid int) {
-	tasks, _ := os.Open(fmt.Sprintf("/proc/%d/task", pid))
-	defer tasks.Close()
-	if ids, _ := tasks.Readdirnames(2); len(ids) == 2 { // in the order of their creation, and the runtime creates the monitor first
-		_ = os.WriteFile("/proc/"+ids[1]+"/timerslack_ns", fmt.Append(nil, (4*time.Millisecond).Nanoseconds()), 0)
+	const slack = 4 * time.Millisecond
+
+	tasks, err := os.Open(fmt.Sprintf("/proc/%d/task", pid))
+	if err != nil {
+		return
 	}
+	defer tasks.Close()
+
+	// Threads are listed in the order of their creation, and the runtime creates the monitor after the main thread.
+	threads, _ := tasks.Readdirnames(2)
+	if len(threads) < 2 {
+		return
+	}
+	monitor := threads[1]
+	_ = os.WriteFile("/proc/"+monitor+"/timerslack_ns", fmt.Append(nil, slack.Nanoseconds()), 0)
 }
 
 // lockThreadForProgram locks the goroutine to its thread, and resets the thread's timer slack, which a program inherits.

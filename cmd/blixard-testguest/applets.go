@@ -20,10 +20,10 @@ import (
 // code and timeout of an exec, and to use a raw disk.
 var applets = map[string]func(args []string) error{
 	"cat":   runCat,
-	"date":  func([]string) error { fmt.Println(time.Now().UTC().Format(time.RFC3339Nano)); return nil },
+	"date":  runDate,
 	"dial":  runDial,
-	"echo":  func(args []string) error { fmt.Println(strings.Join(args, " ")); return nil },
-	"env":   func([]string) error { fmt.Println(strings.Join(os.Environ(), "\n")); return nil },
+	"echo":  runEcho,
+	"env":   runEnv,
 	"false": func([]string) error { return errQuiet },
 	"get":   runGet,
 	"ls":    runLs,
@@ -50,12 +50,13 @@ func linkApplets(out *pid1.Console) {
 
 // runApplet runs an applet, and returns its exit status.
 func runApplet(name string, args []string) int {
-	f, ok := applets[name]
+	applet, ok := applets[name]
 	if !ok {
 		fmt.Fprintf(os.Stderr, "%s is the init of Blixard's test guest: it runs as PID 1 inside a microVM, and does nothing elsewhere\n", name)
 		return 127
 	}
-	err := f(args)
+
+	err := applet(args)
 	if err == nil {
 		return 0
 	}
@@ -70,17 +71,36 @@ func runCat(args []string) error {
 		_, err := io.Copy(os.Stdout, os.Stdin)
 		return err
 	}
-	for _, a := range args {
-		f, err := os.Open(a)
-		if err != nil {
-			return err
-		}
-		_, err = io.Copy(os.Stdout, f)
-		f.Close()
-		if err != nil {
+	for _, path := range args {
+		if err := printFile(path); err != nil {
 			return err
 		}
 	}
+	return nil
+}
+
+func printFile(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	_, err = io.Copy(os.Stdout, f)
+	return err
+}
+
+func runDate([]string) error {
+	fmt.Println(time.Now().UTC().Format(time.RFC3339Nano))
+	return nil
+}
+
+func runEcho(args []string) error {
+	fmt.Println(strings.Join(args, " "))
+	return nil
+}
+
+func runEnv([]string) error {
+	fmt.Println(strings.Join(os.Environ(), "\n"))
 	return nil
 }
 
@@ -88,13 +108,13 @@ func runLs(args []string) error {
 	if len(args) == 0 {
 		args = []string{"."}
 	}
-	for _, a := range args {
-		entries, err := os.ReadDir(a)
+	for _, dir := range args {
+		entries, err := os.ReadDir(dir)
 		if err != nil {
 			return err
 		}
-		for _, e := range entries {
-			fmt.Println(e.Name())
+		for _, entry := range entries {
+			fmt.Println(entry.Name())
 		}
 	}
 	return nil
@@ -104,14 +124,15 @@ func runSleep(args []string) error {
 	if len(args) != 1 {
 		return errors.New("want one argument: seconds, or a duration such as 1.5s")
 	}
-	d, err := time.ParseDuration(args[0])
-	if err != nil {
-		d, err = time.ParseDuration(args[0] + "s")
+
+	duration, err := time.ParseDuration(args[0])
+	if err != nil { // a number without a unit
+		duration, err = time.ParseDuration(args[0] + "s")
 	}
 	if err != nil {
 		return err
 	}
-	time.Sleep(d)
+	time.Sleep(duration)
 	return nil
 }
 
@@ -121,31 +142,36 @@ func runUname(args []string) error {
 		return err
 	}
 	line, err := unameLine(&u, args)
-	if err == nil {
-		fmt.Println(line)
+	if err != nil {
+		return err
 	}
-	return err
+	fmt.Println(line)
+	return nil
 }
 
 // unameLine returns the fields that the flags select, in the order of uname(1).
 func unameLine(u *unix.Utsname, args []string) (string, error) {
 	const order = "snrvm"
 	asked := ""
-	for _, a := range args {
-		flags, ok := strings.CutPrefix(a, "-")
+	for _, arg := range args {
+		flags, hasDash := strings.CutPrefix(arg, "-")
 		if flags == "a" {
 			flags = order
 		}
-		if !ok || flags == "" || strings.Trim(flags, order) != "" {
-			return "", fmt.Errorf("%s: want -a, or some of -s -n -r -v -m", a)
+		areKnown := flags != "" && strings.Trim(flags, order) == ""
+		if !hasDash || !areKnown {
+			return "", fmt.Errorf("%s: want -a, or some of -s -n -r -v -m", arg)
 		}
 		asked += flags
 	}
+
 	if asked == "" {
 		asked = "s"
 	}
+
 	var words []string
-	for i, field := range [][]byte{u.Sysname[:], u.Nodename[:], u.Release[:], u.Version[:], u.Machine[:]} {
+	fields := [][]byte{u.Sysname[:], u.Nodename[:], u.Release[:], u.Version[:], u.Machine[:]} // as in order
+	for i, field := range fields {
 		if strings.Contains(asked, order[i:i+1]) {
 			words = append(words, unix.ByteSliceToString(field))
 		}

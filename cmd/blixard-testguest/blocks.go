@@ -31,25 +31,27 @@ func runPut(args []string) error {
 		return errors.New("want a device, a text, and one or more offsets")
 	}
 
-	disk, buffer, err := openDirect(flags.Arg(0))
+	device := flags.Arg(0)
+	text := flags.Arg(1)
+	offsets := flags.Args()[2:]
+
+	disk, buffer, err := openDirect(device)
 	if err != nil {
 		return err
 	}
-	defer disk.Close()
+	defer disk.Close() // O_DIRECT leaves nothing to write at the close
 	for at := int64(0); at < min(*length, requestBytes); at += pageBytes {
-		copy(buffer[at:at+pageBytes], flags.Arg(1))
+		copy(buffer[at:at+pageBytes], text)
 	}
 
 	start := time.Now()
-	for _, arg := range flags.Args()[2:] {
+	for _, arg := range offsets {
 		offset, err := strconv.ParseInt(arg, 10, 64)
 		if err != nil {
 			return err
 		}
-		for done := int64(0); done < *length; done += requestBytes {
-			if _, err := disk.WriteAt(buffer[:min(*length-done, requestBytes)], offset+done); err != nil {
-				return err
-			}
+		if err := writeRepeated(disk, buffer, offset, *length); err != nil {
+			return err
 		}
 	}
 	if !*skipsSync {
@@ -58,6 +60,17 @@ func runPut(args []string) error {
 		}
 	}
 	fmt.Println(time.Since(start).Round(time.Millisecond))
+	return nil
+}
+
+// writeRepeated fills length bytes at offset with copies of buffer, in one request for each copy.
+func writeRepeated(disk *os.File, buffer []byte, offset, length int64) error {
+	for done := int64(0); done < length; done += requestBytes {
+		size := min(length-done, requestBytes)
+		if _, err := disk.WriteAt(buffer[:size], offset+done); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

@@ -17,6 +17,7 @@ import (
 const (
 	countSlots = 128
 	countPage  = 4096
+	countBytes = 8 // the size of a number, which is repeated to fill its page
 )
 
 // openCounter returns a function that stores a number on a disk, and the number after the highest
@@ -25,41 +26,45 @@ func openCounter(out *pid1.Console, p testparams.Params) (put func(int) error, f
 	if p.Count == "" {
 		return func(int) error { return nil }, 1
 	}
-	f, last, err := openCountDisk(p)
+
+	disk, highest, err := openCountDisk(p)
 	if err != nil {
 		return func(int) error { return err }, 1
 	}
-	out.Printf("disk %s has counted to %d", p.Count, last)
-	return func(n int) error { return putCount(f, n) }, last + 1
+	out.Printf("disk %s has counted to %d", p.Count, highest)
+	return func(n int) error { return putCount(disk, n) }, highest + 1
 }
 
-func openCountDisk(p testparams.Params) (*os.File, int, error) {
-	dev, _, err := findDisk(p.Params, p.Count)
+// openCountDisk returns the disk in p.Count, and the highest number on it.
+func openCountDisk(p testparams.Params) (disk *os.File, highest int, err error) {
+	device, _, err := findDisk(p.Params, p.Count)
 	if err != nil {
 		return nil, 0, err
 	}
-	f, err := os.OpenFile(dev, os.O_RDWR, 0)
+	disk, err = os.OpenFile(device, os.O_RDWR, 0)
 	if err != nil {
 		return nil, 0, err
 	}
-	last := 0
-	slot := make([]byte, 8)
-	for i := range int64(countSlots) {
-		if _, err := f.ReadAt(slot, i*countPage); err != nil {
+
+	number := make([]byte, countBytes)
+	for slot := range int64(countSlots) {
+		if _, err := disk.ReadAt(number, slot*countPage); err != nil {
 			return nil, 0, err
 		}
-		last = max(last, int(binary.LittleEndian.Uint64(slot)))
+		highest = max(highest, int(binary.LittleEndian.Uint64(number)))
 	}
-	return f, last, nil
+	return disk, highest, nil
 }
 
-func putCount(f *os.File, n int) error {
+func putCount(disk *os.File, n int) error {
 	page := make([]byte, countPage)
-	for i := 0; i < len(page); i += 8 {
+	for i := 0; i < len(page); i += countBytes {
 		binary.LittleEndian.PutUint64(page[i:], uint64(n))
 	}
-	if _, err := f.WriteAt(page, int64(n%countSlots)*countPage); err != nil {
+
+	slot := int64(n % countSlots)
+	if _, err := disk.WriteAt(page, slot*countPage); err != nil {
 		return fmt.Errorf("count to %d: %w", n, err)
 	}
-	return f.Sync()
+	return disk.Sync()
 }

@@ -15,21 +15,26 @@ import (
 // reportHostKey mounts the disk with the serial host-key as a NixOS guest does, and prints a
 // hash of the key. The key itself must not be in the console log.
 func reportHostKey(out *pid1.Console, p boot.Params) {
-	dev, _, err := findDisk(p, "host-key")
+	device, _, err := findDisk(p, "host-key")
 	if err != nil {
-		return
+		return // most guests have no such disk
 	}
-	const dir = "/run/host-key"
-	var key []byte
-	if err = os.MkdirAll(dir, 0o700); err == nil {
-		err = unix.Mount(dev, dir, "erofs", unix.MS_RDONLY, "")
-	}
-	if err == nil {
-		key, err = os.ReadFile(dir + "/ssh_host_ed25519_key")
-	}
+
+	key, err := readHostKey(device)
 	if err != nil {
 		out.Printf("error: host key: %v", err)
 		return
 	}
 	out.Printf("host key has the hash %x", sha256.Sum256(key))
+}
+
+func readHostKey(device string) ([]byte, error) {
+	const dir = "/run/host-key"
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	if err := unix.Mount(device, dir, "erofs", unix.MS_RDONLY, ""); err != nil {
+		return nil, err
+	}
+	return os.ReadFile(dir + "/ssh_host_ed25519_key")
 }

@@ -36,7 +36,6 @@
 package main
 
 import (
-	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -52,6 +51,7 @@ func main() {
 	if os.Getpid() != 1 {
 		os.Exit(runApplet(filepath.Base(os.Args[0]), os.Args[1:]))
 	}
+
 	out, cmdline := pid1.Mount()
 	params, err := testparams.Parse(cmdline)
 	if params.Behave.Kind == testparams.Hang {
@@ -60,94 +60,122 @@ func main() {
 	if err != nil {
 		out.Printf("error: %v", err)
 	}
-	run(out, params, pid1.Start(out, params.Name))
+	pressed := pid1.Start(out, params.Name)
+	run(out, params, pressed)
 }
 
 // servePort serves the agent's port. As a stand-in for NixOS, the guest does what
 // nixflake/modules/core/agent.nix does, and starts the agent on the host's disk.
-func servePort(out *pid1.Console, p boot.Params, interfaces *pid1.Interfaces) {
-	if dev, _, err := findDisk(p, pid1.ServiceName); err == nil {
-		program, err := os.ReadFile(dev)
-		service := &exec.Cmd{Path: "/run/" + pid1.ServiceName, Env: []string{"PATH=/bin"}, Stderr: out.File}
-		out.Printf("error: %v", cmp.Or(err, os.WriteFile(service.Path, program, 0o755), service.Run()))
+func servePort(out *pid1.Console, params boot.Params, interfaces *pid1.Interfaces) {
+	if device, _, err := findDisk(params, pid1.ServiceName); err == nil {
+		out.Printf("error: %v", runAgentFrom(device, out))
 		return
 	}
-	pid1.ServeAgent(out, p, &agent.Server{Secrets: agent.WriteSecrets, Restored: func(r agent.Restored) (time.Duration, error) {
-		step, err := pid1.RefreshAfterRestore(r)
-		configureNet(out, interfaces, r.Nets)
-		out.Printf("restored name=%s uid=%s attempt=%d clock=%+.3fs", r.Name, r.UID, r.Attempt, step.Seconds())
-		return step, err
-	}})
+
+	refresh := func(restored agent.Restored) (time.Duration, error) {
+		clockStep, err := pid1.RefreshAfterRestore(restored)
+		configureNet(out, interfaces, restored.Nets)
+		out.Printf("restored name=%s uid=%s attempt=%d clock=%+.3fs", restored.Name, restored.UID, restored.Attempt, clockStep.Seconds())
+		return clockStep, err
+	}
+	pid1.ServeAgent(out, params, &agent.Server{Secrets: agent.WriteSecrets, Restored: refresh})
+}
+
+// runAgentFrom runs the program that is the content of a disk. The agent exits only after a failure.
+func runAgentFrom(device string, out *pid1.Console) error {
+	program, err := os.ReadFile(device)
+	if err != nil {
+		return err
+	}
+
+	service := &exec.Cmd{Path: "/run/" + pid1.ServiceName, Env: []string{"PATH=/bin"}, Stderr: out.File}
+	if err := os.WriteFile(service.Path, program, 0o755); err != nil {
+		return err
+	}
+	return service.Run()
 }
 
 // run behaves as the package comment describes, and never returns.
-func run(out *pid1.Console, p testparams.Params, pressed <-chan pid1.Press) {
+func run(out *pid1.Console, params testparams.Params, pressed <-chan pid1.Press) {
 	linkApplets(out)
 	interfaces := new(pid1.Interfaces)
-	go servePort(out, p.Params, interfaces)
-	leaveNotes(out, p)
-	reportHostKey(out, p.Params)
-	mountShares(out, p)
-	out.Printf("up name=%s uid=%s attempt=%d", p.Name, p.UID, p.Attempt)
-	if nets := p.Nets.List(); len(nets) > 0 {
-		go serveNet(out, interfaces, nets, p)
+	go servePort(out, params.Params, interfaces)
+
+	leaveNotes(out, params)
+	reportHostKey(out, params.Params)
+	mountShares(out, params)
+	out.Printf("up name=%s uid=%s attempt=%d", params.Name, params.UID, params.Attempt)
+
+	if nets := params.Nets.List(); len(nets) > 0 {
+		go serveNet(out, interfaces, nets, params)
+	}
+	if params.Work > 0 {
+		go dirtyMemory(out, int(params.Work))
 	}
 
-	end := func(how func()) {
-		out.Drain()
-		how()
-	}
-	if p.Work > 0 {
-		go dirtyMemory(out, int(p.Work))
-	}
 	var crash <-chan time.Time
-	switch p.Behave.Kind {
+	switch params.Behave.Kind {
 	case testparams.Exit:
-		end(func() { exitMachine(p.Behave.Code) })
+		endGuest(out, func() { exitMachine(params.Behave.Code) })
 	case testparams.Panic:
-		end(pid1.PanicKernel)
+		endGuest(out, pid1.PanicKernel)
 	case testparams.Reboot:
-		end(pid1.Reset)
+		endGuest(out, pid1.Reset)
 	case testparams.CrashAfter:
-		crash = time.After(p.Behave.After)
+		crash = time.After(params.Behave.After)
 	}
 
-	note, n := openCounter(out, p)
-	tick := time.NewTicker(p.Tick)
+	tickUntilEnd(out, params, pressed, crash)
+}
+
+// tickUntilEnd prints the counter at each tick, until the power button or crash ends the guest.
+func tickUntilEnd(out *pid1.Console, params testparams.Params, pressed <-chan pid1.Press, crash <-chan time.Time) {
+	store, count := openCounter(out, params)
+	ticker := time.NewTicker(params.Tick)
 	for {
 		select {
-		case <-tick.C:
-			if err := note(n); err != nil {
-				out.Printf("error: disk %s: %v", p.Count, err)
+		case <-ticker.C:
+			if err := store(count); err != nil {
+				out.Printf("error: disk %s: %v", params.Count, err)
 				continue // print only stored numbers
 			}
 			name, _ := os.Hostname()
-			out.Printf("tick %d name=%s", n, name)
-			n++
-		case how := <-pressed:
-			if p.Behave.Kind == testparams.Deaf {
-				out.Printf("%s, ignored", how)
+			out.Printf("tick %d name=%s", count, name)
+			count++
+
+		case press := <-pressed:
+			if params.Behave.Kind == testparams.Deaf {
+				out.Printf("%s, ignored", press)
 				continue
 			}
-			out.Printf("%s, shutting down", how)
-			end(how.ShutDown)
+			out.Printf("%s, shutting down", press)
+			endGuest(out, press.ShutDown)
+
 		case <-crash:
-			end(pid1.PanicKernel)
+			endGuest(out, pid1.PanicKernel)
 		}
 	}
+}
+
+// endGuest calls end when the console has sent all lines.
+func endGuest(out *pid1.Console, end func()) {
+	out.Drain()
+	end()
 }
 
 // dirtyMemory rewrites and verifies memory pages in an endless loop. A wrong value means that a
 // migration or a snapshot has lost a write.
 func dirtyMemory(out *pid1.Console, pages int) {
-	const words = 4096 / 8
-	all := make([]uint64, pages*words)
+	const wordsPerPage = pageBytes / 8
+	memory := make([]uint64, pages*wordsPerPage)
+
 	for round := uint64(1); ; round++ {
-		for at := 0; at < len(all); at += words {
-			if all[at] != round-1 {
-				out.Printf("error: memory was lost: page %d holds %d, and not %d", at/words, all[at], round-1)
+		for page := range pages {
+			word := &memory[page*wordsPerPage]
+			if *word != round-1 {
+				out.Printf("error: memory was lost: page %d holds %d, and not %d", page, *word, round-1)
 			}
-			all[at] = round
+			*word = round
 		}
 		if round%1024 == 0 {
 			time.Sleep(time.Millisecond) // let other goroutines run

@@ -13,11 +13,15 @@ import (
 // exitMachine makes QEMU exit with code, through an isa-debug-exit device at port 0xf4: writing v
 // gives the code (v<<1)|1. Without that device, or for code 0, it powers off.
 func exitMachine(code int) {
-	const port = 0xf4
+	const (
+		port      = 0xf4
+		portBytes = 4
+		allow     = 1
+	)
 	if code != 0 {
 		unix.Sync()
 		runtime.LockOSThread() // the permission belongs to the thread
-		if err := unix.Ioperm(port, 4, 1); err == nil {
+		if err := unix.Ioperm(port, portBytes, allow); err == nil {
 			outb(port, byte(code>>1))
 		}
 	}

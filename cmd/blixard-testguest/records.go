@@ -5,11 +5,9 @@ package main
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"fmt"
 	"net"
 	"os"
-	"time"
 
 	"github.com/blixard/blixard/vmm/guest/pid1"
 	"github.com/blixard/blixard/vmm/guest/testparams"
@@ -22,44 +20,53 @@ const recordBytes = 4096
 //	put NUMBER WORD   the answer is "ok", after the disk has confirmed a flush
 //	get NUMBER        the answer is the word, or an empty line
 func serveRecords(out *pid1.Console, p testparams.Params) {
-	device, _, findErr := findDisk(p.Params, p.Records)
-	disk, openErr := os.OpenFile(device, os.O_RDWR, 0)
-	l, listenErr := net.Listen("tcp", ":8")
-	if err := cmp.Or(findErr, openErr, listenErr); err != nil {
+	disk, listener, err := openRecords(p)
+	if err != nil {
 		out.Printf("error: records: %v", err)
 		return
 	}
-	for {
-		c, err := l.Accept()
-		if err != nil {
-			time.Sleep(time.Second) // out of descriptors, until connections close
-			continue
-		}
-		go func() {
-			defer c.Close()
-			for lines := bufio.NewScanner(c); lines.Scan(); {
-				answer, err := answerRecordRequest(disk, lines.Text())
-				if err != nil {
-					answer = "error: " + err.Error()
-				}
-				fmt.Fprintln(c, answer)
+
+	serveConnections(listener, func(conn net.Conn) {
+		lines := bufio.NewScanner(conn)
+		for lines.Scan() {
+			answer, err := answerRecordRequest(disk, lines.Text())
+			if err != nil {
+				answer = "error: " + err.Error()
 			}
-		}()
+			fmt.Fprintln(conn, answer)
+		}
+	})
+}
+
+// openRecords opens the disk and the port, which stay open until the guest ends.
+func openRecords(p testparams.Params) (*os.File, net.Listener, error) {
+	device, _, err := findDisk(p.Params, p.Records)
+	if err != nil {
+		return nil, nil, err
 	}
+	disk, err := os.OpenFile(device, os.O_RDWR, 0)
+	if err != nil {
+		return nil, nil, err
+	}
+	listener, err := net.Listen("tcp", ":8")
+	return disk, listener, err
 }
 
 func answerRecordRequest(disk *os.File, line string) (string, error) {
 	var number int64
-	var word string
 	block := make([]byte, recordBytes)
 	if _, err := fmt.Sscanf(line, "get %d", &number); err == nil {
 		_, err = disk.ReadAt(block, number*recordBytes)
 		return string(bytes.TrimRight(block, "\x00")), err
 	}
+
+	var word string
 	if _, err := fmt.Sscanf(line, "put %d %s", &number, &word); err != nil {
 		return "", err
 	}
 	copy(block, word)
-	_, err := disk.WriteAt(block, number*recordBytes)
-	return "ok", cmp.Or(err, disk.Sync())
+	if _, err := disk.WriteAt(block, number*recordBytes); err != nil {
+		return "", err
+	}
+	return "ok", disk.Sync()
 }

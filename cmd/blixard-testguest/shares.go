@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -25,8 +24,9 @@ const (
 // mountShares mounts the shares in p.Share, prints the host's note in each, and writes the guest's
 // note if possible.
 func mountShares(out *pid1.Console, p testparams.Params) {
-	for _, tag := range strings.FieldsFunc(p.Share, func(r rune) bool { return r == ',' }) {
-		if err := mountShare(out, tag, fmt.Sprintf("uid=%s attempt=%d\n", p.UID, p.Attempt)); err != nil {
+	note := fmt.Sprintf("uid=%s attempt=%d\n", p.UID, p.Attempt)
+	for _, tag := range splitList(p.Share) {
+		if err := mountShare(out, tag, note); err != nil {
 			out.Printf("error: share %s: %v", tag, err)
 		}
 	}
@@ -40,11 +40,13 @@ func mountShare(out *pid1.Console, tag, note string) error {
 	if err := unix.Mount(tag, dir, "virtiofs", 0, ""); err != nil {
 		return os.NewSyscallError("mount", err)
 	}
+
 	held, err := os.ReadFile(filepath.Join(dir, hostsNote))
 	if err != nil {
 		return err
 	}
 	out.Printf("share %s holds %q", tag, bytes.TrimSpace(held))
+
 	err = os.WriteFile(filepath.Join(dir, guestsNote), []byte(note), 0o644)
 	if errors.Is(err, unix.EROFS) {
 		out.Printf("share %s is read-only", tag)

@@ -32,16 +32,19 @@ func main() {
 	flag.StringVar(&o.vmlinuz, "vmlinuz", "", "a compressed kernel (bzImage)")
 	flag.StringVar(&o.vmlinux, "vmlinux", "", "where to write the same kernel as ELF")
 	flag.Parse()
-	initrd := o.out != "" && o.kernelDir != ""
-	kernel := o.vmlinux != "" && o.vmlinuz != ""
-	if !initrd && !kernel || flag.NArg() > 0 {
+
+	wantsInitrd := o.out != "" && o.kernelDir != ""
+	wantsKernel := o.vmlinux != "" && o.vmlinuz != ""
+	hasWork := wantsInitrd || wantsKernel
+	if !hasWork || flag.NArg() > 0 {
 		flag.Usage()
 		os.Exit(2)
 	}
-	if initrd {
+
+	if wantsInitrd {
 		exitOnError(packInitrd(o))
 	}
-	if kernel {
+	if wantsKernel {
 		exitOnError(unpackKernel(o))
 	}
 }
@@ -64,12 +67,13 @@ func packInitrd(o options) error {
 	if err != nil {
 		return err
 	}
-	var b bytes.Buffer
-	if err := guest.Write(&b, guest.Files(program, modules)); err != nil {
+
+	var initrd bytes.Buffer
+	if err := guest.Write(&initrd, guest.Files(program, modules)); err != nil {
 		return err
 	}
-	fmt.Printf("%s: %d bytes, %d modules, sha256 %x\n", o.out, b.Len(), len(modules), sha256.Sum256(b.Bytes()))
-	return durable.WriteFile(o.out, b.Bytes(), 0o644)
+	fmt.Printf("%s: %d bytes, %d modules, sha256 %x\n", o.out, initrd.Len(), len(modules), sha256.Sum256(initrd.Bytes()))
+	return durable.WriteFile(o.out, initrd.Bytes(), 0o644)
 }
 
 func unpackKernel(o options) error {
@@ -85,15 +89,18 @@ func unpackKernel(o options) error {
 	return durable.WriteFile(o.vmlinux, elf, 0o644)
 }
 
+// initProgram returns the content of the given program, or else builds the test guest.
 func initProgram(given string) ([]byte, error) {
 	if given != "" {
 		return os.ReadFile(given)
 	}
+
 	dir, err := os.MkdirTemp("", "blixard-testguest-")
 	if err != nil {
 		return nil, err
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }() // a temporary directory
+
 	built := filepath.Join(dir, "init")
 	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w -buildid=", "-o", built, initPackage)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64")

@@ -219,7 +219,7 @@ func (c *Config) defaultPaths() (err error) {
 		}
 		*path, err = filepath.Abs(*path)
 		if err != nil {
-			return err
+			return fmt.Errorf("find the absolute paths of the configuration: %w", err)
 		}
 	}
 

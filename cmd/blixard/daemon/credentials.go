@@ -24,11 +24,11 @@ func (d *daemon) openCredentials(id core.Identity, isMember bool) error {
 	dir := filepath.Join(d.cfg.DataDir, "tls")
 	if isMember {
 		if err := os.RemoveAll(d.joinIDFile()); err != nil {
-			return err
+			return fmt.Errorf("remove the marker of the finished join: %w", err)
 		}
 	} else if !d.hasUnfinishedJoin() { // only the same key can repeat a join
 		if err := os.RemoveAll(dir); err != nil {
-			return err
+			return fmt.Errorf("remove the key of an earlier node: %w", err)
 		}
 	}
 

@@ -179,14 +179,14 @@ func (d *daemon) startUp() ([]net.Listener, error) {
 
 	id, isMember, err := core.ReadIdentity(image)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the node's identity in %s: %w", d.cfg.DataDir, err)
 	}
 	if err := d.openCredentials(id, isMember); err != nil {
 		return nil, err
 	}
 	d.store, err = artifact.Open(filepath.Join(d.cfg.DataDir, "artifacts"))
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("open the store of artifacts: %w", err)
 	}
 
 	listeners, err := d.openListeners()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"debug/elf"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -54,7 +55,7 @@ func ReadAgent() ([]byte, error) {
 		return nil, &AgentError{Problem: "the agent for VMs with container images is missing", Remedy: "install " + path + " together with blixard"}
 	}
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the agent for VMs with container images: %w", err)
 	}
 
 	if !isStatic(program) {
@@ -78,7 +79,7 @@ func (e *AgentError) Error() string { return e.Problem + ": " + e.Remedy }
 func FindKernel(accept func(*hostkernel.Kernel) error) (*hostkernel.Kernel, error) {
 	var name unix.Utsname
 	if err := unix.Uname(&name); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the version of the running kernel: %w", err)
 	}
 	release := unix.ByteSliceToString(name.Release[:])
 	return hostkernel.Find(os.DirFS("/"), release, accept, SetupCache())

@@ -231,7 +231,7 @@ func (d *daemon) setAside(name, clusterID string) error {
 		return nil
 	}
 	if err != nil {
-		return err
+		return fmt.Errorf("keep the data of the earlier cluster: %w", err)
 	}
 	d.log.Warn("keeping data of the earlier cluster", "path", newPath)
 	return nil

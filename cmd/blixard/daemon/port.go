@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -153,7 +154,7 @@ func (d *daemon) openPort(advertise, server string) error {
 	}
 	if err := durable.WriteFile(d.addressFile(), []byte(advertise+"\n"+originLine), 0o600); err != nil {
 		port.Close()
-		return err
+		return fmt.Errorf("record the node's address: %w", err)
 	}
 
 	d.self.Address = advertise
@@ -229,7 +230,7 @@ func (d *daemon) reopenPort() (net.Listener, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the node's address: %w", err)
 	}
 
 	d.self.Address = currentAddress(string(content))

@@ -155,7 +155,7 @@ func CancelShutdown(cfg *Config, stderr io.Writer) error {
 		return nil
 	}
 	if err != nil {
-		return err
+		return fmt.Errorf("cancel the shutdown: %w", err)
 	}
 	fmt.Fprintln(stderr, "The shutdown is cancelled, and the VMs of this machine start again.")
 	return nil

@@ -43,7 +43,7 @@ func (d *daemon) supersededBy(id core.Identity) (server string, err error) {
 		return "", nil
 	}
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("check whether the cluster was restored: %w", err)
 	}
 
 	var marker supersededMarker

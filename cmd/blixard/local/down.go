@@ -89,7 +89,7 @@ func (m *Machine) stopVMsAndDaemon(ctx context.Context, state *machineState) err
 		state.VMs[vm.GetName()] = vm.GetUid()
 	}
 	if err := writeJSON(m.stateFile(), state); err != nil {
-		return err
+		return fmt.Errorf("record the VMs to start again: %w", err)
 	}
 
 	vmsErr := m.stopVMs(ctx, c, vms)

@@ -323,7 +323,7 @@ func isListening(path string) bool {
 // lock keeps other commands from starting or stopping the node until the file is closed.
 func (m *Machine) lock(ctx context.Context) (*os.File, error) {
 	if err := durable.MkdirAll(m.Node.DataDir, 0o700); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("create the data directory: %w", err)
 	}
 
 	for {

@@ -70,7 +70,7 @@ func NewNode(dir, name string) (*Node, error) {
 	}
 	runDir, err := os.MkdirTemp(runParent, runDirPrefix)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("create the run directory of node %s: %w", name, err)
 	}
 
 	nodeDir := filepath.Join(dir, name)
@@ -142,7 +142,7 @@ func isOmittedVariable(entry string) bool {
 func (n *Node) Start() error {
 	log, err := os.OpenFile(n.LogFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
-		return err
+		return fmt.Errorf("open the log of %s: %w", n, err)
 	}
 	defer log.Close() // only the daemon writes, to its own descriptor
 
@@ -188,12 +188,12 @@ func startChild(cmd *exec.Cmd) (*process, error) {
 func (n *Node) Attach() error {
 	conn, err := net.Dial("unix", n.socketPath())
 	if err != nil {
-		return err
+		return fmt.Errorf("find the process of %s: %w", n, err)
 	}
 	defer conn.Close()
 	peer, err := socket.PeerOf(conn.(*net.UnixConn))
 	if err != nil {
-		return err
+		return fmt.Errorf("find the process of %s: %w", n, err)
 	}
 
 	// The daemon is not a child of this process, so only a pidfd reports its exit.
@@ -202,7 +202,7 @@ func (n *Node) Attach() error {
 		return nil // the daemon has exited since
 	}
 	if err != nil {
-		return err
+		return fmt.Errorf("watch %s, process %d: %w", n, peer.PID, err)
 	}
 	found := &process{exited: make(chan struct{})}
 	found.Process, _ = os.FindProcess(peer.PID) // never fails on Unix

@@ -180,7 +180,7 @@ func (s *Service) installUnits(ctx context.Context) error {
 	isUser := s.user != nil
 	for name, text := range packaging.Units(program, isUser) {
 		if err := s.installUnit(ctx, name, text); err != nil {
-			return err
+			return fmt.Errorf("install the unit %s: %w", name, err)
 		}
 	}
 	return s.systemctl(ctx, "daemon-reload")

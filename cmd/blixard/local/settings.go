@@ -75,6 +75,9 @@ func readSettings(path string) (settings, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return s, nil
 	}
+	if err != nil {
+		return s, fmt.Errorf("read the settings of the node: %w", err)
+	}
 
 	for _, match := range assignment.FindAllStringSubmatch(string(text), -1) {
 		name := match[1]
@@ -83,7 +86,7 @@ func readSettings(path string) (settings, error) {
 		unquoted := match[4]
 		s[name] = doubleQuoted + singleQuoted + unquoted // at most one of them is not empty
 	}
-	return s, err
+	return s, nil
 }
 
 // list returns the items of a variable whose value is separated by commas.
@@ -105,9 +108,12 @@ func (s settings) write(path string) error {
 	}
 
 	if err := durable.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return err
+		return fmt.Errorf("store the settings of the node: %w", err)
 	}
-	return durable.WriteFile(path, []byte(text), 0o600)
+	if err := durable.WriteFile(path, []byte(text), 0o600); err != nil {
+		return fmt.Errorf("store the settings of the node: %w", err)
+	}
+	return nil
 }
 
 // withCallers returns s with the variables of this process. A variable with an empty value removes the setting.

@@ -32,7 +32,7 @@ func (m *Machine) start(ctx context.Context, demand session.Demand) error {
 		}
 	}
 	if err := writeJSON(m.stateFile(), machineState{Starting: len(stoppedVMs) > 0, VMs: stoppedVMs}); err != nil {
-		return err
+		return fmt.Errorf("record the start of the node: %w", err)
 	}
 
 	if isFirstStart {

@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -211,9 +210,13 @@ func (d *daemon) resetDatabase(clusterID string) error {
 		return err
 	}
 
-	// Servers merge their keyrings, so the next cluster would get this one's secrets.
-	if err := cmp.Or(d.setAside(hostkey.KeyringFile, clusterID), os.Remove(filepath.Join(d.cfg.DataDir, DatabaseFile))); err != nil {
+	// Servers merge their keyrings, so the next cluster would get this one's secrets. The database is deleted only
+	// afterwards, because it keeps the node from joining another cluster.
+	if err := d.setAside(hostkey.KeyringFile, clusterID); err != nil {
 		return err
+	}
+	if err := os.Remove(filepath.Join(d.cfg.DataDir, DatabaseFile)); err != nil {
+		return fmt.Errorf("delete the database of the earlier cluster: %w", err)
 	}
 
 	_, _, err := d.openDisk()

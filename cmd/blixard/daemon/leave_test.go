@@ -5,12 +5,14 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/api"
+	"github.com/blixard/blixard/rpc/hostkey"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -45,5 +47,26 @@ func TestNodeLeavesTheSameClusterAgain(t *testing.T) {
 		if _, missing := os.Stat(filepath.Join(dir, kept, kept)); err != nil || missing != nil {
 			t.Fatal(err, missing)
 		}
+	}
+}
+
+// Without its database, the node would join another cluster after a restart, and bring the keyring along.
+func TestDatabaseStaysIfKeyringCannotBeSetAside(t *testing.T) {
+	dir := t.TempDir()
+	d := &daemon{cfg: &Config{DataDir: dir}, log: slog.New(slog.DiscardHandler), failed: make(chan error, 1)}
+	d.metrics = newMetrics(d)
+	if _, _, err := d.openDisk(); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, hostkey.KeyringFile), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	tooLongForFileName := strings.Repeat("c", 300)
+	if err := d.resetDatabase(tooLongForFileName); err == nil {
+		t.Fatal("the keyring was set aside")
+	}
+	if _, err := os.Stat(filepath.Join(dir, DatabaseFile)); err != nil {
+		t.Errorf("the database is gone, and the keyring is still in place: %v", err)
 	}
 }

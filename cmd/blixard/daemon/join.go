@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -106,7 +105,13 @@ func (d *daemon) finishJoin(joining api.Joining, admission *logv1.AddMemberRespo
 	}
 
 	batch, err := d.takeAdmission(d.self, admission)
-	if err = cmp.Or(err, durable.WriteFile(d.invitationFile(), []byte(joining.Invitation.Hash()), 0o600), CancelShutdown(d.cfg, io.Discard)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := durable.WriteFile(d.invitationFile(), []byte(joining.Invitation.Hash()), 0o600); err != nil {
+		return fmt.Errorf("record the invitation: %w", err)
+	}
+	if err := CancelShutdown(d.cfg, io.Discard); err != nil {
 		return err
 	}
 
@@ -137,8 +142,12 @@ func (d *daemon) enrol(ctx context.Context, target *logv1.CheckAdmissionResponse
 // requestAdmission spends an invitation. The same key can repeat that.
 func (d *daemon) requestAdmission(ctx context.Context, invitation *mtls.Token) (*logv1.AddMemberResponse, error) {
 	routes, err := d.machineRanges()
-	if err = cmp.Or(err, durable.WriteFile(d.joinIDFile(), nil, 0o600)); err != nil {
+	if err != nil {
 		return nil, err
+	}
+	// The answer may be lost, so the key must survive a restart from now on.
+	if err := durable.WriteFile(d.joinIDFile(), nil, 0o600); err != nil {
+		return nil, fmt.Errorf("record the beginning of the join: %w", err)
 	}
 
 	servers := client.Dial(invitation.Addresses, d.tls.WithToken(invitation))

@@ -22,6 +22,7 @@ type inputRecord struct {
 	Prepared   []*logv1.Prepared  `json:",omitzero"`
 	Volumes    []byte             `json:",omitempty"` // an inventory
 	Network    *logv1.HostNetwork `json:",omitempty"`
+	Routed     uint64             `json:",omitempty"`
 	Kept       uint64             `json:",omitempty"`
 	Missing    []string           `json:",omitempty"`
 	Sender     Sender             `json:",omitzero"`
@@ -64,6 +65,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Kept = in.Kept
 		r.Missing = in.Missing
 		r.Network = in.Network
+		r.Routed = in.Routed
 		if in.Volumes != nil {
 			r.Volumes = append(encodeMessage(in.Volumes), 0)
 		}
@@ -120,7 +122,7 @@ func (r *inputRecord) toInput() (Input, error) {
 	case "Observed":
 		in := Observed{
 			Inventory: r.Flag, Lapsed: r.Number, Reports: r.Reports, Done: r.Done,
-			Prepared: r.Prepared, Pages: r.Pages, Kept: r.Kept, Missing: r.Missing, Network: r.Network,
+			Prepared: r.Prepared, Pages: r.Pages, Kept: r.Kept, Missing: r.Missing, Network: r.Network, Routed: r.Routed,
 		}
 		if len(r.Volumes) > 0 {
 			in.Volumes = &logv1.VolumeInventory{}

@@ -1,8 +1,10 @@
 package core
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -19,6 +21,7 @@ func TestDecodeReturnsTheEncodedInput(t *testing.T) {
 			Inventory: true, Reports: []vmm.Report{reportOf("a", vmm.Alive)}, Done: []vmm.Done{{Action: 3}}, Facts: r.host.Host.Facts, Lapsed: 8,
 			Prepared: []*logv1.Prepared{{Uid: "b"}}, Kept: 9, Missing: []string{"c"}, Pages: []shim.Page{{Lease: 10}}, Volumes: &logv1.VolumeInventory{Revision: 11},
 		},
+		Observed{Routed: 12, Network: &logv1.HostNetwork{}}, Shutdown{Cancel: true},
 		Request{ID: 3, Timeout: 4, Stale: true, VM: "web", After: 5}, Request{Command: &logv1.Command{}}, Request{Command: cordonCommand(1)},
 		r.envelopeFrom(hostID, &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: hostSync()}}),
 		Receive{Envelope: &logv1.Envelope{From: peerID}, Raft: appendAfter(3, 4), Sender: Sender{"key", []Endorsement{{5, 6, "signer"}}}},
@@ -50,5 +53,32 @@ func TestDecodeRejectsDamagedLines(t *testing.T) {
 		line, _ := json.Marshal(damaged)
 		_, _, err := Decode(line)
 		r.expectText(err, "decode a recorded "+damaged.Kind)
+	}
+}
+
+// A field that is added to Observed must be recorded too, or a replay differs from the run.
+func TestEncodeRecordsEachFieldOfObserved(t *testing.T) {
+	empty, err := Encode(Time{}, Observed{})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[Observed]()) {
+		var in Observed
+		switch value := reflect.ValueOf(&in).Elem().FieldByIndex(field.Index); value.Kind() {
+		case reflect.Bool:
+			value.SetBool(true)
+		case reflect.Slice:
+			value.Set(reflect.MakeSlice(field.Type, 1, 1))
+		case reflect.Pointer:
+			value.Set(reflect.New(field.Type.Elem()))
+		default:
+			value.SetUint(1)
+		}
+
+		line, err := Encode(Time{}, in)
+		if err != nil || bytes.Equal(line, empty) {
+			t.Errorf("Observed.%s is not recorded: %s, %v", field.Name, line, err)
+		}
 	}
 }

@@ -187,7 +187,9 @@ func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixa
 
 	for _, n := range nodes {
 		status.Nodes = append(status.Nodes, resource.Node(state, n))
-		if n.Id == st.Leader {
+
+		// A host without a lease tries the servers in turn, so its leader is only a guess.
+		if n.Id == st.Leader && st.Quorum {
 			status.Leader = n.Name
 		}
 	}

@@ -46,6 +46,20 @@ func TestClusterService(t *testing.T) {
 	}
 }
 
+func TestStatusNamesNoLeaderWithoutQuorum(t *testing.T) {
+	node := &rpctest.Node{}
+	w := rpctest.StartCluster(t, rpctest.NewAuthority(t).NodeCert, node)
+	admin := rpctest.Dial(t, rpctest.LoginAs(t, node, "ann", blixardv1.Role_ROLE_ADMIN), node)
+	w.Lock()
+	w.Down = true // the node keeps its last leader, as a host does
+	w.Unlock()
+
+	c, err := admin.API.Cluster.GetCluster(t.Context(), &blixardv1.GetClusterRequest{})
+	if err != nil || c.Status.Quorum || c.Status.Leader != "" {
+		t.Errorf("the cluster is %v, %v", c, err)
+	}
+}
+
 func TestNodesAndMembers(t *testing.T) {
 	a := &rpctest.Node{}
 	b := &rpctest.Node{HostOnly: true}

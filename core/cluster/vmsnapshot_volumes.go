@@ -139,3 +139,19 @@ func (tx *tx) renameCloneVolumes(spec *blixardv1.VMSpec, vm string) {
 func isUnfilled(v *logv1.ClusterVolume, vm *logv1.VM) bool {
 	return vm.Restore.GetClone() && v.GetOwner() == "" && v.GetWritten() && !v.Status.GetMade()
 }
+
+// dropUnfilled removes an unfilled volume whose clone is gone. A file on the writer's host becomes an orphaned disk.
+// The mirrors are deleted if they are certainly blank, because only a session writes to them.
+func (tx *tx) dropUnfilled(v *logv1.ClusterVolume) {
+	hasHadSession := v.Replication.GetEpoch() != nil
+	if len(v.Copies) == 0 || hasHadSession {
+		tx.orphanVolume(v)
+		return
+	}
+
+	tx.orphanFile(v.NodeId, record.VolumeMiB(v))
+	v = clone(v)
+	v.NodeId = 0
+	v.Node = ""
+	tx.startVolumeDeletion(v)
+}

@@ -86,6 +86,38 @@ func TestCloneGetsNewNamedVolumes(t *testing.T) {
 	}
 }
 
+func TestCloneThatNeverStartedLeavesNoMirror(t *testing.T) {
+	s := copiesScene(t)
+	s.takeSnapshot("snap", "db")
+	reserved := s.reservedMiB("ant")
+	s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "twin"})
+	volume := s.Volume("twin-data")
+	mirrorHost := volume.Copies[0].NodeId
+
+	s.deleteAndAck("twin")
+	orderOn := func(node uint64) *logv1.VolumeOrder {
+		_, orders := s.VolumeOrders(node)
+		for _, order := range orders {
+			if order.Uid == volume.Uid {
+				return order
+			}
+		}
+		return nil
+	}
+	if order := orderOn(mirrorHost); !order.GetRemove() {
+		t.Errorf("the host of the blank mirror has the order %v", order)
+	}
+	if order := orderOn(volume.NodeId); order != nil {
+		t.Errorf("the writer's host may have an unreported file, and has the order %v", order)
+	}
+
+	s.runHosts()
+	if v := s.Volume("twin-data"); v != nil {
+		t.Errorf("the volume has outlived its mirror: %v", v)
+	}
+	wantEqual(t, s.reservedMiB("ant"), reserved)
+}
+
 func TestCloneLeavesVolumeWithItsNameAlone(t *testing.T) {
 	s := volumeSnapshotScene(t, "pg")
 	s.addVolume("twin-pg", 30, "")

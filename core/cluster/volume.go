@@ -912,7 +912,7 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 		// The host may have a file that it has not reported yet, so that is deleted only on request.
 		isRequested := vm.DeleteVolumes && !hold.ReadOnly
 		if v := tx.VolumeByUID(hold.Uid); isUnfilled(v, vm) && !isRequested {
-			tx.orphanVolume(v)
+			tx.dropUnfilled(v)
 			continue
 		}
 		if hold.OwnDisk != "" || hold.ReadOnly || hold.Leaving {

@@ -52,6 +52,7 @@ func TestRegressionStories(t *testing.T) {
 		{name: "crashAfterTemplateStart", story: crashAfterTemplateStart, config: sim.Config{Patience: storyPatience}},
 		{name: "resizeMemory", story: resizeMemory, config: quickConvergence},
 		{name: "replacementJoinsFirst", story: replacementJoinsFirst, config: oneSpare},
+		{name: "deleteUnstartedClone", story: deleteUnstartedClone, config: twoHosts},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -446,4 +447,25 @@ func stopDuringFallbackBuild(s *sim.Story) {
 	if st := s.View().VM("a").Status; st.Phase != logv1.Phase_PHASE_STOPPED {
 		s.Fail(stopped, "15 s after its stop, the VM is %v", st)
 	}
+}
+
+// A clone is deleted after its volume has got a mirror, and before its first start. No host may keep that mirror.
+func deleteUnstartedClone(s *sim.Story) {
+	s.UploadImage()
+	s.MustDo(client.Cordon, "n1", nil)
+	spec := sim.VolumeVM()
+	requireAnswer(s, &logv1.CreateVolumeOp{Name: spec.Volumes[0].Volume, Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: 2}}, "")
+	s.MustDo(client.Create, "db", spec)
+	_, host := s.AwaitRunning("db")
+	s.MustDo(client.CreateSnapshot, "db", nil)
+	s.Wait(10 * time.Second)
+
+	s.Inject(fault.Pause{Node: host.Number(), For: 4 * time.Second})
+	requireAnswer(s, &logv1.CloneSnapshotOp{Name: client.SnapshotName("db"), Vm: "twin"}, "")
+	volume := s.Newest.VMs["twin"].Volumes[0].Volume
+	s.Until("the mirror has a file", 3*time.Second, func() bool { return s.Newest.Volumes[volume].Copies[0].Mirror.Made })
+
+	requireAnswer(s, &logv1.DeleteVMOp{Name: "twin"}, "")
+	s.Wait(time.Minute)
+	s.CheckEnd()
 }

@@ -93,7 +93,7 @@ func TestDevicesArePlaced(t *testing.T) {
 	want("two", "0000:03:00.0")
 	declare("gpu=0000:01:00.0", "nic=0000:02:00.0", "gpu=0000:03:00.0", "gpu=0000:04:00.0")
 	want("more", "0000:04:00.0")
-	if why, _ := s.whyNotLive(s.VM("more")); !strings.Contains(text.Sentence(why), "PCI devices") {
+	if why, _ := s.whyNotLive(s.VM("more"), ""); !strings.Contains(text.Sentence(why), "PCI devices") {
 		t.Errorf("a VM with a device goes live: %q", why)
 	}
 	for _, vm := range []string{"none", "two", "more"} {

@@ -336,10 +336,10 @@ func (s *State) canDrainLive(n *logv1.Node, vm *logv1.VM) bool {
 	if hasFailedInThisDrain {
 		return false
 	}
-	if why, _ := s.whyNotMigratable(vm, false); why != "" {
+	if why, _ := s.whyNotMigratable(vm, false, ""); why != "" {
 		return false
 	}
-	why, _ := s.whyNotLive(vm)
+	why, _ := s.whyNotLive(vm, "")
 	return why == ""
 }
 
@@ -565,7 +565,7 @@ func stopsVM(step logv1.DrainStep) bool {
 // or "". A non-empty why is used as that reason.
 func (s *State) notLiveClause(vm *logv1.VM, why string) string {
 	if why == "" && !vm.Placement.Held && vm.Run {
-		why, _ = s.whyNotLive(vm)
+		why, _ = s.whyNotLive(vm, "")
 	}
 	if why == "" {
 		return ""

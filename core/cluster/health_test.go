@@ -261,3 +261,48 @@ func TestEachChangeOfConditionAddsOneEvent(t *testing.T) {
 	s.observe("web", fields{"Failures": 3})
 	s.wantEvents()
 }
+
+// A host sends only its newest observation, and it may end an unhealthy VM between two Syncs.
+func TestUnhealthyAttemptAddsOneEventWhateverWasReported(t *testing.T) {
+	const why = "the health check failed 2 times in a row, so the VM was ended: refused"
+	failure := &logv1.Failure{Attempt: 1, Reason: "Unhealthy", Message: why, ExitCode: 1}
+
+	isUnhealthy := fields{"Attempt": 1, "Health": logv1.HealthState_HEALTH_STATE_UNHEALTHY, "HealthMessage": "refused"}
+	hasEnded := fields{"Attempt": 1, "Phase": logv1.Phase_PHASE_FAILED, "LastFailure": failure}
+	runsAgain := fields{"Attempt": 2, "LastFailure": failure}
+	isUnhealthyAgain := fields{"Attempt": 2, "LastFailure": failure, "Health": logv1.HealthState_HEALTH_STATE_UNHEALTHY, "HealthMessage": "refused"}
+
+	fromState := event{"VMUnhealthy", "web", "ant", "refused"}
+	fromFailure := event{"VMUnhealthy", "web", "ant", why}
+	failed := event{"VMFailed", "web", "ant", text.VMFailed.With(1, "Unhealthy", why)}
+
+	for _, c := range []struct {
+		name          string
+		before, after fields
+		want          []event
+	}{
+		{"the state was reported", isUnhealthy, hasEnded, []event{failed}},
+		{"only the end is reported", fields{"Attempt": 1}, hasEnded, []event{fromFailure, failed}},
+		{"only the next attempt is reported", fields{"Attempt": 1}, runsAgain, []event{fromFailure, failed}},
+		{"the next attempt is unhealthy too", isUnhealthy, isUnhealthyAgain, []event{failed, fromState}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := webScene(t, statelessSpec())
+			s.observe("web", c.before)
+			s.observe("web", c.after)
+			s.wantEvents(c.want...)
+
+			s.observe("web", c.after)
+			s.wantEvents()
+		})
+	}
+}
+
+func TestExitWithZeroIsNotAFailure(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.observe("web", fields{"LastFailure": &logv1.Failure{Attempt: 1, Reason: "Exited"}})
+	s.wantEvents(event{"VMExited", "web", "ant", text.VMExited.With(1)})
+
+	s.observe("web", fields{"LastFailure": &logv1.Failure{Attempt: 2, Reason: "Exited", Message: "exit code 3", ExitCode: 3}})
+	s.wantEvents(event{"VMFailed", "web", "ant", text.VMFailed.With(2, "Exited", "exit code 3")})
+}

@@ -86,7 +86,7 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.AlreadyThere, op.Name, op.To)
 		}
 	}
-	if resp := tx.checkMovable(vm, op.Offline); resp != nil {
+	if resp := tx.checkMovable(vm, op); resp != nil {
 		return resp
 	}
 
@@ -101,33 +101,35 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 	target := tx.liveTarget(r, vm, to)
 	if target == nil {
 		whyUnfit := func(node *logv1.Node) string { return tx.whyUnfitTarget(vm, tx.Node(vm.Placement.NodeId), node) }
-		return tx.refuseNoTarget(vm, to, r, tx.liveNeed(vm), whyUnfit, tx.offlineMoveAdvice(vm))
+		return tx.refuseNoTarget(vm, to, r, tx.liveNeed(vm), whyUnfit, tx.offlineMoveAdvice(vm, op.To))
 	}
 	return vmResponse(tx.startLiveMigration(vm, target, op))
 }
 
 // checkMovable refuses a move that is impossible with any target.
-func (s *State) checkMovable(vm *logv1.VM, isOffline bool) *logv1.Response {
-	manner := " live"
-	whyNot := s.whyNotLive
-	if isOffline {
-		manner = ""
-		whyNot = s.whyNotOffline
-	}
-
-	why, advice := s.whyNotMigratable(vm, isOffline)
-	if why == "" {
-		why, advice = whyNot(vm)
+func (s *State) checkMovable(vm *logv1.VM, op *logv1.MigrateVMOp) *logv1.Response {
+	why, advice := s.whyNotMigratable(vm, op.Offline, op.To)
+	switch {
+	case why != "":
+	case op.Offline:
+		why, advice = s.whyNotOffline(vm)
+	default:
+		why, advice = s.whyNotLive(vm, op.To)
 	}
 	if why == "" {
 		return nil
+	}
+
+	manner := " live"
+	if op.Offline {
+		manner = ""
 	}
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotMove, vm.Name, manner, why, advice)
 }
 
 // whyNotMigratable returns why a VM can't move at all in its current state, and the remedy. why is ""
-// if it can.
-func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool) (why, advice string) {
+// if it can. The remedy repeats the requested target, unless that is "".
+func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool, to string) (why, advice string) {
 	p := vm.Placement
 	isStopped := !vm.Run || record.HasFinished(vm)
 	needsGuest := !isOffline || !movesWithDisks(vm)
@@ -146,7 +148,7 @@ func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool) (why, advice stri
 	case p != nil && record.IsTiedByShare(vm):
 		return s.whySharesStay(vm)
 	case p != nil && isStopped && !isOffline && movesWithDisks(vm):
-		return text.IsStopped.With(), text.MoveStopped.With(vm.Name)
+		return text.IsStopped.With(), stoppedMoveAdvice(vm, to)
 	case p == nil, isStopped && needsGuest:
 		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
 	case p.Leaving:
@@ -160,8 +162,9 @@ func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool) (why, advice stri
 }
 
 // whyNotLive returns why a VM can't migrate live to any host, and the remedy. why is "" if it can.
-func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
-	offline := s.offlineMoveAdvice(vm)
+// The remedy repeats the requested target, unless that is "".
+func (s *State) whyNotLive(vm *logv1.VM, to string) (why, advice string) {
+	offline := s.offlineMoveAdvice(vm, to)
 	p := vm.Placement
 	st := vm.GetStatus()
 	kind := hypervisor.Get(record.HypervisorOf(vm))
@@ -438,7 +441,12 @@ func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation
 		m = clone(m)
 		m.DowntimeMs = uint32(max((tx.meta.LoggedTime-m.HandedOverAt)/1e6, 1))
 		vm.Migration = m
-		tx.addEvent(vocab.EventVMMigrated, vm.Name, n.Name, text.VMMigrated.With(n.Name, m.DowntimeMs))
+
+		message := text.VMMigrated.With(n.Name, m.DowntimeMs)
+		if m.Offline {
+			message = text.VMMigratedOffline.With(n.Name)
+		}
+		tx.addEvent(vocab.EventVMMigrated, vm.Name, n.Name, message)
 		return
 	}
 
@@ -466,13 +474,15 @@ func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation
 			m.State = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 			m.HandedOverAt = tx.meta.LoggedTime
 			m.Message = text.SwitchingTo.With(m.From, m.To)
+			eventMessage := text.VMHandedOver.With()
 			if m.Offline {
 				m.Message = text.CopyingDisks.With(m.From, m.To)
+				eventMessage = m.Message
 				m.AssignmentRevision = tx.index
 				tx.notifyHost(m.Other.NodeId, n)
 			}
 			vm.Migration = m
-			tx.addEvent(vocab.EventVMHandedOver, vm.Name, n.Name, text.VMHandedOver.With())
+			tx.addEvent(vocab.EventVMHandedOver, vm.Name, n.Name, eventMessage)
 		}
 	}
 }

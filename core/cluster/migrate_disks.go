@@ -52,12 +52,23 @@ func (s *State) whyNotOffline(vm *logv1.VM) (why, advice string) {
 	return s.whyVolumesStay(vm, false)
 }
 
-// offlineMoveAdvice returns advice on moving a VM that can't migrate live.
-func (s *State) offlineMoveAdvice(vm *logv1.VM) string {
+// offlineMoveAdvice returns advice on moving a VM that can't migrate live. to is the requested target, or "".
+func (s *State) offlineMoveAdvice(vm *logv1.VM, to string) string {
 	if _, advice := s.whyNotOffline(vm); advice != "" {
 		return advice
 	}
+	if to != "" {
+		return text.MoveOfflineTo.With(vm.Name, to)
+	}
 	return text.MoveOffline.With(vm.Name)
+}
+
+// stoppedMoveAdvice is offlineMoveAdvice for a stopped VM.
+func stoppedMoveAdvice(vm *logv1.VM, to string) string {
+	if to != "" {
+		return text.MoveStoppedTo.With(vm.Name, to)
+	}
+	return text.MoveStopped.With(vm.Name)
 }
 
 // migrateWithDisks begins an offline move that takes the volumes along. A nil target means any host.

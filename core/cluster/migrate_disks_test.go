@@ -131,3 +131,26 @@ func TestStoppedContainerReservesNoSpaceOnEitherHost(t *testing.T) {
 	s.accept(startOp("web"))
 	wantEqual(t, s.reservedMiB("bee"), 23)
 }
+
+func TestAdviceToMoveOfflineKeepsTheTarget(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	move := &logv1.MigrateVMOp{Name: "web", To: "bee"}
+
+	s.changeFacts("ant", bootOnly)
+	s.refuse(move, codePrecondition, text.CannotMove, "web", " live", text.HostHypervisorCannot.With("QEMU", "ant"), text.MoveOfflineTo.With("web", "bee"))
+
+	s.accept(&logv1.PowerOp{Name: "web"})
+	s.refuse(move, codePrecondition, text.CannotMove, "web", " live", text.IsStopped.With(), text.MoveStoppedTo.With("web", "bee"))
+}
+
+func TestEventsOfOfflineMoveMentionNoPause(t *testing.T) {
+	s := webScene(t, systemSpec("db.img"))
+	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+
+	s.advanceTo(handedOver)
+	s.wantEvent("VMHandedOver", "web", "ant", text.CopyingDisks.With("ant", "bee"))
+
+	s.advanceTo(switched)
+	s.observe("web", nil)
+	s.wantEvent("VMMigrated", "web", "bee", text.VMMigratedOffline.With("bee"))
+}

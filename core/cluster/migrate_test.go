@@ -840,6 +840,7 @@ func TestLiveTargetMustMatchSource(t *testing.T) {
 	kvm := func(usable bool) fields { return fields{"Kvm.Usable": usable} }
 	space := fields{"PortSpace": "one"}
 	advice := clauses(text.FreeResources.With("web"), text.MoveOffline.With("web"))
+	adviceForBee := clauses(text.FreeResources.With("web"), text.MoveOfflineTo.With("web", "bee"))
 	for _, c := range []struct {
 		base     *scene
 		ant, bee fields
@@ -868,7 +869,7 @@ func TestLiveTargetMustMatchSource(t *testing.T) {
 			continue
 		}
 		s.refuse(&logv1.MigrateVMOp{Name: "web"}, codePrecondition, text.NoHostForMove, "web", "bee "+c.why, advice)
-		s.refuse(&logv1.MigrateVMOp{Name: "web", To: "bee"}, codePrecondition, text.HostUnfitForMove, "bee", "web", c.why, advice)
+		s.refuse(&logv1.MigrateVMOp{Name: "web", To: "bee"}, codePrecondition, text.HostUnfitForMove, "bee", "web", c.why, adviceForBee)
 	}
 }
 
@@ -878,7 +879,7 @@ func TestLiveMoveNeedsPortsOfUndoneUpdate(t *testing.T) {
 	s.accept(updateCmd("web", forwardingSpec(8080)))
 	s.observe("web", fields{"SpecGeneration": 1})
 	s.addVM("db", forwardingSpec(8081))
-	advice := text.FreeResources.With("web") + "; " + text.MoveOffline.With("web")
+	advice := text.FreeResources.With("web") + "; " + text.MoveOfflineTo.With("web", "bee")
 	s.refuse(&logv1.MigrateVMOp{Name: "web", To: "bee"}, codePrecondition, text.HostUnfitForMove, "bee", "web", text.HostPortTaken.With("8081/tcp", "db"), advice)
 }
 

@@ -86,7 +86,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		switch {
 		case !isCurrent:
 		case vm.Deleting:
-			tx.releasePlacement(vm, n, text.HostDeletedIt.With())
+			tx.releasePlacement(vm, n, text.HostRemovedVM.With())
 		case p.Leaving:
 			tx.releasePlacement(vm, n, record.WhyLeft(vm, n.Name))
 		}
@@ -103,9 +103,9 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	}
 
 	st := tx.observedStatus(vm, o)
+	tx.recordFailure(n, vm, o, st)
 	tx.recordHealthChange(n, vm, o)
 	tx.recordDiskFull(n, vm, o)
-	tx.recordFailure(n, vm, o, st)
 	tx.observeRunner(vm, n.Id, o)
 
 	startedNewestSpec := o.SpecGeneration == vm.SpecGeneration && vm.Status.GetSpecGeneration() != vm.SpecGeneration

@@ -60,7 +60,7 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 		return true
 	})
 	s.reportFrom(holder.Name, &logv1.HostReportOp{Prepared: []*logv1.Prepared{{Uid: s.VM("web").Uid, StorePath: "/nix/store/4"}}})
-	if why, _ := s.whyNotLive(s.VM("web")); why != "" {
+	if why, _ := s.whyNotLive(s.VM("web"), ""); why != "" {
 		t.Fatal(why)
 	}
 	if r := s.request(&logv1.MigrateVMOp{Name: "web"}); r.Error != nil || r.GetVm().GetMigration().GetTo() != holder.Name {

@@ -70,7 +70,7 @@ func TestSharesArePlaced(t *testing.T) {
 	f = clone(f)
 	f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: vm.Placement.Hypervisor, Version: "7.2"}}
 	says(f)
-	if why, _ := s.whyNotLive(s.VM("web")); !strings.Contains(text.Sentence(why), "the VM uses shared directories of") {
+	if why, _ := s.whyNotLive(s.VM("web"), ""); !strings.Contains(text.Sentence(why), "the VM uses shared directories of") {
 		t.Errorf("it goes live: %q", why)
 	}
 	if why := s.whyNoSnapshot(s.VM("web")); !strings.Contains(text.Sentence(why), "the VM uses shared directories of its host") {

@@ -67,7 +67,7 @@ func TestDeleteWaitsForHost(t *testing.T) {
 	s.wantVM("web", fields{"DeleteVolumes": true, "Status.Phase": vmDeleting})
 
 	s.observe("web", asRemoved)
-	s.wantEvents(event{"VMReleased", "web", "ant", text.HostDeletedIt.With()}, event{"VMDeleted", "web", "", text.VMDeleted.With()})
+	s.wantEvents(event{"VMReleased", "web", "ant", text.HostRemovedVM.With()}, event{"VMDeleted", "web", "", text.VMDeleted.With()})
 	news, _ := s.Since(s.index-1, true)
 	wantFields(t, news.Events[1], fields{"Principal": "alice", "VmUid": op.Uid})
 	wantFields(t, news.Removed[0], fields{"Kind": logv1.Kind_KIND_VM, "Uid": op.Uid, "Name": "web"})

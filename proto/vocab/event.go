@@ -26,6 +26,7 @@ const (
 	EventVMNotStarted EventType = "VMNotStarted" // the start failed; another host tries it
 	EventVMHeld       EventType = "VMHeld"       // the VM is stopped and stays on a host that is being drained
 	EventVMHostLost   EventType = "VMHostLost"   // the VM stays on a host that was lost
+	EventVMExited     EventType = "VMExited"     // an attempt has ended by itself with exit code 0
 	EventVMFailed     EventType = "VMFailed"
 	EventVMCrashLoop  EventType = "VMCrashLoop"
 	EventVMUnhealthy  EventType = "VMUnhealthy"

@@ -81,10 +81,10 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 	if ended && st.GetAttempt() > 0 {
 		out.ExitCode = proto.Int32(st.ExitCode)
 	}
-	if out.Phase == blixardv1.VMPhase_VM_PHASE_FAILED && exitedCleanly(vocab.ReasonOf(st), st.GetExitCode()) {
+	if out.Phase == blixardv1.VMPhase_VM_PHASE_FAILED && record.IsCleanExit(vocab.ReasonOf(st), st.GetExitCode()) {
 		out.Phase = blixardv1.VMPhase_VM_PHASE_PENDING // it is started again
 	}
-	if f := st.GetLastFailure(); f != nil && !exitedCleanly(vocab.ReasonOf(f), f.ExitCode) {
+	if f := st.GetLastFailure(); f != nil && !record.IsCleanExit(vocab.ReasonOf(f), f.ExitCode) {
 		out.LastFailure = &blixardv1.VMFailure{Start: f.Attempt, Reason: f.Reason, Message: f.Message, ExitCode: proto.Int32(f.ExitCode), Time: f.Time}
 	}
 	for i, a := range vm.Attachments {
@@ -122,11 +122,6 @@ func isResizing(vm *logv1.VM) bool {
 	st := vm.GetStatus()
 	boot := st.GetBootedMemoryMib()
 	return boot != 0 && vm.Run && !vm.Paused && st.GetMemoryMessage() == "" && st.GetMemoryMib() != min(vm.GetSpec().MemoryMiB(), boot)
-}
-
-// exitedCleanly reports whether a VM's program exited with code 0.
-func exitedCleanly(reason vocab.VMReason, exitCode int32) bool {
-	return reason == vocab.Exited && exitCode == 0
 }
 
 // staysActive reports whether a host will build and run a VM without another request.

@@ -1,7 +1,6 @@
 package driver
 
 import (
-	"cmp"
 	"os"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -36,8 +35,9 @@ type Boot struct {
 
 // Share is one shared directory of a boot.
 type Share struct {
-	Tag, Socket string
-	Step        []string
+	Tag    string   // the name under which the guest mounts the directory
+	Socket string   // where virtiofsd listens
+	Step   []string // the command line of virtiofsd
 }
 
 // Command is the program that a shim executes, and where its output goes.
@@ -66,6 +66,9 @@ type Command struct {
 	BalloonMiB uint64
 }
 
+// HypervisorPath is the only variable in the environment of a hypervisor that boots an image.
+const HypervisorPath = "PATH=/usr/bin:/bin"
+
 // BalloonMiB returns the boot memory if the guest gets a balloon, and otherwise 0. PCI passthrough
 // needs pinned memory, which excludes a balloon.
 func (b Boot) BalloonMiB() uint64 {
@@ -81,7 +84,10 @@ const PCIDevices = "/sys/bus/pci/devices"
 // UsesQ35 reports whether a spec runs on q35. PCI passthrough makes q35 the default, because devices
 // expect a regular PCI bus.
 func UsesQ35(spec *blixardv1.VMSpec) bool {
-	return spec.GetMachine() == blixardv1.Machine_MACHINE_Q35 || spec.GetMachine() == 0 && len(spec.GetDevices()) > 0
+	if spec.GetMachine() == blixardv1.Machine_MACHINE_UNSPECIFIED {
+		return len(spec.GetDevices()) > 0
+	}
+	return spec.GetMachine() == blixardv1.Machine_MACHINE_Q35
 }
 
 // AddSteps adds the block servers, and a virtiofsd for each share, to c.
@@ -90,13 +96,16 @@ func (b Boot) AddSteps(c Command) Command {
 	if len(b.Shares) == 0 {
 		return c
 	}
+
 	c.PIDNamespace = os.Geteuid() == 0
-	// no shape: open files in a share cannot migrate
-	c.Shape = ""
-	c.Steps = cmp.Or(c.Steps, new(shim.Steps))
-	for _, s := range b.Shares {
-		c.Steps.Beside = append(c.Steps.Beside, s.Step)
-		c.Steps.Sockets = append(c.Steps.Sockets, s.Socket)
+	c.Shape = "" // open files in a share cannot migrate
+
+	if c.Steps == nil {
+		c.Steps = new(shim.Steps)
+	}
+	for _, share := range b.Shares {
+		c.Steps.Beside = append(c.Steps.Beside, share.Step)
+		c.Steps.Sockets = append(c.Steps.Sockets, share.Socket)
 	}
 	return c
 }

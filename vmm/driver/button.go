@@ -16,10 +16,15 @@ const bootWindow = time.Minute
 
 // BootDeadline returns the time until which a guest may be booting, or zero if that is unknown. The
 // hypervisor has created the socket with that name when it started.
-func (d Dir) BootDeadline(socket string) (at time.Time) {
-	st, err := os.Stat(filepath.Join(d.Run, socket))
-	if err == nil && !st.ModTime().After(time.Now()) {
-		at = st.ModTime().Add(bootWindow)
+func (d Dir) BootDeadline(socket string) time.Time {
+	info, err := os.Stat(filepath.Join(d.Run, socket))
+	if err != nil {
+		return time.Time{}
 	}
-	return at
+
+	started := info.ModTime()
+	if started.After(time.Now()) { // the host's clock was set back
+		return time.Time{}
+	}
+	return started.Add(bootWindow)
 }

@@ -10,21 +10,23 @@ import (
 // CPUModel returns a hash of the host's CPU model and flags, which -cpu max exposes to a guest under
 // KVM.
 func CPUModel() string {
-	b, err := os.ReadFile("/proc/cpuinfo")
+	cpuinfo, err := os.ReadFile("/proc/cpuinfo")
 	if err != nil {
 		return "unknown"
 	}
-	var fields []string
-	for _, line := range strings.SplitN(string(b), "\n\n", 2)[:1] {
-		for _, l := range strings.Split(line, "\n") {
-			key, value, _ := strings.Cut(l, ":")
-			switch strings.TrimSpace(key) {
-			case "vendor_id", "cpu family", "model", "stepping", "flags":
-				fields = append(fields, strings.TrimSpace(value))
-			}
+
+	firstCPU, _, _ := strings.Cut(string(cpuinfo), "\n\n")
+	var values []string
+	for line := range strings.SplitSeq(firstCPU, "\n") {
+		key, value, _ := strings.Cut(line, ":")
+		switch strings.TrimSpace(key) {
+		case "vendor_id", "cpu family", "model", "stepping", "flags":
+			values = append(values, strings.TrimSpace(value))
 		}
 	}
-	return hostfs.ShortHash(16, fields...)
+
+	const hexDigits = 16
+	return hostfs.ShortHash(hexDigits, values...)
 }
 
 // KVMMachineName adds the host's CPU model to a machine name, because a guest under KVM depends on

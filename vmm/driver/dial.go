@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
@@ -25,7 +26,7 @@ var ErrWrongPeer = errors.New("the socket does not belong to the VM's hypervisor
 // no such symlink, and connects through the descriptor that it has checked. The peer must be a
 // process of this VM, with the VM's user.
 func DialHypervisor(ctx context.Context, path string) (*net.UnixConn, error) {
-	run, name := filepath.Split(path)
+	run := filepath.Dir(path)
 	dirFD, err := openSockets(run)
 	if errors.Is(err, fs.ErrNotExist) {
 		return dialUnix(ctx, path, path)
@@ -34,36 +35,50 @@ func DialHypervisor(ctx context.Context, path string) (*net.UnixConn, error) {
 		return nil, err
 	}
 	defer unix.Close(dirFD)
-	var owner, st unix.Stat_t
-	if err := unix.Fstat(dirFD, &owner); err != nil {
+
+	// The owner of the directory is the hypervisor's user. The daemon's own user needs no checks.
+	var dirStat unix.Stat_t
+	if err := unix.Fstat(dirFD, &dirStat); err != nil {
 		return nil, err
 	}
-	if int(owner.Uid) == os.Geteuid() {
+	if int(dirStat.Uid) == os.Geteuid() {
 		return dialUnix(ctx, path, path)
 	}
-	if to, err := os.Readlink(path); err == nil { // a Nix runner chooses its own names
-		name = filepath.Base(to)
+
+	conn, err := dialWithoutFollowing(ctx, dirFD, path)
+	if err != nil {
+		return nil, err
 	}
-	socket, err := unix.Openat(dirFD, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if err := verifyPeer(conn, run, dirStat.Uid); err != nil {
+		_ = conn.Close()
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return conn, nil
+}
+
+// dialWithoutFollowing connects to the socket in the directory dirFD that path stands for. The function
+// follows no symlink in that directory.
+func dialWithoutFollowing(ctx context.Context, dirFD int, path string) (*net.UnixConn, error) {
+	name := filepath.Base(path)
+	if target, err := os.Readlink(path); err == nil { // a Nix runner chooses its own names
+		name = filepath.Base(target)
+	}
+
+	socketFD, err := unix.Openat(dirFD, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
 	}
-	defer unix.Close(socket)
-	if err := unix.Fstat(socket, &st); err != nil {
+	defer unix.Close(socketFD)
+
+	var stat unix.Stat_t
+	if err := unix.Fstat(socketFD, &stat); err != nil {
 		return nil, err
 	}
-	if st.Mode&unix.S_IFMT != unix.S_IFSOCK {
+	if stat.Mode&unix.S_IFMT != unix.S_IFSOCK {
 		return nil, fmt.Errorf("%s: %w: the file is not a socket", path, ErrWrongPeer)
 	}
-	c, err := dialUnix(ctx, "/proc/self/fd/"+strconv.Itoa(socket), path)
-	if err != nil {
-		return nil, err
-	}
-	if err := verifyPeer(c, filepath.Clean(run), owner.Uid); err != nil {
-		c.Close()
-		return nil, fmt.Errorf("%s: %w", path, err)
-	}
-	return c, nil
+
+	return dialUnix(ctx, "/proc/self/fd/"+strconv.Itoa(socketFD), path)
 }
 
 // openSockets opens the hypervisor's socket directory: HypervisorDir, or the target of WorkLink for
@@ -73,6 +88,7 @@ func openSockets(run string) (int, error) {
 	if to, err := os.Readlink(filepath.Join(run, WorkLink)); err == nil {
 		dir = to
 	}
+
 	fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return -1, &fs.PathError{Op: "open", Path: dir, Err: err}
@@ -82,46 +98,70 @@ func openSockets(run string) (int, error) {
 
 // dialUnix connects to path, and uses name in errors.
 func dialUnix(ctx context.Context, path, name string) (*net.UnixConn, error) {
-	c, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
-	if op := (*net.OpError)(nil); errors.As(err, &op) {
-		err = fmt.Errorf("connect to %s: %w", name, op.Err)
+	var dialer net.Dialer
+	conn, err := dialer.DialContext(ctx, "unix", path)
+	if opErr, ok := errors.AsType[*net.OpError](err); ok {
+		return nil, fmt.Errorf("connect to %s: %w", name, opErr.Err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return c.(*net.UnixConn), nil
+	return conn.(*net.UnixConn), nil
 }
 
-// verifyPeer returns an error unless c's peer runs as user, and belongs to the VM in the run
+// verifyPeer returns an error unless the peer of conn runs as user, and belongs to the VM in the run
 // directory.
-func verifyPeer(c *net.UnixConn, run string, user uint32) error {
-	raw, err := c.SyscallConn()
+func verifyPeer(conn *net.UnixConn, run string, user uint32) error {
+	peer, err := peerCredentials(conn)
 	if err != nil {
 		return err
-	}
-	var peer *unix.Ucred
-	var peerErr error
-	if err := raw.Control(func(fd uintptr) { peer, peerErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) }); err != nil {
-		return err
-	}
-	if peerErr != nil {
-		return peerErr
 	}
 	if peer.Uid != user {
-		return fmt.Errorf("%w: process %d of user %d listens there, and the VM has user %d", ErrWrongPeer, peer.Pid, peer.Uid, user)
+		return fmt.Errorf("%w: process %d of user %d listens there, and the VM has user %d",
+			ErrWrongPeer, peer.Pid, peer.Uid, user)
 	}
-	st, err := vmdir.ReadState(run)
+
+	state, err := vmdir.ReadState(run)
 	if err != nil {
 		return err
 	}
-	pid := int(peer.Pid)
-	for range 8 { // the peer may be a descendant of the VM's init
-		if pid == st.VM.PID && vmdir.Alive(st.VM) {
-			return nil
-		}
-		if pid, err = vmdir.Parent(pid); err != nil || pid <= 1 {
-			break
-		}
+	if !descendsFrom(int(peer.Pid), state.VM) {
+		return fmt.Errorf("%w: process %d listens there, which is not a child of the VM's process %d",
+			ErrWrongPeer, peer.Pid, state.VM.PID)
 	}
-	return fmt.Errorf("%w: process %d listens there, which is not a child of the VM's process %d", ErrWrongPeer, peer.Pid, st.VM.PID)
+	return nil
+}
+
+func peerCredentials(conn *net.UnixConn) (*unix.Ucred, error) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+
+	var peer *unix.Ucred
+	var peerErr error
+	err = raw.Control(func(fd uintptr) {
+		peer, peerErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return peer, peerErr
+}
+
+// descendsFrom reports whether pid is the live process ancestor, or one of its near descendants.
+func descendsFrom(pid int, ancestor shim.Process) bool {
+	const maxGenerations = 8
+	for range maxGenerations {
+		if pid == ancestor.PID && vmdir.Alive(ancestor) {
+			return true
+		}
+
+		parent, err := vmdir.Parent(pid)
+		if err != nil || parent <= 1 {
+			return false
+		}
+		pid = parent
+	}
+	return false
 }

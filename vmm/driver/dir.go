@@ -108,12 +108,13 @@ func (d Dir) GrantDir(dir string) error { return d.chownToHypervisor(dir, unix.S
 // GrantFile lets the hypervisor open a file of the daemon.
 func (d Dir) GrantFile(file string) error { return d.chownToHypervisor(file, unix.S_IFREG) }
 
-// chownToHypervisor makes the running hypervisor's user the owner of path, which must have the file
-// type kind.
-func (d Dir) chownToHypervisor(path string, kind uint32) error {
-	st, err := os.Stat(filepath.Join(d.Run, HypervisorDir))
+// chownToHypervisor makes the running hypervisor's user the owner of path, which must have the given
+// type, such as unix.S_IFSOCK.
+func (d Dir) chownToHypervisor(path string, fileType uint32) error {
+	// The hypervisor's user is the owner of its socket directory.
+	socketDir, err := os.Stat(filepath.Join(d.Run, HypervisorDir))
 	if errors.Is(err, os.ErrNotExist) {
-		st, err = os.Stat(filepath.Join(d.Run, WorkLink))
+		socketDir, err = os.Stat(filepath.Join(d.Run, WorkLink))
 	}
 	if errors.Is(err, os.ErrNotExist) {
 		return nil // the hypervisor runs as the daemon's user
@@ -121,17 +122,24 @@ func (d Dir) chownToHypervisor(path string, kind uint32) error {
 	if err != nil {
 		return err
 	}
-	owner := st.Sys().(*syscall.Stat_t)
+	owner := socketDir.Sys().(*syscall.Stat_t)
+
 	// The hypervisor may be able to replace path. So follow no symlink, and check and chown the same
 	// descriptor.
-	f, err := unix.Open(path, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	fd, err := unix.Open(path, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return &fs.PathError{Op: "open", Path: path, Err: err}
 	}
-	defer unix.Close(f)
+	defer unix.Close(fd)
+
 	var actual unix.Stat_t
-	if err := unix.Fstat(f, &actual); err != nil || actual.Mode&unix.S_IFMT != kind {
+	err = unix.Fstat(fd, &actual)
+	if err != nil || actual.Mode&unix.S_IFMT != fileType {
 		return fmt.Errorf("%s does not have the expected file type (%v)", path, err)
 	}
-	return unix.Fchownat(f, "", int(owner.Uid), int(owner.Gid), unix.AT_EMPTY_PATH)
+
+	if err := unix.Fchownat(fd, "", int(owner.Uid), int(owner.Gid), unix.AT_EMPTY_PATH); err != nil {
+		return err
+	}
+	return nil
 }

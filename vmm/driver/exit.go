@@ -14,59 +14,49 @@ import (
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
+// SignalCode returns the exit code that stands for a signal, as in a shell.
+func SignalCode(signal int) int32 { return int32(128 + signal) }
+
 // StepFailure returns the exit of an instance whose helper step failed, based on the shim's output.
 // The result is nil for any other exit.
 func StepFailure(e shim.Exit, output string) *vmm.Exit {
-	// the guest may print more after them
-	line := ""
-	cause := ""
-	for l := range strings.Lines(output) {
-		if strings.HasPrefix(l, shim.StepSays) {
-			line = strings.TrimSpace(l)
-		} else if _, rest, ok := strings.Cut(l, blockserver.Name+": "); ok {
-			cause = rest
+	report, serverError := findStepReport(output)
+	if e.Code != shim.StepFailed || report == "" {
+		return nil
+	}
+
+	exit := &vmm.Exit{Code: shim.StepFailed}
+	switch {
+	case !strings.HasSuffix(report, shim.WhileItRan):
+		exit.Reason = vocab.BootFailed
+		exit.Message = Excerpt(output)
+	case strings.HasPrefix(report, shim.StepSays+blockserver.Name):
+		exit.Reason = vocab.Crashed
+		exit.Message = "the block server of a disk with copies has ended: " + LastLines(serverError+report, 2, excerptBytes)
+	default:
+		exit.Reason = vocab.ShareLost
+		cause := strings.TrimPrefix(report, shim.StepSays)
+		exit.Message = "virtiofsd, which serves its shared directories, has ended: " + LastLines(cause, 1, lineBytes)
+	}
+	return exit
+}
+
+// findStepReport returns the shim's last line about a step, and the last error of a block server. These need not
+// be at the end of the output, because the guest may print more after them.
+func findStepReport(output string) (report, serverError string) {
+	for line := range strings.Lines(output) {
+		if strings.HasPrefix(line, shim.StepSays) {
+			report = strings.TrimSpace(line)
+		} else if _, text, found := strings.Cut(line, blockserver.Name+": "); found {
+			serverError = text
 		}
 	}
-	switch {
-	case e.Code != shim.StepFailed || line == "":
-		return nil
-	case strings.HasSuffix(line, shim.WhileItRan) && strings.HasPrefix(line, shim.StepSays+blockserver.Name):
-		return &vmm.Exit{Code: shim.StepFailed, Reason: vocab.Crashed, Message: "the block server of a disk with copies has ended: " + LastLines(cause+line, 2, 600)}
-	case strings.HasSuffix(line, shim.WhileItRan):
-		return &vmm.Exit{Code: shim.StepFailed, Reason: vocab.ShareLost, Message: "virtiofsd, which serves its shared directories, has ended: " +
-			LastLines(strings.TrimPrefix(line, shim.StepSays), 1, 300)}
-	}
-	return &vmm.Exit{Code: shim.StepFailed, Reason: vocab.BootFailed, Message: LastLines(output, 3, 600)}
+	return report, serverError
 }
 
 // ShowsReboot reports whether a Linux guest printed that it reboots. The kernel prints this
 // whatever its log level, and not after a panic.
 func ShowsReboot(console string) bool { return strings.Contains(console, "reboot: Restarting system") }
-
-// TailFile returns the last lines of a small file, joined and truncated to limit bytes.
-func TailFile(path string, lines, limit int) string {
-	b, err := vmdir.ReadFile(path, 8<<20)
-	if err != nil {
-		return ""
-	}
-	return LastLines(string(b), lines, limit)
-}
-
-// LastLines returns the last lines of text as one printable line, truncated to limit bytes.
-func LastLines(text string, lines, limit int) string {
-	text = strings.TrimSpace(strings.Map(func(r rune) rune {
-		if r < ' ' && r != '\n' || r == 0x7f {
-			return -1
-		}
-		return r
-	}, text))
-	all := strings.Split(text, "\n")
-	text = strings.Join(all[max(0, len(all)-lines):], " / ")
-	if len(text) > limit {
-		text = "..." + strings.ToValidUTF8(text[len(text)-limit:], "")
-	}
-	return text
-}
 
 // PanicExit returns the exit of a guest whose kernel has panicked, with the cause from its console.
 func PanicExit(console string) *vmm.Exit {
@@ -77,26 +67,38 @@ func PanicExit(console string) *vmm.Exit {
 			break
 		}
 	}
-	return &vmm.Exit{Code: 1, Reason: vocab.Panicked, Message: "the guest's kernel panicked: " + LastLines(cause, 1, 300)}
+
+	return &vmm.Exit{Code: 1, Reason: vocab.Panicked, Message: "the guest's kernel panicked: " + LastLines(cause, 1, lineBytes)}
 }
+
+// ReportedPanic returns the exit of a guest whose hypervisor has reported a panic. The cause may be far
+// from the end of the console, after the stacks of all CPUs or the output of the next boot.
+func (d Dir) ReportedPanic() *vmm.Exit { return PanicExit(d.consoleTail(1 << 20)) }
 
 // ShowsPanic reports whether a Linux guest printed that its kernel has panicked.
 func ShowsPanic(console string) bool { return strings.Contains(console, "Kernel panic") }
 
 // ProgramExit returns how the program of a guest has ended, or nil if the guest has not reported it.
 func (d Dir) ProgramExit() *vmm.Exit {
-	var exit agent.Exit
-	if data, err := vmdir.ReadFile(filepath.Join(d.Run, ExitLog), 16<<10); err != nil || json.Unmarshal(data, &exit) != nil {
+	const maxReportBytes = 16 << 10
+	data, err := vmdir.ReadFile(filepath.Join(d.Run, ExitLog), maxReportBytes)
+	if err != nil {
 		return nil
 	}
-	if exit.Message != "" {
-		return &vmm.Exit{
-			Code: int32(exit.Code), Reason: vocab.Exited, Message: fmt.Sprintf("the program did not start: %.300s", agent.Printable(exit.Message)),
-		}
+	var report agent.Exit
+	if err := json.Unmarshal(data, &report); err != nil {
+		return nil
 	}
-	if exit.OutOfMemory && exit.Code != 0 {
-		return &vmm.Exit{Code: int32(exit.Code), Reason: vocab.OutOfMemory, Message: fmt.Sprintf(
-			"the guest's kernel killed a process for lack of memory, and the program ended with exit code %d", exit.Code)}
+
+	exit := &vmm.Exit{Code: int32(report.Code), Reason: vocab.Exited}
+	switch {
+	case report.Message != "":
+		exit.Message = fmt.Sprintf("the program did not start: %.300s", agent.Printable(report.Message))
+	case report.OutOfMemory && report.Code != 0:
+		exit.Reason = vocab.OutOfMemory
+		exit.Message = fmt.Sprintf("the guest's kernel killed a process for lack of memory, and the program ended with exit code %d", report.Code)
+	default:
+		exit.Message = fmt.Sprintf("the program ended with exit code %d", report.Code)
 	}
-	return &vmm.Exit{Code: int32(exit.Code), Reason: vocab.Exited, Message: fmt.Sprintf("the program ended with exit code %d", exit.Code)}
+	return exit
 }

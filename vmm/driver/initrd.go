@@ -8,44 +8,62 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/guest"
 	"github.com/blixard/blixard/vmm/guest/container"
 )
 
-// AddProgram gives a VM an initrd of its own, if the agent in it is to start a program: a copy of
-// the one in the spec, and an archive behind it. The kernel unpacks both.
+// AddProgram gives a VM an initrd of its own, if the agent in it is to start a program. The new initrd is a
+// copy of the one in the spec, followed by an archive with the program's configuration. The kernel unpacks both.
 func AddProgram(a *logv1.Assignment, b *Boot) error {
 	if a.GetSpec().GetBoot().GetProgram() == nil {
 		return nil
 	}
-	from, err := os.Open(b.Initrd)
+
+	config := programOf(a)
+	config.Token = b.Token
+	config.AwaitClient = b.AwaitClient
+
+	path := filepath.Join(b.Dir.State, ProgramFile)
+	if err := writeInitrd(path, b.Initrd, config); err != nil {
+		return err
+	}
+
+	b.Initrd = path
+	b.Program = true
+	return nil
+}
+
+// writeInitrd creates the file path from the initrd base and an archive with config.
+func writeInitrd(path, base string, config *container.Config) error {
+	from, err := os.Open(base)
 	if err != nil {
 		return err
 	}
 	defer from.Close()
-	path := filepath.Join(b.Dir.State, ProgramFile)
+
 	to, err := durable.Create(path, 0o600)
 	if err != nil {
 		return err
 	}
-	defer to.Close()
-	n, err := io.Copy(to, from)
+	defer to.Close() // discards the file unless it was committed
+
+	size, err := io.Copy(to, from)
 	if err != nil {
 		return err
 	}
-	if _, err := to.Write(make([]byte, -n&3)); err != nil { // archives begin at a multiple of 4 bytes
+
+	// An archive begins at a multiple of 4 bytes.
+	padding := (4 - size%4) % 4
+	if _, err := to.Write(make([]byte, padding)); err != nil {
 		return err
 	}
-	config := programOf(a)
-	config.Token = b.Token
-	config.AwaitClient = b.AwaitClient
-	if err := guest.Write(to, []guest.File{{Path: container.ConfigFile, Data: config.Encode()}}); err != nil {
+	files := []guest.File{{Path: container.ConfigFile, Data: config.Encode()}}
+	if err := guest.Write(to, files); err != nil {
 		return err
 	}
-	b.Initrd = path
-	b.Program = true
 	return to.Commit()
 }
 
@@ -54,11 +72,12 @@ func (b Boot) Identity() container.Identity {
 	id := container.Identity{Config: programOf(b.Assignment)}
 	id.Config.Token = b.Token
 	id.Config.AwaitClient = b.AwaitClient
-	for _, d := range b.Disks {
-		id.Disks = append(id.Disks, container.Disk{Name: d.Name, ReadOnly: d.ReadOnly})
+
+	for _, disk := range b.Disks {
+		id.Disks = append(id.Disks, container.Disk{Name: disk.Name, ReadOnly: disk.ReadOnly})
 	}
-	for _, n := range b.NICs {
-		id.Nets = append(id.Nets, n.GuestConfig)
+	for _, nic := range b.NICs {
+		id.Nets = append(id.Nets, nic.GuestConfig)
 	}
 	return id
 }
@@ -66,29 +85,60 @@ func (b Boot) Identity() container.Identity {
 // programOf returns the configuration of the program that the guest's agent starts.
 func programOf(a *logv1.Assignment) *container.Config {
 	spec := a.GetSpec()
-	p := spec.GetBoot().GetProgram()
-	c := &container.Config{
-		Hostname: a.Name, Argv: p.Argv, Dir: p.WorkingDir, User: p.User, Terminal: p.Terminal, KeepInput: p.KeepInput,
-		StopSignal: p.StopSignal, StopGrace: spec.GetStopGrace().AsDuration(), AwaitSecrets: len(spec.Secrets) > 0,
-		WritableLayers: append([]uint64{p.WritableLayer}, p.KeptWritableLayers...),
+	program := spec.GetBoot().GetProgram()
+	config := &container.Config{
+		Hostname:       a.Name,
+		Argv:           program.Argv,
+		Dir:            program.WorkingDir,
+		User:           program.User,
+		Terminal:       program.Terminal,
+		KeepInput:      program.KeepInput,
+		StopSignal:     program.StopSignal,
+		StopGrace:      spec.GetStopGrace().AsDuration(),
+		AwaitSecrets:   len(spec.Secrets) > 0,
+		WritableLayers: append([]uint64{program.WritableLayer}, program.KeptWritableLayers...),
+		Mounts:         mountsOf(spec),
 	}
-	for _, k := range slices.Sorted(maps.Keys(p.Env)) {
-		c.Env = append(c.Env, k+"="+p.Env[k])
+	for _, name := range slices.Sorted(maps.Keys(program.Env)) {
+		config.Env = append(config.Env, name+"="+program.Env[name])
 	}
-	for i, path := range p.FilePaths { // before a volume at the same path, which is filled with them
-		c.Mounts = append(c.Mounts, container.Mount{Disk: bootspec.FilesDisk(i), Path: path, ReadOnly: true, Content: true})
+	applyGuestOptions(config, program.Guest)
+
+	// A directory must be mounted before those below it, which have longer paths.
+	slices.SortStableFunc(config.Mounts, func(a, b container.Mount) int { return len(a.Path) - len(b.Path) })
+	return config
+}
+
+// mountsOf returns the mounts for the files, volumes and shares of a spec. The files come first, because a volume
+// at the same path is filled with them.
+func mountsOf(spec *blixardv1.VMSpec) []container.Mount {
+	var mounts []container.Mount
+	for i, path := range spec.GetBoot().GetProgram().GetFilePaths() {
+		mounts = append(mounts, container.Mount{Disk: bootspec.FilesDisk(i), Path: path, ReadOnly: true, Content: true})
 	}
-	for _, v := range spec.Volumes {
-		if v.MountPoint != "" {
-			c.Mounts = append(c.Mounts, container.Mount{Disk: v.Disk, Path: v.MountPoint, ReadOnly: v.ReadOnly, NoCopy: v.NoCopy})
+
+	for _, volume := range spec.Volumes {
+		if volume.MountPoint == "" {
+			continue
 		}
+		mounts = append(mounts, container.Mount{
+			Disk:     volume.Disk,
+			Path:     volume.MountPoint,
+			ReadOnly: volume.ReadOnly,
+			NoCopy:   volume.NoCopy,
+		})
 	}
-	for _, s := range spec.Shares {
-		if s.MountPoint != "" {
-			c.Mounts = append(c.Mounts, container.Mount{Share: s.Tag, Path: s.MountPoint, ReadOnly: s.ReadOnly, Content: s.User != ""})
+
+	for _, share := range spec.Shares {
+		if share.MountPoint == "" {
+			continue
 		}
+		mounts = append(mounts, container.Mount{
+			Share:    share.Tag,
+			Path:     share.MountPoint,
+			ReadOnly: share.ReadOnly,
+			Content:  share.User != "",
+		})
 	}
-	applyGuestOptions(c, p.Guest)
-	slices.SortStableFunc(c.Mounts, func(a, b container.Mount) int { return len(a.Path) - len(b.Path) }) // parents first
-	return c
+	return mounts
 }

@@ -30,8 +30,21 @@ func (d Dir) SnapshotTarget(dir string) (path, seenAs string) {
 func (d Dir) ResetJail(jailed bool) error {
 	jail := filepath.Join(d.Run, JailDir)
 	saved := filepath.Join(d.State, SavedDir)
-	if err := errors.Join(os.RemoveAll(jail), os.RemoveAll(saved)); err != nil || !jailed {
+	if err := errors.Join(os.RemoveAll(jail), os.RemoveAll(saved)); err != nil {
 		return err
 	}
-	return errors.Join(os.Mkdir(saved, 0o700), os.Lchown(saved, int(d.User.UID), int(d.User.GID)), os.Mkdir(jail, 0o700))
+	if !jailed {
+		return nil
+	}
+
+	if err := os.Mkdir(saved, 0o700); err != nil {
+		return err
+	}
+	if err := os.Lchown(saved, int(d.User.UID), int(d.User.GID)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(jail, 0o700); err != nil {
+		return err
+	}
+	return nil
 }

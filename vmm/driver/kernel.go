@@ -13,32 +13,38 @@ import (
 
 const maxCmdline = 2047 // the kernel's limit on x86
 
-// CommandLine returns the kernel command line: the given words, Blixard's parameters, and then the
-// user's, which take precedence.
+// CommandLine returns the kernel command line: the given arguments, Blixard's parameters, and then the
+// user's, which take precedence. A line of more than 2047 bytes is an error.
 func (b Boot) CommandLine(args ...string) (string, error) {
 	if b.Program {
 		args = append(args, "loglevel=3") // hides errors about hardware that a microVM lacks, until the agent starts
 	}
-	for _, w := range []string{"blixard.name=" + b.Name, "blixard.uid=" + b.Instance.UID} {
-		if strings.ContainsFunc(w, func(r rune) bool { return r <= ' ' || r == '"' || r == 0x7f }) {
-			return "", fmt.Errorf("%.100q can't be part of a kernel command line", w)
+
+	for _, param := range []string{"blixard.name=" + b.Name, "blixard.uid=" + b.Instance.UID} {
+		if strings.ContainsFunc(param, breaksParam) {
+			return "", fmt.Errorf("%.100q can't be part of a kernel command line", param)
 		}
-		args = append(args, w)
+		args = append(args, param)
 	}
 	args = append(args, fmt.Sprintf("blixard.attempt=%d", b.Instance.Attempt))
-	for _, n := range b.NICs {
-		args = append(args, n.GuestConfig.KernelArgs(b.Name)...)
+	for _, nic := range b.NICs {
+		args = append(args, nic.GuestConfig.KernelArgs(b.Name)...)
 	}
-	if cmdline := b.Image.GetCmdline(); cmdline != "" {
-		args = append(args, cmdline)
+
+	if userArgs := b.Image.GetCmdline(); userArgs != "" {
+		args = append(args, userArgs)
 	}
+
 	line := strings.Join(args, " ")
 	if len(line) > maxCmdline {
-		return "", fmt.Errorf("the kernel command line has %d bytes, including the arguments that Blixard adds, and the limit is %d: shorten boot.cmdline",
-			len(line), maxCmdline)
+		return "", fmt.Errorf("the kernel command line has %d bytes, including the arguments that Blixard adds, "+
+			"and the limit is %d: shorten boot.cmdline", len(line), maxCmdline)
 	}
 	return line, nil
 }
+
+// breaksParam reports whether r can't be part of an unquoted kernel parameter.
+func breaksParam(r rune) bool { return r == ' ' || r == '"' || isControl(r) }
 
 // WithELFKernel returns b for a hypervisor that boots only ELF kernels.
 func (b Boot) WithELFKernel() (Boot, error) {
@@ -46,6 +52,9 @@ func (b Boot) WithELFKernel() (Boot, error) {
 	b.Kernel, err = ensureELFKernel(b.Kernel, b.Dir.State)
 	return b, err
 }
+
+// elfMagic is the beginning of each ELF file.
+const elfMagic = "\x7fELF"
 
 // ensureELFKernel returns the path of the kernel in ELF format. A bzImage is unpacked into the state
 // directory.
@@ -55,10 +64,12 @@ func ensureELFKernel(kernel, state string) (string, error) {
 		return "", err
 	}
 	defer f.Close()
-	head := make([]byte, 4)
-	if _, err := io.ReadFull(f, head); err == nil && string(head) == "\x7fELF" {
+
+	magic := make([]byte, len(elfMagic))
+	if _, err := io.ReadFull(f, magic); err == nil && string(magic) == elfMagic {
 		return kernel, nil
 	}
+
 	packed, err := os.ReadFile(kernel)
 	if err != nil {
 		return "", err
@@ -67,6 +78,10 @@ func ensureELFKernel(kernel, state string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("this hypervisor boots only ELF kernels: %w; use a vmlinux", err)
 	}
+
 	path := filepath.Join(state, KernelFile)
-	return path, durable.WriteFile(path, unpacked, 0o600)
+	if err := durable.WriteFile(path, unpacked, 0o600); err != nil {
+		return "", err
+	}
+	return path, nil
 }

@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/guest/abi"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/container"
@@ -44,12 +43,17 @@ func (b Boot) VsockLogs() []shim.Log {
 	if !b.Program {
 		return nil
 	}
-	from := func(c agent.Channel, l shim.Log) shim.Log {
-		l.Socket = fmt.Sprintf("%s_%d", b.Dir.SocketPath(VsockSocket), c.Vsock)
-		l.Token = b.Token
-		return l
+	return []shim.Log{
+		b.withVsock(b.Dir.ConsoleLog(), container.LogPort),
+		b.withVsock(b.Dir.HypervisorLog(ExitLog), container.ExitPort),
 	}
-	return []shim.Log{from(container.LogPort, b.Dir.ConsoleLog()), from(container.ExitPort, b.Dir.HypervisorLog(ExitLog))}
+}
+
+// withVsock returns log with the socket at which the guest's connections to a channel arrive.
+func (b Boot) withVsock(log shim.Log, channel agent.Channel) shim.Log {
+	log.Socket = fmt.Sprintf("%s_%d", b.Dir.SocketPath(VsockSocket), channel.Vsock)
+	log.Token = b.Token
+	return log
 }
 
 // ConsoleInput returns the standard input of a hypervisor that passes it on to the console.
@@ -67,11 +71,12 @@ func (d Dir) CreatePipes(c Command) error {
 			return err
 		}
 	}
-	for _, l := range c.Logs {
-		if l.Pipe == "" {
+
+	for _, log := range c.Logs {
+		if log.Pipe == "" {
 			continue
 		}
-		if err := createPipe(l.Pipe, d.User); err != nil {
+		if err := createPipe(log.Pipe, d.User); err != nil {
 			return err
 		}
 	}
@@ -85,6 +90,7 @@ func createPipe(path string, owner *shim.User) error {
 	if err := unix.Mkfifo(path, 0o600); err != nil {
 		return fmt.Errorf("create %s: %w", path, err)
 	}
+
 	if owner == nil {
 		return nil
 	}
@@ -94,15 +100,13 @@ func createPipe(path string, owner *shim.User) error {
 // ConsoleTail returns the end of what the newest attempt has written to the console.
 func (d Dir) ConsoleTail() string { return d.consoleTail(8 << 10) }
 
-// ReportedPanic returns the exit of a guest whose hypervisor has reported a panic. The cause may be far
-// from the end of the console, after the stacks of all CPUs or the output of the next boot.
-func (d Dir) ReportedPanic() *vmm.Exit { return PanicExit(d.consoleTail(1 << 20)) }
+func (d Dir) consoleTail(maxBytes int64) string {
+	tail, _ := console.Tail(d.Console, maxBytes) // a missing log has no output
+	text := string(abi.ReplaceMarks(tail, ""))
 
-func (d Dir) consoleTail(bytes int64) string {
-	b, _ := console.Tail(d.Console, bytes) // a missing log has no output
-	text := string(abi.ReplaceMarks(b, ""))
-	if i := strings.LastIndex(text, "--- attempt "); i >= 0 {
-		_, text, _ = strings.Cut(text[i:], "\n")
+	// A heading precedes the output of each attempt.
+	if heading := strings.LastIndex(text, "--- attempt "); heading >= 0 {
+		_, text, _ = strings.Cut(text[heading:], "\n")
 	}
 	return text
 }

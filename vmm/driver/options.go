@@ -1,8 +1,6 @@
 package driver
 
 import (
-	"cmp"
-	"strings"
 	"syscall"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -10,34 +8,58 @@ import (
 	"github.com/blixard/blixard/vmm/guest/container"
 )
 
-// applyGuestOptions adds the options of a spec, which the servers have validated.
-func applyGuestOptions(c *container.Config, g *blixardv1.GuestOptions) {
-	if g == nil {
+// applyGuestOptions adds the options of a spec to config. Parsing can't fail, because the servers have
+// validated the options.
+func applyGuestOptions(config *container.Config, options *blixardv1.GuestOptions) {
+	if options == nil {
 		return
 	}
-	c.Hostname = cmp.Or(g.Hostname, c.Hostname)
-	c.Options = container.Options{
-		FixedHostname: g.Hostname != "", DomainName: g.DomainName, DNS: g.Dns, DNSSearch: g.DnsSearch, DNSOptions: g.DnsOptions,
-		ReadOnly: g.ReadOnly, ShmBytes: g.ShmSizeBytes, Init: g.Init, Groups: g.Groups,
-		Limits: container.Limits{
-			Resources: map[int]syscall.Rlimit{}, DroppedCapabilities: bootspec.DroppedCapabilities(g.CapDrop, g.CapAdd), NoNewPrivileges: g.NoNewPrivileges,
-			Pids: g.PidsLimit,
-		},
+
+	if options.Hostname != "" {
+		config.Hostname = options.Hostname
 	}
-	for _, text := range g.ExtraHosts {
+	config.Options = container.Options{
+		FixedHostname: options.Hostname != "",
+		DomainName:    options.DomainName,
+		DNS:           options.Dns,
+		DNSSearch:     options.DnsSearch,
+		DNSOptions:    options.DnsOptions,
+		ReadOnly:      options.ReadOnly,
+		ShmBytes:      options.ShmSizeBytes,
+		Init:          options.Init,
+		Groups:        options.Groups,
+		Limits:        limitsOf(options),
+	}
+
+	for _, text := range options.ExtraHosts {
 		name, address, _ := bootspec.ParseExtraHost(text)
-		c.ExtraHosts = append(c.ExtraHosts, [2]string{strings.TrimPrefix(address, bootspec.HostGateway), name})
+		if address == bootspec.HostGateway {
+			address = "" // the guest inserts its gateway
+		}
+		config.ExtraHosts = append(config.ExtraHosts, [2]string{address, name})
 	}
-	for _, text := range g.Sysctls {
+	for _, text := range options.Sysctls {
 		name, value, _ := bootspec.ParseSysctl(text)
-		c.Sysctls = append(c.Sysctls, [2]string{name, value})
+		config.Sysctls = append(config.Sysctls, [2]string{name, value})
 	}
-	for _, text := range g.Ulimits {
-		resource, soft, hard, _ := bootspec.ParseUlimit(text)
-		c.Limits.Resources[resource] = syscall.Rlimit{Cur: soft, Max: hard}
-	}
-	for _, text := range g.Tmpfs {
+	for _, text := range options.Tmpfs {
 		dir, flags, data, _ := bootspec.ParseTmpfs(text)
-		c.Mounts = append(c.Mounts, container.Mount{Path: dir, Tmpfs: &container.Tmpfs{Flags: flags, Data: data}})
+		tmpfs := &container.Tmpfs{Flags: flags, Data: data}
+		config.Mounts = append(config.Mounts, container.Mount{Path: dir, Tmpfs: tmpfs})
+	}
+}
+
+func limitsOf(options *blixardv1.GuestOptions) container.Limits {
+	resources := map[int]syscall.Rlimit{}
+	for _, text := range options.Ulimits {
+		resource, soft, hard, _ := bootspec.ParseUlimit(text)
+		resources[resource] = syscall.Rlimit{Cur: soft, Max: hard}
+	}
+
+	return container.Limits{
+		Resources:           resources,
+		DroppedCapabilities: bootspec.DroppedCapabilities(options.CapDrop, options.CapAdd),
+		NoNewPrivileges:     options.NoNewPrivileges,
+		Pids:                options.PidsLimit,
 	}
 }

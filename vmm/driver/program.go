@@ -20,15 +20,22 @@ var ErrNoAnswer = errors.New("the program did not answer")
 func RunTest(ctx context.Context, cmd *exec.Cmd) (string, error) {
 	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
-	var exit *exec.ExitError
-	switch exited := errors.As(err, &exit); {
-	case err == nil:
+	if err == nil {
 		return string(out), nil
-	case ctx.Err() != nil:
+	}
+	if ctx.Err() != nil {
 		return "", fmt.Errorf("%w in time", ErrNoAnswer)
-	case exited && exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL:
+	}
+
+	if exit, exited := errors.AsType[*exec.ExitError](err); exited {
+		// SIGKILL comes from outside, for example for lack of memory, so it proves nothing about the program.
+		if exit.Sys().(syscall.WaitStatus).Signal() == syscall.SIGKILL {
+			return "", fmt.Errorf("%w: %w", ErrNoAnswer, err)
+		}
 		return "", fmt.Errorf("%w: %s", err, LastLines(string(exit.Stderr), 1, 200))
-	case exited, errors.Is(err, exec.ErrWaitDelay), IsShortage(err):
+	}
+
+	if errors.Is(err, exec.ErrWaitDelay) || IsShortage(err) {
 		return "", fmt.Errorf("%w: %w", ErrNoAnswer, err)
 	}
 	return "", err
@@ -36,24 +43,31 @@ func RunTest(ctx context.Context, cmd *exec.Cmd) (string, error) {
 
 // IsShortage reports whether err is a temporary lack of memory, processes or descriptors.
 func IsShortage(err error) bool {
-	var errno syscall.Errno
-	return errors.As(err, &errno) && (errno.Temporary() || errno == syscall.ENOMEM)
+	errno, ok := errors.AsType[syscall.Errno](err)
+	if !ok {
+		return false
+	}
+	return errno.Temporary() || errno == syscall.ENOMEM
 }
 
 // FindProgram returns the absolute path of a program, and the version that --version prints. The query
 // also proves that the program runs. A program may hang, so ctx needs a deadline.
 func FindProgram(ctx context.Context, name string) (path, version string, err error) {
-	if path, err = exec.LookPath(name); err != nil {
+	path, err = exec.LookPath(name)
+	if err != nil {
 		return "", "", err
 	}
-	if path, err = filepath.Abs(path); err != nil {
+	path, err = filepath.Abs(path)
+	if err != nil {
 		return "", "", err
 	}
+
 	out, err := RunTest(ctx, exec.CommandContext(ctx, path, "--version"))
 	if err != nil {
 		return "", "", fmt.Errorf("%s --version: %w", path, err)
 	}
-	if version = ParseVersion(out); version == "" {
+	version = ParseVersion(out)
+	if version == "" {
 		return "", "", fmt.Errorf("%s --version prints no version: %.100q", path, out)
 	}
 	return path, version, nil
@@ -61,14 +75,18 @@ func FindProgram(ctx context.Context, name string) (path, version string, err er
 
 // ParseVersion returns the first line of a --version output, from its first digit on. Examples:
 // "QEMU emulator version 7.2.22 (Debian 1:7.2)", "cloud-hypervisor v53.0", "Firecracker v1.16.1".
+// The result is "" if the line has no digit, or if the version has more than 100 bytes.
 func ParseVersion(out string) string {
 	line, _, _ := strings.Cut(strings.TrimSpace(out), "\n")
-	at := strings.IndexAny(line, "0123456789")
-	if at < 0 {
+	firstDigit := strings.IndexAny(line, "0123456789")
+	if firstDigit < 0 {
 		return ""
 	}
-	if version := strings.TrimSpace(line[at:]); len(version) <= 100 {
-		return strings.ToValidUTF8(version, "?")
+
+	const maxVersionBytes = 100
+	version := strings.TrimSpace(line[firstDigit:])
+	if len(version) > maxVersionBytes {
+		return ""
 	}
-	return ""
+	return strings.ToValidUTF8(version, "?")
 }

@@ -22,7 +22,7 @@ type ProcessTree struct {
 
 // ReadProcessTree returns the processes of the instance in a run directory, or an error if it has ended.
 func ReadProcessTree(run string) (ProcessTree, error) {
-	st, err := vmdir.ReadState(run)
+	state, err := vmdir.ReadState(run)
 	if err != nil {
 		return ProcessTree{}, err
 	}
@@ -30,51 +30,68 @@ func ReadProcessTree(run string) (ProcessTree, error) {
 	if err != nil {
 		return ProcessTree{}, err
 	}
-	if !vmdir.Alive(st.VM) {
+	if !vmdir.Alive(state.VM) {
 		return ProcessTree{}, errors.New("the program has ended")
 	}
-	return ProcessTree{st.VM, start.PIDNamespace || start.Steps != nil}, nil
+
+	hasInit := start.PIDNamespace || start.Steps != nil
+	return ProcessTree{root: state.VM, rootIsInit: hasInit}, nil
 }
+
+// Limits for a program that keeps creating processes.
+const (
+	maxTreeSize     = 1 << 16
+	maxSignalRounds = 20
+)
 
 // PIDs returns the pids, parents first.
 func (t ProcessTree) PIDs() []int {
-	var list []int
+	var pids []int
 	if !t.rootIsInit {
-		list = append(list, t.root.PID)
+		pids = append(pids, t.root.PID)
 	}
+
 	queue := []int{t.root.PID}
-	for len(queue) > 0 && len(list) < 1<<16 {
-		pid := queue[0]
-		queue = queue[1:]
-		threads, _ := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/task/*/children")
-		for _, file := range threads {
-			b, _ := os.ReadFile(file)
-			for _, word := range bytes.Fields(b) {
-				if child, err := strconv.Atoi(string(word)); err == nil {
-					list = append(list, child)
-					queue = append(queue, child)
-				}
+	for len(queue) > 0 && len(pids) < maxTreeSize {
+		children := childrenOf(queue[0])
+		pids = append(pids, children...)
+		queue = append(queue[1:], children...)
+	}
+	return pids
+}
+
+// childrenOf returns the children of all threads of a process. A process that has ended has none.
+func childrenOf(pid int) []int {
+	var children []int
+	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
+	for _, file := range files {
+		list, _ := os.ReadFile(file)
+		for _, field := range bytes.Fields(list) {
+			if child, err := strconv.Atoi(string(field)); err == nil {
+				children = append(children, child)
 			}
 		}
 	}
-	return list
+	return children
 }
 
 // Signal signals every process, and repeats until it finds no new processes.
 func (t ProcessTree) Signal(s unix.Signal) error {
 	signalled := map[int]bool{}
-	for range 20 {
+	for range maxSignalRounds {
 		foundNew := false
 		for _, pid := range t.PIDs() {
 			if signalled[pid] {
 				continue
 			}
+
 			signalled[pid] = true
 			foundNew = true
 			if err := unix.Kill(pid, s); err != nil && !errors.Is(err, unix.ESRCH) {
 				return fmt.Errorf("signal %d to process %d: %w", s, pid, err)
 			}
 		}
+
 		if !foundNew {
 			return nil
 		}
@@ -84,16 +101,28 @@ func (t ProcessTree) Signal(s unix.Signal) error {
 
 // IsStopped reports whether the tree has processes, and all are stopped or zombies.
 func (t ProcessTree) IsStopped() bool {
-	all := t.PIDs()
-	for _, pid := range all {
-		b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	pids := t.PIDs()
+	for _, pid := range pids {
+		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		if err != nil {
-			continue
+			continue // the process has ended
 		}
-		fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-		if len(fields) == 0 || fields[0][0] != 'T' && fields[0][0] != 'Z' {
+		if !showsStopped(stat) {
 			return false
 		}
 	}
-	return len(all) > 0
+	return len(pids) > 0
+}
+
+// showsStopped reports whether the content of /proc/PID/stat has the state stopped or zombie.
+func showsStopped(stat []byte) bool {
+	// The state follows the name, which is in parentheses and may contain any character.
+	endOfName := bytes.LastIndexByte(stat, ')')
+	fields := bytes.Fields(stat[endOfName+1:])
+	if len(fields) == 0 {
+		return false
+	}
+
+	state := fields[0][0]
+	return state == 'T' || state == 'Z'
 }

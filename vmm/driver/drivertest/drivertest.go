@@ -14,8 +14,13 @@ import (
 // SampleBoot returns a boot with two disks, whose paths don't exist.
 func SampleBoot() driver.Boot {
 	return driver.Boot{
-		Name: "web", Instance: shim.Instance{UID: "1-5", Generation: 1, Index: 7, Attempt: 2}, VCPUs: 2, MemoryMiB: 256,
-		Kernel: "/s/kernel", Initrd: "/s/initrd", Image: &blixardv1.BootImage{Cmdline: `root=/dev/vda x="a b"`},
+		Name:      "web",
+		Instance:  shim.Instance{UID: "1-5", Generation: 1, Index: 7, Attempt: 2},
+		VCPUs:     2,
+		MemoryMiB: 256,
+		Kernel:    "/s/kernel",
+		Initrd:    "/s/initrd",
+		Image:     &blixardv1.BootImage{Cmdline: `root=/dev/vda x="a b"`},
 		Disks: []storage.Disk{
 			{Name: "root", Path: "/s/vms/1-5/disks/root.raw", Format: "raw", Bytes: 1 << 30, BytesPerSecond: 1e6, OpsPerSecond: 100},
 			{Name: "data", Path: "/s/vms/1-5/disks/data.raw", ReadOnly: true, Format: "qcow2", Bytes: 1 << 20},
@@ -31,6 +36,6 @@ func SocketDir(t testing.TB) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	return dir
 }

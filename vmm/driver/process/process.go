@@ -10,9 +10,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
-	"sort"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -41,16 +42,18 @@ const Version = "process: no isolation"
 
 // RequiredArtifacts only validates the program and its environment, because a plain process needs no artifacts.
 func (Driver) RequiredArtifacts(a *logv1.Assignment) ([]*blixardv1.ImageRef, error) {
-	p := a.GetSpec().GetProcess()
-	if p == nil {
+	program := a.GetSpec().GetProcess()
+	if program == nil {
 		return nil, errors.New("the spec has no program (process.argv)")
 	}
-	if len(p.Argv) == 0 || !filepath.IsAbs(p.Argv[0]) {
+	if len(program.Argv) == 0 || !filepath.IsAbs(program.Argv[0]) {
 		return nil, errors.New("process.argv[0] must be an absolute path on the host")
 	}
-	for k, v := range p.Env {
-		if k == "" || strings.ContainsAny(k, "=\x00") || strings.ContainsRune(v, 0) {
-			return nil, fmt.Errorf("process.env has an invalid name or value: %.80q", k)
+
+	for name, value := range program.Env {
+		invalidName := name == "" || strings.ContainsAny(name, "=\x00")
+		if invalidName || strings.Contains(value, "\x00") {
+			return nil, fmt.Errorf("process.env has an invalid name or value: %.80q", name)
 		}
 	}
 	return nil, nil
@@ -63,49 +66,63 @@ func (Driver) BuildVM(context.Context, *logv1.Assignment, io.Writer) (*logv1.Run
 
 // PrepareCommand returns the command of a program that runs without a hypervisor.
 func (d Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command, error) {
-	p := b.Dir
-	a := b.Assignment
-	i := b.Instance
-	if !d.PIDNamespace && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
-		// The program's children could survive the lease, while the cluster starts a second instance.
+	// Without a PID namespace, the program's children could survive the lease, while the cluster starts a
+	// second instance.
+	if !d.PIDNamespace && b.Assignment.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 		return driver.Command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a program; " +
 			"the host starts the program as soon as the cluster has recorded this")
 	}
-	spec := a.GetSpec().GetProcess()
-	env := map[string]string{
-		"PATH":         "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
-		"BLIXARD_NAME": a.Name, "BLIXARD_UID": i.UID, "BLIXARD_ATTEMPT": fmt.Sprint(i.Attempt),
-	}
-	for k, v := range spec.Env {
-		env[k] = v
-	}
-	var environ []string
-	for k, v := range env {
-		environ = append(environ, k+"="+v)
-	}
-	sort.Strings(environ)
-	dir := p.WorkDir()
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+
+	workDir := b.Dir.WorkDir()
+	if err := os.MkdirAll(workDir, 0o700); err != nil {
 		return driver.Command{}, err
 	}
-	return driver.Command{Argv: spec.Argv, Env: environ, Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.PIDNamespace}, nil
+
+	return driver.Command{
+		Argv:         b.Assignment.GetSpec().GetProcess().Argv,
+		Env:          environment(b),
+		Dir:          workDir,
+		Output:       b.Dir.ConsoleLog(),
+		PIDNamespace: d.PIDNamespace,
+	}, nil
+}
+
+// environment returns the program's variables as NAME=VALUE, sorted. The spec overrides the defaults.
+func environment(b driver.Boot) []string {
+	values := map[string]string{
+		"PATH":            "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+		"BLIXARD_NAME":    b.Assignment.Name,
+		"BLIXARD_UID":     b.Instance.UID,
+		"BLIXARD_ATTEMPT": fmt.Sprint(b.Instance.Attempt),
+	}
+	maps.Copy(values, b.Assignment.GetSpec().GetProcess().Env)
+
+	var env []string
+	for name, value := range values {
+		env = append(env, name+"="+value)
+	}
+	slices.Sort(env)
+	return env
 }
 
 // OpenSession reports once whether the plain process is paused or running, and returns a session that controls it.
-func (Driver) OpenSession(p driver.Dir, onState func(driver.State)) driver.Session {
-	tree, err := driver.ReadProcessTree(p.Run)
+func (Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
+	tree, err := driver.ReadProcessTree(dir.Run)
 	if err == nil && tree.IsStopped() {
 		onState(driver.Paused)
 	} else {
 		onState(driver.Running)
 	}
-	return session{p}
+	return session{dir}
 }
 
 type session struct{ dir driver.Dir }
 
-func (s session) RequestStop(ctx context.Context, sh *shimclient.Shim) error {
-	return errors.Join(s.Resume(ctx), sh.Kill(ctx, syscall.SIGTERM))
+func (s session) RequestStop(ctx context.Context, vmShim *shimclient.Shim) error {
+	// A stopped process handles SIGTERM only after it has been resumed.
+	resumeErr := s.Resume(ctx)
+	killErr := vmShim.Kill(ctx, syscall.SIGTERM)
+	return errors.Join(resumeErr, killErr)
 }
 
 func (s session) Pause(context.Context) error { return s.signalAll(syscall.SIGSTOP) }
@@ -121,13 +138,18 @@ func (s session) signalAll(sig syscall.Signal) error {
 }
 
 func (session) ClassifyExit(e shim.Exit, _ bool) *vmm.Exit {
-	switch {
-	case e.Signal != 0:
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: vocab.Exited, Message: "the program was ended by the signal that asked it to stop"}
-	case e.Code == 0:
-		return &vmm.Exit{Reason: vocab.Exited, Message: "the program ended with exit code 0"}
+	if e.Signal != 0 {
+		return &vmm.Exit{
+			Code:    driver.SignalCode(e.Signal),
+			Reason:  vocab.Exited,
+			Message: "the program was ended by the signal that asked it to stop",
+		}
 	}
-	return &vmm.Exit{Code: int32(e.Code), Reason: vocab.Exited, Message: fmt.Sprintf("the program ended with exit code %d", e.Code)}
+	return &vmm.Exit{
+		Code:    int32(e.Code),
+		Reason:  vocab.Exited,
+		Message: fmt.Sprintf("the program ended with exit code %d", e.Code),
+	}
 }
 
 func (session) Close() {}

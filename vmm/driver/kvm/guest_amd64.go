@@ -24,6 +24,7 @@ const (
 	getSregs            = 0x8138ae83
 	setSregs            = 0x4138ae84
 
+	apiVersion   = 12
 	exitHLT      = 5
 	exitReasonAt = 8 // in struct kvm_run
 )
@@ -78,66 +79,55 @@ const (
 	program = 0x4000
 )
 
+// Bits of an entry in a page table.
+const (
+	pagePresent  = 1 << 0
+	pageWritable = 1 << 1
+	pageLarge    = 1 << 7 // the entry maps 2 MiB
+)
+
+// Bits of the processor's registers.
+const (
+	cr0ProtectedMode    = 1 << 0
+	cr0Paging           = 1 << 31
+	cr4AddressExtension = 1 << 5
+	eferLongModeEnabled = 1 << 8
+	eferLongModeActive  = 1 << 10
+	rflagsAlwaysSet     = 1 << 1
+)
+
 // count runs the guest in long mode, up to rounds times, and returns the duration of the
-// fastest round.
+// fastest round. Nothing is released, because the process exits afterwards.
 func count() (time.Duration, error) {
 	runtime.LockOSThread() // a vCPU belongs to its thread
+
 	kvm, err := unix.Open(device, unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return 0, fmt.Errorf("open %s: %w", device, err)
 	}
-	if v, err := ioctl(kvm, getAPIVersion, nil, 0); err != nil || v != 12 {
-		return 0, fmt.Errorf("KVM's API has version %d (%v), not 12", v, err)
+	if version, err := ioctl(kvm, getAPIVersion, nil); err != nil || version != apiVersion {
+		return 0, fmt.Errorf("KVM's API has version %d (%v), not %d", version, err, apiVersion)
 	}
-	vm, err := ioctl(kvm, createVM, nil, 0)
+
+	vm, err := ioctl(kvm, createVM, nil)
 	if err != nil {
 		return 0, fmt.Errorf("make a VM: %w", err)
 	}
-	mem, err := unix.Mmap(-1, 0, memory, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_ANONYMOUS)
+	if err := loadMemory(vm); err != nil {
+		return 0, err
+	}
+	cpu, err := newProcessor(kvm, vm)
 	if err != nil {
 		return 0, err
 	}
-	const present, large = 3, 0x80
-	binary.LittleEndian.PutUint64(mem[pml4:], pdpt|present)
-	binary.LittleEndian.PutUint64(mem[pdpt:], pd|present)
-	binary.LittleEndian.PutUint64(mem[pd:], present|large)
-	copy(mem[program:], code)
-	region := memoryRegion{size: memory, userspace: uint64(uintptr(unsafe.Pointer(&mem[0])))}
-	if _, err := ioctl(vm, setUserMemoryRegion, unsafe.Pointer(&region), 0); err != nil {
-		return 0, fmt.Errorf("set up the guest's memory: %w", err)
-	}
-	vcpu, err := ioctl(vm, createVCPU, nil, 0)
-	if err != nil {
-		return 0, fmt.Errorf("create a vCPU: %w", err)
-	}
-	size, err := ioctl(kvm, getVCPUMmapSize, nil, 0)
-	if err != nil {
-		return 0, err
-	}
-	state, err := unix.Mmap(vcpu, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
-	if err != nil {
-		return 0, fmt.Errorf("map the state of the vCPU: %w", err)
-	}
-	if err := enableCPUFeatures(kvm, vcpu); err != nil {
-		return 0, err
-	}
-	if err := enterLongMode(vcpu); err != nil {
-		return 0, err
-	}
+
 	fastest := probeTimeout
 	for range rounds {
-		r := regs{rip: program, rflags: 2}
-		if _, err := ioctl(vcpu, setRegs, unsafe.Pointer(&r), 0); err != nil {
-			return 0, fmt.Errorf("set the processor's registers: %w", err)
+		took, err := cpu.runCode()
+		if err != nil {
+			return 0, err
 		}
-		begin := time.Now()
-		if _, err := ioctl(vcpu, run, nil, 0); err != nil {
-			return 0, fmt.Errorf("run: %w", err)
-		}
-		fastest = min(fastest, time.Since(begin))
-		if reason := binary.LittleEndian.Uint32(state[exitReasonAt:]); reason != exitHLT {
-			return 0, fmt.Errorf("the guest ended for reason %d, not at its HLT", reason)
-		}
+		fastest = min(fastest, took)
 		if fastest <= fast {
 			break
 		}
@@ -145,60 +135,138 @@ func count() (time.Duration, error) {
 	return fastest, nil
 }
 
+// loadMemory gives a VM its memory, with the page tables and the code.
+func loadMemory(vm int) error {
+	mem, err := unix.Mmap(-1, 0, memory, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_ANONYMOUS)
+	if err != nil {
+		return err
+	}
+
+	// The first entry of each table points to the next table, and that of the last one to address 0.
+	const usable = pagePresent | pageWritable
+	binary.LittleEndian.PutUint64(mem[pml4:], pdpt|usable)
+	binary.LittleEndian.PutUint64(mem[pdpt:], pd|usable)
+	binary.LittleEndian.PutUint64(mem[pd:], usable|pageLarge)
+	copy(mem[program:], code)
+
+	address := uintptr(unsafe.Pointer(&mem[0]))
+	region := memoryRegion{size: memory, userspace: uint64(address)}
+	if _, err := ioctl(vm, setUserMemoryRegion, unsafe.Pointer(&region)); err != nil {
+		return fmt.Errorf("set up the guest's memory: %w", err)
+	}
+	return nil
+}
+
+// processor is a vCPU.
+type processor struct {
+	fd    int
+	state []byte // struct kvm_run
+}
+
+// newProcessor adds a vCPU in long mode to a VM.
+func newProcessor(kvm, vm int) (processor, error) {
+	vcpu, err := ioctl(vm, createVCPU, nil)
+	if err != nil {
+		return processor{}, fmt.Errorf("create a vCPU: %w", err)
+	}
+
+	size, err := ioctl(kvm, getVCPUMmapSize, nil)
+	if err != nil {
+		return processor{}, err
+	}
+	state, err := unix.Mmap(vcpu, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	if err != nil {
+		return processor{}, fmt.Errorf("map the state of the vCPU: %w", err)
+	}
+
+	if err := enableCPUFeatures(kvm, vcpu); err != nil {
+		return processor{}, err
+	}
+	if err := enterLongMode(vcpu); err != nil {
+		return processor{}, err
+	}
+	return processor{fd: vcpu, state: state}, nil
+}
+
+// runCode runs the guest's code from its beginning to its HLT, and returns how long that took.
+func (p processor) runCode() (time.Duration, error) {
+	registers := regs{rip: program, rflags: rflagsAlwaysSet}
+	if _, err := ioctl(p.fd, setRegs, unsafe.Pointer(&registers)); err != nil {
+		return 0, fmt.Errorf("set the processor's registers: %w", err)
+	}
+
+	begin := time.Now()
+	if _, err := ioctl(p.fd, run, nil); err != nil {
+		return 0, fmt.Errorf("run: %w", err)
+	}
+	took := time.Since(begin)
+
+	if reason := binary.LittleEndian.Uint32(p.state[exitReasonAt:]); reason != exitHLT {
+		return 0, fmt.Errorf("the guest ended for reason %d, not at its HLT", reason)
+	}
+	return took, nil
+}
+
 // enableCPUFeatures gives the vCPU all supported CPUID features. Linux 6.1.195 and newer reject long
 // mode unless the CPUID includes it.
 func enableCPUFeatures(kvm, vcpu int) error {
-	const limit, entry = 256, 40
-	all := make([]byte, 8+limit*entry) // struct kvm_cpuid2
-	binary.LittleEndian.PutUint32(all, limit)
-	if _, err := ioctl(kvm, getSupportedCPUID, unsafe.Pointer(&all[0]), 0); err != nil {
+	// struct kvm_cpuid2 is a header with the number of entries, followed by the entries.
+	const (
+		headerBytes = 8
+		entryBytes  = 40
+		maxEntries  = 256
+	)
+	cpuid := make([]byte, headerBytes+maxEntries*entryBytes)
+	binary.LittleEndian.PutUint32(cpuid, maxEntries)
+
+	if _, err := ioctl(kvm, getSupportedCPUID, unsafe.Pointer(&cpuid[0])); err != nil {
 		return fmt.Errorf("read the supported CPUID: %w", err)
 	}
-	if _, err := ioctl(vcpu, setCPUID, unsafe.Pointer(&all[0]), 0); err != nil {
+	if _, err := ioctl(vcpu, setCPUID, unsafe.Pointer(&cpuid[0])); err != nil {
 		return fmt.Errorf("set the CPUID: %w", err)
 	}
 	return nil
 }
 
+// Segments that span all addresses. See the Intel SDM, volume 3A, section 3.4.5.
+var (
+	codeSegment = segment{limit: 0xffffffff, selector: 8, typ: 11, present: 1, s: 1, l: 1, g: 1}  // executable, 64 bits
+	dataSegment = segment{limit: 0xffffffff, selector: 16, typ: 3, present: 1, s: 1, db: 1, g: 1} // writable
+)
+
 func enterLongMode(vcpu int) error {
-	var s sregs
-	if _, err := ioctl(vcpu, getSregs, unsafe.Pointer(&s), 0); err != nil {
+	var registers sregs
+	if _, err := ioctl(vcpu, getSregs, unsafe.Pointer(&registers)); err != nil {
 		return fmt.Errorf("read the processor's registers: %w", err)
 	}
-	// PAE; PG, PE; LMA, LME
-	s.cr3 = pml4
-	s.cr4 = 1 << 5
-	s.cr0 = 1<<31 | 1<<0
-	s.efer = 1<<10 | 1<<8
-	flat := segment{limit: 0xffffffff, selector: 8, typ: 11, present: 1, s: 1, l: 1, g: 1}
-	s.cs = flat
-	flat.typ = 3
-	flat.selector = 16
-	flat.l = 0
-	flat.db = 1
-	s.ds = flat
-	s.es = flat
-	s.fs = flat
-	s.gs = flat
-	s.ss = flat
-	if _, err := ioctl(vcpu, setSregs, unsafe.Pointer(&s), 0); err != nil {
+
+	registers.cr3 = pml4
+	registers.cr4 = cr4AddressExtension
+	registers.cr0 = cr0Paging | cr0ProtectedMode
+	registers.efer = eferLongModeActive | eferLongModeEnabled
+
+	registers.cs = codeSegment
+	registers.ds = dataSegment
+	registers.es = dataSegment
+	registers.fs = dataSegment
+	registers.gs = dataSegment
+	registers.ss = dataSegment
+
+	if _, err := ioctl(vcpu, setSregs, unsafe.Pointer(&registers)); err != nil {
 		return fmt.Errorf("enter long mode: %w", err)
 	}
 	return nil
 }
 
-// ioctl passes a pointer, or when that is nil a number.
-func ioctl(fd int, request uintptr, p unsafe.Pointer, n uintptr) (int, error) {
-	if p != nil {
-		n = uintptr(p)
-	}
+// ioctl sends a request, and repeats it after a signal. A nil argument is passed as 0.
+func ioctl(fd int, request uintptr, argument unsafe.Pointer) (int, error) {
 	for {
-		v, _, e := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), request, n)
-		if e == 0 {
-			return int(v), nil
+		result, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), request, uintptr(argument))
+		if errno == 0 {
+			return int(result), nil
 		}
-		if e != unix.EINTR {
-			return int(v), e
+		if errno != unix.EINTR {
+			return int(result), errno
 		}
 	}
 }

@@ -45,21 +45,25 @@ const (
 	fast         = 10 * time.Millisecond // the longest round that counts as usable KVM
 )
 
+// init turns this process into the probe, if runProbe has started it. The probe prints its result in nanoseconds.
 func init() {
-	if len(os.Args) > 0 && os.Args[0] == name {
-		took, err := count()
-		if err != nil {
-			fmt.Fprint(os.Stderr, err)
-			os.Exit(1)
-		}
-		fmt.Print(int64(took))
-		os.Exit(0)
+	if len(os.Args) == 0 || os.Args[0] != name {
+		return
 	}
+
+	took, err := count()
+	if err != nil {
+		fmt.Fprint(os.Stderr, err)
+		os.Exit(1)
+	}
+	fmt.Print(took.Nanoseconds())
+	os.Exit(0)
 }
 
 // Use is the value of the --kvm flag.
 type Use string
 
+// The values of Use.
 const (
 	Auto Use = "auto" // where a probe finds it usable
 	Yes  Use = "yes"  // without a probe
@@ -78,16 +82,17 @@ type Result struct {
 	Boot string `json:"boot"`
 }
 
+// cache is the file with the Result of a usable KVM.
 const cache = "kvm.json"
 
 // Probe returns whether VMs use KVM. An empty use means Auto. A probe takes at most 5 s. A usable KVM
 // is recorded in dir until the next boot. Any other result may be due to a busy machine, so the caller
-// should probe again later. An error means that KVM is required but
-// unavailable.
+// should probe again later. An error means that KVM is required but unavailable.
 func Probe(use Use, dir, boot string) (Result, error) {
 	if use == No {
 		return Result{Why: "turned off by --kvm no"}, nil
 	}
+
 	if err := unix.Faccessat(unix.AT_FDCWD, device, unix.R_OK|unix.W_OK, unix.AT_EACCESS); err != nil {
 		why := fmt.Sprintf("can't open %s: %v", device, err)
 		if use == Yes {
@@ -98,25 +103,40 @@ func Probe(use Use, dir, boot string) (Result, error) {
 	if use == Yes {
 		return Result{Usable: true, Why: "not tested, because of --kvm yes"}, nil
 	}
-	if b, err := vmdir.ReadFile(filepath.Join(dir, cache), 4096); err == nil {
-		var a Result
-		if json.Unmarshal(b, &a) == nil && a.Boot == boot && a.Usable {
-			return a, nil
-		}
+
+	if cached, ok := readCache(dir); ok && cached.Boot == boot {
+		return cached, nil
 	}
-	a := runProbe()
-	a.Boot = boot
-	if a.Usable {
+
+	result := runProbe()
+	result.Boot = boot
+	if result.Usable {
 		// Without the file, the next start of the daemon probes again.
-		_ = vmdir.WriteJSON(dir, cache, a)
+		_ = vmdir.WriteJSON(dir, cache, result)
 	}
-	return a, nil
+	return result, nil
+}
+
+// readCache returns the recorded result, and whether there is one for a usable KVM.
+func readCache(dir string) (Result, bool) {
+	const maxCacheBytes = 4096
+	data, err := vmdir.ReadFile(filepath.Join(dir, cache), maxCacheBytes)
+	if err != nil {
+		return Result{}, false
+	}
+
+	var cached Result
+	if err := json.Unmarshal(data, &cached); err != nil {
+		return Result{}, false
+	}
+	return cached, cached.Usable
 }
 
 // runProbe runs the counting guest.
 func runProbe() Result {
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()
+
 	var out, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = []string{name}
@@ -125,6 +145,7 @@ func runProbe() Result {
 	cmd.Stderr = &stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	cmd.WaitDelay = probeTimeout
+
 	err := cmd.Run()
 	switch {
 	case ctx.Err() != nil:
@@ -132,10 +153,12 @@ func runProbe() Result {
 	case err != nil:
 		return Result{Why: fmt.Sprintf("%s exists, but can't run a guest: %v: %s", device, err, stderr.Bytes())}
 	}
-	var took time.Duration
-	if _, err := fmt.Sscan(out.String(), (*int64)(&took)); err != nil {
+
+	var nanoseconds int64
+	if _, err := fmt.Sscan(out.String(), &nanoseconds); err != nil {
 		return Result{Why: "the probe printed no result"}
 	}
+	took := time.Duration(nanoseconds)
 	if took > fast {
 		return emulatedResult(fmt.Sprintf("took %v", took.Round(time.Millisecond)))
 	}

@@ -31,67 +31,91 @@ func (e *Error) Error() string {
 
 const maxResponse = 1 << 20
 
-// Call sends a JSON request, and decodes the response into result unless that is nil.
-func (r Client) Call(ctx context.Context, method, path string, body, result any) error {
-	what := method + " " + path
-	var in io.Reader
-	if body != nil {
-		b, err := json.Marshal(body)
-		if err != nil {
-			return err
-		}
-		in = bytes.NewReader(b)
-	}
-	req, err := http.NewRequestWithContext(ctx, method, "http://localhost"+path, in)
+// Call sends a request with body as JSON, and decodes the response into result. Both may be nil. If the hypervisor
+// rejects the request, the error wraps an *Error.
+func (c Client) Call(ctx context.Context, method, path string, body, result any) error {
+	request, err := newRequest(ctx, method, path, body)
 	if err != nil {
 		return err
 	}
-	if body != nil {
-		req.Header.Set("Content-Type", "application/json")
-	}
-	req.Header.Set("Accept", "application/json")
-	t := &http.Transport{DisableKeepAlives: true, DisableCompression: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		c, err := driver.DialHypervisor(ctx, r.Socket)
-		if err != nil {
-			return nil, err // avoids a non-nil Conn that holds a nil pointer
-		}
-		return c, nil
-	}}
-	defer t.CloseIdleConnections()
-	resp, err := t.RoundTrip(req)
+	response, err := c.roundTrip(request)
 	if err != nil {
-		return fmt.Errorf("%s: %w", what, err)
+		return fmt.Errorf("%s %s: %w", method, path, err)
 	}
-	defer resp.Body.Close()
-	response, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
-	switch {
-	case resp.StatusCode < 200 || resp.StatusCode > 299:
-		return fmt.Errorf("%s: %w", what, &Error{resp.StatusCode, parseErrorBody(response)})
-	case err != nil:
-		return fmt.Errorf("%s: %w", what, err)
-	case result == nil:
+
+	if result == nil {
 		return nil
 	}
 	if err := json.Unmarshal(response, result); err != nil {
-		return fmt.Errorf("%s: invalid response: %w", what, err)
+		return fmt.Errorf("%s %s: invalid response: %w", method, path, err)
 	}
 	return nil
 }
 
+func newRequest(ctx context.Context, method, path string, body any) (*http.Request, error) {
+	var content io.Reader
+	if body != nil {
+		encoded, err := json.Marshal(body)
+		if err != nil {
+			return nil, err
+		}
+		content = bytes.NewReader(encoded)
+	}
+
+	request, err := http.NewRequestWithContext(ctx, method, "http://localhost"+path, content)
+	if err != nil {
+		return nil, err
+	}
+	if body != nil {
+		request.Header.Set("Content-Type", "application/json")
+	}
+	request.Header.Set("Accept", "application/json")
+	return request, nil
+}
+
+// roundTrip sends a request on a new connection, and returns the body of a successful response.
+func (c Client) roundTrip(request *http.Request) ([]byte, error) {
+	transport := &http.Transport{DisableKeepAlives: true, DisableCompression: true, DialContext: c.dial}
+	defer transport.CloseIdleConnections()
+
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+
+	// An error status is reported even if its body is incomplete.
+	body, readErr := io.ReadAll(io.LimitReader(response.Body, maxResponse))
+	if response.StatusCode < 200 || response.StatusCode > 299 {
+		return nil, &Error{Status: response.StatusCode, Message: driver.Excerpt(parseErrorBody(body))}
+	}
+	return body, readErr
+}
+
+func (c Client) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+	conn, err := driver.DialHypervisor(ctx, c.Socket)
+	if err != nil {
+		return nil, err // avoids a non-nil Conn that holds a nil pointer
+	}
+	return conn, nil
+}
+
 // parseErrorBody returns the message of an error response: Firecracker's fault_message, or
 // cloud-hypervisor's list of causes, outermost first.
-func parseErrorBody(response []byte) string {
+func parseErrorBody(body []byte) string {
 	var fault struct {
 		Message string `json:"fault_message"`
 	}
-	var list []string
-	switch {
-	case json.Unmarshal(response, &fault) == nil && fault.Message != "":
-		return driver.LastLines(fault.Message, 3, 600)
-	case json.Unmarshal(response, &list) == nil && len(list) > 0:
-		return driver.LastLines(strings.Join(list, ": "), 3, 600)
+	if err := json.Unmarshal(body, &fault); err == nil && fault.Message != "" {
+		return fault.Message
 	}
-	return driver.LastLines(string(response), 3, 600)
+
+	var causes []string
+	if err := json.Unmarshal(body, &causes); err == nil && len(causes) > 0 {
+		return strings.Join(causes, ": ")
+	}
+
+	return string(body)
 }
 
 // IsNotListening reports whether err means that the hypervisor has not opened its socket yet, or has

@@ -33,6 +33,24 @@ type API interface {
 	ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit
 }
 
+// The states of a guest that both hypervisors report under the same name.
+const (
+	StateRunning = "Running"
+	StatePaused  = "Paused"
+)
+
+// ParseState converts the state that a hypervisor reports. All other states, such as "Not started" and
+// "Created", are driver.NotRunning.
+func ParseState(state string) driver.State {
+	switch state {
+	case StateRunning:
+		return driver.Running
+	case StatePaused:
+		return driver.Paused
+	}
+	return driver.NotRunning
+}
+
 // Poller is an API that has work to do before each poll.
 type Poller interface {
 	Poll(context.Context)
@@ -67,9 +85,11 @@ const LogFile = "vmm.log"
 
 const (
 	// Timeout limits one request.
-	Timeout  = 2 * time.Second
-	fastPoll = 50 * time.Millisecond
-	slowPoll = 500 * time.Millisecond
+	Timeout = 2 * time.Second
+
+	fastPoll  = 50 * time.Millisecond // while the guest's state is unknown
+	slowPoll  = 500 * time.Millisecond
+	startPoll = 20 * time.Millisecond // for a request that waits for the hypervisor to start
 )
 
 // Open returns a session for the hypervisor with a name, and starts to poll it.
@@ -83,18 +103,30 @@ func Open(name string, dir driver.Dir, api API, onState func(driver.State)) *Ses
 func (s *Session) pollLoop(ctx context.Context, onState func(driver.State)) {
 	defer close(s.done)
 	for {
-		if p, ok := s.api.(Poller); ok {
-			p.Poll(ctx)
+		if poller, ok := s.api.(Poller); ok {
+			poller.Poll(ctx)
 		}
-		if at := s.pressed.Load(); at != nil && time.Since(*at) > driver.ButtonRetry && time.Now().Before(s.dir.BootDeadline(driver.APISocket)) {
+		if s.mustPressAgain() {
 			_ = s.pressButton(ctx) // the first press has been reported
 		}
+
+		delay := s.pollState(ctx, onState)
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(s.pollState(ctx, onState)):
+		case <-time.After(delay):
 		}
 	}
+}
+
+// mustPressAgain reports whether it is time to repeat a press of the power button, which a booting guest may have
+// missed.
+func (s *Session) mustPressAgain() bool {
+	lastPress := s.pressed.Load()
+	if lastPress == nil || time.Since(*lastPress) <= driver.ButtonRetry {
+		return false
+	}
+	return time.Now().Before(s.dir.BootDeadline(driver.APISocket))
 }
 
 // pollState reports the guest's state if it has changed, and returns the delay until the next poll.
@@ -103,73 +135,93 @@ func (s *Session) pollState(ctx context.Context, onState func(driver.State)) tim
 	defer s.stateMu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
+
 	state, err := s.api.QueryState(ctx)
-	if err == nil && state != driver.NotRunning && state != s.lastState {
+	hasGuest := err == nil && state != driver.NotRunning
+	if hasGuest && state != s.lastState {
 		s.lastState = state
 		onState(state)
 	}
+
 	if s.lastState == driver.NotRunning {
 		return fastPoll
 	}
 	return slowPoll
 }
 
-// setPaused pauses or resumes the guest. The state is checked first, because hypervisors reject a
-// redundant request.
-func (s *Session) setPaused(ctx context.Context, pause bool) error {
+// changeState makes the guest driver.Paused or driver.Running. The state is checked first, because hypervisors
+// reject a redundant request.
+func (s *Session) changeState(ctx context.Context, want driver.State) error {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
+
 	state, err := s.api.QueryState(ctx)
-	switch {
-	case err != nil:
+	if err != nil {
 		return fmt.Errorf("%s: %w", s.name, err)
-	case state == driver.NotRunning:
+	}
+	if state == driver.NotRunning {
 		return fmt.Errorf("the guest of %s is not running", s.name)
 	}
+
 	s.lastState = driver.NotRunning // makes the next poll report the state
-	switch {
-	case (state == driver.Paused) == pause:
-	case pause:
-		err = s.api.Pause(ctx)
-	default:
-		err = s.api.Resume(ctx)
+	if want == driver.Running {
+		if state == driver.Paused {
+			return s.api.Resume(ctx)
+		}
+		return nil
 	}
-	if err == nil && pause {
-		s.lastState = driver.Paused // the caller reports this pause
+
+	if state != driver.Paused {
+		if err := s.api.Pause(ctx); err != nil {
+			return err
+		}
 	}
-	return err
+	s.lastState = driver.Paused // the caller reports this pause
+	return nil
 }
 
 // Pause stops the guest's vCPUs through the hypervisor's HTTP API.
-func (s *Session) Pause(ctx context.Context) error { return s.setPaused(ctx, true) }
+func (s *Session) Pause(ctx context.Context) error { return s.changeState(ctx, driver.Paused) }
 
 // Resume continues a paused guest through the hypervisor's HTTP API.
-func (s *Session) Resume(ctx context.Context) error { return s.setPaused(ctx, false) }
+func (s *Session) Resume(ctx context.Context) error { return s.changeState(ctx, driver.Running) }
 
 // RequestStop presses the guest's power button through the HTTP API. It first waits for a hypervisor that is
 // starting, and resumes a paused guest.
 func (s *Session) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
 	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
 	defer cancel()
+
+	state, err := s.waitForGuest(ctx)
+	if err != nil {
+		return err
+	}
+	if state == driver.Paused {
+		if err := s.api.Resume(ctx); err != nil {
+			return err
+		}
+	}
+	return s.pressButton(ctx)
+}
+
+// waitForGuest returns the guest's state as soon as the guest is running or paused.
+func (s *Session) waitForGuest(ctx context.Context) (driver.State, error) {
 	for {
 		state, err := s.api.QueryState(ctx)
-		switch {
-		case err == nil && state == driver.Paused:
-			if err := s.api.Resume(ctx); err != nil {
-				return err
-			}
-			return s.pressButton(ctx)
-		case err == nil && state == driver.Running:
-			return s.pressButton(ctx)
-		case err != nil && !IsNotListening(err):
-			return fmt.Errorf("%s: %w", s.name, err)
+		if err != nil && !IsNotListening(err) {
+			return driver.NotRunning, fmt.Errorf("%s: %w", s.name, err)
 		}
+		hasGuest := state == driver.Running || state == driver.Paused
+		if err == nil && hasGuest {
+			return state, nil
+		}
+
 		select { // the hypervisor may still be starting
 		case <-ctx.Done():
-			return fmt.Errorf("%s does not respond on its socket, or has no guest yet", s.name)
-		case <-time.After(20 * time.Millisecond):
+			return driver.NotRunning, fmt.Errorf("%s does not respond on its socket, or has no guest yet", s.name)
+		case <-time.After(startPoll):
 		}
 	}
 }
@@ -196,11 +248,15 @@ func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err e
 // ClassifyExit explains why the hypervisor has ended, from its exit status and the end of the console.
 func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	console := s.dir.ConsoleTail()
-	if end := driver.StepFailure(e, console); end != nil {
-		return end
+	if exit := driver.StepFailure(e, console); exit != nil {
+		return exit
 	}
 	if e.Signal != 0 {
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: vocab.Crashed, Message: s.name + " was ended by a signal. " + driver.LastLines(console, 3, 600)}
+		return &vmm.Exit{
+			Code:    driver.SignalCode(e.Signal),
+			Reason:  vocab.Crashed,
+			Message: s.name + " was ended by a signal. " + driver.Excerpt(console),
+		}
 	}
 	return s.api.ExplainExit(e, ready, console)
 }
@@ -231,7 +287,11 @@ const RefillMs = 1000
 // address need not be unique on the host.
 const GuestCID = 3
 
-// RemoveStale removes what the previous instance has left in a run directory.
+// RemoveStale removes what the previous instance has left in a run directory, and the files named by more.
 func RemoveStale(dir driver.Dir, more ...string) error {
-	return hostfs.RemoveStale(dir.Run, append(more, driver.APISocket, driver.AgentSocket, driver.VsockSocket, driver.ExitLog, LogFile)...)
+	names := append(more, driver.APISocket, driver.AgentSocket, driver.VsockSocket, driver.ExitLog, LogFile)
+	if err := hostfs.RemoveStale(dir.Run, names...); err != nil {
+		return err
+	}
+	return nil
 }

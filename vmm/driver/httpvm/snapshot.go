@@ -27,77 +27,120 @@ var ErrStalled = errors.New("the hypervisor has stopped writing")
 func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	s.stateMu.Lock() // the hypervisor answers no other request during a save
 	defer s.stateMu.Unlock()
-	files := filepath.Join(dir, storage.VMDir)
-	if err := os.Mkdir(files, 0o700); err != nil {
+
+	vmFiles := filepath.Join(dir, storage.VMDir)
+	if err := os.Mkdir(vmFiles, 0o700); err != nil {
 		return err
 	}
-	into, seenAs := s.dir.SnapshotTarget(files)
-	if err := errors.Join(hostfs.EmptyDir(into), s.dir.GrantDir(into)); err != nil {
+	target, seenAs := s.dir.SnapshotTarget(vmFiles)
+	if err := hostfs.EmptyDir(target); err != nil {
 		return err
 	}
-	ctx, done := cancelOnStall(ctx, into)
-	defer done()
-	err := s.api.SaveSnapshot(ctx, seenAs)
-	if into != files {
-		if err == nil {
-			err = hostfs.MoveAll(into, files)
-		}
-		err = errors.Join(err, hostfs.EmptyDir(into))
+	if err := s.dir.GrantDir(target); err != nil {
+		return err
 	}
-	if reclaimErr := hostfs.ReclaimDir(files); err == nil {
-		err = reclaimErr
+
+	ctx, stopWatching := cancelOnStall(ctx, target)
+	defer stopWatching()
+	saveErr := s.saveAndMove(ctx, seenAs, target, vmFiles)
+	reclaimErr := hostfs.ReclaimDir(vmFiles) // also after a failure
+
+	// A stall comes first, because it also makes the request fail.
+	var cause error
+	switch {
+	case errors.Is(context.Cause(ctx), ErrStalled):
+		cause = context.Cause(ctx)
+	case saveErr != nil:
+		cause = saveErr
+	case reclaimErr != nil:
+		cause = reclaimErr
+	default:
+		return nil
 	}
-	if cause := context.Cause(ctx); errors.Is(cause, ErrStalled) {
-		err = cause
+	return fmt.Errorf("%s can't save its guest: %w", s.name, cause)
+}
+
+// saveAndMove makes the hypervisor write a snapshot to target, which it sees as seenAs. A jailed hypervisor can't
+// reach vmFiles, so its files are moved there, and target is left empty.
+func (s *Session) saveAndMove(ctx context.Context, seenAs, target, vmFiles string) error {
+	if target == vmFiles {
+		return s.api.SaveSnapshot(ctx, seenAs)
 	}
-	if err != nil {
-		return fmt.Errorf("%s can't save its guest: %w", s.name, err)
+
+	if err := s.api.SaveSnapshot(ctx, seenAs); err != nil {
+		return errors.Join(err, hostfs.EmptyDir(target))
 	}
-	return nil
+	moveErr := hostfs.MoveAll(target, vmFiles)
+	return errors.Join(moveErr, hostfs.EmptyDir(target))
 }
 
 // cancelOnStall returns a context that ends when the size of dir is unchanged for StallTimeout.
 func cancelOnStall(ctx context.Context, dir string) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
-		poll := time.NewTicker(driver.StallTimeout / 10)
-		defer poll.Stop()
-		for size, since := int64(-1), time.Now(); ; {
-			select {
-			case <-ctx.Done():
-				return
-			case <-poll.C:
-			}
-			if now := hostfs.Usage(dir); now != size {
-				size = now
-				since = time.Now()
-			} else if time.Since(since) > driver.StallTimeout {
-				cancel(ErrStalled)
-			}
+		if waitForStall(ctx, dir) {
+			cancel(ErrStalled)
 		}
 	}()
 	return ctx, func() { cancel(nil) }
+}
+
+// waitForStall reports whether the size of dir stays unchanged for StallTimeout before ctx ends.
+func waitForStall(ctx context.Context, dir string) bool {
+	poll := time.NewTicker(driver.StallTimeout / 10)
+	defer poll.Stop()
+
+	lastSize := int64(-1)
+	lastChange := time.Now()
+	for {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-poll.C:
+		}
+
+		size := hostfs.Usage(dir)
+		if size != lastSize {
+			lastSize = size
+			lastChange = time.Now()
+		} else if time.Since(lastChange) > driver.StallTimeout {
+			return true
+		}
+	}
 }
 
 // LoadMemory waits until a new hypervisor serves its HTTP API, and makes it load the snapshot in dir.
 func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()
-	timeout := driver.StallTimeout + time.Duration(hostfs.Usage(filepath.Join(dir, storage.VMDir))/minLoadRate)*time.Second
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+
+	size := hostfs.Usage(filepath.Join(dir, storage.VMDir))
+	readTime := time.Duration(size/minLoadRate) * time.Second
+	ctx, cancel := context.WithTimeout(ctx, driver.StallTimeout+readTime)
 	defer cancel()
+
 	for {
 		err := s.api.LoadSnapshot(ctx)
 		if err == nil {
 			return nil
 		}
-		if _, treeErr := driver.ReadProcessTree(s.dir.Run); treeErr != nil || !IsNotListening(err) {
-			return fmt.Errorf("%s can't load its guest: %w: %s", s.name, err, driver.TailFile(filepath.Join(s.dir.Run, LogFile), 3, 600))
+
+		isStarting := IsNotListening(err) && s.isAlive()
+		if !isStarting {
+			log := driver.FileExcerpt(filepath.Join(s.dir.Run, LogFile))
+			return fmt.Errorf("%s can't load its guest: %w: %s", s.name, err, log)
 		}
-		select { // the hypervisor is still starting
+
+		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(startPoll):
 		}
 	}
+}
+
+// isAlive reports whether the hypervisor's process still exists.
+func (s *Session) isAlive() bool {
+	_, err := driver.ReadProcessTree(s.dir.Run)
+	return err == nil
 }

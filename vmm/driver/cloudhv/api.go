@@ -18,8 +18,8 @@ func NewControl(socket string) driver.Control { return control{httpvm.Client{Soc
 // control speaks cloud-hypervisor's API, version 1.
 type control struct{ httpvm.Client }
 
-func (c control) put(ctx context.Context, what string, body any) error {
-	return c.Call(ctx, http.MethodPut, "/api/v1/"+what, body, nil)
+func (c control) put(ctx context.Context, endpoint string, body any) error {
+	return c.Call(ctx, http.MethodPut, "/api/v1/"+endpoint, body, nil)
 }
 
 func (c control) QueryState(ctx context.Context) (driver.State, error) {
@@ -27,7 +27,7 @@ func (c control) QueryState(ctx context.Context) (driver.State, error) {
 		State string `json:"state"`
 	}
 	err := c.Call(ctx, http.MethodGet, "/api/v1/vm.info", nil, &info)
-	return map[string]driver.State{"Running": driver.Running, "Paused": driver.Paused}[info.State], err
+	return httpvm.ParseState(info.State), err
 }
 
 func (c control) Pause(ctx context.Context) error  { return c.put(ctx, "vm.pause", nil) }
@@ -50,7 +50,7 @@ func newAPI(dir driver.Dir, log *slog.Logger) api {
 	c := control{httpvm.Client{Socket: filepath.Join(dir.Run, driver.APISocket)}}
 	resets := &resetWatcher{path: filepath.Join(dir.Run, eventsFile), control: c, log: log}
 	resets.skipOldEvents()
-	return api{c, dir, resets}
+	return api{control: c, dir: dir, resets: resets}
 }
 
 func (a api) Poll(ctx context.Context) { a.resets.shutDownIfReset(ctx) }
@@ -62,7 +62,8 @@ func (a api) SaveSnapshot(ctx context.Context, dir string) error {
 }
 
 func (a api) LoadSnapshot(ctx context.Context) error {
-	return a.put(ctx, "vm.restore", map[string]string{"source_url": "file://" + filepath.Join(a.dir.Run, restoreDir)})
+	dir := filepath.Join(a.dir.Run, restoreDir)
+	return a.put(ctx, "vm.restore", map[string]string{"source_url": "file://" + dir})
 }
 
 func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
@@ -73,12 +74,14 @@ func (a api) SetBalloon(ctx context.Context, mib uint64) error {
 	return a.put(ctx, "vm.resize", map[string]uint64{"desired_balloon": mib << 20})
 }
 
-func (a api) BalloonSize(ctx context.Context, boot uint64) (uint64, error) {
+func (a api) BalloonSize(ctx context.Context, bootMiB uint64) (uint64, error) {
 	var info struct {
-		Actual uint64 `json:"memory_actual_size"`
+		GuestBytes uint64 `json:"memory_actual_size"`
 	}
 	err := a.Call(ctx, http.MethodGet, "/api/v1/vm.info", nil, &info)
-	return boot - min(info.Actual>>20, boot), err
+
+	guestMiB := min(info.GuestBytes>>20, bootMiB)
+	return bootMiB - guestMiB, err
 }
 
 // DiskCounters sums the bytes read and written over all devices. Only disks have these counters.
@@ -90,9 +93,10 @@ func (a api) DiskCounters(ctx context.Context) (read, written uint64, err error)
 	if err := a.Call(ctx, http.MethodGet, "/api/v1/vm.counters", nil, &devices); err != nil {
 		return 0, 0, err
 	}
-	for _, d := range devices {
-		read = read + d.Read
-		written = written + d.Written
+
+	for _, device := range devices {
+		read += device.Read
+		written += device.Written
 	}
 	return read, written, nil
 }

@@ -10,6 +10,9 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
 	"github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/network"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // Driver boots images with cloud-hypervisor.
@@ -52,20 +55,30 @@ func (d *Driver) newCommand(b driver.Boot, argv []string) (driver.Command, error
 	if err := httpvm.RemoveStale(dir, eventsFile); err != nil {
 		return driver.Command{}, err
 	}
-	return b.AddSteps(driver.Command{
-		Argv: argv, Env: []string{"PATH=/usr/bin:/bin"}, Dir: dir.Run, BalloonMiB: b.BalloonMiB(),
-		Stdin: dir.ConsoleInput(true), Output: dir.ConsoleLog(), // cloud-hypervisor reads only from a terminal
-		Logs: append(b.VsockLogs(), dir.WithPipe(dir.HypervisorLog(eventsFile)), dir.WithPipe(dir.HypervisorLog(httpvm.LogFile))),
-	}), nil
+
+	const asTerminal = true // cloud-hypervisor reads only from a terminal
+	command := driver.Command{
+		Argv:       argv,
+		Env:        []string{driver.HypervisorPath},
+		Dir:        dir.Run,
+		BalloonMiB: b.BalloonMiB(),
+		Stdin:      dir.ConsoleInput(asTerminal),
+		Output:     dir.ConsoleLog(),
+		Logs:       append(b.VsockLogs(), pipedLog(dir, eventsFile), pipedLog(dir, httpvm.LogFile)),
+	}
+	return b.AddSteps(command), nil
 }
+
+// pipedLog returns a log in the run directory that cloud-hypervisor writes through a FIFO.
+func pipedLog(dir driver.Dir, name string) shim.Log { return dir.WithPipe(dir.HypervisorLog(name)) }
 
 // baseArgv returns the command line of a cloud-hypervisor without a guest.
 func (d *Driver) baseArgv(dir driver.Dir) []string {
 	return []string{
 		d.program,
 		"--api-socket", "path=" + quoteOption(dir.SocketPath(driver.APISocket)),
-		"--event-monitor", "path=" + quoteOption(dir.WithPipe(dir.HypervisorLog(eventsFile)).Pipe),
-		"--log-file", dir.WithPipe(dir.HypervisorLog(httpvm.LogFile)).Pipe,
+		"--event-monitor", "path=" + quoteOption(pipedLog(dir, eventsFile).Pipe),
+		"--log-file", pipedLog(dir, httpvm.LogFile).Pipe,
 		"--seccomp", "true",
 	}
 }
@@ -78,15 +91,19 @@ func (d *Driver) buildArgv(b driver.Boot) ([]string, error) {
 	}
 	memory := fmt.Sprintf("size=%dM", b.MemoryMiB)
 	if len(b.Shares) > 0 {
-		memory += ",shared=on"
+		memory += ",shared=on" // virtiofsd accesses the guest's memory directly
 	}
+	vsockPath := quoteOption(b.Dir.SocketPath(driver.VsockSocket))
+
 	argv := append(d.baseArgv(b.Dir),
 		"--cpus", fmt.Sprintf("boot=%d", b.VCPUs),
 		"--memory", memory,
-		"--serial", "tty", "--console", "off", // stdout is the VM's console log
+		"--serial", "tty", // stdout is the VM's console log
+		"--console", "off",
 		"--pvpanic",
-		"--vsock", fmt.Sprintf("cid=%d,socket=%s", httpvm.GuestCID, quoteOption(b.Dir.SocketPath(driver.VsockSocket))),
-		"--kernel", b.Kernel, "--cmdline", cmdline,
+		"--vsock", fmt.Sprintf("cid=%d,socket=%s", httpvm.GuestCID, vsockPath),
+		"--kernel", b.Kernel,
+		"--cmdline", cmdline,
 	)
 	if b.Initrd != "" {
 		argv = append(argv, "--initramfs", b.Initrd)
@@ -94,42 +111,50 @@ func (d *Driver) buildArgv(b driver.Boot) ([]string, error) {
 	if b.BalloonMiB() > 0 {
 		argv = append(argv, "--balloon", "size=0,deflate_on_oom=on")
 	}
-	if len(b.Disks) > 0 {
-		argv = append(argv, "--disk")
-	}
-	for _, disk := range b.Disks {
-		// The format is explicit, so that a guest can't change it by writing an image header.
-		option := fmt.Sprintf("path=%s,image_type=%s,serial=%s", quoteOption(disk.Path), disk.Format, disk.Name)
-		if disk.ReadOnly {
-			option += ",readonly=on"
-		}
-		if disk.BytesPerSecond > 0 {
-			option += fmt.Sprintf(",bw_size=%d,bw_refill_time=%d", disk.BytesPerSecond, httpvm.RefillMs)
-		}
-		if disk.OpsPerSecond > 0 {
-			option += fmt.Sprintf(",ops_size=%d,ops_refill_time=%d", disk.OpsPerSecond, httpvm.RefillMs)
-		}
-		argv = append(argv, option)
-	}
-	if len(b.NICs) > 0 {
-		argv = append(argv, "--net")
-	}
-	for _, n := range b.NICs {
-		argv = append(argv, "tap="+n.Tap+",mac="+n.MAC)
-	}
-	if len(b.Shares) > 0 {
-		argv = append(argv, "--fs")
-	}
-	for _, s := range b.Shares {
-		argv = append(argv, "tag="+s.Tag+",socket="+quoteOption(s.Socket)+",num_queues=1,queue_size=1024")
-	}
-	if len(b.Devices) > 0 {
-		argv = append(argv, "--device")
-	}
-	for _, address := range b.Devices {
-		argv = append(argv, "path="+filepath.Join(driver.PCIDevices, address))
-	}
+
+	argv = appendList(argv, "--disk", b.Disks, diskValue)
+	argv = appendList(argv, "--net", b.NICs, nicValue)
+	argv = appendList(argv, "--fs", b.Shares, shareValue)
+	argv = appendList(argv, "--device", b.Devices, deviceValue)
 	return argv, nil
+}
+
+// appendList appends an option once, followed by a value for each item. Without items, it appends nothing.
+func appendList[T any](argv []string, option string, items []T, value func(T) string) []string {
+	if len(items) == 0 {
+		return argv
+	}
+
+	argv = append(argv, option)
+	for _, item := range items {
+		argv = append(argv, value(item))
+	}
+	return argv
+}
+
+func diskValue(disk storage.Disk) string {
+	// The format is explicit, so that a guest can't change it by writing an image header.
+	value := fmt.Sprintf("path=%s,image_type=%s,serial=%s", quoteOption(disk.Path), disk.Format, disk.Name)
+	if disk.ReadOnly {
+		value += ",readonly=on"
+	}
+	if disk.BytesPerSecond > 0 {
+		value += fmt.Sprintf(",bw_size=%d,bw_refill_time=%d", disk.BytesPerSecond, httpvm.RefillMs)
+	}
+	if disk.OpsPerSecond > 0 {
+		value += fmt.Sprintf(",ops_size=%d,ops_refill_time=%d", disk.OpsPerSecond, httpvm.RefillMs)
+	}
+	return value
+}
+
+func nicValue(nic network.NIC) string { return "tap=" + nic.Tap + ",mac=" + nic.MAC }
+
+func shareValue(share driver.Share) string {
+	return fmt.Sprintf("tag=%s,socket=%s,num_queues=1,queue_size=1024", share.Tag, quoteOption(share.Socket))
+}
+
+func deviceValue(pciAddress string) string {
+	return "path=" + filepath.Join(driver.PCIDevices, pciAddress)
 }
 
 // quoteOption makes a value safe inside cloud-hypervisor's comma syntax.

@@ -2,7 +2,6 @@ package cloudhv
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -36,6 +35,18 @@ type resetWatcher struct {
 
 const maxEventBytes = 1 << 20 // bytes that are read at a time
 
+// event is an entry of the event monitor's log.
+type event struct {
+	Source string `json:"source"`
+	Name   string `json:"event"`
+}
+
+// The events that end a VM.
+var (
+	panicEvent = event{Source: "guest", Name: "panic"}
+	resetEvent = event{Source: "vm", Name: "rebooting"}
+)
+
 // skipOldEvents moves the read offset to the end of the log.
 func (r *resetWatcher) skipOldEvents() {
 	if st, err := os.Stat(r.path); err == nil {
@@ -43,86 +54,122 @@ func (r *resetWatcher) skipOldEvents() {
 	}
 }
 
+// shutDownIfReset reads the new events, and ends cloud-hypervisor if the guest has reset.
 func (r *resetWatcher) shutDownIfReset(ctx context.Context) {
 	r.mu.Lock()
-	before := r.reset
+	isRetry := r.reset
 	r.readEvents()
-	reset := r.reset
+	hasReset := r.reset
 	r.mu.Unlock()
-	if !reset || before && ctx.Err() != nil {
+
+	if !hasReset {
 		return
 	}
+	if isRetry && ctx.Err() != nil {
+		return
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, httpvm.Timeout)
 	defer cancel()
-	// The process may be exiting already. Otherwise the next poll tries again.
-	if err := r.control.put(ctx, "vmm.shutdown", nil); err != nil && !httpvm.IsNotListening(err) && !before {
+	err := r.control.put(ctx, "vmm.shutdown", nil)
+	if err == nil || httpvm.IsNotListening(err) { // the process may be exiting already
+		return
+	}
+
+	// Each poll tries again, so only the first failure is logged.
+	if !isRetry {
 		r.log.Warn("failed to end a VM whose guest has reset itself; trying again", "events", r.path, "err", err)
 	}
 }
 
 // readEvents processes new, complete events: JSON objects, each followed by an empty line. A
-// truncated event is skipped.
+// truncated event is skipped. The caller holds r.mu.
 func (r *resetWatcher) readEvents() {
-	f, err := os.Open(r.path)
-	if err != nil {
-		return
-	}
-	defer f.Close()
-	if st, err := f.Stat(); err != nil || st.Size() < r.offset {
-		r.offset = 0 // truncated, where the file system has no holes
-	}
-	r.offset, err = f.Seek(r.offset, unix.SEEK_DATA)
-	if err != nil {
-		return // there is nothing new
-	}
-	b, err := io.ReadAll(io.LimitReader(f, maxEventBytes))
-	if err != nil {
-		return
-	}
+	const separator = "\n\n"
+	unread := r.readFromOffset()
 	for {
-		event, rest, whole := bytes.Cut(b, []byte("\n\n"))
-		if !whole {
+		text, rest, isComplete := bytes.Cut(unread, []byte(separator))
+		if !isComplete {
 			return
 		}
-		r.offset = r.offset + int64(len(b)-len(rest))
-		b = rest
-		var e struct {
-			Source string `json:"source"`
-			Event  string `json:"event"`
-		}
-		if json.Unmarshal(event, &e) != nil {
+		r.offset += int64(len(text) + len(separator))
+		unread = rest
+
+		var e event
+		if err := json.Unmarshal(text, &e); err != nil {
 			continue
 		}
-		switch e.Source + " " + e.Event {
-		case "guest panic":
+		switch e {
+		case panicEvent:
 			r.panicked = true
-		case "vm rebooting":
+		case resetEvent:
 			r.reset = true
 		}
 	}
 }
 
+// readFromOffset returns the next part of the log, or nil. The shim drops the beginning of a long log, so the
+// method first moves r.offset to the data that still exist.
+func (r *resetWatcher) readFromOffset() []byte {
+	f, err := os.Open(r.path)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+
+	if info, err := f.Stat(); err != nil || info.Size() < r.offset {
+		r.offset = 0 // truncated, where the file system has no holes
+	}
+	r.offset, err = f.Seek(r.offset, unix.SEEK_DATA)
+	if err != nil {
+		return nil // there is nothing new
+	}
+
+	data, err := io.ReadAll(io.LimitReader(f, maxEventBytes))
+	if err != nil {
+		return nil
+	}
+	return data
+}
+
 func (r *resetWatcher) classifyExit(e shim.Exit, ready bool, console string, dir driver.Dir) *vmm.Exit {
 	r.mu.Lock()
 	r.readEvents()
-	reset := r.reset
+	hasReset := r.reset
 	panicked := r.panicked
 	r.mu.Unlock()
-	details := driver.LastLines(console, 3, 600)
-	if text := driver.TailFile(filepath.Join(dir.Run, httpvm.LogFile), 3, 600); e.Code != 0 && text != "" {
-		details = text + " / " + details
-	}
+
 	switch {
 	case panicked:
 		return dir.ReportedPanic()
-	case reset && driver.ShowsPanic(console):
+	case hasReset && driver.ShowsPanic(console): // with panic=-1, a panic ends in a reset
 		return driver.PanicExit(console)
-	case reset:
+	case hasReset:
 		return &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"}
-	case e.Code != 0 && !ready:
-		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.BootFailed, Message: fmt.Sprintf("cloud-hypervisor ended with exit code %d: %s", e.Code, details)}
 	case e.Code != 0:
-		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.Crashed, Message: fmt.Sprintf("cloud-hypervisor ended with exit code %d: %s", e.Code, details)}
+		return explainFailure(e, ready, console, dir)
 	}
-	return cmp.Or(dir.ProgramExit(), &vmm.Exit{Reason: vocab.Exited, Message: "the guest powered off"})
+
+	if exit := dir.ProgramExit(); exit != nil {
+		return exit
+	}
+	return &vmm.Exit{Reason: vocab.Exited, Message: "the guest powered off"}
+}
+
+// explainFailure returns the exit of a cloud-hypervisor whose exit code is not 0.
+func explainFailure(e shim.Exit, ready bool, console string, dir driver.Dir) *vmm.Exit {
+	details := driver.Excerpt(console)
+	if log := driver.FileExcerpt(filepath.Join(dir.Run, httpvm.LogFile)); log != "" {
+		details = log + " / " + details
+	}
+
+	exit := &vmm.Exit{
+		Code:    int32(e.Code),
+		Reason:  vocab.Crashed,
+		Message: fmt.Sprintf("cloud-hypervisor ended with exit code %d: %s", e.Code, details),
+	}
+	if !ready {
+		exit.Reason = vocab.BootFailed
+	}
+	return exit
 }

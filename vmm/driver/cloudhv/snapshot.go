@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -13,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -36,114 +36,172 @@ func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (d
 	if err != nil {
 		return driver.Command{}, err
 	}
-	if err := writeRestoreDir(b, filepath.Join(dir, storage.VMDir), filepath.Join(b.Dir.Run, restoreDir)); err != nil {
+
+	snapshot := filepath.Join(dir, storage.VMDir)
+	adapted := filepath.Join(b.Dir.Run, restoreDir)
+	if err := writeRestoreDir(b, snapshot, adapted); err != nil {
 		return driver.Command{}, fmt.Errorf("prepare the machine of the snapshot for this VM: %w", err)
 	}
-	c, err := d.newCommand(b, d.baseArgv(b.Dir))
-	c.ConfigFiles = []string{filepath.Join(b.Dir.Run, restoreDir, configFile)}
-	return c, err
+
+	command, err := d.newCommand(b, d.baseArgv(b.Dir))
+	if err != nil {
+		return driver.Command{}, err
+	}
+	command.ConfigFiles = []string{filepath.Join(adapted, configFile)}
+	return command, nil
 }
 
 // writeRestoreDir creates the directory to, with the snapshot in from adapted to this VM's paths.
 func writeRestoreDir(b driver.Boot, from, to string) error {
-	if err := errors.Join(os.RemoveAll(to), os.Mkdir(to, 0o700)); err != nil {
+	if err := os.RemoveAll(to); err != nil {
 		return err
 	}
+	if err := os.Mkdir(to, 0o700); err != nil {
+		return err
+	}
+
 	files, err := os.ReadDir(from)
 	if err != nil {
 		return err
 	}
-	for _, f := range files {
-		if f.Name() != configFile {
-			if err := os.Symlink(filepath.Join(from, f.Name()), filepath.Join(to, f.Name())); err != nil {
-				return err
-			}
+	for _, file := range files {
+		name := file.Name()
+		if name == configFile {
+			continue
+		}
+		if err := os.Symlink(filepath.Join(from, name), filepath.Join(to, name)); err != nil {
+			return err
 		}
 	}
-	text, err := vmdir.ReadFile(filepath.Join(from, configFile), 1<<20)
+
+	const maxConfigBytes = 1 << 20
+	saved, err := vmdir.ReadFile(filepath.Join(from, configFile), maxConfigBytes)
 	if err != nil {
 		return err
 	}
-	machine, err := rewriteConfig(b, text)
+	adapted, err := rewriteConfig(b, saved)
 	if err != nil {
 		return fmt.Errorf("%s: %w", configFile, err)
 	}
-	return durable.WriteFile(filepath.Join(to, configFile), machine, 0o600)
+	return durable.WriteFile(filepath.Join(to, configFile), adapted, 0o600)
 }
 
 // rewriteConfig replaces the paths and tap names in a config.json with those of b. Unknown fields
 // are preserved.
 func rewriteConfig(b driver.Boot, text []byte) ([]byte, error) {
-	type object = map[string]json.RawMessage
-	var m object
-	if err := json.Unmarshal(text, &m); err != nil {
+	var config object
+	if err := json.Unmarshal(text, &config); err != nil {
 		return nil, err
-	}
-	set := func(o object, name, value string) { o[name], _ = json.Marshal(value) } // marshalling a string cannot fail
-	list := func(name string, want int) (all []object, err error) {
-		if text := m[name]; len(text) > 0 && !bytes.Equal(text, []byte("null")) {
-			err = json.Unmarshal(text, &all)
-		}
-		if err == nil && len(all) != want {
-			err = fmt.Errorf("the snapshot has %d entries in %s, and the VM has %d", len(all), name, want)
-		}
-		return all, err
-	}
-	put := func(name string, all []object) (err error) {
-		if len(all) > 0 {
-			m[name], err = json.Marshal(all)
-		}
-		return err
-	}
-
-	update := func(name string, values map[string]string) (err error) {
-		var o object
-		if json.Unmarshal(m[name], &o) != nil || o == nil {
-			return fmt.Errorf("the snapshot has no %s", name)
-		}
-		for key, value := range values {
-			set(o, key, value)
-		}
-		m[name], err = json.Marshal(o)
-		return err
 	}
 
 	payload := map[string]string{"kernel": b.Kernel}
 	if b.Initrd != "" {
 		payload["initramfs"] = b.Initrd
 	}
-	if err := update("payload", payload); err != nil {
+	if err := config.updateChild("payload", payload); err != nil {
 		return nil, err
 	}
-	disks, err := list("disks", len(b.Disks))
-	if err != nil {
+
+	if err := rewriteDisks(config, b.Disks); err != nil {
 		return nil, err
 	}
-	for _, d := range disks {
-		var serial string
-		if err := json.Unmarshal(d["serial"], &serial); err != nil {
-			return nil, fmt.Errorf("serial number of a disk: %w", err)
-		}
-		at := slices.IndexFunc(b.Disks, func(own storage.Disk) bool { return own.Name == serial })
-		if at < 0 {
-			return nil, fmt.Errorf("the snapshot has the disk %.40q, and the VM does not", serial)
-		}
-		wasQcow2 := bytes.EqualFold(d["image_type"], []byte(`"qcow2"`))
-		if wasQcow2 && b.Disks[at].Format == "raw" { // the volume has got copies since
-			set(d, "image_type", "Raw")
-		}
-		set(d, "path", b.Disks[at].Path)
-	}
-	nics, err := list("net", len(b.NICs))
-	if err != nil {
+	if err := rewriteNICs(config, b.NICs); err != nil {
 		return nil, err
 	}
-	for i, n := range nics {
-		set(n, "tap", b.NICs[i].Tap)
-	}
+
 	vsock := map[string]string{"socket": b.Dir.SocketPath(driver.VsockSocket)}
-	if err := errors.Join(put("disks", disks), put("net", nics), update("vsock", vsock)); err != nil {
+	if err := config.updateChild("vsock", vsock); err != nil {
 		return nil, err
 	}
-	return json.Marshal(m)
+	return json.Marshal(config)
+}
+
+// rewriteDisks gives each disk in config the path of the VM's disk with the same name.
+func rewriteDisks(config object, disks []storage.Disk) error {
+	entries, err := config.list("disks", len(disks))
+	if err != nil {
+		return err
+	}
+
+	for _, entry := range entries {
+		var serial string
+		if err := json.Unmarshal(entry["serial"], &serial); err != nil {
+			return fmt.Errorf("serial number of a disk: %w", err)
+		}
+		i := slices.IndexFunc(disks, func(disk storage.Disk) bool { return disk.Name == serial })
+		if i < 0 {
+			return fmt.Errorf("the snapshot has the disk %.40q, and the VM does not", serial)
+		}
+
+		// A volume becomes raw when it gets copies, which may have happened since the snapshot.
+		wasQcow2 := bytes.EqualFold(entry["image_type"], []byte(`"qcow2"`))
+		if wasQcow2 && disks[i].Format == "raw" {
+			entry.setString("image_type", "Raw")
+		}
+		entry.setString("path", disks[i].Path)
+	}
+	return config.setList("disks", entries)
+}
+
+// rewriteNICs gives each interface in config the tap of the VM's interface at the same position.
+func rewriteNICs(config object, nics []network.NIC) error {
+	entries, err := config.list("net", len(nics))
+	if err != nil {
+		return err
+	}
+
+	for i, entry := range entries {
+		entry.setString("tap", nics[i].Tap)
+	}
+	return config.setList("net", entries)
+}
+
+// object is a JSON object in config.json. Its values stay encoded, so unknown ones are preserved.
+type object map[string]json.RawMessage
+
+func (o object) setString(name, value string) {
+	o[name], _ = json.Marshal(value) // marshalling a string cannot fail
+}
+
+// updateChild sets strings in the object that the field name holds.
+func (o object) updateChild(name string, values map[string]string) error {
+	var child object
+	if err := json.Unmarshal(o[name], &child); err != nil || child == nil {
+		return fmt.Errorf("the snapshot has no %s", name)
+	}
+	for key, value := range values {
+		child.setString(key, value)
+	}
+	return o.set(name, child)
+}
+
+// list returns the objects in the field name, which must be wantLen many. A field that is missing or null has none.
+func (o object) list(name string, wantLen int) ([]object, error) {
+	var entries []object
+	if text := o[name]; len(text) > 0 {
+		if err := json.Unmarshal(text, &entries); err != nil {
+			return nil, err
+		}
+	}
+	if len(entries) != wantLen {
+		return nil, fmt.Errorf("the snapshot has %d entries in %s, and the VM has %d", len(entries), name, wantLen)
+	}
+	return entries, nil
+}
+
+// setList stores the result of list again. Without entries, the field stays missing or null.
+func (o object) setList(name string, entries []object) error {
+	if len(entries) == 0 {
+		return nil
+	}
+	return o.set(name, entries)
+}
+
+func (o object) set(name string, value any) error {
+	encoded, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	o[name] = encoded
+	return nil
 }

@@ -1,7 +1,6 @@
 package firecracker
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,13 +10,9 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/blixard/blixard/proto/vocab"
-	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
-	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // NewControl returns the control for the API socket of a Firecracker.
@@ -35,21 +30,27 @@ type instanceInfo struct {
 func (c control) QueryState(ctx context.Context) (driver.State, error) {
 	var info instanceInfo
 	err := c.Call(ctx, http.MethodGet, "/", nil, &info)
-	return map[string]driver.State{"Running": driver.Running, "Paused": driver.Paused}[info.State], err
+	return httpvm.ParseState(info.State), err
 }
+
+// The states that PATCH /vm accepts.
+const (
+	statePaused  = "Paused"
+	stateResumed = "Resumed"
+)
 
 func (c control) setState(ctx context.Context, state string) error {
 	return c.Call(ctx, http.MethodPatch, "/vm", map[string]string{"state": state}, nil)
 }
 
-func (c control) Pause(ctx context.Context) error { return c.setState(ctx, "Paused") }
+func (c control) Pause(ctx context.Context) error { return c.setState(ctx, statePaused) }
 func (control) Close()                            {}
 
 func (c control) Resume(ctx context.Context) error {
 	if err := c.resetVsock(ctx); err != nil {
 		return err
 	}
-	return c.setState(ctx, "Resumed")
+	return c.setState(ctx, stateResumed)
 }
 
 // resetVsock works around a bug of Firecracker 1.16.0 and 1.16.1 (fixed by its pull request 6100). After
@@ -57,19 +58,26 @@ func (c control) Resume(ctx context.Context) error {
 // sends that reset, and it does so before it opens a file. So a snapshot to an impossible path is enough.
 func (c control) resetVsock(ctx context.Context) error {
 	var info instanceInfo
-	if err := c.Call(ctx, http.MethodGet, "/", nil, &info); err != nil || info.Version != "1.16.0" && info.Version != "1.16.1" {
+	if err := c.Call(ctx, http.MethodGet, "/", nil, &info); err != nil {
 		return err
 	}
-	if err := c.SaveSnapshot(ctx, os.DevNull); !errors.As(err, new(*httpvm.Error)) {
-		return err
+	hasBug := info.Version == "1.16.0" || info.Version == "1.16.1"
+	if !hasBug {
+		return nil
 	}
-	return nil
+
+	err := c.SaveSnapshot(ctx, os.DevNull)
+	if _, refused := errors.AsType[*httpvm.Error](err); refused {
+		return nil // as expected, because /dev/null is not a directory
+	}
+	return err
 }
 
 func (c control) SaveSnapshot(ctx context.Context, dir string) error {
 	return c.Call(ctx, http.MethodPut, "/snapshot/create", map[string]string{
 		"snapshot_type": "Full",
-		"snapshot_path": filepath.Join(dir, stateFile), "mem_file_path": filepath.Join(dir, memoryFile),
+		"snapshot_path": filepath.Join(dir, stateFile),
+		"mem_file_path": filepath.Join(dir, memoryFile),
 	}, nil)
 }
 
@@ -88,36 +96,25 @@ func (a api) SetBalloon(ctx context.Context, mib uint64) error {
 }
 
 func (a api) BalloonSize(ctx context.Context, _ uint64) (uint64, error) {
-	var s struct {
+	var statistics struct {
 		Actual uint64 `json:"actual_mib"`
 	}
-	err := a.Call(ctx, http.MethodGet, "/balloon/statistics", nil, &s)
-	return s.Actual, err
+	err := a.Call(ctx, http.MethodGet, "/balloon/statistics", nil, &statistics)
+	return statistics.Actual, err
 }
 
 // LoadSnapshot sends the request that PrepareRestore has stored.
 func (a api) LoadSnapshot(ctx context.Context) error {
-	request, err := vmdir.ReadFile(filepath.Join(a.dir.Run, loadFile), 64<<10)
+	const maxRequestBytes = 64 << 10
+	request, err := vmdir.ReadFile(filepath.Join(a.dir.Run, loadFile), maxRequestBytes)
 	if err != nil {
 		return err
 	}
+
 	err = a.Call(ctx, http.MethodPut, "/snapshot/load", json.RawMessage(request), nil)
-	if refusal := new(httpvm.Error); errors.As(err, &refusal) && strings.Contains(refusal.Message, "clock_realtime") {
+	refusal, refused := errors.AsType[*httpvm.Error](err)
+	if refused && strings.Contains(refusal.Message, "clock_realtime") {
 		return fmt.Errorf("%w: %w", driver.ErrNoClock, err)
 	}
 	return err
-}
-
-func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
-	log := driver.TailFile(filepath.Join(a.dir.Run, httpvm.LogFile), 3, 600)
-	if what := jailerFailure(a.dir, e, log); what != "" && !ready {
-		message := fmt.Sprintf("Firecracker was not started: exit code %d, %s: %s", e.Code, what, driver.LastLines(console, 3, 600))
-		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.BootFailed, Message: message}
-	}
-	end := ExplainExit(e, ready, console, log)
-	if end.Reason != vocab.Exited || !hostfs.Exists(filepath.Join(a.dir.Run, driver.ExitLog)) {
-		return end
-	}
-	// Each guest ends with a reset. A guest with a program reports its exit before, unless it reboots.
-	return cmp.Or(a.dir.ProgramExit(), &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"})
 }

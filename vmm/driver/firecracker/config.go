@@ -77,61 +77,94 @@ type bucket struct {
 	Refill uint64 `json:"refill_time"` // ms
 }
 
-func rateLimiter(d storage.Disk) *limiter {
-	if d.BytesPerSecond == 0 && d.OpsPerSecond == 0 {
+// rateLimiter returns the limits of a disk, or nil if it has none.
+func rateLimiter(disk storage.Disk) *limiter {
+	if disk.BytesPerSecond == 0 && disk.OpsPerSecond == 0 {
 		return nil
 	}
-	l := new(limiter)
-	if d.BytesPerSecond > 0 {
-		l.Bandwidth = &bucket{d.BytesPerSecond, httpvm.RefillMs}
+
+	limits := new(limiter)
+	if disk.BytesPerSecond > 0 {
+		limits.Bandwidth = &bucket{Size: disk.BytesPerSecond, Refill: httpvm.RefillMs}
 	}
-	if d.OpsPerSecond > 0 {
-		l.Ops = &bucket{d.OpsPerSecond, httpvm.RefillMs}
+	if disk.OpsPerSecond > 0 {
+		limits.Ops = &bucket{Size: disk.OpsPerSecond, Refill: httpvm.RefillMs}
 	}
-	return l
+	return limits
 }
 
 func (d *Driver) buildConfig(b driver.Boot) (config, error) {
-	// The keyboard controller only sends Ctrl-Alt-Del, and Linux would wait for its other functions.
-	words := []string{"console=ttyS0", "quiet", "panic=-1", "reboot=k", "pci=off", "i8042.noaux", "i8042.nomux", "i8042.dumbkbd", boot.VsockParam}
-	if len(b.Disks) > 0 { // the guest sees no serials, only the order of the drives
+	cmdline, err := kernelCmdline(b)
+	if err != nil {
+		return config{}, err
+	}
+	drives, err := drivesOf(b.Disks)
+	if err != nil {
+		return config{}, err
+	}
+	var nics []nic
+	for i, n := range b.NICs {
+		nics = append(nics, nic{ID: nicID(i), Tap: n.Tap, MAC: n.MAC})
+	}
+
+	return config{
+		Boot:    bootSource{Kernel: b.Kernel, Initrd: b.Initrd, Args: cmdline},
+		Machine: machine{VCPUs: b.VCPUs, MemoryMiB: b.MemoryMiB},
+		Drives:  drives,
+		NICs:    nics,
+		Balloon: balloon{DeflateOnOOM: true, Statistics: 1},
+		Vsock:   vsock{CID: httpvm.GuestCID, Path: d.socketPath(b.Dir, driver.VsockSocket)},
+	}, nil
+}
+
+func kernelCmdline(b driver.Boot) (string, error) {
+	args := []string{
+		"console=ttyS0", "quiet", "panic=-1", "reboot=k", "pci=off",
+		// The keyboard controller only sends Ctrl-Alt-Del, and Linux would wait for its other functions.
+		"i8042.noaux", "i8042.nomux", "i8042.dumbkbd",
+		boot.VsockParam,
+	}
+
+	// The guest sees no serials, only the order of the drives.
+	if len(b.Disks) > 0 {
 		var names []string
 		for _, disk := range b.Disks {
 			names = append(names, disk.Name)
 		}
-		words = append(words, boot.DisksParam(names))
+		args = append(args, boot.DisksParam(names))
 	}
-	args, err := b.CommandLine(words...)
-	if err != nil {
-		return config{}, err
-	}
-	c := config{
-		Boot:    bootSource{b.Kernel, b.Initrd, args},
-		Machine: machine{b.VCPUs, b.MemoryMiB},
-		Drives:  []drive{},
-		Balloon: balloon{DeflateOnOOM: true, Statistics: 1},
-		Vsock:   vsock{httpvm.GuestCID, d.socketPath(b.Dir, driver.VsockSocket)},
-	}
-	for _, disk := range b.Disks {
+	return b.CommandLine(args...)
+}
+
+// drivesOf returns a drive for each disk. The result is never nil, because Firecracker requires a list.
+func drivesOf(disks []storage.Disk) ([]drive, error) {
+	drives := []drive{}
+	for _, disk := range disks {
 		if disk.Format != "raw" {
-			return config{}, fmt.Errorf("disk %s has the format %s, and Firecracker supports only raw", disk.Name, disk.Format)
+			return nil, fmt.Errorf("disk %s has the format %s, and Firecracker supports only raw", disk.Name, disk.Format)
 		}
-		// Drive ids cannot contain '-'.
-		c.Drives = append(c.Drives, drive{strings.ReplaceAll(disk.Name, "-", "_"), drivePath(disk), false, disk.ReadOnly, writeback, rateLimiter(disk)})
+		drives = append(drives, drive{
+			ID:       driveID(disk),
+			Path:     drivePath(disk),
+			ReadOnly: disk.ReadOnly,
+			Cache:    writeback,
+			Limiter:  rateLimiter(disk),
+		})
 	}
-	for i, n := range b.NICs {
-		c.NICs = append(c.NICs, nic{nicID(i), n.Tap, n.MAC})
-	}
-	for i := range c.Drives {
-		for j := range i {
-			if c.Drives[i].ID == c.Drives[j].ID {
-				return c, fmt.Errorf("the disks %s and %s have the same name for Firecracker, which does not support '-': rename one",
-					b.Disks[i].Name, b.Disks[j].Name)
+
+	for i, disk := range disks {
+		for _, earlier := range disks[:i] {
+			if driveID(disk) == driveID(earlier) {
+				return nil, fmt.Errorf("the disks %s and %s have the same name for Firecracker, which does not support '-': rename one",
+					disk.Name, earlier.Name)
 			}
 		}
 	}
-	return c, nil
+	return drives, nil
 }
+
+// driveID returns Firecracker's name of a disk, which cannot contain '-'.
+func driveID(disk storage.Disk) string { return strings.ReplaceAll(disk.Name, "-", "_") }
 
 func nicID(i int) string { return fmt.Sprintf("eth%d", i) }
 

@@ -23,10 +23,9 @@
 //	RUN/v/<uid>/h/                   /run/      with the sockets of the API and of vsock
 //	RUN/v/<uid>/{config.json,vmm.log}  /config.json, /vmm.log
 //	the kernel and the initrd        /kernel, /initrd
-//	STATE/vms/<uid>/disks/*.raw      /disks/*.raw
-//	STATE/volumes/<uid>/...          /volumes/NAME
+//	each disk and volume             /drives/NAME
 //	STATE/vms/<uid>/saved/           /saved/     for a new snapshot
 //	STATE/snapshots/<uid>/vm/*       /snapshot/* the snapshot to restore
 //
-// A VM's own disks are disks/NAME.raw with and without a jail, so snapshots work in both modes.
+// Firecracker opens a disk as drives/NAME with and without a jail, so snapshots work in both modes.
 package firecracker

@@ -2,20 +2,43 @@ package firecracker
 
 import (
 	"fmt"
+	"path/filepath"
 	"strings"
 
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/httpvm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// The exit codes with which Firecracker rejects its input before it starts a guest.
+const (
+	codeBadConfiguration = 152
+	codeBadArguments     = 153
+)
+
+// The exit codes of the jailer.
+const (
+	codeJailerError = 1
+	codeJailerPanic = 101
 )
 
 // exitCodes explains Firecracker's exit codes.
 var exitCodes = map[int]string{
-	1: "an internal error", 2: "an internal error",
-	148: "a forbidden system call (seccomp)", 149: "SIGBUS: its memory or a file that it maps is missing",
-	150: "SIGSEGV", 151: "a file exceeded its size limit (SIGXFSZ)", 152: "an invalid configuration", 153: "invalid arguments",
-	154: "the limit on CPU time was exceeded (SIGXCPU)", 155: "SIGPIPE", 156: "SIGHUP", 157: "SIGILL",
+	1:                    "an internal error",
+	2:                    "an internal error",
+	148:                  "a forbidden system call (seccomp)",
+	149:                  "SIGBUS: its memory or a file that it maps is missing",
+	150:                  "SIGSEGV",
+	151:                  "a file exceeded its size limit (SIGXFSZ)",
+	codeBadConfiguration: "an invalid configuration",
+	codeBadArguments:     "invalid arguments",
+	154:                  "the limit on CPU time was exceeded (SIGXCPU)",
+	155:                  "SIGPIPE",
+	156:                  "SIGHUP",
+	157:                  "SIGILL",
 }
 
 // IsExitCode reports whether code is one of Firecracker's own exit codes.
@@ -23,32 +46,67 @@ func IsExitCode(code int) bool { return exitCodes[code] != "" }
 
 // ExplainExit interprets Firecracker's exit, given the ends of the console and of its own log.
 func ExplainExit(e shim.Exit, ready bool, console, log string) *vmm.Exit {
-	details := strings.Trim(log+" / "+driver.LastLines(console, 3, 600), " /")
+	if e.Code == 0 {
+		if driver.ShowsPanic(console) {
+			return driver.PanicExit(console)
+		}
+		return &vmm.Exit{Reason: vocab.Exited, Message: "the guest ended"}
+	}
+
 	meaning := exitCodes[e.Code]
 	if meaning == "" {
 		meaning = "which has no known meaning"
 	}
-	switch {
-	case e.Code == 0 && driver.ShowsPanic(console):
-		return driver.PanicExit(console)
-	case e.Code == 0:
-		return &vmm.Exit{Reason: vocab.Exited, Message: "the guest ended"}
-	case !ready || e.Code == 152 || e.Code == 153:
-		return &vmm.Exit{
-			Code: int32(e.Code), Reason: vocab.BootFailed, Message: fmt.Sprintf("Firecracker ended with exit code %d, %s: %s", e.Code, meaning, details),
-		}
+	details := strings.Trim(log+" / "+driver.Excerpt(console), " /") // either part may be empty
+	exit := &vmm.Exit{
+		Code:    int32(e.Code),
+		Reason:  vocab.Crashed,
+		Message: fmt.Sprintf("Firecracker ended with exit code %d, %s: %s", e.Code, meaning, details),
 	}
-	return &vmm.Exit{Code: int32(e.Code), Reason: vocab.Crashed, Message: fmt.Sprintf("Firecracker ended with exit code %d, %s: %s", e.Code, meaning, details)}
+
+	rejectedInput := e.Code == codeBadConfiguration || e.Code == codeBadArguments
+	if !ready || rejectedInput {
+		exit.Reason = vocab.BootFailed
+	}
+	return exit
+}
+
+// ExplainExit adds what only an instance of this driver has: a jailer, and the report of a guest's program.
+func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
+	log := driver.FileExcerpt(filepath.Join(a.dir.Run, httpvm.LogFile))
+	failure := jailerFailure(a.dir, e, log)
+	if failure != "" && !ready {
+		message := fmt.Sprintf("Firecracker was not started: exit code %d, %s: %s", e.Code, failure, driver.Excerpt(console))
+		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.BootFailed, Message: message}
+	}
+
+	exit := ExplainExit(e, ready, console, log)
+	if exit.Reason != vocab.Exited {
+		return exit
+	}
+	hasProgram := hostfs.Exists(filepath.Join(a.dir.Run, driver.ExitLog))
+	if !hasProgram {
+		return exit
+	}
+
+	// Each guest ends with a reset. A guest with a program reports its exit before, unless it reboots.
+	if reported := a.dir.ProgramExit(); reported != nil {
+		return reported
+	}
+	return &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"}
 }
 
 // jailerFailure describes an exit of the jailer before Firecracker started, or returns "".
 // Firecracker logs its own exit, so an empty log means that it never ran.
 func jailerFailure(dir driver.Dir, e shim.Exit, log string) string {
-	switch {
-	case !dir.IsJailed() || log != "":
-	case e.Code == 1:
+	if !dir.IsJailed() || log != "" {
+		return ""
+	}
+
+	switch e.Code {
+	case codeJailerError:
 		return "an error of the jailer"
-	case e.Code == 101:
+	case codeJailerPanic:
 		return "a panic of the jailer"
 	}
 	return ""

@@ -1,7 +1,6 @@
 package firecracker
 
 import (
-	"cmp"
 	"context"
 	"path/filepath"
 
@@ -32,7 +31,8 @@ func New(program string, j *Jailer) *Driver { return &Driver{program, j} }
 
 // OpenSession starts to watch and control a running Firecracker through its HTTP API.
 func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
-	return httpvm.Open("Firecracker", dir, api{control{httpvm.Client{Socket: filepath.Join(dir.Run, driver.APISocket)}}, dir}, onState)
+	client := httpvm.Client{Socket: filepath.Join(dir.Run, driver.APISocket)}
+	return httpvm.Open("Firecracker", dir, api{control: control{client}, dir: dir}, onState)
 }
 
 // PrepareCommand returns the command line of Firecracker for a boot, and writes its configuration file.
@@ -41,15 +41,20 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 	if err != nil {
 		return driver.Command{}, err
 	}
-	j := d.newJail(b.Dir)
-	if j != nil {
-		b = j.mountBootFiles(b)
+
+	jail := d.newJail(b.Dir)
+	if jail != nil {
+		b = jail.mountBootFiles(b)
 	}
-	c, err := d.buildConfig(b)
+
+	vmConfig, err := d.buildConfig(b)
 	if err != nil {
 		return driver.Command{}, err
 	}
-	return d.newCommand(b, j, configFile, c, "--config-file")
+	if err := resetRunDir(b.Dir, configFile, vmConfig); err != nil {
+		return driver.Command{}, err
+	}
+	return d.newCommand(b, jail, filepath.Join(b.Dir.Run, configFile))
 }
 
 // newJail returns an empty jail for a VM, or nil if the VM runs without the jailer.
@@ -68,44 +73,79 @@ func (d *Driver) socketPath(dir driver.Dir, name string) string {
 	return dir.SocketPath(name)
 }
 
-// newCommand writes content to a JSON file, and returns the command that starts Firecracker. The
-// option, if given, is followed by the file's path. The command runs in the VM's state directory, so
-// the disk paths in a snapshot are relative and fit any VM.
-func (d *Driver) newCommand(b driver.Boot, j *jail, file string, content any, option ...string) (driver.Command, error) {
-	dir := b.Dir
+// resetRunDir removes the files of the previous instance, and writes content to a JSON file.
+func resetRunDir(dir driver.Dir, file string, content any) error {
 	if err := httpvm.RemoveStale(dir); err != nil {
-		return driver.Command{}, err
+		return err
 	}
 	if err := vmdir.WriteJSON(dir.Run, file, content); err != nil {
+		return err
+	}
+	return nil
+}
+
+// newCommand returns the command that starts Firecracker, in the jail unless that is nil. Without a configPath,
+// Firecracker waits for a snapshot. The command runs in the VM's state directory, so the disk paths in a snapshot
+// are relative and fit any VM.
+func (d *Driver) newCommand(b driver.Boot, jail *jail, configPath string) (driver.Command, error) {
+	const asTerminal = false
+	dir := b.Dir
+	log := dir.WithPipe(dir.HypervisorLog(httpvm.LogFile))
+	command := driver.Command{
+		Env:        []string{driver.HypervisorPath},
+		Dir:        dir.State,
+		BalloonMiB: b.BalloonMiB(),
+		Steps:      b.Servers,
+		Stdin:      dir.ConsoleInput(asTerminal),
+		Output:     dir.ConsoleLog(),
+		Logs:       append(b.VsockLogs(), log),
+	}
+	if configPath != "" {
+		command.ConfigFiles = []string{configPath}
+	}
+
+	if jail == nil {
+		if err := linkDrives(b); err != nil {
+			return driver.Command{}, err
+		}
+		args := firecrackerArgs(dir.SocketPath(driver.APISocket), log.Pipe, configPath)
+		command.Argv = append([]string{d.program, "--id", instanceID}, args...)
+		return command, nil
+	}
+
+	argv, err := d.jailedArgv(jail, log.Pipe, configPath)
+	if err != nil {
 		return driver.Command{}, err
 	}
-	in := func(name string) string { return filepath.Join(dir.Run, name) }
-	log := dir.WithPipe(dir.HypervisorLog(httpvm.LogFile))
-	c := driver.Command{
-		Env: []string{"PATH=/usr/bin:/bin"}, Dir: dir.State, BalloonMiB: b.BalloonMiB(), Steps: b.Servers,
-		Stdin: dir.ConsoleInput(false), Output: dir.ConsoleLog(), Logs: append(b.VsockLogs(), log),
+	command.Argv = argv
+	command.Jailed = true
+	command.PIDNamespace = true // for the VM's lock and the parent-death signal: see the package's doc
+	if command.Steps == nil {
+		command.Steps = new(shim.Steps)
 	}
-	if len(option) > 0 {
-		c.ConfigFiles = []string{in(file)}
+	return command, nil
+}
+
+// jailedArgv mounts Firecracker's sockets, log and configuration in the jail, and returns the command line that
+// starts Firecracker there. The paths are those of the host, and configPath may be empty.
+func (d *Driver) jailedArgv(jail *jail, logPath, configPath string) ([]string, error) {
+	dir := jail.dir
+	jail.mountWritable(filepath.Join(dir.Run, driver.HypervisorDir), "run")
+	jail.mountWritable(filepath.Join(dir.State, driver.SavedDir), driver.SavedDir)
+	logPath = jail.mountWritable(logPath, httpvm.LogFile)
+	if configPath != "" {
+		configPath = jail.mountReadOnly(configPath, configFile)
 	}
-	if j == nil {
-		args := []string{d.program, "--id", instanceID, "--api-sock", dir.SocketPath(driver.APISocket), "--log-path", log.Pipe, "--level", "Warning"}
-		for _, o := range option {
-			args = append(args, o, in(file))
-		}
-		c.Argv = args
-		return c, linkDrives(b)
+
+	args := firecrackerArgs(d.socketPath(dir, driver.APISocket), logPath, configPath)
+	return d.jailer.buildArgv(jail, d.program, args...)
+}
+
+// firecrackerArgs returns the arguments for paths as Firecracker sees them. configPath may be empty.
+func firecrackerArgs(apiSocket, logPath, configPath string) []string {
+	args := []string{"--api-sock", apiSocket, "--log-path", logPath, "--level", "Warning"}
+	if configPath != "" {
+		args = append(args, "--config-file", configPath)
 	}
-	j.addMount(in(driver.HypervisorDir), "run", false)
-	j.addMount(filepath.Join(dir.State, driver.SavedDir), driver.SavedDir, false)
-	args := []string{"--api-sock", d.socketPath(dir, driver.APISocket), "--log-path", j.addMount(log.Pipe, httpvm.LogFile, false), "--level", "Warning"}
-	for _, o := range option {
-		args = append(args, o, j.addMount(in(file), file, true))
-	}
-	var err error
-	c.Argv, err = d.jailer.buildArgv(j, d.program, args...)
-	c.Jailed = true
-	c.PIDNamespace = true
-	c.Steps = cmp.Or(c.Steps, new(shim.Steps))
-	return c, err
+	return args
 }

@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim/shimproc"
@@ -19,18 +18,19 @@ type Jailer struct{ Program, Version string }
 
 // OpenJailer returns the jailer with a name or path, if it fits the installed Firecracker.
 func OpenJailer(ctx context.Context, name, firecracker, version string) (*Jailer, error) {
-	program, v, err := driver.FindProgram(ctx, name)
-	if errors.As(err, new(*exec.Error)) {
+	program, jailerVersion, err := driver.FindProgram(ctx, name)
+	if _, isMissing := errors.AsType[*exec.Error](err); isMissing {
 		return nil, fmt.Errorf("%w: install the jailer of Firecracker's release", err)
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	// Firecracker supports only the jailer of the same version.
-	if v != version {
-		return nil, fmt.Errorf("%s has version %q, and Firecracker has %s: install both from one release", program, v, version)
+	if jailerVersion != version {
+		return nil, fmt.Errorf("%s has version %q, and Firecracker has %s: install both from one release", program, jailerVersion, version)
 	}
-	return &Jailer{program, version}, checkStatic(firecracker)
+	return &Jailer{Program: program, Version: version}, checkStatic(firecracker)
 }
 
 // TestArgv returns a command line that makes Firecracker print its version in a jail. The directory
@@ -47,8 +47,9 @@ func checkStatic(program string) error {
 		return fmt.Errorf("%s: %w", program, err)
 	}
 	defer f.Close()
-	for _, dir := range f.Progs {
-		if dir.Type == elf.PT_INTERP {
+
+	for _, segment := range f.Progs {
+		if segment.Type == elf.PT_INTERP {
 			return fmt.Errorf("%s is linked dynamically, and a jail has no libraries: install the static program of Firecracker's release", program)
 		}
 	}
@@ -64,20 +65,31 @@ type jail struct {
 	mounts []shimproc.BindMount
 }
 
-// addMount mounts a host path into the jail, and returns the path inside.
-func (j *jail) addMount(from, to string, readOnly bool) string {
-	j.mounts = append(j.mounts, shimproc.BindMount{From: from, To: to, ReadOnly: readOnly})
+// mountWritable mounts the host path from at the relative path to, and returns the absolute path in the jail.
+func (j *jail) mountWritable(from, to string) string {
+	j.mounts = append(j.mounts, shimproc.BindMount{From: from, To: to})
+	return "/" + to
+}
+
+// mountReadOnly is like mountWritable, but Firecracker can only read the file.
+func (j *jail) mountReadOnly(from, to string) string {
+	j.mounts = append(j.mounts, shimproc.BindMount{From: from, To: to, ReadOnly: true})
 	return "/" + to
 }
 
 // mountBootFiles adds b's kernel, initrd and disks to the jail, and returns b with the paths inside.
 func (j *jail) mountBootFiles(b driver.Boot) driver.Boot {
-	b.Kernel = j.addMount(b.Kernel, "kernel", true)
+	b.Kernel = j.mountReadOnly(b.Kernel, "kernel")
 	if b.Initrd != "" {
-		b.Initrd = j.addMount(b.Initrd, "initrd", true)
+		b.Initrd = j.mountReadOnly(b.Initrd, "initrd")
 	}
-	for _, d := range b.Disks {
-		j.addMount(d.Path, drivePath(d), d.ReadOnly)
+
+	for _, disk := range b.Disks {
+		if disk.ReadOnly {
+			j.mountReadOnly(disk.Path, drivePath(disk))
+		} else {
+			j.mountWritable(disk.Path, drivePath(disk))
+		}
 	}
 	return b
 }
@@ -90,18 +102,28 @@ func (r *Jailer) buildArgv(j *jail, firecracker string, args ...string) ([]strin
 	if err != nil {
 		return nil, err
 	}
-	st, err := os.Stat(program)
+	info, err := os.Stat(program)
 	if err != nil {
 		return nil, err
 	}
-	at := filepath.Join(j.dir.Run, driver.JailDir)
-	spec := shimproc.Jail{
-		At: at, Root: filepath.Join(filepath.Base(program), instanceID, "root"),
-		Bytes: uint64(st.Size()) + jailSpareBytes, Mounts: j.mounts,
+
+	base := filepath.Join(j.dir.Run, driver.JailDir)
+	jailerArgv := []string{
+		r.Program,
+		"--id", instanceID,
+		"--exec-file", program,
+		"--uid", fmt.Sprint(j.dir.User.UID),
+		"--gid", fmt.Sprint(j.dir.User.GID),
+		"--chroot-base-dir", base,
+		"--",
 	}
-	id := func(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
-	return spec.Argv(append([]string{
-		r.Program, "--id", instanceID, "--exec-file", program, "--uid", id(j.dir.User.UID), "--gid", id(j.dir.User.GID),
-		"--chroot-base-dir", at, "--",
-	}, args...)...)
+
+	// The shim builds the root directory where the jailer expects it, and then executes the jailer.
+	root := shimproc.Jail{
+		At:     base,
+		Root:   filepath.Join(filepath.Base(program), instanceID, "root"),
+		Bytes:  uint64(info.Size()) + jailSpareBytes,
+		Mounts: j.mounts,
+	}
+	return root.Argv(append(jailerArgv, args...)...)
 }

@@ -48,9 +48,9 @@ type tapOverride struct {
 // MachineName includes the CPU model and the host kernel, because Firecracker supports restores only
 // if both match.
 func (d *Driver) MachineName(*blixardv1.VMSpec) string {
-	var u unix.Utsname
-	_ = unix.Uname(&u) // it cannot fail
-	return driver.KVMMachineName("x86") + ", Linux " + unix.ByteSliceToString(u.Release[:])
+	var host unix.Utsname
+	_ = unix.Uname(&host) // it cannot fail
+	return driver.KVMMachineName("x86") + ", Linux " + unix.ByteSliceToString(host.Release[:])
 }
 
 // PrepareRestore returns the command of a Firecracker that can load the snapshot in dir, with this VM's taps and vsock.
@@ -59,23 +59,30 @@ func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (d
 	if err != nil {
 		return driver.Command{}, err
 	}
-	j := d.newJail(b.Dir)
-	in := func(name string) string {
-		path := filepath.Join(dir, storage.VMDir, name)
-		if j == nil {
-			return path
-		}
-		return j.addMount(path, filepath.Join("snapshot", name), true)
+
+	statePath := filepath.Join(dir, storage.VMDir, stateFile)
+	memoryPath := filepath.Join(dir, storage.VMDir, memoryFile)
+	jail := d.newJail(b.Dir)
+	if jail != nil {
+		b = jail.mountBootFiles(b)
+		statePath = jail.mountReadOnly(statePath, filepath.Join("snapshot", stateFile))
+		memoryPath = jail.mountReadOnly(memoryPath, filepath.Join("snapshot", memoryFile))
 	}
-	if j != nil {
-		b = j.mountBootFiles(b)
-	}
+
+	// The session sends this request later: see LoadSnapshot.
 	request := loadRequest{
-		State: in(stateFile), Memory: memoryBackend{"File", in(memoryFile)},
-		Vsock: vsock{Path: d.socketPath(b.Dir, driver.VsockSocket)}, AdvanceClock: !b.KeepClock,
+		State:        statePath,
+		Memory:       memoryBackend{Type: "File", Path: memoryPath},
+		Vsock:        vsock{Path: d.socketPath(b.Dir, driver.VsockSocket)},
+		AdvanceClock: !b.KeepClock,
 	}
-	for i, n := range b.NICs {
-		request.NICs = append(request.NICs, tapOverride{nicID(i), n.Tap})
+	for i, nic := range b.NICs {
+		request.NICs = append(request.NICs, tapOverride{ID: nicID(i), Tap: nic.Tap})
 	}
-	return d.newCommand(b, j, loadFile, request)
+	if err := resetRunDir(b.Dir, loadFile, request); err != nil {
+		return driver.Command{}, err
+	}
+
+	const noConfig = ""
+	return d.newCommand(b, jail, noConfig)
 }

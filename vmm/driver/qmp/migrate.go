@@ -1,7 +1,6 @@
 package qmp
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -47,15 +46,24 @@ type Migration struct {
 
 // Values of Migration.Status.
 const (
-	MigrationCompleted = "completed"
-	MigrationFailed    = "failed"
-	MigrationCancelled = "cancelled"
-	PreSwitchover      = "pre-switchover"
+	MigrationNone       = "none"
+	MigrationSetup      = "setup"
+	MigrationActive     = "active"
+	PreSwitchover       = "pre-switchover"
+	MigrationDevice     = "device"
+	MigrationCancelling = "cancelling"
+	MigrationCompleted  = "completed"
+	MigrationFailed     = "failed"
+	MigrationCancelled  = "cancelled"
 )
 
 // Ended reports whether the migration has ended, or was never started.
 func (m Migration) Ended() bool {
-	return m.Status == "" || m.Status == "none" || m.Status == MigrationCompleted || m.Status == MigrationFailed || m.Status == MigrationCancelled
+	switch m.Status {
+	case "", MigrationNone, MigrationCompleted, MigrationFailed, MigrationCancelled:
+		return true
+	}
+	return false
 }
 
 // Limits configures a migration.
@@ -70,71 +78,125 @@ type capability struct {
 	On   bool   `json:"state"`
 }
 
+func (c *Client) setCapabilities(ctx context.Context, capabilities ...capability) error {
+	return c.Execute(ctx, "migrate-set-capabilities", map[string]any{"capabilities": capabilities}, nil)
+}
+
+func (c *Client) startMigration(ctx context.Context, uri string) error {
+	return c.Execute(ctx, "migrate", map[string]any{"uri": uri}, nil)
+}
+
 // SendTo begins to send the guest to a unix socket. The guest runs on; when little
 // is left, it is stopped, and the source waits at PreSwitchover. A guest that
 // writes faster than it can be sent is slowed down.
-func (c *Client) SendTo(ctx context.Context, socket string, l Limits) error {
-	caps := []capability{{"pause-before-switchover", true}, {"return-path", true}, {"auto-converge", true}, {"events", true}}
-	if err := c.Execute(ctx, "migrate-set-capabilities", map[string]any{"capabilities": caps}, nil); err != nil {
+func (c *Client) SendTo(ctx context.Context, socket string, limits Limits) error {
+	err := c.setCapabilities(ctx,
+		capability{Name: "pause-before-switchover", On: true},
+		capability{Name: "return-path", On: true},
+		capability{Name: "auto-converge", On: true},
+		capability{Name: "events", On: true},
+	)
+	if err != nil {
 		return err
 	}
-	limits := map[string]any{"max-bandwidth": cmp.Or(l.Bandwidth, defaultBandwidth)} // SaveTo may have changed it
 
-	if l.Downtime > 0 {
-		limits["downtime-limit"] = l.Downtime
+	// The default bandwidth is set explicitly, because SaveTo may have changed it.
+	parameters := map[string]any{"max-bandwidth": defaultBandwidth}
+	if limits.Bandwidth > 0 {
+		parameters["max-bandwidth"] = limits.Bandwidth
 	}
-	if err := c.Execute(ctx, "migrate-set-parameters", limits, nil); err != nil {
+	if limits.Downtime > 0 {
+		parameters["downtime-limit"] = limits.Downtime
+	}
+	if err := c.Execute(ctx, "migrate-set-parameters", parameters, nil); err != nil {
 		return err
 	}
-	return c.Execute(ctx, "migrate", map[string]any{"uri": "unix:" + socket}, nil)
+
+	return c.startMigration(ctx, "unix:"+socket)
 }
 
-// defaultBandwidth is QEMU's default, in bytes per second.
-const defaultBandwidth = 128 << 20
+// Bandwidths in bytes per second.
+const (
+	defaultBandwidth   uint64 = 128 << 20 // QEMU's default
+	unlimitedBandwidth uint64 = 1 << 40
+)
 
 // SaveTo sends a paused guest to a unix socket, without a bandwidth limit. SaveTo resets the
 // capabilities that SendTo sets.
 func (c *Client) SaveTo(ctx context.Context, socket string) error {
-	caps := []capability{{"pause-before-switchover", false}, {"return-path", false}, {"auto-converge", false}}
-	if err := c.Execute(ctx, "migrate-set-capabilities", map[string]any{"capabilities": caps}, nil); err != nil {
+	err := c.setCapabilities(ctx,
+		capability{Name: "pause-before-switchover", On: false},
+		capability{Name: "return-path", On: false},
+		capability{Name: "auto-converge", On: false},
+	)
+	if err != nil {
 		return err
 	}
-	if err := c.Execute(ctx, "migrate-set-parameters", map[string]any{"max-bandwidth": int64(1) << 40}, nil); err != nil {
+
+	parameters := map[string]any{"max-bandwidth": unlimitedBandwidth}
+	if err := c.Execute(ctx, "migrate-set-parameters", parameters, nil); err != nil {
 		return err
 	}
-	return c.Execute(ctx, "migrate", map[string]any{"uri": "unix:" + socket}, nil)
+
+	return c.startMigration(ctx, "unix:"+socket)
 }
 
 // ReadGuest returns the migration stream of a paused guest, of at most limit bytes. No other command may run meanwhile.
 func (c *Client) ReadGuest(ctx context.Context, limit int64) ([]byte, error) {
-	r, w, err := os.Pipe()
+	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
-	defer r.Close()
-	defer context.AfterFunc(ctx, func() { r.Close() })()
-	_, _, err = c.conn.(*net.UnixConn).WriteMsgUnix([]byte(" "), syscall.UnixRights(int(w.Fd())), nil) // QEMU keeps the descriptor for getfd
-	if err := cmp.Or(err, w.Close(), c.Execute(ctx, "getfd", map[string]any{"fdname": "out"}, nil),
-		c.Execute(ctx, "migrate", map[string]any{"uri": "fd:out"}, nil)); err != nil {
+	defer readEnd.Close()
+	stopWatching := context.AfterFunc(ctx, func() { _ = readEnd.Close() }) // interrupts the read
+	defer stopWatching()
+
+	const fdName = "out"
+	if err := c.giveFile(ctx, fdName, writeEnd); err != nil {
 		return nil, err
 	}
-	stream, err := io.ReadAll(io.LimitReader(r, limit))
-	if m, queryErr := c.Migration(ctx); m.Status != MigrationCompleted {
-		return nil, cmp.Or(err, queryErr, fmt.Errorf("QEMU has not saved the guest: %s %s", m.Status, m.Desc))
+	if err := c.startMigration(ctx, "fd:"+fdName); err != nil {
+		return nil, err
 	}
-	return stream, err
+	stream, err := io.ReadAll(io.LimitReader(readEnd, limit))
+	if err != nil {
+		return nil, err
+	}
+
+	// The stream also ends at the limit and after a failure, so only QEMU can confirm that it is complete.
+	migration, err := c.Migration(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if migration.Status != MigrationCompleted {
+		return nil, fmt.Errorf("QEMU has not saved the guest: %s %s", migration.Status, migration.Desc)
+	}
+	return stream, nil
+}
+
+// giveFile passes a file to QEMU under a name, and closes it in this process.
+func (c *Client) giveFile(ctx context.Context, name string, file *os.File) error {
+	// A descriptor travels with at least one byte. QEMU ignores the space, and keeps the descriptor for getfd.
+	rights := syscall.UnixRights(int(file.Fd()))
+	if _, _, err := c.conn.(*net.UnixConn).WriteMsgUnix([]byte(" "), rights, nil); err != nil {
+		_ = file.Close()
+		return err
+	}
+	if err := file.Close(); err != nil {
+		return err
+	}
+	return c.Execute(ctx, "getfd", map[string]any{"fdname": name}, nil)
 }
 
 // SkipFileMemory sets whether a migration leaves out the memory that is in a file. Both sides need the same setting.
 func (c *Client) SkipFileMemory(ctx context.Context, skip bool) error {
-	return c.Execute(ctx, "migrate-set-capabilities", map[string]any{"capabilities": []capability{{"x-ignore-shared", skip}}}, nil)
+	return c.setCapabilities(ctx, capability{Name: "x-ignore-shared", On: skip})
 }
 
 // ReceiveAt has a target, started with -S -incoming defer, wait for a guest on a
 // unix socket. The server takes one connection; when that ends early, QEMU exits.
 func (c *Client) ReceiveAt(ctx context.Context, socket string) error {
-	caps := []capability{{"events", true}}
-	if err := c.Execute(ctx, "migrate-set-capabilities", map[string]any{"capabilities": caps}, nil); err != nil {
+	if err := c.setCapabilities(ctx, capability{Name: "events", On: true}); err != nil {
 		return err
 	}
 	return c.Execute(ctx, "migrate-incoming", map[string]any{"uri": "unix:" + socket}, nil)
@@ -159,12 +221,14 @@ func (c *Client) CancelMigration(ctx context.Context) error {
 
 // Announce sends packets from the guest's interfaces, so that switches learn their new port.
 func (c *Client) Announce(ctx context.Context) error {
-	return c.Execute(ctx, "announce-self", map[string]any{"initial": 50, "max": 550, "rounds": 5, "step": 100}, nil)
+	// These are QEMU's defaults. The times are in milliseconds.
+	schedule := map[string]any{"initial": 50, "max": 550, "rounds": 5, "step": 100}
+	return c.Execute(ctx, "announce-self", schedule, nil)
 }
 
 // Version returns the version of QEMU and of its package. Equal versions emulate the same machine.
 func (c *Client) Version(ctx context.Context) (string, error) {
-	var v struct {
+	var version struct {
 		Package string `json:"package"`
 		QEMU    struct {
 			Major int `json:"major"`
@@ -172,8 +236,8 @@ func (c *Client) Version(ctx context.Context) (string, error) {
 			Micro int `json:"micro"`
 		} `json:"qemu"`
 	}
-	if err := c.Execute(ctx, "query-version", nil, &v); err != nil {
+	if err := c.Execute(ctx, "query-version", nil, &version); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("%d.%d.%d %s", v.QEMU.Major, v.QEMU.Minor, v.QEMU.Micro, v.Package), nil
+	return fmt.Sprintf("%d.%d.%d %s", version.QEMU.Major, version.QEMU.Minor, version.QEMU.Micro, version.Package), nil
 }

@@ -3,6 +3,7 @@ package qmp
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -18,6 +19,7 @@ import (
 // A failed mirror does not affect the guest, which writes to its own disk first. Jobs and block
 // nodes remain until RemoveMirrors.
 
+// mirrorPrefix and the name of the drive form the id of a mirror's export, node and job.
 const mirrorPrefix = "move-"
 
 // MirrorState is the progress of a mirror.
@@ -40,6 +42,13 @@ type job struct {
 	Total    uint64 `json:"total-progress"`
 }
 
+// Values of job.Status.
+const (
+	jobReady     = "ready"
+	jobConcluded = "concluded"
+	jobNull      = "null" // the job is being removed
+)
+
 // Export lets one client of a unix socket write a drive's disk. The guest must not
 // run yet.
 func (c *Client) Export(ctx context.Context, socket, drive string) error {
@@ -51,106 +60,70 @@ func (c *Client) Export(ctx context.Context, socket, drive string) error {
 	if err != nil {
 		return err
 	}
+	id := mirrorPrefix + drive
+	if slices.Contains(exports, id) {
+		return nil
+	}
+
+	// All drives share one server, which an earlier call may have started before it failed.
 	if len(exports) == 0 {
-		if err := c.startNBDServer(ctx, socket); err != nil && !strings.Contains(err.Error(), "already running") {
+		err := c.startNBDServer(ctx, socket)
+		if err != nil && !strings.Contains(err.Error(), nbdAlreadyRunning) {
 			return err
 		}
 	}
-	for _, e := range exports {
-		if e == mirrorPrefix+drive {
-			return nil
-		}
-	}
-	return c.Execute(ctx, "block-export-add", map[string]any{
-		"type": "nbd", "id": mirrorPrefix + drive, "node-name": node, "name": drive, "writable": true,
-	}, nil)
-}
 
-func (c *Client) startNBDServer(ctx context.Context, socket string) error {
-	addr := map[string]any{"type": "unix", "data": map[string]any{"path": socket}}
-	return c.Execute(ctx, "nbd-server-start", map[string]any{"addr": addr}, nil)
-}
-
-// Unexport removes all exports. Afterwards, only the guest can write to the disks.
-func (c *Client) Unexport(ctx context.Context) error {
-	err := c.Execute(ctx, "nbd-server-stop", nil, nil)
-	if err != nil && strings.Contains(err.Error(), "not running") {
-		err = nil
-	}
-	for err == nil {
-		var left []string
-		if left, err = c.listExports(ctx); err != nil || len(left) == 0 {
-			return err
-		}
-		select { // a client is being disconnected
-		case <-ctx.Done():
-			return fmt.Errorf("QEMU still accepts writes to %v: %w", left, ctx.Err())
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
-	return err
-}
-
-func (c *Client) listExports(ctx context.Context) (ids []string, err error) {
-	var all []struct {
-		ID string `json:"id"`
-	}
-	err = c.Execute(ctx, "query-block-exports", nil, &all)
-	for _, e := range all {
-		ids = append(ids, e.ID)
-	}
-	return ids, err
-}
-
-// blockNode returns the block node of a drive.
-func (c *Client) blockNode(ctx context.Context, drive string) (string, error) {
-	var all []struct {
-		Device   string `json:"device"`
-		Inserted struct {
-			Node string `json:"node-name"`
-		} `json:"inserted"`
-	}
-	if err := c.Execute(ctx, "query-block", nil, &all); err != nil {
-		return "", err
-	}
-	for _, d := range all {
-		if d.Device == drive && d.Inserted.Node != "" {
-			return d.Inserted.Node, nil
-		}
-	}
-	return "", fmt.Errorf("QEMU has no drive %s", drive)
+	export := map[string]any{"type": "nbd", "id": id, "node-name": node, "name": drive, "writable": true}
+	return c.Execute(ctx, "block-export-add", export, nil)
 }
 
 // Mirror begins to copy a drive's disk to the export of that name on a unix socket.
 func (c *Client) Mirror(ctx context.Context, socket, drive string) error {
-	to := mirrorPrefix + drive
-	err := c.Execute(ctx, "blockdev-add", map[string]any{
-		"driver": "nbd", "node-name": to, "export": drive, "discard": "unmap",
-		"server": map[string]any{"type": "unix", "path": socket},
-	}, nil)
-	if err != nil {
+	id := mirrorPrefix + drive
+	target := map[string]any{
+		"driver":    "nbd",
+		"node-name": id,
+		"export":    drive,
+		"discard":   "unmap",
+		"server":    map[string]any{"type": "unix", "path": socket},
+	}
+	if err := c.addNode(ctx, target); err != nil {
 		return err
 	}
-	return c.Execute(ctx, "blockdev-mirror", map[string]any{
-		"job-id": to, "device": drive, "target": to, "sync": "full", "auto-dismiss": false,
-	}, nil)
+
+	mirror := map[string]any{
+		"job-id":       id,
+		"device":       drive,
+		"target":       id,
+		"sync":         "full",
+		"auto-dismiss": false, // keeps the result of the job for Mirrors
+	}
+	return c.Execute(ctx, "blockdev-mirror", mirror, nil)
 }
 
 // Mirrors returns the progress of all mirrors.
-func (c *Client) Mirrors(ctx context.Context) (list []MirrorState, err error) {
+func (c *Client) Mirrors(ctx context.Context) ([]MirrorState, error) {
 	var jobs []job
 	if err := c.Execute(ctx, "query-jobs", nil, &jobs); err != nil {
 		return nil, err
 	}
-	for _, j := range jobs {
-		drive, owned := strings.CutPrefix(j.ID, mirrorPrefix)
-		if !owned {
+
+	var mirrors []MirrorState
+	for _, job := range jobs {
+		drive, isMirror := strings.CutPrefix(job.ID, mirrorPrefix)
+		if !isMirror {
 			continue
 		}
-		ended := j.Status == "concluded" || j.Status == "null"
-		list = append(list, MirrorState{Drive: drive, Ready: j.Status == "ready", Ended: ended, Error: j.Error, Done: j.Progress, Total: j.Total})
+		mirrors = append(mirrors, MirrorState{
+			Drive: drive,
+			Ready: job.Status == jobReady,
+			Ended: job.Status == jobConcluded || job.Status == jobNull,
+			Error: job.Error,
+			Done:  job.Progress,
+			Total: job.Total,
+		})
 	}
-	return list, nil
+	return mirrors, nil
 }
 
 // CompleteMirrors completes the mirrors of a paused guest. Without an error, the targets have stored every
@@ -162,26 +135,16 @@ func (c *Client) CompleteMirrors(ctx context.Context, drives []string) error {
 			return err
 		}
 	}
+
 	for {
-		states, err := c.Mirrors(ctx)
+		ended, err := c.haveMirrorsEnded(ctx, len(drives))
 		if err != nil {
 			return err
 		}
-		ended := 0
-		for _, m := range states {
-			if m.Error != "" {
-				return fmt.Errorf("drive %s: %s", m.Drive, m.Error)
-			}
-			if m.Ended {
-				ended++
-			}
-		}
-		if len(states) < len(drives) {
-			return fmt.Errorf("%[2]d of %[1]d mirrors exist", len(drives), len(states))
-		}
-		if ended == len(states) {
+		if ended {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("the disks are not synchronised yet: %w", ctx.Err())
@@ -190,51 +153,75 @@ func (c *Client) CompleteMirrors(ctx context.Context, drives []string) error {
 	}
 }
 
+// haveMirrorsEnded reports whether all mirrors have ended. A failed mirror is an error, and so are fewer mirrors
+// than expected.
+func (c *Client) haveMirrorsEnded(ctx context.Context, expected int) (bool, error) {
+	mirrors, err := c.Mirrors(ctx)
+	if err != nil {
+		return false, err
+	}
+
+	allEnded := true
+	for _, mirror := range mirrors {
+		if mirror.Error != "" {
+			return false, fmt.Errorf("drive %s: %s", mirror.Drive, mirror.Error)
+		}
+		if !mirror.Ended {
+			allEnded = false
+		}
+	}
+
+	if len(mirrors) < expected {
+		return false, fmt.Errorf("%d of %d mirrors exist", len(mirrors), expected)
+	}
+	return allEnded, nil
+}
+
 // RemoveMirrors cancels all mirrors in any state, and removes their jobs and block nodes.
 func (c *Client) RemoveMirrors(ctx context.Context) error {
+	if err := c.removeMirrorJobs(ctx); err != nil {
+		return err
+	}
+
+	nodes, err := c.listNodes(ctx, mirrorPrefix)
+	if err != nil {
+		return err
+	}
+	return c.deleteNodes(ctx, nodes, mirrorPrefix)
+}
+
+// removeMirrorJobs returns when no job of a mirror is left. A running job needs at least two rounds.
+func (c *Client) removeMirrorJobs(ctx context.Context) error {
 	for {
-		states, err := c.Mirrors(ctx)
+		mirrors, err := c.Mirrors(ctx)
 		if err != nil {
 			return err
 		}
-		if len(states) == 0 {
-			break
+		if len(mirrors) == 0 {
+			return nil
 		}
-		for _, m := range states {
-			id := mirrorPrefix + m.Drive
-			name := "job-dismiss"
-			args := map[string]any{"id": id}
-			if !m.Ended {
-				name = "block-job-cancel"
-				args = map[string]any{"device": id, "force": true}
-			}
-			if err := c.Execute(ctx, name, args, nil); err != nil && ctx.Err() != nil {
+
+		for _, mirror := range mirrors {
+			// A command fails if the job has just ended, and the next round handles that.
+			err := c.cancelOrDismiss(ctx, mirror)
+			if err != nil && ctx.Err() != nil {
 				return err
-			} // after another error, the job may just have ended: the next round checks it
+			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("the mirror of a disk does not end: %w", ctx.Err())
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
-	nodes, err := c.listNodes(ctx, mirrorPrefix)
-	for i := 0; i < len(nodes) && err == nil; i++ {
-		err = c.Execute(ctx, "blockdev-del", map[string]any{"node-name": nodes[i]}, nil)
-	}
-	return err
 }
 
-// listNodes returns the block nodes whose names have a prefix.
-func (c *Client) listNodes(ctx context.Context, prefix string) (names []string, err error) {
-	var nodes []struct {
-		Name string `json:"node-name"`
+// cancelOrDismiss cancels the job of a running mirror, and removes that of a mirror that has ended.
+func (c *Client) cancelOrDismiss(ctx context.Context, mirror MirrorState) error {
+	id := mirrorPrefix + mirror.Drive
+	if mirror.Ended {
+		return c.Execute(ctx, "job-dismiss", map[string]any{"id": id}, nil)
 	}
-	err = c.Execute(ctx, "query-named-block-nodes", map[string]any{"flat": true}, &nodes)
-	for _, n := range nodes {
-		if strings.HasPrefix(n.Name, prefix) {
-			names = append(names, n.Name)
-		}
-	}
-	return names, err
+	return c.Execute(ctx, "block-job-cancel", map[string]any{"device": id, "force": true}, nil)
 }

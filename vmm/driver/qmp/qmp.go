@@ -46,11 +46,35 @@ type Event struct {
 	Data json.RawMessage
 }
 
+// Values of Event.Name.
+const (
+	EventShutdown      = "SHUTDOWN" // with Shutdown as its data
+	EventStop          = "STOP"
+	EventResume        = "RESUME"
+	EventMigration     = "MIGRATION"
+	EventGuestPanicked = "GUEST_PANICKED"
+	EventBlockIOError  = "BLOCK_IO_ERROR"
+)
+
 // Shutdown is the data of the event SHUTDOWN.
 type Shutdown struct {
 	Guest  bool   `json:"guest"`
 	Reason string `json:"reason"`
 }
+
+// ReasonGuestReset is the Shutdown.Reason of a guest that has reset itself, for a reboot or after a panic.
+const ReasonGuestReset = "guest-reset"
+
+// Run states that Client.Status returns. See RunState in QEMU's QMP reference.
+const (
+	StatusRunning       = "running"
+	StatusPaused        = "paused"
+	StatusIOError       = "io-error"       // paused after a failed request to a disk
+	StatusInternalError = "internal-error" // KVM can't continue the guest
+	StatusInMigrate     = "inmigrate"      // waiting for an incoming migration, or loading it
+	StatusFinishMigrate = "finish-migrate" // paused for the last part of an outgoing migration
+	StatusPostMigrate   = "postmigrate"    // paused after an outgoing migration
+)
 
 // maxLine bounds one object. query-qmp-schema, the longest, has 200 KB.
 const maxLine = 1 << 20
@@ -81,7 +105,7 @@ type command struct {
 	ID        uint64 `json:"id"`
 }
 
-// Dial connects to a unix socket, and calls Talk.
+// Dial connects to a unix socket, and calls NewClient.
 func Dial(ctx context.Context, path string, event func(Event)) (*Client, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
 	if err != nil {
@@ -91,121 +115,154 @@ func Dial(ctx context.Context, path string, event func(Event)) (*Client, error) 
 }
 
 // NewClient takes ownership of a connection, and returns after the handshake. A goroutine calls event
-// for each event, in order. event must not wait for the client.
+// for each event, in order. event may be nil, and must not wait for the client.
 func NewClient(ctx context.Context, conn net.Conn, event func(Event)) (*Client, error) {
-	c := &Client{conn: conn, event: event, waiting: map[uint64]chan message{}, done: make(chan struct{})}
 	in := bufio.NewReaderSize(conn, maxLine)
-	stop := context.AfterFunc(ctx, func() { conn.SetReadDeadline(time.Unix(1, 0)) })
-	m, err := readMessage(in)
-	if !stop() {
-		err = ctx.Err()
-	}
-	if err == nil && m.QMP == nil {
-		err = ErrProtocol
-	}
-	if err != nil {
-		conn.Close()
+	if err := readGreeting(ctx, conn, in); err != nil {
+		_ = conn.Close()
 		return nil, fmt.Errorf("QEMU's greeting: %w", err)
 	}
+
+	c := &Client{conn: conn, event: event, waiting: map[uint64]chan message{}, done: make(chan struct{})}
 	go c.readLoop(in)
 	if err := c.Execute(ctx, "qmp_capabilities", nil, nil); err != nil {
-		c.Close()
+		_ = c.Close()
 		return nil, err
 	}
 	return c, nil
 }
 
-func readMessage(in *bufio.Reader) (m message, err error) {
+// readGreeting reads QEMU's first message from in, which is the buffer of conn.
+func readGreeting(ctx context.Context, conn net.Conn, in *bufio.Reader) error {
+	// A deadline in the past interrupts the read when ctx ends.
+	stopWatching := context.AfterFunc(ctx, func() { conn.SetReadDeadline(time.Unix(1, 0)) })
+	greeting, err := readMessage(in)
+	interrupted := !stopWatching()
+
+	switch {
+	case interrupted:
+		return ctx.Err()
+	case err != nil:
+		return err
+	case greeting.QMP == nil:
+		return ErrProtocol
+	}
+	return nil
+}
+
+func readMessage(in *bufio.Reader) (message, error) {
 	line, err := in.ReadSlice('\n')
 	if err != nil {
-		return m, err
+		return message{}, err
 	}
-	if err := json.Unmarshal(line, &m); err != nil {
-		return m, fmt.Errorf("%w: %w", ErrProtocol, err)
+
+	var msg message
+	if err := json.Unmarshal(line, &msg); err != nil {
+		return message{}, fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
-	return m, nil
+	return msg, nil
 }
 
 func (c *Client) readLoop(in *bufio.Reader) {
 	defer close(c.done)
 	defer c.conn.Close()
+
 	for {
-		m, err := readMessage(in)
+		msg, err := readMessage(in)
 		if err != nil {
 			return
 		}
+
 		switch {
-		case m.Event != "":
+		case msg.Event != "":
 			if c.event != nil {
-				c.event(Event{m.Event, m.Data})
+				c.event(Event{Name: msg.Event, Data: msg.Data})
 			}
-		case m.ID != nil:
-			c.mu.Lock()
-			if answer := c.waiting[*m.ID]; answer != nil {
-				delete(c.waiting, *m.ID)
-				answer <- m
-			}
-			c.mu.Unlock()
+		case msg.ID != nil:
+			c.deliverResponse(msg)
 		}
 	}
 }
 
-// Execute runs one command and reads its answer into result, if that is not nil.
+// deliverResponse passes a response to the call that waits for it. The response to a call that has given up is dropped.
+func (c *Client) deliverResponse(response message) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if answer := c.waiting[*response.ID]; answer != nil {
+		delete(c.waiting, *response.ID)
+		answer <- response // never blocks, because the channel has a buffer
+	}
+}
+
+// Execute runs one command, and decodes its response into result. arguments and result may be nil. The error
+// wraps an *Error if QEMU rejects the command. After other errors, the command may have been executed.
 func (c *Client) Execute(ctx context.Context, name string, arguments, result any) error {
 	answer := make(chan message, 1)
 	id, err := c.sendCommand(ctx, name, arguments, answer)
-	defer func() {
-		c.mu.Lock()
-		delete(c.waiting, id)
-		c.mu.Unlock()
-	}()
+	defer c.stopWaiting(id)
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
+
 	select {
 	case <-ctx.Done():
 		return fmt.Errorf("%s: QEMU does not respond: %w", name, ctx.Err())
-	case m := <-answer:
-		return decodeResponse(name, m, result)
+	case response := <-answer:
+		return decodeResponse(name, response, result)
 	case <-c.done:
-		select {
-		case m := <-answer: // the response arrived just before the end
-			return decodeResponse(name, m, result)
-		default:
-			return fmt.Errorf("%s: %w", name, ErrClosed)
-		}
+	}
+
+	// The response may have arrived just before the end of the connection.
+	select {
+	case response := <-answer:
+		return decodeResponse(name, response, result)
+	default:
+		return fmt.Errorf("%s: %w", name, ErrClosed)
 	}
 }
 
+func (c *Client) stopWaiting(id uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.waiting, id)
+}
+
+// writeTimeout limits the write of a command whose context has no deadline.
+const writeTimeout = 10 * time.Second
+
+// sendCommand writes a command, and registers answer for its response. The id is valid even with an error.
 func (c *Client) sendCommand(ctx context.Context, name string, arguments any, answer chan message) (uint64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.lastID++
-	line, err := json.Marshal(command{name, arguments, c.lastID})
+	id := c.lastID
+	line, err := json.Marshal(command{Execute: name, Arguments: arguments, ID: id})
 	if err != nil {
-		return c.lastID, err
+		return id, err
 	}
-	c.waiting[c.lastID] = answer
+	c.waiting[id] = answer
+
 	deadline, ok := ctx.Deadline()
 	if !ok {
-		deadline = time.Now().Add(10 * time.Second)
+		deadline = time.Now().Add(writeTimeout)
 	}
 	c.conn.SetWriteDeadline(deadline)
 	if _, err := c.conn.Write(append(line, '\n')); err != nil {
-		c.conn.Close() // an incomplete line would corrupt the next command
-		return c.lastID, fmt.Errorf("%w: %w", ErrClosed, err)
+		_ = c.conn.Close() // an incomplete line would corrupt the next command
+		return id, fmt.Errorf("%w: %w", ErrClosed, err)
 	}
-	return c.lastID, nil
+	return id, nil
 }
 
-func decodeResponse(name string, m message, result any) error {
-	if m.Error != nil {
-		return fmt.Errorf("%s: %w", name, m.Error)
+func decodeResponse(name string, response message, result any) error {
+	if response.Error != nil {
+		return fmt.Errorf("%s: %w", name, response.Error)
 	}
 	if result == nil {
 		return nil
 	}
-	if err := json.Unmarshal(m.Return, result); err != nil {
+	if err := json.Unmarshal(response.Return, result); err != nil {
 		return fmt.Errorf("%s: %w: %w", name, ErrProtocol, err)
 	}
 	return nil
@@ -217,7 +274,7 @@ func (c *Client) Done() <-chan struct{} { return c.done }
 // Close ends the connection. The VM continues.
 func (c *Client) Close() error { return c.conn.Close() }
 
-// Status returns the run state, such as "running", "paused" or "shutdown".
+// Status returns the run state, such as StatusRunning.
 func (c *Client) Status(ctx context.Context) (string, error) {
 	var s struct {
 		Status string `json:"status"`
@@ -245,19 +302,24 @@ func (c *Client) Monitor(ctx context.Context, command string) (string, error) {
 
 // Reset resets the machine. Afterwards, a reset by the guest ends QEMU again.
 func (c *Client) Reset(ctx context.Context) error {
-	action := func(word string) error {
-		return c.Execute(ctx, "set-action", map[string]string{"reboot": word}, nil)
-	}
-	if err := action("reset"); err != nil {
+	// With -no-reboot, the action is "shutdown", and system_reset would end QEMU.
+	if err := c.setRebootAction(ctx, "reset"); err != nil {
 		return err
 	}
-	err := c.Execute(ctx, "system_reset", nil, nil)
-	if ctx.Err() != nil { // the reboot action must be restored in any case
+	resetErr := c.Execute(ctx, "system_reset", nil, nil)
+
+	// The action must be restored in any case.
+	if ctx.Err() != nil {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 		defer cancel()
 	}
-	return errors.Join(err, action("shutdown"))
+	restoreErr := c.setRebootAction(ctx, "shutdown")
+	return errors.Join(resetErr, restoreErr)
+}
+
+func (c *Client) setRebootAction(ctx context.Context, action string) error {
+	return c.Execute(ctx, "set-action", map[string]string{"reboot": action}, nil)
 }
 
 // Quit ends QEMU at once, flushing its disks.

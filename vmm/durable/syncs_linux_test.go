@@ -74,11 +74,11 @@ var guardedSyncs = []guardedSync{
 
 	// QEMU itself syncs a disk without copies.
 	{
-		dir: "vmm/driver/qemu", function: "Machine.buildArgv", code: "cache=writeback", without: "cache=unsafe",
+		dir: "vmm/driver/qemu", function: "diskArgs", code: "cache=writeback", without: "cache=unsafe",
 		testDir: "vmm/runner", test: "TestConformance/qemu/power_cut",
 	},
 	{
-		dir: "vmm/driver/qemu", function: "Machine.buildArgv", code: "cache=writeback", without: "cache=unsafe",
+		dir: "vmm/driver/qemu", function: "diskArgs", code: "cache=writeback", without: "cache=unsafe",
 		testDir: "cmd/blixard/e2e", test: "TestSyncedWritesOfVMFromTemplateSurvivePowerCut",
 	},
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // microvmType is the default machine. The type is not versioned, so migration requires the same QEMU
@@ -36,6 +37,7 @@ func machineArg(b driver.Boot) string {
 // memoryBackend is QEMU's name of the guest's memory, where it is shared.
 const memoryBackend = "mem"
 
+// sharedMemory returns the option of -M that a guest with shares needs, or "".
 func sharedMemory(b driver.Boot) string {
 	if len(b.Shares) == 0 {
 		return ""
@@ -65,30 +67,61 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	accel := "tcg"
+
+	argv := m.baseArgv(b)
+	for i, disk := range b.Disks {
+		argv = append(argv, diskArgs(b.Q35, driveID(i), disk)...)
+	}
+	for i, nic := range b.NICs {
+		argv = append(argv, InterfaceArgs(b.Q35, fmt.Sprintf("n%d", i), nic)...)
+	}
+	argv = append(argv, m.shareArgs(b)...)
+	for _, address := range b.Devices {
+		argv = append(argv, "-device", "vfio-pci,host="+address)
+	}
+
+	if b.Kernel == "" { // the guest comes from a template
+		return argv, nil
+	}
+	argv = append(argv, "-kernel", b.Kernel)
+	if b.Initrd != "" {
+		argv = append(argv, "-initrd", b.Initrd)
+	}
+	return append(argv, "-append", cmdline), nil // last, where moveKernelArgs expects it
+}
+
+// baseArgv returns the command line for the machine, with the devices that a spec does not list.
+func (m Machine) baseArgv(b driver.Boot) []string {
 	cpu := emulatedCPU
 	if m.KVM {
-		accel = "kvm"
 		cpu = "max"
 	}
-	socket := func(name string) string { return escapeCommas(b.Dir.SocketPath(name)) + ",server=on,wait=off" }
+	consolePipe := escapeCommas(b.Dir.WithPipe(b.Dir.ConsoleLog()).Pipe)
+
 	argv := []string{
 		m.Program,
 		"-name", "guest=" + escapeCommas(b.Name),
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-M", machineArg(b) + sharedMemory(b),
-		"-accel", accel, "-cpu", cpu,
-		"-smp", fmt.Sprint(b.VCPUs), "-m", m.memoryArg(b),
-		"-qmp", "unix:" + socket(driver.QMPSocket),
-		"-chardev", "socket,id=con,path=" + socket(driver.ConsoleSocket) + ",logfile=" + escapeCommas(b.Dir.WithPipe(b.Dir.ConsoleLog()).Pipe) +
-			",logappend=on",
+		"-accel", m.accelerator(),
+		"-cpu", cpu,
+		"-smp", fmt.Sprint(b.VCPUs),
+		"-m", m.memoryArg(b),
+		"-qmp", "unix:" + listenAt(b.Dir, driver.QMPSocket),
+
+		// The console.
+		"-chardev", "socket,id=con,path=" + listenAt(b.Dir, driver.ConsoleSocket) + ",logfile=" + consolePipe + ",logappend=on",
 		"-serial", "chardev:con",
+
+		// The agent's port.
 		"-device", VirtioDevice(b.Q35, "serial") + ",id=vs",
-		"-chardev", "socket,id=ag,path=" + socket(driver.AgentSocket),
+		"-chardev", "socket,id=ag,path=" + listenAt(b.Dir, driver.AgentSocket),
 		"-device", "virtserialport,bus=vs.0,chardev=ag,name=" + agent.Port.Name,
+
 		"-device", VirtioDevice(b.Q35, "rng"),
 		"-device", "isa-debug-exit,iobase=0xf4,iosize=0x04",
 	}
+
 	if b.Program {
 		argv = append(argv, outputPort(b, "log", container.LogPort.Name, b.Dir.ConsoleLog())...)
 		argv = append(argv, outputPort(b, "exit", container.ExitPort.Name, b.Dir.HypervisorLog(driver.ExitLog))...)
@@ -102,55 +135,65 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 	if m.balloonMiB(b) > 0 {
 		argv = append(argv, "-device", VirtioDevice(b.Q35, "balloon")+",deflate-on-oom=on")
 	}
-	for i, d := range b.Disks {
-		access := ""
-		if d.ReadOnly {
-			// VMs share read-only disks, and QEMU would mistake the read lock of cloud-hypervisor for a writer.
-			access = ",read-only=on,file.locking=off"
-		}
-		if d.BytesPerSecond > 0 {
-			access += fmt.Sprintf(",throttling.bps-total=%d", d.BytesPerSecond)
-		}
-		if d.OpsPerSecond > 0 {
-			access += fmt.Sprintf(",throttling.iops-total=%d", d.OpsPerSecond)
-		}
-		file := "file=" + escapeCommas(d.Path)
-		geometry := ""
-		if d.Socket != "" {
-			file = nbdFile + escapeCommas(d.Socket)
-			geometry = nbdGeometry
-		}
-		argv = append(argv,
-			"-drive", fmt.Sprintf("id=%s,%s,if=none,format=%s,cache=writeback,discard=unmap%s", driveID(i), file, d.Format, access),
-			"-device", fmt.Sprintf("%s,drive=%s,serial=%s%s", VirtioDevice(b.Q35, "blk"), driveID(i), escapeCommas(d.Name), geometry))
+	return argv
+}
+
+// accelerator returns the value of -accel.
+func (m Machine) accelerator() string {
+	if m.KVM {
+		return "kvm"
 	}
-	for i, n := range b.NICs {
-		argv = append(argv, InterfaceArgs(b.Q35, fmt.Sprintf("n%d", i), n)...)
+	return "tcg"
+}
+
+// listenAt returns the path and the options of a socket on which QEMU listens.
+func listenAt(dir driver.Dir, socket string) string {
+	return escapeCommas(dir.SocketPath(socket)) + ",server=on,wait=off"
+}
+
+// diskArgs returns the arguments for a disk, whose drive gets the name id.
+func diskArgs(pci bool, id string, disk storage.Disk) []string {
+	file := "file=" + escapeCommas(disk.Path)
+	device := fmt.Sprintf("%s,drive=%s,serial=%s", VirtioDevice(pci, "blk"), id, escapeCommas(disk.Name))
+	if disk.Socket != "" {
+		file = nbdFile + escapeCommas(disk.Socket)
+		device += nbdGeometry
 	}
-	if len(b.Shares) > 0 {
-		// virtiofsd accesses the guest's memory directly.
-		argv = append(argv, "-object", "memory-backend-memfd,id="+memoryBackend+",share=on,"+m.memoryArg(b))
+
+	drive := fmt.Sprintf("id=%s,%s,if=none,format=%s,cache=writeback,discard=unmap", id, file, disk.Format)
+	if disk.ReadOnly {
+		// VMs share read-only disks, and QEMU would mistake the read lock of cloud-hypervisor for a writer.
+		drive += ",read-only=on,file.locking=off"
 	}
-	for i, s := range b.Shares {
-		device := "vhost-user-fs-device"
-		if b.Q35 {
-			device = "vhost-user-fs-pci"
-		}
-		argv = append(argv,
-			"-chardev", fmt.Sprintf("socket,id=fs%d,path=%s", i, escapeCommas(s.Socket)),
-			"-device", fmt.Sprintf("%s,chardev=fs%d,tag=%s", device, i, escapeCommas(s.Tag)))
+	if disk.BytesPerSecond > 0 {
+		drive += fmt.Sprintf(",throttling.bps-total=%d", disk.BytesPerSecond)
 	}
-	for _, address := range b.Devices {
-		argv = append(argv, "-device", "vfio-pci,host="+address)
+	if disk.OpsPerSecond > 0 {
+		drive += fmt.Sprintf(",throttling.iops-total=%d", disk.OpsPerSecond)
 	}
-	if b.Kernel == "" { // the guest comes from a template
-		return argv, nil
+
+	return []string{"-drive", drive, "-device", device}
+}
+
+// shareArgs returns the arguments for all shared directories.
+func (m Machine) shareArgs(b driver.Boot) []string {
+	if len(b.Shares) == 0 {
+		return nil
 	}
-	argv = append(argv, "-kernel", b.Kernel)
-	if b.Initrd != "" {
-		argv = append(argv, "-initrd", b.Initrd)
+
+	// virtiofsd accesses the guest's memory directly.
+	args := []string{"-object", "memory-backend-memfd,id=" + memoryBackend + ",share=on," + m.memoryArg(b)}
+
+	device := "vhost-user-fs-device"
+	if b.Q35 {
+		device = "vhost-user-fs-pci"
 	}
-	return append(argv, "-append", cmdline), nil
+	for i, share := range b.Shares {
+		args = append(args,
+			"-chardev", fmt.Sprintf("socket,id=fs%d,path=%s", i, escapeCommas(share.Socket)),
+			"-device", fmt.Sprintf("%s,chardev=fs%d,tag=%s", device, i, escapeCommas(share.Tag)))
+	}
+	return args
 }
 
 // outputPort returns the arguments for a virtio-serial port whose data go to a log.
@@ -167,9 +210,10 @@ func outputPort(b driver.Boot, id, name string, to shim.Log) []string {
 // memory is a multiple of 64 pages. See the commit "physmem: Fix migration dirty bitmap coherency
 // with TCG memory access".
 func (m Machine) memoryArg(b driver.Boot) string {
+	const pageKiB = 4
 	kib := b.MemoryMiB * 1024
 	if !m.KVM {
-		kib += 8
+		kib += 2 * pageKiB
 	}
 	return fmt.Sprintf("size=%dK", kib)
 }
@@ -179,8 +223,9 @@ const maxVirtioDevices = 24
 
 // balloonMiB is like Boot.BalloonMiB, but returns 0 if no virtio slot is left for the balloon.
 func (m Machine) balloonMiB(b driver.Boot) uint64 {
-	const others = 2 // the agent's port, and the source of random numbers
-	if !b.Q35 && others+len(b.Disks)+len(b.NICs)+len(b.Shares) >= maxVirtioDevices {
+	const fixedDevices = 2 // the agent's port, and the source of random numbers
+	usedSlots := fixedDevices + len(b.Disks) + len(b.NICs) + len(b.Shares)
+	if !b.Q35 && usedSlots >= maxVirtioDevices {
 		return 0
 	}
 	return b.BalloonMiB()
@@ -189,14 +234,14 @@ func (m Machine) balloonMiB(b driver.Boot) uint64 {
 // kernelCmdline returns the kernel command line. Under emulation, mitigations and KASLR are off:
 // they take half of the boot time, and only protect a guest from its own programs.
 func (m Machine) kernelCmdline(b driver.Boot) (string, error) {
-	words := []string{"console=ttyS0", "quiet", "panic=-1", "reboot=t"}
+	args := []string{"console=ttyS0", "quiet", "panic=-1", "reboot=t"}
 	if !m.KVM {
-		words = append(words, "nokaslr", "mitigations=off", "cryptomgr.notests", "init_on_alloc=0")
+		args = append(args, "nokaslr", "mitigations=off", "cryptomgr.notests", "init_on_alloc=0")
 		if m.TSCKHz > 0 {
-			words = append(words, TimerArgs(m.TSCKHz))
+			args = append(args, TimerArgs(m.TSCKHz))
 		}
 	}
-	return b.CommandLine(words...)
+	return b.CommandLine(args...)
 }
 
 // TimerArgs returns the kernel arguments for an emulated guest, given the TSC frequency of the host in kHz.
@@ -211,20 +256,27 @@ const maxConfigValue = 1000
 
 // KernelArgsConfig returns a file for -readconfig that replaces -append, and whether its syntax allows the arguments.
 func KernelArgsConfig(args string) (config []byte, ok bool) {
-	return []byte("[machine]\nappend = \"" + args + "\"\n"), len(args) <= maxConfigValue && !strings.ContainsAny(args, "\"\n") // the syntax has no escapes
+	config = []byte("[machine]\nappend = \"" + args + "\"\n")
+	needsEscapes := strings.ContainsAny(args, "\"\n") // which the syntax does not have
+	return config, len(args) <= maxConfigValue && !needsEscapes
 }
 
 // moveKernelArgs moves the final -append of QEMU's command to a file, if the file's syntax allows that.
 // Kernel arguments may contain secrets, and each user of a host can read the arguments of processes.
-func moveKernelArgs(c *driver.Command, file string) error {
-	last := len(c.Argv) - 1
-	config, ok := KernelArgsConfig(c.Argv[last])
-	if !ok || c.Argv[last-1] != "-append" {
+func moveKernelArgs(command *driver.Command, file string) error {
+	last := len(command.Argv) - 1
+	if command.Argv[last-1] != "-append" {
 		return nil
 	}
-	c.KernelArgs = c.Argv[last]
-	c.ConfigFiles = []string{file}
-	c.Argv[last-1] = "-readconfig"
-	c.Argv[last] = file
+	kernelArgs := command.Argv[last]
+	config, fits := KernelArgsConfig(kernelArgs)
+	if !fits {
+		return nil
+	}
+
+	command.Argv[last-1] = "-readconfig"
+	command.Argv[last] = file
+	command.KernelArgs = kernelArgs
+	command.ConfigFiles = []string{file}
 	return durable.WriteFile(file, config, 0o600)
 }

@@ -15,9 +15,9 @@ func (s *Session) SetGuestMemory(ctx context.Context, keep, _ uint64) error {
 
 // GuestMemory returns the MiB that QEMU's balloon leaves to the guest.
 func (s *Session) GuestMemory(ctx context.Context, _ uint64) (uint64, error) {
-	var b struct {
-		Actual uint64 `json:"actual"`
+	var balloon struct {
+		GuestBytes uint64 `json:"actual"`
 	}
-	err := s.Execute(ctx, "query-balloon", &b)
-	return b.Actual >> 20, err
+	err := s.Execute(ctx, "query-balloon", &balloon)
+	return balloon.GuestBytes >> 20, err
 }

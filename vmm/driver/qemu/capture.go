@@ -33,7 +33,7 @@ type captureSlot struct {
 
 // capture is a view of a running QEMU's disks at one instant, which a backup reads.
 type capture struct {
-	s       *Session
+	session *Session
 	abort   func(error)
 	disks   []qmp.Disk
 	scratch map[string]*os.File // by the name of the disk
@@ -44,96 +44,130 @@ var _ driver.Capturer = (*Session)(nil)
 // PrepareCapture adds the block nodes to QEMU that a backup of the named disks needs. It fails during another
 // backup or a migration, and if the guest is not running.
 func (s *Session) PrepareCapture(ctx context.Context, names []string, abort func(error)) (driver.Capture, error) {
-	p := &capture{s: s, abort: abort, scratch: map[string]*os.File{}}
+	prepared := &capture{session: s, abort: abort, scratch: map[string]*os.File{}}
 	err := s.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
-		s.mu.Lock()
-		sending := s.sending
-		s.mu.Unlock()
-		switch status, err := c.Status(ctx); {
-		case err != nil:
-			return err
-		case s.captures.active != nil:
-			return errors.New("another backup of the VM is in progress")
-		case sending:
-			return errors.New("the VM is migrating to another host")
-		case status != "running":
-			return fmt.Errorf("the guest is not running (%s)", status)
-		}
-		if err := s.removeCapture(ctx, c); err != nil {
+		if err := s.checkCanCapture(ctx, c); err != nil {
 			return err
 		}
-		s.captures.active = p
+		if err := s.removeCapture(ctx, c); err != nil { // an earlier capture may have left nodes
+			return err
+		}
+
+		s.captures.active = prepared
 		s.captures.clean = false
-		return p.addNodes(ctx, c, names)
+		return prepared.addNodes(ctx, c, names)
 	})
 	if err != nil {
-		p.Close()
+		prepared.Close()
 		return nil, err
 	}
-	return p, nil
+	return prepared, nil
+}
+
+// checkCanCapture returns an error unless a capture may begin. The caller holds the lock of s.captures.
+func (s *Session) checkCanCapture(ctx context.Context, c *qmp.Client) error {
+	sending := s.isSending()
+	status, err := c.Status(ctx)
+	if err != nil {
+		return err
+	}
+
+	switch {
+	case s.captures.active != nil:
+		return errors.New("another backup of the VM is in progress")
+	case sending:
+		return errors.New("the VM is migrating to another host")
+	case status != qmp.StatusRunning:
+		return fmt.Errorf("the guest is not running (%s)", status)
+	}
+	return nil
 }
 
 // withCaptures calls do with the lock of s.captures, and with the QMP connection.
 func (s *Session) withCaptures(ctx context.Context, do func(context.Context, *qmp.Client) error) error {
 	s.captures.Lock()
 	defer s.captures.Unlock()
-	connecting, cancel := context.WithTimeout(ctx, qmpTimeout)
-	defer cancel()
-	c, err := s.waitForClient(connecting)
+
+	connectCtx, cancelConnect := context.WithTimeout(ctx, qmpTimeout)
+	defer cancelConnect()
+	c, err := s.waitForClient(connectCtx)
 	if err != nil {
 		return err
 	}
-	ctx, cancel = context.WithTimeout(ctx, captureTimeout)
+
+	ctx, cancel := context.WithTimeout(ctx, captureTimeout)
 	defer cancel()
 	return do(ctx, c)
 }
 
+// addNodes adds the named disks to the capture, and prepares those that the guest can write.
 func (p *capture) addNodes(ctx context.Context, c *qmp.Client, names []string) error {
-	all, err := c.Disks(ctx)
+	remaining, err := c.Disks(ctx)
 	if err != nil {
 		return err
 	}
+
 	for _, name := range names {
-		i := slices.IndexFunc(all, func(d qmp.Disk) bool { return d.Serial == name })
+		i := slices.IndexFunc(remaining, func(disk qmp.Disk) bool { return disk.Serial == name })
 		if i < 0 {
 			return fmt.Errorf("the running VM has no disk %.40q", name)
 		}
-		d := all[i]
-		all = slices.Delete(all, i, i+1)
-		p.disks = append(p.disks, d)
-		if d.Inserted.ReadOnly {
+		disk := remaining[i]
+		remaining = slices.Delete(remaining, i, i+1)
+		p.disks = append(p.disks, disk)
+
+		if disk.Inserted.ReadOnly {
 			continue
 		}
-		path := filepath.Join(p.s.dir.State, scratchFile)
-		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
-		if err != nil {
+		if err := p.prepareWritable(ctx, c, disk); err != nil {
 			return err
-		}
-		p.scratch[name] = f
-		if err = errors.Join(f.Truncate(d.Inserted.Image.Bytes), p.s.dir.GrantFile(path)); err == nil {
-			err = c.PrepareCapture(ctx, d, path)
-		}
-		if err = errors.Join(err, os.Remove(path)); err != nil {
-			return fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
 	return nil
 }
 
+// prepareWritable gives a disk a scratch file for the data that the guest overwrites. The file is unlinked at
+// once, so its space is released when QEMU and the daemon have closed it.
+func (p *capture) prepareWritable(ctx context.Context, c *qmp.Client, disk qmp.Disk) error {
+	path := filepath.Join(p.session.dir.State, scratchFile)
+	scratch, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	p.scratch[disk.Serial] = scratch
+
+	attachErr := p.attachScratch(ctx, c, disk, scratch)
+	removeErr := os.Remove(path)
+	if err := errors.Join(attachErr, removeErr); err != nil {
+		return fmt.Errorf("disk %s: %w", disk.Serial, err)
+	}
+	return nil
+}
+
+func (p *capture) attachScratch(ctx context.Context, c *qmp.Client, disk qmp.Disk, scratch *os.File) error {
+	if err := scratch.Truncate(disk.Inserted.Image.Bytes); err != nil {
+		return err
+	}
+	if err := p.session.dir.GrantFile(scratch.Name()); err != nil {
+		return err
+	}
+	return c.PrepareCapture(ctx, disk, scratch.Name())
+}
+
 func (p *capture) Take(ctx context.Context) error {
-	return p.s.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
-		if p.s.captures.active != p {
+	return p.session.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
+		if p.session.captures.active != p {
 			return errors.New("the backup was ended")
 		}
 		if err := c.TakeCapture(ctx, p.disks); err != nil {
 			return err
 		}
-		return c.ExportCapture(ctx, p.s.socketArg(p.s.dir.LiveSocketPath(driver.DiskSocket)), p.disks)
+		return c.ExportCapture(ctx, p.session.diskSocketArg(), p.disks)
 	})
 }
 
 func (p *capture) Dial(ctx context.Context) (net.Conn, error) {
-	return driver.DialHypervisor(ctx, filepath.Join(p.s.dir.Run, driver.DiskSocket))
+	return driver.DialHypervisor(ctx, filepath.Join(p.session.dir.Run, driver.DiskSocket))
 }
 
 func (p *capture) SavedData(disk string) storage.RawDisk {
@@ -143,24 +177,27 @@ func (p *capture) SavedData(disk string) storage.RawDisk {
 	return nil
 }
 
-func (p *capture) UsedBytes() (n int64) {
-	for _, f := range p.scratch {
-		if st, err := f.Stat(); err == nil {
-			n += st.Sys().(*syscall.Stat_t).Blocks * 512
+func (p *capture) UsedBytes() int64 {
+	const blockBytes = 512 // the unit of st_blocks
+	var used int64
+	for _, file := range p.scratch {
+		if info, err := file.Stat(); err == nil {
+			used += info.Sys().(*syscall.Stat_t).Blocks * blockBytes
 		}
 	}
-	return n
+	return used
 }
 
 func (p *capture) Close() {
-	s := p.s
+	s := p.session
 	s.captures.Lock()
 	if s.captures.active == p {
 		s.captures.active = nil
 	}
 	s.captures.Unlock()
-	for _, f := range p.scratch {
-		f.Close()
+
+	for _, file := range p.scratch {
+		_ = file.Close() // the content is no longer needed
 	}
 	_ = s.withCaptures(context.Background(), s.removeCapture) // removeOrphanedCapture tries again
 }
@@ -170,6 +207,7 @@ func (s *Session) removeCapture(ctx context.Context, c *qmp.Client) error {
 	if s.captures.active != nil || s.captures.clean {
 		return nil
 	}
+
 	err := c.RemoveCapture(ctx)
 	if s.dir.State != "" {
 		err = errors.Join(err, hostfs.RemoveStale(s.dir.State, scratchFile))
@@ -184,9 +222,11 @@ func (s *Session) removeOrphanedCapture(ctx context.Context, c *qmp.Client) {
 		return
 	}
 	defer s.captures.Unlock()
+
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	if err := s.removeCapture(ctx, c); errors.As(err, new(*qmp.Error)) {
+	err := s.removeCapture(ctx, c)
+	if _, refused := errors.AsType[*qmp.Error](err); refused {
 		s.log.Warn("failed to remove the block nodes of a backup; trying again", "dir", s.dir.Run, "err", err)
 	}
 }
@@ -194,8 +234,8 @@ func (s *Session) removeOrphanedCapture(ctx context.Context, c *qmp.Client) {
 // abortCapture ends a capture before a migration or a snapshot, which must find each device on its own node.
 func (s *Session) abortCapture(ctx context.Context, why string) error {
 	return s.withCaptures(ctx, func(ctx context.Context, c *qmp.Client) error {
-		if p := s.captures.active; p != nil {
-			p.abort(errors.New(why))
+		if active := s.captures.active; active != nil {
+			active.abort(errors.New(why))
 			s.captures.active = nil
 		}
 		return s.removeCapture(ctx, c)

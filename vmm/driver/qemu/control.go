@@ -25,8 +25,13 @@ func (q control) QueryState(ctx context.Context) (driver.State, error) {
 
 // guestStates maps QEMU's run states. The state io-error means that the disk is full, because QEMU
 // passes all other errors to the guest.
-var guestStates = map[string]driver.State{"running": driver.Running, "paused": driver.Paused, "postmigrate": driver.Paused, "io-error": driver.OutOfSpace}
+var guestStates = map[string]driver.State{
+	qmp.StatusRunning:     driver.Running,
+	qmp.StatusPaused:      driver.Paused,
+	qmp.StatusPostMigrate: driver.Paused,
+	qmp.StatusIOError:     driver.OutOfSpace,
+}
 
 func (q control) Pause(ctx context.Context) error  { return q.client.Execute(ctx, "stop", nil, nil) }
 func (q control) Resume(ctx context.Context) error { return q.client.Execute(ctx, "cont", nil, nil) }
-func (q control) Close()                           { q.client.Close() }
+func (q control) Close()                           { _ = q.client.Close() }

@@ -16,29 +16,30 @@ func VirtioDevice(pci bool, device string) string {
 }
 
 // InterfaceArgs returns the arguments for a network interface, whose backend gets the name id.
-func InterfaceArgs(pci bool, id string, n network.NIC) []string {
-	device := fmt.Sprintf("%s,netdev=%s,mac=%s", VirtioDevice(pci, "net"), id, n.MAC)
-	if n.GuestConfig.Network != "" {
+func InterfaceArgs(pci bool, id string, nic network.NIC) []string {
+	device := fmt.Sprintf("%s,netdev=%s,mac=%s", VirtioDevice(pci, "net"), id, nic.MAC)
+	if nic.GuestConfig.Network != "" {
 		device += fmt.Sprintf(",host_mtu=%d", boot.RoutedMTU) // for a guest that ignores the MTU of DHCP
 	}
 	if pci {
 		device += ",romfile=" // guests don't boot from the network
 	}
-	return []string{"-netdev", netdevArg(n, id), "-device", device}
+	return []string{"-netdev", netdevArg(nic, id), "-device", device}
 }
 
 // netdevArg returns the value of QEMU's -netdev option.
-func netdevArg(n network.NIC, id string) string {
-	if n.Tap != "" {
-		return "tap,id=" + id + ",ifname=" + n.Tap + ",script=no,downscript=no"
+func netdevArg(nic network.NIC, id string) string {
+	if nic.Tap != "" {
+		return "tap,id=" + id + ",ifname=" + nic.Tap + ",script=no,downscript=no"
 	}
-	return "stream,id=" + id + ",server=on,addr.type=unix,addr.path=" + escapeCommas(n.Socket)
+	return "stream,id=" + id + ",server=on,addr.type=unix,addr.path=" + escapeCommas(nic.Socket)
 }
 
 // InterfaceShapes returns the entries of a shape for interfaces. Only a tap offers a guest checksum offloading.
-func InterfaceShapes(nics []network.NIC) (words []string) {
-	for _, n := range nics {
-		words = append(words, fmt.Sprintf("nic=%s,tap=%t", n.MAC, n.Tap != ""))
+func InterfaceShapes(nics []network.NIC) []string {
+	var entries []string
+	for _, nic := range nics {
+		entries = append(entries, fmt.Sprintf("nic=%s,tap=%t", nic.MAC, nic.Tap != ""))
 	}
-	return words
+	return entries
 }

@@ -1,7 +1,6 @@
 package qemu
 
 import (
-	"cmp"
 	"fmt"
 	"path/filepath"
 	"time"
@@ -9,6 +8,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
@@ -17,37 +17,83 @@ import (
 // power-off, reboot or panic, so the events must distinguish them. If no daemon received the events,
 // the end of the console log is used.
 func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
-	s.mu.Lock()
-	c := s.client
-	s.mu.Unlock()
-	if c != nil {
-		select {
-		case <-c.Done():
-		case <-time.After(time.Second):
-		}
-	}
+	s.waitForLastEvents()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	logTail := s.logTail()
-	console := s.dir.ConsoleTail()
-	if end := driver.StepFailure(e, s.readLog()); end != nil {
-		return end
+
+	log := s.readLog()
+	if exit := driver.StepFailure(e, log); exit != nil {
+		return exit
 	}
-	switch {
-	case s.kvmFailed:
+	if s.kvmFailed {
 		return kvmExit()
-	case e.Signal != 0:
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: vocab.Crashed, Message: "QEMU was ended by a signal. " + logTail}
-	case e.Code != 0 && (!ready || e.Code == 1 && logTail != ""):
-		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.BootFailed, Message: fmt.Sprintf("QEMU ended with exit code %d: %s", e.Code, logTail)}
-	case s.panicked || driver.ShowsPanic(console) && (s.shutdown.Reason == "guest-reset" || s.shutdown.Reason == ""):
-		return driver.PanicExit(console)
-	case s.shutdown.Reason == "guest-reset", s.shutdown.Reason == "" && e.Code == 0 && driver.ShowsReboot(console):
-		return &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"}
-	case e.Code != 0:
-		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.Exited, Message: fmt.Sprintf("the guest ended with exit code %d", e.Code)}
 	}
-	return cmp.Or(s.dir.ProgramExit(), &vmm.Exit{Reason: vocab.Exited, Message: "the guest powered off"})
+	if exit := qemuFailure(e, ready, driver.Excerpt(log)); exit != nil {
+		return exit
+	}
+	return s.guestExit(e.Code)
+}
+
+// waitForLastEvents waits until the connection to a QEMU that has exited is read to its end.
+func (s *Session) waitForLastEvents() {
+	c := s.currentClient()
+	if c == nil {
+		return
+	}
+	select {
+	case <-c.Done():
+	case <-time.After(time.Second):
+	}
+}
+
+// qemuFailure returns the exit of a QEMU that has failed, or nil if the guest has ended it.
+func qemuFailure(e shim.Exit, ready bool, logTail string) *vmm.Exit {
+	if e.Signal != 0 {
+		return &vmm.Exit{
+			Code:    driver.SignalCode(e.Signal),
+			Reason:  vocab.Crashed,
+			Message: "QEMU was ended by a signal. " + logTail,
+		}
+	}
+
+	// A guest can cause the code 1 too, through isa-debug-exit, but then QEMU prints no error.
+	printedError := e.Code == 1 && logTail != ""
+	failedEarly := e.Code != 0 && !ready
+	if printedError || failedEarly {
+		return &vmm.Exit{
+			Code:    int32(e.Code),
+			Reason:  vocab.BootFailed,
+			Message: fmt.Sprintf("QEMU ended with exit code %d: %s", e.Code, logTail),
+		}
+	}
+	return nil
+}
+
+// guestExit returns how the guest has ended, given QEMU's exit code. The caller holds s.mu.
+func (s *Session) guestExit(code int) *vmm.Exit {
+	console := s.dir.ConsoleTail()
+	hasReset := s.shutdown.Reason == qmp.ReasonGuestReset
+	missedEvent := s.shutdown.Reason == "" // no daemon was connected at the end
+
+	// With panic=-1, a panic ends in a reset, and only the console distinguishes it from a reboot.
+	mayHaveReset := hasReset || missedEvent
+	panicShown := mayHaveReset && driver.ShowsPanic(console)
+	if s.panicked || panicShown {
+		return driver.PanicExit(console)
+	}
+
+	rebootShown := missedEvent && code == 0 && driver.ShowsReboot(console)
+	if hasReset || rebootShown {
+		return &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"}
+	}
+
+	if code != 0 {
+		return &vmm.Exit{Code: int32(code), Reason: vocab.Exited, Message: fmt.Sprintf("the guest ended with exit code %d", code)}
+	}
+	if exit := s.dir.ProgramExit(); exit != nil {
+		return exit
+	}
+	return &vmm.Exit{Reason: vocab.Exited, Message: "the guest powered off"}
 }
 
 // KVMExit returns the exit of a guest that KVM could not continue, or nil if KVM has not failed.
@@ -66,8 +112,9 @@ func kvmExit() *vmm.Exit {
 
 // readLog returns the output of QEMU and its helper processes.
 func (s *Session) readLog() string {
-	b, _ := vmdir.ReadFile(filepath.Join(s.dir.Run, logFile), 8<<20)
-	return string(b)
+	const maxLogBytes = 8 << 20
+	log, _ := vmdir.ReadFile(filepath.Join(s.dir.Run, logFile), maxLogBytes) // a missing log has no output
+	return string(log)
 }
 
-func (s *Session) logTail() string { return driver.LastLines(s.readLog(), 3, 600) }
+func (s *Session) logTail() string { return driver.Excerpt(s.readLog()) }

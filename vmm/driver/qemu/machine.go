@@ -26,21 +26,24 @@ type Machine struct {
 // seccomp, and measures the TSC frequency for emulated guests. The error is driver.ErrNoAnswer: a busy
 // host must not run QEMU without seccomp.
 func Detect(ctx context.Context, program string, kvm bool, log *slog.Logger) (Machine, error) {
-	m := Machine{Program: program, KVM: kvm}
-	if err := checkSandbox(ctx, program); errors.Is(err, driver.ErrNoAnswer) {
-		return m, fmt.Errorf("%s -sandbox: %w", program, err)
-	} else if err != nil {
-		m.noSandbox = true
+	machine := Machine{Program: program, KVM: kvm}
+
+	err := checkSandbox(ctx, program)
+	if errors.Is(err, driver.ErrNoAnswer) {
+		return machine, fmt.Errorf("%s -sandbox: %w", program, err)
+	}
+	if err != nil {
+		machine.noSandbox = true
 		log.Warn("QEMU can't limit its system calls on this host: a guest that escapes from QEMU has the rights of this daemon", "err", err)
 	}
+
 	if !kvm {
-		var err error
-		m.TSCKHz, err = tsc.KHz()
+		machine.TSCKHz, err = tsc.KHz()
 		if err != nil {
 			log.Warn("guests may hang at boot on a busy host", "err", err)
 		}
 	}
-	return m, nil
+	return machine, nil
 }
 
 // sandbox limits a guest that escapes into QEMU. The filter denies obsolete system calls, privilege
@@ -50,22 +53,35 @@ const sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecont
 // checkSandbox returns an error if QEMU cannot run under seccomp. The test starts a QEMU that quits
 // at once.
 func checkSandbox(ctx context.Context, program string) error {
-	cmd := exec.CommandContext(ctx, program, "-M", "none", "-nodefaults", "-no-user-config", "-display", "none", "-sandbox", sandbox, "-qmp", "stdio")
+	cmd := exec.CommandContext(ctx, program,
+		"-M", "none",
+		"-nodefaults", "-no-user-config", "-display", "none",
+		"-sandbox", sandbox,
+		"-qmp", "stdio")
 	cmd.Stdin = strings.NewReader(`{"execute":"qmp_capabilities"}{"execute":"quit"}`)
 	_, err := driver.RunTest(ctx, cmd)
 	return err
 }
 
-// shapeOf returns the shape of a boot on this host.
+// shapeOf returns the shape of a boot on this host: all that must be equal on both sides of a migration, with
+// one entry a line.
 func (m Machine) shapeOf(b driver.Boot) string {
-	words := []string{"machine=" + machineArg(b), "smp=" + fmt.Sprint(b.VCPUs), "memory=" + m.memoryArg(b), fmt.Sprintf("balloon=%t", m.balloonMiB(b) > 0)}
+	entries := []string{
+		"machine=" + machineArg(b),
+		"smp=" + fmt.Sprint(b.VCPUs),
+		"memory=" + m.memoryArg(b),
+		fmt.Sprintf("balloon=%t", m.balloonMiB(b) > 0),
+		"accel=" + m.accelerator(),
+	}
 	if m.KVM {
-		words = append(words, "accel=kvm", "cpu="+strconv.Quote(driver.CPUModel()))
+		entries = append(entries, "cpu="+strconv.Quote(driver.CPUModel()))
 	} else {
-		words = append(words, "accel=tcg", "tsc="+fmt.Sprint(m.TSCKHz))
+		entries = append(entries, "tsc="+fmt.Sprint(m.TSCKHz))
 	}
-	for _, d := range b.Disks {
-		words = append(words, fmt.Sprintf("disk=%s,ro=%t,bytes=%d", d.Name, d.ReadOnly, d.Bytes))
+
+	for _, disk := range b.Disks {
+		entries = append(entries, fmt.Sprintf("disk=%s,ro=%t,bytes=%d", disk.Name, disk.ReadOnly, disk.Bytes))
 	}
-	return strings.Join(append(words, InterfaceShapes(b.NICs)...), "\n")
+	entries = append(entries, InterfaceShapes(b.NICs)...)
+	return strings.Join(entries, "\n")
 }

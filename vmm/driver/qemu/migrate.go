@@ -30,12 +30,15 @@ func (s *Session) resumeIfAllowed(ctx context.Context, c *qmp.Client) error {
 	if s.offered {
 		return errMigrating
 	}
-	switch status, err := c.Status(ctx); {
-	case err != nil:
+
+	status, err := c.Status(ctx)
+	if err != nil {
 		return err
-	case status == "running":
+	}
+	switch status {
+	case qmp.StatusRunning:
 		return nil
-	case status == "finish-migrate", status == "inmigrate":
+	case qmp.StatusFinishMigrate, qmp.StatusInMigrate:
 		return fmt.Errorf("the guest is migrating (%s)", status)
 	}
 	return control{c}.Resume(ctx)
@@ -45,27 +48,41 @@ func (s *Session) resumeIfAllowed(ctx context.Context, c *qmp.Client) error {
 // earlier daemon. Such a migration has no relay, and may have left the guest paused in
 // pre-switchover.
 func (s *Session) cancelOrphanedMigration(ctx context.Context, c *qmp.Client) error {
-	s.mu.Lock()
-	sending := s.sending
-	s.mu.Unlock()
-	if sending {
+	if s.isSending() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
+
+	// A target has no outgoing migration, and in postmigrate the source's has ended.
 	status, err := c.Status(ctx)
-	if err != nil || status == "inmigrate" || status == "postmigrate" {
-		return err
-	}
-	m, err := c.Migration(ctx)
 	if err != nil {
 		return err
 	}
-	if m.Ended() {
-		return c.RemoveMirrors(ctx)
+	if status == qmp.StatusInMigrate || status == qmp.StatusPostMigrate {
+		return nil
 	}
-	s.log.Warn("a migration that no host continues is cancelled; the guest continues to run here", "dir", s.dir.Run, "status", m.Status)
-	return errors.Join(c.CancelMigration(ctx), c.RemoveMirrors(ctx))
+
+	migration, err := c.Migration(ctx)
+	if err != nil {
+		return err
+	}
+	if migration.Ended() {
+		return c.RemoveMirrors(ctx) // mirrors begin before the migration, and remain after it
+	}
+
+	s.log.Warn("a migration that no host continues is cancelled; the guest continues to run here",
+		"dir", s.dir.Run, "status", migration.Status)
+	cancelErr := c.CancelMigration(ctx)
+	removeErr := c.RemoveMirrors(ctx)
+	return errors.Join(cancelErr, removeErr)
+}
+
+// isSending reports whether this daemon is driving a migration.
+func (s *Session) isSending() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.sending
 }
 
 // socketArg returns the path by which QEMU reaches a socket.
@@ -76,6 +93,9 @@ func (s *Session) socketArg(socket string) string {
 	return socket
 }
 
+// diskSocketArg returns the path at which QEMU must serve disks by NBD.
+func (s *Session) diskSocketArg() string { return s.socketArg(s.dir.LiveSocketPath(driver.DiskSocket)) }
+
 // BeginSend marks a migration as owned by this daemon, so that a reconnect to QEMU does not cancel it. The
 // channel signals that the progress may have changed.
 func (s *Session) BeginSend() <-chan struct{} {
@@ -85,9 +105,17 @@ func (s *Session) BeginSend() <-chan struct{} {
 	return s.migrationChanged
 }
 
+// prepareToSend ends a backup, and lets QEMU connect to a socket of the migration.
+func (s *Session) prepareToSend(ctx context.Context, socket string) error {
+	if err := s.abortCapture(ctx, migrationBegan); err != nil {
+		return err
+	}
+	return s.dir.GrantSocket(socket)
+}
+
 // SendTo aborts any backup, and makes QEMU start to send the guest's memory to a socket.
 func (s *Session) SendTo(ctx context.Context, socket string) error {
-	if err := errors.Join(s.abortCapture(ctx, migrationBegan), s.dir.GrantSocket(socket)); err != nil {
+	if err := s.prepareToSend(ctx, socket); err != nil {
 		return err
 	}
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
@@ -97,32 +125,36 @@ func (s *Session) SendTo(ctx context.Context, socket string) error {
 
 // Progress asks QEMU for the phase and the byte counts of its newest migration.
 func (s *Session) Progress(ctx context.Context) (migrate.Progress, error) {
-	var m qmp.Migration
-	err := s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) (err error) {
-		m, err = c.Migration(ctx)
-		return err
-	})
-	p := migrate.Progress{
-		Status: m.Status + " " + m.Desc, SentBytes: m.RAM.Transferred, RemainingBytes: m.RAM.Remaining, ExpectedDowntimeMs: m.ExpectedDowntime,
+	migration, err := s.queryMigration(ctx)
+	progress := migrate.Progress{
+		Status:             migration.Status + " " + migration.Desc,
+		SentBytes:          migration.RAM.Transferred,
+		RemainingBytes:     migration.RAM.Remaining,
+		ExpectedDowntimeMs: migration.ExpectedDowntime,
 	}
+
 	switch {
-	case m.Status == qmp.PreSwitchover:
-		p.Phase = migrate.PreSwitchover
-	case m.Status == qmp.MigrationCompleted:
-		p.Phase = migrate.Completed
-	case m.Ended():
-		p.Phase = migrate.Inactive
+	case migration.Status == qmp.PreSwitchover:
+		progress.Phase = migrate.PreSwitchover
+	case migration.Status == qmp.MigrationCompleted:
+		progress.Phase = migrate.Completed
+	case migration.Ended():
+		progress.Phase = migrate.Inactive
 	}
-	return p, err
+	return progress, err
+}
+
+func (s *Session) queryMigration(ctx context.Context) (qmp.Migration, error) {
+	return askQMP(ctx, s, (*qmp.Client).Migration)
 }
 
 // ForbidResume makes the session refuse to resume QEMU's guest, because the guest may have moved to another host.
 func (s *Session) ForbidResume() { s.setOffered(true) }
 
-func (s *Session) setOffered(now bool) {
+func (s *Session) setOffered(offered bool) {
 	s.resumeMu.Lock()
 	defer s.resumeMu.Unlock()
-	s.offered = now
+	s.offered = offered
 }
 
 // SwitchOver lets QEMU continue a migration that waits before the switchover, which hands the guest to the target.
@@ -146,12 +178,8 @@ func (s *Session) EndSend(stays bool) {
 }
 
 // QueryVersion returns the version of the running QEMU, which may differ from the installed one.
-func (s *Session) QueryVersion(ctx context.Context) (text string, err error) {
-	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		text, err = c.Version(ctx)
-		return err
-	})
-	return text, err
+func (s *Session) QueryVersion(ctx context.Context) (string, error) {
+	return askQMP(ctx, s, (*qmp.Client).Version)
 }
 
 // RefreshState makes the session ask QEMU for the guest's state soon.
@@ -160,28 +188,32 @@ func (s *Session) RefreshState() { trySignal(s.stateChanged) }
 // ExportDisk makes the target QEMU of a migration serve a drive, so that the source can write to it.
 func (s *Session) ExportDisk(ctx context.Context, drive string) error {
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.Export(ctx, s.socketArg(s.dir.LiveSocketPath(driver.DiskSocket)), drive)
+		return c.Export(ctx, s.diskSocketArg(), drive)
 	})
 }
 
 // StartMirror aborts any backup, and makes QEMU start to copy a drive to the migration's socket.
 func (s *Session) StartMirror(ctx context.Context, socket, drive string) error {
-	if err := errors.Join(s.abortCapture(ctx, migrationBegan), s.dir.GrantSocket(socket)); err != nil {
+	if err := s.prepareToSend(ctx, socket); err != nil {
 		return err
 	}
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Mirror(ctx, s.socketArg(socket), drive) })
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		return c.Mirror(ctx, s.socketArg(socket), drive)
+	})
 }
 
 // Mirrors returns the progress of each drive that QEMU copies for a migration.
-func (s *Session) Mirrors(ctx context.Context) (list []migrate.Mirror, err error) {
-	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		states, err := c.Mirrors(ctx)
-		for _, m := range states {
-			list = append(list, migrate.Mirror(m))
-		}
-		return err
-	})
-	return list, err
+func (s *Session) Mirrors(ctx context.Context) ([]migrate.Mirror, error) {
+	states, err := askQMP(ctx, s, (*qmp.Client).Mirrors)
+	if err != nil {
+		return nil, err
+	}
+
+	var mirrors []migrate.Mirror
+	for _, state := range states {
+		mirrors = append(mirrors, migrate.Mirror(state))
+	}
+	return mirrors, nil
 }
 
 // CompleteMirrors makes QEMU finish copying the drives of a paused guest. On success, the target has every

@@ -29,6 +29,13 @@ const (
 	configFile = "qemu.cfg" // the kernel arguments
 )
 
+// instanceFiles are all that an instance may leave in a VM's run directory.
+var instanceFiles = []string{
+	logFile, configFile, sparseFile, driver.ExitLog,
+	driver.QMPSocket, driver.ConsoleSocket, driver.AgentSocket,
+	driver.OutgoingSocket, driver.IncomingSocket, driver.DiskSocket,
+}
+
 // New returns the driver for a machine.
 func New(m Machine, log *slog.Logger) *Driver { return &Driver{m, log} }
 
@@ -42,27 +49,43 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 	if err != nil {
 		return driver.Command{}, err
 	}
-	if err := hostfs.RemoveStale(dir.Run, logFile, configFile, sparseFile, driver.ExitLog,
-		driver.QMPSocket, driver.ConsoleSocket, driver.AgentSocket, driver.OutgoingSocket, driver.IncomingSocket, driver.DiskSocket); err != nil {
+	if err := hostfs.RemoveStale(dir.Run, instanceFiles...); err != nil {
 		return driver.Command{}, err
 	}
-	c := driver.Command{
-		Argv: argv, Env: []string{"PATH=/usr/bin:/bin"}, Dir: dir.Run,
-		Output: dir.HypervisorLog(logFile), Logs: []shim.Log{dir.WithPipe(dir.ConsoleLog())},
-		Shape: d.machine.shapeOf(b), BalloonMiB: d.machine.balloonMiB(b),
+
+	command := driver.Command{
+		Argv:           argv,
+		Env:            []string{driver.HypervisorPath},
+		Dir:            dir.Run,
+		Output:         dir.HypervisorLog(logFile),
+		Logs:           []shim.Log{dir.WithPipe(dir.ConsoleLog())},
+		Shape:          d.machine.shapeOf(b),
+		BalloonMiB:     d.machine.balloonMiB(b),
+		WritableDrives: drivesToCopy(b),
 	}
 	if b.Program {
-		c.Logs = append(c.Logs, dir.WithPipe(dir.HypervisorLog(driver.ExitLog)))
+		command.Logs = append(command.Logs, dir.WithPipe(dir.HypervisorLog(driver.ExitLog)))
 	}
-	if err := moveKernelArgs(&c, filepath.Join(dir.Run, configFile)); err != nil {
+
+	if err := moveKernelArgs(&command, filepath.Join(dir.Run, configFile)); err != nil {
 		return driver.Command{}, err
 	}
+	if err := listSparseDisks(b); err != nil {
+		return driver.Command{}, err
+	}
+	return b.AddSteps(command), nil
+}
+
+// drivesToCopy returns the drives that a live migration copies. The target already has the read-only disks,
+// and those that a block server shows.
+func drivesToCopy(b driver.Boot) []string {
+	var drives []string
 	for i, disk := range b.Disks {
-		if !disk.ReadOnly && disk.Socket == "" { // the target of a migration has a copy of the others
-			c.WritableDrives = append(c.WritableDrives, driveID(i))
+		if !disk.ReadOnly && disk.Socket == "" {
+			drives = append(drives, driveID(i))
 		}
 	}
-	return b.AddSteps(c), listSparseDisks(b)
+	return drives
 }
 
 // OpenSession starts to watch and control a running QEMU through QMP. The result is a *Session.

@@ -13,7 +13,6 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/runner/migrate"
-	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
 // Session keeps a QMP connection to one running QEMU.
@@ -84,129 +83,148 @@ var sessionTick = 5 * time.Second
 
 var errNoQMP = errors.New("QEMU does not respond on its QMP socket")
 
+// The delay between two attempts to connect. It grows slowly, because a start waits for the connection.
+const (
+	firstConnectDelay = 4 * time.Millisecond
+	reconnectDelay    = 10 * time.Millisecond
+	maxConnectDelay   = time.Second
+)
+
 // connectLoop serves a QMP connection, and reconnects with backoff until ctx ends.
 func (s *Session) connectLoop(ctx context.Context) {
 	defer close(s.done)
-	for pause := 4 * time.Millisecond; ; pause = min(pause+pause/16, time.Second) {
+
+	delay := firstConnectDelay
+	for {
 		if c, err := s.dialQMP(ctx); err == nil {
 			s.serveConn(ctx, c)
-			pause = 10 * time.Millisecond
+			delay = reconnectDelay
 		}
+
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(pause):
+		case <-time.After(delay):
 		}
+		delay = min(delay+delay/16, maxConnectDelay)
 	}
 }
 
 func (s *Session) dialQMP(ctx context.Context) (*qmp.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	c, err := driver.DialHypervisor(ctx, filepath.Join(s.dir.Run, driver.QMPSocket))
+	conn, err := driver.DialHypervisor(ctx, filepath.Join(s.dir.Run, driver.QMPSocket))
 	if err != nil {
 		return nil, err
 	}
-	return qmp.NewClient(ctx, c, s.handleEvent)
+	return qmp.NewClient(ctx, conn, s.handleEvent)
 }
 
-// serveConn handles one QMP connection until it ends. The loop reports the guest's state, repeats
-// the power button, and runs the periodic disk and boot checks.
+// serveConn handles one QMP connection until it ends. The method first cleans up after an earlier daemon.
 func (s *Session) serveConn(ctx context.Context, c *qmp.Client) {
 	defer c.Close()
-	s.mu.Lock()
-	s.client = c
-	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		s.client = nil
-		s.mu.Unlock()
-	}()
-	if s.cancelOrphanedMigration(ctx, c) != nil {
-		return
+	s.setClient(c)
+	defer s.setClient(nil)
+
+	if err := s.cancelOrphanedMigration(ctx, c); err != nil {
+		return // the next connection tries again
 	}
 	s.removeOrphanedCapture(ctx, c)
-	poll := time.NewTicker(50 * time.Millisecond) // until the guest was seen to run
+
+	s.watchGuest(ctx, c)
+}
+
+// statePoll is the interval at which a session queries the state until QEMU has a guest.
+const statePoll = 50 * time.Millisecond
+
+// watchGuest reports the guest's state, repeats the power button, and runs the periodic checks. The method returns
+// when ctx or the connection ends, or when a query of the state fails.
+func (s *Session) watchGuest(ctx context.Context, c *qmp.Client) {
+	poll := time.NewTicker(statePoll)
 	defer poll.Stop()
 	tick := time.NewTicker(sessionTick)
 	defer tick.Stop()
-	var press <-chan time.Time
+	var nextPress <-chan time.Time
+
 	s.sparseBytes = s.measureSparseDisks()
-	boot := bootWatch{s: s}
-	for query, known := true, false; ; {
-		if query {
-			ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
-			state, err := s.queryState(ctx, c)
-			cancel()
+	boot := bootWatch{session: s}
+	hasGuest := false
+	mustQuery := true
+
+	for {
+		if mustQuery {
+			state, err := s.reportState(ctx, c)
 			if err != nil {
 				return
 			}
-			if state != driver.NotRunning {
-				s.onState(state)
-			}
-			if !known && state != driver.NotRunning {
+
+			// Polling continues while QEMU waits for a guest, because the arrival causes no event.
+			guestExists := state != driver.NotRunning && state != driver.Waiting
+			if guestExists && !hasGuest {
+				hasGuest = true
+				poll.Stop()
 				boot.armIfBooting(state)
 			}
-			// Keep polling while QEMU waits for a guest, because the arrival causes no event.
-			if known = known || state != driver.NotRunning && state != driver.Waiting; known {
-				poll.Stop()
-			}
+			mustQuery = false
 		}
-		query = true
+
 		select {
 		case <-ctx.Done():
 			return
 		case <-c.Done():
 			return
 		case <-poll.C:
+			mustQuery = true
 		case <-s.stateChanged:
+			mustQuery = true
 		case <-s.pressed:
-			press = time.After(driver.ButtonRetry)
-			query = false
-		case <-press:
-			pressing, cancel := context.WithTimeout(ctx, qmpTimeout)
-			_ = s.pressButton(pressing, c) // a failed press is also repeated
-			cancel()
-			query = false
+			nextPress = time.After(driver.ButtonRetry)
+		case <-nextPress:
+			s.pressButtonAgain(ctx, c)
 		case <-tick.C:
 			s.removeOrphanedCapture(ctx, c)
 			s.guardSpace(ctx, c)
 			s.resumeIfSpace(ctx, c)
 			boot.resetIfStuck(ctx, c)
-			query = !known
+			mustQuery = !hasGuest
 		}
 	}
 }
 
-func (s *Session) handleEvent(e qmp.Event) {
+func (s *Session) setClient(c *qmp.Client) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch e.Name {
-	case "SHUTDOWN":
-		_ = json.Unmarshal(e.Data, &s.shutdown) // an invalid event leaves the reason unknown
-	case "STOP":
+	s.client = c
+}
+
+// currentClient returns the QMP connection, or nil if there is none.
+func (s *Session) currentClient() *qmp.Client {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.client
+}
+
+func (s *Session) handleEvent(event qmp.Event) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	switch event.Name {
+	case qmp.EventShutdown:
+		_ = json.Unmarshal(event.Data, &s.shutdown) // an invalid event leaves the reason unknown
+	case qmp.EventStop:
 		trySignal(s.stateChanged)
-	case "RESUME":
+	case qmp.EventResume:
 		s.shortage = nil
 		trySignal(s.stateChanged)
-	case "MIGRATION":
+	case qmp.EventMigration:
 		trySignal(s.stateChanged)
 		trySignal(s.migrationChanged)
-	case "GUEST_PANICKED":
+	case qmp.EventGuestPanicked:
 		s.panicked = true
-	case "BLOCK_IO_ERROR":
-		var d struct {
-			NoSpace bool   `json:"nospace"`
-			Action  string `json:"action"`
-		}
-		_ = json.Unmarshal(e.Data, &d)
-		if d.NoSpace && d.Action == "stop" && !s.diskFull { // each pending write has an event
-			s.diskFull = true
-			trySignal(s.stateChanged)
-			s.log.Warn("a VM is paused, because the host's disk is full; it resumes when there is free space", "dir", s.dir.State)
-		}
+	case qmp.EventBlockIOError:
+		s.handleIOError(event)
 	}
-	s.log.Debug("QEMU event", "event", e.Name, "data", string(e.Data), "dir", s.dir.Run)
+	s.log.Debug("QEMU event", "event", event.Name, "data", string(event.Data), "dir", s.dir.Run)
 }
 
 // trySignal sends on c, unless a signal is already pending.
@@ -228,15 +246,23 @@ func (s *Session) withQMP(ctx context.Context, do func(context.Context, *qmp.Cli
 	return do(ctx, c)
 }
 
+// askQMP is like withQMP for a method of qmp.Client that has a result.
+func askQMP[T any](ctx context.Context, s *Session, query func(*qmp.Client, context.Context) (T, error)) (T, error) {
+	var result T
+	err := s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) (err error) {
+		result, err = query(c, ctx)
+		return err
+	})
+	return result, err
+}
+
 // waitForClient returns the QMP connection, or errNoQMP if ctx ends first.
 func (s *Session) waitForClient(ctx context.Context) (*qmp.Client, error) {
 	for {
-		s.mu.Lock()
-		c := s.client
-		s.mu.Unlock()
-		if c != nil {
+		if c := s.currentClient(); c != nil {
 			return c, nil
 		}
+
 		select { // QEMU may still be starting
 		case <-ctx.Done():
 			return nil, errNoQMP
@@ -245,42 +271,27 @@ func (s *Session) waitForClient(ctx context.Context) (*qmp.Client, error) {
 	}
 }
 
-// RequestStop presses the guest's power button through QMP. It first resumes a paused guest, which could not react.
-func (s *Session) RequestStop(ctx context.Context, _ *shimclient.Shim) error {
-	s.mu.Lock()
-	s.stopping = true
-	s.mu.Unlock()
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		if state, err := (control{c}).QueryState(ctx); err == nil && isPaused(state) {
-			if err := s.resumeIfAllowed(ctx, c); err != nil {
-				return err
-			}
-		}
-		return s.pressButton(ctx, c)
-	})
-}
-
 // DiskCounters returns the bytes that the guest has read and written, without waiting for a
 // connection.
 func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err error) {
-	s.mu.Lock()
-	c := s.client
-	s.mu.Unlock()
+	c := s.currentClient()
 	if c == nil {
 		return 0, 0, errNoQMP
 	}
-	var all []struct {
+
+	var devices []struct {
 		Stats struct {
 			Read    uint64 `json:"rd_bytes"`
 			Written uint64 `json:"wr_bytes"`
 		} `json:"stats"`
 	}
-	if err := c.Execute(ctx, "query-blockstats", nil, &all); err != nil {
+	if err := c.Execute(ctx, "query-blockstats", nil, &devices); err != nil {
 		return 0, 0, err
 	}
-	for _, d := range all {
-		read = read + d.Stats.Read
-		written = written + d.Stats.Written
+
+	for _, device := range devices {
+		read += device.Stats.Read
+		written += device.Stats.Written
 	}
 	return read, written, nil
 }
@@ -300,7 +311,7 @@ func (s *Session) setPauseOrdered(ordered bool) {
 // Resume continues a paused guest through QMP, unless a migration forbids that.
 func (s *Session) Resume(ctx context.Context) error {
 	s.setPauseOrdered(false)
-	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return s.resumeIfAllowed(ctx, c) })
+	return s.withQMP(ctx, s.resumeIfAllowed)
 }
 
 // Close stops watching QEMU. The guest continues to run.
@@ -312,8 +323,12 @@ func (s *Session) Close() {
 // ResumeIfPaused resumes the guest if it is paused. A QEMU that does not respond yet is not paused.
 func (s *Session) ResumeIfPaused(ctx context.Context) error {
 	err := s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		if state, err := (control{c}).QueryState(ctx); err != nil || !isPaused(state) {
+		state, err := control{c}.QueryState(ctx)
+		if err != nil {
 			return err
+		}
+		if !isPaused(state) {
+			return nil
 		}
 		return s.resumeIfAllowed(ctx, c)
 	})
@@ -330,40 +345,57 @@ func (s *Session) Execute(ctx context.Context, command string, result any) error
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Execute(ctx, command, nil, result) })
 }
 
-// queryState returns the guest's state. After an internal error of KVM, it also makes QEMU quit.
-func (s *Session) queryState(ctx context.Context, c *qmp.Client) (driver.State, error) {
-	status, err := c.Status(ctx)
-	s.mu.Lock()
-	lacksSpace := s.shortage != nil
-	s.mu.Unlock()
-	switch {
-	case err != nil:
-		return driver.NotRunning, err
-	case status == "inmigrate":
-		return driver.Waiting, nil
-	case status == "internal-error": // KVM can't continue the guest, and QEMU would never exit
-		s.mu.Lock()
-		s.kvmFailed = true
-		s.mu.Unlock()
-		return driver.NotRunning, c.Execute(ctx, "quit", nil, nil)
-	case status == "io-error", status == "paused" && lacksSpace:
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.diskFull = true
-		if s.pauseOrdered {
-			return driver.Paused, nil
-		}
-		return driver.OutOfSpace, nil
-	case status != "postmigrate":
-		return guestStates[status], nil
-	}
-	// A paused guest is also in postmigrate after a failed migration.
-	m, err := c.Migration(ctx)
+// reportState returns the guest's state, and passes it to onState unless it is driver.NotRunning.
+func (s *Session) reportState(ctx context.Context, c *qmp.Client) (driver.State, error) {
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
+	defer cancel()
+
+	state, err := s.queryState(ctx, c)
 	if err != nil {
 		return driver.NotRunning, err
 	}
-	if m.Status == qmp.MigrationCompleted {
-		return driver.MigratedOut, nil
+	if state != driver.NotRunning {
+		s.onState(state)
 	}
-	return driver.Paused, nil
+	return state, nil
+}
+
+// queryState returns the guest's state. After an internal error of KVM, it also makes QEMU quit.
+func (s *Session) queryState(ctx context.Context, c *qmp.Client) (driver.State, error) {
+	status, err := c.Status(ctx)
+	if err != nil {
+		return driver.NotRunning, err
+	}
+
+	switch status {
+	case qmp.StatusInMigrate:
+		return driver.Waiting, nil
+
+	case qmp.StatusInternalError: // KVM can't continue the guest, and QEMU would never exit
+		s.mu.Lock()
+		s.kvmFailed = true
+		s.mu.Unlock()
+		return driver.NotRunning, c.Quit(ctx)
+
+	case qmp.StatusIOError:
+		return s.noteDiskFull(), nil
+
+	case qmp.StatusPaused:
+		if s.isPausedByGuard() {
+			return s.noteDiskFull(), nil
+		}
+		return driver.Paused, nil
+
+	case qmp.StatusPostMigrate:
+		// A paused guest is also in postmigrate after a failed migration.
+		migration, err := c.Migration(ctx)
+		if err != nil {
+			return driver.NotRunning, err
+		}
+		if migration.Status == qmp.MigrationCompleted {
+			return driver.MigratedOut, nil
+		}
+		return driver.Paused, nil
+	}
+	return guestStates[status], nil
 }

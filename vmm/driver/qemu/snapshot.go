@@ -63,52 +63,94 @@ func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	if s.relativeSockets {
 		socket = s.dir.OutgoingPath()
 	}
-	if err := hostfs.RemoveStale(filepath.Dir(socket), filepath.Base(socket)); err != nil {
-		return err
-	}
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})
+	listener, err := listenAfresh(socket)
 	if err != nil {
 		return err
 	}
-	defer l.Close() // which removes the socket
+	defer listener.Close() // which removes the socket
 	if err := s.dir.GrantSocket(socket); err != nil {
 		return err
 	}
+
 	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		return c.SaveTo(ctx, s.socketArg(socket))
 	})
 	if err != nil {
 		return err
 	}
-	l.SetDeadline(time.Now().Add(driver.StallTimeout))
-	conn, err := l.Accept()
+
+	// From here on QEMU is sending, so each failure must cancel the save.
+	conn, err := acceptStream(listener)
 	if err != nil {
 		return errors.Join(fmt.Errorf("QEMU can't save its guest: %w", err), s.cancelSave(ctx))
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	f, err := os.OpenFile(filepath.Join(dir, storage.MemoryFile), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	stopWatching := context.AfterFunc(ctx, func() { conn.Close() }) // interrupts the copy
+	defer stopWatching()
+
+	if err := writeStream(filepath.Join(dir, storage.MemoryFile), timeoutConn{conn}); err != nil {
+		return errors.Join(err, s.cancelSave(ctx))
+	}
+	return s.waitForTransfer(ctx, qmp.StatusPostMigrate)
+}
+
+// listenAfresh listens on a unix socket, and replaces one that an earlier daemon has left.
+func listenAfresh(socket string) (*net.UnixListener, error) {
+	if err := hostfs.RemoveStale(filepath.Dir(socket), filepath.Base(socket)); err != nil {
+		return nil, err
+	}
+	return net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})
+}
+
+// acceptStream waits up to driver.StallTimeout for QEMU to connect.
+func acceptStream(listener *net.UnixListener) (net.Conn, error) {
+	if err := listener.SetDeadline(time.Now().Add(driver.StallTimeout)); err != nil {
+		return nil, err
+	}
+	return listener.Accept()
+}
+
+// writeStream copies a migration stream to a new file.
+func writeStream(path string, stream io.Reader) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return errors.Join(err, s.cancelSave(ctx))
+		return err
 	}
-	_, err = io.Copy(f, timeoutConn{conn})
-	if err = errors.Join(err, f.Close()); err != nil {
-		return errors.Join(err, s.cancelSave(ctx))
+
+	_, copyErr := io.Copy(f, stream)
+	if err := errors.Join(copyErr, f.Close()); err != nil {
+		return err
 	}
-	return s.waitForStatus(ctx, "postmigrate", "completed")
+	return nil
 }
 
 // cancelSave cancels a save and waits until QEMU has stopped it. The guest cannot resume earlier.
 func (s *Session) cancelSave(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
-	err := s.Execute(ctx, "migrate_cancel", nil)
-	for end := time.Now().Add(driver.RequestTimeout); err == nil && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		status, _, queryErr := s.transferStatus(ctx)
-		if queryErr != nil || status != "cancelling" && status != "active" && status != "setup" && status != "device" {
-			return queryErr
-		}
+	if err := s.CancelMigration(ctx); err != nil {
+		return err
 	}
-	return err
+
+	deadline := time.Now().Add(driver.RequestTimeout)
+	for time.Now().Before(deadline) {
+		migration, err := s.queryMigration(ctx)
+		if err != nil {
+			return err
+		}
+		if !isStillSaving(migration) {
+			return nil
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+	return nil
+}
+
+func isStillSaving(migration qmp.Migration) bool {
+	switch migration.Status {
+	case qmp.MigrationSetup, qmp.MigrationActive, qmp.MigrationDevice, qmp.MigrationCancelling:
+		return true
+	}
+	return false
 }
 
 // LoadMemory sends the memory of the snapshot in dir to a QEMU that waits for an incoming migration.
@@ -121,30 +163,35 @@ func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 	return s.loadStream(ctx, f)
 }
 
+// loadStream sends a migration stream to QEMU, and returns when QEMU has loaded it.
 func (s *Session) loadStream(ctx context.Context, stream io.Reader) error {
 	conn, err := s.dialIncoming(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	stopWatching := context.AfterFunc(ctx, func() { conn.Close() }) // interrupts the copy
+	defer stopWatching()
+
 	if _, err := io.Copy(timeoutConn{conn}, stream); err != nil {
 		return fmt.Errorf("QEMU can't load its guest: %w: %s", err, s.logTail())
 	}
-	conn.Close()
-	return s.waitForStatus(ctx, "paused", "completed")
+	conn.Close() // QEMU must see the end of a truncated stream
+	return s.waitForTransfer(ctx, qmp.StatusPaused)
 }
 
 // dialIncoming connects to QEMU's incoming migration socket, and retries while QEMU starts.
 func (s *Session) dialIncoming(ctx context.Context) (net.Conn, error) {
-	for end := time.Now().Add(driver.StallTimeout); ; {
-		c, err := driver.DialHypervisor(ctx, filepath.Join(s.dir.Run, driver.IncomingSocket))
+	deadline := time.Now().Add(driver.StallTimeout)
+	for {
+		conn, err := driver.DialHypervisor(ctx, filepath.Join(s.dir.Run, driver.IncomingSocket))
 		if err == nil {
-			return c, nil
+			return conn, nil
 		}
-		if errors.Is(err, driver.ErrWrongPeer) || time.Now().After(end) {
+		if errors.Is(err, driver.ErrWrongPeer) || time.Now().After(deadline) {
 			return nil, err
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
@@ -153,28 +200,28 @@ func (s *Session) dialIncoming(ctx context.Context) (net.Conn, error) {
 	}
 }
 
-// waitForStatus polls until QEMU reports the given run state and migration status.
-func (s *Session) waitForStatus(ctx context.Context, state, transfer string) error {
-	for end := time.Now().Add(driver.StallTimeout); ; {
-		status, why, err := s.transferStatus(ctx)
+// waitForTransfer polls until the migration has completed, and QEMU has the run state wantStatus.
+func (s *Session) waitForTransfer(ctx context.Context, wantStatus string) error {
+	deadline := time.Now().Add(driver.StallTimeout)
+	for {
+		migration, err := s.queryMigration(ctx)
 		if err != nil {
 			return fmt.Errorf("%w: %s", err, s.logTail())
 		}
-		if status == "failed" || status == "cancelled" {
-			return fmt.Errorf("QEMU has cancelled the transfer: %s", why)
+		if migration.Status == qmp.MigrationFailed || migration.Status == qmp.MigrationCancelled {
+			return fmt.Errorf("QEMU has cancelled the transfer: %s", migration.Desc)
 		}
-		now := ""
-		err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) (err error) {
-			now, err = c.Status(ctx)
-			return err
-		})
-		switch {
-		case err != nil:
+
+		status, err := askQMP(ctx, s, (*qmp.Client).Status)
+		if err != nil {
 			return fmt.Errorf("%w: %s", err, s.logTail())
-		case now == state && status == transfer:
+		}
+		if status == wantStatus && migration.Status == qmp.MigrationCompleted {
 			return nil
-		case time.Now().After(end):
-			return fmt.Errorf("QEMU does not complete the transfer: the state is %s, %s", now, status)
+		}
+
+		if time.Now().After(deadline) {
+			return fmt.Errorf("QEMU does not complete the transfer: the state is %s, %s", status, migration.Status)
 		}
 		select {
 		case <-ctx.Done():
@@ -184,24 +231,15 @@ func (s *Session) waitForStatus(ctx context.Context, state, transfer string) err
 	}
 }
 
-func (s *Session) transferStatus(ctx context.Context) (status, why string, err error) {
-	var m struct {
-		Status string `json:"status"`
-		Error  string `json:"error-desc"`
-	}
-	err = s.Execute(ctx, "query-migrate", &m)
-	return m.Status, m.Error, err
-}
-
 // timeoutConn is a connection whose reads and writes each time out after StallTimeout.
 type timeoutConn struct{ net.Conn }
 
-func (dir timeoutConn) Read(b []byte) (int, error) {
-	dir.SetReadDeadline(time.Now().Add(driver.StallTimeout))
-	return dir.Conn.Read(b)
+func (c timeoutConn) Read(b []byte) (int, error) {
+	c.SetReadDeadline(time.Now().Add(driver.StallTimeout))
+	return c.Conn.Read(b)
 }
 
-func (dir timeoutConn) Write(b []byte) (int, error) {
-	dir.SetWriteDeadline(time.Now().Add(driver.StallTimeout))
-	return dir.Conn.Write(b)
+func (c timeoutConn) Write(b []byte) (int, error) {
+	c.SetWriteDeadline(time.Now().Add(driver.StallTimeout))
+	return c.Conn.Write(b)
 }

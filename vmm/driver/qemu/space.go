@@ -1,16 +1,14 @@
 package qemu
 
 import (
-	"cmp"
 	"context"
+	"encoding/json"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
@@ -25,31 +23,43 @@ const sparseFile = "sparse"
 // listSparseDisks writes sparseFile, so that the session of a later daemon finds the disks too.
 func listSparseDisks(b driver.Boot) error {
 	var paths []string
-	for _, d := range b.Disks {
-		isLayer := b.Program && d.Name == bootspec.WritableLayerDisk
-		if (isLayer || !isOwnDisk(b, d)) && !d.ReadOnly {
-			paths = append(paths, d.Path)
+	for _, disk := range b.Disks {
+		// The other disks of a VM have reserved their whole size.
+		isLayer := b.Program && disk.Name == bootspec.WritableLayerDisk
+		isOvercommitted := isLayer || !isOwnDisk(b, disk)
+		if isOvercommitted && !disk.ReadOnly {
+			paths = append(paths, disk.Path)
 		}
 	}
-	if paths == nil {
+	if len(paths) == 0 {
 		return nil
 	}
-	return durable.WriteFile(filepath.Join(b.Dir.Run, sparseFile), []byte(strings.Join(paths, "\x00")), 0o600)
+
+	list := strings.Join(paths, "\x00")
+	return durable.WriteFile(filepath.Join(b.Dir.Run, sparseFile), []byte(list), 0o600)
 }
 
 // isOwnDisk reports whether a disk belongs to the VM.
-func isOwnDisk(b driver.Boot, d storage.Disk) bool {
-	holdsDisk := func(v *logv1.VolumeConfig) bool { return v.Volume.GetOwner() != "" && v.Disk == d.Name }
-	return slices.ContainsFunc(b.Assignment.GetVolumes(), holdsDisk)
+func isOwnDisk(b driver.Boot, disk storage.Disk) bool {
+	for _, config := range b.Assignment.GetVolumes() {
+		if config.Disk == disk.Name && config.Volume.GetOwner() != "" {
+			return true
+		}
+	}
+	return false
 }
 
 // measureSparseDisks returns how many bytes the disks of sparseFile use on the host.
-func (s *Session) measureSparseDisks() (bytes int64) {
-	list, _ := os.ReadFile(filepath.Join(s.dir.Run, sparseFile))
-	for path := range strings.FieldsFuncSeq(string(list), func(r rune) bool { return r == 0 }) {
-		bytes += hostfs.Usage(path)
+func (s *Session) measureSparseDisks() int64 {
+	list, _ := os.ReadFile(filepath.Join(s.dir.Run, sparseFile)) // a VM without such disks has no list
+
+	var used int64
+	for path := range strings.SplitSeq(string(list), "\x00") {
+		if path != "" {
+			used += hostfs.Usage(path)
+		}
 	}
-	return bytes
+	return used
 }
 
 // guardSpace pauses a guest whose writable layer or volume grows while the disk of the host is nearly full. These
@@ -65,47 +75,103 @@ func (s *Session) guardSpace(ctx context.Context, c *qmp.Client) {
 	if shortage == nil {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	if status, err := c.Status(ctx); err != nil || status != "running" {
+	if status, err := c.Status(ctx); err != nil || status != qmp.StatusRunning {
 		return
 	}
+
+	// A guest that is migrating or shutting down is about to end here.
 	s.mu.Lock()
-	exempt := s.sending || s.stopping
-	if !exempt {
-		s.shortage = shortage
+	if s.sending || s.stopping {
+		s.mu.Unlock()
+		return
 	}
+	s.shortage = shortage
 	s.mu.Unlock()
-	if !exempt {
-		err := control{c}.Pause(ctx)
-		s.log.Warn("pausing a VM, because its writable layer or volume grows and the disk of the host is nearly full",
-			"dir", s.dir.State, "needed_mib", shortage.NeededMib, "err", err)
+
+	err := control{c}.Pause(ctx)
+	s.log.Warn("pausing a VM, because its writable layer or volume grows and the disk of the host is nearly full",
+		"dir", s.dir.State, "needed_mib", shortage.NeededMib, "err", err)
+}
+
+// isPausedByGuard reports whether guardSpace has paused the guest.
+func (s *Session) isPausedByGuard() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.shortage != nil
+}
+
+// handleIOError records it if QEMU has paused the guest because the host's disk is full. The caller holds s.mu.
+func (s *Session) handleIOError(event qmp.Event) {
+	var ioError struct {
+		NoSpace bool   `json:"nospace"`
+		Action  string `json:"action"`
 	}
+	_ = json.Unmarshal(event.Data, &ioError) // an invalid event is ignored
+
+	const actionStop = "stop"
+	pausedForSpace := ioError.NoSpace && ioError.Action == actionStop
+	if !pausedForSpace {
+		return
+	}
+	if s.diskFull { // each pending write has an event
+		return
+	}
+
+	s.diskFull = true
+	trySignal(s.stateChanged)
+	s.log.Warn("a VM is paused, because the host's disk is full; it resumes when there is free space", "dir", s.dir.State)
+}
+
+// noteDiskFull records that the guest is paused for lack of space, and returns the state to report. An ordered
+// pause takes precedence, because free space does not end it.
+func (s *Session) noteDiskFull() driver.State {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.diskFull = true
+	if s.pauseOrdered {
+		return driver.Paused
+	}
+	return driver.OutOfSpace
 }
 
 // resumeIfSpace resumes a guest that was paused by a full disk, once there is space. QEMU retries
 // the failed write, so no data is lost.
 func (s *Session) resumeIfSpace(ctx context.Context, c *qmp.Client) {
 	s.mu.Lock()
-	resume := s.diskFull && !s.pauseOrdered && s.hasSpace()
-	s.diskFull = s.diskFull && !resume
-	s.mu.Unlock()
-	if resume {
-		resumeCtx, cancel := context.WithTimeout(ctx, qmpTimeout)
-		_ = s.resumeIfAllowed(resumeCtx, c) // the next event shows the result
-		cancel()
+	waitsForSpace := s.diskFull && !s.pauseOrdered
+	if !waitsForSpace || !s.hasSpace() {
+		s.mu.Unlock()
+		return
 	}
+	s.diskFull = false
+	s.mu.Unlock()
+
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
+	defer cancel()
+	_ = s.resumeIfAllowed(ctx, c) // the next event shows the result
 }
 
 // enoughSpace is the free disk space, in bytes, that a guest needs to continue. With less,
 // its next writes would pause it again at once, and each time is an event.
 const enoughSpace = 16 << 20
 
+// hasSpace reports whether the host's disk has enough space for the guest to continue. The caller holds s.mu.
 func (s *Session) hasSpace() bool {
 	if s.shortage != nil {
 		return storage.MeasureShortage(s.dir.State, s.shortage) == nil
 	}
-	var st unix.Statfs_t
-	dir := cmp.Or(s.dir.State, s.dir.Run)
-	return unix.Statfs(dir, &st) != nil || st.Bavail*uint64(st.Bsize) >= enoughSpace
+
+	dir := s.dir.State
+	if dir == "" {
+		dir = s.dir.Run
+	}
+	var stat unix.Statfs_t
+	if err := unix.Statfs(dir, &stat); err != nil {
+		return true // QEMU pauses the guest again if the disk is still full
+	}
+	return stat.Bavail*uint64(stat.Bsize) >= enoughSpace
 }

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 
 	"golang.org/x/sys/unix"
@@ -34,50 +33,81 @@ func (m Machine) SealsTemplates() bool { return bootspec.CompareVersions(m.Versi
 
 // TemplateFor returns the template of a boot, and whether it can have one. The template's own guest runs as user, which may be nil.
 func (m Machine) TemplateFor(b driver.Boot, user *shim.User) (templates.Recipe, bool) {
-	p := placeholdersOf(b)
-	// Each daemon has its own paths and its own measurement of the TSC.
-	named := p
-	general := m
-	named.Kernel = "kernel"
-	named.Initrd = "initrd"
-	general.TSCKHz = (m.TSCKHz + 2500) / 5000
-	argv, err := general.buildArgv(named)
-	program, statErr := os.Stat(m.Program)
-	var host unix.Utsname
-	if err != nil || statErr != nil || unix.Uname(&host) != nil || m.SealsTemplates() && b.MemoryMiB > maxSealedMiB {
+	if m.SealsTemplates() && b.MemoryMiB > maxSealedMiB {
 		return templates.Recipe{}, false
 	}
+
+	placeholders := placeholdersOf(b)
+	argv, err := m.stableArgv(placeholders)
+	if err != nil {
+		return templates.Recipe{}, false
+	}
+	program, err := os.Stat(m.Program)
+	if err != nil {
+		return templates.Recipe{}, false
+	}
+	var host unix.Utsname
+	if err := unix.Uname(&host); err != nil {
+		return templates.Recipe{}, false
+	}
+
 	key := vmm.TemplateKey{
-		Kernel: b.Image.GetKernel().GetDigest(), Initrd: b.Image.GetInitrd().GetDigest(), Machine: argv,
+		Kernel:     b.Image.GetKernel().GetDigest(),
+		Initrd:     b.Image.GetInitrd().GetDigest(),
+		Machine:    argv,
 		Hypervisor: fmt.Sprintln(m.Version, program.Size(), program.ModTime().UnixNano()),
 		Host:       driver.CPUModel() + unix.ByteSliceToString(host.Release[:]),
 	}
-	run := func(ctx context.Context, memory *os.File) ([]byte, error) {
-		return m.bootTemplate(ctx, p, user, memory)
+	bootGuest := func(ctx context.Context, memory *os.File) ([]byte, error) {
+		return m.bootTemplate(ctx, placeholders, user, memory)
 	}
-	return templates.Recipe{Name: key.Name(), Sealed: m.SealsTemplates(), Boot: run}, true
+	return templates.Recipe{Name: key.Name(), Sealed: m.SealsTemplates(), Boot: bootGuest}, true
+}
+
+// stableArgv returns a command line for the key of a template. Each daemon has its own paths and its own
+// measurement of the TSC, so the paths are replaced, and the frequency is rounded.
+func (m Machine) stableArgv(b driver.Boot) ([]string, error) {
+	const tscStepKHz = 5000
+	m.TSCKHz = (m.TSCKHz + tscStepKHz/2) / tscStepKHz
+	b.Kernel = "kernel"
+	b.Initrd = "initrd"
+	return m.buildArgv(b)
 }
 
 // placeholdersOf returns a boot with the same kernel and the same kinds of devices as b, and nothing else of its VM.
 func placeholdersOf(b driver.Boot) driver.Boot {
-	p := driver.Boot{
-		Name: "template", VCPUs: b.VCPUs, MemoryMiB: b.MemoryMiB, Kernel: b.Kernel, Initrd: b.Initrd, Program: true,
-		Image: &blixardv1.BootImage{Cmdline: boot.TemplateParam},
+	placeholders := driver.Boot{
+		Name:      "template",
+		VCPUs:     b.VCPUs,
+		MemoryMiB: b.MemoryMiB,
+		Kernel:    b.Kernel,
+		Initrd:    b.Initrd,
+		Program:   true,
+		Image:     &blixardv1.BootImage{Cmdline: boot.TemplateParam},
 	}
 	for i := range b.Disks {
-		p.Disks = append(p.Disks, storage.Disk{Name: strconv.Itoa(i), Format: "raw"})
+		placeholders.Disks = append(placeholders.Disks, storage.Disk{Name: strconv.Itoa(i), Format: "raw"})
 	}
-	for i, n := range b.NICs {
-		nic := network.NIC{MAC: boot.PlaceholderMAC(i)}
-		if n.Tap != "" {
-			nic.Tap = "tap"
-		}
-		if n.GuestConfig.Network != "" {
-			nic.GuestConfig = boot.Net{Device: fmt.Sprint("eth", i), Network: "routed", Addr6: netip.PrefixFrom(netip.IPv6Unspecified(), 0)}
-		}
-		p.NICs = append(p.NICs, nic)
+	for i, nic := range b.NICs {
+		placeholders.NICs = append(placeholders.NICs, placeholderNIC(i, nic))
 	}
-	return p
+	return placeholders
+}
+
+// placeholderNIC returns an interface of the same kind as nic, without its names and addresses.
+func placeholderNIC(index int, nic network.NIC) network.NIC {
+	placeholder := network.NIC{MAC: boot.PlaceholderMAC(index)}
+	if nic.Tap != "" {
+		placeholder.Tap = "tap"
+	}
+	if nic.GuestConfig.Network != "" {
+		placeholder.GuestConfig = boot.Net{
+			Device:  fmt.Sprint("eth", index),
+			Network: "routed",
+			Addr6:   netip.PrefixFrom(netip.IPv6Unspecified(), 0),
+		}
+	}
+	return placeholder
 }
 
 // fileMemoryArgs returns the arguments that map a file as the guest's memory. The memory has QEMU's default name, so
@@ -101,20 +131,26 @@ func pathOfFD(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }
 
 // PrepareFromTemplate is like PrepareCommand, but QEMU waits for LoadTemplate. The method also writes driver.IdentityFile.
 func (d *Driver) PrepareFromTemplate(ctx context.Context, b driver.Boot, t *templates.Template) (driver.Command, error) {
-	b.Kernel = ""
+	b.Kernel = "" // the template's memory already has the kernel
 	b.Program = true
-	c, err := d.PrepareRestore(ctx, b, "")
+	command, err := d.PrepareRestore(ctx, b, "")
 	if err != nil {
-		return c, err
+		return driver.Command{}, err
 	}
+
+	command.Inherit = t.Memory
+	command.Argv = append(command.Argv, d.machine.templateMemoryArgs(b)...)
 	// Each announcement of the interfaces interrupts the guest. With none, QEMU crashes when the guest resets an interface.
-	c.Argv = slices.Concat(c.Argv, d.machine.templateMemoryArgs(b), []string{"-global", "migration.announce-rounds=1"})
-	c.Inherit = t.Memory
+	command.Argv = append(command.Argv, "-global", "migration.announce-rounds=1")
+
 	identity, err := json.Marshal(b.Identity())
 	if err != nil {
-		return c, err
+		return driver.Command{}, err
 	}
-	return c, durable.WriteFile(filepath.Join(b.Dir.Run, driver.IdentityFile), identity, 0o600)
+	if err := durable.WriteFile(filepath.Join(b.Dir.Run, driver.IdentityFile), identity, 0o600); err != nil {
+		return driver.Command{}, err
+	}
+	return command, nil
 }
 
 // LoadTemplate loads the state of the devices into an instance from PrepareFromTemplate, and runs the guest.
@@ -127,6 +163,8 @@ func (s *Session) LoadTemplate(ctx context.Context, t *templates.Template, conne
 	if err := connect(); err != nil {
 		return err
 	}
+
+	// The template's state lacks the memory, which QEMU has mapped from the file.
 	if err := c.SkipFileMemory(ctx, true); err != nil {
 		return err
 	}
@@ -136,5 +174,7 @@ func (s *Session) LoadTemplate(ctx context.Context, t *templates.Template, conne
 	if err := c.Execute(ctx, "cont", nil, nil); err != nil {
 		return err
 	}
+
+	// A later snapshot or migration must include the memory.
 	return c.SkipFileMemory(ctx, false)
 }

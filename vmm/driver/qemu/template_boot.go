@@ -1,7 +1,6 @@
 package qemu
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -27,123 +26,227 @@ import (
 // templateGuest is the QEMU that boots a template. The process has only descriptors, and ends with the daemon.
 // So a crash leaves nothing behind.
 type templateGuest struct {
-	files []*os.File // from descriptor 3 on
+	files []*os.File // QEMU's descriptors, from firstExtraFD on
 	conns []net.Conn
-	err   error // the first failure to open one of them
 
 	monitor, agent net.Conn
 }
 
-// pass gives QEMU a descriptor, and returns its number there.
-func (g *templateGuest) pass(fd int, err error) int {
-	g.err = cmp.Or(g.err, err)
-	if err == nil {
-		g.files = append(g.files, os.NewFile(uintptr(fd), "template"))
-	}
-	return 2 + len(g.files)
+// firstExtraFD is the number of the first of exec.Cmd.ExtraFiles in the child.
+const firstExtraFD = 3
+
+// pass gives QEMU a descriptor, and returns the file and its number there. The guest owns the descriptor.
+func (g *templateGuest) pass(fd int) (file *os.File, childFD int) {
+	file = os.NewFile(uintptr(fd), "template")
+	childFD = firstExtraFD + len(g.files)
+	g.files = append(g.files, file)
+	return file, childFD
 }
 
 // passCopy gives QEMU a file in memory with the content of another file, and returns its path there.
-func (g *templateGuest) passCopy(path string) string {
-	fd := g.pass(unix.MemfdCreate("copy", unix.MFD_CLOEXEC))
+func (g *templateGuest) passCopy(path string) (string, error) {
+	fd, err := unix.MemfdCreate("copy", unix.MFD_CLOEXEC)
+	if err != nil {
+		return "", err
+	}
+	to, childFD := g.pass(fd)
+
 	from, err := os.Open(path)
-	g.err = cmp.Or(g.err, err)
-	if g.err == nil {
-		_, g.err = io.Copy(g.files[fd-3], from)
+	if err != nil {
+		return "", err
 	}
-	from.Close()
-	return pathOfFD(fd)
+	defer from.Close()
+	if _, err := io.Copy(to, from); err != nil {
+		return "", err
+	}
+	return pathOfFD(childFD), nil
 }
 
-// passSocket gives QEMU one end of a connection, and stores the other in conn.
-func (g *templateGuest) passSocket(conn *net.Conn) int {
+// passSocket gives QEMU one end of a connection. The results are the other end, and the number of QEMU's.
+func (g *templateGuest) passSocket() (conn net.Conn, childFD int, err error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
-	if err == nil {
-		own := os.NewFile(uintptr(pair[0]), "template")
-		defer own.Close()
-		*conn, err = net.FileConn(own)
-		if err == nil {
-			g.conns = append(g.conns, *conn)
-		} else {
-			unix.Close(pair[1])
-		}
+	if err != nil {
+		return nil, 0, err
 	}
-	return g.pass(pair[1], err)
+	_, childFD = g.pass(pair[1])
+
+	own := os.NewFile(uintptr(pair[0]), "template")
+	defer own.Close() // FileConn has a duplicate
+	conn, err = net.FileConn(own)
+	if err != nil {
+		return nil, 0, err
+	}
+	g.conns = append(g.conns, conn)
+	return conn, childFD, nil
 }
 
-// passTap gives QEMU a tap that stays down. Only a tap lets the guest negotiate offloading.
-func (g *templateGuest) passTap() int {
+// passTap gives QEMU a tap that stays down, and returns its number there. Only a tap lets the guest negotiate
+// offloading.
+func (g *templateGuest) passTap() (int, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC, 0)
-	if err == nil {
-		request, _ := unix.NewIfreq("template%d") // the name is short enough
-		request.SetUint16(unix.IFF_TAP | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
-		g.err = cmp.Or(g.err, os.NewSyscallError("create a tap", unix.IoctlIfreq(fd, unix.TUNSETIFF, request)))
+	if err != nil {
+		return 0, err
 	}
-	return g.pass(fd, err)
+
+	request, _ := unix.NewIfreq("template%d") // the name is short enough
+	request.SetUint16(unix.IFF_TAP | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
+	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
+		_ = unix.Close(fd)
+		return 0, os.NewSyscallError("create a tap", err)
+	}
+
+	_, childFD := g.pass(fd)
+	return childFD, nil
 }
 
+// close releases all descriptors, and may be called again. None of the files is on a disk of a VM.
 func (g *templateGuest) close() {
-	for _, f := range g.files {
-		f.Close()
+	for _, file := range g.files {
+		_ = file.Close()
 	}
-	for _, c := range g.conns {
-		c.Close()
+	for _, conn := range g.conns {
+		conn.Close()
 	}
 }
 
-// replaceBackends replaces the sockets, logs and taps in a command line. The devices stay those of a VM.
-func (g *templateGuest) replaceBackends(argv []string) []string {
-	for i, option := range argv[:len(argv)-1] {
-		fields := strings.Split(argv[i+1], ",") // a kind, an id, and more
-		switch value := &argv[i+1]; {
-		case option == "-qmp":
-			argv[i] = "-mon"
-			*value = "chardev=qmp,mode=control"
-		case option == "-chardev" && fields[1] == "id=ag":
-			*value = fmt.Sprint("socket,id=ag,fd=", g.passSocket(&g.agent))
-		case option == "-chardev":
-			*value = "file,path=/dev/null," + fields[1]
-		case option == "-netdev" && fields[0] == "tap":
-			*value = fmt.Sprintf("tap,%s,fd=%d", fields[1], g.passTap())
-		case option == "-netdev":
-			*value = fmt.Sprintf("hubport,%s,hubid=%d", fields[1], i)
-		}
-	}
-	return append(argv, "-chardev", fmt.Sprint("socket,id=qmp,fd=", g.passSocket(&g.monitor)))
-}
-
-// bootTemplate boots a guest with placeholders in memory, and returns the state of its devices.
-func (m Machine) bootTemplate(ctx context.Context, b driver.Boot, user *shim.User, memory *os.File) ([]byte, error) {
-	g := new(templateGuest)
-	defer g.close()
-	b.Kernel, b.Initrd, b.Disks = g.passCopy(b.Kernel), g.passCopy(b.Initrd), slices.Clone(b.Disks)
-	for i := range b.Disks {
-		b.Disks[i].Path = g.passCopy(os.DevNull)
+// buildArgv returns the command line of a QEMU that boots b into the file memory, and opens all that it needs.
+func (g *templateGuest) buildArgv(m Machine, b driver.Boot, memory *os.File) ([]string, error) {
+	b, err := g.passBootFiles(b)
+	if err != nil {
+		return nil, err
 	}
 	argv, err := m.buildArgv(b)
 	if err != nil {
 		return nil, err
 	}
-	argv = append(g.replaceBackends(argv), m.fileMemoryArgs(b, g.pass(unix.FcntlInt(memory.Fd(), unix.F_DUPFD_CLOEXEC, 0)), "share=on")...)
-	if g.err != nil {
-		return nil, g.err
+	argv, err = g.replaceBackends(argv)
+	if err != nil {
+		return nil, err
 	}
+
+	duplicate, err := unix.FcntlInt(memory.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	_, memoryFD := g.pass(duplicate)
+	return append(argv, m.fileMemoryArgs(b, memoryFD, "share=on")...), nil
+}
+
+// passBootFiles gives QEMU the kernel, the initrd and an empty file for each disk. The result is b with their paths.
+func (g *templateGuest) passBootFiles(b driver.Boot) (driver.Boot, error) {
+	var err error
+	b.Kernel, err = g.passCopy(b.Kernel)
+	if err != nil {
+		return driver.Boot{}, err
+	}
+	b.Initrd, err = g.passCopy(b.Initrd)
+	if err != nil {
+		return driver.Boot{}, err
+	}
+
+	b.Disks = slices.Clone(b.Disks)
+	for i := range b.Disks {
+		b.Disks[i].Path, err = g.passCopy(os.DevNull)
+		if err != nil {
+			return driver.Boot{}, err
+		}
+	}
+	return b, nil
+}
+
+// replaceBackends replaces the sockets, logs and taps in a command line. The devices stay those of a VM.
+func (g *templateGuest) replaceBackends(argv []string) ([]string, error) {
+	for i := 0; i+1 < len(argv); i++ {
+		var err error
+		switch argv[i] {
+		case "-qmp":
+			argv[i] = "-mon"
+			argv[i+1] = "chardev=qmp,mode=control"
+		case "-chardev":
+			argv[i+1], err = g.replaceChardev(argv[i+1])
+		case "-netdev":
+			argv[i+1], err = g.replaceNetdev(argv[i+1], i)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	monitor, monitorFD, err := g.passSocket()
+	if err != nil {
+		return nil, err
+	}
+	g.monitor = monitor
+	return append(argv, "-chardev", fmt.Sprintf("socket,id=qmp,fd=%d", monitorFD)), nil
+}
+
+// replaceChardev connects the agent's port to g.agent, and discards the output of all other ports.
+func (g *templateGuest) replaceChardev(value string) (string, error) {
+	_, id := splitBackend(value)
+	if id != "id=ag" {
+		return "file,path=/dev/null," + id, nil
+	}
+
+	conn, childFD, err := g.passSocket()
+	if err != nil {
+		return "", err
+	}
+	g.agent = conn
+	return fmt.Sprintf("socket,%s,fd=%d", id, childFD), nil
+}
+
+// replaceNetdev returns a backend that leads nowhere. hubID must differ for each interface.
+func (g *templateGuest) replaceNetdev(value string, hubID int) (string, error) {
+	kind, id := splitBackend(value)
+	if kind != "tap" {
+		return fmt.Sprintf("hubport,%s,hubid=%d", id, hubID), nil
+	}
+
+	childFD, err := g.passTap()
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("tap,%s,fd=%d", id, childFD), nil
+}
+
+// splitBackend returns the first two fields of a value such as "socket,id=con,path=/run/con".
+func splitBackend(value string) (kind, id string) {
+	fields := strings.Split(value, ",")
+	return fields[0], fields[1]
+}
+
+// bootTemplate boots a guest with placeholders in memory, and returns the state of its devices.
+func (m Machine) bootTemplate(ctx context.Context, b driver.Boot, user *shim.User, memory *os.File) ([]byte, error) {
+	guest := new(templateGuest)
+	defer guest.close()
+	argv, err := guest.buildArgv(m, b, memory)
+	if err != nil {
+		return nil, err
+	}
+
+	// On return, the end of ctx kills QEMU, and then we wait for its exit.
 	var process sync.WaitGroup
 	defer process.Wait()
 	ctx, cancel := context.WithTimeout(ctx, 2*testBootTimeout)
 	defer cancel()
-	ctx, ended := context.WithCancelCause(ctx)
+	ctx, reportExit := context.WithCancelCause(ctx)
+
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Env = []string{"PATH=/usr/bin:/bin"}
-	cmd.ExtraFiles = g.files
+	cmd.Env = []string{driver.HypervisorPath}
+	cmd.ExtraFiles = guest.files
 	process.Go(func() {
 		out, err := isolate.OutputAs(user, cmd)
-		ended(fmt.Errorf("QEMU has ended (%v): %s", err, driver.LastLines(string(out), 2, 400)))
-		g.close()
+		reportExit(fmt.Errorf("QEMU has ended (%v): %s", err, driver.LastLines(string(out), 2, 400)))
+		guest.close()
 	})
-	state, err := g.saveWhenReady(ctx, len(b.Disks))
+
+	state, err := guest.saveWhenReady(ctx, len(b.Disks))
 	if err != nil {
-		return nil, cmp.Or(context.Cause(ctx), err)
+		// QEMU's exit or the timeout explains more than the request that has failed because of it.
+		if cause := context.Cause(ctx); cause != nil {
+			return nil, cause
+		}
+		return nil, err
 	}
 	return state, nil
 }
@@ -157,12 +260,21 @@ func (g *templateGuest) saveWhenReady(ctx context.Context, disks int) ([]byte, e
 	if err := g.awaitAgent(ctx, c); err != nil {
 		return nil, err
 	}
-	err = c.Execute(ctx, "stop", nil, nil)
-	// The interrupt of each resize stays pending. So each guest from the template first reads the sizes of its real disks.
-	for i := range disks {
-		err = cmp.Or(err, c.Execute(ctx, "block_resize", map[string]any{"device": driveID(i), "size": 512}, nil))
+	if err := c.Execute(ctx, "stop", nil, nil); err != nil {
+		return nil, err
 	}
-	if err := cmp.Or(err, c.SkipFileMemory(ctx, true)); err != nil {
+
+	// The interrupt of each resize stays pending. So each guest from the template first reads the sizes of its real disks.
+	const sectorBytes = 512
+	for i := range disks {
+		resize := map[string]any{"device": driveID(i), "size": sectorBytes}
+		if err := c.Execute(ctx, "block_resize", resize, nil); err != nil {
+			return nil, err
+		}
+	}
+
+	// The memory is already in the template's file.
+	if err := c.SkipFileMemory(ctx, true); err != nil {
 		return nil, err
 	}
 	return c.ReadGuest(ctx, templates.MaxState)
@@ -170,13 +282,18 @@ func (g *templateGuest) saveWhenReady(ctx context.Context, disks int) ([]byte, e
 
 // awaitAgent returns when the agent has responded, and is idle again.
 func (g *templateGuest) awaitAgent(ctx context.Context, c *qmp.Client) error {
-	up := make(chan error, 1)
-	go func() { up <- agent.NewClient(g.agent).SetIdentity(ctx, nil, agent.Restored{}) }()
-	watch := bootWatch{s: &Session{log: slog.New(slog.DiscardHandler)}, until: time.Now().Add(testBootTimeout)}
+	responded := make(chan error, 1)
+	go func() {
+		// Without an identity, the call only waits for the agent.
+		responded <- agent.NewClient(g.agent).SetIdentity(ctx, nil, agent.Restored{})
+	}()
+
+	silent := &Session{log: slog.New(slog.DiscardHandler)}
+	watch := bootWatch{session: silent, until: time.Now().Add(testBootTimeout)}
 	for {
 		select {
-		case err := <-up:
-			time.Sleep(100 * time.Millisecond)
+		case err := <-responded:
+			time.Sleep(100 * time.Millisecond) // lets the agent become idle
 			return err
 		case <-time.After(sessionTick):
 			watch.resetIfStuck(ctx, c)

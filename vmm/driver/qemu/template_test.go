@@ -136,7 +136,12 @@ func inflateBalloon(t *testing.T, program, memory string, args []string) {
 		}
 		return lines.Text()
 	}
-	const device, queue, list, victim = 0xfeb00000, 0x200000, 0x210000, 0x300000
+	const (
+		device = 0xfeb00000
+		queue  = 0x200000
+		list   = 0x210000
+		victim = 0x300000
+	)
 	send("memset", queue, 8192, 0)
 	for _, write := range [][2]int{
 		{device + 0x28, 4096}, {device + 0x38, 8}, {device + 0x3c, 4096}, {device + 0x40, queue >> 12}, {device + 0x70, 7}, // a queue of 8 entries

@@ -31,36 +31,54 @@ func (m Machine) TestBoot(ctx context.Context, user *shim.User, kernel, initrd [
 }
 
 func (m Machine) bootOnce(ctx context.Context, user *shim.User, kernel, initrd []byte) (string, error) {
-	accel := "tcg"
-	if m.KVM {
-		accel = "kvm"
-	}
 	cmdline, err := m.kernelCmdline(driver.Boot{Name: "test"})
 	if err != nil {
 		return "", err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, testBootTimeout, errBootHangs)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, m.Program, "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-serial", "stdio",
-		"-M", microvmType, "-accel", accel, "-cpu", "max", "-m", "256", "-kernel", "/proc/self/fd/3", "-initrd", "/proc/self/fd/4", "-append", cmdline)
-	for _, data := range [][]byte{kernel, initrd} {
-		fd, err := unix.MemfdCreate("test-boot", unix.MFD_CLOEXEC)
+
+	cmd := exec.CommandContext(ctx, m.Program,
+		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
+		"-serial", "stdio",
+		"-M", microvmType,
+		"-accel", m.accelerator(),
+		"-cpu", "max",
+		"-m", "256",
+		"-kernel", pathOfFD(firstExtraFD),
+		"-initrd", pathOfFD(firstExtraFD+1),
+		"-append", cmdline)
+	for _, content := range [][]byte{kernel, initrd} {
+		file, err := fileInMemory(content)
 		if err != nil {
 			return "", err
 		}
-		f := os.NewFile(uintptr(fd), "test-boot")
-		defer f.Close()
-		if _, err := f.Write(data); err != nil {
-			return "", err
-		}
-		cmd.ExtraFiles = append(cmd.ExtraFiles, f)
+		defer file.Close()
+		cmd.ExtraFiles = append(cmd.ExtraFiles, file)
 	}
+
 	out, err := isolate.OutputAs(user, cmd)
-	switch {
-	case ctx.Err() != nil:
-		err = context.Cause(ctx)
-	case errors.As(err, new(*exec.ExitError)):
-		err = fmt.Errorf("QEMU: %w: %s", err, driver.LastLines(string(out), 1, 300))
+	console := string(out)
+	if ctx.Err() != nil {
+		return console, context.Cause(ctx)
 	}
-	return string(out), err
+	if _, exited := errors.AsType[*exec.ExitError](err); exited {
+		return console, fmt.Errorf("QEMU: %w: %s", err, driver.LastLines(console, 1, 300))
+	}
+	return console, err
+}
+
+// fileInMemory returns a file without a path that has the given content.
+func fileInMemory(content []byte) (*os.File, error) {
+	fd, err := unix.MemfdCreate("test-boot", unix.MFD_CLOEXEC)
+	if err != nil {
+		return nil, err
+	}
+
+	file := os.NewFile(uintptr(fd), "test-boot")
+	if _, err := file.Write(content); err != nil {
+		_ = file.Close()
+		return nil, err
+	}
+	return file, nil
 }

@@ -19,18 +19,18 @@ import (
 // So a guest is reset if two consecutive checks in its first minute find that state. At most its
 // first programs have run, and for them the reset is like a power loss.
 type bootWatch struct {
-	s     *Session
-	until time.Time // end of the checks; zero disables them
-	stuck bool      // result of the previous check
+	session *Session
+	until   time.Time // end of the checks; zero disables them
+	stuck   bool      // result of the previous check
 }
 
 // armIfBooting enables the checks if the first state of an emulated guest is running. A restored or
 // migrated guest does not boot.
 func (b *bootWatch) armIfBooting(first driver.State) {
-	if b.s.kvm || first != driver.Running {
+	if b.session.kvm || first != driver.Running {
 		return
 	}
-	b.until = b.s.dir.BootDeadline(driver.QMPSocket)
+	b.until = b.session.dir.BootDeadline(driver.QMPSocket)
 }
 
 // resetIfStuck resets the guest if this check and the previous one found it without a timer.
@@ -40,32 +40,54 @@ func (b *bootWatch) resetIfStuck(ctx context.Context, c *qmp.Client) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	was := b.stuck
+
+	wasStuck := b.stuck
 	b.stuck = isTimerDisabled(ctx, c)
-	if !b.stuck || !was {
+	stuckTwice := wasStuck && b.stuck
+	if !stuckTwice {
 		return
 	}
+
 	b.stuck = false
+	log := b.session.log.With("dir", b.session.dir.State)
 	if err := c.Reset(ctx); err != nil {
-		b.s.log.Warn("failed to reset a guest whose kernel has no timer", "dir", b.s.dir.State, "err", err)
+		log.Warn("failed to reset a guest whose kernel has no timer", "err", err)
 		return
 	}
-	b.s.log.Warn("reset a guest: its kernel had turned off its only timer, because this host was too busy while the kernel calibrated it", "dir", b.s.dir.State)
+	log.Warn("reset a guest: its kernel had turned off its only timer, because this host was too busy while the kernel calibrated it")
 }
+
+// Parts of the human monitor's output for a CPU whose timer a failed calibration has disabled.
+const (
+	timerMasked      = "LVTT\t 0x000300ec"
+	calibrationCount = " initial_count = 268435455 "
+	cpuHalted        = " HLT=1"
+)
 
 // isTimerDisabled reports whether the guest's first CPU is halted, with its APIC timer masked as a
 // failed calibration leaves it.
 func isTimerDisabled(ctx context.Context, c *qmp.Client) bool {
-	for property, want := range map[string]string{"type": "microvm-machine", "pit": "off"} {
-		var is string
-		if err := c.Get(ctx, "/machine", property, &is); err != nil || is != want {
-			return false
-		}
-	}
-	apic, err := c.Monitor(ctx, "info lapic")
-	if err != nil || !strings.Contains(apic, "LVTT\t 0x000300ec") || !strings.Contains(apic, " initial_count = 268435455 ") {
+	// Other machines have a second timer.
+	if !machineHas(ctx, c, "type", "microvm-machine") || !machineHas(ctx, c, "pit", "off") {
 		return false
 	}
-	cpu, err := c.Monitor(ctx, "info registers")
-	return err == nil && strings.Contains(cpu, " HLT=1")
+
+	apic, err := c.Monitor(ctx, "info lapic")
+	if err != nil {
+		return false
+	}
+	calibrationFailed := strings.Contains(apic, timerMasked) && strings.Contains(apic, calibrationCount)
+	if !calibrationFailed {
+		return false
+	}
+
+	registers, err := c.Monitor(ctx, "info registers")
+	return err == nil && strings.Contains(registers, cpuHalted)
+}
+
+// machineHas reports whether a property of QEMU's machine can be read, and has the value want.
+func machineHas(ctx context.Context, c *qmp.Client, property, want string) bool {
+	var value string
+	err := c.Get(ctx, "/machine", property, &value)
+	return err == nil && value == want
 }

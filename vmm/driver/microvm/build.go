@@ -24,56 +24,93 @@ type Builder interface {
 // host path that is not allowed.
 func (d *Driver) RequiredArtifacts(a *logv1.Assignment) ([]*blixardv1.ImageRef, error) {
 	spec := a.GetSpec()
-	for _, p := range bootspec.HostPaths(spec) {
-		if !d.Allowed.Allows(p) {
-			return nil, d.Allowed.Refusal("a share or volume", p)
+	for _, path := range bootspec.HostPaths(spec) {
+		if !d.Allowed.Allows(path) {
+			return nil, d.Allowed.Refusal("a share or volume", path)
 		}
 	}
-	all := bootspec.NixArtifacts(spec)
-	if l := a.GetPins().GetLock(); l != nil && spec.GetNixos() != nil {
-		all = append(all, l)
+
+	artifacts := bootspec.NixArtifacts(spec)
+	if lock := pinnedLock(a); lock != nil {
+		artifacts = append(artifacts, lock)
 	}
-	return all, nil
+	return artifacts, nil
+}
+
+// pinnedLock returns the flake.lock for the build of a NixOS configuration, or nil.
+func pinnedLock(a *logv1.Assignment) *blixardv1.ImageRef {
+	if a.GetSpec().GetNixos() == nil {
+		return nil
+	}
+	return a.GetPins().GetLock()
 }
 
 // BuildVM builds a VM's microvm.nix runner with the pinned inputs, or takes the runner from an uploaded closure.
 func (d *Driver) BuildVM(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error) {
-	open := func(digest string) (io.ReadCloser, error) { return d.Store.Open(ctx, digest) }
-	pins := nixflake.Pins{
-		Nixpkgs: a.Pins.GetNixpkgs(), FlakeParts: a.Pins.GetFlakeParts(), Microvm: a.Pins.GetMicrovm(), Modules: a.Pins.GetModules(),
+	order := nix.Order{
+		UID:  a.Uid,
+		Name: a.Name,
+		Open: func(digest string) (io.ReadCloser, error) { return d.Store.Open(ctx, digest) },
+		Log:  log,
 	}
-	if f := a.Spec.GetFlake(); f.GetClosure() != nil {
-		return d.buildRunner(ctx, nix.Order{
-			UID: a.Uid, Name: a.Name, Open: open, Closure: f.GetClosure().Digest, Want: &logv1.Runner{StorePath: f.StorePath}, Log: log,
-		})
+
+	if flake := a.Spec.GetFlake(); flake.GetClosure() != nil {
+		order.Closure = flake.GetClosure().Digest
+		order.Want = &logv1.Runner{StorePath: flake.StorePath}
+		return d.buildRunner(ctx, order)
 	}
-	if l := a.Pins.GetLock(); l != nil && a.Spec.GetNixos() != nil {
-		f, err := open(l.Digest)
-		if err != nil {
-			return nil, err
-		}
-		text, err := io.ReadAll(f)
-		f.Close()
-		if err != nil {
-			return nil, fmt.Errorf("read the pinned flake.lock: %w", err)
-		}
-		pins.Lock = string(text)
+
+	pins, err := d.readPins(ctx, a)
+	if err != nil {
+		return nil, err
 	}
 	files, err := nixflake.Render(d.ClusterID, nixflake.VM{Name: a.Name, UID: a.Uid, Spec: a.Spec}, pins)
 	if err != nil {
 		return nil, err
 	}
-	return d.buildRunner(ctx, nix.Order{
-		UID: a.Uid, Name: a.Name, Files: files, Open: open, Fresh: a.Fresh,
-		Want: a.Runner, Addresses: a.RunnerAddresses, Log: log,
-	})
+	order.Files = files
+	order.Fresh = a.Fresh
+	order.Want = a.Runner
+	order.Addresses = a.RunnerAddresses
+	return d.buildRunner(ctx, order)
 }
 
-func (d *Driver) buildRunner(ctx context.Context, o nix.Order) (*logv1.Runner, error) {
-	runner, err := d.Builder.Build(ctx, o)
+// readPins returns the pinned inputs of a VM, with the text of its flake.lock if it has one.
+func (d *Driver) readPins(ctx context.Context, a *logv1.Assignment) (nixflake.Pins, error) {
+	pins := nixflake.Pins{
+		Nixpkgs:    a.Pins.GetNixpkgs(),
+		FlakeParts: a.Pins.GetFlakeParts(),
+		Microvm:    a.Pins.GetMicrovm(),
+		Modules:    a.Pins.GetModules(),
+	}
+	lock := pinnedLock(a)
+	if lock == nil {
+		return pins, nil
+	}
+
+	file, err := d.Store.Open(ctx, lock.Digest)
+	if err != nil {
+		return nixflake.Pins{}, err
+	}
+	defer file.Close()
+
+	text, err := io.ReadAll(file)
+	if err != nil {
+		return nixflake.Pins{}, fmt.Errorf("read the pinned flake.lock: %w", err)
+	}
+	pins.Lock = string(text)
+	return pins, nil
+}
+
+// buildRunner carries out an order, and checks that this host may start the runner. The runner is returned even
+// if the check fails.
+func (d *Driver) buildRunner(ctx context.Context, order nix.Order) (*logv1.Runner, error) {
+	runner, err := d.Builder.Build(ctx, order)
 	if err != nil {
 		return nil, err
 	}
-	_, err = d.allowedShares(runner.StorePath)
-	return runner, errors.Join(err, nix.CheckFlushes(runner.StorePath))
+
+	_, sharesErr := d.allowedShares(runner.StorePath)
+	flushErr := nix.CheckFlushes(runner.StorePath)
+	return runner, errors.Join(sharesErr, flushErr)
 }

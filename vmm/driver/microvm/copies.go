@@ -28,28 +28,36 @@ func (d *Driver) FormatImage(ctx context.Context, runner, dir, image string) err
 	if err != nil {
 		return err
 	}
-	f, err := os.Open(dir)
+
+	// The user can't enter the directories above dir, so the command reaches it through a descriptor.
+	workDir, err := os.Open(dir)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer workDir.Close()
 	if d.User != nil {
-		if err := f.Chown(int(d.User.UID), int(d.User.GID)); err != nil {
+		if err := workDir.Chown(int(d.User.UID), int(d.User.GID)); err != nil {
 			return err
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, formatTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Dir = fmt.Sprint("/proc/self/fd/", f.Fd()) // the user can't enter the directories above
+	cmd.Dir = fmt.Sprintf("/proc/self/fd/%d", workDir.Fd())
 	return runAs(cmd, d.User)
 }
 
 // checkCopiedShares refuses copies for a runner with a share that the spec does not list, unless it is in the Nix store.
 func checkCopiedShares(spec *blixardv1.VMSpec, shares []nix.Share) error {
-	for _, s := range shares {
-		if spec.GetCopies() > 1 && (s.OnHost || !filepath.IsAbs(s.Source)) {
-			return fmt.Errorf("the share %s can't have copies: use a volume in its place, or set copies to 1", s.Tag)
+	if spec.GetCopies() <= 1 {
+		return nil
+	}
+
+	for _, share := range shares {
+		isInVMDirectory := !filepath.IsAbs(share.Source)
+		if share.OnHost || isInVMDirectory {
+			return fmt.Errorf("the share %s can't have copies: use a volume in its place, or set copies to 1", share.Tag)
 		}
 	}
 	return nil
@@ -57,17 +65,28 @@ func checkCopiedShares(spec *blixardv1.VMSpec, shares []nix.Share) error {
 
 // noteServedDisks writes servedList. The result is the arguments that keep QEMU from reading a disk at its start.
 // The block server of a migration's target does not answer at that time.
-func noteServedDisks(b driver.Boot) (args []string, err error) {
-	names := ""
-	for _, d := range b.Disks {
-		names += d.Name + "\n"
-		args = strings.Fields("-global virtio-blk-device.cyls=16383 -global virtio-blk-device.heads=16 -global virtio-blk-device.secs=63")
+func noteServedDisks(b driver.Boot) ([]string, error) {
+	var names []byte
+	for _, disk := range b.Disks {
+		names = append(names, disk.Name+"\n"...)
 	}
-	return args, durable.WriteFile(filepath.Join(b.Dir.Run, servedList), []byte(names), 0o600)
+	if err := durable.WriteFile(filepath.Join(b.Dir.Run, servedList), names, 0o600); err != nil {
+		return nil, err
+	}
+
+	if len(b.Disks) == 0 {
+		return nil, nil
+	}
+	// With a given geometry, QEMU does not guess one from the disk's first sector.
+	return []string{
+		"-global", "virtio-blk-device.cyls=16383",
+		"-global", "virtio-blk-device.heads=16",
+		"-global", "virtio-blk-device.secs=63",
+	}, nil
 }
 
 // isServed reports whether a block server shows a file of a VM.
-func isServed(p driver.Dir, name string) bool {
-	names, _ := os.ReadFile(filepath.Join(p.Run, servedList)) // a missing list names nothing
+func isServed(dir driver.Dir, name string) bool {
+	names, _ := os.ReadFile(filepath.Join(dir.Run, servedList)) // a missing list names nothing
 	return slices.Contains(strings.Fields(string(names)), name)
 }

@@ -3,13 +3,11 @@ package microvm
 import (
 	"errors"
 	"os"
-	"path/filepath"
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/guest/tsc"
 	"github.com/blixard/blixard/vmm/nix"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // emulationConfig is a file in the VM's directory that gives QEMU the kernel command line.
@@ -18,7 +16,7 @@ const emulationConfig = ".emulation.cfg"
 
 // emulationArgs returns the arguments that make QEMU emulate the guest, if this host has no usable KVM.
 // They follow the runner's own arguments, and override them.
-func (d *Driver) emulationArgs(p driver.Dir, runner string) ([]string, error) {
+func (d *Driver) emulationArgs(dir driver.Dir, runner string) ([]string, error) {
 	switch {
 	case d.HasKVM():
 		return nil, nil
@@ -28,6 +26,7 @@ func (d *Driver) emulationArgs(p driver.Dir, runner string) ([]string, error) {
 	case !nix.TakesArgs(runner):
 		return nil, nil
 	}
+
 	var args []string
 	if nix.TriesKVM(runner) { // the device may exist, and hang
 		args = append(args, "-machine", "accel=tcg")
@@ -35,20 +34,33 @@ func (d *Driver) emulationArgs(p driver.Dir, runner string) ([]string, error) {
 	if nix.AsksForKVM(runner) {
 		args = append(args, "-cpu", "max")
 	}
-	khz, _ := tsc.KHz() // 0 if unknown
-	own := nix.KernelArgs(runner)
-	config, fits := qemu.KernelArgsConfig(qemu.TimerArgs(khz) + " " + own)
-	if khz == 0 || own == "" || !fits {
-		return args, nil
-	}
-	if err := hostfs.RemoveStale(p.WorkDir(), emulationConfig); err != nil {
-		return nil, err
-	}
-	// O_EXCL follows no link that the hypervisor has left.
-	f, err := os.OpenFile(filepath.Join(p.WorkDir(), emulationConfig), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o400)
+
+	wroteConfig, err := writeTimerConfig(dir, runner)
 	if err != nil {
 		return nil, err
 	}
-	_, err = f.Write(config)
-	return append(args, "-readconfig", emulationConfig), errors.Join(err, f.Chmod(0o444), f.Close())
+	if wroteConfig {
+		args = append(args, "-readconfig", emulationConfig)
+	}
+	return args, nil
+}
+
+// writeTimerConfig writes emulationConfig, with qemu.TimerArgs before the runner's own kernel arguments. The result
+// is false if either part is unknown, or if the file's syntax does not allow the arguments.
+func writeTimerConfig(dir driver.Dir, runner string) (bool, error) {
+	khz, _ := tsc.KHz() // 0 if unknown
+	runnerArgs := nix.KernelArgs(runner)
+	if khz == 0 || runnerArgs == "" {
+		return false, nil
+	}
+	config, fits := qemu.KernelArgsConfig(qemu.TimerArgs(khz) + " " + runnerArgs)
+	if !fits {
+		return false, nil
+	}
+
+	err := writeReadOnlyFile(dir, emulationConfig, func(f *os.File) error {
+		_, err := f.Write(config)
+		return err
+	})
+	return err == nil, err
 }

@@ -5,7 +5,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
@@ -27,35 +26,56 @@ func HasAgent(run string) bool {
 
 // attachAgent copies the agent into a VM's directory, if the guest and this host have one. The result
 // is the arguments for QEMU. The runners of other hypervisors attach the disk and vsock themselves.
-func (d *Driver) attachAgent(p driver.Dir, runner string) ([]string, error) {
-	if err := hostfs.RemoveStale(p.WorkDir(), nix.AgentImage); err != nil || !nix.StartsAgent(runner) {
+func (d *Driver) attachAgent(dir driver.Dir, runner string) ([]string, error) {
+	if err := hostfs.RemoveStale(dir.WorkDir(), nix.AgentImage); err != nil {
 		return nil, err
 	}
+	if !nix.StartsAgent(runner) {
+		return nil, nil
+	}
+
 	program, err := os.Open(d.Agent)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
-	} else if err != nil {
-		return nil, err
 	}
-	defer program.Close()
-	// O_EXCL follows no link that the hypervisor has left.
-	disk, err := os.OpenFile(filepath.Join(p.WorkDir(), nix.AgentImage), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o400)
 	if err != nil {
 		return nil, err
 	}
-	size, err := io.Copy(disk, program)
-	if err := errors.Join(err, disk.Truncate((size+4095)&^4095), disk.Chmod(0o444), disk.Close()); err != nil {
+	defer program.Close()
+
+	err = writeReadOnlyFile(dir, nix.AgentImage, func(disk *os.File) error { return copyToDisk(disk, program) })
+	if err != nil {
 		return nil, err
 	}
+
 	if !nix.TakesArgs(runner) {
-		return nil, linkSocket(p, runnerVsock, driver.VsockSocket)
+		return nil, linkSocket(dir, runnerVsock, driver.VsockSocket)
 	}
-	pci := nix.UsesPCI(runner)
+	if err := linkSocket(dir, driver.AgentSocket, driver.AgentSocket); err != nil {
+		return nil, err
+	}
+	return agentArgs(nix.UsesPCI(runner)), nil
+}
+
+// copyToDisk fills a disk image with content, and pads it to whole blocks.
+func copyToDisk(disk *os.File, content io.Reader) error {
+	size, err := io.Copy(disk, content)
+	if err != nil {
+		return err
+	}
+
+	const blockBytes = 4096
+	blocks := (size + blockBytes - 1) / blockBytes
+	return disk.Truncate(blocks * blockBytes)
+}
+
+// agentArgs returns QEMU's arguments for the agent's disk and port.
+func agentArgs(pci bool) []string {
 	return []string{
 		"-drive", "id=blixard-agent,format=raw,if=none,read-only=on,file=" + nix.AgentImage,
 		"-device", qemu.VirtioDevice(pci, "blk") + ",drive=blixard-agent,serial=blixard-agent",
 		"-device", qemu.VirtioDevice(pci, "serial") + ",id=blixard-serial",
 		"-chardev", "socket,id=blixard-agent,server=on,wait=off,path=" + driver.AgentSocket,
 		"-device", "virtserialport,bus=blixard-serial.0,chardev=blixard-agent,name=" + agent.Port.Name,
-	}, linkSocket(p, driver.AgentSocket, driver.AgentSocket)
+	}
 }

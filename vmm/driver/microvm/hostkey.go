@@ -20,33 +20,48 @@ const HostKeyFile = "ssh_host_ed25519_key"
 var hostKeyUUID = [16]byte([]byte("blixard-host-key"))
 
 // writeHostKeyDisk writes the disk with the key. The bytes are the same on every host, as a live move requires.
-func (d *Driver) writeHostKeyDisk(ctx context.Context, p driver.Dir, uid string) error {
-	key, err := d.HostKey(ctx, p, uid)
+func (d *Driver) writeHostKeyDisk(ctx context.Context, dir driver.Dir, uid string) error {
+	key, err := d.HostKey(ctx, dir, uid)
 	if err != nil {
 		return fmt.Errorf("get the VM's SSH host key: %w", err)
 	}
-	if err := removeHostKeyDisk(p); err != nil {
+	if err := removeHostKeyDisk(dir); err != nil {
 		return err
 	}
+
 	// O_EXCL follows no link that the hypervisor has left.
-	f, err := os.OpenFile(filepath.Join(p.WorkDir(), nix.HostKeyImage), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o400)
+	disk, err := os.OpenFile(filepath.Join(dir.WorkDir(), nix.HostKeyImage), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o400)
 	if err != nil {
 		return err
 	}
-	w := erofs.NewWriter(f)
-	data, err := w.Write(bytes.NewReader(key))
-	if err == nil {
-		err = w.Finish(&erofs.Inode{Mode: erofs.TypeDir | 0o700, Entries: map[string]*erofs.Inode{
-			HostKeyFile: {Mode: erofs.TypeRegular | 0o400, Data: data},
-		}}, hostKeyUUID)
+	fillErr := d.fillHostKeyDisk(disk, key)
+	if err := errors.Join(fillErr, disk.Close()); err != nil {
+		return err
 	}
-	if err == nil && d.User != nil {
-		err = f.Chown(int(d.User.UID), int(d.User.GID))
+	return nil
+}
+
+// fillHostKeyDisk writes a file system whose only file is the key, and gives the disk to the hypervisor's user.
+func (d *Driver) fillHostKeyDisk(disk *os.File, key []byte) error {
+	writer := erofs.NewWriter(disk)
+	data, err := writer.Write(bytes.NewReader(key))
+	if err != nil {
+		return err
 	}
-	return errors.Join(err, f.Close())
+
+	keyFile := &erofs.Inode{Mode: erofs.TypeRegular | 0o400, Data: data}
+	root := &erofs.Inode{Mode: erofs.TypeDir | 0o700, Entries: map[string]*erofs.Inode{HostKeyFile: keyFile}}
+	if err := writer.Finish(root, hostKeyUUID); err != nil {
+		return err
+	}
+
+	if d.User == nil {
+		return nil
+	}
+	return disk.Chown(int(d.User.UID), int(d.User.GID))
 }
 
 // removeHostKeyDisk keeps the key out of the orphaned files.
-func removeHostKeyDisk(p driver.Dir) error {
-	return os.RemoveAll(filepath.Join(p.WorkDir(), nix.HostKeyImage))
+func removeHostKeyDisk(dir driver.Dir) error {
+	return os.RemoveAll(filepath.Join(dir.WorkDir(), nix.HostKeyImage))
 }

@@ -25,9 +25,9 @@ import (
 // a package can have shares that the spec does not list.
 func (d *Driver) allowedShares(runner string) ([]nix.Share, error) {
 	shares, err := nix.Shares(runner)
-	for _, s := range shares {
-		if s.OnHost && !d.Allowed.Allows(s.Source) {
-			return nil, d.Allowed.Refusal("the share "+s.Tag, s.Source)
+	for _, share := range shares {
+		if share.OnHost && !d.Allowed.Allows(share.Source) {
+			return nil, d.Allowed.Refusal("the share "+share.Tag, share.Source)
 		}
 	}
 	return shares, err
@@ -35,19 +35,20 @@ func (d *Driver) allowedShares(runner string) ([]nix.Share, error) {
 
 // createDirectories creates the missing directories of shares and of volumes with an absolute path. The
 // caller must have refused the start if one of them existed earlier.
-func (d *Driver) createDirectories(p driver.Dir, shares []nix.Share, spec *blixardv1.VMSpec) error {
-	for _, s := range shares {
+func (d *Driver) createDirectories(dir driver.Dir, shares []nix.Share, spec *blixardv1.VMSpec) error {
+	for _, share := range shares {
 		var err error
 		switch {
-		case s.OnHost:
-			err = d.createHostDirectory(s.Source)
-		case !filepath.IsAbs(s.Source):
-			err = d.createBelow(p.WorkDir(), s.Source)
+		case share.OnHost:
+			err = d.createHostDirectory(share.Source)
+		case !filepath.IsAbs(share.Source):
+			err = d.createBelow(dir.WorkDir(), share.Source)
 		}
 		if err != nil {
-			return fmt.Errorf("create the directory %s for the share %s: %w", s.Source, s.Tag, err)
+			return fmt.Errorf("create the directory %s for the share %s: %w", share.Source, share.Tag, err)
 		}
 	}
+
 	for _, volume := range bootspec.HostVolumes(spec) {
 		if err := d.createHostDirectory(filepath.Dir(volume)); err != nil {
 			return fmt.Errorf("create the directory for the volume %s: %w", volume, err)
@@ -58,10 +59,15 @@ func (d *Driver) createDirectories(p driver.Dir, shares []nix.Share, spec *blixa
 
 // createHostDirectory creates a directory if it is missing, and if an allowed directory contains it.
 func (d *Driver) createHostDirectory(dir string) error {
-	i := slices.IndexFunc(d.Allowed, func(allowed string) bool { return bootspec.Within(dir, []string{allowed}) })
-	if i < 0 || hostfs.Exists(dir) || bootspec.Within(dir, []string{"/dev"}) {
+	if hostfs.Exists(dir) || bootspec.Within(dir, []string{"/dev"}) {
 		return nil
 	}
+	i := slices.IndexFunc(d.Allowed, func(allowed string) bool { return bootspec.Within(dir, []string{allowed}) })
+	if i < 0 {
+		return nil
+	}
+
+	// The allowed directory may be missing too, so begin at its nearest existing ancestor.
 	base := filepath.Clean(d.Allowed[i])
 	for !hostfs.Exists(base) {
 		base = filepath.Dir(base)
@@ -81,27 +87,38 @@ func (d *Driver) createBelow(base, name string) error {
 		return err
 	}
 	defer root.Close()
+
 	path := ""
 	for element := range strings.SplitSeq(name, "/") {
 		path = filepath.Join(path, element)
-		err := root.Mkdir(path, 0o700)
-		if errors.Is(err, fs.ErrExist) {
-			continue
-		}
-		if err == nil && d.User != nil {
-			err = root.Lchown(path, int(d.User.UID), int(d.User.GID))
-		}
-		if err == nil {
-			err = root.Chmod(path, 0o775)
-		}
-		if err == nil { // the VM's record will state that the directory exists
-			err = durable.SyncDir(filepath.Join(base, filepath.Dir(path)))
-		}
-		if err != nil {
+		if err := d.createIfMissing(root, path); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// createIfMissing creates one directory below root. An existing one keeps its owner and its mode.
+func (d *Driver) createIfMissing(root *os.Root, path string) error {
+	err := root.Mkdir(path, 0o700)
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	if d.User != nil {
+		if err := root.Lchown(path, int(d.User.UID), int(d.User.GID)); err != nil {
+			return err
+		}
+	}
+	if err := root.Chmod(path, 0o775); err != nil {
+		return err
+	}
+
+	// The VM's record will state that the directory exists, so the directory must survive a power cut.
+	return durable.SyncDir(filepath.Join(root.Name(), filepath.Dir(path)))
 }
 
 // userWithDevices returns the hypervisor's user, with access to the block devices among the volumes of a spec.
@@ -109,14 +126,30 @@ func (d *Driver) userWithDevices(spec *blixardv1.VMSpec) *shim.User {
 	if d.User == nil {
 		return nil
 	}
+
 	user := *d.User
 	for _, path := range bootspec.HostPaths(spec) {
-		device, _ := filepath.EvalSymlinks(path) // zvols and LVM volumes have links
-		info, err := os.Stat(device)
-		if err == nil && info.Mode().Type() == fs.ModeDevice && bootspec.Within(path, []string{"/dev"}) && d.Allowed.Allows(path) &&
-			shimproc.Denies(device, &user, unix.R_OK|unix.W_OK) {
+		device, isDevice := d.resolveBlockDevice(path)
+		if isDevice && shimproc.Denies(device, &user, unix.R_OK|unix.W_OK) {
 			user.Devices = append(user.Devices, device)
 		}
 	}
 	return &user
+}
+
+// resolveBlockDevice returns the file that path leads to, and whether that is a block device that this host allows.
+func (d *Driver) resolveBlockDevice(path string) (string, bool) {
+	if !bootspec.Within(path, []string{"/dev"}) || !d.Allowed.Allows(path) {
+		return "", false
+	}
+
+	device, err := filepath.EvalSymlinks(path) // zvols and LVM volumes have links
+	if err != nil {
+		return "", false
+	}
+	info, err := os.Stat(device)
+	if err != nil {
+		return "", false
+	}
+	return device, info.Mode().Type() == fs.ModeDevice
 }

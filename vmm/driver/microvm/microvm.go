@@ -1,7 +1,6 @@
 package microvm
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -50,91 +50,158 @@ const runnerPath = "PATH=/run/wrappers/bin:/run/current-system/sw/bin:/usr/local
 // LookupUser returns the user that microvm.nix runs hypervisors as, or nil to use the daemon's
 // user.
 func LookupUser(logger *slog.Logger) *shim.User {
-	log := func(why any) {
-		logger.Info("hypervisors of NixOS VMs run as the user of the daemon", "why", why)
-	}
+	const usesDaemonUser = "hypervisors of NixOS VMs run as the user of the daemon"
 	if os.Geteuid() != 0 {
-		log("the daemon is not root")
+		logger.Info(usesDaemonUser, "why", "the daemon is not root")
 		return nil
 	}
-	u, err := user.Lookup("microvm")
+
+	account, err := user.Lookup("microvm")
 	if err != nil {
 		logger.Warn("hypervisors of NixOS VMs run as root: run 'useradd --system --gid kvm microvm', and restart the daemon", "why", err)
 		return nil
 	}
-	group := u.Gid
-	if g, err := user.LookupGroup("kvm"); err == nil {
-		group = g.Gid
+	group := account.Gid
+	if kvm, err := user.LookupGroup("kvm"); err == nil {
+		group = kvm.Gid
 	}
-	uid, err1 := strconv.ParseUint(u.Uid, 10, 32)
-	gid, err2 := strconv.ParseUint(group, 10, 32)
-	if err := errors.Join(err1, err2); err != nil {
-		log(err)
+
+	uid, uidErr := strconv.ParseUint(account.Uid, 10, 32)
+	gid, gidErr := strconv.ParseUint(group, 10, 32)
+	if err := errors.Join(uidErr, gidErr); err != nil {
+		logger.Info(usesDaemonUser, "why", err)
 		return nil
 	}
-	found := &shim.User{UID: uint32(uid), GID: uint32(gid)}
-	if ids, err := u.GroupIds(); err == nil {
-		for _, id := range ids {
-			if n, err := strconv.ParseUint(id, 10, 32); err == nil {
-				found.Groups = append(found.Groups, uint32(n))
-			}
+	return &shim.User{UID: uint32(uid), GID: uint32(gid), Groups: groupsOf(account)}
+}
+
+// groupsOf returns the ids of all groups of an account, or nil if they can't be read.
+func groupsOf(account *user.User) []uint32 {
+	ids, err := account.GroupIds()
+	if err != nil {
+		return nil
+	}
+
+	var groups []uint32
+	for _, id := range ids {
+		if gid, err := strconv.ParseUint(id, 10, 32); err == nil {
+			groups = append(groups, uint32(gid))
 		}
 	}
-	return found
+	return groups
 }
 
 // PrepareCommand returns the command that starts the microvm.nix runner of a NixOS VM.
 func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Command, error) {
-	p := b.Dir
-	a := b.Assignment
-	i := b.Instance
-	if !d.HasPIDNamespaces && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
-		// A runner's scripts fork, and their children could survive the lease.
+	// A runner's scripts fork, and without a PID namespace their children could survive the lease.
+	if !d.HasPIDNamespaces && b.Assignment.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 		return driver.Command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a NixOS VM; " +
 			"the host starts the VM as soon as the cluster has recorded this")
 	}
-	dir := p.WorkDir()
-	runner := a.Runner.StorePath
-	shares, err := d.allowedShares(runner) // a recorded runner is not built again
-	if err := errors.Join(err, nix.CheckFlushes(runner), checkBridgeHelper(runner), checkCopiedShares(a.Spec, shares), os.MkdirAll(dir, 0o700)); err != nil {
+
+	// A recorded runner is not built again, so the checks of the build are repeated here. The user gets all
+	// objections at once.
+	runner := b.Assignment.Runner.StorePath
+	shares, sharesErr := d.allowedShares(runner)
+	err := errors.Join(
+		sharesErr,
+		nix.CheckFlushes(runner),
+		checkBridgeHelper(runner),
+		checkCopiedShares(b.Assignment.Spec, shares),
+	)
+	if err != nil {
 		return driver.Command{}, err
 	}
-	if err := d.createDirectories(p, shares, a.Spec); err != nil {
+
+	if err := d.prepareWorkDir(ctx, b, runner, shares); err != nil {
 		return driver.Command{}, err
+	}
+	command := d.newCommand(b, runner, shares)
+	if err := d.addDevices(b, &command, runner); err != nil {
+		return driver.Command{}, err
+	}
+	return command, nil
+}
+
+// prepareWorkDir creates the working directory, with the directories and the host key that the runner expects.
+func (d *Driver) prepareWorkDir(ctx context.Context, b driver.Boot, runner string, shares []nix.Share) error {
+	workDir := b.Dir.WorkDir()
+	if err := os.MkdirAll(workDir, 0o700); err != nil {
+		return err
+	}
+	if err := d.createDirectories(b.Dir, shares, b.Assignment.Spec); err != nil {
+		return err
 	}
 	if d.User != nil {
-		if err := os.Chown(dir, int(d.User.UID), int(d.User.GID)); err != nil {
-			return driver.Command{}, err
+		if err := os.Chown(workDir, int(d.User.UID), int(d.User.GID)); err != nil {
+			return err
 		}
 	}
+
 	if nix.NeedsHostKey(runner) {
-		if err := d.writeHostKeyDisk(ctx, p, i.UID); err != nil {
-			return driver.Command{}, err
+		if err := d.writeHostKeyDisk(ctx, b.Dir, b.Instance.UID); err != nil {
+			return err
 		}
 	}
-	c := driver.Command{
-		Argv: []string{filepath.Join(runner, "bin", "microvm-run")},
-		// The daemon's environment, especially NOTIFY_SOCKET, must not be inherited.
-		Env: []string{runnerPath, "BLIXARD_NAME=" + a.Name, "BLIXARD_UID=" + i.UID, fmt.Sprintf("BLIXARD_ATTEMPT=%d", i.Attempt)},
-		Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.HasPIDNamespaces, User: d.userWithDevices(a.Spec), Steps: stepsOf(runner, shares, b.Servers),
-		Stdin: p.ConsoleInput(hypervisorOf(runner) == blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR),
+
+	if err := linkWorkDir(b.Dir); err != nil {
+		return err
 	}
-	if err := linkWorkDir(p); err != nil {
-		return driver.Command{}, err
+	return nil
+}
+
+// newCommand returns the command that runs a runner as it was built.
+func (d *Driver) newCommand(b driver.Boot, runner string, shares []nix.Share) driver.Command {
+	// The daemon's environment, especially NOTIFY_SOCKET, must not be inherited.
+	env := []string{
+		runnerPath,
+		"BLIXARD_NAME=" + b.Assignment.Name,
+		"BLIXARD_UID=" + b.Instance.UID,
+		fmt.Sprintf("BLIXARD_ATTEMPT=%d", b.Instance.Attempt),
 	}
-	agentArgs, agentErr := d.attachAgent(p, runner)
-	networkArgs, networkErr := addInterfaces(&c, p, runner, b.NICs)
-	emulationArgs, emulationErr := d.emulationArgs(p, runner)
+	needsTerminal := hypervisorOf(runner) == blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+
+	return driver.Command{
+		Argv:         []string{filepath.Join(runner, "bin", "microvm-run")},
+		Env:          env,
+		Dir:          b.Dir.WorkDir(),
+		Output:       b.Dir.ConsoleLog(),
+		PIDNamespace: d.HasPIDNamespaces,
+		User:         d.userWithDevices(b.Assignment.Spec),
+		Steps:        stepsOf(runner, shares, b.Servers),
+		Stdin:        b.Dir.ConsoleInput(needsTerminal),
+	}
+}
+
+// addDevices adds to a command what depends on this host: the agent, the interfaces, emulation, the disks with
+// copies, and the second QMP socket. An error lists all parts that have failed.
+func (d *Driver) addDevices(b driver.Boot, command *driver.Command, runner string) error {
+	agentArgs, agentErr := d.attachAgent(b.Dir, runner)
+	networkArgs, networkErr := addInterfaces(command, b.Dir, runner, b.NICs)
+	emulationArgs, emulationErr := d.emulationArgs(b.Dir, runner)
 	copiesArgs, copiesErr := noteServedDisks(b)
 	if err := errors.Join(agentErr, networkErr, emulationErr, copiesErr); err != nil {
-		return driver.Command{}, err
+		return err
 	}
-	return c, d.addQMPSocket(b, &c, runner, slices.Concat(agentArgs, networkArgs, emulationArgs, copiesArgs)...)
+
+	if !nix.TakesArgs(runner) {
+		return nil
+	}
+	if err := d.enableMigration(b, command, runner); err != nil {
+		return err
+	}
+	args := slices.Concat(agentArgs, networkArgs, emulationArgs, copiesArgs, []string{qmpArgs})
+	command.Env = append(command.Env, nix.ArgsEnv+"="+strings.Join(args, " "))
+	return nil
 }
 
 // stepsOf returns the programs of a runner that run before, beside and after its hypervisor. servers may be nil.
 func stepsOf(runner string, shares []nix.Share, servers *shim.Steps) *shim.Steps {
-	steps := cmp.Or(servers, &shim.Steps{})
+	steps := servers
+	if steps == nil {
+		steps = new(shim.Steps)
+	}
+
 	if path := filepath.Join(runner, "bin", "microvm-shutdown"); hostfs.Exists(path) {
 		steps.Stop = []string{path}
 	}
@@ -143,6 +210,7 @@ func stepsOf(runner string, shares []nix.Share, servers *shim.Steps) *shim.Steps
 			steps.Before = append(steps.Before, []string{path})
 		}
 	}
+
 	for _, program := range nix.ShareServers(runner) {
 		steps.Beside = append(steps.Beside, []string{program})
 	}
@@ -159,30 +227,4 @@ func checkBridgeHelper(runner string) error {
 		return errors.New(`an interface of the type "bridge" requires ` + nix.BridgeHelper + ", which only NixOS hosts have: use the type \"tap\"")
 	}
 	return nil
-}
-
-// linkWorkDir creates driver.WorkLink, and removes the links of an earlier start that lead through it.
-func linkWorkDir(p driver.Dir) error {
-	// The working directory may be a link to a volume, and driver.DialHypervisor follows no second link.
-	dir, err := filepath.EvalSymlinks(p.WorkDir())
-	if err != nil {
-		return err
-	}
-
-	sockets := []string{driver.QMPSocket, driver.IncomingSocket, driver.DiskSocket, driver.AgentSocket}
-	return errors.Join(
-		hostfs.RemoveStale(p.Run, append(sockets, driver.VsockSocket, driver.WorkLink)...),
-		hostfs.RemoveStale(p.WorkDir(), append(sockets, driver.OutgoingSocket)...),
-		os.Symlink(dir, filepath.Join(p.Run, driver.WorkLink)))
-}
-
-// linkSocket gives a socket in the working directory a name in the run directory.
-func linkSocket(p driver.Dir, socket, name string) error {
-	return os.Symlink(filepath.Join(driver.WorkLink, socket), filepath.Join(p.Run, name))
-}
-
-// hasLink reports whether linkSocket has created a name, even if the socket does not exist yet.
-func hasLink(run, name string) bool {
-	_, err := os.Lstat(filepath.Join(run, name))
-	return err == nil
 }

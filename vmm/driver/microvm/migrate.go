@@ -32,8 +32,7 @@ import (
 //
 //	RUN/w -> the VM's directory "vm"     RUN/qmp, RUN/in, RUN/disks -> w/...
 //
-// An instance without RUN/qmp is monitored by socketSession and cannot
-// migrate.
+// An instance without RUN/qmp is monitored by socketSession, and cannot migrate.
 
 // The arguments of such a QEMU, and those that are added for a migration target.
 const (
@@ -41,28 +40,30 @@ const (
 	incomingArgs = " -S -incoming unix:" + driver.IncomingSocket
 )
 
-// addQMPSocket adds the second QMP socket to c, if the runner supports it. The shape is set if the
-// guest can also migrate.
-func (d *Driver) addQMPSocket(b driver.Boot, c *driver.Command, runner string, more ...string) error {
-	if !nix.TakesArgs(runner) {
-		return nil
-	}
+// enableMigration links the sockets of a QEMU that gets qmpArgs, and sets the command's shape if the guest can migrate.
+func (d *Driver) enableMigration(b driver.Boot, command *driver.Command, runner string) error {
 	for _, name := range []string{driver.QMPSocket, driver.IncomingSocket, driver.DiskSocket} {
 		if err := linkSocket(b.Dir, name, name); err != nil {
 			return err
 		}
 	}
-	// With O_DIRECT, QEMU reads a disk at its start, when the block server of a target does not answer yet.
-	if nix.WhyNotMigratable(runner) == "" && (len(b.Disks) == 0 || !nix.BypassesCache(runner)) {
-		c.Shape = strings.Join(append(qemu.InterfaceShapes(b.NICs), runnerShape(runner, d.HasKVM())), "\n")
+
+	if nix.WhyNotMigratable(runner) != "" {
+		return nil
 	}
-	c.Env = append(c.Env, nix.ArgsEnv+"="+strings.Join(append(more, qmpArgs), " "))
+	// With O_DIRECT, QEMU reads a disk at its start, when the block server of a target does not answer yet.
+	if len(b.Disks) > 0 && nix.BypassesCache(runner) {
+		return nil
+	}
+
+	entries := append(qemu.InterfaceShapes(b.NICs), runnerShape(runner, d.HasKVM()))
+	command.Shape = strings.Join(entries, "\n")
 	return nil
 }
 
 // PrepareIncoming makes QEMU wait for a guest, and not run it automatically.
 func (d *Driver) PrepareIncoming(_ driver.Dir, c driver.Command) (driver.Command, error) {
-	i := slices.IndexFunc(c.Env, func(e string) bool { return strings.HasPrefix(e, nix.ArgsEnv+"=") })
+	i := slices.IndexFunc(c.Env, func(variable string) bool { return strings.HasPrefix(variable, nix.ArgsEnv+"=") })
 	if i < 0 {
 		return c, errors.New("the VM's runner does not support live migration")
 	}
@@ -72,12 +73,11 @@ func (d *Driver) PrepareIncoming(_ driver.Dir, c driver.Command) (driver.Command
 
 // runnerShape returns the shape of a Nix runner on this host.
 func runnerShape(runner string, kvm bool) string {
-	words := []string{"runner=" + runner}
 	if kvm {
-		return strings.Join(append(words, "cpu="+strconv.Quote(driver.CPUModel())), "\n")
+		return fmt.Sprintf("runner=%s\ncpu=%q", runner, driver.CPUModel())
 	}
 	khz, _ := tsc.KHz() // two unknown frequencies count as equal
-	return strings.Join(append(words, "tsc="+fmt.Sprint(khz)), "\n")
+	return fmt.Sprintf("runner=%s\ntsc=%d", runner, khz)
 }
 
 // qmpSession is the session of a Nix VM with a second QMP socket. The session embeds interfaces rather
@@ -98,36 +98,46 @@ var (
 	_ migrate.Target      = (*qmpSession)(nil)
 )
 
-func (d *Driver) openQMPSession(p driver.Dir, onState func(driver.State)) driver.Session {
-	s := qemu.Attach(p, d.Log, onState)
-	plain := &socketSession{dir: p}
-	return &qmpSession{Migrator: s, Target: s, Saver: s, qemu: s, plain: plain, runner: plain.bootedRunner()}
+func (d *Driver) openQMPSession(dir driver.Dir, onState func(driver.State)) driver.Session {
+	session := qemu.Attach(dir, d.Log, onState)
+	plain := &socketSession{dir: dir}
+	return &qmpSession{
+		Migrator: session,
+		Target:   session,
+		Saver:    session,
+		qemu:     session,
+		plain:    plain,
+		runner:   plain.bootedRunner(),
+	}
 }
 
 // RequestStop resumes a paused guest, and makes the VM's init run the booted runner's
 // microvm-shutdown.
-func (s *qmpSession) RequestStop(ctx context.Context, h *shimclient.Shim) error {
+func (s *qmpSession) RequestStop(ctx context.Context, vmShim *shimclient.Shim) error {
 	if err := s.qemu.ResumeIfPaused(ctx); err != nil {
 		return err
 	}
-	if err := h.Kill(ctx, syscall.SIGTERM); err != nil {
+	if err := vmShim.Kill(ctx, syscall.SIGTERM); err != nil {
 		return err
 	}
+
 	// The runner asks only once, which a booting guest ignores. QEMU's session repeats the power button.
-	_ = s.qemu.RequestStop(ctx, h) // QEMU may have ended already
+	_ = s.qemu.RequestStop(ctx, vmShim) // QEMU may have ended already
 	return nil
 }
 
 func (s *qmpSession) Pause(ctx context.Context) error  { return s.qemu.Pause(ctx) }
 func (s *qmpSession) Resume(ctx context.Context) error { return s.qemu.Resume(ctx) }
+
 func (s *qmpSession) DiskCounters(ctx context.Context) (uint64, uint64, error) {
 	return s.qemu.DiskCounters(ctx)
 }
+
 func (s *qmpSession) Close() { s.qemu.Close() }
 
 func (s *qmpSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
-	if e := s.qemu.KVMExit(); e != nil {
-		return e
+	if exit := s.qemu.KVMExit(); exit != nil {
+		return exit
 	}
 	return s.plain.ClassifyExit(e, ready)
 }
@@ -135,14 +145,14 @@ func (s *qmpSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 // QueryVersion returns QEMU's version and whether it uses KVM, which depends on the host. A QEMU
 // that would lose writes during a migration is an error.
 func (s *qmpSession) QueryVersion(ctx context.Context) (string, error) {
-	var accel struct {
+	var kvm struct {
 		Enabled bool `json:"enabled"`
 	}
-	var memory struct {
-		Base uint64 `json:"base-memory"`
-	}
-	if err := s.qemu.Execute(ctx, "query-kvm", &accel); err != nil {
+	if err := s.qemu.Execute(ctx, "query-kvm", &kvm); err != nil {
 		return "", err
+	}
+	var memory struct {
+		Bytes uint64 `json:"base-memory"`
 	}
 	if err := s.qemu.Execute(ctx, "query-memory-size-summary", &memory); err != nil {
 		return "", err
@@ -151,45 +161,70 @@ func (s *qmpSession) QueryVersion(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	major, _, _ := strings.Cut(version, ".")
-	if v, err := strconv.Atoi(major); !accel.Enabled && memory.Base%dirtyBugMultiple == 0 && (err != nil || v < 9) {
+
+	triggersBug := !kvm.Enabled && memory.Bytes%dirtyBugMultiple == 0
+	if triggersBug && mayHaveDirtyBug(version) {
 		return "", fmt.Errorf("without KVM, QEMU %s would lose data of a guest with this memory size during a migration: "+
 			"use KVM, or QEMU 9.0 or newer", version)
 	}
-	return fmt.Sprintf("%s kvm=%t", version, accel.Enabled), nil
+	return fmt.Sprintf("%s kvm=%t", version, kvm.Enabled), nil
 }
 
 // dirtyBugMultiple is in bytes. QEMU before 9.0 loses writes during a migration if an emulated
 // guest's memory is a multiple of it: see package qemu.
 const dirtyBugMultiple = 64 * 4096
 
+// mayHaveDirtyBug reports whether a version of QEMU is older than 9.0, or unknown.
+func mayHaveDirtyBug(version string) bool {
+	digits, _, _ := strings.Cut(version, ".")
+	major, err := strconv.Atoi(digits)
+	return err != nil || major < 9
+}
+
 // WritableDrives returns the drives to copy: writable files in the working directory. Read-only
 // files in the Nix store, and volumes with copies, are skipped. Any other disk belongs to the host, and is an error.
-func (s *qmpSession) WritableDrives(ctx context.Context) (drives []string, err error) {
-	var all []struct {
-		Device   string `json:"device"`
-		Inserted *struct {
-			File     string `json:"file"`
-			ReadOnly bool   `json:"ro"`
-		} `json:"inserted"`
+func (s *qmpSession) WritableDrives(ctx context.Context) ([]string, error) {
+	var devices []struct {
+		Name     string    `json:"device"`
+		Inserted *diskFile `json:"inserted"`
 	}
-	if err := s.qemu.Execute(ctx, "query-block", &all); err != nil {
+	if err := s.qemu.Execute(ctx, "query-block", &devices); err != nil {
 		return nil, err
 	}
 
-	copied := []string{nix.HostKeyImage, nix.AgentImage, emulationConfig} // each host writes these itself
-	for _, d := range all {
-		switch f := d.Inserted; {
-		case f == nil, f.ReadOnly && f.File == nix.HostKeyImage, f.ReadOnly && strings.HasPrefix(f.File, filepath.Dir(s.runner)+"/"):
-		case f.ReadOnly && f.File == nix.AgentImage, isServed(s.plain.dir, f.File):
-		case f.ReadOnly, strings.ContainsAny(f.File, "/:"):
-			return nil, fmt.Errorf("the disk %s is the file %s of the host, which can't be copied", d.Device, f.File)
-		default:
-			drives = append(drives, d.Device)
-			copied = append(copied, f.File)
+	var drives []string
+	filesOnTarget := []string{nix.HostKeyImage, nix.AgentImage, emulationConfig} // each host writes these itself
+	for _, device := range devices {
+		file := device.Inserted
+		if file == nil || s.targetHas(*file) {
+			continue
 		}
+
+		isInWorkDir := !strings.ContainsAny(file.Path, "/:")
+		if file.ReadOnly || !isInWorkDir {
+			return nil, fmt.Errorf("the disk %s is the file %s of the host, which can't be copied", device.Name, file.Path)
+		}
+		drives = append(drives, device.Name)
+		filesOnTarget = append(filesOnTarget, file.Path)
 	}
-	return drives, checkNoOtherFiles(s.plain.dir, copied)
+	return drives, checkNoOtherFiles(s.plain.dir, filesOnTarget)
+}
+
+// diskFile is the file behind a drive, as query-block reports it.
+type diskFile struct {
+	Path     string `json:"file"`
+	ReadOnly bool   `json:"ro"`
+}
+
+// targetHas reports whether the target of a migration has a disk without QEMU copying it.
+func (s *qmpSession) targetHas(file diskFile) bool {
+	isGenerated := file.Path == nix.HostKeyImage || file.Path == nix.AgentImage
+	isInStore := strings.HasPrefix(file.Path, filepath.Dir(s.runner)+"/")
+	isOnEachHost := isGenerated || isInStore
+	if file.ReadOnly && isOnEachHost {
+		return true
+	}
+	return isServed(s.plain.dir, file.Path)
 }
 
 // checkNoOtherFiles returns an error if a directory volume has data outside of the named files. A live move copies only
@@ -200,12 +235,19 @@ func checkNoOtherFiles(dir driver.Dir, names []string) error {
 	}
 
 	return fs.WalkDir(os.DirFS(dir.WorkDir()), ".", func(name string, entry fs.DirEntry, err error) error {
-		if err != nil || !entry.Type().IsRegular() || slices.Contains(names, name) {
+		if err != nil {
 			return err
 		}
+		if !entry.Type().IsRegular() || slices.Contains(names, name) {
+			return nil
+		}
+
 		info, err := entry.Info()
-		if err != nil || info.Size() == 0 {
+		if err != nil {
 			return err
+		}
+		if info.Size() == 0 {
+			return nil
 		}
 		return fmt.Errorf("a live move would not copy the file %.80q in the VM's directory: move the VM with --offline", name)
 	})
@@ -214,11 +256,11 @@ func checkNoOtherFiles(dir driver.Dir, names []string) error {
 // ExportDisk lets the source write to a drive, if WritableDrives lists it.
 func (s *qmpSession) ExportDisk(ctx context.Context, drive string) error {
 	drives, err := s.WritableDrives(ctx)
-	if err == nil && !slices.Contains(drives, drive) {
-		err = fmt.Errorf("the VM has no writable disk %.20q", drive)
-	}
 	if err != nil {
 		return err
+	}
+	if !slices.Contains(drives, drive) {
+		return fmt.Errorf("the VM has no writable disk %.20q", drive)
 	}
 	return s.qemu.ExportDisk(ctx, drive)
 }

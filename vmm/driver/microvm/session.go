@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -40,12 +38,13 @@ type socketSession struct {
 
 // OpenSession starts to watch the hypervisor of a microvm.nix runner: through QMP if it has that socket, and
 // otherwise by polling until it is ready.
-func (d *Driver) OpenSession(p driver.Dir, onState func(driver.State)) driver.Session {
-	if hasLink(p.Run, driver.QMPSocket) {
-		return d.openQMPSession(p, onState)
+func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
+	if hasLink(dir.Run, driver.QMPSocket) {
+		return d.openQMPSession(dir, onState)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &socketSession{dir: p, cancel: cancel, done: make(chan struct{})}
+	s := &socketSession{dir: dir, cancel: cancel, done: make(chan struct{})}
 	go s.pollUntilReady(ctx, onState)
 	return s
 }
@@ -56,32 +55,32 @@ const (
 	assumeReadyAfter = 3 * time.Second // a hypervisor without a socket counts as ready after this time
 )
 
+// pollUntilReady reports the guest's first state, and returns.
 func (s *socketSession) pollUntilReady(ctx context.Context, onState func(driver.State)) {
 	defer close(s.done)
+
+	// microvm.nix creates the shutdown script only if the hypervisor has a socket.
 	runner := s.bootedRunner()
 	_, err := os.Stat(filepath.Join(runner, "bin", "microvm-shutdown"))
-	hasSocket := err == nil // microvm.nix creates that script only if there is a socket
+	expectsSocket := err == nil
+
 	tick := time.NewTicker(readyPoll)
 	defer tick.Stop()
-	for begin := time.Now(); ; {
+	begin := time.Now()
+	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
 		}
-		state := driver.NotRunning
-		socket, _ := s.withControl(ctx, runner, func(ctx context.Context, c driver.Control) (err error) {
-			if c == nil { // for an unsupported hypervisor, an existing socket counts as running
-				state = driver.Running
-				return nil
-			}
-			state, err = c.QueryState(ctx)
-			return err
-		})
-		if state != driver.NotRunning || !socket && !hasSocket && time.Since(begin) > assumeReadyAfter {
-			if state == driver.NotRunning { // the hypervisor has no socket to query
-				state = driver.Running
-			}
+
+		state, foundSocket := s.queryState(ctx, runner)
+		cannotBeQueried := !foundSocket && !expectsSocket
+		if cannotBeQueried && time.Since(begin) > assumeReadyAfter {
+			state = driver.Running
+		}
+
+		if state != driver.NotRunning {
 			s.recordPaused(state == driver.Paused)
 			onState(state)
 			return
@@ -89,6 +88,22 @@ func (s *socketSession) pollUntilReady(ctx context.Context, onState func(driver.
 	}
 }
 
+// queryState returns the guest's state, and whether the hypervisor has a socket. Without a response, the state is
+// driver.NotRunning.
+func (s *socketSession) queryState(ctx context.Context, runner string) (driver.State, bool) {
+	state := driver.NotRunning
+	foundSocket, _ := s.withControl(ctx, runner, func(ctx context.Context, control driver.Control) (err error) {
+		if control == nil { // for an unsupported hypervisor, an existing socket counts as running
+			state = driver.Running
+			return nil
+		}
+		state, err = control.QueryState(ctx)
+		return err
+	})
+	return state, foundSocket
+}
+
+// bootedRunner returns the store path of the runner that the instance was started from, or "".
 func (s *socketSession) bootedRunner() string {
 	runner, _ := os.Readlink(filepath.Join(s.dir.State, "booted"))
 	return runner
@@ -97,53 +112,85 @@ func (s *socketSession) bootedRunner() string {
 // hypervisorOf returns a runner's hypervisor, or UNSPECIFIED if Blixard has no driver for it.
 func hypervisorOf(runner string) blixardv1.Hypervisor {
 	name, _ := nix.Fact(runner, "hypervisor")
-	return blixardv1.Hypervisor(blixardv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))])
+	enumName := "HYPERVISOR_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
+	return blixardv1.Hypervisor(blixardv1.Hypervisor_value[enumName])
 }
 
-// withControl calls ask on each socket in the working directory until one call succeeds. The bool
-// reports whether any socket exists.
-func (s *socketSession) withControl(ctx context.Context, runner string, do func(context.Context, driver.Control) error) (found bool, err error) {
-	dir, err := os.Open(s.dir.WorkDir()) // a path through this descriptor is short enough for a socket address
+// controlFunc sends requests to a hypervisor. The control is nil for an unsupported hypervisor.
+type controlFunc func(context.Context, driver.Control) error
+
+// withControl calls do for each API socket in the working directory, until one call succeeds. found
+// reports whether any such socket exists.
+func (s *socketSession) withControl(ctx context.Context, runner string, do controlFunc) (found bool, err error) {
+	workDir, err := os.Open(s.dir.WorkDir())
 	if err != nil {
 		return false, err
 	}
-	defer dir.Close()
-	kind := hypervisorOf(runner)
-	shares, _ := nix.Shares(runner)
-	named := filepath.Base(nix.APISocket(runner))
-	isAPI := func(name string) bool {
-		isShare := slices.ContainsFunc(shares, func(s nix.Share) bool { return filepath.Base(s.Socket) == name })
-		return name == named || strings.HasSuffix(name, ".sock") && !isShare
-	}
-	list, err := dir.ReadDir(-1)
+	defer workDir.Close()
+
+	sockets, err := listAPISockets(workDir, runner)
 	if err != nil {
 		return false, err
 	}
-	err = errors.New("the hypervisor has no API socket")
-	for _, e := range list {
-		if e.Type()&os.ModeSocket == 0 || !isAPI(e.Name()) {
+	if len(sockets) == 0 {
+		return false, errors.New("the hypervisor has no API socket")
+	}
+
+	hypervisor := hypervisorOf(runner)
+	var lastErr error
+	for _, name := range sockets {
+		// A path through the descriptor is short enough for a socket address.
+		socket := fmt.Sprintf("/proc/self/fd/%d/%s", workDir.Fd(), name)
+		lastErr = callControl(ctx, hypervisor, socket, do)
+		if lastErr == nil {
+			break
+		}
+	}
+	return true, lastErr
+}
+
+// listAPISockets returns the names of the sockets in workDir that may belong to the hypervisor's API: the one
+// that the runner names, and each *.sock that is not for a share.
+func listAPISockets(workDir *os.File, runner string) ([]string, error) {
+	entries, err := workDir.ReadDir(-1)
+	if err != nil {
+		return nil, err
+	}
+
+	declared := filepath.Base(nix.APISocket(runner))
+	isOfShare := map[string]bool{}
+	shares, _ := nix.Shares(runner) // the start has reported any error
+	for _, share := range shares {
+		isOfShare[filepath.Base(share.Socket)] = true
+	}
+
+	var sockets []string
+	for _, entry := range entries {
+		if entry.Type()&os.ModeSocket == 0 {
 			continue
 		}
-		found = true
-		if err = callControl(ctx, kind, fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), e.Name()), do); err == nil {
-			return true, nil
+		name := entry.Name()
+		isCandidate := strings.HasSuffix(name, ".sock") && !isOfShare[name]
+		if name == declared || isCandidate {
+			sockets = append(sockets, name)
 		}
 	}
-	return found, err
+	return sockets, nil
 }
 
-// callControl connects to one socket, calls ask and disconnects.
-func callControl(ctx context.Context, kind blixardv1.Hypervisor, socket string, do func(context.Context, driver.Control) error) error {
+// callControl connects to one socket, calls do and disconnects.
+func callControl(ctx context.Context, kind blixardv1.Hypervisor, socket string, do controlFunc) error {
 	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
 	defer cancel()
-	c, err := dialControl(ctx, kind, socket)
+
+	control, err := dialControl(ctx, kind, socket)
 	if err != nil {
 		return err
 	}
-	if c != nil {
-		defer c.Close()
+	if control != nil {
+		defer control.Close()
 	}
-	return do(ctx, c)
+	return do(ctx, control)
 }
 
 func (s *socketSession) recordPaused(paused bool) {
@@ -152,70 +199,100 @@ func (s *socketSession) recordPaused(paused bool) {
 	s.mu.Unlock()
 }
 
-func (s *socketSession) Pause(ctx context.Context) error { return s.setPaused(ctx, true) }
+func (s *socketSession) Pause(ctx context.Context) error { return s.changeState(ctx, driver.Paused) }
 
-func (s *socketSession) Resume(ctx context.Context) error { return s.setPaused(ctx, false) }
+func (s *socketSession) Resume(ctx context.Context) error { return s.changeState(ctx, driver.Running) }
 
-func (s *socketSession) setPaused(ctx context.Context, pause bool) error {
-	_, err := s.withControl(ctx, s.bootedRunner(), func(ctx context.Context, c driver.Control) error {
-		if c == nil {
+// changeState makes the guest driver.Paused or driver.Running. The state is checked first, because hypervisors
+// reject a redundant request.
+func (s *socketSession) changeState(ctx context.Context, want driver.State) error {
+	wantPaused := want == driver.Paused
+	change := func(ctx context.Context, control driver.Control) error {
+		if control == nil {
 			return errors.New("the hypervisor does not support this")
 		}
-		state, err := c.QueryState(ctx)
-		switch {
-		case err != nil || (state == driver.Paused) == pause:
+		state, err := control.QueryState(ctx)
+		if err != nil {
 			return err
-		case pause:
-			return c.Pause(ctx)
 		}
-		return c.Resume(ctx)
-	})
-	if err == nil {
-		s.recordPaused(pause)
+
+		isPaused := state == driver.Paused
+		switch {
+		case isPaused == wantPaused:
+			return nil
+		case wantPaused:
+			return control.Pause(ctx)
+		default:
+			return control.Resume(ctx)
+		}
 	}
-	return err
+
+	if _, err := s.withControl(ctx, s.bootedRunner(), change); err != nil {
+		return err
+	}
+	s.recordPaused(wantPaused)
+	return nil
 }
 
 // RequestStop resumes a paused guest, and makes the VM's init run the booted runner's
 // microvm-shutdown.
-func (s *socketSession) RequestStop(ctx context.Context, h *shimclient.Shim) error {
+func (s *socketSession) RequestStop(ctx context.Context, vmShim *shimclient.Shim) error {
 	s.mu.Lock()
 	wasPaused := s.paused
 	s.mu.Unlock()
+
 	if wasPaused {
 		if err := s.Resume(ctx); err != nil {
 			return err
 		}
 	}
-	return h.Kill(ctx, syscall.SIGTERM)
+	return vmShim.Kill(ctx, syscall.SIGTERM)
 }
 
 func (s *socketSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	console := s.dir.ConsoleTail()
-	details := driver.LastLines(console, 3, 600)
-	if end := driver.StepFailure(e, console); end != nil {
-		return end
+	if exit := driver.StepFailure(e, console); exit != nil {
+		return exit
 	}
-	switch {
-	case e.Signal == int(unix.SIGTERM) && e.Asked == e.Signal:
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: vocab.Exited, Message: "the VM was stopped before its guest had booted"}
-	case e.Signal != 0:
-		return &vmm.Exit{
-			Code: int32(128 + e.Signal), Reason: vocab.Crashed, Message: "the hypervisor was ended by signal " + strconv.Itoa(e.Signal) + ". " + details,
-		}
-	case driver.ShowsPanic(console):
+	if e.Signal != 0 {
+		return signalExit(e, console)
+	}
+	if driver.ShowsPanic(console) {
 		return driver.PanicExit(console)
-	case firecracker.IsExitCode(e.Code) && hypervisorOf(s.bootedRunner()) == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+	}
+
+	isFirecracker := hypervisorOf(s.bootedRunner()) == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	if isFirecracker && firecracker.IsExitCode(e.Code) {
 		return firecracker.ExplainExit(e, ready, console, "")
-	case e.Code != 0 && !ready:
-		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.BootFailed, Message: fmt.Sprintf("the runner ended with exit code %d: %s", e.Code, details)}
-	case e.Code != 0:
-		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.Exited, Message: fmt.Sprintf("the hypervisor ended with exit code %d: %s", e.Code, details)}
-		// a Firecracker guest powers off by rebooting
-	case driver.ShowsReboot(console) && hypervisorOf(s.bootedRunner()) != blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+	}
+
+	if e.Code != 0 && !ready {
+		message := fmt.Sprintf("the runner ended with exit code %d: %s", e.Code, driver.Excerpt(console))
+		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.BootFailed, Message: message}
+	}
+	if e.Code != 0 {
+		message := fmt.Sprintf("the hypervisor ended with exit code %d: %s", e.Code, driver.Excerpt(console))
+		return &vmm.Exit{Code: int32(e.Code), Reason: vocab.Exited, Message: message}
+	}
+
+	// A Firecracker guest powers off by rebooting.
+	if driver.ShowsReboot(console) && !isFirecracker {
 		return &vmm.Exit{Reason: vocab.Rebooted, Message: "the guest rebooted"}
 	}
 	return &vmm.Exit{Reason: vocab.Exited, Message: "the guest powered off"}
+}
+
+// signalExit returns the exit of a runner that a signal has ended.
+func signalExit(e shim.Exit, console string) *vmm.Exit {
+	code := driver.SignalCode(e.Signal)
+
+	isRequestedStop := e.Signal == int(unix.SIGTERM) && e.Asked == e.Signal
+	if isRequestedStop {
+		return &vmm.Exit{Code: code, Reason: vocab.Exited, Message: "the VM was stopped before its guest had booted"}
+	}
+
+	message := fmt.Sprintf("the hypervisor was ended by signal %d. %s", e.Signal, driver.Excerpt(console))
+	return &vmm.Exit{Code: code, Reason: vocab.Crashed, Message: message}
 }
 
 func (s *socketSession) Close() {

@@ -29,7 +29,10 @@ func TestQueryStateUsesEachHypervisorsAPI(t *testing.T) {
 		}
 		fmt.Fprint(w, answers[r.URL.Path])
 	}))
-	const cloud, firecracker = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	const (
+		cloud       = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+		firecracker = blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	)
 	state := func(h blixardv1.Hypervisor, socket string) (state driver.State) {
 		_ = callControl(t.Context(), h, filepath.Join(dir, socket), func(ctx context.Context, c driver.Control) (err error) {
 			state, err = c.QueryState(ctx)

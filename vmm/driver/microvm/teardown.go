@@ -28,10 +28,14 @@ func Teardown(ctx context.Context, log *slog.Logger, dir driver.Dir, runner stri
 	if err := hostfs.RemoveStale(dir.WorkDir(), nix.AgentImage, emulationConfig); err != nil {
 		log.Warn("failed to remove the generated files of a VM", "err", err)
 	}
+
 	for _, name := range []string{"tap-down", "macvtap-down"} {
+		if ctx.Err() != nil {
+			return
+		}
 		program := filepath.Join(runner, "bin", name)
-		if _, err := os.Stat(program); err != nil || ctx.Err() != nil {
-			continue
+		if _, err := os.Stat(program); err != nil {
+			continue // the runner has no such interfaces
 		}
 		if err := runScript(ctx, dir, program); err != nil {
 			log.Info("failed to remove an interface of a VM", "err", err)
@@ -43,6 +47,7 @@ func Teardown(ctx context.Context, log *slog.Logger, dir driver.Dir, runner stri
 func runScript(ctx context.Context, dir driver.Dir, program string) error {
 	ctx, cancel := context.WithTimeout(ctx, teardownTimeout)
 	defer cancel()
+
 	cmd := exec.CommandContext(ctx, program)
 	cmd.Dir = dir.WorkDir()
 	if !hostfs.Exists(cmd.Dir) {
@@ -57,12 +62,14 @@ func runAs(cmd *exec.Cmd, user *shim.User) error {
 	cmd.Env = []string{runnerPath}
 	cmd.Stdout = &out
 	cmd.Stderr = &out
+
+	// The command gets a process group of its own, so that a timeout also ends its children.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.WaitDelay = time.Second
 	if user != nil {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: user.UID, Gid: user.GID}
 	}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = time.Second
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("%s: %w: %s", cmd.Path, err, driver.LastLines(out.String(), 3, 300))
 	}

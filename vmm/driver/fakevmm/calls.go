@@ -28,12 +28,13 @@
 //
 // Parameters on the guest's command line inject faults:
 //
-//	fake.exit=N     exit with code N once the guest is up
-//	fake.early=N    exit with code N before the guest is up
-//	fake.mute=1     never answer requests
-//	fake.save=N     halfway through a save: 1 disk full, 2 crash, 3 hang
-//	fake.load=1     crash during a load
-//	fake.greedy=1   the guest ignores the balloon
+//	fake.exit=N       exit with code N once the guest is up
+//	fake.early=N      exit with code N before the guest is up
+//	fake.mute=1       never answer requests
+//	fake.save=N       halfway through a save: 1 disk full, 2 crash, 3 hang
+//	fake.load=1       crash during a load
+//	fake.clockless=1  the snapshot lacks the host's time, so a load can't advance the guest's clock
+//	fake.greedy=1     the guest ignores the balloon
 package fakevmm
 
 import (
@@ -83,52 +84,71 @@ func (c call) checkBody(body []byte) error {
 		}
 		return nil
 	}
-	var v any
-	if err := json.Unmarshal(body, &v); err != nil {
+
+	var decoded any
+	if err := json.Unmarshal(body, &decoded); err != nil {
 		return fmt.Errorf("invalid JSON: %w", err)
 	}
-	return c.Body.checkValue("", v)
+	return c.Body.checkValue("", decoded)
 }
 
-func (d *value) checkValue(at string, v any) error {
-	is := map[string]bool{}
-	switch v := v.(type) {
+// checkValue validates a decoded JSON value. path is its place in the body, for errors.
+func (schema *value) checkValue(path string, actual any) error {
+	typeMatches := false
+	switch actual := actual.(type) {
 	case string:
-		is["string"] = d.Enum == nil || slices.Contains(d.Enum, v)
+		isAllowed := schema.Enum == nil || slices.Contains(schema.Enum, actual)
+		typeMatches = schema.Type == "string" && isAllowed
 	case bool:
-		is["boolean"] = true
+		typeMatches = schema.Type == "boolean"
 	case float64:
-		is["number"] = true
-		is["integer"] = v == float64(int64(v))
+		isWhole := actual == float64(int64(actual))
+		typeMatches = schema.Type == "number" || (schema.Type == "integer" && isWhole)
 	case []any:
-		is["array"] = true
-		for i, one := range v {
-			if d.Items == nil {
-				return fmt.Errorf("%s: nothing is known of its items", at)
-			}
-			if err := d.Items.checkValue(fmt.Sprintf("%s[%d]", at, i), one); err != nil {
-				return err
-			}
+		if err := schema.checkItems(path, actual); err != nil {
+			return err
 		}
+		typeMatches = schema.Type == "array"
 	case map[string]any:
-		is["object"] = true
-		for name, one := range v {
-			f := d.Fields[name]
-			if f == nil {
-				return fmt.Errorf("%s has the field %s, which is not in calls.yaml", at, name)
-			}
-			if err := f.checkValue(at+"."+name, one); err != nil {
-				return err
-			}
+		if err := schema.checkFields(path, actual); err != nil {
+			return err
 		}
-		for name, f := range d.Fields {
-			if _, there := v[name]; f.Required && !there {
-				return fmt.Errorf("%s lacks the field %s", at, name)
-			}
+		typeMatches = schema.Type == "object"
+	}
+
+	if !typeMatches {
+		return fmt.Errorf("%s is %v, and not %s %v", path, actual, schema.Type, schema.Enum)
+	}
+	return nil
+}
+
+func (schema *value) checkItems(path string, items []any) error {
+	for i, item := range items {
+		if schema.Items == nil {
+			return fmt.Errorf("%s: nothing is known of its items", path)
+		}
+		if err := schema.Items.checkValue(fmt.Sprintf("%s[%d]", path, i), item); err != nil {
+			return err
 		}
 	}
-	if !is[d.Type] {
-		return fmt.Errorf("%s is %v, and not %s %v", at, v, d.Type, d.Enum)
+	return nil
+}
+
+func (schema *value) checkFields(path string, object map[string]any) error {
+	for name, actual := range object {
+		field := schema.Fields[name]
+		if field == nil {
+			return fmt.Errorf("%s has the field %s, which is not in calls.yaml", path, name)
+		}
+		if err := field.checkValue(path+"."+name, actual); err != nil {
+			return err
+		}
+	}
+
+	for name, field := range schema.Fields {
+		if _, isPresent := object[name]; field.Required && !isPresent {
+			return fmt.Errorf("%s lacks the field %s", path, name)
+		}
 	}
 	return nil
 }

@@ -29,27 +29,31 @@ func (e Error) Error() string { return string(e) }
 // NewClient begins a connection, without waiting for the agent. The client closes the port.
 func NewClient(port io.ReadWriteCloser) *Client {
 	c := &Client{conn: newConn()}
-	context.AfterFunc(c.conn.ctx, func() { port.Close() })
+	context.AfterFunc(c.conn.ctx, func() { _ = port.Close() }) // interrupts blocked reads and writes
 	go func() { c.conn.fail(c.readFrames(port)) }()
 	return c
 }
 
+// readFrames performs the handshake, starts the writer, and delivers frames until the first error.
 func (c *Client) readFrames(port io.ReadWriter) error {
 	nonce := rand.Text()[:nonceSize]
 	if _, err := io.WriteString(port, hello+nonce); err != nil {
 		return err
 	}
-	r := bufio.NewReader(port)
-	if err := skipToNonce(r, nonce); err != nil {
+	in := bufio.NewReader(port)
+	if err := skipToNonce(in, nonce); err != nil {
 		return err
 	}
+
 	go c.conn.writeFrames(escaper{port})
 	for {
-		f, err := readFrame(r, maxPayload)
+		f, err := readFrame(in, maxPayload)
 		if err != nil {
 			return err
 		}
-		if f.kind == kindOpen || f.kind == kindClose || f.kind == kindControl {
+
+		switch f.kind {
+		case kindOpen, kindClose, kindControl: // only a host may send these
 			return fmt.Errorf("unexpected frame of kind %d for stream %d", f.kind, f.stream)
 		}
 		if err := c.conn.deliverFrame(f); err != nil {
@@ -65,27 +69,31 @@ func (c *Client) Close() { c.conn.cancel(ErrClosed) }
 func (c *Client) Closed() bool { return c.conn.ctx.Err() != nil }
 
 // openStream sends a request. The stream is closed when ctx ends, or when it is canceled.
-func (c *Client) openStream(ctx context.Context, r request) (*stream, error) {
-	payload := encodeJSON(r)
+func (c *Client) openStream(ctx context.Context, req request) (*stream, error) {
+	payload := encodeJSON(req)
 	if len(payload) > maxRequest {
 		return nil, fmt.Errorf("the request has %d bytes, and the limit is %d", len(payload), maxRequest)
 	}
-	s, err := c.conn.addStream(c.lastID.Add(1))
+
+	st, err := c.conn.addStream(c.lastID.Add(1))
 	if err != nil {
 		return nil, err
 	}
-	release := context.AfterFunc(ctx, func() { s.cancel(ctx.Err()) })
-	if err := c.conn.sendFrame(s.ctx, frame{s.id, kindOpen, payload}); err != nil {
-		release()
-		c.conn.removeStream(s.id)
+	stopWatching := context.AfterFunc(ctx, func() { st.cancel(ctx.Err()) })
+
+	if err := c.conn.sendFrame(st.ctx, frame{stream: st.id, kind: kindOpen, payload: payload}); err != nil {
+		stopWatching()
+		c.conn.removeStream(st.id)
 		return nil, err
 	}
-	context.AfterFunc(s.ctx, func() {
-		release()
-		_ = c.conn.sendFrame(c.conn.ctx, frame{stream: s.id, kind: kindClose}) // or the connection has ended
-		c.conn.removeStream(s.id)
+
+	// The agent now has the stream, so it must also get the stream's end.
+	context.AfterFunc(st.ctx, func() {
+		stopWatching()
+		_ = c.conn.sendFrame(c.conn.ctx, frame{stream: st.id, kind: kindClose}) // fails only if the connection has ended
+		c.conn.removeStream(st.id)
 	})
-	return s, nil
+	return st, nil
 }
 
 // Output receives the output of a program. A field may be nil if little or nothing is expected.
@@ -94,50 +102,63 @@ type Output struct {
 	Stdout, Stderr io.Writer
 }
 
+// maxIgnoredFrames limits the frames of a stream that have no receiver, so that a guest can't keep its host busy.
+const maxIgnoredFrames = 1000
+
 // awaitResult receives all frames of a stream, and closes it.
-func awaitResult(s *stream, out Output) (result, error) {
-	defer s.cancel(nil)
-	for ignored := 0; ignored < 1000; {
-		f, err := s.receive()
+func awaitResult(st *stream, out Output) (result, error) {
+	defer st.cancel(nil)
+
+	ignored := 0
+	for ignored < maxIgnoredFrames {
+		f, err := st.receive()
+		if err != nil {
+			return result{}, err
+		}
+
+		var outputErr error
 		switch {
-		case f.kind == kindStarted && out.Started != nil:
-			err = out.Started()
-			out.Started = nil
-		case f.kind == kindData && out.Stdout != nil:
-			_, err = out.Stdout.Write(f.payload)
-		case f.kind == kindStderr && out.Stderr != nil:
-			_, err = out.Stderr.Write(f.payload)
 		case f.kind == kindResult:
 			return decodeResult(f.payload)
+		case f.kind == kindStarted && out.Started != nil:
+			outputErr = out.Started()
+			out.Started = nil // a guest may send the frame again
+		case f.kind == kindData && out.Stdout != nil:
+			_, outputErr = out.Stdout.Write(f.payload)
+		case f.kind == kindStderr && out.Stderr != nil:
+			_, outputErr = out.Stderr.Write(f.payload)
 		default:
 			ignored++
 		}
-		if err != nil {
-			return result{}, err
+		if outputErr != nil {
+			return result{}, outputErr
 		}
 	}
 	return result{}, errors.New("the agent sends data that was not requested")
 }
 
-func decodeResult(payload []byte) (r result, err error) {
-	if json.Unmarshal(payload, &r) != nil {
+func decodeResult(payload []byte) (result, error) {
+	var res result
+	if err := json.Unmarshal(payload, &res); err != nil {
 		return result{}, errors.New("the agent has sent an invalid result")
 	}
-	if r.Error != "" {
-		return result{}, Error(Printable(r.Error))
+	if res.Error != "" {
+		return result{}, Error(Printable(res.Error))
 	}
-	r.Exit.Message = Printable(r.Exit.Message)
-	return r, nil
+
+	res.Exit.Message = Printable(res.Exit.Message)
+	return res, nil
 }
 
 // Printable returns the first 1,000 characters of a guest's text, with spaces for control characters.
 func Printable(text string) string {
+	beginning := fmt.Sprintf("%.1000s", text)
 	return strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
 			return ' '
 		}
 		return r
-	}, fmt.Sprintf("%.1000s", text))
+	}, beginning)
 }
 
 func (c *Client) call(ctx context.Context, r request, out Output) (result, error) {
@@ -178,24 +199,33 @@ func (c *Client) CopyTo(ctx context.Context, to Copy, r io.Reader) error {
 	return c.upload(ctx, request{Op: opUnpack, Copy: to}, r)
 }
 
-// upload sends a request, and the content of r as its data.
-func (c *Client) upload(ctx context.Context, req request, r io.Reader) error {
-	s, err := c.openStream(ctx, req)
+// upload sends a request, and content as its data.
+func (c *Client) upload(ctx context.Context, req request, content io.Reader) error {
+	st, err := c.openStream(ctx, req)
 	if err != nil {
 		return err
 	}
+
+	// The agent may report a failure before it has read everything. The stream then ends, and so does the sending.
 	done := make(chan error, 1)
 	go func() {
-		_, err := awaitResult(s, Output{})
+		_, err := awaitResult(st, Output{})
 		done <- err
 	}()
-	if _, err = io.CopyBuffer(streamWriter{s, kindData}, r, make([]byte, maxPayload)); err == nil {
-		err = s.send(kindEOF, nil)
-	}
-	if err != nil {
-		s.cancel(err)
+
+	if err := sendAll(st, content); err != nil {
+		st.cancel(err) // awaitResult returns this error, unless it already has the agent's result
 	}
 	return <-done
+}
+
+// sendAll sends content as the data of a stream, followed by kindEOF.
+func sendAll(st *stream, content io.Reader) error {
+	buffer := make([]byte, maxPayload)
+	if _, err := io.CopyBuffer(streamWriter{st, kindData}, content, buffer); err != nil {
+		return err
+	}
+	return st.send(kindEOF, nil)
 }
 
 // Session is a connection to a program in a guest. The caller must call Wait, or end the context.
@@ -229,7 +259,9 @@ func (s Session) Signal(name string) error {
 func (s Session) Resize(size Size) error { return s.sendControl(control{Size: &size}) }
 
 func (s Session) sendControl(c control) error {
-	return s.stream.conn.sendFrame(s.stream.ctx, frame{s.stream.id, kindControl, encodeJSON(c)})
+	st := s.stream
+	f := frame{stream: st.id, kind: kindControl, payload: encodeJSON(c)}
+	return st.conn.sendFrame(st.ctx, f) // bypasses the window, which unread input may have filled
 }
 
 // Wait passes on the program's output until its end.

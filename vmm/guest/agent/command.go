@@ -21,23 +21,33 @@ func resolveCommand(c Command) (*exec.Cmd, error) {
 	if len(c.Argv) == 0 {
 		return nil, errors.New("the command is empty")
 	}
+
 	credential, home, err := lookupUser(os.DirFS("/"), c.User, c.Groups)
 	if err != nil {
 		return nil, userError{err}
 	}
 	if c.User == "" && os.Geteuid() != 0 {
-		credential = nil
+		credential = nil // the default is root, which an agent without privileges can't become
 	}
+
+	// The command's own variables come last, and so override the defaults.
+	hasTerminal := c.Terminal != nil
 	env := []string{"PATH=" + defaultPath, "HOME=" + home}
-	if c.Terminal != nil {
+	if hasTerminal {
 		env = append(env, "TERM=xterm")
 	}
-	cmd := &exec.Cmd{
-		Args: c.Argv, Env: append(env, c.Env...), Dir: cmp.Or(c.Dir, "/"),
-		SysProcAttr: &syscall.SysProcAttr{Setsid: true, Setctty: c.Terminal != nil, Credential: credential},
+	env = append(env, c.Env...)
+
+	dir := cmp.Or(c.Dir, "/")
+	if info, err := os.Stat(dir); err != nil || !info.IsDir() {
+		return nil, fmt.Errorf("the working directory %s does not exist", dir)
 	}
-	if info, err := os.Stat(cmd.Dir); err != nil || !info.IsDir() {
-		return nil, fmt.Errorf("the working directory %s does not exist", cmd.Dir)
+
+	cmd := &exec.Cmd{
+		Args:        c.Argv,
+		Env:         env,
+		Dir:         dir,
+		SysProcAttr: &syscall.SysProcAttr{Setsid: true, Setctty: hasTerminal, Credential: credential},
 	}
 	cmd.Path, err = lookupProgram(cmd)
 	return cmd, err
@@ -46,15 +56,18 @@ func resolveCommand(c Command) (*exec.Cmd, error) {
 // lookupProgram searches the PATH of the command. exec.LookPath would use the agent's.
 func lookupProgram(cmd *exec.Cmd) (string, error) {
 	name := cmd.Args[0]
-	path := ""
 	if strings.Contains(name, "/") {
 		return name, nil
 	}
+
+	// The last PATH takes effect.
+	path := ""
 	for _, variable := range cmd.Env {
 		if value, ok := strings.CutPrefix(variable, "PATH="); ok {
 			path = value
 		}
 	}
+
 	for _, dir := range filepath.SplitList(path) {
 		if !filepath.IsAbs(dir) {
 			dir = filepath.Join(cmd.Dir, dir)

@@ -2,12 +2,7 @@ package agent
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"io"
 	"time"
-
-	"github.com/blixard/blixard/vmm/guest/abi"
 )
 
 // Spawn starts a program without input and output. The program continues when ctx ends.
@@ -26,30 +21,4 @@ func (c *Client) SignalMain(ctx context.Context, name string) error {
 func (c *Client) StopMain(ctx context.Context, grace time.Duration) error {
 	_, err := c.call(ctx, request{Op: opStop, GraceMS: grace.Milliseconds()}, Output{})
 	return err
-}
-
-func (s *Server) spawnCommand(c Command) Exit {
-	p, exit := s.startCommand(c)
-	if p != nil {
-		if !p.terminal {
-			p.stdin.Close()
-		}
-		go p.wait(io.Discard, io.Discard)
-	}
-	return exit
-}
-
-func (m *Main) signal(ctx context.Context, name string) error {
-	signal := abi.ParseSignal(name)
-	if signal == 0 {
-		return fmt.Errorf("%.40q is not a signal", name)
-	}
-	select {
-	case <-m.started:
-		return m.process.cmd.Process.Signal(signal)
-	case <-m.ended:
-		return errors.New("the program has ended")
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }

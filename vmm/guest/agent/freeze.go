@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,20 +25,31 @@ func (c *Client) WhileFrozen(ctx context.Context, do func() error) error {
 	if err != nil {
 		return err
 	}
-	called := false
-	_, err = awaitResult(s, Output{Started: func() error {
-		called = true
-		return cmp.Or(do(), s.send(kindEOF, nil))
-	}})
-	if err == nil && !called {
+
+	wasFrozen := false
+	onFrozen := func() error {
+		wasFrozen = true
+		doErr := do()
+		thawErr := s.send(kindEOF, nil) // also after a failure
+		if doErr != nil {
+			return doErr
+		}
+		return thawErr
+	}
+	if _, err := awaitResult(s, Output{Started: onFrozen}); err != nil {
+		return err
+	}
+
+	if !wasFrozen {
 		return errors.New("the agent has not frozen the file systems")
 	}
-	return err
+	return nil
 }
 
 // freeze keeps the file systems frozen until the host ends its input, the host leaves, or maxFreeze has passed.
 func (s *Server) freeze(st *stream) error {
 	s.Freezer.Sync()
+
 	ctx, thaw := context.WithTimeout(st.ctx, maxFreeze)
 	defer thaw()
 	if err := s.Freezer.Freeze(ctx); err != nil {
@@ -48,7 +58,10 @@ func (s *Server) freeze(st *stream) error {
 	if err := st.send(kindStarted, nil); err != nil {
 		return err
 	}
-	if _, err := st.receive(); err != nil || ctx.Err() != nil {
+
+	// The host's next frame ends the freeze. If ctx has ended before, the host may have captured thawed disks.
+	_, err := st.receive()
+	if err != nil || ctx.Err() != nil {
 		return fmt.Errorf("the agent has thawed the file systems after %s, before the disks were captured", maxFreeze)
 	}
 	return nil

@@ -31,22 +31,44 @@ var errHello = errors.New("a new connection begins")
 type unescaper struct{ r *bufio.Reader }
 
 func (u unescaper) Read(p []byte) (int, error) {
-	if _, err := u.r.Peek(1); err != nil || len(p) == 0 {
+	if _, err := u.r.Peek(1); err != nil { // waits for data
 		return 0, err
 	}
-	buffered, _ := u.r.Peek(min(len(p), u.r.Buffered()))
-	if plain, _, _ := bytes.Cut(buffered, []byte{escape}); len(plain) > 0 {
+	if len(p) == 0 {
+		return 0, nil
+	}
+
+	// The bytes before the next escape need no translation.
+	available := min(len(p), u.r.Buffered())
+	buffered, _ := u.r.Peek(available) // can't fail for buffered bytes
+	plain, _, _ := bytes.Cut(buffered, []byte{escape})
+	if len(plain) > 0 {
 		return u.r.Read(p[:len(plain)])
 	}
+
+	if err := u.skipEscapeSequence(); err != nil {
+		return 0, err
+	}
+	p[0] = escape
+	return 1, nil
+}
+
+// skipEscapeSequence reads a sequence that begins with escape. The result is nil if the sequence stands for
+// the byte escape itself, and errHello for a hello.
+func (u unescaper) skipEscapeSequence() error {
 	for {
-		switch b, err := u.r.ReadByte(); {
-		case err != nil:
-			return 0, err
-		case b == 0:
-			p[0] = escape
-			return 1, nil
-		case b != escape:
-			return 0, errHello
+		b, err := u.r.ReadByte()
+		if err != nil {
+			return err
+		}
+
+		switch b {
+		case escape:
+		// A hello has two, and a daemon that was killed may have left another one before them.
+		case 0:
+			return nil
+		default:
+			return errHello
 		}
 	}
 }

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os/exec"
 	"sync"
@@ -31,6 +32,9 @@ type attachment struct {
 	announce func() // reports the start to the client, once
 }
 
+// isConnected reports whether the client, which may be nil, is still attached.
+func (a *attachment) isConnected() bool { return a != nil && a.stream.ctx.Err() == nil }
+
 // NewMain returns a main program that has not started.
 func NewMain(log io.Writer) *Main {
 	return &Main{log: log, attached: make(chan struct{}), started: make(chan struct{}), ended: make(chan struct{})}
@@ -43,21 +47,27 @@ func (m *Main) Attached() <-chan struct{} { return m.attached }
 // program's input is empty.
 func (m *Main) Run(c Command, start func(*exec.Cmd) error) Exit {
 	client := m.currentClient()
-	if c.Terminal != nil && client != nil && client.size != nil {
+	clientHasSize := client != nil && client.size != nil
+	if c.Terminal != nil && clientHasSize {
 		c.Terminal = client.size
 	}
+
 	p, err := startProcess(c, start)
 	if err != nil {
 		exit := startFailure(err)
-		if errors.As(err, new(userError)) { // as in Docker, and only for the main program
+		if _, isOfUser := errors.AsType[userError](err); isOfUser { // as in Docker, and only for the main program
 			exit.Code = abi.ExitFailed
 		}
 		return exit
 	}
-	p.keepInput = p.keepInput || m.KeepInput
-	if !p.keepInput && (client == nil || client.stream.ctx.Err() != nil) {
-		p.stdin.Close()
+
+	if m.KeepInput {
+		p.keepInput = true
 	}
+	if !p.keepInput && !client.isConnected() {
+		p.closeInput()
+	}
+
 	m.process = p
 	close(m.started)
 	return p.wait(mainOutput{m, kindData}, mainOutput{m, kindStderr})
@@ -81,35 +91,64 @@ func (m *Main) currentClient() *attachment {
 	return m.client
 }
 
+// attach connects a client to the program, until the program ends, the client leaves or another one attaches.
 func (m *Main) attach(request *stream, size *Size) (Exit, error) {
 	// The next client cancels this copy, which also ends a blocked write. The original sends the result.
 	st := new(*request)
 	st.ctx, st.cancel = context.WithCancelCause(request.ctx)
+
 	client := &attachment{stream: st, size: size}
-	client.announce = sync.OnceFunc(func() { _ = st.send(kindStarted, nil) })
+	client.announce = sync.OnceFunc(func() { _ = st.send(kindStarted, nil) }) // fails only if the client has left
+	m.replaceClient(client)
+
+	started := m.started
+	for {
+		select {
+		case <-started:
+			started = nil // handle the start only once
+			client.announce()
+			m.process.resize(size)
+			go m.process.forwardInput(st)
+			go m.process.forwardControls(st)
+
+		case <-m.ended:
+			if m.process != nil { // the program has run, even if the case above was not selected
+				client.announce()
+			}
+			return m.exit, nil
+
+		case <-st.ctx.Done():
+			return Exit{}, context.Cause(st.ctx)
+		}
+	}
+}
+
+func (m *Main) replaceClient(client *attachment) {
 	m.mu.Lock()
+	defer m.mu.Unlock()
+
 	if m.client == nil {
 		close(m.attached)
 	} else {
 		m.client.stream.cancel(errors.New("another client has attached to the program"))
 	}
 	m.client = client
-	m.mu.Unlock()
-	for started := m.started; ; started = nil {
-		select {
-		case <-started:
-			client.announce()
-			m.process.resize(size)
-			go m.process.forwardInput(st)
-			go m.process.forwardControls(st)
-		case <-m.ended:
-			if m.process != nil {
-				client.announce()
-			}
-			return m.exit, nil
-		case <-st.ctx.Done():
-			return Exit{}, context.Cause(st.ctx)
-		}
+}
+
+// signal sends a signal to the program, as soon as that has started.
+func (m *Main) signal(ctx context.Context, name string) error {
+	signal := abi.ParseSignal(name)
+	if signal == 0 {
+		return fmt.Errorf("%.40q is not a signal", name)
+	}
+
+	select {
+	case <-m.started:
+		return m.process.cmd.Process.Signal(signal)
+	case <-m.ended:
+		return errors.New("the program has ended")
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
 }
 
@@ -120,8 +159,10 @@ type mainOutput struct {
 }
 
 func (o mainOutput) Write(p []byte) (int, error) {
-	_, _ = abi.LogWriter{To: o.main.log, Stderr: o.kind == kindStderr}.Write(p)
-	if client := o.main.currentClient(); client != nil && client.stream.ctx.Err() == nil {
+	log := abi.LogWriter{To: o.main.log, Stderr: o.kind == kindStderr}
+	_, _ = log.Write(p)
+
+	if client := o.main.currentClient(); client.isConnected() {
 		client.announce()
 		_, _ = streamWriter{client.stream, o.kind}.Write(p)
 	}

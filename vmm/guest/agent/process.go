@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -28,33 +27,23 @@ type process struct {
 	exited                chan struct{}
 }
 
+// startProcess starts a command with the function start, which may be nil.
 func startProcess(c Command, start func(*exec.Cmd) error) (*process, error) {
 	cmd, err := resolveCommand(c)
 	if err != nil {
 		return nil, err
 	}
-	p := &process{cmd: cmd, terminal: c.Terminal != nil, keepInput: c.Terminal != nil, exited: make(chan struct{})}
-	files, err := p.openFiles()
-	for _, f := range files {
-		defer f.Close()
-		if user := cmd.SysProcAttr.Credential; user != nil && err == nil {
-			err = f.Chown(int(user.Uid), -1) // programs open /dev/stdout again
-		}
-	}
 	if start == nil {
 		start = (*exec.Cmd).Start
 	}
-	if err == nil {
-		p.resize(c.Terminal)
-		cmd.Stdin = files[0]
-		cmd.Stdout = files[1]
-		cmd.Stderr = files[2]
-		err = start(cmd)
-	}
-	if err != nil {
+
+	hasTerminal := c.Terminal != nil
+	p := &process{cmd: cmd, terminal: hasTerminal, keepInput: hasTerminal, exited: make(chan struct{})}
+	if err := p.connectAndStart(c.Terminal, start); err != nil {
 		p.closeFiles()
 		return nil, err
 	}
+
 	go func() {
 		_ = cmd.Wait() // the exit code is in cmd.ProcessState
 		close(p.exited)
@@ -62,37 +51,83 @@ func startProcess(c Command, start func(*exec.Cmd) error) (*process, error) {
 	return p, nil
 }
 
-func startFailure(err error) Exit {
-	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
-		return Exit{Code: abi.ExitNotFound, Message: Printable(err.Error())}
+// programFiles are the program's ends of its standard files. With a terminal, all are the same file.
+type programFiles struct{ stdin, stdout, stderr *os.File }
+
+func (f programFiles) all() []*os.File { return []*os.File{f.stdin, f.stdout, f.stderr} }
+
+// connectAndStart opens the standard files, and starts the program. The agent keeps only its own ends.
+func (p *process) connectAndStart(size *Size, start func(*exec.Cmd) error) error {
+	open := p.openPipes
+	if p.terminal {
+		open = p.openTerminal
 	}
-	return Exit{Code: abi.ExitNotExecutable, Message: Printable(err.Error())}
+	files, err := open()
+	defer closeAll(files.all()...) // some may be open despite an error
+	if err != nil {
+		return err
+	}
+
+	// Programs open /dev/stdout again, so the files must belong to their user.
+	if user := p.cmd.SysProcAttr.Credential; user != nil {
+		const sameGroup = -1
+		for _, file := range files.all() {
+			if err := file.Chown(int(user.Uid), sameGroup); err != nil {
+				return err
+			}
+		}
+	}
+
+	p.resize(size)
+	p.cmd.Stdin = files.stdin
+	p.cmd.Stdout = files.stdout
+	p.cmd.Stderr = files.stderr
+	return start(p.cmd)
 }
 
-// openFiles opens pipes or a terminal, and returns the program's stdin, stdout and stderr.
-func (p *process) openFiles() (files [3]*os.File, err error) {
-	if !p.terminal {
-		var errs [3]error
-		files[0], p.stdin, errs[0] = os.Pipe()
-		p.stdout, files[1], errs[1] = os.Pipe()
-		p.stderr, files[2], errs[2] = os.Pipe()
-		return files, errors.Join(errs[:]...)
+// startFailure returns the exit of a program that could not be started, with the code that a shell would use.
+func startFailure(err error) Exit {
+	exit := Exit{Code: abi.ExitNotExecutable, Message: Printable(err.Error())}
+	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
+		exit.Code = abi.ExitNotFound
 	}
-	p.stdin, err = os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	return exit
+}
+
+// openPipes opens a pipe for each standard file, and stores the agent's ends in p.
+func (p *process) openPipes() (programFiles, error) {
+	var files programFiles
+	var stdinErr, stdoutErr, stderrErr error
+	files.stdin, p.stdin, stdinErr = os.Pipe()
+	p.stdout, files.stdout, stdoutErr = os.Pipe()
+	p.stderr, files.stderr, stderrErr = os.Pipe()
+	return files, errors.Join(stdinErr, stdoutErr, stderrErr)
+}
+
+// openTerminal opens a pseudoterminal, and stores its master in p. See pts(4).
+func (p *process) openTerminal() (programFiles, error) {
+	// The cause is not wrapped, because startFailure would take a missing /dev/ptmx for a missing program.
+	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
-		return files, fmt.Errorf("create a terminal: %v", err)
+		return programFiles{}, fmt.Errorf("create a terminal: %v", err)
 	}
-	p.stdout = p.stdin
+	p.stdin = master
+	p.stdout = master
+
 	var number uint32
-	err = withDescriptor(p.stdin, func(fd int) (err error) {
+	err = withDescriptor(master, func(fd int) (err error) {
 		number, err = unix.IoctlGetUint32(fd, unix.TIOCGPTN)
-		return cmp.Or(err, unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0))
+		if err != nil {
+			return err
+		}
+		return unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0)
 	})
 	if err != nil {
-		return files, fmt.Errorf("unlock a terminal: %v", err)
+		return programFiles{}, fmt.Errorf("unlock a terminal: %v", err)
 	}
+
 	tty, err := os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|unix.O_NOCTTY, 0)
-	return [3]*os.File{tty, tty, tty}, err
+	return programFiles{stdin: tty, stdout: tty, stderr: tty}, err
 }
 
 // withDescriptor calls do with the descriptor of a file. File.Fd would disable its deadlines.
@@ -101,24 +136,34 @@ func withDescriptor(f *os.File, do func(fd int) error) error {
 	if err != nil {
 		return err
 	}
-	if closed := raw.Control(func(fd uintptr) { err = do(int(fd)) }); closed != nil {
-		return closed
+
+	var doErr error
+	if err := raw.Control(func(fd uintptr) { doErr = do(int(fd)) }); err != nil {
+		return err // the file is closed
 	}
-	return err
+	return doErr
 }
 
-func (p *process) closeFiles() {
-	p.stdin.Close()
-	p.stdout.Close()
-	p.stderr.Close()
+// closeAll closes pipes and terminals, where a close loses no data. A file may be nil, or closed already.
+func closeAll(files ...*os.File) {
+	for _, file := range files {
+		_ = file.Close()
+	}
 }
 
+func (p *process) closeFiles() { closeAll(p.stdin, p.stdout, p.stderr) }
+
+// closeInput makes the program read the end of its input.
+func (p *process) closeInput() { closeAll(p.stdin) }
+
+// resize sets the size of the program's terminal, if it has one. size may be nil.
 func (p *process) resize(size *Size) {
-	if p.terminal && size != nil {
-		_ = withDescriptor(p.stdin, func(fd int) error { // fails only after the program's end
-			return unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Row: size.Rows, Col: size.Columns})
-		})
+	if !p.terminal || size == nil {
+		return
 	}
+	_ = withDescriptor(p.stdin, func(fd int) error { // fails only after the program's end
+		return unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Row: size.Rows, Col: size.Columns})
+	})
 }
 
 func (p *process) killGroup() {
@@ -136,12 +181,14 @@ func (p *process) signal(signal syscall.Signal) {
 
 // forwardInput copies the input of a stream.
 func (p *process) forwardInput(st *stream) {
-	r := &streamReader{stream: st}
-	_, _ = io.Copy(p.stdin, r)
+	input := &streamReader{stream: st}
+	_, _ = io.Copy(p.stdin, input) // ends with the input, or when the program has closed its end
 	if !p.keepInput {
-		p.stdin.Close()
+		p.closeInput()
 	}
-	_, _ = io.Copy(io.Discard, r) // the program has closed its input
+
+	// The rest is discarded, so that the host does not wait for space in the window.
+	_, _ = io.Copy(io.Discard, input)
 }
 
 func (p *process) forwardControls(st *stream) {
@@ -164,17 +211,24 @@ func (p *process) forwardControls(st *stream) {
 // program leaves in the background.
 func (p *process) wait(stdout, stderr io.Writer) Exit {
 	defer p.closeFiles()
+
 	var copies sync.WaitGroup
 	copies.Go(func() { copyOutput(stdout, p.stdout) })
 	if p.stderr != nil {
 		copies.Go(func() { copyOutput(stderr, p.stderr) })
 	}
+
+	// A child may keep the files open, so a deadline ends the copies.
 	<-p.exited
 	_ = p.stdout.SetReadDeadline(time.Now())
-	_ = p.stderr.SetReadDeadline(time.Now())
+	if p.stderr != nil {
+		_ = p.stderr.SetReadDeadline(time.Now())
+	}
 	copies.Wait()
-	if status, ok := p.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && status.Signaled() {
-		return Exit{Code: 128 + uint8(status.Signal())}
+
+	status, ok := p.cmd.ProcessState.Sys().(syscall.WaitStatus)
+	if ok && status.Signaled() {
+		return Exit{Code: 128 + uint8(status.Signal())} // as in a shell
 	}
 	return Exit{Code: uint8(p.cmd.ProcessState.ExitCode())}
 }
@@ -182,19 +236,29 @@ func (p *process) wait(stdout, stderr io.Writer) Exit {
 // copyOutput copies until the file's deadline, and then the bytes that are still buffered.
 func copyOutput(w io.Writer, f *os.File) {
 	buf := make([]byte, maxPayload)
-	if _, err := io.CopyBuffer(w, struct{ io.Reader }{f}, buf); !errors.Is(err, os.ErrDeadlineExceeded) {
+	onlyReader := struct{ io.Reader }{f} // with the file's WriteTo, CopyBuffer would not use buf
+	_, err := io.CopyBuffer(w, onlyReader, buf)
+	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		return
 	}
+
+	// After its deadline, the file can be read only through its descriptor.
+	_ = withDescriptor(f, func(fd int) error { return drain(w, fd, buf) }) // an error has no receiver
+}
+
+// drain copies the bytes that a non-blocking descriptor has ready. The amount is limited, because a child
+// may continue to write.
+func drain(w io.Writer, fd int, buf []byte) error {
 	const largestPipe = 1 << 20
-	_ = withDescriptor(f, func(fd int) (err error) {
-		for left := largestPipe; left > 0 && err == nil; {
-			n, _ := unix.Read(fd, buf)
-			if n <= 0 {
-				break
-			}
-			_, err = w.Write(buf[:n])
-			left -= n
+	for copied := 0; copied < largestPipe; {
+		n, _ := unix.Read(fd, buf)
+		if n <= 0 {
+			return nil
 		}
-		return err
-	})
+		if _, err := w.Write(buf[:n]); err != nil {
+			return err
+		}
+		copied += n
+	}
+	return nil
 }

@@ -1,12 +1,12 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -32,6 +32,7 @@ const (
 
 var errTooManyProcesses = Error("the list of processes is too long")
 
+// processBuffer collects at most maxProcessBytes.
 type processBuffer []byte
 
 func (b *processBuffer) Write(p []byte) (int, error) {
@@ -52,84 +53,183 @@ func (c *Client) ListProcesses(ctx context.Context) ([]Process, error) {
 	return decodeProcesses(string(lines))
 }
 
-func decodeProcesses(lines string) (list []Process, _ error) {
+func decodeProcesses(lines string) ([]Process, error) {
+	var list []Process
 	for line := range strings.Lines(lines) {
 		var p Process
-		if json.Unmarshal([]byte(line), &p) != nil {
+		if err := json.Unmarshal([]byte(line), &p); err != nil {
 			return nil, errors.New("the agent has sent an invalid list of processes")
 		}
-		p.User, p.Terminal, p.Command = Printable(p.User), Printable(p.Terminal), Printable(p.Command)
-		if list = append(list, p); len(list) > maxProcesses {
+		if len(list) == maxProcesses {
 			return nil, errTooManyProcesses
 		}
+
+		p.User = Printable(p.User)
+		p.Terminal = Printable(p.Terminal)
+		p.Command = Printable(p.Command)
+		list = append(list, p)
 	}
 	return list, nil
 }
 
+// sendProcesses sends the guest's processes as the data of a stream.
+func sendProcesses(st *stream) error {
+	lines, err := encodeProcesses(os.DirFS("/"))
+	if err != nil {
+		return err
+	}
+	_, err = streamWriter{st, kindData}.Write(lines)
+	return err
+}
+
 // encodeProcesses returns a line of JSON for each process in /proc, in the order of their ids.
-func encodeProcesses(root fs.FS) (lines []byte, _ error) {
-	entries, dirErr := fs.ReadDir(root, "proc")
-	text, err := fs.ReadFile(root, "proc/uptime")
-	if err := cmp.Or(dirErr, err); err != nil {
+func encodeProcesses(root fs.FS) ([]byte, error) {
+	entries, err := fs.ReadDir(root, "proc")
+	if err != nil {
 		return nil, err
 	}
-	var seconds float64
-	_, _ = fmt.Sscan(string(text), &seconds) // the kernel's format
-	users := readEntries(root, "etc/passwd", 3)
+	// The entries are sorted as text, so a stable sort by length puts numbers in their order.
 	slices.SortStableFunc(entries, func(a, b fs.DirEntry) int { return len(a.Name()) - len(b.Name()) })
-	for _, e := range entries {
-		if p, ok := readProcess(root, e.Name(), time.Duration(seconds*float64(time.Second))); ok {
-			if user := findEntry(users, p.User); user != nil {
-				p.User = user[0]
-			}
-			lines = append(append(lines, encodeJSON(p)...), '\n')
+
+	uptime, err := readUptime(root)
+	if err != nil {
+		return nil, err
+	}
+	users := readEntries(root, "etc/passwd", passwdFields)
+
+	var lines []byte
+	for _, entry := range entries {
+		process, ok := readProcess(root, entry.Name(), uptime)
+		if !ok {
+			continue
 		}
+		if user := findEntry(users, process.User); user != nil {
+			process.User = user[fieldName]
+		}
+		lines = append(lines, encodeJSON(process)...)
+		lines = append(lines, '\n')
 	}
 	return lines, nil
 }
 
-// readProcess reads an entry of /proc, and reports whether that is a process that still exists. See proc_pid_stat(5).
-func readProcess(root fs.FS, pid string, uptime time.Duration) (p Process, ok bool) {
-	const tick = 10 * time.Millisecond
+func readUptime(root fs.FS) (time.Duration, error) {
+	text, err := fs.ReadFile(root, "proc/uptime")
+	if err != nil {
+		return 0, err
+	}
+
+	var seconds float64
+	_, _ = fmt.Sscan(string(text), &seconds) // the kernel's format begins with this number
+	return time.Duration(seconds * float64(time.Second)), nil
+}
+
+// readProcess reads an entry of /proc, and reports whether that is a process that still exists. The user is a number.
+func readProcess(root fs.FS, pid string, uptime time.Duration) (Process, bool) {
 	id, err := strconv.ParseUint(pid, 10, 32)
 	if err != nil {
-		return p, false
+		return Process{}, false
 	}
 	read := func(name string) string {
-		text, _ := fs.ReadFile(root, "proc/"+pid+"/"+name)
+		text, _ := fs.ReadFile(root, "proc/"+pid+"/"+name) // empty if the process has ended
 		return string(text)
 	}
-	stat := read("stat")
-	// the name between them may have any characters
-	open := strings.Index(stat, "(")
-	end := strings.LastIndex(stat, ")")
-	fields := strings.Fields(stat[end+1:])
-	_, ids, _ := strings.Cut(read("status"), "\nUid:")
-	if _, err := fmt.Sscan(ids, new(string), &p.User); err != nil || open < 0 || end < open || len(fields) < 20 {
-		return p, false
+
+	stat, ok := parseStat(read("stat"))
+	if !ok {
+		return Process{}, false
 	}
-	number := func(field int) int64 {
-		n, _ := strconv.ParseInt(fields[field-3], 10, 64)
-		return n
+	var realUID, effectiveUID string
+	_, uids, _ := strings.Cut(read("status"), "\nUid:")
+	if _, err := fmt.Sscan(uids, &realUID, &effectiveUID); err != nil {
+		return Process{}, false
 	}
-	p.ParentPID = uint32(number(4))
-	p.PID = uint32(id)
-	p.CPUTime, p.Age = time.Duration(number(14)+number(15))*tick, max(uptime-time.Duration(number(22))*tick, 0)
-	major := number(7) >> 8 & 0xfff
-	minor := number(7)&0xff | number(7)>>20<<8
+
+	// Kernel threads and zombies have no command line. Printable turns the NULs between arguments into spaces.
+	command := strings.TrimRight(read("cmdline"), "\x00")
+	if command == "" {
+		command = "[" + stat.name + "]"
+	}
+	command = Printable(command)
+	if stat.field(statState) == stateZombie {
+		command += " <defunct>"
+	}
+
+	return Process{
+		PID:       uint32(id),
+		ParentPID: uint32(stat.number(statParent)),
+		User:      effectiveUID,
+		Terminal:  terminalName(stat.number(statTerminal)),
+		Age:       max(uptime-stat.duration(statStartTime), 0),
+		CPUTime:   stat.duration(statUserTime) + stat.duration(statSystemTime),
+		Command:   command,
+	}, true
+}
+
+// The fields of /proc/PID/stat, numbered as in proc_pid_stat(5).
+const (
+	statState      = 3 // the first after the name
+	statParent     = 4
+	statTerminal   = 7
+	statUserTime   = 14
+	statSystemTime = 15
+	statStartTime  = 22
+)
+
+const stateZombie = "Z"
+
+// procStat is the content of /proc/PID/stat.
+type procStat struct {
+	name   string
+	fields []string // from statState on
+}
+
+// parseStat splits the content of /proc/PID/stat, and reports whether it has all fields up to statStartTime.
+func parseStat(text string) (procStat, bool) {
+	// The name is in parentheses, and may contain any character.
+	open := strings.Index(text, "(")
+	end := strings.LastIndex(text, ")")
+	if open < 0 || end < open {
+		return procStat{}, false
+	}
+
+	stat := procStat{name: text[open+1 : end], fields: strings.Fields(text[end+1:])}
+	return stat, len(stat.fields) > statStartTime-statState
+}
+
+func (s procStat) field(position int) string { return s.fields[position-statState] }
+
+func (s procStat) number(position int) int64 {
+	n, _ := strconv.ParseInt(s.field(position), 10, 64)
+	return n
+}
+
+func (s procStat) duration(position int) time.Duration {
+	const clockTick = 10 * time.Millisecond
+	return time.Duration(s.number(position)) * clockTick
+}
+
+// terminalName returns the name of a terminal's device number, or "" for a process without a terminal.
+func terminalName(device int64) string {
+	// See devices.txt in the documentation of Linux.
+	const (
+		majorTTY         = 4
+		majorPTS         = 136
+		firstSerialMinor = 64
+	)
+
+	// The major number is in bits 8 to 19, and the minor number in the bits below and above them.
+	major := (device >> 8) & 0xfff
+	minor := (device & 0xff) | ((device >> 20) << 8)
+
 	switch {
-	case major == 136:
-		p.Terminal = fmt.Sprint("pts/", minor)
-	case major == 4 && minor >= 64:
-		p.Terminal = fmt.Sprint("ttyS", minor-64)
-	case major == 4:
-		p.Terminal = fmt.Sprint("tty", minor)
-	case major != 0:
-		p.Terminal = "console"
+	case major == 0:
+		return ""
+	case major == majorPTS:
+		return fmt.Sprint("pts/", minor)
+	case major == majorTTY && minor >= firstSerialMinor:
+		return fmt.Sprint("ttyS", minor-firstSerialMinor)
+	case major == majorTTY:
+		return fmt.Sprint("tty", minor)
 	}
-	p.Command = Printable(cmp.Or(strings.TrimRight(read("cmdline"), "\x00"), "["+stat[open+1:end]+"]"))
-	if fields[0] == "Z" {
-		p.Command += " <defunct>"
-	}
-	return p, true
+	return "console"
 }

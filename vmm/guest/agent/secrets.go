@@ -2,7 +2,6 @@ package agent
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -42,16 +41,20 @@ func (s *Server) receiveSecrets(st *stream) error {
 // maxVariable is the limit of Linux for NAME=VALUE with its NUL.
 const maxVariable = 128 << 10
 
-// SecretVariables returns the variables among some secrets, as NAME=VALUE.
-func SecretVariables(list []Secret) (env []string, err error) {
-	for _, s := range list {
-		switch variable := s.Variable + "=" + string(s.Value); {
-		case s.Variable == "":
-		case strings.ContainsRune(variable, 0) || len(variable) >= maxVariable:
-			return nil, fmt.Errorf("the secret %s has a NUL byte or 128 KiB, so it can't be a variable: pass it as a file", s.Name)
-		default:
-			env = append(env, variable)
+// SecretVariables returns the variables among some secrets, as NAME=VALUE. A value that Linux can't pass in the
+// environment is an error.
+func SecretVariables(list []Secret) ([]string, error) {
+	var env []string
+	for _, secret := range list {
+		if secret.Variable == "" {
+			continue
 		}
+
+		variable := secret.Variable + "=" + string(secret.Value)
+		if strings.ContainsRune(variable, 0) || len(variable) >= maxVariable {
+			return nil, fmt.Errorf("the secret %s has a NUL byte or 128 KiB, so it can't be a variable: pass it as a file", secret.Name)
+		}
+		env = append(env, variable)
 	}
 	return env, nil
 }
@@ -62,37 +65,50 @@ const secretsDir = "/run/secrets"
 // WriteSecrets writes the files among some secrets to /run/secrets, which becomes a tmpfs unless it is in memory.
 // A file with a path elsewhere is mounted there. Each file appears with its whole content.
 func WriteSecrets(list []Secret) error {
-	for i, s := range list {
-		if s.Path == "" {
+	for i, secret := range list {
+		if secret.Path == "" {
 			continue
 		}
-		err := EnsureInMemory(secretsDir)
-		if err == nil && strings.HasPrefix(s.Path, secretsDir+"/") {
-			err = writeSecret(s.Path, s)
-		} else if err == nil {
-			err = mountSecret(fmt.Sprintf("%s/.mounted-%d", secretsDir, i), s)
-		}
-		if err != nil {
-			return fmt.Errorf("write the secret %s to %s: %w", s.Name, s.Path, err)
+		if err := placeSecret(i, secret); err != nil {
+			return fmt.Errorf("write the secret %s to %s: %w", secret.Name, secret.Path, err)
 		}
 	}
 	return nil
 }
 
-// EnsureInMemory creates a directory, and mounts a tmpfs there unless the directory is in memory.
-func EnsureInMemory(dir string) error {
-	if err := os.MkdirAll(dir, 0o755); err != nil || isInMemory(dir) {
+// placeSecret makes a secret appear at its path, without writing it to a disk. Each secret has its own index.
+func placeSecret(index int, secret Secret) error {
+	if err := EnsureInMemory(secretsDir); err != nil {
 		return err
 	}
-	return os.NewSyscallError("mount", unix.Mount("tmpfs", dir, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755"))
+	if strings.HasPrefix(secret.Path, secretsDir+"/") {
+		return writeSecret(secret.Path, secret)
+	}
+	return mountSecret(fmt.Sprintf("%s/.mounted-%d", secretsDir, index), secret)
+}
+
+// EnsureInMemory creates a directory, and mounts a tmpfs there unless the directory is in memory.
+func EnsureInMemory(dir string) error {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	if isInMemory(dir) {
+		return nil
+	}
+	err := unix.Mount("tmpfs", dir, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755")
+	return os.NewSyscallError("mount", err)
 }
 
 func isInMemory(dir string) bool {
-	var fs unix.Statfs_t
-	return unix.Statfs(dir, &fs) == nil && (fs.Type == unix.TMPFS_MAGIC || fs.Type == unix.RAMFS_MAGIC)
+	var stat unix.Statfs_t
+	if err := unix.Statfs(dir, &stat); err != nil {
+		return false
+	}
+	return stat.Type == unix.TMPFS_MAGIC || stat.Type == unix.RAMFS_MAGIC
 }
 
-func writeSecret(path string, s Secret) error {
+// writeSecret creates the file path, which must be in memory. The file appears with its content, owner and mode.
+func writeSecret(path string, secret Secret) error {
 	dir := filepath.Dir(path)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -100,25 +116,44 @@ func writeSecret(path string, s Secret) error {
 	if !isInMemory(dir) {
 		return errors.New("the directory is on a disk")
 	}
-	f, err := os.CreateTemp(dir, ".new-")
+
+	temp, err := os.CreateTemp(dir, ".new-")
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	_, err = f.Write(s.Value)
-	if err := cmp.Or(err, f.Chown(int(s.UID), int(s.GID)), f.Chmod(os.FileMode(s.Mode).Perm())); err != nil {
+	if err := fillSecretFile(temp, secret); err != nil {
+		_ = temp.Close()
 		return err
 	}
-	return os.NewSyscallError("rename", unix.Rename(f.Name(), path))
+	if err := temp.Close(); err != nil {
+		return err
+	}
+	return os.NewSyscallError("rename", unix.Rename(temp.Name(), path))
+}
+
+func fillSecretFile(f *os.File, secret Secret) error {
+	if _, err := f.Write(secret.Value); err != nil {
+		return err
+	}
+	if err := f.Chown(int(secret.UID), int(secret.GID)); err != nil {
+		return err
+	}
+	return f.Chmod(os.FileMode(secret.Mode).Perm())
 }
 
 // mountSecret writes a secret to file, and mounts that over an empty file at the secret's path.
-func mountSecret(file string, s Secret) error {
-	if err := cmp.Or(writeSecret(file, s), os.MkdirAll(filepath.Dir(s.Path), 0o755)); err != nil {
+func mountSecret(file string, secret Secret) error {
+	if err := writeSecret(file, secret); err != nil {
 		return err
 	}
-	if err := unix.Mknod(s.Path, unix.S_IFREG|0o444, 0); err != nil && err != unix.EEXIST {
+
+	if err := os.MkdirAll(filepath.Dir(secret.Path), 0o755); err != nil {
+		return err
+	}
+	err := unix.Mknod(secret.Path, unix.S_IFREG|0o444, 0)
+	if err != nil && err != unix.EEXIST {
 		return os.NewSyscallError("create the mount point", err)
 	}
-	return os.NewSyscallError("mount", unix.Mount(file, s.Path, "", unix.MS_BIND, ""))
+
+	return os.NewSyscallError("mount", unix.Mount(file, secret.Path, "", unix.MS_BIND, ""))
 }

@@ -47,58 +47,80 @@ type Server struct {
 // Serve serves one connection after another, until a read or a write fails. The error is io.EOF
 // if no host is connected to the port.
 func (s *Server) Serve(port io.ReadWriter) error {
-	r := unescaper{bufio.NewReaderSize(port, 64<<10)}
-	_, err := r.Read(make([]byte, 1))
-	if err == nil {
-		// The host is connected to an earlier agent. An invalid frame makes it connect again.
-		if _, err = port.Write(frame{kind: kindClose}.encode()); err == nil {
-			_, err = io.Copy(io.Discard, r)
-		}
-	}
+	in := unescaper{bufio.NewReaderSize(port, 64<<10)}
+
+	// Each hello ends the previous connection with errHello, and begins the next one.
+	err := skipToHello(in, port)
 	for errors.Is(err, errHello) {
-		err = s.serveConn(r, port)
+		err = s.serveConn(in, port)
 	}
+
 	if err == nil || errors.Is(err, io.ErrUnexpectedEOF) {
 		return io.EOF
 	}
 	return err
 }
 
-func (s *Server) serveConn(r io.Reader, w io.Writer) error {
+// skipToHello reads up to the first hello, and then returns errHello.
+func skipToHello(in io.Reader, out io.Writer) error {
+	if _, err := in.Read(make([]byte, 1)); err != nil {
+		return err
+	}
+
+	// The host is connected to an earlier agent. An invalid frame makes it connect again.
+	if _, err := out.Write(frame{kind: kindClose}.encode()); err != nil {
+		return err
+	}
+	_, err := io.Copy(io.Discard, in)
+	return err
+}
+
+// serveConn completes the handshake after a hello, and serves frames until the first error.
+func (s *Server) serveConn(in io.Reader, out io.Writer) error {
 	nonce := make([]byte, nonceSize)
-	if _, err := io.ReadFull(r, nonce); err != nil {
+	if _, err := io.ReadFull(in, nonce); err != nil {
 		return err
 	}
-	if _, err := w.Write(nonce); err != nil {
+	if _, err := out.Write(nonce); err != nil {
 		return err
 	}
+
 	c := newConn()
-	written := make(chan struct{})
+	writerDone := make(chan struct{})
 	go func() {
-		defer close(written)
-		c.writeFrames(w)
+		defer close(writerDone)
+		c.writeFrames(out)
 	}()
 	defer func() {
 		c.cancel(ErrClosed)
-		<-written // no frame of this connection may follow the next handshake
+		<-writerDone // no frame of this connection may follow the next handshake
 	}()
+
 	for {
-		f, err := readFrame(r, maxRequest)
-		switch {
-		case err != nil:
-		case f.kind == kindOpen:
-			var opened *stream
-			if opened, err = c.addStream(f.stream); err == nil {
-				go s.serveStream(opened, f.payload)
-			}
-		case f.kind == kindClose:
-			c.removeStream(f.stream)
-		default:
-			err = c.deliverFrame(f)
-		}
+		f, err := readFrame(in, maxRequest)
 		if err != nil {
 			return err
 		}
+		if err := s.handleFrame(c, f); err != nil {
+			return err
+		}
+	}
+}
+
+func (s *Server) handleFrame(c *conn, f frame) error {
+	switch f.kind {
+	case kindOpen:
+		st, err := c.addStream(f.stream)
+		if err != nil {
+			return err
+		}
+		go s.serveStream(st, f.payload)
+		return nil
+	case kindClose:
+		c.removeStream(f.stream)
+		return nil
+	default:
+		return c.deliverFrame(f)
 	}
 }
 
@@ -110,66 +132,97 @@ func (s *Server) serveStream(st *stream, payload []byte) {
 	_ = st.send(kindResult, encodeJSON(res)) // fails only if the host has left
 }
 
-func (s *Server) handleRequest(st *stream, payload []byte) (res result, err error) {
-	var r request
-	if err := json.Unmarshal(payload, &r); err != nil {
-		return res, err
+func (s *Server) handleRequest(st *stream, payload []byte) (result, error) {
+	var req request
+	if err := json.Unmarshal(payload, &req); err != nil {
+		return result{}, err
 	}
-	if r.Op == opIdentity && s.Identity != nil {
-		return res, s.Identity(r.Identity, r.Restored)
+
+	// A guest from a template needs its identity to become ready, so that request can't wait.
+	if req.Op == opIdentity && s.Identity != nil {
+		return result{}, s.Identity(req.Identity, req.Restored)
 	}
 	if s.Ready != nil {
 		<-s.Ready
-		if st.ctx.Err() != nil {
-			return res, context.Cause(st.ctx)
+		if st.ctx.Err() != nil { // the host has given up meanwhile
+			return result{}, context.Cause(st.ctx)
 		}
 	}
-	switch {
-	case r.Op == opPing:
-	case r.Op == opExec:
-		res.Exit = s.runCommand(st, r.Command)
-	case r.Op == opSpawn:
-		res.Exit = s.spawnCommand(r.Command)
-	case (r.Op == opAttach || r.Op == opSignal) && s.Main == nil:
-		err = errors.New("only VMs with a container image have a main program")
-	case r.Op == opAttach:
-		res.Exit, err = s.Main.attach(st, r.Command.Terminal)
-	case r.Op == opSignal:
-		err = s.Main.signal(st.ctx, r.Signal)
-	case r.Op == opStop && s.Stop != nil:
-		s.Stop(time.Duration(r.GraceMS) * time.Millisecond)
-	case r.Op == opProcesses:
-		var lines []byte
-		if lines, err = encodeProcesses(os.DirFS("/")); err == nil {
-			_, err = streamWriter{st, kindData}.Write(lines)
+	return s.runOperation(st, req)
+}
+
+var errNoMain = errors.New("only VMs with a container image have a main program")
+
+// runOperation carries out a request. An operation whose field in s is nil counts as unsupported.
+func (s *Server) runOperation(st *stream, req request) (result, error) {
+	switch req.Op {
+	case opPing:
+		return result{}, nil
+	case opExec:
+		return result{Exit: s.runCommand(st, req.Command)}, nil
+	case opSpawn:
+		return result{Exit: s.spawnCommand(req.Command)}, nil
+	case opProcesses:
+		return result{}, sendProcesses(st)
+	case opSockets:
+		return result{Sockets: readSockets(os.DirFS("/"))}, nil
+	case opPack:
+		return result{}, sendArchive(st, req.Copy)
+	case opUnpack:
+		return result{}, receiveArchive(st, req.Copy)
+
+	case opAttach:
+		if s.Main == nil {
+			return result{}, errNoMain
 		}
-	case r.Op == opSockets:
-		res.Sockets = readSockets(os.DirFS("/"))
-	case r.Op == opPack:
-		w := bufio.NewWriterSize(streamWriter{st, kindData}, maxPayload)
-		if err = archive.Pack(w, r.Copy.Path, r.Copy.FollowLink); err == nil {
-			err = w.Flush()
+		exit, err := s.Main.attach(st, req.Command.Terminal)
+		return result{Exit: exit}, err
+	case opSignal:
+		if s.Main == nil {
+			return result{}, errNoMain
 		}
-	case r.Op == opUnpack:
-		err = archive.Unpack(&streamReader{stream: st}, r.Copy.Path, archive.Options{
-			Directory: r.Copy.Directory, KeepOwners: r.Copy.KeepOwners, Privileged: true,
-		})
-	case r.Op == opSecrets && s.Secrets != nil:
-		err = s.receiveSecrets(st)
-	case r.Op == opFreeze && s.Freezer != nil:
-		err = s.freeze(st)
-	case r.Op == opRestored && s.Restored != nil:
-		var step time.Duration
-		step, err = s.Restored(r.Restored)
-		res.StepMS = step.Milliseconds()
-	default:
-		err = fmt.Errorf("the agent does not support the operation %q", r.Op)
+		return result{}, s.Main.signal(st.ctx, req.Signal)
+
+	case opStop:
+		if s.Stop != nil {
+			s.Stop(time.Duration(req.GraceMS) * time.Millisecond)
+			return result{}, nil
+		}
+	case opSecrets:
+		if s.Secrets != nil {
+			return result{}, s.receiveSecrets(st)
+		}
+	case opFreeze:
+		if s.Freezer != nil {
+			return result{}, s.freeze(st)
+		}
+	case opRestored:
+		if s.Restored != nil {
+			step, err := s.Restored(req.Restored)
+			return result{StepMS: step.Milliseconds()}, err
+		}
 	}
-	return res, err
+	return result{}, fmt.Errorf("the agent does not support the operation %q", req.Op)
+}
+
+// sendArchive sends files of the guest as the data of a stream.
+func sendArchive(st *stream, from Copy) error {
+	w := bufio.NewWriterSize(streamWriter{st, kindData}, maxPayload)
+	if err := archive.Pack(w, from.Path, from.FollowLink); err != nil {
+		return err
+	}
+	return w.Flush()
+}
+
+// receiveArchive unpacks the data of a stream in the guest.
+func receiveArchive(st *stream, to Copy) error {
+	options := archive.Options{Directory: to.Directory, KeepOwners: to.KeepOwners, Privileged: true}
+	return archive.Unpack(&streamReader{stream: st}, to.Path, options)
 }
 
 // startCommand returns a process, or nil and the reason.
 func (s *Server) startCommand(c Command) (*process, Exit) {
+	// Later variables override earlier ones: the defaults, the secrets, and then the command's own.
 	if s.SecretEnv != nil {
 		c.Env = slices.Concat(s.SecretEnv(), c.Env)
 	}
@@ -177,6 +230,7 @@ func (s *Server) startCommand(c Command) (*process, Exit) {
 	c.Dir = cmp.Or(c.Dir, s.Defaults.Dir)
 	c.User = cmp.Or(c.User, s.Defaults.User)
 	c.Groups = s.Defaults.Groups
+
 	p, err := startProcess(c, s.Start)
 	if err != nil {
 		return nil, startFailure(err)
@@ -184,14 +238,31 @@ func (s *Server) startCommand(c Command) (*process, Exit) {
 	return p, Exit{}
 }
 
+// runCommand runs a program that is connected to a stream. The program is killed if the stream ends first.
 func (s *Server) runCommand(st *stream, c Command) Exit {
-	p, exit := s.startCommand(c)
+	p, failure := s.startCommand(c)
 	if p == nil {
-		return exit
+		return failure
 	}
-	defer context.AfterFunc(st.ctx, p.killGroup)()
+	stopWatching := context.AfterFunc(st.ctx, p.killGroup)
+	defer stopWatching()
+
 	_ = st.send(kindStarted, nil) // if the host has left, the program is killed
 	go p.forwardInput(st)
 	go p.forwardControls(st)
 	return p.wait(streamWriter{st, kindData}, streamWriter{st, kindStderr})
+}
+
+// spawnCommand starts a program in the background, without input and output.
+func (s *Server) spawnCommand(c Command) Exit {
+	p, failure := s.startCommand(c)
+	if p == nil {
+		return failure
+	}
+
+	if !p.terminal { // closing a terminal would also close the output
+		p.closeInput()
+	}
+	go p.wait(io.Discard, io.Discard)
+	return Exit{}
 }

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"io/fs"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -30,53 +31,105 @@ const (
 	stateListen   = "0A"
 )
 
+// maxListening limits Sockets.Listening.
+const maxListening = 256
+
+// A UDP socket with one of these ports belongs to a client.
 const (
-	maxListening = 256
-	// A UDP socket with one of these ports belongs to a client.
-	dhcpPort, dhcp6Port, firstEphemeralPort = 68, 546, 32768
+	dhcpPort           = 68
+	dhcp6Port          = 546
+	firstEphemeralPort = 32768
 )
 
-// readSockets reads the tables of process 1. /proc belongs to the PID namespace of a container, in which the agent has no /proc/self.
-func readSockets(root fs.FS) (s Sockets) {
-	listens := map[uint16]bool{}
+// socket is a line of a table in /proc/net.
+type socket struct {
+	port  uint16 // the local one
+	state string
+}
+
+// readSockets returns the servers in the guest whose root directory is root.
+func readSockets(root fs.FS) Sockets {
+	listening := map[uint16]bool{}
 	connections := map[uint16]int{}
-	for _, name := range []string{"tcp", "tcp6", "udp", "udp6"} {
+	for _, tcp := range readTables(root, "tcp", "tcp6") {
+		switch tcp.state {
+		case stateListen:
+			listening[tcp.port] = true
+		case stateFinWait2, stateTimeWait, stateClosed:
+		// The guest has sent everything.
+		default:
+			connections[tcp.port]++
+		}
+	}
+
+	for _, udp := range readTables(root, "udp", "udp6") {
+		if udp.state == stateClosed && !isClientPort(udp.port) {
+			listening[udp.port] = true
+		}
+	}
+
+	// The connections on other ports are those that the guest has opened as a client.
+	servers := Sockets{Listening: slices.Sorted(maps.Keys(listening))}
+	for _, port := range servers.Listening {
+		servers.Connections += connections[port]
+	}
+	if len(servers.Listening) > maxListening {
+		servers.Listening = servers.Listening[:maxListening]
+	}
+	return servers
+}
+
+func isClientPort(udpPort uint16) bool {
+	return udpPort == dhcpPort || udpPort == dhcp6Port || udpPort >= firstEphemeralPort
+}
+
+// readTables returns the sockets that other machines can reach. The tables are those of process 1, because /proc
+// belongs to the PID namespace of a container, in which the agent has no /proc/self.
+func readTables(root fs.FS, names ...string) []socket {
+	var sockets []socket
+	for _, name := range names {
 		table, _ := fs.ReadFile(root, "proc/1/net/"+name) // a kernel may lack IPv6
 		for line := range strings.Lines(string(table)) {
-			switch port, state := parseSocket(line); {
-			case port == 0:
-			case strings.HasPrefix(name, "udp"):
-				if state == stateClosed && port != dhcpPort && port != dhcp6Port && port < firstEphemeralPort {
-					listens[port] = true
-				}
-			case state == stateListen:
-				listens[port] = true
-			case state != stateFinWait2 && state != stateTimeWait && state != stateClosed:
-				connections[port]++
+			if parsed, ok := parseSocket(line); ok {
+				sockets = append(sockets, parsed)
 			}
 		}
 	}
-	for port := range listens {
-		s.Listening = append(s.Listening, port)
-		s.Connections = s.Connections + connections[port]
-	}
-	slices.Sort(s.Listening)
-	s.Listening = s.Listening[:min(len(s.Listening), maxListening)]
-	return s
+	return sockets
 }
 
-// parseSocket returns the local port in a line of /proc/net, or 0 for the heading and for a loopback address.
-// Addresses consist of little-endian words.
-func parseSocket(line string) (port uint16, state string) {
+// parseSocket parses a line such as "0: 00000000:0050 00000000:0000 0A ...". The result is false for the heading,
+// and for a loopback address.
+func parseSocket(line string) (socket, bool) {
+	const (
+		localField = 1
+		stateField = 3
+	)
 	fields := strings.Fields(line)
-	if len(fields) < 4 {
-		return 0, ""
+	if len(fields) <= stateField {
+		return socket{}, false
 	}
-	address, digits, _ := strings.Cut(fields[1], ":")
-	address = strings.TrimPrefix(address, "0000000000000000FFFF0000")
-	if address == "00000000000000000000000001000000" || len(address) == 8 && strings.HasSuffix(address, "7F") {
-		return 0, ""
+
+	address, hexPort, _ := strings.Cut(fields[localField], ":")
+	port, _ := strconv.ParseUint(hexPort, 16, 16) // 0 in the heading
+	if port == 0 || isLoopback(address) {
+		return socket{}, false
 	}
-	n, _ := strconv.ParseUint(digits, 16, 16)
-	return uint16(n), fields[3]
+	return socket{port: uint16(port), state: fields[stateField]}, true
+}
+
+// isLoopback reports whether an address in /proc/net is in 127.0.0.0/8, or is ::1. Addresses consist of
+// little-endian words in hex.
+func isLoopback(address string) bool {
+	const (
+		ipv6Loopback     = "00000000000000000000000001000000"
+		ipv4MappedPrefix = "0000000000000000FFFF0000"
+		ipv4Digits       = 8
+	)
+	if address == ipv6Loopback {
+		return true
+	}
+
+	address = strings.TrimPrefix(address, ipv4MappedPrefix)
+	return len(address) == ipv4Digits && strings.HasSuffix(address, "7F")
 }

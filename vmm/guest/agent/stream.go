@@ -28,11 +28,20 @@ const (
 )
 
 const (
-	headerSize = 9
+	// The header of a frame: see the package's doc.
+	kindOffset   = 4
+	lengthOffset = 5
+	headerSize   = 9
+
 	maxPayload = 32<<10 - headerSize // a frame fits into one write to a virtio-serial port
-	maxRequest = 1 << 20
-	window     = 16 // frames
+	maxRequest = 1 << 20             // bytes
 	maxStreams = 256
+
+	window             = 16 // frames
+	framesPerAck       = window / 2
+	maxPendingControls = 64
+	// lateFramesPerStream is how many frames may still be on their way when a stream is closed.
+	lateFramesPerStream = 2 * window
 )
 
 // ErrClosed means that the connection has ended. A request may have been carried out.
@@ -45,21 +54,29 @@ type frame struct {
 }
 
 func (f frame) encode() []byte {
-	b := binary.BigEndian.AppendUint32(make([]byte, 0, headerSize+len(f.payload)), f.stream)
-	b = binary.BigEndian.AppendUint32(append(b, byte(f.kind)), uint32(len(f.payload)))
-	return append(b, f.payload...)
+	encoded := make([]byte, headerSize, headerSize+len(f.payload))
+	binary.BigEndian.PutUint32(encoded, f.stream)
+	encoded[kindOffset] = byte(f.kind)
+	binary.BigEndian.PutUint32(encoded[lengthOffset:], uint32(len(f.payload)))
+	return append(encoded, f.payload...)
 }
 
+// readFrame reads a frame whose payload has at most limit bytes.
 func readFrame(r io.Reader, limit uint32) (frame, error) {
-	var h [headerSize]byte
-	if _, err := io.ReadFull(r, h[:]); err != nil {
+	header := make([]byte, headerSize)
+	if _, err := io.ReadFull(r, header); err != nil {
 		return frame{}, err
 	}
-	n := binary.BigEndian.Uint32(h[5:])
-	if n > limit {
-		return frame{}, fmt.Errorf("a frame has %d bytes, and the limit is %d", n, limit)
+	length := binary.BigEndian.Uint32(header[lengthOffset:])
+	if length > limit {
+		return frame{}, fmt.Errorf("a frame has %d bytes, and the limit is %d", length, limit)
 	}
-	f := frame{stream: binary.BigEndian.Uint32(h[:]), kind: kind(h[4]), payload: make([]byte, n)}
+
+	f := frame{
+		stream:  binary.BigEndian.Uint32(header),
+		kind:    kind(header[kindOffset]),
+		payload: make([]byte, length),
+	}
 	_, err := io.ReadFull(r, f.payload)
 	return f, err
 }
@@ -121,7 +138,14 @@ func (c *conn) addStream(id uint32) (*stream, error) {
 	if len(c.streams) >= maxStreams || c.streams[id] != nil {
 		return nil, fmt.Errorf("the agent is busy with %d requests", len(c.streams))
 	}
-	s := &stream{conn: c, id: id, in: make(chan frame, window), unacked: make(chan struct{}, window), controls: make(chan []byte, 64)}
+
+	s := &stream{
+		conn:     c,
+		id:       id,
+		in:       make(chan frame, window),
+		unacked:  make(chan struct{}, window),
+		controls: make(chan []byte, maxPendingControls),
+	}
 	s.ctx, s.cancel = context.WithCancelCause(c.ctx)
 	c.streams[id] = s
 	return s, nil
@@ -130,17 +154,22 @@ func (c *conn) addStream(id uint32) (*stream, error) {
 func (c *conn) removeStream(id uint32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if s := c.streams[id]; s != nil {
-		s.cancel(nil)
-		delete(c.streams, id)
-		c.late = min(c.late+2*window, maxStreams*2*window)
+	s := c.streams[id]
+	if s == nil {
+		return
 	}
+
+	s.cancel(nil)
+	delete(c.streams, id)
+	c.late = min(c.late+lateFramesPerStream, maxStreams*lateFramesPerStream)
 }
 
-// deliverFrame passes a frame to its stream without blocking.
+// deliverFrame passes a frame to its stream without blocking. An error means that the other side has broken the
+// protocol.
 func (c *conn) deliverFrame(f frame) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	s := c.streams[f.stream]
 	if s == nil {
 		c.late--
@@ -149,12 +178,13 @@ func (c *conn) deliverFrame(f frame) error {
 		}
 		return nil
 	}
+
 	switch f.kind {
 	case kindAck:
-		if len(s.unacked) < window/2 {
+		if len(s.unacked) < framesPerAck {
 			return errors.New("frames were acknowledged before they were sent")
 		}
-		for range window / 2 {
+		for range framesPerAck {
 			<-s.unacked
 		}
 	case kindControl:
@@ -188,24 +218,26 @@ type stream struct {
 func (s *stream) send(k kind, payload []byte) error {
 	select {
 	case s.unacked <- struct{}{}:
-		return s.conn.sendFrame(s.ctx, frame{s.id, k, payload})
+		return s.conn.sendFrame(s.ctx, frame{stream: s.id, kind: k, payload: payload})
 	case <-s.ctx.Done():
 		return context.Cause(s.ctx)
 	}
 }
 
 // receive returns the next frame, also one that arrived just before the end of the connection.
-func (s *stream) receive() (f frame, err error) {
+func (s *stream) receive() (frame, error) {
+	var f frame
 	select {
 	case f = <-s.in:
 	case <-s.ctx.Done():
 		if len(s.in) == 0 {
-			return f, context.Cause(s.ctx)
+			return frame{}, context.Cause(s.ctx)
 		}
 		return <-s.in, nil
 	}
+
 	s.received++
-	if s.received%(window/2) == 0 {
+	if s.received%framesPerAck == 0 {
 		_ = s.conn.sendFrame(s.ctx, frame{stream: s.id, kind: kindAck}) // the next call reports the end
 	}
 	return f, nil
@@ -245,6 +277,7 @@ func (r *streamReader) Read(p []byte) (int, error) {
 			r.err = io.EOF
 		}
 	}
+
 	n := copy(p, r.rest)
 	r.rest = r.rest[n:]
 	return n, r.err

@@ -10,57 +10,115 @@ import (
 	"syscall"
 )
 
+// The positions of the fields in /etc/passwd and /etc/group.
+const (
+	fieldName = 0 // in both files
+	fieldID   = 2 // in both files
+
+	fieldPrimaryGroup = 3
+	fieldHome         = 5
+	passwdFields      = 6
+
+	fieldMembers = 3
+	groupFields  = 4
+)
+
 // lookupUser resolves USER[:GROUP] as the OCI image specification describes it (config.md, User), and adds groups.
 // Numbers need no entry in /etc/passwd. Package os/user would keep the files' old content, or need a C library.
-func lookupUser(root fs.FS, spec string, more []string) (credential *syscall.Credential, home string, err error) {
+func lookupUser(root fs.FS, spec string, extraGroups []string) (credential *syscall.Credential, home string, err error) {
 	name, group, _ := strings.Cut(spec, ":")
-	name = cmp.Or(name, "0")
-	user := findEntry(readEntries(root, "etc/passwd", 6), name)
-	if user == nil {
-		user = []string{"", "", name, "0", "", "/"}
+	if name == "" {
+		name = "0"
 	}
-	uid, err := strconv.ParseUint(user[2], 10, 31)
+
+	user := findEntry(readEntries(root, "etc/passwd", passwdFields), name)
+	if user == nil {
+		user = []string{fieldID: name, fieldPrimaryGroup: "0", fieldHome: "/"}
+	}
+	uid, err := parseID(user[fieldID])
 	if err != nil {
 		return nil, "", fmt.Errorf("the user %q is not in /etc/passwd", name)
 	}
-	groups := readEntries(root, "etc/group", 4)
-	names := []string{cmp.Or(group, user[3])}
-	for _, g := range groups {
-		if group == "" && user[0] != "" && slices.Contains(strings.Split(g[3], ","), user[0]) {
-			names = append(names, g[2])
-		}
+
+	// An explicit group replaces all groups of the user.
+	groups := readEntries(root, "etc/group", groupFields)
+	wanted := []string{group}
+	if group == "" {
+		wanted = groupsOfUser(groups, user)
 	}
-	var gids []uint32
-	for _, name := range append(names, more...) {
-		if g := findEntry(groups, name); g != nil {
-			name = g[2]
-		}
-		gid, err := strconv.ParseUint(name, 10, 31)
-		if err != nil {
-			return nil, "", fmt.Errorf("the group %q is not in /etc/group", name)
-		}
-		if !slices.Contains(gids, uint32(gid)) {
-			gids = append(gids, uint32(gid))
-		}
+	gids, err := resolveGroups(groups, append(wanted, extraGroups...))
+	if err != nil {
+		return nil, "", err
 	}
-	return &syscall.Credential{Uid: uint32(uid), Gid: gids[0], Groups: gids}, cmp.Or(user[5], "/"), nil
+
+	credential = &syscall.Credential{Uid: uid, Gid: gids[0], Groups: gids}
+	return credential, cmp.Or(user[fieldHome], "/"), nil
 }
 
-// readEntries returns the lines of /etc/passwd or /etc/group, each with at least the given number of fields.
-func readEntries(root fs.FS, path string, fields int) (entries [][]string) {
-	text, _ := fs.ReadFile(root, path) // an image needs neither file
-	for line := range strings.Lines(string(text)) {
-		if entry := strings.Split(strings.TrimSpace(line), ":"); len(entry) >= 3 {
-			entries = append(entries, append(entry, make([]string, max(0, fields-len(entry)))...))
+// groupsOfUser returns the ids of a user's primary group, and then of the groups that list the user as a member.
+func groupsOfUser(groups [][]string, user []string) []string {
+	ids := []string{user[fieldPrimaryGroup]}
+	if user[fieldName] == "" { // the user has no entry
+		return ids
+	}
+
+	for _, group := range groups {
+		members := strings.Split(group[fieldMembers], ",")
+		if slices.Contains(members, user[fieldName]) {
+			ids = append(ids, group[fieldID])
 		}
+	}
+	return ids
+}
+
+// resolveGroups converts names and numbers of groups to ids, in the same order and without duplicates.
+func resolveGroups(groups [][]string, names []string) ([]uint32, error) {
+	var gids []uint32
+	for _, name := range names {
+		number := name
+		if group := findEntry(groups, name); group != nil {
+			number = group[fieldID]
+		}
+		gid, err := parseID(number)
+		if err != nil {
+			return nil, fmt.Errorf("the group %q is not in /etc/group", number)
+		}
+
+		if !slices.Contains(gids, gid) {
+			gids = append(gids, gid)
+		}
+	}
+	return gids, nil
+}
+
+// parseID parses the id of a user or a group, which must be below 2^31.
+func parseID(text string) (uint32, error) {
+	id, err := strconv.ParseUint(text, 10, 31)
+	return uint32(id), err
+}
+
+// readEntries returns the lines of /etc/passwd or /etc/group that have an id. Short lines are padded to minFields.
+func readEntries(root fs.FS, path string, minFields int) [][]string {
+	text, _ := fs.ReadFile(root, path) // an image needs neither file
+
+	var entries [][]string
+	for line := range strings.Lines(string(text)) {
+		entry := strings.Split(strings.TrimSpace(line), ":")
+		if len(entry) <= fieldID {
+			continue
+		}
+		for len(entry) < minFields {
+			entry = append(entry, "")
+		}
+		entries = append(entries, entry)
 	}
 	return entries
 }
 
 // findEntry returns the first entry with a name or a number, or nil.
-func findEntry(entries [][]string, name string) []string {
+func findEntry(entries [][]string, nameOrID string) []string {
 	for _, entry := range entries {
-		if entry[0] == name || entry[2] == name {
+		if entry[fieldName] == nameOrID || entry[fieldID] == nameOrID {
 			return entry
 		}
 	}

@@ -32,14 +32,14 @@ func DialHypervisor(ctx context.Context, path string) (*net.UnixConn, error) {
 		return dialUnix(ctx, path, path)
 	}
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("find the sockets of the hypervisor: %w", err)
 	}
 	defer unix.Close(dirFD)
 
 	// The owner of the directory is the hypervisor's user. The daemon's own user needs no checks.
 	var dirStat unix.Stat_t
 	if err := unix.Fstat(dirFD, &dirStat); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("find the owner of the directory of %s: %w", path, err)
 	}
 	if int(dirStat.Uid) == os.Geteuid() {
 		return dialUnix(ctx, path, path)
@@ -72,7 +72,7 @@ func dialWithoutFollowing(ctx context.Context, dirFD int, path string) (*net.Uni
 
 	var stat unix.Stat_t
 	if err := unix.Fstat(socketFD, &stat); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("check the file type of %s: %w", path, err)
 	}
 	if stat.Mode&unix.S_IFMT != unix.S_IFSOCK {
 		return nil, fmt.Errorf("%s: %w: the file is not a socket", path, ErrWrongPeer)

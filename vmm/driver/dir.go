@@ -120,7 +120,7 @@ func (d Dir) chownToHypervisor(path string, fileType uint32) error {
 		return nil // the hypervisor runs as the daemon's user
 	}
 	if err != nil {
-		return err
+		return fmt.Errorf("find the user of the hypervisor: %w", err)
 	}
 	owner := socketDir.Sys().(*syscall.Stat_t)
 
@@ -139,7 +139,7 @@ func (d Dir) chownToHypervisor(path string, fileType uint32) error {
 	}
 
 	if err := unix.Fchownat(fd, "", int(owner.Uid), int(owner.Gid), unix.AT_EMPTY_PATH); err != nil {
-		return err
+		return fmt.Errorf("give %s to the user of the hypervisor: %w", path, err)
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"fmt"
 	"io"
 	"maps"
 	"os"
@@ -28,7 +29,7 @@ func AddProgram(a *logv1.Assignment, b *Boot) error {
 
 	path := filepath.Join(b.Dir.State, ProgramFile)
 	if err := writeInitrd(path, b.Initrd, config); err != nil {
-		return err
+		return fmt.Errorf("add the program to the initrd: %w", err)
 	}
 
 	b.Initrd = path

@@ -2,6 +2,7 @@ package driver
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 
@@ -31,20 +32,20 @@ func (d Dir) ResetJail(jailed bool) error {
 	jail := filepath.Join(d.Run, JailDir)
 	saved := filepath.Join(d.State, SavedDir)
 	if err := errors.Join(os.RemoveAll(jail), os.RemoveAll(saved)); err != nil {
-		return err
+		return fmt.Errorf("remove the previous jail: %w", err)
 	}
 	if !jailed {
 		return nil
 	}
 
 	if err := os.Mkdir(saved, 0o700); err != nil {
-		return err
+		return fmt.Errorf("create the jail: %w", err)
 	}
 	if err := os.Lchown(saved, int(d.User.UID), int(d.User.GID)); err != nil {
-		return err
+		return fmt.Errorf("create the jail: %w", err)
 	}
 	if err := os.Mkdir(jail, 0o700); err != nil {
-		return err
+		return fmt.Errorf("create the jail: %w", err)
 	}
 	return nil
 }

@@ -61,7 +61,7 @@ const elfMagic = "\x7fELF"
 func ensureELFKernel(kernel, state string) (string, error) {
 	f, err := os.Open(kernel)
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("read the kernel: %w", err)
 	}
 	defer f.Close()
 
@@ -72,7 +72,7 @@ func ensureELFKernel(kernel, state string) (string, error) {
 
 	packed, err := os.ReadFile(kernel)
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("read the kernel: %w", err)
 	}
 	unpacked, err := guest.Vmlinux(packed)
 	if err != nil {
@@ -81,7 +81,7 @@ func ensureELFKernel(kernel, state string) (string, error) {
 
 	path := filepath.Join(state, KernelFile)
 	if err := durable.WriteFile(path, unpacked, 0o600); err != nil {
-		return "", err
+		return "", fmt.Errorf("store the unpacked kernel: %w", err)
 	}
 	return path, nil
 }

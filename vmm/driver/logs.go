@@ -64,11 +64,11 @@ func (d Dir) ConsoleInput(terminal bool) shim.Stdin {
 // CreatePipes creates the FIFOs of a command. Those of logs belong to the hypervisor's user.
 func (d Dir) CreatePipes(c Command) error {
 	if err := hostfs.RemoveStale(d.Run, InputPipe); err != nil {
-		return err
+		return fmt.Errorf("remove the previous input of the console: %w", err)
 	}
 	if c.Stdin.Pipe != "" {
 		if err := createPipe(c.Stdin.Pipe, nil); err != nil {
-			return err
+			return fmt.Errorf("prepare the input of the console: %w", err)
 		}
 	}
 
@@ -77,7 +77,7 @@ func (d Dir) CreatePipes(c Command) error {
 			continue
 		}
 		if err := createPipe(log.Pipe, d.User); err != nil {
-			return err
+			return fmt.Errorf("prepare a log of the hypervisor: %w", err)
 		}
 	}
 	return nil

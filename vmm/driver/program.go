@@ -59,7 +59,7 @@ func FindProgram(ctx context.Context, name string) (path, version string, err er
 	}
 	path, err = filepath.Abs(path)
 	if err != nil {
-		return "", "", err
+		return "", "", fmt.Errorf("find the absolute path of %s: %w", name, err)
 	}
 
 	out, err := RunTest(ctx, exec.CommandContext(ctx, path, "--version"))

@@ -24,11 +24,11 @@ type ProcessTree struct {
 func ReadProcessTree(run string) (ProcessTree, error) {
 	state, err := vmdir.ReadState(run)
 	if err != nil {
-		return ProcessTree{}, err
+		return ProcessTree{}, fmt.Errorf("find the processes of the VM: %w", err)
 	}
 	start, err := vmdir.ReadStart(run)
 	if err != nil {
-		return ProcessTree{}, err
+		return ProcessTree{}, fmt.Errorf("find the processes of the VM: %w", err)
 	}
 	if !vmdir.Alive(state.VM) {
 		return ProcessTree{}, errors.New("the program has ended")

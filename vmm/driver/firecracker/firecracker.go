@@ -2,6 +2,7 @@ package firecracker
 
 import (
 	"context"
+	"fmt"
 	"path/filepath"
 
 	"github.com/blixard/blixard/vmm/driver"
@@ -79,7 +80,7 @@ func resetRunDir(dir driver.Dir, file string, content any) error {
 		return err
 	}
 	if err := vmdir.WriteJSON(dir.Run, file, content); err != nil {
-		return err
+		return fmt.Errorf("write the configuration of Firecracker: %w", err)
 	}
 	return nil
 }
@@ -106,7 +107,7 @@ func (d *Driver) newCommand(b driver.Boot, jail *jail, configPath string) (drive
 
 	if jail == nil {
 		if err := linkDrives(b); err != nil {
-			return driver.Command{}, err
+			return driver.Command{}, fmt.Errorf("link the disks for Firecracker: %w", err)
 		}
 		args := firecrackerArgs(dir.SocketPath(driver.APISocket), log.Pipe, configPath)
 		command.Argv = append([]string{d.program, "--id", instanceID}, args...)

@@ -100,11 +100,11 @@ func (r *Jailer) buildArgv(j *jail, firecracker string, args ...string) ([]strin
 	// The jailer names its directory after the resolved path.
 	program, err := filepath.EvalSymlinks(firecracker)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("find Firecracker: %w", err)
 	}
 	info, err := os.Stat(program)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("find Firecracker: %w", err)
 	}
 
 	base := filepath.Join(j.dir.Run, driver.JailDir)

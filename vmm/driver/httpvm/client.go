@@ -36,7 +36,7 @@ const maxResponse = 1 << 20
 func (c Client) Call(ctx context.Context, method, path string, body, result any) error {
 	request, err := newRequest(ctx, method, path, body)
 	if err != nil {
-		return err
+		return fmt.Errorf("%s %s: %w", method, path, err)
 	}
 	response, err := c.roundTrip(request)
 	if err != nil {

@@ -291,7 +291,7 @@ const GuestCID = 3
 func RemoveStale(dir driver.Dir, more ...string) error {
 	names := append(more, driver.APISocket, driver.AgentSocket, driver.VsockSocket, driver.ExitLog, LogFile)
 	if err := hostfs.RemoveStale(dir.Run, names...); err != nil {
-		return err
+		return fmt.Errorf("remove the files of the previous instance: %w", err)
 	}
 	return nil
 }

@@ -30,11 +30,11 @@ func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 
 	vmFiles := filepath.Join(dir, storage.VMDir)
 	if err := os.Mkdir(vmFiles, 0o700); err != nil {
-		return err
+		return fmt.Errorf("create the directory for the guest's memory: %w", err)
 	}
 	target, seenAs := s.dir.SnapshotTarget(vmFiles)
 	if err := hostfs.EmptyDir(target); err != nil {
-		return err
+		return fmt.Errorf("empty the directory for the guest's memory: %w", err)
 	}
 	if err := s.dir.GrantDir(target); err != nil {
 		return err

@@ -139,7 +139,7 @@ func count() (time.Duration, error) {
 func loadMemory(vm int) error {
 	mem, err := unix.Mmap(-1, 0, memory, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_ANONYMOUS)
 	if err != nil {
-		return err
+		return fmt.Errorf("allocate the guest's memory: %w", err)
 	}
 
 	// The first entry of each table points to the next table, and that of the last one to address 0.
@@ -172,7 +172,7 @@ func newProcessor(kvm, vm int) (processor, error) {
 
 	size, err := ioctl(kvm, getVCPUMmapSize, nil)
 	if err != nil {
-		return processor{}, err
+		return processor{}, fmt.Errorf("read the size of the vCPU's state: %w", err)
 	}
 	state, err := unix.Mmap(vcpu, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {

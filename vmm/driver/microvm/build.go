@@ -90,7 +90,7 @@ func (d *Driver) readPins(ctx context.Context, a *logv1.Assignment) (nixflake.Pi
 
 	file, err := d.Store.Open(ctx, lock.Digest)
 	if err != nil {
-		return nixflake.Pins{}, err
+		return nixflake.Pins{}, fmt.Errorf("open the pinned flake.lock: %w", err)
 	}
 	defer file.Close()
 

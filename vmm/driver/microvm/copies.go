@@ -32,12 +32,12 @@ func (d *Driver) FormatImage(ctx context.Context, runner, dir, image string) err
 	// The user can't enter the directories above dir, so the command reaches it through a descriptor.
 	workDir, err := os.Open(dir)
 	if err != nil {
-		return err
+		return fmt.Errorf("format %s: %w", image, err)
 	}
 	defer workDir.Close()
 	if d.User != nil {
 		if err := workDir.Chown(int(d.User.UID), int(d.User.GID)); err != nil {
-			return err
+			return fmt.Errorf("format %s: %w", image, err)
 		}
 	}
 
@@ -71,7 +71,7 @@ func noteServedDisks(b driver.Boot) ([]string, error) {
 		names = append(names, disk.Name+"\n"...)
 	}
 	if err := durable.WriteFile(filepath.Join(b.Dir.Run, servedList), names, 0o600); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("write the list of disks with copies: %w", err)
 	}
 
 	if len(b.Disks) == 0 {

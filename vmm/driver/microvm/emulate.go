@@ -2,6 +2,7 @@ package microvm
 
 import (
 	"errors"
+	"fmt"
 	"os"
 
 	"github.com/blixard/blixard/vmm/driver"
@@ -37,7 +38,7 @@ func (d *Driver) emulationArgs(dir driver.Dir, runner string) ([]string, error) 
 
 	wroteConfig, err := writeTimerConfig(dir, runner)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("write the kernel arguments for an emulated guest: %w", err)
 	}
 	if wroteConfig {
 		args = append(args, "-readconfig", emulationConfig)

@@ -2,6 +2,7 @@ package microvm
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -28,7 +29,7 @@ func HasAgent(run string) bool {
 // is the arguments for QEMU. The runners of other hypervisors attach the disk and vsock themselves.
 func (d *Driver) attachAgent(dir driver.Dir, runner string) ([]string, error) {
 	if err := hostfs.RemoveStale(dir.WorkDir(), nix.AgentImage); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("remove the previous disk with the agent: %w", err)
 	}
 	if !nix.StartsAgent(runner) {
 		return nil, nil
@@ -39,13 +40,13 @@ func (d *Driver) attachAgent(dir driver.Dir, runner string) ([]string, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the agent: %w", err)
 	}
 	defer program.Close()
 
 	err = writeReadOnlyFile(dir, nix.AgentImage, func(disk *os.File) error { return copyToDisk(disk, program) })
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("write the disk with the agent: %w", err)
 	}
 
 	if !nix.TakesArgs(runner) {

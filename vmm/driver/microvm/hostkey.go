@@ -26,17 +26,17 @@ func (d *Driver) writeHostKeyDisk(ctx context.Context, dir driver.Dir, uid strin
 		return fmt.Errorf("get the VM's SSH host key: %w", err)
 	}
 	if err := removeHostKeyDisk(dir); err != nil {
-		return err
+		return fmt.Errorf("remove the previous disk with the SSH host key: %w", err)
 	}
 
 	// O_EXCL follows no link that the hypervisor has left.
 	disk, err := os.OpenFile(filepath.Join(dir.WorkDir(), nix.HostKeyImage), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o400)
 	if err != nil {
-		return err
+		return fmt.Errorf("create the disk with the SSH host key: %w", err)
 	}
 	fillErr := d.fillHostKeyDisk(disk, key)
 	if err := errors.Join(fillErr, disk.Close()); err != nil {
-		return err
+		return fmt.Errorf("write the disk with the SSH host key: %w", err)
 	}
 	return nil
 }

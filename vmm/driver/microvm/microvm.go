@@ -127,14 +127,14 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 func (d *Driver) prepareWorkDir(ctx context.Context, b driver.Boot, runner string, shares []nix.Share) error {
 	workDir := b.Dir.WorkDir()
 	if err := os.MkdirAll(workDir, 0o700); err != nil {
-		return err
+		return fmt.Errorf("create the working directory: %w", err)
 	}
 	if err := d.createDirectories(b.Dir, shares, b.Assignment.Spec); err != nil {
 		return err
 	}
 	if d.User != nil {
 		if err := os.Chown(workDir, int(d.User.UID), int(d.User.GID)); err != nil {
-			return err
+			return fmt.Errorf("give the working directory to the user of the hypervisor: %w", err)
 		}
 	}
 
@@ -145,7 +145,7 @@ func (d *Driver) prepareWorkDir(ctx context.Context, b driver.Boot, runner strin
 	}
 
 	if err := linkWorkDir(b.Dir); err != nil {
-		return err
+		return fmt.Errorf("link the working directory: %w", err)
 	}
 	return nil
 }

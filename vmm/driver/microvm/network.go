@@ -59,7 +59,7 @@ func qemuInterfaceArgs(dir driver.Dir, runner string, nics []network.NIC) ([]str
 		if nic.Socket != "" {
 			nic.Socket = driver.NetworkSocket(i) // in the working directory
 			if err := hostfs.RemoveStale(dir.Run, nic.Socket); err != nil {
-				return nil, err
+				return nil, fmt.Errorf("remove the previous socket of an interface: %w", err)
 			}
 			if err := linkSocket(dir, nic.Socket, nic.Socket); err != nil {
 				return nil, err
@@ -77,7 +77,7 @@ func changeScript(command *driver.Command, change func(script string) (string, e
 	path := command.Argv[0]
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return err
+		return fmt.Errorf("read the script of the runner: %w", err)
 	}
 	firstLine, _, _ := strings.Cut(string(text), "\n")
 	interpreter, isScript := strings.CutPrefix(firstLine, "#!")
@@ -133,7 +133,7 @@ func withOwnConfig(script string, dir driver.Dir, store string, nics []network.N
 
 	err = writeReadOnlyFile(dir, firecrackerConfig, func(f *os.File) error { return json.NewEncoder(f).Encode(config) })
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("write the configuration of Firecracker: %w", err)
 	}
 	return strings.Replace(script, option+path, option+firecrackerConfig, 1), nil
 }

@@ -124,13 +124,13 @@ type controlFunc func(context.Context, driver.Control) error
 func (s *socketSession) withControl(ctx context.Context, runner string, do controlFunc) (found bool, err error) {
 	workDir, err := os.Open(s.dir.WorkDir())
 	if err != nil {
-		return false, err
+		return false, fmt.Errorf("find the socket of the hypervisor: %w", err)
 	}
 	defer workDir.Close()
 
 	sockets, err := listAPISockets(workDir, runner)
 	if err != nil {
-		return false, err
+		return false, fmt.Errorf("find the socket of the hypervisor: %w", err)
 	}
 	if len(sockets) == 0 {
 		return false, errors.New("the hypervisor has no API socket")

@@ -2,6 +2,7 @@ package microvm
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -34,7 +35,7 @@ func linkWorkDir(dir driver.Dir) error {
 // linkSocket gives a socket in the working directory a name in the run directory.
 func linkSocket(dir driver.Dir, socket, name string) error {
 	if err := os.Symlink(filepath.Join(driver.WorkLink, socket), filepath.Join(dir.Run, name)); err != nil {
-		return err
+		return fmt.Errorf("link a socket of the hypervisor: %w", err)
 	}
 	return nil
 }

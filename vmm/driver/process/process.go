@@ -75,7 +75,7 @@ func (d Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command
 
 	workDir := b.Dir.WorkDir()
 	if err := os.MkdirAll(workDir, 0o700); err != nil {
-		return driver.Command{}, err
+		return driver.Command{}, fmt.Errorf("create the working directory: %w", err)
 	}
 
 	return driver.Command{

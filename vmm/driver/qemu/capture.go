@@ -132,7 +132,7 @@ func (p *capture) prepareWritable(ctx context.Context, c *qmp.Client, disk qmp.D
 	path := filepath.Join(p.session.dir.State, scratchFile)
 	scratch, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return err
+		return fmt.Errorf("create the scratch file of disk %s: %w", disk.Serial, err)
 	}
 	p.scratch[disk.Serial] = scratch
 

@@ -2,6 +2,7 @@ package qemu
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"path/filepath"
 
@@ -50,7 +51,7 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 		return driver.Command{}, err
 	}
 	if err := hostfs.RemoveStale(dir.Run, instanceFiles...); err != nil {
-		return driver.Command{}, err
+		return driver.Command{}, fmt.Errorf("remove the files of the previous instance: %w", err)
 	}
 
 	command := driver.Command{
@@ -68,10 +69,10 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 	}
 
 	if err := moveKernelArgs(&command, filepath.Join(dir.Run, configFile)); err != nil {
-		return driver.Command{}, err
+		return driver.Command{}, fmt.Errorf("write the kernel arguments: %w", err)
 	}
 	if err := listSparseDisks(b); err != nil {
-		return driver.Command{}, err
+		return driver.Command{}, fmt.Errorf("write the list of sparse disks: %w", err)
 	}
 	return b.AddSteps(command), nil
 }

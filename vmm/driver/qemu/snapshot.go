@@ -65,7 +65,7 @@ func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	}
 	listener, err := listenAfresh(socket)
 	if err != nil {
-		return err
+		return fmt.Errorf("listen for the guest's memory: %w", err)
 	}
 	defer listener.Close() // which removes the socket
 	if err := s.dir.GrantSocket(socket); err != nil {
@@ -114,12 +114,12 @@ func acceptStream(listener *net.UnixListener) (net.Conn, error) {
 func writeStream(path string, stream io.Reader) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return err
+		return fmt.Errorf("store the guest's memory: %w", err)
 	}
 
 	_, copyErr := io.Copy(f, stream)
 	if err := errors.Join(copyErr, f.Close()); err != nil {
-		return err
+		return fmt.Errorf("store the guest's memory: %w", err)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func isStillSaving(migration qmp.Migration) bool {
 func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 	f, err := os.Open(filepath.Join(dir, storage.MemoryFile))
 	if err != nil {
-		return err
+		return fmt.Errorf("read the memory of the snapshot: %w", err)
 	}
 	defer f.Close()
 	return s.loadStream(ctx, f)

@@ -145,10 +145,10 @@ func (d *Driver) PrepareFromTemplate(ctx context.Context, b driver.Boot, t *temp
 
 	identity, err := json.Marshal(b.Identity())
 	if err != nil {
-		return driver.Command{}, err
+		return driver.Command{}, fmt.Errorf("encode the guest's identity: %w", err)
 	}
 	if err := durable.WriteFile(filepath.Join(b.Dir.Run, driver.IdentityFile), identity, 0o600); err != nil {
-		return driver.Command{}, err
+		return driver.Command{}, fmt.Errorf("store the guest's identity: %w", err)
 	}
 	return command, nil
 }

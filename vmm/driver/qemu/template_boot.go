@@ -221,7 +221,7 @@ func (m Machine) bootTemplate(ctx context.Context, b driver.Boot, user *shim.Use
 	defer guest.close()
 	argv, err := guest.buildArgv(m, b, memory)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("prepare the guest of a template: %w", err)
 	}
 
 	// On return, the end of ctx kills QEMU, and then we wait for its exit.

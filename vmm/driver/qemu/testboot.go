@@ -51,7 +51,7 @@ func (m Machine) bootOnce(ctx context.Context, user *shim.User, kernel, initrd [
 	for _, content := range [][]byte{kernel, initrd} {
 		file, err := fileInMemory(content)
 		if err != nil {
-			return "", err
+			return "", fmt.Errorf("pass the kernel and the initrd to QEMU: %w", err)
 		}
 		defer file.Close()
 		cmd.ExtraFiles = append(cmd.ExtraFiles, file)

@@ -145,7 +145,7 @@ func (c *Client) SaveTo(ctx context.Context, socket string) error {
 func (c *Client) ReadGuest(ctx context.Context, limit int64) ([]byte, error) {
 	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("create a pipe for the guest's state: %w", err)
 	}
 	defer readEnd.Close()
 	stopWatching := context.AfterFunc(ctx, func() { _ = readEnd.Close() }) // interrupts the read
@@ -160,7 +160,7 @@ func (c *Client) ReadGuest(ctx context.Context, limit int64) ([]byte, error) {
 	}
 	stream, err := io.ReadAll(io.LimitReader(readEnd, limit))
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the guest's state: %w", err)
 	}
 
 	// The stream also ends at the limit and after a failure, so only QEMU can confirm that it is complete.
@@ -180,10 +180,10 @@ func (c *Client) giveFile(ctx context.Context, name string, file *os.File) error
 	rights := syscall.UnixRights(int(file.Fd()))
 	if _, _, err := c.conn.(*net.UnixConn).WriteMsgUnix([]byte(" "), rights, nil); err != nil {
 		_ = file.Close()
-		return err
+		return fmt.Errorf("pass a descriptor to QEMU: %w", err)
 	}
 	if err := file.Close(); err != nil {
-		return err
+		return fmt.Errorf("pass a descriptor to QEMU: %w", err)
 	}
 	return c.Execute(ctx, "getfd", map[string]any{"fdname": name}, nil)
 }

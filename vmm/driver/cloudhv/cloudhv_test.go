@@ -78,7 +78,9 @@ func TestOnlyNewResetsEndVM(t *testing.T) {
 	}
 	r := &resetWatcher{path: filepath.Join(dir, eventsFile), log: slog.New(slog.DiscardHandler)}
 	r.skipOldEvents()
-	r.shutDownIfReset(t.Context())
+	for range 2 { // a poll without new events must not go back to the old ones
+		r.shutDownIfReset(t.Context())
+	}
 	if r.reset {
 		t.Error("an old reset counts")
 	}

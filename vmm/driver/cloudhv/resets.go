@@ -120,10 +120,11 @@ func (r *resetWatcher) readFromOffset() []byte {
 	if info, err := f.Stat(); err != nil || info.Size() < r.offset {
 		r.offset = 0 // truncated, where the file system has no holes
 	}
-	r.offset, err = f.Seek(r.offset, unix.SEEK_DATA)
+	start, err := f.Seek(r.offset, unix.SEEK_DATA)
 	if err != nil {
-		return nil // there is nothing new
+		return nil // there is nothing new; r.offset must stay, or old resets would be read again
 	}
+	r.offset = start
 
 	data, err := io.ReadAll(io.LimitReader(f, maxEventBytes))
 	if err != nil {

@@ -11,58 +11,70 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// CopyFile copies a file, by reflink if possible and otherwise as a sparse copy.
+// CopyFile copies a file to a new one, by reflink if possible and otherwise as a sparse copy. The caller syncs the copy.
 func CopyFile(ctx context.Context, from, to string) error {
 	in, err := os.OpenFile(from, os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
+
 	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return err
 	}
-	defer out.Close()
-	st, err := in.Stat()
+	defer out.Close() // after a failure; the other paths return the error of Close
+
+	info, err := in.Stat()
 	if err != nil {
 		return err
 	}
-	if unix.IoctlFileClone(int(out.Fd()), int(in.Fd())) == nil {
+
+	if err := unix.IoctlFileClone(int(out.Fd()), int(in.Fd())); err == nil {
 		return out.Close()
 	}
-	err = EachBlock(ctx, in, st.Size(), func(at int64, b []byte) error {
-		_, err := out.WriteAt(b, at)
+
+	err = EachBlock(ctx, in, info.Size(), func(at int64, block []byte) error {
+		_, err := out.WriteAt(block, at)
 		return err
 	})
-	return errors.Join(err, out.Truncate(st.Size()), out.Close())
+
+	// The size covers a hole at the end.
+	return errors.Join(err, out.Truncate(info.Size()), out.Close())
 }
 
 const blockSize = 64 << 10
 
-// EachBlock calls f with every block of a file that is not all zeros. Holes are not
-// even read.
-func EachBlock(ctx context.Context, in *os.File, size int64, f func(at int64, b []byte) error) error {
+// EachBlock calls visit with every block of a file that begins before size and is not all zeros. Blocks are aligned,
+// have up to 64 KiB, and are valid until visit returns. Holes are not even read.
+func EachBlock(ctx context.Context, in *os.File, size int64, visit func(at int64, block []byte) error) error {
 	buf := make([]byte, blockSize)
 	for at := int64(0); at < size; {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		data, err := unix.Seek(int(in.Fd()), at, unix.SEEK_DATA)
-		switch {
-		case errors.Is(err, unix.ENXIO):
+
+		// A file system that can't find holes returns another error, and then each block is read.
+		dataOffset, err := unix.Seek(int(in.Fd()), at, unix.SEEK_DATA)
+		if errors.Is(err, unix.ENXIO) {
 			return nil // a hole up to the end
-		case err == nil:
-			at = max(at, data&^(blockSize-1))
 		}
-		n, err := in.ReadAt(buf, at)
-		if n > 0 && !IsZero(buf[:n]) {
-			if err := f(at, buf[:n]); err != nil {
+		if err == nil {
+			blockStart := dataOffset - dataOffset%blockSize
+			at = max(at, blockStart)
+		}
+
+		// The last block comes together with io.EOF.
+		length, readErr := in.ReadAt(buf, at)
+		if block := buf[:length]; !IsZero(block) {
+			if err := visit(at, block); err != nil {
 				return err
 			}
 		}
-		if err != nil && !errors.Is(err, io.EOF) {
-			return err
+		if readErr != nil && !errors.Is(readErr, io.EOF) {
+			return readErr
 		}
+
 		at += blockSize
 	}
 	return nil
@@ -70,26 +82,31 @@ func EachBlock(ctx context.Context, in *os.File, size int64, f func(at int64, b 
 
 // PunchZeros frees the pages of a file that are all zeros, if its file system has holes.
 func PunchZeros(ctx context.Context, path string) error {
-	f, err := os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0)
+	file, err := os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	st, err := f.Stat()
+	defer file.Close() // the content does not change
+
+	err = punchZeros(ctx, file)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	return err
+}
+
+// punchZeros punches one hole between each two pages with data, and one after the last.
+func punchZeros(ctx context.Context, file *os.File) error {
+	info, err := file.Stat()
 	if err != nil {
 		return err
 	}
-	var dataEnd int64
-	punchUpTo := func(at int64) error {
-		if at <= dataEnd {
-			return nil
-		}
-		return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, dataEnd, at-dataEnd)
-	}
-	err = EachBlock(ctx, f, st.Size(), func(at int64, b []byte) error {
-		for page := range slices.Chunk(b, os.Getpagesize()) {
+
+	var dataEnd int64 // of the last page with data
+	err = EachBlock(ctx, file, info.Size(), func(at int64, block []byte) error {
+		for page := range slices.Chunk(block, os.Getpagesize()) {
 			if !IsZero(page) {
-				if err := punchUpTo(at); err != nil {
+				if err := punchHole(file, dataEnd, at); err != nil {
 					return err
 				}
 				dataEnd = at + int64(len(page))
@@ -98,13 +115,19 @@ func PunchZeros(ctx context.Context, path string) error {
 		}
 		return nil
 	})
-	if err == nil {
-		err = punchUpTo(st.Size())
+	if err != nil {
+		return err
 	}
-	if errors.Is(err, errors.ErrUnsupported) {
+
+	return punchHole(file, dataEnd, info.Size())
+}
+
+// punchHole frees the bytes from start to end, if there are any.
+func punchHole(file *os.File, start, end int64) error {
+	if end <= start {
 		return nil
 	}
-	return err
+	return unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, start, end-start)
 }
 
 // IsZero reports whether all bytes of b are zero.
@@ -117,12 +140,14 @@ func IsZero(b []byte) bool {
 	return true
 }
 
-// Usage returns the bytes allocated to a file or directory tree.
+// Usage returns the bytes allocated to a file or directory tree. Files that can't be examined count as empty.
 func Usage(path string) (bytes int64) {
-	_ = filepath.WalkDir(path, func(p string, _ os.DirEntry, err error) error {
-		var st unix.Stat_t
-		if err == nil && unix.Lstat(p, &st) == nil {
-			bytes += st.Blocks * 512
+	const statBlockBytes = 512 // the unit of Stat_t.Blocks on each file system
+
+	_ = filepath.WalkDir(path, func(file string, _ os.DirEntry, err error) error {
+		var stat unix.Stat_t
+		if err == nil && unix.Lstat(file, &stat) == nil {
+			bytes += stat.Blocks * statBlockBytes
 		}
 		return nil
 	})

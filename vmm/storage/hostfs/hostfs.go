@@ -24,7 +24,8 @@ func IsWithin(path, dir string) bool { return path == dir || strings.HasPrefix(p
 // RemoveStale removes files of an earlier attempt. A hypervisor cannot listen on an existing socket.
 func RemoveStale(dir string, names ...string) error {
 	for _, name := range names {
-		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		err := os.Remove(filepath.Join(dir, name))
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 	}
@@ -33,14 +34,14 @@ func RemoveStale(dir string, names ...string) error {
 
 // ShortHash returns the first hex digits of a hash of words. Socket paths are limited to 107 bytes.
 func ShortHash(digits int, words ...string) string {
-	h := sha256.New()
-	for _, w := range words {
-		fmt.Fprintf(h, "%d:%s", len(w), w)
+	sum := sha256.New()
+	for _, word := range words {
+		fmt.Fprintf(sum, "%d:%s", len(word), word)
 	}
-	return hex.EncodeToString(h.Sum(nil))[:digits]
+	return hex.EncodeToString(sum.Sum(nil))[:digits]
 }
 
-// EmptyDir removes the contents of a directory, but keeps the directory and its owner.
+// EmptyDir removes the contents of a directory, but keeps the directory and its owner. It continues after an error.
 func EmptyDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
@@ -49,11 +50,12 @@ func EmptyDir(dir string) error {
 	return err
 }
 
-// MoveAll moves the contents of a directory to another one on the same file system.
+// MoveAll durably moves the contents of a directory to another one on the same file system. It continues after an error.
 func MoveAll(from, to string) error {
 	entries, err := os.ReadDir(from)
 	for _, e := range entries {
-		err = errors.Join(err, durable.Rename(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())))
+		renameErr := durable.Rename(filepath.Join(from, e.Name()), filepath.Join(to, e.Name()))
+		err = errors.Join(err, renameErr)
 	}
 	return err
 }

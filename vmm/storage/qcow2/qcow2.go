@@ -1,4 +1,6 @@
-// Package qcow2 creates and grows empty qcow2 disk images (version 3, clusters of 64 KiB).
+// Package qcow2 creates and grows empty qcow2 disk images (version 3, clusters of 64 KiB). The caller syncs the files.
+//
+// See https://www.qemu.org/docs/master/interop/qcow2.html.
 package qcow2
 
 import (
@@ -19,91 +21,145 @@ import (
 // The L1 table has its full size from the beginning. So growing an image changes only one number in
 // the first sector, which is atomic.
 const (
-	clusterSize  = 64 << 10
-	magic        = 0x514649fb
-	l1Offset     = 3 // first cluster of the L1 table
-	l1Count      = 16
-	l1EntryBytes = clusterSize / 8 * clusterSize // bytes of the disk per L1 entry
-	maxSize      = l1Count * clusterSize / 8 * l1EntryBytes
-	headerSize   = 104
+	refcountTableCluster = 1
+	refcountBlockCluster = 2
+	l1Cluster            = 3
+	l1Clusters           = 16
+	usedClusters         = l1Cluster + l1Clusters
+
+	clusterBits  = 16
+	clusterSize  = 1 << clusterBits
+	entryBytes   = 8 // in the L1, L2 and refcount tables
+	l1Entries    = l1Clusters * clusterSize / entryBytes
+	l1EntryBytes = clusterSize / entryBytes * clusterSize // bytes of the disk per L1 entry
+	maxSize      = l1Entries * l1EntryBytes
+
+	refcountOrder = 4 // a refcount has 1<<4 bits
+	sectorSize    = 512
 )
 
-// Create writes an empty image into an empty file.
+// The offsets of the fields in the header. Numbers are big-endian.
+const (
+	magicAt                = 0
+	versionAt              = 4
+	backingFileAt          = 8
+	clusterBitsAt          = 20
+	sizeAt                 = 24
+	encryptionAt           = 32
+	l1EntriesAt            = 36
+	l1TableAt              = 40
+	refcountTableAt        = 48
+	refcountClustersAt     = 56
+	snapshotsAt            = 60
+	incompatibleFeaturesAt = 72
+	refcountOrderAt        = 96
+	headerSizeAt           = 100
+
+	headerSize = 104
+)
+
+// Values in the header.
+const (
+	magic               = 0x514649fb
+	version             = 3
+	featureExternalData = 1 << 2
+)
+
+var be = binary.BigEndian
+
+// Create writes an empty image into an empty file. size is that of the disk: a multiple of 512 bytes, up to 64 TiB.
 func Create(f *os.File, size int64) error {
-	if size <= 0 || size%512 != 0 || size > maxSize {
+	if !isInRange(size) || size%sectorSize != 0 {
 		return fmt.Errorf("%d bytes is not a valid size of a qcow2 image", size)
 	}
-	h := make([]byte, headerSize)
-	be := binary.BigEndian
-	be.PutUint32(h[0:], magic)
-	be.PutUint32(h[4:], 3)   // version
-	be.PutUint32(h[20:], 16) // cluster bits
-	be.PutUint64(h[24:], uint64(size))
-	be.PutUint32(h[36:], l1Count*clusterSize/8)
-	be.PutUint64(h[40:], l1Offset*clusterSize)
-	be.PutUint64(h[48:], 1*clusterSize) // refcount table
-	be.PutUint32(h[56:], 1)             // clusters of the refcount table
-	be.PutUint32(h[96:], 4)             // refcounts of 16 bits
-	be.PutUint32(h[100:], headerSize)
-	table := make([]byte, 8)
-	be.PutUint64(table, 2*clusterSize)
-	const used = l1Offset + l1Count
-	counts := make([]byte, 2*used)
-	for i := range used {
-		be.PutUint16(counts[2*i:], 1)
+	if _, err := f.WriteAt(newHeader(size), 0); err != nil {
+		return err
 	}
-	for at, b := range map[int64][]byte{0: h, clusterSize: table, 2 * clusterSize: counts} {
-		if _, err := f.WriteAt(b, at); err != nil {
-			return err
-		}
+
+	table := be.AppendUint64(nil, refcountBlockCluster*clusterSize)
+	if _, err := f.WriteAt(table, refcountTableCluster*clusterSize); err != nil {
+		return err
 	}
-	return f.Truncate(used * clusterSize)
+
+	var refcounts []byte
+	for range usedClusters {
+		refcounts = be.AppendUint16(refcounts, 1)
+	}
+	if _, err := f.WriteAt(refcounts, refcountBlockCluster*clusterSize); err != nil {
+		return err
+	}
+
+	// The L1 table is all zeros.
+	return f.Truncate(usedClusters * clusterSize)
 }
 
-// Size returns the virtual size of an image, or an error if the image cannot be used as a
-// volume.
+func isInRange(size int64) bool { return size > 0 && size <= maxSize }
+
+func newHeader(size int64) []byte {
+	header := make([]byte, headerSize)
+	be.PutUint32(header[magicAt:], magic)
+	be.PutUint32(header[versionAt:], version)
+	be.PutUint32(header[clusterBitsAt:], clusterBits)
+	be.PutUint64(header[sizeAt:], uint64(size))
+	be.PutUint32(header[l1EntriesAt:], l1Entries)
+	be.PutUint64(header[l1TableAt:], l1Cluster*clusterSize)
+	be.PutUint64(header[refcountTableAt:], refcountTableCluster*clusterSize)
+	be.PutUint32(header[refcountClustersAt:], 1)
+	be.PutUint32(header[refcountOrderAt:], refcountOrder)
+	be.PutUint32(header[headerSizeAt:], headerSize)
+	return header
+}
+
+// Size returns the virtual size of an image in bytes, or an error if the image cannot be used as a volume.
 func Size(f io.ReaderAt) (size int64, err error) {
-	h := make([]byte, headerSize)
-	if _, err := f.ReadAt(h, 0); err != nil {
+	header := make([]byte, headerSize)
+	if _, err := f.ReadAt(header, 0); err != nil {
 		return 0, fmt.Errorf("read the header of a qcow2 image: %w", err)
 	}
-	be := binary.BigEndian
-	size = int64(be.Uint64(h[24:]))
+
+	size = int64(be.Uint64(header[sizeAt:]))
 	switch {
-	case be.Uint32(h) != magic || be.Uint32(h[4:]) != 3:
+	case be.Uint32(header[magicAt:]) != magic || be.Uint32(header[versionAt:]) != version:
 		return 0, errors.New("the file is not a qcow2 image of version 3")
-	case be.Uint64(h[8:]) != 0:
+	case be.Uint64(header[backingFileAt:]) != 0:
 		return 0, errors.New("the qcow2 image has a backing file")
-	case be.Uint32(h[32:]) != 0:
+	case be.Uint32(header[encryptionAt:]) != 0:
 		return 0, errors.New("the qcow2 image is encrypted")
-	case be.Uint64(h[72:])&4 != 0:
+	case be.Uint64(header[incompatibleFeaturesAt:])&featureExternalData != 0:
 		return 0, errors.New("the data of the qcow2 image are in another file")
-	case size <= 0 || size > maxSize:
+	case !isInRange(size):
 		return 0, fmt.Errorf("the qcow2 image has an invalid size of %d bytes", size)
 	}
 	return size, nil
 }
 
-// Grow raises the virtual size of an image that is not in use. The image never shrinks.
+// Grow raises the virtual size of an image that is not in use to size bytes. The image never shrinks.
 func Grow(f *os.File, size int64) error {
-	was, err := Size(f)
-	if err != nil || was >= size {
+	present, err := Size(f)
+	if err != nil {
 		return err
 	}
-	h := make([]byte, headerSize)
-	if _, err := f.ReadAt(h, 0); err != nil {
+	if present >= size {
+		return nil
+	}
+
+	header := make([]byte, headerSize)
+	if _, err := f.ReadAt(header, 0); err != nil {
 		return err
 	}
-	be := binary.BigEndian
-	entry := int64(1) << (2*be.Uint32(h[20:]) - 3) // bytes of the disk per L1 entry
-	switch {
-	case be.Uint32(h[60:]) != 0:
+	if be.Uint32(header[snapshotsAt:]) != 0 {
 		return errors.New("the qcow2 image has internal snapshots, so it can't grow")
-	case (size+entry-1)/entry > int64(be.Uint32(h[36:])):
+	}
+
+	// An uploaded image may have other clusters. An L1 entry leads to one cluster of L2 entries, each of which has
+	// 1<<3 bytes and leads to one cluster of the disk.
+	bits := be.Uint32(header[clusterBitsAt:])
+	bytesPerEntry := int64(1) << (2*bits - 3)
+	neededEntries := (size + bytesPerEntry - 1) / bytesPerEntry
+	if neededEntries > int64(be.Uint32(header[l1EntriesAt:])) {
 		return errors.New("the L1 table is too small for this size: the image was not created by Blixard")
 	}
-	b := make([]byte, 8)
-	be.PutUint64(b, uint64(size))
-	_, err = f.WriteAt(b, 24)
+
+	_, err = f.WriteAt(be.AppendUint64(nil, uint64(size)), sizeAt)
 	return err
 }

@@ -20,21 +20,42 @@ var ErrRefused = errors.New("not usable as a disk")
 // qcow2Magic begins a qcow2 image, the only format that is converted.
 const qcow2Magic = "QFI\xfb"
 
-// maxL1Entries is QEMU's limit for the L1 table (32 MiB).
-const maxL1Entries = 32 << 20 / 8
+// QEMU's limits for a qcow2 image.
+const (
+	maxL1Entries   = 32 << 20 / 8 // a table of 32 MiB
+	minClusterBits = 9
+	maxClusterBits = 21
+)
+
+// maxDiskBytes limits the virtual size of an image.
+const maxDiskBytes = 1 << 54
+
+// The bits of imageHeader.IncompatibleFeatures.
+const (
+	featureCorrupt      = 1 << 1
+	featureExternalData = 1 << 2
+	knownFeatures       = 1<<5 - 1
+)
 
 // refusedFormats lists unsupported formats that would otherwise be mistaken for raw disks.
 var refusedFormats = []struct {
-	at          int
+	at          int // the offset of magic
 	magic, name string
-	next        string
+	advice      string
 }{
-	{0, "KDMV", "a VMDK image", convertAdvice}, {0, "COWD", "a VMDK image", convertAdvice}, {0, "# Disk DescriptorFile", "a VMDK image", convertAdvice},
-	{0, "vhdxfile", "a VHDX image", convertAdvice}, {0, "conectix", "a VHD image", convertAdvice}, {64, "\x7f\x10\xda\xbe", "a VDI image", convertAdvice},
-	{0, "QED\x00", "a QED image", convertAdvice}, {0, "WithoutFreeSpace", "a Parallels image", convertAdvice},
+	{0, "KDMV", "a VMDK image", convertAdvice},
+	{0, "COWD", "a VMDK image", convertAdvice},
+	{0, "# Disk DescriptorFile", "a VMDK image", convertAdvice},
+	{0, "vhdxfile", "a VHDX image", convertAdvice},
+	{0, "conectix", "a VHD image", convertAdvice},
+	{64, "\x7f\x10\xda\xbe", "a VDI image", convertAdvice},
+	{0, "QED\x00", "a QED image", convertAdvice},
+	{0, "WithoutFreeSpace", "a Parallels image", convertAdvice},
 	{0, "WithouFreSpacExt", "a Parallels image", convertAdvice},
-	{0, "\x1f\x8b\x08", "compressed with gzip", "decompress it with gunzip"}, {0, "\xfd7zXZ\x00", "compressed with xz", "decompress it with unxz"},
-	{0, "\x28\xb5\x2f\xfd", "compressed with zstd", "decompress it with unzstd"}, {0, "BZh", "compressed with bzip2", "decompress it with bunzip2"},
+	{0, "\x1f\x8b\x08", "compressed with gzip", "decompress it with gunzip"},
+	{0, "\xfd7zXZ\x00", "compressed with xz", "decompress it with unxz"},
+	{0, "\x28\xb5\x2f\xfd", "compressed with zstd", "decompress it with unzstd"},
+	{0, "BZh", "compressed with bzip2", "decompress it with bunzip2"},
 }
 
 const convertAdvice = "convert it with qemu-img convert -O qcow2"
@@ -42,42 +63,82 @@ const convertAdvice = "convert it with qemu-img convert -O qcow2"
 // Recognise returns the virtual size of a qcow2 image in bytes, or 0 for a raw image. Errors wrap
 // ErrRefused.
 func Recognise(head []byte) (uint64, error) {
-	for _, f := range refusedFormats {
-		if len(head) >= f.at && bytes.HasPrefix(head[f.at:], []byte(f.magic)) {
-			return 0, fmt.Errorf("%w: the image is %s; %s", ErrRefused, f.name, f.next)
+	for _, format := range refusedFormats {
+		if len(head) >= format.at && bytes.HasPrefix(head[format.at:], []byte(format.magic)) {
+			return 0, fmt.Errorf("%w: the image is %s; %s", ErrRefused, format.name, format.advice)
 		}
 	}
 	if !bytes.HasPrefix(head, []byte(qcow2Magic)) {
 		return 0, nil
 	}
-	if len(head) < 72 {
+
+	if len(head) < headerBytesV2 {
 		return 0, fmt.Errorf("%w: the qcow2 image has only %d bytes", ErrRefused, len(head))
 	}
+	header := parseHeader(head)
+	if err := header.check(); err != nil {
+		return 0, fmt.Errorf("%w: %v", ErrRefused, err)
+	}
+	return header.Size, nil
+}
+
+// The least sizes of a qcow2 header, by version.
+const (
+	headerBytesV2 = 72
+	headerBytesV3 = 104
+)
+
+// imageHeader has the fields that decide whether an image is usable.
+// See https://www.qemu.org/docs/master/interop/qcow2.html.
+type imageHeader struct {
+	Version              uint32
+	BackingFileOffset    uint64
+	ClusterBits          uint32
+	Size                 uint64 // of the disk, in bytes
+	CryptMethod          uint32
+	L1Entries            uint32
+	IncompatibleFeatures uint64
+}
+
+// parseHeader requires at least headerBytesV2 bytes.
+func parseHeader(head []byte) imageHeader {
 	be := binary.BigEndian
-	version := be.Uint32(head[4:])
-	size := be.Uint64(head[24:])
-	var features uint64
-	if version >= 3 && len(head) >= 104 {
-		features = be.Uint64(head[72:])
+	header := imageHeader{
+		Version:           be.Uint32(head[4:]),
+		BackingFileOffset: be.Uint64(head[8:]),
+		ClusterBits:       be.Uint32(head[20:]),
+		Size:              be.Uint64(head[24:]),
+		CryptMethod:       be.Uint32(head[32:]),
+		L1Entries:         be.Uint32(head[36:]),
 	}
-	const corrupt, externalData, known = 1 << 1, 1 << 2, 1<<5 - 1
+	if header.Version >= 3 && len(head) >= headerBytesV3 {
+		header.IncompatibleFeatures = be.Uint64(head[72:])
+	}
+	return header
+}
+
+// check returns why an image can't be converted.
+func (h imageHeader) check() error {
+	features := h.IncompatibleFeatures
+	areClustersValid := h.ClusterBits >= minClusterBits && h.ClusterBits <= maxClusterBits
+
 	switch {
-	case version != 2 && version != 3:
-		return 0, fmt.Errorf("%w: the qcow2 image has version %d, not 2 or 3", ErrRefused, version)
-	case be.Uint64(head[8:]) != 0:
-		return 0, fmt.Errorf("%w: the qcow2 image has a backing file; %s, which includes that file's content", ErrRefused, convertAdvice)
-	case features&externalData != 0:
-		return 0, fmt.Errorf("%w: the data of the qcow2 image are in another file; %s", ErrRefused, convertAdvice)
-	case be.Uint32(head[32:]) != 0:
-		return 0, fmt.Errorf("%w: the qcow2 image is encrypted; %s", ErrRefused, convertAdvice)
-	case features&corrupt != 0:
-		return 0, fmt.Errorf("%w: the qcow2 image is marked as corrupt; repair it with qemu-img check -r all", ErrRefused)
-	case features&^known != 0:
-		return 0, fmt.Errorf("%w: the qcow2 image has unknown features (%#x)", ErrRefused, features)
-	case be.Uint32(head[20:]) < 9 || be.Uint32(head[20:]) > 21 || be.Uint32(head[36:]) > maxL1Entries:
-		return 0, fmt.Errorf("%w: the qcow2 image has clusters or an L1 table of an impossible size", ErrRefused)
-	case size == 0 || size > 1<<54:
-		return 0, fmt.Errorf("%w: the qcow2 image claims a disk of %d bytes", ErrRefused, size)
+	case h.Version != 2 && h.Version != 3:
+		return fmt.Errorf("the qcow2 image has version %d, not 2 or 3", h.Version)
+	case h.BackingFileOffset != 0:
+		return fmt.Errorf("the qcow2 image has a backing file; %s, which includes that file's content", convertAdvice)
+	case features&featureExternalData != 0:
+		return fmt.Errorf("the data of the qcow2 image are in another file; %s", convertAdvice)
+	case h.CryptMethod != 0:
+		return fmt.Errorf("the qcow2 image is encrypted; %s", convertAdvice)
+	case features&featureCorrupt != 0:
+		return errors.New("the qcow2 image is marked as corrupt; repair it with qemu-img check -r all")
+	case features&^knownFeatures != 0:
+		return fmt.Errorf("the qcow2 image has unknown features (%#x)", features)
+	case !areClustersValid || h.L1Entries > maxL1Entries:
+		return errors.New("the qcow2 image has clusters or an L1 table of an impossible size")
+	case h.Size == 0 || h.Size > maxDiskBytes:
+		return fmt.Errorf("the qcow2 image claims a disk of %d bytes", h.Size)
 	}
-	return size, nil
+	return nil
 }

@@ -6,7 +6,7 @@
 //	DIR/sha256/ab/ab12...   one artifact, read-only, whole
 //
 // A file gets its final name only after it was hashed and synced. So a crash leaves incomplete
-// files only in tmp.
+// files only under temporary names, which Open removes.
 //
 // # Verification
 //

@@ -24,28 +24,43 @@ var retryDelays = []time.Duration{0, 300 * time.Millisecond, 2 * time.Second}
 // Ensure fetches an artifact unless the store has it. Each address is tried several times.
 // Concurrent calls for one artifact fetch it once.
 func (s *Store) Ensure(ctx context.Context, fetcher Fetcher, source *logv1.ArtifactSource) error {
-	a := source.GetArtifact()
-	if _, err := s.pathOf(a.GetDigest()); err != nil {
+	artifact := source.GetArtifact()
+	if _, err := s.pathOf(artifact.GetDigest()); err != nil {
 		return err
 	}
-	err := s.checkStored(ctx, a)
-	if err == nil || !errors.Is(err, ErrMissing) && !errors.Is(err, ErrCorrupt) {
+
+	err := s.checkStored(ctx, artifact)
+	needsFetch := errors.Is(err, ErrMissing) || errors.Is(err, ErrCorrupt)
+	if !needsFetch {
 		return err
 	}
 	if fetcher == nil || len(source.Addresses) == 0 {
-		return fmt.Errorf("%w: %s, and no node is known to have it: push the image again", ErrMissing, a.Digest)
+		return fmt.Errorf("%w: %s, and no node is known to have it: push the image again", ErrMissing, artifact.Digest)
 	}
-	defer s.lockDigest(a.Digest)()
-	if have, ok := s.Has(a.Digest); ok && have == a.SizeBytes {
+
+	unlock := s.lockDigest(artifact.Digest)
+	defer unlock()
+	if s.hasWithSize(artifact.Digest, artifact.SizeBytes) {
 		return nil // a concurrent call has fetched it
 	}
-	for _, pause := range retryDelays {
+	return s.fetchWithRetries(ctx, fetcher, source)
+}
+
+// fetchWithRetries asks all addresses once after each of retryDelays, and returns the error of the last round.
+func (s *Store) fetchWithRetries(ctx context.Context, fetcher Fetcher, source *logv1.ArtifactSource) error {
+	var err error
+	for _, delay := range retryDelays {
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("fetch artifact %s: %w", shortDigest(a.Digest), ctx.Err())
-		case <-time.After(pause):
+			return fmt.Errorf("fetch artifact %s: %w", shortDigest(source.Artifact.Digest), ctx.Err())
+		case <-time.After(delay):
 		}
-		if err = s.tryAddresses(ctx, fetcher, source); err == nil || errors.Is(err, ErrFull) || ctx.Err() != nil {
+
+		err = s.tryAddresses(ctx, fetcher, source)
+		if err == nil {
+			return nil
+		}
+		if errors.Is(err, ErrFull) || ctx.Err() != nil {
 			return err
 		}
 	}
@@ -53,37 +68,42 @@ func (s *Store) Ensure(ctx context.Context, fetcher Fetcher, source *logv1.Artif
 }
 
 // checkStored returns an error unless the store has the artifact with the right content and size.
-func (s *Store) checkStored(ctx context.Context, a *blixardv1.ImageRef) error {
-	f, err := s.Open(ctx, a.Digest)
+func (s *Store) checkStored(ctx context.Context, artifact *blixardv1.ImageRef) error {
+	file, err := s.Open(ctx, artifact.Digest)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	st, err := f.Stat()
-	if err == nil && uint64(st.Size()) != a.SizeBytes {
-		return fmt.Errorf("artifact %s has %d bytes, not %d as in the VM's spec: correct the spec", a.Digest, st.Size(), a.SizeBytes)
+	defer file.Close()
+
+	info, err := file.Stat()
+	if err != nil {
+		return err
 	}
-	return err
+	if uint64(info.Size()) != artifact.SizeBytes {
+		return fmt.Errorf("artifact %s has %d bytes, not %d as in the VM's spec: correct the spec",
+			artifact.Digest, info.Size(), artifact.SizeBytes)
+	}
+	return nil
 }
 
-// tryAddresses asks each address once.
+// tryAddresses asks each address once, until one succeeds or the disk is full.
 func (s *Store) tryAddresses(ctx context.Context, fetcher Fetcher, source *logv1.ArtifactSource) error {
-	var words []string
+	var failures []string
 	for _, address := range source.Addresses {
 		err := s.fetchFrom(ctx, fetcher, address, source.Artifact)
 		if err == nil || errors.Is(err, ErrFull) {
 			return err
 		}
-		words = append(words, fmt.Sprintf("%s: %v", address, err))
+		failures = append(failures, fmt.Sprintf("%s: %v", address, err))
 	}
-	return fmt.Errorf("fetch artifact %s: %s", shortDigest(source.Artifact.Digest), strings.Join(words, "; "))
+	return fmt.Errorf("fetch artifact %s: %s", shortDigest(source.Artifact.Digest), strings.Join(failures, "; "))
 }
 
-func (s *Store) fetchFrom(ctx context.Context, fetcher Fetcher, address string, a *blixardv1.ImageRef) error {
-	r, err := fetcher.Fetch(ctx, &logv1.ArtifactSource{Artifact: a, Addresses: []string{address}})
+func (s *Store) fetchFrom(ctx context.Context, fetcher Fetcher, address string, artifact *blixardv1.ImageRef) error {
+	stream, err := fetcher.Fetch(ctx, &logv1.ArtifactSource{Artifact: artifact, Addresses: []string{address}})
 	if err != nil {
 		return err
 	}
-	defer r.Close()
-	return s.Put(ctx, r, a.Digest, a.SizeBytes)
+	defer stream.Close()
+	return s.Put(ctx, stream, artifact.Digest, artifact.SizeBytes)
 }

@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -53,15 +54,17 @@ type fingerprint struct {
 
 // Open opens or creates the store in dir, and removes incomplete files.
 func Open(dir string) (*Store, error) {
-	s := &Store{dir: dir, verified: map[string]fingerprint{}, busy: map[string]*sync.Mutex{}}
 	incomplete, err := filepath.Glob(filepath.Join(dir, "sha256", "*", durable.TempPrefix+"*"))
+	errs := []error{err}
 	for _, path := range incomplete {
-		err = errors.Join(err, os.Remove(path))
+		errs = append(errs, os.Remove(path))
 	}
-	if err := errors.Join(err, durable.MkdirAll(filepath.Join(dir, "sha256"), 0o700)); err != nil {
+	errs = append(errs, durable.MkdirAll(filepath.Join(dir, "sha256"), 0o700))
+	if err := errors.Join(errs...); err != nil {
 		return nil, fmt.Errorf("open the artifact store: %w", err)
 	}
-	return s, nil
+
+	return &Store{dir: dir, verified: map[string]fingerprint{}, busy: map[string]*sync.Mutex{}}, nil
 }
 
 func (s *Store) pathOf(digest string) (string, error) {
@@ -73,50 +76,51 @@ func (s *Store) pathOf(digest string) (string, error) {
 
 // ValidDigest reports whether a string can name an artifact.
 func ValidDigest(digest string) bool {
-	if len(digest) != 64 {
+	if len(digest) != 2*sha256.Size {
 		return false
 	}
-	for i := range len(digest) {
-		if c := digest[i]; (c < '0' || c > '9') && (c < 'a' || c > 'f') {
+	for _, c := range digest {
+		if !strings.ContainsRune("0123456789abcdef", c) {
 			return false
 		}
 	}
 	return true
 }
 
-// Put stores the data of r, which must have the digest and size. If the artifact exists, r is not
-// read.
+// Put durably stores the data of r, which must have the digest and size in bytes. If the artifact exists, r is not
+// read. The error wraps ErrCorrupt for other data, and ErrFull if the disk has too little space.
 func (s *Store) Put(ctx context.Context, r io.Reader, digest string, size uint64) error {
 	path, err := s.pathOf(digest)
 	if err != nil {
 		return err
 	}
-	if have, ok := s.Has(digest); ok && have == size {
+	if s.hasWithSize(digest, size) {
 		return nil
 	}
 	if err := s.checkSpace(digest, size); err != nil {
 		return err
 	}
-	if err := s.writeVerified(ctx, r, path, digest, size); err != nil {
-		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-			err = fmt.Errorf("%w: %s: free space on the disk of %s: %w", ErrFull, shortDigest(digest), s.dir, err)
-		}
-		return err
+
+	err = s.writeVerified(ctx, r, path, digest, size)
+	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
+		return fmt.Errorf("%w: %s: free space on the disk of %s: %w", ErrFull, shortDigest(digest), s.dir, err)
 	}
-	return nil
+	return err
 }
 
-// reserveOf returns how much of a disk is left free, for the daemon's log and state.
+// reserveOf returns how much of a disk is left free, for the daemon's log and state: an eighth, but between 64 MiB
+// and 1 GiB.
 func reserveOf(diskBytes uint64) uint64 { return min(max(diskBytes/8, 64<<20), 1<<30) }
 
 // checkSpace returns ErrFull if an artifact would not leave the reserve free.
 func (s *Store) checkSpace(digest string, size uint64) error {
-	var fs unix.Statfs_t
-	if err := unix.Statfs(s.dir, &fs); err != nil {
+	var stat unix.Statfs_t
+	if err := unix.Statfs(s.dir, &stat); err != nil {
 		return fmt.Errorf("artifact store %s: %w", s.dir, err)
 	}
-	free := fs.Bavail * uint64(fs.Bsize)
-	reserve := reserveOf(fs.Blocks * uint64(fs.Bsize))
+
+	free := stat.Bavail * uint64(stat.Bsize)
+	reserve := reserveOf(stat.Blocks * uint64(stat.Bsize))
 	if free < reserve || size > free-reserve {
 		return fmt.Errorf("%w: %s has %d MiB, the disk of %s has %d MiB free and reserves %d: free disk space",
 			ErrFull, shortDigest(digest), size>>20, s.dir, free>>20, reserve>>20)
@@ -124,33 +128,51 @@ func (s *Store) checkSpace(digest string, size uint64) error {
 	return nil
 }
 
-func (s *Store) writeVerified(ctx context.Context, r io.Reader, path, digest string, size uint64) (err error) {
+// writeVerified writes the data of r to a file that gets the name path only if they are right.
+func (s *Store) writeVerified(ctx context.Context, r io.Reader, path, digest string, size uint64) error {
 	if err := durable.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
 	}
-	f, err := durable.Create(path, 0o400)
+	file, err := durable.Create(path, 0o400)
 	if err != nil {
 		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
 	}
-	defer f.Close()
-	sum := sha256.New()
-	// One byte more than announced is enough to know that there is too much.
-	n, err := io.Copy(io.MultiWriter(f, sum), io.LimitReader(contextReader{ctx, r}, int64(min(size, 1<<62))+1))
-	if err != nil {
-		return fmt.Errorf("store artifact %s: after %d of %d bytes: %w", shortDigest(digest), n, size, err)
+	defer file.Close() // discards the file, unless Commit has synced it
+
+	if err := copyVerified(file, contextReader{ctx, r}, digest, size); err != nil {
+		return err
 	}
-	if uint64(n) != size {
-		return fmt.Errorf("%w: %s has %s bytes than the announced %d", ErrCorrupt, shortDigest(digest),
-			map[bool]string{true: "more", false: "fewer"}[uint64(n) > size], size)
+	if err := file.Commit(); err != nil {
+		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
+	}
+
+	// Without a fingerprint, the first use only hashes the file again.
+	if stored, err := readFingerprint(path); err == nil {
+		s.markVerified(digest, stored)
+	}
+	return nil
+}
+
+// copyVerified copies a stream, and returns ErrCorrupt unless it has the digest and size.
+func copyVerified(to io.Writer, from io.Reader, digest string, size uint64) error {
+	// One byte more than announced is enough to know that there is too much.
+	const maxSize = 1 << 62 // so that the limit fits an int64
+	limited := io.LimitReader(from, int64(min(size, maxSize))+1)
+
+	sum := sha256.New()
+	copied, err := io.Copy(io.MultiWriter(to, sum), limited)
+	if err != nil {
+		return fmt.Errorf("store artifact %s: after %d of %d bytes: %w", shortDigest(digest), copied, size, err)
+	}
+
+	if uint64(copied) > size {
+		return fmt.Errorf("%w: %s has more bytes than the announced %d", ErrCorrupt, shortDigest(digest), size)
+	}
+	if uint64(copied) < size {
+		return fmt.Errorf("%w: %s has fewer bytes than the announced %d", ErrCorrupt, shortDigest(digest), size)
 	}
 	if got := hex.EncodeToString(sum.Sum(nil)); got != digest {
 		return fmt.Errorf("%w: the data for %s have the digest %s", ErrCorrupt, digest, got)
-	}
-	if err := f.Commit(); err != nil {
-		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
-	}
-	if p, err := readFingerprint(path); err == nil {
-		s.markVerified(digest, p)
 	}
 	return nil
 }
@@ -174,8 +196,16 @@ func (s *Store) Has(digest string) (size uint64, ok bool) {
 	if err != nil {
 		return 0, false
 	}
-	p, err := readFingerprint(path)
-	return uint64(p.size), err == nil
+	stored, err := readFingerprint(path)
+	if err != nil {
+		return 0, false
+	}
+	return uint64(stored.size), true
+}
+
+func (s *Store) hasWithSize(digest string, size uint64) bool {
+	storedSize, exists := s.Has(digest)
+	return exists && storedSize == size
 }
 
 // Path verifies an artifact and returns its file, which the caller must not change.
@@ -188,53 +218,58 @@ func (s *Store) Path(ctx context.Context, digest string) (string, error) {
 	return f.Name(), nil
 }
 
-// Open opens an artifact that was verified; the caller closes it.
+// Open opens an artifact that was verified; the caller closes it. The error wraps ErrDigest, ErrMissing or ErrCorrupt
+// for an invalid name, a missing file or a damaged one.
 func (s *Store) Open(ctx context.Context, digest string) (*os.File, error) {
 	path, err := s.pathOf(digest)
 	if err != nil {
 		return nil, err
 	}
-	defer s.lockDigest(digest)()
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	unlock := s.lockDigest(digest)
+	defer unlock()
+
+	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w: %s", ErrMissing, digest)
-	}
-	if err == nil {
-		err = s.verifyFile(ctx, f, path, digest)
-		if err != nil {
-			f.Close()
-		}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open artifact %s: %w", shortDigest(digest), err)
 	}
-	return f, nil
+
+	if err := s.verifyFile(ctx, file, path, digest); err != nil {
+		_ = file.Close()
+		return nil, fmt.Errorf("open artifact %s: %w", shortDigest(digest), err)
+	}
+	return file, nil
 }
 
 // verifyFile hashes a file, unless this process has done so since its last change.
-func (s *Store) verifyFile(ctx context.Context, f *os.File, path, digest string) error {
-	p, err := readFingerprint(path)
+func (s *Store) verifyFile(ctx context.Context, file *os.File, path, digest string) error {
+	present, err := readFingerprint(path)
 	if err != nil {
 		return err
 	}
+
 	s.mu.Lock()
-	known := s.verified[digest] == p
+	isVerified := s.verified[digest] == present
 	s.mu.Unlock()
-	if known {
+	if isVerified {
 		return nil
 	}
+
 	sum := sha256.New()
-	if _, err := io.Copy(sum, contextReader{ctx, f}); err != nil {
+	if _, err := io.Copy(sum, contextReader{ctx, file}); err != nil {
 		return err
 	}
 	if got := hex.EncodeToString(sum.Sum(nil)); got != digest {
-		os.Remove(path)
+		_ = os.Remove(path) // a file that stays fails the next check too
 		return fmt.Errorf("%w: its bytes have the digest %s; it was removed and must be fetched again", ErrCorrupt, got)
 	}
-	if _, err := f.Seek(0, io.SeekStart); err != nil {
+
+	if _, err := file.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	s.markVerified(digest, p)
+	s.markVerified(digest, present)
 	return nil
 }
 
@@ -247,21 +282,23 @@ func (s *Store) markVerified(digest string, p fingerprint) {
 // List returns the artifacts in the order of their digests.
 func (s *Store) List() ([]Info, error) {
 	var all []Info
-	err := filepath.WalkDir(filepath.Join(s.dir, "sha256"), func(_ string, d fs.DirEntry, err error) error {
+	err := filepath.WalkDir(filepath.Join(s.dir, "sha256"), func(_ string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
-		if !d.Type().IsRegular() || !ValidDigest(d.Name()) {
+		if !entry.Type().IsRegular() || !ValidDigest(entry.Name()) {
 			return nil
 		}
-		info, err := d.Info()
+
+		info, err := entry.Info()
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil
+			return nil // deleted meanwhile
 		}
-		if err == nil {
-			all = append(all, Info{d.Name(), uint64(info.Size())})
+		if err != nil {
+			return err
 		}
-		return err
+		all = append(all, Info{Digest: entry.Name(), Size: uint64(info.Size())})
+		return nil
 	})
 	if err != nil {
 		return nil, fmt.Errorf("list artifacts: %w", err)
@@ -281,17 +318,18 @@ func (s *Store) Delete(digest string) error {
 	return nil
 }
 
-// lockDigest takes the lock of one digest and gives the function that releases it.
+// lockDigest takes the lock of one digest, and returns the function that releases it.
 func (s *Store) lockDigest(digest string) (unlock func()) {
 	s.mu.Lock()
-	m := s.busy[digest]
-	if m == nil {
-		m = new(sync.Mutex)
-		s.busy[digest] = m
+	lock := s.busy[digest]
+	if lock == nil {
+		lock = new(sync.Mutex)
+		s.busy[digest] = lock
 	}
 	s.mu.Unlock()
-	m.Lock()
-	return m.Unlock
+
+	lock.Lock()
+	return lock.Unlock
 }
 
 func readFingerprint(path string) (fingerprint, error) {
@@ -302,7 +340,7 @@ func readFingerprint(path string) (fingerprint, error) {
 	if st.Mode&unix.S_IFMT != unix.S_IFREG {
 		return fingerprint{}, fmt.Errorf("%s is not a regular file", path)
 	}
-	return fingerprint{st.Ino, st.Size, st.Ctim, st.Mtim}, nil
+	return fingerprint{ino: st.Ino, size: st.Size, ctime: st.Ctim, mtime: st.Mtim}, nil
 }
 
 func shortDigest(digest string) string { return digest[:min(12, len(digest))] }

@@ -6,7 +6,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,6 +33,8 @@ var stallTimeout = 2 * time.Minute
 
 var errNoSpace = errors.New("the disk of the host is nearly full, and the backup needs space for the data that the guest overwrites")
 
+type sendFunc = func(*logv1.VolumeData) error
+
 // Source is a running VM.
 type Source struct {
 	Session driver.Capturer
@@ -53,88 +54,128 @@ func (s Source) Send(ctx context.Context, disks []string, moment func(unfrozen s
 	var guard sync.WaitGroup
 	defer guard.Wait()
 	defer abort(nil)
-	c, err := s.Session.PrepareCapture(ctx, disks, abort)
+
+	capture, err := s.Session.PrepareCapture(ctx, disks, abort)
 	if err != nil {
 		return err
 	}
-	guard.Go(func() { // send may block for longer than ctx lasts
-		defer c.Close()
-		abort(s.watchSpace(ctx, c))
+
+	// Another goroutine ends the capture, because send may block for longer than ctx lasts.
+	guard.Go(func() {
+		defer capture.Close()
+		abort(s.watchSpace(ctx, capture))
 	})
-	unfrozen, err := s.takeFrozen(ctx, c)
-	if err == nil {
-		err = moment(unfrozen)
+
+	err = s.takeAndSend(ctx, capture, disks, moment, abortIfStalled(send, abort))
+	if err != nil && ctx.Err() != nil {
+		return context.Cause(ctx) // err is only the consequence
 	}
-	limited := func(data *logv1.VolumeData) error {
-		defer time.AfterFunc(stallTimeout, func() { abort(fmt.Errorf("the receiver of the backup has read nothing for %s", stallTimeout)) }).Stop()
+	return err
+}
+
+// abortIfStalled wraps send, so that a call that takes longer than stallTimeout aborts the backup.
+func abortIfStalled(send sendFunc, abort context.CancelCauseFunc) sendFunc {
+	return func(data *logv1.VolumeData) error {
+		timer := time.AfterFunc(stallTimeout, func() {
+			abort(fmt.Errorf("the receiver of the backup has read nothing for %s", stallTimeout))
+		})
+		defer timer.Stop()
 		return send(data)
 	}
-	for i := 0; i < len(disks) && err == nil; i++ {
-		if err = sendDisk(ctx, c, disks[i], s.Files[disks[i]], limited); err != nil {
-			err = fmt.Errorf("disk %s: %w", disks[i], err)
-		}
-	}
+}
+
+func (s Source) takeAndSend(
+	ctx context.Context, capture driver.Capture, disks []string, moment func(unfrozen string) error, send sendFunc,
+) error {
+	unfrozen, err := s.takeFrozen(ctx, capture)
 	if err != nil {
-		return cmp.Or(context.Cause(ctx), err)
+		return err
+	}
+	if err := moment(unfrozen); err != nil {
+		return err
+	}
+
+	for _, disk := range disks {
+		if err := sendDisk(ctx, capture, disk, s.Files[disk], send); err != nil {
+			return fmt.Errorf("disk %s: %w", disk, err)
+		}
 	}
 	return nil
 }
 
 // watchSpace returns when ctx ends, or with an error when the capture uses space that guests may need.
-func (s Source) watchSpace(ctx context.Context, c driver.Capture) error {
+func (s Source) watchSpace(ctx context.Context, capture driver.Capture) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(spaceInterval):
 		}
-		// The limit for an existing shortage is higher than the one at which guests are paused.
-		if c.UsedBytes() > 0 && storage.MeasureShortage(s.Dir, &logv1.DiskShortage{}) != nil {
+
+		// The limit for an existing shortage is higher than the one at which guests are paused, so the backup ends first.
+		existing := &logv1.DiskShortage{}
+		if capture.UsedBytes() > 0 && storage.MeasureShortage(s.Dir, existing) != nil {
 			return errNoSpace
 		}
 	}
 }
 
 // takeFrozen takes a capture while the file systems are frozen, or else returns why they were not.
-func (s Source) takeFrozen(ctx context.Context, c driver.Capture) (unfrozen string, err error) {
-	take := sync.OnceValue(func() error { return c.Take(ctx) })
-	pinging, cancel := context.WithTimeout(ctx, pingTimeout)
-	defer cancel()
-	ping := func(a *agent.Client) error { return a.Ping(pinging) }
-	silent := s.WithAgent(pinging, ping)
-	if silent != nil { // the first connection may lead to an earlier agent
-		silent = s.WithAgent(pinging, ping)
-	}
-	if silent != nil {
+func (s Source) takeFrozen(ctx context.Context, capture driver.Capture) (unfrozen string, err error) {
+	// If the agent has called take, the last call below only returns that result.
+	take := sync.OnceValue(func() error { return capture.Take(ctx) })
+
+	if !s.hasAgent(ctx) {
 		return "the guest has no agent that responds", take()
 	}
+
 	freezing, cancel := context.WithTimeout(ctx, freezeTimeout)
 	defer cancel()
-	if err := s.WithAgent(freezing, func(a *agent.Client) error { return a.WhileFrozen(freezing, take) }); err != nil {
+	takeWhileFrozen := func(client *agent.Client) error { return client.WhileFrozen(freezing, take) }
+	if err := s.WithAgent(freezing, takeWhileFrozen); err != nil {
 		unfrozen = err.Error()
 	}
 	return unfrozen, take()
 }
 
-func sendDisk(ctx context.Context, c driver.Capture, name, file string, send func(*logv1.VolumeData) error) error {
-	conn, err := c.Dial(ctx)
+// hasAgent reports whether the guest's agent responds within pingTimeout.
+func (s Source) hasAgent(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+
+	ping := func(client *agent.Client) error { return client.Ping(ctx) }
+	if err := s.WithAgent(ctx, ping); err == nil {
+		return true
+	}
+
+	// The first connection may have led to an earlier agent.
+	return s.WithAgent(ctx, ping) == nil
+}
+
+// sendDisk sends one disk of a capture. path is from Source.Files, or "".
+func sendDisk(ctx context.Context, capture driver.Capture, name, path string, send sendFunc) error {
+	conn, err := capture.Dial(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	e, err := openExport(conn, name)
+	stop := context.AfterFunc(ctx, func() { conn.Close() }) // ends a read that waits for the hypervisor
+	defer stop()
+
+	disk, err := openExport(conn, name)
 	if err != nil {
 		return err
 	}
-	e.saved = c.SavedData(name)
-	if file != "" {
-		f, err := os.Open(file)
+	disk.saved = capture.SavedData(name)
+
+	if path != "" {
+		file, err := os.Open(path)
 		if err != nil {
 			return err
 		}
-		defer f.Close()
-		e.file = storage.SparseFile{File: f}
+		defer file.Close()
+		disk.file = storage.SparseFile{File: file}
 	}
-	return storage.SendRaw(ctx, e, e.size, send)
+
+	return storage.SendRaw(ctx, disk, disk.size, send)
 }

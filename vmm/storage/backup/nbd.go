@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -21,26 +20,45 @@ import (
 // clusterBytes is the smallest unit in which QEMU saves data.
 const clusterBytes = 64 << 10
 
+// The handshake.
 const (
+	serverMagic   = "NBDMAGIC"
+	optionMagic   = "IHAVEOPT"
+	greetingBytes = 8 + 8 + 2 // both magics, and flags
+	exportBytes   = 8 + 2     // size and flags
+
+	clientFlags = 3 // fixed newstyle, without padding
+
 	optExportName      = 1
 	optStructuredReply = 8
 	optSetMetaContext  = 10
 	repAck             = 1
 	repMetaContext     = 4
+)
 
+// Requests, and the chunks of structured replies.
+const (
 	requestMagic = 0x25609513
 	replyMagic   = 0x668e33ef
+
 	// The flags of a command are in the upper half.
-	cmdRead        = 1 << 2 << 16 // command 0, in one chunk
-	cmdBlockStatus = 1<<3<<16 | 7 // of one extent
+	flagOneChunk   = 1 << 2
+	flagOneExtent  = 1 << 3
+	cmdRead        = flagOneChunk << 16 // command 0
+	cmdBlockStatus = flagOneExtent<<16 | 7
 
-	chunkDone   = 1
-	chunkData   = 1
-	chunkStatus = 5
+	// The kinds of a chunk.
+	chunkData   = 1 // offset u64, data
+	chunkStatus = 5 // context u32, length u32, state u32
 	chunkError  = 1 << 15
-	stateZero   = 2
 
-	maxReply = 1 << 20
+	chunkDone = 1 // a flag of a chunk
+	stateZero = 2 // a flag of an extent
+
+	// replyHeadBytes is the same for the reply to an option and to a command. Both heads end with the length of the body.
+	replyHeadBytes = 20
+	maxReply       = 1 << 20
+	maxStatusRange = 1 << 30
 )
 
 var (
@@ -60,121 +78,183 @@ type export struct {
 	file storage.RawDisk
 }
 
+// openExport performs the handshake for the export with a name.
 func openExport(conn io.ReadWriter, name string) (*export, error) {
 	e := &export{conn: conn}
-	greeting, err := e.receive(18)
+	greeting, err := e.receive(greetingBytes)
 	if err != nil {
 		return nil, err
 	}
-	if !bytes.HasPrefix(greeting, []byte("NBDMAGICIHAVEOPT")) {
+	if !bytes.HasPrefix(greeting, []byte(serverMagic+optionMagic)) {
 		return nil, errProtocol
 	}
-	withLength := func(s []byte) []byte { return append(be.AppendUint32(nil, uint32(len(s))), s...) }
-	option := func(code uint32, data []byte) []byte {
-		return append(be.AppendUint32([]byte("IHAVEOPT"), code), withLength(data)...)
-	}
-	if _, err := conn.Write(slices.Concat(
-		be.AppendUint32(nil, 3), // fixed newstyle, without padding
-		option(optStructuredReply, nil),
-		option(optSetMetaContext, slices.Concat(withLength([]byte(name)), be.AppendUint32(nil, 1), withLength([]byte("base:allocation")))),
-		option(optExportName, []byte(name)),
-	)); err != nil {
+
+	if _, err := conn.Write(encodeOptions(name)); err != nil {
 		return nil, err
 	}
+
+	// The first option gets one reply, and the second gets two.
 	for _, want := range []uint32{repAck, repMetaContext, repAck} {
 		head, _, err := e.receiveReply()
 		if err != nil {
 			return nil, err
 		}
-		if be.Uint32(head[12:]) != want {
+		if kind := be.Uint32(head[12:]); kind != want {
 			return nil, errProtocol
 		}
 	}
-	info, err := e.receive(10)
+
+	// The third gets only the description of the export.
+	description, err := e.receive(exportBytes)
 	if err != nil {
 		return nil, err
 	}
-	e.size = int64(be.Uint64(info))
+	e.size = int64(be.Uint64(description))
 	if e.size < 0 {
 		return nil, errProtocol
 	}
 	return e, nil
 }
 
-func (e *export) receive(n uint32) ([]byte, error) {
-	if n > maxReply {
-		return nil, errProtocol
-	}
-	b := make([]byte, n)
-	if _, err := io.ReadFull(e.conn, b); err != nil {
-		return nil, fmt.Errorf("the VM has ended, or its hypervisor has closed the connection: %v", err)
-	}
-	return b, nil
+// encodeOptions returns all that the client sends in the handshake. It asks for structured replies, for the status of
+// holes, and for the export.
+func encodeOptions(name string) []byte {
+	metaContext := appendWithLength(nil, []byte(name))
+	metaContext = be.AppendUint32(metaContext, 1) // the number of queries
+	metaContext = appendWithLength(metaContext, []byte("base:allocation"))
+
+	message := be.AppendUint32(nil, clientFlags)
+	message = appendOption(message, optStructuredReply, nil)
+	message = appendOption(message, optSetMetaContext, metaContext)
+	return appendOption(message, optExportName, []byte(name))
 }
 
-// receiveReply reads the reply to an option or to a command. Both have 20 bytes that end with the length of the rest.
-func (e *export) receiveReply() (head, body []byte, err error) {
-	if head, err = e.receive(20); err == nil {
-		body, err = e.receive(be.Uint32(head[16:]))
+func appendOption(to []byte, code uint32, data []byte) []byte {
+	to = append(to, optionMagic...)
+	to = be.AppendUint32(to, code)
+	return appendWithLength(to, data)
+}
+
+func appendWithLength(to, data []byte) []byte {
+	to = be.AppendUint32(to, uint32(len(data)))
+	return append(to, data...)
+}
+
+func connectionError(cause error) error {
+	return fmt.Errorf("the VM has ended, or its hypervisor has closed the connection: %v", cause)
+}
+
+func (e *export) receive(length uint32) ([]byte, error) {
+	if length > maxReply {
+		return nil, errProtocol
 	}
+
+	data := make([]byte, length)
+	if _, err := io.ReadFull(e.conn, data); err != nil {
+		return nil, connectionError(err)
+	}
+	return data, nil
+}
+
+// receiveReply reads the reply to an option or to a command.
+func (e *export) receiveReply() (head, body []byte, err error) {
+	head, err = e.receive(replyHeadBytes)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	bodyBytes := be.Uint32(head[replyHeadBytes-4:])
+	body, err = e.receive(bodyBytes)
 	return head, body, err
 }
 
 // request returns the only chunk of a command's reply, which must have a kind and a size.
-func (e *export) request(command uint32, offset int64, length uint32, kind uint16, size int) ([]byte, error) {
-	b := be.AppendUint32(be.AppendUint32(nil, requestMagic), command)
-	b = be.AppendUint32(be.AppendUint64(be.AppendUint64(b, 0), uint64(offset)), length)
-	if _, err := e.conn.Write(b); err != nil {
-		return nil, fmt.Errorf("the VM has ended, or its hypervisor has closed the connection: %v", err)
+func (e *export) request(command uint32, offset int64, length uint32, wantKind uint16, wantSize int) ([]byte, error) {
+	message := be.AppendUint32(nil, requestMagic)
+	message = be.AppendUint32(message, command)
+	message = be.AppendUint64(message, 0) // one request at a time needs no cookie
+	message = be.AppendUint64(message, uint64(offset))
+	message = be.AppendUint32(message, length)
+	if _, err := e.conn.Write(message); err != nil {
+		return nil, connectionError(err)
 	}
+
 	head, body, err := e.receiveReply()
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case be.Uint16(head[6:])&chunkError != 0:
+	}
+	magic := be.Uint32(head)
+	flags := be.Uint16(head[4:])
+	kind := be.Uint16(head[6:])
+
+	if kind&chunkError != 0 {
 		return nil, fmt.Errorf("the data at byte %d is not readable: the disk of the host is full or has failed", offset)
-	case be.Uint32(head) != replyMagic || be.Uint16(head[4:])&chunkDone == 0 || be.Uint16(head[6:]) != kind || len(body) != size:
+	}
+	isOnlyChunk := magic == replyMagic && flags&chunkDone != 0
+	isExpected := kind == wantKind && len(body) == wantSize
+	if !isOnlyChunk || !isExpected {
 		return nil, errProtocol
 	}
 	return body, nil
 }
 
-func (e *export) ReadAt(p []byte, offset int64) (n int, err error) {
-	for n < len(p) {
-		at := offset + int64(n)
-		length := min(len(p)-n, int(clusterBytes-at%clusterBytes))
-		body, err := e.request(cmdRead, at, uint32(length), chunkData, 8+length)
+// ReadAt fills buf, with one request for each cluster.
+func (e *export) ReadAt(buf []byte, offset int64) (filled int, err error) {
+	const offsetBytes = 8 // before the data of a chunk
+
+	for filled < len(buf) {
+		at := offset + int64(filled)
+		restOfCluster := int(clusterBytes - at%clusterBytes)
+		length := min(len(buf)-filled, restOfCluster)
+
+		body, err := e.request(cmdRead, at, uint32(length), chunkData, offsetBytes+length)
 		if err != nil {
-			return n, err
+			return filled, err
 		}
-		n += copy(p[n:], body[8:])
+		filled += copy(buf[filled:], body[offsetBytes:])
 	}
-	return n, nil
+	return filled, nil
 }
 
+// SkipHole returns the first position from an offset on at which the present disk or the saved data have data.
 func (e *export) SkipHole(from int64) (int64, error) {
-	skip := e.skipByStatus
-	if e.file != nil {
-		skip = e.file.SkipHole
+	present, err := e.skipPresentHole(from)
+	if err != nil {
+		return present, err
 	}
-	offset, err := skip(from)
-	if err != nil || e.saved == nil || offset == from {
-		return offset, err
+	if e.saved == nil || present == from {
+		return present, nil
 	}
-	saved, err := e.saved.SkipHole(from) // last, because QEMU saves data before it overwrites them
-	return min(offset, saved), err
+
+	// The saved data come last, because QEMU saves data before it overwrites them.
+	saved, err := e.saved.SkipHole(from)
+	return min(present, saved), err
 }
 
+func (e *export) skipPresentHole(from int64) (int64, error) {
+	if e.file != nil {
+		return e.file.SkipHole(from)
+	}
+	return e.skipByStatus(from)
+}
+
+// skipByStatus asks the hypervisor for one extent after another, until one has data.
 func (e *export) skipByStatus(offset int64) (int64, error) {
+	const statusBytes = 4 + 4 + 4 // see chunkStatus
+
 	for offset >= e.dataEnd && offset < e.size {
-		body, err := e.request(cmdBlockStatus, offset, uint32(min(e.size-offset, 1<<30)), chunkStatus, 12)
+		asked := uint32(min(e.size-offset, maxStatusRange))
+		body, err := e.request(cmdBlockStatus, offset, asked, chunkStatus, statusBytes)
 		if err != nil {
 			return 0, err
 		}
-		switch length := int64(be.Uint32(body[4:])); {
+
+		length := int64(be.Uint32(body[4:]))
+		state := be.Uint32(body[8:])
+		switch {
 		case length == 0:
 			return 0, errProtocol
-		case be.Uint32(body[8:])&stateZero != 0:
+		case state&stateZero != 0:
 			offset += length
 		default:
 			e.dataStart = offset

@@ -1,7 +1,6 @@
 package templates
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -29,29 +28,42 @@ type Template struct {
 // Close releases the template, which may be nil.
 func (t *Template) Close() {
 	if t != nil {
-		t.memory.Close()
+		_ = t.memory.Close() // the descriptor was only read, or is of a file in memory
 	}
 }
 
 // newTemplate returns a template with its own descriptor of the memory.
 func newTemplate(name string, memory *os.File, state []byte) (*Template, error) {
-	var st unix.Stat_t
 	self, err := os.Readlink("/proc/self") // the pid there may be that of an outer namespace
-	if err := cmp.Or(err, unix.Fstat(int(memory.Fd()), &st)); err != nil {
+	if err != nil {
 		return nil, err
 	}
+	var stat unix.Stat_t
+	if err := unix.Fstat(int(memory.Fd()), &stat); err != nil {
+		return nil, err
+	}
+
 	fd, err := unix.FcntlInt(memory.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
 	}
-	file := shim.File{Path: fmt.Sprintf("/proc/%s/fd/%d", self, fd), Device: st.Dev, Inode: st.Ino}
-	return &Template{Name: name, State: state, Memory: file, memory: os.NewFile(uintptr(fd), name)}, nil
+	return &Template{
+		Name:   name,
+		State:  state,
+		Memory: shim.File{Path: fmt.Sprintf("/proc/%s/fd/%d", self, fd), Device: stat.Dev, Inode: stat.Ino},
+		memory: os.NewFile(uintptr(fd), name),
+	}, nil
 }
 
 // MaxState limits the state of the devices, in bytes.
 const MaxState = 16 << 20
 
-const trailerSize = 8 + 4
+// The trailer of a file has the size of the memory, and the checksum of all that precedes the checksum.
+const (
+	sizeBytes     = 8
+	checksumBytes = 4
+	trailerSize   = sizeBytes + checksumBytes
+)
 
 var errDamaged = errors.New("the file is damaged")
 
@@ -66,83 +78,124 @@ func newMemory() (*os.File, error) {
 // checksum returns the checksum of the first size bytes of a file, and copies them unless to is nil.
 func checksum(ctx context.Context, from *os.File, size int64, to *os.File) (uint32, error) {
 	sum := crc32.NewIEEE()
-	err := hostfs.EachBlock(ctx, from, size, func(at int64, b []byte) (err error) {
-		if b = b[:max(0, min(int64(len(b)), size-at))]; hostfs.IsZero(b) {
+	err := hostfs.EachBlock(ctx, from, size, func(at int64, block []byte) error {
+		// The last block may reach beyond size, into the stored checksum.
+		remaining := max(size-at, 0)
+		if int64(len(block)) > remaining {
+			block = block[:remaining]
+		}
+		if hostfs.IsZero(block) {
 			return nil
 		}
+
 		sum.Write(binary.BigEndian.AppendUint64(nil, uint64(at)))
-		sum.Write(b)
-		if to != nil {
-			_, err = to.WriteAt(b, at)
+		sum.Write(block)
+		if to == nil {
+			return nil
 		}
+		_, err := to.WriteAt(block, at)
 		return err
 	})
 	return sum.Sum32(), err
 }
 
+// writeFile durably creates the file of a template. After a crash, the file is complete or absent.
 func writeFile(ctx context.Context, path string, memory *os.File, state []byte) error {
 	info, err := memory.Stat()
 	if err != nil {
 		return err
 	}
-	end := binary.BigEndian.AppendUint64(state, uint64(info.Size()))
-	if _, err := memory.WriteAt(end, info.Size()); err != nil {
+	memoryBytes := info.Size()
+
+	// The state and the size are appended to the memory, so that one pass copies and checksums all three.
+	tail := binary.BigEndian.AppendUint64(state, uint64(memoryBytes))
+	if _, err := memory.WriteAt(tail, memoryBytes); err != nil {
 		return err
 	}
-	f, err := durable.Create(path, 0o400)
+	checkedBytes := memoryBytes + int64(len(tail))
+
+	file, err := durable.Create(path, 0o400)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	size := info.Size() + int64(len(end))
-	sum, err := checksum(ctx, memory, size, f.File)
+	defer file.Close() // discards the file, unless Commit has synced it
+
+	sum, err := checksum(ctx, memory, checkedBytes, file.File)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteAt(binary.BigEndian.AppendUint32(nil, sum), size)
+	if _, err := file.WriteAt(binary.BigEndian.AppendUint32(nil, sum), checkedBytes); err != nil {
+		return err
+	}
+
 	// The user of a VM opens the file through its descriptor. Other users can't enter the directory.
-	if err := cmp.Or(err, f.Chmod(0o444)); err != nil {
+	if err := file.Chmod(0o444); err != nil {
 		return err
 	}
-	return f.Commit()
+	return file.Commit()
 }
 
+// readFile verifies the file of a template. The memory of the result is that file, or a sealed copy: see Recipe.Sealed.
 func readFile(ctx context.Context, path string, sealed bool) (*Template, error) {
-	f, err := os.Open(path)
+	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
-	info, err := f.Stat()
-	if err != nil {
-		return nil, err
-	}
-	trailer := make([]byte, trailerSize)
-	stateEnd := info.Size() - trailerSize
-	_, err = f.ReadAt(trailer, stateEnd)
-	size := int64(binary.BigEndian.Uint64(trailer))
-	if err != nil || size <= 0 || size > stateEnd || stateEnd-size > MaxState {
-		return nil, errDamaged
-	}
-	var copied *os.File
-	if sealed {
-		if copied, err = newMemory(); err != nil {
+	defer file.Close()
+
+	if !sealed {
+		state, err := readVerified(ctx, file, nil)
+		if err != nil {
 			return nil, err
 		}
-		defer copied.Close()
+		return newTemplate("", file, state)
 	}
-	state := make([]byte, stateEnd-size)
-	_, stateErr := f.ReadAt(state, size)
-	switch sum, err := checksum(ctx, f, stateEnd+8, copied); {
-	case err != nil:
+
+	copied, err := newMemory()
+	if err != nil {
 		return nil, err
-	case stateErr != nil || sum != binary.BigEndian.Uint32(trailer[8:]):
-		return nil, errDamaged
-	case !sealed:
-		return newTemplate("", f, state)
 	}
-	if _, err := unix.FcntlInt(copied.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_WRITE|unix.F_SEAL_SHRINK|unix.F_SEAL_GROW|unix.F_SEAL_SEAL); err != nil {
+	defer copied.Close() // the template has its own descriptor
+
+	state, err := readVerified(ctx, file, copied)
+	if err != nil {
+		return nil, err
+	}
+	const allSeals = unix.F_SEAL_WRITE | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_SEAL
+	if _, err := unix.FcntlInt(copied.Fd(), unix.F_ADD_SEALS, allSeals); err != nil {
 		return nil, os.NewSyscallError("seal the memory", err)
 	}
 	return newTemplate("", copied, state)
+}
+
+// readVerified checks the file of a template, and returns the state of the devices. It copies the file unless to is nil.
+func readVerified(ctx context.Context, file, to *os.File) (state []byte, _ error) {
+	info, err := file.Stat()
+	if err != nil {
+		return nil, err
+	}
+
+	stateEnd := info.Size() - trailerSize
+	trailer := make([]byte, trailerSize)
+	if _, err := file.ReadAt(trailer, stateEnd); err != nil {
+		return nil, errDamaged
+	}
+	memoryBytes := int64(binary.BigEndian.Uint64(trailer))
+	storedSum := binary.BigEndian.Uint32(trailer[sizeBytes:])
+
+	isMemoryValid := memoryBytes > 0 && memoryBytes <= stateEnd
+	if !isMemoryValid || stateEnd-memoryBytes > MaxState {
+		return nil, errDamaged
+	}
+	state = make([]byte, stateEnd-memoryBytes)
+	_, stateErr := file.ReadAt(state, memoryBytes)
+
+	sum, err := checksum(ctx, file, stateEnd+sizeBytes, to)
+	if err != nil {
+		return nil, err
+	}
+	if stateErr != nil || sum != storedSum {
+		return nil, errDamaged
+	}
+	return state, nil
 }

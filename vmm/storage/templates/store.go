@@ -9,7 +9,6 @@
 package templates
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,7 +50,11 @@ type Store struct {
 }
 
 const (
-	retryDelay = 2 * time.Minute
+	// retryDelay is how long a template is not created again after a failure. Discard doubles it up to maxDoublings times.
+	retryDelay   = 2 * time.Minute
+	maxDoublings = 9
+	// lockInterval is the pause between two attempts to get the lock of a template from another daemon.
+	lockInterval = 200 * time.Millisecond
 	// sweepInterval is how long the memory of a template stays loaded without a VM, at most.
 	sweepInterval = 10 * time.Minute
 	// queueTimeout is longer than any wait in Store.wanted.
@@ -60,86 +63,116 @@ const (
 	minFreeBytes = 1 << 30
 )
 
+const extension = ".template"
+
 var fileName = regexp.MustCompile(`^[0-9a-f]{32}\.template$`)
 
 // NewStore returns the store in dir. Only Run creates templates.
 func NewStore(dir string, log *slog.Logger) *Store {
 	return &Store{
-		dir: dir, log: log, wanted: make(chan Recipe, vmm.MaxTemplates),
-		loaded: map[string]*Template{}, blocked: map[string]time.Time{}, failures: map[string]int{},
+		dir:      dir,
+		log:      log,
+		wanted:   make(chan Recipe, vmm.MaxTemplates),
+		loaded:   map[string]*Template{},
+		blocked:  map[string]time.Time{},
+		failures: map[string]int{},
 	}
 }
 
-func (s *Store) pathOf(name string) string { return filepath.Join(s.dir, name+".template") }
+func (s *Store) pathOf(name string) string { return filepath.Join(s.dir, name+extension) }
 
 // Open returns a template, which the caller closes. For a missing or damaged one, Open returns nil and orders its creation.
-func (s *Store) Open(ctx context.Context, r Recipe) *Template {
+func (s *Store) Open(ctx context.Context, recipe Recipe) *Template {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t, err := s.open(ctx, r)
+
+	template, err := s.open(ctx, recipe)
 	if err == nil {
-		return t
+		return template
 	}
+
 	if !errors.Is(err, os.ErrNotExist) {
-		s.log.Warn("can't use a template", "template", r.Name, "err", err)
+		s.log.Warn("can't use a template", "template", recipe.Name, "err", err)
 	}
-	s.unload(r.Name)
+	s.unload(recipe.Name)
 	if errors.Is(err, errDamaged) || errors.Is(err, unix.EIO) {
-		s.remove(r.Name)
+		s.remove(recipe.Name)
 	}
-	if time.Now().After(s.blocked[r.Name]) {
-		select {
-		case s.wanted <- r:
-			s.blocked[r.Name] = time.Now().Add(queueTimeout)
-		default: // a later start orders it again
-		}
+	s.order(recipe)
+	return nil
+}
+
+// order asks Run to create a template, unless that is already queued or has failed recently.
+func (s *Store) order(recipe Recipe) {
+	if s.isBlocked(recipe.Name) {
+		return
+	}
+	select {
+	case s.wanted <- recipe:
+		s.blocked[recipe.Name] = time.Now().Add(queueTimeout)
+	default: // a later start orders it again
+	}
+}
+
+func (s *Store) isBlocked(name string) bool { return !time.Now().After(s.blocked[name]) }
+
+// checkPrivate fails if another user could replace a template, or read the keys of its kernel.
+func (s *Store) checkPrivate() error {
+	var stat unix.Stat_t
+	if err := unix.Stat(s.dir, &stat); err != nil {
+		return err
+	}
+
+	isPrivate := int(stat.Uid) == os.Geteuid() && stat.Mode&0o077 == 0
+	if !isPrivate {
+		return fmt.Errorf("other users can enter %s: give it to the daemon's user, with mode 700", s.dir)
 	}
 	return nil
 }
 
-// checkPrivate fails if another user could replace a template, or read the keys of its kernel.
-func (s *Store) checkPrivate() error {
-	var st unix.Stat_t
-	err := unix.Stat(s.dir, &st)
-	if err == nil && (int(st.Uid) != os.Geteuid() || st.Mode&0o077 != 0) {
-		return fmt.Errorf("other users can enter %s: give it to the daemon's user, with mode 700", s.dir)
-	}
-	return err
-}
-
-func (s *Store) open(ctx context.Context, r Recipe) (t *Template, err error) {
+// open loads a template unless it is loaded, and returns a copy with its own descriptor.
+func (s *Store) open(ctx context.Context, recipe Recipe) (*Template, error) {
 	if err := s.checkPrivate(); err != nil {
 		return nil, err
 	}
-	if s.hasChanged(r.Name) {
-		s.unload(r.Name)
+	if s.hasChanged(recipe.Name) {
+		s.unload(recipe.Name)
 	}
-	if err := os.Chtimes(s.pathOf(r.Name), time.Time{}, time.Now()); err != nil {
+
+	// deleteUnused takes the time of modification for that of the last use.
+	path := s.pathOf(recipe.Name)
+	if err := os.Chtimes(path, time.Time{}, time.Now()); err != nil {
 		return nil, err
 	}
-	info, err := os.Stat(s.pathOf(r.Name))
+	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err
 	}
 
-	if t = s.loaded[r.Name]; t == nil {
-		if t, err = readFile(ctx, s.pathOf(r.Name), r.Sealed); err != nil {
+	loaded := s.loaded[recipe.Name]
+	if loaded == nil {
+		loaded, err = readFile(ctx, path, recipe.Sealed)
+		if err != nil {
 			return nil, err
 		}
-		s.loaded[r.Name] = t
+		s.loaded[recipe.Name] = loaded
 	}
-	t.checked = info
-	return newTemplate(r.Name, t.memory, t.State)
+	loaded.checked = info
+	return newTemplate(recipe.Name, loaded.memory, loaded.State)
 }
 
 // hasChanged reports whether the file of a loaded template was modified since its last use. Guests can map that file.
 func (s *Store) hasChanged(name string) bool {
-	t := s.loaded[name]
-	if t == nil {
+	loaded := s.loaded[name]
+	if loaded == nil {
 		return false
 	}
-	now, err := os.Stat(s.pathOf(name))
-	return err != nil || now.Size() != t.checked.Size() || !now.ModTime().Equal(t.checked.ModTime())
+
+	present, err := os.Stat(s.pathOf(name))
+	if err != nil {
+		return true
+	}
+	return present.Size() != loaded.checked.Size() || !present.ModTime().Equal(loaded.checked.ModTime())
 }
 
 // Discard deletes a template from which a VM has failed to start. The next one is created after a delay, which doubles each time.
@@ -147,10 +180,14 @@ func (s *Store) Discard(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.remove(name)
-	if time.Now().After(s.blocked[name]) { // many VMs may have failed with the same file
-		s.blocked[name] = time.Now().Add(retryDelay << min(s.failures[name], 9))
-		s.failures[name]++
+
+	// Many VMs may have failed with the same file, which counts as one failure.
+	if s.isBlocked(name) {
+		return
 	}
+	delay := retryDelay << min(s.failures[name], maxDoublings)
+	s.blocked[name] = time.Now().Add(delay)
+	s.failures[name]++
 }
 
 func (s *Store) unload(name string) {
@@ -176,16 +213,22 @@ func (s *Store) Run(ctx context.Context, inUse func() map[string]bool) {
 			return
 		case <-time.After(sweepInterval):
 			s.unloadAll(inUse())
-		case r := <-s.wanted:
-			err := s.create(ctx, r)
-			s.mu.Lock()
-			delete(s.blocked, r.Name)
-			if err != nil && ctx.Err() == nil {
-				s.log.Warn("failed to create a template: VMs boot their kernel", "template", r.Name, "err", err)
-				s.blocked[r.Name] = time.Now().Add(retryDelay)
-			}
-			s.mu.Unlock()
+		case recipe := <-s.wanted:
+			s.createOrdered(ctx, recipe)
 		}
+	}
+}
+
+// createOrdered creates a template from the queue. The next order for it is accepted at once, or retryDelay after a failure.
+func (s *Store) createOrdered(ctx context.Context, recipe Recipe) {
+	err := s.create(ctx, recipe)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.blocked, recipe.Name)
+	if err != nil && ctx.Err() == nil {
+		s.log.Warn("failed to create a template: VMs boot their kernel", "template", recipe.Name, "err", err)
+		s.blocked[recipe.Name] = time.Now().Add(retryDelay)
 	}
 }
 
@@ -200,65 +243,90 @@ func (s *Store) unloadAll(keep map[string]bool) {
 	}
 }
 
+// deleteUnused deletes the templates that were not used for long or are too many, and the temporary files of a crash.
 func (s *Store) deleteUnused() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	var uses []vmm.TemplateUse
 	entries, _ := os.ReadDir(s.dir) // create reports a problem
-	var all []vmm.TemplateUse
-	for _, e := range entries {
-		if info, err := e.Info(); err == nil && fileName.MatchString(e.Name()) {
-			all = append(all, vmm.TemplateUse{Name: e.Name()[:32], At: info.ModTime().UnixNano()})
-		} else if err == nil && strings.HasPrefix(e.Name(), durable.TempPrefix) && time.Since(info.ModTime()) > queueTimeout {
-			_ = os.Remove(filepath.Join(s.dir, e.Name())) // left by a crash
+	for _, entry := range entries {
+		info, err := entry.Info()
+		if err != nil {
+			continue
+		}
+		if fileName.MatchString(entry.Name()) {
+			name := strings.TrimSuffix(entry.Name(), extension)
+			uses = append(uses, vmm.TemplateUse{Name: name, At: info.ModTime().UnixNano()})
+			continue
+		}
+
+		// Another daemon may still be writing a recent temporary file.
+		isTemporary := strings.HasPrefix(entry.Name(), durable.TempPrefix)
+		if isTemporary && time.Since(info.ModTime()) > queueTimeout {
+			_ = os.Remove(filepath.Join(s.dir, entry.Name())) // the next sweep tries again
 		}
 	}
-	for _, name := range vmm.UnusedTemplates(all, time.Now().UnixNano(), vmm.MaxTemplateIdle, vmm.MaxTemplates) {
+
+	for _, name := range vmm.UnusedTemplates(uses, time.Now().UnixNano(), vmm.MaxTemplateIdle, vmm.MaxTemplates) {
 		s.remove(name)
 	}
 }
 
-func (s *Store) create(ctx context.Context, r Recipe) error {
-	lock, err := s.lockName(ctx, r.Name)
+// create boots the guest of a recipe, and stores it as a template, unless that exists.
+func (s *Store) create(ctx context.Context, recipe Recipe) error {
+	lock, err := s.lockName(ctx, recipe.Name)
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
-	if _, err := os.Stat(s.pathOf(r.Name)); err == nil {
-		return nil // by another daemon
+
+	if _, err := os.Stat(s.pathOf(recipe.Name)); err == nil {
+		return nil // another daemon has created it
 	}
 	if err := storage.CheckFreeSpace(s.dir, minFreeBytes); err != nil {
 		return err
 	}
+
 	memory, err := newMemory() // a full disk would crash a guest whose memory is a file there
 	if err != nil {
 		return err
 	}
 	defer memory.Close()
+
 	begin := time.Now()
-	state, err := r.Boot(ctx, memory)
+	state, err := recipe.Boot(ctx, memory)
 	if err != nil {
 		return fmt.Errorf("boot its guest: %w", err)
 	}
-	if err := writeFile(ctx, s.pathOf(r.Name), memory, state); err != nil {
+	if err := writeFile(ctx, s.pathOf(recipe.Name), memory, state); err != nil {
 		return err
 	}
-	s.log.Info("created a template", "template", r.Name, "took", time.Since(begin))
+	s.log.Info("created a template", "template", recipe.Name, "took", time.Since(begin))
 	return nil
 }
 
 // lockName waits until no other daemon creates a template. Closing the result releases the lock.
 func (s *Store) lockName(ctx context.Context, name string) (*os.File, error) {
-	if err := cmp.Or(durable.MkdirAll(s.dir, 0o700), s.checkPrivate()); err != nil {
+	if err := durable.MkdirAll(s.dir, 0o700); err != nil {
 		return nil, err
 	}
-	f, err := os.OpenFile(filepath.Join(s.dir, ".lock"), os.O_WRONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	if err := s.checkPrivate(); err != nil {
+		return nil, err
+	}
+	file, err := os.OpenFile(filepath.Join(s.dir, ".lock"), os.O_WRONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	if err != nil {
+		return nil, err
+	}
+
+	// Each name locks one byte of the same file. The lock only saves work, so any other error than EAGAIN is ignored.
 	lock := unix.Flock_t{Type: unix.F_WRLCK, Start: int64(crc32.ChecksumIEEE([]byte(name))), Len: 1}
-	for err == nil && unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &lock) == unix.EAGAIN {
+	for unix.FcntlFlock(file.Fd(), unix.F_OFD_SETLK, &lock) == unix.EAGAIN {
 		select {
 		case <-ctx.Done():
-			return nil, errors.Join(ctx.Err(), f.Close())
-		case <-time.After(200 * time.Millisecond):
+			return nil, errors.Join(ctx.Err(), file.Close())
+		case <-time.After(lockInterval):
 		}
 	}
-	return f, err
+	return file, nil
 }

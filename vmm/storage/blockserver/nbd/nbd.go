@@ -54,91 +54,163 @@ type Request struct {
 // ErrProtocol means that the connection can't continue.
 var ErrProtocol = errors.New("the client has violated the NBD protocol")
 
+// The handshake.
 const (
+	serverMagic      = "NBDMAGIC"
 	optionMagic      = "IHAVEOPT"
+	serverFlags      = "\x00\x03" // FIXED_NEWSTYLE and NO_ZEROES
 	optionReplyMagic = 0x3e889045565a9
-	requestMagic     = 0x25609513
-	replyMagic       = 0x67446698
 
-	optionGo       = 7
-	replyAck       = 1
-	replyInfo      = 3
-	replyUnknown   = 1<<31 | 1
-	infoExport     = 0
-	infoBlockSize  = 3
-	exportFlags    = 0x6d // FLUSH, FUA, TRIM and WRITE_ZEROES
+	optionGo      = 7
+	replyAck      = 1
+	replyInfo     = 3
+	replyUnknown  = 1<<31 | 1
+	infoExport    = 0
+	infoBlockSize = 3
+	exportFlags   = 0x6d // FLUSH, FUA, TRIM and WRITE_ZEROES
+
+	minBlockSize       = 1
+	preferredBlockSize = 4096
+
 	maxOptions     = 32
 	maxOptionBytes = 8 << 10
 )
 
+// Requests and replies.
+const (
+	requestMagic = 0x25609513
+	requestBytes = 28 // magic u32, flags u16, command u16, cookie u64, offset u64, length u32
+	flagFUA      = 1
+
+	replyMagic = 0x67446698
+	replyBytes = 16 // magic u32, error u32, cookie u64
+)
+
 var be = binary.BigEndian
 
-// Negotiate performs the handshake for a disk of size bytes, under any export name.
+var errHandshake = fmt.Errorf("%w in the handshake", ErrProtocol)
+
+// Negotiate performs the handshake for a disk of size bytes, under any export name. The error wraps ErrProtocol, or is
+// that of the connection.
 func Negotiate(r io.Reader, w io.Writer, size uint64) error {
-	if _, err := io.WriteString(w, "NBDMAGIC"+optionMagic+"\x00\x03"); err != nil {
+	if _, err := io.WriteString(w, serverMagic+optionMagic+serverFlags); err != nil {
 		return err
 	}
-	var b [16]byte
-	if _, err := io.ReadFull(r, b[:4]); err != nil { // the client's flags
+	var clientFlags [4]byte
+	if _, err := io.ReadFull(r, clientFlags[:]); err != nil {
 		return err
 	}
+
+	// All options are refused, until NBD_OPT_GO ends the handshake.
 	for range maxOptions {
-		if _, err := io.ReadFull(r, b[:]); err != nil {
+		option, err := readOption(r)
+		if err != nil {
 			return err
-		}
-		option := be.Uint32(b[8:])
-		length := be.Uint32(b[12:])
-		if string(b[:8]) != optionMagic || length > maxOptionBytes {
-			break
-		}
-		if _, err := io.CopyN(io.Discard, r, int64(length)); err != nil {
-			return err
-		}
-		reply := func(to []byte, kind uint32, data []byte) []byte {
-			to = be.AppendUint32(be.AppendUint32(be.AppendUint64(to, optionReplyMagic), option), kind)
-			return append(be.AppendUint32(to, uint32(len(data))), data...)
 		}
 		if option == optionGo {
-			out := reply(nil, replyInfo, be.AppendUint16(be.AppendUint64([]byte{0, infoExport}, size), exportFlags))
-			out = reply(out, replyInfo, be.AppendUint32(be.AppendUint32(be.AppendUint32([]byte{0, infoBlockSize}, 1), 4096), MaxData))
-			_, err := w.Write(reply(out, replyAck, nil))
+			_, err := w.Write(repliesToGo(size))
 			return err
 		}
-		if _, err := w.Write(reply(nil, replyUnknown, nil)); err != nil {
+		if _, err := w.Write(appendOptionReply(nil, option, replyUnknown, nil)); err != nil {
 			return err
 		}
 	}
-	return fmt.Errorf("%w in the handshake", ErrProtocol)
+	return errHandshake
 }
 
-// ReadRequest reads the next request for a disk of size bytes.
+// readOption returns the code of the next option, and skips its data.
+func readOption(r io.Reader) (option uint32, _ error) {
+	var header [16]byte
+	if _, err := io.ReadFull(r, header[:]); err != nil {
+		return 0, err
+	}
+	magic := string(header[:8])
+	option = be.Uint32(header[8:])
+	length := be.Uint32(header[12:])
+	if magic != optionMagic || length > maxOptionBytes {
+		return 0, errHandshake
+	}
+
+	_, err := io.CopyN(io.Discard, r, int64(length))
+	return option, err
+}
+
+// repliesToGo describes a disk of size bytes, and accepts NBD_OPT_GO.
+func repliesToGo(size uint64) []byte {
+	export := be.AppendUint16(nil, infoExport)
+	export = be.AppendUint64(export, size)
+	export = be.AppendUint16(export, exportFlags)
+
+	blockSizes := be.AppendUint16(nil, infoBlockSize)
+	blockSizes = be.AppendUint32(blockSizes, minBlockSize)
+	blockSizes = be.AppendUint32(blockSizes, preferredBlockSize)
+	blockSizes = be.AppendUint32(blockSizes, MaxData)
+
+	replies := appendOptionReply(nil, optionGo, replyInfo, export)
+	replies = appendOptionReply(replies, optionGo, replyInfo, blockSizes)
+	return appendOptionReply(replies, optionGo, replyAck, nil)
+}
+
+func appendOptionReply(to []byte, option, kind uint32, data []byte) []byte {
+	to = be.AppendUint64(to, optionReplyMagic)
+	to = be.AppendUint32(to, option)
+	to = be.AppendUint32(to, kind)
+	to = be.AppendUint32(to, uint32(len(data)))
+	return append(to, data...)
+}
+
+// ReadRequest reads the next request for a disk of size bytes. The error wraps ErrProtocol, or is that of the connection.
 func ReadRequest(r io.Reader, size uint64) (Request, error) {
-	var b [28]byte
-	if _, err := io.ReadFull(r, b[:]); err != nil {
+	var header [requestBytes]byte
+	if _, err := io.ReadFull(r, header[:]); err != nil {
 		return Request{}, err
 	}
-	q := Request{
-		FUA: b[5]&1 != 0, Command: Command(be.Uint16(b[6:])), Cookie: be.Uint64(b[8:]), Offset: be.Uint64(b[16:]), Length: uint64(be.Uint32(b[24:])),
+	request := Request{
+		FUA:     be.Uint16(header[4:])&flagFUA != 0,
+		Command: Command(be.Uint16(header[6:])),
+		Cookie:  be.Uint64(header[8:]),
+		Offset:  be.Uint64(header[16:]),
+		Length:  uint64(be.Uint32(header[24:])),
 	}
-	if be.Uint32(b[:]) != requestMagic || q.Command == Write && q.Length > MaxData {
-		return Request{}, fmt.Errorf("%w: the request is %x", ErrProtocol, b)
+
+	// A write that is too large ends the connection, because its data stand before the next request.
+	isWriteTooLarge := request.Command == Write && request.Length > MaxData
+	if be.Uint32(header[:]) != requestMagic || isWriteTooLarge {
+		return Request{}, fmt.Errorf("%w: the request is %x", ErrProtocol, header)
 	}
-	if q.Command == Write {
-		q.Data = make([]byte, q.Length)
-		if _, err := io.ReadFull(r, q.Data); err != nil {
+
+	if request.Command == Write {
+		request.Data = make([]byte, request.Length)
+		if _, err := io.ReadFull(r, request.Data); err != nil {
 			return Request{}, err
 		}
 	}
-	isKnown := q.Command <= Trim || q.Command == WriteZeroes
-	if !isKnown || q.Offset > size || q.Length > size-q.Offset || q.Command == Read && q.Length > MaxData {
-		q.Command = Invalid
+
+	if !request.isValid(size) {
+		request.Command = Invalid
 	}
-	return q, nil
+	return request, nil
 }
+
+func (r Request) isValid(size uint64) bool {
+	if r.Command == Read && r.Length > MaxData {
+		return false
+	}
+	isKnown := r.Command <= Trim || r.Command == WriteZeroes
+	return isKnown && r.IsWithin(size)
+}
+
+// IsWithin reports whether the range of a request lies within a disk of size bytes.
+func (r Request) IsWithin(size uint64) bool { return r.Offset <= size && r.Length <= size-r.Offset }
 
 // WriteReply answers a request. Only a successful Read has data.
 func WriteReply(w io.Writer, cookie uint64, result Errno, data []byte) error {
-	buffers := net.Buffers{be.AppendUint64(be.AppendUint32(be.AppendUint32(make([]byte, 0, 16), replyMagic), uint32(result)), cookie), data}
+	header := make([]byte, 0, replyBytes)
+	header = be.AppendUint32(header, replyMagic)
+	header = be.AppendUint32(header, uint32(result))
+	header = be.AppendUint64(header, cookie)
+
+	buffers := net.Buffers{header, data}
 	_, err := buffers.WriteTo(w)
 	return err
 }

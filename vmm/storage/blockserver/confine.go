@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"syscall"
 	"unsafe"
 
@@ -12,24 +13,19 @@ import (
 )
 
 // confine gives up the rights that a block server does not need, after it has created its sockets.
-func confine(o options) error {
-	if u := o.User; u != nil {
-		parent := os.Getppid()
-		if err := changeUser(int(u.UID), int(u.GID)); err != nil {
-			return fmt.Errorf("change to the user %d: %w", u.UID, err)
-		}
-		// The change of the user has cleared the signal that ends a step with its VM.
-		if o.Disk != "" && (unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) != nil || os.Getppid() != parent) {
-			return errors.New("the VM has ended")
-		}
-	} else if o.Disk == "" && os.Geteuid() == 0 {
-		_ = changeUser(overflowID, overflowID) // fails in a container that has only one user
+func confine(opts options) error {
+	if err := dropUser(opts); err != nil {
+		return err
 	}
+
 	// Other processes of the user must not read the keys, or take the descriptors.
-	if err := errors.Join(unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0), unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)); err != nil {
+	dumpableErr := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0)
+	privilegesErr := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+	if err := errors.Join(dumpableErr, privilegesErr); err != nil {
 		return os.NewSyscallError("prctl", err)
 	}
-	if !o.IsMirror {
+
+	if !opts.IsMirror {
 		return nil // a session resolves names and connects to other hosts
 	}
 	return filterSystemCalls()
@@ -38,53 +34,149 @@ func confine(o options) error {
 // overflowID is the user and group of a process without a guest, if the daemon is root and has no users for VMs.
 const overflowID = 65534
 
+// dropUser changes to the user of the options, or to overflowID.
+func dropUser(opts options) error {
+	hasGuest := opts.Disk != ""
+	user := opts.User
+	if user == nil {
+		if !hasGuest && os.Geteuid() == 0 {
+			_ = changeUser(overflowID, overflowID) // fails in a container that has only one user
+		}
+		return nil
+	}
+
+	parent := os.Getppid()
+	if err := changeUser(int(user.UID), int(user.GID)); err != nil {
+		return fmt.Errorf("change to the user %d: %w", user.UID, err)
+	}
+	if !hasGuest {
+		return nil
+	}
+
+	// The change of the user has cleared the signal that ends a step with its VM. A parent that has ended in between
+	// has sent no signal.
+	err := unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0)
+	if err != nil || os.Getppid() != parent {
+		return errVMEnded
+	}
+	return nil
+}
+
+// changeUser gives up as much as it can, even if a step fails. The user comes last, because only root may change groups.
 func changeUser(uid, gid int) error {
-	return errors.Join(syscall.Setgroups(nil), syscall.Setgid(gid), syscall.Setuid(uid))
+	groupsErr := syscall.Setgroups(nil)
+	gidErr := syscall.Setgid(gid)
+	uidErr := syscall.Setuid(uid)
+	return errors.Join(groupsErr, gidErr, uidErr)
 }
 
 // receiverCalls are the system calls of a receiver, of Go's runtime and of libc's threads. None takes a path or an address.
 var receiverCalls = []uint32{
-	unix.SYS_READ, unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_PREAD64, unix.SYS_PWRITE64, unix.SYS_LSEEK, unix.SYS_CLOSE, unix.SYS_FSTAT,
-	unix.SYS_FALLOCATE, unix.SYS_FTRUNCATE, unix.SYS_FDATASYNC, unix.SYS_FADVISE64,
-	unix.SYS_ACCEPT4, unix.SYS_RECVMSG, unix.SYS_SENDMSG, unix.SYS_GETSOCKNAME, unix.SYS_GETPEERNAME, unix.SYS_GETSOCKOPT, unix.SYS_SETSOCKOPT,
-	unix.SYS_EPOLL_CTL, unix.SYS_EPOLL_PWAIT, unix.SYS_FUTEX, unix.SYS_NANOSLEEP, unix.SYS_CLOCK_NANOSLEEP, unix.SYS_CLOCK_GETTIME,
+	// Files.
+	unix.SYS_READ, unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_PREAD64, unix.SYS_PWRITE64, unix.SYS_LSEEK,
+	unix.SYS_CLOSE, unix.SYS_FSTAT, unix.SYS_FALLOCATE, unix.SYS_FTRUNCATE, unix.SYS_FDATASYNC, unix.SYS_FADVISE64,
+
+	// Sockets.
+	unix.SYS_ACCEPT4, unix.SYS_RECVMSG, unix.SYS_SENDMSG,
+	unix.SYS_GETSOCKNAME, unix.SYS_GETPEERNAME, unix.SYS_GETSOCKOPT, unix.SYS_SETSOCKOPT,
+
+	// Waiting and time.
+	unix.SYS_EPOLL_CTL, unix.SYS_EPOLL_PWAIT, unix.SYS_FUTEX,
+	unix.SYS_NANOSLEEP, unix.SYS_CLOCK_NANOSLEEP, unix.SYS_CLOCK_GETTIME,
+
+	// Memory and random numbers.
 	unix.SYS_MMAP, unix.SYS_MUNMAP, unix.SYS_MPROTECT, unix.SYS_MADVISE, unix.SYS_BRK, unix.SYS_GETRANDOM,
+
+	// Threads and signals.
 	unix.SYS_RSEQ, unix.SYS_SET_ROBUST_LIST, unix.SYS_GETPID, unix.SYS_GETTID, unix.SYS_SCHED_YIELD, unix.SYS_SCHED_GETAFFINITY,
 	unix.SYS_RT_SIGACTION, unix.SYS_RT_SIGPROCMASK, unix.SYS_RT_SIGRETURN, unix.SYS_SIGALTSTACK, unix.SYS_RESTART_SYSCALL,
 	unix.SYS_EXIT, unix.SYS_EXIT_GROUP,
 }
 
-// filterSystemCalls makes all calls fail with ENOSYS, except receiverCalls, new threads, the flags of
-// descriptors, and signals to the process itself. A child could outlive its role, and F_SETOWN could signal other receivers.
+// filterSystemCalls installs receiverFilter for all threads.
 func filterSystemCalls() error {
-	const (
-		load, ifEqual, result       = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
-		ifSet                       = unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K
-		number, arch, first, second = 0, 4, 16, 24 // offsets in struct seccomp_data
-	)
-	allow := unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ALLOW}
-	deny := unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)}
-	native := map[string]uint32{"amd64": unix.AUDIT_ARCH_X86_64, "arm64": unix.AUDIT_ARCH_AARCH64}[runtime.GOARCH]
-	if native == 0 {
+	var arch uint32
+	switch runtime.GOARCH {
+	case "amd64":
+		arch = unix.AUDIT_ARCH_X86_64
+	case "arm64":
+		arch = unix.AUDIT_ARCH_AARCH64
+	default:
 		return fmt.Errorf("copies are not supported on %s", runtime.GOARCH)
 	}
-	filter := []unix.SockFilter{{Code: load, K: arch}, {Code: ifEqual, K: native, Jt: 1}, deny, {Code: load, K: number}}
-	for _, call := range receiverCalls {
-		filter = append(filter, unix.SockFilter{Code: ifEqual, K: call, Jf: 1}, allow)
-	}
-	filter = append(filter, unix.SockFilter{Code: ifEqual, K: unix.SYS_CLONE, Jf: 4},
-		unix.SockFilter{Code: load, K: first}, unix.SockFilter{Code: ifSet, K: unix.CLONE_THREAD, Jf: 1}, allow, deny)
-	commands := []uint32{unix.F_GETFL, unix.F_SETFL, unix.F_GETFD, unix.F_SETFD, unix.F_DUPFD_CLOEXEC}
-	filter = append(filter, unix.SockFilter{Code: ifEqual, K: unix.SYS_FCNTL, Jf: uint8(2*len(commands) + 2)}, unix.SockFilter{Code: load, K: second})
-	for _, command := range commands {
-		filter = append(filter, unix.SockFilter{Code: ifEqual, K: command, Jf: 1}, allow)
-	}
-	filter = append(filter, deny, unix.SockFilter{Code: ifEqual, K: unix.SYS_TGKILL, Jf: 3},
-		unix.SockFilter{Code: load, K: first}, unix.SockFilter{Code: ifEqual, K: uint32(os.Getpid()), Jf: 1}, allow, deny)
+
+	filter := receiverFilter(arch)
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
-	thread, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program)))
-	if errno != 0 || thread != 0 {
+	failedThread, _, errno := unix.Syscall(unix.SYS_SECCOMP,
+		unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program)))
+	if errno != 0 || failedThread != 0 {
 		return fmt.Errorf("limit the system calls of a receiver with seccomp: %w", errno)
 	}
 	return nil
+}
+
+// receiverFilter returns a program that makes all calls fail with ENOSYS, except receiverCalls, new threads, the flags
+// of descriptors, and signals to the process itself.
+func receiverFilter(arch uint32) bpf {
+	return slices.Concat(
+		// The numbers of calls differ between architectures.
+		load(archOffset),
+		unlessEqual(arch, deny),
+
+		load(numberOffset),
+		allowAnyOf(receiverCalls...),
+
+		// A child process could outlive its role.
+		ifEqual(unix.SYS_CLONE, load(firstArgumentOffset), ifSet(unix.CLONE_THREAD, allow), deny),
+
+		// F_SETOWN could signal other receivers.
+		ifEqual(unix.SYS_FCNTL,
+			load(secondArgumentOffset),
+			allowAnyOf(unix.F_GETFL, unix.F_SETFL, unix.F_GETFD, unix.F_SETFD, unix.F_DUPFD_CLOEXEC),
+			deny),
+
+		ifEqual(unix.SYS_TGKILL, load(firstArgumentOffset), allowAnyOf(uint32(os.Getpid()))),
+		deny,
+	)
+}
+
+// bpf is a part of a seccomp program. Each condition tests the value that was loaded last.
+type bpf = []unix.SockFilter
+
+// Offsets in struct seccomp_data.
+const (
+	numberOffset         = 0
+	archOffset           = 4
+	firstArgumentOffset  = 16
+	secondArgumentOffset = 24
+)
+
+var (
+	allow = bpf{{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW}}
+	deny  = bpf{{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)}}
+)
+
+func load(offset uint32) bpf { return bpf{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: offset}} }
+
+func ifEqual(value uint32, parts ...bpf) bpf {
+	body := slices.Concat(parts...)
+	test := bpf{{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: value, Jf: uint8(len(body))}}
+	return append(test, body...)
+}
+
+func unlessEqual(value uint32, body bpf) bpf {
+	test := bpf{{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: value, Jt: uint8(len(body))}}
+	return append(test, body...)
+}
+
+func ifSet(bits uint32, body bpf) bpf {
+	test := bpf{{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: bits, Jf: uint8(len(body))}}
+	return append(test, body...)
+}
+
+func allowAnyOf(values ...uint32) (program bpf) {
+	for _, value := range values {
+		program = append(program, ifEqual(value, allow)...)
+	}
+	return program
 }

@@ -3,11 +3,13 @@ package blockserver
 import (
 	"crypto/ed25519"
 	"encoding/json"
+	"errors"
 	"io"
 	"net"
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -21,7 +23,8 @@ import (
 
 // command is a packet from the daemon.
 type command struct {
-	// Begin passes the disk, the label, and usually the archive for saved regions. A process serves one copy in its life, and ignores a second Begin.
+	// Begin passes the disk, the label, and usually the archive for saved regions. A process serves one copy in its
+	// life, and ignores a second Begin.
 	Begin bool `json:"begin,omitempty"`
 	// Key is the private key of a mirror, with Begin.
 	Key []byte `json:"key,omitempty"`
@@ -66,25 +69,40 @@ func (s *status) sanitize(isMirror bool) {
 		s.Change = nil
 	}
 
-	s.Progress = slices.DeleteFunc(s.Progress[:min(len(s.Progress), replica.MaxCopies)], func(p *logv1.CopyProgress) bool {
-		_, isCondition := logv1.CopyCondition_name[int32(p.GetCondition())]
-		return p.GetId() == nil || p.Percent > 100 || !isCondition
-	})
-	s.Healed = slices.DeleteFunc(s.Healed[:min(len(s.Healed), replica.MaxCopies)], func(id *logv1.CopyID) bool { return id == nil })
-	s.Error = strings.Join(strings.Fields(strings.ToValidUTF8(s.Error[:min(len(s.Error), 300)], "?")), " ")
+	s.Progress = slices.DeleteFunc(atMost(s.Progress, replica.MaxCopies), isInvalidProgress)
+	s.Healed = slices.DeleteFunc(atMost(s.Healed, replica.MaxCopies), func(id *logv1.CopyID) bool { return id == nil })
+
+	// The error becomes one short line of valid UTF-8.
+	message := s.Error[:min(len(s.Error), maxErrorBytes)]
+	message = strings.ToValidUTF8(message, "?")
+	s.Error = strings.Join(strings.Fields(message), " ")
 }
 
-func isValidChange(c *logv1.InSyncChange) bool {
-	_, isKind := logv1.InSyncChangeKind_name[int32(c.GetKind())]
-	if !isKind || c.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_UNSPECIFIED {
+func atMost[T any](list []T, limit int) []T { return list[:min(len(list), limit)] }
+
+func isInvalidProgress(progress *logv1.CopyProgress) bool {
+	if progress.GetId() == nil {
+		return true
+	}
+	_, isCondition := logv1.CopyCondition_name[int32(progress.Condition)]
+	return !isCondition || progress.Percent > 100
+}
+
+func isValidChange(change *logv1.InSyncChange) bool {
+	_, isKind := logv1.InSyncChangeKind_name[int32(change.GetKind())]
+	if !isKind || change.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_UNSPECIFIED {
 		return false
 	}
-	areDifferencesValid := len(c.Differences) <= replica.MaxExtents && !slices.Contains(c.Differences, nil)
-	return len(c.SessionKey) == ed25519.PublicKeySize && areDifferencesValid
+
+	areDifferencesValid := len(change.Differences) <= replica.MaxExtents && !slices.Contains(change.Differences, nil)
+	return len(change.SessionKey) == ed25519.PublicKeySize && areDifferencesValid
 }
 
 const (
-	maxPacket   = 128 << 10
+	maxPacket     = 128 << 10
+	maxErrorBytes = 300
+	// maxFiles is the number of descriptors in a begin command.
+	maxFiles    = 3
 	sendTimeout = 5 * time.Second
 )
 
@@ -92,41 +110,49 @@ func dialControl(path string) (*net.UnixConn, error) {
 	return net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: path, Net: "unixpacket"})
 }
 
-func sendPacket(c *net.UnixConn, v any, fds ...int) error {
-	data, err := json.Marshal(v)
+// sendPacket sends a command or a status, with descriptors.
+func sendPacket(conn *net.UnixConn, packet any, fds ...int) error {
+	data, err := json.Marshal(packet)
 	if err != nil {
 		return err
 	}
+
 	var rights []byte
 	if len(fds) > 0 {
 		rights = unix.UnixRights(fds...)
 	}
-	_ = c.SetWriteDeadline(time.Now().Add(sendTimeout)) // the write fails, too
-	_, _, err = c.WriteMsgUnix(data, rights, nil)
+
+	_ = conn.SetWriteDeadline(time.Now().Add(sendTimeout)) // the write fails, too
+	_, _, err = conn.WriteMsgUnix(data, rights, nil)
 	return err
 }
 
-// readCommand returns the next command with its files.
-func readCommand(c *net.UnixConn, buffer []byte) (cmd command, files []*os.File, err error) {
-	rights := make([]byte, unix.CmsgSpace(3*4))
-	n, rightsLength, _, _, err := c.ReadMsgUnix(buffer, rights)
-	if err != nil || n == 0 {
+// readCommand returns the next command with its files, which the caller closes even after an error. The end of the
+// connection is io.EOF.
+func readCommand(conn *net.UnixConn, buffer []byte) (cmd command, files []*os.File, err error) {
+	const fdBytes = 4
+	rights := make([]byte, unix.CmsgSpace(maxFiles*fdBytes))
+	length, rightsLength, _, _, err := conn.ReadMsgUnix(buffer, rights)
+	if err != nil || length == 0 {
 		return cmd, nil, io.EOF
 	}
+
 	messages, _ := unix.ParseSocketControlMessage(rights[:rightsLength]) // the kernel has written them
-	for _, m := range messages {
-		fds, _ := unix.ParseUnixRights(&m)
+	for _, message := range messages {
+		fds, _ := unix.ParseUnixRights(&message)
 		for _, fd := range fds {
 			files = append(files, os.NewFile(uintptr(fd), "the copy"))
 		}
 	}
-	err = json.Unmarshal(buffer[:n], &cmd)
+
+	err = json.Unmarshal(buffer[:length], &cmd)
 	return cmd, files, err
 }
 
+// closeAll closes files to which this process has written nothing.
 func closeAll(files []*os.File) {
-	for _, f := range files {
-		f.Close()
+	for _, file := range files {
+		_ = file.Close()
 	}
 }
 
@@ -136,4 +162,38 @@ func signal(c chan struct{}) {
 	case c <- struct{}{}:
 	default:
 	}
+}
+
+// withFD calls f with the descriptor of a connection, unless that is closed.
+func withFD(c syscall.Conn, f func(fd int)) {
+	if raw, err := c.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { f(int(fd)) })
+	}
+}
+
+// readStatuses returns a channel that is closed when the connection has ended. The caller must drain it.
+func readStatuses(conn *net.UnixConn) <-chan status {
+	statuses := make(chan status)
+	go func() {
+		defer close(statuses)
+		buffer := make([]byte, maxPacket)
+		for {
+			length, err := conn.Read(buffer)
+			if errors.Is(err, unix.ECONNRESET) { // the process has exited with an unread command; its last status follows
+				time.Sleep(pollInterval)
+				continue
+			}
+			if err != nil {
+				return
+			}
+
+			var next status
+			if err := json.Unmarshal(buffer[:length], &next); err != nil {
+				return
+			}
+			statuses <- next
+			time.Sleep(pollInterval)
+		}
+	}()
+	return statuses
 }

@@ -40,25 +40,45 @@ func openCopy(files []*os.File, onLabel func()) (*copyFile, *logv1.CopyLabel, er
 	if len(files) < 2 {
 		return nil, nil, fmt.Errorf("the daemon has passed %d files instead of the disk and the label", len(files))
 	}
-	label, number, err := readSlots(files[1])
+	diskFile := files[0]
+	labelFile := files[1]
+
+	label, number, err := readSlots(labelFile)
 	if err != nil {
 		return nil, nil, diskError(err)
 	}
 
-	f := &copyFile{disk: files[0], label: files[1], fd: int(files[0].Fd()), labelNumber: number, stored: label, onLabel: onLabel}
-	if len(files) > 2 {
-		f.saved = files[2]
+	file := &copyFile{
+		disk:        diskFile,
+		label:       labelFile,
+		fd:          int(diskFile.Fd()),
+		labelNumber: number,
+		stored:      label,
+		onLabel:     onLabel,
 	}
-	return f, label, nil
+	if len(files) > 2 {
+		file.saved = files[2]
+	}
+	return file, label, nil
 }
 
+// Read returns a range of the disk, or nil if all of it is a hole.
 func (f *copyFile) Read(offset, length uint64) ([]byte, error) {
 	defer diskWatchdog.end(diskWatchdog.begin())
-	if at, err := unix.Seek(f.fd, int64(offset), unix.SEEK_DATA); err == unix.ENXIO || err == nil && uint64(at) >= offset+length {
+	if f.isHole(offset, length) {
 		return nil, nil
 	}
+
 	data := make([]byte, length)
 	return data, f.readAt(data, offset)
+}
+
+func (f *copyFile) isHole(offset, length uint64) bool {
+	nextData, err := unix.Seek(f.fd, int64(offset), unix.SEEK_DATA)
+	if err != nil {
+		return err == unix.ENXIO // only a hole follows
+	}
+	return uint64(nextData) >= offset+length
 }
 
 func (f *copyFile) readAt(data []byte, offset uint64) error {
@@ -73,25 +93,38 @@ func (f *copyFile) readCached(data []byte, offset uint64) bool {
 	return err == nil && n == len(data)
 }
 
+// Write writes a range of the disk, without a sync. Nil data are zeros.
 func (f *copyFile) Write(offset, length uint64, data []byte) error {
 	defer diskWatchdog.end(diskWatchdog.begin())
-	if data != nil || length == 0 {
-		_, err := f.disk.WriteAt(data, int64(offset))
-		return diskError(err)
+	if data == nil && length > 0 {
+		return diskError(f.writeZeros(offset, length))
 	}
+
+	_, err := f.disk.WriteAt(data, int64(offset))
+	return diskError(err)
+}
+
+// writeZeros punches a hole if it can, and otherwise writes the zeros.
+func (f *copyFile) writeZeros(offset, length uint64) error {
 	err := unix.Fallocate(f.fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, int64(offset), int64(length))
-	if err != unix.EOPNOTSUPP && err != unix.EINTR {
-		return diskError(os.NewSyscallError("fallocate", err))
+	mustWrite := err == unix.EOPNOTSUPP || err == unix.EINTR
+	if !mustWrite {
+		return os.NewSyscallError("fallocate", err) // nil after a success
 	}
-	zeros := make([]byte, min(length, 1<<20))
-	for end := offset + length; offset < end; offset += uint64(len(zeros)) {
-		if _, err := f.disk.WriteAt(zeros[:min(end-offset, uint64(len(zeros)))], int64(offset)); err != nil {
-			return diskError(err)
+
+	const maxPiece = 1 << 20
+	zeros := make([]byte, min(length, maxPiece))
+	end := offset + length
+	for at := offset; at < end; at += maxPiece {
+		piece := zeros[:min(end-at, maxPiece)]
+		if _, err := f.disk.WriteAt(piece, int64(at)); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
+// Sync makes all earlier writes to the disk survive a power cut.
 func (f *copyFile) Sync() error { return syncFile(f.disk) }
 
 // syncFile makes a file durable. After a failure, Linux marks the unwritten pages as clean, and a later comparison
@@ -116,30 +149,41 @@ func (f *copyFile) Size() (uint64, error) {
 	return uint64(st.Size), diskError(err)
 }
 
+// Grow extends the disk to size bytes, unless it is as large. The limit comes from the cluster, because the writer is
+// not trusted.
 func (f *copyFile) Grow(size uint64) error {
 	defer diskWatchdog.end(diskWatchdog.begin())
 	if limit := f.maxSize.Load(); size > limit {
 		return fmt.Errorf("the writer has %d bytes, and the volume only %d", size, limit)
 	}
-	if now, err := f.Size(); err != nil || now >= size {
+
+	present, err := f.Size()
+	if err != nil {
 		return err
+	}
+	if present >= size {
+		return nil
 	}
 	return diskError(f.disk.Truncate(int64(size)))
 }
 
+// StoreLabel durably replaces the label. It overwrites the older slot, so a power cut during the write leaves the
+// previous label.
 func (f *copyFile) StoreLabel(label *logv1.CopyLabel) error {
 	defer diskWatchdog.end(diskWatchdog.begin())
-	// A new label would hide that somebody has put an earlier state of the files back.
-	if _, number, err := readSlots(f.label); err == nil && number < f.labelNumber {
+
+	// A new label would hide that a user has put an earlier state of the files back.
+	_, numberOnDisk, err := readSlots(f.label)
+	if err == nil && numberOnDisk < f.labelNumber {
 		return diskError(errors.New("the label has gone back in time"))
 	}
 
 	next := f.labelNumber + 1
 	slot, err := encodeSlot(next, label)
-	if err == nil {
-		_, err = f.label.WriteAt(slot, int64(next%2*slotBytes))
-	}
 	if err != nil {
+		return diskError(err)
+	}
+	if _, err := f.label.WriteAt(slot, slotOffset(next)); err != nil {
 		return diskError(err)
 	}
 	if err := syncFile(f.label); err != nil {
@@ -176,10 +220,12 @@ func (f mirrorFile) Sync() error {
 	return f.copyFile.Sync()
 }
 
+// LoadLabel reads the label from the file again.
 func (f mirrorFile) LoadLabel() (*logv1.CopyLabel, error) {
 	if f.isDeleted() {
 		return nil, errDeleted
 	}
+
 	label, number, err := readSlots(f.label)
 	if err != nil {
 		return nil, diskError(err)
@@ -187,4 +233,10 @@ func (f mirrorFile) LoadLabel() (*logv1.CopyLabel, error) {
 	f.stored = label
 	f.labelNumber = number
 	return label, nil
+}
+
+// releaseLocks lets the next block server have the copy. The disk stays open, because a guest may still read it.
+func (f *copyFile) releaseLocks() {
+	_ = unix.Flock(f.fd, unix.LOCK_UN) // the exit of the process releases it, too
+	_ = f.label.Close()                // StoreLabel has synced each write
 }

@@ -30,93 +30,152 @@ type nbdDevice struct {
 	pipe     *pagePipe // nil if the system refuses it
 }
 
-func (d *nbdDevice) Next() (q nbd.Request, err error) {
+// Next waits for the hypervisor at its first call.
+func (d *nbdDevice) Next() (nbd.Request, error) {
 	if d.conn == nil {
-		d.conn, err = d.listener.AcceptUnix()
-		if err != nil {
-			return q, err
-		}
-		d.listener.Close()
-		d.in, d.pipe = bufio.NewReaderSize(d.conn, streamBuffer), newPagePipe()
-		if err := nbd.Negotiate(d.in, d.conn, d.size); err != nil {
-			return q, err
+		if err := d.accept(); err != nil {
+			return nbd.Request{}, err
 		}
 	}
 	return nbd.ReadRequest(d.in, d.size)
 }
 
-func (d *nbdDevice) Reply(q nbd.Request, result nbd.Errno, data []byte) {
+func (d *nbdDevice) accept() error {
+	conn, err := d.listener.AcceptUnix()
+	if err != nil {
+		return err
+	}
+	d.listener.Close()
+
+	d.conn = conn
+	d.in = bufio.NewReaderSize(conn, streamBuffer)
+	d.pipe = newPagePipe()
+	return nbd.Negotiate(d.in, conn, d.size)
+}
+
+func (d *nbdDevice) Reply(request nbd.Request, result nbd.Errno, data []byte) {
 	d.replying.Lock()
 	defer d.replying.Unlock()
-	_ = nbd.WriteReply(d.conn, q.Cookie, result, data) // the next read fails, too
+	_ = nbd.WriteReply(d.conn, request.Cookie, result, data) // the next read fails, too
 }
 
 // replyWithPages answers a large read with pages of the cache instead of a copy, and reports whether it could.
-func (d *nbdDevice) replyWithPages(q nbd.Request, f *copyFile, scratch []byte) bool {
-	if d.pipe == nil || q.Length < minSplice || !f.readCached(scratch[:1], q.Offset+q.Length-1) || !d.pipe.fill(f.fd, q.Offset, scratch[:q.Length]) {
+func (d *nbdDevice) replyWithPages(request nbd.Request, file *copyFile, scratch []byte) bool {
+	if d.pipe == nil || request.Length < minSplice {
 		return false
 	}
+
+	// A splice would wait for the disk, and hold up all other requests. The last byte stands for the whole range.
+	lastByte := request.Offset + request.Length - 1
+	if !file.readCached(scratch[:1], lastByte) {
+		return false
+	}
+	if !d.pipe.fill(file.fd, request.Offset, scratch[:request.Length]) {
+		return false
+	}
+
 	d.replying.Lock()
 	defer d.replying.Unlock()
-	if nbd.WriteReply(d.conn, q.Cookie, nbd.OK, nil) != nil || d.pipe.send(d.conn, int(q.Length)) != nil {
+	if err := d.sendPipe(request); err != nil {
 		d.conn.Close() // the stream and the pipe are out of step
 		d.pipe = nil
 	}
 	return true
 }
 
+// sendPipe answers a read with the content of the pipe.
+func (d *nbdDevice) sendPipe(request nbd.Request) error {
+	if err := nbd.WriteReply(d.conn, request.Cookie, nbd.OK, nil); err != nil {
+		return err
+	}
+	return d.pipe.send(d.conn, int(request.Length))
+}
+
 // serveGuest serves a hypervisor until it disconnects, and then closes the session.
-func (s *session) serveGuest(d device) {
-	if err := s.serveRequests(d); errors.Is(err, nbd.ErrProtocol) {
+func (s *session) serveGuest(hypervisor device) {
+	err := s.serveRequests(hypervisor)
+	if errors.Is(err, nbd.ErrProtocol) {
 		s.process.fail(err)
 		return
 	}
+
 	s.releaseGuest()
 	s.close()
 }
 
-func (s *session) serveRequests(d device) error {
-	waiting := make(chan struct{}, maxWaiting)
-	later := func(f func()) {
-		waiting <- struct{}{}
-		go func() { f(); <-waiting }()
-	}
-	for buffer := make([]byte, nbd.MaxData); ; {
-		q, err := d.Next()
-		if err != nil || q.Command == nbd.Disconnect {
+// waitingRequests bounds the requests that are answered in the background.
+type waitingRequests chan struct{}
+
+// run calls answer in a goroutine, as soon as there is a free place.
+func (w waitingRequests) run(answer func()) {
+	w <- struct{}{}
+	go func() {
+		answer()
+		<-w
+	}()
+}
+
+// serveRequests performs the writes of a hypervisor in their order. Only flushes, and reads that must wait for the
+// disk, are answered in the background.
+func (s *session) serveRequests(hypervisor device) error {
+	waiting := make(waitingRequests, maxWaiting)
+	scratch := make([]byte, nbd.MaxData)
+	for {
+		request, err := hypervisor.Next()
+		if err != nil {
 			return err
 		}
-		switch q.Command {
-		case nbd.Invalid:
-			d.Reply(q, nbd.EINVAL, nil)
-		case nbd.Read:
-			s.awaitOpen()
-			if socket, ok := d.(*nbdDevice); ok && socket.replyWithPages(q, s.file, buffer) {
-				break
-			}
-			if s.file.readCached(buffer[:q.Length], q.Offset) {
-				d.Reply(q, nbd.OK, buffer[:q.Length])
-				break
-			}
-			later(func() {
-				data, err := s.read(q.Offset, q.Length)
-				d.Reply(q, s.resultOf(err), data)
-			})
-		default:
-			result := s.resultOf(s.writeFor(d, q))
-			needsFlush := q.Command == nbd.Flush || q.FUA
-			if result != nbd.OK || !needsFlush {
-				d.Reply(q, result, nil)
-				break
-			}
 
-			done := s.flush()
-			later(func() {
-				<-done
-				d.Reply(q, nbd.OK, nil)
-			})
+		switch request.Command {
+		case nbd.Disconnect:
+			return nil
+		case nbd.Invalid:
+			hypervisor.Reply(request, nbd.EINVAL, nil)
+		case nbd.Read:
+			s.serveRead(hypervisor, request, scratch, waiting)
+		default:
+			s.serveWriteOrFlush(hypervisor, request, waiting)
 		}
 	}
+}
+
+// serveRead answers a read in the cheapest way that is possible.
+func (s *session) serveRead(hypervisor device, request nbd.Request, scratch []byte, waiting waitingRequests) {
+	s.awaitOpen()
+
+	socket, isSocket := hypervisor.(*nbdDevice)
+	if isSocket && socket.replyWithPages(request, s.file, scratch) {
+		return
+	}
+
+	cached := scratch[:request.Length]
+	if s.file.readCached(cached, request.Offset) {
+		hypervisor.Reply(request, nbd.OK, cached)
+		return
+	}
+
+	waiting.run(func() {
+		data, err := s.read(request.Offset, request.Length)
+		hypervisor.Reply(request, s.resultOf(err), data)
+	})
+}
+
+// serveWriteOrFlush answers a flush, or a write with FUA, only when the data would survive a power cut of each host
+// with an in-sync copy.
+func (s *session) serveWriteOrFlush(hypervisor device, request nbd.Request, waiting waitingRequests) {
+	err := s.writeFor(hypervisor, request)
+	result := s.resultOf(err)
+	needsFlush := request.Command == nbd.Flush || request.FUA
+	if result != nbd.OK || !needsFlush {
+		hypervisor.Reply(request, result, nil)
+		return
+	}
+
+	flushed := s.flush()
+	waiting.run(func() {
+		<-flushed
+		hypervisor.Reply(request, nbd.OK, nil)
+	})
 }
 
 // awaitOpen waits until the guest may read. After the end of the session, it never returns.
@@ -151,22 +210,25 @@ func (s *session) read(offset, length uint64) ([]byte, error) {
 }
 
 // write performs the change of a request, if it has one. A trim writes zeros, so that the copies stay equal.
-func (s *session) write(q nbd.Request) error {
-	if q.Command == nbd.Flush || q.Length == 0 {
+func (s *session) write(request nbd.Request) error {
+	if request.Command == nbd.Flush || request.Length == 0 {
 		return nil
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for !s.isOpen || !s.writer.CanWrite(uint64(len(q.Data))) {
+	for !s.isOpen || !s.writer.CanWrite(uint64(len(request.Data))) {
 		s.changed.Wait()
 	}
+
 	s.hasWritten = true
-	err := s.writer.Write(q.Offset, q.Length, q.Data)
+	err := s.writer.Write(request.Offset, request.Length, request.Data)
 	s.failIfMovable(err) // with the lock, so that no mirror gets the damaged range
 	return err
 }
 
-// flush returns a channel that is closed when all earlier writes are durable on all in-sync copies.
+// flush returns a channel that is closed when all earlier writes are durable on all in-sync copies. After the end of
+// a session with writes, the channel is never closed.
 func (s *session) flush() <-chan struct{} {
 	done := make(chan struct{})
 	s.with(func() {
@@ -185,7 +247,8 @@ func (s *session) flush() <-chan struct{} {
 // failIfMovable ends the session after an error of the local disk, if the VM can continue on another copy.
 // A full disk has not failed, and the other copy may be as full.
 func (s *session) failIfMovable(err error) {
-	if err != nil && !isFull(err) && s.writer.HasOtherCopy() {
+	hasDiskFailed := err != nil && !isFull(err)
+	if hasDiskFailed && s.writer.HasOtherCopy() {
 		s.writer.Fail(err)
 	}
 }
@@ -195,8 +258,10 @@ func (s *session) resultOf(err error) nbd.Errno {
 	if err == nil {
 		return nbd.OK
 	}
+
 	s.with(func() { s.failIfMovable(err) })
 	s.awaitOpen()
+
 	if isFull(err) {
 		return nbd.ENOSPC // QEMU pauses the guest
 	}

@@ -25,11 +25,15 @@ func (h *handshakes) add(c net.Conn) {
 	if len(h.conns) <= maxHandshakes {
 		return
 	}
+
 	counts := map[netip.Addr]int{}
-	for _, c := range h.conns {
-		counts[sourceOf(c)]++
+	for _, conn := range h.conns {
+		counts[sourceOf(conn)]++
 	}
-	victim := slices.MaxFunc(h.conns, func(a, b net.Conn) int { return counts[sourceOf(a)] - counts[sourceOf(b)] })
+
+	// MaxFunc returns the first of equal elements, which is the oldest.
+	byCount := func(a, b net.Conn) int { return counts[sourceOf(a)] - counts[sourceOf(b)] }
+	victim := slices.MaxFunc(h.conns, byCount)
 	victim.Close()
 	h.conns = slices.DeleteFunc(h.conns, func(other net.Conn) bool { return other == victim })
 }

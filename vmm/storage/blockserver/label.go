@@ -33,43 +33,76 @@ const (
 // The label file has two slots, which are written in turn. So a process with only a descriptor can replace the label
 // atomically, and needs no free space. A slot has a CRC-32 of the rest, a number, a length, and the label.
 const (
-	slotBytes  = 4096
-	slotHeader = 4 + 8 + 2
+	slotBytes = 4096
+
+	// The offsets in a slot, after the checksum.
+	slotNumberAt = 4
+	slotLengthAt = slotNumberAt + 8
+	slotLabelAt  = slotLengthAt + 2
 )
 
 var be = binary.BigEndian
 
 var errLabelDamaged = errors.New("the label is damaged")
 
+// slotOffset returns where the label with a number belongs in the file.
+func slotOffset(number uint64) int64 { return int64(number%2) * slotBytes }
+
 func encodeSlot(number uint64, label *logv1.CopyLabel) ([]byte, error) {
 	data, err := proto.Marshal(label)
+	if err != nil {
+		return nil, err
+	}
+
 	slot := make([]byte, slotBytes)
-	be.PutUint64(slot[4:], number)
-	be.PutUint16(slot[12:], uint16(len(data)))
-	copy(slot[slotHeader:], data)
+	be.PutUint64(slot[slotNumberAt:], number)
+	be.PutUint16(slot[slotLengthAt:], uint16(len(data)))
+	copy(slot[slotLabelAt:], data)
 	sealSlot(slot)
-	return slot, err
+	return slot, nil
 }
 
-func sealSlot(slot []byte) { be.PutUint32(slot, crc32.ChecksumIEEE(slot[4:])) }
+func slotChecksum(slot []byte) uint32 { return crc32.ChecksumIEEE(slot[slotNumberAt:]) }
+
+func sealSlot(slot []byte) { be.PutUint32(slot, slotChecksum(slot)) }
+
+// decodeSlot returns the number and the encoded label of a slot. isComplete is false after a torn write, and for a slot
+// that was never written.
+func decodeSlot(slot []byte) (number uint64, data []byte, isComplete bool) {
+	end := slotLabelAt + int(be.Uint16(slot[slotLengthAt:]))
+	if be.Uint32(slot) != slotChecksum(slot) || end > slotBytes {
+		return 0, nil, false
+	}
+	return be.Uint64(slot[slotNumberAt:]), slot[slotLabelAt:end], true
+}
 
 // readSlots returns the newest complete label of a file, and its number.
-func readSlots(f io.ReaderAt) (label *logv1.CopyLabel, number uint64, err error) {
-	var b [2 * slotBytes]byte
-	if _, err := f.ReadAt(b[:], 0); errors.Is(err, io.EOF) {
+func readSlots(file io.ReaderAt) (label *logv1.CopyLabel, number uint64, err error) {
+	var content [2 * slotBytes]byte
+	_, err = file.ReadAt(content[:], 0)
+	if errors.Is(err, io.EOF) {
 		return nil, 0, errLabelDamaged
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, 0, err
 	}
-	err = errLabelDamaged
-	for i, slot := range [][]byte{b[:slotBytes], b[slotBytes:]} {
-		n := be.Uint64(slot[4:])
-		end := slotHeader + int(be.Uint16(slot[12:]))
-		if be.Uint32(slot) == crc32.ChecksumIEEE(slot[4:]) && end <= slotBytes && n%2 == uint64(i) && n >= number {
-			number = n
-			label, err = replica.DecodeLabel(slot[slotHeader:end])
+
+	var newest []byte
+	isFound := false
+	for _, offset := range []int64{0, slotBytes} {
+		slotNumber, data, isComplete := decodeSlot(content[offset : offset+slotBytes])
+		isValid := isComplete && slotOffset(slotNumber) == offset
+		if isValid && slotNumber >= number {
+			number = slotNumber
+			newest = data
+			isFound = true
 		}
 	}
+	if !isFound {
+		return nil, 0, errLabelDamaged
+	}
+
+	label, err = replica.DecodeLabel(newest)
 	if err != nil {
 		return nil, 0, errLabelDamaged
 	}
@@ -79,7 +112,11 @@ func readSlots(f io.ReaderAt) (label *logv1.CopyLabel, number uint64, err error)
 // EncodeLabel returns the content of a new label file.
 func EncodeLabel(label *logv1.CopyLabel) ([]byte, error) {
 	slot, err := encodeSlot(0, label)
-	return append(slot, make([]byte, slotBytes)...), err
+	if err != nil {
+		return nil, err
+	}
+	emptySlot := make([]byte, slotBytes)
+	return append(slot, emptySlot...), nil
 }
 
 // CreateLabel gives the copy in a directory a label, unless it has one, even a damaged one.
@@ -107,7 +144,7 @@ func CreateKey(dir string) error {
 	return durable.WriteFile(filepath.Join(dir, keyFile), seed, 0o600)
 }
 
-// RemoveKey undoes CreateKey.
+// RemoveKey durably undoes CreateKey.
 func RemoveKey(dir string) error {
 	if !IsReplicated(dir) {
 		return nil
@@ -123,43 +160,46 @@ func RemoveKey(dir string) error {
 var ErrServed = errors.New("the block server of the volume has not ended")
 
 // UpdateLabel durably replaces the label in a directory with the result of change, which gets a label that it may modify.
+// It returns ErrServed while a block server has the copy.
 func UpdateLabel(dir string, change func(*logv1.CopyLabel) (*logv1.CopyLabel, error)) error {
-	f, err := os.OpenFile(filepath.Join(dir, LabelFile), os.O_RDWR|unix.O_NOFOLLOW, 0)
+	labelFile, err := os.OpenFile(filepath.Join(dir, LabelFile), os.O_RDWR|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer labelFile.Close() // the sync in StoreLabel reports the errors of the write
 
-	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+	err = unix.Flock(int(labelFile.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		return ErrServed
 	}
 	if err != nil {
-		return fmt.Errorf("lock %s: %w", f.Name(), err)
+		return fmt.Errorf("lock %s: %w", labelFile.Name(), err)
 	}
 	// Closing is not enough: a child that is being forked has a copy of the descriptor until its exec.
-	defer func() { _ = unix.Flock(int(f.Fd()), unix.LOCK_UN) }()
+	defer func() { _ = unix.Flock(int(labelFile.Fd()), unix.LOCK_UN) }()
 
-	label, number, err := readSlots(f)
+	label, number, err := readSlots(labelFile)
 	if err != nil {
-		return fmt.Errorf("read %s: %w", f.Name(), err)
+		return fmt.Errorf("read %s: %w", labelFile.Name(), err)
 	}
 	next, err := change(proto.CloneOf(label))
 	if err != nil {
 		return err
 	}
 
-	file := &copyFile{label: f, labelNumber: number, stored: label, onLabel: func() {}}
+	file := &copyFile{label: labelFile, labelNumber: number, stored: label, onLabel: func() {}}
 	return file.StoreLabel(next)
 }
 
 // MarkChanged waits until no block server has the copy in a directory, and logs its first size bytes as changed. The next
 // session then compares them with each mirror. The caller must keep the Supervisor from starting a block server.
 func MarkChanged(ctx context.Context, dir string, size uint64) error {
+	markChanged := func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
+		return replica.MarkChanged(label, replica.DefaultConfig(size)), nil
+	}
+
 	for {
-		err := UpdateLabel(dir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
-			return replica.MarkChanged(label, replica.DefaultConfig(size)), nil
-		})
+		err := UpdateLabel(dir, markChanged)
 		if !errors.Is(err, ErrServed) {
 			return err
 		}
@@ -180,9 +220,11 @@ func ReadLabel(dir string) (*logv1.CopyLabel, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	label, _, err := readSlots(f)
 	if err != nil {
-		return nil, fmt.Errorf("read %s: %w; if you delete the file, Blixard writes a new one, and treats the copy as outdated", f.Name(), err)
+		return nil, fmt.Errorf("read %s: %w; if you delete the file, Blixard writes a new one, and treats the copy as outdated",
+			f.Name(), err)
 	}
 	return label, nil
 }

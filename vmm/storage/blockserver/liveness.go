@@ -2,19 +2,22 @@ package blockserver
 
 import (
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
 // IsAnyRunning reports whether a block server has its control socket in dir.
 func IsAnyRunning(dir string) bool {
 	entries, _ := os.ReadDir(dir) // the directory may not exist
-	for _, e := range entries {
-		c, err := dialControl(filepath.Join(dir, e.Name()))
+	for _, entry := range entries {
+		conn, err := dialControl(filepath.Join(dir, entry.Name()))
 		if err == nil {
-			c.Close()
+			conn.Close()
 			return true
 		}
 
@@ -26,20 +29,52 @@ func IsAnyRunning(dir string) bool {
 	return false
 }
 
-// releaseLocks lets the next block server have the copy. The disk stays open, because a guest may still read it.
-func (f *copyFile) releaseLocks() {
-	_ = unix.Flock(f.fd, unix.LOCK_UN) // the exit of the process releases it, too
-	f.label.Close()
+// Kill ends the block servers with a control socket in dir, as a crash of their host would.
+func Kill(dir string) error {
+	var errs []error
+	entries, _ := os.ReadDir(dir) // the directory may not exist
+	for _, entry := range entries {
+		conn, err := dialControl(filepath.Join(dir, entry.Name()))
+		if err != nil {
+			continue // the process has ended
+		}
+		errs = append(errs, killPeer(conn), conn.Close())
+	}
+	return errors.Join(errs...)
 }
 
-// Supervises reports whether s has a block server for a volume, even one that is closing.
-func (s *Supervisor) Supervises(volume string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, w := range s.workers {
-		if w.want.Volume == volume {
-			return true
+// killPeer kills the process that listens on a control socket, unless the connection has ended.
+func killPeer(conn *net.UnixConn) (err error) {
+	withFD(conn, func(fd int) { err = killPeerOf(fd) })
+	return err
+}
+
+func killPeerOf(socket int) error {
+	peer, err := unix.GetsockoptUcred(socket, unix.SOL_SOCKET, unix.SO_PEERCRED)
+	if err != nil {
+		return err
+	}
+	if peer.Pid <= 0 { // the process is in another namespace
+		return nil
+	}
+
+	// A process closes its sockets before its pid is free. So if the connection is still open afterwards, Identify has
+	// seen that process, and not a later one with the same pid.
+	process := vmdir.Identify(int(peer.Pid))
+	hasEnded, err := isHungUp(socket)
+	if err != nil || hasEnded {
+		return err
+	}
+	return vmdir.KillProcess(process)
+}
+
+// isHungUp reports whether the other side has closed a socket.
+func isHungUp(socket int) (bool, error) {
+	state := []unix.PollFd{{Fd: int32(socket)}}
+	for {
+		_, err := unix.Poll(state, 0)
+		if err != unix.EINTR {
+			return state[0].Revents&unix.POLLHUP != 0, err
 		}
 	}
-	return false
 }

@@ -3,7 +3,6 @@ package blockserver
 import (
 	"bufio"
 	"crypto/tls"
-	"errors"
 	"net"
 	"time"
 
@@ -14,113 +13,153 @@ import (
 const (
 	dialTimeout = time.Second
 	// A failed connection is repeated after minRetry at first, because the mirror may get its order a moment later.
-	minRetry, maxRetry = 20 * time.Millisecond, 2 * time.Second
+	minRetry = 20 * time.Millisecond
+	maxRetry = 2 * time.Second
 )
 
 type copyKey struct{ node, copy uint64 }
 
 func keyOf(id *logv1.CopyID) copyKey { return copyKey{id.GetNodeId(), id.GetCopy()} }
 
-// peer is a session's connection to one mirror. session.mu guards its fields.
+// peer is a session's connection to one mirror. session.mu guards isBusy and stream.
 type peer struct {
-	isBusy bool // a goroutine connects, serves the stream, or waits for the next attempt
-	retry  time.Duration
-	stream *outStream // nil unless the writer counts the mirror as connected
+	isBusy bool          // a goroutine connects, serves the stream, or waits for the next attempt
+	retry  time.Duration // the last pause of that goroutine
+	stream *outStream    // nil unless the writer counts the mirror as connected
 }
 
+// outStream has the messages that wait for a mirror. session.mu guards the queue.
 type outStream struct {
 	conn   net.Conn
 	queue  []replica.Message
-	queued chan struct{}
+	queued chan struct{} // signals new messages; closed by HangUp
 }
 
 // connectPeers starts a connection to each mirror that needs one.
 func (s *session) connectPeers() {
 	for _, target := range s.writer.Unconnected() {
-		p := s.peers[keyOf(target.Id)]
-		if p == nil {
-			p = &peer{}
-			s.peers[keyOf(target.Id)] = p
+		key := keyOf(target.Id)
+		if s.peers[key] == nil {
+			s.peers[key] = &peer{}
 		}
-		if p.isBusy {
-			continue
+
+		mirror := s.peers[key]
+		if !mirror.isBusy {
+			mirror.isBusy = true
+			go s.runPeer(mirror, target, s.writer.Epoch())
 		}
-		p.isBusy = true
-		epoch := s.writer.Epoch()
-		go func() {
-			began := time.Now()
-			s.servePeer(p, target, epoch)
-			if time.Since(began) > 2*handshakeTimeout {
-				p.retry = 0
-			}
-			p.retry = min(max(p.retry*3/2, minRetry), maxRetry)
-			time.Sleep(p.retry)
-			s.with(func() {
-				p.isBusy = false
-				s.connectPeers()
-			})
-		}()
 	}
 }
 
+// runPeer serves one connection to a mirror, and allows the next one after a pause.
+func (s *session) runPeer(mirror *peer, target *logv1.CopyPeer, epoch *logv1.Incarnation) {
+	began := time.Now()
+	s.servePeer(mirror, target, epoch)
+
+	// The pause grows by half with each failed attempt. A connection that has lasted this long was no failed attempt.
+	if time.Since(began) > 2*handshakeTimeout {
+		mirror.retry = 0
+	}
+	longer := max(mirror.retry*3/2, minRetry)
+	mirror.retry = min(longer, maxRetry)
+	time.Sleep(mirror.retry)
+
+	s.with(func() {
+		mirror.isBusy = false
+		s.connectPeers()
+	})
+}
+
 // servePeer connects to a mirror, and passes its answers to the writer until the stream ends.
-func (s *session) servePeer(p *peer, target *logv1.CopyPeer, epoch *logv1.Incarnation) {
+func (s *session) servePeer(mirror *peer, target *logv1.CopyPeer, epoch *logv1.Incarnation) {
 	raw, err := net.DialTimeout("tcp", target.Address, dialTimeout)
 	if err != nil {
 		return
 	}
 	defer raw.Close()
-	_ = raw.(*net.TCPConn).SetLinger(0)                   // the unsent data of a closed stream are useless
-	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout)) // the write fails, too
-	c := tls.Client(raw, pinnedTLS(s.certificate, target.Key))
-	if _, err = raw.Write(append([]byte{Marker}, target.Key...)); err != nil || writeHello(c, epoch, s.size) != nil {
+	_ = raw.(*net.TCPConn).SetLinger(0) // the unsent data of a closed stream are useless
+
+	conn, label, err := s.greet(raw, target.Key, epoch)
+	if err != nil {
 		return
 	}
-	label, err := readWelcome(c)
-	if errors.Join(err, raw.SetDeadline(time.Time{})) != nil {
-		return
-	}
+
 	stream := &outStream{conn: raw, queued: make(chan struct{}, 1)}
-	go s.sendLoop(stream, c)
+	go s.sendLoop(stream, conn)
 	s.with(func() {
-		p.stream = stream
+		mirror.stream = stream
 		if !s.writer.Connected(target.Id, label) {
 			s.HangUp(target.Id)
 		}
 	})
-	for in := bufio.NewReader(c); err == nil; {
-		var ack replica.Ack
-		ack, err = readAck(in)
-		s.with(func() {
-			switch {
-			case p.stream != stream:
-				err = net.ErrClosed
-			case err != nil:
-				s.writer.Disconnected(target.Id)
-			default:
-				s.writer.Acked(target.Id, ack)
-			}
-		})
-	}
+
+	s.receiveLoop(mirror, target.Id, stream, conn)
 }
 
-func (s *session) sendLoop(stream *outStream, c *tls.Conn) {
-	out := bufio.NewWriterSize(c, streamBuffer)
-	for range stream.queued {
-		s.mu.Lock()
-		queue := stream.queue
-		stream.queue = nil
-		s.mu.Unlock()
-		for _, m := range queue {
-			_ = writeMessage(out, m) // Flush returns the error
-		}
-		if out.Flush() != nil {
-			stream.conn.Close()
+// greet performs the handshake with the mirror that has a key, and returns the mirror's label.
+func (s *session) greet(raw net.Conn, key []byte, epoch *logv1.Incarnation) (*tls.Conn, *logv1.CopyLabel, error) {
+	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout)) // the write fails, too
+
+	preamble := append([]byte{Marker}, key...)
+	if _, err := raw.Write(preamble); err != nil {
+		return nil, nil, err
+	}
+
+	conn := tls.Client(raw, pinnedTLS(s.certificate, key))
+	if err := writeHello(conn, epoch, s.size); err != nil {
+		return nil, nil, err
+	}
+	label, err := readWelcome(conn)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	return conn, label, raw.SetDeadline(time.Time{})
+}
+
+// receiveLoop passes the answers of a mirror to the writer, until the stream fails or the writer hangs up.
+func (s *session) receiveLoop(mirror *peer, id *logv1.CopyID, stream *outStream, conn *tls.Conn) {
+	in := bufio.NewReader(conn)
+	for {
+		ack, err := readAck(in)
+
+		var hasHungUp bool
+		s.with(func() {
+			hasHungUp = mirror.stream != stream
+			switch {
+			case hasHungUp: // the writer expects nothing more from this stream
+			case err != nil:
+				s.writer.Disconnected(id)
+			default:
+				s.writer.Acked(id, ack)
+			}
+		})
+		if hasHungUp || err != nil {
 			return
 		}
 	}
 }
 
+// sendLoop writes the queued messages without the lock, so that a slow mirror does not block the session.
+func (s *session) sendLoop(stream *outStream, conn *tls.Conn) {
+	out := bufio.NewWriterSize(conn, streamBuffer)
+	for range stream.queued {
+		s.mu.Lock()
+		queue := stream.queue
+		stream.queue = nil
+		s.mu.Unlock()
+
+		for _, message := range queue {
+			_ = writeMessage(out, message) // Flush returns the error
+		}
+		if err := out.Flush(); err != nil {
+			stream.conn.Close() // so that receiveLoop reports the end
+			return
+		}
+	}
+}
+
+// Send queues a message for a mirror, if that is connected.
 func (s *session) Send(id *logv1.CopyID, m replica.Message) {
 	if stream := s.peers[keyOf(id)].stream; stream != nil {
 		stream.queue = append(stream.queue, m)
@@ -128,12 +167,16 @@ func (s *session) Send(id *logv1.CopyID, m replica.Message) {
 	}
 }
 
+// HangUp ends the stream to a mirror, and drops its queue.
 func (s *session) HangUp(id *logv1.CopyID) {
-	p := s.peers[keyOf(id)]
-	if stream := p.stream; stream != nil {
-		p.stream = nil
-		stream.queue = nil
-		close(stream.queued)
-		go stream.conn.Close() // Close waits for the calls in progress
+	mirror := s.peers[keyOf(id)]
+	stream := mirror.stream
+	if stream == nil {
+		return
 	}
+
+	mirror.stream = nil
+	stream.queue = nil
+	close(stream.queued)
+	go stream.conn.Close() // Close waits for the calls in progress
 }

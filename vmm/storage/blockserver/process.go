@@ -1,7 +1,6 @@
 package blockserver
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -40,8 +39,11 @@ func (o options) String() string {
 
 // role is a session or a receiver. One goroutine at a time calls the methods.
 type role interface {
+	// begin takes the files of the copy. After an error, the process exits.
 	begin(command, []*os.File) error
+	// update applies a new order, after begin.
 	update(command)
+	// close ends the role cleanly, without waiting.
 	close()
 	// daemonLeft is called when the last control connection has ended.
 	daemonLeft()
@@ -65,12 +67,8 @@ func Called() bool { return len(os.Args) == 2 && filepath.Base(os.Args[0]) == Na
 func Main() int {
 	runtime.LockOSThread()                               // for PDEATHSIG
 	_ = os.WriteFile("/proc/self/comm", []byte(Name), 0) // for ps, which would show "exe"
-	var o options
-	err := json.Unmarshal([]byte(os.Args[1]), &o)
-	if err == nil {
-		err = run(o)
-	}
-	if err != nil {
+
+	if err := run(os.Args[1]); err != nil {
 		fmt.Fprintf(os.Stderr, "%s: %v\n", Name, err)
 		return 1
 	}
@@ -80,48 +78,70 @@ func Main() int {
 // firstDaemonTimeout is how long a new process waits for the daemon that has started it.
 const firstDaemonTimeout = 30 * time.Second
 
-func run(o options) error {
+// run runs the block server with the options in an argument, until its role ends.
+func run(argument string) error {
+	var opts options
+	if err := json.Unmarshal([]byte(argument), &opts); err != nil {
+		return err
+	}
+
 	terminated := make(chan os.Signal, 1)
 	ossignal.Notify(terminated, unix.SIGTERM)
-	hypervisor, err := openDevice(o)
+
+	// The device comes first, because the shim starts the hypervisor as soon as the control socket exists.
+	hypervisor, err := openDevice(opts)
 	if err != nil {
 		return err
 	}
-	control, err := listen("unixpacket", o.Control, nil) // the shim starts the hypervisor now
+	control, err := listen("unixpacket", opts.Control, nil)
 	if err != nil {
 		return err
 	}
-	if err := confine(o); err != nil {
+	if err := confine(opts); err != nil {
 		return err
 	}
+
 	p := &process{exit: make(chan error, 1), daemons: map[*net.UnixConn]chan struct{}{}}
-	if o.IsMirror {
+	if opts.IsMirror {
 		p.role = &receiver{process: p}
 	} else {
-		p.role = newSession(p, o.Size, hypervisor)
+		p.role = newSession(p, opts.Size, hypervisor)
 	}
-	go func() {
-		for {
-			if c, err := control.AcceptUnix(); err == nil {
-				go p.serveDaemon(c)
-			} else {
-				time.Sleep(time.Second)
-			}
-		}
-	}()
+
+	go p.acceptDaemons(control)
 	go p.watchDisk(&diskWatchdog)
 	time.AfterFunc(firstDaemonTimeout, p.checkDaemons)
+	return p.awaitExit(terminated)
+}
+
+// acceptRetry is the pause after a failure to accept a control connection.
+const acceptRetry = time.Second
+
+func (p *process) acceptDaemons(control *net.UnixListener) {
+	for {
+		conn, err := control.AcceptUnix()
+		if err != nil {
+			time.Sleep(acceptRetry)
+			continue
+		}
+		go p.serveDaemon(conn)
+	}
+}
+
+// awaitExit returns the argument of end, after sending the last status. SIGTERM closes the role cleanly.
+func (p *process) awaitExit(terminated <-chan os.Signal) error {
 	for {
 		select {
 		case <-terminated:
 			p.runCommand(command{Close: true}, nil)
-			if s, ok := p.role.(*session); ok {
-				s.releaseGuest()
+			if session, isSession := p.role.(*session); isSession {
+				session.releaseGuest()
 			}
+
 		case err := <-p.exit:
 			p.mu.Lock() // until the exit, so that no older status follows
-			for c := range p.daemons {
-				_ = sendPacket(c, p.status) // the daemon may be gone
+			for conn := range p.daemons {
+				_ = sendPacket(conn, p.status) // the daemon may be gone
 			}
 			return err
 		}
@@ -129,33 +149,44 @@ func run(o options) error {
 }
 
 // openDevice returns nil for a process without a guest.
-func openDevice(o options) (device, error) {
-	switch {
-	case o.Disk == "":
+func openDevice(opts options) (device, error) {
+	if opts.Disk == "" {
 		return nil, nil
-	case o.IsFile:
-		owner := cmp.Or(o.User, &shim.User{})
-		return fusedisk.Mount(o.Disk, o.Size, owner.UID, owner.GID)
 	}
-	l, err := listen("unix", o.Disk, o.User)
-	return &nbdDevice{listener: l, size: o.Size}, err
+
+	if opts.IsFile {
+		var owner shim.User // root by default
+		if opts.User != nil {
+			owner = *opts.User
+		}
+		return fusedisk.Mount(opts.Disk, opts.Size, owner.UID, owner.GID)
+	}
+
+	listener, err := listen("unix", opts.Disk, opts.User)
+	return &nbdDevice{listener: listener, size: opts.Size}, err
 }
+
+// freshSuffix marks a socket that is not ready yet.
+const freshSuffix = "~"
 
 // listen creates a socket that only its owner can open. The socket gets its name when it is ready.
 func listen(network, path string, owner *shim.User) (*net.UnixListener, error) {
-	fresh := path + "~"
+	fresh := path + freshSuffix
 	_ = os.Remove(fresh) // Listen reports a file that stays
-	defer unix.Umask(unix.Umask(0o177))
-	l, err := net.ListenUnix(network, &net.UnixAddr{Name: fresh, Net: network})
+
+	umask := unix.Umask(0o177)
+	defer unix.Umask(umask)
+	listener, err := net.ListenUnix(network, &net.UnixAddr{Name: fresh, Net: network})
 	if err != nil {
 		return nil, err
 	}
+
 	if owner != nil {
 		if err := os.Lchown(fresh, int(owner.UID), int(owner.GID)); err != nil {
 			return nil, err
 		}
 	}
-	return l, unix.Rename(fresh, path)
+	return listener, unix.Rename(fresh, path)
 }
 
 // end makes the process exit. The first reason counts.
@@ -190,6 +221,7 @@ func (p *process) hasDaemon() bool {
 	return len(p.daemons) > 0
 }
 
+// checkDaemons tells the role if no daemon is connected.
 func (p *process) checkDaemons() {
 	p.commands.Lock()
 	defer p.commands.Unlock()
@@ -198,52 +230,67 @@ func (p *process) checkDaemons() {
 	}
 }
 
-func (p *process) serveDaemon(c *net.UnixConn) {
+// serveDaemon runs the commands of a control connection, and sends it each new status, until it ends.
+func (p *process) serveDaemon(conn *net.UnixConn) {
+	// report also signals the new connection, which so gets its first status.
 	changed := make(chan struct{}, 1)
-	p.report(func(*status) { p.daemons[c] = changed })
-	go func() {
-		for range changed {
-			if sendPacket(c, p.currentStatus()) != nil {
-				c.Close()
-			}
-		}
-	}()
-	for buffer := make([]byte, maxPacket); ; {
-		cmd, files, err := readCommand(c, buffer)
+	p.report(func(*status) { p.daemons[conn] = changed })
+	go p.sendStatuses(conn, changed)
+
+	buffer := make([]byte, maxPacket)
+	for {
+		cmd, files, err := readCommand(conn, buffer)
 		if err != nil {
 			closeAll(files)
 			break
 		}
 		p.runCommand(cmd, files)
 	}
-	p.report(func(*status) { delete(p.daemons, c) })
+
+	p.report(func(*status) { delete(p.daemons, conn) })
 	close(changed)
-	c.Close()
+	conn.Close()
 	p.checkDaemons()
 }
 
+func (p *process) sendStatuses(conn *net.UnixConn, changed <-chan struct{}) {
+	for range changed {
+		if err := sendPacket(conn, p.currentStatus()); err != nil {
+			conn.Close() // which ends serveDaemon
+		}
+	}
+}
+
+// runCommand runs each part of a command. It closes the files, unless the role keeps them as its copy.
 func (p *process) runCommand(cmd command, files []*os.File) {
 	p.commands.Lock()
 	defer p.commands.Unlock()
-	now := p.currentStatus()
-	if r, ok := p.role.(*receiver); ok && cmd.Stream && now.Begun && len(files) == 1 {
-		r.accept(files[0])
+	before := p.currentStatus()
+	hasBegun := before.Begun
+
+	hasStream := cmd.Stream && len(files) == 1
+	if mirror, isMirror := p.role.(*receiver); isMirror && hasStream && hasBegun {
+		mirror.accept(files[0])
 	}
+
 	switch {
-	case now.Begun || now.Ended:
+	case hasBegun || before.Ended: // a process serves one copy in its life
+		closeAll(files)
 	case cmd.Fail != "":
 		p.fail(errors.New(cmd.Fail))
+		closeAll(files)
 	case cmd.Begin:
 		if err := p.role.begin(cmd, files); err != nil {
 			p.fail(err)
 			return
 		}
-		files = nil
-		now.Begun = true
+		hasBegun = true
 		p.report(func(s *status) { s.Begun = true })
+	default:
+		closeAll(files)
 	}
-	closeAll(files)
-	if cmd.Order != nil && now.Begun {
+
+	if cmd.Order != nil && hasBegun {
 		p.role.update(cmd)
 	}
 	if cmd.Close {

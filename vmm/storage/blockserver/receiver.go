@@ -34,6 +34,7 @@ func (r *receiver) begin(cmd command, files []*os.File) error {
 	if err != nil {
 		return err
 	}
+
 	r.file = file
 	r.replica = replica.NewReceiver(replica.DefaultConfig(0), mirrorFile{file}, label)
 	r.certificate, err = certificateOf(cmd.Key)
@@ -43,7 +44,9 @@ func (r *receiver) begin(cmd command, files []*os.File) error {
 func (r *receiver) update(cmd command) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.file.maxSize.Store(cmd.MaxSize)
+	// The stream of a replaced writer must get no further answer.
 	if r.current != nil && !isSameSession(r.order, cmd.Order) {
 		r.current.Close()
 	}
@@ -51,7 +54,9 @@ func (r *receiver) update(cmd command) {
 }
 
 func isSameSession(a, b *logv1.ReplicationOrder) bool {
-	return a.GetWriter() == b.GetWriter() && bytes.Equal(a.GetSessionKey(), b.GetSessionKey()) && replica.CompareEpochs(a.GetEpoch(), b.GetEpoch()) == 0
+	isSameEpoch := replica.CompareEpochs(a.GetEpoch(), b.GetEpoch()) == 0
+	hasSameKey := bytes.Equal(a.GetSessionKey(), b.GetSessionKey())
+	return isSameEpoch && hasSameKey && a.GetWriter() == b.GetWriter()
 }
 
 func (r *receiver) close() { r.process.end(nil) }
@@ -66,40 +71,48 @@ func (r *receiver) daemonLeft() {
 }
 
 // accept serves an unauthenticated connection in the background.
-func (r *receiver) accept(f *os.File) {
-	c, err := net.FileConn(f)
+func (r *receiver) accept(socket *os.File) {
+	conn, err := net.FileConn(socket)
 	if err != nil {
 		return
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.handshakes.add(c)
-	order := r.order
-	go func() {
-		err := r.serve(c, order)
-		if errors.Is(err, errDeleted) {
-			r.process.fail(err)
-		} else if errors.Is(err, errDisk) {
-			r.process.report(func(s *status) { s.Error = err.Error() })
-		}
-		c.Close()
-		r.mu.Lock()
-		r.handshakes.remove(c)
-		if r.current == c {
-			r.current = nil
-		}
-		r.mu.Unlock()
-		r.process.checkDaemons()
-	}()
+	r.handshakes.add(conn)
+	go r.runStream(conn, r.order)
 }
 
+// runStream serves a connection, reports a failure of the disk, and forgets the connection.
+func (r *receiver) runStream(conn net.Conn, order *logv1.ReplicationOrder) {
+	err := r.serve(conn, order)
+	if errors.Is(err, errDeleted) {
+		r.process.fail(err)
+	} else if errors.Is(err, errDisk) {
+		r.process.report(func(s *status) { s.Error = err.Error() })
+	}
+	conn.Close()
+
+	r.mu.Lock()
+	r.handshakes.remove(conn)
+	if r.current == conn {
+		r.current = nil
+	}
+	r.mu.Unlock()
+
+	r.process.checkDaemons()
+}
+
+// serve authenticates a connection with the order from the time of its arrival, and then applies its messages.
 func (r *receiver) serve(raw net.Conn, order *logv1.ReplicationOrder) error {
 	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout)) // the read fails, too
-	c := tls.Server(raw, pinnedTLS(r.certificate, order.GetSessionKey()))
-	epoch, size, err := readHello(c)
+	conn := tls.Server(raw, pinnedTLS(r.certificate, order.GetSessionKey()))
+	epoch, size, err := readHello(conn)
 	if err != nil {
 		return err
 	}
+
+	// Only the writer of the ordered epoch may change this copy, and only while the copy is a mirror.
 	if order.GetWriter() || replica.CompareEpochs(epoch, order.GetEpoch()) != 0 {
 		return replica.ErrFenced
 	}
@@ -107,52 +120,89 @@ func (r *receiver) serve(raw net.Conn, order *logv1.ReplicationOrder) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(raw.SetDeadline(time.Time{}), writeWelcome(c, label)); err != nil {
+
+	if err := raw.SetDeadline(time.Time{}); err != nil {
 		return err
 	}
-	in := bufio.NewReaderSize(c, streamBuffer)
-	out := bufio.NewWriter(c)
-	for messages, answered := (messageReader{r: in}), time.Now(); ; {
-		m, err := messages.next()
+	if err := writeWelcome(conn, label); err != nil {
+		return err
+	}
+	return r.applyMessages(conn, stream)
+}
+
+// maxAckDelay is how long the answers to writes are collected.
+const maxAckDelay = time.Millisecond
+
+// applyMessages applies and answers the messages of a stream, until an error.
+func (r *receiver) applyMessages(conn *tls.Conn, stream *replica.Stream) error {
+	in := bufio.NewReaderSize(conn, streamBuffer)
+	out := bufio.NewWriter(conn)
+	messages := messageReader{r: in}
+	lastAnswer := time.Now()
+
+	for {
+		message, err := messages.next()
 		if err != nil {
 			return err
 		}
-		r.applying.Lock()
-		ack, err := stream.Handle(m)
-		r.applying.Unlock()
+		ack, err := r.apply(stream, message)
 		if err != nil {
 			return err
 		}
-		if m.Kind == replica.FlushWhole && r.process.currentStatus().Error != "" {
-			r.process.report(func(s *status) { s.Error = "" })
+		if err := writeAck(out, ack); err != nil {
+			return err
 		}
+
 		// Answers to small writes are collected while more of them wait.
-		if err = writeAck(out, ack); in.Buffered() == 0 || m.Kind != replica.Write || time.Since(answered) > time.Millisecond {
-			err = out.Flush()
-			answered = time.Now()
+		isInBurst := message.Kind == replica.Write && in.Buffered() > 0
+		if isInBurst && time.Since(lastAnswer) <= maxAckDelay {
+			continue
 		}
-		if err != nil {
+		if err := out.Flush(); err != nil {
 			return err
 		}
+		lastAnswer = time.Now()
 	}
 }
 
+func (r *receiver) apply(stream *replica.Stream, message replica.Message) (replica.Ack, error) {
+	r.applying.Lock()
+	ack, err := stream.Handle(message)
+	r.applying.Unlock()
+	if err != nil {
+		return ack, err
+	}
+
+	// The copy is complete and synced, so an earlier error of the disk is over.
+	if message.Kind == replica.FlushWhole && r.process.currentStatus().Error != "" {
+		r.process.report(func(s *status) { s.Error = "" })
+	}
+	return ack, nil
+}
+
 // replaceStream makes an authenticated connection the current one, unless its order is outdated.
-func (r *receiver) replaceStream(c net.Conn, order *logv1.ReplicationOrder, size uint64) (*replica.Stream, *logv1.CopyLabel, error) {
+func (r *receiver) replaceStream(conn net.Conn, order *logv1.ReplicationOrder, size uint64) (*replica.Stream, *logv1.CopyLabel, error) {
 	r.applying.Lock()
 	defer r.applying.Unlock()
-	r.mu.Lock()
-	isCurrent := isSameSession(order, r.order)
-	if isCurrent {
-		if r.current != nil {
-			r.current.Close()
-		}
-		r.current = c
-		r.handshakes.remove(c)
-	}
-	r.mu.Unlock()
-	if !isCurrent {
+
+	if !r.makeCurrent(conn, order) {
 		return nil, nil, replica.ErrFenced
 	}
 	return r.replica.Accept(order.Epoch, size)
+}
+
+// makeCurrent closes the current stream in favour of conn. It reports false if the order has changed during the handshake.
+func (r *receiver) makeCurrent(conn net.Conn, order *logv1.ReplicationOrder) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !isSameSession(order, r.order) {
+		return false
+	}
+
+	if r.current != nil {
+		r.current.Close()
+	}
+	r.current = conn
+	r.handshakes.remove(conn)
+	return true
 }

@@ -45,6 +45,8 @@ func openSaved(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0)
 }
 
+// Save appends the old content of a range to the archive. Nil data are zeros. The entry is durable before the caller
+// overwrites the range, so a power cut can't take both versions.
 func (f *copyFile) Save(offset, length uint64, data []byte) error {
 	defer diskWatchdog.end(diskWatchdog.begin())
 	if f.saved == nil {
@@ -59,13 +61,15 @@ func (f *copyFile) Save(offset, length uint64, data []byte) error {
 	if err != nil {
 		return diskError(err)
 	}
-	// Otherwise a hostile writer could fill the disk of this host.
+
+	// Without a limit, a hostile writer could fill the disk of this host.
 	size, err := f.Size()
 	if err != nil {
 		return err
 	}
 	if uint64(end) > 2*size+maxEntry {
-		return diskError(errors.New("the saved regions have twice the size of the volume; 'blixard disk list --orphaned' shows what to delete"))
+		return diskError(errors.New("the saved regions have twice the size of the volume; " +
+			"'blixard disk list --orphaned' shows what to delete"))
 	}
 
 	if _, err := f.saved.WriteAt(entry, end); err != nil {
@@ -77,18 +81,21 @@ func (f *copyFile) Save(offset, length uint64, data []byte) error {
 
 // endOfSaved returns the offset for the next entry. It removes half an entry, which would hide all later ones from tar.
 func (f *copyFile) endOfSaved() (int64, error) {
-	var st unix.Stat_t
-	if err := unix.Fstat(int(f.saved.Fd()), &st); err != nil {
+	var stat unix.Stat_t
+	if err := unix.Fstat(int(f.saved.Fd()), &stat); err != nil {
 		return 0, err
 	}
+
 	// The size differs at the first call, after a failure, and after a user has emptied the archive.
-	if st.Size == f.savedBytes {
-		return st.Size, nil
+	if stat.Size == f.savedBytes {
+		return stat.Size, nil
 	}
 
-	end := completeLength(io.NewSectionReader(f.saved, 0, st.Size))
-	if st.Size-end > maxEntry { // no torn entry, but damage, after which a user may still find data
-		return wholeBlocks(st.Size), nil
+	end := completeLength(io.NewSectionReader(f.saved, 0, stat.Size))
+
+	// A crash tears only the last entry. A longer rest is damage, after which a user may still find data.
+	if stat.Size-end > maxEntry {
+		return wholeBlocks(stat.Size), nil
 	}
 	return end, f.saved.Truncate(end)
 }
@@ -101,6 +108,7 @@ func completeLength(file *io.SectionReader) (length int64) {
 		if err != nil {
 			return length
 		}
+
 		start, _ := file.Seek(0, io.SeekCurrent) // never fails
 		end := start + wholeBlocks(header.Size)
 		if end > file.Size() {
@@ -120,12 +128,15 @@ func encodeSaved(now time.Time, offset, length uint64, data []byte) ([]byte, err
 
 	var entry bytes.Buffer
 	archive := tar.NewWriter(&entry)
-	if err := archive.WriteHeader(&tar.Header{Name: name, Size: int64(len(data)), Mode: 0o600, ModTime: now}); err != nil {
+	header := &tar.Header{Name: name, Size: int64(len(data)), Mode: 0o600, ModTime: now}
+	if err := archive.WriteHeader(header); err != nil {
 		return nil, err
 	}
 	if _, err := archive.Write(data); err != nil {
 		return nil, err
 	}
+
+	// Flush pads the entry. Close would add an end marker.
 	err := archive.Flush()
 	return entry.Bytes(), err
 }

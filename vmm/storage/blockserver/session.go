@@ -23,7 +23,10 @@ const (
 	closeTimeout = 5 * time.Second
 )
 
-var errUnconfirmed = errors.New("the mirrors have not confirmed the end of the session")
+var (
+	errUnconfirmed = errors.New("the mirrors have not confirmed the end of the session")
+	errVMEnded     = errors.New("the VM has ended")
+)
 
 // session is the role that runs a replica.Writer. The methods of replica.Effects run with mu held.
 type session struct {
@@ -33,29 +36,38 @@ type session struct {
 	syncWanted  chan struct{}
 
 	mu      sync.Mutex
-	changed sync.Cond // the guest may be able to continue
-	size    uint64
+	changed sync.Cond       // the guest may be able to continue
+	size    uint64          // of the guest's disk, or without a guest of the file
 	writer  *replica.Writer // nil before begin
 	peers   map[copyKey]*peer
+
 	// hasGuest keeps the process after a clean end, because its exit would end a VM that was handed over.
-	hasGuest              bool
-	isOpen, isEnded       bool
-	hasWritten            bool
-	syncNumber, lastFlush uint64
-	flushes               map[uint64]chan struct{}
-	lastFetch             uint64
-	fetches               map[uint64]chan []byte
-	healed                int // copies in the last report
+	hasGuest   bool
+	isOpen     bool // the guest may read and write
+	isEnded    bool
+	hasWritten bool
+
+	syncNumber uint64                   // of the newest sync that the writer has requested
+	lastFlush  uint64                   // the newest id in flushes
+	flushes    map[uint64]chan struct{} // closed by Complete
+	lastFetch  uint64                   // the newest id in fetches
+	fetches    map[uint64]chan []byte   // answered by Fetched
+	healed     int                      // copies in the last report
 }
 
 // newSession returns a session that waits for its copy. hypervisor is nil without a guest.
 func newSession(p *process, size uint64, hypervisor device) *session {
 	s := &session{
-		process: p, size: size, hasGuest: hypervisor != nil,
-		syncWanted: make(chan struct{}, 1), peers: map[copyKey]*peer{}, flushes: map[uint64]chan struct{}{},
-		fetches: map[uint64]chan []byte{},
+		process:    p,
+		size:       size,
+		hasGuest:   hypervisor != nil,
+		syncWanted: make(chan struct{}, 1),
+		peers:      map[copyKey]*peer{},
+		flushes:    map[uint64]chan struct{}{},
+		fetches:    map[uint64]chan []byte{},
 	}
 	s.changed.L = &s.mu
+
 	if s.hasGuest {
 		go s.serveGuest(hypervisor)
 	}
@@ -75,6 +87,7 @@ func (s *session) reportHealed() {
 	if s.writer == nil || len(s.writer.Healed()) == s.healed {
 		return
 	}
+
 	healed := s.writer.Healed()
 	s.healed = len(healed)
 	s.process.report(func(st *status) { st.Healed = healed })
@@ -89,25 +102,30 @@ func (s *session) begin(_ command, files []*os.File) error {
 	if err != nil {
 		return err
 	}
+
 	public, private, _ := ed25519.GenerateKey(nil) // never fails
 	s.certificate, err = certificateOf(private)
 	if err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch {
-	case s.isEnded:
-		return errors.New("the VM has ended")
-	case size < s.size:
+	if s.isEnded {
+		return errVMEnded
+	}
+	if size < s.size {
 		return fmt.Errorf("the copy has %d bytes, and the guest's disk has %d", size, s.size)
-	case s.size == 0:
+	}
+	if s.size == 0 { // the session has no guest
 		s.size = size
 	}
+
 	config := replica.DefaultConfig(s.size)
 	config.HasGuest = s.hasGuest
 	s.file = file
 	s.writer = replica.NewWriter(config, file, label, public, s, 0)
+
 	go s.syncLoop()
 	go s.tickLoop()
 	return nil
@@ -126,9 +144,15 @@ func (s *session) close() {
 			s.End(nil)
 			return
 		}
+
 		s.writer.Close()
-		time.AfterFunc(closeTimeout, func() { s.with(func() { s.writer.Fail(errUnconfirmed) }) })
+		time.AfterFunc(closeTimeout, s.giveUpClose)
 	})
+}
+
+// giveUpClose ends a session whose mirrors have not confirmed its close. It does nothing after the end.
+func (s *session) giveUpClose() {
+	s.with(func() { s.writer.Fail(errUnconfirmed) })
 }
 
 // releaseGuest lets the process exit when the session has ended.
@@ -151,44 +175,64 @@ func (s *session) daemonLeft() {
 	}
 }
 
+// syncLoop syncs the local file for the writer, without the lock. One sync answers all requests from before its start.
 func (s *session) syncLoop() {
 	for range s.syncWanted {
+		// The number is read first, because a later request may be for writes that this sync misses.
 		s.mu.Lock()
 		number := s.syncNumber
 		s.mu.Unlock()
+
 		err := s.file.Sync()
 		s.with(func() {
 			if err != nil {
 				s.writer.Fail(err)
-			} else {
-				s.writer.Synced(number)
-				s.connectPeers()
+				return
 			}
+			s.writer.Synced(number)
+			s.connectPeers()
 		})
 	}
 }
 
 // tickLoop gives the writer a clock that omits the stalls of this process, so that they don't count against a mirror.
 func (s *session) tickLoop() {
+	const maxStep = 2 * tickInterval
+
 	var now time.Duration
-	progressAt := progressInterval // most catch-ups end before that, and need no entry in the log
-	var reported []*logv1.CopyProgress
-	for last := time.Now(); ; {
+	lastTick := time.Now()
+	progress := progressReporter{notBefore: progressInterval} // most catch-ups end earlier, and need no entry in the log
+	for {
 		time.Sleep(tickInterval)
 		s.with(func() {
-			now = now + min(time.Since(last), 2*tickInterval)
-			last = time.Now()
+			now += min(time.Since(lastTick), maxStep)
+			lastTick = time.Now()
+
 			s.writer.Tick(int64(now))
 			s.connectPeers()
-			progress := s.writer.Progress()
-			if now >= progressAt && !slices.EqualFunc(progress, reported, func(a, b *logv1.CopyProgress) bool { return proto.Equal(a, b) }) {
-				reported = progress
-				progressAt = now + progressInterval
-				s.process.report(func(st *status) { st.Progress = progress })
-			}
+			progress.report(s.process, now, s.writer.Progress())
 		})
 	}
 }
+
+// progressReporter reports the progress of the mirrors when it changes, at most once in progressInterval.
+type progressReporter struct {
+	notBefore time.Duration // on the clock of tickLoop
+	reported  []*logv1.CopyProgress
+}
+
+func (r *progressReporter) report(p *process, now time.Duration, progress []*logv1.CopyProgress) {
+	isSame := func(a, b *logv1.CopyProgress) bool { return proto.Equal(a, b) }
+	if now < r.notBefore || slices.EqualFunc(progress, r.reported, isSame) {
+		return
+	}
+
+	r.reported = progress
+	r.notBefore = now + progressInterval
+	p.report(func(st *status) { st.Progress = progress })
+}
+
+// The methods below, and Send and HangUp, implement replica.Effects.
 
 func (s *session) Sync(number uint64) {
 	s.syncNumber = number
@@ -217,13 +261,15 @@ func (s *session) End(err error) {
 	if s.file != nil {
 		s.file.releaseLocks()
 	}
-	if err != nil && err != errUnconfirmed {
+
+	switch {
+	case err == errUnconfirmed: // no failure: the next session compares the copies
+		fmt.Fprintf(os.Stderr, "%s: %v\n", Name, err)
+	case err != nil:
 		s.process.fail(err)
 		return
 	}
-	if err != nil {
-		fmt.Fprintf(os.Stderr, "%s: %v\n", Name, err)
-	}
+
 	s.process.report(func(st *status) { st.Ended = true })
 	if !s.hasGuest {
 		s.process.end(nil)

@@ -28,26 +28,41 @@ func newPagePipe() *pagePipe {
 // fill puts len(scratch) bytes of a file into the empty pipe, and reports whether it could. Otherwise the pipe stays empty.
 func (p *pagePipe) fill(file int, offset uint64, scratch []byte) bool {
 	at := int64(offset)
-	n, _ := unix.Splice(file, &at, p.in, nil, len(scratch), unix.SPLICE_F_NONBLOCK)
-	if n > 0 && int(n) < len(scratch) {
+	filled, _ := unix.Splice(file, &at, p.in, nil, len(scratch), unix.SPLICE_F_NONBLOCK) // the caller then reads the file
+	if int(filled) == len(scratch) {
+		return true
+	}
+
+	if filled > 0 {
 		_, _ = unix.Read(p.out, scratch) // takes all that the pipe has
 	}
-	return int(n) == len(scratch)
+	return false
 }
 
-// send moves the n bytes in the pipe to a socket.
-func (p *pagePipe) send(to syscall.Conn, n int) error {
+// send moves the length bytes in the pipe to a socket.
+func (p *pagePipe) send(to syscall.Conn, length int) error {
 	raw, err := to.SyscallConn()
 	if err != nil {
 		return err
 	}
-	waitErr := raw.Write(func(fd uintptr) (isDone bool) {
-		for err = nil; n > 0 && (err == nil || err == unix.EINTR); {
-			var sent int64
-			sent, err = unix.Splice(p.out, nil, int(fd), nil, n, unix.SPLICE_F_NONBLOCK)
-			n -= int(max(sent, 0))
+
+	// After false, raw.Write waits until the socket has space, and calls the function again.
+	var spliceErr error
+	waitErr := raw.Write(func(socket uintptr) (isDone bool) {
+		for length > 0 {
+			sent, err := unix.Splice(p.out, nil, int(socket), nil, length, unix.SPLICE_F_NONBLOCK)
+			switch err {
+			case nil:
+				length -= int(sent)
+			case unix.EINTR:
+			case unix.EAGAIN:
+				return false
+			default:
+				spliceErr = err
+				return true
+			}
 		}
-		return err != unix.EAGAIN
+		return true
 	})
-	return errors.Join(waitErr, err)
+	return errors.Join(waitErr, spliceErr)
 }

@@ -14,8 +14,11 @@ import (
 // A disk that hangs or is full ends no session. The block server only reports the stall, because the cluster knows
 // whether another host could do better.
 
-// hangTicks is how long an operation of the disk may take, in ticks of a watchdog.
-const hangTicks = 30
+const (
+	watchdogTick = time.Second
+	// hangTicks is how long an operation of the disk may take, in ticks of a watchdog.
+	hangTicks = 30
+)
 
 // watchdog notices an operation of the disk that does not return. That operation may hold any lock of its role, so the
 // watchdog has its own. It counts ticks, so that a pause of the whole process does not count against the disk.
@@ -29,7 +32,7 @@ type watchdog struct {
 // diskWatchdog sees the operations of the only copy that a block server has.
 var diskWatchdog watchdog
 
-// begin notes the start of an operation, and returns the argument of end.
+// begin notes the start of an operation, and returns the argument of end. So "defer w.end(w.begin())" watches a function.
 func (w *watchdog) begin() (start uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -65,7 +68,7 @@ func (w *watchdog) tick() (hangs bool) {
 // watchDisk keeps status.IsHung up to date, until the process exits.
 func (p *process) watchDisk(w *watchdog) {
 	for {
-		time.Sleep(time.Second)
+		time.Sleep(watchdogTick)
 		hangs := w.tick()
 		if hangs != p.currentStatus().IsHung {
 			p.report(func(s *status) { s.IsHung = hangs })
@@ -80,9 +83,9 @@ const spaceRetry = time.Second
 
 // writeFor performs the change of a request from a device. QEMU pauses its guest when NBD reports a full disk. The
 // users of a file would pass the error on to the guest, so their request waits for space instead.
-func (s *session) writeFor(d device, q nbd.Request) error {
-	err := s.write(q)
-	_, pausesGuest := d.(*nbdDevice)
+func (s *session) writeFor(hypervisor device, request nbd.Request) error {
+	err := s.write(request)
+	_, pausesGuest := hypervisor.(*nbdDevice)
 	if pausesGuest || !isFull(err) {
 		return err
 	}
@@ -90,7 +93,7 @@ func (s *session) writeFor(d device, q nbd.Request) error {
 	s.process.report(func(st *status) { st.IsFull = true })
 	for isFull(err) {
 		time.Sleep(spaceRetry)
-		err = s.write(q)
+		err = s.write(request)
 	}
 	s.process.report(func(st *status) { st.IsFull = false })
 	return err
@@ -109,7 +112,9 @@ func (s *Supervisor) Stall(volume string) (logv1.FileFault, string) {
 		if w.status.IsHung {
 			return logv1.FileFault_FILE_FAULT_HUNG, "the disk of its host does not respond"
 		}
-		lacksSpace = lacksSpace || (w.status.IsFull && !w.want.isMirror())
+		if w.isFullWriter() {
+			lacksSpace = true
+		}
 	}
 
 	if lacksSpace {
@@ -120,11 +125,13 @@ func (s *Supervisor) Stall(volume string) (logv1.FileFault, string) {
 
 const fullMessage = "the disk of its host is full"
 
+func (w *worker) isFullWriter() bool { return w.status.IsFull && !w.want.isMirror() }
+
 // endStall follows the end of a process, with Supervisor.mu held. A writer that was full stays so for failureTime, so
 // that its VM is not placed here again.
 func (w *worker) endStall() {
-	if w.status.IsFull && !w.want.isMirror() {
-		w.s.failures[w.want.Volume] = failure{message: fullMessage, until: time.Now().Add(failureTime), isFull: true}
+	if w.isFullWriter() {
+		w.recordFailure(failure{message: fullMessage, isFull: true})
 	}
 	w.status.IsHung = false
 	w.status.IsFull = false

@@ -123,7 +123,10 @@ func TestWriteToFileWaitsForSpace(t *testing.T) {
 
 func TestHungWriteIsReported(t *testing.T) {
 	testtier.SkipUnlessSlow(t)
-	const freeze, thaw = 0xc0045877, 0xc0045878 // FIFREEZE and FITHAW
+	const (
+		freeze = 0xc0045877 // FIFREEZE
+		thaw   = 0xc0045878 // FITHAW
+	)
 
 	r, disk := newStallRig(t)
 	g := r.activate(r.startGuest())

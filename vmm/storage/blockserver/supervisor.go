@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -55,22 +54,26 @@ type Want struct {
 
 func (w Want) isMirror() bool { return w.Guest == "" && !w.Order.GetReplication().GetWriter() }
 
-// socketName identifies the process.
+// socketName identifies the process. A copy that changes its role gets another process.
 func (w Want) socketName() string {
 	if w.Guest != "" {
 		return w.Guest
 	}
-	return hostfs.ShortHash(16, w.Volume, fmt.Sprint(w.Order.Copy), strconv.FormatBool(w.isMirror()))
+	return hostfs.ShortHash(socketNameLength, w.Volume, fmt.Sprint(w.Order.Copy), strconv.FormatBool(w.isMirror()))
 }
 
-const guestPrefix = "g"
+const (
+	socketNameLength = 16
+	guestPrefix      = "g" // is not a hexadecimal digit, so it tells the two kinds of names apart
+)
 
 // NewGuestName returns a name for the block server of one disk in one start of a VM.
-func NewGuestName() string { return guestPrefix + rand.Text()[:15] }
+func NewGuestName() string { return guestPrefix + rand.Text()[:socketNameLength-len(guestPrefix)] }
 
 // failureTime is how long a failure of a writer's disk is reported.
 const failureTime = 2 * time.Minute
 
+// failure is how the disk of a writer has failed.
 type failure struct {
 	message string
 	until   time.Time
@@ -94,7 +97,13 @@ type Supervisor struct {
 
 // NewSupervisor returns a Supervisor without processes. Set adopts those of an earlier daemon.
 func NewSupervisor(cfg Config) (*Supervisor, error) {
-	s := &Supervisor{cfg: cfg, workers: map[string]*worker{}, failures: map[string]failure{}, stopTimeout: stopTimeout, handshakeTimeout: handshakeTimeout}
+	s := &Supervisor{
+		cfg:              cfg,
+		stopTimeout:      stopTimeout,
+		handshakeTimeout: handshakeTimeout,
+		workers:          map[string]*worker{},
+		failures:         map[string]failure{},
+	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s, os.MkdirAll(cfg.Dir, 0o700)
 }
@@ -119,18 +128,32 @@ type GuestDisk struct {
 }
 
 // AddStep adds the block server of a disk to the steps of a shim.
-func (s *Supervisor) AddStep(steps *shim.Steps, d GuestDisk) error {
+func (s *Supervisor) AddStep(steps *shim.Steps, disk GuestDisk) error {
 	self, err := os.Readlink("/proc/self") // differs from Getpid with the /proc of another namespace
-	pid, _ := strconv.Atoi(self)
-	if err := errors.Join(err, hostfs.RemoveStale(filepath.Dir(d.Path), filepath.Base(d.Path))); err != nil {
+	if err != nil {
 		return err
 	}
-	o := options{Control: filepath.Join(s.cfg.Dir, d.Name), Disk: d.Path, IsFile: d.IsFile, Size: d.Size, User: d.User}
-	steps.Programs = map[string]shim.Process{"/" + Name: vmdir.Identify(pid)}
-	steps.Beside = append(steps.Beside, []string{"/" + Name, o.String()})
-	steps.Sockets = append(steps.Sockets, o.Control)
+	pid, _ := strconv.Atoi(self) // the kernel has written the number
+
+	if err := hostfs.RemoveStale(filepath.Dir(disk.Path), filepath.Base(disk.Path)); err != nil {
+		return err
+	}
+
+	opts := options{
+		Control: filepath.Join(s.cfg.Dir, disk.Name),
+		Disk:    disk.Path,
+		IsFile:  disk.IsFile,
+		Size:    disk.Size,
+		User:    disk.User,
+	}
+	program := "/" + Name
+	steps.Programs = map[string]shim.Process{program: vmdir.Identify(pid)} // the executable of this daemon
+	steps.Beside = append(steps.Beside, []string{program, opts.String()})
+	steps.Sockets = append(steps.Sockets, opts.Control)
 	steps.FinishSeconds = uint32(closeTimeout/time.Second) + 1
-	steps.PrivateMounts = steps.PrivateMounts || d.IsFile
+	if disk.IsFile {
+		steps.PrivateMounts = true // see fusedisk.Mount
+	}
 	return nil
 }
 
@@ -138,28 +161,32 @@ func (s *Supervisor) AddStep(steps *shim.Steps, d GuestDisk) error {
 func (s *Supervisor) Set(wants []Want) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	names := map[string]bool{}
+
+	isWanted := map[string]bool{} // by socket name
 	orders := map[string]*logv1.VolumeOrder{}
 	for _, want := range wants {
 		orders[want.Volume] = want.Order
 		if want.IsIdle {
 			continue
 		}
+
 		name := want.socketName()
-		names[name] = true
-		if w := s.workers[name]; w == nil || w.isStopping {
-			s.startWorker(name, want, false)
+		isWanted[name] = true
+		if existing := s.workers[name]; existing == nil || existing.isStopping {
+			s.startWorker(s.newWorker(name, want))
 		}
-		if want.isMirror() {
+		if want.isMirror() { // failures are only about writers
 			delete(s.failures, want.Volume)
 		}
 	}
+
 	for name, w := range s.workers {
-		// A session that is closing may still wait for a Drop.
-		if o := orders[w.want.Volume]; o != nil && (names[name] || o.Copy == w.order.GetCopy()) {
-			w.order = o
+		// An unwanted process gets the orders for its copy too, because a session that is closing may wait for a Drop.
+		order := orders[w.want.Volume]
+		if order != nil && (isWanted[name] || order.Copy == w.order.GetCopy()) {
+			w.order = order
 		}
-		w.isStopping = !names[name]
+		w.isStopping = !isWanted[name]
 		signal(w.wake)
 	}
 }
@@ -168,10 +195,17 @@ func (s *Supervisor) Set(wants []Want) {
 func (s *Supervisor) Sweep() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	entries, _ := os.ReadDir(s.cfg.Dir) // a lock keeps any process that is missed from doing harm
-	for _, e := range entries {
-		if name := e.Name(); s.workers[name] == nil && !strings.HasPrefix(name, guestPrefix) && !strings.HasSuffix(name, "~") {
-			s.startWorker(name, Want{}, true)
+	for _, entry := range entries {
+		name := entry.Name()
+		isForGuest := strings.HasPrefix(name, guestPrefix)
+		isReady := !strings.HasSuffix(name, freshSuffix)
+		isUnknown := s.workers[name] == nil
+		if isUnknown && isReady && !isForGuest {
+			w := s.newWorker(name, Want{})
+			w.isStopping = true
+			s.startWorker(w)
 		}
 	}
 }
@@ -181,32 +215,42 @@ func (s *Supervisor) AwaitClosed(guest string) {
 	s.mu.Lock()
 	w := s.workers[guest]
 	s.mu.Unlock()
-	if w != nil {
-		select {
-		case <-w.done:
-		case <-w.overdue:
-		}
+	if w == nil {
+		return
+	}
+
+	select {
+	case <-w.done:
+	case <-w.overdue:
 	}
 }
 
-// Report adds the proposal and the progress of a volume's session to r, which may be nil. The result is the error of
-// the copy, or "".
-func (s *Supervisor) Report(volume string, r *logv1.ReplicationReport) (message string) {
+// Report adds the proposal and the progress of a volume's session to a report, which may be nil. The result is the
+// error of the copy, or "".
+func (s *Supervisor) Report(volume string, report *logv1.ReplicationReport) (message string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	message = s.failureOf(volume)
 	for _, name := range slices.Sorted(maps.Keys(s.workers)) {
-		switch w := s.workers[name]; {
-		case w.want.Volume != volume:
-		case w.want.isMirror():
+		w := s.workers[name]
+		if w.want.Volume != volume {
+			continue
+		}
+
+		if w.want.isMirror() {
 			if w.status.Error != "" && !w.isStopping {
 				message = w.status.Error
 			}
-		case w.status.Begun && !w.status.Ended && r != nil:
-			r.InSession = true
-			r.Change = w.status.Change
-			r.Progress = w.status.Progress
-			r.Healed = w.status.Healed
+			continue
+		}
+
+		isInSession := w.status.Begun && !w.status.Ended
+		if isInSession && report != nil {
+			report.InSession = true
+			report.Change = w.status.Change
+			report.Progress = w.status.Progress
+			report.Healed = w.status.Healed
 		}
 	}
 	return message
@@ -227,41 +271,53 @@ func (s *Supervisor) failureOf(volume string) string {
 }
 
 // Accept passes an unauthenticated connection to the receiver that it names, or closes it. Marker was read already.
-func (s *Supervisor) Accept(c *net.TCPConn) {
-	defer c.Close()
-	s.handshakes.add(c)
-	defer s.handshakes.remove(c)
+func (s *Supervisor) Accept(conn *net.TCPConn) {
+	defer conn.Close() // the receiver gets its own descriptor
+	s.handshakes.add(conn)
+	defer s.handshakes.remove(conn)
+
 	key := make([]byte, ed25519.PublicKeySize)
-	_ = c.SetDeadline(time.Now().Add(s.handshakeTimeout)) // the read fails, too
-	if _, err := io.ReadFull(c, key); err != nil {
+	_ = conn.SetDeadline(time.Now().Add(s.handshakeTimeout)) // the read fails, too
+	if _, err := io.ReadFull(conn, key); err != nil {
 		return
 	}
-	var control *net.UnixConn
+
+	if control := s.controlOfMirror(key); control != nil {
+		passStream(control, conn)
+	}
+}
+
+// controlOfMirror returns the control connection of the receiver with a public key, or nil.
+func (s *Supervisor) controlOfMirror(key []byte) (control *net.UnixConn) {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	for _, w := range s.workers {
 		if bytes.Equal(w.key, key) && !w.isStopping {
 			control = w.control
 		}
 	}
-	s.mu.Unlock()
-	if control == nil {
-		return
-	}
-	// A receiver that does not keep up loses the connection, and the writer tries again.
-	withFD(c, func(fd int) {
-		withFD(control, func(to int) {
-			_ = unix.Sendmsg(to, []byte(`{"stream":true}`), unix.UnixRights(fd), nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+	return control
+}
+
+// passStream sends command.Stream with a connection, and never waits. A receiver that does not keep up loses the
+// connection, and the writer tries again.
+func passStream(control *net.UnixConn, stream *net.TCPConn) {
+	packet := []byte(`{"stream":true}`)
+	withFD(stream, func(streamFD int) {
+		withFD(control, func(controlFD int) {
+			_ = unix.Sendmsg(controlFD, packet, unix.UnixRights(streamFD), nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 		})
 	})
 }
 
-// Kill ends the block servers with a control socket in dir, as a crash of their host would.
-func Kill(dir string) (err error) {
-	entries, _ := os.ReadDir(dir) // the directory may not exist
-	for _, e := range entries {
-		if c, refused := dialControl(filepath.Join(dir, e.Name())); refused == nil {
-			err = errors.Join(err, killPeer(c), c.Close())
+// Supervises reports whether s has a block server for a volume, even one that is closing.
+func (s *Supervisor) Supervises(volume string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, w := range s.workers {
+		if w.want.Volume == volume {
+			return true
 		}
 	}
-	return err
+	return false
 }

@@ -47,11 +47,17 @@ var errWrongKey = errors.New("the other side does not have the key that the clus
 // pinnedTLS returns the configuration for either side of a stream.
 func pinnedTLS(own tls.Certificate, peer []byte) *tls.Config {
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{own}, NextProtos: []string{streamProtocol},
-		ClientAuth: tls.RequireAnyClientCert, SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
+		MinVersion:                  tls.VersionTLS13,
+		Certificates:                []tls.Certificate{own},
+		NextProtos:                  []string{streamProtocol},
+		ClientAuth:                  tls.RequireAnyClientCert,
+		SessionTicketsDisabled:      true,
+		DynamicRecordSizingDisabled: true,
+
 		InsecureSkipVerify: true, // VerifyConnection replaces the check of the chain
-		VerifyConnection: func(s tls.ConnectionState) error {
-			if key, ok := s.PeerCertificates[0].PublicKey.(ed25519.PublicKey); !ok || !bytes.Equal(key, peer) {
+		VerifyConnection: func(state tls.ConnectionState) error {
+			key, isEd25519 := state.PeerCertificates[0].PublicKey.(ed25519.PublicKey)
+			if !isEd25519 || !bytes.Equal(key, peer) {
 				return errWrongKey
 			}
 			return nil
@@ -59,45 +65,62 @@ func pinnedTLS(own tls.Certificate, peer []byte) *tls.Config {
 	}
 }
 
+const helloBytes = 8 + 8 + 8
+
 func writeHello(w io.Writer, epoch *logv1.Incarnation, size uint64) error {
-	_, err := w.Write(be.AppendUint64(be.AppendUint64(be.AppendUint64(nil, epoch.GetGeneration()), epoch.GetIndex()), size))
+	hello := be.AppendUint64(nil, epoch.GetGeneration())
+	hello = be.AppendUint64(hello, epoch.GetIndex())
+	hello = be.AppendUint64(hello, size)
+	_, err := w.Write(hello)
 	return err
 }
 
 func readHello(r io.Reader) (epoch *logv1.Incarnation, size uint64, err error) {
-	var b [24]byte
-	_, err = io.ReadFull(r, b[:])
-	return &logv1.Incarnation{Generation: be.Uint64(b[:]), Index: be.Uint64(b[8:])}, be.Uint64(b[16:]), err
+	var hello [helloBytes]byte
+	if _, err := io.ReadFull(r, hello[:]); err != nil {
+		return nil, 0, err
+	}
+
+	epoch = &logv1.Incarnation{Generation: be.Uint64(hello[0:]), Index: be.Uint64(hello[8:])}
+	size = be.Uint64(hello[16:])
+	return epoch, size, nil
 }
 
 func writeWelcome(w io.Writer, label *logv1.CopyLabel) error {
 	data, err := proto.Marshal(label)
-	if err == nil {
-		_, err = w.Write(append(be.AppendUint16(nil, uint16(len(data))), data...))
+	if err != nil {
+		return err
 	}
+
+	length := be.AppendUint16(nil, uint16(len(data)))
+	_, err = w.Write(append(length, data...))
 	return err
 }
 
 func readWelcome(r io.Reader) (*logv1.CopyLabel, error) {
-	var b [2]byte
-	if _, err := io.ReadFull(r, b[:]); err != nil {
+	var length [2]byte
+	if _, err := io.ReadFull(r, length[:]); err != nil {
 		return nil, err
 	}
-	data := make([]byte, be.Uint16(b[:]))
+
+	data := make([]byte, be.Uint16(length[:]))
 	if _, err := io.ReadFull(r, data); err != nil {
 		return nil, err
 	}
 	return replica.DecodeLabel(data)
 }
 
-const messageHeader = 21
+const messageHeader = 1 + 8 + 8 + 4
 
-func writeMessage(w io.Writer, m replica.Message) error {
-	b := append(make([]byte, 0, messageHeader), byte(m.Kind))
-	if _, err := w.Write(be.AppendUint32(be.AppendUint64(be.AppendUint64(b, m.Offset), m.Length), uint32(len(m.Data)))); err != nil {
+func writeMessage(w io.Writer, message replica.Message) error {
+	header := append(make([]byte, 0, messageHeader), byte(message.Kind))
+	header = be.AppendUint64(header, message.Offset)
+	header = be.AppendUint64(header, message.Length)
+	header = be.AppendUint32(header, uint32(len(message.Data)))
+	if _, err := w.Write(header); err != nil {
 		return err
 	}
-	_, err := w.Write(m.Data)
+	_, err := w.Write(message.Data)
 	return err
 }
 
@@ -109,32 +132,36 @@ type messageReader struct {
 
 // next returns a message whose data are valid until the next call.
 func (r *messageReader) next() (replica.Message, error) {
-	var b [messageHeader]byte
-	if _, err := io.ReadFull(r.r, b[:]); err != nil {
+	var header [messageHeader]byte
+	if _, err := io.ReadFull(r.r, header[:]); err != nil {
 		return replica.Message{}, err
 	}
-	size := int(be.Uint32(b[17:]))
+	message := replica.Message{Kind: replica.Kind(header[0]), Offset: be.Uint64(header[1:]), Length: be.Uint64(header[9:])}
+
+	size := int(be.Uint32(header[17:]))
 	if size > nbd.MaxData { // also the size of a run of replica.DefaultConfig
 		return replica.Message{}, replica.ErrProtocol
 	}
 	if size > len(r.buffer) {
 		r.buffer = make([]byte, size)
 	}
-	_, err := io.ReadFull(r.r, r.buffer[:size])
-	return replica.Message{Kind: replica.Kind(b[0]), Offset: be.Uint64(b[1:]), Length: be.Uint64(b[9:]), Data: r.buffer[:size]}, err
+
+	message.Data = r.buffer[:size]
+	_, err := io.ReadFull(r.r, message.Data)
+	return message, err
 }
 
-const ackHeader = 21
+const ackHeader = 1 + 8 + 8 + 4
 
-func writeAck(w io.Writer, a replica.Ack) error {
-	header := append(make([]byte, 0, ackHeader), byte(a.Kind))
-	header = be.AppendUint64(header, a.Differing)
-	header = be.AppendUint64(header, a.Unreadable)
-	header = be.AppendUint32(header, uint32(len(a.Data)))
+func writeAck(w io.Writer, ack replica.Ack) error {
+	header := append(make([]byte, 0, ackHeader), byte(ack.Kind))
+	header = be.AppendUint64(header, ack.Differing)
+	header = be.AppendUint64(header, ack.Unreadable)
+	header = be.AppendUint32(header, uint32(len(ack.Data)))
 	if _, err := w.Write(header); err != nil {
 		return err
 	}
-	_, err := w.Write(a.Data)
+	_, err := w.Write(ack.Data)
 	return err
 }
 

@@ -3,7 +3,6 @@ package blockserver
 import (
 	"bytes"
 	"crypto/ed25519"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -17,14 +16,16 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
 const (
 	// pollInterval is the time between two looks at a socket or a lock, and also limits the rate of statuses.
 	pollInterval = 10 * time.Millisecond
-	// restartDelay follows the end of a process that is still wanted. After an error, the delay is ten times as long.
+	// guestInterval is the time between two looks for the socket of a process under a shim.
+	guestInterval = 3 * pollInterval
+	// restartDelay follows the end of a process that is still wanted, and errorDelay follows an error.
 	restartDelay = time.Second
+	errorDelay   = 10 * restartDelay
 	// stopTimeout is how long a process may take for a close command.
 	stopTimeout = closeTimeout + 2*time.Second
 )
@@ -33,9 +34,10 @@ const (
 type worker struct {
 	s      *Supervisor
 	want   Want
-	socket string
-	wake   chan struct{}
-	done   chan struct{}
+	name   string        // in Supervisor.workers
+	socket string        // the path of the control socket
+	wake   chan struct{} // signals a change of order or isStopping
+	done   chan struct{} // closed when the goroutine has ended
 	// overdue is closed when the session for a guest has not ended within stopTimeout.
 	overdue chan struct{}
 
@@ -47,26 +49,37 @@ type worker struct {
 	status     status
 }
 
-// startWorker replaces the worker with a name. The new one begins when the old one has ended.
-func (s *Supervisor) startWorker(name string, want Want, isStopping bool) {
+func (s *Supervisor) newWorker(name string, want Want) *worker {
+	return &worker{
+		s:       s,
+		want:    want,
+		name:    name,
+		socket:  filepath.Join(s.cfg.Dir, name),
+		wake:    make(chan struct{}, 1),
+		done:    make(chan struct{}),
+		overdue: make(chan struct{}),
+		order:   want.Order,
+	}
+}
+
+// startWorker replaces the worker with the same name. The new one begins when the old one has ended.
+func (s *Supervisor) startWorker(w *worker) {
 	if s.ctx.Err() != nil {
 		return
 	}
-	before := s.workers[name]
-	w := &worker{
-		s: s, want: want, order: want.Order, isStopping: isStopping, socket: filepath.Join(s.cfg.Dir, name),
-		wake: make(chan struct{}, 1), done: make(chan struct{}), overdue: make(chan struct{}),
-	}
-	s.workers[name] = w
+
+	previous := s.workers[w.name]
+	s.workers[w.name] = w
 	s.running.Go(func() {
 		defer close(w.done)
-		if before != nil {
-			<-before.done
+		if previous != nil {
+			<-previous.done
 		}
+
 		w.run()
 		w.change(func() {
-			if s.workers[name] == w {
-				delete(s.workers, name)
+			if s.workers[w.name] == w { // otherwise the next worker is waiting already
+				delete(s.workers, w.name)
 			}
 		})
 	})
@@ -86,31 +99,31 @@ func (w *worker) current() (order *logv1.VolumeOrder, isStopping bool) {
 	return w.order, w.isStopping
 }
 
+// run connects to the process again and again, until the worker has stopped it or the Supervisor is closed.
 func (w *worker) run() {
 	for w.s.ctx.Err() == nil {
 		_, isStopping := w.current()
-		c, err := dialControl(w.socket)
 		delay := restartDelay
+
+		conn, err := dialControl(w.socket)
+		isMissing := err != nil && !isStopping
 		switch {
-		case err == nil:
-		case isStopping:
-		case w.want.Guest != "": // the shim is starting the process, or ending the VM
-			delay = 3 * pollInterval
-		case w.s.Failure(w.want.Volume) == "": // a session would drop the copies that the cluster can move to
-			if c, err = w.spawn(); err != nil && w.s.ctx.Err() == nil {
-				w.s.cfg.Log.Warn("failed to start the block server of a copy", "volume", w.want.Volume, "err", err)
-				w.accept(status{Error: "start the block server: " + err.Error()})
-			}
+		case isMissing && w.want.Guest != "": // the shim is starting the process, or ending the VM
+			delay = guestInterval
+		case isMissing:
+			conn = w.startProcess()
 		}
-		if c != nil {
-			isStopping = w.serve(c)
+		if conn != nil {
+			isStopping = w.serve(conn)
 		}
-		if w.status.Error != "" { // only this goroutine changes it
-			delay = 10 * restartDelay
-		}
+
 		if isStopping && w.s.ctx.Err() == nil {
 			_ = os.Remove(w.socket) // the process may never have created it
 			return
+		}
+
+		if w.status.Error != "" { // only this goroutine changes it
+			delay = errorDelay
 		}
 		w.pause(delay)
 	}
@@ -118,7 +131,8 @@ func (w *worker) run() {
 
 // pause waits for a time, unless the worker must stop.
 func (w *worker) pause(delay time.Duration) {
-	for end := time.After(delay); ; {
+	end := time.After(delay)
+	for {
 		if _, isStopping := w.current(); isStopping {
 			return
 		}
@@ -132,48 +146,41 @@ func (w *worker) pause(delay time.Duration) {
 	}
 }
 
-// spawn starts a process in a session of its own, and connects to it.
+// startProcess starts a process without a guest, and returns its control connection, or nil.
+func (w *worker) startProcess() *net.UnixConn {
+	// After a failure of this disk, a session would drop the copies that the cluster can move to.
+	if w.s.Failure(w.want.Volume) != "" {
+		return nil
+	}
+
+	conn, err := w.spawn()
+	if err != nil && w.s.ctx.Err() == nil {
+		w.s.cfg.Log.Warn("failed to start the block server of a copy", "volume", w.want.Volume, "err", err)
+		w.accept(status{Error: "start the block server: " + err.Error()})
+	}
+	return conn
+}
+
+// spawn starts a process, and connects to it.
 func (w *worker) spawn() (*net.UnixConn, error) {
 	// Not a pipe: the process outlives the daemon.
 	fd, err := unix.MemfdCreate("stderr", unix.MFD_CLOEXEC)
 	if err != nil {
 		return nil, os.NewSyscallError("memfd_create", err)
 	}
-	log := os.NewFile(uintptr(fd), "stderr")
-	cmd := &exec.Cmd{
-		Path:        "/proc/self/exe", // an upgrade may have replaced the file
-		Args:        []string{Name, options{Control: w.socket, IsMirror: w.want.isMirror(), User: w.s.cfg.User}.String()},
-		Env:         []string{}, // the daemon's environment may have secrets
-		Dir:         "/",
-		Stderr:      log,
-		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
-	}
-	if w.s.cfg.Cgroup != "" {
-		f, err := os.Open(w.s.cfg.Cgroup)
-		if err != nil {
-			return nil, errors.Join(err, log.Close())
-		}
-		defer f.Close()
-		cmd.SysProcAttr.CgroupFD = int(f.Fd())
-		cmd.SysProcAttr.UseCgroupFD = true
-	}
-	if err := cmd.Start(); err != nil {
-		return nil, errors.Join(err, log.Close())
+	stderr := os.NewFile(uintptr(fd), "stderr")
+
+	cmd, err := w.execute(stderr)
+	if err != nil {
+		return nil, errors.Join(err, stderr.Close())
 	}
 	ended := make(chan error, 1)
-	go func() {
-		defer log.Close()
-		err := cmd.Wait()
-		text := make([]byte, 1024)
-		n, _ := log.ReadAt(text, 0)
-		ended <- fmt.Errorf("%q (%w)", bytes.TrimSpace(text[:n]), err)
-		if err != nil && w.s.ctx.Err() == nil {
-			w.s.cfg.Log.Warn("the block server of a copy has failed", "volume", w.want.Volume, "err", err, "output", string(text[:n]))
-		}
-	}()
-	for timeout := time.After(firstDaemonTimeout); ; {
-		if c, err := dialControl(w.socket); err == nil {
-			return c, nil
+	go w.reap(cmd, stderr, ended)
+
+	timeout := time.After(firstDaemonTimeout)
+	for {
+		if conn, err := dialControl(w.socket); err == nil {
+			return conn, nil
 		}
 		select {
 		case err := <-ended:
@@ -187,109 +194,178 @@ func (w *worker) spawn() (*net.UnixConn, error) {
 	}
 }
 
+// execute starts the executable of this daemon as a block server, in a Unix session of its own.
+func (w *worker) execute(stderr *os.File) (*exec.Cmd, error) {
+	opts := options{Control: w.socket, IsMirror: w.want.isMirror(), User: w.s.cfg.User}
+	cmd := &exec.Cmd{
+		Path:        "/proc/self/exe", // an upgrade may have replaced the file
+		Args:        []string{Name, opts.String()},
+		Env:         []string{}, // the daemon's environment may have secrets
+		Dir:         "/",
+		Stderr:      stderr,
+		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
+	}
+
+	if w.s.cfg.Cgroup != "" {
+		cgroup, err := os.Open(w.s.cfg.Cgroup)
+		if err != nil {
+			return nil, err
+		}
+		defer cgroup.Close()
+		cmd.SysProcAttr.CgroupFD = int(cgroup.Fd())
+		cmd.SysProcAttr.UseCgroupFD = true
+	}
+
+	return cmd, cmd.Start()
+}
+
+// reap waits for a process, sends how it has ended, and closes its stderr.
+func (w *worker) reap(cmd *exec.Cmd, stderr *os.File, ended chan<- error) {
+	const maxOutputBytes = 1024
+	defer stderr.Close()
+	err := cmd.Wait()
+
+	output := make([]byte, maxOutputBytes)
+	length, _ := stderr.ReadAt(output, 0) // a shorter output comes with io.EOF
+	output = output[:length]
+
+	ended <- fmt.Errorf("%q (%w)", bytes.TrimSpace(output), err)
+	if err != nil && w.s.ctx.Err() == nil {
+		w.s.cfg.Log.Warn("the block server of a copy has failed", "volume", w.want.Volume, "err", err, "output", string(output))
+	}
+}
+
 // accept records an untrusted status.
-func (w *worker) accept(st status) {
-	st.sanitize(w.want.isMirror())
+func (w *worker) accept(next status) {
+	next.sanitize(w.want.isMirror())
 	w.change(func() {
-		if st.DiskFailed && !w.status.DiskFailed && !w.want.isMirror() {
-			w.s.failures[w.want.Volume] = failure{message: st.Error, until: time.Now().Add(failureTime), isFull: st.IsFull}
+		hasJustFailed := next.DiskFailed && !w.status.DiskFailed
+		if hasJustFailed && !w.want.isMirror() {
+			w.recordFailure(failure{message: next.Error, isFull: next.IsFull})
 		}
-		if st.Error != "" && st.Error != w.status.Error {
-			w.s.cfg.Log.Warn("a block server reports an error", "volume", w.want.Volume, "err", st.Error)
+		if next.Error != "" && next.Error != w.status.Error {
+			w.s.cfg.Log.Warn("a block server reports an error", "volume", w.want.Volume, "err", next.Error)
 		}
-		w.status = st
+		w.status = next
 	})
 }
 
-// readStatuses returns a channel that is closed when the connection has ended. The caller must drain it.
-func readStatuses(c *net.UnixConn) <-chan status {
-	statuses := make(chan status)
-	go func() {
-		defer close(statuses)
-		for buffer := make([]byte, maxPacket); ; time.Sleep(pollInterval) {
-			var st status
-			n, err := c.Read(buffer)
-			if errors.Is(err, unix.ECONNRESET) { // the process has exited with an unread command; its last status follows
-				continue
-			}
-			if err != nil || json.Unmarshal(buffer[:n], &st) != nil {
-				return
-			}
-			statuses <- st
-		}
-	}()
-	return statuses
+// recordFailure makes the Supervisor report a failure for failureTime. The caller holds Supervisor.mu.
+func (w *worker) recordFailure(f failure) {
+	f.until = time.Now().Add(failureTime)
+	w.s.failures[w.want.Volume] = f
+}
+
+// exchange is the state of one control connection.
+type exchange struct {
+	conn    *net.UnixConn
+	last    *status // nil before the first
+	isBegun bool    // the process has its copy, or the reason why it gets none
+	sent    *logv1.VolumeOrder
+	retry   <-chan time.Time // when to repeat a command that has failed
 }
 
 // serve exchanges commands and statuses until the connection ends, and reports whether it has stopped the process.
-func (w *worker) serve(c *net.UnixConn) (hasStopped bool) {
-	statuses := readStatuses(c)
-	defer func() {
-		c.Close()
-		for range statuses {
-		}
-		w.change(w.endStall)
-		w.change(func() {
-			w.control = nil
-			w.status.Change = nil
-			w.status.Progress = nil
-		})
-	}()
-	var (
-		sent            *logv1.VolumeOrder
-		last            *status // nil before the first
-		isBegun         bool
-		retry, deadline <-chan time.Time
-	)
+func (w *worker) serve(conn *net.UnixConn) (hasStopped bool) {
+	statuses := readStatuses(conn)
+	defer w.disconnect(conn, statuses)
+
+	state := exchange{conn: conn}
 	files := w.identifyFiles()
+	isForGuest := w.want.Guest != ""
+	var stopDeadline <-chan time.Time // nil until the close command
+
 	for {
 		order, isStopping := w.current()
-		// A receiver would keep writing to the old files, and showing the old key. The next one opens the present ones.
-		if now := w.identifyFiles(); now != files {
-			files = now
-			_ = sendPacket(c, command{Close: true}) // it fails only if the process has ended
+
+		// If the files were replaced, a receiver would keep writing to the old ones, and showing the old key. The next
+		// receiver opens the present ones.
+		if present := w.identifyFiles(); present != files {
+			files = present
+			_ = sendPacket(conn, command{Close: true}) // it fails only if the process has ended
 		}
-		if last != nil && !last.Ended && order != nil {
-			if isBegun = isBegun || last.Begun; !isBegun && !isStopping {
-				if isBegun = w.begin(c); !isBegun {
-					retry = time.After(pollInterval)
-				}
-			}
-			if isBegun && !proto.Equal(order, sent) {
-				if w.sendOrder(c, order) == nil {
-					sent = order
-				} else {
-					retry = time.After(restartDelay)
-				}
-			}
+
+		w.sendCopyAndOrder(&state, order, isStopping)
+
+		if isStopping && stopDeadline == nil {
+			stopDeadline = time.After(w.s.stopTimeout)
+			_ = sendPacket(conn, command{Close: true}) // the deadline covers a failure
 		}
-		if isStopping && deadline == nil {
-			deadline = time.After(w.s.stopTimeout)
-			_ = sendPacket(c, command{Close: true}) // the deadline covers a failure
-		}
-		if isStopping && last != nil && last.Ended && w.want.Guest != "" {
+
+		// The process for a guest outlives its session, so its connection does not end.
+		hasEnded := state.last != nil && state.last.Ended
+		if isStopping && isForGuest && hasEnded {
 			return true
 		}
+
 		select {
-		case st, ok := <-statuses:
-			if !ok {
+		case next, isConnected := <-statuses:
+			if !isConnected {
 				return isStopping
 			}
-			w.accept(st)
-			last = &st
-		case <-w.wake:
-		case <-retry:
-		case <-deadline:
-			if w.want.Guest != "" { // its end would end a VM in the middle of a move; the shim ends it with the VM
-				close(w.overdue)
-				break
+			w.accept(next)
+			state.last = &next
+
+		case <-stopDeadline:
+			if !isForGuest {
+				err := killPeer(conn)
+				w.s.cfg.Log.Warn("killing a block server that does not end", "volume", w.want.Volume, "err", err)
+				return true
 			}
-			w.s.cfg.Log.Warn("killing a block server that does not end", "volume", w.want.Volume, "err", killPeer(c))
-			return true
+			// Killing this process would end a VM in the middle of a move. The shim ends it with the VM.
+			close(w.overdue)
+
+		case <-w.wake:
+		case <-state.retry:
 		case <-w.s.ctx.Done():
 			return false
 		}
 	}
+}
+
+// sendCopyAndOrder gives a running process what it still lacks: first the files of its copy, and then the newest order.
+func (w *worker) sendCopyAndOrder(state *exchange, order *logv1.VolumeOrder, isStopping bool) {
+	isRunning := state.last != nil && !state.last.Ended
+	if !isRunning || order == nil {
+		return
+	}
+
+	if state.last.Begun { // also if an earlier daemon has passed the copy
+		state.isBegun = true
+	}
+	if !state.isBegun {
+		if isStopping {
+			return
+		}
+		if !w.begin(state.conn) {
+			state.retry = time.After(pollInterval)
+			return
+		}
+		state.isBegun = true
+	}
+
+	if proto.Equal(order, state.sent) {
+		return
+	}
+	if err := w.sendOrder(state.conn, order); err != nil {
+		state.retry = time.After(restartDelay)
+		return
+	}
+	state.sent = order
+}
+
+// disconnect closes a control connection, and forgets what was true only while the process was connected.
+func (w *worker) disconnect(conn *net.UnixConn, statuses <-chan status) {
+	conn.Close()
+	for range statuses { // lets the goroutine of readStatuses end
+	}
+
+	w.change(w.endStall)
+	w.change(func() {
+		w.control = nil
+		w.status.Change = nil
+		w.status.Progress = nil
+	})
 }
 
 // fileSet identifies the files of a mirror. The receiver keeps the disk and the label open, so no new file gets their
@@ -304,6 +380,7 @@ func (w *worker) identifyFiles() fileSet {
 	if !w.want.isMirror() || w.want.Dir == "" {
 		return fileSet{}
 	}
+
 	inodeOf := func(name string) uint64 {
 		var st unix.Stat_t
 		_ = unix.Lstat(filepath.Join(w.want.Dir, name), &st) // st stays zero
@@ -315,84 +392,97 @@ func (w *worker) identifyFiles() fileSet {
 }
 
 // sendOrder passes an order on. A receiver gets streams only afterwards.
-func (w *worker) sendOrder(c *net.UnixConn, order *logv1.VolumeOrder) error {
+func (w *worker) sendOrder(conn *net.UnixConn, order *logv1.VolumeOrder) error {
 	cmd := command{Order: proto.CloneOf(order.Replication), MaxSize: order.SizeMib << 20}
 	cmd.Order.Prefetch = nil
-	if err := sendPacket(c, cmd); err != nil || !w.want.isMirror() {
+	if err := sendPacket(conn, cmd); err != nil {
 		return err
 	}
-	key, err := readKey(w.want.Dir)
-	if err == nil {
-		w.change(func() {
-			w.key = key.Public().(ed25519.PublicKey)
-			w.control = c
-		})
+	if !w.want.isMirror() {
+		return nil
 	}
-	return err
+
+	// From now on, Supervisor.Accept finds the receiver by its key.
+	key, err := readKey(w.want.Dir)
+	if err != nil {
+		return err
+	}
+	w.change(func() {
+		w.key = key.Public().(ed25519.PublicKey)
+		w.control = conn
+	})
+	return nil
 }
 
 // begin passes the copy to the process, or the reason why that is impossible. After false, the call must be repeated.
-func (w *worker) begin(c *net.UnixConn) bool {
-	cmd := command{Begin: true}
-	var fds []int
-	var err error
-	for _, name := range []string{DiskFile, LabelFile} {
-		var f *os.File
-		if f, err = os.OpenFile(filepath.Join(w.want.Dir, name), os.O_RDWR|unix.O_NOFOLLOW, 0); err != nil {
-			break
-		}
-		defer f.Close()
-		fds = append(fds, int(f.Fd()))
-	}
-	// The process gets the locks with the descriptors. That of the disk keeps others from deleting or attaching it.
-	for i := 0; err == nil && i < len(fds); i++ {
-		err = unix.Flock(fds[i], unix.LOCK_EX|unix.LOCK_NB)
-	}
-	if err == unix.EWOULDBLOCK {
-		return false // the previous process is ending
-	}
-	if err == nil && w.want.Saved != "" {
-		// A copy on a full disk must start too.
-		if saved, err := openSaved(w.want.Saved); err != nil {
-			w.s.cfg.Log.Warn("failed to open the archive for the saved regions of a copy", "volume", w.want.Volume, "err", err)
-		} else {
-			defer saved.Close()
-			fds = append(fds, int(saved.Fd()))
-		}
-	}
-	if err == nil && w.want.isMirror() {
-		cmd.Key, err = readKey(w.want.Dir)
+func (w *worker) begin(conn *net.UnixConn) bool {
+	err := w.sendCopy(conn)
+	if errors.Is(err, errRepeatBegin) {
+		return false
 	}
 	if err != nil {
-		cmd = command{Fail: err.Error()}
-		fds = nil
+		return sendPacket(conn, command{Fail: err.Error()}) == nil
 	}
-	return sendPacket(c, cmd, fds...) == nil
+	return true
 }
 
-// withFD calls f with the descriptor of a connection, unless that is closed.
-func withFD(c syscall.Conn, f func(fd int)) {
-	if raw, err := c.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { f(int(fd)) })
+// errRepeatBegin means that nothing is wrong with a copy, but the process does not have it yet.
+var errRepeatBegin = errors.New("the begin command must be repeated")
+
+// sendCopy opens and locks the files of the copy, and sends them with a begin command.
+func (w *worker) sendCopy(conn *net.UnixConn) error {
+	var fds []int
+	for _, name := range []string{DiskFile, LabelFile} {
+		file, err := os.OpenFile(filepath.Join(w.want.Dir, name), os.O_RDWR|unix.O_NOFOLLOW, 0)
+		if err != nil {
+			return err
+		}
+		defer file.Close() // the process gets its own descriptors
+		fds = append(fds, int(file.Fd()))
 	}
+
+	// The process gets the locks with the descriptors. That of the disk keeps others from deleting or attaching it.
+	for _, fd := range fds {
+		err := unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB)
+		if err == unix.EWOULDBLOCK {
+			return errRepeatBegin // the previous process is ending
+		}
+		if err != nil {
+			return err
+		}
+	}
+
+	if archive := w.openArchive(); archive != nil {
+		defer archive.Close()
+		fds = append(fds, int(archive.Fd()))
+	}
+
+	cmd := command{Begin: true}
+	if w.want.isMirror() {
+		key, err := readKey(w.want.Dir)
+		if err != nil {
+			return err
+		}
+		cmd.Key = key
+	}
+
+	if err := sendPacket(conn, cmd, fds...); err != nil {
+		return errRepeatBegin
+	}
+	return nil
 }
 
-// killPeer kills the process that listens on a control socket, unless the connection has ended.
-func killPeer(c *net.UnixConn) (err error) {
-	withFD(c, func(fd int) {
-		var peer *unix.Ucred
-		if peer, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED); err != nil || peer.Pid <= 0 {
-			return
-		}
-		// A process closes its sockets before its pid is free. So while the connection is open, p is that process.
-		p := vmdir.Identify(int(peer.Pid))
-		state := []unix.PollFd{{Fd: int32(fd)}}
-		for err = unix.EINTR; err == unix.EINTR; {
-			_, err = unix.Poll(state, 0)
-		}
-		if err == nil && state[0].Revents&unix.POLLHUP == 0 {
-			err = vmdir.KillProcess(p)
-		}
-	})
-	return err
+// openArchive returns the archive for saved regions, or nil. A failure is only logged, because a copy on a full disk
+// must start too.
+func (w *worker) openArchive() *os.File {
+	if w.want.Saved == "" {
+		return nil
+	}
+
+	archive, err := openSaved(w.want.Saved)
+	if err != nil {
+		w.s.cfg.Log.Warn("failed to open the archive for the saved regions of a copy", "volume", w.want.Volume, "err", err)
+		return nil
+	}
+	return archive
 }

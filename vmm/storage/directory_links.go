@@ -19,10 +19,12 @@ const (
 // A missing element counts as a directory, because a start may create it.
 func CheckLinks(dir, name string) error {
 	errLeaves := fmt.Errorf("%.200q leaves the directory of the VM through a symbolic link: replace the link with the file", name)
-	at := "."
-	rest := strings.Split(name, "/")
 
-	for links := 0; len(rest) > 0; {
+	// The path is resolved one element at a time, as by the kernel. The target of a link takes the place of its element.
+	at := "." // relative to dir
+	rest := strings.Split(name, "/")
+	links := 0
+	for len(rest) > 0 {
 		at = filepath.Join(at, rest[0])
 		rest = rest[1:]
 		if !filepath.IsLocal(at) {
@@ -39,11 +41,13 @@ func CheckLinks(dir, name string) error {
 		}
 
 		links++
+		if links > maxLinks {
+			return fmt.Errorf("%.200q: %w", name, unix.ELOOP)
+		}
+
 		target, isInStore := strings.CutPrefix(target, nixStore)
 		switch {
-		case links > maxLinks:
-			return fmt.Errorf("%.200q: %w", name, unix.ELOOP)
-		case isInStore:
+		case isInStore: // from here on, the path must stay in the store
 			dir = nixStore
 			at = "."
 		case filepath.IsAbs(target):

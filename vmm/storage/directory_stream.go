@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	"google.golang.org/protobuf/encoding/protodelim"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/nix"
@@ -25,26 +24,6 @@ import (
 // A directory is copied as a stream of VolumeData. Each entry is a header, and a file continues with
 // chunks and a checksum. An end with the number of entries follows the last one. Subdirectories
 // are shares of the guest, so owners, modes and extended attributes are kept.
-
-// partWriter returns a function that writes the next message of a stream.
-func partWriter(w io.Writer) func(*logv1.VolumeData) error {
-	return func(part *logv1.VolumeData) error {
-		_, err := protodelim.MarshalTo(w, part)
-		return err
-	}
-}
-
-// partReader returns a function that reads the next message of a stream. Each stream has its own end, so EOF is an error.
-func partReader(r *bufio.Reader) func() (*logv1.VolumeData, error) {
-	return func() (*logv1.VolumeData, error) {
-		part := &logv1.VolumeData{}
-		err := protodelim.UnmarshalFrom(r, part)
-		if err == io.EOF {
-			err = io.ErrUnexpectedEOF
-		}
-		return part, err
-	}
-}
 
 // NixDirectory marks a directory as that of a Nix runner. It is nil for that of a process, in which the host follows no link.
 type NixDirectory struct {
@@ -59,6 +38,7 @@ func SendDirectory(ctx context.Context, dir string, isNix bool, w io.Writer, ver
 			return fmt.Errorf("%s: %w", dir, err)
 		}
 	}
+
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
@@ -67,13 +47,13 @@ func SendDirectory(ctx context.Context, dir string, isNix bool, w io.Writer, ver
 
 	send := partWriter(w)
 	entries := uint64(0)
-	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
-		if err != nil || name == "." {
+	err = fs.WalkDir(root.FS(), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil {
 			return err
 		}
 		isWrittenByHost := isNix && (name == nix.HostKeyImage || name == nix.AgentImage)
-		hasNoData := e.Type()&(fs.ModeSocket|fs.ModeNamedPipe) != 0
-		if isWrittenByHost || hasNoData {
+		hasNoData := entry.Type()&(fs.ModeSocket|fs.ModeNamedPipe) != 0
+		if name == "." || isWrittenByHost || hasNoData {
 			return nil
 		}
 
@@ -90,69 +70,92 @@ func SendDirectory(ctx context.Context, dir string, isNix bool, w io.Writer, ver
 	if err := verify(); err != nil {
 		return err
 	}
-	return send(&logv1.VolumeData{Part: &logv1.VolumeData_End{End: &logv1.VolumeEnd{Chunks: entries}}})
+	return send(endPart(&logv1.VolumeEnd{Chunks: entries}))
 }
 
-func sendEntry(ctx context.Context, root *os.Root, name string, send func(*logv1.VolumeData) error) error {
+// sendEntry sends a regular file, a directory without its entries, or a symbolic link.
+func sendEntry(ctx context.Context, root *os.Root, name string, send sendFunc) error {
 	info, err := root.Lstat(name)
 	if err != nil {
 		return err
 	}
-	st := info.Sys().(*syscall.Stat_t)
-	a := &logv1.FileAttributes{Mode: st.Mode, Uid: st.Uid, Gid: st.Gid, ModifiedNs: info.ModTime().UnixNano()}
-	header := &logv1.VolumeHeader{Name: name, Bytes: uint64(info.Size()), Attributes: a}
-	headerOnly := &logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: header}}
-	switch info.Mode().Type() {
-	case fs.ModeSymlink:
-		a.LinkTarget, err = root.Readlink(name)
+	header := entryHeader(name, info)
+
+	if info.Mode().Type() == fs.ModeSymlink {
+		header.Attributes.LinkTarget, err = root.Readlink(name)
 		if err != nil {
 			return err
 		}
-		return send(headerOnly)
-	case 0, fs.ModeDir:
-	default:
+		return send(headerPart(header))
+	}
+	if !info.Mode().IsRegular() && !info.IsDir() {
 		return errors.New("a device can't be copied")
 	}
-	f, err := root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
+
+	file, err := root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	a.Extended, err = readExtendedAttributes(f)
+	defer file.Close()
+
+	header.Attributes.Extended, err = readExtendedAttributes(file)
 	if err != nil {
 		return err
 	}
 	if info.IsDir() {
-		return send(headerOnly)
+		return send(headerPart(header))
 	}
-	sum, err := sendFile(ctx, f, header, send)
+
+	sum, err := sendFile(ctx, file, header, send)
 	if err != nil {
 		return err
 	}
-	if now, err := f.Stat(); err != nil || now.Size() != info.Size() || !now.ModTime().Equal(info.ModTime()) {
+	after, err := file.Stat()
+	if err != nil || wasModified(info, after) {
 		return errors.Join(errors.New("the file was written during the transfer"), err)
 	}
 	return send(sum.endMessage())
 }
 
-func readExtendedAttributes(f *os.File) (list []*logv1.ExtendedAttribute, err error) {
-	buf := make([]byte, 64<<10) // the limit of Linux
-	n, err := unix.Flistxattr(int(f.Fd()), buf)
+func entryHeader(name string, info fs.FileInfo) *logv1.VolumeHeader {
+	stat := info.Sys().(*syscall.Stat_t)
+	return &logv1.VolumeHeader{
+		Name:  name,
+		Bytes: uint64(info.Size()),
+		Attributes: &logv1.FileAttributes{
+			Mode:       stat.Mode,
+			Uid:        stat.Uid,
+			Gid:        stat.Gid,
+			ModifiedNs: info.ModTime().UnixNano(),
+		},
+	}
+}
+
+// maxAttributeBytes is the limit of Linux for the value of an extended attribute, and for the list of their names.
+const maxAttributeBytes = 64 << 10
+
+func readExtendedAttributes(file *os.File) (list []*logv1.ExtendedAttribute, err error) {
+	buf := make([]byte, maxAttributeBytes)
+	length, err := unix.Flistxattr(int(file.Fd()), buf)
 	if errors.Is(err, unix.ENOTSUP) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	for name := range strings.SplitSeq(string(buf[:n]), "\x00") {
-		if name == "" || name == "security.selinux" || strings.HasPrefix(name, "btrfs.") { // these belong to the host
+	names := string(buf[:length])
+
+	for name := range strings.SplitSeq(names, "\x00") {
+		belongsToHost := name == "security.selinux" || strings.HasPrefix(name, "btrfs.")
+		if name == "" || belongsToHost {
 			continue
 		}
-		n, err := unix.Fgetxattr(int(f.Fd()), name, buf)
+
+		length, err := unix.Fgetxattr(int(file.Fd()), name, buf)
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, &logv1.ExtendedAttribute{Name: name, Value: slices.Clone(buf[:n])})
+		list = append(list, &logv1.ExtendedAttribute{Name: name, Value: slices.Clone(buf[:length])})
 	}
 	return list, nil
 }
@@ -172,16 +175,18 @@ func ReceiveDirectory(dir string, r io.Reader, runner *NixDirectory) error {
 }
 
 // untilShortage ends a stream of unknown size before it takes the last space from the running guests.
-func untilShortage(next func() (*logv1.VolumeData, error), measure func() *logv1.DiskShortage) func() (*logv1.VolumeData, error) {
+func untilShortage(next nextFunc, measure func() *logv1.DiskShortage) nextFunc {
 	return func() (*logv1.VolumeData, error) {
 		if shortage := measure(); shortage != nil {
-			return nil, fmt.Errorf("%w: the last %d MiB are kept for running VMs: free some space, or choose another host", ErrDiskFull, shortage.FreeMib)
+			return nil, fmt.Errorf("%w: the last %d MiB are kept for running VMs: free some space, or choose another host",
+				ErrDiskFull, shortage.FreeMib)
 		}
 		return next()
 	}
 }
 
-func receiveEntries(dir string, next func() (*logv1.VolumeData, error), hypervisor *shim.User) error {
+// receiveEntries creates the entries of a stream in dir. hypervisor is as in NixDirectory.
+func receiveEntries(dir string, next nextFunc, hypervisor *shim.User) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
@@ -198,64 +203,87 @@ func receiveEntries(dir string, next func() (*logv1.VolumeData, error), hypervis
 			break
 		}
 
-		h := part.GetHeader()
-		if h.GetAttributes() == nil {
+		header := part.GetHeader()
+		if header.GetAttributes() == nil {
 			return fmt.Errorf("%w: the header of entry %d is missing", ErrTransfer, entries+1)
 		}
-		switch kind := h.Attributes.Mode & unix.S_IFMT; {
-		case kind == unix.S_IFDIR:
-			directories = append(directories, h)
-		case kind == unix.S_IFREG && filepath.Dir(h.Name) == "." && hypervisor != nil:
-			h.Attributes.Uid = hypervisor.UID
-			h.Attributes.Gid = hypervisor.GID
+		kind := header.Attributes.Mode & unix.S_IFMT
+		if kind == unix.S_IFDIR {
+			directories = append(directories, header)
 		}
-		if err := createEntry(root, h, next); err != nil {
-			return fmt.Errorf("%.200s: %w", h.Name, err)
+
+		isTopFile := kind == unix.S_IFREG && filepath.Dir(header.Name) == "."
+		if isTopFile && hypervisor != nil {
+			header.Attributes.Uid = hypervisor.UID
+			header.Attributes.Gid = hypervisor.GID
+		}
+		if err := createEntry(root, header, next); err != nil {
+			return fmt.Errorf("%.200s: %w", header.Name, err)
 		}
 	}
 
-	for _, h := range slices.Backward(directories) { // last, because new entries change times and inherit ACLs
-		if err := setAttributes(root, h); err != nil {
-			return fmt.Errorf("%.200s: %w", h.Name, err)
+	// Directories get their attributes last, because new entries would change their times and inherit their ACLs.
+	for _, header := range slices.Backward(directories) {
+		if err := setAttributes(root, header); err != nil {
+			return fmt.Errorf("%.200s: %w", header.Name, err)
 		}
 	}
 	return nil
 }
 
-func createEntry(root *os.Root, h *logv1.VolumeHeader, next func() (*logv1.VolumeData, error)) error {
-	switch a := h.Attributes; a.Mode & unix.S_IFMT {
+// createEntry creates the entry of a header. The caller sets the attributes of a directory.
+func createEntry(root *os.Root, header *logv1.VolumeHeader, next nextFunc) error {
+	attributes := header.Attributes
+	switch attributes.Mode & unix.S_IFMT {
 	case unix.S_IFDIR:
-		return root.Mkdir(h.Name, 0o700)
+		return root.Mkdir(header.Name, 0o700)
+
 	case unix.S_IFLNK:
-		if err := root.Symlink(a.LinkTarget, h.Name); err != nil || os.Geteuid() != 0 {
+		if err := root.Symlink(attributes.LinkTarget, header.Name); err != nil {
 			return err
 		}
-		return root.Lchown(h.Name, int(a.Uid), int(a.Gid))
+		if !maySetOwners() {
+			return nil
+		}
+		return root.Lchown(header.Name, int(attributes.Uid), int(attributes.Gid))
+
 	case unix.S_IFREG:
-		f, err := root.OpenFile(h.Name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+		file, err := root.OpenFile(header.Name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(receiveChunks(f, h.Bytes, h.Bytes, next), f.Close()); err != nil {
+		err = receiveChunks(file, header.Bytes, header.Bytes, next)
+		if err := errors.Join(err, file.Close()); err != nil {
 			return err
 		}
-		return setAttributes(root, h)
+		return setAttributes(root, header)
 	}
 	return errors.New("unknown type of file")
 }
 
-// setAttributes completes a file or a directory.
-func setAttributes(root *os.Root, h *logv1.VolumeHeader) error {
-	f, err := root.Open(h.Name)
+func maySetOwners() bool { return os.Geteuid() == 0 }
+
+// setAttributes completes a file or a directory. It tries each step, and returns all errors.
+func setAttributes(root *os.Root, header *logv1.VolumeHeader) error {
+	file, err := root.Open(header.Name)
 	if err != nil {
 		return err
 	}
-	a := h.Attributes
-	if os.Geteuid() == 0 {
-		err = f.Chown(int(a.Uid), int(a.Gid))
+	fd := int(file.Fd())
+	attributes := header.Attributes
+
+	// The owner comes first, because its change clears the set-user-ID bit and the capabilities of a file.
+	var errs []error
+	if maySetOwners() {
+		errs = append(errs, file.Chown(int(attributes.Uid), int(attributes.Gid)))
 	}
-	for _, x := range a.Extended {
-		err = errors.Join(err, os.NewSyscallError("setxattr", unix.Fsetxattr(int(f.Fd()), x.Name, x.Value, 0)))
+	for _, extended := range attributes.Extended {
+		err := unix.Fsetxattr(fd, extended.Name, extended.Value, 0)
+		errs = append(errs, os.NewSyscallError("setxattr", err))
 	}
-	return errors.Join(err, unix.Fchmod(int(f.Fd()), a.Mode&0o7777), root.Chtimes(h.Name, time.Time{}, time.Unix(0, a.ModifiedNs)), f.Close())
+	errs = append(errs, unix.Fchmod(fd, attributes.Mode&0o7777))
+
+	modified := time.Unix(0, attributes.ModifiedNs)
+	errs = append(errs, root.Chtimes(header.Name, time.Time{}, modified), file.Close())
+	return errors.Join(errs...)
 }

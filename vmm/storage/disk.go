@@ -7,9 +7,12 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/guest/container"
@@ -29,27 +32,38 @@ type Disk struct {
 	Server, Socket string
 }
 
+// diskFormat returns Disk.Format for the file of a volume.
+func diskFormat(format logv1.VolumeFormat) string {
+	if format == qcow2Format {
+		return "qcow2"
+	}
+	return "raw"
+}
+
 // ErrDiskFull means that the host has no space for a disk or a volume.
 var ErrDiskFull = errors.New("not enough disk space for a disk of the VM: free space on the host")
 
 // DiskPath returns the path of a raw disk in the directory of a VM or a snapshot.
 func DiskPath(state, name string) string { return filepath.Join(state, DisksDir, name+".raw") }
 
+var validDiskName = regexp.MustCompile(`^[a-z0-9-]{1,20}$`)
+
+const (
+	maxDiskMiB  = 1 << 34
+	sectorBytes = 512
+)
+
 // CheckDisk validates a disk's name and size.
-func CheckDisk(d *blixardv1.Disk) error {
-	ok := len(d.Name) >= 1 && len(d.Name) <= 20
-	for _, c := range []byte(d.Name) {
-		ok = ok && (c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || c == '-')
-	}
+func CheckDisk(disk *blixardv1.Disk) error {
 	switch {
-	case !ok:
-		return fmt.Errorf("a disk's name must be 1 to 20 of a-z, 0-9 and -, not %.80q", d.Name)
-	case d.Source == nil && d.SizeMiB() == 0:
-		return fmt.Errorf("disk %s has neither a source nor a size", d.Name)
-	case d.SizeMiB() > 1<<34:
-		return fmt.Errorf("disk %s: a size of %d MiB is out of range", d.Name, d.SizeMiB())
-	case d.SizeMiB() > 0 && d.SizeBytes < d.Source.GetSizeBytes():
-		return fmt.Errorf("disk %s: its source has %[3]d bytes, more than the size of %[2]d MiB", d.Name, d.SizeMiB(), d.Source.SizeBytes)
+	case !validDiskName.MatchString(disk.Name):
+		return fmt.Errorf("a disk's name must be 1 to 20 of a-z, 0-9 and -, not %.80q", disk.Name)
+	case disk.Source == nil && disk.SizeMiB() == 0:
+		return fmt.Errorf("disk %s has neither a source nor a size", disk.Name)
+	case disk.SizeMiB() > maxDiskMiB:
+		return fmt.Errorf("disk %s: a size of %d MiB is out of range", disk.Name, disk.SizeMiB())
+	case disk.SizeMiB() > 0 && disk.SizeBytes < disk.Source.GetSizeBytes():
+		return fmt.Errorf("disk %s: its source has %d bytes, more than the size of %d MiB", disk.Name, disk.Source.SizeBytes, disk.SizeMiB())
 	}
 	return nil
 }
@@ -70,8 +84,8 @@ func FillWritableLayer(d *blixardv1.Disk) Fill {
 }
 
 // CreateReadOnlyDisk atomically creates a read-only disk of a spec in the directory of its VM, unless it exists.
-func CreateReadOnlyDisk(ctx context.Context, store *artifact.Store, state string, d *blixardv1.Disk) error {
-	path := DiskPath(state, d.Name)
+func CreateReadOnlyDisk(ctx context.Context, store *artifact.Store, state string, disk *blixardv1.Disk) error {
+	path := DiskPath(state, disk.Name)
 	if hostfs.Exists(path) {
 		return nil
 	}
@@ -79,27 +93,29 @@ func CreateReadOnlyDisk(ctx context.Context, store *artifact.Store, state string
 	if err := durable.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	f, err := durable.Create(path, 0o600)
+	file, err := durable.Create(path, 0o600)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	if err := writeDisk(ctx, store, f.File, d); err != nil {
+	defer file.Close() // discards the file, unless Commit has synced it
+
+	if err := writeDisk(ctx, store, file.File, disk); err != nil {
 		return err
 	}
-	return f.Commit()
+	return file.Commit()
 }
 
-func writeDisk(ctx context.Context, store *artifact.Store, f *os.File, d *blixardv1.Disk) error {
-	size := int64(max(d.SizeBytes, d.Source.GetSizeBytes()))
-	if d.Source != nil && store != nil {
-		if err := copyArtifact(ctx, store, f, d.Source.Digest, size); err != nil {
+func writeDisk(ctx context.Context, store *artifact.Store, file *os.File, disk *blixardv1.Disk) error {
+	size := int64(max(disk.SizeBytes, disk.Source.GetSizeBytes()))
+	if disk.Source != nil && store != nil {
+		if err := copyArtifact(ctx, store, file, disk.Source.Digest, size); err != nil {
 			return err
 		}
 	}
 
 	// QEMU's raw disks have whole sectors.
-	return f.Truncate((size + 511) &^ 511)
+	sectors := (size + sectorBytes - 1) / sectorBytes
+	return file.Truncate(sectors * sectorBytes)
 }
 
 // copyArtifact copies an artifact into a raw disk, by reflink if possible and otherwise as a sparse
@@ -110,33 +126,54 @@ func copyArtifact(ctx context.Context, store *artifact.Store, to *os.File, diges
 		return err
 	}
 	defer from.Close()
-	if converted, err := unpackImage(ctx, from, to, size, func(int64) error { return nil }); converted || err != nil {
+
+	skipSpaceCheck := func(int64) error { return nil }
+	isImage, err := unpackImage(ctx, from, to, size, skipSpaceCheck)
+	if err != nil || isImage {
 		return err
 	}
-	if unix.IoctlFileClone(int(to.Fd()), int(from.Fd())) == nil {
+
+	if err := unix.IoctlFileClone(int(to.Fd()), int(from.Fd())); err == nil {
 		return nil
 	}
+	return copySparse(ctx, to, from)
+}
+
+// copySparse copies a stream to an empty file, and leaves holes for zeros. The caller sets the size of the file.
+func copySparse(ctx context.Context, to *os.File, from io.Reader) error {
 	buf := make([]byte, 1<<20)
-	for at := int64(0); ; {
+	offset := int64(0)
+	for {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		n, err := io.ReadFull(from, buf)
-		for i := 0; i < n; i += 64 << 10 {
-			piece := buf[i:min(n, i+64<<10)]
-			if hostfs.IsZero(piece) {
-				continue
-			}
-			if _, err := to.WriteAt(piece, at+int64(i)); err != nil {
+
+		// The last read returns data together with an error.
+		length, readErr := io.ReadFull(from, buf)
+		if err := writeNonZero(to, buf[:length], offset); err != nil {
+			return err
+		}
+		offset += int64(length)
+
+		if readErr == io.EOF || readErr == io.ErrUnexpectedEOF {
+			return nil
+		}
+		if readErr != nil {
+			return readErr
+		}
+	}
+}
+
+// writeNonZero writes data at an offset, except for the blocks that are all zeros.
+func writeNonZero(to *os.File, data []byte, offset int64) error {
+	const blockBytes = 64 << 10
+	for block := range slices.Chunk(data, blockBytes) {
+		if !hostfs.IsZero(block) {
+			if _, err := to.WriteAt(block, offset); err != nil {
 				return err
 			}
 		}
-		at += int64(n)
-		if err == io.EOF || err == io.ErrUnexpectedEOF {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
+		offset += int64(len(block))
 	}
+	return nil
 }

@@ -13,6 +13,8 @@ const (
 	probeInterval = 3 * time.Second
 	// hangSeconds is how long such a write may take. A backup may freeze a file system for a few seconds.
 	hangSeconds = 15
+	// probeBytes is the size of such a write.
+	probeBytes = 4096
 )
 
 // WatchDisk writes to the disk of a directory until ctx ends. It calls changed when a write hangs, and when that
@@ -41,7 +43,7 @@ func WatchDisk(ctx context.Context, dir string, changed func(hangs bool)) {
 		case <-returned:
 			changed(false)
 		case <-ctx.Done():
-			go func() {
+			go func() { // the write still uses the file
 				<-returned
 				probe.close()
 			}()
@@ -77,12 +79,14 @@ func (p *diskProbe) write() {
 		_ = os.Remove(file.Name())
 		p.file = file
 	}
-	_, _ = p.file.WriteAt(make([]byte, 4096), 0)
+
+	// Only the duration matters, because an error counts as a response.
+	_, _ = p.file.WriteAt(make([]byte, probeBytes), 0)
 	_ = unix.Fdatasync(int(p.file.Fd()))
 }
 
 func (p *diskProbe) close() {
 	if p.file != nil {
-		p.file.Close()
+		_ = p.file.Close() // the file has no data to keep
 	}
 }

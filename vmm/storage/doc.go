@@ -13,9 +13,13 @@
 // Data moves between hosts as a stream of logv1.VolumeData: a header, the chunks that are not zero, and
 // a checksum. Each Send function has a Receive function, which creates nothing from a damaged stream.
 //
+// The cluster decides which volumes a host has, by a list of orders: see volume_orders.go. A snapshot replaces all
+// volumes of a VM, or none: see revert.go.
+//
 // Each volume has a label, which tells a restored cluster whether the file is the newest: see label.go.
 //
 // A volume can be one of several copies. Package blockserver then writes it: see copies.go.
+// A qcow2 volume first becomes raw for that: see conversion.go.
 //
 // Each process that writes a disk holds a lock, which all other changes respect: see lock.go.
 //

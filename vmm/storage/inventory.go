@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"errors"
 	"maps"
 	"os"
@@ -30,6 +29,7 @@ type listedVolume struct {
 func (v *Volumes) Inventory() (*logv1.VolumeInventory, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	if _, err := os.ReadDir(v.root); err != nil {
 		return nil, err
 	}
@@ -41,12 +41,13 @@ func (v *Volumes) Inventory() (*logv1.VolumeInventory, error) {
 func (v *Volumes) Refresh() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	for uid := range v.listed {
 		if v.mayHaveServer(uid) {
 			v.reread(uid)
 		}
 	}
-	v.publish(false)
+	v.publishIfChanged()
 }
 
 // ScanInterval is how often [Volumes.Rescan] should be called.
@@ -65,11 +66,14 @@ func (v *Volumes) Rescan() {
 	v.ApplyPending()
 }
 
-// fileBytes returns the size of a volume's file, or -1 if that is missing.
+// missingFile takes the place of the size of a file that does not exist.
+const missingFile = -1
+
+// fileBytes returns the size of a volume's file, or missingFile.
 func (v *Volumes) fileBytes(uid string) int64 {
 	info, err := os.Lstat(v.DiskPath(uid))
 	if err != nil {
-		return -1
+		return missingFile
 	}
 	return info.Size()
 }
@@ -81,9 +85,9 @@ func (v *Volumes) allUIDs() []string {
 
 	entries, err := os.ReadDir(v.root)
 	warnIfError(v.log, "failed to list the volumes", err)
-	for _, e := range entries {
-		if e.IsDir() && !strings.HasSuffix(e.Name(), tempSuffix) {
-			uids = append(uids, e.Name())
+	for _, entry := range entries {
+		if entry.IsDir() && !strings.HasSuffix(entry.Name(), tempSuffix) {
+			uids = append(uids, entry.Name())
 		}
 	}
 
@@ -101,48 +105,66 @@ func (v *Volumes) reread(uids ...string) {
 			v.existed[uid] = !listed.report.Arriving
 			v.lastCopy[uid] = listed.report.Copy
 		case v.failed[uid] != "":
-			v.listed[uid] = listedVolume{report: v.reportAbsent(v.orders[uid]), fileBytes: -1}
+			v.listed[uid] = listedVolume{report: v.reportAbsent(v.orders[uid]), fileBytes: missingFile}
 		default:
 			delete(v.listed, uid)
 		}
 	}
 }
 
+// readVolume reads the files of a volume that has a directory. Errors go into the report.
 func (v *Volumes) readVolume(uid string) listedVolume {
-	listed := listedVolume{fileBytes: v.fileBytes(uid), isReplicated: blockserver.IsReplicated(v.dirOf(uid))}
-	r, err := v.inspect(uid)
-	if r == nil {
-		r = &logv1.VolumeReport{Uid: uid}
-	}
+	fileBytes := v.fileBytes(uid)
+	isReplicated := blockserver.IsReplicated(v.dirOf(uid))
 
-	r.Absent = errors.Is(err, ErrMissing) && !listed.isReplicated
-	r.Error = v.failed[uid]
-	if errors.Is(err, ErrShrunk) || (err != nil && r.Error == "") {
-		r.Error = err.Error()
+	report, err := v.inspect(uid)
+	if report == nil {
+		report = &logv1.VolumeReport{Uid: uid}
+	}
+	report.Absent = errors.Is(err, ErrMissing) && !isReplicated
+
+	// The report has one error. A loss of data comes first, and then the failure of the order.
+	report.Error = v.failed[uid]
+	if errors.Is(err, ErrShrunk) {
+		report.Error = err.Error()
+	} else if err != nil {
+		keepFirstError(report, err)
 	}
 
 	label, err := blockserver.ReadLabel(v.dirOf(uid))
 	if err != nil {
-		r.Error = cmp.Or(r.Error, err.Error())
-	} else if !r.Absent {
-		r.Label = replica.ForReport(label)
-	}
-	if listed.isReplicated {
-		v.reportCopy(r)
-	}
-	if v.orders[uid] == nil && !v.isOpen(uid) {
-		r.WriteTime = modTime(v.DiskPath(uid))
+		keepFirstError(report, err)
+	} else if !report.Absent {
+		report.Label = replica.ForReport(label)
 	}
 
-	r.Error = strings.ToValidUTF8(r.Error, "?")
-	listed.report = r
-	return listed
+	if isReplicated {
+		v.reportCopy(report)
+	}
+	if v.orders[uid] == nil && !v.isOpen(uid) {
+		report.WriteTime = modTime(v.DiskPath(uid))
+	}
+
+	report.Error = strings.ToValidUTF8(report.Error, "?") // as protobuf requires
+	return listedVolume{report: report, fileBytes: fileBytes, isReplicated: isReplicated}
+}
+
+// keepFirstError stores err in a report, unless that has an error already.
+func keepFirstError(report *logv1.VolumeReport, err error) {
+	if report.Error == "" {
+		report.Error = err.Error()
+	}
 }
 
 // reportAbsent returns the report about a failed order whose volume has no directory.
-func (v *Volumes) reportAbsent(o *logv1.VolumeOrder) *logv1.VolumeReport {
+func (v *Volumes) reportAbsent(order *logv1.VolumeOrder) *logv1.VolumeReport {
 	return &logv1.VolumeReport{
-		Uid: o.Uid, Name: o.Name, Format: o.Format, Copy: o.Copy, Absent: true, Error: strings.ToValidUTF8(v.failed[o.Uid], "?"),
+		Uid:    order.Uid,
+		Name:   order.Name,
+		Format: order.Format,
+		Copy:   order.Copy,
+		Absent: true,
+		Error:  strings.ToValidUTF8(v.failed[order.Uid], "?"),
 	}
 }
 
@@ -154,15 +176,19 @@ func (v *Volumes) inventory() *logv1.VolumeInventory {
 	return inventory
 }
 
-// publish reports the inventory if it has changed, or if always is set.
-func (v *Volumes) publish(always bool) {
+// publishIfChanged reports the inventory, unless its volumes are as in the last report.
+func (v *Volumes) publishIfChanged() {
 	inventory := v.inventory()
-	isSame := func(a, b *logv1.VolumeReport) bool { return a == b || proto.Equal(a, b) }
-	isKnown := v.lastReported != nil && slices.EqualFunc(inventory.Volumes, v.lastReported.Volumes, isSame)
-	if isKnown && !always {
-		return
+	isKnown := v.lastReported != nil && slices.EqualFunc(inventory.Volumes, v.lastReported.Volumes, isSameReport)
+	if !isKnown {
+		v.publish(inventory)
 	}
+}
 
+// isSameReport compares the pointers first, because inventories share the reports of the volumes that were not read again.
+func isSameReport(a, b *logv1.VolumeReport) bool { return a == b || proto.Equal(a, b) }
+
+func (v *Volumes) publish(inventory *logv1.VolumeInventory) {
 	v.lastReported = inventory
 	v.observe(inventory)
 }
@@ -170,5 +196,5 @@ func (v *Volumes) publish(always bool) {
 // report reads some volumes again, and reports any change.
 func (v *Volumes) report(uids ...string) {
 	v.reread(uids...)
-	v.publish(false)
+	v.publishIfChanged()
 }

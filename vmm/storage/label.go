@@ -14,14 +14,14 @@ import (
 // replicated volumes. This file writes those of all others, and passes a volume from one kind to the other.
 
 // firstLabel returns the label of a new file, without its size.
-func firstLabel(o *logv1.VolumeOrder) *logv1.CopyLabel {
-	if isMirror(o) {
-		return replica.NewLabel(o.Replication)
+func firstLabel(order *logv1.VolumeOrder) *logv1.CopyLabel {
+	if isMirror(order) {
+		return replica.NewLabel(order.Replication)
 	}
-	if o.Replication != nil || o.Arriving {
+	if order.Replication != nil || order.Arriving {
 		return &logv1.CopyLabel{}
 	}
-	return &logv1.CopyLabel{Wrote: o.Epoch, Members: o.Members}
+	return &logv1.CopyLabel{Wrote: order.Epoch, Members: order.Members}
 }
 
 // ensureLabel returns the label of an existing volume. A label that a user has deleted is created again.
@@ -33,28 +33,30 @@ func (v *Volumes) ensureLabel(o *logv1.VolumeOrder) (*logv1.CopyLabel, error) {
 }
 
 // storeEpoch stores the epoch of an order without replication in the label of its file. That ends an earlier replication.
-func (v *Volumes) storeEpoch(o *logv1.VolumeOrder) error {
-	label, err := v.ensureLabel(o)
+func (v *Volumes) storeEpoch(order *logv1.VolumeOrder) error {
+	label, err := v.ensureLabel(order)
 	if err != nil {
 		return err
 	}
-	next, err := replica.SoleLabel(label, o)
+	next, err := replica.SoleLabel(label, order)
 	if err != nil {
 		return err
 	}
 
-	dir := v.dirOf(o.Uid)
-	if next == label {
+	dir := v.dirOf(order.Uid)
+	isUnchanged := next == label
+	if isUnchanged {
 		if blockserver.IsReplicated(dir) { // the replication has begun after this epoch
 			return replica.ErrStaleOrder
 		}
 		return nil
 	}
 
-	// A block server may have changed the label before the lock is taken. The key goes first, because after a crash
-	// only the old label shows that this order is the newer one.
+	// The label is computed again, because a block server may have changed it before UpdateLabel has the lock.
+	// The key goes before the new label is stored, because after a crash only the old label shows that this order is
+	// the newer one.
 	return blockserver.UpdateLabel(dir, func(label *logv1.CopyLabel) (*logv1.CopyLabel, error) {
-		next, err := replica.SoleLabel(label, o)
+		next, err := replica.SoleLabel(label, order)
 		if err != nil {
 			return nil, err
 		}
@@ -63,17 +65,17 @@ func (v *Volumes) storeEpoch(o *logv1.VolumeOrder) error {
 }
 
 // beginReplication gives a volume its key, unless the order is from a replication that has ended.
-func (v *Volumes) beginReplication(o *logv1.VolumeOrder) error {
-	label, err := v.ensureLabel(o)
+func (v *Volumes) beginReplication(order *logv1.VolumeOrder) error {
+	label, err := v.ensureLabel(order)
 	if err != nil {
 		return err
 	}
 
 	isSole := label.Epoch == nil
-	if isSole && replica.CompareEpochs(label.Wrote, replica.VersionOf(o)) > 0 {
+	if isSole && replica.CompareEpochs(label.Wrote, replica.VersionOf(order)) > 0 {
 		return replica.ErrStaleOrder
 	}
-	return blockserver.CreateKey(v.dirOf(o.Uid))
+	return blockserver.CreateKey(v.dirOf(order.Uid))
 }
 
 // serverEndTimeout is how long a start waits for the last block server of a volume that has one copy again.
@@ -84,16 +86,22 @@ func (v *Volumes) awaitEndOfReplication(ctx context.Context, assigned *logv1.Vol
 	if !v.Has(assigned.GetUid()) || !blockserver.IsReplicated(v.dirOf(assigned.Uid)) {
 		return
 	}
+
 	isServed := func() bool {
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		o := v.newestOrder(assigned)
-		return !o.Arriving && errors.Is(v.claim(o), blockserver.ErrServed)
+
+		order := v.newestOrder(assigned)
+		if order.Arriving {
+			return false
+		}
+		err := v.claim(order)
+		return errors.Is(err, blockserver.ErrServed)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, serverEndTimeout)
 	defer cancel()
 	for isServed() && ctx.Err() == nil {
-		time.Sleep(20 * time.Millisecond)
+		time.Sleep(pollInterval)
 	}
 }

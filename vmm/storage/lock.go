@@ -56,7 +56,8 @@ func CheckDisksUnlocked(root string) error {
 		}
 
 		info, err := entry.Info()
-		isDisk := path == root || (err == nil && info.Size() >= minDiskBytes)
+		isLarge := err == nil && info.Size() >= minDiskBytes
+		isDisk := path == root || isLarge
 		if !isDisk {
 			return nil
 		}

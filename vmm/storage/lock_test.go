@@ -40,7 +40,10 @@ func openUntilCleanup(t *testing.T, path string) *os.File {
 }
 
 func TestEachChangeOfADiskRespectsEachWriter(t *testing.T) {
-	const uid, size = "1-1", 8 << 20
+	const (
+		uid  = "1-1"
+		size = 8 << 20
+	)
 
 	// applyOrder returns the error that the host reports for the volume.
 	applyOrder := func(s *volumeFixture, o *logv1.VolumeOrder) error {

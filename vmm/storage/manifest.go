@@ -30,8 +30,8 @@ const (
 	DisksDir     = "disks"  // also in a VM's directory
 )
 
-// tempSuffix marks a file or directory that is not complete yet.
-const tempSuffix = ".new"
+// maxManifestSize limits manifest.json, in bytes.
+const maxManifestSize = 1 << 20
 
 // Manifest is manifest.json.
 type Manifest struct {
@@ -71,56 +71,75 @@ var (
 
 // ReadManifest returns the manifest of the snapshot in dir, and its summary for the cluster.
 func ReadManifest(dir string) (*Manifest, *logv1.SnapshotImage, error) {
-	b, err := vmdir.ReadFile(filepath.Join(dir, ManifestName), 1<<20)
+	content, err := vmdir.ReadFile(filepath.Join(dir, ManifestName), maxManifestSize)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil, errNoSnapshot
 	}
 	if err != nil {
 		return nil, nil, err
 	}
-	m := new(Manifest)
-	if err := json.Unmarshal(b, m); err != nil {
+
+	manifest := new(Manifest)
+	if err := json.Unmarshal(content, manifest); err != nil {
 		return nil, nil, fmt.Errorf("%s: %w", ManifestName, err)
 	}
-	sum := sha256.Sum256(b)
-	return m, &logv1.SnapshotImage{
-		SizeBytes: uint64(hostfs.Usage(dir)), Sha256: hex.EncodeToString(sum[:]), Version: m.Version, Machine: m.Machine, PausedMs: m.PausedMs,
-		WhyNoMemory: m.WhyNoMemory,
-	}, nil
+
+	sum := sha256.Sum256(content)
+	summary := &logv1.SnapshotImage{
+		SizeBytes:   uint64(hostfs.Usage(dir)),
+		Sha256:      hex.EncodeToString(sum[:]),
+		Version:     manifest.Version,
+		Machine:     manifest.Machine,
+		PausedMs:    manifest.PausedMs,
+		WhyNoMemory: manifest.WhyNoMemory,
+	}
+	return manifest, summary, nil
 }
 
-func checksumFile(ctx context.Context, path string) (SavedFile, error) {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
+// checksumFile returns the size and checksum of the file with a name relative to dir.
+func checksumFile(ctx context.Context, dir, name string) (SavedFile, error) {
+	file, err := os.OpenFile(filepath.Join(dir, name), os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return SavedFile{}, err
 	}
-	defer f.Close()
-	st, err := f.Stat()
+	defer file.Close()
+
+	info, err := file.Stat()
 	if err != nil {
 		return SavedFile{}, err
 	}
-	h := sha256.New()
-	err = hostfs.EachBlock(ctx, f, st.Size(), func(at int64, b []byte) error {
-		h.Write(binary.BigEndian.AppendUint64(nil, uint64(at)))
-		h.Write(b)
+
+	sum := sha256.New()
+	err = hostfs.EachBlock(ctx, file, info.Size(), func(at int64, block []byte) error {
+		sum.Write(binary.BigEndian.AppendUint64(nil, uint64(at)))
+		sum.Write(block)
 		return nil
 	})
-	return SavedFile{Size: st.Size(), Sum: hex.EncodeToString(h.Sum(nil))}, err
+	if err != nil {
+		return SavedFile{}, err
+	}
+	return SavedFile{Name: name, Size: info.Size(), Sum: hex.EncodeToString(sum.Sum(nil))}, nil
 }
 
 // checksumFiles returns the size and checksum of each file below dir, sorted by name.
 func checksumFiles(ctx context.Context, dir string) (list []SavedFile, err error) {
-	err = filepath.WalkDir(dir, func(path string, e os.DirEntry, err error) error {
-		if err != nil || e.IsDir() {
+	err = filepath.WalkDir(dir, func(path string, entry os.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
 			return err
 		}
-		f, err := checksumFile(ctx, path)
-		if err == nil {
-			f.Name, err = filepath.Rel(dir, path)
-			list = append(list, f)
+
+		name, err := filepath.Rel(dir, path)
+		if err != nil {
+			return err
 		}
-		return err
+		saved, err := checksumFile(ctx, dir, name)
+		if err != nil {
+			return err
+		}
+		list = append(list, saved)
+		return nil
 	})
+
 	slices.SortFunc(list, func(a, b SavedFile) int { return strings.Compare(a.Name, b.Name) })
 	return list, err
 }
@@ -131,11 +150,11 @@ func (m *Manifest) Verify(ctx context.Context, dir string) error {
 		if !filepath.IsLocal(want.Name) {
 			return fmt.Errorf("%s has a path outside of the snapshot: %.80q", ManifestName, want.Name)
 		}
-		got, err := checksumFile(ctx, filepath.Join(dir, want.Name))
+
+		got, err := checksumFile(ctx, dir, want.Name)
 		if err != nil {
 			return fmt.Errorf("the snapshot is damaged: %w", err)
 		}
-		got.Name = want.Name
 		if got != want {
 			return fmt.Errorf("the snapshot is damaged, because %s has changed: delete the snapshot, and take another", want.Name)
 		}

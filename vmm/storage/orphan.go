@@ -25,6 +25,10 @@ import (
 const (
 	orphanFile = "orphan.json"
 	orphanData = "data"
+
+	// maxRecordBytes limits orphan.json and volume.json.
+	maxRecordBytes = 64 << 10
+	orphanIDDigits = 10
 )
 
 // ErrOrphan reports that an orphaned disk cannot be used or deleted.
@@ -47,11 +51,18 @@ type Orphans struct {
 	mu          sync.Mutex // held while a disk is attached or deleted
 }
 
-// NewOrphans returns the orphaned files below the directory state.
-func NewOrphans(state, trash string, log *slog.Logger, v *Volumes, s *Snapshots) *Orphans {
-	l := &Orphans{root: filepath.Join(state, "orphaned"), trash: trash, log: log, volumes: v, snapshots: s}
-	v.orphans = l
-	return l
+// NewOrphans returns the orphaned files below the directory state. From then on, volumes moves the files that it
+// must keep there.
+func NewOrphans(state, trash string, log *slog.Logger, volumes *Volumes, snapshots *Snapshots) *Orphans {
+	orphans := &Orphans{
+		root:      filepath.Join(state, "orphaned"),
+		trash:     trash,
+		log:       log,
+		volumes:   volumes,
+		snapshots: snapshots,
+	}
+	volumes.orphans = orphans
+	return orphans
 }
 
 // Orphan describes an orphaned disk, and is stored as orphan.json.
@@ -69,33 +80,40 @@ type Orphan struct {
 	Qcow2MiB uint64 `json:"qcow2MiB,omitempty"`
 }
 
-// Add moves a file or directory to the orphaned files.
-func (l *Orphans) Add(path string, r Orphan) error {
-	r.Time, r.Bytes = time.Now().UTC(), hostfs.Usage(path)
-	size, err := SizeToRecord(path, r.FileBytes)
+// Add durably moves a file or directory to the orphaned files. Add sets the Time and the Bytes of the description.
+func (l *Orphans) Add(path string, orphan Orphan) error {
+	orphan.Time = time.Now().UTC()
+	orphan.Bytes = hostfs.Usage(path)
+	size, err := SizeToRecord(path, orphan.FileBytes)
 	warnIfError(l.log, "failed to sync an orphaned disk", err)
-	r.FileBytes = size
+	orphan.FileBytes = size
 
-	id := hostfs.ShortHash(10, r.VMUID, r.Disk, r.UID, r.Time.String())
+	id := hostfs.ShortHash(orphanIDDigits, orphan.VMUID, orphan.Disk, orphan.UID, orphan.Time.String())
 	dir := filepath.Join(l.root, id)
 	tmp := dir + tempSuffix
+
+	// The description comes first. After a crash here, the data are still at path, and Recover discards tmp.
 	if err := durable.MkdirAll(tmp, 0o700); err != nil {
 		return err
 	}
-	if err := vmdir.WriteJSON(tmp, orphanFile, r); err != nil {
-		return errors.Join(err, os.RemoveAll(tmp)) // the data is not in there yet
+	if err := vmdir.WriteJSON(tmp, orphanFile, orphan); err != nil {
+		return errors.Join(err, os.RemoveAll(tmp))
 	}
+
+	// After a crash from here on, Recover finds the data in tmp, and completes the call.
 	data := filepath.Join(tmp, orphanData)
 	if err := durable.Rename(path, data); err != nil {
-		return fmt.Errorf("keep the disk %s: %w", r.Disk, errors.Join(err, os.Remove(filepath.Join(tmp, orphanFile)), os.Remove(tmp)))
+		// Not RemoveAll: if only the sync has failed, the data are in tmp.
+		err = errors.Join(err, os.Remove(filepath.Join(tmp, orphanFile)), os.Remove(tmp))
+		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, err)
 	}
-	if err := hostfs.ReclaimFile(data); err != nil {
-		warnIfError(l.log, "failed to change the owner of an orphaned disk", err)
-	}
+	warnIfError(l.log, "failed to change the owner of an orphaned disk", hostfs.ReclaimFile(data))
 	if err := durable.Rename(tmp, dir); err != nil {
 		return err
 	}
-	l.log.Warn("keeping a disk that no VM uses: 'blixard disk list --orphaned' shows it", "id", id, "vm", r.VM, "uid", r.VMUID, "disk", r.Disk, "why", r.Reason)
+
+	l.log.Warn("keeping a disk that no VM uses: 'blixard disk list --orphaned' shows it",
+		"id", id, "vm", orphan.VM, "uid", orphan.VMUID, "disk", orphan.Disk, "why", orphan.Reason)
 	return nil
 }
 
@@ -106,17 +124,17 @@ func (l *Orphans) AddAllSnapshots(reason string) error {
 		return err
 	}
 
-	for _, e := range entries {
-		if filepath.Ext(e.Name()) == tempSuffix {
+	for _, entry := range entries {
+		if isTemporary(entry.Name()) {
 			continue
 		}
 
-		dir := l.snapshots.Dir(e.Name())
-		r := Orphan{Disk: "snapshot " + e.Name(), Reason: reason}
+		dir := l.snapshots.Dir(entry.Name())
+		orphan := Orphan{Disk: "snapshot " + entry.Name(), Reason: reason}
 		if manifest, _, err := ReadManifest(dir); err == nil {
-			r.VMUID = manifest.Instance.UID
+			orphan.VMUID = manifest.Instance.UID
 		}
-		if err := l.Add(dir, r); err != nil {
+		if err := l.Add(dir, orphan); err != nil {
 			return err
 		}
 	}
@@ -128,6 +146,7 @@ func (l *Orphans) Recover() error {
 	if err := durable.MkdirAll(l.root, 0o700); err != nil {
 		return err
 	}
+
 	incomplete, err := filepath.Glob(filepath.Join(l.root, "*"+tempSuffix))
 	for _, tmp := range incomplete {
 		if hostfs.Exists(filepath.Join(tmp, orphanData)) {
@@ -140,13 +159,15 @@ func (l *Orphans) Recover() error {
 }
 
 // readOrphan returns the description in a directory. If that is unreadable, Reason has the error.
-func readOrphan(dir string) (r Orphan) {
-	if b, err := vmdir.ReadFile(filepath.Join(dir, orphanFile), 64<<10); err != nil {
-		r.Reason = err.Error()
-	} else if err := json.Unmarshal(b, &r); err != nil {
-		r.Reason = err.Error()
+func readOrphan(dir string) (orphan Orphan) {
+	content, err := vmdir.ReadFile(filepath.Join(dir, orphanFile), maxRecordBytes)
+	if err != nil {
+		return Orphan{Reason: err.Error()}
 	}
-	return r
+	if err := json.Unmarshal(content, &orphan); err != nil {
+		orphan.Reason = err.Error()
+	}
+	return orphan
 }
 
 // List returns the orphaned disks of this host.
@@ -155,50 +176,61 @@ func (l *Orphans) List() (list []*logv1.OrphanedDisk, err error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range entries {
-		dir := filepath.Join(l.root, e.Name())
-		if !e.IsDir() || filepath.Ext(dir) == tempSuffix {
+
+	for _, entry := range entries {
+		if !entry.IsDir() || isTemporary(entry.Name()) {
 			continue
 		}
-		r := readOrphan(dir)
-		data := filepath.Join(dir, orphanData)
-		d := &logv1.OrphanedDisk{
-			Id: e.Name(), Vm: r.VM, VmUid: r.VMUID, Disk: r.Disk, Reason: r.Reason, OrphanTime: timestamppb.New(r.Time), Path: data, SizeBytes: uint64(r.Bytes),
+		if disk := l.describe(entry.Name()); disk != nil {
+			list = append(list, disk)
 		}
-		st, err := os.Lstat(data)
-		if isHardLinked(st) {
-			continue
-		}
-		if CheckSize(data, r.FileBytes) != nil {
-			d.Reason += "; " + ErrShrunk.Error()
-		}
-		if err == nil && st.Mode().IsRegular() {
-			d.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW
-			d.SizeMib = uint64(st.Size()+1<<20-1) >> 20
-		}
-		if r.Qcow2MiB > 0 {
-			d.Format = logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
-			d.SizeMib = r.Qcow2MiB
-		}
-		list = append(list, d)
 	}
+
 	list = append(list, l.volumes.listUnknown()...)
 	list = append(list, l.volumes.listSaved()...)
-	return append(list, l.snapshots.listUnknown()...), nil
+	list = append(list, l.snapshots.listUnknown()...)
+	return list, nil
 }
 
-// ConfirmOrders records that the cluster has sent all its orders. A host that has never had a volume gets
-// none, although it can have the volumes of the node that it was before.
-func (v *Volumes) ConfirmOrders() {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.confirmed = true
+// describe returns the orphaned disk that Add has created with an id, or nil if Attach has made it a volume.
+func (l *Orphans) describe(id string) *logv1.OrphanedDisk {
+	dir := filepath.Join(l.root, id)
+	data := filepath.Join(dir, orphanData)
+	if isHardLinked(data) {
+		return nil
+	}
+
+	orphan := readOrphan(dir)
+	disk := &logv1.OrphanedDisk{
+		Id:         id,
+		Vm:         orphan.VM,
+		VmUid:      orphan.VMUID,
+		Disk:       orphan.Disk,
+		Reason:     orphan.Reason,
+		OrphanTime: timestamppb.New(orphan.Time),
+		Path:       data,
+		SizeBytes:  uint64(orphan.Bytes),
+	}
+	if CheckSize(data, orphan.FileBytes) != nil {
+		disk.Reason += "; " + ErrShrunk.Error()
+	}
+
+	// Only a disk image has a format.
+	if orphan.Qcow2MiB > 0 {
+		disk.Format = qcow2Format
+		disk.SizeMib = orphan.Qcow2MiB
+	} else if size, isRegular := regularSize(data); isRegular {
+		disk.Format = rawFormat
+		disk.SizeMib = ceilMiB(size)
+	}
+	return disk
 }
 
 // listUnknown returns the volumes that no order names.
 func (v *Volumes) listUnknown() (list []*logv1.OrphanedDisk) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	if v.revision == 0 && !v.confirmed {
 		return nil // the cluster has not sent its list yet
 	}
@@ -208,60 +240,75 @@ func (v *Volumes) listUnknown() (list []*logv1.OrphanedDisk) {
 		if v.orders[uid] == nil || v.isOrphaned(v.listed[uid].report) {
 			v.reread(uid)
 		}
-		if r := v.listed[uid].report; v.isOrphaned(r) {
-			list = append(list, v.describeOrphan(r))
+		if report := v.listed[uid].report; v.isOrphaned(report) {
+			list = append(list, v.describeOrphan(report))
 		}
 	}
 	return list
 }
 
 // isOrphaned reports whether a file is complete, and has neither an order nor a user. The report may be nil.
-func (v *Volumes) isOrphaned(r *logv1.VolumeReport) bool {
-	if r == nil || r.Absent || r.Arriving {
+func (v *Volumes) isOrphaned(report *logv1.VolumeReport) bool {
+	if report == nil || report.Absent || report.Arriving {
 		return false
 	}
+
 	// A start can create a volume before the list has its order.
-	if v.isOpen(r.Uid) || v.busy[r.Uid] != "" {
+	if v.isInUse(report.Uid) {
 		return false
 	}
 
 	// Without a fault, an error can mean that the id of the copy is unreadable.
-	mayBeAnyCopy := r.Error != "" && r.Fault == logv1.FileFault_FILE_FAULT_UNSPECIFIED
-	if o := v.orders[r.Uid]; o != nil && (o.Copy == r.Copy || mayBeAnyCopy) {
+	mayBeAnyCopy := report.Error != "" && report.Fault == logv1.FileFault_FILE_FAULT_UNSPECIFIED
+	order := v.orders[report.Uid]
+	if order != nil && (order.Copy == report.Copy || mayBeAnyCopy) {
 		return false
 	}
-
-	info, _ := os.Lstat(v.DiskPath(r.Uid))
-	return !isHardLinked(info)
+	return !isHardLinked(v.DiskPath(report.Uid))
 }
 
-func (v *Volumes) describeOrphan(r *logv1.VolumeReport) *logv1.OrphanedDisk {
-	orphan := v.orphanOf(r.Uid, "the cluster has no record of this volume")
+func (v *Volumes) describeOrphan(report *logv1.VolumeReport) *logv1.OrphanedDisk {
+	orphan := v.orphanOf(report.Uid, "the cluster has no record of this volume")
 	switch {
-	case r.Replication != nil && r.Label.GetWrote() != nil:
+	case report.Replication != nil && report.Label.GetWrote() != nil:
 		orphan.Reason = "an earlier writer of this volume, which may be older or newer than the present one: see 'blixard events'"
 	case orphan.VMUID != "":
 		orphan.Reason = "the VM was removed from this host, or has another disk now"
 	}
-	if r.Fault == logv1.FileFault_FILE_FAULT_SHRUNK {
+	if report.Fault == logv1.FileFault_FILE_FAULT_SHRUNK {
 		orphan.Reason += "; " + ErrShrunk.Error()
 	}
 
-	d := &logv1.OrphanedDisk{
-		Id: r.Uid, Vm: orphan.VM, VmUid: orphan.VMUID, Disk: orphan.Disk, Reason: orphan.Reason, Path: v.DiskPath(r.Uid),
-		SizeBytes: uint64(hostfs.Usage(v.DiskPath(r.Uid))), SizeMib: r.SizeMib, OrphanTime: modTime(v.DiskPath(r.Uid)),
+	path := v.DiskPath(report.Uid)
+	disk := &logv1.OrphanedDisk{
+		Id:         report.Uid,
+		Vm:         orphan.VM,
+		VmUid:      orphan.VMUID,
+		Disk:       orphan.Disk,
+		Reason:     orphan.Reason,
+		Path:       path,
+		SizeBytes:  uint64(hostfs.Usage(path)),
+		SizeMib:    report.SizeMib,
+		OrphanTime: modTime(path),
 	}
-	if r.Format != directoryFormat {
-		d.Format = max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
+	if report.Format != directoryFormat {
+		disk.Format = formatOrRaw(report.Format)
 	}
-	return d
+	return disk
 }
 
 // orphanOf describes the present file of a volume as an orphaned disk.
 func (v *Volumes) orphanOf(uid, reason string) Orphan {
-	r, _ := v.readRecord(uid) // without a record, the disk has no names
-	orphan := Orphan{VM: r.vmName(), VMUID: r.Owner, Disk: cmp.Or(r.Disk, r.Name), UID: uid, Reason: reason, FileBytes: v.recordedSize(uid)}
-	if r.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
+	record, _ := v.readRecord(uid) // without a record, the disk has no names
+	orphan := Orphan{
+		VM:        record.vmName(),
+		VMUID:     record.Owner,
+		Disk:      cmp.Or(record.Disk, record.Name),
+		UID:       uid,
+		Reason:    reason,
+		FileBytes: v.recordedSize(uid),
+	}
+	if record.Format == qcow2Format {
 		report, _ := v.inspect(uid) // an image without a header counts as a raw file
 		orphan.Qcow2MiB = report.GetSizeMib()
 	}
@@ -273,25 +320,18 @@ func (v *Volumes) noteRemoval(id string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.applyOrders(id)
-	v.publish(false)
+	v.publishIfChanged()
 }
 
 // isHardLinked reports whether a file has a second name, which means that Attach has made it a
 // volume.
-func isHardLinked(st os.FileInfo) bool {
-	if st == nil || !st.Mode().IsRegular() {
+func isHardLinked(path string) bool {
+	info, err := os.Lstat(path)
+	if err != nil || !info.Mode().IsRegular() {
 		return false
 	}
-	stat, ok := st.Sys().(*syscall.Stat_t)
+	stat, ok := info.Sys().(*syscall.Stat_t)
 	return ok && stat.Nlink > 1
-}
-
-func modTime(path string) *timestamppb.Timestamp {
-	st, err := os.Lstat(path)
-	if err != nil {
-		return nil
-	}
-	return timestamppb.New(st.ModTime())
 }
 
 // listUnknown returns the snapshots that the cluster cannot use, because its backup is
@@ -299,21 +339,28 @@ func modTime(path string) *timestamppb.Timestamp {
 func (s *Snapshots) listUnknown() (list []*logv1.OrphanedDisk) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	entries, err := os.ReadDir(s.root)
 	warnIfError(s.log, "failed to list the snapshots", err)
-	for _, e := range entries {
-		if filepath.Ext(e.Name()) == tempSuffix || s.keep == nil || !s.keep.Unknown(e.Name()) {
+	for _, entry := range entries {
+		uid := entry.Name()
+		isUnknown := s.keep != nil && s.keep.Unknown(uid)
+		if isTemporary(uid) || !isUnknown {
 			continue
 		}
-		dir := s.Dir(e.Name())
-		d := &logv1.OrphanedDisk{
-			Id: e.Name(), Reason: "the snapshot was taken after the backup from which the cluster was restored",
-			Path: dir, SizeBytes: uint64(hostfs.Usage(dir)), OrphanTime: modTime(dir),
+
+		dir := s.Dir(uid)
+		disk := &logv1.OrphanedDisk{
+			Id:         uid,
+			Reason:     "the snapshot was taken after the backup from which the cluster was restored",
+			Path:       dir,
+			SizeBytes:  uint64(hostfs.Usage(dir)),
+			OrphanTime: modTime(dir),
 		}
-		if m, _, err := ReadManifest(dir); err == nil {
-			d.VmUid = m.Instance.UID
+		if manifest, _, err := ReadManifest(dir); err == nil {
+			disk.VmUid = manifest.Instance.UID
 		}
-		list = append(list, d)
+		list = append(list, disk)
 	}
 	return list
 }
@@ -324,21 +371,23 @@ func (l *Orphans) find(id string) (*logv1.OrphanedDisk, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
-	for _, d := range list {
-		if d.Id != id {
+
+	for _, disk := range list {
+		if disk.Id != id {
 			continue
 		}
-		if filepath.Dir(d.Path) == l.snapshots.root {
-			return d, d.Path, nil
+		isSnapshot := filepath.Dir(disk.Path) == l.snapshots.root
+		if isSnapshot {
+			return disk, disk.Path, nil
 		}
-		return d, filepath.Dir(d.Path), nil
+		return disk, filepath.Dir(disk.Path), nil
 	}
 	return nil, "", fmt.Errorf("%w: this host has no orphaned disk with the id %.80q", ErrOrphan, id)
 }
 
 // findUnused is like find, and fails if any process has locked the disk.
 func (l *Orphans) findUnused(id string) (*logv1.OrphanedDisk, string, error) {
-	d, dir, err := l.find(id)
+	disk, dir, err := l.find(id)
 	if err != nil {
 		return nil, "", err
 	}
@@ -346,25 +395,26 @@ func (l *Orphans) findUnused(id string) (*logv1.OrphanedDisk, string, error) {
 	if err := CheckDirUnlocked(dir); err != nil {
 		return nil, "", err
 	}
-	if err := CheckDisksUnlocked(d.Path); err != nil {
+	if err := CheckDisksUnlocked(disk.Path); err != nil {
 		return nil, "", err
 	}
-	return d, dir, nil
+	return disk, dir, nil
 }
 
 // Delete deletes an orphaned disk.
 func (l *Orphans) Delete(id string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	d, dir, err := l.findUnused(id)
+
+	disk, dir, err := l.findUnused(id)
 	if err != nil {
 		return err
 	}
-	if l.volumes.isSaved(d) {
-		return l.volumes.deleteSaved(d)
+	if l.volumes.isSaved(disk) {
+		return l.volumes.deleteSaved(disk)
 	}
 
-	trash := filepath.Join(l.trash, fmt.Sprintf("orphan.%s.%d", id, time.Now().UnixNano()))
+	trash := trashPath(l.trash, "orphan", id)
 	if err := durable.Rename(dir, trash); err != nil {
 		return err
 	}
@@ -372,39 +422,46 @@ func (l *Orphans) Delete(id string) error {
 	return os.RemoveAll(trash)
 }
 
-// Attach turns an orphaned disk into a volume that the cluster has ordered, without copying
-// data.
+// Attach turns an orphaned disk into a volume that the cluster has ordered, without copying data. The error wraps
+// ErrOrphan if the disk is unknown, has shrunk or does not match the order.
 func (l *Orphans) Attach(ctx context.Context, id, volume string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	d, dir, err := l.findUnused(id)
+
+	disk, dir, err := l.findUnused(id)
 	if err != nil {
 		return err
 	}
-	if d.Format == 0 {
-		return fmt.Errorf("%w: %s is a directory or an archive, and a volume must be a disk image", ErrOrphan, d.Path)
+	if disk.Format == logv1.VolumeFormat_VOLUME_FORMAT_UNSPECIFIED {
+		return fmt.Errorf("%w: %s is a directory or an archive, and a volume must be a disk image", ErrOrphan, disk.Path)
 	}
-	if err := l.checkSize(d, dir); err != nil {
+	if err := l.checkSize(disk, dir); err != nil {
 		return fmt.Errorf("%w: %w", ErrOrphan, err)
 	}
-	o, done, err := l.volumes.reserve(ctx, volume)
+
+	order, unreserve, err := l.volumes.reserve(ctx, volume)
 	if err != nil {
 		return err
 	}
-	defer done()
-	if o.Format != d.Format || o.SizeMib != d.SizeMib {
-		return fmt.Errorf("%w: the disk is %v of %d MiB, and the volume should be %v of %d MiB", ErrOrphan, d.Format, d.SizeMib, o.Format, o.SizeMib)
+	defer unreserve()
+
+	if order.Format != disk.Format || order.SizeMib != disk.SizeMib {
+		return fmt.Errorf("%w: the disk is %v of %d MiB, and the volume should be %v of %d MiB",
+			ErrOrphan, disk.Format, disk.SizeMib, order.Format, order.SizeMib)
 	}
-	// With a hard link, a crash cannot lose the data. List skips a file with two names.
-	err = l.volumes.install(o, func(path string) error {
-		if err := os.Link(d.Path, path); err != nil {
+
+	// The file keeps its old name until the volume is durable, so a crash cannot lose the data. If a crash leaves both
+	// names, List skips the file.
+	err = l.volumes.install(order, func(path string) error {
+		if err := os.Link(disk.Path, path); err != nil {
 			return err
 		}
-		return fitToOrder(path, o)
+		return fitToOrder(path, order)
 	})
 	if err != nil {
 		return err
 	}
+
 	warnIfError(l.log, "failed to remove the old directory of an orphaned disk that is a volume now", os.RemoveAll(dir))
 	l.volumes.noteRemoval(id)
 	return nil

@@ -72,23 +72,25 @@ func (v *Volumes) stageDir(vm, stage string) string { return filepath.Join(v.Rev
 
 // Revert gives the volumes of a stopped VM the content of the snapshot in a directory. New volumes, such as those of
 // a clone, are created with it. SettleRevert must follow, also after an error.
-func (v *Volumes) Revert(ctx context.Context, a *logv1.Assignment, from *logv1.RestoreFrom, snapshot string) error {
-	if err := CheckFreeSpace(v.root, hostfs.Usage(filepath.Join(snapshot, DisksDir))); err != nil {
+func (v *Volumes) Revert(ctx context.Context, assignment *logv1.Assignment, from *logv1.RestoreFrom, snapshot string) error {
+	needed := hostfs.Usage(filepath.Join(snapshot, DisksDir))
+	if err := CheckFreeSpace(v.root, needed); err != nil {
 		return err
 	}
 
+	// A new volume has nothing to undo, so it needs no stages.
 	var existing []*logv1.VolumeConfig
-	for _, m := range a.Volumes {
-		if err := CheckUID(m.GetVolume().GetUid()); err != nil {
+	for _, mount := range assignment.Volumes {
+		if err := CheckUID(mount.GetVolume().GetUid()); err != nil {
 			return err
 		}
-		if !v.IsNew(m.Volume) {
-			existing = append(existing, m)
+		if !v.IsNew(mount.Volume) {
+			existing = append(existing, mount)
 			continue
 		}
 
-		err := v.Create(m.Volume, func(path string) error { return v.loadDisk(ctx, snapshot, m.Disk, m.Volume, path) })
-		if err != nil {
+		load := func(path string) error { return v.loadDisk(ctx, snapshot, mount.Disk, mount.Volume, path) }
+		if err := v.Create(mount.Volume, load); err != nil {
 			return err
 		}
 	}
@@ -96,16 +98,16 @@ func (v *Volumes) Revert(ctx context.Context, a *logv1.Assignment, from *logv1.R
 		return nil
 	}
 
-	plan, err := v.prepareRevert(ctx, a, from, snapshot, existing)
+	plan, err := v.prepareRevert(ctx, assignment, from, snapshot, existing)
 	if err != nil {
 		return err
 	}
-	return v.applyRevert(a.Uid, plan, existing)
+	return v.applyRevert(assignment.Uid, plan, existing)
 }
 
-// prepareRevert fills the directory of the first stage, and reserves the volumes.
+// prepareRevert reserves the volumes, and fills the directory of the first stage. An error ends the reservations.
 func (v *Volumes) prepareRevert(
-	ctx context.Context, a *logv1.Assignment, from *logv1.RestoreFrom, snapshot string, mounts []*logv1.VolumeConfig,
+	ctx context.Context, assignment *logv1.Assignment, from *logv1.RestoreFrom, snapshot string, mounts []*logv1.VolumeConfig,
 ) (plan revertPlan, err error) {
 	if err := v.AwaitConversions(ctx, mounts); err != nil {
 		return plan, err
@@ -120,42 +122,58 @@ func (v *Volumes) prepareRevert(
 		}
 	}()
 
-	dir := v.stageDir(a.Uid, stagePrepared)
+	dir := v.stageDir(assignment.Uid, stagePrepared)
 	if err := durable.MkdirAll(dir, 0o700); err != nil {
 		return plan, err
 	}
 
-	plan.ID = revertID(a.Uid, from.Index)
-	plan.Volumes = VolumesOf(a)
-	for i, o := range orders {
-		present := v.DiskPath(o.Uid)
-		next := filepath.Join(dir, o.Uid+nextSuffix)
-		if err := v.loadDisk(ctx, snapshot, mounts[i].Disk, o, next); err != nil {
+	plan.ID = revertID(assignment.Uid, from.Index)
+	plan.Volumes = VolumesOf(assignment)
+	for i, order := range orders {
+		next := filepath.Join(dir, order.Uid+nextSuffix)
+		differs, err := v.prepareNextFile(ctx, snapshot, mounts[i].Disk, order, next)
+		if err != nil {
 			return plan, err
 		}
-
-		// A smaller file would count as shrunk.
-		if err := padFile(next, max(fileSize(present), v.recordedSize(o.Uid))); err != nil {
-			return plan, err
+		if differs {
+			plan.Files = append(plan.Files, v.planReplacement(order, assignment, from))
 		}
-
-		// Otherwise each attempt of a failing start could leave another orphaned disk.
-		if hasSameContent(ctx, present, next) {
-			continue
-		}
-
-		if o.Replication != nil {
-			if err := v.markChanged(ctx, o.Uid, fileSize(next)); err != nil {
-				return plan, err
-			}
-		}
-		plan.Files = append(plan.Files, v.planReplacement(o, a, from))
 	}
 
+	// A cancelled comparison looks like a difference, so the plan would be wrong.
 	if err := ctx.Err(); err != nil {
 		return plan, err
 	}
 	return plan, vmdir.WriteJSON(dir, planFile, plan)
+}
+
+// prepareNextFile durably writes a disk of a snapshot to the path next, and reports whether it differs from the volume.
+func (v *Volumes) prepareNextFile(
+	ctx context.Context, snapshot, disk string, order *logv1.VolumeOrder, next string,
+) (differs bool, _ error) {
+	if err := v.loadDisk(ctx, snapshot, disk, order, next); err != nil {
+		return false, err
+	}
+
+	// A smaller file would count as shrunk.
+	present := v.DiskPath(order.Uid)
+	minSize := max(fileSize(present), v.recordedSize(order.Uid))
+	if err := padFile(next, minSize); err != nil {
+		return false, err
+	}
+
+	// An equal file is not replaced. Otherwise each attempt of a failing start could leave another orphaned disk.
+	if hasSameContent(ctx, present, next) {
+		return false, nil
+	}
+
+	// The label changes before the file, so that no crash leaves a new file whose mirrors count as equal.
+	if order.Replication != nil {
+		if err := v.markChanged(ctx, order.Uid, fileSize(next)); err != nil {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // markChanged makes the next session of a volume compare its whole file with each mirror.
@@ -165,15 +183,15 @@ func (v *Volumes) markChanged(ctx context.Context, uid string, size int64) error
 	return blockserver.MarkChanged(ctx, v.dirOf(uid), uint64(size))
 }
 
-func (v *Volumes) planReplacement(o *logv1.VolumeOrder, a *logv1.Assignment, from *logv1.RestoreFrom) replacement {
-	before := v.orphanOf(o.Uid, "the snapshot "+from.Name+" has replaced these data")
-	before.VM = a.Name
-	before.VMUID = a.Uid
+func (v *Volumes) planReplacement(order *logv1.VolumeOrder, assignment *logv1.Assignment, from *logv1.RestoreFrom) replacement {
+	before := v.orphanOf(order.Uid, "the snapshot "+from.Name+" has replaced these data")
+	before.VM = assignment.Name
+	before.VMUID = assignment.Uid
 	return replacement{
-		Volume:        o.Uid,
-		IsOwn:         o.Owner != "",
-		WasMissing:    !hostfs.Exists(v.DiskPath(o.Uid)),
-		WasReplicated: o.Replication != nil,
+		Volume:        order.Uid,
+		IsOwn:         order.Owner != "",
+		WasMissing:    !hostfs.Exists(v.DiskPath(order.Uid)),
+		WasReplicated: order.Replication != nil,
 		Before:        before,
 	}
 }
@@ -183,23 +201,29 @@ func (v *Volumes) applyRevert(vm string, plan revertPlan, mounts []*logv1.Volume
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	applied := v.stageDir(vm, stageApplied)
-	err := durable.Rename(v.stageDir(vm, stagePrepared), applied)
-	if err == nil {
-		err = v.moveNextFiles(applied, plan)
-	}
+	err := v.enterApplied(vm, plan)
 
-	var uids []string
-	for _, m := range mounts {
-		delete(v.busy, m.Volume.Uid)
-		uids = append(uids, m.Volume.Uid)
+	uids := uidsOf(mounts)
+	for _, uid := range uids {
+		delete(v.busy, uid)
 	}
-	if err != nil && hostfs.Exists(applied) {
+	isHalfDone := err != nil && hostfs.Exists(v.stageDir(vm, stageApplied))
+	if isHalfDone {
 		v.blockVolumes(plan)
 	}
+
 	v.applyOrders(uids...)
-	v.publish(false)
+	v.publishIfChanged()
 	return err
+}
+
+// enterApplied decides a prepared revert with one rename. After a crash from then on, SettleRevert moves the other files.
+func (v *Volumes) enterApplied(vm string, plan revertPlan) error {
+	applied := v.stageDir(vm, stageApplied)
+	if err := durable.Rename(v.stageDir(vm, stagePrepared), applied); err != nil {
+		return err
+	}
+	return v.moveNextFiles(applied, plan)
 }
 
 // blockVolumes keeps all users from volumes of which only some may be reverted.
@@ -213,13 +237,16 @@ func (v *Volumes) blockVolumes(plan revertPlan) {
 func (v *Volumes) moveNextFiles(dir string, plan revertPlan) error {
 	for _, file := range plan.Files {
 		next := filepath.Join(dir, file.Volume+nextSuffix)
-		if !hostfs.Exists(next) || !v.exists(file.Volume) {
+		isMoved := !hostfs.Exists(next)
+		if isMoved || !v.exists(file.Volume) {
 			continue
 		}
 
+		// After a crash between the two renames, the volume has no file, and only the second one is repeated.
 		disk := v.DiskPath(file.Volume)
 		if hostfs.Exists(disk) {
-			if err := durable.Rename(disk, filepath.Join(dir, file.Volume+beforeSuffix)); err != nil {
+			before := filepath.Join(dir, file.Volume+beforeSuffix)
+			if err := durable.Rename(disk, before); err != nil {
 				return err
 			}
 		}
@@ -243,6 +270,7 @@ var errMirrorsInSync = errors.New("its other copies are still in sync, and dropp
 func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) ([]*logv1.VolumeOrder, error) {
 	ctx, cancel := context.WithTimeout(ctx, aloneTimeout)
 	defer cancel()
+
 	for {
 		orders, err := v.reserveAlone(mounts)
 		if !errors.Is(err, errMirrorsInSync) {
@@ -252,7 +280,7 @@ func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) 
 		select {
 		case <-ctx.Done():
 			return nil, err
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(pollInterval):
 		}
 	}
 }
@@ -261,64 +289,67 @@ func (v *Volumes) awaitAlone(ctx context.Context, mounts []*logv1.VolumeConfig) 
 func (v *Volumes) reserveAlone(mounts []*logv1.VolumeConfig) (orders []*logv1.VolumeOrder, _ error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for _, m := range mounts {
-		o := v.newestOrder(m.Volume)
-		if err := v.ensureReplaceable(o); err != nil {
-			return nil, fmt.Errorf("can't replace the disk %s: %w", m.Disk, err)
+
+	for _, mount := range mounts {
+		order := v.newestOrder(mount.Volume)
+		if err := v.ensureReplaceable(order); err != nil {
+			return nil, fmt.Errorf("can't replace the disk %s: %w", mount.Disk, err)
 		}
-		orders = append(orders, o)
+		orders = append(orders, order)
 	}
 
-	for _, o := range orders {
-		v.busy[o.Uid] = busyReverting
-		v.syncServersOf(o.Uid)
+	for _, order := range orders {
+		v.busy[order.Uid] = busyReverting
+		v.syncServersOf(order.Uid)
 	}
 	return orders, nil
 }
 
 // ensureReplaceable applies the order of a volume, or returns why its file can't be replaced now. The only copy of a
 // volume may be missing or damaged, since that is a reason for a revert.
-func (v *Volumes) ensureReplaceable(o *logv1.VolumeOrder) error {
-	if v.isOpen(o.Uid) {
+func (v *Volumes) ensureReplaceable(order *logv1.VolumeOrder) error {
+	if v.isOpen(order.Uid) {
 		return errors.New("another VM still uses it")
 	}
-	if o.Replication != nil && !replica.MayReplace(o.Replication) {
+	if order.Replication != nil && !replica.MayReplace(order.Replication) {
 		return errMirrorsInSync
 	}
-	if err := v.checkUnused(o.Uid); err != nil {
+	if err := v.checkUnused(order.Uid); err != nil {
 		return err
 	}
 
 	// A conversion to raw may begin here, and then reserves the volume.
-	if o.Replication != nil {
-		if err := v.ensure(o); err != nil {
+	if order.Replication != nil {
+		if err := v.ensure(order); err != nil {
 			return err
 		}
 	}
 
 	switch {
-	case v.busy[o.Uid] != "":
-		return errors.New(v.busy[o.Uid])
-	case !v.exists(o.Uid):
-		return v.installWithoutData(o)
+	case v.busy[order.Uid] != "":
+		return errors.New(v.busy[order.Uid])
+	case !v.exists(order.Uid):
+		return v.installWithoutData(order)
 	}
-	return v.claim(o)
+	return v.claim(order)
 }
 
 // installWithoutData creates the directory of a lost volume again. The volume stays missing until it gets a file.
-func (v *Volumes) installWithoutData(o *logv1.VolumeOrder) error {
-	tmp := v.dirOf(o.Uid) + tempSuffix
-	defer os.RemoveAll(tmp)
+func (v *Volumes) installWithoutData(order *logv1.VolumeOrder) error {
+	tmp := v.dirOf(order.Uid) + tempSuffix
+	defer removeTemporary(tmp)
 	if err := os.Mkdir(tmp, 0o700); err != nil {
 		return err
 	}
 
 	blank := filepath.Join(tmp, volumeDisk) // has the size for the label
-	if err := errors.Join(fillBlank(o)(blank), writeMetadata(tmp, o), os.Remove(blank)); err != nil {
+	if err := errors.Join(fillBlank(order)(blank), writeMetadata(tmp, order), os.Remove(blank)); err != nil {
 		return err
 	}
+
+	// As in install, a crash before the rename leaves only tmp, which Recover removes.
 	if err := durable.SyncTree(tmp); err != nil {
 		return err
 	}
-	return durable.Rename(tmp, v.dirOf(o.Uid))
+	return durable.Rename(tmp, v.dirOf(order.Uid))
 }

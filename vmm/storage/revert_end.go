@@ -18,14 +18,16 @@ import (
 func (v *Volumes) CommitRevert(vm string, index uint64, volumes []OpenVolume) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for _, o := range volumes {
-		r, err := v.readRecord(o.Volume)
+
+	// One record is enough for isCommitted, so a crash in this loop leaves the revert committed for all volumes, or for none.
+	for _, open := range volumes {
+		record, err := v.readRecord(open.Volume)
 		if err != nil {
 			return err
 		}
 
-		r.Reverted = revertID(vm, index)
-		if err := vmdir.WriteJSON(v.dirOf(o.Volume), volumeFile, r); err != nil {
+		record.Reverted = revertID(vm, index)
+		if err := vmdir.WriteJSON(v.dirOf(open.Volume), volumeFile, record); err != nil {
 			return err
 		}
 	}
@@ -39,16 +41,16 @@ func (v *Volumes) IsReverted(vm string, index uint64, volumes []OpenVolume) (boo
 
 // isCommitted reports whether any volume has the id of a revert. The others may have been lost since.
 func (v *Volumes) isCommitted(id string, volumes []OpenVolume) (bool, error) {
-	for _, o := range volumes {
-		if !v.Has(o.Volume) {
+	for _, open := range volumes {
+		if !v.Has(open.Volume) {
 			continue
 		}
 
-		r, err := v.readRecord(o.Volume)
+		record, err := v.readRecord(open.Volume)
 		if err != nil {
 			return false, err
 		}
-		if r.Reverted == id {
+		if record.Reverted == id {
 			return true, nil
 		}
 	}
@@ -80,8 +82,10 @@ func (v *Volumes) SettleRevert(vm string) error {
 	return os.RemoveAll(root)
 }
 
+const maxPlanBytes = 1 << 20
+
 func readRevertPlan(dir string) (plan revertPlan, _ error) {
-	content, err := vmdir.ReadFile(filepath.Join(dir, planFile), 1<<20)
+	content, err := vmdir.ReadFile(filepath.Join(dir, planFile), maxPlanBytes)
 	if err != nil {
 		return plan, err
 	}
@@ -95,8 +99,10 @@ func readRevertPlan(dir string) (plan revertPlan, _ error) {
 func (v *Volumes) settleFiles(vm string, plan revertPlan) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
 	if err := v.runLastStages(vm, plan); err != nil {
-		if !hostfs.Exists(v.stageDir(vm, stageKept)) {
+		areFilesFinal := hostfs.Exists(v.stageDir(vm, stageKept))
+		if !areFilesFinal {
 			v.blockVolumes(plan)
 		}
 		return err
@@ -111,6 +117,8 @@ func (v *Volumes) settleFiles(vm string, plan revertPlan) error {
 	return nil
 }
 
+// runLastStages continues a revert at the stage that its directory has. Each rename comes after the steps of the stage
+// that it ends, so a crash repeats those steps.
 func (v *Volumes) runLastStages(vm string, plan revertPlan) error {
 	isCommitted, err := v.isCommitted(plan.ID, plan.Volumes)
 	if err != nil {
@@ -121,8 +129,10 @@ func (v *Volumes) runLastStages(vm string, plan revertPlan) error {
 		applied = v.stageDir(vm, stageApplied)
 		undone  = v.stageDir(vm, stageUndone)
 		kept    = v.stageDir(vm, stageKept)
+		// A prepared directory is never used again, so a crash during its removal does no harm.
 		garbage = v.stageDir(vm, stagePrepared)
 	)
+
 	if hostfs.Exists(applied) {
 		if err := v.moveNextFiles(applied, plan); err != nil {
 			return err
@@ -187,13 +197,15 @@ func (v *Volumes) moveFileBack(dir string, file replacement) error {
 	if file.WasMissing && hostfs.Exists(disk) {
 		return durable.Rename(disk, filepath.Join(dir, file.Volume+nextSuffix))
 	}
+
 	before := filepath.Join(dir, file.Volume+beforeSuffix)
 	if !hostfs.Exists(before) {
 		return nil
 	}
 
 	// The start may have recorded a larger size. Zeros must not hide that a file had shrunk before.
-	if CheckSize(before, file.Before.FileBytes) == nil {
+	hadShrunk := CheckSize(before, file.Before.FileBytes) != nil
+	if !hadShrunk {
 		if err := padFile(before, v.recordedSize(file.Volume)); err != nil {
 			return err
 		}

@@ -199,7 +199,7 @@ func TestRefusedRevertChangesNoVolume(t *testing.T) {
 			_, err := s.Acquire("reader", volumeMount(s.named, true))
 			s.check(err)
 		},
-		"does not contain the disk data": func(s *revertScene) { s.check(os.Remove(savedDiskPath(s.snapshot, "data", false))) },
+		"does not contain the disk data": func(s *revertScene) { s.check(os.Remove(DiskPath(s.snapshot, "data"))) },
 	}
 	for want, arrange := range obstacles {
 		t.Run(want, func(t *testing.T) {

@@ -30,10 +30,13 @@ func (v *Volumes) savedPath(uid string) string {
 // listSaved returns the archives that are not empty.
 func (v *Volumes) listSaved() (list []*logv1.OrphanedDisk) {
 	entries, _ := os.ReadDir(v.savedDir()) // the directory exists only after the first copy
-	for _, e := range entries {
-		uid, isArchive := strings.CutSuffix(e.Name(), savedExtension)
-		info, err := e.Info()
-		if !isArchive || err != nil || info.Size() == 0 {
+	for _, entry := range entries {
+		uid, isArchive := strings.CutSuffix(entry.Name(), savedExtension)
+		if !isArchive {
+			continue
+		}
+		info, err := entry.Info()
+		if err != nil || info.Size() == 0 {
 			continue
 		}
 
@@ -55,13 +58,15 @@ func (v *Volumes) listSaved() (list []*logv1.OrphanedDisk) {
 func (v *Volumes) isSaved(d *logv1.OrphanedDisk) bool { return filepath.Dir(d.Path) == v.savedDir() }
 
 // deleteSaved deletes the content of an archive. The file stays while its copy does, because a block server may have it open.
-func (v *Volumes) deleteSaved(d *logv1.OrphanedDisk) error {
+func (v *Volumes) deleteSaved(archive *logv1.OrphanedDisk) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.exists(strings.TrimSuffix(d.Id, savedIDSuffix)) {
-		return os.Truncate(d.Path, 0)
+
+	uid := strings.TrimSuffix(archive.Id, savedIDSuffix)
+	if v.exists(uid) {
+		return os.Truncate(archive.Path, 0)
 	}
-	return os.Remove(d.Path)
+	return os.Remove(archive.Path)
 }
 
 // removeEmptySaved removes the archive of a deleted copy, if nothing was saved.

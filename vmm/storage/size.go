@@ -28,34 +28,34 @@ var ErrShrunk = errors.New("the file is smaller than it was")
 // CheckSize returns ErrShrunk if path is a regular file with fewer bytes than were recorded. The caller finds other
 // problems when it opens the file.
 func CheckSize(path string, recorded int64) error {
-	info, err := os.Lstat(path)
-	hasShrunk := err == nil && info.Mode().IsRegular() && info.Size() < recorded
-	if !hasShrunk {
+	size, isRegular := regularSize(path)
+	if !isRegular || size >= recorded {
 		return nil
 	}
 
 	// The path occurs only once, because the cluster shortens a message that it quotes.
-	return fmt.Errorf("%w (%d bytes); put it back, or accept the loss with 'truncate -s %d %s'", ErrShrunk, info.Size(), recorded, path)
+	return fmt.Errorf("%w (%d bytes); put it back, or accept the loss with 'truncate -s %d %s'", ErrShrunk, size, recorded, path)
 }
 
 // SizeToRecord returns the size of a file that has grown beyond its recorded size, after making that size durable.
 // Otherwise it returns the recorded size, also for a missing file or a directory.
 func SizeToRecord(path string, recorded int64) (int64, error) {
-	info, err := os.Lstat(path)
-	hasGrown := err == nil && info.Mode().IsRegular() && info.Size() > recorded
-	if !hasGrown {
+	size, isRegular := regularSize(path)
+	if !isRegular || size <= recorded {
 		return recorded, nil
 	}
 
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	// Without the sync, a power cut could take back the growth but not its record, and the file would count as shrunk.
+	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return recorded, err
 	}
-	defer f.Close()
-	if err := f.Sync(); err != nil {
+	defer file.Close()
+
+	if err := file.Sync(); err != nil {
 		return recorded, err
 	}
-	return info.Size(), nil
+	return size, nil
 }
 
 // CheckSize returns ErrShrunk if the file of a volume is smaller than it was, with or without copies. Any goroutine
@@ -80,14 +80,16 @@ func (v *Volumes) checkRecordedSize(uid string) error {
 		return nil
 	}
 
-	r, err := v.readRecord(uid)
-	switch {
-	case err != nil, blockserver.IsReplicated(v.dirOf(uid)):
+	record, err := v.readRecord(uid)
+	if err != nil || blockserver.IsReplicated(v.dirOf(uid)) {
 		return shrunk
-	case r.Owner != "":
-		return fmt.Errorf("%w; 'blixard vm start %s --new-disks %s' gives the disk up, and keeps the file", shrunk, r.vmName(), r.Disk)
 	}
-	return fmt.Errorf("%w; 'blixard volume delete %s' gives the volume up, and keeps the file as an orphaned disk", shrunk, r.Name)
+	if record.Owner != "" {
+		return fmt.Errorf("%w; 'blixard vm start %s --new-disks %s' gives the disk up, and keeps the file",
+			shrunk, record.vmName(), record.Disk)
+	}
+	return fmt.Errorf("%w; 'blixard volume delete %s' gives the volume up, and keeps the file as an orphaned disk",
+		shrunk, record.Name)
 }
 
 // hasHadServer reports whether block servers have taken a volume over. They record its size, and fill a shrunk copy again.
@@ -97,18 +99,18 @@ func (v *Volumes) hasHadServer(uid string) bool {
 }
 
 // recordSize stores the size of an unused volume in its label, if its file has grown.
-func (v *Volumes) recordSize(o *logv1.VolumeOrder) error {
-	if isMirror(o) || v.hasHadServer(o.Uid) {
+func (v *Volumes) recordSize(order *logv1.VolumeOrder) error {
+	if isMirror(order) || v.hasHadServer(order.Uid) {
 		return nil
 	}
 
-	recorded := v.recordedSize(o.Uid)
-	size, err := SizeToRecord(v.DiskPath(o.Uid), recorded)
+	recorded := v.recordedSize(order.Uid)
+	size, err := SizeToRecord(v.DiskPath(order.Uid), recorded)
 	if err != nil || size == recorded {
 		return err
 	}
 
-	err = v.storeSize(o.Uid, size)
+	err = v.storeSize(order.Uid, size)
 	if errors.Is(err, blockserver.ErrServed) {
 		return nil // the first session is beginning
 	}
@@ -124,18 +126,24 @@ func (v *Volumes) storeSize(uid string, size int64) error {
 
 // keepIfShrunk moves the file of a named volume that is being removed to the orphaned files, if it has shrunk. The user
 // must delete such a volume to get a new one, and may still need its rest.
-func (v *Volumes) keepIfShrunk(o *logv1.VolumeOrder) error {
-	path := v.DiskPath(o.Uid)
-	if o.Owner != "" || v.checkRecordedSize(o.Uid) == nil || hostfs.Usage(path) == 0 {
+func (v *Volumes) keepIfShrunk(order *logv1.VolumeOrder) error {
+	isNamed := order.Owner == ""
+	if !isNamed || v.checkRecordedSize(order.Uid) == nil {
 		return nil
 	}
-	return v.orphans.Add(path, v.orphanOf(o.Uid, "the volume was deleted"))
+
+	path := v.DiskPath(order.Uid)
+	if hostfs.Usage(path) == 0 {
+		return nil
+	}
+	return v.orphans.Add(path, v.orphanOf(order.Uid, "the volume was deleted"))
 }
 
-// checkSize returns ErrShrunk if the orphaned disk d in the directory dir is smaller than it was.
-func (l *Orphans) checkSize(d *logv1.OrphanedDisk, dir string) error {
-	if dir != l.volumes.dirOf(d.Id) {
-		return CheckSize(d.Path, readOrphan(dir).FileBytes)
+// checkSize returns ErrShrunk if the orphaned disk in a directory is smaller than it was.
+func (l *Orphans) checkSize(disk *logv1.OrphanedDisk, dir string) error {
+	isVolume := dir == l.volumes.dirOf(disk.Id)
+	if isVolume {
+		return CheckSize(disk.Path, l.volumes.recordedSize(disk.Id))
 	}
-	return CheckSize(d.Path, l.volumes.recordedSize(d.Id))
+	return CheckSize(disk.Path, readOrphan(dir).FileBytes)
 }

@@ -3,12 +3,10 @@ package storage
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
-	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
@@ -39,7 +37,13 @@ type Snapshots struct {
 // NewSnapshots returns the snapshots below the directory state. onKept is called when a keep list has
 // been applied, with its revision and those of its snapshots that are missing.
 func NewSnapshots(state, trash string, log *slog.Logger, onKept func(revision uint64, missing []string)) *Snapshots {
-	return &Snapshots{root: filepath.Join(state, "snapshots"), trash: trash, log: log, onKept: onKept, inProgress: map[string]context.CancelFunc{}}
+	return &Snapshots{
+		root:       filepath.Join(state, "snapshots"),
+		trash:      trash,
+		log:        log,
+		onKept:     onKept,
+		inProgress: map[string]context.CancelFunc{},
+	}
 }
 
 // Recover creates the directory of snapshots, and removes the incomplete ones of an earlier daemon.
@@ -65,46 +69,59 @@ func (s *Snapshots) Exists(uid string) bool {
 }
 
 // Create creates a snapshot atomically. fill writes the files and the manifest into an empty
-// directory. The context of fill ends when a keep list drops the snapshot.
+// directory. The context of fill ends when a keep list drops the snapshot. The error wraps ErrSnapshotFull if the disk
+// is full, and is vmm.ErrSuperseded if the snapshot was dropped before or after fill.
 func (s *Snapshots) Create(ctx context.Context, uid string, fill func(ctx context.Context, dir string) error) (*logv1.SnapshotImage, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	if err := s.register(uid, cancel); err != nil {
 		return nil, err
 	}
 	defer s.unregister(uid)
-	dir := s.Dir(uid)
+
 	tmp := s.Dir(uid) + tempSuffix
-	defer os.RemoveAll(tmp)
-	err := errors.Join(os.RemoveAll(tmp), os.MkdirAll(tmp, 0o700))
-	if err == nil {
-		err = fill(ctx, tmp)
-	}
-	if err == nil {
-		err = durable.SyncTree(tmp)
-	}
-	if err == nil {
-		err = s.commit(tmp, dir, uid)
-	}
-	if err != nil {
+	defer removeTemporary(tmp)
+	if err := s.write(ctx, tmp, uid, fill); err != nil {
 		return nil, WrapDiskFull(err, ErrSnapshotFull)
 	}
-	_, image, err := ReadManifest(dir)
+
+	_, image, err := ReadManifest(s.Dir(uid))
 	return image, err
 }
+
+// write fills the directory tmp, and makes it a snapshot. A crash before the commit leaves only tmp, which Recover removes.
+func (s *Snapshots) write(ctx context.Context, tmp, uid string, fill func(ctx context.Context, dir string) error) error {
+	if err := errors.Join(os.RemoveAll(tmp), os.MkdirAll(tmp, 0o700)); err != nil {
+		return err
+	}
+	if err := fill(ctx, tmp); err != nil {
+		return err
+	}
+
+	// Without the sync, a power cut could leave a snapshot that has its name, but not its data.
+	if err := durable.SyncTree(tmp); err != nil {
+		return err
+	}
+	return s.commit(tmp, uid)
+}
+
+// isDropped reports whether the keep list excludes a snapshot. The caller holds the lock.
+func (s *Snapshots) isDropped(uid string) bool { return s.keep != nil && !s.keep.Wants(uid) }
 
 // register records a snapshot in progress, unless the keep list has already dropped it.
 func (s *Snapshots) register(uid string, cancel context.CancelFunc) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.keep != nil && !s.keep.Wants(uid) {
+
+	if s.isDropped(uid) {
 		return vmm.ErrSuperseded
 	}
 	s.inProgress[uid] = cancel
 	return nil
 }
 
-// unregister unregisters a snapshot, after its temporary directory was renamed or removed.
+// unregister undoes register, after the temporary directory was renamed or removed.
 func (s *Snapshots) unregister(uid string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,72 +133,77 @@ func (s *Snapshots) unregister(uid string) {
 // and the confirmation waits. The caller holds the lock.
 func (s *Snapshots) reportKept() {
 	for uid, cancel := range s.inProgress {
-		if s.keep != nil && !s.keep.Wants(uid) {
+		if s.isDropped(uid) {
 			cancel()
 			return
 		}
 	}
+
 	if s.unconfirmed != 0 {
 		s.onKept(s.unconfirmed, s.missing(s.keep))
 		s.unconfirmed = 0
 	}
 }
 
-// missing returns the snapshots in k that have no manifest on this host.
-func (s *Snapshots) missing(k *vmm.KeepList) (uids []string) {
-	for _, uid := range k.UIDs {
-		if _, err := os.Lstat(filepath.Join(s.Dir(uid), ManifestName)); errors.Is(err, os.ErrNotExist) {
+// missing returns the snapshots of a list that have no manifest on this host.
+func (s *Snapshots) missing(keep *vmm.KeepList) (uids []string) {
+	for _, uid := range keep.UIDs {
+		_, err := os.Lstat(filepath.Join(s.Dir(uid), ManifestName))
+		if errors.Is(err, os.ErrNotExist) {
 			uids = append(uids, uid)
 		}
 	}
 	return uids
 }
 
-// commit renames tmp to dir, unless the keep list has dropped the snapshot.
-func (s *Snapshots) commit(tmp, dir, uid string) error {
+// commit gives tmp the name of a snapshot, unless the keep list has dropped that.
+func (s *Snapshots) commit(tmp, uid string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.keep != nil && !s.keep.Wants(uid) {
+	if s.isDropped(uid) {
 		return vmm.ErrSuperseded
 	}
+
+	dir := s.Dir(uid)
 	if err := os.RemoveAll(dir); err != nil { // a leftover without a manifest
 		return err
 	}
 	return durable.Rename(tmp, dir)
 }
 
-// Keep removes the snapshots that k does not keep.
-func (s *Snapshots) Keep(k *vmm.KeepList) {
+// Keep removes the snapshots that a list does not keep, and then confirms the list with onKept. After a failure, it
+// logs a warning and confirms nothing.
+func (s *Snapshots) Keep(keep *vmm.KeepList) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.keep = k
+	s.keep = keep
+
 	entries, err := os.ReadDir(s.root)
 	if err != nil {
 		warnIfError(s.log, "failed to list the snapshots", err)
 		return
 	}
-	for _, e := range entries {
-		uid := e.Name()
-		if filepath.Ext(uid) == tempSuffix || k.Wants(uid) {
+	for _, entry := range entries {
+		uid := entry.Name()
+		if isTemporary(uid) || keep.Wants(uid) {
 			continue
 		}
-		trash := filepath.Join(s.trash, fmt.Sprintf("snapshot.%s.%d", uid, time.Now().UnixNano()))
-		err := durable.Rename(s.Dir(uid), trash)
-		if err == nil {
-			err = os.RemoveAll(trash)
-		}
-		if err != nil {
+		if err := s.remove(uid); err != nil {
 			warnIfError(s.log, "failed to remove a snapshot", err)
-			return // without confirming the list
+			return
 		}
 		s.log.Info("removed a snapshot", "uid", uid)
 	}
-	s.unconfirmed = k.Revision
+
+	s.unconfirmed = keep.Revision
 	s.reportKept()
 }
 
-func warnIfError(log *slog.Logger, what string, err error) {
-	if err != nil {
-		log.Warn(what, "err", err)
+// remove atomically removes a snapshot.
+func (s *Snapshots) remove(uid string) error {
+	trash := trashPath(s.trash, "snapshot", uid)
+	if err := durable.Rename(s.Dir(uid), trash); err != nil {
+		return err
 	}
+	return os.RemoveAll(trash)
 }

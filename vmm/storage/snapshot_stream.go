@@ -19,23 +19,25 @@ import (
 // followed by its files in order. So the receiver can check compatibility and free space before the
 // data arrives.
 
-const maxManifestSize = 1 << 20
-
 // Send sends a snapshot of this host.
 func (s *Snapshots) Send(ctx context.Context, uid string, send func(*logv1.VolumeData) error) error {
 	if err := CheckUID(uid); err != nil {
 		return err
 	}
+
 	dir := s.Dir(uid)
-	m, _, err := ReadManifest(dir)
+	manifest, _, err := ReadManifest(dir)
 	if err != nil {
 		return err
 	}
+
 	// Otherwise the damage would show only when the backup is needed.
-	if err := m.Verify(ctx, dir); err != nil {
+	if err := manifest.Verify(ctx, dir); err != nil {
 		return fmt.Errorf("%w: %w", ErrTransfer, err)
 	}
-	for _, saved := range append([]SavedFile{{Name: ManifestName}}, m.Files...) {
+
+	files := append([]SavedFile{{Name: ManifestName}}, manifest.Files...)
+	for _, saved := range files {
 		if !filepath.IsLocal(saved.Name) {
 			return fmt.Errorf("%s has a path outside of the snapshot: %.80q", ManifestName, saved.Name)
 		}
@@ -46,19 +48,22 @@ func (s *Snapshots) Send(ctx context.Context, uid string, send func(*logv1.Volum
 	return nil
 }
 
-func sendNamed(ctx context.Context, dir, name string, send func(*logv1.VolumeData) error) error {
-	f, err := os.OpenFile(filepath.Join(dir, name), os.O_RDONLY|unix.O_NOFOLLOW, 0)
+// sendNamed sends the file with a name relative to dir.
+func sendNamed(ctx context.Context, dir, name string, send sendFunc) error {
+	file, err := os.OpenFile(filepath.Join(dir, name), os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrTransfer, err)
 	}
-	defer f.Close()
-	st, err := f.Stat()
+	defer file.Close()
+
+	info, err := file.Stat()
 	if err != nil {
 		return err
 	}
-	sum, err := sendFile(ctx, f, &logv1.VolumeHeader{
-		Format: logv1.VolumeFormat_VOLUME_FORMAT_RAW, Name: name, Bytes: uint64(st.Size()), SizeMib: uint64(st.Size()+1<<20-1) >> 20,
-	}, send)
+	header := rawHeader(info.Size())
+	header.Name = name
+
+	sum, err := sendFile(ctx, file, header, send)
 	if err != nil {
 		return err
 	}
@@ -73,79 +78,100 @@ func (s *Snapshots) Receive(
 	if err := CheckUID(uid); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	_, inProgress := s.inProgress[uid]
 	s.mu.Unlock()
 	if inProgress || hostfs.Exists(filepath.Join(s.Dir(uid), ManifestName)) {
 		return nil, fmt.Errorf("%w: the snapshot exists already, or is being uploaded", ErrTransfer)
 	}
+
 	return s.Create(ctx, uid, func(ctx context.Context, dir string) error {
-		return receiveSnapshot(ctx, dir, accept, func() (*logv1.VolumeData, error) {
+		nextUnlessDropped := func() (*logv1.VolumeData, error) {
 			if ctx.Err() != nil {
 				return nil, vmm.ErrSuperseded
 			}
 			return next()
-		})
+		}
+		return receiveSnapshot(ctx, dir, accept, nextUnlessDropped)
 	})
 }
 
 // receiveSnapshot writes an incoming snapshot to dir, and verifies it.
-func receiveSnapshot(ctx context.Context, dir string, accept func(*Manifest) error, next func() (*logv1.VolumeData, error)) error {
-	if err := receiveFile(dir, ManifestName, -1, next); err != nil {
+func receiveSnapshot(ctx context.Context, dir string, accept func(*Manifest) error, next nextFunc) error {
+	if err := receiveFile(dir, ManifestName, unknownSize, next); err != nil {
 		return err
 	}
-	m, _, err := ReadManifest(dir)
+	manifest, _, err := ReadManifest(dir)
 	if err != nil {
 		return err
 	}
-	if err := accept(m); err != nil {
+
+	if err := accept(manifest); err != nil {
 		return err
 	}
-	need := int64(0)
-	for _, f := range m.Files {
-		if f.Size < 0 || f.Size > 1<<47 || !filepath.IsLocal(f.Name) {
-			return fmt.Errorf("%w: %s has an invalid path or size: %.80q, %d bytes", ErrTransfer, ManifestName, f.Name, f.Size)
-		}
-		need += f.Size
-	}
-	if err := CheckFreeSpace(dir, need); err != nil {
+	if err := checkIncomingFiles(dir, manifest.Files); err != nil {
 		return err
 	}
-	for _, f := range m.Files {
-		if err := receiveFile(dir, f.Name, f.Size, next); err != nil {
+
+	for _, file := range manifest.Files {
+		if err := receiveFile(dir, file.Name, file.Size, next); err != nil {
 			return err
 		}
 	}
 	if _, err := next(); !errors.Is(err, io.EOF) {
 		return fmt.Errorf("%w: the data have more files than the manifest (%v)", ErrTransfer, err)
 	}
-	return m.Verify(ctx, dir)
+
+	return manifest.Verify(ctx, dir)
 }
 
-// receiveFile writes the next file of the stream, which must have the given name and size. Size -1
-// accepts up to maxManifestSize.
-func receiveFile(dir, name string, size int64, next func() (*logv1.VolumeData, error)) error {
+// checkIncomingFiles returns an error unless the files of an untrusted manifest stay below dir, and fit its disk.
+func checkIncomingFiles(dir string, files []SavedFile) error {
+	total := int64(0)
+	for _, file := range files {
+		isSizeValid := file.Size >= 0 && file.Size <= maxFileBytes
+		if !isSizeValid || !filepath.IsLocal(file.Name) {
+			return fmt.Errorf("%w: %s has an invalid path or size: %.80q, %d bytes", ErrTransfer, ManifestName, file.Name, file.Size)
+		}
+		total += file.Size
+	}
+	return CheckFreeSpace(dir, total)
+}
+
+// unknownSize makes receiveFile accept up to maxManifestSize bytes.
+const unknownSize = -1
+
+// receiveFile writes the next file of the stream, which must have the given name and size.
+func receiveFile(dir, name string, size int64, next nextFunc) error {
 	first, err := next()
 	if errors.Is(err, io.EOF) {
-		err = fmt.Errorf("%w: the data end before %s", ErrTransfer, name)
+		return fmt.Errorf("%w: the data end before %s", ErrTransfer, name)
 	}
 	if err != nil {
 		return err
 	}
+
 	header := first.GetHeader()
-	switch {
-	case header == nil || header.Name != name:
+	if header == nil || header.Name != name {
 		return fmt.Errorf("%w: expected %s next", ErrTransfer, name)
-	case size >= 0 && header.Bytes != uint64(size), size < 0 && header.Bytes > maxManifestSize:
+	}
+	isSizeExpected := header.Bytes == uint64(size)
+	if size == unknownSize {
+		isSizeExpected = header.Bytes <= maxManifestSize
+	}
+	if !isSizeExpected {
 		return fmt.Errorf("%w: %s has an unexpected size of %d bytes", ErrTransfer, name, header.Bytes)
 	}
+
 	path := filepath.Join(dir, name)
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL|unix.O_NOFOLLOW, 0o600)
+	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return err
 	}
-	return errors.Join(receiveChunks(f, header.Bytes, header.Bytes, next), f.Close())
+	err = receiveChunks(file, header.Bytes, header.Bytes, next)
+	return errors.Join(err, file.Close())
 }

@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -12,6 +14,7 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/encoding/protodelim"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -24,25 +27,48 @@ import (
 // maxChunkBytes is the maximum size of a chunk, in bytes.
 const maxChunkBytes = 256 << 10
 
-// chunkSum is the running checksum of a disk's chunks.
+// sendFunc sends the next message of a stream.
+type sendFunc = func(*logv1.VolumeData) error
+
+// nextFunc returns the next message of a stream.
+type nextFunc = func() (*logv1.VolumeData, error)
+
+func headerPart(header *logv1.VolumeHeader) *logv1.VolumeData {
+	return &logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: header}}
+}
+
+func endPart(end *logv1.VolumeEnd) *logv1.VolumeData {
+	return &logv1.VolumeData{Part: &logv1.VolumeData_End{End: end}}
+}
+
+// rawHeader returns the header of a raw file with size bytes.
+func rawHeader(size int64) *logv1.VolumeHeader {
+	return &logv1.VolumeHeader{Format: rawFormat, Bytes: uint64(size), SizeMib: ceilMiB(size)}
+}
+
+// chunkSum is the running checksum of a disk's chunks. It covers the offset, the length and the data of each.
 type chunkSum struct {
-	hash.Hash
+	hash   hash.Hash
 	chunks uint64
 }
 
-func newDataSum() *chunkSum { return &chunkSum{Hash: sha256.New()} }
+func newChunkSum() *chunkSum { return &chunkSum{hash: sha256.New()} }
 
-func (s *chunkSum) addChunk(c *logv1.VolumeChunk) {
+func (s *chunkSum) addChunk(chunk *logv1.VolumeChunk) {
 	var head [16]byte
-	binary.BigEndian.PutUint64(head[:], c.Offset)
-	binary.BigEndian.PutUint64(head[8:], uint64(len(c.Data)))
-	s.Write(head[:])
-	s.Write(c.Data)
+	binary.BigEndian.PutUint64(head[:8], chunk.Offset)
+	binary.BigEndian.PutUint64(head[8:], uint64(len(chunk.Data)))
+	s.hash.Write(head[:])
+	s.hash.Write(chunk.Data)
 	s.chunks++
 }
 
 func (s *chunkSum) endMessage() *logv1.VolumeData {
-	return &logv1.VolumeData{Part: &logv1.VolumeData_End{End: &logv1.VolumeEnd{Chunks: s.chunks, Sha256: s.Sum(nil)}}}
+	return endPart(&logv1.VolumeEnd{Chunks: s.chunks, Sha256: s.hash.Sum(nil)})
+}
+
+func (s *chunkSum) matches(end *logv1.VolumeEnd) bool {
+	return end.Chunks == s.chunks && bytes.Equal(end.Sha256, s.hash.Sum(nil))
 }
 
 var (
@@ -65,19 +91,19 @@ type SparseFile struct{ *os.File }
 // SkipHole returns the offset of the disk file's next data, or math.MaxInt64 if only a hole follows. It skips
 // nothing if the file system can't find holes.
 func (f SparseFile) SkipHole(offset int64) (int64, error) {
-	switch data, err := f.Seek(offset, unix.SEEK_DATA); {
-	case errors.Is(err, unix.ENXIO):
+	dataOffset, err := f.Seek(offset, unix.SEEK_DATA)
+	if errors.Is(err, unix.ENXIO) {
 		return math.MaxInt64, nil
-	case err == nil:
-		return data, nil
 	}
-	return offset, nil
+	if err != nil {
+		return offset, nil
+	}
+	return dataOffset, nil
 }
 
-// SendRaw sends a raw disk whose content does not change.
-func SendRaw(ctx context.Context, d RawDisk, size int64, send func(*logv1.VolumeData) error) error {
-	header := &logv1.VolumeHeader{Format: logv1.VolumeFormat_VOLUME_FORMAT_RAW, Bytes: uint64(size), SizeMib: (uint64(size) + 1<<20 - 1) >> 20}
-	sum, err := sendContent(ctx, d, header, send)
+// SendRaw sends a raw disk of size bytes, whose content does not change.
+func SendRaw(ctx context.Context, disk RawDisk, size int64, send func(*logv1.VolumeData) error) error {
+	sum, err := sendContent(ctx, disk, rawHeader(size), send)
 	if err != nil {
 		return err
 	}
@@ -85,115 +111,165 @@ func SendRaw(ctx context.Context, d RawDisk, size int64, send func(*logv1.Volume
 }
 
 // sendFile sends a file's header and chunks. The caller sends the end message.
-func sendFile(ctx context.Context, f *os.File, header *logv1.VolumeHeader, send func(*logv1.VolumeData) error) (*chunkSum, error) {
-	return sendContent(ctx, SparseFile{f}, header, send)
+func sendFile(ctx context.Context, file *os.File, header *logv1.VolumeHeader, send sendFunc) (*chunkSum, error) {
+	return sendContent(ctx, SparseFile{file}, header, send)
 }
 
-func sendContent(ctx context.Context, f RawDisk, header *logv1.VolumeHeader, send func(*logv1.VolumeData) error) (*chunkSum, error) {
-	if err := send(&logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: header}}); err != nil {
+func sendContent(ctx context.Context, disk RawDisk, header *logv1.VolumeHeader, send sendFunc) (*chunkSum, error) {
+	if err := send(headerPart(header)); err != nil {
 		return nil, err
 	}
-	sum := newDataSum()
-	return sum, eachChunk(ctx, f, int64(header.Bytes), func(c *logv1.VolumeChunk) error {
-		sum.addChunk(c)
-		return send(&logv1.VolumeData{Part: &logv1.VolumeData_Chunk{Chunk: c}})
+
+	sum := newChunkSum()
+	err := eachChunk(ctx, disk, int64(header.Bytes), func(chunk *logv1.VolumeChunk) error {
+		sum.addChunk(chunk)
+		return send(&logv1.VolumeData{Part: &logv1.VolumeData_Chunk{Chunk: chunk}})
 	})
+	return sum, err
 }
 
-// eachChunk calls take with each non-zero chunk of a file. Holes are not read.
-func eachChunk(ctx context.Context, f RawDisk, size int64, yield func(*logv1.VolumeChunk) error) error {
+// eachChunk calls yield with each non-zero chunk of a disk. Holes are not read.
+func eachChunk(ctx context.Context, disk RawDisk, size int64, yield func(*logv1.VolumeChunk) error) error {
 	buf := make([]byte, maxChunkBytes)
-	for at := int64(0); at < size; {
-		var err error
-		if at, err = f.SkipHole(at); err != nil || at >= size {
+	for position := int64(0); position < size; {
+		offset, err := disk.SkipHole(position)
+		if err != nil {
 			return err
+		}
+		if offset >= size {
+			return nil
 		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		n, err := f.ReadAt(buf[:min(maxChunkBytes, size-at)], at)
+
+		wanted := min(maxChunkBytes, size-offset)
+		length, err := disk.ReadAt(buf[:wanted], offset)
 		if err != nil && err != io.EOF {
 			return err
 		}
-		if n == 0 {
+		if length == 0 {
 			return io.ErrUnexpectedEOF
 		}
-		if !hostfs.IsZero(buf[:n]) {
-			if err := yield(&logv1.VolumeChunk{Offset: uint64(at), Data: append([]byte(nil), buf[:n]...)}); err != nil {
+
+		if data := buf[:length]; !hostfs.IsZero(data) {
+			chunk := &logv1.VolumeChunk{Offset: uint64(offset), Data: bytes.Clone(data)}
+			if err := yield(chunk); err != nil {
 				return err
 			}
 		}
-		at += int64(n)
+		position = offset + int64(length)
 	}
 	return nil
 }
 
-// receiveChunks truncates f to size, writes the incoming chunks and verifies their checksum. No
-// chunk may extend beyond the offset most.
-func receiveChunks(f *os.File, size, limit uint64, next func() (*logv1.VolumeData, error)) error {
-	if err := f.Truncate(int64(size)); err != nil {
+// receiveChunks truncates a file to size, writes the incoming chunks and verifies their checksum. No
+// chunk may extend beyond the offset limit. The caller syncs the file.
+func receiveChunks(file *os.File, size, limit uint64, next nextFunc) error {
+	if err := file.Truncate(int64(size)); err != nil {
 		return err
 	}
-	sum := newDataSum()
-	at := uint64(0)
+
+	sum := newChunkSum()
+	previousEnd := uint64(0)
 	for {
-		part, err := next()
+		message, err := next()
 		if errors.Is(err, io.EOF) {
-			err = fmt.Errorf("%w: the data end too early", ErrTransfer)
+			return fmt.Errorf("%w: the data end too early", ErrTransfer)
 		}
 		if err != nil {
 			return err
 		}
-		switch p := part.GetPart().(type) {
+
+		switch part := message.GetPart().(type) {
 		case *logv1.VolumeData_Chunk:
-			c := p.Chunk
-			n := uint64(len(c.Data))
-			if c.Offset < at || n == 0 || n > maxChunkBytes || c.Offset > limit || c.Offset+n > limit {
-				return fmt.Errorf("%w: %d bytes at %d are out of range or out of order", ErrTransfer, n, c.Offset)
-			}
-			sum.addChunk(c)
-			at = c.Offset + n
-			if _, err := f.WriteAt(c.Data, int64(c.Offset)); err != nil {
+			chunk := part.Chunk
+			if err := checkChunk(chunk, previousEnd, limit); err != nil {
 				return err
 			}
+			sum.addChunk(chunk)
+			previousEnd = chunk.Offset + uint64(len(chunk.Data))
+			if _, err := file.WriteAt(chunk.Data, int64(chunk.Offset)); err != nil {
+				return err
+			}
+
 		case *logv1.VolumeData_End:
-			if p.End.Chunks != sum.chunks || string(p.End.Sha256) != string(sum.Sum(nil)) {
+			if !sum.matches(part.End) {
 				return fmt.Errorf("%w: the checksum does not match the data", ErrTransfer)
 			}
 			return nil
+
 		default:
 			return fmt.Errorf("%w: unknown kind of message", ErrTransfer)
 		}
 	}
 }
 
+// checkChunk returns an error unless an untrusted chunk lies between the offsets start and limit.
+func checkChunk(chunk *logv1.VolumeChunk, start, limit uint64) error {
+	length := uint64(len(chunk.Data))
+	isLengthValid := length > 0 && length <= maxChunkBytes
+	isOffsetValid := chunk.Offset >= start && chunk.Offset <= limit // so the sum below can't overflow
+	if isLengthValid && isOffsetValid && chunk.Offset+length <= limit {
+		return nil
+	}
+	return fmt.Errorf("%w: %d bytes at %d are out of range or out of order", ErrTransfer, length, chunk.Offset)
+}
+
 // SendDisk sends the disk image at path. verify is called after the last chunk, and returns an error if
 // a VM may have written to the disk in the meantime. The stream then has no end message.
 func SendDisk(ctx context.Context, path string, format logv1.VolumeFormat, verify func() error, send func(*logv1.VolumeData) error) error {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
+	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrTransfer, err)
 	}
-	defer f.Close()
-	before, err := f.Stat()
+	defer file.Close()
+
+	before, err := file.Stat()
 	if err != nil {
 		return err
 	}
-	size := before.Size()
-	if format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		if size, err = qcow2.Size(f); err != nil {
+	header := &logv1.VolumeHeader{Format: format, Bytes: uint64(before.Size()), SizeMib: ceilMiB(before.Size())}
+	if format == qcow2Format {
+		virtualSize, err := qcow2.Size(file)
+		if err != nil {
 			return fmt.Errorf("%w: %w", ErrTransfer, err)
 		}
+		header.SizeMib = ceilMiB(virtualSize)
 	}
-	sum, err := sendFile(ctx, f, &logv1.VolumeHeader{Format: format, Bytes: uint64(before.Size()), SizeMib: uint64(size+1<<20-1) >> 20}, send)
+
+	sum, err := sendFile(ctx, file, header, send)
 	if err != nil {
 		return err
 	}
+
+	// Without the end message, the receiver discards the chunks, which may be from different moments.
 	if err := verify(); err != nil {
 		return err
 	}
-	if after, err := os.Lstat(path); err != nil || after.Size() != before.Size() || !after.ModTime().Equal(before.ModTime()) {
+	after, err := os.Lstat(path)
+	if err != nil || wasModified(before, after) {
 		return errors.Join(ErrWritten, err)
 	}
 	return send(sum.endMessage())
+}
+
+// partWriter returns a function that writes the next message of a stream.
+func partWriter(w io.Writer) sendFunc {
+	return func(part *logv1.VolumeData) error {
+		_, err := protodelim.MarshalTo(w, part)
+		return err
+	}
+}
+
+// partReader returns a function that reads the next message of a stream. Each stream has its own end, so EOF is an error.
+func partReader(r *bufio.Reader) nextFunc {
+	return func() (*logv1.VolumeData, error) {
+		part := &logv1.VolumeData{}
+		err := protodelim.UnmarshalFrom(r, part)
+		if err == io.EOF {
+			err = io.ErrUnexpectedEOF
+		}
+		return part, err
+	}
 }

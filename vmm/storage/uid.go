@@ -3,18 +3,21 @@ package storage
 import (
 	"errors"
 	"fmt"
-	"strings"
+	"regexp"
 )
 
-var errUID = errors.New("not the uid of a VM")
+var (
+	errUID = errors.New("not the uid of a VM")
+
+	// A uid does not begin with a dot or a dash, so it is neither ".." nor a flag.
+	validUID = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.-]*$`)
+)
+
+const maxUIDLength = 128
 
 // CheckUID rejects a uid that is not safe as a file name.
 func CheckUID(uid string) error {
-	ok := len(uid) > 0 && len(uid) <= 128 && uid[0] != '.' && uid[0] != '-'
-	for _, c := range []byte(uid) {
-		ok = ok && (c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || strings.IndexByte("-_.", c) >= 0)
-	}
-	if !ok {
+	if len(uid) > maxUIDLength || !validUID.MatchString(uid) {
 		return fmt.Errorf("%w: %.80q", errUID, uid)
 	}
 	return nil

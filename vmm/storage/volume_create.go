@@ -33,12 +33,12 @@ func fillFile(write func(*os.File) error) Fill {
 }
 
 // fillBlank returns the Fill of an empty volume.
-func fillBlank(o *logv1.VolumeOrder) Fill {
-	size := int64(o.SizeMib) << 20
-	switch o.Format {
+func fillBlank(order *logv1.VolumeOrder) Fill {
+	size := orderedBytes(order)
+	switch order.Format {
 	case directoryFormat:
 		return FillDirectory
-	case logv1.VolumeFormat_VOLUME_FORMAT_QCOW2:
+	case qcow2Format:
 		return fillFile(func(f *os.File) error { return qcow2.Create(f, size) })
 	}
 	return fillFile(func(f *os.File) error { return f.Truncate(size) })
@@ -51,30 +51,35 @@ func (v *Volumes) IsNew(o *logv1.VolumeOrder) bool {
 	return CheckUID(o.GetUid()) == nil && v.isNew(v.newestOrder(o))
 }
 
-func (v *Volumes) isNew(o *logv1.VolumeOrder) bool {
-	if o.Arriving || isMirror(o) {
+func (v *Volumes) isNew(order *logv1.VolumeOrder) bool {
+	if order.Arriving || isMirror(order) {
 		return false
 	}
-	isMade := o.Made || v.orders[o.Uid].GetMade()
-	return !isMade && !v.hasExisted(o) && !v.exists(o.Uid)
+
+	isMade := order.Made || v.orders[order.Uid].GetMade()
+	hasEverExisted := isMade || v.hasExisted(order) || v.exists(order.Uid)
+	return !hasEverExisted
 }
 
 // Create creates the volume of an assignment's order, if it is new. Other volumes can be used while fill runs.
 func (v *Volumes) Create(assigned *logv1.VolumeOrder, fill Fill) error {
-	o, err := v.reserveNew(assigned)
-	if err != nil || o == nil {
+	order, err := v.reserveNew(assigned)
+	if err != nil {
 		return err
 	}
-	defer v.unreserve(o.Uid)
+	if order == nil {
+		return nil // the volume is not new
+	}
+	defer v.unreserve(order.Uid)
 
-	err = v.install(o, func(path string) error {
+	err = v.install(order, func(path string) error {
 		if err := fill(path); err != nil {
 			return err
 		}
-		return fitToOrder(path, o)
+		return fitToOrder(path, order)
 	})
 	if err != nil {
-		return WrapDiskFull(fmt.Errorf("create the %s: %w", describe(o), err), ErrDiskFull)
+		return WrapDiskFull(fmt.Errorf("create the %s: %w", describe(order), err), ErrDiskFull)
 	}
 	return nil
 }
@@ -87,26 +92,27 @@ func (v *Volumes) reserveNew(assigned *logv1.VolumeOrder) (*logv1.VolumeOrder, e
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	o := v.newestOrder(assigned)
-	listed := v.orders[o.Uid]
+	order := v.newestOrder(assigned)
+	listed := v.orders[order.Uid]
 	switch {
-	case !v.isNew(o):
+	case !v.isNew(order):
 		return nil, nil
-	case listed.GetRemove() && listed.Copy == o.Copy: // nobody would remove it again
-		return nil, fmt.Errorf("the %s was deleted", describe(o))
-	case v.busy[o.Uid] != "":
-		return nil, fmt.Errorf("can't create the %s: %s", describe(o), v.busy[o.Uid])
+	case listed.GetRemove() && listed.Copy == order.Copy: // no later order would remove it
+		return nil, fmt.Errorf("the %s was deleted", describe(order))
+	case v.busy[order.Uid] != "":
+		return nil, fmt.Errorf("can't create the %s: %s", describe(order), v.busy[order.Uid])
 	}
 
-	v.busy[o.Uid] = "the volume is being created"
-	return o, nil
+	v.busy[order.Uid] = "the volume is being created"
+	return order, nil
 }
 
 // fitToOrder gives the file of a new volume its owner, and a raw file its size.
-func fitToOrder(path string, o *logv1.VolumeOrder) error {
-	if o.Format == directoryFormat {
+func fitToOrder(path string, order *logv1.VolumeOrder) error {
+	if order.Format == directoryFormat {
 		return nil
 	}
+
 	info, err := os.Lstat(path)
 	if err != nil {
 		return err
@@ -118,20 +124,25 @@ func fitToOrder(path string, o *logv1.VolumeOrder) error {
 		return err
 	}
 
-	size := int64(o.SizeMib) << 20
-	switch {
-	case o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2:
-	case info.Size() < size:
+	if order.Format == qcow2Format {
+		return nil
+	}
+	size := orderedBytes(order)
+	if info.Size() < size {
 		return os.Truncate(path, size)
-	case info.Size() > size && o.Replication != nil: // the other copies would lack the rest
-		return fmt.Errorf("the file has %d MiB, and the flake or the spec has %d: correct the volume's size", (info.Size()+1<<20-1)>>20, o.SizeMib)
+	}
+	if info.Size() > size && order.Replication != nil { // the other copies would lack the rest
+		return fmt.Errorf("the file has %d MiB, and the flake or the spec has %d: correct the volume's size",
+			ceilMiB(info.Size()), order.SizeMib)
 	}
 	return nil
 }
 
-// install atomically creates the directory of a volume.
-func (v *Volumes) install(o *logv1.VolumeOrder, fill Fill) error {
-	tmp := v.dirOf(o.Uid) + tempSuffix
+// install atomically creates the directory of a volume. A crash before the rename leaves only a temporary directory,
+// which Recover removes.
+func (v *Volumes) install(order *logv1.VolumeOrder, fill Fill) error {
+	// A locked directory belongs to a creation that is still running. Any other is the rest of an earlier attempt.
+	tmp := v.dirOf(order.Uid) + tempSuffix
 	if err := CheckDirUnlocked(tmp); errors.Is(err, ErrInUse) {
 		return err
 	}
@@ -147,16 +158,17 @@ func (v *Volumes) install(o *logv1.VolumeOrder, fill Fill) error {
 		return errors.Join(err, os.Remove(tmp))
 	}
 	defer vmdir.Unlock(lock)
-	defer os.RemoveAll(tmp)
+	defer removeTemporary(tmp)
 
 	if err := fill(filepath.Join(tmp, volumeDisk)); err != nil {
 		return err
 	}
-	if err := writeMetadata(tmp, o); err != nil {
+	if err := writeMetadata(tmp, order); err != nil {
 		return err
 	}
 
-	// Nothing in tmp counts before the rename, so each file needs only one sync, and the directory too.
+	// Without the syncs, a power cut could leave a volume that has its name, but not its data. Nothing in tmp counts
+	// before the rename, so each file needs only one sync, and the directory too.
 	for _, name := range []string{volumeDisk, blockserver.LabelFile, volumeFile} {
 		if err := durable.SyncTree(filepath.Join(tmp, name)); err != nil {
 			return err
@@ -165,19 +177,21 @@ func (v *Volumes) install(o *logv1.VolumeOrder, fill Fill) error {
 	if err := durable.SyncDir(tmp); err != nil {
 		return err
 	}
-	return durable.Rename(tmp, v.dirOf(o.Uid))
+	return durable.Rename(tmp, v.dirOf(order.Uid))
 }
 
-// writeMetadata adds all other files to the data of a new volume.
-func writeMetadata(dir string, o *logv1.VolumeOrder) error {
+// writeMetadata adds all other files to the data of a new volume. The caller syncs the label and the record.
+func writeMetadata(dir string, order *logv1.VolumeOrder) error {
 	info, err := os.Lstat(filepath.Join(dir, volumeDisk))
 	if err != nil {
 		return err
 	}
-	label := firstLabel(o)
-	if !info.IsDir() && !isMirror(o) {
+
+	label := firstLabel(order)
+	if !info.IsDir() && !isMirror(order) {
 		label.SizeBytes = uint64(info.Size())
 	}
+
 	encoded, err := blockserver.EncodeLabel(label)
 	if err != nil {
 		return err
@@ -187,7 +201,14 @@ func writeMetadata(dir string, o *logv1.VolumeOrder) error {
 	}
 
 	record, err := json.Marshal(volumeRecord{
-		Version: 2, UID: o.Uid, Name: o.Name, Format: o.Format, Copy: o.Copy, Arriving: o.Arriving, Owner: o.Owner, Disk: o.Disk,
+		Version:  recordVersion,
+		UID:      order.Uid,
+		Name:     order.Name,
+		Format:   order.Format,
+		Copy:     order.Copy,
+		Arriving: order.Arriving,
+		Owner:    order.Owner,
+		Disk:     order.Disk,
 	})
 	if err != nil {
 		return err
@@ -196,7 +217,7 @@ func writeMetadata(dir string, o *logv1.VolumeOrder) error {
 		return err
 	}
 
-	if o.Replication == nil {
+	if order.Replication == nil {
 		return nil
 	}
 	return blockserver.CreateKey(dir)

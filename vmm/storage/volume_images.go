@@ -15,22 +15,22 @@ import (
 
 // CheckImageFits returns an error if a file is larger than its volume, because a move or a mirror would lack the rest.
 func CheckImageFits(o *logv1.VolumeOrder, file string) error {
-	info, err := os.Lstat(file)
-	isImage := err == nil && info.Mode().IsRegular()
-	if !isImage {
+	size, isRegular := regularSize(file)
+	if !isRegular {
 		return nil
 	}
-	return checkSizeFits(info.Name(), info.Size(), o.SizeMib)
+	return checkSizeFits(filepath.Base(file), size, o.SizeMib)
 }
 
 func checkSizeFits(name string, bytes int64, sizeMib uint64) error {
 	if uint64(bytes) <= sizeMib<<20 {
 		return nil
 	}
-	return fmt.Errorf("the file %s has %d MiB, and the flake has %d: correct the volume's size", name, (bytes+1<<20-1)>>20, sizeMib)
+	return fmt.Errorf("the file %s has %d MiB, and the flake has %d: correct the volume's size", name, ceilMiB(bytes), sizeMib)
 }
 
-// CreateFromImage moves a file into a new volume. The file keeps its name until the volume is complete.
+// CreateFromImage moves a file into a new volume. The file keeps its name until the volume is durable, so a crash
+// leaves the data under one name or both.
 func (v *Volumes) CreateFromImage(o *logv1.VolumeOrder, file string) error {
 	if err := CheckImageFits(o, file); err != nil {
 		return err
@@ -43,6 +43,7 @@ func (v *Volumes) CreateFromImage(o *logv1.VolumeOrder, file string) error {
 
 // RemoveLink durably removes file, if it is a second name for the file of a volume.
 func (v *Volumes) RemoveLink(uid, file string) error {
+	// SameFile is false if one of the names is missing.
 	link, _ := os.Lstat(file)
 	disk, _ := os.Lstat(v.DiskPath(uid))
 	if !os.SameFile(link, disk) {
@@ -60,9 +61,9 @@ func (v *Volumes) ReplaceImage(uid, file string) error {
 	if err := os.Link(file, next); err != nil {
 		return err
 	}
-	defer os.Remove(next)
+	defer func() { _ = os.Remove(next) }() // the name is left only after a failure, and the next call removes it
 
-	// Only the new name is out of the hypervisor's reach.
+	// The file is checked under its new name, because the hypervisor can replace the old one.
 	info, err := os.Lstat(next)
 	if err != nil {
 		return err
@@ -70,6 +71,8 @@ func (v *Volumes) ReplaceImage(uid, file string) error {
 	if !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file", file)
 	}
+
+	// The data are durable before the rename, so a power cut leaves the previous file or the complete new one.
 	if err := durable.SyncFile(next); err != nil {
 		return err
 	}
@@ -87,6 +90,7 @@ func (v *Volumes) ReplaceImage(uid, file string) error {
 		return err
 	}
 
+	// The recorded size is lowered before the rename. After a crash between the two, neither file counts as shrunk.
 	if err := v.storeSize(uid, min(info.Size(), v.recordedSize(uid))); err != nil {
 		return err
 	}
@@ -98,9 +102,10 @@ func (v *Volumes) HasDiskOf(vm, disk string) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	for _, o := range v.orders {
-		isThatDisk := o.Owner == vm && o.Disk == disk
-		if isThatDisk && !o.Remove && v.exists(o.Uid) {
+	for _, order := range v.orders {
+		isThatDisk := order.Owner == vm && order.Disk == disk
+		isWanted := isThatDisk && !order.Remove
+		if isWanted && v.exists(order.Uid) {
 			return true
 		}
 	}

@@ -17,39 +17,40 @@ func (v *Volumes) createIncoming(o *logv1.VolumeOrder) error {
 }
 
 // prepareArrival checks that an arriving volume is still expected, and removes the rest of an earlier move.
-func (v *Volumes) prepareArrival(o *logv1.VolumeOrder) error {
+func (v *Volumes) prepareArrival(order *logv1.VolumeOrder) error {
 	// The migration may have ended before this action runs. Only a volume list from after its start can
 	// show that. With an older list, the removal is still to come.
-	listed := v.orders[o.Uid]
-	isExpected := listed.GetArriving() && listed.Copy == o.Copy && !listed.Remove
-	if v.revision >= o.Copy && !isExpected {
+	listed := v.orders[order.Uid]
+	isListNewer := v.revision >= order.Copy // Copy is the log index of the migration
+	isExpected := listed.GetArriving() && listed.Copy == order.Copy && !listed.Remove
+	if isListNewer && !isExpected {
 		return errors.New("this host does not expect the volume any more, because the migration has ended")
 	}
-	if !v.exists(o.Uid) {
+	if !v.exists(order.Uid) {
 		return nil
 	}
 
-	r, err := v.readRecord(o.Uid)
+	record, err := v.readRecord(order.Uid)
 	switch {
 	case err != nil:
 		return err
-	case !r.Arriving:
+	case !record.Arriving:
 		return fmt.Errorf("this host already has a volume with this uid in %s, which is not in the cluster's state: "+
-			"attach or delete it ('blixard disk list --orphaned'), and try again", v.dirOf(o.Uid))
-	case v.isOpen(o.Uid):
-		return fmt.Errorf("the copy of migration %d is still open", r.Copy)
+			"attach or delete it ('blixard disk list --orphaned'), and try again", v.dirOf(order.Uid))
+	case v.isOpen(order.Uid):
+		return fmt.Errorf("the copy of migration %d is still open", record.Copy)
 	}
 
 	// This copy has never become the volume.
-	return v.discard(o.Uid)
+	return v.discard(order.Uid)
 }
 
 // checkIncomingSpace returns an error unless the space that the arriving volumes reserve is free.
 func (v *Volumes) checkIncomingSpace(mounts []*logv1.VolumeConfig) error {
 	var bytes int64
-	for _, m := range mounts {
-		if m.GetVolume().GetArriving() {
-			bytes += reservedBytes(m.Volume, int64(m.Volume.SizeMib)<<20)
+	for _, mount := range mounts {
+		if mount.GetVolume().GetArriving() {
+			bytes += reservedBytes(mount.Volume, orderedBytes(mount.Volume))
 		}
 	}
 	if bytes == 0 {
@@ -59,28 +60,30 @@ func (v *Volumes) checkIncomingSpace(mounts []*logv1.VolumeConfig) error {
 }
 
 // claim makes an existing file the volume of an order: it stores the epoch, and clears the arriving mark.
-func (v *Volumes) claim(o *logv1.VolumeOrder) error {
-	r, err := v.readRecord(o.Uid)
+func (v *Volumes) claim(order *logv1.VolumeOrder) error {
+	record, err := v.readRecord(order.Uid)
 	switch {
 	case err != nil:
 		return err
-	case r.Copy != o.Copy && r.Arriving:
-		return fmt.Errorf("%s has an incomplete copy of migration %d, which is not used as the volume", v.dirOf(o.Uid), r.Copy)
-	case r.Copy != o.Copy:
+	case record.Copy != order.Copy && record.Arriving:
+		return fmt.Errorf("%s has an incomplete copy of migration %d, which is not used as the volume", v.dirOf(order.Uid), record.Copy)
+	case record.Copy != order.Copy:
 		return errOtherCopy
 	}
 
-	// The epoch comes first, because the source deletes its file and its label when the mark is gone.
-	if o.Replication == nil {
-		if err := v.storeEpoch(o); err != nil {
+	// The epoch is durable before the mark is cleared, because the source then deletes its file and its label. After a
+	// crash between the two steps, the source still has both.
+	if order.Replication == nil {
+		if err := v.storeEpoch(order); err != nil {
 			return err
 		}
 	}
-	if !r.Arriving {
+
+	if !record.Arriving {
 		return nil
 	}
-	r.Arriving = false
-	return vmdir.WriteJSON(v.dirOf(o.Uid), volumeFile, r)
+	record.Arriving = false
+	return vmdir.WriteJSON(v.dirOf(order.Uid), volumeFile, record)
 }
 
 // Claim labels the volumes of a moving VM with the epochs of their orders, and clears their arriving marks. The source
@@ -90,13 +93,13 @@ func (v *Volumes) Claim(mounts []*logv1.VolumeConfig) error {
 	defer v.mu.Unlock()
 	defer v.report(uidsOf(mounts)...)
 
-	for _, m := range mounts {
-		o := v.newestOrder(m.GetVolume())
-		if !v.Has(o.GetUid()) {
+	for _, mount := range mounts {
+		order := v.newestOrder(mount.GetVolume())
+		if !v.Has(order.GetUid()) {
 			continue
 		}
-		if err := v.claim(o); err != nil {
-			return fmt.Errorf("%s: %w", describe(o), err)
+		if err := v.claim(order); err != nil {
+			return fmt.Errorf("%s: %w", describe(order), err)
 		}
 	}
 	return nil

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -18,18 +17,20 @@ import (
 //	a volume that has never existed   only an end
 
 // HandOver checks and labels the volumes of a VM that has stopped for a move, and returns them.
-func (v *Volumes) HandOver(a *logv1.Assignment) ([]OpenVolume, error) {
-	list := VolumesOf(a)
-	for i, m := range a.Volumes {
-		isMade, err := v.checkMovable(m.GetVolume())
+func (v *Volumes) HandOver(assignment *logv1.Assignment) ([]OpenVolume, error) {
+	list := VolumesOf(assignment)
+	for i, mount := range assignment.Volumes {
+		isMade, err := v.checkMovable(mount.GetVolume())
 		if err != nil {
-			return nil, fmt.Errorf("disk %s: %w", m.Disk, err)
+			return nil, fmt.Errorf("disk %s: %w", mount.Disk, err)
 		}
 		list[i].Made = isMade
 	}
-	return list, v.Claim(a.Volumes)
+	return list, v.Claim(assignment.Volumes)
 }
 
+// checkMovable applies the order of a volume, and returns why it can't be sent now. isMade is false for an own disk that
+// no start has created yet.
 func (v *Volumes) checkMovable(assigned *logv1.VolumeOrder) (isMade bool, err error) {
 	if err := CheckUID(assigned.GetUid()); err != nil {
 		return false, err
@@ -37,22 +38,22 @@ func (v *Volumes) checkMovable(assigned *logv1.VolumeOrder) (isMade bool, err er
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	o := v.newestOrder(assigned)
+	order := v.newestOrder(assigned)
 	switch {
-	case v.busy[o.Uid] != "":
-		return false, errors.New(v.busy[o.Uid])
-	case v.isOpen(o.Uid):
+	case v.busy[order.Uid] != "":
+		return false, errors.New(v.busy[order.Uid])
+	case v.isOpen(order.Uid):
 		return false, errors.New("a VM still has the volume open")
-	case v.isNew(o) && o.TakeOver != "":
-		return false, fmt.Errorf("%s was not taken over yet", o.TakeOver)
-	case v.isNew(o) && o.Owner != "":
+	case v.isNew(order) && order.TakeOver != "":
+		return false, fmt.Errorf("%s was not taken over yet", order.TakeOver)
+	case v.isNew(order) && order.Owner != "":
 		return false, nil
 	}
 
-	if err := v.ensure(o); err != nil {
+	if err := v.ensure(order); err != nil {
 		return false, err
 	}
-	return true, v.checkUnused(o.Uid)
+	return true, v.checkUnused(order.Uid)
 }
 
 // Export writes a volume that HandOver has returned. verify is called before the end is written, and returns an error if
@@ -60,61 +61,67 @@ func (v *Volumes) checkMovable(assigned *logv1.VolumeOrder) (isMade bool, err er
 func (v *Volumes) Export(ctx context.Context, volume OpenVolume, isNix bool, w io.Writer, verify func() error) error {
 	send := partWriter(w)
 	if !volume.Made {
-		return send(newDataSum().endMessage())
+		return send(newChunkSum().endMessage())
 	}
 
-	var format logv1.VolumeFormat
-	checkUnchanged := func() error {
-		found, writers, err := v.CheckReadable(volume.Volume)
-		if err != nil {
-			return err
-		}
-		if len(writers) > 0 {
-			return ErrWritten
-		}
-		format = found
-		return verify()
+	format, err := v.checkExportable(volume.Volume, verify)
+	if err != nil {
+		return err
 	}
-	if err := checkUnchanged(); err != nil {
+	checkAgain := func() error {
+		_, err := v.checkExportable(volume.Volume, verify)
 		return err
 	}
 
 	path := v.DiskPath(volume.Volume)
 	if format != directoryFormat {
-		return SendDisk(ctx, path, format, checkUnchanged, send)
+		return SendDisk(ctx, path, format, checkAgain, send)
 	}
-	header := &logv1.VolumeHeader{Format: format}
-	if err := send(&logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: header}}); err != nil {
+
+	if err := send(headerPart(&logv1.VolumeHeader{Format: format})); err != nil {
 		return err
 	}
-	return SendDirectory(ctx, path, isNix, w, checkUnchanged)
+	return SendDirectory(ctx, path, isNix, w, checkAgain)
+}
+
+// checkExportable returns the format of a volume, or an error if the volume is not readable, has a writer, or fails verify.
+func (v *Volumes) checkExportable(uid string, verify func() error) (logv1.VolumeFormat, error) {
+	format, writers, err := v.CheckReadable(uid)
+	if err != nil {
+		return 0, err
+	}
+	if len(writers) > 0 {
+		return 0, ErrWritten
+	}
+	return format, verify()
 }
 
 // Import atomically creates an arriving volume from the stream of Export.
-func (v *Volumes) Import(o *logv1.VolumeOrder, r io.Reader, runner *NixDirectory) error {
+func (v *Volumes) Import(order *logv1.VolumeOrder, r io.Reader, runner *NixDirectory) error {
 	buffered := bufio.NewReader(r)
 	next := partReader(buffered)
 	first, err := next()
 	if err != nil {
 		return err
 	}
-	if first.GetEnd() != nil && !o.Made {
+	hasNeverExisted := first.GetEnd() != nil && !order.Made
+	if hasNeverExisted {
 		return nil
 	}
 
 	header := first.GetHeader()
-	if err := v.checkHeader(header, o); err != nil {
+	if err := v.checkHeader(header, order); err != nil {
 		return err
 	}
-	if err := v.reserveArrival(o); err != nil {
+	if err := v.reserveArrival(order); err != nil {
 		return err
 	}
-	defer v.finishArrival(o)
+	defer v.finishArrival(order)
 
-	if o.Format != directoryFormat {
-		return v.install(o, fillFile(func(f *os.File) error { return receiveVolume(f, header, next) }))
+	if order.Format != directoryFormat {
+		return v.install(order, fillFromStream(header, next))
 	}
-	return v.install(o, func(path string) error {
+	return v.install(order, func(path string) error {
 		if err := FillDirectory(path); err != nil {
 			return err
 		}
@@ -122,32 +129,33 @@ func (v *Volumes) Import(o *logv1.VolumeOrder, r io.Reader, runner *NixDirectory
 	})
 }
 
-func (v *Volumes) reserveArrival(o *logv1.VolumeOrder) error {
-	if err := CheckUID(o.Uid); err != nil {
+func (v *Volumes) reserveArrival(order *logv1.VolumeOrder) error {
+	if err := CheckUID(order.Uid); err != nil {
 		return err
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	if why := v.busy[o.Uid]; why != "" {
+	if why := v.busy[order.Uid]; why != "" {
 		return errors.New(why)
 	}
-	if err := v.prepareArrival(o); err != nil {
+	if err := v.prepareArrival(order); err != nil {
 		return err
 	}
-	v.busy[o.Uid] = "the volume is being copied to this host"
+	v.busy[order.Uid] = "the volume is being copied to this host"
 	return nil
 }
 
 // finishArrival ends the reservation. If the move has ended meanwhile, the cluster may already have seen the copy as
 // removed, so no order would remove it.
-func (v *Volumes) finishArrival(o *logv1.VolumeOrder) {
+func (v *Volumes) finishArrival(order *logv1.VolumeOrder) {
 	v.mu.Lock()
-	isOrdered := v.revision < o.Copy || v.orders[o.Uid].GetCopy() == o.Copy
-	if !isOrdered && v.exists(o.Uid) {
-		warnIfError(v.log, "failed to remove the copy of a move that has ended", v.discard(o.Uid))
+	isListNewer := v.revision >= order.Copy
+	hasMoveEnded := isListNewer && v.orders[order.Uid].GetCopy() != order.Copy
+	if hasMoveEnded && v.exists(order.Uid) {
+		warnIfError(v.log, "failed to remove the copy of a move that has ended", v.discard(order.Uid))
 	}
 	v.mu.Unlock()
 
-	v.unreserve(o.Uid)
+	v.unreserve(order.Uid)
 }

@@ -18,110 +18,129 @@ const orderTimeout = 10 * time.Second
 func (v *Volumes) uploadOrder(uid string) *logv1.VolumeOrder {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	o := v.orders[uid]
-	if !o.GetWritten() || o.Remove || isMirror(o) {
+
+	order := v.orders[uid]
+	if !order.GetWritten() {
 		return nil
 	}
-	return o
+	if order.Remove || isMirror(order) {
+		return nil
+	}
+	return order
 }
 
-// reserve waits for the order for an uploaded volume. Until done is called, only the caller
+// awaitUploadOrder is like uploadOrder, and waits for up to orderTimeout.
+func (v *Volumes) awaitUploadOrder(ctx context.Context, uid string) *logv1.VolumeOrder {
+	deadline := time.Now().Add(orderTimeout)
+	for {
+		if order := v.uploadOrder(uid); order != nil {
+			return order
+		}
+		if ctx.Err() != nil || time.Now().After(deadline) {
+			return nil
+		}
+		time.Sleep(pollInterval)
+	}
+}
+
+// reserve waits for the order for an uploaded volume. Until unreserve is called, only the caller
 // can create or open the volume.
-func (v *Volumes) reserve(ctx context.Context, uid string) (o *logv1.VolumeOrder, done func(), err error) {
+func (v *Volumes) reserve(ctx context.Context, uid string) (order *logv1.VolumeOrder, unreserve func(), err error) {
 	if err := CheckUID(uid); err != nil {
 		return nil, nil, err
 	}
-	o = v.uploadOrder(uid)
-	for end := time.Now().Add(orderTimeout); o == nil && ctx.Err() == nil && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		o = v.uploadOrder(uid)
+	order = v.awaitUploadOrder(ctx, uid)
+	if order == nil {
+		return nil, nil, fmt.Errorf("%w: this host does not expect the volume yet", ErrTransfer)
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	switch {
-	case o == nil:
-		return nil, nil, fmt.Errorf("%w: this host does not expect the volume yet", ErrTransfer)
-	case v.exists(uid), v.busy[uid] != "":
+	if v.exists(uid) || v.busy[uid] != "" {
 		return nil, nil, fmt.Errorf("%w: the volume exists already, or is being written", ErrTransfer)
 	}
 	v.busy[uid] = "the volume is being written"
-	return o, func() { v.unreserve(uid) }, nil
-}
-
-// unreserve ends a reservation, applies the order that may have waited for it, and reports the volume.
-func (v *Volumes) unreserve(uid string) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	delete(v.busy, uid)
-	v.applyOrders(uid)
-	v.publish(false)
+	return order, func() { v.unreserve(uid) }, nil
 }
 
 // Receive atomically creates a volume from the messages that next returns. The cluster's order
 // for the volume must arrive within orderTimeout.
 func (v *Volumes) Receive(ctx context.Context, uid string, next func() (*logv1.VolumeData, error)) error {
-	o, done, err := v.reserve(ctx, uid)
+	order, unreserve, err := v.reserve(ctx, uid)
 	if err != nil {
 		return err
 	}
-	defer done()
+	defer unreserve()
+
 	first, err := next()
 	if err != nil {
 		return err
 	}
+
 	header := first.GetHeader()
-	if header != nil && header.SizeMib != o.SizeMib {
-		return mismatchError(header, o)
+	if header != nil && header.SizeMib != order.SizeMib {
+		return mismatchError(header, order)
 	}
-	if o.Format == directoryFormat {
-		return fmt.Errorf("%w: the %s is a directory", ErrTransfer, describe(o))
+	if order.Format == directoryFormat {
+		return fmt.Errorf("%w: the %s is a directory", ErrTransfer, describe(order))
 	}
-	if err := v.checkHeader(header, o); err != nil {
+	if err := v.checkHeader(header, order); err != nil {
 		return err
 	}
-	return v.install(o, fillFile(func(f *os.File) error { return receiveVolume(f, header, next) }))
+
+	return v.install(order, fillFromStream(header, next))
 }
 
 // maxFileBytes limits the sizes in a header.
 const maxFileBytes = 1 << 47
 
 // checkHeader returns an error unless the data that follow an untrusted header have the format of an order, and fit this host.
-func (v *Volumes) checkHeader(header *logv1.VolumeHeader, o *logv1.VolumeOrder) error {
-	const raw = logv1.VolumeFormat_VOLUME_FORMAT_RAW
-	format := max(header.GetFormat(), raw)
-	switch {
-	case header == nil:
+func (v *Volumes) checkHeader(header *logv1.VolumeHeader, order *logv1.VolumeOrder) error {
+	if header == nil {
 		return fmt.Errorf("%w: the data have no header", ErrTransfer)
-	case format != max(o.Format, raw), header.SizeMib > maxFileBytes>>20:
-		return mismatchError(header, o)
-	case header.Bytes > maxFileBytes, format == raw && header.Bytes > header.SizeMib<<20:
-		return fmt.Errorf("%w: %[3]d bytes are too many for a volume of %[2]d MiB", ErrTransfer, header.SizeMib, header.Bytes)
 	}
 
-	if err := v.checkSpace(reservedBytes(o, int64(header.SizeMib)<<20)); err != nil {
-		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(o), err)
+	format := formatOrRaw(header.Format)
+	if format != formatOrRaw(order.Format) || header.SizeMib > maxFileBytes>>20 {
+		return mismatchError(header, order)
+	}
+
+	// The file of a qcow2 image also has metadata, so it may be larger than its disk.
+	exceedsDisk := format == rawFormat && header.Bytes > header.SizeMib<<20
+	if header.Bytes > maxFileBytes || exceedsDisk {
+		return fmt.Errorf("%w: %d bytes are too many for a volume of %d MiB", ErrTransfer, header.Bytes, header.SizeMib)
+	}
+
+	needed := reservedBytes(order, int64(header.SizeMib)<<20)
+	if err := v.checkSpace(needed); err != nil {
+		return fmt.Errorf("%w: %s: %w", ErrDiskFull, describe(order), err)
 	}
 	return nil
 }
 
-func mismatchError(header *logv1.VolumeHeader, o *logv1.VolumeOrder) error {
-	format := max(header.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
-	return fmt.Errorf("%w: the data are %v of %d MiB, and the volume should be %v of %d MiB", ErrTransfer, format, header.SizeMib, o.Format, o.SizeMib)
+func mismatchError(header *logv1.VolumeHeader, order *logv1.VolumeOrder) error {
+	return fmt.Errorf("%w: the data are %v of %d MiB, and the volume should be %v of %d MiB",
+		ErrTransfer, formatOrRaw(header.Format), header.SizeMib, order.Format, order.SizeMib)
 }
 
-// receiveVolume writes the incoming chunks to f, and verifies their checksum and the size of a qcow2
-// image.
-func receiveVolume(f *os.File, header *logv1.VolumeHeader, next func() (*logv1.VolumeData, error)) error {
-	size := header.Bytes
-	if header.Format != logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		size = header.SizeMib << 20
+// fillFromStream returns the Fill of a disk image whose chunks follow a header.
+func fillFromStream(header *logv1.VolumeHeader, next nextFunc) Fill {
+	return fillFile(func(file *os.File) error { return receiveVolume(file, header, next) })
+}
+
+// receiveVolume writes the incoming chunks to a file, and verifies their checksum and the size of a qcow2 image.
+func receiveVolume(file *os.File, header *logv1.VolumeHeader, next nextFunc) error {
+	diskBytes := header.SizeMib << 20
+	if header.Format != qcow2Format {
+		return receiveChunks(file, diskBytes, header.Bytes, next)
 	}
-	if err := receiveChunks(f, size, header.Bytes, next); err != nil {
+
+	if err := receiveChunks(file, header.Bytes, header.Bytes, next); err != nil {
 		return err
 	}
-	if header.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		if n, err := qcow2.Size(f); err != nil || uint64(n) != header.SizeMib<<20 {
-			return fmt.Errorf("%w: the data are not a qcow2 image of %d MiB: %v", ErrTransfer, header.SizeMib, err)
-		}
+	virtualSize, err := qcow2.Size(file)
+	if err != nil || uint64(virtualSize) != diskBytes {
+		return fmt.Errorf("%w: the data are not a qcow2 image of %d MiB: %v", ErrTransfer, header.SizeMib, err)
 	}
 	return nil
 }

@@ -13,11 +13,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-const (
-	rawFormat   = logv1.VolumeFormat_VOLUME_FORMAT_RAW
-	qcow2Format = logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
-)
-
 // volumeFixture is a volumes under test, with its last reported inventory.
 type volumeFixture struct {
 	*Volumes

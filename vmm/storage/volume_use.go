@@ -23,9 +23,9 @@ type OpenVolume struct {
 }
 
 // VolumesOf returns the volumes that an assignment opens.
-func VolumesOf(a *logv1.Assignment) (list []OpenVolume) {
-	for _, m := range a.GetVolumes() {
-		list = append(list, OpenVolume{Volume: m.GetVolume().GetUid(), Disk: m.Disk, Writes: !m.ReadOnly})
+func VolumesOf(assignment *logv1.Assignment) (list []OpenVolume) {
+	for _, mount := range assignment.GetVolumes() {
+		list = append(list, OpenVolume{Volume: mount.GetVolume().GetUid(), Disk: mount.Disk, Writes: !mount.ReadOnly})
 	}
 	return list
 }
@@ -42,9 +42,9 @@ func uidsOf(mounts []*logv1.VolumeConfig) (uids []string) {
 func (v *Volumes) Remember(list []OpenVolume) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for _, o := range list {
-		if o.Made {
-			v.existed[o.Volume] = true
+	for _, volume := range list {
+		if volume.Made {
+			v.existed[volume.Volume] = true
 		}
 	}
 }
@@ -53,23 +53,26 @@ func (v *Volumes) Remember(list []OpenVolume) {
 func (v *Volumes) CheckNotLost(assigned *logv1.VolumeOrder) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	o := v.newestOrder(assigned)
-	isOnlyCopy := o.Replication == nil && !o.Arriving
-	if !isOnlyCopy || v.isNew(o) {
+
+	order := v.newestOrder(assigned)
+	isOnlyCopy := order.Replication == nil && !order.Arriving
+	if !isOnlyCopy || v.isNew(order) {
 		return nil
 	}
 
-	err := missingError(v.dirOf(o.Uid))
-	if v.Has(o.Uid) {
-		_, err = v.inspect(o.Uid)
+	// Without a directory, the whole volume is missing.
+	err := missingError(v.dirOf(order.Uid))
+	if v.Has(order.Uid) {
+		_, err = v.inspect(order.Uid)
 	}
-	if !errors.Is(err, ErrMissing) && !errors.Is(err, ErrShrunk) {
+	isLost := errors.Is(err, ErrMissing) || errors.Is(err, ErrShrunk)
+	if !isLost {
 		return nil // Acquire returns the other errors
 	}
 
-	v.applyOrders(o.Uid)
-	v.publish(false)
-	return fmt.Errorf("%s: %w", describe(o), err)
+	v.applyOrders(order.Uid)
+	v.publishIfChanged()
+	return fmt.Errorf("%s: %w", describe(order), err)
 }
 
 // Acquire creates or grows the volumes of a starting VM, marks them as open, and returns
@@ -83,102 +86,120 @@ func (v *Volumes) AcquireIncoming(vm string, mounts []*logv1.VolumeConfig) ([]Di
 	return v.acquire(vm, mounts, true)
 }
 
-func (v *Volumes) acquire(vm string, mounts []*logv1.VolumeConfig, isIncoming bool) (list []Disk, err error) {
+func (v *Volumes) acquire(vm string, mounts []*logv1.VolumeConfig, isIncoming bool) ([]Disk, error) {
 	if len(mounts) == 0 {
 		return nil, nil
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	defer func() {
-		if err != nil {
-			v.releaseLocked(vm)
-		}
-		v.syncServersOf(uidsOf(mounts)...)
-		v.report(uidsOf(mounts)...)
-	}()
 
+	// A VM gets all its volumes, or none.
+	disks, err := v.openVolumes(vm, mounts, isIncoming)
+	if err != nil {
+		v.releaseLocked(vm)
+	}
+
+	uids := uidsOf(mounts)
+	v.syncServersOf(uids...)
+	v.report(uids...)
+	return disks, err
+}
+
+func (v *Volumes) openVolumes(vm string, mounts []*logv1.VolumeConfig, isIncoming bool) ([]Disk, error) {
 	if err := v.checkIncomingSpace(mounts); err != nil {
 		return nil, err
 	}
-	for _, m := range mounts {
-		d, err := v.openVolume(vm, m, isIncoming)
+
+	var disks []Disk
+	for _, mount := range mounts {
+		disk, err := v.openVolume(vm, mount, isIncoming)
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, d)
+		disks = append(disks, disk)
 	}
-	return list, nil
+	return disks, nil
 }
 
-func (v *Volumes) openVolume(vm string, m *logv1.VolumeConfig, isIncoming bool) (Disk, error) {
-	o := v.newestOrder(m.GetVolume())
-	if err := v.checkMount(vm, m, o); err != nil {
+func (v *Volumes) openVolume(vm string, mount *logv1.VolumeConfig, isIncoming bool) (Disk, error) {
+	order := v.newestOrder(mount.GetVolume())
+	if err := v.checkMount(vm, mount, order); err != nil {
 		return Disk{}, err
 	}
-	if err := v.prepareToOpen(o); err != nil {
+	if err := v.prepareToOpen(order); err != nil {
 		return Disk{}, err
 	}
-	v.markOpen(vm, OpenVolume{Volume: o.Uid, Writes: !m.ReadOnly})
+	v.markOpen(vm, OpenVolume{Volume: order.Uid, Writes: !mount.ReadOnly})
 
-	d := Disk{
-		Name: m.Disk, Path: v.DiskPath(o.Uid), ReadOnly: m.ReadOnly, Format: "raw",
-		BytesPerSecond: m.Limit.GetBytesPerSecond(), OpsPerSecond: m.Limit.GetOpsPerSecond(),
+	disk := Disk{
+		Name:           mount.Disk,
+		Path:           v.DiskPath(order.Uid),
+		ReadOnly:       mount.ReadOnly,
+		Format:         diskFormat(order.Format),
+		BytesPerSecond: mount.Limit.GetBytesPerSecond(),
+		OpsPerSecond:   mount.Limit.GetOpsPerSecond(),
 	}
-	if o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		d.Format = "qcow2"
-	}
-	if o.Replication == nil {
-		return d, nil
+	if order.Replication == nil {
+		return disk, nil
 	}
 
-	if err := v.openCopy(vm, o, isIncoming, &d); err != nil {
-		return Disk{}, fmt.Errorf("can't open the %s: %w", describe(o), err)
+	if err := v.openCopy(vm, order, isIncoming, &disk); err != nil {
+		return Disk{}, fmt.Errorf("can't open the %s: %w", describe(order), err)
 	}
-	return d, nil
+	return disk, nil
 }
 
 // checkMount returns why a VM can't open the volume of an order now.
-func (v *Volumes) checkMount(vm string, m *logv1.VolumeConfig, o *logv1.VolumeOrder) error {
-	if err := CheckUID(o.GetUid()); err != nil {
+func (v *Volumes) checkMount(vm string, mount *logv1.VolumeConfig, order *logv1.VolumeOrder) error {
+	if err := CheckUID(order.GetUid()); err != nil {
 		return err
 	}
-	if o.Owner == "" { // the name of an own disk is checked with its spec
-		if err := CheckDisk(&blixardv1.Disk{Name: m.Disk, SizeBytes: o.SizeMib * blixardv1.MiB}); err != nil {
+	if order.Owner == "" { // the name of an own disk is checked with its spec
+		disk := &blixardv1.Disk{Name: mount.Disk, SizeBytes: order.SizeMib * blixardv1.MiB}
+		if err := CheckDisk(disk); err != nil {
 			return err
 		}
 	}
 
-	if why := v.busy[o.Uid]; why != "" {
-		return fmt.Errorf("can't open the %s: %s", describe(o), why)
+	if why := v.busy[order.Uid]; why != "" {
+		return fmt.Errorf("can't open the %s: %s", describe(order), why)
 	}
-	for other, writes := range v.open[o.Uid] {
-		if other != vm && (writes || !m.ReadOnly) {
-			return fmt.Errorf("the VM %s still uses the %s", other, describe(o))
+	for other, writes := range v.open[order.Uid] {
+		areBothReaders := !writes && mount.ReadOnly
+		if other != vm && !areBothReaders {
+			return fmt.Errorf("the VM %s still uses the %s", other, describe(order))
 		}
 	}
-	if err := v.checkMayOpen(o.Uid, m.ReadOnly); err != nil {
-		return fmt.Errorf("can't open the %s: %w", describe(o), err)
+
+	if err := v.checkMayOpen(order.Uid, mount.ReadOnly); err != nil {
+		return fmt.Errorf("can't open the %s: %w", describe(order), err)
 	}
 	return nil
 }
 
 // prepareToOpen creates, labels and grows the volume of an order, as far as its other users allow.
-func (v *Volumes) prepareToOpen(o *logv1.VolumeOrder) error {
-	var err error
-	switch {
-	case o.Arriving:
-		err = WrapDiskFull(v.createIncoming(o), ErrDiskFull)
-	case v.isOpen(o.Uid):
-		err = errors.Join(v.checkRecordedSize(o.Uid), v.claim(o))
-	default:
-		if err := v.ensure(o); err != nil {
-			return err
+func (v *Volumes) prepareToOpen(order *logv1.VolumeOrder) error {
+	if order.Arriving {
+		if err := v.createIncoming(order); err != nil {
+			return fmt.Errorf("%s: %w", describe(order), WrapDiskFull(err, ErrDiskFull))
 		}
-		delete(v.failed, o.Uid) // the file may just have returned
+		return nil
 	}
-	if err != nil {
-		return fmt.Errorf("%s: %w", describe(o), err)
+
+	// An open volume can't grow.
+	if v.isOpen(order.Uid) {
+		sizeErr := v.checkRecordedSize(order.Uid)
+		claimErr := v.claim(order)
+		if err := errors.Join(sizeErr, claimErr); err != nil {
+			return fmt.Errorf("%s: %w", describe(order), err)
+		}
+		return nil
 	}
+
+	if err := v.ensure(order); err != nil {
+		return err
+	}
+	delete(v.failed, order.Uid) // the file may just have returned
 	return nil
 }
 
@@ -193,22 +214,32 @@ func (v *Volumes) checkMayOpen(uid string, isReadOnly bool) error {
 	return v.checkUnused(uid)
 }
 
-// markOpen records that a VM has a volume open.
-func (v *Volumes) markOpen(vm string, o OpenVolume) {
-	if v.open[o.Volume] == nil {
-		v.open[o.Volume] = map[string]bool{}
+// writersOf returns the VMs that have a volume open for writing.
+func (v *Volumes) writersOf(uid string) (vms []string) {
+	for vm, writes := range v.open[uid] {
+		if writes {
+			vms = append(vms, vm)
+		}
 	}
-	v.open[o.Volume][vm] = v.open[o.Volume][vm] || o.Writes
+	return vms
+}
+
+// markOpen records that a VM has a volume open.
+func (v *Volumes) markOpen(vm string, volume OpenVolume) {
+	if v.open[volume.Volume] == nil {
+		v.open[volume.Volume] = map[string]bool{}
+	}
+	v.open[volume.Volume][vm] = v.open[volume.Volume][vm] || volume.Writes
 }
 
 // Adopt records the open volumes of a VM that an earlier daemon started. If its guest may run, BeginSessions must follow.
 func (v *Volumes) Adopt(vm string, list []OpenVolume) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for _, o := range list {
-		v.markOpen(vm, o)
-		if o.Server != "" {
-			v.guests[o.Volume] = &guestServer{vm: vm, name: o.Server}
+	for _, volume := range list {
+		v.markOpen(vm, volume)
+		if volume.Server != "" {
+			v.guests[volume.Volume] = &guestServer{vm: vm, name: volume.Server}
 		}
 	}
 }
@@ -229,6 +260,7 @@ func (v *Volumes) releaseLocked(vm string) (released []string) {
 		if !isUser {
 			continue
 		}
+
 		released = append(released, uid)
 		v.pending[uid] = true
 		if writes {
@@ -239,7 +271,8 @@ func (v *Volumes) releaseLocked(vm string) (released []string) {
 		delete(users, vm)
 		if len(users) == 0 {
 			delete(v.open, uid)
-			warnIfError(v.log, "failed to change the owner of an unused volume", hostfs.ReclaimFile(v.DiskPath(uid)))
+			err := hostfs.ReclaimFile(v.DiskPath(uid))
+			warnIfError(v.log, "failed to change the owner of an unused volume", err)
 		}
 	}
 	return released

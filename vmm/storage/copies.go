@@ -59,7 +59,10 @@ func (v *Volumes) ensureCopy(order *logv1.VolumeOrder) error {
 	if err := v.checkRecordedSize(order.Uid); err != nil {
 		return err
 	}
-	if err := errors.Join(v.finishConversion(record), v.beginReplication(order)); err != nil {
+	if err := v.finishConversion(record); err != nil {
+		return err
+	}
+	if err := v.beginReplication(order); err != nil {
 		return err
 	}
 	if v.isInUse(order.Uid) {

@@ -342,8 +342,16 @@ func (v *Volumes) installWithoutData(order *logv1.VolumeOrder) error {
 		return err
 	}
 
-	blank := filepath.Join(tmp, volumeDisk) // has the size for the label
-	if err := errors.Join(fillBlank(order)(blank), writeMetadata(tmp, order), os.Remove(blank)); err != nil {
+	// The label takes its size from a file, so a blank one exists for a moment.
+	blank := filepath.Join(tmp, volumeDisk)
+	fill := fillBlank(order)
+	if err := fill(blank); err != nil {
+		return err
+	}
+	if err := writeMetadata(tmp, order); err != nil {
+		return err
+	}
+	if err := os.Remove(blank); err != nil {
 		return err
 	}
 

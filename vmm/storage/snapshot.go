@@ -92,7 +92,10 @@ func (s *Snapshots) Create(ctx context.Context, uid string, fill func(ctx contex
 
 // write fills the directory tmp, and makes it a snapshot. A crash before the commit leaves only tmp, which Recover removes.
 func (s *Snapshots) write(ctx context.Context, tmp, uid string, fill func(ctx context.Context, dir string) error) error {
-	if err := errors.Join(os.RemoveAll(tmp), os.MkdirAll(tmp, 0o700)); err != nil {
+	if err := os.RemoveAll(tmp); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(tmp, 0o700); err != nil {
 		return err
 	}
 	if err := fill(ctx, tmp); err != nil {

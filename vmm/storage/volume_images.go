@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -49,7 +48,11 @@ func (v *Volumes) RemoveLink(uid, file string) error {
 	if !os.SameFile(link, disk) {
 		return nil
 	}
-	return errors.Join(os.Remove(file), durable.SyncDir(filepath.Dir(file)))
+
+	if err := os.Remove(file); err != nil {
+		return err
+	}
+	return durable.SyncDir(filepath.Dir(file))
 }
 
 // ReplaceImage makes file the data of a volume with one copy, whose runner has deleted the previous file.

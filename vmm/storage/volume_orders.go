@@ -230,10 +230,13 @@ func (v *Volumes) growFile(uid string, format logv1.VolumeFormat, size int64) er
 	} else {
 		err = f.Truncate(size)
 	}
+	if err != nil {
+		return err
+	}
 
 	// Without the sync, a power cut could take back a size that the cluster and a guest have seen. The sync of
 	// recordSize is not enough, because the file of a qcow2 image keeps its size.
-	return errors.Join(err, f.Sync())
+	return f.Sync()
 }
 
 // remove deletes a volume, unless it is in use.

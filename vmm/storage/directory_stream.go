@@ -100,7 +100,7 @@ func sendEntry(ctx context.Context, root *os.Root, name string, send sendFunc) e
 
 	header.Attributes.Extended, err = readExtendedAttributes(file)
 	if err != nil {
-		return err
+		return fmt.Errorf("read the extended attributes: %w", err)
 	}
 	if info.IsDir() {
 		return send(headerPart(header))
@@ -281,7 +281,8 @@ func setAttributes(root *os.Root, header *logv1.VolumeHeader) error {
 		err := unix.Fsetxattr(fd, extended.Name, extended.Value, 0)
 		errs = append(errs, os.NewSyscallError("setxattr", err))
 	}
-	errs = append(errs, unix.Fchmod(fd, attributes.Mode&0o7777))
+	err = unix.Fchmod(fd, attributes.Mode&0o7777)
+	errs = append(errs, os.NewSyscallError("fchmod", err))
 
 	modified := time.Unix(0, attributes.ModifiedNs)
 	errs = append(errs, root.Chtimes(header.Name, time.Time{}, modified), file.Close())

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"slices"
@@ -31,7 +32,7 @@ func (v *Volumes) Inventory() (*logv1.VolumeInventory, error) {
 	defer v.mu.Unlock()
 
 	if _, err := os.ReadDir(v.root); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("list the volumes: %w", err)
 	}
 	v.reread(v.allUIDs()...)
 	return v.inventory(), nil

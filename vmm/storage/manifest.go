@@ -166,7 +166,7 @@ func (m *Manifest) Verify(ctx context.Context, dir string) error {
 func (m *Manifest) Seal(ctx context.Context, dir string) (err error) {
 	m.Files, err = checksumFiles(ctx, dir)
 	if err != nil {
-		return err
+		return fmt.Errorf("compute the checksums of the snapshot: %w", err)
 	}
 	return vmdir.WriteJSON(dir, ManifestName, m)
 }

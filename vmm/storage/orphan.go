@@ -94,10 +94,10 @@ func (l *Orphans) Add(path string, orphan Orphan) error {
 
 	// The description comes first. After a crash here, the data are still at path, and Recover discards tmp.
 	if err := durable.MkdirAll(tmp, 0o700); err != nil {
-		return err
+		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, err)
 	}
 	if err := vmdir.WriteJSON(tmp, orphanFile, orphan); err != nil {
-		return errors.Join(err, os.RemoveAll(tmp))
+		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, errors.Join(err, os.RemoveAll(tmp)))
 	}
 
 	// After a crash from here on, Recover finds the data in tmp, and completes the call.
@@ -109,7 +109,7 @@ func (l *Orphans) Add(path string, orphan Orphan) error {
 	}
 	warnIfError(l.log, "failed to change the owner of an orphaned disk", hostfs.ReclaimFile(data))
 	if err := durable.Rename(tmp, dir); err != nil {
-		return err
+		return fmt.Errorf("keep the disk %s: %w", orphan.Disk, err)
 	}
 
 	l.log.Warn("keeping a disk that no VM uses: 'blixard disk list --orphaned' shows it",
@@ -121,7 +121,7 @@ func (l *Orphans) Add(path string, orphan Orphan) error {
 func (l *Orphans) AddAllSnapshots(reason string) error {
 	entries, err := os.ReadDir(l.snapshots.root)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
+		return fmt.Errorf("list the snapshots: %w", err)
 	}
 
 	for _, entry := range entries {
@@ -174,7 +174,7 @@ func readOrphan(dir string) (orphan Orphan) {
 func (l *Orphans) List() (list []*logv1.OrphanedDisk, err error) {
 	entries, err := os.ReadDir(l.root)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("list the orphaned disks: %w", err)
 	}
 
 	for _, entry := range entries {

@@ -23,12 +23,12 @@ func (v *Volumes) CommitRevert(vm string, index uint64, volumes []OpenVolume) er
 	for _, open := range volumes {
 		record, err := v.readRecord(open.Volume)
 		if err != nil {
-			return err
+			return fmt.Errorf("commit the revert of the disk %s: %w", open.Disk, err)
 		}
 
 		record.Reverted = revertID(vm, index)
 		if err := vmdir.WriteJSON(v.dirOf(open.Volume), volumeFile, record); err != nil {
-			return err
+			return fmt.Errorf("commit the revert of the disk %s: %w", open.Disk, err)
 		}
 	}
 	return nil
@@ -48,7 +48,7 @@ func (v *Volumes) isCommitted(id string, volumes []OpenVolume) (bool, error) {
 
 		record, err := v.readRecord(open.Volume)
 		if err != nil {
-			return false, err
+			return false, fmt.Errorf("look for a revert of the disk %s: %w", open.Disk, err)
 		}
 		if record.Reverted == id {
 			return true, nil
@@ -73,7 +73,7 @@ func (v *Volumes) SettleRevert(vm string) error {
 
 		plan, err := readRevertPlan(dir)
 		if err != nil {
-			return err
+			return fmt.Errorf("read the plan of a revert: %w", err)
 		}
 		if err := v.settleFiles(vm, plan); err != nil {
 			return err

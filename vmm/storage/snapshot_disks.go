@@ -40,7 +40,7 @@ func (v *Volumes) SaveDisks(ctx context.Context, snapshot string, volumes []Open
 	for _, open := range volumes {
 		isQcow2, err := v.IsQcow2(open.Volume)
 		if err != nil {
-			return err
+			return fmt.Errorf("save the disk %s: %w", open.Disk, err)
 		}
 		saved := DiskPath(snapshot, open.Disk)
 		if isQcow2 {
@@ -48,7 +48,7 @@ func (v *Volumes) SaveDisks(ctx context.Context, snapshot string, volumes []Open
 		}
 
 		if err := hostfs.CopyFile(ctx, v.DiskPath(open.Volume), saved); err != nil {
-			return err
+			return fmt.Errorf("save the disk %s: %w", open.Disk, err)
 		}
 	}
 	return nil

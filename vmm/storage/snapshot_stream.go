@@ -119,8 +119,13 @@ func receiveSnapshot(ctx context.Context, dir string, accept func(*Manifest) err
 			return err
 		}
 	}
-	if _, err := next(); !errors.Is(err, io.EOF) {
-		return fmt.Errorf("%w: the data have more files than the manifest (%v)", ErrTransfer, err)
+
+	_, err = next()
+	if err == nil {
+		return fmt.Errorf("%w: the data have more files than the manifest", ErrTransfer)
+	}
+	if !errors.Is(err, io.EOF) {
+		return fmt.Errorf("%w: read the end of the data: %v", ErrTransfer, err)
 	}
 
 	return manifest.Verify(ctx, dir)

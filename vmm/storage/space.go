@@ -25,7 +25,7 @@ func isOutOfSpace(err error) bool {
 func freeBytes(dir string) (int64, error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(dir, &stat); err != nil {
-		return 0, err
+		return 0, fmt.Errorf("measure the free space of %s: %w", dir, err)
 	}
 	return int64(stat.Bavail) * stat.Bsize, nil
 }

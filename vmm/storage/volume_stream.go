@@ -139,8 +139,11 @@ func receiveVolume(file *os.File, header *logv1.VolumeHeader, next nextFunc) err
 		return err
 	}
 	virtualSize, err := qcow2.Size(file)
-	if err != nil || uint64(virtualSize) != diskBytes {
+	if err != nil {
 		return fmt.Errorf("%w: the data are not a qcow2 image of %d MiB: %v", ErrTransfer, header.SizeMib, err)
+	}
+	if uint64(virtualSize) != diskBytes {
+		return fmt.Errorf("%w: the qcow2 image holds a disk of %d bytes, not of %d MiB", ErrTransfer, virtualSize, header.SizeMib)
 	}
 	return nil
 }

@@ -105,7 +105,11 @@ func NewSupervisor(cfg Config) (*Supervisor, error) {
 		failures:         map[string]failure{},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	return s, os.MkdirAll(cfg.Dir, 0o700)
+
+	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
+		return s, fmt.Errorf("create the directory for the sockets of block servers: %w", err)
+	}
+	return s, nil
 }
 
 // Close disconnects from all processes. Guests and streams continue.

@@ -229,7 +229,7 @@ func (w *worker) reap(cmd *exec.Cmd, stderr *os.File, ended chan<- error) {
 	length, _ := stderr.ReadAt(output, 0) // a shorter output comes with io.EOF
 	output = output[:length]
 
-	ended <- fmt.Errorf("%q (%w)", bytes.TrimSpace(output), err)
+	ended <- fmt.Errorf("%q (%v)", bytes.TrimSpace(output), cmd.ProcessState)
 	if err != nil && w.s.ctx.Err() == nil {
 		w.s.cfg.Log.Warn("the block server of a copy has failed", "volume", w.want.Volume, "err", err, "output", string(output))
 	}
@@ -448,7 +448,7 @@ func (w *worker) sendCopy(conn *net.UnixConn) error {
 			return errRepeatBegin // the previous process is ending
 		}
 		if err != nil {
-			return err
+			return fmt.Errorf("lock the files in %s: %w", w.want.Dir, err)
 		}
 	}
 

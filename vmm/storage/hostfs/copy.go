@@ -3,6 +3,7 @@ package hostfs
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -127,7 +128,11 @@ func punchHole(file *os.File, start, end int64) error {
 	if end <= start {
 		return nil
 	}
-	return unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, start, end-start)
+	err := unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, start, end-start)
+	if err != nil {
+		return fmt.Errorf("free the zeros of %s: %w", file.Name(), err)
+	}
+	return nil
 }
 
 // IsZero reports whether all bytes of b are zero.

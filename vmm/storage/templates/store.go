@@ -120,7 +120,7 @@ func (s *Store) isBlocked(name string) bool { return !time.Now().After(s.blocked
 func (s *Store) checkPrivate() error {
 	var stat unix.Stat_t
 	if err := unix.Stat(s.dir, &stat); err != nil {
-		return err
+		return fmt.Errorf("examine %s: %w", s.dir, err)
 	}
 
 	isPrivate := int(stat.Uid) == os.Geteuid() && stat.Mode&0o077 == 0

@@ -148,37 +148,55 @@ func receiveVolume(file *os.File, header *logv1.VolumeHeader, next nextFunc) err
 	return nil
 }
 
-// CheckReadable returns the format of a complete volume, and the VMs that may write to it.
+// CheckReadable returns the format of a complete volume, and the VMs that may write to it. For a valid uid, the error
+// wraps ErrTransfer.
 func (v *Volumes) CheckReadable(uid string) (format logv1.VolumeFormat, writers []string, err error) {
 	if err := CheckUID(uid); err != nil {
 		return 0, nil, err
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	current, err := v.inspect(uid)
-	for by, writes := range v.open[uid] {
-		if writes {
-			writers = append(writers, by)
-		}
-	}
-	why := v.busy[uid]
-	if errors.Is(err, ErrShrunk) {
+
+	format, err = v.prepareToRead(uid)
+	if err != nil {
 		return 0, nil, fmt.Errorf("%w: %w", ErrTransfer, err)
 	}
-	if err == nil {
-		if err := v.checkNotOutdated(uid, current.Copy); err != nil {
-			v.report(uid) // so that an in-sync copy takes over
-			return 0, nil, fmt.Errorf("%w: %w", ErrTransfer, err)
+	return format, v.writersOf(uid), nil
+}
+
+// prepareToRead returns the format of a volume, or why its file can't be read now.
+func (v *Volumes) prepareToRead(uid string) (logv1.VolumeFormat, error) {
+	current, err := v.inspect(uid)
+	if err != nil {
+		// An operation that has reserved the volume may not have created its file yet.
+		if why := v.whyIncomplete(uid, current); why != "" && !errors.Is(err, ErrShrunk) {
+			return 0, fmt.Errorf("%s: %w", why, err)
+		}
+		return 0, err
+	}
+
+	if err := v.checkNotOutdated(uid, current.Copy); err != nil {
+		v.report(uid) // so that an in-sync copy takes over
+		return 0, err
+	}
+
+	// Until the last step of a conversion, the file does not have the format of its record.
+	if record, err := v.readRecord(uid); err == nil {
+		if err := v.finishConversion(record); err != nil {
+			return 0, err
 		}
 	}
-	if r, e := v.readRecord(uid); e == nil && err == nil {
-		err = v.finishConversion(r)
+
+	if why := v.whyIncomplete(uid, current); why != "" {
+		return 0, errors.New(why)
 	}
+	return formatOrRaw(current.Format), nil
+}
+
+// whyIncomplete returns which operation is still writing a volume, or "". The report may be nil.
+func (v *Volumes) whyIncomplete(uid string, current *logv1.VolumeReport) string {
 	if current.GetArriving() {
-		why = "the volume is being copied to this host"
+		return "the volume is being copied to this host"
 	}
-	if err != nil || why != "" {
-		return 0, nil, fmt.Errorf("%w: %s: %w", ErrTransfer, why, err)
-	}
-	return max(current.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), writers, nil
+	return v.busy[uid]
 }

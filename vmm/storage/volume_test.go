@@ -259,3 +259,16 @@ func TestVolumeThatVanishesBeforeItsFirstOrderIsNotCreatedAgain(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckReadableExplainsReservation(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	s.SetOrders(orderList(volumeOrder("1-1", 16, rawFormat)), 5)
+	s.busy["1-1"] = "the volume is being converted to raw"
+
+	_, _, err := s.CheckReadable("1-1")
+
+	const want = "the disk can't be copied: the volume is being converted to raw"
+	if !errors.Is(err, ErrTransfer) || err.Error() != want {
+		t.Fatalf("got %q, want %q", err, want)
+	}
+}

@@ -2,9 +2,9 @@ package project
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -40,37 +40,59 @@ func readDockerfile(b *specfile.Build) ([]byte, error) {
 	return os.ReadFile(b.Dockerfile)
 }
 
+// baseImage matches the images that a Dockerfile names, after FROM or in --from=.
 var baseImage = regexp.MustCompile(`(?im)(?:^\s*FROM\s+(?:--\S+\s+)*|\bfrom=)([^\s,]+)`)
 
 // linkBuilds gives a build to the services that only name its image, and finds the bases of each build.
 // A deploy of some services then needs no others.
-func linkBuilds(f *specfile.Project) error {
-	builderOf := func(image string) *specfile.Service {
-		return find(f.Services, func(s *specfile.Service) bool {
-			return s.Build != nil && strings.TrimSuffix(s.Spec.GetImage().Reference, ":latest") == strings.TrimSuffix(image, ":latest")
-		})
-	}
-	for _, s := range f.Services {
-		if s.Build == nil {
+func linkBuilds(project *specfile.Project) error {
+	for _, service := range project.Services {
+		if service.Build == nil {
 			continue
 		}
-		dockerfile, err := readDockerfile(s.Build)
-		if err != nil {
+		if err := linkBases(project, service.Build); err != nil {
 			return err
 		}
-		for _, match := range baseImage.FindAllSubmatch(dockerfile, -1) {
-			if base := builderOf(string(match[1])); base != nil && !slices.Contains(appendWithBases(nil, base.Build), s.Build) {
-				s.Build.Bases = append(s.Build.Bases, base.Build)
-			}
-		}
 	}
-	for _, s := range f.Services {
-		if builder := builderOf(s.Spec.GetImage().GetReference()); s.Build == nil && builder != nil {
-			s.Build = builder.Build
-			s.Pull = builder.Pull
+
+	for _, service := range project.Services {
+		if service.Build != nil {
+			continue
+		}
+		if builder := builderOf(project, service.Spec.GetImage().GetReference()); builder != nil {
+			service.Build = builder.Build
+			service.Pull = builder.Pull
 		}
 	}
 	return nil
+}
+
+// linkBases adds to a build those builds of the project whose images its Dockerfile names.
+func linkBases(project *specfile.Project, build *specfile.Build) error {
+	dockerfile, err := readDockerfile(build)
+	if err != nil {
+		return err
+	}
+
+	for _, match := range baseImage.FindAllSubmatch(dockerfile, -1) {
+		base := builderOf(project, string(match[1]))
+		if base == nil {
+			continue
+		}
+		makesCycle := slices.Contains(appendWithBases(nil, base.Build), build)
+		if !makesCycle {
+			build.Bases = append(build.Bases, base.Build)
+		}
+	}
+	return nil
+}
+
+// builderOf returns the first service that builds an image, or nil.
+func builderOf(project *specfile.Project, image string) *specfile.Service {
+	image = strings.TrimSuffix(image, ":latest")
+	return find(project.Services, func(service *specfile.Service) bool {
+		return service.Build != nil && strings.TrimSuffix(service.Spec.GetImage().Reference, ":latest") == image
+	})
 }
 
 // appendWithBases appends a build after its bases, each once.
@@ -85,90 +107,159 @@ func appendWithBases(list []*specfile.Build, b *specfile.Build) []*specfile.Buil
 }
 
 // nameBuild sets the tag of a built image.
-func nameBuild(f *specfile.Project, service *specfile.Service) error {
+func nameBuild(project *specfile.Project, service *specfile.Service) error {
 	skips := func(path string) bool {
-		isSecret := slices.Contains(f.SecretPaths, path) // viewers see the tag, and could test passwords against it
-		isWritten := slices.ContainsFunc(f.Services, func(s *specfile.Service) bool {
-			return slices.ContainsFunc(s.Mounts, func(m specfile.LocalMount) bool { return m.Source == path && !m.ReadOnly })
-		})
-		if isSecret {
-			f.Notes = append(f.Notes, fmt.Sprintf("%s: the build can copy the secret %s into the image; list it in .dockerignore",
-				service.Name, f.Relative(path)))
-		} else if isWritten {
-			f.Notes = append(f.Notes, fmt.Sprintf("%s: each change of %s causes a new build, unless .dockerignore lists it", service.Name, f.Relative(path)))
-		}
+		noteInput(project, service, path)
+		// Viewers see the tag, and could test passwords against the hash of a secret.
+		isSecret := slices.Contains(project.SecretPaths, path)
 		return isSecret || filepath.Base(path) == ".git"
 	}
-	h := sha256.New()
-	for _, b := range appendWithBases(nil, service.Build) {
-		if err := hashInputs(h, b, skips); err != nil {
-			return &failure.Failure{Code: failure.ExitError, What: "cannot read the build context of " + service.Name, Why: output.OneLine(err.Error()),
-				Next: "list the files that the build does not need in .dockerignore"}
+
+	hash := sha256.New()
+	for _, build := range appendWithBases(nil, service.Build) {
+		if err := hashInputs(hash, build, skips); err != nil {
+			return &failure.Failure{
+				Code: failure.ExitError,
+				What: "cannot read the build context of " + service.Name,
+				Why:  output.OneLine(err.Error()),
+				Next: "list the files that the build does not need in .dockerignore",
+			}
 		}
 	}
-	dir, base := filepath.Split(service.Spec.GetImage().Reference)
-	base, _, _ = strings.Cut(base, ":")
-	service.Spec.GetImage().Reference = fmt.Sprintf("%s%s:%.6x", dir, base, h.Sum(nil))
+
+	// Only the last element can have a tag. A colon before it belongs to the port of a registry.
+	image := service.Spec.GetImage()
+	prefix, last := filepath.Split(image.Reference)
+	name, _, _ := strings.Cut(last, ":")
+	image.Reference = fmt.Sprintf("%s%s:%.6x", prefix, name, hash.Sum(nil))
 	return nil
 }
 
-// hashInputs writes the inputs of a build, without the times, the owners and the place of the files.
-func hashInputs(h io.Writer, b *specfile.Build, skips func(path string) bool) error {
-	dockerfile, err := readDockerfile(b)
-	fmt.Fprintf(h, "%q %q\n", dockerfile, b.Flags)
-	ignored, _ := os.ReadFile(filepath.Join(b.Context, ".dockerignore")) // optional
-	for _, other := range []string{b.Context + "/.containerignore", b.Dockerfile + ".dockerignore", b.Dockerfile + ".containerignore"} {
-		if _, err := os.Stat(other); err == nil && filepath.IsAbs(other) { // only some builders prefer this file
-			ignored = nil
-		}
+// noteInput adds a note to the project if an input of a service's build is a secret, or is written by a VM.
+func noteInput(project *specfile.Project, service *specfile.Service, path string) {
+	var note string
+	switch {
+	case slices.Contains(project.SecretPaths, path):
+		note = fmt.Sprintf("the build can copy the secret %s into the image; list it in .dockerignore", project.Relative(path))
+	case isMountedWritable(project, path):
+		note = fmt.Sprintf("each change of %s causes a new build, unless .dockerignore lists it", project.Relative(path))
+	default:
+		return
 	}
-	err = cmp.Or(err, hashDirectory(h, b.Context, ignored, skips))
-	for _, name := range slices.Sorted(maps.Keys(b.Contexts)) {
-		fmt.Fprintf(h, "%q\n", name)
-		if filepath.IsAbs(b.Contexts[name]) {
-			err = cmp.Or(err, hashDirectory(h, b.Contexts[name], nil, skips))
-		} else {
-			fmt.Fprintln(h, b.Contexts[name])
-		}
-	}
-	return err
+	project.Notes = append(project.Notes, service.Name+": "+note)
 }
 
-func hashDirectory(h io.Writer, dir string, dockerignore []byte, skips func(path string) bool) error {
-	patterns, unreadable := ignorefile.ReadAll(bytes.NewReader(dockerignore))
-	matcher, err := patternmatcher.New(patterns)
-	if err := cmp.Or(unreadable, err); err != nil {
+func isMountedWritable(project *specfile.Project, path string) bool {
+	for _, service := range project.Services {
+		for _, mount := range service.Mounts {
+			if mount.Source == path && !mount.ReadOnly {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// hashInputs writes the inputs of a build, without the times, the owners and the place of the files.
+func hashInputs(hash io.Writer, build *specfile.Build, skips func(path string) bool) error {
+	dockerfile, err := readDockerfile(build)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(hash, "%q %q\n", dockerfile, build.Flags)
+
+	if err := hashDirectory(hash, build.Context, readDockerignore(build), skips); err != nil {
+		return err
+	}
+
+	// An additional context is a local directory, or a name such as that of an image.
+	for _, name := range slices.Sorted(maps.Keys(build.Contexts)) {
+		fmt.Fprintf(hash, "%q\n", name)
+		source := build.Contexts[name]
+		if !filepath.IsAbs(source) {
+			fmt.Fprintln(hash, source)
+			continue
+		}
+		if err := hashDirectory(hash, source, nil, skips); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readDockerignore returns the optional .dockerignore of a build. It returns nil if there is another such
+// file, because only some builders prefer that one.
+func readDockerignore(build *specfile.Build) []byte {
+	others := []string{
+		build.Context + "/.containerignore",
+		build.Dockerfile + ".dockerignore",
+		build.Dockerfile + ".containerignore",
+	}
+	for _, other := range others {
+		if _, err := os.Stat(other); err == nil && filepath.IsAbs(other) {
+			return nil
+		}
+	}
+
+	content, _ := os.ReadFile(filepath.Join(build.Context, ".dockerignore"))
+	return content
+}
+
+// hashDirectory writes all files below dir, except those that dockerignore or skips excludes.
+func hashDirectory(hash io.Writer, dir string, dockerignore []byte, skips func(path string) bool) error {
+	patterns, err := ignorefile.ReadAll(bytes.NewReader(dockerignore))
+	if err != nil {
 		return fmt.Errorf(".dockerignore: %w", err)
 	}
-	return filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
+	matcher, err := patternmatcher.New(patterns)
+	if err != nil {
+		return fmt.Errorf(".dockerignore: %w", err)
+	}
+
+	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, walkErr error) error {
 		if path == dir {
-			return err
+			return walkErr
 		}
 		name := strings.TrimPrefix(path, dir+"/")
-		ignored, _ := matcher.MatchesOrParentMatches(name) // the builder reports a wrong pattern
-		if skipped := !ignored && skips(path); e.IsDir() && (skipped || ignored && !matcher.Exclusions()) {
-			return fs.SkipDir
-		} else if skipped || ignored {
+
+		isIgnored, _ := matcher.MatchesOrParentMatches(name) // the builder reports a wrong pattern
+		if isIgnored && matcher.Exclusions() {
+			return nil // a pattern with ! may include a file below an ignored directory
+		}
+		if isIgnored || skips(path) {
+			if entry.IsDir() {
+				return fs.SkipDir
+			}
 			return nil
 		}
-		info, missing := e.Info()
-		if err := cmp.Or(err, missing); err != nil {
-			return err
+
+		if walkErr != nil {
+			return walkErr
 		}
-		target, _ := os.Readlink(path) // empty for other files
-		fmt.Fprintf(h, "%q %o %q\n", name, info.Mode(), target)
-		if !info.Mode().IsRegular() {
-			return nil
-		}
-		f, err := os.Open(path)
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		fmt.Fprintln(h, info.Size())
-		_, err = io.Copy(h, f)
-		return err
+		return hashFile(hash, path, name, entry)
 	})
+}
+
+// hashFile writes the name and the mode of a file, and the target of a link or the content of a regular file.
+func hashFile(hash io.Writer, path, name string, entry fs.DirEntry) error {
+	info, err := entry.Info()
+	if err != nil {
+		return err
+	}
+	target, _ := os.Readlink(path) // empty for other files
+	fmt.Fprintf(hash, "%q %o %q\n", name, info.Mode(), target)
+	if !info.Mode().IsRegular() {
+		return nil
+	}
+
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	fmt.Fprintln(hash, info.Size())
+	_, err = io.Copy(hash, f)
+	return err
 }
 
 // findBuilder returns the first builder that works.
@@ -177,28 +268,42 @@ func findBuilder(ctx context.Context) (string, error) {
 	if chosen := os.Getenv("BLIXARD_BUILDER"); chosen != "" {
 		names = []string{chosen}
 	}
+
 	var reasons []string
 	for _, name := range names {
 		_, err := exec.CommandContext(ctx, name, "images", "--quiet").Output()
-		if exit, ok := err.(*exec.ExitError); ok {
-			reasons = append(reasons, name+": "+output.OneLine(strings.TrimSpace(string(exit.Stderr))))
-		} else if err != nil {
-			reasons = append(reasons, name+" is not installed")
-		} else {
+		if err == nil {
 			return name, nil
 		}
+		if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+			message := strings.TrimSpace(string(exit.Stderr))
+			reasons = append(reasons, name+": "+output.OneLine(message))
+		} else {
+			reasons = append(reasons, name+" is not installed")
+		}
 	}
-	return "", &failure.Failure{Code: failure.ExitError, What: "build needs Docker, Podman or Buildah on this machine", Why: strings.Join(reasons, nextLine),
-		Next: "install or start one of them, for example with 'apt install buildah'"}
+
+	return "", &failure.Failure{
+		Code: failure.ExitError,
+		What: "build needs Docker, Podman or Buildah on this machine",
+		Why:  strings.Join(reasons, nextLine),
+		Next: "install or start one of them, for example with 'apt install buildah'",
+	}
 }
 
 // provideBuild builds and imports the image of a service, unless the cluster has it.
 func provideBuild(s *session.Session, service *specfile.Service, pull bool) error {
 	name := service.Spec.GetImage().Reference
 	_, err := s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: name})
-	if connect.CodeOf(err) != connect.CodeNotFound && (err != nil || !pull && !service.Build.Always) {
+	isMissing := connect.CodeOf(err) == connect.CodeNotFound
+	if err != nil && !isMissing {
 		return err
 	}
+	needsBuild := isMissing || pull || service.Build.Always
+	if !needsBuild {
+		return nil
+	}
+
 	program, err := findBuilder(s.Context())
 	if err != nil {
 		return err
@@ -207,18 +312,26 @@ func provideBuild(s *session.Session, service *specfile.Service, pull bool) erro
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }()
+
 	fmt.Fprintf(s.Err, "Building %s with %s.\n", name, program)
-	archive, err := builder{program, dir, output.FilterEscapes(s.Err, output.ColorEscapes)}.buildArchive(s.Context(), service.Build, pull)
+	tool := builder{program: program, dir: dir, log: output.FilterEscapes(s.Err, output.ColorEscapes)}
+	archive, err := tool.buildArchive(s.Context(), service.Build, pull)
 	if err != nil {
-		return &failure.Failure{Code: failure.ExitError, What: "cannot build the image of " + service.Name, Why: program + ": " + err.Error(),
-			Next: "correct the error in the output above, and deploy again"}
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "cannot build the image of " + service.Name,
+			Why:  program + ": " + err.Error(),
+			Next: "correct the error in the output above, and deploy again",
+		}
 	}
 	defer archive.Close()
+
 	info, err := archive.Stat()
-	if err == nil {
-		_, err = draft.ImportImage(s, name, archive, info.Size())
+	if err != nil {
+		return err
 	}
+	_, err = draft.ImportImage(s, name, archive, info.Size())
 	return err
 }
 
@@ -242,54 +355,78 @@ func (r builder) run(ctx context.Context, env []string, args ...string) error {
 // buildArchive returns the archive of an image. The bases are built too, because their local tags may be outdated.
 func (r builder) buildArchive(ctx context.Context, last *specfile.Build, pull bool) (*os.File, error) {
 	idFile := filepath.Join(r.dir, "id")
-	archive := filepath.Join(r.dir, "image.tar")
-	for _, b := range appendWithBases(nil, last) {
-		if err := r.build(ctx, b, idFile, pull && len(b.Bases) == 0); err != nil { // no registry has a base
+	for _, build := range appendWithBases(nil, last) {
+		hasLocalBase := len(build.Bases) > 0 // which no registry has
+		if err := r.build(ctx, build, idFile, pull && !hasLocalBase); err != nil {
 			return nil, err
 		}
 	}
-	text, err := os.ReadFile(idFile)
-	if id := strings.TrimPrefix(strings.TrimSpace(string(text)), "sha256:"); err == nil && filepath.Base(r.program) == "buildah" {
-		err = r.run(ctx, nil, "push", "--quiet", id, "docker-archive:"+archive)
-	} else if err == nil {
-		err = r.run(ctx, nil, "save", "--output="+archive, id)
-	}
+
+	// Each build overwrites the file, so it has the id of the last image.
+	content, err := os.ReadFile(idFile)
 	if err != nil {
+		return nil, err
+	}
+	id := strings.TrimPrefix(strings.TrimSpace(string(content)), "sha256:")
+
+	archive := filepath.Join(r.dir, "image.tar")
+	args := []string{"save", "--output=" + archive, id}
+	if filepath.Base(r.program) == "buildah" {
+		args = []string{"push", "--quiet", id, "docker-archive:" + archive}
+	}
+	if err := r.run(ctx, nil, args...); err != nil {
 		return nil, err
 	}
 	return os.Open(archive)
 }
 
-func (r builder) build(ctx context.Context, b *specfile.Build, idFile string, pull bool) error {
-	env := os.Environ()
-	kind := filepath.Base(r.program)
-	dockerfile := b.Dockerfile
-	if b.Inline != "" {
+// build builds one image, and writes its id to idFile.
+func (r builder) build(ctx context.Context, build *specfile.Build, idFile string, pull bool) error {
+	dockerfile := build.Dockerfile
+	if build.Inline != "" {
 		dockerfile = filepath.Join(r.dir, "Dockerfile")
-		if err := os.WriteFile(dockerfile, []byte(b.Inline), 0o600); err != nil {
+		if err := os.WriteFile(dockerfile, []byte(build.Inline), 0o600); err != nil {
 			return err
 		}
 	}
-	args := append([]string{"build", "--file=" + dockerfile, "--iidfile=" + idFile}, b.Flags...)
-	if runtime.GOARCH != "amd64" {
-		args = append(args, "--platform=linux/amd64")
-	}
-	if kind != "docker" {
-		args = append(args, "--layers", "--format=docker") // the OCI format has no HEALTHCHECK
-	}
-	if pull {
-		args = append(args, "--pull")
-	}
-	if slices.Contains(args, "--pull") && kind != "docker" { // older versions would pull only missing images
-		args = append(slices.DeleteFunc(args, func(a string) bool { return a == "--pull" }), "--pull=always")
-	}
-	for name, source := range b.Contexts {
-		args = append(args, "--build-context="+name+"="+source)
-	}
-	for id, value := range b.Secrets {
-		variable := fmt.Sprint("BLIXARD_BUILD_SECRET_", len(env))
+
+	args := []string{"build", "--file=" + dockerfile, "--iidfile=" + idFile}
+	args = append(args, r.buildFlags(build, pull)...)
+
+	// Other users can read a command line, so the values of secrets are in the environment.
+	env := os.Environ()
+	for id, value := range build.Secrets {
+		variable := fmt.Sprint("BLIXARD_BUILD_SECRET_", len(env)) // the number only makes the name unique
 		env = append(env, variable+"="+string(value), "DOCKER_BUILDKIT=1")
 		args = append(args, "--secret=id="+id+",env="+variable)
 	}
-	return r.run(ctx, env, append(args, b.Context)...)
+
+	args = append(args, build.Context)
+	return r.run(ctx, env, args...)
+}
+
+// buildFlags returns the flags of a build for this program.
+func (r builder) buildFlags(build *specfile.Build, pull bool) []string {
+	isDocker := filepath.Base(r.program) == "docker"
+	flags := slices.Clone(build.Flags)
+	if runtime.GOARCH != "amd64" {
+		flags = append(flags, "--platform=linux/amd64")
+	}
+	if !isDocker {
+		flags = append(flags, "--layers", "--format=docker") // the OCI format has no HEALTHCHECK
+	}
+
+	if pull {
+		flags = append(flags, "--pull")
+	}
+	// With a plain --pull, older versions of Podman and Buildah would pull only missing images.
+	if !isDocker && slices.Contains(flags, "--pull") {
+		flags = slices.DeleteFunc(flags, func(flag string) bool { return flag == "--pull" })
+		flags = append(flags, "--pull=always")
+	}
+
+	for name, source := range build.Contexts {
+		flags = append(flags, "--build-context="+name+"="+source)
+	}
+	return flags
 }

@@ -24,25 +24,43 @@ import (
 // Find returns the compose file of a directory with its override, as Docker chooses them, and the spec files.
 func Find(dir string) (composeFiles, specFiles []string) {
 	entries, _ := os.ReadDir(cmp.Or(dir, ".")) // the caller reports that there is no file
-	for _, e := range entries {
-		if IsSpecFile(e.Name()) {
-			specFiles = append(specFiles, filepath.Join(dir, e.Name()))
+	for _, entry := range entries {
+		if IsSpecFile(entry.Name()) {
+			specFiles = append(specFiles, filepath.Join(dir, entry.Name()))
 		}
 	}
-	for found, infix := range []string{"", ".override"} {
-		for _, pattern := range []string{"compose%s.yaml", "compose%s.yml", "docker-compose%s.yml", "docker-compose%s.yaml"} {
-			path := filepath.Join(dir, fmt.Sprintf(pattern, infix))
-			if _, err := os.Lstat(path); err == nil && len(composeFiles) == found {
-				composeFiles = append(composeFiles, path)
-			}
-		}
+
+	base := findComposeFile(dir, "")
+	if base == "" {
+		return nil, specFiles
+	}
+	composeFiles = []string{base}
+	if override := findComposeFile(dir, ".override"); override != "" {
+		composeFiles = append(composeFiles, override)
 	}
 	return composeFiles, specFiles
 }
 
-// IsSpecFile reports whether a path has the name of a spec file.
+// findComposeFile returns the preferred compose file that has infix before its extension, or "".
+func findComposeFile(dir, infix string) string {
+	for _, pattern := range []string{"compose%s.yaml", "compose%s.yml", "docker-compose%s.yml", "docker-compose%s.yaml"} {
+		path := filepath.Join(dir, fmt.Sprintf(pattern, infix))
+		if _, err := os.Lstat(path); err == nil {
+			return path
+		}
+	}
+	return ""
+}
+
+// IsSpecFile reports whether a path has the name of a spec file, such as blixard.yaml or web.blixard.json.
 func IsSpecFile(path string) bool {
-	return slices.ContainsFunc([]string{"yaml", "yml", "json"}, func(end string) bool { return strings.HasSuffix("."+filepath.Base(path), ".blixard."+end) })
+	name := filepath.Base(path)
+	for _, plain := range []string{"blixard.yaml", "blixard.yml", "blixard.json"} {
+		if name == plain || strings.HasSuffix(name, "."+plain) {
+			return true
+		}
+	}
+	return false
 }
 
 // Options are the flags that select and configure the files of a project.
@@ -57,61 +75,74 @@ type Options struct {
 // Load reads compose files or spec files.
 func Load(ctx context.Context, o Options) (*specfile.Project, error) {
 	isSpec := IsSpecFile(o.Files[0])
-	if slices.ContainsFunc(o.Files, func(path string) bool { return IsSpecFile(path) != isSpec }) {
+	isMixed := slices.ContainsFunc(o.Files, func(path string) bool { return IsSpecFile(path) != isSpec })
+	if isMixed {
 		return nil, failure.Usagef("compose files can't be combined with spec files")
 	}
 	if isSpec && len(o.Profiles)+len(o.EnvFiles) > 0 {
 		return nil, failure.Usagef("--profile and --env-file require a compose file")
 	}
+
 	m := &machine{used: map[string]bool{}}
-	// Find may have chosen a file, so a link in its place must not allow its target.
-	files, badFile := m.allow(o.Files, false)
-	envFiles, badEnvFile := m.allow(o.EnvFiles, true)
-	if _, err := m.allow(o.AllowPaths, true); cmp.Or(badFile, badEnvFile, err) != nil {
-		return nil, failure.Usagef("%v", cmp.Or(badFile, badEnvFile, err))
+	files, envFiles, err := m.allowOptions(o)
+	if err != nil {
+		return nil, failure.Usagef("%v", err)
 	}
 	m.dir = filepath.Dir(files[0])
-	p, err := read(ctx, m, isSpec, compose.Options{Files: files, EnvFiles: envFiles, Name: o.Name, Profiles: o.Profiles})
+
+	project, err := read(ctx, m, isSpec, compose.Options{Files: files, EnvFiles: envFiles, Name: o.Name, Profiles: o.Profiles})
 	if err != nil {
 		return nil, err
 	}
-	p.Paths = m.paths()
-	return p, linkBuilds(p)
+	project.Paths = m.paths()
+	return project, linkBuilds(project)
 }
 
 // LoadPasted reads the text of one file, which can use neither other files nor the environment. The name may be empty.
 func LoadPasted(ctx context.Context, text string, isCompose bool, name string) (*specfile.Project, error) {
-	return read(ctx, specfile.Pasted(text), !isCompose, compose.Options{Files: []string{specfile.PastedFile}, Name: name})
+	options := compose.Options{Files: []string{specfile.PastedFile}, Name: name}
+	return read(ctx, specfile.Pasted(text), !isCompose, options)
 }
 
-func read(ctx context.Context, m specfile.Machine, isSpec bool, o compose.Options) (p *specfile.Project, err error) {
+// read reads and validates the files of a project.
+func read(ctx context.Context, m specfile.Machine, isSpec bool, o compose.Options) (*specfile.Project, error) {
+	var project *specfile.Project
+	var err error
 	if isSpec {
-		p, err = specfile.ReadProject(m, o.Files...)
-		p.Name = cmp.Or(o.Name, p.Name, compose.DefaultName(p.Dir))
+		project, err = specfile.ReadProject(m, o.Files...)
+		project.Name = cmp.Or(o.Name, project.Name, compose.DefaultName(project.Dir))
 	} else {
-		p, err = compose.Load(ctx, m, o)
+		project, err = compose.Load(ctx, m, o)
 	}
-	if err == nil {
-		err = compose.Validate(p)
+	if err != nil {
+		return project, explain(err)
 	}
-	return p, explain(err)
+	return project, explain(compose.Validate(project))
 }
 
 // explain turns the mistakes of a project into one failure. Their texts may come from a stranger.
 func explain(err error) error {
-	list, ok := errors.AsType[specfile.Errors](err)
+	mistakes, ok := errors.AsType[specfile.Errors](err)
 	if !ok {
 		return err
 	}
-	if len(list) == 1 {
-		return &failure.Failure{Code: failure.ExitUsage, What: output.OneLine(list[0].Summary()), Next: output.OneLine(list[0].Advice)}
+	if len(mistakes) == 1 {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: output.OneLine(mistakes[0].Summary()),
+			Next: output.OneLine(mistakes[0].Advice),
+		}
 	}
+
 	var lines []string
-	for _, e := range list {
-		lines = append(lines, output.OneLine(e.Error()))
+	for _, mistake := range mistakes {
+		lines = append(lines, output.OneLine(mistake.Error()))
 	}
-	return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("%d parts of the project can't be deployed", len(list)),
-		Why: strings.Join(lines, nextLine)}
+	return &failure.Failure{
+		Code: failure.ExitUsage,
+		What: fmt.Sprintf("%d parts of the project can't be deployed", len(mistakes)),
+		Why:  strings.Join(lines, nextLine),
+	}
 }
 
 // nextLine continues the reason of a failure below its first line.

@@ -23,23 +23,54 @@ type machine struct {
 	used    map[string]bool
 }
 
-// allow permits some paths of the command line, and returns them as absolute paths.
-func (m *machine) allow(paths []string, followLast bool) (resolved []string, err error) {
+// allowOptions permits the paths of the command line, and returns its files as absolute paths.
+func (m *machine) allowOptions(o Options) (files, envFiles []string, err error) {
+	// Find may have chosen a file, so a link in its place must not allow its target.
+	files, err = m.allow(o.Files, resolveParent)
+	if err != nil {
+		return nil, nil, err
+	}
+	envFiles, err = m.allow(o.EnvFiles, resolvePath)
+	if err != nil {
+		return nil, nil, err
+	}
+	if _, err := m.allow(o.AllowPaths, resolvePath); err != nil {
+		return nil, nil, err
+	}
+	return files, envFiles, nil
+}
+
+// allow permits some paths, and returns them in the form that resolve gives them.
+func (m *machine) allow(paths []string, resolve func(string) (string, error)) ([]string, error) {
+	var allowed []string
 	for _, path := range paths {
-		last := ""
-		if !followLast {
-			path, last = filepath.Split(path)
-		}
-		if path, err = filepath.Abs(path); err == nil {
-			path, err = followLinks(path)
-		}
+		resolved, err := resolve(path)
 		if err != nil {
 			return nil, err
 		}
-		resolved = append(resolved, filepath.Join(path, last))
+		allowed = append(allowed, resolved)
 	}
-	m.allowed = append(m.allowed, resolved...)
-	return resolved, nil
+	m.allowed = append(m.allowed, allowed...)
+	return allowed, nil
+}
+
+// resolvePath returns an absolute path without links.
+func resolvePath(path string) (string, error) {
+	absolute, err := filepath.Abs(path)
+	if err != nil {
+		return "", err
+	}
+	return followLinks(absolute)
+}
+
+// resolveParent is resolvePath, but does not follow a link in the last element.
+func resolveParent(path string) (string, error) {
+	dir, last := filepath.Split(path)
+	dir, err := resolvePath(dir)
+	if err != nil {
+		return "", err
+	}
+	return filepath.Join(dir, last), nil
 }
 
 // followLinks resolves the links of a clean, absolute path whose end may be missing.
@@ -48,6 +79,7 @@ func followLinks(path string) (string, error) {
 	if !errors.Is(err, fs.ErrNotExist) {
 		return resolved, err
 	}
+
 	if target, err := os.Readlink(path); err == nil {
 		return "", fmt.Errorf("%s is a link to %s, which does not exist", path, target)
 	}
@@ -55,18 +87,27 @@ func followLinks(path string) (string, error) {
 	return filepath.Join(parent, filepath.Base(path)), err
 }
 
+// check returns a path without links, or an error if the project may not use it.
 func (m *machine) check(path string) (string, error) {
 	path = specfile.JoinPath(m.dir, path)
 	resolved, err := followLinks(path)
-	contains := func(dir string) bool { return strings.HasPrefix(resolved+"/", strings.TrimSuffix(dir, "/")+"/") }
-	if err != nil || contains(m.dir) || slices.ContainsFunc(m.allowed, contains) {
+	if err != nil {
 		return resolved, err
 	}
-	if resolved != path {
-		path += " leads to " + resolved + ", which"
+
+	isBelow := func(dir string) bool { return strings.HasPrefix(resolved+"/", strings.TrimSuffix(dir, "/")+"/") }
+	if isBelow(m.dir) || slices.ContainsFunc(m.allowed, isBelow) {
+		return resolved, nil
 	}
-	return "", &specfile.Error{Message: path + " is outside of the project's directory",
-		Advice: "if the project may use it, add --allow-path " + quote(resolved)}
+
+	subject := path
+	if resolved != path {
+		subject += " leads to " + resolved + ", which"
+	}
+	return "", &specfile.Error{
+		Message: subject + " is outside of the project's directory",
+		Advice:  "if the project may use it, add --allow-path " + quote(resolved),
+	}
 }
 
 // quote returns a path as one word for a shell.
@@ -106,6 +147,7 @@ func (m *machine) ReadFile(path string) ([]byte, error) {
 	}
 	defer f.Close()
 	m.used[path] = true
+
 	content, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
 	if len(content) > maxFileBytes {
 		return nil, fmt.Errorf("%s is larger than the limit of %s", path, output.Bytes(maxFileBytes))

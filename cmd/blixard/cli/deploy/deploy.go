@@ -17,6 +17,9 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
 
+// freshRead is the argument of a listing that must not be stale.
+const freshRead = false
+
 // Cmd is 'blixard deploy'.
 type Cmd struct {
 	Source  string   `arg:"" optional:"" help:"Directory, file, or reference of a flake (default: this directory)." predictor:"file"`
@@ -54,6 +57,12 @@ func (*Cmd) LocalNode() session.Demand { return session.Demand{Policy: session.S
 func (c *Cmd) usesServices() bool { return !c.Down && !c.Rollback }
 
 func (c *Cmd) checkFlags(flags *session.Flags) error {
+	hasEmptyOnly := (c.Only != nil && len(c.Only) == 0) || slices.Contains(c.Only, "")
+	skipsWanted := slices.ContainsFunc(c.Only, func(name string) bool { return slices.Contains(c.Skip, name) })
+	deletes := c.Down || c.Volumes || c.Prune
+	selectsServices := len(c.Only) > 0 || len(c.Skip) > 0
+	adjustsServices := len(c.On) > 0 || c.Copies != nil || c.Pull || c.TakeOver != ""
+
 	switch {
 	case flags.RequestID != "" || !flags.Wait:
 		return failure.Usagef("deploy makes several changes in order, so it supports neither --request-id nor --no-wait; repeating it is safe")
@@ -63,18 +72,20 @@ func (c *Cmd) checkFlags(flags *session.Flags) error {
 		return failure.Usagef("both %s and -f name a source: remove one of them", c.Source)
 	case c.BootTimeout <= 0:
 		return failure.Usagef("--boot-timeout is %s: use a positive time, or --no-boot-check", c.BootTimeout)
-	case slices.Contains(c.Only, "") || c.Only != nil && len(c.Only) == 0:
+	case hasEmptyOnly:
 		return failure.Usagef("--only needs the name of a service")
-	case slices.ContainsFunc(c.Only, func(name string) bool { return slices.Contains(c.Skip, name) }):
+	case skipsWanted:
 		return failure.Usagef("--only and --skip name the same service: remove one of them")
 	case c.ExitCode && !c.DryRun:
 		return failure.Usagef("--exit-code requires --dry-run")
-	case c.Rollback && (c.Down || c.Volumes || c.Prune):
+	case c.Rollback && deletes:
 		return failure.Usagef("--rollback can't be combined with --down, --volumes or --prune")
-	case !c.usesServices() && (len(c.Only)+len(c.Skip)+len(c.On) > 0 || c.Copies != nil || c.Pull || c.TakeOver != ""):
+	case !c.usesServices() && (selectsServices || adjustsServices):
 		return failure.Usagef("--down and --rollback apply to the whole project as it is: remove --only, --skip, --on, --copies, --pull and --take-over")
 	}
-	return draft.CopiesFlag(new(uint32), "--copies", c.Copies)
+
+	var copies uint32 // only the range is checked here
+	return draft.CopiesFlag(&copies, "--copies", c.Copies)
 }
 
 func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener, openBuilder BuilderOpener) error {
@@ -86,6 +97,7 @@ func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener
 		return err
 	}
 	defer src.close()
+
 	s, err := open()
 	if err != nil {
 		return err
@@ -99,10 +111,21 @@ func (c *Cmd) Run(ctx context.Context, flags *session.Flags, open session.Opener
 	if err := checkProjectName(src.project.Name); err != nil {
 		return err
 	}
+
 	if c.DryRun {
-		return c.deploy(ctx, s, src, 0)
+		return c.deploy(ctx, s, src, noLock)
 	}
-	return s.WithLock(rollout.Lock(src.project.Name), func(held context.Context, id uint64) error { return c.deploy(held, s, src, id) })
+	return c.deployWithLock(s, src)
+}
+
+// noLock replaces the id of a lock's session in a dry run.
+const noLock = 0
+
+// deployWithLock deploys while it holds the lock of the project.
+func (c *Cmd) deployWithLock(s *session.Session, src *source) error {
+	return s.WithLock(rollout.Lock(src.project.Name), func(held context.Context, lock uint64) error {
+		return c.deploy(held, s, src, lock)
+	})
 }
 
 func checkProjectName(name string) error {
@@ -112,68 +135,101 @@ func checkProjectName(name string) error {
 	return nil
 }
 
+// deploy plans, asks, gives the cluster what the plan needs, and executes it. lock is the id of the
+// session that holds the lock of the project.
 func (c *Cmd) deploy(ctx context.Context, s *session.Session, src *source, lock uint64) error {
 	if err := c.resolve(s, src); err != nil {
 		return err
 	}
-	plan, text, err := c.propose(s, src, nil)
+	plan, description, err := c.propose(s, src, nil)
 	if err != nil {
 		return err
 	}
-	if !c.DryRun && (text.Changes || c.refreshedLater(src) != nil) && c.usesServices() {
+
+	if c.mayChange(src, description) && c.usesServices() {
 		if err := c.provide(s, src, plan); err != nil {
 			return err
 		}
 		// The new images may declare volumes, and the cluster may have changed during the question and the builds.
-		if plan, text, err = c.propose(s, src, text); err != nil {
+		plan, description, err = c.propose(s, src, description)
+		if err != nil {
 			return err
 		}
 	}
+
 	if !c.DryRun {
 		if err := execute(ctx, s, lock, plan); err != nil {
 			return err
 		}
 	}
-	if err := c.printResult(s, plan, text); err != nil || !c.ExitCode || !text.Changes {
+
+	if err := c.printResult(s, plan, description); err != nil {
 		return err
 	}
-	return failure.ProgramExit(failure.ExitWouldChange)
+	if c.ExitCode && description.Changes {
+		return failure.ProgramExit(failure.ExitWouldChange)
+	}
+	return nil
 }
 
-// propose makes a plan, prints it, and asks. A plan after a confirmed one is printed only if it differs.
+// mayChange reports whether the command may change the cluster. Even a plan without changes may get
+// some, if an image is pulled or built again.
+func (c *Cmd) mayChange(src *source, description *blixardv1.DeployPlan) bool {
+	if c.DryRun {
+		return false
+	}
+	return description.Changes || len(c.refreshedLater(src)) > 0
+}
+
+// propose makes a plan, prints it, and asks. A plan after a confirmed one is printed only if it differs,
+// and needs another confirmation only if its warnings differ.
 func (c *Cmd) propose(s *session.Session, src *source, confirmed *blixardv1.DeployPlan) (*rollout.Plan, *blixardv1.DeployPlan, error) {
 	s.RenewTimeout(session.BuildTimeout)
-	plan, text, err := c.plan(s, src)
-	if err != nil || proto.Equal(text, confirmed) {
-		return plan, text, err
+	plan, description, err := c.plan(s, src)
+	if err != nil {
+		return nil, nil, err
 	}
+	if proto.Equal(description, confirmed) {
+		return plan, description, nil
+	}
+
 	if confirmed != nil {
 		fmt.Fprintln(textOutput(s), "The plan, now that the cluster has all images:")
 	}
-	c.printPlan(textOutput(s), src, text)
-	acts := !c.DryRun && (text.Changes || c.refreshedLater(src) != nil)
-	if err = firstObstacle(plan); err == nil && acts && (confirmed == nil || !slices.Equal(text.Warnings, confirmed.Warnings)) {
-		err = src.confirm(s, text)
+	c.printPlan(textOutput(s), src, description)
+	if err := firstObstacle(plan); err != nil {
+		return nil, nil, err
 	}
-	return plan, text, err
+
+	isConfirmed := confirmed != nil && slices.Equal(description.Warnings, confirmed.Warnings)
+	if c.mayChange(src, description) && !isConfirmed {
+		if err := src.confirm(s, description); err != nil {
+			return nil, nil, err
+		}
+	}
+	return plan, description, nil
 }
 
 // printResult prints the VMs after a change, or the plan with its VMs as data.
-func (c *Cmd) printResult(s *session.Session, plan *rollout.Plan, text *blixardv1.DeployPlan) error {
-	if s.Format.IsTable() && (c.DryRun || c.Down || !text.Changes) {
+func (c *Cmd) printResult(s *session.Session, plan *rollout.Plan, description *blixardv1.DeployPlan) error {
+	hasChangedVMs := description.Changes && !c.DryRun && !c.Down
+	if s.Format.IsTable() && !hasChangedVMs {
 		return nil
 	}
+
 	project := plan.Project.Name
 	if c.DryRun { // a VM may get the name of the project only with this deploy
 		project = ""
 	}
-	all, err := s.ListProject(project, false)
+	all, err := s.ListProject(project, freshRead)
 	if err != nil {
 		return err
 	}
-	changes := plan.Changes()
-	text.Vms = slices.DeleteFunc(all.Vms, func(vm *blixardv1.VM) bool {
-		return !slices.ContainsFunc(changes, func(c *rollout.Change) bool { return c.Name == vm.Name })
-	})
-	return s.Print(text, vmview.Table(text.Vms...))
+
+	isPlanned := map[string]bool{}
+	for _, change := range plan.Changes() {
+		isPlanned[change.Name] = true
+	}
+	description.Vms = slices.DeleteFunc(all.Vms, func(vm *blixardv1.VM) bool { return !isPlanned[vm.Name] })
+	return s.Print(description, vmview.Table(description.Vms...))
 }

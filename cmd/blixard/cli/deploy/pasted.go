@@ -19,7 +19,6 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/deploy"
-	"github.com/blixard/blixard/rpc/deploy/rollout"
 )
 
 // PastedDeployer runs 'blixard deploy' for the web console.
@@ -32,37 +31,49 @@ func defaultDeploy() *Cmd { return &Cmd{BootCheck: true, BootTimeout: 5 * time.M
 func (d PastedDeployer) Plan(ctx context.Context, pasted *webv1.Source) (*webv1.PlanDeployResponse, error) {
 	s, end := d.Session.ForWeb(ctx, io.Discard)
 	defer end()
+
 	src, err := openPasted(ctx, pasted)
-	if err == nil {
-		err = defaultDeploy().resolve(s, src)
-	}
 	if err != nil {
 		return nil, apiError(err)
 	}
-	plan, text, err := defaultDeploy().plan(s, src)
+	cmd := defaultDeploy()
+	if err := cmd.resolve(s, src); err != nil {
+		return nil, apiError(err)
+	}
+
+	plan, description, err := cmd.plan(s, src)
 	if err != nil {
 		return nil, apiError(err)
 	}
-	return &webv1.PlanDeployResponse{Plan: text, Obstacle: errorDetail(firstObstacle(plan))}, nil
+	return &webv1.PlanDeployResponse{Plan: description, Obstacle: errorDetail(firstObstacle(plan))}, nil
 }
 
 // Deploy executes the accepted plan.
 func (d PastedDeployer) Deploy(req *webv1.DeployRequest, output io.Writer) error {
 	s, end := d.Session.ForWeb(d.Session.CommandContext(), output)
 	defer end()
+
 	src, err := openPasted(s.Context(), req.Source)
 	if err != nil {
 		return apiError(err)
 	}
 	src.confirm = func(_ *session.Session, plan *blixardv1.DeployPlan) error {
-		if slices.EqualFunc(plan.Items, req.Accepted.GetItems(), isSameChange) && slices.Equal(plan.Warnings, req.Accepted.GetWarnings()) {
-			return nil
-		}
-		return &failure.Failure{Code: failure.ExitConflict, What: "the plan has changed, so nothing was deployed", Next: "show the plan again"}
+		return checkAccepted(plan, req.Accepted)
 	}
-	return apiError(s.WithLock(rollout.Lock(src.project.Name), func(held context.Context, id uint64) error {
-		return defaultDeploy().deploy(held, s, src, id)
-	}))
+	return apiError(defaultDeploy().deployWithLock(s, src))
+}
+
+// checkAccepted returns an error unless a plan has the changes and the warnings that the user has accepted.
+func checkAccepted(plan, accepted *blixardv1.DeployPlan) error {
+	hasSameChanges := slices.EqualFunc(plan.Items, accepted.GetItems(), isSameChange)
+	if hasSameChanges && slices.Equal(plan.Warnings, accepted.GetWarnings()) {
+		return nil
+	}
+	return &failure.Failure{
+		Code: failure.ExitConflict,
+		What: "the plan has changed, so nothing was deployed",
+		Next: "show the plan again",
+	}
 }
 
 // Each plan chooses hosts and free ports again.
@@ -74,11 +85,13 @@ var (
 // isSameChange reports whether two items for the same text change the cluster in the same way.
 func isSameChange(a, b *blixardv1.DeployItem) bool { return slices.Equal(changeOf(a), changeOf(b)) }
 
+// changeOf returns the parts of an item that must be equal in two plans for the same change.
 func changeOf(item *blixardv1.DeployItem) []string {
 	change := []string{item.Kind, item.Name, item.State}
 	if state := vocab.StateOf(item); state != vocab.ItemChanged && state != vocab.ItemRemoved {
 		return change // the details follow from the text, or only report a status
 	}
+
 	for _, difference := range item.Differences {
 		change = append(change, chosenPort.ReplaceAllString(difference, "$1"))
 	}
@@ -86,11 +99,14 @@ func changeOf(item *blixardv1.DeployItem) []string {
 }
 
 func openPasted(ctx context.Context, pasted *webv1.Source) (*source, error) {
-	p, err := project.LoadPasted(ctx, pasted.GetText(), pasted.GetCompose(), pasted.GetProject())
+	files, err := project.LoadPasted(ctx, pasted.GetText(), pasted.GetCompose(), pasted.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	return &source{project: deploy.ProjectOf(p), files: p, origin: "the web console"}, checkProjectName(p.Name)
+	if err := checkProjectName(files.Name); err != nil {
+		return nil, err
+	}
+	return &source{project: deploy.ProjectOf(files), files: files, origin: "the web console"}, nil
 }
 
 // errorDetail returns the three lines of a command's failure in the form of the API, or nil.
@@ -102,14 +118,16 @@ func errorDetail(err error) *blixardv1.Error {
 	return &blixardv1.Error{Message: strings.TrimSpace(f.What + "\n" + f.Why), Advice: f.Next}
 }
 
+// apiError converts the error of a command, which may be nil, for the web console.
 func apiError(err error) error {
+	if err == nil {
+		return nil
+	}
 	if connect.CodeOf(err) == connect.CodeUnavailable && client.ErrorDetail(err) == nil {
 		return err // the page explains a failed connection
 	}
+
 	detail := errorDetail(err)
-	if detail == nil {
-		return nil
-	}
 	refusal := connect.NewError(connect.CodeFailedPrecondition, errors.New(detail.Message))
 	if encoded, err := connect.NewErrorDetail(detail); err == nil {
 		refusal.AddDetail(encoded)

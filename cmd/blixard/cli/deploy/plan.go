@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -20,88 +19,156 @@ import (
 
 // plan returns the plan for a source, and its description.
 func (c *Cmd) plan(s *session.Session, src *source) (*rollout.Plan, *blixardv1.DeployPlan, error) {
-	p, err := deploy.Plan(s.Context(), s.API, src.project, rollout.Options{
-		Owner: rollout.Owner{Source: src.origin}, Down: c.Down, Rollback: c.Rollback, Prune: c.Prune, DeleteData: c.Volumes,
-		Copies: *cmp.Or(c.Copies, new(uint32)), BuildHere: c.BuildHere,
-		NoBootCheck: !c.BootCheck, AllowFailedUnits: c.AllowFailedUnits, BootTimeoutMs: c.BootTimeout.Milliseconds(),
-	})
-	if e, ok := errors.AsType[*rollout.Error](err); ok {
-		err = &failure.Failure{Code: failure.ExitConflict, What: output.OneLine(e.What), Why: output.OneLine(e.Why), Next: output.OneLine(e.Next)}
+	plan, err := deploy.Plan(s.Context(), s.API, src.project, c.rolloutOptions(src))
+	if refusal, ok := errors.AsType[*rollout.Error](err); ok {
+		return nil, nil, &failure.Failure{
+			Code: failure.ExitConflict,
+			What: output.OneLine(refusal.What),
+			Why:  output.OneLine(refusal.Why),
+			Next: output.OneLine(refusal.Next),
+		}
 	}
 	if err != nil {
 		return nil, nil, err
 	}
-	text := deploy.Describe(p)
+
+	description := deploy.Describe(plan)
 	if src.files != nil && c.usesServices() {
-		text.Paths = src.files.Paths
-		text.Notes = append(text.Notes, src.files.Notes...)
+		description.Paths = src.files.Paths
+		description.Notes = append(description.Notes, src.files.Notes...)
 	}
 	for _, name := range c.refreshedLater(src) {
-		text.Notes = append(text.Notes, "Each deploy pulls or builds the image of "+name+" again, and updates the service if the image differs.")
+		note := "Each deploy pulls or builds the image of " + name + " again, and updates the service if the image differs."
+		description.Notes = append(description.Notes, note)
 	}
-	return p, text, nil
+	return plan, description, nil
+}
+
+func (c *Cmd) rolloutOptions(src *source) rollout.Options {
+	options := rollout.Options{
+		Owner:            rollout.Owner{Source: src.origin},
+		Down:             c.Down,
+		Rollback:         c.Rollback,
+		Prune:            c.Prune,
+		DeleteData:       c.Volumes,
+		BuildHere:        c.BuildHere,
+		NoBootCheck:      !c.BootCheck,
+		AllowFailedUnits: c.AllowFailedUnits,
+		BootTimeoutMs:    c.BootTimeout.Milliseconds(),
+	}
+	if c.Copies != nil {
+		options.Copies = *c.Copies
+	}
+	return options
 }
 
 // firstObstacle returns the error for a plan with a VM that the cluster refuses or has no host for.
-func firstObstacle(p *rollout.Plan) error {
-	blocked := slices.DeleteFunc(slices.Clone(p.Groups), func(g *rollout.Group) bool { return deploy.Blocked(g) == nil })
+func firstObstacle(plan *rollout.Plan) error {
+	var blocked []*rollout.Group
+	var names []string
+	for _, group := range plan.Groups {
+		if deploy.Blocked(group) != nil {
+			blocked = append(blocked, group)
+			names = append(names, output.OneLine(group.Name))
+		}
+	}
 	if len(blocked) == 0 {
 		return nil
 	}
-	var names []string
-	for _, g := range blocked {
-		names = append(names, output.OneLine(g.Name))
+
+	f := explainBlocked(blocked[0])
+	if len(blocked) < len(plan.Groups) {
+		f.Next += "; --skip " + strings.Join(names, ",") + " deploys the others"
 	}
-	g := blocked[0]
-	c := deploy.Blocked(blocked[0])
-	f := &failure.Failure{Code: failure.ExitConflict, Why: c.Outcome.NoHostReason, Next: "change the VM or the hosts",
-		What: output.OneLine(strings.TrimPrefix(g.Position+": cannot deploy the VM "+c.Name+"; nothing was changed", ": "))}
-	if r := c.Outcome.Refusal; r != nil {
-		f.Why = strings.TrimPrefix(r.Field+": "+r.Message, ": ")
-		f.Next = cmp.Or(r.Advice, "change the VM")
-		switch vocab.ErrorReasonOf(r) {
+	return f
+}
+
+// explainBlocked returns why a VM of a blocked group can't be deployed.
+func explainBlocked(group *rollout.Group) *failure.Failure {
+	change := deploy.Blocked(group)
+	what := withPlace(group.Position, "cannot deploy the VM "+change.Name+"; nothing was changed")
+	f := &failure.Failure{
+		Code: failure.ExitConflict,
+		What: output.OneLine(what),
+		Why:  change.Outcome.NoHostReason,
+		Next: "change the VM or the hosts",
+	}
+
+	if refusal := change.Outcome.Refusal; refusal != nil {
+		f.Why = withPlace(refusal.Field, refusal.Message)
+		f.Next = cmp.Or(refusal.Advice, "change the VM")
+		switch vocab.ErrorReasonOf(refusal) {
 		case vocab.ErrorInvalid:
 			f.Code = failure.ExitUsage
 		case vocab.ErrorPermissionDenied:
 			f.Code = failure.ExitDenied
 		}
 	}
+
 	// The API has only a sentence for why no host fits, and one reason for many refusals. A wrong match only adds advice.
-	if c.Spec.Copies > max(g.Spec.GetCopies(), 1) && strings.Contains(f.Why, "cop") {
+	mentionsCopies := strings.Contains(f.Why, "cop") // "copy" or "copies"
+	hasAddedCopies := change.Spec.Copies > max(group.Spec.GetCopies(), 1)
+	if hasAddedCopies && mentionsCopies {
 		f.Next += "; --copies 1 deploys without copies"
-	}
-	if len(blocked) < len(p.Groups) {
-		f.Next += "; --skip " + strings.Join(names, ",") + " deploys the others"
 	}
 	return f
 }
 
-func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
-	const maxDifferences = 3
-	var text strings.Builder
-	columns := tabwriter.NewWriter(&text, 0, 0, 3, ' ', 0)
-	for _, item := range plan.Items {
-		name := strings.TrimPrefix(item.Kind+" "+item.Name, "service ")
+// withPlace puts a position or a field before a message, unless it is empty.
+func withPlace(place, message string) string {
+	if place == "" {
+		return message
+	}
+	return place + ": " + message
+}
+
+// printItems prints a line for each item of a plan, in columns.
+func (c *Cmd) printItems(w io.Writer, src *source, items []*blixardv1.DeployItem) {
+	const padding = 3
+	var table strings.Builder
+	columns := tabwriter.NewWriter(&table, 0, 0, padding, ' ', 0)
+	for _, item := range items {
+		isService := vocab.KindOf(item) == vocab.KindService
+		name := item.Name
+		if !isService {
+			name = item.Kind + " " + name
+		}
+
 		state := item.State
-		if vocab.StateOf(item) == vocab.ItemRemoved && vocab.KindOf(item) == vocab.KindService && !c.Down {
+		isRemovedService := isService && vocab.StateOf(item) == vocab.ItemRemoved
+		if isRemovedService && !c.Down {
 			state = "no longer in the " + src.noun()
 		}
-		differences := strings.Join(item.Differences[:min(len(item.Differences), maxDifferences)], ", ")
-		if more := len(item.Differences) - maxDifferences; more > 0 {
-			differences += fmt.Sprintf(" and %d more", more)
-		}
+
+		differences := summarizeDifferences(item.Differences)
 		fmt.Fprintf(columns, "  %s\t%s\t%s\t%s\n", output.OneLine(name), state, output.OneLine(differences), output.OneLine(item.Effect))
 	}
-	columns.Flush()
-	for line := range strings.Lines(text.String()) {
+	_ = columns.Flush() // a strings.Builder can't fail
+
+	// Empty last columns leave spaces at the end of a line.
+	for line := range strings.Lines(table.String()) {
 		fmt.Fprintln(w, strings.TrimRight(line, " \n"))
 	}
+}
+
+// summarizeDifferences lists the first differences, and counts the others.
+func summarizeDifferences(differences []string) string {
+	const shown = 3
+	if len(differences) <= shown {
+		return strings.Join(differences, ", ")
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(differences[:shown], ", "), len(differences)-shown)
+}
+
+func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
+	c.printItems(w, src, plan.Items)
 	if c.Down && len(plan.Items) == 0 {
 		fmt.Fprintf(w, "The cluster has no project %q.\n", src.project.Name)
 	}
 	if !plan.Changes {
 		fmt.Fprintln(w, "Nothing to change.")
 	}
+
 	for _, path := range plan.Paths {
 		fmt.Fprintln(w, "Reads", output.OneLine(path))
 	}
@@ -116,8 +183,12 @@ func (c *Cmd) printPlan(w io.Writer, src *source, plan *blixardv1.DeployPlan) {
 // confirm asks on a terminal. Without one, a plan with warnings requires --yes.
 func confirm(s *session.Session, plan *blixardv1.DeployPlan) error {
 	if len(plan.Warnings) > 0 && !s.CanConfirm() {
-		return &failure.Failure{Code: failure.ExitConflict, What: "the deploy requires a confirmation; nothing was changed",
-			Why: output.OneLine(strings.Join(plan.Warnings, " ")), Next: "add --yes"}
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "the deploy requires a confirmation; nothing was changed",
+			Why:  output.OneLine(strings.Join(plan.Warnings, " ")),
+			Next: "add --yes",
+		}
 	}
 	return s.Confirm("Deploy?")
 }

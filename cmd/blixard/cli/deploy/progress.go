@@ -24,7 +24,13 @@ import (
 const (
 	// startTimeout is how long a deploy waits for each VM that was built, in addition to its boot.
 	startTimeout = 15 * time.Minute
-	outputLines  = 25
+	// slowStep is the time after which a step is reported, if the output is not a terminal.
+	slowStep = 5 * time.Second
+
+	// Limits for what is shown of a failure.
+	causeLines       = 12
+	outputLines      = 25
+	outputLineLength = 400
 )
 
 // progress is the deploy.Observer for a terminal.
@@ -35,44 +41,68 @@ type progress struct {
 	throttle output.Throttle
 	width    int // of the names of VMs
 
-	began     time.Time // of the step
-	condition blixardv1.VMCondition
+	// These describe the current step.
+	began     time.Time
+	condition blixardv1.VMCondition // unspecified unless the step waits for a VM
 }
 
 // execute carries out a plan while a session has the lock of its project. ctx ends with that session.
 func execute(ctx context.Context, s *session.Session, lock uint64, plan *rollout.Plan) error {
-	p := &progress{s: s, plan: plan, line: s.NewProgress()}
-	r := rollout.New(plan)
-	for _, c := range plan.Changes() {
-		p.width = max(p.width, len(c.Name))
+	observer := &progress{s: s, plan: plan, line: s.NewProgress()}
+	run := rollout.New(plan)
+	for _, change := range plan.Changes() {
+		observer.width = max(observer.width, len(change.Name))
 	}
-	err := deploy.Execute(ctx, s.Client, lock, r, p)
-	p.line.Clear()
+
+	err := deploy.Execute(ctx, s.Client, lock, run, observer)
+	observer.line.Clear()
 	if err == nil {
 		return nil
 	}
+
 	if unfinished, ok := errors.AsType[*deploy.UnfinishedError](err); ok {
-		f := failure.AsFailure(unfinished.Cause)
-		if s.CommandContext().Err() != nil {
-			f = &failure.Failure{Code: failure.ExitInterrupted, What: "interrupted"}
-		}
-		return &failure.Failure{Code: f.Code, What: "the deploy has not finished", Why: f.What,
-			Next: "repeat the command to complete the deploy"}
+		return explainUnfinished(s, unfinished)
 	}
-	f := &failure.Failure{Code: failure.ExitError, What: r.Failure.What, Why: output.OneLine(r.Failure.Why), Next: r.Failure.Next}
-	if r.Failure.Cause != nil {
-		cause := failure.AsFailure(r.Failure.Cause)
-		// The API has one sentence for an error. Its first clause becomes the headline, which is only a matter of layout.
-		what, why, _ := strings.Cut(cause.What, ": ")
-		f.Why = output.ElideLines(cmp.Or(why, cause.Why), 12)
-		f.What = what
-		f.Next = cmp.Or(f.Next, cause.Next)
-		if cause.Code == failure.ExitTimeout || cause.Code == failure.ExitDenied {
-			f.Code = cause.Code
-		}
-	}
-	if name := r.FailedVM(); name != "" {
+	if name := run.FailedVM(); name != "" {
 		fmt.Fprintf(s.Err, "The deploy has stopped at %s.\n", name)
+	}
+	return explainFailure(run)
+}
+
+// explainUnfinished returns the failure of a deploy that the same command can complete.
+func explainUnfinished(s *session.Session, unfinished *deploy.UnfinishedError) *failure.Failure {
+	cause := failure.AsFailure(unfinished.Cause)
+	if s.CommandContext().Err() != nil {
+		cause = &failure.Failure{Code: failure.ExitInterrupted, What: "interrupted"}
+	}
+	return &failure.Failure{
+		Code: cause.Code,
+		What: "the deploy has not finished",
+		Why:  cause.What,
+		Next: "repeat the command to complete the deploy",
+	}
+}
+
+// explainFailure returns the failure of a rollout that has failed.
+func explainFailure(run *rollout.Rollout) *failure.Failure {
+	f := &failure.Failure{
+		Code: failure.ExitError,
+		What: run.Failure.What,
+		Why:  output.OneLine(run.Failure.Why),
+		Next: run.Failure.Next,
+	}
+	if run.Failure.Cause == nil {
+		return f
+	}
+
+	// The API has one sentence for an error. Its first clause becomes the headline, which is only a matter of layout.
+	cause := failure.AsFailure(run.Failure.Cause)
+	what, why, _ := strings.Cut(cause.What, ": ")
+	f.What = what
+	f.Why = output.ElideLines(cmp.Or(why, cause.Why), causeLines)
+	f.Next = cmp.Or(f.Next, cause.Next)
+	if cause.Code == failure.ExitTimeout || cause.Code == failure.ExitDenied {
+		f.Code = cause.Code
 	}
 	return f
 }
@@ -89,23 +119,36 @@ func (p *progress) BeginStep(req proto.Message, recovers bool) context.Context {
 	wait, _ := req.(*blixardv1.WaitVMRequest)
 	p.condition = wait.GetCondition()
 	p.began = time.Now()
-	limit := startTimeout + time.Duration(p.plan.Options.BootTimeoutMs)*time.Millisecond
-	for _, g := range p.plan.Groups {
-		for _, c := range g.VMs {
-			if c.Name == wait.GetName() && (g.Job || c.Create && c.Spec.GetImage() == nil ||
-				p.condition == session.VMBuilt || p.condition == session.VMCopied) {
-				limit += session.BuildTimeout
-			} else if c.Name == wait.GetName() {
-				limit += time.Duration(g.Update.MonitorMs) * time.Millisecond
-			}
-		}
-	}
+
+	limit := p.stepTimeout(wait.GetName())
 	if recovers { // --timeout may be what has ended the deploy
 		p.s.RestartTimeout(limit)
 	} else {
 		p.s.RenewTimeout(limit)
 	}
 	return p.s.Context()
+}
+
+// stepTimeout returns the time limit of the current step. vm is the VM that it waits for, or "".
+func (p *progress) stepTimeout(vm string) time.Duration {
+	limit := startTimeout + time.Duration(p.plan.Options.BootTimeoutMs)*time.Millisecond
+	isSlowCondition := p.condition == session.VMBuilt || p.condition == session.VMCopied
+
+	for _, group := range p.plan.Groups {
+		for _, change := range group.VMs {
+			if change.Name != vm {
+				continue
+			}
+
+			mayNeedBuild := change.Create && change.Spec.GetImage() == nil
+			if group.Job || mayNeedBuild || isSlowCondition {
+				limit += session.BuildTimeout
+			} else {
+				limit += time.Duration(group.Update.MonitorMs) * time.Millisecond
+			}
+		}
+	}
+	return limit
 }
 
 func (p *progress) Event(e rollout.Event) {
@@ -128,15 +171,20 @@ func (p *progress) Waiting(vm *blixardv1.VM) {
 	}
 }
 
-func (p *progress) Copying(req *blixardv1.PrefetchImageRequest, m *blixardv1.PrefetchImageResponse) {
-	p.show(fmt.Sprintf("copying %.40s to %s: %d%% of %s", req.Name, req.Node, 100*m.SentBytes/max(m.SizeBytes, 1), output.Bytes(m.SizeBytes)))
+func (p *progress) Copying(req *blixardv1.PrefetchImageRequest, sent *blixardv1.PrefetchImageResponse) {
+	percent := 100 * sent.SentBytes / max(sent.SizeBytes, 1)
+	p.show(fmt.Sprintf("copying %.40s to %s: %d%% of %s", req.Name, req.Node, percent, output.Bytes(sent.SizeBytes)))
 }
 
 // show updates the line of a terminal. Without one, it prints the state of slow steps from time to time.
 func (p *progress) show(state string) {
 	took := time.Since(p.began)
 	p.line.Set("%s (%ds)", state, int(took.Seconds()))
-	if !p.line.IsVisible() && took > 5*time.Second && p.throttle.ShouldPrint(state, time.Now()) {
+
+	if p.line.IsVisible() || took <= slowStep {
+		return
+	}
+	if p.throttle.ShouldPrint(state, time.Now()) {
 		fmt.Fprintln(p.s.Err, state)
 	}
 }
@@ -145,9 +193,13 @@ func (p *progress) Output(vm string, log []byte, err error) {
 	p.line.Clear()
 	if lines := lastLines(string(log), outputLines); len(lines) > 0 {
 		fmt.Fprintf(p.s.Err, "The end of the output of %s:\n  | %s\n", vm, strings.Join(lines, "\n  | "))
-	} else {
-		fmt.Fprintf(p.s.Err, "The output of %s is not available: %s\n", vm, output.OneLine(failure.AsFailure(cmp.Or(err, errNoOutput)).Error()))
+		return
 	}
+
+	if err == nil {
+		err = errNoOutput
+	}
+	fmt.Fprintf(p.s.Err, "The output of %s is not available: %s\n", vm, output.OneLine(failure.AsFailure(err).Error()))
 }
 
 var (
@@ -159,8 +211,9 @@ var (
 // lastLines returns the last lines of a guest's output that have text, without control characters.
 func lastLines(text string, limit int) (lines []string) {
 	for line := range strings.Lines(controlSequence.ReplaceAllString(text, "")) {
-		if line = strings.TrimSpace(output.OneLine(line)); line != "" {
-			lines = append(lines, output.Shorten(line, 400))
+		line = strings.TrimSpace(output.OneLine(line))
+		if line != "" {
+			lines = append(lines, output.Shorten(line, outputLineLength))
 		}
 	}
 	return lines[max(0, len(lines)-limit):]

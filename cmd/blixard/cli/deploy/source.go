@@ -53,37 +53,69 @@ func (src *source) close() {
 
 // findFiles returns the files of the one source that the arguments name. A remote flake has none.
 func (c *Cmd) findFiles() ([]string, error) {
-	dir := cmp.Or(strings.TrimPrefix(c.Source, "path:"), ".")
-	switch info, err := os.Stat(dir); {
-	case len(c.File) > 0:
+	if len(c.File) > 0 {
 		return c.File, nil
-	case err != nil && strings.Contains(dir, ":"):
+	}
+
+	path := cmp.Or(strings.TrimPrefix(c.Source, "path:"), ".")
+	info, err := os.Stat(path)
+	if err == nil {
+		if info.IsDir() {
+			return findInDirectory(path)
+		}
+		return []string{path}, nil
+	}
+
+	isRemoteFlake := strings.Contains(path, ":")
+	if isRemoteFlake {
 		return nil, nil
-	case err != nil && (dir == "down" || dir == "rollback"):
-		return nil, failure.Usagef("there is no directory %s: use 'blixard deploy --%[1]s'", dir)
-	case err != nil:
-		return nil, &failure.Failure{Code: failure.ExitUsage, What: "cannot deploy " + dir, Why: err.Error(),
-			Next: "name a directory, a file, or a remote flake such as github:OWNER/NAME"}
-	case !info.IsDir():
-		return []string{dir}, nil
 	}
-	compose, specs := project.Find(dir)
-	found := slices.DeleteFunc([][]string{compose, specs}, func(files []string) bool { return len(files) == 0 })
-	if _, err := os.Stat(filepath.Join(dir, flakeFile)); err == nil {
-		found = append(found, []string{filepath.Join(dir, flakeFile)})
+	if path == "down" || path == "rollback" {
+		return nil, failure.Usagef("there is no directory %s: use 'blixard deploy --%[1]s'", path)
 	}
+	return nil, &failure.Failure{
+		Code: failure.ExitUsage,
+		What: "cannot deploy " + path,
+		Why:  err.Error(),
+		Next: "name a directory, a file, or a remote flake such as github:OWNER/NAME",
+	}
+}
+
+// findInDirectory returns the files of a directory's source. It returns an error unless there is exactly one source.
+func findInDirectory(dir string) ([]string, error) {
+	var sources [][]string
+	composeFiles, specFiles := project.Find(dir)
+	if len(composeFiles) > 0 {
+		sources = append(sources, composeFiles)
+	}
+	if len(specFiles) > 0 {
+		sources = append(sources, specFiles)
+	}
+	flake := filepath.Join(dir, flakeFile)
+	if _, err := os.Stat(flake); err == nil {
+		sources = append(sources, []string{flake})
+	}
+
+	switch len(sources) {
+	case 0:
+		return nil, &failure.Failure{
+			Code: failure.ExitUsage,
+			What: realPath(dir) + " has no compose.yaml, flake.nix or *.blixard.yaml",
+			Next: "name a file with -f; --down and --rollback also work with --project NAME alone",
+		}
+	case 1:
+		return sources[0], nil
+	}
+
 	var choices []string
-	for _, files := range found {
+	for _, files := range sources {
 		choices = append(choices, "'blixard deploy -f "+output.OneLine(strings.Join(files, " -f "))+"'")
 	}
-	switch {
-	case len(found) == 0:
-		return nil, &failure.Failure{Code: failure.ExitUsage, What: realPath(dir) + " has no compose.yaml, flake.nix or *.blixard.yaml",
-			Next: "name a file with -f; --down and --rollback also work with --project NAME alone"}
-	case len(found) > 1:
-		return nil, &failure.Failure{Code: failure.ExitUsage, What: realPath(dir) + " has several sources", Next: "run " + strings.Join(choices, " or ")}
+	return nil, &failure.Failure{
+		Code: failure.ExitUsage,
+		What: realPath(dir) + " has several sources",
+		Next: "run " + strings.Join(choices, " or "),
 	}
-	return found[0], nil
 }
 
 // realPath returns an absolute path without links, as far as it exists.
@@ -96,41 +128,83 @@ func realPath(path string) string {
 // openSource finds the source, and reads it as far as that needs no cluster.
 func (c *Cmd) openSource(ctx context.Context, openBuilder BuilderOpener) (*source, error) {
 	src := &source{project: &rollout.Project{Name: c.Project}, confirm: confirm}
-	if !c.usesServices() && c.Project != "" && c.Source == "" && len(c.File) == 0 {
+	namesOnlyProject := c.Project != "" && c.Source == "" && len(c.File) == 0
+	if namesOnlyProject && !c.usesServices() {
 		return src, nil
 	}
+
 	files, err := c.findFiles()
-	switch isFlake := slices.ContainsFunc(files, func(f string) bool { return filepath.Base(f) == flakeFile }); {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case isFlake && len(files) > 1:
-		return nil, failure.Usagef("-f names a flake and other files: deploy them separately")
-	case isFlake:
-		src.flake = realPath(filepath.Dir(files[0]))
-		src.origin = filepath.Join(src.flake, flakeFile)
-	case len(files) == 0:
+	}
+
+	hasFlakeFile := slices.ContainsFunc(files, func(file string) bool { return filepath.Base(file) == flakeFile })
+	isRemoteFlake := len(files) == 0
+	if hasFlakeFile || isRemoteFlake {
+		err = c.openFlake(src, files, openBuilder)
+	} else {
+		err = c.loadFiles(ctx, src, files)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return src, nil
+}
+
+// openFlake makes src a flake, which readFlake evaluates later. A remote flake has no files.
+func (c *Cmd) openFlake(src *source, files []string, openBuilder BuilderOpener) error {
+	switch len(files) {
+	case 0:
 		src.flake = c.Source
 		src.origin, _, _ = strings.Cut(c.Source, "?")
-	case c.BuildHere || c.TakeOver != "" || !c.BootCheck && !project.IsSpecFile(files[0]):
-		return nil, failure.Usagef("--build-here, --take-over and --no-boot-check are for flakes, and the source is %s", files[0])
+	case 1:
+		src.flake = realPath(filepath.Dir(files[0]))
+		src.origin = filepath.Join(src.flake, flakeFile)
 	default:
-		src.origin = realPath(files[0])
-		if project.IsSpecFile(files[0]) {
-			src.origin = filepath.Join(filepath.Dir(src.origin), "*.blixard.yaml")
-		}
-		src.files, err = project.Load(ctx, project.Options{Files: files, Name: c.Project, Profiles: c.Profile, EnvFiles: c.EnvFile, AllowPaths: c.AllowPath})
-		if err == nil {
-			src.project = deploy.ProjectOf(src.files)
-		}
-		return src, err
+		return failure.Usagef("-f names a flake and other files: deploy them separately")
 	}
-	if c.Pull || len(c.Profile)+len(c.EnvFile)+len(c.AllowPath) > 0 {
-		return nil, failure.Usagef("--pull, --profile, --env-file and --allow-path are not for flakes, and the source is %s", src.origin)
+
+	hasFlagForFiles := c.Pull || len(c.Profile) > 0 || len(c.EnvFile) > 0 || len(c.AllowPath) > 0
+	if hasFlagForFiles {
+		return failure.Usagef("--pull, --profile, --env-file and --allow-path are not for flakes, and the source is %s", src.origin)
 	}
-	if c.BuildHere {
-		src.nix, err = openBuilder(c.Nix)
+
+	if !c.BuildHere {
+		return nil
 	}
-	return src, err
+	var err error
+	src.nix, err = openBuilder(c.Nix)
+	return err
+}
+
+// loadFiles reads compose files or spec files into src.
+func (c *Cmd) loadFiles(ctx context.Context, src *source, files []string) error {
+	isSpec := project.IsSpecFile(files[0])
+	hasFlagForFlakes := c.BuildHere || c.TakeOver != ""
+	skipsBootCheckOfCompose := !c.BootCheck && !isSpec // a spec file may have NixOS guests
+	if hasFlagForFlakes || skipsBootCheckOfCompose {
+		return failure.Usagef("--build-here, --take-over and --no-boot-check are for flakes, and the source is %s", files[0])
+	}
+
+	// All spec files of a directory are one source.
+	src.origin = realPath(files[0])
+	if isSpec {
+		src.origin = filepath.Join(filepath.Dir(src.origin), "*.blixard.yaml")
+	}
+
+	loaded, err := project.Load(ctx, project.Options{
+		Files:      files,
+		Name:       c.Project,
+		Profiles:   c.Profile,
+		EnvFiles:   c.EnvFile,
+		AllowPaths: c.AllowPath,
+	})
+	if err != nil {
+		return err
+	}
+	src.files = loaded
+	src.project = deploy.ProjectOf(loaded)
+	return nil
 }
 
 func (c *Cmd) selection() *blixardv1.VMSelection {
@@ -148,55 +222,109 @@ func (c *Cmd) resolve(s *session.Session, src *source) error {
 	if !c.usesServices() {
 		return nil
 	}
-	all, err := s.ListProject(src.project.Name, false)
+
+	existing, err := deployedServices(s, src.project.Name)
 	if err != nil {
 		return err
 	}
-	existing := map[string]*blixardv1.VM{}
-	names := slices.Concat(src.project.Skipped, src.unreadable)
-	for _, vm := range all.Vms {
-		if service := rollout.RecordOf(vm.Annotations).Service; rollout.IsMember(vm, src.project.Name) && src.project.Name != "" {
-			if existing[service] == nil || len(vm.Spec.Shares) > 0 { // a live share is never replaced
-				existing[service] = vm
-				names = append(names, service)
-			}
-		}
+	names := src.serviceNames(existing)
+	if err := c.checkSelection(src, names); err != nil {
+		return err
 	}
+
 	for _, service := range src.project.Services {
 		proto.Merge(service.Spec, &blixardv1.VMSpec{Require: c.On})
-		names = append(names, service.Name)
 	}
-	names = slices.Compact(slices.Sorted(slices.Values(names)))
-	for _, name := range slices.Concat(c.Only, c.Skip) { // a mistyped --skip would change the VM that it should protect
-		if !slices.Contains(names, name) {
-			return &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("neither the %s nor its project has a service named %q", src.noun(), name),
-				Why: "the services are " + output.OneLine(strings.Join(names, ", ")), Next: "correct --only or --skip; nothing was changed"}
-		}
-	}
-	if p := src.files; p != nil {
-		p.Services = slices.DeleteFunc(p.Services, func(service *specfile.Service) bool { return !c.selects(service.Name) })
-		if err := project.Resolve(s, p, existing); err != nil {
+	if src.files != nil {
+		if err := c.resolveFiles(s, src.files, existing); err != nil {
 			return err
 		}
-		if c.Pull { // the plan must show a moved tag
-			if err := project.Provide(s, p, true); err != nil {
-				return err
-			}
-		}
-		src.project = deploy.ProjectOf(p)
+		src.project = deploy.ProjectOf(src.files)
 	}
+
 	src.project.Skipped = slices.DeleteFunc(names, func(name string) bool {
-		isUnknown := slices.Contains(src.unreadable, name) && existing[name] == nil // it may be a host
-		return isUnknown || c.selects(name) && !slices.Contains(src.project.Skipped, name)
+		// A configuration that can't be evaluated and has no VM may be a host.
+		mayBeHost := slices.Contains(src.unreadable, name) && existing[name] == nil
+		isDeployed := c.selects(name) && !slices.Contains(src.project.Skipped, name)
+		return mayBeHost || isDeployed
 	})
 	return nil
 }
 
-// refreshedLater returns the services whose source has each deploy pull or build their images. The question comes first.
+// deployedServices returns one VM of each service that a project has in the cluster.
+func deployedServices(s *session.Session, projectName string) (map[string]*blixardv1.VM, error) {
+	all, err := s.ListProject(projectName, freshRead)
+	if err != nil {
+		return nil, err
+	}
+
+	existing := map[string]*blixardv1.VM{}
+	for _, vm := range all.Vms {
+		if projectName == "" || !rollout.IsMember(vm, projectName) {
+			continue
+		}
+		// A VM with a live share is preferred, because such a share is never replaced.
+		service := rollout.RecordOf(vm.Annotations).Service
+		if existing[service] == nil || len(vm.Spec.Shares) > 0 {
+			existing[service] = vm
+		}
+	}
+	return existing, nil
+}
+
+// serviceNames returns the sorted names of all services, in the source or in the cluster.
+func (src *source) serviceNames(existing map[string]*blixardv1.VM) []string {
+	names := slices.Concat(src.project.Skipped, src.unreadable)
+	for name := range existing {
+		names = append(names, name)
+	}
+	for _, service := range src.project.Services {
+		names = append(names, service.Name)
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// checkSelection rejects an unknown service in --only or --skip. A mistyped --skip would change the VM that it should protect.
+func (c *Cmd) checkSelection(src *source, services []string) error {
+	for _, name := range slices.Concat(c.Only, c.Skip) {
+		if !slices.Contains(services, name) {
+			return &failure.Failure{
+				Code: failure.ExitNotFound,
+				What: fmt.Sprintf("neither the %s nor its project has a service named %q", src.noun(), name),
+				Why:  "the services are " + output.OneLine(strings.Join(services, ", ")),
+				Next: "correct --only or --skip; nothing was changed",
+			}
+		}
+	}
+	return nil
+}
+
+// resolveFiles keeps the selected services of compose files or spec files, and completes their specs.
+func (c *Cmd) resolveFiles(s *session.Session, files *specfile.Project, existing map[string]*blixardv1.VM) error {
+	files.Services = slices.DeleteFunc(files.Services, func(service *specfile.Service) bool { return !c.selects(service.Name) })
+	if err := project.Resolve(s, files, existing); err != nil {
+		return err
+	}
+
+	// With --pull, the images come before the plan, because it must show a moved tag.
+	if c.Pull {
+		return project.Provide(s, files, c.Pull)
+	}
+	return nil
+}
+
+// refreshedLater returns the services whose images each deploy pulls or builds again. That happens
+// after the question, so the first plan can't show the result.
 func (c *Cmd) refreshedLater(src *source) (names []string) {
-	if src.files == nil || c.Pull || !c.usesServices() {
+	if src.files == nil || !c.usesServices() {
 		return nil
 	}
+	if c.Pull { // resolveFiles has refreshed all images
+		return nil
+	}
+
 	for _, service := range src.files.Services {
 		if service.Pull == blixardv1.PullPolicy_PULL_POLICY_ALWAYS {
 			names = append(names, service.Name)
@@ -207,15 +335,21 @@ func (c *Cmd) refreshedLater(src *source) (names []string) {
 
 // provide gives the cluster the images, files and builds of a plan.
 func (c *Cmd) provide(s *session.Session, src *source, plan *rollout.Plan) error {
-	if src.files != nil && !c.Pull {
-		return project.Provide(s, src.files, false)
+	if src.files != nil && !c.Pull { // with --pull, resolveFiles has done it
+		return project.Provide(s, src.files, c.Pull)
 	}
-	for _, g := range plan.Groups {
-		if src.nix != nil && slices.ContainsFunc(g.VMs, func(c *rollout.Change) bool { return c.Build }) {
-			s.RenewTimeout(session.BuildTimeout)
-			if err := src.nix.UploadClosure(s, g.Name, g.Spec.GetFlake()); err != nil {
-				return err
-			}
+	if src.nix == nil {
+		return nil
+	}
+
+	for _, group := range plan.Groups {
+		needsBuild := slices.ContainsFunc(group.VMs, func(change *rollout.Change) bool { return change.Build })
+		if !needsBuild {
+			continue
+		}
+		s.RenewTimeout(session.BuildTimeout)
+		if err := src.nix.UploadClosure(s, group.Name, group.Spec.GetFlake()); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -223,46 +357,74 @@ func (c *Cmd) provide(s *session.Session, src *source, plan *rollout.Plan) error
 
 // readFlake evaluates a flake, and sets the project of its source.
 func (c *Cmd) readFlake(s *session.Session, src *source) error {
-	e, err := c.evaluateFlake(s, src)
-	src.project.Name = cmp.Or(c.Project, e.Project)
-	switch {
-	case err != nil:
+	flake, err := c.evaluateFlake(s, src)
+	if err != nil {
 		return err
-	case e.Project != "" && e.Project != src.project.Name:
-		return failure.Usagef("--project is %s, and blixard.project of the flake is %q: leave out --project", c.Project, e.Project)
-	case c.Prune && src.project.Name == "":
-		return &failure.Failure{Code: failure.ExitUsage, What: "--prune needs a name for the project",
-			Why:  "without one, a flake would delete the VMs of other flakes",
-			Next: `set blixard.project = "NAME" in the flake, or use --project NAME`}
-	case c.Prune && len(e.Unreadable) > 0:
-		return &failure.Failure{Code: failure.ExitError, What: "--prune needs the names of all VMs in the flake",
-			Why:  "nixosConfigurations." + output.OneLine(e.Unreadable[0]) + " can't be evaluated, and may contain VMs",
-			Next: "correct it, or leave out --prune; nothing was changed"}
-	case len(e.Vms)+len(e.Skipped)+len(e.Unreadable) == 0 && e.Project == "":
-		return &failure.Failure{Code: failure.ExitNotFound, What: "the flake " + src.flake + " has no VMs",
-			Next: "add them to blixard.vms, to microvm.vms of a host, or to nixosConfigurations with the module of microvm.nix"}
 	}
-	src.project.Skipped = e.Skipped
-	src.project.Partial = len(e.Unreadable) > 0
-	src.unreadable = e.Unreadable
-	for _, vm := range e.Vms {
+	src.project.Name = cmp.Or(c.Project, flake.Project)
+	if err := c.checkFlake(src, flake); err != nil {
+		return err
+	}
+
+	src.project.Skipped = flake.Skipped
+	src.project.Partial = len(flake.Unreadable) > 0
+	src.unreadable = flake.Unreadable
+	for _, vm := range flake.Vms {
 		src.project.Services = append(src.project.Services, &rollout.Service{
-			Name: vm.Name, Spec: vm.Spec, Replicas: vm.Replicas, BuildInputs: vm.BuildInputs, TakeOver: draft.ParseTakeOver(c.TakeOver, vm.Name)})
+			Name:        vm.Name,
+			Spec:        vm.Spec,
+			Replicas:    vm.Replicas,
+			BuildInputs: vm.BuildInputs,
+			TakeOver:    draft.ParseTakeOver(c.TakeOver, vm.Name),
+		})
 	}
 	return nil
 }
 
+// checkFlake returns an error if a flake is empty, or does not fit --project or --prune.
+func (c *Cmd) checkFlake(src *source, flake draft.EvaluatedFlake) error {
+	isEmpty := len(flake.Vms)+len(flake.Skipped)+len(flake.Unreadable) == 0
+	switch {
+	case flake.Project != "" && flake.Project != src.project.Name:
+		return failure.Usagef("--project is %s, and blixard.project of the flake is %q: leave out --project", c.Project, flake.Project)
+	case c.Prune && src.project.Name == "":
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "--prune needs a name for the project",
+			Why:  "without one, a flake would delete the VMs of other flakes",
+			Next: `set blixard.project = "NAME" in the flake, or use --project NAME`,
+		}
+	case c.Prune && len(flake.Unreadable) > 0:
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "--prune needs the names of all VMs in the flake",
+			Why:  "nixosConfigurations." + output.OneLine(flake.Unreadable[0]) + " can't be evaluated, and may contain VMs",
+			Next: "correct it, or leave out --prune; nothing was changed",
+		}
+	case isEmpty && flake.Project == "":
+		return &failure.Failure{
+			Code: failure.ExitNotFound,
+			What: "the flake " + src.flake + " has no VMs",
+			Next: "add them to blixard.vms, to microvm.vms of a host, or to nixosConfigurations with the module of microvm.nix",
+		}
+	}
+	return nil
+}
+
+// evaluateFlake evaluates a flake on this machine with --build-here, and otherwise uploads it to a host.
 func (c *Cmd) evaluateFlake(s *session.Session, src *source) (draft.EvaluatedFlake, error) {
 	if src.nix != nil {
 		return src.nix.EvaluateFlake(s.Context(), src.flake, c.selection())
 	}
-	d := draft.New("")
-	if err := d.SetFlake("deploy", src.flake); err != nil {
+
+	vm := draft.New("")
+	if err := vm.SetFlake("deploy", src.flake); err != nil {
 		return draft.EvaluatedFlake{}, err
 	}
-	if err := d.ResolveImages(s); err != nil {
+	if err := vm.ResolveImages(s); err != nil {
 		return draft.EvaluatedFlake{}, err
 	}
-	return draft.EvaluateFlake(s, &blixardv1.EvaluateFlakeRequest{
-		Flake: d.Spec.GetFlake(), Require: c.On, Selection: c.selection()})
+
+	request := &blixardv1.EvaluateFlakeRequest{Flake: vm.Spec.GetFlake(), Require: c.On, Selection: c.selection()}
+	return draft.EvaluateFlake(s, request)
 }

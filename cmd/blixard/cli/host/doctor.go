@@ -23,6 +23,7 @@ func (c *DoctorCmd) Run(ctx context.Context, g *session.Flags, t *output.Termina
 	ctx, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
 	report := doctor.Examine(ctx, localMachine(t))
+
 	table := output.Table{Head: []string{"CHECK", "RESULT", "DETAILS"}}
 	var failed []string
 	for _, check := range report.Checks {
@@ -35,9 +36,16 @@ func (c *DoctorCmd) Run(ctx context.Context, g *session.Flags, t *output.Termina
 			failed = append(failed, check.Name)
 		}
 	}
-	if err := t.Print(report, table); err != nil || len(failed) == 0 {
+
+	if err := t.Print(report, table); err != nil {
 		return err
 	}
-	return &failure.Failure{Code: failure.ExitError, What: "this machine can't run VMs with container images",
-		Why: "failed checks: " + strings.Join(failed, ", ")}
+	if len(failed) == 0 {
+		return nil
+	}
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "this machine can't run VMs with container images",
+		Why:  "failed checks: " + strings.Join(failed, ", "),
+	}
 }

@@ -40,18 +40,23 @@ func (c *InitCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.API.Cluster.CreateCluster(s.Context(), &blixardv1.CreateClusterRequest{
-		Settings: settings, Ca: ca, Advertise: c.Advertise, NetworkCidr: c.NetworkCIDR,
+
+	created, err := s.API.Cluster.CreateCluster(s.Context(), &blixardv1.CreateClusterRequest{
+		Settings:    settings,
+		Ca:          ca,
+		Advertise:   c.Advertise,
+		NetworkCidr: c.NetworkCIDR,
 	})
 	if err != nil {
 		return err
 	}
-	if err := awaitMember(s, r, true); err != nil {
+	if err := awaitMember(s, created, untilReady); err != nil {
 		return err
 	}
-	if !s.Format.IsData() {
-		fmt.Fprintf(s.Out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", r.GetId())
-		return nil
+
+	if s.Format.IsData() {
+		return s.PrintData(created)
 	}
-	return s.PrintData(r)
+	fmt.Fprintf(s.Out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", created.GetId())
+	return nil
 }

@@ -21,11 +21,12 @@ func localMachine(t *output.Terminal) *local.Machine {
 
 // localOutput returns where package local prints its messages and progress.
 func localOutput(t *output.Terminal) local.Output {
-	p := t.NewProgress()
-	return local.Output{Messages: t.Err, Progress: func(line string) {
-		p.Clear()
+	progress := t.NewProgress()
+	show := func(line string) {
+		progress.Clear()
 		if line != "" {
-			p.Set("%s", line)
+			progress.Set("%s", line)
 		}
-	}}
+	}
+	return local.Output{Messages: t.Err, Progress: show}
 }

@@ -22,7 +22,7 @@ import (
 type localNix struct {
 	builder *nix.Builder
 	dir     string
-	project *nix.Project
+	project *nix.Project // the result of EvaluateFlake
 }
 
 // OpenBuilder prepares this machine's Nix for deploy --build-here, in a temporary directory.
@@ -31,11 +31,12 @@ func OpenBuilder(program string) (deploy.Builder, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	cfg := nix.Config{Dir: dir}
 	cfg.Path, _ = filepath.Split(program)
-	b, err := nix.Open(cfg)
+	builder, err := nix.Open(cfg)
 	if err != nil {
-		os.RemoveAll(dir)
+		_ = os.RemoveAll(dir)
 		return nil, &failure.Failure{
 			Code: failure.ExitError,
 			What: "--build-here needs Nix on this machine",
@@ -43,33 +44,45 @@ func OpenBuilder(program string) (deploy.Builder, error) {
 			Next: "set --nix, or leave out --build-here",
 		}
 	}
-	return &localNix{builder: b, dir: dir}, nil
+	return &localNix{builder: builder, dir: dir}, nil
 }
 
+// Close ends the builds, and removes the temporary directory. An error can't affect the deploy any more.
 func (l *localNix) Close() {
-	l.builder.Close()
-	os.RemoveAll(l.dir)
+	_ = l.builder.Close()
+	_ = os.RemoveAll(l.dir)
 }
 
 // EvaluateFlake lists the selected VMs of a flake with this machine's Nix, and remembers them for UploadClosure.
-func (l *localNix) EvaluateFlake(ctx context.Context, reference string, selected *blixardv1.VMSelection) (e draft.EvaluatedFlake, err error) {
-	d := draft.New("")
-	if err := d.SetFlake("deploy", reference); err != nil {
-		return e, err
+func (l *localNix) EvaluateFlake(ctx context.Context, reference string, selected *blixardv1.VMSelection) (draft.EvaluatedFlake, error) {
+	vm := draft.New("")
+	if err := vm.SetFlake("deploy", reference); err != nil {
+		return draft.EvaluatedFlake{}, err
 	}
-	contents, err := d.ReadLocally()
+	contents, err := vm.ReadLocally()
 	if err != nil {
-		return e, err
+		return draft.EvaluatedFlake{}, err
+	}
+
+	openContent := func(digest string) (io.ReadCloser, error) {
+		return io.NopCloser(bytes.NewReader(contents[digest])), nil
 	}
 	selection := nix.Selection{Only: selected.GetOnly(), Skip: selected.GetSkip()}
-	l.project, err = l.builder.Evaluate(ctx, d.Spec.GetFlake(), selection, func(digest string) (io.ReadCloser, error) {
-		return io.NopCloser(bytes.NewReader(contents[digest])), nil
-	})
+	l.project, err = l.builder.Evaluate(ctx, vm.Spec.GetFlake(), selection, openContent)
 	if err != nil {
-		return e, draft.NixFailure(err)
+		return draft.EvaluatedFlake{}, draft.NixFailure(err)
 	}
-	vms, err := daemon.FlakeVMs(d.Spec.GetFlake(), l.project)
-	return draft.EvaluatedFlake{Project: l.project.Name, Vms: vms, Skipped: l.project.Skipped, Unreadable: l.project.Unreadable}, err
+
+	vms, err := daemon.FlakeVMs(vm.Spec.GetFlake(), l.project)
+	if err != nil {
+		return draft.EvaluatedFlake{}, err
+	}
+	return draft.EvaluatedFlake{
+		Project:    l.project.Name,
+		Vms:        vms,
+		Skipped:    l.project.Skipped,
+		Unreadable: l.project.Unreadable,
+	}, nil
 }
 
 // UploadClosure builds an evaluated VM on this machine, uploads its closure as an image, and points flake at
@@ -79,12 +92,14 @@ func (l *localNix) UploadClosure(s *session.Session, name string, flake *blixard
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	os.Remove(f.Name())
-	vm := l.project.VMs[slices.IndexFunc(l.project.VMs, func(vm nix.ProjectVM) bool { return vm.Name == name })]
-	if err := l.builder.BuildClosure(s.Context(), vm, f, s.Err); err != nil {
+	defer f.Close()         // the file is read back before
+	_ = os.Remove(f.Name()) // otherwise Close removes it with the directory
+
+	i := slices.IndexFunc(l.project.VMs, func(vm nix.ProjectVM) bool { return vm.Name == name })
+	if err := l.builder.BuildClosure(s.Context(), l.project.VMs[i], f, s.Err); err != nil {
 		return draft.NixFailure(err)
 	}
+
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
@@ -92,6 +107,7 @@ func (l *localNix) UploadClosure(s *session.Session, name string, flake *blixard
 	if err != nil {
 		return fmt.Errorf("cannot upload the build of %s: %w", name, err)
 	}
-	flake.From = &blixardv1.Flake_Closure{Closure: &blixardv1.ImageRef{Digest: image.GetSpec().GetDigest(), SizeBytes: image.GetSpec().GetSizeBytes()}}
+	closure := &blixardv1.ImageRef{Digest: image.GetSpec().GetDigest(), SizeBytes: image.GetSpec().GetSizeBytes()}
+	flake.From = &blixardv1.Flake_Closure{Closure: closure}
 	return nil
 }

@@ -34,6 +34,7 @@ func (c *RestoreCmd) Run(s *session.Session) error {
 	if c.File != "" && c.OwnState {
 		return failure.Usagef("use either a file or --own-state")
 	}
+
 	present, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
 	mayReplace := c.File != "" && apierr.IsBehind(err)
 	if err != nil && !mayReplace {
@@ -45,7 +46,7 @@ func (c *RestoreCmd) Run(s *session.Session) error {
 		err = c.restoreFile(s, present)
 	case c.OwnState:
 		err = restoreOwnState(s, present)
-	case present.Generation <= 1:
+	case !wasRestored(present):
 		err = &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "this node has no restore to continue",
@@ -58,16 +59,23 @@ func (c *RestoreCmd) Run(s *session.Session) error {
 	return cluster.ContinueRestore(s)
 }
 
+// wasRestored reports whether a restore has given a cluster a new generation. present may be nil.
+func wasRestored(present *blixardv1.Cluster) bool { return present.GetGeneration() > 1 }
+
 // unfinishedRestore returns the restore that the cluster can continue, or nil. present may be nil.
 func unfinishedRestore(s *session.Session, present *blixardv1.Cluster) (*blixardv1.Restore, error) {
-	if present.GetGeneration() <= 1 || !present.GetStatus().GetQuorum() {
+	if !wasRestored(present) || !present.GetStatus().GetQuorum() {
 		return nil, nil
 	}
-	r, err := cluster.GetRestore(s)
-	if err != nil || cluster.IsComplete(r) {
+
+	restore, err := cluster.GetRestore(s)
+	if err != nil {
 		return nil, err
 	}
-	return r, nil
+	if cluster.IsComplete(restore) {
+		return nil, nil
+	}
+	return restore, nil
 }
 
 // restoreFile restores the file, unless an interrupted command has done that.
@@ -82,6 +90,7 @@ func (c *RestoreCmd) restoreFile(s *session.Session, present *blixardv1.Cluster)
 		}
 	}
 	defer f.Close()
+
 	header, err := backupfile.VerifyCluster(f)
 	if err != nil {
 		return &failure.Failure{
@@ -105,15 +114,18 @@ func (c *RestoreCmd) restoreFile(s *session.Session, present *blixardv1.Cluster)
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	return restoreState(s, c.File+", written "+header.GetCreateTime().AsTime().Local().Format(time.DateTime)+",", header, f)
+	written := header.GetCreateTime().AsTime().Local().Format(time.DateTime)
+	return restoreState(s, c.File+", written "+written+",", header, f)
 }
 
 // restoreOwnState restores the state of this server, unless an interrupted command has done that.
 func restoreOwnState(s *session.Session, present *blixardv1.Cluster) error {
 	begun, err := unfinishedRestore(s, present)
 	switch {
-	case err != nil || begun != nil:
+	case err != nil:
 		return err
+	case begun != nil:
+		return nil
 	case present.Revision == 0:
 		return &failure.Failure{
 			Code: failure.ExitConflict,
@@ -129,7 +141,7 @@ func restoreOwnState(s *session.Session, present *blixardv1.Cluster) error {
 	}
 
 	var state bytes.Buffer
-	if err := cluster.DownloadBackup(s, true, &state); err != nil {
+	if err := cluster.DownloadBackup(s, staleRead, &state); err != nil {
 		return err
 	}
 	header, err := backupfile.VerifyCluster(bytes.NewReader(state.Bytes()))
@@ -149,6 +161,7 @@ func restoreState(s *session.Session, source string, header *blixardv1.ClusterBa
 			Next: "repeat the command in a terminal, or with -y",
 		}
 	}
+
 	fmt.Fprintf(s.Err, "Step 1 of 4: state\n%s has cluster %s, generation %d, at revision %d: %s.\n"+
 		"Later changes to these records are lost. The guests on this machine shut down now, and all others before any VM starts again.\n",
 		source, header.ClusterId, header.Generation, header.Revision, cluster.DescribeContents(header))
@@ -156,26 +169,28 @@ func restoreState(s *session.Session, source string, header *blixardv1.ClusterBa
 		return err
 	}
 
-	r, err := uploadBackup(s, backup)
+	restored, err := uploadBackup(s, backup)
 	if err != nil {
 		return err
 	}
 	if s.Format.IsTable() {
 		fmt.Fprintf(s.Out, "Cluster %s starts generation %d with this node and %s.\n",
-			r.GetCluster().GetId(), r.GetCluster().GetGeneration(), output.Count(int(r.VmCount), "VM"))
+			restored.GetCluster().GetId(), restored.GetCluster().GetGeneration(), output.Count(int(restored.VmCount), "VM"))
 	}
-	warnOfUnreadable(s.Err, r.UnreadableSecretCount, r.UnreadableHostKeyCount)
+	warnOfUnreadable(s.Err, restored.UnreadableSecretCount, restored.UnreadableHostKeyCount)
 	return nil
 }
 
 func uploadBackup(s *session.Session, backup io.Reader) (*blixardv1.RestoreClusterResponse, error) {
-	defer allowShutdown(s)()
+	end := allowShutdown(s)
+	defer end()
 	stream, err := s.API.Cluster.RestoreCluster(s.Context())
 	if err != nil {
 		return nil, err
 	}
 
-	buf := make([]byte, 256<<10)
+	const partBytes = 256 << 10
+	buf := make([]byte, partBytes)
 	for {
 		n, err := backup.Read(buf)
 		if err == io.EOF {
@@ -184,7 +199,7 @@ func uploadBackup(s *session.Session, backup io.Reader) (*blixardv1.RestoreClust
 		if err != nil {
 			return nil, err
 		}
-		if stream.Send(&blixardv1.RestoreClusterRequest{Data: buf[:n]}) != nil {
+		if err := stream.Send(&blixardv1.RestoreClusterRequest{Data: buf[:n]}); err != nil {
 			break // CloseAndReceive returns the cause
 		}
 	}
@@ -202,6 +217,7 @@ func warnOfUnreadable(w io.Writer, secrets, hostKeys uint32) {
 	if secrets+hostKeys == 0 {
 		return
 	}
+
 	fmt.Fprintln(w, "Warning: this server lacks the secrets.key of the backup, and can't decrypt these:")
 	if secrets > 0 {
 		fmt.Fprintf(w, "  secrets: %d. Their VMs don't start, unless 'blixard secret create --replace NAME FILE' stores the values again.\n", secrets)
@@ -229,20 +245,21 @@ func (c *RejoinCmd) Run(s *session.Session) error {
 	}
 
 	end := allowShutdown(s)
-	r, err := s.API.Cluster.RejoinCluster(s.Context(), &blixardv1.RejoinClusterRequest{Server: c.To, CaFingerprint: c.CA})
+	rejoined, err := s.API.Cluster.RejoinCluster(s.Context(), &blixardv1.RejoinClusterRequest{Server: c.To, CaFingerprint: c.CA})
 	end()
 	if err != nil {
 		return err
 	}
-	if err := awaitMember(s, r, false); err != nil {
+	if err := awaitMember(s, rejoined, untilListed); err != nil {
 		return err
 	}
+
 	if s.Format.IsData() {
-		return s.PrintData(r)
+		return s.PrintData(rejoined)
 	}
 
-	name := r.GetStatus().GetNode()
-	fmt.Fprintf(s.Out, "Rejoined cluster %s, generation %d, as %s.\n", r.GetId(), r.GetGeneration(), name)
+	name := rejoined.GetStatus().GetNode()
+	fmt.Fprintf(s.Out, "Rejoined cluster %s, generation %d, as %s.\n", rejoined.GetId(), rejoined.GetGeneration(), name)
 	if before != nil && name != before.GetStatus().GetNode() {
 		fmt.Fprintf(s.Out, "The node is now called %s. Start it with --name %s from now on.\n", name, name)
 	}

@@ -74,7 +74,8 @@ var LongHelp = kong.Vars{
 
 // BeforeReset gives this machine's node the environment of its service, before kong reads the environment.
 func (c *ServeCmd) BeforeReset(k *kong.Context) error {
-	if os.Getenv("BLIXARD_DATA_DIR") != "" || slices.ContainsFunc(k.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == "data-dir" }) {
+	hasDataDirFlag := slices.ContainsFunc(k.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == "data-dir" })
+	if hasDataDirFlag || os.Getenv("BLIXARD_DATA_DIR") != "" {
 		return nil
 	}
 	return local.LoadSettings()
@@ -98,20 +99,43 @@ func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 	if err := daemon.ReadConfig(c.Config, cfg); err != nil {
 		return nil, err
 	}
+
+	hasTLSFlag := g.TLSCert != "" || g.TLSKey != "" || g.TLSCA != ""
+	if hasTLSFlag {
+		return nil, failure.Usagef("a node gets its certificate from its cluster, not from --tls-cert: 'blixard cluster init --ca FILE' uses your own CA")
+	}
+
+	// The store remembers the values of the file, so it is created before the flags add theirs.
+	cfg.AllowStore = allowStore{cfg: cfg, allow: cfg.Allow, inputs: cfg.Nix.AllowInputs}
+	c.overrideValues(cfg)
+	c.extendCollections(cfg)
+
+	if err := cfg.Defaults(); err != nil {
+		return nil, err
+	}
+	return cfg, cfg.Validate()
+}
+
+// overrideValues applies the flags that replace a value of the configuration file.
+func (c *ServeCmd) overrideValues(cfg *daemon.Config) {
 	daemon.Set(&cfg.Name, c.Name)
 	daemon.Set(&cfg.DataDir, c.DataDir)
 	daemon.Set(&cfg.RunDir, c.RunDir)
 	daemon.Set(&cfg.Cache, c.Cache)
+	daemon.Set(&cfg.Log.Level, c.LogLevel)
+	daemon.Set(&cfg.Log.Format, c.LogFormat)
+
+	// The node in its cluster.
 	daemon.Set(&cfg.Listen, c.Listen)
 	daemon.Set(&cfg.Advertise, c.Advertise)
 	cfg.Moved = c.Moved
 	cfg.Servers = c.Servers
-	if g.TLSCert != "" || g.TLSKey != "" || g.TLSCA != "" {
-		return nil, failure.Usagef("a node gets its certificate from its cluster, not from --tls-cert: 'blixard cluster init --ca FILE' uses your own CA")
-	}
-	cfg.AllowStore = allowStore{cfg, cfg.Allow, cfg.Nix.AllowInputs}
-	cfg.Allow = append(cfg.Allow, c.Allow...)
 	cfg.Init = c.Init
+	if len(c.Role) > 0 {
+		cfg.Roles = c.Role
+	}
+
+	// How the node runs VMs.
 	daemon.Set(&cfg.Capacity.Vcpus, c.Vcpus)
 	daemon.Set(&cfg.Capacity.Memory, c.Memory)
 	daemon.Set(&cfg.Capacity.Disk, c.Disk)
@@ -123,21 +147,29 @@ func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 	daemon.Set(&cfg.KVM, kvm.Use(c.KVM))
 	daemon.Set(&cfg.NetworkMode, runner.NetworkMode(c.Network))
 	daemon.Set(&cfg.Nix.Path, c.Nix)
-	daemon.Set(&cfg.Log.Level, c.LogLevel)
-	daemon.Set(&cfg.Log.Format, c.LogFormat)
-	if len(c.Role) > 0 {
-		cfg.Roles = c.Role
-	}
-	if len(c.Label) > 0 {
-		labels := maps.Clone(cfg.Labels)
-		if labels == nil {
-			labels = map[string]string{}
+}
+
+// extendCollections applies the flags that add to a list or a map of the configuration file.
+func (c *ServeCmd) extendCollections(cfg *daemon.Config) {
+	cfg.Allow = append(cfg.Allow, c.Allow...)
+	cfg.Nix.AllowInputs = append(cfg.Nix.AllowInputs, c.AllowInput...)
+	cfg.SharedPaths = append(cfg.SharedPaths, c.SharedPath...)
+	cfg.Registries = append(cfg.Registries, c.Registry...)
+	for _, path := range c.AllowPath {
+		if !slices.Contains(cfg.Nix.AllowPaths, path) {
+			cfg.Nix.AllowPaths = append(cfg.Nix.AllowPaths, path)
 		}
+	}
+
+	if len(c.Label) > 0 {
+		labels := map[string]string{}
+		maps.Copy(labels, cfg.Labels)
 		maps.Copy(labels, c.Label)
 		cfg.Labels = labels
 	}
-	for _, d := range c.Device {
-		kind, address, _ := strings.Cut(d, "=")
+
+	for _, device := range c.Device {
+		kind, address, _ := strings.Cut(device, "=")
 		if cfg.Devices == nil {
 			cfg.Devices = map[string][]string{}
 		}
@@ -145,24 +177,12 @@ func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 			cfg.Devices[kind] = append(cfg.Devices[kind], address)
 		}
 	}
-	cfg.Nix.AllowInputs = append(cfg.Nix.AllowInputs, c.AllowInput...)
-	cfg.SharedPaths = append(cfg.SharedPaths, c.SharedPath...)
-	cfg.Registries = append(cfg.Registries, c.Registry...)
-	for _, p := range c.AllowPath {
-		if !slices.Contains(cfg.Nix.AllowPaths, p) {
-			cfg.Nix.AllowPaths = append(cfg.Nix.AllowPaths, p)
-		}
-	}
-	if err := cfg.Defaults(); err != nil {
-		return nil, err
-	}
-	return cfg, cfg.Validate()
 }
 
-// allowStore implements daemon.AllowStore with the settings of the node of this machine. allow and inputs
-// are the values of the configuration file, which always apply.
+// allowStore implements daemon.AllowStore with the settings of the node of this machine.
 type allowStore struct {
-	cfg           *daemon.Config
+	cfg *daemon.Config
+	// allow and inputs are the values of the configuration file, which always apply.
 	allow, inputs []string
 }
 

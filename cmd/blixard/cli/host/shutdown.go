@@ -18,21 +18,36 @@ type ShutdownCmd struct {
 }
 
 func (c *ShutdownCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
-	cfg, err := c.Node.loadConfig(g)
-	if err != nil && c.Node.Config != "" { // a file that was edited since the daemon's start must not cost the guests their data
-		fmt.Fprintf(t.Err, "Continuing without the configuration file: %v\n", err)
-		var partial daemon.Config
-		_ = daemon.ReadConfig(c.Node.Config, &partial) // reported above
-		c.Node.Config, c.Node.DataDir, c.Node.RunDir = os.DevNull, cmp.Or(c.Node.DataDir, partial.DataDir), cmp.Or(c.Node.RunDir, partial.RunDir)
-		if cfg, err = c.Node.loadConfig(g); err == nil {
-			cfg.Incomplete = true
-		}
-	}
-	switch {
-	case err != nil:
+	cfg, err := c.loadConfig(g, t)
+	if err != nil {
 		return err
-	case c.Cancel:
+	}
+	if c.Cancel {
 		return daemon.CancelShutdown(cfg, t.Err)
 	}
 	return daemon.Shutdown(ctx, cfg, t.Err)
+}
+
+// loadConfig returns the configuration of the node. If its file is invalid, only the directories are taken
+// from it, because an edit since the daemon's start must not cost the guests their data.
+func (c *ShutdownCmd) loadConfig(g *session.Flags, t *output.Terminal) (*daemon.Config, error) {
+	node := &c.Node
+	cfg, err := node.loadConfig(g)
+	if err == nil || node.Config == "" {
+		return cfg, err
+	}
+	fmt.Fprintf(t.Err, "Continuing without the configuration file: %v\n", err)
+
+	var partial daemon.Config
+	_ = daemon.ReadConfig(node.Config, &partial) // reported above
+	node.Config = os.DevNull
+	node.DataDir = cmp.Or(node.DataDir, partial.DataDir)
+	node.RunDir = cmp.Or(node.RunDir, partial.RunDir)
+
+	cfg, err = node.loadConfig(g)
+	if err != nil {
+		return nil, err
+	}
+	cfg.Incomplete = true
+	return cfg, nil
 }

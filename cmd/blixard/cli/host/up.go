@@ -29,51 +29,85 @@ type UpCmd struct {
 }
 
 func (c *UpCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) (err error) {
-	if c.Nodes < 1 || c.Nodes > 32 {
-		return failure.Usagef("--nodes %d: want 1 to 32", c.Nodes)
-	}
-	if c.Lease != 0 && (c.Lease < time.Second || c.Lease > time.Hour) {
-		return failure.Usagef("--lease %s: want 1s to 1h", c.Lease)
-	}
-	var flags []string
-	for _, path := range c.AllowPath {
-		if path, err = filepath.Abs(path); err != nil {
-			return err
-		}
-		flags = append(flags, "--allow-path", path)
-	}
-	d, err := local.OpenDevCluster(local.DevConfig{Size: c.Nodes, Dir: c.Dir, Keep: c.Keep, Lease: c.Lease, Flags: append(flags, c.ServeFlag...)},
-		localOutput(t))
+	cfg, err := c.devConfig()
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, d.Close()) }()
+	dev, err := local.OpenDevCluster(cfg, localOutput(t))
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, dev.Close()) }()
+
+	// --timeout limits only the start.
 	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
-	nodes, err := d.Start(limited)
+	nodes, err := dev.Start(limited)
 	if err != nil {
 		return err
 	}
-	if err := printWelcome(t.Out, d, nodes); err != nil {
+
+	if err := printWelcome(t.Out, dev, nodes); err != nil {
 		return err
 	}
-	d.Wait(ctx)
+	dev.Wait(ctx)
 	return nil
 }
 
-func printWelcome(w io.Writer, d *local.DevCluster, nodes []*blixardv1.Node) error {
-	t := output.Table{Head: []string{"NODE", "ADDRESS", "PID", "VCPUS", "MEMORY", "HYPERVISORS"}}
-	for _, n := range d.Nodes {
-		for _, m := range nodes {
-			if m.GetName() == n.Name {
-				st := m.GetStatus()
-				t.Rows = append(t.Rows, []string{n.Name, n.Address, fmt.Sprint(n.PID),
-					fmt.Sprint(st.GetCapacity().GetVcpus()), output.Size(st.GetCapacity().GetMemoryBytes()), cluster.HypervisorsText(st.GetHypervisors())})
+// devConfig checks the flags, and returns the cluster that they describe.
+func (c *UpCmd) devConfig() (local.DevConfig, error) {
+	if c.Nodes < 1 || c.Nodes > 32 {
+		return local.DevConfig{}, failure.Usagef("--nodes %d: want 1 to 32", c.Nodes)
+	}
+	isOutOfRange := c.Lease < time.Second || c.Lease > time.Hour
+	if c.Lease != 0 && isOutOfRange {
+		return local.DevConfig{}, failure.Usagef("--lease %s: want 1s to 1h", c.Lease)
+	}
+
+	var flags []string
+	for _, path := range c.AllowPath {
+		absolute, err := filepath.Abs(path)
+		if err != nil {
+			return local.DevConfig{}, err
+		}
+		flags = append(flags, "--allow-path", absolute)
+	}
+	flags = append(flags, c.ServeFlag...)
+
+	return local.DevConfig{Size: c.Nodes, Dir: c.Dir, Keep: c.Keep, Lease: c.Lease, Flags: flags}, nil
+}
+
+// devTable lists the processes of a development cluster, with what their nodes report.
+func devTable(dev *local.DevCluster, nodes []*blixardv1.Node) output.Table {
+	table := output.Table{Head: []string{"NODE", "ADDRESS", "PID", "VCPUS", "MEMORY", "HYPERVISORS"}}
+	for _, process := range dev.Nodes {
+		for _, node := range nodes {
+			if node.GetName() != process.Name {
+				continue
 			}
+			status := node.GetStatus()
+			table.Rows = append(table.Rows, []string{
+				process.Name,
+				process.Address,
+				fmt.Sprint(process.PID),
+				fmt.Sprint(status.GetCapacity().GetVcpus()),
+				output.Size(status.GetCapacity().GetMemoryBytes()),
+				cluster.HypervisorsText(status.GetHypervisors()),
+			})
 		}
 	}
-	if err := t.Print(w, false); err != nil {
+	return table
+}
+
+func printWelcome(w io.Writer, dev *local.DevCluster, nodes []*blixardv1.Node) error {
+	const wide = false
+	if err := devTable(dev, nodes).Print(w, wide); err != nil {
 		return err
+	}
+
+	removal := ""
+	if !dev.Keep {
+		removal = ", removed at the end (--keep leaves them)"
 	}
 	fmt.Fprintf(w, `
 Talk to it from another terminal:
@@ -82,7 +116,7 @@ Talk to it from another terminal:
   blixard logs -f hello
 Logs and data: %s%s
 Ctrl-C ends everything, VMs included.
-`, strings.Join(d.Sockets(), ","), d.Dir, map[bool]string{false: ", removed at the end (--keep leaves them)"}[d.Keep])
+`, strings.Join(dev.Sockets(), ","), dev.Dir, removal)
 	return nil
 }
 
@@ -108,6 +142,7 @@ func (c *NodeRestartCmd) Run(ctx context.Context, g *session.Flags, t *output.Te
 	if len(g.Server) > 0 || g.Context != "" {
 		return failure.Usagef("only the node of this machine can be restarted: run the command on the node's machine, without --server and --context")
 	}
+
 	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
 	if err := localMachine(t).Restart(limited); err != nil {

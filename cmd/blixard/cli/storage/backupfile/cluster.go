@@ -9,16 +9,22 @@ import (
 
 // VerifyCluster verifies the backup of a cluster by reading all of it, and returns its summary.
 func VerifyCluster(r io.Reader) (*blixardv1.ClusterBackup, error) {
-	h, _, err := cluster.ReadBackup(r)
+	header, _, err := cluster.ReadBackup(r)
 	if err != nil {
 		return nil, err
 	}
+
 	var nodes []string
-	for _, n := range h.GetNodes() {
-		nodes = append(nodes, n.GetName())
+	for _, node := range header.GetNodes() {
+		nodes = append(nodes, node.GetName())
 	}
 	return &blixardv1.ClusterBackup{
-		ClusterId: h.GetClusterId(), Generation: h.GetGeneration(), Revision: h.GetRevision(), CreateTime: h.GetCreateTime(),
-		Version: h.GetVersion(), Nodes: nodes, VmCount: h.GetVms(),
+		ClusterId:  header.GetClusterId(),
+		Generation: header.GetGeneration(),
+		Revision:   header.GetRevision(),
+		CreateTime: header.GetCreateTime(),
+		Version:    header.GetVersion(),
+		Nodes:      nodes,
+		VmCount:    header.GetVms(),
 	}, nil
 }

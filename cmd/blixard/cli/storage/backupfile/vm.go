@@ -23,6 +23,12 @@ import (
 // and read one part at a time, so it can have any size.
 const vmBackupMagic = "blixard vm backup 2\n"
 
+// The largest messages that a Reader accepts.
+const (
+	maxHeaderBytes = 4 << 20
+	maxPartBytes   = 1 << 20
+)
+
 // ErrIncomplete means that the backup of a VM is cut off or damaged.
 var ErrIncomplete = errors.New("the file is not a complete VM backup")
 
@@ -30,17 +36,17 @@ var ErrIncomplete = errors.New("the file is not a complete VM backup")
 type Writer struct {
 	to  *bufio.Writer
 	sum hash.Hash
-	all io.Writer
+	all io.Writer // writes to both
 }
 
 // NewWriter begins a backup with its header.
-func NewWriter(w io.Writer, h *blixardv1.VMBackup) (*Writer, error) {
+func NewWriter(w io.Writer, header *blixardv1.VMBackup) (*Writer, error) {
 	b := &Writer{to: bufio.NewWriter(w), sum: sha256.New()}
 	b.all = io.MultiWriter(b.to, b.sum)
 	if _, err := io.WriteString(b.all, vmBackupMagic); err != nil {
 		return nil, err
 	}
-	return b, b.writeMessage(h)
+	return b, b.writeMessage(header)
 }
 
 func (b *Writer) writeMessage(m proto.Message) error {
@@ -65,14 +71,13 @@ func (b *Writer) WriteFilePart(p *blixardv1.DiskData) error {
 
 // WriteTrailer completes the backup with the end marker and the checksum.
 func (b *Writer) WriteTrailer() error {
-	err := b.writeMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_End{End: true}})
-	if err == nil {
-		_, err = b.to.Write(b.sum.Sum(nil))
+	if err := b.writeMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_End{End: true}}); err != nil {
+		return err
 	}
-	if err == nil {
-		err = b.to.Flush()
+	if _, err := b.to.Write(b.sum.Sum(nil)); err != nil {
+		return err
 	}
-	return err
+	return b.to.Flush()
 }
 
 // Reader reads the backup file of a VM.
@@ -88,7 +93,7 @@ func NewReader(r io.Reader) (*Reader, error) {
 	if !b.r.Begins(vmBackupMagic) {
 		return nil, fmt.Errorf("%w: the header is missing or of another version", ErrIncomplete)
 	}
-	if err := b.r.Message(b.head, 4<<20); err != nil {
+	if err := b.r.Message(b.head, maxHeaderBytes); err != nil {
 		return nil, fmt.Errorf("%w: decode its header: %w", ErrIncomplete, err)
 	}
 	return b, nil
@@ -96,16 +101,17 @@ func NewReader(r io.Reader) (*Reader, error) {
 
 // NextPart returns the next part. After the last one, it verifies the checksum and returns io.EOF.
 func (b *Reader) NextPart() (*blixardv1.VMBackupPart, error) {
-	p := &blixardv1.VMBackupPart{}
-	if err := b.r.Message(p, 1<<20); err != nil {
+	part := &blixardv1.VMBackupPart{}
+	if err := b.r.Message(part, maxPartBytes); err != nil {
 		return nil, fmt.Errorf("%w: decode a part: %w", ErrIncomplete, err)
 	}
-	if p.Part == nil {
+	if part.Part == nil {
 		return nil, fmt.Errorf("%w: a part has an unknown type", ErrIncomplete)
 	}
-	if !p.GetEnd() {
-		return p, nil
+	if !part.GetEnd() {
+		return part, nil
 	}
+
 	if !b.r.Ends() {
 		return nil, fmt.Errorf("%w: the checksum does not match", ErrIncomplete)
 	}
@@ -116,33 +122,41 @@ func (b *Reader) NextPart() (*blixardv1.VMBackupPart, error) {
 // other files.
 func (b *Reader) NextDiskPart(disk string) (*blixardv1.DiskData, error) {
 	for {
-		p, err := b.NextPart()
+		part, err := b.NextPart()
 		if err != nil {
-			return nil, errors.Join(err, ErrIncomplete)
+			return nil, errors.Join(err, ErrIncomplete) // even the regular end is too early here
 		}
-		if p.GetDisk() != nil {
-			return p.GetDisk(), nil
+		if part.GetDisk() != nil {
+			return part.GetDisk(), nil
 		}
-		if p.GetFile() == nil {
+
+		file := part.GetFile()
+		if file == nil {
 			return nil, ErrIncomplete
 		}
-		if h := p.GetFile().GetHeader(); h != nil {
-			b.inDisk = h.GetPath() == "disks/"+disk+".raw"
+		if header := file.GetHeader(); header != nil {
+			b.inDisk = header.GetPath() == "disks/"+disk+".raw"
 		}
 		if b.inDisk {
-			return p.GetFile(), nil
+			return file, nil
 		}
 	}
 }
 
 // VerifyVM verifies a backup by reading all of it, and returns its header.
 func VerifyVM(r io.Reader) (*blixardv1.VMBackup, error) {
-	b, err := NewReader(r)
-	for err == nil {
-		_, err = b.NextPart()
-	}
-	if !errors.Is(err, io.EOF) {
+	backup, err := NewReader(r)
+	if err != nil {
 		return nil, err
 	}
-	return b.head, nil
+
+	for {
+		_, err := backup.NextPart()
+		if errors.Is(err, io.EOF) {
+			return backup.head, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
 }

@@ -28,6 +28,7 @@ func (c *PullCmd) Run(s *session.Session) error {
 	if err := draft.CheckPlatform(c.Platform); err != nil {
 		return err
 	}
+
 	policy := blixardv1.PullPolicy_PULL_POLICY_ALWAYS
 	if c.Missing {
 		policy = blixardv1.PullPolicy_PULL_POLICY_MISSING
@@ -37,6 +38,7 @@ func (c *PullCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
+
 	if c.Quiet {
 		reference, _ := vmspec.ImageReference("", c.Name)
 		return s.PrintText(image, reference, reference+"\n")
@@ -51,7 +53,10 @@ type LoadCmd struct {
 
 func (*LoadCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
 
-func (c *LoadCmd) Run(s *session.Session) error { return (&imageImportCmd{File: c.Input}).Run(s) }
+func (c *LoadCmd) Run(s *session.Session) error {
+	importCmd := &imageImportCmd{File: c.Input}
+	return importCmd.Run(s)
+}
 
 type imageImportCmd struct {
 	File string `arg:"" help:"Archive of 'docker save', directory of an OCI image layout, or - for standard input." predictor:"file"`
@@ -61,7 +66,7 @@ type imageImportCmd struct {
 func (*imageImportCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
 
 func (c *imageImportCmd) Run(s *session.Session) error {
-	r, size, err := openArchive(c.File)
+	archive, size, err := openArchive(c.File)
 	if err != nil {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
@@ -70,9 +75,11 @@ func (c *imageImportCmd) Run(s *session.Session) error {
 			Next: "use an archive of 'docker save', the directory of an OCI image layout, or - for standard input",
 		}
 	}
-	defer r.Close()
-	defer s.SuspendTimeout()()
-	image, err := draft.ImportImage(s, c.Name, r, size)
+	defer archive.Close()
+
+	resume := s.SuspendTimeout()
+	defer resume()
+	image, err := draft.ImportImage(s, c.Name, archive, size)
 	if err != nil {
 		return err
 	}
@@ -85,21 +92,24 @@ func openArchive(path string) (io.ReadCloser, int64, error) {
 	if path == "-" {
 		return io.NopCloser(os.Stdin), 0, nil
 	}
-	st, err := os.Stat(path)
+
+	info, err := os.Stat(path)
 	if err != nil {
 		return nil, 0, err
 	}
-	if !st.IsDir() {
+	if !info.IsDir() {
 		f, err := draft.OpenRegular(path)
-		return f, st.Size(), err
+		return f, info.Size(), err
 	}
+
 	if _, err := os.Stat(path + "/index.json"); err != nil {
 		return nil, 0, fmt.Errorf("%s has no index.json", path)
 	}
 	r, w := io.Pipe()
 	go func() {
 		archive := tar.NewWriter(w)
-		w.CloseWithError(errors.Join(archive.AddFS(os.DirFS(path)), archive.Close()))
+		addErr := archive.AddFS(os.DirFS(path))
+		w.CloseWithError(errors.Join(addErr, archive.Close()))
 	}()
 	return r, 0, nil
 }

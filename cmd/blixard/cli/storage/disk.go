@@ -25,23 +25,30 @@ type diskListCmd struct {
 }
 
 func (c *diskListCmd) Run(s *session.Session) error {
-	if !c.Orphaned {
-		all, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
-			return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageToken: token})
-		})
-		if err != nil {
-			return err
-		}
-		return s.Print(all, diskTable(all.GetVms()))
+	if c.Orphaned {
+		return listOrphanedDisks(s)
 	}
-	r, err := s.API.Disk.ListOrphanedDisks(s.Context(), &blixardv1.ListOrphanedDisksRequest{})
+
+	all, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+		return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageToken: token})
+	})
 	if err != nil {
 		return err
 	}
-	if err := s.Print(r, orphanTable(r.GetDisks()...)); err != nil {
+	return s.Print(all, diskTable(all.GetVms()))
+}
+
+// listOrphanedDisks prints the orphaned disks of all hosts that answer, and fails if one does not.
+func listOrphanedDisks(s *session.Session) error {
+	list, err := s.API.Disk.ListOrphanedDisks(s.Context(), &blixardv1.ListOrphanedDisksRequest{})
+	if err != nil {
 		return err
 	}
-	if unreachable := r.GetUnreachableNodes(); len(unreachable) > 0 {
+	if err := s.Print(list, orphanTable(list.GetDisks()...)); err != nil {
+		return err
+	}
+
+	if unreachable := list.GetUnreachableNodes(); len(unreachable) > 0 {
 		return &failure.Failure{
 			Code: failure.ExitPartial,
 			What: "the list is incomplete",
@@ -54,34 +61,46 @@ func (c *diskListCmd) Run(s *session.Session) error {
 
 // diskTable lists the disks that VMs own, as opposed to volumes.
 func diskTable(vms []*blixardv1.VM) output.Table {
-	t := output.Table{Head: []string{"VM", "DISK", "COPIES", "STATE"}, Wide: []string{"UID", "VOLUME", "MESSAGE"}}
+	table := output.Table{Head: []string{"VM", "DISK", "COPIES", "STATE"}, Wide: []string{"UID", "VOLUME", "MESSAGE"}}
 	for _, vm := range vms {
-		for _, d := range vm.GetStatus().GetDisks() {
+		for _, disk := range vm.GetStatus().GetDisks() {
 			state := "waiting"
 			switch {
-			case d.GetMissing() != "":
+			case disk.GetMissing() != "":
 				state = "missing"
-			case d.GetCreated():
+			case disk.GetCreated():
 				state = "ready"
 			}
-			t.AddRow(vm.GetName()+"/"+d.GetName(), vm.GetName(), d.GetName(), vmview.CopiesText(d.GetNode(), d.GetReplication()), state,
-				d.GetUid(), d.GetVolume(), d.GetMissing())
+			table.AddRow(vm.GetName()+"/"+disk.GetName(),
+				vm.GetName(),
+				disk.GetName(),
+				vmview.CopiesText(disk.GetNode(), disk.GetReplication()),
+				state,
+				disk.GetUid(),
+				disk.GetVolume(),
+				disk.GetMissing(),
+			)
 		}
 	}
-	return t
+	return table
 }
 
 func orphanTable(list ...*blixardv1.OrphanedDisk) output.Table {
-	t := output.Table{Head: []string{"NAME", "VM", "DISK", "SPACE", "AGE", "REASON"}, Wide: []string{"VM UID", "PATH"}}
-	for _, d := range list {
-		name := d.GetNode() + "/" + d.GetId()
-		t.AddRow(name,
-			name, cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), output.Bytes(d.GetUsedBytes()), output.Age(d.GetOrphanTime()),
-			d.GetReason(),
-			d.GetVmUid(), d.GetPath(),
+	table := output.Table{Head: []string{"NAME", "VM", "DISK", "SPACE", "AGE", "REASON"}, Wide: []string{"VM UID", "PATH"}}
+	for _, disk := range list {
+		name := disk.GetNode() + "/" + disk.GetId()
+		table.AddRow(name,
+			name,
+			cmp.Or(disk.GetVm(), "-"),
+			cmp.Or(disk.GetDisk(), "-"),
+			output.Bytes(disk.GetUsedBytes()),
+			output.Age(disk.GetOrphanTime()),
+			disk.GetReason(),
+			disk.GetVmUid(),
+			disk.GetPath(),
 		)
 	}
-	return t
+	return table
 }
 
 // splitOrphanedDisk divides HOST/ID. The server refuses a name without a host.
@@ -100,11 +119,12 @@ type diskAttachCmd struct {
 func (c *diskAttachCmd) Run(s *session.Session) error {
 	node, disk := splitOrphanedDisk(c.Name)
 	return s.RunChange(func(id string) error {
-		r, err := s.API.Disk.AttachOrphanedDisk(s.Context(), &blixardv1.AttachOrphanedDiskRequest{RequestId: id, Id: disk, Volume: c.Volume, Node: node})
+		request := &blixardv1.AttachOrphanedDiskRequest{RequestId: id, Id: disk, Volume: c.Volume, Node: node}
+		volume, err := s.API.Disk.AttachOrphanedDisk(s.Context(), request)
 		if err != nil {
 			return err
 		}
-		return awaitAndShowVolume(s, "attach", r)
+		return awaitAndShowVolume(s, "attach", volume)
 	})
 }
 
@@ -113,17 +133,26 @@ type diskDeleteCmd struct {
 }
 
 func (c *diskDeleteCmd) Run(s *session.Session) error {
-	if err := s.Confirm(fmt.Sprintf("Delete %s and all content? No other copy may exist.", output.Count(len(c.Names), "disk"))); err != nil {
+	question := fmt.Sprintf("Delete %s and all content? No other copy may exist.", output.Count(len(c.Names), "disk"))
+	if err := s.Confirm(question); err != nil {
 		return err
 	}
+
 	var deleted []output.Result
-	err := s.ChangeEach(c.Names, func(name string) error {
+	deleteErr := s.ChangeEach(c.Names, func(name string) error {
 		node, id := splitOrphanedDisk(name)
-		r, err := s.API.Disk.DeleteOrphanedDisk(s.Context(), &blixardv1.DeleteOrphanedDiskRequest{Id: id, Node: node})
-		if err == nil {
-			deleted = append(deleted, output.Result{Message: r, Table: orphanTable(r)})
+		disk, err := s.API.Disk.DeleteOrphanedDisk(s.Context(), &blixardv1.DeleteOrphanedDiskRequest{Id: id, Node: node})
+		if err != nil {
+			return err
 		}
-		return err
+		deleted = append(deleted, output.Result{Message: disk, Table: orphanTable(disk)})
+		return nil
 	})
-	return cmp.Or(err, s.PrintAll(deleted))
+
+	// The deleted disks are printed even if others have failed.
+	printErr := s.PrintAll(deleted)
+	if deleteErr != nil {
+		return deleteErr
+	}
+	return printErr
 }

@@ -24,37 +24,53 @@ type ImagesCmd struct {
 }
 
 func (c *ImagesCmd) Run(s *session.Session) error {
-	format := c.Format
-	if c.Quiet || s.Format == output.FormatName {
-		format = "{{.ID}}"
-	} else if format == "" || format == "table" {
-		format = "table {{.Repository}}\t{{.Tag}}\t" + map[bool]string{true: "{{.Digest}}\t"}[c.Digests] + "{{.ID}}\t{{.CreatedSince}}\t{{.Size}}"
-	}
-	template, err := docker.ParseTemplate(format)
+	template, err := docker.ParseTemplate(c.templateText(s.Format))
 	if err != nil {
 		return err
 	}
-	all, err := s.ListImages(false)
+	all, err := s.ListImages(freshRead)
 	if err != nil {
 		return err
 	}
+
 	if c.Name != "" {
 		c.Filter = append(c.Filter, "reference="+c.Name)
 	}
+	// Without rows, Filter only checks the filters, so that a mistake is reported even if there are no images.
 	if _, err := docker.ImageFilters.Filter(nil, c.Filter); err != nil {
 		return err
 	}
-	slices.SortStableFunc(all.Images, func(a, b *blixardv1.Image) int { return b.CreateTime.AsTime().Compare(a.CreateTime.AsTime()) })
+
+	newestFirst := func(a, b *blixardv1.Image) int { return b.CreateTime.AsTime().Compare(a.CreateTime.AsTime()) }
+	slices.SortStableFunc(all.Images, newestFirst)
+	var images []*blixardv1.Image
 	var rows []docker.ImageRow
-	all.Images = slices.DeleteFunc(all.Images, func(i *blixardv1.Image) bool {
-		matching, _ := docker.ImageFilters.Filter(docker.ImageRows(i, c.NoTrunc), c.Filter)
-		rows = append(rows, matching...)
-		return len(matching) == 0
-	})
+	for _, image := range all.Images {
+		matching, _ := docker.ImageFilters.Filter(docker.ImageRows(image, c.NoTrunc), c.Filter)
+		if len(matching) > 0 {
+			images = append(images, image)
+			rows = append(rows, matching...)
+		}
+	}
+
 	if s.Format.IsData() {
+		all.Images = images
 		return s.PrintData(all)
 	}
 	return docker.Print(s.Out, template, docker.ImageHead, rows)
+}
+
+// templateText returns the template that the flags select.
+func (c *ImagesCmd) templateText(format output.Format) string {
+	switch {
+	case c.Quiet || format == output.FormatName:
+		return "{{.ID}}"
+	case c.Format != "" && c.Format != "table":
+		return c.Format
+	case c.Digests:
+		return "table {{.Repository}}\t{{.Tag}}\t{{.Digest}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}"
+	}
+	return "table {{.Repository}}\t{{.Tag}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}"
 }
 
 // TagCmd is 'blixard tag'.
@@ -84,33 +100,48 @@ type RmiCmd struct {
 }
 
 func (c *RmiCmd) Run(s *session.Session) error {
-	return s.ChangeEach(c.Names, func(name string) error {
-		before, err := s.GetImage(name)
-		if c.Force && connect.CodeOf(err) == connect.CodeNotFound {
-			return nil
-		} else if err != nil {
+	return s.ChangeEach(c.Names, func(name string) error { return c.remove(s, name) })
+}
+
+// remove deletes an image, or only one of its names.
+func (c *RmiCmd) remove(s *session.Session, name string) error {
+	before, err := s.GetImage(name)
+	if c.Force && connect.CodeOf(err) == connect.CodeNotFound {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	if session.IsImageID(name) && strings.HasPrefix(before.Uid, name) {
+		name = "sha256:" + before.Uid
+	}
+	return s.RunChange(func(id string) error {
+		after, err := s.API.Image.DeleteImage(s.Context(), &blixardv1.DeleteImageRequest{RequestId: id, Name: name})
+		if err != nil {
 			return err
 		}
-		untagged := imageNames(before)
-		if session.IsImageID(name) && strings.HasPrefix(before.Uid, name) {
-			name = "sha256:" + before.Uid
-		}
-		return s.RunChange(func(id string) error {
-			after, err := s.API.Image.DeleteImage(s.Context(), &blixardv1.DeleteImageRequest{RequestId: id, Name: name})
-			if err != nil {
-				return err
-			}
-			text := "Deleted: sha256:" + after.Uid + "\n"
-			if kept := imageNames(after); len(kept) < len(untagged) {
-				text = ""
-				untagged = slices.DeleteFunc(untagged, func(n string) bool { return slices.Contains(kept, n) })
-			}
-			for _, n := range slices.Backward(untagged) {
-				text = "Untagged: " + n + "\n" + text
-			}
-			return s.PrintText(after, name, text)
-		})
+		return s.PrintText(after, name, removalText(before, after))
 	})
+}
+
+// removalText returns Docker's lines for a removal. after is the result of DeleteImage, which lacks a
+// name if only that name was removed.
+func removalText(before, after *blixardv1.Image) string {
+	oldNames := imageNames(before)
+	newNames := imageNames(after)
+	isDeleted := len(newNames) >= len(oldNames)
+
+	var text string
+	for _, name := range oldNames {
+		if isDeleted || !slices.Contains(newNames, name) {
+			text += "Untagged: " + name + "\n"
+		}
+	}
+	if isDeleted {
+		text += "Deleted: sha256:" + after.Uid + "\n"
+	}
+	return text
 }
 
 type volumeInspectCmd struct {
@@ -129,29 +160,48 @@ type volumePruneCmd struct {
 }
 
 func (c *volumePruneCmd) Run(s *session.Session) error {
-	all, err := s.ListVolumes(false)
+	all, err := s.ListVolumes(freshRead)
 	if err != nil {
 		return err
 	}
-	isKept := func(v *blixardv1.Volume) bool {
-		return !v.Unnamed && !c.All || len(v.Status.Users) > 0 || v.Status.Phase == blixardv1.VolumePhase_VOLUME_PHASE_DELETING
-	}
-	unused, err := docker.VolumeFilters.Filter(slices.DeleteFunc(all.Volumes, isKept), c.Filter)
-	if err != nil || len(unused) == 0 {
-		return err
-	}
-	s.Yes = s.Yes || c.Force
-	if named := slices.DeleteFunc(slices.Clone(unused), (*blixardv1.Volume).GetUnnamed); len(named) > 0 {
-		err = s.RequireConsent("Delete these named volumes, all unused unnamed ones, and their content?", session.Names(named))
-	} else {
-		err = s.Confirm("Delete " + output.Count(len(unused), "unnamed volume") + " that no VM uses?")
-	}
+	unused, err := docker.VolumeFilters.Filter(slices.DeleteFunc(all.Volumes, c.keeps), c.Filter)
 	if err != nil {
 		return err
 	}
-	uids := map[string]string{} // a name may pass to another volume during the question
-	for _, v := range unused {
-		uids[v.Name] = v.Uid
+	if len(unused) == 0 {
+		return nil
 	}
-	return deleteVolumes(s, session.Names(unused), uids, true)
+
+	if err := c.confirm(s, unused); err != nil {
+		return err
+	}
+
+	// A name may pass to another volume during the question.
+	uids := map[string]string{}
+	for _, volume := range unused {
+		uids[volume.Name] = volume.Uid
+	}
+	const mayBeMissing = true
+	return deleteVolumes(s, session.Names(unused), uids, mayBeMissing)
+}
+
+// keeps reports whether a volume is left alone, whatever the filters are.
+func (c *volumePruneCmd) keeps(volume *blixardv1.Volume) bool {
+	if !volume.Unnamed && !c.All {
+		return true
+	}
+	return len(volume.Status.Users) > 0 || volume.Status.Phase == blixardv1.VolumePhase_VOLUME_PHASE_DELETING
+}
+
+// confirm asks before volumes are deleted, and lists those that have names.
+func (c *volumePruneCmd) confirm(s *session.Session, unused []*blixardv1.Volume) error {
+	if c.Force {
+		s.Yes = true
+	}
+
+	named := slices.DeleteFunc(slices.Clone(unused), (*blixardv1.Volume).GetUnnamed)
+	if len(named) > 0 {
+		return s.RequireConsent("Delete these named volumes, all unused unnamed ones, and their content?", session.Names(named))
+	}
+	return s.Confirm("Delete " + output.Count(len(unused), "unnamed volume") + " that no VM uses?")
 }

@@ -18,6 +18,9 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// freshRead is the argument of a listing that must not be stale.
+const freshRead = false
+
 // ImageCmd is 'blixard image'.
 type ImageCmd struct {
 	Pull    PullCmd         `cmd:"" help:"Get a container image from a registry."`
@@ -48,13 +51,15 @@ func (c *imagePushCmd) Run(s *session.Session) error {
 		}
 	}
 	defer f.Close()
+
 	name := cmp.Or(c.Name, filepath.Base(c.File))
 	if invalid := vmspec.ValidateImageName(name); invalid != nil && c.Name == "" {
-		f := failure.Usagef("%s is not a valid image name: %s", name, invalid.GetMessage())
-		f.Next = fmt.Sprintf("choose a name: blixard image push %s NAME; %s", c.File, invalid.GetAdvice())
-		return f
+		refusal := failure.Usagef("%s is not a valid image name: %s", name, invalid.GetMessage())
+		refusal.Next = fmt.Sprintf("choose a name: blixard image push %s NAME; %s", c.File, invalid.GetAdvice())
+		return refusal
 	}
-	before, err := s.ListImages(false)
+
+	before, err := s.ListImages(freshRead)
 	if err != nil {
 		return err
 	}
@@ -62,6 +67,7 @@ func (c *imagePushCmd) Run(s *session.Session) error {
 	if err != nil {
 		return fmt.Errorf("cannot push %s: %w", c.File, err)
 	}
+
 	for _, earlier := range before.GetImages() {
 		noteRename(s.Terminal, earlier, image)
 	}
@@ -71,12 +77,16 @@ func (c *imagePushCmd) Run(s *session.Session) error {
 // noteRename prints a note if a push has renamed the image before, or has given its name to another
 // image. An image has one name, and names are unique.
 func noteRename(t *output.Terminal, before, after *blixardv1.Image) {
-	same := before.GetUid() == after.GetUid()
+	if before.GetName() == "" {
+		return
+	}
+
+	isSameImage := before.GetUid() == after.GetUid()
+	isSameName := before.GetName() == after.GetName()
 	switch {
-	case before.GetName() == "" || same == (before.GetName() == after.GetName()):
-	case same:
+	case isSameImage && !isSameName:
 		fmt.Fprintf(t.Err, "note: this image was called %s before; the name %s is free now\n", before.GetName(), before.GetName())
-	case before.GetName() == after.GetName():
+	case isSameName && !isSameImage:
 		fmt.Fprintf(t.Err, "note: %s was sha256:%s before; existing VMs keep using that\n", before.GetName(), before.GetUid())
 	}
 }
@@ -94,23 +104,32 @@ func (c *imageListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	for _, k := range kernels.Kernels { // 'blixard kernel list' shows their files
-		all.Images = slices.DeleteFunc(all.Images, func(i *blixardv1.Image) bool {
-			return i.Name == "" && slices.Contains([]string{k.Kernel.GetDigest(), k.Initrd.GetDigest(), k.Modules.GetDigest()}, i.Uid)
-		})
+
+	// The files of guest kernels are left to 'blixard kernel list'.
+	var kernelFiles []string
+	for _, kernel := range kernels.Kernels {
+		kernelFiles = append(kernelFiles, kernel.Kernel.GetDigest(), kernel.Initrd.GetDigest(), kernel.Modules.GetDigest())
 	}
+	all.Images = slices.DeleteFunc(all.Images, func(image *blixardv1.Image) bool {
+		return image.Name == "" && slices.Contains(kernelFiles, image.Uid)
+	})
 	return s.Print(all, imageTable(all.GetImages()...))
 }
 
 func imageTable(images ...*blixardv1.Image) output.Table {
-	t := output.Table{Head: []string{"NAME", "DIGEST", "SIZE", "NODES", "USED BY", "AGE"}}
+	table := output.Table{Head: []string{"NAME", "DIGEST", "SIZE", "NODES", "USED BY", "AGE"}}
 	for _, image := range images {
 		id := "sha256:" + image.GetUid()
-		names := strings.Join(imageNames(image), ", ")
-		t.AddRow(cmp.Or(image.GetName(), id), names, id, output.Bytes(image.GetSpec().GetSizeBytes()),
-			fmt.Sprint(len(image.GetStatus().GetNodes())), imageUsersText(image.GetStatus()), output.Age(image.GetCreateTime()))
+		table.AddRow(cmp.Or(image.GetName(), id),
+			strings.Join(imageNames(image), ", "),
+			id,
+			output.Bytes(image.GetSpec().GetSizeBytes()),
+			fmt.Sprint(len(image.GetStatus().GetNodes())),
+			imageUsersText(image.GetStatus()),
+			output.Age(image.GetCreateTime()),
+		)
 	}
-	return t
+	return table
 }
 
 func imageUsersText(status *blixardv1.ImageStatus) string {
@@ -134,30 +153,38 @@ func (c *imageInspectCmd) Run(s *session.Session) error {
 	if c.Format != "" {
 		return docker.Inspect(s, []string{c.Name}, c.Format, func(name string) (any, error) { return docker.InspectImage(s, name) })
 	}
+
 	image, err := s.GetImage(c.Name)
 	if err != nil {
 		return err
 	}
-	t := output.Table{Head: []string{"FIELD", "VALUE"}}
+	return s.Print(image, imageDetails(image))
+}
+
+// imageDetails returns a table with a row for each field that an image has.
+func imageDetails(image *blixardv1.Image) output.Table {
+	table := output.Table{Head: []string{"FIELD", "VALUE"}}
 	row := func(name, value string) {
 		if value != "" {
-			t.Rows = append(t.Rows, []string{name, value})
+			table.Rows = append(table.Rows, []string{name, value})
 		}
 	}
-	o := image.GetSpec().GetContainer()
+
 	row("name", strings.Join(imageNames(image), ", "))
 	row("digest", "sha256:"+image.GetUid())
 	row("size", output.Bytes(image.GetSpec().GetSizeBytes()))
 	row("nodes", strings.Join(image.GetStatus().GetNodes(), ", "))
 	row("used by", strings.Join(image.GetStatus().GetVms(), ", "))
-	row("entry point", strings.Join(o.GetEntrypoint(), " "))
-	row("command", strings.Join(o.GetCommand(), " "))
-	row("user", o.GetUser())
-	row("directory", o.GetWorkingDir())
-	row("stop signal", o.GetStopSignal())
-	row("architecture", o.GetArchitecture())
-	row("volumes", strings.Join(o.GetVolumes(), ", "))
-	return s.Print(image, t)
+
+	container := image.GetSpec().GetContainer()
+	row("entry point", strings.Join(container.GetEntrypoint(), " "))
+	row("command", strings.Join(container.GetCommand(), " "))
+	row("user", container.GetUser())
+	row("directory", container.GetWorkingDir())
+	row("stop signal", container.GetStopSignal())
+	row("architecture", container.GetArchitecture())
+	row("volumes", strings.Join(container.GetVolumes(), ", "))
+	return table
 }
 
 type imagePruneCmd struct {
@@ -166,36 +193,38 @@ type imagePruneCmd struct {
 }
 
 func (c *imagePruneCmd) Run(s *session.Session) error {
-	all, err := s.ListImages(false)
+	all, err := s.ListImages(freshRead)
 	if err != nil {
 		return err
 	}
+
 	var deleted []*blixardv1.Image
-	for _, i := range all.GetImages() {
-		if i.GetStatus().GetUseCount() > 0 || !c.All && i.GetSpec().GetContainer() == nil {
+	for _, image := range all.GetImages() {
+		isSelected := c.All || image.GetSpec().GetContainer() != nil
+		if !isSelected || image.GetStatus().GetUseCount() > 0 {
 			continue
 		}
+
 		err := s.RunChange(func(id string) error {
-			_, err := s.API.Image.DeleteImage(s.Context(), &blixardv1.DeleteImageRequest{RequestId: id, Name: "sha256:" + i.GetUid()})
+			_, err := s.API.Image.DeleteImage(s.Context(), &blixardv1.DeleteImageRequest{RequestId: id, Name: "sha256:" + image.GetUid()})
 			return err
 		})
-		switch connect.CodeOf(err) {
-		case connect.CodeFailedPrecondition, connect.CodeNotFound: // in use or deleted since the listing
-		default:
-			if err != nil {
-				return err
-			}
-			deleted = append(deleted, i)
+		if code := connect.CodeOf(err); code == connect.CodeFailedPrecondition || code == connect.CodeNotFound {
+			continue // in use or deleted since the listing
 		}
+		if err != nil {
+			return err
+		}
+		deleted = append(deleted, image)
 	}
 	return s.Print(&blixardv1.ListImagesResponse{Images: deleted}, imageTable(deleted...))
 }
 
 // imageNames returns all names of an image.
-func imageNames(i *blixardv1.Image) []string {
-	names := i.GetSpec().GetContainer().GetReferences()
-	if i.GetName() != "" {
-		names = append([]string{i.GetName()}, names...)
+func imageNames(image *blixardv1.Image) []string {
+	names := image.GetSpec().GetContainer().GetReferences()
+	if image.GetName() != "" {
+		names = append([]string{image.GetName()}, names...)
 	}
 	return names
 }

@@ -40,16 +40,21 @@ func (c *kernelSetCmd) Run(s *session.Session) error {
 }
 
 func kernelTable(kernels ...*blixardv1.GuestKernel) output.Table {
-	t := output.Table{Head: []string{"VERSION", "NEW VMS", "KERNEL", "INITRD", "AGE"}}
-	for i, k := range kernels {
+	table := output.Table{Head: []string{"VERSION", "NEW VMS", "KERNEL", "INITRD", "AGE"}}
+	for i, kernel := range kernels {
 		used := ""
-		if k.GetPinned() {
+		if kernel.GetPinned() {
 			used = "yes (pinned)"
 		} else if i == 0 {
 			used = "yes (newest)"
 		}
-		t.AddRow(k.GetVersion(), k.GetVersion(), used, output.Bytes(k.GetKernel().GetSizeBytes()), output.Bytes(k.GetInitrd().GetSizeBytes()),
-			output.Age(k.GetCreateTime()))
+		table.AddRow(kernel.GetVersion(),
+			kernel.GetVersion(),
+			used,
+			output.Bytes(kernel.GetKernel().GetSizeBytes()),
+			output.Bytes(kernel.GetInitrd().GetSizeBytes()),
+			output.Age(kernel.GetCreateTime()),
+		)
 	}
-	return t
+	return table
 }

@@ -47,6 +47,7 @@ func (c *secretCreateCmd) Run(t *output.Terminal, open session.Opener) error {
 	if strings.Contains(c.Name, "=") { // the server's error and its log would repeat the name
 		return failure.Usagef("the value of a secret can't be an argument: use 'blixard secret create NAME FILE', or - for standard input")
 	}
+
 	value, err := c.readValue(t)
 	if err != nil {
 		return err
@@ -55,22 +56,25 @@ func (c *secretCreateCmd) Run(t *output.Terminal, open session.Opener) error {
 	if err != nil {
 		return err
 	}
+
 	request := &blixardv1.CreateSecretRequest{Name: c.Name, Spec: &blixardv1.SecretSpec{Value: value}, Replace: c.Replace}
 	request.Labels, request.Annotations = docker.ParseLabels(c.Label)
 	return s.RunChange(func(id string) error {
 		request.RequestId = id
-		r, err := s.API.Secret.CreateSecret(s.Context(), request)
+		secret, err := s.API.Secret.CreateSecret(s.Context(), request)
 		if err != nil {
 			return err
 		}
-		table := secretTable(r)
-		if bytes.IndexByte(value, '\n') == len(value)-1 {
+
+		table := secretTable(secret)
+		isOneLineWithNewline := bytes.IndexByte(value, '\n') == len(value)-1
+		if isOneLineWithNewline {
 			table.Notes = append(table.Notes, "The value ends with a newline, which VMs get, too. printf writes none.")
 		}
-		if vms := r.GetStatus().GetVms(); len(vms) > 0 {
+		if vms := secret.GetStatus().GetVms(); len(vms) > 0 {
 			table.Notes = append(table.Notes, "A running VM keeps the value of its start, until: blixard restart "+strings.Join(vms, " "))
 		}
-		return s.Print(r, table)
+		return s.Print(secret, table)
 	})
 }
 
@@ -80,27 +84,35 @@ func (c *secretCreateCmd) readValue(t *output.Terminal) ([]byte, error) {
 	if c.File != "-" {
 		f, err := os.Open(c.File)
 		if err != nil {
-			return nil, &failure.Failure{Code: failure.ExitUsage, What: "can't read the file with the value of " + c.Name, Why: err.(*os.PathError).Err.Error(),
-				Next: "name a file, or type the value at the prompt of 'blixard secret create " + c.Name + "'"}
+			return nil, &failure.Failure{
+				Code: failure.ExitUsage,
+				What: "can't read the file with the value of " + c.Name,
+				Why:  err.(*os.PathError).Err.Error(),
+				Next: "name a file, or type the value at the prompt of 'blixard secret create " + c.Name + "'",
+			}
 		}
 		defer f.Close()
 		in = f
 	}
+
 	if output.IsTerminal(in) {
 		fmt.Fprintf(t.Err, "Value of %s: ", c.Name)
 		defer fmt.Fprintln(t.Err)
 		return term.ReadPassword(int(in.(*os.File).Fd()))
 	}
+
+	// With one byte more than the limit, a value that is too long is rejected instead of being cut off.
 	return io.ReadAll(io.LimitReader(in, vmspec.MaxSecretBytes+1))
 }
 
 func secretTable(list ...*blixardv1.Secret) output.Table {
-	t := output.Table{Head: []string{"NAME", "USED BY", "UPDATED", "AGE"}}
-	for _, r := range list {
-		st := r.GetStatus()
-		t.AddRow(r.GetName(), r.GetName(), strings.Join(st.GetVms(), ","), output.Age(st.GetUpdateTime()), output.Age(r.GetCreateTime()))
+	table := output.Table{Head: []string{"NAME", "USED BY", "UPDATED", "AGE"}}
+	for _, secret := range list {
+		status := secret.GetStatus()
+		users := strings.Join(status.GetVms(), ",")
+		table.AddRow(secret.GetName(), secret.GetName(), users, output.Age(status.GetUpdateTime()), output.Age(secret.GetCreateTime()))
 	}
-	return t
+	return table
 }
 
 type secretListCmd struct {
@@ -123,7 +135,7 @@ type secretDeleteCmd struct {
 func (c *secretDeleteCmd) Run(s *session.Session) error {
 	return s.ChangeEach(c.Names, func(name string) error {
 		return s.RunChange(func(id string) error {
-			r, err := s.API.Secret.DeleteSecret(s.Context(), &blixardv1.DeleteSecretRequest{RequestId: id, Name: name})
+			secret, err := s.API.Secret.DeleteSecret(s.Context(), &blixardv1.DeleteSecretRequest{RequestId: id, Name: name})
 			if err != nil {
 				return err
 			}
@@ -131,7 +143,7 @@ func (c *secretDeleteCmd) Run(s *session.Session) error {
 				fmt.Fprintf(s.Out, "Secret %s is deleted\n", name)
 				return nil
 			}
-			return s.Print(r, secretTable(r))
+			return s.Print(secret, secretTable(secret))
 		})
 	})
 }

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -27,31 +26,55 @@ type snapshotCreateCmd struct {
 }
 
 func (c *snapshotCreateCmd) Run(s *session.Session) error {
-	stamp := time.Now().UTC().Format("-20060102-150405")
-	name := cmp.Or(c.Name, c.VM[:min(len(c.VM), 63-len(stamp))]+stamp)
+	name := c.Name
+	if name == "" {
+		name = defaultSnapshotName(c.VM, time.Now())
+	}
+
 	return s.RunChange(func(id string) error {
 		snapshot, err := s.API.Snapshot.CreateSnapshot(s.Context(), &blixardv1.CreateSnapshotRequest{RequestId: id, Name: name, Vm: c.VM})
 		if err != nil {
 			return err
 		}
-		if s.Flags.Wait {
-			if snapshot, err = s.SnapshotWait(snapshot, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING).Await(s); err != nil {
-				return err
-			}
-			switch {
-			case snapshot == nil:
-				return &failure.Failure{Code: failure.ExitConflict, What: "the snapshot " + name + " is gone", Why: session.GoneReason}
-			case snapshot.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY:
-				return &failure.Failure{
-					Code: failure.ExitError,
-					What: "no snapshot of the VM " + c.VM + " was taken",
-					Why:  snapshot.GetStatus().GetMessage(),
-					Next: "blixard snapshot delete " + name + ", and try again",
-				}
-			}
+		if !s.Flags.Wait {
+			return showSnapshot(s, snapshot)
+		}
+
+		snapshot, err = s.SnapshotWait(snapshot, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING).Await(s)
+		if err != nil {
+			return err
+		}
+		if err := c.checkTaken(name, snapshot); err != nil {
+			return err
 		}
 		return showSnapshot(s, snapshot)
 	})
+}
+
+// defaultSnapshotName returns the name of a VM, shortened if necessary, and the time.
+func defaultSnapshotName(vm string, now time.Time) string {
+	const maxNameLength = 63
+	stamp := now.UTC().Format("-20060102-150405")
+	if room := maxNameLength - len(stamp); len(vm) > room {
+		vm = vm[:room]
+	}
+	return vm + stamp
+}
+
+// checkTaken returns an error unless a snapshot is ready after the wait. snapshot is nil if it was deleted.
+func (c *snapshotCreateCmd) checkTaken(name string, snapshot *blixardv1.Snapshot) error {
+	if snapshot == nil {
+		return &failure.Failure{Code: failure.ExitConflict, What: "the snapshot " + name + " is gone", Why: session.GoneReason}
+	}
+	if snapshot.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY {
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "no snapshot of the VM " + c.VM + " was taken",
+			Why:  snapshot.GetStatus().GetMessage(),
+			Next: "blixard snapshot delete " + name + ", and try again",
+		}
+	}
+	return nil
 }
 
 func showSnapshot(s *session.Session, snapshot *blixardv1.Snapshot) error {
@@ -59,25 +82,38 @@ func showSnapshot(s *session.Session, snapshot *blixardv1.Snapshot) error {
 }
 
 func snapshotTable(list ...*blixardv1.Snapshot) output.Table {
-	t := output.Table{Head: []string{"NAME", "VM", "STATE", "SIZE", "PAUSED", "NODE", "AGE"}, Wide: []string{"UID", "HYPERVISOR", "SHA256"}}
+	const mib = 1 << 20
+	table := output.Table{
+		Head: []string{"NAME", "VM", "STATE", "SIZE", "PAUSED", "NODE", "AGE"},
+		Wide: []string{"UID", "HYPERVISOR", "SHA256"},
+	}
 	for _, snapshot := range list {
-		st := snapshot.GetStatus()
+		status := snapshot.GetStatus()
 		size := "-"
 		paused := "-"
-		if st.GetPause() != nil {
-			size = fmt.Sprintf("%d MiB", (st.GetSizeBytes()+1<<20-1)>>20)
-			paused = fmt.Sprintf("%d ms", st.GetPause().AsDuration().Milliseconds())
+		if status.GetPause() != nil {
+			size = fmt.Sprintf("%d MiB", (status.GetSizeBytes()+mib-1)/mib) // rounded up
+			paused = fmt.Sprintf("%d ms", status.GetPause().AsDuration().Milliseconds())
 		}
-		t.AddRow(snapshot.GetName(),
-			snapshot.GetName(), snapshot.GetSpec().GetVm(), output.KebabCase(st.GetPhase().String(), "SNAPSHOT_PHASE_"), size, paused, st.GetNode(),
+		hypervisor := output.KebabCase(status.GetHypervisor().String(), "HYPERVISOR_")
+
+		table.AddRow(snapshot.GetName(),
+			snapshot.GetName(),
+			snapshot.GetSpec().GetVm(),
+			output.KebabCase(status.GetPhase().String(), "SNAPSHOT_PHASE_"),
+			size,
+			paused,
+			status.GetNode(),
 			output.Age(snapshot.GetCreateTime()),
-			snapshot.GetUid(), strings.TrimSpace(output.KebabCase(st.GetHypervisor().String(), "HYPERVISOR_")+" "+st.GetHypervisorVersion()), st.GetDigest(),
+			snapshot.GetUid(),
+			strings.TrimSpace(hypervisor+" "+status.GetHypervisorVersion()),
+			status.GetDigest(),
 		)
-		if st.GetMessage() != "" {
-			t.Notes = append(t.Notes, snapshot.GetName()+": "+st.GetMessage())
+		if status.GetMessage() != "" {
+			table.Notes = append(table.Notes, snapshot.GetName()+": "+status.GetMessage())
 		}
 	}
-	return t
+	return table
 }
 
 type snapshotGetCmd struct {
@@ -112,23 +148,25 @@ type snapshotDeleteCmd struct {
 
 func (c *snapshotDeleteCmd) Run(s *session.Session) error {
 	question := "Delete the snapshot " + c.Names[0] + "?"
-	if k := len(c.Names); k > 1 {
-		question = fmt.Sprintf("Delete %d snapshots?", k)
+	if len(c.Names) > 1 {
+		question = fmt.Sprintf("Delete %d snapshots?", len(c.Names))
 	}
 	if err := s.Confirm(question); err != nil {
 		return err
 	}
+
 	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
-		r, err := s.API.Snapshot.DeleteSnapshot(s.Context(), &blixardv1.DeleteSnapshotRequest{RequestId: id, Name: name})
+		snapshot, err := s.API.Snapshot.DeleteSnapshot(s.Context(), &blixardv1.DeleteSnapshotRequest{RequestId: id, Name: name})
 		if err != nil {
 			return nil, err
 		}
-		w := s.SnapshotWait(r, "snapshot delete", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_DELETING)
-		return w.Change(func(complete bool) output.Result {
+
+		wait := s.SnapshotWait(snapshot, "snapshot delete", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_DELETING)
+		return wait.Change(func(complete bool) output.Result {
 			if complete && s.Format.IsTable() {
 				return output.Result{Text: fmt.Sprintf("Snapshot %s is deleted\n", name)}
 			}
-			return output.Result{Message: r, Table: snapshotTable(r)}
+			return output.Result{Message: snapshot, Table: snapshotTable(snapshot)}
 		}), nil
 	})
 }

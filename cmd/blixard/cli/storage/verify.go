@@ -40,9 +40,9 @@ func (c *volumeVerifyCmd) Run(s *session.Session) error {
 }
 
 // showResult prints a verified volume. It returns an error unless each copy that was to be compared is equal to the writer's.
-func (c *volumeVerifyCmd) showResult(s *session.Session, begun *blixardv1.Replication, v *blixardv1.Volume) error {
-	r := v.Status.Replication
-	table := volumeDetails(v)
+func (c *volumeVerifyCmd) showResult(s *session.Session, begun *blixardv1.Replication, volume *blixardv1.Volume) error {
+	replication := volume.Status.Replication
+	table := volumeDetails(volume)
 
 	var differing, skipped []string
 	for _, before := range begun.Copies {
@@ -50,31 +50,35 @@ func (c *volumeVerifyCmd) showResult(s *session.Session, begun *blixardv1.Replic
 			continue
 		}
 
-		after := copyOn(r, before.Node)
+		after := copyOn(replication, before.Node)
 		wasCompared := after.GetVerifyTime() != nil && !proto.Equal(after.VerifyTime, before.VerifyTime)
 		switch {
 		case !wasCompared:
 			skipped = append(skipped, "the copy on "+before.Node+" was not compared, because it has fallen out of sync or become the writer")
 		case len(after.Differences) > 0:
-			differing = append(differing, "the copy on "+after.Node+" "+vmview.DifferenceText(r, after))
+			differing = append(differing, "the copy on "+after.Node+" "+vmview.DifferenceText(replication, after))
 		default:
-			table.Notes = append(table.Notes, fmt.Sprintf("The copy of %s on %s is equal to the writer on %s", c.Name, after.Node, v.Status.Node))
+			table.Notes = append(table.Notes, fmt.Sprintf("The copy of %s on %s is equal to the writer on %s", c.Name, after.Node, volume.Status.Node))
 		}
 	}
 
 	switch {
 	case len(differing) > 0:
 		return &failure.Failure{
-			Code: failure.ExitError, What: "the copies of volume " + c.Name + " differ", Why: strings.Join(slices.Concat(differing, skipped), "; "),
+			Code: failure.ExitError,
+			What: "the copies of volume " + c.Name + " differ",
+			Why:  strings.Join(slices.Concat(differing, skipped), "; "),
 			Next: "check the disks of these hosts, and keep one version with 'blixard volume repair " + c.Name + " --from HOST'",
 		}
 	case len(skipped) > 0:
 		return &failure.Failure{
-			Code: failure.ExitConflict, What: "volume " + c.Name + " was not verified completely", Why: strings.Join(skipped, "; "),
+			Code: failure.ExitConflict,
+			What: "volume " + c.Name + " was not verified completely",
+			Why:  strings.Join(skipped, "; "),
 			Next: "try again when 'blixard volume get " + c.Name + "' shows that the copies are in sync",
 		}
 	}
-	return s.Print(v, table)
+	return s.Print(volume, table)
 }
 
 type volumeRepairCmd struct {
@@ -91,7 +95,9 @@ func (c *volumeRepairCmd) Run(s *session.Session) error {
 	consequence := c.describeConsequence(before)
 	if !s.Yes && !s.IsInteractive() {
 		return &failure.Failure{
-			Code: failure.ExitUsage, What: "volume " + c.Name + " was not repaired", Why: consequence,
+			Code: failure.ExitUsage,
+			What: "volume " + c.Name + " was not repaired",
+			Why:  consequence,
 			Next: fmt.Sprintf("to accept that, run 'blixard volume repair %s --from %s --yes'", c.Name, c.From),
 		}
 	}
@@ -109,7 +115,8 @@ func (c *volumeRepairCmd) Run(s *session.Session) error {
 			return showVolume(s, begun)
 		}
 
-		ended, err := awaitReplication(s, "repair", begun, func(r *blixardv1.Replication) bool { return r.GetRepairFrom() == c.From })
+		isRepairing := func(r *blixardv1.Replication) bool { return r.GetRepairFrom() == c.From }
+		ended, err := awaitReplication(s, "repair", begun, isRepairing)
 		if err != nil {
 			return err
 		}
@@ -118,20 +125,20 @@ func (c *volumeRepairCmd) Run(s *session.Session) error {
 }
 
 // describeConsequence returns what the repair of a volume changes, as a clause.
-func (c *volumeRepairCmd) describeConsequence(v *blixardv1.Volume) string {
-	r := v.Status.Replication
-	source := copyOn(r, c.From)
+func (c *volumeRepairCmd) describeConsequence(volume *blixardv1.Volume) string {
+	replication := volume.Status.Replication
+	source := copyOn(replication, c.From)
 	if !source.GetInSync() {
-		return fmt.Sprintf("the blocks that %s can't read would get the version of %s, which may be outdated", v.Status.Node, c.From)
+		return fmt.Sprintf("the blocks that %s can't read would get the version of %s, which may be outdated", volume.Status.Node, c.From)
 	}
 
-	consequence := fmt.Sprintf("the regions that differ would be saved and overwritten on %s", strings.Join(c.overwrittenHosts(r), " and "))
+	consequence := fmt.Sprintf("the regions that differ would be saved and overwritten on %s", strings.Join(c.overwrittenHosts(replication), " and "))
 	if len(source.Differences) == 0 {
 		return consequence
 	}
 
 	guest := "the VM that writes the volume"
-	if users := v.Status.Users; len(users) == 1 {
+	if users := volume.Status.Users; len(users) == 1 {
 		guest = users[0].Vm
 	}
 	return consequence + ", and " + guest + " would restart if it is running"
@@ -150,37 +157,42 @@ func (c *volumeRepairCmd) overwrittenHosts(r *blixardv1.Replication) (hosts []st
 }
 
 // showResult prints a repaired volume, or returns an error if the repair was cancelled.
-func (c *volumeRepairCmd) showResult(s *session.Session, before *blixardv1.Replication, v *blixardv1.Volume) error {
-	r := v.Status.Replication
-	stillDiffers := func(was *blixardv1.VolumeCopy) bool {
-		return was.InSync && len(copyOn(r, was.Node).GetDifferences()) > 0
+func (c *volumeRepairCmd) showResult(s *session.Session, before *blixardv1.Replication, volume *blixardv1.Volume) error {
+	after := volume.Status.Replication
+	stillDiffers := func(old *blixardv1.VolumeCopy) bool {
+		return old.InSync && len(copyOn(after, old.Node).GetDifferences()) > 0
 	}
-	hasOtherWriter := v.Status.Node != before.Copies[0].Node
-	if hasOtherWriter || !copyOn(r, c.From).GetInSync() || slices.ContainsFunc(before.Copies, stillDiffers) {
+	hasOtherWriter := volume.Status.Node != before.Copies[0].Node // the first copy is the writer's
+	isSourceInSync := copyOn(after, c.From).GetInSync()
+	hasDifferences := slices.ContainsFunc(before.Copies, stillDiffers)
+	if hasOtherWriter || !isSourceInSync || hasDifferences {
 		return &failure.Failure{
-			Code: failure.ExitConflict, What: fmt.Sprintf("volume %s was not repaired completely from %s", c.Name, c.From),
-			Why:  "its copies are " + vmview.CopiesText(v.Status.Node, r),
+			Code: failure.ExitConflict,
+			What: fmt.Sprintf("volume %s was not repaired completely from %s", c.Name, c.From),
+			Why:  "its copies are " + vmview.CopiesText(volume.Status.Node, after),
 			Next: "'blixard events' shows the reason; try again when the copies are in sync",
 		}
 	}
 
-	table := volumeDetails(v)
+	table := volumeDetails(volume)
 	if hosts := c.overwrittenHosts(before); len(hosts) > 0 {
 		table.Notes = append(table.Notes, fmt.Sprintf("Each region that was overwritten is saved on %s: blixard disk list --orphaned", strings.Join(hosts, " and ")))
 	}
-	return s.Print(v, table)
+	return s.Print(volume, table)
 }
 
 // awaitReplication returns a volume once isBusy is false for its copies.
-func awaitReplication(s *session.Session, what string, v *blixardv1.Volume, isBusy func(*blixardv1.Replication) bool) (*blixardv1.Volume, error) {
-	s.ExtendTimeout(verifyTimeout)
-	return volumeWait(s, what, v, func(v *blixardv1.Volume) (bool, error) {
-		switch v.GetStatus().GetPhase() {
+func awaitReplication(s *session.Session, what string, volume *blixardv1.Volume, isBusy func(*blixardv1.Replication) bool) (*blixardv1.Volume, error) {
+	done := func(current *blixardv1.Volume) (bool, error) {
+		switch current.GetStatus().GetPhase() {
 		case blixardv1.VolumePhase_VOLUME_PHASE_UNSPECIFIED, blixardv1.VolumePhase_VOLUME_PHASE_DELETING, blixardv1.VolumePhase_VOLUME_PHASE_LOST:
-			return volumeReady(v) // which explains these phases
+			return volumeReady(current) // which explains these phases
 		}
-		return !isBusy(v.Status.Replication), nil
-	}).Await(s)
+		return !isBusy(current.Status.Replication), nil
+	}
+
+	s.ExtendTimeout(verifyTimeout)
+	return volumeWait(s, what, volume, done).Await(s)
 }
 
 func isVerifying(r *blixardv1.Replication) bool {

@@ -48,17 +48,16 @@ type volumeCreateCmd struct {
 }
 
 func (c *volumeCreateCmd) Run(s *session.Session) error {
-	spec := &blixardv1.VolumeSpec{SizeBytes: draft.NewVolumeBytes}
-	draft.SetIfGiven(&spec.SizeBytes, (*uint64)(c.Size))
-	if err := cmp.Or(draft.EnumFlag(&spec.Format, "--format", c.Format), draft.CopiesFlag(&spec.Copies, "--copies", c.Copies)); err != nil {
+	request, err := c.newRequest()
+	if err != nil {
 		return err
 	}
-	request := &blixardv1.CreateVolumeRequest{Name: cmp.Or(c.Name, fmt.Sprintf("volume-%012x", rand.Uint64()>>16)), Spec: spec, Node: c.Host}
-	request.Labels, request.Annotations = docker.ParseLabels(c.Label)
+
 	return s.RunChange(func(id string) error {
 		request.RequestId = id
-		r, err := s.API.Volume.CreateVolume(s.Context(), request)
+		volume, err := s.API.Volume.CreateVolume(s.Context(), request)
 		if connect.CodeOf(err) == connect.CodeAlreadyExists && c.Name != "" {
+			// If the existing volume can't be read, or is being deleted, the refusal is the result.
 			old, _ := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
 			if old != nil && old.GetStatus().GetPhase() != blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
 				return c.showExisting(s, request, old)
@@ -67,8 +66,27 @@ func (c *volumeCreateCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
-		return awaitCopiesAndShow(s, "create", r)
+		return awaitCopiesAndShow(s, "create", volume)
 	})
+}
+
+// newRequest checks the flags, and returns the request without its id.
+func (c *volumeCreateCmd) newRequest() (*blixardv1.CreateVolumeRequest, error) {
+	spec := &blixardv1.VolumeSpec{SizeBytes: draft.NewVolumeBytes}
+	draft.SetIfGiven(&spec.SizeBytes, (*uint64)(c.Size))
+	if err := draft.EnumFlag(&spec.Format, "--format", c.Format); err != nil {
+		return nil, err
+	}
+	if err := draft.CopiesFlag(&spec.Copies, "--copies", c.Copies); err != nil {
+		return nil, err
+	}
+
+	request := &blixardv1.CreateVolumeRequest{Name: c.Name, Spec: spec, Node: c.Host}
+	if request.Name == "" {
+		request.Name = fmt.Sprintf("volume-%012x", rand.Uint64N(1<<48)) // 12 hexadecimal digits
+	}
+	request.Labels, request.Annotations = docker.ParseLabels(c.Label)
+	return request, nil
 }
 
 // showExisting prints a volume that has the requested name, or returns an error if it differs from a flag.
@@ -77,21 +95,26 @@ func (c *volumeCreateCmd) showExisting(s *session.Session, want *blixardv1.Creat
 		return &failure.Failure{Code: failure.ExitConflict, What: "the volume " + c.Name + " already exists", Why: why, Next: next}
 	}
 	const rename = "choose another name, or remove the flag"
+
 	format := cmp.Or(old.Spec.GetFormat(), blixardv1.VolumeFormat_VOLUME_FORMAT_RAW)
 	copies := cmp.Or(old.Spec.GetCopies(), 1)
 	size := old.Spec.GetSizeBytes()
 	host := old.Status.GetNode()
 	switch {
 	case c.Size != nil && want.Spec.SizeBytes != size:
-		return refuse("--size differs from its size, "+output.Size(size), rename+"; 'blixard volume grow "+c.Name+" --size SIZE' enlarges it")
+		grow := "'blixard volume grow " + c.Name + " --size SIZE' enlarges it"
+		return refuse("--size differs from its size, "+output.Size(size), rename+"; "+grow)
 	case c.Copies != nil && *c.Copies != copies:
-		return refuse(fmt.Sprint("--copies differs from its copies, ", copies), fmt.Sprintf("blixard volume update %s --copies %d", c.Name, *c.Copies))
+		update := fmt.Sprintf("blixard volume update %s --copies %d", c.Name, *c.Copies)
+		return refuse(fmt.Sprint("--copies differs from its copies, ", copies), update)
 	case c.Format != "" && want.Spec.Format != format:
 		return refuse("--format differs from its format, "+output.KebabCase(format.String(), "VOLUME_FORMAT_"), rename)
 	case c.Host != "" && c.Host != host:
 		return refuse("--host differs from its host, "+cmp.Or(host, "which is not chosen yet"), rename)
 	}
-	if len(c.Label) > 0 && !(maps.Equal(want.Labels, old.Labels) && maps.Equal(want.Annotations, old.Annotations)) {
+
+	hasSameLabels := maps.Equal(want.Labels, old.Labels) && maps.Equal(want.Annotations, old.Annotations)
+	if len(c.Label) > 0 && !hasSameLabels {
 		fmt.Fprintf(s.Err, "Warning: the volume %s already exists, and keeps its labels.\n", c.Name)
 	}
 	return showVolume(s, old)
@@ -125,42 +148,61 @@ type volumeRecoverCmd struct {
 const recoverTimeout = 30 * time.Hour
 
 func (c *volumeRecoverCmd) Run(s *session.Session) error {
-	v, err := s.API.Volume.RecoverVolume(s.Context(), &blixardv1.RecoverVolumeRequest{Name: c.Name, Node: c.From, ValidateOnly: true})
+	before, err := s.API.Volume.RecoverVolume(s.Context(), &blixardv1.RecoverVolumeRequest{Name: c.Name, Node: c.From, ValidateOnly: true})
 	if err != nil {
 		return err
 	}
+
 	if !s.Yes && !s.IsInteractive() {
-		return &failure.Failure{Code: failure.ExitUsage, What: "volume " + c.Name + " was not recovered",
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "volume " + c.Name + " was not recovered",
 			Why:  "the writes that the copy on " + c.From + " lacks would be lost",
-			Next: fmt.Sprintf("to accept that, run 'blixard volume recover %s --from %s --yes'", c.Name, c.From)}
+			Next: fmt.Sprintf("to accept that, run 'blixard volume recover %s --from %s --yes'", c.Name, c.From),
+		}
 	}
-	if err := s.Confirm(fmt.Sprintf("Continue with the copy of volume %s on %s? The writes that it lacks are lost.", c.Name, c.From)); err != nil {
+	question := fmt.Sprintf("Continue with the copy of volume %s on %s? The writes that it lacks are lost.", c.Name, c.From)
+	if err := s.Confirm(question); err != nil {
 		return err
 	}
+
 	return s.RunChange(func(id string) error {
-		v, err := s.API.Volume.RecoverVolume(s.Context(), &blixardv1.RecoverVolumeRequest{RequestId: id, Name: c.Name, Uid: v.Uid, Node: c.From})
-		if err == nil && s.Flags.Wait {
-			s.ExtendTimeout(recoverTimeout)
-			v, err = volumeWait(s, "recover", v, c.isRecovered).Await(s)
-		}
+		request := &blixardv1.RecoverVolumeRequest{RequestId: id, Name: c.Name, Uid: before.Uid, Node: c.From}
+		begun, err := s.API.Volume.RecoverVolume(s.Context(), request)
 		if err != nil {
 			return err
 		}
-		return showVolume(s, v)
+		if !s.Flags.Wait {
+			return showVolume(s, begun)
+		}
+
+		s.ExtendTimeout(recoverTimeout)
+		ended, err := volumeWait(s, "recover", begun, c.isRecovered).Await(s)
+		if err != nil {
+			return err
+		}
+		return showVolume(s, ended)
 	})
 }
 
-func (c *volumeRecoverCmd) isRecovered(v *blixardv1.Volume) (bool, error) {
-	switch st := v.GetStatus(); {
-	case v == nil:
-		return volumeReady(v)
-	case st.GetReplication().GetRecoverFrom() == c.From:
+// isRecovered reports whether the chosen host has become the writer. It returns an error if the recovery
+// has ended otherwise.
+func (c *volumeRecoverCmd) isRecovered(volume *blixardv1.Volume) (bool, error) {
+	status := volume.GetStatus()
+	switch {
+	case volume == nil:
+		return volumeReady(nil) // which explains that the volume is gone
+	case status.GetReplication().GetRecoverFrom() == c.From:
 		return false, nil
-	case st.GetNode() == c.From:
+	case status.GetNode() == c.From:
 		return true, nil
 	}
-	return false, &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("volume %s was not recovered from %s", c.Name, c.From),
-		Why: "its copies have changed during the wait: " + vmview.CopiesText(v.Status.Node, v.Status.Replication), Next: "blixard volume get " + c.Name}
+	return false, &failure.Failure{
+		Code: failure.ExitConflict,
+		What: fmt.Sprintf("volume %s was not recovered from %s", c.Name, c.From),
+		Why:  "its copies have changed during the wait: " + vmview.CopiesText(status.Node, status.Replication),
+		Next: "blixard volume get " + c.Name,
+	}
 }
 
 type volumeGrowCmd struct {
@@ -171,7 +213,9 @@ type volumeGrowCmd struct {
 func (c *volumeGrowCmd) Run(s *session.Session) error {
 	return s.RunChange(func(id string) error {
 		r, err := s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{
-			RequestId: id, Name: c.Name, Spec: &blixardv1.VolumeSpec{SizeBytes: uint64(c.Size)},
+			RequestId: id,
+			Name:      c.Name,
+			Spec:      &blixardv1.VolumeSpec{SizeBytes: uint64(c.Size)},
 		})
 		if err != nil {
 			return err
@@ -186,11 +230,11 @@ type volumeDeleteCmd struct {
 }
 
 func (c *volumeDeleteCmd) Run(s *session.Session) error {
-	what := "Delete volume " + c.Names[0] + " and its content?"
-	if k := len(c.Names); k > 1 {
-		what = fmt.Sprintf("Delete %d volumes and their content?", k)
+	question := "Delete volume " + c.Names[0] + " and its content?"
+	if len(c.Names) > 1 {
+		question = fmt.Sprintf("Delete %d volumes and their content?", len(c.Names))
 	}
-	if err := s.Confirm(what); err != nil {
+	if err := s.Confirm(question); err != nil {
 		return err
 	}
 	return deleteVolumes(s, c.Names, nil, c.Force)
@@ -199,18 +243,22 @@ func (c *volumeDeleteCmd) Run(s *session.Session) error {
 // deleteVolumes deletes volumes. A name that is in uids must have that uid.
 func deleteVolumes(s *session.Session, names []string, uids map[string]string, mayBeMissing bool) error {
 	return s.ChangeAll(names, nil, func(id, name string) (*session.Change, error) {
-		r, err := s.API.Volume.DeleteVolume(s.Context(), &blixardv1.DeleteVolumeRequest{RequestId: id, Name: name, Uid: uids[name]})
+		volume, err := s.API.Volume.DeleteVolume(s.Context(), &blixardv1.DeleteVolumeRequest{RequestId: id, Name: name, Uid: uids[name]})
 		if mayBeMissing && connect.CodeOf(err) == connect.CodeNotFound {
-			return session.Completed(output.Result{Message: &blixardv1.Volume{Name: name}, Text: "Volume " + name + " does not exist\n"}), nil
-		} else if err != nil {
+			missing := output.Result{Message: &blixardv1.Volume{Name: name}, Text: "Volume " + name + " does not exist\n"}
+			return session.Completed(missing), nil
+		}
+		if err != nil {
 			return nil, err
 		}
-		w := volumeWait(s, "delete", r, func(v *blixardv1.Volume) (bool, error) { return v == nil, nil })
-		return w.Change(func(complete bool) output.Result {
+
+		isGone := func(current *blixardv1.Volume) (bool, error) { return current == nil, nil }
+		wait := volumeWait(s, "delete", volume, isGone)
+		return wait.Change(func(complete bool) output.Result {
 			if complete && s.Format.IsTable() {
 				return output.Result{Text: fmt.Sprintf("Volume %s is deleted\n", name)}
 			}
-			return output.Result{Message: r, Table: volumeDetails(r)}
+			return output.Result{Message: volume, Table: volumeDetails(volume)}
 		}), nil
 	})
 }
@@ -243,98 +291,153 @@ func (c *volumeListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
+
 	if c.Quiet {
 		s.Format = output.FormatName
 	}
-	stopped := map[string]bool{}
-	if s.Format.IsTable() && slices.ContainsFunc(all.Volumes, func(v *blixardv1.Volume) bool { return len(v.GetStatus().GetUsers()) > 0 }) {
-		vms, err := s.ListVMs(nil, c.Stale)
-		if err != nil {
-			return err
-		}
-		for _, vm := range vms.Vms {
-			stopped[vm.Name] = docker.HasEnded(vm)
-		}
-	}
-	tab := volumeTable(stopped, all.GetVolumes()...)
-	for _, v := range all.GetVolumes() {
-		r := v.GetStatus().GetReplication()
-		tab.Notes = append(tab.Notes, vmview.FaultNotes(v.GetName(), r)...)
-		if has := len(r.GetCopies()); has > 0 && has < int(r.WantedCopies) {
-			tab.Notes = append(tab.Notes, vmview.ShortageNote(v.GetName(), r))
-		}
-	}
-	for _, v := range all.GetOrphanedVolumes() {
-		tab.Notes = append(tab.Notes, fmt.Sprintf("%s has an orphaned volume: %s, named %s, %s. 'blixard disk attach %[1]s/%[2]s NAME' adds it to the cluster, "+
-			"and 'blixard disk delete %[1]s/%[2]s' deletes it",
-			v.GetNode(), v.GetId(), cmp.Or(v.GetName(), "?"), output.Size(v.GetSizeBytes())))
-	}
-	return s.Print(all, tab)
-}
-
-// awaitAndShowVolume waits until a changed volume is ready, if --wait is set, and prints it.
-func awaitAndShowVolume(s *session.Session, what string, v *blixardv1.Volume) error {
-	if s.Flags.Wait {
-		var err error
-		if v, err = volumeWait(s, what, v, volumeReady).Await(s); err != nil {
-			return err
-		}
-	}
-	return showVolume(s, v)
-}
-
-// awaitCopiesAndShow is awaitAndShowVolume, but also waits for the copies that are catching up.
-func awaitCopiesAndShow(s *session.Session, what string, v *blixardv1.Volume) (err error) {
-	s.WarnWithoutFailover(v.GetSpec().GetCopies())
-	if s.Flags.Wait {
-		progress := ""
-		v, err = volumeWait(s, what, v, func(v *blixardv1.Volume) (bool, error) {
-			if r := v.GetStatus().GetReplication(); resource.IsCopying(r) {
-				progress = s.CopyProgress(progress, vmview.CopiesText("", r))
-				return false, nil
-			}
-			return volumeReady(v)
-		}).Await(s)
-	}
+	stopped, err := c.stoppedVMs(s, all.Volumes)
 	if err != nil {
 		return err
 	}
-	return showVolume(s, v)
+	table := volumeTable(stopped, all.GetVolumes()...)
+	table.Notes = append(table.Notes, volumeListNotes(all)...)
+	return s.Print(all, table)
 }
 
-// volumeReady reports whether a volume is ready, or its host has nothing more to do.
-func volumeReady(v *blixardv1.Volume) (bool, error) {
-	switch v.GetStatus().GetPhase() {
+// stoppedVMs returns which VMs are stopped. It saves the call unless a table shows users of the volumes.
+func (c *volumeListCmd) stoppedVMs(s *session.Session, volumes []*blixardv1.Volume) (map[string]bool, error) {
+	hasUsers := slices.ContainsFunc(volumes, func(v *blixardv1.Volume) bool { return len(v.GetStatus().GetUsers()) > 0 })
+	if !s.Format.IsTable() || !hasUsers {
+		return nil, nil
+	}
+
+	vms, err := s.ListVMs(nil, c.Stale)
+	if err != nil {
+		return nil, err
+	}
+	stopped := map[string]bool{}
+	for _, vm := range vms.Vms {
+		stopped[vm.Name] = docker.HasEnded(vm)
+	}
+	return stopped, nil
+}
+
+// volumeListNotes returns the notes about faulty or missing copies, and about orphaned volumes.
+func volumeListNotes(all *blixardv1.ListVolumesResponse) (notes []string) {
+	for _, volume := range all.GetVolumes() {
+		replication := volume.GetStatus().GetReplication()
+		notes = append(notes, vmview.FaultNotes(volume.GetName(), replication)...)
+		if copies := len(replication.GetCopies()); copies > 0 && copies < int(replication.WantedCopies) {
+			notes = append(notes, vmview.ShortageNote(volume.GetName(), replication))
+		}
+	}
+
+	const orphanNote = "%s has an orphaned volume: %s, named %s, %s. 'blixard disk attach %[1]s/%[2]s NAME' adds it to the cluster, " +
+		"and 'blixard disk delete %[1]s/%[2]s' deletes it"
+	for _, orphan := range all.GetOrphanedVolumes() {
+		name := cmp.Or(orphan.GetName(), "?")
+		notes = append(notes, fmt.Sprintf(orphanNote, orphan.GetNode(), orphan.GetId(), name, output.Size(orphan.GetSizeBytes())))
+	}
+	return notes
+}
+
+// awaitAndShowVolume waits until a changed volume is ready, if --wait is set, and prints it.
+func awaitAndShowVolume(s *session.Session, what string, volume *blixardv1.Volume) error {
+	if !s.Flags.Wait {
+		return showVolume(s, volume)
+	}
+
+	ready, err := volumeWait(s, what, volume, volumeReady).Await(s)
+	if err != nil {
+		return err
+	}
+	return showVolume(s, ready)
+}
+
+// awaitCopiesAndShow is awaitAndShowVolume, but also waits for the copies that are catching up.
+func awaitCopiesAndShow(s *session.Session, what string, volume *blixardv1.Volume) error {
+	s.WarnWithoutFailover(volume.GetSpec().GetCopies())
+	if !s.Flags.Wait {
+		return showVolume(s, volume)
+	}
+
+	progress := ""
+	done := func(current *blixardv1.Volume) (bool, error) {
+		if replication := current.GetStatus().GetReplication(); resource.IsCopying(replication) {
+			progress = s.CopyProgress(progress, vmview.CopiesText("", replication))
+			return false, nil
+		}
+		return volumeReady(current)
+	}
+	ready, err := volumeWait(s, what, volume, done).Await(s)
+	if err != nil {
+		return err
+	}
+	return showVolume(s, ready)
+}
+
+// volumeReady reports whether a volume is ready, or its host has nothing more to do. volume is nil if it is gone.
+func volumeReady(volume *blixardv1.Volume) (bool, error) {
+	status := volume.GetStatus()
+	switch status.GetPhase() {
 	case blixardv1.VolumePhase_VOLUME_PHASE_UNSPECIFIED, blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
 		return false, &failure.Failure{Code: failure.ExitConflict, What: "the volume is gone", Why: session.GoneReason}
+
 	case blixardv1.VolumePhase_VOLUME_PHASE_FAILED, blixardv1.VolumePhase_VOLUME_PHASE_LOST:
-		return false, &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("volume %s has a problem", v.GetName()), Why: v.GetStatus().GetMessage(),
-			Next: "the host retries; blixard volume get " + v.GetName() + " shows the progress"}
+		return false, &failure.Failure{
+			Code: failure.ExitError,
+			What: fmt.Sprintf("volume %s has a problem", volume.GetName()),
+			Why:  status.GetMessage(),
+			Next: "the host retries; blixard volume get " + volume.GetName() + " shows the progress",
+		}
+
 	case blixardv1.VolumePhase_VOLUME_PHASE_WAITING:
 		return true, nil
+
 	case blixardv1.VolumePhase_VOLUME_PHASE_READY:
-		return v.GetStatus().GetSizeBytes() >= v.GetSpec().GetSizeBytes() || len(v.GetStatus().GetUsers()) > 0, nil
+		// A VM that uses the volume sees a new size only at its next start.
+		hasFullSize := status.GetSizeBytes() >= volume.GetSpec().GetSizeBytes()
+		return hasFullSize || len(status.GetUsers()) > 0, nil
 	}
 	return false, nil
 }
 
-func volumeWait(s *session.Session, what string, v *blixardv1.Volume, done func(*blixardv1.Volume) (bool, error)) *session.Wait[*blixardv1.Volume] {
-	return session.NewWait(what+" volume "+v.GetName(), "blixard volume get "+v.GetName(), func() (*blixardv1.Volume, error) {
-		r, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: v.GetName()})
-		if err != nil || r.GetUid() != v.GetUid() {
+// volumeWait returns a wait that ends when done reports true. The argument of done is nil once the volume
+// is gone, even if another one has its name.
+func volumeWait(s *session.Session, what string, volume *blixardv1.Volume, done func(*blixardv1.Volume) (bool, error)) *session.Wait[*blixardv1.Volume] {
+	name := volume.GetName()
+	get := func() (*blixardv1.Volume, error) {
+		current, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+		if err != nil {
 			return nil, err
 		}
-		return r, nil
-	}, func(v *blixardv1.Volume) (string, bool, error) {
-		ended, err := done(v)
-		switch r := v.GetStatus().GetReplication(); {
-		case r.GetRecoverFrom() != "":
-			return vmview.RecoveryText(r), ended, err
-		case resource.IsCopying(r), isVerifying(r), r.GetRepairFrom() != "":
-			return vmview.CopiesText("", r), ended, err
+		if current.GetUid() != volume.GetUid() {
+			return nil, nil
 		}
-		return strings.TrimSuffix(volumePhase(v)+": "+v.GetStatus().GetMessage(), ": "), ended, err
-	})
+		return current, nil
+	}
+
+	check := func(current *blixardv1.Volume) (string, bool, error) {
+		ended, err := done(current)
+		return volumeProgress(current), ended, err
+	}
+	return session.NewWait(what+" volume "+name, "blixard volume get "+name, get, check)
+}
+
+// volumeProgress returns the state of a volume for the progress line of a wait.
+func volumeProgress(volume *blixardv1.Volume) string {
+	replication := volume.GetStatus().GetReplication()
+	switch {
+	case replication.GetRecoverFrom() != "":
+		return vmview.RecoveryText(replication)
+	case resource.IsCopying(replication), isVerifying(replication), replication.GetRepairFrom() != "":
+		return vmview.CopiesText("", replication)
+	}
+
+	if message := volume.GetStatus().GetMessage(); message != "" {
+		return volumePhase(volume) + ": " + message
+	}
+	return volumePhase(volume)
 }
 
 func showVolume(s *session.Session, v *blixardv1.Volume) error {
@@ -342,41 +445,55 @@ func showVolume(s *session.Session, v *blixardv1.Volume) error {
 }
 
 // volumeDetails returns a table of one volume with notes.
-func volumeDetails(v *blixardv1.Volume) output.Table {
-	t := volumeTable(nil, v)
-	if m := v.GetStatus().GetMessage(); m != "" {
-		t.Notes = append(t.Notes, m)
+func volumeDetails(volume *blixardv1.Volume) output.Table {
+	table := volumeTable(nil, volume)
+	if message := volume.GetStatus().GetMessage(); message != "" {
+		table.Notes = append(table.Notes, message)
 	}
-	r := v.GetStatus().GetReplication()
-	t.Notes = append(t.Notes, vmview.ReplicationNotes(v.GetName(), r)...)
-	if vm := r.GetRestartVm(); vm != "" {
-		t.Notes = append(t.Notes, vmview.RestartNote(vm))
+	replication := volume.GetStatus().GetReplication()
+	table.Notes = append(table.Notes, vmview.ReplicationNotes(volume.GetName(), replication)...)
+	if vm := replication.GetRestartVm(); vm != "" {
+		table.Notes = append(table.Notes, vmview.RestartNote(vm))
 	}
-	return t
+	return table
 }
 
 // volumeTable returns a table of volumes, and marks the users that are stopped.
 func volumeTable(stopped map[string]bool, list ...*blixardv1.Volume) output.Table {
-	t := output.Table{Head: []string{"NAME", "SIZE", "COPIES", "USED BY", "STATE", "AGE"}, Wide: []string{"FORMAT", "UID", "MESSAGE"}}
-	for _, v := range list {
-		var users []string
-		for _, u := range v.GetStatus().GetUsers() {
-			text := u.GetVm()
-			if u.GetReadOnly() {
-				text += ":ro"
-			}
-			if stopped[u.GetVm()] {
-				text += " (stopped)"
-			}
-			users = append(users, text)
-		}
-		t.AddRow(v.GetName(),
-			v.GetName(), output.Size(v.GetSpec().GetSizeBytes()), vmview.CopiesText(v.GetStatus().GetNode(), v.GetStatus().GetReplication()),
-			strings.Join(users, " "), volumePhase(v), output.Age(v.GetCreateTime()),
-			output.KebabCase(v.GetSpec().GetFormat().String(), "VOLUME_FORMAT_"), v.GetUid(), v.GetStatus().GetMessage(),
+	table := output.Table{
+		Head: []string{"NAME", "SIZE", "COPIES", "USED BY", "STATE", "AGE"},
+		Wide: []string{"FORMAT", "UID", "MESSAGE"},
+	}
+	for _, volume := range list {
+		status := volume.GetStatus()
+		table.AddRow(volume.GetName(),
+			volume.GetName(),
+			output.Size(volume.GetSpec().GetSizeBytes()),
+			vmview.CopiesText(status.GetNode(), status.GetReplication()),
+			volumeUsersText(volume, stopped),
+			volumePhase(volume),
+			output.Age(volume.GetCreateTime()),
+			output.KebabCase(volume.GetSpec().GetFormat().String(), "VOLUME_FORMAT_"),
+			volume.GetUid(),
+			status.GetMessage(),
 		)
 	}
-	return t
+	return table
+}
+
+func volumeUsersText(volume *blixardv1.Volume, stopped map[string]bool) string {
+	var users []string
+	for _, user := range volume.GetStatus().GetUsers() {
+		text := user.GetVm()
+		if user.GetReadOnly() {
+			text += ":ro"
+		}
+		if stopped[user.GetVm()] {
+			text += " (stopped)"
+		}
+		users = append(users, text)
+	}
+	return strings.Join(users, " ")
 }
 
 func volumePhase(v *blixardv1.Volume) string {

@@ -21,14 +21,16 @@ func FindSubcommand(n *kong.Node, name string) *kong.Node {
 }
 
 // hasFlag reports whether a command accepts a flag: its own, or one of all commands.
-func hasFlag(n *kong.Node, flag string) bool {
-	if len(flag) > 2 && flag[1] != '-' { // such as -it
-		return hasFlag(n, flag[:2]) && hasFlag(n, "-"+flag[2:])
+func hasFlag(command *kong.Node, flag string) bool {
+	isSeveralShortFlags := len(flag) > 2 && flag[1] != '-' // such as -it
+	if isSeveralShortFlags {
+		return hasFlag(command, flag[:2]) && hasFlag(command, "-"+flag[2:])
 	}
-	for _, group := range n.AllFlags(false) {
+
+	for _, group := range command.AllFlags(false) {
 		for _, f := range group {
-			names := append([]string{"--" + f.Name, "-" + string(f.Short)}, "--no-"+f.Name)
-			if slices.Contains(names, flag) {
+			spellings := []string{"--" + f.Name, "-" + string(f.Short), "--no-" + f.Name}
+			if slices.Contains(spellings, flag) {
 				return true
 			}
 		}
@@ -52,62 +54,135 @@ var ordinaryWords = []string{"run", "start", "stop", "create", "restart", "port"
 // WrongAdvice lists the commands and flags in a text that don't exist. A flag without a command
 // before it must belong to ran, or to any command if ran is nil.
 func WrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
-	words := strings.Fields(text)
-	for i := 0; i < len(words); i++ {
-		word := strings.TrimLeft(words[i], `'"(`)
-		n := root
-		if word == "blixard" {
-			i++
-			if i == len(words) {
-				return wrong
-			}
+	r := adviceReader{root: root, ran: ran, words: strings.Fields(text)}
+	for ; r.at < len(r.words); r.at++ {
+		if trimOpening(r.words[r.at]) == "blixard" {
+			r.at++
 		}
-		from := i
-		for ; i < len(words); i++ { // the words that name a command
-			word = words[i]
-			if i == from {
-				word = strings.TrimLeft(word, `'"(`)
-			}
-			c := FindSubcommand(n, trailingPunctuation.ReplaceAllString(word, ""))
-			if c == nil || n == root && slices.Contains(ordinaryWords, c.Name) && (i == 0 || !strings.HasSuffix(words[i-1], "blixard")) {
-				break
-			}
-			n = c
-			if trailingPunctuation.MatchString(word) {
-				break
-			}
+
+		start := r.at
+		command := r.readCommand()
+		r.checkSubcommand(command, start)
+		r.readArguments(command)
+	}
+	return r.wrong
+}
+
+// An adviceReader finds the command lines in a text, and collects their mistakes.
+type adviceReader struct {
+	root, ran *kong.Node
+	words     []string
+	at        int // the index of the current word
+	wrong     []string
+}
+
+func (r *adviceReader) reportf(format string, args ...any) {
+	r.wrong = append(r.wrong, fmt.Sprintf(format, args...))
+}
+
+// trimOpening removes the quotes and parentheses at the start of a word.
+func trimOpening(word string) string { return strings.TrimLeft(word, `'"(`) }
+
+// endsPhrase reports whether punctuation follows a word.
+func endsPhrase(word string) bool { return trailingPunctuation.MatchString(word) }
+
+// isComplete reports whether a node is a command that can run, as opposed to a group or the root.
+func (r *adviceReader) isComplete(command *kong.Node) bool {
+	return command != r.root && len(command.Children) == 0
+}
+
+// readCommand returns the command or group that the next words name, or else the root. It stops at the
+// first other word, or at a name that ends its phrase.
+func (r *adviceReader) readCommand() *kong.Node {
+	command := r.root
+	for ; r.at < len(r.words); r.at++ {
+		word := r.words[r.at]
+		isFirst := command == r.root
+		if isFirst {
+			word = trimOpening(word)
 		}
-		named := n != root && len(n.Children) == 0
-		if from > 0 && strings.TrimLeft(words[from-1], `'"(`) == "blixard" && n != root && !named &&
-			i < len(words) && !trailingPunctuation.MatchString(words[i-1]) && !strings.HasPrefix(words[i], "-") {
-			wrong = append(wrong, fmt.Sprintf("there is no command %q", n.FullPath()+" "+words[i]))
+
+		child := FindSubcommand(command, trailingPunctuation.ReplaceAllString(word, ""))
+		if child == nil {
+			break
 		}
-		for ; i < len(words); i++ { // its flags and arguments
-			word = strings.TrimLeft(words[i], `'"(`)
-			if word == "blixard" && named {
-				i--
-				break
-			}
-			if word == "--" || word == "firewall-cmd" { // the rest is another program's
-				for i < len(words)-1 && !trailingPunctuation.MatchString(words[i]) {
-					i++
-				}
-				break
-			}
-			if flag := flagWord.FindString(word); flag != "" && (named || strings.HasPrefix(flag, "--")) {
-				switch {
-				case named && !hasFlag(n, flag):
-					wrong = append(wrong, fmt.Sprintf("%s has no flag %s", n.FullPath(), flag))
-				case !named && ran != nil && !hasFlag(ran, flag):
-					wrong = append(wrong, fmt.Sprintf("%s has no flag %s", ran.FullPath(), flag))
-				case !named && !anyHasFlag(root, flag):
-					wrong = append(wrong, fmt.Sprintf("no command has a flag %s", flag))
-				}
-			}
-			if !named || trailingPunctuation.MatchString(words[i]) {
-				break
-			}
+		followsProgram := r.at > 0 && strings.HasSuffix(r.words[r.at-1], "blixard")
+		isProse := slices.Contains(ordinaryWords, child.Name) && !followsProgram
+		if isFirst && isProse {
+			break
+		}
+
+		command = child
+		if endsPhrase(word) {
+			break
 		}
 	}
-	return wrong
+	return command
+}
+
+// checkSubcommand reports the current word if it follows "blixard GROUP", because readCommand has not found
+// it in that group. start is the index of the group's first word.
+func (r *adviceReader) checkSubcommand(command *kong.Node, start int) {
+	followsProgram := start > 0 && trimOpening(r.words[start-1]) == "blixard"
+	isGroup := command != r.root && !r.isComplete(command)
+	if !followsProgram || !isGroup {
+		return
+	}
+	if r.at == len(r.words) || endsPhrase(r.words[r.at-1]) {
+		return
+	}
+
+	if word := r.words[r.at]; !strings.HasPrefix(word, "-") {
+		r.reportf("there is no command %q", command.FullPath()+" "+word)
+	}
+}
+
+// readArguments checks the flags of a complete command, and stops at the last word of its command line.
+// After anything else, it checks only the current word.
+func (r *adviceReader) readArguments(command *kong.Node) {
+	isComplete := r.isComplete(command)
+	for ; r.at < len(r.words); r.at++ {
+		word := trimOpening(r.words[r.at])
+		if word == "blixard" && isComplete {
+			r.at-- // this word begins the next command line
+			return
+		}
+		if word == "--" || word == "firewall-cmd" { // the rest is another program's
+			r.skipPhrase()
+			return
+		}
+
+		if flag := flagWord.FindString(word); flag != "" {
+			r.checkFlag(command, flag)
+		}
+		if !isComplete || endsPhrase(r.words[r.at]) {
+			return
+		}
+	}
+}
+
+// skipPhrase advances to the last word of the current phrase.
+func (r *adviceReader) skipPhrase() {
+	for r.at < len(r.words)-1 && !endsPhrase(r.words[r.at]) {
+		r.at++
+	}
+}
+
+func (r *adviceReader) checkFlag(command *kong.Node, flag string) {
+	if r.isComplete(command) {
+		if !hasFlag(command, flag) {
+			r.reportf("%s has no flag %s", command.FullPath(), flag)
+		}
+		return
+	}
+
+	// Without a command, only long flags are checked.
+	if !strings.HasPrefix(flag, "--") {
+		return
+	}
+	if r.ran != nil && !hasFlag(r.ran, flag) {
+		r.reportf("%s has no flag %s", r.ran.FullPath(), flag)
+	} else if !anyHasFlag(r.root, flag) {
+		r.reportf("no command has a flag %s", flag)
+	}
 }

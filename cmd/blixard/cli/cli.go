@@ -2,8 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"io"
 	"os/signal"
 	"reflect"
@@ -28,52 +26,65 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 
 	ctx, stop := signal.NotifyContext(ctx, session.EndSignals(args)...)
 	defer stop()
-	var root rootCmd
-	exitCode := -1
+
 	args = shortenCommand(args)
-	parser := newParser(&root, kong.IgnoreFields(otherCommands(reflect.TypeOf(root), args)...), kong.Writers(stdout, stderr), kong.Exit(func(code int) {
+	var root rootCmd
+	exitCode := -1 // until kong wants to exit, as it does after --help
+	recordExit := func(code int) {
 		if exitCode < 0 {
 			exitCode = code
 		}
-	}))
+	}
+	unneeded := otherCommands(reflect.TypeOf(root), args)
+	parser := newParser(&root, kong.IgnoreFields(unneeded...), kong.Writers(stdout, stderr), kong.Exit(recordExit))
 	if runCompletion(parser) {
 		return 0
 	}
+
 	args = prepareHelp(parser, args)
 	t := &output.Terminal{In: stdin, Out: stdout, Err: stderr}
-	k, err := parser.Parse(args)
-	if exitCode >= 0 { // --help
+	parsed, err := parser.Parse(args)
+	if exitCode >= 0 {
 		return exitCode
 	}
 	if err != nil {
-		var command *kong.Node
-		if p := (*kong.ParseError)(nil); errors.As(err, &p) && p.Context != nil {
-			command = p.Context.Selected()
-		}
+		command := selectedBefore(err)
 		return printUsageError(t, command, usageError(args, command, err))
 	}
-	t.Format = output.Format(root.Output)
-	t.Yes = root.Yes
-	if _, writesDir := k.Selected().Target.Addr().Interface().(dirWriter); !writesDir && !t.Format.IsValid() {
-		if f := explainFlag(k.Selected(), "-o"); f != nil && strings.Contains(root.Output, "=") {
-			f.What = "-o " + root.Output + " is not supported"
-			return t.PrintError(f, "")
-		}
-		return t.PrintError(failure.Usagef("--output must be one of table, wide, json, yaml, name, not %q", root.Output), "")
+
+	command := parsed.Selected()
+	if err := configureTerminal(t, command, &root.Flags); err != nil {
+		return t.PrintError(err, "")
 	}
-	if t.Format == output.FormatTable && k.Selected().Tag.Has("names") {
-		t.Format = output.FormatName
-	}
-	err = runCommand(ctx, k, &root.Flags, t)
+
+	err = runCommand(ctx, parsed, &root.Flags, t)
 	if ctx.Err() != nil && failure.IsUnanswered(err) {
-		if _, isChange := errors.AsType[*failure.RequestError](err); isChange {
-			fmt.Fprintln(stderr, "blixard: interrupted; the cluster may still make the change")
-		} else {
-			fmt.Fprintln(stderr, "blixard: interrupted")
-		}
+		printInterruption(stderr, err)
 		return failure.ExitInterrupted
 	}
-	return printError(t, k.Selected(), adviseForce(k.Selected(), adviseStale(k.Selected(), err)), root.RequestID)
+	err = adviseStale(command, err)
+	err = adviseForce(command, err)
+	return printError(t, command, err, root.RequestID)
+}
+
+// configureTerminal applies -o and -y. It returns an error if -o is not a format.
+func configureTerminal(t *output.Terminal, command *kong.Node, flags *session.Flags) error {
+	t.Format = output.Format(flags.Output)
+	t.Yes = flags.Yes
+
+	if !implements[dirWriter](command) && !t.Format.IsValid() {
+		// Some of Docker's commands have -o KEY=VALUE with another meaning.
+		if f := explainFlag(command, "-o"); f != nil && strings.Contains(flags.Output, "=") {
+			f.What = "-o " + flags.Output + " is not supported"
+			return f
+		}
+		return failure.Usagef("--output must be one of table, wide, json, yaml, name, not %q", flags.Output)
+	}
+
+	if t.Format == output.FormatTable && command.Tag.Has("names") {
+		t.Format = output.FormatName
+	}
+	return nil
 }
 
 // Grammar returns the tree of all commands and flags. The caller must not change it.
@@ -85,32 +96,47 @@ func newParser(root *rootCmd, options ...kong.Option) *kong.Kong {
 		kong.Description(description),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, WrapUpperBound: 100}),
 		kong.Help(printHelp),
-		session.LongHelp, cluster.LongHelp, hostHelp, vm.LongHelp,
+		session.LongHelp,
+		cluster.LongHelp,
+		hostHelp,
+		vm.LongHelp,
 	)...)
 }
 
 // runCommand runs the selected command. kong passes its Run method the arguments that it declares. A
 // session is opened only on demand, and is closed afterwards.
-func runCommand(ctx context.Context, k *kong.Context, g *session.Flags, t *output.Terminal) error {
-	var node session.Demand
-	if c, ok := k.Selected().Target.Addr().Interface().(localStarter); ok {
-		node = c.LocalNode()
+func runCommand(ctx context.Context, parsed *kong.Context, flags *session.Flags, t *output.Terminal) error {
+	var demand session.Demand
+	if starter, ok := structOf(parsed.Selected()).(localStarter); ok {
+		demand = starter.LocalNode()
 	}
+
 	var s *session.Session
 	defer func() {
 		if s != nil {
 			s.Close()
 		}
 	}()
-	open := func() (_ *session.Session, err error) {
-		s, err = session.Open(ctx, g, t, node, findLocalNode)
+	open := func() (*session.Session, error) {
+		var err error
+		s, err = session.Open(ctx, flags, t, demand, findLocalNode)
 		return s, err
 	}
-	if err := k.BindSingletonProvider(open); err != nil {
+
+	if err := parsed.BindSingletonProvider(open); err != nil {
 		return err
 	}
-	k.BindTo(ctx, (*context.Context)(nil))
-	return k.Run(g, t, session.Opener(open), deploy.BuilderOpener(openBuilder))
+	parsed.BindTo(ctx, (*context.Context)(nil))
+	return parsed.Run(flags, t, session.Opener(open), deploy.BuilderOpener(openBuilder))
+}
+
+// structOf returns a pointer to the struct that declares a command.
+func structOf(command *kong.Node) any { return command.Target.Addr().Interface() }
+
+// implements reports whether a command has the optional methods of the interface T.
+func implements[T any](command *kong.Node) bool {
+	_, ok := structOf(command).(T)
+	return ok
 }
 
 // localStarter is a command that starts the node of this machine in more cases than others.

@@ -37,10 +37,12 @@ func (c *completionCmd) Help() string {
 }
 
 func (c *completionCmd) Run(k *kong.Context, t *output.Terminal) error {
-	if c.Shell == "zsh" { // zsh completes nothing before compinit, which start-up files may call or not
+	// zsh completes nothing before compinit, which start-up files may call or not.
+	if c.Shell == "zsh" {
 		fmt.Fprintln(t.Out, "(( $+functions[compdef] )) || { autoload -Uz compinit && compinit; }")
 	}
-	return (&kongcompletion.Completion{Shell: c.Shell, Code: true}).Run(k)
+	completion := &kongcompletion.Completion{Shell: c.Shell, Code: true}
+	return completion.Run(k)
 }
 
 // completionTimeout is short, because the shell blocks during a completion.
@@ -51,6 +53,7 @@ func runCompletion(parser *kong.Kong) bool {
 	if os.Getenv("COMP_LINE") == "" {
 		return false
 	}
+
 	predictors := map[string]complete.Predictor{"file": complete.PredictFiles("*")}
 	for kind, list := range nameListers {
 		predictors[kind] = complete.PredictFunc(func(a complete.Args) []string { return completeNames(a.All, list) })
@@ -60,17 +63,25 @@ func runCompletion(parser *kong.Kong) bool {
 		panic(err) // the grammar itself is wrong
 	}
 	repeatLast(parser.Model.Node, command)
-	c := complete.New(parser.Model.Name, command)
-	c.Out = parser.Stdout
-	return c.Complete()
+
+	completer := complete.New(parser.Model.Name, command)
+	completer.Out = parser.Stdout
+	return completer.Complete()
 }
+
+// maxRepeats is how many further values of a repeatable argument are completed.
+const maxRepeats = 100
 
 // repeatLast completes each of several names, not only the first.
 func repeatLast(node *kong.Node, command complete.Command) {
-	p, _ := command.Args.(*kongcompletion.PositionalPredictor)
-	if n := len(node.Positional); p != nil && n > 0 && node.Positional[n-1].IsCumulative() {
-		p.Predictors = append(p.Predictors, slices.Repeat(p.Predictors[n-1:], 100)...)
+	positional, _ := command.Args.(*kongcompletion.PositionalPredictor)
+	last := len(node.Positional) - 1
+	isRepeatable := last >= 0 && node.Positional[last].IsCumulative()
+	if positional != nil && isRepeatable {
+		repeats := slices.Repeat(positional.Predictors[last:], maxRepeats)
+		positional.Predictors = append(positional.Predictors, repeats...)
 	}
+
 	for _, child := range node.Children {
 		if sub, ok := command.Sub[child.Name]; ok {
 			repeatLast(child, sub)
@@ -81,70 +92,84 @@ func repeatLast(node *kong.Node, command complete.Command) {
 // completeNames lists names from the server that a command line selects, or returns nil on any
 // error.
 func completeNames(line []string, list func(*session.Session) ([]string, error)) []string {
-	var flags []string
-	for i, word := range line {
-		name, _, hasValue := strings.Cut(word, "=")
-		if !slices.Contains([]string{"--server", "--context", "--tls-cert", "--tls-key", "--tls-ca"}, name) {
-			continue
-		}
-		if flags = append(flags, word); !hasValue && i+1 < len(line) {
-			flags = append(flags, line[i+1])
-		}
-	}
-	var global session.Flags
-	parser, err := kong.New(&global, session.LongHelp, kong.Exit(func(int) {}), kong.Writers(io.Discard, io.Discard))
+	var flags session.Flags
+	parser, err := kong.New(&flags, session.LongHelp, kong.Exit(func(int) {}), kong.Writers(io.Discard, io.Discard))
 	if err != nil {
 		return nil
 	}
-	if _, err := parser.Parse(flags); err != nil {
+	if _, err := parser.Parse(connectionFlags(line)); err != nil {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), completionTimeout)
 	defer cancel()
-	s, err := session.Open(ctx, &global, &output.Terminal{In: strings.NewReader(""), Out: io.Discard, Err: io.Discard}, session.Demand{}, findLocalNode)
+	silent := &output.Terminal{In: strings.NewReader(""), Out: io.Discard, Err: io.Discard}
+	s, err := session.Open(ctx, &flags, silent, session.Demand{}, findLocalNode)
 	if err != nil {
 		return nil
 	}
 	defer s.Close()
+
 	names, _ := list(s) // a completion cannot show errors
 	return names
 }
 
+// connectionFlags returns the flags of a command line that select a server, with their values.
+func connectionFlags(line []string) []string {
+	wanted := []string{"--server", "--context", "--tls-cert", "--tls-key", "--tls-ca"}
+	var flags []string
+	for i, word := range line {
+		name, _, hasValue := strings.Cut(word, "=")
+		if !slices.Contains(wanted, name) {
+			continue
+		}
+
+		flags = append(flags, word)
+		if !hasValue && i+1 < len(line) {
+			flags = append(flags, line[i+1])
+		}
+	}
+	return flags
+}
+
+// staleRead lets a server answer a completion from its local state, which needs no quorum.
+const staleRead = true
+
 // nameListers maps each predictor to the function that lists its names.
 var nameListers = map[string]func(*session.Session) ([]string, error){
 	"vm": func(s *session.Session) ([]string, error) {
-		r, err := s.ListVMs(nil, true)
+		r, err := s.ListVMs(nil, staleRead)
 		return session.Names(r.GetVms()), err
 	},
 	"node": func(s *session.Session) ([]string, error) {
-		all, err := s.ListNodes(true)
+		all, err := s.ListNodes(staleRead)
 		return session.Names(all.GetNodes()), err
 	},
 	"volume": func(s *session.Session) ([]string, error) {
-		all, err := s.ListVolumes(true)
+		all, err := s.ListVolumes(staleRead)
 		return session.Names(all.GetVolumes()), err
 	},
 	"secret": func(s *session.Session) ([]string, error) {
-		all, err := s.API.Secret.ListSecrets(s.Context(), &blixardv1.ListSecretsRequest{Stale: true})
+		all, err := s.API.Secret.ListSecrets(s.Context(), &blixardv1.ListSecretsRequest{Stale: staleRead})
 		return session.Names(all.GetSecrets()), err
 	},
 	"snapshot": func(s *session.Session) ([]string, error) {
-		all, err := s.ListSnapshots("", true)
+		all, err := s.ListSnapshots("", staleRead)
 		return session.Names(all.GetSnapshots()), err
 	},
 	"network": func(s *session.Session) ([]string, error) {
-		all, err := s.ListNetworks(true)
+		all, err := s.ListNetworks(staleRead)
 		return session.Names(all.GetNetworks()), err
 	},
 	"address": func(s *session.Session) (list []string, err error) {
-		all, err := s.API.Address.ListAddresses(s.Context(), &blixardv1.ListAddressesRequest{Stale: true})
+		all, err := s.API.Address.ListAddresses(s.Context(), &blixardv1.ListAddressesRequest{Stale: staleRead})
 		for _, a := range all.GetAddresses() {
 			list = append(list, a.GetAddress())
 		}
 		return list, err
 	},
 	"image": func(s *session.Session) ([]string, error) {
-		all, err := s.ListImages(true)
+		all, err := s.ListImages(staleRead)
 		return session.Names(all.GetImages()), err
 	},
 }

@@ -3,6 +3,7 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"io"
 	"regexp"
 	"slices"
 	"strings"
@@ -18,57 +19,102 @@ import (
 // printError prints the error of a command, which may be nil, and returns the exit code.
 func printError(t *output.Terminal, command *kong.Node, err error, requestID string) int {
 	code := t.PrintError(err, requestID)
-	if command == nil || err == nil || errors.As(err, new(failure.ProgramExit)) {
+	if command == nil || err == nil {
 		return code
 	}
-	_, runsProgram := command.Target.Addr().Interface().(programRunner)
-	isDocker := command.Tag.Has("docker")
-	switch {
-	case (isDocker || command.Name == "run") && errors.As(err, new(docker.Misuse)):
-		return failure.ExitError
-	case isDocker && command.Name == "exec" && code == abi.ExitNotFound: // 'vm exec' distinguishes the two
-		return abi.ExitNotExecutable
-	case runsProgram && code > failure.ExitNotRun && code != failure.ExitInterrupted: // of a program that did not start
+	if _, isOfProgram := errors.AsType[failure.ProgramExit](err); isOfProgram {
 		return code
-	case isDocker && slices.Contains([]int{failure.ExitNotFound, failure.ExitConflict, failure.ExitPartial}, code):
+	}
+	return adaptExitCode(command, err, code)
+}
+
+// adaptExitCode converts Blixard's exit code for err to the one that Docker's command of the same name has.
+// It also keeps the errors of a command that runs a program apart from that program's codes.
+func adaptExitCode(command *kong.Node, err error, code int) int {
+	isDocker := command.Tag.Has("docker")
+	runsProgram := implements[programRunner](command)
+
+	_, isMisuse := errors.AsType[docker.Misuse](err)
+	if isMisuse && (isDocker || command.Name == "run") {
+		return failure.ExitError
+	}
+
+	// Only 'vm exec' distinguishes a missing program from one that can't be executed.
+	isDockerExec := isDocker && command.Name == "exec"
+	if isDockerExec && code == abi.ExitNotFound {
+		return abi.ExitNotExecutable
+	}
+
+	programDidNotStart := code > failure.ExitNotRun && code != failure.ExitInterrupted
+	isAboutResource := slices.Contains([]int{failure.ExitNotFound, failure.ExitConflict, failure.ExitPartial}, code)
+	isPlainErrorInDocker := code == failure.ExitUsage || code == failure.ExitNotRun || programDidNotStart
+	switch {
+	case runsProgram && programDidNotStart:
+		return code
+	case isDocker && isAboutResource:
 		return failure.ExitError
 	case runsProgram:
 		return failure.ExitNotRun
-	case isDocker && (code == failure.ExitUsage || code >= failure.ExitNotRun && code != failure.ExitInterrupted):
+	case isDocker && isPlainErrorInDocker:
 		return failure.ExitError
 	}
 	return code
 }
 
-// printUsageError prints an error of the parser, and returns the exit code.
+// printInterruption reports that the user has interrupted a call, which has ended with err.
+func printInterruption(w io.Writer, err error) {
+	if _, isChange := errors.AsType[*failure.RequestError](err); isChange {
+		fmt.Fprintln(w, "blixard: interrupted; the cluster may still make the change")
+	} else {
+		fmt.Fprintln(w, "blixard: interrupted")
+	}
+}
+
+// printUsageError prints an error of the parser, and returns the exit code. command may be nil.
 func printUsageError(t *output.Terminal, command *kong.Node, f *failure.Failure) int {
-	if strings.HasPrefix(f.What, `expected "<`) || strings.HasPrefix(f.What, "unexpected argument") {
+	// kong has no types for its errors.
+	isAboutArgument := strings.HasPrefix(f.What, `expected "<`) || strings.HasPrefix(f.What, "unexpected argument")
+	if isAboutArgument {
 		return printError(t, command, docker.Misuse{Failure: f}, "")
 	}
+
 	code := printError(t, command, f, "")
-	if command != nil && command.Tag.Has("docker") && strings.Contains(f.What, "--") {
-		return failure.ExitNotRun // for a wrong flag
+	isDocker := command != nil && command.Tag.Has("docker")
+	isAboutFlag := strings.Contains(f.What, "--")
+	if isDocker && isAboutFlag {
+		return failure.ExitNotRun
 	}
 	return code
+}
+
+// hasFlagNamed reports whether one of the flags has a long name, which is given without dashes.
+func hasFlagNamed(flags []*kong.Flag, name string) bool {
+	return slices.ContainsFunc(flags, func(f *kong.Flag) bool { return f.Name == name })
 }
 
 // adviseStale recommends --stale if a command that has this flag failed without a quorum.
 func adviseStale(command *kong.Node, err error) error {
-	if err == nil || !slices.ContainsFunc(command.Flags, func(f *kong.Flag) bool { return f.Name == "stale" }) {
+	if err == nil || !hasFlagNamed(command.Flags, "stale") {
 		return err
 	}
-	f := *failure.AsFailure(err)
-	if f.Code != failure.ExitNoQuorum {
+
+	advised := *failure.AsFailure(err)
+	if advised.Code != failure.ExitNoQuorum {
 		return err
 	}
-	f.Next += "; --stale shows the state of one server, which may be old"
-	return &f
+	advised.Next += "; --stale shows the state of one server, which may be old"
+	return &advised
 }
 
 // adviseForce recommends -f for the question of a command that has this flag of Docker.
 func adviseForce(command *kong.Node, err error) error {
 	f, ok := errors.AsType[*failure.Failure](err)
-	if ok && f.Next == output.SkipQuestion && command.Name == "prune" && slices.ContainsFunc(command.Flags, func(f *kong.Flag) bool { return f.Short == 'f' }) {
+	if !ok || f.Next != output.SkipQuestion {
+		return err
+	}
+
+	hasForce := slices.ContainsFunc(command.Flags, func(flag *kong.Flag) bool { return flag.Short == 'f' })
+	if command.Name == "prune" && hasForce {
 		f.Next = "-f skips the question"
 	}
 	return err
@@ -80,8 +126,13 @@ var guessedFlags = map[string]string{"--restart": "now", "--port": "publish", "-
 // explainFlag returns why a command lacks a flag that Docker has or that users expect, or nil.
 func explainFlag(command *kong.Node, flag string) *failure.Failure {
 	realName := guessedFlags[flag]
-	if slices.ContainsFunc(command.Flags, func(f *kong.Flag) bool { return f.Name == realName }) {
-		return &failure.Failure{Code: failure.ExitUsage, What: "unknown flag " + flag, Why: "the flag has another name", Next: fmt.Sprint("use --", realName)}
+	if hasFlagNamed(command.Flags, realName) {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "unknown flag " + flag,
+			Why:  "the flag has another name",
+			Next: "use --" + realName,
+		}
 	}
 
 	if command.Parent != nil && command.Parent.Name == "volume" {
@@ -93,36 +144,53 @@ func explainFlag(command *kong.Node, flag string) *failure.Failure {
 // usageError converts a parse error of kong to a failure, with a pointer to --help instead of the
 // full usage.
 func usageError(args []string, command *kong.Node, err error) *failure.Failure {
-	if m := unknownFlag.FindStringSubmatch(err.Error()); m != nil && command != nil {
-		if f := explainFlag(command, m[1]); f != nil {
+	if match := unknownFlag.FindStringSubmatch(err.Error()); match != nil && command != nil {
+		if f := explainFlag(command, match[1]); f != nil {
 			return f
 		}
 	}
-	if m := unexpectedArgument.FindStringSubmatch(err.Error()); m != nil && command != nil {
-		if f := docker.ExplainSubcommand(command.Name, m[1]); f != nil {
+	if match := unexpectedArgument.FindStringSubmatch(err.Error()); match != nil && command != nil {
+		if f := docker.ExplainSubcommand(command.Name, match[1]); f != nil {
 			return f
 		}
 	}
 	if f := docker.ExplainCommand(args); f != nil {
 		return f
 	}
+
 	f := failure.Usagef("%s", err.Error())
-	path := []string{"blixard"}
-	var p *kong.ParseError
-	if errors.As(err, &p) && p.Context != nil {
-		for _, n := range p.Context.Path {
-			if n.Command != nil {
-				path = append(path, n.Command.Name)
-			}
-		}
-	}
-	f.Next = strings.Join(path, " ") + " --help"
+	f.Next = commandLineBefore(err) + " --help"
 
 	isUpdate := command != nil && command.Name == "update"
 	if isUpdate && strings.HasPrefix(f.What, "--restart:") {
 		f.Next = "--restart sets the restart policy, and --now restarts the VM with the new spec"
 	}
 	return f
+}
+
+// selectedBefore returns the command that kong had selected before a parse error, or nil.
+func selectedBefore(err error) *kong.Node {
+	parseErr, ok := errors.AsType[*kong.ParseError](err)
+	if !ok || parseErr.Context == nil {
+		return nil
+	}
+	return parseErr.Context.Selected()
+}
+
+// commandLineBefore returns the commands that kong had read before a parse error, such as "blixard vm".
+func commandLineBefore(err error) string {
+	line := "blixard"
+	parseErr, ok := errors.AsType[*kong.ParseError](err)
+	if !ok || parseErr.Context == nil {
+		return line
+	}
+
+	for _, element := range parseErr.Context.Path {
+		if element.Command != nil {
+			line += " " + element.Command.Name
+		}
+	}
+	return line
 }
 
 var (

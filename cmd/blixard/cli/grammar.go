@@ -104,10 +104,14 @@ type rootCmd struct {
 // shortenCommand replaces Docker's longer names, such as 'container ls'. A second copy of these commands in
 // the grammar would slow down each start of the program.
 func shortenCommand(args []string) []string {
-	if len(args) < 2 || args[0] != "container" || args[1] == "prune" || strings.HasPrefix(args[1], "-") {
+	if len(args) < 2 || args[0] != "container" {
 		return args
 	}
-	if args[1] == "ls" || args[1] == "list" {
+
+	switch subcommand := args[1]; {
+	case subcommand == "prune", strings.HasPrefix(subcommand, "-"):
+		return args
+	case subcommand == "ls", subcommand == "list":
 		return append([]string{"ps"}, args[2:]...)
 	}
 	return args[1:]

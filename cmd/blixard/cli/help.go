@@ -27,38 +27,52 @@ var commonHelp = []string{
 
 // prepareHelp translates 'help COMMAND' to --help. For --help without a command, it hides the rarer commands and flags.
 func prepareHelp(parser *kong.Kong, args []string) []string {
-	model := parser.Model
-	switch i := slices.Index(args, "-h"); {
-	case i > 0 && i+1 < len(args) && asksForHelpOfRun(parser, args[:i+1]):
-		return slices.Concat(args[:i], []string{"--hostname"}, args[i+1:]) // as in Docker
-	case len(args) > 0 && args[0] == "help":
+	if i := slices.Index(args, "-h"); i > 0 {
+		hasValue := i+1 < len(args)
+		if hasValue && asksForHelpOfRun(parser, args[:i+1]) {
+			return slices.Concat(args[:i], []string{"--hostname"}, args[i+1:]) // as in Docker
+		}
+	}
+
+	if len(args) == 0 || args[0] == "--help" || args[0] == "-h" {
+		shortenHelp(parser.Model)
+		return []string{"--help"}
+	}
+	if args[0] == "help" {
 		return append(slices.Clone(args[1:]), "--help")
-	case len(args) > 0 && args[0] != "--help" && args[0] != "-h":
-		return args
 	}
-	for _, c := range model.Children {
-		c.Hidden = !slices.Contains(commonHelp, c.Name)
+	return args
+}
+
+// shortenHelp hides all that is not in commonHelp, and the exit codes.
+func shortenHelp(model *kong.Application) {
+	for _, command := range model.Children {
+		command.Hidden = !slices.Contains(commonHelp, command.Name)
 	}
-	for _, f := range model.Flags {
-		f.Hidden = !slices.Contains(commonHelp, "--"+f.Name)
+	for _, flag := range model.Flags {
+		flag.Hidden = !slices.Contains(commonHelp, "--"+flag.Name)
 	}
 	model.Help = strings.Replace(model.Help, failure.ExitCodes, "'blixard help' lists all commands, flags and exit codes.", 1)
-	return []string{"--help"}
 }
 
 // asksForHelpOfRun reports whether a command line has the flag for help, and its command has --hostname.
 func asksForHelpOfRun(parser *kong.Kong, args []string) bool {
-	k, err := kong.Trace(parser, args)
-	return err == nil && slices.ContainsFunc(k.Path, func(p *kong.Path) bool { return p.Flag == parser.Model.HelpFlag }) &&
-		slices.ContainsFunc(k.Flags(), func(f *kong.Flag) bool { return f.Name == "hostname" })
+	traced, err := kong.Trace(parser, args)
+	if err != nil {
+		return false
+	}
+	asksForHelp := slices.ContainsFunc(traced.Path, func(p *kong.Path) bool { return p.Flag == parser.Model.HelpFlag })
+	return asksForHelp && hasFlagNamed(traced.Flags(), "hostname")
 }
 
 // printHelp prints the help of a command. The flags of every command are listed only by
 // 'blixard help'.
 func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
-	if !slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Command != nil }) {
+	namesCommand := slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Command != nil })
+	if !namesCommand {
 		return kong.DefaultHelpPrinter(options, ctx)
 	}
+
 	for _, f := range ctx.Model.Flags {
 		f.Hidden = f.Name != "help"
 	}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"fmt"
 	"reflect"
 	"slices"
 	"strings"
@@ -14,23 +15,36 @@ func otherCommands(command reflect.Type, args []string) []string {
 	if len(args) == 0 || command.Kind() != reflect.Struct {
 		return nil
 	}
+
 	var selected reflect.Type
 	var others []string
-	for _, f := range reflect.VisibleFields(command) {
-		name := cmp.Or(f.Tag.Get("name"), strings.ToLower(f.Name))
-		switch _, isCommand := f.Tag.Lookup("cmd"); {
-		case !isCommand:
-			if args[0] == "--"+name && f.Type.Kind() != reflect.Bool && len(args) > 2 {
+	for _, field := range reflect.VisibleFields(command) {
+		name := cmp.Or(field.Tag.Get("name"), strings.ToLower(field.Name))
+		if _, isCommand := field.Tag.Lookup("cmd"); !isCommand {
+			// A flag and its value may precede the command.
+			isFlagWithValue := args[0] == "--"+name && field.Type.Kind() != reflect.Bool
+			if isFlagWithValue && len(args) > 2 {
 				return otherCommands(command, args[2:])
 			}
-		case args[0] == name || slices.Contains(strings.FieldsFunc(f.Tag.Get("aliases"), func(r rune) bool { return r == ',' }), args[0]):
-			selected = f.Type
-		default:
-			others = append(others, f.Name)
+			continue
+		}
+
+		if args[0] == name || hasAlias(field, args[0]) {
+			selected = field.Type
+		} else {
+			others = append(others, field.Name)
 		}
 	}
 	if selected == nil {
 		return nil
 	}
-	return append(otherCommands(selected, args[1:]), "^"+command.Name()+`\.(`+strings.Join(others, "|")+")$")
+
+	pattern := fmt.Sprintf(`^%s\.(%s)$`, command.Name(), strings.Join(others, "|"))
+	return append(otherCommands(selected, args[1:]), pattern)
+}
+
+// hasAlias reports whether the field of a command declares an alias.
+func hasAlias(command reflect.StructField, alias string) bool {
+	aliases := command.Tag.Get("aliases")
+	return aliases != "" && slices.Contains(strings.Split(aliases, ","), alias)
 }

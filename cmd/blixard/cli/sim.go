@@ -20,6 +20,8 @@ func (c *simCmd) Run() error {
 	if err != nil {
 		return err
 	}
+
+	// Exec returns only if it fails.
 	err = syscall.Exec(program, append([]string{program}, c.Args...), os.Environ())
 	return fmt.Errorf("execute %s: %w", program, err)
 }

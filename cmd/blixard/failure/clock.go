@@ -20,10 +20,12 @@ func explainClock(f *Failure, err error) {
 	if !ok || invalid.Reason != x509.Expired {
 		return
 	}
+
 	f.What = "the clock of this machine or of the server is wrong"
 	f.Why = fmt.Sprintf("the clock here shows %s, and the server's certificate is valid from %s until %s",
 		ClockText(time.Now()), ClockText(invalid.Cert.NotBefore), ClockText(invalid.Cert.NotAfter))
 	f.Next = ClockAdvice
+
 	if invalid.Cert.IsCA {
 		f.What = "the cluster's CA is not valid now"
 		f.Next = "if the clock is right, run 'blixard cluster ca replace' on a server"

@@ -40,10 +40,10 @@ const ExitCodes = "Exit codes: 1 error, 2 wrong usage or input, 3 not found, 4 c
 
 // Failure is an error as a user should see it.
 type Failure struct {
-	Code int
-	What string
-	Why  string
-	Next string // what to do next
+	Code int    // the exit code
+	What string // what has failed
+	Why  string // the cause; may be empty
+	Next string // what to do next; may be empty
 	// request is the request id, if the server has reported one.
 	request string
 }
@@ -71,8 +71,7 @@ func (e *RequestError) Unwrap() error { return e.Err }
 
 // RequestID returns the id of the change that has failed with err, or "".
 func RequestID(err error) string {
-	var request *RequestError
-	if errors.As(err, &request) {
+	if request, ok := errors.AsType[*RequestError](err); ok {
 		return request.ID
 	}
 	return AsFailure(err).request
@@ -80,16 +79,15 @@ func RequestID(err error) string {
 
 // AsFailure returns what a user should see of an error.
 func AsFailure(err error) *Failure {
-	var f *Failure
-	if errors.As(err, &f) {
+	if f, ok := errors.AsType[*Failure](err); ok {
 		return f
 	}
-	if e, ok := errors.AsType[*specfile.Error](err); ok {
-		return &Failure{Code: ExitUsage, What: strings.TrimSuffix(err.Error(), e.Error()) + e.Summary(), Next: e.Advice}
+	if invalid, ok := errors.AsType[*specfile.Error](err); ok {
+		wrapping := strings.TrimSuffix(err.Error(), invalid.Error())
+		return &Failure{Code: ExitUsage, What: wrapping + invalid.Summary(), Next: invalid.Advice}
 	}
-	var c *connect.Error
-	if errors.As(err, &c) {
-		return fromConnect(err, c)
+	if callErr, ok := errors.AsType[*connect.Error](err); ok {
+		return fromConnect(err, callErr)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		return &Failure{Code: ExitTimeout, What: "timed out", Why: err.Error(), Next: "increase --timeout"}
@@ -99,26 +97,37 @@ func AsFailure(err error) *Failure {
 
 const unreachableAdvice = "check that a node runs at this address, and that no firewall blocks its TCP port; or add --server with the address of another node"
 
-func fromConnect(err error, c *connect.Error) *Failure {
-	f := &Failure{Code: ExitError, What: c.Message()}
-	detail, id := apierr.Refused(err)
-	if detail != nil {
-		f.What, f.Next = detail.GetMessage(), detail.GetAdvice()
+// fromConnect returns the failure for err, which is or wraps the error of a call.
+func fromConnect(err error, callErr *connect.Error) *Failure {
+	detail, requestID := apierr.Refused(err)
+	f := &Failure{Code: ExitError, What: callErr.Message(), request: requestID}
+	isRefusal := detail != nil
+	if isRefusal {
+		f.What = detail.GetMessage()
+		f.Next = detail.GetAdvice()
 		if detail.GetField() != "" {
 			f.What = detail.GetField() + ": " + f.What
 		}
 	}
-	f.request = id
+
 	// If the caller has wrapped the error, its text becomes the headline. fmt.Errorf keeps that text nowhere else.
-	if doing, ok := strings.CutSuffix(err.Error(), ": "+c.Error()); ok && doing != "" {
+	if doing, ok := strings.CutSuffix(err.Error(), ": "+callErr.Error()); ok && doing != "" {
 		f.Why = f.What
 		f.What = doing
 	}
-	if detail == nil {
-		explainTLSError(f, c)
+
+	if !isRefusal {
+		explainTLSError(f, callErr)
 		explainClock(f, err)
 	}
-	switch c.Code() {
+	explainCode(f, err, callErr.Code(), isRefusal)
+	return f
+}
+
+// explainCode sets the exit code for the code of a call, and adds advice for a call that may be repeated.
+// isRefusal is true if err has the detail that Blixard's servers add.
+func explainCode(f *Failure, err error, code connect.Code, isRefusal bool) {
+	switch code {
 	case connect.CodeInvalidArgument:
 		f.Code = ExitUsage
 	case connect.CodeUnauthenticated, connect.CodePermissionDenied:
@@ -128,7 +137,7 @@ func fromConnect(err error, c *connect.Error) *Failure {
 	case connect.CodeAlreadyExists, connect.CodeAborted, connect.CodeFailedPrecondition:
 		f.Code = ExitConflict
 	case connect.CodeResourceExhausted:
-		if detail != nil { // without a detail, the code means an oversized message
+		if isRefusal { // otherwise the code means an oversized message
 			f.Code = ExitConflict
 		}
 	case connect.CodeDeadlineExceeded:
@@ -138,29 +147,34 @@ func fromConnect(err error, c *connect.Error) *Failure {
 		}
 		f.Next = cmp.Or(f.Next, "increase --timeout; repeating the command with the same --request-id is safe")
 	case connect.CodeUnavailable:
-		if detail != nil {
+		if isRefusal {
 			f.Code = ExitNoQuorum
 			f.Next = cmp.Or(f.Next, "'blixard cluster status' shows which servers are missing; repeating the command with the same --request-id is safe")
 		} else {
 			f.Next = cmp.Or(f.Next, unreachableAdvice)
 		}
 	}
-	return f
 }
 
 // isUnansweredOverTCP reports whether a call has got no answer in time, and a firewall could be the cause.
 func isUnansweredOverTCP(err error) bool {
 	unanswered, ok := errors.AsType[*client.NoAnswerError](err)
+	if !ok {
+		return false
+	}
 	isSocket := func(address string) bool { return strings.HasPrefix(address, client.UnixScheme) }
-	return ok && !slices.ContainsFunc(unanswered.Servers, isSocket)
+	return !slices.ContainsFunc(unanswered.Servers, isSocket)
 }
 
 // CAReplaced returns the failure of a client whose CA was replaced.
 func CAReplaced() *Failure {
-	return &Failure{Code: ExitDenied, What: mtls.ErrReplaced.Error(),
-		Why: "an evicted server may have the key of the old CA, so this client does not trust it any more",
+	return &Failure{
+		Code: ExitDenied,
+		What: mtls.ErrReplaced.Error(),
+		Why:  "an evicted server may have the key of the old CA, so this client does not trust it any more",
 		Next: "get the output of 'blixard cluster ca fingerprint' from an admin, and run 'blixard context trust FINGERPRINT'; " +
-			"for a token or an invitation, ask for a new one"}
+			"for a token or an invitation, ask for a new one",
+	}
 }
 
 // explainTLSError rewrites f if err indicates a TLS mismatch between client and server. Most cases compare text,
@@ -186,14 +200,18 @@ func explainTLSError(f *Failure, err *connect.Error) {
 }
 
 // IsUnanswered reports whether err only means that a call has ended without an answer.
-// After an interruption, such an error is its consequence: the call notices the end of
-// its context in many ways.
+// After an interruption, such an error is just its consequence. It has several forms, because
+// different layers may notice the end of the context first.
 func IsUnanswered(err error) bool {
-	var f *Failure
-	var program ProgramExit
-	if err == nil || errors.As(err, &f) || errors.As(err, &program) {
+	if err == nil {
 		return false
 	}
+	_, isFailure := errors.AsType[*Failure](err)
+	_, isOfProgram := errors.AsType[ProgramExit](err)
+	if isFailure || isOfProgram {
+		return false
+	}
+
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return true
 	}

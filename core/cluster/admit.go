@@ -57,10 +57,12 @@ func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Respon
 	return nil
 }
 
-// reaccount returns a copy of a VM's host, with the placement of vm in place of the stored one. The caller stores both.
+// reaccount returns a copy of a VM's host, with the placement of vm in place of any stored one. The caller stores both.
 func (s *State) reaccount(vm *logv1.VM) *logv1.Node {
 	node := copyNode(s.Node(vm.Placement.NodeId))
-	record.Release(node, s.VM(vm.Name).Placement)
+	if stored := s.VM(vm.Name).Placement; stored != nil {
+		record.Release(node, stored)
+	}
 	record.Reserve(node, vm.Placement)
 	return node
 }

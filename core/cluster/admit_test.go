@@ -157,7 +157,7 @@ func TestVolumeOfStoppedVMCanBeUsedButNotDeletedOrMoved(t *testing.T) {
 		t.Error(e.Summary)
 	}
 	s.refuse(&logv1.MigrateVMOp{Name: "job"}, codePrecondition, text.CannotMove,
-		"job", " live", text.VolumeShared.With(text.TheVM.With("db"), "store"), text.OnlyOwnVolumesMove.With())
+		"job", " live", text.VolumeShared.With(text.TheVM.With("db"), "store"), text.DetachFirst.With("db", "store"))
 
 	s.accept(&logv1.DeleteVMOp{Name: "job", Volumes: true})
 	s.observe("job", asRemoved)

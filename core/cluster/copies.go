@@ -38,12 +38,12 @@ func (s *State) usersOf(v *logv1.ClusterVolume) (writer *logv1.VM, isInUse bool)
 func (s *State) groupOf(v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
 	vm, _ := s.usersOf(v)
 	g := s.copySite().NewGroup(v, vm, s.VolumeUses)
-	if record.IsMigrating(vm) {
-		g.Target = vm.Migration.Other.NodeId
-	}
 	g.IsRestoring = slices.ContainsFunc(g.Volumes, s.isBeingReverted)
 	g.IsPaused = vm.GetPaused()
 	for user, readOnly := range s.VolumeUses(v.Uid) {
+		if record.IsMigrating(user) {
+			g.Target = user.Migration.Other.NodeId
+		}
 		if readOnly && user.Placement != nil && !user.Deallocated {
 			g.HasReader = true
 		}
@@ -247,10 +247,10 @@ func (tx *tx) storeEdit(e *copies.Edit) {
 	}
 }
 
-// promoteVolumes makes the copies on a host the writers of a VM's replicated volumes.
+// promoteVolumes makes the in-sync copies on a host the writers of a VM's replicated volumes.
 func (tx *tx) promoteVolumes(vm *logv1.VM, node uint64) {
 	for _, v := range tx.HeldVolumes(vm) {
-		if copies.On(v, node).GetMirror() != nil {
+		if copies.On(v, node).GetMirror().GetInSync() {
 			e := tx.copySite().Edit(v)
 			e.Promote(node)
 			tx.storeEdit(e)
@@ -345,18 +345,6 @@ func (tx *tx) leaveForCopy(vm *logv1.VM, host *logv1.Node) {
 		tx.putAssignment(vm, host)
 		tx.addEvent(vocab.EventVMMoving, vm.Name, host.Name, text.LeavesFailedDisk.With())
 	}
-}
-
-// hasOnlyRetiringCopies reports whether each other host with the data of a VM is about to delete a part of them.
-// The VM must not leave for such a host.
-func (s *State) hasOnlyRetiringCopies(vm *logv1.VM) bool {
-	for _, node := range vm.CopyNodes {
-		isRetiring := func(v *logv1.ClusterVolume) bool { return copies.On(v, node).GetMirror().GetRetiring() }
-		if !slices.ContainsFunc(s.HeldVolumes(vm), isRetiring) {
-			return false
-		}
-	}
-	return len(vm.CopyNodes) > 0
 }
 
 // isCopyingFrom takes the due steps for the replicated volumes on a drained host, and reports whether a copy is under way.

@@ -147,9 +147,6 @@ func (s *State) planOwnVolume(vm *logv1.VM, e *copies.Edit) *logv1.Response {
 	if v.Owner == "" {
 		return nil
 	}
-	if v.Replication != nil && vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
-		return refuseField("spec.on_host_loss", text.CopiesEndAtStop, vm.Name, v.Name)
-	}
 
 	beginsCopies := v.Replication != nil && s.Volume(v.Name).Replication == nil
 	awaitsContent := s.copySite().IsLost(v) || (v.TakeOver != "" && !v.Status.Made)
@@ -246,7 +243,7 @@ func (s *State) growCopies(e *copies.Edit, mib uint64) *logv1.Response {
 	if mib <= v.Spec.SizeMib {
 		return nil
 	}
-	if v.Replication != nil && mib > vmspec.MaxReplicatedMiB {
+	if copies.Wanted(v) > 1 && mib > vmspec.MaxReplicatedMiB {
 		return &logv1.Response{Error: text.Invalid("spec.size_bytes", text.CopiesTooLarge)}
 	}
 	for _, id := range e.Grow(mib) {

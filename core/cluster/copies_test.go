@@ -419,13 +419,72 @@ func TestOneCopyEndsTheReplicationAndItsRefusals(t *testing.T) {
 	s.runHosts()
 	s.wantInSync("ant")
 
-	replace := &logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{OnHostLoss: blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE}}
-	s.refuseField(replace, codePrecondition, "spec.on_host_loss", text.CopiesEndAtStop, "db", root)
-
 	s.accept(&logv1.PowerOp{Name: "db"})
 	s.observe("db", fields{"Phase": logv1.Phase_PHASE_STOPPED})
 	wantFields(t, s.Volume(root), fields{"Replication": nil, "Epoch.Index": s.Volume(root).OrderRevision})
-	s.accept(replace)
+}
+
+// loweredScene returns the VM db of copiesScene without its named volume. One update has given it a single copy
+// and on_host_loss replace, and its guest still has the block server.
+func loweredScene(t *testing.T) *scene {
+	s := copiesScene(t, func(spec *blixardv1.VMSpec) { spec.Volumes = nil })
+	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 1, OnHostLoss: replace}})
+	return s
+}
+
+func TestOneCopyAllowsReplaceAtOnce(t *testing.T) {
+	for name, leave := range map[string]func(*scene){
+		"lost host": func(s *scene) {
+			s.observe("db")
+			s.fence("ant", epochFenced)
+		},
+		"drain": func(s *scene) {
+			s.accept(&logv1.DrainOp{Name: "ant"})
+			s.wantVM("db", fields{"Placement.Leaving": true})
+			s.observe("db", asRemoved)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := loweredScene(t)
+			s.runHosts()
+			old := s.diskOf("db", "root")
+
+			leave(s)
+			s.wantOrphaned(old)
+			wantFields(t, s.diskOf("db", "root"), fields{"Node": s.VM("db").Placement.GetNode(), "Replication": nil})
+		})
+	}
+}
+
+func TestReplacedVMDoesNotStartFromAnOutdatedMirror(t *testing.T) {
+	s := loweredScene(t)
+	s.observe("db")
+	s.accept(&logv1.CordonOp{Name: "cat", Cordoned: true})
+	s.accept(&logv1.CordonOp{Name: "dog", Cordoned: true})
+	old := clone(s.diskOf("db", "root"))
+	copies.On(old, s.id("bee")).Mirror.InSync = false
+	s.lastTx().putRecord(volumeKey(old.Name), old)
+
+	s.fence("ant", epochFenced)
+	s.wantHost("db", "bee")
+	s.wantOrphaned(old)
+}
+
+func TestOneCopyAllowsLargeDisksAtOnce(t *testing.T) {
+	const large = vmspec.MaxReplicatedMiB + 1
+	s := copiesScene(t)
+	s.setFreeDisk("ant", 3*large)
+	grow := &logv1.GrowVolumeOp{Name: "data", SizeMib: large}
+	s.refuseWith(grow, "at most 4 TiB")
+
+	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &blixardv1.VMSpec{Copies: 1}})
+	s.runHosts()
+	s.accept(grow)
+	spec := clone(s.VM("db").WrittenSpec)
+	spec.GetBoot().Disks[0].SizeBytes = large * blixardv1.MiB
+	s.accept(updateCmd("db", spec))
+
+	s.refuseWith(&logv1.SetCopiesOp{Name: "data", Copies: 2}, "at most 4 TiB")
 }
 
 func TestBlankDiskOfARunningVMGetsItsCopiesAtOnce(t *testing.T) {
@@ -712,11 +771,4 @@ func TestMoreCopiesOfOneVolumeTakeNoneFromAnother(t *testing.T) {
 	s.lastTx().setCopies(&logv1.SetCopiesOp{Name: "data", Copies: 2})
 	wantEqual(t, copies.Wanted(s.Volume("data")), 2)
 	wantEqual(t, copies.Wanted(s.diskOf("db", "root")), 3)
-}
-
-func TestRevertWorksAfterARollbackToItsSpec(t *testing.T) {
-	s := restoringScene(t)
-	snapshot := s.Snapshot(s.VM("db").Restore.Name)
-	wantEqual(t, hasSystemOf(s.VM("db"), snapshot), true)
-	wantEqual(t, hasSystemOf(edited(s.VM("db"), fields{"Spec.Vcpus": 3}), snapshot), false)
 }

@@ -398,7 +398,7 @@ func TestLeavingVMOrphansWrittenDisks(t *testing.T) {
 	old := s.OwnVolumes(s.addVM("web", withDisks(replace, "data", "logs")))
 	s.observeWithout("web", []string{"logs"})
 
-	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+	s.accept(&logv1.DrainOp{Name: "ant"})
 	wantFields(t, s.assigned("ant", "web"), fields{"Remove": true, "UnlessRun": false, "Deleted": false})
 	s.observeWithout("web", []string{"logs"}, asRemoved)
 	s.wantEvent("DisksOrphaned", "web", "ant", text.DisksOrphaned.With("ant", "data"))

@@ -261,9 +261,6 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 				leaving++
 				continue
 			}
-			if tx.hasOnlyRetiringCopies(vm) {
-				continue
-			}
 
 			wouldStop := n.Drain.StopLocal || !record.WaitsForHost(vm)
 			if wouldStop && tx.awaitsReplica(vm) {
@@ -276,7 +273,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 				}
 				continue
 			}
-			if vm.Run && r.claimHost(vm) == nil {
+			if !r.claimDeparture(vm) {
 				continue
 			}
 
@@ -422,6 +419,20 @@ func (r *room) claimHost(vm *logv1.VM) *logv1.Node {
 		r.unmetNeeds = append(r.unmetNeeds, need)
 	}
 	return to
+}
+
+// claimDeparture reports whether a VM can leave its host without waiting for that host afterwards. A VM that is to run
+// claims capacity. A stopped one needs none, but its copies must be on another host.
+func (r *room) claimDeparture(vm *logv1.VM) bool {
+	if vm.Run {
+		return r.claimHost(vm) != nil
+	}
+
+	hosts := slices.Clone(vm.CopyNodes)
+	for _, v := range r.s.HeldVolumes(vm) {
+		hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return !slices.Contains(r.s.nextHosts(vm, v), id) })
+	}
+	return len(vm.CopyNodes) == 0 || len(hosts) > 0
 }
 
 // claimTarget claims need on the wanted host, or with nil on the best one. The result is nil if no such host fits.

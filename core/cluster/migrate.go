@@ -34,8 +34,8 @@ import (
 // After the hand-over, the source never resumes the guest, so a failure restarts the VM there. Only the
 // state decides that a migration has ended, never a host.
 //
-// An offline move is the one that drains make: the VM is stopped, leaves, and is
-// placed again, where it was asked for if that is possible by then.
+// The offline move of a VM without volumes is the one that drains make: the VM is stopped, leaves,
+// and is placed again, where it was asked for if that is possible by then.
 // migrate_disks.go describes the offline move of a VM with data.
 
 const (
@@ -73,6 +73,7 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 	if op.TimeoutMs != 0 && (op.TimeoutMs < minMigrationMs || op.TimeoutMs > maxMigrationMs) {
 		return &logv1.Response{Error: text.Invalid("timeout_ms", text.MoveTimeOutOfRange, op.TimeoutMs, minMigrationMs, maxMigrationMs)}
 	}
+	vm = tx.besideVolumes(vm)
 
 	var to *logv1.Node
 	if op.To != "" {
@@ -310,7 +311,7 @@ func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.Migrat
 	tx.sendVolumes(vm, target)
 	target.Host.Revision = tx.index
 	tx.putRecord(nodeKey(to.Id), target)
-	tx.putAssignment(vm, copyNode(tx.Node(p.NodeId)))
+	tx.putAssignment(vm, tx.reaccount(vm))
 
 	what := text.VMMigratingLive.With(to.Name)
 	if op.Offline {

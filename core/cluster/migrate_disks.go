@@ -1,12 +1,15 @@
 package cluster
 
 import (
+	"slices"
+
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
@@ -31,9 +34,42 @@ func StoppedForMigration(vm *logv1.VM) bool {
 // isDown reports whether a placed VM is to stay stopped on its host.
 func isDown(vm *logv1.VM) bool { return !vm.Run || record.HasFinished(vm) || vm.Placement.GetHeld() }
 
-// movesWithDisks reports whether an offline move of a VM takes volumes along. A VM that is to run and allows new disks gets those.
-func movesWithDisks(vm *logv1.VM) bool {
-	return len(vm.Volumes) > 0 && (isDown(vm) || !record.AllowsNewDisks(vm))
+// movesWithDisks reports whether an offline move of a VM takes volumes along.
+func movesWithDisks(vm *logv1.VM) bool { return len(vm.Volumes) > 0 }
+
+// besideVolumes returns a stopped VM without a host as if it had stopped on the host of its volumes, because only a
+// placement lets that host hand them over. The result is not stored. Any other VM is returned unchanged.
+func (tx *tx) besideVolumes(vm *logv1.VM) *logv1.VM {
+	if vm.Placement != nil || !vm.Deallocated || !movesWithDisks(vm) {
+		return vm
+	}
+	node := tx.Node(tx.Volume(vm.Volumes[0].Volume).GetNodeId())
+	if reason, _ := tx.whyBlocked(vm); reason != "" || node.GetHost() == nil {
+		return vm
+	}
+
+	// The VM stays there if the move fails, so the host must suit it. A stopped VM uses no vCPUs, memory or ports.
+	need := tx.instanceNeed(vm)
+	need.Resources = schedule.Resources{DiskMiB: record.KeptDiskMiB(vm.Spec, need.DiskMiB)}
+	need.Ports = nil
+	host := tx.hostFor(node.Id, need, vm.Uid)
+	ignoreAvailability(host)
+	_, kind, ok := schedule.Choose(slices.Values([]*schedule.Host{host}), need)
+	if !ok {
+		return vm
+	}
+
+	vm = copyVM(vm)
+	vm.Placement = &logv1.Placement{
+		NodeId: node.Id, Node: node.Name, Epoch: node.Host.Epoch,
+		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
+		Hypervisor:  blixardv1.Hypervisor(kind),
+		DiskMib:     need.DiskMiB,
+		Devices:     tx.allocateDevices(vm.Spec, node, nil),
+		HasDisks:    tx.hasEarlierDisks(vm),
+	}
+	tx.setTargetLease(vm, vm.Placement, node)
+	return vm
 }
 
 // whyNotOffline returns why a VM can't be stopped on its host and started on another, and the remedy. why is "" if it can.

@@ -50,6 +50,7 @@ func TestOfflineMoveRefusals(t *testing.T) {
 func TestOfflineMoveTakesEachKindOfVolume(t *testing.T) {
 	for name, spec := range map[string]*blixardv1.VMSpec{
 		"disk":             withDisks(open, "data"),
+		"replaceable disk": withDisks(replace, "data"),
 		"directory":        createOp("web", 64, open).GetCreateVm().Spec,
 		"named volume":     specWithVolumes("data"),
 		"read-only volume": specWithVolumes("data:ro"),
@@ -153,4 +154,96 @@ func TestEventsOfOfflineMoveMentionNoPause(t *testing.T) {
 	s.advanceTo(switched)
 	s.observe("web", nil)
 	s.wantEvent("VMMigrated", "web", "bee", text.VMMigratedOffline.With("bee"))
+}
+
+func TestStoppedVMWithoutHostMovesItsDisks(t *testing.T) {
+	s := webScene(t, withDisks(replace, "data"))
+	uid := s.diskOf("web", "data").Uid
+	s.stopVM("web")
+	s.fence("ant", epochFenced)
+	s.wantHost("web", "")
+
+	move := &logv1.MigrateVMOp{Name: "web", Offline: true}
+	s.refuseWith(move, "ant has not responded")
+
+	s.apply(s.bootOf("ant", "boot-ant", "dmi:ant"))
+	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
+	s.ignore(&logv1.MigrateVMOp{Name: "web", Offline: true, ValidateOnly: true})
+	s.accept(move)
+	wantFields(t, s.assigned("ant", "web"), fields{"Run": false, "Migration.Offline": true})
+
+	s.advanceTo(done)
+	s.wantVM("web", fields{"Placement.Node": "bee", "Run": false, "Deallocated": true})
+	wantFields(t, s.diskOf("web", "data"), fields{"Uid": uid, "Node": "bee"})
+}
+
+func TestStoppedVMWithoutHostFollowsAVolumeThatMoves(t *testing.T) {
+	s := newScene(t, "ant", "bee")
+	s.addVolume("data", 10, "ant")
+	s.runVM("web", specWithVolumes("data"))
+	s.executeOrders("ant")
+	s.accept(&logv1.CreateVMOp{Name: "tool", Spec: specWithVolumes("data"), Stopped: true})
+
+	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
+	s.advanceTo(done)
+	s.stopVM("web")
+	s.accept(startOp("tool"))
+	s.wantHost("tool", "bee")
+}
+
+// copiedVolumeScene returns the hosts ant, bee and cat. The volume data is on ant, and has a mirror on bee.
+func copiedVolumeScene(t *testing.T) *scene {
+	s := equippedScene(t)
+	s.accept(&logv1.CreateVolumeOp{Name: "data", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 100, Copies: 2}})
+	s.runHosts()
+	s.addHost("cat", sameQEMU)
+	return s
+}
+
+// moveWithCopies moves the VM web offline to a host, which first gets the mirrors that it lacks.
+func (s *scene) moveWithCopies(to string) {
+	s.t.Helper()
+	s.accept(&logv1.MigrateVMOp{Name: "web", To: to, Offline: true})
+	s.runHosts()
+	s.advanceTo(done)
+	s.runHosts()
+	s.wantHost("web", to)
+}
+
+func TestOfflineMoveTakesReadOnlyVolumeWithCopies(t *testing.T) {
+	s := copiedVolumeScene(t)
+	s.runVM("web", specWithVolumes("data:ro"))
+
+	s.moveWithCopies("cat")
+	wantFields(t, s.Volume("data"), fields{"Node": "cat", "Spec.Copies": 2})
+}
+
+func TestVolumeWithCopiesLeavesAStoppedVM(t *testing.T) {
+	for name, isStopped := range map[string]bool{"running VM": false, "stopped VM": true} {
+		t.Run(name, func(t *testing.T) {
+			s := copiedVolumeScene(t)
+			s.runVM("tool", specWithVolumes("data"))
+			s.stopVM("tool")
+			s.runVM("web", specWithVolumes("data"))
+			s.runHosts()
+			if isStopped {
+				s.stopVM("web")
+			}
+
+			s.moveWithCopies("cat")
+			wantFields(t, s.Volume("data"), fields{"Node": "cat"})
+			s.wantVM("tool", fields{"Placement.Leaving": true})
+		})
+	}
+}
+
+func TestVolumeStaysWithAnotherReaderUntilItIsDetached(t *testing.T) {
+	s := copiedVolumeScene(t)
+	s.runVM("web", specWithVolumes("data:ro"))
+	s.runVM("tool", specWithVolumes("data:ro"))
+	s.refuseMoves(true, immobile{nil, text.VolumeShared.With(text.TheVM.With("tool"), "data"), text.DetachFirst.With("tool", "data")})
+
+	s.accept(restartWith("tool", specWithVolumes()))
+	s.observe("tool")
+	s.moveWithCopies("bee")
 }

@@ -8,10 +8,11 @@ import (
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// A volume moves with its VM, live or offline, if no other VM holds it. The volume's record
+// A volume moves with its VM, live or offline, unless another VM keeps it. The volume's record
 // names its host, and lists the copies on other hosts:
 //
 //	                    source             target
@@ -189,11 +190,13 @@ func (s *State) whyVolumesStay(vm *logv1.VM, isLive bool) (why, advice string) {
 
 		isReady := v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY
 		isReplicated := v.Replication != nil
+		isBeingWritten := !hold.ReadOnly && !isDown(vm)
+		keeper := s.keeperOf(v, vm)
 		switch {
-		case hold.ReadOnly && (isLive || isReplicated):
-			return text.ReadOnlyVolumeStays.With(v.Name, v.Node), text.OnlyWrittenVolumesMove.With()
-		case s.otherUser(v, vm.Uid) != "":
-			return text.VolumeShared.With(s.otherUser(v, vm.Uid), v.Name), text.OnlyOwnVolumesMove.With()
+		case keeper != nil:
+			return text.VolumeShared.With(record.DescribeVolumeUser(keeper, v.Uid), v.Name), releaseAdvice(keeper, v)
+		case hold.ReadOnly && isLive:
+			return text.ReadOnlyVolumeStays.With(v.Name), text.MoveOffline.With(vm.Name)
 		case v.Deleting:
 			return text.ItsVolumeDeleting.With(v.Name), ""
 		case v.Owner != "" && !v.Status.GetMade():
@@ -204,11 +207,49 @@ func (s *State) whyVolumesStay(vm *logv1.VM, isLive bool) (why, advice string) {
 			return text.ItsVolumeMoving.With(v.Name), text.WaitUntilEnded.With()
 		case !isReplicated && v.Status.SizeMib != v.Spec.SizeMib:
 			return text.ItsVolumeGrowing.With(v.Name), text.RestartFirst.With(vm.Name)
-		case isReplicated && len(v.Replication.SessionKey) == 0 && !isDown(vm):
+		case isReplicated && isBeingWritten && len(v.Replication.SessionKey) == 0:
 			return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
 		}
 	}
 	return "", ""
+}
+
+// keeperOf returns another VM that needs a volume of vm to stay on its host, or nil.
+func (s *State) keeperOf(v *logv1.ClusterVolume, vm *logv1.VM) *logv1.VM {
+	for other := range s.VolumeUses(v.Uid) {
+		if other.Uid == vm.Uid {
+			continue
+		}
+		if !other.Deallocated || other.Restore != nil || record.IsMigrating(other) {
+			return other
+		}
+
+		// A stopped VM follows a replicated volume as after a failover. A single copy must stay with the rest of that VM.
+		if v.Replication == nil && s.staysBehind(other, vm) {
+			return other
+		}
+	}
+	return nil
+}
+
+// staysBehind reports whether a stopped VM has a host, or data that would not move with the VM moving.
+func (s *State) staysBehind(stopped, moving *logv1.VM) bool {
+	if stopped.Placement != nil || stopped.ShareNodeId != 0 {
+		return true
+	}
+
+	moved := s.HeldVolumes(moving)
+	return slices.ContainsFunc(s.HeldVolumes(stopped), func(v *logv1.ClusterVolume) bool { return v.NodeId != 0 && !slices.Contains(moved, v) })
+}
+
+// releaseAdvice returns how a VM that holds a volume releases it.
+func releaseAdvice(holder *logv1.VM, v *logv1.ClusterVolume) string {
+	isInSpec := slices.ContainsFunc(holder.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.Volume == v.Name })
+	isBusy := holder.Deleting || holder.Restore != nil || record.IsMigrating(holder)
+	if isBusy || !isInSpec {
+		return text.WaitForVolume.With(holder.Name)
+	}
+	return text.DetachFirst.With(holder.Name, v.Name)
 }
 
 // volumesSize returns the space that another host would reserve for the volumes in a VM's spec.

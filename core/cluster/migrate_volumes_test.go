@@ -356,8 +356,8 @@ func TestVolumeThatStaysHasReasonAndAdvice(t *testing.T) {
 	wantStays(other, text.ItsVolumeDeleting.With("data"), "")
 	s.executeOrders("ant")
 	uid := s.addVolume("data", 30, "ant").Uid
-	wantStays(s.runVM("web", specWithVolumes("data:ro")), text.ReadOnlyVolumeStays.With("data", "ant"), text.OnlyWrittenVolumesMove.With())
-	wantStays(other, text.VolumeShared.With(text.TheVM.With("web"), "data"), text.OnlyOwnVolumesMove.With())
+	wantStays(s.runVM("web", specWithVolumes("data:ro")), text.ReadOnlyVolumeStays.With("data"), text.MoveOffline.With("web"))
+	wantStays(other, text.VolumeShared.With(text.TheVM.With("web"), "data"), text.DetachFirst.With("web", "data"))
 	wantStays(s.request(restartWith("web", specWithVolumes())).GetVm(), text.MayUseVolume.With("data"), text.RestartFirst.With("web"))
 	vm := s.request(restartWith("web", specWithVolumes("data"))).GetVm()
 	wantStays(vm, text.ItsVolumeNotReady.With("data", text.VolumeNotMade.With("ant")), text.SeeVolume.With("data"))

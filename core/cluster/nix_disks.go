@@ -63,11 +63,6 @@ func (s *State) buildOf(vm *logv1.VM, generation uint32) (*logv1.Pins, *logv1.Ru
 	return vm.Pins, vm.Runner
 }
 
-// hasSystemOf reports whether a VM has the spec and the runner of a snapshot, as it does after a rollback.
-func hasSystemOf(vm *logv1.VM, p *logv1.VMSnapshot) bool {
-	return p.Runner.GetStorePath() == vm.Runner.GetStorePath() && logv1.Equal(vm.Spec, p.Spec)
-}
-
 // adaptNixClone changes the spec of a snapshot of the VM original, so that a VM with another name can run beside it.
 func adaptNixClone(spec *blixardv1.VMSpec, original string) {
 	if flake := spec.GetFlake(); flake != nil {

@@ -135,6 +135,15 @@ func (s *State) hostFor(id uint64, n schedule.Need, uid string) *schedule.Host {
 	return h
 }
 
+// ignoreAvailability clears the states of h that only keep new VMs away.
+func ignoreAvailability(h *schedule.Host) {
+	h.Away = false
+	h.Cordoned = false
+	h.Suspect = false
+	h.ShuttingDown = false
+	h.Hung = false
+}
+
 // fillPortsAndDevices records in h which ports and devices of n are available to the VM uid, and which networks are not.
 func (s *State) fillPortsAndDevices(h *schedule.Host, n schedule.Need, uid string) {
 	s.fillTakenPorts(h, n, uid)

@@ -181,10 +181,11 @@ type change struct {
 	event                        vocab.EventType
 	validateOnly, fresh, restart bool
 	volumes                      []*logv1.ClusterVolume // of the next spec, and not stored yet
+	restore                      *logv1.RestoreFrom     // the snapshot from which the next spec starts, or nil
 }
 
 // replaceSpec makes next the VM's new generation, and moves the old spec to the history. An
-// identical spec creates no generation, unless c.fresh is set.
+// identical spec creates no generation, unless the VM gets another runner with c.fresh or c.restore.
 func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv1.Response {
 	spec := logv1.Shallow(next.Spec)
 	spec.Copies = cmp.Or(spec.Copies, old.Spec.Copies)
@@ -197,7 +198,8 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		return &logv1.Response{Error: err}
 	}
 
-	if !c.fresh && logv1.Equal(old.Spec, spec) && logv1.Equal(old.Pins, next.Pins) {
+	isIdentical := logv1.Equal(old.Spec, spec) && logv1.Equal(old.Pins, next.Pins)
+	if isIdentical && !c.fresh && c.restore == nil {
 		return tx.keepSpec(old, next.WrittenSpec, c)
 	}
 
@@ -205,6 +207,9 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	vm.SpecRevision = tx.index
 	vm.Fresh = c.fresh
 	vm.RestartWhenBuilt = c.restart
+	if c.restore != nil {
+		tx.orderRestore(vm, c.restore)
+	}
 	if resp := tx.checkEarlierDisks(old, spec); resp != nil {
 		return resp
 	}
@@ -434,13 +439,7 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *blixardv1.
 	h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
 	h.Used.MemoryMiB -= p.MemoryMib
 	h.Used.DiskMiB -= p.DiskMib
-
-	// These only prevent new placements.
-	h.Away = false
-	h.Cordoned = false
-	h.Suspect = false
-	h.ShuttingDown = false
-	h.Hung = false
+	ignoreAvailability(h)
 
 	n := s.specNeed(spec)
 	if vm.Deallocated {

@@ -189,12 +189,3 @@ func (s *State) placedOn(node uint64) (list []*logv1.VM) {
 	})
 	return list
 }
-
-// PlacedAs reports whether a host has the right to run a VM as that incarnation. A deallocated VM may not run.
-func (s *State) PlacedAs(node uint64, uid string, i *logv1.Incarnation) bool {
-	vm := s.VMByUID(uid)
-	if vm.GetPlacement().GetNodeId() != node || !record.SameIncarnation(vm.Placement.Incarnation, i) {
-		return false
-	}
-	return !vm.Deallocated
-}

@@ -61,18 +61,6 @@ func TestVMsAreListedByNameAndByHost(t *testing.T) {
 		wantList(t, listOf(func(f func(*logv1.VM) bool) { s.VMs(after, f) }), want...)
 	}
 	wantList(t, listOf(func(f func(*logv1.VM) bool) { s.Placed(s.id("ant"), f) }), web2, web)
-	own := web.Placement.Incarnation
-	wantValues(t, []bool{
-		s.PlacedAs(s.id("ant"), web.Uid, own), s.PlacedAs(s.id("bee"), web.Uid, own), s.PlacedAs(s.id("ant"), web2.Uid, own), s.PlacedAs(s.id("ant"), "3-4", own),
-	}, true, false, false, false)
-}
-
-// Seed 926002 of the profile copies: a restored cluster settled while a VM ran that was stopped in its backup.
-func TestHostHasNoRightToRunDeallocatedVM(t *testing.T) {
-	s := webScene(t, statefulSpec())
-	s.stopVM("web")
-	web := s.VM("web")
-	wantValues(t, []bool{web.Deallocated, s.PlacedAs(web.Placement.NodeId, web.Uid, web.Placement.Incarnation)}, true, false)
 }
 
 func TestStartOnShutDownHostShowsTheShutdown(t *testing.T) {

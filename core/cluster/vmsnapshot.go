@@ -456,34 +456,26 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 		return refuse(no, text.VMMoving, vm.Name)
 	case vm.Placement.Leaving:
 		return refuse(no, text.SnapshotOfLeavingVM, p.Name, p.Node, vm.Name)
-	case vm.SpecGeneration == p.SpecGeneration, hasSystemOf(vm, p):
-	case p.Runner != nil:
-		return refuse(no, text.SnapshotOfOtherSystem, vm.Name, p.Name, p.SpecGeneration)
-	default:
-		return refuse(no, text.SnapshotOfOtherSpec, vm.Name, vm.SpecGeneration, p.Name, p.SpecGeneration)
+	}
+	next, resp := tx.generationOf(vm, p)
+	if resp != nil {
+		return resp
 	}
 	if resp := tx.checkRevertedVolumes(vm, p); resp != nil {
 		return resp
 	}
 
-	vm = copyVM(vm)
-	if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
+	hasMemory := p.Image.GetWhyNoMemory() == ""
+	from := &logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: hasMemory, NodeId: p.NodeId}
+	if resp := tx.startFrom(vm, from, next); resp.Error != nil {
 		return resp
 	}
-	vm.Run = true
-	clearPause(vm)
-	vm.RunGeneration++
-	hasMemory := p.Image.GetWhyNoMemory() == ""
-	vm.Restore = &logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: hasMemory, NodeId: p.NodeId}
-	if record.HasEnded(vm) && !vm.Placement.GetHeld() {
-		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.RestoreAsked, text.RestoreRequested.With(p.Name))
-	}
 
-	node := tx.reaccount(vm)
+	node := copyNode(tx.Node(p.NodeId))
 	tx.failPendingSnapshots(node, vm)
-	tx.putAssignment(vm, node)
+	tx.putRecord(nodeKey(node.Id), node)
 	tx.addEvent(vocab.EventRestoreOrdered, vm.Name, p.Node, text.FromSnapshot.With(p.Name))
-	return vmResponse(vm)
+	return vmResponse(tx.VM(vm.Name))
 }
 
 // cloneSnapshot creates a VM from a snapshot. Ports, aliases and the service are omitted, because the original VM

@@ -556,7 +556,6 @@ func TestRestoreNeedsTheSameVMOnTheSameHost(t *testing.T) {
 		}, text.SnapshotOfUnplacedVM, []any{"snap", "ant", "web"}},
 		{(*scene).drainOffline, text.SnapshotOfLeavingVM, []any{"snap", "ant", "web"}},
 		{func(s *scene) { s.accept(&logv1.MigrateVMOp{Name: "web"}) }, text.VMMoving, []any{"web"}},
-		{func(s *scene) { s.accept(updateCmd("web", snapshotSpec())) }, text.SnapshotOfOtherSpec, []any{"web", 2, "snap", 1}},
 	} {
 		s := equippedScene(t)
 		s.runVM("web", imageSpec())

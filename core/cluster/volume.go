@@ -466,8 +466,8 @@ func (s *State) addLocation(n *schedule.Need, vm *logv1.VM, v *logv1.ClusterVolu
 	}
 
 	// A placed VM that moves takes its plain disks along, or gets new ones.
-	isCarried := mayMove && vm.Placement != nil && isPlainDisk(v)
-	if isCarried {
+	needsNoCopy := isPlainDisk(v) || (v.Owner != "" && record.AllowsNewDisks(vm))
+	if mayMove && vm.Placement != nil && needsNoCopy {
 		return record.FullMiB(v)
 	}
 
@@ -477,15 +477,8 @@ func (s *State) addLocation(n *schedule.Need, vm *logv1.VM, v *logv1.ClusterVolu
 	}
 	switch {
 	case v.Replication != nil && mayMove && !s.isOpenByOther(v, vm):
-		hosts := s.copySite().Startable(v)
-
-		// A retiring mirror may be gone by the time that the VM has stopped.
-		if vm.Placement != nil {
-			hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return copies.On(v, id).GetMirror().GetRetiring() })
-		}
-
 		local := schedule.Local{What: what}
-		copy(local.Copies[:], hosts)
+		copy(local.Copies[:], s.nextHosts(vm, v))
 		n.Local = append(n.Local, local)
 	default:
 		n.Local = append(n.Local, schedule.Local{Host: v.NodeId, What: what, Where: v.Node})
@@ -495,6 +488,17 @@ func (s *State) addLocation(n *schedule.Need, vm *logv1.VM, v *logv1.ClusterVolu
 		return 0
 	}
 	return record.FullMiB(v) - record.VolumeMiB(v)
+}
+
+// nextHosts returns the hosts on which the next instance of a VM can open a replicated volume.
+func (s *State) nextHosts(vm *logv1.VM, v *logv1.ClusterVolume) []uint64 {
+	hosts := s.copySite().Startable(v)
+	if vm.Placement == nil {
+		return hosts
+	}
+
+	// A retiring mirror may be gone by the time that the VM has left its host.
+	return slices.DeleteFunc(hosts, func(id uint64) bool { return copies.On(v, id).GetMirror().GetRetiring() })
 }
 
 // addVolumeWants adds the capabilities that a hypervisor needs for a volume to n.

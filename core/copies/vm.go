@@ -30,14 +30,14 @@ func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
 }
 
 // Writer returns the VM whose volumes a volume stays beside, or nil. users yields the VMs that hold the volume, and
-// whether they only read it. A deallocated VM counts only if all are, and then a placed one is preferred,
+// whether they only read it. An idle VM counts only if all are, and then a placed one is preferred,
 // above all one on the volume's host.
 func Writer(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) (stopped *logv1.VM) {
 	for vm, readOnly := range users {
 		switch {
-		case !vm.Deallocated && readOnly:
+		case !isIdle(vm) && readOnly:
 			return nil
-		case !vm.Deallocated:
+		case !isIdle(vm):
 			return vm
 		case readOnly:
 		case stopped.GetPlacement() == nil, isBeside(vm, v) && !isBeside(stopped, v):
@@ -46,6 +46,9 @@ func Writer(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) (stopped *
 	}
 	return stopped
 }
+
+// isIdle reports whether a VM neither may run nor moves its volumes.
+func isIdle(vm *logv1.VM) bool { return vm.Deallocated && !record.IsMigrating(vm) }
 
 func isBeside(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 	return vm.Placement != nil && vm.Placement.NodeId == v.GetNodeId()
@@ -90,14 +93,14 @@ func (s Site) isClosed(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool])
 	return v.NodeId == 0 || !s.isApart(v, users)
 }
 
-// claimants returns the VMs that decide where the writers of volumes are. A deallocated VM yields to one that is started,
-// and to another deallocated one that is beside the writers.
+// claimants returns the VMs that decide where the writers of volumes are. An idle VM yields to one that is started
+// or moves, and to another idle one that is beside the writers.
 func claimants(volumes []*logv1.ClusterVolume, uses func(uid string) iter.Seq2[*logv1.VM, bool]) []*logv1.VM {
 	var started, beside, others []*logv1.VM
 	for _, v := range volumes {
 		for vm := range uses(v.Uid) {
 			switch {
-			case !vm.Deallocated:
+			case !isIdle(vm):
 				started = append(started, vm)
 			case isBeside(vm, volumes[0]):
 				beside = append(beside, vm)

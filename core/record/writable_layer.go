@@ -103,6 +103,17 @@ func (c ImageChange) Rollback(g *logv1.Generation) *logv1.Generation {
 	return g
 }
 
+// Revert sets the writable layers of the next spec for a snapshot that has the given one. The snapshot brings that
+// layer back even if a guest has deleted it. The present layers are kept, because the revert may be cancelled.
+func (c ImageChange) Revert(next *blixardv1.VMSpec, layer uint64) {
+	p := programOf(next)
+	if p == nil || programOf(c.Old.Spec) == nil {
+		return
+	}
+	p.WritableLayer = layer
+	p.KeptWritableLayers = slices.DeleteFunc(c.kept(), func(n uint64) bool { return n == layer })
+}
+
 // KeepVolumes gives the next spec the unnamed volumes at some paths. The result is one that the spec would leave unused, or nil.
 // A volume that a rollback has detached returns with the next image that has its path. volume returns the record with a name.
 func (c ImageChange) KeepVolumes(next *blixardv1.VMSpec, paths, detach []string, volume func(string) *logv1.ClusterVolume) (unused *blixardv1.VolumeMount) {

@@ -14,8 +14,6 @@ var (
 		"give it a size, and a file name of its own with at most 64 letters, digits, dots, - and _")
 	CopiesOfOtherStorage = define("CopiesOfOtherStorage", "the VM uses %[1]q, which can't have copies",
 		"use a raw volume that the runner creates in the VM's directory, or remove copies")
-	CopiesEndAtStop = define("CopiesEndAtStop", "on_host_loss replace requires disks without copies, and the volume %[2]s still has some",
-		"run 'blixard vm update %[1]s --copies 1', and stop the VM once")
 	CopiesBelowSpec = define("CopiesBelowSpec", "the VM %[1]s writes the volume, and its spec requires %[2]s copies of each disk",
 		"run 'blixard vm update %[1]s --copies %[3]s'")
 	CopiesOfProcess   = define("CopiesOfProcess", "a process has no disks that could have copies", "remove copies from the spec")

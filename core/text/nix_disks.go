@@ -10,9 +10,7 @@ var (
 	NixCloneWithMemory = define("NixCloneWithMemory",
 		"a clone can't continue from the memory of %[1]s, because it would keep the SSH host key and the addresses of the original",
 		"clone the snapshot without its memory")
-	SnapshotHasOnlyDisks  = define("SnapshotHasOnlyDisks", "the snapshot has only the disks, so a revert boots the VM: %[1]s", "")
-	SnapshotOfDirectory   = define("SnapshotOfDirectory", "its flake keeps data in the VM's directory, which a snapshot can't contain", "")
-	SnapshotOfOtherSystem = define("SnapshotOfOtherSystem", "the VM %[1]s has another system than its snapshot %[2]s",
-		"run 'blixard vm rollback %[1]s --to %[3]s' first, or create another VM with 'blixard vm clone %[2]s NAME'")
+	SnapshotHasOnlyDisks   = define("SnapshotHasOnlyDisks", "the snapshot has only the disks, so a revert boots the VM: %[1]s", "")
+	SnapshotOfDirectory    = define("SnapshotOfDirectory", "its flake keeps data in the VM's directory, which a snapshot can't contain", "")
 	SnapshotOfOtherStorage = define("SnapshotOfOtherStorage", "it uses %[1]q, which a snapshot can't contain", "")
 )

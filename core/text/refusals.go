@@ -218,8 +218,14 @@ var (
 		"the VM %[1]s of the snapshot %[2]s is deleted",
 		"'blixard vm clone %[2]s NAME' creates another VM from it")
 	SnapshotOfOtherSpec = define("SnapshotOfOtherSpec",
-		"the VM %[1]s has spec generation %[2]s, and its snapshot %[3]s has %[4]s",
-		"'blixard vm clone %[3]s NAME' creates another VM from it")
+		"the history of the VM %[1]s no longer has the spec of its snapshot %[2]s",
+		"'blixard vm clone %[2]s NAME' creates another VM from it")
+	SnapshotLacksDisk = define("SnapshotLacksDisk",
+		"the VM %[1]s has got the disk %[3]s after its snapshot %[2]s, and a VM never loses a disk of its own",
+		"'blixard vm clone %[2]s NAME' creates another VM from the snapshot")
+	SnapshotLacksShare = define("SnapshotLacksShare",
+		"the VM %[1]s has got a share after its snapshot %[2]s",
+		"remove the share first, as with 'blixard vm rollback %[1]s --now'")
 	SnapshotOfOtherVolume = define("SnapshotOfOtherVolume",
 		"the disk %[1]s of the VM %[2]s is no longer the one of the snapshot %[3]s",
 		"'blixard vm clone %[3]s NAME' creates a VM with the data of the snapshot")

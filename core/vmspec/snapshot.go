@@ -1,8 +1,12 @@
 package vmspec
 
 import (
+	"cmp"
+
 	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // WhyNoSnapshot returns the feature of a spec that snapshots don't support, or "".
@@ -24,4 +28,99 @@ func SnapshotMiB(spec *blixardv1.VMSpec) uint64 {
 		size += d.SizeMiB
 	}
 	return size
+}
+
+// FitsSnapshot reports whether a spec describes the same guest as the spec saved with a snapshot. The two may differ
+// in their policies, their published ports, the sizes of their disks, and the numbers of their writable layers.
+func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
+	guest := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
+		s = logv1.Clone(s)
+		copyPolicies(s, &blixardv1.VMSpec{})
+		s.OnHostLoss = 0
+		for _, d := range s.GetBoot().GetDisks() {
+			d.SizeBytes = 0
+		}
+		if program := s.GetBoot().GetProgram(); program != nil {
+			program.WritableLayer = 0
+			program.KeptWritableLayers = nil
+		}
+		return s
+	}
+	return SameGuest(guest(spec), guest(saved))
+}
+
+// copyPolicies copies the fields that tell the cluster how to treat a VM, and that its guest can't see. The callers
+// handle on_host_loss, because it depends on the volumes.
+func copyPolicies(to, from *blixardv1.VMSpec) {
+	to.Copies = from.Copies
+	to.CpuShares = from.CpuShares
+	to.DeleteAfterEnd = from.DeleteAfterEnd
+	to.Lease = from.Lease
+	to.MaxRestarts = from.MaxRestarts
+	to.OnUpdate = from.OnUpdate
+	to.Prebuild = from.Prebuild
+	to.Priority = from.Priority
+	to.Require = from.Require
+	to.RestartPolicy = from.RestartPolicy
+	to.Service = from.Service
+	to.StopGrace = from.StopGrace
+	to.Template = from.Template
+}
+
+// WithPoliciesAndSizes returns a copy of an earlier generation of a VM, with the policies and the disk sizes that the VM has now.
+func WithPoliciesAndSizes(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
+	g = logv1.Clone(g)
+	if g.WrittenSpec == nil {
+		g.WrittenSpec = logv1.Clone(g.Spec)
+	}
+	written := cmp.Or(vm.WrittenSpec, vm.Spec)
+
+	copyPolicies(g.Spec, vm.Spec)
+	copyPolicies(g.WrittenSpec, written)
+
+	// A VM with a volume is never replaced.
+	if !allowsReplace(written) || len(g.Spec.Volumes) == 0 {
+		g.Spec.OnHostLoss = written.OnHostLoss
+		g.WrittenSpec.OnHostLoss = written.OnHostLoss
+	}
+
+	for _, present := range vm.Spec.GetBoot().GetDisks() {
+		earlier := diskNamed(g.Spec, present.Name)
+		if earlier == nil || followsSource(vm.Spec, present) || earlier.SizeBytes >= present.SizeBytes {
+			continue
+		}
+
+		earlier.SizeBytes = present.SizeBytes
+		if d := diskNamed(g.WrittenSpec, present.Name); d != nil {
+			d.SizeBytes = present.SizeBytes
+		}
+		if image := g.WrittenSpec.GetImage(); image != nil && present.Name == bootspec.WritableLayerDisk {
+			image.SizeBytes = present.SizeBytes
+		}
+	}
+	return g
+}
+
+func allowsReplace(spec *blixardv1.VMSpec) bool {
+	return spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+}
+
+// AddedDisk returns the name of a disk that next has and old lacks, or "". Disks that only show an image or a file don't count.
+func AddedDisk(old, next *blixardv1.VMSpec) string {
+	for _, d := range next.GetBoot().GetDisks() {
+		if !followsSource(next, d) && diskNamed(old, d.Name) == nil {
+			return d.Name
+		}
+	}
+	return ""
+}
+
+// diskNamed returns a disk of a spec that boots a kernel, or nil.
+func diskNamed(spec *blixardv1.VMSpec, name string) *blixardv1.Disk {
+	for _, d := range spec.GetBoot().GetDisks() {
+		if d.Name == name {
+			return d
+		}
+	}
+	return nil
 }

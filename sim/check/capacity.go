@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -115,13 +116,13 @@ func refusesPossibleStart(n *newest.State, cmd *logv1.Command, err *logv1.Error)
 			(disk == 0 || node.Host.Allocated.DiskMib+disk <= node.Host.Facts.Capacity.DiskMib)
 	case err.GetReason() == text.VolumeWritten.Name:
 		return !slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool {
-			isReverting := o.Restore != nil // a revert writes all volumes of its VM
-			if o == vm || (o.Deallocated && !isReverting) {
+			needsAll := o.Restore != nil || record.IsMigrating(o) // a revert or a move has all volumes of its VM alone
+			if o == vm || (o.Deallocated && !needsAll) {
 				return false
 			}
 
 			return slices.ContainsFunc(o.Volumes, func(a *logv1.VolumeHold) bool {
-				onlyReads := a.ReadOnly && !isReverting
+				onlyReads := a.ReadOnly && !needsAll
 				return slices.ContainsFunc(vm.Volumes, func(b *logv1.VolumeHold) bool { return a.Uid == b.Uid && !(onlyReads && b.ReadOnly) })
 			})
 		})

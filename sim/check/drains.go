@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
 	"github.com/blixard/blixard/sim/world"
@@ -15,7 +16,7 @@ import (
 //   - A drain moves a VM only to another host with enough free resources, and within its parallel
 //     limit.
 //   - A drain never moves a VM with on_host_loss wait.
-//   - An offline migration needs no drain, but must not separate such a VM from its disks.
+//   - An offline migration needs no drain, but must not separate any VM from its disks.
 //   - A drain is reported as done only if no VM is leaving, and none that can move is left.
 //   - At rest, a drained host has no VM that could move, and runs none that should be stopped,
 //     unless the drain reports that a broken replica blocks the VM.
@@ -54,8 +55,8 @@ func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
 		switch bound := int(node.GetDrain().GetParallel()); {
 		case c.New.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING:
 			w.CountEvent("OfflineMigrationBegun")
-			if staysOnHost(c.New) && len(c.New.Volumes) > 0 {
-				w.FailRun("a drain moves what it may", "index %d: %s leaves %s, where its disks are, and for which it waits", n.Index, c.Name, is.Node)
+			if len(c.New.Volumes) > 0 {
+				w.FailRun("a drain moves what it may", "index %d: %s leaves %s, where its disks are", n.Index, c.Name, is.Node)
 			}
 		case is.Evacuated: // see shutdownsChecker
 		case is.UnlessRun:
@@ -129,7 +130,7 @@ func hasRoomElsewhere(n *newest.State, vm *logv1.VM) bool {
 		usable = usable && !o.Host.GetFacts().GetDiskHangs()
 		// CopyNodes also covers the volumes of an earlier spec, which the next start does not need.
 		hasData := slices.Contains(vm.CopyNodes, o.Id) || !slices.ContainsFunc(n.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
-			if v.Owner != "" && v.Replication == nil { // the VM gets a new disk
+			if v.Owner != "" && (v.Replication == nil || record.AllowsNewDisks(vm)) { // the VM gets a new disk
 				return false
 			}
 			return !slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == o.Id && c.Mirror.GetInSync() })

@@ -96,7 +96,7 @@ var HistoryModel = (&porcupine.NondeterministicModel{
 		}
 		if op.Unknown || op.Return == 0 {
 			if op.Verb == client.RestoreSnapshot { // the snapshot may not exist
-				return []any{s, s.applyOp(op)}
+				return []any{s, s.applyOp(op), s.applyOp(op).nextSpec()}
 			}
 			if op.Verb == client.CloneVM && s.exists && !s.deleting {
 				return []any{s}
@@ -258,7 +258,20 @@ func (s modelVM) stepAnswered(op *client.Operation, vm *logv1.VM) (bool, modelVM
 	} else {
 		s = s.applyOp(op)
 	}
+
+	// A revert may include a rollback. The checker of updates tests that it is needed.
+	if op.Verb == client.RestoreSnapshot && vm.GetSpecGeneration() == s.spec+1 {
+		s = s.nextSpec()
+	}
 	return s.stepRead(vm)
+}
+
+// nextSpec returns the state after a rollback, which requires an earlier spec.
+func (s modelVM) nextSpec() modelVM {
+	if s.spec > 1 {
+		s.spec++
+	}
+	return s
 }
 
 func (s modelVM) nextRun() modelVM {

@@ -34,11 +34,18 @@ func (ck *placedChecker) onEntry(w *env, n *newest.State) {
 			ck.checkGuestsOf(w, c.New.Uid)
 		}
 		for _, p := range []*logv1.Placement{c.New.GetPlacement(), c.New.GetMigration().GetOther()} {
-			if p != nil && p.Incarnation.GetIndex() == n.Index {
+			if p != nil && p.Incarnation.GetIndex() == n.Index && !isSourceOfStoppedVM(n, c.New, p) {
 				ck.checkPlacement(w, n, c.New, p)
 			}
 		}
 	}
+}
+
+// isSourceOfStoppedVM reports whether the last entry has placed a stopped VM only so that its volumes can move from that host.
+func isSourceOfStoppedVM(n *newest.State, vm *logv1.VM, p *logv1.Placement) bool {
+	isSource := p == vm.Placement && vm.Migration.GetId() == n.Index
+	hasVolumeElsewhere := slices.ContainsFunc(n.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return v.NodeId != p.NodeId })
+	return isSource && vm.Deallocated && !hasVolumeElsewhere
 }
 
 // checkPlacement checks the host of a VM that the last entry has placed.

@@ -146,7 +146,7 @@ func (e *recordsEntry) checkMigration(was, is *logv1.VM) {
 		e.require("migration.message", m.Message != "")
 	}
 	if isNew {
-		e.require("the origin of a move", m.Id == e.meta.Applied && m.Principal == e.cmd.GetPrincipal() && m.From == was.Placement.GetNode())
+		e.require("the origin of a move", m.Id == e.meta.Applied && m.Principal == e.cmd.GetPrincipal() && m.From == cmp.Or(was.Placement, is.Placement).GetNode())
 		timeoutMs := uint32(600_000)
 		if op := e.accepted.GetMigrateVm(); op.GetName() == is.Name {
 			timeoutMs = cmp.Or(op.TimeoutMs, timeoutMs)

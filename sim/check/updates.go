@@ -23,6 +23,7 @@ import (
 //   - A VM keeps its pins until its build changes, and then gets those of the cluster.
 //   - A restart is pending only if the request or the spec asks for one, or an earlier request that has taken a disk or a secret.
 //   - A running VM loses a disk or a secret only with a restart.
+//   - A revert gives the VM the guest of its snapshot, keeps its policies, and changes the spec only if that is needed.
 //   - A rollback creates no disk, and gives the VM none that is lost or on another host.
 type updatesChecker struct {
 	history map[string][]*logv1.Generation // by uid, the newest last
@@ -38,6 +39,7 @@ const (
 const (
 	TakesWithRestart = "a running VM loses a disk or a secret only with a restart"
 	FindsDisks       = "a rollback finds its disks"
+	RevertsGuest     = "a revert restores the guest of its snapshot"
 )
 
 func (ck *updatesChecker) subscribe(w *env) {
@@ -105,6 +107,9 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		require(hasEarlierDisks(n, was, is), FindsDisks, "a disk is new, lost or elsewhere")
 		pins = list[restored].Pins
 		restart = op.Restart
+	case *logv1.RestoreSnapshotOp:
+		ck.checkRevert(w, change, n.Snapshots[op.Name])
+		return
 	default:
 		return
 	}
@@ -130,6 +135,38 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		require(is.RestartWhenBuilt, TakesWithRestart, "no restart is pending")
 	}
 
+	ck.replaceSpec(was, restored)
+	change.CheckKeptWritableLayers(ck.history[was.Uid])
+}
+
+// checkRevert checks the spec of a VM after a revert to a snapshot.
+func (ck *updatesChecker) checkRevert(w *env, change imageChange, snapshot *logv1.VMSnapshot) {
+	w.checks["updates"]++
+	was := change.Old
+	is := change.New
+	require := change.Require
+	if was.SpecGeneration == snapshot.SpecGeneration || newest.HasGuestOf(was, snapshot) {
+		require(is.SpecGeneration == was.SpecGeneration, RevertsGuest, "the spec has changed without need")
+		return
+	}
+
+	w.CountEvent("RevertRollsBack")
+	require(is.SpecGeneration == was.SpecGeneration+1 && newest.HasGuestOf(is, snapshot), RevertsGuest, "the VM has another guest")
+	require(newest.HasDefaults(is.WrittenSpec, is.Spec), asWritten, "a value is neither written nor the default")
+	require(hasEarlierDisks(&w.Newest, was, is), FindsDisks, "a disk is new, lost or elsewhere")
+
+	hasSamePolicies := is.Spec.Copies == was.Spec.Copies && is.Spec.RestartPolicy == was.Spec.RestartPolicy && is.Spec.Priority == was.Spec.Priority
+	require(hasSamePolicies, RevertsGuest, "a policy has changed")
+
+	// The newest generation with that guest leaves the history, as after a rollback.
+	restored := -1
+	if !newest.HasSystemOf(was, snapshot) {
+		for i, g := range ck.history[is.Uid] {
+			if g.SpecGeneration == snapshot.SpecGeneration || newest.HasSystemOf(&logv1.VM{Spec: g.Spec, Runner: g.Runner}, snapshot) {
+				restored = i
+			}
+		}
+	}
 	ck.replaceSpec(was, restored)
 	change.CheckKeptWritableLayers(ck.history[was.Uid])
 }
@@ -181,7 +218,7 @@ func (ck *updatesChecker) replaceSpec(was *logv1.VM, restored int) {
 	if restored >= 0 && !runs(list[restored]) {
 		list = slices.Delete(list, restored, restored+1)
 	}
-	list = append(list, &logv1.Generation{SpecGeneration: was.SpecGeneration, Spec: was.Spec, Pins: was.Pins})
+	list = append(list, &logv1.Generation{SpecGeneration: was.SpecGeneration, Spec: was.Spec, Pins: was.Pins, Runner: was.Runner})
 	cut := max(0, len(list)-cmp.Or(record.OverriddenLimits().Generations, keptSpecs))
 	ck.history[was.Uid] = append(slices.DeleteFunc(slices.Clone(list[:cut]), func(g *logv1.Generation) bool { return !runs(g) }), list[cut:]...)
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -56,11 +58,26 @@ func (c *client) useContainers() {
 			DetachPaths: chance.Pick(r, nil, nil, nil, []string{"/data", "/log"}),
 		}}
 	case n < 22:
-		cmd.Op = &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: name, TimeoutMs: 60_000}}
+		cmd.Op = &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: name, TimeoutMs: 60_000, Offline: n == 21}}
+	case n >= 30 && n < 37:
+		cmd = NewOperation(c.drawContainerSnapshotOp(vm)).Command
 	default:
 		cmd.Op = &logv1.Command_Power{Power: &logv1.PowerOp{Name: name, Run: n > 23, Restart: n > 36}}
 	}
 	c.beginCommand(cmd)
+}
+
+// drawContainerSnapshotOp takes a snapshot of a container, or reverts to it, usually after another image has come.
+func (c *client) drawContainerSnapshotOp(vm *logv1.VM) proto.Message {
+	name := "of-" + vm.Name
+	p := c.w.Newest.Snapshots[name]
+	switch {
+	case p == nil:
+		return &logv1.CreateSnapshotOp{Name: name, Vm: vm.Name}
+	case p.VmUid != vm.Uid, p.NodeId != vm.Placement.GetNodeId(), c.choice.IntN(8) == 0:
+		return &logv1.DeleteSnapshotOp{Name: name}
+	}
+	return &logv1.RestoreSnapshotOp{Name: name}
 }
 
 // imageFile returns the file of a version of the image.

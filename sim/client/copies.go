@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -41,9 +42,7 @@ func (c *client) useCopies() {
 	case n < 11:
 		op = &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}
 	case n < 15:
-		op = &logv1.UpdateVMOp{
-			Name: name, Merge: true, Fields: []string{"copies"}, Spec: &blixardv1.VMSpec{Copies: c.drawCopies()}, Restart: r.IntN(2) == 0,
-		}
+		op = c.drawCopiesUpdate(vm)
 	case n < 16, n > 36 && vmspec.NixBuilt(vm.Spec):
 		spec := c.drawCopiedSpec(vm.Spec)
 		inheritDisks(spec, vm.WrittenSpec)
@@ -52,7 +51,7 @@ func (c *client) useCopies() {
 		op = chance.Pick[proto.Message](r,
 			&logv1.RollbackVMOp{Name: name, Restart: r.IntN(2) == 0},
 			&logv1.CancelMigrationOp{Name: name}, &logv1.PauseOp{Name: name, Paused: !vm.Paused})
-	case n < 24:
+	case n < 23 && !vm.Deallocated:
 		op = &logv1.MigrateVMOp{Name: name, TimeoutMs: 60_000}
 	case n < 26:
 		op = &logv1.MigrateVMOp{Name: name, Offline: true}
@@ -69,6 +68,23 @@ func (c *client) useCopies() {
 		op = power
 	}
 	c.beginCommand(NewOperation(op).Command)
+}
+
+// drawCopiesUpdate draws another number of copies. A VM with a single copy of only its own disks may get on_host_loss replace with it.
+func (c *client) drawCopiesUpdate(vm *logv1.VM) *logv1.UpdateVMOp {
+	r := c.choice
+	spec := &blixardv1.VMSpec{Copies: c.drawCopies()}
+	op := &logv1.UpdateVMOp{Name: vm.Name, Merge: true, Fields: []string{"copies"}, Spec: spec, Restart: r.IntN(2) == 0}
+
+	switch {
+	case record.AllowsNewDisks(vm):
+		op.Fields = append(op.Fields, "on_host_loss")
+	case len(vm.Spec.Volumes) == 0 && r.IntN(3) == 0:
+		op.Fields = append(op.Fields, "on_host_loss")
+		spec.Copies = 1
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	}
+	return op
 }
 
 func (c *client) drawCopies() uint32 { return chance.Pick[uint32](c.choice, 0, 1, 2, 2, 2, 3, 3) }
@@ -88,7 +104,7 @@ func (c *client) drawSnapshotOp(vm string) proto.Message {
 		return &logv1.DeleteSnapshotOp{Name: name}
 	case n < 3:
 		return &logv1.CloneSnapshotOp{Name: name, Vm: fmt.Sprint(copiedPrefix, r.IntN(4)), Memory: r.IntN(2) == 0}
-	case p.NodeId != c.w.Newest.VMs[vm].Placement.GetNodeId() || p.SpecGeneration != c.w.Newest.VMs[vm].SpecGeneration:
+	case p.NodeId != c.w.Newest.VMs[vm].Placement.GetNodeId():
 		return &logv1.DeleteSnapshotOp{Name: name}
 	}
 	return &logv1.RestoreSnapshotOp{Name: name}

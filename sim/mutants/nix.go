@@ -31,7 +31,7 @@ func flakeWithImage(ref string) *blixardv1.VMSpec {
 	}
 }
 
-// An update of a flake is undone by a rollback and a revert, and the snapshot is cloned.
+// An update of a flake is undone by a revert, and the snapshot is cloned.
 func revertFlake(s *sim.Story) {
 	s.MustDo(client.Create, "db", flakeWithImage("github:me/infra/0"))
 	s.AwaitRunning("db")
@@ -41,8 +41,6 @@ func revertFlake(s *sim.Story) {
 	s.Wait(time.Minute)
 
 	revert := &logv1.RestoreSnapshotOp{Name: client.SnapshotName("db")}
-	requireAnswer(s, revert, text.SnapshotOfOtherSystem.Name)
-	s.MustDo(client.Rollback, "db", nil)
 	requireAnswer(s, revert, "")
 	s.Wait(time.Minute)
 

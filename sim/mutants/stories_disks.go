@@ -107,13 +107,14 @@ func orphanOnEvictedHost(s *sim.Story) {
 	s.Wait(3 * time.Minute)
 }
 
-// A VM with on_host_loss replace moves offline, and orphans its disk.
+// A VM with on_host_loss replace is stopped and drained, and orphans its disk.
 func orphansDisk(s *sim.Story) {
 	s.UploadImage()
 	s.MustDo(client.Create, "a", sim.ImageVM())
-	s.AwaitRunning("a")
+	_, host := s.AwaitRunning("a")
 	s.Wait(5 * time.Second)
-	s.MustDo(client.MigrateOffline, "a", nil)
+	s.MustDo(client.Stop, "a", nil) // so it can't move live
+	s.MustDo(client.Drain, host.Name, nil)
 	s.Wait(time.Minute)
 }
 

@@ -262,7 +262,7 @@ var hostBugs = []Mutant{
 		Caught: []string{"the disks of a VM are deleted with it"}, Harder: sim.Migrations,
 	},
 	{
-		Name: "OrphanedDisksAreDeleted", What: "a host deletes the disks that a VM orphans in an offline move",
+		Name: "OrphanedDisksAreDeleted", What: "a host deletes the disks that a VM orphans in a drain",
 		Caught: []string{keepsBytes}, Story: orphansDisk,
 	},
 	{

@@ -167,7 +167,7 @@ test("snapshots are taken, restored, cloned and deleted", async ({ page, web, cl
   });
 });
 
-test("a forecast, a drain and a move warn of new disks", async ({ page, web, cluster }) => {
+test("a forecast and a drain warn of new disks, and an offline move need not", async ({ page, web, cluster }) => {
   await cluster.importDebian();
   await cluster.run("vm create box --image debian:12 --memory 64MiB --on-host-loss replace -- sleep infinity");
   const host = await cluster.hostOf("box");
@@ -181,7 +181,7 @@ test("a forecast, a drain and a move warn of new disks", async ({ page, web, clu
   await web.audit();
   await web.button("Cancel").click();
   await web.go("vms/box");
-  await web.act("Move box", { "Stop the VM, and start it on the target": true, "Type box to confirm": "box" });
+  await web.act("Move box", { "Stop the VM, and start it on the target": true });
   await expect(page.locator("dl").getByRole("link")).not.toHaveText(host);
 });
 

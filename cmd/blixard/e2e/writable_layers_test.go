@@ -297,7 +297,6 @@ func TestImageUpdateAndRollback(t *testing.T) {
 	c.expectOutput(`^/dev/vd`, "exec", "web", "grep", " /other ", "/proc/mounts")
 	c.Must("rm", "-f", "web")
 
-	// A VM with a volume has no snapshots.
 	c.Must("run", "-d", "--name", "plain", "-m", "64m", "--size", "256m", "-v", t.TempDir()+":/files:ro", release("5", "5", "/files"))
 	visit("plain", "5 5")
 	change("is replaced", "vm", "update", "plain", "--image", release("6", "6", "/files"))
@@ -305,8 +304,10 @@ func TestImageUpdateAndRollback(t *testing.T) {
 	c.Must("vm", "migrate", "plain")
 	c.Must("snapshot", "create", "plain", "saved")
 	visit("plain", "66 66")
-	c.Must("snapshot", "restore", "saved")
+	change("is replaced", "vm", "update", "plain", "--image", release("7", "7", "/files"))
+	visit("plain", "7 7")
+	c.Must("snapshot", "restore", "saved") // also brings the image back
 	visit("plain", "66 66")
-	change("with the writable layer of that image", "vm", "rollback", "plain")
+	change("with the writable layer of that image", "vm", "rollback", "plain", "--to", "1")
 	visit("plain", "55 55")
 }

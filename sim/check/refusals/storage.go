@@ -216,9 +216,10 @@ func (p *prediction) snapshotOp(op proto.Message) {
 		p.must(text.SnapshotOfUnplacedVM, isElsewhere && vm.GetPlacement() == nil)
 		p.must(text.SnapshotOfLeavingVM, vm.GetPlacement().GetLeaving())
 		p.must(text.VMMoving, hasOpenMove(vm))
-		p.revertedSpec(vm, s)
 		p.revertedVolumes(s)
-		p.start(vm)
+		if vm != nil {
+			p.revertedSpec(vm, s)
+		}
 	case *logv1.CloneSnapshotOp:
 		spec := logv1.Clone(cmp.Or(p.usedSnapshot(op.Name, op.Memory).GetSpec(), &blixardv1.VMSpec{}))
 		p.must(text.NixCloneWithMemory, op.Memory && vmspec.NixBuilt(spec))
@@ -252,12 +253,34 @@ func (p *prediction) snapshotMiB(spec *blixardv1.VMSpec) uint64 {
 	return mib
 }
 
-// revertedSpec has the refusals for a VM that has changed since a snapshot. A rollback may have undone the change.
+// revertedSpec has the refusals for the start of a VM with the guest of a snapshot.
 func (p *prediction) revertedSpec(vm *logv1.VM, s *logv1.VMSnapshot) {
-	hasChanged := vm.GetSpecGeneration() != s.GetSpecGeneration()
-	hasReturned := logv1.Equal(vm.GetSpec(), s.GetSpec()) && vm.GetRunner().GetStorePath() == s.GetRunner().GetStorePath()
-	p.must(text.SnapshotOfOtherSpec, hasChanged && s.GetRunner() == nil && !hasReturned)
-	p.must(text.SnapshotOfOtherSystem, hasChanged && s.GetRunner() != nil && !hasReturned)
+	if vm.SpecGeneration == s.SpecGeneration || newest.HasGuestOf(vm, s) {
+		p.start(vm)
+		return
+	}
+
+	for _, disk := range vm.Spec.GetBoot().GetDisks() {
+		isSaved := slices.ContainsFunc(s.Spec.GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return d.Name == disk.Name })
+		p.must(text.SnapshotLacksDisk, !isSaved && !disk.ReadOnly)
+		p.may(text.SnapshotLacksDisk, !isSaved)
+	}
+	p.must(text.SnapshotLacksShare, len(vm.Spec.AttachedShares()) > 0)
+	p.may(text.SnapshotOfOtherSpec, !slices.ContainsFunc(p.History(vm.Name), func(g *logv1.Generation) bool {
+		return g.SpecGeneration == s.SpecGeneration || newest.HasGuestOf(&logv1.VM{Spec: g.Spec, Runner: g.Runner}, s)
+	}))
+
+	// The revert includes a rollback, which keeps the policies.
+	spec := logv1.Shallow(s.Spec)
+	spec.Copies = vm.Spec.Copies
+	spec.CpuShares = vm.Spec.CpuShares
+	spec.Require = vm.Spec.Require
+	p.replacedSpec(vm, spec)
+	if vm.Deallocated {
+		p.isStart = true
+		p.may(text.StartDoesNotFit, true)
+		p.resources(allocated(vm), spec, p.may)
+	}
 }
 
 func (p *prediction) revertedVolumes(s *logv1.VMSnapshot) {

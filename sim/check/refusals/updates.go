@@ -22,10 +22,6 @@ func (p *prediction) takenAway(vm *logv1.VM, spec *blixardv1.VMSpec) {
 
 // earlierDisks has the refusals for the own disks in the next spec of a VM.
 func (p *prediction) earlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) {
-	isReplicated := func(h *logv1.VolumeHold) bool { return p.Volume(h.Volume).GetReplication() != nil }
-	replaces := spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
-	p.may(text.CopiesEndAtStop, replaces && slices.ContainsFunc(vm.Volumes, isReplicated))
-
 	p.must(text.ImageWouldBeHidden, spec.GetFlake() != nil && newest.Any(p.Records, func(v *logv1.ClusterVolume) bool {
 		isInUse := v.Owner == vm.Uid && !v.Deleting && !v.Replaced
 		return isInUse && v.Status.GetMade() && vmspec.MayKeepInDirectory(spec, v.Disk)
@@ -45,7 +41,6 @@ func (p *prediction) earlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) {
 		p.may(text.RollbackWithoutDisk, v == nil && p.cmd.GetRollbackVm() != nil)
 		p.may(text.EarlierDiskLost, isLost(v) || v.GetSearch() != nil)
 		p.may(text.EarlierDiskElsewhere, v.GetNodeId() != 0 && v.NodeId != vm.Placement.GetNodeId())
-		p.may(text.CopiesEndAtStop, replaces && v.GetReplication() != nil)
 	}
 }
 

@@ -236,8 +236,10 @@ func (p *prediction) mounts(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 
 // isTaken reports whether another VM keeps vm from a volume. Stopped VMs don't count (docs/volumes.md).
 func (p *prediction) isTaken(v *logv1.ClusterVolume, vm *logv1.VM, readOnly bool) bool {
-	isReverting := func(o *logv1.VM) bool { return o.Uid != vm.Uid && o.Restore != nil && newest.Holds(o, v) }
-	if newest.Any(p.Records, isReverting) {
+	revertsOrMoves := func(o *logv1.VM) bool {
+		return o.Uid != vm.Uid && (o.Restore != nil || isMoving(o)) && newest.Holds(o, v)
+	}
+	if newest.Any(p.Records, revertsOrMoves) {
 		return true
 	}
 
@@ -312,6 +314,11 @@ func (p *prediction) move(op *logv1.MigrateVMOp) {
 		return
 	}
 	from := p.Node(vm.Placement.GetNodeId())
+	if from == nil && vm.Deallocated && len(vm.Volumes) > 0 { // the VM moves from the host of its volumes
+		from = p.Node(p.Volume(vm.Volumes[0].Volume).GetNodeId())
+		isUsable := from.GetHost() != nil && fit.HasLabels(from, vm) && p.surelyFits(from, vm.Spec, nil)
+		p.may(text.CannotMove, !isUsable || p.isUnconfirmed())
+	}
 	mayFit := func(n *logv1.Node) bool {
 		hasRoom := vm.Deallocated || p.hasFree(n, vm.Spec, nil)
 		return n != from && takesVMs(n) && hasRoom && fit.HasLabels(n, vm)
@@ -335,17 +342,17 @@ func (p *prediction) move(op *logv1.MigrateVMOp) {
 	p.obstaclesToMove(vm, from, op.Offline)
 }
 
-// obstaclesToMove has the reasons for which a placed VM can't move to any host.
+// obstaclesToMove has the reasons for which a VM can't move to any host.
 func (p *prediction) obstaclesToMove(vm *logv1.VM, from *logv1.Node, isOffline bool) {
 	p.must(text.CannotMove, record.IsTiedByShare(vm))
 	p.must(text.CannotMove, vm.Deleting || vm.Restore != nil)
-	p.must(text.CannotMove, hasOpenMove(vm) || vm.Placement.Leaving)
+	p.must(text.CannotMove, hasOpenMove(vm) || vm.Placement.GetLeaving())
 	p.may(text.CannotMove, newest.Any(p.Records, func(o *logv1.VMSnapshot) bool {
 		return o.VmUid == vm.Uid && o.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING
 	}))
 
 	spec := vm.Spec
-	isDown := !vm.Run || vm.FinishedRun == vm.RunGeneration || vm.Placement.Held
+	isDown := !vm.Run || vm.FinishedRun == vm.RunGeneration || vm.Placement.GetHeld()
 	switch {
 	case !isOffline:
 		p.must(text.CannotMove, isDown || vm.Paused || vm.Status.Phase != logv1.Phase_PHASE_RUNNING)
@@ -354,19 +361,30 @@ func (p *prediction) obstaclesToMove(vm *logv1.VM, from *logv1.Node, isOffline b
 	case len(vm.Volumes) == 0:
 		p.must(text.CannotMove, isDown)
 		return
-	case allowsNewDisks(vm) && !isDown:
-		return
 	default:
 		p.may(text.CannotMove, vmspec.NixBuilt(spec) && (vm.Runner == nil || vm.Fresh))
 	}
 
-	p.may(text.CannotMove, len(vm.Placement.Devices) > 0)
+	p.may(text.CannotMove, len(spec.Devices)+len(vm.Placement.GetDevices()) > 0)
 	for _, hold := range vm.Volumes {
 		v := p.Volume(hold.Volume)
 		p.must(text.CannotMove, hold.Leaving || v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY)
 		p.must(text.CannotMove, hold.ReadOnly && !isOffline)
-		p.must(text.CannotMove, newest.Any(p.Records, func(o *logv1.VM) bool { return o != vm && newest.Holds(o, v) }))
+		p.otherHolders(vm, v)
 		p.may(text.CannotMove, v.Replication != nil || len(v.Copies) > 0 || v.Status.GetSizeMib() != v.Spec.SizeMib)
+	}
+}
+
+// otherHolders has the refusals for the move of a volume that other VMs hold too (docs/spec/disks.md).
+func (p *prediction) otherHolders(vm *logv1.VM, v *logv1.ClusterVolume) {
+	anyOther := func(matches func(*logv1.VM) bool) bool {
+		return newest.Any(p.Records, func(o *logv1.VM) bool { return o != vm && newest.Holds(o, v) && matches(o) })
+	}
+
+	p.must(text.CannotMove, anyOther(func(o *logv1.VM) bool { return !o.Deallocated || o.Restore != nil || isMoving(o) }))
+	if v.Replication == nil {
+		p.must(text.CannotMove, anyOther(func(o *logv1.VM) bool { return o.Placement != nil }))
+		p.may(text.CannotMove, anyOther(func(o *logv1.VM) bool { return len(o.Volumes) > 1 || o.ShareNodeId != 0 }))
 	}
 }
 

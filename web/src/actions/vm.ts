@@ -1,7 +1,7 @@
 import { Role } from "@api/access";
 import { DesiredState, type VM } from "@api/vm";
 import { api } from "../api/client";
-import { canCancelMove, canMove, editorOf, hostOf, isNixOS, isRunning, leavesDisks, memoryOf } from "../model/vm";
+import { canCancelMove, canMove, editorOf, hostOf, isNixOS, isRunning, memoryOf } from "../model/vm";
 import { nodes } from "../state/cluster";
 import { vmURL } from "../state/route";
 import { MiB } from "../text/format";
@@ -69,8 +69,6 @@ const move = (vm: VM) =>
     object: vm.name,
     role: Role.OPERATOR,
     effect: "The VM moves to another host while it runs, unless you stop it for the move.",
-    risk: ({ offline }) =>
-      offline && leavesDisks(vm) ? "The VM starts with new disks. Its old disks are orphaned." : "",
     fields: {
       to: {
         label: "Target",

@@ -176,7 +176,7 @@ type snapshotRestoreCmd struct {
 }
 
 func (c *snapshotRestoreCmd) Run(s *session.Session) error {
-	question := "Revert the VM to the snapshot " + c.Name + "? Later changes are lost, also on its disks. " +
+	question := "Revert the VM to the snapshot " + c.Name + "? Later changes are lost, also on its disks and of its image. " +
 		"The replaced data of its volumes are kept as orphaned disks."
 	if err := s.Confirm(question); err != nil {
 		return err

@@ -1,0 +1,76 @@
+package cluster
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+// The memory and the disks of a snapshot fit only the guest that has written them. So a revert includes a rollback to
+// that guest, if the VM has another one now. The policies of the VM and the sizes of its disks stay as they are.
+
+// generationOf returns the generation that a VM needs for a revert, or nil if it has the guest of the snapshot.
+func (s *State) generationOf(vm *logv1.VM, p *logv1.VMSnapshot) (*logv1.Generation, *logv1.Response) {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	if disk := vmspec.AddedDisk(p.Spec, vm.Spec); disk != "" {
+		return nil, refuse(code, text.SnapshotLacksDisk, vm.Name, p.Name, disk)
+	}
+	if len(vm.Spec.AttachedShares()) > 0 { // a share may belong to a user, who alone may change the spec
+		return nil, refuse(code, text.SnapshotLacksShare, vm.Name, p.Name)
+	}
+
+	hasGuest := func(g *logv1.Generation) bool {
+		hasSystem := g.Runner.GetStorePath() == p.Runner.GetStorePath()
+		return g.SpecGeneration == p.SpecGeneration || (hasSystem && vmspec.FitsSnapshot(g.Spec, p.Spec))
+	}
+	present := &logv1.Generation{SpecGeneration: vm.SpecGeneration, Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Pins: vm.Pins, Runner: vm.Runner}
+	if hasGuest(present) && writableLayerOf(vm.Spec) == writableLayerOf(p.Spec) {
+		return nil, nil
+	}
+
+	// Only the history has a spec as its user wrote it.
+	history := s.History(vm.Name)
+	for _, g := range slices.Backward(append(slices.Clip(history), present)) {
+		if hasGuest(g) {
+			next := vmspec.WithPoliciesAndSizes(g, vm)
+			record.ImageChange{Old: vm, History: history, Meta: s.meta}.Revert(next.Spec, writableLayerOf(p.Spec))
+			return next, nil
+		}
+	}
+	return nil, refuse(code, text.SnapshotOfOtherSpec, vm.Name, p.Name)
+}
+
+func writableLayerOf(spec *blixardv1.VMSpec) uint64 {
+	return spec.GetBoot().GetProgram().GetWritableLayer()
+}
+
+// startFrom stores a placed VM with the order to start from a snapshot, or returns a refusal. next is the result of generationOf.
+func (tx *tx) startFrom(vm *logv1.VM, from *logv1.RestoreFrom, next *logv1.Generation) *logv1.Response {
+	if next != nil {
+		return tx.replaceSpec(vm, next, change{event: vocab.EventVMRolledBack, restart: true, restore: from})
+	}
+
+	vm = copyVM(vm)
+	if resp := tx.admitStart(vm, tx.cmd.Credential); resp != nil {
+		return resp
+	}
+	tx.orderRestore(vm, from)
+	tx.putAssignment(vm, tx.reaccount(vm))
+	return vmResponse(vm)
+}
+
+// orderRestore begins a new run of a VM, from a snapshot. The caller must store the modified vm.
+func (tx *tx) orderRestore(vm *logv1.VM, from *logv1.RestoreFrom) {
+	vm.Run = true
+	clearPause(vm)
+	vm.RunGeneration++
+	vm.Restore = from
+	if record.HasEnded(vm) && !vm.Placement.GetHeld() {
+		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, vocab.RestoreAsked, text.RestoreRequested.With(from.Name))
+	}
+}

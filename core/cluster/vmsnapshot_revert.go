@@ -36,7 +36,8 @@ func (s *State) generationOf(vm *logv1.VM, p *logv1.VMSnapshot) (*logv1.Generati
 	// Only the history has a spec as its user wrote it.
 	history := s.History(vm.Name)
 	for _, g := range slices.Backward(append(slices.Clip(history), present)) {
-		if hasGuest(g) {
+		addsNoPorts := g == present || vmspec.SameEndpoints(g.Spec, p.Spec) // none that neither the VM nor the snapshot has
+		if hasGuest(g) && addsNoPorts {
 			next := vmspec.WithPoliciesAndSizes(g, vm)
 			record.ImageChange{Old: vm, History: history, Meta: s.meta}.Revert(next.Spec, writableLayerOf(p.Spec))
 			return next, nil

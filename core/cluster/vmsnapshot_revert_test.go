@@ -118,6 +118,20 @@ func TestRevertKeepsPoliciesAndSizes(t *testing.T) {
 	}
 }
 
+func TestRevertReturnsToTheServiceThatSharesItsPort(t *testing.T) {
+	s := equippedScene(t)
+	replica := edited(imageSpec(defaultInterface()), fields{"Service": "shop"})
+	replica.Interfaces[0].Ports = []*blixardv1.PortForward{{HostPort: 8080, GuestPort: 80}}
+	s.runVM("web", replica)
+	s.runVM("other", replica)
+	s.takeSnapshot("before", "web")
+	s.updateAndRestart("web", imageSpec(defaultInterface()))
+	s.updateAndRestart("web", edited(imageSpec(defaultInterface()), fields{"Vcpus": 2}))
+
+	s.accept(revertOp())
+	s.wantVM("web", fields{"Spec.Service": "shop", "Spec.Interfaces.0.Ports.0.HostPort": 8080})
+}
+
 func TestRevertTakesNoOwnDiskAway(t *testing.T) {
 	s := equippedScene(t)
 	s.runVM("web", imageSpec())

@@ -31,12 +31,13 @@ func SnapshotMiB(spec *blixardv1.VMSpec) uint64 {
 }
 
 // FitsSnapshot reports whether a spec describes the same guest as the spec saved with a snapshot. The two may differ
-// in their policies, their published ports, the sizes of their disks, and the numbers of their writable layers.
+// in their policies, their service and published ports, the sizes of their disks, and their writable layers.
 func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
 	guest := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		s = logv1.Clone(s)
 		copyPolicies(s, &blixardv1.VMSpec{})
 		s.OnHostLoss = 0
+		s.Service = ""
 		for _, d := range s.GetBoot().GetDisks() {
 			d.SizeBytes = 0
 		}
@@ -47,6 +48,12 @@ func FitsSnapshot(spec, saved *blixardv1.VMSpec) bool {
 		return s
 	}
 	return SameGuest(guest(spec), guest(saved))
+}
+
+// SameEndpoints reports whether two specs have the same interfaces and the same service. The two belong together,
+// because only replicas of one service may publish the same port.
+func SameEndpoints(a, b *blixardv1.VMSpec) bool {
+	return logv1.Equal(&blixardv1.VMSpec{Interfaces: a.Interfaces, Service: a.Service}, &blixardv1.VMSpec{Interfaces: b.Interfaces, Service: b.Service})
 }
 
 // copyPolicies copies the fields that tell the cluster how to treat a VM, and that its guest can't see. The callers
@@ -62,7 +69,6 @@ func copyPolicies(to, from *blixardv1.VMSpec) {
 	to.Priority = from.Priority
 	to.Require = from.Require
 	to.RestartPolicy = from.RestartPolicy
-	to.Service = from.Service
 	to.StopGrace = from.StopGrace
 	to.Template = from.Template
 }

@@ -162,7 +162,7 @@ func (ck *updatesChecker) checkRevert(w *env, change imageChange, snapshot *logv
 	restored := -1
 	if !newest.HasSystemOf(was, snapshot) {
 		for i, g := range ck.history[is.Uid] {
-			if g.SpecGeneration == snapshot.SpecGeneration || newest.HasSystemOf(&logv1.VM{Spec: g.Spec, Runner: g.Runner}, snapshot) {
+			if newest.CanRevertTo(g, snapshot) {
 				restored = i
 			}
 		}

@@ -267,7 +267,7 @@ func (p *prediction) revertedSpec(vm *logv1.VM, s *logv1.VMSnapshot) {
 	}
 	p.must(text.SnapshotLacksShare, len(vm.Spec.AttachedShares()) > 0)
 	p.may(text.SnapshotOfOtherSpec, !slices.ContainsFunc(p.History(vm.Name), func(g *logv1.Generation) bool {
-		return g.SpecGeneration == s.SpecGeneration || newest.HasGuestOf(&logv1.VM{Spec: g.Spec, Runner: g.Runner}, s)
+		return newest.CanRevertTo(g, s)
 	}))
 
 	// The revert includes a rollback, which keeps the policies.

@@ -1,6 +1,8 @@
 package newest
 
 import (
+	"slices"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -14,6 +16,14 @@ func HasGuestOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) bool {
 // HasSystemOf is like HasGuestOf, but ignores the writable layer.
 func HasSystemOf(vm *logv1.VM, snapshot *logv1.VMSnapshot) bool {
 	return vm.Runner.GetStorePath() == snapshot.Runner.GetStorePath() && logv1.Equal(guestOf(vm.Spec), guestOf(snapshot.Spec))
+}
+
+// CanRevertTo reports whether an earlier generation of a VM has the system, the ports and the service of a snapshot.
+func CanRevertTo(g *logv1.Generation, snapshot *logv1.VMSnapshot) bool {
+	isEqual := func(a, b *blixardv1.Interface) bool { return logv1.Equal(a, b) }
+	hasEndpoints := g.Spec.Service == snapshot.Spec.Service && slices.EqualFunc(g.Spec.Interfaces, snapshot.Spec.Interfaces, isEqual)
+	hasSystem := HasSystemOf(&logv1.VM{Spec: g.Spec, Runner: g.Runner}, snapshot)
+	return g.SpecGeneration == snapshot.SpecGeneration || (hasSystem && hasEndpoints)
 }
 
 // guestOf returns the part of a spec that a revert restores (docs/snapshots.md).

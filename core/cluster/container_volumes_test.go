@@ -57,7 +57,7 @@ func TestImageVolumeBehavesLikeAnyOther(t *testing.T) {
 	s := containerScene(t, "/data")
 	vm := s.runVM("app", containerSpec(&blixardv1.ContainerImage{Reference: "web", SizeBytes: 200 << 20}))
 	name := vm.Volumes[0].Volume
-	why, _ := s.whyVolumesStay(vm, true)
+	why, _ := s.whyVolumesStay(vm)
 	wantEqual(t, why, text.ItsVolumeNotReady.With(name, text.VolumeNotMade.With("ant")))
 	wantEqual(t, s.volumesSize(vm), 40)
 	s.executeOrders("ant")

@@ -191,7 +191,13 @@ func (s *State) whyNotLive(vm *logv1.VM, to string) (why, advice string) {
 	case st.SpecGeneration != vm.SpecGeneration && s.generationBeforeResize(vm) == nil:
 		return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
 	}
-	return s.whyVolumesStay(vm, true)
+
+	for _, hold := range vm.Volumes {
+		if hold.ReadOnly && !hold.Leaving {
+			return text.ReadOnlyVolumeStays.With(hold.Volume), offline
+		}
+	}
+	return s.whyVolumesStay(vm)
 }
 
 func (s *State) hostCanMigrate(n *logv1.Node, vm *logv1.VM) bool {

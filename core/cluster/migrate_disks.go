@@ -85,7 +85,7 @@ func (s *State) whyNotOffline(vm *logv1.VM) (why, advice string) {
 	if isUnbuilt {
 		return text.IsBeingBuilt.With(), text.WaitForBuild.With(vm.Name)
 	}
-	return s.whyVolumesStay(vm, false)
+	return s.whyVolumesStay(vm)
 }
 
 // offlineMoveAdvice returns advice on moving a VM that can't migrate live. to is the requested target, or "".

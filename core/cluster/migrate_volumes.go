@@ -172,7 +172,7 @@ func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
 }
 
 // whyVolumesStay returns why a VM's volumes can't move to any host, and the remedy. why is "" if they can.
-func (s *State) whyVolumesStay(vm *logv1.VM, isLive bool) (why, advice string) {
+func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 	for _, hold := range vm.Volumes {
 		if hold.Leaving {
 			return text.MayUseVolume.With(hold.Volume), text.RestartFirst.With(vm.Name)
@@ -195,8 +195,6 @@ func (s *State) whyVolumesStay(vm *logv1.VM, isLive bool) (why, advice string) {
 		switch {
 		case keeper != nil:
 			return text.VolumeShared.With(record.DescribeVolumeUser(keeper, v.Uid), v.Name), releaseAdvice(keeper, v)
-		case hold.ReadOnly && isLive:
-			return text.ReadOnlyVolumeStays.With(v.Name), text.MoveOffline.With(vm.Name)
 		case v.Deleting:
 			return text.ItsVolumeDeleting.With(v.Name), ""
 		case v.Owner != "" && !v.Status.GetMade():

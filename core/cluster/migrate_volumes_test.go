@@ -346,7 +346,7 @@ func TestVolumeThatStaysHasReasonAndAdvice(t *testing.T) {
 	s := equippedScene(t)
 	wantStays := func(vm *logv1.VM, why, advice string) {
 		t.Helper()
-		gotWhy, gotAdvice := s.whyVolumesStay(vm, true)
+		gotWhy, gotAdvice := s.whyVolumesStay(vm)
 		wantValues(t, []string{gotWhy, gotAdvice}, why, advice)
 	}
 	other := &logv1.VM{Name: "other", Uid: "3-4", Volumes: []*logv1.VolumeHold{{Volume: "data"}}}
@@ -356,7 +356,8 @@ func TestVolumeThatStaysHasReasonAndAdvice(t *testing.T) {
 	wantStays(other, text.ItsVolumeDeleting.With("data"), "")
 	s.executeOrders("ant")
 	uid := s.addVolume("data", 30, "ant").Uid
-	wantStays(s.runVM("web", specWithVolumes("data:ro")), text.ReadOnlyVolumeStays.With("data"), text.MoveOffline.With("web"))
+	s.runVM("web", specWithVolumes("data:ro"))
+	s.refuseMoves(false, immobile{nil, text.ReadOnlyVolumeStays.With("data"), text.SeeVolume.With("data")})
 	wantStays(other, text.VolumeShared.With(text.TheVM.With("web"), "data"), text.DetachFirst.With("web", "data"))
 	wantStays(s.request(restartWith("web", specWithVolumes())).GetVm(), text.MayUseVolume.With("data"), text.RestartFirst.With("web"))
 	vm := s.request(restartWith("web", specWithVolumes("data"))).GetVm()

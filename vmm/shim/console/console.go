@@ -121,7 +121,7 @@ func Open(ctx context.Context, path string, follow bool, tail uint64) (*Reader, 
 	}
 	st, err := f.Stat()
 	if err != nil || !st.Mode().IsRegular() {
-		f.Close()
+		_ = f.Close()
 		return nil, fmt.Errorf("console log: %s is not a regular file", path)
 	}
 

@@ -36,7 +36,7 @@ func openWriter(path string, keep int64, flags int) (*Writer, error) {
 	}
 	w := &Writer{f: f, keep: keep}
 	if err := w.releaseOldest(); err != nil {
-		f.Close()
+		_ = f.Close()
 		return nil, err
 	}
 	return w, nil
@@ -102,7 +102,7 @@ func (w *Writer) releaseOldest() error {
 // Close closes the log.
 func (w *Writer) Close() error {
 	if w.times != nil {
-		w.times.Close()
+		_ = w.times.Close() // the times may be lost, unlike the output
 	}
 	return w.f.Close()
 }

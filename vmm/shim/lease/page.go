@@ -40,7 +40,7 @@ func Create(dir string, p shim.Page) (*Page, error) {
 	if err != nil {
 		return nil, fmt.Errorf("lease page: %w", err)
 	}
-	defer os.Remove(f.Name())
+	defer func() { _ = os.Remove(f.Name()) }() // nothing reads a temporary file that remains
 	_, err = f.Write(b)
 	if err = errors.Join(err, f.Chmod(0o644), f.Close()); err != nil {
 		return nil, fmt.Errorf("lease page %s: %w", path, err)
@@ -83,7 +83,7 @@ func mapPage(path string, flags, prot int) (*Page, error) {
 	}
 	p := &Page{path: path, mem: mem}
 	if _, err := p.Load(); err != nil {
-		p.Close()
+		_ = p.Close()
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return p, nil

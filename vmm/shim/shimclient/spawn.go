@@ -83,7 +83,7 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 	vmStarted := make(chan bool, 1)
 	go func() { // reaps the shim
 		b, _ := io.ReadAll(ready)
-		ready.Close()
+		_ = ready.Close() // only read
 		vmStarted <- len(b) > 0
 		ended <- cmd.Wait()
 	}()
@@ -178,7 +178,7 @@ func (s Spawner) startShim(binary, dir string) (*exec.Cmd, *os.File, error) {
 	if s.Cgroup != "" {
 		fd, err := unix.Open(s.Cgroup, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 		if err != nil {
-			r.Close()
+			_ = r.Close()
 			return nil, nil, fmt.Errorf("cgroup of the shims: %w", err)
 		}
 		defer unix.Close(fd)
@@ -187,7 +187,7 @@ func (s Spawner) startShim(binary, dir string) (*exec.Cmd, *os.File, error) {
 	}
 
 	if err := cmd.Start(); err != nil {
-		r.Close()
+		_ = r.Close()
 		return nil, nil, fmt.Errorf("start the shim: %w", err)
 	}
 	return cmd, r, nil

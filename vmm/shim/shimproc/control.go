@@ -57,7 +57,7 @@ func listenUnix(path string) (int, error) {
 		err = unix.Listen(fd, 128)
 	}
 	if err != nil {
-		unix.Close(fd)
+		_ = unix.Close(fd)
 		return -1, os.NewSyscallError("listen on "+path, err)
 	}
 	return fd, nil
@@ -67,10 +67,10 @@ func (d *controlSocket) close() {
 	if d.fd < 0 {
 		return
 	}
-	unix.Close(d.fd)
-	unix.Unlink(d.path) // we hold the lock: it is ours
+	_ = unix.Close(d.fd)
+	_ = unix.Unlink(d.path) // we hold the lock: it is ours
 	for _, c := range d.conns {
-		unix.Close(c.fd)
+		_ = unix.Close(c.fd)
 	}
 	d.conns = nil
 	d.fd = -1
@@ -112,7 +112,7 @@ func (d *controlSocket) closeEnded() {
 	kept := d.conns[:0]
 	for _, c := range d.conns {
 		if c.gone {
-			unix.Close(c.fd)
+			_ = unix.Close(c.fd)
 		} else {
 			kept = append(kept, c)
 		}

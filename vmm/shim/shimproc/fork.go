@@ -106,7 +106,7 @@ func (p *process) startVM() error {
 		p.vm.pid, err = forkProgram(s.User, s.Nice, s.Argv[0], s.Argv, attr)
 	}
 	if err == nil && p.vm.pidfd < 0 {
-		unix.Kill(p.vm.pid, unix.SIGKILL)
+		_ = unix.Kill(p.vm.pid, unix.SIGKILL)
 		err = errors.New("the kernel does not support pidfd: use Linux 5.4 or newer")
 	}
 	if err != nil {
@@ -142,11 +142,11 @@ func openInherited(f shim.File) error {
 	}
 
 	if flags, err := unix.FcntlInt(shim.InheritedFD, unix.F_GETFD, 0); err == nil && flags == 0 {
-		unix.Close(shim.InheritedFD) // left open by the shell that has started the daemon
+		_ = unix.Close(shim.InheritedFD) // left open by the shell that has started the daemon
 	}
 	copied, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD, shim.InheritedFD)
 	if err == nil && copied != shim.InheritedFD {
-		unix.Close(copied)
+		_ = unix.Close(copied)
 		return unix.EBUSY
 	}
 	return err
@@ -159,7 +159,7 @@ func freshCgroup(dir string) (fd int, err error) {
 		return -1, fmt.Errorf("create the cgroup %s: %w", dir, err)
 	}
 	if _, err := vmdir.CgroupEmpty(dir); err != nil {
-		unix.Rmdir(dir)
+		_ = unix.Rmdir(dir)
 		return -1, err
 	}
 	return unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
@@ -194,7 +194,7 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 	attr.Files = append(attr.Files, uintptr(pair[1]))
 	p.vm.ctl = pair[0]
 	p.vm.pid, err = syscall.ForkExec("/proc/self/exe", args, attr)
-	unix.Close(pair[1])
+	_ = unix.Close(pair[1])
 	if err != nil {
 		return err
 	}
@@ -236,7 +236,7 @@ func (v *vm) sendSignal(s syscall.Signal) error {
 // only afterwards, so its process group id can't have been reused. Processes outside the group are
 // ended by the namespace or cgroup, or keep the directory locked.
 func (v *vm) killRemaining() (shim.Status, error) {
-	unix.Kill(-v.pid, unix.SIGKILL)
+	_ = unix.Kill(-v.pid, unix.SIGKILL) // the group may be empty
 	var err error
 	if v.cgroup != "" {
 		err = vmdir.KillCgroup(v.cgroup, sweepTimeout)
@@ -255,11 +255,11 @@ func (v *vm) killRemaining() (shim.Status, error) {
 // abortStart kills a child that did not become a VM.
 func (v *vm) abortStart() {
 	if v.pid > 0 {
-		unix.Kill(v.pid, unix.SIGKILL)
+		_ = unix.Kill(v.pid, unix.SIGKILL)
 		v.reap()
 	}
 	if v.cgroup != "" {
-		vmdir.KillCgroup(v.cgroup, sweepTimeout)
+		_ = vmdir.KillCgroup(v.cgroup, sweepTimeout) // the caller reports why the start has failed
 	}
 	v.flushLogs()
 	*v = vm{pidfd: -1, ctl: -1}

@@ -72,14 +72,14 @@ func initMain(args []string) int {
 	attr.Sys = new(syscall.SysProcAttr)
 	pid, err := forkProgram(user, nice, args[0], args, attr)
 	if err != nil {
-		unix.Write(initCtl, []byte(err.Error()))
+		reportToShim([]byte(err.Error()))
 		return shim.CodeExec
 	}
-	unix.Write(initCtl, []byte("started"))
+	reportToShim([]byte("started"))
 
 	go func() {
 		for s := range signals {
-			unix.Kill(pid, s.(syscall.Signal)) // init exits right after it has reaped this pid
+			_ = unix.Kill(pid, s.(syscall.Signal)) // init exits right after it has reaped this pid
 		}
 	}()
 	for {
@@ -104,7 +104,13 @@ func reportEnd(st shim.Status) {
 	var end [8]byte
 	binary.NativeEndian.PutUint32(end[:], uint32(st.Code))
 	binary.NativeEndian.PutUint32(end[4:], uint32(st.Signal))
-	unix.Write(initCtl, end[:])
+	reportToShim(end[:])
+}
+
+// reportToShim sends one message of init's protocol. The write fails only if the shim has ended, and then
+// nothing is left to report that to.
+func reportToShim(message []byte) {
+	_, _ = unix.Write(initCtl, message)
 }
 
 // readEnd reads what init reported, or nil if it has not.

@@ -72,7 +72,7 @@ func (p *process) openConsole() (int, error) {
 		err = p.vm.startCopier(pair[0], p.start.Console)
 	}
 	if err != nil {
-		unix.Close(pair[1])
+		_ = unix.Close(pair[1])
 		return -1, fmt.Errorf("console: %w", err)
 	}
 	return pair[1], nil
@@ -82,7 +82,7 @@ func (p *process) openConsole() (int, error) {
 func (v *vm) startCopier(fd int, l shim.Log) error {
 	log, err := console.Append(l.File, l.Keep)
 	if err != nil {
-		unix.Close(fd)
+		_ = unix.Close(fd)
 		return err
 	}
 	c := &copier{pipe: os.NewFile(uintptr(fd), l.File), fd: fd, log: log, done: make(chan struct{})}
@@ -117,8 +117,8 @@ func (c *copier) run() {
 		_, _ = c.log.Write(buf[:n])
 		left -= n
 	}
-	c.log.Close()
-	c.pipe.Close()
+	_ = c.log.Close() // like a failed write, this loses only output
+	_ = c.pipe.Close()
 }
 
 // flushLogs copies the data that an ended program has left in its pipes.

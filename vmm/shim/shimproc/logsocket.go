@@ -61,7 +61,7 @@ func serveLog(listener *os.File, token string, log io.Writer) {
 
 			// Closing the previous connection makes its goroutine release the lock.
 			previous := current.Swap(conn)
-			previous.Close()
+			_ = previous.Close() // nil for the first connection
 			storing.Lock()
 			defer storing.Unlock()
 			storeAndConfirm(conn, log)

@@ -91,6 +91,6 @@ func shimMain(args []string) int {
 }
 
 func printFailure(code int, text string) int {
-	os.Stderr.WriteString(text)
+	_, _ = os.Stderr.WriteString(text)
 	return code
 }

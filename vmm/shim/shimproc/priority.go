@@ -28,7 +28,7 @@ func forkProgram(u *shim.User, nice int, path string, argv []string, attr *sysca
 	if attr.Sys.PidFD == nil {
 		pidfd := -1
 		attr.Sys.PidFD = &pidfd
-		defer func() { unix.Close(pidfd) }()
+		defer func() { _ = unix.Close(pidfd) }()
 	}
 
 	pid, err := forkAs(u, path, argv, attr)

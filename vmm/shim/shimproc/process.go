@@ -79,7 +79,7 @@ func errorText(err error) string {
 
 func (p *process) logError(what string, err error) {
 	if err != nil {
-		os.Stderr.WriteString(Name + ": " + what + ": " + err.Error() + "\n")
+		_, _ = os.Stderr.WriteString(Name + ": " + what + ": " + err.Error() + "\n")
 	}
 }
 
@@ -122,7 +122,7 @@ func (p *process) performOutput(out shim.Output) {
 		s := p.state()
 		p.control.sendTo(out.Conn, shim.Message{Type: shim.MsgReply, ID: out.ID, Error: out.Error, State: &s})
 	case shim.Die:
-		unix.Kill(unix.Getpid(), unix.SIGKILL)
+		_ = unix.Kill(unix.Getpid(), unix.SIGKILL) // a process may always signal itself
 	case shim.End:
 		p.ended = true
 		p.code = out.Code
@@ -178,7 +178,7 @@ func (p *process) readPage(path string) shim.Input {
 func (p *process) forgetPages() {
 	for path, page := range p.pages {
 		if path != p.m.Path {
-			page.Close()
+			_ = page.Close()
 			delete(p.pages, path)
 		}
 	}
@@ -209,8 +209,8 @@ func (p *process) notifyReady() {
 	if p.ready < 0 {
 		return
 	}
-	unix.Write(p.ready, []byte("running\n"))
-	unix.Close(p.ready)
+	_, _ = unix.Write(p.ready, []byte("running\n")) // fails if the daemon has ended meanwhile
+	_ = unix.Close(p.ready)
 	p.ready = -1
 }
 
@@ -219,6 +219,6 @@ func (p *process) recordExit(e shim.Exit) {
 	p.logError("exit.json", vmdir.WriteJSON(p.dir, vmdir.ExitFile, e))
 	p.control.sendToAll(shim.Message{Type: shim.MsgExit, Exit: &e})
 	if e.Error != "" {
-		os.Stderr.WriteString(Name + ": " + string(e.Reason) + ": " + e.Error + "\n")
+		_, _ = os.Stderr.WriteString(Name + ": " + string(e.Reason) + ": " + e.Error + "\n")
 	}
 }

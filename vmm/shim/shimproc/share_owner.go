@@ -150,13 +150,18 @@ var olderModeArguments = map[string][][2]uint32{"amd64": {{2, 2}, {85, 1}, {90, 
 // change of its user or groups succeeds without effect. So all users of the guest have the rights of the owner.
 func filterShareCalls(keepIDs bool) error {
 	const (
-		load                    = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
-		result                  = unix.BPF_RET | unix.BPF_K
-		ifEqual                 = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
-		ifSet                   = unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K
-		number, arch, arguments = 0, 4, 16 // offsets in struct seccomp_data
-		x32                     = 1 << 30
-		forbidden               = unix.S_ISUID | unix.S_ISGID | unix.S_IFCHR // S_IFBLK includes the last bit
+		load    = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
+		result  = unix.BPF_RET | unix.BPF_K
+		ifEqual = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
+		ifSet   = unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K
+
+		// The offsets in struct seccomp_data.
+		number    = 0
+		arch      = 4
+		arguments = 16
+
+		x32       = 1 << 30
+		forbidden = unix.S_ISUID | unix.S_ISGID | unix.S_IFCHR // S_IFBLK includes the last bit
 	)
 	native := map[string]uint32{"amd64": unix.AUDIT_ARCH_X86_64, "arm64": unix.AUDIT_ARCH_AARCH64}[runtime.GOARCH]
 	if native == 0 {

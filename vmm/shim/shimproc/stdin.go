@@ -40,7 +40,7 @@ func openFIFO(path string, flags int) (int, error) {
 	}
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFIFO {
-		unix.Close(fd)
+		_ = unix.Close(fd)
 		return -1, fmt.Errorf("%s is not a FIFO (%v)", path, err)
 	}
 	return fd, nil

@@ -51,7 +51,7 @@ func (s *stepRunner) run(argv []string) int {
 	// Adopt orphans also without a namespace.
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 	raiseLimits()
-	unix.Write(initCtl, []byte("started"))
+	reportToShim([]byte("started"))
 	end := s.runSteps(argv)
 	s.finishHelpers()
 	if unix.Getpid() != 1 {
@@ -94,7 +94,7 @@ func (s *stepRunner) finishHelpers() {
 		return
 	}
 	for pid := range s.beside {
-		unix.Kill(pid, unix.SIGTERM) // not reaped yet, so the pid is valid
+		_ = unix.Kill(pid, unix.SIGTERM) // not reaped yet, so the pid is valid
 	}
 
 	late := time.NewTimer(time.Duration(s.steps.FinishSeconds) * time.Second)
@@ -157,7 +157,7 @@ func (s *stepRunner) startHelpers() *shim.Status {
 	}
 	for _, p := range s.steps.Sockets { // left by an earlier start
 		if isSocket(p) {
-			os.Remove(p)
+			_ = os.Remove(p)
 		}
 	}
 
@@ -242,7 +242,7 @@ func (s *stepRunner) handleSignal(sig syscall.Signal) *shim.Status {
 		return &shim.Status{Signal: int(sig)}
 	case s.main == 0, s.main == reaped:
 	case sig != unix.SIGTERM || len(s.steps.Stop) == 0:
-		unix.Kill(s.main, sig) // not reaped yet, so the pid is valid
+		_ = unix.Kill(s.main, sig) // not reaped yet, so the pid is valid
 	case s.stop == 0:
 		var err error
 		s.stop, err = s.startChild(s.steps.Stop, s.user, openIdlePipe, "MAINPID="+strconv.Itoa(s.main))
@@ -289,7 +289,7 @@ func openExecutable(p shim.Process) (int, error) {
 		return fd, os.NewSyscallError("open the executable", err)
 	}
 	if err == nil {
-		unix.Close(fd)
+		_ = unix.Close(fd)
 	}
 	return -1, fmt.Errorf("the process %d, which has the program, has ended", p.PID)
 }
@@ -307,7 +307,7 @@ func (s *stepRunner) reportFailure(argv []string, why string) shim.Status {
 	if s.main > 0 { // a guest may be in the middle of a line
 		prefix = "\n" + prefix
 	}
-	os.Stderr.WriteString(prefix + stepName(argv) + " failed: " + strings.TrimSpace(why) + "\n")
+	_, _ = os.Stderr.WriteString(prefix + stepName(argv) + " failed: " + strings.TrimSpace(why) + "\n")
 	return shim.Status{Code: shim.StepFailed}
 }
 
@@ -365,7 +365,7 @@ func killChildren() {
 			isChild := nameEnd > 0 && len(b) > nameEnd+4 && strings.HasPrefix(string(b[nameEnd+3:]), me)
 			if isChild {
 				if pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file))); err == nil {
-					unix.Kill(pid, unix.SIGKILL)
+					_ = unix.Kill(pid, unix.SIGKILL) // the child may have ended
 				}
 			}
 		}

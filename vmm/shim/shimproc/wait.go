@@ -15,7 +15,12 @@ import (
 // pollInputs blocks until there are inputs, and puts them into the inbox. Sleeping too long is safe,
 // because the kernel enforces the deadline.
 func (p *process) pollInputs() {
-	const wakeAt, controlAt, vmAt = 0, 1, 2 // positions in fds
+	// The positions in fds.
+	const (
+		wakeAt = iota
+		controlAt
+		vmAt
+	)
 	fds := []unix.PollFd{
 		{Fd: int32(p.wake[0]), Events: unix.POLLIN},
 		{Fd: int32(p.control.fd), Events: unix.POLLIN}, // -1 is skipped
@@ -42,7 +47,7 @@ func (p *process) pollInputs() {
 	}
 	if fds[wakeAt].Revents != 0 {
 		var b [16]byte
-		readRetrying(p.wake[0], b[:])
+		_, _ = readRetrying(p.wake[0], b[:]) // only empties the pipe
 		p.queueInput(shim.Input{Kind: shim.Stopped, Signal: int(unix.SIGTERM)})
 	}
 	for i, c := range conns {
@@ -83,7 +88,7 @@ func (p *process) forwardSignals() error {
 	go func() {
 		for s := range c {
 			if s == syscall.SIGTERM || s == syscall.SIGINT {
-				unix.Write(p.wake[1], []byte{0})
+				_, _ = unix.Write(p.wake[1], []byte{0}) // a full pipe wakes the shim too
 			}
 		}
 	}()

@@ -32,7 +32,7 @@ func Lock(dir string) (fd int, err error) {
 		return fd, nil
 	}
 
-	unix.Close(fd)
+	_ = unix.Close(fd)
 	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) {
 		return -1, fmt.Errorf("%w: %s", ErrLocked, dir)
 	}
@@ -43,7 +43,7 @@ func Lock(dir string) (fd int, err error) {
 // of the descriptor until its exec.
 func Unlock(fd int) {
 	_ = unix.FcntlFlock(uintptr(fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_UNLCK})
-	unix.Close(fd)
+	_ = unix.Close(fd)
 }
 
 // Held reports whether a process holds the lock, without taking it.

@@ -47,8 +47,8 @@ func StartProxy(ctx context.Context, allowed Allowed, upstream func(*http.Reques
 		ReadHeaderTimeout: time.Minute,
 		Handler:           http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { p.forwardRequest(ctx, w, r) }),
 	}
-	context.AfterFunc(ctx, func() { s.Close() })
-	go s.Serve(l)
+	context.AfterFunc(ctx, func() { _ = s.Close() })
+	go func() { _ = s.Serve(l) }() // always returns an error, normally that of Close
 	return p, nil
 }
 
@@ -144,12 +144,13 @@ func (p *Proxy) forwardTunnel(ctx context.Context, w http.ResponseWriter, r *htt
 	}
 	defer client.Close()
 
-	io.WriteString(client, "HTTP/1.1 200 OK\r\n\r\n")
+	// The connection is not HTTP any more, so an error cannot be reported. It ends the tunnel, which both sides notice.
+	_, _ = io.WriteString(client, "HTTP/1.1 200 OK\r\n\r\n")
 	go func() {
-		io.Copy(server, buffered)
-		server.Close()
+		_, _ = io.Copy(server, buffered)
+		_ = server.Close()
 	}()
-	io.Copy(client, server)
+	_, _ = io.Copy(client, server)
 	return nil
 }
 

@@ -30,7 +30,7 @@ func (g Guest) ServeTap(ctx context.Context, index int) error {
 		return fmt.Errorf("open a packet socket for DHCP: %w", err)
 	}
 	defer socket.Close()
-	stopWatching := context.AfterFunc(ctx, func() { socket.Close() })
+	stopWatching := context.AfterFunc(ctx, func() { _ = socket.Close() })
 	defer stopWatching()
 
 	limit := rate.NewLimiter(questionsPerSecond, questionBurst)

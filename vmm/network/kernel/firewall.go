@@ -267,5 +267,5 @@ func (f *firewall) close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.closed = true
-	f.events.Close()
+	_ = f.events.Close()
 }

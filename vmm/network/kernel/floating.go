@@ -125,7 +125,7 @@ func (k *keeper) connect(a netip.Addr) (*neighborConn, error) {
 
 func (k *keeper) disconnect(a netip.Addr) {
 	if conn := k.conns[a]; conn != nil {
-		conn.Close()
+		_ = conn.Close()
 		delete(k.conns, a)
 	}
 }
@@ -134,7 +134,7 @@ func (k *keeper) disconnect(a netip.Addr) {
 const answerInterval = 10 * time.Millisecond
 
 func (k *keeper) readAnswers(a netip.Addr, conn *neighborConn) {
-	stopWatching := context.AfterFunc(k.ctx, func() { conn.Close() })
+	stopWatching := context.AfterFunc(k.ctx, func() { _ = conn.Close() })
 	defer stopWatching()
 
 	for {

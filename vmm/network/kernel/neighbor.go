@@ -76,7 +76,10 @@ func (c *neighborConn) Announce() error {
 	if c.address.Is4() {
 		return c.sendARP(c.address)
 	}
-	const override, targetLinkLayerAddress = 0x20, 2
+	const (
+		override               = 0x20
+		targetLinkLayerAddress = 2
+	)
 	body := slices.Concat([]byte{override, 0, 0, 0}, c.address.AsSlice(), []byte{targetLinkLayerAddress, 1}, c.Link.HardwareAddr)
 	return c.sendICMP(c.address, header.IPv6AllNodesMulticastAddress, header.ICMPv6NeighborAdvert, body)
 }

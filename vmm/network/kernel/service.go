@@ -181,9 +181,12 @@ func deleteFlow(f router.Flow) {
 
 // The values of nfnetlink_conntrack.h and nf_conntrack_tcp.h that package nl lacks.
 const (
-	ctaNATSource, ctaNATDestination       = 6, 13
-	ctaNATAddress4, ctaNATAddress6        = 1, 4
-	ctaNATProtocol, ctaNATPort            = 3, 1
+	ctaNATSource                          = 6
+	ctaNATDestination                     = 13
+	ctaNATAddress4                        = 1
+	ctaNATAddress6                        = 4
+	ctaNATProtocol                        = 3
+	ctaNATPort                            = 1
 	statusRepliedAssuredAndConfirmed      = 0b1110
 	tcpIgnoreWindows                 byte = 0x08
 )

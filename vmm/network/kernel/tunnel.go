@@ -119,7 +119,7 @@ func (b *Backend) openDevice(link netlink.Link) (tunnel.Device, error) {
 
 func (b *Backend) closeTunnel() {
 	if b.tunnel != nil {
-		b.tunnel.Close()
+		_ = b.tunnel.Close()
 		b.tunnel = nil
 	}
 }

@@ -40,7 +40,7 @@ func New(t testing.TB) *Namespace {
 	if err != nil {
 		t.Skipf("only root can create network namespaces: %v", err)
 	}
-	t.Cleanup(func() { n.file.Close() })
+	t.Cleanup(func() { _ = n.file.Close() })
 
 	// A new namespace copies the machine's IPv4 settings. Without duplicate address detection, IPv6 works at once.
 	n.Run("cd /proc/sys/net; echo 0 | tee ipv4/ip_forward ipv4/conf/*/forwarding ipv6/conf/*/accept_dad; ip link set lo up")

@@ -61,7 +61,7 @@ func (c *Client) SendFlows(ctx context.Context, uid string, open func(context.Co
 	if err != nil {
 		return err
 	}
-	context.AfterFunc(ctx, func() { to.Close() })
+	context.AfterFunc(ctx, func() { _ = to.Close() })
 	if err := json.NewEncoder(to).Encode(flows); err != nil {
 		return err
 	}
@@ -73,7 +73,7 @@ func (c *Client) SendFlows(ctx context.Context, uid string, open func(context.Co
 func (c *Client) ReceiveFlows(ctx context.Context, uid string, from Stream) error {
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
-	context.AfterFunc(ctx, func() { from.Close() })
+	context.AfterFunc(ctx, func() { _ = from.Close() })
 
 	move := Move{UID: uid}
 	if err := json.NewDecoder(io.LimitReader(from, maxMoveBytes)).Decode(&move.Flows); err != nil {

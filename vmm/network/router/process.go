@@ -194,7 +194,7 @@ func (p *process) wait(ctx context.Context) error {
 }
 
 func (p *process) close() {
-	p.calls.Close()
+	_ = p.calls.Close()
 	if p.process != nil {
 		_ = p.process.Release()
 	}

@@ -139,7 +139,7 @@ func lockDir(dir string) (*os.File, error) {
 		return nil, err
 	}
 	if unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
-		f.Close()
+		_ = f.Close()
 		return nil, errRunning
 	}
 	return f, nil
@@ -149,7 +149,7 @@ func lockDir(dir string) (*os.File, error) {
 func IsRunning(dir string) bool {
 	lock, err := lockDir(dir)
 	if err == nil {
-		lock.Close()
+		_ = lock.Close() // never written
 	}
 	return errors.Is(err, errRunning)
 }

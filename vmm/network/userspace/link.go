@@ -70,7 +70,10 @@ func (l limit) release() { <-l }
 
 // run connects to each hypervisor that listens at path, and passes its frames to receive, which must not keep them.
 func (l *link) run(dial Dialer, path string, receive func(*link, []byte)) {
-	const shortest, longest = 10 * time.Millisecond, 250 * time.Millisecond
+	const (
+		shortest = 10 * time.Millisecond
+		longest  = 250 * time.Millisecond
+	)
 	for wait := shortest; l.ctx.Err() == nil; wait = min(wait+wait/64, longest) {
 		if c, err := dial(l.ctx, path); err == nil {
 			l.exchange(c, receive)

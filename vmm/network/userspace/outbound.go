@@ -76,7 +76,7 @@ func (b *Backend) forwardUDP(r *udp.ForwarderRequest) {
 		}
 	})
 	if !started {
-		inner.Close()
+		_ = inner.Close()
 	}
 }
 

@@ -142,7 +142,7 @@ func (p *publisher) openPorts(ctx context.Context) {
 
 	for port, l := range p.ports {
 		if l.socket != nil && taken[port.number()] {
-			l.socket.Close()
+			_ = l.socket.Close()
 			l.socket = nil
 		}
 	}
@@ -188,7 +188,7 @@ func (p *publisher) closeExcept(wanted map[publishedPort]bool) {
 		if !wanted[port] {
 			delete(p.ports, port)
 			if l.socket != nil {
-				l.socket.Close()
+				_ = l.socket.Close()
 			}
 		}
 	}

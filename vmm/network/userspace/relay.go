@@ -61,8 +61,8 @@ func reset(c net.Conn) {
 // relayDatagrams copies between two connected sockets, and closes them when ctx ends or both have been idle.
 func relayDatagrams(ctx context.Context, a, b io.ReadWriteCloser) {
 	end := func() {
-		a.Close()
-		b.Close()
+		_ = a.Close()
+		_ = b.Close()
 	}
 	stopWatching := context.AfterFunc(ctx, end)
 	defer stopWatching()

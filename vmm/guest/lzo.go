@@ -11,7 +11,11 @@ const lzopMagic = "\x89LZO\x00\r\n\x1a\n"
 // decodeLZO decompresses a file of lzop with its default options, as the kernel's build writes it. After
 // the header, each block has its size, its compressed size and a checksum. The size 0 ends the file.
 func decodeLZO(p []byte) (out []byte, err error) {
-	const nameLength, checksum, blockHeader = 33, 4, 12
+	const (
+		nameLength  = 33 // the offset of the byte with the length of the file name
+		checksum    = 4  // bytes
+		blockHeader = 12 // bytes
+	)
 	if len(p) <= nameLength {
 		return nil, errDamaged
 	}

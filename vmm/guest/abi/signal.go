@@ -18,7 +18,11 @@ var signalNames = []string{
 
 // ParseSignal returns Linux's signal for a name such as SIGTERM, TERM, 15 or SIGRTMIN+3, or else 0.
 func ParseSignal(name string) syscall.Signal {
-	const rtMin, rtMax = 34, 64 // as in glibc
+	// The range of the real-time signals, as in glibc.
+	const (
+		rtMin = 34
+		rtMax = 64
+	)
 	name = strings.TrimPrefix(strings.ToUpper(name), "SIG")
 
 	// A plain number is an offset from 0.

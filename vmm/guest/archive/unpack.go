@@ -198,7 +198,7 @@ func (u *unpacker) writeEntry(root *os.Root, name string, h *tar.Header) error {
 		return nil
 	}
 
-	defer root.Remove(temp)
+	defer func() { _ = root.Remove(temp) }() // normally gone after the rename
 	if err == nil {
 		err = root.Rename(temp, name)
 	}

@@ -28,11 +28,11 @@ func (m Mount) mountContent(p boot.Params) (err error) {
 		flags = unix.MS_RDONLY
 	}
 
-	defer os.Remove(stagingDir)
+	defer func() { _ = os.Remove(stagingDir) }() // at worst, an empty directory remains
 	if err := mountAt(source, stagingDir, kind, flags, ""); err != nil {
 		return err
 	}
-	defer unix.Unmount(stagingDir, unix.MNT_DETACH)
+	defer func() { _ = unix.Unmount(stagingDir, unix.MNT_DETACH) }() // a lazy unmount works on a busy mount too
 
 	source = filepath.Join(stagingDir, abi.ContentName)
 	content, err := os.Stat(source)

@@ -59,7 +59,12 @@ func FormatWritableLayer(disk io.WriterAt, size int64) error {
 
 // fillsDisk reports whether a disk has an ext4 file system of its own size.
 func fillsDisk(disk *os.File) bool {
-	const start, blocks, logBlockSize, magic = 1024, 0x4, 0x18, 0x38
+	const (
+		start        = 1024 // of the superblock, to which the other offsets are relative
+		blocks       = 0x4
+		logBlockSize = 0x18
+		magic        = 0x38
+	)
 	super := make([]byte, 64)
 	le := binary.LittleEndian
 	_ = unix.Fadvise(int(disk.Fd()), 0, 0, unix.FADV_RANDOM) // no read-ahead
@@ -170,7 +175,14 @@ func growExt4(dir string, blocks uint64) error {
 
 // isClean reports whether a disk has an ext4 file system that can be mounted without a write.
 func isClean(device string) bool {
-	const start, magic, features, lastOrphan, needsRecovery = 1024, 0x38, 0x60, 0xe8, 4
+	const (
+		start      = 1024 // of the superblock, to which the other offsets are relative
+		magic      = 0x38
+		features   = 0x60
+		lastOrphan = 0xe8
+
+		needsRecovery = 4 // a bit of the features
+	)
 	disk, err := os.Open(device)
 	if err != nil {
 		return false

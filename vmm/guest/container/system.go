@@ -159,7 +159,7 @@ func setSysctl(name, value string) error {
 	f, err := os.OpenFile("/proc/sys/"+strings.ReplaceAll(name, ".", "/"), os.O_WRONLY, 0)
 	if err == nil {
 		_, err = f.WriteString(value + "\n")
-		f.Close()
+		_ = f.Close() // the write itself sets the parameter
 	}
 	if err != nil {
 		return fmt.Errorf("set the kernel parameter %s to %q: %w", name, value, errors.Unwrap(err))

@@ -29,7 +29,7 @@ func (m Mount) mountVolume(device string, firstStart bool) (err error) {
 	if err := os.MkdirAll(m.Path, 0o755); err != nil {
 		return err
 	}
-	defer os.Remove(stagingDir)
+	defer func() { _ = os.Remove(stagingDir) }() // at worst, an empty directory remains
 
 	if m.ReadOnly {
 		if isClean(device) {

@@ -46,7 +46,9 @@ func (cs *Consoles) Write(ctx context.Context, run string, data []byte) error {
 		return fmt.Errorf("the console does not accept input: %w", err)
 	}
 	defer pipe.Close()
-	defer context.AfterFunc(ctx, func() { pipe.Close() })()
+	stopWatching := context.AfterFunc(ctx, func() { _ = pipe.Close() })
+	defer stopWatching()
+
 	_ = pipe.SetWriteDeadline(time.Now().Add(driver.RequestTimeout)) // a FIFO supports deadlines
 	_, err = pipe.Write(data)
 	return err

@@ -138,7 +138,7 @@ func (k *Kernel) checkUsable() error {
 	if err != nil {
 		return fmt.Errorf("cannot be read: %w", err)
 	}
-	f.Close()
+	_ = f.Close() // only opened
 
 	have := map[string]bool{}
 	builtin, _ := fs.ReadFile(k.root, k.modules+"/modules.builtin")

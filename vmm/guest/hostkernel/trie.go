@@ -22,7 +22,10 @@ func (t *trie) add(key, value string) {
 }
 
 func (t *trie) encode() []byte {
-	const magic, version = 0xb007f457, 0x00020001
+	const (
+		magic   = 0xb007f457
+		version = 0x00020001
+	)
 	be := binary.BigEndian
 	header := be.AppendUint32(nil, magic)
 	header = be.AppendUint32(header, version)
@@ -35,7 +38,10 @@ func (t *trie) encode() []byte {
 
 // appendNode appends the children of a node and then the node. The second result is the node's offset with its flags.
 func (t *trie) appendNode(file []byte) (_ []byte, reference uint32) {
-	const hasValues, hasChildren = 0x40000000, 0x20000000
+	const (
+		hasValues   = 0x40000000
+		hasChildren = 0x20000000
+	)
 	be := binary.BigEndian
 
 	first := 255

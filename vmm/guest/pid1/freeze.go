@@ -72,12 +72,12 @@ func freezeUntilDone(ctx context.Context, dir *os.File) error {
 		return err
 	}
 	if err := unix.IoctlSetInt(fd, ioctlFreeze, 0); err != nil {
-		unix.Close(fd)
+		_ = unix.Close(fd)
 		return err
 	}
 	context.AfterFunc(ctx, func() {
 		_ = unix.IoctlSetInt(fd, ioctlThaw, 0) // fails if a user has thawed it
-		unix.Close(fd)
+		_ = unix.Close(fd)
 	})
 	return nil
 }

@@ -53,12 +53,12 @@ func dialHost(port uint32, token string) (io.ReadWriteCloser, error) {
 		return nil, err
 	}
 	if err := unix.Connect(fd, &unix.SockaddrVM{CID: unix.VMADDR_CID_HOST, Port: port}); err != nil {
-		unix.Close(fd)
+		_ = unix.Close(fd)
 		return nil, err
 	}
 	conn := os.NewFile(uintptr(fd), "vsock")
 	if _, err := conn.WriteString(token); err != nil {
-		conn.Close()
+		_ = conn.Close()
 		return nil, err
 	}
 	return conn, nil
@@ -101,7 +101,7 @@ func (w *confirmedWriter) Write(p []byte) (written int, err error) {
 		n, err := w.send(p[written:min(len(p), written+maxUnconfirmed)])
 		written += n
 		if err != nil {
-			w.conn.Close()
+			_ = w.conn.Close()
 			w.conn = nil
 		}
 	}

@@ -32,7 +32,10 @@ func KHz() (int, error) {
 	}
 
 	khz := float64(end.ticks-begin.ticks) / elapsed.Seconds() / 1000
-	const minKHz, maxKHz = 100_000, 20_000_000 // 100 MHz to 20 GHz
+	const (
+		minKHz = 100_000    // 100 MHz
+		maxKHz = 20_000_000 // 20 GHz
+	)
 	if khz < minKHz || khz > maxKHz {
 		return 0, ErrUnknown
 	}

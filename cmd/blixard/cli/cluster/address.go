@@ -23,50 +23,76 @@ type addressAddCmd struct {
 
 func (c *addressAddCmd) Run(s *session.Session) error {
 	return s.ChangeAll(c.Addresses, nil, func(id, address string) (*session.Change, error) {
-		last, err := s.API.Address.AddAddress(s.Context(), &blixardv1.AddAddressRequest{RequestId: id, Address: address})
-		if err != nil {
-			return nil, err
-		}
-		get := func() (*blixardv1.Address, error) {
-			return s.API.Address.GetAddress(s.Context(), &blixardv1.GetAddressRequest{Address: address})
-		}
-		wait := session.NewWait("add "+address, "blixard address list", get, func(now *blixardv1.Address) (string, bool, error) {
-			if now.GetUid() != last.GetUid() {
-				return "", true, &failure.Failure{Code: failure.ExitError, What: "add " + address, Why: session.GoneReason, Next: "blixard address list"}
-			}
-			last = now
-			if now.GetStatus().GetPhase() == blixardv1.AddressPhase_ADDRESS_PHASE_IN_USE {
-				return "", true, withdrawAddress(s, now)
-			}
-			return now.GetStatus().GetMessage(), now.GetStatus().GetPhase() == blixardv1.AddressPhase_ADDRESS_PHASE_HELD, nil
-		})
-		return wait.Change(func(bool) output.Result { return output.Result{Message: last, Table: addressTable(last)} }), nil
+		return addAddress(s, id, address)
 	})
 }
 
+// addAddress adds an address, and returns a change that waits until a host holds it.
+func addAddress(s *session.Session, requestID, address string) (*session.Change, error) {
+	last, err := s.API.Address.AddAddress(s.Context(), &blixardv1.AddAddressRequest{RequestId: requestID, Address: address})
+	if err != nil {
+		return nil, err
+	}
+
+	get := func() (*blixardv1.Address, error) {
+		return s.API.Address.GetAddress(s.Context(), &blixardv1.GetAddressRequest{Address: address})
+	}
+	check := func(current *blixardv1.Address) (state string, ended bool, err error) {
+		if current.GetUid() != last.GetUid() {
+			return "", true, &failure.Failure{
+				Code: failure.ExitError,
+				What: "add " + address,
+				Why:  session.GoneReason,
+				Next: "blixard address list",
+			}
+		}
+		last = current
+
+		status := current.GetStatus()
+		if status.GetPhase() == blixardv1.AddressPhase_ADDRESS_PHASE_IN_USE {
+			return "", true, withdrawAddress(s, current)
+		}
+		return status.GetMessage(), status.GetPhase() == blixardv1.AddressPhase_ADDRESS_PHASE_HELD, nil
+	}
+
+	wait := session.NewWait("add "+address, "blixard address list", get, check)
+	return wait.Change(func(bool) output.Result { return output.Result{Message: last, Table: addressTable(last)} }), nil
+}
+
 // withdrawAddress deletes an address at which another machine answers, and returns the refusal.
-func withdrawAddress(s *session.Session, a *blixardv1.Address) error {
+func withdrawAddress(s *session.Session, address *blixardv1.Address) error {
 	refusal := &failure.Failure{
-		Code: failure.ExitConflict, What: "the address " + a.GetAddress() + " is in use", Why: a.GetStatus().GetMessage(),
+		Code: failure.ExitConflict,
+		What: "the address " + address.GetAddress() + " is in use",
+		Why:  address.GetStatus().GetMessage(),
 		Next: "use an address that no machine has, outside the range of the DHCP server",
 	}
+
 	_, err := s.API.Address.DeleteAddress(s.Context(), &blixardv1.DeleteAddressRequest{
-		RequestId: client.NewRequestID(a.GetRevision()), Address: a.GetAddress(), Uid: a.GetUid(),
+		RequestId: client.NewRequestID(address.GetRevision()),
+		Address:   address.GetAddress(),
+		Uid:       address.GetUid(),
 	})
 	if err != nil {
-		refusal.Next = "run 'blixard address delete " + a.GetAddress() + "', and " + refusal.Next
+		refusal.Next = "run 'blixard address delete " + address.GetAddress() + "', and " + refusal.Next
 	}
 	return refusal
 }
 
 func addressTable(list ...*blixardv1.Address) output.Table {
-	t := output.Table{Head: []string{"ADDRESS", "PHASE", "NODE", "MOVED", "AGE", "MESSAGE"}}
-	for _, a := range list {
-		st := a.GetStatus()
-		phase := output.CamelCase(st.GetPhase().String(), "ADDRESS_PHASE_")
-		t.AddRow(a.GetAddress(), a.GetAddress(), phase, st.GetNode(), output.Age(st.GetMoveTime()), output.Age(a.GetCreateTime()), st.GetMessage())
+	table := output.Table{Head: []string{"ADDRESS", "PHASE", "NODE", "MOVED", "AGE", "MESSAGE"}}
+	for _, address := range list {
+		status := address.GetStatus()
+		table.AddRow(address.GetAddress(),
+			address.GetAddress(),
+			output.CamelCase(status.GetPhase().String(), "ADDRESS_PHASE_"),
+			status.GetNode(),
+			output.Age(status.GetMoveTime()),
+			output.Age(address.GetCreateTime()),
+			status.GetMessage(),
+		)
 	}
-	return t
+	return table
 }
 
 type addressListCmd struct {
@@ -88,15 +114,15 @@ type addressDeleteCmd struct {
 func (c *addressDeleteCmd) Run(s *session.Session) error {
 	return s.ChangeEach(c.Addresses, func(address string) error {
 		return s.RunChange(func(id string) error {
-			r, err := s.API.Address.DeleteAddress(s.Context(), &blixardv1.DeleteAddressRequest{RequestId: id, Address: address})
+			deleted, err := s.API.Address.DeleteAddress(s.Context(), &blixardv1.DeleteAddressRequest{RequestId: id, Address: address})
 			if err != nil {
 				return err
 			}
 			if s.Format.IsTable() {
-				fmt.Fprintf(s.Out, "Address %s is deleted\n", r.GetAddress())
+				fmt.Fprintf(s.Out, "Address %s is deleted\n", deleted.GetAddress())
 				return nil
 			}
-			return s.Print(r, addressTable(r))
+			return s.Print(deleted, addressTable(deleted))
 		})
 	})
 }

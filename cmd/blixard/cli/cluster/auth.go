@@ -18,19 +18,27 @@ type authCanICmd struct {
 }
 
 func (c *authCanICmd) Run(s *session.Session) error {
-	r, err := s.API.Access.CheckAccess(s.Context(), &blixardv1.CheckAccessRequest{Verb: c.Verb})
+	access, err := s.API.Access.CheckAccess(s.Context(), &blixardv1.CheckAccessRequest{Verb: c.Verb})
 	if err != nil {
 		return err
 	}
-	m := r
-	answer := "no"
-	if m.Allowed {
-		answer = "yes"
+
+	answer := yesOrNo(access.Allowed)
+	text := fmt.Sprintf("%s: %s has the role %s, and '%s' requires at least %s\n",
+		answer, access.Principal, RoleText(access.Role), c.Verb, RoleText(access.RequiredRole))
+	if err := s.PrintText(access, answer, text); err != nil {
+		return err
 	}
-	err = s.PrintText(m, answer, fmt.Sprintf("%s: %s has the role %s, and '%s' requires at least %s\n", answer, m.Principal, RoleText(m.Role), c.Verb,
-		RoleText(m.RequiredRole)))
-	if err == nil && !m.Allowed {
+
+	if !access.Allowed {
 		return failure.ProgramExit(failure.ExitDenied)
 	}
-	return err
+	return nil
+}
+
+func yesOrNo(yes bool) string {
+	if yes {
+		return "yes"
+	}
+	return "no"
 }

@@ -25,30 +25,39 @@ func (c *backupCmd) Run(s *session.Session) error {
 	if err := confirmOverwrite(s.Terminal, c.File); err != nil {
 		return err
 	}
-	f, err := backupfile.Create(c.File)
+
+	header, err := c.writeFile(s)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	err = DownloadBackup(s, c.Stale, f)
-	var header *blixardv1.ClusterBackup
-	if err == nil { // verify the backup by reading all of it
-		if _, err = f.Seek(0, io.SeekStart); err == nil {
-			header, err = backupfile.VerifyCluster(f)
-		}
-	}
-	if err != nil {
-		return err
-	}
-	if err := f.Commit(); err != nil {
-		return err
-	}
+
 	if s.Format.IsData() {
 		return s.PrintData(header)
 	}
 	fmt.Fprintf(s.Out, "%s contains cluster %s, generation %d, at revision %d: %s.\nThe backup does not include disks or images.\n",
 		c.File, header.GetClusterId(), header.GetGeneration(), header.GetRevision(), DescribeContents(header))
 	return nil
+}
+
+// writeFile downloads the backup, and gives the file its name only after reading all of it again.
+func (c *backupCmd) writeFile(s *session.Session) (*blixardv1.ClusterBackup, error) {
+	f, err := backupfile.Create(c.File)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close() // Commit syncs the file, and without it the file is discarded
+	if err := DownloadBackup(s, c.Stale, f); err != nil {
+		return nil, err
+	}
+
+	if _, err := f.Seek(0, io.SeekStart); err != nil {
+		return nil, err
+	}
+	header, err := backupfile.VerifyCluster(f)
+	if err != nil {
+		return nil, err
+	}
+	return header, f.Commit()
 }
 
 // confirmOverwrite returns an error if path is a directory, or a file that the user does not agree
@@ -85,12 +94,23 @@ func DownloadBackup(s *session.Session, stale bool, to io.Writer) error {
 		return err
 	}
 	defer stream.Close()
+
 	for stream.Receive() {
 		if _, err := to.Write(stream.Msg().GetData()); err != nil {
-			return &failure.Failure{Code: failure.ExitError, What: "cannot write the backup", Why: err.Error(), Next: "free some space, or use another file"}
+			return writeFailure("backup", err)
 		}
 	}
 	return stream.Err()
+}
+
+// writeFailure returns the failure for an error while a download is written.
+func writeFailure(what string, err error) error {
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "cannot write the " + what,
+		Why:  err.Error(),
+		Next: "free some space, or use another file",
+	}
 }
 
 // DescribeContents returns the numbers of VMs and nodes in a backup.

@@ -1,8 +1,8 @@
 package cluster
 
 import (
-	"cmp"
-	"errors"
+	"fmt"
+	"io"
 	"os"
 	"strings"
 	"unicode/utf8"
@@ -49,23 +49,105 @@ func (c *caReplaceCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {
-		return &failure.Failure{Code: failure.ExitUsage, What: "the CA can only be replaced on a node",
+	if !usesSocket(s) {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "the CA can only be replaced on a node",
 			Why:  "this client would not accept the servers afterwards",
-			Next: "run 'blixard --context local cluster ca replace' on a server"}
+			Next: "run 'blixard --context local cluster ca replace' on a server",
+		}
 	}
 	if err := s.Confirm("Replace the CA and secrets.key? All tokens are revoked, and each user must trust the new CA."); err != nil {
 		return err
 	}
-	r, err := s.API.Access.ReplaceAuthority(s.Context(), &blixardv1.ReplaceAuthorityRequest{Ca: ca})
+
+	authority, err := s.API.Access.ReplaceAuthority(s.Context(), &blixardv1.ReplaceAuthorityRequest{Ca: ca})
 	if err != nil {
 		return err
 	}
-	steps, err := stepsAfterNewKeys(s, r, "a former server")
+
+	steps, err := stepsAfterNewKeys(s, authority, "a former server")
 	if err != nil {
 		return err
 	}
-	return s.PrintText(r, "ca", "The cluster has a new CA, valid until "+output.Date(r.ExpireTime)+", and a new secrets.key.\n"+steps)
+	summary := "The cluster has a new CA, valid until " + output.Date(authority.ExpireTime) + ", and a new secrets.key.\n"
+	return s.PrintText(authority, "ca", summary+steps)
+}
+
+// usesSocket reports whether a session is connected to the Unix socket of a node, which needs no CA.
+func usesSocket(s *session.Session) bool {
+	return strings.HasPrefix(s.Flags.Server[0], client.UnixScheme)
+}
+
+// stepsAfterNewKeys returns what an admin must do after the replacement of the keys that the node holder has had.
+func stepsAfterNewKeys(s *session.Session, authority *blixardv1.Authority, holder string) (string, error) {
+	users, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
+	if err != nil {
+		return "", err
+	}
+	nodes, err := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
+		return s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageToken: token})
+	})
+	if err != nil {
+		return "", err
+	}
+
+	var steps strings.Builder
+	fmt.Fprintf(&steps, "\nSwitch the machine of %s off, if it still runs.\n", holder)
+	writeStep(&steps, "Save a new backup, and the new secrets.key of a server. An older backup restores the old keys, and the rights of "+holder+":",
+		"blixard cluster backup FILE")
+	writeStep(&steps, "Send each other user this command. Programs need a new token, and the new certificate of the CA:",
+		"blixard context trust "+authority.Fingerprint)
+	writeStep(&steps, "Change these secrets, and the passwords in the specs of VMs. They were known to "+holder+":",
+		replacementCommands(authority)...)
+	writeStep(&steps, "Remove each of these that you do not know, and check 'blixard node list'. A server can add users and nodes:",
+		memberLines(users.Users, authority.Servers)...)
+
+	var absent []string
+	for _, node := range nodes.GetNodes() {
+		if node.GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_READY && node.Name != holder {
+			absent = append(absent, node.Name)
+		}
+	}
+	if len(absent) > 0 {
+		heading := "These nodes do not respond: " + strings.Join(absent, " ") + ". Switch the machine of " + holder + " off before they start.\n" +
+			"If such a host then gets no lease, run this on it, with the address of a server:"
+		writeStep(&steps, heading, "blixard cluster rejoin ADDRESS --ca-fingerprint "+authority.Fingerprint)
+	}
+	return steps.String(), nil
+}
+
+// writeStep writes a heading and its indented lines. Without lines, it writes nothing.
+func writeStep(w io.Writer, heading string, lines ...string) {
+	if len(lines) == 0 {
+		return
+	}
+	fmt.Fprintf(w, "\n%s\n", heading)
+	for _, line := range lines {
+		fmt.Fprintf(w, "  %s\n", output.OneLine(line))
+	}
+}
+
+// replacementCommands returns a command for each secret and SSH host key that the old keys have exposed.
+func replacementCommands(authority *blixardv1.Authority) (commands []string) {
+	for _, secret := range authority.ExposedSecrets {
+		commands = append(commands, "blixard secret create "+secret+" --replace FILE")
+	}
+	for _, vm := range authority.ExposedHostKeys {
+		commands = append(commands, "blixard vm key --replace "+vm)
+	}
+	return commands
+}
+
+// memberLines returns a line for each user and each present server.
+func memberLines(users []*blixardv1.User, servers []*blixardv1.ServerKey) (lines []string) {
+	for _, user := range users {
+		lines = append(lines, fmt.Sprintf("user %s (%s, since %s)", user.Name, RoleText(user.Role), output.Date(user.CreateTime)))
+	}
+	for _, server := range contactsOf(servers) {
+		lines = append(lines, fmt.Sprintf("server %s (%s)", server.Name, server.Address))
+	}
+	return lines
 }
 
 // ReadCA returns the content of the file in --ca, or "" without one.
@@ -73,9 +155,13 @@ func ReadCA(file string) (string, error) {
 	if file == "" {
 		return "", nil
 	}
-	b, err := os.ReadFile(file)
-	if err != nil || len(b) == 0 || !utf8.Valid(b) {
-		return "", failure.Usagef("--ca: %v", cmp.Or(err, errors.New(file+" is not a PEM file")))
+
+	content, err := os.ReadFile(file)
+	if err != nil {
+		return "", failure.Usagef("--ca: %v", err)
 	}
-	return string(b), nil
+	if len(content) == 0 || !utf8.Valid(content) {
+		return "", failure.Usagef("--ca: %s is not a PEM file", file)
+	}
+	return string(content), nil
 }

@@ -30,6 +30,15 @@ type AdvertiseFlag struct {
 	Advertise string `placeholder:"HOST:PORT" help:"Address or DNS name of this node, if it has no port yet (default: its address, port 7946)."`
 }
 
+// Values for the arguments of reads and tables.
+const (
+	freshRead   = false // not from the possibly stale state of one server
+	narrowTable = false // without the columns of -o wide
+)
+
+// isFromServer reports whether a server has returned a status. Only servers have a revision.
+func isFromServer(cluster *blixardv1.Cluster) bool { return cluster.GetRevision() != 0 }
+
 // getCluster returns the brief status, which lists only the servers.
 func getCluster(s *session.Session) (*blixardv1.Cluster, error) {
 	return s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
@@ -40,37 +49,48 @@ type statusCmd struct {
 }
 
 func (c *statusCmd) Run(s *session.Session) error {
-	m, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Rehearse: true, Hash: c.Hash})
+	cluster, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Rehearse: true, Hash: c.Hash})
 	if err != nil {
 		return err
 	}
-	st := m.GetStatus()
+
+	nodes := cluster.GetStatus().GetNodes()
 	if s.Format.IsTable() {
-		fmt.Fprintf(s.Out, "Cluster:  %s\nAsked:    %s (%s)\nLeader:   %s",
-			cmp.Or(m.GetId(), "none"), cmp.Or(st.GetNode(), "?"), st.GetVersion(), cmp.Or(st.GetLeader(), "none known"))
-		if m.GetRevision() != 0 { // only servers have a revision
-			fmt.Fprintf(s.Out, "\nRevision: %d of %d", m.GetRevision(), st.GetCommittedRevision())
-		}
-		if st.GetStateHash() != "" {
-			fmt.Fprintf(s.Out, ", state %s", st.StateHash)
-		}
-		if st.GetCaExpireTime() != nil {
-			fmt.Fprintf(s.Out, "\nExpires:  this node's certificate %s (renews itself), the CA %s", output.Date(st.CertificateExpireTime),
-				output.Date(st.CaExpireTime))
-		}
-		fmt.Fprintf(s.Out, "\n%s\n", output.OneLine(st.GetMessage()))
-		if st.GetRehearsal() != "" {
-			fmt.Fprintln(s.Out, output.OneLine(st.Rehearsal))
-		}
-		fmt.Fprintln(s.Out, openEvictions(s, m))
-		if len(st.GetNodes()) == 0 {
+		printSummary(s, cluster)
+		if len(nodes) == 0 {
 			return nil
 		}
 	}
-	if m.GetRevision() == 0 { // a host has only the list of servers
-		return s.Print(m, serverTable(st.GetNodes()))
+
+	if !isFromServer(cluster) { // a host has only the list of servers
+		return s.Print(cluster, serverTable(nodes))
 	}
-	return s.Print(m, nodeTable(st.GetNodes()...))
+	return s.Print(cluster, nodeTable(nodes...))
+}
+
+// printSummary prints the lines of a status above its table of nodes.
+func printSummary(s *session.Session, cluster *blixardv1.Cluster) {
+	status := cluster.GetStatus()
+	fmt.Fprintf(s.Out, "Cluster:  %s\n", cmp.Or(cluster.GetId(), "none"))
+	fmt.Fprintf(s.Out, "Asked:    %s (%s)\n", cmp.Or(status.GetNode(), "?"), status.GetVersion())
+	fmt.Fprintf(s.Out, "Leader:   %s", cmp.Or(status.GetLeader(), "none known"))
+
+	if isFromServer(cluster) {
+		fmt.Fprintf(s.Out, "\nRevision: %d of %d", cluster.GetRevision(), status.GetCommittedRevision())
+	}
+	if status.GetStateHash() != "" {
+		fmt.Fprintf(s.Out, ", state %s", status.StateHash)
+	}
+	if status.GetCaExpireTime() != nil {
+		fmt.Fprintf(s.Out, "\nExpires:  this node's certificate %s (renews itself), the CA %s",
+			output.Date(status.CertificateExpireTime), output.Date(status.CaExpireTime))
+	}
+
+	fmt.Fprintf(s.Out, "\n%s\n", output.OneLine(status.GetMessage()))
+	if status.GetRehearsal() != "" {
+		fmt.Fprintln(s.Out, output.OneLine(status.Rehearsal))
+	}
+	fmt.Fprintln(s.Out, openEvictions(s, cluster))
 }
 
 // serverTable lists servers with the few fields that a host stores about them.

@@ -10,7 +10,6 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
-	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -30,18 +29,20 @@ func (c *profileCmd) Run(s *session.Session) error {
 	if c.File == "-" {
 		return c.download(s, s.Out)
 	}
+
 	path := cmp.Or(c.File, c.Node+"-"+c.Kind+".pprof")
 	f, err := backupfile.Create(path)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	defer f.Close() // Commit syncs the file, and without it the file is discarded
 	if err := c.download(s, f); err != nil {
 		return err
 	}
 	if err := f.Commit(); err != nil {
 		return err
 	}
+
 	fmt.Fprintf(s.Err, "Saved the %s profile of %s. Open it with 'go tool pprof %s'.\n", c.Kind, c.Node, path)
 	return nil
 }
@@ -57,14 +58,18 @@ func (c *profileCmd) download(s *session.Session, to io.Writer) error {
 		return err
 	}
 	defer stream.Close()
+
 	progress := s.NewProgress()
-	began := time.Now()
 	defer progress.Clear()
+	began := time.Now()
 	for stream.Receive() {
-		if data := stream.Msg().Data; len(data) == 0 {
-			progress.Set("recording the %s profile of %s (%ds)", c.Kind, c.Node, int(time.Since(began).Seconds()))
-		} else if _, err := to.Write(data); err != nil {
-			return &failure.Failure{Code: failure.ExitError, What: "cannot write the profile", Why: err.Error(), Next: "free some space, or use another file"}
+		data := stream.Msg().Data
+		if len(data) == 0 { // the node is still recording
+			progress.Set("recording the %s profile of %s (%ds)", c.Kind, c.Node, secondsSince(began))
+			continue
+		}
+		if _, err := to.Write(data); err != nil {
+			return writeFailure("profile", err)
 		}
 	}
 	return stream.Err()

@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -29,153 +27,197 @@ type nodeDrainCmd struct {
 }
 
 func (c *nodeDrainCmd) Run(s *session.Session) error {
-	parallel := uint32(0)
-	if c.Parallel != nil {
-		if parallel = *c.Parallel; parallel == 0 {
-			return failure.Usagef("--parallel 0 is out of range: want 1 to 1000")
-		}
+	if c.Parallel != nil && *c.Parallel == 0 {
+		return failure.Usagef("--parallel 0 is out of range: want 1 to 1000")
 	}
-	names := slices.Compact(slices.Sorted(slices.Values(c.Names)))
+	names := sortedSet(c.Names)
 	if c.DryRun {
 		return printDrainPlan(s, names, c.StopLocal)
 	}
+
+	// Cordon all nodes first, so that no VM moves from one of them to another.
 	if len(names) > 1 {
-		// Cordon all nodes first, so that no VM moves from one of them to another.
-		if err := s.ChangeEach(names, func(name string) error {
-			return s.RunChange(func(id string) error {
-				_, err := s.API.Node.CordonNode(s.Context(), &blixardv1.CordonNodeRequest{RequestId: id, Name: name})
-				return err
-			})
-		}); err != nil {
+		cordon := func(id, name string) (*blixardv1.Node, error) {
+			return s.API.Node.CordonNode(s.Context(), &blixardv1.CordonNodeRequest{RequestId: id, Name: name})
+		}
+		if err := changeNodesQuietly(s, names, cordon); err != nil {
 			return err
 		}
 	}
+
 	drain := func(id, name string) (*blixardv1.Node, error) {
-		return s.API.Node.DrainNode(s.Context(), &blixardv1.DrainNodeRequest{RequestId: id, Name: name, Parallel: parallel, StopLocal: c.StopLocal})
+		request := &blixardv1.DrainNodeRequest{RequestId: id, Name: name, StopLocal: c.StopLocal}
+		if c.Parallel != nil {
+			request.Parallel = *c.Parallel
+		}
+		return s.API.Node.DrainNode(s.Context(), request)
 	}
 	if !s.Flags.Wait {
 		return changeNodes(s, names, drain)
 	}
-	if err := s.ChangeEach(names, func(name string) error {
-		return s.RunChange(func(id string) error {
-			_, err := drain(id, name)
-			return err
-		})
-	}); err != nil {
+	if err := changeNodesQuietly(s, names, drain); err != nil {
 		return err
 	}
+
 	s.ExtendTimeout(drainTimeout)
-	d := awaitDrains(s, names)
+	return printDrains(s, names, awaitDrains(s, names))
+}
+
+// sortedSet returns the names in order, each once.
+func sortedSet(names []string) []string {
+	sorted := slices.Sorted(slices.Values(names))
+	return slices.Compact(sorted)
+}
+
+// printDrains prints the nodes after a wait, and returns an error unless each is drained.
+func printDrains(s *session.Session, names []string, drains map[string]*drainState) error {
 	var results []output.Result
-	err := s.ForEachName(names, func(name string) error {
-		if d[name].err != nil {
-			return d[name].err
+	drainErr := s.ForEachName(names, func(name string) error {
+		drain := drains[name]
+		if drain.err != nil {
+			return drain.err
 		}
-		n := d[name].seen
-		tab := nodeTable(n)
-		tab.Notes = drainNotes(n)
-		if len(names) > 1 && len(tab.Notes) > 0 {
-			tab.Notes[0] = name + ": " + tab.Notes[0]
+
+		table := nodeTable(drain.node)
+		table.Notes = drainNotes(drain.node)
+		if len(names) > 1 && len(table.Notes) > 0 {
+			table.Notes[0] = name + ": " + table.Notes[0]
 		}
-		results = append(results, output.Result{Message: n, Table: tab})
-		return checkDrained(n)
+		results = append(results, output.Result{Message: drain.node, Table: table})
+		return checkDrained(drain.node)
 	})
-	return cmp.Or(s.PrintAll(results), err)
+
+	if err := s.PrintAll(results); err != nil {
+		return err
+	}
+	return drainErr
 }
 
 // printDrainPlan prints what would happen if all the nodes were drained together.
 func printDrainPlan(s *session.Session, names []string, stopLocal bool) error {
-	r, err := s.API.Node.PlanNodeDrain(s.Context(), &blixardv1.PlanNodeDrainRequest{Names: names, StopLocal: stopLocal})
+	plan, err := s.API.Node.PlanNodeDrain(s.Context(), &blixardv1.PlanNodeDrainRequest{Names: names, StopLocal: stopLocal})
 	if err != nil {
 		return err
 	}
-	return s.Print(r, drainPlanTable(r, names))
+	return s.Print(plan, drainPlanTable(plan, names))
 }
 
-// drainState is the progress of one node's drain. The drain is over when done or err is set.
+// drainState is the progress of one node's drain.
 type drainState struct {
-	seen *blixardv1.Node
-	last string
+	node *blixardv1.Node // as it was last seen
+	text string          // the last progress, or why the last poll has failed
 	done bool
 	err  error
 }
 
+func (d *drainState) isOver() bool { return d.done || d.err != nil }
+
 // awaitDrains waits until no VM or copy of these nodes moves, or can move.
 func awaitDrains(s *session.Session, names []string) map[string]*drainState {
-	p := s.NewProgress()
-	defer p.Clear()
-	start := time.Now()
-	all := map[string]*drainState{}
+	drains := map[string]*drainState{}
 	for _, name := range names {
-		all[name] = &drainState{last: "nothing yet"}
+		drains[name] = &drainState{text: "nothing yet"}
 	}
+
+	progress := s.NewProgress()
+	defer progress.Clear()
 	var throttle output.Throttle
-	for interval := 50 * time.Millisecond; ; interval = min(interval*3/2, time.Second) {
-		var pending []string
-		for _, name := range names {
-			if d := all[name]; !d.done && d.err == nil {
-				pollDrain(s, name, d)
-			}
-			if d := all[name]; !d.done && d.err == nil {
-				pending = append(pending, name+": "+d.last)
-			}
-		}
+	start := time.Now()
+	interval := 50 * time.Millisecond
+	for {
+		pending := pollDrains(s, names, drains)
 		if len(pending) == 0 {
-			return all
+			return drains
 		}
+
 		text := strings.Join(pending, " | ")
-		p.Set("draining %s (%ds)", text, int(time.Since(start).Seconds()))
-		if !p.IsVisible() && throttle.ShouldPrint(text, time.Now()) {
+		progress.Set("draining %s (%ds)", text, secondsSince(start))
+		if !progress.IsVisible() && throttle.ShouldPrint(text, time.Now()) {
 			fmt.Fprintf(s.Err, "draining %s\n", text)
 		}
-		select {
-		case <-time.After(interval):
-			continue
-		case <-s.Context().Done():
+
+		if !pause(s, interval) {
+			break
 		}
-		for _, name := range names {
-			d := all[name]
-			if d.done || d.err != nil {
-				continue
-			}
-			f := &failure.Failure{Code: failure.ExitTimeout,
-				What: fmt.Sprintf("node %s: not drained within %s; the cluster continues", name, s.TimeLimit()),
-				Why:  "last seen: " + d.last,
-				Next: fmt.Sprintf("'blixard node get %s' shows the progress, 'blixard node uncordon %s' ends the drain", name, name)}
-			if errors.Is(s.Context().Err(), context.Canceled) {
-				f.Code = failure.ExitInterrupted
-				f.What = fmt.Sprintf("node %s: interrupted; the cluster continues the drain", name)
-			}
-			d.err = f
-		}
-		return all
+		interval = min(interval*3/2, time.Second)
 	}
+
+	for name, drain := range drains {
+		if !drain.isOver() {
+			drain.err = unfinishedDrain(s, name, drain.text)
+		}
+	}
+	return drains
 }
 
-// pollDrain fetches the progress of a drain once, and updates d.
-func pollDrain(s *session.Session, name string, d *drainState) {
-	n, err := getNode(s, name)
-	switch {
-	case err == nil && n.GetSpec().GetDrain() == nil:
-		d.err = &failure.Failure{
+// unfinishedDrain returns the failure of a wait that has ended before the drain of a node.
+func unfinishedDrain(s *session.Session, name, lastSeen string) error {
+	f := &failure.Failure{
+		Code: failure.ExitTimeout,
+		What: fmt.Sprintf("node %s: not drained within %s; the cluster continues", name, s.TimeLimit()),
+		Why:  "last seen: " + lastSeen,
+		Next: fmt.Sprintf("'blixard node get %s' shows the progress, 'blixard node uncordon %s' ends the drain", name, name),
+	}
+	if wasInterrupted(s) {
+		f.Code = failure.ExitInterrupted
+		f.What = fmt.Sprintf("node %s: interrupted; the cluster continues the drain", name)
+	}
+	return f
+}
+
+// pollDrains updates the drains that are not over, and returns the progress of those that still aren't.
+func pollDrains(s *session.Session, names []string, drains map[string]*drainState) (pending []string) {
+	for _, name := range names {
+		drain := drains[name]
+		if drain.isOver() {
+			continue
+		}
+
+		pollDrain(s, name, drain)
+		if !drain.isOver() {
+			pending = append(pending, name+": "+drain.text)
+		}
+	}
+	return pending
+}
+
+// pollDrain fetches the progress of a drain once, and updates its state.
+func pollDrain(s *session.Session, name string, drain *drainState) {
+	node, err := getNode(s, name)
+	if err != nil {
+		switch {
+		case s.IsTimeUp(err): // awaitDrains reports this, with the last progress
+		case connect.CodeOf(err) == connect.CodeUnavailable: // the next poll may succeed
+			drain.text = failure.AsFailure(err).What
+		default:
+			drain.err = err
+		}
+		return
+	}
+
+	if node.GetSpec().GetDrain() == nil {
+		drain.err = &failure.Failure{
 			Code: failure.ExitConflict,
 			What: fmt.Sprintf("node %s is not drained any more", name),
 			Why:  "the node was uncordoned during the drain",
 		}
-	case err == nil:
-		d.last = drainText(n)
-		d.seen = n
-		d.done = true
-		for _, m := range n.GetStatus().GetDrain().GetMoves() {
-			d.done = d.done && isFinalStep(m.GetStep())
-		}
-		d.done = d.done && !slices.ContainsFunc(n.GetStatus().GetDrain().GetCopies(), (*blixardv1.DrainCopy).GetMoving)
-	case s.IsTimeUp(err):
-	case connect.CodeOf(err) != connect.CodeUnavailable:
-		d.err = err
-	default:
-		d.last = failure.AsFailure(err).What
+		return
 	}
+
+	drain.node = node
+	drain.text = drainText(node)
+	drain.done = isDrainAtRest(node)
+}
+
+// isDrainAtRest reports whether a drain takes no further action for any VM or copy.
+func isDrainAtRest(node *blixardv1.Node) bool {
+	drain := node.GetStatus().GetDrain()
+	for _, move := range drain.GetMoves() {
+		if !isFinalStep(move.GetStep()) {
+			return false
+		}
+	}
+	return !slices.ContainsFunc(drain.GetCopies(), (*blixardv1.DrainCopy).GetMoving)
 }
 
 // isFinalStep reports whether a drain takes no further action for a VM. A VM that fits on no other
@@ -191,65 +233,66 @@ func isFinalStep(s blixardv1.DrainStep) bool {
 }
 
 // drainText returns the progress of a drain in one line.
-func drainText(n *blixardv1.Node) string {
-	moved := int(n.GetStatus().GetDrain().GetMovedVms())
-	byStep := map[blixardv1.DrainStep][]string{}
-	remaining := 0
-	for _, m := range n.GetStatus().GetDrain().GetMoves() {
-		byStep[m.GetStep()] = append(byStep[m.GetStep()], m.GetVm())
-		switch m.GetStep() {
+func drainText(node *blixardv1.Node) string {
+	drain := node.GetStatus().GetDrain()
+	moved := int(drain.GetMovedVms())
+	total := moved
+	vmsByStep := map[blixardv1.DrainStep][]string{}
+	for _, move := range drain.GetMoves() {
+		step := move.GetStep()
+		vmsByStep[step] = append(vmsByStep[step], move.GetVm())
+		switch step {
 		case blixardv1.DrainStep_DRAIN_STEP_MOVING, blixardv1.DrainStep_DRAIN_STEP_NEXT,
 			blixardv1.DrainStep_DRAIN_STEP_WAITS, blixardv1.DrainStep_DRAIN_STEP_BLOCKED:
-			remaining++
+			total++
 		}
 	}
-	text := fmt.Sprintf("%d of %d moved", moved, moved+remaining)
-	if moved+remaining == 0 {
+
+	text := fmt.Sprintf("%d of %d moved", moved, total)
+	if total == 0 {
 		text = "no VM to move"
 	}
-	for _, w := range []struct {
-		step blixardv1.DrainStep
-		word string
-	}{
-		{blixardv1.DrainStep_DRAIN_STEP_MOVING, "moving"},
-		{blixardv1.DrainStep_DRAIN_STEP_STOPPING, "stopping"},
-		{blixardv1.DrainStep_DRAIN_STEP_WAITS, "no other host for"},
-	} {
-		if names := byStep[w.step]; len(names) > 0 {
-			text += "; " + w.word + " " + abbreviateNames(names)
+
+	addClause := func(words string, names []string) {
+		if len(names) > 0 {
+			text += "; " + words + " " + abbreviateNames(names)
 		}
 	}
-	if awaited := awaitedReplicas(n); len(awaited) > 0 {
-		text += "; waiting for the health of " + abbreviateNames(awaited)
-	}
-	var copying []string
-	for _, c := range n.GetStatus().GetDrain().GetCopies() {
-		switch {
-		case !c.Moving:
-		case c.Target != "":
-			copying = append(copying, fmt.Sprintf("%s to %s (%d%%)", c.Volume, c.Target, c.Percent))
-		case c.Percent > 0:
-			copying = append(copying, fmt.Sprintf("%s (verifying %d%%)", c.Volume, c.Percent))
-		default:
-			copying = append(copying, c.Volume)
-		}
-	}
-	if len(copying) > 0 {
-		text += "; waiting for the copies of " + abbreviateNames(copying)
-	}
+	addClause("moving", vmsByStep[blixardv1.DrainStep_DRAIN_STEP_MOVING])
+	addClause("stopping", vmsByStep[blixardv1.DrainStep_DRAIN_STEP_STOPPING])
+	addClause("no other host for", vmsByStep[blixardv1.DrainStep_DRAIN_STEP_WAITS])
+	addClause("waiting for the health of", awaitedReplicas(node))
+	addClause("waiting for the copies of", movingCopies(node))
 	return text
 }
 
-// awaitedReplicas returns the sorted names of the replicas that a drain waits for.
-func awaitedReplicas(n *blixardv1.Node) []string {
-	var names []string
-	for _, m := range n.GetStatus().GetDrain().GetMoves() {
-		if m.GetAwaitedReplica() != "" {
-			names = append(names, m.GetAwaitedReplica())
+// movingCopies returns the volume and the progress of each copy that a drain moves.
+func movingCopies(node *blixardv1.Node) (texts []string) {
+	for _, c := range node.GetStatus().GetDrain().GetCopies() {
+		if !c.Moving {
+			continue
+		}
+		switch {
+		case c.Target != "":
+			texts = append(texts, fmt.Sprintf("%s to %s (%d%%)", c.Volume, c.Target, c.Percent))
+		case c.Percent > 0:
+			texts = append(texts, fmt.Sprintf("%s (verifying %d%%)", c.Volume, c.Percent))
+		default:
+			texts = append(texts, c.Volume)
 		}
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	return texts
+}
+
+// awaitedReplicas returns the sorted names of the replicas that a drain waits for.
+func awaitedReplicas(node *blixardv1.Node) []string {
+	var names []string
+	for _, move := range node.GetStatus().GetDrain().GetMoves() {
+		if move.GetAwaitedReplica() != "" {
+			names = append(names, move.GetAwaitedReplica())
+		}
+	}
+	return sortedSet(names)
 }
 
 // abbreviateNames lists the first few names and counts the rest.
@@ -262,15 +305,16 @@ func abbreviateNames(names []string) string {
 }
 
 // drainNotes returns the progress of a drain, and a line for each remaining VM and copy.
-func drainNotes(n *blixardv1.Node) (notes []string) {
-	if n.GetSpec().GetDrain() == nil {
+func drainNotes(node *blixardv1.Node) (notes []string) {
+	if node.GetSpec().GetDrain() == nil {
 		return nil
 	}
-	notes = append(notes, "drain: "+drainText(n))
-	for _, m := range n.GetStatus().GetDrain().GetMoves() {
-		notes = append(notes, fmt.Sprintf("  %s: %s", m.GetVm(), m.GetMessage()))
+
+	notes = append(notes, "drain: "+drainText(node))
+	for _, move := range node.GetStatus().GetDrain().GetMoves() {
+		notes = append(notes, fmt.Sprintf("  %s: %s", move.GetVm(), move.GetMessage()))
 	}
-	for _, c := range n.GetStatus().GetDrain().GetCopies() {
+	for _, c := range node.GetStatus().GetDrain().GetCopies() {
 		if !c.Moving {
 			notes = append(notes, fmt.Sprintf("  the copy of %s stays until another host has replaced it; "+
 				"that host needs space, and no orphaned disk of the volume (blixard disk list --orphaned)", c.Volume))
@@ -280,67 +324,78 @@ func drainNotes(n *blixardv1.Node) (notes []string) {
 }
 
 // checkDrained returns an error with the VMs that a drain has left running.
-func checkDrained(n *blixardv1.Node) error {
-	var stay, wait, why, blocked []string
-	var broken string
-	for _, m := range n.GetStatus().GetDrain().GetMoves() {
-		switch m.GetStep() {
+func checkDrained(node *blixardv1.Node) error {
+	var staying, waiting, blocked []string
+	var brokenReplica string // that blocks the first VM
+	var whyWaiting string    // of the first VM that waits
+	for _, move := range node.GetStatus().GetDrain().GetMoves() {
+		switch move.GetStep() {
 		case blixardv1.DrainStep_DRAIN_STEP_STAYS:
-			stay = append(stay, m.GetVm())
+			staying = append(staying, move.GetVm())
 		case blixardv1.DrainStep_DRAIN_STEP_BLOCKED:
-			blocked = append(blocked, m.GetVm())
-			broken = cmp.Or(broken, m.GetAwaitedReplica())
+			blocked = append(blocked, move.GetVm())
+			brokenReplica = cmp.Or(brokenReplica, move.GetAwaitedReplica())
 		case blixardv1.DrainStep_DRAIN_STEP_WAITS:
-			wait = append(wait, m.GetVm())
-			why = append(why, m.GetVm()+": "+m.GetMessage())
+			waiting = append(waiting, move.GetVm())
+			whyWaiting = cmp.Or(whyWaiting, move.GetVm()+": "+move.GetMessage())
 		}
 	}
-	name := n.GetName()
-	if len(blocked) > 0 {
-		return &failure.Failure{
-			Code: failure.ExitPartial,
-			What: fmt.Sprintf("%s still runs %s", name, abbreviateNames(slices.Concat(blocked, wait, stay))),
-			Why:  fmt.Sprintf("the drain stops %s only while the other replicas of its service are healthy, and %s is broken", blocked[0], broken),
-			Next: fmt.Sprintf("repair the replica ('blixard vm explain %[1]s'), or run 'blixard vm stop %[1]s': the drain then continues automatically", broken),
-		}
-	}
-	if len(wait) > 0 {
-		f := &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, abbreviateNames(append(wait, stay...))),
-			Why:  "no other host can run " + abbreviateNames(wait) + " now (" + why[0] + ")",
-			Next: fmt.Sprintf("add a host, or free resources on another one: the VMs then move automatically; 'blixard node uncordon %s' ends the drain", name)}
-		if len(stay) > 0 {
-			f.Why += "; " + abbreviateNames(stay) + " cannot leave the host: see --stop-local"
-		}
-		return f
-	}
-	if len(stay) == 0 {
+
+	running := slices.Concat(blocked, waiting, staying)
+	if len(running) == 0 {
 		return nil
 	}
-	return &failure.Failure{Code: failure.ExitPartial, What: fmt.Sprintf("%s still runs %s", name, abbreviateNames(stay)),
-		Why:  "their disks keep them on this host, and they can't move while running (blixard node drain " + name + " --dry-run shows the reason)",
-		Next: fmt.Sprintf("blixard node drain %s --stop-local stops them there, until blixard node uncordon %s", name, name)}
+
+	name := node.GetName()
+	f := &failure.Failure{Code: failure.ExitPartial, What: name + " still runs " + abbreviateNames(running)}
+	switch {
+	case len(blocked) > 0:
+		f.Why = fmt.Sprintf("the drain stops %s only while the other replicas of its service are healthy, and %s is broken", blocked[0], brokenReplica)
+		f.Next = fmt.Sprintf("repair the replica ('blixard vm explain %[1]s'), or run 'blixard vm stop %[1]s': "+
+			"the drain then continues automatically", brokenReplica)
+
+	case len(waiting) > 0:
+		f.Why = "no other host can run " + abbreviateNames(waiting) + " now (" + whyWaiting + ")"
+		if len(staying) > 0 {
+			f.Why += "; " + abbreviateNames(staying) + " cannot leave the host: see --stop-local"
+		}
+		f.Next = fmt.Sprintf("add a host, or free resources on another one: the VMs then move automatically; "+
+			"'blixard node uncordon %s' ends the drain", name)
+
+	default:
+		f.Why = "their disks keep them on this host, and they can't move while running (blixard node drain " + name + " --dry-run shows the reason)"
+		f.Next = fmt.Sprintf("blixard node drain %s --stop-local stops them there, until blixard node uncordon %s", name, name)
+	}
+	return f
 }
 
 func drainPlanTable(plan *blixardv1.PlanNodeDrainResponse, nodes []string) output.Table {
-	t := output.Table{Head: []string{"VM", "FROM", "STEP", "TO", "WHY"}}
-	has := map[string]bool{}
-	for _, m := range plan.GetMoves() {
-		has[m.GetNode()] = true
-		t.AddRow(m.GetVm(), m.GetVm(), m.GetNode(), output.KebabCase(m.GetStep().String(), "DRAIN_STEP_"), m.GetTarget(), m.GetMessage())
+	table := output.Table{Head: []string{"VM", "FROM", "STEP", "TO", "WHY"}}
+	hasVMs := map[string]bool{}
+	for _, move := range plan.GetMoves() {
+		hasVMs[move.GetNode()] = true
+		step := output.KebabCase(move.GetStep().String(), "DRAIN_STEP_")
+		table.AddRow(move.GetVm(), move.GetVm(), move.GetNode(), step, move.GetTarget(), move.GetMessage())
 	}
-	for _, n := range nodes {
-		if !has[n] {
-			t.Notes = append(t.Notes, n+" has no VM")
+
+	for _, node := range nodes {
+		if !hasVMs[node] {
+			table.Notes = append(table.Notes, node+" has no VM")
 		}
 	}
 	for _, c := range plan.GetCopies() {
-		note := "is replaced by one on " + c.Target
-		if !c.Moving {
-			note = "stays: no other host can get one, or a VM that stays writes to it"
-		} else if c.Target == "" {
-			note = "is removed: other hosts have enough copies"
-		}
-		t.Notes = append(t.Notes, fmt.Sprintf("the copy of %s on %s %s", c.Volume, c.Node, note))
+		table.Notes = append(table.Notes, fmt.Sprintf("the copy of %s on %s %s", c.Volume, c.Node, copyOutcome(c)))
 	}
-	return t
+	return table
+}
+
+// copyOutcome returns what a drain would do with a copy, as a predicate.
+func copyOutcome(c *blixardv1.DrainCopy) string {
+	switch {
+	case !c.Moving:
+		return "stays: no other host can get one, or a VM that stays writes to it"
+	case c.Target == "":
+		return "is removed: other hosts have enough copies"
+	}
+	return "is replaced by one on " + c.Target
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strconv"
@@ -26,26 +27,26 @@ type EventsCmd struct {
 }
 
 func (c *EventsCmd) Run(s *session.Session) error {
-	revision, from, err := c.parseSince(time.Now())
+	revision, fromNanos, err := c.parseSince(time.Now())
 	if err != nil {
 		return err
 	}
-	w, err := session.NewWatch(s)
+	watch, err := session.NewWatch(s)
 	if err != nil {
 		return err
 	}
-	ctx := w.Context()
+	ctx := watch.Context()
 	if c.Follow {
 		ctx = s.CommandContext()
 	}
+
 	shown := 0
-	err = w.FollowChanges(ctx, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_EVENT}, Name: c.VM, Node: c.Node,
-		Revision: revision}, func(step *blixardv1.WatchResponse, since uint64) error {
-		for _, e := range step.Events {
-			if e.GetTime().AsTime().UnixNano() < from || e.Revision <= since {
+	printEvents := func(step *blixardv1.WatchResponse, since uint64) error {
+		for _, event := range step.Events {
+			if event.GetTime().AsTime().UnixNano() < fromNanos || event.Revision <= since {
 				continue
 			}
-			if err := w.PrintLine(e, eventLine(e)); err != nil {
+			if err := watch.PrintLine(event, eventLine(event)); err != nil {
 				return err
 			}
 			shown++
@@ -54,14 +55,22 @@ func (c *EventsCmd) Run(s *session.Session) error {
 			return errShown
 		}
 		return nil
-	})
-	if errors.Is(err, errShown) {
-		if shown == 0 && c.VM != "" {
-			return explainNoEvents(w, c.VM)
-		}
-		return nil
 	}
-	return err
+
+	request := &blixardv1.WatchRequest{
+		Kinds:    []blixardv1.Kind{blixardv1.Kind_KIND_EVENT},
+		Name:     c.VM,
+		Node:     c.Node,
+		Revision: revision,
+	}
+	if err := watch.FollowChanges(ctx, request, printEvents); !errors.Is(err, errShown) {
+		return err
+	}
+
+	if shown == 0 && c.VM != "" {
+		return explainNoEvents(watch, c.VM)
+	}
+	return nil
 }
 
 // parseSince returns the revision and the time (in Unix nanoseconds) after which events are
@@ -73,6 +82,7 @@ func (c *EventsCmd) parseSince(now time.Time) (revision uint64, from int64, err 
 	if revision, err := strconv.ParseUint(c.Since, 10, 64); err == nil {
 		return revision, 0, nil
 	}
+
 	period, err := time.ParseDuration(c.Since)
 	if err != nil || period <= 0 {
 		return 0, 0, failure.Usagef("--since %s is neither a revision nor a period: want 4711, 90s or 1h", c.Since)
@@ -83,24 +93,24 @@ func (c *EventsCmd) parseSince(now time.Time) (revision uint64, from int64, err 
 // explainNoEvents prints that a VM has no matching events, or returns an error if the VM does not
 // exist.
 func explainNoEvents(w *session.Watch, name string) error {
-	_, err := w.GetVM(name)
-	if err == nil {
-		fmt.Fprintf(w.Err, "No such events of %s are stored.\n", name)
+	if _, err := w.GetVM(name); err != nil {
+		return err
 	}
-	return err
+	fmt.Fprintf(w.Err, "No such events of %s are stored.\n", name)
+	return nil
 }
 
-func eventLine(e *blixardv1.Event) string {
-	subject := e.GetVm()
-	if n := e.GetNode(); n != "" && subject != "" {
-		subject += " on " + n
-	} else if n != "" {
-		subject = n
+func eventLine(event *blixardv1.Event) string {
+	subject := cmp.Or(event.GetVm(), event.GetNode())
+	if event.GetVm() != "" && event.GetNode() != "" {
+		subject = event.GetVm() + " on " + event.GetNode()
 	}
-	principal := ""
-	if p := e.GetPrincipal(); p != "" {
-		principal = "  (" + p + ")"
+
+	message := event.GetMessage()
+	if principal := event.GetPrincipal(); principal != "" {
+		message += "  (" + principal + ")"
 	}
-	return fmt.Sprintf("%s  %6d  %-16s  %-20s  %s%s", e.GetTime().AsTime().Local().Format("2006-01-02 15:04:05"),
-		e.GetRevision(), e.GetType(), subject, e.GetMessage(), principal)
+
+	when := event.GetTime().AsTime().Local().Format(time.DateTime)
+	return fmt.Sprintf("%s  %6d  %-16s  %-20s  %s", when, event.GetRevision(), event.GetType(), subject, message)
 }

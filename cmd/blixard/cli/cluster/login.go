@@ -27,56 +27,71 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	if err != nil {
 		return err
 	}
-	store := contexts.Open()
-	servers := token.Addresses
-	if err := contexts.CheckName(c.Name); err != nil && c.Name != "" {
-		return err
-	}
-	var given []string
-	if len(g.Server) > 0 && !strings.HasPrefix(g.Server[0], client.UnixScheme) {
-		if servers, err = session.ParseServers(g.Server); err != nil {
+	if c.Name != "" {
+		if err := contexts.CheckName(c.Name); err != nil {
 			return err
 		}
-		given = servers
 	}
-	earlier := store.FindByInvitation(token.Hash())
-	pending := store.Path(cmp.Or(earlier, ".login-"+token.Hash()[:16])) // a repeated command must show the same key
-	key, err := mtls.Open(pending)
+
+	login := contexts.Login{Servers: token.Addresses, Invitation: token.Hash()}
+	if len(g.Server) > 0 && !strings.HasPrefix(g.Server[0], client.UnixScheme) {
+		login.Given, err = session.ParseServers(g.Server)
+		if err != nil {
+			return err
+		}
+		login.Servers = login.Given
+	}
+
+	// A repeated command must show the same key, so its directory follows from the invitation.
+	store := contexts.Open()
+	earlierName := store.FindByInvitation(token.Hash())
+	keyDir := store.Path(cmp.Or(earlierName, ".login-"+token.Hash()[:16]))
+	key, err := mtls.Open(keyDir)
 	if err != nil {
 		return err
 	}
+
 	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
-	remote := client.Dial(servers, key.WithToken(token))
+	remote := client.Dial(login.Servers, key.WithToken(token))
 	defer remote.Close()
-	remote.FollowServers(given...)
-	remote.OnServers(func(list []string) { servers = list })
-	r, err := remote.API.Access.Login(limited, &blixardv1.LoginRequest{})
+	remote.FollowServers(login.Given...)
+	remote.OnServers(func(servers []string) { login.Servers = servers })
+	granted, err := remote.API.Access.Login(limited, &blixardv1.LoginRequest{})
 	if err != nil {
 		return AdviseInvitation(err, "blixard user invite NAME")
 	}
-	l := contexts.Login{User: r.GetUser().GetName(), Cluster: r.ClusterId, Servers: servers, Given: given, Invitation: token.Hash()}
-	l.Keys = contactsOf(r.ServerKeys)
-	name := cmp.Or(c.Name, earlier, fmt.Sprintf("%s@%.8s", l.User, l.Cluster))
-	if err := key.Install([]byte(r.Certificates)); err != nil {
+
+	login.User = granted.GetUser().GetName()
+	login.Cluster = granted.ClusterId
+	login.Keys = contactsOf(granted.ServerKeys)
+	name := cmp.Or(c.Name, earlierName, fmt.Sprintf("%s@%.8s", login.User, login.Cluster))
+	if err := key.Install([]byte(granted.Certificates)); err != nil {
 		return err
 	}
-	if err := store.Add(name, pending, l); err != nil {
+	if err := store.Add(name, keyDir, login); err != nil {
 		return err
 	}
+	return printLogin(t, name, granted.User, login.Servers)
+}
+
+// printLogin reports a login that is stored as the context name.
+func printLogin(t *output.Terminal, name string, user *blixardv1.User, servers []string) error {
 	if len(servers) == 1 {
 		fmt.Fprintln(t.Err, "The cluster has one server. After others have joined, run any command here, so that this context stores their addresses.")
 	}
-	return t.PrintText(r.User, name, fmt.Sprintf("Logged in as %s, with the role %s. %s\n", output.OneLine(l.User),
-		RoleText(r.User.GetRole()), describeCurrent(name)))
+	text := fmt.Sprintf("Logged in as %s, with the role %s. %s\n", output.OneLine(user.GetName()), RoleText(user.GetRole()), describeCurrent(name))
+	return t.PrintText(user, name, text)
 }
 
-// describeCurrent returns whether later commands use the current context. Variables have precedence.
+// describeCurrent returns a sentence about whether later commands use the current context. Variables have precedence.
 func describeCurrent(name string) string {
 	for _, variable := range []string{"BLIXARD_CONTEXT", "BLIXARD_TOKEN"} {
-		if value := os.Getenv(variable); value == name {
-			break
-		} else if value != "" {
+		value := os.Getenv(variable)
+		if value == name {
+			break // the variable selects this context
+		}
+		if value != "" {
 			return fmt.Sprintf("Commands use the context %s only after 'unset %s'.", name, variable)
 		}
 	}
@@ -97,16 +112,17 @@ func (c *contextListCmd) Run(t *output.Terminal) error {
 	if t.Format.IsData() {
 		return failure.Usagef("--output %s is not available for contexts: use table or name", t.Format)
 	}
+
 	store := contexts.Open()
-	tab := output.Table{Head: []string{"NAME", "CURRENT", "USER", "SERVERS"}}
+	table := output.Table{Head: []string{"NAME", "CURRENT", "USER", "SERVERS"}}
 	row := func(name, user, servers string) {
-		tab.AddRow(name, name, map[bool]string{true: "yes", false: "no"}[name == store.Current()], user, servers)
+		table.AddRow(name, name, yesOrNo(name == store.Current()), user, servers)
 	}
 	row(contexts.Local, "-", "this machine")
-	for name, l := range store.All() {
-		row(name, l.User, strings.Join(l.Servers, ","))
+	for name, login := range store.All() {
+		row(name, login.User, strings.Join(login.Servers, ","))
 	}
-	return t.Print(nil, tab)
+	return t.Print(nil, table)
 }
 
 type contextUseCmd struct {
@@ -114,13 +130,17 @@ type contextUseCmd struct {
 }
 
 func (c *contextUseCmd) Run(t *output.Terminal) error {
-	if _, err := contexts.Open().Read(c.Name); err != nil && c.Name != contexts.Local {
-		return err
+	store := contexts.Open()
+	if c.Name != contexts.Local {
+		if _, err := store.Read(c.Name); err != nil {
+			return err
+		}
 	}
-	if os.Getenv("BLIXARD_CONTEXT")+os.Getenv("BLIXARD_TOKEN") != "" {
+
+	if os.Getenv("BLIXARD_CONTEXT") != "" || os.Getenv("BLIXARD_TOKEN") != "" {
 		fmt.Fprintln(t.Err, describeCurrent(c.Name))
 	}
-	return contexts.Open().Use(c.Name)
+	return store.Use(c.Name)
 }
 
 type contextDeleteCmd struct {

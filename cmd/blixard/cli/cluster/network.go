@@ -36,15 +36,20 @@ func (c *networkCreateCmd) Run(s *session.Session) error {
 	if c.CIDR != "" && c.Subnet != "" {
 		return failure.Usagef("--subnet can't be combined with another range")
 	}
+
+	spec := &blixardv1.NetworkSpec{
+		Cidr:     cmp.Or(c.CIDR, c.Subnet),
+		Internal: c.Internal,
+		Gateway:  c.Gateway,
+		Bridge:   c.Bridge,
+		Dns:      c.DNS,
+	}
 	return s.RunChange(func(id string) error {
-		r, err := s.API.Network.CreateNetwork(s.Context(), &blixardv1.CreateNetworkRequest{
-			RequestId: id, Name: c.Name,
-			Spec: &blixardv1.NetworkSpec{Cidr: cmp.Or(c.CIDR, c.Subnet), Internal: c.Internal, Gateway: c.Gateway, Bridge: c.Bridge, Dns: c.DNS},
-		})
+		network, err := s.API.Network.CreateNetwork(s.Context(), &blixardv1.CreateNetworkRequest{RequestId: id, Name: c.Name, Spec: spec})
 		if err != nil {
 			return err
 		}
-		return showNetwork(s, r)
+		return showNetwork(s, network)
 	})
 }
 
@@ -53,23 +58,39 @@ func showNetwork(s *session.Session, n *blixardv1.Network) error {
 }
 
 func networkTable(list ...*blixardv1.Network) output.Table {
-	t := output.Table{Head: []string{"NAME", "KIND", "CIDR", "GATEWAY", "HOST PORTS", "AGE"}, Wide: []string{"IPV6", "DNS"}}
-	for _, n := range list {
-		spec := n.GetSpec()
-		kind := "routed"
-		if spec.GetInternal() {
-			kind = "internal"
-		} else if spec.GetBridge() != "" {
-			kind = "bridge " + spec.Bridge
-		}
-		var ports []string
-		for _, r := range spec.GetHostPorts() {
-			ports = append(ports, specfile.FormatPorts(r.Port, r.Count)+"/"+specfile.ProtocolName(r.Protocol))
-		}
-		t.AddRow(n.GetName(), n.GetName(), kind, spec.GetCidr(), spec.GetGateway(), strings.Join(ports, " "), output.Age(n.GetCreateTime()),
-			n.GetStatus().GetCidr6(), strings.Join(spec.GetDns(), " "))
+	table := output.Table{Head: []string{"NAME", "KIND", "CIDR", "GATEWAY", "HOST PORTS", "AGE"}, Wide: []string{"IPV6", "DNS"}}
+	for _, network := range list {
+		spec := network.GetSpec()
+		table.AddRow(network.GetName(),
+			network.GetName(),
+			networkKind(spec),
+			spec.GetCidr(),
+			spec.GetGateway(),
+			hostPortsText(spec),
+			output.Age(network.GetCreateTime()),
+			network.GetStatus().GetCidr6(),
+			strings.Join(spec.GetDns(), " "),
+		)
 	}
-	return t
+	return table
+}
+
+func networkKind(spec *blixardv1.NetworkSpec) string {
+	switch {
+	case spec.GetInternal():
+		return "internal"
+	case spec.GetBridge() != "":
+		return "bridge " + spec.Bridge
+	}
+	return "routed"
+}
+
+func hostPortsText(spec *blixardv1.NetworkSpec) string {
+	var texts []string
+	for _, ports := range spec.GetHostPorts() {
+		texts = append(texts, specfile.FormatPorts(ports.Port, ports.Count)+"/"+specfile.ProtocolName(ports.Protocol))
+	}
+	return strings.Join(texts, " ")
 }
 
 type networkAllowCmd struct {
@@ -81,19 +102,20 @@ type networkAllowCmd struct {
 func (c *networkAllowCmd) Run(s *session.Session) error {
 	req := &blixardv1.AllowHostPortsRequest{Name: c.Name, Remove: c.Remove}
 	for _, text := range c.Ports {
-		r, err := specfile.ParsePortRange(text)
+		ports, err := specfile.ParsePortRange(text)
 		if err != nil {
 			return failure.Usagef("%v: want PORT, PORT/udp or FIRST-LAST", err)
 		}
-		req.Ports = append(req.Ports, r)
+		req.Ports = append(req.Ports, ports)
 	}
+
 	return s.RunChange(func(id string) error {
 		req.RequestId = id
-		r, err := s.API.Network.AllowHostPorts(s.Context(), req)
+		network, err := s.API.Network.AllowHostPorts(s.Context(), req)
 		if err != nil {
 			return err
 		}
-		return showNetwork(s, r)
+		return showNetwork(s, network)
 	})
 }
 
@@ -115,28 +137,42 @@ type networkGetCmd struct {
 }
 
 func (c *networkGetCmd) Run(s *session.Session) error {
-	r, err := s.API.Network.GetNetwork(s.Context(), &blixardv1.GetNetworkRequest{Name: c.Name, Stale: c.Stale})
+	network, err := s.API.Network.GetNetwork(s.Context(), &blixardv1.GetNetworkRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	tab := networkTable(r)
-	st := r.GetStatus()
-	if r.GetSpec().GetCidr() != "" {
-		tab.Notes = append(tab.Notes, fmt.Sprintf("%d of %d addresses are in use", st.GetUsedAddresses(), st.GetAddressCount()))
+
+	table := networkTable(network)
+	table.Notes = append(table.Notes, addressNotes(network)...)
+	return s.Print(network, table)
+}
+
+// addressNotes returns how many addresses of a network are in use, and the owners of those that its status lists.
+func addressNotes(network *blixardv1.Network) (notes []string) {
+	status := network.GetStatus()
+	if network.GetSpec().GetCidr() != "" {
+		notes = append(notes, fmt.Sprintf("%d of %d addresses are in use", status.GetUsedAddresses(), status.GetAddressCount()))
 	}
-	for _, a := range st.GetAddresses() {
-		owner := cmp.Or(a.GetVm(), "floating address")
-		if a.GetNode() != "" {
-			owner = "host " + a.GetNode()
-		} else if a.GetService() != "" {
-			owner = "service " + a.GetService()
+
+	for _, address := range status.GetAddresses() {
+		var owner string
+		switch {
+		case address.GetNode() != "":
+			owner = "host " + address.GetNode()
+		case address.GetService() != "":
+			owner = "service " + address.GetService()
+		case address.GetVm() != "":
+			owner = address.GetVm()
+		default:
+			owner = "floating address"
 		}
-		tab.Notes = append(tab.Notes, a.GetAddress()+" "+owner)
+		notes = append(notes, address.GetAddress()+" "+owner)
 	}
-	if more := int(st.GetUsedAddresses()) - len(st.GetAddresses()); more > 0 {
-		tab.Notes = append(tab.Notes, fmt.Sprintf("and %d more", more))
+
+	if more := int(status.GetUsedAddresses()) - len(status.GetAddresses()); more > 0 {
+		notes = append(notes, fmt.Sprintf("and %d more", more))
 	}
-	return s.Print(r, tab)
+	return notes
 }
 
 type networkDeleteCmd struct {
@@ -146,7 +182,7 @@ type networkDeleteCmd struct {
 func (c *networkDeleteCmd) Run(s *session.Session) error {
 	return s.ChangeEach(c.Names, func(name string) error {
 		return s.RunChange(func(id string) error {
-			r, err := s.API.Network.DeleteNetwork(s.Context(), &blixardv1.DeleteNetworkRequest{RequestId: id, Name: name})
+			network, err := s.API.Network.DeleteNetwork(s.Context(), &blixardv1.DeleteNetworkRequest{RequestId: id, Name: name})
 			if err != nil {
 				return err
 			}
@@ -154,7 +190,7 @@ func (c *networkDeleteCmd) Run(s *session.Session) error {
 				fmt.Fprintf(s.Out, "Network %s is deleted\n", name)
 				return nil
 			}
-			return showNetwork(s, r)
+			return showNetwork(s, network)
 		})
 	})
 }

@@ -47,15 +47,20 @@ func (c *nodeListCmd) Run(s *session.Session) error {
 
 // unreachablePairs returns lines that name each pair of hosts whose VMs can't reach each other, once.
 func unreachablePairs(nodes ...*blixardv1.Node) (notes []string) {
-	named := map[[2]string]bool{}
-	for _, n := range nodes {
-		peers := slices.DeleteFunc(slices.Clone(n.GetStatus().GetUnreachablePeers()), func(peer string) bool { return named[[2]string{peer, n.Name}] })
-		for _, peer := range peers {
-			named[[2]string{n.Name, peer}] = true
+	type pair struct{ from, to string }
+	isNamed := map[pair]bool{}
+	for _, node := range nodes {
+		var peers []string
+		for _, peer := range node.GetStatus().GetUnreachablePeers() {
+			if !isNamed[pair{from: peer, to: node.Name}] {
+				isNamed[pair{from: node.Name, to: peer}] = true
+				peers = append(peers, peer)
+			}
 		}
+
 		if len(peers) > 0 {
 			notes = append(notes, fmt.Sprintf("%s can't reach %s: allow UDP between them (port %d on %[1]s), so that their VMs reach each other",
-				n.Name, strings.Join(peers, ", "), n.Status.TunnelPort))
+				node.Name, strings.Join(peers, ", "), node.Status.TunnelPort))
 		}
 	}
 	return notes
@@ -79,27 +84,38 @@ type nodeGetCmd struct {
 }
 
 func (c *nodeGetCmd) Run(s *session.Session) error {
-	n, err := s.API.Node.GetNode(s.Context(), &blixardv1.GetNodeRequest{Name: c.Name, Stale: c.Stale})
+	node, err := s.API.Node.GetNode(s.Context(), &blixardv1.GetNodeRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
-	tab := nodeTable(n)
-	if why := n.GetStatus().GetMessage(); why != "" {
-		tab.Notes = append(tab.Notes, "accepts no new VMs: "+why)
-	}
-	if labels := output.Labels(n.GetLabels()); labels != "" {
-		tab.Notes = append(tab.Notes, "labels: "+labels)
-	}
-	tab.Notes = slices.Concat(tab.Notes, drainNotes(n), unreachablePairs(n), n.GetStatus().GetDetails())
-	err = s.Print(n, tab)
-	if err != nil || !s.Format.IsTable() || n.GetStatus().GetVmCount() == 0 {
+	if err := s.Print(node, nodeDetails(node)); err != nil {
 		return err
 	}
-	vms, err := vmsOn(s, n.GetName(), c.Stale)
-	if err == nil && len(vms) > 0 {
+	if !s.Format.IsTable() || node.GetStatus().GetVmCount() == 0 {
+		return nil
+	}
+
+	vms, err := vmsOn(s, node.GetName(), c.Stale)
+	if err != nil {
+		return err
+	}
+	if len(vms) > 0 {
 		fmt.Fprintf(s.Out, "\nVMs: %s\n", strings.Join(vms, " "))
 	}
-	return err
+	return nil
+}
+
+// nodeDetails returns a table of one node with notes.
+func nodeDetails(node *blixardv1.Node) output.Table {
+	table := nodeTable(node)
+	if why := node.GetStatus().GetMessage(); why != "" {
+		table.Notes = append(table.Notes, "accepts no new VMs: "+why)
+	}
+	if labels := output.Labels(node.GetLabels()); labels != "" {
+		table.Notes = append(table.Notes, "labels: "+labels)
+	}
+	table.Notes = slices.Concat(table.Notes, drainNotes(node), unreachablePairs(node), node.GetStatus().GetDetails())
+	return table
 }
 
 type nodeCordonCmd struct {
@@ -128,30 +144,46 @@ type nodeLabelCmd struct {
 }
 
 func (c *nodeLabelCmd) Run(s *session.Session) error {
-	set := map[string]string{}
-	mask := []string{}
+	// The update removes a label that is in the mask, but not in labels.
+	labels := map[string]string{}
+	var mask []string
 	for _, text := range c.Labels {
-		key, value, sets := strings.Cut(text, "=")
-		if sets {
-			set[key] = value
-		} else if key, sets = strings.CutSuffix(text, "-"); !sets || key == "" {
+		if key, value, isSet := strings.Cut(text, "="); isSet {
+			labels[key] = value
+			mask = append(mask, "labels."+key)
+			continue
+		}
+
+		key, isRemoved := strings.CutSuffix(text, "-")
+		if !isRemoved || key == "" {
 			return failure.Usagef("%s: want KEY=VALUE to set a label, or KEY- to remove it", text)
 		}
 		mask = append(mask, "labels."+key)
 	}
+
 	return changeNodes(s, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
-		return s.API.Node.UpdateNode(s.Context(), &blixardv1.UpdateNodeRequest{RequestId: id, Name: name, Labels: set, UpdateMask: mask})
+		return s.API.Node.UpdateNode(s.Context(), &blixardv1.UpdateNodeRequest{RequestId: id, Name: name, Labels: labels, UpdateMask: mask})
 	})
 }
 
 // changeNodes requests a change of each node, and prints the nodes.
 func changeNodes(s *session.Session, names []string, request func(id, name string) (*blixardv1.Node, error)) error {
 	return s.ChangeAll(names, nil, func(id, name string) (*session.Change, error) {
-		r, err := request(id, name)
+		node, err := request(id, name)
 		if err != nil {
 			return nil, err
 		}
-		return session.Completed(output.Result{Message: r, Table: nodeTable(r)}), nil
+		return session.Completed(output.Result{Message: node, Table: nodeTable(node)}), nil
+	})
+}
+
+// changeNodesQuietly requests a change of each node, and prints only errors.
+func changeNodesQuietly(s *session.Session, names []string, request func(id, name string) (*blixardv1.Node, error)) error {
+	return s.ChangeEach(names, func(name string) error {
+		return s.RunChange(func(id string) error {
+			_, err := request(id, name)
+			return err
+		})
 	})
 }
 
@@ -162,89 +194,110 @@ type nodeInviteCmd struct {
 }
 
 func (c *nodeInviteCmd) Run(s *session.Session) error {
-	m, err := getCluster(s)
+	cluster, err := getCluster(s)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(s.Err, output.OneLine(m.GetStatus().GetMessage()))
-	return printToken(s, &blixardv1.CreateTokenRequest{
-		Kind: blixardv1.TokenKind_TOKEN_KIND_NODE, Lifetime: durationpb.New(c.TTL), Advertise: c.Advertise,
-		NodeRole: blixardv1.NodeRole(blixardv1.NodeRole_value["NODE_ROLE_"+strings.ToUpper(c.Role)]),
-	}, "Run this on one other machine:", "blixard cluster join ")
+	fmt.Fprintln(s.Err, output.OneLine(cluster.GetStatus().GetMessage()))
+
+	role := blixardv1.NodeRole_value["NODE_ROLE_"+strings.ToUpper(c.Role)] // auto becomes the unspecified role
+	request := &blixardv1.CreateTokenRequest{
+		Kind:      blixardv1.TokenKind_TOKEN_KIND_NODE,
+		Lifetime:  durationpb.New(c.TTL),
+		Advertise: c.Advertise,
+		NodeRole:  blixardv1.NodeRole(role),
+	}
+	return printToken(s, request, "Run this on one other machine:", JoinCommand+" ")
 }
 
 func nodeTable(nodes ...*blixardv1.Node) output.Table {
-	t := output.Table{
+	table := output.Table{
 		Head: []string{"NAME", "STATUS", "SERVER", "HOST", "VMS", "VCPUS", "MEMORY", "AGE"},
 		Wide: []string{"UID", "ADDRESS", "DISK", "HYPERVISORS", "LABELS", "VERSION"},
 	}
-	for _, n := range nodes {
-		st := n.GetStatus()
-		host := "no"
-		vms := ""
-		vcpus := ""
-		memory := ""
-		disk := ""
-		if st.GetHost() {
-			host = "yes"
-			c := st.GetCapacity()
-			a := st.GetAllocated()
-			vms = fmt.Sprint(st.GetVmCount())
-			vcpus = fmt.Sprintf("%d/%d", a.GetVcpus(), c.GetVcpus())
-			memory = output.Size(a.GetMemoryBytes()) + "/" + output.Size(c.GetMemoryBytes())
-			disk = output.Size(a.GetDiskBytes()) + "/" + output.Size(c.GetDiskBytes())
-		}
-		t.AddRow(n.GetName(),
-			n.GetName(), nodeStatus(n), serverText(n), host, vms, vcpus, memory, output.Age(n.GetCreateTime()),
-			n.GetUid(), st.GetAddress(), disk, HypervisorsText(st.GetHypervisors()), output.Labels(n.GetLabels()), st.GetVersion(),
-		)
-		if why := st.GetVoteMessage(); why != "" {
-			t.Notes = append(t.Notes, why)
+	for _, node := range nodes {
+		table.AddRow(node.GetName(), nodeRow(node)...)
+		if why := node.GetStatus().GetVoteMessage(); why != "" {
+			table.Notes = append(table.Notes, why)
 		}
 	}
-	return t
+	return table
 }
 
-func serverText(n *blixardv1.Node) string {
-	switch st := n.GetStatus(); {
-	case !st.GetServer():
+// nodeRow returns the cells of a node in nodeTable.
+func nodeRow(node *blixardv1.Node) []string {
+	status := node.GetStatus()
+	var vms, vcpus, memory, disk string
+	if status.GetHost() {
+		used := status.GetAllocated()
+		capacity := status.GetCapacity()
+		vms = fmt.Sprint(status.GetVmCount())
+		vcpus = fmt.Sprintf("%d/%d", used.GetVcpus(), capacity.GetVcpus())
+		memory = output.Size(used.GetMemoryBytes()) + "/" + output.Size(capacity.GetMemoryBytes())
+		disk = output.Size(used.GetDiskBytes()) + "/" + output.Size(capacity.GetDiskBytes())
+	}
+
+	return []string{
+		node.GetName(),
+		nodeStatus(node),
+		serverText(node),
+		yesOrNo(status.GetHost()),
+		vms,
+		vcpus,
+		memory,
+		output.Age(node.GetCreateTime()),
+
+		// The columns of -o wide.
+		node.GetUid(),
+		status.GetAddress(),
+		disk,
+		HypervisorsText(status.GetHypervisors()),
+		output.Labels(node.GetLabels()),
+		status.GetVersion(),
+	}
+}
+
+func serverText(node *blixardv1.Node) string {
+	switch status := node.GetStatus(); {
+	case !status.GetServer():
 		return "no"
-	case st.GetVoter():
+	case status.GetVoter():
 		return "voter"
-	case n.GetSpec().GetDemoted() && st.GetPhase() != blixardv1.NodePhase_NODE_PHASE_LEAVING:
-		return "demoted"
-	case st.GetPhase() == blixardv1.NodePhase_NODE_PHASE_LEAVING:
+	case status.GetPhase() == blixardv1.NodePhase_NODE_PHASE_LEAVING:
 		return "leaving"
+	case node.GetSpec().GetDemoted():
+		return "demoted"
 	}
 	return "no vote"
 }
 
-func nodeStatus(n *blixardv1.Node) string {
-	st := n.GetStatus()
-	s := []string{output.CamelCase(st.GetPhase().String(), "NODE_PHASE_")}
-	if r := st.GetReason(); r != "" {
-		s = append(s, r)
+func nodeStatus(node *blixardv1.Node) string {
+	status := node.GetStatus()
+	words := []string{output.CamelCase(status.GetPhase().String(), "NODE_PHASE_")}
+	if reason := status.GetReason(); reason != "" {
+		words = append(words, reason)
 	}
+
 	switch {
-	case st.GetDrain().GetDone():
-		s = append(s, "Drained")
-	case n.GetSpec().GetDrain() != nil:
-		s = append(s, "Draining")
-	case n.GetSpec().GetCordoned() && vocab.NodeReasonOf(st) != vocab.NodeRemoved:
-		s = append(s, "Cordoned")
+	case status.GetDrain().GetDone():
+		words = append(words, "Drained")
+	case node.GetSpec().GetDrain() != nil:
+		words = append(words, "Draining")
+	case node.GetSpec().GetCordoned() && vocab.NodeReasonOf(status) != vocab.NodeRemoved:
+		words = append(words, "Cordoned")
 	}
-	return strings.Join(s, ",")
+	return strings.Join(words, ",")
 }
 
 // HypervisorsText returns a node's hypervisors, for a table.
 func HypervisorsText(list []*blixardv1.NodeHypervisor) string {
-	var s []string
-	for _, h := range list {
-		name := output.KebabCase(h.GetHypervisor().String(), "HYPERVISOR_")
-		if h.GetKvm() {
+	var names []string
+	for _, hypervisor := range list {
+		name := output.KebabCase(hypervisor.GetHypervisor().String(), "HYPERVISOR_")
+		if hypervisor.GetKvm() {
 			name += "+kvm"
 		}
-		s = append(s, name)
+		names = append(names, name)
 	}
-	return strings.Join(s, ",")
+	return strings.Join(names, ",")
 }

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
@@ -37,41 +36,26 @@ func (c *pinsShowCmd) Run(s *session.Session) error {
 	return showPins(s, r)
 }
 
-func showPins(s *session.Session, p *blixardv1.Pins) error {
-	t := output.Table{Head: []string{"INPUT", "FROM"}}
-	for _, i := range listPins(p) {
-		from := i.ref
-		if i.isDefault {
-			from += " (the default)"
+func showPins(s *session.Session, pins *blixardv1.Pins) error {
+	table := output.Table{Head: []string{"INPUT", "FROM"}}
+	row := func(input, reference, defaultReference string) {
+		if reference == "" {
+			reference = defaultReference + " (the default)"
 		}
-		t.AddRow(i.name, i.name, from)
+		table.AddRow(input, input, reference)
 	}
-	if l := p.GetLock(); l != nil {
-		t.Notes = append(t.Notes, fmt.Sprintf("Locked by sha256:%s (%s).", l.GetDigest(), output.Bytes(l.GetSizeBytes())))
+	row("nixpkgs", pins.GetNixpkgs(), nixflake.DefaultNixpkgs)
+	row("flake-parts", pins.GetFlakeParts(), nixflake.DefaultFlakeParts)
+	row("microvm", pins.GetMicrovm(), nixflake.DefaultMicrovm)
+	row("blixard-modules", pins.GetModules(), "the modules of the building host")
+
+	if lock := pins.GetLock(); lock != nil {
+		table.Notes = append(table.Notes, fmt.Sprintf("Locked by sha256:%s (%s).", lock.GetDigest(), output.Bytes(lock.GetSizeBytes())))
 	} else {
-		t.Notes = append(t.Notes, "Not locked: the first build of each VM locks the newest versions for that VM. "+
+		table.Notes = append(table.Notes, "Not locked: the first build of each VM locks the newest versions for that VM. "+
 			"'blixard cluster pins set --lock FILE' locks them for all VMs.")
 	}
-	return s.Print(p, t)
-}
-
-// pin is one input of the generated flakes.
-type pin struct {
-	name, ref string
-	isDefault bool
-}
-
-func listPins(p *blixardv1.Pins) []pin {
-	list := []pin{
-		{"nixpkgs", cmp.Or(p.GetNixpkgs(), nixflake.DefaultNixpkgs), p.GetNixpkgs() == ""},
-		{"flake-parts", cmp.Or(p.GetFlakeParts(), nixflake.DefaultFlakeParts), p.GetFlakeParts() == ""},
-		{"microvm", cmp.Or(p.GetMicrovm(), nixflake.DefaultMicrovm), p.GetMicrovm() == ""},
-		{"blixard-modules", p.GetModules(), p.GetModules() == ""},
-	}
-	if p.GetModules() == "" {
-		list[3].ref = "the modules of the building host"
-	}
-	return list
+	return s.Print(pins, table)
 }
 
 // pinsSetCmd changes the given pins. An empty reference restores the default.
@@ -92,27 +76,20 @@ func (c *pinsSetCmd) Run(s *session.Session) error {
 			Next: "use references such as --nixpkgs github:NixOS/nixpkgs/nixos-25.11, --lock FILE, or -f FILE for all pins",
 		}
 	}
-	if c.File != "" && *c != (pinsSetCmd{File: c.File}) {
+	hasOnlyFile := *c == (pinsSetCmd{File: c.File})
+	if c.File != "" && !hasOnlyFile {
 		return failure.Usagef("-f replaces all pins, and cannot be combined with other flags")
 	}
-	d := &draft.VM{}
-	pins := &blixardv1.Pins{}
-	if c.File != "" {
-		if err := draft.ReadMessage(c.File, s.In, d, pins); err != nil {
-			return err
-		}
-	}
-	if c.File == "" {
-		r, err := s.API.Cluster.GetPins(s.Context(), &blixardv1.GetPinsRequest{})
-		if err != nil {
-			return err
-		}
-		pins = r
-		c.applyFlags(d, pins)
-	}
-	if err := d.ResolveImages(s); err != nil {
+
+	files := &draft.VM{} // only uploads the lock
+	pins, err := c.wantedPins(s, files)
+	if err != nil {
 		return err
 	}
+	if err := files.ResolveImages(s); err != nil {
+		return err
+	}
+
 	if pins.Lock != nil {
 		lock, err := downloadImage(s, pins.Lock)
 		if err != nil {
@@ -122,57 +99,82 @@ func (c *pinsSetCmd) Run(s *session.Session) error {
 			return err
 		}
 	}
+
 	return s.RunChange(func(id string) error {
-		r, err := s.API.Cluster.SetPins(s.Context(), &blixardv1.SetPinsRequest{RequestId: id, Pins: pins})
+		stored, err := s.API.Cluster.SetPins(s.Context(), &blixardv1.SetPinsRequest{RequestId: id, Pins: pins})
 		if err != nil {
 			return err
 		}
-		return showPins(s, r)
+		return showPins(s, stored)
 	})
 }
 
-func (c *pinsSetCmd) applyFlags(d *draft.VM, p *blixardv1.Pins) {
-	draft.SetIfGiven(&p.Nixpkgs, c.Nixpkgs)
-	draft.SetIfGiven(&p.FlakeParts, c.FlakeParts)
-	draft.SetIfGiven(&p.Microvm, c.Microvm)
-	draft.SetIfGiven(&p.Modules, c.BlixardModules)
-	switch {
-	case c.Lock == nil:
-	case *c.Lock == "":
-		p.Lock = nil
-	default:
-		p.Lock = d.Refer("--lock", *c.Lock, draft.Lock)
+// wantedPins returns the pins in -f, or else those of the cluster with the changes of the flags. It adds
+// the reference to a new lock to files.
+func (c *pinsSetCmd) wantedPins(s *session.Session, files *draft.VM) (*blixardv1.Pins, error) {
+	if c.File != "" {
+		pins := &blixardv1.Pins{}
+		return pins, draft.ReadMessage(c.File, s.In, files, pins)
 	}
+
+	pins, err := s.API.Cluster.GetPins(s.Context(), &blixardv1.GetPinsRequest{})
+	if err != nil {
+		return nil, err
+	}
+
+	draft.SetIfGiven(&pins.Nixpkgs, c.Nixpkgs)
+	draft.SetIfGiven(&pins.FlakeParts, c.FlakeParts)
+	draft.SetIfGiven(&pins.Microvm, c.Microvm)
+	draft.SetIfGiven(&pins.Modules, c.BlixardModules)
+	switch {
+	case c.Lock == nil: // the lock stays
+	case *c.Lock == "":
+		pins.Lock = nil
+	default:
+		pins.Lock = files.Refer("--lock", *c.Lock, draft.Lock)
+	}
+	return pins, nil
 }
 
 // downloadImage reads a small image into memory, and verifies its digest.
-func downloadImage(s *session.Session, a *blixardv1.ImageRef) ([]byte, error) {
-	stream, err := s.API.Image.DownloadImage(s.Context(), &blixardv1.DownloadImageRequest{Name: a.GetDigest()})
+func downloadImage(s *session.Session, image *blixardv1.ImageRef) ([]byte, error) {
+	stream, err := s.API.Image.DownloadImage(s.Context(), &blixardv1.DownloadImageRequest{Name: image.GetDigest()})
 	if err != nil {
 		return nil, err
 	}
 	defer stream.Close()
-	var b []byte
-	for stream.Receive() && uint64(len(b)) <= a.GetSizeBytes() {
-		b = append(b, stream.Msg().GetData()...)
+
+	var content []byte
+	for stream.Receive() && uint64(len(content)) <= image.GetSizeBytes() {
+		content = append(content, stream.Msg().GetData()...)
 	}
 	if err := stream.Err(); err != nil {
 		return nil, err
 	}
-	if sum := sha256.Sum256(b); hex.EncodeToString(sum[:]) != a.GetDigest() {
-		return nil, fmt.Errorf("the downloaded file does not have the digest sha256:%s", a.GetDigest())
+
+	if sum := sha256.Sum256(content); hex.EncodeToString(sum[:]) != image.GetDigest() {
+		return nil, fmt.Errorf("the downloaded file does not have the digest sha256:%s", image.GetDigest())
 	}
-	return b, nil
+	return content, nil
 }
 
-// checkLock returns an error unless a lock matches the references in p.
-func checkLock(lock []byte, p *blixardv1.Pins) error {
-	err := nixflake.CheckLock(lock, nixflake.Pins{Nixpkgs: p.GetNixpkgs(), FlakeParts: p.GetFlakeParts(), Microvm: p.GetMicrovm(), Modules: p.GetModules()})
-	if err == nil {
-		return nil
+// checkLock returns an error unless a lock matches the references in pins.
+func checkLock(lock []byte, pins *blixardv1.Pins) error {
+	references := nixflake.Pins{
+		Nixpkgs:    pins.GetNixpkgs(),
+		FlakeParts: pins.GetFlakeParts(),
+		Microvm:    pins.GetMicrovm(),
+		Modules:    pins.GetModules(),
 	}
-	return &failure.Failure{Code: failure.ExitUsage, What: "the pins are not changed", Why: err.Error(),
-		Next: "run 'blixard vm render -f SPEC -o DIR' with the same references; then run 'nix flake lock path:DIR', and use DIR/flake.lock"}
+	if err := nixflake.CheckLock(lock, references); err != nil {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "the pins are not changed",
+			Why:  err.Error(),
+			Next: "run 'blixard vm render -f SPEC -o DIR' with the same references; then run 'nix flake lock path:DIR', and use DIR/flake.lock",
+		}
+	}
+	return nil
 }
 
 // LongHelp has the help texts that don't fit in the line of their flag.

@@ -24,10 +24,12 @@ type RehearseCmd struct {
 }
 
 func (c *RehearseCmd) checkFlags() error {
+	hasLose := len(c.Lose) > 0
+	hasDrain := len(c.Drain) > 0
 	switch {
-	case len(c.Lose) > 0 == (len(c.Drain) > 0):
+	case hasLose == hasDrain:
 		return failure.Usagef("use either --lose or --drain, for example 'blixard rehearse --lose any'")
-	case c.StopLocal && len(c.Drain) == 0:
+	case c.StopLocal && !hasDrain:
 		return failure.Usagef("--stop-local requires --drain")
 	case len(c.Lose) > 1 && slices.ContainsFunc(c.Lose, isAny):
 		return failure.Usagef("--lose %s: any can't be combined with other nodes", strings.Join(c.Lose, ","))
@@ -46,103 +48,142 @@ func (c *RehearseCmd) Run(open session.Opener) error {
 		return err
 	}
 	if len(c.Drain) > 0 {
-		return printDrainPlan(s, slices.Compact(slices.Sorted(slices.Values(c.Drain))), c.StopLocal)
+		return printDrainPlan(s, sortedSet(c.Drain), c.StopLocal)
 	}
-	req := &blixardv1.RehearseLossRequest{}
-	for _, what := range c.Lose {
-		switch key, _, isLabel := strings.Cut(what, "="); {
-		case isAny(what) && isLabel:
-			req.Each = true
-			req.EachLabel = key
-		case isAny(what):
-			req.Each = true
-		case isLabel:
-			req.Labels = append(req.Labels, what)
-		default:
-			req.Names = append(req.Names, what)
-		}
+
+	request := c.lossRequest()
+	all, err := rehearseLosses(s, request)
+	if err != nil {
+		return err
 	}
-	all := &blixardv1.RehearseLossResponse{}
-	for more := true; more; more = req.PageToken != "" {
-		s.RenewTimeout(s.TimeLimit()) // a large cluster has many pages
-		page, err := s.API.Node.RehearseLoss(s.Context(), req)
-		if err != nil {
-			return err
-		}
-		all.Losses = append(all.Losses, page.Losses...)
-		all.Revision = cmp.Or(all.Revision, page.Revision)
-		req.PageToken = page.NextPageToken
-	}
+
 	switch {
 	case s.Format != output.FormatTable:
-		err = s.Print(all, lossTable(all.Losses))
-	case req.Each:
+		if err := s.Print(all, lossTable(all.Losses)); err != nil {
+			return err
+		}
+	case request.Each:
 		printEachLoss(s.Out, all.Losses)
 	case len(all.Losses) == 1:
 		printLoss(s.Out, all.Losses[0])
 		printAbsent(s.Out, all.Losses[0])
 	}
-	if err != nil || !req.Each {
-		return err
+
+	if request.Each {
+		return checkLosses(all.Losses)
 	}
-	return checkLosses(all.Losses)
+	return nil
+}
+
+// lossRequest returns the request for the values of --lose.
+func (c *RehearseCmd) lossRequest() *blixardv1.RehearseLossRequest {
+	request := &blixardv1.RehearseLossRequest{}
+	for _, what := range c.Lose {
+		key, _, isLabel := strings.Cut(what, "=")
+		switch {
+		case isAny(what) && isLabel:
+			request.Each = true
+			request.EachLabel = key
+		case isAny(what):
+			request.Each = true
+		case isLabel:
+			request.Labels = append(request.Labels, what)
+		default:
+			request.Names = append(request.Names, what)
+		}
+	}
+	return request
+}
+
+// rehearseLosses returns all pages of a forecast, with the revision of the first.
+func rehearseLosses(s *session.Session, request *blixardv1.RehearseLossRequest) (*blixardv1.RehearseLossResponse, error) {
+	all := &blixardv1.RehearseLossResponse{}
+	for {
+		s.RenewTimeout(s.TimeLimit()) // a large cluster has many pages
+		page, err := s.API.Node.RehearseLoss(s.Context(), request)
+		if err != nil {
+			return nil, err
+		}
+
+		all.Losses = append(all.Losses, page.Losses...)
+		all.Revision = cmp.Or(all.Revision, page.Revision)
+		if page.NextPageToken == "" {
+			return all, nil
+		}
+		request.PageToken = page.NextPageToken
+	}
 }
 
 // checkLosses returns an error unless the cluster survives each loss.
 func checkLosses(losses []*blixardv1.Loss) error {
+	var fatal []*blixardv1.Loss
 	var names []string
-	hasProcesses := false
-	hasOthers := false
-	hasVMs := false
-	for _, l := range losses {
-		if l.Survives {
-			continue
-		}
-		names = append(names, l.Name)
-		hasVMs = hasVMs || l.Quorum && len(l.Vms) > 0
-		for _, vm := range l.Vms {
-			isProcess := vm.Message == rehearse.OnlyDirectoryMessage
-			hasProcesses = hasProcesses || isProcess
-			hasOthers = hasOthers || rehearse.Reason(vm.Reason) == rehearse.OneCopy && !isProcess
+	for _, loss := range losses {
+		if !loss.Survives {
+			fatal = append(fatal, loss)
+			names = append(names, loss.Name)
 		}
 	}
-	next := "'blixard node invite' adds a machine"
-	if hasOthers {
-		next += "; 'blixard vm update NAME --copies 2' protects a VM's disks"
-	}
-	if hasProcesses {
-		next += "; 'blixard vm update NAME --on-host-loss replace' lets a process start elsewhere"
-	}
-	if hasVMs {
-		next += "; 'blixard vm update NAME --on-host-loss wait' accepts that it waits"
-	}
-	if len(names) == 0 {
+	if len(fatal) == 0 {
 		return nil
 	}
+
 	return &failure.Failure{
-		Code: failure.ExitPartial, What: fmt.Sprintf("the cluster would not survive %d of %d losses", len(names), len(losses)),
+		Code: failure.ExitPartial,
+		What: fmt.Sprintf("the cluster would not survive %d of %d losses", len(fatal), len(losses)),
 		Why:  "VMs, a floating address or the quorum depend on " + abbreviateNames(names),
-		Next: next,
+		Next: lossAdvice(fatal),
 	}
+}
+
+// lossAdvice returns the remedies that apply to some losses which the cluster would not survive.
+func lossAdvice(fatal []*blixardv1.Loss) string {
+	var hasSingleCopy, hasProcess, hasVMWithQuorum bool
+	for _, loss := range fatal {
+		if loss.Quorum && len(loss.Vms) > 0 {
+			hasVMWithQuorum = true
+		}
+		for _, vm := range loss.Vms {
+			switch {
+			case vm.Message == rehearse.OnlyDirectoryMessage:
+				hasProcess = true
+			case rehearse.Reason(vm.Reason) == rehearse.OneCopy:
+				hasSingleCopy = true
+			}
+		}
+	}
+
+	advice := "'blixard node invite' adds a machine"
+	if hasSingleCopy {
+		advice += "; 'blixard vm update NAME --copies 2' protects a VM's disks"
+	}
+	if hasProcess {
+		advice += "; 'blixard vm update NAME --on-host-loss replace' lets a process start elsewhere"
+	}
+	if hasVMWithQuorum {
+		advice += "; 'blixard vm update NAME --on-host-loss wait' accepts that it waits"
+	}
+	return advice
 }
 
 // lossTable lists each VM. The names are those of the started VMs that would not run.
 func lossTable(losses []*blixardv1.Loss) output.Table {
-	t := output.Table{Head: []string{"LOSS", "VM", "FROM", "OUTCOME", "TO", "AFTER", "WHY"}}
-	for _, l := range losses {
-		for _, vm := range l.Vms {
+	table := output.Table{Head: []string{"LOSS", "VM", "FROM", "OUTCOME", "TO", "AFTER", "WHY"}}
+	for _, loss := range losses {
+		for _, vm := range loss.Vms {
 			outcome := output.KebabCase(vm.Outcome.String(), "LOSS_OUTCOME_")
-			t.Rows = append(t.Rows, []string{l.Name, vm.Vm, vm.Node, outcome, vm.Target, delayText(vm), vm.Message})
+			table.Rows = append(table.Rows, []string{loss.Name, vm.Vm, vm.Node, outcome, vm.Target, delayText(vm), vm.Message})
 			if vm.Reason != "" && vm.Outcome != blixardv1.LossOutcome_LOSS_OUTCOME_STOPPED {
-				t.Names = append(t.Names, vm.Vm)
+				table.Names = append(table.Names, vm.Vm)
 			}
 		}
-		for _, note := range lossNotes(l) {
-			t.Notes = append(t.Notes, l.Name+": "+note)
+		for _, note := range lossNotes(loss) {
+			table.Notes = append(table.Notes, loss.Name+": "+note)
 		}
 	}
-	t.Names = slices.Compact(slices.Sorted(slices.Values(t.Names)))
-	return t
+
+	table.Names = sortedSet(table.Names)
+	return table
 }
 
 func delayText(vm *blixardv1.LossVM) string {
@@ -158,40 +199,53 @@ func delayText(vm *blixardv1.LossVM) string {
 
 // printEachLoss prints the losses that the cluster would not survive, and counts the others.
 func printEachLoss(w io.Writer, losses []*blixardv1.Loss) {
-	var survived, waiting []string
-	for _, l := range losses {
-		if !l.Survives {
-			heading := "If %s is lost:\n"
-			if slices.Contains(l.AbsentNodes, l.Name) {
-				heading = "While %s does not respond:\n"
-			}
-			fmt.Fprintf(w, heading, output.OneLine(l.Name))
-			printLoss(w, l)
-			fmt.Fprintln(w)
+	if len(losses) == 0 {
+		return
+	}
+
+	var survived []*blixardv1.Loss
+	for _, loss := range losses {
+		if loss.Survives {
+			survived = append(survived, loss)
 			continue
 		}
-		survived = append(survived, l.Name)
-		for _, vm := range l.Vms {
+
+		heading := "If %s is lost:\n"
+		if slices.Contains(loss.AbsentNodes, loss.Name) {
+			heading = "While %s does not respond:\n"
+		}
+		fmt.Fprintf(w, heading, output.OneLine(loss.Name))
+		printLoss(w, loss)
+		fmt.Fprintln(w)
+	}
+
+	if len(survived) > 0 {
+		fmt.Fprintln(w, output.OneLine(survivalText(survived))+".")
+	}
+	printAbsent(w, losses[0])
+}
+
+// survivalText returns a sentence without a period about the losses that the cluster would survive.
+func survivalText(survived []*blixardv1.Loss) string {
+	var names, waiting []string
+	for _, loss := range survived {
+		names = append(names, loss.Name)
+		for _, vm := range loss.Vms {
 			if vm.Outcome == blixardv1.LossOutcome_LOSS_OUTCOME_WAITS {
 				waiting = append(waiting, vm.Vm)
 			}
 		}
 	}
-	if len(losses) == 0 {
-		return
+
+	text := "All VMs run again after the loss of "
+	if len(names) > 1 {
+		text += "any one of "
 	}
-	if len(survived) > 0 {
-		line := "All VMs run again after the loss of "
-		if len(survived) > 1 {
-			line += "any one of "
-		}
-		line += abbreviateNames(survived)
-		if len(waiting) > 0 {
-			line += ", except those with on_host_loss wait: " + abbreviateNames(waiting)
-		}
-		fmt.Fprintln(w, output.OneLine(line)+".")
+	text += abbreviateNames(names)
+	if len(waiting) > 0 {
+		text += ", except those with on_host_loss wait: " + abbreviateNames(waiting)
 	}
-	printAbsent(w, losses[0])
+	return text
 }
 
 func printAbsent(w io.Writer, l *blixardv1.Loss) {
@@ -206,44 +260,65 @@ type lossLine struct {
 	names []string
 }
 
-// printLoss prints one line for each group of VMs, and then the notes.
-func printLoss(w io.Writer, l *blixardv1.Loss) {
+// groupByOutcome returns the lines for the VMs of a loss, in the order of their outcomes.
+func groupByOutcome(vms []*blixardv1.LossVM) []*lossLine {
+	type lineKey struct{ outcome, message string }
 	var lines []*lossLine
-	byText := map[[2]string]*lossLine{}
-	for _, vm := range l.Vms {
-		key := [2]string{outcomeText(vm, 1), vm.Message}
-		if byText[key] == nil {
-			byText[key] = &lossLine{first: vm}
-			lines = append(lines, byText[key])
+	byKey := map[lineKey]*lossLine{}
+	for _, vm := range vms {
+		key := lineKey{outcome: outcomeText(vm, 1), message: vm.Message}
+		line := byKey[key]
+		if line == nil {
+			line = &lossLine{first: vm}
+			byKey[key] = line
+			lines = append(lines, line)
 		}
-		byText[key].names = append(byText[key].names, vm.Vm)
+		line.names = append(line.names, vm.Vm)
 	}
+
 	slices.SortStableFunc(lines, func(a, b *lossLine) int { return cmp.Compare(a.first.Outcome, b.first.Outcome) })
-	width := 0
-	for _, line := range lines {
-		width = max(width, len(fmt.Sprint(len(line.names))))
+	return lines
+}
+
+// printLoss prints one line for each group of VMs, and then the notes.
+func printLoss(w io.Writer, loss *blixardv1.Loss) {
+	if len(loss.Vms) == 0 {
+		fmt.Fprintln(w, "No VM is affected.")
+	} else {
+		printLossLines(w, groupByOutcome(loss.Vms))
 	}
-	tw := tabwriter.NewWriter(w, 0, 8, 3, ' ', 0)
+	for _, note := range lossNotes(loss) {
+		fmt.Fprintln(w, output.OneLine(note))
+	}
+}
+
+// printLossLines prints the lines with their counts aligned to the right, and their reasons in a column.
+func printLossLines(w io.Writer, lines []*lossLine) {
+	digits := func(line *lossLine) int { return len(fmt.Sprint(len(line.names))) }
+	maxDigits := 0
 	for _, line := range lines {
-		n := len(line.names)
+		maxDigits = max(maxDigits, digits(line))
+	}
+
+	const tabWidth = 8
+	const padding = 3
+	columns := tabwriter.NewWriter(w, 0, tabWidth, padding, ' ', 0)
+	for _, line := range lines {
+		count := len(line.names)
 		vm := line.first
-		text := strings.Repeat(" ", width-len(fmt.Sprint(n))) + output.Count(n, "VM") + " " + outcomeText(vm, n)
+		indent := strings.Repeat(" ", maxDigits-digits(line))
+		text := indent + output.Count(count, "VM") + " " + outcomeText(vm, count)
 		if vm.Outcome != blixardv1.LossOutcome_LOSS_OUTCOME_RESTARTS {
 			text += ": " + abbreviateNames(line.names)
 		}
-		fmt.Fprint(tw, output.OneLine(text))
+
+		fmt.Fprint(columns, output.OneLine(text))
 		if vm.Message != "" {
-			fmt.Fprint(tw, "\t", output.OneLine(vm.Message))
+			fmt.Fprint(columns, "\t", output.OneLine(vm.Message))
 		}
-		fmt.Fprintln(tw)
+		fmt.Fprintln(columns)
 	}
-	tw.Flush()
-	if len(lines) == 0 {
-		fmt.Fprintln(w, "No VM is affected.")
-	}
-	for _, note := range lossNotes(l) {
-		fmt.Fprintln(w, output.OneLine(note))
-	}
+	_ = columns.Flush() // unchecked, like all other printing
 }
 
 // outcomeText returns the predicate for n VMs with the outcome of vm.
@@ -271,6 +346,7 @@ func outcomeText(vm *blixardv1.LossVM, n int) string {
 			rest += ", and can't start without " + vm.Node
 		}
 	}
+
 	if n == 1 {
 		verb += "s"
 	}
@@ -278,25 +354,27 @@ func outcomeText(vm *blixardv1.LossVM, n int) string {
 }
 
 // lossNotes returns the sentences about the volumes, the floating addresses and the quorum.
-func lossNotes(l *blixardv1.Loss) (notes []string) {
-	if names := l.UnavailableVolumes; len(names) > 0 {
+func lossNotes(loss *blixardv1.Loss) (notes []string) {
+	if names := loss.UnavailableVolumes; len(names) > 0 {
 		notes = append(notes, "Volumes without another in-sync copy are unavailable: "+abbreviateNames(names)+".")
 	}
-	if names := l.DegradedVolumes; len(names) > 0 && l.Quorum {
+	if names := loss.DegradedVolumes; len(names) > 0 && loss.Quorum {
 		notes = append(notes, "Volumes and disks continue with fewer copies: "+abbreviateNames(names)+".")
 	}
-	for _, a := range l.Addresses {
-		if a.Target == "" {
-			notes = append(notes, "No host answers at the floating address "+a.Address+".")
+
+	for _, address := range loss.Addresses {
+		if address.Target == "" {
+			notes = append(notes, "No host answers at the floating address "+address.Address+".")
 		} else {
-			notes = append(notes, "The floating address "+a.Address+" moves to "+a.Target+".")
+			notes = append(notes, "The floating address "+address.Address+" moves to "+address.Target+".")
 		}
 	}
+
 	switch {
-	case !l.Quorum:
+	case !loss.Quorum:
 		return append(notes, "The servers lose their quorum. Nothing can be changed or restarted until a server returns.")
-	case len(l.CriticalServers) > 0:
-		return append(notes, "The servers keep their quorum. The next loss of "+strings.Join(l.CriticalServers, " or ")+" would stop changes.")
+	case len(loss.CriticalServers) > 0:
+		return append(notes, "The servers keep their quorum. The next loss of "+strings.Join(loss.CriticalServers, " or ")+" would stop changes.")
 	}
 	return append(notes, "The servers keep their quorum.")
 }

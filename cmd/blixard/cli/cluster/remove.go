@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -29,8 +27,8 @@ type removeCmd struct {
 }
 
 func (c *removeCmd) Run(s *session.Session) error {
-	c.Lost = c.Lost || c.Evict
 	if c.Evict {
+		c.Lost = true
 		return c.evict(s)
 	}
 	if c.CA != "" {
@@ -40,131 +38,172 @@ func (c *removeCmd) Run(s *session.Session) error {
 }
 
 func (c *removeCmd) remove(s *session.Session) error {
-	uid := ""
-	switch {
-	case c.Off && !c.Lost:
+	if c.Off && !c.Lost {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
 			What: "--off needs --lost",
 			Why:  "a node whose machine is off is removed as lost",
 			Next: "blixard cluster remove --lost --off " + c.Name,
 		}
-	case c.Lost:
-		n, err := c.confirmLost(s)
+	}
+
+	request := &blixardv1.RemoveNodeRequest{Name: c.Name, Lost: c.Lost, Off: c.Off, Evict: c.Evict}
+	if c.Lost {
+		confirmed, err := c.confirmLost(s)
 		if err != nil {
 			return err
 		}
-		uid = n.GetUid()
-	default:
-		if err := printTokensOf(s, c.Name, "stay valid after the removal; 'blixard token revoke ID' revokes one"); err != nil {
-			return err
-		}
-		if err := s.Confirm(fmt.Sprintf("Remove node %s from the cluster?", c.Name)); err != nil {
-			return err
-		}
+		request.Uid = confirmed.GetUid()
+	} else if err := c.confirmLeaving(s); err != nil {
+		return err
 	}
-	return s.RunChange(func(request string) error {
-		n, err := s.API.Cluster.RemoveNode(s.Context(), &blixardv1.RemoveNodeRequest{
-			RequestId: request, Name: c.Name, Uid: uid, Lost: c.Lost, Off: c.Off, Evict: c.Evict})
+
+	return s.RunChange(func(id string) error {
+		request.RequestId = id
+		node, err := s.API.Cluster.RemoveNode(s.Context(), request)
 		if err != nil {
 			return err
 		}
 		if s.Flags.Wait {
-			if err := awaitRemoved(s, n); err != nil {
+			if err := awaitRemoved(s, node); err != nil {
 				return err
 			}
-			if s.Format.IsTable() {
-				fmt.Fprintf(s.Out, "Node %s is removed\n", c.Name)
-				if k := n.GetStatus().GetVmCount(); k > 0 && !c.Off {
-					fmt.Fprintf(s.Out, "%d of its VMs may still run on its machine, and are shown on %s until they have ended.\n"+
-						"If the machine is off: blixard node confirm-off %s\n", k, n.GetName(), n.GetName())
-				}
-				return nil
-			}
 		}
-		return s.Print(n, nodeTable(n))
+		return c.printResult(s, node)
 	})
+}
+
+// confirmLeaving asks before a node is removed without --lost.
+func (c *removeCmd) confirmLeaving(s *session.Session) error {
+	if err := printTokensOf(s, c.Name, "stay valid after the removal; 'blixard token revoke ID' revokes one"); err != nil {
+		return err
+	}
+	return s.Confirm(fmt.Sprintf("Remove node %s from the cluster?", c.Name))
+}
+
+func (c *removeCmd) printResult(s *session.Session, node *blixardv1.Node) error {
+	if !s.Flags.Wait || !s.Format.IsTable() {
+		return s.Print(node, nodeTable(node))
+	}
+
+	fmt.Fprintf(s.Out, "Node %s is removed\n", c.Name)
+	if vms := node.GetStatus().GetVmCount(); vms > 0 && !c.Off {
+		fmt.Fprintf(s.Out, "%d of its VMs may still run on its machine, and are shown on %s until they have ended.\n"+
+			"If the machine is off: blixard node confirm-off %s\n", vms, node.GetName(), node.GetName())
+	}
+	return nil
 }
 
 // printTokensOf lists the tokens and invitations that were created on a node, and what its removal does to them.
 func printTokensOf(s *session.Session, node, outcome string) error {
-	r, err := s.API.Access.ListTokens(s.Context(), &blixardv1.ListTokensRequest{})
+	all, err := s.API.Access.ListTokens(s.Context(), &blixardv1.ListTokensRequest{})
 	if err != nil {
 		return err
 	}
-	tokens := slices.DeleteFunc(r.Tokens, func(t *blixardv1.Token) bool { return !resource.IsTokenOfNode(t, node) })
+
+	tokens := slices.DeleteFunc(all.Tokens, func(token *blixardv1.Token) bool { return !resource.IsTokenOfNode(token, node) })
 	if len(tokens) > 0 {
 		fmt.Fprintf(s.Err, "These tokens were created on %s. They %s:\n", node, outcome)
 	}
-	for _, t := range tokens {
-		fmt.Fprintf(s.Err, "  %d  %s  %s\n", t.Id, output.KebabCase(t.Kind.String(), "TOKEN_KIND_"), cmp.Or(t.Name, "-"))
+	for _, token := range tokens {
+		fmt.Fprintf(s.Err, "  %d  %s  %s\n", token.Id, output.KebabCase(token.Kind.String(), "TOKEN_KIND_"), cmp.Or(token.Name, "-"))
 	}
 	return nil
 }
 
 // awaitRemoved waits until a leaving server no longer votes, so that its machine can be switched
 // off. The removal of a host is complete at once.
-func awaitRemoved(s *session.Session, n *blixardv1.Node) error {
-	isServer := func(m *blixardv1.Node) bool { return m.GetUid() == n.GetUid() && m.GetStatus().GetServer() }
-	p := s.NewProgress()
-	defer p.Clear()
-	for start := time.Now(); ; {
-		ctx, cancel := context.WithTimeout(s.Context(), 2*time.Second)
-		now, err := s.API.Node.GetNode(ctx, &blixardv1.GetNodeRequest{Name: n.GetName()})
-		cancel()
-		switch {
-		case connect.CodeOf(err) == connect.CodeNotFound, err == nil && !isServer(now):
-			return nil
-		case connect.CodeOf(err) == connect.CodeUnauthenticated: // the removal has revoked the caller
-			return nil
-		case err != nil:
-			// The call fails if it goes to the removed server, which no longer follows the cluster.
-			if c, err := getCluster(s); err == nil && c.GetRevision() >= n.GetRevision() && !slices.ContainsFunc(c.GetStatus().GetNodes(), isServer) {
-				return nil
-			}
-		}
-		p.Set("remove %s: the node leaves the group of servers (%ds)", n.GetName(), int(time.Since(start).Seconds()))
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-s.Context().Done():
-			f := &failure.Failure{Code: failure.ExitTimeout,
-				What: fmt.Sprintf("remove %s: not done within %s; the cluster continues", n.GetName(), s.TimeLimit()),
-				Why:  "a majority of the servers must agree to the removal", Next: "blixard cluster status"}
-			if errors.Is(s.Context().Err(), context.Canceled) {
-				f.What = fmt.Sprintf("remove %s: interrupted; the cluster continues", n.GetName())
-				f.Code = failure.ExitInterrupted
-			}
-			return f
+func awaitRemoved(s *session.Session, removed *blixardv1.Node) error {
+	progress := s.NewProgress()
+	defer progress.Clear()
+
+	start := time.Now()
+	for !hasLeft(s, removed) {
+		progress.Set("remove %s: the node leaves the group of servers (%ds)", removed.GetName(), secondsSince(start))
+		if !pause(s, pollInterval) {
+			return unfinishedChange(s, "remove "+removed.GetName(), "a majority of the servers must agree to the removal")
 		}
 	}
+	return nil
+}
+
+// hasLeft reports whether a removed node is certainly not a server any more.
+func hasLeft(s *session.Session, removed *blixardv1.Node) bool {
+	isThatServer := func(node *blixardv1.Node) bool {
+		return node.GetUid() == removed.GetUid() && node.GetStatus().GetServer()
+	}
+
+	current, err := pollNode(s, removed.GetName())
+	switch {
+	case err == nil:
+		return !isThatServer(current)
+	case connect.CodeOf(err) == connect.CodeNotFound:
+		return true
+	case connect.CodeOf(err) == connect.CodeUnauthenticated: // the removal has revoked the caller
+		return true
+	}
+
+	// The call fails if it goes to the removed server, which no longer follows the cluster.
+	cluster, err := getCluster(s)
+	if err != nil {
+		return false
+	}
+	hasSeenRemoval := cluster.GetRevision() >= removed.GetRevision()
+	return hasSeenRemoval && !slices.ContainsFunc(cluster.GetStatus().GetNodes(), isThatServer)
 }
 
 // confirmLost waits until the node has stopped responding, shows the consequences of --lost, and
 // asks for a confirmation.
 func (c *removeCmd) confirmLost(s *session.Session) (*blixardv1.Node, error) {
 	if !s.CanConfirm() {
-		flag := "--lost"
-		if c.Evict {
-			flag = "--evict"
-		}
-		what := flag + " needs a confirmation"
-		if c.Off {
-			flag += " --off"
-		}
-		return nil, &failure.Failure{Code: failure.ExitUsage, What: what,
-			Why:  "the node can never return, and data that only its disks have are lost",
-			Next: "blixard cluster remove " + flag + " -y " + c.Name + " confirms it in a script"}
+		return nil, c.refuseWithoutConfirmation()
 	}
-	n, err := awaitUnreachable(s, c.Name, s.Flags.Wait && (!c.Evict || c.Off))
+
+	// An eviction also removes a node that responds, but then its machine can't be confirmed as off.
+	mayRespond := c.Evict && !c.Off
+	shouldWait := s.Flags.Wait && !mayRespond
+	node, err := awaitUnreachable(s, c.Name, shouldWait)
 	if err != nil {
 		return nil, err
 	}
-	vms, err := vmsOn(s, n.GetName(), false)
-	if err != nil {
+	if err := c.printConsequences(s, node); err != nil {
 		return nil, err
 	}
+
+	if !c.Off {
+		return node, s.Confirm(fmt.Sprintf("Remove %s as lost?", c.Name))
+	}
+	warnOff(s.Terminal, c.Name)
+	return node, s.Confirm(fmt.Sprintf("Confirm that the machine of %s is off, and remove the node?", c.Name))
+}
+
+func (c *removeCmd) refuseWithoutConfirmation() error {
+	flag := "--lost"
+	if c.Evict {
+		flag = "--evict"
+	}
+	allFlags := flag
+	if c.Off {
+		allFlags += " --off"
+	}
+
+	return &failure.Failure{
+		Code: failure.ExitUsage,
+		What: flag + " needs a confirmation",
+		Why:  "the node can never return, and data that only its disks have are lost",
+		Next: "blixard cluster remove " + allFlags + " -y " + c.Name + " confirms it in a script",
+	}
+}
+
+// printConsequences prints what a removal as lost does to a node, its VMs, and the keys and tokens that it has.
+func (c *removeCmd) printConsequences(s *session.Session, node *blixardv1.Node) error {
+	vms, err := vmsOn(s, node.GetName(), freshRead)
+	if err != nil {
+		return err
+	}
+
 	fmt.Fprintf(s.Err, "Node %s (%s) loses its vote and its name, and can only return as a new node.\nData that only its disks have are lost.\n",
-		c.Name, output.OneLine(n.GetStatus().GetAddress()))
+		c.Name, output.OneLine(node.GetStatus().GetAddress()))
 	if len(vms) > 0 {
 		fmt.Fprintf(s.Err, "VMs placed there: %s\n", strings.Join(vms, " "))
 		if !c.Off {
@@ -172,17 +211,13 @@ func (c *removeCmd) confirmLost(s *session.Session) (*blixardv1.Node, error) {
 		}
 		fmt.Fprint(s.Err, "VMs that stay on their host (on_host_loss: wait) remain stopped.\n")
 	}
-	if c.hasKeys {
-		fmt.Fprintf(s.Err, "%s is a server, or may have been one. The CA and secrets.key are replaced, all tokens are revoked,\n"+
-			"and each other user must trust the new CA.\n", c.Name)
-	} else if err := printTokensOf(s, c.Name, "are revoked, with all tokens that were created with them"); err != nil {
-		return nil, err
+
+	if !c.hasKeys {
+		return printTokensOf(s, c.Name, "are revoked, with all tokens that were created with them")
 	}
-	if !c.Off {
-		return n, s.Confirm(fmt.Sprintf("Remove %s as lost?", c.Name))
-	}
-	warnOff(s.Terminal, c.Name)
-	return n, s.Confirm(fmt.Sprintf("Confirm that the machine of %s is off, and remove the node?", c.Name))
+	fmt.Fprintf(s.Err, "%s is a server, or may have been one. The CA and secrets.key are replaced, all tokens are revoked,\n"+
+		"and each other user must trust the new CA.\n", c.Name)
+	return nil
 }
 
 // warnOff prints the risk of confirming that a machine is off.
@@ -199,22 +234,27 @@ func awaitUnreachable(s *session.Session, name string, wait bool) (*blixardv1.No
 	if err != nil {
 		return nil, err
 	}
-	p := s.NewProgress()
-	defer p.Clear()
 	maxWait := 4 * settings.GetRenew().AsDuration()
-	for start := time.Now(); ; {
-		n, err := getNode(s, name)
+
+	progress := s.NewProgress()
+	defer progress.Clear()
+	start := time.Now()
+	for {
+		node, err := getNode(s, name)
 		if err != nil {
 			return nil, err
 		}
-		phase := n.GetStatus().GetPhase()
-		if phase == blixardv1.NodePhase_NODE_PHASE_UNREACHABLE || phase == blixardv1.NodePhase_NODE_PHASE_LOST || !wait || time.Since(start) > maxWait {
-			return n, nil
+
+		phase := node.GetStatus().GetPhase()
+		if phase == blixardv1.NodePhase_NODE_PHASE_UNREACHABLE || phase == blixardv1.NodePhase_NODE_PHASE_LOST {
+			return node, nil
 		}
-		p.Set("%s responded a few seconds ago: waiting until it stops responding (%ds)", name, int(time.Since(start).Seconds()))
-		select {
-		case <-time.After(200 * time.Millisecond):
-		case <-s.Context().Done():
+		if !wait || time.Since(start) > maxWait {
+			return node, nil
+		}
+
+		progress.Set("%s responded a few seconds ago: waiting until it stops responding (%ds)", name, secondsSince(start))
+		if !pause(s, 200*time.Millisecond) {
 			return nil, s.Context().Err()
 		}
 	}
@@ -226,11 +266,15 @@ type nodeConfirmOffCmd struct {
 
 func (c *nodeConfirmOffCmd) Run(s *session.Session) error {
 	if !s.CanConfirm() {
-		return &failure.Failure{Code: failure.ExitUsage, What: "confirm-off needs a confirmation",
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "confirm-off needs a confirmation",
 			Why:  "if the machine is not off, VMs that still run there run twice",
-			Next: "check the machine; then blixard node confirm-off -y " + c.Name + " confirms it in a script"}
+			Next: "check the machine; then blixard node confirm-off -y " + c.Name + " confirms it in a script",
+		}
 	}
-	n, err := awaitUnreachable(s, c.Name, s.Flags.Wait)
+
+	node, err := awaitUnreachable(s, c.Name, s.Flags.Wait)
 	if err != nil {
 		return err
 	}
@@ -238,8 +282,13 @@ func (c *nodeConfirmOffCmd) Run(s *session.Session) error {
 	if err := s.Confirm(fmt.Sprintf("Is the machine of %s off?", c.Name)); err != nil {
 		return err
 	}
+
 	return changeNodes(s, []string{c.Name}, func(id, name string) (*blixardv1.Node, error) {
 		return s.API.Node.ConfirmNodeOff(s.Context(), &blixardv1.ConfirmNodeOffRequest{
-			RequestId: id, Name: name, Uid: n.GetUid(), UnreachableSince: n.GetStatus().GetUnreachableSince()})
+			RequestId:        id,
+			Name:             name,
+			Uid:              node.GetUid(),
+			UnreachableSince: node.GetStatus().GetUnreachableSince(),
+		})
 	})
 }

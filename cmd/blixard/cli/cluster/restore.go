@@ -32,17 +32,17 @@ func ContinueRestore(s *session.Session) error {
 	}
 
 	for {
-		r, err := GetRestore(s)
+		restore, err := GetRestore(s)
 		if err != nil {
 			return err
 		}
 
 		switch {
-		case !r.Reviewed:
+		case !restore.Reviewed:
 			err = askAboutAccess(s)
-		case !r.Confirmed:
-			err = askAboutMachines(s, r)
-		case len(r.WaitingVolumes) > 0:
+		case !restore.Confirmed:
+			err = askAboutMachines(s, restore)
+		case len(restore.WaitingVolumes) > 0:
 			err = askAboutDisks(s)
 		default:
 			return printProgress(s)
@@ -63,7 +63,12 @@ func ContinueRestore(s *session.Session) error {
 	}
 }
 
-var errPaused = &failure.Failure{Code: failure.ExitError, What: "the restore is not complete", Next: "'blixard cluster restore' continues it"}
+// errPaused means that the user has left the dialogue.
+var errPaused = &failure.Failure{
+	Code: failure.ExitError,
+	What: "the restore is not complete",
+	Next: "'blixard cluster restore' continues it",
+}
 
 // ask returns the words of an answer, or errPaused if the user leaves the dialogue.
 func ask(s *session.Session, question string) ([]string, error) {
@@ -76,35 +81,39 @@ func ask(s *session.Session, question string) ([]string, error) {
 
 func isAnswer(words []string, answer string) bool { return slices.Equal(words, []string{answer}) }
 
-var errUnknownAnswer = &failure.Failure{Code: failure.ExitUsage, What: "that is not one of the answers", Next: "'quit' leaves the dialogue"}
+var errUnknownAnswer = &failure.Failure{
+	Code: failure.ExitUsage,
+	What: "that is not one of the answers",
+	Next: "'quit' leaves the dialogue",
+}
 
 // printProgress prints the commands for the remaining steps of a restore.
 func printProgress(s *session.Session) error {
-	r, err := GetRestore(s)
+	restore, err := GetRestore(s)
 	if err != nil {
 		return err
 	}
 	if s.Format.IsData() {
-		return s.PrintData(r)
+		return s.PrintData(restore)
 	}
 
-	if IsComplete(r) {
+	if IsComplete(restore) {
 		fmt.Fprintln(s.Out, "The restore is complete. 'blixard vm list' shows the VMs. Take a new backup.")
-		printRemovals(s.Out, r)
+		printRemovals(s.Out, restore)
 		return nil
 	}
 
 	fmt.Fprintln(s.Out, "These steps remain. In a terminal on the restored server, 'blixard cluster restore' leads through them.")
-	if !r.Reviewed {
+	if !restore.Reviewed {
 		fmt.Fprint(s.Out, "Review the users, tokens and nodes, which have no access until then:\n  blixard --context local cluster review-access\n")
 	}
-	if !r.Confirmed {
+	if !restore.Confirmed {
 		if err := printRejoin(s, s.Out); err != nil {
 			return err
 		}
 		fmt.Fprint(s.Out, "Confirm that all other old machines are off. No VM of the backup starts earlier:\n  blixard cluster confirm-off\n")
 	}
-	if len(r.WaitingVolumes) > 0 {
+	if len(restore.WaitingVolumes) > 0 {
 		fmt.Fprint(s.Out, "Choose the data of the volumes that still wait:\n  blixard cluster accept-disks\n")
 	}
 	return nil

@@ -55,24 +55,42 @@ func askAboutAccess(s *session.Session) error {
 	words, err := ask(s, "Correct the list with 'remove USER', 'set-role USER ROLE', 'revoke TOKEN-ID' or 'evict NODE'.\n"+
 		"Type 'reviewed' if all of them may work again, or 'quit' to continue later.")
 	switch {
-	case err != nil || len(words) == 0:
+	case err != nil:
 		return err
+	case len(words) == 0:
+		return nil
 	case isAnswer(words, "reviewed"):
 		return reviewAccess(s)
-	case len(words) == 2 && words[0] == "remove":
-		return (&userRemoveCmd{Name: words[1]}).Run(s)
-	case len(words) == 3 && words[0] == "set-role":
-		return (&userSetRoleCmd{Name: words[1], Role: words[2]}).Run(s)
-	case len(words) == 2 && words[0] == "evict":
-		return (&removeCmd{Name: words[1], Evict: true}).Run(s)
-	case len(words) == 2 && words[0] == "revoke":
-		id, err := strconv.ParseUint(words[1], 10, 64)
-		if err != nil {
-			return failure.Usagef("%q is not the id of a token", words[1])
-		}
-		return (&tokenRevokeCmd{ID: id}).Run(s)
 	}
-	return errUnknownAnswer
+
+	correction, err := parseCorrection(words[0], words[1:])
+	if err != nil {
+		return err
+	}
+	return correction.Run(s)
+}
+
+// A correction is a command that the user can run during the review of the access.
+type correction interface {
+	Run(s *session.Session) error
+}
+
+func parseCorrection(verb string, args []string) (correction, error) {
+	switch {
+	case verb == "remove" && len(args) == 1:
+		return &userRemoveCmd{Name: args[0]}, nil
+	case verb == "set-role" && len(args) == 2:
+		return &userSetRoleCmd{Name: args[0], Role: args[1]}, nil
+	case verb == "evict" && len(args) == 1:
+		return &removeCmd{Name: args[0], Evict: true}, nil
+	case verb == "revoke" && len(args) == 1:
+		id, err := strconv.ParseUint(args[0], 10, 64)
+		if err != nil {
+			return nil, failure.Usagef("%q is not the id of a token", args[0])
+		}
+		return &tokenRevokeCmd{ID: id}, nil
+	}
+	return nil, errUnknownAnswer
 }
 
 // printAccess lists all who get access with the review.
@@ -85,7 +103,7 @@ func printAccess(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	nodes, err := s.ListNodes(false)
+	nodes, err := s.ListNodes(freshRead)
 	if err != nil {
 		return err
 	}
@@ -107,7 +125,7 @@ func printAccess(s *session.Session) error {
 	}
 
 	fmt.Fprintln(s.Err, "These get access again, even if it was revoked or lowered after the backup:")
-	return table.Print(s.Err, false)
+	return table.Print(s.Err, narrowTable)
 }
 
 func reviewAccess(s *session.Session) error {

@@ -20,36 +20,38 @@ type acceptDisksCmd struct {
 }
 
 func (c *acceptDisksCmd) Run(s *session.Session) error {
-	if c.From != "" && (c.All || len(c.Names) == 0) {
+	namesVolumes := len(c.Names) > 0 && !c.All
+	if c.From != "" && !namesVolumes {
 		return failure.Usagef("--from needs the names of volumes, and does not work with --all")
 	}
-	r, err := awaitReports(s)
+	restore, err := awaitReports(s)
 	if err != nil {
 		return err
 	}
 
-	if c.All || len(c.Names)+len(c.Empty) > 0 {
-		if err := c.accept(s, r.WaitingVolumes); err != nil {
+	hasChoices := c.All || len(c.Names) > 0 || len(c.Empty) > 0
+	if hasChoices {
+		if err := c.accept(s, restore.WaitingVolumes); err != nil {
 			return err
 		}
-		r, err = GetRestore(s)
+		restore, err = GetRestore(s)
 		if err != nil {
 			return err
 		}
 	}
-	if len(r.WaitingVolumes) == 0 {
+	if len(restore.WaitingVolumes) == 0 {
 		return printProgress(s)
 	}
 
-	if err := s.Print(r, waitingTable(r.WaitingVolumes)); err != nil {
+	if err := s.Print(restore, waitingTable(restore.WaitingVolumes)); err != nil {
 		return err
 	}
 
 	hasDisk := func(volume *blixardv1.WaitingVolume) bool { return newestDisk(volume, "") != nil }
 	switch {
-	case !r.Confirmed:
+	case !restore.Confirmed:
 		fmt.Fprintln(s.Err, "These volumes wait for 'blixard cluster confirm-off'.")
-	case slices.ContainsFunc(r.WaitingVolumes, hasDisk):
+	case slices.ContainsFunc(restore.WaitingVolumes, hasDisk):
 		fmt.Fprintln(s.Err, "These volumes wait. 'blixard cluster accept-disks --all' accepts the newest disks; names accept only some. "+
 			"'blixard cluster accept-disks --empty NAME' lets one begin without its data.")
 	default:
@@ -61,21 +63,29 @@ func (c *acceptDisksCmd) Run(s *session.Session) error {
 
 // askAboutDisks shows the volumes that wait, and takes one choice.
 func askAboutDisks(s *session.Session) error {
-	r, err := awaitReports(s)
-	if err != nil || len(r.WaitingVolumes) == 0 {
+	restore, err := awaitReports(s)
+	if err != nil {
 		return err
 	}
+	if len(restore.WaitingVolumes) == 0 {
+		return nil
+	}
+
 	fmt.Fprint(s.Err, "\nStep 4 of 4: disks\n")
-	if err := waitingTable(r.WaitingVolumes).Print(s.Err, false); err != nil {
+	if err := waitingTable(restore.WaitingVolumes).Print(s.Err, narrowTable); err != nil {
 		return err
 	}
 
 	words, err := ask(s, "Type 'all' or 'accept NAME...' to continue with the newest disks that were found, or 'empty NAME...' to give up the data.\n"+
 		"Press Enter to update the list, or type 'quit' to continue later.")
+	if err != nil {
+		return err
+	}
+
 	var c acceptDisksCmd
 	switch {
-	case err != nil || len(words) == 0:
-		return err
+	case len(words) == 0:
+		return nil
 	case isAnswer(words, "all"):
 		c.All = true
 	case words[0] == "accept":
@@ -85,15 +95,18 @@ func askAboutDisks(s *session.Session) error {
 	default:
 		return errUnknownAnswer
 	}
-	return c.accept(s, r.WaitingVolumes)
+	return c.accept(s, restore.WaitingVolumes)
 }
 
 // awaitReports returns the progress when each host that has rejoined has listed its disks, which may be the newest.
 func awaitReports(s *session.Session) (*blixardv1.Restore, error) {
 	get := func() (*blixardv1.Restore, error) { return GetRestore(s) }
-	r, err := get()
-	if err != nil || len(r.ReportingHosts) == 0 || !s.Flags.Wait {
-		return r, err
+	restore, err := get()
+	if err != nil {
+		return nil, err
+	}
+	if len(restore.ReportingHosts) == 0 || !s.Flags.Wait {
+		return restore, nil
 	}
 
 	hasAllReports := func(r *blixardv1.Restore) (string, bool, error) {
@@ -105,8 +118,11 @@ func awaitReports(s *session.Session) (*blixardv1.Restore, error) {
 // accept sends the choices, which name the files that the user has seen.
 func (c *acceptDisksCmd) accept(s *session.Session, waiting []*blixardv1.WaitingVolume) error {
 	choices, lines, err := c.choose(waiting)
-	if err != nil || len(choices) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(choices) == 0 {
+		return nil
 	}
 
 	fmt.Fprintln(s.Err, strings.Join(lines, "\n"))
@@ -159,7 +175,8 @@ func (c *acceptDisksCmd) choose(waiting []*blixardv1.WaitingVolume) (choices []*
 // newestDisk returns the newest complete disk on a host, or on any host if node is empty. The result may be nil.
 func newestDisk(volume *blixardv1.WaitingVolume, node string) *blixardv1.FoundDisk {
 	for _, disk := range volume.Found {
-		if !disk.Incomplete && (node == "" || disk.Node == node) {
+		isOnHost := node == "" || disk.Node == node
+		if isOnHost && !disk.Incomplete {
 			return disk
 		}
 	}
@@ -184,8 +201,13 @@ func waitingTable(waiting []*blixardv1.WaitingVolume) output.Table {
 			}
 		}
 
-		table.AddRow(volume.Name, volume.Name, cmp.Or(newest.GetNode(), "none found"), cmp.Or(output.Age(newest.GetWriteTime()), "-"),
-			cmp.Or(strings.Join(others, ", "), "-"), volume.Message)
+		table.AddRow(volume.Name,
+			volume.Name,
+			cmp.Or(newest.GetNode(), "none found"),
+			cmp.Or(output.Age(newest.GetWriteTime()), "-"),
+			cmp.Or(strings.Join(others, ", "), "-"),
+			volume.Message,
+		)
 	}
 	return table
 }

@@ -16,11 +16,11 @@ type confirmOffCmd struct {
 }
 
 func (c *confirmOffCmd) Run(s *session.Session) error {
-	r, err := GetRestore(s)
+	restore, err := GetRestore(s)
 	if err != nil {
 		return err
 	}
-	if r.Confirmed {
+	if restore.Confirmed {
 		fmt.Fprintln(s.Err, "The old machines were confirmed already, and nothing was changed.")
 		return printProgress(s)
 	}
@@ -28,7 +28,7 @@ func (c *confirmOffCmd) Run(s *session.Session) error {
 		return err
 	}
 
-	printOldMachines(s.Err, r)
+	printOldMachines(s.Err, restore)
 	if !s.CanConfirm() {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
@@ -41,23 +41,26 @@ func (c *confirmOffCmd) Run(s *session.Session) error {
 		return err
 	}
 
-	if err := confirmOldOff(s, r, c.NoOtherMachines); err != nil {
+	if err := confirmOldOff(s, restore, c.NoOtherMachines); err != nil {
 		return err
 	}
 	return printProgress(s)
 }
 
 // askAboutMachines shows the machines that have not rejoined, and takes the confirmation that they are off.
-func askAboutMachines(s *session.Session, r *blixardv1.Restore) error {
+func askAboutMachines(s *session.Session, restore *blixardv1.Restore) error {
 	fmt.Fprint(s.Err, "\nStep 3 of 4: machines\n")
 	if err := printRejoin(s, s.Err); err != nil {
 		return err
 	}
-	printOldMachines(s.Err, r)
+	printOldMachines(s.Err, restore)
 
 	words, err := ask(s, "Press Enter to update the list. Type 'off' if each of them has rejoined or stays off, or 'quit' to continue later.")
-	if err != nil || len(words) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(words) == 0 {
+		return nil
 	}
 	if !isAnswer(words, "off") {
 		return errUnknownAnswer
@@ -71,22 +74,23 @@ func askAboutMachines(s *session.Session, r *blixardv1.Restore) error {
 	if err != nil {
 		return err
 	}
-	if !isAnswer(words, "none") && !isAnswer(words, "maybe") {
+	noOtherMachines := isAnswer(words, "none")
+	if !noOtherMachines && !isAnswer(words, "maybe") {
 		return errUnknownAnswer
 	}
-	return confirmOldOff(s, r, isAnswer(words, "none"))
+	return confirmOldOff(s, restore, noOtherMachines)
 }
 
 // printRejoin prints how the machines of the old cluster return.
 func printRejoin(s *session.Session, w io.Writer) error {
-	c, err := getCluster(s)
+	cluster, err := getCluster(s)
 	if err != nil {
 		return err
 	}
 
 	address := ""
-	for _, server := range c.GetStatus().GetNodes() {
-		if server.Name == c.Status.Leader {
+	for _, server := range cluster.GetStatus().GetNodes() {
+		if server.Name == cluster.Status.Leader {
 			address = server.GetStatus().GetAddress()
 		}
 	}

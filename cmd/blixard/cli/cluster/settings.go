@@ -43,58 +43,92 @@ type SettingsFlags struct {
 // ToSettings returns the settings in the flags, which will override those in current. If the lease is
 // too short, the error suggests a valid command.
 func (f *SettingsFlags) ToSettings(command string, current *blixardv1.Settings) (*blixardv1.Settings, error) {
-	s := &blixardv1.Settings{BlockLan: f.BlockLAN}
-	draft.SetIfGiven(&s.CatchUpBytesPerSecond, (*uint64)(f.CatchUpRate))
-	if err := draft.CopiesFlag(&s.DefaultCopies, "--default-copies", f.DefaultCopies); err != nil {
+	settings := &blixardv1.Settings{BlockLan: f.BlockLAN}
+	draft.SetIfGiven(&settings.CatchUpBytesPerSecond, (*uint64)(f.CatchUpRate))
+	if f.UnprivilegedPortStart != nil {
+		// The flag 0 allows all ports, as in Linux. It is sent as 1, because 0 would leave the setting unchanged.
+		settings.UnprivilegedPortStart = uint32(max(*f.UnprivilegedPortStart, 1))
+	}
+
+	if err := draft.CopiesFlag(&settings.DefaultCopies, "--default-copies", f.DefaultCopies); err != nil {
 		return nil, err
 	}
-	if f.UnprivilegedPortStart != nil {
-		s.UnprivilegedPortStart = uint32(max(*f.UnprivilegedPortStart, 1)) // 0 allows all ports, as in Linux
+	if err := f.setDurations(settings); err != nil {
+		return nil, err
 	}
-	for _, given := range []struct {
-		flag   string
+	if err := setOvercommit(&settings.VcpuOvercommit, "--overcommit", f.Overcommit); err != nil {
+		return nil, err
+	}
+	if err := setOvercommit(&settings.DiskOvercommit, "--disk-overcommit", f.DiskOvercommit); err != nil {
+		return nil, err
+	}
+
+	if err := f.checkLease(command, current); err != nil {
+		return nil, err
+	}
+	return settings, nil
+}
+
+// setDurations copies the durations that are given. It rejects only those that are not positive, and
+// leaves their exact ranges to the server.
+func (f *SettingsFlags) setDurations(settings *blixardv1.Settings) error {
+	flags := []struct {
+		name   string
 		value  *time.Duration
 		field  **durationpb.Duration
 		bounds string
 	}{
-		{"--lease", f.Lease, &s.Lease, "1s to 1h"}, {"--renew", f.Renew, &s.Renew, "100ms to 1m"}, {"--long-lease", f.LongLease, &s.LongLease, "10s to 24h"},
-		{"--max-vm-lease", f.MaxVMLease, &s.MaxVmLease, "1s to 1h"}, {"--copy-absence", f.CopyAbsence, &s.CopyAbsence, "10s to 168h"},
-		{"--server-absence", f.ServerAbsence, &s.ServerAbsence, "10s to 168h"}, {"--verify-interval", f.VerifyInterval, &s.VerifyInterval, "10s to 1080h"},
-	} {
-		switch {
-		case given.value == nil:
-		case *given.value <= 0:
-			return nil, failure.Usagef("%s %s is out of range: want %s", given.flag, durationAsTyped(*given.value), given.bounds)
-		default:
-			*given.field = durationpb.New(*given.value)
-		}
+		{"--lease", f.Lease, &settings.Lease, "1s to 1h"},
+		{"--renew", f.Renew, &settings.Renew, "100ms to 1m"},
+		{"--long-lease", f.LongLease, &settings.LongLease, "10s to 24h"},
+		{"--max-vm-lease", f.MaxVMLease, &settings.MaxVmLease, "1s to 1h"},
+		{"--copy-absence", f.CopyAbsence, &settings.CopyAbsence, "10s to 168h"},
+		{"--server-absence", f.ServerAbsence, &settings.ServerAbsence, "10s to 168h"},
+		{"--verify-interval", f.VerifyInterval, &settings.VerifyInterval, "10s to 1080h"},
 	}
-	if f.Overcommit != nil {
-		s.VcpuOvercommit = *f.Overcommit
-		if !(s.VcpuOvercommit > 0) || math.IsInf(s.VcpuOvercommit, 0) {
-			return nil, failure.Usagef("--overcommit %v is out of range: want a number from 1 to 100", *f.Overcommit)
+
+	for _, flag := range flags {
+		if flag.value == nil {
+			continue
 		}
-	}
-	if f.DiskOvercommit != nil {
-		s.DiskOvercommit = *f.DiskOvercommit
-		if !(s.DiskOvercommit > 0) || math.IsInf(s.DiskOvercommit, 0) {
-			return nil, failure.Usagef("--disk-overcommit %v is out of range: want a number from 1 to 100", *f.DiskOvercommit)
+		if *flag.value <= 0 {
+			return failure.Usagef("%s %s is out of range: want %s", flag.name, durationAsTyped(*flag.value), flag.bounds)
 		}
+		*flag.field = durationpb.New(*flag.value)
 	}
+	return nil
+}
+
+// setOvercommit copies the value of a flag to field, if it is given.
+func setOvercommit(field *float64, flag string, value *float64) error {
+	if value == nil {
+		return nil
+	}
+	isFinite := !math.IsNaN(*value) && !math.IsInf(*value, 0)
+	if !isFinite || *value <= 0 {
+		return failure.Usagef("%s %v is out of range: want a number from 1 to 100", flag, *value)
+	}
+	*field = *value
+	return nil
+}
+
+// checkLease returns an error if the lease would be too short for the interval of renewals.
+func (f *SettingsFlags) checkLease(command string, current *blixardv1.Settings) error {
 	lease := current.GetLease().AsDuration()
 	renew := current.GetRenew().AsDuration()
-	if s.Lease != nil {
-		lease = s.Lease.AsDuration()
+	draft.SetIfGiven(&lease, f.Lease)
+	draft.SetIfGiven(&renew, f.Renew)
+	if lease >= 3*renew {
+		return nil
 	}
-	if s.Renew != nil {
-		renew = s.Renew.AsDuration()
+
+	suggestedRenew := lease / 5 // the ratio of the defaults
+	return &failure.Failure{
+		Code: failure.ExitUsage,
+		What: fmt.Sprintf("--lease %s is too short for --renew %s", lease, renew),
+		Why:  "a lease must be at least three times as long as the time between renewals, so that one lost message ends no VM",
+		Next: fmt.Sprintf("%s --lease %s --renew %s", command, lease, suggestedRenew),
 	}
-	if lease < 3*renew {
-		return nil, &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("--lease %s is too short for --renew %s", lease, renew),
-			Why:  "a lease must be at least three times as long as the time between renewals, so that one lost message ends no VM",
-			Next: fmt.Sprintf("%s --lease %s --renew %s", command, lease, lease/5)}
-	}
-	return s, nil
 }
 
 // durationAsTyped returns a duration as people type it: 0, not 0s.
@@ -121,8 +155,13 @@ type settingsSetCmd struct {
 
 func (c *settingsSetCmd) Run(s *session.Session) error {
 	if *c == (settingsSetCmd{}) {
-		return &failure.Failure{Code: failure.ExitUsage, What: "nothing to change", Next: "use flags such as --lease 30s, or --lease 6s --renew 1s"}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "nothing to change",
+			Next: "use flags such as --lease 30s, or --lease 6s --renew 1s",
+		}
 	}
+
 	old, err := getSettings(s)
 	if err != nil {
 		return err
@@ -131,12 +170,13 @@ func (c *settingsSetCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
+
 	return s.RunChange(func(id string) error {
-		r, err := s.API.Cluster.UpdateSettings(s.Context(), &blixardv1.UpdateSettingsRequest{RequestId: id, Settings: given})
+		updated, err := s.API.Cluster.UpdateSettings(s.Context(), &blixardv1.UpdateSettingsRequest{RequestId: id, Settings: given})
 		if err != nil {
 			return err
 		}
-		return showSettings(s, r)
+		return showSettings(s, updated)
 	})
 }
 
@@ -144,26 +184,30 @@ func getSettings(s *session.Session) (*blixardv1.Settings, error) {
 	return s.API.Cluster.GetSettings(s.Context(), &blixardv1.GetSettingsRequest{})
 }
 
-func showSettings(s *session.Session, m *blixardv1.Settings) error {
-	t := output.Table{Head: []string{"SETTING", "VALUE", "MEANS"}}
-	row := func(name, value, means string) { t.Rows = append(t.Rows, []string{name, value, means}) }
+func showSettings(s *session.Session, settings *blixardv1.Settings) error {
+	table := output.Table{Head: []string{"SETTING", "VALUE", "MEANS"}}
+	row := func(name, value, means string) { table.Rows = append(table.Rows, []string{name, value, means}) }
 	text := func(d *durationpb.Duration) string { return d.AsDuration().Round(100 * time.Millisecond).String() }
-	row("renew", text(m.GetRenew()), "how often hosts renew their leases")
-	row("lease", text(m.GetLease()), "for VMs that are replaced; after the loss of a host, they run elsewhere within "+text(m.GetReplaceTime()))
-	row("long lease", text(m.GetLongLease()), "for VMs that stay on their host; they have certainly ended after "+text(m.GetEndTime()))
-	row("max VM lease", text(m.GetMaxVmLease()), "the longest lease that a VM may set")
-	row("kill time", text(m.GetKillTime()), "the longest time that a guest runs after a SIGKILL")
-	row("clock drift", fmt.Sprintf("%.3g%%", m.GetClockDriftPercent()), "the largest error of a host's clock")
-	row("overcommit", fmt.Sprintf("%.3g", m.GetVcpuOvercommit()), "vCPUs for each physical CPU")
-	row("disk-overcommit", fmt.Sprintf("%.3g", m.GetDiskOvercommit()), "GiB of writable layers and volumes for each GiB of disk")
-	row("block-lan", fmt.Sprint(m.GetBlockLan()), "whether guests are kept from private addresses and the subnets of the hosts")
-	row("unprivileged-port-start", fmt.Sprint(m.GetUnprivilegedPortStart()), "the lowest port that users other than admins may publish")
-	row("server-absence", text(m.GetServerAbsence()), "how long a voter may be absent before a standby server takes its vote")
-	row("default-copies", fmt.Sprint(m.GetDefaultCopies()), "copies of the disks of new VMs that can have copies")
-	row("copy-absence", text(m.GetCopyAbsence()), "how long a copy of a disk may be absent before it is replaced")
-	row("verify-interval", text(m.GetVerifyInterval()), "how often the copies of a disk are compared")
-	row("catch-up-rate", output.Size(m.GetCatchUpBytesPerSecond()), "data that is sent each second to bring one copy up to date")
-	row("request memory", text(m.GetRequestMemory()), "how long a repeated request gets the first answer")
-	row("level", fmt.Sprint(m.GetLevel()), "the features that all members support")
-	return s.Print(m, t)
+
+	row("renew", text(settings.GetRenew()), "how often hosts renew their leases")
+	row("lease", text(settings.GetLease()), "for VMs that are replaced; after the loss of a host, they run elsewhere within "+text(settings.GetReplaceTime()))
+	row("long lease", text(settings.GetLongLease()), "for VMs that stay on their host; they have certainly ended after "+text(settings.GetEndTime()))
+	row("max VM lease", text(settings.GetMaxVmLease()), "the longest lease that a VM may set")
+	row("kill time", text(settings.GetKillTime()), "the longest time that a guest runs after a SIGKILL")
+	row("clock drift", fmt.Sprintf("%.3g%%", settings.GetClockDriftPercent()), "the largest error of a host's clock")
+
+	row("overcommit", fmt.Sprintf("%.3g", settings.GetVcpuOvercommit()), "vCPUs for each physical CPU")
+	row("disk-overcommit", fmt.Sprintf("%.3g", settings.GetDiskOvercommit()), "GiB of writable layers and volumes for each GiB of disk")
+	row("block-lan", fmt.Sprint(settings.GetBlockLan()), "whether guests are kept from private addresses and the subnets of the hosts")
+	row("unprivileged-port-start", fmt.Sprint(settings.GetUnprivilegedPortStart()), "the lowest port that users other than admins may publish")
+
+	row("server-absence", text(settings.GetServerAbsence()), "how long a voter may be absent before a standby server takes its vote")
+	row("default-copies", fmt.Sprint(settings.GetDefaultCopies()), "copies of the disks of new VMs that can have copies")
+	row("copy-absence", text(settings.GetCopyAbsence()), "how long a copy of a disk may be absent before it is replaced")
+	row("verify-interval", text(settings.GetVerifyInterval()), "how often the copies of a disk are compared")
+	row("catch-up-rate", output.Size(settings.GetCatchUpBytesPerSecond()), "data that is sent each second to bring one copy up to date")
+
+	row("request memory", text(settings.GetRequestMemory()), "how long a repeated request gets the first answer")
+	row("level", fmt.Sprint(settings.GetLevel()), "the features that all members support")
+	return s.Print(settings, table)
 }

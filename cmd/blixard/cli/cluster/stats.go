@@ -20,67 +20,120 @@ type nodeStatsCmd struct {
 }
 
 func (c *nodeStatsCmd) Run(s *session.Session) error {
-	var nodes []*blixardv1.Node
-	return session.ShowStats(s, c.Interval, c.NoStream, func() (*blixardv1.ListVMStatsResponse, error) {
-		r, err := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
-			return s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageToken: token, Stale: true})
-		})
+	var hosts []*blixardv1.Node // of the last poll
+	poll := func() (*blixardv1.ListVMStatsResponse, error) {
+		current, err := c.listHosts(s)
 		if err != nil {
 			return nil, err
 		}
-		nodes = slices.DeleteFunc(r.GetNodes(), func(n *blixardv1.Node) bool {
-			return !n.GetStatus().GetHost() || len(c.Names) > 0 && !slices.Contains(c.Names, n.GetName())
-		})
-		for _, name := range c.Names {
-			if !slices.ContainsFunc(nodes, func(n *blixardv1.Node) bool { return n.GetName() == name }) {
-				return nil, &failure.Failure{
-					Code: failure.ExitNotFound,
-					What: fmt.Sprintf("found no host named %q", name),
-					Next: "'blixard node list' shows the nodes",
-				}
-			}
-		}
-		stats, err := s.API.Guest.ListVMStats(s.Context(), &blixardv1.ListVMStatsRequest{})
-		if err != nil {
-			return nil, err
-		}
-		stats.Vms = slices.DeleteFunc(stats.GetVms(), func(v *blixardv1.VMStats) bool {
-			return !slices.ContainsFunc(nodes, func(n *blixardv1.Node) bool { return n.GetName() == v.GetNode() })
-		})
-		return stats, nil
-	}, func(last, now *blixardv1.ListVMStatsResponse) output.Table { return nodeStatsTable(nodes, last, now) })
+		hosts = current
+		return listStatsOn(s, hosts)
+	}
+
+	table := func(before, now *blixardv1.ListVMStatsResponse) output.Table {
+		return nodeStatsTable(hosts, before, now)
+	}
+	return session.ShowStats(s, c.Interval, c.NoStream, poll, table)
 }
 
-// nodeStatsTable sums the usage of the VMs on each host.
-func nodeStatsTable(nodes []*blixardv1.Node, before, now *blixardv1.ListVMStatsResponse) output.Table {
-	old := map[string]*blixardv1.VMStats{}
-	for _, v := range before.GetVms() {
-		old[v.GetUid()+" "+v.GetNode()] = v
+// listHosts returns the named hosts, or all hosts without names.
+func (c *nodeStatsCmd) listHosts(s *session.Session) ([]*blixardv1.Node, error) {
+	all, err := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
+		return s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageToken: token, Stale: true})
+	})
+	if err != nil {
+		return nil, err
 	}
-	t := output.Table{Head: []string{"NAME", "VMS", "CPU", "OF", "MEMORY", "OF", "RECV/S", "SENT/S"}}
-	for _, n := range nodes {
-		vms := 0
-		cpu := 0.0
-		memory := uint64(0)
-		received := 0.0
-		sent := 0.0
-		for _, v := range now.GetVms() {
-			if v.GetNode() != n.GetName() {
-				continue
+
+	var hosts []*blixardv1.Node
+	for _, node := range all.GetNodes() {
+		isSelected := len(c.Names) == 0 || slices.Contains(c.Names, node.GetName())
+		if isSelected && node.GetStatus().GetHost() {
+			hosts = append(hosts, node)
+		}
+	}
+
+	found := session.Names(hosts)
+	for _, name := range c.Names {
+		if !slices.Contains(found, name) {
+			return nil, &failure.Failure{
+				Code: failure.ExitNotFound,
+				What: fmt.Sprintf("found no host named %q", name),
+				Next: "'blixard node list' shows the nodes",
 			}
-			o := old[v.GetUid()+" "+v.GetNode()]
-			vms++
-			cpu += vmview.RatePerSecond(o, v, vmview.CPUNanoseconds) / 1e7
-			memory += v.GetMemoryUsedBytes()
-			received += vmview.RatePerSecond(o, v, (*blixardv1.VMStats).GetNetworkReceivedBytes)
-			sent += vmview.RatePerSecond(o, v, (*blixardv1.VMStats).GetNetworkSentBytes)
 		}
-		row := []string{n.GetName(), fmt.Sprint(vms), fmt.Sprintf("%.1f%%", cpu), fmt.Sprintf("%d%%", 100*n.GetStatus().GetCapacity().GetVcpus()),
-			output.Bytes(memory), output.Size(n.GetStatus().GetCapacity().GetMemoryBytes()), output.Bytes(uint64(received)), output.Bytes(uint64(sent))}
-		if slices.Contains(now.GetUnreachableNodes(), n.GetName()) {
-			row = []string{n.GetName(), "no answer", "", "", "", "", "", ""}
-		}
-		t.AddRow(n.GetName(), row...)
 	}
-	return t
+	return hosts, nil
+}
+
+// listStatsOn returns the usage of the VMs on some hosts.
+func listStatsOn(s *session.Session, hosts []*blixardv1.Node) (*blixardv1.ListVMStatsResponse, error) {
+	stats, err := s.API.Guest.ListVMStats(s.Context(), &blixardv1.ListVMStatsRequest{})
+	if err != nil {
+		return nil, err
+	}
+
+	names := session.Names(hosts)
+	stats.Vms = slices.DeleteFunc(stats.GetVms(), func(vm *blixardv1.VMStats) bool { return !slices.Contains(names, vm.GetNode()) })
+	return stats, nil
+}
+
+// hostUsage is the sum of what the VMs on one host use.
+type hostUsage struct {
+	vms               int
+	cpuPercent        float64 // of one CPU
+	memoryBytes       uint64
+	receivedPerSecond float64 // bytes
+	sentPerSecond     float64 // bytes
+}
+
+// usageByHost sums the usage of the VMs on each host, with the rates between two polls.
+func usageByHost(before, now *blixardv1.ListVMStatsResponse) map[string]hostUsage {
+	// The counters of a VM are compared only with those from the same host.
+	type instance struct{ uid, node string }
+	earlier := map[instance]*blixardv1.VMStats{}
+	for _, vm := range before.GetVms() {
+		earlier[instance{vm.GetUid(), vm.GetNode()}] = vm
+	}
+
+	const nanosecondsPerPercent = 1e9 / 100
+	usages := map[string]hostUsage{}
+	for _, vm := range now.GetVms() {
+		old := earlier[instance{vm.GetUid(), vm.GetNode()}]
+		usage := usages[vm.GetNode()]
+		usage.vms++
+		usage.cpuPercent += vmview.RatePerSecond(old, vm, vmview.CPUNanoseconds) / nanosecondsPerPercent
+		usage.memoryBytes += vm.GetMemoryUsedBytes()
+		usage.receivedPerSecond += vmview.RatePerSecond(old, vm, (*blixardv1.VMStats).GetNetworkReceivedBytes)
+		usage.sentPerSecond += vmview.RatePerSecond(old, vm, (*blixardv1.VMStats).GetNetworkSentBytes)
+		usages[vm.GetNode()] = usage
+	}
+	return usages
+}
+
+// nodeStatsTable shows the usage and the capacity of each host.
+func nodeStatsTable(hosts []*blixardv1.Node, before, now *blixardv1.ListVMStatsResponse) output.Table {
+	usages := usageByHost(before, now)
+	table := output.Table{Head: []string{"NAME", "VMS", "CPU", "OF", "MEMORY", "OF", "RECV/S", "SENT/S"}}
+	for _, host := range hosts {
+		name := host.GetName()
+		if slices.Contains(now.GetUnreachableNodes(), name) {
+			table.AddRow(name, name, "no answer", "", "", "", "", "", "")
+			continue
+		}
+
+		usage := usages[name]
+		capacity := host.GetStatus().GetCapacity()
+		table.AddRow(name,
+			name,
+			fmt.Sprint(usage.vms),
+			fmt.Sprintf("%.1f%%", usage.cpuPercent),
+			fmt.Sprintf("%d%%", 100*capacity.GetVcpus()),
+			output.Bytes(usage.memoryBytes),
+			output.Size(capacity.GetMemoryBytes()),
+			output.Bytes(uint64(usage.receivedPerSecond)),
+			output.Bytes(uint64(usage.sentPerSecond)),
+		)
+	}
+	return table
 }

@@ -28,19 +28,21 @@ type TokenCmd struct {
 }
 
 // printToken creates a token, and prints it after a command. Standard output has only that line.
-func printToken(s *session.Session, m *blixardv1.CreateTokenRequest, intro, command string) error {
-	r, err := s.API.Access.CreateToken(s.Context(), m)
+func printToken(s *session.Session, request *blixardv1.CreateTokenRequest, intro, command string) error {
+	created, err := s.API.Access.CreateToken(s.Context(), request)
 	if err != nil {
 		return err
 	}
-	if token, err := mtls.ParseToken(r.Secret); err == nil && client.IsLoopback(token.Addresses[0]) {
+
+	if token, err := mtls.ParseToken(created.Secret); err == nil && client.IsLoopback(token.Addresses[0]) {
 		fmt.Fprintf(s.Err, "Only this machine reaches %s. For other machines, restart the node with --listen HOST:PORT.\n", token.Addresses[0])
 	}
-	if r.NodeRole == blixardv1.NodeRole_NODE_ROLE_STANDBY {
-		printStandbyNote(s, m.NodeRole)
+	if created.NodeRole == blixardv1.NodeRole_NODE_ROLE_STANDBY {
+		printStandbyNote(s, request.NodeRole)
 	}
-	fmt.Fprintf(s.Err, "The token is valid until %s. %s\n", output.Date(r.ExpireTime), intro)
-	return s.PrintText(r, r.Secret, command+r.Secret+"\n")
+
+	fmt.Fprintf(s.Err, "The token is valid until %s. %s\n", output.Date(created.ExpireTime), intro)
+	return s.PrintText(created, created.Secret, command+created.Secret+"\n")
 }
 
 type tokenCreateCmd struct {
@@ -51,30 +53,42 @@ type tokenCreateCmd struct {
 }
 
 func (c *tokenCreateCmd) Run(s *session.Session) error {
-	return printToken(s, &blixardv1.CreateTokenRequest{
-		Kind: blixardv1.TokenKind_TOKEN_KIND_API, Name: c.Name, Role: parseRole(c.Role), Lifetime: durationpb.New(c.TTL), Advertise: c.Advertise,
-	}, "Put it into BLIXARD_TOKEN; it can't be shown again.", "")
+	request := &blixardv1.CreateTokenRequest{
+		Kind:      blixardv1.TokenKind_TOKEN_KIND_API,
+		Name:      c.Name,
+		Role:      parseRole(c.Role),
+		Lifetime:  durationpb.New(c.TTL),
+		Advertise: c.Advertise,
+	}
+	return printToken(s, request, "Put it into BLIXARD_TOKEN; it can't be shown again.", "")
 }
 
 type tokenListCmd struct{}
 
 func (c *tokenListCmd) Run(s *session.Session) error {
-	r, err := s.API.Access.ListTokens(s.Context(), &blixardv1.ListTokensRequest{})
+	all, err := s.API.Access.ListTokens(s.Context(), &blixardv1.ListTokensRequest{})
 	if err != nil {
 		return err
 	}
-	tab := output.Table{Head: []string{"ID", "KIND", "NAME", "ROLE", "EXPIRES", "CREATOR"}}
-	for _, t := range r.Tokens {
-		id := fmt.Sprint(t.Id)
-		role := RoleText(t.Role)
-		if t.Kind == blixardv1.TokenKind_TOKEN_KIND_NODE {
-			if role = "auto"; t.NodeRole != 0 {
-				role = output.KebabCase(t.NodeRole.String(), "NODE_ROLE_")
-			}
-		}
-		tab.AddRow(id, id, output.KebabCase(t.Kind.String(), "TOKEN_KIND_"), cmp.Or(t.Name, "-"), role, output.Date(t.ExpireTime), t.Creator)
+
+	table := output.Table{Head: []string{"ID", "KIND", "NAME", "ROLE", "EXPIRES", "CREATOR"}}
+	for _, token := range all.Tokens {
+		id := fmt.Sprint(token.Id)
+		kind := output.KebabCase(token.Kind.String(), "TOKEN_KIND_")
+		table.AddRow(id, id, kind, cmp.Or(token.Name, "-"), tokenRoleText(token), output.Date(token.ExpireTime), token.Creator)
 	}
-	return s.Print(r, tab)
+	return s.Print(all, table)
+}
+
+// tokenRoleText returns the role that a token gives to its user or node.
+func tokenRoleText(token *blixardv1.Token) string {
+	switch {
+	case token.Kind != blixardv1.TokenKind_TOKEN_KIND_NODE:
+		return RoleText(token.Role)
+	case token.NodeRole == blixardv1.NodeRole_NODE_ROLE_UNSPECIFIED:
+		return "auto"
+	}
+	return output.KebabCase(token.NodeRole.String(), "NODE_ROLE_")
 }
 
 type tokenRevokeCmd struct {
@@ -100,25 +114,46 @@ const (
 // ReadToken returns the token in an argument, or in standard input for "-". Both may have the whole
 // line of the invitation, which must then be one for command.
 func ReadToken(t *output.Terminal, arg, command string) (*mtls.Token, error) {
+	line := arg
 	if arg == "-" {
-		lines := bufio.NewScanner(io.LimitReader(t.In, 1<<16))
-		for !strings.Contains(arg, mtls.TokenPrefix) && lines.Scan() { // 'ssh -t' and 2>&1 add other lines
-			arg = lines.Text()
+		// 'ssh -t' and 2>&1 add other lines.
+		const maxInputBytes = 64 << 10
+		lines := bufio.NewScanner(io.LimitReader(t.In, maxInputBytes))
+		for !strings.Contains(line, mtls.TokenPrefix) && lines.Scan() {
+			line = lines.Text()
 		}
 	}
+
 	for _, other := range []string{JoinCommand, loginCommand} {
-		if other != command && strings.Contains(arg, other+" "+mtls.TokenPrefix) {
-			return nil, &failure.Failure{Code: failure.ExitUsage, What: "the invitation is not for '" + command + "'", Next: "pass it to '" + other + "'"}
+		if other != command && strings.Contains(line, other+" "+mtls.TokenPrefix) {
+			return nil, &failure.Failure{
+				Code: failure.ExitUsage,
+				What: "the invitation is not for '" + command + "'",
+				Next: "pass it to '" + other + "'",
+			}
 		}
 	}
-	if at := strings.Index(arg, mtls.TokenPrefix); at >= 0 {
-		arg, _, _ = strings.Cut(strings.Fields(arg[at:])[0], `"`) // -o json has quotes
-	}
-	token, err := mtls.ParseToken(arg)
+
+	token, err := mtls.ParseToken(extractToken(line))
 	if err != nil {
-		return nil, &failure.Failure{Code: failure.ExitUsage, What: err.Error(), Next: "copy the whole line of the invitation, without line breaks"}
+		return nil, &failure.Failure{
+			Code: failure.ExitUsage,
+			What: err.Error(),
+			Next: "copy the whole line of the invitation, without line breaks",
+		}
 	}
 	return token, nil
+}
+
+// extractToken returns the token in a line, or the whole line if it has none.
+func extractToken(line string) string {
+	start := strings.Index(line, mtls.TokenPrefix)
+	if start < 0 {
+		return line
+	}
+	word := strings.Fields(line[start:])[0]
+	token, _, _ := strings.Cut(word, `"`) // -o json has quotes
+	return token
 }
 
 // AdviseInvitation names the command that replaces an invitation which a cluster has rejected.

@@ -29,24 +29,31 @@ type userInviteCmd struct {
 }
 
 func (c *userInviteCmd) Run(s *session.Session) error {
-	r, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
+	all, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
 	if err != nil {
 		return err
 	}
+
 	role := blixardv1.Role_ROLE_VIEWER
 	note := ""
-	for _, u := range r.Users {
-		if u.Name == c.Name {
-			role = u.Role
-			note = "The user exists: the login replaces the key, and keeps the role " + RoleText(u.Role) + ". "
+	for _, user := range all.Users {
+		if user.Name == c.Name {
+			role = user.Role
+			note = "The user exists: the login replaces the key, and keeps the role " + RoleText(user.Role) + ". "
 		}
 	}
 	if c.Role != nil {
 		role = parseRole(*c.Role)
 	}
-	return printToken(s, &blixardv1.CreateTokenRequest{
-		Kind: blixardv1.TokenKind_TOKEN_KIND_USER, Name: c.Name, Role: role, Lifetime: durationpb.New(c.TTL), Advertise: c.Advertise,
-	}, note+"Send this line to "+c.Name+", who can use it once:", loginCommand+" ")
+
+	request := &blixardv1.CreateTokenRequest{
+		Kind:      blixardv1.TokenKind_TOKEN_KIND_USER,
+		Name:      c.Name,
+		Role:      role,
+		Lifetime:  durationpb.New(c.TTL),
+		Advertise: c.Advertise,
+	}
+	return printToken(s, request, note+"Send this line to "+c.Name+", who can use it once:", loginCommand+" ")
 }
 
 type userListCmd struct{}

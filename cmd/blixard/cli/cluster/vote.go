@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -20,18 +18,19 @@ type nodePromoteCmd struct {
 }
 
 func (c *nodePromoteCmd) Run(s *session.Session) error {
-	n, err := getNode(s, c.Name)
+	node, err := getNode(s, c.Name)
 	if err != nil {
 		return err
 	}
-	if !n.GetStatus().GetServer() {
-		err := s.Confirm(fmt.Sprintf("Make %s a server? A server has the keys and secrets of the cluster, and stays a server until it is removed.", c.Name))
-		if err != nil {
+	if !node.GetStatus().GetServer() {
+		question := fmt.Sprintf("Make %s a server? A server has the keys and secrets of the cluster, and stays a server until it is removed.", c.Name)
+		if err := s.Confirm(question); err != nil {
 			return err
 		}
 	}
-	return changeVote(s, true, func(id string) (*blixardv1.Node, error) {
-		return s.API.Node.PromoteNode(s.Context(), &blixardv1.PromoteNodeRequest{RequestId: id, Name: c.Name, Uid: n.GetUid()})
+
+	return changeVote(s, promotion, func(id string) (*blixardv1.Node, error) {
+		return s.API.Node.PromoteNode(s.Context(), &blixardv1.PromoteNodeRequest{RequestId: id, Name: c.Name, Uid: node.GetUid()})
 	})
 }
 
@@ -40,69 +39,100 @@ type nodeDemoteCmd struct {
 }
 
 func (c *nodeDemoteCmd) Run(s *session.Session) error {
-	err := changeVote(s, false, func(id string) (*blixardv1.Node, error) {
+	err := changeVote(s, demotion, func(id string) (*blixardv1.Node, error) {
 		return s.API.Node.DemoteNode(s.Context(), &blixardv1.DemoteNodeRequest{RequestId: id, Name: c.Name})
 	})
-	if err == nil && s.Format.IsTable() {
+	if err != nil {
+		return err
+	}
+
+	if s.Format.IsTable() {
 		fmt.Fprintf(s.Err, "%s still has the keys of the cluster. If you don't trust it: blixard cluster remove --evict %[1]s\n", c.Name)
 	}
-	return err
+	return nil
+}
+
+// A voteChange is a promotion or a demotion. Its value is the verb for messages.
+type voteChange string
+
+const (
+	promotion voteChange = "promote"
+	demotion  voteChange = "demote"
+)
+
+// isDone reports whether a node votes, or no longer votes, as the change requires.
+func (c voteChange) isDone(node *blixardv1.Node) bool {
+	if c == promotion {
+		return node.GetStatus().GetVoter()
+	}
+	return !node.GetStatus().GetVoter()
+}
+
+// isReversed reports whether the spec of a node asks for the opposite change.
+func (c voteChange) isReversed(node *blixardv1.Node) bool {
+	if c == promotion {
+		return node.GetSpec().GetDemoted()
+	}
+	return !node.GetSpec().GetDemoted()
 }
 
 // changeVote requests a promotion or demotion, waits for it, and prints the node and what the cluster now survives.
-func changeVote(s *session.Session, vote bool, request func(id string) (*blixardv1.Node, error)) error {
+func changeVote(s *session.Session, change voteChange, request func(id string) (*blixardv1.Node, error)) error {
 	return s.RunChange(func(id string) error {
-		n, err := request(id)
-		if err == nil && s.Flags.Wait {
-			n, err = awaitVote(s, n, vote)
-		}
+		node, err := request(id)
 		if err != nil {
 			return err
 		}
-		tab := nodeTable(n)
-		if m, err := getCluster(s); err == nil && s.Flags.Wait && m.GetRevision() >= n.GetRevision() {
-			tab.Notes = append(tab.Notes, output.OneLine(m.GetStatus().GetMessage()))
+		if s.Flags.Wait {
+			node, err = awaitVote(s, node, change)
+			if err != nil {
+				return err
+			}
 		}
-		return s.Print(n, tab)
+
+		// The note is optional, and would be wrong from a server that has not seen the change.
+		table := nodeTable(node)
+		cluster, err := getCluster(s)
+		hasSeenChange := err == nil && cluster.GetRevision() >= node.GetRevision()
+		if s.Flags.Wait && hasSeenChange {
+			table.Notes = append(table.Notes, output.OneLine(cluster.GetStatus().GetMessage()))
+		}
+		return s.Print(node, table)
 	})
 }
 
 // awaitVote returns a node once it votes, or once it no longer does.
-func awaitVote(s *session.Session, n *blixardv1.Node, vote bool) (*blixardv1.Node, error) {
-	name := n.GetName()
-	uid := n.GetUid()
-	verb := "demote"
-	if vote {
-		verb = "promote"
+func awaitVote(s *session.Session, node *blixardv1.Node, change voteChange) (*blixardv1.Node, error) {
+	action := fmt.Sprintf("%s %s", change, node.GetName())
+	superseded := &failure.Failure{
+		Code: failure.ExitConflict,
+		What: action + ": not done",
+		Why:  "another request has changed or removed the node",
+		Next: "blixard events",
 	}
-	p := s.NewProgress()
-	defer p.Clear()
-	for start := time.Now(); ; {
-		// Calls fail while the leader changes, and while a promoted host restarts its node.
-		ctx, cancel := context.WithTimeout(s.Context(), 2*time.Second)
-		now, err := s.API.Node.GetNode(ctx, &blixardv1.GetNodeRequest{Name: name})
-		cancel()
+
+	progress := s.NewProgress()
+	defer progress.Clear()
+	start := time.Now()
+	for {
+		current, err := pollNode(s, node.GetName())
 		switch {
-		case connect.CodeOf(err) == connect.CodeNotFound, err == nil && (now.GetUid() != uid || now.GetSpec().GetDemoted() == vote):
-			return nil, &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("%s %s: not done", verb, name),
-				Why: "another request has changed or removed the node", Next: "blixard events"}
-		case err == nil && now.GetStatus().GetVoter() == vote:
-			return now, nil
-		case err == nil:
-			n = now
+		case connect.CodeOf(err) == connect.CodeNotFound:
+			return nil, superseded
+		case err != nil:
+		// Calls fail while the leader changes, and while a promoted host restarts its node.
+		case current.GetUid() != node.GetUid() || change.isReversed(current):
+			return nil, superseded
+		case change.isDone(current):
+			return current, nil
+		default:
+			node = current
 		}
-		why := cmp.Or(n.GetStatus().GetVoteMessage(), "a majority of the servers must agree")
-		p.Set("%s (%ds)", why, int(time.Since(start).Seconds()))
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-s.Context().Done():
-			f := &failure.Failure{Code: failure.ExitTimeout,
-				What: fmt.Sprintf("%s %s: not done within %s; the cluster continues", verb, name, s.TimeLimit()), Why: why, Next: "blixard cluster status"}
-			if errors.Is(s.Context().Err(), context.Canceled) {
-				f.Code = failure.ExitInterrupted
-				f.What = fmt.Sprintf("%s %s: interrupted; the cluster continues", verb, name)
-			}
-			return nil, f
+
+		why := cmp.Or(node.GetStatus().GetVoteMessage(), "a majority of the servers must agree")
+		progress.Set("%s (%ds)", why, secondsSince(start))
+		if !pause(s, pollInterval) {
+			return nil, unfinishedChange(s, action, why)
 		}
 	}
 }
@@ -110,13 +140,15 @@ func awaitVote(s *session.Session, n *blixardv1.Node, vote bool) (*blixardv1.Nod
 // printStandbyNote explains an invitation for a standby server. asked is the role that the user has chosen.
 func printStandbyNote(s *session.Session, asked blixardv1.NodeRole) {
 	subject := "The machine"
-	absence := "too long"
 	if asked != blixardv1.NodeRole_NODE_ROLE_STANDBY {
 		subject = "A voter is lost, so the machine"
 	}
+
+	absence := "too long"
 	if settings, err := getSettings(s); err == nil {
 		absence = settings.GetServerAbsence().AsDuration().String()
 	}
+
 	fmt.Fprintf(s.Err, "%s joins as a server without a vote. It votes when a voter is removed, or has been absent for %s.\n"+
 		"A server has the keys of the cluster. To add only a host: blixard node invite --role host\n", subject, absence)
 }

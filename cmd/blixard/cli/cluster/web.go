@@ -12,7 +12,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/deploy"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client/web"
 )
 
@@ -25,27 +24,43 @@ type WebCmd struct {
 func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Opener) error {
 	page, ok := web.EmbeddedPage()
 	if !ok {
-		return &failure.Failure{Code: failure.ExitError, What: "this program was built without the web console",
-			Why: "only scripts/build builds the page, and it requires Node.js", Next: "run 'scripts/setup --node && scripts/build' in Blixard's source"}
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "this program was built without the web console",
+			Why:  "only scripts/build builds the page, and it requires Node.js",
+			Next: "run 'scripts/setup --node && scripts/build' in Blixard's source",
+		}
 	}
 	if flags.RequestID != "" || !flags.Wait {
 		return failure.Usagef("the console makes many changes, so it supports neither --request-id nor --no-wait")
 	}
-	config := web.Config{Page: page, Flags: clusterFlags(flags)} // open adds the default servers to the flags
+
+	// The flags are read first, because open adds the default servers to them.
+	config := web.Config{Page: page, Flags: clusterFlags(flags)}
 	s, err := open()
 	if err != nil {
 		return err
 	}
-	if _, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true}); err != nil {
+	if _, err := getCluster(s); err != nil {
 		return err
 	}
+	return c.serve(ctx, s, config)
+}
+
+// serve completes config, lets one browser log in, and serves the console until ctx ends.
+func (c *WebCmd) serve(ctx context.Context, s *session.Session, config web.Config) error {
 	listener, err := net.Listen("tcp4", fmt.Sprint("127.0.0.1:", c.Port))
 	if err != nil {
-		return &failure.Failure{Code: failure.ExitError, What: "cannot open the port of the console", Why: err.Error(), Next: "choose another --port"}
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "cannot open the port of the console",
+			Why:  err.Error(),
+			Next: "choose another --port",
+		}
 	}
 	defer listener.Close()
 
-	var login loginFile
+	var login loginFile // is written below, because it needs the URL
 	config.Client = s.Client
 	config.Deployer = deploy.PastedDeployer{Session: s}
 	config.Address = strings.TrimSuffix(listener.Addr().String(), ":80") // as browsers write it
@@ -54,10 +69,18 @@ func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Ope
 		fmt.Fprintln(s.Err, "A browser has logged in. Ctrl-C ends the console.")
 	}
 	handler, url := web.New(config)
-	if login, err = writeLoginFile(url); err != nil {
-		return &failure.Failure{Code: failure.ExitError, What: "cannot write the login file", Why: err.Error(), Next: "set TMPDIR to a writable directory"}
+
+	login, err = writeLoginFile(url)
+	if err != nil {
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "cannot write the login file",
+			Why:  err.Error(),
+			Next: "set TMPDIR to a writable directory",
+		}
 	}
 	defer login.remove()
+
 	fmt.Fprintf(s.Out, "The console is at http://%s. This file logs one browser in:\n  %s\n", config.Address, login.url())
 	if c.Open {
 		go login.open(s.Err)
@@ -67,8 +90,13 @@ func (c *WebCmd) Run(ctx context.Context, flags *session.Flags, open session.Ope
 
 // serveConsole returns when ctx has ended, and the deploys have released their locks.
 func serveConsole(ctx context.Context, listener net.Listener, handler http.Handler) error {
-	server := &http.Server{Handler: handler, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute,
-		BaseContext: func(net.Listener) context.Context { return ctx }}
+	server := &http.Server{
+		Handler:           handler,
+		ReadHeaderTimeout: 10 * time.Second,
+		IdleTimeout:       time.Minute,
+		BaseContext:       func(net.Listener) context.Context { return ctx },
+	}
+
 	failed := make(chan error, 1)
 	go func() { failed <- server.Serve(listener) }()
 	select {
@@ -76,6 +104,7 @@ func serveConsole(ctx context.Context, listener net.Listener, handler http.Handl
 		return err
 	case <-ctx.Done():
 	}
+
 	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()
 	_ = server.Shutdown(grace) // the end of the process closes the remaining connections

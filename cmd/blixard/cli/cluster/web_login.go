@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"net/url"
@@ -29,16 +28,27 @@ func writeLoginFile(loginURL string) (loginFile, error) {
 	if err != nil {
 		return "", err
 	}
-	_, err = fmt.Fprintf(f, loginPage, loginURL)
-	if err = cmp.Or(err, f.Close()); err != nil {
-		os.Remove(f.Name())
+	login := loginFile(f.Name())
+
+	if _, err := fmt.Fprintf(f, loginPage, loginURL); err != nil {
+		_ = f.Close()
+		login.remove()
+		return "", err
 	}
-	return loginFile(f.Name()), err
+	if err := f.Close(); err != nil {
+		login.remove()
+		return "", err
+	}
+	return login, nil
 }
 
-func (f loginFile) url() string { return (&url.URL{Scheme: "file", Path: string(f)}).String() }
+func (f loginFile) url() string {
+	location := url.URL{Scheme: "file", Path: string(f)}
+	return location.String()
+}
 
-func (f loginFile) remove() { os.Remove(string(f)) }
+// remove deletes the file, unless an earlier call has done that.
+func (f loginFile) remove() { _ = os.Remove(string(f)) }
 
 // open runs the user's browser, and reports a failure to w.
 func (f loginFile) open(w io.Writer) {

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -45,7 +44,7 @@ func (c *removeCmd) evict(s *session.Session) error {
 		return c.refuseCaller(caller.whyUnsafe)
 	}
 
-	if err := cmp.Or(checkCA(ca), caller.begin(c.Name)); err != nil {
+	if err := caller.begin(c.Name, ca); err != nil {
 		return err
 	}
 	if target.isRepeated {
@@ -223,7 +222,11 @@ func pinServers(s *session.Session, key *mtls.TLS, servers []mtls.Contact) bool 
 }
 
 // begin records in the context that its CA is about to end, so that the command can be repeated afterwards.
-func (e *evictor) begin(name string) error {
+// If ca is invalid, the eviction does not begin.
+func (e *evictor) begin(name, ca string) error {
+	if err := checkCA(ca); err != nil {
+		return err
+	}
 	if e.context == "" {
 		return nil
 	}

@@ -24,22 +24,23 @@ type abandonment struct {
 
 // planAbandon returns the Abandon that is due, or nil. An Abandon does not wait for other actions, because they may hang.
 func (u *Unit) planAbandon(now int64, c Context) *Action {
-	a := &u.abandonment
-	if a.actionID != 0 {
+	state := &u.abandonment
+	if state.actionID != 0 {
 		return nil
 	}
 	if !u.hasOrderedAbandon() {
-		*a = abandonment{}
+		*state = abandonment{}
 	}
+
 	if !u.Want.GetAbandon() || u.Removed() {
 		return nil
 	}
 
-	if a.killedAt != 0 {
-		a.isSettled = !u.waitsUntil(now, a.killedAt+c.KillTime())
+	if state.killedAt != 0 {
+		state.isSettled = !u.waitsUntil(now, state.killedAt+c.KillTime())
 		return nil
 	}
-	if u.waitsUntil(now, a.retryAt) {
+	if u.waitsUntil(now, state.retryAt) {
 		return nil
 	}
 
@@ -50,8 +51,8 @@ func (u *Unit) planAbandon(now int64, c Context) *Action {
 	u.setStatus(logv1.Phase_PHASE_DELETING, vocab.Abandoned, "the VM is killed, because the disk of its host hangs or is full")
 
 	action := u.newAction(c, Abandon)
-	a.incarnation = u.Want.Incarnation
-	a.actionID = action.ID
+	state.incarnation = u.Want.Incarnation
+	state.actionID = action.ID
 	return action
 }
 
@@ -89,9 +90,10 @@ func (u *Unit) updateFullVolumes() {
 	if !u.Seen.DiskFull {
 		return
 	}
-	for _, v := range u.Want.GetVolumes() {
-		if v.Volume.GetReplication().GetWriter() && !v.ReadOnly {
-			u.disks.fullVolumes = append(u.disks.fullVolumes, v.Volume.Uid)
+
+	for _, config := range u.Want.GetVolumes() {
+		if config.Volume.GetReplication().GetWriter() && !config.ReadOnly {
+			u.disks.fullVolumes = append(u.disks.fullVolumes, config.Volume.Uid)
 		}
 	}
 }

@@ -13,13 +13,12 @@ import (
 type Verb uint8
 
 const (
-	// Build makes everything ready that a start needs, without running
-	// anything: fetches artifacts, builds runners. Answered by Done. The files
-	// may have to be removed again: then the VM is reported Down, with attempt 0,
-	// from the beginning of its first Build on. Build holds up
-	// no other order for the VM, which may be running with an older spec; a newer
-	// Build ends it, and so do Kill and Remove.
-	// A Build also fills volumes, for VolumeOrder.take_over or an offline move (migrate_disks.go).
+	// Build prepares everything that a start needs, and runs nothing: it fetches artifacts and builds runners. The
+	// answer is Done. The files may have to be removed again, so the VM is reported Down, with attempt 0, from the
+	// beginning of its first Build on.
+	//
+	// Build delays no other action of the VM, which may be running with an older spec. A newer Build ends it, and so
+	// do Kill and Remove. A Build also fills volumes, for VolumeOrder.take_over or an offline move (migrate_disks.go).
 	Build Verb = iota + 1
 	// Start creates the instance's directory and new own volumes, and starts its shim and hypervisor. Done is sent
 	// as soon as the shim has been spawned or has refused, and reports follow. Starting a running
@@ -279,11 +278,19 @@ type Exit struct {
 	Message string
 }
 
+// The exit codes of a process that a signal has ended.
+const (
+	codeSignalBase = 128
+	codeSIGKILL    = codeSignalBase + 9
+	codeSIGTERM    = codeSignalBase + 15
+)
+
 // isSignalCrash reports whether the process died of a signal that no stop sends. Such a crash also fails
 // the probe in flight, so it is the cause of a failed health check rather than its result.
 func (e *Exit) isSignalCrash() bool {
-	const sigkill, sigterm = 128 + 9, 128 + 15
-	return e.Reason == vocab.Crashed && e.Code > 128 && e.Code != sigkill && e.Code != sigterm
+	diedOfSignal := e.Reason == vocab.Crashed && e.Code > codeSignalBase
+	isStopSignal := e.Code == codeSIGKILL || e.Code == codeSIGTERM
+	return diedOfSignal && !isStopSignal
 }
 
 // isBlameless reports whether the host ended the VM or refused its copy, or the guest rebooted. Such a VM is restarted

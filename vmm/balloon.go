@@ -21,12 +21,16 @@ func (u *Unit) planBalloon(now int64, c Context) *Action {
 		u.balloon = balloon{}
 		return nil
 	}
-	if !u.Seen.Ready || u.Seen.Paused || u.Want.Migration != nil || u.needsRestore() {
-		return nil // the guest isn't running, or is about to move or be replaced
+
+	isRunning := u.Seen.Ready && !u.Seen.Paused
+	endsSoon := u.Want.Migration != nil || u.needsRestore()
+	if !isRunning || endsSoon {
+		return nil
 	}
 	if want == u.balloon.mib && u.waitsUntil(now, u.balloon.retryAt) {
 		return nil
 	}
+
 	u.balloon.mib = want
 	u.balloon.retryAt = now + balloonRetry
 	return u.blockingAction(c, Balloon)

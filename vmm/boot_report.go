@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
+// bootOverdueAfter is how long a guest may report that it boots, before its status says that the boot is overdue.
 const bootOverdueAfter = 300 * second
 
 // describeBoot returns the status of a VM whose hypervisor runs. A report never causes an action, because
@@ -16,6 +17,7 @@ func describeBoot(r *logv1.BootReport) (reason vocab.VMReason, message string) {
 	if len(r.GetFailedUnits()) > 0 {
 		units = "; failed units: " + strings.Join(r.FailedUnits, ", ")
 	}
+
 	switch {
 	case r.GetState() == logv1.BootState_BOOT_STATE_BOOTING:
 		return vocab.Booting, "the guest has not reached its default target yet"
@@ -25,4 +27,19 @@ func describeBoot(r *logv1.BootReport) (reason vocab.VMReason, message string) {
 		return vocab.Degraded, "the guest has booted" + units
 	}
 	return vocab.Running, ""
+}
+
+func (u *Unit) isBooting() bool { return u.Seen.Boot.GetState() == logv1.BootState_BOOT_STATE_BOOTING }
+
+// isBootOverdue reports whether the guest has been booting for bootOverdueAfter. It notes when a boot begins.
+func (u *Unit) isBootOverdue(now int64) bool {
+	if !u.isBooting() {
+		u.replica.bootingSince = 0
+		return false
+	}
+
+	if u.replica.bootingSince == 0 {
+		u.replica.bootingSince = now
+	}
+	return !u.waitsUntil(now, u.replica.bootingSince+bootOverdueAfter)
 }

@@ -10,6 +10,12 @@ import (
 // All data of a VM are in volumes, which only the orders of Keep delete. So a host removes the directory of an
 // incarnation that is not assigned to it, without asking the cluster.
 
+// diskState tracks the problems of the VM's volumes on this host.
+type diskState struct {
+	missing     []string // Done.Missing of the newest start
+	fullVolumes []string // see FullVolumes
+}
+
 // ObserveVolumes reports whether the volumes that the newest start has missed are back. That ends the backoff, so the
 // caller must then call Plan.
 func (u *Unit) ObserveVolumes(inventory *logv1.VolumeInventory) bool {
@@ -27,21 +33,20 @@ func (u *Unit) ObserveVolumes(inventory *logv1.VolumeInventory) bool {
 	}
 
 	u.disks.missing = nil
-	u.failures = 0
-	u.retryAt = 0
+	u.resetBackoff()
 	return true
 }
 
 // withVolumesOfSpec returns an assignment without the own volumes that only another of its specs has.
-func withVolumesOfSpec(a *logv1.Assignment) *logv1.Assignment {
-	isOfOtherSpec := func(m *logv1.VolumeConfig) bool {
-		return m.Volume.GetOwner() != "" && !bootspec.HasOwnDisk(a.Spec, m.Disk)
+func withVolumesOfSpec(assignment *logv1.Assignment) *logv1.Assignment {
+	isOfOtherSpec := func(config *logv1.VolumeConfig) bool {
+		return config.Volume.GetOwner() != "" && !bootspec.HasOwnDisk(assignment.Spec, config.Disk)
 	}
-	if !slices.ContainsFunc(a.Volumes, isOfOtherSpec) {
-		return a
+	if !slices.ContainsFunc(assignment.Volumes, isOfOtherSpec) {
+		return assignment
 	}
 
-	started := logv1.Shallow(a)
-	started.Volumes = slices.DeleteFunc(slices.Clone(a.Volumes), isOfOtherSpec)
+	started := logv1.Shallow(assignment)
+	started.Volumes = slices.DeleteFunc(slices.Clone(assignment.Volumes), isOfOtherSpec)
 	return started
 }

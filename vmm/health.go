@@ -31,118 +31,174 @@ const (
 )
 
 // healthCheck returns the health check in the spec that the live instance was started with. The
-// result is nil if that spec has no probe, or is no longer in the assignment. A replica keeps its check until the daemon restarts.
+// result is nil if that spec has no probe, or is no longer in the assignment. A replica keeps its
+// check until the daemon restarts.
 func (u *Unit) healthCheck() *blixardv1.Health {
-	spec := u.Want.GetSpec()
-	if g := u.Seen.SpecGeneration; g != u.Want.GetSpecGeneration() {
-		if spec = nil; g == u.Want.GetFallback().GetSpecGeneration() {
-			spec = u.Want.GetFallback().GetSpec()
-		} else if u.isReplica() {
-			return u.replica.check
-		}
+	var check *blixardv1.Health
+	switch started := u.Seen.SpecGeneration; {
+	case started == u.Want.GetSpecGeneration():
+		check = u.Want.GetSpec().GetHealth()
+	case started == u.Want.GetFallback().GetSpecGeneration():
+		check = u.Want.GetFallback().GetSpec().GetHealth()
+	case u.isReplica():
+		return u.replica.check
 	}
-	h := spec.GetHealth()
-	if h.GetAgent() == nil && h.GetTcp() == nil && h.GetHttp() == nil && h.GetCommand() == nil {
+
+	if !usesAgent(check) && !usesNetwork(check) {
 		return nil
 	}
-	return resolveProbe(h, u.Want.GetInterfaces())
+	return resolveProbe(check, u.Want.GetInterfaces())
 }
 
-// resolveProbe returns h with the address at which this host reaches the guest. A probe without an
+func usesAgent(check *blixardv1.Health) bool {
+	return check.GetAgent() != nil || check.GetCommand() != nil
+}
+
+func usesNetwork(check *blixardv1.Health) bool {
+	return check.GetTcp() != nil || check.GetHttp() != nil
+}
+
+// resolveProbe returns check with the address at which this host reaches the guest. A probe without an
 // address uses the first interface whose address the cluster has chosen.
-func resolveProbe(h *blixardv1.Health, interfaces []*logv1.InterfaceConfig) *blixardv1.Health {
-	if h.GetAgent() != nil || h.GetCommand() != nil || h.GetTcp().GetHost() != "" || h.GetHttp().GetHost() != "" {
-		return h
+func resolveProbe(check *blixardv1.Health, interfaces []*logv1.InterfaceConfig) *blixardv1.Health {
+	hasAddress := check.GetTcp().GetHost() != "" || check.GetHttp().GetHost() != ""
+	if usesAgent(check) || hasAddress {
+		return check
 	}
-	for _, c := range interfaces {
-		if a, err := netip.ParsePrefix(c.Address); err == nil {
-			if h = logv1.Clone(h); h.GetTcp() != nil {
-				h.GetTcp().Host = a.Addr().String()
-			} else {
-				h.GetHttp().Host = a.Addr().String()
-			}
-			break
+
+	for _, config := range interfaces {
+		prefix, err := netip.ParsePrefix(config.Address)
+		if err != nil {
+			continue
 		}
+
+		resolved := logv1.Clone(check)
+		if resolved.GetTcp() != nil {
+			resolved.GetTcp().Host = prefix.Addr().String()
+		} else {
+			resolved.GetHttp().Host = prefix.Addr().String()
+		}
+		return resolved
 	}
-	return h
+	return check
 }
 
 // planHealth orders a Probe when one is due. A guest that is starting, paused or migrating is not
 // probed.
 func (u *Unit) planHealth(now int64, c Context) *Action {
-	h := u.healthCheck()
-	w := &u.health
-	if h == nil {
-		*w = health{}
+	check := u.healthCheck()
+	if check == nil {
+		u.health = health{}
 		return nil
 	}
-	if w.state == logv1.HealthState_HEALTH_STATE_UNSPECIFIED {
-		w.state = logv1.HealthState_HEALTH_STATE_UNKNOWN
+	if u.health.state == logv1.HealthState_HEALTH_STATE_UNSPECIFIED {
+		u.health.state = logv1.HealthState_HEALTH_STATE_UNKNOWN
 	}
-	if !u.Seen.Ready || u.Seen.Paused || u.Want.Paused || u.isMigratingOut() {
-		w.probeID = 0 // ignore the result of a pending probe
+
+	isRunning := u.Seen.Ready && !u.Seen.Paused
+	mayPauseSoon := u.Want.Paused || u.isMigratingOut()
+	if !isRunning || mayPauseSoon {
+		u.health.probeID = 0 // ignore the result of a pending probe
 		return nil
 	}
-	interval := max(int64(h.IntervalMs())*milli, milli)
-	if h.StartIntervalMs() != 0 && u.isInStartPeriod(now, h) {
-		interval = min(interval, int64(h.StartIntervalMs())*milli)
+
+	// As in Docker, a program has one interval for its start.
+	interval := u.probeInterval(now, check)
+	if check.GetCommand() != nil && u.health.nextProbeAt == 0 {
+		u.health.nextProbeAt = u.readyAt + interval
 	}
-	if h.GetCommand() != nil && w.nextProbeAt == 0 { // as in Docker, a program has one interval for its start
-		w.nextProbeAt = u.readyAt + interval
-	}
-	if w.probeID != 0 && u.waitsUntil(now, w.probedAt+int64(h.TimeoutMs())*milli+probeLost) || u.waitsUntil(now, w.nextProbeAt) {
+
+	if u.health.probeID != 0 && u.waitsUntil(now, u.probeDeadline(check)+probeLost) {
 		return nil
 	}
-	a := u.newAction(c, Probe)
-	a.Health = h
-	a.MayBoot = !w.everPassed && now-u.readyAt < bootTimeout
-	w.probeID = a.ID
-	w.probedAt = now
-	w.nextProbeAt = now + interval
-	return a
+	if u.waitsUntil(now, u.health.nextProbeAt) {
+		return nil
+	}
+
+	action := u.newAction(c, Probe)
+	action.Health = check
+	action.MayBoot = !u.health.everPassed && u.mayStillBoot(now)
+
+	u.health.probeID = action.ID
+	u.health.probedAt = now
+	u.health.nextProbeAt = now + interval
+	return action
 }
 
-func (u *Unit) isInStartPeriod(now int64, h *blixardv1.Health) bool {
-	return !u.health.everPassed && now-max(u.readyAt, u.health.bootingAt) < int64(h.StartPeriodMs())*milli
+// probeInterval returns the time between two probes, which may be shorter during the start period.
+func (u *Unit) probeInterval(now int64, check *blixardv1.Health) int64 {
+	intervalMs := max(check.IntervalMs(), 1)
+	if check.StartIntervalMs() != 0 && u.isInStartPeriod(now, check) {
+		intervalMs = min(intervalMs, check.StartIntervalMs())
+	}
+	return int64(intervalMs) * milli
 }
 
-// isMigratingOut reports whether the guest is being sent to another host. Probes are unreliable
-// then: QEMU throttles a busy guest, and pauses it at the end.
-func (u *Unit) isMigratingOut() bool {
-	return u.Seen.HandedOver != 0 || u.Seen.Outgoing.Migration != 0 && !u.Seen.Outgoing.Failed
+// probeDeadline returns when the timeout of the newest Probe ends.
+func (u *Unit) probeDeadline(check *blixardv1.Health) int64 {
+	return u.health.probedAt + int64(check.TimeoutMs())*milli
+}
+
+// mayStillBoot reports whether the hypervisor became ready so recently that the guest may be booting.
+func (u *Unit) mayStillBoot(now int64) bool { return now-u.readyAt < bootTimeout }
+
+// isInStartPeriod reports whether failed probes are still ignored. The first success ends that period.
+func (u *Unit) isInStartPeriod(now int64, check *blixardv1.Health) bool {
+	begunAt := max(u.readyAt, u.health.bootingAt)
+	return !u.health.everPassed && now-begunAt < int64(check.StartPeriodMs())*milli
 }
 
 // finishProbe updates the health state with the result of a Probe.
 func (u *Unit) finishProbe(now int64, d Done) {
-	h := u.healthCheck()
-	w := &u.health
-	w.probeID = 0
-	if h == nil || u.Seen.Liveness != Alive || !u.Seen.Ready || u.isMigratingOut() {
+	u.health.probeID = 0
+	check := u.healthCheck()
+	isReady := u.Seen.Liveness == Alive && u.Seen.Ready
+	if check == nil || !isReady || u.isMigratingOut() {
 		return
 	}
-	if d.Unknown && h.GetCommand() != nil && now-u.readyAt < bootTimeout { // as in Docker, the start period is the program's
-		w.bootingAt = now
+
+	// As in Docker, the start period is the program's. So the period begins again while the guest can't run the command.
+	couldNotRun := d.Unknown && check.GetCommand() != nil
+	if couldNotRun && u.mayStillBoot(now) {
+		u.health.bootingAt = now
 	}
-	late := now-w.probedAt > int64(h.TimeoutMs())*milli+probeSlack
-	switch {
-	case d.Err == "":
-		w.successes = w.successes + 1
-		w.failures = 0
-		w.everPassed = true
-		if w.successes >= h.HealthyThreshold {
-			w.state = logv1.HealthState_HEALTH_STATE_HEALTHY
-			w.message = ""
-		}
-	case d.Unknown, late:
-	case u.isInStartPeriod(now, h):
-	default:
-		w.successes = 0
-		w.failures = w.failures + 1
-		if w.failures >= h.UnhealthyThreshold && w.state != logv1.HealthState_HEALTH_STATE_UNHEALTHY {
-			w.message = sanitizeMessage(d.Err)
-			w.state = logv1.HealthState_HEALTH_STATE_UNHEALTHY
-		}
-		restarts := u.Want.GetSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && h.GetCommand() == nil
-		w.mustRestart = w.failures >= h.UnhealthyThreshold && restarts
+
+	if d.Err == "" {
+		u.countPassedProbe(check)
+		return
 	}
+
+	hostStalled := now > u.probeDeadline(check)+probeSlack
+	isInconclusive := d.Unknown || hostStalled
+	if isInconclusive || u.isInStartPeriod(now, check) {
+		return
+	}
+	u.countFailedProbe(check, d.Err)
+}
+
+func (u *Unit) countPassedProbe(check *blixardv1.Health) {
+	u.health.successes++
+	u.health.failures = 0
+	u.health.everPassed = true
+
+	if u.health.successes >= check.HealthyThreshold {
+		u.health.state = logv1.HealthState_HEALTH_STATE_HEALTHY
+		u.health.message = ""
+	}
+}
+
+func (u *Unit) countFailedProbe(check *blixardv1.Health, why string) {
+	u.health.successes = 0
+	u.health.failures++
+
+	isUnhealthy := u.health.failures >= check.UnhealthyThreshold
+	if isUnhealthy && u.health.state != logv1.HealthState_HEALTH_STATE_UNHEALTHY {
+		u.health.state = logv1.HealthState_HEALTH_STATE_UNHEALTHY
+		u.health.message = sanitizeMessage(why)
+	}
+
+	// As in Docker, a failing command only changes the state.
+	policy := u.Want.GetSpec().GetRestartPolicy()
+	causesRestart := policy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && check.GetCommand() == nil
+	u.health.mustRestart = isUnhealthy && causesRestart
 }

@@ -42,43 +42,76 @@ func (u *Unit) isMigrationTarget() bool {
 // isHandedOver reports whether this host has handed the VM over in the assignment's current
 // migration.
 func (u *Unit) isHandedOver() bool {
-	m := u.Want.GetMigration()
-	return u.migrationRole() == logv1.MigrationRole_MIGRATION_ROLE_SOURCE && u.Seen.HandedOver == m.Id && u.isCurrent()
+	if u.migrationRole() != logv1.MigrationRole_MIGRATION_ROLE_SOURCE {
+		return false
+	}
+	return u.isCurrent() && u.Seen.HandedOver == u.Want.Migration.Id
+}
+
+// isMigratingOut reports whether the guest is being sent to another host. Probes are unreliable
+// then: QEMU throttles a busy guest, and pauses it at the end.
+func (u *Unit) isMigratingOut() bool {
+	isSending := u.Seen.Outgoing.Migration != 0 && !u.Seen.Outgoing.Failed
+	return isSending || u.Seen.HandedOver != 0
 }
 
 // failMigration records that the assignment's migration has failed on this host. The first reason is
 // kept.
 func (u *Unit) failMigration(why string) {
-	if m := u.Want.GetMigration(); m != nil && u.migration.failedID != m.Id {
-		u.migration.failure = sanitizeMessage(cmp.Or(why, "the reason is not known"))
-		u.migration.failedID = m.Id
+	move := u.Want.GetMigration()
+	if move == nil || u.migration.failedID == move.Id {
+		return
 	}
+
+	u.migration.failedID = move.Id
+	u.migration.failure = sanitizeMessage(cmp.Or(why, "the reason is not known"))
 }
 
 // planSend orders Send when the cluster allows it, or Unsend for a migration that is no longer in
 // the assignment.
 func (u *Unit) planSend(now int64, c Context) *Action {
-	m := u.Want.Migration
-	out := u.Seen.Outgoing
-	if out.Migration != 0 && out.Migration != m.GetId() {
+	move := u.Want.Migration
+	outgoing := u.Seen.Outgoing
+
+	isStale := outgoing.Migration != 0 && outgoing.Migration != move.GetId()
+	if isStale {
 		if u.waitsUntil(now, u.migration.retryAt) {
 			return nil
 		}
 		u.migration.retryAt = now + second
 		return u.blockingAction(c, Unsend)
 	}
-	switch {
-	case m == nil || m.Offline || u.migration.failedID == m.Id:
-	case u.Seen.Instance.Attempt != m.Attempt:
-		u.failMigration("the VM was restarted in the meantime")
-	case out.Failed:
-		u.failMigration(out.Message)
-	case m.Send && out.Migration == 0 && u.Seen.Ready && !u.Seen.Paused && !u.waitsUntil(now, u.migration.sendRetryAt):
-		u.migration.sentID = m.Id
-		u.migration.sendRetryAt = now + second
-		return u.blockingAction(c, Send)
+
+	isLive := move != nil && !move.Offline
+	if !isLive || u.migration.failedID == move.Id {
+		return nil
 	}
-	return nil
+	if u.Seen.Instance.Attempt != move.Attempt {
+		u.failMigration("the VM was restarted in the meantime")
+		return nil
+	}
+	if outgoing.Failed {
+		u.failMigration(outgoing.Message)
+		return nil
+	}
+
+	needsSend := move.Send && outgoing.Migration == 0
+	isRunning := u.Seen.Ready && !u.Seen.Paused
+	if !needsSend || !isRunning {
+		return nil
+	}
+	return u.orderSend(now, c)
+}
+
+// orderSend orders the Send of the assignment's migration, at most once a second.
+func (u *Unit) orderSend(now int64, c Context) *Action {
+	if u.waitsUntil(now, u.migration.sendRetryAt) {
+		return nil
+	}
+
+	u.migration.sentID = u.Want.Migration.Id
+	u.migration.sendRetryAt = now + second
+	return u.blockingAction(c, Send)
 }
 
 // planHandedOver plans for a source whose guest is permanently stopped. The instance is kept while
@@ -88,85 +121,122 @@ func (u *Unit) planHandedOver(now int64, c Context) *Action {
 		u.setStatus(logv1.Phase_PHASE_PAUSED, vocab.HandedOver, "the VM has stopped here, and resumes on another host")
 		return u.planRebind(now, c)
 	}
+
 	u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotMigrated, "the move failed after the guest had stopped for it, so the VM is restarted")
 	return u.planKill(now, c)
+}
+
+// awaitsEndOfMigration reports whether a source without a process must not start yet, because the target of a live
+// migration may run the guest. If the guest has ended before its handover, the migration fails.
+func (u *Unit) awaitsEndOfMigration() bool {
+	move := u.Want.Migration
+	if move == nil || move.Offline {
+		return false
+	}
+	if u.isHandedOver() {
+		u.setStatus(logv1.Phase_PHASE_PAUSED, vocab.HandedOver, "the VM has ended here, and resumes on another host")
+		return true
+	}
+
+	u.failMigration("the VM ended during its move")
+
+	// Once the cluster has allowed the Send, it may have recorded a handover that this host has no record of.
+	if move.Send {
+		const message = "the VM ended during its move, and is restarted when the cluster has ended the move"
+		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.NotMigrated, message)
+		return true
+	}
+	return false
 }
 
 // planReceive builds and starts the target instance of a migration. There is only one attempt,
 // because the source would not connect to a second instance. Any failure fails the migration.
 func (u *Unit) planReceive(now int64, c Context) *Action {
-	m := u.Want.Migration
+	move := u.Want.Migration
 	if c.forbidsStarts() {
 		u.failMigration("the new host is shutting down")
 	}
-	switch {
-	case m.Offline:
+	if move.Offline {
 		return u.planCopyDisks(c)
-	case u.migration.failedID == m.Id || u.waitsUntil(now, u.reportDeadline):
+	}
+	if u.migration.failedID == move.Id || u.waitsUntil(now, u.reportDeadline) {
 		return nil
-	case u.attempt > 0 && u.incarnation == m.Id:
+	}
+
+	// The id of a migration is the index of the incarnation on its target.
+	hasHadAttempt := u.attempt > 0 && u.incarnation == move.Id
+	if hasHadAttempt {
 		why := "the hypervisor on the new host has ended"
 		if u.lastExit != nil {
 			why = u.lastExit.Message
 		}
 		u.failMigration(why)
 		return nil
-	case u.build.spec == u.assignedSpec() && u.build.id == 0 && u.build.builtSpec != u.assignedSpec():
+	}
+	if u.hasBuildFailed() {
 		u.failMigration("this host can't build or fetch the VM's files: " + u.status.message)
 		return nil
+	}
+
+	switch {
 	case !u.hasLease(now, c):
 		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.NoLease, "the host has no lease")
 		return nil
-	case u.build.builtSpec != u.assignedSpec():
-		if u.build.id != 0 && u.build.spec == u.assignedSpec() {
-			return nil
-		}
+	case u.isBuilt():
+		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Incoming, "the VM is being copied to this host")
+		return u.beginAttempt(c, Receive, u.Want)
+	case u.isBuilding():
+		return nil
+	default:
 		u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
 		return u.orderBuild(c)
 	}
-	w := u.Want
-	u.attempt++
-	u.incarnation = w.Incarnation.GetIndex()
-	u.runGeneration = w.RunGeneration
-	u.specGeneration = w.SpecGeneration
-	u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Incoming, "the VM is being copied to this host")
-	u.lease.ordered = leaseBound{w.Lease, w.LeaseMs}
-	a := u.blockingAction(c, Receive)
-	a.Assignment = withVolumesOfSpec(w)
-	a.Instance = u.instanceFor(u.attempt)
-	return a
 }
 
 // planIncoming plans for a live target instance. The instance waits while the migration lasts.
 // Afterwards it takes over if the guest has arrived and may run, and is killed otherwise.
 func (u *Unit) planIncoming(now int64, c Context) *Action {
-	w := u.Want
+	hasEnded := !u.isMigrationTarget()
+	cannotRun := !u.Want.Run || u.Seen.Incoming == Listening
+
 	switch {
-	case u.shouldRemove(), !u.isMigrationTarget() && (!w.Run || u.Seen.Incoming == Listening):
+	case u.shouldRemove(), hasEnded && cannotRun:
 		u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotMigrated, "the move failed")
 		return u.planKill(now, c)
-	case !u.isMigrationTarget() && u.Seen.Incoming == Opening:
+	case !hasEnded:
+		message := fmt.Sprintf("the VM is being copied to this host: %v", u.Seen.Incoming)
+		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Incoming, message)
+		return u.planWaitingTarget(now, c)
+	case u.Seen.Incoming == Opening:
 		// The guest may run here, but a restarted daemon has not yet checked whether it arrived.
 		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.TakingOver, "the host is checking whether its guest has arrived")
-		if !u.waitsUntil(now, u.aliveAt+bootTimeout) {
-			return u.planKill(now, c)
-		}
-		return u.planRebind(now, c)
-	case u.isMigrationTarget():
-		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Incoming, fmt.Sprintf("the VM is being copied to this host: %v", u.Seen.Incoming))
-		if u.Seen.Incoming == Opening && !u.waitsUntil(now, u.aliveAt+bootTimeout) {
-			return u.planKill(now, c)
-		}
-		return u.planRebind(now, c)
-	case u.waitsUntil(now, u.migration.retryAt):
-		return nil
-	case u.migration.takeOverAt != 0 && now-u.migration.takeOverAt >= takeOverTime:
-		u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotMigrated, "the guest has arrived but can't resume, so the VM is restarted")
+		return u.planWaitingTarget(now, c)
+	}
+	return u.planTakeOver(now, c)
+}
+
+// planWaitingTarget keeps the lease of a target instance up to date, and kills a hypervisor that does not open in time.
+func (u *Unit) planWaitingTarget(now int64, c Context) *Action {
+	if u.Seen.Incoming == Opening && !u.waitsUntil(now, u.aliveAt+bootTimeout) {
 		return u.planKill(now, c)
 	}
+	return u.planRebind(now, c)
+}
+
+// planTakeOver resumes a loaded guest. It tries once a second, and kills the instance after takeOverTime.
+func (u *Unit) planTakeOver(now int64, c Context) *Action {
+	if u.waitsUntil(now, u.migration.retryAt) {
+		return nil
+	}
+
 	if u.migration.takeOverAt == 0 {
 		u.migration.takeOverAt = now
 	}
+	if now-u.migration.takeOverAt >= takeOverTime {
+		u.setStatus(logv1.Phase_PHASE_STOPPING, vocab.NotMigrated, "the guest has arrived but can't resume, so the VM is restarted")
+		return u.planKill(now, c)
+	}
+
 	u.migration.retryAt = now + second
 	u.setStatus(logv1.Phase_PHASE_STARTING, vocab.TakingOver, "the VM has arrived, and resumes")
 	return u.blockingAction(c, TakeOver)
@@ -175,7 +245,9 @@ func (u *Unit) planIncoming(now int64, c Context) *Action {
 // finishMigration handles the result of Send, Unsend or TakeOver. A failed Send fails the migration,
 // while the others are retried.
 func (u *Unit) finishMigration(verb Verb, d Done) {
-	if verb == Send && d.Err != "" && u.migration.sentID == u.Want.GetMigration().GetId() {
+	hasSendFailed := verb == Send && d.Err != ""
+	isForAssignedMove := u.migration.sentID == u.Want.GetMigration().GetId()
+	if hasSendFailed && isForAssignedMove {
 		u.failMigration(d.Err)
 	}
 }
@@ -183,31 +255,41 @@ func (u *Unit) finishMigration(verb Verb, d Done) {
 // migrationReport returns this host's progress in the assignment's migration, or nil if there is
 // nothing to report.
 func (u *Unit) migrationReport() *logv1.MigrationReport {
-	m := u.Want.GetMigration()
-	if m == nil {
+	move := u.Want.GetMigration()
+	if move == nil {
 		return nil
 	}
-	r := &logv1.MigrationReport{Id: m.Id}
-	alive := u.Seen.Liveness == Alive && u.isCurrent()
-	switch out := u.Seen.Outgoing; {
+
+	isAlive := u.Seen.Liveness == Alive && u.isCurrent()
+	isOfflineTarget := u.isMigrationTarget() && move.Offline
+	isLiveTarget := u.isMigrationTarget() && isAlive
+	outgoing := u.Seen.Outgoing
+	isSending := outgoing.Migration == move.Id && !outgoing.Failed
+
+	report := &logv1.MigrationReport{Id: move.Id}
+	switch {
 	case u.isHandedOver():
-		r.Step = logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
-	case u.migration.failedID == m.Id:
-		r.Step = logv1.MigrationStep_MIGRATION_STEP_FAILED
-		r.Message = u.migration.failure
-	case m.Offline && u.isMigrationTarget() && u.hasCopiedDisks():
-		r.Step = logv1.MigrationStep_MIGRATION_STEP_LOADED
-	case m.Offline && u.isMigrationTarget() && u.build.builtSpec == u.assignedSpec():
-		r.Step = logv1.MigrationStep_MIGRATION_STEP_LISTENING
-	case alive && u.isMigrationTarget() && u.Seen.Incoming == Listening:
-		r.Step = logv1.MigrationStep_MIGRATION_STEP_LISTENING
-	case alive && u.isMigrationTarget() && u.Seen.Incoming == Loaded:
-		r.Step = logv1.MigrationStep_MIGRATION_STEP_LOADED
-	case alive && out.Migration == m.Id && !out.Failed:
-		r.Step = logv1.MigrationStep_MIGRATION_STEP_SENDING
-		r.Progress = &logv1.MigrationProgress{SentBytes: out.SentBytes, LeftBytes: out.LeftBytes, ExpectedDowntimeMs: out.ExpectedDowntimeMs}
+		report.Step = logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
+	case u.migration.failedID == move.Id:
+		report.Step = logv1.MigrationStep_MIGRATION_STEP_FAILED
+		report.Message = u.migration.failure
+	case isOfflineTarget && u.hasCopiedDisks():
+		report.Step = logv1.MigrationStep_MIGRATION_STEP_LOADED
+	case isOfflineTarget && u.isBuilt():
+		report.Step = logv1.MigrationStep_MIGRATION_STEP_LISTENING
+	case isLiveTarget && u.Seen.Incoming == Listening:
+		report.Step = logv1.MigrationStep_MIGRATION_STEP_LISTENING
+	case isLiveTarget && u.Seen.Incoming == Loaded:
+		report.Step = logv1.MigrationStep_MIGRATION_STEP_LOADED
+	case isAlive && isSending:
+		report.Step = logv1.MigrationStep_MIGRATION_STEP_SENDING
+		report.Progress = &logv1.MigrationProgress{
+			SentBytes:          outgoing.SentBytes,
+			LeftBytes:          outgoing.LeftBytes,
+			ExpectedDowntimeMs: outgoing.ExpectedDowntimeMs,
+		}
 	default:
 		return nil
 	}
-	return r
+	return report
 }

@@ -21,32 +21,37 @@ func (u *Unit) hasCopiedDisks() bool {
 
 // planHandOverDisks hands over the volumes of a VM that has stopped for its move.
 func (u *Unit) planHandOverDisks(now int64, c Context) *Action {
-	m := u.Want.Migration
 	u.setStatus(logv1.Phase_PHASE_PENDING, vocab.Moving, "the disks are being copied to another host")
-	if u.isHandedOver() || u.migration.failedID == m.Id {
-		return nil
-	}
-	if u.waitsUntil(now, u.reportDeadline) || u.waitsUntil(now, u.migration.sendRetryAt) {
+	if u.isHandedOver() || u.migration.failedID == u.Want.Migration.Id {
 		return nil
 	}
 
-	u.migration.sentID = m.Id
-	u.migration.sendRetryAt = now + second
-	return u.blockingAction(c, Send)
+	// An attempt that is not reported yet may have a process.
+	if u.waitsUntil(now, u.reportDeadline) {
+		return nil
+	}
+	return u.orderSend(now, c)
 }
 
-// planCopyDisks gets the runner, and then the volumes. Each is tried once.
+// planCopyDisks orders one Build for the runner, and another for the volumes once the cluster allows the transfer.
+// Each is tried once.
 func (u *Unit) planCopyDisks(c Context) *Action {
-	m := u.Want.Migration
-	switch {
-	case u.build.id != 0, u.migration.failedID == m.Id, u.hasCopiedDisks():
+	move := u.Want.Migration
+	isDecided := u.migration.failedID == move.Id || u.hasCopiedDisks()
+	if isDecided || u.build.id != 0 {
 		return nil
-	case u.migration.copied == m.Id, u.build.spec == u.assignedSpec() && u.build.builtSpec != u.assignedSpec():
+	}
+
+	// No Build is in progress and the disks are not here, so a transfer that was ordered has failed.
+	hasCopyFailed := u.migration.copied == move.Id
+	if hasCopyFailed || u.hasBuildFailed() {
 		u.failMigration(u.status.message)
 		return nil
-	case m.Send:
-		u.migration.copied = m.Id
-	case u.build.builtSpec == u.assignedSpec():
+	}
+
+	if move.Send {
+		u.migration.copied = move.Id
+	} else if u.isBuilt() {
 		return nil
 	}
 	u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)

@@ -9,33 +9,45 @@ const FlushTime = 10 * second
 
 // stopOrder returns the request that has given the live instance its own grace period, or nil.
 func (u *Unit) stopOrder() *logv1.PowerOrder {
-	o := u.Want.GetPowerOrder()
-	if o == nil || o.StopGraceMs == nil {
+	order := u.Want.GetPowerOrder()
+	if order == nil || order.StopGraceMs == nil {
 		return nil
 	}
-	if u.incarnation > o.Revision || u.runGeneration > o.RunGeneration {
+
+	// An order does not apply to an incarnation or a run that began after it.
+	if u.incarnation > order.Revision || u.runGeneration > order.RunGeneration {
 		return nil
 	}
-	return o
+	return order
 }
 
 // awaitsClient reports whether a client waits for the run of an assignment.
-func awaitsClient(w *logv1.Assignment) bool {
-	o := w.PowerOrder
-	return o.GetAwaitClient() && w.Incarnation.GetIndex() <= o.Revision && w.RunGeneration == o.RunGeneration+1
+func awaitsClient(assignment *logv1.Assignment) bool {
+	order := assignment.PowerOrder
+	if !order.GetAwaitClient() {
+		return false
+	}
+
+	isLaterIncarnation := assignment.Incarnation.GetIndex() > order.Revision
+	isRequestedRun := assignment.RunGeneration == order.RunGeneration+1
+	return isRequestedRun && !isLaterIncarnation
 }
 
 // countStart counts the start of an assignment, and reports whether it is the first one of its run.
-func (u *Unit) countStart(w *logv1.Assignment) (isFirst bool) {
-	isFirst = w.RunGeneration > u.runGeneration || w.Incarnation.GetIndex() != u.incarnation
-	if isFirst {
+func (u *Unit) countStart(assignment *logv1.Assignment) (isFirst bool) {
+	if assignment.RunGeneration > u.runGeneration || assignment.Incarnation.GetIndex() != u.incarnation {
 		u.restarts = 0
-	} else if u.lastExit != nil && !u.exitOrdered && !u.lastExit.isBlameless() {
+		return true
+	}
+
+	followsFailure := u.lastExit != nil && !u.exitOrdered && !u.lastExit.isBlameless()
+	if followsFailure {
 		u.restarts++
 	}
-	return isFirst
+	return false
 }
 
+// hasRestartsLeft reports whether max_restarts, where 0 is no limit, allows another restart.
 func (u *Unit) hasRestartsLeft() bool {
 	limit := u.Want.GetSpec().GetMaxRestarts()
 	return limit == 0 || u.restarts < limit

@@ -46,9 +46,9 @@ func (r Runners) WithBooted(path string, generation uint32) Runners {
 
 // Paths returns all paths, without duplicates.
 func (r Runners) Paths() (all []string) {
-	for _, p := range []string{r.Booted, r.Current, r.Previous} {
-		if p != "" && !slices.Contains(all, p) {
-			all = append(all, p)
+	for _, path := range []string{r.Booted, r.Current, r.Previous} {
+		if path != "" && !slices.Contains(all, path) {
+			all = append(all, path)
 		}
 	}
 	return all

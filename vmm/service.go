@@ -1,7 +1,6 @@
 package vmm
 
 import (
-	"cmp"
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -42,8 +41,16 @@ type replica struct {
 	withdrawal
 }
 
+// forNextInstance returns the state with which the next instance begins. That instance gets more time to listen if
+// an earlier one has listened, unless a later one has let that time pass.
+func (r replica) forNextInstance() replica {
+	mayListenAgain := r.hadListened && !r.overdue
+	return replica{hadListened: r.listens || mayListenAgain}
+}
+
+// withdrawal is the progress of a replica that is to stop.
 type withdrawal struct {
-	begunAt     int64
+	begunAt     int64 // when the withdrawal began, or 0
 	confirmedAt int64 // when no host led connections to the VM any more
 	idle        bool  // the guest had no connections after that
 }
@@ -64,20 +71,38 @@ func (u *Unit) isReplica() bool { return u.Want.GetSpec().GetService() != "" }
 
 // replicaState returns Observation.replica.
 func (u *Unit) replicaState() logv1.ReplicaState {
-	r := &u.replica
-	unchecked := u.healthCheck() == nil
-	switch {
-	case !u.isReplica() || !u.isCurrent() || u.Seen.Liveness != Alive && !u.isHandedOver():
+	if !u.isReplica() || !u.isCurrent() {
 		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
-	case u.health.state == logv1.HealthState_HEALTH_STATE_UNHEALTHY || u.Seen.Boot.GetState() == logv1.BootState_BOOT_STATE_FAILED:
+	}
+	if u.Seen.Liveness != Alive && !u.isHandedOver() {
+		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
+	}
+
+	r := &u.replica
+	isUnhealthy := u.health.state == logv1.HealthState_HEALTH_STATE_UNHEALTHY
+	hasBootFailed := u.Seen.Boot.GetState() == logv1.BootState_BOOT_STATE_FAILED
+	isStopping := r.begunAt != 0 || u.stopDeadline != 0
+	isPausing := u.Want.Paused || u.Seen.DiskFull
+	switch {
+	case isUnhealthy || hasBootFailed:
 		return logv1.ReplicaState_REPLICA_STATE_DOWN
-	case r.begunAt != 0 || u.stopDeadline != 0 || u.Want.Paused || u.Seen.DiskFull:
+	case isStopping || isPausing:
 		return logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
-	case u.health.state == logv1.HealthState_HEALTH_STATE_HEALTHY || unchecked && (r.listens || r.overdue && r.mayListen):
+	case u.health.state == logv1.HealthState_HEALTH_STATE_HEALTHY:
 		return logv1.ReplicaState_REPLICA_STATE_SERVING
-	case unchecked && r.overdue:
-		return logv1.ReplicaState_REPLICA_STATE_PORTLESS
-	case r.mayListen:
+	}
+
+	// Without a health check, the guest's ports decide.
+	if u.healthCheck() == nil {
+		switch {
+		case r.listens, r.overdue && r.mayListen:
+			return logv1.ReplicaState_REPLICA_STATE_SERVING
+		case r.overdue:
+			return logv1.ReplicaState_REPLICA_STATE_PORTLESS
+		}
+	}
+
+	if r.mayListen {
 		return logv1.ReplicaState_REPLICA_STATE_UNCHECKED
 	}
 	return logv1.ReplicaState_REPLICA_STATE_STARTING
@@ -87,86 +112,169 @@ func (u *Unit) replicaState() logv1.ReplicaState {
 func (u *Unit) planReplica(now int64, c Context) *Action {
 	r := &u.replica
 	r.check = u.healthCheck()
-	if !u.isReplica() || !u.Seen.Ready || u.Seen.Paused {
+
+	isRunning := u.Seen.Ready && !u.Seen.Paused
+	if !u.isReplica() || !isRunning {
 		return nil
 	}
-	wait := int64(listenWait)
-	switch {
-	case len(u.Want.Interfaces) == 0:
-		r.overdue = !u.isBooting() && !u.waitsUntil(now, u.readyAt+wait)
+
+	// A guest without an interface gets no connections, so it is not inspected.
+	if len(u.Want.Interfaces) == 0 {
+		r.overdue = !u.isBooting() && !u.waitsUntil(now, u.readyAt+listenWait)
 		return nil
-	case r.hadListened:
-		wait = repeatedListenWait
-	case len(publishedPorts(u.Want.GetSpec())) > 0:
-		wait = publishedListenWait
 	}
 	if r.listens || u.replicaState() == logv1.ReplicaState_REPLICA_STATE_SERVING {
 		return nil
 	}
-	r.overdue = r.overdue || r.upAt != 0 && !u.waitsUntil(now, r.upAt+wait)
+
+	if !r.overdue && r.upAt != 0 {
+		r.overdue = !u.waitsUntil(now, r.upAt+u.timeToListen())
+	}
 	return u.planInspect(now, c)
 }
 
-func (u *Unit) isBooting() bool { return u.Seen.Boot.GetState() == logv1.BootState_BOOT_STATE_BOOTING }
-
-func (u *Unit) isBootOverdue(now int64) bool {
-	r := &u.replica
-	r.bootingSince = cmp.Or(r.bootingSince, now)
-	if !u.isBooting() {
-		r.bootingSince = 0
+// timeToListen returns how long a replica may take to listen after it has booted.
+func (u *Unit) timeToListen() int64 {
+	switch {
+	case u.replica.hadListened:
+		return repeatedListenWait
+	case len(publishedPorts(u.Want.GetSpec())) > 0:
+		return publishedListenWait
 	}
-	return u.isBooting() && !u.waitsUntil(now, r.bootingSince+bootOverdueAfter)
+	return listenWait
 }
 
 func publishedPorts(spec *blixardv1.VMSpec) (list []*blixardv1.PortForward) {
-	for _, i := range spec.NetworkInterfaces() {
-		list = append(list, i.Ports...)
+	for _, iface := range spec.NetworkInterfaces() {
+		list = append(list, iface.Ports...)
 	}
 	return list
 }
 
+// planInspect asks the guest for its sockets, when that is due.
 func (u *Unit) planInspect(now int64, c Context) *Action {
 	if u.waitsUntil(now, u.replica.nextInspectAt) {
 		return nil
 	}
-	a := u.newAction(c, Probe)
-	a.Inspect = true
-	u.replica.inspectID = a.ID
-	u.replica.nextInspectAt = now + probeLost
-	return a
+
+	action := u.newAction(c, Probe)
+	action.Inspect = true
+	u.replica.inspectID = action.ID
+	u.replica.nextInspectAt = now + probeLost // the result sets an earlier time
+	return action
 }
 
+// finishInspect records the sockets of the guest.
 func (u *Unit) finishInspect(now int64, d Done) {
 	r := &u.replica
 	r.inspectID = 0
-	r.nextInspectAt = now + inspectInterval
-	if r.begunAt == 0 && r.upAt != 0 && now-r.upAt > publishedListenWait {
-		r.nextInspectAt = now + slowInspectInterval
-	}
+	r.nextInspectAt = now + r.inspectDelay(now)
+
+	// A guest with a program has an agent, which will respond later. For other guests, a failure shows that they have none.
 	failed := d.Err != ""
-	if failed && u.Want.GetSpec().GetBoot().GetProgram() != nil { // this guest has an agent, which will respond later
+	if failed && u.Want.GetSpec().GetBoot().GetProgram() != nil {
 		return
 	}
-	r.idle = r.confirmedAt != 0 && d.Sockets.Connections == 0 && (!failed || now-r.confirmedAt >= shortWithdrawal)
-	r.mayListen = len(d.Sockets.Listening) > 0 || failed && !u.isBooting()
+
+	// Without an agent the connections are unknown, so they get a fixed time.
+	isConfirmed := r.confirmedAt != 0
+	hasConnections := d.Sockets.Connections != 0
+	mayHaveConnections := failed && now-r.confirmedAt < shortWithdrawal
+	r.idle = isConfirmed && !hasConnections && !mayHaveConnections
+
+	bootedWithoutAgent := failed && !u.isBooting()
+	r.mayListen = len(d.Sockets.Listening) > 0 || bootedWithoutAgent
 	if u.isBooting() {
 		return
 	}
-	published := publishedPorts(u.Want.GetSpec())
-	r.upAt = cmp.Or(r.upAt, now)
-	r.listens = r.listens || slices.ContainsFunc(d.Sockets.Listening, func(port uint16) bool {
-		return len(published) == 0 || slices.ContainsFunc(published, func(p *blixardv1.PortForward) bool { return uint32(port)-p.GuestPort < max(p.Count, 1) })
-	})
+
+	if r.upAt == 0 {
+		r.upAt = now
+	}
+	if hasReadyPort(d.Sockets.Listening, publishedPorts(u.Want.GetSpec())) {
+		r.listens = true
+	}
+}
+
+// inspectDelay returns the time until the next inspection.
+func (r *replica) inspectDelay(now int64) int64 {
+	isWithdrawing := r.begunAt != 0
+	hasBootedLongAgo := r.upAt != 0 && now-r.upAt > publishedListenWait
+	if hasBootedLongAgo && !isWithdrawing {
+		return slowInspectInterval
+	}
+	return inspectInterval
+}
+
+// hasReadyPort reports whether a guest listens at a published port, or at any port if none is published.
+func hasReadyPort(listening []uint16, published []*blixardv1.PortForward) bool {
+	if len(published) == 0 {
+		return len(listening) > 0
+	}
+
+	for _, forward := range published {
+		isInRange := func(port uint16) bool {
+			offset := uint32(port) - forward.GuestPort // a lower port wraps around to a huge offset
+			return offset < max(forward.Count, 1)
+		}
+		if slices.ContainsFunc(listening, isInRange) {
+			return true
+		}
+	}
+	return false
 }
 
 // planWithdrawal reports whether the stop of a replica must wait, and returns an action for that time, or nil.
 func (u *Unit) planWithdrawal(now int64, c Context) (_ *Action, waits bool) {
-	r := &u.replica
-	wasResumed := u.pause.retryAt != 0 && !u.pause.ordered // a Resume is answered before its report
-	mayResume := wasResumed || u.isMigratingOut() || r.snapshotResumes && (!u.Seen.DiskFull || u.pendingVerb == Snapshot)
-	if !u.isReplica() || len(u.Want.Spec.NetworkInterfaces()) == 0 || u.stopDeadline != 0 || u.health.mustRestart || u.Seen.Paused && !mayResume {
+	if !u.needsWithdrawal() {
 		return nil, false
 	}
+
+	r := &u.replica
+	if r.begunAt == 0 {
+		r.begunAt = now
+	}
+	if r.idle || !u.waitsUntil(now, r.begunAt+u.withdrawalLimit(c)) {
+		return nil, false
+	}
+
+	// For a migration that the cluster has ended, planSend orders Unsend.
+	hasStaleSend := u.isMigratingOut() && u.Want.Migration == nil
+	if hasStaleSend && !u.isBusy() {
+		return u.planSend(now, c), true
+	}
+
+	// The number of connections means nothing while other hosts may add to it.
+	if r.confirmedAt == 0 {
+		return nil, true
+	}
+	return u.planInspect(now, c), true
+}
+
+// needsWithdrawal reports whether the instance is a replica that may finish connections before its stop.
+func (u *Unit) needsWithdrawal() bool {
+	if !u.isReplica() || len(u.Want.Spec.NetworkInterfaces()) == 0 {
+		return false
+	}
+	if u.stopDeadline != 0 || u.health.mustRestart {
+		return false
+	}
+	return !u.Seen.Paused || u.mayResume()
+}
+
+// mayResume reports whether a guest that is reported as paused may continue without another action.
+func (u *Unit) mayResume() bool {
+	wasResumed := u.pause.retryAt != 0 && !u.pause.ordered // a Resume is answered before its report
+	if wasResumed || u.isMigratingOut() {
+		return true
+	}
+
+	isStuckOnDisk := u.Seen.DiskFull && u.pendingVerb != Snapshot
+	return u.replica.snapshotResumes && !isStuckOnDisk
+}
+
+// withdrawalLimit returns how long the whole withdrawal may take.
+func (u *Unit) withdrawalLimit(c Context) int64 {
 	limit := int64(u.Want.Spec.StopGraceMs()) * milli
 	if order := u.stopOrder(); order != nil {
 		limit = int64(order.GetStopGraceMs()) * milli
@@ -174,16 +282,7 @@ func (u *Unit) planWithdrawal(now int64, c Context) (_ *Action, waits bool) {
 	if c.ShutdownAt != 0 {
 		limit = min(limit, shortWithdrawal)
 	}
-	r.begunAt = cmp.Or(r.begunAt, now)
-	switch {
-	case r.idle || !u.waitsUntil(now, r.begunAt+limit):
-		return nil, false
-	case u.isMigratingOut() && u.Want.Migration == nil && !u.isBusy():
-		return u.planSend(now, c), true
-	case r.confirmedAt == 0:
-		return nil, true
-	}
-	return u.planInspect(now, c), true
+	return limit
 }
 
 // AwaitsWithdrawal reports whether the VM's stop waits for ConfirmWithdrawal.
@@ -193,10 +292,13 @@ func (u *Unit) AwaitsWithdrawal() bool {
 
 // ConfirmWithdrawal records that no host leads new connections to the VM. The leader was asked at askedAt.
 func (u *Unit) ConfirmWithdrawal(now, askedAt int64) {
-	if r := &u.replica; u.AwaitsWithdrawal() && askedAt >= r.begunAt {
-		// a handshake may still be on its way
-		r.confirmedAt = now
-		r.inspectID = 0
-		r.nextInspectAt = now + inspectInterval
+	// An answer to an earlier question confirms an earlier withdrawal.
+	if !u.AwaitsWithdrawal() || askedAt < u.replica.begunAt {
+		return
 	}
+
+	// A handshake may still be on its way, so only a later inspection counts.
+	u.replica.confirmedAt = now
+	u.replica.inspectID = 0
+	u.replica.nextInspectAt = now + inspectInterval
 }

@@ -10,24 +10,27 @@ func (u *Unit) ShutDown(now int64, c Context) *Action {
 	u.due = never
 	u.starved = false
 	u.recordExit(now)
-	var a *Action
-	switch {
-	case u.Seen.Liveness != Alive:
-	case u.abandonsMigration(now, c):
-		a = u.planKill(now, c)
-	case u.Seen.HandedOver == 0 && u.Seen.Incoming == 0:
-		a = u.planShutdown(now, c)
+
+	if u.Seen.Liveness != Alive {
+		return nil
 	}
-	if a != nil {
+
+	var action *Action
+	switch {
+	case u.abandonsMigration(now, c):
+		action = u.planKill(now, c)
+	case !u.isHeldByMigration():
+		action = u.planShutdown(now, c)
+	}
+	if action != nil {
 		u.due = now
 	}
-	return a
+	return action
 }
 
-// MayHaveProcess reports whether the VM has a process, or may get one from an action that was ordered.
-func (u *Unit) MayHaveProcess() bool {
-	return u.Seen.Liveness == Alive || u.pendingVerb == Start || u.pendingVerb == Receive || u.reportDeadline != 0
-}
+// isHeldByMigration reports whether the guest of the live instance may not run, because it was handed over or has
+// not been taken over yet.
+func (u *Unit) isHeldByMigration() bool { return u.Seen.HandedOver != 0 || u.Seen.Incoming != 0 }
 
 // stopsForShutdown reports whether a shutdown ends the live instance. The stop continues after a
 // cancelled shutdown, because the guest may have stopped half of its programs.
@@ -57,8 +60,14 @@ func (u *Unit) shutdownMessage() string {
 // abandonsMigration reports whether a shutdown kills an instance whose guest may not run here. A
 // migration that may be past its handover gets the grace period to finish, because the guest can't return.
 func (u *Unit) abandonsMigration(now int64, c Context) bool {
-	if c.ShutdownAt == 0 || u.Seen.HandedOver == 0 && u.Seen.Incoming == 0 || u.migration.takeOverAt != 0 {
+	if c.ShutdownAt == 0 || !u.isHeldByMigration() {
 		return false
 	}
-	return u.Seen.Incoming == Listening || !u.waitsUntil(now, c.ShutdownAt+u.gracePeriod())
+	if u.migration.takeOverAt != 0 {
+		return false // the guest may run here already
+	}
+	if u.Seen.Incoming == Listening {
+		return true // the guest has not arrived
+	}
+	return !u.waitsUntil(now, c.ShutdownAt+u.gracePeriod())
 }

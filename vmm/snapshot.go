@@ -29,24 +29,39 @@ func (k *KeepList) Wants(uid string) bool {
 	if slices.Contains(k.UIDs, uid) || k.Unknown(uid) {
 		return true
 	}
+
 	generation, index, ok := parseUID(uid)
-	return ok && (generation > k.Generation || generation == k.Generation && index > k.Revision)
+	if !ok {
+		return false
+	}
+	if generation != k.Generation {
+		return generation > k.Generation
+	}
+	return index > k.Revision
 }
 
 // Unknown reports whether a snapshot was ordered after the backup from which the cluster was
 // restored. No user has deleted such a snapshot, but the cluster cannot use it.
 func (k *KeepList) Unknown(uid string) bool {
 	generation, index, ok := parseUID(uid)
-	return ok && generation < k.Generation && !slices.ContainsFunc(k.Known, func(h *logv1.KnownHistory) bool {
-		return h.Generation == generation && index <= h.Revision
-	})
+	if !ok || generation >= k.Generation {
+		return false
+	}
+
+	for _, history := range k.Known {
+		if history.Generation == generation && index <= history.Revision {
+			return false
+		}
+	}
+	return true
 }
 
+// parseUID parses "GENERATION-INDEX".
 func parseUID(uid string) (generation, index uint64, ok bool) {
-	g, i, _ := strings.Cut(uid, "-")
-	generation, err1 := strconv.ParseUint(g, 10, 64)
-	index, err2 := strconv.ParseUint(i, 10, 64)
-	return generation, index, err1 == nil && err2 == nil
+	generationText, indexText, _ := strings.Cut(uid, "-")
+	generation, generationErr := strconv.ParseUint(generationText, 10, 64)
+	index, indexErr := strconv.ParseUint(indexText, 10, 64)
+	return generation, index, generationErr == nil && indexErr == nil
 }
 
 // planSnapshot orders the oldest requested snapshot that has no result yet.
@@ -54,69 +69,85 @@ func (u *Unit) planSnapshot(c Context) *Action {
 	if !u.Seen.Ready || u.needsRestore() {
 		return nil
 	}
-	for _, o := range u.Want.GetSnapshots() {
-		if u.snapshots[o.Uid] == nil {
-			u.health.probeID = 0 // a pending probe could fail because of the pause
-			u.replica.snapshotResumes = !u.Seen.Paused || !u.Want.Paused
-			a := u.blockingAction(c, Snapshot)
-			a.Snapshot = o.Uid
-			u.pendingSnapshot = o.Uid
-			return a
+
+	for _, order := range u.Want.GetSnapshots() {
+		if u.snapshots[order.Uid] != nil {
+			continue
 		}
+
+		u.health.probeID = 0 // a pending probe could fail because of the pause
+		staysPaused := u.Seen.Paused && u.Want.Paused
+		u.replica.snapshotResumes = !staysPaused
+		u.pendingSnapshot = order.Uid
+
+		action := u.blockingAction(c, Snapshot)
+		action.Snapshot = order.Uid
+		return action
 	}
 	return nil
 }
 
 // finishSnapshot records the result of a Snapshot.
 func (u *Unit) finishSnapshot(d Done) {
-	r := &logv1.SnapshotResult{Uid: u.pendingSnapshot, Image: d.Image}
+	result := &logv1.SnapshotResult{Uid: u.pendingSnapshot, Image: d.Image}
 	if d.Err != "" {
-		r.Message = sanitizeMessage(d.Err)
-		r.Image = nil
+		result.Message = sanitizeMessage(d.Err)
+		result.Image = nil
 	}
-	u.recordSnapshot(r)
+	u.recordSnapshot(result)
 }
 
-func (u *Unit) recordSnapshot(r *logv1.SnapshotResult) {
+// recordSnapshot stores a result, and drops those whose orders have left the assignment.
+func (u *Unit) recordSnapshot(result *logv1.SnapshotResult) {
 	if u.snapshots == nil {
 		u.snapshots = map[string]*logv1.SnapshotResult{}
 	}
+
 	// any order: each alike
 	for uid := range u.snapshots {
-		if !slices.ContainsFunc(u.Want.GetSnapshots(), func(o *logv1.SnapshotOrder) bool { return o.Uid == uid }) {
+		if !u.isSnapshotOrdered(uid) {
 			delete(u.snapshots, uid)
 		}
 	}
-	u.snapshots[r.Uid] = r
+	u.snapshots[result.Uid] = result
+}
+
+func (u *Unit) isSnapshotOrdered(uid string) bool {
+	return slices.ContainsFunc(u.Want.GetSnapshots(), func(order *logv1.SnapshotOrder) bool { return order.Uid == uid })
 }
 
 // failPendingSnapshots fails the requested snapshots of an instance that has exited.
 func (u *Unit) failPendingSnapshots() {
-	for _, o := range u.Want.GetSnapshots() {
-		if u.snapshots[o.Uid] == nil {
-			u.recordSnapshot(&logv1.SnapshotResult{Uid: o.Uid, Message: "the VM ended before the snapshot was taken"})
+	for _, order := range u.Want.GetSnapshots() {
+		if u.snapshots[order.Uid] == nil {
+			u.recordSnapshot(&logv1.SnapshotResult{Uid: order.Uid, Message: "the VM ended before the snapshot was taken"})
 		}
 	}
 }
 
 // snapshotResults returns the results of the snapshots that are still in the assignment.
 func (u *Unit) snapshotResults() (list []*logv1.SnapshotResult) {
-	for _, o := range u.Want.GetSnapshots() {
-		if r := u.snapshots[o.Uid]; r != nil {
-			list = append(list, r)
+	for _, order := range u.Want.GetSnapshots() {
+		if result := u.snapshots[order.Uid]; result != nil {
+			list = append(list, result)
 		}
 	}
 	return list
 }
 
-// mustStop reports whether the assignment no longer lets the instance run. Plan then does not wait
-// for a pending Snapshot.
-func (u *Unit) mustStop() bool {
-	return u.Want == nil || !u.isCurrent() || u.shouldRemove() || !u.Want.GetRun()
+// interruptsSnapshot reports whether the pending action is a Snapshot, and the instance must stop. Plan then does not
+// wait for the result.
+func (u *Unit) interruptsSnapshot(c Context) bool {
+	if u.pendingVerb != Snapshot {
+		return false
+	}
+
+	mayRun := u.shouldRun() && u.isCurrent()
+	return !mayRun || c.ShutdownAt != 0
 }
 
 // needsRestore reports whether the next start must restore a snapshot.
 func (u *Unit) needsRestore() bool {
-	r := u.Want.GetRestore()
-	return r != nil && r.Index > u.restoredIndex
+	restore := u.Want.GetRestore()
+	return restore != nil && restore.Index > u.restoredIndex
 }

@@ -16,15 +16,24 @@ import (
 
 // SuitsTemplate reports whether an action may use a template.
 func SuitsTemplate(a Action) bool {
-	s := a.Assignment.GetSpec()
-	switch {
-	case a.Verb != Start, a.Restore != nil, a.Assignment.GetPaused(), a.Assignment.GetHypervisor() != blixardv1.Hypervisor_HYPERVISOR_QEMU:
-		return false
-	case s.GetTemplate() == blixardv1.TemplateUse_TEMPLATE_USE_OFF:
+	isFreshStart := a.Verb == Start && a.Restore == nil
+	if !isFreshStart || a.Assignment.GetPaused() {
 		return false
 	}
-	return s.GetBoot().GetProgram() != nil && s.GetBoot().GetCmdline() == "" &&
-		len(s.Shares)+len(s.Devices) == 0 && s.Machine != blixardv1.Machine_MACHINE_Q35
+	if a.Assignment.GetHypervisor() != blixardv1.Hypervisor_HYPERVISOR_QEMU {
+		return false
+	}
+
+	spec := a.Assignment.GetSpec()
+	if spec.GetTemplate() == blixardv1.TemplateUse_TEMPLATE_USE_OFF {
+		return false
+	}
+	if spec.GetBoot().GetProgram() == nil || spec.GetBoot().GetCmdline() != "" {
+		return false
+	}
+
+	hasExtraDevices := len(spec.Shares) > 0 || len(spec.Devices) > 0
+	return !hasExtraDevices && spec.Machine != blixardv1.Machine_MACHINE_Q35
 }
 
 // TemplateKey has everything that the memory of a template depends on.
@@ -37,7 +46,8 @@ type TemplateKey struct {
 
 // Name returns the name of the template.
 func (k TemplateKey) Name() string {
-	return fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q", k)))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q", k))
+	return fmt.Sprintf("%.16x", sum)
 }
 
 // The limits of a host. No disk space is reserved for templates.
@@ -52,12 +62,17 @@ type TemplateUse struct {
 	At   int64
 }
 
-// UnusedTemplates returns the names of the templates to delete: all but the limit newest, and those older than maxIdle. Times are in nanoseconds.
+// UnusedTemplates returns the names of the templates to delete: all but the limit newest, and those older than
+// maxIdle. Times are in nanoseconds.
 func UnusedTemplates(all []TemplateUse, now, maxIdle int64, limit int) (names []string) {
-	newestFirst := slices.SortedStableFunc(slices.Values(all), func(a, b TemplateUse) int { return cmp.Compare(b.At, a.At) })
-	for i, u := range newestFirst {
-		if i >= limit || now-u.At > maxIdle {
-			names = append(names, u.Name)
+	newestFirst := slices.Clone(all)
+	slices.SortStableFunc(newestFirst, func(a, b TemplateUse) int { return cmp.Compare(b.At, a.At) })
+
+	for i, use := range newestFirst {
+		isSurplus := i >= limit
+		isIdle := now-use.At > maxIdle
+		if isSurplus || isIdle {
+			names = append(names, use.Name)
 		}
 	}
 	return names

@@ -2,10 +2,8 @@ package vmm
 
 import (
 	"math"
-	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -68,90 +66,6 @@ type Unit struct {
 	finished bool  // the newest Plan found that the restart policy forbids another attempt
 }
 
-// stopState tracks the stop of the live instance.
-type stopState struct {
-	stopDeadline    int64  // end of the grace period; 0 unless stopping
-	stopRevision    uint64 // revision of the PowerOrder that has set stopDeadline, or 0
-	killedAt        int64  // when Kill was last ordered
-	shutdownOrdered bool   // Stop was ordered for a shutdown of the host
-}
-
-// leaseState tracks the leases that were ordered for the instance.
-type leaseState struct {
-	// ordered is the loosest lease of the newest Start and the Rebinds after it. The instance may
-	// have or still get that lease, regardless of the last report. A successful Rebind replaces the
-	// value, and a report that the instance is gone clears it.
-	ordered      leaseBound
-	rebind       leaseBound // target of the newest Rebind
-	rebindFailed bool       // that Rebind failed, but may still take effect
-}
-
-// buildState tracks the Builds of a VM. A Build runs concurrently with other actions, and may be for a
-// newer spec than the running one.
-type buildState struct {
-	id        uint64        // ID of the Build in progress, or 0
-	spec      spec          // spec of the newest Build
-	cancelled bool          // a Kill was ordered to cancel it
-	builtSpec spec          // spec of the newest successful Build
-	runner    *logv1.Runner // the result of that Build
-	failed    failedBuilds
-}
-
-// pauseState tracks the newest Pause or Resume.
-type pauseState struct {
-	ordered bool           // Pause was ordered more recently than Resume
-	retryAt int64          // when that action may be repeated
-	reason  vocab.VMReason // PauseFailed or ResumeFailed, if that action failed
-	message string         // why it failed
-}
-
-// diskState tracks the problems of the VM's volumes on this host.
-type diskState struct {
-	missing     []string // Done.Missing of the newest start
-	fullVolumes []string // see FullVolumes
-}
-
-// status is what Observation reports to the cluster.
-type status struct {
-	phase       logv1.Phase
-	reason      vocab.VMReason
-	message     string
-	exitCode    int32
-	lastFailure *logv1.Failure // the newest failed attempt; replaced, never modified
-}
-
-// failedBuilds has the error and backoff of builds that failed while an older spec was running or
-// available as a fallback.
-type failedBuilds struct {
-	message string
-	count   uint32
-	retryAt int64
-}
-
-// leaseBound is the class and length of the lease that limits how long a VM may run.
-type leaseBound struct {
-	class logv1.LeaseClass
-	ms    uint32
-}
-
-// loosestBound returns a bound that lets a VM run at least as long as both a and b.
-func loosestBound(a, b leaseBound) leaseBound {
-	return leaseBound{min(a.class, b.class), max(a.ms, b.ms)}
-}
-
-// assignedLease returns the lease that the assignment requires.
-func (u *Unit) assignedLease() leaseBound { return leaseBound{u.Want.GetLease(), u.Want.GetLeaseMs()} }
-
-// spec identifies the subject of a Build: one spec generation of one incarnation.
-type spec struct {
-	index      uint64
-	generation uint32
-}
-
-func (u *Unit) assignedSpec() spec {
-	return spec{u.Want.GetIncarnation().GetIndex(), u.Want.GetSpecGeneration()}
-}
-
 const (
 	milli  = 1_000_000
 	second = 1_000 * milli
@@ -185,6 +99,8 @@ func NewUnit(uid string) *Unit { return &Unit{UID: uid} }
 // Observe records a new report from the runner.
 func (u *Unit) Observe(now int64, r Report) {
 	u.restoredIndex = max(u.restoredIndex, r.Restored)
+
+	// A restarted daemon has only the reports, so the counters follow them.
 	if r.Liveness != Absent {
 		u.attempt = max(u.attempt, r.Instance.Attempt)
 		u.runGeneration = max(u.runGeneration, r.RunGeneration)
@@ -194,169 +110,81 @@ func (u *Unit) Observe(now int64, r Report) {
 			u.specGeneration = r.SpecGeneration
 			u.restarts = r.Restarts
 		}
+
+		u.removed = false
+		if r.Instance.Attempt > u.exitedAttempt { // this attempt has found its disks
+			u.disks.missing = nil
+		}
 	}
-	if r.Liveness != Alive && u.pendingVerb == 0 && u.reportDeadline == 0 {
+
+	// An ordered lease counts as long as an action may still give it to an instance.
+	expectsInstance := u.isBusy() || u.reportDeadline != 0
+	if r.Liveness == Alive {
+		u.observeAlive(now, r)
+	} else if !expectsInstance {
 		u.lease.ordered = leaseBound{}
 	}
-	// An instance that exits may not be ready for a moment, which must not look like a boot timeout.
-	if r.Liveness == Alive && (u.aliveAt == 0 || u.Seen.Ready || u.Seen.Incoming != 0 && r.Incoming == 0) {
+
+	u.Seen = r
+}
+
+// observeAlive updates the times of a live instance. u.Seen is still the previous report.
+func (u *Unit) observeAlive(now int64, r Report) {
+	// The boot timeout begins with the first report, and again after a takeover. It also begins again while the
+	// instance is ready, because an instance that exits may not be ready for a moment.
+	isFirstReport := u.aliveAt == 0
+	hasTakenOver := u.Seen.Incoming != 0 && r.Incoming == 0
+	if isFirstReport || hasTakenOver || u.Seen.Ready {
 		u.aliveAt = now
 	}
-	if r.Liveness == Alive && r.Ready && u.readyAt == 0 {
+
+	if r.Ready && u.readyAt == 0 {
 		u.readyAt = now
 	}
-	if r.Liveness != Absent {
-		u.removed = false
-	}
-	if r.Liveness != Absent && r.Instance.Attempt > u.exitedAttempt { // this attempt has found its disks
-		u.disks.missing = nil
-	}
-	u.Seen = r
 }
 
 // Finish records the result of an action. Results that the unit is not waiting for are ignored.
 func (u *Unit) Finish(now int64, d Done) {
-	if u.build.id != 0 && d.Action == u.build.id {
+	answers := func(id uint64) bool { return id != 0 && d.Action == id }
+
+	switch {
+	case answers(u.build.id):
 		u.finishBuild(now, d)
-		return
-	}
-	if u.replica.inspectID != 0 && d.Action == u.replica.inspectID {
+	case answers(u.replica.inspectID):
 		u.finishInspect(now, d)
-		return
-	}
-	if u.health.probeID != 0 && d.Action == u.health.probeID {
+	case answers(u.health.probeID):
 		u.finishProbe(now, d)
-		return
-	}
-	if u.abandonment.actionID != 0 && d.Action == u.abandonment.actionID {
+	case answers(u.abandonment.actionID):
 		u.finishAbandon(now, d)
-		return
+	case u.isBusy() && d.Action == u.pendingID:
+		u.finishBlockingAction(now, d)
 	}
-	if d.Action != u.pendingID || u.pendingVerb == 0 {
-		return
-	}
+}
+
+// finishBlockingAction records the result of the action that Plan waits for.
+func (u *Unit) finishBlockingAction(now int64, d Done) {
 	verb := u.pendingVerb
 	cancelled := u.startCancelledAt != 0
 	u.pendingVerb = 0
 	u.pendingID = 0
 	u.startCancelledAt = 0
-	switch {
-	case verb == Snapshot:
+
+	switch verb {
+	case Start, Receive:
+		u.finishStart(now, d, cancelled)
+	case Remove:
+		u.finishRemove(now, d)
+	case Rebind:
+		u.finishRebind(d)
+	case Pause, Resume:
+		u.finishPause(verb, d)
+	case Snapshot:
 		u.finishSnapshot(d)
-	case verb == Rebind:
-		u.lease.rebindFailed = d.Err != ""
-		if !u.lease.rebindFailed {
-			u.lease.ordered = u.lease.rebind
-		}
-	case verb == Pause || verb == Resume:
-		u.pause.reason = ""
-		u.pause.message = ""
-		if d.Err != "" {
-			u.pause.reason = vocab.PauseFailed
-			if verb == Resume {
-				u.pause.reason = vocab.ResumeFailed
-			}
-			u.pause.message = sanitizeMessage(d.Err)
-		}
-	case verb == Balloon:
+	case Balloon:
 		u.balloon.message = sanitizeMessage(d.Err)
-	case d.Err == "" && verb == Remove:
-		u.removed = true
-	case verb == Send, verb == Unsend, verb == TakeOver:
+	case Send, Unsend, TakeOver:
 		u.finishMigration(verb, d)
-	case d.Err == "" && (verb == Start || verb == Receive):
-		if u.Seen.Liveness == Absent || u.Seen.Instance.Attempt < u.attempt {
-			u.reportDeadline = now + firstReportTimeout
-		}
-	case verb == Start || verb == Receive:
-		if u.Seen.Liveness != Absent && u.Seen.Instance.Attempt >= u.attempt {
-			return // the attempt was reported, so a report will show its exit
-		}
-		u.exitedAttempt = u.attempt
-		u.exitOrdered = cancelled
-		u.exitForced = false
-		u.lastExit = &Exit{Code: 1, Reason: vocab.StartFailed, Message: d.Err}
-		if cancelled {
-			return
-		}
-		u.disks.missing = d.Missing
-		if len(d.Missing) > 0 {
-			u.lastExit.Reason = vocab.DiskMissing
-		}
-		u.recordFailedAttempt(now)
-	case verb == Remove:
-		u.retryAt = now + second
-		u.setStatus(logv1.Phase_PHASE_DELETING, vocab.RemoveFailed, d.Err)
 	}
-}
-
-// finishBuild records the result of a Build. A failed build fails the VM only if no older spec is
-// running or can be started.
-func (u *Unit) finishBuild(now int64, d Done) {
-	cancelled := u.build.cancelled
-	u.build.id = 0
-	u.build.cancelled = false
-	switch {
-	case cancelled:
-		if u.Seen.Liveness != Alive {
-			u.setStatus(logv1.Phase_PHASE_PENDING, vocab.Cancelled, "the build or download was cancelled")
-		}
-	case d.Err == "":
-		u.build.builtSpec = u.build.spec
-		u.build.runner = d.Runner
-		u.build.failed = failedBuilds{}
-	case u.Seen.Liveness == Alive || u.fallbackSpec() != nil:
-		u.build.failed.count++
-		u.build.failed.message, u.build.failed.retryAt = sanitizeMessage(d.Err), now+backoffDelay(u.UID, u.build.failed.count)
-	default:
-		u.failWithBackoff(now, vocab.BuildFailed, d.Err)
-	}
-}
-
-// recordFailedAttempt stores the newest exit as the last failure, and begins the backoff.
-func (u *Unit) recordFailedAttempt(now int64) {
-	u.status.lastFailure = &logv1.Failure{
-		Attempt: u.exitedAttempt, Reason: string(u.lastExit.Reason), Message: sanitizeMessage(u.lastExit.Message), ExitCode: u.lastExit.Code,
-	}
-	u.failWithBackoff(now, u.lastExit.Reason, u.lastExit.Message)
-}
-
-// failWithBackoff counts a failure, sets the phase to Failed and schedules the next try.
-func (u *Unit) failWithBackoff(now int64, reason vocab.VMReason, message string) {
-	u.failures++
-	u.retryAt = now + backoffDelay(u.UID, u.failures)
-	u.setStatus(logv1.Phase_PHASE_FAILED, reason, message)
-}
-
-func (u *Unit) setStatus(phase logv1.Phase, reason vocab.VMReason, message string) {
-	u.status.message = sanitizeMessage(message)
-	u.status.phase = phase
-	u.status.reason = reason
-}
-
-// maxMessageLen limits a message in bytes, because messages are replicated.
-const maxMessageLen = 4096
-
-// sanitizeMessage truncates s and replaces invalid UTF-8, which protobuf rejects.
-func sanitizeMessage(s string) string {
-	if len(s) > maxMessageLen {
-		s = s[:maxMessageLen]
-	}
-	return strings.ToValidUTF8(s, "?")
-}
-
-// backoffDelay returns a delay that doubles with each failure. A jitter of ±10% is derived from the
-// arguments.
-func backoffDelay(uid string, failures uint32) int64 {
-	d := int64(firstBackoff) << min(failures-1, 20)
-	d = min(d, lastBackoff)
-	h := uint32(2166136261)
-	for i := range len(uid) {
-		h = (h ^ uint32(uid[i])) * 16777619
-	}
-	h = (h ^ failures) * 16777619
-	const steps = 1000
-	return d - d/10 + int64(h%steps)*(d/5)/steps
 }
 
 // Instance returns the reported instance. For an Absent VM, it returns the instance of the newest
@@ -371,93 +199,31 @@ func (u *Unit) Instance() shim.Instance {
 	return u.instanceFor(u.attempt)
 }
 
+// instanceFor returns the instance of an attempt of the assigned incarnation.
 func (u *Unit) instanceFor(attempt uint32) shim.Instance {
-	i := u.Want.GetIncarnation()
-	return shim.Instance{UID: u.UID, Generation: i.GetGeneration(), Index: i.GetIndex(), Attempt: attempt}
+	assigned := u.Want.GetIncarnation()
+	return shim.Instance{UID: u.UID, Generation: assigned.GetGeneration(), Index: assigned.GetIndex(), Attempt: attempt}
 }
+
+// isCurrent reports whether the reported instance belongs to the assigned incarnation.
+func (u *Unit) isCurrent() bool {
+	assigned := u.Want.GetIncarnation()
+	return u.Seen.Instance.Generation == assigned.GetGeneration() && u.Seen.Instance.Index == assigned.GetIndex()
+}
+
+// isBusy reports whether a blocking action is in progress.
+func (u *Unit) isBusy() bool { return u.pendingVerb != 0 }
+
+// isStarting reports whether a Start or a Receive is in progress, or awaits its first report.
+func (u *Unit) isStarting() bool {
+	return u.pendingVerb == Start || u.pendingVerb == Receive || u.reportDeadline != 0
+}
+
+// MayHaveProcess reports whether the VM has a process, or may get one from an action that was ordered.
+func (u *Unit) MayHaveProcess() bool { return u.Seen.Liveness == Alive || u.isStarting() }
 
 // Idle reports whether the unit can be dropped: it has no assignment, files or pending action.
 func (u *Unit) Idle() bool {
-	hasAction := u.pendingVerb != 0 || u.build.id != 0 || u.abandonment.actionID != 0
+	hasAction := u.isBusy() || u.build.id != 0 || u.abandonment.actionID != 0
 	return u.Want == nil && u.Seen.Liveness == Absent && !hasAction
-}
-
-// neverRun reports whether the VM has never run on this host, has no process and is not being
-// started.
-func (u *Unit) neverRun() bool {
-	return u.pendingVerb != Start && u.pendingVerb != Receive && u.reportDeadline == 0 &&
-		(u.Seen.Liveness == Absent || u.Seen.Liveness == Down && u.Seen.NeverRun)
-}
-
-// shouldRemove reports whether the VM must be removed. With UnlessRun, the order applies only to a
-// VM that has never run here.
-func (u *Unit) shouldRemove() bool {
-	return u.Want.GetRemove() && (!u.Want.UnlessRun || u.neverRun())
-}
-
-// Removed reports whether the VM was to be removed, and nothing of it is left.
-func (u *Unit) Removed() bool {
-	return u.shouldRemove() && u.Seen.Liveness == Absent && u.pendingVerb == 0 && u.build.id == 0 && u.removed
-}
-
-// effectiveLease returns the loosest lease that the VM has or may get, from a pending action or from
-// a start now.
-func (u *Unit) effectiveLease() leaseBound {
-	l := u.assignedLease()
-	if u.Seen.Liveness == Alive {
-		l = leaseBound{u.Seen.Lease, max(u.Seen.LeaseMs, u.Seen.PendingLeaseMs)}
-	}
-	if u.lease.ordered.class != 0 {
-		l = loosestBound(l, u.lease.ordered)
-	}
-	l.class = max(l.class, logv1.LeaseClass_LEASE_CLASS_NONE)
-	return l
-}
-
-// MayUseOtherLease reports whether an instance may have or get another lease page than that of the
-// assignment.
-func (u *Unit) MayUseOtherLease() bool {
-	if u.pendingVerb == Start || u.pendingVerb == Receive || u.pendingVerb == Rebind || u.reportDeadline != 0 {
-		return true
-	}
-	return u.Seen.Liveness == Alive && (u.lease.rebindFailed || u.Seen.PendingLeaseMs != 0 || u.Seen.LeaseMs != u.Want.GetLeaseMs() ||
-		u.effectiveLease() != u.assignedLease())
-}
-
-// Observation returns the VM's status for the cluster. The caller sets Sequence.
-func (u *Unit) Observation() *logv1.Observation {
-	lease := u.effectiveLease()
-	o := &logv1.Observation{
-		Uid: u.UID, Incarnation: u.Want.GetIncarnation(), Attempt: u.attempt,
-		Phase: u.status.phase, Reason: string(u.status.reason), Message: u.status.message, ExitCode: u.status.exitCode, Failures: u.failures,
-		Lease: lease.class, LeaseMs: lease.ms, Removed: u.Removed(), AssignmentRevision: u.Want.GetRevision(),
-		BuildMessage: u.build.failed.message, Health: u.health.state, HealthMessage: u.health.message,
-		Migration: u.migrationReport(), LastFailure: u.status.lastFailure, Replica: u.replicaState(),
-		Snapshots: u.snapshotResults(), Restored: u.restoredIndex, NeverRun: u.neverRun(), Finished: u.finished,
-	}
-	if u.isAbandoned() {
-		o.Removed = true
-	}
-	// Report the observed spec, not the ordered one. The cluster releases the previous spec's resources
-	// in response, and an order is lost if the daemon crashes.
-	if u.Seen.Liveness != Absent && u.Seen.Instance.Index == u.Want.GetIncarnation().GetIndex() {
-		o.SpecGeneration = u.Seen.SpecGeneration
-	}
-	if u.Seen.Liveness == Alive {
-		o.BootedMemoryMib = u.Seen.BootMiB
-		o.MemoryMib = u.Seen.MemoryMiB
-		o.MemoryMessage = u.balloon.message
-		o.FromTemplate = u.Seen.FromTemplate
-		o.Boot = u.Seen.Boot
-	} else if u.finished || u.Seen.HandedOver != 0 { // a finished guest may never have booted, and a target continues from this report
-		o.Boot = u.Seen.Boot
-	}
-	switch {
-	case u.build.builtSpec == u.assignedSpec():
-		o.BuiltGeneration = u.build.builtSpec.generation
-		o.Runner = u.build.runner
-	case o.SpecGeneration == u.Want.GetSpecGeneration():
-		o.BuiltGeneration = o.SpecGeneration // a spec that has run was built
-	}
-	return o
 }

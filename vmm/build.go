@@ -1,0 +1,125 @@
+package vmm
+
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+const buildingMessage = "the host is building or fetching the files of the VM"
+
+// buildState tracks the Builds of a VM. A Build runs concurrently with other actions, and may be for a
+// newer spec than the running one.
+type buildState struct {
+	id        uint64        // ID of the Build in progress, or 0
+	spec      spec          // spec of the newest Build
+	cancelled bool          // a Kill was ordered to cancel it
+	builtSpec spec          // spec of the newest successful Build
+	runner    *logv1.Runner // the result of that Build
+	failed    failedBuilds
+}
+
+// failedBuilds has the error and backoff of builds that failed while an older spec was running or
+// available as a fallback.
+type failedBuilds struct {
+	message string
+	count   uint32
+	retryAt int64
+}
+
+// spec identifies the subject of a Build: one spec generation of one incarnation.
+type spec struct {
+	index      uint64
+	generation uint32
+}
+
+func (u *Unit) assignedSpec() spec {
+	return spec{index: u.Want.GetIncarnation().GetIndex(), generation: u.Want.GetSpecGeneration()}
+}
+
+// isBuilt reports whether the newest successful Build was for the assigned spec.
+func (u *Unit) isBuilt() bool { return u.build.builtSpec == u.assignedSpec() }
+
+// hasOrderedBuild reports whether the newest Build was for the assigned spec, whatever its result.
+func (u *Unit) hasOrderedBuild() bool { return u.build.spec == u.assignedSpec() }
+
+// isBuilding reports whether a Build of the assigned spec is in progress.
+func (u *Unit) isBuilding() bool { return u.build.id != 0 && u.hasOrderedBuild() }
+
+// hasBuildFailed reports whether the Build of the assigned spec has failed or was cancelled.
+func (u *Unit) hasBuildFailed() bool { return u.hasOrderedBuild() && u.build.id == 0 && !u.isBuilt() }
+
+// planBuild builds the spec for the next start while the instance runs.
+func (u *Unit) planBuild(now int64, c Context) *Action {
+	if !u.needsBuildWhileRunning() {
+		u.build.failed.message = ""
+		return nil
+	}
+	if !u.hasOrderedBuild() {
+		u.build.failed = failedBuilds{} // the backoff belongs to an older spec
+		return u.orderBuild(c)
+	}
+
+	if u.isBuilding() {
+		return nil
+	}
+	if u.waitsUntil(now, u.build.failed.retryAt) {
+		return nil
+	}
+	return u.orderBuild(c)
+}
+
+// needsBuildWhileRunning reports whether the assigned spec of a live instance must be built. The running spec is
+// built again only for a restart, or if the cluster has no record of its Nix runner.
+func (u *Unit) needsBuildWhileRunning() bool {
+	if u.isBuilt() {
+		return false
+	}
+
+	hasNewSpec := u.Want.SpecGeneration != u.specGeneration
+	usesNix := u.Want.Spec.GetNixos() != nil || u.Want.Spec.GetFlake() != nil
+	lacksRunner := usesNix && u.Want.Runner == nil
+	return hasNewSpec || u.needsRestart() || lacksRunner
+}
+
+func (u *Unit) orderBuild(c Context) *Action {
+	a := u.newAction(c, Build)
+	u.build.spec = u.assignedSpec()
+	u.build.id = a.ID
+	u.build.cancelled = false
+	return a
+}
+
+// cancelBuild cancels the pending Build, once. The VM's files may be in use until the Build is
+// answered.
+func (u *Unit) cancelBuild(c Context) *Action {
+	if u.build.cancelled {
+		return nil
+	}
+	u.build.cancelled = true
+	return u.newAction(c, Kill)
+}
+
+// finishBuild records the result of a Build. A failed build fails the VM only if no older spec is
+// running or can be started.
+func (u *Unit) finishBuild(now int64, d Done) {
+	cancelled := u.build.cancelled
+	u.build.id = 0
+	u.build.cancelled = false
+
+	switch {
+	case cancelled:
+		if u.Seen.Liveness != Alive {
+			u.setStatus(logv1.Phase_PHASE_PENDING, vocab.Cancelled, "the build or download was cancelled")
+		}
+	case d.Err == "":
+		u.build.builtSpec = u.build.spec
+		u.build.runner = d.Runner
+		u.build.failed = failedBuilds{}
+	case u.Seen.Liveness == Alive || u.fallbackSpec() != nil:
+		u.build.failed.count++
+		u.build.failed.message = sanitizeMessage(d.Err)
+		u.build.failed.retryAt = now + backoffDelay(u.UID, u.build.failed.count)
+	default:
+		u.failWithBackoff(now, vocab.BuildFailed, d.Err)
+	}
+}

@@ -1,0 +1,181 @@
+package vmm
+
+import (
+	"fmt"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+// ending is what the manager knew about an instance when the instance ended.
+type ending struct {
+	stopping     bool  // Stop or Kill was ordered
+	killed       bool  // Kill was ordered
+	bootTimedOut bool  // the instance was killed because it never became ready
+	unhealthy    bool  // the instance was stopped for its health, and the VM is still to run
+	stable       bool  // the instance has run well for long enough to reset the failure count
+	readyAt      int64 // when the instance became ready, or 0
+	health       health
+}
+
+// recordExit resets the state of an instance that is no longer alive. Once per attempt, it also
+// classifies the exit as a requested stop, a blameless exit or a failure with backoff.
+func (u *Unit) recordExit(now int64) {
+	if u.Seen.Liveness == Alive {
+		return
+	}
+	u.failPendingSnapshots()
+	end := u.currentEnding(now)
+	u.resetInstanceState()
+
+	isNewExit := u.Seen.Liveness == Down && u.Seen.Instance.Attempt > u.exitedAttempt
+	if !isNewExit {
+		return
+	}
+
+	exit := u.explainExit(end)
+	u.lastExit = exit
+	u.status.exitCode = exit.Code
+	u.exitedAttempt = u.Seen.Instance.Attempt
+	u.exitOrdered = end.stopping && !end.bootTimedOut && !end.unhealthy
+	u.exitForced = u.exitOrdered && end.killed
+	if end.stable {
+		u.failures = 0
+	}
+
+	switch {
+	case u.exitOrdered:
+		u.resetBackoff()
+		u.setStatus(logv1.Phase_PHASE_STOPPED, vocab.Stopped, "the VM was stopped")
+	case exit.isBlameless():
+		u.retryAt = blamelessRetryAt(now, exit, end.readyAt)
+		u.setStatus(logv1.Phase_PHASE_PENDING, exit.Reason, exit.Message)
+	default:
+		u.recordFailedAttempt(now)
+	}
+}
+
+// currentEnding returns the facts that recordExit needs after resetInstanceState.
+func (u *Unit) currentEnding(now int64) ending {
+	unhealthy := u.health.mustRestart && u.shouldRun()
+	ranLong := u.readyAt != 0 && now-u.readyAt >= stableRun
+	neverHealthy := unhealthy && !u.health.everPassed
+
+	return ending{
+		stopping:     u.stopDeadline != 0,
+		killed:       u.killedAt != 0,
+		bootTimedOut: u.bootTimedOut,
+		unhealthy:    unhealthy,
+		stable:       ranLong && !neverHealthy,
+		readyAt:      u.readyAt,
+		health:       u.health,
+	}
+}
+
+// resetInstanceState clears the state that belongs to one live instance.
+func (u *Unit) resetInstanceState() {
+	u.aliveAt = 0
+	u.readyAt = 0
+	u.bootTimedOut = false
+
+	u.stopDeadline = 0
+	u.killedAt = 0
+	u.shutdownOrdered = false
+
+	u.health = health{}
+	u.balloon = balloon{}
+	u.replica = u.replica.forNextInstance()
+	u.pause.forgetAction()
+	u.lease.rebindFailed = false
+	u.migration.takeOverAt = 0
+}
+
+// explainExit returns the reported exit. If this host has ended the instance, the reason is why it did so.
+func (u *Unit) explainExit(end ending) *Exit {
+	exit := u.Seen.Exit
+	if exit == nil {
+		exit = &Exit{Code: codeSIGKILL, Reason: vocab.Killed, Message: "the shim was killed, and the VM with it"}
+	}
+
+	switch {
+	case u.Seen.Shutdown && !exit.isBlameless():
+		exit = &Exit{
+			Code:    exit.Code,
+			Reason:  vocab.HostShutdown,
+			Message: "the VM was stopped for a shutdown of its host",
+		}
+	case end.bootTimedOut:
+		exit = &Exit{
+			Code:    exit.Code,
+			Reason:  vocab.BootTimedOut,
+			Message: "the VM did not become ready within two minutes of its start, and was killed; its console may show the reason",
+		}
+	}
+
+	hasOtherCause := exit.isBlameless() || exit.isSignalCrash()
+	if end.unhealthy && !hasOtherCause {
+		const format = "the health check failed %d times in a row, so the VM was ended: %s"
+		return &Exit{
+			Code:    max(exit.Code, 1),
+			Reason:  vocab.Unhealthy,
+			Message: fmt.Sprintf(format, end.health.failures, end.health.message),
+		}
+	}
+	return exit
+}
+
+// blamelessRetryAt returns the earliest time of the start that follows a blameless exit, or 0 for no delay.
+func blamelessRetryAt(now int64, exit *Exit, readyAt int64) int64 {
+	switch {
+	case exit.Reason == vocab.Rebooted && readyAt != 0:
+		return readyAt + rebootPause
+	case exit.Reason == vocab.CopyLost:
+		return now + lostCopyPause
+	}
+	return 0
+}
+
+// mayRestart reports whether the VM may start again after its newest exit. If the restart policy
+// forbids that, mayRestart sets the final status.
+func (u *Unit) mayRestart() bool {
+	if !u.isRestartUpToPolicy() {
+		return true
+	}
+
+	succeeded := u.lastExit.Code == 0 && u.lastExit.Reason == vocab.Exited
+	policyRestarts := true
+	switch u.Want.GetSpec().GetRestartPolicy() {
+	case blixardv1.RestartPolicy_RESTART_POLICY_NEVER:
+		policyRestarts = false
+	case blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE:
+		policyRestarts = !succeeded
+	}
+	if policyRestarts && u.hasRestartsLeft() {
+		return true
+	}
+
+	// The policy of an earlier spec may have begun a restart and changed the status.
+	phase := logv1.Phase_PHASE_FAILED
+	if succeeded {
+		phase = logv1.Phase_PHASE_STOPPED
+	}
+	u.setStatus(phase, u.lastExit.Reason, u.lastExit.Message)
+	return false
+}
+
+// isRestartUpToPolicy reports whether the restart policy applies: the newest attempt belongs to the assigned
+// incarnation, and has ended by itself.
+func (u *Unit) isRestartUpToPolicy() bool {
+	if u.incarnation != u.Want.GetIncarnation().GetIndex() {
+		return false
+	}
+
+	hasExited := u.exitedAttempt != 0 && u.exitedAttempt >= u.attempt
+	if !hasExited {
+		return false
+	}
+
+	wasEndedByHost := u.exitOrdered || u.Seen.HandedOver != 0
+	return !wasEndedByHost && !u.lastExit.isBlameless()
+}

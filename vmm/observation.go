@@ -1,0 +1,103 @@
+package vmm
+
+import (
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+// status is what Observation reports to the cluster.
+type status struct {
+	phase       logv1.Phase
+	reason      vocab.VMReason
+	message     string
+	exitCode    int32
+	lastFailure *logv1.Failure // the newest failed attempt; replaced, never modified
+}
+
+func (u *Unit) setStatus(phase logv1.Phase, reason vocab.VMReason, message string) {
+	u.status.message = sanitizeMessage(message)
+	u.status.phase = phase
+	u.status.reason = reason
+}
+
+// maxMessageLen limits a message in bytes, because messages are replicated.
+const maxMessageLen = 4096
+
+// sanitizeMessage truncates s and replaces invalid UTF-8, which protobuf rejects.
+func sanitizeMessage(s string) string {
+	if len(s) > maxMessageLen {
+		s = s[:maxMessageLen]
+	}
+	return strings.ToValidUTF8(s, "?")
+}
+
+// Observation returns the VM's status for the cluster. The caller sets Sequence.
+func (u *Unit) Observation() *logv1.Observation {
+	lease := u.effectiveLease()
+	o := &logv1.Observation{
+		Uid:                u.UID,
+		Incarnation:        u.Want.GetIncarnation(),
+		AssignmentRevision: u.Want.GetRevision(),
+		Attempt:            u.attempt,
+
+		Phase:       u.status.phase,
+		Reason:      string(u.status.reason),
+		Message:     u.status.message,
+		ExitCode:    u.status.exitCode,
+		Failures:    u.failures,
+		LastFailure: u.status.lastFailure,
+		Finished:    u.finished,
+		NeverRun:    u.neverRun(),
+		Removed:     u.Removed() || u.isAbandoned(),
+
+		Lease:         lease.class,
+		LeaseMs:       lease.ms,
+		BuildMessage:  u.build.failed.message,
+		Health:        u.health.state,
+		HealthMessage: u.health.message,
+		Migration:     u.migrationReport(),
+		Replica:       u.replicaState(),
+		Snapshots:     u.snapshotResults(),
+		Restored:      u.restoredIndex,
+	}
+	u.addGenerations(o)
+	u.addGuest(o)
+	return o
+}
+
+// addGenerations adds the generations of the spec that was started, and of the spec that is built.
+func (u *Unit) addGenerations(o *logv1.Observation) {
+	// Report the observed spec, not the ordered one. The cluster releases the previous spec's resources
+	// in response, and an order is lost if the daemon crashes.
+	if u.Seen.Liveness != Absent && u.Seen.Instance.Index == u.Want.GetIncarnation().GetIndex() {
+		o.SpecGeneration = u.Seen.SpecGeneration
+	}
+
+	switch {
+	case u.isBuilt():
+		o.BuiltGeneration = u.build.builtSpec.generation
+		o.Runner = u.build.runner
+	case o.SpecGeneration == u.Want.GetSpecGeneration():
+		o.BuiltGeneration = o.SpecGeneration // a spec that has run was built
+	}
+}
+
+// addGuest adds the memory and the boot report of the guest.
+func (u *Unit) addGuest(o *logv1.Observation) {
+	if u.Seen.Liveness == Alive {
+		o.BootedMemoryMib = u.Seen.BootMiB
+		o.MemoryMib = u.Seen.MemoryMiB
+		o.MemoryMessage = u.balloon.message
+		o.FromTemplate = u.Seen.FromTemplate
+		o.Boot = u.Seen.Boot
+		return
+	}
+
+	// The last boot report stays useful after the exit: a finished guest may never have booted, and the target of a
+	// migration continues from this report.
+	if u.finished || u.Seen.HandedOver != 0 {
+		o.Boot = u.Seen.Boot
+	}
+}

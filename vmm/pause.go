@@ -1,0 +1,56 @@
+package vmm
+
+import (
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+// pauseState tracks the newest Pause or Resume.
+type pauseState struct {
+	ordered bool           // Pause was ordered more recently than Resume
+	retryAt int64          // when that action may be repeated
+	reason  vocab.VMReason // PauseFailed or ResumeFailed, if that action failed
+	message string         // why it failed
+}
+
+// forgetAction clears the failure and the retry time of the newest Pause or Resume.
+func (p *pauseState) forgetAction() {
+	p.reason = ""
+	p.message = ""
+	p.retryAt = 0
+}
+
+// planPause orders Pause or Resume if the guest's state differs from the assignment.
+func (u *Unit) planPause(now int64, c Context) *Action {
+	// The runner itself ends a pause for a full disk, so that pause does not count.
+	isPausedByOrder := u.Seen.Paused && !u.Seen.DiskFull
+	if !u.Seen.Ready || isPausedByOrder == u.Want.Paused {
+		u.pause.forgetAction()
+		return nil
+	}
+
+	isRepetition := u.Want.Paused == u.pause.ordered
+	if isRepetition && u.waitsUntil(now, u.pause.retryAt) {
+		return nil
+	}
+
+	u.pause.ordered = u.Want.Paused
+	u.pause.retryAt = now + pauseRetry
+	if u.Want.Paused {
+		u.replica.snapshotResumes = false
+		return u.blockingAction(c, Pause)
+	}
+	return u.blockingAction(c, Resume)
+}
+
+// finishPause records the result of a Pause or a Resume.
+func (u *Unit) finishPause(verb Verb, d Done) {
+	u.pause.message = sanitizeMessage(d.Err)
+	switch {
+	case d.Err == "":
+		u.pause.reason = ""
+	case verb == Pause:
+		u.pause.reason = vocab.PauseFailed
+	default:
+		u.pause.reason = vocab.ResumeFailed
+	}
+}

@@ -1,0 +1,224 @@
+package vmm
+
+import (
+	"fmt"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+// planStart orders the Build or Start of a VM that has no process. A start requires, in this order:
+//   - No migration may have moved the guest to another host.
+//   - No earlier Start is waiting for its first report.
+//   - The assignment has Run set.
+//   - The user has requested a new start, or the restart policy allows one.
+//   - The backoff has passed. A new request or a new spec resets it.
+//   - The host has a lease, and is not shutting down.
+//   - The spec is built. Until then, an older spec is started if fallbackSpec returns one.
+func (u *Unit) planStart(now int64, c Context) *Action {
+	if u.hasCopiedDisks() {
+		return u.planTakeOverDisks(now, c)
+	}
+	if move := u.Want.Migration; move.GetOffline() && move.Send {
+		return u.planHandOverDisks(now, c)
+	}
+	if u.awaitsEndOfMigration() {
+		return nil
+	}
+
+	// An attempt that is not reported yet may have a process.
+	if u.waitsUntil(now, u.reportDeadline) {
+		return nil
+	}
+	if !u.Want.Run {
+		u.stayStopped()
+		return nil
+	}
+	if !u.isStartDue(now) {
+		return nil
+	}
+
+	if c.forbidsStarts() {
+		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.HostShutdown, u.shutdownMessage())
+		return nil
+	}
+	if !u.hasLease(now, c) {
+		u.setStatus(logv1.Phase_PHASE_PENDING, vocab.NoLease, "the host has no lease, because it can't reach the cluster's leader")
+		return nil
+	}
+
+	if !u.isBuilt() {
+		return u.planBuildOrFallback(now, c)
+	}
+	return u.orderStart(c, u.Want)
+}
+
+// stayStopped sets the status of a VM that its user has stopped, and clears its failures.
+func (u *Unit) stayStopped() {
+	u.resetBackoff()
+
+	message := "the VM was stopped by its user"
+	if u.exitForced {
+		message += "; it did not power off within its grace time, and was killed"
+	}
+	u.setStatus(logv1.Phase_PHASE_STOPPED, vocab.Stopped, message)
+}
+
+// isStartDue reports whether a request or the restart policy calls for a start, and the backoff has passed. If no
+// start will follow, isStartDue marks the VM as finished.
+func (u *Unit) isStartDue(now int64) bool {
+	isRequested := u.Want.RunGeneration > u.runGeneration
+	if !isRequested && !u.mayRestart() {
+		u.finished = true
+		return false
+	}
+
+	// A request resets the backoff only once. Otherwise a failing build would be repeated without a pause.
+	if isRequested && u.Want.RunGeneration > u.backoffResetRun {
+		u.backoffResetRun = u.Want.RunGeneration
+		u.resetBackoff()
+	}
+
+	// The failures of an older spec don't count, because the new spec may fix them.
+	if u.build.spec != (spec{}) && !u.hasOrderedBuild() {
+		u.resetBackoff()
+		u.build.failed = failedBuilds{}
+	}
+
+	return !u.waitsUntil(now, u.retryAt)
+}
+
+// planBuildOrFallback builds the assigned spec of a VM that is due to start. Meanwhile it starts the fallback spec,
+// if there is one.
+func (u *Unit) planBuildOrFallback(now int64, c Context) *Action {
+	hasFallback := u.fallbackSpec() != nil
+	if !u.isBuilding() && !u.waitsUntil(now, u.build.failed.retryAt) {
+		if !hasFallback {
+			u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
+		}
+		return u.orderBuild(c)
+	}
+
+	if !hasFallback {
+		if u.build.id != 0 {
+			u.setStatus(logv1.Phase_PHASE_BUILDING, vocab.Building, buildingMessage)
+		}
+		return nil
+	}
+
+	// The fallback spec starts once per run generation. After that, the restart policy applies.
+	if u.fallbackRun == u.Want.RunGeneration && !u.mayRestart() {
+		return nil
+	}
+	u.fallbackRun = u.Want.RunGeneration
+	return u.orderStart(c, u.fallbackAssignment())
+}
+
+// orderStart begins the next attempt with an assignment, which is u.Want or its fallback.
+func (u *Unit) orderStart(c Context, assignment *logv1.Assignment) *Action {
+	isFirst := u.countStart(assignment)
+	action := u.beginAttempt(c, Start, assignment)
+	action.AwaitClient = isFirst && awaitsClient(assignment)
+	action.Restarts = u.restarts
+
+	if u.needsRestore() {
+		action.Restore = assignment.Restore
+		message := fmt.Sprintf("attempt %d, from the snapshot %s", u.attempt, assignment.Restore.Name)
+		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Restoring, message)
+	} else {
+		u.setStatus(logv1.Phase_PHASE_STARTING, vocab.Starting, fmt.Sprintf("attempt %d", u.attempt))
+	}
+	return action
+}
+
+// beginAttempt records a new attempt, and returns its Start or Receive.
+func (u *Unit) beginAttempt(c Context, verb Verb, assignment *logv1.Assignment) *Action {
+	u.attempt++
+	u.incarnation = assignment.Incarnation.GetIndex()
+	u.runGeneration = assignment.RunGeneration
+	u.specGeneration = assignment.SpecGeneration
+	u.lease.ordered = leaseBound{class: assignment.Lease, ms: assignment.LeaseMs}
+
+	action := u.blockingAction(c, verb)
+	action.Assignment = withVolumesOfSpec(assignment)
+	action.Instance = u.instanceFor(u.attempt)
+	return action
+}
+
+// finishStart records the result of a Start or a Receive. cancelled is set if planCancelStart has ordered a Kill.
+func (u *Unit) finishStart(now int64, d Done, cancelled bool) {
+	isReported := u.Seen.Liveness != Absent && u.Seen.Instance.Attempt >= u.attempt
+	if isReported {
+		return // if the attempt has failed, a report will show its exit
+	}
+	if d.Err == "" {
+		u.reportDeadline = now + firstReportTimeout
+		return
+	}
+
+	u.exitedAttempt = u.attempt
+	u.exitOrdered = cancelled
+	u.exitForced = false
+	u.lastExit = &Exit{Code: 1, Reason: vocab.StartFailed, Message: d.Err}
+	if cancelled {
+		return
+	}
+
+	u.disks.missing = d.Missing
+	if len(d.Missing) > 0 {
+		u.lastExit.Reason = vocab.DiskMissing
+	}
+	u.recordFailedAttempt(now)
+}
+
+// planCancelStart cancels the pending Start of a fallback spec, if the VM must not run any more. The
+// Start may have to build the spec. The Kill is repeated, because it cancels only a build that has begun.
+func (u *Unit) planCancelStart(now int64, c Context) *Action {
+	startedSpec := spec{index: u.incarnation, generation: u.specGeneration}
+	mayBeBuilding := u.pendingVerb == Start && u.build.builtSpec != startedSpec
+	if !mayBeBuilding {
+		return nil
+	}
+
+	isStillWanted := u.shouldRun() && u.Want.Incarnation.GetIndex() == u.incarnation
+	if isStillWanted && c.ShutdownAt == 0 {
+		return nil
+	}
+	if u.startCancelledAt != 0 && u.waitsUntil(now, u.startCancelledAt+killRetry) {
+		return nil
+	}
+
+	u.startCancelledAt = now
+	u.build.cancelled = u.build.id != 0 // the Kill also ends a Build
+	return u.newAction(c, Kill)
+}
+
+// fallbackSpec returns the older spec to start while the newest is not built, or nil. A spec older
+// than the last one started here is not used, because the cluster has released its resources.
+func (u *Unit) fallbackSpec() *logv1.Generation {
+	fallback := u.Want.GetFallback()
+	hasStartedHere := u.incarnation == u.Want.GetIncarnation().GetIndex()
+	if hasStartedHere && fallback.GetSpecGeneration() < u.specGeneration {
+		return nil
+	}
+	return fallback
+}
+
+// fallbackAssignment returns a copy of the assignment with the fallback spec. The copy keeps the
+// previous run generation, so a requested restart still happens once the newest spec is built.
+func (u *Unit) fallbackAssignment() *logv1.Assignment {
+	assignment := logv1.Clone(u.Want)
+	fallback := assignment.Fallback
+
+	assignment.Spec = fallback.Spec
+	assignment.SpecGeneration = fallback.SpecGeneration
+	assignment.Pins = fallback.Pins
+	assignment.Runner = fallback.Runner
+	assignment.Fallback = nil
+	assignment.Fresh = false
+
+	if u.incarnation == assignment.Incarnation.GetIndex() && u.runGeneration != 0 {
+		assignment.RunGeneration = u.runGeneration
+	}
+	return assignment
+}

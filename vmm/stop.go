@@ -1,0 +1,86 @@
+package vmm
+
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/vocab"
+)
+
+// stopState tracks the stop of the live instance.
+type stopState struct {
+	stopDeadline    int64  // end of the grace period; 0 unless stopping
+	stopRevision    uint64 // revision of the PowerOrder that has set stopDeadline, or 0
+	killedAt        int64  // when Kill was last ordered
+	shutdownOrdered bool   // Stop was ordered for a shutdown of the host
+}
+
+// planStop withdraws a replica, presses the power button, and kills the instance after the grace period.
+func (u *Unit) planStop(now int64, c Context) *Action {
+	phase, reason := u.stopStatus()
+	if action, waits := u.planWithdrawal(now, c); waits {
+		u.setStatus(phase, reason, "the replica gets no new connections, and finishes its open ones")
+		return action
+	}
+
+	// A later request with its own grace period begins the stop again, unless the instance was already killed.
+	order := u.stopOrder()
+	isNewOrder := order != nil && order.Revision != u.stopRevision
+	beginsAgain := isNewOrder && u.killedAt == 0
+	if u.stopDeadline == 0 || beginsAgain {
+		u.stopDeadline = now + u.gracePeriod()
+		u.stopRevision = order.GetRevision()
+		u.setStatus(phase, reason, "asked to power off")
+
+		action := u.newAction(c, Stop)
+		action.StopOrder = order
+		return action
+	}
+
+	if u.waitsUntil(now, u.stopDeadline) {
+		return nil
+	}
+	u.setStatus(phase, reason, "the VM did not power off within its grace time, and was killed")
+	return u.planKill(now, c)
+}
+
+// stopStatus returns the status of an instance that is being stopped.
+func (u *Unit) stopStatus() (logv1.Phase, vocab.VMReason) {
+	switch {
+	case u.shouldRemove():
+		return logv1.Phase_PHASE_DELETING, vocab.Deleting
+	case u.shutdownOrdered:
+		return logv1.Phase_PHASE_STOPPING, vocab.HostShutdown
+	case u.health.mustRestart && u.Want.GetRun():
+		return logv1.Phase_PHASE_STOPPING, vocab.Unhealthy
+	}
+	return logv1.Phase_PHASE_STOPPING, vocab.Stopping
+}
+
+// gracePeriod returns how long the guest may take to power off, in nanoseconds. The result is positive.
+func (u *Unit) gracePeriod() int64 {
+	if order := u.stopOrder(); order != nil {
+		grace := int64(order.GetStopGraceMs()) * milli
+		if u.Want.Spec.GetBoot().GetProgram() != nil {
+			grace += FlushTime
+		}
+		return max(grace, 1)
+	}
+
+	graceMs := u.Want.GetSpec().StopGraceMs()
+	if graceMs == 0 { // for example in ShutDown, which has no assignment
+		graceMs = u.Seen.StopGraceMs
+	}
+	return max(int64(graceMs)*milli, 1)
+}
+
+// planKill orders Kill, and repeats it after killRetry.
+func (u *Unit) planKill(now int64, c Context) *Action {
+	if u.killedAt != 0 && u.waitsUntil(now, u.killedAt+killRetry) {
+		return nil
+	}
+
+	u.killedAt = now
+	if u.stopDeadline == 0 {
+		u.stopDeadline = now // the stop state shows recordExit that the exit was ordered
+	}
+	return u.newAction(c, Kill)
+}

@@ -100,86 +100,125 @@ type Builder struct {
 
 	mu      sync.Mutex
 	runners map[string]*runner // by store path
-	keys    map[string]*runner
-	latest  map[string]string // by uid: the newest result of Build, until a Hold names it
-	flights map[string]*flight
-	nextDir int // number of the next runner's directory
+	keys    map[string]*runner // by cache key
+	latest  map[string]string  // by uid: the newest result of Build, until SetRoots names it
+	flights map[string]*flight // by job.flightID
+	nextDir int                // number of the next runner's directory
 	closing bool
 	running sync.WaitGroup
 }
 
-// Open locks the directory, locates Nix, and loads the runners of an earlier Builder.
+// systems has the Nix system of each supported GOARCH.
+var systems = map[string]string{"amd64": "x86_64-linux", "arm64": "aarch64-linux"}
+
+// Open locks the directory, locates Nix, and loads the runners of an earlier Builder. The error wraps ErrNoNix if this
+// host can't build.
 func Open(cfg Config) (*Builder, error) {
-	system, ok := map[string]string{"amd64": "x86_64-linux", "arm64": "aarch64-linux"}[runtime.GOARCH]
+	system, ok := systems[runtime.GOARCH]
 	if !ok {
 		return nil, fmt.Errorf("%w: Blixard does not support NixOS VMs on %s", ErrNoNix, runtime.GOARCH)
 	}
 	if !filepath.IsAbs(cfg.Dir) {
 		return nil, fmt.Errorf("nix: the builder's directory must be an absolute path, not %q", cfg.Dir)
 	}
-	cfg.Timeout = cmp.Or(cfg.Timeout, time.Hour)
-	cfg.MemoryMiB = cmp.Or(cfg.MemoryMiB, 4096)
-	cfg.Jobs = cmp.Or(cfg.Jobs, defaultJobs())
-	if cfg.Log == nil {
-		cfg.Log = slog.New(slog.DiscardHandler)
-	}
-	b := &Builder{
-		cfg: cfg, system: system, idleTimeout: peerIdleTimeout,
-		builds: newQueue(cfg.Jobs), imports: newQueue(maxCopies), exports: newQueue(maxCopies),
-		evaluations: newQueue(1),
-		runners:     map[string]*runner{}, keys: map[string]*runner{},
-		latest: map[string]string{}, flights: map[string]*flight{}, nextDir: 1,
-	}
-	for _, d := range []string{b.workRoot(), b.runnersRoot(), b.homeDir()} {
-		if err := os.MkdirAll(d, 0o700); err != nil {
+
+	b := newBuilder(cfg.withDefaults(), system)
+	for _, dir := range []string{b.workRoot(), b.runnersRoot(), b.homeDir()} {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, fmt.Errorf("open the builder: %w", err)
 		}
 	}
+
 	if err := b.lockDir(); err != nil {
 		return nil, err
 	}
-	err := b.findNix()
-	if err == nil {
-		err = emptyDir(b.workRoot())
-	}
-	if err == nil {
-		err = b.loadRunners()
-	}
-	if err != nil {
-		b.guard.Close()
+	if err := b.load(); err != nil {
+		_ = b.guard.Close()
 		return nil, err
 	}
 	return b, nil
+}
+
+func (c Config) withDefaults() Config {
+	c.Timeout = cmp.Or(c.Timeout, time.Hour)
+	c.MemoryMiB = cmp.Or(c.MemoryMiB, 4096)
+	c.Jobs = cmp.Or(c.Jobs, defaultJobs())
+	if c.Log == nil {
+		c.Log = slog.New(slog.DiscardHandler)
+	}
+	return c
+}
+
+func newBuilder(cfg Config, system string) *Builder {
+	return &Builder{
+		cfg:         cfg,
+		system:      system,
+		idleTimeout: peerIdleTimeout,
+		builds:      newQueue(cfg.Jobs),
+		imports:     newQueue(maxCopies),
+		exports:     newQueue(maxCopies),
+		evaluations: newQueue(1),
+		runners:     map[string]*runner{},
+		keys:        map[string]*runner{},
+		latest:      map[string]string{},
+		flights:     map[string]*flight{},
+		nextDir:     1,
+	}
+}
+
+// load is the part of Open that requires the lock.
+func (b *Builder) load() error {
+	if err := b.findNix(); err != nil {
+		return err
+	}
+	if err := emptyDir(b.workRoot()); err != nil {
+		return err
+	}
+	return b.loadRunners()
 }
 
 // maxCopies limits concurrent imports, and separately exports. Copies need little memory, so they do
 // not queue behind builds.
 const maxCopies = 4
 
+// defaultJobs returns the default of Config.Jobs.
 func defaultJobs() int {
+	const (
+		bytesPerJob = 2 << 30
+		cpusPerJob  = 2
+	)
+
 	var info unix.Sysinfo_t
-	if unix.Sysinfo(&info) != nil {
+	if err := unix.Sysinfo(&info); err != nil {
 		return 1
 	}
-	memory := uint64(info.Totalram) * uint64(info.Unit) / (2 << 30) //nolint:unconvert // Totalram has 32 bits on some machines
-	return int(max(1, min(memory, uint64(runtime.NumCPU()/2))))
+	memory := uint64(info.Totalram) * uint64(info.Unit) //nolint:unconvert // Totalram has 32 bits on some machines
+
+	jobs := min(int(memory/bytesPerJob), runtime.NumCPU()/cpusPerJob)
+	return max(jobs, 1)
 }
 
+// lockDir takes the lock of the builder's directory, and waits up to lockTimeout for it.
 func (b *Builder) lockDir() error {
 	f, err := os.OpenFile(filepath.Join(b.cfg.Dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return fmt.Errorf("open the builder: %w", err)
 	}
-	for end := time.Now().Add(lockTimeout); ; time.Sleep(10 * time.Millisecond) {
+
+	deadline := time.Now().Add(lockTimeout)
+	for {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if err == nil {
 			b.guard = f
 			return nil
 		}
-		if err != unix.EWOULDBLOCK && err != unix.EINTR || time.Now().After(end) {
-			f.Close()
+
+		isTemporary := err == unix.EWOULDBLOCK || err == unix.EINTR
+		if !isTemporary || time.Now().After(deadline) {
+			_ = f.Close()
 			return fmt.Errorf("open the builder: another process uses %s: %w", b.cfg.Dir, err)
 		}
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 
@@ -188,37 +227,50 @@ func (b *Builder) lockDir() error {
 const lockTimeout = stopGrace + killTimeout + time.Second
 
 // findNix finds the programs, and asks for their version.
-func (b *Builder) findNix() error {
-	find := func(name string) (string, error) {
-		if b.cfg.Path != "" {
-			return exec.LookPath(filepath.Join(b.cfg.Path, name))
-		}
-		return exec.LookPath(name)
-	}
-	var err error
-	b.tools.nix, err = find("nix")
-	if err == nil {
-		b.tools.store, err = find("nix-store")
-	}
+func (b *Builder) findNix() (err error) {
+	b.tools.nix, err = b.findProgram("nix")
 	if err != nil {
-		return fmt.Errorf("%w: %w; install Nix 2.20 or newer, or set its path", ErrNoNix, err)
+		return err
 	}
+	b.tools.store, err = b.findProgram("nix-store")
+	if err != nil {
+		return err
+	}
+
+	b.version, err = b.askVersion()
+	return err
+}
+
+func (b *Builder) findProgram(name string) (string, error) {
+	if b.cfg.Path != "" {
+		name = filepath.Join(b.cfg.Path, name)
+	}
+
+	path, err := exec.LookPath(name)
+	if err != nil {
+		return "", fmt.Errorf("%w: %w; install Nix 2.20 or newer, or set its path", ErrNoNix, err)
+	}
+	return path, nil
+}
+
+// askVersion returns the last word of "nix --version".
+func (b *Builder) askVersion() (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
+
 	out, err := b.commandOutput(ctx, command{what: "nix --version", program: b.tools.nix, args: []string{"--version"}})
 	if ctx.Err() != nil { // the machine is busy, and only logs need the version
-		b.version = "(version unknown)"
-		return nil
+		return "(version unknown)", nil
 	}
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrNoNix, err)
+		return "", fmt.Errorf("%w: %w", ErrNoNix, err)
 	}
+
 	words := strings.Fields(out)
 	if len(words) == 0 {
-		return fmt.Errorf("%w: %s --version prints nothing", ErrNoNix, b.tools.nix)
+		return "", fmt.Errorf("%w: %s --version prints nothing", ErrNoNix, b.tools.nix)
 	}
-	b.version = words[len(words)-1]
-	return nil
+	return words[len(words)-1], nil
 }
 
 // Version returns the version of Nix, such as 2.26.3.
@@ -235,13 +287,14 @@ func (b *Builder) Close() error {
 		f.cancel(errClosed)
 	}
 	b.mu.Unlock()
+
 	b.running.Wait()
 	return b.guard.Close()
 }
 
 var errClosed = errors.New("nix: the builder was closed")
 
-// Build returns the runner of an order, and holds it for o.UID until a Hold releases it. If ctx ends
+// Build returns the runner of an order, and holds it for o.UID until SetRoots releases it. If ctx ends
 // and no other caller shares the build, Build cancels it and waits for its cleanup.
 func (b *Builder) Build(ctx context.Context, o Order) (*logv1.Runner, error) {
 	if err := o.validate(); err != nil {
@@ -251,6 +304,7 @@ func (b *Builder) Build(ctx context.Context, o Order) (*logv1.Runner, error) {
 		return nil, err
 	}
 	j := b.newJob(o)
+
 	b.mu.Lock()
 	if b.closing {
 		b.mu.Unlock()
@@ -262,20 +316,23 @@ func (b *Builder) Build(ctx context.Context, o Order) (*logv1.Runner, error) {
 		b.mu.Unlock()
 		return r.toProto(locked), err
 	}
+
 	f := b.joinFlight(j)
 	b.mu.Unlock()
+
 	return f.awaitResult(ctx, b, j)
 }
 
 // findExisting returns a job's runner and lock file if they are available without running Nix. The
 // caller holds b.mu.
 func (b *Builder) findExisting(j *job) (*runner, string) {
-	if w := j.wantedPath(); w != "" {
-		if r := b.ifValid(b.runners[w]); r != nil {
+	if wanted := j.wantedPath(); wanted != "" {
+		if r := b.ifValid(b.runners[wanted]); r != nil {
 			return r, j.order.Want.GetLocked()
 		}
 		return nil, ""
 	}
+
 	if j.order.Fresh {
 		return nil, ""
 	}
@@ -291,52 +348,18 @@ func (b *Builder) findByKey(j *job) (*runner, string) {
 }
 
 func (o *Order) validate() error {
+	wanted := o.Want.GetStorePath()
+	mustBuild := wanted == "" || o.Fresh
+
 	switch {
 	case !isSafeName(o.UID):
 		return fmt.Errorf("nix: %.80q is not a valid uid", o.UID)
 	case !isSafeName(o.Name):
 		return fmt.Errorf("nix: %.80q is not a valid name of a VM", o.Name)
-	case o.Want.GetStorePath() != "" && !isStorePath(o.Want.GetStorePath()):
-		return fmt.Errorf("nix: %.120q is not a store path", o.Want.GetStorePath())
-	case len(o.Files) == 0 && (o.Want.GetStorePath() == "" || o.Fresh):
+	case wanted != "" && !isStorePath(wanted):
+		return fmt.Errorf("nix: %.120q is not a store path", wanted)
+	case mustBuild && len(o.Files) == 0:
 		return errors.New("nix: the order has neither files nor the path of a build")
 	}
 	return validateFiles(o.Files)
-}
-
-// isSafeName reports whether s is safe as a file name and in an attribute path.
-func isSafeName(s string) bool {
-	if s == "" || len(s) > 200 || s[0] == '.' || s[0] == '-' {
-		return false
-	}
-	for i := range len(s) {
-		if !isAlnum(s[i]) && s[i] != '-' && s[i] != '_' && s[i] != '.' {
-			return false
-		}
-	}
-	return true
-}
-
-func isAlnum(c byte) bool {
-	return c >= '0' && c <= '9' || c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z'
-}
-
-// isStorePath reports whether s has the form of a Nix store path, in any store directory.
-func isStorePath(s string) bool {
-	dir, base := filepath.Split(s)
-	hash, name, found := strings.Cut(base, "-")
-	if !filepath.IsAbs(s) || filepath.Clean(s) != s || dir == "/" || !found || len(hash) != 32 || name == "" || len(name) > 211 {
-		return false
-	}
-	for i := range len(hash) {
-		if !strings.ContainsRune(nix32, rune(hash[i])) {
-			return false
-		}
-	}
-	for i := range len(name) {
-		if !isAlnum(name[i]) && !strings.ContainsRune("+-._?=", rune(name[i])) {
-			return false
-		}
-	}
-	return true
 }

@@ -2,63 +2,121 @@ package nix
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"strings"
 	"time"
+
+	"github.com/klauspost/compress/zstd"
 )
 
 // copyRunner gets the job's wanted path from the local store, a substituter or a peer, without
 // building.
 func (b *Builder) copyRunner(ctx context.Context, f *flight, j *job) (*runner, error) {
-	err := b.imports.acquireSlot(ctx, func(n int) { f.log.logStatus("waiting to copy, after %d others", n) })
-	if err != nil {
+	logWait := func(ahead int) { f.log.logStatus("waiting to copy, after %d others", ahead) }
+	if err := b.imports.acquireSlot(ctx, logWait); err != nil {
 		return nil, err
 	}
 	defer b.imports.releaseSlot()
+
 	ctx, cancel := context.WithTimeoutCause(ctx, b.cfg.Timeout, ErrTimeout)
 	defer cancel()
+
 	begin := time.Now()
-	path := j.wantedPath()
-	// Realising an output path never builds, because it is not a derivation.
-	f.log.logStatus("looking for %s in the store and its substituters", path)
-	r, err := b.realiseWanted(ctx, f, j)
-	from := "the store or a substituter"
-	if err != nil && j.order.Closure != "" && ctx.Err() == nil {
-		from = "the uploaded closure"
-		if err = b.importUpload(ctx, j, f.log); err == nil {
-			r, err = b.realiseWanted(ctx, f, j)
-		}
-	}
-	for _, address := range j.order.Addresses {
-		if err == nil || b.cfg.Peer == nil || ctx.Err() != nil || errors.Is(err, ErrFull) || errors.Is(err, ErrShape) {
-			break
-		}
-		f.log.logStatus("copying %s from %s", path, address)
-		from = address
-		if err = b.importClosure(ctx, address, path, f.log); err == nil {
-			r, err = b.realiseWanted(ctx, f, j)
-		}
-		if err != nil {
-			f.log.logStatus("failed to copy from %s: %v", address, err)
-		}
-	}
+	r, source, err := b.copyFromAnySource(ctx, f, j)
 	if err != nil {
 		return nil, err
 	}
-	f.log.logStatus("copied %s from %s in %s", path, from, roundedSince(begin))
+	f.log.logStatus("copied %s from %s in %s", j.wantedPath(), source, roundedSince(begin))
 	return r, nil
 }
 
-// realiseWanted roots the job's wanted path, if the store or a substituter has it.
+// copyFromAnySource tries the store and its substituters, the uploaded closure, and then each peer. It returns the
+// runner with a description of its source, or the error of the last try.
+func (b *Builder) copyFromAnySource(ctx context.Context, f *flight, j *job) (_ *runner, source string, _ error) {
+	f.log.logStatus("looking for %s in the store and its substituters", j.wantedPath())
+	r, err := b.realiseWanted(ctx, f, j)
+	if err == nil {
+		return r, "the store or a substituter", nil
+	}
+
+	if j.order.Closure != "" && ctx.Err() == nil {
+		r, err = b.copyFromUpload(ctx, f, j)
+		if err == nil {
+			return r, "the uploaded closure", nil
+		}
+	}
+
+	for _, address := range j.order.Addresses {
+		if b.cfg.Peer == nil || isFinalFailure(ctx, err) {
+			break
+		}
+
+		f.log.logStatus("copying %s from %s", j.wantedPath(), address)
+		r, err = b.copyFromPeer(ctx, f, j, address)
+		if err == nil {
+			return r, address, nil
+		}
+		f.log.logStatus("failed to copy from %s: %v", address, err)
+	}
+	return nil, "", err
+}
+
+func (b *Builder) copyFromUpload(ctx context.Context, f *flight, j *job) (*runner, error) {
+	if err := b.importUpload(ctx, j, f.log); err != nil {
+		return nil, err
+	}
+	return b.realiseWanted(ctx, f, j)
+}
+
+func (b *Builder) copyFromPeer(ctx context.Context, f *flight, j *job, address string) (*runner, error) {
+	if err := b.importClosure(ctx, address, j.wantedPath(), f.log); err != nil {
+		return nil, err
+	}
+	return b.realiseWanted(ctx, f, j)
+}
+
+// realiseWanted roots the job's wanted path, if the store or a substituter has it. Realising an output path never
+// builds, because the path is not a derivation.
 func (b *Builder) realiseWanted(ctx context.Context, f *flight, j *job) (*runner, error) {
-	dir, path, err := b.realiseRoot(ctx, command{what: "the search for " + j.wantedPath(), log: f.log}, j.wantedPath(),
-		"--option", "connect-timeout", "5", "--option", "download-attempts", "2")
+	search := command{what: "the search for " + j.wantedPath(), log: f.log}
+	options := []string{"--option", "connect-timeout", "5", "--option", "download-attempts", "2"}
+	dir, path, err := b.realiseRoot(ctx, search, j.wantedPath(), options...)
 	if err != nil {
 		return nil, err
 	}
 	return b.inspectRoot(ctx, f.log, dir, path, j.order.Want)
+}
+
+// maxUploadWindow limits the memory that the decompression of an upload uses, in bytes.
+const maxUploadWindow = 128 << 20
+
+// importUpload imports Order.Closure.
+func (b *Builder) importUpload(ctx context.Context, j *job, l *log) error {
+	upload, err := j.order.Open(j.order.Closure)
+	if err != nil {
+		return err
+	}
+	defer upload.Close()
+
+	// A decoder without concurrency has no goroutines to end, and must not be closed during a read.
+	decoder, err := zstd.NewReader(upload, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxUploadWindow))
+	if err != nil {
+		return err
+	}
+	_, err = b.importStream(ctx, j.wantedPath(), io.NopCloser(decoder), l)
+	return err
+}
+
+// importStream imports the closure of path, and returns the imported paths, one a line.
+func (b *Builder) importStream(ctx context.Context, path string, stream io.ReadCloser, l *log) (string, error) {
+	return b.commandOutput(ctx, command{
+		what:    "the import of " + path,
+		program: b.tools.store,
+		args:    []string{"--import"},
+		stdin:   stream,
+		log:     l,
+	})
 }
 
 // peerIdleTimeout is how long a peer may send no data.
@@ -68,16 +126,20 @@ const peerIdleTimeout = time.Minute
 func (b *Builder) importClosure(ctx context.Context, address, path string, l *log) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	r, err := b.cfg.Peer(ctx, address, path)
+
+	peer, err := b.cfg.Peer(ctx, address, path)
 	if err != nil {
 		return err
 	}
-	defer r.Close()
-	stream := withIdleTimeout(r, b.idleTimeout, func() { cancel(fmt.Errorf("received no data for %s", b.idleTimeout)) })
-	out, err := b.commandOutput(ctx, command{what: "the import of " + path, program: b.tools.store, args: []string{"--import"}, stdin: stream, log: l})
+	defer peer.Close()
+
+	giveUp := func() { cancel(fmt.Errorf("received no data for %s", b.idleTimeout)) }
+	out, err := b.importStream(ctx, path, withIdleTimeout(peer, b.idleTimeout, giveUp), l)
 	if err != nil {
 		return err
 	}
+
+	// A peer may send another closure than the requested one.
 	for line := range strings.Lines(out) {
 		if strings.TrimSpace(line) == path {
 			return nil
@@ -96,16 +158,16 @@ type idleReader struct {
 	timer   *time.Timer
 }
 
-func withIdleTimeout(r io.ReadCloser, idle time.Duration, remaining func()) *idleReader {
-	w := &idleReader{r, idle, time.AfterFunc(idle, remaining)}
-	w.timer.Stop()
-	return w
+func withIdleTimeout(stream io.ReadCloser, timeout time.Duration, onIdle func()) *idleReader {
+	timer := time.AfterFunc(timeout, onIdle)
+	timer.Stop() // Read starts it
+	return &idleReader{ReadCloser: stream, timeout: timeout, timer: timer}
 }
 
-func (w *idleReader) Read(p []byte) (int, error) {
-	w.timer.Reset(w.timeout)
-	defer w.timer.Stop()
-	return w.ReadCloser.Read(p)
+func (r *idleReader) Read(p []byte) (int, error) {
+	r.timer.Reset(r.timeout)
+	defer r.timer.Stop()
+	return r.ReadCloser.Read(p)
 }
 
 // Export writes a runner's closure in the format that `nix-store --import` reads. Only runners that
@@ -119,12 +181,13 @@ func (b *Builder) Export(ctx context.Context, path string, w io.Writer) error {
 	}
 	r.busy++ // keeps the root during the export
 	b.mu.Unlock()
+
 	defer func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		r.busy--
-		b.releaseIfUnused(r)
+		b.endUse(r)
 	}()
+
 	if err := b.exports.acquireSlot(ctx, nil); err != nil {
 		return err
 	}
@@ -137,11 +200,20 @@ func (b *Builder) exportClosure(ctx context.Context, path string, w io.Writer) e
 	if err != nil {
 		return err
 	}
-	return b.runCommand(ctx, command{what: "the export of " + path, program: b.tools.store, args: append([]string{"--export"}, paths...), stdout: w})
+	return b.runCommand(ctx, command{
+		what:    "the export of " + path,
+		program: b.tools.store,
+		args:    append([]string{"--export"}, paths...),
+		stdout:  w,
+	})
 }
 
 // listClosure returns a store path and all paths that it depends on.
 func (b *Builder) listClosure(ctx context.Context, path string) ([]string, error) {
-	out, err := b.commandOutput(ctx, command{what: "the closure of " + path, program: b.tools.store, args: []string{"--query", "--requisites", path}})
+	out, err := b.commandOutput(ctx, command{
+		what:    "the closure of " + path,
+		program: b.tools.store,
+		args:    []string{"--query", "--requisites", path},
+	})
 	return strings.Fields(out), err
 }

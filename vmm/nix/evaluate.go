@@ -1,7 +1,6 @@
 package nix
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -37,7 +36,8 @@ type Selection struct{ Only, Skip []string }
 
 // Includes reports whether a name is selected.
 func (s Selection) Includes(name string) bool {
-	return (len(s.Only) == 0 || slices.Contains(s.Only, name)) && !slices.Contains(s.Skip, name)
+	isListed := len(s.Only) == 0 || slices.Contains(s.Only, name)
+	return isListed && !slices.Contains(s.Skip, name)
 }
 
 // ProjectVM is a VM of a Project.
@@ -61,24 +61,29 @@ func (b *Builder) Evaluate(
 	if err != nil {
 		return nil, err
 	}
+
 	if err := b.evaluations.acquireSlot(ctx, nil); err != nil {
 		return nil, err
 	}
 	defer b.evaluations.releaseSlot()
 	ctx, cancel := context.WithTimeoutCause(ctx, b.cfg.Timeout, ErrTimeout)
 	defer cancel()
+
 	work, err := os.MkdirTemp(b.workRoot(), "evaluate-")
 	if err != nil {
 		return nil, fmt.Errorf("create a work directory: %w", wrapDiskFull(err))
 	}
 	defer func() { err = errors.Join(err, removeAll(work)) }()
-	e := evaluation{b, filepath.Join(work, "flake")}
-	if err := b.newJob(Order{Files: files, Open: open}).writeFlake(ctx, e.dir); err != nil {
+
+	e := evaluation{Builder: b, dir: filepath.Join(work, "flake")}
+	j := b.newJob(Order{Files: files, Open: open})
+	if err := j.writeFlake(ctx, e.dir); err != nil {
 		return nil, wrapDiskFull(err)
 	}
 	if _, err := e.runNix(ctx, "locking the flake's inputs", "flake", "lock", "--refresh", pathRef(e.dir)); err != nil {
 		return nil, err
 	}
+
 	if flake.Attribute == "" {
 		return e.describeProject(ctx, selection)
 	}
@@ -93,18 +98,28 @@ type evaluation struct {
 }
 
 func (e evaluation) runNix(ctx context.Context, what string, args ...string) (string, error) {
-	return e.evaluationOutput(ctx, command{what: what, program: e.tools.nix, dir: e.dir, memoryMiB: e.cfg.MemoryMiB, args: append(args, flakeOptions...)})
+	return e.evaluationOutput(ctx, command{
+		what:      what,
+		program:   e.tools.nix,
+		args:      append(args, flakeOptions...),
+		dir:       e.dir,
+		memoryMiB: e.cfg.MemoryMiB,
+	})
 }
 
+// queryFlake calls a function of nixflake/modules/user-flake.nix, and decodes its value into result. what names that
+// value in errors.
 func (e evaluation) queryFlake(ctx context.Context, what string, result any, function string, args ...string) error {
 	query, err := nixflake.Query(e.system, function, args...)
 	if err != nil {
 		return err
 	}
+
 	out, err := e.runNix(ctx, "the evaluation of "+what, "eval", "--json", pathRef(e.dir)+"#lib", "--apply", query)
 	if err != nil {
 		return err
 	}
+
 	if err := json.Unmarshal([]byte(out), result); err != nil {
 		return fmt.Errorf("%s has a value of the wrong type: %w", what, err)
 	}
@@ -123,16 +138,19 @@ func (e evaluation) describeProject(ctx context.Context, selection Selection) (*
 	if err != nil {
 		return nil, err
 	}
+
 	project := &Project{Name: index.Project, LockedRef: index.LockedRef, Unreadable: unreadable}
 	for _, name := range slices.Sorted(maps.Keys(attributes)) {
 		if !selection.Includes(name) {
 			project.Skipped = append(project.Skipped, name)
 			continue
 		}
+
 		vm, err := e.describeVM(ctx, attributes[name])
 		if err != nil {
 			return nil, err
 		}
+
 		inputs, err := e.listClosure(ctx, vm.Derivation)
 		if err != nil {
 			return nil, err
@@ -148,38 +166,57 @@ func (e evaluation) findAttributes(
 	ctx context.Context, declared, configurations []string, selection Selection,
 ) (attributes map[string]string, unreadable []string, _ error) {
 	attributes = map[string]string{}
-	var hidden error // of the first unreadable configuration
-	for _, c := range configurations {
-		if slices.Contains(declared, c) {
+	var firstFailure error // of an unreadable configuration
+	for _, configuration := range configurations {
+		if slices.Contains(declared, configuration) {
 			continue
 		}
+
+		// A configuration that is not selected may be broken.
 		var found []string
-		if err := e.queryFlake(ctx, "nixosConfigurations."+c, &found, "attributesIn", c); err != nil {
-			if selection.Includes(c) || ctx.Err() != nil {
+		err := e.queryFlake(ctx, "nixosConfigurations."+configuration, &found, "attributesIn", configuration)
+		if err != nil {
+			if selection.Includes(configuration) || ctx.Err() != nil {
 				return nil, nil, err
 			}
-			unreadable = append(unreadable, c)
-			hidden = cmp.Or(hidden, err)
-		}
-		for _, attribute := range found {
-			name := nameOf(attribute)
-			if attributes[name] != "" && selection.Includes(name) {
-				return nil, nil, fmt.Errorf("the flake has two VMs named %s: %s and %s", name, attributes[name], attribute)
+			unreadable = append(unreadable, configuration)
+			if firstFailure == nil {
+				firstFailure = err
 			}
-			attributes[name] = attribute
+		}
+
+		if err := addAttributes(attributes, found, selection); err != nil {
+			return nil, nil, err
 		}
 	}
+
 	for _, name := range declared {
 		if attributes[name] == "" {
 			attributes[name] = name
 		}
 	}
-	if hidden != nil && slices.ContainsFunc(selection.Only, func(name string) bool { return attributes[name] == "" }) {
-		return nil, nil, hidden // the configuration may define that VM
+
+	// An unreadable configuration may define a requested VM that was not found.
+	isMissing := func(name string) bool { return attributes[name] == "" }
+	if firstFailure != nil && slices.ContainsFunc(selection.Only, isMissing) {
+		return nil, nil, firstFailure
 	}
 	return attributes, unreadable, nil
 }
 
+// addAttributes adds attributes under the names of their VMs. Only the name of a selected VM must be unique.
+func addAttributes(byName map[string]string, attributes []string, selection Selection) error {
+	for _, attribute := range attributes {
+		name := nameOf(attribute)
+		if byName[name] != "" && selection.Includes(name) {
+			return fmt.Errorf("the flake has two VMs named %s: %s and %s", name, byName[name], attribute)
+		}
+		byName[name] = attribute
+	}
+	return nil
+}
+
+// nameOf returns the name of a VM, which is the last part of its attribute.
 func nameOf(attribute string) string { return attribute[strings.LastIndexByte(attribute, '.')+1:] }
 
 func (e evaluation) describeVM(ctx context.Context, attribute string) (ProjectVM, error) {
@@ -195,37 +232,24 @@ func (e evaluation) describeVM(ctx context.Context, attribute string) (ProjectVM
 
 // BuildClosure builds an evaluated VM, or fetches it from a binary cache, and writes a Flake.closure to w.
 func (b *Builder) BuildClosure(ctx context.Context, vm ProjectVM, w, progress io.Writer) error {
-	l := newLog()
-	l.addSink(newSink(progress))
-	dir, path, err := b.realiseRoot(ctx, command{what: "the build of the VM " + vm.Name, log: l}, vm.Derivation+"!out")
+	progressLog := newLog()
+	progressLog.addSink(newSink(progress))
+
+	build := command{what: "the build of the VM " + vm.Name, log: progressLog}
+	dir, path, err := b.realiseRoot(ctx, build, vm.Derivation+"!out")
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
+	defer discardRoot(dir)
 	if _, err := checkRunner(path); err != nil {
 		return err
 	}
+
 	compressed, err := zstd.NewWriter(w)
 	if err != nil {
 		return err
 	}
-	return errors.Join(b.exportClosure(ctx, path, compressed), compressed.Close())
-}
-
-// importUpload imports Order.Closure.
-func (b *Builder) importUpload(ctx context.Context, j *job, l *log) error {
-	f, err := j.order.Open(j.order.Closure)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	r, err := zstd.NewReader(f, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(128<<20))
-	if err != nil {
-		return err
-	}
-	// A decoder without concurrency has no goroutines to end, and must not be closed during a read.
-	_, err = b.commandOutput(ctx, command{
-		what: "the import of " + j.wantedPath(), program: b.tools.store, args: []string{"--import"}, stdin: io.NopCloser(r), log: l,
-	})
-	return err
+	exportErr := b.exportClosure(ctx, path, compressed)
+	closeErr := compressed.Close()
+	return errors.Join(exportErr, closeErr)
 }

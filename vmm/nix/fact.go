@@ -1,7 +1,6 @@
 package nix
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -14,7 +13,8 @@ import (
 // Fact reads a small metadata file below a runner's share/microvm. A user controls the runner, so
 // symlinks must stay inside the world-readable store. A missing file gives os.ErrNotExist.
 func Fact(runner string, name ...string) (string, error) {
-	path, err := filepath.EvalSymlinks(filepath.Join(append([]string{runner, "share", "microvm"}, name...)...))
+	relative := filepath.Join(name...)
+	path, err := filepath.EvalSymlinks(filepath.Join(runner, "share", "microvm", relative))
 	if err != nil {
 		return "", err
 	}
@@ -23,24 +23,27 @@ func Fact(runner string, name ...string) (string, error) {
 		return "", err
 	}
 	if !strings.HasPrefix(path, store+"/") {
-		return "", fmt.Errorf("%w: %s is a link to a path outside of the store", ErrShape, filepath.Join(name...))
+		return "", fmt.Errorf("%w: %s is a link to a path outside of the store", ErrShape, relative)
 	}
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0) // a FIFO must not block the open
 	if err != nil {
 		return "", err
 	}
 	defer f.Close()
-	if st, err := f.Stat(); err != nil || !st.Mode().IsRegular() {
-		return "", fmt.Errorf("%w: %s is not a regular file", ErrShape, filepath.Join(name...))
+	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
+		return "", fmt.Errorf("%w: %s is not a regular file", ErrShape, relative)
 	}
-	b, err := io.ReadAll(io.LimitReader(f, maxFact+1))
-	if err == nil && len(b) > maxFact {
-		err = errors.New("the file is too large")
-	}
+
+	content, err := io.ReadAll(io.LimitReader(f, maxFact+1))
 	if err != nil {
-		return "", fmt.Errorf("%w: %s: %w", ErrShape, filepath.Join(name...), err)
+		return "", fmt.Errorf("%w: %s: %w", ErrShape, relative, err)
 	}
-	return strings.TrimSpace(string(b)), nil
+	if len(content) > maxFact {
+		return "", fmt.Errorf("%w: %s: the file is too large", ErrShape, relative)
+	}
+	return strings.TrimSpace(string(content)), nil
 }
 
+// maxFact limits the file of a Fact, in bytes.
 const maxFact = 4096

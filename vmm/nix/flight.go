@@ -36,6 +36,7 @@ func (b *Builder) joinFlight(j *job) *flight {
 		b.running.Add(1)
 		go b.runFlight(ctx, id, f, j)
 	}
+
 	f.uids = append(f.uids, j.order.UID)
 	f.log.addSink(j.log)
 	return f
@@ -44,13 +45,18 @@ func (b *Builder) joinFlight(j *job) *flight {
 func (b *Builder) runFlight(ctx context.Context, id string, f *flight, j *job) {
 	defer b.running.Done()
 	defer f.cancel(nil)
+
 	r, locked, err := b.copyOrBuild(ctx, f, j)
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	defer close(f.done)
+
+	// leaveFlight may have removed this flight, and another may have taken its place.
 	if b.flights[id] == f {
 		delete(b.flights, id)
 	}
+
 	if err == nil {
 		// Add all holders before unlocking, so that the runner never appears unused.
 		err = b.addHolders(r, f.uids...)
@@ -59,9 +65,9 @@ func (b *Builder) runFlight(ctx context.Context, id string, f *flight, j *job) {
 		}
 	}
 	if r != nil {
-		r.busy--
-		b.releaseIfUnused(r)
+		b.endUse(r)
 	}
+
 	f.runner = r
 	f.locked = locked
 	f.err = err
@@ -73,14 +79,18 @@ func (f *flight) awaitResult(ctx context.Context, b *Builder, j *job) (*logv1.Ru
 	select {
 	case <-f.done:
 	case <-ctx.Done():
-		if !b.leaveFlight(f, j) {
-			return nil, fmt.Errorf("build of %s: %w", j.order.Name, context.Cause(ctx))
+		cancelled := fmt.Errorf("build of %s: %w", j.order.Name, context.Cause(ctx))
+		if isLast := b.leaveFlight(f, j); !isLast {
+			return nil, cancelled
 		}
+
+		// The flight may still succeed, and then this caller holds its runner.
 		<-f.done
 		if f.err != nil {
-			return nil, fmt.Errorf("build of %s: %w", j.order.Name, context.Cause(ctx))
+			return nil, cancelled
 		}
 	}
+
 	if f.err != nil {
 		return nil, f.err
 	}
@@ -92,17 +102,20 @@ func (f *flight) awaitResult(ctx context.Context, b *Builder, j *job) (*logv1.Ru
 func (b *Builder) leaveFlight(f *flight, j *job) (last bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	select {
 	case <-f.done:
 		return true
 	default:
 	}
+
 	if len(f.uids) == 1 {
 		// A later order must start a new flight.
 		delete(b.flights, j.flightID())
 		f.cancel(errAbandoned)
 		return true
 	}
+
 	i := slices.Index(f.uids, j.order.UID)
 	f.uids = slices.Delete(f.uids, i, i+1)
 	f.log.removeSink(j.log)

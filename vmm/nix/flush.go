@@ -15,10 +15,16 @@ var firecrackerConfig = regexp.MustCompile(`--config-file'? '?(/[^ ']+)`)
 // CheckFlushes returns an error if the hypervisor of a runner would drop the flushes of its guest.
 // Firecracker does that by default, and microvm.nix keeps the default.
 func CheckFlushes(runner string) error {
-	m := firecrackerConfig.FindSubmatch(readScript(runner))
-	if m == nil || filepath.Dir(string(m[1])) != filepath.Dir(runner) {
+	match := firecrackerConfig.FindSubmatch(readScript(runner))
+	if match == nil {
 		return nil
 	}
+	configPath := string(match[1])
+	isInStore := filepath.Dir(configPath) == filepath.Dir(runner)
+	if !isInStore {
+		return nil
+	}
+
 	var config struct {
 		Drives []struct {
 			Path     string `json:"path_on_host"`
@@ -26,7 +32,8 @@ func CheckFlushes(runner string) error {
 			Cache    string `json:"cache_type"`
 		} `json:"drives"`
 	}
-	_ = json.Unmarshal(readSmallFile(string(m[1]), unix.O_NOFOLLOW), &config) // Firecracker reports an invalid file
+	_ = json.Unmarshal(readSmallFile(configPath, unix.O_NOFOLLOW), &config) // Firecracker reports an invalid file
+
 	for _, d := range config.Drives {
 		if !d.ReadOnly && d.Cache != "Writeback" {
 			return fmt.Errorf("a power cut would lose synced data of the volume %.200q, because Firecracker's cache_type is not Writeback: "+

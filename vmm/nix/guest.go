@@ -5,11 +5,20 @@ import "regexp"
 // AgentImage is the disk with the guest agent, in the VM's directory.
 const AgentImage = ".agent.img"
 
+// HostKeyImage is the disk with the SSH host key, in the VM's directory.
+const HostKeyImage = ".host-key.img"
+
+// NeedsHostKey reports whether a runner uses HostKeyImage.
+func NeedsHostKey(runner string) bool { return scriptContains(runner, HostKeyImage) }
+
 // StartsAgent reports whether the guest of a runner starts the program on AgentImage. The module
 // core/agent.nix then puts a comment into the script.
 func StartsAgent(runner string) bool {
-	name, _ := Fact(runner, "hypervisor")
-	return (name != "qemu" || TakesArgs(runner)) && scriptContains(runner, "The host attaches "+AgentImage)
+	hypervisor, _ := Fact(runner, "hypervisor")
+	if hypervisor == "qemu" && !TakesArgs(runner) {
+		return false
+	}
+	return scriptContains(runner, "The host attaches "+AgentImage)
 }
 
 // UsesPCI reports whether the virtio devices of a QEMU runner are PCI devices. An added disk must be on

@@ -43,24 +43,36 @@ func (b *Builder) evaluationOutput(ctx context.Context, c command) (string, erro
 	if !b.cfg.LimitInputs {
 		return b.commandOutput(ctx, c)
 	}
-	ctx, cancel := context.WithCancel(ctx)
+
+	ctx, cancel := context.WithCancel(ctx) // ends the proxy
 	defer cancel()
-	proxy, err := egress.StartProxy(ctx, slices.DeleteFunc(slices.Clone(b.cfg.Inputs), filepath.IsAbs), http.ProxyFromEnvironment)
-	if err == nil {
-		c.env, err = b.confinedEnv(filepath.Dir(c.dir), proxy.URL)
-	}
+	allowedHosts := slices.DeleteFunc(slices.Clone(b.cfg.Inputs), filepath.IsAbs)
+	proxy, err := egress.StartProxy(ctx, allowedHosts, http.ProxyFromEnvironment)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", c.what, err)
 	}
-	out, err := b.commandOutput(ctx, c)
-	switch {
-	case err == nil:
-	case proxy.Refused() != "":
-		err = fmt.Errorf("this host does not allow the internal address %[1]s (serve --allow-input %[1]s): %[2]w", proxy.Refused(), err)
-	case strings.Contains(err.Error(), "Permission denied") || strings.Contains(err.Error(), "file://"):
-		err = fmt.Errorf("flakes can read only the files that this host allows (serve --allow-input PATH): %w", err)
+	c.env, err = b.confinedEnv(filepath.Dir(c.dir), proxy.URL)
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", c.what, err)
 	}
-	return out, err
+
+	out, err := b.commandOutput(ctx, c)
+	if err != nil {
+		return "", explainConfinement(err, proxy.Refused())
+	}
+	return out, nil
+}
+
+// explainConfinement adds a remedy to an error of Nix that the confinement may have caused. refused is an address
+// that the proxy has refused, or "".
+func explainConfinement(err error, refused string) error {
+	if refused != "" {
+		return fmt.Errorf("this host does not allow the internal address %[1]s (serve --allow-input %[1]s): %[2]w", refused, err)
+	}
+	if output := err.Error(); strings.Contains(output, "Permission denied") || strings.Contains(output, "file://") {
+		return fmt.Errorf("flakes can read only the files that this host allows (serve --allow-input PATH): %w", err)
+	}
+	return err
 }
 
 // confinedEnv returns the additional environment of an evaluation in a work directory.
@@ -69,26 +81,49 @@ func (b *Builder) confinedEnv(work string, proxy *url.URL) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	port, _ := strconv.ParseUint(proxy.Port(), 10, 16) // of a listener
-	rules, err := json.Marshal(confinement{Readable: append(b.readablePaths(), work, self), Port: port})
-	ssh := cmp.Or(b.lookupEnv("GIT_SSH_COMMAND"), "ssh")
+	port, _ := strconv.ParseUint(proxy.Port(), 10, 16) // the port of a listener is a number
+	readable := append(b.readablePaths(), work, self)
+	rules, err := json.Marshal(confinement{Readable: readable, Port: port})
+	if err != nil {
+		return nil, err
+	}
+
 	env := []string{
-		confinementVariable + "=" + string(rules), "TMPDIR=" + work, "no_proxy=", "NO_PROXY=",
-		"GIT_ALLOW_PROTOCOL=file:http:https:ssh", "GIT_HTTP_PROXY_AUTHMETHOD=basic", "GIT_SSH_VARIANT=ssh", "BLIXARD_SELF=" + self,
+		confinementVariable + "=" + string(rules),
+		"TMPDIR=" + work,
+		"no_proxy=",
+		"NO_PROXY=",
+		"GIT_ALLOW_PROTOCOL=file:http:https:ssh",
+		"GIT_HTTP_PROXY_AUTHMETHOD=basic",
+		"GIT_SSH_VARIANT=ssh",
+		"BLIXARD_SELF=" + self,
 		// Nix can't create its sandbox under Landlock, and must not build without it.
 		"NIX_CONFIG=" + b.lookupEnv("NIX_CONFIG") + "\nsandbox-fallback = false",
-		// ProxyCommand has no %h, because older versions of SSH let the shell interpret the host name.
-		`GIT_SSH_COMMAND=f() { BLIXARD_SSH=$(` + ssh + ` -G "$@") SHELL=/bin/sh ` + ssh + ` -o 'ProxyCommand="$BLIXARD_SELF" ` + tunnelArgument +
-			`' "$@"; }; f`,
+		"GIT_SSH_COMMAND=" + b.tunnelledSSH(),
 	}
 	for _, name := range []string{"http_proxy", "https_proxy", "ftp_proxy", "all_proxy"} {
 		env = append(env, name+"="+proxy.String(), strings.ToUpper(name)+"="+proxy.String())
 	}
+
 	// Root would use the store directly, which requires mounts. Landlock forbids them.
-	if _, missing := os.Stat(daemonSocket); missing == nil && b.lookupEnv("NIX_REMOTE")+b.lookupEnv("NIX_STORE_DIR") == "" {
+	_, statErr := os.Stat(daemonSocket)
+	hasDaemon := statErr == nil
+	usesDefaultStore := b.lookupEnv("NIX_REMOTE") == "" && b.lookupEnv("NIX_STORE_DIR") == ""
+	if hasDaemon && usesDefaultStore {
 		env = append(env, "NIX_REMOTE=daemon")
 	}
-	return env, err
+	return env, nil
+}
+
+// tunnelledSSH returns a shell command that runs SSH with runTunnel as its ProxyCommand.
+//
+// The ProxyCommand has no %h, because older versions of SSH let the shell interpret the host name. Instead, the
+// tunnel gets the output of "ssh -G" in BLIXARD_SSH.
+func (b *Builder) tunnelledSSH() string {
+	ssh := cmp.Or(b.lookupEnv("GIT_SSH_COMMAND"), "ssh")
+	env := `BLIXARD_SSH=$(` + ssh + ` -G "$@") SHELL=/bin/sh`
+	option := `-o 'ProxyCommand="$BLIXARD_SELF" ` + tunnelArgument + `'`
+	return fmt.Sprintf(`f() { %s %s %s "$@"; }; f`, env, ssh, option)
 }
 
 // lookupEnv returns a variable of the environment of Nix.
@@ -103,34 +138,71 @@ func (b *Builder) lookupEnv(name string) string {
 
 // readablePaths returns the allowed inputs, and the programs, settings and stores of Nix.
 func (b *Builder) readablePaths() []string {
-	env := b.lookupEnv
-	home := b.lookupEnv("HOME")
-	paths := []string{
-		env("NIX_STORE_DIR"), env("NIX_STATE_DIR"), env("NIX_LOG_DIR"),
-		cmp.Or(env("XDG_CACHE_HOME"), home+"/.cache") + "/nix", cmp.Or(env("XDG_DATA_HOME"), home+"/.local/share") + "/nix",
-	}
-	for _, dir := range paths {
+	stores := b.storeDirs()
+	for _, dir := range stores {
 		_ = os.MkdirAll(dir, 0o755) // a rule requires an existing directory; Nix reports a failure
 	}
-	below := func(dir string, names ...string) {
-		for _, name := range names {
-			paths = append(paths, filepath.Join(dir, name))
-		}
-	}
-	settings := cmp.Or(env("NIX_CONF_DIR"), "/etc/nix") // may also contain signing keys
-	included, _ := filepath.Glob(settings + "/*.conf")
-	below(settings, "registry.json", "netrc", "machines")
-	below(cmp.Or(env("XDG_CONFIG_HOME"), home+"/.config"), "nix", "git/config", "git/ignore", "git/attributes")
-	below(home, ".gitconfig")
-	if u, err := user.Current(); err == nil {
-		below(u.HomeDir, ".ssh/config", ".ssh/known_hosts")
-	}
-	if program, err := filepath.EvalSymlinks(b.tools.nix); err == nil {
-		below(program, ".", "../../lib", "../../libexec", "../../prefix") // scripts/nix has the last one
-	}
-	paths = append(paths, env("NIX_SSL_CERT_FILE"), env("SSL_CERT_FILE"), env("GIT_SSL_CAINFO"))
-	paths = slices.Concat(paths, included, filepath.SplitList(env("NIX_USER_CONF_FILES")), systemFiles, b.cfg.Inputs)
+
+	paths := slices.Concat(stores, b.settingsFiles(), b.programFiles(), systemFiles, b.cfg.Inputs)
+
+	// This drops the variables that are not set, and the inputs that are hosts.
 	return slices.DeleteFunc(paths, func(path string) bool { return !filepath.IsAbs(path) })
+}
+
+// storeDirs returns the directories that Nix writes to, besides those in systemFiles.
+func (b *Builder) storeDirs() []string {
+	return []string{
+		b.lookupEnv("NIX_STORE_DIR"),
+		b.lookupEnv("NIX_STATE_DIR"),
+		b.lookupEnv("NIX_LOG_DIR"),
+		b.userDir("XDG_CACHE_HOME", ".cache") + "/nix",
+		b.userDir("XDG_DATA_HOME", ".local/share") + "/nix",
+	}
+}
+
+// settingsFiles returns the settings and certificates of Nix, Git and SSH, besides those in systemFiles.
+func (b *Builder) settingsFiles() []string {
+	// The directory of Nix is not allowed as a whole, because it may also contain signing keys.
+	nixDir := cmp.Or(b.lookupEnv("NIX_CONF_DIR"), "/etc/nix")
+	paths, _ := filepath.Glob(nixDir + "/*.conf")
+	paths = append(paths, pathsBelow(nixDir, "registry.json", "netrc", "machines")...)
+	paths = append(paths, filepath.SplitList(b.lookupEnv("NIX_USER_CONF_FILES"))...)
+
+	configDir := b.userDir("XDG_CONFIG_HOME", ".config")
+	paths = append(paths, pathsBelow(configDir, "nix", "git/config", "git/ignore", "git/attributes")...)
+	paths = append(paths, filepath.Join(b.lookupEnv("HOME"), ".gitconfig"))
+	if account, err := user.Current(); err == nil { // SSH ignores HOME
+		paths = append(paths, pathsBelow(account.HomeDir, ".ssh/config", ".ssh/known_hosts")...)
+	}
+
+	for _, variable := range []string{"NIX_SSL_CERT_FILE", "SSL_CERT_FILE", "GIT_SSL_CAINFO"} {
+		paths = append(paths, b.lookupEnv(variable))
+	}
+	return paths
+}
+
+// programFiles returns the program nix, and the directories of its installation.
+func (b *Builder) programFiles() []string {
+	program, err := filepath.EvalSymlinks(b.tools.nix)
+	if err != nil {
+		return nil
+	}
+	return pathsBelow(program, ".", "../../lib", "../../libexec", "../../prefix") // scripts/nix has the last one
+}
+
+// userDir returns the directory in an XDG variable, or else its default below HOME.
+func (b *Builder) userDir(variable, belowHome string) string {
+	if dir := b.lookupEnv(variable); dir != "" {
+		return dir
+	}
+	return b.lookupEnv("HOME") + "/" + belowHome
+}
+
+func pathsBelow(dir string, names ...string) (paths []string) {
+	for _, name := range names {
+		paths = append(paths, filepath.Join(dir, name))
+	}
+	return paths
 }
 
 // tunnelArgument makes this program the ProxyCommand of SSH.
@@ -143,15 +215,20 @@ func runTunnel() error {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), " ")
 		options[name] = value
 	}
+
 	proxy, err := url.Parse(os.Getenv("all_proxy"))
 	if err != nil {
 		return err
 	}
-	server, err := egress.DialThrough(context.Background(), proxy, net.JoinHostPort(options["hostname"], options["port"]))
+	address := net.JoinHostPort(options["hostname"], options["port"])
+	server, err := egress.DialThrough(context.Background(), proxy, address)
 	if err != nil {
 		return err
 	}
-	go io.Copy(server, os.Stdin)
+
+	go func() {
+		_, _ = io.Copy(server, os.Stdin) // a broken connection also ends the copy below
+	}()
 	_, err = io.Copy(os.Stdout, server)
 	return err
 }

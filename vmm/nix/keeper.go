@@ -1,11 +1,14 @@
 package nix
 
 import (
+	"bytes"
+	"fmt"
 	"os"
 	"os/exec"
 	"os/signal"
 	"runtime"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -50,129 +53,182 @@ func init() {
 		runtime.LockOSThread() // Pdeathsig follows the thread that starts nix
 		os.Exit(runKeeper(os.Args[1], os.Args[2:]))
 	}
+
 	if len(os.Args) == 2 && os.Args[1] == tunnelArgument {
 		if err := runTunnel(); err != nil {
-			os.Stderr.WriteString(err.Error() + "\n")
+			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
 		os.Exit(0)
 	}
 }
 
+// runKeeper runs argv with a memory limit in MiB, or "0" for none, and returns the keeper's exit code.
 func runKeeper(memory string, argv []string) int {
-	mib, err := strconv.ParseUint(memory, 10, 40)
-	if err == nil {
-		err = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-	}
+	const limitBits = 40 // so that the limit in bytes does not overflow
+	limitMiB, err := strconv.ParseUint(memory, 10, limitBits)
 	if err != nil {
+		return failExec(err)
+	}
+	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return failExec(err)
 	}
 	unix.CloseOnExec(cancelFD)
 	unix.CloseOnExec(guardFD)
+
 	program, err := exec.LookPath(argv[0])
-	if err == nil {
-		err = confineThread()
-	}
 	if err != nil {
 		return failExec(err)
 	}
-	done := make(chan os.Signal, 2)
-	signal.Notify(done, unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM)
-	go func() {
-		os.NewFile(cancelFD, "leash").Read(make([]byte, 1))
-		done <- unix.SIGTERM
-	}()
-	const score = "/proc/self/oom_score_adj" // best effort
-	own, _ := os.ReadFile(score)
-	os.WriteFile(score, []byte(oomScoreAdj), 0)
-	pid, err := syscall.ForkExec(program, argv, &syscall.ProcAttr{
-		Env: os.Environ(), Files: []uintptr{0, 1, 2},
-		Sys: &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL},
-	})
-	os.WriteFile(score, own, 0)
+	if err := confineThread(); err != nil {
+		return failExec(err)
+	}
+
+	cancelled := watchForCancel()
+	pid, err := startNix(program, argv)
 	if err != nil {
 		return failExec(err)
 	}
-	if mib > 0 {
-		bound := unix.Rlimit{Cur: mib << 20, Max: mib << 20}
-		if err := unix.Prlimit(pid, unix.RLIMIT_AS, &bound, nil); err != nil {
-			unix.Kill(pid, unix.SIGKILL)
-			return failExec(err)
-		}
+	if err := limitMemory(pid, limitMiB); err != nil {
+		_ = unix.Kill(pid, unix.SIGKILL)
+		return failExec(err)
 	}
+
 	var ended atomic.Bool
 	go func() {
-		<-done
-		for _, sig := range []unix.Signal{unix.SIGTERM, unix.SIGKILL} {
-			if !ended.Load() { // the pid cannot be reused until nix is reaped
-				unix.Kill(pid, sig)
-			}
-			time.Sleep(stopGrace)
-		}
+		<-cancelled
+		stopNix(pid, &ended)
 	}()
 	code := waitForNix(pid, &ended)
+
 	// Nix has exited, so close the keeper's copies of its pipes before the cleanup.
-	for fd := range 3 {
-		unix.Close(fd)
+	for _, fd := range []int{unix.Stdin, unix.Stdout, unix.Stderr} {
+		_ = unix.Close(fd)
 	}
 	killAll()
 	return code
 }
 
+// watchForCancel returns a channel that receives on a signal, or when the daemon's pipe closes.
+func watchForCancel() <-chan os.Signal {
+	cancelled := make(chan os.Signal, 2)
+	signal.Notify(cancelled, unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM)
+
+	go func() {
+		pipe := os.NewFile(cancelFD, "cancel")
+		_, _ = pipe.Read(make([]byte, 1)) // the daemon never writes, so any result is the end
+		cancelled <- unix.SIGTERM
+	}()
+	return cancelled
+}
+
+// startNix starts nix as a child that does not outlive this thread, and returns its pid.
+func startNix(program string, argv []string) (int, error) {
+	// The child inherits the score, so the keeper raises its own during the fork. Nix also runs if that fails.
+	const scoreFile = "/proc/self/oom_score_adj"
+	ownScore, _ := os.ReadFile(scoreFile)
+	_ = os.WriteFile(scoreFile, []byte(oomScoreAdj), 0)
+	defer func() { _ = os.WriteFile(scoreFile, ownScore, 0) }()
+
+	return syscall.ForkExec(program, argv, &syscall.ProcAttr{
+		Env:   os.Environ(),
+		Files: []uintptr{0, 1, 2},
+		Sys:   &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL},
+	})
+}
+
+// limitMemory limits the address space of a process, unless mib is 0.
+func limitMemory(pid int, mib uint64) error {
+	if mib == 0 {
+		return nil
+	}
+	limit := unix.Rlimit{Cur: mib << 20, Max: mib << 20}
+	return unix.Prlimit(pid, unix.RLIMIT_AS, &limit, nil)
+}
+
+// stopNix sends SIGTERM, and after stopGrace SIGKILL.
+func stopNix(pid int, ended *atomic.Bool) {
+	for _, sig := range []unix.Signal{unix.SIGTERM, unix.SIGKILL} {
+		if !ended.Load() { // the pid cannot be reused until nix is reaped
+			_ = unix.Kill(pid, sig) // nix may have just exited
+		}
+		time.Sleep(stopGrace)
+	}
+}
+
 func failExec(err error) int {
-	os.Stderr.WriteString("cannot run nix: " + err.Error() + "\n")
+	fmt.Fprintln(os.Stderr, "cannot run nix:", err)
 	return codeExec
 }
 
 // waitForNix waits for nix to exit, and returns its exit code.
 func waitForNix(pid int, ended *atomic.Bool) int {
+	// WNOWAIT lets ended become true before the pid can be reused. Wait4 reports any error again.
+	var info unix.Siginfo
+	_ = retryInterrupted(func() error {
+		return unix.Waitid(unix.P_PID, pid, &info, unix.WEXITED|unix.WNOWAIT, nil)
+	})
+	ended.Store(true)
+
+	var status unix.WaitStatus
+	err := retryInterrupted(func() error {
+		_, err := unix.Wait4(pid, &status, 0, nil)
+		return err
+	})
+	if err != nil {
+		return failExec(err)
+	}
+
+	if status.Signaled() {
+		return codeSignal + int(status.Signal())
+	}
+	return status.ExitStatus()
+}
+
+func retryInterrupted(call func() error) error {
 	for {
-		// WNOWAIT lets ended become true before the pid can be reused.
-		var info unix.Siginfo
-		err := unix.Waitid(unix.P_PID, pid, &info, unix.WEXITED|unix.WNOWAIT, nil)
-		if err == unix.EINTR {
-			continue
+		if err := call(); err != unix.EINTR {
+			return err
 		}
-		ended.Store(true)
-		var status unix.WaitStatus
-		for {
-			if _, err = unix.Wait4(pid, &status, 0, nil); err != unix.EINTR {
-				break
-			}
-		}
-		if err != nil {
-			return failExec(err)
-		}
-		if status.Signaled() {
-			return codeSignal + int(status.Signal())
-		}
-		return status.ExitStatus()
 	}
 }
 
-// killAll kills and reaps all descendants of the keeper.
+// killAll kills and reaps all descendants of the keeper. It repeats that, because they may fork meanwhile.
 func killAll() {
-	for end := time.Now().Add(killTimeout); time.Now().Before(end); time.Sleep(2 * time.Millisecond) {
-		for {
-			pid, err := unix.Wait4(-1, nil, unix.WNOHANG, nil)
-			if err == unix.ECHILD {
-				return
-			}
-			if err != nil && err != unix.EINTR || err == nil && pid == 0 {
-				break
-			}
+	deadline := time.Now().Add(killTimeout)
+	for time.Now().Before(deadline) {
+		if hasChildren := reapExited(); !hasChildren {
+			return
 		}
+
 		for _, pid := range descendantsOf(os.Getpid()) {
-			unix.Kill(pid, unix.SIGKILL)
+			_ = unix.Kill(pid, unix.SIGKILL) // the next round finds a survivor
+		}
+		time.Sleep(2 * time.Millisecond)
+	}
+}
+
+// reapExited reaps the children that have exited, and reports whether others may be left.
+func reapExited() (hasChildren bool) {
+	for {
+		pid, err := unix.Wait4(-1, nil, unix.WNOHANG, nil)
+		switch {
+		case err == unix.ECHILD:
+			return false
+		case err == unix.EINTR:
+			continue
+		case err != nil, pid == 0:
+			return true
 		}
 	}
 }
 
-func descendantsOf(root int) (pids []int) {
+// descendantsOf returns the children of a process, their children, and so on.
+func descendantsOf(root int) []int {
 	children := map[int][]int{}
-	names, _ := os.ReadDir("/proc")
-	for _, n := range names {
-		pid, err := strconv.Atoi(n.Name())
+	entries, _ := os.ReadDir("/proc")
+	for _, entry := range entries {
+		pid, err := strconv.Atoi(entry.Name())
 		if err != nil {
 			continue
 		}
@@ -180,30 +236,27 @@ func descendantsOf(root int) (pids []int) {
 			children[parent] = append(children[parent], pid)
 		}
 	}
-	for next := children[root]; len(next) > 0; {
-		pids = append(pids, next[0])
-		next = append(next[1:], children[next[0]]...)
+
+	// The list grows while the loop walks it.
+	pids := children[root]
+	for i := 0; i < len(pids); i++ {
+		pids = append(pids, children[pids[i]]...)
 	}
 	return pids
 }
 
 func parentOf(pid int) (int, bool) {
-	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
 		return 0, false
 	}
+
 	// The format is PID (COMMAND) STATE PPID ..., and COMMAND may contain ")".
-	for i := len(b) - 1; i >= 0; i-- {
-		if b[i] != ')' {
-			continue
-		}
-		rest := b[min(i+4, len(b)):]
-		n := 0
-		for n < len(rest) && rest[n] >= '0' && rest[n] <= '9' {
-			n++
-		}
-		parent, err := strconv.Atoi(string(rest[:n]))
-		return parent, err == nil
+	commandEnd := bytes.LastIndexByte(stat, ')')
+	fields := strings.Fields(string(stat[commandEnd+1:]))
+	if commandEnd < 0 || len(fields) < 2 {
+		return 0, false
 	}
-	return 0, false
+	parent, err := strconv.Atoi(fields[1])
+	return parent, err == nil
 }

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"io"
 	"slices"
 	"strconv"
 
@@ -29,14 +28,16 @@ func (b *Builder) newJob(o Order) *job {
 	if i := slices.IndexFunc(o.Files, isLock); i >= 0 {
 		j.given = o.Files[i].Text
 	}
+
 	j.lock = j.given
-	if l := o.Want.GetLocked(); l != "" && !o.Fresh {
-		j.lock = l
+	if earlier := o.Want.GetLocked(); earlier != "" && !o.Fresh {
+		j.lock = earlier
 	}
 	j.key = j.keyWith(b.system, j.lock)
 	return j
 }
 
+// wantedPath returns the store path that the job may copy instead of building, or "".
 func (j *job) wantedPath() string {
 	if j.order.Fresh {
 		return ""
@@ -59,20 +60,18 @@ func (j *job) keyWith(system, lock string) string {
 		files = append(files, nixflake.File{Path: lockFile, Text: lock})
 	}
 	slices.SortFunc(files, func(a, b nixflake.File) int { return cmp.Compare(a.Path, b.Path) })
-	h := sha256.New()
+
 	// Length prefixes make the encoding unambiguous.
-	part := func(s string) {
-		fmt.Fprintf(h, "%d:", len(s))
-		io.WriteString(h, s)
+	hash := sha256.New()
+	add := func(s string) { fmt.Fprintf(hash, "%d:%s", len(s), s) }
+	add("blixard runner 1")
+	add(system)
+	add(j.order.Name)
+	for _, file := range files {
+		add(file.Path)
+		add(file.Text)
+		add(file.Digest)
+		add(strconv.FormatBool(file.Unpack))
 	}
-	part("blixard runner 1")
-	part(system)
-	part(j.order.Name)
-	for _, f := range files {
-		part(f.Path)
-		part(f.Text)
-		part(f.Digest)
-		part(strconv.FormatBool(f.Unpack))
-	}
-	return hex.EncodeToString(h.Sum(nil))
+	return hex.EncodeToString(hash.Sum(nil))
 }

@@ -30,23 +30,26 @@ type log struct {
 // sink is the log of one order. Each has its own limit, because orders join a build at different
 // times.
 type sink struct {
-	w    io.Writer
-	left int
+	w    io.Writer // nil after an error, or at the limit
+	left int       // bytes
 }
 
 func newLog() *log { return &log{} }
 
-func newSink(w io.Writer) *sink { return &sink{w, maxLog} }
+func newSink(w io.Writer) *sink { return &sink{w: w, left: maxLog} }
 
 func (s *sink) writeLine(line string) {
 	if s.w == nil {
 		return
 	}
+
 	s.left -= len(line) + 1
-	if s.left < 0 {
+	isFull := s.left < 0
+	if isFull {
 		line = fmt.Sprintf("the log exceeds %d MiB: the rest is omitted", maxLog>>20)
 	}
-	if _, err := io.WriteString(s.w, line+"\n"); err != nil || s.left < 0 {
+
+	if _, err := io.WriteString(s.w, line+"\n"); err != nil || isFull {
 		s.w = nil
 	}
 }
@@ -60,11 +63,8 @@ func (l *log) addSink(s *sink) {
 func (l *log) removeSink(s *sink) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for i := range l.sinks {
-		if l.sinks[i] == s {
-			l.sinks = append(l.sinks[:i:i], l.sinks[i+1:]...)
-			return
-		}
+	if i := slices.Index(l.sinks, s); i >= 0 {
+		l.sinks = slices.Delete(l.sinks, i, i+1)
 	}
 }
 
@@ -83,71 +83,76 @@ func (l *log) logStatus(format string, args ...any) {
 
 // stderrTail receives a process's stderr, forwards it line by line, and keeps the last lines for errors.
 type stderrTail struct {
-	log     *log // may be nil
-	part    []byte
-	last    []string
-	dropped bool // the current line exceeds maxLine
+	log     *log     // may be nil
+	part    []byte   // the current line
+	dropped bool     // the current line exceeds maxLine
+	last    []string // at most tailLines lines that are not empty
 }
 
-func (v *stderrTail) Write(p []byte) (int, error) {
-	n := len(p)
-	for len(p) > 0 {
-		i := bytes.IndexByte(p, '\n')
-		if i < 0 {
-			v.appendToLine(p)
-			break
+func (t *stderrTail) Write(p []byte) (int, error) {
+	for line := range bytes.Lines(p) {
+		text, isComplete := bytes.CutSuffix(line, []byte("\n"))
+		t.appendToLine(text)
+		if isComplete {
+			t.endLine()
 		}
-		v.appendToLine(p[:i])
-		v.endLine()
-		p = p[i+1:]
 	}
-	return n, nil
+	return len(p), nil
 }
 
-func (v *stderrTail) appendToLine(p []byte) {
-	if remaining := maxLine - len(v.part); len(p) > remaining {
+func (t *stderrTail) appendToLine(p []byte) {
+	if remaining := maxLine - len(t.part); len(p) > remaining {
 		p = p[:max(remaining, 0)]
-		v.dropped = true
+		t.dropped = true
 	}
-	v.part = append(v.part, p...)
+	t.part = append(t.part, p...)
 }
 
 // endLine forwards and records the current line.
-func (v *stderrTail) endLine() {
-	line := sanitizeLine(v.part)
-	if v.dropped {
+func (t *stderrTail) endLine() {
+	line := sanitizeLine(t.part)
+	if t.dropped {
 		line += " ..."
 	}
-	v.part = v.part[:0]
-	v.dropped = false
-	if v.log != nil {
-		v.log.writeLine(line)
+	t.part = t.part[:0]
+	t.dropped = false
+
+	if t.log != nil {
+		t.log.writeLine(line)
 	}
+	t.remember(line)
+}
+
+// remember adds a line to the last lines.
+func (t *stderrTail) remember(line string) {
 	if strings.TrimSpace(line) == "" {
 		return
 	}
 	if len(line) > tailLine {
 		line = strings.ToValidUTF8(line[:tailLine], "") + " ..."
 	}
-	v.last = append(v.last, line)
-	if len(v.last) > tailLines {
-		v.last = v.last[1:]
+
+	t.last = append(t.last, line)
+	if len(t.last) > tailLines {
+		t.last = t.last[1:]
 	}
 }
 
 // close flushes a last line that has no newline.
-func (v *stderrTail) close() {
-	if len(v.part) > 0 {
-		v.endLine()
+func (t *stderrTail) close() {
+	if len(t.part) > 0 {
+		t.endLine()
 	}
 }
 
 // lastError returns the last "error:" line of Nix, or a heading for the output.
-func (v *stderrTail) lastError() string {
-	for i, line := range slices.Backward(v.last) {
-		switch line = strings.TrimSpace(line); {
+func (t *stderrTail) lastError() string {
+	for i, line := range slices.Backward(t.last) {
+		line = strings.TrimSpace(line)
+		switch {
 		case line == "Failed assertions:": // NixOS lists them below an empty "error:"
-			return strings.Join(strings.Fields(strings.Join(v.last[i:], " ")), " ")
+			words := strings.Fields(strings.Join(t.last[i:], " "))
+			return strings.Join(words, " ")
 		case strings.HasPrefix(line, "error: "):
 			return line
 		}
@@ -156,23 +161,23 @@ func (v *stderrTail) lastError() string {
 }
 
 // lastLines returns the last lines that fit in tailBytes.
-func (v *stderrTail) lastLines() string {
-	lines := v.last
-	total := 0
-	first := len(lines)
-	for first > 0 && total+len(lines[first-1])+1 <= tailBytes {
-		first--
-		total += len(lines[first]) + 1
+func (t *stderrTail) lastLines() string {
+	size := 0
+	for i, line := range slices.Backward(t.last) {
+		size += len(line) + 1
+		if size > tailBytes {
+			return strings.Join(t.last[i+1:], "\n")
+		}
 	}
-	return strings.Join(lines[first:], "\n")
+	return strings.Join(t.last, "\n")
 }
 
-// containsAny reports whether one of the last lines contains one of the lower-case strings.
-func (v *stderrTail) containsAny(words ...string) bool {
-	for _, line := range v.last {
+// containsAny reports whether one of the last lines contains one of the lower-case phrases.
+func (t *stderrTail) containsAny(phrases ...string) bool {
+	for _, line := range t.last {
 		line = strings.ToLower(line)
-		for _, w := range words {
-			if strings.Contains(line, w) {
+		for _, phrase := range phrases {
+			if strings.Contains(line, phrase) {
 				return true
 			}
 		}
@@ -181,51 +186,61 @@ func (v *stderrTail) containsAny(words ...string) bool {
 }
 
 // sanitizeLine returns a line as valid UTF-8, without escape sequences and control characters.
-func sanitizeLine(b []byte) string {
-	if i := bytes.LastIndexByte(bytes.TrimRight(b, "\r"), '\r'); i >= 0 {
-		b = b[i+1:] // keep only the final state of a progress bar
+func sanitizeLine(line []byte) string {
+	// Keep only the final state of a progress bar.
+	if i := bytes.LastIndexByte(bytes.TrimRight(line, "\r"), '\r'); i >= 0 {
+		line = line[i+1:]
 	}
-	var s strings.Builder
-	for len(b) > 0 {
-		if n := escapeLen(b); n > 0 {
-			b = b[n:]
+
+	var clean strings.Builder
+	for len(line) > 0 {
+		if size := escapeLen(line); size > 0 {
+			line = line[size:]
 			continue
 		}
-		r, n := utf8.DecodeRune(b)
-		if r == '\t' || !unicode.IsControl(r) {
-			s.WriteRune(r) // invalid UTF-8 becomes U+FFFD
+
+		char, size := utf8.DecodeRune(line)
+		if char == '\t' || !unicode.IsControl(char) {
+			clean.WriteRune(char) // invalid UTF-8 becomes U+FFFD
 		}
-		b = b[n:]
+		line = line[size:]
 	}
-	return strings.TrimRight(s.String(), " ")
+	return strings.TrimRight(clean.String(), " ")
 }
 
-// escapeLen returns the length of the escape sequence at the beginning of b, or 0.
-func escapeLen(b []byte) int {
-	if b[0] != 0x1b {
+// escapeLen returns the length of the ECMA-48 escape sequence at the beginning of text, or 0. A sequence without an
+// end includes the rest of text.
+func escapeLen(text []byte) int {
+	const (
+		escape     = 0x1b
+		bell       = 0x07
+		terminator = "\x1b\\"
+	)
+	if text[0] != escape {
 		return 0
 	}
-	if len(b) < 2 {
+	if len(text) < 2 {
 		return 1
 	}
-	switch b[1] {
-	case '[':
-		for i := 2; i < len(b); i++ {
-			if b[i] >= 0x40 && b[i] <= 0x7e {
+
+	switch text[1] {
+	case '[': // a control sequence, such as a colour
+		for i := 2; i < len(text); i++ {
+			if isFinalByte := text[i] >= '@' && text[i] <= '~'; isFinalByte {
 				return i + 1
 			}
 		}
-		return len(b)
-	case ']':
-		for i := 2; i < len(b); i++ {
-			if b[i] == 0x07 {
+		return len(text)
+	case ']': // an operating system command, such as a link
+		for i := 2; i < len(text); i++ {
+			if text[i] == bell {
 				return i + 1
 			}
-			if b[i] == 0x1b && i+1 < len(b) && b[i+1] == '\\' {
-				return i + 2
+			if bytes.HasPrefix(text[i:], []byte(terminator)) {
+				return i + len(terminator)
 			}
 		}
-		return len(b)
+		return len(text)
 	}
 	return 2
 }

@@ -1,12 +1,8 @@
 package nix
 
 import (
-	"bytes"
-	"io"
 	"os"
 	"path/filepath"
-
-	"golang.org/x/sys/unix"
 )
 
 // ArgsEnv is the environment variable with extra QEMU arguments. Blixard's modules pass it on
@@ -29,6 +25,7 @@ func WhyNotMigratable(runner string) string {
 	}
 	shares, _ := Shares(runner)
 	name, _ := Fact(runner, "hypervisor")
+
 	switch {
 	case name != "qemu":
 		return "only QEMU can send a running guest to another host"
@@ -41,36 +38,3 @@ func WhyNotMigratable(runner string) string {
 	}
 	return ""
 }
-
-// maxScript is far larger than any real microvm-run.
-const maxScript = 4 << 20
-
-// scriptContains reports whether a runner's microvm-run contains a string.
-func scriptContains(runner, word string) bool {
-	return bytes.Contains(readScript(runner), []byte(word))
-}
-
-// readScript returns the script that starts the hypervisor, or nil.
-func readScript(runner string) []byte {
-	return readSmallFile(filepath.Join(runner, "bin", "microvm-run"), 0)
-}
-
-// readSmallFile returns at most maxScript bytes of a regular file, or nil.
-func readSmallFile(path string, flags int) []byte {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK|flags, 0)
-	if err != nil {
-		return nil
-	}
-	defer f.Close()
-	if st, err := f.Stat(); err != nil || !st.Mode().IsRegular() {
-		return nil
-	}
-	text, _ := io.ReadAll(io.LimitReader(f, maxScript))
-	return text
-}
-
-// HostKeyImage is the disk with the SSH host key, in the VM's directory.
-const HostKeyImage = ".host-key.img"
-
-// NeedsHostKey reports whether a runner uses HostKeyImage.
-func NeedsHostKey(runner string) bool { return scriptContains(runner, HostKeyImage) }

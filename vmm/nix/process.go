@@ -31,10 +31,13 @@ type command struct {
 	log       *log
 }
 
+// maxOutput limits the stdout of commandOutput, in bytes.
+const maxOutput = 16 << 20
+
 // commandOutput runs a command and returns its trimmed stdout.
 func (b *Builder) commandOutput(ctx context.Context, c command) (string, error) {
 	var out bytes.Buffer
-	c.stdout = &limitedWriter{&out, 16 << 20}
+	c.stdout = &limitedWriter{w: &out, left: maxOutput}
 	if err := b.runCommand(ctx, c); err != nil {
 		return "", err
 	}
@@ -57,13 +60,39 @@ func (l *limitedWriter) Write(p []byte) (int, error) {
 
 // runCommand runs Nix under a keeper, and returns when all its processes have ended.
 func (b *Builder) runCommand(ctx context.Context, c command) error {
-	cancelPipe, owned, err := os.Pipe()
+	keeperEnd, daemonEnd, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.what, err)
 	}
-	defer cancelPipe.Close()
-	defer owned.Close()
-	v := &stderrTail{log: c.log}
+	defer keeperEnd.Close()
+	defer daemonEnd.Close()
+
+	stderr := &stderrTail{log: c.log}
+	cmd := b.keeperCommand(ctx, c)
+	cmd.Stderr = stderr
+	cmd.ExtraFiles = []*os.File{keeperEnd, b.guard} // cancelFD and guardFD
+	cmd.Cancel = daemonEnd.Close
+
+	input, err := c.start(cmd)
+	if err != nil {
+		return b.explainFailure(ctx, c, stderr, fmt.Errorf("start: %w", err))
+	}
+	waitErr := cmd.Wait()
+	stderr.close()
+	inputErr := input.finishCopy()
+	if waitErr == nil {
+		return nil
+	}
+
+	// A broken input stream is the real cause of the process's failure.
+	if inputErr != nil && ctx.Err() == nil {
+		return fmt.Errorf("%s: %w", c.what, inputErr)
+	}
+	return b.explainFailure(ctx, c, stderr, waitErr)
+}
+
+// keeperCommand returns the command that runs c under a keeper.
+func (b *Builder) keeperCommand(ctx context.Context, c command) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = append([]string{keeperName, strconv.FormatUint(c.memoryMiB, 10), c.program}, c.args...)
 	cmd.Env = append(b.commandEnv(), c.env...)
@@ -72,30 +101,14 @@ func (b *Builder) runCommand(ctx context.Context, c command) error {
 		cmd.Dir = b.cfg.Dir
 	}
 	cmd.Stdout = c.stdout
-	cmd.Stderr = v
-	cmd.ExtraFiles = []*os.File{cancelPipe, b.guard}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = owned.Close
+
 	// Longer than the keeper's own timeouts. After this delay the keeper is killed, and nix with it.
 	cmd.WaitDelay = stopGrace + killTimeout + 10*time.Second
-	input, err := c.newInput(cmd)
-	if err == nil {
-		err = cmd.Start()
-	}
-	if err != nil {
-		return b.explainFailure(ctx, c, v, fmt.Errorf("start: %w", err))
-	}
-	input.startCopy()
-	err = cmd.Wait()
-	v.close()
-	// A broken input stream is the real cause of the process's failure.
-	if broken := input.finishCopy(); broken != nil && err != nil && ctx.Err() == nil {
-		return fmt.Errorf("%s: %w", c.what, broken)
-	}
-	return b.explainFailure(ctx, c, v, err)
+	return cmd
 }
 
-// input copies a stream to a process's stdin. The methods accept a nil receiver.
+// input copies a stream to a process's stdin.
 type input struct {
 	from   io.ReadCloser
 	to     io.WriteCloser
@@ -103,27 +116,36 @@ type input struct {
 	result chan error
 }
 
-func (c command) newInput(cmd *exec.Cmd) (*input, error) {
+// start starts cmd, and the copy of c.stdin. The input is nil for a command without stdin.
+func (c command) start(cmd *exec.Cmd) (*input, error) {
 	if c.stdin == nil {
-		return nil, nil
+		return nil, cmd.Start()
 	}
+
 	pipe, err := cmd.StdinPipe()
-	return &input{from: c.stdin, to: pipe, result: make(chan error, 1)}, err
+	if err != nil {
+		return nil, err
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+
+	in := &input{from: c.stdin, to: pipe, result: make(chan error, 1)}
+	go in.runCopy()
+	return in, nil
 }
 
-func (in *input) startCopy() {
-	if in == nil {
-		return
+// runCopy copies the stream. Its result is an error only if a read has failed while the process was running. The
+// process's own error explains a broken pipe.
+func (in *input) runCopy() {
+	_, err := io.Copy(in.to, sourceReader{in.from})
+	var readErr *sourceError
+	if !errors.As(err, &readErr) || in.done.Load() {
+		err = nil
 	}
-	go func() {
-		_, err := io.Copy(in.to, reader{in})
-		var own *sourceError
-		if !errors.As(err, &own) || in.done.Load() {
-			err = nil // the process's own error explains a broken pipe
-		}
-		in.to.Close()
-		in.result <- err
-	}()
+
+	_ = in.to.Close() // Wait may have closed the pipe already
+	in.result <- err
 }
 
 // sourceError marks an error from reading the stream, as opposed to writing the pipe.
@@ -131,23 +153,25 @@ type sourceError struct{ error }
 
 func (e *sourceError) Unwrap() error { return e.error }
 
-type reader struct{ in *input }
+// sourceReader wraps the errors of a stream in sourceError.
+type sourceReader struct{ stream io.Reader }
 
-func (r reader) Read(p []byte) (int, error) {
-	n, err := r.in.from.Read(p)
+func (r sourceReader) Read(p []byte) (int, error) {
+	n, err := r.stream.Read(p)
 	if err != nil && err != io.EOF {
 		err = &sourceError{err}
 	}
 	return n, err
 }
 
-// finishCopy closes the stream, and returns its read error, if any.
+// finishCopy closes the stream, and returns its read error, if any. The receiver may be nil.
 func (in *input) finishCopy() error {
 	if in == nil {
 		return nil
 	}
+
 	in.done.Store(true)
-	in.from.Close()
+	_ = in.from.Close() // only to end a Read in progress
 	select {
 	case err := <-in.result:
 		return err
@@ -162,40 +186,47 @@ func (b *Builder) commandEnv() []string {
 	if os.Getenv("HOME") == "" {
 		env = append(env, "HOME="+b.homeDir())
 	}
+
 	// explainFailure needs untranslated messages without colours.
-	return append(append(env, "LC_ALL=C.UTF-8", "NO_COLOR=1", "GIT_TERMINAL_PROMPT=0"), b.cfg.Env...)
+	env = append(env, "LC_ALL=C.UTF-8", "NO_COLOR=1", "GIT_TERMINAL_PROMPT=0")
+	return append(env, b.cfg.Env...)
 }
 
+// These phrases in the output of Nix show that a resource is exhausted.
+var (
+	// Nix reports a stack that can't grow as an overflow. For a real recursion it names its max-call-depth instead.
+	outOfMemoryPhrases = []string{"out of memory", "bad_alloc", "cannot allocate memory", "stack overflow (possible"}
+	diskFullPhrases    = []string{"no space left on device", "database or disk is full", "disk quota exceeded"}
+)
+
 // explainFailure converts a command's error into a message with the cause and, if known, a remedy.
-func (b *Builder) explainFailure(ctx context.Context, c command, v *stderrTail, err error) error {
-	if err == nil {
-		return nil
-	}
+func (b *Builder) explainFailure(ctx context.Context, c command, stderr *stderrTail, err error) error {
 	if ctx.Err() != nil {
 		cause := context.Cause(ctx)
 		if errors.Is(cause, ErrTimeout) {
 			return fmt.Errorf("%w: %s did not end within %s; its last output:\n%s",
-				ErrTimeout, c.what, b.cfg.Timeout, v.lastLines())
+				ErrTimeout, c.what, b.cfg.Timeout, stderr.lastLines())
 		}
 		return fmt.Errorf("%s: %w", c.what, cause)
 	}
+
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) {
 		return fmt.Errorf("%s: %w", c.what, err)
 	}
+
 	code := exit.ExitCode()
 	switch {
-	// Nix reports a stack that can't grow as an overflow. For a real recursion it names its max-call-depth instead.
-	case c.memoryMiB > 0 && v.containsAny("out of memory", "bad_alloc", "cannot allocate memory", "stack overflow (possible"):
+	case c.memoryMiB > 0 && stderr.containsAny(outOfMemoryPhrases...):
 		return fmt.Errorf("%w: %s used more than %d MiB; make its imports smaller, or raise the limit of this host",
 			ErrMemory, c.what, c.memoryMiB)
-	case v.containsAny("no space left on device", "database or disk is full", "disk quota exceeded"):
+	case stderr.containsAny(diskFullPhrases...):
 		return fmt.Errorf("%w: %s: free disk space for the Nix store and for %s, for example with nix-collect-garbage:\n%s",
-			ErrFull, c.what, b.cfg.Dir, v.lastLines())
+			ErrFull, c.what, b.cfg.Dir, stderr.lastLines())
 	case code == codeSignal+int(syscall.SIGKILL):
-		return fmt.Errorf("%s was killed, perhaps because the host has no free memory; its last output:\n%s", c.what, v.lastLines())
-	case v.lastLines() == "":
+		return fmt.Errorf("%s was killed, perhaps because the host has no free memory; its last output:\n%s", c.what, stderr.lastLines())
+	case stderr.lastLines() == "":
 		return fmt.Errorf("%s failed with exit code %d and no output", c.what, code)
 	}
-	return fmt.Errorf("%s failed: %s\n%s", c.what, v.lastError(), v.lastLines())
+	return fmt.Errorf("%s failed: %s\n%s", c.what, stderr.lastError(), stderr.lastLines())
 }

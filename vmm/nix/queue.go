@@ -13,29 +13,32 @@ type queue struct {
 	waiting list.List // of chan struct{}
 }
 
-func newQueue(locations int) *queue { return &queue{free: locations} }
+func newQueue(slots int) *queue { return &queue{free: slots} }
 
-// acquireSlot waits for a free slot. If it must wait, it calls ahead once with the number of earlier
-// waiters.
-func (q *queue) acquireSlot(ctx context.Context, ahead func(n int)) error {
+// acquireSlot waits for a free slot. If it must wait, it calls onWait once with the number of earlier
+// waiters. onWait may be nil.
+func (q *queue) acquireSlot(ctx context.Context, onWait func(ahead int)) error {
 	q.mu.Lock()
 	if q.free > 0 && q.waiting.Len() == 0 {
 		q.free--
 		q.mu.Unlock()
 		return nil
 	}
+
+	ahead := q.waiting.Len()
 	turn := make(chan struct{})
-	location := q.waiting.PushBack(turn)
-	n := q.waiting.Len() - 1
+	place := q.waiting.PushBack(turn)
 	q.mu.Unlock()
-	if ahead != nil {
-		ahead(n)
+
+	if onWait != nil {
+		onWait(ahead)
 	}
 	select {
 	case <-turn:
 		return nil
 	case <-ctx.Done():
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	select {
@@ -43,7 +46,7 @@ func (q *queue) acquireSlot(ctx context.Context, ahead func(n int)) error {
 		q.free++
 		q.wakeWaiters()
 	default:
-		q.waiting.Remove(location)
+		q.waiting.Remove(place)
 	}
 	return context.Cause(ctx)
 }
@@ -55,9 +58,11 @@ func (q *queue) releaseSlot() {
 	q.wakeWaiters()
 }
 
+// wakeWaiters gives the free slots to the first waiters. The caller holds q.mu.
 func (q *queue) wakeWaiters() {
 	for q.free > 0 && q.waiting.Len() > 0 {
 		q.free--
-		close(q.waiting.Remove(q.waiting.Front()).(chan struct{}))
+		turn := q.waiting.Remove(q.waiting.Front()).(chan struct{})
+		close(turn)
 	}
 }

@@ -22,28 +22,51 @@ type Share struct {
 	OnHost bool
 }
 
+// ninePShare matches the QEMU options of a 9p share, and captures its source and its tag.
 var ninePShare = regexp.MustCompile(`local,id=fs\d+,path=([^,]+),.*?mount_tag=([^' ]+)`)
 
 // Shares returns the shares of a runner. The error wraps ErrShape if the runner describes them wrongly.
 func Shares(runner string) (list []Share, err error) {
+	store := filepath.Dir(runner)
 	add := func(tag, source, socket string) {
-		list = append(list, Share{Tag: tag, Source: filepath.Clean(source), Socket: socket, OnHost: nixflake.IsHostPath(source, filepath.Dir(runner))})
+		list = append(list, Share{
+			Tag:    tag,
+			Source: filepath.Clean(source),
+			Socket: socket,
+			OnHost: nixflake.IsHostPath(source, store),
+		})
 	}
+
+	// Each virtiofs share has a directory of facts.
 	tags, _ := os.ReadDir(filepath.Join(runner, "share", "microvm", "virtiofs"))
 	for _, tag := range tags {
-		source, sourceErr := Fact(runner, "virtiofs", tag.Name(), "source")
-		socket, socketErr := Fact(runner, "virtiofs", tag.Name(), "socket")
-		for _, err := range []error{sourceErr, socketErr} {
-			if err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return nil, err
-			}
+		source, err := virtiofsFact(runner, tag.Name(), "source")
+		if err != nil {
+			return nil, err
+		}
+		socket, err := virtiofsFact(runner, tag.Name(), "socket")
+		if err != nil {
+			return nil, err
 		}
 		add(tag.Name(), source, socket)
 	}
-	for _, m := range ninePShare.FindAllStringSubmatch(string(readScript(runner)), -1) {
-		add(m[2], m[1], "")
+
+	// Only the script shows the 9p shares.
+	for _, match := range ninePShare.FindAllStringSubmatch(string(readScript(runner)), -1) {
+		source := match[1]
+		tag := match[2]
+		add(tag, source, "")
 	}
 	return list, nil
+}
+
+// virtiofsFact returns a Fact about a share, or "" if it is missing.
+func virtiofsFact(runner, tag, name string) (string, error) {
+	value, err := Fact(runner, "virtiofs", tag, name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	return value, err
 }
 
 // maxHostShares limits the result of hostShares, because the replicated state stores it.
@@ -72,19 +95,32 @@ var (
 //
 // The script virtiofsd-run of microvm.nix starts them under supervisord, which sends their errors to
 // syslog and outlives their failure. So the result lists the supervised programs, unless a flake has changed the script.
-func ShareServers(runner string) (programs []string) {
-	script := filepath.Join(runner, "bin", "virtiofsd-run")
-	text := readSmallFile(script, 0)
-	if text == nil {
+func ShareServers(runner string) []string {
+	path := filepath.Join(runner, "bin", "virtiofsd-run")
+	script := readSmallFile(path, 0)
+	if script == nil {
 		return nil
 	}
-	if m := supervisorScript.FindSubmatch(text); m != nil && !nixflake.IsHostPath(string(m[1]), filepath.Dir(runner)) {
-		for _, m := range supervisedProgram.FindAllSubmatch(readSmallFile(string(m[1]), 0), -1) {
-			programs = append(programs, string(m[1]))
-		}
+
+	if programs := supervisedPrograms(script, filepath.Dir(runner)); len(programs) > 0 {
+		return programs
 	}
-	if len(programs) == 0 {
-		return []string{script}
+	return []string{path}
+}
+
+// supervisedPrograms returns the programs of a script that only runs supervisord, with a configuration in the store.
+func supervisedPrograms(script []byte, store string) (programs []string) {
+	call := supervisorScript.FindSubmatch(script)
+	if call == nil {
+		return nil
+	}
+	configPath := string(call[1])
+	if nixflake.IsHostPath(configPath, store) {
+		return nil
+	}
+
+	for _, match := range supervisedProgram.FindAllSubmatch(readSmallFile(configPath, 0), -1) {
+		programs = append(programs, string(match[1]))
 	}
 	return programs
 }

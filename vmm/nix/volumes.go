@@ -25,11 +25,15 @@ func VolumeImages(runner string) (images []string) {
 func FormatCommand(runner, image string) (argv []string, err error) {
 	script := string(readScript(runner))
 	shell := interpreter.FindStringSubmatch(script)
-	blocks := regexp.MustCompile(`(?ms)^[ \t]*if \[ ! -e '`+regexp.QuoteMeta(image)+`' \]; then$.*?^[ \t]*fi$`).FindAllString(script, -1)
+	imageBlock := regexp.MustCompile(`(?ms)^[ \t]*if \[ ! -e '` + regexp.QuoteMeta(image) + `' \]; then$.*?^[ \t]*fi$`)
+	blocks := imageBlock.FindAllString(script, -1)
 	if shell == nil || blocks == nil {
 		return nil, fmt.Errorf("the runner has no commands that create %s, as microvm.nix writes them for autoCreate", image)
 	}
-	return []string{shell[1], "-ec", strings.Join(append(pathLine.FindAllString(script, -1), blocks...), "\n")}, nil
+
+	// The blocks find their programs through the script's PATH.
+	commands := append(pathLine.FindAllString(script, -1), blocks...)
+	return []string{shell[1], "-ec", strings.Join(commands, "\n")}, nil
 }
 
 // BypassesCache reports whether the QEMU of a runner opens a volume with O_DIRECT.

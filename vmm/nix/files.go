@@ -1,0 +1,141 @@
+package nix
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/blixard/blixard/nixflake"
+)
+
+// validateFiles checks that each file has its own path below the flake's directory.
+func validateFiles(files []nixflake.File) error {
+	seen := map[string]bool{}
+	for _, file := range files {
+		isBelowFlake := fs.ValidPath(file.Path) && file.Path != "."
+		if !isBelowFlake || seen[file.Path] {
+			return fmt.Errorf("nix: %.120q is not a valid path in a flake", file.Path)
+		}
+		if isLock(file) && file.Digest != "" {
+			return errors.New("nix: flake.lock must be sent as text")
+		}
+		seen[file.Path] = true
+	}
+	return nil
+}
+
+// The modes of the files in a work directory.
+const (
+	plainMode      = 0o600
+	executableMode = 0o700
+)
+
+// writeFlake writes the order's files and the lock to a directory.
+func (j *job) writeFlake(ctx context.Context, flake string) error {
+	if err := os.MkdirAll(flake, 0o700); err != nil {
+		return err
+	}
+
+	for _, file := range j.order.Files {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+
+		path := filepath.Join(flake, filepath.FromSlash(file.Path))
+		if file.Digest == "" {
+			if err := writeFile(path, []byte(file.Text), plainMode); err != nil {
+				return err
+			}
+			continue
+		}
+		if err := j.writeArtifact(file, path); err != nil {
+			return fmt.Errorf("the artifact sha256:%.12s of %s: %w", file.Digest, file.Path, err)
+		}
+	}
+
+	// The lock of an earlier build replaces the one among the files.
+	if j.lock != j.given {
+		return writeFile(filepath.Join(flake, lockFile), []byte(j.lock), plainMode)
+	}
+	return nil
+}
+
+// writeArtifact writes or unpacks an artifact to path.
+func (j *job) writeArtifact(file nixflake.File, path string) error {
+	artifact, err := j.readArtifact(file.Digest)
+	if err != nil {
+		return err
+	}
+	if !file.Unpack {
+		return writeFile(path, artifact, plainMode)
+	}
+
+	put := func(name string, executable bool, content []byte) error {
+		mode := os.FileMode(plainMode)
+		if executable {
+			mode = executableMode
+		}
+		return writeFile(filepath.Join(path, filepath.FromSlash(name)), content, mode)
+	}
+	return nixflake.Unpack(bytes.NewReader(artifact), put)
+}
+
+// readArtifact returns the content of an artifact, and verifies its digest.
+func (j *job) readArtifact(digest string) ([]byte, error) {
+	if j.order.Open == nil {
+		return nil, errors.New("this host can't fetch artifacts")
+	}
+	artifact, err := j.order.Open(digest)
+	if err != nil {
+		return nil, err
+	}
+	defer artifact.Close()
+
+	content, err := io.ReadAll(io.LimitReader(artifact, nixflake.MaxPacked+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(content) > nixflake.MaxPacked {
+		return nil, fmt.Errorf("the size exceeds %d MiB", nixflake.MaxPacked>>20)
+	}
+	if sum := sha256.Sum256(content); hex.EncodeToString(sum[:]) != digest {
+		return nil, fmt.Errorf("the content has the digest %x", sum)
+	}
+	return content, nil
+}
+
+// writeFile writes a file, and creates its directory if necessary.
+func writeFile(path string, content []byte, mode os.FileMode) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+	return os.WriteFile(path, content, mode)
+}
+
+func emptyDir(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return fmt.Errorf("clean up %s: %w", dir, err)
+	}
+
+	for _, entry := range entries {
+		if err := removeAll(filepath.Join(dir, entry.Name())); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func removeAll(dir string) error {
+	if err := os.RemoveAll(dir); err != nil {
+		return fmt.Errorf("remove %s: %w", dir, err)
+	}
+	return nil
+}

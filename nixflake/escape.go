@@ -34,25 +34,28 @@ func quote(s string) string { return `"` + escapes.Replace(s) + `"` }
 func quoteIndented(s, indent string) string {
 	var b strings.Builder
 	b.WriteString("''\n")
-	for rest, more := s, true; more; {
-		var line string
-		line, rest, more = strings.Cut(rest, "\n")
+
+	lines := strings.Split(s, "\n")
+	for i, line := range lines {
+		isLast := i == len(lines)-1
 		switch {
 		case line != "":
 			b.WriteString(indent + "  ")
-			indentedLine(&b, line, !more)
-		case !more:
-			b.WriteString(indent)
+			writeIndentedLine(&b, line, isLast)
+		case isLast:
+			b.WriteString(indent) // of the closing delimiter
 		}
-		if more {
+		if !isLast {
 			b.WriteByte('\n')
 		}
 	}
+
 	b.WriteString("''")
 	return b.String()
 }
 
-func indentedLine(b *strings.Builder, line string, last bool) {
+// writeIndentedLine writes a line of an indented string. The closing delimiter directly follows the last line.
+func writeIndentedLine(b *strings.Builder, line string, isLast bool) {
 	for i := range len(line) {
 		switch c := line[i]; {
 		case c == ' ' && i == 0:
@@ -63,12 +66,24 @@ func indentedLine(b *strings.Builder, line string, last bool) {
 			b.WriteString(`''\r`)
 		case c == '\t':
 			b.WriteString(`''\t`)
-		// Escape a quote that would pair with an adjacent one: from the text, an escape or the closing
-		// delimiter.
-		case c == '\'' && (last && i+1 == len(line) || i+1 < len(line) && strings.IndexByte("'$\r\t", line[i+1]) >= 0 || i > 0 && line[i-1] == '\''):
+		case c == '\'' && touchesQuote(line, i, isLast):
 			b.WriteString(`''\'`)
 		default:
 			b.WriteByte(c)
 		}
 	}
+}
+
+// touchesQuote reports whether line[i] would stand next to a single quote: from the text, an escape or the closing
+// delimiter. Two quotes would end the string, or begin an escape.
+func touchesQuote(line string, i int, isLastLine bool) bool {
+	if i > 0 && line[i-1] == '\'' {
+		return true
+	}
+	if i == len(line)-1 {
+		return isLastLine
+	}
+
+	const writtenWithQuote = "'$\r\t"
+	return strings.IndexByte(writtenWithQuote, line[i+1]) >= 0
 }

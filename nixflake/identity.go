@@ -34,58 +34,94 @@ type Identity struct {
 
 // Identify derives the identity of the VM with a uid in a cluster.
 func Identify(cluster, uid string) Identity {
-	id := Identity{machine: sha256.Sum256([]byte("blixard machine\x00" + cluster + "\x00" + uid))}
-	k := sha256.Sum256([]byte("blixard key\x00" + cluster))
-	id.key = binary.BigEndian.Uint64(k[:])
-	if g, i, ok := strings.Cut(uid, "-"); ok {
-		generation, err1 := strconv.ParseUint(g, 10, 64)
-		index, err2 := strconv.ParseUint(i, 10, 64)
-		if err1 == nil && err2 == nil {
-			id.generation = generation
-			id.index = index
-			return id
-		}
+	clusterHash := sha256.Sum256([]byte("blixard key\x00" + cluster))
+	id := Identity{
+		machine: sha256.Sum256([]byte("blixard machine\x00" + cluster + "\x00" + uid)),
+		key:     binary.BigEndian.Uint64(clusterHash[:]),
 	}
-	id.generation, id.index = binary.BigEndian.Uint64(id.machine[16:]), binary.BigEndian.Uint64(id.machine[24:])
+
+	generationText, indexText, _ := strings.Cut(uid, "-")
+	generation, generationErr := strconv.ParseUint(generationText, 10, 64)
+	index, indexErr := strconv.ParseUint(indexText, 10, 64)
+	if generationErr != nil || indexErr != nil {
+		// MachineID shows only the first half of the hash.
+		generation = binary.BigEndian.Uint64(id.machine[16:])
+		index = binary.BigEndian.Uint64(id.machine[24:])
+	}
+
+	id.generation = generation
+	id.index = index
 	return id
 }
 
 // MachineID returns a UUID of version 8 (custom), for the guest's machine-id and SMBIOS.
 func (id Identity) MachineID() string {
-	b := id.machine
-	b[6], b[8] = b[6]&0x0f|0x80, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[0:4], b[4:6], b[6:8], b[8:10], b[10:16])
+	uuid := id.machine
+	uuid[6] = uuid[6]&0x0f | 0x80 // the version
+	uuid[8] = uuid[8]&0x3f | 0x80 // the variant of RFC 9562
+	return fmt.Sprintf("%x-%x-%x-%x-%x", uuid[0:4], uuid[4:6], uuid[6:8], uuid[8:10], uuid[10:16])
 }
+
+// number returns the low bits of the generation, followed by the low bits of the index.
+func (id Identity) number(generationBits, indexBits uint) uint64 {
+	return lowBits(id.generation, generationBits)<<indexBits | lowBits(id.index, indexBits)
+}
+
+// networkNumber returns number, followed by the four bits of n.
+func (id Identity) networkNumber(generationBits, indexBits uint, n int) uint64 {
+	return id.number(generationBits, indexBits)<<4 | lowBits(uint64(n), 4)
+}
+
+// lowBits returns v modulo 2^bits, for bits up to 64.
+func lowBits(v uint64, bits uint) uint64 { return v & (uint64(1)<<bits - 1) }
 
 // TapID returns the tap name of the n-th network, for n < 16. The name has 15 characters, the limit
 // of Linux.
 func (id Identity) TapID(n int) string {
-	const digits = "abcdefghijklmnopqrstuvwxyz234567"
-	v := permuteBits(id.generation<<48|id.index<<20>>16|uint64(n)&15, 64, id.key)
-	b := []byte("bx-------------")
-	for i := len(b) - 1; i > 1; i-- {
-		b[i] = digits[v&31]
-		v >>= 5
+	const (
+		generationBits = 16
+		indexBits      = 44
+		digits         = "abcdefghijklmnopqrstuvwxyz234567"
+	)
+	value := permuteBits(id.networkNumber(generationBits, indexBits, n), 64, id.key)
+
+	var name [13]byte // 64 bits in base 32
+	for i := len(name) - 1; i >= 0; i-- {
+		name[i] = digits[value%32]
+		value /= 32
 	}
-	return string(b)
+	return "bx" + string(name[:])
 }
 
 // MAC returns the address of the n-th network, for n < 16. The address is unicast and locally
 // administered, so no real device has it.
 func (id Identity) MAC(n int) string {
-	v := permuteBits(id.generation&0xff<<38|id.index&(1<<34-1)<<4|uint64(n)&15, 46, id.key)
-	return fmt.Sprintf("%02x:%02x:%02x:%02x:%02x:%02x", byte(v>>40)<<2|2, byte(v>>32), byte(v>>24), byte(v>>16), byte(v>>8), byte(v))
+	const (
+		generationBits = 8
+		indexBits      = 34
+		localUnicast   = 0b10 // the two low bits of the first byte, which leave 46 bits
+	)
+	value := permuteBits(id.networkNumber(generationBits, indexBits, n), 46, id.key)
+
+	first := byte(value>>40)<<2 | localUnicast
+	return fmt.Sprintf("%02x:%02x:%02x:%02x:%02x:%02x",
+		first, byte(value>>32), byte(value>>24), byte(value>>16), byte(value>>8), byte(value))
 }
 
 // VsockCID returns the guest's vsock address.
 func (id Identity) VsockCID() uint32 {
-	v := id.generation&15<<28 | id.index&(1<<28-1)
+	const (
+		generationBits = 4
+		indexBits      = 28
+	)
+	value := id.number(generationBits, indexBits)
+
 	// The values 0 to 2 and 2^32-1 are reserved. Cycle walking skips them, and keeps the mapping
 	// one-to-one.
 	for {
-		v = permuteBits(v, 32, id.key)
-		if v > 2 && v < 1<<32-1 {
-			return uint32(v)
+		value = permuteBits(value, 32, id.key)
+		if value > 2 && value < 1<<32-1 {
+			return uint32(value)
 		}
 	}
 }
@@ -93,14 +129,11 @@ func (id Identity) VsockCID() uint32 {
 // permuteBits is a keyed bijection on numbers of the given width. Each step is invertible: an odd
 // multiplication, an addition and an xorshift.
 func permuteBits(v uint64, bits uint, key uint64) uint64 {
-	mask := uint64(1)<<bits - 1
-	if bits == 64 {
-		mask = ^uint64(0)
-	}
+	const oddMultiplier = 0x9e3779b97f4a7c15
 	for range 3 {
-		v = (v*0x9e3779b97f4a7c15 + key) & mask
+		v = lowBits(v*oddMultiplier+key, bits)
 		v ^= v >> (bits/2 + 1)
-		key = key<<13 | key>>51
+		key = key<<13 | key>>51 // each round has another key
 	}
 	return v
 }

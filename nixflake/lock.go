@@ -30,48 +30,76 @@ type lockNode struct {
 // CheckLock returns an error unless a lock has exactly the inputs of a rendered flake, with the
 // sources in p. Nix would silently replace mismatched entries, so the lock would pin nothing.
 func CheckLock(lock []byte, p Pins) error {
-	var l lockFile
-	if err := json.Unmarshal(lock, &l); err != nil {
+	var file lockFile
+	if err := json.Unmarshal(lock, &file); err != nil {
 		return fmt.Errorf("%w: decode it: %w", ErrLock, err)
 	}
-	if l.Version < 5 || l.Version > 7 {
+	if file.Version < 5 || file.Version > 7 {
 		return fmt.Errorf("%w: its version is not 5, 6 or 7", ErrLock)
 	}
-	root := l.Nodes[l.Root]
-	want := map[string]string{
-		"nixpkgs":         cmp.Or(p.Nixpkgs, DefaultNixpkgs),
-		"flake-parts":     cmp.Or(p.FlakeParts, DefaultFlakeParts),
-		"microvm":         cmp.Or(p.Microvm, DefaultMicrovm),
-		"blixard-modules": cmp.Or(p.Modules, "path:./"+ModulesDir),
-	}
-	for _, name := range slices.Sorted(maps.Keys(root.Inputs)) {
-		if want[name] == "" {
+
+	inputs := file.Nodes[file.Root].Inputs
+	sources := p.sources()
+	for _, name := range slices.Sorted(maps.Keys(inputs)) {
+		if sources[name] == "" {
 			return fmt.Errorf("%w: it has the input %s, which the flakes of NixOS VMs don't have", ErrLock, name)
 		}
 	}
-	expected := map[string]bool{l.Root: true}
-	for _, name := range slices.Sorted(maps.Keys(want)) {
-		key, ok := root.Inputs[name].(string)
-		switch {
-		case root.Inputs[name] == nil && name == "blixard-modules" && p.Modules == "":
-			continue // bundled with each flake, so they need no lock
-		case !ok || l.Nodes[key].Locked == nil:
-			return fmt.Errorf("%w: it has no input %s", ErrLock, name)
+
+	expected := map[string]bool{file.Root: true} // the keys of the nodes that the lock may have
+	for _, name := range slices.Sorted(maps.Keys(sources)) {
+		// Modules that are bundled with each flake need no lock.
+		isBundled := name == modulesInput && p.Modules == ""
+		if isBundled && inputs[name] == nil {
+			continue
 		}
-		if from := flakeReference(l.Nodes[key].Original); from != "" && from != want[name] && !strings.Contains(want[name], "?") {
-			return fmt.Errorf("%w: it has %s from %s, and the cluster's pins have it from %s", ErrLock, name, from, want[name])
+
+		key, err := file.checkInput(name, sources[name])
+		if err != nil {
+			return err
 		}
 		expected[key] = true
-		if name == "blixard-modules" {
-			l.markReachable(key, expected)
+		if name == modulesInput { // the only input whose own inputs don't follow nixpkgs
+			file.markReachable(key, expected)
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(l.Nodes)) {
+
+	for _, key := range slices.Sorted(maps.Keys(file.Nodes)) {
 		if !expected[key] {
-			return fmt.Errorf("%w: it also locks %s, an input of an input; in the flake of a NixOS VM, these inputs follow nixpkgs", ErrLock, key)
+			return fmt.Errorf("%w: it also locks %s, an input of an input; in the flake of a NixOS VM, these inputs follow nixpkgs",
+				ErrLock, key)
 		}
 	}
 	return nil
+}
+
+// modulesInput is the name of the input with Blixard's modules.
+const modulesInput = "blixard-modules"
+
+// sources returns the flake reference of each input, by its name.
+func (p Pins) sources() map[string]string {
+	return map[string]string{
+		"nixpkgs":     cmp.Or(p.Nixpkgs, DefaultNixpkgs),
+		"flake-parts": cmp.Or(p.FlakeParts, DefaultFlakeParts),
+		"microvm":     cmp.Or(p.Microvm, DefaultMicrovm),
+		modulesInput:  cmp.Or(p.Modules, "path:./"+ModulesDir),
+	}
+}
+
+// checkInput checks that an input of the root is locked, and comes from source. It returns the key of its node.
+func (l *lockFile) checkInput(name, source string) (key string, _ error) {
+	key, isNode := l.Nodes[l.Root].Inputs[name].(string)
+	if !isNode || l.Nodes[key].Locked == nil {
+		return "", fmt.Errorf("%w: it has no input %s", ErrLock, name)
+	}
+
+	// References with several spellings can't be compared as text.
+	original := flakeReference(l.Nodes[key].Original)
+	isComparable := original != "" && !strings.Contains(source, "?")
+	if isComparable && original != source {
+		return "", fmt.Errorf("%w: it has %s from %s, and the cluster's pins have it from %s", ErrLock, name, original, source)
+	}
+	return key, nil
 }
 
 // markReachable adds all transitive inputs of a node to a set.
@@ -86,28 +114,33 @@ func (l *lockFile) markReachable(key string, to map[string]bool) {
 
 // flakeReference formats the "original" entry of a lock node as a flake reference, or returns "" if
 // the reference has several spellings.
-func flakeReference(o map[string]any) string {
-	s := func(key string) string { text, _ := o[key].(string); return text }
+func flakeReference(original map[string]any) string {
+	field := func(key string) string {
+		text, _ := original[key].(string)
+		return text
+	}
+
 	for _, key := range []string{"dir", "host", "narHash"} {
-		if s(key) != "" {
+		if field(key) != "" {
 			return ""
 		}
 	}
-	rev := cmp.Or(s("ref"), s("rev"))
-	switch s("type") {
+
+	rev := cmp.Or(field("ref"), field("rev"))
+	switch field("type") {
 	case "github", "gitlab", "sourcehut":
 		if rev != "" {
 			rev = "/" + rev
 		}
-		return s("type") + ":" + s("owner") + "/" + s("repo") + rev
+		return field("type") + ":" + field("owner") + "/" + field("repo") + rev
 	case "path":
-		return "path:" + s("path")
+		return "path:" + field("path")
 	case "git":
 		if rev == "" {
-			return "git+" + s("url")
+			return "git+" + field("url")
 		}
 	case "indirect":
-		return "flake:" + s("id")
+		return "flake:" + field("id")
 	}
 	return ""
 }

@@ -16,23 +16,34 @@ const ModulesDir = "blixard-modules"
 var Modules = readModules()
 
 func readModules() (files []File) {
-	err := fs.WalkDir(embedded, "modules", func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() || !strings.HasSuffix(path, ".nix") {
+	addFile := func(path string, entry fs.DirEntry, err error) error {
+		if err != nil {
 			return err
 		}
-		b, err := embedded.ReadFile(path)
-		files = append(files, File{Path: strings.TrimPrefix(path, "modules/"), Text: string(b)})
-		return err
-	})
-	if err != nil {
+		if entry.IsDir() || !strings.HasSuffix(path, ".nix") {
+			return nil
+		}
+
+		content, err := embedded.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		files = append(files, File{Path: strings.TrimPrefix(path, "modules/"), Text: string(content)})
+		return nil
+	}
+
+	if err := fs.WalkDir(embedded, "modules", addFile); err != nil {
 		panic(err) // embedded files are always readable
 	}
 	return files
 }
 
-var bundledModules = func() (files []File) {
-	for _, f := range Modules {
-		files = append(files, File{Path: ModulesDir + "/" + f.Path, Text: f.Text})
+// bundledModules are Modules as files of a rendered flake.
+var bundledModules = movedBelow(ModulesDir, Modules)
+
+func movedBelow(dir string, files []File) (moved []File) {
+	for _, file := range files {
+		moved = append(moved, File{Path: dir + "/" + file.Path, Text: file.Text})
 	}
-	return files
-}()
+	return moved
+}

@@ -13,8 +13,10 @@ import (
 
 // Limits of a packed directory.
 const (
-	MaxPacked      = 64 << 20
+	MaxPacked      = 64 << 20 // bytes of the archive
 	maxPackedFiles = 10_000
+	// tarOverhead is reserved for the header and padding of the last file, and for the end of the archive.
+	tarOverhead = 4096
 )
 
 // ErrPack is returned for a directory that cannot be packed, or an invalid archive.
@@ -27,81 +29,109 @@ func Pack(dir fs.FS) ([]byte, error) {
 	if _, err := fs.Stat(dir, "flake.nix"); err != nil {
 		return nil, fmt.Errorf("%w: flake.nix is missing: %w", ErrPack, err)
 	}
-	var b bytes.Buffer
-	w := tar.NewWriter(&b)
-	count := 0
-	err := fs.WalkDir(dir, ".", func(name string, d fs.DirEntry, err error) error {
-		base := path.Base(name)
-		switch {
-		case err != nil:
-			return err
-		case d.IsDir() && (base == ".git" || base == ".direnv"):
-			return fs.SkipDir
-		case d.IsDir():
-			return nil
-		case d.Type()&fs.ModeSymlink != 0 && strings.HasPrefix(base, "result"):
-			return nil
-		case !d.Type().IsRegular():
-			return fmt.Errorf("%w: %s is not a regular file (links are not supported)", ErrPack, name)
-		}
-		count++
-		if count > maxPackedFiles {
-			return fmt.Errorf("%w: it has more than %d files", ErrPack, maxPackedFiles)
-		}
-		return packFile(w, dir, name, &b)
-	})
-	if err == nil {
-		err = w.Close()
+
+	p := &packer{dir: dir}
+	p.writer = tar.NewWriter(&p.archive)
+	if err := fs.WalkDir(dir, ".", p.visit); err != nil {
+		return nil, err
 	}
-	return b.Bytes(), err
+	if err := p.writer.Close(); err != nil {
+		return nil, err
+	}
+	return p.archive.Bytes(), nil
 }
 
-func packFile(w *tar.Writer, dir fs.FS, name string, b *bytes.Buffer) error {
-	f, err := dir.Open(name)
+// packer is the state of Pack.
+type packer struct {
+	dir     fs.FS
+	archive bytes.Buffer
+	writer  *tar.Writer // writes to archive
+	files   int
+}
+
+// visit is an fs.WalkDirFunc that packs, skips or rejects an entry.
+func (p *packer) visit(name string, entry fs.DirEntry, err error) error {
+	if err != nil {
+		return err
+	}
+
+	base := path.Base(name)
+	if entry.IsDir() {
+		if base == ".git" || base == ".direnv" {
+			return fs.SkipDir
+		}
+		return nil
+	}
+
+	isLink := entry.Type()&fs.ModeSymlink != 0
+	if isLink && strings.HasPrefix(base, "result") {
+		return nil
+	}
+	if !entry.Type().IsRegular() {
+		return fmt.Errorf("%w: %s is not a regular file (links are not supported)", ErrPack, name)
+	}
+
+	p.files++
+	if p.files > maxPackedFiles {
+		return fmt.Errorf("%w: it has more than %d files", ErrPack, maxPackedFiles)
+	}
+	return p.addFile(name)
+}
+
+func (p *packer) addFile(name string) error {
+	f, err := p.dir.Open(name)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	st, err := f.Stat()
+
+	info, err := f.Stat()
 	if err != nil {
 		return err
 	}
-	if int64(b.Len())+st.Size() > MaxPacked-4096 {
-		return fmt.Errorf("%w: with %s, it is larger than %d MiB; the directory of a flake should contain only sources", ErrPack, name, MaxPacked>>20)
+	if int64(p.archive.Len())+info.Size() > MaxPacked-tarOverhead {
+		return fmt.Errorf("%w: with %s, it is larger than %d MiB; the directory of a flake should contain only sources",
+			ErrPack, name, MaxPacked>>20)
 	}
-	h := &tar.Header{Name: name, Size: st.Size(), Mode: 0o644, Format: tar.FormatPAX}
-	if st.Mode()&0o111 != 0 {
-		h.Mode = 0o755
+
+	header := &tar.Header{Name: name, Size: info.Size(), Mode: 0o644, Format: tar.FormatPAX}
+	if info.Mode()&0o111 != 0 {
+		header.Mode = 0o755
 	}
-	if err := w.WriteHeader(h); err != nil {
+	if err := p.writer.WriteHeader(header); err != nil {
 		return err
 	}
-	_, err = io.Copy(w, f)
+	_, err = io.Copy(p.writer, f)
 	return err
 }
 
 // Unpack calls put for each file of a packed directory. The archive is untrusted: Unpack accepts
 // only regular files below the directory, within the limits of Pack.
 func Unpack(r io.Reader, put func(name string, executable bool, content []byte) error) error {
-	t := tar.NewReader(io.LimitReader(r, MaxPacked))
+	archive := tar.NewReader(io.LimitReader(r, MaxPacked))
 	seen := map[string]bool{}
 	for {
-		h, err := t.Next()
+		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrPack, err)
 		}
-		if h.Typeflag != tar.TypeReg || !fs.ValidPath(h.Name) || h.Name == "." || seen[h.Name] || len(seen) == maxPackedFiles {
-			return fmt.Errorf("%w: %.100q is not allowed in a packed flake", ErrPack, h.Name)
+
+		isBelowDir := fs.ValidPath(header.Name) && header.Name != "."
+		isAllowed := isBelowDir && header.Typeflag == tar.TypeReg && !seen[header.Name]
+		if !isAllowed || len(seen) == maxPackedFiles {
+			return fmt.Errorf("%w: %.100q is not allowed in a packed flake", ErrPack, header.Name)
 		}
-		seen[h.Name] = true
-		content, err := io.ReadAll(t)
+		seen[header.Name] = true
+
+		content, err := io.ReadAll(archive)
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrPack, err)
 		}
-		if err := put(h.Name, h.Mode&0o111 != 0, content); err != nil {
+		executable := header.Mode&0o111 != 0
+		if err := put(header.Name, executable, content); err != nil {
 			return err
 		}
 	}

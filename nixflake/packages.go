@@ -12,17 +12,26 @@ var (
 	// As in Nix, the version begins at the first hyphen before a digit. The name of an output may follow.
 	packageName = regexp.MustCompile(`^[0-9a-z]{32}-(.+?)-([0-9].*?)` +
 		`(-(bin|dev|doc|info|lib|libgcc|man|getent|login|mount|swap|modules|modules-shrunk))?(\.drv)?$`)
+	// fileName matches the "version" of a store path that is a source or a configuration file.
 	fileName = regexp.MustCompile(`\.(tar|tgz|zip|gz|xz|bz2|zst|lz|patch|diff|conf|rules|service|network|link|json|sh)\b`)
 )
 
 // Packages returns the packages among paths of a Nix store as "NAME VERSION", sorted. Paths without
 // a version are left out.
 func Packages(storePaths []string) (list []string) {
-	for _, p := range storePaths {
-		if m := packageName.FindStringSubmatch(path.Base(p)); m != nil && !fileName.MatchString(m[2]) {
-			list = append(list, m[1]+" "+m[2])
+	for _, storePath := range storePaths {
+		match := packageName.FindStringSubmatch(path.Base(storePath))
+		if match == nil {
+			continue
+		}
+
+		name := match[1]
+		version := match[2]
+		if !fileName.MatchString(version) {
+			list = append(list, name+" "+version)
 		}
 	}
+
 	slices.Sort(list)
 	return slices.Compact(list)
 }
@@ -46,9 +55,11 @@ func versionsByName(packages []string) map[string][]string {
 func DiffPackages(from, to []string) (changes []PackageChange) {
 	before := versionsByName(from)
 	after := versionsByName(to)
-	for _, name := range slices.Sorted(maps.Keys(versionsByName(slices.Concat(from, to)))) {
+	all := versionsByName(slices.Concat(from, to))
+
+	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if !slices.Equal(before[name], after[name]) {
-			changes = append(changes, PackageChange{name, before[name], after[name]})
+			changes = append(changes, PackageChange{Name: name, From: before[name], To: after[name]})
 		}
 	}
 	return changes
@@ -63,12 +74,21 @@ func PredictPackages(installed, inputs []string) (list []string) {
 		switch candidates := available[name]; {
 		case slices.Contains(candidates, version):
 			list = append(list, p)
-		case len(candidates) > 0: // the bootstrap of nixpkgs adds much older versions
-			list = append(list, name+" "+slices.MaxFunc(candidates, func(a, b string) int { return commonPrefix(a, version) - commonPrefix(b, version) }))
+		case len(candidates) > 0:
+			list = append(list, name+" "+closestVersion(candidates, version))
 		}
 	}
+
 	slices.Sort(list)
 	return slices.Compact(list)
+}
+
+// closestVersion returns the first candidate that shares the longest prefix with version. A package may have several
+// candidates, because the bootstrap of nixpkgs adds much older versions.
+func closestVersion(candidates []string, version string) string {
+	return slices.MaxFunc(candidates, func(a, b string) int {
+		return commonPrefix(a, version) - commonPrefix(b, version)
+	})
 }
 
 func commonPrefix(a, b string) (n int) {

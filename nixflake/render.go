@@ -62,26 +62,14 @@ func Render(cluster string, vm VM, pins Pins) ([]File, error) {
 	if err := checkText("the name", vm.Name); err != nil {
 		return nil, err
 	}
-	var files []File
-	var err error
+
 	switch vm.Spec.GetSource().(type) {
 	case *blixardv1.VMSpec_Nixos:
-		files, err = renderNixos(cluster, vm, pins)
+		return renderNixos(cluster, vm, pins)
 	case *blixardv1.VMSpec_Flake:
 		return renderFlake(vm)
-	default:
-		return nil, ErrSource
 	}
-	if err != nil {
-		return nil, err
-	}
-	if pins.Modules == "" {
-		files = append(files, bundledModules...)
-	}
-	if pins.Lock != "" {
-		files = append(files, File{Path: "flake.lock", Text: pins.Lock})
-	}
-	return files, nil
+	return nil, ErrSource
 }
 
 // text builds Nix code. writeLine writes code verbatim, so user input must pass through setString,
@@ -91,8 +79,12 @@ type text struct {
 	err error
 }
 
-func (t *text) writeLine(s string) { t.WriteString(s); t.WriteByte('\n') }
+func (t *text) writeLine(s string) {
+	t.WriteString(s)
+	t.WriteByte('\n')
+}
 
+// acceptText checks user input, and reports whether all input so far is valid.
 func (t *text) acceptText(what, s string) bool {
 	if err := checkText(what, s); err != nil && t.err == nil {
 		t.err = err
@@ -117,79 +109,111 @@ func (t *text) setTrue(indent, name string, value bool) {
 	}
 }
 
-const modulesHead = "# The modules as a flake of their own."
-
-const generatedHead = "# Written by blixard from the spec of a VM: change the spec, not this file.\n"
+// These are the first lines of modules/flake.nix, and of each rendered flake.nix.
+const (
+	modulesHead   = "# The modules as a flake of their own."
+	generatedHead = "# Written by blixard from the spec of a VM: change the spec, not this file.\n"
+)
 
 // IsGenerated reports whether Blixard has written a flake.nix, and so may overwrite it.
 func IsGenerated(flake []byte) bool {
 	return strings.HasPrefix(string(flake), generatedHead) || strings.HasPrefix(string(flake), modulesHead)
 }
 
+// renderNixos returns the flake that builds a VM with a NixOS spec.
 func renderNixos(cluster string, vm VM, pins Pins) ([]File, error) {
+	hypervisor, err := hypervisorName(vm.Spec)
+	if err != nil {
+		return nil, err
+	}
+
 	t := &text{}
-	n := vm.Spec.GetNixos()
 	t.WriteString(generatedHead)
 	t.writeLine("{")
 	t.setString("  ", "description", "VM "+vm.Name)
 	t.writeLine("")
-	t.writeLine("  inputs = {")
-	t.setString("    ", "nixpkgs.url", cmp.Or(pins.Nixpkgs, DefaultNixpkgs))
-	t.setString("    ", "flake-parts.url", cmp.Or(pins.FlakeParts, DefaultFlakeParts))
-	t.writeLine(`    flake-parts.inputs.nixpkgs-lib.follows = "nixpkgs";`)
-	t.setString("    ", "microvm.url", cmp.Or(pins.Microvm, DefaultMicrovm))
-	t.writeLine(`    microvm.inputs.nixpkgs.follows = "nixpkgs";`)
-	// Only microvm.nix's graphics use this input. Following nixpkgs avoids a fetch from another server.
-	t.writeLine(`    microvm.inputs.spectrum.follows = "nixpkgs";`)
-	t.setString("    ", "blixard-modules.url", cmp.Or(pins.Modules, "path:./"+ModulesDir))
-	t.writeLine("  };")
+	t.writeInputs(pins)
 	t.writeLine("")
+
 	// The names of the outputs must not depend on the inputs. Nix 2.26 resolves a locked path:./ input
 	// through them, which would recurse infinitely.
 	t.writeLine("  outputs = inputs: let flake = inputs.flake-parts.lib.mkFlake { inherit inputs; } {")
 	t.writeLine(`    systems = [ "` + strings.Join(Systems, `" "`) + `" ];`)
-	t.writeLine("    imports = [")
-	t.writeLine("      inputs.blixard-modules.flakeModules.default")
-	for _, name := range n.GetFlakeModules() {
-		if t.acceptText("flake_modules", name) {
-			t.writeLine("      inputs.blixard-modules.flakeModules." + quote(name))
-		}
-	}
-	t.writeLine("    ];")
+	t.writeImports(vm.Spec.GetNixos().GetFlakeModules())
 	t.writeLine("")
-	t.writeLine("    blixard.vms." + quote(vm.Name) + " = {")
-	h, err := hypervisorName(vm.Spec)
-	if err != nil {
-		return nil, err
-	}
-	t.setString("      ", "hypervisor", h)
-	t.setNumber("      ", "vcpus", uint64(cmp.Or(vm.Spec.GetVcpus(), 1)))
-	t.setNumber("      ", "memory", cmp.Or(vm.Spec.MemoryMiB(), 512))
-	id := Identify(cluster, vm.UID)
-	t.setString("      ", "machineId", id.MachineID())
-	// QEMU gets a vsock only on request, because it needs vhost_vsock on the host. The others use a Unix
-	// socket.
-	if c := n.GetVsockCid(); c != 0 {
-		t.setNumber("      ", "vsockCid", uint64(c))
-	} else if h != "qemu" {
-		t.setNumber("      ", "vsockCid", uint64(id.VsockCID()))
-	}
-	t.writeLine("      accounted = true;")
-	t.writeNetworks(id, vm.Spec.NixosInterfaces())
-	t.writeVolumes(n.GetDisks())
-	t.writeShares(vm.Spec.NixosShares())
-	t.writeKernel(n.GetKernel())
-	if n.GetInit() != "" && t.acceptText("init", n.GetInit()) {
-		t.writeLine("      init = " + quoteIndented(n.GetInit(), "      ") + ";")
-	}
-	modules := t.writeModules(n.GetModules())
-	t.writeLine("    };")
+	modules := t.writeVM(vm, hypervisor, Identify(cluster, vm.UID))
 	t.writeLine("  }; in { inherit (flake) nixosConfigurations packages checks; };")
 	t.writeLine("}")
 	if t.err != nil {
 		return nil, t.err
 	}
-	return append([]File{{Path: "flake.nix", Text: t.String()}}, modules...), nil
+
+	files := append([]File{{Path: "flake.nix", Text: t.String()}}, modules...)
+	if pins.Modules == "" {
+		files = append(files, bundledModules...)
+	}
+	if pins.Lock != "" {
+		files = append(files, File{Path: "flake.lock", Text: pins.Lock})
+	}
+	return files, nil
+}
+
+func (t *text) writeInputs(pins Pins) {
+	sources := pins.sources()
+
+	t.writeLine("  inputs = {")
+	t.setString("    ", "nixpkgs.url", sources["nixpkgs"])
+	t.setString("    ", "flake-parts.url", sources["flake-parts"])
+	t.writeLine(`    flake-parts.inputs.nixpkgs-lib.follows = "nixpkgs";`)
+	t.setString("    ", "microvm.url", sources["microvm"])
+	t.writeLine(`    microvm.inputs.nixpkgs.follows = "nixpkgs";`)
+	// Only microvm.nix's graphics use this input. Following nixpkgs avoids a fetch from another server.
+	t.writeLine(`    microvm.inputs.spectrum.follows = "nixpkgs";`)
+	t.setString("    ", "blixard-modules.url", sources[modulesInput])
+	t.writeLine("  };")
+}
+
+func (t *text) writeImports(flakeModules []string) {
+	t.writeLine("    imports = [")
+	t.writeLine("      inputs.blixard-modules.flakeModules.default")
+	for _, name := range flakeModules {
+		if t.acceptText("flake_modules", name) {
+			t.writeLine("      inputs.blixard-modules.flakeModules." + quote(name))
+		}
+	}
+	t.writeLine("    ];")
+}
+
+// writeVM writes blixard.vms.NAME, and returns the files of the VM's modules.
+func (t *text) writeVM(vm VM, hypervisor string, id Identity) []File {
+	nixos := vm.Spec.GetNixos()
+
+	t.writeLine("    blixard.vms." + quote(vm.Name) + " = {")
+	t.setString(vmIndent, "hypervisor", hypervisor)
+	t.setNumber(vmIndent, "vcpus", uint64(cmp.Or(vm.Spec.GetVcpus(), 1)))
+	t.setNumber(vmIndent, "memory", cmp.Or(vm.Spec.MemoryMiB(), 512))
+	t.setString(vmIndent, "machineId", id.MachineID())
+
+	// QEMU gets a vsock only on request, because it needs vhost_vsock on the host. The others use a Unix
+	// socket.
+	if cid := nixos.GetVsockCid(); cid != 0 {
+		t.setNumber(vmIndent, "vsockCid", uint64(cid))
+	} else if hypervisor != "qemu" {
+		t.setNumber(vmIndent, "vsockCid", uint64(id.VsockCID()))
+	}
+
+	t.writeLine(vmIndent + "accounted = true;")
+	t.writeNetworks(id, vm.Spec.NixosInterfaces())
+	t.writeVolumes(nixos.GetDisks())
+	t.writeShares(vm.Spec.NixosShares())
+	t.writeKernel(nixos.GetKernel())
+	if script := nixos.GetInit(); script != "" && t.acceptText("init", script) {
+		t.writeLine(vmIndent + "init = " + quoteIndented(script, vmIndent) + ";")
+	}
+
+	modules := t.writeModules(nixos.GetModules())
+	t.writeLine("    };")
+	return modules
 }
 
 func hypervisorName(s *blixardv1.VMSpec) (string, error) {
@@ -204,7 +228,9 @@ func hypervisorName(s *blixardv1.VMSpec) (string, error) {
 	return "", fmt.Errorf("nixflake: %s can't run NixOS; use cloud-hypervisor, firecracker or qemu", s.GetHypervisor())
 }
 
+// The indentation of a VM's options, of the items of a list, and of an item's fields.
 const (
+	vmIndent    = "      "
 	itemIndent  = "        "
 	fieldIndent = "          "
 )
@@ -213,19 +239,20 @@ func (t *text) writeNetworks(id Identity, list []*blixardv1.Interface) {
 	if len(list) == 0 {
 		return
 	}
+
 	t.writeLine("      networks = [")
-	for i, n := range list {
-		switch k := n.GetKind().(type) {
+	for i, iface := range list {
+		switch kind := iface.GetKind().(type) {
 		case *blixardv1.Interface_Tap:
 			t.writeLine(itemIndent + "{ tap = {")
-			t.setString(fieldIndent, "id", cmp.Or(k.Tap.GetName(), id.TapID(i)))
-			t.setString(fieldIndent, "mac", cmp.Or(n.GetMac(), id.MAC(i)))
-			if b := k.Tap.GetBridge(); b != "" {
-				t.setString(fieldIndent, "bridge", b)
+			t.setString(fieldIndent, "id", cmp.Or(kind.Tap.GetName(), id.TapID(i)))
+			t.setString(fieldIndent, "mac", cmp.Or(iface.GetMac(), id.MAC(i)))
+			if bridge := kind.Tap.GetBridge(); bridge != "" {
+				t.setString(fieldIndent, "bridge", bridge)
 			}
 		default:
 			t.writeLine(itemIndent + "{ user = {")
-			t.setString(fieldIndent, "mac", cmp.Or(n.GetMac(), id.MAC(i)))
+			t.setString(fieldIndent, "mac", cmp.Or(iface.GetMac(), id.MAC(i)))
 		}
 		t.writeLine(itemIndent + "}; }")
 	}
@@ -236,21 +263,22 @@ func (t *text) writeVolumes(list []*blixardv1.NixosDisk) {
 	if len(list) == 0 {
 		return
 	}
+
 	t.writeLine("      volumes = [")
-	for _, v := range list {
-		if v.IsRoot() {
-			t.writeLine(itemIndent + "{ root.size = " + strconv.FormatUint(v.SizeMiB(), 10) + "; }")
+	for _, disk := range list {
+		if disk.IsRoot() {
+			t.writeLine(itemIndent + "{ root.size = " + strconv.FormatUint(disk.SizeMiB(), 10) + "; }")
 			continue
 		}
 
 		t.writeLine(itemIndent + "{ data = {")
-		t.setString(fieldIndent, "path", v.GetPath())
-		if m := v.SizeMiB(); m != 0 {
-			t.setNumber(fieldIndent, "size", m)
+		t.setString(fieldIndent, "path", disk.GetPath())
+		if size := disk.SizeMiB(); size != 0 {
+			t.setNumber(fieldIndent, "size", size)
 		}
-		t.setTrue(fieldIndent, "readOnly", v.GetReadOnly())
-		if m := v.GetMountPoint(); m != "" {
-			t.setString(fieldIndent, "mountPoint", m)
+		t.setTrue(fieldIndent, "readOnly", disk.GetReadOnly())
+		if mountPoint := disk.GetMountPoint(); mountPoint != "" {
+			t.setString(fieldIndent, "mountPoint", mountPoint)
 		}
 		t.writeLine(itemIndent + "}; }")
 	}
@@ -261,27 +289,29 @@ func (t *text) writeShares(list []*blixardv1.Share) {
 	if len(list) == 0 {
 		return
 	}
+
 	t.writeLine("      shares = [")
-	for _, s := range list {
+	for _, share := range list {
 		t.writeLine(itemIndent + "{")
-		t.setString(fieldIndent, "tag", s.GetTag())
-		t.setString(fieldIndent, "source", s.GetSource())
-		t.setString(fieldIndent, "mountPoint", s.GetMountPoint())
-		t.setTrue(fieldIndent, "readOnly", s.GetReadOnly())
+		t.setString(fieldIndent, "tag", share.GetTag())
+		t.setString(fieldIndent, "source", share.GetSource())
+		t.setString(fieldIndent, "mountPoint", share.GetMountPoint())
+		t.setTrue(fieldIndent, "readOnly", share.GetReadOnly())
 		t.writeLine(itemIndent + "}")
 	}
 	t.writeLine("      ];")
 }
 
-func (t *text) writeKernel(k *blixardv1.Kernel) {
-	if p := k.GetPackage(); p != "" {
-		t.setString("      ", "kernel.package", p)
+func (t *text) writeKernel(kernel *blixardv1.Kernel) {
+	if p := kernel.GetPackage(); p != "" {
+		t.setString(vmIndent, "kernel.package", p)
 	}
-	if len(k.GetParams()) == 0 {
+
+	if len(kernel.GetParams()) == 0 {
 		return
 	}
 	t.writeLine("      kernel.params = [")
-	for _, p := range k.GetParams() {
+	for _, p := range kernel.GetParams() {
 		if t.acceptText("kernel.params", p) {
 			t.writeLine(itemIndent + quote(p))
 		}
@@ -294,9 +324,10 @@ func (t *text) writeModules(list []*blixardv1.NixosModule) (files []File) {
 	if len(list) == 0 {
 		return nil
 	}
+
 	t.writeLine("      modules = [")
-	for i, m := range list {
-		switch src := m.GetSource().(type) {
+	for i, module := range list {
+		switch src := module.GetSource().(type) {
 		case *blixardv1.NixosModule_FlakePart:
 			if t.acceptText("flake_part", src.FlakePart) {
 				t.writeLine(itemIndent + "inputs.blixard-modules.nixosModules." + quote(src.FlakePart))
@@ -306,11 +337,11 @@ func (t *text) writeModules(list []*blixardv1.NixosModule) (files []File) {
 			files = append(files, File{Path: path, Digest: src.File.GetDigest()})
 			t.writeLine(itemIndent + "./" + path)
 		default:
-			if !t.acceptText("inline", m.GetInline()) {
+			if !t.acceptText("inline", module.GetInline()) {
 				return nil
 			}
 			path := fmt.Sprintf("modules/%02d-inline.nix", i)
-			files = append(files, File{Path: path, Text: m.GetInline()})
+			files = append(files, File{Path: path, Text: module.GetInline()})
 			t.writeLine(itemIndent + "./" + path)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"path"
-	"slices"
 	"strings"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -20,9 +19,10 @@ const SourceDir = "source"
 // modules/user-flake.nix.
 func wrapFlake(f *blixardv1.Flake, writeOutputs func(*text)) ([]File, error) {
 	t := &text{}
-	files := []File{{Path: "flake.nix"}}
+	files := []File{{Path: "flake.nix"}} // its text is set at the end
 	t.WriteString(generatedHead)
 	t.writeLine("{")
+
 	switch from := f.GetFrom().(type) {
 	case *blixardv1.Flake_Ref:
 		t.setString("  ", "inputs.source.url", from.Ref)
@@ -32,6 +32,7 @@ func wrapFlake(f *blixardv1.Flake, writeOutputs func(*text)) ([]File, error) {
 		t.writeLine(`  inputs.source.url = "path:./` + SourceDir + `";`)
 		files = append(files, File{Path: SourceDir, Digest: f.GetPacked().GetDigest(), Unpack: true})
 	}
+
 	t.writeLine("")
 	t.writeLine("  outputs = { source, ... }:")
 	t.writeLine("    let")
@@ -41,35 +42,44 @@ func wrapFlake(f *blixardv1.Flake, writeOutputs func(*text)) ([]File, error) {
 	if t.err != nil {
 		return nil, t.err
 	}
+
 	files[0].Text = t.String()
 	return append(files, bundledModules...), nil
 }
 
 // renderFlake returns the flake that builds a VM of a user's flake.
 func renderFlake(vm VM) ([]File, error) {
-	f := vm.Spec.GetFlake()
-	var reserved any = struct { // only a spec outside of a cluster lacks them
-		VCPUs     uint32 `json:"vcpus,omitempty"`
-		MemoryMiB uint64 `json:"memory_mib,omitempty"`
-	}{vm.Spec.GetVcpus(), vm.Spec.MemoryMiB()}
-	if f.GetConfig() != nil {
-		reserved = configOf(f.Config)
-	}
-	encoded, err := json.Marshal(reserved)
+	flake := vm.Spec.GetFlake()
+	reserved, err := encodeReserved(vm.Spec)
 	if err != nil {
 		return nil, err
 	}
-	return wrapFlake(f, func(t *text) {
+
+	return wrapFlake(flake, func(t *text) {
 		t.setString("      ", "vm.name", vm.Name)
-		t.setString("      ", "vm.attribute", cmp.Or(f.GetAttribute(), vm.Name))
-		t.writeLine("      vm.reserved = builtins.fromJSON " + quote(string(encoded)) + ";")
+		t.setString("      ", "vm.attribute", cmp.Or(flake.GetAttribute(), vm.Name))
+		t.writeLine("      vm.reserved = builtins.fromJSON " + quote(string(reserved)) + ";")
 		t.writeLine("    in")
 		t.writeLine("    {")
-		for _, s := range Systems {
-			t.writeLine("      packages." + s + "." + quote(vm.Name) + ` = (vms "` + s + `").runner vm;`)
+		for _, system := range Systems {
+			t.writeLine("      packages." + system + "." + quote(vm.Name) + ` = (vms "` + system + `").runner vm;`)
 		}
 		t.writeLine("    };")
 	})
+}
+
+// encodeReserved returns the resources of a spec with a flake as JSON. The build compares them with the flake's own.
+func encodeReserved(spec *blixardv1.VMSpec) ([]byte, error) {
+	if config := spec.GetFlake().GetConfig(); config != nil {
+		return json.Marshal(configOf(config))
+	}
+
+	// Only a spec outside of a cluster lacks these two.
+	type resources struct {
+		VCPUs     uint32 `json:"vcpus,omitempty"`
+		MemoryMiB uint64 `json:"memory_mib,omitempty"`
+	}
+	return json.Marshal(resources{VCPUs: spec.GetVcpus(), MemoryMiB: spec.MemoryMiB()})
 }
 
 // RenderQueries returns a flake that answers questions about a user's flake: see Query.
@@ -126,7 +136,8 @@ type volume struct {
 // IsHostPath reports whether the path of a share or volume names a file of the host, which the host must
 // allow. Other paths are in the VM's directory, or in the Nix store at store.
 func IsHostPath(name, store string) bool {
-	return path.IsAbs(name) && !strings.HasPrefix(path.Clean(name)+"/", store+"/")
+	isInStore := strings.HasPrefix(path.Clean(name)+"/", store+"/")
+	return path.IsAbs(name) && !isInStore
 }
 
 type port struct {
@@ -136,55 +147,99 @@ type port struct {
 	UDP     bool   `json:"udp"`
 }
 
+// configOf returns the fields of a message that a build compares. Config.Record is the other direction.
 func configOf(m *blixardv1.MicrovmConfig) Config {
-	list := func(s []string) []string { return append([]string{}, s...) } // nil would be null
-	c := Config{
-		Hypervisor: strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(m.Hypervisor.String(), "HYPERVISOR_")), "_", "-"),
-		VCPUs:      m.Vcpus, MemoryMiB: m.MemoryMiB(), DiskMiB: m.DiskMiB(), Ports: []port{}, HasInterfaces: m.HasInterfaces,
-		HostVolumes: list(m.HostVolumes), HostInterfaces: list(m.HostInterfaces), PCIDevices: list(m.PciDevices),
-		HostLinks: list(m.HostLinks), NeedsBridgeHelper: m.NeedsBridgeHelper,
+	// The name of HYPERVISOR_CLOUD_HYPERVISOR is "cloud-hypervisor".
+	hypervisor := strings.TrimPrefix(m.Hypervisor.String(), "HYPERVISOR_")
+	hypervisor = strings.ToLower(strings.ReplaceAll(hypervisor, "_", "-"))
+
+	nonNil := func(list []string) []string { return append([]string{}, list...) } // nil would be null in JSON
+	config := Config{
+		Hypervisor:        hypervisor,
+		VCPUs:             m.Vcpus,
+		MemoryMiB:         m.MemoryMiB(),
+		DiskMiB:           m.DiskMiB(),
+		HostVolumes:       nonNil(m.HostVolumes),
+		HasInterfaces:     m.HasInterfaces,
+		HostInterfaces:    nonNil(m.HostInterfaces),
+		HostLinks:         nonNil(m.HostLinks),
+		NeedsBridgeHelper: m.NeedsBridgeHelper,
+		PCIDevices:        nonNil(m.PciDevices),
+		Ports:             []port{},
 	}
+
 	for _, v := range m.Volumes {
-		c.Volumes = append(c.Volumes, volume{v.Image, v.SizeMiB()})
+		config.Volumes = append(config.Volumes, volume{Image: v.Image, SizeMiB: v.SizeMiB()})
 	}
-	for _, p := range m.Ports {
-		c.Ports = append(c.Ports, port{p.Address, p.HostPort, p.GuestPort, p.Protocol == blixardv1.Protocol_PROTOCOL_UDP})
+	for _, forward := range m.Ports {
+		config.Ports = append(config.Ports, port{
+			Address: forward.Address,
+			Host:    forward.HostPort,
+			Guest:   forward.GuestPort,
+			UDP:     forward.Protocol == blixardv1.Protocol_PROTOCOL_UDP,
+		})
 	}
-	return c
+	return config
 }
 
-// Record returns the message for a spec, or nil if c is nil.
+// Record returns the message for a spec, or nil if c is nil. It fails for a hypervisor that Blixard does not know.
 func (c *Config) Record() (*blixardv1.MicrovmConfig, error) {
 	if c == nil {
 		return nil, nil
 	}
-	m := &blixardv1.MicrovmConfig{
-		Hypervisor: blixardv1.Hypervisor(blixardv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(c.Hypervisor, "-", "_"))]),
-		Vcpus:      c.VCPUs, MemoryBytes: inBytes(c.MemoryMiB), DiskBytes: inBytes(c.DiskMiB),
-		HostVolumes: c.HostVolumes, HostInterfaces: c.HostInterfaces, PciDevices: c.PCIDevices, HasInterfaces: c.HasInterfaces,
-		HostLinks: c.HostLinks, NeedsBridgeHelper: c.NeedsBridgeHelper, OtherStorage: c.OtherStorage,
-		// No guest can write to the store.
-		Stateless: !slices.ContainsFunc(c.Writable, func(p string) bool { return !path.IsAbs(p) || IsHostPath(p, c.Store) }),
-	}
-	for _, v := range c.Volumes {
-		m.Volumes = append(m.Volumes, &blixardv1.MicrovmVolume{Image: v.Image, SizeBytes: inBytes(v.SizeMiB)})
-	}
-	for _, p := range c.Paths {
-		if IsHostPath(p, c.Store) {
-			m.HostPaths = append(m.HostPaths, path.Clean(p))
-		}
-	}
-	if m.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
+
+	enumName := "HYPERVISOR_" + strings.ToUpper(strings.ReplaceAll(c.Hypervisor, "-", "_"))
+	hypervisor := blixardv1.Hypervisor(blixardv1.Hypervisor_value[enumName])
+	if hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
 		return nil, fmt.Errorf("microvm.hypervisor is %.40q, and Blixard supports cloud-hypervisor, firecracker and qemu", c.Hypervisor)
 	}
-	for _, p := range c.Ports {
-		forward := &blixardv1.PortForward{Address: p.Address, HostPort: p.Host, GuestPort: p.Guest, Protocol: blixardv1.Protocol_PROTOCOL_TCP}
-		if p.UDP {
-			forward.Protocol = blixardv1.Protocol_PROTOCOL_UDP
-		}
-		m.Ports = append(m.Ports, forward)
+
+	record := &blixardv1.MicrovmConfig{
+		Hypervisor:        hypervisor,
+		Vcpus:             c.VCPUs,
+		MemoryBytes:       inBytes(c.MemoryMiB),
+		DiskBytes:         inBytes(c.DiskMiB),
+		HostVolumes:       c.HostVolumes,
+		HasInterfaces:     c.HasInterfaces,
+		HostInterfaces:    c.HostInterfaces,
+		HostLinks:         c.HostLinks,
+		NeedsBridgeHelper: c.NeedsBridgeHelper,
+		PciDevices:        c.PCIDevices,
+		OtherStorage:      c.OtherStorage,
+		Stateless:         c.isStateless(),
 	}
-	return m, nil
+
+	for _, v := range c.Volumes {
+		record.Volumes = append(record.Volumes, &blixardv1.MicrovmVolume{Image: v.Image, SizeBytes: inBytes(v.SizeMiB)})
+	}
+	for _, name := range c.Paths {
+		if IsHostPath(name, c.Store) {
+			record.HostPaths = append(record.HostPaths, path.Clean(name))
+		}
+	}
+	for _, p := range c.Ports {
+		record.Ports = append(record.Ports, p.record())
+	}
+	return record, nil
+}
+
+// isStateless reports whether all writable paths are in the store, to which no guest can write.
+func (c *Config) isStateless() bool {
+	for _, name := range c.Writable {
+		isInVMDir := !path.IsAbs(name)
+		if isInVMDir || IsHostPath(name, c.Store) {
+			return false
+		}
+	}
+	return true
+}
+
+func (p port) record() *blixardv1.PortForward {
+	protocol := blixardv1.Protocol_PROTOCOL_TCP
+	if p.UDP {
+		protocol = blixardv1.Protocol_PROTOCOL_UDP
+	}
+	return &blixardv1.PortForward{Address: p.Address, HostPort: p.Host, GuestPort: p.Guest, Protocol: protocol}
 }
 
 // inBytes converts a size that a flake has chosen. A huge one must stay too large for a spec, and not wrap around.

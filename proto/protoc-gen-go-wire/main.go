@@ -4,6 +4,9 @@
 //
 // The plugin supports only the field types that Blixard uses, and panics on others.
 // proto/blixard/log/v1/wire.go calls the generated code, and package wire has its helpers.
+//
+// In the generated code, x is the message, n is its size so far, and b[i:] is what has been written. In the
+// generator, a string named x is the Go expression of the value at hand.
 package main
 
 import (
@@ -46,6 +49,7 @@ func generateFile(p *protogen.Plugin, f *protogen.File) {
 	g.P()
 	g.P("package ", f.GoPackageName)
 	g.QualifiedGoIdent(wirePath.Ident("Reader")) // imports the package
+
 	g.emitStaleCheck(f)
 	for _, m := range f.Messages {
 		g.emitMessage(m)
@@ -57,41 +61,66 @@ type generator struct{ *protogen.GeneratedFile }
 // emitStaleCheck emits a constant that does not compile if the descriptor from protoc-gen-go has
 // another size. Otherwise, a stale encoder would silently omit new fields.
 func (g generator) emitStaleCheck(f *protogen.File) {
-	d := proto.CloneOf(f.Proto)
-	d.SourceCodeInfo = nil
-	raw := fmt.Sprintf("len(file_%s_rawDesc)", strings.NewReplacer("/", "_", ".", "_").Replace(f.Desc.Path()))
+	descriptor := proto.CloneOf(f.Proto)
+	descriptor.SourceCodeInfo = nil // protoc-gen-go leaves it out
+	want := proto.Size(descriptor)
+
+	name := strings.NewReplacer("/", "_", ".", "_").Replace(f.Desc.Path())
+	got := fmt.Sprintf("len(file_%s_rawDesc)", name)
+
+	// A negative constant can't be converted to uint.
 	g.P()
 	g.P("// Run scripts/generate, if this does not compile.")
-	g.P("const _ = uint(", raw, "-", proto.Size(d), ") + uint(", proto.Size(d), "-", raw, ")")
+	g.P("const _ = uint(", got, "-", want, ") + uint(", want, "-", got, ")")
 }
 
+// emitMessage emits all methods of a message and of its nested messages.
 func (g generator) emitMessage(m *protogen.Message) {
 	for _, nested := range m.Messages {
 		if !nested.Desc.IsMapEntry() {
 			g.emitMessage(nested)
 		}
 	}
+
+	g.emitSize(m)
+	g.emitWrite(m)
+	g.emitRead(m)
+	g.emitShallowCopy(m)
+	g.emitDeepCopy(m)
+	g.emitEqual(m)
+}
+
+// pass selects the method for which the code of a field is emitted.
+type pass int
+
+const (
+	sizing  pass = iota // SizeWire adds the field's size to n
+	writing             // WriteWire writes the field
+)
+
+func (g generator) emitSize(m *protogen.Message) {
 	g.P()
 	g.P("func (x *", m.GoIdent, ") SizeWire() (n int) {")
 	g.P("if x == nil { return 0 }")
 	for _, f := range fieldOrder(m) {
-		g.emitField(f, false)
+		g.emitField(f, sizing)
 	}
 	g.P("return n + len(x.unknownFields)")
 	g.P("}")
+}
+
+// emitWrite emits WriteWire. That method writes back to front, so everything is emitted in reverse order.
+func (g generator) emitWrite(m *protogen.Message) {
 	g.P()
 	g.P("// WriteWire writes from b[i-1] to the front, and returns where it has come to.")
 	g.P("func (x *", m.GoIdent, ") WriteWire(b []byte, i int) int {")
 	g.P("if x == nil { return i }")
 	g.P("i = wire.PutBytes(b, i, x.unknownFields)")
 	for _, f := range slices.Backward(fieldOrder(m)) {
-		g.emitField(f, true)
+		g.emitField(f, writing)
 	}
 	g.P("return i")
 	g.P("}")
-	g.emitRead(m)
-	g.emitClone(m)
-	g.emitEqual(m)
 }
 
 // fieldOrder returns the fields in encoding order: by number, and then the oneofs. A oneof is
@@ -103,6 +132,7 @@ func fieldOrder(m *protogen.Message) (list []*protogen.Field) {
 		}
 	}
 	slices.SortFunc(list, func(a, b *protogen.Field) int { return int(a.Desc.Number() - b.Desc.Number()) })
+
 	for _, o := range m.Oneofs {
 		if !o.Desc.IsSynthetic() {
 			list = append(list, o.Fields[0])
@@ -111,40 +141,53 @@ func fieldOrder(m *protogen.Message) (list []*protogen.Field) {
 	return list
 }
 
+// inOneof reports whether a field is in a declared oneof. An optional field has a synthetic one.
 func inOneof(f *protogen.Field) bool { return f.Oneof != nil && !f.Oneof.Desc.IsSynthetic() }
 
-// emitField emits the code that writes a field, or that adds its size if write is false.
-func (g generator) emitField(f *protogen.Field, write bool) {
+// emitField emits the code that measures or writes a field.
+func (g generator) emitField(f *protogen.Field, p pass) {
 	x := "x." + f.GoName
 	switch {
 	case inOneof(f):
-		g.P("switch o := x.", f.Oneof.GoName, ".(type) {")
-		for _, f := range f.Oneof.Fields {
-			g.P("case *", f.GoIdent, ":")
-			g.emitValue(f, "o."+f.GoName, write)
-		}
-		g.P("}")
+		g.emitOneof(f.Oneof, p)
+	case f.Desc.IsMap() && p == sizing:
+		g.emitMapSize(f, x)
 	case f.Desc.IsMap():
-		g.emitMap(f, x, write)
+		g.emitMapWrite(f, x)
 	case f.Desc.IsList() && f.Desc.IsPacked():
-		g.emitPacked(f, x, write)
-	case f.Desc.IsList() && write:
-		g.P("for k := len(", x, ") - 1; k >= 0; k-- {")
-		g.emitValue(f, x+"[k]", write)
-		g.P("}")
+		g.emitPacked(f, x, p)
 	case f.Desc.IsList():
-		g.P("for _, v := range ", x, " {")
-		g.emitValue(f, "v", write)
-		g.P("}")
-	case f.Desc.HasPresence() && f.Message == nil:
+		g.emitList(f, x, p)
+	case f.Desc.HasPresence() && f.Message == nil: // an optional scalar
 		g.P("if ", x, " != nil {")
-		g.emitValue(f, "*"+x, write)
+		g.emitValue(f, "*"+x, p)
 		g.P("}")
 	default:
 		g.P("if ", nonZeroExpr(f, x), " {")
-		g.emitValue(f, x, write)
+		g.emitValue(f, x, p)
 		g.P("}")
 	}
+}
+
+func (g generator) emitOneof(oneof *protogen.Oneof, p pass) {
+	g.P("switch o := x.", oneof.GoName, ".(type) {")
+	for _, choice := range oneof.Fields {
+		g.P("case *", choice.GoIdent, ":")
+		g.emitValue(choice, "o."+choice.GoName, p)
+	}
+	g.P("}")
+}
+
+// emitList is emitField for a list in which each item has a tag.
+func (g generator) emitList(f *protogen.Field, x string, p pass) {
+	if p == writing {
+		g.P("for k := len(", x, ") - 1; k >= 0; k-- {")
+		g.emitValue(f, x+"[k]", p)
+	} else {
+		g.P("for _, v := range ", x, " {")
+		g.emitValue(f, "v", p)
+	}
+	g.P("}")
 }
 
 // nonZeroExpr returns the Go condition under which a singular field is written.
@@ -160,23 +203,27 @@ func nonZeroExpr(f *protogen.Field, x string) string {
 	return x + " != 0"
 }
 
-// emitMap is emitField for a map, whose entries are sorted by key.
-func (g generator) emitMap(f *protogen.Field, x string, write bool) {
+func (g generator) emitMapSize(f *protogen.Field, x string) {
 	key := f.Message.Fields[0]
 	value := f.Message.Fields[1]
-	if !write {
-		g.P("for k, v := range ", x, " {")
-		g.P("e := ", g.tagSize(key)+g.tagSize(value), " + ", g.sizeExpr(key, "k"), " + ", g.sizeExpr(value, "v"))
-		g.P("n += ", g.tagSize(f), " + ", g.protowireIdent("SizeBytes"), "(e)")
-		g.P("}")
-		return
-	}
+
+	g.P("for k, v := range ", x, " {")
+	g.P("e := ", g.tagSize(key)+g.tagSize(value), " + ", g.sizeExpr(key, "k"), " + ", g.sizeExpr(value, "v"))
+	g.P("n += ", g.tagSize(f), " + ", g.protowireIdent("SizeBytes"), "(e)")
+	g.P("}")
+}
+
+// emitMapWrite emits the code that writes the entries of a map, sorted by key.
+func (g generator) emitMapWrite(f *protogen.Field, x string) {
+	key := f.Message.Fields[0]
+	value := f.Message.Fields[1]
+
 	g.P("if len(", x, ") > 0 {")
-	g.P("var few [8]", keyType(key), "")
+	g.P("var few [8]", keyType(key)) // so that a small map needs no allocation
 	g.P("for _, k := range wire.Backward(few[:0], ", x, ") {")
 	g.P("end := i")
-	g.emitValue(value, x+"[k]", true)
-	g.emitValue(key, "k", true)
+	g.emitValue(value, x+"[k]", writing)
+	g.emitValue(key, "k", writing)
 	g.P("i = wire.PutVarint(b, i, uint64(end-i))")
 	g.emitTag(f)
 	g.P("}")
@@ -186,9 +233,10 @@ func (g generator) emitMap(f *protogen.Field, x string, write bool) {
 // keyType returns the Go type of a map key.
 func keyType(key *protogen.Field) string { return key.Desc.Kind().String() }
 
-func (g generator) emitPacked(f *protogen.Field, x string, write bool) {
+// emitPacked is emitField for a list of numbers, which share one tag and one length.
+func (g generator) emitPacked(f *protogen.Field, x string, p pass) {
 	g.P("if len(", x, ") > 0 {")
-	if write {
+	if p == writing {
 		g.P("end := i")
 		g.P("for k := len(", x, ") - 1; k >= 0; k-- {")
 		g.P("i = wire.PutVarint(b, i, uint64(", x, "[k]))")
@@ -206,8 +254,8 @@ func (g generator) emitPacked(f *protogen.Field, x string, write bool) {
 }
 
 // emitValue emits the code that writes or measures one value with its tag.
-func (g generator) emitValue(f *protogen.Field, x string, write bool) {
-	if write {
+func (g generator) emitValue(f *protogen.Field, x string, p pass) {
+	if p == writing {
 		g.emitPayload(f, x)
 		g.emitTag(f)
 		return
@@ -215,6 +263,7 @@ func (g generator) emitValue(f *protogen.Field, x string, write bool) {
 	g.P("n += ", g.tagSize(f), " + ", g.sizeExpr(f, x))
 }
 
+// sizeExpr returns the Go expression for the size of a value without its tag.
 func (g generator) sizeExpr(f *protogen.Field, x string) string {
 	switch f.Desc.Kind() {
 	case protoreflect.BoolKind:
@@ -222,11 +271,12 @@ func (g generator) sizeExpr(f *protogen.Field, x string) string {
 	case protoreflect.StringKind, protoreflect.BytesKind:
 		return g.protowireIdent("SizeBytes") + "(len(" + x + "))"
 	case protoreflect.MessageKind:
-		return g.protowireIdent("SizeBytes") + "(" + messageCall(f, "SizeWire", x) + ")"
+		return g.protowireIdent("SizeBytes") + "(" + sizeCall(f, x) + ")"
 	}
 	return g.protowireIdent("SizeVarint") + "(uint64(" + x + "))"
 }
 
+// emitPayload emits the code that writes a value without its tag.
 func (g generator) emitPayload(f *protogen.Field, x string) {
 	switch f.Desc.Kind() {
 	case protoreflect.BoolKind:
@@ -239,7 +289,7 @@ func (g generator) emitPayload(f *protogen.Field, x string) {
 	case protoreflect.MessageKind:
 		g.P("{")
 		g.P("end := i")
-		g.P("i = ", messageCall(f, "WriteWire", x))
+		g.P("i = ", writeCall(f, x))
 		g.P("i = wire.PutVarint(b, i, uint64(end-i))")
 		g.P("}")
 	case protoreflect.Uint32Kind, protoreflect.Uint64Kind, protoreflect.Int32Kind, protoreflect.Int64Kind, protoreflect.EnumKind:
@@ -249,22 +299,29 @@ func (g generator) emitPayload(f *protogen.Field, x string) {
 	}
 }
 
-// messageCall returns the call of SizeWire or WriteWire for a message field. Times use helper
-// functions instead.
-func messageCall(f *protogen.Field, method, x string) string {
-	args := "()"
-	if method == "WriteWire" {
-		args = "(b, i)"
-	}
-	switch name := f.Message.Desc.FullName(); {
-	case isTime(f) && method == "WriteWire":
-		return "wire.WriteTime(b, i, " + x + ")"
-	case isTime(f):
+// sizeCall returns the call that measures the value of a message field.
+func sizeCall(f *protogen.Field, x string) string {
+	if isTime(f) {
 		return "wire.SizeTime(" + x + ")"
-	case !isStored(f.Message.Desc.ParentFile()):
-		panic(fmt.Sprintf("%s: a %s: teach it to protoc-gen-go-wire", f.Desc.FullName(), name))
 	}
-	return x + "." + method + args
+	requireGenerated(f)
+	return x + ".SizeWire()"
+}
+
+// writeCall returns the call that writes the value of a message field.
+func writeCall(f *protogen.Field, x string) string {
+	if isTime(f) {
+		return "wire.WriteTime(b, i, " + x + ")"
+	}
+	requireGenerated(f)
+	return x + ".WriteWire(b, i)"
+}
+
+// requireGenerated panics unless this plugin generates the methods of a field's message.
+func requireGenerated(f *protogen.Field) {
+	if !isStored(f.Message.Desc.ParentFile()) {
+		panic(fmt.Sprintf("%s: a %s: teach it to protoc-gen-go-wire", f.Desc.FullName(), f.Message.Desc.FullName()))
+	}
 }
 
 func (g generator) emitTag(f *protogen.Field) {

@@ -1,14 +1,13 @@
 package main
 
 import (
-	"fmt"
+	"strings"
 
 	"google.golang.org/protobuf/compiler/protogen"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// emitClone emits a shallow and a deep copy.
-func (g generator) emitClone(m *protogen.Message) {
+func (g generator) emitShallowCopy(m *protogen.Message) {
 	g.P()
 	g.P("func (x *", m.GoIdent, ") ShallowCopy() *", m.GoIdent, " {")
 	g.P("if x == nil { return nil }")
@@ -26,6 +25,10 @@ func (g generator) emitClone(m *protogen.Message) {
 	}
 	g.P("unknownFields: wire.CloneList(x.unknownFields),")
 	g.P("}}")
+}
+
+// emitDeepCopy emits a method that makes a shallow copy, and then replaces all that it shares.
+func (g generator) emitDeepCopy(m *protogen.Message) {
 	g.P()
 	g.P("func (x *", m.GoIdent, ") DeepCopy() *", m.GoIdent, " {")
 	g.P("if x = x.ShallowCopy(); x == nil { return nil }")
@@ -33,11 +36,12 @@ func (g generator) emitClone(m *protogen.Message) {
 		switch x := "x." + f.GoName; {
 		case inOneof(f):
 			g.P("switch o := x.", f.Oneof.GoName, ".(type) {")
-			for _, f := range f.Oneof.Fields {
-				g.P("case *", f.GoIdent, ": x.", f.Oneof.GoName, " = &", f.GoIdent, "{", cloneExpr(f, "o."+f.GoName), "}")
+			for _, choice := range f.Oneof.Fields {
+				value := cloneExpr(choice, "o."+choice.GoName)
+				g.P("case *", choice.GoIdent, ": x.", f.Oneof.GoName, " = &", choice.GoIdent, "{", value, "}")
 			}
 			g.P("}")
-		case cloneExpr(f, x) == x:
+		case cloneExpr(f, x) == x: // a plain value, which the shallow copy has copied
 		case f.Desc.IsList():
 			g.P("for i, v := range ", x, " { ", x, "[i] = ", cloneExpr(f, "v"), " }")
 		default:
@@ -48,6 +52,7 @@ func (g generator) emitClone(m *protogen.Message) {
 	g.P("}")
 }
 
+// cloneExpr returns the Go expression for a deep copy of x, which is x itself for a plain value.
 func cloneExpr(f *protogen.Field, x string) string {
 	switch {
 	case helperSuffix(f) != "":
@@ -62,30 +67,41 @@ func (g generator) emitEqual(m *protogen.Message) {
 	g.P()
 	g.P("func (x *", m.GoIdent, ") EqualTo(y *", m.GoIdent, ") bool {")
 	g.P("if x == y || x == nil || y == nil { return x == y }")
-	var terms []any
+
+	// Oneofs and lists need statements. All other fields are terms of the final expression.
+	var terms []string
 	for _, f := range fieldOrder(m) {
 		x := "x." + f.GoName
 		y := "y." + f.GoName
 		switch {
 		case inOneof(f):
-			g.P("switch o := x.", f.Oneof.GoName, ".(type) {")
-			for _, f := range f.Oneof.Fields {
-				g.P("case *", f.GoIdent, ":")
-				g.P("if p, ok := y.", f.Oneof.GoName, ".(*", f.GoIdent, "); !ok || !(", equalExpr(f, "o."+f.GoName, "p."+f.GoName), ") { return false }")
-			}
-			g.P("default: if y.", f.Oneof.GoName, " != nil { return false }")
-			g.P("}")
+			g.emitEqualOneof(f.Oneof)
 		case f.Desc.IsList():
 			g.P("if len(", x, ") != len(", y, ") { return false }")
 			g.P("for i, v := range ", x, " { if !(", equalExpr(f, "v", y+"[i]"), ") { return false } }")
 		default:
-			terms = append(terms, equalExpr(f, x, y), " &&\n")
+			terms = append(terms, equalExpr(f, x, y))
 		}
 	}
-	g.P("return ", fmt.Sprint(terms...), "wire.EqualList(x.unknownFields, y.unknownFields)")
+
+	terms = append(terms, "wire.EqualList(x.unknownFields, y.unknownFields)")
+	g.P("return ", strings.Join(terms, " &&\n"))
 	g.P("}")
 }
 
+// emitEqualOneof emits the code that returns false if a oneof differs between x and y.
+func (g generator) emitEqualOneof(oneof *protogen.Oneof) {
+	g.P("switch o := x.", oneof.GoName, ".(type) {")
+	for _, choice := range oneof.Fields {
+		isEqual := equalExpr(choice, "o."+choice.GoName, "p."+choice.GoName)
+		g.P("case *", choice.GoIdent, ":")
+		g.P("if p, ok := y.", oneof.GoName, ".(*", choice.GoIdent, "); !ok || !(", isEqual, ") { return false }")
+	}
+	g.P("default: if y.", oneof.GoName, " != nil { return false }")
+	g.P("}")
+}
+
+// equalExpr returns the Go expression that compares two values of a field.
 func equalExpr(f *protogen.Field, x, y string) string {
 	switch {
 	case isTime(f):

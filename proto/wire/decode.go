@@ -47,9 +47,14 @@ func (r *Reader) Varint() uint64 {
 // Nested returns a Reader for the next value that has a length.
 func (r *Reader) Nested() Reader {
 	inner := Reader{ok: r.ok, depth: r.depth + 1}
-	if n := r.Varint(); r.Require(n <= uint64(len(r.b)) && r.depth < maxDepth) {
-		inner.b, r.b = r.b[:n], r.b[n:]
+	size := r.Varint()
+	isComplete := size <= uint64(len(r.b))
+	if !r.Require(isComplete && r.depth < maxDepth) {
+		return inner
 	}
+
+	inner.b = r.b[:size]
+	r.b = r.b[size:]
 	return inner
 }
 
@@ -72,17 +77,24 @@ func (r *Reader) skipTag(field protowire.Number, t protowire.Type) bool {
 	return isNext
 }
 
+// The numbers of the fields of a map entry.
+const (
+	keyField   = 1
+	valueField = 2
+)
+
 // MapEntry reads a key and its value into m.
 func (r *Reader) MapEntry(m *map[string]string) {
 	if *m == nil {
 		*m = map[string]string{}
 	}
+
 	entry := r.Nested()
-	entry.Require(entry.skipTag(1, protowire.BytesType))
+	entry.Require(entry.skipTag(keyField, protowire.BytesType))
 	key := entry.Text()
-	entry.Require(entry.skipTag(2, protowire.BytesType))
+	entry.Require(entry.skipTag(valueField, protowire.BytesType))
 	(*m)[key] = entry.Text()
-	r.Require(len(entry.b) == 0)
+	r.Require(!entry.More())
 }
 
 // ReadInto reads all of r into m, and returns m.

@@ -14,18 +14,20 @@ import (
 
 // PutVarint writes v so that it ends before b[i], and returns where it begins.
 func PutVarint(b []byte, i int, v uint64) int {
-	if v < 0x80 {
+	const more = 0x80 // each byte has seven bits of v, and this bit unless it is the last
+	if v < more {
 		b[i-1] = byte(v)
 		return i - 1
 	}
-	i -= protowire.SizeVarint(v)
-	at := i
-	for ; v >= 0x80; v >>= 7 {
-		b[at] = byte(v) | 0x80
+
+	begin := i - protowire.SizeVarint(v)
+	at := begin
+	for ; v >= more; v >>= 7 {
+		b[at] = byte(v) | more
 		at++
 	}
 	b[at] = byte(v)
-	return i
+	return begin
 }
 
 // PutBool writes a bool.
@@ -44,7 +46,7 @@ func PutBytes(b []byte, i int, v []byte) int {
 	return i
 }
 
-// PutString writes a string and its length.
+// PutString writes a string and its length. It panics if the string is not valid UTF-8.
 func PutString(b []byte, i int, v string) int {
 	if !utf8.ValidString(v) {
 		panic(fmt.Sprintf("not valid UTF-8, and so not to be encoded: %q", v))

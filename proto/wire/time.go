@@ -17,13 +17,20 @@ type Time interface {
 	GetNanos() int32
 }
 
+// The fields of a Time.
+const (
+	secondsField = 1
+	nanosField   = 2
+	timeTagSize  = 1 // bytes
+)
+
 // SizeTime is SizeWire for a Time.
 func SizeTime[T Time](t T) (n int) {
-	if s := t.GetSeconds(); s != 0 {
-		n += 1 + protowire.SizeVarint(uint64(s))
+	if seconds := t.GetSeconds(); seconds != 0 {
+		n += timeTagSize + protowire.SizeVarint(uint64(seconds))
 	}
-	if ns := t.GetNanos(); ns != 0 {
-		n += 1 + protowire.SizeVarint(uint64(ns))
+	if nanos := t.GetNanos(); nanos != 0 {
+		n += timeTagSize + protowire.SizeVarint(uint64(nanos))
 	}
 	return n + len(t.ProtoReflect().GetUnknown())
 }
@@ -31,13 +38,13 @@ func SizeTime[T Time](t T) (n int) {
 // WriteTime is WriteWire for a Time.
 func WriteTime[T Time](b []byte, i int, t T) int {
 	i = PutBytes(b, i, t.ProtoReflect().GetUnknown())
-	if ns := t.GetNanos(); ns != 0 {
-		i = PutVarint(b, i, uint64(ns))
-		i = PutVarint(b, i, protowire.EncodeTag(2, protowire.VarintType))
+	if nanos := t.GetNanos(); nanos != 0 {
+		i = PutVarint(b, i, uint64(nanos))
+		i = PutVarint(b, i, protowire.EncodeTag(nanosField, protowire.VarintType))
 	}
-	if s := t.GetSeconds(); s != 0 {
-		i = PutVarint(b, i, uint64(s))
-		i = PutVarint(b, i, protowire.EncodeTag(1, protowire.VarintType))
+	if seconds := t.GetSeconds(); seconds != 0 {
+		i = PutVarint(b, i, uint64(seconds))
+		i = PutVarint(b, i, protowire.EncodeTag(secondsField, protowire.VarintType))
 	}
 	return i
 }
@@ -81,10 +88,10 @@ func EqualTime[T Time](a, b T) bool {
 
 func (r *Reader) time() (seconds int64, nanos int32) {
 	fields := r.Nested()
-	if fields.skipTag(1, protowire.VarintType) {
+	if fields.skipTag(secondsField, protowire.VarintType) {
 		seconds = int64(fields.Varint())
 	}
-	if fields.skipTag(2, protowire.VarintType) {
+	if fields.skipTag(nanosField, protowire.VarintType) {
 		nanos = int32(fields.Varint())
 	}
 	r.Require(!fields.More())

@@ -53,9 +53,10 @@ func (x *Health) TimeoutMs() uint32 { return inMilliseconds(x.GetTimeout()) }
 // StartIntervalMs returns start_interval in milliseconds.
 func (x *Health) StartIntervalMs() uint32 { return inMilliseconds(x.GetStartInterval()) }
 
-// inMilliseconds returns the nearest value for a duration that does not fit.
+// inMilliseconds converts a duration, and returns the nearest value for one that does not fit.
 func inMilliseconds(d *durationpb.Duration) uint32 {
-	return uint32(min(max(d.AsDuration().Milliseconds(), 0), math.MaxUint32))
+	ms := max(d.AsDuration().Milliseconds(), 0)
+	return uint32(min(ms, math.MaxUint32))
 }
 
 // Milliseconds returns a duration for a spec. For 0 it returns nil, which selects the default.

@@ -12,19 +12,21 @@ import (
 // have equal bytes. Encode panics if a string is not valid UTF-8, because no program could decode
 // the message.
 func Encode(m proto.Message) []byte {
-	x, ok := m.(wire.Message)
+	generated, ok := m.(wire.Message)
 	if !ok {
-		b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+		encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 		if err != nil {
 			panic(fmt.Sprintf("%T does not marshal: %v", m, err))
 		}
-		return b
+		return encoded
 	}
-	b := make([]byte, x.SizeWire())
-	if i := x.WriteWire(b, len(b)); i != 0 {
-		panic(fmt.Sprintf("%T: %d bytes too few were written", m, i))
+
+	// WriteWire fills the buffer from its end.
+	encoded := make([]byte, generated.SizeWire())
+	if unwritten := generated.WriteWire(encoded, len(encoded)); unwritten != 0 {
+		panic(fmt.Sprintf("%T: %d bytes too few were written", m, unwritten))
 	}
-	return b
+	return encoded
 }
 
 // Size returns the length of Encode(m), for a message of this package or of a spec.

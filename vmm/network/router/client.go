@@ -43,7 +43,8 @@ type Client struct {
 	cancel context.CancelFunc
 	worker sync.WaitGroup
 
-	fileMu sync.Mutex // for the table's file; taken before mu
+	fileMu     sync.Mutex // for the table's file; taken before mu
+	saveFailed bool       // the last attempt to write that file has failed
 
 	inboxMu       sync.Mutex
 	inbox         []*logv1.NetworkTable
@@ -53,7 +54,7 @@ type Client struct {
 	state   State
 	router  *process // nil without a connection
 	current bool     // the table came from the cluster, and not from the file
-	unsaved bool     // the table differs from the file
+	unsaved bool     // the table has changed since the last attempt to write the file
 	left    bool
 	routed  uint64 // last passed to Config.Routed
 	problem string // the last one that was logged
@@ -393,7 +394,8 @@ func (c *Client) saveTable() {
 
 	var table *logv1.NetworkTable
 	c.mu.Lock()
-	if c.unsaved && !c.left {
+	mustSave := c.unsaved || c.saveFailed
+	if mustSave && !c.left {
 		table = c.state.Table.Full()
 		c.unsaved = false
 	}
@@ -402,9 +404,16 @@ func (c *Client) saveTable() {
 		return
 	}
 
-	if err := saveTable(c.cfg.Dir, table); err != nil {
-		c.cfg.Log.Warn("failed to store the network table", "error", err)
+	err := saveTable(c.cfg.Dir, table)
+	if err == nil {
+		c.saveFailed = false
+		return
 	}
+
+	if !c.saveFailed {
+		c.cfg.Log.Warn("failed to store the network table; trying again", "error", err)
+	}
+	c.saveFailed = true
 }
 
 func (c *Client) logProblem(err error) {

@@ -2,6 +2,9 @@ package router
 
 import (
 	"bytes"
+	"log/slog"
+	"os"
+	"path/filepath"
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -24,5 +27,22 @@ func TestPeersWithoutRootNeedARouterOnlyForVMs(t *testing.T) {
 		if c.allHostsRoute() != want {
 			t.Errorf("with a VM on node %d, allHostsRoute is not %t", node, want)
 		}
+	}
+}
+
+func TestTableIsSavedAgainAfterFailure(t *testing.T) {
+	c := &Client{state: State{Table: netplan.NewTable(1)}}
+	c.cfg.Dir = filepath.Join(t.TempDir(), "missing")
+	c.cfg.Log = slog.New(slog.DiscardHandler)
+	c.Apply(&logv1.NetworkTable{Full: true, Revision: 1})
+	c.applyInbox()
+	c.saveTable()
+
+	if err := os.Mkdir(c.cfg.Dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	c.saveTable()
+	if _, err := os.Stat(filepath.Join(c.cfg.Dir, tableFile)); err != nil {
+		t.Errorf("the table was not saved: %v", err)
 	}
 }

@@ -38,6 +38,9 @@ type firewall struct {
 	foreignChanged atomic.Bool // or any other table
 	wake           chan struct{}
 
+	handoverRetry retry // of the tables of queueHandovers
+	foreignRetry  retry // of openForeignChains
+
 	mu                sync.Mutex
 	conn              *nftables.Conn // stays open, because closing waits for the kernel's clean-up; nil after an error
 	wanted, committed ruleset
@@ -125,13 +128,14 @@ func (f *firewall) commit() error {
 	}
 
 	handovers := f.wanted.policy.handovers
-	if f.committed.policy == nil || !slices.Equal(handovers, f.committed.policy.handovers) {
+	handoversChanged := f.committed.policy == nil || !slices.Equal(handovers, f.committed.policy.handovers)
+	if handoversChanged || f.handoverRetry.isDue() {
 		err := f.transact(func(c *nftables.Conn) error {
 			queueHandovers(c, handovers)
 			return nil
 		})
-		if err != nil {
-			f.log.Warn("failed to keep the connections of a floating address open", "error", err)
+		if f.handoverRetry.record(err) {
+			f.log.Warn("failed to keep the connections of a floating address open; trying again", "error", err)
 		}
 	}
 
@@ -142,9 +146,10 @@ func (f *firewall) commit() error {
 	}
 	f.committed = f.wanted
 
-	if f.foreignChanged.Swap(false) {
-		if err := f.transact(openForeignChains); err != nil {
-			f.log.Warn("failed to add Blixard's interfaces to another firewall", "error", err)
+	if f.foreignChanged.Swap(false) || f.foreignRetry.isDue() {
+		err := f.transact(openForeignChains)
+		if f.foreignRetry.record(err) {
+			f.log.Warn("failed to add Blixard's interfaces to another firewall; trying again", "error", err)
 		}
 	}
 	return nil

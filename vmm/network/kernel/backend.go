@@ -57,10 +57,11 @@ type Backend struct {
 	maxConnections uint32
 	choiceCounts   []int
 
-	checks     int
-	complete   bool       // the last reconcile has succeeded
-	staleFlows bool       // conntrack may have outdated entries
-	cleaning   sync.Mutex // held while they are deleted
+	checks        int
+	complete      bool       // the last reconcile has succeeded
+	staleFlows    bool       // conntrack may have outdated entries
+	cleaning      sync.Mutex // held while they are deleted
+	cleaningRetry retry
 }
 
 var _ router.Backend = (*Backend)(nil)
@@ -322,7 +323,8 @@ func (b *Backend) findConflicts(plan *netplan.Plan) error {
 }
 
 func (b *Backend) deleteStaleFlows(plan *netplan.Plan) {
-	if !b.staleFlows || !b.complete {
+	mayHaveStaleFlows := b.staleFlows || b.cleaningRetry.isDue()
+	if !mayHaveStaleFlows || !b.complete {
 		return
 	}
 	if !b.cleaning.TryLock() { // staleFlows stays set for the next Check
@@ -333,8 +335,9 @@ func (b *Backend) deleteStaleFlows(plan *netplan.Plan) {
 	filter := b.newFlowFilter(plan)
 	go func() {
 		defer b.cleaning.Unlock()
-		if err := filter.deleteFlows(); err != nil {
-			b.env.Log.Warn("failed to delete outdated connections", "error", err)
+		err := filter.deleteFlows()
+		if b.cleaningRetry.record(err) {
+			b.env.Log.Warn("failed to delete outdated connections; trying again", "error", err)
 		}
 	}()
 }

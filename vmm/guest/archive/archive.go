@@ -111,7 +111,7 @@ func (p packer) packFile(file, name string, info fs.FileInfo) (err error) {
 	defer f.Close()
 	var content io.Reader = f
 	if h.Size <= int64(os.Getpagesize()) { // files in /proc and /sys report 0 or a page as their size
-		data, err := io.ReadAll(io.LimitReader(f, 16<<20))
+		data, err := readUnsized(f)
 		if err != nil {
 			return err
 		}
@@ -126,4 +126,19 @@ func (p packer) packFile(file, name string, info fs.FileInfo) (err error) {
 		return fmt.Errorf("%s became shorter while it was copied", file)
 	}
 	return err
+}
+
+// maxUnsizedBytes limits a file that is read into memory, because its header must have the size before the content.
+const maxUnsizedBytes = 16 << 20
+
+// readUnsized returns the whole content of a file whose reported size may be wrong.
+func readUnsized(f *os.File) ([]byte, error) {
+	data, err := io.ReadAll(io.LimitReader(f, maxUnsizedBytes+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(data) > maxUnsizedBytes {
+		return nil, fmt.Errorf("%s does not report its size, and has more than %d MiB", f.Name(), maxUnsizedBytes>>20)
+	}
+	return data, nil
 }

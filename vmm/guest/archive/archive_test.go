@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -165,6 +166,28 @@ func TestOwnersAreCopiedOnlyOnRequest(t *testing.T) {
 		err := errors.Join(Pack(&b, file, false), Unpack(&b, dest, Options{KeepOwners: owners}), syscall.Stat(dest+"/f", &st))
 		if got := [2]int{int(st.Uid), int(st.Gid)}; err != nil || got != want {
 			t.Errorf("with owners %t: got %v (%v), want %v", owners, got, err, want)
+		}
+	}
+}
+
+// A file that grows after its Stat stands in for one of /proc, which reports the size 0.
+func TestPackRejectsLargeFileOfUnknownSize(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(path, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	empty, err := os.Stat(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for size, fits := range map[int64]bool{16 << 20: true, 16<<20 + 1: false} {
+		if err := os.Truncate(path, size); err != nil {
+			t.Fatal(err)
+		}
+		p := packer{Writer: tar.NewWriter(io.Discard)}
+		if err := p.packFile(path, "file", empty); (err == nil) != fits {
+			t.Errorf("with %d bytes, the error is %v", size, err)
 		}
 	}
 }

@@ -73,7 +73,8 @@ type Log struct {
 	// Pipe is an existing FIFO that the program opens in place of the file. Console has none.
 	Pipe string `json:"pipe,omitempty"`
 	// Socket replaces Pipe: the shim listens there, for the owner of the directory. The shim confirms
-	// the data that it has stored with their length, in 4 bytes, big-endian. A connection replaces the previous one.
+	// the data that it has received with their length, in 4 bytes, big-endian, after its attempt to store them: a full
+	// disk loses output, and never stops a VM. A connection replaces the previous one.
 	Socket string `json:"socket,omitempty"`
 	// Token must begin each connection to Socket, because any user of a guest can open one.
 	Token string `json:"token,omitempty"`

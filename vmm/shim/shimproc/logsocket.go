@@ -96,6 +96,8 @@ func acceptConn(listener *os.File) (*os.File, error) {
 	return os.NewFile(uintptr(fd), listener.Name()), nil
 }
 
+// storeAndConfirm confirms data also if the log could not store them. The guest repeats unconfirmed data, and its
+// program waits meanwhile, so a full disk would otherwise stop the VM.
 func storeAndConfirm(conn *os.File, log io.Writer) {
 	buf := make([]byte, copySize)
 	for {

@@ -116,6 +116,10 @@ func (a *attempts) record(err error) {
 // isHopeless reports whether the call should end before its deadline, because none of a number of servers is
 // reachable. err is the error of the last attempt.
 func (a *attempts) isHopeless(err error, servers int) bool {
+	// Only the answer of a server could add addresses.
+	if servers == 0 {
+		return true
+	}
 	// A rejected certificate stays rejected.
 	if isTLS(err) && a.tlsFailures >= servers {
 		return true

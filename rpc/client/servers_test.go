@@ -1,11 +1,13 @@
 package client_test
 
 import (
+	"context"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -124,5 +126,18 @@ for (const _ of "abc") await vms.listVMs({});`},
 			}
 			h.expect(t, "first second second ")
 		})
+	}
+}
+
+func TestClientWithoutServersFailsAtOnce(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+
+	_, err := client.Dial(nil, nil).API.Cluster.GetRevision(ctx, &blixardv1.GetRevisionRequest{})
+	if err == nil || !strings.Contains(err.Error(), "no server is set") {
+		t.Errorf("the error is %v", err)
+	}
+	if ctx.Err() != nil {
+		t.Error("the call was repeated until its deadline")
 	}
 }

@@ -50,11 +50,14 @@ func (p *Peers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "connections of peers need HTTP/1.1", http.StatusHTTPVersionNotSupported)
 		return
 	}
-	p.startGoroutine(func() {
+	started := p.startGoroutine(func() {
 		from := origin{id: fromID, sender: SenderOf(r, self)}
 		isBulk := r.Header.Get(bulkHeader) != ""
 		p.serveConn(conn, rw, from, isBulk)
 	})
+	if !started {
+		_ = conn.Close() // the HTTP server does not close a hijacked connection
+	}
 }
 
 // parseUpgrade returns the id that the caller claims, or an error with its HTTP status. Another node, or a node of

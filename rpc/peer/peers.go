@@ -141,13 +141,15 @@ func (p *Peers) peerFor(m core.Message) *peer {
 	return started
 }
 
-// startGoroutine runs f unless the channel is closed; Close waits for it.
-func (p *Peers) startGoroutine(f func()) {
+// startGoroutine runs f unless the channel is closed, and reports whether it does. Close waits for f.
+func (p *Peers) startGoroutine(f func()) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.ctx.Err() == nil {
-		p.wg.Go(f)
+	if p.ctx.Err() != nil {
+		return false
 	}
+	p.wg.Go(f)
+	return true
 }
 
 // Close ends every connection, and waits for the goroutines.

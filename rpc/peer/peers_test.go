@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"reflect"
+	"runtime/debug"
 	"strings"
 	"testing"
 	"time"
@@ -353,4 +354,17 @@ func FuzzFrame(f *testing.F) {
 			decodeEnvelope(buf.Bytes())
 		}
 	})
+}
+
+func TestClosedPeersEndNewConnections(t *testing.T) {
+	a := newEnd(t, 1, "127.0.0.1:0", nil)
+	b := newEnd(t, 2, "127.0.0.1:0", nil)
+	b.Peers.Close() // the HTTP server continues
+
+	// The finalizer of a leaked connection would close it too.
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	_, err := a.dial(t.Context(), b.id, b.address, "", false)
+	if !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Errorf("the error is %v, want the end of the connection", err)
+	}
 }

@@ -25,3 +25,8 @@ func (r *Replicator) FetchMissing(ctx context.Context, view *cluster.State, dige
 	r.fetchMissing(ctx, view, 1)
 	return r.retryAt[digest]
 }
+
+// SetRetry records the time of the next attempt for an artifact, and forgets all others.
+func (r *Replicator) SetRetry(digest string, at time.Time) {
+	r.retryAt = map[string]time.Time{digest: at}
+}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -104,13 +105,13 @@ func (r *Replicator) fetchMissing(ctx context.Context, view *cluster.State, self
 	defer fetches.Wait()
 	slots := make(chan struct{}, parallelFetches)
 
-	now := time.Now()
+	r.forgetExpiredRetries(time.Now())
 	for artifact := range view.Artifacts {
 		size, exists := r.Client.local.Artifacts.Has(artifact.Digest)
 		isStored := exists && size == artifact.Size
 		isDone := isStored && slices.Contains(artifact.Nodes, self)
 
-		if !isDone && r.mayAttempt(artifact.Digest, now) {
+		if !isDone && !r.waitsForRetry(artifact.Digest) {
 			slots <- struct{}{}
 			fetches.Go(func() {
 				defer func() { <-slots }()
@@ -126,16 +127,19 @@ func (r *Replicator) fetchMissing(ctx context.Context, view *cluster.State, self
 	}
 }
 
-// mayAttempt reports whether the delay after the last failure of an artifact has passed, and then forgets that failure.
-func (r *Replicator) mayAttempt(digest string, now time.Time) bool {
+// forgetExpiredRetries forgets the failures whose delay has passed. That includes artifacts that were deleted or have
+// arrived meanwhile, because any entry makes each round look at all artifacts.
+func (r *Replicator) forgetExpiredRetries(now time.Time) {
 	r.retryMu.Lock()
 	defer r.retryMu.Unlock()
+	maps.DeleteFunc(r.retryAt, func(_ string, at time.Time) bool { return !at.After(now) })
+}
 
-	if r.retryAt[digest].After(now) {
-		return false
-	}
-	delete(r.retryAt, digest)
-	return true
+func (r *Replicator) waitsForRetry(digest string) bool {
+	r.retryMu.Lock()
+	defer r.retryMu.Unlock()
+	_, waits := r.retryAt[digest]
+	return waits
 }
 
 func (r *Replicator) retryLater(digest string, err error) {

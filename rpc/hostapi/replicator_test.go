@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/rpctest"
@@ -61,5 +62,14 @@ func TestReplicatorKeepsTimeOfRetry(t *testing.T) {
 	first := r.FetchMissing(t.Context(), view, digest)
 	if second := r.FetchMissing(t.Context(), view, digest); first.IsZero() || !second.Equal(first) {
 		t.Errorf("the retry moved from %v to %v", first, second)
+	}
+}
+
+func TestReplicatorForgetsRetryOfDeletedArtifact(t *testing.T) {
+	digest := rpctest.DigestOf([]byte("deleted"))
+	r := &hostapi.Replicator{}
+	r.SetRetry(digest, time.Now())
+	if at := r.FetchMissing(t.Context(), cluster.New(), digest); !at.IsZero() {
+		t.Errorf("the retry at %v remains", at)
 	}
 }

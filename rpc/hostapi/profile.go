@@ -31,13 +31,20 @@ func (s service) ReadProfile(ctx context.Context, req *hostv1.ReadProfileRequest
 	return sendProfile(ctx, req.Request, func(data []byte) error { return stream.Send(&hostv1.Chunk{Data: data}) })
 }
 
-// Profile sends a profile of a node's daemon in chunks, and empty chunks as heartbeats.
+// Profile sends a profile of a node's daemon in chunks, and empty chunks as heartbeats. An error of send is returned as it is.
 func (c *Client) Profile(ctx context.Context, n *logv1.Node, req *blixardv1.ProfileNodeRequest, send func([]byte) error) error {
 	if c.isSelf(n) {
 		return sendProfile(ctx, req, send)
 	}
 
-	err := c.relayProfile(ctx, n, req, send)
+	var sendErr error // is not a failure of the node
+	err := c.relayProfile(ctx, n, req, func(data []byte) error {
+		sendErr = send(data)
+		return sendErr
+	})
+	if sendErr != nil {
+		return sendErr
+	}
 	if apierr.Code(err) != 0 {
 		return cause(err)
 	}

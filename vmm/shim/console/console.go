@@ -43,7 +43,7 @@ const (
 func Mark(path string, attempt uint32) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
-		return fmt.Errorf("console log: %w", err)
+		return fmt.Errorf("open the console log: %w", err)
 	}
 
 	line := fmt.Sprintf("--- attempt %d ---\n", attempt)
@@ -56,7 +56,7 @@ func Mark(path string, attempt uint32) error {
 
 	_, err = f.WriteString(line)
 	if err = errors.Join(err, f.Close()); err != nil {
-		return fmt.Errorf("console log: %w", err)
+		return fmt.Errorf("mark the attempt in the console log: %w", err)
 	}
 	return nil
 }
@@ -69,7 +69,10 @@ func End(path string) (string, error) {
 	}
 	defer r.Close()
 	r.at, err = r.f.Seek(0, io.SeekEnd)
-	return r.Position(), err
+	if err != nil {
+		return r.Position(), fmt.Errorf("find the end of the console log: %w", err)
+	}
+	return r.Position(), nil
 }
 
 // endsLine reports whether a log is empty or ends with a newline.
@@ -94,7 +97,11 @@ func Tail(path string, limit int64) ([]byte, error) {
 		return nil, err
 	}
 	defer r.Close()
-	return io.ReadAll(io.LimitReader(r, limit))
+	data, err := io.ReadAll(io.LimitReader(r, limit))
+	if err != nil {
+		return data, fmt.Errorf("read the console log: %w", err)
+	}
+	return data, nil
 }
 
 // Reader reads a log. Close may be called from another goroutine.
@@ -117,12 +124,12 @@ type Reader struct {
 func Open(ctx context.Context, path string, follow bool, tail uint64) (*Reader, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("console log: %w", err)
+		return nil, fmt.Errorf("open the console log: %w", err)
 	}
 	st, err := f.Stat()
 	if err != nil || !st.Mode().IsRegular() {
 		_ = f.Close()
-		return nil, fmt.Errorf("console log: %s is not a regular file", path)
+		return nil, fmt.Errorf("open the console log: %s is not a regular file", path)
 	}
 
 	r := &Reader{f: f, follow: follow, at: firstOffset(f), id: idOf(f)}

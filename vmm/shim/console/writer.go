@@ -32,7 +32,7 @@ func Append(path string, keep int64) (*Writer, error) {
 func openWriter(path string, keep int64, flags int) (*Writer, error) {
 	f, err := os.OpenFile(path, flags|os.O_WRONLY|os.O_APPEND|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("log: %w", err)
+		return nil, fmt.Errorf("open the log: %w", err)
 	}
 	w := &Writer{f: f, keep: keep}
 	if err := w.releaseOldest(); err != nil {
@@ -69,10 +69,10 @@ func (w *Writer) Write(b []byte) (int, error) {
 func (w *Writer) releaseOldest() error {
 	st, err := w.f.Stat()
 	if err != nil {
-		return fmt.Errorf("log: %w", err)
+		return fmt.Errorf("get the size of the log: %w", err)
 	}
 	if !st.Mode().IsRegular() {
-		return fmt.Errorf("log: %s is not a regular file", w.f.Name())
+		return fmt.Errorf("the log %s is not a regular file", w.f.Name())
 	}
 
 	hole := (st.Size() - w.keep) / block * block
@@ -89,7 +89,7 @@ func (w *Writer) releaseOldest() error {
 	}
 
 	if err := w.f.Truncate(0); err != nil { // every write appends, so the next one is at 0
-		return fmt.Errorf("log: %w", err)
+		return fmt.Errorf("empty the full log: %w", err)
 	}
 	w.used = 0
 	if w.times != nil {

@@ -33,22 +33,22 @@ func Create(dir string, p shim.Page) (*Page, error) {
 	}
 
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return nil, fmt.Errorf("lease page: %w", err)
+		return nil, fmt.Errorf("create the lease page: %w", err)
 	}
 	path := filepath.Join(dir, shim.PageName(p))
 	f, err := os.CreateTemp(dir, ".lease-*")
 	if err != nil {
-		return nil, fmt.Errorf("lease page: %w", err)
+		return nil, fmt.Errorf("create the lease page: %w", err)
 	}
 	defer func() { _ = os.Remove(f.Name()) }() // nothing reads a temporary file that remains
 	_, err = f.Write(b)
 	if err = errors.Join(err, f.Chmod(0o644), f.Close()); err != nil {
-		return nil, fmt.Errorf("lease page %s: %w", path, err)
+		return nil, fmt.Errorf("write the lease page %s: %w", path, err)
 	}
 
 	// A rename would replace a file that shims have mapped.
 	if err := os.Link(f.Name(), path); err != nil && !errors.Is(err, os.ErrExist) {
-		return nil, fmt.Errorf("lease page: %w", err)
+		return nil, fmt.Errorf("create the lease page: %w", err)
 	}
 	return Open(path)
 }
@@ -65,13 +65,13 @@ func mapPage(path string, flags, prot int) (*Page, error) {
 	// A FIFO must not block us, and no link may lead us elsewhere.
 	fd, err := unix.Open(path, flags|unix.O_CLOEXEC|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("lease page %s: %w", path, err)
+		return nil, fmt.Errorf("open the lease page %s: %w", path, err)
 	}
 	defer unix.Close(fd)
 
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
-		return nil, fmt.Errorf("lease page %s: %w", path, err)
+		return nil, fmt.Errorf("inspect the lease page %s: %w", path, err)
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFREG || st.Size != shim.PageSize {
 		return nil, fmt.Errorf("%w: %s is not a file of %d bytes", shim.ErrPage, path, shim.PageSize)
@@ -79,7 +79,7 @@ func mapPage(path string, flags, prot int) (*Page, error) {
 
 	mem, err := unix.Mmap(fd, 0, shim.PageSize, prot, unix.MAP_SHARED)
 	if err != nil {
-		return nil, fmt.Errorf("lease page %s: %w", path, err)
+		return nil, fmt.Errorf("map the lease page %s: %w", path, err)
 	}
 	p := &Page{path: path, mem: mem}
 	if _, err := p.Load(); err != nil {
@@ -136,7 +136,10 @@ func (p *Page) Close() error {
 	if mem == nil {
 		return nil
 	}
-	return unix.Munmap(mem)
+	if err := unix.Munmap(mem); err != nil {
+		return fmt.Errorf("unmap the lease page %s: %w", p.path, err)
+	}
+	return nil
 }
 
 func (p *Page) deadlineWord() *uint64 { return (*uint64)(unsafe.Pointer(&p.mem[shim.DeadlineAt])) }

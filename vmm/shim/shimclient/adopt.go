@@ -94,7 +94,7 @@ func readEnded(dir string) (State, error) {
 		return State{Fate: None}, nil
 	}
 	if err != nil {
-		return State{}, err
+		return State{}, fmt.Errorf("look for the lock of the VM: %w", err)
 	}
 	return State{Fate: Vanished, Shim: st}, nil
 }
@@ -165,11 +165,11 @@ func readExit(dir string) (*shim.Exit, error)   { return readJSON[shim.Exit](dir
 func readJSON[T any](dir, name string) (*T, error) {
 	b, err := vmdir.ReadFile(filepath.Join(dir, name), maxReport)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read a report of the shim: %w", err)
 	}
 	v := new(T)
 	if err := json.Unmarshal(b, v); err != nil {
-		return nil, fmt.Errorf("%s in %s: %w", name, dir, err)
+		return nil, fmt.Errorf("decode %s in %s: %w", name, dir, err)
 	}
 	return v, nil
 }

@@ -22,7 +22,7 @@ func Halt(dir string) error {
 	// old belongs to a shim that has not published its own yet, or to one that will find no order.
 	err := os.Remove(filepath.Join(dir, vmdir.StartFile))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
+		return fmt.Errorf("withdraw the order to start: %w", err)
 	}
 
 	state, err := readState(dir)

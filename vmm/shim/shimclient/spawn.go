@@ -64,7 +64,7 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 	}
 
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("create the run directory of the VM: %w", err)
 	}
 	if err := writeStart(dir, start); err != nil {
 		return nil, err
@@ -147,22 +147,25 @@ func writeStart(dir string, start shim.Start) error {
 
 	for _, name := range []string{vmdir.ExitFile, vmdir.StateFile} {
 		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return err
+			return fmt.Errorf("remove a file of the previous start: %w", err)
 		}
 	}
-	return vmdir.WriteJSON(dir, vmdir.StartFile, start)
+	if err := vmdir.WriteJSON(dir, vmdir.StartFile, start); err != nil {
+		return fmt.Errorf("write the order to start: %w", err)
+	}
+	return nil
 }
 
 // startShim starts the shim as the leader of a session of its own.
 func (s Spawner) startShim(binary, dir string) (*exec.Cmd, *os.File, error) {
 	log, err := os.OpenFile(filepath.Join(dir, vmdir.LogFile), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, fmt.Errorf("open the log of the shim: %w", err)
 	}
 	defer log.Close()
 	r, w, err := os.Pipe()
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, fmt.Errorf("create a pipe for the shim: %w", err)
 	}
 	defer w.Close()
 
@@ -179,7 +182,7 @@ func (s Spawner) startShim(binary, dir string) (*exec.Cmd, *os.File, error) {
 		fd, err := unix.Open(s.Cgroup, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			_ = r.Close()
-			return nil, nil, fmt.Errorf("cgroup of the shims: %w", err)
+			return nil, nil, fmt.Errorf("open the cgroup of the shims: %w", err)
 		}
 		defer unix.Close(fd)
 		cmd.SysProcAttr.UseCgroupFD = true

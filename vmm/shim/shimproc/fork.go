@@ -96,7 +96,7 @@ func (p *process) startVM() error {
 		// If the shim is killed, the daemon must be able to find the cgroup.
 		if err := vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state()); err != nil {
 			p.vm.abortStart()
-			return fmt.Errorf("shim.json: %w", err)
+			return fmt.Errorf("write shim.json: %w", err)
 		}
 	}
 
@@ -201,7 +201,7 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 
 	p.vm.process = vmdir.Identify(p.vm.pid)
 	if err := vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state()); err != nil {
-		return fmt.Errorf("shim.json: %w", err)
+		return fmt.Errorf("write shim.json: %w", err)
 	}
 	if _, err := unix.Write(p.vm.ctl, []byte("go")); err != nil {
 		return fmt.Errorf("namespace's init: %w", err)

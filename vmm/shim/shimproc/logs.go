@@ -42,13 +42,13 @@ func (p *process) openLogs() error {
 	for _, l := range p.start.Logs {
 		if l.Socket != "" {
 			if err := listenForLog(l); err != nil {
-				return fmt.Errorf("log %s: %w", l.Socket, err)
+				return fmt.Errorf("listen for a log at %s: %w", l.Socket, err)
 			}
 			continue
 		}
 		fd, err := openFIFO(l.Pipe, unix.O_NONBLOCK)
 		if err != nil {
-			return fmt.Errorf("log: %w", err)
+			return fmt.Errorf("open the pipe of a log: %w", err)
 		}
 		if err := p.vm.startCopier(fd, l); err != nil {
 			return err
@@ -65,7 +65,7 @@ func (p *process) openConsole() (int, error) {
 
 	var pair [2]int
 	if err := unix.Pipe2(pair[:], unix.O_CLOEXEC); err != nil {
-		return -1, fmt.Errorf("console: %w", err)
+		return -1, fmt.Errorf("create the pipe of the console: %w", err)
 	}
 	err := unix.SetNonblock(pair[0], true)
 	if err == nil {
@@ -73,7 +73,7 @@ func (p *process) openConsole() (int, error) {
 	}
 	if err != nil {
 		_ = unix.Close(pair[1])
-		return -1, fmt.Errorf("console: %w", err)
+		return -1, fmt.Errorf("start to copy the console: %w", err)
 	}
 	return pair[1], nil
 }

@@ -23,7 +23,7 @@ func CgroupEmpty(dir string) (bool, error) {
 		return false, fmt.Errorf("%s is not a cgroup of version 2", dir)
 	}
 	if err != nil {
-		return false, err
+		return false, fmt.Errorf("check whether the cgroup is empty: %w", err)
 	}
 	return bytes.Contains(b, []byte("populated 0\n")), nil
 }
@@ -49,7 +49,7 @@ func KillCgroup(dir string, timeout time.Duration) error {
 	}
 
 	if err := unix.Rmdir(dir); err != nil && !errors.Is(err, unix.ENOENT) {
-		return fmt.Errorf("cgroup %s: %w", dir, err)
+		return fmt.Errorf("remove the cgroup %s: %w", dir, err)
 	}
 	return nil
 }

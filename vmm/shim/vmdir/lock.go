@@ -14,7 +14,7 @@ var ErrLocked = errors.New("the VM's directory is locked")
 func openLock(dir string, flags int) (int, error) {
 	fd, err := unix.Open(filepath.Join(dir, LockFile), unix.O_RDWR|unix.O_CLOEXEC|unix.O_NOFOLLOW|flags, 0o600)
 	if err != nil {
-		return -1, fmt.Errorf("lock of %s: %w", dir, err)
+		return -1, fmt.Errorf("open the lock of %s: %w", dir, err)
 	}
 	return fd, nil
 }
@@ -36,7 +36,7 @@ func Lock(dir string) (fd int, err error) {
 	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) {
 		return -1, fmt.Errorf("%w: %s", ErrLocked, dir)
 	}
-	return -1, fmt.Errorf("lock of %s: %w", dir, err)
+	return -1, fmt.Errorf("take the lock of %s: %w", dir, err)
 }
 
 // Unlock releases the lock at once. Closing is not enough: a child that is being forked has a copy
@@ -59,7 +59,7 @@ func Held(dir string) (bool, error) {
 
 	q := unix.Flock_t{Type: unix.F_WRLCK}
 	if err := unix.FcntlFlock(uintptr(fd), unix.F_OFD_GETLK, &q); err != nil {
-		return false, fmt.Errorf("lock of %s: %w", dir, err)
+		return false, fmt.Errorf("test the lock of %s: %w", dir, err)
 	}
 	return q.Type != unix.F_UNLCK, nil
 }

@@ -100,7 +100,7 @@ func KillProcess(p shim.Process) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("pidfd of %d: %w", p.PID, err)
+		return fmt.Errorf("open a pidfd of the process %d: %w", p.PID, err)
 	}
 	defer unix.Close(fd)
 

@@ -54,7 +54,7 @@ func SocketPath(dir string) (string, error) {
 func WriteJSON(dir, name string, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
-		return err
+		return fmt.Errorf("encode %s: %w", name, err)
 	}
 	return durable.WriteFile(filepath.Join(dir, name), append(b, '\n'), 0o600)
 }
@@ -100,6 +100,8 @@ func ReadState(dir string) (state shim.State, err error) {
 	if err != nil {
 		return state, err
 	}
-	err = json.Unmarshal(b, &state)
-	return state, err
+	if err := json.Unmarshal(b, &state); err != nil {
+		return state, fmt.Errorf("decode %s in %s: %w", StateFile, dir, err)
+	}
+	return state, nil
 }

@@ -35,7 +35,7 @@ const directHeader = "Blixard-Direct"
 func StartProxy(ctx context.Context, allowed Allowed, upstream func(*http.Request) (*url.URL, error)) (*Proxy, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("start the proxy for downloads: %w", err)
 	}
 
 	p := &Proxy{
@@ -165,7 +165,7 @@ func openTunnel(ctx context.Context, proxy *url.URL, address string, header http
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addressOf(proxy))
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("connect to the proxy: %w", err)
 	}
 	stopWatching := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stopWatching()

@@ -41,7 +41,7 @@ func (g Guest) ServeTap(ctx context.Context, index int) error {
 		case ctx.Err() != nil, errors.Is(err, unix.ENETDOWN): // the socket works again when the tap is up
 			continue
 		case err != nil:
-			return err
+			return fmt.Errorf("receive from the tap: %w", err)
 		}
 		for _, reply := range g.Answer(frame[:n]) {
 			_, _ = socket.Write(reply) // the guest asks again

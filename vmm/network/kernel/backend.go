@@ -404,18 +404,29 @@ func (b *Backend) Leave() error {
 	b.Close()
 	errs := []error{b.floating.releaseAll(), b.forwarding.restore(b.env.Dir), setRules(false)}
 	for name := range b.taps { // of VMs that are still ending, or whose daemon is gone
-		if link, err := netlink.LinkByName(name); err == nil {
-			errs = append(errs, netlink.LinkDel(link))
-		}
+		errs = append(errs, deleteLink(name))
 	}
-	if link, err := netlink.LinkByName(tunnelName); err == nil {
-		errs = append(errs, netlink.LinkDel(link))
-	}
+	errs = append(errs, deleteLink(tunnelName))
 
 	left, err := listRoutes()
-	errs = append(errs, err, left.change(nil, netip.Addr{}))
+	if err != nil {
+		errs = append(errs, fmt.Errorf("list the routes: %w", err))
+	}
+	errs = append(errs, left.change(nil, netip.Addr{}))
 	errs = append(errs, b.firewall.remove())
 	return errors.Join(errs...)
+}
+
+// deleteLink deletes an interface, which need not exist.
+func deleteLink(name string) error {
+	link, err := netlink.LinkByName(name)
+	if err != nil {
+		return nil
+	}
+	if err := netlink.LinkDel(link); err != nil {
+		return fmt.Errorf("delete the interface %s: %w", name, err)
+	}
+	return nil
 }
 
 // Close stops the backend as the end of its process would. The kernel keeps everything.

@@ -58,7 +58,7 @@ func openFirewall(log *slog.Logger) (*firewall, error) {
 		return nil, fmt.Errorf("watch nftables: %w", err)
 	}
 	if err := events.SetReadBuffer(socketBuffer); err != nil {
-		return nil, errors.Join(err, events.Close())
+		return nil, fmt.Errorf("watch nftables: %w", errors.Join(err, events.Close()))
 	}
 
 	f := &firewall{log: log, events: events, wake: make(chan struct{}, 1), wanted: ruleset{contents: contents{}}}
@@ -264,7 +264,10 @@ func (f *firewall) remove() error {
 		queueHandovers(c, nil)
 		return nil
 	})
-	return errors.Join(restoreErr, deleteErr)
+	if err := errors.Join(restoreErr, deleteErr); err != nil {
+		return fmt.Errorf("remove the rules from nftables: %w", err)
+	}
+	return nil
 }
 
 // close stops the repairs.

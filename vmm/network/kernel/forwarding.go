@@ -3,6 +3,7 @@ package kernel
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -36,10 +37,12 @@ func loadForwarding(dir string) (f forwarding, err error) {
 		return f, nil
 	}
 	if err != nil {
-		return f, err
+		return f, fmt.Errorf("read the record of forwarding: %w", err)
 	}
-	err = json.Unmarshal(b, &f)
-	return f, err
+	if err := json.Unmarshal(b, &f); err != nil {
+		return f, fmt.Errorf("decode %s: %w", forwardingFile, err)
+	}
+	return f, nil
 }
 
 // claim records in dir where forwarding is off, and forgets the settings that another program has taken over.
@@ -59,10 +62,10 @@ func (f *forwarding) claim(dir string) error {
 
 	b, err := json.Marshal(next)
 	if err != nil {
-		return err
+		return fmt.Errorf("encode the record of forwarding: %w", err)
 	}
 	if err := durable.WriteFile(filepath.Join(dir, forwardingFile), b, 0o600); err != nil {
-		return err
+		return fmt.Errorf("record where forwarding is off: %w", err)
 	}
 	*f = next
 	return nil
@@ -83,7 +86,10 @@ func (f *forwarding) enable() error {
 	if f.IPv6 {
 		errs = append(errs, setForwarding6("1"))
 	}
-	return errors.Join(errs...)
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("turn forwarding on: %w", err)
+	}
+	return nil
 }
 
 // restore turns off what is still Blixard's.
@@ -98,7 +104,10 @@ func (f *forwarding) restore(dir string) error {
 		errs = append(errs, setForwarding6("0"))
 	}
 	errs = append(errs, os.RemoveAll(filepath.Join(dir, forwardingFile)))
-	return errors.Join(errs...)
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("turn forwarding off: %w", err)
+	}
+	return nil
 }
 
 // dockerBridge matches the names that Docker gives its networks. The exceptions in foreign.go would open them to guests.

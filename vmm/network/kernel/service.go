@@ -3,6 +3,7 @@ package kernel
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -153,7 +154,10 @@ func (b *Backend) Flows(t *netplan.Table) (list []router.Flow, err error) {
 			list = append(list, f)
 		}
 	}
-	return list, err
+	if err != nil {
+		return list, fmt.Errorf("list the connections of conntrack: %w", err)
+	}
+	return list, nil
 }
 
 func endsOf(t netlink.IPTuple) (from, to netip.AddrPort) {
@@ -171,7 +175,10 @@ func (b *Backend) ReplaceFlows(old, added []router.Flow) (err error) {
 		deleteFlow(f)
 		err = errors.Join(err, createFlow(f))
 	}
-	return err
+	if err != nil {
+		return fmt.Errorf("add connections to conntrack: %w", err)
+	}
+	return nil
 }
 
 // deleteFlow deletes any entry for the replica's packets. The host of the replica has one without a translation.

@@ -43,7 +43,10 @@ func FloatingAddresses() (map[netip.Addr]int, error) {
 			held[addressOf(a)] = a.LinkIndex
 		}
 	}
-	return held, err
+	if err != nil {
+		return held, fmt.Errorf("list the floating addresses: %w", err)
+	}
+	return held, nil
 }
 
 // LinkFor returns the link whose subnet contains a floating address. The narrowest subnet wins. The machine must not
@@ -51,7 +54,7 @@ func FloatingAddresses() (map[netip.Addr]int, error) {
 func LinkFor(floating netip.Addr) (*net.Interface, error) {
 	all, err := allAddresses(netlink.FAMILY_ALL)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("list the addresses of this machine: %w", err)
 	}
 
 	index := 0
@@ -75,7 +78,7 @@ func LinkFor(floating netip.Addr) (*net.Interface, error) {
 
 	link, err := net.InterfaceByIndex(index)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("look up the interface in its subnet: %w", err)
 	}
 	if link.Flags&net.FlagRunning == 0 {
 		return nil, fmt.Errorf("the interface %s is down", link.Name)
@@ -94,10 +97,14 @@ func RenewFloating(index int, address netip.Addr) error {
 // ReleaseFloating removes a floating address, if the machine holds it.
 func ReleaseFloating(address netip.Addr) error {
 	held, err := FloatingAddresses()
-	if index, ok := held[address]; ok {
-		err = netlink.AddrDel(nil, floatingAddr(index, address))
+	index, isHeld := held[address]
+	if !isHeld {
+		return err
 	}
-	return err
+	if err := netlink.AddrDel(nil, floatingAddr(index, address)); err != nil {
+		return fmt.Errorf("remove the address %s: %w", address, err)
+	}
+	return nil
 }
 
 // floatingAddr omits IPv6's duplicate address detection, which would fail while the previous holder answers.

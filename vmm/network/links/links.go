@@ -134,14 +134,14 @@ func (l *Links) Sweep(uids []string) error {
 
 		all, err := Dump(netlink.LinkList)
 		if err != nil {
-			return err
+			return fmt.Errorf("list the interfaces: %w", err)
 		}
 		var errs []error
 		for _, link := range all {
 			tap := tapOf(link)
 			ofThisDaemon := strings.HasPrefix(tap, tapPrefix+l.host) && len(link.Attrs().Name) == tapNameLength
 			if ofThisDaemon && !known[tap[:tapNameLength-1]] {
-				errs = append(errs, netlink.LinkDel(link))
+				errs = append(errs, removeLink(link))
 			}
 		}
 		errs = append(errs, l.removeUnusedBridges())
@@ -162,7 +162,7 @@ func (l *Links) Check() error {
 		if err := netlink.LinkAdd(b); err != nil {
 			return fmt.Errorf("create a bridge: %w", err)
 		}
-		return errors.Join(removeErr, netlink.LinkDel(b))
+		return errors.Join(removeErr, removeLink(b))
 	})
 }
 
@@ -197,17 +197,17 @@ func (l *Links) lockFile() string { return filepath.Join(l.dir, "links.lock") }
 // The lock file also shows that a link may exist.
 func (l *Links) withLock(do func() error) error {
 	if err := os.MkdirAll(l.dir, 0o700); err != nil {
-		return err
+		return fmt.Errorf("create the directory of the lock for interfaces: %w", err)
 	}
 	f, err := os.OpenFile(l.lockFile(), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return err
+		return fmt.Errorf("open the lock for interfaces: %w", err)
 	}
 	defer f.Close()
 
 	network, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
-		return err
+		return fmt.Errorf("open the network namespace to lock it: %w", err)
 	}
 	defer network.Close()
 
@@ -348,13 +348,13 @@ func (l *Links) removeTaps(uid string) error {
 			continue
 		}
 		if err != nil {
-			return err
+			return fmt.Errorf("look up the interface %s: %w", name, err)
 		}
 		if tapOf(link) == "" {
 			return fmt.Errorf("%s is not a tap: another interface has this name", link.Attrs().Name)
 		}
-		if err := netlink.LinkDel(link); err != nil {
-			return fmt.Errorf("remove %s: %w", link.Attrs().Name, err)
+		if err := removeLink(link); err != nil {
+			return err
 		}
 		removed = true
 		stepHook("tap removed")
@@ -370,7 +370,7 @@ func (l *Links) removeTaps(uid string) error {
 func (l *Links) removeUnusedBridges() error {
 	all, err := Dump(netlink.LinkList)
 	if err != nil {
-		return err
+		return fmt.Errorf("list the interfaces: %w", err)
 	}
 	used := map[int]bool{}
 	for _, link := range all {
@@ -383,7 +383,7 @@ func (l *Links) removeUnusedBridges() error {
 			continue
 		}
 		if link.Type() == "bridge" && isMarked(link) && !used[link.Attrs().Index] {
-			errs = append(errs, netlink.LinkDel(link))
+			errs = append(errs, removeLink(link))
 		}
 	}
 	return errors.Join(errs...)
@@ -396,7 +396,14 @@ func (l *Links) removeTemporaryBridge() error {
 		return nil
 	}
 	if err != nil {
-		return err
+		return fmt.Errorf("look up the temporary bridge: %w", err)
 	}
-	return netlink.LinkDel(link)
+	return removeLink(link)
+}
+
+func removeLink(link netlink.Link) error {
+	if err := netlink.LinkDel(link); err != nil {
+		return fmt.Errorf("remove %s: %w", link.Attrs().Name, err)
+	}
+	return nil
 }

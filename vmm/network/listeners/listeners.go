@@ -26,7 +26,7 @@ type Listener struct {
 func List() (list []Listener, err error) {
 	conn, err := netlink.Dial(unix.NETLINK_SOCK_DIAG, nil)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("list the sockets: %w", err)
 	}
 	defer conn.Close()
 

@@ -68,7 +68,7 @@ type Client struct {
 // daemon is adopted.
 func Open(cfg Config) (*Client, error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("create the directory of the router: %w", err)
 	}
 	c := &Client{
 		cfg:   cfg,
@@ -172,7 +172,7 @@ func (c *Client) Leave() error {
 		// A router that has crashed has left its tables behind, and only another one can remove them.
 		p, err = startRouter(c.ctx, c.cfg.Dir, c.cfg.Cgroup, c.cfg.Identity)
 		if err != nil {
-			return err
+			return fmt.Errorf("start a router to remove the tables of an earlier one: %w", err)
 		}
 	}
 	defer p.close()
@@ -322,7 +322,7 @@ func (c *Client) sendUpdate(changes []*logv1.NetworkTable) error {
 	for _, change := range changes {
 		encoded, err := proto.Marshal(change)
 		if err != nil {
-			return err
+			return fmt.Errorf("encode the network table: %w", err)
 		}
 		request.Changes = append(request.Changes, encoded)
 	}

@@ -49,9 +49,12 @@ func saveTable(dir string, table *logv1.NetworkTable) error {
 func (s State) saveAttachments(dir string) error {
 	b, err := json.Marshal(s.Attachments)
 	if err != nil {
-		return err
+		return fmt.Errorf("encode the router's attachments: %w", err)
 	}
-	return durable.WriteFile(filepath.Join(dir, attachmentsFile), b, 0o600)
+	if err := durable.WriteFile(filepath.Join(dir, attachmentsFile), b, 0o600); err != nil {
+		return fmt.Errorf("store the router's attachments: %w", err)
+	}
+	return nil
 }
 
 // ModeInUse returns the mode in which VMs are attached in a directory, or UNSPECIFIED if none is.
@@ -75,4 +78,9 @@ func hasRun(dir string) bool {
 }
 
 // forget removes the table, so that the next daemon waits for a current one.
-func forget(dir string) error { return os.RemoveAll(filepath.Join(dir, tableFile)) }
+func forget(dir string) error {
+	if err := os.RemoveAll(filepath.Join(dir, tableFile)); err != nil {
+		return fmt.Errorf("remove the network table: %w", err)
+	}
+	return nil
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net/netip"
 	"slices"
@@ -59,14 +60,16 @@ func (c *Client) SendFlows(ctx context.Context, uid string, open func(context.Co
 
 	to, err := open(ctx)
 	if err != nil {
-		return err
+		return fmt.Errorf("connect to the target host: %w", err)
 	}
 	context.AfterFunc(ctx, func() { _ = to.Close() })
 	if err := json.NewEncoder(to).Encode(flows); err != nil {
-		return err
+		return fmt.Errorf("send the flows: %w", err)
 	}
-	_, err = io.ReadFull(to, make([]byte, 1)) // the target confirms that it has stored the flows
-	return err
+	if _, err := io.ReadFull(to, make([]byte, 1)); err != nil {
+		return fmt.Errorf("wait until the target has stored the flows: %w", err)
+	}
+	return nil
 }
 
 // ReceiveFlows stores the flows of a VM that is about to arrive, and closes the stream.
@@ -77,13 +80,15 @@ func (c *Client) ReceiveFlows(ctx context.Context, uid string, from Stream) erro
 
 	move := Move{UID: uid}
 	if err := json.NewDecoder(io.LimitReader(from, maxMoveBytes)).Decode(&move.Flows); err != nil {
-		return err
+		return fmt.Errorf("receive the flows: %w", err)
 	}
 	if _, err := c.callForFlows(ctx, "ImportFlows", move); err != nil {
 		return err
 	}
-	_, err := from.Write([]byte{1})
-	return err
+	if _, err := from.Write([]byte{1}); err != nil {
+		return fmt.Errorf("confirm the flows: %w", err)
+	}
+	return nil
 }
 
 func (c *Client) callForFlows(ctx context.Context, method string, move Move) ([]Flow, error) {
@@ -93,7 +98,7 @@ func (c *Client) callForFlows(ctx context.Context, method string, move Move) ([]
 		return nil, nil
 	}
 	if err := c.router.call(ctx, method, move); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("call %s of the router: %w", method, err)
 	}
 	return c.router.status.Flows, nil
 }

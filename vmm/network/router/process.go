@@ -170,7 +170,7 @@ func (p *process) kill(ctx context.Context) error {
 		return errors.New("the router is in another PID namespace")
 	}
 	if err := p.process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return err
+		return fmt.Errorf("kill the router: %w", err)
 	}
 	return p.wait(ctx)
 }

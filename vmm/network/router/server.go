@@ -116,13 +116,13 @@ func Serve(dir string, input io.Reader, open func(Env) (Backend, error)) error {
 	_ = os.Remove(path) // of a router that was killed
 	listener, err := net.Listen("unix", path)
 	if err != nil {
-		return err
+		return fmt.Errorf("listen for the daemon: %w", err)
 	}
 	defer listener.Close()
 
 	calls := rpc.NewServer()
 	if err := calls.RegisterName("Router", service{s}); err != nil {
-		return err
+		return fmt.Errorf("register the calls of the router: %w", err)
 	}
 	go s.accept(listener, calls)
 	go s.resolveNames()
@@ -136,7 +136,7 @@ var errRunning = errors.New("another router uses the directory")
 func lockDir(dir string) (*os.File, error) {
 	f, err := os.Open(dir)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("lock the directory of the router: %w", err)
 	}
 	if unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
 		_ = f.Close()
@@ -314,7 +314,7 @@ func (s service) Update(request Request, status *Status) error {
 	changes := make([]logv1.NetworkTable, len(request.Changes))
 	for i, encoded := range request.Changes {
 		if err := proto.Unmarshal(encoded, &changes[i]); err != nil {
-			return err
+			return fmt.Errorf("decode the network table: %w", err)
 		}
 	}
 

@@ -22,7 +22,7 @@ type Device interface {
 func OpenKernel(name string) (Device, error) {
 	client, err := wgctrl.New()
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("connect to the kernel's WireGuard: %w", err)
 	}
 	return kernelDevice{client, name}, nil
 }

@@ -17,12 +17,15 @@ func LoadKey(path string) ([32]byte, error) {
 	if errors.Is(err, os.ErrNotExist) {
 		key, err := wgtypes.GeneratePrivateKey()
 		if err != nil {
-			return key, err
+			return key, fmt.Errorf("create the WireGuard key: %w", err)
 		}
-		return key, durable.WriteFile(path, []byte(key.String()+"\n"), 0o600)
+		if err := durable.WriteFile(path, []byte(key.String()+"\n"), 0o600); err != nil {
+			return key, fmt.Errorf("store the WireGuard key: %w", err)
+		}
+		return key, nil
 	}
 	if err != nil {
-		return [32]byte{}, err
+		return [32]byte{}, fmt.Errorf("read the WireGuard key: %w", err)
 	}
 
 	key, err := wgtypes.ParseKey(strings.TrimSpace(string(text)))

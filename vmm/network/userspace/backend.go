@@ -81,7 +81,7 @@ func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Ba
 	var err error
 	b.stack, err = newNetStack(b.forwardTCP, b.forwardUDP)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("create the network stack: %w", err)
 	}
 	b.tun = newTunDevice(b.routeFromTunnel)
 	b.tunnel = tunnel.New(tunnel.OpenUserspace(b.tun, conn.NewDefaultBind(), env.Log), env.Key)

@@ -51,7 +51,7 @@ func (b *Backend) serveProbes() error {
 	_ = os.Remove(path) // of a router that was killed
 	l, err := net.Listen("unix", path)
 	if err != nil {
-		return err
+		return fmt.Errorf("open the socket for health checks: %w", err)
 	}
 	b.workers.Go(func() {
 		context.AfterFunc(b.ctx, func() { l.Close() })

@@ -123,11 +123,11 @@ type Mount struct {
 func Read(root string) (*Config, error) {
 	b, err := os.ReadFile(filepath.Join(root, ConfigFile))
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the configuration of the container: %w", err)
 	}
 	c := new(Config)
 	if err := json.Unmarshal(b, c); err != nil {
-		return nil, fmt.Errorf("%s: %w", ConfigFile, err)
+		return nil, fmt.Errorf("decode %s: %w", ConfigFile, err)
 	}
 	return c, nil
 }

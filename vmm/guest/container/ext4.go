@@ -51,10 +51,16 @@ func FormatWritableLayer(disk io.WriterAt, size int64) error {
 		return nil
 	}
 	blocks, err := gunzip(emptyLayer)
-	for ; err == nil && len(blocks) > 0; blocks = blocks[each:] {
-		_, err = disk.WriteAt(blocks[4:each], int64(binary.LittleEndian.Uint32(blocks))*blockSize)
+	if err != nil {
+		return fmt.Errorf("unpack the empty writable layer: %w", err)
 	}
-	return err
+	for block := range slices.Chunk(blocks, each) {
+		at := int64(binary.LittleEndian.Uint32(block)) * blockSize
+		if _, err := disk.WriteAt(block[4:], at); err != nil {
+			return fmt.Errorf("format the writable layer: %w", err)
+		}
+	}
+	return nil
 }
 
 // fillsDisk reports whether a disk has an ext4 file system of its own size.

@@ -62,7 +62,7 @@ func TestFormatKeepsData(t *testing.T) {
 
 func TestConfigRoundTrip(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := Read(dir); !os.IsNotExist(err) {
+	if _, err := Read(dir); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("a guest without a program: %v", err)
 	}
 	want := &Config{Hostname: "web", Argv: []string{"sh", "-c", "echo \"<x>\""}, AwaitClient: true, Mounts: []Mount{{Disk: "data", Path: "/data"}}}

@@ -50,7 +50,7 @@ func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used boo
 	}
 	c.layer, err = os.Open(layerDir)
 	if err != nil {
-		return used, err
+		return used, fmt.Errorf("open the writable layer: %w", err)
 	}
 	defer restoreReserve(layer, c.layer)
 
@@ -71,7 +71,7 @@ func (c *Config) Enter(system System, p boot.Params, warn func(error)) (used boo
 		return used, err
 	}
 	if err := os.MkdirAll(cmp.Or(c.Dir, "/"), 0o755); err != nil {
-		return used, err
+		return used, fmt.Errorf("create the working directory: %w", err)
 	}
 
 	if !c.ReadOnly {
@@ -138,7 +138,7 @@ func (c *Config) mountRoot(p boot.Params, layer string, warn func(error)) (used 
 		return false, err
 	}
 	if err := mountExt4(layer, layerDir); err != nil {
-		return false, err
+		return false, fmt.Errorf("prepare the writable layer: %w", err)
 	}
 	releaseReserve(layer, layerDir)
 
@@ -146,7 +146,7 @@ func (c *Config) mountRoot(p boot.Params, layer string, warn func(error)) (used 
 	_, err = os.Stat(upper)
 	used = err == nil
 	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755)); err != nil {
-		return used, err
+		return used, fmt.Errorf("prepare the writable layer: %w", err)
 	}
 	return used, mountAt("overlay", rootDir, "overlay", 0, "lowerdir="+imageDir+",upperdir="+upper+",workdir="+work)
 }

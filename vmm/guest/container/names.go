@@ -44,7 +44,10 @@ func (c *Config) writeNames(hostname string, nets []boot.Net) (err error) {
 		}
 		err = cmp.Or(err, removeErr, os.WriteFile(name, []byte(text), 0o644))
 	}
-	return err
+	if err != nil {
+		return fmt.Errorf("write the host name and the name servers: %w", err)
+	}
+	return nil
 }
 
 // RunsSystemd reports whether the program is probably systemd.
@@ -68,7 +71,10 @@ func (c *Config) drawMachineID(used bool) error {
 		return os.NewSyscallError("draw a machine id", err)
 	}
 	_ = os.Remove(name) // it may be a link
-	return os.WriteFile(name, fmt.Appendf(nil, "%x\n", id), 0o444)
+	if err := os.WriteFile(name, fmt.Appendf(nil, "%x\n", id), 0o444); err != nil {
+		return fmt.Errorf("store the machine id: %w", err)
+	}
+	return nil
 }
 
 // hosts returns the content of /etc/hosts. As in Docker, the guest's name has one address, at which others reach the guest.

@@ -29,12 +29,12 @@ const (
 // Prepare does the part of the set-up that is the same for all VMs, so that a template includes it.
 func Prepare() (s System, err error) {
 	if err := cmp.Or(mountSystem(), setDefaults(), os.Mkdir(rootDir, 0o755), os.Mkdir(imageDir, 0o755), os.Mkdir(layerDir, 0o755)); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("prepare the guest: %w", err)
 	}
 	for _, dir := range systemDirs {
 		fd, err := unix.Open(systemDir+dir, unix.O_PATH|unix.O_CLOEXEC, 0)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("open the mount for %s: %w", dir, err)
 		}
 		s = append(s, fd)
 	}

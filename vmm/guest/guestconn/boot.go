@@ -3,6 +3,7 @@ package guestconn
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"io"
 	"regexp"
 	"strings"
@@ -72,7 +73,10 @@ func (b *BootReader) Next(ctx context.Context) (*logv1.BootReport, error) {
 	b.newest = nil
 	_, err = io.Copy((*bootLines)(b), io.LimitReader(r, maxBootRead))
 	b.position = r.Position()
-	return b.newest, err
+	if err != nil {
+		return b.newest, fmt.Errorf("read the progress of the boot: %w", err)
+	}
+	return b.newest, nil
 }
 
 // bootLines is the writer that divides the output into lines.

@@ -50,8 +50,10 @@ func (cs *Consoles) Write(ctx context.Context, run string, data []byte) error {
 	defer stopWatching()
 
 	_ = pipe.SetWriteDeadline(time.Now().Add(driver.RequestTimeout)) // a FIFO supports deadlines
-	_, err = pipe.Write(data)
-	return err
+	if _, err := pipe.Write(data); err != nil {
+		return fmt.Errorf("the console does not accept input: %w", err)
+	}
+	return nil
 }
 
 // writeSocket sends data to the console at a socket, and reconnects once if nothing was written.
@@ -59,7 +61,7 @@ func (cs *Consoles) writeSocket(ctx context.Context, socket string, data []byte)
 	for retried := false; ; retried = true {
 		shared, err := cs.getConn(ctx, socket)
 		if err != nil {
-			return err
+			return fmt.Errorf("connect to the console: %w", err)
 		}
 
 		shared.writeMu.Lock()

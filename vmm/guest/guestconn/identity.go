@@ -3,6 +3,7 @@ package guestconn
 import (
 	"context"
 	"crypto/rand"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -18,11 +19,11 @@ func (a *Agents) SendIdentity(ctx context.Context, run string, commit func() err
 	file := filepath.Join(run, driver.IdentityFile)
 	identity, err := os.ReadFile(file)
 	if err != nil {
-		return err
+		return fmt.Errorf("read the identity of the guest: %w", err)
 	}
 	return a.WithConn(ctx, run, func(c *agent.Client) error {
 		if err := c.SetIdentity(ctx, nil, agent.Restored{}); err != nil {
-			return err
+			return fmt.Errorf("reach the agent of the template: %w", err)
 		}
 		if err := commit(); err != nil {
 			return err
@@ -31,9 +32,12 @@ func (a *Agents) SendIdentity(ctx context.Context, run string, commit func() err
 		r := agent.Restored{Seed: make([]byte, seedSize), UnixNS: time.Now().UnixNano()}
 		rand.Read(r.Seed)
 		if err := c.SetIdentity(ctx, identity, r); err != nil {
-			return err
+			return fmt.Errorf("send the guest its identity: %w", err)
 		}
-		return os.Remove(file)
+		if err := os.Remove(file); err != nil {
+			return fmt.Errorf("remove the identity that was sent: %w", err)
+		}
+		return nil
 	})
 }
 
@@ -47,7 +51,7 @@ func (a *Agents) ConnectEarly(ctx context.Context, run string, loaded <-chan str
 	}
 	port, err := dialAgent(ctx, run)
 	if err != nil {
-		return err
+		return fmt.Errorf("connect to the agent: %w", err)
 	}
 	a.addConn(run, delayedPort{port, loaded})
 	return nil

@@ -172,17 +172,17 @@ type Packed struct {
 func (k *Kernel) Pack(agent []byte) (*Packed, error) {
 	image, err := fs.ReadFile(k.root, k.image)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the kernel %s: %w", k.Version, err)
 	}
 	if elf, err := guest.Vmlinux(image); err == nil { // an ELF kernel boots faster
 		image = elf
 	} else if !errors.Is(err, guest.ErrKernel) {
-		return nil, err
+		return nil, fmt.Errorf("unpack the kernel %s: %w", k.Version, err)
 	}
 
 	modules, err := fs.Sub(k.root, k.modules)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("open the modules of the kernel %s: %w", k.Version, err)
 	}
 	list, err := guest.FindModules(modules)
 	if err != nil && !errors.Is(err, guest.ErrNoModules) { // all may be in the kernel

@@ -38,7 +38,7 @@ func Resolve(dir fs.FS, name string) (files []string, err error) {
 	name = underscored(name)
 	dependencies, err := fs.ReadFile(dir, "modules.dep")
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("look up the module %s: %w", name, err)
 	}
 
 	add := func(module string) {
@@ -91,7 +91,7 @@ func loadFile(file string) error {
 
 	f, err := os.Open(file)
 	if err != nil {
-		return err
+		return fmt.Errorf("load the module %s: %w", module, err)
 	}
 	defer f.Close()
 	if err := unix.FinitModule(int(f.Fd()), "", 0); err != nil && !errors.Is(err, unix.EEXIST) {
@@ -121,5 +121,8 @@ func CreateDevices(dir string) error {
 	for _, name := range []string{"/dev/net/tun", "/dev/fuse"} {
 		_ = unix.Chmod(name, 0o666) // as with udev; a kernel may lack them
 	}
-	return err
+	if err != nil {
+		return fmt.Errorf("read the list of devices: %w", err)
+	}
+	return nil
 }

@@ -34,7 +34,7 @@ func (FileSystems) Sync() { unix.Sync() }
 func (s FileSystems) Freeze(ctx context.Context) error {
 	mounts, err := os.ReadFile("/proc/1/mountinfo") // /proc may be that of a container, which has no "self" for the agent
 	if err != nil {
-		return err
+		return fmt.Errorf("list the file systems to freeze: %w", err)
 	}
 
 	var dirs []*os.File

@@ -5,6 +5,7 @@ package pid1
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"os/signal"
@@ -56,9 +57,17 @@ func ServeAgent(out *Console, p boot.Params, server *agent.Server) {
 func OpenOutput(p boot.Params, c agent.Channel, token string) (io.Writer, error) {
 	if p.Vsock {
 		w := &confirmedWriter{dial: func() (io.ReadWriteCloser, error) { return dialHost(c.Vsock, token) }}
-		return w, w.connect()
+		if err := w.connect(); err != nil {
+			return w, fmt.Errorf("connect to vsock port %d of the host: %w", c.Vsock, err)
+		}
+		return w, nil
 	}
-	return openPort(c.Name)
+
+	serial, err := openPort(c.Name)
+	if err != nil {
+		return serial, fmt.Errorf("open the port %s: %w", c.Name, err)
+	}
+	return serial, nil
 }
 
 // findPort returns the device of the virtio-serial port with that name, or "".

@@ -6,6 +6,7 @@ package testmarks
 
 import (
 	"bytes"
+	"fmt"
 	"io"
 	"strings"
 )
@@ -28,7 +29,7 @@ func Append(disk Disk, at int64, mark string) ([]string, error) {
 	b := make([]byte, Bytes)
 	n, err := disk.ReadAt(b, at)
 	if err != nil && err != io.EOF {
-		return nil, err
+		return nil, fmt.Errorf("read the marks: %w", err)
 	}
 	if n < Bytes {
 		clear(b[n:])
@@ -47,6 +48,8 @@ func Append(disk Disk, at int64, mark string) ([]string, error) {
 
 	clear(b)
 	copy(b, text)
-	_, err = disk.WriteAt(b, at)
-	return all, err
+	if _, err := disk.WriteAt(b, at); err != nil {
+		return all, fmt.Errorf("write the marks: %w", err)
+	}
+	return all, nil
 }

@@ -133,7 +133,7 @@ func (i *Image) Write(ctx context.Context, f erofs.File, limits Limits) error {
 
 	id, err := hex.DecodeString(i.ID)
 	if err != nil {
-		return err
+		return fmt.Errorf("decode the id of the image: %w", err)
 	}
 	return t.w.Finish(t.root, [16]byte(id[:16])) // the UUID separates images that differ only in their configuration
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -29,13 +30,19 @@ func FetchToken(ctx context.Context, reference string) (string, error) {
 	}
 	repository := ref.Context()
 	credentials, err := authn.Resolve(ctx, authn.DefaultKeychain, repository)
-	if err != nil || credentials == authn.Anonymous {
-		return "", err
+	if err != nil {
+		return "", fmt.Errorf("look up the credentials: %w", err)
+	}
+	if credentials == authn.Anonymous {
+		return "", nil
 	}
 
 	challenge, err := transport.Ping(ctx, repository.Registry, http.DefaultTransport)
-	if err != nil || challenge.Scheme == "" {
-		return "", err
+	if err != nil {
+		return "", fmt.Errorf("ask the registry how to log in: %w", err)
+	}
+	if challenge.Scheme == "" {
+		return "", nil
 	}
 	if !strings.EqualFold(challenge.Scheme, "bearer") {
 		return "", ErrNoTokens
@@ -43,7 +50,7 @@ func FetchToken(ctx context.Context, reference string) (string, error) {
 
 	token, err := transport.Exchange(ctx, repository.Registry, credentials, http.DefaultTransport, []string{repository.Scope(transport.PullScope)}, challenge)
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("request a token: %w", err)
 	}
 	return cmp.Or(token.AccessToken, token.Token), nil
 }

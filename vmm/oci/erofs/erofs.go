@@ -20,6 +20,7 @@ package erofs
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -104,7 +105,7 @@ func (w *Writer) Write(r io.Reader) (*Extent, error) {
 		n, err := io.ReadFull(r, w.buf)
 		if n > 0 {
 			if _, werr := w.f.WriteAt(w.buf[:n], int64(e.block)<<blockBits+int64(e.size)); werr != nil {
-				return nil, werr
+				return nil, fmt.Errorf("write file content to the disk image: %w", werr)
 			}
 			e.size += uint64(n)
 		}
@@ -135,7 +136,7 @@ func (w *Writer) Finish(root *Inode, uuid [16]byte) error {
 		return err
 	}
 	if err := w.compactExtents(); err != nil {
-		return err
+		return fmt.Errorf("compact the disk image: %w", err)
 	}
 
 	at := uint64(2) << slotBits // 0 is not a valid inode number, and tools expect a gap before the first
@@ -157,16 +158,19 @@ func (w *Writer) Finish(root *Inode, uuid [16]byte) error {
 	out := &writeBuffer{f: w.f, at: int64(meta) << blockBits}
 	for _, i := range all {
 		if err := w.writeInode(out, int64(meta)<<blockBits, i); err != nil {
-			return err
+			return fmt.Errorf("write the inodes: %w", err)
 		}
 	}
 	if err := out.flush(); err != nil {
-		return err
+		return fmt.Errorf("write the inodes: %w", err)
 	}
 	if _, err := w.f.WriteAt(encodeSuperblock(root, len(all), uint32(total), meta, uuid), 1024); err != nil {
-		return err
+		return fmt.Errorf("write the superblock: %w", err)
 	}
-	return w.f.Truncate(int64(total) << blockBits)
+	if err := w.f.Truncate(int64(total) << blockBits); err != nil {
+		return fmt.Errorf("set the size of the disk image: %w", err)
+	}
+	return nil
 }
 
 // collectInodes appends each inode of a tree once, directories before their entries, and computes

@@ -1,4 +1,5 @@
-// Package fit has the checkers' own rules for whether a host suits a VM. They share no code with the scheduler.
+// Package fit has the checkers' own rules for whether a host suits a VM. They share no code with the scheduler,
+// so that a mistake in its rules shows as a difference. Each rule reads only records, and a checker combines those that it needs.
 package fit
 
 import (
@@ -15,14 +16,17 @@ import (
 
 // ReservedMiB returns the disk space that a file of a volume must reserve. The volume may be nil.
 func ReservedMiB(v *logv1.ClusterVolume, sizeMiB uint64) uint64 {
-	return uint64(math.Ceil(float64(sizeMiB) * 1000 / float64(cmp.Or(v.GetOvercommitMilli(), 1000))))
+	overcommitMilli := cmp.Or(v.GetOvercommitMilli(), 1000)
+	return uint64(math.Ceil(float64(sizeMiB) * 1000 / float64(overcommitMilli)))
 }
 
 // HasFree reports whether a host has so many free CPUs, with overcommit, and so much free memory.
 func HasFree(n *logv1.Node, s *logv1.Settings, vcpus uint32, memoryMiB uint64) bool {
-	c := n.GetHost().GetFacts().GetCapacity()
-	a := n.GetHost().GetAllocated()
-	return uint64(a.GetVcpus()+vcpus)*1000 <= uint64(c.GetVcpus())*uint64(s.GetVcpuOvercommitMilli()) && a.GetMemoryMib()+memoryMiB <= c.GetMemoryMib()
+	capacity := n.GetHost().GetFacts().GetCapacity()
+	allocated := n.GetHost().GetAllocated()
+	hasCPUs := uint64(allocated.GetVcpus()+vcpus)*1000 <= uint64(capacity.GetVcpus())*uint64(s.GetVcpuOvercommitMilli())
+	hasMemory := allocated.GetMemoryMib()+memoryMiB <= capacity.GetMemoryMib()
+	return hasCPUs && hasMemory
 }
 
 // HasLabels reports whether a host has the labels that a VM requires.
@@ -36,29 +40,56 @@ func HasLabels(n *logv1.Node, vm *logv1.VM) bool {
 }
 
 // HasFeatures reports whether a host has the Nix, bridges, KVM and hypervisor that a VM needs.
-func HasFeatures(n *logv1.Node, vm *logv1.VM) bool {
-	f := n.GetHost().GetFacts()
-	s := vm.Spec
-	for i, w := range s.NetworkInterfaces() {
-		needsRoot := w.Send != nil || w.Receive != nil || cmp.Or(s.Hypervisor, blixardv1.Hypervisor_HYPERVISOR_QEMU) != blixardv1.Hypervisor_HYPERVISOR_QEMU
-		if a := vm.Attachments[i]; IsBridged(a) && !f.GetBridges() || IsRouted(a) && !canRoute(n, needsRoot) {
+func HasFeatures(node *logv1.Node, vm *logv1.VM) bool {
+	if !canAttach(node, vm) {
+		return false
+	}
+
+	facts := node.GetHost().GetFacts()
+	spec := vm.Spec
+	if spec.GetNixos() == nil && spec.GetFlake() == nil {
+		isNeeded := func(h *logv1.HypervisorFact) bool { return h.Hypervisor == hypervisorOf(spec) }
+		return slices.ContainsFunc(facts.GetHypervisors(), isNeeded)
+	}
+
+	config := spec.GetFlake().GetConfig()
+	if config.GetNeedsBridgeHelper() && !facts.GetBridgeHelper() {
+		return false
+	}
+	for _, link := range config.GetHostLinks() {
+		if !slices.Contains(facts.GetLinks(), link) {
 			return false
 		}
 	}
-	if s.GetNixos() == nil && s.GetFlake() == nil {
-		return slices.ContainsFunc(f.GetHypervisors(), func(h *logv1.HypervisorFact) bool {
-			return h.Hypervisor == cmp.Or(s.Hypervisor, blixardv1.Hypervisor_HYPERVISOR_QEMU)
-		})
-	}
-	if c := s.GetFlake().GetConfig(); c.GetNeedsBridgeHelper() && !f.GetBridgeHelper() ||
-		slices.ContainsFunc(c.GetHostLinks(), func(link string) bool { return !slices.Contains(f.GetLinks(), link) }) {
+
+	hasDisksWithCopies := spec.Copies > 1 && len(bootspec.OwnDisks(spec)) > 0
+	if hasDisksWithCopies && !facts.GetDiskFiles() {
 		return false
 	}
-	if s.Copies > 1 && len(bootspec.OwnDisks(s)) > 0 && !f.GetDiskFiles() {
-		return false
-	}
+
 	// Nix brings the hypervisor, and only QEMU runs without KVM.
-	return f.GetNix() && (f.GetKvm().GetUsable() || cmp.Or(s.Hypervisor, blixardv1.Hypervisor_HYPERVISOR_QEMU) == blixardv1.Hypervisor_HYPERVISOR_QEMU)
+	return facts.GetNix() && (facts.GetKvm().GetUsable() || hypervisorOf(spec) == qemu)
+}
+
+const qemu = blixardv1.Hypervisor_HYPERVISOR_QEMU
+
+func hypervisorOf(spec *blixardv1.VMSpec) blixardv1.Hypervisor { return cmp.Or(spec.Hypervisor, qemu) }
+
+// canAttach reports whether a host can connect each interface of a VM to its network.
+func canAttach(node *logv1.Node, vm *logv1.VM) bool {
+	for i, nic := range vm.Spec.NetworkInterfaces() {
+		attachment := vm.Attachments[i]
+		if IsBridged(attachment) && !node.GetHost().GetFacts().GetBridges() {
+			return false
+		}
+
+		hasRateLimit := nic.Send != nil || nic.Receive != nil
+		needsRoot := hasRateLimit || hypervisorOf(vm.Spec) != qemu
+		if IsRouted(attachment) && !canRoute(node, needsRoot) {
+			return false
+		}
+	}
+	return true
 }
 
 // IsRouted reports whether an attachment is on a routed network.
@@ -68,16 +99,28 @@ func IsRouted(a *logv1.Attachment) bool { return a.Address6 != "" }
 func IsBridged(a *logv1.Attachment) bool { return !IsRouted(a) }
 
 func canRoute(n *logv1.Node, needsRoot bool) bool {
-	mode := n.GetHost().GetNetwork().GetMode()
-	return mode == logv1.NetworkMode_NETWORK_MODE_ROOT || mode == logv1.NetworkMode_NETWORK_MODE_ROOTLESS && !needsRoot
+	switch n.GetHost().GetNetwork().GetMode() {
+	case logv1.NetworkMode_NETWORK_MODE_ROOT:
+		return true
+	case logv1.NetworkMode_NETWORK_MODE_ROOTLESS:
+		return !needsRoot
+	}
+	return false
 }
 
 // MayBeCutOff reports whether a VM is on a routed network, and a host can't reach another one that responds and has VMs.
-func MayBeCutOff(n *logv1.Node, vm *logv1.VM, nodes func(uint64) *logv1.Node) bool {
-	return slices.ContainsFunc(vm.Attachments[:len(vm.Spec.NetworkInterfaces())], IsRouted) &&
-		slices.ContainsFunc(n.GetHost().GetNetwork().GetUnreachablePeers(), func(id uint64) bool {
-			return Responds(nodes(id)) && nodes(id).Host.Instances > 0
-		})
+func MayBeCutOff(node *logv1.Node, vm *logv1.VM, nodes func(uint64) *logv1.Node) bool {
+	inUse := vm.Attachments[:len(vm.Spec.NetworkInterfaces())] // the others belong to an earlier spec
+	if !slices.ContainsFunc(inUse, IsRouted) {
+		return false
+	}
+
+	for _, id := range node.GetHost().GetNetwork().GetUnreachablePeers() {
+		if peer := nodes(id); Responds(peer) && peer.Host.Instances > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // Responds reports whether a host has an active epoch, and is not suspect.
@@ -87,55 +130,93 @@ func Responds(n *logv1.Node) bool {
 
 // HasFreePortsAndDevices reports whether the VMs on a host leave the ports, interfaces and devices that vm
 // needs.
-func HasFreePortsAndDevices(v *cluster.State, n *logv1.Node, vm *logv1.VM) bool {
-	free := map[string]int{} // devices, by kind and by address
-	for _, d := range n.GetHost().GetFacts().GetDevices() {
-		free[d.Kind]++
-		free[d.Address]++
-	}
-	var ports []uint32
-	for _, p := range vm.Spec.GetFlake().GetConfig().GetPorts() {
-		ports = append(ports, p.HostPort)
-	}
-	ok := true
-	for _, beside := range nodesSharingPorts(v, n) {
-		v.Placed(beside.Id, func(o *logv1.VM) bool {
-			for _, p := range []*logv1.Placement{o.GetPlacement(), o.GetMigration().GetOther()} {
-				if p.GetNodeId() != beside.Id {
-					continue
-				}
-				for _, name := range vmspec.HostInterfaces(vm.Spec) {
-					ok = ok && (beside != n || !slices.Contains(vmspec.HostInterfaces(o.Spec), name))
-				}
-				for _, d := range p.Devices {
-					if beside == n {
-						free[d.Kind]--
-						free[d.Address]--
-					}
-				}
-				ok = ok && !slices.ContainsFunc(p.Ports, func(h *logv1.HostPort) bool { return slices.Contains(ports, h.Port) })
-			}
-			return true
-		})
-	}
-	for _, address := range vm.Spec.GetFlake().GetConfig().GetPciDevices() {
-		ok = ok && free[address] > 0
-	}
-	for _, d := range vm.Spec.Devices {
-		ok = ok && free[d.Kind] >= int(max(1, d.Count))
-	}
-	return ok
+func HasFreePortsAndDevices(state *cluster.State, node *logv1.Node, vm *logv1.VM) bool {
+	return hasFreePorts(state, node, vm) && hasFreeInterfaces(state, node, vm) && hasFreeDevices(state, node, vm)
 }
 
-// nodesSharingPorts returns n and the other nodes on its machine.
-func nodesSharingPorts(v *cluster.State, n *logv1.Node) []*logv1.Node {
-	list := []*logv1.Node{n}
-	space := n.GetHost().GetFacts().GetPortSpace()
+// placedVM is a VM with its placement on one node.
+type placedVM struct {
+	vm        *logv1.VM
+	placement *logv1.Placement
+}
+
+// placedOn returns the placements on a node, including those of migrations.
+func placedOn(state *cluster.State, node *logv1.Node) (list []placedVM) {
+	state.Placed(node.Id, func(vm *logv1.VM) bool {
+		for _, p := range []*logv1.Placement{vm.GetPlacement(), vm.GetMigration().GetOther()} {
+			if p.GetNodeId() == node.Id {
+				list = append(list, placedVM{vm, p})
+			}
+		}
+		return true
+	})
+	return list
+}
+
+func hasFreePorts(state *cluster.State, node *logv1.Node, vm *logv1.VM) bool {
+	var wanted []uint32
+	for _, port := range vm.Spec.GetFlake().GetConfig().GetPorts() {
+		wanted = append(wanted, port.HostPort)
+	}
+	isWanted := func(taken *logv1.HostPort) bool { return slices.Contains(wanted, taken.Port) }
+
+	for _, neighbor := range nodesSharingPorts(state, node) {
+		for _, other := range placedOn(state, neighbor) {
+			if slices.ContainsFunc(other.placement.Ports, isWanted) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+func hasFreeInterfaces(state *cluster.State, node *logv1.Node, vm *logv1.VM) bool {
+	for _, name := range vmspec.HostInterfaces(vm.Spec) {
+		for _, other := range placedOn(state, node) {
+			if slices.Contains(vmspec.HostInterfaces(other.vm.Spec), name) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+func hasFreeDevices(state *cluster.State, node *logv1.Node, vm *logv1.VM) bool {
+	free := map[string]int{} // by kind and by address
+	for _, device := range node.GetHost().GetFacts().GetDevices() {
+		free[device.Kind]++
+		free[device.Address]++
+	}
+	for _, other := range placedOn(state, node) {
+		for _, device := range other.placement.Devices {
+			free[device.Kind]--
+			free[device.Address]--
+		}
+	}
+
+	for _, address := range vm.Spec.GetFlake().GetConfig().GetPciDevices() {
+		if free[address] <= 0 {
+			return false
+		}
+	}
+	for _, wanted := range vm.Spec.Devices {
+		if free[wanted.Kind] < int(max(1, wanted.Count)) {
+			return false
+		}
+	}
+	return true
+}
+
+// nodesSharingPorts returns a node and the others on its machine.
+func nodesSharingPorts(state *cluster.State, node *logv1.Node) []*logv1.Node {
+	list := []*logv1.Node{node}
+	space := node.GetHost().GetFacts().GetPortSpace()
 	if space == "" {
 		return list
 	}
-	v.Nodes(func(o *logv1.Node) bool {
-		if o.Id != n.Id && o.GetHost().GetFacts().GetPortSpace() == space {
+
+	state.Nodes(func(o *logv1.Node) bool {
+		if o.Id != node.Id && o.GetHost().GetFacts().GetPortSpace() == space {
 			list = append(list, o)
 		}
 		return true

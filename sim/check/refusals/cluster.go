@@ -21,38 +21,25 @@ func (p *prediction) clusterOp(op proto.Message) {
 	case *logv1.SetSettingsOp:
 		p.settings(op.Settings)
 	case *logv1.SessionOp:
-		p.must(text.SessionEnded, !op.End && p.hasEnded(op.Id))
-		p.must(text.TooManySessions, op.Id == 0 && newest.Count(p.Records, func(*logv1.Session) bool { return true }) >= record.CurrentLimits().OpenSessions)
-		p.must(text.LockHeld, op.Id == 0 && op.Lock != "" && newest.Any(p.Records, func(s *logv1.Session) bool { return s.Lock == op.Lock && !s.Ended }))
+		p.session(op)
 	case *logv1.PutSecretOp:
 		p.must(text.SecretExists, !op.Replace && newest.Named[*logv1.Secret](p.Records, op.Name) != nil)
 		p.must(text.KeysChanged, p.isRetired(op.Encrypted))
 	case *logv1.ResealSecretOp:
 		p.must(text.KeysChanged, p.isRetired(op.Encrypted))
 	case *logv1.DeleteSecretOp:
-		p.must(text.SecretNotFound, newest.Named[*logv1.Secret](p.Records, op.Name) == nil)
-		uses := func(s *blixardv1.VMSpec) bool {
-			return slices.ContainsFunc(s.Secrets, func(m *blixardv1.SecretMount) bool { return m.Secret == op.Name })
-		}
-		p.must(text.SecretInUse, newest.Any(p.Records, func(vm *logv1.VM) bool { return !vm.Deleting && uses(vm.Spec) }))
-		p.may(text.SecretInUse, newest.Any(p.Records, func(vm *logv1.VM) bool {
-			return uses(vm.Spec) || slices.ContainsFunc(p.History(vm.Name), func(g *logv1.Generation) bool { return uses(g.Spec) })
-		}))
+		p.deleteSecret(op)
 	case *logv1.TagOnlyOp:
-		p.must(text.NotFound, !map[logv1.Kind]bool{
-			logv1.Kind_KIND_VM: p.VM(op.Name) != nil, logv1.Kind_KIND_NODE: p.NodeByName(op.Name) != nil,
-			logv1.Kind_KIND_VOLUME: p.Volume(op.Name) != nil, logv1.Kind_KIND_NETWORK: p.Network(op.Name) != nil,
-			logv1.Kind_KIND_SNAPSHOT: p.Snapshot(op.Name) != nil, logv1.Kind_KIND_IMAGE: p.file(op.Name) != nil,
-		}[op.Kind])
+		p.must(text.NotFound, !p.exists(op.Kind, op.Name))
 	case *logv1.CreateTokenOp:
-		p.must(text.TokenNameInUse, op.Kind == logv1.TokenKind_TOKEN_KIND_API &&
-			newest.Any(p.Records, func(t *logv1.Token) bool { return t.Kind == op.Kind && t.Name == op.Name }))
+		isNameTaken := p.anyToken(func(t *logv1.Token) bool { return t.Kind == op.Kind && t.Name == op.Name })
+		p.must(text.TokenNameInUse, op.Kind == logv1.TokenKind_TOKEN_KIND_API && isNameTaken)
 	case *logv1.DeleteTokenOp:
-		p.must(text.TokenNotFound, !newest.Any(p.Records, func(t *logv1.Token) bool { return t.Id == op.Id }))
+		exists := p.anyToken(func(t *logv1.Token) bool { return t.Id == op.Id })
+		p.must(text.TokenNotFound, !exists)
 	case *logv1.SetRoleOp:
-		node, isLocal := strings.CutPrefix(op.Name, "local/")
-		node, _, _ = strings.Cut(node, "/")
-		p.must(text.UserNotFound, newest.Named[*logv1.User](p.Records, op.Name) == nil && !(isLocal && p.NodeByName(node) != nil))
+		hasRecord := newest.Named[*logv1.User](p.Records, op.Name) != nil
+		p.must(text.UserNotFound, !hasRecord && !p.isLocalUser(op.Name))
 	case *logv1.DeleteUserOp:
 		p.must(text.UserNotFound, newest.Named[*logv1.User](p.Records, op.Name) == nil)
 	case *logv1.SetAuthorityOp:
@@ -62,20 +49,77 @@ func (p *prediction) clusterOp(op proto.Message) {
 	}
 }
 
+func (p *prediction) session(op *logv1.SessionOp) {
+	p.must(text.SessionEnded, !op.End && p.hasEnded(op.Id))
+
+	isNew := op.Id == 0
+	open := newest.Count(p.Records, all[*logv1.Session])
+	p.must(text.TooManySessions, isNew && open >= record.CurrentLimits().OpenSessions)
+
+	holdsLock := func(s *logv1.Session) bool { return s.Lock == op.Lock && !s.Ended }
+	p.must(text.LockHeld, isNew && op.Lock != "" && newest.Any(p.Records, holdsLock))
+}
+
+func (p *prediction) deleteSecret(op *logv1.DeleteSecretOp) {
+	p.must(text.SecretNotFound, newest.Named[*logv1.Secret](p.Records, op.Name) == nil)
+
+	uses := func(spec *blixardv1.VMSpec) bool {
+		return slices.ContainsFunc(spec.Secrets, func(m *blixardv1.SecretMount) bool { return m.Secret == op.Name })
+	}
+	p.must(text.SecretInUse, p.anyVM(func(vm *logv1.VM) bool { return !vm.Deleting && uses(vm.Spec) }))
+
+	// An earlier spec may still run.
+	hasUsed := func(vm *logv1.VM) bool {
+		return uses(vm.Spec) || p.anyEarlier(vm, func(g *logv1.Generation) bool { return uses(g.Spec) })
+	}
+	p.may(text.SecretInUse, p.anyVM(hasUsed))
+}
+
+// exists reports whether there is a resource of a kind with a name.
+func (p *prediction) exists(kind logv1.Kind, name string) bool {
+	switch kind {
+	case logv1.Kind_KIND_VM:
+		return p.VM(name) != nil
+	case logv1.Kind_KIND_NODE:
+		return p.NodeByName(name) != nil
+	case logv1.Kind_KIND_VOLUME:
+		return p.Volume(name) != nil
+	case logv1.Kind_KIND_NETWORK:
+		return p.Network(name) != nil
+	case logv1.Kind_KIND_SNAPSHOT:
+		return p.Snapshot(name) != nil
+	case logv1.Kind_KIND_IMAGE:
+		return p.file(name) != nil
+	}
+	return false
+}
+
+// isLocalUser reports whether a name has the form local/NODE/USER, with an existing node.
+func (p *prediction) isLocalUser(name string) bool {
+	rest, isLocal := strings.CutPrefix(name, "local/")
+	node, _, _ := strings.Cut(rest, "/")
+	return isLocal && p.NodeByName(node) != nil
+}
+
 // isRetired reports whether a value begins with the id of a key that was replaced.
 func (p *prediction) isRetired(encrypted []byte) bool {
 	retired := newest.Named[*logv1.Authority](p.Records, "").GetRetiredSecretIds()
 	return slices.ContainsFunc(retired, func(id []byte) bool { return bytes.HasPrefix(encrypted, id) })
 }
 
-func (p *prediction) settings(s *logv1.Settings) {
+// settings has the refusals for settings that existing VMs would violate.
+func (p *prediction) settings(requested *logv1.Settings) {
 	old := p.Meta().Settings
-	renew := cmp.Or(s.RenewMs, old.RenewMs)
-	longest := cmp.Or(s.MaxVmLeaseMs, old.MaxVmLeaseMs)
-	p.must(text.LeasesTooShort, newest.Any(p.Records, func(vm *logv1.VM) bool { return vm.Spec.LeaseMs() != 0 && vm.Spec.LeaseMs() < 3*renew }))
-	p.must(text.LeasesTooLong, newest.Any(p.Records, func(vm *logv1.VM) bool { return vm.Spec.LeaseMs() > longest }))
-	milli := cmp.Or(s.VcpuOvercommitMilli, old.VcpuOvercommitMilli)
-	p.must(text.OvercommitTooLow, milli < old.VcpuOvercommitMilli && newest.Any(p.Records, func(n *logv1.Node) bool {
-		return 1000*n.Host.GetAllocated().GetVcpus() > milli*n.Host.GetFacts().GetCapacity().GetVcpus()
-	}))
+
+	renewMs := cmp.Or(requested.RenewMs, old.RenewMs)
+	p.must(text.LeasesTooShort, p.anyVM(func(vm *logv1.VM) bool { return isLeaseTooShort(vm.Spec, renewMs) }))
+
+	longestMs := cmp.Or(requested.MaxVmLeaseMs, old.MaxVmLeaseMs)
+	p.must(text.LeasesTooLong, p.anyVM(func(vm *logv1.VM) bool { return vm.Spec.LeaseMs() > longestMs }))
+
+	overcommitMilli := cmp.Or(requested.VcpuOvercommitMilli, old.VcpuOvercommitMilli)
+	isOverbooked := func(node *logv1.Node) bool {
+		return 1000*node.Host.GetAllocated().GetVcpus() > overcommitMilli*node.Host.GetFacts().GetCapacity().GetVcpus()
+	}
+	p.must(text.OvercommitTooLow, overcommitMilli < old.VcpuOvercommitMilli && p.anyNode(isOverbooked))
 }

@@ -2,18 +2,33 @@ package refusals
 
 import (
 	"cmp"
+	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/check/fit"
+	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// hasFree reports whether a host has the vCPUs and the memory for a spec. own, if not nil, is a placement on that host that the spec replaces.
-func (p *prediction) hasFree(n *logv1.Node, spec *blixardv1.VMSpec, own *logv1.Placement) bool {
-	used := n.GetHost().GetAllocated()
-	rest := &logv1.Node{Host: &logv1.HostState{Facts: n.GetHost().GetFacts(), Allocated: &logv1.Resources{
-		Vcpus: used.GetVcpus() - own.GetVcpus(), MemoryMib: used.GetMemoryMib() - own.GetMemoryMib()}}}
-	return fit.HasFree(rest, p.Meta().Settings, cmp.Or(spec.GetVcpus(), 1), cmp.Or(spec.MemoryMiB(), 512))
+// The size of a VM whose spec names none.
+const (
+	defaultVCPUs     = 1
+	defaultMemoryMiB = 512
+)
+
+// hasFree reports whether a host has the vCPUs and the memory for a spec. own, if not nil, is a placement on that host
+// that the spec replaces.
+func (p *prediction) hasFree(node *logv1.Node, spec *blixardv1.VMSpec, own *logv1.Placement) bool {
+	used := node.GetHost().GetAllocated()
+	usedByOthers := &logv1.Resources{
+		Vcpus:     used.GetVcpus() - own.GetVcpus(),
+		MemoryMib: used.GetMemoryMib() - own.GetMemoryMib(),
+	}
+	withoutOwn := &logv1.Node{Host: &logv1.HostState{Facts: node.GetHost().GetFacts(), Allocated: usedByOthers}}
+
+	vcpus := cmp.Or(spec.GetVcpus(), defaultVCPUs)
+	memoryMiB := cmp.Or(spec.MemoryMiB(), defaultMemoryMiB)
+	return fit.HasFree(withoutOwn, p.Meta().Settings, vcpus, memoryMiB)
 }
 
 // cannotFit reports whether a host lacks the vCPUs, the memory or a label for a spec.
@@ -21,12 +36,48 @@ func (p *prediction) cannotFit(n *logv1.Node, spec *blixardv1.VMSpec, own *logv1
 	return !p.hasFree(n, spec, own) || !fit.HasLabels(n, &logv1.VM{Spec: spec})
 }
 
-// surelyFits reports whether a host suits a spec. Only a process without networks and data can have no other obstacle than those of cannotFit.
-func (p *prediction) surelyFits(n *logv1.Node, spec *blixardv1.VMSpec, own *logv1.Placement) bool {
-	if n.GetHost().GetFacts().GetDiskHangs() {
+// surelyFits reports whether a host suits a spec. Only a process without networks and data can have no other obstacle
+// than those of cannotFit.
+func (p *prediction) surelyFits(node *logv1.Node, spec *blixardv1.VMSpec, own *logv1.Placement) bool {
+	if spec.GetProcess() == nil {
 		return false
 	}
-	isPlain := spec.GetProcess() != nil && len(spec.NetworkInterfaces())+len(spec.Volumes)+len(spec.Devices)+len(spec.Shares) == 0
-	return isPlain && !p.cannotFit(n, spec, own) && freeMiB(n) > 0 && n.Host.Facts.GetDiskShortage() == nil &&
-		fit.HasFeatures(n, &logv1.VM{Spec: &blixardv1.VMSpec{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}})
+	attached := len(spec.NetworkInterfaces()) + len(spec.Volumes) + len(spec.Devices) + len(spec.Shares)
+	if attached > 0 || p.cannotFit(node, spec, own) {
+		return false
+	}
+
+	facts := node.GetHost().GetFacts()
+	hasUsableDisk := !facts.GetDiskHangs() && facts.GetDiskShortage() == nil && freeMiB(node) > 0
+	anyProcess := &logv1.VM{Spec: &blixardv1.VMSpec{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS}}
+	return hasUsableDisk && fit.HasFeatures(node, anyProcess)
+}
+
+// freeMiB returns the disk space of a node that nothing reserves. The node may be nil.
+func freeMiB(n *logv1.Node) uint64 {
+	capacity := n.GetHost().GetFacts().GetCapacity().GetDiskMib()
+	reserved := n.GetHost().GetAllocated().GetDiskMib()
+	if reserved > capacity {
+		return 0
+	}
+	return capacity - reserved
+}
+
+// lacksHosts reports whether the cluster has fewer hosts than a number of copies needs.
+func (p *prediction) lacksHosts(copies uint32) bool {
+	return copies > 1 && int(copies) > newest.Count(p.Records, func(n *logv1.Node) bool { return n.Host != nil })
+}
+
+func hasHypervisor(n *logv1.Node, kind blixardv1.Hypervisor, version string) bool {
+	return slices.ContainsFunc(n.GetHost().GetFacts().GetHypervisors(), func(f *logv1.HypervisorFact) bool {
+		return f.Hypervisor == kind && f.Version == version
+	})
+}
+
+// mayLackCapability reports whether a VM runs in another way than under its host's QEMU with all capabilities.
+func mayLackCapability(vm *logv1.VM, host *logv1.Node) bool {
+	isFullQEMU := func(f *logv1.HypervisorFact) bool {
+		return f.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU && len(f.Capabilities) == 0
+	}
+	return vm.GetSpec().GetBoot() == nil || !slices.ContainsFunc(host.GetHost().GetFacts().GetHypervisors(), isFullQEMU)
 }

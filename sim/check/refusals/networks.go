@@ -16,62 +16,102 @@ import (
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
+// networkOp has the refusals for the operations on networks and floating addresses.
 func (p *prediction) networkOp(op proto.Message) {
 	switch op := op.(type) {
 	case *logv1.CreateNetworkOp:
-		p.must(text.NetworkExists, p.Network(op.Name) != nil)
-		p.must(text.NetworkOverlaps, p.overlapsNetwork(op.Spec.GetCidr()))
-		p.may(text.HostRangeOverlaps, op.Spec.GetCidr() != "" && op.Spec.Bridge == "")
-		p.must(text.HostRangeOverlaps, op.Spec.GetBridge() == "" && newest.Any(p.Records, func(n *logv1.Node) bool {
-			return !n.Lost && slices.ContainsFunc(n.Host.GetNetwork().GetRoutes(), func(route string) bool { return rangesOverlap(route, op.Spec.GetCidr()) })
-		}))
-		p.must(text.PortIsPublished, slices.ContainsFunc(op.Spec.GetHostPorts(), p.isPublished))
+		p.createNetwork(op)
 	case *logv1.AllowHostPortsOp:
-		n := p.Network(op.Name)
-		p.must(text.NetworkNotFound, n == nil)
-		p.must(text.HostPortsUnfiltered, n.GetSpec().GetBridge() != "" || n.GetSpec().GetInternal())
-		p.must(text.HostPortNotAllowed, op.Remove && slices.ContainsFunc(op.Ports, func(r *logv1.PortRange) bool {
-			return !slices.ContainsFunc(n.GetSpec().GetHostPorts(), func(o *logv1.PortRange) bool { return portsOf(o) == portsOf(r) })
-		}))
-		p.may(text.HostPortNotAllowed, op.Remove && len(op.Ports) > 1) // the request repeats a range
-		p.must(text.PortIsPublished, !op.Remove && slices.ContainsFunc(op.Ports, p.isPublished))
+		p.allowHostPorts(op)
 	case *logv1.DeleteNetworkOp:
+		isOnNetwork := func(attachment *logv1.Attachment) bool { return attachment.Network == op.Name }
 		p.must(text.NetworkNotFound, p.Network(op.Name) == nil)
 		p.must(text.DefaultNetworkKept, op.Name == vmspec.DefaultNetwork)
-		p.must(text.NetworkInUse, p.isAttached(nil, func(a *logv1.Attachment) bool { return a.Network == op.Name }))
+		p.must(text.NetworkInUse, p.isAttached(nil, isOnNetwork))
 	case *logv1.AddFloatingAddressOp:
-		f := newest.Named[*logv1.FloatingAddress](p.Records, op.Address)
-		p.must(text.FloatingExists, f != nil && f.UsedBy == "")
-		count := newest.Count(p.Records, func(*logv1.FloatingAddress) bool { return true })
-		p.must(text.FloatingLimit, f == nil && count >= record.CurrentLimits().FloatingAddresses)
+		existing := p.floatingAddress(op.Address)
+		count := newest.Count(p.Records, all[*logv1.FloatingAddress])
+		p.must(text.FloatingExists, existing != nil && existing.UsedBy == "")
+		p.must(text.FloatingLimit, existing == nil && count >= record.CurrentLimits().FloatingAddresses)
 		p.must(text.FloatingInNetwork, p.overlapsNetwork(op.Address+"/32"))
 		p.floating(op.Address)
 	case *logv1.DeleteFloatingAddressOp:
-		f := newest.Named[*logv1.FloatingAddress](p.Records, op.Address)
-		p.must(text.FloatingNotFound, f == nil)
-		p.must(text.FloatingHasPorts, f.GetVerified() && p.hasPublisher(func(_ *logv1.VM, o ports) bool { return o.address == op.Address }))
+		existing := p.floatingAddress(op.Address)
+		isAtAddress := func(_ *logv1.VM, published ports) bool { return published.address == op.Address }
+		p.must(text.FloatingNotFound, existing == nil)
+		p.must(text.FloatingHasPorts, existing.GetVerified() && p.hasPublisher(isAtAddress))
 	}
 }
 
+func (p *prediction) createNetwork(op *logv1.CreateNetworkOp) {
+	cidr := op.Spec.GetCidr()
+	p.must(text.NetworkExists, p.Network(op.Name) != nil)
+	p.must(text.NetworkOverlaps, p.overlapsNetwork(cidr))
+
+	isRouted := op.Spec.GetBridge() == ""
+	overlaps := func(route string) bool { return rangesOverlap(route, cidr) }
+	hasRouteInRange := func(node *logv1.Node) bool {
+		return !node.Lost && slices.ContainsFunc(node.Host.GetNetwork().GetRoutes(), overlaps)
+	}
+	p.may(text.HostRangeOverlaps, isRouted && cidr != "")
+	p.must(text.HostRangeOverlaps, isRouted && p.anyNode(hasRouteInRange))
+
+	p.must(text.PortIsPublished, slices.ContainsFunc(op.Spec.GetHostPorts(), p.isPublished))
+}
+
+func (p *prediction) allowHostPorts(op *logv1.AllowHostPortsOp) {
+	network := p.Network(op.Name)
+	spec := network.GetSpec()
+	p.must(text.NetworkNotFound, network == nil)
+	p.must(text.HostPortsUnfiltered, spec.GetBridge() != "" || spec.GetInternal())
+
+	isNotAllowed := func(requested *logv1.PortRange) bool {
+		return !slices.ContainsFunc(spec.GetHostPorts(), func(r *logv1.PortRange) bool { return portsOf(r) == portsOf(requested) })
+	}
+	p.must(text.HostPortNotAllowed, op.Remove && slices.ContainsFunc(op.Ports, isNotAllowed))
+	p.may(text.HostPortNotAllowed, op.Remove && len(op.Ports) > 1) // the request repeats a range
+	p.must(text.PortIsPublished, !op.Remove && slices.ContainsFunc(op.Ports, p.isPublished))
+}
+
+func (p *prediction) floatingAddress(address string) *logv1.FloatingAddress {
+	return newest.Named[*logv1.FloatingAddress](p.Records, address)
+}
+
 // floating has the refusals that compare a new floating address with the subnets of the nodes.
-func (p *prediction) floating(address string) {
-	a, _ := netip.ParseAddr(address)
-	has := func(n *logv1.Node, matches func(netip.Prefix) bool) bool {
-		return !n.Lost && slices.ContainsFunc(slices.Concat(n.MachineAddresses, n.Host.GetNetwork().GetAddresses()), func(own string) bool {
-			subnet, _ := netip.ParsePrefix(own)
-			return subnet.Contains(a) && matches(subnet)
-		})
+func (p *prediction) floating(written string) {
+	address, _ := netip.ParseAddr(written)
+	anySubnet := func(matches func(netip.Prefix) bool) bool {
+		return p.anyNode(func(node *logv1.Node) bool { return slices.ContainsFunc(subnetsWith(node, address), matches) })
 	}
-	anyHas := func(matches func(netip.Prefix) bool) bool {
-		return newest.Any(p.Records, func(n *logv1.Node) bool { return has(n, matches) })
+
+	isOwnAddress := func(subnet netip.Prefix) bool { return subnet.Addr() == address }
+	p.must(text.FloatingOfNode, anySubnet(isOwnAddress))
+	p.may(text.FloatingOfNode, p.anyNode(func(node *logv1.Node) bool { return strings.Contains(node.Address, written) }))
+
+	isFirstOrLast := func(subnet netip.Prefix) bool {
+		return !subnet.Contains(address.Prev()) || !subnet.Contains(address.Next())
 	}
-	p.must(text.FloatingOfNode, anyHas(func(s netip.Prefix) bool { return s.Addr() == a }))
-	p.may(text.FloatingOfNode, newest.Any(p.Records, func(n *logv1.Node) bool { return strings.Contains(n.Address, address) }))
-	p.may(text.FloatingReserved, anyHas(func(s netip.Prefix) bool { return !s.Contains(a.Prev()) || !s.Contains(a.Next()) }))
-	p.must(text.FloatingNoHost, !anyHas(func(netip.Prefix) bool { return true }))
-	p.may(text.FloatingNoHost, !newest.Any(p.Records, func(n *logv1.Node) bool {
-		return takesVMs(n) && n.Host.Network.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT && has(n, func(netip.Prefix) bool { return true })
-	}))
+	p.may(text.FloatingReserved, anySubnet(isFirstOrLast))
+
+	canHold := func(node *logv1.Node) bool {
+		isReady := takesVMs(node) && node.Host.Network.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT
+		return isReady && len(subnetsWith(node, address)) > 0
+	}
+	p.must(text.FloatingNoHost, !anySubnet(all))
+	p.may(text.FloatingNoHost, !p.anyNode(canHold))
+}
+
+// subnetsWith returns the own addresses of a member, with their prefixes, whose subnets contain an address.
+func subnetsWith(node *logv1.Node, address netip.Addr) (subnets []netip.Prefix) {
+	if node.Lost {
+		return nil
+	}
+	for _, own := range slices.Concat(node.MachineAddresses, node.Host.GetNetwork().GetAddresses()) {
+		if subnet, _ := netip.ParsePrefix(own); subnet.Contains(address) {
+			subnets = append(subnets, subnet)
+		}
+	}
+	return subnets
 }
 
 func rangesOverlap(a, b string) bool {
@@ -86,34 +126,51 @@ func (p *prediction) overlapsNetwork(cidr string) bool {
 
 // isAttached reports whether a VM other than except has a matching attachment.
 func (p *prediction) isAttached(except *logv1.VM, matches func(*logv1.Attachment) bool) bool {
-	return newest.Any(p.Records, func(vm *logv1.VM) bool {
+	return p.anyVM(func(vm *logv1.VM) bool {
 		return vm.Uid != except.GetUid() && slices.ContainsFunc(vm.Attachments, matches)
 	})
 }
 
+// interfaces has the refusals for the networks, addresses and ports of a spec.
 func (p *prediction) interfaces(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
 	p.portRights(vm, spec)
-	for _, w := range spec.NetworkInterfaces() {
-		if w.GetNetwork() == vmspec.NoNetwork {
-			continue
+	for _, nic := range spec.NetworkInterfaces() {
+		if nic.GetNetwork() != vmspec.NoNetwork {
+			p.attachment(vm, spec, nic, rule)
 		}
-		n := p.Network(cmp.Or(w.GetNetwork(), vmspec.DefaultNetwork))
-		subnet, _ := netip.ParsePrefix(n.GetSpec().GetCidr())
-		address, err := netip.ParseAddr(w.Address)
-		rule(text.SpecNetworkNotFound, n == nil)
-		rule(text.NetworkWithoutRange, err == nil && !subnet.IsValid())
-		rule(text.AddressOutside, err == nil && !subnet.Contains(address))
-		rule(text.AddressIsGateway, err == nil && w.Address == n.GetSpec().GetGateway())
-		rule(text.AddressInUse, (w.Address != "" || w.Mac != "") && p.isAttached(vm, func(a *logv1.Attachment) bool {
-			return err == nil && strings.HasPrefix(a.Address+"/", w.Address+"/") || w.Mac != "" && a.Mac == w.Mac
-		}))
-		p.may(text.AddressInUse, (w.Address != "" || w.Mac != "") && len(spec.NetworkInterfaces())+len(vm.Attachments) > 1)
-		p.may(text.NetworkFull, subnet.Bits() > 24)
-		p.may(text.TooManyAddresses, len(vm.Attachments) > len(vm.Spec.NetworkInterfaces()))
-		rule(text.PortsOnBridge, len(w.Ports) > 0 && n.GetSpec().GetBridge() != "")
-		rule(text.PortsOnInternal, len(w.Ports) > 0 && n.GetSpec().GetInternal())
 	}
 	for _, wanted := range portsIn(spec) {
 		p.port(vm, spec, wanted)
 	}
+}
+
+// attachment has the refusals for one interface of a spec.
+func (p *prediction) attachment(vm *logv1.VM, spec *blixardv1.VMSpec, nic *blixardv1.Interface, rule rule) {
+	network := p.Network(cmp.Or(nic.GetNetwork(), vmspec.DefaultNetwork))
+	rule(text.SpecNetworkNotFound, network == nil)
+
+	subnet, _ := netip.ParsePrefix(network.GetSpec().GetCidr())
+	address, err := netip.ParseAddr(nic.Address)
+	namesAddress := err == nil
+	rule(text.NetworkWithoutRange, namesAddress && !subnet.IsValid())
+	rule(text.AddressOutside, namesAddress && !subnet.Contains(address))
+	rule(text.AddressIsGateway, namesAddress && nic.Address == network.GetSpec().GetGateway())
+
+	isFixed := nic.Address != "" || nic.Mac != ""
+	collides := func(a *logv1.Attachment) bool {
+		hasAddress := namesAddress && strings.HasPrefix(a.Address+"/", nic.Address+"/") // with or without a prefix length
+		hasMAC := nic.Mac != "" && a.Mac == nic.Mac
+		return hasAddress || hasMAC
+	}
+	rule(text.AddressInUse, isFixed && p.isAttached(vm, collides))
+
+	// Another interface of the same VM may have the address.
+	hasOtherInterfaces := len(spec.NetworkInterfaces())+len(vm.Attachments) > 1
+	p.may(text.AddressInUse, isFixed && hasOtherInterfaces)
+	p.may(text.NetworkFull, subnet.Bits() > 24) // no run fills a larger network
+	p.may(text.TooManyAddresses, len(vm.Attachments) > len(vm.Spec.NetworkInterfaces()))
+
+	publishesPorts := len(nic.Ports) > 0
+	rule(text.PortsOnBridge, publishesPorts && network.GetSpec().GetBridge() != "")
+	rule(text.PortsOnInternal, publishesPorts && network.GetSpec().GetInternal())
 }

@@ -18,6 +18,7 @@ const (
 	voter      = logv1.ServerState_SERVER_STATE_VOTER
 )
 
+// nodeOp has the refusals for the operations on nodes, and for the steps after a restore.
 func (p *prediction) nodeOp(op proto.Message) {
 	switch op := op.(type) {
 	case *logv1.CordonOp:
@@ -25,14 +26,14 @@ func (p *prediction) nodeOp(op proto.Message) {
 	case *logv1.DrainOp:
 		p.must(text.DrainNotHost, p.node(op.Name).GetHost() == nil)
 	case *logv1.ConfirmOffOp:
-		n := p.node(op.Name)
-		p.must(text.NeverRanVMs, n.GetHost().GetEpoch() == 0)
-		p.must(text.HostReturned, differs(op.Epoch, n.GetHost().GetEpoch()))
-		p.must(text.StillResponds, responds(n))
+		node := p.node(op.Name)
+		p.must(text.NeverRanVMs, node.GetHost().GetEpoch() == 0)
+		p.must(text.HostReturned, differs(op.Epoch, node.GetHost().GetEpoch()))
+		p.must(text.StillResponds, responds(node))
 	case *logv1.ReviewAccessOp:
 		p.must(text.NothingToReview, p.Meta().Recovery == nil || p.Meta().Recovery.Reviewed)
 	case *logv1.ConfirmOldOffOp:
-		isUnlisted := func(n *logv1.Node) bool { return !slices.Contains(op.NodeIds, n.Id) }
+		isUnlisted := func(node *logv1.Node) bool { return !slices.Contains(op.NodeIds, node.Id) }
 		p.must(text.NothingToConfirm, !p.isUnconfirmed())
 		p.must(text.MachineNotListed, slices.ContainsFunc(p.Meta().Recovery.GetOldMachines(), isUnlisted))
 	case *logv1.AcceptVolumesOp:
@@ -42,17 +43,18 @@ func (p *prediction) nodeOp(op proto.Message) {
 	case *logv1.ReadmitOp:
 		p.readmission(op)
 	case *logv1.RemoveNodeOp:
-		if n := p.node(op.Name); n != nil {
-			p.removal(op, n)
-			p.must(text.NodeHasFoundFiles, !op.Lost && p.mayHaveSearchedFile(n))
+		if node := p.node(op.Name); node != nil {
+			p.removal(op, node)
+			p.must(text.NodeHasFoundFiles, !op.Lost && p.mayHaveSearchedFile(node))
 		}
 	case *logv1.SetVoteOp:
-		if n := p.node(op.Name); n != nil {
-			p.vote(op, n)
+		if node := p.node(op.Name); node != nil {
+			p.vote(op, node)
 		}
 	}
 }
 
+// node returns the node with a name, or nil, and has the refusal for an unknown one.
 func (p *prediction) node(name string) *logv1.Node {
 	n := p.NodeByName(name)
 	p.must(text.NodeNotFound, n == nil)
@@ -72,98 +74,135 @@ func hasLease(n *logv1.Node) bool {
 
 func takesVMs(n *logv1.Node) bool { return hasLease(n) && !n.Cordoned && n.Host.Shutdown == nil }
 
-// responds also holds for a host whose lease has lapsed, and for an evicted one.
+// responds reports whether the leader still hears a host. That includes one whose lease has lapsed, and an evicted one.
 func responds(n *logv1.Node) bool {
-	return hasLease(n) || n.GetHost().GetLapsed() || n.GetLost() && n.Host.GetEpoch() != 0 && !n.Host.Suspect
+	isEvicted := n.GetLost() && n.Host.GetEpoch() != 0 && !n.Host.Suspect
+	return hasLease(n) || n.GetHost().GetLapsed() || isEvicted
 }
+
+func (p *prediction) hasMaxServers() bool { return newest.Count(p.Records, isServer) >= maxServers }
 
 func (p *prediction) newNode(op *logv1.AddNodeOp) {
 	key := cmp.Or(p.cmd.Credential.GetKey(), op.Key)
-	p.may(text.KeyInUse, newest.Any(p.Records, func(n *logv1.Node) bool { return n.Key == key }))
-	p.must(text.NodeExists, !op.AnyName && p.NodeByName(op.Name) != nil && p.NodeByName(op.Name).Key != key)
-	p.may(text.TooManyServers, op.Server && newest.Count(p.Records, isServer) >= maxServers)
+	p.may(text.KeyInUse, p.anyNode(func(node *logv1.Node) bool { return node.Key == key }))
+
+	namesake := p.NodeByName(op.Name)
+	isNameTaken := namesake != nil && namesake.Key != key
+	p.must(text.NodeExists, isNameTaken && !op.AnyName)
+	p.may(text.TooManyServers, op.Server && p.hasMaxServers())
 	p.may(text.InvitedAsHost, !op.Host)
 	p.join(op)
 }
 
+// readmission has the refusals for a node of the lost cluster that joins the restored one.
 func (p *prediction) readmission(op *logv1.ReadmitOp) {
 	meta := p.Meta()
 	p.must(text.RejoinMember, op.Generation >= meta.Generation)
-	if n := p.Node(op.NodeId); n != nil {
-		p.must(text.RejoinUnknown, !p.isOld(n) || n.Lost)
-		p.must(text.RejoinAsHost, op.Node.Server && n.Server == 0 && newest.Count(p.Records, isServer) >= maxServers)
+	if node := p.Node(op.NodeId); node != nil {
+		becomesServer := op.Node.Server && node.Server == 0
+		p.must(text.RejoinUnknown, !p.isOld(node) || node.Lost)
+		p.must(text.RejoinAsHost, becomesServer && p.hasMaxServers())
 		p.join(op.Node)
 		return
 	}
 
+	// A node without a record may have joined after the backup, or the restore has dropped it with the old servers.
 	joinedLater := op.NodeId < meta.Restored && op.NodeId > meta.Known[len(meta.Known)-1].Revision
-	wasOnlyServer := !op.Node.Host && slices.ContainsFunc(meta.Recovery.GetOldMachines(), func(n *logv1.Node) bool { return n.Id == op.NodeId })
+	isOldMachine := slices.ContainsFunc(meta.Recovery.GetOldMachines(), func(n *logv1.Node) bool { return n.Id == op.NodeId })
+	wasOnlyServer := !op.Node.Host && isOldMachine
 	p.must(text.RejoinUnknown, !joinedLater && !wasOnlyServer)
 	p.newNode(op.Node)
 }
 
+// join has the refusals that new and returning nodes share.
 func (p *prediction) join(op *logv1.AddNodeOp) {
 	p.must(text.LevelTooLow, op.Level < p.Meta().Settings.Level)
-	p.may(text.NodeAddressInUse, newest.Any(p.Records, func(n *logv1.Node) bool { return n.Address == op.Address }))
-	p.may(text.FloatingOfMachine, newest.Any(p.Records, func(f *logv1.FloatingAddress) bool { return slices.Contains(op.Routes, f.Address+"/32") }))
-	p.may(text.FloatingAdvertised, newest.Any(p.Records, func(f *logv1.FloatingAddress) bool { return strings.Contains(op.Address, f.Address) }))
+	p.may(text.NodeAddressInUse, p.anyNode(func(node *logv1.Node) bool { return node.Address == op.Address }))
+
+	isOfMachine := func(f *logv1.FloatingAddress) bool { return slices.Contains(op.Routes, f.Address+"/32") }
+	isAdvertised := func(f *logv1.FloatingAddress) bool { return strings.Contains(op.Address, f.Address) }
+	p.may(text.FloatingOfMachine, newest.Any(p.Records, isOfMachine))
+	p.may(text.FloatingAdvertised, newest.Any(p.Records, isAdvertised))
 	p.may(text.RouteOverlaps, slices.ContainsFunc(op.Routes, p.overlapsNetwork))
 }
 
-func (p *prediction) removal(op *logv1.RemoveNodeOp, n *logv1.Node) {
-	p.must(text.NodeReplaced, differs(op.NodeId, n.Id))
-	p.must(text.LastServer, isServer(n) && newest.Count(p.Records, isServer) == 1)
-	p.must(text.OnlyVoter, slices.Equal(p.Meta().Voters, []uint64{n.Id}))
-	p.may(text.OnlyVoter, isServer(n) && !newest.Any(p.Records, func(o *logv1.Node) bool { return o != n && isServer(o) && !o.Demoted }))
+func (p *prediction) removal(op *logv1.RemoveNodeOp, node *logv1.Node) {
+	p.must(text.NodeReplaced, differs(op.NodeId, node.Id))
+	p.must(text.LastServer, isServer(node) && newest.Count(p.Records, isServer) == 1)
+
+	couldVote := func(other *logv1.Node) bool { return other != node && isServer(other) && !other.Demoted }
+	p.must(text.OnlyVoter, slices.Equal(p.Meta().Voters, []uint64{node.Id}))
+	p.may(text.OnlyVoter, isServer(node) && !p.anyNode(couldVote))
+
 	if op.Lost {
-		p.must(text.StillResponds, responds(n) && (!op.Evict || op.Off))
+		// Only an eviction removes a host that responds, and such a host is not off.
+		mayRespond := op.Evict && !op.Off
+		p.must(text.StillResponds, responds(node) && !mayRespond)
 		return
 	}
-	p.must(text.NodeHasVMs, newest.Any(p.Records, func(vm *logv1.VM) bool {
-		return vm.Placement.GetNodeId() == n.Id || vm.Migration.GetOther().GetNodeId() == n.Id
-	}))
-	p.must(text.NodeHasVolumes, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool { return v.NodeId == n.Id && v.Owner == "" }))
-	p.must(text.NodeHasCopies, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool {
-		isPlainDisk := v.Owner != "" && v.Replication == nil
-		return copies.On(v, n.Id) != nil && !isPlainDisk
-	}))
-	p.may(text.NodeHasReplica, newest.Any(p.Records, func(v *logv1.ClusterVolume) bool {
-		return v.Replication != nil && (v.NodeId == n.Id || copies.On(v, n.Id) != nil)
-	}))
-	p.ownDisksOn(n)
-	p.must(text.NodeHasSnapshots, newest.Any(p.Records, func(s *logv1.VMSnapshot) bool { return s.NodeId == n.Id && s.DiskMib > 0 }))
+	p.leftOnNode(node)
 }
 
-func (p *prediction) vote(op *logv1.SetVoteOp, n *logv1.Node) {
-	isHost := n.Server == 0
-	p.must(text.VoteOfRemoved, n.Lost || !isHost && !isServer(n))
-	if op.Vote {
-		p.must(text.PromoteSilent, isHost && !hasLease(n))
-		p.may(text.PromoteSilent, n.Server != voter && n.Absence != nil)
-		p.must(text.PromoteHostOnly, isHost && n.Host.GetFacts().GetHostOnly())
-		p.must(text.PromoteBeyondLimit, isHost && newest.Count(p.Records, isServer) >= maxServers)
-		return
+// leftOnNode has the refusals for the removal of a node that still has VMs or data.
+func (p *prediction) leftOnNode(node *logv1.Node) {
+	isPlacedThere := func(vm *logv1.VM) bool {
+		return vm.Placement.GetNodeId() == node.Id || vm.Migration.GetOther().GetNodeId() == node.Id
 	}
-	votes := func(o *logv1.Node) bool { return o != n && o.Server == voter && !o.Demoted }
-	others := newest.Count(p.Records, votes)
-	absent := newest.Count(p.Records, func(o *logv1.Node) bool { return votes(o) && o.Absence != nil })
-	p.must(text.DemoteHost, isHost)
-	p.must(text.OnlyVoter, !n.Demoted && others == 0)
-	p.must(text.DemoteLosesQuorum, !n.Demoted && n.Server == voter && 2*absent >= others)
+	p.must(text.NodeHasVMs, p.anyVM(isPlacedThere))
+
+	isNamedVolumeThere := func(volume *logv1.ClusterVolume) bool { return volume.NodeId == node.Id && volume.Owner == "" }
+	p.must(text.NodeHasVolumes, p.anyVolume(isNamedVolumeThere))
+
+	hasCopyThere := func(volume *logv1.ClusterVolume) bool {
+		isPlainDisk := volume.Owner != "" && volume.Replication == nil
+		return copies.On(volume, node.Id) != nil && !isPlainDisk
+	}
+	p.must(text.NodeHasCopies, p.anyVolume(hasCopyThere))
+
+	isReplicatedThere := func(volume *logv1.ClusterVolume) bool { return volume.Replication != nil && hasFileOn(volume, node) }
+	p.may(text.NodeHasReplica, p.anyVolume(isReplicatedThere))
+	p.ownDisksOn(node)
+
+	isSnapshotThere := func(s *logv1.VMSnapshot) bool { return s.NodeId == node.Id && s.DiskMib > 0 }
+	p.must(text.NodeHasSnapshots, newest.Any(p.Records, isSnapshotThere))
 }
 
 // ownDisksOn has the refusals for the removal of a host with a disk that a VM may need again.
-func (p *prediction) ownDisksOn(n *logv1.Node) {
-	for _, v := range newest.Select(p.Records, func(v *logv1.ClusterVolume) bool { return v.NodeId == n.Id && v.Owner != "" }) {
-		p.must(text.NodeHasVolumes, v.Replication != nil)
+func (p *prediction) ownDisksOn(node *logv1.Node) {
+	disks := newest.Select(p.Records, func(volume *logv1.ClusterVolume) bool { return volume.NodeId == node.Id && volume.Owner != "" })
+	for _, disk := range disks {
+		p.must(text.NodeHasVolumes, disk.Replication != nil)
 
-		vm := newest.Find(p.Records, func(vm *logv1.VM) bool { return vm.Uid == v.Owner })
-		isObsolete := v.Deleting || v.Replaced || isLost(v)
-		if isObsolete || allowsNewDisks(vm) {
+		owner := newest.Find(p.Records, func(vm *logv1.VM) bool { return vm.Uid == disk.Owner })
+		isObsolete := disk.Deleting || disk.Replaced || isLost(disk)
+		if isObsolete || allowsNewDisks(owner) {
 			continue
 		}
 
-		p.must(text.NodeHasDisks, newest.Holds(vm, v))
-		p.must(text.NodeHasDroppedDisk, !newest.Holds(vm, v))
+		p.must(text.NodeHasDisks, newest.Holds(owner, disk))
+		p.must(text.NodeHasDroppedDisk, !newest.Holds(owner, disk))
 	}
+}
+
+func (p *prediction) vote(op *logv1.SetVoteOp, node *logv1.Node) {
+	isOnlyHost := node.Server == 0
+	isLeaving := node.Server == logv1.ServerState_SERVER_STATE_LEAVING
+	p.must(text.VoteOfRemoved, node.Lost || isLeaving)
+
+	if op.Vote {
+		p.must(text.PromoteSilent, isOnlyHost && !hasLease(node))
+		p.may(text.PromoteSilent, node.Server != voter && node.Absence != nil)
+		p.must(text.PromoteHostOnly, isOnlyHost && node.Host.GetFacts().GetHostOnly())
+		p.must(text.PromoteBeyondLimit, isOnlyHost && p.hasMaxServers())
+		return
+	}
+
+	keepsVote := func(other *logv1.Node) bool { return other != node && other.Server == voter && !other.Demoted }
+	others := newest.Count(p.Records, keepsVote)
+	absent := newest.Count(p.Records, func(other *logv1.Node) bool { return keepsVote(other) && other.Absence != nil })
+	othersHaveQuorum := 2*absent < others
+
+	p.must(text.DemoteHost, isOnlyHost)
+	p.must(text.OnlyVoter, !node.Demoted && others == 0)
+	p.must(text.DemoteLosesQuorum, !node.Demoted && node.Server == voter && !othersHaveQuorum)
 }

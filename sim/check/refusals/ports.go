@@ -27,10 +27,10 @@ func portsOf(r *logv1.PortRange) ports {
 }
 
 func portsIn(spec *blixardv1.VMSpec) (list []ports) {
-	for _, w := range spec.NetworkInterfaces() {
-		for _, f := range w.Ports {
-			r := portsOf(&logv1.PortRange{Port: f.HostPort, Count: f.Count, Protocol: f.Protocol})
-			r.address = f.Address
+	for _, nic := range spec.NetworkInterfaces() {
+		for _, forward := range nic.Ports {
+			r := portsOf(&logv1.PortRange{Port: forward.HostPort, Count: forward.Count, Protocol: forward.Protocol})
+			r.address = forward.Address
 			list = append(list, r)
 		}
 	}
@@ -48,16 +48,27 @@ func (r ports) has(port uint32) bool { return r.first <= port && port < r.end }
 
 // overlaps reports whether a packet can match both ranges.
 func (r ports) overlaps(o ports) bool {
+	return r.sharesAddress(o) && r.isUDP == o.isUDP && (r.has(o.first) || o.has(r.first))
+}
+
+func (r ports) sharesAddress(o ports) bool {
+	if r.address == "" || o.address == "" {
+		return true
+	}
+
 	a, _ := netip.ParseAddr(r.address)
 	b, _ := netip.ParseAddr(o.address)
-	sharesAddress := r.address == "" || o.address == "" || a == b || a.Is4() == b.Is4() && (a.IsUnspecified() || b.IsUnspecified())
-	return sharesAddress && r.isUDP == o.isUDP && (r.has(o.first) || o.has(r.first))
+	hasWildcard := a.IsUnspecified() || b.IsUnspecified()
+	return a == b || (hasWildcard && a.Is4() == b.Is4())
 }
 
 // hasPublisher reports whether a VM publishes matching ports. A VM that is stopped or being deleted publishes none.
 func (p *prediction) hasPublisher(matches func(*logv1.VM, ports) bool) bool {
-	return newest.Any(p.Records, func(vm *logv1.VM) bool {
-		return !vm.Deallocated && !vm.Deleting && slices.ContainsFunc(portsIn(vm.Spec), func(r ports) bool { return matches(vm, r) })
+	return p.anyVM(func(vm *logv1.VM) bool {
+		if vm.Deallocated || vm.Deleting {
+			return false
+		}
+		return slices.ContainsFunc(portsIn(vm.Spec), func(r ports) bool { return matches(vm, r) })
 	})
 }
 
@@ -67,22 +78,30 @@ func (p *prediction) isPublished(r *logv1.PortRange) bool {
 
 // portRights has the refusals for the ports and services that only an admin may use. A VM keeps those that it has.
 func (p *prediction) portRights(vm *logv1.VM, spec *blixardv1.VMSpec) {
-	rule := p.may
-	lowest := p.Meta().Settings.GetUnprivilegedPortStart()
-	if p.isRestricted() {
-		rule = p.must
-	} else if p.cmd.Credential == nil {
+	if p.cmd.Credential == nil { // the caller has all rights
 		return
 	}
-	had := portsIn(vm.Spec)
-	rule(text.PortIsPrivileged, slices.ContainsFunc(portsIn(spec), func(r ports) bool { return r.first < lowest && !slices.Contains(had, r) }))
+	rule := p.may
+	if p.isRestricted() {
+		rule = p.must
+	}
+
+	lowest := p.Meta().Settings.GetUnprivilegedPortStart()
+	isPrivileged := func(r ports) bool { return r.first < lowest }
+	oldPorts := portsIn(vm.Spec)
+	isNewAndPrivileged := func(r ports) bool { return isPrivileged(r) && !slices.Contains(oldPorts, r) }
+	rule(text.PortIsPrivileged, slices.ContainsFunc(portsIn(spec), isNewAndPrivileged))
 	rule(text.TooManyPorts, countPorts(spec) > max(maxPorts, countPorts(vm.Spec)))
-	joins := differs(spec.GetService(), vm.Spec.GetService())
-	p.may(text.ServiceIsPrivileged, joins)
-	rule(text.ServiceIsPrivileged, joins && newest.Any(p.Records, func(o *logv1.VM) bool {
-		isPrivileged := len(o.Spec.AttachedShares()) > 0 || slices.ContainsFunc(portsIn(o.Spec), func(r ports) bool { return r.first < lowest })
-		return o.Spec.Service == spec.Service && !o.Deleting && isPrivileged
-	}))
+
+	joinsService := differs(spec.GetService(), vm.Spec.GetService())
+	isPrivilegedReplica := func(other *logv1.VM) bool {
+		if other.Spec.Service != spec.Service || other.Deleting {
+			return false
+		}
+		return len(other.Spec.AttachedShares()) > 0 || slices.ContainsFunc(portsIn(other.Spec), isPrivileged)
+	}
+	p.may(text.ServiceIsPrivileged, joinsService)
+	rule(text.ServiceIsPrivileged, joinsService && p.anyVM(isPrivilegedReplica))
 }
 
 // port has the refusals for one range of a spec. A range that the VM has already must be checked again only for a start.
@@ -91,26 +110,52 @@ func (p *prediction) port(vm *logv1.VM, spec *blixardv1.VMSpec, wanted ports) {
 	if p.isStart || !slices.Contains(portsIn(vm.Spec), wanted) {
 		rule = p.must
 	}
-	isTaken := !vm.Deallocated && p.hasPublisher(func(o *logv1.VM, r ports) bool {
-		return o.Uid != vm.Uid && (spec.Service == "" || spec.Service != o.Spec.Service) && r.overlaps(wanted)
-	})
+
+	collides := func(other *logv1.VM, published ports) bool {
+		isSameService := spec.Service != "" && spec.Service == other.Spec.Service
+		return other.Uid != vm.Uid && !isSameService && published.overlaps(wanted)
+	}
+	isTaken := !vm.Deallocated && p.hasPublisher(collides)
+	surelyPublishes := p.isStart || !p.VM(vm.Name).GetDeallocated() // an update seldom starts a VM that has finished
 	p.may(text.PortIsPublished, isTaken)
-	rule(text.PortIsPublished, isTaken && (p.isStart || !p.VM(vm.Name).GetDeallocated())) // an update seldom starts a VM that has finished
-	rule(text.PortIsAllowed, newest.Any(p.Records, func(n *logv1.ClusterNetwork) bool {
-		return slices.ContainsFunc(n.Spec.HostPorts, func(r *logv1.PortRange) bool { return portsOf(r).overlaps(wanted) })
-	}))
+	rule(text.PortIsPublished, isTaken && surelyPublishes)
+
+	rule(text.PortIsAllowed, p.isHostPortOfNetwork(wanted))
 	rule(text.PortAddressUnknown, !p.isAddressOfHosts(wanted.address))
-	rule(text.PortOfNode, newest.Any(p.Records, func(n *logv1.Node) bool {
-		api, _ := strconv.Atoi(n.Address[strings.LastIndexByte(n.Address, ':')+1:])
-		return !n.Lost && (wanted.has(uint32(api)) || wanted.has(n.Host.GetNetwork().GetPort()))
-	}))
+	rule(text.PortOfNode, p.anyNode(wanted.hasPortOf))
+}
+
+// isHostPortOfNetwork reports whether a network lets its VMs reach one of some ports on their hosts.
+func (p *prediction) isHostPortOfNetwork(wanted ports) bool {
+	return newest.Any(p.Records, func(n *logv1.ClusterNetwork) bool {
+		return slices.ContainsFunc(n.Spec.HostPorts, func(r *logv1.PortRange) bool { return portsOf(r).overlaps(wanted) })
+	})
+}
+
+// hasPortOf reports whether a range has the port of a member's API or tunnel.
+func (r ports) hasPortOf(n *logv1.Node) bool {
+	if n.Lost {
+		return false
+	}
+	apiPort, _ := strconv.Atoi(n.Address[strings.LastIndexByte(n.Address, ':')+1:])
+	return r.has(uint32(apiPort)) || r.has(n.Host.GetNetwork().GetPort())
 }
 
 // isAddressOfHosts reports whether a host would offer the ports that are limited to an address.
 func (p *prediction) isAddressOfHosts(address string) bool {
-	a, err := netip.ParseAddr(address)
-	return err != nil || a.IsUnspecified() || a.IsLoopback() || newest.Named[*logv1.FloatingAddress](p.Records, address).GetVerified() ||
-		newest.Any(p.Records, func(n *logv1.Node) bool {
-			return slices.ContainsFunc(n.Host.GetNetwork().GetAddresses(), func(own string) bool { return strings.HasPrefix(own, address+"/") })
-		})
+	parsed, err := netip.ParseAddr(address)
+	if err != nil { // the ports are not limited, or validation refuses the address
+		return true
+	}
+	if parsed.IsUnspecified() || parsed.IsLoopback() {
+		return true
+	}
+	if p.floatingAddress(address).GetVerified() {
+		return true
+	}
+
+	hasAddress := func(prefix string) bool { return strings.HasPrefix(prefix, address+"/") }
+	return p.anyNode(func(node *logv1.Node) bool {
+		return slices.ContainsFunc(node.Host.GetNetwork().GetAddresses(), hasAddress)
+	})
 }

@@ -6,13 +6,16 @@
 //	may(reason, condition)    the request has this reason only if the condition holds
 //
 // A request without a possible refusal must be accepted. If several apply, the cluster may return any of them.
-// A refusal by the scheduler is required for missing vCPUs, memory, disk space and labels. The checkers of placements judge the other obstacles.
-// The checker "access" predicts the refusals for roles. Errors that depend only on the request are left to unit tests.
+// A call whose condition is false also matters: it lists the reason, and an INVALID error passes only if its reason is
+// possible or not listed at all. Errors that depend only on the request are left to unit tests in that way.
+//
+// A refusal by the scheduler is required for missing vCPUs, memory, disk space and labels. The checkers of placements
+// judge the other obstacles. The checker "access" predicts the refusals for roles.
 package refusals
 
 import (
-	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
@@ -35,6 +38,10 @@ type prediction struct {
 	possible map[string]bool // by reason; false if the operation has this refusal, and its condition does not hold
 }
 
+// rule is must or may.
+type rule func(*text.Template, bool)
+
+// must requires a refusal if its condition holds.
 func (p *prediction) must(t *text.Template, holds bool) {
 	p.may(t, holds)
 	if holds {
@@ -42,6 +49,7 @@ func (p *prediction) must(t *text.Template, holds bool) {
 	}
 }
 
+// may permits a refusal if its condition holds.
 func (p *prediction) may(t *text.Template, holds bool) {
 	p.possible[t.Name] = p.possible[t.Name] || holds
 }
@@ -49,8 +57,27 @@ func (p *prediction) may(t *text.Template, holds bool) {
 // Check compares the answer to a command with the prediction. err is nil if the command was accepted.
 // Check returns the broken promise and an explanation, or two empty strings.
 func Check(before newest.Records, cmd *logv1.Command, err *logv1.Error) (promise, why string) {
+	p := predict(before, cmd)
+	if err == nil {
+		if len(p.required) > 0 {
+			return Refused, fmt.Sprintf("is accepted, want %v", p.required)
+		}
+		return "", ""
+	}
+
+	isPossible, isListed := p.possible[err.Reason]
+	isValidation := !isListed && err.Code == logv1.ErrorCode_ERROR_CODE_INVALID
+	if isPossible || isValidation {
+		return "", ""
+	}
+	return Accepted, fmt.Sprintf("is refused with %s %q, want %v", err.Reason, err.Args, p.required)
+}
+
+func predict(before newest.Records, cmd *logv1.Command) *prediction {
 	p := &prediction{Records: before, cmd: cmd, possible: map[string]bool{}}
 	p.anyOp()
+
+	// Each of these ignores the operations of the others.
 	op := newest.OpOf(cmd)
 	p.vmOp(op)
 	p.snapshotOp(op)
@@ -59,47 +86,50 @@ func Check(before newest.Records, cmd *logv1.Command, err *logv1.Error) (promise
 	p.nodeOp(op)
 	p.networkOp(op)
 	p.clusterOp(op)
-	isPossible, isListed := p.possible[err.GetReason()]
-	switch {
-	case err == nil && len(p.required) > 0:
-		return Refused, fmt.Sprintf("is accepted, want %v", p.required)
-	case err == nil, isPossible, !isListed && err.Code == logv1.ErrorCode_ERROR_CODE_INVALID:
-		return "", ""
-	}
-	return Accepted, fmt.Sprintf("is refused with %s %q, want %v", err.Reason, err.Args, p.required)
+	return p
 }
 
 // anyOp has the refusals that all operations share.
 func (p *prediction) anyOp() {
-	c := p.cmd
-	revision, _ := record.RequestRevision(c.RequestId)
+	cmd := p.cmd
+	revision, _ := record.RequestRevision(cmd.RequestId)
 	p.must(text.RequestIDFromFuture, revision > p.Meta().Applied)
-	// Simulated users name only existing fields. After a rename, their updates would otherwise stop unnoticed.
-	p.may(text.MaskUnknown, false)
 	p.must(text.RequestIDExpired, revision < p.Meta().Restored)
 	p.may(text.RequestIDExpired, true) // the client checks the age of its id
-	for _, t := range []*text.Template{text.CallerUnknown, text.TokenInvalid, text.RoleTooLow, text.NodesOnly, text.AccessUnreviewed} {
-		p.may(t, c.Credential != nil)
+
+	// Simulated users name only existing fields. After a rename, their updates would otherwise stop unnoticed.
+	p.may(text.MaskUnknown, false)
+
+	for _, denial := range []*text.Template{text.CallerUnknown, text.TokenInvalid, text.RoleTooLow, text.NodesOnly, text.AccessUnreviewed} {
+		p.may(denial, cmd.Credential != nil)
 	}
-	p.must(text.SessionEnded, p.hasEnded(c.Session) || p.hasEnded(c.IfSession))
-	if kind, name := record.SubjectOf(c); kind == logv1.Kind_KIND_VM {
-		vm := p.VM(name)
-		p.must(text.VMNotFound, vm == nil && c.GetTagOnly() == nil)
-		p.must(text.UIDDiffers, vm != nil && differs(c.IfUid, vm.Uid))
-		p.must(text.RevisionDiffers, c.IfRevision != 0 && c.IfRevision < vm.GetChangeRevision())
-	} else {
-		p.may(text.UIDDiffers, c.IfUid != "")
-		p.may(text.RevisionDiffers, c.IfRevision != 0)
+	p.must(text.SessionEnded, p.hasEnded(cmd.Session) || p.hasEnded(cmd.IfSession))
+
+	// Conditions are predicted exactly only for VMs.
+	kind, name := record.SubjectOf(cmd)
+	if kind != logv1.Kind_KIND_VM {
+		p.may(text.UIDDiffers, cmd.IfUid != "")
+		p.may(text.RevisionDiffers, cmd.IfRevision != 0)
+		return
 	}
+
+	vm := p.VM(name)
+	p.must(text.VMNotFound, vm == nil && cmd.GetTagOnly() == nil)
+	p.must(text.UIDDiffers, vm != nil && differs(cmd.IfUid, vm.Uid))
+	p.must(text.RevisionDiffers, cmd.IfRevision != 0 && cmd.IfRevision < vm.GetChangeRevision())
 }
 
 // isRestricted reports whether the caller is certainly not an admin.
 func (p *prediction) isRestricted() bool {
-	c := p.cmd.Credential
-	if c.GetToken() != "" {
-		return newest.Any(p.Records, func(t *logv1.Token) bool { return t.Hash == c.Token && t.Role != logv1.Role_ROLE_ADMIN })
+	const admin = logv1.Role_ROLE_ADMIN
+	credential := p.cmd.Credential
+	switch {
+	case credential.GetToken() != "":
+		return p.anyToken(func(t *logv1.Token) bool { return t.Hash == credential.Token && t.Role != admin })
+	case credential.GetKey() != "":
+		return newest.Any(p.Records, func(u *logv1.User) bool { return u.Key == credential.Key && u.Role != admin })
 	}
-	return c.GetKey() != "" && newest.Any(p.Records, func(u *logv1.User) bool { return u.Key == c.Key && u.Role != logv1.Role_ROLE_ADMIN })
+	return false
 }
 
 func (p *prediction) hasEnded(session uint64) bool {
@@ -108,5 +138,31 @@ func (p *prediction) hasEnded(session uint64) bool {
 
 // differs reports whether a request names a value, and the record has another one.
 func differs[T comparable](requested, recorded T) bool {
-	return cmp.Or(requested, recorded) != recorded
+	var unset T
+	return requested != unset && requested != recorded
 }
+
+func (p *prediction) anyVM(matches func(*logv1.VM) bool) bool { return newest.Any(p.Records, matches) }
+func (p *prediction) anyNode(matches func(*logv1.Node) bool) bool {
+	return newest.Any(p.Records, matches)
+}
+func (p *prediction) anyToken(matches func(*logv1.Token) bool) bool {
+	return newest.Any(p.Records, matches)
+}
+
+func (p *prediction) anyVolume(matches func(*logv1.ClusterVolume) bool) bool {
+	return newest.Any(p.Records, matches)
+}
+
+// anyHolder reports whether a matching VM holds a volume.
+func (p *prediction) anyHolder(volume *logv1.ClusterVolume, matches func(*logv1.VM) bool) bool {
+	return p.anyVM(func(vm *logv1.VM) bool { return newest.Holds(vm, volume) && matches(vm) })
+}
+
+// anyEarlier reports whether the history of a VM has a matching generation.
+func (p *prediction) anyEarlier(vm *logv1.VM, matches func(*logv1.Generation) bool) bool {
+	return slices.ContainsFunc(p.History(vm.Name), matches)
+}
+
+// all matches each value.
+func all[T any](T) bool { return true }

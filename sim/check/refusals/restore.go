@@ -6,7 +6,6 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/sim/world/newest"
 )
 
 func (p *prediction) isUnconfirmed() bool {
@@ -34,14 +33,14 @@ func (p *prediction) acceptance(op *logv1.AcceptVolumesOp) {
 // mayHaveSearchedFile reports whether a search has a file on a node, or waits for its report.
 func (p *prediction) mayHaveSearchedFile(n *logv1.Node) bool {
 	isThere := func(file *logv1.FoundCopy) bool { return file.NodeId == n.Id }
-	return newest.Any(p.Records, func(v *logv1.ClusterVolume) bool {
+	return p.anyVolume(func(v *logv1.ClusterVolume) bool {
 		return v.Search != nil && (n.Host.GetUnsearched() || slices.ContainsFunc(v.Search.Found, isThere))
 	})
 }
 
 // needsSearchedVolume reports whether a spec names a searched volume, or its VM owns one.
 func (p *prediction) needsSearchedVolume(vm *logv1.VM, spec *blixardv1.VMSpec) bool {
-	return newest.Any(p.Records, func(v *logv1.ClusterVolume) bool {
+	return p.anyVolume(func(v *logv1.ClusterVolume) bool {
 		isMounted := slices.ContainsFunc(spec.GetVolumes(), func(m *blixardv1.VolumeMount) bool { return m.Volume == v.Name })
 		return v.Search != nil && (isMounted || v.Owner == vm.Uid)
 	})

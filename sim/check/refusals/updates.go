@@ -11,57 +11,181 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
+// changedVM returns the VM whose spec a request changes, or nil, and has the refusals that all such requests share.
+func (p *prediction) changedVM(name string) *logv1.VM {
+	vm := p.VM(name)
+	p.must(text.VMRestoring, vm.GetRestore() != nil)
+	p.must(text.VMDeleting, vm.GetDeleting())
+	p.must(text.BusyMoving, isMoving(vm))
+	return vm
+}
+
+func (p *prediction) update(op *logv1.UpdateVMOp) {
+	vm := p.changedVM(op.Name)
+	if vm == nil {
+		return
+	}
+
+	spec := op.Spec
+	if op.Merge {
+		merged, replaces, err := vmspec.Merge(vm.WrittenSpec, spec, op.Fields)
+		if err != nil { // the request is invalid
+			return
+		}
+		spec = merged
+		p.must(text.RevisionMissing, replaces && p.cmd.IfRevision == 0)
+	}
+
+	p.must(text.VMRecreated, differs(op.Uid, vm.Uid))
+	p.must(text.VMSpecChanged, differs(op.SpecGeneration, vm.SpecGeneration))
+	p.lease(spec)
+	p.resolvedSpec(spec, vm)
+	p.replacedSpec(vm, spec)
+}
+
+func (p *prediction) rollback(op *logv1.RollbackVMOp) {
+	history := p.History(op.Name)
+	i := len(history) - 1
+	if op.SpecGeneration != 0 {
+		i = slices.IndexFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration == op.SpecGeneration })
+	}
+	p.must(text.NoEarlierSpec, len(history) == 0)
+	p.must(text.GenerationNotFound, len(history) > 0 && i < 0)
+
+	vm := p.changedVM(op.Name)
+	if i >= 0 {
+		p.lease(history[i].Spec)
+		p.replacedSpec(vm, history[i].Spec)
+	}
+}
+
+func (p *prediction) build(op *logv1.BuildVMOp) {
+	vm := p.changedVM(op.Name)
+	spec := vm.GetSpec()
+	p.must(text.NotBuiltByNix, spec.GetNixos() == nil && spec.GetFlake() == nil)
+	p.must(text.ClosureNotRebuilt, op.Refresh && spec.GetFlake().GetClosure() != nil)
+	if vm != nil && op.Refresh {
+		p.replacedSpec(vm, spec)
+	}
+}
+
+// replacedSpec has the refusals for the next spec of a VM.
+func (p *prediction) replacedSpec(vm *logv1.VM, spec *blixardv1.VMSpec) {
+	// A spec that equals the present one passes most checks, so they are required only for a spec that certainly differs.
+	changesCopies := spec.GetCopies() > 1 && spec.Copies != vm.Spec.Copies
+	changesCPUShares := spec.GetCpuShares() != vm.Spec.CpuShares
+	rule := p.may
+	if changesCopies || changesCPUShares {
+		rule = p.must
+	}
+
+	p.resources(vm, spec, rule)
+	p.takenAway(vm, spec)
+	p.earlierDisks(vm, spec)
+	rule(text.CopiesNeedHosts, spec.GetCopies() > vm.Spec.Copies && p.lacksHosts(spec.Copies))
+	p.specDuringMove(vm, spec, rule)
+	p.specOnHost(vm, spec)
+
+	hasUnusableDisk := p.anyVolume(func(volume *logv1.ClusterVolume) bool {
+		return volume.Owner == vm.Uid && (isLost(volume) || volume.TakeOver != "")
+	})
+	hasDeletedDisk := p.anyVolume(func(volume *logv1.ClusterVolume) bool { return volume.Owner == vm.Uid && volume.Deleting })
+	p.may(text.CopiesNeedDisks, hasUnusableDisk)
+	p.may(text.VolumeDeleting, hasDeletedDisk)
+	p.may(text.NotEnoughDisk, vm.Placement != nil || len(vm.Volumes) > 0)
+
+	if vm.Run && vm.Deallocated { // another restart policy starts a VM that has finished
+		p.may(text.StartDoesNotFit, vm.Placement != nil)
+		p.resources(allocated(vm), spec, p.may)
+	}
+	if vm.WrittenSpec.GetImage() != nil { // the VM keeps the volumes of its images
+		mounts := slices.Concat(spec.GetVolumes(), vm.Spec.Volumes)
+		for _, earlier := range p.History(vm.Name) {
+			mounts = append(mounts, earlier.Spec.Volumes...)
+		}
+		p.mounts(allocated(vm), &blixardv1.VMSpec{Volumes: mounts}, p.may)
+	}
+}
+
+// specDuringMove has the refusals for a spec that would tie a VM to a host while it moves or leaves.
+func (p *prediction) specDuringMove(vm *logv1.VM, spec *blixardv1.VMSpec, rule rule) {
+	hasSecondHost := vm.Migration.GetOther() != nil
+	mayHaveVolumes := len(vm.Volumes) > 0 || spec.GetCopies() > 1 || spec.GetImage() != nil
+	rule(text.VolumesWhileMoving, hasSecondHost && vm.Placement != nil && len(spec.GetVolumes()) > 0)
+	p.may(text.VolumesWhileMoving, hasSecondHost && mayHaveVolumes)
+
+	isLeaving := vm.Placement.GetLeaving()
+	rule(text.WaitWhileLeaving, isLeaving && spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT)
+	p.may(text.WaitWhileLeaving, isLeaving && p.mayWaitForHost(vm, spec))
+}
+
+// mayWaitForHost reports whether the next spec of a VM may keep it on its host.
+func (p *prediction) mayWaitForHost(vm *logv1.VM, spec *blixardv1.VMSpec) bool {
+	if spec.GetOnHostLoss() != blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE || len(vmspec.DataPaths(spec, nil)) > 0 {
+		return true
+	}
+
+	// The unnamed volumes of an image keep a VM on its host in spite of replace (docs/images.md).
+	image := spec.GetImage()
+	if image == nil {
+		return false
+	}
+	declaresVolumes := func(a *logv1.ArtifactRecord) bool {
+		return len(a.Container.GetVolumes()) > 0 && hasName(a, image.Reference)
+	}
+	return len(vm.Spec.Volumes) > 0 || len(image.Volumes) > 0 || newest.Any(p.Records, declaresVolumes)
+}
+
+// specOnHost has the refusals for a spec that can't run where its VM is placed.
+func (p *prediction) specOnHost(vm *logv1.VM, spec *blixardv1.VMSpec) {
+	if host := p.Node(vm.Placement.GetNodeId()); host != nil {
+		grows := !vm.Deallocated && spec.GetFlake() == nil && spec.MemoryMiB() > vm.Spec.MemoryMiB()
+		p.must(text.UpdateDoesNotFit, grows && p.cannotFit(host, spec, vm.Placement))
+		p.may(text.UpdateDoesNotFit, !p.surelyFits(host, spec, vm.Placement))
+	}
+
+	isPlaced := vm.Placement != nil
+	p.may(text.NetworkBeforeConfirmation, isPlaced && p.isUnconfirmed() && len(spec.NetworkInterfaces()) > 0)
+	p.may(text.VolumeStillSearched, isPlaced && p.needsSearchedVolume(vm, spec))
+}
+
 // takenAway has the refusal for a spec that lacks a disk or a secret of a running VM. The checker of updates requires it.
 func (p *prediction) takenAway(vm *logv1.VM, spec *blixardv1.VMSpec) {
-	restarts := p.cmd.GetUpdateVm().GetRestart() || p.cmd.GetRollbackVm().GetRestart() || spec.GetOnUpdate() == blixardv1.OnUpdate_ON_UPDATE_RESTART
-	takesFromGuest := slices.ContainsFunc(p.History(vm.Name), func(g *logv1.Generation) bool {
+	asksForRestart := p.cmd.GetUpdateVm().GetRestart() || p.cmd.GetRollbackVm().GetRestart()
+	restarts := asksForRestart || spec.GetOnUpdate() == blixardv1.OnUpdate_ON_UPDATE_RESTART
+	if restarts || !newest.IsStarted(vm) {
+		p.may(text.ChangeNeedsRestart, false)
+		return
+	}
+
+	takesFromGuest := p.anyEarlier(vm, func(g *logv1.Generation) bool {
 		return g.SpecGeneration == vm.Status.GetSpecGeneration() && newest.TakesAway(g.Spec, spec)
 	})
-	p.may(text.ChangeNeedsRestart, newest.IsStarted(vm) && !restarts && (takesFromGuest || newest.TakesAway(vm.Spec, spec)))
+	p.may(text.ChangeNeedsRestart, takesFromGuest || newest.TakesAway(vm.Spec, spec))
 }
 
 // earlierDisks has the refusals for the own disks in the next spec of a VM.
 func (p *prediction) earlierDisks(vm *logv1.VM, spec *blixardv1.VMSpec) {
-	p.must(text.ImageWouldBeHidden, spec.GetFlake() != nil && newest.Any(p.Records, func(v *logv1.ClusterVolume) bool {
+	wouldBeHidden := func(v *logv1.ClusterVolume) bool {
 		isInUse := v.Owner == vm.Uid && !v.Deleting && !v.Replaced
 		return isInUse && v.Status.GetMade() && vmspec.MayKeepInDirectory(spec, v.Disk)
-	}))
+	}
+	p.must(text.ImageWouldBeHidden, spec.GetFlake() != nil && p.anyVolume(wouldBeHidden))
 
-	hasLeftShares := slices.ContainsFunc(p.History(vm.Name), func(g *logv1.Generation) bool {
+	isRollback := p.cmd.GetRollbackVm() != nil
+	hasLeftShares := p.anyEarlier(vm, func(g *logv1.Generation) bool {
 		return g.ShareNodeId != 0 && g.ShareNodeId != vm.Placement.GetNodeId()
 	})
-	p.may(text.RollbackWithoutShare, hasLeftShares && p.cmd.GetRollbackVm() != nil)
+	p.may(text.RollbackWithoutShare, isRollback && hasLeftShares)
 
 	for _, disk := range bootspec.OwnDisks(spec) {
 		if bootspec.HasOwnDisk(vm.Spec, disk.Name) {
 			continue
 		}
 
-		v := p.Volume(vmspec.OwnVolumeName(vm, disk.Name))
-		p.may(text.RollbackWithoutDisk, v == nil && p.cmd.GetRollbackVm() != nil)
-		p.may(text.EarlierDiskLost, isLost(v) || v.GetSearch() != nil)
-		p.may(text.EarlierDiskElsewhere, v.GetNodeId() != 0 && v.NodeId != vm.Placement.GetNodeId())
+		volume := p.Volume(vmspec.OwnVolumeName(vm, disk.Name))
+		p.may(text.RollbackWithoutDisk, isRollback && volume == nil)
+		p.may(text.EarlierDiskLost, isLost(volume) || volume.GetSearch() != nil)
+		p.may(text.EarlierDiskElsewhere, volume.GetNodeId() != 0 && volume.NodeId != vm.Placement.GetNodeId())
 	}
-}
-
-// setCopies has the refusals for the number of copies of a volume, which also applies to the other volumes of its writer.
-func (p *prediction) setCopies(op *logv1.SetCopiesOp) {
-	v := p.changedVolume(op.Name)
-	had := max(v.GetSpec().GetCopies(), 1)
-	count := max(op.Copies, 1)
-	hasWriter := func(matches func(*logv1.VM) bool) bool {
-		writes := func(h *logv1.VolumeHold) bool { return h.Uid == v.GetUid() && !h.ReadOnly }
-		return newest.Any(p.Records, func(vm *logv1.VM) bool { return slices.ContainsFunc(vm.Volumes, writes) && matches(vm) })
-	}
-	hasIdleLayer := func(vm *logv1.VM) bool {
-		return slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return p.Volume(h.Volume).GetIdle() })
-	}
-
-	p.must(text.VolumeMoving, isArriving(v) && count != had)
-	p.may(text.VolumeMoving, hasWriter(hasOpenMove))
-	p.must(text.CopiesNeedHosts, count > had && p.lacksHosts(count))
-	p.may(text.CopiesBelowSpec, count < had && hasWriter(func(vm *logv1.VM) bool { return vm.Spec.Copies > count }))
-	p.may(text.NotEnoughDisk, count > 1 && hasWriter(hasIdleLayer)) // an idle writable layer reserves space again
-	p.may(text.CopiesUnsupported, count > 1 && p.isHeld(v))
-	p.must(text.CopiesUnsupported, count > had && hasWriter(func(vm *logv1.VM) bool { return !vm.Deallocated && lacksCopies(vm.Spec) }))
 }

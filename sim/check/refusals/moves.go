@@ -1,0 +1,162 @@
+package refusals
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/check/fit"
+	"github.com/blixard/blixard/sim/world/newest"
+)
+
+// isMoving reports whether a VM is in a live move that has not switched yet.
+func isMoving(vm *logv1.VM) bool {
+	switch vm.GetMigration().GetState() {
+	case logv1.MigrationState_MIGRATION_STATE_PREPARING,
+		logv1.MigrationState_MIGRATION_STATE_SENDING,
+		logv1.MigrationState_MIGRATION_STATE_HANDED_OVER:
+		return true
+	}
+	return false
+}
+
+// hasOpenMove reports whether any move of a VM has not ended.
+func hasOpenMove(vm *logv1.VM) bool {
+	state := vm.GetMigration().GetState()
+	hasEnded := state == logv1.MigrationState_MIGRATION_STATE_DONE || state == logv1.MigrationState_MIGRATION_STATE_FAILED
+	return state != 0 && !hasEnded
+}
+
+func (p *prediction) cancelMove(op *logv1.CancelMigrationOp) {
+	vm := p.VM(op.Name)
+	move := vm.GetMigration()
+	isLeaving := move.GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING
+	isHandedOverLive := move.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && !move.Offline
+
+	p.must(text.MoveEnded, differs(op.Id, move.GetId()))
+	p.must(text.MoveTooLateOffline, isLeaving)
+	p.must(text.NotMoving, !isMoving(vm) && !isLeaving)
+	p.must(text.MoveTooLate, isHandedOverLive && !op.Expired)
+}
+
+func (p *prediction) move(op *logv1.MigrateVMOp) {
+	vm := p.VM(op.Name)
+	if vm == nil {
+		return
+	}
+
+	from := p.sourceOfMove(vm)
+	p.targetOfMove(op, vm, from)
+	p.must(text.CannotMove, !hasLease(from))
+	if from != nil {
+		p.obstaclesToMove(vm, from, op.Offline)
+	}
+}
+
+// sourceOfMove returns the host from which a VM would move, or nil. A stopped VM without a host moves from that of its volumes.
+func (p *prediction) sourceOfMove(vm *logv1.VM) *logv1.Node {
+	host := p.Node(vm.Placement.GetNodeId())
+	if host != nil || !vm.Deallocated || len(vm.Volumes) == 0 {
+		return host
+	}
+
+	firstVolume := p.Volume(vm.Volumes[0].Volume)
+	host = p.Node(firstVolume.GetNodeId())
+	isUsable := host.GetHost() != nil && fit.HasLabels(host, vm) && p.surelyFits(host, vm.Spec, nil)
+	p.may(text.CannotMove, !isUsable || p.isUnconfirmed())
+	return host
+}
+
+// targetOfMove has the refusals for a named target that doesn't fit, or for the lack of any that does.
+func (p *prediction) targetOfMove(op *logv1.MigrateVMOp, vm *logv1.VM, from *logv1.Node) {
+	mayFit := func(node *logv1.Node) bool {
+		if node == from || !takesVMs(node) {
+			return false
+		}
+		hasRoom := vm.Deallocated || p.hasFree(node, vm.Spec, nil)
+		return hasRoom && fit.HasLabels(node, vm)
+	}
+
+	// A fit is certain only for an offline move without earlier specs, while no leaving VM claims resources.
+	isAnyLeaving := p.anyVM(func(other *logv1.VM) bool { return other.Placement.GetLeaving() })
+	isPredictable := op.Offline && len(p.History(op.Name)) == 0 && !isAnyLeaving
+	surelyFits := func(node *logv1.Node) bool {
+		if !isPredictable || !mayFit(node) {
+			return false
+		}
+		return p.surelyFits(node, vm.Spec, nil) && !p.hasLeftovers(node, vm)
+	}
+
+	if op.To != "" {
+		to := p.targetHost(op.To)
+		p.must(text.AlreadyThere, to != nil && to == from)
+		p.must(text.HostUnfitForMove, !mayFit(to))
+		p.may(text.HostUnfitForMove, !surelyFits(to))
+	}
+	p.must(text.NoHostForMove, op.To == "" && !p.anyNode(mayFit))
+	p.may(text.NoHostForMove, op.To == "" && !p.anyNode(surelyFits))
+}
+
+// obstaclesToMove has the reasons for which a VM can't move to any host.
+func (p *prediction) obstaclesToMove(vm *logv1.VM, from *logv1.Node, isOffline bool) {
+	p.must(text.CannotMove, record.IsTiedByShare(vm))
+	p.must(text.CannotMove, vm.Deleting || vm.Restore != nil)
+	p.must(text.CannotMove, hasOpenMove(vm) || vm.Placement.GetLeaving())
+	isBeingTaken := func(s *logv1.VMSnapshot) bool {
+		return s.VmUid == vm.Uid && s.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING
+	}
+	p.may(text.CannotMove, newest.Any(p.Records, isBeingTaken))
+
+	spec := vm.Spec
+	isDown := !vm.Run || vm.FinishedRun == vm.RunGeneration || vm.Placement.GetHeld()
+	switch {
+	case !isOffline:
+		p.must(text.CannotMove, isDown || vm.Paused || vm.Status.Phase != logv1.Phase_PHASE_RUNNING)
+		p.must(text.CannotMove, spec.GetProcess() != nil || len(spec.Devices) > 0 || len(spec.AttachedShares()) > 0)
+		p.may(text.CannotMove, mayLackCapability(vm, from) || vm.Status.SpecGeneration != vm.SpecGeneration)
+	case len(vm.Volumes) == 0: // the VM only restarts on another host
+		p.must(text.CannotMove, isDown)
+		return
+	default:
+		p.may(text.CannotMove, vmspec.NixBuilt(spec) && (vm.Runner == nil || vm.Fresh))
+	}
+
+	p.may(text.CannotMove, len(spec.Devices) > 0 || len(vm.Placement.GetDevices()) > 0)
+	for _, hold := range vm.Volumes {
+		volume := p.Volume(hold.Volume)
+		p.must(text.CannotMove, hold.Leaving || volume.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY)
+		p.must(text.CannotMove, hold.ReadOnly && !isOffline)
+		p.otherHolders(vm, volume)
+
+		hasCopies := volume.Replication != nil || len(volume.Copies) > 0
+		isGrowing := volume.Status.GetSizeMib() != volume.Spec.SizeMib
+		p.may(text.CannotMove, hasCopies || isGrowing)
+	}
+}
+
+// otherHolders has the refusals for the move of a volume that other VMs hold too (docs/spec/disks.md).
+func (p *prediction) otherHolders(vm *logv1.VM, volume *logv1.ClusterVolume) {
+	anyOther := func(matches func(*logv1.VM) bool) bool {
+		return p.anyHolder(volume, func(holder *logv1.VM) bool { return holder != vm && matches(holder) })
+	}
+	needsVolumeNow := func(other *logv1.VM) bool { return !other.Deallocated || other.Restore != nil || isMoving(other) }
+	isPlaced := func(other *logv1.VM) bool { return other.Placement != nil }
+	hasMoreData := func(other *logv1.VM) bool { return len(other.Volumes) > 1 || other.ShareNodeId != 0 }
+
+	p.must(text.CannotMove, anyOther(needsVolumeNow))
+	if volume.Replication == nil {
+		p.must(text.CannotMove, anyOther(isPlaced))
+		p.may(text.CannotMove, anyOther(hasMoreData))
+	}
+}
+
+// hasLeftovers reports whether a host has a file of one of a VM's volumes, from an earlier move or as an orphan.
+func (p *prediction) hasLeftovers(n *logv1.Node, vm *logv1.VM) bool {
+	return slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool {
+		isOrphaned := slices.ContainsFunc(n.Host.OrphanVolumes, func(r *logv1.VolumeReport) bool { return r.Uid == hold.Uid })
+		return isOrphaned || copies.On(p.Volume(hold.Volume), n.Id) != nil
+	})
+}

@@ -1,0 +1,198 @@
+package refusals
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/world/newest"
+)
+
+// snapshotOp has the refusals for the operations on snapshots.
+func (p *prediction) snapshotOp(op proto.Message) {
+	switch op := op.(type) {
+	case *logv1.CreateSnapshotOp:
+		p.createSnapshot(op)
+	case *logv1.DeleteSnapshotOp:
+		p.deleteSnapshot(op)
+	case *logv1.RestoreSnapshotOp:
+		p.revert(op)
+	case *logv1.CloneSnapshotOp:
+		p.clone(op)
+	case *logv1.AddSnapshotOp:
+		p.must(text.SnapshotExists, p.Snapshot(op.Name) != nil)
+		p.resolvedSpec(op.Spec, nil)
+		p.upload(op)
+	case *logv1.SnapshotAddedOp:
+		snapshot := p.Snapshot(op.Name)
+		p.must(text.UploadEnded, snapshot.GetUid() != op.Uid || snapshot.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_CREATING)
+		p.must(text.UploadHostRemoved, p.Node(snapshot.GetNodeId()) == nil)
+	}
+}
+
+func (p *prediction) createSnapshot(op *logv1.CreateSnapshotOp) {
+	vm := p.VM(op.Vm)
+	p.must(text.SnapshotExists, p.Snapshot(op.Name) != nil)
+	p.must(text.VMNotFound, vm == nil)
+	if vm == nil {
+		return
+	}
+
+	phase := vm.Status.Phase
+	hasGuest := vm.Run && (phase == logv1.Phase_PHASE_RUNNING || phase == logv1.Phase_PHASE_PAUSED)
+	isBusy := vm.Restore != nil || hasOpenMove(vm) || vm.Placement.GetLeaving()
+	isUnsupported := len(vm.Spec.Devices) > 0 || vmspec.WhyNoSnapshot(vm.Spec) != ""
+	p.must(text.CannotSnapshot, !hasGuest || isBusy || isUnsupported)
+
+	// The snapshot is of the spec that runs, which must still be in the history.
+	runsOlder := vm.Status.SpecGeneration != vm.SpecGeneration
+	isRunningAndSupported := func(g *logv1.Generation) bool {
+		return g.SpecGeneration == vm.Status.SpecGeneration && vmspec.WhyNoSnapshot(g.Spec) == ""
+	}
+	p.must(text.CannotSnapshot, runsOlder && !p.anyEarlier(vm, isRunningAndSupported))
+
+	host := p.Node(vm.Placement.GetNodeId())
+	p.may(text.CannotSnapshot, runsOlder || len(vm.Placement.GetDevices()) > 0 || mayLackCapability(vm, host))
+	p.must(text.NoRoomForSnapshot, !runsOlder && p.snapshotMiB(vm.Spec) > freeMiB(host))
+	p.may(text.NoRoomForSnapshot, runsOlder)
+}
+
+// snapshotMiB returns the size of a snapshot of a spec, with its named volumes.
+func (p *prediction) snapshotMiB(spec *blixardv1.VMSpec) uint64 {
+	mib := vmspec.SnapshotMiB(spec)
+	for _, mount := range spec.Volumes {
+		mib += record.VolumeMiB(p.Volume(mount.Volume))
+	}
+	return mib
+}
+
+func (p *prediction) deleteSnapshot(op *logv1.DeleteSnapshotOp) {
+	snapshot := p.Snapshot(op.Name)
+	p.must(text.SnapshotNotFound, snapshot == nil || differs(op.Uid, snapshot.Uid))
+
+	isUsed := snapshot != nil && p.anyVM(func(vm *logv1.VM) bool { return vm.Restore.GetUid() == snapshot.Uid })
+	p.must(text.SnapshotInUse, isUsed && op.Uid == "" && snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_READY)
+	p.may(text.SnapshotInUse, isUsed)
+}
+
+func (p *prediction) revert(op *logv1.RestoreSnapshotOp) {
+	const withMemory = true
+	snapshot := p.usedSnapshot(op.Name, withMemory)
+	vm := p.VM(snapshot.GetVm())
+	p.must(text.SnapshotOfDeletedVM, vm == nil || vm.Uid != snapshot.VmUid || vm.Deleting)
+
+	placement := vm.GetPlacement()
+	isElsewhere := placement.GetNodeId() != snapshot.GetNodeId()
+	p.must(text.SnapshotElsewhere, isElsewhere && placement != nil)
+	p.must(text.SnapshotOfUnplacedVM, isElsewhere && placement == nil)
+	p.must(text.SnapshotOfLeavingVM, placement.GetLeaving())
+	p.must(text.VMMoving, hasOpenMove(vm))
+
+	p.revertedVolumes(snapshot)
+	if vm != nil {
+		p.revertedSpec(vm, snapshot)
+	}
+}
+
+// revertedVolumes has the refusals for the volumes that a revert overwrites.
+func (p *prediction) revertedVolumes(snapshot *logv1.VMSnapshot) {
+	const readOnly = false
+	for _, saved := range snapshot.GetVolumes() {
+		volume := p.Volume(saved.Name)
+		isNewOwnDisk := volume.GetOwner() != "" && volume.Status.GetMade()
+		p.must(text.SnapshotOfOtherVolume, volume.GetUid() != saved.Uid && !isNewOwnDisk)
+		p.must(text.SnapshotVolumeInUse, p.isTaken(volume, &logv1.VM{Uid: snapshot.VmUid}, readOnly))
+	}
+}
+
+// revertedSpec has the refusals for the start of a VM with the guest of a snapshot.
+func (p *prediction) revertedSpec(vm *logv1.VM, snapshot *logv1.VMSnapshot) {
+	if vm.SpecGeneration == snapshot.SpecGeneration || newest.HasGuestOf(vm, snapshot) {
+		p.start(vm)
+		return
+	}
+
+	for _, disk := range vm.Spec.GetBoot().GetDisks() {
+		isSaved := slices.ContainsFunc(snapshot.Spec.GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return d.Name == disk.Name })
+		p.must(text.SnapshotLacksDisk, !isSaved && !disk.ReadOnly)
+		p.may(text.SnapshotLacksDisk, !isSaved)
+	}
+	p.must(text.SnapshotLacksShare, len(vm.Spec.AttachedShares()) > 0)
+	isInHistory := p.anyEarlier(vm, func(g *logv1.Generation) bool { return newest.CanRevertTo(g, snapshot) })
+	p.may(text.SnapshotOfOtherSpec, !isInHistory)
+
+	// The revert includes a rollback, which keeps the policies.
+	spec := logv1.Shallow(snapshot.Spec)
+	spec.Copies = vm.Spec.Copies
+	spec.CpuShares = vm.Spec.CpuShares
+	spec.Require = vm.Spec.Require
+	p.replacedSpec(vm, spec)
+
+	if vm.Deallocated {
+		p.isStart = true
+		p.may(text.StartDoesNotFit, true)
+		p.resources(allocated(vm), spec, p.may)
+	}
+}
+
+func (p *prediction) clone(op *logv1.CloneSnapshotOp) {
+	spec := &blixardv1.VMSpec{}
+	if saved := p.usedSnapshot(op.Name, op.Memory).GetSpec(); saved != nil {
+		spec = logv1.Clone(saved)
+	}
+	p.must(text.NixCloneWithMemory, op.Memory && vmspec.NixBuilt(spec))
+
+	// A clone has neither the addresses nor the ports of its original.
+	for i, nic := range spec.Interfaces {
+		if nic.GetUser() != nil || nic.GetTap() != nil {
+			nic.Mac = ""
+			nic.Ports = nil
+			continue
+		}
+
+		isBridged := p.Network(nic.GetNetwork()).GetSpec().GetBridge() != ""
+		p.must(text.CloneSharesAddresses, op.Memory && isBridged)
+		spec.Interfaces[i] = &blixardv1.Interface{Kind: blixardv1.OnNetwork(nic.GetNetwork())}
+	}
+
+	spec.Volumes = nil // a clone gets new ones
+	p.newVM(op.Vm, &logv1.VM{}, spec)
+}
+
+// usedSnapshot returns the snapshot of a revert or a clone, or nil, and has the refusals that both share.
+func (p *prediction) usedSnapshot(name string, withMemory bool) *logv1.VMSnapshot {
+	snapshot := p.Snapshot(name)
+	host := p.Node(snapshot.GetNodeId())
+	p.must(text.SnapshotNotFound, snapshot == nil)
+	p.must(text.SnapshotNotReady, snapshot.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY)
+	p.must(text.SnapshotGone, host == nil)
+
+	needsHypervisor := withMemory && !vmspec.NixBuilt(snapshot.GetSpec()) // Nix brings its own
+	p.must(text.SnapshotOtherVersion, needsHypervisor && !hasHypervisor(host, snapshot.GetHypervisor(), snapshot.GetImage().GetVersion()))
+	return snapshot
+}
+
+func (p *prediction) upload(op *logv1.AddSnapshotOp) {
+	p.must(text.SpecWithoutSnapshots, len(op.Spec.GetVolumes()) > 0)
+	p.may(text.SpecWithoutSnapshots, op.Spec.GetBoot() == nil || vmspec.WhyNoSnapshot(op.Spec) != "")
+
+	mib := vmspec.SnapshotMiB(op.Spec)
+	suits := func(node *logv1.Node) bool { return hasHypervisor(node, op.Hypervisor, op.Version) }
+	if op.Host != "" {
+		host := p.node(op.Host)
+		p.must(text.MemoryNeedsHypervisor, !suits(host))
+		p.must(text.NotEnoughDisk, mib > freeMiB(host))
+		p.may(text.NotEnoughDisk, 2*mib > freeMiB(host)) // a clone needs the disks once more
+		return
+	}
+
+	canStore := func(node *logv1.Node) bool { return suits(node) && takesVMs(node) && mib <= freeMiB(node) }
+	p.must(text.NoHostWithHypervisor, !p.anyNode(suits))
+	p.must(text.NoRoomForUpload, !p.anyNode(canStore))
+	p.may(text.NoRoomForUpload, p.anyNode(suits)) // a clone must fit the host too
+}

@@ -28,15 +28,15 @@ func (ck *accessChecker) subscribe(w *env) {
 
 func (ck *accessChecker) onRequest(cmd *logv1.Command) {
 	if cmd != nil {
-		ck.commands[cmd.Principal+"\x00"+cmd.RequestId] = cmd
+		ck.commands[requestKey(cmd)] = cmd
 	}
 }
 
 // acceptedCommand returns the client's command that an entry has executed without an error, or nil.
 func (ck *accessChecker) acceptedCommand(entry []cluster.Change) *logv1.Command {
 	for i := range entry {
-		if r, _ := entry[i].Record.(*logv1.DedupeRecord); r != nil && r.Index == entry[i].Index && r.Response.GetError() == nil {
-			return ck.commands[r.Key]
+		if answer := newAnswerIn(&entry[i]); answer != nil && answer.Response.GetError() == nil {
+			return ck.commands[answer.Key]
 		}
 	}
 	return nil
@@ -53,18 +53,18 @@ func (ck *accessChecker) onStep(w *env, m *world.Machine, out *core.Output) {
 
 func (ck *accessChecker) onEntry(w *env, entry []cluster.Change) {
 	for i := range entry {
-		switch r := entry[i].Record.(type) {
+		switch record := entry[i].Record.(type) {
 		case *logv1.Node:
-			if r.Host.GetFacts().GetVersion() == world.Forged || r.Address == world.Forged {
-				w.FailRun(notForged, "%s has the facts that a traitor has reported", r.Name)
+			if record.Host.GetFacts().GetVersion() == world.Forged || record.Address == world.Forged {
+				w.FailRun(notForged, "%s has the facts that a traitor has reported", record.Name)
 			}
 		case *logv1.DedupeRecord:
-			if strings.HasPrefix(r.Key, world.Forged) {
-				w.FailRun(notForged, "the command of a traitor is in the log at %d", r.Index)
+			if strings.HasPrefix(record.Key, world.Forged) {
+				w.FailRun(notForged, "the command of a traitor is in the log at %d", record.Index)
 			}
-			if cmd := ck.commands[r.Key]; cmd != nil && r.Index == entry[i].Index {
+			if cmd := ck.commands[record.Key]; cmd != nil && record.Index == entry[i].Index {
 				w.checks["access"]++
-				ck.model.OnAnswer(w.before, cmd, r.Response)
+				ck.model.OnAnswer(w.before, cmd, record.Response)
 			}
 		}
 	}

@@ -26,6 +26,7 @@ const (
 )
 
 const (
+	noRole    = logv1.Role(0) // of a stranger
 	adminRole = logv1.Role_ROLE_ADMIN
 	apiToken  = logv1.TokenKind_TOKEN_KIND_API
 )
@@ -76,32 +77,28 @@ func (m *rightsModel) OnAnswer(before newest.Records, cmd *logv1.Command, resp *
 	if resp.Error != nil {
 		return
 	}
+
 	switch op := newest.OpOf(cmd).(type) {
 	case *logv1.CreateTokenOp:
 		m.tokens[op.Hash] = &logv1.Token{
-			Hash: op.Hash, Id: resp.Revision, Kind: op.Kind, Name: op.Name, Role: op.Role, Creator: cmd.Principal,
-			Deadline: m.w.Newest.Meta.LoggedTime + op.LifetimeMs*1e6,
+			Hash:     op.Hash,
+			Id:       resp.Revision,
+			Kind:     op.Kind,
+			Name:     op.Name,
+			Role:     op.Role,
+			Creator:  cmd.Principal,
+			Deadline: m.w.Newest.Meta.LoggedTime + op.LifetimeMs*nanosPerMs,
 		}
 	case *logv1.DeleteTokenOp:
 		m.revoke(before, func(t *logv1.Token) bool { return t.Id == op.Id })
 	case *logv1.SetAuthorityOp:
-		clear(m.tokens)
-		if meta := m.w.Newest.Meta; op.Authority.Revision < m.evictedAt || slices.Contains(slices.Concat(meta.Voters, meta.Learners), m.evicted) {
-			m.w.FailRun(KeysUnknown, "keys from revision %d are accepted, and the node %d was evicted at %d", op.Authority.Revision, m.evicted, m.evictedAt)
-		}
+		m.onNewKeys(op)
 	case *logv1.RemoveNodeOp:
-		n := before.NodeByName(op.Name)
-		// A host of the backup may have been promoted since, so the first eviction of one replaces the keys (docs/spec/backup.md).
-		mayHaveKeys := n.GetId() < before.Meta().Restored && m.w.Newest.Authority.GetRevision() == resp.Revision
-		if op.Evict && (n.GetServerSince() != 0 || mayHaveKeys) { // a server has seen all tokens
-			m.evicted = n.Id
-			m.evictedAt = resp.Revision
-			clear(m.tokens)
-		}
+		m.onRemoval(before, op, resp.Revision)
 	case *logv1.LoginOp:
-		t := m.token(cmd.Credential.Token)
-		delete(m.tokens, t.GetHash())
-		m.setUser(before, t.GetName(), cmd.Credential.Key, t.GetRole())
+		invitation := m.token(cmd.Credential.Token)
+		delete(m.tokens, invitation.GetHash())
+		m.setUser(before, invitation.GetName(), cmd.Credential.Key, invitation.GetRole())
 	case *logv1.ReviewAccessOp:
 		m.awaitsReview = false
 	case *logv1.AddNodeOp, *logv1.ReadmitOp:
@@ -109,27 +106,59 @@ func (m *rightsModel) OnAnswer(before newest.Records, cmd *logv1.Command, resp *
 	case *logv1.SetRoleOp:
 		m.setUser(before, op.Name, m.users[op.Name].GetKey(), op.Role)
 	case *logv1.DeleteUserOp:
-		m.setUser(before, op.Name, "", 0)
+		m.setUser(before, op.Name, "", noRole)
 	}
 }
 
-// setUser also revokes the tokens with which a user who is not an admin could get more rights.
-func (m *rightsModel) setUser(before newest.Records, name, key string, role logv1.Role) {
-	m.users[name] = (&logv1.User{Key: key, Role: role})
-	if role != adminRole {
-		m.revoke(before, func(t *logv1.Token) bool {
-			return t.Creator == name || t.Kind == logv1.TokenKind_TOKEN_KIND_USER && t.Name == name
-		})
+// onNewKeys checks that the last evicted server can't have the new keys of the cluster.
+func (m *rightsModel) onNewKeys(op *logv1.SetAuthorityOp) {
+	clear(m.tokens)
+
+	meta := m.w.Newest.Meta
+	predatesEviction := op.Authority.Revision < m.evictedAt
+	isStillInRaft := slices.Contains(meta.Voters, m.evicted) || slices.Contains(meta.Learners, m.evicted)
+	if predatesEviction || isStillInRaft {
+		m.w.FailRun(KeysUnknown, "keys from revision %d are accepted, and the node %d was evicted at %d",
+			op.Authority.Revision, m.evicted, m.evictedAt)
 	}
+}
+
+// onRemoval revokes all tokens if a server is evicted, because a server has seen them all.
+func (m *rightsModel) onRemoval(before newest.Records, op *logv1.RemoveNodeOp, revision uint64) {
+	node := before.NodeByName(op.Name)
+	wasServer := node.GetServerSince() != 0
+
+	// A host of the backup may have been promoted since, so the first eviction of one replaces the keys (docs/spec/backup.md).
+	mayHaveKeys := node.GetId() < before.Meta().Restored && m.w.Newest.Authority.GetRevision() == revision
+	if op.Evict && (wasServer || mayHaveKeys) {
+		m.evicted = node.Id
+		m.evictedAt = revision
+		clear(m.tokens)
+	}
+}
+
+// setUser records a user. It also revokes the tokens with which a user who is not an admin could get more rights.
+func (m *rightsModel) setUser(before newest.Records, name, key string, role logv1.Role) {
+	m.users[name] = &logv1.User{Key: key, Role: role}
+	if role == adminRole {
+		return
+	}
+
+	m.revoke(before, func(t *logv1.Token) bool {
+		invitesUser := t.Kind == logv1.TokenKind_TOKEN_KIND_USER && t.Name == name
+		return t.Creator == name || invitesUser
+	})
 }
 
 // revoke deletes the matching tokens, and those that were created with them.
 func (m *rightsModel) revoke(before newest.Records, matches func(*logv1.Token) bool) {
 	for _, t := range world.SortedValues(m.tokens) {
+		isRevoked := m.tokens[t.Hash] == nil // by the recursion for an earlier token
 		isCollected := m.token(t.Hash) == nil && newest.Named[*logv1.Token](before, t.Hash) == nil
-		if m.tokens[t.Hash] == nil || isCollected || !matches(t) {
+		if isRevoked || isCollected || !matches(t) {
 			continue
 		}
+
 		delete(m.tokens, t.Hash)
 		if t.Kind == apiToken {
 			m.revoke(before, func(child *logv1.Token) bool { return child.Creator == "token/"+t.Name })
@@ -145,23 +174,26 @@ func (m *rightsModel) token(hash string) *logv1.Token {
 	return nil
 }
 
-// roleOf returns the role of a credential, or 0 for a stranger.
-func (m *rightsModel) roleOf(before newest.Records, c *logv1.Credential) logv1.Role {
-	if t := m.token(c.Token); t.GetKind() == apiToken {
+// roleOf returns the role of a credential, or noRole for a stranger.
+func (m *rightsModel) roleOf(before newest.Records, credential *logv1.Credential) logv1.Role {
+	if t := m.token(credential.Token); t.GetKind() == apiToken {
 		return t.Role
 	}
-	if c.Token != "" || c.Key == "" {
-		return 0
+	if credential.Token != "" || credential.Key == "" {
+		return noRole
 	}
-	for _, u := range m.users { // any order: keys are unique
-		if u.Key == c.Key {
-			return u.Role
+
+	for _, user := range m.users { // any order: keys are unique
+		if user.Key == credential.Key {
+			return user.Role
 		}
 	}
-	if c.LocalUser == "" && newest.Any(before, func(n *logv1.Node) bool { return n.Key == c.Key && n.Server != 0 && !n.Lost }) {
+
+	isServerWithKey := func(node *logv1.Node) bool { return node.Key == credential.Key && node.Server != 0 && !node.Lost }
+	if credential.LocalUser == "" && newest.Any(before, isServerWithKey) {
 		return adminRole // a host was promoted after its key was stolen
 	}
-	return 0
+	return noRole
 }
 
 // invitationFor has the operations that need an invitation.
@@ -171,14 +203,12 @@ var invitationFor = map[string]logv1.TokenKind{
 	"readmit":  logv1.TokenKind_TOKEN_KIND_NODE,
 }
 
+// check compares the answer to a command with the rights of its credential.
 func (m *rightsModel) check(before newest.Records, cmd *logv1.Command, err *logv1.Error) {
-	c := cmd.Credential
+	credential := cmd.Credential
 	op := client.OpName(cmd)
-	isDenied := isDenial(err)
 
-	// The restoring user acts with the key of the only server.
-	isRestorer := func(n *logv1.Node) bool { return n.Key == c.Key && n.Server != 0 }
-	if m.awaitsReview && (c.Token != "" || !newest.Any(before, isRestorer)) {
+	if m.awaitsReview && !isRestorer(before, credential) {
 		if err.GetCode() != logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED {
 			m.w.FailRun(OnlyRestorer, "%s is not rejected as unauthenticated: %v", op, cmd)
 		}
@@ -186,37 +216,54 @@ func (m *rightsModel) check(before newest.Records, cmd *logv1.Command, err *logv
 	}
 
 	if kind := invitationFor[op]; kind != 0 {
-		switch isOpen := m.token(c.Token).GetKind() == kind; {
+		isOpen := m.token(credential.Token).GetKind() == kind
+		isDenied := isDenial(err)
+		switch {
 		case !isOpen && !isDenied:
-			m.w.FailRun(SpentOnce, "%s is admitted with %q, which is not an open invitation for it", c.Key, c.Token)
+			m.w.FailRun(SpentOnce, "%s is admitted with %q, which is not an open invitation for it", credential.Key, credential.Token)
 		case isOpen && isDenied:
-			m.w.FailRun(RightsGranted, "%s is denied with the open invitation %q", op, c.Token)
+			m.w.FailRun(RightsGranted, "%s is denied with the open invitation %q", op, credential.Token)
 		}
 		return
 	}
-	if promise, why := checkRole(before, cmd, m.roleOf(before, c), err); promise != "" {
+
+	if promise, why := checkRole(before, cmd, m.roleOf(before, credential), err); promise != "" {
 		m.w.FailRun(promise, "%s %s: %v", op, why, cmd)
 	}
 }
 
-func isDenial(err *logv1.Error) bool {
-	return slices.Contains([]string{text.CallerUnknown.Name, text.TokenInvalid.Name, text.RoleTooLow.Name, text.NodesOnly.Name, text.AccessUnreviewed.Name}, err.GetReason())
+// isRestorer reports whether a credential is that of the restoring user, who acts with the key of the only server.
+func isRestorer(before newest.Records, credential *logv1.Credential) bool {
+	if credential.Token != "" {
+		return false
+	}
+	return newest.Any(before, func(n *logv1.Node) bool { return n.Key == credential.Key && n.Server != 0 })
 }
 
-// checkRole compares the answer to a command with the role of its caller, which is 0 for a stranger.
+func isDenial(err *logv1.Error) bool {
+	return isOneOf(err.GetReason(),
+		text.CallerUnknown.Name, text.TokenInvalid.Name, text.RoleTooLow.Name, text.NodesOnly.Name, text.AccessUnreviewed.Name)
+}
+
+// checkRole compares the answer to a command with the role of its caller, which is noRole for a stranger.
 // It returns the broken promise and an explanation, or two empty strings.
-func checkRole(before newest.Records, cmd *logv1.Command, has logv1.Role, err *logv1.Error) (promise, why string) {
+func checkRole(before newest.Records, cmd *logv1.Command, role logv1.Role, err *logv1.Error) (promise, why string) {
 	isDenied := isDenial(err)
-	if has == adminRole && !isDenied || err.GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED { // the id is checked first
+	if role == adminRole && !isDenied {
 		return "", ""
 	}
-	switch least, enough := needs(before, cmd); {
-	case isDenied && has >= enough:
-		return RightsGranted, fmt.Sprintf("needs %v, and is denied with %v", enough, has)
-	case !isDenied && has == 0:
+	if err.GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED { // the id is checked before the role
+		return "", ""
+	}
+
+	least, enough := neededRoles(before, cmd)
+	switch {
+	case isDenied && role >= enough:
+		return RightsGranted, fmt.Sprintf("needs %v, and is denied with %v", enough, role)
+	case !isDenied && role == noRole:
 		return OnlyMembers, "is allowed for a stranger"
-	case !isDenied && has < least:
-		return WithinRights, fmt.Sprintf("needs %v, and is allowed with %v", least, has)
+	case !isDenied && role < least:
+		return WithinRights, fmt.Sprintf("needs %v, and is allowed with %v", least, role)
 	}
 	return "", ""
 }

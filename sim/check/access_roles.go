@@ -9,115 +9,141 @@ import (
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
-// needs returns the lowest role that may be allowed to send a command, and the lowest that must be (docs/security.md).
+// neededRoles returns the lowest role that may be allowed to send a command, and the lowest that must be (docs/security.md).
 // They differ where the model doesn't follow how a change could arrive at a VM that reaches its host.
-func needs(r newest.Records, cmd *logv1.Command) (least, enough logv1.Role) {
+func neededRoles(records newest.Records, cmd *logv1.Command) (least, enough logv1.Role) {
 	role := logv1.Role_ROLE_EDITOR
-	g := &guard{Records: r}
+	reach := &hostReach{Records: records}
 	kind, name := record.SubjectOf(cmd)
+
 	switch op := newest.OpOf(cmd).(type) {
 	case *logv1.PowerOp:
-		if len(op.NewDisks) == 0 {
+		replacesDisks := len(op.NewDisks) > 0
+		deletesVM := !op.Run && records.VM(name).GetSpec().GetDeleteAfterEnd()
+		if !replacesDisks {
 			role = logv1.Role_ROLE_OPERATOR
 		}
-		if len(op.NewDisks) > 0 || !op.Run && r.VM(name).GetSpec().GetDeleteAfterEnd() {
-			g.resource(kind, name)
+		if replacesDisks || deletesVM {
+			reach.addResource(kind, name)
 		}
-	case *logv1.SessionOp:
+	case *logv1.SessionOp: // only an admin may act on the session of another user
 		role = logv1.Role_ROLE_OPERATOR
-		g.certain = r.Session(op.Id) != nil && r.Session(op.Id).Owner != cmd.Principal
+		session := records.Session(op.Id)
+		reach.certain = session != nil && session.Owner != cmd.Principal
 	case *logv1.PauseOp, *logv1.MigrateVMOp, *logv1.CancelMigrationOp, *logv1.CordonOp, *logv1.DrainOp:
 		role = logv1.Role_ROLE_OPERATOR
 	case *logv1.CreateVMOp:
-		g.newVM(op.Name, op.Spec)
+		reach.addNewVM(op.Name, op.Spec)
 	case *logv1.CloneSnapshotOp:
-		g.newVM(op.Vm, r.Snapshot(name).GetSpec())
+		reach.addNewVM(op.Vm, records.Snapshot(name).GetSpec())
 	case *logv1.UpdateVMOp:
-		g.spec(op.Spec)
-		g.spec(r.VM(name).GetSpec())
-		g.resource(kind, name)
+		reach.addSpec(op.Spec)
+		reach.addSpec(records.VM(name).GetSpec())
+		reach.addResource(kind, name)
 	case *logv1.RollbackVMOp:
-		for _, old := range r.History(name) {
-			g.spec(old.Spec)
+		for _, old := range records.History(name) {
+			reach.addSpec(old.Spec)
 		}
-		g.resource(kind, name)
+		reach.addResource(kind, name)
 	case *logv1.RestoreSnapshotOp:
-		g.spec(r.Snapshot(name).GetSpec())
-		for _, mount := range r.Snapshot(name).GetSpec().GetVolumes() {
-			g.resource(logv1.Kind_KIND_VOLUME, mount.Volume)
+		spec := records.Snapshot(name).GetSpec()
+		reach.addSpec(spec)
+		for _, mount := range spec.GetVolumes() {
+			reach.addResource(logv1.Kind_KIND_VOLUME, mount.Volume)
 		}
-		g.resource(kind, name)
+		reach.addResource(kind, name)
 	case *logv1.CreateSnapshotOp:
-		g.resource(logv1.Kind_KIND_VM, op.Vm)
+		reach.addResource(logv1.Kind_KIND_VM, op.Vm)
 	case *logv1.DeleteVMOp, *logv1.DeleteSnapshotOp, *logv1.TagOnlyOp, *logv1.TagOp, *logv1.AddContainerOp, *logv1.DeleteImageOp,
 		*logv1.GrowVolumeOp, *logv1.DeleteVolumeOp, *logv1.SetCopiesOp, *logv1.RecoverVolumeOp, *logv1.RepairVolumeOp:
-		g.resource(kind, name)
+		reach.addResource(kind, name)
 	case *logv1.PutSecretOp:
-		g.possible = newest.Any(r, g.hasReached)
-		g.users(func(vm *logv1.VM) bool {
-			return slices.ContainsFunc(vm.Spec.Secrets, func(m *blixardv1.SecretMount) bool { return m.Secret == op.Name })
-		})
+		reach.possible = newest.Any(records, reach.hasReached)
+		reach.addVMs(func(vm *logv1.VM) bool { return mountsSecret(vm.Spec, op.Name) })
 	case *logv1.CreateVolumeOp, *logv1.VerifyVolumeOp, *logv1.DeleteSecretOp, *logv1.SetKernelOp:
+	// An editor may always send these.
 	default:
 		return adminRole, adminRole
 	}
+
 	switch {
-	case g.certain:
+	case reach.certain:
 		return adminRole, adminRole
-	case g.possible:
+	case reach.possible:
 		return role, adminRole
 	}
 	return role, role
 }
 
-// guard collects whether a command requires the right reach-host.
-type guard struct {
+// hostReach collects whether a command certainly or possibly requires the right reach-host, which only admins have.
+type hostReach struct {
 	newest.Records
 	certain, possible bool
 }
 
 func reachesHost(s *blixardv1.VMSpec) bool {
-	return s.GetProcess() != nil || s.GetNixos() != nil || s.GetFlake() != nil || len(s.GetShares())+len(s.GetDevices()) > 0
+	runsCodeOnHost := s.GetProcess() != nil || s.GetNixos() != nil || s.GetFlake() != nil
+	return runsCodeOnHost || len(s.GetShares()) > 0 || len(s.GetDevices()) > 0
 }
 
 // hasReached reports whether any spec of a VM reaches its host.
-func (g *guard) hasReached(vm *logv1.VM) bool {
-	return reachesHost(vm.GetSpec()) || slices.ContainsFunc(g.History(vm.GetName()), func(old *logv1.Generation) bool { return reachesHost(old.Spec) })
+func (r *hostReach) hasReached(vm *logv1.VM) bool {
+	if reachesHost(vm.GetSpec()) {
+		return true
+	}
+	return slices.ContainsFunc(r.History(vm.GetName()), func(old *logv1.Generation) bool { return reachesHost(old.Spec) })
 }
 
-// users adds the VMs that a command affects. Each counts with its newest spec, and with the one that runs.
-func (g *guard) users(matches func(*logv1.VM) bool) {
-	g.possible = g.possible || newest.Any(g.Records, func(vm *logv1.VM) bool { return matches(vm) && g.hasReached(vm) })
-	g.certain = g.certain || newest.Any(g.Records, func(vm *logv1.VM) bool {
-		return matches(vm) && (reachesHost(vm.Spec) || slices.ContainsFunc(g.History(vm.Name), func(old *logv1.Generation) bool {
-			return old.SpecGeneration == vm.Status.GetSpecGeneration() && reachesHost(old.Spec)
-		}))
+// reachesNow reports whether the newest spec of a VM, or the one that runs, reaches its host.
+func (r *hostReach) reachesNow(vm *logv1.VM) bool {
+	if reachesHost(vm.Spec) {
+		return true
+	}
+	return slices.ContainsFunc(r.History(vm.Name), func(old *logv1.Generation) bool {
+		return old.SpecGeneration == vm.Status.GetSpecGeneration() && reachesHost(old.Spec)
 	})
 }
 
-func (g *guard) newVM(name string, s *blixardv1.VMSpec) {
-	g.certain = newest.Named[*logv1.HostKey](g.Records, name) != nil
-	g.spec(s)
+// addVMs adds the VMs that a command affects.
+func (r *hostReach) addVMs(isAffected func(*logv1.VM) bool) {
+	if !r.possible {
+		r.possible = newest.Any(r.Records, func(vm *logv1.VM) bool { return isAffected(vm) && r.hasReached(vm) })
+	}
+	if !r.certain {
+		r.certain = newest.Any(r.Records, func(vm *logv1.VM) bool { return isAffected(vm) && r.reachesNow(vm) })
+	}
 }
 
-func (g *guard) spec(s *blixardv1.VMSpec) {
-	g.certain = g.certain || reachesHost(s)
-	g.possible = g.possible || len(s.GetVolumes()) > 0 || s.GetHealth() != nil
+// addNewVM adds a VM that a command creates. It would get the host key that is stored under its name.
+func (r *hostReach) addNewVM(name string, s *blixardv1.VMSpec) {
+	r.certain = newest.Named[*logv1.HostKey](r.Records, name) != nil
+	r.addSpec(s)
 }
 
-func (g *guard) resource(kind logv1.Kind, name string) {
+func (r *hostReach) addSpec(s *blixardv1.VMSpec) {
+	if reachesHost(s) {
+		r.certain = true
+	}
+	if len(s.GetVolumes()) > 0 || s.GetHealth() != nil {
+		r.possible = true
+	}
+}
+
+func (r *hostReach) addResource(kind logv1.Kind, name string) {
 	switch kind {
 	case logv1.Kind_KIND_NODE, logv1.Kind_KIND_NETWORK:
-		g.certain = true
+		r.certain = true
 	case logv1.Kind_KIND_VM:
-		g.users(func(vm *logv1.VM) bool { return vm.Name == name })
+		r.addVMs(func(vm *logv1.VM) bool { return vm.Name == name })
 	case logv1.Kind_KIND_VOLUME:
-		g.users(func(vm *logv1.VM) bool { return newest.Holds(vm, g.Volume(name)) })
+		r.addVMs(func(vm *logv1.VM) bool { return newest.Holds(vm, r.Volume(name)) })
 	case logv1.Kind_KIND_SNAPSHOT:
-		s := g.Snapshot(name)
-		g.users(func(vm *logv1.VM) bool { return vm.Uid == s.GetVmUid() })
-		g.possible = g.possible || reachesHost(s.GetSpec()) || g.hasReached(g.VM(s.GetVm()))
+		snapshot := r.Snapshot(name)
+		r.addVMs(func(vm *logv1.VM) bool { return vm.Uid == snapshot.GetVmUid() })
+		if reachesHost(snapshot.GetSpec()) || r.hasReached(r.VM(snapshot.GetVm())) {
+			r.possible = true
+		}
 	case logv1.Kind_KIND_IMAGE:
-		g.possible = newest.Any(g.Records, g.hasReached)
+		r.possible = newest.Any(r.Records, r.hasReached)
 	}
 }

@@ -7,60 +7,75 @@ import (
 	"github.com/blixard/blixard/sim/client"
 )
 
+const neverLost = "acknowledged is never lost"
+
 // checkAcknowledged checks that the final state contains every acknowledged change. A created VM
 // exists with its uid, unless a client may have deleted it. A deleted VM is gone or being deleted.
-func (w *env) checkAcknowledged(v *cluster.State) {
-	deletes := map[string]int64{} // the latest time at which a Delete may have taken effect
+func (w *env) checkAcknowledged(state *cluster.State) {
+	w.checkSnapshotsKept(state)
+	w.checkLabels(state)
+
+	deletedUntil := w.lastEffects(client.Delete)
 	for _, op := range w.clients.History {
-		if op.Verb == client.Delete {
-			end := op.Return
-			if op.Unknown || end == 0 {
-				end = math.MaxInt64
-			}
-			deletes[op.Name] = max(deletes[op.Name], end)
-		}
-	}
-	w.checkSnapshotsKept(v)
-	w.checkLabels(v)
-	for _, op := range w.clients.History {
-		if op.Error != nil || op.Return == 0 || op.VM == nil {
+		if !hasSucceeded(op) || op.VM == nil {
 			continue
 		}
+
 		w.checks["acknowledged"]++
-		if op.Revision > v.Revision() {
-			w.FailRun("acknowledged is never lost", "%v: the state ends at %d", op, v.Revision())
+		if op.Revision > state.Revision() {
+			w.FailRun(neverLost, "%v: the state ends at %d", op, state.Revision())
 		}
-		switch vm := v.VMByUID(op.VM.Uid); {
-		case op.Verb == client.Create && vm == nil && deletes[op.Name] < op.Call && !op.VM.Deleting:
-			w.FailRun("acknowledged is never lost", "%v: it is missing, and was not deleted", op)
+
+		vm := state.VMByUID(op.VM.Uid)
+		mayBeDeleted := deletedUntil[op.Name] >= op.Call || op.VM.Deleting
+		switch {
+		case op.Verb == client.Create && vm == nil && !mayBeDeleted:
+			w.FailRun(neverLost, "%v: it is missing, and was not deleted", op)
 		case op.Verb == client.Delete && vm != nil && !vm.Deleting:
-			w.FailRun("acknowledged is never lost", "%v: it is there and is not being deleted", op)
+			w.FailRun(neverLost, "%v: it is there and is not being deleted", op)
 		}
 	}
 }
 
 // checkSnapshotsKept checks that each acknowledged snapshot exists, unless a client may have deleted
 // it or its host was removed.
-func (w *env) checkSnapshotsKept(v *cluster.State) {
-	drops := map[string]int64{}
+func (w *env) checkSnapshotsKept(state *cluster.State) {
+	deletedUntil := w.lastEffects(client.DeleteSnapshot)
 	for _, op := range w.clients.History {
-		if op.Verb == client.DeleteSnapshot {
-			end := op.Return
-			if op.Unknown || end == 0 {
-				end = math.MaxInt64
-			}
-			drops[op.Name] = max(drops[op.Name], end)
-		}
-	}
-	for _, op := range w.clients.History {
-		p := op.Snapshot
-		if op.Verb != client.CreateSnapshot && op.Verb != client.UploadArchive || op.Error != nil || op.Return == 0 ||
-			p == nil || drops[op.Name] >= op.Call || v.Node(p.NodeId).GetHost() == nil {
+		snapshot := op.Snapshot
+		createsSnapshot := isOneOf(op.Verb, client.CreateSnapshot, client.UploadArchive)
+		if !createsSnapshot || !hasSucceeded(op) || snapshot == nil {
 			continue
 		}
+
+		mayBeDeleted := deletedUntil[op.Name] >= op.Call
+		isHostRemoved := state.Node(snapshot.NodeId).GetHost() == nil
+		if mayBeDeleted || isHostRemoved {
+			continue
+		}
+
 		w.checks["acknowledged"]++
-		if now := v.Snapshot(p.Name); now.GetUid() != p.Uid {
-			w.FailRun("acknowledged is never lost", "%v: the snapshot %s is missing, and was not deleted", op, p.Uid)
+		if state.Snapshot(snapshot.Name).GetUid() != snapshot.Uid {
+			w.FailRun(neverLost, "%v: the snapshot %s is missing, and was not deleted", op, snapshot.Uid)
 		}
 	}
+}
+
+func hasSucceeded(op *client.Operation) bool { return op.Error == nil && op.Return != 0 }
+
+// lastEffects returns, by name, the latest time at which an operation with a verb may have taken effect.
+func (w *env) lastEffects(verb client.Verb) map[string]int64 {
+	last := map[string]int64{}
+	for _, op := range w.clients.History {
+		if op.Verb != verb {
+			continue
+		}
+
+		end := op.Return
+		if isUnanswered(op) {
+			end = math.MaxInt64
+		}
+		last[op.Name] = max(last[op.Name], end)
+	}
+	return last
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
@@ -40,9 +41,9 @@ func (ck *addressesChecker) subscribe(w *env) {
 
 // heldBy returns the addresses, ports and devices in a VM's record.
 func (w *env) heldBy(vm *logv1.VM) (list []string) {
-	for _, a := range vm.GetAttachments() {
-		list = append(list, a.Mac)
-		for _, address := range []string{a.Address, a.Address6} {
+	for _, attachment := range vm.GetAttachments() {
+		list = append(list, attachment.Mac)
+		for _, address := range []string{attachment.Address, attachment.Address6} {
 			if address != "" {
 				list = append(list, address)
 			}
@@ -53,11 +54,11 @@ func (w *env) heldBy(vm *logv1.VM) (list []string) {
 
 // portsOf returns a VM's host ports, on both hosts of a migration, and its devices.
 func (w *env) portsOf(vm *logv1.VM) (list []string) {
-	for _, at := range []*logv1.Placement{vm.GetPlacement(), vm.GetMigration().GetOther()} {
+	for _, at := range bothPlacements(vm) {
 		for _, p := range at.GetPorts() {
 			where := fmt.Sprintf("node %d", at.NodeId)
-			if m := w.ByID(at.NodeId); m != nil && m.PortSpace() != "" {
-				where = m.PortSpace()
+			if machine := w.ByID(at.NodeId); machine != nil && machine.PortSpace() != "" {
+				where = machine.PortSpace()
 			}
 			list = append(list, fmt.Sprintf("%s port %d/%d", where, p.Port, p.Protocol))
 		}
@@ -65,6 +66,7 @@ func (w *env) portsOf(vm *logv1.VM) (list []string) {
 	if vm.GetMigration().GetOffline() { // the VM stops before the target opens the ports
 		list = slices.Compact(slices.Sorted(slices.Values(list)))
 	}
+
 	for _, d := range vm.GetPlacement().GetDevices() {
 		list = append(list, deviceOf(vm, d))
 	}
@@ -75,79 +77,98 @@ func deviceOf(vm *logv1.VM, d *logv1.Device) string {
 	return fmt.Sprintf("node %d device %s", vm.Placement.NodeId, d.Address)
 }
 
-func (ck *addressesChecker) onEntry(w *env, n *newest.State) {
-	for _, c := range n.ChangedVMs {
-		ck.usedCount += addressesOf(c.New) - addressesOf(c.Old)
-		for _, what := range ck.byVM[c.Old.GetUid()] {
+func (ck *addressesChecker) onEntry(w *env, latest *newest.State) {
+	// All old claims end first, because one entry may pass an address from one VM to another.
+	for _, change := range latest.ChangedVMs {
+		ck.usedCount += addressesOf(change.New) - addressesOf(change.Old)
+		for _, what := range ck.byVM[change.Old.GetUid()] {
 			delete(ck.owner, what)
 		}
-		delete(ck.byVM, c.Old.GetUid())
+		delete(ck.byVM, change.Old.GetUid())
 	}
+
 	last := map[string]int{} // only the last change of each VM counts
-	for i, c := range n.ChangedVMs {
-		last[c.Name] = i
+	for i, change := range latest.ChangedVMs {
+		last[change.Name] = i
 	}
-	for i, c := range n.ChangedVMs {
-		if last[c.Name] == i {
-			ck.claimResources(w, n, c.New)
+	for i, change := range latest.ChangedVMs {
+		if last[change.Name] == i {
+			ck.claimResources(w, latest, change.New)
 		}
 	}
-	for _, c := range n.ChangedVMs {
-		if c.Old == nil || len(c.Old.Attachments) == 0 {
+
+	for _, change := range latest.ChangedVMs {
+		if change.Old == nil || len(change.Old.Attachments) == 0 {
 			continue
 		}
-		for _, g := range w.RunningGuests[c.Old.Uid] {
-			ck.checkGuest(w, g)
+		for _, guest := range w.RunningGuests[change.Old.Uid] {
+			ck.checkGuest(w, guest)
 		}
 	}
 }
 
 // loadState rebuilds the accounting from a whole state.
-func (ck *addressesChecker) loadState(w *env, n *newest.State) {
+func (ck *addressesChecker) loadState(w *env, latest *newest.State) {
 	ck.owner = map[string]string{}
 	ck.byVM = map[string][]string{}
 	ck.usedCount = 0
-	for _, vm := range world.SortedValues(n.VMs) {
+
+	for _, vm := range world.SortedValues(latest.VMs) {
 		ck.usedCount += addressesOf(vm)
-		ck.claimResources(w, n, vm)
+		ck.claimResources(w, latest, vm)
 	}
-	w.EachGuest(func(g *world.Guest) { ck.checkGuest(w, g) })
+	w.EachGuest(func(guest *world.Guest) { ck.checkGuest(w, guest) })
 }
 
 // checkAttachments checks that each interface has the network and the fixed addresses of its spec.
-func (w *env) checkAttachments(n *newest.State, vm *logv1.VM) {
+func (w *env) checkAttachments(latest *newest.State, vm *logv1.VM) {
 	for i, want := range vm.GetSpec().NetworkInterfaces() {
-		var a *logv1.Attachment
+		var attachment *logv1.Attachment
 		if i < len(vm.Attachments) {
-			a = vm.Attachments[i]
+			attachment = vm.Attachments[i]
 		}
-		if a == nil || a.Network != want.GetNetwork() || want.Address != "" && a.Address != want.Address ||
-			want.Mac != "" && !strings.EqualFold(a.Mac, want.Mac) {
-			w.FailRun("an interface has the addresses of its spec", "index %d: interface %d of %s is {%v}, and has {%v}", n.Index, i, vm.Name, want, a)
+		if attachment == nil || !matchesInterface(attachment, want) {
+			w.FailRun("an interface has the addresses of its spec", "index %d: interface %d of %s is {%v}, and has {%v}",
+				latest.Index, i, vm.Name, want, attachment)
 		}
 	}
 }
 
-func (ck *addressesChecker) claimResources(w *env, n *newest.State, vm *logv1.VM) {
-	w.checkAttachments(n, vm)
-	for _, what := range w.heldBy(vm) {
+// matchesInterface reports whether an attachment has the network of an interface, and the addresses that it names.
+func matchesInterface(a *logv1.Attachment, want *blixardv1.Interface) bool {
+	hasAddress := want.Address == "" || a.Address == want.Address
+	hasMAC := want.Mac == "" || strings.EqualFold(a.Mac, want.Mac)
+	return a.Network == want.GetNetwork() && hasAddress && hasMAC
+}
+
+// claimResources records the owner of all that a VM holds, which must have had none. The VM may be nil.
+func (ck *addressesChecker) claimResources(w *env, latest *newest.State, vm *logv1.VM) {
+	w.checkAttachments(latest, vm)
+
+	for _, resource := range w.heldBy(vm) {
 		w.checks["addresses"]++
-		if by := ck.owner[what]; by != "" {
-			rule := oneAddress
-			if slices.Contains(w.portsOf(vm), what) {
-				rule = onePort
-			}
-			if slices.ContainsFunc(vm.GetPlacement().GetDevices(), func(d *logv1.Device) bool { return what == deviceOf(vm, d) }) {
-				rule = oneDevice
-			}
-			w.FailRun(rule, "index %d: %s is %s's, and was %s's", n.Index, what, vm.Uid, by)
+		if owner := ck.owner[resource]; owner != "" {
+			w.FailRun(w.promiseAbout(vm, resource), "index %d: %s is %s's, and was %s's", latest.Index, resource, vm.Uid, owner)
 		}
-		ck.owner[what] = vm.Uid
-		ck.byVM[vm.Uid] = append(ck.byVM[vm.Uid], what)
+		ck.owner[resource] = vm.Uid
+		ck.byVM[vm.Uid] = append(ck.byVM[vm.Uid], resource)
 	}
 }
 
-// addressesOf is how many addresses of NetworkName a VM has.
+// promiseAbout returns the promise that a second owner of one of a VM's resources breaks.
+func (w *env) promiseAbout(vm *logv1.VM, resource string) string {
+	for _, device := range vm.GetPlacement().GetDevices() {
+		if resource == deviceOf(vm, device) {
+			return oneDevice
+		}
+	}
+	if slices.Contains(w.portsOf(vm), resource) {
+		return onePort
+	}
+	return oneAddress
+}
+
+// addressesOf returns how many addresses of NetworkName a VM has.
 func addressesOf(vm *logv1.VM) (n uint32) {
 	for _, a := range vm.GetAttachments() {
 		if a.Network == client.NetworkName {
@@ -159,34 +180,41 @@ func addressesOf(vm *logv1.VM) (n uint32) {
 
 // checkUsage compares the cluster's count of used addresses with the checker's. For an older state, it
 // counts again.
-func (ck *addressesChecker) checkUsage(w *env, v *cluster.State) {
+func (ck *addressesChecker) checkUsage(w *env, state *cluster.State) {
 	have := ck.usedCount
-	if n := &w.Newest; n.VMs == nil || n.Index != v.Revision() {
+	if w.Newest.VMs == nil || w.Newest.Index != state.Revision() {
 		have = 0
-		v.VMs("", func(vm *logv1.VM) bool {
+		state.VMs("", func(vm *logv1.VM) bool {
 			have += addressesOf(vm)
 			return true
 		})
 	}
-	if _, used := v.Addresses().Use(v.Network(client.NetworkName).GetSpec()); used != have {
-		w.FailRun(inUse, "index %d: %d addresses of %s are in use, and VMs have %d", v.Revision(), used, client.NetworkName, have)
+
+	_, used := state.Addresses().Use(state.Network(client.NetworkName).GetSpec())
+	if used != have {
+		w.FailRun(inUse, "index %d: %d addresses of %s are in use, and VMs have %d", state.Revision(), used, client.NetworkName, have)
 	}
 }
 
 // checkGuest checks that a guest's addresses still belong to its VM.
-func (ck *addressesChecker) checkGuest(w *env, g *world.Guest) {
-	n := &w.Newest
-	if w.isOutsideCluster(g) {
+func (ck *addressesChecker) checkGuest(w *env, guest *world.Guest) {
+	latest := &w.Newest
+	if w.isOutsideCluster(guest) {
 		return
 	}
-	for _, i := range g.Nets {
+
+	for _, nic := range guest.Nets {
 		w.checks["addresses"]++
-		if by := ck.owner[i.Mac]; by != g.Instance.UID {
-			w.FailRun(stillHas, "index %d: %s lives on %s with %s, which is %q's", n.Index, g.Instance, g.Machine.Name, i.Mac, by)
+		if owner := ck.owner[nic.Mac]; owner != guest.Instance.UID {
+			w.FailRun(stillHas, "index %d: %s lives on %s with %s, which is %q's",
+				latest.Index, guest.Instance, guest.Machine.Name, nic.Mac, owner)
 		}
-		for _, prefix := range []string{i.Address, i.Address6} {
-			if address, _, _ := strings.Cut(prefix, "/"); address != "" && ck.owner[address] != g.Instance.UID {
-				w.FailRun(stillHas, "index %d: %s lives on %s with %s, which is %q's", n.Index, g.Instance, g.Machine.Name, address, ck.owner[address])
+
+		for _, prefix := range []string{nic.Address, nic.Address6} {
+			address, _, _ := strings.Cut(prefix, "/")
+			if owner := ck.owner[address]; address != "" && owner != guest.Instance.UID {
+				w.FailRun(stillHas, "index %d: %s lives on %s with %s, which is %q's",
+					latest.Index, guest.Instance, guest.Machine.Name, address, owner)
 			}
 		}
 	}

@@ -29,72 +29,94 @@ func ArtifactRetention() time.Duration {
 func (ck *artifactsChecker) subscribe(w *env) {
 	w.eachGeneration(func() { ck.kept = nil })
 	on(w, func(e world.StateFollowed) {
-		if n := &w.Newest; e.Gap || n.ArtifactsChanged && n.Index == e.State.Revision() {
+		hasChanged := w.Newest.ArtifactsChanged && w.Newest.Index == e.State.Revision()
+		if e.Gap || hasChanged {
 			ck.checkReferences(w, e.State)
 		}
 	})
 }
 
-func (ck *artifactsChecker) checkReferences(w *env, v *cluster.State) {
+func (ck *artifactsChecker) checkReferences(w *env, state *cluster.State) {
 	kept := map[string]*logv1.ArtifactRecord{}
-	v.Artifacts(func(a *logv1.ArtifactRecord) bool {
-		kept[a.Digest] = a
+	state.Artifacts(func(artifact *logv1.ArtifactRecord) bool {
+		kept[artifact.Digest] = artifact
 		return true
 	})
 	if len(kept) == 0 && len(ck.kept) == 0 {
 		return
 	}
 	w.checks["artifacts"]++
-	needed := map[string]uint32{}
-	need := func(spec *blixardv1.VMSpec, pins *logv1.Pins) {
-		image := spec.GetBoot()
-		files := []*blixardv1.ImageRef{image.GetKernel(), image.GetInitrd(), spec.GetFlake().GetPacked(), spec.GetFlake().GetClosure(), pins.GetLock()}
-		for _, d := range image.GetDisks() {
-			files = append(files, d.Source)
-		}
-		for _, m := range spec.GetNixos().GetModules() {
-			files = append(files, m.GetFile())
-		}
-		for _, f := range files {
-			if f != nil {
-				needed[f.Digest]++
-			}
-		}
-	}
-	v.VMs("", func(vm *logv1.VM) bool {
-		need(vm.Spec, vm.Pins)
-		for _, g := range v.History(vm.Name) {
-			need(g.Spec, g.Pins)
-		}
-		return true
-	})
-	v.Snapshots(func(p *logv1.VMSnapshot) bool {
-		need(p.Spec, p.Pins)
-		return true
-	})
-	need(nil, v.Meta().GetPins())
-	for _, k := range v.Kernels() {
-		needed[k.Kernel.Digest]++
-		needed[k.Initrd.Digest]++
-		if k.Modules != nil {
-			needed[k.Modules.Digest]++
-		}
-	}
-	deletes := slices.ContainsFunc(w.clients.History, func(op *client.Operation) bool { return op.Command.GetDeleteImage() != nil })
-	for _, a := range world.SortedValues(kept) {
-		if a.References != needed[a.Digest] {
+
+	needed := countReferences(state)
+	for _, artifact := range world.SortedValues(kept) {
+		if artifact.References != needed[artifact.Digest] {
 			w.FailRun("what VMs need is known", "index %d: artifact %.8s counts %d needs, and there are %d",
-				v.Revision(), a.Digest, a.References, needed[a.Digest])
+				state.Revision(), artifact.Digest, artifact.References, needed[artifact.Digest])
 		}
 	}
+
+	// One step may remove the last user and delete the image. So in a run that deletes images, any unneeded one may go.
+	deletesImages := slices.ContainsFunc(w.clients.History, func(op *client.Operation) bool { return op.Command.GetDeleteImage() != nil })
 	for _, a := range world.SortedValues(ck.kept) {
-		idle := time.Duration(v.Meta().LoggedTime - a.UnusedSince)
-		wanted := !deletes && (!IsCollectable(a) || idle < ArtifactRetention()) // one step may remove the last user, and delete the image
-		if kept[a.Digest] == nil && (needed[a.Digest] > 0 || wanted) {
-			w.FailRun("what VMs need is known", "index %d: artifact %.8s is forgotten; it had %d needs, for %v", v.Revision(), a.Digest, a.References, idle)
+		if kept[a.Digest] != nil {
+			continue
+		}
+
+		idle := time.Duration(state.Meta().LoggedTime - a.UnusedSince)
+		hasExpired := IsCollectable(a) && idle >= ArtifactRetention()
+		mayGo := deletesImages || hasExpired
+		if needed[a.Digest] > 0 || !mayGo {
+			w.FailRun("what VMs need is known", "index %d: artifact %.8s is forgotten; it had %d needs, for %v",
+				state.Revision(), a.Digest, a.References, idle)
 		}
 	}
 	ck.kept = kept
+}
+
+// referenceCounts has the number of references to each artifact, by digest.
+type referenceCounts map[string]uint32
+
+func countReferences(state *cluster.State) referenceCounts {
+	counts := referenceCounts{}
+	state.VMs("", func(vm *logv1.VM) bool {
+		counts.add(vm.Spec, vm.Pins)
+		for _, earlier := range state.History(vm.Name) {
+			counts.add(earlier.Spec, earlier.Pins)
+		}
+		return true
+	})
+	for snapshot := range state.Snapshots {
+		counts.add(snapshot.Spec, snapshot.Pins)
+	}
+	counts.add(nil, state.Meta().GetPins())
+
+	for _, k := range state.Kernels() {
+		counts[k.Kernel.Digest]++
+		counts[k.Initrd.Digest]++
+		if k.Modules != nil {
+			counts[k.Modules.Digest]++
+		}
+	}
+	return counts
+}
+
+// add counts the files of a spec and its pins. Both may be nil.
+func (counts referenceCounts) add(spec *blixardv1.VMSpec, pins *logv1.Pins) {
+	boot := spec.GetBoot()
+	flake := spec.GetFlake()
+	files := []*blixardv1.ImageRef{boot.GetKernel(), boot.GetInitrd(), flake.GetPacked(), flake.GetClosure(), pins.GetLock()}
+	for _, disk := range boot.GetDisks() {
+		files = append(files, disk.Source)
+	}
+	for _, module := range spec.GetNixos().GetModules() {
+		files = append(files, module.GetFile())
+	}
+
+	for _, file := range files {
+		if file != nil {
+			counts[file.Digest]++
+		}
+	}
 }
 
 // IsCollectable reports whether an artifact has no user, name or tag.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 )
@@ -27,7 +28,12 @@ type blameChecker struct {
 }
 
 func (ck *blameChecker) subscribe(w *env) {
-	*ck = blameChecker{w: w.World, received: map[blameLink][]uint64{}, boots: map[blameLink]int{}, renewMs: w.Settings.RenewMs}
+	*ck = blameChecker{
+		w:        w.World,
+		received: map[blameLink][]uint64{},
+		boots:    map[blameLink]int{},
+		renewMs:  w.Settings.RenewMs,
+	}
 	on(w, func(world.ClusterLost) { clear(ck.received) })
 	on(w, ck.onStep)
 
@@ -43,43 +49,68 @@ func (ck *blameChecker) subscribe(w *env) {
 	})
 }
 
+// onStep records when a Sync of a member reaches the leader.
 func (ck *blameChecker) onStep(e world.NodeStepped) {
 	in, ok := e.Input.(core.Receive)
 	if !ok || e.Daemon.Node.Leads() == 0 {
 		return
 	}
 	sync := in.Envelope.GetSync()
-	if sync == nil || in.Envelope.Generation != ck.w.Generation || ck.w.Newest.Nodes[sync.NodeId].GetKey() != in.Sender.Key {
+	if sync == nil {
 		return
 	}
+	isFromMember := in.Envelope.Generation == ck.w.Generation && ck.w.Newest.Nodes[sync.NodeId].GetKey() == in.Sender.Key
+	if !isFromMember {
+		return
+	}
+
 	now := e.Daemon.Node.Status().LeaderTime
-	from := blameLink{now.Term, sync.NodeId, sync.BootId}
+	from := blameLink{term: now.Term, node: sync.NodeId, boot: sync.BootId}
 	ck.received[from] = append(ck.received[from], now.Logged)
 	if len(ck.received[from]) == 1 {
-		ck.boots[blameLink{now.Term, sync.NodeId, ""}]++
+		ck.boots[blameLink{term: now.Term, node: sync.NodeId}]++
 	}
 }
 
 // checkEntry checks the hosts that the newest entry has marked as suspect, and returns their number.
-// A host is suspect after three renewals without a Sync, or after half of that if another boot asks for its leases.
 func (ck *blameChecker) checkEntry(before newest.Records) (checks int) {
-	n := &ck.w.Newest
-	ck.renewMs = min(ck.renewMs, n.Meta.Settings.RenewMs)
-	for _, id := range n.ChangedNodes {
-		h := n.Nodes[id].GetHost()
-		if !h.GetSuspect() || h.Lapsed || n.Nodes[id].Lost || before.Node(id).GetHost().GetSuspect() {
+	latest := &ck.w.Newest
+	ck.renewMs = min(ck.renewMs, latest.Meta.Settings.RenewMs)
+
+	for _, id := range latest.ChangedNodes {
+		node := latest.Nodes[id]
+		isNewlySuspect := node.GetHost().GetSuspect() && !before.Node(id).GetHost().GetSuspect()
+		if !isNewlySuspect {
 			continue
 		}
+		if node.Host.Lapsed || node.Lost { // such a host is suspect without any silence
+			continue
+		}
+
 		checks++
-		silence := 3 * uint64(ck.renewMs) * 1e6
-		at := n.Meta.LoggedTime
-		if ck.boots[blameLink{n.Meta.AppliedTerm, id, ""}] > 1 {
-			silence /= 2
-		}
-		times := ck.received[blameLink{n.Meta.AppliedTerm, id, h.BootId}]
-		if i, _ := slices.BinarySearch(times, at); i > 0 && at-times[i-1] < silence {
-			ck.w.FailRun(NotBlamed, "index %d: %s is suspect %v after its Sync has reached the leader", n.Index, n.Nodes[id].Name, time.Duration(at-times[i-1]))
-		}
+		ck.checkSilence(node)
 	}
 	return checks
+}
+
+// checkSilence checks that the leader has had no Sync of a suspect host for three renewals, or for half of that
+// if another boot asks for its leases.
+func (ck *blameChecker) checkSilence(node *logv1.Node) {
+	latest := &ck.w.Newest
+	term := latest.Meta.AppliedTerm
+	required := 3 * uint64(ck.renewMs) * nanosPerMs
+	if ck.boots[blameLink{term: term, node: node.Id}] > 1 {
+		required /= 2
+	}
+
+	now := latest.Meta.LoggedTime
+	times := ck.received[blameLink{term: term, node: node.Id, boot: node.Host.BootId}]
+	earlier, _ := slices.BinarySearch(times, now)
+	if earlier == 0 {
+		return
+	}
+	if silence := now - times[earlier-1]; silence < required {
+		ck.w.FailRun(NotBlamed, "index %d: %s is suspect %v after its Sync has reached the leader",
+			latest.Index, node.Name, time.Duration(silence))
+	}
 }

@@ -17,7 +17,7 @@ type dataLosses struct {
 
 // newDataLosses returns the checker of a new world.
 func newDataLosses(w *world.World) *dataLosses {
-	l := &dataLosses{w, map[string]bool{}}
+	l := &dataLosses{w: w, absent: map[string]bool{}}
 	world.Observe(w, func(e world.VolumeVanished) { l.absent[e.UID] = true })
 	world.Observe(w, func(e mirrors.Shrinking) { l.absent[e.Volume.UID] = true })
 	world.Observe(w, func(e mirrors.GoingBack) { l.absent[e.Volume.UID] = true })
@@ -26,29 +26,35 @@ func newDataLosses(w *world.World) *dataLosses {
 
 // checkEntry checks the volumes that the newest entry reports as lost.
 func (l *dataLosses) checkEntry(before newest.Records, changes []cluster.Change) {
-	for _, c := range changes {
-		is, _ := c.Record.(*logv1.ClusterVolume)
-		if is.GetStatus().GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST {
+	for _, change := range changes {
+		volume, _ := change.Record.(*logv1.ClusterVolume)
+		if volume.GetStatus().GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST {
 			continue
 		}
 
 		// A copy that is promoted or found may be lost before it was ever ready.
-		was := before.Volume(is.Name).GetStatus().GetPhase()
-		isNews := was == logv1.VolumePhase_VOLUME_PHASE_READY || (is.Replication == nil && was != is.Status.Phase)
-		m := l.hostOf(is.NodeId, is.Uid)
-		if !isNews || m == nil {
+		oldPhase := before.Volume(volume.Name).GetStatus().GetPhase()
+		isNewWithoutCopies := volume.Replication == nil && oldPhase != volume.Status.Phase
+		isNews := oldPhase == logv1.VolumePhase_VOLUME_PHASE_READY || isNewWithoutCopies
+		machine := l.hostOf(volume.NodeId, volume.Uid)
+		if !isNews || machine == nil {
 			continue
 		}
 
-		if file := m.Volumes[is.Uid]; isCompleteCopy(file) && file.Copy == is.Copy {
-			l.w.FailRun(NotBlamed, "index %d: the volume %s is shown as lost, and %s has always had it", c.Index, is.Name, m.Name)
+		if file := machine.Volumes[volume.Uid]; isCompleteCopy(file) && file.Copy == volume.Copy {
+			l.w.FailRun(NotBlamed, "index %d: the volume %s is shown as lost, and %s has always had it",
+				change.Index, volume.Name, machine.Name)
 		}
 	}
 }
 
-// isCompleteCopy reports whether a file exists and has the data of its volume. A copy that is only partly caught up does not (docs/copies.md).
-func isCompleteCopy(v *world.Volume) bool {
-	return v != nil && !v.Arriving && (v.Blocks == nil || !v.Blocks.Label.GetPartial())
+// isCompleteCopy reports whether a file exists and has the data of its volume. A copy that is only partly caught up
+// does not (docs/copies.md).
+func isCompleteCopy(file *world.Volume) bool {
+	if file == nil || file.Arriving {
+		return false
+	}
+	return file.Blocks == nil || !file.Blocks.Label.GetPartial()
 }
 
 // hostOf returns the machine of a member, or nil if a fault has taken the file with a uid.

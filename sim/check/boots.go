@@ -37,26 +37,33 @@ func (ck *bootsChecker) subscribe(w *env) {
 	w.onEntry(ck.onEntry)
 }
 
-func (ck *bootsChecker) onEntry(w *env, n *newest.State) {
-	for _, c := range n.ChangedVMs {
-		st := c.New.GetStatus()
-		if st.GetPhase() != logv1.Phase_PHASE_RUNNING || st.Boot == nil || st.Sequence == c.Old.GetStatus().GetSequence() {
+func (ck *bootsChecker) onEntry(w *env, latest *newest.State) {
+	for _, change := range latest.ChangedVMs {
+		status := change.New.GetStatus()
+		isNewReport := status.GetBoot() != nil && status.Sequence != change.Old.GetStatus().GetSequence()
+		if status.GetPhase() != logv1.Phase_PHASE_RUNNING || !isNewReport {
 			continue
 		}
+
 		w.checks["boots"]++
-		made := ck.reports[attemptKey{c.New.Uid, c.New.Placement.GetIncarnation().GetIndex(), st.Attempt}]
-		if !slices.ContainsFunc(made, func(r *logv1.BootReport) bool { return logv1.Equal(r, st.Boot) }) {
-			w.FailRun(ownReport, "index %d: attempt %d of %s has the report %v, and its guest has made %v", n.Index, st.Attempt, c.Name, st.Boot, made)
+		made := ck.reports[attemptKey{change.New.Uid, placedAt(change.New), status.Attempt}]
+		if !slices.ContainsFunc(made, func(r *logv1.BootReport) bool { return logv1.Equal(r, status.Boot) }) {
+			w.FailRun(ownReport, "index %d: attempt %d of %s has the report %v, and its guest has made %v",
+				latest.Index, status.Attempt, change.Name, status.Boot, made)
 		}
 	}
 }
 
 // bootMismatch describes a status that lacks the newest report of its guest or hides it, or returns "".
-func bootMismatch(vm *logv1.VM, g *world.Guest) string {
-	st := vm.GetStatus()
-	up := g.Boot == nil || g.Boot.State == logv1.BootState_BOOT_STATE_BOOTED && len(g.Boot.FailedUnits) == 0
-	if !logv1.Equal(st.GetBoot(), g.Boot) || !vm.Paused && st.GetPhase() == logv1.Phase_PHASE_RUNNING && (vocab.ReasonOf(st) == vocab.Running) != up {
-		return fmt.Sprintf("has reported the boot %v, and the status is %v", g.Boot, st)
+func bootMismatch(vm *logv1.VM, guest *world.Guest) string {
+	status := vm.GetStatus()
+	isUp := guest.Boot == nil || (guest.Boot.State == logv1.BootState_BOOT_STATE_BOOTED && len(guest.Boot.FailedUnits) == 0)
+	isShownAsUp := vocab.ReasonOf(status) == vocab.Running
+	isRunning := !vm.Paused && status.GetPhase() == logv1.Phase_PHASE_RUNNING
+	hasWrongReason := isRunning && isShownAsUp != isUp
+
+	if !logv1.Equal(status.GetBoot(), guest.Boot) || hasWrongReason {
+		return fmt.Sprintf("has reported the boot %v, and the status is %v", guest.Boot, status)
 	}
 	return ""
 }

@@ -42,116 +42,169 @@ type incarnation struct {
 
 // reservation is the reservation of one VM on a node, or the sum for a node.
 type reservation struct {
-	node                    uint64
-	vcpus, memory, disk, vm uint64
+	node                      uint64
+	vcpus, memoryMiB, diskMiB uint64
+	vms                       uint64
 }
 
 func (ck *capacityChecker) subscribe(w *env) {
 	w.eachGeneration(func() {
-		*ck = capacityChecker{since: map[incarnation]uint32{}, ended: map[string][]*logv1.VM{}, lastDisk: map[uint64]uint64{}}
+		*ck = capacityChecker{
+			since:    map[incarnation]uint32{},
+			ended:    map[string][]*logv1.VM{},
+			lastDisk: map[uint64]uint64{},
+		}
 	})
 	on(w, func(e world.GuestStarted) { w.checkAllocated(e.Guest) })
-	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.State) })
+	on(w, func(world.EntryApplied) { ck.onEntry(w, &w.Newest) })
 	on(w, func(e world.StateFollowed) { ck.checkReservations(w, e.State) })
 	on(w, func(e world.StateLoaded) { ck.loadState(w, &w.Newest, e.State) })
 }
 
-func (h reservation) plus(o reservation) reservation {
-	return reservation{h.node, h.vcpus + o.vcpus, h.memory + o.memory, h.disk + o.disk, h.vm + o.vm}
+func (r reservation) plus(other reservation) reservation {
+	r.vcpus += other.vcpus
+	r.memoryMiB += other.memoryMiB
+	r.diskMiB += other.diskMiB
+	r.vms += other.vms
+	return r
 }
 
-func (h reservation) minus(o reservation) reservation {
-	return reservation{h.node, h.vcpus - o.vcpus, h.memory - o.memory, h.disk - o.disk, h.vm - o.vm}
+func (r reservation) minus(other reservation) reservation {
+	r.vcpus -= other.vcpus
+	r.memoryMiB -= other.memoryMiB
+	r.diskMiB -= other.diskMiB
+	r.vms -= other.vms
+	return r
 }
 
-// onEntry checkers every node that one entry has touched.
-func (ck *capacityChecker) onEntry(w *env, n *newest.State, v *cluster.State) {
-	ck.touchedNodes = append(ck.touchedNodes[:0], n.ChangedNodes...)
-	for _, c := range n.ChangedVMs {
-		ck.trackVM(c.Name, c.New)
-		ck.touchedVMs = append(ck.touchedVMs, c.Name)
-		if vm := n.VMs[c.Name]; vm.GetDeallocated() {
-			ck.checkDeallocated(w, n, vm)
+// onEntry checks every node that one entry has touched.
+func (ck *capacityChecker) onEntry(w *env, latest *newest.State) {
+	ck.touchedNodes = append(ck.touchedNodes[:0], latest.ChangedNodes...)
+	for _, change := range latest.ChangedVMs {
+		ck.trackVM(change.Name, change.New)
+		ck.touchedVMs = append(ck.touchedVMs, change.Name)
+		if vm := latest.VMs[change.Name]; vm.GetDeallocated() {
+			ck.checkDeallocated(w, latest, vm)
 		}
 	}
+
 	for _, id := range ck.touchedNodes {
-		ck.checkNode(w, n, v, id)
+		ck.checkNode(w, latest, id)
 	}
 }
 
-const releasedEarly = "only a VM that has ended is deallocated"
+const (
+	releasedEarly    = "only a VM that has ended is deallocated"
+	accountedAsAsked = "what is accounted is what was asked"
+)
 
-func (ck *capacityChecker) checkDeallocated(w *env, n *newest.State, vm *logv1.VM) {
+func (ck *capacityChecker) checkDeallocated(w *env, latest *newest.State, vm *logv1.VM) {
 	w.CountEvent("Deallocated")
 	ck.ended[vm.Uid] = append(ck.ended[vm.Uid], vm)
+
 	if vm.Run && vm.FinishedRun != vm.RunGeneration {
-		w.FailRun(releasedEarly, "index %d: %s is to run, and reserves nothing", n.Index, vm.Name)
+		w.FailRun(releasedEarly, "index %d: %s is to run, and reserves nothing", latest.Index, vm.Name)
 	}
-	if p := vm.Placement; p.GetVcpus() != 0 || p.GetMemoryMib() != 0 || len(p.GetPorts()) > 0 {
-		w.FailRun("what is accounted is what was asked", "index %d: %s is deallocated, and has the placement %v", n.Index, vm.Name, p)
+
+	placement := vm.Placement
+	reservesResources := placement.GetVcpus() != 0 || placement.GetMemoryMib() != 0 || len(placement.GetPorts()) > 0
+	if reservesResources {
+		w.FailRun(accountedAsAsked, "index %d: %s is deallocated, and has the placement %v", latest.Index, vm.Name, placement)
 	}
-	for _, g := range w.RunningGuests[vm.Uid] {
-		w.checkAllocated(g)
+
+	for _, guest := range w.RunningGuests[vm.Uid] {
+		w.checkAllocated(guest)
 	}
 }
 
 // checkAllocated checks a guest of the active placement. Other checkers judge guests that have no such placement.
-func (w *env) checkAllocated(g *world.Guest) {
-	if n := &w.Newest; n.VMs != nil && !w.isOutsideCluster(g) {
-		if vm := n.VMByUID(g.Instance.UID); vm.GetDeallocated() && vm.Placement.GetIncarnation().GetIndex() == g.Instance.Index {
-			w.FailRun(releasedEarly, "index %d: %s is deallocated, and %s runs on %s", n.Index, vm.Name, g.Instance, g.Machine.Name)
-		}
+func (w *env) checkAllocated(guest *world.Guest) {
+	if w.isOutsideCluster(guest) {
+		return
+	}
+
+	vm := w.Newest.VMByUID(guest.Instance.UID)
+	if vm.GetDeallocated() && placedAt(vm) == guest.Instance.Index {
+		w.FailRun(releasedEarly, "index %d: %s is deallocated, and %s runs on %s",
+			w.Newest.Index, vm.Name, guest.Instance, guest.Machine.Name)
 	}
 }
 
 // refusesPossibleStart reports whether a start is refused for a shortage or a volume, although neither is in use.
-func refusesPossibleStart(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool {
-	vm := n.VMs[cmd.GetPower().GetName()]
-	switch {
-	case vm == nil:
-	case err.GetReason() == text.StartDoesNotFit.Name: // a Nix build also needs ports, and room for its fallback
-		node := n.Nodes[vm.Placement.NodeId]
-		disk := containerMiB(n, vm)
-		return !vm.Deallocated || !vmspec.NixBuilt(vm.Spec) && fit.HasFree(node, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB()) &&
-			(disk == 0 || node.Host.Allocated.DiskMib+disk <= node.Host.Facts.Capacity.DiskMib)
-	case err.GetReason() == text.VolumeWritten.Name:
-		return !slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool {
-			needsAll := o.Restore != nil || record.IsMigrating(o) // a revert or a move has all volumes of its VM alone
-			if o == vm || (o.Deallocated && !needsAll) {
-				return false
-			}
+func refusesPossibleStart(latest *newest.State, cmd *logv1.Command, err *logv1.Error) bool {
+	vm := latest.VMs[cmd.GetPower().GetName()]
+	if vm == nil {
+		return false
+	}
 
-			return slices.ContainsFunc(o.Volumes, func(a *logv1.VolumeHold) bool {
-				onlyReads := a.ReadOnly && !needsAll
-				return slices.ContainsFunc(vm.Volumes, func(b *logv1.VolumeHold) bool { return a.Uid == b.Uid && !(onlyReads && b.ReadOnly) })
-			})
-		})
+	switch err.GetReason() {
+	case text.StartDoesNotFit.Name:
+		return certainlyFitsHost(latest, vm)
+	case text.VolumeWritten.Name:
+		return !anyVM(latest, func(other *logv1.VM) bool { return other != vm && blocksVolumeOf(other, vm) })
+	}
+	return false
+}
+
+// certainlyFitsHost reports whether the host of a placed VM has all that a start needs.
+func certainlyFitsHost(latest *newest.State, vm *logv1.VM) bool {
+	node := latest.Nodes[vm.Placement.NodeId]
+	if !vm.Deallocated { // the VM still has its reservation
+		return true
+	}
+	if vmspec.NixBuilt(vm.Spec) { // a Nix build also needs ports, and room for its fallback
+		return false
+	}
+	if !fit.HasFree(node, latest.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB()) {
+		return false
+	}
+
+	diskMiB := containerMiB(latest, vm)
+	return diskMiB == 0 || node.Host.Allocated.DiskMib+diskMiB <= node.Host.Facts.Capacity.DiskMib
+}
+
+// blocksVolumeOf reports whether other uses a volume of vm, and the two can't share it.
+func blocksVolumeOf(other, vm *logv1.VM) bool {
+	needsAllAlone := other.Restore != nil || record.IsMigrating(other) // a revert or a move shares no volume
+	if other.Deallocated && !needsAllAlone {
+		return false
+	}
+
+	for _, used := range other.Volumes {
+		for _, wanted := range vm.Volumes {
+			mayShare := used.ReadOnly && wanted.ReadOnly && !needsAllAlone
+			if used.Uid == wanted.Uid && !mayShare {
+				return true
+			}
+		}
 	}
 	return false
 }
 
 // loadState recomputes and checks all sums from a whole state.
-func (ck *capacityChecker) loadState(w *env, n *newest.State, v *cluster.State) {
+func (ck *capacityChecker) loadState(w *env, latest *newest.State, state *cluster.State) {
 	ck.vms = map[string]reservation{}
 	ck.used = map[uint64]reservation{}
 	ck.touchedNodes = nil
 	ck.touchedVMs = nil
-	v.VMs("", func(vm *logv1.VM) bool {
+
+	state.VMs("", func(vm *logv1.VM) bool {
 		ck.trackVM(vm.Name, vm)
 		if vm.Deallocated {
-			ck.checkDeallocated(w, n, vm)
+			ck.checkDeallocated(w, latest, vm)
 		}
 		ck.touchedVMs = append(ck.touchedVMs, vm.Name)
 		return true
 	})
-	v.Nodes(func(node *logv1.Node) bool {
+
+	state.Nodes(func(node *logv1.Node) bool {
 		ck.touchNode(node.Id)
 		return true
 	})
 	for _, id := range ck.touchedNodes { // all members, and all nodes with placements
-		ck.checkNode(w, n, v, id)
+		ck.checkNode(w, latest, id)
 	}
-	ck.checkReservations(w, v)
+	ck.checkReservations(w, state)
 }
 
 // trackVM updates the reservations of a VM, including that of its migration. A nil vm was deleted.
@@ -160,29 +213,37 @@ func (ck *capacityChecker) trackVM(name string, vm *logv1.VM) {
 	ck.setReservation(name+"/other", vm.GetMigration().GetOther())
 }
 
-func (ck *capacityChecker) setReservation(name string, p *logv1.Placement) {
-	was := ck.vms[name]
-	is := reservation{}
-	if p != nil {
-		is = reservation{p.NodeId, uint64(p.Vcpus), p.MemoryMib, p.DiskMib, 1}
+func (ck *capacityChecker) setReservation(name string, placement *logv1.Placement) {
+	old := ck.vms[name]
+	var updated reservation
+	if placement != nil {
+		updated = reservation{
+			node:      placement.NodeId,
+			vcpus:     uint64(placement.Vcpus),
+			memoryMiB: placement.MemoryMib,
+			diskMiB:   placement.DiskMib,
+			vms:       1,
+		}
 	}
-	if was == is {
+	if old == updated {
 		return
 	}
-	if was.vm > 0 {
-		ck.used[was.node] = ck.used[was.node].minus(was)
-		if ck.used[was.node].vm == 0 {
-			delete(ck.used, was.node)
+
+	if old.vms > 0 {
+		ck.used[old.node] = ck.used[old.node].minus(old)
+		if ck.used[old.node].vms == 0 {
+			delete(ck.used, old.node)
 		}
 		delete(ck.vms, name)
-		ck.touchNode(was.node)
+		ck.touchNode(old.node)
 	}
-	if is.vm > 0 {
-		u := ck.used[is.node]
-		u.node = is.node
-		ck.used[is.node] = u.plus(is)
-		ck.vms[name] = is
-		ck.touchNode(is.node)
+
+	if updated.vms > 0 {
+		sum := ck.used[updated.node]
+		sum.node = updated.node
+		ck.used[updated.node] = sum.plus(updated)
+		ck.vms[name] = updated
+		ck.touchNode(updated.node)
 	}
 }
 
@@ -193,97 +254,123 @@ func (ck *capacityChecker) touchNode(node uint64) {
 }
 
 // checkNode compares the sums for a node with its recorded allocation and its real capacity.
-func (ck *capacityChecker) checkNode(w *env, n *newest.State, v *cluster.State, id uint64) {
-	node := n.Nodes[id]
-	u := ck.used[id]
+func (ck *capacityChecker) checkNode(w *env, latest *newest.State, id uint64) {
+	node := latest.Nodes[id]
+	used := ck.used[id]
 	if node == nil {
-		if u.vm > 0 {
-			w.FailRun("a VM is placed on a member", "index %d: a VM is placed on %d, which is not a node", n.Index, id)
+		if used.vms > 0 {
+			w.FailRun("a VM is placed on a member", "index %d: a VM is placed on %d, which is not a node", latest.Index, id)
 		}
 		return
 	}
-	h := node.GetHost()
-	for _, p := range n.Snapshots {
-		if p.NodeId == id {
-			u.disk += p.DiskMib
-		}
+	if node.Host == nil && used.vms == 0 {
+		return // the node is not a host any more, so its volumes are lost
 	}
-	a := h.GetAllocated()
-	if h == nil && u.vm == 0 {
-		return // no host any more: its volumes are lost
+
+	used.diskMiB += snapshotsMiB(latest, id) + volumesMiB(latest, id)
+	previousMiB := ck.lastDisk[id]
+	ck.lastDisk[id] = used.diskMiB
+
+	allocated := node.Host.GetAllocated()
+	recorded := reservation{
+		node:      used.node,
+		vcpus:     uint64(allocated.GetVcpus()),
+		memoryMiB: allocated.GetMemoryMib(),
+		diskMiB:   allocated.GetDiskMib(),
+		vms:       uint64(node.Host.GetInstances()),
 	}
-	u.disk += volumesMiB(n, id)
-	before := ck.lastDisk[id]
-	ck.lastDisk[id] = u.disk
-	if uint64(a.GetVcpus()) != u.vcpus || a.GetMemoryMib() != u.memory || a.GetDiskMib() != u.disk || uint64(h.GetInstances()) != u.vm {
+	if recorded != used {
 		w.FailRun("the ledger is the sum of the VMs", "index %d, %s: the ledger says %d vcpus, %d MiB, %d VMs; placed are %d, %d, %d",
-			n.Index, node.Name, a.GetVcpus(), a.GetMemoryMib(), h.GetInstances(), u.vcpus, u.memory, u.vm)
+			latest.Index, node.Name, recorded.vcpus, recorded.memoryMiB, recorded.vms, used.vcpus, used.memoryMiB, used.vms)
 	}
-	if u.vm == 0 && u.disk == 0 {
+	if used.vms == 0 && used.diskMiB == 0 {
 		return
 	}
+
 	w.checks["capacity"]++
-	factor := uint64(n.Meta.GetSettings().GetVcpuOvercommitMilli())
-	c := w.MachineOf(id).Capacity
-	mayExceed := u.disk <= before+foundMiB(n, id)
-	if u.vcpus*1000 > uint64(c.Vcpus)*factor || u.memory > c.MemoryMib || u.disk > c.DiskMib && !mayExceed {
+	capacity := w.MachineOf(id).Capacity
+	overcommitMilli := uint64(latest.Meta.GetSettings().GetVcpuOvercommitMilli())
+	exceedsCPUs := used.vcpus*1000 > uint64(capacity.Vcpus)*overcommitMilli
+	exceedsMemory := used.memoryMiB > capacity.MemoryMib
+
+	// The files that a restored cluster finds exist already, so they may exceed the disk.
+	addsToDisk := used.diskMiB > previousMiB+foundMiB(latest, id)
+	exceedsDisk := used.diskMiB > capacity.DiskMib && addsToDisk
+	if exceedsCPUs || exceedsMemory || exceedsDisk {
 		w.FailRun("capacity is never exceeded", "index %d, %s: placed are %d vcpus, %d MiB memory, %d MiB disk; it has %d (x %d/1000), %d, %d",
-			n.Index, node.Name, u.vcpus, u.memory, u.disk, c.Vcpus, factor, c.MemoryMib, c.DiskMib)
+			latest.Index, node.Name, used.vcpus, used.memoryMiB, used.diskMiB,
+			capacity.Vcpus, overcommitMilli, capacity.MemoryMib, capacity.DiskMib)
 	}
 }
 
-// checkReservations checks that each VM changed by this step reserves enough for every spec that it
-// may run.
-func (ck *capacityChecker) checkReservations(w *env, v *cluster.State) {
+// checkReservations checks the placed VMs that this step has changed.
+func (ck *capacityChecker) checkReservations(w *env, state *cluster.State) {
 	for _, name := range ck.touchedVMs {
-		vm := v.VM(name)
-		p := vm.GetPlacement()
-		if p == nil {
-			continue
-		}
-		checkOwnVolumes(w, v, vm)
-		if need := readOnlyMiB(vm.Spec); p.DiskMib < need && !(vm.Deallocated && vm.Spec.GetBoot().GetProgram() != nil) {
-			w.FailRun("what is accounted is what was asked", "VM %s has disks of %d MiB, accounted are %d", vm.Name, need, p.DiskMib)
-		}
-		if vm.Deallocated {
-			continue
-		}
-		runs := vm.GetStatus().GetSpecGeneration()
-		for _, spec := range ck.runnableSpecs(v, vm) {
-			if p.Vcpus < spec.Vcpus || p.MemoryMib < spec.MemoryMiB() || runs == vm.SpecGeneration && (p.Vcpus != spec.Vcpus || p.MemoryMib != spec.MemoryMiB()) {
-				w.FailRun("what is accounted is what was asked", "VM %s asks for %d vcpus and %d MiB in a spec that may run, accounted are %d and %d",
-					vm.Name, spec.Vcpus, spec.MemoryMiB(), p.Vcpus, p.MemoryMib)
-			}
+		if vm := state.VM(name); vm.GetPlacement() != nil {
+			ck.checkReservation(w, state, vm)
 		}
 	}
 	ck.touchedVMs = ck.touchedVMs[:0]
 }
 
+// checkReservation checks that a placed VM reserves enough for every spec that it may run.
+func (ck *capacityChecker) checkReservation(w *env, state *cluster.State, vm *logv1.VM) {
+	placement := vm.Placement
+	checkOwnVolumes(w, state, vm)
+
+	// A stopped container reserves its disks again at its next start (see containerMiB).
+	isStoppedContainer := vm.Deallocated && vm.Spec.GetBoot().GetProgram() != nil
+	if need := readOnlyMiB(vm.Spec); placement.DiskMib < need && !isStoppedContainer {
+		w.FailRun(accountedAsAsked, "VM %s has disks of %d MiB, accounted are %d", vm.Name, need, placement.DiskMib)
+	}
+	if vm.Deallocated {
+		return
+	}
+
+	// Once the newest spec runs, no other one can, so the reservation must be exact.
+	mustBeExact := vm.GetStatus().GetSpecGeneration() == vm.SpecGeneration
+	for _, spec := range ck.runnableSpecs(state, vm) {
+		isTooSmall := placement.Vcpus < spec.Vcpus || placement.MemoryMib < spec.MemoryMiB()
+		isExact := placement.Vcpus == spec.Vcpus && placement.MemoryMib == spec.MemoryMiB()
+		if isTooSmall || (mustBeExact && !isExact) {
+			w.FailRun(accountedAsAsked, "VM %s asks for %d vcpus and %d MiB in a spec that may run, accounted are %d and %d",
+				vm.Name, spec.Vcpus, spec.MemoryMiB(), placement.Vcpus, placement.MemoryMib)
+		}
+	}
+}
+
 // runnableSpecs returns the specs that a VM may run: the newest, the running one and those between.
 // If the newest is not built, the last built one is included.
-func (ck *capacityChecker) runnableSpecs(v *cluster.State, vm *logv1.VM) []*blixardv1.VMSpec {
-	at := incarnation{vm.Uid, vm.Placement.Incarnation.GetIndex()}
-	since, ok := ck.since[at]
-	if !ok || vm.SpecGeneration < since {
-		since = vm.SpecGeneration
-		ck.since[at] = since
+func (ck *capacityChecker) runnableSpecs(state *cluster.State, vm *logv1.VM) []*blixardv1.VMSpec {
+	key := incarnation{vm.Uid, placedAt(vm)}
+	oldest, known := ck.since[key]
+	if !known || vm.SpecGeneration < oldest {
+		oldest = vm.SpecGeneration
+		ck.since[key] = oldest
 	}
-	list := []*blixardv1.VMSpec{vm.Spec}
-	runs := vm.GetStatus().GetSpecGeneration()
-	if runs == vm.SpecGeneration {
-		return list
+
+	specs := []*blixardv1.VMSpec{vm.Spec}
+	running := vm.GetStatus().GetSpecGeneration()
+	if running == vm.SpecGeneration {
+		return specs
 	}
-	built := vm.Runner != nil || !vmspec.NixBuilt(vm.Spec)
-	for _, g := range slices.Backward(v.History(vm.Name)) {
-		hasEnded := slices.ContainsFunc(ck.ended[vm.Uid], func(o *logv1.VM) bool { return o.SpecGeneration > g.SpecGeneration })
-		mayRun := runs != 0 && (g.SpecGeneration == runs || g.SpecGeneration >= max(runs, since)) && !hasEnded
-		isFallback := !built && g.Runner != nil && holdsDisksOf(vm, g.Spec)
-		if mayRun || isFallback {
-			list = append(list, g.Spec)
+
+	needsFallback := vm.Runner == nil && vmspec.NixBuilt(vm.Spec)
+	for _, earlier := range slices.Backward(state.History(vm.Name)) {
+		generation := earlier.SpecGeneration
+		isRunningOrBetween := generation == running || generation >= max(running, oldest)
+		hasEnded := slices.ContainsFunc(ck.ended[vm.Uid], func(ended *logv1.VM) bool { return ended.SpecGeneration > generation })
+		mayRun := running != 0 && isRunningOrBetween && !hasEnded
+
+		isFallback := needsFallback && earlier.Runner != nil && holdsDisksOf(vm, earlier.Spec)
+		if isFallback {
+			needsFallback = false
 		}
-		built = built || isFallback
+		if mayRun || isFallback {
+			specs = append(specs, earlier.Spec)
+		}
 	}
-	return list
+	return specs
 }
 
 // holdsDisksOf reports whether a VM still holds each own disk of an earlier spec, without which that spec can't start.
@@ -297,8 +384,8 @@ func holdsDisksOf(vm *logv1.VM, spec *blixardv1.VMSpec) bool {
 }
 
 // foundMiB returns the space of the volumes whose search the last entry has ended with a file on a host.
-func foundMiB(n *newest.State, node uint64) (mib uint64) {
-	for _, c := range n.ChangedVolumes {
+func foundMiB(latest *newest.State, node uint64) (mib uint64) {
+	for _, c := range latest.ChangedVolumes {
 		if c.Old.GetSearch() != nil && c.New.GetNodeId() == node {
 			mib += c.New.Spec.SizeMib
 		}
@@ -317,14 +404,14 @@ func readOnlyMiB(s *blixardv1.VMSpec) (mib uint64) {
 }
 
 // writableMiB returns the size of the own disks of a spec.
-func writableMiB(s *blixardv1.VMSpec) uint64 {
-	mib := s.GetFlake().GetConfig().DiskMiB()
-	for _, d := range s.GetBoot().GetDisks() {
+func writableMiB(spec *blixardv1.VMSpec) uint64 {
+	mib := spec.GetFlake().GetConfig().DiskMiB()
+	for _, d := range spec.GetBoot().GetDisks() {
 		if !d.ReadOnly {
 			mib += d.SizeMiB()
 		}
 	}
-	for _, d := range s.GetNixos().GetDisks() {
+	for _, d := range spec.GetNixos().GetDisks() {
 		if !strings.HasPrefix(d.Path, "/") {
 			mib += d.SizeMiB()
 		}
@@ -342,20 +429,30 @@ func checkOwnVolumes(w *env, state *cluster.State, vm *logv1.VM) {
 	}
 
 	if need := writableMiB(vm.Spec); mib < need {
-		w.FailRun("what is accounted is what was asked", "VM %s has disks of %d MiB, and their volumes have %d", vm.Name, need, mib)
+		w.FailRun(accountedAsAsked, "VM %s has disks of %d MiB, and their volumes have %d", vm.Name, need, mib)
 	}
 }
 
-// volumesMiB returns the space that the volumes and copies on a node reserve.
-func volumesMiB(n *newest.State, node uint64) (mib uint64) {
-	for _, v := range n.Volumes { // any order: a sum
-		isFree := v.Idle && v.Replication == nil // see writableLayersChecker
-		if v.NodeId == node && !isFree {
-			mib += fit.ReservedMiB(v, v.Spec.SizeMib)
+// snapshotsMiB returns the space that the snapshots on a node reserve.
+func snapshotsMiB(latest *newest.State, node uint64) (mib uint64) {
+	for _, snapshot := range latest.Snapshots { // any order: a sum
+		if snapshot.NodeId == node {
+			mib += snapshot.DiskMib
 		}
-		for _, c := range v.Copies {
+	}
+	return mib
+}
+
+// volumesMiB returns the space that the volumes and copies on a node reserve.
+func volumesMiB(latest *newest.State, node uint64) (mib uint64) {
+	for _, volume := range latest.Volumes { // any order: a sum
+		isFree := volume.Idle && volume.Replication == nil // see writableLayersChecker
+		if volume.NodeId == node && !isFree {
+			mib += fit.ReservedMiB(volume, volume.Spec.SizeMib)
+		}
+		for _, c := range volume.Copies {
 			if c.NodeId == node {
-				mib += fit.ReservedMiB(v, c.SizeMib)
+				mib += fit.ReservedMiB(volume, c.SizeMib)
 			}
 		}
 	}

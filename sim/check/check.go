@@ -43,43 +43,58 @@ type checker interface{ subscribe(*env) }
 // Names lists all checkers.
 var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "blame", "boots", "capacity", "conditions", "contract", "convergence",
-	"damage", "delays", "devices", "drains", "drills", "durability", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
-	"instances", "leaders", "leases", "levels", "logs", "memory", "messages", "migrations", "orders", "placed", "policy", "prompt", "queries",
-	"quiet", "quorum", "records", "refusals", "replicas", "requests", "restores", "rollouts", "roots",
-	"routes", "scrubs", "secrets", "services", "shares", "shims",
-	"shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "templates", "texts", "trials", "undisturbed",
-	"updates", "volumes", "votes", "watch", "witness", "writable-layers",
+	"damage", "delays", "devices", "drains", "drills", "durability", "effects", "events", "floating", "grace",
+	"histories", "hostkeys", "images", "instances", "leaders", "leases", "levels", "logs", "memory", "messages",
+	"migrations", "orders", "placed", "policy", "prompt", "queries", "quiet", "quorum", "records", "refusals",
+	"replicas", "requests", "restores", "rollouts", "roots", "routes", "scrubs", "secrets", "services", "shares",
+	"shims", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status", "templates", "texts",
+	"trials", "undisturbed", "updates", "volumes", "votes", "watch", "witness", "writable-layers",
 }
 
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
 // take to converge.
 func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers {
-	e := &env{World: w, clients: clients, checks: map[string]int{}, used: client.UsedFields{}, patience: patience}
-	// Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
-	// writable-layers reads what images has recorded for the same entry, and volumes what replicas has.
-	for _, c := range []checker{
-		&instancesChecker{}, &leasesChecker{}, &contractChecker{}, &e.quiet, &durabilityChecker{}, &logsChecker{}, &statesChecker{},
-		&e.requests, &hostKeysChecker{}, &e.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
-		&levelsChecker{}, &startsChecker{}, &leadersChecker{},
-		&votesChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
-		&restoresChecker{},
-		&e.damage, &e.scrubs, &e.replicas, &e.volumes, &e.images, &writableLayersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
-		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
-		&rootsChecker{}, &bootsChecker{}, &templateChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
-		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
-		&promptChecker{}, &servicesChecker{},
-	} {
+	e := &env{
+		World:    w,
+		clients:  clients,
+		checks:   map[string]int{},
+		used:     client.UsedFields{},
+		patience: patience,
+	}
+	for _, c := range e.checkersInOrder() {
 		c.subscribe(e)
 	}
 	e.subscribeAudits()
 
-	e.onGap(func(s *cluster.State) { e.before = newest.RecordsOf(s) })
+	// These observers come last, so that all checkers see the records from before the entry.
+	e.onGap(func(state *cluster.State) { e.before = newest.RecordsOf(state) })
 	on(e, func(entry world.EntryApplied) {
 		for _, c := range entry.Changes {
 			e.before.Set(c.Key, c.Record)
 		}
 	})
 	return &Checkers{e}
+}
+
+// checkersInOrder returns the checkers in the order in which they observe an event.
+//
+// Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
+// writable-layers reads what images has recorded for the same entry, and volumes what replicas has.
+func (w *env) checkersInOrder() []checker {
+	return []checker{
+		&instancesChecker{}, &leasesChecker{}, &contractChecker{}, &w.quiet,
+		&durabilityChecker{}, &logsChecker{}, &statesChecker{},
+		&w.requests, &hostKeysChecker{}, &w.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
+		&levelsChecker{}, &startsChecker{}, &leadersChecker{}, &votesChecker{},
+		&capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
+		&restoresChecker{}, &w.damage, &w.scrubs, &w.replicas, &w.volumes, &w.images, &writableLayersChecker{},
+		&drainsChecker{}, &w.snapshots, &updatesChecker{}, &w.specs, &policyChecker{},
+		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{},
+		&migrationsChecker{}, &memoryChecker{}, &rootsChecker{}, &bootsChecker{}, &templateChecker{},
+		&undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
+		&floatingChecker{}, &secretsChecker{}, &rolloutsChecker{}, &refusalsChecker{}, &ordersChecker{}, &blameChecker{},
+		&promptChecker{}, &servicesChecker{},
+	}
 }
 
 // on subscribes to an event.
@@ -113,6 +128,8 @@ func (c *Checkers) CheckEnd() {
 		return
 	}
 	w.quiet.awaitQuiet(w)
+
+	// A last read of each name adds the final state to the histories.
 	for i := range w.clients.Workload.Names {
 		if !w.IsOver() {
 			w.clients.Do(&client.Operation{Verb: client.Get, Name: fmt.Sprintf("vm%d", i)})
@@ -121,9 +138,11 @@ func (c *Checkers) CheckEnd() {
 	if !w.IsOver() {
 		w.checkHistories()
 	}
-	if v := w.View(); !w.IsOver() && v != nil {
-		w.checkAcknowledged(v)
-		w.checkQueries(v)
+
+	state := w.View()
+	if !w.IsOver() && state != nil {
+		w.checkAcknowledged(state)
+		w.checkQueries(state)
 	}
 }
 
@@ -138,8 +157,11 @@ func (c *Checkers) AwaitConvergence(promise, since string) { c.w.awaitConvergenc
 
 // FitsNowhere reports whether no host has the data and the resources for a VM, in the leader's state.
 func (c *Checkers) FitsNowhere(name string) bool {
-	v := c.w.View()
-	return v != nil && v.VM(name) != nil && c.w.fitsNowhere(v, v.VM(name), true)
+	state := c.w.View()
+	if state == nil || state.VM(name) == nil {
+		return false
+	}
+	return c.w.fitsNowhere(state, state.VM(name), rightNow)
 }
 
 // LeaseRecoveryLimit returns how long a connected host may be without a lease.

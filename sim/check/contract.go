@@ -17,11 +17,12 @@ func (ck *contractChecker) subscribe(w *env) {
 	ck.hosts = map[*world.Machine]*hosttest.Contract{}
 	generations := map[*world.Machine]uint64{}
 	on(w, func(e world.DaemonStarted) {
-		if m := e.Daemon.Machine; generations[m] != m.Generation { // a restore brings deleted VMs back
-			generations[m] = m.Generation
-			ck.hosts[m] = nil
+		machine := e.Daemon.Machine
+		if generations[machine] != machine.Generation { // a restore brings deleted VMs back
+			generations[machine] = machine.Generation
+			ck.hosts[machine] = nil
 		}
-		ck.contractOf(e.Daemon.Machine).Begins()
+		ck.contractOf(machine).Begins()
 	})
 	on(w, func(e world.ActionOrdered) { ck.contractOf(e.Daemon.Machine).Ordered(e.Action) })
 	on(w, func(e world.HostObserved) { ck.onObservation(w, e.Machine, e.Observed) })

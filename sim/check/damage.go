@@ -1,7 +1,6 @@
 package check
 
 import (
-	"cmp"
 	"errors"
 	"slices"
 	"time"
@@ -56,7 +55,9 @@ type damage struct {
 	isDamaged bool
 	// isRefilled is set once a stream has brought all lost writes. The label may still be old.
 	isRefilled bool
-	hasStream  bool
+	// hasStream is set once the copy has accepted a stream from a writer.
+	hasStream bool
+	// roundsLeft is the number of rounds until a writer must have noticed the loss.
 	roundsLeft int
 	// backTo is the earliest time to which the copy has returned; 0: it has only shrunk.
 	backTo int64
@@ -80,9 +81,9 @@ func (ck *damageChecker) subscribe(w *env) {
 
 	on(w, func(e mirrors.Shrinking) { ck.historyOf(e.Volume.Blocks).shrink() })
 	on(w, func(e mirrors.GoingBack) {
-		h := ck.historyOf(e.Volume.Blocks)
-		h.wentBackAt = w.Now
-		h.goBack(e.To)
+		history := ck.historyOf(e.Volume.Blocks)
+		history.wentBackAt = w.Now
+		history.goBack(e.To)
 	})
 	on(w, func(e mirrors.Cloned) { ck.onClone(w, e) })
 	on(w, func(e mirrors.Replaced) {
@@ -108,7 +109,8 @@ func (ck *damageChecker) subscribe(w *env) {
 	})
 	on(w, func(e world.VolumeDeleted) {
 		if ck.historyOf(e.Volume.Blocks).isNewer && !w.volumes.deleted[e.Volume.UID] {
-			w.FailRun(keepsNewer, "%s deletes its copy of volume %s, which has writes that the writer has lost", e.Machine.Name, e.Volume.Name)
+			w.FailRun(keepsNewer, "%s deletes its copy of volume %s, which has writes that the writer has lost",
+				e.Machine.Name, e.Volume.Name)
 		}
 	})
 	on(w, func(e mirrors.SessionEnded) {
@@ -168,6 +170,13 @@ func (h *copyHistory) goBack(to int64) {
 	h.isNewer = false
 }
 
+// noteComplete records that the copy is intact and in sync, unless it has been since an earlier time.
+func (h *copyHistory) noteComplete(now int64) {
+	if h.completeAt == 0 {
+		h.completeAt = now
+	}
+}
+
 // hasLostWrites reports whether the copy has gone back in time, and has not got the later writes again.
 func (h *copyHistory) hasLostWrites() bool { return h.backTo != 0 && !h.isRefilled }
 
@@ -190,16 +199,22 @@ func (ck *damageChecker) forgetHistory(w *env, uid string) {
 
 // onFound accepts that a restored cluster chooses a copy without the writes of a rollback, which has also taken the only label
 // that showed them. The chosen copy then counts as having gone back too.
-func (ck *damageChecker) onFound(w *env, v *logv1.ClusterVolume) {
-	chosen := w.fileOf(v, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy})
+func (ck *damageChecker) onFound(w *env, volume *logv1.ClusterVolume) {
+	chosen := w.writerFileOf(volume)
 	if chosen == nil || chosen.Ledger.Lacks(chosen) == "" {
 		return
 	}
-	for _, c := range w.filesOf(v.Uid) {
-		if h := ck.historyOf(c); h.hasLostWrites() {
-			ck.historyOf(chosen).goBack(h.backTo)
+
+	for _, c := range w.filesOf(volume.Uid) {
+		if history := ck.historyOf(c); history.hasLostWrites() {
+			ck.historyOf(chosen).goBack(history.backTo)
 		}
 	}
+}
+
+// writerFileOf returns the file that the record of a volume names as its writer, or nil.
+func (w *env) writerFileOf(v *logv1.ClusterVolume) *blocks.Copy {
+	return w.fileOf(v, writerID(v))
 }
 
 // filesOf returns the labelled files of a volume on all machines.
@@ -248,17 +263,24 @@ func (ck *damageChecker) onStream(w *env, mirror *blocks.Copy) {
 // noteRefills ends the exemption of each damaged mirror that has all writes again. That includes the
 // unacknowledged ones, because the mirror's answer from before the fault may still complete a flush.
 func (ck *damageChecker) noteRefills(w *env, uid string) {
-	for _, c := range w.filesOf(uid) {
-		h := ck.historyOf(c)
-		if !ck.mayLackWrites(c) || !h.hasStream || c.Label.GetPartial() || c.Ledger.Lacks(c) != "" {
+	for _, mirror := range w.filesOf(uid) {
+		history := ck.historyOf(mirror)
+		isBeingRefilled := ck.mayLackWrites(mirror) && history.hasStream
+		if !isBeingRefilled {
 			continue
 		}
-		h.isRefilled = !slices.ContainsFunc(w.filesOf(uid), func(writer *blocks.Copy) bool {
-			return writer.Session != nil && !haveSameWrites(writer.Content(), c.Content())
-		})
+		if mirror.Label.GetPartial() || mirror.Ledger.Lacks(mirror) != "" {
+			continue
+		}
+
+		differsFromMirror := func(writer *blocks.Copy) bool {
+			return writer.Session != nil && !haveSameWrites(writer.Content(), mirror.Content())
+		}
+		history.isRefilled = !slices.ContainsFunc(w.filesOf(uid), differsFromMirror)
 	}
 }
 
+// haveSameWrites reports whether two files are equal, except in rotten sectors.
 func haveSameWrites(a, b blocks.Content) bool {
 	return slices.EqualFunc(a[:], b[:], func(x, y uint32) bool { return x == y || blocks.IsRotten(x) || blocks.IsRotten(y) })
 }
@@ -273,13 +295,14 @@ func (ck *damageChecker) hasDamagedDisk(g *world.Guest) bool {
 
 // inSyncHistories returns the histories of the in-sync copies, or nil if the cluster has replaced the session of a writer.
 func (ck *damageChecker) inSyncHistories(w *env, name, uid string, writer *blocks.Copy) (histories []*copyHistory) {
-	v := w.Newest.Volumes[name]
-	if v.GetUid() != uid || replica.CompareEpochs(writer.Label.Session, v.Replication.GetEpoch()) != 0 {
+	volume := w.Newest.Volumes[name]
+	if volume.GetUid() != uid || replica.CompareEpochs(writer.Label.Session, volume.Replication.GetEpoch()) != 0 {
 		return nil
 	}
-	for _, id := range inSyncCopies(v) {
-		if c := w.fileOf(v, id); c != nil {
-			histories = append(histories, ck.historyOf(c))
+
+	for _, id := range inSyncCopies(volume) {
+		if file := w.fileOf(volume, id); file != nil {
+			histories = append(histories, ck.historyOf(file))
 		}
 	}
 	return histories
@@ -294,16 +317,16 @@ func (ck *damageChecker) onAcknowledgement(w *env, e mirrors.Acknowledged) {
 	}
 	volume.lastRoundAt = w.Now
 
-	for _, h := range ck.inSyncHistories(w, e.Name, e.UID, e.Writer) {
+	for _, history := range ck.inSyncHistories(w, e.Name, e.UID, e.Writer) {
 		switch {
-		case !h.isDamaged:
-			h.rounds = append(h.rounds, w.Now)
-			h.completeAt = cmp.Or(h.completeAt, w.Now)
-		case h.twin.Exists(): // the twin may have answered
-		case h.roundsLeft > 1:
-			h.roundsLeft--
-		default:
-			h.damage = damage{}
+		case !history.isDamaged:
+			history.rounds = append(history.rounds, w.Now)
+			history.noteComplete(w.Now)
+		case history.twin.Exists(): // the twin may have answered
+		case history.roundsLeft > 1:
+			history.roundsLeft--
+		default: // the writer must have noticed the loss by now
+			history.damage = damage{}
 		}
 	}
 }
@@ -313,7 +336,7 @@ func (ck *damageChecker) onClose(w *env, e mirrors.Closed) {
 	for _, h := range ck.inSyncHistories(w, e.Name, e.UID, e.Writer) {
 		if !h.isDamaged {
 			h.rounds = slices.Repeat([]int64{ck.volume(e.UID).lastWriteAt}, clearRounds)
-			h.completeAt = cmp.Or(h.completeAt, w.Now)
+			h.noteComplete(w.Now)
 		}
 	}
 }
@@ -330,24 +353,27 @@ func (ck *damageChecker) onOpening(w *env, e mirrors.Opening) {
 			e.Writer.Ledger.Permit(sector, value)
 		}
 	}
+
 	writer.damage = damage{}
 	writer.isNewer = false
 }
 
+// findNewerCopies marks the copies that are clearly newer than a writer that opens. None of them may be in sync.
 func (ck *damageChecker) findNewerCopies(w *env, e mirrors.Opening) {
 	writer := ck.historyOf(e.Writer)
-	v := w.Newest.Volumes[e.Name]
-	for _, c := range w.filesOf(e.UID) {
-		h := ck.historyOf(c)
-		if c == e.Writer || !h.isClearlyNewer(writer) {
+	volume := w.Newest.Volumes[e.Name]
+	for _, file := range w.filesOf(e.UID) {
+		history := ck.historyOf(file)
+		if file == e.Writer || !history.isClearlyNewer(writer) {
 			continue
 		}
 
-		h.isNewer = true
-		isInSync := v.GetUid() == e.UID && slices.ContainsFunc(inSyncCopies(v), func(id *logv1.CopyID) bool { return w.fileOf(v, id) == c })
+		history.isNewer = true
+		isThisFile := func(id *logv1.CopyID) bool { return w.fileOf(volume, id) == file }
+		isInSync := volume.GetUid() == e.UID && slices.ContainsFunc(inSyncCopies(volume), isThisFile)
 		if isInSync {
 			w.FailRun(keepsNewer, "volume %s opens on %s, which has gone back in time, and %s is in sync: %s",
-				e.Name, w.machineOf(e.UID, e.Writer), w.machineOf(e.UID, c), e.Writer.Ledger.Lacks(e.Writer))
+				e.Name, w.machineOf(e.UID, e.Writer), w.machineOf(e.UID, file), e.Writer.Ledger.Lacks(e.Writer))
 		}
 	}
 }
@@ -374,8 +400,9 @@ func (ck *damageChecker) checkOverwrite(w *env, e mirrors.Overwriting) {
 
 	// A mirror that is being filled has nothing to lose, and nothing can save an unreadable value.
 	isCold := e.Sector < e.Target.Ledger.ColdSectors && !ck.volume(e.UID).hasColdWrites
-	isFilled := e.Source != nil && target.completeAt == 0
-	if isCold && !isFilled && !e.Target.IsUnreadable(e.Sector) && !e.Target.HasSaved(e.Sector, e.Old) {
+	isBeingFilled := e.Source != nil && target.completeAt == 0
+	mustBeSaved := isCold && !isBeingFilled && !e.Target.IsUnreadable(e.Sector)
+	if mustBeSaved && !e.Target.HasSaved(e.Sector, e.Old) {
 		w.FailRun(savesLoser, "volume %s: no guest writes sector %d. On %s it has %x, which is not saved, and gets %x",
 			e.Name, e.Sector, w.machineOf(e.UID, e.Target), e.Old, e.New)
 	}

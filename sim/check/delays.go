@@ -21,12 +21,12 @@ type delaysChecker struct {
 
 // attempt is a start of a VM that a daemon has ordered.
 type attempt struct {
-	daemon    uint64 // of the daemon: a new one starts with no failures
+	daemon    uint64 // the PID: a new daemon starts with no failures
 	instance  shim.Instance
 	run, spec uint32
 	failures  uint32 // lower bound of the consecutive failures before this start
-	begun     int64
-	at        int64 // by the clock of its machine
+	begun     int64  // by the clock of the world
+	at        int64  // by the clock of its machine
 }
 
 const (
@@ -38,7 +38,9 @@ const (
 )
 
 func (ck *delaysChecker) subscribe(w *env) {
-	w.eachGeneration(func() { *ck = delaysChecker{map[string]attempt{}, map[string]uint32{}, map[string]attempt{}} })
+	w.eachGeneration(func() {
+		*ck = delaysChecker{newest: map[string]attempt{}, built: map[string]uint32{}, builds: map[string]attempt{}}
+	})
 	on(w, func(e world.ActionOrdered) { ck.onAction(w, e.Daemon, e.Action) })
 	on(w, func(e world.BuildFailed) { ck.onBuildFailure(e.Daemon, e.Action) })
 }
@@ -46,88 +48,117 @@ func (ck *delaysChecker) subscribe(w *env) {
 // leastDelay returns the shortest time between a failure and the next start. The delay doubles
 // with each failure, and is up to a tenth shorter.
 func leastDelay(failures uint32) time.Duration {
-	return min(900*time.Millisecond<<min(failures-1, 20), longestDelay)
+	const firstDelay = 900 * time.Millisecond
+	doublings := min(failures-1, 20) // more would overflow
+	return min(firstDelay<<doublings, longestDelay)
 }
 
-// onAction checks the delay before a Start.
-func (ck *delaysChecker) onAction(w *env, d *world.Daemon, a vmm.Action) {
-	m := d.Machine
-	key := m.Name + "/" + a.Instance.UID
-	switch a.Verb {
+func attemptsKey(m *world.Machine, uid string) string { return m.Name + "/" + uid }
+
+func (ck *delaysChecker) onAction(w *env, daemon *world.Daemon, action vmm.Action) {
+	key := attemptsKey(daemon.Machine, action.Instance.UID)
+	switch action.Verb {
 	case vmm.Start:
+		ck.checkStart(w, daemon, action)
 	case vmm.Build:
 		// A new spec resets the delays once, also if an earlier spec starts during its build.
-		spec := a.Assignment.GetSpecGeneration()
-		if dir, ok := m.Dirs.Get(a.Instance.UID); ok && !dir.HasProcess() && spec != ck.built[key] {
+		spec := action.Assignment.GetSpecGeneration()
+		dir, hasDir := daemon.Machine.Dirs.Get(action.Instance.UID)
+		if hasDir && !dir.HasProcess() && spec != ck.built[key] {
 			delete(ck.newest, key)
 		}
 		ck.built[key] = spec
-		ck.checkBuild(w, d, a)
-		return
+		ck.checkBuild(w, daemon, action)
 	case vmm.Stop, vmm.Kill, vmm.Remove, vmm.Receive, vmm.Send, vmm.TakeOver:
 		delete(ck.newest, key) // a later exit is not a failure
-		return
-	default:
-		return
 	}
-	was, known := ck.newest[key]
-	is := attempt{
-		daemon: d.PID, instance: a.Instance, run: a.Assignment.GetRunGeneration(),
-		spec: a.Assignment.GetSpecGeneration(), begun: w.Now, at: m.BootTime(),
+}
+
+// checkStart checks the delay before a Start, and records the attempt.
+func (ck *delaysChecker) checkStart(w *env, daemon *world.Daemon, action vmm.Action) {
+	machine := daemon.Machine
+	key := attemptsKey(machine, action.Instance.UID)
+	previous, known := ck.newest[key]
+	next := attempt{
+		daemon:   daemon.PID,
+		instance: action.Instance,
+		run:      action.Assignment.GetRunGeneration(),
+		spec:     action.Assignment.GetSpecGeneration(),
+		begun:    w.Now,
+		at:       machine.BootTime(),
 	}
-	dir, _ := m.Dirs.Get(a.Instance.UID)
+
 	// An earlier spec that stands in for an unbuilt one has its old run, also after a start by its user.
-	restarted := requestedRuns(w.Newest.VMByUID(a.Instance.UID)) > is.run
-	if known && !restarted && was.daemon == is.daemon && was.instance.Index == is.instance.Index &&
-		was.run == is.run && was.spec == is.spec && dir != nil && hasFailed(dir, was.instance) {
-		is.failures = was.failures + 1
-		if time.Duration(dir.EndedAt-was.at) >= StableRun || w.PausedSince(m, was.begun) {
-			is.failures = 1
+	isStartedByUser := requestedRuns(w.Newest.VMByUID(action.Instance.UID)) > next.run
+	isRetry := known && !isStartedByUser && next.repeats(previous)
+
+	dir, _ := machine.Dirs.Get(action.Instance.UID)
+	if isRetry && dir != nil && hasFailed(dir, previous.instance) {
+		next.failures = previous.failures + 1
+
+		// To a daemon that was paused, a short run may have looked stable.
+		wasStable := time.Duration(dir.EndedAt-previous.at) >= StableRun
+		if wasStable || w.PausedSince(machine, previous.begun) {
+			next.failures = 1
 		}
+
 		w.checks["delays"]++
-		after := time.Duration(is.at - dir.EndedAt)
-		least := leastDelay(is.failures)
-		if after < least {
+		delay := time.Duration(next.at - dir.EndedAt)
+		if least := leastDelay(next.failures); delay < least {
 			w.FailRun("a VM that fails is started later each time",
 				"%s: %s is started %v after its end, and has failed %d times in a row: the delay is at least %v",
-				m.Name, a.Instance, after, is.failures, least)
+				machine.Name, action.Instance, delay, next.failures, least)
 		}
 	}
-	ck.newest[key] = is
+	ck.newest[key] = next
+}
+
+// repeats reports whether the same daemon starts the same incarnation, run and spec again.
+func (a attempt) repeats(previous attempt) bool {
+	return a.daemon == previous.daemon &&
+		a.instance.Index == previous.instance.Index &&
+		a.run == previous.run &&
+		a.spec == previous.spec
 }
 
 // hasFailed reports whether an instance was the last one here, and has ended by itself.
-func hasFailed(d *world.Dir, i shim.Instance) bool {
-	return d.Exit != nil && d.Exit.Instance == i && d.AskedToStop != i && d.Reason == "" &&
-		(d.Exit.Reason == shim.ReasonExited || d.Exit.Reason == shim.ReasonSignaled)
+func hasFailed(dir *world.Dir, instance shim.Instance) bool {
+	if dir.Exit == nil || dir.Exit.Instance != instance {
+		return false
+	}
+	wasEndedByHost := dir.AskedToStop == instance || dir.Reason != ""
+	return !wasEndedByHost && isOneOf(dir.Exit.Reason, shim.ReasonExited, shim.ReasonSignaled)
 }
 
 // failedBuilds returns the failed builds of an action's spec beside the guest that runs now.
-func (ck *delaysChecker) failedBuilds(d *world.Daemon, a vmm.Action) (b attempt, running bool) {
-	dir, ok := d.Machine.Dirs.Get(a.Instance.UID)
+func (ck *delaysChecker) failedBuilds(daemon *world.Daemon, action vmm.Action) (builds attempt, hasGuest bool) {
+	dir, ok := daemon.Machine.Dirs.Get(action.Instance.UID)
 	if !ok || dir.Guest == nil || !dir.Guest.Ready {
-		return b, false
+		return attempt{}, false
 	}
-	b = attempt{daemon: d.PID, instance: dir.Guest.Instance, spec: a.Assignment.GetSpecGeneration()}
-	if was := ck.builds[d.Machine.Name+"/"+dir.UID]; was.daemon == b.daemon && was.instance == b.instance && was.spec == b.spec {
-		b = was
+
+	spec := action.Assignment.GetSpecGeneration()
+	recorded := ck.builds[attemptsKey(daemon.Machine, dir.UID)]
+	if recorded.daemon == daemon.PID && recorded.instance == dir.Guest.Instance && recorded.spec == spec {
+		return recorded, true
 	}
-	return b, true
+	return attempt{daemon: daemon.PID, instance: dir.Guest.Instance, spec: spec}, true
 }
 
 // onBuildFailure records a build that has failed by itself.
-func (ck *delaysChecker) onBuildFailure(d *world.Daemon, a vmm.Action) {
-	if b, running := ck.failedBuilds(d, a); running {
-		b.at = d.Machine.BootTime()
-		b.failures = b.failures + 1
-		ck.builds[d.Machine.Name+"/"+a.Instance.UID] = b
+func (ck *delaysChecker) onBuildFailure(daemon *world.Daemon, action vmm.Action) {
+	if builds, hasGuest := ck.failedBuilds(daemon, action); hasGuest {
+		builds.at = daemon.Machine.BootTime()
+		builds.failures++
+		ck.builds[attemptsKey(daemon.Machine, action.Instance.UID)] = builds
 	}
 }
 
-func (ck *delaysChecker) checkBuild(w *env, d *world.Daemon, a vmm.Action) {
-	b, _ := ck.failedBuilds(d, a)
-	if after := time.Duration(d.Machine.BootTime() - b.at); b.failures > 0 && after < leastDelay(b.failures) {
+func (ck *delaysChecker) checkBuild(w *env, daemon *world.Daemon, action vmm.Action) {
+	builds, _ := ck.failedBuilds(daemon, action)
+	delay := time.Duration(daemon.Machine.BootTime() - builds.at)
+	if builds.failures > 0 && delay < leastDelay(builds.failures) {
 		w.FailRun("a VM that fails is started later each time", "%s: spec %d of %s is built %v after its failure number %d",
-			d.Machine.Name, b.spec, a.Instance, after, b.failures)
+			daemon.Machine.Name, builds.spec, action.Instance, delay, builds.failures)
 	}
 }

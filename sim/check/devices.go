@@ -12,13 +12,14 @@ func (ck *devicesChecker) subscribe(w *env) {
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 }
 
-func (ck *devicesChecker) onGuestStart(w *env, g *world.Guest) {
-	for _, d := range g.Devices {
+func (ck *devicesChecker) onGuestStart(w *env, guest *world.Guest) {
+	for _, device := range guest.Devices {
 		w.checks["devices"]++
-		for _, other := range g.Machine.Guests {
-			for _, o := range other.Devices {
-				if other != g && o.Address == d.Address {
-					w.FailRun(oneDevice, "%s: %s starts with the device %s, which %s has", g.Machine.Name, g.Instance, d.Address, other.Instance)
+		for _, other := range guest.Machine.Guests {
+			for _, used := range other.Devices {
+				if other != guest && used.Address == device.Address {
+					w.FailRun(oneDevice, "%s: %s starts with the device %s, which %s has",
+						guest.Machine.Name, guest.Instance, device.Address, other.Instance)
 				}
 			}
 		}

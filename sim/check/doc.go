@@ -13,6 +13,17 @@
 // A checker has its own model, and reads the real state of the machines, never what a daemon reports.
 // Each checker counts its checks, so that a soak can tell whether it was active.
 //
+// # What a checker reads
+//
+// The parameter w is the world, with its machines, guests and clients. Its field Newest, often passed as latest, has
+// the records after the newest log entry that any server has applied, and lists what that entry has changed. The field
+// before has the records before that entry. A parameter named state is the whole state of one server, which may be older.
+//
+// Functions named xMismatch belong to the checker "convergence". They describe what a healed world has not done
+// yet, and the run fails only if a description is left at the time limit.
+//
+// FailRun records the first failure and returns, so the code after it still runs.
+//
 // # Adding a checker
 //
 // Write its file, and add it to [New] and to [Names].

@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/check/fit"
-	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/sim/world/newest"
 )
 
@@ -26,116 +25,177 @@ func (ck *drainsChecker) subscribe(w *env) {
 	w.onEntry(ck.onEntry)
 }
 
-func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
-	for _, id := range n.ChangedNodes {
-		if d := n.Nodes[id].GetDrain(); d.GetDone() && !n.Meta.DrainMore &&
-			slices.ContainsFunc(n.VMsOn(id), func(name string) bool { return n.VMs[name].Placement.Leaving && n.VMs[name].Migration == nil }) {
-			w.FailRun("a drain empties its host", "index %d: the drain of %s is reported as done, and a VM is still leaving", n.Index, n.Nodes[id].Name)
+const (
+	drainEmpties = "a drain empties its host"
+	drainMayMove = "a drain moves what it may"
+)
+
+func (ck *drainsChecker) onEntry(w *env, latest *newest.State) {
+	for _, id := range latest.ChangedNodes {
+		node := latest.Nodes[id]
+		isDone := node.GetDrain().GetDone() && !latest.Meta.DrainMore
+		if isDone && hasLeavingVM(latest, id) {
+			w.FailRun(drainEmpties, "index %d: the drain of %s is reported as done, and a VM is still leaving", latest.Index, node.Name)
 		}
 	}
-	for _, c := range n.ChangedVMs {
-		was := c.Old.GetPlacement()
-		is := c.New.GetPlacement()
-		if was != nil && was.Leaving && is != nil && !isSamePlacement(c.Old, c.New) &&
-			is.NodeId == was.NodeId && n.Nodes[is.NodeId].GetDrain() != nil {
-			w.FailRun("a drain empties its host", "index %d: %s comes back to %s, which is drained", n.Index, c.Name, is.Node)
-		}
-		if !is.GetLeaving() || was.GetLeaving() && isSamePlacement(c.Old, c.New) {
+
+	for _, change := range latest.ChangedVMs {
+		old := change.Old.GetPlacement()
+		placement := change.New.GetPlacement()
+		if placement == nil {
 			continue
 		}
-		w.checks["drains"]++
-		node := n.Nodes[is.NodeId]
-		under := 0
-		// any order: a number
-		for _, vm := range n.VMs {
-			if p := vm.GetPlacement(); p != nil && p.NodeId == is.NodeId && p.Leaving && !p.Evacuated {
-				under++
-			}
+
+		isPlacedAgain := !isSamePlacement(change.Old, change.New)
+		comesBack := old.GetLeaving() && isPlacedAgain && placement.NodeId == old.NodeId
+		if comesBack && latest.Nodes[placement.NodeId].GetDrain() != nil {
+			w.FailRun(drainEmpties, "index %d: %s comes back to %s, which is drained", latest.Index, change.Name, placement.Node)
 		}
-		switch bound := int(node.GetDrain().GetParallel()); {
-		case c.New.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING:
-			w.CountEvent("OfflineMigrationBegun")
-			if len(c.New.Volumes) > 0 {
-				w.FailRun("a drain moves what it may", "index %d: %s leaves %s, where its disks are", n.Index, c.Name, is.Node)
-			}
-		case is.Evacuated: // see shutdownsChecker
-		case is.UnlessRun:
-			w.CountEvent("NotStarted")
-		case node.GetDrain() == nil || !node.Cordoned:
-			w.FailRun("a drain moves what it may", "index %d: %s leaves %s, which is not drained", n.Index, c.Name, is.Node)
-		case staysOnHost(c.New):
-			w.FailRun("a drain moves what it may", "index %d: %s leaves %s, for which it waits", n.Index, c.Name, is.Node)
-		case c.New.Run && !hasRoomElsewhere(n, c.New):
-			w.FailRun("a drain moves what it may", "index %d: %s is stopped on %s, and no other host has enough free resources", n.Index, c.Name, is.Node)
-		case under > bound:
-			w.FailRun("a drain keeps to its bound", "index %d: %d VMs are leaving %s at a time, and %d may", n.Index, under, is.Node, bound)
+
+		wasLeavingAlready := old.GetLeaving() && !isPlacedAgain
+		if placement.Leaving && !wasLeavingAlready {
+			ck.checkDeparture(w, latest, change.New)
 		}
 	}
 }
 
+// hasLeavingVM reports whether a VM without a migration is leaving a node.
+func hasLeavingVM(latest *newest.State, node uint64) bool {
+	for _, name := range latest.VMsOn(node) {
+		if vm := latest.VMs[name]; vm.Placement.Leaving && vm.Migration == nil {
+			return true
+		}
+	}
+	return false
+}
+
+// checkDeparture checks a VM that the newest entry has ordered to leave its host.
+func (ck *drainsChecker) checkDeparture(w *env, latest *newest.State, vm *logv1.VM) {
+	w.checks["drains"]++
+	placement := vm.Placement
+	node := latest.Nodes[placement.NodeId]
+	departures := countDepartures(latest, placement.NodeId)
+	bound := int(node.GetDrain().GetParallel())
+
+	switch {
+	case vm.Migration.GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING: // an offline migration needs no drain
+		w.CountEvent("OfflineMigrationBegun")
+		if len(vm.Volumes) > 0 {
+			w.FailRun(drainMayMove, "index %d: %s leaves %s, where its disks are", latest.Index, vm.Name, placement.Node)
+		}
+	case placement.Evacuated: // see shutdownsChecker
+	case placement.UnlessRun: // the host has failed to start the VM
+		w.CountEvent("NotStarted")
+	case node.GetDrain() == nil || !node.Cordoned:
+		w.FailRun(drainMayMove, "index %d: %s leaves %s, which is not drained", latest.Index, vm.Name, placement.Node)
+	case staysOnHost(vm):
+		w.FailRun(drainMayMove, "index %d: %s leaves %s, for which it waits", latest.Index, vm.Name, placement.Node)
+	case vm.Run && !hasRoomElsewhere(latest, vm):
+		w.FailRun(drainMayMove, "index %d: %s is stopped on %s, and no other host has enough free resources",
+			latest.Index, vm.Name, placement.Node)
+	case departures > bound:
+		w.FailRun("a drain keeps to its bound", "index %d: %d VMs are leaving %s at a time, and %d may",
+			latest.Index, departures, placement.Node, bound)
+	}
+}
+
+// countDepartures returns how many VMs are leaving a node, except for its shutdown.
+func countDepartures(latest *newest.State, node uint64) (count int) {
+	for _, vm := range latest.VMs { // any order: a number
+		if p := vm.GetPlacement(); p.GetLeaving() && p.NodeId == node && !p.Evacuated {
+			count++
+		}
+	}
+	return count
+}
+
 // drainMismatch describes the unfinished drain work for a placed VM, or returns "".
-func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
-	p := vm.GetPlacement()
-	if p == nil {
+func (w *env) drainMismatch(state *cluster.State, vm *logv1.VM) string {
+	placement := vm.GetPlacement()
+	if placement == nil {
 		return ""
 	}
-	d := v.Node(p.NodeId).GetDrain()
-	ended := vm.Run && !p.Held && newest.StaysEnded(vm)
+	drain := state.Node(placement.NodeId).GetDrain()
+	shouldRun := vm.Run && !placement.Held
+	hasEnded := shouldRun && newest.StaysEnded(vm)
+
 	switch {
-	case p.Leaving:
+	case placement.Leaving:
 		return "is still leaving its host"
-	case d.GetDone() && !ended && !staysOnHost(vm):
+	case drain.GetDone() && !hasEnded && !staysOnHost(vm):
 		return "is still on its host, whose drain is reported as done"
-	case d == nil && p.Held:
+	case drain == nil && placement.Held:
 		return "is kept stopped on a host that is not drained"
-	case d == nil, ended:
-	case w.isBlockedByReplica(v, vm):
+	case drain == nil, hasEnded, w.isBlockedByReplica(state, vm):
+		return ""
 	case staysOnHost(vm):
-		if d.StopLocal && vm.Run && !p.Held {
+		if drain.StopLocal && shouldRun {
 			return "is not stopped on its host, which is drained"
 		}
 	case !vm.Run:
 		return "is stopped, and has not left its host, which is drained"
-	case !w.fitsNowhere(v, vm, false):
-		e, _ := v.Explain(vm.Name, 0)
-		return fmt.Sprintf("has not left %s, which is drained, and another host has room: %v", p.Node, e.Verdicts)
+	case !w.fitsNowhere(state, vm, eventually):
+		explanation, _ := state.Explain(vm.Name, 0)
+		return fmt.Sprintf("has not left %s, which is drained, and another host has room: %v", placement.Node, explanation.Verdicts)
 	}
 	return ""
 }
 
 // isBlockedByReplica reports whether the drain tells its user that a broken replica blocks a VM, and is right.
-func (w *env) isBlockedByReplica(v *cluster.State, vm *logv1.VM) bool {
-	n := &w.Newest
-	host := v.Node(vm.Placement.NodeId)
-	if host.Drain.Done || !isHealthy(n, vm) {
+func (w *env) isBlockedByReplica(state *cluster.State, vm *logv1.VM) bool {
+	latest := &w.Newest
+	host := state.Node(vm.Placement.NodeId)
+	if host.Drain.Done || !isHealthy(latest, vm) {
 		return false
 	}
 
-	for _, move := range v.DrainMoves(false, host) {
+	const stopLocal = false
+	for _, move := range state.DrainMoves(stopLocal, host) {
 		if move.Vm != vm.Name || move.Step != logv1.DrainStep_DRAIN_STEP_BLOCKED {
 			continue
 		}
-		return slices.ContainsFunc(otherReplicas(n, vm), func(other *logv1.VM) bool {
+		return slices.ContainsFunc(otherReplicas(latest, vm), func(other *logv1.VM) bool {
 			cannotRestart := other.RestartWhenBuilt && other.Status.GetBuildMessage() != ""
-			return other.Name == move.AwaitedReplica && (isMissing(n, other) || cannotRestart)
+			return other.Name == move.AwaitedReplica && (isMissing(latest, other) || cannotRestart)
 		})
 	}
 	return false
 }
 
 // hasRoomElsewhere reports whether another usable host has the volumes, labels, CPUs and memory for a VM.
-func hasRoomElsewhere(n *newest.State, vm *logv1.VM) bool {
-	return slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool {
-		usable := !o.Cordoned && o.Host.GetShutdown() == nil && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
-		usable = usable && !o.Host.GetFacts().GetDiskHangs()
-		// CopyNodes also covers the volumes of an earlier spec, which the next start does not need.
-		hasData := slices.Contains(vm.CopyNodes, o.Id) || !slices.ContainsFunc(n.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
-			if v.Owner != "" && (v.Replication == nil || record.AllowsNewDisks(vm)) { // the VM gets a new disk
-				return false
-			}
-			return !slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == o.Id && c.Mirror.GetInSync() })
-		})
-		return usable && hasData &&
-			o.Id != vm.Placement.NodeId && fit.HasLabels(o, vm) && fit.HasFeatures(o, vm) && fit.HasFree(o, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB())
+func hasRoomElsewhere(latest *newest.State, vm *logv1.VM) bool {
+	return anyNode(latest, func(node *logv1.Node) bool {
+		if !isUsableHost(node) || node.Id == vm.Placement.NodeId {
+			return false
+		}
+		return hasVolumesOn(latest, node, vm) &&
+			fit.HasLabels(node, vm) &&
+			fit.HasFeatures(node, vm) &&
+			fit.HasFree(node, latest.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMiB())
 	})
+}
+
+// isUsableHost reports whether a node responds, is not cordoned, does not shut down and has no hung disk.
+func isUsableHost(node *logv1.Node) bool {
+	if !fit.Responds(node) || node.Cordoned {
+		return false
+	}
+	return node.Host.Shutdown == nil && !node.Host.Facts.GetDiskHangs()
+}
+
+// hasVolumesOn reports whether a node has an in-sync copy of each volume that a VM would need there.
+func hasVolumesOn(latest *newest.State, node *logv1.Node, vm *logv1.VM) bool {
+	if slices.Contains(vm.CopyNodes, node.Id) {
+		return true
+	}
+
+	// CopyNodes also covers the volumes of an earlier spec, which the next start does not need.
+	isInSyncThere := func(c *logv1.VolumeCopy) bool { return c.NodeId == node.Id && c.Mirror.GetInSync() }
+	for _, volume := range latest.VolumesOf(vm) {
+		getsNewDisk := volume.Owner != "" && (volume.Replication == nil || record.AllowsNewDisks(vm))
+		if !getsNewDisk && !slices.ContainsFunc(volume.Copies, isInSyncThere) {
+			return false
+		}
+	}
+	return true
 }

@@ -1,8 +1,6 @@
 package check
 
 import (
-	"encoding/binary"
-
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/blixard/blixard/core"
@@ -26,27 +24,46 @@ func (ck *durabilityChecker) subscribe(w *env) {
 	})
 }
 
-func (ck *durabilityChecker) isStored(w *env, from *world.Machine, m *raftpb.Message) bool {
-	const termField, voteField, indexField = 1, 2, 2 // of HardState and SnapshotMetadata
-	hard := from.Disk.Get(core.Meta, []byte("hardstate"))
-	kind := m.GetType()
-	term := varintField(hard, termField)
+// The numbers of fields in Raft's encodings.
+const (
+	hardStateTerm = 1
+	hardStateVote = 2
+	snapshotIndex = 2 // of SnapshotMetadata
+	entryTerm     = 2
+)
+
+// isStored reports whether the disk of a sender has all that its message relies on. It also records the appends.
+func (ck *durabilityChecker) isStored(w *env, from *world.Machine, msg *raftpb.Message) bool {
+	hardState := from.Disk.Get(core.Meta, []byte("hardstate"))
+	storedTerm := varintField(hardState, hardStateTerm)
+	kind := msg.GetType()
+
 	switch {
 	case kind == raftpb.MsgPreVote, kind == raftpb.MsgPreVoteResp: // these name a term that has not begun
-	case term != m.GetTerm():
-		return term > m.GetTerm()
+	case storedTerm != msg.GetTerm():
+		return storedTerm > msg.GetTerm()
 	case kind == raftpb.MsgVote:
-		return varintField(hard, voteField) == m.GetFrom()
-	case kind == raftpb.MsgVoteResp && !m.GetReject():
-		return varintField(hard, voteField) == m.GetTo()
-	case kind == raftpb.MsgApp && len(m.Entries) > 0:
-		last := m.Entries[len(m.Entries)-1]
-		ck.sent[logAt{last.GetIndex(), term}] = last.GetTerm()
-	case kind == raftpb.MsgAppResp && !m.GetReject():
+		return varintField(hardState, hardStateVote) == msg.GetFrom()
+	case kind == raftpb.MsgVoteResp && !msg.GetReject():
+		return varintField(hardState, hardStateVote) == msg.GetTo()
+	case kind == raftpb.MsgApp && len(msg.Entries) > 0:
+		last := msg.Entries[len(msg.Entries)-1]
+		ck.sent[logAt{last.GetIndex(), storedTerm}] = last.GetTerm()
+	case kind == raftpb.MsgAppResp && !msg.GetReject():
 		w.checks["durability"]++
-		entry := from.Disk.Get(core.Log, binary.BigEndian.AppendUint64(nil, m.GetIndex()))
-		sent := ck.sent[logAt{m.GetIndex(), term}]
-		return entry != nil && (sent == 0 || termOf(entry) == sent) || m.GetIndex() <= varintField(from.Disk.Get(core.Meta, []byte("start")), indexField)
+		return ck.hasEntry(from, msg.GetIndex(), storedTerm)
 	}
 	return true
+}
+
+// hasEntry reports whether a disk has the entry that the leader of a term has sent, or a snapshot that covers it.
+func (ck *durabilityChecker) hasEntry(machine *world.Machine, index, leaderTerm uint64) bool {
+	entry := machine.Disk.Get(core.Log, logKey(index))
+	sentTerm := ck.sent[logAt{index, leaderTerm}] // 0: no append has ended at this index
+	if entry != nil && (sentTerm == 0 || termOf(entry) == sentTerm) {
+		return true
+	}
+
+	logStart := machine.Disk.Get(core.Meta, []byte("start"))
+	return index <= varintField(logStart, snapshotIndex)
 }

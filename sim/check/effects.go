@@ -41,62 +41,93 @@ func (ck *effectsChecker) subscribe(w *env) {
 	w.onGap(func(*cluster.State) { ck.idle = false })
 }
 
-func (ck *effectsChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
-	idle := ck.idle
-	ck.idle = !n.Meta.PlaceMore && !n.Meta.DrainMore
+func (ck *effectsChecker) onEntry(w *env, latest *newest.State, entry []cluster.Change) {
+	wasIdle := ck.idle
+	ck.idle = !latest.Meta.PlaceMore && !latest.Meta.DrainMore
+
 	cmd, resp := w.requestOf(entry)
 	if cmd == nil {
-		for _, c := range n.ChangedVMs {
-			if c.New != nil && c.Old != nil && !logv1.Equal(userFields(c.Old), userFields(c.New)) {
-				w.FailRun("a VM changes only on request", "index %d: %s had %v, and has %v", n.Index, c.Name, userFields(c.Old), userFields(c.New))
-			}
-		}
+		checkUserFieldsKept(w, latest)
 		return
 	}
+
 	w.checks["effects"]++
-	name := client.OpName(cmd)
 	if resp.Error == nil && !isDryRun(cmd) {
-		if !hasRequestedValues(cmd, resp) {
-			w.FailRun(hasEffect, "index %d: %s %v returns %v", n.Index, name, cmd, resp)
-		}
-		op := cmd.GetAnnounce()
-		a := resp.GetArtifact()
-		if op != nil && !op.Gone && IsCollectable(a) && a.UnusedSince < n.Meta.LoggedTime {
-			w.FailRun(hasEffect, "index %d: the upload of the unused file %.8s has not restarted its hour", n.Index, a.Digest)
-		}
-		if why := tagsMismatch(cmd, resp); why != "" {
-			w.FailRun(hasEffect, "index %d: after %s, %s", n.Index, name, why)
-		}
+		checkEffect(w, latest, cmd, resp)
 		return
 	}
-	if refusesPlainVM(n, cmd, resp.Error) || idle && refusesPossibleStart(n, cmd, resp.Error) {
-		w.FailRun(hasEffect, "index %d: %s %v returns %v", n.Index, name, cmd, resp.Error)
+
+	name := client.OpName(cmd)
+	if refusesPlainVM(latest, cmd, resp.Error) || (wasIdle && refusesPossibleStart(latest, cmd, resp.Error)) {
+		w.FailRun(hasEffect, "index %d: %s %v returns %v", latest.Index, name, cmd, resp.Error)
+	}
+
+	// Any entry continues the placements and drains that the previous one has left, and so changes records.
+	if !wasIdle {
+		return
 	}
 	for i := range entry {
 		switch entry[i].Record.(type) {
-		case cluster.Resource, *logv1.FloatingAddress, *logv1.Secret, *logv1.Event, *logv1.Removed, *logv1.User, *logv1.Token, *logv1.Session:
-			if idle {
-				w.FailRun(noEffect, "index %d: %s returns the error %v, and changes %q", n.Index, name, resp.Error, entry[i].Key)
-			}
+		case cluster.Resource, *logv1.FloatingAddress, *logv1.Secret, *logv1.Event,
+			*logv1.Removed, *logv1.User, *logv1.Token, *logv1.Session:
+			w.FailRun(noEffect, "index %d: %s returns the error %v, and changes %q", latest.Index, name, resp.Error, entry[i].Key)
 		}
+	}
+}
+
+// checkUserFieldsKept checks an entry without a request.
+func checkUserFieldsKept(w *env, latest *newest.State) {
+	for _, change := range latest.ChangedVMs {
+		if change.Old == nil || change.New == nil {
+			continue
+		}
+
+		before := userFields(change.Old)
+		after := userFields(change.New)
+		if !logv1.Equal(before, after) {
+			w.FailRun("a VM changes only on request", "index %d: %s had %v, and has %v", latest.Index, change.Name, before, after)
+		}
+	}
+}
+
+// checkEffect checks the result of an accepted request.
+func checkEffect(w *env, latest *newest.State, cmd *logv1.Command, resp *logv1.Response) {
+	name := client.OpName(cmd)
+	if !hasRequestedValues(cmd, resp) {
+		w.FailRun(hasEffect, "index %d: %s %v returns %v", latest.Index, name, cmd, resp)
+	}
+
+	isUpload := cmd.GetAnnounce() != nil && !cmd.GetAnnounce().Gone
+	artifact := resp.GetArtifact()
+	if isUpload && IsCollectable(artifact) && artifact.UnusedSince < latest.Meta.LoggedTime {
+		w.FailRun(hasEffect, "index %d: the upload of the unused file %.8s has not restarted its hour", latest.Index, artifact.Digest)
+	}
+
+	if why := tagsMismatch(cmd, resp); why != "" {
+		w.FailRun(hasEffect, "index %d: after %s, %s", latest.Index, name, why)
 	}
 }
 
 // userFields returns the part of a VM that no host and no leader may change. The addresses that
 // only an earlier spec needs are left out.
 func userFields(vm *logv1.VM) *logv1.VM {
+	interfaces := min(len(vm.Attachments), len(vm.Spec.NetworkInterfaces()))
 	return &logv1.VM{
-		Uid: vm.Uid, SpecGeneration: vm.SpecGeneration, RunGeneration: vm.RunGeneration, Pins: vm.Pins, Tags: vm.Tags,
-		Attachments: vm.Attachments[:min(len(vm.Attachments), len(vm.Spec.NetworkInterfaces()))],
+		Uid:            vm.Uid,
+		SpecGeneration: vm.SpecGeneration,
+		RunGeneration:  vm.RunGeneration,
+		Pins:           vm.Pins,
+		Tags:           vm.Tags,
+		Attachments:    vm.Attachments[:interfaces],
 	}
 }
 
 // requestOf returns the client's request that an entry has answered for the first time, or nil.
 func (w *env) requestOf(entry []cluster.Change) (*logv1.Command, *logv1.Response) {
 	for i := range entry {
-		if r, ok := entry[i].Record.(*logv1.DedupeRecord); ok && r.Index == entry[i].Index {
-			cmd := w.access.commands[r.Key]
-			return cmd, record.AnswerOf(r, cmd)
+		if answer := newAnswerIn(&entry[i]); answer != nil {
+			cmd := w.access.commands[answer.Key]
+			return cmd, record.AnswerOf(answer, cmd)
 		}
 	}
 	return nil, nil
@@ -119,11 +150,22 @@ func oneofValue(of proto.Message, name protoreflect.Name) proto.Message {
 }
 
 // refusesPlainVM reports whether an update is refused because of copies that neither it nor its VM has.
-func refusesPlainVM(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool {
+func refusesPlainVM(latest *newest.State, cmd *logv1.Command, err *logv1.Error) bool {
 	op := cmd.GetUpdateVm()
-	spec := n.VMs[op.GetName()].GetSpec()
-	return op != nil && excludesCopies(err) && max(op.Spec.GetCopies(), spec.GetCopies()) <= 1 &&
-		len(op.Spec.GetVolumes())+len(spec.GetVolumes()) == 0
+	if op == nil || !excludesCopies(err) {
+		return false
+	}
+
+	current := latest.VMs[op.Name].GetSpec()
+	hasCopies := op.Spec.GetCopies() > 1 || current.GetCopies() > 1
+	hasVolumes := len(op.Spec.GetVolumes()) > 0 || len(current.GetVolumes()) > 0 // a volume may have copies
+	return !hasCopies && !hasVolumes
+}
+
+// isAsRequested reports whether a result has the requested value, or the request has left the field unset.
+func isAsRequested[T comparable](got, requested T) bool {
+	var unset T
+	return requested == unset || got == requested
 }
 
 // hasRequestedValues reports whether the result of an accepted command is what its client asked for.
@@ -131,21 +173,28 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 	vm := resp.GetVm()
 	node := resp.GetNode()
 	volume := resp.GetVolume()
+	network := resp.GetNetwork()
+
 	switch op := newest.OpOf(cmd).(type) {
 	case *logv1.CreateVMOp:
-		return vm.Run != op.Stopped && vm.SpecGeneration == 1 && logv1.Equal(vm.WrittenSpec, op.Spec) &&
-			strings.HasPrefix(vm.Name, cmp.Or(op.Name, op.NamePrefix))
+		hasName := strings.HasPrefix(vm.Name, cmp.Or(op.Name, op.NamePrefix))
+		hasSpec := vm.SpecGeneration == 1 && logv1.Equal(vm.WrittenSpec, op.Spec)
+		return hasName && hasSpec && vm.Run == !op.Stopped
 	case *logv1.UpdateVMOp:
-		return vm.Name == op.Name && vm.Uid == cmp.Or(op.Uid, vm.Uid) && !vm.Deleting
+		return vm.Name == op.Name && isAsRequested(vm.Uid, op.Uid) && !vm.Deleting
 	case *logv1.DeleteVMOp:
-		return vm.Deleting && !vm.Run && vm.Uid == cmp.Or(op.Uid, vm.Uid) && (vm.DeleteVolumes || !op.Volumes)
+		isDeleted := vm.Deleting && !vm.Run
+		return isDeleted && isAsRequested(vm.Uid, op.Uid) && isAsRequested(vm.DeleteVolumes, op.Volumes)
 	case *logv1.PowerOp:
-		return vm.Run == op.Run && !(vm.Paused && (op.Restart || !op.Run))
+		keepsPause := op.Run && !op.Restart // only a plain start does
+		return vm.Run == op.Run && (keepsPause || !vm.Paused)
 	case *logv1.PauseOp:
 		return vm.Paused == op.Paused
 	case *logv1.MigrateVMOp:
-		m := vm.Migration
-		return m.Offline == op.Offline && m.From != op.To && (m.Other == nil || m.To == cmp.Or(op.To, m.To))
+		migration := vm.Migration
+		hasTarget := migration.Other == nil || isAsRequested(migration.To, op.To)
+		return migration.Offline == op.Offline && migration.From != op.To && hasTarget
+
 	case *logv1.CordonOp:
 		if op.Cordoned {
 			return node.Cordoned
@@ -153,27 +202,34 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 		return !node.Cordoned && node.Drain == nil
 	case *logv1.DrainOp:
 		return node.Cordoned && node.Drain != nil
+
 	case *logv1.CreateVolumeOp:
-		return volume.Name == op.Name && volume.Spec.SizeMib == op.Spec.GetSizeMib() && volume.Spec.Copies == op.Spec.GetCopies() &&
-			volume.Node == cmp.Or(op.Host, volume.Node) && volume.OvercommitMilli >= 1000
+		return volume.Name == op.Name &&
+			volume.Spec.SizeMib == op.Spec.GetSizeMib() &&
+			volume.Spec.Copies == op.Spec.GetCopies() &&
+			isAsRequested(volume.Node, op.Host) &&
+			volume.OvercommitMilli >= 1000
 	case *logv1.SetCopiesOp:
-		return max(volume.Spec.Copies, 1) == max(op.Copies, 1)
+		return max(volume.Spec.Copies, 1) == max(op.Copies, 1) // 0 means one copy
 	case *logv1.GrowVolumeOp:
 		return volume.Spec.SizeMib == op.SizeMib
+
 	case *logv1.CreateNetworkOp:
-		return resp.GetNetwork().Name == op.Name && resp.GetNetwork().Spec.Cidr == cmp.Or(op.Spec.GetCidr(), resp.GetNetwork().Spec.Cidr) &&
-			resp.GetNetwork().Spec.Bridge == op.Spec.GetBridge() && resp.GetNetwork().Spec.Internal == op.Spec.GetInternal()
+		return network.Name == op.Name &&
+			isAsRequested(network.Spec.Cidr, op.Spec.GetCidr()) &&
+			network.Spec.Bridge == op.Spec.GetBridge() &&
+			network.Spec.Internal == op.Spec.GetInternal()
 	case *logv1.AllowHostPortsOp:
-		return op.Remove || !slices.ContainsFunc(op.Ports, func(want *logv1.PortRange) bool {
-			return !slices.ContainsFunc(resp.GetNetwork().Spec.HostPorts, func(r *logv1.PortRange) bool { return r.Port == want.Port })
-		})
+		return op.Remove || allowsHostPorts(network, op.Ports)
 	case *logv1.AddFloatingAddressOp:
-		return resp.GetFloatingAddress().GetAddress() == op.Address && !resp.GetFloatingAddress().Verified
+		address := resp.GetFloatingAddress()
+		return address.GetAddress() == op.Address && !address.Verified
+
 	case *logv1.CreateSnapshotOp:
 		return resp.GetSnapshot().Vm == op.Vm
 	case *logv1.TagOp:
 		return resp.GetArtifact().Name == op.Name
-	case *logv1.SetSettingsOp:
+	case *logv1.SetSettingsOp: // the result has the settings if merging them again changes nothing
 		merged := logv1.Clone(resp.GetSettings())
 		proto.Merge(merged, op.Settings)
 		return logv1.Equal(merged, resp.GetSettings())
@@ -181,20 +237,35 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 	return true
 }
 
+// allowsHostPorts reports whether a network has a range that begins at the first port of each given range.
+func allowsHostPorts(network *logv1.ClusterNetwork, ranges []*logv1.PortRange) bool {
+	for _, want := range ranges {
+		if !slices.ContainsFunc(network.Spec.HostPorts, func(r *logv1.PortRange) bool { return r.Port == want.Port }) {
+			return false
+		}
+	}
+	return true
+}
+
 // tagsMismatch describes wrong labels, annotations or a wrong change revision in a result, or
 // returns "".
 func tagsMismatch(cmd *logv1.Command, resp *logv1.Response) string {
-	r, ok := oneofValue(resp, "result").(cluster.Resource)
+	result, ok := oneofValue(resp, "result").(cluster.Resource)
 	if !ok {
 		return ""
 	}
-	c := cmd.Tags
-	tags := r.GetTags()
-	switch {
-	case (c != nil || r.GetRevision() == resp.Revision) && r.GetChangeRevision() != resp.Revision:
-		return fmt.Sprintf("the change revision is %d", r.GetChangeRevision())
-	case !isPatched(tags.GetLabels(), c.GetLabels(), c.GetRemoveLabels()), !isPatched(tags.GetAnnotations(), c.GetAnnotations(), c.GetRemoveAnnotations()):
-		return fmt.Sprintf("the change %v has led to %v", c, tags)
+
+	change := cmd.Tags
+	isChanged := change != nil || result.GetRevision() == resp.Revision
+	if isChanged && result.GetChangeRevision() != resp.Revision {
+		return fmt.Sprintf("the change revision is %d", result.GetChangeRevision())
+	}
+
+	tags := result.GetTags()
+	hasLabels := isPatched(tags.GetLabels(), change.GetLabels(), change.GetRemoveLabels())
+	hasAnnotations := isPatched(tags.GetAnnotations(), change.GetAnnotations(), change.GetRemoveAnnotations())
+	if !hasLabels || !hasAnnotations {
+		return fmt.Sprintf("the change %v has led to %v", change, tags)
 	}
 	return ""
 }
@@ -212,5 +283,5 @@ func isPatched(m, set map[string]string, removed []string) bool {
 
 // excludesCopies reports whether a spec was refused for a feature that a VM with copies can't have.
 func excludesCopies(err *logv1.Error) bool {
-	return slices.Contains([]string{text.CopiesWithDevices.Name, text.CopiesWithReplace.Name, text.CopiesWithShares.Name}, err.GetReason())
+	return isOneOf(err.GetReason(), text.CopiesWithDevices.Name, text.CopiesWithReplace.Name, text.CopiesWithShares.Name)
 }

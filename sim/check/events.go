@@ -21,12 +21,14 @@ type eventsChecker struct {
 
 const hasEvent = "an important change has an event"
 
-// eventRule requires an event of one of the types if a record has changed in a certain way. The
-// argument is of applies is nil for a deletion.
+// eventRule requires an event of one of the types if a record has changed in a certain way.
 type eventRule[T any] struct {
+	// applies gets the record before and after the entry. The second is nil for a deletion.
+	applies func(old, now *T) bool
 	types   []vocab.EventType
-	applies func(was, is *T) bool
 }
+
+func anyEventOf(types ...vocab.EventType) []vocab.EventType { return types }
 
 func (ck *eventsChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
@@ -34,105 +36,185 @@ func (ck *eventsChecker) subscribe(w *env) {
 }
 
 var vmEventRules = []eventRule[logv1.VM]{
-	{[]vocab.EventType{vocab.EventVMDeleted}, func(_, is *logv1.VM) bool { return is == nil }},
-	{[]vocab.EventType{vocab.EventVMPlaced, vocab.EventVMSwitched}, func(was, is *logv1.VM) bool { return is.GetPlacement() != nil && !samePlacement(was, is) }},
-	{[]vocab.EventType{vocab.EventVMReleased, vocab.EventVMSwitched}, func(was, is *logv1.VM) bool { return was.Placement != nil && !samePlacement(was, is) }},
-	{[]vocab.EventType{vocab.EventVMMigrating}, func(was, is *logv1.VM) bool { return is.GetMigration().GetId() > was.Migration.GetId() }},
-	{[]vocab.EventType{vocab.EventVMHeld}, func(was, is *logv1.VM) bool { return is.GetPlacement().GetHeld() && !was.Placement.GetHeld() }},
-	{[]vocab.EventType{vocab.EventVMMoving, vocab.EventVMMigrating, vocab.EventVMNotStarted}, func(was, is *logv1.VM) bool {
-		return is.GetPlacement().GetLeaving() && !was.Placement.GetLeaving()
-	}},
-	{[]vocab.EventType{vocab.EventVMStartOrdered, vocab.EventVMRestartOrdered, vocab.EventRestoreOrdered}, func(was, is *logv1.VM) bool { return is.GetRun() && !was.Run }},
-	{[]vocab.EventType{vocab.EventVMPauseOrdered, vocab.EventRestoreOrdered}, func(was, is *logv1.VM) bool { return is.GetPaused() && !was.Paused }},
-	{[]vocab.EventType{vocab.EventVMUnhealthy}, func(was, is *logv1.VM) bool {
-		const unhealthy = logv1.HealthState_HEALTH_STATE_UNHEALTHY
-		return is.GetStatus().GetHealth() == unhealthy && was.Status.GetHealth() != unhealthy
-	}},
+	{
+		applies: func(_, now *logv1.VM) bool { return now == nil },
+		types:   anyEventOf(vocab.EventVMDeleted),
+	},
+	{
+		applies: func(old, now *logv1.VM) bool { return now.GetPlacement() != nil && placedAt(old) != placedAt(now) },
+		types:   anyEventOf(vocab.EventVMPlaced, vocab.EventVMSwitched),
+	},
+	{
+		applies: func(old, now *logv1.VM) bool { return old.Placement != nil && placedAt(old) != placedAt(now) },
+		types:   anyEventOf(vocab.EventVMReleased, vocab.EventVMSwitched),
+	},
+	{
+		applies: func(old, now *logv1.VM) bool { return now.GetMigration().GetId() > old.Migration.GetId() },
+		types:   anyEventOf(vocab.EventVMMigrating),
+	},
+	{
+		applies: func(old, now *logv1.VM) bool { return now.GetPlacement().GetHeld() && !old.Placement.GetHeld() },
+		types:   anyEventOf(vocab.EventVMHeld),
+	},
+	{
+		applies: func(old, now *logv1.VM) bool { return now.GetPlacement().GetLeaving() && !old.Placement.GetLeaving() },
+		types:   anyEventOf(vocab.EventVMMoving, vocab.EventVMMigrating, vocab.EventVMNotStarted),
+	},
+	{
+		applies: func(old, now *logv1.VM) bool { return now.GetRun() && !old.Run },
+		types:   anyEventOf(vocab.EventVMStartOrdered, vocab.EventVMRestartOrdered, vocab.EventRestoreOrdered),
+	},
+	{
+		applies: func(old, now *logv1.VM) bool { return now.GetPaused() && !old.Paused },
+		types:   anyEventOf(vocab.EventVMPauseOrdered, vocab.EventRestoreOrdered),
+	},
+	{
+		applies: func(old, now *logv1.VM) bool {
+			const unhealthy = logv1.HealthState_HEALTH_STATE_UNHEALTHY
+			return now.GetStatus().GetHealth() == unhealthy && old.Status.GetHealth() != unhealthy
+		},
+		types: anyEventOf(vocab.EventVMUnhealthy),
+	},
 }
 
 var nodeEventRules = []eventRule[logv1.Node]{
-	{[]vocab.EventType{vocab.EventNodeRemoved, vocab.EventNodeLost}, func(was, is *logv1.Node) bool { return is == nil && !was.Lost && !cluster.IsServer(was) }},
-	{[]vocab.EventType{vocab.EventNodeLost}, func(was, is *logv1.Node) bool { return is.GetLost() && !was.Lost }},
-	{[]vocab.EventType{vocab.EventNodeCordoned, vocab.EventNodeDraining, vocab.EventNodeLost, vocab.EventNodeRemoved}, func(was, is *logv1.Node) bool { return is.GetCordoned() && !was.Cordoned }},
-	{[]vocab.EventType{vocab.EventNodeUncordoned}, func(was, is *logv1.Node) bool { return is != nil && !is.Cordoned && was.Cordoned }},
-	{[]vocab.EventType{vocab.EventNodeDrained}, func(was, is *logv1.Node) bool { return is.GetDrain().GetDone() && !was.Drain.GetDone() }},
-	{[]vocab.EventType{vocab.EventHostShuttingDown, vocab.EventHostShutDown, vocab.EventHostShutdownCancelled, vocab.EventHostEpoch}, func(was, is *logv1.Node) bool {
-		return is.GetHost() != nil && !logv1.Equal(is.Host.Shutdown, was.Host.GetShutdown())
-	}},
-	{[]vocab.EventType{vocab.EventHostEpoch}, func(was, is *logv1.Node) bool { return is.GetHost().GetEpoch() > was.Host.GetEpoch() }},
-	{[]vocab.EventType{vocab.EventHostSuspect, vocab.EventHostFenced, vocab.EventNodeLost}, func(was, is *logv1.Node) bool { return is.GetHost().GetSuspect() && !was.Host.GetSuspect() }},
-	{[]vocab.EventType{vocab.EventServerAbsent}, func(was, is *logv1.Node) bool { return is.GetAbsence() != nil && was.Absence == nil }},
-	{[]vocab.EventType{vocab.EventNodeDemoted}, func(was, is *logv1.Node) bool { return is.GetDemoted() && !was.Demoted }},
-	{[]vocab.EventType{vocab.EventNodeMoved, vocab.EventNodeReadmitted, vocab.EventNodeLost}, func(was, is *logv1.Node) bool { return is != nil && is.Address != was.Address }},
+	{
+		applies: func(old, now *logv1.Node) bool { return now == nil && !old.Lost && !cluster.IsServer(old) },
+		types:   anyEventOf(vocab.EventNodeRemoved, vocab.EventNodeLost),
+	},
+	{
+		applies: func(old, now *logv1.Node) bool { return now.GetLost() && !old.Lost },
+		types:   anyEventOf(vocab.EventNodeLost),
+	},
+	{
+		applies: func(old, now *logv1.Node) bool { return now.GetCordoned() && !old.Cordoned },
+		types:   anyEventOf(vocab.EventNodeCordoned, vocab.EventNodeDraining, vocab.EventNodeLost, vocab.EventNodeRemoved),
+	},
+	{
+		applies: func(old, now *logv1.Node) bool { return now != nil && !now.Cordoned && old.Cordoned },
+		types:   anyEventOf(vocab.EventNodeUncordoned),
+	},
+	{
+		applies: func(old, now *logv1.Node) bool { return now.GetDrain().GetDone() && !old.Drain.GetDone() },
+		types:   anyEventOf(vocab.EventNodeDrained),
+	},
+	{
+		applies: func(old, now *logv1.Node) bool {
+			return now.GetHost() != nil && !logv1.Equal(now.Host.Shutdown, old.Host.GetShutdown())
+		},
+		types: anyEventOf(vocab.EventHostShuttingDown, vocab.EventHostShutDown, vocab.EventHostShutdownCancelled, vocab.EventHostEpoch),
+	},
+	{
+		applies: func(old, now *logv1.Node) bool { return now.GetHost().GetEpoch() > old.Host.GetEpoch() },
+		types:   anyEventOf(vocab.EventHostEpoch),
+	},
+	{
+		applies: func(old, now *logv1.Node) bool { return now.GetHost().GetSuspect() && !old.Host.GetSuspect() },
+		types:   anyEventOf(vocab.EventHostSuspect, vocab.EventHostFenced, vocab.EventNodeLost),
+	},
+	{
+		applies: func(old, now *logv1.Node) bool { return now.GetAbsence() != nil && old.Absence == nil },
+		types:   anyEventOf(vocab.EventServerAbsent),
+	},
+	{
+		applies: func(old, now *logv1.Node) bool { return now.GetDemoted() && !old.Demoted },
+		types:   anyEventOf(vocab.EventNodeDemoted),
+	},
+	{
+		applies: func(old, now *logv1.Node) bool { return now != nil && now.Address != old.Address },
+		types:   anyEventOf(vocab.EventNodeMoved, vocab.EventNodeReadmitted, vocab.EventNodeLost),
+	},
 }
 
 // requestEvents has the event that each accepted request of a kind must leave, by its operation.
 var requestEvents = map[string]vocab.EventType{
-	"create_token": vocab.EventTokenCreated, "delete_token": vocab.EventTokenRevoked, "delete_user": vocab.EventUserRemoved, "set_pins": vocab.EventPinsSet,
-	"create_network": vocab.EventNetworkCreated, "delete_network": vocab.EventNetworkDeleted, "create_volume": vocab.EventVolumeCreated,
-	"delete_secret": vocab.EventSecretDeleted, "add_floating_address": vocab.EventAddressAdded, "delete_floating_address": vocab.EventAddressDeleted,
-	"create_snapshot": vocab.EventSnapshotOrdered, "restore_snapshot": vocab.EventRestoreOrdered, "migrate_vm": vocab.EventVMMigrating,
+	"create_token":            vocab.EventTokenCreated,
+	"delete_token":            vocab.EventTokenRevoked,
+	"delete_user":             vocab.EventUserRemoved,
+	"set_pins":                vocab.EventPinsSet,
+	"create_network":          vocab.EventNetworkCreated,
+	"delete_network":          vocab.EventNetworkDeleted,
+	"create_volume":           vocab.EventVolumeCreated,
+	"delete_secret":           vocab.EventSecretDeleted,
+	"add_floating_address":    vocab.EventAddressAdded,
+	"delete_floating_address": vocab.EventAddressDeleted,
+	"create_snapshot":         vocab.EventSnapshotOrdered,
+	"restore_snapshot":        vocab.EventRestoreOrdered,
+	"migrate_vm":              vocab.EventVMMigrating,
 }
 
+func (ck *eventsChecker) onEntry(w *env, latest *newest.State, entry []cluster.Change) {
+	var events []*logv1.Event
+	for i := range entry {
+		if event, ok := entry[i].Record.(*logv1.Event); ok {
+			events = append(events, event)
+		}
+	}
+	ck.checkRequest(w, w.access.acceptedCommand(entry), events)
+
+	for i := range entry {
+		change := &entry[i]
+		_, isVM := change.VM()
+		_, isNode := change.Node()
+		if !isVM && !isNode {
+			continue
+		}
+
+		w.checks["events"]++
+		name, missing := missingEventOf(ck.records[change.Key], change.Record, events)
+		ck.records[change.Key] = change.Record
+		if missing != nil {
+			w.FailRun(hasEvent, "index %d: the change of %s needs one of the events %v, and has %v", latest.Index, name, missing, events)
+		}
+	}
+}
+
+// checkRequest checks the events of an accepted command, which may be nil.
 func (ck *eventsChecker) checkRequest(w *env, cmd *logv1.Command, events []*logv1.Event) {
 	if cmd == nil || isDryRun(cmd) {
 		return
 	}
+
 	name := client.OpName(cmd)
-	if want := requestEvents[name]; want != "" && !slices.ContainsFunc(events, func(e *logv1.Event) bool { return vocab.TypeOf(e) == want && e.Principal != "" }) {
+	want := requestEvents[name]
+	isWanted := func(e *logv1.Event) bool { return vocab.TypeOf(e) == want && e.Principal != "" }
+	if want != "" && !slices.ContainsFunc(events, isWanted) {
 		w.FailRun(hasEvent, "index %d: %s needs the event %s with its user, and has %v", w.Newest.Index, name, want, events)
 	}
 }
 
-func samePlacement(a, b *logv1.VM) bool {
-	return a.GetPlacement().GetIncarnation().GetIndex() == b.GetPlacement().GetIncarnation().GetIndex()
+// missingEventOf returns the name of a changed VM or node, and the types of an event that it lacks. A new record lacks none.
+func missingEventOf(before, after proto.Message, events []*logv1.Event) (name string, missing []vocab.EventType) {
+	switch old := before.(type) {
+	case *logv1.VM:
+		now, _ := after.(*logv1.VM)
+		isAbout := func(e *logv1.Event) bool { return isEventOfVM(e, old) }
+		return old.Name, missingEvent(vmEventRules, old, now, events, isAbout)
+	case *logv1.Node: // the entry may have renamed the node
+		now, _ := after.(*logv1.Node)
+		isAbout := func(e *logv1.Event) bool { return e.Node == old.Name || (now != nil && e.Node == now.Name) }
+		return old.Name, missingEvent(nodeEventRules, old, now, events, isAbout)
+	}
+	return "", nil
+}
+
+// isEventOfVM reports whether an event names a VM. The event of a deletion must also name the user who has asked for it.
+func isEventOfVM(event *logv1.Event, vm *logv1.VM) bool {
+	if event.Vm != vm.Name || event.VmUid != vm.Uid {
+		return false
+	}
+	needsUser := vocab.TypeOf(event) == vocab.EventVMDeleted && !vm.Spec.DeleteAfterEnd
+	namesUser := event.Principal != "" && event.Principal == vm.DeletedBy
+	return !needsUser || namesUser
 }
 
 // missingEvent returns the types of the first rule that applies and is not met, or nil.
-func missingEvent[T any](rules []eventRule[T], was, is *T, events []*logv1.Event, isAbout func(*logv1.Event) bool) []vocab.EventType {
+func missingEvent[T any](rules []eventRule[T], old, now *T, events []*logv1.Event, isAbout func(*logv1.Event) bool) []vocab.EventType {
 	for _, rule := range rules {
-		if rule.applies(was, is) && !slices.ContainsFunc(events, func(e *logv1.Event) bool { return slices.Contains(rule.types, vocab.TypeOf(e)) && isAbout(e) }) {
+		meetsRule := func(e *logv1.Event) bool { return slices.Contains(rule.types, vocab.TypeOf(e)) && isAbout(e) }
+		if rule.applies(old, now) && !slices.ContainsFunc(events, meetsRule) {
 			return rule.types
 		}
 	}
 	return nil
-}
-
-func (ck *eventsChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
-	var events []*logv1.Event
-	for i := range entry {
-		if e, ok := entry[i].Record.(*logv1.Event); ok {
-			events = append(events, e)
-		}
-	}
-	ck.checkRequest(w, w.access.acceptedCommand(entry), events)
-	for i := range entry {
-		c := &entry[i]
-		_, isVM := c.VM()
-		if _, isNode := c.Node(); !isVM && !isNode {
-			continue
-		}
-		var name string
-		var missing []vocab.EventType
-		switch was := ck.records[c.Key].(type) {
-		case *logv1.VM:
-			is, _ := c.Record.(*logv1.VM)
-			name = was.Name
-			missing = missingEvent(vmEventRules, was, is, events, func(e *logv1.Event) bool {
-				return e.Vm == was.Name && e.VmUid == was.Uid &&
-					(vocab.TypeOf(e) != vocab.EventVMDeleted || was.Spec.DeleteAfterEnd || e.Principal != "" && e.Principal == was.DeletedBy)
-			})
-		case *logv1.Node:
-			is, _ := c.Record.(*logv1.Node)
-			name = was.Name
-			missing = missingEvent(nodeEventRules, was, is, events, func(e *logv1.Event) bool {
-				return e.Node == was.Name || is != nil && e.Node == is.Name
-			})
-		}
-		w.checks["events"]++
-		ck.records[c.Key] = c.Record
-		if missing != nil {
-			w.FailRun(hasEvent, "index %d: the change of %s needs one of the events %v, and has %v", n.Index, name, missing, events)
-		}
-	}
 }

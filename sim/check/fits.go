@@ -10,77 +10,125 @@ import (
 	"github.com/blixard/blixard/sim/check/fit"
 )
 
-// fitsNowhere reports whether no usable host has enough free resources for a VM, by a simple sum. If
-// now is set, a host also needs an active epoch.
-func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
+// A horizon says which hosts count when a checker looks for one that fits a VM.
+type horizon int
+
+const (
+	// eventually also counts the hosts that still have to get an epoch, or whose disk hangs.
+	eventually horizon = iota
+	// rightNow counts only the hosts on which the leader can place a VM at once.
+	rightNow
+)
+
+// vmNeeds is what the next host of a VM must have.
+type vmNeeds struct {
+	vcpus     uint32
+	memoryMiB uint64
+	diskMiB   uint64
+	// volumeHosts has, for each existing volume, the hosts that have it.
+	volumeHosts [][]uint64
+}
+
+// fitsNowhere reports whether no usable host has enough free resources for a VM, by a simple sum.
+func (w *env) fitsNowhere(state *cluster.State, vm *logv1.VM, when horizon) bool {
 	if w.awaitsRestore(vm) {
 		return true
 	}
 	if staysOnHost(vm) && w.waitsForData(vm) && vocab.ReasonOf(vm.GetStatus()) == vocab.DiskMissing {
 		return true // its owner is to decide
 	}
-	ok := true
-	vcpus := vm.Spec.Vcpus
-	memory := vm.Spec.MemoryMiB()
-	disk, only := volumeNeeds(v, vm, now)
-	disk += readOnlyMiB(vm.Spec)
-	if vm.Runner == nil {
-		for _, g := range slices.Backward(v.History(vm.Name)) {
-			if g.Runner != nil { // this spec runs until the newest is built
-				vcpus = max(vcpus, g.Spec.Vcpus)
-				memory = max(memory, g.Spec.MemoryMiB())
-				break
-			}
+
+	needs := needsOf(state, vm, when)
+	for node := range state.Nodes {
+		isSnapshotElsewhere := vm.Restore != nil && vm.Restore.NodeId != node.Id
+		if isSnapshotElsewhere || !w.isCandidate(node, when) {
+			continue
+		}
+		if needs.areMetBy(node, state.Settings()) && w.suits(state, node, vm) {
+			return false
 		}
 	}
-	v.Nodes(func(n *logv1.Node) bool {
-		c := n.GetHost().GetFacts().GetCapacity()
-		a := n.GetHost().GetAllocated()
-		if vm.Restore != nil && vm.Restore.NodeId != n.Id {
-			return true // the snapshot is on another host
-		}
-		if now && n.GetHost().GetFacts().GetDiskHangs() {
-			return true
-		}
-		if n.Host == nil || n.Cordoned || n.Host.Suspect || slices.Contains(w.StillBroken, w.ByID(n.Id)) ||
-			now && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
-			return true
-		}
-		fits := fit.HasFree(n, v.Settings(), vcpus, memory) && a.GetDiskMib()+disk <= c.GetDiskMib() &&
-			!slices.ContainsFunc(only, func(ids []uint64) bool { return !slices.Contains(ids, n.Id) }) && fit.HasFreePortsAndDevices(v, n, vm) &&
-			fit.HasLabels(n, vm) && fit.HasFeatures(n, vm) && !fit.MayBeCutOff(n, vm, v.Node) &&
-			hasSharesOn(n, vm) && (len(vm.Spec.AttachedShares()) == 0 || w.ByID(n.Id).CanServeShares(vm.Spec.AttachedShares()))
-		ok = ok && !fits
-		return true
-	})
-	return ok
+	return true
 }
 
-// volumeNeeds returns the space for the volumes that a VM's next host must create, and for each other volume the hosts that have it.
-func volumeNeeds(state *cluster.State, vm *logv1.VM, now bool) (mib uint64, only [][]uint64) {
-	for _, hold := range vm.Volumes {
-		v := state.Volume(hold.Volume)
-		if hold.Leaving {
-			continue
-		}
-
-		awaitsTakeOver := v.TakeOver != "" && state.Node(v.NodeId) != nil
-		isReplaceable := v.Owner != "" && vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE && !awaitsTakeOver
-		if awaitsFirstUse(state.Meta(), vm, state.Node(v.NodeId), v) {
-			isReplaceable = false
-		}
-		if v.NodeId == 0 || isReplaceable || v.Idle {
-			mib += fit.ReservedMiB(v, v.Spec.SizeMib)
-		}
-		if v.NodeId == 0 || isReplaceable {
-			continue
-		}
-
-		hosts := hostsOf(state, vm, v)
-		if now && len(hosts) > 1 && v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_FAILED { // convergence requires an end of the failure
-			hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == v.NodeId })
-		}
-		only = append(only, hosts)
+// isCandidate reports whether a node may get new VMs.
+func (w *env) isCandidate(node *logv1.Node, when horizon) bool {
+	if node.Host == nil || node.Cordoned || node.Host.Suspect {
+		return false
 	}
-	return mib, only
+	if w.isStillBroken(w.ByID(node.Id)) {
+		return false
+	}
+	if when == rightNow {
+		return hasActiveEpoch(node) && !node.Host.Facts.GetDiskHangs()
+	}
+	return true
+}
+
+// areMetBy reports whether a host has the volumes, and enough free CPUs, memory and disk space.
+func (needs vmNeeds) areMetBy(node *logv1.Node, settings *logv1.Settings) bool {
+	for _, hosts := range needs.volumeHosts {
+		if !slices.Contains(hosts, node.Id) {
+			return false
+		}
+	}
+
+	hasDisk := node.Host.Allocated.GetDiskMib()+needs.diskMiB <= node.Host.Facts.GetCapacity().GetDiskMib()
+	return hasDisk && fit.HasFree(node, settings, needs.vcpus, needs.memoryMiB)
+}
+
+// suits reports whether a host has the ports, devices, labels, features, peers and shares that a VM needs.
+func (w *env) suits(state *cluster.State, node *logv1.Node, vm *logv1.VM) bool {
+	isEquipped := fit.HasFreePortsAndDevices(state, node, vm) && fit.HasLabels(node, vm) && fit.HasFeatures(node, vm)
+	if !isEquipped || fit.MayBeCutOff(node, vm, state.Node) || !hasSharesOn(node, vm) {
+		return false
+	}
+
+	shares := vm.Spec.AttachedShares()
+	return len(shares) == 0 || w.ByID(node.Id).CanServeShares(shares)
+}
+
+func needsOf(state *cluster.State, vm *logv1.VM, when horizon) vmNeeds {
+	needs := vmNeeds{vcpus: vm.Spec.Vcpus, memoryMiB: vm.Spec.MemoryMiB(), diskMiB: readOnlyMiB(vm.Spec)}
+	for _, hold := range vm.Volumes {
+		if !hold.Leaving {
+			needs.addVolume(state, vm, state.Volume(hold.Volume), when)
+		}
+	}
+	if vm.Runner != nil {
+		return needs
+	}
+
+	// The last built spec runs until the newest is built.
+	for _, earlier := range slices.Backward(state.History(vm.Name)) {
+		if earlier.Runner != nil {
+			needs.vcpus = max(needs.vcpus, earlier.Spec.Vcpus)
+			needs.memoryMiB = max(needs.memoryMiB, earlier.Spec.MemoryMiB())
+			break
+		}
+	}
+	return needs
+}
+
+// addVolume adds the space of a volume that the next host must create, or else the hosts that have it.
+func (needs *vmNeeds) addVolume(state *cluster.State, vm *logv1.VM, volume *logv1.ClusterVolume, when horizon) {
+	host := state.Node(volume.NodeId)
+	mayBeReplaced := volume.Owner != "" && vm.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	awaitsTakeOver := volume.TakeOver != "" && host != nil
+	mustBeKept := awaitsTakeOver || awaitsFirstUse(state.Meta(), vm, host, volume)
+	getsNewFile := volume.NodeId == 0 || (mayBeReplaced && !mustBeKept)
+
+	if getsNewFile || volume.Idle { // an idle writable layer reserves its space again
+		needs.diskMiB += fit.ReservedMiB(volume, volume.Spec.SizeMib)
+	}
+	if getsNewFile {
+		return
+	}
+
+	// A failed writer doesn't count beside other copies. Convergence requires an end of the failure.
+	hosts := hostsOf(state, vm, volume)
+	if when == rightNow && len(hosts) > 1 && volume.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_FAILED {
+		hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == volume.NodeId })
+	}
+	needs.volumeHosts = append(needs.volumeHosts, hosts)
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -43,89 +44,131 @@ const (
 func (ck *floatingChecker) subscribe(w *env) {
 	ck.held = map[*world.Machine][]heldAddress{}
 	ck.records = map[string]*logv1.FloatingAddress{}
-	w.onGap(func(s *cluster.State) { ck.records = newest.All[*logv1.FloatingAddress](newest.RecordsOf(s)) })
+	w.onGap(func(state *cluster.State) { ck.records = newest.All[*logv1.FloatingAddress](newest.RecordsOf(state)) })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
 	on(w, func(e world.HolderStepped) { ck.onStep(w, e) })
 }
 
 // isReadyHolder reports whether a node, which may be nil, can hold the addresses of the LAN and will stay.
 func isReadyHolder(n *logv1.Node) bool {
-	return n != nil && fit.Responds(n) && !n.Lost && n.Drain == nil && n.Host.Shutdown == nil && n.Host.Network.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT
+	if !fit.Responds(n) || n.Lost {
+		return false
+	}
+	willStay := n.Drain == nil && n.Host.Shutdown == nil
+	return willStay && n.Host.Network.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT
 }
 
-func (ck *floatingChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
+func (ck *floatingChecker) onEntry(w *env, latest *newest.State, entry []cluster.Change) {
 	for i := range entry {
-		was := ck.records[entry[i].Key]
-		is, _ := entry[i].Record.(*logv1.FloatingAddress)
-		if is == nil {
-			delete(ck.records, entry[i].Key)
+		key := entry[i].Key
+		old := ck.records[key]
+		floating, _ := entry[i].Record.(*logv1.FloatingAddress)
+		if floating == nil {
+			delete(ck.records, key)
 			continue
 		}
-		if was.GetUid() == is.Uid && was.NodeId != is.NodeId && is.UsedBy == "" && isReadyHolder(n.Nodes[was.NodeId]) {
-			w.FailRun(addressIsKept, "index %d: %s moves from node %d, which is ready, to node %d", n.Index, is.Address, was.NodeId, is.NodeId)
+
+		hasMoved := old.GetUid() == floating.Uid && old.NodeId != floating.NodeId
+		if hasMoved && floating.UsedBy == "" && isReadyHolder(latest.Nodes[old.NodeId]) {
+			w.FailRun(addressIsKept, "index %d: %s moves from node %d, which is ready, to node %d",
+				latest.Index, floating.Address, old.NodeId, floating.NodeId)
 		}
-		ck.records[entry[i].Key] = is
+		ck.records[key] = floating
 	}
-	for _, f := range world.SortedValues(ck.records) {
+
+	for _, floating := range world.SortedValues(ck.records) {
 		w.checks["floating"]++
-		isOfBackup := isUnconfirmed(n.Meta) && n.Nodes[f.NodeId].GetHost().GetUnsearched()
-		if f.UsedBy == "" && !isOfBackup && !isReadyHolder(n.Nodes[f.NodeId]) && slices.ContainsFunc(world.SortedValues(n.Nodes), isReadyHolder) {
-			w.FailRun(addressMoves, "index %d: %s stays on node %d, and another host is ready\n%s", n.Index, f.Address, f.NodeId, w.DescribeNodes())
+		holder := latest.Nodes[floating.NodeId]
+
+		// The holder in a backup may still have the address, until a user confirms that the old machines are off.
+		isOfBackup := isUnconfirmed(latest.Meta) && holder.GetHost().GetUnsearched()
+		mayStay := floating.UsedBy != "" || isOfBackup || isReadyHolder(holder)
+		if !mayStay && anyNode(latest, isReadyHolder) {
+			w.FailRun(addressMoves, "index %d: %s stays on node %d, and another host is ready\n%s",
+				latest.Index, floating.Address, floating.NodeId, w.DescribeNodes())
 		}
 	}
 }
 
-func (ck *floatingChecker) onStep(w *env, e world.HolderStepped) {
-	m := e.Machine
-	if e.Ended {
-		delete(ck.held, m)
+// onStep checks the addresses that a machine has lost and holds after a step of its router.
+func (ck *floatingChecker) onStep(w *env, step world.HolderStepped) {
+	machine := step.Machine
+	if step.Ended {
+		delete(ck.held, machine)
 		return
 	}
-	hasLease := m.Floating.LeaseDeadline > m.BootTime()
-	rows := m.Floating.Rows
-	for _, h := range ck.held[m] {
-		isAssigned := slices.ContainsFunc(rows, func(f *logv1.FloatingAddress) bool { return f.Uid == h.uid && f.NodeId == m.ID && f.Verified })
-		mayExpire := !slices.Contains(e.Actions, netplan.HolderAction{Verb: netplan.Release, Address: h.address}) && w.PausedSince(m, h.since-2e9) // until a tick
-		if isAssigned && !m.Floating.Holds(h.address) && (hasLease || e.Answered != h.address) && !mayExpire {
-			w.FailRun(addressIsKept, "%s has lost %s (lease: %v, answer: %v)", m.Name, h.address, hasLease, e.Answered == h.address)
+
+	hasLease := machine.Floating.LeaseDeadline > machine.BootTime()
+	for _, held := range ck.held[machine] {
+		if !machine.Floating.Holds(held.address) {
+			checkAddressLoss(w, step, held, hasLease)
 		}
 	}
-	ck.held[m] = nil
-	for _, f := range rows {
-		a := netip.MustParseAddr(f.Address)
-		if !m.Floating.Holds(a) {
+
+	ck.held[machine] = nil
+	for _, row := range machine.Floating.Rows {
+		address := netip.MustParseAddr(row.Address)
+		if !machine.Floating.Holds(address) {
 			continue
 		}
-		ck.held[m] = append(ck.held[m], heldAddress{a, f.Uid, w.Now})
-		if f.Address == lan.PrinterAddress {
-			w.FailRun(addressYields, "%s holds %s, at which a printer answers", m.Name, a)
+		ck.held[machine] = append(ck.held[machine], heldAddress{address, row.Uid, w.Now})
+
+		if row.Address == lan.PrinterAddress {
+			w.FailRun(addressYields, "%s holds %s, at which a printer answers", machine.Name, address)
 		}
-		if rival := m.Floating.Rival(a); e.Ticked && !hasLease && rival != nil {
-			w.FailRun(addressYields, "%s keeps %s without a lease, and %s answers at it", m.Name, a, rival.Name)
+		rival := machine.Floating.Rival(address)
+		if step.Ticked && !hasLease && rival != nil {
+			w.FailRun(addressYields, "%s keeps %s without a lease, and %s answers at it", machine.Name, address, rival.Name)
 		}
 	}
+}
+
+// checkAddressLoss checks that a machine had a cause to lose an address in a step.
+func checkAddressLoss(w *env, step world.HolderStepped, held heldAddress, hasLease bool) {
+	machine := step.Machine
+	isAssigned := slices.ContainsFunc(machine.Floating.Rows, func(row *logv1.FloatingAddress) bool {
+		return row.Uid == held.uid && row.NodeId == machine.ID && row.Verified
+	})
+	if !isAssigned {
+		return
+	}
+
+	wasAnswered := step.Answered == held.address
+	if !hasLease && wasAnswered { // the host yields to another machine
+		return
+	}
+
+	// An address that a paused router has not renewed expires by itself, and is missing until the next tick.
+	release := netplan.HolderAction{Verb: netplan.Release, Address: held.address}
+	if !slices.Contains(step.Actions, release) && w.PausedSince(machine, held.since-int64(2*time.Second)) {
+		return
+	}
+	w.FailRun(addressIsKept, "%s has lost %s (lease: %v, answer: %v)", machine.Name, held.address, hasLease, wasAnswered)
 }
 
 // floatingMismatches returns how the floating addresses of a host with a lease differ from the state.
-func (w *env) floatingMismatches(v *cluster.State, m *world.Machine) (why []string) {
-	node := v.Node(m.ID)
-	if !m.IsMember || m.Generation != w.Generation || !fit.Responds(node) || node.Lost {
+func (w *env) floatingMismatches(state *cluster.State, machine *world.Machine) (why []string) {
+	if !w.isRespondingMember(state, machine) {
 		return nil
 	}
-	for _, a := range m.Floating.Held() {
-		if f := v.FloatingAddress(a.String()); f.GetNodeId() != m.ID {
-			why = append(why, fmt.Sprintf("%s still holds %s", m.Name, a))
+
+	holder := machine.Floating
+	for _, address := range holder.Held() {
+		if state.FloatingAddress(address.String()).GetNodeId() != machine.ID {
+			why = append(why, fmt.Sprintf("%s still holds %s", machine.Name, address))
 		}
 	}
-	for _, f := range v.FloatingAddresses() {
-		switch a := netip.MustParseAddr(f.Address); {
-		case f.NodeId != m.ID:
-		case !m.Floating.Holds(a) || m.Floating.LeaseDeadline <= m.BootTime():
-			why = append(why, fmt.Sprintf("%s does not hold %s with a lease", m.Name, a))
-		case m.Floating.Rival(a) != nil:
-			why = append(why, fmt.Sprintf("%s and %s both hold %s", m.Name, m.Floating.Rival(a).Name, a))
-		case w.Net.Caches[a] != m.Floating:
-			why = append(why, fmt.Sprintf("%s holds %s, and clients send to another host", m.Name, a))
+
+	for _, floating := range state.FloatingAddresses() {
+		address := netip.MustParseAddr(floating.Address)
+		switch {
+		case floating.NodeId != machine.ID:
+		case !holder.Holds(address) || holder.LeaseDeadline <= machine.BootTime():
+			why = append(why, fmt.Sprintf("%s does not hold %s with a lease", machine.Name, address))
+		case holder.Rival(address) != nil:
+			why = append(why, fmt.Sprintf("%s and %s both hold %s", machine.Name, holder.Rival(address).Name, address))
+		case w.Net.Caches[address] != holder:
+			why = append(why, fmt.Sprintf("%s holds %s, and clients send to another host", machine.Name, address))
 		}
 	}
 	return why

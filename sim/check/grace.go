@@ -11,14 +11,15 @@ import (
 )
 
 // graceChecker checks that a host asks a guest to power off, and waits for the grace period of its
-// spec, before it kills the guest. A request can give another period to a guest that is older than the request. These guests may be killed at once:
+// spec, before it kills the guest. A request can give another period to a guest that is older than the request.
+// These guests may be killed at once:
 //   - a guest that has not booted, or is no longer assigned to the host
 //   - a guest that is being moved, or that a snapshot replaces
 type graceChecker struct{ shutdowns map[*world.Dir]*shutdown }
 
 // shutdown is the progress of one daemon in ending a guest.
 type shutdown struct {
-	daemon   uint64 // of the daemon
+	daemon   uint64 // the PID
 	instance shim.Instance
 	deadline int64 // the end of the grace period on the machine's clock; 0 before the Stop
 	killed   bool
@@ -29,41 +30,65 @@ func (ck *graceChecker) subscribe(w *env) {
 	on(w, func(e world.ActionOrdered) { ck.onAction(w, e.Daemon, e.Action) })
 }
 
-func (ck *graceChecker) onAction(w *env, d *world.Daemon, a vmm.Action) {
-	dir, ok := d.Machine.Dirs.Get(a.Instance.UID)
-	if !ok || a.Verb != vmm.Stop && a.Verb != vmm.Kill {
+func (ck *graceChecker) onAction(w *env, daemon *world.Daemon, action vmm.Action) {
+	dir, ok := daemon.Machine.Dirs.Get(action.Instance.UID)
+	if !ok || !isOneOf(action.Verb, vmm.Stop, vmm.Kill) {
 		return
 	}
-	g := dir.Guest
-	as := a.Assignment
-	now := d.Machine.BootTime()
-	s := ck.shutdowns[dir]
-	if s == nil || s.daemon != d.PID || s.instance != a.Instance {
-		s = &shutdown{daemon: d.PID, instance: a.Instance}
-		ck.shutdowns[dir] = s
+
+	progress := ck.shutdowns[dir]
+	if progress == nil || progress.daemon != daemon.PID || progress.instance != action.Instance {
+		progress = &shutdown{daemon: daemon.PID, instance: action.Instance}
+		ck.shutdowns[dir] = progress
 	}
-	if a.Verb == vmm.Stop {
-		s.deadline = now + int64(cmp.Or(as.GetSpec().StopGraceMs(), dir.StopGraceMs))*int64(time.Millisecond)
-		if grace, ok := newest.OrderedGrace(as, a.Instance.Index, dir.RunGeneration); ok {
-			s.deadline = now + grace
-		}
-	}
-	if a.Verb != vmm.Kill || s.killed {
+
+	now := daemon.Machine.BootTime()
+	if action.Verb == vmm.Stop {
+		progress.deadline = now + gracePeriod(action, dir)
 		return
 	}
-	s.killed = true
-	if g == nil || g.Instance != a.Instance {
+
+	// Only the first Kill counts.
+	if progress.killed {
 		return
 	}
-	// The daemon may not have seen yet that the guest is ready.
-	booted := g.Ready && now-g.ReadyAt > int64(time.Second) && !w.PausedSince(d.Machine, g.ForkedAt)
-	migrating := as.GetMigration() != nil || dir.HandedOver != 0 || g.Incoming != 0
-	if !booted || g.Dying || migrating || as.GetIncarnation().GetIndex() != g.Instance.Index || as.Restore != nil {
+	progress.killed = true
+	if w.mayKillAtOnce(daemon.Machine, dir, action) {
 		return
 	}
+
 	w.checks["grace"]++
-	if s.deadline == 0 || now < s.deadline {
+	if progress.deadline == 0 || now < progress.deadline {
 		w.FailRun("a guest gets its grace period", "%s kills %s at %v; its grace period ends at %v (0: it was not asked to power off)",
-			d.Machine.Name, g.Instance, time.Duration(now), time.Duration(s.deadline))
+			daemon.Machine.Name, dir.Guest.Instance, time.Duration(now), time.Duration(progress.deadline))
 	}
+}
+
+// gracePeriod returns the nanoseconds that a guest gets after a Stop.
+func gracePeriod(stop vmm.Action, dir *world.Dir) int64 {
+	if grace, isOrdered := newest.OrderedGrace(stop.Assignment, stop.Instance.Index, dir.RunGeneration); isOrdered {
+		return grace
+	}
+	graceMs := cmp.Or(stop.Assignment.GetSpec().StopGraceMs(), dir.StopGraceMs)
+	return int64(graceMs) * nanosPerMs
+}
+
+// mayKillAtOnce reports whether the target of a Kill has no claim to a grace period.
+func (w *env) mayKillAtOnce(machine *world.Machine, dir *world.Dir, kill vmm.Action) bool {
+	guest := dir.Guest
+	if guest == nil || guest.Instance != kill.Instance || guest.Dying {
+		return true
+	}
+
+	// The daemon may not have seen yet that the guest is ready.
+	hasBooted := guest.Ready && machine.BootTime()-guest.ReadyAt > int64(time.Second)
+	if !hasBooted || w.PausedSince(machine, guest.ForkedAt) {
+		return true
+	}
+
+	assignment := kill.Assignment
+	isMoving := assignment.GetMigration() != nil || dir.HandedOver != 0 || guest.Incoming != 0
+	isAssigned := assignment.GetIncarnation().GetIndex() == guest.Instance.Index
+	isReplacedBySnapshot := assignment.GetRestore() != nil
+	return isMoving || !isAssigned || isReplacedBySnapshot
 }

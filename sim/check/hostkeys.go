@@ -24,33 +24,41 @@ func (ck *hostKeysChecker) subscribe(w *env) {
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
 }
 
-func (ck *hostKeysChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
-	if ck.public == nil || ck.index+1 != n.Index {
+func (ck *hostKeysChecker) onEntry(w *env, latest *newest.State, entry []cluster.Change) {
+	if ck.public == nil || ck.index+1 != latest.Index {
 		ck.public = map[string]string{}
 	}
-	ck.index = n.Index
+	ck.index = latest.Index
+
 	for i := range entry {
-		name, ok := entry[i].HostKey()
-		if !ok {
-			continue
-		}
-		w.checks["hostkeys"]++
-		key, _ := entry[i].Record.(*logv1.HostKey)
-		replaces := func(o *client.Operation) bool {
-			op := o.Command.GetSetHostKey()
-			return op.GetKey().GetVm() == name && op.Replaces == ck.public[name]
-		}
-		switch {
-		case key == nil && !slices.ContainsFunc(n.ChangedVMs, func(c newest.VMChange) bool { return c.Name == name && c.New == nil }):
-			w.FailRun(oneHostKey, "index %d: the key of %s is deleted without the VM", n.Index, name)
-		case key != nil && ck.public[name] != "" && !slices.ContainsFunc(w.clients.History, replaces):
-			w.FailRun(oneHostKey, "index %d: the key of %s is replaced, and no user has asked for that", n.Index, name)
-		}
-		ck.public[name] = key.GetPublicKey()
-	}
-	for _, c := range n.ChangedVMs {
-		if c.New == nil && ck.public[c.Name] != "" {
-			w.FailRun(oneHostKey, "index %d: %s is deleted, and the next VM of this name would get its key", n.Index, c.Name)
+		if name, ok := entry[i].HostKey(); ok {
+			key, _ := entry[i].Record.(*logv1.HostKey)
+			ck.checkKey(w, latest, name, key)
 		}
 	}
+
+	for _, change := range latest.ChangedVMs {
+		if change.New == nil && ck.public[change.Name] != "" {
+			w.FailRun(oneHostKey, "index %d: %s is deleted, and the next VM of this name would get its key", latest.Index, change.Name)
+		}
+	}
+}
+
+// checkKey checks and records the new key of a VM. A nil key was deleted.
+func (ck *hostKeysChecker) checkKey(w *env, latest *newest.State, name string, key *logv1.HostKey) {
+	w.checks["hostkeys"]++
+	deletesVM := func(change newest.VMChange) bool { return change.Name == name && change.New == nil }
+	replacesKey := func(request *client.Operation) bool {
+		op := request.Command.GetSetHostKey()
+		return op.GetKey().GetVm() == name && op.Replaces == ck.public[name]
+	}
+
+	isReplaced := key != nil && ck.public[name] != ""
+	switch {
+	case key == nil && !slices.ContainsFunc(latest.ChangedVMs, deletesVM):
+		w.FailRun(oneHostKey, "index %d: the key of %s is deleted without the VM", latest.Index, name)
+	case isReplaced && !slices.ContainsFunc(w.clients.History, replacesKey):
+		w.FailRun(oneHostKey, "index %d: the key of %s is replaced, and no user has asked for that", latest.Index, name)
+	}
+	ck.public[name] = key.GetPublicKey()
 }

@@ -30,9 +30,9 @@ func (ck *imagesChecker) subscribe(w *env) {
 	w.onGap(ck.loadState)
 }
 
-func (ck *imagesChecker) loadState(v *cluster.State) {
+func (ck *imagesChecker) loadState(state *cluster.State) {
 	ck.images = map[string]*logv1.ArtifactRecord{}
-	v.Artifacts(func(a *logv1.ArtifactRecord) bool {
+	state.Artifacts(func(a *logv1.ArtifactRecord) bool {
 		if a.Container != nil {
 			ck.images[a.Digest] = a
 		}
@@ -50,57 +50,70 @@ func (ck *imagesChecker) resolveTag(tag string) (digests []string) {
 	return digests
 }
 
-func (ck *imagesChecker) onEntry(w *env, n *newest.State, changes []cluster.Change) {
+func (ck *imagesChecker) onEntry(w *env, latest *newest.State, changes []cluster.Change) {
 	var touched []*logv1.ArtifactRecord // before and after the entry
 	for i := range changes {
 		if digest, ok := changes[i].Artifact(); ok {
-			a, _ := changes[i].Record.(*logv1.ArtifactRecord)
-			touched = append(touched, ck.images[digest], a)
-			ck.images[digest] = a
-			if a.GetContainer() == nil {
+			artifact, _ := changes[i].Record.(*logv1.ArtifactRecord)
+			touched = append(touched, ck.images[digest], artifact)
+			ck.images[digest] = artifact
+			if artifact.GetContainer() == nil {
 				delete(ck.images, digest)
 			}
 		}
 	}
-	for _, a := range touched {
-		for _, tag := range a.GetContainer().GetReferences() {
-			ck.checkTag(w, n, tag, a.Digest)
+
+	for _, artifact := range touched {
+		for _, tag := range artifact.GetContainer().GetReferences() {
+			ck.checkTag(w, latest, tag, artifact.Digest)
 		}
 	}
-	for _, c := range n.ChangedVMs {
-		if c.New.GetWrittenSpec().GetImage() != nil {
-			ck.checkVM(w, n, c)
+
+	for _, change := range latest.ChangedVMs {
+		if change.New.GetWrittenSpec().GetImage() != nil {
+			ck.checkVM(w, latest, change)
 		}
 	}
 }
 
 // checkTag checks a tag that an image has, or had before the entry.
-func (ck *imagesChecker) checkTag(w *env, n *newest.State, tag, digest string) {
+func (ck *imagesChecker) checkTag(w *env, latest *newest.State, tag, digest string) {
 	w.checks["images"]++
 	deletes := func(op *client.Operation) bool {
 		name := op.Command.GetDeleteImage().GetName()
 		return name == tag || name == "sha256:"+digest
 	}
-	switch digests := ck.resolveTag(tag); {
+
+	digests := ck.resolveTag(tag)
+	switch {
 	case len(digests) > 1:
-		w.FailRun(oneImage, "index %d: %s names %.8s", n.Index, tag, digests)
+		w.FailRun(oneImage, "index %d: %s names %.8s", latest.Index, tag, digests)
 	case len(digests) == 0 && !slices.ContainsFunc(w.clients.History, deletes):
-		w.FailRun(keepsTag, "index %d: %s no longer names an image, and no user has deleted it", n.Index, tag)
+		w.FailRun(keepsTag, "index %d: %s no longer names an image, and no user has deleted it", latest.Index, tag)
 	}
 }
 
-func (ck *imagesChecker) checkVM(w *env, n *newest.State, c newest.VMChange) {
+// checkVM checks the image and the kernel of a changed VM that runs a container image.
+func (ck *imagesChecker) checkVM(w *env, latest *newest.State, change newest.VMChange) {
 	w.checks["images"]++
-	was := c.Old.GetSpec().GetBoot()
-	is := c.New.Spec.GetBoot()
-	root := bootspec.RootOf(is).GetSource().GetDigest()
-	if c.Old.GetUid() != c.New.Uid {
-		tag, _ := vmspec.ImageReference("", c.New.WrittenSpec.GetImage().Reference)
+	boot := change.New.Spec.GetBoot()
+	root := bootspec.RootOf(boot).GetSource().GetDigest()
+
+	if change.Old.GetUid() != change.New.Uid {
+		tag, _ := vmspec.ImageReference("", change.New.WrittenSpec.GetImage().Reference)
 		if digests := ck.resolveTag(tag); !slices.Contains(digests, root) {
-			w.FailRun(oneImage, "index %d: %s is created with %.8s, and %s names %.8s", n.Index, c.Name, root, tag, digests)
+			w.FailRun(oneImage, "index %d: %s is created with %.8s, and %s names %.8s", latest.Index, change.Name, root, tag, digests)
 		}
-	} else if c.Old.WrittenSpec.GetImage() != nil &&
-		(root != bootspec.RootOf(was).Source.Digest && c.Old.SpecGeneration == c.New.SpecGeneration || is.Kernel.Digest != was.Kernel.Digest) {
-		w.FailRun(KeepsImage, "index %d: %s booted %v, and now boots %v", n.Index, c.Name, was, is)
+		return
+	}
+	if change.Old.WrittenSpec.GetImage() == nil {
+		return
+	}
+
+	oldBoot := change.Old.Spec.GetBoot()
+	isSameGeneration := change.Old.SpecGeneration == change.New.SpecGeneration
+	changesImageSilently := root != bootspec.RootOf(oldBoot).Source.Digest && isSameGeneration
+	if changesImageSilently || boot.Kernel.Digest != oldBoot.Kernel.Digest {
+		w.FailRun(KeepsImage, "index %d: %s booted %v, and now boots %v", latest.Index, change.Name, oldBoot, boot)
 	}
 }

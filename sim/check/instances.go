@@ -23,29 +23,34 @@ func (ck *instancesChecker) subscribe(w *env) {
 	on(w, func(e world.GuestResumed) { ck.checkSingleInstance(w, e.Guest) })
 }
 
-func (ck *instancesChecker) onGuestStart(w *env, g *world.Guest) {
-	ck.checkSingleInstance(w, g)
-	if ck.forks[g.Instance] {
-		w.FailRun("an instance is forked once", "%s: %s runs a second time", g.Machine.Name, g.Instance)
+func (ck *instancesChecker) onGuestStart(w *env, guest *world.Guest) {
+	ck.checkSingleInstance(w, guest)
+
+	if ck.forks[guest.Instance] {
+		w.FailRun("an instance is forked once", "%s: %s runs a second time", guest.Machine.Name, guest.Instance)
 	}
-	ck.forks[g.Instance] = true
-	if d := g.Dir.Shim; d != nil && d.Timer == 0 && d.Logic.Path != "" {
-		w.FailRun("no fork before the timer stands", "%s: %s", g.Machine.Name, g.Instance)
+	ck.forks[guest.Instance] = true
+
+	// A shim without a lease page needs no timer.
+	if s := guest.Dir.Shim; s != nil && s.Timer == 0 && s.Logic.Path != "" {
+		w.FailRun("no fork before the timer stands", "%s: %s", guest.Machine.Name, guest.Instance)
 	}
 }
 
 // checkSingleInstance counts the running instances of a VM whose guest starts or resumes.
-func (ck *instancesChecker) checkSingleInstance(w *env, g *world.Guest) {
+func (ck *instancesChecker) checkSingleInstance(w *env, guest *world.Guest) {
 	w.checks["instances"]++
-	n := 0
+
+	count := 0
 	where := ""
-	w.EachGuest(func(o *world.Guest) {
-		if o.Instance.UID == g.Instance.UID && o.MayRunCode() {
-			n++
-			where += " " + o.Machine.Name + ":" + o.Instance.String()
+	w.EachGuest(func(other *world.Guest) {
+		if other.Instance.UID == guest.Instance.UID && other.MayRunCode() {
+			count++
+			where += " " + other.Machine.Name + ":" + other.Instance.String()
 		}
 	})
-	if n > 1 {
-		w.FailRun("never two instances", "VM %s has %d live instances:%s", g.Instance.UID, n, where)
+
+	if count > 1 {
+		w.FailRun("never two instances", "VM %s has %d live instances:%s", guest.Instance.UID, count, where)
 	}
 }

@@ -14,14 +14,14 @@ func (ck *leadersChecker) subscribe(w *env) {
 	})
 }
 
-func (ck *leadersChecker) onLeader(w *env, m *world.Machine, term uint64) {
+func (ck *leadersChecker) onLeader(w *env, machine *world.Machine, term uint64) {
 	old, ok := ck.byTerm[term]
 	if !ok {
-		ck.byTerm[term] = m.Name
+		ck.byTerm[term] = machine.Name
 		w.checks["leaders"]++
 		return
 	}
-	if old != m.Name {
-		w.FailRun("one leader a term", "%s and %s both lead term %d", old, m.Name, term)
+	if old != machine.Name {
+		w.FailRun("one leader a term", "%s and %s both lead term %d", old, machine.Name, term)
 	}
 }

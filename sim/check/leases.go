@@ -28,50 +28,62 @@ func (ck *leasesChecker) subscribe(w *env) {
 
 // onStep records when a host sends each Sync, and compares the leases from its Grant with that time.
 // The Syncs of a leader are not messages, so its leases are not checked here.
-func (ck *leasesChecker) onStep(w *env, d *world.Daemon, in core.Input, out *core.Output) {
-	for _, m := range out.Messages {
-		if s := m.Envelope.GetSync(); s != nil {
-			ck.syncTimes[d.Machine][s.Nonce] = d.Machine.BootTime()
+func (ck *leasesChecker) onStep(w *env, daemon *world.Daemon, in core.Input, out *core.Output) {
+	for _, msg := range out.Messages {
+		if sync := msg.Envelope.GetSync(); sync != nil {
+			ck.syncTimes[daemon.Machine][sync.Nonce] = daemon.Machine.BootTime()
 		}
 	}
+
 	received, _ := in.(core.Receive)
-	g := received.Envelope.GetGrant()
-	if g == nil || d.Node.Leads() != 0 {
+	grant := received.Envelope.GetGrant()
+	if grant == nil || daemon.Node.Leads() != 0 {
 		return
 	}
-	sent, known := ck.syncTimes[d.Machine][g.Nonce]
-	for _, a := range out.Actions {
-		for _, l := range a.Leases {
-			if late := time.Duration(l.Deadline-sent) - time.Duration(l.Length)*time.Millisecond; !known || late > 0 {
+
+	sentAt, known := ck.syncTimes[daemon.Machine][grant.Nonce]
+	for _, action := range out.Actions {
+		for _, lease := range action.Leases {
+			begin := lease.Deadline - int64(lease.Length)*nanosPerMs
+			late := time.Duration(begin - sentAt)
+			if !known || late > 0 {
 				w.FailRun("a lease begins with its Sync", "%s: the lease of %d ms begins %v after its Sync (sent by this daemon: %t)",
-					d.Machine.Name, l.Length, late, known)
+					daemon.Machine.Name, lease.Length, late, known)
 			}
 		}
 	}
 }
 
 // onPageWrite checks a page after a write. old is the previous deadline, or 0 for a new page.
-func (ck *leasesChecker) onPageWrite(w *env, m *world.Machine, p *shim.Page, old uint64) {
+func (ck *leasesChecker) onPageWrite(w *env, machine *world.Machine, page *shim.Page, old uint64) {
 	w.checks["leases"]++
-	now := uint64(m.BootTime())
+	now := uint64(machine.BootTime())
+	isNew := old == 0
+	hasLapsed := !isNew && old <= now
+
 	switch {
-	case old != 0 && p.Deadline < old:
-		w.FailRun("a lease page only grows", "%s: %s: from %d to %d", m.Name, shim.PageName(*p), old, p.Deadline)
-	case old != 0 && old <= now && p.Deadline != old:
-		w.FailRun("a lapsed lease is never revived", "%s: %s had passed at %d, and was moved to %d at %d", m.Name, shim.PageName(*p), old, p.Deadline, now)
-	case p.Deadline > now+p.Lease:
-		w.FailRun("a lease is no longer than it is", "%s: %s at %d: until %d", m.Name, shim.PageName(*p), now, p.Deadline)
+	case page.Deadline < old:
+		w.FailRun("a lease page only grows", "%s: %s: from %d to %d", machine.Name, shim.PageName(*page), old, page.Deadline)
+	case hasLapsed && page.Deadline != old:
+		w.FailRun("a lapsed lease is never revived", "%s: %s had passed at %d, and was moved to %d at %d",
+			machine.Name, shim.PageName(*page), old, page.Deadline, now)
+	case page.Deadline > now+page.Lease:
+		w.FailRun("a lease is no longer than it is", "%s: %s at %d: until %d", machine.Name, shim.PageName(*page), now, page.Deadline)
 	}
 }
 
 // checkRecordedLease compares the lease of a running guest with its placement.
-func (w *env) checkRecordedLease(g *world.Guest, p *logv1.Placement) {
-	s := g.Dir.Shim
-	if s == nil || s.Logic.Phase != shim.Running || g.Dying || p.Lease == logv1.LeaseClass_LEASE_CLASS_NONE {
+func (w *env) checkRecordedLease(guest *world.Guest, placement *logv1.Placement) {
+	s := guest.Dir.Shim
+	isRunning := s != nil && s.Logic.Phase == shim.Running && !guest.Dying
+	if !isRunning || placement.Lease == logv1.LeaseClass_LEASE_CLASS_NONE {
 		return
 	}
-	if page := s.Logic.State().Page; page == "" || world.PageMs(page) > p.LeaseMs {
-		w.FailRun("a lease is no longer than it is", "%s: %s runs under the lease %q, and the state records %d ms", g.Machine.Name, g.Instance, page, p.LeaseMs)
+
+	page := s.Logic.State().Page
+	if page == "" || world.PageMs(page) > placement.LeaseMs {
+		w.FailRun("a lease is no longer than it is", "%s: %s runs under the lease %q, and the state records %d ms",
+			guest.Machine.Name, guest.Instance, page, placement.LeaseMs)
 	}
 }
 

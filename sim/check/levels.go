@@ -27,31 +27,36 @@ func (ck *levelsChecker) subscribe(w *env) {
 	})
 }
 
-func (ck *levelsChecker) onEntry(w *env, n *newest.State) {
-	is := n.Meta.GetSettings().GetLevel()
-	was := ck.level
-	if is == was {
+func (ck *levelsChecker) onEntry(w *env, latest *newest.State) {
+	level := latest.Meta.GetSettings().GetLevel()
+	previous := ck.level
+	if level == previous {
 		return
 	}
-	ck.level = is
-	if was == 0 {
+	ck.level = level
+	if previous == 0 { // the first state of this cluster
 		return
 	}
+
 	w.checks["levels"]++
-	if is < was {
-		w.FailRun("a level never goes back", "index %d: from %d to %d", n.Index, was, is)
+	if level < previous {
+		w.FailRun("a level never goes back", "index %d: from %d to %d", latest.Index, previous, level)
 	}
+
 	for id, known := range ck.supported {
-		node := n.Nodes[id]
-		if left := node.GetLost() && node.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED; node != nil && !left && known < is {
-			w.FailRun("a level is raised when every member knows it", "index %d: to %d, and no binary of node %d knew more than %d", n.Index, is, id, known)
+		node := latest.Nodes[id]
+		hasLeft := node == nil || (node.Lost && node.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED)
+		if !hasLeft && known < level {
+			w.FailRun("a level is raised when every member knows it", "index %d: to %d, and no binary of node %d knew more than %d",
+				latest.Index, level, id, known)
 		}
 	}
 }
 
 // onApply checks a server that has applied entries.
-func (ck *levelsChecker) onApply(w *env, m *world.Machine, v *cluster.State) {
-	if level := v.Settings().GetLevel(); level > m.Level {
-		w.FailRun("no server applies beyond its level", "%s applies index %d at level %d, and its binary supports %d", m.Name, v.Revision(), level, m.Level)
+func (ck *levelsChecker) onApply(w *env, m *world.Machine, state *cluster.State) {
+	if level := state.Settings().GetLevel(); level > m.Level {
+		w.FailRun("no server applies beyond its level", "%s applies index %d at level %d, and its binary supports %d",
+			m.Name, state.Revision(), level, m.Level)
 	}
 }

@@ -32,41 +32,48 @@ func (ck *logsChecker) subscribe(w *env) {
 	on(w, func(e world.EntryStored) { ck.onDurableEntry(w, e.Machine, e.Disk, e.Key, e.Value) })
 }
 
-func (ck *logsChecker) onDurableEntry(w *env, m *world.Machine, d *disk.Disk, key, value []byte) {
+func (ck *logsChecker) onDurableEntry(w *env, machine *world.Machine, storage *disk.Disk, key, value []byte) {
 	at := logAt{binary.BigEndian.Uint64(key), termOf(value)}
-	e := logEntry{hash: trace.HashBytes(value), who: m.Name}
-	if b := d.Get(core.Log, binary.BigEndian.AppendUint64(nil, at.index-1)); b != nil {
-		e.before = termOf(b)
+	entry := logEntry{hash: trace.HashBytes(value), who: machine.Name}
+	if previous := storage.Get(core.Log, logKey(at.index-1)); previous != nil {
+		entry.before = termOf(previous)
 	}
+
 	old, ok := ck.at[at]
 	if !ok {
-		ck.at[at] = e
+		ck.at[at] = entry
 		w.used.AddEntry(value)
 		return
 	}
+
 	w.checks["logs"]++
+	knowsBothPredecessors := old.before != 0 && entry.before != 0
 	switch {
-	case old.hash != e.hash:
-		w.FailRun("logs match", "entry %d of term %d is one thing on %s and another on %s", at.index, at.term, old.who, e.who)
-	case old.before != e.before && old.before != 0 && e.before != 0:
-		w.FailRun("logs match", "entry %d of term %d follows on term %d on %s and on term %d on %s", at.index, at.term, old.before, old.who, e.before, e.who)
-	case old.before == 0:
-		ck.at[at] = e
+	case old.hash != entry.hash:
+		w.FailRun("logs match", "entry %d of term %d is one thing on %s and another on %s", at.index, at.term, old.who, entry.who)
+	case knowsBothPredecessors && old.before != entry.before:
+		w.FailRun("logs match", "entry %d of term %d follows on term %d on %s and on term %d on %s",
+			at.index, at.term, old.before, old.who, entry.before, entry.who)
+	case old.before == 0: // this disk may have the predecessor
+		ck.at[at] = entry
 	}
 }
 
+// logKey returns the key of an entry in the table core.Log.
+func logKey(index uint64) []byte { return binary.BigEndian.AppendUint64(nil, index) }
+
 // termOf reads an entry's term out of its encoding.
-func termOf(entry []byte) uint64 { return varintField(entry, 2) }
+func termOf(entry []byte) uint64 { return varintField(entry, entryTerm) }
 
 // varintField returns a number of an encoded message, or 0.
 func varintField(message []byte, field protowire.Number) uint64 {
 	for {
-		n, _, size := protowire.ConsumeField(message)
+		number, _, size := protowire.ConsumeField(message)
 		if size < 0 {
 			return 0
 		}
-		if n == field {
-			value, _ := protowire.ConsumeVarint(message[protowire.SizeTag(n):])
+		if number == field {
+			value, _ := protowire.ConsumeVarint(message[protowire.SizeTag(number):])
 			return value
 		}
 		message = message[size:]

@@ -20,49 +20,55 @@ func (ck *memoryChecker) subscribe(w *env) {
 }
 
 func (ck *memoryChecker) onGuestStart(w *env, g *world.Guest) {
-	n := &w.Newest
-	if n.VMs != nil && n.VMByUID(g.Instance.UID) != nil {
-		ck.checkGuest(w, g, n.VMByUID(g.Instance.UID))
+	latest := &w.Newest
+	if latest.VMs != nil && latest.VMByUID(g.Instance.UID) != nil {
+		ck.checkGuest(w, g, latest.VMByUID(g.Instance.UID))
 	}
 }
 
 // onEntry checks the guests of VMs whose reservation has changed.
-func (ck *memoryChecker) onEntry(w *env, n *newest.State) {
-	for _, c := range n.ChangedVMs {
-		if c.New == nil || c.Old.GetPlacement().GetMemoryMib() == c.New.Placement.GetMemoryMib() {
+func (ck *memoryChecker) onEntry(w *env, latest *newest.State) {
+	for _, change := range latest.ChangedVMs {
+		if change.New == nil || change.Old.GetPlacement().GetMemoryMib() == change.New.Placement.GetMemoryMib() {
 			continue
 		}
-		w.EachGuest(func(g *world.Guest) {
-			if g.Instance.UID == c.New.Uid {
-				ck.checkGuest(w, g, c.New)
+		w.EachGuest(func(guest *world.Guest) {
+			if guest.Instance.UID == change.New.Uid {
+				ck.checkGuest(w, guest, change.New)
 			}
 		})
 	}
 }
 
-func (ck *memoryChecker) checkGuest(w *env, g *world.Guest, vm *logv1.VM) {
-	for _, p := range []*logv1.Placement{vm.Placement, vm.GetMigration().GetOther()} {
-		if p.GetNodeId() != g.Machine.ID || p.Incarnation.GetIndex() != g.Instance.Index || p.Incarnation.GetGeneration() != g.Instance.Generation {
+func (ck *memoryChecker) checkGuest(w *env, guest *world.Guest, vm *logv1.VM) {
+	for _, placement := range bothPlacements(vm) {
+		if placement.GetNodeId() != guest.Machine.ID || !isInstanceOf(guest.Instance, placement) {
 			continue
 		}
+
 		w.checks["memory"]++
-		if g.BootMiB > p.MemoryMib {
-			w.FailRun(accounted, "%s: %s was started with %d MiB, and %d are accounted to %s", g.Machine.Name, g.Instance, g.BootMiB, p.MemoryMib, vm.Name)
+		if guest.BootMiB > placement.MemoryMib {
+			w.FailRun(accounted, "%s: %s was started with %d MiB, and %d are accounted to %s",
+				guest.Machine.Name, guest.Instance, guest.BootMiB, placement.MemoryMib, vm.Name)
 		}
 	}
 }
 
 // balloonMismatch describes how a guest's memory differs from its spec or status, or returns "".
-func balloonMismatch(vm *logv1.VM, g *world.Guest) string {
-	st := vm.GetStatus()
-	if !g.Dir.Balloon || vm.Paused {
+func balloonMismatch(vm *logv1.VM, guest *world.Guest) string {
+	status := vm.GetStatus()
+	if !guest.Dir.Balloon || vm.Paused {
 		return ""
 	}
-	if st.BootedMemoryMib != g.BootMiB || st.MemoryMib != g.MemoryMiB {
-		return fmt.Sprintf("is said to have %d of %d MiB, and has %d of %d", st.MemoryMib, st.BootedMemoryMib, g.MemoryMiB, g.BootMiB)
+
+	if status.BootedMemoryMib != guest.BootMiB || status.MemoryMib != guest.MemoryMiB {
+		return fmt.Sprintf("is said to have %d of %d MiB, and has %d of %d",
+			status.MemoryMib, status.BootedMemoryMib, guest.MemoryMiB, guest.BootMiB)
 	}
-	if want := min(vm.Spec.MemoryMiB(), g.BootMiB); !g.Greedy && g.MemoryMiB != want {
-		return fmt.Sprintf("has %d MiB, and should have %d", g.MemoryMiB, want)
+
+	// A greedy guest does not give memory back.
+	if want := min(vm.Spec.MemoryMiB(), guest.BootMiB); !guest.Greedy && guest.MemoryMiB != want {
+		return fmt.Sprintf("has %d MiB, and should have %d", guest.MemoryMiB, want)
 	}
 	return ""
 }

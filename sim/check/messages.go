@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm"
 )
@@ -18,19 +19,26 @@ type daemonModel struct {
 	deadlines   map[uint32]int64 // of the leases that the daemon has extended in epoch, by length
 }
 
+// clusterTerm is a term of one generation of the cluster.
+type clusterTerm struct{ generation, term uint64 }
+
+// stepsPerStatusCheck is the distance between two checks of a status, in steps of the world.
+const stepsPerStatusCheck = 64
+
 func (w *env) subscribeMessages() {
 	models := map[*world.Machine]*daemonModel{}
 	rounds := map[string]bool{}
-	leaders := map[[2]uint64]uint64{}
+	leaders := map[clusterTerm]uint64{}
+
 	on(w, func(e world.DaemonStarted) {
 		models[e.Daemon.Machine] = &daemonModel{forwardedAt: map[string]int64{}, deadlines: map[uint32]int64{}}
 	})
 	on(w, func(e world.NodeStepped) {
 		why := ""
-		if len(e.Output.Messages)+len(e.Output.Actions) > 0 {
+		if len(e.Output.Messages) > 0 || len(e.Output.Actions) > 0 {
 			why = models[e.Daemon.Machine].step(&e, rounds)
 		}
-		if why == "" && w.Steps%64 == 0 {
+		if why == "" && w.Steps%stepsPerStatusCheck == 0 {
 			w.checks["messages"]++
 			why = checkDaemonStatus(e.Daemon.Node, leaders)
 		}
@@ -44,63 +52,91 @@ func (w *env) subscribeMessages() {
 func (m *daemonModel) step(e *world.NodeStepped, rounds map[string]bool) string {
 	_, isTick := e.Input.(core.Tick)
 	now := e.Daemon.Machine.BootTime()
+
 	for i := range e.Output.Messages {
 		msg := &e.Output.Messages[i]
-		if msg.Raft.GetType() == raftpb.MsgReadIndex && msg.Raft.GetFrom() == msg.Envelope.From {
+		beginsRound := msg.Raft.GetType() == raftpb.MsgReadIndex && msg.Raft.GetFrom() == msg.Envelope.From
+		if beginsRound {
 			id := string(msg.Raft.Entries[0].Data)
 			if rounds[id] {
 				return fmt.Sprintf("uses the id %x for a second round of reads", id)
 			}
 			rounds[id] = true
 		}
+
+		// Only repetitions by a tick are limited, because a client may send its request again at any time.
 		for _, cmd := range msg.Envelope.GetForward().GetCommands() {
 			key := cmd.Principal + " " + cmd.RequestId
-			if at, ok := m.forwardedAt[key]; ok && isTick && now-at < int64(time.Second) {
+			at, isRepeated := m.forwardedAt[key]
+			if isRepeated && isTick && now-at < int64(time.Second) {
 				return fmt.Sprintf("forwards the request %s again after %v", cmd.RequestId, time.Duration(now-at))
 			}
 			m.forwardedAt[key] = now
 		}
-		if sync := msg.Envelope.GetSync(); sync != nil && isTick && sync.Epoch == m.epoch && !sync.Lapsed {
-			for _, deadline := range m.deadlines { // any order: one is enough
-				if deadline <= now {
-					return "does not report that a lease has expired"
-				}
-			}
+
+		if isTick && m.hidesLapse(msg.Envelope.GetSync(), now) {
+			return "does not report that a lease has expired"
 		}
 	}
+
 	for i := range e.Output.Actions {
-		if a := &e.Output.Actions[i]; a.Verb == vmm.Extend {
-			if a.Host.Epoch != m.epoch {
-				m.epoch = a.Host.Epoch
-				clear(m.deadlines)
-			}
-			for _, ms := range a.Unused {
-				delete(m.deadlines, ms)
-			}
-			for _, l := range a.Leases {
-				m.deadlines[l.Length] = l.Deadline
-			}
+		if action := &e.Output.Actions[i]; action.Verb == vmm.Extend {
+			m.onExtend(action)
 		}
 	}
 	return ""
 }
 
-// checkDaemonStatus describes a wrong status of a server, or returns "". leaders has the leader by generation and term.
-func checkDaemonStatus(n *core.Node, leaders map[[2]uint64]uint64) string {
-	state := n.State()
+// hidesLapse reports whether a Sync, which may be nil, fails to report an expired lease of its epoch.
+func (m *daemonModel) hidesLapse(sync *logv1.Sync, now int64) bool {
+	if sync == nil || sync.Epoch != m.epoch || sync.Lapsed {
+		return false
+	}
+	for _, deadline := range m.deadlines { // any order: one is enough
+		if deadline <= now {
+			return true
+		}
+	}
+	return false
+}
+
+func (m *daemonModel) onExtend(action *vmm.Action) {
+	if action.Host.Epoch != m.epoch {
+		m.epoch = action.Host.Epoch
+		clear(m.deadlines)
+	}
+	for _, lengthMs := range action.Unused {
+		delete(m.deadlines, lengthMs)
+	}
+	for _, lease := range action.Leases {
+		m.deadlines[lease.Length] = lease.Deadline
+	}
+}
+
+// checkDaemonStatus describes a wrong status of a server, or returns "". It adds the leader of a new term to leaders.
+func checkDaemonStatus(node *core.Node, leaders map[clusterTerm]uint64) string {
+	state := node.State()
 	if state == nil || state.Settings() == nil {
 		return ""
 	}
-	st := n.Status()
-	id := st.Identity.ID
-	term := [2]uint64{st.Identity.Generation, st.Term}
+
+	status := node.Status()
+	id := status.Identity.ID
+	term := clusterTerm{status.Identity.Generation, status.Term}
 	if leaders[term] == 0 {
-		leaders[term] = st.Leader
+		leaders[term] = status.Leader
 	}
+
+	hasLeader := status.Leader != 0
 	isGone := state.Revision() > id && state.Node(id) == nil // an id is the index of its admission
-	if st.Applied != state.Revision() || st.Applied > st.Committed || st.Quorum != (st.Leader != 0) || st.Leading && st.Leader != id ||
-		st.Leader != 0 && st.Leader != leaders[term] || isGone && !st.Removed {
-		return fmt.Sprintf("has the status %+v at the revision %d, and the term has the leader %d", st, state.Revision(), leaders[term])
+	switch {
+	case status.Applied != state.Revision(),
+		status.Applied > status.Committed,
+		status.Quorum != hasLeader,
+		status.Leading && status.Leader != id,
+		hasLeader && status.Leader != leaders[term],
+		isGone && !status.Removed:
+		return fmt.Sprintf("has the status %+v at the revision %d, and the term has the leader %d", status, state.Revision(), leaders[term])
 	}
 	return ""
 }

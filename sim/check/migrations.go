@@ -45,79 +45,94 @@ var MigrationProbes = []string{
 
 // StepNames are the states of a live migration, as MigrationProbes have them.
 var StepNames = map[logv1.MigrationState]string{
-	logv1.MigrationState_MIGRATION_STATE_PREPARING: "Preparing", logv1.MigrationState_MIGRATION_STATE_SENDING: "Sending",
-	logv1.MigrationState_MIGRATION_STATE_HANDED_OVER: "HandedOver", logv1.MigrationState_MIGRATION_STATE_SWITCHED: "Switched",
-	logv1.MigrationState_MIGRATION_STATE_DONE: "Done", logv1.MigrationState_MIGRATION_STATE_FAILED: "Failed",
+	logv1.MigrationState_MIGRATION_STATE_PREPARING:   "Preparing",
+	logv1.MigrationState_MIGRATION_STATE_SENDING:     "Sending",
+	logv1.MigrationState_MIGRATION_STATE_HANDED_OVER: "HandedOver",
+	logv1.MigrationState_MIGRATION_STATE_SWITCHED:    "Switched",
+	logv1.MigrationState_MIGRATION_STATE_DONE:        "Done",
+	logv1.MigrationState_MIGRATION_STATE_FAILED:      "Failed",
 }
 
 // countTransition counts a change of a migration's state, for MigrationProbes.
-func (ck *migrationsChecker) countTransition(w *env, c newest.VMChange) {
-	was := c.Old.GetMigration()
-	is := c.New.GetMigration()
+func (ck *migrationsChecker) countTransition(w *env, change newest.VMChange) {
+	old := change.Old.GetMigration()
+	now := change.New.GetMigration()
 	switch {
-	case is.GetOffline() && is.State != was.GetState() && is.State == logv1.MigrationState_MIGRATION_STATE_DONE:
-		w.CountEvent("OfflineMigrationDone")
-	case is.GetOffline() || is == nil:
-	case is.Id != was.GetId():
+	case now == nil:
+	case now.Offline:
+		if now.State != old.GetState() && now.State == logv1.MigrationState_MIGRATION_STATE_DONE {
+			w.CountEvent("OfflineMigrationDone")
+		}
+	case now.Id != old.GetId():
 		w.CountEvent("MigrationBegun")
-	case is.State == was.State:
-	case is.State == logv1.MigrationState_MIGRATION_STATE_CANCELLING:
-		w.CountEvent("MigrationEndedWhile" + StepNames[was.State])
+	case now.State == old.State:
+	case now.State == logv1.MigrationState_MIGRATION_STATE_CANCELLING:
+		w.CountEvent("MigrationEndedWhile" + StepNames[old.State])
 	default:
-		w.CountEvent("Migration" + StepNames[is.State])
+		w.CountEvent("Migration" + StepNames[now.State])
 	}
 }
 
 // onDaemonCrash counts the crash of a migration's source, target or leader, for MigrationProbes.
-func (ck *migrationsChecker) onDaemonCrash(w *env, m *world.Machine) {
-	leads := w.Leader() == m
-	// any order: numbers
-	for _, vm := range w.Newest.VMs {
-		o := vm.GetMigration().GetOther()
+func (ck *migrationsChecker) onDaemonCrash(w *env, machine *world.Machine) {
+	isLeader := w.Leader() == machine
+	for _, vm := range w.Newest.VMs { // any order: numbers
+		other := vm.GetMigration().GetOther()
 		step := StepNames[vm.GetMigration().GetState()]
-		if o == nil || step == "" || vm.Placement == nil {
+		if other == nil || step == "" || vm.Placement == nil {
 			continue
 		}
+
 		source := vm.Placement.NodeId
-		target := o.NodeId
+		target := other.NodeId
 		if vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED {
 			source, target = target, source
 		}
+
 		// The handover happens on the host before the state shows it.
-		if from := w.ByID(source); from != nil && step == "Sending" {
+		isSending := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_SENDING
+		if from := w.ByID(source); from != nil && isSending {
 			if dir, ok := from.Dirs.Get(vm.Uid); ok && dir.HandedOver == vm.Migration.Id {
-				step = "HandedOver"
+				step = StepNames[logv1.MigrationState_MIGRATION_STATE_HANDED_OVER]
 			}
 		}
-		for who, is := range map[string]bool{"Source": m.ID == source, "Target": m.ID == target, "Leader": leads} {
-			if is {
-				w.CountEvent(who + "DiedWhile" + step)
-			}
+
+		if machine.ID == source {
+			w.CountEvent("SourceDiedWhile" + step)
+		}
+		if machine.ID == target {
+			w.CountEvent("TargetDiedWhile" + step)
+		}
+		if isLeader {
+			w.CountEvent("LeaderDiedWhile" + step)
 		}
 	}
 }
 
 // onEntry checks that each halted or incoming guest of a migration still has a reservation.
-func (ck *migrationsChecker) onEntry(w *env, n *newest.State) {
-	for _, c := range n.ChangedVMs {
-		ck.countTransition(w, c)
-		ck.checkTarget(w, n, c.New)
-		if c.Old.GetMigration().GetOther() == nil {
+func (ck *migrationsChecker) onEntry(w *env, latest *newest.State) {
+	for _, change := range latest.ChangedVMs {
+		ck.countTransition(w, change)
+		ck.checkTarget(w, latest, change.New)
+		if change.Old.GetMigration().GetOther() == nil {
 			continue
 		}
+
 		w.checks["migrations"]++
-		w.EachGuest(func(g *world.Guest) {
-			if g.Instance.UID == c.Old.Uid && !g.MayRunCode() && !ck.hasReservation(g, c.New) && !w.clients.RemovedAsLost[g.Machine.ID] {
+		w.EachGuest(func(guest *world.Guest) {
+			isHaltedOrIncoming := guest.Instance.UID == change.Old.Uid && !guest.MayRunCode()
+			isOnLostHost := w.clients.RemovedAsLost[guest.Machine.ID] // a removed host has no reservations to keep
+			if isHaltedOrIncoming && !isOnLostHost && !ck.hasReservation(guest, change.New) {
 				w.FailRun("what is left of a VM is held", "index %d: %s is alive on %s, and nothing of %s is held there",
-					n.Index, g.Instance, g.Machine.Name, c.Name)
+					latest.Index, guest.Instance, guest.Machine.Name, change.Name)
 			}
 		})
 	}
 }
 
 func (ck *migrationsChecker) hasReservation(g *world.Guest, vm *logv1.VM) bool {
-	for _, p := range []*logv1.Placement{vm.GetPlacement(), vm.GetMigration().GetOther()} {
-		if p != nil && vm.Uid == g.Instance.UID && p.Incarnation.GetIndex() == g.Instance.Index && p.Incarnation.GetGeneration() == g.Instance.Generation {
+	for _, p := range bothPlacements(vm) {
+		if p != nil && vm.Uid == g.Instance.UID && isInstanceOf(g.Instance, p) {
 			return true
 		}
 	}
@@ -138,47 +153,62 @@ func (ck *migrationsChecker) onResume(w *env, g *world.Guest) {
 	}
 }
 
-func (ck *migrationsChecker) onTakeover(w *env, g *world.Guest) {
+func (ck *migrationsChecker) onTakeover(w *env, guest *world.Guest) {
 	w.checks["migrations"]++
 	w.CountEvent("TakenOver")
-	target := incarnation{g.Instance.UID, g.Instance.Index}
-	if memory, ok := ck.memory[target]; !ok || memory != g.Memory {
+
+	target := incarnation{guest.Instance.UID, guest.Instance.Index}
+	if memory, ok := ck.memory[target]; !ok || memory != guest.Memory {
 		w.FailRun("a guest continues with its memory", "%s: %s has memory %d, and what was handed over had %d (%t)",
-			g.Machine.Name, g.Instance, g.Memory, memory, ok)
+			guest.Machine.Name, guest.Instance, guest.Memory, memory, ok)
 	}
-	if runner := ck.runner[target]; runner != g.Runner {
-		w.FailRun("a guest continues with what was built for it", "%s: %s has %q, and was handed over with %q", g.Machine.Name, g.Instance, g.Runner, runner)
+	if runner := ck.runner[target]; runner != guest.Runner {
+		w.FailRun("a guest continues with what was built for it", "%s: %s has %q, and was handed over with %q",
+			guest.Machine.Name, guest.Instance, guest.Runner, runner)
 	}
-	if g.Runner != "" {
+
+	if guest.Runner != "" {
 		w.CountEvent("NixMigrated")
-		w.checkRoots(g.Machine)
+		w.checkRoots(guest.Machine)
 	}
 }
 
 // onGuestStart checks that only the permitted instance runs.
-func (ck *migrationsChecker) onGuestStart(w *env, g *world.Guest) {
-	if g.Memory != 0 && g.Incoming == 0 && !g.MigratedIn && ck.handed[g.Instance] {
-		w.FailRun("a guest never continues after its hand-over", "%s: %s is started", g.Machine.Name, g.Instance)
+func (ck *migrationsChecker) onGuestStart(w *env, guest *world.Guest) {
+	isStartedHere := guest.Memory != 0 && guest.Incoming == 0 && !guest.MigratedIn
+	if isStartedHere && ck.handed[guest.Instance] {
+		w.FailRun("a guest never continues after its hand-over", "%s: %s is started", guest.Machine.Name, guest.Instance)
 	}
-	if n := &w.Newest; n.VMs != nil {
-		vm := n.VMByUID(g.Instance.UID)
-		if m := vm.GetMigration(); m.GetState() != 0 && m.HandedOverAt != 0 && m.Other != nil && vm.Placement != nil &&
-			g.Instance.Index == m.Other.Incarnation.GetIndex() {
-			w.FailRun("who has no right to run does not", "%s: %s runs, and the right to run is %s's", g.Machine.Name, g.Instance, vm.Placement.Node)
-		}
+	if w.Newest.VMs == nil {
+		return
+	}
+
+	vm := w.Newest.VMByUID(guest.Instance.UID)
+	migration := vm.GetMigration()
+	isHandedOver := migration.GetState() != 0 && migration.HandedOverAt != 0
+	if !isHandedOver || migration.Other == nil || vm.Placement == nil {
+		return
+	}
+	if guest.Instance.Index == migration.Other.Incarnation.GetIndex() {
+		w.FailRun("who has no right to run does not", "%s: %s runs, and the right to run is %s's",
+			guest.Machine.Name, guest.Instance, vm.Placement.Node)
 	}
 }
 
 // checkTarget checks that a live migration of an image begins only between equal versions of QEMU.
-func (ck *migrationsChecker) checkTarget(w *env, n *newest.State, vm *logv1.VM) {
-	m := vm.GetMigration()
-	if m.GetId() != n.Index || m.Offline || vm.Spec.GetBoot() == nil {
+func (ck *migrationsChecker) checkTarget(w *env, latest *newest.State, vm *logv1.VM) {
+	migration := vm.GetMigration()
+	beginsLive := migration.GetId() == latest.Index && !migration.Offline
+	if !beginsLive || vm.Spec.GetBoot() == nil {
 		return
 	}
-	version := func(p *logv1.Placement) string { return n.Nodes[p.NodeId].Host.Facts.Hypervisors[0].Version }
+
+	version := func(placement *logv1.Placement) string {
+		return latest.Nodes[placement.NodeId].Host.Facts.Hypervisors[0].Version
+	}
 	from := version(vm.Placement)
-	to := version(m.Other)
+	to := version(migration.Other)
 	if from != to {
-		w.FailRun("a VM is placed where it may be", "index %d: %s moves live from QEMU %s to QEMU %s", n.Index, vm.Name, from, to)
+		w.FailRun("a VM is placed where it may be", "index %d: %s moves live from QEMU %s to QEMU %s", latest.Index, vm.Name, from, to)
 	}
 }

@@ -34,27 +34,41 @@ type ordersChecker struct {
 
 func (ck *ordersChecker) subscribe(w *env) {
 	w.eachGeneration(func() { ck.answers = map[string]*logv1.Response{} })
-	on(w, func(e world.EntryApplied) {
-		w.checks["orders"]++
-		checkOrders(w.World, w.before, e.Changes, w.access.acceptedCommand(e.Changes))
-		if cmd, resp := w.requestOf(e.Changes); cmd != nil {
-			key := cmd.Principal + "\x00" + cmd.RequestId
-			ck.answers[key] = cmp.Or(ck.answers[key], resp)
-		}
-	})
-	on(w, func(e client.OperationEnded) {
-		op := e.Operation
-		want := ck.answers[e.Operation.Key]
-		if want != nil && !op.Unknown && op.Verb != client.UploadArchive && // an upload ends with the answer to its second request
-			(op.Revision != want.Revision || op.Error.GetReason() != want.Error.GetReason() || op.VM.GetUid() != want.GetVm().GetUid()) {
-			w.FailRun("a retry gets the first answer", "%v, and the log has %v", op, want)
-		}
-	})
+	on(w, func(e world.EntryApplied) { ck.onEntry(w, e.Changes) })
+	on(w, func(e client.OperationEnded) { ck.checkAnswer(w, e.Operation) })
+
 	on(w, func(world.RestoreBegun) { ck.saved = w.Saved })
-	w.onGap(func(s *cluster.State) {
-		checkRestoredOrders(w.World, ck.saved, newest.RecordsOf(s))
+	w.onGap(func(state *cluster.State) {
+		checkRestoredOrders(w.World, ck.saved, newest.RecordsOf(state))
 		ck.saved = nil
 	})
+}
+
+func (ck *ordersChecker) onEntry(w *env, changes []cluster.Change) {
+	w.checks["orders"]++
+	checkOrders(w.World, w.before, changes, w.access.acceptedCommand(changes))
+
+	if cmd, resp := w.requestOf(changes); cmd != nil && ck.answers[requestKey(cmd)] == nil {
+		ck.answers[requestKey(cmd)] = resp
+	}
+}
+
+// checkAnswer checks that an operation has ended with the first answer in the log.
+func (ck *ordersChecker) checkAnswer(w *env, op *client.Operation) {
+	want := ck.answers[op.Key]
+	if want == nil || op.Unknown {
+		return
+	}
+	if op.Verb == client.UploadArchive { // an upload ends with the answer to its second request
+		return
+	}
+
+	isSame := op.Revision == want.Revision &&
+		op.Error.GetReason() == want.Error.GetReason() &&
+		op.VM.GetUid() == want.GetVm().GetUid()
+	if !isSame {
+		w.FailRun("a retry gets the first answer", "%v, and the log has %v", op, want)
+	}
 }
 
 // sessionLife is how long a session lasts without a renewal.
@@ -70,114 +84,187 @@ type ordersEntry struct {
 
 // checkOrders checks the changes of the newest entry. cmd is the request that the entry has accepted, or nil.
 func checkOrders(w *world.World, before newest.Records, changes []cluster.Change, cmd *logv1.Command) {
-	e := ordersEntry{before, &w.Newest, cmd, newest.OpOf(cmd)}
-	for i, c := range changes {
-		was := before.Get(c.Key)
-		if was == nil || slices.ContainsFunc(changes[i+1:], func(o cluster.Change) bool { return o.Key == c.Key }) {
+	e := ordersEntry{before: before, after: &w.Newest, cmd: cmd, op: newest.OpOf(cmd)}
+	for i, change := range changes {
+		old := before.Get(change.Key)
+		if old == nil || isChangedAgain(changes, i) {
 			continue
 		}
-		if field := cmp.Or(e.wrongField(was, c.Record), e.wrongTags(was, c.Record)); field != "" {
-			w.FailRun(ChangesOnRequest, "index %d: %s of %q\nrequest: %v\nbefore: %v\nafter: %v", c.Index, field, c.Key, e.op, was, c.Record)
+
+		field := e.wrongField(old, change.Record)
+		if field == "" {
+			field = e.wrongTags(old, change.Record)
+		}
+		if field != "" {
+			w.FailRun(ChangesOnRequest, "index %d: %s of %q\nrequest: %v\nbefore: %v\nafter: %v",
+				change.Index, field, change.Key, e.op, old, change.Record)
 		}
 	}
 }
 
-// wrongField names a field of a record that does not follow from the request, or returns "". now is nil after a deletion.
-func (e ordersEntry) wrongField(old, now proto.Message) string {
-	switch was := old.(type) {
+// wrongField names a field of a record that does not follow from the request, or returns "". after is nil for a deletion.
+func (e ordersEntry) wrongField(before, after proto.Message) string {
+	switch old := before.(type) {
 	case *logv1.VM:
-		is, _ := now.(*logv1.VM)
-		return e.wrongInVM(was, is)
+		now, _ := after.(*logv1.VM)
+		return e.wrongInVM(old, now)
 	case *logv1.Node:
-		is, _ := now.(*logv1.Node)
-		return e.wrongInNode(was, is)
+		now, _ := after.(*logv1.Node)
+		return e.wrongInNode(old, now)
 	case *logv1.Meta:
-		want := was.Settings
-		is := now.(*logv1.Meta).Settings
-		if want != is {
-			want = logv1.Clone(want)
-			proto.Merge(want, e.cmd.GetSetSettings().GetSettings())
-			want.Level = is.Level
-		}
-		return nameIf("the settings", want != is && !logv1.Equal(want, is))
+		return e.wrongInSettings(old.Settings, after.(*logv1.Meta).Settings)
 	case *logv1.Session:
-		is, _ := now.(*logv1.Session)
-		op := e.cmd.GetSessionOp()
-		at := e.after.Meta.LoggedTime
-		if op.GetId() == was.Id {
-			return nameIf("the renewal", !op.End && is.GetDeadline() != at+sessionLife)
-		}
-		return nameIf("the end", !was.Ended && (is == nil || is.Ended) && at < was.Deadline)
+		now, _ := after.(*logv1.Session)
+		return e.wrongInSession(old, now)
 	case *logv1.VMSnapshot:
-		is, _ := now.(*logv1.VMSnapshot)
-		const deleting = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
-		isOrdered := was.State == deleting || e.cmd.GetDeleteSnapshot().GetName() == was.Name || e.isTemporary(was.Uid)
-		hasLeft := e.isLost(was.NodeId) || e.after.Nodes[was.NodeId].GetHost() == nil // a removed server keeps its record until Raft has dropped it
-		return nameIf("the deletion", (is == nil || is.State == deleting) && !isOrdered && !hasLeft)
+		now, _ := after.(*logv1.VMSnapshot)
+		return e.wrongInSnapshot(old, now)
 	case *logv1.ClusterVolume:
-		is, _ := now.(*logv1.ClusterVolume)
-		return nameIf("the number of copies", is != nil && e.cmd == nil && is.Spec.Copies != was.Spec.Copies)
+		now, _ := after.(*logv1.ClusterVolume)
+		changesCopies := now != nil && now.Spec.Copies != old.Spec.Copies
+		if changesCopies && e.cmd == nil {
+			return "the number of copies"
+		}
 	case *logv1.ClusterNetwork:
-		is, _ := now.(*logv1.ClusterNetwork)
-		return nameIf("the spec", !logv1.Equal(was.Spec, is.GetSpec()) && !e.isAbout(logv1.Kind_KIND_NETWORK, was.Name))
+		now, _ := after.(*logv1.ClusterNetwork)
+		if !logv1.Equal(old.Spec, now.GetSpec()) && !e.isAbout(logv1.Kind_KIND_NETWORK, old.Name) {
+			return "the spec"
+		}
 	case *logv1.FloatingAddress:
-		return nameIf("the deletion", now == nil && e.cmd.GetDeleteFloatingAddress().GetAddress() != was.Address)
+		if after == nil && e.cmd.GetDeleteFloatingAddress().GetAddress() != old.Address {
+			return "the deletion"
+		}
 	}
 	return ""
 }
 
-func nameIf(field string, isWrong bool) string {
-	if isWrong {
-		return field
-	}
-	return ""
-}
-
+// isAbout reports whether the entry has accepted a request about a resource.
 func (e ordersEntry) isAbout(kind logv1.Kind, name string) bool {
-	k, n := record.SubjectOf(e.cmd)
-	return k == kind && n == name
+	subjectKind, subjectName := record.SubjectOf(e.cmd)
+	return subjectKind == kind && subjectName == name
 }
 
-// isTemporary reports whether a session has created the resource with a uid.
-func (e ordersEntry) isTemporary(uid string) bool {
-	return newest.Any(e.before, func(s *logv1.Session) bool {
+func (e ordersEntry) wrongInSettings(old, now *logv1.Settings) string {
+	if old == now {
+		return ""
+	}
+
+	want := logv1.Clone(old)
+	proto.Merge(want, e.cmd.GetSetSettings().GetSettings())
+	want.Level = now.Level // follows the members
+	if !logv1.Equal(want, now) {
+		return "the settings"
+	}
+	return ""
+}
+
+func (e ordersEntry) wrongInSession(old, now *logv1.Session) string {
+	loggedTime := e.after.Meta.LoggedTime
+	if op := e.cmd.GetSessionOp(); op.GetId() == old.Id {
+		if !op.End && now.GetDeadline() != loggedTime+sessionLife {
+			return "the renewal"
+		}
+		return ""
+	}
+
+	// Without a request, a session ends only at its deadline.
+	ends := !old.Ended && (now == nil || now.Ended)
+	if ends && loggedTime < old.Deadline {
+		return "the end"
+	}
+	return ""
+}
+
+func (e ordersEntry) wrongInSnapshot(old, now *logv1.VMSnapshot) string {
+	const deleting = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
+	if now != nil && now.State != deleting {
+		return ""
+	}
+
+	isRequested := e.cmd.GetDeleteSnapshot().GetName() == old.Name
+	isOrdered := old.State == deleting || isRequested || isSessionItem(e.before, old.Uid)
+
+	// A removed server keeps its record, without the host, until Raft has dropped it.
+	hasHostLeft := e.isLost(old.NodeId) || e.after.Nodes[old.NodeId].GetHost() == nil
+	if !isOrdered && !hasHostLeft {
+		return "the deletion"
+	}
+	return ""
+}
+
+// isSessionItem reports whether a session has created the resource with a uid.
+func isSessionItem(records newest.Records, uid string) bool {
+	return newest.Any(records, func(s *logv1.Session) bool {
 		return slices.ContainsFunc(s.Items, func(i *logv1.SessionItem) bool { return i.Uid == uid })
 	})
 }
 
-func (e ordersEntry) wrongInVM(was, is *logv1.VM) string {
-	var op proto.Message
-	if e.isAbout(logv1.Kind_KIND_VM, was.Name) || e.before.Snapshot(e.cmd.GetRestoreSnapshot().GetName()).GetVmUid() == was.Uid {
-		op = e.op
+// opAboutVM returns the operation that the entry has accepted for a VM, or nil.
+func (e ordersEntry) opAboutVM(vm *logv1.VM) proto.Message {
+	restored := e.before.Snapshot(e.cmd.GetRestoreSnapshot().GetName())
+	if e.isAbout(logv1.Kind_KIND_VM, vm.Name) || restored.GetVmUid() == vm.Uid {
+		return e.op
 	}
+	return nil
+}
+
+func (e ordersEntry) wrongInVM(old, now *logv1.VM) string {
+	op := e.opAboutVM(old)
 	deletion, _ := op.(*logv1.DeleteVMOp)
-	switch isDeleted := is.GetUid() != was.Uid || is.Deleting; {
-	case isDeleted != (was.Deleting || deletion != nil):
-		return nameIf("the deletion", !isDeleted || !was.Spec.DeleteAfterEnd)
-	case is.GetUid() != was.Uid:
+	isGone := now.GetUid() != old.Uid
+	isDeleted := isGone || now.Deleting
+	mustBeDeleted := old.Deleting || deletion != nil
+
+	switch {
+	case isDeleted && !mustBeDeleted && old.Spec.DeleteAfterEnd: // the cluster deletes such a VM by itself
 		return ""
-	case is.KeepDisks != (was.KeepDisks || !was.Deleting && deletion.GetKeepDisks()):
+	case isDeleted != mustBeDeleted:
+		return "the deletion"
+	case isGone:
+		return ""
+	}
+
+	// Only the first request for the deletion can keep the disks.
+	keepsDisks := old.KeepDisks || (!old.Deleting && deletion.GetKeepDisks())
+	if now.KeepDisks != keepsDisks {
 		return "keep_disks"
-	case is.DeleteVolumes != (was.DeleteVolumes || deletion.GetVolumes()):
+	}
+	deletesVolumes := old.DeleteVolumes || deletion.GetVolumes()
+	if now.DeleteVolumes != deletesVolumes {
 		return "delete_volumes"
 	}
+	return e.wrongInRunOrSpec(op, old, now)
+}
+
+// wrongInRunOrSpec compares the run, the pause and the spec of a VM with the operation about it, which may be nil.
+func (e ordersEntry) wrongInRunOrSpec(op proto.Message, old, now *logv1.VM) string {
 	switch op := op.(type) {
 	case *logv1.PowerOp:
-		return nameIf("the run", op.Restart && is.RunGeneration == was.RunGeneration || op.Run && !op.Restart && is.Paused != was.Paused)
-	case *logv1.PauseOp, *logv1.DeleteVMOp, *logv1.RestoreSnapshotOp:
+		ignoresRestart := op.Restart && now.RunGeneration == old.RunGeneration
+		isPlainStart := op.Run && !op.Restart
+		if ignoresRestart || (isPlainStart && now.Paused != old.Paused) {
+			return "the run"
+		}
 		return ""
-	case *logv1.UpdateVMOp, *logv1.RollbackVMOp, *logv1.BuildVMOp:
+	case *logv1.PauseOp, *logv1.DeleteVMOp, *logv1.RestoreSnapshotOp: // these may change the run and the pause
+		return ""
+	case *logv1.UpdateVMOp, *logv1.RollbackVMOp, *logv1.BuildVMOp: // updatesChecker checks the new spec
 	default:
-		if is.SpecGeneration != was.SpecGeneration || is.WrittenSpec != was.WrittenSpec && !logv1.Equal(is.WrittenSpec, was.WrittenSpec) {
+		if now.SpecGeneration != old.SpecGeneration || !isSameMessage(now.WrittenSpec, old.WrittenSpec) {
 			return "the spec"
 		}
 	}
-	if was.Run && !is.Run && e.hasLostData(was) {
+
+	isStopped := old.Run && !now.Run
+	switch {
+	case isStopped && e.hasLostData(old):
 		return ""
+	case now.Run != old.Run, now.RunGeneration != old.RunGeneration:
+		return "the run"
+	case now.Paused != old.Paused && old.PauseSession == 0: // the pause of a session ends with it
+		return "the pause"
 	}
-	return cmp.Or(
-		nameIf("the run", is.Run != was.Run || is.RunGeneration != was.RunGeneration),
-		nameIf("the pause", is.Paused != was.Paused && was.PauseSession == 0))
+	return ""
 }
 
 func (e ordersEntry) isLost(node uint64) bool {
@@ -186,62 +273,94 @@ func (e ordersEntry) isLost(node uint64) bool {
 
 // hasLostData reports whether a host with a VM, or with one of its volumes, was removed as lost. The VM is then stopped.
 func (e ordersEntry) hasLostData(vm *logv1.VM) bool {
-	isLost := e.isLost
-	return isLost(vm.Placement.GetNodeId()) ||
-		slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return isLost(e.before.Volume(h.Volume).GetNodeId()) })
+	for _, hold := range vm.Volumes {
+		if e.isLost(e.before.Volume(hold.Volume).GetNodeId()) {
+			return true
+		}
+	}
+	return e.isLost(vm.Placement.GetNodeId())
 }
 
-func (e ordersEntry) wrongInNode(was, is *logv1.Node) string {
+func (e ordersEntry) wrongInNode(old, now *logv1.Node) string {
 	var op proto.Message
-	if e.isAbout(logv1.Kind_KIND_NODE, was.Name) {
+	if e.isAbout(logv1.Kind_KIND_NODE, old.Name) {
 		op = e.op
 	}
-	cordoned := was.Cordoned
-	drain := was.Drain
+	isMarkedOff := now.GetHost().GetOff() && !old.Host.GetOff()
+
+	// What the request does not set must stay.
+	wantCordoned := old.Cordoned
+	wantDrain := old.Drain
+	isOffConfirmed := false
 	switch op := op.(type) {
 	case *logv1.RemoveNodeOp:
-		return nameIf("the confirmation", is.GetHost().GetOff() && !was.Host.Off && !op.Off)
+		if isMarkedOff && !op.Off {
+			return "the confirmation"
+		}
+		return ""
+	case *logv1.ConfirmOffOp:
+		isOffConfirmed = true
 	case *logv1.CordonOp:
-		cordoned = op.Cordoned
-		if !cordoned {
-			drain = nil
+		wantCordoned = op.Cordoned
+		if !op.Cordoned {
+			wantDrain = nil
 		}
 	case *logv1.DrainOp:
-		cordoned = true
-		drain = &logv1.Drain{Parallel: cmp.Or(op.Parallel, is.Drain.GetParallel()), StopLocal: op.StopLocal || drain.GetStopLocal()}
+		wantCordoned = true
+		wantDrain = &logv1.Drain{
+			Parallel:  cmp.Or(op.Parallel, now.Drain.GetParallel()),
+			StopLocal: op.StopLocal || old.Drain.GetStopLocal(),
+		}
 	}
-	if is == nil {
-		return nameIf("the removal", !was.Lost && was.Server != logv1.ServerState_SERVER_STATE_LEAVING)
+
+	wasRemovedEarlier := old.Lost || old.Server == logv1.ServerState_SERVER_STATE_LEAVING
+	switch {
+	case now == nil && wasRemovedEarlier:
+		return ""
+	case now == nil, now.Lost != old.Lost:
+		return "the removal"
+	case now.Cordoned != wantCordoned:
+		return "the cordon"
+	case now.Drain.GetParallel() != wantDrain.GetParallel(), now.Drain.GetStopLocal() != wantDrain.GetStopLocal():
+		return "the drain"
+	case isMarkedOff && !isOffConfirmed:
+		return "the confirmation"
 	}
-	_, isConfirmed := op.(*logv1.ConfirmOffOp)
-	return cmp.Or(
-		nameIf("the removal", is.Lost != was.Lost),
-		nameIf("the cordon", is.Cordoned != cordoned),
-		nameIf("the drain", is.Drain.GetParallel() != drain.GetParallel() || is.Drain.GetStopLocal() != drain.GetStopLocal()),
-		nameIf("the confirmation", is.Host.GetOff() && !was.Host.Off && !isConfirmed))
+	return ""
 }
 
-// wrongTags reports the labels or annotations that have changed, although the request does not name them.
-func (e ordersEntry) wrongTags(old, now proto.Message) string {
-	was, _ := old.(cluster.Resource)
-	is, _ := now.(cluster.Resource)
-	if is == nil || is.GetTags() == was.GetTags() || cluster.UIDOf(is) != cluster.UIDOf(was) {
+// wrongTags names the labels or annotations if one has changed that the request does not name, or returns "".
+func (e ordersEntry) wrongTags(before, after proto.Message) string {
+	old, _ := before.(cluster.Resource)
+	now, _ := after.(cluster.Resource)
+	if now == nil || cluster.UIDOf(now) != cluster.UIDOf(old) {
 		return ""
 	}
-	c := e.cmd.GetTags()
-	return cmp.Or(
-		nameIf("the labels", !keepsOthers(was.GetTags().GetLabels(), is.GetTags().GetLabels(), c.GetLabels(), c.GetRemoveLabels())),
-		nameIf("the annotations", !keepsOthers(was.GetTags().GetAnnotations(), is.GetTags().GetAnnotations(), c.GetAnnotations(), c.GetRemoveAnnotations())))
+
+	oldTags := old.GetTags()
+	tags := now.GetTags()
+	change := e.cmd.GetTags()
+	switch {
+	case tags == oldTags:
+		return ""
+	case !keepsOthers(oldTags.GetLabels(), tags.GetLabels(), change.GetLabels(), change.GetRemoveLabels()):
+		return "the labels"
+	case !keepsOthers(oldTags.GetAnnotations(), tags.GetAnnotations(), change.GetAnnotations(), change.GetRemoveAnnotations()):
+		return "the annotations"
+	}
+	return ""
 }
 
-func keepsOthers(was, is, set map[string]string, removed []string) bool {
-	others := func(m map[string]string) map[string]string {
-		m = maps.Clone(m)
-		maps.DeleteFunc(m, func(key, _ string) bool {
-			_, isSet := set[key]
-			return isSet || slices.Contains(removed, key) || slices.Contains(removed, "*")
-		})
-		return m
+// keepsOthers reports whether two maps are equal, except in the keys that a request sets or removes. "*" removes all.
+func keepsOthers(before, after, set map[string]string, removed []string) bool {
+	isNamed := func(key, _ string) bool {
+		_, isSet := set[key]
+		return isSet || slices.Contains(removed, key) || slices.Contains(removed, "*")
 	}
-	return maps.Equal(others(was), others(is))
+
+	before = maps.Clone(before)
+	after = maps.Clone(after)
+	maps.DeleteFunc(before, isNamed)
+	maps.DeleteFunc(after, isNamed)
+	return maps.Equal(before, after)
 }

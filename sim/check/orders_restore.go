@@ -1,7 +1,6 @@
 package check
 
 import (
-	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -18,9 +17,9 @@ func checkRestoredOrders(w *world.World, saved, restored newest.Records) {
 			continue
 		}
 		want := ordersOf(saved.Get(key))
-		is := ordersOf(restored.Get(key))
-		if want != nil && !proto.Equal(want, is) {
-			w.FailRun(RestoresOrders, "the backup has %q with %v, and the restored cluster %v", key, want, is)
+		got := ordersOf(restored.Get(key))
+		if want != nil && !proto.Equal(want, got) {
+			w.FailRun(RestoresOrders, "the backup has %q with %v, and the restored cluster %v", key, want, got)
 		}
 	}
 }
@@ -33,13 +32,21 @@ func ordersOf(record proto.Message) proto.Message {
 			return nil
 		}
 		return &logv1.VM{
-			Uid: r.Uid, Spec: r.Spec, WrittenSpec: r.WrittenSpec, Run: r.Run, Paused: r.Paused, Pins: r.Pins, Tags: r.Tags, Attachments: r.Attachments,
+			Uid:         r.Uid,
+			Spec:        r.Spec,
+			WrittenSpec: r.WrittenSpec,
+			Run:         r.Run,
+			Paused:      r.Paused,
+			Pins:        r.Pins,
+			Tags:        r.Tags,
+			Attachments: r.Attachments,
 		}
 	case *logv1.Node:
 		if r.Host == nil || r.Lost { // a lost node has only waited for its VMs
 			return nil
 		}
-		return &logv1.Node{Id: r.Id, Key: r.Key, Cordoned: r.Cordoned, Tags: r.Tags, Drain: &logv1.Drain{Parallel: r.Drain.GetParallel()}}
+		drain := &logv1.Drain{Parallel: r.Drain.GetParallel()}
+		return &logv1.Node{Id: r.Id, Key: r.Key, Cordoned: r.Cordoned, Tags: r.Tags, Drain: drain}
 	case *logv1.ClusterVolume:
 		return &logv1.ClusterVolume{Spec: r.Spec, Deleting: r.Deleting, Owner: r.Owner, Tags: r.Tags}
 	case *logv1.VMSnapshot:
@@ -63,17 +70,10 @@ func ordersOf(record proto.Message) proto.Message {
 func endsWithRestore(saved newest.Records, key string) bool {
 	switch r := saved.Get(key).(type) {
 	case *logv1.ClusterVolume:
-		goesWithVM := newest.Any(saved, func(vm *logv1.VM) bool {
-			takesVolumes := vm.DeleteVolumes || vm.Spec.DeleteAfterEnd
-			return vm.Deleting && (r.Owner == vm.Uid || (takesVolumes && newest.Holds(vm, r)))
-		})
-		isTemporary := newest.Any(saved, func(session *logv1.Session) bool {
-			return slices.ContainsFunc(session.Items, func(item *logv1.SessionItem) bool { return item.Uid == r.Uid })
-		})
-		if r.Deleting {
+		if r.Deleting { // the volume may have waited for a lost host
 			return newest.Any(saved, (*logv1.Node).GetLost)
 		}
-		return goesWithVM || isTemporary || r.Replaced
+		return r.Replaced || goesWithDeletedVM(saved, r) || isSessionItem(saved, r.Uid)
 	case *logv1.VMSnapshot:
 		return saved.Node(r.NodeId).GetLost()
 	case *logv1.History, *logv1.HostKey:
@@ -81,4 +81,15 @@ func endsWithRestore(saved newest.Records, key string) bool {
 		return saved.VM(name).GetDeleting()
 	}
 	return false
+}
+
+// goesWithDeletedVM reports whether a volume is deleted together with a VM that is being deleted.
+func goesWithDeletedVM(saved newest.Records, volume *logv1.ClusterVolume) bool {
+	return newest.Any(saved, func(vm *logv1.VM) bool {
+		if !vm.Deleting {
+			return false
+		}
+		takesVolumes := vm.DeleteVolumes || vm.Spec.DeleteAfterEnd
+		return volume.Owner == vm.Uid || (takesVolumes && newest.Holds(vm, volume))
+	})
 }

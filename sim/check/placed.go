@@ -25,89 +25,102 @@ func (ck *placedChecker) subscribe(w *env) {
 }
 
 // onEntry checks the guests and new placements of the changed VMs.
-func (ck *placedChecker) onEntry(w *env, n *newest.State) {
-	for _, c := range n.ChangedVMs {
-		if c.Old != nil {
-			ck.checkGuestsOf(w, c.Old.Uid)
+func (ck *placedChecker) onEntry(w *env, latest *newest.State) {
+	for _, change := range latest.ChangedVMs {
+		if change.Old != nil {
+			ck.checkGuestsOf(w, change.Old.Uid)
 		}
-		if c.New != nil && c.New.Uid != c.Old.GetUid() {
-			ck.checkGuestsOf(w, c.New.Uid)
+		if change.New != nil && change.New.Uid != change.Old.GetUid() {
+			ck.checkGuestsOf(w, change.New.Uid)
 		}
-		for _, p := range []*logv1.Placement{c.New.GetPlacement(), c.New.GetMigration().GetOther()} {
-			if p != nil && p.Incarnation.GetIndex() == n.Index && !isSourceOfStoppedVM(n, c.New, p) {
-				ck.checkPlacement(w, n, c.New, p)
+
+		for _, placement := range bothPlacements(change.New) {
+			isNew := placement != nil && placement.Incarnation.GetIndex() == latest.Index
+			if isNew && !isSourceOfStoppedVM(latest, change.New, placement) {
+				ck.checkPlacement(w, latest, change.New, placement)
 			}
 		}
 	}
 }
 
 // isSourceOfStoppedVM reports whether the last entry has placed a stopped VM only so that its volumes can move from that host.
-func isSourceOfStoppedVM(n *newest.State, vm *logv1.VM, p *logv1.Placement) bool {
-	isSource := p == vm.Placement && vm.Migration.GetId() == n.Index
-	hasVolumeElsewhere := slices.ContainsFunc(n.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return v.NodeId != p.NodeId })
+func isSourceOfStoppedVM(latest *newest.State, vm *logv1.VM, p *logv1.Placement) bool {
+	isSource := p == vm.Placement && vm.Migration.GetId() == latest.Index
+	hasVolumeElsewhere := slices.ContainsFunc(latest.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return v.NodeId != p.NodeId })
 	return isSource && vm.Deallocated && !hasVolumeElsewhere
 }
 
 // checkPlacement checks the host of a VM that the last entry has placed.
-func (ck *placedChecker) checkPlacement(w *env, n *newest.State, vm *logv1.VM, p *logv1.Placement) {
-	node := n.Nodes[p.NodeId]
-	h := node.GetHost()
-	why := ""
-	switch {
-	case node.GetCordoned():
-		why = "is cordoned"
-	case h.GetShutdown() != nil:
-		why = "shuts down"
-	case h.GetFacts().GetDiskHangs():
-		why = "has a hung disk"
-	case h.GetSuspect():
-		why = "is suspect"
-	case h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || h.GetEpoch() != p.Epoch:
-		why = "has no epoch, or another one"
-	case !fit.HasFeatures(node, vm):
-		why = "lacks the Nix, bridges, KVM or hypervisor for it"
-	case h.GetFacts().GetDiskShortage() != nil && !p.HasDisks && len(vm.Spec.Volumes) == 0 && vm.Restore == nil:
-		why = "has a nearly full disk"
+func (ck *placedChecker) checkPlacement(w *env, latest *newest.State, vm *logv1.VM, placement *logv1.Placement) {
+	ck.checkPriority(w, latest, vm)
+
+	node := latest.Nodes[placement.NodeId]
+	if why := whyUnsuitable(node, vm, placement); why != "" {
+		w.FailRun("a VM is placed where it may be", "index %d: %s is placed on %s, which %s", latest.Index, vm.Name, node.GetName(), why)
 	}
-	for _, k := range slices.Sorted(maps.Keys(vm.Spec.Require)) {
-		if v := vm.Spec.Require[k]; h.GetFacts().GetLabels()[k] != v {
-			why = "lacks the label " + k + "=" + v
+}
+
+// whyUnsuitable describes why a node must not get a new placement of a VM, or returns "".
+func whyUnsuitable(node *logv1.Node, vm *logv1.VM, placement *logv1.Placement) string {
+	host := node.GetHost()
+	for _, key := range slices.Backward(slices.Sorted(maps.Keys(vm.Spec.Require))) {
+		if want := vm.Spec.Require[key]; host.GetFacts().GetLabels()[key] != want {
+			return "lacks the label " + key + "=" + want
 		}
 	}
-	ck.checkPriority(w, n, vm)
-	if why != "" {
-		w.FailRun("a VM is placed where it may be", "index %d: %s is placed on %s, which %s", n.Index, vm.Name, node.GetName(), why)
+
+	// A VM with data may have no other host than one with a nearly full disk.
+	hasData := placement.HasDisks || len(vm.Spec.Volumes) > 0 || vm.Restore != nil
+	switch {
+	case node.GetCordoned():
+		return "is cordoned"
+	case host.GetShutdown() != nil:
+		return "shuts down"
+	case host.GetFacts().GetDiskHangs():
+		return "has a hung disk"
+	case host.GetSuspect():
+		return "is suspect"
+	case !hasActiveEpoch(node) || host.GetEpoch() != placement.Epoch:
+		return "has no epoch, or another one"
+	case !fit.HasFeatures(node, vm):
+		return "lacks the Nix, bridges, KVM or hypervisor for it"
+	case host.GetFacts().GetDiskShortage() != nil && !hasData:
+		return "has a nearly full disk"
 	}
+	return ""
 }
 
 // checkPriority checks that no waiting VM has a higher priority and no greater needs. Only process
 // VMs are compared, because every host can run them.
-func (ck *placedChecker) checkPriority(w *env, n *newest.State, vm *logv1.VM) {
-	if vm.Spec.GetProcess() == nil || n.Meta.GetPlaceMore() {
+func (ck *placedChecker) checkPriority(w *env, latest *newest.State, vm *logv1.VM) {
+	if vm.Spec.GetProcess() == nil || latest.Meta.GetPlaceMore() {
 		return
 	}
-	for _, name := range slices.Sorted(maps.Keys(n.Waiting)) {
-		o := n.Waiting[name]
-		if w.awaitsRestore(o) {
+
+	for _, waiting := range world.SortedValues(latest.Waiting) {
+		spec := waiting.Spec
+		if spec.GetProcess() == nil || spec.Priority <= vm.Spec.Priority {
 			continue
 		}
-		if o.Spec.GetProcess() != nil && o.Spec.Priority > vm.Spec.Priority &&
-			o.Spec.Vcpus <= vm.Spec.Vcpus && o.Spec.MemoryMiB() <= vm.Spec.MemoryMiB() && len(o.Spec.Require) == 0 && !waitsForDisk(n, o, vm.Placement.NodeId) {
-			w.FailRun("a higher priority is placed first", "index %d: %s (priority %d) is placed on %s, and %s (priority %d), which needs no more, waits",
-				n.Index, vm.Name, vm.Spec.Priority, vm.Placement.Node, o.Name, o.Spec.Priority)
+
+		needsMore := spec.Vcpus > vm.Spec.Vcpus || spec.MemoryMiB() > vm.Spec.MemoryMiB() || len(spec.Require) > 0
+		if needsMore || w.awaitsRestore(waiting) || waitsForDisk(latest, waiting, vm.Placement.NodeId) {
+			continue
 		}
+		w.FailRun("a higher priority is placed first", "index %d: %s (priority %d) is placed on %s, and %s (priority %d), which needs no more, waits",
+			latest.Index, vm.Name, vm.Spec.Priority, vm.Placement.Node, waiting.Name, spec.Priority)
 	}
 }
 
 // waitsForDisk reports whether an unplaced VM can't run on a node, because it needs a disk that is missing or on another host.
-func waitsForDisk(n *newest.State, vm *logv1.VM, node uint64) bool {
-	isChosen := func(v *logv1.ClusterVolume) bool { return awaitsFirstUse(n.Meta, vm, n.Nodes[v.NodeId], v) }
-	if !staysOnHost(vm) && !slices.ContainsFunc(n.VolumesOf(vm), isChosen) {
+func waitsForDisk(latest *newest.State, vm *logv1.VM, node uint64) bool {
+	isChosen := func(v *logv1.ClusterVolume) bool { return awaitsFirstUse(latest.Meta, vm, latest.Nodes[v.NodeId], v) }
+	if !staysOnHost(vm) && !slices.ContainsFunc(latest.VolumesOf(vm), isChosen) {
 		return false
 	}
 
 	isElsewhere := func(v *logv1.ClusterVolume) bool { return v.NodeId != 0 && v.NodeId != node }
-	return len(n.MissingDisks(vm)) > 0 || slices.ContainsFunc(n.VolumesOf(vm), isElsewhere)
+	return len(latest.MissingDisks(vm)) > 0 || slices.ContainsFunc(latest.VolumesOf(vm), isElsewhere)
 }
 
 func (ck *placedChecker) checkGuestsOf(w *env, uid string) {
@@ -124,29 +137,31 @@ func (ck *placedChecker) checkAllGuests(w *env) {
 	})
 }
 
-func (ck *placedChecker) checkGuest(w *env, g *world.Guest, what string) {
-	n := &w.Newest
-	if w.isOutsideCluster(g) {
+// checkGuest checks that a guest is where its VM is placed. what is the verb for the alarm, such as "is started".
+func (ck *placedChecker) checkGuest(w *env, guest *world.Guest, what string) {
+	latest := &w.Newest
+	if w.isOutsideCluster(guest) {
 		return
 	}
+
 	w.checks["placed"]++
-	i := g.Instance
-	vm := n.VMByUID(i.UID)
-	switch p := vm.GetPlacement(); {
+	instance := guest.Instance
+	vm := latest.VMByUID(instance.UID)
+	placement := vm.GetPlacement()
+	switch {
 	case vm == nil:
-		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and the state has no such VM", n.Index, i, what, g.Machine.Name)
-	case p == nil:
-		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and %s is placed nowhere", n.Index, i, what, g.Machine.Name, vm.Name)
-	case w.ByID(p.NodeId) != g.Machine || p.Incarnation.GetIndex() != i.Index || p.Incarnation.GetGeneration() != i.Generation:
+		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and the state has no such VM",
+			latest.Index, instance, what, guest.Machine.Name)
+	case placement == nil:
+		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and %s is placed nowhere",
+			latest.Index, instance, what, guest.Machine.Name, vm.Name)
+	case w.ByID(placement.NodeId) != guest.Machine || !isInstanceOf(instance, placement):
 		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and %s is placed on node %d by entry %d",
-			n.Index, i, what, g.Machine.Name, vm.Name, p.NodeId, p.Incarnation.GetIndex())
+			latest.Index, instance, what, guest.Machine.Name, vm.Name, placement.NodeId, placement.Incarnation.GetIndex())
 	default:
-		w.checkRecordedLease(g, p)
+		w.checkRecordedLease(guest, placement)
 	}
 }
-
-// requestedRuns returns how many runs of a VM were requested, by its user or on behalf of its host.
-func requestedRuns(vm *logv1.VM) uint32 { return vm.GetRunGeneration() + vm.GetPlacement().GetStarts() }
 
 // isOutsideCluster reports whether the newest state has no say about a guest. Such a guest still counts as an instance.
 //   - Its machine has not rejoined the restored cluster, or that has applied nothing yet.

@@ -19,7 +19,14 @@ type policyChecker struct {
 	runs     map[string]uint32         // by uid: requestedRuns at the last start
 	policies map[string][]policyRecord // by uid: all restart policies, oldest first
 	finished map[string]*logv1.VM      // by uid: the record with a final exit
-	restarts map[[4]any]uint32         // by uid, incarnation, run and spec
+	restarts map[policyRun]uint32
+}
+
+// policyRun is a run of a VM, within which max_restarts counts.
+type policyRun struct {
+	uid         string
+	incarnation uint64
+	run, spec   uint32
 }
 
 // policyRecord is a restart policy, and the first spec generation with it.
@@ -30,7 +37,13 @@ type policyRecord struct {
 
 func (ck *policyChecker) subscribe(w *env) {
 	w.eachGeneration(func() {
-		*ck = policyChecker{map[string]finalExit{}, map[string]uint32{}, map[string][]policyRecord{}, map[string]*logv1.VM{}, map[[4]any]uint32{}}
+		*ck = policyChecker{
+			lastExit: map[string]finalExit{},
+			runs:     map[string]uint32{},
+			policies: map[string][]policyRecord{},
+			finished: map[string]*logv1.VM{},
+			restarts: map[policyRun]uint32{},
+		}
 	})
 	w.onEntry(ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
@@ -38,68 +51,83 @@ func (ck *policyChecker) subscribe(w *env) {
 	on(w, func(e world.ExitRecorded) { ck.onExit(w, e.Dir) })
 }
 
-func (ck *policyChecker) onEntry(w *env, n *newest.State) {
-	for _, c := range n.ChangedVMs {
+func (ck *policyChecker) onEntry(w *env, latest *newest.State) {
+	for _, c := range latest.ChangedVMs {
 		if c.New != nil {
 			ck.recordPolicy(c.New)
-			ck.checkFinished(w, n, c.New)
+			ck.checkFinished(w, latest, c.New)
 		}
 	}
 }
 
-func (ck *policyChecker) checkFinished(w *env, n *newest.State, vm *logv1.VM) {
-	p := vm.Placement
-	st := vm.Status
-	exit := ck.lastExit[vm.Uid]
-	switch was := ck.finished[vm.Uid]; {
-	case was == nil:
-		reported := (vocab.ReasonOf(st) == vocab.Exited || vocab.ReasonOf(st) == vocab.Crashed) && st.AssignmentRevision == vm.AssignmentRevision && st.Attempt == exit.instance.Attempt
-		if reported && vm.Run && !p.GetLeaving() && vm.Migration.GetOther() == nil && exit.run == requestedRuns(vm) &&
-			newest.ForbidsRestart(vm.Spec.RestartPolicy, st.Phase == logv1.Phase_PHASE_STOPPED) {
+// checkFinished checks that a VM with a final exit is not placed again.
+func (ck *policyChecker) checkFinished(w *env, latest *newest.State, vm *logv1.VM) {
+	finished := ck.finished[vm.Uid]
+	switch {
+	case finished == nil:
+		if ck.showsFinalExit(vm) {
 			ck.finished[vm.Uid] = vm
 		}
-	case was.RunGeneration != vm.RunGeneration || was.Spec.RestartPolicy != vm.Spec.RestartPolicy:
-		delete(ck.finished, vm.Uid)
-	case hasMovedOffline(vm) && vm.FinishedRun == was.FinishedRun: // its user has moved the disks, and the VM stays finished
+	case finished.RunGeneration != vm.RunGeneration, finished.Spec.RestartPolicy != vm.Spec.RestartPolicy:
+		delete(ck.finished, vm.Uid) // its user has asked for another run or policy
+	case hasMovedOffline(vm) && vm.FinishedRun == finished.FinishedRun: // its user has moved the disks, and the VM stays finished
 		ck.finished[vm.Uid] = vm
-	case p != nil && !samePlacement(was, vm):
+	case vm.Placement != nil && placedAt(finished) != placedAt(vm):
 		w.FailRun("restarts follow the policy", "index %d: %s is placed on %s, though it has ended on %s and its policy is %s",
-			n.Index, vm.Name, p.Node, was.Placement.Node, vm.Spec.RestartPolicy)
+			latest.Index, vm.Name, vm.Placement.Node, finished.Placement.Node, vm.Spec.RestartPolicy)
 	}
+}
+
+// showsFinalExit reports whether the status of a VM has the exit of its present run, after which its policy forbids a restart.
+func (ck *policyChecker) showsFinalExit(vm *logv1.VM) bool {
+	status := vm.Status
+	if !vm.Run || !isOneOf(vocab.ReasonOf(status), vocab.Exited, vocab.Crashed) {
+		return false
+	}
+
+	exit := ck.lastExit[vm.Uid]
+	isCurrent := status.AssignmentRevision == vm.AssignmentRevision &&
+		status.Attempt == exit.instance.Attempt &&
+		exit.run == requestedRuns(vm)
+	isMoving := vm.Placement.GetLeaving() || vm.Migration.GetOther() != nil
+	exitedCleanly := status.Phase == logv1.Phase_PHASE_STOPPED
+	return isCurrent && !isMoving && newest.ForbidsRestart(vm.Spec.RestartPolicy, exitedCleanly)
 }
 
 // loadState records the policies of a whole state.
-func (ck *policyChecker) loadState(n *newest.State) {
-	for _, vm := range world.SortedValues(n.VMs) {
+func (ck *policyChecker) loadState(latest *newest.State) {
+	for _, vm := range world.SortedValues(latest.VMs) {
 		ck.recordPolicy(vm)
 	}
 }
 
 func (ck *policyChecker) recordPolicy(vm *logv1.VM) {
 	list := ck.policies[vm.Uid]
-	if s := (policyRecord{vm.SpecGeneration, vm.GetSpec().GetRestartPolicy()}); len(list) == 0 || list[len(list)-1].policy != s.policy {
-		ck.policies[vm.Uid] = append(list, s)
+	policy := vm.GetSpec().GetRestartPolicy()
+	if len(list) == 0 || list[len(list)-1].policy != policy {
+		ck.policies[vm.Uid] = append(list, policyRecord{vm.SpecGeneration, policy})
 	}
 }
 
 // anyPolicyRestarts reports whether the policy of spec generation since, or of a later one, allows a
 // restart.
-func (ck *policyChecker) anyPolicyRestarts(uid string, since uint32, good bool) bool {
+func (ck *policyChecker) anyPolicyRestarts(uid string, since uint32, exitedCleanly bool) bool {
 	list := ck.policies[uid]
-	for i, s := range list {
-		if until := i + 1; (until == len(list) || list[until].generation > since) && !newest.ForbidsRestart(s.policy, good) {
+	for i, recorded := range list {
+		wasReplacedBefore := i+1 < len(list) && list[i+1].generation <= since
+		if !wasReplacedBefore && !newest.ForbidsRestart(recorded.policy, exitedCleanly) {
 			return true
 		}
 	}
 	return false
 }
 
+// finalExit is an exit to which the restart policy applies.
 type finalExit struct {
 	instance      shim.Instance
-	run           uint32
-	spec          uint32
-	asked         uint32
-	exitedCleanly bool // it exited with code 0
+	run, spec     uint32 // the generations that the host has started
+	asked         uint32 // requestedRuns at that start
+	exitedCleanly bool   // it exited with code 0
 
 	// The newest spec at the time of the exit. The host may apply this policy before it runs this spec.
 	generation uint32
@@ -107,62 +135,96 @@ type finalExit struct {
 }
 
 // onExit records the exit that a shim has written.
-func (ck *policyChecker) onExit(w *env, d *world.Dir) {
-	if d.AskedToStop == d.Exit.Instance || d.Reason == vocab.Interrupted || d.Reason == vocab.Rebooted { // the restart policy doesn't apply to these exits
-		delete(ck.lastExit, d.UID)
+func (ck *policyChecker) onExit(w *env, dir *world.Dir) {
+	// The restart policy doesn't apply to these exits.
+	wasAskedToStop := dir.AskedToStop == dir.Exit.Instance
+	if wasAskedToStop || isOneOf(dir.Reason, vocab.Interrupted, vocab.Rebooted) {
+		delete(ck.lastExit, dir.UID)
 		return
 	}
-	switch d.Exit.Reason {
-	case shim.ReasonExited, shim.ReasonSignaled:
-		o := finalExit{instance: d.Exit.Instance, run: d.RunGeneration, spec: d.SpecGeneration, asked: ck.runs[d.UID]}
-		o.exitedCleanly = !d.Unhealthy && d.Exit.Reason == shim.ReasonExited && d.Exit.Code == 0
-		if n := &w.Newest; n.VMs != nil {
-			vm := n.VMByUID(d.UID)
-			o.generation, o.policy = vm.GetSpecGeneration(), vm.GetSpec().GetRestartPolicy()
-		}
-		ck.lastExit[d.UID] = o
+	if !isOneOf(dir.Exit.Reason, shim.ReasonExited, shim.ReasonSignaled) {
+		return
+	}
+
+	exit := finalExit{
+		instance:      dir.Exit.Instance,
+		run:           dir.RunGeneration,
+		spec:          dir.SpecGeneration,
+		asked:         ck.runs[dir.UID],
+		exitedCleanly: !dir.Unhealthy && dir.Exit.Reason == shim.ReasonExited && dir.Exit.Code == 0,
+	}
+	if w.Newest.VMs != nil {
+		vm := w.Newest.VMByUID(dir.UID)
+		exit.generation = vm.GetSpecGeneration()
+		exit.policy = vm.GetSpec().GetRestartPolicy()
+	}
+	ck.lastExit[dir.UID] = exit
+}
+
+// onGuestStart checks a guest that its host has started by itself after a recorded exit.
+func (ck *policyChecker) onGuestStart(w *env, guest *world.Guest) {
+	if w.Newest.VMs == nil {
+		return
+	}
+	uid := guest.Instance.UID
+	vm := w.Newest.VMByUID(uid)
+	asked := requestedRuns(vm)
+	ck.runs[uid] = asked
+
+	exit, hasExited := ck.lastExit[uid]
+	if !hasExited || !exit.isRepeatedBy(guest) {
+		return
+	}
+
+	// A fallback to an older spec runs under the previous run generation, so the requested run is still
+	// pending.
+	if asked != exit.asked || asked > exit.run {
+		return
+	}
+	if vm.GetSpecGeneration() > exit.generation+1 {
+		return // any of the specs in between may have decided
+	}
+
+	// A fallback spec restarts under the policy of the unbuilt newer spec. The host may have received
+	// any of the newer ones.
+	runsOlderSpec := vm.GetSpecGeneration() > guest.Dir.SpecGeneration
+	if runsOlderSpec && ck.anyPolicyRestarts(uid, guest.Dir.SpecGeneration+1, exit.exitedCleanly) {
+		return
+	}
+
+	w.checks["policy"]++
+	ck.checkRestartLimit(w, vm, guest, exit)
+
+	// The host may not have the newest spec yet, so all three policies must forbid the restart.
+	forbids := func(policy blixardv1.RestartPolicy) bool { return newest.ForbidsRestart(policy, exit.exitedCleanly) }
+	if forbids(guest.Dir.Policy) && forbids(exit.policy) && forbids(vm.GetSpec().GetRestartPolicy()) {
+		w.FailRun("restarts follow the policy", "%s: %s is started, though run %d of it ended as %s (good: %t) and its policy is %s",
+			guest.Machine.Name, guest.Instance, exit.run, exit.instance, exit.exitedCleanly, exit.policy)
 	}
 }
 
-func (ck *policyChecker) onGuestStart(w *env, g *world.Guest) {
-	o, ok := ck.lastExit[g.Instance.UID]
-	n := &w.Newest
-	if n.VMs == nil {
+// isRepeatedBy reports whether a guest has the incarnation, the run and the spec that have ended.
+func (exit finalExit) isRepeatedBy(g *world.Guest) bool {
+	return exit.instance.Index == g.Instance.Index && exit.run == g.Dir.RunGeneration && exit.spec == g.Dir.SpecGeneration
+}
+
+// checkRestartLimit counts a restart that directly follows an exit of the newest spec.
+func (ck *policyChecker) checkRestartLimit(w *env, vm *logv1.VM, guest *world.Guest, exit finalExit) {
+	limit := vm.GetSpec().GetMaxRestarts()
+	isNextAttempt := guest.Instance.Attempt == exit.instance.Attempt+1
+	if limit == 0 || vm.SpecGeneration != exit.spec || !isNextAttempt {
 		return
 	}
-	// A fallback to an older spec runs under the previous run generation, so the requested run is still
-	// pending.
-	vm := n.VMByUID(g.Instance.UID)
-	asked := requestedRuns(vm)
-	ck.runs[g.Instance.UID] = asked
-	if !ok || o.asked != asked || asked > o.run || o.instance.Index != g.Instance.Index || o.run != g.Dir.RunGeneration || o.spec != g.Dir.SpecGeneration {
-		return
-	}
-	if vm.GetSpecGeneration() > o.generation+1 {
-		return // any of the specs in between may have decided
-	}
-	// A fallback spec restarts under the policy of the unbuilt newer spec. The host may have received
-	// any of the newer ones.
-	if vm.GetSpecGeneration() > g.Dir.SpecGeneration && ck.anyPolicyRestarts(g.Instance.UID, g.Dir.SpecGeneration+1, o.exitedCleanly) {
-		return
-	}
-	w.checks["policy"]++
-	if limit := vm.GetSpec().GetMaxRestarts(); limit > 0 && vm.SpecGeneration == o.spec && g.Instance.Attempt == o.instance.Attempt+1 {
-		run := [4]any{vm.Uid, g.Instance.Index, o.run, o.spec}
-		ck.restarts[run]++
-		if ck.restarts[run] > limit {
-			w.FailRun("restarts follow the policy", "%s: %s exceeds the %d restarts of run %d", g.Machine.Name, g.Instance, limit, o.run)
-		}
-	}
-	// The host may not have the newest spec yet, so all three policies must forbid the restart.
-	if newest.ForbidsRestart(g.Dir.Policy, o.exitedCleanly) && newest.ForbidsRestart(o.policy, o.exitedCleanly) &&
-		newest.ForbidsRestart(vm.GetSpec().GetRestartPolicy(), o.exitedCleanly) {
-		w.FailRun("restarts follow the policy", "%s: %s is started, though run %d of it ended as %s (good: %t) and its policy is %s",
-			g.Machine.Name, g.Instance, o.run, o.instance, o.exitedCleanly, o.policy)
+
+	run := policyRun{uid: vm.Uid, incarnation: guest.Instance.Index, run: exit.run, spec: exit.spec}
+	ck.restarts[run]++
+	if ck.restarts[run] > limit {
+		w.FailRun("restarts follow the policy", "%s: %s exceeds the %d restarts of run %d",
+			guest.Machine.Name, guest.Instance, limit, exit.run)
 	}
 }
 
 // hasMovedOffline reports whether a VM has got its placement by an offline move with its disks.
 func hasMovedOffline(vm *logv1.VM) bool {
-	return vm.Migration.GetOffline() && vm.Placement.GetIncarnation().GetIndex() == vm.Migration.Id
+	return vm.Migration.GetOffline() && placedAt(vm) == vm.Migration.Id
 }

@@ -52,42 +52,47 @@ func (ck *promptChecker) subscribe(w *env) {
 	on(w, func(e world.NodeStepped) { ck.onStep(w, e.Daemon, e.Input) })
 }
 
-func (ck *promptChecker) onStep(w *env, d *world.Daemon, in core.Input) {
-	if term := d.Node.Leads(); term == 0 || term != w.Newest.Meta.GetAppliedTerm() {
+func (ck *promptChecker) onStep(w *env, daemon *world.Daemon, in core.Input) {
+	if term := daemon.Node.Leads(); term == 0 || term != w.Newest.Meta.GetAppliedTerm() {
 		return
 	}
 	_, isTick := in.(core.Tick)
 
 	if ck.overdue.step == "" {
 		if isTick && w.Now-ck.checkedAt > int64(time.Second) {
-			ck.check(w, d)
+			ck.check(w, daemon)
 		}
 		return
 	}
 
 	proposedBefore := ck.proposed
-	ck.proposed = d.Node.Status().Counts.Proposed
+	ck.proposed = daemon.Node.Status().Counts.Proposed
 	switch {
 	case !isTick: // other steps propose the commands of clients and hosts
-	case d != ck.leader, ck.proposed != proposedBefore:
+	case daemon != ck.leader, ck.proposed != proposedBefore:
 		ck.overdue = overdueWork{}
 	default:
-		ck.check(w, d)
+		ck.check(w, daemon)
 	}
 }
 
 // check fails the run if the same work has been overdue for too many ticks of a leader.
 func (ck *promptChecker) check(w *env, leader *world.Daemon) {
 	ck.checkedAt = w.Now
-	s := leader.Node.State()
+	state := leader.Node.State()
 	pages := len(w.Newest.Waiting) / record.CurrentLimits().PerEntry
 
-	work := overdueWork{step: w.overdueStep(s), term: leader.Node.Leads()}
+	work := overdueWork{step: w.overdueStep(state), term: leader.Node.Leads()}
 	if pages > 0 {
 		work.queue = strings.Join(slices.Sorted(maps.Keys(w.Newest.Waiting)), " ")
 	}
 	if work.step == "" || work != ck.overdue {
-		*ck = promptChecker{leader: leader, proposed: leader.Node.Status().Counts.Proposed, checkedAt: w.Now, overdue: work}
+		*ck = promptChecker{
+			leader:    leader,
+			proposed:  leader.Node.Status().Counts.Proposed,
+			checkedAt: w.Now,
+			overdue:   work,
+		}
 		return
 	}
 
@@ -95,26 +100,23 @@ func (ck *promptChecker) check(w *env, leader *world.Daemon) {
 	seconds := 2 + pages
 	ticksPerSecond := int(time.Second/w.Config.Tick) + 1 // the leader acts at the first tick after a second
 	if ck.ticks > seconds*ticksPerSecond {
-		w.FailRun(PlacedPromptly, "index %d: %s has been possible for %d s, and the leader has not proposed it", s.Revision(), work.step, seconds)
+		w.FailRun(PlacedPromptly, "index %d: %s has been possible for %d s, and the leader has not proposed it",
+			state.Revision(), work.step, seconds)
 	}
 }
 
-// overdueStep describes the first event or status that a new pass would cause in the newest state s, or returns "".
-func (w *env) overdueStep(s *cluster.State) (step string) {
-	if s.Revision() != w.Newest.Index || s.NeedsPlaceOp() {
+// overdueStep describes the first event or status that a new pass would cause in the newest state, or returns "".
+func (w *env) overdueStep(state *cluster.State) (step string) {
+	if state.Revision() != w.Newest.Index || state.NeedsPlaceOp() {
 		return ""
 	}
-	mayWait := len(w.Newest.Waiting) > 0 || len(s.FloatingAddresses()) > 0
-	for node := range s.Nodes {
-		mayWait = mayWait || node.Drain != nil || node.Host.GetShutdown() != nil
-	}
-	if !mayWait {
+	if !w.mayHaveWaitingWork(state) { // a pass is slow
 		return ""
 	}
 
 	w.checks["prompt"]++
-	after := replanned(s.Freeze())
-	after.Events(s.Revision(), func(e *logv1.Event) bool {
+	after := replanned(state.Freeze())
+	after.Events(state.Revision(), func(e *logv1.Event) bool {
 		step = fmt.Sprintf("%s of %s on %s", e.Type, e.Vm, e.Node)
 		return false
 	})
@@ -123,11 +125,21 @@ func (w *env) overdueStep(s *cluster.State) (step string) {
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(w.Newest.Waiting)) {
-		if after.VM(name).GetRevision() > s.Revision() {
+		if after.VM(name).GetRevision() > state.Revision() {
 			return "a new status of " + name
 		}
 	}
 	return ""
+}
+
+// mayHaveWaitingWork reports whether a state has a waiting VM, a floating address, a drain or a shutdown.
+func (w *env) mayHaveWaitingWork(state *cluster.State) bool {
+	for node := range state.Nodes {
+		if node.Drain != nil || node.Host.GetShutdown() != nil {
+			return true
+		}
+	}
+	return len(w.Newest.Waiting) > 0 || len(state.FloatingAddresses()) > 0
 }
 
 // replanned applies a whole pass over the waiting work to a private copy of a state, and returns that copy.
@@ -144,34 +156,60 @@ func replanned(fork *cluster.State) *cluster.State {
 }
 
 // checkPromptEvacuation checks that no VM without data stays down on a host that shuts down, if another host has room.
-// A new VM with the same spec, in a copy of the newest state s, shows whether one has.
-func checkPromptEvacuation(w *world.World, s *cluster.State) {
-	n := &w.Newest
-	for _, c := range n.ChangedVMs {
-		vm := c.New
-		if !isStranded(n, vm) || n.Meta.PlaceMore || n.Meta.DrainMore || len(n.Waiting) > 0 ||
-			slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool { return o.Placement.GetLeaving() }) { // those VMs have the first claim
+// A new VM with the same spec, in a copy of the newest state, shows whether one has.
+func checkPromptEvacuation(w *world.World, state *cluster.State) {
+	latest := &w.Newest
+	for _, change := range latest.ChangedVMs {
+		vm := change.New
+		if !isStranded(latest, vm) || hasEarlierClaims(latest) {
 			continue
 		}
-		if slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool { return len(o.Host.GetNetwork().GetUnreachablePeers()) > 0 }) {
+		if anyNode(latest, hasUnreachablePeers) {
 			return // the new VM would count the old one among the VMs that it can reach
 		}
-		fork := s.Freeze()
-		fork.Apply(n.Index+1, n.Meta.AppliedTerm, client.NewOperation(&logv1.CreateVMOp{Name: "twin", Spec: vm.Spec}).Command)
-		if p := fork.VM("twin").GetPlacement(); p != nil && p.NodeId != vm.Placement.NodeId {
-			w.FailRun(PlacedPromptly, "index %d: %s stays on %s, which shuts down, and %s has room for it", n.Index, vm.Name, vm.Placement.Node, p.Node)
+
+		fork := state.Freeze()
+		create := client.NewOperation(&logv1.CreateVMOp{Name: "twin", Spec: vm.Spec})
+		fork.Apply(latest.Index+1, latest.Meta.AppliedTerm, create.Command)
+		if twin := fork.VM("twin").GetPlacement(); twin != nil && twin.NodeId != vm.Placement.NodeId {
+			w.FailRun(PlacedPromptly, "index %d: %s stays on %s, which shuts down, and %s has room for it",
+				latest.Index, vm.Name, vm.Placement.Node, twin.Node)
 		}
 	}
 }
 
+// hasEarlierClaims reports whether VMs wait for a host or leave one. Those VMs have the first claim to free resources.
+func hasEarlierClaims(latest *newest.State) bool {
+	if latest.Meta.PlaceMore || latest.Meta.DrainMore || len(latest.Waiting) > 0 {
+		return true
+	}
+	return anyVM(latest, func(vm *logv1.VM) bool { return vm.Placement.GetLeaving() })
+}
+
+func hasUnreachablePeers(n *logv1.Node) bool {
+	return len(n.Host.GetNetwork().GetUnreachablePeers()) > 0
+}
+
 // isStranded reports whether a shutdown has stopped a VM that any host could start. The VM may be nil.
-func isStranded(n *newest.State, vm *logv1.VM) bool {
-	if vm.GetPlacement() == nil || vocab.ReasonOf(vm.Status) != vocab.HostShutdown || vm.Status.Phase != logv1.Phase_PHASE_PENDING {
+func isStranded(latest *newest.State, vm *logv1.VM) bool {
+	if vm.GetPlacement() == nil || !vm.Run {
 		return false
 	}
-	host := n.Nodes[vm.Placement.NodeId]
+	isStoppedByShutdown := vocab.ReasonOf(vm.Status) == vocab.HostShutdown && vm.Status.Phase == logv1.Phase_PHASE_PENDING
+	if !isStoppedByShutdown {
+		return false
+	}
+
+	node := latest.Nodes[vm.Placement.NodeId]
+	if node.Host.Shutdown == nil || !fit.Responds(node) {
+		return false
+	}
+
 	spec := vm.Spec
-	hasData := spec.GetBoot() == nil || len(vm.Volumes)+len(spec.Shares) > 0
-	return host.Host.Shutdown != nil && fit.Responds(host) && vm.Run && !hasData && spec.OnHostLoss != blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT &&
-		vm.Restore == nil && vm.Migration.GetOther() == nil && len(vm.StartFailures) == 0
+	mayHaveData := spec.GetBoot() == nil || len(vm.Volumes) > 0 || len(spec.Shares) > 0
+	isTiedToHost := mayHaveData || spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT || vm.Restore != nil
+
+	// Unlike a new VM, this one may have a move under way, or avoid the hosts on which it has failed to start.
+	differsFromNewVM := vm.Migration.GetOther() != nil || len(vm.StartFailures) > 0
+	return !isTiedToHost && !differsFromNewVM
 }

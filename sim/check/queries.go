@@ -35,68 +35,99 @@ func (ck *queriesChecker) subscribe(w *env) {
 	})
 }
 
-func (w *env) checkQueries(v *cluster.State) {
+func (w *env) checkQueries(state *cluster.State) {
 	w.checks["queries"]++
-	loaded, err := cluster.Load(func(yield func(key, value []byte) bool) {
-		for key, record := range v.AllRecords() {
-			if _, isAnswer := record.(*logv1.DedupeRecord); !isAnswer && !yield([]byte(key), logv1.Encode(record)) { // no query reads an answer
+	loaded, err := reload(state)
+	if err != nil {
+		w.FailRun("a node opens what its disk holds", "index %d: %v", state.Revision(), err)
+		return
+	}
+
+	got := w.runQueries(state)
+	want := w.runQueries(loaded)
+	for i := range min(len(got), len(want)) {
+		if !proto.Equal(got[i], want[i]) {
+			w.FailRun("a restart changes no answer", "index %d: the answer is %v, and after a restart %v",
+				state.Revision(), got[i], want[i])
+		}
+	}
+}
+
+// reload returns the state that a server would load from the records of another one.
+func reload(state *cluster.State) (*cluster.State, error) {
+	return cluster.Load(func(yield func(key, value []byte) bool) {
+		for key, record := range state.AllRecords() {
+			if _, isAnswer := record.(*logv1.DedupeRecord); isAnswer { // no query reads an answer
+				continue
+			}
+			if !yield([]byte(key), logv1.Encode(record)) {
 				return
 			}
 		}
 	})
-	if err != nil {
-		w.FailRun("a node opens what its disk holds", "index %d: %v", v.Revision(), err)
-		return
-	}
-	is := w.runQueries(v)
-	want := w.runQueries(loaded)
-	for i := range min(len(is), len(want)) {
-		if !proto.Equal(is[i], want[i]) {
-			w.FailRun("a restart changes no answer", "index %d: the answer is %v, and after a restart %v", v.Revision(), is[i], want[i])
-		}
-	}
 }
 
 // runQueries checks and returns the answers about the first VMs and hosts.
-func (w *env) runQueries(v *cluster.State) (answers []proto.Message) {
-	v.VMs("", func(vm *logv1.VM) bool {
-		answers = append(answers, w.explainVM(v, vm, 0), w.explainVM(v, vm, 2))
+func (w *env) runQueries(state *cluster.State) (answers []proto.Message) {
+	state.VMs("", func(vm *logv1.VM) bool {
+		const (
+			allHosts = 0
+			twoHosts = 2
+		)
+		answers = append(answers, w.explainVM(state, vm, allHosts), w.explainVM(state, vm, twoHosts))
 		return len(answers) < 2*maxQueried
 	})
+
 	var hosts []*logv1.Node
-	v.Nodes(func(n *logv1.Node) bool {
-		if n.Host == nil {
-			return true
+	for node := range state.Nodes {
+		if node.Host == nil {
+			continue
 		}
-		hosts = append(hosts, n)
-		for _, move := range append(w.predictDrain(v, hosts[len(hosts)-1:]), w.predictDrain(v, hosts[max(0, len(hosts)-2):])...) {
+		hosts = append(hosts, node)
+
+		// Each host is drained alone, and together with the previous one.
+		alone := w.predictDrain(state, []*logv1.Node{node})
+		withPrevious := w.predictDrain(state, hosts[max(0, len(hosts)-2):])
+		for _, move := range slices.Concat(alone, withPrevious) {
 			answers = append(answers, move)
 		}
-		g := &logv1.Grant{NodeId: n.Id, Preparations: v.Preparations(n.Id), Snapshots: v.KeptSnapshots(n.Id)}
-		g.To, g.Assignments = v.Assignments(n.Id, 0)
-		g.VolumeRevision, g.Volumes = v.VolumeOrders(n.Id)
-		answers = append(answers, g)
-		return len(hosts) < maxQueried
-	})
+
+		answers = append(answers, fullGrant(state, node.Id))
+		if len(hosts) == maxQueried {
+			break
+		}
+	}
 	return answers
 }
 
+// fullGrant returns all lists that a host gets from a state.
+func fullGrant(state *cluster.State, node uint64) *logv1.Grant {
+	grant := &logv1.Grant{NodeId: node, Preparations: state.Preparations(node), Snapshots: state.KeptSnapshots(node)}
+	grant.To, grant.Assignments = state.Assignments(node, 0)
+	grant.VolumeRevision, grant.Volumes = state.VolumeOrders(node)
+	return grant
+}
+
 // explainVM checks and returns the explanation of a VM, with at most limit hosts. 0: all.
-func (w *env) explainVM(v *cluster.State, vm *logv1.VM, limit int) proto.Message {
-	e, _ := v.Explain(vm.Name, limit)
-	waits := slices.Contains([]vocab.VMReason{vocab.NoHostFits, vocab.NoHostCan}, vocab.ReasonOf(vm.Status)) && !v.Meta().PlaceMore && vm.Migration.GetOther() == nil
-	for _, verdict := range e.Verdicts {
-		if verdict.Chosen != (verdict.NodeId == vm.Placement.GetNodeId()) || (verdict.Fits && waits && !isPlacementDue(v)) {
+func (w *env) explainVM(state *cluster.State, vm *logv1.VM, limit int) proto.Message {
+	explanation, _ := state.Explain(vm.Name, limit)
+	showsNoHost := isOneOf(vocab.ReasonOf(vm.Status), vocab.NoHostFits, vocab.NoHostCan)
+	waits := showsNoHost && !state.Meta().PlaceMore && vm.Migration.GetOther() == nil
+
+	for _, verdict := range explanation.Verdicts {
+		isHostOfVM := verdict.NodeId == vm.Placement.GetNodeId()
+		fitsWaitingVM := verdict.Fits && waits
+		if verdict.Chosen != isHostOfVM || (fitsWaitingVM && !isPlacementDue(state)) {
 			w.FailRun(explained, "index %d: %s has the status %v and the placement %v, and the verdict is %v",
-				v.Revision(), vm.Name, vm.Status, vm.Placement, verdict)
+				state.Revision(), vm.Name, vm.Status, vm.Placement, verdict)
 		}
 	}
-	return e
+	return explanation
 }
 
 // isPlacementDue reports whether the leader's next pass will place a VM. promptChecker limits the time until then.
-func isPlacementDue(v *cluster.State) (isDue bool) {
-	replanned(v.Freeze()).Events(v.Revision(), func(e *logv1.Event) bool {
+func isPlacementDue(state *cluster.State) (isDue bool) {
+	replanned(state.Freeze()).Events(state.Revision(), func(e *logv1.Event) bool {
 		isDue = vocab.TypeOf(e) == vocab.EventVMPlaced
 		return !isDue
 	})
@@ -104,26 +135,34 @@ func isPlacementDue(v *cluster.State) (isDue bool) {
 }
 
 // predictDrain checks and returns the dry run of a drain of some hosts.
-func (w *env) predictDrain(v *cluster.State, hosts []*logv1.Node) []*logv1.DrainMove {
-	var listed, placed []string
-	moves := v.DrainMoves(hosts[0].Id%2 == 0, hosts...)
+func (w *env) predictDrain(state *cluster.State, hosts []*logv1.Node) []*logv1.DrainMove {
+	stopLocal := hosts[0].Id%2 == 0 // covers both variants without a random number
+	moves := state.DrainMoves(stopLocal, hosts...)
+
+	var listed []string
 	for _, move := range moves {
 		listed = append(listed, move.From+"/"+move.Vm)
-		to := v.NodeByName(move.Node)
-		if move.Message == "" || move.Step == logv1.DrainStep_DRAIN_STEP_NEXT && (slices.Contains(hosts, to) || to.GetCordoned()) {
-			w.FailRun(explained, "index %d: the dry run of a drain of %d hosts has %v", v.Revision(), len(hosts), move)
+
+		target := state.NodeByName(move.Node)
+		isTargetClosed := slices.Contains(hosts, target) || target.GetCordoned()
+		movesToClosedHost := move.Step == logv1.DrainStep_DRAIN_STEP_NEXT && isTargetClosed
+		if move.Message == "" || movesToClosedHost {
+			w.FailRun(explained, "index %d: the dry run of a drain of %d hosts has %v", state.Revision(), len(hosts), move)
 		}
 	}
+
+	var placed []string
 	for _, n := range hosts {
-		v.Placed(n.Id, func(vm *logv1.VM) bool {
+		state.Placed(n.Id, func(vm *logv1.VM) bool {
 			placed = append(placed, n.Name+"/"+vm.Name)
 			return true
 		})
 	}
+
 	slices.Sort(listed)
 	slices.Sort(placed)
 	if !slices.Equal(listed, placed) {
-		w.FailRun(explained, "index %d: the dry run of a drain lists %v, want %v", v.Revision(), listed, placed)
+		w.FailRun(explained, "index %d: the dry run of a drain lists %v, want %v", state.Revision(), listed, placed)
 	}
 	return moves
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm"
 )
@@ -14,9 +15,11 @@ import (
 // A VM that can't start is tried again from time to time, so one quiet period is enough.
 type quietChecker struct {
 	watching bool
-	busyAt   int64
-	who      *world.Machine
-	what     string
+	// The last step that was not quiet: its time, its machine and its description.
+	busyAt int64
+	who    *world.Machine
+	what   string
+
 	syncedAt map[*world.Machine]int64
 }
 
@@ -35,50 +38,62 @@ func (ck *quietChecker) subscribe(w *env) {
 func (ck *quietChecker) awaitQuiet(w *env) {
 	w.checks["quiet"]++
 	*ck = quietChecker{watching: true, busyAt: w.Now, syncedAt: map[*world.Machine]int64{}}
+
 	period := time.Duration(w.Newest.Meta.GetSettings().GetRenewMs())*time.Millisecond + 2*time.Second
-	if !w.RunUntil(quietLimit, func() bool { return w.Now-ck.busyAt > int64(period) }) {
-		w.FailRun("a converged cluster is quiet", "%v after the cluster has converged, %s still %s", quietLimit, world.NameOf(ck.who), ck.what)
+	isQuiet := func() bool { return w.Now-ck.busyAt > int64(period) }
+	if !w.RunUntil(quietLimit, isQuiet) {
+		w.FailRun("a converged cluster is quiet", "%v after the cluster has converged, %s still %s",
+			quietLimit, world.NameOf(ck.who), ck.what)
 	}
 	ck.watching = false
 }
 
-func (ck *quietChecker) onStep(w *env, m *world.Machine, out *core.Output) {
+func (ck *quietChecker) onStep(w *env, machine *world.Machine, out *core.Output) {
 	if !ck.watching {
 		return
 	}
-	if what := ck.describeWork(w, m, out); what != "" {
+	if what := ck.describeWork(w, machine, out); what != "" {
 		ck.busyAt = w.Now
-		ck.who = m
+		ck.who = machine
 		ck.what = what
 	}
 }
 
 // describeWork returns what a step does beyond renewals and probes, or "".
-func (ck *quietChecker) describeWork(w *env, m *world.Machine, out *core.Output) string {
+func (ck *quietChecker) describeWork(w *env, machine *world.Machine, out *core.Output) string {
 	if len(out.Applied) > 0 {
 		return "applies entries"
 	}
-	for _, a := range out.Actions {
-		if dir, ok := m.Dirs.Get(a.Instance.UID); ok && dir.Shim == nil && a.Verb == vmm.Rebind {
+
+	for _, action := range out.Actions {
+		dir, hasDir := machine.Dirs.Get(action.Instance.UID)
+		if action.Verb == vmm.Rebind && hasDir && dir.Shim == nil {
 			continue // the lease of a guest that has survived its shim can't change, and the host keeps trying
 		}
-		if a.Verb != vmm.Extend && a.Verb != vmm.Probe {
-			return "orders " + a.Verb.String()
+		if action.Verb != vmm.Extend && action.Verb != vmm.Probe {
+			return "orders " + action.Verb.String()
 		}
 	}
+
 	for _, msg := range out.Messages {
-		if g := msg.Envelope.GetGrant(); len(g.GetAssignments())+len(g.GetPreparations())+len(g.GetVolumes())+len(g.GetSnapshots()) > 0 {
-			return "sends lists: " + g.String()
+		if grant := msg.Envelope.GetGrant(); hasLists(grant) {
+			return "sends lists: " + grant.String()
 		}
-		s := msg.Envelope.GetSync()
-		if s == nil || !m.Daemon.Node.Status().Granted {
+
+		sync := msg.Envelope.GetSync()
+		if sync == nil || !machine.Daemon.Node.Status().Granted {
 			continue
 		}
-		previous := ck.syncedAt[m]
-		ck.syncedAt[m] = w.Now
-		if len(s.Observations) > 0 || w.Now-previous < int64(minRenewal) {
-			return "sends more than renewals: " + s.String()
+		previous := ck.syncedAt[machine]
+		ck.syncedAt[machine] = w.Now
+		if len(sync.Observations) > 0 || w.Now-previous < int64(minRenewal) {
+			return "sends more than renewals: " + sync.String()
 		}
 	}
 	return ""
+}
+
+// hasLists reports whether a Grant, which may be nil, has more than leases.
+func hasLists(g *logv1.Grant) bool {
+	return len(g.GetAssignments())+len(g.GetPreparations())+len(g.GetVolumes())+len(g.GetSnapshots()) > 0
 }

@@ -25,20 +25,18 @@ func (w *env) checkQuorum() {
 
 // brokenHostMismatch describes what is wrong with a VM on a machine that stays broken, or returns
 // "".
-func (w *env) brokenHostMismatch(v *cluster.State, vm *logv1.VM, m *world.Machine) string {
-	st := v.Shown(vm).GetStatus()
-	switch st.GetPhase() {
-	case logv1.Phase_PHASE_UNREACHABLE, logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED, logv1.Phase_PHASE_DELETING:
-	case logv1.Phase_PHASE_PENDING:
-		if vocab.ReasonOf(st) == vocab.HostShutdown && v.Node(m.ID).Host.Shutdown.GetComplete() {
-			break
-		}
-		fallthrough
-	default:
-		return fmt.Sprintf("is said to be %s on %s, which is broken", st.GetPhase(), m.Name)
+func (w *env) brokenHostMismatch(state *cluster.State, vm *logv1.VM, machine *world.Machine) string {
+	status := state.Shown(vm).GetStatus()
+	isShownAsDown := isOneOf(status.GetPhase(),
+		logv1.Phase_PHASE_UNREACHABLE, logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED, logv1.Phase_PHASE_DELETING)
+	showsShutdown := status.GetPhase() == logv1.Phase_PHASE_PENDING && vocab.ReasonOf(status) == vocab.HostShutdown
+	isShutDown := showsShutdown && state.Node(machine.ID).Host.Shutdown.GetComplete()
+	if !isShownAsDown && !isShutDown {
+		return fmt.Sprintf("is said to be %s on %s, which is broken", status.GetPhase(), machine.Name)
 	}
+
 	if vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
-		return fmt.Sprintf("is kept on %s, which is broken, though its lease has ended", m.Name)
+		return fmt.Sprintf("is kept on %s, which is broken, though its lease has ended", machine.Name)
 	}
 	return ""
 }

@@ -27,70 +27,106 @@ type recordsEntry struct {
 	wrong    string // the first field that has broken its rule
 }
 
-func (w *env) subscribeRecords() {
-	log := map[uint64][][]byte{}          // the durable versions of each entry that is not applied yet
-	stored := map[string]cluster.Change{} // the last change of each key, with its encoding at that time
-	checksAll := false                    // a node was renamed or deleted, which affects unchanged records
-	on(w, func(world.ClusterLost) { clear(log); clear(stored) })
-	on(w, func(e world.EntryStored) {
-		if index := binary.BigEndian.Uint64(e.Key); index > w.Newest.Index {
-			log[index] = append(log[index], e.Value)
-		}
-	})
-	on(w, func(a world.EntryApplied) {
-		n := &w.Newest
-		e := &recordsEntry{before: w.before, meta: n.Meta, node: func(id uint64) *logv1.Node { return n.Nodes[id] }}
-		if !e.decode(log[n.Index]) {
-			w.FailRun(FollowsEntry, "index %d: no disk has the entry with the applied term %d", n.Index, n.Meta.AppliedTerm)
-		}
-		delete(log, n.Index)
-		var changed []proto.Message
-		for i, c := range a.Changes {
-			switch r := c.Record.(type) {
-			case *logv1.Event:
-				e.events = append(e.events, r)
-			case *logv1.DedupeRecord:
-				if r.Index == n.Index && r.Response.GetError() == nil {
-					e.accepted = e.cmd
-				}
-			case *logv1.Meta, *logv1.Removed:
-			default:
-				if slices.ContainsFunc(a.Changes[i+1:], func(o cluster.Change) bool { return o.Key == c.Key }) {
-					continue
-				}
-				old := stored[c.Key]
-				if now := (cluster.Change{Record: old.Record}); !bytes.Equal(old.Value(), now.Value()) {
-					w.FailRun(Immutable, "index %d: the version of %q from the entry %d was modified to %v", n.Index, c.Key, old.Index, old.Record)
-				}
-				c.Value()
-				stored[c.Key] = c
-				changed = append(changed, r)
-			}
-		}
-		checksAll = checksAll || slices.ContainsFunc(n.ChangedNodes, func(id uint64) bool { return e.before.Node(id).GetName() != e.node(id).GetName() })
-		w.checks["records"]++
-		if why := e.check(changed); why != "" {
-			w.FailRun(FollowsEntry, "index %d: %s", n.Index, why)
-		}
-		e.checkReport(n)
-		if e.wrong != "" {
-			w.FailRun(FollowsEntry, "index %d: %s differs from the report %v", n.Index, e.wrong, e.cmd.GetHostReport())
-		}
-	})
-	on(w, func(f world.StateFollowed) {
-		if checksAll = checksAll || f.Gap; checksAll && f.State.Revision() >= w.Newest.Index {
-			checksAll = false
-			if why := checkChangedRecords(f.State); why != "" {
-				w.FailRun(FollowsEntry, "index %d: %s", f.State.Revision(), why)
-			}
-		}
-	})
+// recordsAudit compares each changed record with the log entry that has changed it.
+type recordsAudit struct {
+	log    map[uint64][][]byte       // the durable versions of each entry that is not applied yet
+	stored map[string]cluster.Change // the last change of each key, with its encoding at that time
+	// checksAll is set if unchanged records may have become wrong, because a node was renamed or deleted.
+	checksAll bool
 }
 
-// checkChangedRecords describes the first record of a state with a wrong reference, or returns "".
-func checkChangedRecords(s *cluster.State) string {
-	e := &recordsEntry{node: s.Node}
-	for _, r := range s.AllRecords() {
+func (w *env) subscribeRecords() {
+	a := &recordsAudit{log: map[uint64][][]byte{}, stored: map[string]cluster.Change{}}
+	on(w, func(world.ClusterLost) {
+		clear(a.log)
+		clear(a.stored)
+	})
+	on(w, func(e world.EntryStored) {
+		if index := binary.BigEndian.Uint64(e.Key); index > w.Newest.Index {
+			a.log[index] = append(a.log[index], e.Value)
+		}
+	})
+	on(w, func(e world.EntryApplied) { a.onEntry(w, e.Changes) })
+	on(w, func(e world.StateFollowed) { a.onState(w, e) })
+}
+
+func (a *recordsAudit) onEntry(w *env, changes []cluster.Change) {
+	latest := &w.Newest
+	entry := &recordsEntry{
+		before: w.before,
+		meta:   latest.Meta,
+		node:   func(id uint64) *logv1.Node { return latest.Nodes[id] },
+	}
+	if !entry.decode(a.log[latest.Index]) {
+		w.FailRun(FollowsEntry, "index %d: no disk has the entry with the applied term %d", latest.Index, latest.Meta.AppliedTerm)
+	}
+	delete(a.log, latest.Index)
+
+	var changed []proto.Message
+	for i, change := range changes {
+		switch record := change.Record.(type) {
+		case *logv1.Event:
+			entry.events = append(entry.events, record)
+		case *logv1.DedupeRecord:
+			if record.Index == latest.Index && record.Response.GetError() == nil {
+				entry.accepted = entry.cmd
+			}
+		case *logv1.Meta, *logv1.Removed:
+		default:
+			if !isChangedAgain(changes, i) {
+				a.replaceStored(w, change)
+				changed = append(changed, record)
+			}
+		}
+	}
+	for _, id := range latest.ChangedNodes {
+		if entry.before.Node(id).GetName() != entry.node(id).GetName() {
+			a.checksAll = true
+		}
+	}
+
+	w.checks["records"]++
+	if why := entry.check(changed); why != "" {
+		w.FailRun(FollowsEntry, "index %d: %s", latest.Index, why)
+	}
+	entry.checkReport(latest)
+	if entry.wrong != "" {
+		w.FailRun(FollowsEntry, "index %d: %s differs from the report %v", latest.Index, entry.wrong, entry.cmd.GetHostReport())
+	}
+}
+
+// replaceStored checks that the previous version of a record still has its encoding, and keeps the new version.
+func (a *recordsAudit) replaceStored(w *env, change cluster.Change) {
+	old := a.stored[change.Key]
+	encodedAgain := cluster.Change{Record: old.Record}
+	if !bytes.Equal(old.Value(), encodedAgain.Value()) {
+		w.FailRun(Immutable, "index %d: the version of %q from the entry %d was modified to %v",
+			w.Newest.Index, change.Key, old.Index, old.Record)
+	}
+
+	change.Value() // caches the present encoding in change
+	a.stored[change.Key] = change
+}
+
+// onState checks all records of the next state that is not older than the newest entry, if that is due.
+func (a *recordsAudit) onState(w *env, followed world.StateFollowed) {
+	if followed.Gap {
+		a.checksAll = true
+	}
+	if !a.checksAll || followed.State.Revision() < w.Newest.Index {
+		return
+	}
+
+	a.checksAll = false
+	if why := checkAllReferences(followed.State); why != "" {
+		w.FailRun(FollowsEntry, "index %d: %s", followed.State.Revision(), why)
+	}
+}
+
+// checkAllReferences describes the first record of a state with a wrong reference, or returns "".
+func checkAllReferences(state *cluster.State) string {
+	e := &recordsEntry{node: state.Node}
+	for _, r := range state.AllRecords() {
 		e.checkReferences(r)
 		if e.wrong != "" {
 			return fmt.Sprintf("%s is wrong in %v", e.wrong, r)
@@ -102,17 +138,21 @@ func checkChangedRecords(s *cluster.State) string {
 // decode sets the command of the entry, and reports whether one of its versions has the applied term.
 func (e *recordsEntry) decode(versions [][]byte) bool {
 	for _, encoded := range versions {
-		if stored := (&raftpb.Entry{}); proto.Unmarshal(encoded, stored) == nil && stored.GetTerm() == e.meta.AppliedTerm {
-			if stored.GetType() != raftpb.EntryNormal || len(stored.Data) == 0 {
-				return true
-			}
-			e.cmd = &logv1.Command{}
-			return logv1.Decode(stored.Data, e.cmd) == nil
+		stored := &raftpb.Entry{}
+		if err := proto.Unmarshal(encoded, stored); err != nil || stored.GetTerm() != e.meta.AppliedTerm {
+			continue
 		}
+		if stored.GetType() != raftpb.EntryNormal || len(stored.Data) == 0 { // one of Raft's own entries
+			return true
+		}
+
+		e.cmd = &logv1.Command{}
+		return logv1.Decode(stored.Data, e.cmd) == nil
 	}
 	return false
 }
 
+// require records a field as wrong unless its rule holds. Only the first wrong field is kept.
 func (e *recordsEntry) require(field string, holds bool) {
 	if !holds && e.wrong == "" {
 		e.wrong = field
@@ -120,19 +160,27 @@ func (e *recordsEntry) require(field string, holds bool) {
 }
 
 // stamp checks a field that has the index of the last change of something.
-func (e *recordsEntry) stamp(field string, was, is uint64) {
-	e.require(field, is == was || is == e.meta.Applied)
+func (e *recordsEntry) stamp(field string, before, after uint64) {
+	e.require(field, after == before || after == e.meta.Applied)
 }
 
+// isNow reports whether a time is the wall time of the command. Raft's own entries have none, so any time passes.
 func (e *recordsEntry) isNow(t *timestamppb.Timestamp) bool {
-	return e.cmd == nil || t != nil && nanos(t) == e.cmd.WallTime
+	if e.cmd == nil {
+		return true
+	}
+	return t != nil && nanos(t) == e.cmd.WallTime
 }
 
 func nanos(t *timestamppb.Timestamp) int64 { return t.GetSeconds()*1e9 + int64(t.GetNanos()) }
 
 // created checks the time at which a record was created.
-func (e *recordsEntry) created(isNew bool, was, is *timestamppb.Timestamp) {
-	e.require("the time of creation", isNew && e.isNow(is) || !isNew && nanos(is) == nanos(was))
+func (e *recordsEntry) created(isNew bool, before, after *timestamppb.Timestamp) {
+	if isNew {
+		e.require("the time of creation", e.isNow(after))
+	} else {
+		e.require("the time of creation", nanos(after) == nanos(before))
+	}
 }
 
 // check describes the first field of the changed records that does not follow from the entry, or returns "".
@@ -140,133 +188,140 @@ func (e *recordsEntry) check(changed []proto.Message) string {
 	if e.cmd != nil && e.meta.LoggedTime != max(e.before.Meta().LoggedTime, e.cmd.LoggedTime) {
 		return fmt.Sprintf("the logged time is %d after %v", e.meta.LoggedTime, e.cmd)
 	}
-	for _, v := range e.events {
-		if v.Index != e.meta.Applied || v.LoggedTime != e.meta.LoggedTime || e.cmd != nil && v.WallTime != e.cmd.WallTime {
-			return fmt.Sprintf("the index or a time is wrong in the event %v of %v", v, e.cmd)
+
+	for _, event := range e.events {
+		isOfEntry := event.Index == e.meta.Applied && event.LoggedTime == e.meta.LoggedTime
+		hasWallTime := e.cmd == nil || event.WallTime == e.cmd.WallTime
+		if !isOfEntry || !hasWallTime {
+			return fmt.Sprintf("the index or a time is wrong in the event %v of %v", event, e.cmd)
 		}
 	}
+
 	for _, record := range changed {
-		var was cluster.Resource
-		switch is := record.(type) {
-		case *logv1.VM:
-			was = e.before.VM(is.Name)
-			e.checkVM(e.before.VM(is.Name), is)
-		case *logv1.Node:
-			was = e.before.Node(is.Id)
-			e.checkNode(e.before.Node(is.Id), is)
-		case *logv1.VMSnapshot:
-			was = e.before.Snapshot(is.Name)
-			e.checkSnapshot(e.before.Snapshot(is.Name), is)
-		case *logv1.ClusterVolume:
-			old := e.before.Volume(is.Name)
-			if was = old; is.Replication == nil && is.Uid == old.GetUid() {
-				e.stamp("order_revision", old.OrderRevision, is.OrderRevision)
-				e.created(false, old.CreateTime, is.CreateTime)
-			}
-		case *logv1.ArtifactRecord:
-			old := newest.Named[*logv1.ArtifactRecord](e.before, is.Digest)
-			was = old
-			e.created(old == nil, old.GetCreateTime(), is.CreateTime)
-		default:
+		old, hasRules := e.checkByKind(record)
+		if !hasRules {
 			continue
 		}
-		is := record.(cluster.Resource)
-		e.require("revision", is.GetRevision() == e.meta.Applied)
-		if cluster.UIDOf(was) == cluster.UIDOf(is) && is.GetChangeRevision() != was.GetChangeRevision() {
-			e.require("change_revision", is.GetChangeRevision() == e.meta.Applied && e.cmd.GetRequestId() != "")
-		}
+
+		now := record.(cluster.Resource)
+		e.checkRevisions(old, now)
 		e.checkReferences(record)
 		if e.wrong != "" {
-			return fmt.Sprintf("%s is wrong\ncommand: %v\nbefore: %v\nafter: %v", e.wrong, e.cmd, was, is)
+			return fmt.Sprintf("%s is wrong\ncommand: %v\nbefore: %v\nafter: %v", e.wrong, e.cmd, old, now)
 		}
 	}
 	return ""
+}
+
+// checkByKind applies the rules for the kind of a record, if there are any, and returns the record before the entry.
+func (e *recordsEntry) checkByKind(record proto.Message) (before cluster.Resource, hasRules bool) {
+	switch now := record.(type) {
+	case *logv1.VM:
+		old := e.before.VM(now.Name)
+		e.checkVM(old, now)
+		return old, true
+	case *logv1.Node:
+		old := e.before.Node(now.Id)
+		e.checkNode(old, now)
+		return old, true
+	case *logv1.VMSnapshot:
+		old := e.before.Snapshot(now.Name)
+		e.checkSnapshot(old, now)
+		return old, true
+	case *logv1.ClusterVolume:
+		old := e.before.Volume(now.Name)
+		e.checkVolume(old, now)
+		return old, true
+	case *logv1.ArtifactRecord:
+		old := newest.Named[*logv1.ArtifactRecord](e.before, now.Digest)
+		e.created(old == nil, old.GetCreateTime(), now.CreateTime)
+		return old, true
+	}
+	return nil, false
+}
+
+// checkRevisions checks that a changed resource has the index of the entry. Only a request moves its change revision.
+func (e *recordsEntry) checkRevisions(old, now cluster.Resource) {
+	e.require("revision", now.GetRevision() == e.meta.Applied)
+	if cluster.UIDOf(old) == cluster.UIDOf(now) && now.GetChangeRevision() != old.GetChangeRevision() {
+		e.require("change_revision", now.GetChangeRevision() == e.meta.Applied && e.cmd.GetRequestId() != "")
+	}
 }
 
 // checkReferences checks the ids and names of nodes in a record.
 func (e *recordsEntry) checkReferences(record proto.Message) {
 	switch r := record.(type) {
 	case *logv1.VM:
-		for _, p := range []*logv1.Placement{r.Placement, r.Migration.GetOther()} {
-			if p != nil {
-				n := e.node(p.NodeId)
-				e.require("the host of a placement", n.GetHost() != nil && p.Node == n.Name && p.Epoch == n.Host.Epoch)
+		for _, placement := range bothPlacements(r) {
+			if placement == nil {
+				continue
 			}
+			node := e.node(placement.NodeId)
+			matchesHost := node.GetHost() != nil && placement.Node == node.Name && placement.Epoch == node.Host.Epoch
+			e.require("the host of a placement", matchesHost)
 		}
-	case *logv1.ClusterVolume: // a lost volume keeps the id of its removed host
-		n := e.node(r.NodeId)
-		e.require("node", r.Node == n.GetName() || n == nil && r.NodeId != 0)
+	case *logv1.ClusterVolume:
+		node := e.node(r.NodeId)
+		isLost := node == nil && r.NodeId != 0 // a lost volume keeps the id of its removed host
+		e.require("node", isLost || r.Node == node.GetName())
 	case *logv1.VMSnapshot:
-		e.require("node", e.node(r.NodeId) != nil && r.Node == e.node(r.NodeId).Name)
+		node := e.node(r.NodeId)
+		e.require("node", node != nil && r.Node == node.Name)
 	case *logv1.ArtifactRecord:
-		e.require("nodes", isAscending(r.Nodes) && !slices.ContainsFunc(r.Nodes, func(id uint64) bool { return e.node(id) == nil }))
+		isRemoved := func(id uint64) bool { return e.node(id) == nil }
+		e.require("nodes", isAscending(r.Nodes) && !slices.ContainsFunc(r.Nodes, isRemoved))
 		e.require("unused_since", (r.References == 0) == (r.UnusedSince != 0))
 	}
 }
 
+// isAscending reports whether ids are sorted, and have no duplicates.
 func isAscending(ids []uint64) bool {
-	return slices.IsSorted(ids) && len(slices.Compact(slices.Clone(ids))) == len(ids)
+	for i := 1; i < len(ids); i++ {
+		if ids[i] <= ids[i-1] {
+			return false
+		}
+	}
+	return true
 }
 
-func (e *recordsEntry) checkNode(was, is *logv1.Node) {
-	e.created(was == nil, was.GetCreateTime(), is.CreateTime)
-	if was == nil {
+// checkVolume checks an existing volume without copies.
+func (e *recordsEntry) checkVolume(old, now *logv1.ClusterVolume) {
+	isNew := now.Uid != old.GetUid()
+	if isNew || now.Replication != nil {
 		return
 	}
-	e.stamp("server_since", was.ServerSince, is.ServerSince)
-	if d := is.Drain; d != nil {
-		e.created(was.Drain == nil, was.Drain.GetStartTime(), d.StartTime)
-		e.stamp("drain.begun", was.Drain.GetBegun(), d.Begun)
-		e.require("the drain", d.Begun != 0 && d.Moved >= was.Drain.GetMoved() && is.Cordoned)
+	e.stamp("order_revision", old.OrderRevision, now.OrderRevision)
+	e.created(isNew, old.CreateTime, now.CreateTime)
+}
+
+func (e *recordsEntry) checkSnapshot(old, now *logv1.VMSnapshot) {
+	isNew := old.GetUid() != now.Uid
+	e.created(isNew, old.GetCreateTime(), now.CreateTime)
+
+	switch now.State {
+	case logv1.SnapshotState_SNAPSHOT_STATE_READY:
+		e.require("image", now.Image != nil && now.Message == "")
+	case logv1.SnapshotState_SNAPSHOT_STATE_FAILED:
+		e.require("message", now.Message != "")
 	}
-	old := was.Host
-	h := is.Host
-	if old == nil || h == nil {
-		return
-	}
-	e.stamp("host.revision", old.Revision, h.Revision)
-	e.stamp("prepare_revision", old.PrepareRevision, h.PrepareRevision)
-	e.stamp("snapshot_revision", old.SnapshotRevision, h.SnapshotRevision)
-	e.stamp("withdrawn_revision", old.WithdrawnRevision, h.WithdrawnRevision)
-	e.stamp("heard_revision", old.HeardRevision, h.HeardRevision)
-	e.require("heard_revision", h.Suspect == old.Suspect && h.EpochState == old.EpochState || h.HeardRevision == e.meta.Applied)
-	e.require("lapsed", !h.Lapsed || h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE)
-	if boot := e.cmd.GetHostBoot(); h.Epoch != old.Epoch {
-		e.require("the epoch", boot.GetNodeId() == is.Id && h.Epoch == old.Epoch+1 && h.BootId == boot.BootId &&
-			h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE)
-		e.require("a mark of the previous epoch", !h.Suspect && !h.Off && !h.Lapsed && !h.SilentEarlier && h.SilentSince == nil && h.WindowStart == nil &&
-			h.Shutdown == nil && h.RefusedBoot == "" && h.Sequence == 0 && h.VolumeSequence == 0)
-		e.require("facts", boot.GetFacts() == nil || logv1.Equal(h.Facts, boot.Facts))
-		return
-	}
-	e.require("boot_id", h.BootId == old.BootId)
-	if fence := e.cmd.GetFence(); h.EpochState != old.EpochState {
-		e.require("epoch_state", fence.GetNodeId() == is.Id && fence.Epoch == h.Epoch && h.EpochState > old.EpochState && h.SilentSince != nil &&
-			fence.Off == (h.EpochState == logv1.EpochState_EPOCH_STATE_OFF))
-	}
-	if op := e.cmd.GetSuspect(); op.GetNodeId() == is.Id && h.HeardRevision == e.meta.Applied {
-		isLate := op.Lapsed && h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE // the host responds, and has no lease to lose
-		e.require("suspect", op.Epoch == h.Epoch && h.Suspect == (op.Suspect && !isLate) && (h.Suspect || !h.Off))
-		e.require("the silence", h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE ||
-			h.Lapsed == op.Lapsed && h.SilentEarlier == op.UnknownOutage && (h.SilentSince != nil) == (op.Suspect && !op.Lapsed))
-	}
-	if e.cmd.GetHostReport().GetNodeId() != is.Id {
-		e.require("a field that only the host reports", h.Sequence == old.Sequence && h.VolumeSequence == old.VolumeSequence &&
-			logv1.Equal(h.Shutdown, old.Shutdown) && (h.Facts == old.Facts || logv1.Equal(h.Facts, old.Facts)))
+
+	switch {
+	case !isNew:
+		e.require("the origin", now.Vm == old.Vm && now.VmUid == old.VmUid)
+		e.require("the origin", now.SpecGeneration == old.SpecGeneration && now.NodeId == old.NodeId)
+		e.require("disk_mib", now.DiskMib <= old.DiskMib)
+	case now.VmUid != "":
+		e.require("the origin", isSnapshotOf(now, e.before.VM(now.Vm)))
 	}
 }
 
-func (e *recordsEntry) checkSnapshot(was, is *logv1.VMSnapshot) {
-	isNew := was.GetUid() != is.Uid
-	e.created(isNew, was.GetCreateTime(), is.CreateTime)
-	e.require("image", is.State != logv1.SnapshotState_SNAPSHOT_STATE_READY || is.Image != nil && is.Message == "")
-	e.require("message", is.State != logv1.SnapshotState_SNAPSHOT_STATE_FAILED || is.Message != "")
-	if vm := e.before.VM(is.Vm); isNew && is.VmUid != "" {
-		p := vm.GetPlacement()
-		e.require("the origin", p != nil && is.VmUid == vm.Uid && is.SpecGeneration == vm.Status.SpecGeneration && is.NodeId == p.NodeId &&
-			is.Hypervisor == p.Hypervisor && logv1.Equal(is.Incarnation, p.Incarnation))
-	} else if !isNew {
-		e.require("the origin", is.Vm == was.Vm && is.VmUid == was.VmUid && is.SpecGeneration == was.SpecGeneration && is.NodeId == was.NodeId)
-		e.require("disk_mib", is.DiskMib <= was.DiskMib)
-	}
+// isSnapshotOf reports whether a new snapshot describes the instance that a VM has. The VM may be nil.
+func isSnapshotOf(snapshot *logv1.VMSnapshot, vm *logv1.VM) bool {
+	placement := vm.GetPlacement()
+	return placement != nil &&
+		snapshot.VmUid == vm.Uid &&
+		snapshot.SpecGeneration == vm.Status.SpecGeneration &&
+		snapshot.NodeId == placement.NodeId &&
+		snapshot.Hypervisor == placement.Hypervisor &&
+		logv1.Equal(snapshot.Incarnation, placement.Incarnation)
 }

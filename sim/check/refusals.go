@@ -17,10 +17,9 @@ func (*refusalsChecker) subscribe(w *env) {
 		if cmd == nil || !core.ClientOp(cmd) {
 			return
 		}
+
 		w.checks["refusals"]++
-		if resp.Error != nil {
-			w.CountEvent("Refused" + resp.Error.Reason)
-		}
+		w.countRefusal(resp)
 		if promise, why := refusals.Check(w.before, cmd, resp.Error); promise != "" {
 			w.FailRun(promise, "index %d: %s %s: %v", w.Newest.Index, client.OpName(cmd), why, newest.OpOf(cmd))
 		}

@@ -48,7 +48,12 @@ const (
 )
 
 func (ck *replicasChecker) subscribe(w *env) {
-	*ck = replicasChecker{abandoned: map[*blocks.Copy]bool{}, recovered: map[string]*logv1.Incarnation{}, triedAt: map[string]int64{}}
+	*ck = replicasChecker{
+		abandoned: map[*blocks.Copy]bool{},
+		recovered: map[string]*logv1.Incarnation{},
+		triedAt:   map[string]int64{},
+	}
+
 	w.onGap(func(*cluster.State) {
 		ck.records = map[string]*logv1.ClusterVolume{}
 		for _, v := range world.SortedValues(w.Newest.Volumes) {
@@ -63,30 +68,40 @@ func (ck *replicasChecker) subscribe(w *env) {
 	})
 	on(w, func(e mirrors.DataLost) { w.FailRun(opensCurrent, "volume %s: %s", e.Name, e.Text) })
 	on(w, func(e world.GuestStarted) { w.checkUsesWriters(e.Guest) })
-	on(w, func(e mirrors.SessionStarting) {
-		w.checkSingleWriter(e)
-	})
-	on(w, func(e mirrors.Replaced) {
-		v := w.Newest.Volumes[e.Volume.Name]
-		w.CountEvent("VolumeRestored")
-		if v.GetUid() == e.Volume.UID && isInSyncOn(v, e.Machine.ID) && len(inSyncCopies(v)) > 1 {
-			w.FailRun(restoresAlone, "%s replaces its file of volume %s, whose in-sync copies are %v", e.Machine.Name, v.Name, inSyncCopies(v))
-		}
-	})
+	on(w, w.checkSingleWriter)
+	on(w, w.checkReplacedAlone)
 	on(w, func(e world.VolumeDeleted) { ck.onRemoval(w, e.Machine, e.Volume) })
 }
 
+// checkReplacedAlone checks that a snapshot replaces an in-sync copy only if it is the only one.
+func (w *env) checkReplacedAlone(e mirrors.Replaced) {
+	w.CountEvent("VolumeRestored")
+	volume := w.Newest.Volumes[e.Volume.Name]
+	if volume.GetUid() != e.Volume.UID {
+		return
+	}
+
+	if inSync := inSyncCopies(volume); len(inSync) > 1 && isInSyncOn(volume, e.Machine.ID) {
+		w.FailRun(restoresAlone, "%s replaces its file of volume %s, whose in-sync copies are %v", e.Machine.Name, volume.Name, inSync)
+	}
+}
+
+func writerID(v *logv1.ClusterVolume) *logv1.CopyID {
+	return &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}
+}
+func copyID(c *logv1.VolumeCopy) *logv1.CopyID { return &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy} }
+
 // inSyncCopies returns the copies that the cluster counts as in sync, the writer's first.
-func inSyncCopies(v *logv1.ClusterVolume) (ids []*logv1.CopyID) {
-	if v.GetReplication() == nil || v.NodeId == 0 {
+func inSyncCopies(volume *logv1.ClusterVolume) (ids []*logv1.CopyID) {
+	if volume.GetReplication() == nil || volume.NodeId == 0 {
 		return nil
 	}
-	if v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST {
-		ids = append(ids, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy})
+	if !isLostVolume(volume) {
+		ids = append(ids, writerID(volume))
 	}
-	for _, c := range v.Copies {
+	for _, c := range volume.Copies {
 		if c.Mirror.GetInSync() {
-			ids = append(ids, &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy})
+			ids = append(ids, copyID(c))
 		}
 	}
 	return ids
@@ -97,236 +112,354 @@ func isInSyncOn(v *logv1.ClusterVolume, node uint64) bool {
 }
 
 // fileOf returns the labelled file of a copy, or nil.
-func (w *env) fileOf(v *logv1.ClusterVolume, id *logv1.CopyID) *blocks.Copy {
-	if m := w.ByID(id.NodeId); m != nil && m.Volumes[v.Uid] != nil && m.Volumes[v.Uid].Copy == id.Copy {
-		return m.Volumes[v.Uid].Blocks
+func (w *env) fileOf(volume *logv1.ClusterVolume, id *logv1.CopyID) *blocks.Copy {
+	machine := w.ByID(id.NodeId)
+	if machine == nil {
+		return nil
 	}
-	return nil
+	file := machine.Volumes[volume.Uid]
+	if file == nil || file.Copy != id.Copy {
+		return nil
+	}
+	return file.Blocks
 }
 
 // holders returns the members that have a labelled file of a volume.
-func (w *env) holders(v *logv1.ClusterVolume) []*world.Machine {
-	return slices.DeleteFunc(slices.Clone(w.Machines), func(m *world.Machine) bool {
-		return m.Volumes[v.Uid] == nil || m.Volumes[v.Uid].Blocks == nil || w.LiveHost(m.ID) != m
-	})
+func (w *env) holders(v *logv1.ClusterVolume) (list []*world.Machine) {
+	for _, m := range w.Machines {
+		file := m.Volumes[v.Uid]
+		if file != nil && file.Blocks != nil && w.LiveHost(m.ID) == m {
+			list = append(list, m)
+		}
+	}
+	return list
 }
 
-func (ck *replicasChecker) checkFiles(w *env, v *logv1.ClusterVolume) {
+// checkFiles checks the files of a volume on all hosts.
+func (ck *replicasChecker) checkFiles(w *env, volume *logv1.ClusterVolume) {
 	w.checks["replicas"]++
-	for _, id := range inSyncCopies(v) {
-		c := w.fileOf(v, id)
-		m := w.ByID(id.NodeId)
-		switch {
-		case c == nil, v.Deleting, w.damage.mayLackWrites(c):
-		case m.Volumes[v.Uid].HasSessions && c.Ledger.Lacks(c) != "":
-			w.FailRun(inSyncHasWrites, "index %d: volume %s on %s: %s", w.Newest.Index, v.Name, m.Name, c.Ledger.Lacks(c))
-		case c.Label.Partial:
-			w.FailRun(inSyncHasWrites, "index %d: volume %s on %s is in sync, and its label is partial", w.Newest.Index, v.Name, m.Name)
+	for _, id := range inSyncCopies(volume) {
+		checkInSyncFile(w, volume, id)
+	}
+
+	holders := w.holders(volume)
+	hasOutdatedFile := false
+	for _, machine := range holders {
+		file := machine.Volumes[volume.Uid].Blocks
+		if ck.abandoned[file] && isMirrorSince(file, ck.recovered[volume.Uid]) {
+			w.FailRun(keepsWriter, "%s receives writes for its file of volume %s", machine.Name, volume.Name)
+		}
+		if !hasOutdatedFile && file.Label.Wrote != nil {
+			hasOutdatedFile = file.Ledger.Lacks(file) != ""
 		}
 	}
-	holders := w.holders(v)
-	isOutdated := false
-	for _, m := range holders {
-		c := m.Volumes[v.Uid].Blocks
-		if ck.abandoned[c] && replica.CompareEpochs(c.Label.Session, c.Label.Wrote) > 0 && replica.CompareEpochs(c.Label.Session, ck.recovered[v.Uid]) > 0 {
-			w.FailRun(keepsWriter, "%s receives writes for its file of volume %s", m.Name, v.Name)
-		}
-		isOutdated = isOutdated || c.Label.Wrote != nil && c.Ledger.Lacks(c) != ""
+
+	// A restore can choose wrongly only if a file is outdated. The search is slow, so it runs at most once a second.
+	isReplicated := volume.Replication != nil && !volume.Deleting
+	isDue := w.Now-ck.triedAt[volume.Uid] > int64(time.Second)
+	if hasOutdatedFile && isReplicated && isDue {
+		ck.triedAt[volume.Uid] = w.Now
+		ck.checkRestores(w, volume, holders)
 	}
-	if isOutdated && v.Replication != nil && !v.Deleting && w.Now-ck.triedAt[v.Uid] > int64(time.Second) {
-		ck.triedAt[v.Uid] = w.Now
-		ck.checkRestores(w, v, holders)
+}
+
+// checkInSyncFile checks that an in-sync copy has all acknowledged writes, unless a fault has taken some or the whole file.
+func checkInSyncFile(w *env, volume *logv1.ClusterVolume, id *logv1.CopyID) {
+	file := w.fileOf(volume, id)
+	if file == nil || volume.Deleting || w.damage.mayLackWrites(file) {
+		return
 	}
+
+	machine := w.ByID(id.NodeId)
+	switch {
+	case machine.Volumes[volume.Uid].HasSessions && file.Ledger.Lacks(file) != "":
+		w.FailRun(inSyncHasWrites, "index %d: volume %s on %s: %s", w.Newest.Index, volume.Name, machine.Name, file.Ledger.Lacks(file))
+	case file.Label.Partial:
+		w.FailRun(inSyncHasWrites, "index %d: volume %s on %s is in sync, and its label is partial",
+			w.Newest.Index, volume.Name, machine.Name)
+	}
+}
+
+// isMirrorSince reports whether a file has accepted a session that is newer than its own last one as a writer, and than an epoch.
+func isMirrorSince(file *blocks.Copy, epoch *logv1.Incarnation) bool {
+	session := file.Label.Session
+	return replica.CompareEpochs(session, file.Label.Wrote) > 0 && replica.CompareEpochs(session, epoch) > 0
 }
 
 // checkRestores runs the search of a restored cluster with each subset of the files, as if the others had been deleted.
-func (ck *replicasChecker) checkRestores(w *env, v *logv1.ClusterVolume, holders []*world.Machine) {
-	for subset := 1; subset < 1<<len(holders); subset++ {
-		// The backup is from just after the last recovery, because a subset may lack each file that has a trace of that.
-		searched := &logv1.ClusterVolume{Uid: v.Uid, Epoch: ck.recovered[v.Uid], Search: &logv1.VolumeSearch{}}
-		hasOldLabel := false
-		for i, m := range holders {
-			if subset>>i&1 == 0 {
-				continue
+func (ck *replicasChecker) checkRestores(w *env, volume *logv1.ClusterVolume, holders []*world.Machine) {
+	for bits := 1; bits < 1<<len(holders); bits++ {
+		var subset []*world.Machine
+		for i, machine := range holders {
+			if bits&(1<<i) != 0 {
+				subset = append(subset, machine)
 			}
-			file := m.Volumes[v.Uid]
-			hasOldLabel = hasOldLabel || w.damage.hasGoneBack(file.Blocks)
-			report := &logv1.VolumeReport{Uid: v.Uid, Copy: file.Copy, Label: file.Label()}
-			searched.Search.Found = append(searched.Search.Found, &logv1.FoundCopy{NodeId: m.ID, Report: report})
 		}
-		if hasOldLabel || copies.WhyInDoubt(searched) != "" { // a restored cluster has only the labels
-			continue
-		}
-
-		host := w.ByID(copies.Newest(searched).NodeId)
-		chosen := host.Volumes[v.Uid].Blocks
-		if lack := chosen.Ledger.Lacks(chosen); lack != "" && !w.damage.mayLackWrites(chosen) {
-			w.FailRun(restoresNewer, "volume %s on %s would be chosen among %v: %s", v.Name, host.Name, searched.Search.Found, lack)
-		}
+		ck.checkRestore(w, volume, subset)
 	}
 }
 
-func (ck *replicasChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
+// checkRestore checks the copy that a restored cluster would choose by itself among the files on some machines.
+func (ck *replicasChecker) checkRestore(w *env, volume *logv1.ClusterVolume, machines []*world.Machine) {
+	// The backup is from just after the last recovery, because a subset may lack each file that has a trace of that.
+	searched := &logv1.ClusterVolume{Uid: volume.Uid, Epoch: ck.recovered[volume.Uid], Search: &logv1.VolumeSearch{}}
+	for _, machine := range machines {
+		file := machine.Volumes[volume.Uid]
+		if w.damage.hasGoneBack(file.Blocks) { // a restored cluster has only the labels, and this one may be old
+			return
+		}
+		report := &logv1.VolumeReport{Uid: volume.Uid, Copy: file.Copy, Label: file.Label()}
+		searched.Search.Found = append(searched.Search.Found, &logv1.FoundCopy{NodeId: machine.ID, Report: report})
+	}
+	if copies.WhyInDoubt(searched) != "" { // an operator would have to choose
+		return
+	}
+
+	host := w.ByID(copies.Newest(searched).NodeId)
+	chosen := host.Volumes[volume.Uid].Blocks
+	if lack := chosen.Ledger.Lacks(chosen); lack != "" && !w.damage.mayLackWrites(chosen) {
+		w.FailRun(restoresNewer, "volume %s on %s would be chosen among %v: %s", volume.Name, host.Name, searched.Search.Found, lack)
+	}
+}
+
+func (ck *replicasChecker) onEntry(w *env, latest *newest.State, entry []cluster.Change) {
 	ck.versions = nil
 	for i := range entry {
 		if name, ok := entry[i].Volume(); ok {
-			is, _ := entry[i].Record.(*logv1.ClusterVolume)
-			if was := ck.records[name]; is != nil && was.GetUid() == is.Uid {
-				w.checkFewerCopies(was, is, w.access.acceptedCommand(entry))
-			}
-			if was := ck.records[name]; is.GetReplication() != nil && was.GetUid() == is.Uid && !is.Deleting {
-				ck.checkChange(w, was, is, w.access.acceptedCommand(entry))
-				ck.versions = append(ck.versions, was)
-			} else if was.GetOwner() != "" && was.Search == nil && was.Owner == is.GetOwner() && was.Uid != is.Uid {
-				ck.onRenewal(w, was, w.access.acceptedCommand(entry))
-			}
-			ck.records[name] = is
+			volume, _ := entry[i].Record.(*logv1.ClusterVolume)
+			ck.onRecord(w, ck.records[name], volume, w.access.acceptedCommand(entry))
+			ck.records[name] = volume
 		}
 	}
-	for _, was := range ck.versions {
-		if v := n.Volumes[was.Name]; v != nil {
-			ck.checkFiles(w, v)
+
+	for _, old := range ck.versions {
+		if volume := latest.Volumes[old.Name]; volume != nil {
+			ck.checkFiles(w, volume)
 		}
 	}
+
+	// The change of a replicated volume may affect VMs that the entry has not changed.
 	if len(ck.versions) > 0 {
-		for _, vm := range world.SortedValues(n.VMs) {
-			w.checkCopyNodes(n, vm)
+		for _, vm := range world.SortedValues(latest.VMs) {
+			w.checkCopyNodes(latest, vm)
 			w.checkSameCopies(vm)
 		}
 	}
-	for _, c := range n.ChangedVMs {
-		w.checkCopyNodes(n, n.VMs[c.Name])
-		w.checkSameCopies(n.VMs[c.Name])
+	for _, change := range latest.ChangedVMs {
+		w.checkCopyNodes(latest, latest.VMs[change.Name])
+		w.checkSameCopies(latest.VMs[change.Name])
 	}
 }
 
-// checkChange checks a new writer, and the copies that are retired or removed.
-func (ck *replicasChecker) checkChange(w *env, was, is *logv1.ClusterVolume, accepted *logv1.Command) {
-	index := w.Newest.Index
-	from := was.Replication.GetRecoverFrom()
-	if next := is.Replication.RecoverFrom; next != 0 && next != from && w.Newest.Nodes[next].GetName() != accepted.GetRecoverVolume().GetFrom() {
-		w.FailRun(startsInSync, "index %d: volume %s is recovered from node %d without a request", index, is.Name, next)
+// onRecord checks one change of the record under a volume's name. Both versions may be nil.
+func (ck *replicasChecker) onRecord(w *env, old, volume *logv1.ClusterVolume, accepted *logv1.Command) {
+	if old == nil || volume == nil {
+		return
 	}
-	hasWriter := is.NodeId != was.NodeId && was.NodeId != 0
-	keepsOutdatedWriter := from != 0 && from == was.NodeId && !isInSyncOn(was, from) && isInSyncOn(is, from)
+
+	if old.Uid != volume.Uid {
+		isSameOwnDisk := old.Owner != "" && old.Owner == volume.Owner
+		if isSameOwnDisk && old.Search == nil { // restoresChecker checks the end of a search
+			ck.onRenewal(w, old, accepted)
+		}
+		return
+	}
+
+	w.checkFewerCopies(old, volume, accepted)
+	if volume.Replication != nil && !volume.Deleting {
+		ck.checkWriter(w, old, volume, accepted)
+		checkRetirements(w, old, volume)
+		ck.versions = append(ck.versions, old)
+	}
+}
+
+// checkWriter checks that a replicated volume gets a writer that is in sync, or that a user has named for a recovery.
+func (ck *replicasChecker) checkWriter(w *env, old, volume *logv1.ClusterVolume, accepted *logv1.Command) {
+	index := w.Newest.Index
+	source := old.Replication.GetRecoverFrom()
+	nextSource := volume.Replication.RecoverFrom
+	beginsRecovery := nextSource != 0 && nextSource != source
+	if beginsRecovery && w.Newest.Nodes[nextSource].GetName() != accepted.GetRecoverVolume().GetFrom() {
+		w.FailRun(startsInSync, "index %d: volume %s is recovered from node %d without a request", index, volume.Name, nextSource)
+	}
+
+	isSourceOutdated := !isInSyncOn(old, source)
+	hasNewWriter := old.NodeId != 0 && volume.NodeId != old.NodeId
+	if !hasNewWriter {
+		// A user may also accept the outdated file of the writer itself.
+		recoversFromWriter := source != 0 && source == old.NodeId
+		if recoversFromWriter && isSourceOutdated && isInSyncOn(volume, source) {
+			ck.onRecovery(w, old, volume)
+		}
+		return
+	}
+
 	switch {
-	case keepsOutdatedWriter && !hasWriter:
-		ck.onRecovery(w, was, is)
-	case !hasWriter:
-	case from == is.NodeId && !isInSyncOn(was, from):
-		ck.onRecovery(w, was, is)
-	case isInSyncOn(was, is.NodeId):
+	case volume.NodeId == source && isSourceOutdated:
+		ck.onRecovery(w, old, volume)
+	case isInSyncOn(old, volume.NodeId):
 		w.CountEvent("CopyPromoted")
 	default:
-		w.FailRun(startsInSync, "index %d: node %d becomes the writer of volume %s, and was not among the in-sync copies %v", index, is.NodeId, is.Name, inSyncCopies(was))
+		w.FailRun(startsInSync, "index %d: node %d becomes the writer of volume %s, and was not among the in-sync copies %v",
+			index, volume.NodeId, volume.Name, inSyncCopies(old))
 	}
-	staying := slices.DeleteFunc(inSyncCopies(is), func(id *logv1.CopyID) bool { return copies.On(is, id.NodeId).GetMirror().GetRetiring() })
-	for _, c := range is.Copies {
-		old := copies.On(was, c.NodeId).GetMirror()
-		goes := c.Mirror.GetRetiring() && !old.GetRetiring() || c.Removing
-		if old.GetMade() && goes && w.fileOf(is, &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy}) != nil {
-			w.CountEvent("CopyRetired")
-			if len(staying) < int(is.Spec.Copies) || c.Removing && old.InSync {
-				w.FailRun(keepsCopies, "index %d: volume %s needs %d copies, has %v, and gives up that on node %d",
-					index, is.Name, is.Spec.Copies, staying, c.NodeId)
-			}
-			if !c.Removing {
-				w.checkKeepsTakeover(is, c.NodeId)
-			}
+}
+
+// checkRetirements checks the existing copies that a change of a replicated volume retires or removes.
+func checkRetirements(w *env, old, volume *logv1.ClusterVolume) {
+	isRetiring := func(id *logv1.CopyID) bool { return copies.On(volume, id.NodeId).GetMirror().GetRetiring() }
+	staying := slices.DeleteFunc(inSyncCopies(volume), isRetiring)
+
+	for _, record := range volume.Copies {
+		oldMirror := copies.On(old, record.NodeId).GetMirror()
+		beginsToRetire := record.Mirror.GetRetiring() && !oldMirror.GetRetiring()
+		if !beginsToRetire && !record.Removing {
+			continue
+		}
+		if !oldMirror.GetMade() || w.fileOf(volume, copyID(record)) == nil { // no data is given up
+			continue
+		}
+
+		w.CountEvent("CopyRetired")
+		removesInSyncCopy := record.Removing && oldMirror.InSync
+		if len(staying) < int(volume.Spec.Copies) || removesInSyncCopy {
+			w.FailRun(keepsCopies, "index %d: volume %s needs %d copies, has %v, and gives up that on node %d",
+				w.Newest.Index, volume.Name, volume.Spec.Copies, staying, record.NodeId)
+		}
+		if !record.Removing {
+			w.checkKeepsTakeover(volume, record.NodeId)
 		}
 	}
 }
 
 // checkKeepsTakeover checks that a retired copy is not on the only host that could take over the VM of a volume.
-func (w *env) checkKeepsTakeover(v *logv1.ClusterVolume, retired uint64) {
-	n := &w.Newest
-	for _, vm := range world.SortedValues(n.VMs) {
-		wantsOne := func(h *logv1.VolumeHold) bool { return n.Volumes[h.Volume].GetSpec().GetCopies() < 2 }
-		if newest.Holds(vm, v) && vm.Placement.GetNodeId() == v.NodeId && !vm.Deallocated && !vm.Deleting &&
-			slices.Equal(vm.CopyNodes, []uint64{retired}) && !slices.ContainsFunc(vm.Volumes, wantsOne) {
-			w.FailRun(keepsCopies, "index %d: volume %s gives up its copy on node %d, and no other host has all disks of %s", n.Index, v.Name, retired, vm.Name)
+func (w *env) checkKeepsTakeover(volume *logv1.ClusterVolume, retired uint64) {
+	latest := &w.Newest
+	wantsOneCopy := func(hold *logv1.VolumeHold) bool { return latest.Volumes[hold.Volume].GetSpec().GetCopies() < 2 }
+
+	for _, vm := range world.SortedValues(latest.VMs) {
+		usesWriter := newest.Holds(vm, volume) && vm.Placement.GetNodeId() == volume.NodeId
+		if !usesWriter || vm.Deallocated || vm.Deleting {
+			continue
+		}
+
+		isOnlyStandby := slices.Equal(vm.CopyNodes, []uint64{retired})
+		if isOnlyStandby && !slices.ContainsFunc(vm.Volumes, wantsOneCopy) {
+			w.FailRun(keepsCopies, "index %d: volume %s gives up its copy on node %d, and no other host has all disks of %s",
+				latest.Index, volume.Name, retired, vm.Name)
 		}
 	}
 }
 
 // onRecovery accepts the loss of all writes so far.
-func (ck *replicasChecker) onRecovery(w *env, was, is *logv1.ClusterVolume) {
+func (ck *replicasChecker) onRecovery(w *env, old, volume *logv1.ClusterVolume) {
 	w.CountEvent("VolumeRecovered")
-	w.damage.forgetHistory(w, is.Uid)
-	ck.recovered[is.Uid] = &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
-	for _, m := range w.holders(is) {
-		c := m.Volumes[is.Uid].Blocks
-		c.Ledger.Reset(ck.recovered[is.Uid])
-		if m.ID == was.NodeId && m.ID != is.NodeId {
-			ck.abandoned[c] = true
+	w.damage.forgetHistory(w, volume.Uid)
+	ck.recovered[volume.Uid] = &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
+
+	for _, machine := range w.holders(volume) {
+		file := machine.Volumes[volume.Uid].Blocks
+		file.Ledger.Reset(ck.recovered[volume.Uid])
+		if machine.ID == old.NodeId && machine.ID != volume.NodeId {
+			ck.abandoned[file] = true
 		}
 	}
 }
 
 // onRenewal checks that a VM's own volume is replaced by an empty one only on request, and without an in-sync copy.
-func (ck *replicasChecker) onRenewal(w *env, was *logv1.ClusterVolume, accepted *logv1.Command) {
+func (ck *replicasChecker) onRenewal(w *env, old *logv1.ClusterVolume, accepted *logv1.Command) {
 	w.CountEvent("VolumeGivenUp")
-	ck.recovered[was.Uid] = &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
-	if len(accepted.GetPower().GetNewDisks()) == 0 || len(inSyncCopies(was)) > 0 {
-		w.FailRun(startsInSync, "index %d: volume %s, whose in-sync copies are %v, is replaced by an empty one", w.Newest.Index, was.Name, inSyncCopies(was))
+	ck.recovered[old.Uid] = &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
+	if len(accepted.GetPower().GetNewDisks()) == 0 || len(inSyncCopies(old)) > 0 {
+		w.FailRun(startsInSync, "index %d: volume %s, whose in-sync copies are %v, is replaced by an empty one",
+			w.Newest.Index, old.Name, inSyncCopies(old))
 	}
 }
 
 // onRemoval checks the deletion of a labelled file whose volume no user has deleted.
-func (ck *replicasChecker) onRemoval(w *env, m *world.Machine, file *world.Volume) {
-	v := w.Newest.Volumes[file.Name]
+func (ck *replicasChecker) onRemoval(w *env, machine *world.Machine, file *world.Volume) {
+	if file.Blocks == nil || w.volumes.deleted[file.UID] {
+		return
+	}
+
+	isThisFile := func(id *logv1.CopyID) bool { return id.NodeId == machine.ID && id.Copy == file.Copy }
 	switch {
-	case file.Blocks == nil || w.volumes.deleted[file.UID]:
 	case ck.abandoned[file.Blocks]:
-		w.FailRun(keepsWriter, "%s deletes its file of volume %s", m.Name, file.Name)
-	case slices.ContainsFunc(inSyncCopies(v), func(id *logv1.CopyID) bool { return id.NodeId == m.ID && id.Copy == file.Copy }):
-		w.FailRun(keepsCopies, "%s deletes its copy of volume %s, which is in sync", m.Name, file.Name)
+		w.FailRun(keepsWriter, "%s deletes its file of volume %s", machine.Name, file.Name)
+	case slices.ContainsFunc(inSyncCopies(w.Newest.Volumes[file.Name]), isThisFile):
+		w.FailRun(keepsCopies, "%s deletes its copy of volume %s, which is in sync", machine.Name, file.Name)
 	}
 }
 
 // checkCopyNodes compares VM.copy_nodes with the in-sync copies. The VM may be nil.
-func (w *env) checkCopyNodes(n *newest.State, vm *logv1.VM) {
-	if len(vm.GetVolumes())+len(vm.GetCopyNodes()) == 0 {
+func (w *env) checkCopyNodes(latest *newest.State, vm *logv1.VM) {
+	if vm == nil {
 		return
 	}
-	hasMirrors := len(vm.Volumes) > 0 && len(n.Volumes[vm.Volumes[0].Volume].GetCopies()) > 0
+	hasMirrors := len(vm.Volumes) > 0 && len(latest.Volumes[vm.Volumes[0].Volume].GetCopies()) > 0
 	if !hasMirrors && len(vm.CopyNodes) == 0 {
 		return
 	}
 
-	var want []uint64
-	for _, node := range world.SortedValues(n.Nodes) {
-		lacks := func(h *logv1.VolumeHold) bool { return h.ReadOnly || !isInSyncOn(n.Volumes[h.Volume], node.Id) }
-		if len(vm.Volumes) > 0 && !record.IsTiedByShare(vm) && node.Id != vm.Placement.GetNodeId() && !slices.ContainsFunc(vm.Volumes, lacks) {
-			want = append(want, node.Id)
-		}
-	}
-	if has := slices.DeleteFunc(slices.Clone(vm.CopyNodes), func(id uint64) bool { return n.Nodes[id] == nil }); !slices.Equal(has, want) {
-		w.FailRun(knowsCopies, "index %d: %s has %v, want %v", n.Index, vm.Name, vm.CopyNodes, want)
+	isRemoved := func(id uint64) bool { return latest.Nodes[id] == nil }
+	got := slices.DeleteFunc(slices.Clone(vm.CopyNodes), isRemoved)
+	if want := expectedCopyNodes(latest, vm); !slices.Equal(got, want) {
+		w.FailRun(knowsCopies, "index %d: %s has %v, want %v", latest.Index, vm.Name, vm.CopyNodes, want)
 	}
 }
 
+// expectedCopyNodes returns the other hosts on which a VM could write an in-sync copy of each of its volumes.
+func expectedCopyNodes(latest *newest.State, vm *logv1.VM) (ids []uint64) {
+	if len(vm.Volumes) == 0 || record.IsTiedByShare(vm) {
+		return nil
+	}
+
+	for _, node := range world.SortedValues(latest.Nodes) {
+		isLacking := func(hold *logv1.VolumeHold) bool {
+			return hold.ReadOnly || !isInSyncOn(latest.Volumes[hold.Volume], node.Id)
+		}
+		if node.Id != vm.Placement.GetNodeId() && !slices.ContainsFunc(vm.Volumes, isLacking) {
+			ids = append(ids, node.Id)
+		}
+	}
+	return ids
+}
+
 // checkUsesWriters checks that a guest starts with the writer's copy of each replicated volume.
-func (w *env) checkUsesWriters(g *world.Guest) {
-	for _, c := range g.Mounts {
-		v := w.Newest.Volumes[c.Volume.Name]
-		file := g.Machine.Volumes[c.Volume.Uid]
-		if file == nil || v.GetUid() != file.UID || v.Replication == nil || w.isOutsideCluster(g) {
+func (w *env) checkUsesWriters(guest *world.Guest) {
+	for _, mount := range guest.Mounts {
+		volume := w.Newest.Volumes[mount.Volume.Name]
+		file := guest.Machine.Volumes[mount.Volume.Uid]
+		isReplicated := file != nil && volume.GetUid() == file.UID && volume.Replication != nil
+		if !isReplicated || w.isOutsideCluster(guest) {
 			continue
 		}
-		if v.NodeId != g.Machine.ID || v.Copy != file.Copy {
-			w.FailRun(startsInSync, "%s runs on %s with copy %d of volume %s, whose in-sync copies are %v", g.Instance, g.Machine.Name, file.Copy, v.Name, inSyncCopies(v))
+
+		if volume.NodeId != guest.Machine.ID || volume.Copy != file.Copy {
+			w.FailRun(startsInSync, "%s runs on %s with copy %d of volume %s, whose in-sync copies are %v",
+				guest.Instance, guest.Machine.Name, file.Copy, volume.Name, inSyncCopies(volume))
 		}
 	}
 }
 
 // checkSingleWriter checks that no other guest may write the volume of a new session.
 func (w *env) checkSingleWriter(e mirrors.SessionStarting) {
-	for _, m := range w.Machines {
-		if v := m.Volumes[e.Volume.UID]; e.Guest != nil && v != nil && v.Blocks != nil && v.Blocks.Session != nil {
-			if s := v.Blocks.Session; s.Guest != nil && s.Guest.MayWrite() {
-				w.FailRun(oneSession, "%s begins a session of volume %s for %s, while a guest writes on %s", e.Machine.Name, v.Name, e.Guest.Instance, m.Name)
-			}
+	if e.Guest == nil {
+		return
+	}
+	for _, machine := range w.Machines {
+		if file := machine.Volumes[e.Volume.UID]; file != nil && hasWritingGuest(file) {
+			w.FailRun(oneSession, "%s begins a session of volume %s for %s, while a guest writes on %s",
+				e.Machine.Name, file.Name, e.Guest.Instance, machine.Name)
 		}
 	}
+}
+
+// hasWritingGuest reports whether a file has a session whose guest may write.
+func hasWritingGuest(file *world.Volume) bool {
+	if file.Blocks == nil || file.Blocks.Session == nil {
+		return false
+	}
+	guest := file.Blocks.Session.Guest
+	return guest != nil && guest.MayWrite()
 }

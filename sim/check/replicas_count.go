@@ -29,41 +29,47 @@ func (w *env) checkSameCopies(vm *logv1.VM) {
 			counts = append(counts, copies.Wanted(w.Newest.Volumes[hold.Volume]))
 		}
 	}
-	if slices.ContainsFunc(counts, func(count int) bool { return count != counts[0] || count < int(vm.Spec.Copies) }) {
+
+	isWrong := func(count int) bool { return count != counts[0] || count < int(vm.Spec.Copies) }
+	if slices.ContainsFunc(counts, isWrong) {
 		w.FailRun(SameCopies, "index %d: %s asks for %d copies, and its volumes have %v", w.Newest.Index, vm.Name, vm.Spec.Copies, counts)
 	}
 }
 
 // checkFewerCopies checks a change that lowers the number of copies of a volume, or ends its replication.
-func (w *env) checkFewerCopies(was, is *logv1.ClusterVolume, accepted *logv1.Command) {
-	n := &w.Newest
-	if copies.Wanted(is) < copies.Wanted(was) && !w.asksForCopies(is, accepted) {
-		w.FailRun(FewerIfAsked, "index %d: volume %s had %d copies, and has %d", n.Index, is.Name, copies.Wanted(was), copies.Wanted(is))
+func (w *env) checkFewerCopies(old, volume *logv1.ClusterVolume, accepted *logv1.Command) {
+	latest := &w.Newest
+	if copies.Wanted(volume) < copies.Wanted(old) && !w.asksForCopies(volume, accepted) {
+		w.FailRun(FewerIfAsked, "index %d: volume %s had %d copies, and has %d",
+			latest.Index, volume.Name, copies.Wanted(old), copies.Wanted(volume))
 	}
 
-	if was.Replication == nil || is.Replication != nil {
+	endsReplication := old.Replication != nil && volume.Replication == nil
+	if !endsReplication {
 		return
 	}
-	for _, m := range w.holders(is) {
-		if session := m.Volumes[is.Uid].Blocks.Session; session != nil && session.Guest != nil && session.Guest.MayWrite() {
-			w.FailRun(endsUnused, "index %d: a guest writes volume %s on %s", n.Index, is.Name, m.Name)
+	for _, machine := range w.holders(volume) {
+		if hasWritingGuest(machine.Volumes[volume.Uid]) {
+			w.FailRun(endsUnused, "index %d: a guest writes volume %s on %s", latest.Index, volume.Name, machine.Name)
 		}
 	}
 }
 
 // asksForCopies reports whether the newest entry, or the spec of its owner, has a number of copies that a volume satisfies.
-func (w *env) asksForCopies(v *logv1.ClusterVolume, accepted *logv1.Command) bool {
+func (w *env) asksForCopies(volume *logv1.ClusterVolume, accepted *logv1.Command) bool {
 	if op := accepted.GetSetCopies(); op != nil {
-		return v.Spec.Copies >= op.Copies
+		return volume.Spec.Copies >= op.Copies
 	}
 	for _, vm := range world.SortedValues(w.Newest.VMs) {
-		if vm.Uid == v.Owner && vm.Spec.Copies != 0 {
-			return v.Spec.Copies >= vm.Spec.Copies
+		if vm.Uid == volume.Owner && vm.Spec.Copies != 0 {
+			return volume.Spec.Copies >= vm.Spec.Copies
 		}
 	}
-	return slices.ContainsFunc(w.Newest.ChangedVMs, func(c newest.VMChange) bool {
-		hadVolume := c.Old != nil && c.New != nil && newest.Holds(c.Old, v)
-		return hadVolume && c.New.Spec.Copies != c.Old.Spec.Copies && v.Spec.Copies >= c.New.Spec.Copies
+
+	// A named volume follows a change in the spec of a VM that has held it.
+	return slices.ContainsFunc(w.Newest.ChangedVMs, func(change newest.VMChange) bool {
+		hadVolume := change.Old != nil && change.New != nil && newest.Holds(change.Old, volume)
+		return hadVolume && change.New.Spec.Copies != change.Old.Spec.Copies && volume.Spec.Copies >= change.New.Spec.Copies
 	})
 }
 

@@ -16,51 +16,73 @@ import (
 // isUsable reports whether a host is a member that does not stay broken.
 func (w *env) isUsable(id uint64) bool {
 	m := w.LiveHost(id)
-	return m != nil && !slices.Contains(w.StillBroken, m) && !(m.Busy && len(w.StillBroken) > 0)
+	return m != nil && w.mustConverge(m)
 }
 
 // awaitsRecovery reports whether a replicated volume rightly has no writer: faults have taken each in-sync copy.
-func (w *env) awaitsRecovery(v *logv1.ClusterVolume) bool {
-	exists := func(id *logv1.CopyID) bool {
-		file := w.fileOf(v, id)
+func (w *env) awaitsRecovery(volume *logv1.ClusterVolume) bool {
+	if volume.GetReplication() == nil || !isLostVolume(volume) {
+		return false
+	}
+
+	isIntact := func(id *logv1.CopyID) bool {
+		file := w.fileOf(volume, id)
 		return w.isUsable(id.NodeId) && file != nil && !w.damage.isDamaged(file)
 	}
-	return v.GetReplication() != nil && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST &&
-		!exists(&logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}) && !slices.ContainsFunc(inSyncCopies(v), exists)
+	return !isIntact(writerID(volume)) && !slices.ContainsFunc(inSyncCopies(volume), isIntact)
 }
 
 // copyMismatch describes what keeps a replicated volume with a usable writer from rest, or returns "".
-// The copies on usable hosts must be in sync, and as many as the spec has, if hosts for them exist.
-func (w *env) copyMismatch(state *cluster.State, v *logv1.ClusterVolume) string {
-	m := w.ByID(v.NodeId)
-	file := m.Volumes[v.Uid].Blocks
-	switch {
-	case v.Replication.RecoverFrom != 0 || file == nil:
-		return fmt.Sprint("has no writer: ", v.Replication)
-	case file.Session != nil && file.Session.Guest == nil && len(w.StillBroken) == 0:
-		return "has a session without a guest"
-	case file.Session != nil && file.Session.Guest != nil && file.Session.WaitingSince != 0 && w.Now-file.Session.WaitingSince > int64(time.Second):
-		return "does not answer a flush"
-	case outlastsCopies(state, v):
+func (w *env) copyMismatch(state *cluster.State, volume *logv1.ClusterVolume) string {
+	machine := w.ByID(volume.NodeId)
+	file := machine.Volumes[volume.Uid].Blocks
+	if volume.Replication.RecoverFrom != 0 || file == nil {
+		return fmt.Sprint("has no writer: ", volume.Replication)
+	}
+
+	if session := file.Session; session != nil {
+		hasLateFlush := session.WaitingSince != 0 && w.Now-session.WaitingSince > int64(time.Second)
+		switch {
+		case session.Guest == nil && w.isFullyHealed():
+			return "has a session without a guest"
+		case session.Guest != nil && hasLateFlush:
+			return "does not answer a flush"
+		}
+	}
+
+	if outlastsCopies(state, volume) {
 		return "is still replicated"
-	case file.Session == nil && m.OpenedBy(v.Uid, "", false) != "":
+	}
+	if file.Session == nil && isOpenOn(machine, volume) {
 		return "" // a reader has it open, or a guest that has started before it had copies
 	}
-	count := 1
+	return w.mirrorsMismatch(state, volume)
+}
+
+// mirrorsMismatch describes a wrong mirror or a wrong number of them, or returns "".
+// The copies on usable hosts must be in sync, and as many as the spec has, if hosts for them exist.
+func (w *env) mirrorsMismatch(state *cluster.State, volume *logv1.ClusterVolume) string {
+	count := 1 // the writer's
 	absent := 0
-	for _, c := range v.Copies {
-		switch mirror := c.Mirror; {
-		case !w.isUsable(c.NodeId):
+	for _, record := range volume.Copies {
+		mirror := record.Mirror
+		isSettled := mirror.GetInSync() && !mirror.Retiring && mirror.Error == ""
+		switch {
+		case !w.isUsable(record.NodeId):
 			absent++
-		case !mirror.GetInSync() || mirror.Retiring || mirror.Error != "" || w.fileOf(v, &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy}) == nil:
-			return fmt.Sprintf("has the copy %v", c)
+		case !isSettled || w.fileOf(volume, copyID(record)) == nil:
+			return fmt.Sprintf("has the copy %v", record)
 		default:
 			count++
 		}
 	}
-	if want := int(max(v.Spec.Copies, 1)); count > want && absent == 0 && len(w.StillBroken) == 0 && !w.hasDrainedCopy(v) ||
-		count+absent < want && w.hasHostForCopy(state, v) {
-		return fmt.Sprintf("has %d copies, and needs %d: %v", count, want, v.Copies)
+
+	want := int(max(volume.Spec.Copies, 1))
+	mayKeepSpare := absent > 0 || !w.isFullyHealed() || w.hasDrainedCopy(volume)
+	hasTooMany := count > want && !mayKeepSpare
+	hasTooFew := count+absent < want && w.hasHostForCopy(state, volume)
+	if hasTooMany || hasTooFew {
+		return fmt.Sprintf("has %d copies, and needs %d: %v", count, want, volume.Copies)
 	}
 	return ""
 }
@@ -70,41 +92,79 @@ func (w *env) hasDrainedCopy(v *logv1.ClusterVolume) bool {
 }
 
 // hasHostForCopy reports whether a host without a file of a volume could keep all data of its VM, and run that.
-func (w *env) hasHostForCopy(state *cluster.State, v *logv1.ClusterVolume) bool {
-	writer := copies.Writer(v, state.VolumeUses(v.Uid))
-	group := []*logv1.ClusterVolume{v}
-	mib := fit.ReservedMiB(v, v.Spec.SizeMib)
-	for _, h := range writer.GetVolumes() {
-		if o := state.Volume(h.Volume); o.Uid != v.Uid {
-			group = append(group, o)
-			mib = mib + fit.ReservedMiB(o, o.Spec.SizeMib)
+func (w *env) hasHostForCopy(state *cluster.State, volume *logv1.ClusterVolume) bool {
+	writer := copies.Writer(volume, state.VolumeUses(volume.Uid))
+	group := []*logv1.ClusterVolume{volume}
+	for _, hold := range writer.GetVolumes() {
+		if other := state.Volume(hold.Volume); other.Uid != volume.Uid {
+			group = append(group, other)
 		}
 	}
-	return slices.ContainsFunc(w.Machines, func(m *world.Machine) bool {
-		n := state.Node(m.ID)
-		if w.LiveHost(m.ID) != m || !w.isUsable(m.ID) || !takesVMs(n) || n.Host.Allocated.GetDiskMib()+mib > m.Capacity.DiskMib {
+
+	for _, machine := range w.Machines {
+		node := state.Node(machine.ID)
+		if w.LiveHost(machine.ID) != machine || !w.isUsable(machine.ID) || !takesVMs(node) {
+			continue
+		}
+		if !canAddCopies(machine, node, group) {
+			continue
+		}
+		if writer == nil || couldTakeOver(state, machine, writer) {
+			return true
+		}
+	}
+	return false
+}
+
+// canAddCopies reports whether a host has the space for some volumes, and no file or record of any of them.
+func canAddCopies(machine *world.Machine, node *logv1.Node, volumes []*logv1.ClusterVolume) bool {
+	mib := node.Host.Allocated.GetDiskMib()
+	for _, volume := range volumes {
+		if machine.Volumes[volume.Uid] != nil || copies.On(volume, machine.ID) != nil {
 			return false
 		}
-		hasFile := func(o *logv1.ClusterVolume) bool { return m.Volumes[o.Uid] != nil || copies.On(o, m.ID) != nil }
-		return !slices.ContainsFunc(group, hasFile) && (writer == nil || (record.IsTiedByShare(writer) || hasSharesOn(n, writer)) &&
-			fit.HasLabels(n, writer) && fit.HasFeatures(n, writer) &&
-			!fit.MayBeCutOff(n, writer, state.Node) && fit.HasFreePortsAndDevices(state, n, writer) && writer.Spec.MemoryMiB() <= m.Capacity.MemoryMib)
-	})
+		mib += fit.ReservedMiB(volume, volume.Spec.SizeMib)
+	}
+	return mib <= machine.Capacity.DiskMib
+}
+
+// couldTakeOver reports whether a host could run a VM, if it had its volumes and its memory were free.
+func couldTakeOver(state *cluster.State, machine *world.Machine, vm *logv1.VM) bool {
+	// A VM that a share ties to its host never moves, so its copies need no host with that share.
+	node := state.Node(machine.ID)
+	if !record.IsTiedByShare(vm) && !hasSharesOn(node, vm) {
+		return false
+	}
+
+	return fit.HasLabels(node, vm) &&
+		fit.HasFeatures(node, vm) &&
+		!fit.MayBeCutOff(node, vm, state.Node) &&
+		fit.HasFreePortsAndDevices(state, node, vm) &&
+		vm.Spec.MemoryMiB() <= machine.Capacity.MemoryMib
 }
 
 // hostsOf returns the hosts on which a VM can start with a volume that has a host.
-func hostsOf(state *cluster.State, vm *logv1.VM, v *logv1.ClusterVolume) (hosts []uint64) {
-	isOpen := false
-	for o := range state.VolumeUses(v.Uid) {
-		isOpen = isOpen || o.Uid != vm.Uid && o.Placement != nil && (!o.Deallocated || vm.Placement != nil || vm.HostLoss == nil)
+func hostsOf(state *cluster.State, vm *logv1.VM, volume *logv1.ClusterVolume) (hosts []uint64) {
+	if volume.Replication == nil || isTiedByOtherVM(state, vm, volume) {
+		return []uint64{volume.NodeId}
 	}
-	if v.Replication == nil || isOpen {
-		return []uint64{v.NodeId}
-	}
-	for _, id := range inSyncCopies(v) {
+	for _, id := range inSyncCopies(volume) {
 		hosts = append(hosts, id.NodeId)
 	}
 	return hosts
+}
+
+// isTiedByOtherVM reports whether another placed VM keeps the writer of a volume on its host.
+// A stopped one does not, if vm needs a new host because it has lost its own.
+func isTiedByOtherVM(state *cluster.State, vm *logv1.VM, volume *logv1.ClusterVolume) bool {
+	hasLostHost := vm.Placement == nil && vm.HostLoss != nil
+	for other := range state.VolumeUses(volume.Uid) {
+		givesWay := other.Deallocated && hasLostHost
+		if other.Uid != vm.Uid && other.Placement != nil && !givesWay {
+			return true
+		}
+	}
+	return false
 }
 
 // mayLeaveWithCopies reports whether a VM that waits for its host may lose its placement there, because of copies:
@@ -112,28 +172,49 @@ func hostsOf(state *cluster.State, vm *logv1.VM, v *logv1.ClusterVolume) (hosts 
 //   - The writer's file of a volume is lost, has failed or is on another host, or a user has ordered a recovery.
 //   - The VM has begun to leave while another host had all its data.
 func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
-	n := &w.Newest
-	p := vm.Placement
-	h := n.Nodes[p.NodeId].GetHost()
-	return len(vm.CopyNodes) > 0 && (h == nil || h.EpochState == logv1.EpochState_EPOCH_STATE_OFF || w.clients.RemovedAsLost[p.NodeId]) ||
-		slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
-			return n.Volumes[h.Volume].GetReplication() != nil && p.Leaving || w.mustLeaveVolume(h, p.NodeId)
-		})
+	placement := vm.Placement
+	host := w.Newest.Nodes[placement.NodeId].GetHost()
+	isHostGone := host == nil || host.EpochState == logv1.EpochState_EPOCH_STATE_OFF || w.clients.RemovedAsLost[placement.NodeId]
+	if isHostGone && len(vm.CopyNodes) > 0 {
+		return true
+	}
+
+	for _, hold := range vm.Volumes {
+		if w.mustLeaveVolume(hold, placement.NodeId) {
+			return true
+		}
+		if placement.Leaving && w.Newest.Volumes[hold.Volume].GetReplication() != nil {
+			return true
+		}
+	}
+	return false
 }
 
 // mustLeaveVolume reports whether a held volume could not be used on a host, at some time of the last entry.
-func (w *env) mustLeaveVolume(h *logv1.VolumeHold, node uint64) bool {
-	return slices.ContainsFunc(append(w.replicas.versions, w.before.Volume(h.Volume), w.Newest.Volumes[h.Volume]), func(v *logv1.ClusterVolume) bool {
-		phase := v.GetStatus().GetPhase()
-		return v.GetUid() == h.Uid && v.Replication != nil && (v.NodeId != node && w.replicas.writerBefore(v) != node || v.Replication.RecoverFrom != 0 ||
-			phase == logv1.VolumePhase_VOLUME_PHASE_LOST || phase == logv1.VolumePhase_VOLUME_PHASE_FAILED)
-	})
+func (w *env) mustLeaveVolume(hold *logv1.VolumeHold, node uint64) bool {
+	versions := append(slices.Clone(w.replicas.versions), w.before.Volume(hold.Volume), w.Newest.Volumes[hold.Volume])
+	for _, volume := range versions {
+		if volume.GetUid() != hold.Uid || volume.Replication == nil {
+			continue
+		}
+
+		// A writer that this very entry has moved away from the host is no cause.
+		isElsewhere := volume.NodeId != node && w.replicas.writerBefore(volume) != node
+		isBeingRecovered := volume.Replication.RecoverFrom != 0
+		isBroken := isOneOf(volume.Status.GetPhase(), logv1.VolumePhase_VOLUME_PHASE_LOST, logv1.VolumePhase_VOLUME_PHASE_FAILED)
+		if isElsewhere || isBeingRecovered || isBroken {
+			return true
+		}
+	}
+	return false
 }
 
 // writerBefore returns the host of a volume's writer before the last entry.
 func (ck *replicasChecker) writerBefore(v *logv1.ClusterVolume) uint64 {
-	if i := slices.IndexFunc(ck.versions, func(o *logv1.ClusterVolume) bool { return o.Uid == v.Uid }); i >= 0 {
-		return ck.versions[i].NodeId
+	for _, old := range ck.versions {
+		if old.Uid == v.Uid {
+			return old.NodeId
+		}
 	}
 	return v.NodeId
 }

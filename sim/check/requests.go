@@ -1,7 +1,6 @@
 package check
 
 import (
-	"cmp"
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -20,7 +19,7 @@ type requestsChecker struct {
 }
 
 func (ck *requestsChecker) subscribe(w *env) {
-	w.eachGeneration(func() { *ck = requestsChecker{map[string]uint64{}, map[string]uint64{}} })
+	w.eachGeneration(func() { *ck = requestsChecker{executed: map[string]uint64{}, expired: map[string]uint64{}} })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
 	on(w, func(e client.RequestExpired) { ck.recordExpired(e.Key, e.Revision) })
 }
@@ -33,31 +32,41 @@ func (ck *requestsChecker) recordExpired(key string, at uint64) {
 }
 
 // onEntry checks the requests of an entry, and records their index.
-func (ck *requestsChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
+func (ck *requestsChecker) onEntry(w *env, latest *newest.State, entry []cluster.Change) {
 	answered := ""
 	for i := range entry {
-		d, _ := entry[i].Record.(*logv1.DedupeRecord)
-		if d == nil || d.Index != entry[i].Index {
+		answer := newAnswerIn(&entry[i])
+		if answer == nil {
 			continue
 		}
+
 		w.checks["requests"]++
-		if cmp.Or(answered, d.Key) != d.Key {
-			w.FailRun("a request has a revision of its own", "%q and %q have the revision %d", answered, d.Key, d.Index)
+		if answered != "" && answered != answer.Key {
+			w.FailRun("a request has a revision of its own", "%q and %q have the revision %d", answered, answer.Key, answer.Index)
 		}
-		answered = d.Key
-		if d.Response.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
-			ck.recordExpired(d.Key, d.Index)
-			continue
+		answered = answer.Key
+
+		if answer.Response.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED {
+			ck.recordExpired(answer.Key, answer.Index)
+		} else {
+			ck.checkExecution(w, latest, answer.Key, answer.Index)
 		}
-		if at := ck.executed[d.Key]; at != 0 {
-			w.FailRun("a request is executed once", "%q, which was executed at index %d, is executed at %d", d.Key, at, d.Index)
-		}
-		if at := ck.expired[d.Key]; at != 0 {
-			w.FailRun("a request is executed once", "%q, which was refused at index %d, is executed at %d", d.Key, at, d.Index)
-		}
-		if revision, _ := record.RequestRevision(d.Key[strings.LastIndexByte(d.Key, 0)+1:]); revision < n.Meta.GetRestored() {
-			w.FailRun("a request is executed once", "%q, which is from before the restore at index %d, is executed at %d", d.Key, n.Meta.Restored, d.Index)
-		}
-		ck.executed[d.Key] = d.Index
 	}
+}
+
+// checkExecution checks and records that the request with a key is executed at an index.
+func (ck *requestsChecker) checkExecution(w *env, latest *newest.State, key string, index uint64) {
+	if at := ck.executed[key]; at != 0 {
+		w.FailRun("a request is executed once", "%q, which was executed at index %d, is executed at %d", key, at, index)
+	}
+	if at := ck.expired[key]; at != 0 {
+		w.FailRun("a request is executed once", "%q, which was refused at index %d, is executed at %d", key, at, index)
+	}
+
+	requestID := key[strings.LastIndexByte(key, 0)+1:] // see requestKey
+	if revision, _ := record.RequestRevision(requestID); revision < latest.Meta.GetRestored() {
+		w.FailRun("a request is executed once", "%q, which is from before the restore at index %d, is executed at %d",
+			key, latest.Meta.Restored, index)
+	}
+	ck.executed[key] = index
 }

@@ -43,14 +43,14 @@ func (ck *restoresChecker) subscribe(w *env) {
 }
 
 func checkRestoreIsCold(w *env, state *cluster.State) {
-	for v := range state.Volumes {
-		if v.Search == nil && !v.Deleting {
-			w.FailRun(NeverGuesses, "the restored cluster does not search the volume %s", v.Name)
+	for volume := range state.Volumes {
+		if volume.Search == nil && !volume.Deleting {
+			w.FailRun(NeverGuesses, "the restored cluster does not search the volume %s", volume.Name)
 		}
 	}
-	for n := range state.Nodes {
-		if n.Host.GetInstances() > 0 {
-			w.FailRun(NeverGuesses, "the restored cluster has VMs on %s", n.Name)
+	for node := range state.Nodes {
+		if node.Host.GetInstances() > 0 {
+			w.FailRun(NeverGuesses, "the restored cluster has VMs on %s", node.Name)
 		}
 	}
 }
@@ -61,11 +61,18 @@ func isUnconfirmed(meta *logv1.Meta) bool {
 
 // awaitsRestore reports whether a VM must not be placed before a step of the restore.
 func (w *env) awaitsRestore(vm *logv1.VM) bool {
-	n := &w.Newest
-	if slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return n.Volumes[h.Volume].GetSearch() != nil }) {
-		return true
+	latest := &w.Newest
+	for _, hold := range vm.Volumes {
+		if latest.Volumes[hold.Volume].GetSearch() != nil {
+			return true
+		}
 	}
-	return isUnconfirmed(n.Meta) && (w.Backup.VMByUID(vm.Uid) != nil || slices.ContainsFunc(vm.Attachments, fit.IsBridged))
+	if !isUnconfirmed(latest.Meta) {
+		return false
+	}
+
+	// An old machine may still run this VM, or use its address on a bridge.
+	return w.Backup.VMByUID(vm.Uid) != nil || slices.ContainsFunc(vm.Attachments, fit.IsBridged)
 }
 
 // awaitsFirstUse reports whether a VM has not been placed since the restore, and its chosen file is on a host that was not removed.
@@ -78,46 +85,42 @@ func awaitsFirstUse(meta *logv1.Meta, vm *logv1.VM, host *logv1.Node, v *logv1.C
 
 // checkKeepsChosenDisks checks a VM that the newest entry has placed.
 func checkKeepsChosenDisks(w *env, old, vm *logv1.VM) {
-	n := &w.Newest
+	latest := &w.Newest
 	for _, hold := range old.Volumes {
-		was := w.before.Volume(hold.Volume)
-		if was == nil || n.Volumes[hold.Volume].GetUid() == was.Uid {
+		chosen := w.before.Volume(hold.Volume)
+		if chosen == nil || latest.Volumes[hold.Volume].GetUid() == chosen.Uid {
 			continue
 		}
-		if awaitsFirstUse(n.Meta, old, n.Nodes[was.NodeId], was) && vm.Placement.NodeId != was.NodeId {
-			w.FailRun(NeverGuesses, "index %d: %s gets an empty disk in place of the chosen file of %s", n.Index, vm.Name, was.Name)
+		if awaitsFirstUse(latest.Meta, old, latest.Nodes[chosen.NodeId], chosen) && vm.Placement.NodeId != chosen.NodeId {
+			w.FailRun(NeverGuesses, "index %d: %s gets an empty disk in place of the chosen file of %s", latest.Index, vm.Name, chosen.Name)
 		}
 	}
 }
 
-func (ck *restoresChecker) onEntry(w *env, n *newest.State, accepted *logv1.Command) {
+func (ck *restoresChecker) onEntry(w *env, latest *newest.State, accepted *logv1.Command) {
 	w.checks["restores"]++
-	if isUnconfirmed(w.before.Meta()) && !isUnconfirmed(n.Meta) {
-		op := accepted.GetConfirmOldOff()
-		if op == nil {
-			w.FailRun(NeverGuesses, "index %d: the old machines are confirmed without a request", n.Index)
-		}
-		ck.lacksMachine = ck.lacksMachine || !op.GetNoOtherMachines()
-	}
-	if op := accepted.GetRemoveNode(); op != nil && w.before.NodeByName(op.Name).GetHost().GetUnsearched() {
-		ck.lacksMachine = true
-	}
+	ck.followMachines(w, accepted)
 
-	for _, change := range n.ChangedVMs {
-		vm := n.VMs[change.Name]
-		if vm.GetPlacement() != nil && w.awaitsRestore(vm) {
-			w.FailRun(NeverGuesses, "index %d: %s is placed on %s, and must wait for the restore", n.Index, vm.Name, vm.Placement.Node)
+	for _, change := range latest.ChangedVMs {
+		vm := latest.VMs[change.Name]
+		if vm.GetPlacement() == nil {
+			continue
 		}
-		if change.Old != nil && change.Old.Placement == nil && vm.GetPlacement() != nil {
+
+		if w.awaitsRestore(vm) {
+			w.FailRun(NeverGuesses, "index %d: %s is placed on %s, and must wait for the restore", latest.Index, vm.Name, vm.Placement.Node)
+		}
+		if change.Old != nil && change.Old.Placement == nil {
 			checkKeepsChosenDisks(w, change.Old, vm)
 		}
-		if change.Old == nil && vm.GetPlacement() != nil && isUnconfirmed(n.Meta) {
+		if change.Old == nil && isUnconfirmed(latest.Meta) {
 			w.CountEvent("PlacedBeforeConfirmation")
 		}
 	}
 
-	for _, change := range n.ChangedVolumes {
-		if change.Old.GetSearch() != nil && change.New != nil && change.New.Search == nil {
+	for _, change := range latest.ChangedVolumes {
+		endsSearch := change.Old.GetSearch() != nil && change.New != nil && change.New.Search == nil
+		if endsSearch {
 			ck.onSearchEnd(w, change.Old, change.New, accepted.GetAcceptVolumes().GetChoices())
 		}
 		if change.Old == nil && change.New.GetOwner() != "" {
@@ -126,101 +129,130 @@ func (ck *restoresChecker) onEntry(w *env, n *newest.State, accepted *logv1.Comm
 	}
 }
 
-func (ck *restoresChecker) onSearchEnd(w *env, was, is *logv1.ClusterVolume, choices []*logv1.VolumeChoice) {
-	n := &w.Newest
-	if isUnconfirmed(n.Meta) {
-		w.FailRun(NeverGuesses, "index %d: the search for %s ends before the confirmation", n.Index, is.Name)
+// followMachines checks the confirmation of the old machines, and records whether one of them will never report.
+func (ck *restoresChecker) followMachines(w *env, accepted *logv1.Command) {
+	isConfirmedNow := isUnconfirmed(w.before.Meta()) && !isUnconfirmed(w.Newest.Meta)
+	if isConfirmedNow {
+		confirmation := accepted.GetConfirmOldOff()
+		if confirmation == nil {
+			w.FailRun(NeverGuesses, "index %d: the old machines are confirmed without a request", w.Newest.Index)
+		}
+		if !confirmation.GetNoOtherMachines() {
+			ck.lacksMachine = true
+		}
 	}
-	checkOffersNewest(w, was)
+
+	removal := accepted.GetRemoveNode()
+	if removal != nil && w.before.NodeByName(removal.Name).GetHost().GetUnsearched() {
+		ck.lacksMachine = true
+	}
+}
+
+// onSearchEnd checks a volume whose search the newest entry has ended, by the operator's choices or by itself.
+func (ck *restoresChecker) onSearchEnd(w *env, old, volume *logv1.ClusterVolume, choices []*logv1.VolumeChoice) {
+	latest := &w.Newest
+	if isUnconfirmed(latest.Meta) {
+		w.FailRun(NeverGuesses, "index %d: the search for %s ends before the confirmation", latest.Index, volume.Name)
+	}
+	checkOffersNewest(w, old)
 
 	// The orders of the lost cluster permit no deletion any more.
-	delete(w.volumes.deleted, is.Uid)
-	delete(w.volumes.superseded, is.Uid)
-	delete(w.volumes.completeCopy, is.Uid)
-	delete(w.volumes.gaveUp, is.Uid)
+	delete(w.volumes.deleted, volume.Uid)
+	delete(w.volumes.superseded, volume.Uid)
+	delete(w.volumes.completeCopy, volume.Uid)
+	delete(w.volumes.gaveUp, volume.Uid)
 
-	i := slices.IndexFunc(choices, func(choice *logv1.VolumeChoice) bool { return choice.Name == is.Name })
+	i := slices.IndexFunc(choices, func(choice *logv1.VolumeChoice) bool { return choice.Name == volume.Name })
 	if i < 0 {
-		ck.onFound(w, is)
+		ck.onFound(w, volume)
 		return
 	}
 
-	got := &logv1.VolumeChoice{Name: is.Name, NodeId: is.NodeId, Uid: is.Uid, Copy: is.Copy}
-	if is.NodeId == 0 && is.Uid != was.Uid {
-		got = &logv1.VolumeChoice{Name: is.Name, Empty: true}
+	got := &logv1.VolumeChoice{Name: volume.Name, NodeId: volume.NodeId, Uid: volume.Uid, Copy: volume.Copy}
+	if volume.NodeId == 0 && volume.Uid != old.Uid {
+		got = &logv1.VolumeChoice{Name: volume.Name, Empty: true}
 	}
-	if !logv1.Equal(got, choices[i]) || len(is.Copies) > 0 {
-		w.FailRun(NeverGuesses, "index %d: the operator has chosen {%v}, and the volume is {%v}", n.Index, choices[i], is)
+	if !logv1.Equal(got, choices[i]) || len(volume.Copies) > 0 {
+		w.FailRun(NeverGuesses, "index %d: the operator has chosen {%v}, and the volume is {%v}", latest.Index, choices[i], volume)
 	}
-	w.volumes.firstUID[is.Uid] = cmp.Or(w.volumes.firstUID[was.Uid], was.Uid)
-	acceptChoice(w, is)
+
+	w.volumes.firstUID[volume.Uid] = cmp.Or(w.volumes.firstUID[old.Uid], old.Uid)
+	acceptChoice(w, volume)
 }
 
 // onNewDisk accepts that a disk is empty which a user adds to a VM of the backup. If the lost cluster has
 // added a disk of that name too, its file stays orphaned.
 func onNewDisk(w *env, v *logv1.ClusterVolume) {
 	key := diskKey(v.Uid, v.Owner, v.Disk)
-	if w.Backup.Volume(v.Name) == nil && !v.Replaced && w.volumes.newest[key].generation < w.Generation {
+	wasWrittenInLostCluster := w.volumes.newest[key].generation < w.Generation
+	isAdded := w.Backup.Volume(v.Name) == nil && !v.Replaced
+	if isAdded && wasWrittenInLostCluster {
 		delete(w.volumes.newest, key)
 	}
 }
 
 // onFound checks a volume that has become ready without an operator.
-func (ck *restoresChecker) onFound(w *env, v *logv1.ClusterVolume) {
+func (ck *restoresChecker) onFound(w *env, volume *logv1.ClusterVolume) {
 	w.CountEvent("VolumeFound")
-	n := &w.Newest
+	latest := &w.Newest
 
-	hasUnreported := slices.ContainsFunc(world.SortedValues(n.Nodes), func(node *logv1.Node) bool { return node.Host.GetUnsearched() })
-	if hasUnreported || ck.lacksMachine || v.NodeId == 0 {
-		w.FailRun(NeverGuesses, "index %d: the search for %s ends by itself, without a file or without all reports", n.Index, v.Name)
+	hasUnreported := anyNode(latest, func(node *logv1.Node) bool { return node.Host.GetUnsearched() })
+	if hasUnreported || ck.lacksMachine || volume.NodeId == 0 {
+		w.FailRun(NeverGuesses, "index %d: the search for %s ends by itself, without a file or without all reports",
+			latest.Index, volume.Name)
 	}
-	w.damage.onFound(w, v)
+	w.damage.onFound(w, volume)
 }
 
 // checkOffersNewest checks the file that 'cluster accept-disks' shows first. replicasChecker judges the copies of sessions.
-func checkOffersNewest(w *env, v *logv1.ClusterVolume) {
-	last := w.volumes.newest[diskKey(v.Uid, v.Owner, v.Disk)]
-	if last.uid != v.Uid || last.data == writtenInSession || w.volumes.destroyed[v.Uid] {
+func checkOffersNewest(w *env, volume *logv1.ClusterVolume) {
+	last := w.volumes.newest[diskKey(volume.Uid, volume.Owner, volume.Disk)]
+	if last.uid != volume.Uid || last.data == writtenInSession || w.volumes.destroyed[volume.Uid] {
 		return
 	}
 
-	m := last.machine
-	hasReported := w.LiveHost(last.node) == m && !w.Newest.Nodes[m.ID].Host.Unsearched
-	if file := m.Volumes[v.Uid]; !hasReported || file == nil || file.Arriving {
+	machine := last.machine
+	hasReported := w.LiveHost(last.node) == machine && !w.Newest.Nodes[machine.ID].Host.Unsearched
+	file := machine.Volumes[volume.Uid]
+	if !hasReported || file == nil || file.Arriving {
 		return
 	}
 
-	offered := copies.Newest(v)
+	offered := copies.Newest(volume)
 	if offered == nil {
-		w.FailRun(ListsNewest, "no file of the volume %s is offered, and %s has one", v.Name, m.Name)
+		w.FailRun(ListsNewest, "no file of the volume %s is offered, and %s has one", volume.Name, machine.Name)
 		return
 	}
-	if host := w.ByID(offered.NodeId); host != nil && offered.Report.Uid == v.Uid {
-		if file := host.Volumes[v.Uid]; file != nil && dataOf(file) != last.data {
-			w.FailRun(ListsNewest, "%s has the newest bytes of the volume %s, and {%v} is offered", m.Name, v.Name, offered)
-		}
+
+	host := w.ByID(offered.NodeId)
+	if host == nil || offered.Report.Uid != volume.Uid {
+		return
+	}
+	if offeredFile := host.Volumes[volume.Uid]; offeredFile != nil && dataOf(offeredFile) != last.data {
+		w.FailRun(ListsNewest, "%s has the newest bytes of the volume %s, and {%v} is offered", machine.Name, volume.Name, offered)
 	}
 }
 
 // acceptChoice makes the content that an operator has chosen the newest of a volume.
-func acceptChoice(w *env, v *logv1.ClusterVolume) {
-	key := diskKey(v.Uid, v.Owner, v.Disk)
+func acceptChoice(w *env, volume *logv1.ClusterVolume) {
+	key := diskKey(volume.Uid, volume.Owner, volume.Disk)
 	delete(w.volumes.newest, key)
 	delete(w.volumes.replaced, key)
-	if v.NodeId == 0 {
+	if volume.NodeId == 0 {
 		w.CountEvent("EmptyVolumeAccepted")
 		return
 	}
 
 	w.CountEvent("FileAccepted")
-	if m := w.ByID(v.NodeId); m != nil && m.Volumes[v.Uid] != nil {
-		w.volumes.recordWrite(m, m.Volumes[v.Uid], dataOf(m.Volumes[v.Uid]))
+	if machine := w.ByID(volume.NodeId); machine != nil && machine.Volumes[volume.Uid] != nil {
+		file := machine.Volumes[volume.Uid]
+		w.volumes.recordWrite(machine, file, dataOf(file))
 	}
 
 	now := &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
-	w.replicas.recovered[v.Uid] = now
-	for _, file := range w.filesOf(v.Uid) {
+	w.replicas.recovered[volume.Uid] = now
+	for _, file := range w.filesOf(volume.Uid) {
 		file.Ledger.Reset(now)
 	}
-	delete(w.replicas.abandoned, w.fileOf(v, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}))
+	delete(w.replicas.abandoned, w.writerFileOf(volume))
 }

@@ -50,9 +50,11 @@ func (ck *rolloutsChecker) onPlanned(e deployer.Planned) {
 // isSurplus reports whether the source of the newest deploy lacks a replica that an earlier one has restarted.
 // The deploy deletes that replica last, and can't wait for it.
 func (ck *rolloutsChecker) isSurplus(vm *logv1.VM) bool {
-	number, _ := strconv.Atoi(vm.Name[strings.LastIndexByte(vm.Name, '-')+1:])
-	wanted, known := ck.sources[ck.session]
-	return known && number > int(wanted.Replicas) && ck.restartedBy[vm.Uid] != ck.session
+	suffix := vm.Name[strings.LastIndexByte(vm.Name, '-')+1:]
+	number, _ := strconv.Atoi(suffix)
+	source, known := ck.sources[ck.session]
+	isLeftOut := known && number > int(source.Replicas)
+	return isLeftOut && ck.restartedBy[vm.Uid] != ck.session
 }
 
 // endedStart is the start that a deploy has ended.
@@ -62,7 +64,7 @@ type endedStart struct {
 }
 
 func startOf(vm *logv1.VM) endedStart {
-	return endedStart{vm.Status.GetAttempt(), vm.Placement.GetIncarnation().GetIndex()}
+	return endedStart{vm.Status.GetAttempt(), placedAt(vm)}
 }
 
 // loadState forgets the restarts, after entries that the checker has not seen.
@@ -70,38 +72,59 @@ func (ck *rolloutsChecker) loadState(*cluster.State) { ck.restarts = nil }
 
 // checkEntry checks the newest entry, and reports whether a deploy has sent it. cmd is its accepted command, or nil.
 func (ck *rolloutsChecker) checkEntry(w *world.World, cmd *logv1.Command) bool {
-	n := &w.Newest
-	session := cmd.GetIfSession()
 	if ck.restarts == nil {
 		ck.restarts = map[string]endedStart{}
 		ck.healthySince = map[string]uint64{}
 		ck.restartedBy = map[string]uint64{}
 	}
+
+	session := cmd.GetIfSession()
 	if session != 0 && session < ck.session {
-		w.FailRun(NoMix, "index %d: the deploy %d changes the project after the deploy %d has done so", n.Index, session, ck.session)
+		w.FailRun(NoMix, "index %d: the deploy %d changes the project after the deploy %d has done so", w.Newest.Index, session, ck.session)
 	}
 	ck.session = max(ck.session, session)
-	for _, c := range n.ChangedVMs {
-		vm := c.New
+
+	for _, change := range w.Newest.ChangedVMs {
+		vm := change.New
 		if deployer.ServiceOf(vm) != deployer.Web {
 			continue
 		}
-		if cmd.GetUpdateVm().GetRestart() && cmd.GetUpdateVm().Name == vm.Name ||
-			cmd.GetRollbackVm().GetName() == vm.Name || cmd.GetPower().GetName() == vm.Name {
-			if since := ck.healthySince[vm.Uid]; since != 0 && since < session { // a replica that was down at the plan comes first
+
+		if restartsVM(cmd, vm.Name) {
+			// A replica that was down at the plan comes first, whatever the others do.
+			if since := ck.healthySince[vm.Uid]; since != 0 && since < session {
 				ck.checkOthers(w, vm, cmd)
 			}
 			ck.restarts[vm.Uid] = startOf(vm)
 			ck.restartedBy[vm.Uid] = session
 		}
-		ended, isRestarted := ck.restarts[vm.Uid]
-		if !isReportedHealthy(vm) || isRestarted && ended == startOf(vm) {
-			delete(ck.healthySince, vm.Uid)
-		} else if delete(ck.restarts, vm.Uid); ck.healthySince[vm.Uid] == 0 {
-			ck.healthySince[vm.Uid] = n.Index
-		}
+		ck.followHealth(vm, w.Newest.Index)
 	}
 	return session != 0
+}
+
+// restartsVM reports whether a command, which may be nil, is one with which a deploy restarts a VM.
+func restartsVM(cmd *logv1.Command, name string) bool {
+	update := cmd.GetUpdateVm()
+	if update.GetRestart() && update.Name == name {
+		return true
+	}
+	return cmd.GetRollbackVm().GetName() == name || cmd.GetPower().GetName() == name
+}
+
+// followHealth records since when a replica is healthy. The health of the start that a restart ends does not count.
+func (ck *rolloutsChecker) followHealth(vm *logv1.VM, index uint64) {
+	ended, isRestarted := ck.restarts[vm.Uid]
+	showsEndedStart := isRestarted && ended == startOf(vm)
+	if !isReportedHealthy(vm) || showsEndedStart {
+		delete(ck.healthySince, vm.Uid)
+		return
+	}
+
+	delete(ck.restarts, vm.Uid)
+	if ck.healthySince[vm.Uid] == 0 {
+		ck.healthySince[vm.Uid] = index
+	}
 }
 
 func isReportedHealthy(vm *logv1.VM) bool {
@@ -114,11 +137,19 @@ func (ck *rolloutsChecker) checkOthers(w *world.World, vm *logv1.VM, cmd *logv1.
 	if cmd.GetRollbackVm() != nil {
 		allowed = 0
 	}
+
 	for _, other := range world.SortedValues(w.Newest.VMs) {
-		if _, waits := ck.restarts[other.Uid]; !waits || other.Uid == vm.Uid || other.Deleting || ck.isSurplus(other) {
+		_, isRestarting := ck.restarts[other.Uid]
+		if !isRestarting || other.Uid == vm.Uid {
 			continue
-		} else if allowed == 0 {
-			w.FailRun(OneAtATime, "index %d: %s is restarted, and %s has not been healthy since its restart", w.Newest.Index, vm.Name, other.Name)
+		}
+		if other.Deleting || ck.isSurplus(other) { // the deploy can't wait for such a replica
+			continue
+		}
+
+		if allowed == 0 {
+			w.FailRun(OneAtATime, "index %d: %s is restarted, and %s has not been healthy since its restart",
+				w.Newest.Index, vm.Name, other.Name)
 		}
 		allowed--
 	}

@@ -21,43 +21,50 @@ func (ck *rootsChecker) subscribe(w *env) {
 // SnapshotKeepsRunner is the rule that the runner of a snapshot is a GC root.
 const SnapshotKeepsRunner = "a snapshot keeps its runner"
 
-func (w *env) checkRoots(m *world.Machine) {
-	for _, s := range world.SortedValues(m.Snapshots) {
-		isRooted := m.Nix.Paths[s.Runner] && slices.Contains(m.Nix.Roots[world.SnapshotPrefix+s.UID], s.Runner)
-		if s.Complete && s.Runner != "" && !isRooted {
-			w.FailRun(SnapshotKeepsRunner, "%s: the snapshot %s has no root for %s", m.Name, s.UID, s.Runner)
+func (w *env) checkRoots(machine *world.Machine) {
+	for _, snapshot := range world.SortedValues(machine.Snapshots) {
+		isRooted := machine.Nix.Paths[snapshot.Runner] && slices.Contains(machine.Nix.Roots[world.SnapshotPrefix+snapshot.UID], snapshot.Runner)
+		if snapshot.Complete && snapshot.Runner != "" && !isRooted {
+			w.FailRun(SnapshotKeepsRunner, "%s: the snapshot %s has no root for %s", machine.Name, snapshot.UID, snapshot.Runner)
 		}
 	}
 
-	m.Dirs.Scan(func(uid string, d *world.Dir) bool {
-		if d.Guest == nil || d.Guest.Runner == "" {
+	machine.Dirs.Scan(func(uid string, dir *world.Dir) bool {
+		if dir.Guest == nil || dir.Guest.Runner == "" {
 			return true
 		}
 		w.checks["roots"]++
-		if !m.Nix.Paths[d.Guest.Runner] {
-			w.FailRun("what runs keeps its root", "%s: %s of %s was collected", m.Name, d.Guest.Runner, d.Guest.Instance)
+		if !machine.Nix.Paths[dir.Guest.Runner] {
+			w.FailRun("what runs keeps its root", "%s: %s of %s was collected", machine.Name, dir.Guest.Runner, dir.Guest.Instance)
 		}
-		if !slices.Contains(m.Nix.Roots[uid], d.Guest.Runner) {
-			w.FailRun("what runs keeps its root", "%s: no root holds %s of %s", m.Name, d.Guest.Runner, d.Guest.Instance)
+		if !slices.Contains(machine.Nix.Roots[uid], dir.Guest.Runner) {
+			w.FailRun("what runs keeps its root", "%s: no root holds %s of %s", machine.Name, dir.Guest.Runner, dir.Guest.Instance)
 		}
 		return true
 	})
 }
 
 // nixLeaks lists the GC roots of VMs that the machine neither has nor prebuilds.
-func (w *env) nixLeaks(v *cluster.State, m *world.Machine) (why []string) {
-	ready := map[string]bool{}
-	for _, p := range v.Preparations(m.ID) {
-		ready[p.Uid] = true
+func (w *env) nixLeaks(state *cluster.State, machine *world.Machine) (why []string) {
+	prebuilt := map[string]bool{}
+	for _, preparation := range state.Preparations(machine.ID) {
+		prebuilt[preparation.Uid] = true
 	}
-	for _, who := range slices.Sorted(maps.Keys(m.Nix.Roots)) {
-		if uid, isOfSnapshot := strings.CutPrefix(who, world.SnapshotPrefix); isOfSnapshot && m.Snapshots[uid] != nil {
-			continue
+
+	isNeeded := func(owner string) bool {
+		if uid, isOfSnapshot := strings.CutPrefix(owner, world.SnapshotPrefix); isOfSnapshot && machine.Snapshots[uid] != nil {
+			return true
 		}
-		uid, prepared := strings.CutPrefix(who, world.PrebuildPrefix)
-		_, here := m.Dirs.Get(uid)
-		if prepared && !ready[uid] || !prepared && !here {
-			why = append(why, fmt.Sprintf("%s holds runners for %s, which it does not have", m.Name, who))
+		if uid, isOfPrebuild := strings.CutPrefix(owner, world.PrebuildPrefix); isOfPrebuild {
+			return prebuilt[uid]
+		}
+		_, hasDir := machine.Dirs.Get(owner)
+		return hasDir
+	}
+
+	for _, owner := range slices.Sorted(maps.Keys(machine.Nix.Roots)) {
+		if !isNeeded(owner) {
+			why = append(why, fmt.Sprintf("%s holds runners for %s, which it does not have", machine.Name, owner))
 		}
 	}
 	return why

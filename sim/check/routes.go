@@ -38,7 +38,7 @@ const (
 )
 
 func (ck *routesChecker) subscribe(w *env) {
-	reset := func() { *ck = routesChecker{map[netplan.Route]uint64{}, map[uint64]uint64{}} }
+	reset := func() { *ck = routesChecker{ended: map[netplan.Route]uint64{}, lost: map[uint64]uint64{}} }
 	w.eachGeneration(reset)
 	w.onGap(func(*cluster.State) { reset() })
 	w.onEntry(ck.onEntry)
@@ -47,58 +47,76 @@ func (ck *routesChecker) subscribe(w *env) {
 
 // routesOf returns the addresses from which the host of a VM may send. The VM may be nil.
 func routesOf(vm *logv1.VM) (list []netplan.Route) {
-	for _, a := range vm.GetAttachments() {
-		if node := vm.Placement.GetNodeId(); node != 0 && fit.IsRouted(a) {
-			for _, address := range []string{a.Address, a.Address6} {
-				list = append(list, netplan.Route{Address: netip.MustParseAddr(address), Node: node})
-			}
+	node := vm.GetPlacement().GetNodeId()
+	for _, attachment := range vm.GetAttachments() {
+		if node == 0 || !fit.IsRouted(attachment) {
+			continue
+		}
+		for _, address := range []string{attachment.Address, attachment.Address6} {
+			list = append(list, netplan.Route{Address: netip.MustParseAddr(address), Node: node})
 		}
 	}
 	return list
 }
 
-func (ck *routesChecker) onEntry(w *env, n *newest.State) {
-	for _, c := range n.ChangedVMs {
-		for _, r := range routesOf(c.Old) {
-			ck.ended[r] = n.Index
+func (ck *routesChecker) onEntry(w *env, latest *newest.State) {
+	for _, change := range latest.ChangedVMs {
+		for _, r := range routesOf(change.Old) {
+			ck.ended[r] = latest.Index
 		}
-		for _, r := range routesOf(c.New) {
+		for _, r := range routesOf(change.New) {
 			delete(ck.ended, r)
 		}
-		if vm := n.VMs[c.Name]; vm == c.New && vm != nil {
-			w.checkPublished(n, vm)
-			w.checkNotSeparated(n, vm)
+
+		// Only the last change of each VM counts.
+		if vm := latest.VMs[change.Name]; vm == change.New && vm != nil {
+			w.checkPublished(latest, vm)
+			w.checkNotSeparated(latest, vm)
 		}
 	}
-	for _, id := range n.ChangedNodes {
-		if n.Nodes[id].GetLost() && ck.lost[id] == 0 {
-			ck.lost[id] = n.Index
+
+	for _, id := range latest.ChangedNodes {
+		if latest.Nodes[id].GetLost() && ck.lost[id] == 0 {
+			ck.lost[id] = latest.Index
 		}
 	}
 }
 
-func (ck *routesChecker) checkPlan(w *env, m *world.Machine) {
+func (ck *routesChecker) checkPlan(w *env, machine *world.Machine) {
 	w.checks["routes"]++
-	plan := &m.Table.Plan
-	revision := m.Table.Revision()
-	accepted := slices.Collect(plan.Routes.All())
-	for g := range plan.Guests.All() { // any order: sorted below
-		accepted = append(accepted, netplan.Route{Address: g.Address, Node: m.ID}, netplan.Route{Address: g.Address6, Node: m.ID})
-	}
-	slices.SortFunc(accepted, func(a, b netplan.Route) int { return cmp.Or(a.Address.Compare(b.Address), cmp.Compare(a.Node, b.Node)) })
-	for i, r := range accepted {
-		if at := ck.ended[r]; at != 0 && at <= revision && m.Generation == w.Generation {
-			w.FailRun(cutOff, "%s accepts %s from node %d at revision %d, and that placement has ended at %d", m.Name, r.Address, r.Node, revision, at)
+	plan := &machine.Table.Plan
+	revision := machine.Table.Revision()
+	tableIncludes := func(index uint64) bool { return index != 0 && index <= revision && machine.Generation == w.Generation }
+
+	accepted := acceptedRoutes(plan, machine.ID)
+	for i, route := range accepted {
+		if at := ck.ended[route]; tableIncludes(at) {
+			w.FailRun(cutOff, "%s accepts %s from node %d at revision %d, and that placement has ended at %d",
+				machine.Name, route.Address, route.Node, revision, at)
 		}
-		if i > 0 && accepted[i-1].Address == r.Address {
-			w.FailRun(oneAddress, "%s has %s on the nodes %d and %d at revision %d", m.Name, r.Address, accepted[i-1].Node, r.Node, revision)
+		if i > 0 && accepted[i-1].Address == route.Address {
+			w.FailRun(oneAddress, "%s has %s on the nodes %d and %d at revision %d",
+				machine.Name, route.Address, accepted[i-1].Node, route.Node, revision)
 		}
 	}
+
 	for _, id := range peersOf(plan) {
-		if at := ck.lost[id]; at != 0 && at <= revision && m.Generation == w.Generation {
-			w.FailRun(cutOff, "%s has a tunnel to node %d at revision %d, which was removed as lost at %d", m.Name, id, revision, at)
+		if at := ck.lost[id]; tableIncludes(at) {
+			w.FailRun(cutOff, "%s has a tunnel to node %d at revision %d, which was removed as lost at %d", machine.Name, id, revision, at)
 		}
 	}
+}
+
+// acceptedRoutes returns the routes of a plan, and those of its own guests, sorted by address and node.
+func acceptedRoutes(plan *netplan.Plan, self uint64) []netplan.Route {
+	routes := slices.Collect(plan.Routes.All())
+	for g := range plan.Guests.All() { // any order: sorted below
+		routes = append(routes, netplan.Route{Address: g.Address, Node: self}, netplan.Route{Address: g.Address6, Node: self})
+	}
+	slices.SortFunc(routes, func(a, b netplan.Route) int {
+		return cmp.Or(a.Address.Compare(b.Address), cmp.Compare(a.Node, b.Node))
+	})
+	return routes
 }
 
 func peersOf(plan *netplan.Plan) (ids []uint64) {
@@ -111,105 +129,157 @@ func peersOf(plan *netplan.Plan) (ids []uint64) {
 
 // forwardsOf returns a VM's published ports, in each address family.
 func forwardsOf(vm *logv1.VM) (list []netplan.Forward) {
-	for i, w := range vm.Spec.NetworkInterfaces() {
-		for _, p := range w.Ports {
-			if vm.Deleting || vm.Deallocated {
-				continue
-			}
-			ports := netplan.Ports{Protocol: netplan.TCP, First: uint16(p.HostPort), Last: uint16(p.HostPort + max(p.Count, 1) - 1)}
-			if p.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
-				ports.Protocol = netplan.UDP
-			}
-			for _, family := range [][2]string{{"0.0.0.0", vm.Attachments[i].Address}, {"::", vm.Attachments[i].Address6}} {
-				listen := netip.MustParseAddr(cmp.Or(p.Address, family[0]))
-				to := netip.MustParseAddr(family[1])
-				if listen.Is4() == to.Is4() {
-					list = append(list, netplan.Forward{
-						UID: vm.Uid, Listen: listen, Ports: ports, To: netip.AddrPortFrom(to, uint16(p.GuestPort)), Service: vm.Spec.Service,
-					})
-				}
-			}
+	if vm.Deleting || vm.Deallocated {
+		return nil
+	}
+	for i, nic := range vm.Spec.NetworkInterfaces() {
+		for _, port := range nic.Ports {
+			list = append(list, forwardsOfPort(vm, vm.Attachments[i], port)...)
 		}
 	}
 	return list
 }
 
-func (w *env) checkPublished(n *newest.State, vm *logv1.VM) {
-	for _, f := range forwardsOf(vm) {
-		for _, other := range world.SortedValues(n.VMs) {
-			if other != vm && slices.ContainsFunc(forwardsOf(other), func(o netplan.Forward) bool {
-				return o.Protocol == f.Protocol && o.First <= f.Last && f.First <= o.Last && (f.Service == "" || f.Service != o.Service) &&
-					(o.Listen == f.Listen || o.Listen.Is4() == f.Listen.Is4() && (o.Listen.IsUnspecified() || f.Listen.IsUnspecified()))
-			}) {
-				w.FailRun(onePort, "index %d: %s and %s both publish a port of %v", n.Index, vm.Name, other.Name, f)
+// forwardsOfPort returns a forward for each address family in which a port listens.
+func forwardsOfPort(vm *logv1.VM, attachment *logv1.Attachment, port *blixardv1.PortForward) (list []netplan.Forward) {
+	count := max(port.Count, 1)
+	ports := netplan.Ports{Protocol: netplan.TCP, First: uint16(port.HostPort), Last: uint16(port.HostPort + count - 1)}
+	if port.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
+		ports.Protocol = netplan.UDP
+	}
+
+	families := []struct{ wildcard, guest string }{{"0.0.0.0", attachment.Address}, {"::", attachment.Address6}}
+	for _, family := range families {
+		listen := netip.MustParseAddr(cmp.Or(port.Address, family.wildcard))
+		guest := netip.MustParseAddr(family.guest)
+		if listen.Is4() != guest.Is4() {
+			continue
+		}
+		list = append(list, netplan.Forward{
+			UID:     vm.Uid,
+			Listen:  listen,
+			Ports:   ports,
+			To:      netip.AddrPortFrom(guest, uint16(port.GuestPort)),
+			Service: vm.Spec.Service,
+		})
+	}
+	return list
+}
+
+// checkPublished checks that no other VM publishes a port of vm.
+func (w *env) checkPublished(latest *newest.State, vm *logv1.VM) {
+	for _, forward := range forwardsOf(vm) {
+		collides := func(other netplan.Forward) bool { return forwardsCollide(forward, other) }
+		for _, other := range world.SortedValues(latest.VMs) {
+			if other != vm && slices.ContainsFunc(forwardsOf(other), collides) {
+				w.FailRun(onePort, "index %d: %s and %s both publish a port of %v", latest.Index, vm.Name, other.Name, forward)
 			}
 		}
 	}
 }
 
+// forwardsCollide reports whether two forwards take the same port at the same address. The replicas of a service may share one.
+func forwardsCollide(a, b netplan.Forward) bool {
+	if a.Service != "" && a.Service == b.Service {
+		return false
+	}
+
+	sharePort := a.Protocol == b.Protocol && a.First <= b.Last && b.First <= a.Last
+	hasWildcard := a.Listen.IsUnspecified() || b.Listen.IsUnspecified()
+	shareAddress := a.Listen == b.Listen || (hasWildcard && a.Listen.Is4() == b.Listen.Is4())
+	return sharePort && shareAddress
+}
+
 // checkNotSeparated checks a VM that this entry has placed, against the VMs that had a host before.
-func (w *env) checkNotSeparated(n *newest.State, vm *logv1.VM) {
-	if vm.Placement.GetIncarnation().GetIndex() != n.Index {
+func (w *env) checkNotSeparated(latest *newest.State, vm *logv1.VM) {
+	if placedAt(vm) != latest.Index {
 		return
 	}
-	misses := func(from, to uint64) bool {
-		return slices.Contains(n.Nodes[from].Host.Network.GetUnreachablePeers(), to)
-	}
-	for _, a := range vm.Attachments[:len(vm.Spec.NetworkInterfaces())] {
-		var hosts []uint64 // of the other VMs
+
+	for _, attachment := range vm.Attachments[:len(vm.Spec.NetworkInterfaces())] {
+		if !fit.IsRouted(attachment) {
+			continue
+		}
+
+		others := placedNeighbors(latest, vm, attachment.Network)
 		missed := ""
-		for _, other := range world.SortedValues(n.VMs) {
-			p := other.Placement
-			isOnSame := func(i *blixardv1.Interface) bool { return i.GetNetwork() == a.Network }
-			if other == vm || p == nil || !slices.ContainsFunc(other.Spec.Interfaces, isOnSame) {
-				continue
-			}
-			hosts = append(hosts, p.NodeId)
-			if misses(vm.Placement.NodeId, p.NodeId) && fit.Responds(n.Nodes[p.NodeId]) && p.Incarnation.Index != n.Index {
+		for _, other := range others {
+			if placedAt(other) != latest.Index && isCutOff(latest, vm, other) {
 				missed = other.Name
 			}
 		}
-		wasSeparated := slices.ContainsFunc(hosts, func(from uint64) bool {
-			return slices.ContainsFunc(hosts, func(to uint64) bool { return fit.Responds(n.Nodes[to]) && misses(from, to) })
-		})
-		if fit.IsRouted(a) && missed != "" && !wasSeparated {
-			w.FailRun(notSeparated, "index %d: %s is placed on %s, and can't reach %s in %s", n.Index, vm.Name, vm.Placement.Node, missed, a.Network)
+		if missed != "" && !areSeparated(latest, others) {
+			w.FailRun(notSeparated, "index %d: %s is placed on %s, and can't reach %s in %s",
+				latest.Index, vm.Name, vm.Placement.Node, missed, attachment.Network)
 		}
 	}
+}
+
+// placedNeighbors returns the placed VMs on a network, except vm.
+func placedNeighbors(latest *newest.State, vm *logv1.VM, network string) (list []*logv1.VM) {
+	isOnNetwork := func(nic *blixardv1.Interface) bool { return nic.GetNetwork() == network }
+	for _, other := range world.SortedValues(latest.VMs) {
+		if other != vm && other.Placement != nil && slices.ContainsFunc(other.Spec.Interfaces, isOnNetwork) {
+			list = append(list, other)
+		}
+	}
+	return list
+}
+
+// isCutOff reports whether the host of one placed VM can't reach that of another, although that host responds to the cluster.
+func isCutOff(latest *newest.State, from, to *logv1.VM) bool {
+	unreachable := latest.Nodes[from.Placement.NodeId].Host.Network.GetUnreachablePeers()
+	return slices.Contains(unreachable, to.Placement.NodeId) && fit.Responds(latest.Nodes[to.Placement.NodeId])
+}
+
+// areSeparated reports whether one of some placed VMs is cut off from another.
+func areSeparated(latest *newest.State, vms []*logv1.VM) bool {
+	for _, from := range vms {
+		for _, to := range vms {
+			if isCutOff(latest, from, to) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // tableMismatches returns how the plan of a host with a lease differs from the state, and how the state differs
 // from the host's report.
-func (w *env) tableMismatches(v *cluster.State, m *world.Machine) (why []string) {
-	node := v.Node(m.ID)
-	if !m.IsMember || m.Generation != w.Generation || !fit.Responds(node) || node.Lost {
+func (w *env) tableMismatches(state *cluster.State, machine *world.Machine) (why []string) {
+	if !w.isRespondingMember(state, machine) {
 		return nil
 	}
-	if m.Table == nil {
-		return []string{m.Name + " has no network table"}
+	if machine.Table == nil {
+		return []string{machine.Name + " has no network table"}
 	}
-	want := expectedPlan(v, m.ID)
-	has := describePlan(&m.Table.Plan)
+
+	want := expectedPlan(state, machine.ID)
+	got := describePlan(&machine.Table.Plan)
 	for _, entry := range slices.Sorted(maps.Keys(want)) {
-		if !has[entry] {
-			why = append(why, m.Name+" lacks the "+entry)
+		if !got[entry] {
+			why = append(why, machine.Name+" lacks the "+entry)
 		}
 	}
-	for _, entry := range slices.Sorted(maps.Keys(has)) {
+	for _, entry := range slices.Sorted(maps.Keys(got)) {
 		if !want[entry] {
-			why = append(why, m.Name+" still has the "+entry)
+			why = append(why, machine.Name+" still has the "+entry)
 		}
 	}
-	if report := m.HostNetwork(); !logv1.Equal(report, node.Host.Network) {
-		why = append(why, fmt.Sprintf("%s reports {%v}, and the state has {%v}", m.Name, report, node.Host.Network))
+
+	node := state.Node(machine.ID)
+	if report := machine.HostNetwork(); !logv1.Equal(report, node.Host.Network) {
+		why = append(why, fmt.Sprintf("%s reports {%v}, and the state has {%v}", machine.Name, report, node.Host.Network))
 	}
-	for _, c := range node.Host.Network.GetPortConflicts() {
-		isNamed := func(shown *logv1.PortConflict) bool { return shown.Node == node.Name && shown.Port == c.Port }
-		if vm := v.VMByUID(c.VmUid); vm == nil || !slices.ContainsFunc(v.Shown(vm).PortConflicts, isNamed) {
-			why = append(why, fmt.Sprintf("%s leaves out port %d of %s, and the VM does not show it", m.Name, c.Port, c.VmUid))
+	for _, conflict := range node.Host.Network.GetPortConflicts() {
+		isNamed := func(shown *logv1.PortConflict) bool { return shown.Node == node.Name && shown.Port == conflict.Port }
+		vm := state.VMByUID(conflict.VmUid)
+		if vm == nil || !slices.ContainsFunc(state.Shown(vm).PortConflicts, isNamed) {
+			why = append(why, fmt.Sprintf("%s leaves out port %d of %s, and the VM does not show it",
+				machine.Name, conflict.Port, conflict.VmUid))
 		}
 	}
-	return append(why, serviceMismatches(w.World, m)...)
+	return append(why, serviceMismatches(w.World, machine)...)
 }
 
 // entries is a plan as a set of lines.
@@ -217,65 +287,75 @@ type entries map[string]bool
 
 func (e entries) add(parts ...any) { e[fmt.Sprintf("%v", parts)] = true }
 
-func expectedPlan(v *cluster.State, self uint64) entries {
-	e := entries{}
-	e.add("setting block_lan", v.Settings().GetBlockLan())
-	for n := range v.Networks {
-		if n.Spec.Bridge == "" {
-			e.add("network", n.Name, n.Spec.Cidr, n.Spec.Cidr6, n.Spec.Internal)
+// expectedPlan returns the entries that the plan of the node self must have.
+func expectedPlan(state *cluster.State, self uint64) entries {
+	lines := entries{}
+	lines.add("setting block_lan", state.Settings().GetBlockLan())
+	for network := range state.Networks {
+		spec := network.Spec
+		if spec.Bridge == "" {
+			lines.add("network", network.Name, spec.Cidr, spec.Cidr6, spec.Internal)
 		}
-		for _, r := range n.Spec.HostPorts {
-			e.add("host ports", n.Name, r.Port, r.Port+r.Count-1, r.Protocol == blixardv1.Protocol_PROTOCOL_UDP)
-		}
-	}
-	for n := range v.Nodes {
-		if key := n.Host.GetNetwork().GetPublicKey(); len(key) > 0 && !n.Lost && n.Id != self {
-			e.add("peer", n.Id, key, n.Host.TunnelAddress)
+		for _, ports := range spec.HostPorts {
+			lines.add("host ports", network.Name, ports.Port, ports.Port+ports.Count-1, ports.Protocol == blixardv1.Protocol_PROTOCOL_UDP)
 		}
 	}
-	v.VMs("", func(vm *logv1.VM) bool {
+
+	for node := range state.Nodes {
+		key := node.Host.GetNetwork().GetPublicKey()
+		if len(key) > 0 && !node.Lost && node.Id != self {
+			lines.add("peer", node.Id, key, node.Host.TunnelAddress)
+		}
+	}
+
+	state.VMs("", func(vm *logv1.VM) bool {
 		for _, r := range routesOf(vm) {
-			e.add("route", r)
+			lines.add("route", r)
 		}
 		for _, f := range forwardsOf(vm) {
-			e.add("forward", f)
+			lines.add("forward", f)
 		}
 		return true
 	})
-	return e
+	return lines
 }
 
+// describePlan returns the entries of a plan, in the form of expectedPlan.
 func describePlan(plan *netplan.Plan) entries {
-	e := entries{}
-	tunnelAddresses := map[netip.Addr]bool{}
-	self := uint64(0)
-	e.add("setting block_lan", plan.BlockLAN)
 	// any order, in all loops: they fill sets
-	for n := range plan.Networks.All() {
-		e.add("network", n.Name, n.Prefix, n.Prefix6, n.Internal)
+	lines := entries{}
+	lines.add("setting block_lan", plan.BlockLAN)
+	for network := range plan.Networks.All() {
+		lines.add("network", network.Name, network.Prefix, network.Prefix6, network.Internal)
 	}
-	for h := range plan.HostPorts.All() {
-		e.add("host ports", h.Network, h.First, h.Last, h.Protocol == netplan.UDP)
+	for ports := range plan.HostPorts.All() {
+		lines.add("host ports", ports.Network, ports.First, ports.Last, ports.Protocol == netplan.UDP)
 	}
-	for p := range plan.Peers.All() {
-		e.add("peer", p.Node, p.Key, p.Address)
-		tunnelAddresses[p.Address] = true
-		tunnelAddresses[p.Address6] = true
+
+	// The route to a peer's own address belongs to the entry of that peer.
+	tunnelAddresses := map[netip.Addr]bool{}
+	for peer := range plan.Peers.All() {
+		lines.add("peer", peer.Node, peer.Key, peer.Address)
+		tunnelAddresses[peer.Address] = true
+		tunnelAddresses[peer.Address6] = true
 	}
-	for p := range plan.Self.All() {
-		self = p.Node
-	}
-	for r := range plan.Routes.All() {
-		if !tunnelAddresses[r.Address] {
-			e.add("route", r)
+	for route := range plan.Routes.All() {
+		if !tunnelAddresses[route.Address] {
+			lines.add("route", route)
 		}
 	}
+
+	// A guest of this host counts as a route to the host itself.
+	var self uint64
+	for peer := range plan.Self.All() {
+		self = peer.Node
+	}
 	for g := range plan.Guests.All() {
-		e.add("route", netplan.Route{Address: g.Address, Node: self})
-		e.add("route", netplan.Route{Address: g.Address6, Node: self})
+		lines.add("route", netplan.Route{Address: g.Address, Node: self})
+		lines.add("route", netplan.Route{Address: g.Address6, Node: self})
 	}
 	for f := range plan.Forwards.All() {
-		e.add("forward", f)
+		lines.add("forward", f)
 	}
-	return e
+	return lines
 }

@@ -21,12 +21,12 @@ type scrubsChecker struct {
 
 // scrubbedMirror has the differences of a mirror that the cluster must find.
 type scrubbedMirror struct {
-	verification uint64 // the id of the one that is under way
-	toFind       []difference
+	verification uint64       // the id of the one that is under way
+	toFind       []difference // at the start of that verification
 	isRetiring   bool
-	isUnverified bool // the last verification of a retiring mirror has not ended
-	toKeep       []difference
-	reported     []*logv1.Extent
+	isUnverified bool            // the last verification of a retiring mirror has not ended
+	toKeep       []difference    // at the start of the retirement
+	reported     []*logv1.Extent // in the last record
 }
 
 // difference is a cold sector with the values of two copies.
@@ -51,9 +51,9 @@ func (ck *scrubsChecker) subscribe(w *env) {
 	on(w, func(e world.VolumeDeleted) { ck.checkRemoval(w, e.Machine, e.Volume) })
 	on(w, func(e world.EntryApplied) {
 		for _, change := range e.Changes {
-			v, _ := change.Record.(*logv1.ClusterVolume)
-			if v.GetReplication() != nil && v == w.Newest.Volumes[v.Name] {
-				ck.onChange(w, w.before.Volume(v.Name), v)
+			volume, _ := change.Record.(*logv1.ClusterVolume)
+			if volume.GetReplication() != nil && volume == w.Newest.Volumes[volume.Name] {
+				ck.onChange(w, w.before.Volume(volume.Name), volume)
 			}
 		}
 	})
@@ -72,48 +72,57 @@ func (ck *scrubsChecker) strikeAll(uid string) {
 	}
 }
 
-func (ck *scrubsChecker) onChange(w *env, was, is *logv1.ClusterVolume) {
-	writer := w.fileOf(is, &logv1.CopyID{NodeId: is.NodeId, Copy: is.Copy})
-	hasSameWriter := was.GetUid() == is.Uid && was.NodeId == is.NodeId && was.Copy == is.Copy
+// onChange follows the mirrors of a changed volume, and checks each verification that has ended.
+func (ck *scrubsChecker) onChange(w *env, old, volume *logv1.ClusterVolume) {
+	writer := w.writerFileOf(volume)
+	hasSameWriter := old.GetUid() == volume.Uid && old.NodeId == volume.NodeId && old.Copy == volume.Copy
 	delete(ck.mirrors, writer)
 
-	for _, record := range is.Copies {
-		m := record.Mirror
-		file := w.fileOf(is, &logv1.CopyID{NodeId: record.NodeId, Copy: record.Copy})
-		if m == nil || file == nil {
+	for _, record := range volume.Copies {
+		mirror := record.Mirror
+		file := w.fileOf(volume, copyID(record))
+		if mirror == nil || file == nil {
 			continue
 		}
 		if ck.mirrors[file] == nil {
 			ck.mirrors[file] = &scrubbedMirror{}
 		}
-		s := ck.mirrors[file]
-		now := w.coldDifferences(writer, file)
+		scrubbed := ck.mirrors[file]
+		differences := w.coldDifferences(writer, file)
 
 		// A Drop or a promotion cancels a verification, and so does the next one.
-		hasEnded := s.verification != 0 && m.Verification == nil
-		if hasEnded && hasSameWriter && m.InSync && copies.On(was, record.NodeId).GetMirror().GetInSync() {
-			ck.checkResult(w, is, record, stillDiffering(s.toFind, now))
+		hasEnded := scrubbed.verification != 0 && mirror.Verification == nil
+		staysInSync := hasSameWriter && mirror.InSync && copies.On(old, record.NodeId).GetMirror().GetInSync()
+		if hasEnded && staysInSync {
+			ck.checkResult(w, volume, record, stillDiffering(scrubbed.toFind, differences))
 		}
-		if id := m.Verification.GetId(); id != s.verification {
-			s.verification = id
-			s.toFind = differencesWithin(m.Verification.GetExtents(), now)
-		}
-
-		if m.Retiring && m.InSync && !s.isRetiring {
-			s.toKeep = now
-		}
-		// A mirror that fails can't be verified, and is replaced like any such copy.
-		if !m.Retiring || m.Error != "" || isStalled(m) {
-			s.toKeep = nil
-		}
-		s.isUnverified = m.Retiring && m.Verification != nil
-		s.isRetiring = m.Retiring
-		s.reported = m.Differences
+		scrubbed.follow(mirror, differences)
 	}
 }
 
+// follow updates the model with the new record of the mirror, and the differences that its file has now.
+func (s *scrubbedMirror) follow(mirror *logv1.Mirror, differences []difference) {
+	if id := mirror.Verification.GetId(); id != s.verification {
+		s.verification = id
+		s.toFind = differencesWithin(mirror.Verification.GetExtents(), differences)
+	}
+
+	if mirror.Retiring && mirror.InSync && !s.isRetiring {
+		s.toKeep = differences
+	}
+	// A mirror that fails can't be verified, and is replaced like any such copy.
+	hasFailed := mirror.Error != "" || isStalled(mirror)
+	if !mirror.Retiring || hasFailed {
+		s.toKeep = nil
+	}
+
+	s.isUnverified = mirror.Retiring && mirror.Verification != nil
+	s.isRetiring = mirror.Retiring
+	s.reported = mirror.Differences
+}
+
 func isStalled(m *logv1.Mirror) bool {
-	return m.Condition == logv1.CopyCondition_COPY_CONDITION_TOO_SLOW || m.Condition == logv1.CopyCondition_COPY_CONDITION_UNREACHABLE
+	return isOneOf(m.Condition, logv1.CopyCondition_COPY_CONDITION_TOO_SLOW, logv1.CopyCondition_COPY_CONDITION_UNREACHABLE)
 }
 
 // coldDifferences returns the cold sectors in which two readable, undamaged files differ. The writer may be nil.
@@ -125,7 +134,8 @@ func (w *env) coldDifferences(writer, mirror *blocks.Copy) (list []difference) {
 	own := writer.Content()
 	other := mirror.Content()
 	for sector := range writer.Ledger.ColdSectors {
-		if own[sector] != other[sector] && !writer.IsUnreadable(sector) && !mirror.IsUnreadable(sector) {
+		isReadable := !writer.IsUnreadable(sector) && !mirror.IsUnreadable(sector)
+		if isReadable && own[sector] != other[sector] {
 			list = append(list, difference{sector, own[sector], other[sector]})
 		}
 	}
@@ -147,7 +157,7 @@ func hasSector(extents []*logv1.Extent, sector int) bool {
 }
 
 // checkResult checks the differences of a mirror whose verification has ended.
-func (ck *scrubsChecker) checkResult(w *env, v *logv1.ClusterVolume, record *logv1.VolumeCopy, expected []difference) {
+func (ck *scrubsChecker) checkResult(w *env, volume *logv1.ClusterVolume, record *logv1.VolumeCopy, expected []difference) {
 	w.checks["scrubs"]++
 	reported := record.Mirror.Differences
 
@@ -155,14 +165,14 @@ func (ck *scrubsChecker) checkResult(w *env, v *logv1.ClusterVolume, record *log
 		w.CountEvent("DifferenceFound")
 		if !hasSector(reported, d.sector) {
 			w.FailRun(findsDifferences, "index %d: sector %d of volume %s has %x on the writer and %x on node %d, and the differences are %v",
-				w.Newest.Index, d.sector, v.Name, d.writerValue, d.mirrorValue, record.NodeId, reported)
+				w.Newest.Index, d.sector, volume.Name, d.writerValue, d.mirrorValue, record.NodeId, reported)
 		}
 	}
 
 	for _, extent := range reported {
-		if !ck.isStruck(v.Uid, extent) {
+		if !ck.isStruck(volume.Uid, extent) {
 			w.FailRun(findsDifferences, "index %d: volume %s on node %d has the difference %v, where no fault has struck",
-				w.Newest.Index, v.Name, record.NodeId, extent)
+				w.Newest.Index, volume.Name, record.NodeId, extent)
 		}
 	}
 }
@@ -183,19 +193,18 @@ func (ck *scrubsChecker) mayDiffer(file *blocks.Copy) bool {
 }
 
 // checkRemoval checks the deletion of a mirror whose volume no user has deleted.
-func (ck *scrubsChecker) checkRemoval(w *env, m *world.Machine, file *world.Volume) {
-	s := ck.mirrors[file.Blocks]
-	v := w.Newest.Volumes[file.Name]
-	if s == nil || v.GetUid() != file.UID || w.volumes.deleted[file.UID] {
+func (ck *scrubsChecker) checkRemoval(w *env, machine *world.Machine, file *world.Volume) {
+	scrubbed := ck.mirrors[file.Blocks]
+	volume := w.Newest.Volumes[file.Name]
+	if scrubbed == nil || volume.GetUid() != file.UID || w.volumes.deleted[file.UID] {
 		return
 	}
 	w.checks["scrubs"]++
 
-	writer := w.fileOf(v, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy})
-	for _, d := range w.coldDifferences(writer, file.Blocks) {
-		if hasSector(s.reported, d.sector) || slices.Contains(s.toKeep, d) {
+	for _, d := range w.coldDifferences(w.writerFileOf(volume), file.Blocks) {
+		if hasSector(scrubbed.reported, d.sector) || slices.Contains(scrubbed.toKeep, d) {
 			w.FailRun(keepsDiffering, "%s deletes its copy of volume %s, whose sector %d has %x; the writer has %x",
-				m.Name, v.Name, d.sector, d.mirrorValue, d.writerValue)
+				machine.Name, volume.Name, d.sector, d.mirrorValue, d.writerValue)
 		}
 	}
 }

@@ -38,13 +38,14 @@ func (ck *secretsChecker) subscribe(w *env) {
 }
 
 // loadState starts the model from a state whose entries the checker has not seen.
-func (ck *secretsChecker) loadState(s *cluster.State) {
+func (ck *secretsChecker) loadState(state *cluster.State) {
 	*ck = secretsChecker{values: map[string][]byte{}, specs: map[string]map[uint32][]*blixardv1.SecretMount{}}
-	for _, r := range s.Secrets() {
+	for _, r := range state.Secrets() {
 		ck.values[r.Name] = r.Encrypted
 	}
-	s.VMs("", func(vm *logv1.VM) bool {
-		for _, g := range s.History(vm.Name) {
+
+	state.VMs("", func(vm *logv1.VM) bool {
+		for _, g := range state.History(vm.Name) {
 			ck.addSpec(vm.Uid, g.SpecGeneration, g.Spec)
 		}
 		ck.addSpec(vm.Uid, vm.SpecGeneration, vm.Spec)
@@ -65,31 +66,24 @@ func (ck *secretsChecker) addSpec(uid string, generation uint32, spec *blixardv1
 
 // checkEntry checks the newest entry. cmd is the client's command that the entry has accepted, or nil. checkEntry
 // reports whether the entry concerns secrets.
-func (ck *secretsChecker) checkEntry(w *world.World, entry []cluster.Change, cmd *logv1.Command) (checked bool) {
+func (ck *secretsChecker) checkEntry(w *world.World, entry []cluster.Change, cmd *logv1.Command) bool {
 	if ck.values == nil {
 		ck.loadState(cluster.New())
 	}
-	checked = ck.checkValues(w, entry, cmd)
-	for _, c := range w.Newest.ChangedVMs {
-		if vm := c.New; vm != nil && ck.addSpec(vm.Uid, vm.SpecGeneration, vm.Spec) {
-			checked = true
+
+	concernsSecrets := ck.checkValues(w, entry, cmd)
+	for _, change := range w.Newest.ChangedVMs {
+		if vm := change.New; vm != nil && ck.addSpec(vm.Uid, vm.SpecGeneration, vm.Spec) {
+			concernsSecrets = true
 		}
 	}
-	if !checked {
+	if !concernsSecrets {
 		return false
 	}
+
 	for _, vm := range world.SortedValues(w.Newest.VMs) {
-		used := vm.Spec.Secrets
-		st := vm.Status
-		if cmd.GetDeleteSecret() != nil && vm.Placement != nil && st.GetPhase() == logv1.Phase_PHASE_RUNNING {
-			used = slices.Concat(used, slices.DeleteFunc(slices.Clone(ck.specs[vm.Uid][st.SpecGeneration]), func(m *blixardv1.SecretMount) bool {
-				return m.Secret != cmd.GetDeleteSecret().Name
-			}))
-		}
-		for _, m := range used {
-			if !vm.Deleting && ck.values[m.Secret] == nil {
-				w.FailRun(SecretExists, "index %d: %s uses the secret %s, which does not exist", w.Newest.Index, vm.Name, m.Secret)
-			}
+		if !vm.Deleting {
+			ck.checkSecretsExist(w, vm, cmd.GetDeleteSecret())
 		}
 	}
 	if view := w.View(); view != nil {
@@ -98,8 +92,31 @@ func (ck *secretsChecker) checkEntry(w *world.World, entry []cluster.Change, cmd
 	return true
 }
 
+// checkSecretsExist checks the secrets of a VM's newest spec. A deletion, which may be nil, must also spare those of the running spec.
+func (ck *secretsChecker) checkSecretsExist(w *world.World, vm *logv1.VM, deletion *logv1.DeleteSecretOp) {
+	used := slices.Clone(vm.Spec.Secrets)
+	isRunning := vm.Placement != nil && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING
+	if deletion != nil && isRunning {
+		for _, mount := range ck.specs[vm.Uid][vm.Status.SpecGeneration] {
+			if mount.Secret == deletion.Name {
+				used = append(used, mount)
+			}
+		}
+	}
+
+	for _, mount := range used {
+		if ck.values[mount.Secret] == nil {
+			w.FailRun(SecretExists, "index %d: %s uses the secret %s, which does not exist", w.Newest.Index, vm.Name, mount.Secret)
+		}
+	}
+}
+
+// secretKeyPrefix begins the keys of secrets in the state.
+const secretKeyPrefix = "p/"
+
 // checkValues updates the model with a command, and compares it with the records that the entry has written.
-func (ck *secretsChecker) checkValues(w *world.World, entry []cluster.Change, cmd *logv1.Command) (checked bool) {
+// It reports whether the command is about a secret.
+func (ck *secretsChecker) checkValues(w *world.World, entry []cluster.Change, cmd *logv1.Command) bool {
 	var name string
 	var want []byte
 	switch op := cmd.GetOp().(type) {
@@ -118,18 +135,22 @@ func (ck *secretsChecker) checkValues(w *world.World, entry []cluster.Change, cm
 	case *logv1.Command_DeleteSecret:
 		name = op.DeleteSecret.Name
 	}
+
 	for i := range entry {
-		if changed, ok := strings.CutPrefix(entry[i].Key, "p/"); ok {
-			r, _ := entry[i].Record.(*logv1.Secret)
-			ck.values[changed] = r.GetEncrypted()
+		if changed, ok := strings.CutPrefix(entry[i].Key, secretKeyPrefix); ok {
+			secret, _ := entry[i].Record.(*logv1.Secret)
+			ck.values[changed] = secret.GetEncrypted()
 			if changed != name {
 				w.FailRun(SecretKept, "index %d: the secret %s has changed without a request", w.Newest.Index, changed)
 			}
 		}
-		if d, ok := entry[i].Record.(*logv1.DedupeRecord); ok && len(d.Response.GetSecret().GetEncrypted()) > 0 {
+
+		answer, _ := entry[i].Record.(*logv1.DedupeRecord)
+		if len(answer.GetResponse().GetSecret().GetEncrypted()) > 0 {
 			w.FailRun(SecretKept, "index %d: an answer keeps the value of %s", w.Newest.Index, name)
 		}
 	}
+
 	if !bytes.Equal(ck.values[name], want) {
 		w.FailRun(SecretKept, "index %d: the secret %s has %q, want %q", w.Newest.Index, name, ck.values[name], want)
 	}
@@ -137,34 +158,54 @@ func (ck *secretsChecker) checkValues(w *world.World, entry []cluster.Change, cm
 }
 
 // checkSecretReaders lets each node request each secret for each VM.
-func checkSecretReaders(w *world.World, s *cluster.State) {
-	secrets := s.Secrets()
-	for n := range s.Nodes {
-		s.VMs("", func(vm *logv1.VM) bool {
-			runs := !n.Lost && vm.Run && (vm.Placement.GetNodeId() == n.Id || vm.Migration.GetOther().GetNodeId() == n.Id)
-			for _, r := range secrets {
-				if s.MayReadSecret(n.Id, vm.Uid, r.Name) && !(runs && hasUsedSecret(s, vm, r.Name)) {
-					w.FailRun(SecretOnlyForHost, "at %d, %s gets the secret %s for %s", s.Revision(), n.Name, r.Name, vm.Name)
+func checkSecretReaders(w *world.World, state *cluster.State) {
+	secrets := state.Secrets()
+	for node := range state.Nodes {
+		state.VMs("", func(vm *logv1.VM) bool {
+			isPlacedHere := vm.Placement.GetNodeId() == node.Id || vm.Migration.GetOther().GetNodeId() == node.Id
+			runsHere := isPlacedHere && vm.Run && !node.Lost
+			for _, secret := range secrets {
+				isNeeded := runsHere && hasUsedSecret(state, vm, secret.Name)
+				if !isNeeded && state.MayReadSecret(node.Id, vm.Uid, secret.Name) {
+					w.FailRun(SecretOnlyForHost, "at %d, %s gets the secret %s for %s", state.Revision(), node.Name, secret.Name, vm.Name)
 				}
 			}
 			return true
 		})
-		_, assignments := s.Assignments(n.Id, 0)
-		for _, a := range assignments {
-			arrives := a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET && !a.Migration.Offline
-			for _, m := range a.Spec.GetSecrets() {
-				if (a.Run || arrives) && !a.Remove && !n.Lost && !s.MayReadSecret(n.Id, a.Uid, m.Secret) {
-					w.FailRun(SecretDelivered, "at %d, %s must run %s, and does not get the secret %s", s.Revision(), n.Name, a.Name, m.Secret)
-				}
+
+		if !node.Lost {
+			checkSecretsDelivered(w, state, node)
+		}
+	}
+}
+
+// checkSecretsDelivered checks that a node may read the secrets of each VM that it must run or receive.
+func checkSecretsDelivered(w *world.World, state *cluster.State, node *logv1.Node) {
+	_, assignments := state.Assignments(node.Id, 0)
+	for _, assignment := range assignments {
+		arrivesLive := assignment.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET && !assignment.Migration.Offline
+		needsSecrets := (assignment.Run || arrivesLive) && !assignment.Remove
+		if !needsSecrets {
+			continue
+		}
+
+		for _, mount := range assignment.Spec.GetSecrets() {
+			if !state.MayReadSecret(node.Id, assignment.Uid, mount.Secret) {
+				w.FailRun(SecretDelivered, "at %d, %s must run %s, and does not get the secret %s",
+					state.Revision(), node.Name, assignment.Name, mount.Secret)
 			}
 		}
 	}
 }
 
 // hasUsedSecret reports whether the spec of a VM, or an earlier one, has a secret.
-func hasUsedSecret(s *cluster.State, vm *logv1.VM, secret string) bool {
-	has := func(spec *blixardv1.VMSpec) bool {
-		return slices.ContainsFunc(spec.Secrets, func(m *blixardv1.SecretMount) bool { return m.Secret == secret })
+func hasUsedSecret(state *cluster.State, vm *logv1.VM, secret string) bool {
+	if mountsSecret(vm.Spec, secret) {
+		return true
 	}
-	return has(vm.Spec) || slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return has(g.Spec) })
+	return slices.ContainsFunc(state.History(vm.Name), func(g *logv1.Generation) bool { return mountsSecret(g.Spec, secret) })
+}
+
+func mountsSecret(spec *blixardv1.VMSpec, secret string) bool {
+	return slices.ContainsFunc(spec.Secrets, func(m *blixardv1.SecretMount) bool { return m.Secret == secret })
 }

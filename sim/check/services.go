@@ -1,7 +1,6 @@
 package check
 
 import (
-	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -53,114 +52,166 @@ func (ck *servicesChecker) subscribe(w *env) {
 }
 
 // otherReplicas returns the other replicas of a VM's service.
-func otherReplicas(n *newest.State, vm *logv1.VM) []*logv1.VM {
-	return slices.DeleteFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool {
-		return o.Name == vm.Name || o.Spec.Service == "" || o.Spec.Service != vm.Spec.Service
-	})
+func otherReplicas(latest *newest.State, vm *logv1.VM) (list []*logv1.VM) {
+	if vm.Spec.Service == "" {
+		return nil
+	}
+	for _, other := range world.SortedValues(latest.VMs) {
+		if other.Name != vm.Name && other.Spec.Service == vm.Spec.Service {
+			list = append(list, other)
+		}
+	}
+	return list
 }
 
 func (ck *servicesChecker) onEntry(world.EntryApplied) {
-	for id, n := range ck.Newest.Nodes { // any order: each node has its own key
-		if n.GetHost().GetShutdown().GetComplete() {
+	for id, node := range ck.Newest.Nodes { // any order: each node has its own key
+		if node.GetHost().GetShutdown().GetComplete() {
 			ck.shutDownAt[id] = ck.Newest.Index
 		}
 	}
-	for _, c := range ck.Newest.ChangedVMs {
-		vm := c.New
+
+	for _, change := range ck.Newest.ChangedVMs {
+		vm := change.New
 		if vm == nil {
 			continue
 		}
-		if !slices.Equal(c.Old.GetAttachments(), vm.Attachments) {
-			ck.checkAddresses(c.Old, vm)
+		if !slices.Equal(change.Old.GetAttachments(), vm.Attachments) {
+			ck.checkAddresses(change.Old, vm)
 		}
 		if vm.Spec.Service == "" {
 			continue
 		}
+
 		ck.checks["services"]++
-		for _, g := range ck.RunningGuests[vm.Uid] {
-			if g.Dir.Guest != g || g.Instance.Index != vm.Placement.GetIncarnation().GetIndex() || g.Instance.Attempt != vm.Status.GetAttempt() {
-				continue
-			}
-			if vm.Status.Replica == serving && vm.Spec.Health == nil && g.Dir.SpecGeneration == vm.SpecGeneration && g.Ready && !g.Listens() {
-				ck.FailRun(OnlyHealthyReplicas, "index %d: %s is in service, and its guest does not listen yet", ck.Newest.Index, vm.Name)
-			}
-		}
+		ck.checkListens(vm)
 		ck.noteStops(vm.Uid)
-		if isStoppedByDrain(c.Old, vm) {
+		if isStoppedByDrain(change.Old, vm) {
 			ck.checkDrained(vm)
 		}
 	}
 }
 
+// checkListens checks that a replica without a health check is in service only if its guest listens.
+func (ck *servicesChecker) checkListens(vm *logv1.VM) {
+	if vm.Status.GetReplica() != serving || vm.Spec.Health != nil {
+		return
+	}
+
+	for _, guest := range ck.RunningGuests[vm.Uid] {
+		isOfStatus := guest.Dir.Guest == guest && guest.Instance.Index == placedAt(vm) && guest.Instance.Attempt == vm.Status.Attempt
+		runsNewestSpec := guest.Dir.SpecGeneration == vm.SpecGeneration
+		if !isOfStatus || !runsNewestSpec {
+			continue
+		}
+		if guest.Ready && !guest.Listens() {
+			ck.FailRun(OnlyHealthyReplicas, "index %d: %s is in service, and its guest does not listen yet", ck.Newest.Index, vm.Name)
+		}
+	}
+}
+
+// noteStops records the guests of a VM whose end the newest state requires for the first time.
 func (ck *servicesChecker) noteStops(uid string) {
 	guests := ck.RunningGuests[uid]
-	if host := ck.ByID(ck.Newest.VMByUID(uid).GetPlacement().GetNodeId()); host != nil {
-		if dir, ok := host.Dirs.Get(uid); ok && dir.Guest != nil && dir.Guest.Halted { // continues if its live move fails
+	placement := ck.Newest.VMByUID(uid).GetPlacement()
+	if host := ck.ByID(placement.GetNodeId()); host != nil {
+		// A halted guest continues if its live move fails.
+		dir, hasDir := host.Dirs.Get(uid)
+		if hasDir && dir.Guest != nil && dir.Guest.Halted {
 			guests = append(slices.Clip(guests), dir.Guest)
 		}
 	}
-	for _, g := range guests {
-		if ck.stops[g] == nil && g.Dir.Guest == g && !ck.env.shouldKeepRunning(g.Machine, g.Dir) {
-			ck.stops[g] = &replicaStop{index: ck.Newest.Index, at: g.Machine.BootTime(), wasUp: g.Listens()}
+
+	for _, guest := range guests {
+		if ck.stops[guest] != nil || guest.Dir.Guest != guest {
+			continue
+		}
+		if !ck.shouldKeepRunning(guest.Machine, guest.Dir) {
+			ck.stops[guest] = &replicaStop{index: ck.Newest.Index, at: guest.Machine.BootTime(), wasUp: guest.Listens()}
 		}
 	}
 }
 
 // checkAddresses compares a VM's addresses with those of all VMs, and with its own before the entry.
 func (ck *servicesChecker) checkAddresses(old, vm *logv1.VM) {
-	for i, a := range vm.Attachments {
-		if needsOne := vm.Spec.Service != "" && fit.IsRouted(a) && i < len(vm.Spec.NetworkInterfaces()); needsOne != (a.ServiceAddress != "") {
-			ck.FailRun(ServiceKeepsAddress, "index %d: %s of the service %q has {%v}", ck.Newest.Index, vm.Name, vm.Spec.Service, a)
+	for i, own := range vm.Attachments {
+		isOfNewestSpec := i < len(vm.Spec.NetworkInterfaces())
+		needsServiceAddress := vm.Spec.Service != "" && fit.IsRouted(own) && isOfNewestSpec
+		if needsServiceAddress != (own.ServiceAddress != "") {
+			ck.FailRun(ServiceKeepsAddress, "index %d: %s of the service %q has {%v}", ck.Newest.Index, vm.Name, vm.Spec.Service, own)
 		}
+
 		for _, other := range append(world.SortedValues(ck.Newest.VMs), old) {
-			for _, o := range other.GetAttachments() {
-				shares := other.Spec.Service == vm.Spec.Service && o.Network == a.Network
-				differs := a.ServiceAddress != "" && o.ServiceAddress != "" &&
-					shares != (a.ServiceAddress == o.ServiceAddress && a.ServiceAddress6 == o.ServiceAddress6)
-				if differs || a.Address != "" && o.Address != "" && (a.Address == o.ServiceAddress || a.ServiceAddress == o.Address) {
-					ck.FailRun(ServiceKeepsAddress, "index %d: %s has {%v}, and %s has or had {%v}", ck.Newest.Index, vm.Name, a, other.Name, o)
+			for _, theirs := range other.GetAttachments() {
+				isSameService := other.Spec.Service == vm.Spec.Service && theirs.Network == own.Network
+				if !serviceAddressesAgree(own, theirs, isSameService) {
+					ck.FailRun(ServiceKeepsAddress, "index %d: %s has {%v}, and %s has or had {%v}",
+						ck.Newest.Index, vm.Name, own, other.Name, theirs)
 				}
 			}
 		}
 	}
 }
 
-func isHealthy(n *newest.State, vm *logv1.VM) bool {
-	return vm.Run && vm.Placement != nil && vm.Status.GetReplica() >= logv1.ReplicaState_REPLICA_STATE_PORTLESS && fit.Responds(n.Nodes[vm.Placement.NodeId])
+// serviceAddressesAgree reports whether two attachments share their service addresses exactly if they are of the same
+// service and network. No service may have the address of a VM.
+func serviceAddressesAgree(a, b *logv1.Attachment, isSameService bool) bool {
+	if a.ServiceAddress != "" && b.ServiceAddress != "" {
+		areEqual := a.ServiceAddress == b.ServiceAddress && a.ServiceAddress6 == b.ServiceAddress6
+		if areEqual != isSameService {
+			return false
+		}
+	}
+
+	if a.Address == "" || b.Address == "" {
+		return true
+	}
+	return a.Address != b.ServiceAddress && b.Address != a.ServiceAddress
+}
+
+// isHealthy reports whether a replica should run, and is reported as healthy by a host that responds.
+func isHealthy(latest *newest.State, vm *logv1.VM) bool {
+	if !vm.Run || vm.Placement == nil {
+		return false
+	}
+	return vm.Status.GetReplica() >= logv1.ReplicaState_REPLICA_STATE_PORTLESS && fit.Responds(latest.Nodes[vm.Placement.NodeId])
 }
 
 // isMissing reports whether a replica that should run is unhealthy, or on its way to another host.
-func isMissing(n *newest.State, vm *logv1.VM) bool {
+func isMissing(latest *newest.State, vm *logv1.VM) bool {
 	isStopped := !vm.Run || vm.Placement.GetHeld() || vm.FinishedRun == vm.RunGeneration
 	if isStopped || vm.Paused {
 		return false
 	}
-	return !isHealthy(n, vm) || vm.Placement.Leaving
+	return !isHealthy(latest, vm) || vm.Placement.Leaving
 }
 
 // isStoppedByDrain reports whether a change of a VM is a drain's order to leave, or to stop on its host.
 func isStoppedByDrain(old, vm *logv1.VM) bool {
-	was := old.GetPlacement()
-	is := vm.Placement
-	if is == nil || was.GetLeaving() || was.GetHeld() {
+	placement := vm.Placement
+	wasStopped := old.GetPlacement().GetLeaving() || old.GetPlacement().GetHeld()
+	if placement == nil || wasStopped {
 		return false
 	}
-	hasOtherCause := is.Evacuated || is.UnlessRun || vm.Migration.GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING
-	return is.Held || (is.Leaving && !hasOtherCause)
+
+	movesOffline := vm.Migration.GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING
+	hasOtherCause := placement.Evacuated || placement.UnlessRun || movesOffline
+	return placement.Held || (placement.Leaving && !hasOtherCause)
 }
 
 // checkDrained checks that a drain stops a healthy replica only while no other one is missing, on any host.
 func (ck *servicesChecker) checkDrained(vm *logv1.VM) {
-	n := &ck.Newest
-	if !isHealthy(n, vm) {
+	latest := &ck.Newest
+	if !isHealthy(latest, vm) {
 		return
 	}
 
-	for _, other := range otherReplicas(n, vm) {
+	for _, other := range otherReplicas(latest, vm) {
 		// Nobody waits for a held replica, so the same entry may go on to restart the next one.
-		leavesNext := vm.Placement.Held && ck.isJustStopped(other) && isHealthy(n, other)
-		if isMissing(n, other) && !leavesNext {
-			ck.FailRun(OneReplicaAtATime, "index %d: %s is stopped on %s, and %s is not in service", n.Index, vm.Name, vm.Placement.Node, other.Name)
+		leavesNext := vm.Placement.Held && ck.isJustStopped(other) && isHealthy(latest, other)
+		if isMissing(latest, other) && !leavesNext {
+			ck.FailRun(OneReplicaAtATime, "index %d: %s is stopped on %s, and %s is not in service",
+				latest.Index, vm.Name, vm.Placement.Node, other.Name)
 		}
 	}
 }
@@ -175,10 +226,14 @@ func (ck *servicesChecker) isJustStopped(vm *logv1.VM) bool {
 	return false
 }
 
+// onObserved records the stopping guests whose agents report no connections.
 func (ck *servicesChecker) onObserved(e world.HostObserved) {
-	for _, d := range e.Observed.Done {
-		ck.noteStops(d.UID) // the end of a build makes a restart due
-		if dir, ok := e.Machine.Dirs.Get(d.UID); ok && ck.stops[dir.Guest] != nil && d.Sockets.Listening != nil && d.Sockets.Connections == 0 {
+	for _, done := range e.Observed.Done {
+		ck.noteStops(done.UID) // the end of a build makes a restart due
+
+		dir, hasDir := e.Machine.Dirs.Get(done.UID)
+		isIdle := done.Sockets.Listening != nil && done.Sockets.Connections == 0
+		if hasDir && isIdle && ck.stops[dir.Guest] != nil {
 			ck.stops[dir.Guest].wasIdle = true
 		}
 	}
@@ -186,89 +241,118 @@ func (ck *servicesChecker) onObserved(e world.HostObserved) {
 
 // onAction checks a stop signal that comes before the end of the grace period.
 func (ck *servicesChecker) onAction(e world.ActionOrdered) {
-	m := e.Daemon.Machine
-	a := e.Action
-	dir, ok := m.Dirs.Get(a.Instance.UID)
-	if !ok || a.Verb != vmm.Stop {
+	machine := e.Daemon.Machine
+	action := e.Action
+	dir, ok := machine.Dirs.Get(action.Instance.UID)
+	if !ok || action.Verb != vmm.Stop {
 		return
 	}
-	if ck.stops[dir.Guest] == nil {
-		if dir.Guest != nil && a.Assignment.GetSpec().GetService() == "" { // the VM may join a service after its first signal
-			ck.stops[dir.Guest] = &replicaStop{}
+
+	guest := dir.Guest
+	stop := ck.stops[guest]
+	if stop == nil {
+		// The VM may join a service after its first signal. The empty record exempts the later signals.
+		if guest != nil && action.Assignment.GetSpec().GetService() == "" {
+			ck.stops[guest] = &replicaStop{}
 		}
 		return
 	}
-	g := dir.Guest
-	s := *ck.stops[dir.Guest]
-	spec := a.Assignment.GetSpec()
-	ck.stops[g].index = 0 // only the first signal counts
-	grace := spec.StopGraceMs()
-	if _, ordered := newest.OrderedGrace(a.Assignment, a.Instance.Index, dir.RunGeneration); ordered {
-		grace = a.Assignment.PowerOrder.GetStopGraceMs()
-	}
-	wasUp := s.wasUp && !ck.PausedSince(m, g.ForkedAt) && !g.Paused && g.FailedProbes == 0
-	hasClients := spec.GetService() != "" && len(spec.NetworkInterfaces()) > 0
-	if s.index == 0 || !wasUp || !hasClients || m.ShutdownSince(g.ForkedAt) || m.BootTime()-s.at >= int64(grace)*1e6 {
+
+	// Only the first signal counts.
+	orderedAt := stop.index
+	stop.index = 0
+	if orderedAt == 0 || !ck.mustBeWithdrawn(machine, dir, action, stop) {
 		return
 	}
+
 	ck.checks["services"]++
-	if !s.wasIdle {
-		ck.FailRun(WithdrawnBeforeStop, "%s stops %s, which has open connections", m.Name, a.Assignment.Name)
+	if !stop.wasIdle {
+		ck.FailRun(WithdrawnBeforeStop, "%s stops %s, which has open connections", machine.Name, action.Assignment.Name)
 	}
 	for _, other := range ck.Machines {
-		node := ck.Newest.Nodes[other.ID]
-		isNode := ck.ByID(other.ID) == other // and not a machine whose clone has taken over the node
-		if other.Table == nil || other.Generation != ck.Generation || !isNode || !fit.Responds(node) || node.Lost ||
-			max(node.Host.HeardRevision, ck.shutDownAt[node.Id]) >= s.index || node.Host.Shutdown != nil {
-			continue
-		}
-		for _, i := range g.Nets {
-			if p, _ := netip.ParsePrefix(i.Address); other.Table.ReplicaAt(p.Addr()).Chosen {
-				ck.FailRun(WithdrawnBeforeStop, "%s stops %s, and %s still leads connections to it", m.Name, a.Assignment.Name, other.Name)
-			}
+		if ck.mustHaveApplied(other, orderedAt) && leadsTo(other, guest) {
+			ck.FailRun(WithdrawnBeforeStop, "%s stops %s, and %s still leads connections to it",
+				machine.Name, action.Assignment.Name, other.Name)
 		}
 	}
 }
 
+// mustBeWithdrawn reports whether a guest that gets its stop signal may have had clients, and its host still had time to wait for them.
+func (ck *servicesChecker) mustBeWithdrawn(machine *world.Machine, dir *world.Dir, action vmm.Action, stop *replicaStop) bool {
+	spec := action.Assignment.GetSpec()
+	if spec.GetService() == "" || len(spec.NetworkInterfaces()) == 0 {
+		return false
+	}
+
+	guest := dir.Guest
+	wasServing := stop.wasUp && !guest.Paused && guest.FailedProbes == 0
+	wasHostDisturbed := ck.PausedSince(machine, guest.ForkedAt) || machine.ShutdownSince(guest.ForkedAt)
+	if !wasServing || wasHostDisturbed {
+		return false
+	}
+
+	graceMs := spec.StopGraceMs()
+	if _, isOrdered := newest.OrderedGrace(action.Assignment, action.Instance.Index, dir.RunGeneration); isOrdered {
+		graceMs = action.Assignment.PowerOrder.GetStopGraceMs()
+	}
+	return machine.BootTime()-stop.at < int64(graceMs)*nanosPerMs
+}
+
+// mustHaveApplied reports whether the cluster has to wait until the table of a machine has the entry with an index.
+func (ck *servicesChecker) mustHaveApplied(machine *world.Machine, index uint64) bool {
+	isReplacedByClone := ck.ByID(machine.ID) != machine
+	if machine.Table == nil || machine.Generation != ck.Generation || isReplacedByClone {
+		return false
+	}
+
+	node := ck.Newest.Nodes[machine.ID]
+	if !fit.Responds(node) || node.Lost || node.Host.Shutdown != nil {
+		return false
+	}
+
+	// Nobody has waited for a host that was silent or shut down since the entry.
+	return node.Host.HeardRevision < index && ck.shutDownAt[node.Id] < index
+}
+
+// leadsTo reports whether the table of a machine gives new connections to a guest.
+func leadsTo(machine *world.Machine, guest *world.Guest) bool {
+	for _, nic := range guest.Nets {
+		prefix, _ := netip.ParsePrefix(nic.Address) // an interface may have no address
+		if machine.Table.ReplicaAt(prefix.Addr()).Chosen {
+			return true
+		}
+	}
+	return false
+}
+
 // serviceMismatches returns how the choices of a host in a healed world differ from the guests.
-func serviceMismatches(w *world.World, m *world.Machine) (why []string) {
+func serviceMismatches(w *world.World, machine *world.Machine) (why []string) {
 	for _, vm := range world.SortedValues(w.Newest.VMs) {
-		runs := slices.ContainsFunc(w.RunningGuests[vm.Uid], func(g *world.Guest) bool { return g.Listens() && !g.Paused })
-		works := runs && vm.Status.GetHealth() != logv1.HealthState_HEALTH_STATE_UNHEALTHY &&
-			vm.Status.GetBoot().GetState() != logv1.BootState_BOOT_STATE_FAILED
-		for _, a := range vm.Attachments {
-			if a.ServiceAddress == "" || vm.Placement != nil && !fit.Responds(w.Newest.Nodes[vm.Placement.NodeId]) ||
-				works && vm.Status.GetBoot().GetState() == logv1.BootState_BOOT_STATE_BOOTING {
+		boot := vm.Status.GetBoot().GetState()
+		listens := slices.ContainsFunc(w.RunningGuests[vm.Uid], func(guest *world.Guest) bool { return guest.Listens() && !guest.Paused })
+		hasFailed := vm.Status.GetHealth() == logv1.HealthState_HEALTH_STATE_UNHEALTHY || boot == logv1.BootState_BOOT_STATE_FAILED
+		works := listens && !hasFailed
+
+		// Either choice is right for these replicas.
+		isOnSilentHost := vm.Placement != nil && !fit.Responds(w.Newest.Nodes[vm.Placement.NodeId])
+		isStillBooting := works && boot == logv1.BootState_BOOT_STATE_BOOTING
+		if isOnSilentHost || isStillBooting {
+			continue
+		}
+
+		for _, attachment := range vm.Attachments {
+			if attachment.ServiceAddress == "" {
 				continue
 			}
-			chosen := m.Table.Destinations(netplan.FrontAt(netip.MustParseAddr(a.ServiceAddress)))
-			if slices.Contains(chosen, netip.MustParseAddrPort(a.Address+":0")) != works {
-				why = append(why, fmt.Sprintf("%s leads %s to %v, and %s at %s has {%v}", m.Name, vm.Spec.Service, chosen, vm.Name, a.Address, vm.Status))
+
+			front := netplan.FrontAt(netip.MustParseAddr(attachment.ServiceAddress))
+			chosen := machine.Table.Destinations(front)
+			isChosen := slices.Contains(chosen, netip.MustParseAddrPort(attachment.Address+":0"))
+			if isChosen != works {
+				why = append(why, fmt.Sprintf("%s leads %s to %v, and %s at %s has {%v}",
+					machine.Name, vm.Spec.Service, chosen, vm.Name, attachment.Address, vm.Status))
 			}
 		}
 	}
 	return why
-}
-
-// crowding returns a number that orders hosts by the other replicas of a VM's service on them, and then in their zones.
-func crowding(n *newest.State, vm *logv1.VM, host *logv1.Node) (sum float64) {
-	zoneOf := func(o *logv1.Node) string {
-		return cmp.Or(o.GetTags().GetLabels()["zone"], o.GetHost().GetFacts().GetLabels()["zone"])
-	}
-	for _, o := range otherReplicas(n, vm) {
-		p := o.Placement
-		if state := o.Migration.GetState(); state != 0 && state <= logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
-			p = o.Migration.Other
-		}
-		if p == nil || p.Leaving || !o.Run || o.FinishedRun == o.RunGeneration {
-			continue
-		}
-		if p.NodeId == host.Id {
-			sum += 1000
-		}
-		if zoneOf(host) != "" && zoneOf(host) == zoneOf(n.Nodes[p.NodeId]) {
-			sum += 10
-		}
-	}
-	return sum
 }

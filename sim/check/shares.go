@@ -1,8 +1,6 @@
 package check
 
 import (
-	"slices"
-
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -32,21 +30,29 @@ func (ck *sharesChecker) subscribe(w *env) {
 }
 
 // onEntry checks the VMs that an entry has placed, or given another spec.
-func (ck *sharesChecker) onEntry(w *env, n *newest.State) {
-	for _, c := range n.ChangedVMs {
-		if len(c.New.GetSpec().AttachedShares()) == 0 {
+func (ck *sharesChecker) onEntry(w *env, latest *newest.State) {
+	for _, change := range latest.ChangedVMs {
+		shares := change.New.GetSpec().AttachedShares()
+		if len(shares) == 0 {
 			continue
 		}
-		for _, p := range []*logv1.Placement{c.New.GetPlacement(), c.New.GetMigration().GetOther()} {
-			m := w.ByID(p.GetNodeId())
-			renewed := p == c.New.Placement && c.New.SpecGeneration != c.Old.GetSpecGeneration() // the other placement of a migration never runs the new spec
-			if m == nil || p.Incarnation.GetIndex() != n.Index && !renewed {
+
+		for _, placement := range bothPlacements(change.New) {
+			machine := w.ByID(placement.GetNodeId())
+			isNew := placement.GetIncarnation().GetIndex() == latest.Index
+
+			// The other placement of a migration never runs the new spec.
+			hasNewSpec := placement == change.New.Placement && change.New.SpecGeneration != change.Old.GetSpecGeneration()
+			needsCheck := isNew || hasNewSpec
+			if machine == nil || !needsCheck {
 				continue
 			}
+
 			w.checks["shares"]++
-			if !m.CanServeShares(c.New.Spec.AttachedShares()) {
+			if !machine.CanServeShares(shares) {
 				w.FailRun(hasShares, "index %d: %s (spec %d) is placed on %s, which cannot share %s with it (virtiofsd %t, its QEMU %t, folders %v)",
-					n.Index, c.Name, c.New.SpecGeneration, m.Name, c.New.Spec.AttachedShares()[0].Source, m.HasVirtiofsd(), m.QemuShares(), m.AllowedPaths())
+					latest.Index, change.Name, change.New.SpecGeneration, machine.Name, shares[0].Source,
+					machine.HasVirtiofsd(), machine.QemuShares(), machine.AllowedPaths())
 			}
 		}
 	}
@@ -74,17 +80,18 @@ func (ck *sharesChecker) loadState(w *env, state *cluster.State) {
 
 // followHosts checks the VMs with shares that the newest entry has given another host.
 func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
-	n := &w.Newest
-	for _, c := range n.ChangedVMs {
-		vm := c.New
+	latest := &w.Newest
+	for _, change := range latest.ChangedVMs {
+		vm := change.New
 		if len(sharedDirectories(vm)) == 0 {
-			delete(ck.usedOn, c.Old.GetUid())
+			delete(ck.usedOn, change.Old.GetUid())
 			continue
 		}
 
-		oldHost := n.Nodes[c.Old.GetShareNodeId()]
+		oldHost := latest.Nodes[change.Old.GetShareNodeId()]
+		isHostRemoved := oldHost.GetHost() == nil || oldHost.Lost
 		isStartedByUser := accepted.GetPower().GetRun() && accepted.GetPower().Name == vm.Name
-		if isStartedByUser && (oldHost.GetHost() == nil || oldHost.Lost) {
+		if isHostRemoved && isStartedByUser { // the user accepts the directories of another host
 			delete(ck.usedOn, vm.Uid)
 		}
 		if vm.Placement == nil {
@@ -98,7 +105,8 @@ func (ck *sharesChecker) followHosts(w *env, accepted *logv1.Command) {
 			continue
 		}
 		if !declaresShares(from.SharedPaths(), vm) || !declaresShares(to.SharedPaths(), vm) {
-			w.FailRun(KeepsShares, "index %d: %s has used %v on %s, and is placed on %s", n.Index, vm.Name, sharedDirectories(vm), from.Name, to.Name)
+			w.FailRun(KeepsShares, "index %d: %s has used %v on %s, and is placed on %s",
+				latest.Index, vm.Name, sharedDirectories(vm), from.Name, to.Name)
 		}
 	}
 }
@@ -115,7 +123,12 @@ func sharedDirectories(vm *logv1.VM) (list []string) {
 
 // declaresShares reports whether all shares of a VM are within the shared paths of a host.
 func declaresShares(declared []string, vm *logv1.VM) bool {
-	return !slices.ContainsFunc(sharedDirectories(vm), func(dir string) bool { return !bootspec.Within(dir, declared) })
+	for _, dir := range sharedDirectories(vm) {
+		if !bootspec.Within(dir, declared) {
+			return false
+		}
+	}
+	return true
 }
 
 // hasSharesOn reports whether a host has the directories that a VM has used.

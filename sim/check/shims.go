@@ -10,26 +10,32 @@ import (
 // shimModel has what the inputs of one shim have established.
 type shimModel struct {
 	state   shim.State
-	pending map[[2]uint64]int // the requests without a reply, by connection and id
+	pending map[shimRequest]int // the requests without a reply
 }
+
+// shimRequest identifies a request to a shim.
+type shimRequest struct{ conn, id uint64 }
 
 func (w *env) subscribeShims() {
 	models := map[*world.Shim]*shimModel{}
 	on(w, func(e world.ShimStepping) {
 		s := e.Shim
 		if models[s] == nil {
-			models[s] = &shimModel{pending: map[[2]uint64]int{}}
+			models[s] = &shimModel{pending: map[shimRequest]int{}}
 		}
+
 		w.checks["shims"]++
 		if why := models[s].step(s, e.Input); why != "" {
 			w.FailRun(ShimRules, "%s: the shim of %s %s\nstate: %+v\ninput: %+v", s.Machine.Name, s.Dir.UID, why, s.Logic, e.Input)
 		}
 	})
+
+	// A new page must survive its encoding.
 	on(w, func(e world.PageWritten) {
 		if e.Old != 0 {
 			return
 		}
-		encoded, _ := shim.EncodePage(*e.Page)
+		encoded, _ := shim.EncodePage(*e.Page) // after an error, the decoding fails
 		if page, err := shim.DecodePage(encoded); page != *e.Page {
 			w.FailRun(ShimRules, "%s: the lease page %+v is read as %+v: %v", e.Machine.Name, *e.Page, page, err)
 		}
@@ -48,47 +54,66 @@ func stepCopy(s *world.Shim, in shim.Input) (shim.Machine, []shim.Output) {
 
 // step follows an input, and describes a wrong output or returns "".
 func (m *shimModel) step(s *world.Shim, in shim.Input) string {
-	want := &m.state
 	now := uint64(s.Machine.BootTime())
 	next, outputs := stepCopy(s, in)
+
 	switch {
 	case in.Kind == shim.Loaded:
-		want.Instance = in.Start.Instance
+		m.state.Instance = in.Start.Instance
 	case in.Kind == shim.Forked && in.Err == "":
-		want.VM.PID = in.PID
-		want.Started = now
+		m.state.VM.PID = in.PID
+		m.state.Started = now
 	case in.Kind == shim.Asked:
-		m.pending[[2]uint64{in.Conn, in.Request.ID}]++
+		m.pending[shimRequest{in.Conn, in.Request.ID}]++
 	case in.Kind == shim.Paged && slices.ContainsFunc(outputs, usesPage) && acceptsBadPage(s, in):
 		return "uses a lease page that is unreadable, outdated or of another host"
 	}
+
 	for _, out := range outputs {
 		switch out.Kind {
 		case shim.Reply:
-			request := [2]uint64{out.Conn, out.ID}
+			request := shimRequest{out.Conn, out.ID}
 			m.pending[request]--
 			if m.pending[request] < 0 {
 				return "replies with a wrong connection or id"
 			}
 		case shim.Signal:
-			want.Asked = in.Request.Signal
-			if out.Signal != want.Asked {
+			m.state.Asked = in.Request.Signal
+			if out.Signal != m.state.Asked {
 				return "sends another signal than the requested one"
 			}
 		case shim.Publish:
-			st := next.State()
-			if st.Instance != want.Instance || st.VM != want.VM || st.Started != want.Started || st.Asked != want.Asked || st.Deadline != s.Timer {
+			if published := next.State(); !m.matchesState(published) || published.Deadline != s.Timer {
 				return "publishes a wrong state"
 			}
 		case shim.Record:
-			x := out.Exit
-			if x.Instance != want.Instance || x.Start != want.Started || x.End != now || x.Asked != want.Asked || (x.Error == "") != (in.Kind == shim.Swept) ||
-				in.Kind == shim.Swept && (x.Code != in.Status.Code || x.Signal != in.Status.Signal || x.Reason != exitReason(want.Asked, x.Signal)) {
+			if !m.matchesExit(out.Exit, in, now) {
 				return "records a wrong exit"
 			}
 		}
 	}
 	return ""
+}
+
+func (m *shimModel) matchesState(published shim.State) bool {
+	return published.Instance == m.state.Instance &&
+		published.VM == m.state.VM &&
+		published.Started == m.state.Started &&
+		published.Asked == m.state.Asked
+}
+
+// matchesExit reports whether an exit record follows from the model, and from the input that has ended the shim.
+func (m *shimModel) matchesExit(exit *shim.Exit, in shim.Input, now uint64) bool {
+	isOfThisRun := exit.Instance == m.state.Instance && exit.Start == m.state.Started && exit.End == now
+	if !isOfThisRun || exit.Asked != m.state.Asked {
+		return false
+	}
+	if in.Kind != shim.Swept { // no process has exited, so the record must name an error
+		return exit.Error != ""
+	}
+
+	hasStatus := exit.Code == in.Status.Code && exit.Signal == in.Status.Signal
+	return exit.Error == "" && hasStatus && exit.Reason == exitReason(m.state.Asked, exit.Signal)
 }
 
 func exitReason(asked, signal int) shim.Reason {
@@ -105,16 +130,27 @@ func usesPage(out shim.Output) bool { return out.Kind == shim.Arm || out.Kind ==
 
 // acceptsBadPage reports whether a shim would also use an invalid variant of the page in an input.
 func acceptsBadPage(s *world.Shim, in shim.Input) bool {
-	bad := [...]shim.Input{in, in, in, in, in}
 	own := s.Logic.Host
-	bad[0].Err = "unreadable"
-	bad[1].Page.Host.ID = "other"
-	bad[2].Page.Host.Boot = "other"
-	bad[3].Page.Host.Generation = own.Generation - 1
-	bad[4].Page.Host.Generation = own.Generation
-	bad[4].Page.Host.Epoch = own.Epoch - 1
-	return own.Epoch != 0 && slices.ContainsFunc(bad[:], func(in shim.Input) bool {
-		_, outputs := stepCopy(s, in)
-		return slices.ContainsFunc(outputs, usesPage)
-	})
+	if own.Epoch == 0 { // no page can be older
+		return false
+	}
+
+	spoilers := []func(*shim.Input){
+		func(bad *shim.Input) { bad.Err = "unreadable" },
+		func(bad *shim.Input) { bad.Page.Host.ID = "other" },
+		func(bad *shim.Input) { bad.Page.Host.Boot = "other" },
+		func(bad *shim.Input) { bad.Page.Host.Generation = own.Generation - 1 },
+		func(bad *shim.Input) {
+			bad.Page.Host.Generation = own.Generation
+			bad.Page.Host.Epoch = own.Epoch - 1
+		},
+	}
+	for _, spoil := range spoilers {
+		bad := in
+		spoil(&bad)
+		if _, outputs := stepCopy(s, bad); slices.ContainsFunc(outputs, usesPage) {
+			return true
+		}
+	}
+	return false
 }

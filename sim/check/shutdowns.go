@@ -58,57 +58,73 @@ func (ck *shutdownsChecker) subscribe(w *env) {
 	w.onEntry(ck.onEntry)
 }
 
-func (ck *shutdownsChecker) onStep(w *env, d *world.Daemon, in core.Input, actions []vmm.Action) {
-	m := d.Machine
-	s := ck.nodes[d.Machine]
+func (ck *shutdownsChecker) onStep(w *env, daemon *world.Daemon, in core.Input, actions []vmm.Action) {
+	machine := daemon.Machine
 	if request, ok := in.(core.Shutdown); ok {
-		if s = nil; !request.Cancel {
-			s = &nodeShutdown{daemon: d.PID}
+		if request.Cancel {
+			delete(ck.nodes, machine)
+		} else {
+			ck.nodes[machine] = &nodeShutdown{daemon: daemon.PID}
 		}
-		ck.nodes[m] = s
 	}
-	if s == nil || s.daemon != d.PID {
+	progress := ck.nodes[machine]
+	if progress == nil || progress.daemon != daemon.PID {
 		return
 	}
+
 	w.checks["shutdowns"]++
-	for _, a := range actions {
-		switch a.Verb {
+	for _, action := range actions {
+		switch action.Verb {
 		case vmm.Start, vmm.Receive:
-			w.FailRun(endsGuests, "%s shuts down, and orders %s for %s", m.Name, a.Verb, a.Instance)
+			w.FailRun(endsGuests, "%s shuts down, and orders %s for %s", machine.Name, action.Verb, action.Instance)
 		case vmm.Stop:
-			ck.ordered[stopID{a.Instance, d.PID, a.ID}] = true
+			ck.ordered[stopID{action.Instance, daemon.PID, action.ID}] = true
 		}
 	}
-	switch st := d.Node.Status().Shutdown; {
-	case st.Done && slices.ContainsFunc(m.Dirs.Values(), (*world.Dir).HasProcess):
-		w.FailRun(endsGuests, "%s reports the end of its shutdown, and a VM has a process", m.Name)
-	case st.Done || len(st.Running) > 0 || s.idleAt == 0 || w.PausedSince(m, s.idleAt):
-		s.idleAt = w.Now
-	case w.Now-s.idleAt > int64(lastReportsLimit):
-		w.FailRun(endsInTime, "%s has had no guest for %v, and still waits", m.Name, time.Duration(w.Now-s.idleAt))
+
+	status := daemon.Node.Status().Shutdown
+	waitsOnlyForCluster := !status.Done && len(status.Running) == 0
+	switch {
+	case status.Done && slices.ContainsFunc(machine.Dirs.Values(), (*world.Dir).HasProcess):
+		w.FailRun(endsGuests, "%s reports the end of its shutdown, and a VM has a process", machine.Name)
+	case !waitsOnlyForCluster, progress.idleAt == 0, w.PausedSince(machine, progress.idleAt): // the time limit begins again
+		progress.idleAt = w.Now
+	case w.Now-progress.idleAt > int64(lastReportsLimit):
+		w.FailRun(endsInTime, "%s has had no guest for %v, and still waits", machine.Name, time.Duration(w.Now-progress.idleAt))
 	}
 }
 
-func (ck *shutdownsChecker) onEntry(w *env, n *newest.State) {
-	for _, id := range n.ChangedNodes {
-		w.checkShutDownHost(n.Nodes[id])
+func (ck *shutdownsChecker) onEntry(w *env, latest *newest.State) {
+	for _, id := range latest.ChangedNodes {
+		w.checkShutDownHost(latest.Nodes[id])
 	}
-	for _, c := range n.ChangedVMs {
-		vm := c.New
-		p := c.New.GetPlacement()
-		if p == nil {
+
+	for _, change := range latest.ChangedVMs {
+		vm := change.New
+		if vm.GetPlacement() == nil {
 			continue
 		}
-		if p.Evacuated && !c.Old.GetPlacement().GetEvacuated() {
-			w.checkEvacuation(n, vm)
+		if vm.Placement.Evacuated && !change.Old.GetPlacement().GetEvacuated() {
+			w.checkEvacuation(latest, vm)
 		}
-		i := ck.stopped[vm.Uid]
-		st := vm.Status
-		isFinal := vm.FinishedRun == vm.RunGeneration && c.Old.GetFinishedRun() != vm.FinishedRun && st.Attempt == i.Attempt
-		hasFailed := st.LastFailure.GetAttempt() == i.Attempt && !logv1.Equal(st.LastFailure, c.Old.GetStatus().GetLastFailure())
-		if p.Incarnation.GetIndex() == i.Index && (isFinal || hasFailed) && wasAskedToStop(w.ByID(p.NodeId), i) {
-			w.FailRun(isNoFailure, "index %d: a shutdown has stopped %s, and its status is %v", n.Index, i, st)
-		}
+		ck.checkNoFailure(w, change.Old, vm)
+	}
+}
+
+// checkNoFailure checks that the exit of an instance that a shutdown has stopped neither ends the run nor counts as a failure.
+func (ck *shutdownsChecker) checkNoFailure(w *env, old, vm *logv1.VM) {
+	stopped := ck.stopped[vm.Uid]
+	status := vm.Status
+
+	isNewlyFinished := vm.FinishedRun == vm.RunGeneration && old.GetFinishedRun() != vm.FinishedRun
+	endsRun := isNewlyFinished && status.Attempt == stopped.Attempt
+	countsFailure := status.LastFailure.GetAttempt() == stopped.Attempt && !logv1.Equal(status.LastFailure, old.GetStatus().GetLastFailure())
+	if !endsRun && !countsFailure {
+		return
+	}
+
+	if placedAt(vm) == stopped.Index && wasAskedToStop(w.ByID(vm.Placement.NodeId), stopped) {
+		w.FailRun(isNoFailure, "index %d: a shutdown has stopped %s, and its status is %v", w.Newest.Index, stopped, status)
 	}
 }
 
@@ -122,32 +138,42 @@ func wasAskedToStop(m *world.Machine, i shim.Instance) bool {
 }
 
 // checkShutDownHost checks that a boot whose shutdown is recorded as complete has no guest.
-func (w *env) checkShutDownHost(n *logv1.Node) {
-	if !n.GetHost().GetShutdown().GetComplete() {
+func (w *env) checkShutDownHost(node *logv1.Node) {
+	if !node.GetHost().GetShutdown().GetComplete() {
 		return
 	}
-	for _, m := range w.Machines {
-		if m.ID == n.Id && m.BootID == n.Host.BootId && len(m.Guests) > 0 {
-			w.FailRun(endsGuests, "index %d: the shutdown of %s is recorded as complete, and %s runs there", w.Newest.Index, m.Name, m.Guests[0].Instance)
+	for _, machine := range w.Machines {
+		isSameBoot := machine.ID == node.Id && machine.BootID == node.Host.BootId
+		if isSameBoot && len(machine.Guests) > 0 {
+			w.FailRun(endsGuests, "index %d: the shutdown of %s is recorded as complete, and %s runs there",
+				w.Newest.Index, machine.Name, machine.Guests[0].Instance)
 		}
 	}
 }
 
 // checkEvacuation checks a VM that the last entry has ordered to leave a host that shuts down.
-func (w *env) checkEvacuation(n *newest.State, vm *logv1.VM) {
+func (w *env) checkEvacuation(latest *newest.State, vm *logv1.VM) {
 	w.CountEvent("Evacuated")
-	hasPlainDisk := slices.ContainsFunc(n.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return v.Owner != "" && v.Replication == nil })
+	placement := vm.Placement
+	hasPlainDisk := slices.ContainsFunc(latest.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return v.Owner != "" && v.Replication == nil })
+	hasDataOnlyHere := hasPlainDisk || (hasLocalData(vm.Spec) && len(vm.CopyNodes) == 0)
+	isStopped := len(w.RunningGuests[vm.Uid]) == 0
 
-	switch p := vm.Placement; {
-	case slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return w.mustLeaveVolume(h, p.NodeId) }):
-	case len(w.RunningGuests[vm.Uid]) == 0 && !hasPlainDisk && slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
-		return n.Volumes[h.Volume].GetReplication() != nil && n.Volumes[h.Volume].NodeId != p.NodeId // a stopped VM follows its volume
-	}):
-	case n.Nodes[p.NodeId].GetHost().GetShutdown() == nil:
-		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which does not shut down", n.Index, vm.Name, p.Node)
-	case staysOnHost(vm), hasPlainDisk, hasLocalData(vm.Spec) && len(vm.CopyNodes) == 0:
-		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which has its data or for which it waits", n.Index, vm.Name, p.Node)
-	case !hasRoomElsewhere(n, vm):
-		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, and no other host has enough free resources", n.Index, vm.Name, p.Node)
+	mustBeLeft := func(hold *logv1.VolumeHold) bool { return w.mustLeaveVolume(hold, placement.NodeId) }
+	hasWriterElsewhere := func(hold *logv1.VolumeHold) bool {
+		volume := latest.Volumes[hold.Volume]
+		return volume.GetReplication() != nil && volume.NodeId != placement.NodeId
+	}
+
+	switch {
+	case slices.ContainsFunc(vm.Volumes, mustBeLeft): // the VM leaves because of a volume, and needs no shutdown
+	case isStopped && !hasPlainDisk && slices.ContainsFunc(vm.Volumes, hasWriterElsewhere): // a stopped VM follows its volume
+	case latest.Nodes[placement.NodeId].GetHost().GetShutdown() == nil:
+		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which does not shut down", latest.Index, vm.Name, placement.Node)
+	case staysOnHost(vm), hasDataOnlyHere:
+		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which has its data or for which it waits", latest.Index, vm.Name, placement.Node)
+	case !hasRoomElsewhere(latest, vm):
+		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, and no other host has enough free resources",
+			latest.Index, vm.Name, placement.Node)
 	}
 }

@@ -48,14 +48,13 @@ func (ck *snapshotsChecker) subscribe(w *env) {
 
 // onRestore records which revisions a restored cluster contains.
 func (ck *snapshotsChecker) onRestore(backup *logv1.Meta) {
-	knows := map[uint64]uint64{backup.Generation: backup.Applied}
-	// any order: each into its own place
-	for generation, revision := range ck.restoredUpTo {
+	contained := map[uint64]uint64{backup.Generation: backup.Applied}
+	for generation, revision := range ck.restoredUpTo { // any order: each into its own place
 		if generation < backup.Generation {
-			knows[generation] = revision
+			contained[generation] = revision
 		}
 	}
-	ck.restoredUpTo = knows
+	ck.restoredUpTo = contained
 }
 
 // isAfterBackup reports whether a snapshot was ordered after the backup from which the cluster was
@@ -80,130 +79,172 @@ func (ck *snapshotsChecker) onTaken(w *env, m *world.Machine, s *world.Snapshot)
 // checkContent compares a snapshot's data with its expected content.
 func (ck *snapshotsChecker) checkContent(w *env, m *world.Machine, s *world.Snapshot) {
 	w.checks["snapshots"]++
-	if is := (content{s.Memory, s.Disk}); is != ck.contents[s.UID] {
-		w.FailRun(backedUp, "%s: the snapshot %s holds %x, and was to hold %x", m.Name, s.UID, is, ck.contents[s.UID])
+	if got := (content{s.Memory, s.Disk}); got != ck.contents[s.UID] {
+		w.FailRun(backedUp, "%s: the snapshot %s holds %x, and was to hold %x", m.Name, s.UID, got, ck.contents[s.UID])
 	}
 }
 
 // onRemoval checks that the files of a snapshot may be deleted.
-func (ck *snapshotsChecker) onRemoval(w *env, m *world.Machine, s *world.Snapshot) {
+func (ck *snapshotsChecker) onRemoval(w *env, machine *world.Machine, snapshot *world.Snapshot) {
 	w.checks["snapshots"]++
 	state := &w.Newest
-	if m.Generation < w.Generation { // a host follows the orders of the old cluster until it rejoins
+	if machine.Generation < w.Generation { // a host follows the orders of the old cluster until it rejoins
 		state = &w.BeforeDisaster
-	} else if ck.isAfterBackup(w, s.UID) {
-		w.FailRun(setAside, "index %d: %s removes %s, which no user has deleted", w.Newest.Index, m.Name, s.UID)
+	} else if ck.isAfterBackup(w, snapshot.UID) {
+		w.FailRun(setAside, "index %d: %s removes %s, which no user has deleted", w.Newest.Index, machine.Name, snapshot.UID)
 	}
-	for _, p := range world.SortedValues(state.Snapshots) {
-		if p.Uid == s.UID && w.ByID(p.NodeId) == m && p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY {
-			w.FailRun("what is ready is there", "index %d: %s removes %s, which is ready", w.Newest.Index, m.Name, s.UID)
+
+	for _, record := range world.SortedValues(state.Snapshots) {
+		if record.Uid == snapshot.UID && w.ByID(record.NodeId) == machine && isReadySnapshot(record) {
+			w.FailRun("what is ready is there", "index %d: %s removes %s, which is ready", w.Newest.Index, machine.Name, snapshot.UID)
 		}
 	}
 }
 
+// isReadySnapshot reports whether a snapshot, which may be nil, is ready.
+func isReadySnapshot(s *logv1.VMSnapshot) bool {
+	return s.GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
+}
+
+// hasCompleteSnapshot reports whether a machine has all files of a snapshot.
+func hasCompleteSnapshot(m *world.Machine, uid string) bool {
+	files := m.Snapshots[uid]
+	return files != nil && files.Complete
+}
+
 // onResume checks a VM that is about to run from a snapshot.
 func (ck *snapshotsChecker) onResume(w *env, e world.SnapshotRestored) {
-	m := e.Machine
-	d := e.Dir
+	machine := e.Machine
+	dir := e.Dir
 	w.checks["snapshots"]++
 	w.CountEvent("SnapshotRestored")
-	key := fmt.Sprintf("%s/%d", d.UID, d.Restoring)
+
+	key := fmt.Sprintf("%s/%d", dir.UID, dir.Restoring)
 	if ck.done[key] {
-		w.FailRun("a restore is done once", "%s: VM %s is restored again by the restore of entry %d", m.Name, d.UID, d.Restoring)
+		w.FailRun("a restore is done once", "%s: VM %s is restored again by the restore of entry %d", machine.Name, dir.UID, dir.Restoring)
 	}
 	ck.done[key] = true
 
-	if d.FromSnapshot != nil && e.Snapshot.WhyNoMemory != "" {
-		w.FailRun("a snapshot is of one moment", "%s: VM %s continues from %s, which has no memory", m.Name, d.UID, e.Snapshot.UID)
+	if dir.FromSnapshot != nil && e.Snapshot.WhyNoMemory != "" {
+		w.FailRun("a snapshot is of one moment", "%s: VM %s continues from %s, which has no memory", machine.Name, dir.UID, e.Snapshot.UID)
 	}
-	ck.checkContent(w, m, e.Snapshot)
-	for _, c := range e.Mounts {
-		if c.Volume.Owner == "" {
+	ck.checkContent(w, machine, e.Snapshot)
+
+	for _, mount := range e.Mounts {
+		if mount.Volume.Owner == "" {
 			w.CountEvent("NamedVolumeRestored")
 		}
 
 		// The ledger of a volume with sessions checks its content.
-		file := m.Volumes[c.Volume.Uid]
-		if file != nil && !file.HasSessions && file.Data != e.Snapshot.DataOf(c.Disk) {
-			w.FailRun("a snapshot is of one moment", "%s: VM %s starts from %s, with another disk %s", m.Name, d.UID, e.Snapshot.UID, c.Disk)
+		file := machine.Volumes[mount.Volume.Uid]
+		if file != nil && !file.HasSessions && file.Data != e.Snapshot.DataOf(mount.Disk) {
+			w.FailRun("a snapshot is of one moment", "%s: VM %s starts from %s, with another disk %s",
+				machine.Name, dir.UID, e.Snapshot.UID, mount.Disk)
 		}
 	}
 }
 
 // checkRevertsAlone checks that no VM may run with a volume of another VM's pending revert.
-func (ck *snapshotsChecker) checkRevertsAlone(w *env, n *newest.State) {
-	if !slices.ContainsFunc(n.ChangedVMs, func(c newest.VMChange) bool { return len(c.New.GetSpec().GetVolumes()) > 0 }) {
+func (ck *snapshotsChecker) checkRevertsAlone(w *env, latest *newest.State) {
+	mountsVolumes := func(change newest.VMChange) bool { return len(change.New.GetSpec().GetVolumes()) > 0 }
+	if !slices.ContainsFunc(latest.ChangedVMs, mountsVolumes) {
 		return
 	}
 
-	vms := world.SortedValues(n.VMs)
+	vms := world.SortedValues(latest.VMs)
 	for _, vm := range vms {
 		if vm.Restore == nil {
 			continue
 		}
+
 		w.checks["snapshots"]++
 		for _, mount := range vm.Spec.Volumes {
-			i := slices.IndexFunc(vms, func(other *logv1.VM) bool {
-				return other != vm && !other.Deallocated && newest.Holds(other, n.Volumes[mount.Volume])
-			})
-			if i >= 0 {
-				w.FailRun(RevertsAlone, "index %d: %s has the volume %s, which %s reverts", n.Index, vms[i].Name, mount.Volume, vm.Name)
+			for _, other := range vms {
+				if other != vm && !other.Deallocated && newest.Holds(other, latest.Volumes[mount.Volume]) {
+					w.FailRun(RevertsAlone, "index %d: %s has the volume %s, which %s reverts",
+						latest.Index, other.Name, mount.Volume, vm.Name)
+				}
 			}
 		}
 	}
 }
 
 // onEntry compares changed snapshot records with the files of their hosts.
-func (ck *snapshotsChecker) onEntry(w *env, n *newest.State) {
-	for _, c := range n.ChangedSnapshots {
-		const ready = logv1.SnapshotState_SNAPSHOT_STATE_READY
+func (ck *snapshotsChecker) onEntry(w *env, latest *newest.State) {
+	for _, change := range latest.ChangedSnapshots {
 		switch {
-		case c.New == nil:
-			w.checks["snapshots"]++
-			m := w.ByID(c.Old.NodeId)
-			if m != nil && m.IsMember && n.Nodes[c.Old.NodeId].GetHost() != nil && m.Snapshots[c.Old.Uid] != nil {
-				w.FailRun("what is forgotten is gone", "index %d: the snapshot %s is forgotten, and %s has its bytes", n.Index, c.Old.Uid, m.Name)
-			}
-		case c.New.State == ready && c.Old.GetState() != ready:
-			w.checks["snapshots"]++
-			if m := w.ByID(c.New.NodeId); m != nil && (m.Snapshots[c.New.Uid] == nil || !m.Snapshots[c.New.Uid].Complete) {
-				w.FailRun("what is ready is there", "index %d: the snapshot %s is ready, and %s does not have it", n.Index, c.New.Uid, m.Name)
-			} else if m != nil {
-				ck.checkContent(w, m, m.Snapshots[c.New.Uid])
-			}
+		case change.New == nil:
+			ck.checkGone(w, change.Old)
+		case isReadySnapshot(change.New) && !isReadySnapshot(change.Old):
+			ck.checkReady(w, change.New)
 		}
 	}
 }
 
+// checkGone checks that a snapshot loses its record only after its host has deleted the files, or was removed.
+func (ck *snapshotsChecker) checkGone(w *env, snapshot *logv1.VMSnapshot) {
+	w.checks["snapshots"]++
+	machine := w.ByID(snapshot.NodeId)
+	isHost := machine != nil && machine.IsMember && w.Newest.Nodes[snapshot.NodeId].GetHost() != nil
+	if isHost && machine.Snapshots[snapshot.Uid] != nil {
+		w.FailRun("what is forgotten is gone", "index %d: the snapshot %s is forgotten, and %s has its bytes",
+			w.Newest.Index, snapshot.Uid, machine.Name)
+	}
+}
+
+// checkReady checks the files of a snapshot that has just become ready.
+func (ck *snapshotsChecker) checkReady(w *env, snapshot *logv1.VMSnapshot) {
+	w.checks["snapshots"]++
+	machine := w.ByID(snapshot.NodeId)
+	if machine == nil {
+		return
+	}
+
+	if !hasCompleteSnapshot(machine, snapshot.Uid) {
+		w.FailRun("what is ready is there", "index %d: the snapshot %s is ready, and %s does not have it",
+			w.Newest.Index, snapshot.Uid, machine.Name)
+		return
+	}
+	ck.checkContent(w, machine, machine.Snapshots[snapshot.Uid])
+}
+
 // snapshotMismatches lists the unfinished, missing and leftover snapshots of a machine.
-func (w *env) snapshotMismatches(v *cluster.State, m *world.Machine) (why []string) {
-	mine := map[string]*logv1.VMSnapshot{}
-	v.Snapshots(func(p *logv1.VMSnapshot) bool {
-		if p.NodeId == m.ID {
-			mine[p.Uid] = p
-		}
-		return true
-	})
-	for _, s := range world.SortedValues(m.Snapshots) {
-		if s.Complete && w.snapshots.isAfterBackup(w, s.UID) && m.ListsOrphan(s.UID) {
-			continue
-		}
-		if p := mine[s.UID]; !s.Complete || p.GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY && m.IsMember && v.Node(m.ID) != nil {
-			why = append(why, fmt.Sprintf("%s has bytes of the snapshot %s (whole %t), which is %s", m.Name, s.UID, s.Complete, p.GetState()))
+func (w *env) snapshotMismatches(state *cluster.State, machine *world.Machine) (why []string) {
+	records := map[string]*logv1.VMSnapshot{} // of this machine, by uid
+	for record := range state.Snapshots {
+		if record.NodeId == machine.ID {
+			records[record.Uid] = record
 		}
 	}
-	for _, p := range world.SortedValues(mine) {
-		switch s := m.Snapshots[p.Uid]; p.State {
+
+	// A machine that is not a member keeps its complete snapshots.
+	isMember := machine.IsMember && state.Node(machine.ID) != nil
+	for _, files := range world.SortedValues(machine.Snapshots) {
+		isListedOrphan := files.Complete && w.snapshots.isAfterBackup(w, files.UID) && machine.ListsOrphan(files.UID)
+		if isListedOrphan {
+			continue
+		}
+
+		record := records[files.UID]
+		isLeftOver := isMember && !isReadySnapshot(record)
+		if !files.Complete || isLeftOver {
+			why = append(why, fmt.Sprintf("%s has bytes of the snapshot %s (whole %t), which is %s",
+				machine.Name, files.UID, files.Complete, record.GetState()))
+		}
+	}
+
+	for _, record := range world.SortedValues(records) {
+		switch record.State {
 		case logv1.SnapshotState_SNAPSHOT_STATE_READY:
-			if s == nil || !s.Complete {
-				why = append(why, fmt.Sprintf("the snapshot %s is ready, and %s does not have it", p.Uid, m.Name))
+			if !hasCompleteSnapshot(machine, record.Uid) {
+				why = append(why, fmt.Sprintf("the snapshot %s is ready, and %s does not have it", record.Uid, machine.Name))
 			}
 		case logv1.SnapshotState_SNAPSHOT_STATE_FAILED:
-			if p.DiskMib > 0 {
-				why = append(why, fmt.Sprintf("the snapshot %s has failed, and takes room on %s", p.Uid, m.Name))
+			if record.DiskMib > 0 {
+				why = append(why, fmt.Sprintf("the snapshot %s has failed, and takes room on %s", record.Uid, machine.Name))
 			}
 		default:
-			why = append(why, fmt.Sprintf("the snapshot %s is still %s on %s", p.Uid, p.State, m.Name))
+			why = append(why, fmt.Sprintf("the snapshot %s is still %s on %s", record.Uid, record.State, machine.Name))
 		}
 	}
 	return why

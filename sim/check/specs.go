@@ -35,25 +35,30 @@ func (ck *specsChecker) subscribe(w *env) {
 }
 
 func newSpecsChecker() specsChecker {
-	return specsChecker{map[specOf]*blixardv1.VMSpec{}, map[string]uint32{}, map[string]uint32{}}
+	return specsChecker{
+		byGeneration: map[specOf]*blixardv1.VMSpec{},
+		newest:       map[string]uint32{},
+		restart:      map[string]uint32{},
+	}
 }
 
-func (ck *specsChecker) onEntry(w *env, n *newest.State) {
-	for _, c := range n.ChangedVMs {
-		if c.New == nil || c.Old != nil && c.Old.Uid != c.New.Uid {
-			ck.forgetVM(c.Old.GetUid())
+func (ck *specsChecker) onEntry(w *env, latest *newest.State) {
+	for _, change := range latest.ChangedVMs {
+		isReplaced := change.Old != nil && change.Old.Uid != change.New.GetUid()
+		if change.New == nil || isReplaced {
+			ck.forgetVM(change.Old.GetUid())
 		}
-		if c.New != nil {
-			ck.checkVM(w, n, c.New)
+		if change.New != nil {
+			ck.checkVM(w, latest, change.New)
 		}
 	}
 }
 
 // loadState resets the checker to a whole state.
-func (ck *specsChecker) loadState(w *env, n *newest.State) {
+func (ck *specsChecker) loadState(w *env, latest *newest.State) {
 	*ck = newSpecsChecker()
-	for _, vm := range world.SortedValues(n.VMs) {
-		ck.checkVM(w, n, vm)
+	for _, vm := range world.SortedValues(latest.VMs) {
+		ck.checkVM(w, latest, vm)
 		ck.restart[vm.Uid] = vm.SpecGeneration
 	}
 }
@@ -66,29 +71,34 @@ func (ck *specsChecker) forgetVM(uid string) {
 	delete(ck.restart, uid)
 }
 
-func (ck *specsChecker) checkVM(w *env, n *newest.State, vm *logv1.VM) {
-	for _, d := range vm.Spec.GetBoot().GetDisks() {
-		if d.Source != nil && d.SizeMiB() < client.ImageMiB && d != bootspec.RootOf(vm.Spec.GetBoot()) { // the root of a container is not a disk image
+func (ck *specsChecker) checkVM(w *env, latest *newest.State, vm *logv1.VM) {
+	boot := vm.Spec.GetBoot()
+	for _, disk := range boot.GetDisks() {
+		hasImage := disk.Source != nil && disk != bootspec.RootOf(boot) // the root of a container is not a disk image
+		if hasImage && disk.SizeMiB() < client.ImageMiB {
 			w.FailRun("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d",
-				n.Index, d.Name, vm.Name, d.SizeMiB(), client.ImageMiB)
+				latest.Index, disk.Name, vm.Name, disk.SizeMiB(), client.ImageMiB)
 		}
 	}
+
 	at := specOf{vm.Uid, vm.SpecGeneration}
-	if old := ck.byGeneration[at]; old != nil && old != vm.Spec && !sameSpec(old, vm.Spec) {
-		w.FailRun("a spec generation is one spec", "index %d: spec %d of %s was another", n.Index, vm.SpecGeneration, vm.Name)
+	old := ck.byGeneration[at]
+	if old != nil && old != vm.Spec && !sameSpec(old, vm.Spec) {
+		w.FailRun("a spec generation is one spec", "index %d: spec %d of %s was another", latest.Index, vm.SpecGeneration, vm.Name)
 	}
 	ck.byGeneration[at] = vm.Spec
 	ck.newest[vm.Uid] = vm.SpecGeneration
 	if vm.RestartWhenBuilt {
 		ck.restart[vm.Uid] = vm.SpecGeneration
 	}
+
 	if vm.Runner == nil || !vmspec.NixBuilt(vm.Spec) {
 		return
 	}
 	w.checks["specs"]++
 	if want := world.StorePath(vm.Uid, vm.Spec); vm.Runner.StorePath != want {
 		w.FailRun("a build matches its spec", "index %d: spec %d of %s is recorded as %s, and Nix makes %s of it",
-			n.Index, vm.SpecGeneration, vm.Name, vm.Runner.StorePath, want)
+			latest.Index, vm.SpecGeneration, vm.Name, vm.Runner.StorePath, want)
 	}
 }
 
@@ -110,15 +120,16 @@ func sameSpec(a, b *blixardv1.VMSpec) bool {
 	return logv1.Equal(a, b)
 }
 
-func (ck *specsChecker) onGuestStart(w *env, g *world.Guest) {
-	spec := ck.byGeneration[specOf{g.Instance.UID, g.Dir.SpecGeneration}]
-	if g.Runner == "" || !vmspec.NixBuilt(spec) {
+func (ck *specsChecker) onGuestStart(w *env, guest *world.Guest) {
+	spec := ck.byGeneration[specOf{guest.Instance.UID, guest.Dir.SpecGeneration}]
+	if guest.Runner == "" || !vmspec.NixBuilt(spec) {
 		return
 	}
+
 	w.checks["specs"]++
-	if want := world.StorePath(g.Instance.UID, spec); g.Runner != want {
+	if want := world.StorePath(guest.Instance.UID, spec); guest.Runner != want {
 		w.FailRun("a build matches its spec", "%s: %s runs %s as spec %d, and Nix makes %s of that",
-			g.Machine.Name, g.Instance, g.Runner, g.Dir.SpecGeneration, want)
+			guest.Machine.Name, guest.Instance, guest.Runner, guest.Dir.SpecGeneration, want)
 	}
 }
 

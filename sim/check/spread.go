@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -19,63 +20,145 @@ func (ck *spreadChecker) subscribe(w *env) {
 	w.onEntry(ck.onEntry)
 }
 
-func (ck *spreadChecker) onEntry(w *env, n *newest.State) {
-	if len(n.ChangedVMs) == 0 || slices.ContainsFunc(n.ChangedVMs, func(c newest.VMChange) bool { return c.Name != n.ChangedVMs[0].Name }) {
+func (ck *spreadChecker) onEntry(w *env, latest *newest.State) {
+	if !changesOneVM(latest) {
 		return
 	}
-	was := n.ChangedVMs[0].Old
-	vm := n.VMs[n.ChangedVMs[0].Name]
-	p := vm.GetPlacement()
-	if p.GetIncarnation().GetIndex() != n.Index || was.GetMigration() != nil || len(vm.StartFailures) > 0 || !runsAnywhere(vm) {
+	change := latest.ChangedVMs[0]
+	vm := latest.VMs[change.Name]
+	if placedAt(vm) != latest.Index {
 		return
 	}
+
+	// A migration may name its target, and a VM avoids the hosts on which it has failed to start.
+	if change.Old.GetMigration() != nil || len(vm.StartFailures) > 0 || !runsAnywhere(vm) {
+		return
+	}
+
 	w.checks["spread"]++
-	chosen := n.Nodes[p.NodeId]
-	isSpread := slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool { return crowding(n, vm, o) > 0 })
-	rank := func(o *logv1.Node, without *logv1.Placement) float64 {
-		c := o.Host.Facts.Capacity
-		a := o.Host.Allocated
-		load := max(
-			float64(a.GetVcpus()-without.GetVcpus())*1000/float64(c.Vcpus*n.Meta.Settings.VcpuOvercommitMilli),
-			float64(a.GetMemoryMib()-without.GetMemoryMib())/float64(c.MemoryMib),
-			float64(a.GetDiskMib())/float64(c.DiskMib))
-		if isSpread {
-			return load + crowding(n, vm, o)
-		}
-		if slices.Contains(vm.Runner.GetNodes(), o.Id) {
-			return load - 1
-		}
-		return load
+	chosen := latest.Nodes[vm.Placement.NodeId]
+	ranking := hostRanking{
+		latest:   latest,
+		vm:       vm,
+		isSpread: anyNode(latest, func(node *logv1.Node) bool { return crowding(latest, vm, node) > 0 }),
 	}
+
 	const rounding = 2e-6
-	for _, o := range world.SortedValues(n.Nodes) {
-		if o != chosen && takesVMs(o) && fit.HasLabels(o, vm) && fit.HasFeatures(o, vm) &&
-			!fit.MayBeCutOff(o, vm, func(id uint64) *logv1.Node { return n.Nodes[id] }) &&
-			fit.HasFree(o, n.Meta.Settings, p.Vcpus, p.MemoryMib) && rank(o, nil) < rank(chosen, p)-rounding {
+	for _, other := range world.SortedValues(latest.Nodes) {
+		if other == chosen || !couldTake(latest, other, vm) {
+			continue
+		}
+		if ranking.rank(other) < ranking.rank(chosen)-rounding {
 			w.FailRun("a VM goes to the emptiest host", "index %d: %s is placed on %s (%v), and not on %s (%v); the nodes %v have its build",
-				n.Index, vm.Name, chosen.Name, chosen.Host.Allocated, o.Name, o.Host.Allocated, vm.Runner.GetNodes())
+				latest.Index, vm.Name, chosen.Name, chosen.Host.Allocated, other.Name, other.Host.Allocated, vm.Runner.GetNodes())
 		}
 	}
+}
+
+// changesOneVM reports whether the newest entry has changed exactly one VM, maybe several times.
+func changesOneVM(latest *newest.State) bool {
+	for _, change := range latest.ChangedVMs {
+		if change.Name != latest.ChangedVMs[0].Name {
+			return false
+		}
+	}
+	return len(latest.ChangedVMs) > 0
+}
+
+// couldTake reports whether a VM that was just placed elsewhere would fit on a node.
+func couldTake(latest *newest.State, node *logv1.Node, vm *logv1.VM) bool {
+	nodeByID := func(id uint64) *logv1.Node { return latest.Nodes[id] }
+	return takesVMs(node) &&
+		fit.HasLabels(node, vm) &&
+		fit.HasFeatures(node, vm) &&
+		!fit.MayBeCutOff(node, vm, nodeByID) &&
+		fit.HasFree(node, latest.Meta.Settings, vm.Placement.Vcpus, vm.Placement.MemoryMib)
+}
+
+// hostRanking orders the hosts as they were before the newest entry has placed a VM.
+type hostRanking struct {
+	latest   *newest.State
+	vm       *logv1.VM
+	isSpread bool // the VM's service has other replicas on hosts
+}
+
+// rank returns a number that is lower for a better host. The load is at most 1, so it only breaks ties.
+func (r hostRanking) rank(node *logv1.Node) float64 {
+	load := r.load(node)
+	if r.isSpread {
+		return load + crowding(r.latest, r.vm, node)
+	}
+	if slices.Contains(r.vm.Runner.GetNodes(), node.Id) {
+		return load - 1
+	}
+	return load
+}
+
+// load returns the largest share of a host's CPUs, memory or disk that other VMs use.
+func (r hostRanking) load(node *logv1.Node) float64 {
+	allocated := node.Host.Allocated
+	vcpus := allocated.GetVcpus()
+	memoryMiB := allocated.GetMemoryMib()
+	if own := r.vm.Placement; own.NodeId == node.Id {
+		vcpus -= own.Vcpus
+		memoryMiB -= own.MemoryMib
+	}
+
+	capacity := node.Host.Facts.Capacity
+	return max(
+		float64(vcpus)*1000/float64(capacity.Vcpus*r.latest.Meta.Settings.VcpuOvercommitMilli),
+		float64(memoryMiB)/float64(capacity.MemoryMib),
+		float64(allocated.GetDiskMib())/float64(capacity.DiskMib))
+}
+
+// crowding returns a number that orders hosts by the other replicas of a VM's service on them, and then in their zones.
+func crowding(latest *newest.State, vm *logv1.VM, host *logv1.Node) (sum float64) {
+	const (
+		perReplicaOnHost = 1000
+		perReplicaInZone = 10
+	)
+
+	for _, other := range otherReplicas(latest, vm) {
+		// Until the switch, a replica that moves live counts on its target.
+		placement := other.Placement
+		if step := other.Migration.GetState(); step != 0 && step <= logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
+			placement = other.Migration.Other
+		}
+
+		isStopped := !other.Run || other.FinishedRun == other.RunGeneration
+		if placement == nil || placement.Leaving || isStopped {
+			continue
+		}
+
+		if placement.NodeId == host.Id {
+			sum += perReplicaOnHost
+		}
+		if zone := zoneOf(host); zone != "" && zone == zoneOf(latest.Nodes[placement.NodeId]) {
+			sum += perReplicaInZone
+		}
+	}
+	return sum
+}
+
+// zoneOf returns the zone that a user has given a node, or else the one with which it was started.
+func zoneOf(node *logv1.Node) string {
+	return cmp.Or(node.GetTags().GetLabels()["zone"], node.GetHost().GetFacts().GetLabels()["zone"])
 }
 
 // runsAnywhere reports whether each host with the labels, features, CPUs and memory for a placed VM can run it.
 func runsAnywhere(vm *logv1.VM) bool {
-	s := vm.Spec
+	spec := vm.Spec
 	if vm.Placement.HasDisks || vm.Restore != nil { // a clone starts on the host of its snapshot
 		return false
 	}
-	if n := s.GetNixos(); n != nil {
-		return vm.Placement.DiskMib == 0 && len(n.Disks)+len(s.NixosInterfaces())+len(s.Shares)+len(s.Volumes) == 0
+	if nixos := spec.GetNixos(); nixos != nil {
+		attached := len(nixos.Disks) + len(spec.NixosInterfaces()) + len(spec.Shares) + len(spec.Volumes)
+		return vm.Placement.DiskMib == 0 && attached == 0
 	}
-	return s.GetProcess() != nil
+	return spec.GetProcess() != nil
 }
 
 // takesVMs reports whether a node may get new VMs.
 func takesVMs(n *logv1.Node) bool {
-	h := n.Host
-	if h.GetFacts().GetDiskHangs() {
-		return false
-	}
-	return h.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !h.Suspect && h.Shutdown == nil &&
-		!n.Cordoned && !n.Lost && h.Facts.GetDiskShortage() == nil
+	return isUsableHost(n) && !n.Lost && n.Host.Facts.GetDiskShortage() == nil
 }

@@ -44,66 +44,90 @@ func (ck *startsChecker) subscribe(w *env) {
 	on(w, func(e world.ServerRefused) { ck.onRefusal(w, e.Machine, e.Directory) })
 }
 
-func (ck *startsChecker) onDaemonStart(d *world.Daemon, number uint64) {
-	m := d.Machine
-	ck.before[number] = m.Disk.Starts[:len(m.Disk.Starts)-1]
-	delete(ck.mustWait, m)
-	if state := d.Node.State(); state != nil && state.Node(m.ID) != nil {
-		ck.mustWait[m] = state.Node(m.ID).Address != m.Address() && !state.HasOnly(m.ID) && !m.ConfirmedMove
+func (ck *startsChecker) onDaemonStart(daemon *world.Daemon, number uint64) {
+	machine := daemon.Machine
+	ck.before[number] = machine.Disk.Starts[:len(machine.Disk.Starts)-1]
+	delete(ck.mustWait, machine)
+
+	state := daemon.Node.State()
+	if state == nil || state.Node(machine.ID) == nil {
+		return
 	}
+	hasMoved := state.Node(machine.ID).Address != machine.Address()
+	ck.mustWait[machine] = hasMoved && !state.HasOnly(machine.ID) && !machine.ConfirmedMove
 }
 
-func (ck *startsChecker) onEntry(w *env, n *newest.State) {
-	for _, id := range n.ChangedNodes {
+func (ck *startsChecker) onEntry(w *env, latest *newest.State) {
+	for _, id := range latest.ChangedNodes {
 		list := ck.recorded[id]
-		number := n.Nodes[id].GetStart()
-		if number == 0 || len(list) > 0 && list[len(list)-1].number == number {
+		var last recordedStart
+		if len(list) > 0 {
+			last = list[len(list)-1]
+		}
+		number := latest.Nodes[id].GetStart()
+		if number == 0 || number == last.number {
 			continue
 		}
+
 		w.checks["starts"]++
-		if len(list) > 0 && !slices.Contains(ck.before[number], list[len(list)-1].number) {
-			w.FailRun(oneDisk, "index %d records a start of node %d from a disk that lacks the start of index %d", n.Index, id, list[len(list)-1].index)
+		if len(list) > 0 && !slices.Contains(ck.before[number], last.number) {
+			w.FailRun(oneDisk, "index %d records a start of node %d from a disk that lacks the start of index %d",
+				latest.Index, id, last.index)
 		}
-		ck.recorded[id] = append(list, recordedStart{n.Index, number})
+		ck.recorded[id] = append(list, recordedStart{latest.Index, number})
 		ck.checkRecorded(w, id)
 	}
 }
 
-func (ck *startsChecker) onStep(w *env, d *world.Daemon, out *core.Output) {
-	m := d.Machine
-	if !m.Server {
+func (ck *startsChecker) onStep(w *env, daemon *world.Daemon, out *core.Output) {
+	machine := daemon.Machine
+	if !machine.Server {
 		return
 	}
-	if ck.mustWait[m] && w.Newest.Nodes[m.ID].GetAddress() == m.Address() {
-		ck.mustWait[m] = false
+
+	if ck.mustWait[machine] && w.Newest.Nodes[machine.ID].GetAddress() == machine.Address() {
+		ck.mustWait[machine] = false
 	}
-	for i := range out.Messages {
-		r := out.Messages[i].Raft
-		acknowledges := r.GetType() == raftpb.MsgAppResp
-		if ck.mustWait[m] && r != nil && (!acknowledges || r.GetIndex() > 0) {
-			w.FailRun(waitsForMove, "%s sends %v from %s, which is not recorded", m.Name, r.GetType(), m.Address())
-		}
+	if ck.mustWait[machine] {
+		checkWaits(w, machine, out.Messages)
 	}
-	if out.Write == nil {
+
+	mayHaveClone := w.ServersMoved && (machine.IsServerClone || machine.Busy) // only during CloneServer, for speed
+	if out.Write == nil || !mayHaveClone {
 		return
 	}
 	for _, op := range out.Write.Ops {
-		if op.Table == core.Log && !op.Range && w.ServersMoved && (m.IsServerClone || m.Busy) { // only during CloneServer, for speed
-			ck.checkStored(w, m, op.Value)
+		if op.Table == core.Log && !op.Range {
+			ck.checkStored(w, machine, op.Value)
+		}
+	}
+}
+
+// checkWaits checks that a moved server takes no part in Raft. It may only send answers that acknowledge no entry.
+func checkWaits(w *env, m *world.Machine, messages []core.Message) {
+	for i := range messages {
+		msg := messages[i].Raft
+		acknowledgesNothing := msg.GetType() == raftpb.MsgAppResp && msg.GetIndex() == 0
+		if msg != nil && !acknowledgesNothing {
+			w.FailRun(waitsForMove, "%s sends %v from %s, which is not recorded", m.Name, msg.GetType(), m.Address())
 		}
 	}
 }
 
 // checkStored fails if a disk stores the entry by which another clone replaces it.
-func (ck *startsChecker) checkStored(w *env, m *world.Machine, entry []byte) {
-	e := &raftpb.Entry{}
-	cmd := &logv1.Command{}
-	if proto.Unmarshal(entry, e) != nil || e.GetType() != raftpb.EntryNormal || logv1.Decode(e.Data, cmd) != nil {
+func (ck *startsChecker) checkStored(w *env, machine *world.Machine, encoded []byte) {
+	entry := &raftpb.Entry{}
+	if err := proto.Unmarshal(encoded, entry); err != nil || entry.GetType() != raftpb.EntryNormal {
 		return
 	}
-	if op := cmd.GetSetAddress(); op.GetNodeId() == m.ID && !slices.Contains(m.Disk.Starts, op.Start) {
-		ck.storedByOther[recordedStart{e.GetIndex(), op.Start}] = m.Name
-		ck.checkRecorded(w, m.ID)
+	cmd := &logv1.Command{}
+	if err := logv1.Decode(entry.Data, cmd); err != nil {
+		return
+	}
+
+	if op := cmd.GetSetAddress(); op.GetNodeId() == machine.ID && !slices.Contains(machine.Disk.Starts, op.Start) {
+		ck.storedByOther[recordedStart{entry.GetIndex(), op.Start}] = machine.Name
+		ck.checkRecorded(w, machine.ID)
 	}
 }
 
@@ -115,13 +139,13 @@ func (ck *startsChecker) checkRecorded(w *env, id uint64) {
 	}
 }
 
-func (ck *startsChecker) onRefusal(w *env, m *world.Machine, d *logv1.Directory) {
+func (ck *startsChecker) onRefusal(w *env, machine *world.Machine, d *logv1.Directory) {
 	switch {
 	case d.GetStart() == world.ForgedTerm:
-		w.FailRun(notForged, "a traitor has stopped %s", m.Name)
-	case !m.IsOutdated():
-		w.FailRun(keepsServer, "%s is refused, and has made the recorded start", m.Name)
-	case m.IsServerClone:
+		w.FailRun(notForged, "a traitor has stopped %s", machine.Name)
+	case !machine.IsOutdated():
+		w.FailRun(keepsServer, "%s is refused, and has made the recorded start", machine.Name)
+	case machine.IsServerClone:
 		w.CountEvent("CloneRefused")
 	default:
 		w.CountEvent("OriginalRefused")

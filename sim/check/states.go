@@ -16,14 +16,15 @@ func (ck *statesChecker) subscribe(w *env) {
 	on(w, func(e world.StateSeen) { ck.checkHash(w, e.Machine, e.State.Revision(), e.Hash) })
 }
 
-func (ck *statesChecker) checkHash(w *env, m *world.Machine, index, hash uint64) {
+func (ck *statesChecker) checkHash(w *env, machine *world.Machine, index, hash uint64) {
 	old, ok := ck.at[index]
 	if !ok {
-		ck.at[index] = stateAt{hash, m.Name}
+		ck.at[index] = stateAt{hash, machine.Name}
 		return
 	}
 	w.checks["states"]++
 	if old.hash != hash {
-		w.FailRun("equal state at equal index", "at index %d %s has state %016x and %s has %016x", index, old.who, old.hash, m.Name, hash)
+		w.FailRun("equal state at equal index", "at index %d %s has state %016x and %s has %016x",
+			index, old.who, old.hash, machine.Name, hash)
 	}
 }

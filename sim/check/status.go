@@ -10,6 +10,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/world/newest"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
 // statusMismatch compares the records of a placed VM with its machine, and describes a difference or
@@ -17,56 +19,76 @@ import (
 //   - The status has the attempt and the spec that run, or the exit code of the last run.
 //   - The recorded lease and the one that the shim enforces are those of the settings.
 //   - Each host that should keep the VM's build has it, if another host can supply it.
-func (w *env) statusMismatch(v *cluster.State, vm *logv1.VM) string {
-	p := vm.Placement
-	st := vm.Status
-	m := w.ByID(p.GetNodeId())
-	if m == nil {
+func (w *env) statusMismatch(state *cluster.State, vm *logv1.VM) string {
+	placement := vm.Placement
+	machine := w.ByID(placement.GetNodeId())
+	if machine == nil {
 		return ""
 	}
+
 	w.checks["status"]++
-	d, _ := m.Dirs.Get(vm.Uid)
-	switch {
-	case p.Node != v.Node(p.NodeId).Name:
-		return "is recorded on " + p.Node + ", which has another name"
-	case d == nil:
-		return ""
-	case d.Guest == nil:
-		if e := d.Exit; e != nil && vocab.ReasonOf(st) == vocab.Exited &&
-			(st.Attempt != e.Instance.Attempt || st.ExitCode != world.ExitReport(*e).Code || st.Message != world.ExitReport(*e).Message) {
-			return fmt.Sprintf("has ended with %+v, and the status is %v", *e, st)
-		}
-		return ""
-	case st.Attempt != d.Guest.Instance.Attempt || st.SpecGeneration != d.SpecGeneration ||
-		st.AssignmentRevision != vm.AssignmentRevision || st.BuildMessage != "":
-		return fmt.Sprintf("runs spec %d as %s with the assignment %d, and the status is %v", d.SpecGeneration, d.Guest.Instance, vm.AssignmentRevision, st)
-	case d.Shim == nil: // the lease of an orphan can't change
+	if placement.Node != state.Node(placement.NodeId).Name {
+		return "is recorded on " + placement.Node + ", which has another name"
+	}
+	dir, _ := machine.Dirs.Get(vm.Uid)
+	if dir == nil {
 		return ""
 	}
-	want := map[logv1.LeaseClass]uint32{
-		logv1.LeaseClass_LEASE_CLASS_SHORT: cmp.Or(vm.Spec.LeaseMs(), v.Settings().LeaseMs), logv1.LeaseClass_LEASE_CLASS_LONG: v.Settings().LongLeaseMs,
-	}[p.Lease]
-	if p.Lease != d.Lease.Class || p.LeaseMs != want || d.Lease.Ms != want || p.Lease != w.leaseClassFor(vm, m) {
-		return fmt.Sprintf("runs under the lease %+v, and the placement is %v", d.Lease, p)
+	if dir.Guest == nil {
+		return exitMismatch(vm.Status, dir.Exit)
 	}
-	return w.prebuildMismatch(v, vm)
+
+	status := vm.Status
+	describesGuest := status.Attempt == dir.Guest.Instance.Attempt && status.SpecGeneration == dir.SpecGeneration
+	isSettled := status.AssignmentRevision == vm.AssignmentRevision && status.BuildMessage == ""
+	if !describesGuest || !isSettled {
+		return fmt.Sprintf("runs spec %d as %s with the assignment %d, and the status is %v",
+			dir.SpecGeneration, dir.Guest.Instance, vm.AssignmentRevision, status)
+	}
+	if dir.Shim == nil { // the lease of an orphan can't change
+		return ""
+	}
+
+	wantMs := leaseMsFor(vm, state.Settings())
+	hasClass := placement.Lease == dir.Lease.Class && placement.Lease == w.leaseClassFor(vm, machine)
+	hasLength := placement.LeaseMs == wantMs && dir.Lease.Ms == wantMs
+	if !hasClass || !hasLength {
+		return fmt.Sprintf("runs under the lease %+v, and the placement is %v", dir.Lease, placement)
+	}
+	return w.prebuildMismatch(state, vm)
+}
+
+// exitMismatch describes a status that shows another exit than the recorded one, which may be nil, or returns "".
+func exitMismatch(status *logv1.VMStatus, exit *shim.Exit) string {
+	if exit == nil || vocab.ReasonOf(status) != vocab.Exited {
+		return ""
+	}
+
+	report := world.ExitReport(*exit)
+	if status.Attempt != exit.Instance.Attempt || status.ExitCode != report.Code || status.Message != report.Message {
+		return fmt.Sprintf("has ended with %+v, and the status is %v", *exit, status)
+	}
+	return ""
+}
+
+// leaseMsFor returns the length of the lease in the class of a VM's placement, or 0 for none.
+func leaseMsFor(vm *logv1.VM, settings *logv1.Settings) uint32 {
+	switch vm.Placement.Lease {
+	case logv1.LeaseClass_LEASE_CLASS_SHORT:
+		return cmp.Or(vm.Spec.LeaseMs(), settings.LeaseMs)
+	case logv1.LeaseClass_LEASE_CLASS_LONG:
+		return settings.LongLeaseMs
+	}
+	return 0
 }
 
 // leaseClassFor returns the class of lease that docs/architecture.md gives a VM on a machine.
-func (w *env) leaseClassFor(vm *logv1.VM, m *world.Machine) logv1.LeaseClass {
-	hosts := 0
-	for _, n := range w.Newest.Nodes { // any order: counts up to two
-		if n.Host != nil {
-			hosts++
-			if hosts == 2 {
-				break
-			}
-		}
-	}
+func (w *env) leaseClassFor(vm *logv1.VM, machine *world.Machine) logv1.LeaseClass {
+	mayEscapeShim := vm.Spec.GetBoot() == nil && !machine.HoldsForks()
 	switch {
-	case hosts < 2:
+	case !hasSeveralHosts(&w.Newest):
 		return logv1.LeaseClass_LEASE_CLASS_NONE
-	case staysOnHost(vm) || vm.Spec.GetBoot() == nil && !m.HoldsForks():
+	case staysOnHost(vm), mayEscapeShim:
 		return logv1.LeaseClass_LEASE_CLASS_LONG
 	case len(vm.Volumes) > 0: // data of an earlier spec may keep the VM on its host
 		return max(vm.Placement.Lease, logv1.LeaseClass_LEASE_CLASS_LONG)
@@ -74,56 +96,86 @@ func (w *env) leaseClassFor(vm *logv1.VM, m *world.Machine) logv1.LeaseClass {
 	return logv1.LeaseClass_LEASE_CLASS_SHORT
 }
 
-func (w *env) prebuildMismatch(v *cluster.State, vm *logv1.VM) string {
-	var mirrors []uint64
-	for _, volume := range w.Newest.VolumesOf(vm) {
-		for _, c := range volume.Copies {
-			if c.Mirror != nil && vmspec.NixBuilt(vm.Spec) && c.NodeId != vm.Placement.NodeId && !slices.Contains(mirrors, c.NodeId) {
-				mirrors = append(mirrors, c.NodeId)
-			}
+func hasSeveralHosts(latest *newest.State) bool {
+	hosts := 0
+	for _, node := range latest.Nodes { // any order: counts up to two
+		if node.Host != nil {
+			hosts++
+		}
+		if hosts == 2 {
+			return true
 		}
 	}
-	if slices.ContainsFunc(mirrors, func(id uint64) bool { return !slices.Contains(vm.PreparedNodes, id) }) {
-		return fmt.Sprintf("has copies on the nodes %v, and prebuilds on %v", mirrors, vm.PreparedNodes)
+	return false
+}
+
+// prebuildMismatch describes a missing or needless build of a VM on another host, or returns "".
+func (w *env) prebuildMismatch(state *cluster.State, vm *logv1.VM) string {
+	mirrors := w.mirrorHostsToPrepare(vm)
+	for _, id := range mirrors {
+		if !slices.Contains(vm.PreparedNodes, id) {
+			return fmt.Sprintf("has copies on the nodes %v, and prebuilds on %v", mirrors, vm.PreparedNodes)
+		}
 	}
-	if len(vm.PreparedNodes) > max(int(vm.Spec.Prebuild), len(mirrors)) || slices.Contains(vm.PreparedNodes, vm.Placement.NodeId) {
+
+	needed := max(int(vm.Spec.Prebuild), len(mirrors))
+	if len(vm.PreparedNodes) > needed || slices.Contains(vm.PreparedNodes, vm.Placement.NodeId) {
 		return fmt.Sprintf("needs %d prebuilds on other hosts, and has them on the nodes %v", vm.Spec.Prebuild, vm.PreparedNodes)
 	}
+
+	if vm.Runner == nil || !w.isFullyHealed() { // no host may be able to supply the build
+		return ""
+	}
 	for _, id := range vm.PreparedNodes {
-		m := w.ByID(id)
-		if m == nil || v.Node(id).GetHost() == nil || len(w.StillBroken) > 0 || vm.Runner == nil {
+		machine := w.ByID(id)
+		if machine == nil || state.Node(id).GetHost() == nil {
 			continue
 		}
-		if !slices.Contains(m.Nix.Roots[world.PrebuildPrefix+vm.Uid], vm.Runner.StorePath) || !slices.Contains(vm.Runner.Nodes, id) {
-			return fmt.Sprintf("is not prebuilt on %s; the nodes %v have its build", m.Name, vm.Runner.Nodes)
+
+		hasRoot := slices.Contains(machine.Nix.Roots[world.PrebuildPrefix+vm.Uid], vm.Runner.StorePath)
+		if !hasRoot || !slices.Contains(vm.Runner.Nodes, id) {
+			return fmt.Sprintf("is not prebuilt on %s; the nodes %v have its build", machine.Name, vm.Runner.Nodes)
 		}
 	}
 	return ""
 }
 
-// hasAllVoters reports whether a node's list of servers has each voter with its present address.
-func hasAllVoters(servers []*logv1.Node, v *cluster.State) bool {
-	return !slices.ContainsFunc(v.Meta().Voters, func(id uint64) bool {
-		return !slices.ContainsFunc(servers, func(s *logv1.Node) bool { return s.Id == id && s.Address == v.Node(id).GetAddress() })
-	})
+// mirrorHostsToPrepare returns the other hosts with a mirror of a VM's volumes, if the VM needs a Nix build there.
+func (w *env) mirrorHostsToPrepare(vm *logv1.VM) (hosts []uint64) {
+	if !vmspec.NixBuilt(vm.Spec) {
+		return nil
+	}
+	for _, volume := range w.Newest.VolumesOf(vm) {
+		for _, c := range volume.Copies {
+			isOtherMirror := c.Mirror != nil && c.NodeId != vm.Placement.NodeId
+			if isOtherMirror && !slices.Contains(hosts, c.NodeId) {
+				hosts = append(hosts, c.NodeId)
+			}
+		}
+	}
+	return hosts
 }
 
 // unusedPages describes the lease pages of a host's epoch that neither the settings nor a VM need.
 // Such a page ends the epoch if it expires. A host with an orphan keeps its pages.
-func (w *env) unusedPages(v *cluster.State, m *world.Machine) (why []string) {
-	h := v.Node(m.ID).GetHost()
-	if h == nil || slices.ContainsFunc(m.Guests, func(g *world.Guest) bool { return g.Dir.Shim == nil }) {
+func (w *env) unusedPages(state *cluster.State, machine *world.Machine) (why []string) {
+	host := state.Node(machine.ID).GetHost()
+	hasOrphan := slices.ContainsFunc(machine.Guests, func(guest *world.Guest) bool { return guest.Dir.Shim == nil })
+	if host == nil || hasOrphan {
 		return nil
 	}
-	needed := []uint32{v.Settings().LeaseMs, v.Settings().LongLeaseMs}
-	v.Placed(m.ID, func(vm *logv1.VM) bool {
-		needed = append(needed, vm.Placement.GetTargetLeaseMs(), vm.Migration.GetOther().GetTargetLeaseMs())
+
+	neededMs := []uint32{state.Settings().LeaseMs, state.Settings().LongLeaseMs}
+	state.Placed(machine.ID, func(vm *logv1.VM) bool {
+		neededMs = append(neededMs, vm.Placement.GetTargetLeaseMs(), vm.Migration.GetOther().GetTargetLeaseMs())
 		return true
 	})
-	for _, p := range world.SortedValues(m.Pages) {
-		current := p.Host.Epoch == h.Epoch && p.Host.Generation == w.Generation && p.Host.ID == fmt.Sprint(m.ID)
-		if ms := uint32(p.Lease / 1e6); current && !slices.Contains(needed, ms) {
-			why = append(why, fmt.Sprintf("%s keeps a lease of %d ms that no VM needs", m.Name, ms))
+
+	for _, page := range world.SortedValues(machine.Pages) {
+		isCurrent := page.Host.Epoch == host.Epoch && page.Host.Generation == w.Generation && page.Host.ID == fmt.Sprint(machine.ID)
+		lengthMs := uint32(page.Lease / nanosPerMs)
+		if isCurrent && !slices.Contains(neededMs, lengthMs) {
+			why = append(why, fmt.Sprintf("%s keeps a lease of %d ms that no VM needs", machine.Name, lengthMs))
 		}
 	}
 	return why

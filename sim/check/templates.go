@@ -23,25 +23,36 @@ func (ck *templateChecker) subscribe(w *env) {
 			w.FailRun(fewTemplates, "%s keeps %d templates", e.Machine.Name, n)
 		}
 	})
-	on(w, func(e world.TemplateLoaded) {
-		w.checks["templates"]++
-		a := e.Guest.Dir.TemplateStart.Assignment
-		has := describeMachine(e.Template.Origin)
-		needs := describeMachine(a)
-		if has != needs {
-			w.FailRun(ownTemplate, "%s starts from a template with %s, and needs %s", e.Guest.Instance, has, needs)
-		}
-		if s := a.Spec; s.Template == blixardv1.TemplateUse_TEMPLATE_USE_OFF || len(s.Shares)+len(s.Devices) > 0 || s.GetBoot().GetProgram() == nil {
-			w.FailRun(ownTemplate, "%s starts from a template, and its spec requires a boot", e.Guest.Instance)
-		}
-	})
+	on(w, func(e world.TemplateLoaded) { ck.onLoad(w, e) })
 }
 
+func (ck *templateChecker) onLoad(w *env, e world.TemplateLoaded) {
+	w.checks["templates"]++
+	assignment := e.Guest.Dir.TemplateStart.Assignment
+	has := describeMachine(e.Template.Origin)
+	needs := describeMachine(assignment)
+	if has != needs {
+		w.FailRun(ownTemplate, "%s starts from a template with %s, and needs %s", e.Guest.Instance, has, needs)
+	}
+	if requiresBoot(assignment.Spec) {
+		w.FailRun(ownTemplate, "%s starts from a template, and its spec requires a boot", e.Guest.Instance)
+	}
+}
+
+// requiresBoot reports whether a spec rules out a start from a template.
+func requiresBoot(spec *blixardv1.VMSpec) bool {
+	isContainer := spec.GetBoot().GetProgram() != nil
+	usesHost := len(spec.Shares) > 0 || len(spec.Devices) > 0
+	return spec.Template == blixardv1.TemplateUse_TEMPLATE_USE_OFF || usesHost || !isContainer
+}
+
+// describeMachine describes all that a template must have in common with the guests that start from it.
 func describeMachine(a *logv1.Assignment) string {
-	s := a.Spec
-	i := a.Spec.GetBoot()
+	boot := a.Spec.GetBoot()
+	disks := len(boot.GetDisks()) + len(a.Spec.Volumes)
 	return fmt.Sprintf("kernel %.8s, initrd %.8s, arguments %q, %d vCPUs, %d MiB, %d disks and %d interfaces",
-		i.GetKernel().GetDigest(), i.GetInitrd().GetDigest(), i.GetCmdline(), s.Vcpus, s.MemoryMiB(), len(i.GetDisks())+len(s.Volumes), len(a.Interfaces))
+		boot.GetKernel().GetDigest(), boot.GetInitrd().GetDigest(), boot.GetCmdline(),
+		a.Spec.Vcpus, a.Spec.MemoryMiB(), disks, len(a.Interfaces))
 }
 
 // templateMismatch describes a wrong status or a missing identity after a start from a template, or returns "".

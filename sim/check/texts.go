@@ -26,6 +26,7 @@ func (ck *textsChecker) onEntry(w *env, entry []cluster.Change) {
 			ck.names.Add(entry[i].Record)
 		}
 	}
+
 	for i := range entry {
 		switch r := entry[i].Record.(type) {
 		case *logv1.Event:
@@ -37,12 +38,23 @@ func (ck *textsChecker) onEntry(w *env, entry []cluster.Change) {
 }
 
 // loadState collects the names in a whole state.
-func (ck *textsChecker) loadState(v *cluster.State) {
-	v.VMs("", func(vm *logv1.VM) bool { ck.names.Add(vm); return true })
-	v.Nodes(func(n *logv1.Node) bool { ck.names.Add(n); return true })
-	v.Volumes(func(o *logv1.ClusterVolume) bool { ck.names.Add(o); return true })
-	v.Networks(func(o *logv1.ClusterNetwork) bool { ck.names.Add(o); return true })
-	v.Snapshots(func(o *logv1.VMSnapshot) bool { ck.names.Add(o); return true })
+func (ck *textsChecker) loadState(state *cluster.State) {
+	state.VMs("", func(vm *logv1.VM) bool {
+		ck.names.Add(vm)
+		return true
+	})
+	for node := range state.Nodes {
+		ck.names.Add(node)
+	}
+	for volume := range state.Volumes {
+		ck.names.Add(volume)
+	}
+	for network := range state.Networks {
+		ck.names.Add(network)
+	}
+	for snapshot := range state.Snapshots {
+		ck.names.Add(snapshot)
+	}
 }
 
 // onError checks an error that a client gets.

@@ -38,16 +38,62 @@ func (ck *ticketsChecker) subscribe(w *env) {
 	})
 	on(w, func(e world.TicketRejected) {
 		host := e.Host.Daemon.Node.Status()
-		if host.Granted && host.LeaderTime.Term <= e.Ticket.Term && !w.PausedSince(e.Leader, w.Now-int64(time.Second)) {
+		hasCurrentLease := host.Granted && host.LeaderTime.Term <= e.Ticket.Term
+		if hasCurrentLease && !w.wasJustPaused(e.Leader) {
 			w.FailRun(ticketGiven, "%s has a lease, and rejects a new ticket of %s: %s", e.Host.Name, e.Holder.Name, e.Refusal.Message)
 		}
 	})
 }
 
+// wasJustPaused reports whether a machine was paused in the last second, so that its daemon may have an old time.
+func (w *env) wasJustPaused(m *world.Machine) bool { return w.PausedSince(m, w.Now-int64(time.Second)) }
+
+// The limits of the traitor's requests, for large worlds.
+const (
+	maxTicketUses     = 40
+	maxTicketMachines = 8
+)
+
+// requestTickets requests tickets for the newest members, to be shown to the first machines.
 func (w *env) requestTickets(leader *world.Machine) {
 	state := leader.Daemon.Node.State()
 	now := leader.Daemon.Node.Status().LeaderTime
-	var uses []access.Use
+	uses := possibleUses(state)
+	targets := w.Machines[:min(len(w.Machines), maxTicketMachines)]
+	holders := w.Members[max(0, len(w.Members)-maxTicketMachines):]
+
+	for _, target := range targets {
+		for _, holder := range holders {
+			node := state.Node(holder.ID)
+			isMember := node.GetKey() == holder.Key && !node.GetLost()
+			isServer := isMember && cluster.IsServer(node) // a server gets any ticket
+			if isServer || holder.Generation != state.Meta().Generation {
+				continue
+			}
+
+			for _, use := range uses {
+				use.Holder = holder.Key
+				use.Target = target.Sender.Key
+				w.checks["access"]++
+				if ticket, _ := state.IssueTicket(use, now); ticket == nil {
+					continue
+				}
+				if !isMember || !needsTicket(state, holder.ID, use) {
+					w.FailRun(ticketNeeded, "%s gets %v of %q at %s", holder.Name, use.Purpose, use.Object, target.Name)
+				}
+			}
+		}
+
+		// The leader's own ticket is valid now, and must expire.
+		use := access.Use{Holder: leader.Sender.Key, Target: target.Sender.Key, Purpose: logv1.Purpose_PURPOSE_EXEC}
+		if ticket, _ := state.IssueTicket(use, now); ticket != nil && !target.Server {
+			w.showTicketLate(ticket, use, target, leader.Generation)
+		}
+	}
+}
+
+// possibleUses returns a use for each purpose and object of the first VMs, without a holder or a target.
+func possibleUses(state *cluster.State) (uses []access.Use) {
 	state.VMs("", func(vm *logv1.VM) bool {
 		migration := access.MigrationObject(vm.Uid, vm.Migration.GetId())
 		uses = append(uses,
@@ -56,83 +102,107 @@ func (w *env) requestTickets(leader *world.Machine) {
 			access.Use{Purpose: logv1.Purpose_PURPOSE_DIRECTORY, Object: migration},
 			access.Use{Purpose: logv1.Purpose_PURPOSE_MIGRATION, Object: migration},
 			access.Use{Purpose: logv1.Purpose_PURPOSE_EXEC, Object: vm.Uid})
-		return len(uses) < 40
+		return len(uses) < maxTicketUses
 	})
-	for _, target := range w.Machines[:min(len(w.Machines), 8)] {
-		for _, holder := range w.Members[max(0, len(w.Members)-8):] {
-			n := state.Node(holder.ID)
-			isMember := n.GetKey() == holder.Key && !n.GetLost()
-			if holder.Generation != state.Meta().Generation || isMember && cluster.IsServer(n) {
-				continue
-			}
-			for _, u := range uses {
-				u.Holder = holder.Key
-				u.Target = target.Sender.Key
-				w.checks["access"]++
-				if ticket, _ := state.IssueTicket(u, now); ticket != nil && !(isMember && needsTicket(state, holder.ID, u)) {
-					w.FailRun(ticketNeeded, "%s gets %v of %q at %s", holder.Name, u.Purpose, u.Object, target.Name)
-				}
-			}
-		}
-		u := access.Use{Holder: leader.Sender.Key, Target: target.Sender.Key, Purpose: logv1.Purpose_PURPOSE_EXEC}
-		if ticket, _ := state.IssueTicket(u, now); ticket != nil && !target.Server {
-			w.showTicketLate(ticket, u, target, leader.Generation)
-		}
-	}
+	return uses
 }
 
-func needsTicket(state *cluster.State, host uint64, u access.Use) (needs bool) {
-	target := state.Member(u.Target).GetId()
+// needsTicket reports whether any VM justifies a use by a host.
+func needsTicket(state *cluster.State, host uint64, use access.Use) (needs bool) {
 	state.VMs("", func(vm *logv1.VM) bool {
-		from := vm.Placement.GetNodeId()
-		to := vm.Migration.GetOther().GetNodeId()
-		isMigration := u.Object == access.MigrationObject(vm.Uid, vm.Migration.GetId())
-		mentions := func() bool {
-			return u.Object != "" && (bytes.Contains(logv1.Encode(vm), []byte(u.Object)) ||
-				slices.ContainsFunc(state.History(vm.Name), func(g *logv1.Generation) bool { return bytes.Contains(logv1.Encode(g), []byte(u.Object)) }))
-		}
-		switch u.Purpose {
-		case logv1.Purpose_PURPOSE_IMAGE:
-			hasMirror := func(h *logv1.VolumeHold) bool {
-				return !h.ReadOnly && copies.On(state.Volume(h.Volume), host).GetMirror() != nil
-			}
-			needs = (host == from || host == to || slices.ContainsFunc(vm.Volumes, hasMirror)) && mentions()
-		case logv1.Purpose_PURPOSE_BUILD:
-			needs = (host == from || host == to || slices.Contains(vm.PreparedNodes, host)) && mentions()
-		case logv1.Purpose_PURPOSE_DIRECTORY:
-			needs = isMigration && host == to && target == from
-		case logv1.Purpose_PURPOSE_MIGRATION:
-			needs = isMigration && host == from && target == to
-		}
+		needs = justifiesUse(state, vm, host, use)
 		return !needs
 	})
 	return needs
 }
 
+func justifiesUse(state *cluster.State, vm *logv1.VM, host uint64, use access.Use) bool {
+	from := vm.Placement.GetNodeId()
+	to := vm.Migration.GetOther().GetNodeId()
+	hasVM := host == from || host == to
+	target := state.Member(use.Target).GetId()
+	isMigration := use.Object == access.MigrationObject(vm.Uid, vm.Migration.GetId())
+
+	switch use.Purpose {
+	case logv1.Purpose_PURPOSE_IMAGE:
+		hasMirror := slices.ContainsFunc(vm.Volumes, func(hold *logv1.VolumeHold) bool {
+			return !hold.ReadOnly && copies.On(state.Volume(hold.Volume), host).GetMirror() != nil
+		})
+		return (hasVM || hasMirror) && mentionsObject(state, vm, use.Object)
+	case logv1.Purpose_PURPOSE_BUILD:
+		prebuilds := slices.Contains(vm.PreparedNodes, host)
+		return (hasVM || prebuilds) && mentionsObject(state, vm, use.Object)
+	case logv1.Purpose_PURPOSE_DIRECTORY:
+		return isMigration && host == to && target == from
+	case logv1.Purpose_PURPOSE_MIGRATION:
+		return isMigration && host == from && target == to
+	}
+	return false
+}
+
+// mentionsObject reports whether a digest or a store path occurs anywhere in the record of a VM, or in an earlier spec.
+func mentionsObject(state *cluster.State, vm *logv1.VM, object string) bool {
+	if object == "" {
+		return false
+	}
+	for _, earlier := range state.History(vm.Name) {
+		if bytes.Contains(logv1.Encode(earlier), []byte(object)) {
+			return true
+		}
+	}
+	return bytes.Contains(logv1.Encode(vm), []byte(object))
+}
+
 // showTicketLate checks that a host rejects a ticket after its life, whatever leaders there were since.
-func (w *env) showTicketLate(ticket *logv1.Ticket, u access.Use, host *world.Machine, generation uint64) {
+func (w *env) showTicketLate(ticket *logv1.Ticket, use access.Use, host *world.Machine, generation uint64) {
 	w.RunLater(int64(ticketLimit), func() {
-		if d := host.Daemon; d != nil && !w.PausedSince(host, w.Now-int64(time.Second)) && host.Generation == generation &&
-			access.CheckTicket(ticket, u, d.Node.Status().LeaderTime) == nil {
+		if host.Daemon == nil || w.wasJustPaused(host) || host.Generation != generation {
+			return
+		}
+		if access.CheckTicket(ticket, use, host.Daemon.Node.Status().LeaderTime) == nil {
 			w.FailRun(ticketExpires, "%s accepts a ticket after %v", host.Name, ticketLimit)
 		}
 	})
 }
 
 // ordersUse reports whether the orders of a state make a node send a request.
-func ordersUse(state *cluster.State, u access.Use) bool {
-	holder := state.Member(u.Holder)
-	target := state.Member(u.Target)
+func ordersUse(state *cluster.State, use access.Use) bool {
+	holder := state.Member(use.Holder)
+	target := state.Member(use.Target)
 	if holder == nil || target == nil {
 		return false
 	}
-	is := func(object string, addresses ...string) bool {
-		return object == u.Object && slices.Contains(addresses, target.Address) && state.NodeAt(target.Address).GetId() == target.Id
+	if cluster.IsServer(holder) {
+		return true
 	}
+
+	// An order names an object, and the addresses at which the holder finds it.
+	isUse := func(object string, addresses ...string) bool {
+		if object != use.Object || !slices.Contains(addresses, target.Address) {
+			return false
+		}
+		return state.NodeAt(target.Address).GetId() == target.Id
+	}
+
 	_, assignments := state.Assignments(holder.Id, 0)
-	return cluster.IsServer(holder) || slices.ContainsFunc(assignments, func(a *logv1.Assignment) bool {
-		return is(access.MigrationObject(a.Uid, a.Migration.GetId()), a.Migration.GetPeerAddress()) ||
-			is(a.Runner.GetStorePath(), a.RunnerAddresses...) || is(a.Fallback.GetRunner().GetStorePath(), a.RunnerAddresses...) ||
-			slices.ContainsFunc(a.Sources, func(s *logv1.ArtifactSource) bool { return is(s.Artifact.Digest, s.Addresses...) })
-	}) || slices.ContainsFunc(state.Preparations(holder.Id), func(p *logv1.Preparation) bool { return is(p.Runner.GetStorePath(), p.Addresses...) })
+	for _, a := range assignments {
+		isPeer := isUse(access.MigrationObject(a.Uid, a.Migration.GetId()), a.Migration.GetPeerAddress())
+		hasRunner := isUse(a.Runner.GetStorePath(), a.RunnerAddresses...)
+		hasFallback := isUse(a.Fallback.GetRunner().GetStorePath(), a.RunnerAddresses...)
+		if isPeer || hasRunner || hasFallback {
+			return true
+		}
+		for _, source := range a.Sources {
+			if isUse(source.Artifact.Digest, source.Addresses...) {
+				return true
+			}
+		}
+	}
+
+	for _, preparation := range state.Preparations(holder.Id) {
+		if isUse(preparation.Runner.GetStorePath(), preparation.Addresses...) {
+			return true
+		}
+	}
+	return false
 }

@@ -26,68 +26,123 @@ const entriesPerTrial = 4
 
 func (w *env) subscribeTrials() {
 	r := chance.Stream(w.Config.Seed, "trials")
-	seen := uint64(0)
-	on(w, func(f world.StateFollowed) {
-		if index := f.State.Revision(); !f.Gap && index == w.Newest.Index && index != seen {
-			if seen = index; r.IntN(entriesPerTrial+len(w.Newest.VMs)/20) == 0 {
-				w.checks["trials"]++
-				if users := f.State.Users(); len(users) > 0 && r.IntN(4) == 0 {
-					role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR, logv1.Role_ROLE_EDITOR)
-					w.tryCommandAs(f.State.Freeze(), drawOp(r, f.State), chance.Pick(r, users...), role)
-				} else if r.IntN(8) > 0 || !w.tryLateStart(r, f.State) {
-					w.tryCommand(f.State.Freeze(), w.before, drawOp(r, f.State))
-				}
-			}
+	var seen uint64
+	on(w, func(e world.StateFollowed) {
+		index := e.State.Revision()
+		if e.Gap || index != w.Newest.Index || index == seen {
+			return
+		}
+		seen = index
+
+		// A trial is slower in a large state, so trials are rarer there.
+		if r.IntN(entriesPerTrial+len(w.Newest.VMs)/20) == 0 {
+			w.runTrial(r, e.State)
 		}
 	})
 }
 
-// drawOp returns an operation on an existing resource.
-func drawOp(r *rand.Rand, s *cluster.State) proto.Message {
-	if r.IntN(5) == 0 {
-		return drawNetworkOp(r, s)
+// runTrial tries a random request on a copy of the newest state.
+func (w *env) runTrial(r *rand.Rand, state *cluster.State) {
+	w.checks["trials"]++
+
+	if users := state.Users(); len(users) > 0 && r.IntN(4) == 0 {
+		role := chance.Pick(r, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR, logv1.Role_ROLE_EDITOR)
+		w.tryCommandAs(state.Freeze(), drawOp(r, state), chance.Pick(r, users...), role)
+		return
 	}
-	toss := func() bool { return r.IntN(2) == 0 }
-	node := chance.Pick(r, slices.Collect(s.Nodes)...).Name
+	if r.IntN(8) == 0 && w.tryLateStart(r, state) {
+		return
+	}
+	w.tryCommand(state.Freeze(), w.before, drawOp(r, state))
+}
+
+func toss(r *rand.Rand) bool { return r.IntN(2) == 0 }
+
+// drawSizeMiB returns a power of two between 1 MiB and 2 TiB.
+func drawSizeMiB(r *rand.Rand) uint64 { return 1 << r.IntN(22) }
+
+// drawOp returns an operation on an existing resource.
+func drawOp(r *rand.Rand, state *cluster.State) proto.Message {
+	if r.IntN(5) == 0 {
+		return drawNetworkOp(r, state)
+	}
+
+	node := pickRecord(r, state.Nodes).Name
 	ops := []proto.Message{
-		&logv1.RemoveNodeOp{Name: node}, &logv1.RemoveNodeOp{Name: node, Lost: true, Evict: toss(), Off: toss()},
-		&logv1.CordonOp{Name: node, Cordoned: toss()}, &logv1.DrainOp{Name: node, StopLocal: toss(), Parallel: r.Uint32N(3)},
+		&logv1.RemoveNodeOp{Name: node},
+		&logv1.RemoveNodeOp{Name: node, Lost: true, Evict: toss(r), Off: toss(r)},
+		&logv1.CordonOp{Name: node, Cordoned: toss(r)},
+		&logv1.DrainOp{Name: node, StopLocal: toss(r), Parallel: r.Uint32N(3)},
 		&logv1.ConfirmOffOp{Name: node},
-		&logv1.CreateVMOp{NamePrefix: "trial-", Spec: client.PlainVM(), Stopped: toss()},
-		&logv1.CreateVolumeOp{Name: "trial", Spec: &logv1.VolumeSpec{SizeMib: 1 << r.IntN(22)}, Host: chance.Pick(r, "", node), Written: toss()},
+		&logv1.CreateVMOp{NamePrefix: "trial-", Spec: client.PlainVM(), Stopped: toss(r)},
+		&logv1.CreateVolumeOp{Name: "trial", Spec: &logv1.VolumeSpec{SizeMib: drawSizeMiB(r)}, Host: chance.Pick(r, "", node), Written: toss(r)},
 		&logv1.PutSecretOp{Name: "trial", Encrypted: []byte(chance.Pick(r, "present", "retired"))},
 	}
-	if secret := pickRecord(r, slices.Values(s.Secrets())); secret != nil {
+
+	if secret := pickRecord(r, slices.Values(state.Secrets())); secret != nil {
 		ops = append(ops, &logv1.DeleteSecretOp{Name: secret.Name})
 	}
-	if vm := pickVM(r, s, func(*logv1.VM) bool { return true }); vm != nil {
-		name := vm.Name
-		grace := chance.Pick(r, nil, new(uint32(500)))
+	if vm := pickVM(r, state, func(*logv1.VM) bool { return true }); vm != nil {
+		ops = append(ops, drawVMOps(r, vm, node)...)
+	}
+	if volume := pickRecord(r, state.Volumes); volume != nil {
+		ops = append(ops, drawVolumeOps(r, volume, node)...)
+	}
+	if snapshot := pickRecord(r, state.Snapshots); snapshot != nil {
 		ops = append(ops,
-			&logv1.PowerOp{Name: name, Run: true, Restart: toss(), AwaitClient: toss()}, &logv1.PowerOp{Name: name, StopGraceMs: grace},
-			&logv1.PauseOp{Name: name, Paused: toss()}, &logv1.DeleteVMOp{Name: name, Volumes: toss(), KeepDisks: toss(), StopGraceMs: grace},
-			&logv1.MigrateVMOp{Name: name, Offline: toss(), To: chance.Pick(r, "", node)}, &logv1.CancelMigrationOp{Name: name},
-			&logv1.RollbackVMOp{Name: name, SpecGeneration: vm.SpecGeneration}, &logv1.CreateSnapshotOp{Name: "trial", Vm: name},
-			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: name}, &logv1.RollbackVMOp{Name: name},
-			&logv1.UpdateVMOp{Name: name, Merge: true, Fields: []string{"memory_bytes"}, Spec: &blixardv1.VMSpec{MemoryBytes: (100 << r.IntN(10)) * blixardv1.MiB}})
-		if len(vm.Volumes) > 0 {
-			ops = append(ops, &logv1.PowerOp{Name: name, Run: true, NewDisks: []string{cmp.Or(chance.Pick(r, vm.Volumes...).OwnDisk, "data")}})
-		}
+			&logv1.DeleteSnapshotOp{Name: snapshot.Name},
+			&logv1.RestoreSnapshotOp{Name: snapshot.Name},
+			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_SNAPSHOT, Name: snapshot.Name})
 	}
-	if v := pickRecord(r, s.Volumes); v != nil {
-		ops = append(ops, &logv1.DeleteVolumeOp{Name: v.Name}, &logv1.GrowVolumeOp{Name: v.Name, SizeMib: v.Spec.SizeMib + r.Uint64N(3) - 1},
-			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: v.Name}, &logv1.GrowVolumeOp{Name: v.Name, SizeMib: 1 << r.IntN(22)},
-			&logv1.SetCopiesOp{Name: v.Name, Copies: 1 + r.Uint32N(3)}, &logv1.RecoverVolumeOp{Name: v.Name, From: node},
-			&logv1.VerifyVolumeOp{Name: v.Name}, &logv1.RepairVolumeOp{Name: v.Name, From: node})
-	}
-	if p := pickRecord(r, s.Snapshots); p != nil {
-		ops = append(ops, &logv1.DeleteSnapshotOp{Name: p.Name}, &logv1.RestoreSnapshotOp{Name: p.Name},
-			&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_SNAPSHOT, Name: p.Name})
-	}
-	if a := pickRecord(r, s.Artifacts); a != nil {
-		ops = append(ops, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_IMAGE, Name: a.Digest})
+	if artifact := pickRecord(r, state.Artifacts); artifact != nil {
+		ops = append(ops, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_IMAGE, Name: artifact.Digest})
 	}
 	return chance.Pick(r, ops...)
+}
+
+// drawVMOps returns operations on a VM. node is a possible target of a migration.
+func drawVMOps(r *rand.Rand, vm *logv1.VM, node string) []proto.Message {
+	name := vm.Name
+	grace := chance.Pick(r, nil, new(uint32(500)))
+	ops := []proto.Message{
+		&logv1.PowerOp{Name: name, Run: true, Restart: toss(r), AwaitClient: toss(r)},
+		&logv1.PowerOp{Name: name, StopGraceMs: grace},
+		&logv1.PauseOp{Name: name, Paused: toss(r)},
+		&logv1.DeleteVMOp{Name: name, Volumes: toss(r), KeepDisks: toss(r), StopGraceMs: grace},
+		&logv1.MigrateVMOp{Name: name, Offline: toss(r), To: chance.Pick(r, "", node)},
+		&logv1.CancelMigrationOp{Name: name},
+		&logv1.RollbackVMOp{Name: name, SpecGeneration: vm.SpecGeneration},
+		&logv1.CreateSnapshotOp{Name: "trial", Vm: name},
+		&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: name},
+		&logv1.RollbackVMOp{Name: name},
+		&logv1.UpdateVMOp{
+			Name:   name,
+			Merge:  true,
+			Fields: []string{"memory_bytes"},
+			Spec:   &blixardv1.VMSpec{MemoryBytes: (100 << r.IntN(10)) * blixardv1.MiB},
+		},
+	}
+
+	if len(vm.Volumes) > 0 {
+		hold := chance.Pick(r, vm.Volumes...)
+		ops = append(ops, &logv1.PowerOp{Name: name, Run: true, NewDisks: []string{cmp.Or(hold.OwnDisk, "data")}})
+	}
+	return ops
+}
+
+// drawVolumeOps returns operations on a volume. node is the source of a recovery or a repair.
+func drawVolumeOps(r *rand.Rand, volume *logv1.ClusterVolume, node string) []proto.Message {
+	name := volume.Name
+	return []proto.Message{
+		&logv1.DeleteVolumeOp{Name: name},
+		&logv1.GrowVolumeOp{Name: name, SizeMib: volume.Spec.SizeMib + r.Uint64N(3) - 1}, // within 1 MiB of its size
+		&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VOLUME, Name: name},
+		&logv1.GrowVolumeOp{Name: name, SizeMib: drawSizeMiB(r)},
+		&logv1.SetCopiesOp{Name: name, Copies: 1 + r.Uint32N(3)},
+		&logv1.RecoverVolumeOp{Name: name, From: node},
+		&logv1.VerifyVolumeOp{Name: name},
+		&logv1.RepairVolumeOp{Name: name, From: node},
+	}
 }
 
 // pickRecord returns a random element of a sequence, or nil.
@@ -99,12 +154,12 @@ func pickRecord[T any](r *rand.Rand, all func(func(*T) bool)) *T {
 }
 
 // nextCommand returns the command of an operation, for the next entry of a state.
-func (w *env) nextCommand(s *cluster.State, op proto.Message) *logv1.Command {
+func (w *env) nextCommand(state *cluster.State, op proto.Message) *logv1.Command {
 	cmd := client.NewOperation(op).Command
-	cmd.RequestId = fmt.Sprintf("%d-%032x", s.Revision(), 0)
+	cmd.RequestId = fmt.Sprintf("%d-%032x", state.Revision(), 0)
 	cmd.Principal = "trial"
 	cmd.PayloadHash = []byte{1}
-	cmd.LoggedTime = s.Meta().LoggedTime + 1
+	cmd.LoggedTime = state.Meta().LoggedTime + 1
 	cmd.WallTime = w.Now
 	if cmd.GetTagOnly() != nil {
 		cmd.Tags = &logv1.TagChange{Labels: map[string]string{"trial": "yes"}}
@@ -118,17 +173,23 @@ func (w *env) tryCommandAs(fork *cluster.State, op proto.Message, user *logv1.Us
 	if user.Key == "" || fork.NeedsPlaceOp() { // the first entry would change the records
 		return
 	}
-	fork.Apply(last.Applied+1, last.AppliedTerm, w.nextCommand(fork, &logv1.SetRoleOp{Name: user.Name, Role: role}))
+	setRole := w.nextCommand(fork, &logv1.SetRoleOp{Name: user.Name, Role: role})
+	fork.Apply(last.Applied+1, last.AppliedTerm, setRole)
+
 	cmd := w.nextCommand(fork, op)
 	cmd.Principal = user.Name
 	cmd.Credential = &logv1.Credential{Key: user.Key}
+
+	// The role limits the ports. Collecting the records is slow, so only the requests that may have ports get them.
 	var withRole newest.Records
-	if cmd.GetCreateVm().GetName() != "" || len(cmd.GetUpdateVm().GetSpec().NetworkInterfaces()) > 0 { // the role limits the ports
+	mayPublishPorts := cmd.GetCreateVm().GetName() != "" || len(cmd.GetUpdateVm().GetSpec().NetworkInterfaces()) > 0
+	if mayPublishPorts {
 		withRole = newest.RecordsOf(fork)
 	}
 	resp := fork.Apply(last.Applied+2, last.AppliedTerm, cmd)
+
 	if recovery := last.Recovery; recovery != nil && !recovery.Reviewed {
-		role = 0 // each user is a stranger until the review
+		role = noRole // each user is a stranger until the review
 	}
 	promise, why := checkRole(w.before, cmd, role, resp.Error)
 	if promise == "" && withRole != nil {
@@ -151,38 +212,65 @@ func (w *env) tryCommand(fork *cluster.State, before newest.Records, op proto.Me
 	last := fork.Meta()
 	cmd := w.nextCommand(fork, op)
 	resp := fork.Apply(last.Applied+1, last.AppliedTerm, cmd)
-	e := &recordsEntry{before: before, meta: fork.Meta(), node: fork.Node, cmd: cmd}
 	w.countRefusal(resp)
-	_, why := refusals.Check(e.before, cmd, resp.Error)
-	if resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_INVALID && cmd.GetCreateVm().GetNamePrefix() != "" { // package refusals leaves out validation
-		why = fmt.Sprint("is valid, and is refused: ", resp.Error)
-	} else if resp.Error == nil {
-		e.accepted = cmd
-		if !hasRequestedValues(cmd, resp) || tagsMismatch(cmd, resp) != "" {
-			why = fmt.Sprint("has no effect: ", resp)
-		}
-	}
-	var changed []proto.Message
-	news, _ := fork.Since(last.Applied, false)
-	for _, vm := range news.VMs {
-		if stored := fork.VM(vm.Name); stored.Revision > last.Applied {
-			changed = append(changed, stored)
-		}
-	}
-	changed = slices.Concat(changed, trialMessages(news.Nodes), trialMessages(news.Volumes), trialMessages(news.Snapshots), trialMessages(news.Images))
-	fork.Events(last.Applied, func(v *logv1.Event) bool { e.events = append(e.events, v); return true })
-	if why == "" && resp.Error == nil && cmd.GetRemoveNode() != nil {
-		why = checkChangedRecords(fork)
-	}
+
+	why := wrongAnswer(before, cmd, resp)
 	if why == "" {
-		why = e.check(changed)
+		why = wrongRecords(fork, before, last.Applied, cmd, resp)
 	}
 	if why != "" {
 		w.FailRun(AnswersTrials, "after index %d: %s %v: %s", last.Applied, client.OpName(cmd), op, why)
 	}
 }
 
-func trialMessages[M proto.Message](list []M) (all []proto.Message) {
+// wrongAnswer describes what is wrong with the answer to a trial, or returns "".
+func wrongAnswer(before newest.Records, cmd *logv1.Command, resp *logv1.Response) string {
+	// Package refusals leaves out validation. The VM that drawOp creates with a prefix is always valid.
+	isPlainVM := cmd.GetCreateVm().GetNamePrefix() != ""
+	if isPlainVM && resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_INVALID {
+		return fmt.Sprint("is valid, and is refused: ", resp.Error)
+	}
+
+	if resp.Error == nil {
+		if !hasRequestedValues(cmd, resp) || tagsMismatch(cmd, resp) != "" {
+			return fmt.Sprint("has no effect: ", resp)
+		}
+	}
+	_, why := refusals.Check(before, cmd, resp.Error)
+	return why
+}
+
+// wrongRecords applies the audit "records" to what a trial has changed since an index, and describes a wrong field or returns "".
+func wrongRecords(fork *cluster.State, before newest.Records, since uint64, cmd *logv1.Command, resp *logv1.Response) string {
+	entry := &recordsEntry{before: before, meta: fork.Meta(), node: fork.Node, cmd: cmd}
+	if resp.Error == nil {
+		entry.accepted = cmd
+	}
+	fork.Events(since, func(event *logv1.Event) bool {
+		entry.events = append(entry.events, event)
+		return true
+	})
+
+	// The removal of a node also affects the records that it has not changed.
+	if entry.accepted.GetRemoveNode() != nil {
+		if why := checkAllReferences(fork); why != "" {
+			return why
+		}
+	}
+	return entry.check(recordsChangedSince(fork, since))
+}
+
+func recordsChangedSince(state *cluster.State, index uint64) (changed []proto.Message) {
+	news, _ := state.Since(index, false)
+	for _, vm := range news.VMs { // a watch has the VMs as they are shown, which may change without their records
+		if stored := state.VM(vm.Name); stored.Revision > index {
+			changed = append(changed, stored)
+		}
+	}
+	return slices.Concat(changed, asMessages(news.Nodes), asMessages(news.Volumes), asMessages(news.Snapshots), asMessages(news.Images))
+}
+
+func asMessages[M proto.Message](list []M) (all []proto.Message) {
 	for _, m := range list {
 		all = append(all, m)
 	}

@@ -18,33 +18,39 @@ func (ck *undisturbedChecker) subscribe(w *env) {
 }
 
 // onAction checks that a Stop or Kill has a reason.
-func (ck *undisturbedChecker) onAction(w *env, m *world.Machine, a vmm.Action) {
-	d, ok := m.Dirs.Get(a.Instance.UID)
-	if !ok || d.Guest == nil || a.Verb == vmm.Probe {
+func (ck *undisturbedChecker) onAction(w *env, machine *world.Machine, action vmm.Action) {
+	dir, ok := machine.Dirs.Get(action.Instance.UID)
+	if !ok || dir.Guest == nil || action.Verb == vmm.Probe {
 		return
 	}
 	w.checks["undisturbed"]++
-	g := d.Guest
-	if a.Verb != vmm.Stop && a.Verb != vmm.Kill || !g.Ready || d.HandedOver != 0 || g.Dying || g.Instance != a.Instance {
+
+	guest := dir.Guest
+	endsGuest := isOneOf(action.Verb, vmm.Stop, vmm.Kill) && guest.Instance == action.Instance
+	isUp := guest.Ready && !guest.Dying && dir.HandedOver == 0
+	if !endsGuest || !isUp {
 		return
 	}
-	if m.ShutdownSince(g.ForkedAt) || w.damage.hasDamagedDisk(g) {
+	if machine.ShutdownSince(guest.ForkedAt) || w.damage.hasDamagedDisk(guest) || !w.shouldKeepRunning(machine, dir) {
 		return
 	}
 	// A daemon that was paused may have missed that the guest became ready.
-	if !w.shouldKeepRunning(m, d) || w.PausedSince(m, g.ForkedAt) {
+	if w.PausedSince(machine, guest.ForkedAt) {
 		return
 	}
-	if g.FailedProbes == 0 || g.FailedProbes < g.FailureThreshold {
+
+	isUnhealthy := guest.FailedProbes > 0 && guest.FailedProbes >= guest.FailureThreshold
+	if !isUnhealthy {
 		w.FailRun("no VM is ended that should run",
 			"%s orders %s for the VM %s (%s), which should run there at index %d. No restart is due, and it is not unhealthy (%d failed probes in a row).",
-			m.Name, a.Verb, w.Newest.Names[d.UID], g.Instance, w.Newest.Index, g.FailedProbes)
+			machine.Name, action.Verb, w.Newest.Names[dir.UID], guest.Instance, w.Newest.Index, guest.FailedProbes)
 	}
 }
 
 // onTimer checks that a shim whose timer expires has not ignored an extension.
 func (ck *undisturbedChecker) onTimer(w *env, s *world.Shim) {
-	if s.SawExtension && len(s.Inbox) == 0 && s.Logic.Phase == shim.Running && s.Logic.Change == nil {
+	isIdle := len(s.Inbox) == 0 && s.Logic.Phase == shim.Running && s.Logic.Change == nil
+	if s.SawExtension && isIdle {
 		w.FailRun("no VM is ended that should run", "%s: the timer of %s rings, though its shim has read that the lease was extended",
 			s.Machine.Name, s.Dir.UID)
 	}
@@ -52,14 +58,19 @@ func (ck *undisturbedChecker) onTimer(w *env, s *world.Shim) {
 
 // shouldKeepRunning reports whether the newest state requires this very instance to run here, with
 // no restart pending.
-func (w *env) shouldKeepRunning(m *world.Machine, d *world.Dir) bool {
-	i := d.Guest.Instance
-	vm := w.Newest.VMByUID(i.UID)
-	p := vm.GetPlacement()
-	if w.Newest.Nodes[p.GetNodeId()].GetLost() {
+func (w *env) shouldKeepRunning(machine *world.Machine, dir *world.Dir) bool {
+	instance := dir.Guest.Instance
+	vm := w.Newest.VMByUID(instance.UID)
+	placement := vm.GetPlacement()
+	if placement == nil || w.ByID(placement.NodeId) != machine || !isInstanceOf(instance, placement) {
+		return false
+	}
+	if w.Newest.Nodes[placement.NodeId].GetLost() {
 		return false // a host that was removed as lost stops its VMs when it returns
 	}
-	return p != nil && vm.Run && !vm.Deleting && !p.Leaving && !p.Held && !cluster.StoppedForMigration(vm) &&
-		requestedRuns(vm) == d.RunGeneration && !w.specs.mayRestartForSpec(vm, d) && w.ByID(p.NodeId) == m &&
-		p.Incarnation.GetIndex() == i.Index && p.Incarnation.GetGeneration() == i.Generation
+
+	isStoppedByUser := !vm.Run || vm.Deleting
+	isStoppedByCluster := placement.Leaving || placement.Held || cluster.StoppedForMigration(vm)
+	isRestartDue := requestedRuns(vm) != dir.RunGeneration || w.specs.mayRestartForSpec(vm, dir)
+	return !isStoppedByUser && !isStoppedByCluster && !isRestartDue
 }

@@ -5,6 +5,9 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/vmspec"
@@ -47,128 +50,199 @@ func (ck *updatesChecker) subscribe(w *env) {
 	w.onGap(ck.loadState)
 }
 
-func (ck *updatesChecker) loadState(v *cluster.State) {
+func (ck *updatesChecker) loadState(state *cluster.State) {
 	ck.history = map[string][]*logv1.Generation{}
-	v.VMs("", func(vm *logv1.VM) bool {
-		ck.history[vm.Uid] = slices.Clone(v.History(vm.Name))
+	state.VMs("", func(vm *logv1.VM) bool {
+		ck.history[vm.Uid] = slices.Clone(state.History(vm.Name))
 		return true
 	})
 }
 
-func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
+// specRequest is an accepted request that may have changed the spec of a VM.
+type specRequest struct {
+	w        *env
+	op       proto.Message
+	old, now *logv1.VM // old is nil for a new VM
+
+	// What the request implies.
+	pins     *logv1.Pins
+	restarts bool
+	rebuilds bool
+	restored int // the position in the VM's history of the spec that a rollback restores, or -1
+}
+
+// require fails the run unless a rule holds.
+func (r *specRequest) require(holds bool, promise, what string) {
+	if !holds {
+		r.w.FailRun(promise, "index %d: %s after %v\nbefore: %v\nafter: %v", r.w.Newest.Index, what, r.op, r.old, r.now)
+	}
+}
+
+func (r *specRequest) image() imageChange {
+	return imageChange{Old: r.old, New: r.now, Require: r.require}
+}
+
+func (ck *updatesChecker) onEntry(w *env, latest *newest.State, entry []cluster.Change) {
 	cmd, resp := w.requestOf(entry)
-	is := resp.GetVm()
-	if cmd == nil || is == nil || isDryRun(cmd) {
+	vm := resp.GetVm()
+	if cmd == nil || vm == nil || isDryRun(cmd) {
 		return
 	}
-	was := n.VMs[is.Name]
-	if i := slices.IndexFunc(n.ChangedVMs, func(c newest.VMChange) bool { return c.Name == is.Name }); i >= 0 {
-		was = n.ChangedVMs[i].Old
-	}
-	require := func(ok bool, promise, what string) {
-		if !ok {
-			w.FailRun(promise, "index %d: %s after %v\nbefore: %v\nafter: %v", n.Index, what, oneofValue(cmd, "op"), was, is)
-		}
-	}
-	change := imageChange{Old: was, New: is, Require: require}
-	pins := was.GetPins()
-	restart := false
-	rebuilt := false
-	restored := -1
-	switch op := oneofValue(cmd, "op").(type) {
+
+	old := vmBeforeEntry(latest, vm.Name)
+	request := &specRequest{w: w, op: oneofValue(cmd, "op"), old: old, now: vm, pins: old.GetPins(), restored: -1}
+	switch op := request.op.(type) {
 	case *logv1.CreateVMOp:
-		pins = n.Meta.Pins
-		require(is.Spec.Copies == op.Spec.Copies || op.Spec.Copies == 0 && is.Spec.Copies <= n.Meta.Settings.DefaultCopies, asWritten, "the copies are wrong")
+		request.checkCreation(op)
 	case *logv1.UpdateVMOp:
-		require(is.Spec.Copies == cmp.Or(is.WrittenSpec.Copies, was.Spec.Copies), asWritten, "the copies are wrong")
-		require(was.SpecGeneration == cmp.Or(op.SpecGeneration, was.SpecGeneration), asWritten, "the condition is ignored")
-		require(hasUpdate(was.WrittenSpec, is.WrittenSpec, op), asWritten, "the written spec is wrong")
-		change.CheckUpdate(op, w.images.resolveTag)
-		if restart = op.Restart; world.StorePath("", was.Spec) != world.StorePath("", is.Spec) {
-			pins = n.Meta.Pins
-		}
+		request.checkUpdate(op)
 	case *logv1.BuildVMOp:
-		require(op.Prebuild == nil || is.Spec.Prebuild == *op.Prebuild, asWritten, "prebuild is wrong")
-		restart = op.Restart
-		rebuilt = op.Refresh
-		if rebuilt {
-			pins = n.Meta.Pins
-		}
+		request.checkBuild(op)
 	case *logv1.RollbackVMOp:
-		list := ck.history[is.Uid]
-		if restored = len(list) - 1; op.SpecGeneration != 0 {
-			restored = slices.IndexFunc(list, func(g *logv1.Generation) bool { return g.SpecGeneration == op.SpecGeneration })
-		}
-		isRestored := restored >= 0 && sameSpec(withCopies(change.CheckRollback(list[restored].Spec), was.Spec.Copies), is.Spec)
-		require(isRestored, rollsBack, "the spec is wrong")
-		if w.IsOver() {
+		request.checkRestoredSpec(op, ck.history[vm.Uid])
+		if w.IsOver() { // the history may lack the spec
 			return
 		}
-		require(hasEarlierDisks(n, was, is), FindsDisks, "a disk is new, lost or elsewhere")
-		pins = list[restored].Pins
-		restart = op.Restart
+		request.require(hasEarlierDisks(latest, old, vm), FindsDisks, "a disk is new, lost or elsewhere")
 	case *logv1.RestoreSnapshotOp:
-		ck.checkRevert(w, change, n.Snapshots[op.Name])
+		ck.checkRevert(request, latest.Snapshots[op.Name])
 		return
 	default:
 		return
 	}
+
 	w.checks["updates"]++
-	require(vmspec.ValidateVM(is.Name, is.WrittenSpec) == nil, asWritten, "the spec is invalid")
-	require(newest.HasDefaults(is.WrittenSpec, is.Spec), asWritten, "a value is neither written nor the default")
-	require(is.Spec.GetNixos() == nil || logv1.Equal(is.Pins, pins), asWritten, "the pins are wrong")
-	if was == nil {
+	request.require(vmspec.ValidateVM(vm.Name, vm.WrittenSpec) == nil, asWritten, "the spec is invalid")
+	request.require(newest.HasDefaults(vm.WrittenSpec, vm.Spec), asWritten, "a value is neither written nor the default")
+	request.require(vm.Spec.GetNixos() == nil || logv1.Equal(vm.Pins, request.pins), asWritten, "the pins are wrong")
+	if old != nil {
+		ck.checkGeneration(request)
+	}
+}
+
+// vmBeforeEntry returns the record of a VM before the newest entry, or nil.
+func vmBeforeEntry(latest *newest.State, name string) *logv1.VM {
+	for _, change := range latest.ChangedVMs {
+		if change.Name == name {
+			return change.Old
+		}
+	}
+	return latest.VMs[name]
+}
+
+func (r *specRequest) checkCreation(op *logv1.CreateVMOp) {
+	meta := r.w.Newest.Meta
+	copies := r.now.Spec.Copies
+	hasDefault := op.Spec.Copies == 0 && copies <= meta.Settings.DefaultCopies
+	r.require(copies == op.Spec.Copies || hasDefault, asWritten, "the copies are wrong")
+	r.pins = meta.Pins
+}
+
+func (r *specRequest) checkUpdate(op *logv1.UpdateVMOp) {
+	wantCopies := cmp.Or(r.now.WrittenSpec.Copies, r.old.Spec.Copies)
+	r.require(r.now.Spec.Copies == wantCopies, asWritten, "the copies are wrong")
+	r.require(isAsRequested(r.old.SpecGeneration, op.SpecGeneration), asWritten, "the condition is ignored")
+	r.require(hasUpdate(r.old.WrittenSpec, r.now.WrittenSpec, op), asWritten, "the written spec is wrong")
+	r.image().CheckUpdate(op, r.w.images.resolveTag)
+
+	r.restarts = op.Restart
+	changesBuild := world.StorePath("", r.old.Spec) != world.StorePath("", r.now.Spec)
+	if changesBuild {
+		r.pins = r.w.Newest.Meta.Pins
+	}
+}
+
+func (r *specRequest) checkBuild(op *logv1.BuildVMOp) {
+	r.require(op.Prebuild == nil || r.now.Spec.Prebuild == *op.Prebuild, asWritten, "prebuild is wrong")
+	r.restarts = op.Restart
+	r.rebuilds = op.Refresh
+	if op.Refresh {
+		r.pins = r.w.Newest.Meta.Pins
+	}
+}
+
+// checkRestoredSpec checks that a rollback has restored the previous spec, or the named one.
+func (r *specRequest) checkRestoredSpec(op *logv1.RollbackVMOp, history []*logv1.Generation) {
+	r.restored = len(history) - 1
+	if op.SpecGeneration != 0 {
+		r.restored = slices.IndexFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration == op.SpecGeneration })
+	}
+	if r.restored < 0 {
+		r.require(false, rollsBack, "the spec is wrong")
 		return
 	}
-	if !rebuilt && (cmd.GetBuildVm() != nil || logv1.Equal(was.Spec, is.Spec) && logv1.Equal(was.Pins, is.Pins)) {
-		require(is.SpecGeneration == was.SpecGeneration, asWritten, "an equal spec has a new number")
+
+	earlier := history[r.restored]
+	want := r.image().CheckRollback(earlier.Spec)
+	want = withCopies(want, r.old.Spec.Copies)
+	r.require(sameSpec(want, r.now.Spec), rollsBack, "the spec is wrong")
+
+	r.pins = earlier.Pins
+	r.restarts = op.Restart
+}
+
+// checkGeneration checks the number and the pending restart of an existing VM's spec, and updates the history.
+func (ck *updatesChecker) checkGeneration(request *specRequest) {
+	old := request.old
+	vm := request.now
+
+	// A build changes at most Prebuild, which needs no new generation.
+	_, isBuild := request.op.(*logv1.BuildVMOp)
+	isEqual := isBuild || (logv1.Equal(old.Spec, vm.Spec) && logv1.Equal(old.Pins, vm.Pins))
+	if isEqual && !request.rebuilds {
+		request.require(vm.SpecGeneration == old.SpecGeneration, asWritten, "an equal spec has a new number")
 		return
 	}
-	require(is.SpecGeneration == was.SpecGeneration+1, asWritten, "a new spec lacks the next number")
+	request.require(vm.SpecGeneration == old.SpecGeneration+1, asWritten, "a new spec lacks the next number")
 
-	isAsked := restart || is.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART
-	takesAway := newest.TakesAway(ck.reportedSpec(was), is.Spec)
-	if isAsked || !takesAway || !was.RestartWhenBuilt {
-		require(is.RestartWhenBuilt == isAsked, asWritten, "the pending restart is wrong")
+	// The restart of an earlier request may stay pending, if the new spec also lacks a disk or a secret of the running one.
+	isAsked := request.restarts || vm.Spec.OnUpdate == blixardv1.OnUpdate_ON_UPDATE_RESTART
+	takesAway := newest.TakesAway(ck.reportedSpec(old), vm.Spec)
+	mayStayPending := takesAway && old.RestartWhenBuilt
+	if isAsked || !mayStayPending {
+		request.require(vm.RestartWhenBuilt == isAsked, asWritten, "the pending restart is wrong")
 	}
-	if takesAway && newest.IsStarted(was) && was.Status.Phase == logv1.Phase_PHASE_RUNNING {
-		require(is.RestartWhenBuilt, TakesWithRestart, "no restart is pending")
+	if takesAway && newest.IsStarted(old) && old.Status.Phase == logv1.Phase_PHASE_RUNNING {
+		request.require(vm.RestartWhenBuilt, TakesWithRestart, "no restart is pending")
 	}
 
-	ck.replaceSpec(was, restored)
-	change.CheckKeptWritableLayers(ck.history[was.Uid])
+	ck.replaceSpec(old, request.restored)
+	request.image().CheckKeptWritableLayers(ck.history[old.Uid])
 }
 
 // checkRevert checks the spec of a VM after a revert to a snapshot.
-func (ck *updatesChecker) checkRevert(w *env, change imageChange, snapshot *logv1.VMSnapshot) {
+func (ck *updatesChecker) checkRevert(request *specRequest, snapshot *logv1.VMSnapshot) {
+	w := request.w
+	old := request.old
+	vm := request.now
+
 	w.checks["updates"]++
-	was := change.Old
-	is := change.New
-	require := change.Require
-	if was.SpecGeneration == snapshot.SpecGeneration || newest.HasGuestOf(was, snapshot) {
-		require(is.SpecGeneration == was.SpecGeneration, RevertsGuest, "the spec has changed without need")
+	if old.SpecGeneration == snapshot.SpecGeneration || newest.HasGuestOf(old, snapshot) {
+		request.require(vm.SpecGeneration == old.SpecGeneration, RevertsGuest, "the spec has changed without need")
 		return
 	}
 
 	w.CountEvent("RevertRollsBack")
-	require(is.SpecGeneration == was.SpecGeneration+1 && newest.HasGuestOf(is, snapshot), RevertsGuest, "the VM has another guest")
-	require(newest.HasDefaults(is.WrittenSpec, is.Spec), asWritten, "a value is neither written nor the default")
-	require(hasEarlierDisks(&w.Newest, was, is), FindsDisks, "a disk is new, lost or elsewhere")
+	isRolledBack := vm.SpecGeneration == old.SpecGeneration+1 && newest.HasGuestOf(vm, snapshot)
+	request.require(isRolledBack, RevertsGuest, "the VM has another guest")
+	request.require(newest.HasDefaults(vm.WrittenSpec, vm.Spec), asWritten, "a value is neither written nor the default")
+	request.require(hasEarlierDisks(&w.Newest, old, vm), FindsDisks, "a disk is new, lost or elsewhere")
 
-	hasSamePolicies := is.Spec.Copies == was.Spec.Copies && is.Spec.RestartPolicy == was.Spec.RestartPolicy && is.Spec.Priority == was.Spec.Priority
-	require(hasSamePolicies, RevertsGuest, "a policy has changed")
+	hasSamePolicies := vm.Spec.Copies == old.Spec.Copies &&
+		vm.Spec.RestartPolicy == old.Spec.RestartPolicy &&
+		vm.Spec.Priority == old.Spec.Priority
+	request.require(hasSamePolicies, RevertsGuest, "a policy has changed")
 
 	// The newest generation with that guest leaves the history, as after a rollback.
-	restored := -1
-	if !newest.HasSystemOf(was, snapshot) {
-		for i, g := range ck.history[is.Uid] {
-			if newest.CanRevertTo(g, snapshot) {
-				restored = i
+	if !newest.HasSystemOf(old, snapshot) {
+		for i, earlier := range ck.history[vm.Uid] {
+			if newest.CanRevertTo(earlier, snapshot) {
+				request.restored = i
 			}
 		}
 	}
-	ck.replaceSpec(was, restored)
-	change.CheckKeptWritableLayers(ck.history[was.Uid])
+	ck.replaceSpec(old, request.restored)
+	request.image().CheckKeptWritableLayers(ck.history[old.Uid])
 }
 
 // reportedSpec returns the spec that the host of a VM has started last, or nil.
@@ -185,16 +259,17 @@ func (ck *updatesChecker) reportedSpec(vm *logv1.VM) *blixardv1.VMSpec {
 }
 
 // hasEarlierDisks reports whether the disks that a rollback gives back to a VM have existed before, and are usable on its host.
-func hasEarlierDisks(n *newest.State, was, is *logv1.VM) bool {
-	for _, hold := range is.Volumes {
-		if hold.OwnDisk == "" || hold.Leaving || bootspec.HasOwnDisk(was.Spec, hold.OwnDisk) {
+func hasEarlierDisks(latest *newest.State, old, vm *logv1.VM) bool {
+	for _, hold := range vm.Volumes {
+		isGivenBack := hold.OwnDisk != "" && !hold.Leaving && !bootspec.HasOwnDisk(old.Spec, hold.OwnDisk)
+		if !isGivenBack {
 			continue
 		}
 
-		v := n.Volumes[hold.Volume]
-		isNew := slices.ContainsFunc(n.ChangedVolumes, func(c newest.VolumeChange) bool { return c.Old == nil && c.New.GetUid() == hold.Uid })
-		isElsewhere := is.Placement != nil && is.Placement.NodeId != v.NodeId
-		if isNew || isElsewhere || v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST {
+		volume := latest.Volumes[hold.Volume]
+		isNew := slices.ContainsFunc(latest.ChangedVolumes, func(c newest.VolumeChange) bool { return c.Old == nil && c.New.GetUid() == hold.Uid })
+		isElsewhere := vm.Placement != nil && vm.Placement.NodeId != volume.NodeId
+		if isNew || isElsewhere || volume.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST {
 			return false
 		}
 	}
@@ -209,18 +284,28 @@ func withCopies(spec *blixardv1.VMSpec, copies uint32) *blixardv1.VMSpec {
 	return spec
 }
 
-// replaceSpec adds the replaced spec of a VM to its history, and removes the entry that a rollback has restored. The running one stays.
-func (ck *updatesChecker) replaceSpec(was *logv1.VM, restored int) {
-	list := ck.history[was.Uid]
-	runs := func(g *logv1.Generation) bool {
-		return was.Placement != nil && !record.HasEnded(was) && g.SpecGeneration == was.Status.GetSpecGeneration()
+// replaceSpec adds the replaced spec of a VM to its history, and removes the entry that a rollback has restored.
+// The running one stays.
+func (ck *updatesChecker) replaceSpec(old *logv1.VM, restored int) {
+	isRunning := func(g *logv1.Generation) bool {
+		return old.Placement != nil && !record.HasEnded(old) && g.SpecGeneration == old.Status.GetSpecGeneration()
 	}
-	if restored >= 0 && !runs(list[restored]) {
-		list = slices.Delete(list, restored, restored+1)
+
+	history := ck.history[old.Uid]
+	if restored >= 0 && !isRunning(history[restored]) {
+		history = slices.Delete(history, restored, restored+1)
 	}
-	list = append(list, &logv1.Generation{SpecGeneration: was.SpecGeneration, Spec: was.Spec, Pins: was.Pins, Runner: was.Runner})
-	cut := max(0, len(list)-cmp.Or(record.OverriddenLimits().Generations, keptSpecs))
-	ck.history[was.Uid] = append(slices.DeleteFunc(slices.Clone(list[:cut]), func(g *logv1.Generation) bool { return !runs(g) }), list[cut:]...)
+	history = append(history, &logv1.Generation{SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner})
+
+	limit := cmp.Or(record.OverriddenLimits().Generations, keptSpecs)
+	var kept []*logv1.Generation
+	for i, generation := range history {
+		isRecent := i >= len(history)-limit
+		if isRecent || isRunning(generation) {
+			kept = append(kept, generation)
+		}
+	}
+	ck.history[old.Uid] = kept
 }
 
 // hasUpdate reports whether an update has changed the fields that it names, and no others. Messages
@@ -229,23 +314,43 @@ func hasUpdate(before, after *blixardv1.VMSpec, op *logv1.UpdateVMOp) bool {
 	if !op.Merge {
 		return logv1.Equal(after, op.Spec)
 	}
+
 	fields := after.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
-		f := fields.Get(i)
-		from := before
-		whole := slices.Contains(op.Fields, string(f.Name()))
-		part := slices.ContainsFunc(op.Fields, func(path string) bool { return strings.HasPrefix(path, string(f.Name())+".") })
-		if whole || part || len(op.Fields) == 0 && op.Spec.ProtoReflect().Has(f) {
-			from = op.Spec
-			hasParts := f.Message() != nil && !f.IsList() && f.Message().FullName() != "google.protobuf.Duration"
-			if hasParts && !whole {
-				continue
-			}
+		field := fields.Get(i)
+		source := sourceOfField(field, before, op)
+		if source == nil {
+			continue
 		}
-		// Without a mask, the source of op may replace another kind of source.
-		if (f.ContainingOneof() == nil || len(op.Fields) > 0) && !after.ProtoReflect().Get(f).Equal(from.ProtoReflect().Get(f)) {
+		if !after.ProtoReflect().Get(field).Equal(source.Get(field)) {
 			return false
 		}
 	}
 	return true
+}
+
+// sourceOfField returns the spec from which a merging update takes a whole field, or nil if there is no single one.
+func sourceOfField(field protoreflect.FieldDescriptor, before *blixardv1.VMSpec, op *logv1.UpdateVMOp) protoreflect.Message {
+	// Without a mask, the source of op may replace another kind of source.
+	hasMask := len(op.Fields) > 0
+	if !hasMask && field.ContainingOneof() != nil {
+		return nil
+	}
+
+	name := string(field.Name())
+	if slices.Contains(op.Fields, name) {
+		return op.Spec.ProtoReflect()
+	}
+
+	namesPart := slices.ContainsFunc(op.Fields, func(path string) bool { return strings.HasPrefix(path, name+".") })
+	isImplied := !hasMask && op.Spec.ProtoReflect().Has(field)
+	if !namesPart && !isImplied {
+		return before.ProtoReflect()
+	}
+
+	hasParts := field.Message() != nil && !field.IsList() && field.Message().FullName() != "google.protobuf.Duration"
+	if hasParts {
+		return nil
+	}
+	return op.Spec.ProtoReflect()
 }

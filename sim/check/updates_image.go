@@ -36,40 +36,59 @@ type imageChange struct {
 
 // CheckUpdate checks the image, the writable layer and the unnamed volumes. resolveTag returns the digests of the images with a tag.
 func (c imageChange) CheckUpdate(op *logv1.UpdateVMOp, resolveTag func(string) []string) {
-	was := c.Old.WrittenSpec.GetImage()
-	is := c.New.WrittenSpec.GetImage()
-	image := imageOf(c.New.Spec)
-	if was == nil || is == nil {
+	oldSource := c.Old.WrittenSpec.GetImage()
+	source := c.New.WrittenSpec.GetImage()
+	if oldSource == nil || source == nil {
 		return
 	}
-	if tag, _ := vmspec.ImageReference("", is.Reference); op.ResolveImage || is.Reference != was.Reference {
-		c.Require(slices.Contains(resolveTag(tag), image) || is.Reference == "sha256:"+image, KeepsImage, "the VM lacks the image of its tag")
+
+	image := imageOf(c.New.Spec)
+	isSameImage := image == imageOf(c.Old.Spec)
+	if op.ResolveImage || source.Reference != oldSource.Reference {
+		tag, _ := vmspec.ImageReference("", source.Reference)
+		isNamed := slices.Contains(resolveTag(tag), image) || source.Reference == "sha256:"+image
+		c.Require(isNamed, KeepsImage, "the VM lacks the image of its tag")
 	} else {
-		c.Require(image == imageOf(c.Old.Spec), KeepsImage, "the VM follows its tag without a request")
+		c.Require(isSameImage, KeepsImage, "the VM follows its tag without a request")
 	}
-	if layer := layerOf(c.New.Spec); image == imageOf(c.Old.Spec) {
+
+	layer := layerOf(c.New.Spec)
+	if isSameImage {
 		c.Require(layer == layerOf(c.Old.Spec), keepsLayer, "the same image has another writable layer")
 	} else {
 		c.Require(!hasLayer(c.Old.Spec, layer), keepsLayer, "the new image has an old writable layer")
 	}
-	for _, m := range record.ImageMounts(c.Old) {
-		isKept := slices.ContainsFunc(c.New.Spec.Volumes, func(o *blixardv1.VolumeMount) bool {
-			return o.Volume == m.Volume && (o.MountPoint == m.MountPoint || !record.IsImageVolume(c.New, o.Volume))
-		})
-		c.Require(isKept || slices.Contains(op.DetachPaths, m.MountPoint), keepsVolume, "the VM loses its volume at "+m.MountPoint)
+
+	for _, mount := range record.ImageMounts(c.Old) {
+		isDetached := slices.Contains(op.DetachPaths, mount.MountPoint)
+		c.Require(isDetached || keepsMount(c.New, mount), keepsVolume, "the VM loses its volume at "+mount.MountPoint)
 	}
+}
+
+// keepsMount reports whether a VM still has the volume of a VOLUME path: at that path, or as a volume that its user has named.
+func keepsMount(vm *logv1.VM, old *blixardv1.VolumeMount) bool {
+	return slices.ContainsFunc(vm.Spec.Volumes, func(mount *blixardv1.VolumeMount) bool {
+		return mount.Volume == old.Volume && (mount.MountPoint == old.MountPoint || !record.IsImageVolume(vm, mount.Volume))
+	})
 }
 
 // CheckRollback checks the image and the writable layer. The result is the earlier spec with the layers of the new one.
 func (c imageChange) CheckRollback(earlier *blixardv1.VMSpec) *blixardv1.VMSpec {
-	if c.New.WrittenSpec.GetImage() == nil || c.Old.Spec.GetBoot().GetProgram() == nil || earlier.GetBoot().GetProgram() == nil {
+	wereContainers := c.Old.Spec.GetBoot().GetProgram() != nil && earlier.GetBoot().GetProgram() != nil
+	if !wereContainers || c.New.WrittenSpec.GetImage() == nil {
 		return earlier
 	}
+
 	earlier = logv1.Clone(earlier)
 	had := earlier.GetBoot().Program
 	has := c.New.Spec.GetBoot().Program
 	c.Require(imageOf(earlier) == imageOf(c.New.Spec), KeepsImage, "the rollback has another image")
-	c.Require(hasLayer(c.Old.Spec, had.WritableLayer) == (has.WritableLayer == had.WritableLayer), keepsLayer, "the rollback has the wrong writable layer")
+
+	// The VM gets the earlier layer back exactly if it has kept that layer.
+	wasKept := hasLayer(c.Old.Spec, had.WritableLayer)
+	isBack := has.WritableLayer == had.WritableLayer
+	c.Require(wasKept == isBack, keepsLayer, "the rollback has the wrong writable layer")
+
 	had.WritableLayer = has.WritableLayer
 	had.KeptWritableLayers = has.KeptWritableLayers
 	return earlier
@@ -80,15 +99,27 @@ func (c imageChange) CheckKeptWritableLayers(history []*logv1.Generation) {
 	if c.Old.WrittenSpec.GetImage() == nil || c.New.WrittenSpec.GetImage() == nil {
 		return
 	}
+
 	old := c.Old.Spec
 	next := c.New.Spec
-	st := c.Old.GetStatus()
-	mayHaveWorked := st.GetSpecGeneration() == c.Old.SpecGeneration && st.GetHealth() != logv1.HealthState_HEALTH_STATE_UNHEALTHY &&
-		st.GetPhase() != logv1.Phase_PHASE_FAILED
-	for _, g := range history {
-		if n := layerOf(g.Spec); imageOf(g.Spec) != "" {
-			c.Require(n != layerOf(next) || imageOf(g.Spec) == imageOf(next), keepsLayer, "a writable layer is mounted over another image")
-			c.Require(!hasLayer(old, n) || hasLayer(next, n) || n != layerOf(old) && mayHaveWorked, keepsLayer, "a needed writable layer is dropped")
+	status := c.Old.GetStatus()
+	hasFailed := status.GetHealth() == logv1.HealthState_HEALTH_STATE_UNHEALTHY || status.GetPhase() == logv1.Phase_PHASE_FAILED
+	mayHaveWorked := status.GetSpecGeneration() == c.Old.SpecGeneration && !hasFailed
+
+	for _, earlier := range history {
+		image := imageOf(earlier.Spec)
+		if image == "" {
+			continue
+		}
+
+		layer := layerOf(earlier.Spec)
+		if layer == layerOf(next) {
+			c.Require(image == imageOf(next), keepsLayer, "a writable layer is mounted over another image")
+		}
+
+		// Once the replaced spec has worked, the layers of the specs before it may go.
+		if hasLayer(old, layer) && !hasLayer(next, layer) {
+			c.Require(layer != layerOf(old) && mayHaveWorked, keepsLayer, "a needed writable layer is dropped")
 		}
 	}
 }

@@ -76,9 +76,18 @@ const (
 
 func (ck *volumesChecker) subscribe(w *env) {
 	*ck = volumesChecker{
-		newest: map[string]lastWrite{}, replaced: map[string][]lastWrite{}, completeCopy: map[string]uint64{}, firstUID: map[string]string{}, lostCopy: map[string]uint64{},
-		deleted: map[string]bool{}, gaveUp: map[string]bool{}, superseded: map[string]bool{}, destroyed: map[string]bool{},
-		withVolumes: map[string]bool{}, ran: map[shim.Instance]bool{}, originals: map[*world.Machine]*world.Machine{},
+		newest:       map[string]lastWrite{},
+		replaced:     map[string][]lastWrite{},
+		completeCopy: map[string]uint64{},
+		lostCopy:     map[string]uint64{},
+		deleted:      map[string]bool{},
+		gaveUp:       map[string]bool{},
+		superseded:   map[string]bool{},
+		destroyed:    map[string]bool{},
+		firstUID:     map[string]string{},
+		withVolumes:  map[string]bool{},
+		ran:          map[shim.Instance]bool{},
+		originals:    map[*world.Machine]*world.Machine{},
 	}
 
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, w.access.acceptedCommand(e.Changes)) })
@@ -112,45 +121,46 @@ func dataOf(file *world.Volume) uint64 {
 }
 
 func (ck *volumesChecker) recordWrite(m *world.Machine, file *world.Volume, data uint64) {
-	ck.newest[keyOfFile(file)] = lastWrite{file.UID, data, m, m.ID, m.Generation}
+	ck.newest[keyOfFile(file)] = lastWrite{uid: file.UID, data: data, machine: m, node: m.ID, generation: m.Generation}
 }
 
-func (ck *volumesChecker) onGuestStart(w *env, g *world.Guest) {
+func (ck *volumesChecker) onGuestStart(w *env, guest *world.Guest) {
 	w.checks["volumes"]++
-	ck.ran[shim.Instance{UID: g.Instance.UID, Generation: g.Instance.Generation, Index: g.Instance.Index}] = true
-	for _, other := range g.Machine.Guests {
-		if other != g && other.Dir == g.Dir {
-			w.FailRun(oneWriter, "%s: %s and %s run in one directory", g.Machine.Name, other.Instance, g.Instance)
+	ck.ran[shim.Instance{UID: guest.Instance.UID, Generation: guest.Instance.Generation, Index: guest.Instance.Index}] = true
+
+	for _, other := range guest.Machine.Guests {
+		if other != guest && other.Dir == guest.Dir {
+			w.FailRun(oneWriter, "%s: %s and %s run in one directory", guest.Machine.Name, other.Instance, guest.Instance)
 		}
 	}
 
-	for _, mount := range g.Mounts {
-		ck.checkMount(w, g, mount)
+	for _, mount := range guest.Mounts {
+		ck.checkMount(w, guest, mount)
 	}
-	ck.checkGuestHolds(w, g)
+	ck.checkGuestHolds(w, guest)
 }
 
 // checkMount checks a volume of a starting guest.
-func (ck *volumesChecker) checkMount(w *env, g *world.Guest, mount *logv1.VolumeConfig) {
-	m := g.Machine
+func (ck *volumesChecker) checkMount(w *env, guest *world.Guest, mount *logv1.VolumeConfig) {
+	m := guest.Machine
 	file := m.Volumes[mount.Volume.Uid]
 	if file == nil {
-		w.FailRun(withVolume, "%s runs on %s, and volume %s (%s) is not there", g.Instance, m.Name, mount.Volume.Name, mount.Volume.Uid)
+		w.FailRun(withVolume, "%s runs on %s, and volume %s (%s) is not there", guest.Instance, m.Name, mount.Volume.Name, mount.Volume.Uid)
 		return
 	}
 	if file.Arriving {
-		w.FailRun(noVolume, "%s runs on %s with the unconfirmed copy %d of volume %s", g.Instance, m.Name, file.Copy, file.Name)
+		w.FailRun(noVolume, "%s runs on %s with the unconfirmed copy %d of volume %s", guest.Instance, m.Name, file.Copy, file.Name)
 	}
 
-	ck.countMount(w, g, file)
+	ck.countMount(w, guest, file)
 	ck.checkData(w, m, file)
 	if file.Owner == "" { // only the instances of one VM could share an own disk, and instancesChecker counts those
-		checkOpenOnce(w, g, mount)
+		checkOpenOnce(w, guest, mount)
 	}
 	if mount.ReadOnly {
 		return
 	}
-	if file.Blocks == nil && !w.isOutsideCluster(g) {
+	if file.Blocks == nil && !w.isOutsideCluster(guest) {
 		checkLabel(w, m, file)
 	}
 
@@ -164,8 +174,8 @@ func (ck *volumesChecker) checkMount(w *env, g *world.Guest, mount *logv1.Volume
 }
 
 // countMount counts the cases that a soak must reach.
-func (ck *volumesChecker) countMount(w *env, g *world.Guest, file *world.Volume) {
-	hasMoved := file.Copy == g.Instance.Index
+func (ck *volumesChecker) countMount(w *env, guest *world.Guest, file *world.Volume) {
+	hasMoved := file.Copy == guest.Instance.Index
 	last := ck.newest[keyOfFile(file)]
 	switch {
 	case file.Owner == "" && hasMoved:
@@ -180,36 +190,38 @@ func (ck *volumesChecker) countMount(w *env, g *world.Guest, file *world.Volume)
 }
 
 // checkOpenOnce checks that only readers share a volume. Both hosts of a live migration have it open.
-func checkOpenOnce(w *env, g *world.Guest, mount *logv1.VolumeConfig) {
+func checkOpenOnce(w *env, guest *world.Guest, mount *logv1.VolumeConfig) {
 	w.EachGuest(func(other *world.Guest) {
-		if other == g || other.Incoming != 0 || other.Dir.HandedOver != 0 {
+		isHaltedForMove := other.Incoming != 0 || other.Dir.HandedOver != 0
+		if other == guest || isHaltedForMove {
 			return
 		}
 
 		for _, theirs := range other.Mounts {
-			if theirs.Volume.Uid == mount.Volume.Uid && !(theirs.ReadOnly && mount.ReadOnly) {
+			bothOnlyRead := theirs.ReadOnly && mount.ReadOnly
+			if theirs.Volume.Uid == mount.Volume.Uid && !bothOnlyRead {
 				w.FailRun(oneWriter, "%s (read-only: %t) and %s (read-only: %t) have volume %s open",
-					g.Instance, mount.ReadOnly, other.Instance, theirs.ReadOnly, mount.Volume.Name)
+					guest.Instance, mount.ReadOnly, other.Instance, theirs.ReadOnly, mount.Volume.Name)
 			}
 		}
 	})
 }
 
 // checkData checks that a file which a host uses as the volume has the newest bytes.
-func (ck *volumesChecker) checkData(w *env, m *world.Machine, file *world.Volume) {
+func (ck *volumesChecker) checkData(w *env, machine *world.Machine, file *world.Volume) {
 	last, isWritten := ck.newest[keyOfFile(file)]
 	if !isWritten || last.data == dataOf(file) {
 		return
 	}
-	if last.uid != file.UID && ck.gaveUp[last.uid] {
+	if last.uid != file.UID && ck.gaveUp[last.uid] { // the owner has given up the volume that got the write
 		return
 	}
-	if ck.isOldClone(m, last) && file.Owner != "" {
+	if ck.isOldClone(machine, last) && file.Owner != "" {
 		return
 	}
 
 	w.FailRun(newestBytes, "%s uses volume %s (%s), which holds %x; %x had been written to %s on %s",
-		m.Name, file.Name, file.UID, dataOf(file), last.data, last.uid, last.machine.Name)
+		machine.Name, file.Name, file.UID, dataOf(file), last.data, last.uid, last.machine.Name)
 }
 
 // isOldClone reports whether a machine is a clone of the one that has got a write. A clone that gets the leases has the
@@ -219,24 +231,25 @@ func (ck *volumesChecker) isOldClone(m *world.Machine, write lastWrite) bool {
 }
 
 // checkLabel checks that the only copy of a volume has a newer label than all files that other hosts have kept.
-func checkLabel(w *env, m *world.Machine, file *world.Volume) {
+func checkLabel(w *env, machine *world.Machine, file *world.Volume) {
 	label := file.Label()
-	namesItself := slices.ContainsFunc(label.GetMembers(), func(id *logv1.CopyID) bool { return id.NodeId == m.ID && id.Copy == file.Copy })
+	namesItself := slices.ContainsFunc(label.GetMembers(), func(id *logv1.CopyID) bool { return id.NodeId == machine.ID && id.Copy == file.Copy })
 	if label.GetWrote() == nil || !namesItself {
-		w.FailRun(newestLabel, "%s uses copy %d of volume %s with the label %v", m.Name, file.Copy, file.Name, label)
+		w.FailRun(newestLabel, "%s uses copy %d of volume %s with the label %v", machine.Name, file.Copy, file.Name, label)
 		return
 	}
 
 	for _, other := range w.Machines {
 		theirs := other.Volumes[file.UID]
-		if theirs == nil || other.ID == m.ID {
+		if theirs == nil || other.ID == machine.ID {
 			continue
 		}
 
 		wrote := theirs.Label().GetWrote()
 		order := cmp.Or(cmp.Compare(label.Wrote.Generation, wrote.GetGeneration()), cmp.Compare(label.Wrote.Index, wrote.GetIndex()))
 		if order <= 0 {
-			w.FailRun(newestLabel, "%s uses volume %s with the label %v, and %s has %v", m.Name, file.Name, label, other.Name, theirs.Label())
+			w.FailRun(newestLabel, "%s uses volume %s with the label %v, and %s has %v",
+				machine.Name, file.Name, label, other.Name, theirs.Label())
 		}
 	}
 }
@@ -245,14 +258,17 @@ func checkLabel(w *env, m *world.Machine, file *world.Volume) {
 func (ck *volumesChecker) onHandover(w *env, e world.VolumeHandedOver) {
 	file := e.Volume
 	record := w.Newest.Volumes[file.Name]
-	mayArrive := slices.ContainsFunc(record.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Copy == e.Migration && c.Arriving && !c.Removing })
+	awaitsMove := func(c *logv1.VolumeCopy) bool { return c.Copy == e.Migration && c.Arriving && !c.Removing }
+	mayArrive := slices.ContainsFunc(record.GetCopies(), awaitsMove)
 	namesTarget := slices.ContainsFunc(file.Label().GetMembers(), func(id *logv1.CopyID) bool { return id.Copy == e.Migration })
 	if mayArrive && !namesTarget {
-		w.FailRun(newestLabel, "%s hands volume %s over to the move %d with the label %v", e.Machine.Name, file.Name, e.Migration, file.Label())
+		w.FailRun(newestLabel, "%s hands volume %s over to the move %d with the label %v",
+			e.Machine.Name, file.Name, e.Migration, file.Label())
 	}
 
 	// The stale disks of a clone move like any others.
-	if last, ok := ck.newest[keyOfFile(file)]; ok && file.Owner != "" && ck.isOldClone(e.Machine, last) {
+	last, isWritten := ck.newest[keyOfFile(file)]
+	if isWritten && file.Owner != "" && ck.isOldClone(e.Machine, last) {
 		ck.recordWrite(e.Machine, file, file.Data)
 	}
 }
@@ -284,32 +300,37 @@ func (ck *volumesChecker) onLastCopy(w *env, m *world.Machine, file *world.Volum
 }
 
 // onCreation checks that a host may create an empty volume.
-func (ck *volumesChecker) onCreation(w *env, m *world.Machine, o *logv1.VolumeOrder) {
-	record := w.Newest.Volumes[o.Name]
-	if record.GetUid() != o.Uid {
+func (ck *volumesChecker) onCreation(w *env, machine *world.Machine, order *logv1.VolumeOrder) {
+	record := w.Newest.Volumes[order.Name]
+	if record.GetUid() != order.Uid {
 		return
 	}
 
 	isUploaded := record.Written && record.Owner == ""
-	if isUploaded || w.VanishedVolumes[o.Uid] != nil {
-		w.FailRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", m.Name, o.Name, o.Uid)
+	if isUploaded || w.VanishedVolumes[order.Uid] != nil {
+		w.FailRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", machine.Name, order.Name, order.Uid)
 	}
 }
 
 // onRemoval checks that a host may delete a file.
-func (ck *volumesChecker) onRemoval(w *env, m *world.Machine, file *world.Volume) {
+func (ck *volumesChecker) onRemoval(w *env, machine *world.Machine, file *world.Volume) {
 	w.checks["volumes"]++
-	hasRecord := w.Newest.Volumes[file.Name].GetUid() == file.UID || m.Generation < w.Generation
+	isOfOldCluster := machine.Generation < w.Generation
+	hasRecord := w.Newest.Volumes[file.Name].GetUid() == file.UID || isOfOldCluster
+	isLabelled := file.Blocks != nil
+
 	switch {
-	case file.Arriving, ck.deleted[file.UID]:
-	case file.Blocks != nil && hasRecord: // see replicasChecker
-	case file.Blocks != nil && slices.Contains(ck.unwanted, fileID{file.UID, m.ID, file.Copy}):
+	case file.Arriving: // the copy of a move that is not complete
+	case ck.deleted[file.UID]: // a user has asked for it
+	case isLabelled && hasRecord: // see replicasChecker
+	case isLabelled && slices.Contains(ck.unwanted, fileID{file.UID, machine.ID, file.Copy}): // an order from before the end of the record
 	case ck.completeCopy[file.UID] > file.Copy:
 		w.CountEvent("OldCopyRemoved")
 	case ck.superseded[file.UID]:
 		w.CountEvent("ReplacedDiskRemoved")
 	case file.Owner != "" && dataOf(file) == 0: // no guest has run with the disk
 	default:
-		w.FailRun(keepsBytes, "%s deletes volume %s (%s) without a request, a newer copy, or a successor that has run", m.Name, file.Name, file.UID)
+		w.FailRun(keepsBytes, "%s deletes volume %s (%s) without a request, a newer copy, or a successor that has run",
+			machine.Name, file.Name, file.UID)
 	}
 }

@@ -21,38 +21,25 @@ import (
 //   - The own disks of a VM are deleted with it, unless its user keeps them.
 //   - A VM with on_host_loss wait loses its host only if an operator removes that host as lost. The VM then stays stopped.
 
-func (ck *volumesChecker) onEntry(w *env, n *newest.State, accepted *logv1.Command) {
-	ck.recordDeletions(w, n, accepted)
+func (ck *volumesChecker) onEntry(w *env, latest *newest.State, accepted *logv1.Command) {
+	ck.recordDeletions(w, latest, accepted)
 
-	for _, change := range n.ChangedVolumes {
-		was := w.before.Volume(change.Name)
-		if was == nil || was.Revision != change.Old.GetRevision() { // the entry has created the volume, or changes it again
+	for _, change := range latest.ChangedVolumes {
+		old := w.before.Volume(change.Name)
+		if old == nil || old.Revision != change.Old.GetRevision() { // the entry has created the volume, or changes it again
 			continue
 		}
-
-		is := n.Volumes[change.Name]
-		if is.GetOwner() != "" && is.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST {
-			ck.lostCopy[is.Uid] = is.Copy
-		}
-
-		hasEnded := is.GetUid() != was.Uid || is.Deleting
-		if hasEnded && was.Owner != "" {
-			ck.recordUnwanted(was)
-			ck.onDiskEnd(w, was, accepted)
-		}
-		if hasEnded || is.NodeId != was.NodeId {
-			ck.checkHolders(w, n, was)
-		}
+		ck.onVolumeChange(w, old, latest.Volumes[change.Name], accepted)
 	}
 
-	for _, change := range n.ChangedVMs {
-		ck.checkHolds(w, n, n.VMs[change.Name])
+	for _, change := range latest.ChangedVMs {
+		ck.checkHolds(w, latest, latest.VMs[change.Name])
 		if change.Old == nil {
 			continue
 		}
 
-		for _, g := range w.RunningGuests[change.Old.Uid] {
-			ck.checkGuestHolds(w, g)
+		for _, guest := range w.RunningGuests[change.Old.Uid] {
+			ck.checkGuestHolds(w, guest)
 		}
 		if change.New.GetUid() == change.Old.Uid {
 			checkSpecKeepsDisks(w, change)
@@ -61,14 +48,35 @@ func (ck *volumesChecker) onEntry(w *env, n *newest.State, accepted *logv1.Comma
 	}
 }
 
-// recordDeletions records the volumes that an entry may delete: by their name, or with a VM that is gone.
-func (ck *volumesChecker) recordDeletions(w *env, n *newest.State, accepted *logv1.Command) {
-	if v := w.before.Volume(accepted.GetDeleteVolume().GetName()); v != nil {
-		ck.deleted[v.Uid] = true
-		ck.gaveUp[v.Uid] = v.Owner != "" // a later spec may have a new disk with that name
+// onVolumeChange checks the record under the name of an existing volume after the newest entry. That record may be nil.
+func (ck *volumesChecker) onVolumeChange(w *env, old, volume *logv1.ClusterVolume, accepted *logv1.Command) {
+	if volume.GetOwner() != "" && isLostVolume(volume) {
+		ck.lostCopy[volume.Uid] = volume.Copy
 	}
 
-	for _, change := range n.ChangedVMs {
+	hasEnded := volume.GetUid() != old.Uid || volume.Deleting
+	if hasEnded && old.Owner != "" {
+		ck.recordUnwanted(old)
+		ck.onDiskEnd(w, old, accepted)
+	}
+	if hasEnded || volume.NodeId != old.NodeId {
+		ck.checkHolders(w, &w.Newest, old)
+	}
+}
+
+// isLostVolume reports whether a volume, which may be nil, is shown as lost.
+func isLostVolume(v *logv1.ClusterVolume) bool {
+	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST
+}
+
+// recordDeletions records the volumes that an entry may delete: by their name, or with a VM that is gone.
+func (ck *volumesChecker) recordDeletions(w *env, latest *newest.State, accepted *logv1.Command) {
+	if volume := w.before.Volume(accepted.GetDeleteVolume().GetName()); volume != nil {
+		ck.deleted[volume.Uid] = true
+		ck.gaveUp[volume.Uid] = volume.Owner != "" // a later spec may have a new disk with that name
+	}
+
+	for _, change := range latest.ChangedVMs {
 		vm := change.Old
 		if vm == nil {
 			continue
@@ -76,34 +84,39 @@ func (ck *volumesChecker) recordDeletions(w *env, n *newest.State, accepted *log
 
 		keepsDisks := vm.KeepDisks
 		if op := accepted.GetDeleteVm(); op.GetName() == change.Name {
-			ck.withVolumes[vm.Uid] = ck.withVolumes[vm.Uid] || op.Volumes
-			keepsDisks = keepsDisks || (op.KeepDisks && !vm.Deleting)
+			if op.Volumes {
+				ck.withVolumes[vm.Uid] = true
+			}
+			if op.KeepDisks && !vm.Deleting { // only the first request can keep the disks
+				keepsDisks = true
+			}
 		}
 		if change.New.GetUid() != vm.Uid {
-			ck.onVMGone(w, n, vm, keepsDisks)
+			ck.onVMGone(w, latest, vm, keepsDisks)
 		}
 	}
 }
 
 // onVMGone records the volumes that go with a VM, and checks that none of its own disks remains.
-func (ck *volumesChecker) onVMGone(w *env, n *newest.State, vm *logv1.VM, keepsDisks bool) {
+func (ck *volumesChecker) onVMGone(w *env, latest *newest.State, vm *logv1.VM, keepsDisks bool) {
 	for _, hold := range vm.Volumes {
 		// With delete_after_end, a VM takes only the volumes of its image along.
-		isTemporary := vm.Spec.DeleteAfterEnd && strings.HasPrefix(cmp.Or(ck.firstUID[hold.Uid], hold.Uid), vm.Uid+".")
+		firstUID := cmp.Or(ck.firstUID[hold.Uid], hold.Uid)
+		isTemporary := vm.Spec.DeleteAfterEnd && strings.HasPrefix(firstUID, vm.Uid+".")
 		isWritten := hold.OwnDisk == "" && !hold.ReadOnly && !hold.Leaving
 		if isWritten && (ck.withVolumes[vm.Uid] || isTemporary) {
 			ck.deleted[hold.Uid] = true
 		}
 	}
 
-	for _, v := range ownVolumes(w.before, vm) {
+	for _, volume := range ownVolumes(w.before, vm) {
 		if keepsDisks {
-			ck.gaveUp[v.Uid] = true
+			ck.gaveUp[volume.Uid] = true
 		} else {
-			ck.deleted[v.Uid] = true
+			ck.deleted[volume.Uid] = true
 		}
-		if is := n.Volumes[v.Name]; is != nil && !is.Deleting {
-			w.FailRun(deletesData, "index %d: the volume %s remains after its VM", n.Index, v.Name)
+		if after := latest.Volumes[volume.Name]; after != nil && !after.Deleting {
+			w.FailRun(deletesData, "index %d: the volume %s remains after its VM", latest.Index, volume.Name)
 		}
 	}
 }
@@ -114,35 +127,42 @@ func ownVolumes(records newest.Records, vm *logv1.VM) []*logv1.ClusterVolume {
 }
 
 // onDiskEnd checks that the newest entry may take a volume away from its owner.
-func (ck *volumesChecker) onDiskEnd(w *env, v *logv1.ClusterVolume, accepted *logv1.Command) {
-	n := &w.Newest
-	vm := n.VMByUID(v.Owner)
-	if vm == nil || ck.deleted[v.Uid] || v.Replaced || v.Search != nil {
+func (ck *volumesChecker) onDiskEnd(w *env, volume *logv1.ClusterVolume, accepted *logv1.Command) {
+	latest := &w.Newest
+	vm := latest.VMByUID(volume.Owner)
+	if vm == nil || ck.deleted[volume.Uid] { // recordDeletions has followed these
+		return
+	}
+	if volume.Replaced || volume.Search != nil { // the disk was given up earlier, or restoresChecker checks the end of its search
 		return
 	}
 
-	ck.gaveUp[v.Uid] = true
-	key := diskKey(v.Uid, v.Owner, v.Disk)
-	isNamed := accepted.GetPower().GetName() == vm.Name && slices.Contains(accepted.GetPower().NewDisks, v.Disk)
-	if isNamed || ck.newest[key].uid != v.Uid {
+	ck.gaveUp[volume.Uid] = true
+	key := diskKey(volume.Uid, volume.Owner, volume.Disk)
+	power := accepted.GetPower()
+	isNamed := power.GetName() == vm.Name && slices.Contains(power.NewDisks, volume.Disk)
+	hasNewestBytes := ck.newest[key].uid == volume.Uid
+	if isNamed || !hasNewestBytes {
 		return
 	}
 
 	old := w.before.VM(vm.Name)
 	if !client.ChoseReplace(old.Spec) && !client.ChoseReplace(vm.Spec) {
-		w.FailRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced, and its owner has not given it up", n.Index, v.Disk, v.Uid, vm.Name)
+		w.FailRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced, and its owner has not given it up",
+			latest.Index, volume.Disk, volume.Uid, vm.Name)
 	}
 
-	p := old.Placement
-	host := n.Nodes[p.GetNodeId()].GetHost()
-	hasHost := host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && host.Epoch == p.Epoch
+	placement := old.Placement
+	node := latest.Nodes[placement.GetNodeId()]
+	hasHost := hasActiveEpoch(node) && node.Host.Epoch == placement.Epoch
 	switch {
 	case !hasHost:
-		ck.replaced[key] = append(ck.replaced[key], lastWrite{uid: v.Uid, node: v.NodeId})
-	case p.Leaving:
+		ck.replaced[key] = append(ck.replaced[key], lastWrite{uid: volume.Uid, node: volume.NodeId})
+	case placement.Leaving:
 		w.CountEvent("OrphanedDisk")
 	default:
-		w.FailRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced without a move or the loss of %s", n.Index, v.Disk, v.Uid, vm.Name, p.Node)
+		w.FailRun(newestBytes, "index %d: the disk %s (%s) of %s is replaced without a move or the loss of %s",
+			latest.Index, volume.Disk, volume.Uid, vm.Name, placement.Node)
 	}
 }
 
@@ -159,81 +179,89 @@ func checkSpecKeepsDisks(w *env, change newest.VMChange) {
 			continue // the copy for a mount goes with that mount
 		}
 
-		mayShrink := isImage && disk.Name == "root"
+		mayShrink := isImage && disk.Name == "root" // another image may be smaller
 		isKept := slices.ContainsFunc(change.New.Spec.GetBoot().GetDisks(), func(next *blixardv1.Disk) bool {
 			return next.Name == disk.Name && (mayShrink || next.SizeMiB() >= disk.SizeMiB())
 		})
 		if !isKept {
-			w.FailRun(keepsBytes, "index %d: %s has lost its disk %s, or a part of it, by a change of its spec", w.Newest.Index, change.Name, disk.Name)
+			w.FailRun(keepsBytes, "index %d: %s has lost its disk %s, or a part of it, by a change of its spec",
+				w.Newest.Index, change.Name, disk.Name)
 		}
 	}
 }
 
 // checkGuestHolds checks that a guest's VM holds its open volumes in the newest state.
-func (ck *volumesChecker) checkGuestHolds(w *env, g *world.Guest) {
-	if w.isOutsideCluster(g) {
+func (ck *volumesChecker) checkGuestHolds(w *env, guest *world.Guest) {
+	if w.isOutsideCluster(guest) {
 		return
 	}
 
-	vm := w.Newest.VMByUID(g.Instance.UID)
-	for _, mount := range g.Mounts {
+	vm := w.Newest.VMByUID(guest.Instance.UID)
+	for _, mount := range guest.Mounts {
 		isHeld := slices.ContainsFunc(vm.GetVolumes(), func(h *logv1.VolumeHold) bool {
 			return h.Uid == mount.Volume.Uid && (!h.ReadOnly || mount.ReadOnly)
 		})
 		if !isHeld {
 			w.FailRun(stillHolds, "index %d: %s lives on %s with volume %s (read-only: %t), which its VM does not have",
-				w.Newest.Index, g.Instance, g.Machine.Name, mount.Volume.Name, mount.ReadOnly)
+				w.Newest.Index, guest.Instance, guest.Machine.Name, mount.Volume.Name, mount.ReadOnly)
 		}
 	}
 }
 
 // checkHolders calls checkHolds for the VMs that may hold a volume.
-func (ck *volumesChecker) checkHolders(w *env, n *newest.State, v *logv1.ClusterVolume) {
-	if v.Owner != "" {
-		ck.checkHolds(w, n, n.VMByUID(v.Owner))
+func (ck *volumesChecker) checkHolders(w *env, latest *newest.State, volume *logv1.ClusterVolume) {
+	if volume.Owner != "" {
+		ck.checkHolds(w, latest, latest.VMByUID(volume.Owner))
 		return
 	}
 
-	for _, vm := range world.SortedValues(n.VMs) {
-		if newest.Holds(vm, v) {
-			ck.checkHolds(w, n, vm)
+	for _, vm := range world.SortedValues(latest.VMs) {
+		if newest.Holds(vm, volume) {
+			ck.checkHolds(w, latest, vm)
 		}
 	}
 }
 
 // checkHolds checks the holds of a VM, which may be nil.
-func (ck *volumesChecker) checkHolds(w *env, n *newest.State, vm *logv1.VM) {
+func (ck *volumesChecker) checkHolds(w *env, latest *newest.State, vm *logv1.VM) {
 	for _, hold := range vm.GetVolumes() {
 		w.checks["volumes"]++
-		v := n.Volumes[hold.Volume]
-		if v.GetUid() != hold.Uid || v.Deleting {
-			w.FailRun(stillHolds, "index %d: %s has volume %s (%s), which is gone or is going", n.Index, vm.Name, hold.Volume, hold.Uid)
+		volume := latest.Volumes[hold.Volume]
+		if volume.GetUid() != hold.Uid || volume.Deleting {
+			w.FailRun(stillHolds, "index %d: %s has volume %s (%s), which is gone or is going",
+				latest.Index, vm.Name, hold.Volume, hold.Uid)
 			continue
 		}
-		if p := vm.Placement; p != nil && v.NodeId != p.NodeId && v.Replication == nil { // see checkUsesWriters
-			w.FailRun(withVolume, "index %d: %s is placed on %s, and its volume %s is on node %d", n.Index, vm.Name, p.Node, v.Name, v.NodeId)
+
+		// checkUsesWriters has the rule for replicated volumes.
+		placement := vm.Placement
+		if placement != nil && volume.NodeId != placement.NodeId && volume.Replication == nil {
+			w.FailRun(withVolume, "index %d: %s is placed on %s, and its volume %s is on node %d",
+				latest.Index, vm.Name, placement.Node, volume.Name, volume.NodeId)
 		}
 
-		if v.Owner == "" {
-			checkSharedByReaders(w, n, vm, hold)
-		} else if v.Owner != vm.Uid || v.Disk != hold.OwnDisk {
-			w.FailRun(oneWriter, "index %d: %s holds %s as its disk %q", n.Index, vm.Name, v.Name, hold.OwnDisk)
+		if volume.Owner == "" {
+			checkSharedByReaders(w, latest, vm, hold)
+		} else if volume.Owner != vm.Uid || volume.Disk != hold.OwnDisk {
+			w.FailRun(oneWriter, "index %d: %s holds %s as its disk %q", latest.Index, vm.Name, volume.Name, hold.OwnDisk)
 		}
 	}
 }
 
 // checkSharedByReaders checks the other holds of a named volume. A deallocated VM has no guest, as capacityChecker checks.
-func checkSharedByReaders(w *env, n *newest.State, vm *logv1.VM, hold *logv1.VolumeHold) {
+func checkSharedByReaders(w *env, latest *newest.State, vm *logv1.VM, hold *logv1.VolumeHold) {
 	if vm.Deallocated {
 		return
 	}
 
 	conflicts := func(theirs *logv1.VolumeHold) bool {
-		return theirs.Uid == hold.Uid && !(theirs.ReadOnly && hold.ReadOnly)
+		bothOnlyRead := theirs.ReadOnly && hold.ReadOnly
+		return theirs.Uid == hold.Uid && !bothOnlyRead
 	}
-	for _, other := range world.SortedValues(n.VMs) {
+	for _, other := range world.SortedValues(latest.VMs) {
 		if other != vm && !other.Deallocated && slices.ContainsFunc(other.Volumes, conflicts) {
-			w.FailRun(oneWriter, "index %d: %s and %s hold volume %s, and one of them writes", n.Index, vm.Name, other.Name, hold.Volume)
+			w.FailRun(oneWriter, "index %d: %s and %s hold volume %s, and one of them writes",
+				latest.Index, vm.Name, other.Name, hold.Volume)
 		}
 	}
 }
@@ -252,19 +280,22 @@ func (ck *volumesChecker) checkKeepsHost(w *env, old, vm *logv1.VM) {
 		w.FailRun(keepsHost, "index %d: %s starts without its volumes, on node %d", index, vm.Name, vm.Placement.GetNodeId())
 	}
 	if !w.clients.RemovedAsLost[old.Placement.NodeId] {
-		w.FailRun(keepsHost, "index %d: %s waits for %s, which was not removed, and is not placed there any more", index, vm.Name, old.Placement.Node)
+		w.FailRun(keepsHost, "index %d: %s waits for %s, which was not removed, and is not placed there any more",
+			index, vm.Name, old.Placement.Node)
 	}
 }
 
 // mayLeaveHost reports whether a VM that has lost its placement leaves no data behind.
 func (ck *volumesChecker) mayLeaveHost(w *env, old, vm *logv1.VM) bool {
-	hasSwitched := vm.Migration != nil && vm.Placement.GetIncarnation().GetIndex() == vm.Migration.Id
+	hasSwitched := vm.Migration != nil && placedAt(vm) == vm.Migration.Id
+
 	isOrderedOff := old.Migration.GetOffline() && old.Migration.State == logv1.MigrationState_MIGRATION_STATE_LEAVING
+	movesWithoutData := isOrderedOff && len(old.Volumes) == 0
 
-	was := old.Placement.Incarnation
-	hasNeverRun := old.Placement.UnlessRun && !ck.ran[shim.Instance{UID: old.Uid, Generation: was.Generation, Index: was.Index}]
+	ended := old.Placement.Incarnation
+	hasNeverRun := old.Placement.UnlessRun && !ck.ran[shim.Instance{UID: old.Uid, Generation: ended.Generation, Index: ended.Index}]
 
-	return hasSwitched || hasNeverRun || (isOrderedOff && len(old.Volumes) == 0) || w.mayLeaveWithCopies(old)
+	return hasSwitched || movesWithoutData || hasNeverRun || w.mayLeaveWithCopies(old)
 }
 
 // hasLocalData reports whether a simulated VM keeps data on its host.
@@ -272,7 +303,8 @@ func hasLocalData(s *blixardv1.VMSpec) bool {
 	if len(s.GetVolumes()) > 0 || s.GetProcess() != nil || s.GetFlake() != nil {
 		return true
 	}
-	return len(s.GetNixos().GetDisks()) > 0 || slices.ContainsFunc(s.GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return !d.ReadOnly })
+	isWritable := func(d *blixardv1.Disk) bool { return !d.ReadOnly }
+	return len(s.GetNixos().GetDisks()) > 0 || slices.ContainsFunc(s.GetBoot().GetDisks(), isWritable)
 }
 
 // staysOnHost reports whether a VM waits for its host when that is lost.

@@ -12,22 +12,22 @@ import (
 )
 
 // lacksData reports whether a volume can't be used, and its status has the true reason.
-func (w *env) lacksData(v *logv1.ClusterVolume) bool {
-	if w.awaitsRecovery(v) {
+func (w *env) lacksData(volume *logv1.ClusterVolume) bool {
+	if w.awaitsRecovery(volume) {
 		return true
 	}
 
-	m := w.LiveHost(v.NodeId)
-	if m != nil && m.Volumes[v.Uid] != nil {
+	machine := w.LiveHost(volume.NodeId)
+	if machine != nil && machine.Volumes[volume.Uid] != nil {
 		return false
 	}
 
-	switch v.Status.GetPhase() {
+	switch volume.Status.GetPhase() {
 	case logv1.VolumePhase_VOLUME_PHASE_LOST:
-		return v.Replication == nil && (w.volumes.destroyed[v.Uid] || w.clients.RemovedAsLost[v.NodeId])
+		return volume.Replication == nil && (w.volumes.destroyed[volume.Uid] || w.clients.RemovedAsLost[volume.NodeId])
 	case logv1.VolumePhase_VOLUME_PHASE_MAKING:
-		hasBrokenUpload := m != nil && m.Daemon != nil && !m.Daemon.Importing[v.Uid]
-		return v.Written && v.Owner == "" && hasBrokenUpload
+		hasBrokenUpload := machine != nil && machine.Daemon != nil && !machine.Daemon.Importing[volume.Uid]
+		return volume.Written && volume.Owner == "" && hasBrokenUpload
 	}
 	return false
 }
@@ -36,28 +36,30 @@ func (w *env) lacksData(v *logv1.ClusterVolume) bool {
 func (w *env) waitsForData(vm *logv1.VM) bool {
 	return slices.ContainsFunc(w.Newest.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
 		isPlainDisk := v.Owner != "" && v.Replication == nil
-		return w.lacksData(v) && (!isPlainDisk || vocab.ReasonOf(vm.Status) == vocab.DiskMissing)
+		isShown := !isPlainDisk || vocab.ReasonOf(vm.Status) == vocab.DiskMissing
+		return w.lacksData(v) && isShown
 	})
 }
 
 // volumeMismatches lists the volumes and files that have not converged.
 func (w *env) volumeMismatches(state *cluster.State) (why []string) {
-	for v := range state.Volumes {
-		if mismatch := w.volumeMismatch(state, v); mismatch != "" {
-			why = append(why, "volume "+v.Name+" on "+v.Node+" "+mismatch)
+	for volume := range state.Volumes {
+		if mismatch := w.volumeMismatch(state, volume); mismatch != "" {
+			why = append(why, "volume "+volume.Name+" on "+volume.Node+" "+mismatch)
 		}
 	}
 
-	for _, m := range w.Machines {
-		if state.Node(m.ID) == nil || !m.IsMember || slices.Contains(w.StillBroken, m) {
+	for _, machine := range w.Machines {
+		if state.Node(machine.ID) == nil || !machine.IsMember || w.isStillBroken(machine) {
 			continue
 		}
 
-		for _, file := range world.SortedValues(m.Volumes) {
-			v := state.VolumeByUID(file.UID)
-			isKnown := v.GetNodeId() == m.ID || slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == m.ID })
+		for _, file := range world.SortedValues(machine.Volumes) {
+			volume := state.VolumeByUID(file.UID)
+			isHere := func(c *logv1.VolumeCopy) bool { return c.NodeId == machine.ID }
+			isKnown := volume.GetNodeId() == machine.ID || slices.ContainsFunc(volume.GetCopies(), isHere)
 			if !isKnown && !w.mayBeOrphaned(file) {
-				why = append(why, fmt.Sprintf("%s has volume %s (%s), which the cluster does not know", m.Name, file.Name, file.UID))
+				why = append(why, fmt.Sprintf("%s has volume %s (%s), which the cluster does not know", machine.Name, file.Name, file.UID))
 			}
 		}
 	}
@@ -66,40 +68,44 @@ func (w *env) volumeMismatches(state *cluster.State) (why []string) {
 
 // volumeMismatch describes what keeps a volume from rest, or returns "". A volume with a host must exist and be ready,
 // with its full size unless it is open.
-func (w *env) volumeMismatch(state *cluster.State, v *logv1.ClusterVolume) string {
-	isAllHealed := len(w.StillBroken) == 0
-	hasUsableCopy := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return w.isUsable(c.NodeId) })
-	if v.Deleting && hasUsableCopy && isAllHealed {
+func (w *env) volumeMismatch(state *cluster.State, volume *logv1.ClusterVolume) string {
+	hasUsableCopy := slices.ContainsFunc(volume.Copies, func(c *logv1.VolumeCopy) bool { return w.isUsable(c.NodeId) })
+	if volume.Deleting && hasUsableCopy && w.isFullyHealed() {
 		return "has copies that are still being deleted"
 	}
 
-	m := w.ByID(v.NodeId)
-	if m == nil || slices.Contains(w.StillBroken, m) || (m.Busy && !isAllHealed) {
+	machine := w.ByID(volume.NodeId)
+	if machine == nil || !w.mustConverge(machine) {
 		return ""
 	}
 
-	file := m.Volumes[v.Uid]
+	file := machine.Volumes[volume.Uid]
 	switch {
-	case v.Deleting:
+	case volume.Deleting:
 		return "is still being deleted"
-	case w.lacksData(v):
+	case w.lacksData(volume):
 		return ""
-	case v.Replaced && w.runsWithSuccessor(v):
+	case volume.Replaced && w.runsWithSuccessor(volume):
 		return "is kept, although its VM runs with a new disk"
-	case len(v.Copies) > 0 && v.Replication == nil && isAllHealed:
-		return fmt.Sprintf("has left copies on other hosts: %v", v.Copies)
-	case v.Owner != "" && file == nil && !v.Status.GetMade(): // the next start creates the file
+	case len(volume.Copies) > 0 && volume.Replication == nil && w.isFullyHealed():
+		return fmt.Sprintf("has left copies on other hosts: %v", volume.Copies)
+	case volume.Owner != "" && file == nil && !volume.Status.GetMade(): // the next start creates the file
 		return ""
-	case file == nil, v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
-		return fmt.Sprintf("is %s (%s), and exists: %t", v.Status.GetPhase(), v.Status.GetMessage(), file != nil)
-	case file.MiB != v.Spec.SizeMib && m.OpenedBy(v.Uid, "", false) == "":
-		return fmt.Sprintf("has %d MiB of %d", file.MiB, v.Spec.SizeMib)
-	case v.Replication != nil:
-		return w.copyMismatch(state, v)
+	case file == nil, volume.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
+		return fmt.Sprintf("is %s (%s), and exists: %t", volume.Status.GetPhase(), volume.Status.GetMessage(), file != nil)
+	case file.MiB != volume.Spec.SizeMib && !isOpenOn(machine, volume):
+		return fmt.Sprintf("has %d MiB of %d", file.MiB, volume.Spec.SizeMib)
+	case volume.Replication != nil:
+		return w.copyMismatch(state, volume)
 	case file.Blocks != nil:
 		return "has one copy, and the label of several"
 	}
 	return ""
+}
+
+// isOpenOn reports whether a guest of a machine has a volume open.
+func isOpenOn(m *world.Machine, v *logv1.ClusterVolume) bool {
+	return m.OpenedBy(v.Uid, "", false) != ""
 }
 
 // runsWithSuccessor reports whether the owner of a replaced volume runs with that disk, on a host that can report so.

@@ -2,7 +2,6 @@ package check
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -42,12 +41,17 @@ func (ck *votesChecker) subscribe(w *env) {
 }
 
 // loadState starts the model from a state whose entries the checker has not seen.
-func (ck *votesChecker) loadState(v *cluster.State) {
-	*ck = votesChecker{servers: map[uint64]*logv1.Node{}, voters: v.Meta().GetVoters(), demoted: map[uint64]bool{}, vacancies: int(v.Meta().GetOpenVotes())}
-	for n := range v.Nodes {
-		ck.demoted[n.Id] = n.Demoted
-		if cluster.IsServer(n) {
-			ck.servers[n.Id] = n
+func (ck *votesChecker) loadState(state *cluster.State) {
+	*ck = votesChecker{
+		servers:   map[uint64]*logv1.Node{},
+		voters:    state.Meta().GetVoters(),
+		demoted:   map[uint64]bool{},
+		vacancies: int(state.Meta().GetOpenVotes()),
+	}
+	for node := range state.Nodes {
+		ck.demoted[node.Id] = node.Demoted
+		if cluster.IsServer(node) {
+			ck.servers[node.Id] = node
 		}
 	}
 }
@@ -55,71 +59,92 @@ func (ck *votesChecker) loadState(v *cluster.State) {
 // checkEntry checks the newest entry of a world, and reports whether it has changed the voters. cmd is the
 // client's command that the entry has executed, or nil.
 func (ck *votesChecker) checkEntry(w *world.World, cmd *logv1.Command) bool {
-	n := &w.Newest
+	latest := &w.Newest
 	if op := cmd.GetSetVote(); op != nil {
-		ck.demoted[n.NodeByName(op.Name).GetId()] = !op.Vote
+		ck.demoted[latest.NodeByName(op.Name).GetId()] = !op.Vote
 	}
+
 	changes := 0
-	for _, id := range n.Meta.Voters {
+	for _, id := range latest.Meta.Voters {
 		if !slices.Contains(ck.voters, id) {
 			changes++
 			ck.checkGain(w, id)
 		}
 	}
 	for _, id := range ck.voters {
-		if !slices.Contains(n.Meta.Voters, id) {
+		if !slices.Contains(latest.Meta.Voters, id) {
 			changes++
 			ck.checkLoss(w, id)
 		}
 	}
 	if changes > 1 {
-		w.FailRun(GainsVote, "index %d changes the voters from %v to %v at once", n.Index, ck.voters, n.Meta.Voters)
+		w.FailRun(GainsVote, "index %d changes the voters from %v to %v at once", latest.Index, ck.voters, latest.Meta.Voters)
 	}
-	ck.voters = n.Meta.Voters
-	for _, id := range n.ChangedNodes {
+
+	ck.voters = latest.Meta.Voters
+	for _, id := range latest.ChangedNodes {
 		ck.follow(w, id, cmd)
 	}
 	return changes > 0
 }
 
-func (ck *votesChecker) count(matches func(*logv1.Node) bool) int {
-	return len(slices.DeleteFunc(slices.Collect(maps.Values(ck.servers)), func(n *logv1.Node) bool { return !matches(n) }))
+// count returns the number of matching servers.
+func (ck *votesChecker) count(matches func(*logv1.Node) bool) (count int) {
+	for _, server := range ck.servers { // any order: a number
+		if matches(server) {
+			count++
+		}
+	}
+	return count
 }
 
 func (ck *votesChecker) keepsVote(n *logv1.Node) bool {
 	return n.GetServer() == voter && !ck.demoted[n.Id]
 }
 
+// standsBy reports whether a server may take the vote of an absent one.
+func (ck *votesChecker) standsBy(n *logv1.Node) bool {
+	return n.Standby && n.Server != voter && !ck.demoted[n.Id]
+}
+
+// follow updates the model with a changed node, which may become a server only on request.
 func (ck *votesChecker) follow(w *world.World, id uint64, cmd *logv1.Command) {
-	was := ck.servers[id]
-	is := w.Newest.Nodes[id]
-	switch {
-	case !cluster.IsServer(is):
+	old := ck.servers[id]
+	node := w.Newest.Nodes[id]
+	if !cluster.IsServer(node) {
 		delete(ck.servers, id)
 		return
-	case was == nil && cmd.GetAddNode() == nil && cmd.GetReadmit() == nil && !cmd.GetSetVote().GetVote():
-		w.FailRun(GainsVote, "index %d makes the host %s a server without a request", w.Newest.Index, is.Name)
-	case was == nil && is.Standby: // a cluster grows to three voters
+	}
+
+	isNew := old == nil
+	isRequested := cmd.GetAddNode() != nil || cmd.GetReadmit() != nil || cmd.GetSetVote().GetVote()
+	switch {
+	case isNew && !isRequested:
+		w.FailRun(GainsVote, "index %d makes the host %s a server without a request", w.Newest.Index, node.Name)
+	case isNew && node.Standby: // a cluster grows to three voters
 		ck.vacancies += max(0, 3-ck.count(ck.keepsVote))
-	case is.Server == leaving && ck.keepsVote(was):
+	case node.Server == leaving && ck.keepsVote(old):
 		ck.vacancies++
 	}
-	ck.servers[id] = is
+	ck.servers[id] = node
 }
 
 func (ck *votesChecker) checkGain(w *world.World, id uint64) {
-	was := ck.servers[id]
+	server := ck.servers[id]
+	machine := w.ByID(id)
+	isUp := machine != nil && machine.Daemon != nil
+
 	why := ""
-	switch machine := w.ByID(id); {
-	case was.GetServer() != learner:
-		why = fmt.Sprintf("it was %v", was.GetServer())
+	switch {
+	case server.GetServer() != learner:
+		why = fmt.Sprintf("it was %v", server.GetServer())
 	case ck.demoted[id]:
 		why = "it is demoted"
-	case machine != nil && machine.Daemon != nil && (!machine.Server || machine.Applied() == 0):
+	case isUp && (!machine.Server || machine.Applied() == 0):
 		why = "it has no state"
-	case was.Standby && ck.vacancies == 0:
+	case server.Standby && ck.vacancies == 0:
 		why = "no voter was removed or replaced"
-	case was.Standby:
+	case server.Standby:
 		ck.vacancies--
 		w.CountEvent("StandbyVotes")
 	}
@@ -129,16 +154,18 @@ func (ck *votesChecker) checkGain(w *world.World, id uint64) {
 }
 
 func (ck *votesChecker) checkLoss(w *world.World, id uint64) {
-	was := ck.servers[id]
+	server := ck.servers[id]
 	meta := w.Newest.Meta
+	absentFor := meta.LoggedTime - server.GetAbsence().GetLoggedTime()
+
 	why := ""
 	switch {
-	case was.GetServer() == leaving || ck.demoted[id]:
-	case was.GetAbsence() == nil:
+	case server.GetServer() == leaving || ck.demoted[id]: // a user has asked for it
+	case server.GetAbsence() == nil:
 		why = "it responds"
-	case meta.LoggedTime-was.Absence.LoggedTime < uint64(meta.Settings.ServerAbsenceMs)*1e6:
-		why = fmt.Sprintf("it has been absent only for %d ms", (meta.LoggedTime-was.Absence.LoggedTime)/1e6)
-	case ck.count(func(n *logv1.Node) bool { return n.Standby && n.Server != voter && !ck.demoted[n.Id] }) == 0:
+	case absentFor < uint64(meta.Settings.ServerAbsenceMs)*nanosPerMs:
+		why = fmt.Sprintf("it has been absent only for %d ms", absentFor/nanosPerMs)
+	case ck.count(ck.standsBy) == 0:
 		why = "no server stands by"
 	default:
 		ck.vacancies++
@@ -150,22 +177,30 @@ func (ck *votesChecker) checkLoss(w *world.World, id uint64) {
 }
 
 // voteMismatches describes the servers of a healed world that have not reached their roles.
-func voteMismatches(w *world.World, v *cluster.State) (why []string) {
+func voteMismatches(w *world.World, state *cluster.State) (why []string) {
 	if len(w.StillBroken) > 0 {
 		return nil
 	}
-	meta := v.Meta()
-	for n := range v.Servers {
-		m := w.ByID(n.Id)
-		votes := slices.Contains(meta.Voters, n.Id)
+
+	meta := state.Meta()
+	hasSeveralVoters := len(meta.Voters) > 1
+	hasVacancy := meta.OpenVotes > 0 && hasSeveralVoters
+	for node := range state.Servers {
+		machine := w.ByID(node.Id)
+		if machine == nil || node.Server == leaving {
+			continue
+		}
+
+		takesPart := machine.Server && node.Absence == nil && isOneOf(node.Server, voter, learner)
+		votes := slices.Contains(meta.Voters, node.Id)
+		shouldVote := !node.Demoted && (!node.Standby || hasVacancy)
 		switch {
-		case m == nil || n.Server == leaving:
-		case !m.Server || n.Absence != nil || n.Server != voter && n.Server != learner:
-			why = append(why, n.Name+" does not take part as a server")
-		case votes && n.Demoted && len(meta.Voters) > 1:
-			why = append(why, n.Name+" is demoted, and votes")
-		case !votes && !n.Demoted && (!n.Standby || meta.OpenVotes > 0 && len(meta.Voters) > 1):
-			why = append(why, n.Name+" shall vote, and does not")
+		case !takesPart:
+			why = append(why, node.Name+" does not take part as a server")
+		case votes && node.Demoted && hasSeveralVoters: // the last voter must keep its vote
+			why = append(why, node.Name+" is demoted, and votes")
+		case !votes && shouldVote:
+			why = append(why, node.Name+" shall vote, and does not")
 		}
 	}
 	return why

@@ -45,6 +45,14 @@ func shownOf(vm *logv1.VM) watchedVM { return watchedVM{vm.Revision, vm.GetStatu
 
 const watchTimeout = 4 * time.Second
 
+const watchIsComplete = "a watcher knows what is there"
+
+// The values of the second argument of State.Since.
+const (
+	withEvents    = true
+	withoutEvents = false
+)
+
 // StartWatcher starts a client that watches the cluster, and checks what it receives.
 func (c *Checkers) StartWatcher() {
 	x := &watcher{w: c.w, rand: c.w.Stream("watcher")}
@@ -72,43 +80,59 @@ func (x *watcher) followEvents() {
 }
 
 // checkEvents checks that a watch of events gets all since the watcher's revision, or is refused.
-func (x *watcher) checkEvents(v *cluster.State) {
-	if x.watchedRevision == 0 || x.watchedRevision < x.eventsAfter || v.Meta().Generation != x.w.Generation {
+func (x *watcher) checkEvents(state *cluster.State) {
+	knowsAllEvents := x.watchedRevision != 0 && x.watchedRevision >= x.eventsAfter
+	if !knowsAllEvents || state.Meta().Generation != x.w.Generation {
 		return
 	}
-	first, _ := slices.BinarySearch(x.events, x.watchedRevision+1)
-	end, _ := slices.BinarySearch(x.events, v.Revision()+1)
-	if news, ok := v.Since(x.watchedRevision, true); !ok {
+
+	news, ok := state.Since(x.watchedRevision, withEvents)
+	if !ok {
 		x.w.CountEvent("EventsCompacted")
-	} else if len(news.Events) != end-first {
-		x.w.FailRun("a watcher knows what is there", "from revision %d to %d: the watch has %d of %d events",
-			x.watchedRevision, v.Revision(), len(news.Events), end-first)
+		return
+	}
+
+	first, _ := slices.BinarySearch(x.events, x.watchedRevision+1)
+	end, _ := slices.BinarySearch(x.events, state.Revision()+1)
+	if len(news.Events) != end-first {
+		x.w.FailRun(watchIsComplete, "from revision %d to %d: the watch has %d of %d events",
+			x.watchedRevision, state.Revision(), len(news.Events), end-first)
 	}
 }
 
 // ReadsOptions is the promise about pages, filters and waiting reads.
 const ReadsOptions = "a read follows its options"
 
-// checkPages lists the VMs in pages of a random size, and the events after a revision. Both must agree with a watch.
-func (x *watcher) checkPages(v *cluster.State) {
-	all, _ := v.Since(0, false)
-	slices.SortFunc(all.VMs, func(a, b *logv1.VM) int { return cmp.Compare(a.Name, b.Name) })
-	for rest, after := all.VMs, ""; len(rest) > 0; {
-		var page []*logv1.VM
+// checkPages lists the VMs in pages of a random size. The pages must agree with a watch.
+func (x *watcher) checkPages(state *cluster.State) {
+	watched, _ := state.Since(0, withoutEvents)
+	rest := watched.VMs
+	slices.SortFunc(rest, func(a, b *logv1.VM) int { return cmp.Compare(a.Name, b.Name) })
+	agree := func(listed, inWatch *logv1.VM) bool {
+		return listed.Name == inWatch.Name && shownOf(state.One(listed.Name).VM) == shownOf(inWatch)
+	}
+
+	after := ""
+	for len(rest) > 0 {
 		size := 1 + x.rand.IntN(len(rest))
-		v.VMs(after, func(vm *logv1.VM) bool {
+		var page []*logv1.VM
+		state.VMs(after, func(vm *logv1.VM) bool {
 			page = append(page, vm)
 			return len(page) < size
 		})
-		if !slices.EqualFunc(page, rest[:size], func(a, b *logv1.VM) bool { return shownOf(v.One(a.Name).VM) == shownOf(b) && a.Name == b.Name }) {
-			x.w.FailRun(ReadsOptions, "at revision %d, the %d VMs after %q differ from those of a watch", v.Revision(), size, after)
+		if !slices.EqualFunc(page, rest[:size], agree) {
+			x.w.FailRun(ReadsOptions, "at revision %d, the %d VMs after %q differ from those of a watch", state.Revision(), size, after)
 		}
+
 		after = rest[size-1].Name
 		rest = rest[size:]
 	}
-	x.checkFilters(v)
-	news, ok := v.Since(x.watchedRevision, true)
-	events := slices.Collect(func(yield func(*logv1.Event) bool) { v.Events(x.watchedRevision, yield) })
+}
+
+// checkEventList lists the events after the watcher's revision. The list must agree with a watch.
+func (x *watcher) checkEventList(state *cluster.State) {
+	news, ok := state.Since(x.watchedRevision, withEvents)
+	events := slices.Collect(func(yield func(*logv1.Event) bool) { state.Events(x.watchedRevision, yield) })
 	if ok && !slices.Equal(events, news.Events) {
 		x.w.FailRun(ReadsOptions, "%d events follow revision %d, and a watch has %d", len(events), x.watchedRevision, len(news.Events))
 	}
@@ -136,23 +160,21 @@ func (x *watcher) pollServer() {
 		x.server = x.rand.IntN(len(servers))
 		x.needsQuorum = true
 	}
-	in := core.Request{Timeout: int64(watchTimeout) >> x.rand.IntN(2)}
+
+	in := x.drawRead()
 	sentAt := w.Now
-	if !x.needsQuorum { // most reads wait for the next revision, some for a later one, and some for none
-		in.After = chance.Pick(x.rand, x.watchedRevision, x.watchedRevision, x.watchedRevision+3, 0)
-		in.Stale = true
-	}
 	attempt := w.NextAttempt()
 	server := servers[x.server%len(servers)]
 	x.waiting = attempt
-	w.SendRequest(&world.Request{Server: server, Input: in, Rand: x.rand, OnResponse: func(o world.Response) {
-		if r := o.Reply; r != nil && r.View != nil && in.After != 0 && r.View.Revision() <= in.After && w.Now-sentAt < in.Timeout/2 {
-			w.FailRun(ReadsOptions, "%s returns revision %d before the timeout, to a read after %d", server.Name, r.View.Revision(), in.After)
-		}
+
+	onResponse := func(response world.Response) {
+		x.checkHasWaited(server, in, sentAt, response)
 		if x.waiting == attempt {
-			x.handlePoll(server, o)
+			x.handlePoll(server, response)
 		}
-	}})
+	}
+	w.SendRequest(&world.Request{Server: server, Input: in, Rand: x.rand, OnResponse: onResponse})
+
 	w.RunLater(int64(2*watchTimeout), func() {
 		if x.waiting == attempt { // the server has not responded
 			x.needsQuorum = true
@@ -161,52 +183,96 @@ func (x *watcher) pollServer() {
 	})
 }
 
-func (x *watcher) handlePoll(server *world.Machine, o world.Response) {
+// drawRead returns the next read, with the whole timeout or half of it.
+func (x *watcher) drawRead() core.Request {
+	in := core.Request{Timeout: int64(watchTimeout) >> x.rand.IntN(2)}
+	if !x.needsQuorum { // most reads wait for the next revision, some for a later one, and some for none
+		in.After = chance.Pick(x.rand, x.watchedRevision, x.watchedRevision, x.watchedRevision+3, 0)
+		in.Stale = true
+	}
+	return in
+}
+
+// checkHasWaited checks that a read after a revision returns a later one, or has waited for its timeout.
+func (x *watcher) checkHasWaited(server *world.Machine, in core.Request, sentAt int64, response world.Response) {
+	if in.After == 0 || response.Reply == nil || response.Reply.View == nil {
+		return
+	}
+
+	revision := response.Reply.View.Revision()
+	isEarly := x.w.Now-sentAt < in.Timeout/2
+	if revision <= in.After && isEarly {
+		x.w.FailRun(ReadsOptions, "%s returns revision %d before the timeout, to a read after %d", server.Name, revision, in.After)
+	}
+}
+
+func (x *watcher) handlePoll(server *world.Machine, response world.Response) {
 	x.waiting = 0
-	if o.Reply == nil || o.Reply.View == nil {
+	if response.Reply == nil || response.Reply.View == nil {
 		x.needsQuorum = true // refused, or the connection broke
 		x.schedulePoll(100 * time.Millisecond)
 		return
 	}
-	v := o.Reply.View
-	if x.needsQuorum && v.Revision() < x.watchedRevision {
-		x.w.FailRun("a watcher knows what is there", "%s is at %d, as a quorum has it, and the watcher has received %d before",
-			server.Name, v.Revision(), x.watchedRevision)
+
+	state := response.Reply.View
+	if x.needsQuorum && state.Revision() < x.watchedRevision {
+		x.w.FailRun(watchIsComplete, "%s is at %d, as a quorum has it, and the watcher has received %d before",
+			server.Name, state.Revision(), x.watchedRevision)
 		return
 	}
+
 	// If nothing has changed, check next that the server still has a quorum.
-	x.needsQuorum = !x.needsQuorum && v.Revision() <= x.watchedRevision
-	x.applyChanges(v)
+	x.needsQuorum = !x.needsQuorum && state.Revision() <= x.watchedRevision
+	x.applyChanges(state)
 	x.schedulePoll(0)
 }
 
 // applyChanges applies the changes since the watcher's revision, and compares the result with the
 // state.
-func (x *watcher) applyChanges(v *cluster.State) {
-	if v.Revision() <= x.watchedRevision {
+func (x *watcher) applyChanges(state *cluster.State) {
+	if state.Revision() <= x.watchedRevision {
 		return
 	}
-	x.checkEvents(v)
+
+	x.checkEvents(state)
 	if x.rand.IntN(8) == 0 {
-		x.checkPages(v)
+		x.checkPages(state)
+		x.checkFilters(state)
+		x.checkEventList(state)
 	}
-	news, ok := v.Since(x.watchedRevision, false)
+
+	news, ok := state.Since(x.watchedRevision, withoutEvents)
 	if !ok {
 		x.w.CountEvent("Compacted")
 		x.resetCopy()
 		return
 	}
-	for _, r := range news.Removed {
-		switch r.Kind {
+	duplicate := x.updateCopy(news)
+	from := x.watchedRevision
+	x.watchedRevision = state.Revision()
+
+	x.w.checks["watch"]++
+	if why := x.findDifference(state); why != "" || duplicate != "" {
+		x.w.FailRun(watchIsComplete, "from revision %d to %d: %s%s", from, x.watchedRevision, why, duplicate)
+	}
+}
+
+// otherKey returns the key of a resource in watcher.others.
+func otherKey(kind logv1.Kind, uid string) string { return kind.String() + uid }
+
+// updateCopy applies one step of a watch, and returns the uid of a VM that occurs twice in it, or "".
+func (x *watcher) updateCopy(news cluster.News) (duplicate string) {
+	for _, removed := range news.Removed {
+		switch removed.Kind {
 		case logv1.Kind_KIND_VM:
-			delete(x.vms, r.Uid)
+			delete(x.vms, removed.Uid)
 		case logv1.Kind_KIND_NODE:
-			delete(x.nodes, r.NodeId)
+			delete(x.nodes, removed.NodeId)
 		default:
-			delete(x.others, r.Kind.String()+r.Uid)
+			delete(x.others, otherKey(removed.Kind, removed.Uid))
 		}
 	}
-	duplicate := ""
+
 	reported := map[string]bool{}
 	for _, vm := range news.VMs {
 		if reported[vm.Uid] {
@@ -215,64 +281,72 @@ func (x *watcher) applyChanges(v *cluster.State) {
 		x.vms[vm.Uid] = shownOf(vm)
 		reported[vm.Uid] = true
 	}
-	for _, n := range news.Nodes {
-		x.nodes[n.Id] = n.Revision
+
+	for _, node := range news.Nodes {
+		x.nodes[node.Id] = node.Revision
 	}
-	for _, o := range news.Volumes {
-		x.others[logv1.Kind_KIND_VOLUME.String()+o.Uid] = o.Revision
+	for _, volume := range news.Volumes {
+		x.others[otherKey(logv1.Kind_KIND_VOLUME, volume.Uid)] = volume.Revision
 	}
-	for _, o := range news.Networks {
-		x.others[logv1.Kind_KIND_NETWORK.String()+o.Uid] = o.Revision
+	for _, network := range news.Networks {
+		x.others[otherKey(logv1.Kind_KIND_NETWORK, network.Uid)] = network.Revision
 	}
-	for _, o := range news.Snapshots {
-		x.others[logv1.Kind_KIND_SNAPSHOT.String()+o.Uid] = o.Revision
+	for _, snapshot := range news.Snapshots {
+		x.others[otherKey(logv1.Kind_KIND_SNAPSHOT, snapshot.Uid)] = snapshot.Revision
 	}
-	for _, o := range news.Images {
-		x.others[logv1.Kind_KIND_IMAGE.String()+o.Digest] = o.Revision
+	for _, image := range news.Images {
+		x.others[otherKey(logv1.Kind_KIND_IMAGE, image.Digest)] = image.Revision
 	}
-	from := x.watchedRevision
-	x.watchedRevision = v.Revision()
-	x.w.checks["watch"]++
-	if why := x.findDifference(v); why != "" || duplicate != "" {
-		x.w.FailRun("a watcher knows what is there", "from revision %d to %d: %s%s", from, x.watchedRevision, why, duplicate)
-	}
+	return duplicate
 }
 
 // findDifference describes a difference between the watcher's copy and the state, or returns "".
-func (x *watcher) findDifference(v *cluster.State) (why string) {
+func (x *watcher) findDifference(state *cluster.State) (why string) {
 	vms := 0
-	nodes := 0
-	v.VMs("", func(vm *logv1.VM) bool {
+	state.VMs("", func(vm *logv1.VM) bool {
 		vms++
-		if is := shownOf(v.Shown(vm)); x.vms[vm.Uid] != is {
-			why = fmt.Sprintf("of VM %s the watcher has %v, and it is %v", vm.Uid, x.vms[vm.Uid], is)
+		if shown := shownOf(state.Shown(vm)); x.vms[vm.Uid] != shown {
+			why = fmt.Sprintf("of VM %s the watcher has %v, and it is %v", vm.Uid, x.vms[vm.Uid], shown)
 		}
 		return why == ""
 	})
-	v.Nodes(func(n *logv1.Node) bool {
+
+	nodes := 0
+	state.Nodes(func(node *logv1.Node) bool {
 		nodes++
-		if x.nodes[n.Id] != n.Revision {
-			why = fmt.Sprintf("of node %s the watcher has revision %d, and it is at %d", n.Name, x.nodes[n.Id], n.Revision)
+		if x.nodes[node.Id] != node.Revision {
+			why = fmt.Sprintf("of node %s the watcher has revision %d, and it is at %d", node.Name, x.nodes[node.Id], node.Revision)
 		}
 		return why == ""
 	})
+
 	others := 0
-	is := func(kind logv1.Kind, r cluster.Resource) bool {
+	compare := func(kind logv1.Kind, r cluster.Resource) bool {
 		others++
-		if known := x.others[kind.String()+cluster.UIDOf(r)]; known != r.GetRevision() {
+		if known := x.others[otherKey(kind, cluster.UIDOf(r))]; known != r.GetRevision() {
 			why = fmt.Sprintf("of %v %s the watcher has revision %d, and it is at %d", kind, cluster.UIDOf(r), known, r.GetRevision())
 		}
 		return why == ""
 	}
-	v.Volumes(func(o *logv1.ClusterVolume) bool { return o.Owner != "" || is(logv1.Kind_KIND_VOLUME, o) }) // own disks are not listed
-	v.Networks(func(o *logv1.ClusterNetwork) bool { return is(logv1.Kind_KIND_NETWORK, o) })
-	v.Snapshots(func(o *logv1.VMSnapshot) bool { return is(logv1.Kind_KIND_SNAPSHOT, o) })
-	v.Artifacts(func(o *logv1.ArtifactRecord) bool { return is(logv1.Kind_KIND_IMAGE, o) })
-	if why == "" && others != len(x.others) {
-		why = fmt.Sprintf("the watcher has %d volumes, networks, snapshots and images, and there are %d", len(x.others), others)
+	state.Volumes(func(volume *logv1.ClusterVolume) bool {
+		if volume.Owner != "" { // own disks are not listed
+			return true
+		}
+		return compare(logv1.Kind_KIND_VOLUME, volume)
+	})
+	state.Networks(func(network *logv1.ClusterNetwork) bool { return compare(logv1.Kind_KIND_NETWORK, network) })
+	state.Snapshots(func(snapshot *logv1.VMSnapshot) bool { return compare(logv1.Kind_KIND_SNAPSHOT, snapshot) })
+	state.Artifacts(func(image *logv1.ArtifactRecord) bool { return compare(logv1.Kind_KIND_IMAGE, image) })
+	if why != "" {
+		return why
 	}
-	if why == "" && (vms != len(x.vms) || nodes != len(x.nodes)) {
-		why = fmt.Sprintf("the watcher has %d VMs and %d nodes, and there are %d and %d", len(x.vms), len(x.nodes), vms, nodes)
+
+	// The copy has all of the state, so it differs only if it has more.
+	if others != len(x.others) {
+		return fmt.Sprintf("the watcher has %d volumes, networks, snapshots and images, and there are %d", len(x.others), others)
 	}
-	return why
+	if vms != len(x.vms) || nodes != len(x.nodes) {
+		return fmt.Sprintf("the watcher has %d VMs and %d nodes, and there are %d and %d", len(x.vms), len(x.nodes), vms, nodes)
+	}
+	return ""
 }

@@ -21,55 +21,87 @@ type listedRecord interface {
 }
 
 // checkFilters compares the filtered lists, which use an index, with a scan of all records.
-func (x *watcher) checkFilters(v *cluster.State) {
-	vms := slices.Collect(func(yield func(*logv1.VM) bool) { v.VMs("", yield) })
-	checkFilter(x, v, vms, func(*logv1.VM) bool { return true })
-	checkFilter(x, v, slices.Collect(v.Networks), func(*logv1.ClusterNetwork) bool { return true }, index.Listed)
-	checkFilter(x, v, slices.Collect(v.Volumes), func(o *logv1.ClusterVolume) bool { return o.Owner == "" }, index.Listed)
-	checkFilter(x, v, slices.Collect(v.Nodes), func(n *logv1.Node) bool { return n.Host.GetFacts().GetNix() }, index.Listed, index.HasNix)
-	if len(vms) > 0 {
-		projectOf := func(vm *logv1.VM) string { return vm.Tags.GetAnnotations()["blixard/project"] }
-		project := cmp.Or(projectOf(chance.Pick(x.rand, vms...)), "other")
-		checkFilter(x, v, vms, func(vm *logv1.VM) bool { return projectOf(vm) == project }, index.OfProject(project))
-		name := chance.Pick(x.rand, vms...).Name
-		checkFilter(x, v, slices.Collect(v.Snapshots), func(s *logv1.VMSnapshot) bool { return s.Vm == name }, index.OfVM(name))
+func (x *watcher) checkFilters(state *cluster.State) {
+	vms := slices.Collect(func(yield func(*logv1.VM) bool) { state.VMs("", yield) })
+	checkFilter(x, state, vms, matchesAll[*logv1.VM])
+	checkFilter(x, state, slices.Collect(state.Networks), matchesAll[*logv1.ClusterNetwork], index.Listed)
+
+	isNoOwnDisk := func(volume *logv1.ClusterVolume) bool { return volume.Owner == "" }
+	checkFilter(x, state, slices.Collect(state.Volumes), isNoOwnDisk, index.Listed)
+
+	hasNix := func(node *logv1.Node) bool { return node.Host.GetFacts().GetNix() }
+	checkFilter(x, state, slices.Collect(state.Nodes), hasNix, index.Listed, index.HasNix)
+	if len(vms) == 0 {
+		return
 	}
+
+	project := cmp.Or(projectOf(chance.Pick(x.rand, vms...)), "other")
+	isInProject := func(vm *logv1.VM) bool { return projectOf(vm) == project }
+	checkFilter(x, state, vms, isInProject, index.OfProject(project))
+
+	name := chance.Pick(x.rand, vms...).Name
+	isOfVM := func(snapshot *logv1.VMSnapshot) bool { return snapshot.Vm == name }
+	checkFilter(x, state, slices.Collect(state.Snapshots), isOfVM, index.OfVM(name))
 }
 
-// checkFilter lists the records with some terms, after a random name, and with some labels of a random record. matches must describe the terms.
-func checkFilter[M listedRecord](x *watcher, v *cluster.State, all []M, matches func(M) bool, terms ...index.Term) {
+func matchesAll[M any](M) bool { return true }
+
+func projectOf(vm *logv1.VM) string { return vm.Tags.GetAnnotations()["blixard/project"] }
+
+// checkFilter lists the records with some terms, after a random name, and with some labels of a random record.
+// matches must describe the terms.
+func checkFilter[M listedRecord](x *watcher, state *cluster.State, all []M, matches func(M) bool, terms ...index.Term) {
 	if len(all) == 0 {
 		return
 	}
-	after := chance.Pick(x.rand, "", chance.Pick(x.rand, all...).GetName())
-	labels := maps.Clone(chance.Pick(x.rand, all...).GetTags().GetLabels())
+
+	someName := chance.Pick(x.rand, all...).GetName()
+	after := chance.Pick(x.rand, "", someName)
+	labels := x.drawLabelsOf(chance.Pick(x.rand, all...))
+	terms = append(terms, index.Labels(labels)...)
+	if len(terms) == 0 {
+		return
+	}
+
+	var want []string
+	for _, record := range all {
+		if record.GetName() > after && matches(record) && hasAllLabels(record, labels) {
+			want = append(want, record.GetName())
+		}
+	}
+	slices.Sort(want)
+
+	var got []string
+	for record := range cluster.Find[M](state, after, terms...) {
+		got = append(got, record.GetName())
+	}
+	if !slices.Equal(got, want) {
+		x.w.FailRun(ReadsOptions, "at revision %d, the list after %q with %q has %v, want %v", state.Revision(), after, terms, got, want)
+	}
+}
+
+// drawLabelsOf returns about two thirds of the labels of a record.
+func (x *watcher) drawLabelsOf(r listedRecord) map[string]string {
+	labels := maps.Clone(r.GetTags().GetLabels())
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		if x.rand.IntN(3) == 0 {
 			delete(labels, key)
 		}
 	}
-	if terms = append(terms, index.Labels(labels)...); len(terms) == 0 {
-		return
-	}
-	var want, got []string
-	for _, r := range all {
-		if has := labelsOf(r); r.GetName() > after && matches(r) && !slices.ContainsFunc(slices.Sorted(maps.Keys(labels)), func(key string) bool {
-			value, ok := has[key]
-			return !ok || value != labels[key]
-		}) {
-			want = append(want, r.GetName())
-		}
-	}
-	for r := range cluster.Find[M](v, after, terms...) {
-		got = append(got, r.GetName())
-	}
-	slices.Sort(want)
-	if !slices.Equal(got, want) {
-		x.w.FailRun(ReadsOptions, "at revision %d, the list after %q with %q has %v, want %v", v.Revision(), after, terms, got, want)
-	}
+	return labels
 }
 
-// labelsOf also returns the labels with which a host was started.
+func hasAllLabels(r listedRecord, wanted map[string]string) bool {
+	labels := labelsOf(r)
+	for key, want := range wanted { // any order: all must match
+		if value, ok := labels[key]; !ok || value != want {
+			return false
+		}
+	}
+	return true
+}
+
+// labelsOf returns the labels of a record, including those with which a host was started.
 func labelsOf(r listedRecord) map[string]string {
 	labels := map[string]string{}
 	if n, ok := r.(*logv1.Node); ok {

@@ -24,77 +24,85 @@ func (ck *writableLayersChecker) subscribe(w *env) {
 	w.onEntry(ck.onEntry)
 }
 
-func (ck *writableLayersChecker) onEntry(w *env, n *newest.State) {
-	for _, c := range n.ChangedVolumes {
-		v := n.Volumes[c.Name]
-		checkLayer(w, v)
+func (ck *writableLayersChecker) onEntry(w *env, latest *newest.State) {
+	for _, change := range latest.ChangedVolumes {
+		volume := latest.Volumes[change.Name]
+		checkLayer(w, volume)
 
-		isNew := c.Old == nil && v != nil && w.before.Volume(c.Name) == nil
-		if !isNew || !isWritableLayer(n, v) {
+		isNew := change.Old == nil && volume != nil && w.before.Volume(change.Name) == nil
+		if !isNew || !isWritableLayer(latest, volume) {
 			continue
 		}
 
 		// A disk with a source does not begin empty, whatever its name is.
-		isBlank := bootspec.WritableLayerMiB(n.VMByUID(v.Owner).Spec.GetBoot()) > 0
-		if isBlank && v.OvercommitMilli != n.Meta.Settings.DiskOvercommitMilli {
-			w.FailRun(layerCounted, "index %d: %s has the factor %d/1000", n.Index, v.Name, v.OvercommitMilli)
+		owner := latest.VMByUID(volume.Owner)
+		isBlank := bootspec.WritableLayerMiB(owner.Spec.GetBoot()) > 0
+		if isBlank && volume.OvercommitMilli != latest.Meta.Settings.DiskOvercommitMilli {
+			w.FailRun(layerCounted, "index %d: %s has the factor %d/1000", latest.Index, volume.Name, volume.OvercommitMilli)
 		}
 	}
 
-	for _, c := range n.ChangedVMs {
-		vm := c.New
+	for _, change := range latest.ChangedVMs {
+		vm := change.New
 		for _, hold := range vm.GetVolumes() {
-			checkLayer(w, n.Volumes[hold.Volume])
+			checkLayer(w, latest.Volumes[hold.Volume])
 		}
-		if vm.GetWrittenSpec().GetImage() == nil {
-			continue
+		if vm.GetWrittenSpec().GetImage() != nil {
+			ck.checkContainer(w, latest, vm)
 		}
-		w.checks["writable-layers"]++
-		p := vm.Placement
-		want := readOnlyMiB(vm.Spec)
-		if p.GetIncarnation().GetIndex() == n.Index && p.DiskMib != want {
-			w.FailRun(layerCounted, "index %d: %s reserves %d MiB on %s, want %d", n.Index, vm.Name, p.DiskMib, p.Node, want)
-		}
-		if !strings.HasPrefix(vm.Name, "app-") { // explorers change the VOLUME paths of an image that is in use
-			continue
-		}
-		for _, path := range w.images.images[bootspec.RootOf(vm.Spec.GetBoot()).Source.Digest].GetContainer().GetVolumes() {
-			if !slices.ContainsFunc(vm.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.MountPoint == path }) {
-				w.FailRun(pathHasVolume, "index %d: %s has no volume at %s", n.Index, vm.Name, path)
-			}
+	}
+}
+
+// checkContainer checks the reservation and the volumes of a VM with a container image.
+func (ck *writableLayersChecker) checkContainer(w *env, latest *newest.State, vm *logv1.VM) {
+	w.checks["writable-layers"]++
+	want := readOnlyMiB(vm.Spec)
+	if placedAt(vm) == latest.Index && vm.Placement.DiskMib != want {
+		w.FailRun(layerCounted, "index %d: %s reserves %d MiB on %s, want %d",
+			latest.Index, vm.Name, vm.Placement.DiskMib, vm.Placement.Node, want)
+	}
+
+	if !strings.HasPrefix(vm.Name, "app-") { // explorers change the VOLUME paths of an image that is in use
+		return
+	}
+	digest := bootspec.RootOf(vm.Spec.GetBoot()).Source.Digest
+	for _, path := range w.images.images[digest].GetContainer().GetVolumes() {
+		isAtPath := func(m *blixardv1.VolumeMount) bool { return m.MountPoint == path }
+		if !slices.ContainsFunc(vm.Spec.Volumes, isAtPath) {
+			w.FailRun(pathHasVolume, "index %d: %s has no volume at %s", latest.Index, vm.Name, path)
 		}
 	}
 }
 
 // isWritableLayer reports whether a volume is the present writable layer of a VM.
-func isWritableLayer(n *newest.State, v *logv1.ClusterVolume) bool {
-	return v.Disk == bootspec.WritableLayerDisk && !v.Replaced && n.VMByUID(v.Owner).GetSpec().GetBoot().GetProgram() != nil
+func isWritableLayer(latest *newest.State, v *logv1.ClusterVolume) bool {
+	return v.Disk == bootspec.WritableLayerDisk && !v.Replaced && latest.VMByUID(v.Owner).GetSpec().GetBoot().GetProgram() != nil
 }
 
 // checkLayer checks that only the writable layer of a VM that can't run reserves nothing. The volume may be nil.
-func checkLayer(w *env, v *logv1.ClusterVolume) {
-	if v == nil || v.Deleting || v.Replaced {
+func checkLayer(w *env, volume *logv1.ClusterVolume) {
+	if volume == nil || volume.Deleting || volume.Replaced {
 		return
 	}
 
-	n := &w.Newest
-	vm := n.VMByUID(v.Owner)
-	isIdle := isWritableLayer(n, v) && (vm.Deallocated || vm.Placement == nil)
-	if v.Idle != isIdle {
-		w.FailRun(layerCounted, "index %d: %s is idle: %t, want %t", n.Index, v.Name, v.Idle, isIdle)
+	latest := &w.Newest
+	vm := latest.VMByUID(volume.Owner)
+	isIdle := isWritableLayer(latest, volume) && (vm.Deallocated || vm.Placement == nil)
+	if volume.Idle != isIdle {
+		w.FailRun(layerCounted, "index %d: %s is idle: %t, want %t", latest.Index, volume.Name, volume.Idle, isIdle)
 	}
 }
 
 // containerMiB returns the space that a stopped VM with a container image reserves again at its start; 0 for other VMs.
-func containerMiB(n *newest.State, vm *logv1.VM) uint64 {
+func containerMiB(latest *newest.State, vm *logv1.VM) uint64 {
 	if vm.Spec.GetBoot().GetProgram() == nil {
 		return 0
 	}
 
 	mib := readOnlyMiB(vm.Spec)
-	for _, v := range n.VolumesOf(vm) {
-		if v.Idle && v.Replication == nil {
-			mib += fit.ReservedMiB(v, v.Spec.SizeMib)
+	for _, volume := range latest.VolumesOf(vm) {
+		if volume.Idle && volume.Replication == nil {
+			mib += fit.ReservedMiB(volume, volume.Spec.SizeMib)
 		}
 	}
 	return mib

@@ -26,29 +26,37 @@ type Networks func(name string) *logv1.ClusterNetwork
 // interface: the running guest may still use it, and a rollback needs it again. They are released with the
 // VM's record, when no instance can be running.
 func (x *Index) Attach(vm *logv1.VM, networks Networks) ([]*logv1.Attachment, *logv1.Error) {
-	want := vm.Spec.NetworkInterfaces()
+	interfaces := vm.Spec.NetworkInterfaces()
 	unused := slices.Clone(vm.Attachments)
-	list := make([]*logv1.Attachment, len(want))
+	list := make([]*logv1.Attachment, len(interfaces))
 	for _, turn := range []fixedPart{fixedAddress, fixedMAC, fixedNothing} {
-		for i, w := range want {
-			if fixedPartOf(w) != turn {
+		for i, wanted := range interfaces {
+			if fixedPartOf(wanted) != turn {
 				continue
 			}
-			var err *logv1.Error
-			if j := slices.IndexFunc(unused, func(a *logv1.Attachment) bool { return matches(a, w) }); j >= 0 {
-				list[i] = logv1.Clone(unused[j])
-				unused = slices.Delete(unused, j, j+1)
-			} else if list[i], err = x.newAttachment(vm, i, slices.Concat(list, vm.Attachments), networks); err != nil {
-				return nil, err
+
+			reusable := slices.IndexFunc(unused, func(a *logv1.Attachment) bool { return matches(a, wanted) })
+			if reusable >= 0 {
+				list[i] = logv1.Clone(unused[reusable])
+				unused = slices.Delete(unused, reusable, reusable+1)
+			} else {
+				created, err := x.newAttachment(vm, i, slices.Concat(list, vm.Attachments), networks)
+				if err != nil {
+					return nil, err
+				}
+				list[i] = created
 			}
-			list[i].FixedAddress = w.Address != ""
-			list[i].FixedMac = w.Mac != ""
+			list[i].FixedAddress = wanted.Address != ""
+			list[i].FixedMac = wanted.Mac != ""
 		}
 	}
-	if list = append(list, unused...); len(list) > MaxAttachments {
+
+	list = append(list, unused...)
+	if len(list) > MaxAttachments {
 		return nil, text.FailedPrecondition("", text.TooManyAddresses, vm.Name, len(list), MaxAttachments)
 	}
-	return list, x.attachService(vm, list, networks)
+	err := x.attachService(vm, list, networks)
+	return list, err
 }
 
 // fixedPart is the scarcest part of an attachment that an interface chooses itself.
@@ -60,21 +68,32 @@ const (
 	fixedNothing
 )
 
-func fixedPartOf(w *blixardv1.Interface) fixedPart {
+func fixedPartOf(iface *blixardv1.Interface) fixedPart {
 	switch {
-	case w.Address != "":
+	case iface.Address != "":
 		return fixedAddress
-	case w.Mac != "":
+	case iface.Mac != "":
 		return fixedMAC
 	}
 	return fixedNothing
 }
 
-// matches reports whether the existing attachment a can be reused for the interface w.
-func matches(a *logv1.Attachment, w *blixardv1.Interface) bool {
-	return a.Network == w.GetNetwork() &&
-		(w.Address == "" && !a.FixedAddress || w.Address != "" && w.Address == a.Address) &&
-		(w.Mac == "" && !a.FixedMac || w.Mac != "" && strings.EqualFold(w.Mac, a.Mac))
+// matches reports whether an existing attachment can be reused for an interface. An address that the interface
+// chooses must be the attachment's. One that it leaves to the cluster must have been chosen by the cluster.
+func matches(existing *logv1.Attachment, wanted *blixardv1.Interface) bool {
+	if existing.Network != wanted.GetNetwork() {
+		return false
+	}
+
+	addressFits := !existing.FixedAddress
+	if wanted.Address != "" {
+		addressFits = wanted.Address == existing.Address
+	}
+	macFits := !existing.FixedMac
+	if wanted.Mac != "" {
+		macFits = strings.EqualFold(wanted.Mac, existing.Mac)
+	}
+	return addressFits && macFits
 }
 
 // interfaceField returns the path of a VM's n-th interface on a network, in the spec that its user has written.
@@ -92,77 +111,103 @@ func interfaceField(vm *logv1.VM, n int) string {
 // newAttachment allocates the addresses of the VM's interface i. own has the VM's other attachments, which the
 // index may not contain yet, and nil for those that are not chosen yet.
 func (x *Index) newAttachment(vm *logv1.VM, i int, own []*logv1.Attachment, networks Networks) (*logv1.Attachment, *logv1.Error) {
-	w := vm.Spec.NetworkInterfaces()[i]
-	a := &logv1.Attachment{Network: w.GetNetwork(), Mac: strings.ToLower(w.Mac)}
-	isTaken := func(mac string) bool {
-		_, taken := x.macs.Get(mac)
-		return taken || slices.ContainsFunc(own, func(o *logv1.Attachment) bool { return o.GetMac() == mac })
+	wanted := vm.Spec.NetworkInterfaces()[i]
+	mac, err := x.chooseMAC(vm, i, wanted.Mac, own)
+	if err != nil {
+		return nil, err
 	}
-	if isTaken(a.Mac) && a.Mac != "" {
-		owner, _ := x.macs.Get(a.Mac)
-		return nil, text.FailedPrecondition(interfaceField(vm, i)+".mac", text.AddressInUse, a.Mac, describeOwner(Owner{VM: owner}, vm))
+	attachment := &logv1.Attachment{Network: wanted.GetNetwork(), Mac: mac}
+
+	network := networks(attachment.Network)
+	if network == nil {
+		return nil, text.FailedPrecondition(interfaceField(vm, i)+".network", text.SpecNetworkNotFound, attachment.Network)
 	}
-	for try := 0; a.Mac == "" || isTaken(a.Mac); try++ {
-		a.Mac = deriveMAC(vm.Uid, i, try)
+	if network.Spec.Cidr == "" {
+		if wanted.Address != "" {
+			return nil, text.FailedPrecondition(interfaceField(vm, i)+".address", text.NetworkWithoutRange, attachment.Network)
+		}
+		return attachment, nil
 	}
-	n := networks(a.Network)
-	switch {
-	case n == nil:
-		return nil, text.FailedPrecondition(interfaceField(vm, i)+".network", text.SpecNetworkNotFound, a.Network)
-	case n.Spec.Cidr == "" && w.Address != "":
-		return nil, text.FailedPrecondition(interfaceField(vm, i)+".address", text.NetworkWithoutRange, a.Network)
-	case n.Spec.Cidr == "":
-		return a, nil
-	case n.Spec.Cidr6 != "":
-		a.Address6 = guestAddress6(n.Spec.Cidr6, a.Mac)
+
+	if network.Spec.Cidr6 != "" {
+		attachment.Address6 = guestAddress6(network.Spec.Cidr6, mac)
 	}
-	number, err := x.chooseAddress(vm, i, own, n)
-	a.Address = addressOf(number).String()
-	return a, err
+	number, err := x.chooseAddress(vm, i, own, network)
+	if err != nil {
+		return nil, err
+	}
+	attachment.Address = addressOf(number).String()
+	return attachment, nil
 }
 
-// chooseAddress returns the IPv4 address of the VM's interface i in the network n.
-func (x *Index) chooseAddress(vm *logv1.VM, i int, own []*logv1.Attachment, n *logv1.ClusterNetwork) (uint32, *logv1.Error) {
-	var mine []uint32
-	for _, o := range own {
-		if o.GetAddress() != "" {
-			mine = append(mine, numberOf(o.Address))
+// chooseMAC returns the MAC address of the VM's interface i. fixed is the one in the spec, or "".
+func (x *Index) chooseMAC(vm *logv1.VM, i int, fixed string, own []*logv1.Attachment) (string, *logv1.Error) {
+	isTaken := func(mac string) bool {
+		_, taken := x.macs.Get(mac)
+		return taken || slices.ContainsFunc(own, func(a *logv1.Attachment) bool { return a.GetMac() == mac })
+	}
+
+	if fixed != "" {
+		mac := strings.ToLower(fixed)
+		if isTaken(mac) {
+			owner, _ := x.macs.Get(mac)
+			return "", text.FailedPrecondition(interfaceField(vm, i)+".mac", text.AddressInUse, mac, describeOwner(Owner{VM: owner}, vm))
+		}
+		return mac, nil
+	}
+
+	for try := 0; ; try++ {
+		if mac := deriveMAC(vm.Uid, i, try); !isTaken(mac) {
+			return mac, nil
 		}
 	}
-	p := poolOf(n.Spec)
+}
+
+// chooseAddress returns the IPv4 address of the VM's interface i in a network.
+func (x *Index) chooseAddress(vm *logv1.VM, i int, own []*logv1.Attachment, network *logv1.ClusterNetwork) (uint32, *logv1.Error) {
+	var ownNumbers []uint32
+	for _, attachment := range own {
+		if attachment.GetAddress() != "" {
+			ownNumbers = append(ownNumbers, numberOf(attachment.Address))
+		}
+	}
+
+	addresses := poolOf(network.Spec)
 	fixed := vm.Spec.NetworkInterfaces()[i].Address
-	field := interfaceField(vm, i) + ".address"
 	if fixed == "" {
-		if number, ok := x.lowestFree(p, mine); ok {
+		if number, ok := x.lowestFree(addresses, ownNumbers); ok {
 			return number, nil
 		}
-		return 0, errFull(n)
+		return 0, errFull(network)
 	}
+
+	field := interfaceField(vm, i) + ".address"
 	number := numberOf(fixed)
-	switch owner, taken := x.owners.Get(number); {
-	case number == p.gateway:
-		return 0, text.Invalid(field, text.AddressIsGateway, fixed, n.Name)
-	case !p.has(number):
-		return 0, text.Invalid(field, text.AddressOutside, fixed, n.Name, n.Spec.Cidr)
-	case taken || slices.Contains(mine, number):
+	owner, taken := x.owners.Get(number)
+	switch {
+	case number == addresses.gateway:
+		return 0, text.Invalid(field, text.AddressIsGateway, fixed, network.Name)
+	case !addresses.has(number):
+		return 0, text.Invalid(field, text.AddressOutside, fixed, network.Name, network.Spec.Cidr)
+	case taken || slices.Contains(ownNumbers, number):
 		return 0, text.FailedPrecondition(field, text.AddressInUse, fixed, describeOwner(owner, vm))
 	}
 	return number, nil
 }
 
 // describeOwner names the owner of an address, for an error about vm.
-func describeOwner(o Owner, vm *logv1.VM) string {
+func describeOwner(owner Owner, vm *logv1.VM) string {
 	switch {
-	case o.Floating:
+	case owner.Floating:
 		return text.AFloatingAddress.With()
-	case o.Service != "":
-		return text.TheService.With(o.Service)
-	case o.Node != 0:
+	case owner.Service != "":
+		return text.TheService.With(owner.Service)
+	case owner.Node != 0:
 		return text.AHost.With()
-	case o.VM == "" || o.VM == vm.Name:
+	case owner.VM == "" || owner.VM == vm.Name:
 		return text.OwnInterface.With()
 	}
-	return text.TheVM.With(o.VM)
+	return text.TheVM.With(owner.VM)
 }
 
 // deriveMAC returns a unicast, locally administered address, which can't collide with real hardware.
@@ -174,20 +219,28 @@ func deriveMAC(uid string, i, try int) string {
 // InterfaceConfigs returns the configuration of each interface in a VM's spec, for its host.
 func InterfaceConfigs(vm *logv1.VM, networks Networks) (list []*logv1.InterfaceConfig) {
 	for i := range vm.Spec.NetworkInterfaces() {
-		a := vm.Attachments[i]
-		spec := networks(a.Network).GetSpec()
-		c := &logv1.InterfaceConfig{Mac: a.Mac, Network: a.Network, Bridge: spec.GetBridge(), Dns: spec.GetDns(), Internal: spec.GetInternal()}
-		if list = append(list, c); a.Address == "" {
+		attachment := vm.Attachments[i]
+		spec := networks(attachment.Network).GetSpec()
+		config := &logv1.InterfaceConfig{
+			Mac:      attachment.Mac,
+			Network:  attachment.Network,
+			Bridge:   spec.GetBridge(),
+			Dns:      spec.GetDns(),
+			Internal: spec.GetInternal(),
+		}
+		list = append(list, config)
+		if attachment.Address == "" { // the network has no range
 			continue
 		}
+
 		bits := netip.MustParsePrefix(spec.Cidr).Bits()
-		c.Address = fmt.Sprintf("%s/%d", a.Address, bits)
-		c.Gateway = spec.Gateway
-		if IsRouted(a) {
-			c.Address6 = a.Address6 + "/64"
-			c.Dns = []string{spec.Gateway}
+		config.Address = fmt.Sprintf("%s/%d", attachment.Address, bits)
+		config.Gateway = spec.Gateway
+		if IsRouted(attachment) {
+			config.Address6 = attachment.Address6 + "/64"
+			config.Dns = []string{spec.Gateway}
 		} else {
-			c.BridgeAddress = fmt.Sprintf("%s/%d", spec.Gateway, bits)
+			config.BridgeAddress = fmt.Sprintf("%s/%d", spec.Gateway, bits)
 		}
 	}
 	return list

@@ -24,11 +24,13 @@ type FloatingSite struct {
 
 // CanonicalAddress returns an address as the state stores it, or an INVALID error.
 func CanonicalAddress(address string) (string, *logv1.Error) {
-	a, err := netip.ParseAddr(address)
-	if a = a.Unmap(); err != nil || !a.IsGlobalUnicast() || a.Zone() != "" {
+	parsed, err := netip.ParseAddr(address)
+	parsed = parsed.Unmap()
+	isUsable := err == nil && parsed.IsGlobalUnicast() && parsed.Zone() == ""
+	if !isUsable {
 		return "", text.Invalid("address", text.FloatingInvalid, address)
 	}
-	return a.String(), nil
+	return parsed.String(), nil
 }
 
 // HostOf returns the host of HOST:PORT in the form of CanonicalAddress, or "" for a DNS name.
@@ -41,9 +43,10 @@ func HostOf(hostPort string) string {
 
 // CheckAdd returns why an address can't be added, or nil. An address that was found in use may be added again.
 func (s FloatingSite) CheckAdd(address string) *logv1.Error {
-	if canonical, _ := CanonicalAddress(address); canonical == "" || canonical != address {
+	if canonical, err := CanonicalAddress(address); err != nil || canonical != address {
 		return text.Invalid("address", text.FloatingInvalid, address)
 	}
+
 	old := s.find(address)
 	limit := record.CurrentLimits().FloatingAddresses
 	switch {
@@ -54,17 +57,26 @@ func (s FloatingSite) CheckAdd(address string) *logv1.Error {
 	case old == nil && s.Owners.IsTaken(address):
 		return text.FailedPrecondition("", text.FloatingInNetwork, address)
 	}
-	a := netip.MustParseAddr(address)
+	return s.checkNearNodes(address)
+}
+
+// checkNearNodes refuses an address that a node has, that a host's subnet reserves, or that no host can hold.
+func (s FloatingSite) checkNearNodes(address string) *logv1.Error {
+	parsed := netip.MustParseAddr(address)
 	hasHost := false
-	for _, n := range s.nodesNear(a) {
-		if !n.Lost && (HostOf(n.Address) == address || hasAddress(n, a)) {
-			return text.FailedPrecondition("", text.FloatingOfNode, address, n.Name)
+	for _, node := range s.nodesNear(parsed) {
+		isOfNode := HostOf(node.Address) == address || hasAddress(node, parsed)
+		if isOfNode && !node.Lost {
+			return text.FailedPrecondition("", text.FloatingOfNode, address, node.Name)
 		}
-		if subnet, ok := hostSubnetOf(n, a); ok && isReserved(a, subnet) {
+		if subnet, ok := hostSubnetOf(node, parsed); ok && isReserved(parsed, subnet) {
 			return text.FailedPrecondition("", text.FloatingReserved, address, subnet.String())
 		}
-		hasHost = hasHost || rankOf(n, a) > unfit
+		if rankOf(node, parsed) > unfit {
+			hasHost = true
+		}
 	}
+
 	if !hasHost {
 		return text.FailedPrecondition("", text.FloatingNoHost, address)
 	}
@@ -74,14 +86,14 @@ func (s FloatingSite) CheckAdd(address string) *logv1.Error {
 // CheckDelete returns why an address can't be deleted, or nil. uid may be empty.
 func (s FloatingSite) CheckDelete(address, uid string) *logv1.Error {
 	old := s.find(address)
-	vm := s.Owners.PublisherAt(address)
+	publisher := s.Owners.PublisherAt(address)
 	switch {
 	case old == nil:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.FloatingNotFound, address)
 	case uid != "" && uid != old.Uid:
 		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.UIDDiffers, address, old.Uid, uid)
-	case vm != "" && old.Verified:
-		return text.FailedPrecondition("", text.FloatingHasPorts, address, vm)
+	case publisher != "" && old.Verified:
+		return text.FailedPrecondition("", text.FloatingHasPorts, address, publisher)
 	}
 	return nil
 }
@@ -89,22 +101,28 @@ func (s FloatingSite) CheckDelete(address, uid string) *logv1.Error {
 // CheckJoin returns why a machine can't join with its addresses, or nil. The holder of a floating address
 // would take the packets of a machine that has the same one.
 func (s FloatingSite) CheckJoin(op *logv1.AddNodeOp) *logv1.Error {
-	for _, f := range s.Addresses {
-		a := netip.MustParseAddr(f.Address)
-		switch {
-		case f.UsedBy != "":
-		case HostOf(op.Address) == f.Address:
-			return text.FailedPrecondition("", text.FloatingAdvertised, f.Address)
-		case slices.Contains(op.Routes, netip.PrefixFrom(a, a.BitLen()).String()):
-			return text.FailedPrecondition("", text.FloatingOfMachine, f.Address)
+	for _, floating := range s.Addresses {
+		if floating.UsedBy != "" { // no host takes it
+			continue
+		}
+
+		if HostOf(op.Address) == floating.Address {
+			return text.FailedPrecondition("", text.FloatingAdvertised, floating.Address)
+		}
+		address := netip.MustParseAddr(floating.Address)
+		hostRoute := netip.PrefixFrom(address, address.BitLen())
+		if slices.Contains(op.Routes, hostRoute.String()) {
+			return text.FailedPrecondition("", text.FloatingOfMachine, floating.Address)
 		}
 	}
 	return nil
 }
 
 func (s FloatingSite) find(address string) *logv1.FloatingAddress {
-	if i := slices.IndexFunc(s.Addresses, func(f *logv1.FloatingAddress) bool { return f.Address == address }); i >= 0 {
-		return s.Addresses[i]
+	for _, floating := range s.Addresses {
+		if floating.Address == address {
+			return floating
+		}
 	}
 	return nil
 }
@@ -132,6 +150,9 @@ func isReserved(a netip.Addr, subnet netip.Prefix) bool {
 	if a.BitLen()-subnet.Bits() < 2 {
 		return false
 	}
-	hostBits := ^uint32(0) >> subnet.Bits()
-	return a == subnet.Addr() || a.Is4() && binary.BigEndian.Uint32(a.AsSlice())&hostBits == hostBits
+	if a == subnet.Addr() {
+		return true
+	}
+	mask := hostMask(subnet.Bits())
+	return a.Is4() && binary.BigEndian.Uint32(a.AsSlice())&mask == mask
 }

@@ -1,10 +1,8 @@
 package network
 
 import (
-	"cmp"
 	"fmt"
 	"net/netip"
-	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -27,37 +25,43 @@ const (
 )
 
 // standing returns the rank of a node for the addresses in its subnets. The node may be nil.
-func standing(n *logv1.Node) rank {
-	switch h := n.GetHost(); {
-	case h.GetNetwork().GetMode() != logv1.NetworkMode_NETWORK_MODE_ROOT || n.Lost:
+func standing(node *logv1.Node) rank {
+	host := node.GetHost()
+	if host.GetNetwork().GetMode() != logv1.NetworkMode_NETWORK_MODE_ROOT || node.Lost {
 		return unfit
-	case h.Suspect || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || h.Shutdown.GetComplete():
+	}
+
+	isSuspected := host.Suspect
+	isActive := host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+	switch {
+	case isSuspected, !isActive, host.Shutdown.GetComplete():
 		return unresponsive
-	case h.Shutdown != nil:
+	case host.Shutdown != nil:
 		return shuttingDown
-	case n.Drain != nil:
+	case node.Drain != nil:
 		return drained
 	}
 	return ready
 }
 
-func rankOf(n *logv1.Node, a netip.Addr) rank {
-	r := standing(n)
-	if r == unfit {
+// rankOf returns the rank of a node, which may be nil, as the holder of an address.
+func rankOf(node *logv1.Node, address netip.Addr) rank {
+	nodeRank := standing(node)
+	if nodeRank == unfit {
 		return unfit
 	}
-	if _, ok := hostSubnetOf(n, a); !ok || hasAddress(n, a) {
+	if _, inSubnet := hostSubnetOf(node, address); !inSubnet || hasAddress(node, address) {
 		return unfit
 	}
-	return r
+	return nodeRank
 }
 
 // AffectsHolders reports whether the result of Place can depend on the change of a record. Either version may be nil.
 // Nearly every entry of the log stores a node, so reports are compared by their pointers.
 func AffectsHolders(old, now proto.Message) bool {
-	was, _ := old.(*logv1.Node)
-	is, _ := now.(*logv1.Node)
-	return standing(was) != standing(is) || was.GetHost().GetNetwork() != is.GetHost().GetNetwork()
+	before, _ := old.(*logv1.Node)
+	after, _ := now.(*logv1.Node)
+	return standing(before) != standing(after) || before.GetHost().GetNetwork() != after.GetHost().GetNetwork()
 }
 
 // HolderChange is a new version of an address, and the event that describes it.
@@ -72,28 +76,37 @@ type HolderChange struct {
 // without modifying their records.
 func (s FloatingSite) Place(now *timestamppb.Timestamp) (changes []HolderChange) {
 	for i := range s.Addresses {
-		for _, decide := range []func(*logv1.FloatingAddress) (HolderChange, bool){s.recordProbe, s.move} {
-			if c, ok := decide(s.Addresses[i]); ok {
-				if c.Address.NodeId != s.Addresses[i].NodeId {
-					c.Address.MoveTime = now
-					c.Address.PreviousNodeId = 0
-					if old := s.Addresses[i]; old.Verified && standing(s.Node(old.NodeId)) > unresponsive {
-						c.Address.PreviousNodeId = old.NodeId
-					}
-				}
-				s.Addresses[i] = c.Address
-				changes = append(changes, c)
-			}
+		if change, ok := s.recordProbe(s.Addresses[i]); ok {
+			s.replace(i, change.Address, now)
+			changes = append(changes, change)
+		}
+		if change, ok := s.move(s.Addresses[i]); ok {
+			s.replace(i, change.Address, now)
+			changes = append(changes, change)
 		}
 	}
 	return changes
 }
 
+// replace stores next as the new version of address i. If the host differs, replace notes the move in next.
+func (s FloatingSite) replace(i int, next *logv1.FloatingAddress, now *timestamppb.Timestamp) {
+	old := s.Addresses[i]
+	if next.NodeId != old.NodeId {
+		next.MoveTime = now
+		next.PreviousNodeId = 0
+		if old.Verified && standing(s.Node(old.NodeId)) > unresponsive {
+			next.PreviousNodeId = old.NodeId
+		}
+	}
+	s.Addresses[i] = next
+}
+
 // floatingReportOf returns what the host of an address has reported about it, or nil. The host may be nil.
 func floatingReportOf(f *logv1.FloatingAddress, host *logv1.Node) *logv1.FloatingReport {
-	reports := host.GetHost().GetNetwork().GetFloating()
-	if i := slices.IndexFunc(reports, func(r *logv1.FloatingReport) bool { return r.Uid == f.Uid }); i >= 0 {
-		return reports[i]
+	for _, report := range host.GetHost().GetNetwork().GetFloating() {
+		if report.Uid == f.Uid {
+			return report
+		}
 	}
 	return nil
 }
@@ -105,7 +118,8 @@ func IsHeld(f *logv1.FloatingAddress, host *logv1.Node) bool {
 
 // WhyNotHeld returns why an address is neither held nor in use. The result may be a marker of package text.
 func WhyNotHeld(f *logv1.FloatingAddress, host *logv1.Node) string {
-	switch detail := host.GetHost().GetNetwork().GetDetail(); {
+	detail := host.GetHost().GetNetwork().GetDetail()
+	switch {
 	case host == nil:
 		return text.FloatingUnassigned.With(f.Address)
 	case standing(host) <= unresponsive:
@@ -118,64 +132,89 @@ func WhyNotHeld(f *logv1.FloatingAddress, host *logv1.Node) string {
 	return host.Name + " has not reported yet that it holds the address"
 }
 
-func (s FloatingSite) recordProbe(f *logv1.FloatingAddress) (HolderChange, bool) {
-	host := s.Node(f.NodeId)
-	r := floatingReportOf(f, host)
-	if f.Verified || r == nil {
+// recordProbe returns the change after the host of an unverified address has reported the result of its probe.
+func (s FloatingSite) recordProbe(floating *logv1.FloatingAddress) (HolderChange, bool) {
+	host := s.Node(floating.NodeId)
+	report := floatingReportOf(floating, host)
+	if floating.Verified || report == nil {
 		return HolderChange{}, false
 	}
-	f = logv1.Clone(f)
-	if r.UsedBy != "" {
-		f.UsedBy = r.UsedBy
-		f.NodeId = 0
-		return HolderChange{f, vocab.EventAddressInUse, host.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
+	if report.UsedBy != "" {
+		return markInUse(floating, report.UsedBy, host), true
 	}
-	f.Verified = true
-	return HolderChange{f, vocab.EventAddressVerified, host.Name, text.FloatingVerified.With(f.Address)}, true
+
+	next := logv1.Clone(floating)
+	next.Verified = true
+	return HolderChange{next, vocab.EventAddressVerified, host.Name, text.FloatingVerified.With(next.Address)}, true
 }
 
-func (s FloatingSite) move(f *logv1.FloatingAddress) (HolderChange, bool) {
-	a := netip.MustParseAddr(f.Address)
-	old := s.Node(f.NodeId)
-	has := rankOf(old, a)
-	// A host that is held back still serves the VMs from before the restore, and a new host can't reach them.
-	if f.UsedBy != "" || has == ready || has > unfit && f.Verified && s.IsHeldBack(old) {
+// move returns the change that gives an address to a better host, or takes it from a host that can't keep it.
+func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool) {
+	address := netip.MustParseAddr(floating.Address)
+	holder := s.Node(floating.NodeId)
+	holderRank := rankOf(holder, address)
+	if floating.UsedBy != "" || holderRank == ready {
 		return HolderChange{}, false
 	}
-	best := s.bestHost(a, max(has, unresponsive))
-	if best == nil {
-		for _, n := range s.nodesNear(a) { // the owner may have been off during the probe
-			if standing(n) == ready && hasAddress(n, a) {
-				f = logv1.Clone(f)
-				f.UsedBy = n.Name
-				f.NodeId = 0
-				return HolderChange{f, vocab.EventAddressInUse, n.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
-			}
+
+	// A host that is held back still serves the VMs from before the restore, and a new host can't reach them.
+	canKeep := holderRank > unfit
+	if canKeep && floating.Verified && s.IsHeldBack(holder) {
+		return HolderChange{}, false
+	}
+
+	if best := s.bestHost(address, max(holderRank, unresponsive)); best != nil {
+		next := logv1.Clone(floating)
+		next.NodeId = best.Id
+		return HolderChange{next, vocab.EventAddressAssigned, best.Name, text.FloatingAssigned.With(next.Address, best.Name)}, true
+	}
+
+	// A node may have the address as its own, and have been off during the probe.
+	for _, node := range s.nodesNear(address) {
+		if standing(node) == ready && hasAddress(node, address) {
+			return markInUse(floating, node.Name, node), true
 		}
 	}
-	if best == nil && (has > unfit || f.NodeId == 0) {
+
+	if canKeep || floating.NodeId == 0 {
 		return HolderChange{}, false
 	}
-	f = logv1.Clone(f)
-	f.NodeId = best.GetId()
-	if best == nil {
-		return HolderChange{f, vocab.EventAddressUnassigned, old.GetName(), text.FloatingUnassigned.With(f.Address)}, true
-	}
-	return HolderChange{f, vocab.EventAddressAssigned, best.Name, text.FloatingAssigned.With(f.Address, best.Name)}, true
+	next := logv1.Clone(floating)
+	next.NodeId = 0
+	return HolderChange{next, vocab.EventAddressUnassigned, holder.GetName(), text.FloatingUnassigned.With(next.Address)}, true
+}
+
+// markInUse returns the change for an address that the machine usedBy has. The event names the reporter.
+func markInUse(floating *logv1.FloatingAddress, usedBy string, reporter *logv1.Node) HolderChange {
+	next := logv1.Clone(floating)
+	next.UsedBy = usedBy
+	next.NodeId = 0
+	return HolderChange{next, vocab.EventAddressInUse, reporter.Name, text.FloatingInUse.With(next.Address, usedBy)}
 }
 
 // bestHost returns the host with the highest rank above a rank, or nil. Among equal hosts, it prefers the one that
 // reaches most others, and then the one with the fewest addresses.
-func (s FloatingSite) bestHost(a netip.Addr, above rank) (best *logv1.Node) {
-	holds := map[uint64]int{}
-	for _, f := range s.Addresses {
-		holds[f.NodeId]++
+func (s FloatingSite) bestHost(address netip.Addr, above rank) (best *logv1.Node) {
+	held := map[uint64]int{} // by node
+	for _, floating := range s.Addresses {
+		held[floating.NodeId]++
 	}
-	misses := func(n *logv1.Node) int { return len(n.Host.Network.UnreachablePeers) }
-	for _, n := range s.nodesNear(a) {
-		if r := rankOf(n, a); r > above || r == above && best != nil && cmp.Or(misses(n)-misses(best), holds[n.Id]-holds[best.Id]) < 0 {
-			best = n
-			above = r
+	isPreferred := func(a, b *logv1.Node) bool {
+		missedByA := len(a.Host.Network.UnreachablePeers)
+		missedByB := len(b.Host.Network.UnreachablePeers)
+		if missedByA != missedByB {
+			return missedByA < missedByB
+		}
+		return held[a.Id] < held[b.Id]
+	}
+
+	bestRank := above
+	for _, node := range s.nodesNear(address) {
+		nodeRank := rankOf(node, address)
+		isTie := best != nil && nodeRank == bestRank
+		if nodeRank > bestRank || (isTie && isPreferred(node, best)) {
+			best = node
+			bestRank = nodeRank
 		}
 	}
 	return best

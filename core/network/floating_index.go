@@ -36,15 +36,19 @@ func (x *FloatingIndex) Update(old, now *logv1.Node) {
 }
 
 // floatingKeys returns a key for each address and each subnet of a node. The best holders of a subnet come first.
-func floatingKeys(n *logv1.Node) (keys []string) {
-	if n == nil {
+func floatingKeys(node *logv1.Node) (keys []string) {
+	if node == nil {
 		return nil
 	}
-	keys = append(keys, fmt.Sprintf("%s %020d", HostOf(n.Address), n.Id))
-	for _, own := range machineAddresses(n) {
-		p, _ := netip.ParsePrefix(own)
-		keys = append(keys, fmt.Sprintf("%s %020d", p.Addr(), n.Id),
-			fmt.Sprintf("%s %d %010d %020d", p.Masked(), ready-standing(n), len(n.Host.GetNetwork().GetUnreachablePeers()), n.Id))
+
+	keys = append(keys, fmt.Sprintf("%s %020d", HostOf(node.Address), node.Id))
+	belowReady := ready - standing(node)
+	missedPeers := len(node.Host.GetNetwork().GetUnreachablePeers())
+	for _, own := range machineAddresses(node) {
+		prefix, _ := netip.ParsePrefix(own)
+		addressKey := fmt.Sprintf("%s %020d", prefix.Addr(), node.Id)
+		subnetKey := fmt.Sprintf("%s %d %010d %020d", prefix.Masked(), belowReady, missedPeers, node.Id)
+		keys = append(keys, addressKey, subnetKey)
 	}
 	return keys
 }
@@ -62,11 +66,16 @@ func (x *FloatingIndex) near(a netip.Addr) (ids []uint64) {
 			return true
 		})
 	}
+
 	add(a.String()+" ", x.nodes.Len())
-	owners := len(ids)
+
+	// Even without the owners and the holders of all floating addresses, one host of a subnet must remain.
+	perSubnet := len(ids) + record.CurrentLimits().FloatingAddresses + 1
 	for bits := range a.BitLen() + 1 {
-		add(netip.PrefixFrom(a, bits).Masked().String()+" ", owners+record.CurrentLimits().FloatingAddresses+1)
+		subnet := netip.PrefixFrom(a, bits).Masked()
+		add(subnet.String()+" ", perSubnet)
 	}
+
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }

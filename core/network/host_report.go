@@ -24,40 +24,72 @@ const (
 // trusted, and parts of a report reach all other hosts.
 //
 // A key that another node has already is left out, because WireGuard identifies a peer by its key.
-func CleanReport(host *logv1.Node, r *logv1.HostNetwork, site Site) *logv1.HostNetwork {
-	out := &logv1.HostNetwork{
-		Mode: r.Mode, Detail: cleanText(r.Detail, maxDetail), Port: r.Port & 0xffff,
-		Addresses: CleanAddresses(r.Addresses, host.Host.GetNetwork().GetAddresses(), site), Routes: CleanRoutes(r.Routes),
+func CleanReport(host *logv1.Node, report *logv1.HostNetwork, site Site) *logv1.HostNetwork {
+	stored := host.Host.GetNetwork()
+	clean := &logv1.HostNetwork{
+		Mode:             report.Mode,
+		Detail:           cleanText(report.Detail, maxDetail),
+		Port:             report.Port & 0xffff,
+		Addresses:        CleanAddresses(report.Addresses, stored.GetAddresses(), site),
+		Routes:           CleanRoutes(report.Routes),
+		UnreachablePeers: cleanPeers(report.UnreachablePeers, host.Id),
 	}
-	if _, known := logv1.NetworkMode_name[int32(r.Mode)]; !known {
-		out.Mode = logv1.NetworkMode_NETWORK_MODE_NONE
+	if _, known := logv1.NetworkMode_name[int32(report.Mode)]; !known {
+		clean.Mode = logv1.NetworkMode_NETWORK_MODE_NONE
 	}
-	if len(r.PublicKey) == keyBytes && (bytes.Equal(r.PublicKey, host.Host.GetNetwork().GetPublicKey()) || !site.Owners.HasPublicKey(r.PublicKey)) {
-		out.PublicKey = r.PublicKey
+
+	if key := report.PublicKey; len(key) == keyBytes {
+		isOwn := bytes.Equal(key, stored.GetPublicKey())
+		if isOwn || !site.Owners.HasPublicKey(key) {
+			clean.PublicKey = key
+		}
 	}
-	peers := slices.Compact(slices.Sorted(slices.Values(r.UnreachablePeers)))
-	out.UnreachablePeers = head(slices.DeleteFunc(peers, func(id uint64) bool { return id == 0 || id == host.Id }), MaxUnreachablePeers)
-	for _, c := range head(r.PortConflicts, maxEntries) {
-		out.PortConflicts = append(out.PortConflicts, &logv1.PortConflict{
-			VmUid: cleanText(c.GetVmUid(), maxShortText), Port: c.GetPort(), Program: cleanText(c.GetProgram(), maxShortText),
-			Protocol: min(max(c.GetProtocol(), blixardv1.Protocol_PROTOCOL_TCP), blixardv1.Protocol_PROTOCOL_UDP),
+
+	for _, conflict := range head(report.PortConflicts, maxEntries) {
+		clean.PortConflicts = append(clean.PortConflicts, &logv1.PortConflict{
+			VmUid:    cleanText(conflict.GetVmUid(), maxShortText),
+			Port:     conflict.GetPort(),
+			Program:  cleanText(conflict.GetProgram(), maxShortText),
+			Protocol: cleanProtocol(conflict.GetProtocol()),
 		})
 	}
-	for _, f := range head(r.Floating, maxEntries) {
-		out.Floating = append(out.Floating, &logv1.FloatingReport{
-			Uid: cleanText(f.GetUid(), maxShortText), Held: f.GetHeld(), UsedBy: cleanText(f.GetUsedBy(), maxShortText),
+	for _, floating := range head(report.Floating, maxEntries) {
+		clean.Floating = append(clean.Floating, &logv1.FloatingReport{
+			Uid:    cleanText(floating.GetUid(), maxShortText),
+			Held:   floating.GetHeld(),
+			UsedBy: cleanText(floating.GetUsedBy(), maxShortText),
 		})
 	}
-	return out
+	return clean
+}
+
+// cleanPeers returns the lowest ids of other nodes among the reported ones, sorted and distinct.
+func cleanPeers(reported []uint64, self uint64) []uint64 {
+	peers := slices.Sorted(slices.Values(reported))
+	peers = slices.Compact(peers)
+	peers = slices.DeleteFunc(peers, func(id uint64) bool { return id == 0 || id == self })
+	return head(peers, MaxUnreachablePeers)
+}
+
+// cleanProtocol returns the known protocol that is nearest to a reported number.
+func cleanProtocol(reported blixardv1.Protocol) blixardv1.Protocol {
+	if reported >= blixardv1.Protocol_PROTOCOL_UDP {
+		return blixardv1.Protocol_PROTOCOL_UDP
+	}
+	return blixardv1.Protocol_PROTOCOL_TCP
 }
 
 // CleanAddresses returns the reported addresses that a machine can have. All hosts treat them as those of a node, so
 // the address of a VM or of a metadata service must not be among them. Those in accepted were checked before.
 func CleanAddresses(reported, accepted []string, site Site) []string {
-	return slices.DeleteFunc(cleanPrefixes(reported, maxEntries), func(text string) bool {
-		p := netip.MustParsePrefix(text)
-		return !slices.Contains(accepted, text) && (!p.Addr().IsGlobalUnicast() || p.Addr().Is4In6() || site.IsRouted(p.Addr()))
-	})
+	isImpossible := func(prefix string) bool {
+		if slices.Contains(accepted, prefix) {
+			return false
+		}
+		address := netip.MustParsePrefix(prefix).Addr()
+		return !address.IsGlobalUnicast() || address.Is4In6() || site.IsRouted(address)
+	}
+	return slices.DeleteFunc(cleanPrefixes(reported, maxEntries), isImpossible)
 }
 
 // CleanRoutes returns the valid ones among the first routes of a host.
@@ -86,13 +118,17 @@ func head[T any](list []T, n int) []T { return list[:min(len(list), n)] }
 
 // ChangedConflicts returns the uids of the VMs whose port conflicts differ between two reports, sorted.
 func ChangedConflicts(a, b *logv1.HostNetwork) (uids []string) {
-	for _, pair := range [][2]*logv1.HostNetwork{{a, b}, {b, a}} {
-		for _, c := range pair[0].GetPortConflicts() {
-			if !slices.ContainsFunc(pair[1].GetPortConflicts(), func(o *logv1.PortConflict) bool { return logv1.Equal(o, c) }) {
-				uids = append(uids, c.VmUid)
+	addMissing := func(from, in *logv1.HostNetwork) {
+		for _, conflict := range from.GetPortConflicts() {
+			isSame := func(other *logv1.PortConflict) bool { return logv1.Equal(other, conflict) }
+			if !slices.ContainsFunc(in.GetPortConflicts(), isSame) {
+				uids = append(uids, conflict.VmUid)
 			}
 		}
 	}
+	addMissing(a, b)
+	addMissing(b, a)
+
 	slices.Sort(uids)
 	return slices.Compact(uids)
 }

@@ -44,68 +44,109 @@ type Owner struct {
 // Copy returns an independent copy in constant time.
 func (x *Index) Copy() Index {
 	return Index{
-		*x.owners.Copy(), runs{*x.used.Copy()}, *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.bound.Copy(), *x.conflicts.Copy(),
-		*x.members.Copy(), *x.nodes.Copy(), x.portCount, *x.services.Copy(), *x.replicas.Copy(),
-		*x.networks.Copy(), runs{*x.ranges.Copy()}, runs{*x.subnets.Copy()},
+		owners:    *x.owners.Copy(),
+		used:      runs{*x.used.Copy()},
+		macs:      *x.macs.Copy(),
+		users:     *x.users.Copy(),
+		published: *x.published.Copy(),
+		bound:     *x.bound.Copy(),
+		conflicts: *x.conflicts.Copy(),
+		members:   *x.members.Copy(),
+		nodes:     *x.nodes.Copy(),
+		portCount: x.portCount,
+		services:  *x.services.Copy(),
+		replicas:  *x.replicas.Copy(),
+		networks:  *x.networks.Copy(),
+		ranges:    runs{*x.ranges.Copy()},
+		subnets:   runs{*x.subnets.Copy()},
 	}
 }
 
 // String returns all entries, for comparisons in tests.
 func (x *Index) String() string {
-	return fmt.Sprint(x.owners.Keys(), x.owners.Values(), x.used.Keys(), x.used.Values(), x.macs.Keys(), x.macs.Values(), x.users.Keys(), x.users.Values(),
-		x.published.Keys(), x.published.Values(), x.conflicts.Keys(), x.conflicts.Values(), x.members.Keys(), x.members.Values(), x.portCount,
-		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.bound.Keys(), x.bound.Values(), x.nodes.Keys(),
-		x.networks.Keys(), x.ranges.Keys(), x.ranges.Values(), x.subnets.Keys(), x.subnets.Values())
+	return fmt.Sprint(
+		x.owners.Keys(), x.owners.Values(),
+		x.used.Keys(), x.used.Values(),
+		x.macs.Keys(), x.macs.Values(),
+		x.users.Keys(), x.users.Values(),
+		x.published.Keys(), x.published.Values(),
+		x.conflicts.Keys(), x.conflicts.Values(),
+		x.members.Keys(), x.members.Values(),
+		x.portCount,
+		x.services.Keys(), x.services.Values(),
+		x.replicas.Keys(),
+		x.bound.Keys(), x.bound.Values(),
+		x.nodes.Keys(),
+		x.networks.Keys(),
+		x.ranges.Keys(), x.ranges.Values(),
+		x.subnets.Keys(), x.subnets.Values(),
+	)
 }
 
 // UpdateVM replaces the entries of the record old with those of now. Either may be nil.
 func (x *Index) UpdateVM(old, now *logv1.VM) {
 	// Nearly every entry of the log changes a VM, and leaves these pointers as they are.
-	sameAddresses := slices.Equal(old.GetAttachments(), now.GetAttachments())
-	if !sameAddresses {
-		for _, a := range old.GetAttachments() {
-			x.macs.Delete(a.Mac)
-			x.users.Delete(a.Network + "/" + old.Name + " " + a.Mac)
-			if a.Address != "" {
-				x.release(numberOf(a.Address))
-			}
-		}
-		for _, a := range now.GetAttachments() {
-			x.macs.Set(a.Mac, now.Name)
-			x.users.Set(a.Network+"/"+now.Name+" "+a.Mac, now.Name)
-			if a.Address != "" {
-				x.take(numberOf(a.Address), Owner{VM: now.Name})
-			}
-		}
+	attachmentsChanged := !slices.Equal(old.GetAttachments(), now.GetAttachments())
+	specChanged := old.GetSpec() != now.GetSpec()
+	hostChanged := old.GetPlacement().GetNodeId() != now.GetPlacement().GetNodeId()
+	publishingChanged := old.GetDeleting() != now.GetDeleting() || old.GetDeallocated() != now.GetDeallocated()
+
+	if attachmentsChanged {
+		x.updateAttachments(old, now)
 	}
-	if !sameAddresses || old.GetSpec() != now.GetSpec() {
+	if attachmentsChanged || specChanged {
 		x.countReplica(old, -1)
 		x.countReplica(now, +1)
 	}
-	if !sameAddresses || old.GetPlacement().GetNodeId() != now.GetPlacement().GetNodeId() || old.GetSpec() != now.GetSpec() {
+	if attachmentsChanged || specChanged || hostChanged {
 		x.countMember(old, -1)
 		x.countMember(now, +1)
 	}
-	if old.GetSpec() != now.GetSpec() || old.GetDeleting() != now.GetDeleting() || old.GetDeallocated() != now.GetDeallocated() {
+	if specChanged || publishingChanged {
 		x.updatePorts(old, now)
 	}
 }
 
-// UpdateNode replaces the entries of the record old with those of now. Either may be nil.
-func (x *Index) UpdateNode(old, now *logv1.Node) {
-	was := old.GetHost().GetTunnelAddress()
-	is := now.GetHost().GetTunnelAddress()
-	if was != is {
-		if was != "" {
-			x.release(numberOf(was))
-		}
-		if is != "" {
-			x.take(numberOf(is), Owner{Node: now.Id})
+func (x *Index) updateAttachments(old, now *logv1.VM) {
+	for _, a := range old.GetAttachments() {
+		x.macs.Delete(a.Mac)
+		x.users.Delete(userKey(old, a))
+		if a.Address != "" {
+			x.release(numberOf(a.Address))
 		}
 	}
+
+	for _, a := range now.GetAttachments() {
+		x.macs.Set(a.Mac, now.Name)
+		x.users.Set(userKey(now, a), now.Name)
+		if a.Address != "" {
+			x.take(numberOf(a.Address), Owner{VM: now.Name})
+		}
+	}
+}
+
+// userKey returns the key of a VM's attachment in Index.users.
+func userKey(vm *logv1.VM, a *logv1.Attachment) string {
+	return a.Network + "/" + vm.Name + " " + a.Mac
+}
+
+// UpdateNode replaces the entries of the record old with those of now. Either may be nil.
+func (x *Index) UpdateNode(old, now *logv1.Node) {
+	oldTunnel := old.GetHost().GetTunnelAddress()
+	newTunnel := now.GetHost().GetTunnelAddress()
+	if oldTunnel != newTunnel {
+		if oldTunnel != "" {
+			x.release(numberOf(oldTunnel))
+		}
+		if newTunnel != "" {
+			x.take(numberOf(newTunnel), Owner{Node: now.Id})
+		}
+	}
+
 	if old.GetHost().GetNetwork() != now.GetHost().GetNetwork() || old.GetName() != now.GetName() {
 		x.updateConflicts(old, now)
 	}
+
 	if !haveSameAddresses(old, now) {
 		for _, key := range nodeKeys(old) {
 			x.nodes.Delete(key)
@@ -118,7 +159,7 @@ func (x *Index) UpdateNode(old, now *logv1.Node) {
 
 // Reserve marks a floating address as used or free. A network on a bridge can share its range with the hosts.
 func (x *Index) Reserve(address string, used bool) {
-	if strings.Contains(address, ":") || used == x.IsTaken(address) {
+	if isIPv6(address) || used == x.IsTaken(address) {
 		return
 	}
 	if used {
@@ -129,12 +170,15 @@ func (x *Index) Reserve(address string, used bool) {
 }
 
 // IsTaken reports whether a valid IPv4 address has an owner. The result is false for IPv6.
-func (x *Index) IsTaken(address string) (taken bool) {
-	if !strings.Contains(address, ":") {
-		_, taken = x.owners.Get(numberOf(address))
+func (x *Index) IsTaken(address string) bool {
+	if isIPv6(address) {
+		return false
 	}
+	_, taken := x.owners.Get(numberOf(address))
 	return taken
 }
+
+func isIPv6(address string) bool { return strings.Contains(address, ":") }
 
 // Owners returns the used addresses of a network with their owners, in ascending order.
 func (x *Index) Owners(spec *logv1.NetworkSpec) iter.Seq2[string, Owner] {
@@ -142,14 +186,20 @@ func (x *Index) Owners(spec *logv1.NetworkSpec) iter.Seq2[string, Owner] {
 		if spec.GetCidr() == "" {
 			return
 		}
-		p := poolOf(spec)
-		x.owners.Ascend(p.first, func(n uint32, o Owner) bool { return n <= p.last && yield(addressOf(n).String(), o) })
+		addresses := poolOf(spec)
+		x.owners.Ascend(addresses.first, func(number uint32, owner Owner) bool {
+			if number > addresses.last {
+				return false
+			}
+			return yield(addressOf(number).String(), owner)
+		})
 	}
 }
 
 // Users returns the number of interfaces that VMs have on a network, and the first name among those VMs.
 func (x *Index) Users(network string) (vm string, count int) {
-	if count = x.users.Count(network+"/", network+"/\xff"); count > 0 {
+	count = x.users.Count(network+"/", network+"/\xff")
+	if count > 0 {
 		x.users.Ascend(network+"/", func(_, name string) bool {
 			vm = name
 			return false
@@ -168,39 +218,42 @@ func (x *Index) Use(spec *logv1.NetworkSpec) (size, used uint32) {
 }
 
 // HostAddress returns the highest free address of the default network, so that VMs get the low ones.
-func (x *Index) HostAddress(n *logv1.ClusterNetwork) (string, *logv1.Error) {
-	if n == nil { // a damaged state
+func (x *Index) HostAddress(network *logv1.ClusterNetwork) (string, *logv1.Error) {
+	if network == nil { // a damaged state
 		return "", text.FailedPrecondition("", text.NetworkNotFound, vmspec.DefaultNetwork)
 	}
-	p := poolOf(n.Spec)
-	a := p.last
-	if first, _, used := x.used.with(a); used {
-		a = first - 1
+
+	addresses := poolOf(network.Spec)
+	number := addresses.last
+	if first, _, used := x.used.with(number); used {
+		number = first - 1
 	}
-	if !p.has(a) { // the gateway of the default network is its first address
-		return "", errFull(n)
+	if !addresses.has(number) { // the gateway of the default network is its first address
+		return "", errFull(network)
 	}
-	return addressOf(a).String(), nil
+	return addressOf(number).String(), nil
 }
 
 // lowestFree returns the lowest free address of a pool that is not in except.
 func (x *Index) lowestFree(p pool, except []uint32) (uint32, bool) {
-	for a := p.first; a <= p.last; a++ {
-		if _, last, used := x.used.with(a); used {
-			a = last
-		} else if a != p.gateway && !slices.Contains(except, a) {
-			return a, true
+	for number := p.first; number <= p.last; number++ {
+		if _, endOfRun, used := x.used.with(number); used {
+			number = endOfRun
+			continue
+		}
+		if number != p.gateway && !slices.Contains(except, number) {
+			return number, true
 		}
 	}
 	return 0, false
 }
 
-func (x *Index) take(n uint32, o Owner) {
-	x.owners.Set(n, o)
-	x.used.add(n, n)
+func (x *Index) take(number uint32, owner Owner) {
+	x.owners.Set(number, owner)
+	x.used.add(number, number)
 }
 
-func (x *Index) release(n uint32) {
-	x.owners.Delete(n)
-	x.used.remove(n, n)
+func (x *Index) release(number uint32) {
+	x.owners.Delete(number)
+	x.used.remove(number, number)
 }

@@ -21,22 +21,28 @@ const (
 )
 
 // nodeKeys returns the keys of a node in Index.nodes: the kind of value, the quoted value, and the id. The node may be nil.
-func nodeKeys(n *logv1.Node) (keys []string) {
-	add := func(kind, value string) { keys = append(keys, fmt.Sprintf("%s%q%020d", kind, value, n.Id)) }
-	network := n.GetHost().GetNetwork()
+func nodeKeys(node *logv1.Node) (keys []string) {
+	if node == nil {
+		return nil
+	}
+	add := func(kind, value string) { keys = append(keys, fmt.Sprintf("%s%q%020d", kind, value, node.Id)) }
+
+	network := node.Host.GetNetwork()
 	for _, prefix := range network.GetAddresses() {
 		address, _, _ := strings.Cut(prefix, "/")
 		add(byMachineAddress, address)
 	}
-	if n != nil && !n.Lost {
-		add(byAddress, n.Address)
-		add(byPublicKey, string(network.GetPublicKey()))
-		for _, port := range portsOfNode(n) {
-			add(byPort, sortablePort(port))
-		}
-		for _, route := range parseRoutes("", NodeRanges(n)) {
-			add(byRoute, sortableRoute(route.Prefix))
-		}
+	if node.Lost {
+		return keys
+	}
+
+	add(byAddress, node.Address)
+	add(byPublicKey, string(network.GetPublicKey()))
+	for _, port := range portsOfNode(node) {
+		add(byPort, sortablePort(port))
+	}
+	for _, route := range parseRoutes("", NodeRanges(node)) {
+		add(byRoute, sortableRoute(route.Prefix))
 	}
 	return keys
 }
@@ -47,12 +53,19 @@ func sortableRoute(p netip.Prefix) string { return fmt.Sprintf("%x/%02d", p.Addr
 
 // haveSameAddresses reports whether two versions of a node have the same addresses and the same network. Either may be nil.
 func haveSameAddresses(a, b *logv1.Node) bool {
-	if a == nil || b == nil || a.Address != b.Address || a.Lost != b.Lost || (a.Host == nil) != (b.Host == nil) {
+	if a == nil || b == nil {
 		return false
 	}
-	x := a.Host.GetNetwork()
-	y := b.Host.GetNetwork()
-	return slices.Equal(a.MachineAddresses, b.MachineAddresses) && (x == y || logv1.Equal(x, y))
+	if a.Lost != b.Lost || (a.Host == nil) != (b.Host == nil) {
+		return false
+	}
+	if a.Address != b.Address || !slices.Equal(a.MachineAddresses, b.MachineAddresses) {
+		return false
+	}
+
+	networkA := a.Host.GetNetwork()
+	networkB := b.Host.GetNetwork()
+	return networkA == networkB || logv1.Equal(networkA, networkB)
 }
 
 // firstNodeBetween returns the node with the lowest value from first to last, or 0. The values must need no quoting.
@@ -68,12 +81,16 @@ func (x *Index) firstNodeBetween(kind, first, last string) (found uint64) {
 
 // nodeWithRoute returns a node with a range that overlaps an IPv4 prefix, or 0.
 func (x *Index) nodeWithRoute(p netip.Prefix) uint64 {
+	// A route that overlaps the prefix either contains it, or lies within it.
 	for bits := range p.Bits() {
-		for id := range x.nodesWith(byRoute, sortableRoute(netip.PrefixFrom(p.Addr(), bits).Masked())) {
+		wider := netip.PrefixFrom(p.Addr(), bits).Masked()
+		for id := range x.nodesWith(byRoute, sortableRoute(wider)) {
 			return id
 		}
 	}
-	return x.firstNodeBetween(byRoute, sortableRoute(p), sortableRoute(netip.PrefixFrom(addressOf(lastOf(p)), 32)))
+
+	lastAddress := netip.PrefixFrom(addressOf(lastOf(p)), 32)
+	return x.firstNodeBetween(byRoute, sortableRoute(p), sortableRoute(lastAddress))
 }
 
 func (x *Index) nodesWith(kind, value string) iter.Seq[uint64] {

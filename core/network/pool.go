@@ -18,7 +18,8 @@ type pool struct{ first, last, gateway uint32 }
 func poolOf(spec *logv1.NetworkSpec) pool {
 	prefix := netip.MustParsePrefix(spec.Cidr)
 	base := numberOf(prefix.Addr().String())
-	p := pool{first: base + 1, last: base + 1<<(32-prefix.Bits()) - 2, gateway: base + 1}
+	broadcast := base + 1<<(32-prefix.Bits()) - 1
+	p := pool{first: base + 1, last: broadcast - 1, gateway: base + 1}
 	if spec.Gateway != "" {
 		p.gateway = numberOf(spec.Gateway)
 	}
@@ -27,6 +28,7 @@ func poolOf(spec *logv1.NetworkSpec) pool {
 
 func (p pool) has(n uint32) bool { return n >= p.first && n <= p.last && n != p.gateway }
 
+// size returns the number of addresses, without the gateway.
 func (p pool) size() uint32 { return p.last - p.first }
 
 // numberOf returns an IPv4 address as a number, or 0 for another string. The records of a backup are indexed
@@ -51,7 +53,9 @@ func Prefix6(clusterID string) netip.Prefix {
 // hostAddress6 returns the IPv6 address of the host or the service that has an IPv4 address in a network. No VM has
 // it, because the addresses of VMs contain ff:fe.
 func hostAddress6(network *logv1.NetworkSpec, address string) string {
-	return inPrefix(network.Cidr6, [8]byte(binary.BigEndian.AppendUint64(nil, uint64(numberOf(address)))))
+	var id [8]byte
+	binary.BigEndian.PutUint32(id[4:], numberOf(address))
+	return inPrefix(network.Cidr6, id)
 }
 
 // guestAddress6 returns the address that a guest also derives from a router advertisement: the prefix, and
@@ -61,6 +65,7 @@ func guestAddress6(cidr6, mac string) string {
 	return inPrefix(cidr6, [8]byte{m[0] ^ 2, m[1], m[2], 0xff, 0xfe, m[3], m[4], m[5]})
 }
 
+// inPrefix returns the address that consists of a /64 and an interface identifier.
 func inPrefix(cidr6 string, id [8]byte) string {
 	a := netip.MustParsePrefix(cidr6).Addr().As16()
 	copy(a[8:], id[:])

@@ -1,7 +1,6 @@
 package network
 
 import (
-	"cmp"
 	"fmt"
 	"iter"
 	"net/netip"
@@ -19,25 +18,25 @@ import (
 //
 // Hosts forward them by their table, and no instance holds them. So an update or a deletion releases them at once.
 // A deallocated VM publishes none.
-func publishedPorts(vm *logv1.VM, w *blixardv1.Interface) []*blixardv1.PortForward {
+func publishedPorts(vm *logv1.VM, iface *blixardv1.Interface) []*blixardv1.PortForward {
 	if vm.Deleting || vm.Deallocated {
 		return nil
 	}
-	return w.Ports
+	return iface.Ports
 }
 
 // allPublished returns the published ports of all interfaces. The VM may be nil.
 func allPublished(vm *logv1.VM) (list []*blixardv1.PortForward) {
-	for _, w := range vm.GetSpec().NetworkInterfaces() {
-		list = append(list, publishedPorts(vm, w)...)
+	for _, iface := range vm.GetSpec().NetworkInterfaces() {
+		list = append(list, publishedPorts(vm, iface)...)
 	}
 	return list
 }
 
 // allWanted returns the ports in the spec of a VM, which may be nil.
 func allWanted(vm *logv1.VM) (list []*blixardv1.PortForward) {
-	for _, w := range vm.GetSpec().NetworkInterfaces() {
-		list = append(list, w.Ports...)
+	for _, iface := range vm.GetSpec().NetworkInterfaces() {
+		list = append(list, iface.Ports...)
 	}
 	return list
 }
@@ -72,70 +71,100 @@ func boundKey(protocol blixardv1.Protocol, port uint32) string { return portKey(
 
 // boundKeys returns the keys in Index.bound for a forward of a VM.
 func boundKeys(p *blixardv1.PortForward, vm string) (keys []string) {
-	for port := p.HostPort; p.Address != "" && port <= vmspec.LastPort(vmspec.HostPorts(p)); port++ {
+	if p.Address == "" {
+		return nil
+	}
+	last := vmspec.LastPort(vmspec.HostPorts(p))
+	for port := p.HostPort; port <= last; port++ {
 		keys = append(keys, boundKey(p.Protocol, port)+p.Address+" "+vm)
 	}
 	return keys
 }
 
 func (x *Index) updatePorts(old, now *logv1.VM) {
-	if old.GetSpec().GetService() == now.GetSpec().GetService() && slices.EqualFunc(allPublished(old), allPublished(now), logv1.Equal) {
+	oldPorts := allPublished(old)
+	newPorts := allPublished(now)
+	sameService := old.GetSpec().GetService() == now.GetSpec().GetService()
+	if sameService && slices.EqualFunc(oldPorts, newPorts, logv1.Equal) {
 		return
 	}
-	x.portCount += countPorts(allPublished(now)) - countPorts(allPublished(old))
-	for _, p := range allPublished(old) {
+	x.portCount += countPorts(newPorts) - countPorts(oldPorts)
+
+	for _, p := range oldPorts {
 		x.published.Delete(portKey(p.Protocol, p.Address, p.HostPort) + old.Name)
 		for _, key := range boundKeys(p, old.Name) {
 			x.bound.Delete(key)
 		}
 	}
-	for _, p := range allPublished(now) {
-		x.published.Set(portKey(p.Protocol, p.Address, p.HostPort)+now.Name, publication{now.Name, now.Spec.Service, p})
+
+	for _, p := range newPorts {
+		entry := publication{vm: now.Name, service: now.Spec.Service, ports: p}
+		x.published.Set(portKey(p.Protocol, p.Address, p.HostPort)+now.Name, entry)
 		for _, key := range boundKeys(p, now.Name) {
-			x.bound.Set(key, publication{now.Name, now.Spec.Service, p})
+			x.bound.Set(key, entry)
 		}
 	}
+}
+
+// isForeignTo reports whether a publication belongs neither to a VM nor to its service. The VM may be nil.
+func (p publication) isForeignTo(vm *logv1.VM) bool {
+	sameService := p.service != "" && p.service == vm.GetSpec().GetService()
+	return p.vm != vm.GetName() && !sameService
 }
 
 // findOverlap returns a publication that overlaps p, and is not one of a VM or its service. The VM may be nil.
 func (x *Index) findOverlap(p *blixardv1.PortForward, vm *logv1.VM) (found publication, ok bool) {
 	last := vmspec.LastPort(vmspec.HostPorts(p))
-	isForeign := func(o publication) bool {
-		return o.vm != vm.GetName() && (o.service == "" || o.service != vm.GetSpec().GetService())
-	}
 	for _, address := range []string{"", "0.0.0.0", "::", canonical(p.Address)} {
-		below := "" // the service of the first range below p; an earlier range of that service may be longer
-		x.published.Descend(portKey(p.Protocol, address, last+1), func(_ string, o publication) bool {
-			overlaps := canonical(o.ports.Address) == address && vmspec.ForwardsOverlap(o.ports, p)
-			ok = overlaps && isForeign(o)
-			found = o
-			if overlaps {
-				return !ok
-			}
-			below = cmp.Or(below, o.service)
-			return below != "" && below == o.service
-		})
-		if ok {
-			return found, true
+		if other, overlaps := x.findOverlapAt(address, p, last, vm); overlaps {
+			return other, true
 		}
 	}
-	if a, err := netip.ParseAddr(p.Address); err != nil || a.IsUnspecified() {
+
+	// A forward at all addresses also overlaps those that are limited to any one address.
+	if address, err := netip.ParseAddr(p.Address); err != nil || address.IsUnspecified() {
 		end := boundKey(p.Protocol, last+1)
-		x.bound.Ascend(boundKey(p.Protocol, p.HostPort), func(key string, o publication) bool {
-			ok = isForeign(o) && vmspec.ForwardsOverlap(o.ports, p)
-			found = o
-			return !ok && key < end
+		x.bound.Ascend(boundKey(p.Protocol, p.HostPort), func(key string, other publication) bool {
+			if other.isForeignTo(vm) && vmspec.ForwardsOverlap(other.ports, p) {
+				found = other
+				ok = true
+				return false
+			}
+			return key < end
 		})
 	}
+	return found, ok
+}
+
+// findOverlapAt is findOverlap for the publications at one address. It searches downwards from last, the highest port of p.
+func (x *Index) findOverlapAt(address string, p *blixardv1.PortForward, last uint32, vm *logv1.VM) (found publication, ok bool) {
+	serviceBelow := ""
+	x.published.Descend(portKey(p.Protocol, address, last+1), func(_ string, other publication) bool {
+		overlaps := canonical(other.ports.Address) == address && vmspec.ForwardsOverlap(other.ports, p)
+		if overlaps && other.isForeignTo(vm) {
+			found = other
+			ok = true
+			return false
+		}
+		if overlaps {
+			return true
+		}
+
+		// This range lies below p. An earlier range can still reach p only if it is a longer one of the same service.
+		if serviceBelow == "" {
+			serviceBelow = other.service
+		}
+		return serviceBelow != "" && other.service == serviceBelow
+	})
 	return found, ok
 }
 
 // PublisherAt returns the name of a VM that limits a published port to an address, or "".
 func (x *Index) PublisherAt(address string) (vm string) {
 	for _, protocol := range []blixardv1.Protocol{blixardv1.Protocol_PROTOCOL_TCP, blixardv1.Protocol_PROTOCOL_UDP} {
-		x.published.Ascend(portKey(protocol, address, 0), func(_ string, o publication) bool {
-			if o.ports.Address == address {
-				vm = o.vm
+		x.published.Ascend(portKey(protocol, address, 0), func(_ string, first publication) bool {
+			if first.ports.Address == address {
+				vm = first.vm
 			}
 			return false
 		})
@@ -164,36 +193,74 @@ const (
 // CheckPorts returns an error if the VM can't publish the ports of its spec. old is the VM's stored record, or
 // nil. The ports of old need no right. They are checked again only for a start, so that they don't prevent other changes.
 func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
-	had := allWanted(old)
-	isStart := old.GetDeallocated() && !vm.Deallocated
-	count := countPorts(allWanted(vm))
-	more := countPorts(allPublished(vm)) - countPorts(allPublished(old))
-	if rules.Lowest != 0 && (count > max(maxPortsOfVM, countPorts(had)) || more > 0 && x.portCount+more > maxPortsOfCluster) {
-		return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.TooManyPorts, count, x.portCount+more, maxPortsOfVM, maxPortsOfCluster)
+	oldPorts := allWanted(old)
+	if rules.Lowest != 0 {
+		if err := x.checkPortCount(vm, old); err != nil {
+			return err
+		}
 	}
-	for i, w := range vm.Spec.NetworkInterfaces() {
-		for j, p := range w.Ports {
-			isOld := slices.ContainsFunc(had, func(o *blixardv1.PortForward) bool { return sameHostPorts(o, p) })
+
+	isStart := old.GetDeallocated() && !vm.Deallocated
+	for i, iface := range vm.Spec.NetworkInterfaces() {
+		for j, port := range iface.Ports {
 			field := fmt.Sprintf("%s.ports[%d]", interfaceField(vm, i), j)
-			switch spec := rules.Network(w.GetNetwork()).GetSpec(); {
-			case spec.GetBridge() != "":
-				return text.FailedPrecondition(field, text.PortsOnBridge, w.GetNetwork())
-			case spec.GetInternal():
-				return text.FailedPrecondition(field, text.PortsOnInternal, w.GetNetwork())
-			case isOld && !isStart && old.Spec.Service == vm.Spec.Service:
+			if err := rules.checkNetwork(field, iface.GetNetwork()); err != nil {
+				return err
+			}
+
+			isOld := slices.ContainsFunc(oldPorts, func(other *blixardv1.PortForward) bool { return sameHostPorts(other, port) })
+			isUnchanged := isOld && old.Spec.Service == vm.Spec.Service
+			if isUnchanged && !isStart {
 				continue
-			case !isOld && p.HostPort < rules.Lowest:
-				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, field, text.PortIsPrivileged, p.HostPort, rules.Lowest)
 			}
-			if o, taken := x.findOverlap(p, vm); taken && !vm.Deallocated {
-				return errPublished(field, p, o)
+
+			if !isOld && port.HostPort < rules.Lowest {
+				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, field, text.PortIsPrivileged, port.HostPort, rules.Lowest)
 			}
-			if err := cmp.Or(x.checkNodes(field, p, rules), rules.checkAllowed(field, p)); err != nil {
+			if err := x.checkAvailable(field, port, vm, rules); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+// checkPortCount refuses more ports than a caller who is not an admin may publish. A VM or a cluster that is above
+// its limit already may keep its number of ports.
+func (x *Index) checkPortCount(vm, old *logv1.VM) *logv1.Error {
+	ofVM := countPorts(allWanted(vm))
+	added := countPorts(allPublished(vm)) - countPorts(allPublished(old))
+	ofCluster := x.portCount + added
+
+	exceedsVM := ofVM > maxPortsOfVM && ofVM > countPorts(allWanted(old))
+	exceedsCluster := ofCluster > maxPortsOfCluster && added > 0
+	if exceedsVM || exceedsCluster {
+		return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.TooManyPorts, ofVM, ofCluster, maxPortsOfVM, maxPortsOfCluster)
+	}
+	return nil
+}
+
+// checkNetwork refuses a network through which no port can be published.
+func (r PortRules) checkNetwork(field, network string) *logv1.Error {
+	spec := r.Network(network).GetSpec()
+	switch {
+	case spec.GetBridge() != "":
+		return text.FailedPrecondition(field, text.PortsOnBridge, network)
+	case spec.GetInternal():
+		return text.FailedPrecondition(field, text.PortsOnInternal, network)
+	}
+	return nil
+}
+
+// checkAvailable refuses a port that another VM, a node or a network uses.
+func (x *Index) checkAvailable(field string, port *blixardv1.PortForward, vm *logv1.VM, rules PortRules) *logv1.Error {
+	if other, taken := x.findOverlap(port, vm); taken && !vm.Deallocated {
+		return errPublished(field, port, other)
+	}
+	if err := x.checkNodes(field, port, rules); err != nil {
+		return err
+	}
+	return rules.checkAllowed(field, port)
 }
 
 func countPorts(list []*blixardv1.PortForward) (n int) {
@@ -205,16 +272,21 @@ func countPorts(list []*blixardv1.PortForward) (n int) {
 
 // forwardOf returns a forward of ports at all addresses.
 func forwardOf(r *logv1.PortRange) *blixardv1.PortForward {
-	return &blixardv1.PortForward{HostPort: r.Port, Count: r.Count, Protocol: max(r.Protocol, blixardv1.Protocol_PROTOCOL_TCP)}
+	return &blixardv1.PortForward{HostPort: r.Port, Count: r.Count, Protocol: protocolOf(r)}
+}
+
+// protocolOf returns the protocol of a range (default TCP).
+func protocolOf(r *logv1.PortRange) blixardv1.Protocol {
+	return max(r.Protocol, blixardv1.Protocol_PROTOCOL_TCP)
 }
 
 // checkAllowed refuses a port of the hosts that a network may connect to. The VM would get the connections that are
 // meant for the hosts' programs.
 func (r PortRules) checkAllowed(field string, p *blixardv1.PortForward) *logv1.Error {
-	for n := range r.ReachingHosts {
-		for _, allowed := range n.Spec.HostPorts {
+	for network := range r.ReachingHosts {
+		for _, allowed := range network.Spec.HostPorts {
 			if vmspec.ForwardsOverlap(forwardOf(allowed), p) {
-				return text.FailedPrecondition(field, text.PortIsAllowed, vmspec.FormatPorts(allowed), n.Name)
+				return text.FailedPrecondition(field, text.PortIsAllowed, vmspec.FormatPorts(allowed), network.Name)
 			}
 		}
 	}
@@ -224,16 +296,16 @@ func (r PortRules) checkAllowed(field string, p *blixardv1.PortForward) *logv1.E
 // CheckHostPorts returns an error if a VM has published one of the valid ports that a network is to connect to.
 func (x *Index) CheckHostPorts(ranges []*logv1.PortRange) *logv1.Error {
 	for _, r := range ranges {
-		if o, taken := x.findOverlap(forwardOf(r), nil); taken {
-			return errPublished("", forwardOf(r), o)
+		if other, taken := x.findOverlap(forwardOf(r), nil); taken {
+			return errPublished("", forwardOf(r), other)
 		}
 	}
 	return nil
 }
 
-func errPublished(field string, p *blixardv1.PortForward, o publication) *logv1.Error {
-	shared := &logv1.PortRange{Port: max(p.HostPort, o.ports.HostPort), Protocol: p.Protocol}
-	return text.FailedPrecondition(field, text.PortIsPublished, vmspec.FormatPorts(shared), o.vm)
+func errPublished(field string, p *blixardv1.PortForward, other publication) *logv1.Error {
+	shared := &logv1.PortRange{Port: max(p.HostPort, other.ports.HostPort), Protocol: p.Protocol}
+	return text.FailedPrecondition(field, text.PortIsPublished, vmspec.FormatPorts(shared), other.vm)
 }
 
 func sameHostPorts(a, b *blixardv1.PortForward) bool {
@@ -242,22 +314,23 @@ func sameHostPorts(a, b *blixardv1.PortForward) bool {
 
 // checkNodes refuses the port of a node, and an address at which no host would offer the ports. Hosts would also
 // divert the guests' connections to such an address.
-func (x *Index) checkNodes(field string, p *blixardv1.PortForward, r PortRules) *logv1.Error {
-	a, err := netip.ParseAddr(p.Address)
-	known := err != nil || a.IsUnspecified() || a.IsLoopback() || r.IsFloating(p.Address) || x.hasNodeWith(byMachineAddress, p.Address)
+func (x *Index) checkNodes(field string, p *blixardv1.PortForward, rules PortRules) *logv1.Error {
 	last := vmspec.LastPort(vmspec.HostPorts(p))
 	if id := x.firstNodeBetween(byPort, sortablePort(p.HostPort), sortablePort(last)); id != 0 {
-		n := r.Node(id)
-		for _, own := range portsOfNode(n) {
+		node := rules.Node(id)
+		for _, own := range portsOfNode(node) {
 			if p.HostPort <= own && own <= last {
-				return text.FailedPrecondition(field, text.PortOfNode, own, n.Name)
+				return text.FailedPrecondition(field, text.PortOfNode, own, node.Name)
 			}
 		}
 	}
-	if !known {
-		return text.FailedPrecondition(field+".address", text.PortAddressUnknown, p.Address)
+
+	address, err := netip.ParseAddr(p.Address)
+	isOnEachHost := err != nil || address.IsUnspecified() || address.IsLoopback()
+	if isOnEachHost || rules.IsFloating(p.Address) || x.hasNodeWith(byMachineAddress, p.Address) {
+		return nil
 	}
-	return nil
+	return text.FailedPrecondition(field+".address", text.PortAddressUnknown, p.Address)
 }
 
 // portsOfNode returns the ports that a node has: TCP for the API, and UDP for WireGuard. The node may be nil.
@@ -265,8 +338,10 @@ func portsOfNode(n *logv1.Node) []uint32 {
 	if n == nil || n.Lost {
 		return nil
 	}
-	api, _ := strconv.ParseUint(n.Address[strings.LastIndexByte(n.Address, ':')+1:], 10, 16)
-	return slices.DeleteFunc([]uint32{uint32(api), n.Host.GetNetwork().GetPort()}, func(port uint32) bool { return port == 0 })
+	afterColon := n.Address[strings.LastIndexByte(n.Address, ':')+1:]
+	api, _ := strconv.ParseUint(afterColon, 10, 16)
+	ports := []uint32{uint32(api), n.Host.GetNetwork().GetPort()}
+	return slices.DeleteFunc(ports, func(port uint32) bool { return port == 0 })
 }
 
 func conflictKey(uid string, node uint64) string { return fmt.Sprintf("%s/%020d", uid, node) }
@@ -275,11 +350,13 @@ func (x *Index) updateConflicts(old, now *logv1.Node) {
 	for _, c := range old.GetHost().GetNetwork().GetPortConflicts() {
 		x.conflicts.Delete(conflictKey(c.VmUid, old.Id))
 	}
-	for _, c := range now.GetHost().GetNetwork().GetPortConflicts() {
-		list, _ := x.conflicts.Get(conflictKey(c.VmUid, now.Id))
-		c = logv1.Clone(c)
-		c.Node = now.Name
-		x.conflicts.Set(conflictKey(c.VmUid, now.Id), append(slices.Clip(list), c))
+
+	for _, reported := range now.GetHost().GetNetwork().GetPortConflicts() {
+		conflict := logv1.Clone(reported)
+		conflict.Node = now.Name
+		key := conflictKey(conflict.VmUid, now.Id)
+		list, _ := x.conflicts.Get(key)
+		x.conflicts.Set(key, append(slices.Clip(list), conflict)) // copies of the index share the list
 	}
 }
 
@@ -292,16 +369,25 @@ func (x *Index) Conflicts(vm *logv1.VM) (list []*logv1.PortConflict) {
 	if len(published) == 0 {
 		return nil
 	}
+
 	x.conflicts.Ascend(vm.Uid+"/", func(_ string, reported []*logv1.PortConflict) bool {
-		for _, c := range reported {
-			port := &blixardv1.PortForward{HostPort: c.Port, Protocol: c.Protocol}
-			if c.VmUid == vm.Uid && slices.ContainsFunc(published, func(p *blixardv1.PortForward) bool { return vmspec.ForwardsOverlap(p, port) }) {
-				list = append(list, c)
+		if reported[0].VmUid != vm.Uid {
+			return false
+		}
+		for _, conflict := range reported {
+			if conflict.VmUid == vm.Uid && concernsAny(conflict, published) {
+				list = append(list, conflict)
 			}
 		}
-		return reported[0].VmUid == vm.Uid && len(list) < maxShownConflicts
+		return len(list) < maxShownConflicts
 	})
-	return list[:min(len(list), maxShownConflicts)]
+	return head(list, maxShownConflicts)
+}
+
+// concernsAny reports whether the port of a conflict is among those of some forwards.
+func concernsAny(conflict *logv1.PortConflict, forwards []*blixardv1.PortForward) bool {
+	port := &blixardv1.PortForward{HostPort: conflict.Port, Protocol: conflict.Protocol}
+	return slices.ContainsFunc(forwards, func(p *blixardv1.PortForward) bool { return vmspec.ForwardsOverlap(p, port) })
 }
 
 // DescribeConflicts returns a clause for each conflict, each after a semicolon.
@@ -324,24 +410,28 @@ func AllowHostPorts(old *logv1.ClusterNetwork, op *logv1.AllowHostPortsOp) (*log
 	case old.Spec.Bridge != "" || old.Spec.Internal:
 		return nil, text.FailedPrecondition("", text.HostPortsUnfiltered, old.Name)
 	}
-	n := logv1.Clone(old)
-	for _, r := range withDefaults(op.Ports) {
-		switch i := slices.IndexFunc(n.Spec.HostPorts, func(o *logv1.PortRange) bool { return logv1.Equal(o, r) }); {
-		case op.Remove && i < 0:
-			return nil, text.FailedPrecondition("", text.HostPortNotAllowed, n.Name, vmspec.FormatPorts(r))
+
+	network := logv1.Clone(old)
+	spec := network.Spec
+	for _, ports := range withDefaults(op.Ports) {
+		i := slices.IndexFunc(spec.HostPorts, func(allowed *logv1.PortRange) bool { return logv1.Equal(allowed, ports) })
+		isAllowed := i >= 0
+		switch {
+		case op.Remove && !isAllowed:
+			return nil, text.FailedPrecondition("", text.HostPortNotAllowed, network.Name, vmspec.FormatPorts(ports))
 		case op.Remove:
-			n.Spec.HostPorts = slices.Delete(n.Spec.HostPorts, i, i+1)
-		case i < 0:
-			n.Spec.HostPorts = append(n.Spec.HostPorts, r)
+			spec.HostPorts = slices.Delete(spec.HostPorts, i, i+1)
+		case !isAllowed:
+			spec.HostPorts = append(spec.HostPorts, ports)
 		}
 	}
-	return n, vmspec.ValidateHostPorts("ports", n.Spec.HostPorts)
+	return network, vmspec.ValidateHostPorts("ports", spec.HostPorts)
 }
 
 // withDefaults returns copies of ranges in which equal ranges have equal fields.
 func withDefaults(ranges []*logv1.PortRange) (list []*logv1.PortRange) {
 	for _, r := range ranges {
-		list = append(list, &logv1.PortRange{Port: r.Port, Count: max(r.Count, 1), Protocol: max(r.Protocol, blixardv1.Protocol_PROTOCOL_TCP)})
+		list = append(list, &logv1.PortRange{Port: r.Port, Count: max(r.Count, 1), Protocol: protocolOf(r)})
 	}
 	return list
 }

@@ -15,14 +15,22 @@ import (
 )
 
 // The sizes of the ranges that the cluster chooses, as prefix lengths.
-const defaultNetworkBits, otherNetworkBits = 16, 22
+const (
+	defaultNetworkBits = 16
+	otherNetworkBits   = 22
+	network6Bits       = 64
+)
+
+// subnetOffset is where the 16-bit number of a network's /64 begins in an IPv6 address, after the cluster's /48.
+const subnetOffset = 6
 
 // maxDefaultNetworkBits leaves room for some VMs beside the hosts, which also have addresses in the default network.
 const maxDefaultNetworkBits = 28
 
 // searchedRanges are where the cluster looks for free ranges, in this order. Few LANs and tools use the first ones.
 var searchedRanges = []string{
-	"10.210.0.0/15", "10.212.0.0/14", "10.216.0.0/13", "10.128.0.0/10", "172.24.0.0/13", "100.80.0.0/12", "198.18.0.0/15", "192.168.128.0/17",
+	"10.210.0.0/15", "10.212.0.0/14", "10.216.0.0/13", "10.128.0.0/10",
+	"172.24.0.0/13", "100.80.0.0/12", "198.18.0.0/15", "192.168.128.0/17",
 }
 
 // Site holds the networks and the nodes of a cluster.
@@ -36,48 +44,67 @@ type Site struct {
 
 // UpdateNetwork replaces the entries of the record old with those of now. Either may be nil.
 func (x *Index) UpdateNetwork(old, now *logv1.ClusterNetwork) {
-	if p, err := netip.ParsePrefix(old.GetSpec().GetCidr()); err == nil {
-		x.networks.Delete(firstOf(p))
-		x.ranges.remove(firstOf(p), lastOf(p))
+	if prefix, err := netip.ParsePrefix(old.GetSpec().GetCidr()); err == nil {
+		x.networks.Delete(firstOf(prefix))
+		x.ranges.remove(firstOf(prefix), lastOf(prefix))
 	}
-	if n, ok := subnetOf(old); ok {
-		x.subnets.remove(n, n)
+	if subnet, ok := subnetOf(old); ok {
+		x.subnets.remove(subnet, subnet)
 	}
-	if p, err := netip.ParsePrefix(now.GetSpec().GetCidr()); err == nil {
-		x.networks.Set(firstOf(p), now)
-		x.ranges.add(firstOf(p), lastOf(p))
+
+	if prefix, err := netip.ParsePrefix(now.GetSpec().GetCidr()); err == nil {
+		x.networks.Set(firstOf(prefix), now)
+		x.ranges.add(firstOf(prefix), lastOf(prefix))
 	}
-	if n, ok := subnetOf(now); ok {
-		x.subnets.add(n, n)
+	if subnet, ok := subnetOf(now); ok {
+		x.subnets.add(subnet, subnet)
 	}
 }
 
 // subnetOf returns the number of a network's /64 in the prefix of the cluster.
 func subnetOf(n *logv1.ClusterNetwork) (number uint32, ok bool) {
-	p, err := netip.ParsePrefix(n.GetSpec().GetCidr6())
-	a := p.Addr().As16()
-	return uint32(binary.BigEndian.Uint16(a[6:])), err == nil
+	prefix, err := netip.ParsePrefix(n.GetSpec().GetCidr6())
+	if err != nil {
+		return 0, false
+	}
+	address := prefix.Addr().As16()
+	return uint32(binary.BigEndian.Uint16(address[subnetOffset:])), true
 }
 
+// networkKinds selects the networks that networkIn considers.
+type networkKinds int
+
+const (
+	routedOnly networkKinds = iota
+	routedAndBridges
+)
+
 // networkIn returns the lowest network that overlaps an IPv4 prefix, or nil.
-func (x *Index) networkIn(p netip.Prefix, withBridges bool) (found *logv1.ClusterNetwork) {
+func (x *Index) networkIn(p netip.Prefix, kinds networkKinds) (found *logv1.ClusterNetwork) {
+	// The last network that begins before the prefix may reach into it.
 	from := firstOf(p)
 	x.networks.Descend(from, func(first uint32, _ *logv1.ClusterNetwork) bool {
 		from = first
 		return false
 	})
-	x.networks.Ascend(from, func(first uint32, n *logv1.ClusterNetwork) bool {
-		if (withBridges || n.Spec.Bridge == "") && netip.MustParsePrefix(n.Spec.Cidr).Overlaps(p) {
-			found = n
+
+	x.networks.Ascend(from, func(first uint32, network *logv1.ClusterNetwork) bool {
+		counts := kinds == routedAndBridges || network.Spec.Bridge == ""
+		if counts && netip.MustParsePrefix(network.Spec.Cidr).Overlaps(p) {
+			found = network
+			return false
 		}
-		return found == nil && first < lastOf(p)
+		return first < lastOf(p)
 	})
 	return found
 }
 
 // IsRouted reports whether hosts route an address to VMs.
 func (s Site) IsRouted(a netip.Addr) bool {
-	return a.Is4() && s.Owners.networkIn(netip.PrefixFrom(a, 32), false) != nil || Prefix6(s.ClusterID).Contains(a)
+	if a.Is4() {
+		return s.Owners.networkIn(netip.PrefixFrom(a, 32), routedOnly) != nil
+	}
+	return Prefix6(s.ClusterID).Contains(a)
 }
 
 // JoiningRanges returns the prefixes of a joining node that no routed network may overlap.
@@ -126,12 +153,15 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 	if err := vmspec.ValidateNetwork(name, given); err != nil {
 		return nil, err
 	}
+
 	spec := &logv1.NetworkSpec{}
 	proto.Merge(spec, given)
 	spec.HostPorts = withDefaults(spec.HostPorts)
-	if spec.Cidr == "" && spec.Bridge != "" {
+	isBridge := spec.Bridge != ""
+	if isBridge && spec.Cidr == "" {
 		return spec, nil
 	}
+
 	if spec.Cidr == "" {
 		bits := otherNetworkBits
 		if name == vmspec.DefaultNetwork {
@@ -142,56 +172,87 @@ func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.Networ
 			return nil, text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NoFreeRange, bits)
 		}
 	}
-	prefix := netip.MustParsePrefix(spec.Cidr)
-	switch u, found := site.overlap(prefix, spec.Bridge == ""); {
-	case name == vmspec.DefaultNetwork && prefix.Bits() > maxDefaultNetworkBits:
-		return nil, text.Invalid("network_cidr", text.DefaultNetworkTooSmall, spec.Cidr, maxDefaultNetworkBits)
-	case found && u.network != "":
-		return nil, text.FailedPrecondition("", text.NetworkOverlaps, spec.Cidr, u.network, u.Prefix)
-	case found:
-		return nil, text.FailedPrecondition("", text.HostRangeOverlaps, spec.Cidr, u.Prefix, u.host)
+	if err := site.checkRange(name, spec); err != nil {
+		return nil, err
 	}
 	spec.Gateway = addressOf(poolOf(spec).gateway).String()
-	if spec.Bridge == "" {
-		spec.Cidr6 = site.freeRange6()
-		if spec.Cidr6 == "" {
-			return nil, text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NoFreeRange, 64)
-		}
+	if isBridge {
+		return spec, nil
+	}
+
+	spec.Cidr6 = site.freeRange6()
+	if spec.Cidr6 == "" {
+		return nil, text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NoFreeRange, network6Bits)
 	}
 	return spec, nil
 }
 
-// overlap finds a network that overlaps a prefix, or else a route of a node.
-func (s Site) overlap(p netip.Prefix, withRoutes bool) (u usedRange, found bool) {
-	if n := s.Owners.networkIn(p, true); n != nil {
-		return usedRange{Prefix: netip.MustParsePrefix(n.Spec.Cidr), network: n.Name}, true
+// checkRange refuses the IPv4 range of a new network if it is too small or in use.
+func (s Site) checkRange(name string, spec *logv1.NetworkSpec) *logv1.Error {
+	prefix := netip.MustParsePrefix(spec.Cidr)
+	if name == vmspec.DefaultNetwork && prefix.Bits() > maxDefaultNetworkBits {
+		return text.Invalid("network_cidr", text.DefaultNetworkTooSmall, spec.Cidr, maxDefaultNetworkBits)
 	}
-	if !withRoutes {
-		return u, false
+	if used, found := s.overlappingNetwork(prefix); found {
+		return text.FailedPrecondition("", text.NetworkOverlaps, spec.Cidr, used.network, used.Prefix)
 	}
+
+	if spec.Bridge != "" {
+		return nil
+	}
+	if used, found := s.overlappingRoute(prefix); found {
+		return text.FailedPrecondition("", text.HostRangeOverlaps, spec.Cidr, used.Prefix, used.host)
+	}
+	return nil
+}
+
+// overlappingNetwork finds a network that overlaps a prefix.
+func (s Site) overlappingNetwork(p netip.Prefix) (used usedRange, found bool) {
+	network := s.Owners.networkIn(p, routedAndBridges)
+	if network == nil {
+		return usedRange{}, false
+	}
+	return usedRange{Prefix: netip.MustParsePrefix(network.Spec.Cidr), network: network.Name}, true
+}
+
+// overlappingRoute finds a route of a node, or of the founder, that overlaps a prefix.
+func (s Site) overlappingRoute(p netip.Prefix) (used usedRange, found bool) {
 	if id := s.Owners.nodeWithRoute(p); id != 0 {
-		return firstOverlap(parseRoutes(s.Node(id).Name, NodeRanges(s.Node(id))), p)
+		node := s.Node(id)
+		routes := parseRoutes(node.Name, NodeRanges(node))
+		return firstOverlap(routes, p)
 	}
-	return firstOverlap(parseRoutes(s.Founder.GetName(), JoiningRanges(s.Founder)), p)
+	routes := parseRoutes(s.Founder.GetName(), JoiningRanges(s.Founder))
+	return firstOverlap(routes, p)
 }
 
 // firstOf and lastOf return the lowest and the highest address of an IPv4 prefix.
 func firstOf(p netip.Prefix) uint32 { return numberOf(p.Masked().Addr().String()) }
-func lastOf(p netip.Prefix) uint32  { return firstOf(p) | ^uint32(0)>>p.Bits() }
+func lastOf(p netip.Prefix) uint32  { return firstOf(p) | hostMask(p.Bits()) }
+
+// hostMask returns the bits of an IPv4 address that follow a prefix of a length.
+func hostMask(bits int) uint32 { return ^uint32(0) >> bits }
 
 // parseRoutes leaves out routes that are shorter than any network, such as the halves of a VPN's default route.
 func parseRoutes(host string, routes []string) (list []usedRange) {
+	const shortestNetworkBits = 8
 	for _, route := range routes {
-		if p, err := netip.ParsePrefix(route); err == nil && p.Bits() >= 8 && p.Addr().Is4() {
-			list = append(list, usedRange{Prefix: p.Masked(), host: host})
+		prefix, err := netip.ParsePrefix(route)
+		if err != nil || !prefix.Addr().Is4() {
+			continue
+		}
+		if prefix.Bits() >= shortestNetworkBits {
+			list = append(list, usedRange{Prefix: prefix.Masked(), host: host})
 		}
 	}
 	return list
 }
 
 func firstOverlap(used []usedRange, p netip.Prefix) (usedRange, bool) {
-	if i := slices.IndexFunc(used, func(u usedRange) bool { return u.Overlaps(p) }); i >= 0 {
-		return used[i], true
+	for _, candidate := range used {
+		if candidate.Overlaps(p) {
+			return candidate, true
+		}
 	}
 	return usedRange{}, false
 }
@@ -200,17 +261,26 @@ func firstOverlap(used []usedRange, p netip.Prefix) (usedRange, bool) {
 func (s Site) freeRange(bits int) string {
 	for _, searched := range searchedRanges {
 		space := netip.MustParsePrefix(searched)
-		for n := firstOf(space); space.Bits() <= bits && space.Contains(addressOf(n)); n++ {
-			candidate := netip.PrefixFrom(addressOf(n), bits)
-			u, found := s.overlap(candidate, true)
+		if space.Bits() > bits { // too small
+			continue
+		}
+
+		for next := firstOf(space); space.Contains(addressOf(next)); {
+			candidate := netip.PrefixFrom(addressOf(next), bits)
+			used, found := s.overlappingNetwork(candidate)
+			if !found {
+				used, found = s.overlappingRoute(candidate)
+			}
 			if !found {
 				return candidate.String()
 			}
-			n = lastOf(u.Prefix)
-			if _, last, ok := s.Owners.ranges.with(n); ok { // skip all adjacent networks
-				n = last
+
+			// The next candidate is the first aligned range after the used one, and after all networks adjacent to that.
+			lastUsed := lastOf(used.Prefix)
+			if _, endOfRun, ok := s.Owners.ranges.with(lastUsed); ok {
+				lastUsed = endOfRun
 			}
-			n |= ^uint32(0) >> bits
+			next = (lastUsed | hostMask(bits)) + 1
 		}
 	}
 	return ""
@@ -218,20 +288,24 @@ func (s Site) freeRange(bits int) string {
 
 // freeRange6 returns the first /64 of the cluster that no network has, or "".
 func (s Site) freeRange6() string {
-	a := Prefix6(s.ClusterID).Addr().As16()
-	if _, last, ok := s.Owners.subnets.with(0); last == math.MaxUint16 {
-		return ""
-	} else if ok {
-		binary.BigEndian.PutUint16(a[6:], uint16(last+1))
+	var subnet uint16
+	if _, lastUsed, ok := s.Owners.subnets.with(0); ok {
+		if lastUsed == math.MaxUint16 {
+			return ""
+		}
+		subnet = uint16(lastUsed + 1)
 	}
-	return netip.PrefixFrom(netip.AddrFrom16(a), 64).String()
+
+	address := Prefix6(s.ClusterID).Addr().As16()
+	binary.BigEndian.PutUint16(address[subnetOffset:], subnet)
+	return netip.PrefixFrom(netip.AddrFrom16(address), network6Bits).String()
 }
 
 // CheckRoutes returns an error if one of the routes of a host overlaps a routed network.
 func (x *Index) CheckRoutes(host string, routes []string) *logv1.Error {
-	for _, u := range parseRoutes(host, routes) {
-		if n := x.networkIn(u.Prefix, false); n != nil {
-			return text.FailedPrecondition("", text.RouteOverlaps, host, u.Prefix, n.Name, n.Spec.Cidr)
+	for _, route := range parseRoutes(host, routes) {
+		if network := x.networkIn(route.Prefix, routedOnly); network != nil {
+			return text.FailedPrecondition("", text.RouteOverlaps, host, route.Prefix, network.Name, network.Spec.Cidr)
 		}
 	}
 	return nil

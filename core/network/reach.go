@@ -9,7 +9,8 @@ import (
 
 // routedNetworks returns the names of the routed networks in a VM's newest spec, each once.
 func routedNetworks(vm *logv1.VM) (names []string) {
-	for _, a := range vm.GetAttachments()[:min(len(vm.GetAttachments()), len(vm.GetSpec().NetworkInterfaces()))] {
+	current := head(vm.GetAttachments(), len(vm.GetSpec().NetworkInterfaces()))
+	for _, a := range current {
 		if IsRouted(a) && !slices.Contains(names, a.Network) {
 			names = append(names, a.Network)
 		}
@@ -33,8 +34,10 @@ func (x *Index) countMember(vm *logv1.VM, delta int) {
 	}
 	for _, network := range routedNetworks(vm) {
 		for _, key := range []string{memberKey(network, allHosts), memberKey(network, vm.Placement.NodeId)} {
-			if n, _ := x.members.Delete(key); n+delta != 0 {
-				x.members.Set(key, n+delta)
+			count, _ := x.members.Delete(key)
+			count += delta
+			if count != 0 {
+				x.members.Set(key, count)
 			}
 		}
 	}
@@ -47,33 +50,65 @@ func (x *Index) countMember(vm *logv1.VM, delta int) {
 // The VM to be placed is not counted; it may be nil. The VMs of unresponsive hosts are not counted either, because
 // no host reaches them.
 func (x *Index) IsCutOff(network string, host uint64, vm *logv1.VM, nodes func(id uint64) *logv1.Node, isUnresponsive func(*logv1.Node) bool) bool {
+	view := reachView{index: x, network: network, placed: vm}
 	report := nodes(host).GetHost().GetNetwork()
-	others := func(node uint64) int {
-		n, _ := x.members.Get(memberKey(network, node))
-		if p := vm.GetPlacement(); p != nil && (node == allHosts || node == p.NodeId) && slices.Contains(routedNetworks(vm), network) {
-			n--
-		}
-		return n
+	everywhere := view.othersOn(allHosts)
+	local := view.othersOn(host)
+
+	// A host without a tunnel reaches only its own VMs.
+	if len(report.GetPublicKey()) == 0 {
+		return everywhere-local > local
 	}
+
 	// missedBy returns the responsive hosts with VMs that a node can't reach.
 	missedBy := func(node uint64) []uint64 {
-		return slices.DeleteFunc(slices.Clone(nodes(node).GetHost().GetNetwork().GetUnreachablePeers()), func(peer uint64) bool {
-			return others(peer) == 0 || isUnresponsive(nodes(peer))
+		unreachable := nodes(node).GetHost().GetNetwork().GetUnreachablePeers()
+		return slices.DeleteFunc(slices.Clone(unreachable), func(peer uint64) bool {
+			return view.othersOn(peer) == 0 || isUnresponsive(nodes(peer))
 		})
 	}
-	if len(report.GetPublicKey()) == 0 { // the host has no tunnel
-		return others(allHosts) > 2*others(host)
-	}
-	reached := others(allHosts)
 	missed := 0
-	separated := others(host) > 0
-	for _, peer := range report.UnreachablePeers {
-		reached -= others(peer)
-	}
+	areSeparated := local > 0 // the VMs on the host miss the same peers
 	for _, peer := range missedBy(host) {
-		missed, separated = missed+others(peer), separated || len(missedBy(peer)) > 0
+		missed += view.othersOn(peer)
+		areSeparated = areSeparated || len(missedBy(peer)) > 0
 	}
-	return missed > 0 && (!separated || missed > reached || len(report.UnreachablePeers) == MaxUnreachablePeers)
+	if missed == 0 {
+		return false
+	}
+
+	mayReachNoPeer := len(report.UnreachablePeers) == MaxUnreachablePeers
+	if !areSeparated || mayReachNoPeer {
+		return true
+	}
+
+	reached := everywhere
+	for _, peer := range report.UnreachablePeers {
+		reached -= view.othersOn(peer)
+	}
+	return missed > reached
+}
+
+// reachView shows where the VMs of one network are, apart from the VM to be placed.
+type reachView struct {
+	index   *Index
+	network string
+	placed  *logv1.VM // may be nil
+}
+
+// othersOn returns the number of other VMs on a node, or on allHosts.
+func (v reachView) othersOn(node uint64) int {
+	count, _ := v.index.members.Get(memberKey(v.network, node))
+	placement := v.placed.GetPlacement()
+	if placement == nil {
+		return count
+	}
+
+	isThere := node == allHosts || node == placement.NodeId
+	if isThere && slices.Contains(routedNetworks(v.placed), v.network) {
+		count--
+	}
+	return count
 }
 
 // MaxUnreachablePeers limits HostNetwork.unreachable_peers. A host with a full list may reach no peer at all.

@@ -29,7 +29,9 @@ const (
 // the guest yet, so the earlier result stays until they have one. After a restore of the cluster, the attempts may
 // begin again, but with another generation of the spec.
 func ObserveReplica(old *logv1.VMStatus, o *logv1.Observation) logv1.ReplicaState {
-	if (o.Replica == starting || o.Replica == unchecked) && o.Attempt == old.GetAttempt() && o.SpecGeneration == old.GetSpecGeneration() {
+	isUnchecked := o.Replica == starting || o.Replica == unchecked
+	isSameStart := o.Attempt == old.GetAttempt() && o.SpecGeneration == old.GetSpecGeneration()
+	if isUnchecked && isSameStart {
 		return max(o.Replica, old.GetReplica())
 	}
 	return o.Replica
@@ -37,16 +39,22 @@ func ObserveReplica(old *logv1.VMStatus, o *logv1.Observation) logv1.ReplicaStat
 
 // replicaStateOf returns the state by which hosts treat a VM, which may be nil.
 func replicaStateOf(vm *logv1.VM) logv1.ReplicaState {
-	switch st := vm.GetStatus(); {
-	case vm.GetSpec().GetService() == "":
+	if vm.GetSpec().GetService() == "" {
 		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
-	case !vm.Run || record.HasFinished(vm) || vm.Placement == nil || vm.Placement.Held || st.GetPhase() == logv1.Phase_PHASE_FAILED:
-		return down
-	case st.GetReplica() < down || st.Replica > serving || st.Phase == logv1.Phase_PHASE_PENDING:
-		return starting
-	default:
-		return st.Replica
 	}
+
+	phase := vm.Status.GetPhase()
+	hasHost := vm.Placement != nil && !vm.Placement.Held
+	if isStopped(vm) || !hasHost || phase == logv1.Phase_PHASE_FAILED {
+		return down
+	}
+
+	reported := vm.Status.GetReplica()
+	isKnown := down <= reported && reported <= serving
+	if !isKnown || phase == logv1.Phase_PHASE_PENDING {
+		return starting
+	}
+	return reported
 }
 
 // IsWithdrawn reports whether a host with the VM's current row leads no new connection to the VM.
@@ -58,23 +66,40 @@ func InService(vm *logv1.VM) bool {
 	if replicaStateOf(vm) < portless {
 		return false
 	}
-	st := vm.Status
+	if vm.Paused || vm.Status.Phase == logv1.Phase_PHASE_UNREACHABLE {
+		return false
+	}
+	movesOffline := record.IsMigrating(vm) && vm.Migration.Offline
+	if vm.Placement.Leaving || movesOffline {
+		return false
+	}
+	return !hasRestartPending(vm)
+}
+
+// hasRestartPending reports whether a placed VM with a status has not yet reported a restart that is ordered.
+func hasRestartPending(vm *logv1.VM) bool {
+	status := vm.Status
+	if vm.RestartWhenBuilt && status.SpecGeneration != vm.SpecGeneration {
+		return true
+	}
+
 	mark := vm.RestartMark
-	restarts := vm.RestartWhenBuilt && st.SpecGeneration != vm.SpecGeneration ||
-		mark.GetIncarnation() == vm.Placement.Incarnation.GetIndex() && (st.Attempt <= mark.GetAttempt() || st.AssignmentRevision < mark.GetRevision())
-	leaves := vm.Placement.Leaving || record.IsMigrating(vm) && vm.Migration.Offline
-	return !restarts && !leaves && !vm.Paused && st.Phase != logv1.Phase_PHASE_UNREACHABLE
+	if mark.GetIncarnation() != vm.Placement.Incarnation.GetIndex() {
+		return false
+	}
+	return status.Attempt <= mark.GetAttempt() || status.AssignmentRevision < mark.GetRevision()
 }
 
 // CheckServiceJoin returns an error if only an admin may add a VM to the service of some replicas. The VM would get a share of
 // their connections. lowestPort is the lowest port that the caller may publish.
 func CheckServiceJoin(replicas []*logv1.VM, lowestPort uint32, reachesHost func(*blixardv1.VMSpec) bool) *logv1.Error {
-	isPrivileged := func(i *blixardv1.Interface) bool {
-		return slices.ContainsFunc(i.Ports, func(p *blixardv1.PortForward) bool { return p.HostPort < lowestPort })
+	isPrivileged := func(iface *blixardv1.Interface) bool {
+		return slices.ContainsFunc(iface.Ports, func(p *blixardv1.PortForward) bool { return p.HostPort < lowestPort })
 	}
-	for _, r := range replicas {
-		if reachesHost(r.Spec) || slices.ContainsFunc(r.Spec.NetworkInterfaces(), isPrivileged) {
-			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.service", text.ServiceIsPrivileged, r.Spec.Service, r.Name, lowestPort)
+
+	for _, replica := range replicas {
+		if reachesHost(replica.Spec) || slices.ContainsFunc(replica.Spec.NetworkInterfaces(), isPrivileged) {
+			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.service", text.ServiceIsPrivileged, replica.Spec.Service, replica.Name, lowestPort)
 		}
 	}
 	return nil

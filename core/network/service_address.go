@@ -34,16 +34,21 @@ func (x *Index) countReplica(vm *logv1.VM, delta int) {
 	if service == "" {
 		return
 	}
-	x.replicas.Delete(service + " " + vm.Name)
+
 	if delta > 0 {
 		x.replicas.Set(service+" "+vm.Name, struct{}{})
+	} else {
+		x.replicas.Delete(service + " " + vm.Name)
 	}
-	for _, a := range vm.Attachments {
-		if a.ServiceAddress == "" {
+
+	// The first attachment with the address of the service takes it, and the last one releases it.
+	for _, attachment := range vm.Attachments {
+		if attachment.ServiceAddress == "" {
 			continue
 		}
-		key := service + " " + a.Network
-		number := numberOf(a.ServiceAddress)
+
+		key := service + " " + attachment.Network
+		number := numberOf(attachment.ServiceAddress)
 		old, _ := x.services.Delete(key)
 		if old.users == 0 {
 			x.take(number, Owner{Service: service})
@@ -62,25 +67,30 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 	for _, a := range list {
 		own = append(own, numberOf(a.Address))
 	}
+
+	service := vm.Spec.GetService()
 	for i := range list {
-		a := logv1.Clone(list[i])
-		service := vm.Spec.GetService()
-		list[i] = a
-		a.ServiceAddress = ""
-		a.ServiceAddress6 = ""
-		if service == "" || !IsRouted(a) || i >= len(vm.Spec.NetworkInterfaces()) {
+		attachment := logv1.Clone(list[i])
+		attachment.ServiceAddress = ""
+		attachment.ServiceAddress6 = ""
+		list[i] = attachment
+		if service == "" || !IsRouted(attachment) {
 			continue
 		}
-		n := networks(a.Network)
-		s, found := x.services.Get(service + " " + a.Network)
+		if i >= len(vm.Spec.NetworkInterfaces()) { // the spec no longer has this interface
+			continue
+		}
+
+		network := networks(attachment.Network)
+		address, found := x.services.Get(service + " " + attachment.Network)
 		if !found {
-			s.number, found = x.freeForService(poolOf(n.Spec), service, own)
+			address.number, found = x.freeForService(poolOf(network.Spec), service, own)
 		}
 		if !found {
-			return errFull(n)
+			return errFull(network)
 		}
-		a.ServiceAddress = addressOf(s.number).String()
-		a.ServiceAddress6 = hostAddress6(n.Spec, a.ServiceAddress)
+		attachment.ServiceAddress = addressOf(address.number).String()
+		attachment.ServiceAddress6 = hostAddress6(network.Spec, attachment.ServiceAddress)
 	}
 	return nil
 }
@@ -89,8 +99,9 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 // service that had no replica for a while therefore gets its address again, unless another has taken it.
 func (x *Index) freeForService(p pool, service string, except []uint32) (uint32, bool) {
 	hash := hashOf(service)
+	offset := binary.BigEndian.Uint32(hash[:]) % (p.size()/3 + 1)
 	upper := p
-	upper.first += p.size()/2 + binary.BigEndian.Uint32(hash[:])%(p.size()/3+1)
+	upper.first += p.size()/2 + offset
 	if number, ok := x.lowestFree(upper, except); ok {
 		return number, true
 	}

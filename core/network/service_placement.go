@@ -8,14 +8,17 @@ import (
 
 // ReplicaPlaces returns where replicas run, or will run after their moves.
 func ReplicaPlaces(replicas []*logv1.VM, labels func(node uint64) map[string]string) (list []schedule.Replica) {
-	for _, r := range replicas {
-		p := r.Placement
-		if record.IsMigrating(r) {
-			p = r.Migration.Other
+	for _, vm := range replicas {
+		placement := vm.Placement
+		if record.IsMigrating(vm) {
+			placement = vm.Migration.Other
 		}
-		if p != nil && !p.Leaving && r.Run && !record.HasFinished(r) {
-			list = append(list, schedule.Replica{UID: r.Uid, Host: p.NodeId, Zone: labels(p.NodeId)[schedule.ZoneLabel]})
+		if placement == nil || placement.Leaving || isStopped(vm) {
+			continue
 		}
+
+		host := placement.NodeId
+		list = append(list, schedule.Replica{UID: vm.Uid, Host: host, Zone: labels(host)[schedule.ZoneLabel]})
 	}
 	return list
 }

@@ -27,57 +27,67 @@ func (s TableSource) Page(from *logv1.NetworkCursor, maxRows int) *logv1.Network
 	if from.GetRows() >= s.Meta.NetworkRevision && isComplete(from) {
 		return nil
 	}
+
 	now := s.Meta.Applied
-	t := &logv1.NetworkTable{Revision: now, Config: &logv1.NetworkConfig{
-		Cidr: s.DefaultNetwork.GetCidr(), Cidr6: Prefix6(s.Meta.ClusterId).String(), BlockLan: s.Meta.Settings.GetBlockLan(),
-	}}
-	t.Full = from.GetRemovals() < max(s.Meta.RemovedFloor, 1)
-	if t.Full {
+	table := &logv1.NetworkTable{
+		Revision: now,
+		Config: &logv1.NetworkConfig{
+			Cidr:     s.DefaultNetwork.GetCidr(),
+			Cidr6:    Prefix6(s.Meta.ClusterId).String(),
+			BlockLan: s.Meta.Settings.GetBlockLan(),
+		},
+	}
+
+	// A host begins again if it has nothing, or lacks deletions that the state no longer has.
+	table.Full = from.GetRemovals() == 0 || from.GetRemovals() < s.Meta.RemovedFloor
+	if table.Full {
 		from = nil
 	} else {
-		for r := range s.Removals(from.Removals) {
-			addRemoval(t, r)
+		for removed := range s.Removals(from.Removals) {
+			addRemoval(table, removed)
 		}
 	}
-	page := &logv1.NetworkPage{From: from, To: &logv1.NetworkCursor{Rows: now, Removals: now}, Table: t}
-	count := 0
-	last := uint64(0)
+
+	// A cursor is a revision, so a page can end only between two revisions.
+	page := &logv1.NetworkPage{From: from, To: &logv1.NetworkCursor{Rows: now, Removals: now}, Table: table}
+	rows := 0
+	var lastRevision uint64
 	for record := range s.Records(from.GetRows()) {
-		if count >= maxRows && RowRevision(record) != last {
-			page.To.Rows = last
+		if rows >= maxRows && RowRevision(record) != lastRevision {
+			page.To.Rows = lastRevision
 			break
 		}
-		s.addRow(t, record)
-		count = count + 1
-		last = RowRevision(record)
+		s.addRow(table, record)
+		rows++
+		lastRevision = RowRevision(record)
 	}
 	return page
 }
 
 func isComplete(c *logv1.NetworkCursor) bool { return c.GetRows() == c.GetRemovals() }
 
-func (s TableSource) addRow(t *logv1.NetworkTable, record proto.Message) {
+func (s TableSource) addRow(table *logv1.NetworkTable, record proto.Message) {
 	switch r := record.(type) {
 	case *logv1.VM:
-		t.Endpoints = append(t.Endpoints, endpointOf(r))
+		table.Endpoints = append(table.Endpoints, endpointOf(r))
 	case *logv1.Node:
-		t.Peers = append(t.Peers, peerOf(r, s.DefaultNetwork))
+		table.Peers = append(table.Peers, peerOf(r, s.DefaultNetwork))
 	case *logv1.ClusterNetwork:
-		t.Networks = append(t.Networks, &logv1.ClusterNetwork{Name: r.Name, Uid: r.Uid, Spec: r.Spec})
+		table.Networks = append(table.Networks, &logv1.ClusterNetwork{Name: r.Name, Uid: r.Uid, Spec: r.Spec})
 	case *logv1.FloatingAddress:
-		t.FloatingAddresses = append(t.FloatingAddresses, r)
+		table.FloatingAddresses = append(table.FloatingAddresses, r)
 	}
 }
 
-func addRemoval(t *logv1.NetworkTable, r *logv1.Removed) {
-	switch r.Kind {
+func addRemoval(table *logv1.NetworkTable, removed *logv1.Removed) {
+	switch removed.Kind {
 	case logv1.Kind_KIND_VM:
-		t.RemovedEndpoints = append(t.RemovedEndpoints, r.Uid)
+		table.RemovedEndpoints = append(table.RemovedEndpoints, removed.Uid)
 	case logv1.Kind_KIND_NODE:
-		t.RemovedPeers = append(t.RemovedPeers, r.NodeId)
+		table.RemovedPeers = append(table.RemovedPeers, removed.NodeId)
 	case logv1.Kind_KIND_NETWORK:
-		t.RemovedNetworks = append(t.RemovedNetworks, r.Name)
+		table.RemovedNetworks = append(table.RemovedNetworks, removed.Name)
 	case logv1.Kind_KIND_FLOATING_ADDRESS:
-		t.RemovedFloatingAddresses = append(t.RemovedFloatingAddresses, r.Name)
+		table.RemovedFloatingAddresses = append(table.RemovedFloatingAddresses, removed.Name)
 	}
 }

@@ -28,15 +28,24 @@ func (r *TableReceiver) Receive(p *logv1.NetworkPage) (more bool) {
 	if p.GetTable() == nil {
 		return false
 	}
-	has := r.cursor
-	switch {
-	case p.Table.Full && p.To.GetRemovals() > has.GetRemovals():
+
+	cursor := r.cursor
+	if p.Table.Full {
+		if p.To.GetRemovals() <= cursor.GetRemovals() {
+			return false
+		}
 		r.pending = nil
-	case p.Table.Full || p.To.GetRemovals() < has.GetRemovals() || p.To.GetRows() <= has.GetRows():
-		return false
-	case has == nil || (p.From.GetRows() > has.Rows || p.From.GetRemovals() > has.Removals):
-		return true
+	} else {
+		isOutdated := p.To.GetRemovals() < cursor.GetRemovals() || p.To.GetRows() <= cursor.GetRows()
+		if isOutdated {
+			return false
+		}
+		leavesGap := cursor == nil || p.From.GetRows() > cursor.Rows || p.From.GetRemovals() > cursor.Removals
+		if leavesGap {
+			return true
+		}
 	}
+
 	r.pending = mergePage(r.pending, p.Table)
 	r.cursor = p.To
 	return !isComplete(r.cursor)
@@ -57,7 +66,10 @@ func mergePage(a, b *logv1.NetworkTable) *logv1.NetworkTable {
 		return b
 	}
 	return &logv1.NetworkTable{
-		Full: a.Full, Revision: b.Revision, Config: b.Config,
+		Full:     a.Full,
+		Revision: b.Revision,
+		Config:   b.Config,
+
 		Networks:          mergeRows(a.Networks, b.Networks, b.RemovedNetworks, (*logv1.ClusterNetwork).GetName),
 		Peers:             mergeRows(a.Peers, b.Peers, b.RemovedPeers, (*logv1.Peer).GetNodeId),
 		Endpoints:         mergeRows(a.Endpoints, b.Endpoints, b.RemovedEndpoints, (*logv1.Endpoint).GetUid),
@@ -79,5 +91,7 @@ func mergeRows[R any, K comparable](earlier, later []R, removed []K, key func(R)
 	for _, row := range later {
 		gone[key(row)] = true
 	}
-	return append(slices.DeleteFunc(slices.Clone(earlier), func(row R) bool { return gone[key(row)] }), later...)
+
+	kept := slices.DeleteFunc(slices.Clone(earlier), func(row R) bool { return gone[key(row)] })
+	return append(kept, later...)
 }

@@ -28,15 +28,15 @@ func RowRevision(record proto.Message) uint64 {
 func StampRow(old, record proto.Message, index uint64) {
 	switch r := record.(type) {
 	case *logv1.VM:
-		o, _ := old.(*logv1.VM)
-		r.EndpointRevision = o.GetEndpointRevision()
-		if !sameEndpoint(o, r) {
+		previous, _ := old.(*logv1.VM)
+		r.EndpointRevision = previous.GetEndpointRevision()
+		if !sameEndpoint(previous, r) {
 			r.EndpointRevision = index
 		}
 	case *logv1.Node:
-		o, _ := old.(*logv1.Node)
-		r.PeerRevision = o.GetPeerRevision()
-		if o == nil || !samePeer(o, r) {
+		previous, _ := old.(*logv1.Node)
+		r.PeerRevision = previous.GetPeerRevision()
+		if previous == nil || !samePeer(previous, r) {
 			r.PeerRevision = index
 		}
 	case *logv1.ClusterNetwork:
@@ -51,24 +51,38 @@ func sameEndpoint(a, b *logv1.VM) bool {
 	if len(b.Attachments) > 0 && replicaStateOf(a) != replicaStateOf(b) {
 		return false
 	}
-	if a != nil && a.Spec == b.Spec && slices.Equal(a.Attachments, b.Attachments) && a.Deleting == b.Deleting && isStopped(a) == isStopped(b) &&
-		a.Deallocated == b.Deallocated && a.Placement.GetNodeId() == b.Placement.GetNodeId() {
+	if a != nil && haveSameEndpointFields(a, b) {
 		return true
 	}
 	return logv1.Equal(endpointOf(a), endpointOf(b))
 }
 
+// haveSameEndpointFields reports whether two versions of a VM share all that endpointOf reads, except the state of the replica.
+func haveSameEndpointFields(a, b *logv1.VM) bool {
+	sameInterfaces := a.Spec == b.Spec && slices.Equal(a.Attachments, b.Attachments)
+	sameState := a.Deleting == b.Deleting && a.Deallocated == b.Deallocated && isStopped(a) == isStopped(b)
+	return sameInterfaces && sameState && a.Placement.GetNodeId() == b.Placement.GetNodeId()
+}
+
+// samePeer reports whether two versions of a node have the same row. It builds the rows only if a field differs.
 func samePeer(a, b *logv1.Node) bool {
 	if a.Host.GetTunnelAddress() != b.Host.GetTunnelAddress() || isSuspect(a) != isSuspect(b) {
 		return false
 	}
-	return a.Host.GetNetwork() == b.Host.GetNetwork() && a.Name == b.Name && a.Address == b.Address && a.Lost == b.Lost &&
-		slices.Equal(a.MachineAddresses, b.MachineAddresses) ||
-		logv1.Equal(peerOf(a, nil), peerOf(b, nil))
+
+	sameMember := a.Name == b.Name && a.Address == b.Address && a.Lost == b.Lost
+	sameReport := a.Host.GetNetwork() == b.Host.GetNetwork() && slices.Equal(a.MachineAddresses, b.MachineAddresses)
+	if sameMember && sameReport {
+		return true
+	}
+	return logv1.Equal(peerOf(a, nil), peerOf(b, nil))
 }
 
 func isSuspect(n *logv1.Node) bool {
-	return !n.Lost && n.Host.GetEpoch() != 0 && (n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE)
+	if n.Lost || n.Host.GetEpoch() == 0 {
+		return false
+	}
+	return n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE
 }
 
 func isStopped(vm *logv1.VM) bool {
@@ -77,43 +91,63 @@ func isStopped(vm *logv1.VM) bool {
 
 // endpointOf returns the row of a VM, or nil if it has no interface on a network.
 func endpointOf(vm *logv1.VM) *logv1.Endpoint {
-	var list []*logv1.EndpointInterface
-	releasesPorts := vm.GetDeleting() && !vm.Deallocated && vm.Spec.GetService() != ""
-	for i, a := range vm.GetAttachments() {
-		row := &logv1.EndpointInterface{Network: a.Network, Mac: a.Mac, Address: a.Address, Address6: a.Address6, Detached: true}
-		if current := vm.Spec.NetworkInterfaces(); i < len(current) {
-			row.Ports = publishedPorts(vm, current[i])
+	if len(vm.GetAttachments()) == 0 {
+		return nil
+	}
+
+	// The row of a deleted replica still lists its ports, and marks them as released.
+	releasesPorts := vm.Deleting && !vm.Deallocated && vm.Spec.GetService() != ""
+	current := vm.Spec.NetworkInterfaces()
+	var rows []*logv1.EndpointInterface
+	for i, attachment := range vm.Attachments {
+		row := &logv1.EndpointInterface{
+			Network:  attachment.Network,
+			Mac:      attachment.Mac,
+			Address:  attachment.Address,
+			Address6: attachment.Address6,
+			Detached: i >= len(current),
+		}
+		if !row.Detached {
 			row.Aliases = current[i].Aliases
-			row.Detached = false
-			row.ServiceAddress = a.ServiceAddress
-			row.ServiceAddress6 = a.ServiceAddress6
+			row.ServiceAddress = attachment.ServiceAddress
+			row.ServiceAddress6 = attachment.ServiceAddress6
+			row.Ports = publishedPorts(vm, current[i])
 			if releasesPorts {
 				row.Ports = current[i].Ports
 			}
 		}
-		list = append(list, row)
+		rows = append(rows, row)
 	}
-	if list == nil {
-		return nil
-	}
+
 	return &logv1.Endpoint{
-		Uid: vm.Uid, Name: vm.Name, NodeId: vm.Placement.GetNodeId(), Interfaces: list, Stopped: isStopped(vm),
-		Service: vm.Spec.GetService(), Replica: replicaStateOf(vm), PortsReleased: releasesPorts,
+		Uid:           vm.Uid,
+		Name:          vm.Name,
+		NodeId:        vm.Placement.GetNodeId(),
+		Interfaces:    rows,
+		Stopped:       isStopped(vm),
+		Service:       vm.Spec.GetService(),
+		Replica:       replicaStateOf(vm),
+		PortsReleased: releasesPorts,
 	}
 }
 
 // peerOf returns the row of a node. Without the default network, the row has no tunnel addresses.
-func peerOf(n *logv1.Node, defaultNetwork *logv1.NetworkSpec) *logv1.Peer {
-	report := n.Host.GetNetwork()
-	p := &logv1.Peer{NodeId: n.Id, Name: n.Name, Address: n.Address}
-	if n.Lost {
-		return p
+func peerOf(node *logv1.Node, defaultNetwork *logv1.NetworkSpec) *logv1.Peer {
+	peer := &logv1.Peer{NodeId: node.Id, Name: node.Name, Address: node.Address}
+	if node.Lost {
+		return peer
 	}
-	p.Addresses, p.Suspect = machineAddresses(n), isSuspect(n)
-	p.Mode, p.PublicKey, p.Port = report.GetMode(), report.GetPublicKey(), report.GetPort()
-	if a := n.Host.GetTunnelAddress(); a != "" && defaultNetwork != nil {
-		p.TunnelAddress6 = hostAddress6(defaultNetwork, a)
-		p.TunnelAddress = a
+
+	report := node.Host.GetNetwork()
+	peer.Addresses = machineAddresses(node)
+	peer.Suspect = isSuspect(node)
+	peer.Mode = report.GetMode()
+	peer.PublicKey = report.GetPublicKey()
+	peer.Port = report.GetPort()
+
+	if tunnel := node.Host.GetTunnelAddress(); tunnel != "" && defaultNetwork != nil {
+		peer.TunnelAddress = tunnel
+		peer.TunnelAddress6 = hostAddress6(defaultNetwork, tunnel)
 	}
-	return p
+	return peer
 }

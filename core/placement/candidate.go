@@ -20,41 +20,60 @@ import (
 // HostLabels returns the labels of a node: those that users have set, and those that the host
 // was started with.
 func HostLabels(n *logv1.Node) map[string]string {
-	facts := n.GetHost().GetFacts().GetLabels()
-	set := n.GetTags().GetLabels()
-	if len(set) == 0 {
-		return facts
+	fromHost := n.GetHost().GetFacts().GetLabels()
+	fromUsers := n.GetTags().GetLabels()
+	if len(fromUsers) == 0 {
+		return fromHost
 	}
-	return record.PatchMap(facts, nil, set)
+	return record.PatchMap(fromHost, nil, fromUsers)
 }
 
-// HostOf converts a node's record to the scheduler's form.
-func HostOf(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
-	h := n.GetHost()
-	f := h.GetFacts()
-	host := LoadOf(n, overcommitMilli)
-	host.Labels, host.Nix, host.Links, host.BridgeHelper = HostLabels(n), f.GetNix(), f.GetLinks(), f.GetBridgeHelper()
-	host.Cordoned, host.Suspect, host.ShuttingDown = n.Cordoned, h.GetSuspect() && !h.Lapsed, h.GetShutdown() != nil
-	host.Away = h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || f == nil || h.Lapsed
-	host.NoKVM, host.DiskFiles = f.GetKvm() != nil && !f.Kvm.Usable, f.GetDiskFiles()
-	if d := f.GetDiskShortage(); d != nil {
-		host.Full = &schedule.Shortage{FreeMiB: d.FreeMib, NeededMiB: d.NeededMib}
+// HostOf converts a node's record to the scheduler's form. overcommitMilli is how many thousandths of a vCPU
+// each CPU of the host provides.
+func HostOf(node *logv1.Node, overcommitMilli uint64) *schedule.Host {
+	state := node.GetHost()
+	facts := state.GetFacts()
+	host := LoadOf(node, overcommitMilli)
+	host.Labels = HostLabels(node)
+
+	// What keeps the host from getting VMs now.
+	host.Cordoned = node.Cordoned
+	host.Suspect = state.GetSuspect() && !state.Lapsed
+	host.ShuttingDown = state.GetShutdown() != nil
+	host.Away = state.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || facts == nil || state.Lapsed
+	host.Hung = facts.GetDiskHangs()
+	if shortage := facts.GetDiskShortage(); shortage != nil {
+		host.Full = &schedule.Shortage{FreeMiB: shortage.FreeMib, NeededMiB: shortage.NeededMib}
 	}
-	host.Hung = f.GetDiskHangs()
-	host.Bridges, host.Shares, host.SharesWhy, host.Directories = f.GetBridges(), f.GetShares(), f.GetSharesWhy(), f.GetAllowPaths()
-	host.SharedPaths = f.GetSharedPaths()
-	host.Networking = schedule.Networking(h.GetNetwork().GetMode())
-	for _, hv := range f.GetHypervisors() {
-		host.Hypervisors = append(host.Hypervisors, schedule.Hypervisor{ID: int32(hv.Hypervisor), Can: uint64(CapabilitiesOf(hv))})
+
+	// How it can run guests.
+	host.Nix = facts.GetNix()
+	host.NoKVM = facts.GetKvm() != nil && !facts.Kvm.Usable
+	for _, fact := range facts.GetHypervisors() {
+		offered := schedule.Hypervisor{ID: int32(fact.Hypervisor), Can: uint64(CapabilitiesOf(fact))}
+		host.Hypervisors = append(host.Hypervisors, offered)
 	}
+
+	// Its networks.
+	host.Networking = schedule.Networking(state.GetNetwork().GetMode())
+	host.Links = facts.GetLinks()
+	host.Bridges = facts.GetBridges()
+	host.BridgeHelper = facts.GetBridgeHelper()
+
+	// Its storage.
+	host.DiskFiles = facts.GetDiskFiles()
+	host.Shares = facts.GetShares()
+	host.SharesWhy = facts.GetSharesWhy()
+	host.Directories = facts.GetAllowPaths()
+	host.SharedPaths = facts.GetSharedPaths()
 	return &host
 }
 
 // LoadOf returns a schedule.Host with only the node's capacity and usage.
 func LoadOf(n *logv1.Node, overcommitMilli uint64) schedule.Host {
-	h := n.GetHost()
-	used := h.GetAllocated()
-	capacity := h.GetFacts().GetCapacity()
+	host := n.GetHost()
+	used := host.GetAllocated()
+	capacity := host.GetFacts().GetCapacity()
 	return schedule.Host{
 		ID: n.Id,
 		Capacity: schedule.Resources{
@@ -67,7 +86,7 @@ func LoadOf(n *logv1.Node, overcommitMilli uint64) schedule.Host {
 			MemoryMiB: used.GetMemoryMib(),
 			DiskMiB:   used.GetDiskMib(),
 		},
-		Instances: h.GetInstances(),
+		Instances: host.GetInstances(),
 	}
 }
 
@@ -83,19 +102,28 @@ func CapabilitiesOf(f *logv1.HypervisorFact) hypervisor.Set {
 	return 0
 }
 
+// IsSchedulable reports whether a node, which may be nil, is a host that can get new VMs now.
 func IsSchedulable(n *logv1.Node) bool {
-	h := n.GetHost()
-	return h != nil && h.Facts != nil && h.Shutdown == nil && !n.Cordoned && !n.Lost && !h.Suspect &&
-		h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+	host := n.GetHost()
+	if host.GetFacts() == nil || n.Lost {
+		return false
+	}
+	isWithdrawn := n.Cordoned || host.Shutdown != nil
+	responds := !host.Suspect && host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+	return responds && !isWithdrawn
 }
 
+// ChoiceOf converts a kind of hypervisor to the scheduler's form.
 func ChoiceOf(k *hypervisor.Kind) schedule.Choice {
 	return schedule.Choice{
-		ID: int32(k.Hypervisor), Name: k.Name, KVM: k.Answer(logv1.Capability_CAPABILITY_EMULATION) != hypervisor.Yes,
+		ID:   int32(k.Hypervisor),
+		Name: k.Name,
+		KVM:  k.Answer(logv1.Capability_CAPABILITY_EMULATION) != hypervisor.Yes,
 		Taps: k.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU,
 	}
 }
 
+// PortOf converts a port of a host to the scheduler's form.
 func PortOf(p *logv1.HostPort) schedule.Port {
 	return schedule.Port{Number: uint16(p.Port), UDP: p.Protocol == blixardv1.Protocol_PROTOCOL_UDP}
 }
@@ -115,20 +143,30 @@ func NeedOf(need schedule.Need, p *logv1.Placement) schedule.Need {
 // WhyIncompatible returns the difference in hypervisor version, KVM or networking that prevents a live
 // migration between two hosts, or "". Versions don't matter for a Nix runner, which includes its hypervisor.
 func WhyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
-	a := record.HypervisorFact(from, vm.Placement.Hypervisor)
-	b := record.HypervisorFact(to, vm.Placement.Hypervisor)
-	name := hypervisor.NameOf(vm.Placement.Hypervisor)
-	ka := from.GetHost().GetFacts().GetKvm()
-	kb := to.GetHost().GetFacts().GetKvm()
-	ownHypervisor := vmspec.NixBuilt(vm.Spec)
-	switch {
-	case slices.ContainsFunc(vm.Attachments, network.IsRouted) && from.Host.GetNetwork().GetMode() != to.Host.GetNetwork().GetMode():
-		return text.RootDiffers.With(from.Name) // a guest on a tap uses offloads that a socket lacks
-	case (a == nil || b == nil) && !ownHypervisor:
-		return ""
-	case !ownHypervisor && a.Version != b.Version:
-		return text.VersionsDiffer.With(name, b.Version, from.Name, a.Version)
-	case !ownHypervisor && a.Kvm != b.Kvm, ka != nil && kb != nil && ka.Usable != kb.Usable:
+	// A guest on a tap uses offloads that a socket lacks.
+	isRouted := slices.ContainsFunc(vm.Attachments, network.IsRouted)
+	if isRouted && from.Host.GetNetwork().GetMode() != to.Host.GetNetwork().GetMode() {
+		return text.RootDiffers.With(from.Name)
+	}
+
+	if !vmspec.NixBuilt(vm.Spec) {
+		kind := vm.Placement.Hypervisor
+		source := record.HypervisorFact(from, kind)
+		target := record.HypervisorFact(to, kind)
+		switch {
+		case source == nil || target == nil:
+			return ""
+		case source.Version != target.Version:
+			return text.VersionsDiffer.With(hypervisor.NameOf(kind), target.Version, from.Name, source.Version)
+		case source.Kvm != target.Kvm:
+			return text.KVMDiffers.With(from.Name)
+		}
+	}
+
+	sourceKVM := from.GetHost().GetFacts().GetKvm()
+	targetKVM := to.GetHost().GetFacts().GetKvm()
+	bothReported := sourceKVM != nil && targetKVM != nil
+	if bothReported && sourceKVM.Usable != targetKVM.Usable {
 		return text.KVMDiffers.With(from.Name)
 	}
 	return ""
@@ -136,6 +174,7 @@ func WhyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
 
 // LiveClasses returns names for the properties of a host that WhyIncompatible compares.
 func LiveClasses(n *logv1.Node) []string {
+	// A host that has not reported on KVM is in both classes of it.
 	kvm := n.Host.Facts.GetKvm()
 	classes := []string{networkClass(n), kvmClass(kvm.GetUsable()), kvmClass(kvm == nil || kvm.Usable)}
 	for _, h := range n.Host.Facts.GetHypervisors() {
@@ -149,12 +188,15 @@ func NeededLiveClasses(vm *logv1.VM, from *logv1.Node) (classes []string) {
 	if slices.ContainsFunc(vm.Attachments, network.IsRouted) {
 		classes = append(classes, networkClass(from))
 	}
-	h := record.HypervisorFact(from, vm.Placement.Hypervisor)
+
+	fact := record.HypervisorFact(from, vm.Placement.Hypervisor)
 	ownHypervisor := vmspec.NixBuilt(vm.Spec)
-	if h != nil && !ownHypervisor {
-		classes = append(classes, hypervisorClass(h))
+	if fact != nil && !ownHypervisor {
+		classes = append(classes, hypervisorClass(fact))
 	}
-	if kvm := from.Host.Facts.GetKvm(); kvm != nil && (h != nil || ownHypervisor) {
+
+	comparesKVM := fact != nil || ownHypervisor
+	if kvm := from.Host.Facts.GetKvm(); kvm != nil && comparesKVM {
 		classes = append(classes, kvmClass(kvm.Usable))
 	}
 	return classes
@@ -163,6 +205,7 @@ func NeededLiveClasses(vm *logv1.VM, from *logv1.Node) (classes []string) {
 func networkClass(n *logv1.Node) string {
 	return fmt.Sprint("network ", int32(n.Host.Network.GetMode()))
 }
+
 func kvmClass(usable bool) string { return fmt.Sprint("kvm ", usable) }
 
 // VersionClass is among the LiveClasses of a host with a version of a hypervisor, with or without KVM.
@@ -179,7 +222,8 @@ func hypervisorClass(h *logv1.HypervisorFact) string {
 func WhyPortsConflict(vm *logv1.VM, from, to *logv1.Node) string {
 	space := from.GetHost().GetFacts().GetPortSpace()
 	ports := vm.Placement.Ports
-	if len(ports) == 0 || space == "" || space != to.GetHost().GetFacts().GetPortSpace() {
+	sharesSpace := space != "" && space == to.GetHost().GetFacts().GetPortSpace()
+	if len(ports) == 0 || !sharesSpace {
 		return ""
 	}
 	return text.PortStillForwarded.With(from.Name, PortOf(ports[0]).String())
@@ -192,8 +236,8 @@ func ObstacleTexts(h *schedule.Host, need schedule.Need, n *logv1.Node, unfit fu
 		why = append(why, o.Text())
 	}
 	if unfit != nil {
-		if text := unfit(n); text != "" {
-			why = append(why, text)
+		if reason := unfit(n); reason != "" {
+			why = append(why, reason)
 		}
 	}
 	return why
@@ -208,9 +252,11 @@ func MayOfferMore(old, now *logv1.Node) bool {
 		return true
 	}
 
-	was := old.Host.Allocated
-	is := now.Host.Allocated
-	hasMoreRoom := is.GetVcpus() < was.GetVcpus() || is.GetMemoryMib() < was.GetMemoryMib() || is.GetDiskMib() < was.GetDiskMib()
+	before := old.Host.Allocated
+	after := now.Host.Allocated
+	hasMoreRoom := after.GetVcpus() < before.GetVcpus() ||
+		after.GetMemoryMib() < before.GetMemoryMib() ||
+		after.GetDiskMib() < before.GetDiskMib()
 	hasSameFeatures := logv1.Equal(old.Host.Facts, now.Host.Facts) &&
 		logv1.Equal(old.Host.Network, now.Host.Network) &&
 		logv1.Equal(old.Tags, now.Tags)

@@ -50,49 +50,66 @@ func NewLedger(site Site) *Ledger {
 
 // Host returns a host as the VM uid would find it after the claims.
 func (l *Ledger) Host(id uint64, need schedule.Need, uid string) *schedule.Host {
-	h := l.Describe(id, need, uid)
-	if c, ok := l.claims[id]; ok {
-		h.Used = c.used
-		h.Instances = c.instances
-		for _, d := range c.devices {
-			if free := h.Devices[d.Kind]; free > 0 {
-				h.Devices[d.Kind] = max(free-d.Count, 0)
+	host := l.Describe(id, need, uid)
+	if claimed, ok := l.claims[id]; ok {
+		host.Used = claimed.used
+		host.Instances = claimed.instances
+		for _, devices := range claimed.devices {
+			if free := host.Devices[devices.Kind]; free > 0 {
+				host.Devices[devices.Kind] = max(free-devices.Count, 0)
 			}
 		}
 	}
 	if len(need.Ports) == 0 {
-		return h
+		return host
 	}
-	for _, other := range l.SharingPorts(id) {
-		for _, t := range l.claims[other].ports {
-			if slices.Contains(need.Ports, t.Port) {
-				h.Taken = append(h.Taken, t)
+
+	for _, neighbor := range l.SharingPorts(id) {
+		for _, taken := range l.claims[neighbor].ports {
+			if slices.Contains(need.Ports, taken.Port) {
+				host.Taken = append(host.Taken, taken)
 			}
 		}
 	}
-	return h
+	return host
 }
 
 // Claim claims need on the host that schedule.Choose prefers, and returns its id. The result is 0 if no host fits.
 // accepts limits the hosts, and may be nil.
 func (l *Ledger) Claim(vm *logv1.VM, need schedule.Need, accepts func(id uint64) bool) uint64 {
-	return l.claimFirst(vm, need, accepts, func(yield func(*schedule.Host) bool) {
-		ownID := vm.Placement.GetNodeId()
-		own := l.emptiestFirst([]uint64{ownID}, need, vm.Uid) // the index counts the VM's own ports and devices as taken
-		for id := range l.Hosts.Fitting(&need) {
-			h := l.Host(id, need, vm.Uid)
-			if len(own) > 0 && own[0].Key() < h.Key() {
-				if !yield(own[0]) {
-					return
-				}
-				own = nil
-			}
-			if id != ownID && !yield(h) {
+	candidates := func(yield func(*schedule.Host) bool) { l.yieldCandidates(vm, &need, yield) }
+	return l.claimFirst(vm, need, accepts, candidates)
+}
+
+// yieldCandidates yields the hosts that may fit a VM, in the order of their keys.
+func (l *Ledger) yieldCandidates(vm *logv1.VM, need *schedule.Need, yield func(*schedule.Host) bool) {
+	// The index counts the VM's own ports and devices as taken, and may leave out its present host.
+	// So that host is merged into the results here. own is nil once it has been yielded.
+	ownID := vm.Placement.GetNodeId()
+	var own *schedule.Host
+	if IsSchedulable(l.Node(ownID)) {
+		own = l.Host(ownID, *need, vm.Uid)
+	}
+
+	for id := range l.Hosts.Fitting(need) {
+		host := l.Host(id, *need, vm.Uid)
+		if own != nil && own.Key() < host.Key() {
+			if !yield(own) {
 				return
 			}
+			own = nil
 		}
-		slices.Values(own)(yield)
-	})
+		if id == ownID {
+			continue
+		}
+		if !yield(host) {
+			return
+		}
+	}
+
+	if own != nil {
+		yield(own)
+	}
 }
 
 // ClaimAmong is like Claim, but chooses only among the listed nodes, which need not exist.
@@ -111,33 +128,49 @@ func (l *Ledger) emptiestFirst(ids []uint64, need schedule.Need, uid string) (ho
 	return hosts
 }
 
+// claimFirst claims need on the host that schedule.Choose prefers among hosts, and returns its id, or 0.
 func (l *Ledger) claimFirst(vm *logv1.VM, need schedule.Need, accepts func(id uint64) bool, hosts iter.Seq[*schedule.Host]) uint64 {
-	service := vm.Spec.GetService()
-	need.Assume(l.replicas[service])
-	id, _, ok := schedule.Choose(func(yield func(*schedule.Host) bool) {
-		for h := range hosts {
-			if !slices.Contains(l.Excluded, h.ID) && (accepts == nil || accepts(h.ID)) && !yield(h) {
+	accepted := func(yield func(*schedule.Host) bool) {
+		for host := range hosts {
+			if slices.Contains(l.Excluded, host.ID) {
+				continue
+			}
+			if accepts != nil && !accepts(host.ID) {
+				continue
+			}
+			if !yield(host) {
 				return
 			}
 		}
-	}, need)
+	}
+
+	need.Assume(l.replicas[vm.Spec.GetService()])
+	id, _, ok := schedule.Choose(accepted, need)
 	if !ok {
 		return 0
 	}
-	h := l.Host(id, need, vm.Uid)
-	c := l.claims[id]
-	c.used = h.Used.Add(need.Resources)
-	c.instances = h.Instances + 1
-	c.devices = append(c.devices, need.Devices...)
-	for _, p := range need.Ports {
-		c.ports = append(c.ports, schedule.Taken{Port: p, By: vm.Name})
-	}
-	h.Used = c.used
-	h.Instances = c.instances
-	l.Hosts.SetLoad(h)
-	l.claims[id] = c
-	if service != "" {
-		l.replicas[service] = append(l.replicas[service], schedule.Replica{UID: vm.Uid, Host: id, Zone: h.Labels[schedule.ZoneLabel]})
-	}
+	l.addClaim(id, vm, need)
 	return id
+}
+
+// addClaim notes that a VM will use need on the host id.
+func (l *Ledger) addClaim(id uint64, vm *logv1.VM, need schedule.Need) {
+	host := l.Host(id, need, vm.Uid)
+	host.Used = host.Used.Add(need.Resources)
+	host.Instances++
+	l.Hosts.SetLoad(host)
+
+	claimed := l.claims[id]
+	claimed.used = host.Used
+	claimed.instances = host.Instances
+	claimed.devices = append(claimed.devices, need.Devices...)
+	for _, port := range need.Ports {
+		claimed.ports = append(claimed.ports, schedule.Taken{Port: port, By: vm.Name})
+	}
+	l.claims[id] = claimed
+
+	if service := vm.Spec.GetService(); service != "" {
+		replica := schedule.Replica{UID: vm.Uid, Host: id, Zone: host.Labels[schedule.ZoneLabel]}
+		l.replicas[service] = append(l.replicas[service], replica)
+	}
 }

@@ -72,47 +72,60 @@ func (x *Index) String() string {
 // Update replaces the entries of the record old with those of now. Either may be nil. After a change of the
 // overcommit, each node needs an update.
 func (x *Index) Update(old, now *logv1.Node, overcommitMilli uint64) {
-	was, _ := x.hosts.Get(old.GetId())
-	var is *indexedHost
-	if now.GetHost() != nil && !now.Lost {
-		// Nearly every entry of the log stores a node, and leaves these pointers as they are.
-		if was != nil && old.Host.Facts == now.Host.Facts && old.Host.Network == now.Host.Network && old.Tags == now.Tags {
-			h := was.withLoad(LoadOf(now, overcommitMilli), IsSchedulable(now))
-			if h.key == was.key && h.offer == was.offer {
-				return
-			}
-			is = &h
-		} else {
-			is = new(x.withFeatures(newIndexedHost(now)).withLoad(LoadOf(now, overcommitMilli), IsSchedulable(now)))
-		}
+	before, _ := x.hosts.Get(old.GetId())
+	if now.GetHost() == nil || now.Lost {
+		x.replace(before, nil)
+		return
 	}
-	x.replace(was, is)
+
+	load := LoadOf(now, overcommitMilli)
+	if before == nil || !sharesDescription(old, now) {
+		described := x.withFeatures(newIndexedHost(now))
+		after := described.withLoad(load, IsSchedulable(now))
+		x.replace(before, &after)
+		return
+	}
+
+	after := before.withLoad(load, IsSchedulable(now))
+	if after.key != before.key || after.offer != before.offer {
+		x.replace(before, &after)
+	}
+}
+
+// sharesDescription reports whether two versions of a host have the same facts, network and labels.
+// Nearly every entry of the log stores a node, and leaves these pointers as they are.
+func sharesDescription(old, now *logv1.Node) bool {
+	return old.Host.Facts == now.Host.Facts && old.Host.Network == now.Host.Network && old.Tags == now.Tags
 }
 
 // SetLoad replaces the used resources of a schedulable host, until its next Update.
 func (x *Index) SetLoad(load *schedule.Host) {
-	was, _ := x.hosts.Get(load.ID)
-	x.replace(was, new(was.withLoad(*load, true)))
+	const isSchedulable = true
+	before, _ := x.hosts.Get(load.ID)
+	after := before.withLoad(*load, isSchedulable)
+	x.replace(before, &after)
 }
 
 // UpdateVM replaces the ports, interfaces and devices of the record old with those of now. Either may be nil.
 func (x *Index) UpdateVM(old, now *logv1.VM) {
-	was := usedBy(old)
-	is := usedBy(now)
+	usedBefore := usedBy(old)
+	usedAfter := usedBy(now)
 	from := old.GetPlacement().GetNodeId()
 	to := now.GetPlacement().GetNodeId()
-	if from != to || !slices.Equal(was, is) {
-		x.changeUsed(from, was, nil)
-		x.changeUsed(to, nil, is)
+	if from != to || !slices.Equal(usedBefore, usedAfter) {
+		x.changeUsed(from, usedBefore, nil)
+		x.changeUsed(to, nil, usedAfter)
 	}
 }
 
+// changeUsed changes the list of features that VMs use on the node id.
 func (x *Index) changeUsed(id uint64, removed, added []feature) {
-	if len(removed)+len(added) == 0 {
+	if len(removed) == 0 && len(added) == 0 {
 		return
 	}
+
 	list, _ := x.used.Delete(id)
-	list = slices.Concat(list, added)
+	list = slices.Concat(list, added) // a new slice, because copies of the index share the old one
 	for _, f := range removed {
 		if i := slices.Index(list, f); i >= 0 {
 			list = slices.Delete(list, i, i+1)
@@ -121,11 +134,14 @@ func (x *Index) changeUsed(id uint64, removed, added []feature) {
 	if len(list) > 0 {
 		x.used.Set(id, list)
 	}
-	if was, ok := x.hosts.Get(id); ok {
-		x.replace(was, new(x.withFeatures(*was)))
+
+	if before, ok := x.hosts.Get(id); ok {
+		after := x.withFeatures(*before)
+		x.replace(before, &after)
 	}
 }
 
+// withFeatures returns h with the features that it has, and those that its VMs use.
 func (x *Index) withFeatures(h indexedHost) indexedHost {
 	list, _ := x.used.Get(h.id)
 	h.used = newFeatures(slices.Clone(list))
@@ -133,21 +149,23 @@ func (x *Index) withFeatures(h indexedHost) indexedHost {
 	return h
 }
 
-// replace removes was, and adds is. Either may be nil.
-func (x *Index) replace(was, is *indexedHost) {
-	if was != nil {
-		x.hosts.Delete(was.id)
-		for _, group := range was.groups {
-			if t, _ := x.trees.Delete(group); t.size > 1 {
-				x.trees.Set(group, t.without(was))
+// replace removes before, and adds after. Either may be nil.
+func (x *Index) replace(before, after *indexedHost) {
+	if before != nil {
+		x.hosts.Delete(before.id)
+		for _, group := range before.groups {
+			members, _ := x.trees.Delete(group)
+			if members.size > 1 { // an empty group has no entry
+				x.trees.Set(group, members.without(before))
 			}
 		}
 	}
-	if is != nil {
-		x.hosts.Set(is.id, is)
-		for _, group := range is.groups {
-			t, _ := x.trees.Get(group)
-			x.trees.Set(group, t.with(is))
+
+	if after != nil {
+		x.hosts.Set(after.id, after)
+		for _, group := range after.groups {
+			members, _ := x.trees.Get(group)
+			x.trees.Set(group, members.with(after))
 		}
 	}
 }
@@ -155,26 +173,34 @@ func (x *Index) replace(was, is *indexedHost) {
 // newIndexedHost returns the parts of a host that don't depend on its VMs.
 func newIndexedHost(n *logv1.Node) indexedHost {
 	view := HostOf(n, 0)
-	h := indexedHost{id: n.Id, groups: []string{allHosts}, node: n, offer: abilitiesOf(view)}
+	host := indexedHost{id: n.Id, groups: []string{allHosts}, node: n, offer: abilitiesOf(view)}
 	if n.Host.Facts == nil {
-		h.groups = append(h.groups, withoutFacts)
+		host.groups = append(host.groups, withoutFacts)
 	}
+
 	// any order: the groups are sorted below
 	for key, value := range view.Labels {
-		h.groups = append(h.groups, key+"="+value)
+		host.groups = append(host.groups, key+"="+value)
 	}
-	slices.Sort(h.groups)
-	h.groups = slices.Compact(h.groups)
-	return h
+	slices.Sort(host.groups)
+	host.groups = slices.Compact(host.groups)
+	return host
 }
 
+// withLoad returns h with the capacity and the free resources of load.
 func (h indexedHost) withLoad(load schedule.Host, isSchedulable bool) indexedHost {
-	h.key, h.capacity, h.free, h.traits = load.Key(), front{amountsOf(load.Capacity)}, front{freeOf(&load)}, h.traits|schedulable
-	if !isSchedulable { // such hosts come last, and must not make their subtrees look free
-		h.key = "\xff" + h.key
-		h.free = front{}
-		h.traits = h.traits &^ schedulable
+	h.key = load.Key()
+	h.capacity = front{amountsOf(load.Capacity)}
+	if isSchedulable {
+		h.free = front{freeOf(&load)}
+		h.traits |= schedulable
+		return h
 	}
+
+	// Other hosts come last, and must not make their subtrees look free.
+	h.key = "\xff" + h.key
+	h.free = front{}
+	h.traits &^= schedulable
 	return h
 }
 
@@ -188,7 +214,7 @@ func (x *Index) searchNow(n *schedule.Need, yield func(uint64) bool) {
 	want := demandOf(n)
 	want.free = want.capacity
 	want.deviceKind = freeDevice
-	want.traits = want.traits | schedulable
+	want.traits |= schedulable
 	if len(n.Accept) > 0 && !isBound(n) {
 		want.traits |= diskNotFull
 	}
@@ -208,6 +234,7 @@ func (x *Index) search(n *schedule.Need, want demand, yield func(uint64) bool) {
 		x.smallestTree(n).search(want.isMetBy, func(h *indexedHost) bool { return yield(h.id) })
 		return
 	}
+
 	hosts := x.hostsWithData(n)
 	slices.SortFunc(hosts, func(a, b *indexedHost) int { return strings.Compare(a.key, b.key) })
 	for _, h := range hosts {
@@ -222,8 +249,11 @@ func (x *Index) smallestTree(n *schedule.Need) *tree {
 	smallest, _ := x.trees.Get(allHosts)
 	// any order: each of the trees has all hosts that fit
 	for key, value := range n.Require {
-		if t, _ := x.trees.Get(key + "=" + value); value != "" && t.len() < smallest.len() { // a missing label equals ""
-			smallest = t
+		if value == "" { // a missing label equals ""
+			continue
+		}
+		if labeled, _ := x.trees.Get(key + "=" + value); labeled.len() < smallest.len() {
+			smallest = labeled
 		}
 	}
 	return smallest
@@ -239,6 +269,7 @@ func (x *Index) hostsWithData(n *schedule.Need) (hosts []*indexedHost) {
 		ids = append([]uint64{n.Local[0].Host}, n.Local[0].Copies[:]...)
 	}
 	slices.Sort(ids)
+
 	for _, id := range slices.Compact(ids) {
 		if h, ok := x.hosts.Get(id); ok && !n.Excludes(id) {
 			hosts = append(hosts, h)

@@ -1,7 +1,6 @@
 package placement
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -39,7 +38,10 @@ func compareFeatures(a, b feature) int {
 	if a.kind != b.kind {
 		return int(a.kind) - int(b.kind)
 	}
-	return cmp.Or(strings.Compare(a.name, b.name), a.count-b.count)
+	if a.name != b.name {
+		return strings.Compare(a.name, b.name)
+	}
+	return a.count - b.count
 }
 
 // features is an immutable, sorted set. Subtrees share it, so equal hosts cost no memory. Nil is the empty set.
@@ -50,12 +52,17 @@ var anyFeatures = &features{}
 
 const maxFeatures = 64
 
+// maxReportedFeatures limits the work for one host. A host that reports more has anyFeatures.
+const maxReportedFeatures = 16 * maxFeatures
+
+// newFeatures returns the set of a list, which it reorders and keeps.
 func newFeatures(list []feature) *features {
 	if len(list) == 0 {
 		return nil
 	}
 	slices.SortFunc(list, compareFeatures)
-	return new(features(slices.Compact(list)))
+	set := features(slices.Compact(list))
+	return &set
 }
 
 func (s *features) list() []feature {
@@ -72,8 +79,9 @@ func (s *features) contains(f feature) bool {
 	return ok
 }
 
-func (s *features) covers(o *features) bool {
-	missing := o.list()
+// covers reports whether other is a subset of s.
+func (s *features) covers(other *features) bool {
+	missing := other.list()
 	for _, f := range s.list() {
 		if len(missing) > 0 && missing[0] == f {
 			missing = missing[1:]
@@ -91,6 +99,8 @@ func union(a, b *features) *features {
 	case b.covers(a):
 		return b
 	}
+
+	// Merge the two sorted lists.
 	both := make(features, 0, len(*a)+len(*b))
 	rest := *b
 	for _, f := range *a {
@@ -100,7 +110,10 @@ func union(a, b *features) *features {
 		}
 		both = append(both, f)
 	}
-	if both = slices.Compact(append(both, rest...)); len(both) > maxFeatures {
+	both = append(both, rest...)
+	both = slices.Compact(both)
+
+	if len(both) > maxFeatures {
 		return anyFeatures
 	}
 	return new(both)
@@ -113,7 +126,8 @@ func intersection(a, b *features) *features {
 	case b.covers(a):
 		return a
 	}
-	return newFeatures(slices.DeleteFunc(slices.Clone(*a), func(f feature) bool { return !b.contains(f) }))
+	common := slices.DeleteFunc(slices.Clone(*a), func(f feature) bool { return !b.contains(f) })
+	return newFeatures(common)
 }
 
 func portFeature(p schedule.Port) feature {
@@ -132,6 +146,7 @@ func usedBy(vm *logv1.VM) (list []feature) {
 	if vm.GetPlacement() == nil || vm.Deleting {
 		return list
 	}
+
 	for _, p := range vm.Placement.Ports {
 		list = append(list, portFeature(PortOf(p)))
 	}
@@ -143,20 +158,31 @@ func usedBy(vm *logv1.VM) (list []feature) {
 
 // featuresOf returns what a host has, while its VMs use some features.
 func featuresOf(n *logv1.Node, view *schedule.Host, used *features) *features {
-	if f := n.Host.Facts; len(view.Directories)+len(view.SharedPaths)+len(view.Links)+len(f.GetHypervisors())+len(f.GetDevices()) > 16*maxFeatures {
+	facts := n.Host.Facts
+	paths := len(view.Directories) + len(view.SharedPaths)
+	reported := paths + len(view.Links) + len(facts.GetHypervisors()) + len(facts.GetDevices())
+	if reported > maxReportedFeatures {
 		return anyFeatures // a hostile host must not slow down each placement
 	}
+
 	list := []feature{{kind: zone, name: view.Labels[schedule.ZoneLabel]}}
-	for kind, names := range [][]string{directory: view.Directories, sharedPath: view.SharedPaths, link: view.Links, liveClass: LiveClasses(n)} {
+	add := func(kind featureKind, names []string) {
 		for _, name := range names {
-			list = append(list, feature{kind: featureKind(kind), name: name})
+			list = append(list, feature{kind: kind, name: name})
 		}
 	}
+	add(directory, view.Directories)
+	add(sharedPath, view.SharedPaths)
+	add(link, view.Links)
+	add(liveClass, LiveClasses(n))
+
+	// A VM can ask for devices by their kind or by their address, so each is counted under both names.
 	counts := map[feature]int{}
-	for _, d := range n.Host.Facts.GetDevices() {
+	for _, d := range facts.GetDevices() {
+		isFree := !used.contains(feature{kind: usedDevice, name: d.Address})
 		for _, name := range []string{d.Kind, d.Address} {
 			counts[feature{kind: device, name: name}]++
-			if !used.contains(feature{kind: usedDevice, name: d.Address}) {
+			if isFree {
 				counts[feature{kind: freeDevice, name: name}]++
 			}
 		}
@@ -170,36 +196,73 @@ func featuresOf(n *logv1.Node, view *schedule.Host, used *features) *features {
 
 // hasFeatures reports whether a host with an offer may have the features for n. deviceKind is device or freeDevice.
 func (o *offer) hasFeatures(n *schedule.Need, deviceKind featureKind) bool {
-	if o.has == anyFeatures {
+	has := o.has
+	if has == anyFeatures {
 		return true
 	}
 
-	lacks := func(kind featureKind, matches func(feature) bool) bool {
-		return !slices.ContainsFunc(o.has.list(), func(f feature) bool { return f.kind == kind && matches(f) })
+	if !has.coversPaths(directory, n.Directories) || !has.coversPaths(sharedPath, n.SharedPaths) {
+		return false
 	}
-	lacksPath := func(kind featureKind, paths []string) bool {
-		return slices.ContainsFunc(paths, func(path string) bool {
-			return lacks(kind, func(f feature) bool { return bootspec.Within(path, []string{f.name}) })
-		})
+	if !has.containsNames(link, n.Links) || !has.containsNames(liveClass, n.LiveClasses) {
+		return false
 	}
-	lacksName := func(kind featureKind, names []string) bool {
-		return slices.ContainsFunc(names, func(name string) bool { return !o.has.contains(feature{kind: kind, name: name}) })
-	}
-	lacksDevices := func(d schedule.Devices) bool {
-		return d.Count > 0 && lacks(deviceKind, func(f feature) bool { return f.name == d.Kind && f.count >= d.Count })
+	for _, wanted := range n.Devices {
+		areEnough := func(f feature) bool { return f.name == wanted.Kind && f.count >= wanted.Count }
+		if wanted.Count > 0 && !has.containsFunc(deviceKind, areEnough) {
+			return false
+		}
 	}
 
-	switch {
-	case lacksPath(directory, n.Directories), lacksPath(sharedPath, n.SharedPaths):
-		return false
-	case lacksName(link, n.Links), lacksName(liveClass, n.LiveClasses), slices.ContainsFunc(n.Devices, lacksDevices):
-		return false
+	isAcceptedZone := func(f feature) bool { return !slices.Contains(n.AvoidedZones, f.name) }
+	return len(n.AvoidedZones) == 0 || has.containsFunc(zone, isAcceptedZone)
+}
+
+// containsFunc reports whether a feature of a kind matches.
+func (s *features) containsFunc(kind featureKind, matches func(feature) bool) bool {
+	for _, f := range s.list() {
+		if f.kind == kind && matches(f) {
+			return true
+		}
 	}
-	return len(n.AvoidedZones) == 0 || !lacks(zone, func(f feature) bool { return !slices.Contains(n.AvoidedZones, f.name) })
+	return false
+}
+
+// containsNames reports whether the set has a feature of a kind for each name.
+func (s *features) containsNames(kind featureKind, names []string) bool {
+	for _, name := range names {
+		if !s.contains(feature{kind: kind, name: name}) {
+			return false
+		}
+	}
+	return true
+}
+
+// coversPaths reports whether each path is within a directory that is a feature of a kind.
+func (s *features) coversPaths(kind featureKind, paths []string) bool {
+	for _, path := range paths {
+		isParent := func(f feature) bool { return bootspec.Within(path, []string{f.name}) }
+		if !s.containsFunc(kind, isParent) {
+			return false
+		}
+	}
+	return true
 }
 
 // blocks reports whether other VMs use a port or an interface of n, on each host of an offer.
 func (o *offer) blocks(n *schedule.Need) bool {
-	return o.used != nil && (slices.ContainsFunc(n.Ports, func(p schedule.Port) bool { return o.used.contains(portFeature(p)) }) ||
-		slices.ContainsFunc(n.Interfaces, func(name string) bool { return o.used.contains(feature{kind: usedInterface, name: name}) }))
+	if o.used == nil {
+		return false
+	}
+	for _, port := range n.Ports {
+		if o.used.contains(portFeature(port)) {
+			return true
+		}
+	}
+	for _, name := range n.Interfaces {
+		if o.used.contains(feature{kind: usedInterface, name: name}) {
+			return true
+		}
+	}
+	return false
 }

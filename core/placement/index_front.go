@@ -11,8 +11,10 @@ import (
 type amounts [3]uint32
 
 func amountsOf(r schedule.Resources) amounts {
-	return amounts{uint32(min(r.MilliCPU, math.MaxUint32)), uint32(min(r.MemoryMiB, math.MaxUint32)), uint32(min(r.DiskMiB, math.MaxUint32))}
+	return amounts{saturate(r.MilliCPU), saturate(r.MemoryMiB), saturate(r.DiskMiB)}
 }
+
+func saturate(n uint64) uint32 { return uint32(min(n, math.MaxUint32)) }
 
 func (a amounts) covers(b amounts) bool { return a[0] >= b[0] && a[1] >= b[1] && a[2] >= b[2] }
 
@@ -27,38 +29,48 @@ func (f *front) include(a amounts) {
 	if f.covers(a) {
 		return
 	}
+
+	// The new points are a, and the old ones that a does not cover.
 	var points [len(f) + 1]amounts
 	points[0] = a
 	count := 1
-	for _, p := range f {
-		if !a.covers(p) {
-			points[count] = p
+	for _, old := range f {
+		if !a.covers(old) {
+			points[count] = old
 			count++
 		}
 	}
+
 	if count == len(points) {
-		keep := 0
-		drop := 1
-		for i := range points {
-			for j := range i {
-				if distance(points[j], points[i]) < distance(points[keep], points[drop]) {
-					keep = j
-					drop = i
-				}
-			}
+		keep, drop := closestPair(points[:])
+		for resource := range a {
+			points[keep][resource] = max(points[keep][resource], points[drop][resource])
 		}
-		for r := range a {
-			points[keep][r] = max(points[keep][r], points[drop][r])
-		}
-		points[drop] = points[len(f)]
+		points[drop] = points[count-1]
 	}
 	*f = front(points[:len(f)])
+}
+
+// closestPair returns the indexes of the two most similar among at least two points. first is less than second.
+func closestPair(points []amounts) (first, second int) {
+	second = 1
+	for i := range points {
+		for j := range i {
+			if distance(points[j], points[i]) < distance(points[first], points[second]) {
+				first = j
+				second = i
+			}
+		}
+	}
+	return first, second
 }
 
 // distance returns by how many powers of two the amounts differ, over all resources.
 func distance(a, b amounts) (sum int) {
 	for r := range a {
-		sum += bits.Len32(max(a[r], b[r])) - bits.Len32(min(a[r], b[r]))
+		larger := max(a[r], b[r])
+		smaller := min(a[r], b[r])
+		sum += bits.Len32(larger) - bits.Len32(smaller)
 	}
 	return sum
 }

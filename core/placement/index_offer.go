@@ -31,6 +31,9 @@ func (t traits) onlyIf(condition bool) traits {
 	return 0
 }
 
+// covers reports whether t has all of the wanted traits.
+func (t traits) covers(wanted traits) bool { return wanted&^t == 0 }
+
 func hypervisorTrait(id int32) traits { return hypervisors << (uint32(id) % 32) }
 
 // offer is what a host offers, or the most that any host of a subtree offers.
@@ -49,10 +52,17 @@ func (o *offer) String() string {
 
 // abilitiesOf returns the offer of a host without its resources.
 func abilitiesOf(h *schedule.Host) offer {
-	o := offer{traits: diskNotFull.onlyIf(h.Full == nil) | nix.onlyIf(h.Nix) | bridges.onlyIf(h.Bridges) | bridgeHelper.onlyIf(h.BridgeHelper) |
-		diskFiles.onlyIf(h.DiskFiles) | shares.onlyIf(h.Shares) | kvm.onlyIf(!h.NoKVM) |
-		networking.onlyIf(h.Networking != schedule.NetworkingNone) | root.onlyIf(h.Networking != schedule.NetworkingRootless)}
-	o.labels = sketchOf(h.Labels)
+	o := offer{labels: sketchOf(h.Labels)}
+	o.traits = diskNotFull.onlyIf(h.Full == nil) |
+		nix.onlyIf(h.Nix) |
+		bridges.onlyIf(h.Bridges) |
+		bridgeHelper.onlyIf(h.BridgeHelper) |
+		diskFiles.onlyIf(h.DiskFiles) |
+		shares.onlyIf(h.Shares) |
+		kvm.onlyIf(!h.NoKVM) |
+		networking.onlyIf(h.Networking != schedule.NetworkingNone) |
+		root.onlyIf(h.Networking != schedule.NetworkingRootless)
+
 	for _, has := range h.Hypervisors {
 		o.traits |= hypervisorTrait(has.ID)
 		o.capabilities |= has.Can
@@ -79,7 +89,8 @@ func (o *offer) include(other *offer) {
 	o.labels.include(&other.labels)
 	o.traits |= other.traits
 	o.capabilities |= other.capabilities
-	o.has, o.used = union(o.has, other.has), intersection(o.used, other.used)
+	o.has = union(o.has, other.has)
+	o.used = intersection(o.used, other.used)
 }
 
 // demand is the least that a host must offer.
@@ -94,25 +105,47 @@ type demand struct {
 	choices []traits
 }
 
-// demandOf returns the demand on a host whose resources and devices are all free. A host that does not meet it has an obstacle that lasts forever.
+// demandOf returns the demand on a host whose resources and devices are all free. A host that does not meet it
+// has an obstacle that lasts forever.
 func demandOf(n *schedule.Need) demand {
 	routed := len(n.Networks) > 0
 	d := demand{need: n, capacity: amountsOf(n.Resources), labels: sketchOf(n.Require), deviceKind: device}
-	d.traits = nix.onlyIf(n.Nix) | bridges.onlyIf(n.Bridges) | bridgeHelper.onlyIf(n.BridgeHelper) | diskFiles.onlyIf(n.DiskFiles) |
-		shares.onlyIf(n.Shares) | networking.onlyIf(routed) | root.onlyIf(routed && n.Limits)
-	for _, k := range n.Accept {
-		d.choices = append(d.choices, hypervisorTrait(k.ID).onlyIf(!n.Nix)|kvm.onlyIf(k.KVM)|root.onlyIf(routed && k.Taps))
+	d.traits = nix.onlyIf(n.Nix) |
+		bridges.onlyIf(n.Bridges) |
+		bridgeHelper.onlyIf(n.BridgeHelper) |
+		diskFiles.onlyIf(n.DiskFiles) |
+		shares.onlyIf(n.Shares) |
+		networking.onlyIf(routed) |
+		root.onlyIf(routed && n.Limits)
+
+	// A Nix build includes its hypervisor, so the host needs neither the hypervisor nor its capabilities.
+	for _, choice := range n.Accept {
+		needed := hypervisorTrait(choice.ID).onlyIf(!n.Nix) |
+			kvm.onlyIf(choice.KVM) |
+			root.onlyIf(routed && choice.Taps)
+		d.choices = append(d.choices, needed)
 	}
-	for _, w := range n.Wants {
-		if !n.Nix { // otherwise the build includes the hypervisor
-			d.capabilities |= w.Bit
+	if !n.Nix {
+		for _, want := range n.Wants {
+			d.capabilities |= want.Bit
 		}
 	}
 	return d
 }
 
+// isMetBy reports whether a host with an offer may meet the demand. The cheap comparisons come first.
 func (d *demand) isMetBy(o *offer) bool {
-	return o.free.covers(d.free) && o.capacity.covers(d.capacity) && d.traits&^o.traits == 0 && d.capabilities&^o.capabilities == 0 &&
-		(len(d.choices) == 0 || slices.ContainsFunc(d.choices, func(t traits) bool { return t&^o.traits == 0 })) &&
-		o.labels.covers(&d.labels) && !o.blocks(d.need) && o.hasFeatures(d.need, d.deviceKind)
+	if !o.free.covers(d.free) || !o.capacity.covers(d.capacity) {
+		return false
+	}
+	if !o.traits.covers(d.traits) || d.capabilities&^o.capabilities != 0 {
+		return false
+	}
+	if len(d.choices) > 0 && !slices.ContainsFunc(d.choices, o.traits.covers) {
+		return false
+	}
+	if !o.labels.covers(&d.labels) || o.blocks(d.need) {
+		return false
+	}
+	return o.hasFeatures(d.need, d.deviceKind)
 }

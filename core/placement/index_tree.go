@@ -37,11 +37,12 @@ func (t *tree) len() int {
 	return t.size
 }
 
-// with returns a tree that also has h.
+// with returns a tree that also has h. If the changed child has a higher priority than t, a rotation makes it the root.
 func (t *tree) with(h *indexedHost) *tree {
 	if t == nil {
 		return newTree(nil, h, nil)
 	}
+
 	if h.key < t.host.key {
 		left := t.left.with(h)
 		if left.priority() > t.priority() {
@@ -49,6 +50,7 @@ func (t *tree) with(h *indexedHost) *tree {
 		}
 		return newTree(left, t.host, t.right)
 	}
+
 	right := t.right.with(h)
 	if right.priority() > t.priority() {
 		return newTree(newTree(t.left, t.host, right.left), right.host, right.right)
@@ -85,5 +87,12 @@ func (t *tree) search(isEnough func(*offer) bool, yield func(*indexedHost) bool)
 	if t == nil || !isEnough(&t.most) {
 		return true
 	}
-	return t.left.search(isEnough, yield) && (!isEnough(&t.host.offer) || yield(t.host)) && t.right.search(isEnough, yield)
+
+	if !t.left.search(isEnough, yield) {
+		return false
+	}
+	if isEnough(&t.host.offer) && !yield(t.host) {
+		return false
+	}
+	return t.right.search(isEnough, yield)
 }

@@ -24,10 +24,12 @@ var (
 
 func checkCopies(s *blixardv1.VMSpec) *logv1.Error {
 	const field = "spec.copies"
+	isTooLarge := func(d *blixardv1.Disk) bool { return !d.GetReadOnly() && d.SizeMiB() > MaxReplicatedMiB }
 	switch {
 	case s.Copies > MaxCopies:
 		return text.Invalid(field, text.OutOfRange, s.Copies, 1, MaxCopies)
 	case s.Copies <= 1:
+		return nil
 	case s.GetProcess() != nil:
 		return text.Invalid(field, text.CopiesOfProcess)
 	case len(s.AttachedShares()) > 0:
@@ -36,7 +38,7 @@ func checkCopies(s *blixardv1.VMSpec) *logv1.Error {
 		return text.Invalid(field, text.CopiesWithDevices)
 	case s.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
 		return text.Invalid(field, text.CopiesWithReplace)
-	case slices.ContainsFunc(s.GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return !d.GetReadOnly() && d.SizeMiB() > MaxReplicatedMiB }):
+	case slices.ContainsFunc(s.GetBoot().GetDisks(), isTooLarge):
 		return text.Invalid(field, text.CopiesTooLarge)
 	case NixBuilt(s):
 		return checkNixCopies(s)
@@ -47,19 +49,30 @@ func checkCopies(s *blixardv1.VMSpec) *logv1.Error {
 // DefaultCopies returns the number of copies for a new VM: that of its spec, or else standard if the VM keeps data
 // and can have copies. volume returns the record with a name.
 func DefaultCopies(spec *blixardv1.VMSpec, standard uint32, volume func(string) *logv1.ClusterVolume) uint32 {
-	if spec.Copies != 0 || standard <= 1 || !KeepsData(spec) || spec.DeleteAfterEnd {
+	if spec.Copies != 0 {
 		return spec.Copies
 	}
-	isTooLarge := func(m *blixardv1.VolumeMount) bool { return volume(m.Volume).GetSpec().GetSizeMib() > MaxReplicatedMiB }
-	with := logv1.Shallow(spec)
-	with.Copies = standard
-	if ValidateVM("a", with) != nil || slices.ContainsFunc(spec.Volumes, isTooLarge) {
+	hasLastingData := KeepsData(spec) && !spec.DeleteAfterEnd
+	if standard <= 1 || !hasLastingData {
 		return 0
+	}
+
+	const anyName = "a"
+	replicated := logv1.Shallow(spec)
+	replicated.Copies = standard
+	if ValidateVM(anyName, replicated) != nil {
+		return 0
+	}
+	for _, mount := range spec.Volumes {
+		if volume(mount.Volume).GetSpec().GetSizeMib() > MaxReplicatedMiB {
+			return 0
+		}
 	}
 	return standard
 }
 
 // Supports reports whether one of the hypervisors that can run a spec has a capability.
 func Supports(spec *blixardv1.VMSpec, c hypervisor.Set) bool {
-	return slices.ContainsFunc(Kinds(spec, Wanted(spec)|c), func(k *hypervisor.Kind) bool { return k.Can().Has(c) })
+	kinds := Kinds(spec, Wanted(spec)|c)
+	return slices.ContainsFunc(kinds, func(k *hypervisor.Kind) bool { return k.Can().Has(c) })
 }

@@ -19,28 +19,31 @@ const (
 
 // checkDevices checks a spec's requests for PCI devices.
 func checkDevices(s *blixardv1.VMSpec) *logv1.Error {
-	list := s.GetDevices()
-	if len(list) == 0 {
-		return nil
-	}
 	const field = "spec.devices"
+	requests := s.GetDevices()
 	switch {
+	case len(requests) == 0:
+		return nil
 	case s.GetBoot() == nil:
 		return text.Invalid(field, text.DevicesNeedImage)
-	case len(list) > maxDeviceKinds:
-		return text.Invalid(field, text.TooMany, len(list), maxDeviceKinds)
+	case len(requests) > maxDeviceKinds:
+		return text.Invalid(field, text.TooMany, len(requests), maxDeviceKinds)
 	}
-	for i, d := range list {
+
+	for i, request := range requests {
 		at := fmt.Sprintf("%s[%d]", field, i)
-		if err := ValidateDNSLabel(d.GetKind()); err != nil {
+		kind := request.GetKind()
+		if err := ValidateDNSLabel(kind); err != nil {
 			err.Field = at + ".kind"
 			return err
 		}
-		if n := d.GetCount(); n > maxDeviceCount {
+		if n := request.GetCount(); n > maxDeviceCount {
 			return text.Invalid(at+".count", text.TooMany, n, maxDeviceCount)
 		}
-		if slices.ContainsFunc(list[:i], func(o *blixardv1.DeviceRequest) bool { return o.GetKind() == d.GetKind() }) {
-			return text.Invalid(at+".kind", text.Duplicate, d.GetKind())
+
+		isSameKind := func(other *blixardv1.DeviceRequest) bool { return other.GetKind() == kind }
+		if slices.ContainsFunc(requests[:i], isSameKind) {
+			return text.Invalid(at+".kind", text.Duplicate, kind)
 		}
 	}
 	return nil

@@ -5,7 +5,8 @@
 // remedy. They see nothing but the spec: whether the cluster has the named volumes, and a host
 // with enough memory, is decided by [core/cluster].
 //
-// There is one file for each part of a spec. vmspec.go has what all VMs have in common.
+// There is one file for each part of a spec. vmspec.go has what all VMs have in common, and name.go and
+// path.go the forms of names and paths.
 //
 // [core/cluster]: https://pkg.go.dev/github.com/blixard/blixard/core/cluster
 package vmspec

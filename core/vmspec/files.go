@@ -30,20 +30,28 @@ func checkFiles(s *blixardv1.VMSpec) *logv1.Error {
 	if len(paths) > maxFiles {
 		return text.Invalid(field, text.TooMany, len(paths), maxFiles)
 	}
-	seen := map[string]bool{}
-	for _, v := range s.Volumes {
-		seen[v.GetMountPoint()] = v.GetReadOnly()
+
+	// taken has the mount points that files can't have.
+	taken := map[string]bool{}
+	for _, volume := range s.Volumes {
+		taken[volume.GetMountPoint()] = volume.GetReadOnly()
 	}
-	for _, sh := range s.Shares {
-		seen[sh.GetMountPoint()] = true
+	for _, share := range s.Shares {
+		taken[share.GetMountPoint()] = true
 	}
+
+	boot := s.GetBoot()
 	for i, path := range paths {
 		name := bootspec.FilesDisk(i)
-		if !slices.ContainsFunc(s.GetBoot().Disks, func(d *blixardv1.Disk) bool { return d.GetName() == name && d.Source != nil }) {
+		hasFiles := func(d *blixardv1.Disk) bool { return d.GetName() == name && d.Source != nil }
+		if !slices.ContainsFunc(boot.Disks, hasFiles) {
 			return text.Invalid(fmt.Sprintf("%s[%d].source", field, i), text.ProgramNeedsDisk, name)
 		}
-		seen[path] = seen[path] || bootspec.HasTmpfs(s.GetBoot().Program.GetGuest().GetTmpfs(), path)
-		if err := checkMountPoint(fmt.Sprintf("%s[%d].mount_point", field, i), path, seen); err != nil {
+
+		if bootspec.HasTmpfs(boot.Program.GetGuest().GetTmpfs(), path) {
+			taken[path] = true
+		}
+		if err := checkMountPoint(fmt.Sprintf("%s[%d].mount_point", field, i), path, taken); err != nil {
 			return err
 		}
 	}

@@ -1,8 +1,8 @@
 package vmspec
 
 import (
-	"cmp"
 	"fmt"
+	"math"
 	"path"
 	"slices"
 	"strings"
@@ -16,43 +16,129 @@ import (
 // maxConfigItems limits each list of a MicrovmConfig.
 const maxConfigItems = 256
 
+const (
+	maxFlakeBytes = 64 << 20
+	maxFlakeRef   = 2048
+	maxAttribute  = 256
+)
+
+func checkFlake(s *blixardv1.VMSpec) *logv1.Error {
+	const field = "spec.flake"
+	flake := s.GetFlake()
+	if attribute := flake.GetAttribute(); attribute != "" {
+		if err := checkAttribute(field+".attribute", attribute); err != nil {
+			return err
+		}
+	}
+	if err := checkMicrovmConfig(s); err != nil {
+		return err
+	}
+
+	// The store path is optional, except for a closure.
+	storePath := flake.GetStorePath()
+	if storePath != "" || flake.GetClosure() != nil {
+		if !isAbsolutePath(storePath) {
+			return text.Invalid(field+".store_path", text.PathInvalid, storePath)
+		}
+	}
+
+	switch from := flake.GetFrom().(type) {
+	case *blixardv1.Flake_Closure:
+		return checkPacked(field+".closure", from.Closure, maxBlobBytes)
+	case *blixardv1.Flake_Ref:
+		return checkFlakeRef(field+".ref", from.Ref)
+	case *blixardv1.Flake_Packed:
+		return checkPacked(field+".packed", from.Packed, maxFlakeBytes)
+	}
+	return text.Invalid(field, text.FlakeMissing)
+}
+
+// checkFlakeRef checks a reference of the form SCHEME:REST. Schemes that name something local to one machine are refused.
+func checkFlakeRef(field, ref string) *logv1.Error {
+	refRune := func(r rune) bool { return visibleRune(r) && !strings.ContainsRune("\"'`\\#${}<>", r) }
+	if !isToken(ref, maxFlakeRef, refRune) {
+		return text.Invalid(field, text.FlakeRefInvalid, ref)
+	}
+
+	scheme, rest, _ := strings.Cut(ref, ":")
+	hasScheme := lowerRune(rune(ref[0])) && rest != ""
+	isLocal := scheme == "path" || scheme == "file" || scheme == "flake" || strings.HasSuffix(scheme, "+file")
+	if !hasScheme || isLocal {
+		return text.Invalid(field, text.FlakeRefInvalid, ref)
+	}
+	return nil
+}
+
+// checkAttribute checks a path of attributes: a.b.c.
+func checkAttribute(field, attribute string) *logv1.Error {
+	if len(attribute) > maxAttribute {
+		return text.Invalid(field, text.AttributeInvalid, attribute)
+	}
+
+	partRune := func(r rune) bool { return wordRune(r) || r == '+' }
+	for part := range strings.SplitSeq(attribute, ".") {
+		if !isToken(part, maxAttribute, partRune) || part[0] == '-' {
+			return text.Invalid(field, text.AttributeInvalid, attribute)
+		}
+	}
+	return nil
+}
+
 // checkMicrovmConfig checks the values of a flake, and that the spec has no others.
 func checkMicrovmConfig(s *blixardv1.VMSpec) *logv1.Error {
-	c := s.GetFlake().GetConfig()
 	const field = "spec.flake.config."
-	switch {
-	case c == nil:
+	config := s.GetFlake().GetConfig()
+	if config == nil {
 		return nil
-	case c.Hypervisor < blixardv1.Hypervisor_HYPERVISOR_QEMU || c.Hypervisor > blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
-		return text.Invalid(field+"hypervisor", text.Unknown, int32(c.Hypervisor), "qemu, cloud-hypervisor or firecracker")
-	case c.Vcpus < 1 || c.Vcpus > maxVCPUs:
-		return text.Invalid(field+"vcpus", text.OutOfRange, c.Vcpus, 1, maxVCPUs)
-	case c.MemoryMiB() < minMemoryMiB || c.MemoryMiB() > maxMemoryMiB:
-		return text.Invalid(field+"memory_bytes", text.SizeOutOfRange, c.MemoryMiB(), minMemoryMiB, maxMemoryMiB)
-	case c.DiskMiB() > MaxDiskMiB:
-		return text.Invalid(field+"disk_bytes", text.DisksTooLarge, c.DiskMiB())
-	case cmp.Or(s.Vcpus, c.Vcpus) != c.Vcpus:
-		return text.Invalid("spec.vcpus", text.FlakeDecides, "microvm.vcpu", c.Vcpus, s.Vcpus)
-	case cmp.Or(s.MemoryMiB(), c.MemoryMiB()) != c.MemoryMiB():
-		return text.Invalid("spec.memory_bytes", text.FlakeDecides, "microvm.mem", c.MemoryMiB(), s.MemoryMiB())
-	case cmp.Or(s.Hypervisor, c.Hypervisor) != c.Hypervisor:
-		return text.Invalid("spec.hypervisor", text.FlakeDecides, "microvm.hypervisor", hypervisor.NameOf(c.Hypervisor), hypervisor.NameOf(s.Hypervisor))
 	}
+
+	switch {
+	case config.Hypervisor < blixardv1.Hypervisor_HYPERVISOR_QEMU || config.Hypervisor > blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+		return text.Invalid(field+"hypervisor", text.Unknown, int32(config.Hypervisor), "qemu, cloud-hypervisor or firecracker")
+	case config.Vcpus < 1 || config.Vcpus > maxVCPUs:
+		return text.Invalid(field+"vcpus", text.OutOfRange, config.Vcpus, 1, maxVCPUs)
+	case config.MemoryMiB() < minMemoryMiB || config.MemoryMiB() > maxMemoryMiB:
+		return text.Invalid(field+"memory_bytes", text.SizeOutOfRange, config.MemoryMiB(), minMemoryMiB, maxMemoryMiB)
+	case config.DiskMiB() > MaxDiskMiB:
+		return text.Invalid(field+"disk_bytes", text.DisksTooLarge, config.DiskMiB())
+	}
+
+	// The spec may repeat a value of the flake, but not differ from it.
+	switch {
+	case s.Vcpus != 0 && s.Vcpus != config.Vcpus:
+		return text.Invalid("spec.vcpus", text.FlakeDecides, "microvm.vcpu", config.Vcpus, s.Vcpus)
+	case s.MemoryMiB() != 0 && s.MemoryMiB() != config.MemoryMiB():
+		return text.Invalid("spec.memory_bytes", text.FlakeDecides, "microvm.mem", config.MemoryMiB(), s.MemoryMiB())
+	case s.Hypervisor != blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED && s.Hypervisor != config.Hypervisor:
+		decided := hypervisor.NameOf(config.Hypervisor)
+		return text.Invalid("spec.hypervisor", text.FlakeDecides, "microvm.hypervisor", decided, hypervisor.NameOf(s.Hypervisor))
+	}
+	return checkConfigLists(config)
+}
+
+func checkConfigLists(config *blixardv1.MicrovmConfig) *logv1.Error {
+	const field = "spec.flake.config."
 	var images []string
-	for _, v := range c.Volumes {
-		images = append(images, v.GetImage())
+	for _, volume := range config.Volumes {
+		images = append(images, volume.GetImage())
 	}
+
 	fits := func(p string) bool { return len(p) <= maxHostPath }
-	return cmp.Or(
-		checkItems(field+"host_paths", c.HostPaths, text.PathInvalid, func(p string) bool { return path.IsAbs(p) && len(p) <= maxHostPath }),
-		checkItems(field+"host_volumes", c.HostVolumes, text.PathInvalid, func(p string) bool { return slices.Contains(c.HostPaths, path.Clean(p)) }),
-		checkItems(field+"host_interfaces", c.HostInterfaces, text.InterfaceNameInvalid, isInterfaceName),
-		checkItems(field+"host_links", c.HostLinks, text.InterfaceNameInvalid, isInterfaceName),
-		checkItems(field+"pci_devices", c.PciDevices, text.PCIAddressInvalid, func(a string) bool { return len(a) == 12 && strings.Count(a, ":") == 2 }),
-		checkConfigPorts(field+"ports", c.Ports),
+	isHostPath := func(p string) bool { return slices.Contains(config.HostPaths, path.Clean(p)) }
+	return firstError(
+		checkItems(field+"host_paths", config.HostPaths, text.PathInvalid, isAbsolutePath),
+		checkItems(field+"host_volumes", config.HostVolumes, text.PathInvalid, isHostPath),
+		checkItems(field+"host_interfaces", config.HostInterfaces, text.InterfaceNameInvalid, isInterfaceName),
+		checkItems(field+"host_links", config.HostLinks, text.InterfaceNameInvalid, isInterfaceName),
+		checkItems(field+"pci_devices", config.PciDevices, text.PCIAddressInvalid, resemblesPCIAddress),
+		checkConfigPorts(field+"ports", config.Ports),
 		checkItems(field+"volumes", images, text.PathInvalid, fits),
-		checkItems(field+"other_storage", c.OtherStorage, text.PathInvalid, fits),
+		checkItems(field+"other_storage", config.OtherStorage, text.PathInvalid, fits),
 	)
+}
+
+func resemblesPCIAddress(s string) bool {
+	return len(s) == len("0000:00:00.0") && strings.Count(s, ":") == 2
 }
 
 func isInterfaceName(name string) bool { return name != "" && len(name) <= interfaceNameLen }
@@ -61,8 +147,10 @@ func checkItems(field string, list []string, refusal *text.Template, valid func(
 	if len(list) > maxConfigItems {
 		return text.Invalid(field, text.TooMany, len(list), maxConfigItems)
 	}
-	if i := slices.IndexFunc(list, func(s string) bool { return !valid(s) }); i >= 0 {
-		return text.Invalid(fmt.Sprintf("%s[%d]", field, i), refusal, list[i])
+	for i, item := range list {
+		if !valid(item) {
+			return text.Invalid(fmt.Sprintf("%s[%d]", field, i), refusal, item)
+		}
 	}
 	return nil
 }
@@ -72,8 +160,8 @@ func checkConfigPorts(field string, ports []*blixardv1.PortForward) *logv1.Error
 		return text.Invalid(field, text.TooMany, len(ports), maxConfigItems)
 	}
 	for i, p := range ports {
-		if p.HostPort < 1 || p.HostPort > 65535 {
-			return text.Invalid(fmt.Sprintf("%s[%d].host_port", field, i), text.OutOfRange, p.HostPort, 1, 65535)
+		if p.HostPort < 1 || p.HostPort > math.MaxUint16 {
+			return text.Invalid(fmt.Sprintf("%s[%d].host_port", field, i), text.OutOfRange, p.HostPort, 1, math.MaxUint16)
 		}
 		if _, known := blixardv1.Protocol_name[int32(p.Protocol)]; !known {
 			return text.Invalid(fmt.Sprintf("%s[%d].protocol", field, i), text.Unknown, int32(p.Protocol), "tcp or udp")
@@ -96,9 +184,9 @@ func ValidateTakeOver(spec *blixardv1.VMSpec, directory string) *logv1.Error {
 // HostInterfaces returns the names that a NixOS VM chooses for interfaces of its host.
 func HostInterfaces(spec *blixardv1.VMSpec) []string {
 	names := slices.Clone(spec.GetFlake().GetConfig().GetHostInterfaces())
-	for _, n := range spec.NixosInterfaces() {
-		if id := n.GetTap().GetName(); id != "" {
-			names = append(names, id)
+	for _, iface := range spec.NixosInterfaces() {
+		if name := iface.GetTap().GetName(); name != "" {
+			names = append(names, name)
 		}
 	}
 	return names

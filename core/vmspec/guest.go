@@ -22,73 +22,115 @@ const (
 // guestMemoryMiB returns the memory of a VM whose program gets the memory of a spec. The rest is for the kernel,
 // the agent, and the tables that grow with the memory and the vCPUs.
 func guestMemoryMiB(s *blixardv1.VMSpec) uint64 {
-	program := cmp.Or(s.MemoryMiB(), 512)
-	return program + 96 + min(program, 4096)/32 + program/32 + 2*uint64(max(s.GetVcpus(), 1)-1)
+	const (
+		defaultProgramMiB = 512
+		baseMiB           = 96
+		perExtraVCPUMiB   = 2
+	)
+	program := cmp.Or(s.MemoryMiB(), defaultProgramMiB)
+
+	// The tables get a sixteenth of the first 4 GiB, and half as much of the rest.
+	tables := min(program, 4096)/32 + program/32
+	extraVCPUs := uint64(max(s.GetVcpus(), 1) - 1)
+	return program + baseMiB + tables + extraVCPUs*perExtraVCPUMiB
 }
 
 // checkProgramMemory checks the memory of a spec with a container image.
 func checkProgramMemory(s *blixardv1.VMSpec) *logv1.Error {
 	const most = maxMemoryMiB / 16 * 15 // leaves enough for the guest
-	if n := s.MemoryMiB(); n != 0 && (n < minProgramMiB || n > most) {
+	if n := s.MemoryMiB(); isSetOutside(n, minProgramMiB, most) {
 		return text.Invalid("spec.memory_bytes", text.SizeOutOfRange, n, minProgramMiB, most)
 	}
 	return nil
 }
 
-func checkGuestOptions(field string, g *blixardv1.GuestOptions) *logv1.Error {
-	for _, name := range []struct{ field, value string }{{"hostname", g.GetHostname()}, {"domain_name", g.GetDomainName()}} {
-		if name.value != "" && (len(name.value) > maxHostname || !bootspec.IsHostName(name.value)) {
-			return text.Invalid(field+"."+name.field, text.GuestNameInvalid, name.value)
-		}
+func checkGuestOptions(field string, options *blixardv1.GuestOptions) *logv1.Error {
+	if name := options.GetHostname(); name != "" && !isGuestName(name) {
+		return text.Invalid(field+".hostname", text.GuestNameInvalid, name)
 	}
-	if n := g.GetPidsLimit(); n > maxPids {
+	if name := options.GetDomainName(); name != "" && !isGuestName(name) {
+		return text.Invalid(field+".domain_name", text.GuestNameInvalid, name)
+	}
+	if n := options.GetPidsLimit(); n > maxPids {
 		return text.Invalid(field+".pids_limit", text.OutOfRange, n, 0, maxPids)
 	}
-	isWord := func(w string) bool { return w != "" && consistsOf(w, func(r rune) bool { return r > ' ' && r < 0x7f }) }
-	isCapability := func(name string) bool { return bootspec.CapabilityMask(name) != 0 }
-	for _, list := range []struct {
+
+	lists := []struct {
 		field   string
 		values  []string
 		isValid func(string) bool
 		refusal *text.Template
 	}{
-		{"extra_hosts", g.GetExtraHosts(), func(v string) bool { _, _, ok := bootspec.ParseExtraHost(v); return ok }, text.ExtraHostInvalid},
-		{"dns", g.GetDns(), bootspec.IsAddress, text.NameServerInvalid},
-		{"dns_search", g.GetDnsSearch(), bootspec.IsHostName, text.GuestNameInvalid},
-		{"dns_options", g.GetDnsOptions(), isWord, text.WordInvalid},
-		{"tmpfs", g.GetTmpfs(), func(v string) bool { _, _, _, ok := bootspec.ParseTmpfs(v); return ok }, text.TmpfsInvalid},
-		{"ulimits", g.GetUlimits(), func(v string) bool { _, _, _, ok := bootspec.ParseUlimit(v); return ok }, text.UlimitInvalid},
-		{"groups", g.GetGroups(), func(v string) bool { return isWord(v) && !strings.Contains(v, ":") }, text.WordInvalid},
-		{"cap_drop", g.GetCapDrop(), isCapability, text.CapabilityInvalid},
-		{"cap_add", g.GetCapAdd(), isCapability, text.CapabilityInvalid},
-		{"sysctls", g.GetSysctls(), func(v string) bool { _, _, ok := bootspec.ParseSysctl(v); return ok }, text.SysctlInvalid},
-	} {
+		{"extra_hosts", options.GetExtraHosts(), isExtraHost, text.ExtraHostInvalid},
+		{"dns", options.GetDns(), bootspec.IsAddress, text.NameServerInvalid},
+		{"dns_search", options.GetDnsSearch(), bootspec.IsHostName, text.GuestNameInvalid},
+		{"dns_options", options.GetDnsOptions(), isVisibleWord, text.WordInvalid},
+		{"tmpfs", options.GetTmpfs(), isTmpfs, text.TmpfsInvalid},
+		{"ulimits", options.GetUlimits(), isUlimit, text.UlimitInvalid},
+		{"groups", options.GetGroups(), isGroup, text.WordInvalid},
+		{"cap_drop", options.GetCapDrop(), isCapability, text.CapabilityInvalid},
+		{"cap_add", options.GetCapAdd(), isCapability, text.CapabilityInvalid},
+		{"sysctls", options.GetSysctls(), isSysctl, text.SysctlInvalid},
+	}
+	for _, list := range lists {
 		if n := len(list.values); n > maxGuestOptions {
 			return text.Invalid(field+"."+list.field, text.TooMany, n, maxGuestOptions)
 		}
-		for i, v := range list.values {
-			if len(v) > maxHostPath || !list.isValid(v) {
-				return text.Invalid(fmt.Sprintf("%s.%s[%d]", field, list.field, i), list.refusal, v)
+		for i, value := range list.values {
+			if len(value) > maxHostPath || !list.isValid(value) {
+				return text.Invalid(fmt.Sprintf("%s.%s[%d]", field, list.field, i), list.refusal, value)
 			}
 		}
 	}
 	return nil
 }
 
+func isGuestName(s string) bool { return len(s) <= maxHostname && bootspec.IsHostName(s) }
+
+func isVisibleWord(s string) bool { return s != "" && consistsOf(s, visibleRune) }
+
+func isGroup(s string) bool { return isVisibleWord(s) && !strings.Contains(s, ":") }
+
+func isCapability(s string) bool { return bootspec.CapabilityMask(s) != 0 }
+
+func isExtraHost(s string) bool {
+	_, _, ok := bootspec.ParseExtraHost(s)
+	return ok
+}
+
+func isTmpfs(s string) bool {
+	_, _, _, ok := bootspec.ParseTmpfs(s)
+	return ok
+}
+
+func isUlimit(s string) bool {
+	_, _, _, ok := bootspec.ParseUlimit(s)
+	return ok
+}
+
+func isSysctl(s string) bool {
+	_, _, ok := bootspec.ParseSysctl(s)
+	return ok
+}
+
 // checkTmpfsPoints checks that each tmpfs has a mount point of its own.
-func checkTmpfsPoints(field string, g *blixardv1.GuestOptions, s *blixardv1.VMSpec) *logv1.Error {
+func checkTmpfsPoints(field string, options *blixardv1.GuestOptions, s *blixardv1.VMSpec) *logv1.Error {
 	seen := map[string]bool{}
-	for _, v := range s.GetVolumes() {
-		seen[v.GetMountPoint()] = true
+	for _, volume := range s.GetVolumes() {
+		seen[volume.GetMountPoint()] = true
 	}
 	for _, share := range s.AttachedShares() {
 		seen[share.GetMountPoint()] = true
 	}
-	for i, tmpfs := range g.GetTmpfs() {
-		if dir, _, _, ok := bootspec.ParseTmpfs(tmpfs); ok && dir != "/dev/shm" {
-			if err := checkMountPoint(fmt.Sprintf("%s.tmpfs[%d]", field, i), dir, seen); err != nil {
-				return err
-			}
+
+	for i, tmpfs := range options.GetTmpfs() {
+		// A tmpfs at /dev/shm is the one mount that is allowed below /dev.
+		dir, _, _, ok := bootspec.ParseTmpfs(tmpfs)
+		if !ok || dir == "/dev/shm" {
+			continue
+		}
+		if err := checkMountPoint(fmt.Sprintf("%s.tmpfs[%d]", field, i), dir, seen); err != nil {
+			return err
 		}
 	}
 	return nil

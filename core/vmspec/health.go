@@ -2,8 +2,8 @@ package vmspec
 
 import (
 	"cmp"
+	"math"
 	"net/netip"
-	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -13,6 +13,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// The limits of health checks. Times are milliseconds.
 const (
 	maxProbeInterval  = 3_600_000
 	minProbeInterval  = 1_000
@@ -25,6 +26,20 @@ const (
 	maxCommandTime      = 24 * 3_600_000
 	minCommandTime      = 100
 	maxCommandThreshold = 1_000_000
+)
+
+// The defaults of health checks. Times are milliseconds.
+const (
+	defaultProbeStartPeriod = 30_000
+	defaultProbeInterval    = 10_000
+	defaultProbeTimeout     = 5_000
+
+	defaultCommandInterval      = 30_000
+	defaultCommandTimeout       = 30_000
+	defaultCommandStartInterval = 5_000
+
+	defaultHealthyThreshold   = 1
+	defaultUnhealthyThreshold = 3
 )
 
 // CommandCheck returns a health check that runs a command.
@@ -41,177 +56,229 @@ func ImageCheck(argv []string, interval, timeout, startPeriod, startInterval int
 		if ns <= 0 {
 			return nil
 		}
-		return blixardv1.Milliseconds(uint32(min(max(ns/1e6, minCommandTime), maxCommandTime)))
+		ms := clamp(ns/1e6, minCommandTime, maxCommandTime)
+		return blixardv1.Milliseconds(uint32(ms))
 	}
 
-	h := CommandCheck(argv...)
-	h.Interval = nearest(interval)
-	h.Timeout = nearest(timeout)
-	h.StartPeriod = nearest(startPeriod)
-	h.StartInterval = nearest(startInterval)
-	h.UnhealthyThreshold = uint32(min(max(retries, 0), maxCommandThreshold))
-	return h
+	check := CommandCheck(argv...)
+	check.Interval = nearest(interval)
+	check.Timeout = nearest(timeout)
+	check.StartPeriod = nearest(startPeriod)
+	check.StartInterval = nearest(startInterval)
+	check.UnhealthyThreshold = uint32(clamp(retries, 0, maxCommandThreshold))
+	return check
 }
 
 // inheritHealth returns the health check of a VM from those of its spec and its image. As in Docker, a command
 // gets the fields that it lacks from the image.
 func inheritHealth(spec, image *blixardv1.Health) *blixardv1.Health {
-	if image == nil || spec.GetProbe() != nil && spec.GetCommand() == nil {
+	hasOtherProbe := spec.GetProbe() != nil && spec.GetCommand() == nil
+	if image == nil || hasOtherProbe {
 		return spec
 	}
-	h := logv1.Clone(image)
+
+	merged := logv1.Clone(image)
 	if spec.GetCommand() != nil {
-		h.Probe = nil
+		merged.Probe = nil
 	}
 	if spec != nil {
-		mergeSet(h.ProtoReflect(), logv1.Clone(spec).ProtoReflect())
+		mergeSet(merged.ProtoReflect(), logv1.Clone(spec).ProtoReflect())
 	}
-	return h
+	return merged
 }
 
-func checkCommandCheck(field string, h *blixardv1.Health) *logv1.Error {
-	for _, f := range []struct {
+// checkCommandCheck checks a health check that runs a command.
+func checkCommandCheck(field string, health *blixardv1.Health) *logv1.Error {
+	durations := []struct {
 		field   string
 		ms, low uint32
 	}{
-		{"start_period", h.StartPeriodMs(), 0}, {"interval", h.IntervalMs(), minCommandTime},
-		{"timeout", h.TimeoutMs(), minCommandTime}, {"start_interval", h.StartIntervalMs(), minCommandTime},
-	} {
-		if f.ms != 0 && f.ms < f.low || f.ms > maxCommandTime {
-			return durationOutOfRange(field+"."+f.field, f.ms, f.low, maxCommandTime)
+		{"start_period", health.StartPeriodMs(), 0},
+		{"interval", health.IntervalMs(), minCommandTime},
+		{"timeout", health.TimeoutMs(), minCommandTime},
+		{"start_interval", health.StartIntervalMs(), minCommandTime},
+	}
+	for _, duration := range durations {
+		if isSetOutside(duration.ms, duration.low, maxCommandTime) {
+			return durationOutOfRange(field+"."+duration.field, duration.ms, duration.low, maxCommandTime)
 		}
 	}
+
+	argv := health.GetCommand().GetArgv()
 	switch {
-	case h.HealthyThreshold > maxCommandThreshold:
-		return text.Invalid(field+".healthy_threshold", text.OutOfRange, h.HealthyThreshold, 0, maxCommandThreshold)
-	case h.UnhealthyThreshold > maxCommandThreshold:
-		return text.Invalid(field+".unhealthy_threshold", text.OutOfRange, h.UnhealthyThreshold, 0, maxCommandThreshold)
-	case len(h.GetCommand().GetArgv()) == 0:
+	case health.HealthyThreshold > maxCommandThreshold:
+		return text.Invalid(field+".healthy_threshold", text.OutOfRange, health.HealthyThreshold, 0, maxCommandThreshold)
+	case health.UnhealthyThreshold > maxCommandThreshold:
+		return text.Invalid(field+".unhealthy_threshold", text.OutOfRange, health.UnhealthyThreshold, 0, maxCommandThreshold)
+	case len(argv) == 0:
 		return text.Invalid(field+".command.argv", text.ProgramMissing)
 	}
-	return checkProgramWords(field+".command.argv", h.GetCommand().Argv, nil)
+	return checkProgramWords(field+".command.argv", argv, nil)
 }
 
 func checkHealth(s *blixardv1.VMSpec) *logv1.Error {
-	h := s.GetHealth()
+	health := s.GetHealth()
 	switch {
-	case h == nil:
+	case health == nil:
 		return nil
-	case h.GetCommand() != nil && s.GetProcess() != nil:
+	case health.GetCommand() != nil && s.GetProcess() != nil:
 		return text.Invalid("spec.health.command", text.AgentNeedsImage)
-	case h.GetCommand() != nil:
-		return checkCommandCheck("spec.health", h)
-	case h.Probe == nil:
+	case health.GetCommand() != nil:
+		return checkCommandCheck("spec.health", health)
+	case health.Probe == nil:
 		return text.Invalid("spec.health", text.HealthProbeMissing)
-	case h.StartIntervalMs() != 0:
+	case health.StartIntervalMs() != 0:
 		return text.Invalid("spec.health.start_interval", text.HealthNeedsCommand)
 	}
-	countOutOfRange := func(field string, n, low, high uint32) *logv1.Error {
-		return text.Invalid(field, text.OutOfRange, n, low, high)
+	if err := checkProbeLimits(health); err != nil {
+		return err
 	}
-	interval := cmp.Or(h.IntervalMs(), 10_000)
-	for _, f := range []struct {
-		field            string
-		value, low, high uint32
-		refuse           func(field string, value, low, high uint32) *logv1.Error
-	}{
-		{"start_period", h.StartPeriodMs(), 0, maxProbeInterval, durationOutOfRange},
-		{"interval", interval, minProbeInterval, maxProbeInterval, durationOutOfRange},
-		{"timeout", cmp.Or(h.TimeoutMs(), minProbeTimeout), minProbeTimeout, min(maxProbeTimeout, interval), durationOutOfRange},
-		{"healthy_threshold", h.HealthyThreshold, 0, maxProbeThreshold, countOutOfRange},
-		{"unhealthy_threshold", h.UnhealthyThreshold, 0, maxProbeThreshold, countOutOfRange},
-	} {
-		if f.value < f.low || f.value > f.high {
-			return f.refuse("spec.health."+f.field, f.value, f.low, f.high)
-		}
-	}
-	switch p := h.Probe.(type) {
+
+	switch probe := health.Probe.(type) {
 	case *blixardv1.Health_Agent:
 		if s.GetProcess() != nil {
 			return text.Invalid("spec.health.agent", text.AgentNeedsImage)
 		}
 	case *blixardv1.Health_Tcp:
-		return checkProbeAddress(s, "spec.health.tcp", p.Tcp.GetHost(), p.Tcp.GetPort())
+		return checkProbeAddress(s, "spec.health.tcp", probe.Tcp.GetHost(), probe.Tcp.GetPort())
 	case *blixardv1.Health_Http:
-		if path := p.Http.GetPath(); path != "" && path[0] != '/' || len(path) > maxProbePath ||
-			strings.ContainsFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f }) {
+		if path := probe.Http.GetPath(); path != "" && !isProbePath(path) {
 			return text.Invalid("spec.health.http.path", text.ProbePathInvalid, path)
 		}
-		if n := p.Http.GetStatus(); n != 0 && (n < 100 || n > 599) {
-			return text.Invalid("spec.health.http.status", text.OutOfRange, n, 100, 599)
+		if status := probe.Http.GetStatus(); isSetOutside(status, 100, 599) {
+			return text.Invalid("spec.health.http.status", text.OutOfRange, status, 100, 599)
 		}
-		return checkProbeAddress(s, "spec.health.http", p.Http.GetHost(), p.Http.GetPort())
+		return checkProbeAddress(s, "spec.health.http", probe.Http.GetHost(), probe.Http.GetPort())
 	}
 	return nil
 }
 
-// probesOwnAddress reports whether a spec has a health check that connects to the VM's first address.
-func probesOwnAddress(s *blixardv1.VMSpec) bool {
-	tcp := s.GetHealth().GetTcp()
-	http := s.GetHealth().GetHttp()
-	return s.GetProcess() == nil && (tcp != nil || http != nil) && tcp.GetHost()+http.GetHost() == ""
+// checkProbeLimits checks the times and the thresholds of a health check that runs no command.
+func checkProbeLimits(health *blixardv1.Health) *logv1.Error {
+	const field = "spec.health."
+	if ms := health.StartPeriodMs(); ms > maxProbeInterval {
+		return durationOutOfRange(field+"start_period", ms, 0, maxProbeInterval)
+	}
+	if ms := health.IntervalMs(); isSetOutside(ms, minProbeInterval, maxProbeInterval) {
+		return durationOutOfRange(field+"interval", ms, minProbeInterval, maxProbeInterval)
+	}
+
+	interval := cmp.Or(health.IntervalMs(), defaultProbeInterval)
+	longestTimeout := min(maxProbeTimeout, interval)
+	if ms := health.TimeoutMs(); isSetOutside(ms, minProbeTimeout, longestTimeout) {
+		return durationOutOfRange(field+"timeout", ms, minProbeTimeout, longestTimeout)
+	}
+
+	if n := health.HealthyThreshold; n > maxProbeThreshold {
+		return text.Invalid(field+"healthy_threshold", text.OutOfRange, n, 0, maxProbeThreshold)
+	}
+	if n := health.UnhealthyThreshold; n > maxProbeThreshold {
+		return text.Invalid(field+"unhealthy_threshold", text.OutOfRange, n, 0, maxProbeThreshold)
+	}
+	return nil
 }
 
+func isProbePath(path string) bool {
+	return strings.HasPrefix(path, "/") && isToken(path, maxProbePath, visibleRune)
+}
+
+// probesOwnAddress reports whether a spec has a health check that connects to the VM's first address.
+func probesOwnAddress(s *blixardv1.VMSpec) bool {
+	if s.GetProcess() != nil {
+		return false
+	}
+	if tcp := s.GetHealth().GetTcp(); tcp != nil {
+		return tcp.Host == ""
+	}
+	http := s.GetHealth().GetHttp()
+	return http != nil && http.Host == ""
+}
+
+// checkProbeAddress checks where a health check connects to. An empty host stands for the VM itself.
 func checkProbeAddress(s *blixardv1.VMSpec, field, host string, port uint32) *logv1.Error {
-	if port == 0 || port > 65535 {
-		return text.Invalid(field+".port", text.OutOfRange, port, 1, 65535)
+	if port == 0 || port > math.MaxUint16 {
+		return text.Invalid(field+".port", text.OutOfRange, port, 1, math.MaxUint16)
 	}
-	if host == "" && (s.GetProcess() != nil || JoinsDefaultNetwork(s) || len(s.NetworkInterfaces()) > 0 && !HasNoNetwork(s)) {
+
+	if host == "" {
+		hasAddress := s.GetProcess() != nil || JoinsDefaultNetwork(s) || namesNetwork(s)
+		if !hasAddress {
+			return text.Invalid(field+".port", text.ProbeNeedsNetwork, port)
+		}
 		return nil
 	}
-	a, err := netip.ParseAddr(host)
-	switch {
-	case host == "":
-		return text.Invalid(field+".port", text.ProbeNeedsNetwork, port)
-	case err != nil || a.Zone() != "":
+
+	address, err := netip.ParseAddr(host)
+	if err != nil || address.Zone() != "" {
 		return text.Invalid(field+".host", text.ProbeAddressInvalid, host)
-	case s.GetProcess() != nil || s.GetFlake() != nil: // a process uses the host's addresses, and a flake's networks are not in the spec
+	}
+
+	// A process uses the host's addresses, and a flake's networks are not in the spec.
+	if s.GetProcess() != nil || s.GetFlake() != nil {
 		return nil
-	case (a.IsLoopback() || a.IsUnspecified()) && !isForwardedHostPort(s, a, port):
+	}
+	isOfHost := address.IsLoopback() || address.IsUnspecified()
+	if isOfHost && !isForwardedHostPort(s, address, port) {
 		return text.Invalid(field+".host", text.ProbeReachesHost, host, port)
 	}
 	return nil
 }
 
-// isForwardedHostPort reports whether a TCP port at the host's address a is forwarded to the guest.
-func isForwardedHostPort(s *blixardv1.VMSpec, a netip.Addr, port uint32) bool {
-	return slices.ContainsFunc(s.NetworkInterfaces(), func(i *blixardv1.Interface) bool {
-		return slices.ContainsFunc(i.GetPorts(), func(p *blixardv1.PortForward) bool {
-			at, err := netip.ParseAddr(p.Address)
-			everywhere := err != nil || at.IsUnspecified()
-			return p.HostPort <= port && port <= LastPort(HostPorts(p)) && p.Protocol != blixardv1.Protocol_PROTOCOL_UDP &&
-				(everywhere && a.Unmap().Is4() || at == a.Unmap())
-		})
-	})
+// isForwardedHostPort reports whether a TCP port at an address of the host is forwarded to the guest.
+func isForwardedHostPort(s *blixardv1.VMSpec, address netip.Addr, port uint32) bool {
+	for _, iface := range s.NetworkInterfaces() {
+		for _, forward := range iface.GetPorts() {
+			if forwardsTCP(forward, address.Unmap(), port) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// forwardsTCP reports whether a forward takes the TCP connections to a port at an address.
+func forwardsTCP(forward *blixardv1.PortForward, address netip.Addr, port uint32) bool {
+	hasPort := forward.HostPort <= port && port <= LastPort(HostPorts(forward))
+	if !hasPort || forward.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
+		return false
+	}
+
+	bound, err := netip.ParseAddr(forward.Address)
+	isEverywhere := err != nil || bound.IsUnspecified()
+	return bound == address || (isEverywhere && address.Is4())
 }
 
 // CompleteHealth fills in the defaults of a spec's health check.
 func CompleteHealth(s *blixardv1.VMSpec) {
-	h := s.GetHealth()
-	if h == nil {
+	health := s.GetHealth()
+	if health == nil {
 		return
 	}
-	if h.GetCommand() != nil {
-		h.Interval = cmp.Or(h.Interval, blixardv1.Milliseconds(30_000))
-		h.Timeout = cmp.Or(h.Timeout, blixardv1.Milliseconds(30_000))
-		h.StartInterval = cmp.Or(h.StartInterval, blixardv1.Milliseconds(5_000))
+
+	if health.GetCommand() != nil {
+		health.Interval = cmp.Or(health.Interval, blixardv1.Milliseconds(defaultCommandInterval))
+		health.Timeout = cmp.Or(health.Timeout, blixardv1.Milliseconds(defaultCommandTimeout))
+		health.StartInterval = cmp.Or(health.StartInterval, blixardv1.Milliseconds(defaultCommandStartInterval))
 	} else {
-		h.StartPeriod = cmp.Or(h.StartPeriod, blixardv1.Milliseconds(30_000))
-		h.Interval = cmp.Or(h.Interval, blixardv1.Milliseconds(10_000))
-		h.Timeout = cmp.Or(h.Timeout, blixardv1.Milliseconds(min(5_000, h.IntervalMs())))
+		health.StartPeriod = cmp.Or(health.StartPeriod, blixardv1.Milliseconds(defaultProbeStartPeriod))
+		health.Interval = cmp.Or(health.Interval, blixardv1.Milliseconds(defaultProbeInterval))
+		timeout := min(defaultProbeTimeout, health.IntervalMs())
+		health.Timeout = cmp.Or(health.Timeout, blixardv1.Milliseconds(timeout))
 	}
-	h.HealthyThreshold = cmp.Or(h.HealthyThreshold, 1)
-	h.UnhealthyThreshold = cmp.Or(h.UnhealthyThreshold, 3)
-	if p := h.GetHttp(); p != nil {
-		p.Path = cmp.Or(p.Path, "/")
+	health.HealthyThreshold = cmp.Or(health.HealthyThreshold, defaultHealthyThreshold)
+	health.UnhealthyThreshold = cmp.Or(health.UnhealthyThreshold, defaultUnhealthyThreshold)
+	if http := health.GetHttp(); http != nil {
+		http.Path = cmp.Or(http.Path, "/")
 	}
+
+	// Only a process has a default address. Package vmm decides how the host reaches a guest.
 	if s.GetProcess() == nil {
-		return // a guest is reached through a forwarded port: see vmm
+		return
 	}
-	if p := h.GetTcp(); p != nil {
-		p.Host = cmp.Or(p.Host, "127.0.0.1")
+	if tcp := health.GetTcp(); tcp != nil {
+		tcp.Host = cmp.Or(tcp.Host, "127.0.0.1")
 	}
-	if p := h.GetHttp(); p != nil {
-		p.Host = cmp.Or(p.Host, "127.0.0.1")
+	if http := health.GetHttp(); http != nil {
+		http.Host = cmp.Or(http.Host, "127.0.0.1")
 	}
 }

@@ -20,6 +20,7 @@ type want struct {
 // checked.
 func requiredCapabilities(s *blixardv1.VMSpec) (list []want) {
 	add := func(c logv1.Capability, field string) { list = append(list, want{c, field}) }
+
 	switch {
 	case s.GetBoot() != nil:
 		add(logv1.Capability_CAPABILITY_IMAGE, "spec.hypervisor")
@@ -31,6 +32,7 @@ func requiredCapabilities(s *blixardv1.VMSpec) (list []want) {
 	if s.GetBoot().GetProgram() != nil {
 		add(logv1.Capability_CAPABILITY_AGENT, "spec.boot.program")
 	}
+
 	if len(s.GetBoot().GetDisks()) > 0 {
 		add(logv1.Capability_CAPABILITY_VOLUMES, "spec.boot.disks")
 	}
@@ -46,6 +48,7 @@ func requiredCapabilities(s *blixardv1.VMSpec) (list []want) {
 	if s.GetCopies() > 1 {
 		add(logv1.Capability_CAPABILITY_COPIES, "spec.copies")
 	}
+
 	if s.GetMachine() != 0 {
 		add(logv1.Capability_CAPABILITY_MACHINE_TYPES, "spec.machine")
 	}
@@ -61,20 +64,22 @@ func requiredCapabilities(s *blixardv1.VMSpec) (list []want) {
 	if len(s.GetDevices()) > 0 {
 		add(logv1.Capability_CAPABILITY_DEVICES, "spec.devices")
 	}
-	for i, n := range s.GetInterfaces() {
-		switch n.GetKind().(type) {
+
+	for i, iface := range s.GetInterfaces() {
+		switch iface.GetKind().(type) {
 		case *blixardv1.Interface_Tap:
 			add(logv1.Capability_CAPABILITY_NETWORKS, fmt.Sprintf("spec.interfaces[%d].tap", i))
 		case *blixardv1.Interface_User:
 			add(logv1.Capability_CAPABILITY_USER_NETWORK, fmt.Sprintf("spec.interfaces[%d].user", i))
 		}
 	}
-	if len(s.NetworkInterfaces()) > 0 && !HasNoNetwork(s) {
+	if namesNetwork(s) {
 		add(logv1.Capability_CAPABILITY_NETWORKS, "spec.interfaces")
 	}
 	return list
 }
 
+// Wanted returns the capabilities that a spec requires of its hypervisor.
 func Wanted(s *blixardv1.VMSpec) (all hypervisor.Set) {
 	for _, w := range requiredCapabilities(s) {
 		all |= hypervisor.Of(w.capability)
@@ -97,38 +102,51 @@ func Kinds(s *blixardv1.VMSpec, wants hypervisor.Set) []*hypervisor.Kind {
 // checkHypervisor rejects a spec that its hypervisor does not support. Without a named hypervisor,
 // at least one must support it.
 func checkHypervisor(s *blixardv1.VMSpec) *logv1.Error {
-	h := s.GetHypervisor()
-	if h == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED && s.GetNixos() != nil {
-		h = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR // see CompleteNixos
-	}
 	if s.GetMachine() != 0 && s.GetBoot() == nil {
 		return text.Invalid("spec.machine", text.MachineNeedsQEMU)
 	}
-	k := hypervisor.Get(h)
-	wanted := Wanted(s)
-	if n := s.GetVcpus(); k != nil && n > k.MaxVCPUs {
-		return text.Invalid("spec.vcpus", text.TooManyVCPUs, k.Name, k.MaxVCPUs, n)
+
+	chosen := s.GetHypervisor()
+	if chosen == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED && s.GetNixos() != nil {
+		chosen = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR // see CompleteNixos
 	}
-	able := hypervisor.Able(wanted)
-	if k == nil && len(able) > 0 || slices.Contains(able, k) {
+	kind := hypervisor.Get(chosen)
+	able := hypervisor.Able(Wanted(s))
+	if kind == nil {
+		if len(able) > 0 {
+			return nil
+		}
+		return firstUnsupported(s, hypervisor.Able(0), able)
+	}
+
+	if n := s.GetVcpus(); n > kind.MaxVCPUs {
+		return text.Invalid("spec.vcpus", text.TooManyVCPUs, kind.Name, kind.MaxVCPUs, n)
+	}
+	if slices.Contains(able, kind) {
 		return nil
 	}
-	left := hypervisor.Able(0) // the kinds that support every capability checked so far
-	if k != nil {
-		left = []*hypervisor.Kind{k}
-	}
-	for _, w := range requiredCapabilities(s) {
-		before := hypervisor.Names(left)
-		left = slices.DeleteFunc(left, func(k *hypervisor.Kind) bool { return k.Answer(w.capability) != hypervisor.Yes })
-		switch {
-		case len(left) > 0:
-		case len(able) > 0 && w.field == "spec.hypervisor":
-			return text.Invalid(w.field, text.HypervisorWrong, before, hypervisor.Names(able))
-		case len(able) > 0:
-			return text.Invalid(w.field, text.HypervisorUnable, before, hypervisor.Name(w.capability), hypervisor.Names(able))
-		default:
-			return text.Invalid(w.field, text.HypervisorsUnable, before, hypervisor.Name(w.capability))
+	return firstUnsupported(s, []*hypervisor.Kind{kind}, able)
+}
+
+// firstUnsupported returns an error for the required capability that rules out the last of the candidates, which
+// it modifies. able has the kinds that support the whole spec, for the advice.
+func firstUnsupported(s *blixardv1.VMSpec, candidates, able []*hypervisor.Kind) *logv1.Error {
+	for _, required := range requiredCapabilities(s) {
+		names := hypervisor.Names(candidates)
+		lacksIt := func(k *hypervisor.Kind) bool { return k.Answer(required.capability) != hypervisor.Yes }
+		candidates = slices.DeleteFunc(candidates, lacksIt)
+		if len(candidates) > 0 {
+			continue
 		}
+
+		capability := hypervisor.Name(required.capability)
+		switch {
+		case len(able) == 0:
+			return text.Invalid(required.field, text.HypervisorsUnable, names, capability)
+		case required.field == "spec.hypervisor":
+			return text.Invalid(required.field, text.HypervisorWrong, names, hypervisor.Names(able))
+		}
+		return text.Invalid(required.field, text.HypervisorUnable, names, capability, hypervisor.Names(able))
 	}
 	return nil
 }
@@ -139,15 +157,22 @@ const microvmDevices = 22
 
 // checkSlots checks that the devices of an image fit QEMU's microvm machine, if the VM may run on it.
 func checkSlots(s *blixardv1.VMSpec) *logv1.Error {
-	qemu := s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED || s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
-	microvm := s.Machine == blixardv1.Machine_MACHINE_MICROVM || s.Machine == blixardv1.Machine_MACHINE_UNSPECIFIED && len(s.Devices) == 0
-	if n := len(s.GetBoot().GetDisks()) + len(s.Volumes) + len(s.NetworkInterfaces()) + len(s.AttachedShares()); qemu && microvm && n > microvmDevices {
-		return text.Invalid("spec.machine", text.TooManyDevices, n, microvmDevices)
+	mayBeQEMU := s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED || s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
+	defaultsToMicrovm := s.Machine == blixardv1.Machine_MACHINE_UNSPECIFIED && len(s.Devices) == 0
+	isMicrovm := s.Machine == blixardv1.Machine_MACHINE_MICROVM || defaultsToMicrovm
+	if !mayBeQEMU || !isMicrovm {
+		return nil
+	}
+
+	devices := len(s.GetBoot().GetDisks()) + len(s.Volumes) + len(s.NetworkInterfaces()) + len(s.AttachedShares())
+	if devices > microvmDevices {
+		return text.Invalid("spec.machine", text.TooManyDevices, devices, microvmDevices)
 	}
 	return nil
 }
 
 // ReachesHost reports whether a VM runs programs on its host, or uses the host's files or devices.
 func ReachesHost(spec *blixardv1.VMSpec) bool {
-	return spec.GetProcess() != nil || NixBuilt(spec) || len(spec.GetShares()) > 0 || len(spec.GetDevices()) > 0
+	runsOnHost := spec.GetProcess() != nil || NixBuilt(spec)
+	return runsOnHost || len(spec.GetShares()) > 0 || len(spec.GetDevices()) > 0
 }

@@ -9,38 +9,45 @@ import (
 // Bounds of rate limits. A guest still boots with the minimums. The maximums fit the integer types
 // of the kernel and the hypervisors.
 const (
-	minRate, maxRate   = 8 << 10, 1 << 40
-	minBurst, maxBurst = 64 << 10, 1 << 30
-	minDiskRate        = 64 << 10
-	maxOps             = 1 << 32
+	minRate         = 8 << 10
+	maxRate         = 1 << 40
+	minBurst        = 64 << 10
+	maxBurst        = 1 << 30
+	maxBurstSeconds = 60
+	minDiskRate     = 64 << 10
+	maxOps          = 1 << 32
 )
 
-func checkBandwidths(field string, w *blixardv1.Interface) *logv1.Error {
-	for _, d := range []struct {
-		name string
-		b    *blixardv1.Bandwidth
-	}{{"receive", w.GetReceive()}, {"send", w.GetSend()}} {
-		if d.b == nil {
-			continue
-		}
-		f := field + "." + d.name
-		rate := d.b.GetBytesPerSecond()
-		burst := d.b.GetBurstBytes()
-		switch {
-		case rate < minRate || rate > maxRate:
-			return text.Invalid(f+".bytes_per_second", text.OutOfRange, rate, minRate, maxRate)
-		case burst != 0 && (burst < minBurst || burst > maxBurst || burst > 60*rate):
-			return text.Invalid(f+".burst_bytes", text.BurstOutOfRange, burst)
-		}
+func checkBandwidths(field string, iface *blixardv1.Interface) *logv1.Error {
+	if err := checkBandwidth(field, "receive", iface.GetReceive()); err != nil {
+		return err
+	}
+	return checkBandwidth(field, "send", iface.GetSend())
+}
+
+// checkBandwidth checks the limit for one direction of the interface at field. The limit may be nil.
+func checkBandwidth(field, direction string, limit *blixardv1.Bandwidth) *logv1.Error {
+	if limit == nil {
+		return nil
+	}
+
+	field += "." + direction
+	rate := limit.BytesPerSecond
+	if rate < minRate || rate > maxRate {
+		return text.Invalid(field+".bytes_per_second", text.OutOfRange, rate, minRate, maxRate)
+	}
+	largestBurst := min(maxBurst, maxBurstSeconds*rate)
+	if isSetOutside(limit.BurstBytes, minBurst, largestBurst) {
+		return text.Invalid(field+".burst_bytes", text.BurstOutOfRange, limit.BurstBytes)
 	}
 	return nil
 }
 
-func checkDiskLimit(field string, l *blixardv1.DiskLimit) *logv1.Error {
-	if r := l.GetBytesPerSecond(); r != 0 && (r < minDiskRate || r > maxRate) {
-		return text.Invalid(field+".limit.bytes_per_second", text.OutOfRange, r, minDiskRate, maxRate)
+func checkDiskLimit(field string, limit *blixardv1.DiskLimit) *logv1.Error {
+	if rate := limit.GetBytesPerSecond(); isSetOutside(rate, minDiskRate, maxRate) {
+		return text.Invalid(field+".limit.bytes_per_second", text.OutOfRange, rate, minDiskRate, maxRate)
 	}
-	if n := l.GetOpsPerSecond(); n > maxOps {
+	if n := limit.GetOpsPerSecond(); n > maxOps {
 		return text.Invalid(field+".limit.ops_per_second", text.OutOfRange, n, 0, maxOps)
 	}
 	return nil

@@ -1,7 +1,6 @@
 package vmspec
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -29,16 +28,18 @@ func Merge(spec, change *blixardv1.VMSpec, fields []string) (merged *blixardv1.V
 	if len(fields) == 0 {
 		return merged, mergeSet(merged.ProtoReflect(), from.ProtoReflect()), nil
 	}
+
 	for _, path := range fields {
 		if path == "*" {
 			continue
 		}
-		whole, ok := mergeField(merged.ProtoReflect(), from.ProtoReflect(), path)
-		if !ok {
+		replacedWhole, exists := mergeField(merged.ProtoReflect(), from.ProtoReflect(), path)
+		if !exists {
 			return nil, false, text.Invalid("update_mask", text.MaskUnknown, path)
 		}
-		replaces = replaces || whole
+		replaces = replaces || replacedWhole
 	}
+
 	if slices.Contains(fields, "*") {
 		return from, true, nil
 	}
@@ -49,20 +50,26 @@ func Merge(spec, change *blixardv1.VMSpec, fields []string) (merged *blixardv1.V
 func mergeSet(to, from protoreflect.Message) (replaces bool) {
 	fields := from.Descriptor().Fields()
 	for i := range fields.Len() {
-		f := fields.Get(i)
+		field := fields.Get(i)
+		if !from.Has(field) {
+			continue
+		}
+
+		value := from.Get(field)
+		isMessage := hasParts(field) && !field.IsList()
 		switch {
-		case !from.Has(f):
-		case f.IsMap():
-			entries := to.Mutable(f).Map()
-			from.Get(f).Map().Range(func(k protoreflect.MapKey, v protoreflect.Value) bool {
-				entries.Set(k, v)
+		case field.IsMap():
+			entries := to.Mutable(field).Map()
+			value.Map().Range(func(key protoreflect.MapKey, entry protoreflect.Value) bool {
+				entries.Set(key, entry)
 				return true
 			})
-		case hasParts(f) && !f.IsList() && to.Has(f):
-			replaces = mergeSet(to.Mutable(f).Message(), from.Get(f).Message()) || replaces
+		case isMessage && to.Has(field):
+			replacedPart := mergeSet(to.Mutable(field).Message(), value.Message())
+			replaces = replaces || replacedPart
 		default:
-			to.Set(f, from.Get(f))
-			replaces = replaces || f.IsList()
+			to.Set(field, value)
+			replaces = replaces || field.IsList()
 		}
 	}
 	return replaces
@@ -71,65 +78,56 @@ func mergeSet(to, from protoreflect.Message) (replaces bool) {
 // mergeField copies one field, or clears it if from does not set it. The results report whether a
 // list or message was replaced, and whether the field exists.
 func mergeField(to, from protoreflect.Message, path string) (replaces, exists bool) {
-	name, rest, more := strings.Cut(path, ".")
-	fields := to.Descriptor().Fields()
-	f := cmp.Or(fields.ByName(protoreflect.Name(name)), fields.ByJSONName(name))
-	switch {
-	case f == nil, more && rest == "":
+	name, rest, isNested := strings.Cut(path, ".")
+	field := findField(to, name)
+	if field == nil {
 		return false, false
-	case !more && from.Has(f):
-		to.Set(f, from.Get(f))
-		return hasParts(f) || f.IsList(), true
-	case !more:
-		to.Clear(f)
-		return hasParts(f) || f.IsList(), true
-	case f.IsMap():
-		key := protoreflect.ValueOfString(rest).MapKey()
-		if v := from.Get(f).Map().Get(key); v.IsValid() {
-			to.Mutable(f).Map().Set(key, v)
-		} else if to.Has(f) {
-			to.Mutable(f).Map().Clear(key)
-		}
-		return false, true
-	case f.IsList() || !hasParts(f):
-		return false, false
-	case !to.Has(f) && !from.Has(f): // nothing to remove
-		return mergeField(to.NewField(f).Message(), from.Get(f).Message(), rest)
 	}
-	return mergeField(to.Mutable(f).Message(), from.Get(f).Message(), rest)
+
+	if !isNested {
+		if from.Has(field) {
+			to.Set(field, from.Get(field))
+		} else {
+			to.Clear(field)
+		}
+		return hasParts(field) || field.IsList(), true
+	}
+
+	switch {
+	case rest == "":
+		return false, false
+	case field.IsMap():
+		mergeEntry(to, from, field, rest)
+		return false, true
+	case field.IsList() || !hasParts(field):
+		return false, false
+	case !to.Has(field) && !from.Has(field):
+		// There is nothing to remove. A scratch message checks the rest of the path, and leaves the field unset.
+		return mergeField(to.NewField(field).Message(), from.Get(field).Message(), rest)
+	}
+	return mergeField(to.Mutable(field).Message(), from.Get(field).Message(), rest)
+}
+
+// findField returns the field with a name in Protobuf or in JSON, or nil.
+func findField(m protoreflect.Message, name string) protoreflect.FieldDescriptor {
+	fields := m.Descriptor().Fields()
+	if field := fields.ByName(protoreflect.Name(name)); field != nil {
+		return field
+	}
+	return fields.ByJSONName(name)
+}
+
+// mergeEntry copies one entry of a map, or removes it if from lacks it.
+func mergeEntry(to, from protoreflect.Message, field protoreflect.FieldDescriptor, name string) {
+	key := protoreflect.ValueOfString(name).MapKey()
+	if value := from.Get(field).Map().Get(key); value.IsValid() {
+		to.Mutable(field).Map().Set(key, value)
+	} else if to.Has(field) {
+		to.Mutable(field).Map().Clear(key)
+	}
 }
 
 // hasParts reports whether a field is a message whose fields can change separately. A duration is a single value.
 func hasParts(f protoreflect.FieldDescriptor) bool {
 	return f.Message() != nil && f.Message().FullName() != "google.protobuf.Duration"
-}
-
-// Annotations are for programs, so they may hold any text.
-const (
-	maxAnnotations = 64
-	maxAnnotation  = 4 << 10
-)
-
-// The annotations of all that a deploy creates. Only admins may set them: see package access.
-const (
-	// ProjectAnnotation has the name of the project.
-	ProjectAnnotation = "blixard/project"
-	// RecordAnnotation has a rollout.Record as JSON.
-	RecordAnnotation = "blixard/deploy"
-)
-
-// ValidateAnnotations checks the annotations of a resource.
-func ValidateAnnotations(field string, annotations map[string]string) *logv1.Error {
-	if n := len(annotations); n > maxAnnotations {
-		return text.Invalid(field, text.TooManyAnnotations, n)
-	}
-	for _, k := range keysOf(annotations) {
-		if err := ValidateLabels(field, map[string]string{k: ""}); err != nil {
-			return err
-		}
-		if n := len(annotations[k]); n > maxAnnotation {
-			return text.Invalid(field, text.AnnotationTooLong, k, n)
-		}
-	}
-	return nil
 }

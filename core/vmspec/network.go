@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
-	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
@@ -35,77 +35,118 @@ func ValidateNetwork(name string, spec *logv1.NetworkSpec) *logv1.Error {
 	if err := ValidateName(name); err != nil {
 		return err
 	}
-	switch bridged := spec.GetBridge() != ""; {
-	case name == NoNetwork:
+	if name == NoNetwork {
 		return text.Invalid("name", text.NetworkNameReserved)
-	case spec.GetCidr6() != "":
-		return text.Invalid("spec.cidr6", text.Range6IsChosen)
-	case bridged && spec.Internal:
-		return text.Invalid("spec.internal", text.RoutedNetworkOnly)
-	case bridged && len(spec.HostPorts) > 0:
-		return text.Invalid("spec.host_ports", text.RoutedNetworkOnly)
-	case spec.GetInternal() && len(spec.HostPorts) > 0:
-		return text.Invalid("spec.host_ports", text.InternalHasNoHostPorts)
-	case !bridged && len(spec.GetDns()) > 0:
-		return text.Invalid("spec.dns", text.BridgeNetworkOnly)
-	case spec.GetCidr() == "" && spec.GetGateway() != "":
-		return text.Invalid("spec.gateway", text.GatewayNeedsRange)
-	case spec.GetCidr() == "" && len(spec.GetDns()) > 0:
-		return text.Invalid("spec.dns", text.GatewayNeedsRange)
 	}
-	if err := cmp.Or(checkCIDR(spec), ValidateHostPorts("spec.host_ports", spec.GetHostPorts())); err != nil {
+	if err := checkNetworkKind(spec); err != nil {
 		return err
 	}
-	if b := spec.GetBridge(); b != "" {
-		bad := !consistsOf(b, func(r rune) bool {
-			return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("_.-", r)
-		})
-		if bad || len(b) > 15 || b == "." || b == ".." || b[0] == '-' {
-			return text.Invalid("spec.bridge", text.BridgeNameInvalid, b)
-		}
+	if err := checkCIDR(spec); err != nil {
+		return err
 	}
+	if err := ValidateHostPorts("spec.host_ports", spec.GetHostPorts()); err != nil {
+		return err
+	}
+	if bridge := spec.GetBridge(); bridge != "" && !isBridgeName(bridge) {
+		return text.Invalid("spec.bridge", text.BridgeNameInvalid, bridge)
+	}
+
 	if n := len(spec.GetDns()); n > maxNameserver {
 		return text.Invalid("spec.dns", text.TooMany, n, maxNameserver)
 	}
-	for i, d := range spec.GetDns() {
-		if _, err := parseIPv4(fmt.Sprintf("spec.dns[%d]", i), d); err != nil {
+	for i, server := range spec.GetDns() {
+		if _, err := parseIPv4(fmt.Sprintf("spec.dns[%d]", i), server); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// checkNetworkKind refuses the fields that a kind of network can't have.
+func checkNetworkKind(spec *logv1.NetworkSpec) *logv1.Error {
+	isBridge := spec.GetBridge() != ""
+	hasRange := spec.GetCidr() != ""
+	hasHostPorts := len(spec.GetHostPorts()) > 0
+	hasDNS := len(spec.GetDns()) > 0
+
+	switch {
+	case spec.GetCidr6() != "":
+		return text.Invalid("spec.cidr6", text.Range6IsChosen)
+	case isBridge && spec.Internal:
+		return text.Invalid("spec.internal", text.RoutedNetworkOnly)
+	case isBridge && hasHostPorts:
+		return text.Invalid("spec.host_ports", text.RoutedNetworkOnly)
+	case spec.GetInternal() && hasHostPorts:
+		return text.Invalid("spec.host_ports", text.InternalHasNoHostPorts)
+	case !isBridge && hasDNS:
+		return text.Invalid("spec.dns", text.BridgeNetworkOnly)
+	case !hasRange && spec.GetGateway() != "":
+		return text.Invalid("spec.gateway", text.GatewayNeedsRange)
+	case !hasRange && hasDNS:
+		return text.Invalid("spec.dns", text.GatewayNeedsRange)
+	}
+	return nil
+}
+
+func isBridgeName(name string) bool {
+	if name == "." || name == ".." {
+		return false
+	}
+	bridgeRune := func(r rune) bool { return wordRune(r) || r == '.' }
+	return isToken(name, interfaceNameLen, bridgeRune) && name[0] != '-'
+}
+
 // reservedRanges can't be the range of a network.
 var reservedRanges = []string{"0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3"}
 
+// The prefix lengths of the largest and the smallest network.
+const (
+	minPrefixBits = 8
+	maxPrefixBits = 30
+)
+
 // checkCIDR checks the range and the gateway of a network, if it has a range.
 func checkCIDR(spec *logv1.NetworkSpec) *logv1.Error {
-	prefix, err := netip.ParsePrefix(spec.GetCidr())
-	switch {
-	case spec.GetCidr() == "":
+	if spec.GetCidr() == "" {
 		return nil
+	}
+
+	prefix, err := netip.ParsePrefix(spec.Cidr)
+	switch {
 	case err != nil || !prefix.Addr().Is4():
 		return text.Invalid("spec.cidr", text.RangeInvalid, spec.Cidr)
-	case prefix.Bits() < 8 || prefix.Bits() > 30:
+	case prefix.Bits() < minPrefixBits || prefix.Bits() > maxPrefixBits:
 		return text.Invalid("spec.cidr", text.PrefixOutOfRange, prefix.Bits())
 	case prefix != prefix.Masked():
 		return text.Invalid("spec.cidr", text.RangeStart, prefix.Addr(), prefix.Masked().String())
-	case slices.ContainsFunc(reservedRanges, func(r string) bool { return netip.MustParsePrefix(r).Overlaps(prefix) }):
-		return text.Invalid("spec.cidr", text.RangeReserved, prefix.String())
-	case spec.Gateway == "":
+	}
+	for _, reserved := range reservedRanges {
+		if netip.MustParsePrefix(reserved).Overlaps(prefix) {
+			return text.Invalid("spec.cidr", text.RangeReserved, prefix.String())
+		}
+	}
+
+	if spec.Gateway == "" {
 		return nil
 	}
-	a, refusal := parseIPv4("spec.gateway", spec.Gateway)
-	if refusal == nil && (!prefix.Contains(a.Prev()) || !prefix.Contains(a.Next())) { // also the first and the last address
+	gateway, refusal := parseIPv4("spec.gateway", spec.Gateway)
+	if refusal != nil {
+		return refusal
+	}
+
+	// The gateway can be neither the first nor the last address of the range.
+	isInside := prefix.Contains(gateway.Prev()) && prefix.Contains(gateway.Next())
+	if !isInside {
 		return text.Invalid("spec.gateway", text.GatewayOutside, spec.Gateway, spec.Cidr)
 	}
-	return refusal
+	return nil
 }
 
 // parseIPv4 parses an IPv4 address, which must be in canonical form.
 func parseIPv4(field, addr string) (netip.Addr, *logv1.Error) {
 	a, err := netip.ParseAddr(addr)
-	if err != nil || !a.Is4() || a.String() != addr {
+	isCanonical := err == nil && a.Is4() && a.String() == addr
+	if !isCanonical {
 		return a, text.Invalid(field, text.AddressInvalid, addr)
 	}
 	return a, nil
@@ -117,23 +158,33 @@ func HasNoNetwork(s *blixardv1.VMSpec) bool {
 	return len(list) == 1 && logv1.Equal(list[0], &blixardv1.Interface{Kind: blixardv1.OnNetwork(NoNetwork)})
 }
 
+// namesNetwork reports whether a spec has an interface on a network other than none.
+func namesNetwork(s *blixardv1.VMSpec) bool {
+	return len(s.NetworkInterfaces()) > 0 && !HasNoNetwork(s)
+}
+
 // JoinsDefaultNetwork reports whether a spec leaves the choice of its interfaces to the cluster. The configuration of a
 // guest with interfaces of its own may not expect another one. A flake that is only a runner may not accept one.
 func JoinsDefaultNetwork(s *blixardv1.VMSpec) bool {
 	if len(s.GetInterfaces()) > 0 || s.GetProcess() != nil {
 		return false
 	}
-	return s.GetFlake() == nil || s.GetFlake().Config != nil && !s.GetFlake().Config.HasInterfaces
+	if flake := s.GetFlake(); flake != nil {
+		return flake.Config != nil && !flake.Config.HasInterfaces
+	}
+	return true
 }
 
 // CompleteInterfaces fills in the interfaces of a valid spec. mayHaveRoot reports whether the cluster has or may get a
 // host with root. Without one, only QEMU can join a network, so another hypervisor gets none unless the spec needs it.
 func CompleteInterfaces(s *blixardv1.VMSpec, mayHaveRoot func() bool) {
-	isQEMU := cmp.Or(s.Hypervisor, blixardv1.Hypervisor_HYPERVISOR_QEMU) == blixardv1.Hypervisor_HYPERVISOR_QEMU
 	if HasNoNetwork(s) {
 		s.Interfaces = s.NixosInterfaces()
-	} else if JoinsDefaultNetwork(s) && (isQEMU || probesOwnAddress(s) || mayHaveRoot()) {
-		s.Interfaces = []*blixardv1.Interface{{}}
+	} else if JoinsDefaultNetwork(s) {
+		mayBeQEMU := s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED || s.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_QEMU
+		if mayBeQEMU || probesOwnAddress(s) || mayHaveRoot() {
+			s.Interfaces = []*blixardv1.Interface{{}}
+		}
 	}
 
 	// The effective spec has the order of the guest, whose built-in interfaces are first.
@@ -141,13 +192,16 @@ func CompleteInterfaces(s *blixardv1.VMSpec, mayHaveRoot func() bool) {
 		s.Interfaces = append(builtIn, s.NetworkInterfaces()...)
 	}
 
-	for _, w := range s.NetworkInterfaces() {
-		w.Kind = blixardv1.OnNetwork(cmp.Or(w.GetNetwork(), DefaultNetwork))
-		for _, p := range w.Ports {
-			p.Protocol = ProtocolOf(p)
+	for _, iface := range s.NetworkInterfaces() {
+		iface.Kind = blixardv1.OnNetwork(networkOf(iface))
+		for _, port := range iface.Ports {
+			port.Protocol = ProtocolOf(port)
 		}
 	}
 }
+
+// networkOf returns the name of the network of an interface that is on one.
+func networkOf(iface *blixardv1.Interface) string { return cmp.Or(iface.GetNetwork(), DefaultNetwork) }
 
 // AsRequest returns a spec that CompleteInterfaces turns into the complete spec s. The result may be s.
 func AsRequest(s *blixardv1.VMSpec) *blixardv1.VMSpec {
@@ -176,36 +230,49 @@ func CheckInterfaces(s *blixardv1.VMSpec) *logv1.Error {
 	case len(list) > maxInterfaces:
 		return text.Invalid("spec.interfaces", text.TooMany, len(list), maxInterfaces)
 	}
-	if most := maxCmdline - cmdlinePerInterface*(len(list)-1); len(s.GetBoot().GetCmdline()) > most {
-		return text.Invalid("spec.boot.cmdline", text.CmdlineWithInterfaces, len(s.GetBoot().GetCmdline()), len(list), most)
+
+	cmdline := len(s.GetBoot().GetCmdline())
+	longestCmdline := maxCmdline - cmdlinePerInterface*(len(list)-1)
+	if cmdline > longestCmdline {
+		return text.Invalid("spec.boot.cmdline", text.CmdlineWithInterfaces, cmdline, len(list), longestCmdline)
 	}
-	var ports []*blixardv1.PortForward
+	return checkEachAttached(s.Interfaces)
+}
+
+// checkEachAttached checks the interfaces that are on networks, and that they share no port and no address.
+func checkEachAttached(interfaces []*blixardv1.Interface) *logv1.Error {
+	var earlierPorts []*blixardv1.PortForward
 	macs := map[string]bool{}
 	addresses := map[string]bool{}
-	for i, w := range s.Interfaces {
-		if !w.IsOnNetwork() {
+	for i, iface := range interfaces {
+		if !iface.IsOnNetwork() {
 			continue
 		}
-
 		field := fmt.Sprintf("spec.interfaces[%d]", i)
-		if err := checkAttached(field, w); err != nil {
+		if err := checkAttached(field, iface); err != nil {
 			return err
 		}
-		for j, p := range w.Ports {
-			if i := slices.IndexFunc(ports, func(o *blixardv1.PortForward) bool { return ForwardsOverlap(o, p) }); i >= 0 {
-				return text.Invalid(fmt.Sprintf("%s.ports[%d]", field, j), text.PortForwardedTwice, max(p.HostPort, ports[i].HostPort))
+
+		for j, port := range iface.Ports {
+			for _, earlier := range earlierPorts {
+				if ForwardsOverlap(earlier, port) {
+					firstShared := max(port.HostPort, earlier.HostPort)
+					return text.Invalid(fmt.Sprintf("%s.ports[%d]", field, j), text.PortForwardedTwice, firstShared)
+				}
 			}
-			ports = append(ports, p)
+			earlierPorts = append(earlierPorts, port)
 		}
-		mac := strings.ToLower(w.Mac)
-		address := cmp.Or(w.GetNetwork(), DefaultNetwork) + " " + w.Address
+
+		mac := strings.ToLower(iface.Mac)
 		if mac != "" && macs[mac] {
 			return text.Invalid(field+".mac", text.InterfaceValueTaken)
 		}
-		if w.Address != "" && addresses[address] {
+		macs[mac] = true
+
+		address := networkOf(iface) + " " + iface.Address
+		if iface.Address != "" && addresses[address] {
 			return text.Invalid(field+".address", text.InterfaceValueTaken)
 		}
-		macs[mac] = true
 		addresses[address] = true
 	}
 	return nil
@@ -215,59 +282,87 @@ func checkInterfaceKinds(s *blixardv1.VMSpec) *logv1.Error {
 	if s.GetNixos() != nil {
 		return nil
 	}
-	for i, w := range s.GetInterfaces() {
-		if w.GetTap() != nil {
+	for i, iface := range s.GetInterfaces() {
+		if iface.GetTap() != nil {
 			return text.Invalid(fmt.Sprintf("spec.interfaces[%d].tap", i), text.TapNeedsNixos)
 		}
-		if w.GetUser() != nil {
+		if iface.GetUser() != nil {
 			return text.Invalid(fmt.Sprintf("spec.interfaces[%d].user", i), text.UserNetworkNeedsNixos)
 		}
 	}
 	return nil
 }
 
-func checkAttached(field string, w *blixardv1.Interface) *logv1.Error {
-	if err := ValidateName(cmp.Or(w.GetNetwork(), DefaultNetwork)); err != nil {
+// checkAttached checks one interface on a network.
+func checkAttached(field string, iface *blixardv1.Interface) *logv1.Error {
+	if err := ValidateName(networkOf(iface)); err != nil {
 		err.Field = field + ".network"
 		return err
 	}
-	if w.GetNetwork() == NoNetwork {
+	if iface.GetNetwork() == NoNetwork {
 		return text.Invalid(field, text.NoneIsAlone)
 	}
-	if len(w.Aliases) > maxAliases {
-		return text.Invalid(field+".aliases", text.TooMany, len(w.Aliases), maxAliases)
+
+	if len(iface.Aliases) > maxAliases {
+		return text.Invalid(field+".aliases", text.TooMany, len(iface.Aliases), maxAliases)
 	}
-	for i, alias := range w.Aliases {
+	for i, alias := range iface.Aliases {
 		if err := ValidateName(alias); err != nil {
 			err.Field = fmt.Sprintf("%s.aliases[%d]", field, i)
 			return err
 		}
 	}
-	if w.Address != "" {
-		if _, err := parseIPv4(field+".address", w.Address); err != nil {
+
+	if iface.Address != "" {
+		if _, err := parseIPv4(field+".address", iface.Address); err != nil {
 			return err
 		}
 	}
-	if err := checkBandwidths(field, w); err != nil {
+	if err := checkBandwidths(field, iface); err != nil {
 		return err
 	}
-	if w.Mac != "" && !unicastMAC(w.Mac) {
-		return text.Invalid(field+".mac", text.MACInvalid, w.Mac)
+	if iface.Mac != "" && !unicastMAC(iface.Mac) {
+		return text.Invalid(field+".mac", text.MACInvalid, iface.Mac)
 	}
-	if n := len(w.Ports); n > maxForwards {
+
+	if n := len(iface.Ports); n > maxForwards {
 		return text.Invalid(field+".ports", text.TooMany, n, maxForwards)
 	}
-	for i, p := range w.Ports {
-		if err := checkPort(fmt.Sprintf("%s.ports[%d]", field, i), p); err != nil {
+	for i, port := range iface.Ports {
+		if err := checkPort(fmt.Sprintf("%s.ports[%d]", field, i), port); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// unicastMAC reports whether s is a MAC address with colons that is neither zero nor one of a group.
+func unicastMAC(s string) bool {
+	isZero := strings.Trim(s, "0:") == ""
+	if len(s) != len("00:00:00:00:00:00") || isZero {
+		return false
+	}
+
+	const groupBit = 1 // of the first byte
+	for i, part := range strings.Split(s, ":") {
+		value, err := strconv.ParseUint(part, 16, 8)
+		if err != nil || len(part) != 2 {
+			return false
+		}
+		if i == 0 && value&groupBit != 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// checkService checks the name of a service: one name, or two with a slash between them.
 func checkService(s *blixardv1.VMSpec) *logv1.Error {
+	if s.Service == "" {
+		return nil
+	}
 	for _, part := range strings.SplitN(s.Service, "/", 2) {
-		if s.Service != "" && ValidateName(part) != nil {
+		if ValidateName(part) != nil {
 			return text.Invalid("spec.service", text.ServiceInvalid, s.Service)
 		}
 	}

@@ -1,12 +1,8 @@
 package vmspec
 
 import (
-	"cmp"
 	"fmt"
-	"path"
-	"strconv"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -32,41 +28,49 @@ const (
 	maxInlineBytes   = 256 << 10
 	maxInitBytes     = 64 << 10
 	maxModuleBytes   = 1 << 20
-	maxFlakeBytes    = 64 << 20
-	maxFlakeRef      = 2048
 	maxHostPath      = 1024
 	minVolumeMiB     = 16
 	microvmSlots     = 20 // QEMU's microvm has 24 slots; the machine, the store and vsock use some
 	qemuHangs        = 2048
-	minCID, maxCID   = 3, 1<<32 - 2
+	minCID           = 3
+	maxCID           = 1<<32 - 2
+	maxImageName     = 64
+	maxModuleName    = 64
 	interfaceNameLen = 15
 )
 
 func checkNixos(s *blixardv1.VMSpec) *logv1.Error {
-	n := s.GetNixos()
-	field := "spec.nixos"
-	h := s.GetHypervisor()
-	if h == blixardv1.Hypervisor_HYPERVISOR_QEMU && s.MemoryMiB() == qemuHangs {
-		return text.Invalid("spec.memory_bytes", text.QEMUHangsAt2048)
-	}
-	if h == blixardv1.Hypervisor_HYPERVISOR_QEMU && len(n.GetDisks())+len(s.NixosInterfaces()) > microvmSlots {
-		return text.Invalid(field, text.QEMUTooManyDevices)
-	}
-	if c := n.GetVsockCid(); c != 0 && (c < minCID || c > maxCID) {
-		return text.Invalid(field+".vsock_cid", text.OutOfRange, c, minCID, maxCID)
-	}
-	for _, check := range []func() *logv1.Error{
-		func() *logv1.Error { return checkNixosInterfaces(s) },
-		func() *logv1.Error { return checkMounts(s) },
-		func() *logv1.Error { return checkModules(field, n) },
-		func() *logv1.Error { return checkKernel(field+".kernel", n.GetKernel()) },
-		func() *logv1.Error { return checkText(field+".init", n.GetInit(), maxInitBytes) },
-	} {
-		if err := check(); err != nil {
-			return err
+	const field = "spec.nixos"
+	system := s.GetNixos()
+	if s.GetHypervisor() == blixardv1.Hypervisor_HYPERVISOR_QEMU {
+		if s.MemoryMiB() == qemuHangs {
+			return text.Invalid("spec.memory_bytes", text.QEMUHangsAt2048)
+		}
+		if len(system.GetDisks())+len(s.NixosInterfaces()) > microvmSlots {
+			return text.Invalid(field, text.QEMUTooManyDevices)
 		}
 	}
-	return nil
+
+	if cid := system.GetVsockCid(); isSetOutside(cid, minCID, maxCID) {
+		return text.Invalid(field+".vsock_cid", text.OutOfRange, cid, minCID, maxCID)
+	}
+	if err := checkNixosInterfaces(s); err != nil {
+		return err
+	}
+	if err := checkMounts(s); err != nil {
+		return err
+	}
+
+	if err := checkModules(field+".modules", system.GetModules()); err != nil {
+		return err
+	}
+	if err := checkFlakeModules(field+".flake_modules", system.GetFlakeModules()); err != nil {
+		return err
+	}
+	if err := checkKernel(field+".kernel", system.GetKernel()); err != nil {
+		return err
+	}
+	return checkText(field+".init", system.GetInit(), maxInitBytes)
 }
 
 // checkNixosInterfaces checks the tap and user interfaces of a NixOS system.
@@ -77,65 +81,56 @@ func checkNixosInterfaces(s *blixardv1.VMSpec) *logv1.Error {
 	}
 
 	var earlier []*blixardv1.Interface
-	for i, w := range s.Interfaces {
-		if w.IsOnNetwork() {
+	for i, iface := range s.Interfaces {
+		if iface.IsOnNetwork() {
 			continue
 		}
-		if err := checkNixosInterface(fmt.Sprintf("%s[%d]", field, i), w, earlier); err != nil {
+		if err := checkNixosInterface(fmt.Sprintf("%s[%d]", field, i), iface, earlier); err != nil {
 			return err
 		}
-		earlier = append(earlier, w)
+		earlier = append(earlier, iface)
 	}
 	return nil
 }
 
-func checkNixosInterface(at string, w *blixardv1.Interface, earlier []*blixardv1.Interface) *logv1.Error {
-	if !logv1.Equal(w, &blixardv1.Interface{Kind: w.Kind, Mac: w.Mac}) {
+func checkNixosInterface(at string, iface *blixardv1.Interface, earlier []*blixardv1.Interface) *logv1.Error {
+	if !logv1.Equal(iface, &blixardv1.Interface{Kind: iface.Kind, Mac: iface.Mac}) {
 		return text.Invalid(at, text.NixosInterfaceHasOnlyMAC)
 	}
 
-	tap := w.GetTap()
-	if err := cmp.Or(checkInterface(at+".tap.name", tap.GetName()), checkInterface(at+".tap.bridge", tap.GetBridge())); err != nil {
+	tap := iface.GetTap()
+	if err := checkInterfaceName(at+".tap.name", tap.GetName()); err != nil {
 		return err
 	}
-	if w.Mac != "" && !unicastMAC(w.Mac) {
-		return text.Invalid(at+".mac", text.MACInvalid, w.Mac)
+	if err := checkInterfaceName(at+".tap.bridge", tap.GetBridge()); err != nil {
+		return err
+	}
+	if iface.Mac != "" && !unicastMAC(iface.Mac) {
+		return text.Invalid(at+".mac", text.MACInvalid, iface.Mac)
 	}
 
 	for _, other := range earlier {
 		switch {
 		case tap.GetName() != "" && tap.Name == other.GetTap().GetName():
 			return text.Invalid(at+".tap.name", text.Duplicate, tap.Name)
-		case w.GetUser() != nil && other.GetUser() != nil:
+		case iface.GetUser() != nil && other.GetUser() != nil:
 			return text.Invalid(at+".user", text.SecondUserNetwork)
-		case w.Mac != "" && strings.EqualFold(w.Mac, other.Mac):
-			return text.Invalid(at+".mac", text.Duplicate, strings.ToLower(w.Mac))
+		case iface.Mac != "" && strings.EqualFold(iface.Mac, other.Mac):
+			return text.Invalid(at+".mac", text.Duplicate, strings.ToLower(iface.Mac))
 		}
 	}
 	return nil
 }
 
-func checkInterface(field, name string) *logv1.Error {
-	if len(name) > interfaceNameLen {
-		return text.Invalid(field, text.InterfaceNameInvalid, name)
+// checkInterfaceName checks the name of an interface of the host, which may be empty.
+func checkInterfaceName(field, name string) *logv1.Error {
+	if name == "" {
+		return nil
 	}
-	if !consistsOf(name, func(r rune) bool { return wordRune(r) }) || strings.HasPrefix(name, "-") {
+	if !isToken(name, interfaceNameLen, wordRune) || name[0] == '-' {
 		return text.Invalid(field, text.InterfaceNameInvalid, name)
 	}
 	return nil
-}
-
-func unicastMAC(s string) bool {
-	if len(s) != 17 || strings.Trim(s, "0:") == "" {
-		return false
-	}
-	for i, part := range strings.Split(s, ":") {
-		b, err := strconv.ParseUint(part, 16, 8)
-		if err != nil || len(part) != 2 || i == 0 && b&1 != 0 {
-			return false
-		}
-	}
-	return strings.Count(s, ":") == 5
 }
 
 // checkMounts checks the disks and shares of a NixOS system together, because their mount points must not collide.
@@ -151,26 +146,26 @@ func checkMounts(s *blixardv1.VMSpec) *logv1.Error {
 
 	mounts := map[string]bool{}
 	images := map[string]bool{}
-	for i, d := range disks {
-		if err := checkNixosDisk(fmt.Sprintf("%s[%d]", field, i), d, images, mounts); err != nil {
+	for i, disk := range disks {
+		if err := checkNixosDisk(fmt.Sprintf("%s[%d]", field, i), disk, images, mounts); err != nil {
 			return err
 		}
-		images[bootspec.ImageOf(d)] = true
+		images[bootspec.ImageOf(disk)] = true
 	}
 	if total := NixosDiskMiB(s.GetNixos()); total > MaxDiskMiB {
 		return text.Invalid(field, text.DisksTooLarge, total)
 	}
 
 	tags := map[string]bool{}
-	for i, sh := range s.Shares {
+	for i, share := range s.Shares {
 		at := fmt.Sprintf("spec.shares[%d]", i)
-		if sh.GetUser() != "" {
-			return invalidShareUser(at, sh)
+		if share.GetUser() != "" {
+			return invalidShareUser(at, share)
 		}
-		if err := checkShare(at, sh, tags); err != nil {
+		if err := checkShare(at, share, tags); err != nil {
 			return err
 		}
-		if err := checkMountPoint(at+".mount_point", sh.GetMountPoint(), mounts); err != nil {
+		if err := checkMountPoint(at+".mount_point", share.GetMountPoint(), mounts); err != nil {
 			return err
 		}
 	}
@@ -178,27 +173,27 @@ func checkMounts(s *blixardv1.VMSpec) *logv1.Error {
 }
 
 // checkNixosDisk checks a disk against the images and the mount points of the disks before it.
-func checkNixosDisk(at string, d *blixardv1.NixosDisk, images, mounts map[string]bool) *logv1.Error {
-	if d.IsRoot() {
-		if d.Path != "" || d.ReadOnly {
+func checkNixosDisk(at string, disk *blixardv1.NixosDisk, images, mounts map[string]bool) *logv1.Error {
+	if disk.IsRoot() {
+		if disk.Path != "" || disk.ReadOnly {
 			return text.Invalid(at, text.RootDiskInvalid)
 		}
 		if images[bootspec.RootImage] {
 			return text.Invalid(at, text.SecondRootVolume)
 		}
-		return checkVolumeSize(at, d.SizeMiB())
+		return checkVolumeSize(at, disk.SizeMiB())
 	}
 
-	if err := checkDataDisk(at, d); err != nil {
+	if err := checkDataDisk(at, disk); err != nil {
 		return err
 	}
-	if images[d.Path] {
-		return text.Invalid(at+".path", text.Duplicate, d.Path)
+	if images[disk.Path] {
+		return text.Invalid(at+".path", text.Duplicate, disk.Path)
 	}
-	if d.MountPoint == "" {
+	if disk.MountPoint == "" {
 		return nil
 	}
-	return checkMountPoint(at+".mount_point", d.MountPoint, mounts)
+	return checkMountPoint(at+".mount_point", disk.MountPoint, mounts)
 }
 
 func checkVolumeSize(field string, mib uint64) *logv1.Error {
@@ -208,103 +203,82 @@ func checkVolumeSize(field string, mib uint64) *logv1.Error {
 	return nil
 }
 
-func checkDataDisk(field string, d *blixardv1.NixosDisk) *logv1.Error {
-	p := d.GetPath()
-	if strings.HasPrefix(p, "/") {
-		if err := checkPath(field+".path", p); err != nil {
+// checkDataDisk checks a disk other than the root. An absolute path names a file of the host, and any other an image.
+func checkDataDisk(field string, disk *blixardv1.NixosDisk) *logv1.Error {
+	file := disk.GetPath()
+	isOnHost := strings.HasPrefix(file, "/")
+	switch {
+	case isOnHost:
+		if err := checkPath(field+".path", file); err != nil {
 			return err
 		}
-	} else {
-		bad := !consistsOf(p, pathRune)
-		stem := strings.TrimSuffix(p, ".img")
-		switch {
-		case bad, strings.ContainsAny(p, "/+@"), len(p) > 64, stem == p, stem == "", stem[0] == '.', stem[0] == '-':
-			return text.Invalid(field+".path", text.VolumeImageInvalid, p)
-		case p == bootspec.RootImage:
-			return text.Invalid(field+".path", text.RootImageReserved)
-		}
+	case !isImageName(file):
+		return text.Invalid(field+".path", text.VolumeImageInvalid, file)
+	case file == bootspec.RootImage:
+		return text.Invalid(field+".path", text.RootImageReserved)
 	}
-	if d.SizeMiB() == 0 {
-		if !strings.HasPrefix(p, "/") {
-			return text.Invalid(field+".size_bytes", text.VolumeSizeMissing)
+
+	// Only a file of the host can exist already, and so needs no size.
+	if disk.SizeMiB() == 0 {
+		if isOnHost {
+			return nil
 		}
-		return nil
+		return text.Invalid(field+".size_bytes", text.VolumeSizeMissing)
 	}
-	if d.GetReadOnly() {
+	if disk.GetReadOnly() {
 		return text.Invalid(field+".read_only", text.ReadOnlyBlankVolume)
 	}
-	return checkVolumeSize(field, d.SizeMiB())
+	return checkVolumeSize(field, disk.SizeMiB())
 }
 
-func checkMountPoint(field, m string, seen map[string]bool) *logv1.Error {
-	if m == "/" {
-		return text.Invalid(field, text.MountPointIsRoot)
+// isImageName reports whether name is that of a plain file such as data.img.
+func isImageName(name string) bool {
+	imageRune := func(r rune) bool { return wordRune(r) || r == '.' }
+	return isToken(name, maxImageName, imageRune) && strings.HasSuffix(name, ".img") && !startsWithAny(name, ".-")
+}
+
+func checkModules(field string, modules []*blixardv1.NixosModule) *logv1.Error {
+	if n := len(modules); n > maxModules {
+		return text.Invalid(field, text.TooMany, n, maxModules)
 	}
-	if err := checkPath(field, m); err != nil {
-		return err
-	}
-	for _, own := range []string{"/proc", "/sys", "/dev"} {
-		if m == own || strings.HasPrefix(m, own+"/") {
-			return text.Invalid(field, text.MountPointReserved, m)
+
+	inlineBytes := 0
+	for i, module := range modules {
+		if err := checkModule(fmt.Sprintf("%s[%d]", field, i), module); err != nil {
+			return err
 		}
-	}
-	if seen[m] {
-		return text.Invalid(field, text.MountPointTaken, m)
-	}
-	seen[m] = true
-	return nil
-}
-
-func checkPath(field, p string) *logv1.Error {
-	if p == "" {
-		return text.Invalid(field, text.PathInvalid, p)
-	}
-	if !consistsOf(p, pathRune) {
-		return text.Invalid(field, text.PathInvalid, p)
-	}
-	if p[0] != '/' || p == "/" || path.Clean(p) != p || len(p) > maxHostPath {
-		return text.Invalid(field, text.PathInvalid, p)
+		inlineBytes += len(module.GetInline())
+		if inlineBytes > maxInlineBytes {
+			return text.Invalid(field, text.InlineModulesTooLarge)
+		}
 	}
 	return nil
 }
 
-func checkModules(field string, n *blixardv1.Nixos) *logv1.Error {
-	if c := len(n.GetModules()); c > maxModules {
-		return text.Invalid(field+".modules", text.TooMany, c, maxModules)
-	}
-	total := 0
-	for i, m := range n.GetModules() {
-		at := fmt.Sprintf("%s.modules[%d]", field, i)
-		switch src := m.GetSource().(type) {
-		case *blixardv1.NixosModule_Inline:
-			at += ".inline"
-			if strings.TrimSpace(src.Inline) == "" {
-				return text.Invalid(at, text.ModuleEmpty)
-			}
-			if err := checkText(at, src.Inline, maxInlineBytes); err != nil {
-				return err
-			}
-			if total += len(src.Inline); total > maxInlineBytes {
-				return text.Invalid(field+".modules", text.InlineModulesTooLarge)
-			}
-		case *blixardv1.NixosModule_File:
-			if err := checkPacked(at+".file", src.File, maxModuleBytes); err != nil {
-				return err
-			}
-		case *blixardv1.NixosModule_FlakePart:
-			if err := checkModuleName(at+".flake_part", src.FlakePart); err != nil {
-				return err
-			}
-		default:
-			return text.Invalid(at, text.ModuleSourceMissing)
+func checkModule(at string, module *blixardv1.NixosModule) *logv1.Error {
+	switch source := module.GetSource().(type) {
+	case *blixardv1.NixosModule_Inline:
+		at += ".inline"
+		if strings.TrimSpace(source.Inline) == "" {
+			return text.Invalid(at, text.ModuleEmpty)
 		}
+		return checkText(at, source.Inline, maxInlineBytes)
+	case *blixardv1.NixosModule_File:
+		return checkPacked(at+".file", source.File, maxModuleBytes)
+	case *blixardv1.NixosModule_FlakePart:
+		return checkModuleName(at+".flake_part", source.FlakePart)
 	}
-	if c := len(n.GetFlakeModules()); c > maxFlakeModules {
-		return text.Invalid(field+".flake_modules", text.TooMany, c, maxFlakeModules)
+	return text.Invalid(at, text.ModuleSourceMissing)
+}
+
+func checkFlakeModules(field string, names []string) *logv1.Error {
+	if n := len(names); n > maxFlakeModules {
+		return text.Invalid(field, text.TooMany, n, maxFlakeModules)
 	}
+
 	seen := map[string]bool{}
-	for i, name := range n.GetFlakeModules() {
-		at := fmt.Sprintf("%s.flake_modules[%d]", field, i)
+	for i, name := range names {
+		at := fmt.Sprintf("%s[%d]", field, i)
 		if err := checkModuleName(at, name); err != nil {
 			return err
 		}
@@ -317,28 +291,28 @@ func checkModules(field string, n *blixardv1.Nixos) *logv1.Error {
 }
 
 func checkModuleName(field, name string) *logv1.Error {
-	if !consistsOf(name, wordRune) || name == "" || len(name) > 64 || name[0] == '-' || isDigit(name[0]) {
+	if !isToken(name, maxModuleName, wordRune) || startsWithAny(name, "-0123456789") {
 		return text.Invalid(field, text.ModuleNameInvalid, name)
 	}
 	return nil
 }
 
-func checkKernel(field string, k *blixardv1.Kernel) *logv1.Error {
-	if p := k.GetPackage(); p != "" {
-		if err := checkAttribute(field+".package", p); err != nil {
+func checkKernel(field string, kernel *blixardv1.Kernel) *logv1.Error {
+	if attribute := kernel.GetPackage(); attribute != "" {
+		if err := checkAttribute(field+".package", attribute); err != nil {
 			return err
 		}
 	}
-	if c := len(k.GetParams()); c > maxKernelParams {
-		return text.Invalid(field+".params", text.TooMany, c, maxKernelParams)
+	if n := len(kernel.GetParams()); n > maxKernelParams {
+		return text.Invalid(field+".params", text.TooMany, n, maxKernelParams)
 	}
+
 	size := 0
-	for i, p := range k.GetParams() {
-		bad := !consistsOf(p, func(r rune) bool { return r > ' ' && r <= '~' && r != '"' && r != '\'' })
-		if bad || p == "" {
-			return text.Invalid(fmt.Sprintf("%s.params[%d]", field, i), text.KernelArgumentInvalid, p)
+	for i, param := range kernel.GetParams() {
+		if !isVisibleWord(param) || strings.ContainsAny(param, `"'`) {
+			return text.Invalid(fmt.Sprintf("%s.params[%d]", field, i), text.KernelArgumentInvalid, param)
 		}
-		size += len(p) + 1
+		size += len(param) + len(" ")
 	}
 	if size > maxParamBytes {
 		return text.Invalid(field+".params", text.TextTooLong, size, maxParamBytes)
@@ -346,82 +320,24 @@ func checkKernel(field string, k *blixardv1.Kernel) *logv1.Error {
 	return nil
 }
 
-func checkFlake(s *blixardv1.VMSpec) *logv1.Error {
-	const field = "spec.flake"
-	f := s.GetFlake()
-	if a := f.GetAttribute(); a != "" {
-		if err := checkAttribute(field+".attribute", a); err != nil {
-			return err
-		}
-	}
-	if err := checkMicrovmConfig(s); err != nil {
+// checkPacked checks an artifact of at most maxBytes.
+func checkPacked(field string, artifact *blixardv1.ImageRef, maxBytes uint64) *logv1.Error {
+	size := artifact.GetSizeBytes()
+	if err := ValidateArtifact(field, artifact.GetDigest(), size); err != nil {
 		return err
 	}
-	if p := f.GetStorePath(); (p != "" || f.GetClosure() != nil) && (!path.IsAbs(p) || len(p) > maxHostPath) {
-		return text.Invalid(field+".store_path", text.PathInvalid, p)
-	}
-	switch from := f.GetFrom().(type) {
-	case *blixardv1.Flake_Closure:
-		return checkPacked(field+".closure", from.Closure, maxBlobBytes)
-	case *blixardv1.Flake_Ref:
-		return checkFlakeRef(field+".ref", from.Ref)
-	case *blixardv1.Flake_Packed:
-		return checkPacked(field+".packed", from.Packed, maxFlakeBytes)
-	}
-	return text.Invalid(field, text.FlakeMissing)
-}
-
-func checkFlakeRef(field, ref string) *logv1.Error {
-	if !consistsOf(ref, func(r rune) bool { return r > ' ' && r <= '~' && !strings.ContainsRune("\"'`\\#${}<>", r) }) {
-		return text.Invalid(field, text.FlakeRefInvalid, ref)
-	}
-	scheme, rest, ok := strings.Cut(ref, ":")
-	if !ok || rest == "" || len(ref) > maxFlakeRef || scheme == "" || scheme[0] < 'a' || scheme[0] > 'z' {
-		return text.Invalid(field, text.FlakeRefInvalid, ref)
-	}
-	if scheme == "path" || scheme == "file" || scheme == "flake" || strings.HasSuffix(scheme, "+file") {
-		return text.Invalid(field, text.FlakeRefInvalid, ref)
+	if size > maxBytes {
+		return text.Invalid(field+".size_bytes", text.TextTooLong, size, maxBytes)
 	}
 	return nil
 }
 
-// checkAttribute checks a path of attributes: a.b.c.
-func checkAttribute(field, attribute string) *logv1.Error {
-	for part := range strings.SplitSeq(attribute, ".") {
-		if !consistsOf(part, func(r rune) bool { return wordRune(r) || r == '+' }) || part == "" || part[0] == '-' || len(attribute) > 256 {
-			return text.Invalid(field, text.AttributeInvalid, attribute)
-		}
+func checkText(field, content string, maxBytes int) *logv1.Error {
+	if len(content) > maxBytes {
+		return text.Invalid(field, text.TextTooLong, len(content), maxBytes)
 	}
-	return nil
+	return checkWord(field, content)
 }
-
-func checkPacked(field string, a *blixardv1.ImageRef, most uint64) *logv1.Error {
-	if err := ValidateArtifact(field, a.GetDigest(), a.GetSizeBytes()); err != nil {
-		return err
-	}
-	if a.GetSizeBytes() > most {
-		return text.Invalid(field+".size_bytes", text.TextTooLong, a.GetSizeBytes(), most)
-	}
-	return nil
-}
-
-func checkText(field, content string, most int) *logv1.Error {
-	switch {
-	case len(content) > most:
-		return text.Invalid(field, text.TextTooLong, len(content), most)
-	case strings.ContainsRune(content, 0):
-		return text.Invalid(field, text.NULByte)
-	case !utf8.ValidString(content):
-		return text.Invalid(field, text.NotUTF8)
-	}
-	return nil
-}
-
-func isDigit(b byte) bool { return b >= '0' && b <= '9' }
-
-func wordRune(r rune) bool { return nameRune(r) || r >= 'A' && r <= 'Z' || r == '_' }
-
-func pathRune(r rune) bool { return wordRune(r) || strings.ContainsRune("./+@", r) }
 
 // nixosStopGraceMs is the time that microvm.nix's host module gives a guest to shut down.
 const nixosStopGraceMs = 150_000
@@ -431,10 +347,10 @@ func CompleteNixos(spec *blixardv1.VMSpec) {
 	if NixBuilt(spec) && spec.StopGraceMs() == 0 {
 		spec.StopGrace = blixardv1.Milliseconds(nixosStopGraceMs)
 	}
-	if c := spec.GetFlake().GetConfig(); c != nil {
-		spec.Hypervisor = c.Hypervisor
-		spec.Vcpus = c.Vcpus
-		spec.MemoryBytes = c.MemoryBytes
+	if config := spec.GetFlake().GetConfig(); config != nil {
+		spec.Hypervisor = config.Hypervisor
+		spec.Vcpus = config.Vcpus
+		spec.MemoryBytes = config.MemoryBytes
 	}
 	if spec.GetNixos() != nil && spec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
 		spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
@@ -443,8 +359,8 @@ func CompleteNixos(spec *blixardv1.VMSpec) {
 
 // NixosDiskMiB returns the total size of a NixOS system's volumes.
 func NixosDiskMiB(n *blixardv1.Nixos) (mib uint64) {
-	for _, v := range n.GetDisks() {
-		mib += v.SizeMiB()
+	for _, disk := range n.GetDisks() {
+		mib += disk.SizeMiB()
 	}
 	return mib
 }
@@ -452,28 +368,37 @@ func NixosDiskMiB(n *blixardv1.Nixos) (mib uint64) {
 // ValidatePins checks the sources of the inputs of NixOS VMs. Unlike a spec, pins may name a local
 // directory, which the operator must keep identical on all hosts.
 func ValidatePins(p *logv1.Pins) *logv1.Error {
-	for _, f := range []struct{ field, ref string }{
-		{"pins.nixpkgs", p.GetNixpkgs()}, {"pins.flake_parts", p.GetFlakeParts()},
-		{"pins.microvm", p.GetMicrovm()}, {"pins.modules", p.GetModules()},
-	} {
-		if f.ref == "" {
-			continue
-		}
-		if local, ok := strings.CutPrefix(strings.TrimPrefix(strings.TrimPrefix(f.ref, "git+file://"), "path:"), "/"); ok {
-			dir, _, _ := strings.Cut("/"+local, "?")
-			if err := checkPath(f.field, dir); err != nil {
-				return err
-			}
-			continue
-		}
-		if err := checkFlakeRef(f.field, f.ref); err != nil {
+	sources := []struct{ field, ref string }{
+		{"pins.nixpkgs", p.GetNixpkgs()},
+		{"pins.flake_parts", p.GetFlakeParts()},
+		{"pins.microvm", p.GetMicrovm()},
+		{"pins.modules", p.GetModules()},
+	}
+	for _, source := range sources {
+		if err := checkPin(source.field, source.ref); err != nil {
 			return err
 		}
 	}
+
 	if p.GetLock() == nil {
 		return nil
 	}
 	return checkPacked("pins.lock", p.Lock, maxModuleBytes)
+}
+
+// checkPin checks one source, which may be empty.
+func checkPin(field, ref string) *logv1.Error {
+	if ref == "" {
+		return nil
+	}
+
+	local := strings.TrimPrefix(ref, "git+file://")
+	local = strings.TrimPrefix(local, "path:")
+	if !strings.HasPrefix(local, "/") {
+		return checkFlakeRef(field, ref)
+	}
+	dir, _, _ := strings.Cut(local, "?")
+	return checkPath(field, dir)
 }
 
 // NixBuilt reports whether Nix builds the VM, from a spec or a flake.
@@ -497,21 +422,22 @@ func MayOutliveShim(spec *blixardv1.VMSpec, host *logv1.HostFacts) bool {
 // WhyNixNotLive returns why a VM built by Nix can't migrate live, or "". advice is set only if there
 // is a better remedy than an offline move.
 func WhyNixNotLive(vm *logv1.VM) (why, advice string) {
-	r := vm.Runner
+	runner := vm.Runner
 	switch {
 	case !NixBuilt(vm.Spec):
 		return "", ""
-	case r == nil || vm.Fresh:
+	case runner == nil || vm.Fresh:
 		return text.IsBeingBuilt.With(), text.WaitForBuild.With(vm.Name)
-	case r.Stays != "":
-		return r.Stays, ""
+	case runner.Stays != "":
+		return runner.Stays, ""
 	}
+
 	if paths := vm.Spec.GetFlake().GetConfig().GetHostPaths(); len(paths) > 0 {
 		return text.UsesHostPath.With(paths[0]), ""
 	}
-	for _, v := range vm.Spec.GetNixos().GetDisks() {
-		if p := v.GetPath(); strings.HasPrefix(p, "/") {
-			return text.VolumeIsHostFile.With(p), ""
+	for _, disk := range vm.Spec.GetNixos().GetDisks() {
+		if file := disk.GetPath(); strings.HasPrefix(file, "/") {
+			return text.VolumeIsHostFile.With(file), ""
 		}
 	}
 	return "", ""

@@ -22,10 +22,12 @@ func checkNixCopies(s *blixardv1.VMSpec) *logv1.Error {
 
 	disks := OwnDisks(s)
 	other := otherNixStorage(s)
+	isTooLarge := func(d OwnDisk) bool { return d.SizeMiB > MaxReplicatedMiB }
+	hasData := func(share *blixardv1.Share) bool { return !bootspec.SharesStore(share) }
 	switch {
-	case slices.ContainsFunc(disks, func(d OwnDisk) bool { return d.SizeMiB > MaxReplicatedMiB }):
+	case slices.ContainsFunc(disks, isTooLarge):
 		return text.Invalid(field, text.CopiesTooLarge)
-	case slices.ContainsFunc(s.NixosShares(), func(share *blixardv1.Share) bool { return !bootspec.SharesStore(share) }):
+	case slices.ContainsFunc(s.NixosShares(), hasData):
 		return text.Invalid(field, text.CopiesWithShares)
 	case len(other) > 0:
 		return text.Invalid(field, text.CopiesOfOtherStorage, other[0])

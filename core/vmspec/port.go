@@ -1,7 +1,6 @@
 package vmspec
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"net/netip"
@@ -33,10 +32,10 @@ func FormatPorts(ranges ...*logv1.PortRange) string {
 	var list []string
 	for _, r := range ranges {
 		ports := fmt.Sprint(r.Port)
-		protocol := "tcp"
 		if r.Count > 1 {
 			ports += fmt.Sprint("-", LastPort(r))
 		}
+		protocol := "tcp"
 		if r.Protocol == blixardv1.Protocol_PROTOCOL_UDP {
 			protocol = "udp"
 		}
@@ -47,12 +46,23 @@ func FormatPorts(ranges ...*logv1.PortRange) string {
 
 // ForwardsOverlap reports whether a packet can match both of two valid forwards.
 func ForwardsOverlap(a, b *blixardv1.PortForward) bool {
-	if ProtocolOf(a) != ProtocolOf(b) || a.HostPort > LastPort(HostPorts(b)) || b.HostPort > LastPort(HostPorts(a)) {
+	if ProtocolOf(a) != ProtocolOf(b) {
 		return false
 	}
-	x, _ := netip.ParseAddr(a.Address)
-	y, _ := netip.ParseAddr(b.Address)
-	return !x.IsValid() || !y.IsValid() || x == y || x.Is4() == y.Is4() && (x.IsUnspecified() || y.IsUnspecified())
+	if a.HostPort > LastPort(HostPorts(b)) || b.HostPort > LastPort(HostPorts(a)) {
+		return false
+	}
+
+	// A forward without an address takes all addresses, and one at 0.0.0.0 or :: all of its family.
+	addressA, _ := netip.ParseAddr(a.Address)
+	addressB, _ := netip.ParseAddr(b.Address)
+	if !addressA.IsValid() || !addressB.IsValid() {
+		return true
+	}
+	if addressA.IsUnspecified() || addressB.IsUnspecified() {
+		return addressA.Is4() == addressB.Is4()
+	}
+	return addressA == addressB
 }
 
 // ValidateHostPorts checks the ports of the hosts that a network may connect to.
@@ -68,7 +78,7 @@ func ValidateHostPorts(field string, list []*logv1.PortRange) *logv1.Error {
 	return nil
 }
 
-// checkRange checks ports. The first one is in the field with a name, below field.
+// checkRange checks a range of ports. name is that of the field, below field, that has the first port.
 func checkRange(field, name string, r *logv1.PortRange) *logv1.Error {
 	if r.GetPort() < 1 || r.Port > math.MaxUint16 {
 		return text.Invalid(field+"."+name, text.OutOfRange, r.GetPort(), 1, math.MaxUint16)
@@ -83,13 +93,21 @@ func checkRange(field, name string, r *logv1.PortRange) *logv1.Error {
 }
 
 func checkPort(field string, p *blixardv1.PortForward) *logv1.Error {
-	if err := cmp.Or(
-		checkRange(field, "host_port", &logv1.PortRange{Port: p.GetHostPort(), Count: p.GetCount(), Protocol: p.GetProtocol()}),
-		checkRange(field, "guest_port", &logv1.PortRange{Port: p.GetGuestPort(), Count: p.GetCount()}),
-	); err != nil {
+	onHost := &logv1.PortRange{Port: p.GetHostPort(), Count: p.GetCount(), Protocol: p.GetProtocol()}
+	if err := checkRange(field, "host_port", onHost); err != nil {
 		return err
 	}
-	if a, err := netip.ParseAddr(p.Address); p.Address != "" && (err != nil || a.Unmap().WithZone("").String() != p.Address) {
+	inGuest := &logv1.PortRange{Port: p.GetGuestPort(), Count: p.GetCount()}
+	if err := checkRange(field, "guest_port", inGuest); err != nil {
+		return err
+	}
+
+	if p.Address == "" {
+		return nil
+	}
+	address, err := netip.ParseAddr(p.Address)
+	isCanonical := err == nil && address.Unmap().WithZone("").String() == p.Address
+	if !isCanonical {
 		return text.Invalid(field+".address", text.PortAddressInvalid, p.Address)
 	}
 	return nil

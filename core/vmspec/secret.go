@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"path"
 	"slices"
-	"strings"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -17,6 +16,7 @@ const (
 	MaxSecretBytes  = 500 << 10
 	maxSecrets      = 32
 	maxSecretTarget = 255
+	maxOwnerID      = 1<<31 - 1
 )
 
 // HiddenValue is what a caller who may not edit VMs reads as the value of each variable.
@@ -24,9 +24,10 @@ const HiddenValue = "(hidden)"
 
 // ValidateSecret checks the name of a secret, and the size of its value.
 func ValidateSecret(name string, size int) *logv1.Error {
-	switch err := ValidateName(name); {
-	case err != nil:
+	if err := ValidateName(name); err != nil {
 		return err
+	}
+	switch {
 	case size == 0:
 		return text.Invalid("spec.value", text.SecretEmpty)
 	case size > MaxSecretBytes:
@@ -39,21 +40,23 @@ func ValidateSecret(name string, size int) *logv1.Error {
 func checkVariables(s *blixardv1.VMSpec) *logv1.Error {
 	field := "spec.boot.program.env"
 	env := s.GetBoot().GetProgram().GetEnv()
-	if c := s.GetImage(); c != nil {
+	if container := s.GetImage(); container != nil {
 		field = "spec.image.env"
-		env = c.Env
-	} else if p := s.GetProcess(); p != nil {
+		env = container.Env
+	} else if process := s.GetProcess(); process != nil {
 		field = "spec.process.env"
-		env = p.Env
+		env = process.Env
 	}
 	for _, name := range keysOf(env) {
 		if env[name] == HiddenValue {
 			return text.Invalid(field, text.ValueHidden, name)
 		}
 	}
-	for i, m := range s.GetSecrets() {
-		if _, isSet := s.GetImage().GetEnv()[m.GetVariable()]; isSet && m.GetVariable() != "" {
-			return text.Invalid(fmt.Sprintf("spec.secrets[%d].variable", i), text.SecretVariableIsSet, m.Variable)
+
+	for i, mount := range s.GetSecrets() {
+		variable := mount.GetVariable()
+		if _, isSet := s.GetImage().GetEnv()[variable]; isSet && variable != "" {
+			return text.Invalid(fmt.Sprintf("spec.secrets[%d].variable", i), text.SecretVariableIsSet, variable)
 		}
 	}
 	return nil
@@ -69,72 +72,98 @@ func checkSecrets(s *blixardv1.VMSpec) *logv1.Error {
 	case s.GetProcess() != nil:
 		return text.Invalid(field, text.SecretsNeedAgent)
 	}
+
 	hasFiles := false
-	for i, m := range s.Secrets {
+	for i, mount := range s.Secrets {
 		at := fmt.Sprintf("%s[%d]", field, i)
-		if err := ValidateName(m.GetSecret()); err != nil {
+		if err := ValidateName(mount.GetSecret()); err != nil {
 			err.Field = at + ".secret"
 			return err
 		}
+
 		check := checkSecretVariable
-		if m.Variable == "" {
+		if mount.Variable == "" {
 			check = checkSecretFile
 			hasFiles = true
 		}
-		if err := check(at, m, s.Secrets[:i], s.GetBoot().GetProgram() != nil); err != nil {
+		hasProgram := s.GetBoot().GetProgram() != nil
+		if err := check(at, mount, s.Secrets[:i], hasProgram); err != nil {
 			return err
 		}
 	}
-	points := slices.Clone(s.GetBoot().GetProgram().GetFilePaths())
-	for _, v := range s.Volumes {
-		points = append(points, v.GetMountPoint())
+	if !hasFiles {
+		return nil
 	}
-	for _, share := range s.Shares {
-		points = append(points, share.GetMountPoint())
-	}
-	if i := slices.IndexFunc(points, func(p string) bool { return isWithin(p, bootspec.SecretsDir) }); i >= 0 && hasFiles {
-		return text.Invalid(field, text.SecretHidesMount, points[i])
+
+	for _, point := range mountPoints(s) {
+		if isWithin(point, bootspec.SecretsDir) {
+			return text.Invalid(field, text.SecretHidesMount, point)
+		}
 	}
 	return nil
 }
 
-func checkSecretVariable(field string, m *blixardv1.SecretMount, earlier []*blixardv1.SecretMount, hasProgram bool) *logv1.Error {
-	switch name := m.Variable; {
+// mountPoints returns where a spec mounts files, volumes and shares.
+func mountPoints(s *blixardv1.VMSpec) []string {
+	points := slices.Clone(s.GetBoot().GetProgram().GetFilePaths())
+	for _, volume := range s.Volumes {
+		points = append(points, volume.GetMountPoint())
+	}
+	for _, share := range s.Shares {
+		points = append(points, share.GetMountPoint())
+	}
+	return points
+}
+
+func checkSecretVariable(field string, mount *blixardv1.SecretMount, earlier []*blixardv1.SecretMount, hasProgram bool) *logv1.Error {
+	name := mount.Variable
+	hasOwner := mount.Uid != 0 || mount.Gid != 0
+	describesFile := mount.Path != "" || mount.Mode != "" || hasOwner
+	isSameVariable := func(other *blixardv1.SecretMount) bool { return other.Variable == name }
+
+	switch {
 	case !hasProgram:
 		return text.Invalid(field+".variable", text.SecretVariableNeedsProgram)
-	case m.Path != "" || m.Mode != "" || m.Uid != 0 || m.Gid != 0:
+	case describesFile:
 		return text.Invalid(field, text.SecretVariableHasFile)
-	case len(name) > maxSecretTarget || !consistsOf(name, func(r rune) bool { return r > ' ' && r < 0x7f && r != '=' }):
+	case !isVariableName(name) || !isToken(name, maxSecretTarget, visibleRune):
 		return text.Invalid(field+".variable", text.VariableNameInvalid, name)
-	case slices.ContainsFunc(earlier, func(o *blixardv1.SecretMount) bool { return o.Variable == name }):
+	case slices.ContainsFunc(earlier, isSameVariable):
 		return text.Invalid(field+".variable", text.Duplicate, name)
 	}
 	return nil
 }
 
-func checkSecretFile(field string, m *blixardv1.SecretMount, earlier []*blixardv1.SecretMount, hasProgram bool) *logv1.Error {
-	file := bootspec.SecretPath(m)
-	collides := func(o *blixardv1.SecretMount) bool {
-		other := bootspec.SecretPath(o)
-		return other != "" && (isWithin(file, other) || isWithin(other, file))
+func checkSecretFile(field string, mount *blixardv1.SecretMount, earlier []*blixardv1.SecretMount, hasProgram bool) *logv1.Error {
+	file := bootspec.SecretPath(mount)
+	_, isMode := bootspec.SecretMode(mount)
+	collides := func(other *blixardv1.SecretMount) bool {
+		otherFile := bootspec.SecretPath(other)
+		return otherFile != "" && (isWithin(file, otherFile) || isWithin(otherFile, file))
 	}
-	switch _, isMode := bootspec.SecretMode(m); {
-	case len(m.Path) > maxSecretTarget || path.Clean(file) != file || file == "/" || isWithin(bootspec.SecretsDir, file) ||
-		!consistsOf(file, func(r rune) bool { return r >= ' ' && r < 0x7f }):
-		return text.Invalid(field+".path", text.SecretPathInvalid, m.Path)
+
+	switch {
+	case len(mount.Path) > maxSecretTarget || !isSecretFile(file):
+		return text.Invalid(field+".path", text.SecretPathInvalid, mount.Path)
 	case !hasProgram && !isWithin(file, bootspec.SecretsDir):
 		return text.Invalid(field+".path", text.SecretPathNeedsProgram)
 	case slices.ContainsFunc(earlier, collides):
 		return text.Invalid(field+".path", text.SecretPathTaken, file)
 	case !isMode:
-		return text.Invalid(field+".mode", text.SecretModeInvalid, m.Mode)
-	case m.Uid >= 1<<31:
-		return text.Invalid(field+".uid", text.OutOfRange, m.Uid, 0, 1<<31-1)
-	case m.Gid >= 1<<31:
-		return text.Invalid(field+".gid", text.OutOfRange, m.Gid, 0, 1<<31-1)
+		return text.Invalid(field+".mode", text.SecretModeInvalid, mount.Mode)
+	case mount.Uid > maxOwnerID:
+		return text.Invalid(field+".uid", text.OutOfRange, mount.Uid, 0, maxOwnerID)
+	case mount.Gid > maxOwnerID:
+		return text.Invalid(field+".gid", text.OutOfRange, mount.Gid, 0, maxOwnerID)
 	}
 	return nil
 }
 
-// isWithin reports whether a path is dir, or is below it.
-func isWithin(path, dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }
+// isSecretFile reports whether a secret can be at a path in the guest.
+func isSecretFile(file string) bool {
+	if path.Clean(file) != file || !consistsOf(file, printableRune) {
+		return false
+	}
+	hidesSecretsDir := file == "/" || isWithin(bootspec.SecretsDir, file)
+	return !hidesSecretsDir
+}

@@ -11,12 +11,15 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-const maxImageShares = 8
+const (
+	maxImageShares = 8
+	maxShareTag    = 36
+)
 
 // checkShares checks the shares of an image VM. checkMounts checks those of a NixOS system.
 func checkShares(s *blixardv1.VMSpec) *logv1.Error {
-	list := s.AttachedShares()
 	const field = "spec.shares"
+	list := s.AttachedShares()
 	switch {
 	case len(list) == 0:
 		return nil
@@ -25,10 +28,11 @@ func checkShares(s *blixardv1.VMSpec) *logv1.Error {
 	case len(list) > maxImageShares:
 		return text.Invalid(field, text.TooMany, len(list), maxImageShares)
 	}
+
 	tags := map[string]bool{}
-	for i, sh := range list {
+	for i, share := range list {
 		at := fmt.Sprintf("%s[%d]", field, i)
-		if err := checkShare(at, sh, tags); err != nil {
+		if err := checkShare(at, share, tags); err != nil {
 			return err
 		}
 	}
@@ -36,35 +40,39 @@ func checkShares(s *blixardv1.VMSpec) *logv1.Error {
 }
 
 // checkShare checks one share, and adds its tag to tags, which must not contain it yet.
-func checkShare(at string, sh *blixardv1.Share, tags map[string]bool) *logv1.Error {
-	tag := sh.GetTag()
-	if !consistsOf(tag, wordRune) || tag == "" || len(tag) > 36 || tag[0] == '-' {
+func checkShare(at string, share *blixardv1.Share, tags map[string]bool) *logv1.Error {
+	tag := share.GetTag()
+	if !isToken(tag, maxShareTag, wordRune) || tag[0] == '-' {
 		return text.Invalid(at+".tag", text.TagInvalid, tag)
 	}
 	if tags[tag] {
 		return text.Invalid(at+".tag", text.Duplicate, tag)
 	}
 	tags[tag] = true
-	if sh.GetUser() != "" {
-		return checkUserShare(at, sh)
+
+	if share.GetUser() != "" {
+		return checkUserShare(at, share)
 	}
-	return checkPath(at+".source", sh.GetSource())
+	return checkPath(at+".source", share.GetSource())
 }
 
 // checkUserShare checks a share with the rights of a user. The source may have any characters, because only the shim reads it.
-func checkUserShare(at string, sh *blixardv1.Share) *logv1.Error {
-	id, err := strconv.ParseUint(sh.User, 10, 32)
-	if err != nil || strconv.FormatUint(id, 10) != sh.User || sh.MountPoint == "" {
-		return invalidShareUser(at, sh)
+func checkUserShare(at string, share *blixardv1.Share) *logv1.Error {
+	id, err := strconv.ParseUint(share.User, 10, 32)
+	isNumber := err == nil && strconv.FormatUint(id, 10) == share.User
+	if !isNumber || share.MountPoint == "" {
+		return invalidShareUser(at, share)
 	}
-	if p := sh.Source; !path.IsAbs(p) || path.Clean(p) != p || len(p) > maxHostPath || !consistsOf(p, func(r rune) bool { return r >= ' ' }) {
-		return text.Invalid(at+".source", text.PathInvalid, p)
+	if !isCleanPath(share.Source) || !consistsOf(share.Source, nonControlRune) {
+		return text.Invalid(at+".source", text.PathInvalid, share.Source)
 	}
 	return nil
 }
 
-func invalidShareUser(at string, sh *blixardv1.Share) *logv1.Error {
-	return text.Invalid(at+".user", text.ShareUserInvalid, sh.User[:min(len(sh.User), 20)])
+func invalidShareUser(at string, share *blixardv1.Share) *logv1.Error {
+	const maxShown = 20
+	shown := share.User[:min(len(share.User), maxShown)]
+	return text.Invalid(at+".user", text.ShareUserInvalid, shown)
 }
 
 // DataPaths returns the paths of its host that a VM uses as shares or disks, except the Nix store. runner is the

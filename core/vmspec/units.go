@@ -1,7 +1,6 @@
 package vmspec
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 
@@ -16,7 +15,7 @@ import (
 // the checks of ranges, which would otherwise see rounded values.
 func checkUnits(s *blixardv1.VMSpec) *logv1.Error {
 	config := s.GetFlake().GetConfig()
-	return cmp.Or(
+	return firstError(
 		CheckWholeMiB("spec.memory_bytes", s.MemoryBytes),
 		CheckWholeMiB("spec.image.size_bytes", s.GetImage().GetSizeBytes()),
 		checkSizeUnits("spec.boot.disks", s.GetBoot().GetDisks()),
@@ -52,7 +51,7 @@ func checkHealthUnits(field string, h *blixardv1.Health) *logv1.Error {
 	if h == nil {
 		return nil
 	}
-	return cmp.Or(
+	return firstError(
 		checkDuration(field+".start_period", h.StartPeriod),
 		checkDuration(field+".interval", h.Interval),
 		checkDuration(field+".timeout", h.Timeout),
@@ -76,4 +75,17 @@ func checkDuration(field string, d *durationpb.Duration) *logv1.Error {
 		return text.Invalid(field, text.DurationZero)
 	}
 	return nil
+}
+
+func durationOutOfRange(field string, ms, low, high uint32) *logv1.Error {
+	return text.Invalid(field, text.DurationOutOfRange, text.Millis(ms), text.Millis(low), text.Millis(high))
+}
+
+// Mebibytes converts bytes to MiB, rounding up without overflow.
+func Mebibytes(bytes uint64) uint64 {
+	const roundUp = blixardv1.MiB - 1
+	if bytes > math.MaxUint64-roundUp {
+		return bytes / blixardv1.MiB
+	}
+	return (bytes + roundUp) / blixardv1.MiB
 }

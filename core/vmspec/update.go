@@ -16,8 +16,12 @@ import (
 func SameBuild(a, b *blixardv1.VMSpec) bool {
 	built := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		return &blixardv1.VMSpec{
-			Hypervisor: s.Hypervisor, Vcpus: s.Vcpus, MemoryBytes: s.MemoryBytes, Source: s.Source,
-			Interfaces: s.NixosInterfaces(), Shares: s.NixosShares(),
+			Hypervisor:  s.Hypervisor,
+			Vcpus:       s.Vcpus,
+			MemoryBytes: s.MemoryBytes,
+			Source:      s.Source,
+			Interfaces:  s.NixosInterfaces(),
+			Shares:      s.NixosShares(),
 		}
 	}
 	return logv1.Equal(built(a), built(b))
@@ -27,9 +31,9 @@ func SameBuild(a, b *blixardv1.VMSpec) bool {
 func SameGuest(a, b *blixardv1.VMSpec) bool {
 	bare := func(s *blixardv1.VMSpec) *blixardv1.VMSpec {
 		s = logv1.Clone(s)
-		for _, n := range s.NetworkInterfaces() {
-			n.Ports = nil
-			n.Aliases = nil
+		for _, iface := range s.NetworkInterfaces() {
+			iface.Ports = nil
+			iface.Aliases = nil
 		}
 		return s
 	}
@@ -39,49 +43,78 @@ func SameGuest(a, b *blixardv1.VMSpec) bool {
 // CheckDisksKept rejects an update that changes the kind of VM or the kernel of a program, or removes or replaces a disk. A
 // disk is created once, and can only grow. Mounted files can change, and a container image can change with its writable layer.
 func CheckDisksKept(old, next *blixardv1.VMSpec) *logv1.Error {
-	if fmt.Sprintf("%T", old.Source) != fmt.Sprintf("%T", next.Source) {
+	sameKind := fmt.Sprintf("%T", old.Source) == fmt.Sprintf("%T", next.Source)
+	if !sameKind {
 		return text.Invalid("spec", text.KindChanged)
 	}
-	if was := old.GetBoot(); was.GetProgram() != nil && !logv1.Equal(bootspec.KernelOf(was), bootspec.KernelOf(next.GetBoot())) {
+
+	oldBoot := old.GetBoot()
+	nextBoot := next.GetBoot()
+	if oldBoot.GetProgram() != nil && !logv1.Equal(bootspec.KernelOf(oldBoot), bootspec.KernelOf(nextBoot)) {
 		return text.Invalid("spec.boot.kernel", text.KernelChanged)
 	}
-	for _, d := range old.GetBoot().GetDisks() {
-		i := slices.IndexFunc(next.GetBoot().GetDisks(), func(n *blixardv1.Disk) bool { return n.Name == d.Name })
-		var same *blixardv1.Disk
-		if i >= 0 {
-			same = logv1.Clone(next.GetBoot().Disks[i])
-			same.SizeBytes = d.SizeBytes
-			same.Limit = d.Limit
-		}
-		was := old.GetBoot().Program
-		p := next.GetBoot().GetProgram()
-		canChange := followsSource(old, d) && p != nil && (d.Name != bootspec.RootDisk || p.WritableLayer != was.WritableLayer)
-		if !logv1.Equal(d, same) && !canChange {
-			return text.Invalid("spec.boot.disks", text.DiskChanged, d.Name)
+	for _, disk := range oldBoot.GetDisks() {
+		if !keepsDisk(nextBoot, disk) && !mayReplaceDisk(old, next, disk) {
+			return text.Invalid("spec.boot.disks", text.DiskChanged, disk.Name)
 		}
 	}
+
 	if err := CheckNoDiskShrinks(old, next); err != nil {
 		return err
 	}
 	return checkNoImageShrinks(old, next)
 }
 
+// findDisk returns the disk with a name, or nil.
+func findDisk(boot *blixardv1.BootImage, name string) *blixardv1.Disk {
+	for _, disk := range boot.GetDisks() {
+		if disk.Name == name {
+			return disk
+		}
+	}
+	return nil
+}
+
+// keepsDisk reports whether boot has a disk that differs from old at most in its size and its limit.
+func keepsDisk(boot *blixardv1.BootImage, old *blixardv1.Disk) bool {
+	found := findDisk(boot, old.Name)
+	if found == nil {
+		return false
+	}
+	same := logv1.Clone(found)
+	same.SizeBytes = old.SizeBytes
+	same.Limit = old.Limit
+	return logv1.Equal(old, same)
+}
+
+// mayReplaceDisk reports whether an update may replace or remove a disk of old.
+func mayReplaceDisk(old, next *blixardv1.VMSpec, disk *blixardv1.Disk) bool {
+	program := next.GetBoot().GetProgram()
+	if program == nil || !followsSource(old, disk) {
+		return false
+	}
+	if disk.Name == bootspec.RootDisk {
+		return program.WritableLayer != old.GetBoot().Program.WritableLayer
+	}
+	return true
+}
+
 // checkNoImageShrinks rejects an update that makes a disk of a NixOS system smaller. A rollback keeps the larger volume.
 func checkNoImageShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
 	sizes := map[string]uint64{}
-	for _, d := range old.GetNixos().GetDisks() {
-		sizes[bootspec.ImageOf(d)] = d.SizeMiB()
+	for _, disk := range old.GetNixos().GetDisks() {
+		sizes[bootspec.ImageOf(disk)] = disk.SizeMiB()
 	}
 
-	for i, d := range next.GetNixos().GetDisks() {
+	for i, disk := range next.GetNixos().GetDisks() {
 		field := fmt.Sprintf("spec.nixos.disks[%d].size_bytes", i)
-		image := bootspec.ImageOf(d)
+		image := bootspec.ImageOf(disk)
 		size, existed := sizes[image]
 		switch {
-		case existed && path.IsAbs(image) && d.SizeMiB() != size:
+		case existed && path.IsAbs(image) && disk.SizeMiB() != size:
 			return text.Invalid(field, text.HostImageResized, image, size)
-		case d.SizeMiB() < size:
-			return text.Invalid(field, text.DiskShrinks, image, size, d.SizeMiB())
+		case disk.SizeMiB() < size:
+			return text.Invalid(field, text.DiskShrinks, image, size, disk.SizeMiB())
 		}
 	}
 	return nil
@@ -95,28 +128,33 @@ func followsSource(spec *blixardv1.VMSpec, d *blixardv1.Disk) bool {
 // WithAddedDisks returns an earlier generation of a VM with the disks that were added to the
 // image since: a rollback takes no disk from a VM.
 func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
-	had := g
-	for _, d := range vm.Spec.GetBoot().GetDisks() {
-		if followsSource(vm.Spec, d) || slices.ContainsFunc(had.Spec.GetBoot().GetDisks(), func(o *blixardv1.Disk) bool { return o.Name == d.Name }) {
+	result := g
+	for _, disk := range vm.Spec.GetBoot().GetDisks() {
+		existed := findDisk(g.Spec.GetBoot(), disk.Name) != nil
+		if existed || followsSource(vm.Spec, disk) {
 			continue
 		}
-		if g == had {
-			g = logv1.Clone(had)
+
+		if result == g {
+			result = logv1.Clone(g)
 		}
-		g.Spec.GetBoot().Disks = append(g.Spec.GetBoot().Disks, d)
-		if w := g.WrittenSpec.GetBoot(); w != nil { // partial updates start from the written spec
-			w.Disks = append(w.Disks, d)
+		boot := result.Spec.GetBoot()
+		boot.Disks = append(boot.Disks, disk)
+		if written := result.WrittenSpec.GetBoot(); written != nil { // partial updates start from the written spec
+			written.Disks = append(written.Disks, disk)
 		}
 	}
-	return g
+	return result
 }
 
 // CheckNoDiskShrinks rejects a spec in which a disk is smaller than in old.
 func CheckNoDiskShrinks(old, next *blixardv1.VMSpec) *logv1.Error {
-	for i, n := range next.GetBoot().GetDisks() {
-		for _, d := range old.GetBoot().GetDisks() {
-			if n.Name == d.Name && n.SizeMiB() < d.SizeMiB() && !followsSource(old, d) {
-				return text.Invalid(fmt.Sprintf("spec.boot.disks[%d].size_bytes", i), text.DiskShrinks, d.Name, d.SizeMiB(), n.SizeMiB())
+	for i, after := range next.GetBoot().GetDisks() {
+		for _, before := range old.GetBoot().GetDisks() {
+			shrinks := after.Name == before.Name && after.SizeMiB() < before.SizeMiB()
+			if shrinks && !followsSource(old, before) {
+				field := fmt.Sprintf("spec.boot.disks[%d].size_bytes", i)
+				return text.Invalid(field, text.DiskShrinks, before.Name, before.SizeMiB(), after.SizeMiB())
 			}
 		}
 	}
@@ -145,7 +183,8 @@ func TakenAway(old, next *blixardv1.VMSpec) string {
 	}
 
 	for _, had := range old.GetSecrets() {
-		if !slices.ContainsFunc(next.GetSecrets(), func(m *blixardv1.SecretMount) bool { return m.Secret == had.Secret }) {
+		isSame := func(m *blixardv1.SecretMount) bool { return m.Secret == had.Secret }
+		if !slices.ContainsFunc(next.GetSecrets(), isSame) {
 			return text.SecretNamed.With(had.Secret)
 		}
 	}

@@ -2,13 +2,9 @@ package vmspec
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -23,6 +19,7 @@ const (
 	maxDisks     = 16 // virtio-mmio has few slots
 	maxBlobBytes = MaxDiskMiB << 20
 	maxCmdline   = 1500 // x86 takes 2048 in all, and the runner adds its own
+	maxDiskName  = 20
 	maxLabels    = 64
 	MaxName      = 63 // RFC 1123
 	maxLabel     = 63
@@ -45,22 +42,34 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 	if spec == nil {
 		return text.Invalid("spec", text.SpecMissing)
 	}
-	if err := ValidateDNSLabel(name); err != nil && NixBuilt(spec) {
+	if NixBuilt(spec) {
+		if err := ValidateDNSLabel(name); err != nil {
+			return err
+		}
+	}
+
+	// These checks need the spec as its user has written it.
+	if err := checkUnits(spec); err != nil {
 		return err
 	}
-	if err := cmp.Or(checkUnits(spec), checkVariables(spec)); err != nil {
+	if err := checkVariables(spec); err != nil {
 		return err
 	}
-	if c := spec.GetImage(); c != nil {
-		if err := cmp.Or(checkContainer(c), checkProgramMemory(spec), checkTmpfsPoints("spec.image.guest", c.GetGuest(), spec)); err != nil {
+	if spec.GetImage() != nil {
+		if err := checkImage(spec); err != nil {
 			return err
 		}
 		spec = withPlaceholderImage(spec)
 	}
-	for _, check := range []func(*blixardv1.VMSpec) *logv1.Error{
-		checkEnums, checkSize, checkCopies, CheckInterfaces, checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles,
-		checkSecrets, checkHypervisor, checkSource, checkSlots, checkProgramDisks, checkRequire, checkTimes, checkHealth, checkService,
-	} {
+
+	// The order decides which of several errors is returned.
+	checks := []func(*blixardv1.VMSpec) *logv1.Error{
+		checkEnums, checkSize, checkCopies, CheckInterfaces,
+		checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles, checkSecrets,
+		checkHypervisor, checkSource, checkSlots, checkProgramDisks,
+		checkRequire, checkTimes, checkWeights, checkPolicies, checkHealth, checkService,
+	}
+	for _, check := range checks {
 		if err := check(spec); err != nil {
 			return err
 		}
@@ -68,65 +77,8 @@ func ValidateVM(name string, spec *blixardv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// ValidateName checks the name of a VM, a volume, a network or a snapshot. The characters are those of Docker.
-func ValidateName(name string) *logv1.Error {
-	if name == "" || len(name) > MaxName || strings.ContainsAny(name[:1], "-._") || strings.Contains(name, "/") || !consistsOf(name, labelRune) {
-		return text.Invalid("name", text.NameInvalid, name)
-	}
-	// Requests must not reach the disk of a VM by the name of its volume.
-	if IsOwnVolumeName(name) {
-		return text.Invalid("name", text.NameReserved, name)
-	}
-	return nil
-}
-
-// IsOwnVolumeName reports whether a name has the form VM.DISK.UID, as that of a volume which holds a VM's disk.
-func IsOwnVolumeName(name string) bool {
-	return strings.Count(name, ".") >= 2 && isUID(name[strings.LastIndexByte(name, '.')+1:])
-}
-
-func isUID(s string) bool {
-	return strings.Contains(s, "-") && consistsOf(s, func(r rune) bool { return r >= '0' && r <= '9' || r == '-' })
-}
-
-// ValidateDNSLabel checks the name of a node, a user, a kind of device or a NixOS VM. These names are
-// also in certificates or Nix expressions, so they are DNS labels in lower case.
-func ValidateDNSLabel(name string) *logv1.Error {
-	if name == "" || len(name) > MaxName || name[0] == '-' || name[len(name)-1] == '-' || !consistsOf(name, nameRune) {
-		return text.Invalid("name", text.DNSLabelInvalid, name)
-	}
-	return nil
-}
-
-// ValidateDigest checks the name of an artifact.
-func ValidateDigest(field, digest string) *logv1.Error {
-	if len(digest) != 64 {
-		return text.Invalid(field, text.DigestInvalid, digest)
-	}
-	for _, c := range []byte(digest) {
-		if (c < '0' || c > '9') && (c < 'a' || c > 'f') {
-			return text.Invalid(field, text.DigestInvalid, digest)
-		}
-	}
-	return nil
-}
-
-// ValidateArtifact checks a reference to content.
-func ValidateArtifact(field string, digest string, size uint64) *logv1.Error {
-	if err := ValidateDigest(field+".digest", digest); err != nil {
-		return err
-	}
-	if size == 0 {
-		return text.Invalid(field+".size_bytes", text.ArtifactEmpty)
-	}
-	if size > maxBlobBytes {
-		return text.Invalid(field+".size_bytes", text.ArtifactTooLarge, size)
-	}
-	return nil
-}
-
 func checkEnums(s *blixardv1.VMSpec) *logv1.Error {
-	for _, e := range []struct {
+	enums := []struct {
 		field  string
 		number int32
 		names  map[int32]string
@@ -136,9 +88,10 @@ func checkEnums(s *blixardv1.VMSpec) *logv1.Error {
 		{"spec.machine", int32(s.GetMachine()), blixardv1.Machine_name},
 		{"spec.template", int32(s.GetTemplate()), blixardv1.TemplateUse_name},
 		{"spec.on_host_loss", int32(s.GetOnHostLoss()), blixardv1.OnHostLoss_name},
-	} {
-		if _, ok := e.names[e.number]; !ok {
-			return text.Invalid(e.field, text.Unknown, e.number, strings.Join(inOrder(e.names), ", "))
+	}
+	for _, enum := range enums {
+		if _, known := enum.names[enum.number]; !known {
+			return text.Invalid(enum.field, text.Unknown, enum.number, strings.Join(inOrder(enum.names), ", "))
 		}
 	}
 	return nil
@@ -148,7 +101,7 @@ func checkSize(s *blixardv1.VMSpec) *logv1.Error {
 	if n := s.GetVcpus(); n > maxVCPUs {
 		return text.Invalid("spec.vcpus", text.OutOfRange, n, 1, maxVCPUs)
 	}
-	if n := s.MemoryMiB(); n != 0 && (n < minMemoryMiB || n > maxMemoryMiB) {
+	if n := s.MemoryMiB(); isSetOutside(n, minMemoryMiB, maxMemoryMiB) {
 		return text.Invalid("spec.memory_bytes", text.SizeOutOfRange, n, minMemoryMiB, maxMemoryMiB)
 	}
 	return nil
@@ -168,141 +121,55 @@ func checkSource(s *blixardv1.VMSpec) *logv1.Error {
 	return text.Invalid("spec.source", text.SourceMissing)
 }
 
-func checkBoot(i *blixardv1.BootImage) *logv1.Error {
-	if i.GetKernel() == nil {
-		return text.Invalid("spec.boot.kernel", text.KernelMissing)
+func checkTimes(s *blixardv1.VMSpec) *logv1.Error {
+	if ms := s.LeaseMs(); isSetOutside(ms, minLeaseMs, maxLeaseMs) {
+		return durationOutOfRange("spec.lease", ms, minLeaseMs, maxLeaseMs)
 	}
-	if err := ValidateArtifact("spec.boot.kernel", i.GetKernel().GetDigest(), i.GetKernel().GetSizeBytes()); err != nil {
-		return err
-	}
-	if r := i.GetInitrd(); r != nil {
-		if err := ValidateArtifact("spec.boot.initrd", r.GetDigest(), r.GetSizeBytes()); err != nil {
-			return err
-		}
-	}
-	if err := checkCmdline(i.GetCmdline()); err != nil {
-		return err
-	}
-	if err := checkProgram(i); err != nil {
-		return err
-	}
-	if n := len(i.GetDisks()); n > maxDisks {
-		return text.Invalid("spec.boot.disks", text.TooMany, n, maxDisks)
-	}
-	seen := map[string]bool{}
-	total := uint64(0)
-	for n, d := range i.GetDisks() {
-		field := fmt.Sprintf("spec.boot.disks[%d]", n)
-		if err := checkDisk(field, d); err != nil {
-			return err
-		}
-		if err := checkDiskLimit(field, d.GetLimit()); err != nil {
-			return err
-		}
-		if seen[d.GetName()] {
-			return text.Invalid(field+".name", text.Duplicate, d.GetName())
-		}
-		seen[d.GetName()] = true
-		// Each is at most 64 TiB and there are at most 16: no overflow.
-		total += max(d.SizeMiB(), Mebibytes(d.GetSource().GetSizeBytes()))
-	}
-	if total > MaxDiskMiB {
-		return text.Invalid("spec.boot.disks", text.DisksTooLarge, total)
+	if ms := s.StopGraceMs(); ms > MaxGraceMs {
+		return durationOutOfRange("spec.stop_grace", ms, 0, MaxGraceMs)
 	}
 	return nil
 }
 
-func checkCmdline(c string) *logv1.Error {
-	const field = "spec.boot.cmdline"
-	if len(c) > maxCmdline {
-		return text.Invalid(field, text.TextTooLong, len(c), maxCmdline)
+// The range of CPU shares is that of Docker.
+const (
+	minCPUShares = 2
+	maxCPUShares = 1 << 18
+)
+
+// checkWeights checks the fields that rank a VM among others.
+func checkWeights(s *blixardv1.VMSpec) *logv1.Error {
+	if n := s.GetPriority(); n < -maxPriority || n > maxPriority {
+		return text.Invalid("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)
 	}
-	if !consistsOf(c, func(r rune) bool { return r >= ' ' && r <= '~' }) {
-		return text.Invalid(field, text.CmdlineInvalid)
+	if n := s.GetCpuShares(); isSetOutside(n, minCPUShares, maxCPUShares) {
+		return text.Invalid("spec.cpu_shares", text.OutOfRange, n, minCPUShares, maxCPUShares)
 	}
 	return nil
 }
 
-func checkDisk(field string, d *blixardv1.Disk) *logv1.Error {
-	if n := len(d.GetName()); n == 0 || n > 20 {
-		return text.Invalid(field+".name", text.DiskNameInvalid, d.GetName())
+// checkPolicies checks when a VM is restarted and built.
+func checkPolicies(s *blixardv1.VMSpec) *logv1.Error {
+	if s.GetMaxRestarts() != 0 && s.GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
+		return text.Invalid("spec.max_restarts", text.MaxRestartsNeedsPolicy)
 	}
-	if !consistsOf(d.GetName(), nameRune) {
-		return text.Invalid(field+".name", text.DiskNameInvalid, d.GetName())
+	if s.GetPrebuild() != 0 && !NixBuilt(s) {
+		return text.Invalid("spec.prebuild", text.PrebuildNeedsNix)
 	}
-	if d.SizeMiB() > MaxDiskMiB {
-		return text.Invalid(field+".size_bytes", text.SizeOutOfRange, d.SizeMiB(), 1, MaxDiskMiB)
+	if _, known := blixardv1.OnUpdate_name[int32(s.GetOnUpdate())]; !known {
+		return text.Invalid("spec.on_update", text.Unknown, s.GetOnUpdate(), "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART")
 	}
-	src := d.GetSource()
-	if src == nil {
-		if d.SizeMiB() == 0 {
-			return text.Invalid(field+".size_bytes", text.DiskSizeMissing)
-		}
-		if d.GetReadOnly() {
-			return text.Invalid(field+".read_only", text.ReadOnlyBlankDisk)
-		}
-		return nil
-	}
-	if err := ValidateArtifact(field+".source", src.GetDigest(), src.GetSizeBytes()); err != nil {
-		return err
-	}
-	if need := Mebibytes(src.GetSizeBytes()); d.SizeMiB() != 0 && d.SizeMiB() < need {
-		return text.Invalid(field+".size_bytes", text.DiskSmallerThanSource, d.SizeMiB(), need)
-	}
-	return nil
+	return CheckPrebuild(s.GetPrebuild())
 }
 
-func checkProcess(p *blixardv1.Process) *logv1.Error {
-	const argv, env = "spec.process.argv", "spec.process.env"
-	if len(p.GetArgv()) == 0 {
-		return text.Invalid(argv, text.ProgramMissing)
-	}
-	if a := p.GetArgv()[0]; !strings.HasPrefix(a, "/") || strings.HasSuffix(a, "/") {
-		return text.Invalid(argv+"[0]", text.ProgramPathInvalid, a)
-	}
-	if n := len(p.GetArgv()); n > maxArgv {
-		return text.Invalid(argv, text.TooMany, n, maxArgv)
-	}
-	if n := len(p.GetEnv()); n > maxEnv {
-		return text.Invalid(env, text.TooMany, n, maxEnv)
-	}
-	size := 0
-	for i, a := range p.GetArgv() {
-		if err := checkWord(argv, a); err != nil {
-			err.Field = fmt.Sprintf("%s[%d]", argv, i)
-			return err
-		}
-		size += len(a)
-	}
-	for _, k := range keysOf(p.GetEnv()) {
-		if k == "" || strings.Contains(k, "=") {
-			return text.Invalid(env, text.VariableNameInvalid, k)
-		}
-		field := fmt.Sprintf("%s[%+q]", env, k)
-		if err := checkWord(field, k); err != nil {
-			return err
-		}
-		if err := checkWord(field, p.GetEnv()[k]); err != nil {
-			return err
-		}
-		size += len(k) + len(p.GetEnv()[k])
-	}
-	if size > maxProgram {
-		return text.Invalid("spec.process", text.ProgramTooLong, size, maxProgram)
-	}
-	return nil
-}
+// firstError returns the first result of some independent checks that is not nil.
+func firstError(results ...*logv1.Error) *logv1.Error { return cmp.Or(results...) }
 
-// checkWord checks an argument or variable for execve: valid UTF-8 without NUL.
-func checkWord(field, w string) *logv1.Error {
-	if strings.ContainsRune(w, 0) {
-		return text.Invalid(field, text.NULByte)
-	}
-	if !utf8.ValidString(w) {
-		return text.Invalid(field, text.NotUTF8)
-	}
-	return nil
-}
+// isSetOutside reports whether an optional number is set, and is not in the range from low to high.
+func isSetOutside[N uint32 | uint64](n, low, high N) bool { return n != 0 && (n < low || n > high) }
+
+// clamp returns the number from low to high that is nearest to n.
+func clamp[N cmp.Ordered](n, low, high N) N { return min(max(n, low), high) }
 
 // keysOf returns the sorted keys of m, and does not allocate for an empty map.
 func keysOf(m map[string]string) []string {
@@ -318,86 +185,11 @@ func keysOf(m map[string]string) []string {
 	return keys
 }
 
-func checkRequire(s *blixardv1.VMSpec) *logv1.Error {
-	return ValidateLabels("spec.require", s.GetRequire())
-}
-
-// ValidateLabels checks labels, of a VM, of a host or of a selector.
-func ValidateLabels(field string, labels map[string]string) *logv1.Error {
-	if n := len(labels); n > maxLabels {
-		return text.Invalid(field, text.TooMany, n, maxLabels)
-	}
-	for _, k := range keysOf(labels) {
-		if k == "" {
-			return text.Invalid(field, text.LabelKeyMissing)
-		}
-		for _, w := range []string{k, labels[k]} {
-			if len(w) > maxLabel {
-				return text.Invalid(field, text.LabelInvalid, w)
-			}
-			if !consistsOf(w, labelRune) {
-				return text.Invalid(field, text.LabelInvalid, w)
-			}
-		}
-	}
-	return nil
-}
-
-// The range of CPU shares is that of Docker.
-const minCPUShares, maxCPUShares = 2, 1 << 18
-
-func checkTimes(s *blixardv1.VMSpec) *logv1.Error {
-	if n := s.LeaseMs(); n != 0 && (n < minLeaseMs || n > maxLeaseMs) {
-		return durationOutOfRange("spec.lease", n, minLeaseMs, maxLeaseMs)
-	}
-	if n := s.StopGraceMs(); n > MaxGraceMs {
-		return durationOutOfRange("spec.stop_grace", n, 0, MaxGraceMs)
-	}
-	if n := s.GetPriority(); n < -maxPriority || n > maxPriority {
-		return text.Invalid("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)
-	}
-	if n := s.GetCpuShares(); n != 0 && (n < minCPUShares || n > maxCPUShares) {
-		return text.Invalid("spec.cpu_shares", text.OutOfRange, n, minCPUShares, maxCPUShares)
-	}
-	if s.GetMaxRestarts() != 0 && s.GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
-		return text.Invalid("spec.max_restarts", text.MaxRestartsNeedsPolicy)
-	}
-	if s.GetPrebuild() != 0 && !NixBuilt(s) {
-		return text.Invalid("spec.prebuild", text.PrebuildNeedsNix)
-	}
-	if _, known := blixardv1.OnUpdate_name[int32(s.GetOnUpdate())]; !known {
-		return text.Invalid("spec.on_update", text.Unknown, s.GetOnUpdate(), "ON_UPDATE_NEXT_START or ON_UPDATE_RESTART")
-	}
-	return CheckPrebuild(s.GetPrebuild())
-}
-
-func nameRune(r rune) bool { return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '-' }
-
-func labelRune(r rune) bool {
-	return nameRune(r) || r >= 'A' && r <= 'Z' || r == '.' || r == '_' || r == '/'
-}
-
-// consistsOf reports whether s is valid UTF-8 and has only good runes.
-func consistsOf(s string, good func(rune) bool) bool {
-	return !strings.ContainsFunc(s, func(r rune) bool { return !good(r) || r == unicode.ReplacementChar })
-}
-
-// Mebibytes converts bytes to MiB, rounding up without overflow.
-func Mebibytes(bytes uint64) uint64 {
-	if bytes > math.MaxUint64-(1<<20-1) {
-		return bytes >> 20
-	}
-	return (bytes + 1<<20 - 1) >> 20
-}
-
+// inOrder returns the names of an enum's values, in the order of their numbers.
 func inOrder(names map[int32]string) []string {
 	var out []string
 	for _, n := range slices.Sorted(maps.Keys(names)) {
 		out = append(out, names[n])
 	}
 	return out
-}
-
-func durationOutOfRange(field string, ms, low, high uint32) *logv1.Error {
-	return text.Invalid(field, text.DurationOutOfRange, text.Millis(ms), text.Millis(low), text.Millis(high))
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
+// Qcow2 is the capability to use volumes in that format.
 var (
 	Qcow2     = hypervisor.Of(logv1.Capability_CAPABILITY_QCOW2)
 	WantQcow2 = schedule.Want{Bit: uint64(Qcow2), Name: hypervisor.Name(logv1.Capability_CAPABILITY_QCOW2)}
@@ -21,15 +22,14 @@ func ValidateVolume(name string, spec *logv1.VolumeSpec) *logv1.Error {
 	if err := ValidateName(name); err != nil {
 		return err
 	}
-	switch n := spec.GetSizeMib(); {
-	case n == 0:
-		return text.Invalid("spec.size_bytes", text.SizeOutOfRange, 0, 1, MaxDiskMiB)
-	case n > MaxDiskMiB:
+
+	if n := spec.GetSizeMib(); n == 0 || n > MaxDiskMiB {
 		return text.Invalid("spec.size_bytes", text.SizeOutOfRange, n, 1, MaxDiskMiB)
 	}
 	if format := spec.GetFormat(); format < 0 || format > logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		return text.Invalid("spec.format", text.Unknown, spec.GetFormat(), "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
+		return text.Invalid("spec.format", text.Unknown, format, "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
 	}
+
 	switch {
 	case spec.Copies > MaxCopies:
 		return text.Invalid("spec.copies", text.OutOfRange, spec.Copies, 1, MaxCopies)
@@ -48,44 +48,53 @@ func DiskOf(m *blixardv1.VolumeMount) string {
 }
 
 func checkVolumes(s *blixardv1.VMSpec) *logv1.Error {
-	list := s.GetVolumes()
-	if len(list) == 0 {
-		return nil
-	}
-	own := s.GetBoot().GetDisks()
+	mounts := s.GetVolumes()
+	ownDisks := s.GetBoot().GetDisks()
 	switch {
+	case len(mounts) == 0:
+		return nil
 	case NixBuilt(s):
 		return text.Invalid("spec.volumes", text.VolumesOfNix)
 	case s.GetBoot() == nil:
 		return text.Invalid("spec.volumes", text.VolumesNeedImage)
-	case len(list)+len(own) > maxDisks:
-		return text.Invalid("spec.volumes", text.TooMany, len(list)+len(own), maxDisks)
+	case len(mounts)+len(ownDisks) > maxDisks:
+		return text.Invalid("spec.volumes", text.TooMany, len(mounts)+len(ownDisks), maxDisks)
 	case s.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
 		return text.Invalid("spec.on_host_loss", text.VolumesNeedWait)
 	}
-	for i, m := range list {
-		field := fmt.Sprintf("spec.volumes[%d]", i)
-		if err := ValidateName(m.GetVolume()); err != nil {
-			err.Field = field + ".volume"
+
+	for i, mount := range mounts {
+		if err := checkVolumeMount(fmt.Sprintf("spec.volumes[%d]", i), mount, mounts[:i], ownDisks); err != nil {
 			return err
 		}
-		if err := checkDiskLimit(field, m.GetLimit()); err != nil {
-			return err
-		}
-		if n := len(DiskOf(m)); n > 20 {
-			return text.Invalid(field+".disk", text.DiskNameInvalid, DiskOf(m))
-		}
-		if !consistsOf(DiskOf(m), nameRune) {
-			return text.Invalid(field+".disk", text.DiskNameInvalid, DiskOf(m))
-		}
-		before := list[:i]
-		if slices.ContainsFunc(before, func(o *blixardv1.VolumeMount) bool { return o.GetVolume() == m.GetVolume() }) {
-			return text.Invalid(field+".volume", text.Duplicate, m.GetVolume())
-		}
-		if slices.ContainsFunc(before, func(o *blixardv1.VolumeMount) bool { return DiskOf(o) == DiskOf(m) }) ||
-			slices.ContainsFunc(own, func(d *blixardv1.Disk) bool { return d.GetName() == DiskOf(m) }) {
-			return text.Invalid(field+".disk", text.Duplicate, DiskOf(m))
-		}
+	}
+	return nil
+}
+
+// checkVolumeMount checks a mount, and that it shares no name with the earlier ones or with the VM's own disks.
+func checkVolumeMount(field string, mount *blixardv1.VolumeMount, earlier []*blixardv1.VolumeMount, ownDisks []*blixardv1.Disk) *logv1.Error {
+	volume := mount.GetVolume()
+	if err := ValidateName(volume); err != nil {
+		err.Field = field + ".volume"
+		return err
+	}
+	if err := checkDiskLimit(field, mount.GetLimit()); err != nil {
+		return err
+	}
+	disk := DiskOf(mount)
+	if !isDiskName(disk) {
+		return text.Invalid(field+".disk", text.DiskNameInvalid, disk)
+	}
+
+	hasVolume := func(other *blixardv1.VolumeMount) bool { return other.GetVolume() == volume }
+	if slices.ContainsFunc(earlier, hasVolume) {
+		return text.Invalid(field+".volume", text.Duplicate, volume)
+	}
+
+	hasDisk := func(other *blixardv1.VolumeMount) bool { return DiskOf(other) == disk }
+	isDisk := func(own *blixardv1.Disk) bool { return own.GetName() == disk }
+	if slices.ContainsFunc(earlier, hasDisk) || slices.ContainsFunc(ownDisks, isDisk) {
+		return text.Invalid(field+".disk", text.Duplicate, disk)
 	}
 	return nil
 }

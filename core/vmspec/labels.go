@@ -1,0 +1,66 @@
+package vmspec
+
+import (
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+func checkRequire(s *blixardv1.VMSpec) *logv1.Error {
+	return ValidateLabels("spec.require", s.GetRequire())
+}
+
+// ValidateLabels checks labels, of a VM, of a host or of a selector.
+func ValidateLabels(field string, labels map[string]string) *logv1.Error {
+	if n := len(labels); n > maxLabels {
+		return text.Invalid(field, text.TooMany, n, maxLabels)
+	}
+	for _, key := range keysOf(labels) {
+		if err := checkLabel(field, key, labels[key]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkLabel(field, key, value string) *logv1.Error {
+	switch {
+	case key == "":
+		return text.Invalid(field, text.LabelKeyMissing)
+	case !isToken(key, maxLabel, labelRune):
+		return text.Invalid(field, text.LabelInvalid, key)
+	case value != "" && !isToken(value, maxLabel, labelRune):
+		return text.Invalid(field, text.LabelInvalid, value)
+	}
+	return nil
+}
+
+// Annotations are for programs, so they may hold any text.
+const (
+	maxAnnotations = 64
+	maxAnnotation  = 4 << 10
+)
+
+// The annotations of all that a deploy creates. Only admins may set them: see package access.
+const (
+	// ProjectAnnotation has the name of the project.
+	ProjectAnnotation = "blixard/project"
+	// RecordAnnotation has a rollout.Record as JSON.
+	RecordAnnotation = "blixard/deploy"
+)
+
+// ValidateAnnotations checks the annotations of a resource. Their keys have the form of the keys of labels.
+func ValidateAnnotations(field string, annotations map[string]string) *logv1.Error {
+	if n := len(annotations); n > maxAnnotations {
+		return text.Invalid(field, text.TooManyAnnotations, n)
+	}
+	for _, key := range keysOf(annotations) {
+		if err := checkLabel(field, key, ""); err != nil {
+			return err
+		}
+		if n := len(annotations[key]); n > maxAnnotation {
+			return text.Invalid(field, text.AnnotationTooLong, key, n)
+		}
+	}
+	return nil
+}

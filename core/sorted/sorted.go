@@ -53,13 +53,15 @@ func (m *Map[K, V]) Descend(from K, yield func(K, V) bool) {
 
 // Count returns the number of keys that are at least from, and less than to. The cost is O(log² n).
 func (m *Map[K, V]) Count(from, to K) int {
-	rank := func(key K) int {
-		return sort.Search(m.Len(), func(i int) bool {
-			k, _, _ := m.tree.GetAt(i)
-			return k >= key
-		})
-	}
-	return rank(to) - rank(from)
+	return m.countBelow(to) - m.countBelow(from)
+}
+
+// countBelow returns the number of keys that are less than limit.
+func (m *Map[K, V]) countBelow(limit K) int {
+	return sort.Search(m.Len(), func(i int) bool {
+		key, _, _ := m.tree.GetAt(i)
+		return key >= limit
+	})
 }
 
 // Keys returns all keys in ascending order.
@@ -74,6 +76,7 @@ func (m *Map[K, V]) Values() []V {
 	return values
 }
 
+// unbox converts a result of the B-tree. A missing value becomes the zero value.
 func unbox[V any](boxed any, exists bool) (V, bool) {
 	value, _ := boxed.(V)
 	return value, exists

@@ -75,7 +75,7 @@ func (d *Disk) Close() error {
 	<-d.done
 
 	if d.wal.file != nil {
-		d.wal.file.Close()
+		_ = d.wal.file.Close() // each write was synced
 	}
 	if errors.Is(d.failed, errPanic) {
 		releaseFile(d.file)

@@ -110,7 +110,7 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	d := &Disk{path: path, opts: opts, file: f, summaries: found, done: make(chan struct{})}
 	image, err = d.attach(image)
 	if err != nil {
-		d.wal.file.Close() // may be nil
+		_ = d.wal.file.Close() // may be nil
 		return nil, core.Image{}, err
 	}
 	d.wake = sync.NewCond(&d.mu)
@@ -185,7 +185,7 @@ func lockFile(f *os.File, wait time.Duration) error {
 // mapped.
 func releaseFile(f *os.File) {
 	_ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN)
-	f.Close()
+	_ = f.Close() // the file was not used, or has failed already
 }
 
 // createDatabase makes an empty database beside path and links it there once it is
@@ -198,8 +198,8 @@ func createDatabase(path string) error {
 		return err
 	}
 	name := f.Name()
-	defer os.Remove(name)
-	f.Close()
+	defer func() { _ = os.Remove(name) }() // a leftover does no harm
+	_ = f.Close()                          // nothing was written
 
 	if err := formatDatabase(name); err != nil {
 		return err
@@ -214,7 +214,7 @@ func createDatabase(path string) error {
 	// Other temporary files are from crashes, or from processes that have lost the race.
 	stale, _ := filepath.Glob(path + ".new-*")
 	for _, s := range stale {
-		os.Remove(s)
+		_ = os.Remove(s)
 	}
 	return durable.SyncDir(dir)
 }

@@ -168,7 +168,7 @@ func (f *file) readNode(id uint64) (*node, error) {
 		return nil, fmt.Errorf("page %d: %w", id, err)
 	}
 	if want := (uint64(n.used) + f.pageSize - 1) / f.pageSize * f.pageSize; want != uint64(len(b)) {
-		return nil, corruptionError("page %d has %d bytes, but its content needs %d", id, n.used, len(b))
+		return nil, corruptionError("page %d has %d bytes, but its content needs %d", id, len(b), n.used)
 	}
 	return n, nil
 }
@@ -269,7 +269,7 @@ func (f *file) walkBucket(value []byte, each func(element) error) error {
 		return fmt.Errorf("small bucket: %w", err)
 	}
 	if !n.leaf || n.used != len(inner) {
-		return corruptionError("a small bucket has %d bytes, but its content needs %d", n.used, len(inner))
+		return corruptionError("a small bucket has %d bytes, but its content needs %d", len(inner), n.used)
 	}
 	for _, e := range n.elements {
 		if err := each(e); err != nil {

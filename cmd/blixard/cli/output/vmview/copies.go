@@ -1,7 +1,6 @@
 package vmview
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,7 +13,10 @@ import (
 // CopiesText returns the column COPIES, such as "n1 (writer), n2 (42%), n3". node is the host of a
 // disk that is not replicated.
 func CopiesText(node string, r *blixardv1.Replication) string {
-	return cmp.Or(strings.Join(resource.Each(r.GetCopies(), copyText), ", "), node)
+	if len(r.GetCopies()) == 0 {
+		return node
+	}
+	return strings.Join(resource.Each(r.GetCopies(), copyText), ", ")
 }
 
 func copyText(c *blixardv1.VolumeCopy) string {
@@ -22,15 +24,8 @@ func copyText(c *blixardv1.VolumeCopy) string {
 	if c.Writer {
 		marks = append(marks, "writer")
 	}
-	isCatchingUp := c.State == blixardv1.CopyState_COPY_STATE_CATCHING_UP
-	switch {
-	case c.State == blixardv1.CopyState_COPY_STATE_READY:
-	case c.State != blixardv1.CopyState_COPY_STATE_ABSENT && c.Obstacle != blixardv1.CopyObstacle_COPY_OBSTACLE_UNSPECIFIED:
-		marks = append(marks, output.KebabCase(c.Obstacle.String(), "COPY_OBSTACLE_"))
-	case isCatchingUp:
-		marks = append(marks, fmt.Sprintf("%d%%", c.Percent))
-	default:
-		marks = append(marks, output.KebabCase(c.State.String(), "COPY_STATE_"))
+	if c.State != blixardv1.CopyState_COPY_STATE_READY {
+		marks = append(marks, unreadyText(c))
 	}
 	if len(c.Differences) > 0 {
 		marks = append(marks, "differs")
@@ -45,6 +40,18 @@ func copyText(c *blixardv1.VolumeCopy) string {
 	return c.Node + " (" + strings.Join(marks, ", ") + ")"
 }
 
+// unreadyText returns the obstacle, the progress or the state of a copy that is not ready.
+func unreadyText(c *blixardv1.VolumeCopy) string {
+	hasObstacle := c.Obstacle != blixardv1.CopyObstacle_COPY_OBSTACLE_UNSPECIFIED
+	switch {
+	case hasObstacle && c.State != blixardv1.CopyState_COPY_STATE_ABSENT:
+		return output.KebabCase(c.Obstacle.String(), "COPY_OBSTACLE_")
+	case c.State == blixardv1.CopyState_COPY_STATE_CATCHING_UP:
+		return fmt.Sprintf("%d%%", c.Percent)
+	}
+	return output.KebabCase(c.State.String(), "COPY_STATE_")
+}
+
 // ReplicationNotes returns a line for each reason why a volume has fewer in-sync copies than it should,
 // except for a restart that is needed.
 func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) {
@@ -52,6 +59,7 @@ func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) 
 	if len(all) == 0 {
 		return nil
 	}
+
 	for _, c := range all {
 		if c.Message != "" {
 			notes = append(notes, fmt.Sprintf("The copy of %s on %s has failed: %s", volume, c.Node, output.FirstLine(c.Message)))
@@ -59,15 +67,18 @@ func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) 
 	}
 	notes = append(notes, FaultNotes(volume, r)...)
 
+	writer := all[0]
+	hasOtherInSync := slices.ContainsFunc(all[1:], (*blixardv1.VolumeCopy).GetInSync)
 	outdated := slices.IndexFunc(all, func(c *blixardv1.VolumeCopy) bool {
 		return c.State == blixardv1.CopyState_COPY_STATE_OUTDATED && !c.Partial
 	})
 	switch {
 	case r.RecoverFrom != "":
 		notes = append(notes, "The recovery of "+volume+" is "+RecoveryText(r))
-	case outdated >= 0 && !slices.ContainsFunc(all[1:], (*blixardv1.VolumeCopy).GetInSync):
-		notes = append(notes, fmt.Sprintf("Only %s has had all writes to %s. 'blixard volume recover %[2]s --from %s' continues without the newest ones",
-			all[0].Node, volume, all[outdated].Node))
+	case outdated >= 0 && !hasOtherInSync:
+		notes = append(notes, fmt.Sprintf("Only %s has had all writes to %s. "+
+			"'blixard volume recover %[2]s --from %s' continues without the newest ones",
+			writer.Node, volume, all[outdated].Node))
 	case len(all) < int(r.WantedCopies):
 		notes = append(notes, ShortageNote(volume, r))
 	}
@@ -89,7 +100,8 @@ func FaultNotes(volume string, r *blixardv1.Replication) (notes []string) {
 			notes = append(notes, subject+obstacle)
 		}
 		if len(c.Differences) > 0 && r.RepairFrom == "" {
-			notes = append(notes, subject+DifferenceText(r, c)+". 'blixard volume repair "+volume+" --from HOST' keeps the version of one host")
+			advice := "'blixard volume repair " + volume + " --from HOST' keeps the version of one host"
+			notes = append(notes, subject+DifferenceText(r, c)+". "+advice)
 		}
 	}
 
@@ -137,8 +149,8 @@ func RecoveryText(r *blixardv1.Replication) string {
 	if len(r.GetCopies()) == 0 {
 		return "waiting for the leases of the old cluster to end; if its machines are off, run 'blixard cluster confirm-off'"
 	}
-	return fmt.Sprintf("waiting until no VM on %s can write to it, which may take the long lease; if that machine is off, run 'blixard node confirm-off %[1]s'",
-		r.Copies[0].Node)
+	return fmt.Sprintf("waiting until no VM on %s can write to it, which may take the long lease; "+
+		"if that machine is off, run 'blixard node confirm-off %[1]s'", r.Copies[0].Node)
 }
 
 // RestartNote returns the note for a VM that must restart before it has copies.
@@ -153,14 +165,14 @@ type replicated struct {
 }
 
 func replicatedData(vm *blixardv1.VM) (list []replicated) {
-	for _, d := range vm.GetStatus().GetDisks() {
-		if d.Replication != nil {
-			list = append(list, replicated{d.Replication, "disk " + d.Name, d.Volume})
+	for _, disk := range vm.GetStatus().GetDisks() {
+		if disk.Replication != nil {
+			list = append(list, replicated{Replication: disk.Replication, title: "disk " + disk.Name, volume: disk.Volume})
 		}
 	}
-	for _, v := range vm.GetStatus().GetVolumes() {
-		if v.Replication != nil {
-			list = append(list, replicated{v.Replication, "volume " + v.Volume, v.Volume})
+	for _, held := range vm.GetStatus().GetVolumes() {
+		if held.Replication != nil {
+			list = append(list, replicated{Replication: held.Replication, title: "volume " + held.Volume, volume: held.Volume})
 		}
 	}
 	return list
@@ -173,7 +185,11 @@ func HasCopies(vm *blixardv1.VM) bool {
 
 // CopyProgress returns the state of a VM's copies for a progress line.
 func CopyProgress(vm *blixardv1.VM) string {
-	return strings.Join(resource.Each(replicatedData(vm), func(r replicated) string { return r.title + " on " + CopiesText("no host", r.Replication) }), "; ")
+	var parts []string
+	for _, data := range replicatedData(vm) {
+		parts = append(parts, data.title+" on "+CopiesText("no host", data.Replication))
+	}
+	return strings.Join(parts, "; ")
 }
 
 // copyNotes describes the copies of a VM's data, and what the loss of its host would mean.
@@ -183,7 +199,9 @@ func copyNotes(vm *blixardv1.VM) (notes []string) {
 		notes = append(notes, "Copies of "+r.title+": "+CopiesText("none yet", r.Replication))
 		notes = append(notes, ReplicationNotes(r.volume, r.Replication)...)
 	}
-	if slices.ContainsFunc(all, func(r replicated) bool { return r.RestartVm == vm.Name }) && !vm.Status.RestartPending {
+
+	needsRestart := slices.ContainsFunc(all, func(r replicated) bool { return r.RestartVm == vm.Name })
+	if needsRestart && !vm.Status.RestartPending {
 		notes = append(notes, RestartNote(vm.Name))
 	}
 	if HasCopies(vm) && vm.Status.Node != "" {
@@ -194,16 +212,17 @@ func copyNotes(vm *blixardv1.VM) (notes []string) {
 
 // HostLossNote returns what would happen to a VM with copies if its host were lost now.
 func HostLossNote(vm *blixardv1.VM) string {
-	st := vm.GetStatus()
-	start := fmt.Sprintf("If %s is lost now, %s ", strings.TrimSpace("the host "+st.GetNode()), vm.GetName())
-	others := strings.Join(st.GetCopyNodes(), " or ")
+	status := vm.GetStatus()
+	start := fmt.Sprintf("If %s is lost now, %s ", strings.TrimSpace("the host "+status.GetNode()), vm.GetName())
+	others := strings.Join(status.GetCopyNodes(), " or ")
+
 	switch {
-	case st.GetSurvivesHostLoss():
+	case status.GetSurvivesHostLoss():
 		return start + "starts on " + others + " with all its data"
 	case others == "":
 		return start + "waits for that host, because no other host has an in-sync copy of all its data"
 	case vm.GetEffectiveSpec().GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
-		return start + "starts on " + others + " with all its data after 'blixard node confirm-off " + st.GetNode() + "'"
+		return start + "starts on " + others + " with all its data after 'blixard node confirm-off " + status.GetNode() + "'"
 	}
 	return start + "does not start by itself, although " + others + " has all its data (blixard vm explain " + vm.GetName() + ")"
 }

@@ -30,21 +30,31 @@ func (d Difference) String() string {
 
 // DiffPackages compares the packages of two systems.
 func DiffPackages(from, to []string) (list []Difference) {
-	for _, c := range nixflake.DiffPackages(from, to) {
-		list = append(list, Difference{c.Name, strings.Join(c.From, " "), strings.Join(c.To, " ")})
+	for _, change := range nixflake.DiffPackages(from, to) {
+		list = append(list, Difference{
+			What: change.Name,
+			From: strings.Join(change.From, " "),
+			To:   strings.Join(change.To, " "),
+		})
 	}
 	return list
 }
 
 // DiffSpecs compares two specs, without the places where their flakes come from.
 func DiffSpecs(from, to *blixardv1.VMSpec) (list []Difference) {
-	a := specfile.Flatten(from)
-	b := specfile.Flatten(to)
-	both := maps.Clone(a)
-	maps.Copy(both, b)
+	before := specfile.Flatten(from)
+	after := specfile.Flatten(to)
+	both := maps.Clone(before)
+	maps.Copy(both, after)
+
 	for _, field := range slices.Sorted(maps.Keys(both)) {
-		if name := strings.TrimPrefix(field, "flake.config."); a[field] != b[field] && !strings.HasPrefix(name, "flake.") {
-			list = append(list, Difference{name, a[field], b[field]})
+		// The values that a flake sets are shown like those of a spec. Its other fields only locate the flake.
+		name := strings.TrimPrefix(field, "flake.config.")
+		if strings.HasPrefix(name, "flake.") {
+			continue
+		}
+		if before[field] != after[field] {
+			list = append(list, Difference{What: name, From: before[field], To: after[field]})
 		}
 	}
 	return list

@@ -13,48 +13,61 @@ import (
 )
 
 // StatusNotes returns lines with the details of a VM's status, beyond its phase.
-func StatusNotes(v *blixardv1.VM) []string {
-	st := v.GetStatus()
-	if ShouldPause(v) && st.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED {
-		return []string{"Paused by its user (blixard vm resume " + v.GetName() + ")"}
+func StatusNotes(vm *blixardv1.VM) []string {
+	status := vm.GetStatus()
+	if ShouldPause(vm) && status.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED {
+		return []string{"Paused by its user (blixard vm resume " + vm.GetName() + ")"}
 	}
+
 	var notes []string
-	if m := v.GetStatus().GetMigration(); m.GetState() != 0 && m.GetState() != blixardv1.MigrationState_MIGRATION_STATE_DONE {
-		notes = append(notes, migrationText(m))
+	move := status.GetMigration().GetState()
+	if move != blixardv1.MigrationState_MIGRATION_STATE_UNSPECIFIED && move != blixardv1.MigrationState_MIGRATION_STATE_DONE {
+		notes = append(notes, migrationText(status.GetMigration()))
 	}
-	if st.GetHealth() == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY {
-		notes = append(notes, "Unhealthy: "+output.FirstLine(st.GetHealthMessage()))
+	if status.GetHealth() == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY {
+		notes = append(notes, "Unhealthy: "+output.FirstLine(status.GetHealthMessage()))
 	}
-	if isCrashLooping(v) {
+
+	if isCrashLooping(vm) {
 		notes = append(notes, fmt.Sprintf("CrashLoop: the VM has failed %d times in a row, the last time %s; "+
 			"the delay before each restart grows (blixard logs %s)",
-			st.GetFailureCount(), lastEnd(st), v.GetName()))
+			status.GetFailureCount(), lastEnd(status), vm.GetName()))
 	}
-	if f := st.GetLastFailure(); f != nil && st.GetStartCount() > f.GetStart() {
+	if last := status.GetLastFailure(); last != nil && status.GetStartCount() > last.GetStart() {
 		notes = append(notes, fmt.Sprintf("Restarted %s ago, after attempt %d: %s: %s",
-			output.Age(f.GetTime()), f.GetStart(), f.GetReason(), output.FirstLine(f.GetMessage())))
+			output.Age(last.GetTime()), last.GetStart(), last.GetReason(), output.FirstLine(last.GetMessage())))
 	}
-	if st.GetMessage() == "" {
-		return notes
+
+	if status.GetMessage() != "" {
+		notes = append(notes, reasonNote(vm))
 	}
-	note := st.GetReason() + ": " + output.FirstLine(st.GetMessage())
-	if vocab.ReasonOf(st) == vocab.BuildFailed && UsesNix(v) {
-		note += " (blixard logs --build " + v.GetName() + ")"
+	return notes
+}
+
+// reasonNote returns the reason and the message of a VM's status, with the command that helps if there is one.
+func reasonNote(vm *blixardv1.VM) string {
+	status := vm.GetStatus()
+	note := status.GetReason() + ": " + output.FirstLine(status.GetMessage())
+
+	reason := vocab.ReasonOf(status)
+	if reason == vocab.BuildFailed && UsesNix(vm) {
+		note += " (blixard logs --build " + vm.GetName() + ")"
 	}
-	if vocab.ReasonOf(st) == vocab.OutOfMemory {
-		note += " (blixard vm resize " + v.GetName() + " --memory SIZE)"
+	if reason == vocab.OutOfMemory {
+		note += " (blixard vm resize " + vm.GetName() + " --memory SIZE)"
 	}
-	return append(notes, note)
+	return note
 }
 
 // lastEnd returns how a VM ended last. A VM that did not start has no exit code.
-func lastEnd(st *blixardv1.VMStatus) string {
-	reason := st.GetLastFailure().GetReason()
-	code := st.GetLastFailure().GetExitCode()
-	if st.GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED {
-		reason = st.GetReason()
-		code = st.GetExitCode()
+func lastEnd(status *blixardv1.VMStatus) string {
+	reason := status.GetLastFailure().GetReason()
+	code := status.GetLastFailure().GetExitCode()
+	if status.GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED {
+		reason = status.GetReason()
+		code = status.GetExitCode()
 	}
+
 	if code == 0 && reason != "" {
 		return "by " + reason
 	}
@@ -62,61 +75,90 @@ func lastEnd(st *blixardv1.VMStatus) string {
 }
 
 // migrationText returns one line with the progress of a migration, or why the last one failed.
-func migrationText(m *blixardv1.VMMigration) string {
-	s := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(m.GetState().String(), "MIGRATION_STATE_"), "_", " "))
-	text := "Move from " + m.GetFrom()
-	if m.GetTo() != "" {
-		text += " to " + m.GetTo()
+func migrationText(migration *blixardv1.VMMigration) string {
+	text := "Move from " + migration.GetFrom()
+	if migration.GetTo() != "" {
+		text += " to " + migration.GetTo()
 	}
-	text += ": " + s
-	if m.GetMessage() != "" {
-		text += ": " + m.GetMessage()
+
+	state := output.KebabCase(migration.GetState().String(), "MIGRATION_STATE_")
+	text += ": " + strings.ReplaceAll(state, "-", " ")
+	if migration.GetMessage() != "" {
+		text += ": " + migration.GetMessage()
 	}
-	if m.GetSentBytes() > 0 && m.GetState() == blixardv1.MigrationState_MIGRATION_STATE_SENDING {
-		text += fmt.Sprintf(" (%d MiB sent, %d left)", m.GetSentBytes()>>20, m.GetRemainingBytes()>>20)
+
+	if migration.GetSentBytes() > 0 && migration.GetState() == blixardv1.MigrationState_MIGRATION_STATE_SENDING {
+		text += fmt.Sprintf(" (%d MiB sent, %d left)", migration.GetSentBytes()>>20, migration.GetRemainingBytes()>>20)
 	}
 	return text
 }
 
 // networkNotes returns a line with the addresses and ports of each interface of a VM.
 func networkNotes(vm *blixardv1.VM) (notes []string) {
-	onNetworks := slices.DeleteFunc(slices.Clone(vm.GetEffectiveSpec().GetInterfaces()), func(w *blixardv1.Interface) bool { return w.GetNetwork() == "" })
-	for i, w := range onNetworks {
-		if i >= len(vm.GetStatus().GetInterfaces()) {
-			break
+	// The status has only the interfaces on networks, in the order of the spec.
+	var onNetworks []*blixardv1.Interface
+	for _, wanted := range vm.GetEffectiveSpec().GetInterfaces() {
+		if wanted.GetNetwork() != "" {
+			onNetworks = append(onNetworks, wanted)
 		}
-		a := vm.GetStatus().GetInterfaces()[i]
-		addresses := cmp.Or(strings.Join(strings.Fields(a.GetAddress()+" "+a.GetAddress6()), " and "), "DHCP")
-		note := fmt.Sprintf("eth%d: %s on network %s, %s", i, addresses, a.GetNetwork(), a.GetMac())
-		if a.GetServiceAddress() != "" {
-			note += fmt.Sprintf("; its service has %s and %s", a.ServiceAddress, a.ServiceAddress6)
-		}
-		if len(w.GetAliases()) > 0 {
-			note += "; also named " + strings.Join(w.GetAliases(), ", ")
-		}
-		for _, p := range w.GetPorts() {
-			note += fmt.Sprintf("; host port %s is forwarded to guest port %s", specfile.FormatHostPorts(p), specfile.FormatPorts(p.GuestPort, p.Count))
-			if p.GetProtocol() == blixardv1.Protocol_PROTOCOL_UDP {
-				note += "/udp"
-			}
-		}
-		notes = append(notes, note)
 	}
-	if name := vm.GetEffectiveSpec().GetService(); name != "" {
-		notes = append(notes, "replica of "+name+map[bool]string{true: ": in service", false: ": not in service"}[vm.GetStatus().GetInService()])
+	for i := range min(len(onNetworks), len(vm.GetStatus().GetInterfaces())) {
+		notes = append(notes, interfaceNote(vm, i, onNetworks[i]))
+	}
+
+	if service := vm.GetEffectiveSpec().GetService(); service != "" {
+		state := "not in service"
+		if vm.GetStatus().GetInService() {
+			state = "in service"
+		}
+		notes = append(notes, "replica of "+service+": "+state)
 	}
 	return append(notes, NetworkWarnings(vm)...)
+}
+
+// interfaceNote describes the interface with an index in the status of a VM. wanted is that interface in the spec.
+func interfaceNote(vm *blixardv1.VM, index int, wanted *blixardv1.Interface) string {
+	assigned := vm.GetStatus().GetInterfaces()[index]
+	addresses := strings.Fields(assigned.GetAddress() + " " + assigned.GetAddress6()) // either may be empty
+	if len(addresses) == 0 {
+		addresses = []string{"DHCP"}
+	}
+	note := fmt.Sprintf("eth%d: %s on network %s, %s",
+		index, strings.Join(addresses, " and "), assigned.GetNetwork(), assigned.GetMac())
+
+	if assigned.GetServiceAddress() != "" {
+		note += fmt.Sprintf("; its service has %s and %s", assigned.ServiceAddress, assigned.ServiceAddress6)
+	}
+	if len(wanted.GetAliases()) > 0 {
+		note += "; also named " + strings.Join(wanted.GetAliases(), ", ")
+	}
+
+	for _, port := range wanted.GetPorts() {
+		note += fmt.Sprintf("; host port %s is forwarded to guest port %s",
+			specfile.FormatHostPorts(port), specfile.FormatPorts(port.GuestPort, port.Count))
+		if port.GetProtocol() == blixardv1.Protocol_PROTOCOL_UDP {
+			note += "/udp"
+		}
+	}
+	return note
 }
 
 // NetworkWarnings returns a line for each part of a VM's networking that a user may expect, and the VM lacks.
 func NetworkWarnings(vm *blixardv1.VM) []string {
 	spec := vm.GetEffectiveSpec()
-	flake := vm.GetEffectiveSpec().GetFlake()
-	joins := spec.GetBoot() != nil || spec.GetImage() != nil || spec.GetNixos() != nil || flake.GetConfig() != nil && !flake.Config.HasInterfaces
-	if joins && len(vm.GetSpec().GetInterfaces())+len(spec.GetInterfaces()) == 0 {
+	hasInterfaces := len(vm.GetSpec().GetInterfaces()) > 0 || len(spec.GetInterfaces()) > 0
+	if joinsNetworkByDefault(spec) && !hasInterfaces {
 		return []string{"the VM has no network, because no host has root, and only QEMU can join a network without it"}
 	}
 	return PortConflicts(vm)
+}
+
+// joinsNetworkByDefault reports whether a VM of this kind usually gets an interface if its spec has none.
+func joinsNetworkByDefault(spec *blixardv1.VMSpec) bool {
+	if config := spec.GetFlake().GetConfig(); config != nil {
+		return !config.HasInterfaces
+	}
+	return spec.GetBoot() != nil || spec.GetImage() != nil || spec.GetNixos() != nil
 }
 
 // PortConflicts returns a line for each host that does not offer a published port of a VM.
@@ -129,80 +171,108 @@ func PortConflicts(vm *blixardv1.VM) (notes []string) {
 }
 
 // memoryNotes returns notes if the memory of a guest differs from its spec.
-func memoryNotes(v *blixardv1.VM) (notes []string) {
-	program := SpecMemory(v)
-	all := v.GetEffectiveSpec().GetMemoryBytes()
+func memoryNotes(vm *blixardv1.VM) (notes []string) {
+	program := SpecMemory(vm)
+	all := vm.GetEffectiveSpec().GetMemoryBytes()
 	if program < all {
-		notes = append(notes, fmt.Sprintf("Memory: %s for the program, and %s for its kernel and agent", output.Size(program), output.Size(all-program)))
+		notes = append(notes, fmt.Sprintf("Memory: %s for the program, and %s for its kernel and agent",
+			output.Size(program), output.Size(all-program)))
 	}
-	if m := v.GetStatus().GetMemoryMessage(); m != "" {
-		notes = append(notes, "Memory: "+m)
+	if message := vm.GetStatus().GetMemoryMessage(); message != "" {
+		notes = append(notes, "Memory: "+message)
 	}
 	return notes
 }
 
+const defaultMemoryBytes = 512 << 20
+
 // SpecMemory returns the memory that a user has asked for. With a container image, that is the part of the program.
-func SpecMemory(v *blixardv1.VM) uint64 {
-	if v.GetSpec().GetImage() != nil {
-		return cmp.Or(v.GetSpec().GetMemoryBytes(), 512<<20)
+func SpecMemory(vm *blixardv1.VM) uint64 {
+	if vm.GetSpec().GetImage() != nil {
+		return cmp.Or(vm.GetSpec().GetMemoryBytes(), defaultMemoryBytes)
 	}
-	return v.GetEffectiveSpec().GetMemoryBytes()
+	return vm.GetEffectiveSpec().GetMemoryBytes()
 }
 
 // buildNotes describes the build of a VM, the hosts that have it, and the generation of the next
 // start.
-func buildNotes(v *blixardv1.VM) (notes []string) {
-	note := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
-	st := v.GetStatus()
-	gen := v.GetGeneration()
-	build := st.GetBuild()
+func buildNotes(vm *blixardv1.VM) (notes []string) {
+	build := vm.GetStatus().GetBuild()
 	if build.GetPath() != "" {
-		note("Runner: %s (%s with its dependencies), on %s", build.GetPath(), output.Bytes(build.GetSizeBytes()),
-			cmp.Or(strings.Join(build.GetNodes(), ", "), "no host"))
+		hosts := cmp.Or(strings.Join(build.GetNodes(), ", "), "no host")
+		notes = append(notes, fmt.Sprintf("Runner: %s (%s with its dependencies), on %s",
+			build.GetPath(), output.Bytes(build.GetSizeBytes()), hosts))
 	}
-	others := build.GetPrebuildNodes()
-	if len(others) > 0 {
-		text := "Prepared on " + strings.Join(others, ", ")
-		if missing := slices.DeleteFunc(slices.Clone(others), func(n string) bool { return slices.Contains(build.GetNodes(), n) }); len(missing) > 0 {
-			text += "; pending on " + strings.Join(missing, ", ")
+	return slices.Concat(notes, prebuildNotes(vm), generationNotes(vm))
+}
+
+// prebuildNotes describes the other hosts that keep the build of a VM ready.
+func prebuildNotes(vm *blixardv1.VM) (notes []string) {
+	build := vm.GetStatus().GetBuild()
+	chosen := build.GetPrebuildNodes()
+	if len(chosen) > 0 {
+		note := "Prepared on " + strings.Join(chosen, ", ")
+		hasBuild := func(node string) bool { return slices.Contains(build.GetNodes(), node) }
+		pending := slices.DeleteFunc(slices.Clone(chosen), hasBuild)
+		if len(pending) > 0 {
+			note += "; pending on " + strings.Join(pending, ", ")
 		}
-		note("%s", text)
+		notes = append(notes, note)
 	}
-	if n := v.GetSpec().GetPrebuild(); n > uint32(len(others)) && build.GetPath() != "" {
-		note("The build should be prepared on %d hosts, but only %d others can run it; 'blixard vm explain %s' shows why", n, len(others), v.GetName())
-	}
-	runs := st.GetGeneration()
-	switch {
-	case gen <= 1 || runs == 0 || runs >= gen || !ShouldRun(v):
-	case build.GetMessage() != "":
-		note("Spec generation %d could not be built; the VM runs with generation %d: %s", gen, runs, output.FirstLine(build.GetMessage()))
-		note("'blixard logs --build %s' shows the build log; 'blixard vm rollback %s' restores the earlier spec", v.GetName(), v.GetName())
-	case !isBuilt(v):
-		note("Spec generation %d is being built; the VM runs with generation %d until then", gen, runs)
-	case st.GetRestartPending():
-		note("Spec generation %d is built, and the VM is being restarted with it", gen)
-	default:
-		note("Spec generation %d is built, and takes effect at the next start (blixard vm restart %s); the VM runs with generation %d", gen, v.GetName(), runs)
+
+	wanted := vm.GetSpec().GetPrebuild()
+	if wanted > uint32(len(chosen)) && build.GetPath() != "" {
+		notes = append(notes, fmt.Sprintf("The build should be prepared on %d hosts, but only %d others can run it; "+
+			"'blixard vm explain %s' shows why", wanted, len(chosen), vm.GetName()))
 	}
 	return notes
 }
 
+// generationNotes explains why a VM does not run with its newest spec yet.
+func generationNotes(vm *blixardv1.VM) []string {
+	status := vm.GetStatus()
+	newest := vm.GetGeneration()
+	running := status.GetGeneration()
+	runsOlderSpec := running > 0 && running < newest
+	if !runsOlderSpec || !ShouldRun(vm) {
+		return nil
+	}
+
+	buildError := status.GetBuild().GetMessage()
+	switch {
+	case buildError != "":
+		return []string{
+			fmt.Sprintf("Spec generation %d could not be built; the VM runs with generation %d: %s",
+				newest, running, output.FirstLine(buildError)),
+			fmt.Sprintf("'blixard logs --build %s' shows the build log; 'blixard vm rollback %[1]s' restores the earlier spec",
+				vm.GetName()),
+		}
+	case !isBuilt(vm):
+		return []string{fmt.Sprintf("Spec generation %d is being built; the VM runs with generation %d until then", newest, running)}
+	case status.GetRestartPending():
+		return []string{fmt.Sprintf("Spec generation %d is built, and the VM is being restarted with it", newest)}
+	}
+	return []string{fmt.Sprintf("Spec generation %d is built, and takes effect at the next start (blixard vm restart %s); "+
+		"the VM runs with generation %d", newest, vm.GetName(), running)}
+}
+
 // volumeNotes returns a line for each volume of a VM.
 func volumeNotes(vm *blixardv1.VM) (notes []string) {
-	for _, m := range vm.GetEffectiveSpec().GetVolumes() {
-		note := "Volume " + m.GetVolume()
-		if m.GetDisk() != m.GetVolume() {
-			note += ", attached as disk " + m.GetDisk()
+	for _, mount := range vm.GetEffectiveSpec().GetVolumes() {
+		note := "Volume " + mount.GetVolume()
+		if mount.GetDisk() != mount.GetVolume() {
+			note += ", attached as disk " + mount.GetDisk()
 		}
-		if m.GetReadOnly() {
+		if mount.GetReadOnly() {
 			note += ", read-only"
 		}
 		notes = append(notes, note)
 	}
-	for _, h := range vm.GetStatus().GetVolumes() {
-		if h.GetDetaching() {
+
+	for _, held := range vm.GetStatus().GetVolumes() {
+		if held.GetDetaching() {
 			notes = append(notes, fmt.Sprintf("Volume %s belongs to an earlier spec, and is released at the next start (blixard vm restart %s)",
-				h.GetVolume(), vm.GetName()))
+				held.GetVolume(), vm.GetName()))
 		}
 	}
 	return notes

@@ -10,28 +10,32 @@ import (
 )
 
 // ShouldRun reports whether a VM was neither stopped nor deleted.
-func ShouldRun(v *blixardv1.VM) bool {
-	return v.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_RUNNING || ShouldPause(v)
+func ShouldRun(vm *blixardv1.VM) bool {
+	return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_RUNNING || ShouldPause(vm)
 }
 
 // ShouldPause reports whether a user has paused a VM.
-func ShouldPause(v *blixardv1.VM) bool {
-	return v.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_PAUSED
+func ShouldPause(vm *blixardv1.VM) bool {
+	return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_PAUSED
 }
 
 // Phase returns the phase of a VM as one word, such as "Running". A guest that reports its boot is
 // Booting, BootFailed or Degraded until it has booted without a failed unit.
-func Phase(v *blixardv1.VM) string {
-	if reason := BootReason(v); reason != "" {
+func Phase(vm *blixardv1.VM) string {
+	if reason := BootReason(vm); reason != "" {
 		return string(reason)
 	}
-	return output.CamelCase(v.GetStatus().GetPhase().String(), "VM_PHASE_")
+	return output.CamelCase(vm.GetStatus().GetPhase().String(), "VM_PHASE_")
 }
 
 // BootReason returns Booting, BootFailed or Degraded for a running guest that has not booted without a failed unit, and else "".
-func BootReason(v *blixardv1.VM) vocab.VMReason {
-	switch boot := v.GetStatus().GetBoot(); {
-	case v.GetStatus().GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING:
+func BootReason(vm *blixardv1.VM) vocab.VMReason {
+	if vm.GetStatus().GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING {
+		return ""
+	}
+
+	boot := vm.GetStatus().GetBoot()
+	switch {
 	case boot.GetState() == blixardv1.BootState_BOOT_STATE_BOOTING:
 		return vocab.Booting
 	case boot.GetState() == blixardv1.BootState_BOOT_STATE_FAILED:
@@ -42,74 +46,95 @@ func BootReason(v *blixardv1.VM) vocab.VMReason {
 	return ""
 }
 
+var healthNotes = map[blixardv1.HealthState]string{
+	blixardv1.HealthState_HEALTH_STATE_UNKNOWN:   " (health: starting)",
+	blixardv1.HealthState_HEALTH_STATE_HEALTHY:   " (healthy)",
+	blixardv1.HealthState_HEALTH_STATE_UNHEALTHY: " (unhealthy)",
+}
+
 // ProgramNote returns what 'blixard ps' adds to the status of a VM, such as " (healthy)", or "".
-func ProgramNote(v *blixardv1.VM) string {
-	st := v.GetStatus()
-	note := map[blixardv1.HealthState]string{
-		blixardv1.HealthState_HEALTH_STATE_UNKNOWN: " (health: starting)", blixardv1.HealthState_HEALTH_STATE_HEALTHY: " (healthy)",
-		blixardv1.HealthState_HEALTH_STATE_UNHEALTHY: " (unhealthy)",
-	}
-	switch f := st.GetLastFailure(); {
-	case vocab.ReasonOf(st) == vocab.OutOfMemory:
+func ProgramNote(vm *blixardv1.VM) string {
+	status := vm.GetStatus()
+	if vocab.ReasonOf(status) == vocab.OutOfMemory {
 		return " (out of memory)"
-	case vocab.ReasonOf(f) == vocab.OutOfMemory && f.GetStart()+1 == st.GetStartCount() && st.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING:
-		return note[st.GetHealth()] + " (was out of memory)"
 	}
-	return note[st.GetHealth()]
+
+	note := healthNotes[status.GetHealth()]
+	last := status.GetLastFailure()
+	previousRunLackedMemory := vocab.ReasonOf(last) == vocab.OutOfMemory && last.GetStart()+1 == status.GetStartCount()
+	if previousRunLackedMemory && status.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING {
+		note += " (was out of memory)"
+	}
+	return note
 }
 
 // healthText returns the HEALTH column: the result of the probes, or CrashLoop.
-func healthText(v *blixardv1.VM) string {
-	if isCrashLooping(v) {
+func healthText(vm *blixardv1.VM) string {
+	if isCrashLooping(vm) {
 		return "CrashLoop"
 	}
-	return output.CamelCase(v.GetStatus().GetHealth().String(), "HEALTH_STATE_")
+	return output.CamelCase(vm.GetStatus().GetHealth().String(), "HEALTH_STATE_")
 }
 
 // isCrashLooping reports whether a VM that should run fails repeatedly. A VM without its disk only waits.
-func isCrashLooping(v *blixardv1.VM) bool {
-	return ShouldRun(v) && v.GetStatus().GetFailureCount() >= record.CrashLoops && vocab.ReasonOf(v.GetStatus()) != vocab.DiskMissing
+func isCrashLooping(vm *blixardv1.VM) bool {
+	status := vm.GetStatus()
+	if !ShouldRun(vm) || vocab.ReasonOf(status) == vocab.DiskMissing {
+		return false
+	}
+	return status.GetFailureCount() >= record.CrashLoops
 }
 
-func hypervisorText(v *blixardv1.VM) string {
-	h := v.GetStatus().GetHypervisor()
-	if h == 0 {
-		h = v.GetEffectiveSpec().GetHypervisor()
+// hypervisorText returns the HYPERVISOR column: the hypervisor in the status, or else the one in the spec.
+func hypervisorText(vm *blixardv1.VM) string {
+	const unspecified = blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED
+	hypervisor := vm.GetStatus().GetHypervisor()
+	if hypervisor == unspecified {
+		hypervisor = vm.GetEffectiveSpec().GetHypervisor()
 	}
-	if h == blixardv1.Hypervisor_HYPERVISOR_PROCESS || v.GetEffectiveSpec().GetProcess() != nil {
+
+	if hypervisor == blixardv1.Hypervisor_HYPERVISOR_PROCESS || vm.GetEffectiveSpec().GetProcess() != nil {
 		return "process (no isolation)"
 	}
-	if h == 0 {
+	if hypervisor == unspecified {
 		return ""
 	}
-	return output.KebabCase(h.String(), "HYPERVISOR_")
+	return output.KebabCase(hypervisor.String(), "HYPERVISOR_")
 }
 
 // UsesNix reports whether Nix builds a VM.
-func UsesNix(v *blixardv1.VM) bool {
-	return v.GetEffectiveSpec().GetNixos() != nil || v.GetEffectiveSpec().GetFlake() != nil
+func UsesNix(vm *blixardv1.VM) bool {
+	return vm.GetEffectiveSpec().GetNixos() != nil || vm.GetEffectiveSpec().GetFlake() != nil
 }
 
 // isBuilt reports whether the host has everything that the newest spec needs.
-func isBuilt(v *blixardv1.VM) bool { return v.GetStatus().GetReadyGeneration() >= v.GetGeneration() }
+func isBuilt(vm *blixardv1.VM) bool { return vm.GetStatus().GetReadyGeneration() >= vm.GetGeneration() }
 
 // NeedsBuild reports whether the host still has to build or fetch the Nix output of the newest spec.
-func NeedsBuild(v *blixardv1.VM) bool {
-	return UsesNix(v) && ShouldRun(v) && v.GetStatus().GetNode() != "" && !isBuilt(v)
+func NeedsBuild(vm *blixardv1.VM) bool {
+	if !UsesNix(vm) || !ShouldRun(vm) {
+		return false
+	}
+	hasHost := vm.GetStatus().GetNode() != ""
+	return hasHost && !isBuilt(vm)
 }
 
 // Progress returns the state of a VM for a progress line.
-func Progress(v *blixardv1.VM) string {
-	s := Phase(v)
-	if node := v.GetStatus().GetNode(); node != "" {
-		s += " on " + node
+func Progress(vm *blixardv1.VM) string {
+	status := vm.GetStatus()
+	text := Phase(vm)
+	if node := status.GetNode(); node != "" {
+		text += " on " + node
 	}
-	st := v.GetStatus()
-	if NeedsBuild(v) && st.GetPhase() != blixardv1.VMPhase_VM_PHASE_BUILDING && st.GetPhase() != blixardv1.VMPhase_VM_PHASE_FAILED {
-		s += fmt.Sprintf(", building spec generation %d", v.GetGeneration())
+
+	phase := status.GetPhase()
+	phaseShowsBuild := phase == blixardv1.VMPhase_VM_PHASE_BUILDING || phase == blixardv1.VMPhase_VM_PHASE_FAILED
+	if NeedsBuild(vm) && !phaseShowsBuild {
+		text += fmt.Sprintf(", building spec generation %d", vm.GetGeneration())
 	}
-	if m := st.GetMessage(); m != "" {
-		s += ": " + output.OneLine(output.FirstLine(m))
+
+	if message := status.GetMessage(); message != "" {
+		text += ": " + output.OneLine(output.FirstLine(message))
 	}
-	return s
+	return text
 }

@@ -14,12 +14,23 @@ func Table(vms ...*blixardv1.VM) output.Table {
 		Head: []string{"NAME", "NODE", "PHASE", "HEALTH", "HYPERVISOR", "VCPUS", "MEMORY", "AGE"},
 		Wide: []string{"UID", "ATTEMPT", "LABELS", "REASON", "MESSAGE"},
 	}
-	for _, v := range vms {
-		t.AddRow(v.GetName(),
-			v.GetName(), v.GetStatus().GetNode(), Phase(v), healthText(v), hypervisorText(v),
-			fmt.Sprint(v.GetEffectiveSpec().GetVcpus()), output.Size(SpecMemory(v)), output.Age(v.GetCreateTime()),
-			v.GetUid(), fmt.Sprint(v.GetStatus().GetStartCount()), output.Labels(v.GetLabels()),
-			v.GetStatus().GetReason(), output.FirstLine(v.GetStatus().GetMessage()),
+	for _, vm := range vms {
+		status := vm.GetStatus()
+		t.AddRow(vm.GetName(),
+			vm.GetName(),
+			status.GetNode(),
+			Phase(vm),
+			healthText(vm),
+			hypervisorText(vm),
+			fmt.Sprint(vm.GetEffectiveSpec().GetVcpus()),
+			output.Size(SpecMemory(vm)),
+			output.Age(vm.GetCreateTime()),
+
+			vm.GetUid(),
+			fmt.Sprint(status.GetStartCount()),
+			output.Labels(vm.GetLabels()),
+			status.GetReason(),
+			output.FirstLine(status.GetMessage()),
 		)
 	}
 	return t
@@ -28,7 +39,16 @@ func Table(vms ...*blixardv1.VM) output.Table {
 // Details returns a table of one VM with notes.
 func Details(vm *blixardv1.VM, more ...string) output.Table {
 	t := Table(vm)
-	t.Notes = slices.Concat(StatusNotes(vm), more, memoryNotes(vm), buildNotes(vm), networkNotes(vm), volumeNotes(vm), copyNotes(vm), deviceNotes(vm))
+	t.Notes = slices.Concat(
+		StatusNotes(vm),
+		more,
+		memoryNotes(vm),
+		buildNotes(vm),
+		networkNotes(vm),
+		volumeNotes(vm),
+		copyNotes(vm),
+		deviceNotes(vm),
+	)
 	return t
 }
 

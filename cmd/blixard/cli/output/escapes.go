@@ -4,6 +4,7 @@ import (
 	"io"
 	"regexp"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -49,42 +50,64 @@ func (f *escapeFilter) Write(p []byte) (int, error) {
 		rest = rest[size:]
 	}
 	f.partial = rest
+
 	if _, err := f.w.Write(out); err != nil {
 		return 0, err
 	}
 	return len(p), nil
 }
 
+// appendRune appends the output that a character of the input causes.
 func (f *escapeFilter) appendRune(out []byte, r rune) []byte {
+	inEscape := len(f.escape) > 0 && len(f.escape) < maxEscape
+	isPrintableASCII := r >= ' ' && r <= '~'
 	switch {
 	case r == '\x1b':
 		f.escape = append(f.escape[:0], '\x1b')
 		f.inText = false
 		return out
 	case f.inText && r != '\n': // a text without an end hides only its line
-		f.inText = r != '\a'
+		f.inText = r != '\a' // the bell ends a text
 		return out
-	case len(f.escape) > 0 && len(f.escape) < maxEscape && r >= ' ' && r <= '~':
+	case inEscape && isPrintableASCII:
 		return f.continueEscape(out, byte(r))
 	}
+
+	// Any other character cancels an incomplete sequence.
 	f.escape = f.escape[:0]
 	f.inText = false
-	if r < ' ' && !strings.ContainsRune("\a\b\t\n\r", r) || r >= 0x7f && r < 0xa0 {
+	if unicode.IsControl(r) && !strings.ContainsRune(harmlessControls, r) {
 		return out
 	}
 	return utf8.AppendRune(out, r)
 }
 
+const (
+	harmlessControls = "\a\b\t\n\r"
+	// textOpeners are the bytes after ESC that begin a text, such as a title.
+	textOpeners = "]PX^_k"
+)
+
+// continueEscape adds a byte to the current sequence, and appends the sequence if it is complete and allowed.
 func (f *escapeFilter) continueEscape(out []byte, b byte) []byte {
 	f.escape = append(f.escape, b)
-	second := len(f.escape) == 2
-	if b < '0' || f.escape[1] == '[' && (second || b < '@') {
+	if !isCompleteEscape(f.escape) {
 		return out
 	}
+
 	if f.allowed.Match(f.escape) {
 		out = append(out, f.escape...)
 	}
+	f.inText = len(f.escape) == 2 && strings.IndexByte(textOpeners, b) >= 0
 	f.escape = f.escape[:0]
-	f.inText = second && strings.IndexByte("]PX^_k", b) >= 0
 	return out
+}
+
+// isCompleteEscape reports whether a sequence of at least two bytes ends with a final byte of ECMA-48.
+func isCompleteEscape(sequence []byte) bool {
+	last := sequence[len(sequence)-1]
+	if sequence[1] == '[' { // a control sequence, whose parameters are bytes below '@'
+		return len(sequence) > 2 && last >= '@'
+	}
+	return last >= '0'
 }

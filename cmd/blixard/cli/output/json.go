@@ -22,19 +22,20 @@ import (
 //
 // docs/output.schema.json describes the JSON.
 func Marshal(format Format, m proto.Message) ([]byte, error) {
-	r := jsonRewriter{allFields: format == FormatJSON}
-	b, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: r.allFields}.Marshal(m)
+	rewriter := jsonRewriter{allFields: format == FormatJSON}
+	text, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: rewriter.allFields}.Marshal(m)
 	if err != nil {
 		return nil, err
 	}
-	if err := r.writeMessage(m.ProtoReflect().Descriptor(), b); err != nil {
+	if err := rewriter.writeMessage(m.ProtoReflect().Descriptor(), text); err != nil {
 		return nil, err
 	}
+
 	if format == FormatYAML {
-		return toYAML(r.Bytes())
+		return toYAML(rewriter.Bytes())
 	}
 	var out bytes.Buffer
-	err = json.Indent(&out, r.Bytes(), "", "  ")
+	err = json.Indent(&out, rewriter.Bytes(), "", "  ")
 	return append(out.Bytes(), '\n'), err
 }
 
@@ -44,24 +45,27 @@ type jsonRewriter struct {
 	allFields bool
 }
 
-func (r *jsonRewriter) writeMessage(d protoreflect.MessageDescriptor, text json.RawMessage) error {
+// writeMessage writes the fields of a message in the order of their declaration.
+func (r *jsonRewriter) writeMessage(message protoreflect.MessageDescriptor, text json.RawMessage) error {
 	var values map[string]json.RawMessage
 	if err := json.Unmarshal(text, &values); err != nil {
 		return err
 	}
+
 	var names []string
-	for i := range d.Fields().Len() {
-		f := d.Fields().Get(i)
-		name := string(f.Name())
-		if values[name] == nil && r.allFields && f.HasOptionalKeyword() {
+	for i := range message.Fields().Len() {
+		field := message.Fields().Get(i)
+		name := string(field.Name())
+		if values[name] == nil && r.allFields && field.HasOptionalKeyword() {
 			values[name] = json.RawMessage("null")
 		}
 		if values[name] != nil {
 			names = append(names, name)
 		}
 	}
+
 	return r.writeObject(names, func(name string) error {
-		return r.writeField(d.Fields().ByName(protoreflect.Name(name)), values[name])
+		return r.writeField(message.Fields().ByName(protoreflect.Name(name)), values[name])
 	})
 }
 
@@ -72,7 +76,9 @@ func (r *jsonRewriter) writeField(f protoreflect.FieldDescriptor, text json.RawM
 		if err := json.Unmarshal(text, &values); err != nil {
 			return err
 		}
-		return r.writeObject(slices.Sorted(maps.Keys(values)), func(key string) error { return r.writeValue(f.MapValue(), values[key]) })
+		keys := slices.Sorted(maps.Keys(values))
+		return r.writeObject(keys, func(key string) error { return r.writeValue(f.MapValue(), values[key]) })
+
 	case f.IsList():
 		var values []json.RawMessage
 		if err := json.Unmarshal(text, &values); err != nil {
@@ -91,7 +97,7 @@ func (r *jsonRewriter) writeValue(f protoreflect.FieldDescriptor, text json.RawM
 			return r.writeMessage(f.Message(), text)
 		}
 	case protoreflect.Int64Kind, protoreflect.Uint64Kind, protoreflect.Sint64Kind, protoreflect.Fixed64Kind, protoreflect.Sfixed64Kind:
-		text = bytes.Trim(text, `"`)
+		text = bytes.Trim(text, `"`) // protojson writes these as strings
 	}
 	_, err := r.Write(text)
 	return err
@@ -121,28 +127,34 @@ func (r *jsonRewriter) writeSequence(brackets string, n int, writeItem func(i in
 
 // toYAML converts JSON to YAML. JSON is valid YAML, and parsing it as such keeps the order of the fields.
 func toYAML(text []byte) ([]byte, error) {
-	var n yaml.Node
-	if err := yaml.Unmarshal(text, &n); err != nil {
+	var document yaml.Node
+	if err := yaml.Unmarshal(text, &document); err != nil {
 		return nil, err
 	}
-	useBlockStyle(&n)
+	useBlockStyle(&document)
+
 	var out bytes.Buffer
-	e := yaml.NewEncoder(&out)
-	e.SetIndent(2)
-	err := e.Encode(&n)
+	encoder := yaml.NewEncoder(&out)
+	encoder.SetIndent(2)
+	err := encoder.Encode(&document)
 	return out.Bytes(), err
 }
 
 // useBlockStyle converts parsed JSON to YAML's block style, without needless quotes.
-func useBlockStyle(n *yaml.Node) {
-	n.Style = 0
-	if n.Kind == yaml.ScalarNode && n.Tag == "!!str" {
-		n.Style = yaml.DoubleQuotedStyle
-		if v := (yaml.Node{Kind: yaml.ScalarNode, Value: n.Value}); v.ShortTag() == "!!str" && !strings.ContainsAny(n.Value, "\n\t\"\\") {
-			n.Style = 0
-		}
+func useBlockStyle(node *yaml.Node) {
+	node.Style = 0
+	isString := node.Kind == yaml.ScalarNode && node.Tag == "!!str"
+	if isString && needsQuotes(node.Value) {
+		node.Style = yaml.DoubleQuotedStyle
 	}
-	for _, c := range n.Content {
-		useBlockStyle(c)
+
+	for _, child := range node.Content {
+		useBlockStyle(child)
 	}
+}
+
+// needsQuotes reports whether a string needs escapes, or would be read as another type, such as "true" or "12".
+func needsQuotes(text string) bool {
+	unquoted := yaml.Node{Kind: yaml.ScalarNode, Value: text}
+	return unquoted.ShortTag() != "!!str" || strings.ContainsAny(text, "\n\t\"\\")
 }

@@ -48,10 +48,11 @@ func (t *Terminal) Print(m proto.Message, table Table) error {
 
 // PrintData prints a message as JSON or YAML. The format of t must be one of the two.
 func (t *Terminal) PrintData(m proto.Message) error {
-	b, err := Marshal(t.Format, m)
-	if err == nil {
-		_, err = t.Out.Write(b)
+	data, err := Marshal(t.Format, m)
+	if err != nil {
+		return err
 	}
+	_, err = t.Out.Write(data)
 	return err
 }
 
@@ -71,30 +72,36 @@ type Result struct {
 	Text    string // replaces the table, if set
 }
 
-// PrintAll prints the results for several names as one table.
+// PrintAll prints the results for several names as one table, or else one after the other.
 func (t *Terminal) PrintAll(results []Result) error {
-	if !t.Format.IsTable() {
-		for i, r := range results {
-			if t.Format == FormatYAML && i > 0 {
-				fmt.Fprintln(t.Out, "---")
-			}
-			if err := t.Print(r.Message, r.Table); err != nil {
-				return err
-			}
-		}
-		return nil
+	if t.Format.IsTable() {
+		return t.printAsOneTable(results)
 	}
+
+	for i, result := range results {
+		if t.Format == FormatYAML && i > 0 {
+			fmt.Fprintln(t.Out, "---")
+		}
+		if err := t.Print(result.Message, result.Table); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (t *Terminal) printAsOneTable(results []Result) error {
 	var all Table
-	for _, r := range results {
-		if r.Text != "" {
-			fmt.Fprint(t.Out, r.Text)
+	for _, result := range results {
+		if result.Text != "" {
+			fmt.Fprint(t.Out, result.Text)
 			continue
 		}
-		all.Head = r.Table.Head
-		all.Wide = r.Table.Wide
-		all.Rows = append(all.Rows, r.Table.Rows...)
-		all.Notes = append(all.Notes, r.Table.Notes...)
+		all.Head = result.Table.Head
+		all.Wide = result.Table.Wide
+		all.Rows = append(all.Rows, result.Table.Rows...)
+		all.Notes = append(all.Notes, result.Table.Notes...)
 	}
+
 	if len(all.Rows) == 0 {
 		return nil
 	}
@@ -111,12 +118,18 @@ func (t *Terminal) PrintError(err error, requestID string) int {
 	if errors.As(err, &exit) {
 		return int(exit)
 	}
+
 	f := failure.AsFailure(err)
 	fmt.Fprintf(t.Err, "blixard: %s\n", f.What)
-	for _, line := range [][2]string{{"why:", f.Why}, {"next:", f.Next}, {"request:", cmp.Or(failure.RequestID(err), requestID)}} {
-		if line[1] != "" {
-			fmt.Fprintf(t.Err, "  %-8s %s\n", line[0], line[1])
-		}
-	}
+	t.printDetail("why:", f.Why)
+	t.printDetail("next:", f.Next)
+	t.printDetail("request:", cmp.Or(failure.RequestID(err), requestID))
 	return f.Code
+}
+
+// printDetail prints a line below an error, unless the text is empty.
+func (t *Terminal) printDetail(label, text string) {
+	if text != "" {
+		fmt.Fprintf(t.Err, "  %-8s %s\n", label, text)
+	}
 }

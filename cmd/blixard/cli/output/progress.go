@@ -18,6 +18,9 @@ func terminalWidth(w any) int {
 	return 0
 }
 
+// eraseLine moves the cursor to the beginning of its line, and erases the line.
+const eraseLine = "\r\x1b[K"
+
 // Progress is a status line that each update overwrites. Without a terminal, nothing is printed.
 type Progress struct {
 	w     io.Writer
@@ -40,18 +43,19 @@ func (p *Progress) Set(format string, args ...any) {
 	if p.w == nil {
 		return
 	}
+
 	text := fmt.Sprintf(format, args...)
-	if n := terminalWidth(p.w); n > 1 { // a wrapped line cannot be overwritten
-		text = Shorten(text, n-1)
+	if width := terminalWidth(p.w); width > 1 { // a wrapped line cannot be overwritten
+		text = Shorten(text, width-1)
 	}
-	fmt.Fprintf(p.w, "\r\x1b[K%s", text)
+	fmt.Fprint(p.w, eraseLine+text)
 	p.drawn = true
 }
 
 // Clear removes the line.
 func (p *Progress) Clear() {
 	if p.drawn {
-		fmt.Fprint(p.w, "\r\x1b[K")
+		fmt.Fprint(p.w, eraseLine)
 		p.drawn = false
 	}
 }

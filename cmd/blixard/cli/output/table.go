@@ -23,37 +23,47 @@ func (t *Table) AddRow(name string, cells ...string) {
 
 // Print writes the table and its notes. An empty cell is shown as "-".
 func (t Table) Print(w io.Writer, wide bool) error {
-	tw := tabwriter.NewWriter(w, 2, 8, 3, ' ', 0)
-	line := func(cells []string) {
-		for i, c := range cells {
-			if c = OneLine(c); c == "" {
-				c = "-"
-			}
-			if i > 0 {
-				fmt.Fprint(tw, "\t")
-			}
-			fmt.Fprint(tw, c)
-		}
-		fmt.Fprintln(tw)
-	}
+	const (
+		minWidth = 2
+		tabWidth = 8
+		padding  = 3
+	)
+	aligned := tabwriter.NewWriter(w, minWidth, tabWidth, padding, ' ', 0)
+
+	head := t.Head
 	if wide {
-		line(slices.Concat(t.Head, t.Wide))
-	} else {
-		line(t.Head)
+		head = slices.Concat(t.Head, t.Wide)
 	}
-	for _, r := range t.Rows {
+	printRow(aligned, head)
+	for _, row := range t.Rows {
 		if !wide {
-			r = r[:len(t.Head)]
+			row = row[:len(t.Head)]
 		}
-		line(r)
+		printRow(aligned, row)
 	}
-	if err := tw.Flush(); err != nil {
+	if err := aligned.Flush(); err != nil {
 		return err
 	}
-	for _, n := range t.Notes {
-		if _, err := fmt.Fprintln(w, OneLine(n)); err != nil {
+
+	for _, note := range t.Notes {
+		if _, err := fmt.Fprintln(w, OneLine(note)); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func printRow(w io.Writer, cells []string) {
+	for i, cell := range cells {
+		if i > 0 {
+			fmt.Fprint(w, "\t")
+		}
+
+		text := OneLine(cell)
+		if text == "" {
+			text = "-"
+		}
+		fmt.Fprint(w, text)
+	}
+	fmt.Fprintln(w)
 }

@@ -45,12 +45,15 @@ func (t *Terminal) Confirm(what string) error {
 	if t.Yes || !t.IsInteractive() {
 		return nil
 	}
+
 	fmt.Fprintf(t.Err, "%s [y/N] ", what)
-	line, _ := bufio.NewReader(t.In).ReadString('\n')
+	line, _ := bufio.NewReader(t.In).ReadString('\n') // the end of the input also ends the answer
 	if t.OnAnswer != nil {
 		t.OnAnswer()
 	}
-	if a := strings.ToLower(strings.TrimSpace(line)); a == "y" || a == "yes" {
+
+	answer := strings.ToLower(strings.TrimSpace(line))
+	if answer == "y" || answer == "yes" {
 		return nil
 	}
 	return &failure.Failure{Code: failure.ExitError, What: "nothing was changed", Next: SkipQuestion}
@@ -84,9 +87,15 @@ func (t *Terminal) RequireConsent(question string, names []string) error {
 	if t.Yes {
 		return nil
 	}
+
 	fmt.Fprintln(t.Err, strings.Join(names, "\n"))
 	if !t.IsInteractive() {
-		return &failure.Failure{Code: failure.ExitError, What: "nothing was changed", Why: "a question requires a terminal", Next: SkipQuestion}
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "nothing was changed",
+			Why:  "a question requires a terminal",
+			Next: SkipQuestion,
+		}
 	}
 	return t.Confirm(question)
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
@@ -20,7 +21,7 @@ func OneLine(s string) string { return strings.ReplaceAll(stripControls(s), "\n"
 // stripControls is like OneLine, but keeps newlines.
 func stripControls(s string) string {
 	return strings.Map(func(r rune) rune {
-		if r < ' ' && r != '\n' || r == 0x7f || r >= 0x80 && r < 0xa0 {
+		if unicode.IsControl(r) && r != '\n' {
 			return ' '
 		}
 		return r
@@ -28,12 +29,12 @@ func stripControls(s string) string {
 }
 
 // Labels formats labels as a=1,b=2, sorted by key.
-func Labels(m map[string]string) string {
-	var s []string
-	for _, k := range slices.Sorted(maps.Keys(m)) {
-		s = append(s, k+"="+m[k])
+func Labels(labels map[string]string) string {
+	var pairs []string
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		pairs = append(pairs, key+"="+labels[key])
 	}
-	return strings.Join(s, ",")
+	return strings.Join(pairs, ",")
 }
 
 // CamelCase converts PREFIX_ROAD_RUNNER to RoadRunner.
@@ -42,9 +43,10 @@ func CamelCase(s, prefix string) string {
 	if s == "UNSPECIFIED" {
 		return ""
 	}
+
 	var b strings.Builder
-	for p := range strings.SplitSeq(s, "_") {
-		b.WriteString(p[:1] + strings.ToLower(p[1:]))
+	for word := range strings.SplitSeq(s, "_") {
+		b.WriteString(word[:1] + strings.ToLower(word[1:]))
 	}
 	return b.String()
 }
@@ -54,20 +56,24 @@ func KebabCase(s, prefix string) string {
 	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(s, prefix)), "_", "-")
 }
 
-func mibText(n uint64) string {
-	switch {
-	case n == 0:
-		return "0"
-	case n%(1<<20) == 0:
-		return fmt.Sprintf("%dTi", n>>20)
-	case n >= 10<<10:
-		return fmt.Sprintf("%.0fGi", float64(n)/(1<<10))
-	}
-	return fmt.Sprintf("%dMi", n)
-}
+// Size formats a configured size, rounded down to whole MiB, such as "512Mi", "20Gi" or "1Ti".
+func Size(bytes uint64) string {
+	const (
+		mibPerGiB = 1 << 10
+		mibPerTiB = 1 << 20
+	)
 
-// Size formats a size, rounded down to whole MiB.
-func Size(bytes uint64) string { return mibText(bytes >> 20) }
+	mib := bytes >> 20
+	switch {
+	case mib == 0:
+		return "0"
+	case mib%mibPerTiB == 0:
+		return fmt.Sprintf("%dTi", mib/mibPerTiB)
+	case mib >= 10*mibPerGiB:
+		return fmt.Sprintf("%.0fGi", float64(mib)/mibPerGiB)
+	}
+	return fmt.Sprintf("%dMi", mib)
+}
 
 // Count returns a count with its noun, such as "1 disk" or "2 disks".
 func Count(n int, what string) string {
@@ -95,16 +101,17 @@ func Age(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return ""
 	}
-	d := max(time.Since(t.AsTime()), 0)
+
+	age := max(time.Since(t.AsTime()), 0)
 	switch {
-	case d < 2*time.Minute:
-		return fmt.Sprintf("%ds", int(d.Seconds()))
-	case d < 2*time.Hour:
-		return fmt.Sprintf("%dm", int(d.Minutes()))
-	case d < 48*time.Hour:
-		return fmt.Sprintf("%dh", int(d.Hours()))
+	case age < 2*time.Minute:
+		return fmt.Sprintf("%ds", int(age.Seconds()))
+	case age < 2*time.Hour:
+		return fmt.Sprintf("%dm", int(age.Minutes()))
+	case age < 48*time.Hour:
+		return fmt.Sprintf("%dh", int(age.Hours()))
 	}
-	return fmt.Sprintf("%dd", int(d.Hours()/24))
+	return fmt.Sprintf("%dd", int(age.Hours()/24))
 }
 
 // ElideLines indents a text for an error message, and limits its number of lines. The middle is
@@ -112,7 +119,8 @@ func Age(t *timestamppb.Timestamp) string {
 func ElideLines(s string, limit int) string {
 	lines := strings.Split(stripControls(strings.TrimSpace(s)), "\n")
 	if len(lines) > limit {
-		lines = slices.Concat(lines[:1], []string{"..."}, lines[len(lines)-limit+2:])
+		lastLines := lines[len(lines)-(limit-2):] // the first line and the dots count, too
+		lines = slices.Concat(lines[:1], []string{"..."}, lastLines)
 	}
 	return strings.Join(lines, "\n           ")
 }

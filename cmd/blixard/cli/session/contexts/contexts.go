@@ -53,7 +53,8 @@ var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9@._-]{0,99}$`)
 
 // CheckName returns a usage error unless a user may give a context this name.
 func CheckName(name string) error {
-	if !validName.MatchString(name) || name == Local || name == currentFile {
+	isReserved := name == Local || name == currentFile
+	if isReserved || !validName.MatchString(name) {
 		return failure.Usagef("--name %q: use letters, digits and @._-, but not %s or %s", name, Local, currentFile)
 	}
 	return nil
@@ -61,21 +62,29 @@ func CheckName(name string) error {
 
 // Open returns the user's store. The result is empty if the user has no home directory.
 func Open() Store {
-	config, err := os.UserConfigDir()
-	if dir := os.Getenv("BLIXARD_CONTEXT_DIR"); dir != "" || err != nil {
+	if dir := os.Getenv("BLIXARD_CONTEXT_DIR"); dir != "" {
 		return Store(dir)
+	}
+
+	config, err := os.UserConfigDir()
+	if err != nil {
+		return ""
 	}
 	return Store(filepath.Join(config, "blixard", "contexts"))
 }
 
 // Path returns a path inside the store. The credentials of a context are in Path(name).
 func (s Store) Path(names ...string) string {
-	return filepath.Join(cmp.Or(string(s), os.DevNull), filepath.Join(names...))
+	root := string(s)
+	if root == "" {
+		root = os.DevNull // nothing below it can be read or created
+	}
+	return filepath.Join(root, filepath.Join(names...))
 }
 
 // Current returns the name of the current context.
 func (s Store) Current() string {
-	name, _ := os.ReadFile(s.Path(currentFile))
+	name, _ := os.ReadFile(s.Path(currentFile)) // there is no file before the first login
 	return cmp.Or(strings.TrimSpace(string(name)), Local)
 }
 
@@ -88,27 +97,47 @@ func (s Store) Use(name string) error {
 }
 
 // Read returns the login of a context.
-func (s Store) Read(name string) (l Login, err error) {
-	b, err := os.ReadFile(s.Path(name, loginFile))
+func (s Store) Read(name string) (login Login, _ error) {
+	path := s.Path(name, loginFile)
+	content, err := os.ReadFile(path)
 	if !validName.MatchString(name) || errors.Is(err, os.ErrNotExist) {
-		return l, &failure.Failure{Code: failure.ExitNotFound, What: "no context is named " + name, Next: "'blixard context list' shows the existing ones"}
+		return login, &failure.Failure{
+			Code: failure.ExitNotFound,
+			What: "no context is named " + name,
+			Next: "'blixard context list' shows the existing ones",
+		}
 	}
 	if err != nil {
-		return l, err
+		return login, err
 	}
-	if err := json.Unmarshal(b, &l); err != nil {
-		return l, &failure.Failure{Code: failure.ExitError, What: "the context " + name + " is damaged", Why: s.Path(name, loginFile) + ": " + err.Error(),
-			Next: "delete " + s.Path(name) + ", and run 'blixard login' with a new invitation"}
+
+	if err := json.Unmarshal(content, &login); err != nil {
+		return login, &failure.Failure{
+			Code: failure.ExitError,
+			What: "the context " + name + " is damaged",
+			Why:  path + ": " + err.Error(),
+			Next: "delete " + s.Path(name) + ", and run 'blixard login' with a new invitation",
+		}
 	}
-	return l, nil
+	return login, nil
+}
+
+// writeLogin stores a login in the directory of its credentials.
+func writeLogin(dir string, login Login) error {
+	content, _ := json.MarshalIndent(login, "", "  ") // strings can always be encoded
+	return durable.WriteFile(filepath.Join(dir, loginFile), append(content, '\n'), 0o600)
 }
 
 // All returns the names and the logins of all contexts, sorted by name.
 func (s Store) All() iter.Seq2[string, Login] {
 	return func(yield func(string, Login) bool) {
 		entries, _ := os.ReadDir(s.Path()) // there is no directory before the first login
-		for _, e := range entries {
-			if l, err := s.Read(e.Name()); err == nil && !yield(e.Name(), l) {
+		for _, entry := range entries {
+			login, err := s.Read(entry.Name())
+			if err != nil {
+				continue // not each entry is a context
+			}
+			if !yield(entry.Name(), login) {
 				return
 			}
 		}
@@ -117,8 +146,8 @@ func (s Store) All() iter.Seq2[string, Login] {
 
 // FindByInvitation returns the name of the context that an invitation has created, or "".
 func (s Store) FindByInvitation(hash string) string {
-	for name, l := range s.All() {
-		if l.Invitation == hash {
+	for name, login := range s.All() {
+		if login.Invitation == hash {
 			return name
 		}
 	}
@@ -127,10 +156,8 @@ func (s Store) FindByInvitation(hash string) string {
 
 // Add makes a directory with credentials the current context. Only an earlier login of the same
 // user is replaced.
-func (s Store) Add(name, dir string, l Login) error {
-	old, err := s.Read(name)
-	_, statErr := os.Stat(s.Path(name))
-	if !validName.MatchString(name) || statErr == nil && (err != nil || old.User != l.User || old.Cluster != l.Cluster) {
+func (s Store) Add(name, dir string, login Login) error {
+	if !validName.MatchString(name) || s.isTakenByOther(name, login) {
 		return &failure.Failure{
 			Code: failure.ExitConflict,
 			What: fmt.Sprintf("the context can't be named %q", name),
@@ -138,33 +165,50 @@ func (s Store) Add(name, dir string, l Login) error {
 			Next: "repeat the command with another --name",
 		}
 	}
-	b, _ := json.MarshalIndent(l, "", "  ") // only strings
-	if err := durable.WriteFile(filepath.Join(dir, loginFile), append(b, '\n'), 0o600); err != nil {
+
+	if err := writeLogin(dir, login); err != nil {
 		return err
 	}
-	if dir != s.Path(name) {
-		if err := errors.Join(os.RemoveAll(s.Path(name)), durable.Rename(dir, s.Path(name))); err != nil {
+	if target := s.Path(name); dir != target {
+		removeErr := os.RemoveAll(target)
+		renameErr := durable.Rename(dir, target)
+		if err := errors.Join(removeErr, renameErr); err != nil {
 			return err
 		}
 	}
 	return s.Use(name)
 }
 
+// isTakenByOther reports whether a name exists in the store, and is not a login of the same user in the same cluster.
+func (s Store) isTakenByOther(name string, login Login) bool {
+	if _, err := os.Stat(s.Path(name)); err != nil {
+		return false
+	}
+
+	old, err := s.Read(name)
+	if err != nil {
+		return true
+	}
+	return old.User != login.User || old.Cluster != login.Cluster
+}
+
 // Edit changes the login of a context.
 func (s Store) Edit(name string, change func(*Login)) error {
-	l, err := s.Read(name)
+	login, err := s.Read(name)
 	if err != nil {
 		return err
 	}
-	change(&l)
-	b, _ := json.MarshalIndent(l, "", "  ") // only strings
-	return durable.WriteFile(s.Path(name, loginFile), append(b, '\n'), 0o600)
+	change(&login)
+	return writeLogin(s.Path(name), login)
 }
 
 // Delete deletes a context and its key. If that was the current context, Local takes its place.
 func (s Store) Delete(name string) error {
-	if err := os.RemoveAll(s.Path(name)); err != nil || s.Current() != name {
+	if err := os.RemoveAll(s.Path(name)); err != nil {
 		return err
+	}
+	if s.Current() != name {
+		return nil
 	}
 	return s.Use(Local)
 }

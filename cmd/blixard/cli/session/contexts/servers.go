@@ -1,7 +1,6 @@
 package contexts
 
 import (
-	"encoding/json"
 	"os"
 	"slices"
 	"strings"
@@ -10,20 +9,29 @@ import (
 	"github.com/blixard/blixard/vmm/durable"
 )
 
-// SaveServers replaces the servers of a context that belongs to a cluster.
+// SaveServers replaces the servers of a context, unless the context belongs to another cluster.
+// The addresses in Login.Given stay.
 func (s Store) SaveServers(name, cluster string, servers []string) error {
-	l, err := s.Read(name)
-	for _, a := range l.Given {
-		if !slices.Contains(servers, a) {
-			servers = append(slices.Clip(servers), a)
-		}
-	}
-	if err != nil || l.Cluster != cluster || slices.Equal(l.Servers, servers) {
+	login, err := s.Read(name)
+	if err != nil {
 		return err
 	}
-	l.Servers = servers
-	b, _ := json.MarshalIndent(l, "", "  ") // only strings
-	return durable.WriteFile(s.Path(name, loginFile), append(b, '\n'), 0o600)
+	if login.Cluster != cluster {
+		return nil
+	}
+
+	servers = slices.Clip(servers) // so that append does not write to the caller's array
+	for _, address := range login.Given {
+		if !slices.Contains(servers, address) {
+			servers = append(servers, address)
+		}
+	}
+	if slices.Equal(login.Servers, servers) {
+		return nil
+	}
+
+	login.Servers = servers
+	return writeLogin(s.Path(name), login)
 }
 
 func (s Store) tokenFile(t *mtls.Token) string { return s.Path(".token-" + t.Hash()[:16]) }
@@ -39,11 +47,15 @@ func (s Store) TokenServers(t *mtls.Token) []string {
 
 // SaveTokenServers replaces the servers of an API token. The token itself is not stored.
 func (s Store) SaveTokenServers(t *mtls.Token, servers []string) error {
-	if known := s.TokenServers(t); known[0] == servers[0] && slices.Equal(slices.Sorted(slices.Values(known)), slices.Sorted(slices.Values(servers))) {
+	known := s.TokenServers(t)
+	if known[0] == servers[0] && slices.Equal(sorted(known), sorted(servers)) {
 		return nil
 	}
+
 	if err := durable.MkdirAll(s.Path(), 0o700); err != nil {
 		return err
 	}
 	return durable.WriteFile(s.tokenFile(t), []byte(strings.Join(servers, "\n")+"\n"), 0o600)
 }
+
+func sorted(list []string) []string { return slices.Sorted(slices.Values(list)) }

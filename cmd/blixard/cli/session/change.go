@@ -34,14 +34,16 @@ func (s *Session) ChangeAll(names []string, prepare func(name string) error, req
 				return err
 			}
 		}
+
 		return s.RunChange(func(id string) error {
-			c, err := request(id, name)
-			if err == nil {
-				c.name = name
-				c.requestID = id
-				accepted = append(accepted, c)
+			change, err := request(id, name)
+			if err != nil {
+				return err
 			}
-			return err
+			change.name = name
+			change.requestID = id
+			accepted = append(accepted, change)
+			return nil
 		})
 	})
 	return s.finishChanges(names, accepted, requestErr)
@@ -50,38 +52,56 @@ func (s *Session) ChangeAll(names []string, prepare func(name string) error, req
 // finishChanges waits for the accepted changes if --wait is set, and prints the results. requestErr is that of ChangeEach.
 func (s *Session) finishChanges(names []string, accepted []*Change, requestErr error) error {
 	if s.Flags.Wait {
-		var waits []*poller
-		for _, c := range accepted {
-			if c.wait != nil {
-				waits = append(waits, c.wait)
-			}
-		}
-		s.awaitAll(waits)
+		s.awaitAll(waitsOf(accepted))
 	}
+
 	var results []output.Result
 	failed := map[string]error{}
-	for _, c := range accepted {
-		if c.Finish != nil && c.wait.ended && c.wait.err == nil {
-			c.wait.err = c.Finish()
-		}
-		if c.wait != nil && c.wait.err != nil {
-			failed[c.name] = &failure.RequestError{ID: c.requestID, Err: c.wait.err}
+	for _, change := range accepted {
+		if err := change.finish(); err != nil {
+			failed[change.name] = &failure.RequestError{ID: change.requestID, Err: err}
 			continue
 		}
-		results = append(results, c.show())
+		results = append(results, change.show())
 	}
 	if err := s.PrintAll(results); err != nil {
 		return err
 	}
-	if len(accepted) == 0 || s.parent.Err() != nil && requestErr != nil {
+
+	requestsWereInterrupted := requestErr != nil && s.parent.Err() != nil
+	if len(accepted) == 0 || requestsWereInterrupted {
 		return requestErr
 	}
-	return s.summarizeFailures(names, len(names)-len(accepted), failed)
+	refused := len(names) - len(accepted)
+	return s.summarizeFailures(names, refused, failed)
 }
 
-// summarizeFailures prints the failures of several names and returns one error. The exit code is 7
-// if some names failed, and that of the first failure if all did. explained counts the failures that
-// were already printed.
+func waitsOf(changes []*Change) (waits []*poller) {
+	for _, change := range changes {
+		if change.wait != nil {
+			waits = append(waits, change.wait)
+		}
+	}
+	return waits
+}
+
+// finish returns the error of the wait, or else runs the last step. With --no-wait, the wait has not
+// ended, and the step is omitted.
+func (c *Change) finish() error {
+	if c.wait == nil {
+		return nil
+	}
+	if c.wait.err != nil {
+		return c.wait.err
+	}
+	if c.Finish == nil || !c.wait.ended {
+		return nil
+	}
+	return c.Finish()
+}
+
+// summarizeFailures prints the failures of several names and returns one error, like ForEachName.
+// printed counts other failures, which were already printed.
 func (s *Session) summarizeFailures(names []string, printed int, failed map[string]error) error {
 	var first error
 	for _, name := range names {
@@ -92,20 +112,26 @@ func (s *Session) summarizeFailures(names []string, printed int, failed map[stri
 		if len(names) == 1 || s.parent.Err() != nil { // an interruption concerns all of them
 			return err
 		}
+
 		if first == nil {
 			first = err
 		}
 		s.PrintError(err, "")
 	}
-	count := printed + len(failed)
-	if count == 0 {
+	return countFailures(printed+len(failed), len(names), first)
+}
+
+// countFailures returns the error of a command with several names, or nil if none has failed. first may be nil.
+func countFailures(failed, total int, first error) error {
+	if failed == 0 {
 		return nil
 	}
+
 	code := failure.ExitPartial
-	if count == len(names) && first != nil {
+	if failed == total && first != nil {
 		code = failure.AsFailure(first).Code
 	}
-	return &failure.Failure{Code: code, What: fmt.Sprintf("%d of %d failed", count, len(names))}
+	return &failure.Failure{Code: code, What: fmt.Sprintf("%d of %d failed", failed, total)}
 }
 
 // RunChange runs one mutation with the user's request id or a new one. Errors include the id.
@@ -116,6 +142,7 @@ func (s *Session) RunChange(do func(requestID string) error) error {
 		}
 		return nil
 	}
+
 	if s.Flags.RequestID != "" {
 		return withID(s.Flags.RequestID)
 	}
@@ -129,8 +156,10 @@ func (s *Session) ChangeEach(names []string, do func(name string) error) error {
 		return err
 	}
 	return s.ForEachName(names, func(name string) error {
-		if err := s.checkTimeLeft(name); err != nil && name != names[0] {
-			return err
+		if name != names[0] {
+			if err := s.checkTimeLeft(name); err != nil {
+				return err
+			}
 		}
 		return do(name)
 	})
@@ -148,8 +177,12 @@ func (s *Session) checkTimeLeft(name string) error {
 	if !errors.Is(s.ctx.Err(), context.DeadlineExceeded) {
 		return nil
 	}
-	return &failure.Failure{Code: failure.ExitTimeout, What: name + " was not changed",
-		Why: fmt.Sprintf("the time limit of %s for all names was reached", s.timeLimit), Next: "increase --timeout, or use fewer names"}
+	return &failure.Failure{
+		Code: failure.ExitTimeout,
+		What: name + " was not changed",
+		Why:  fmt.Sprintf("the time limit of %s for all names was reached", s.timeLimit),
+		Next: "increase --timeout, or use fewer names",
+	}
 }
 
 // ForEachName calls do for each name, prints the failures, and returns one error. The exit code is 7
@@ -157,29 +190,21 @@ func (s *Session) checkTimeLeft(name string) error {
 func (s *Session) ForEachName(names []string, do func(name string) error) error {
 	var first error
 	failed := 0
-	for _, n := range names {
-		if err := do(n); err != nil {
-			failed++
-			if errors.Is(s.ctx.Err(), context.Canceled) {
-				return err // interrupted: skip the remaining names
-			}
-			if first == nil {
-				first = err
-			}
-			if len(names) > 1 {
-				s.PrintError(err, "")
-			}
+	for _, name := range names {
+		err := do(name)
+		if err == nil {
+			continue
 		}
+		wasInterrupted := errors.Is(s.ctx.Err(), context.Canceled)
+		if len(names) == 1 || wasInterrupted {
+			return err
+		}
+
+		failed++
+		if first == nil {
+			first = err
+		}
+		s.PrintError(err, "")
 	}
-	switch {
-	case failed == 0:
-		return nil
-	case len(names) == 1:
-		return first
-	}
-	code := failure.ExitPartial
-	if failed == len(names) {
-		code = failure.AsFailure(first).Code
-	}
-	return &failure.Failure{Code: code, What: fmt.Sprintf("%d of %d failed", failed, len(names))}
+	return countFailures(failed, len(names), first)
 }

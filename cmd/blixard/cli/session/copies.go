@@ -24,14 +24,19 @@ func (s *Session) WarnWithoutFailover(copies uint32) {
 		return
 	}
 	s.failoverChecked = true
-	c, err := s.API.Cluster.GetCluster(s.ctx, &blixardv1.GetClusterRequest{Brief: true})
+
+	cluster, err := s.API.Cluster.GetCluster(s.ctx, &blixardv1.GetClusterRequest{Brief: true})
+	if err != nil {
+		return // the command's next call reports the error
+	}
+
 	servers := 0
-	for _, n := range c.GetStatus().GetNodes() {
-		if n.GetStatus().GetServer() {
+	for _, node := range cluster.GetStatus().GetNodes() {
+		if node.GetStatus().GetServer() {
 			servers++
 		}
 	}
-	if err == nil && servers < 3 { // without an answer, the command's next call reports the error
+	if servers < 3 {
 		fmt.Fprintln(s.Err, "Warning: automatic failover needs three machines that are servers. "+
 			"A small one with 'blixard serve --role server' is enough as the third.")
 	}

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"cmp"
 	"net"
 	"os"
 	"path/filepath"
@@ -49,31 +48,45 @@ func (f *Flags) TimeLimit() time.Duration {
 // ParseServers validates the values of --server, and adds the default port where it is missing.
 func ParseServers(given []string) ([]string, error) {
 	var list []string
-	for _, a := range given {
-		if a = strings.TrimSpace(a); a == "" {
+	for _, text := range given {
+		text = strings.TrimSpace(text)
+		if text == "" {
 			continue
 		}
-		if path, ok := strings.CutPrefix(a, client.UnixScheme); ok {
-			if !filepath.IsAbs(path) {
-				return nil, failure.Usagef("--server %s: want unix:///PATH, with an absolute path", a)
-			}
-			list = append(list, a)
-			continue
-		}
-		host, port, err := net.SplitHostPort(a)
+		address, err := parseServer(text)
 		if err != nil {
-			host = strings.Trim(a, "[]")
-			port = client.DefaultPort
+			return nil, err
 		}
-		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 || strings.ContainsAny(host, "/ ") {
-			return nil, failure.Usagef("--server %s: want HOST:PORT, such as 10.0.0.1:%s", a, client.DefaultPort)
-		}
-		list = append(list, net.JoinHostPort(host, port))
+		list = append(list, address)
 	}
+
 	if len(list) == 0 {
 		return nil, failure.Usagef("--server is empty: want HOST:PORT, such as 10.0.0.1:%s", client.DefaultPort)
 	}
 	return list, nil
+}
+
+// parseServer parses unix:///PATH or HOST[:PORT].
+func parseServer(text string) (string, error) {
+	if path, isSocket := strings.CutPrefix(text, client.UnixScheme); isSocket {
+		if !filepath.IsAbs(path) {
+			return "", failure.Usagef("--server %s: want unix:///PATH, with an absolute path", text)
+		}
+		return text, nil
+	}
+
+	host, port, err := net.SplitHostPort(text)
+	if err != nil {
+		host = strings.Trim(text, "[]")
+		port = client.DefaultPort
+	}
+
+	number, err := strconv.ParseUint(port, 10, 16)
+	hasValidPort := err == nil && number != 0
+	if !hasValidPort || strings.ContainsAny(host, "/ ") {
+		return "", failure.Usagef("--server %s: want HOST:PORT, such as 10.0.0.1:%s", text, client.DefaultPort)
+	}
+	return net.JoinHostPort(host, port), nil
 }
 
 // OutputDir returns the absolute path of the directory in -o.
@@ -84,11 +97,14 @@ func (f *Flags) OutputDir() (string, error) {
 	return filepath.Abs(f.Output)
 }
 
-// credentials returns what a command shows to servers, and the servers that belong to that.
+// credentials returns what a command shows to servers, and the servers that belong to that. The first
+// of these counts: the --tls flags, --context, BLIXARD_TOKEN, the current context. The node of this
+// machine needs no credentials, so both results are nil for it.
 func (f *Flags) credentials(node Demand) (*mtls.TLS, []string, error) {
 	if node.NoInit && len(f.Server) == 0 {
 		return nil, nil, nil
 	}
+
 	tls, err := mtls.LoadTLS(f.TLSCert, f.TLSKey, f.TLSCA)
 	if err != nil {
 		return nil, nil, failure.Usagef("%v", err)
@@ -96,6 +112,7 @@ func (f *Flags) credentials(node Demand) (*mtls.TLS, []string, error) {
 	if tls != nil {
 		return tls, nil, nil
 	}
+
 	if text := os.Getenv("BLIXARD_TOKEN"); text != "" && f.Context == "" {
 		token, err := mtls.ParseToken(text)
 		if err != nil {
@@ -103,15 +120,23 @@ func (f *Flags) credentials(node Demand) (*mtls.TLS, []string, error) {
 		}
 		return token.TLS(), contexts.Open().TokenServers(token), nil
 	}
+	return f.credentialsOfContext()
+}
+
+// credentialsOfContext is credentials for --context, which it sets to the current context if it is missing.
+func (f *Flags) credentialsOfContext() (*mtls.TLS, []string, error) {
 	store := contexts.Open()
-	f.Context = cmp.Or(f.Context, store.Current())
+	if f.Context == "" {
+		f.Context = store.Current()
+	}
 	if f.Context == contexts.Local {
 		return nil, nil, nil
 	}
-	l, err := store.Read(f.Context)
+
+	login, err := store.Read(f.Context)
 	if err != nil {
 		return nil, nil, err
 	}
-	tls, err = mtls.Open(store.Path(f.Context))
-	return tls, l.Servers, err
+	tls, err := mtls.Open(store.Path(f.Context))
+	return tls, login.Servers, err
 }

@@ -73,9 +73,9 @@ func (s *Session) ListVolumes(stale bool) (*blixardv1.ListVolumesResponse, error
 
 // Names returns the names of the resources that have one.
 func Names[T interface{ GetName() string }](list []T) (names []string) {
-	for _, x := range list {
-		if x.GetName() != "" {
-			names = append(names, x.GetName())
+	for _, item := range list {
+		if item.GetName() != "" {
+			names = append(names, item.GetName())
 		}
 	}
 	return names
@@ -88,5 +88,7 @@ func (s *Session) GetImage(name string) (*blixardv1.Image, error) {
 
 // IsImageID reports whether a name can be the beginning of a digest.
 func IsImageID(name string) bool {
-	return len(name) >= 12 && strings.Trim(name, "0123456789abcdef") == ""
+	const shortestID = 12
+	isHex := strings.Trim(name, "0123456789abcdef") == ""
+	return isHex && len(name) >= shortestID
 }

@@ -48,7 +48,11 @@ func (d Demand) Flags() (flags []string) {
 
 // AlreadyRunningError returns the error for flags of serve that a running node can't get.
 func (d Demand) AlreadyRunningError() error {
-	list := strings.Join(d.Flags(), " ")
-	return &failure.Failure{Code: failure.ExitConflict, What: list + " can't be applied", Why: "the node is already running",
-		Next: "run 'blixard down' and repeat the command, or move " + list + " to the node's 'blixard serve'"}
+	flags := strings.Join(d.Flags(), " ")
+	return &failure.Failure{
+		Code: failure.ExitConflict,
+		What: flags + " can't be applied",
+		Why:  "the node is already running",
+		Next: "run 'blixard down' and repeat the command, or move " + flags + " to the node's 'blixard serve'",
+	}
 }

@@ -46,50 +46,73 @@ func Open(ctx context.Context, flags *Flags, t *output.Terminal, node Demand, fi
 	if flags.TimeLimit() <= 0 {
 		return nil, failure.Usagef("--timeout must be greater than 0, got %s", flags.TimeLimit())
 	}
-	tls, servers, err := flags.credentials(node)
+	tls, knownServers, err := flags.credentials(node) // only a context and a token have servers
 	if err != nil {
 		return nil, err
 	}
-	if node.HasFlags() && len(flags.Server) > 0 {
+
+	userChoseServers := len(flags.Server) > 0
+	if userChoseServers && node.HasFlags() {
 		return nil, node.AlreadyRunningError()
 	}
-	isChosen := len(flags.Server) > 0
-	if !isChosen {
-		flags.Server = servers
+	if !userChoseServers {
+		flags.Server = knownServers
 	}
 	if len(flags.Server) == 0 {
 		limited, cancel := context.WithTimeout(ctx, flags.TimeLimit())
 		defer cancel()
-		server, err := findNode(limited, t, node)
+		local, err := findNode(limited, t, node)
 		if err != nil {
 			return nil, err
 		}
-		flags.Server = []string{server}
+		flags.Server = []string{local}
 	}
 	flags.Server, err = ParseServers(flags.Server)
 	if err != nil {
 		return nil, err
 	}
-	if len(servers) > 0 {
-		tls.ConfirmWith(servers)
+
+	if len(knownServers) == 0 {
+		return dial(ctx, flags, t, tls), nil
 	}
-	s := &Session{Client: client.Dial(flags.Server, tls), Terminal: t, Flags: flags, tls: tls, parent: ctx, began: time.Now(), cancel: func() {}}
+	tls.ConfirmWith(knownServers)
+	s := dial(ctx, flags, t, tls)
+	s.keepServersCurrent(userChoseServers)
+	s.renewCertificate()
+	return s, nil
+}
+
+// dial returns a session with the servers of the flags, and starts its time limit.
+func dial(ctx context.Context, flags *Flags, t *output.Terminal, tls *mtls.TLS) *Session {
+	s := &Session{
+		Client:   client.Dial(flags.Server, tls),
+		Terminal: t,
+		Flags:    flags,
+		tls:      tls,
+		parent:   ctx,
+		began:    time.Now(),
+		cancel:   func() {},
+	}
 	s.Interrupted = func(err error) {
 		fmt.Fprintf(t.Err, "Waiting for an answer: %s\n", output.OneLine(failure.AsFailure(err).What))
 	}
+
 	s.endAfter(flags.TimeLimit())
 	t.OnAnswer = s.restartTimeout // time spent at a prompt does not count
-	if len(servers) > 0 {         // of a context or a token
-		s.keepServersCurrent(isChosen)
-		s.renewCertificate()
-	}
-	return s, nil
+	return s
 }
 
 // ForWeb returns a session for one request of the web console, with the connections of s. The caller must call end, and not Close.
 func (s *Session) ForWeb(ctx context.Context, out io.Writer) (web *Session, end func()) {
-	t := &output.Terminal{In: strings.NewReader(""), Out: out, Err: out, Format: output.FormatTable}
-	web = &Session{Client: s.Client, Terminal: t, Flags: s.Flags, NoLocalFiles: true, tls: s.tls, parent: ctx, cancel: func() {}}
+	web = &Session{
+		Client:       s.Client,
+		Terminal:     &output.Terminal{In: strings.NewReader(""), Out: out, Err: out, Format: output.FormatTable},
+		Flags:        s.Flags,
+		NoLocalFiles: true,
+		tls:          s.tls,
+		parent:       ctx,
+		cancel:       func() {},
+	}
 	web.RestartTimeout(s.Flags.TimeLimit())
 	web.ExtendTimeout(BuildTimeout)
 	return web, func() { web.cancel() }
@@ -110,13 +133,18 @@ const renewalTimeout = 2 * time.Second
 // renewCertificate replaces the certificate of a context if that is due. Servers accept the key at
 // any date, so a failure is left to the next command.
 func (s *Session) renewCertificate() {
-	if s.tls.CA() == nil || !s.tls.NeedsRenewal(mtls.SubjectOf(s.tls.Certificate()), time.Now()) {
+	if s.tls.CA() == nil {
 		return
 	}
+	subject := mtls.SubjectOf(s.tls.Certificate())
+	if !s.tls.NeedsRenewal(subject, time.Now()) {
+		return
+	}
+
 	ctx, cancel := context.WithTimeout(s.ctx, renewalTimeout)
 	defer cancel()
-	if r, err := s.API.Access.Login(ctx, &blixardv1.LoginRequest{}); err == nil {
-		_ = s.tls.Renew([]byte(r.Certificates))
+	if login, err := s.API.Access.Login(ctx, &blixardv1.LoginRequest{}); err == nil {
+		_ = s.tls.Renew([]byte(login.Certificates))
 	}
 }
 

@@ -21,25 +21,31 @@ var errSessionEnded = errors.New("the command did not reach the cluster for 20 s
 // snapshot or a volume that belongs to the session ends when do returns, or when this
 // process is killed.
 func (s *Session) WithClusterSession(do func(id uint64) error) error {
-	r, err := s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{})
+	created, err := s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{})
 	if err != nil {
 		return err
 	}
-	id := r.GetId()
+	id := created.GetId()
 	defer s.endClusterSession(id)
+
+	// The calls of do use s.ctx, so they are canceled if the cluster ends the session.
 	outer := s.ctx
 	ctx, cancel := context.WithCancelCause(outer)
 	defer cancel(nil)
 	s.ctx = ctx
 	defer func() { s.ctx = outer }()
 	go s.renewSession(ctx, cancel, id)
-	if err := do(id); err != nil {
-		if context.Cause(ctx) == errSessionEnded {
-			return &failure.Failure{Code: failure.ExitConflict, What: "the command was interrupted", Why: errSessionEnded.Error(), Next: "run it again"}
+
+	err = do(id)
+	if err != nil && context.Cause(ctx) == errSessionEnded {
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "the command was interrupted",
+			Why:  errSessionEnded.Error(),
+			Next: "run it again",
 		}
-		return err
 	}
-	return nil
+	return err
 }
 
 func (s *Session) endClusterSession(id uint64) {
@@ -51,25 +57,41 @@ func (s *Session) endClusterSession(id uint64) {
 
 // WithLock waits for a lock of the cluster, and runs do with the id of the session that has it. held ends with that session.
 func (s *Session) WithLock(lock string, do func(held context.Context, id uint64) error) error {
-	r, err := s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{Lock: lock})
-	if refusal := err; connect.CodeOf(err) == connect.CodeAlreadyExists {
-		fmt.Fprintf(s.Err, "Waiting: %s. A killed command releases it after 20 s.\n", failure.AsFailure(err).What)
-		for connect.CodeOf(err) == connect.CodeAlreadyExists {
-			time.Sleep(time.Second)
-			r, err = s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{Lock: lock})
-		}
-		if err != nil && s.IsTimeUp(err) && s.parent.Err() == nil {
-			return refusal
-		}
-	}
+	id, err := s.acquireLock(lock)
 	if err != nil {
 		return err
 	}
-	defer s.endClusterSession(r.Id)
+	defer s.endClusterSession(id)
+
 	held, cancel := context.WithCancelCause(s.parent)
 	defer cancel(nil)
-	go s.renewSession(held, cancel, r.Id)
-	return do(held, r.Id)
+	go s.renewSession(held, cancel, id)
+	return do(held, id)
+}
+
+// acquireLock waits until a lock is free, and returns the id of a new cluster session that has it.
+func (s *Session) acquireLock(lock string) (id uint64, _ error) {
+	created, err := s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{Lock: lock})
+	if connect.CodeOf(err) != connect.CodeAlreadyExists {
+		return created.GetId(), err
+	}
+
+	refusal := err
+	fmt.Fprintf(s.Err, "Waiting: %s. A killed command releases it after 20 s.\n", failure.AsFailure(refusal).What)
+	for connect.CodeOf(err) == connect.CodeAlreadyExists {
+		time.Sleep(time.Second)
+		created, err = s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{Lock: lock})
+	}
+	if err == nil {
+		return created.GetId(), nil
+	}
+
+	// The refusal explains more than a timeout would.
+	wasInterrupted := s.parent.Err() != nil
+	if s.IsTimeUp(err) && !wasInterrupted {
+		return 0, refusal
+	}
+	return 0, err
 }
 
 // renewSession renews a cluster session until ctx ends, and calls lost if the session has expired.
@@ -80,6 +102,7 @@ func (s *Session) renewSession(ctx context.Context, lost context.CancelCauseFunc
 			return
 		case <-time.After(sessionRenewal):
 		}
+
 		_, err := s.API.Session.RenewSession(ctx, &blixardv1.RenewSessionRequest{Id: id})
 		if connect.CodeOf(err) == connect.CodeFailedPrecondition {
 			lost(errSessionEnded)

@@ -72,7 +72,14 @@ func (s *Session) RestartTimeout(d time.Duration) {
 // IsTimeUp reports whether err only means that the session has timed out or was canceled. A call can
 // notice the deadline shortly before the context does.
 func (s *Session) IsTimeUp(err error) bool {
-	at, ok := s.ctx.Deadline()
-	return s.ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) || connect.CodeOf(err) == connect.CodeDeadlineExceeded ||
-		ok && time.Until(at) < 20*time.Millisecond
+	if s.ctx.Err() != nil {
+		return true
+	}
+	if errors.Is(err, context.DeadlineExceeded) || connect.CodeOf(err) == connect.CodeDeadlineExceeded {
+		return true
+	}
+
+	const margin = 20 * time.Millisecond
+	deadline, hasDeadline := s.ctx.Deadline()
+	return hasDeadline && time.Until(deadline) < margin
 }

@@ -44,13 +44,11 @@ func NewWait[T any](what, next string, get func() (T, error), done func(T) (stat
 	w := &Wait[T]{poller: poller{what: what, next: next}}
 	w.get = func(time.Duration) error {
 		now, err := get()
-		if connect.CodeOf(err) == connect.CodeNotFound {
-			err = nil
+		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+			return err
 		}
-		if err == nil {
-			w.last = now
-		}
-		return err
+		w.last = now
+		return nil
 	}
 	w.done = func() (string, bool, error) { return done(w.last) }
 	return w
@@ -67,62 +65,97 @@ func (w *Wait[T]) Change(show func(complete bool) output.Result) *Change {
 	return &Change{wait: &w.poller, show: func() output.Result { return show(w.ended) }}
 }
 
-// maxPollInterval is the longest time between two updates of the progress.
-const maxPollInterval = 500 * time.Millisecond
+// The time between two updates of the progress grows from firstPollInterval to maxPollInterval.
+const (
+	firstPollInterval = 20 * time.Millisecond
+	maxPollInterval   = 500 * time.Millisecond
+)
 
 // awaitAll waits until each change is done or has failed, and shows the progress. The wait continues
 // while no server answers or the cluster has no leader.
 func (s *Session) awaitAll(all []*poller) {
-	p := s.NewProgress()
-	defer p.Clear()
-	defer func() {
-		for _, w := range all {
-			if w.close != nil {
-				w.close()
-			}
-		}
-	}()
+	progress := s.NewProgress()
+	defer progress.Clear()
+	defer closeAll(all)
+
 	start := time.Now()
-	for interval := 20 * time.Millisecond; ; interval = min(interval*3/2, maxPollInterval) {
-		round := time.Now()
-		var waiting []*poller
-		var states []string
-		for _, w := range all {
-			if !w.ended {
-				s.pollChange(w, max(0, maxPollInterval-time.Since(round)))
-			}
-			if !w.ended {
-				waiting = append(waiting, w)
-				states = append(states, w.what+": "+w.state)
-			}
-		}
+	for interval := firstPollInterval; ; interval = min(interval*3/2, maxPollInterval) {
+		roundStart := time.Now()
+		waiting := s.pollAll(all, roundStart)
 		if len(waiting) == 0 {
 			return
 		}
-		text := strings.Join(states, " | ")
-		if len(all) > 1 {
-			text = fmt.Sprintf("%d of %d done | %s", len(all)-len(waiting), len(all), text)
+
+		if progress.IsVisible() {
+			progress.Set("%s", progressLine(waiting, len(all), time.Since(start)))
+		} else {
+			s.logStates(waiting)
 		}
-		detail := ""
-		if w := waiting[0]; p.IsVisible() && len(all) == 1 && w.detail != nil {
-			detail = w.detail()
-		}
-		p.Set("%s (%ds)%s", text, int(time.Since(start).Seconds()), detail)
-		for _, w := range waiting {
-			if !p.IsVisible() && w.throttle.ShouldPrint(w.state, time.Now()) {
-				fmt.Fprintf(s.Err, "%s: %s\n", w.what, w.state)
-			}
-		}
+
 		select {
-		case <-time.After(interval - time.Since(round)):
-			continue
+		case <-time.After(interval - time.Since(roundStart)):
 		case <-s.ctx.Done():
+			for _, w := range waiting {
+				w.fail(s.unfinishedError(w))
+			}
+			return
 		}
-		for _, w := range waiting {
-			w.err = s.unfinishedError(w)
-			w.ended = true
+	}
+}
+
+func closeAll(all []*poller) {
+	for _, w := range all {
+		if w.close != nil {
+			w.close()
 		}
-		return
+	}
+}
+
+// fail ends the wait with an error.
+func (w *poller) fail(err error) {
+	w.ended = true
+	w.err = err
+}
+
+// pollAll polls each change that has not ended, and returns those that still wait. Together, the polls
+// block for at most maxPollInterval.
+func (s *Session) pollAll(all []*poller, roundStart time.Time) (waiting []*poller) {
+	for _, w := range all {
+		if w.ended {
+			continue
+		}
+		timeLeft := max(0, maxPollInterval-time.Since(roundStart))
+		s.pollChange(w, timeLeft)
+		if !w.ended {
+			waiting = append(waiting, w)
+		}
+	}
+	return waiting
+}
+
+// progressLine returns the states of the changes that still wait. total also counts those that have ended.
+func progressLine(waiting []*poller, total int, elapsed time.Duration) string {
+	var parts []string
+	if total > 1 {
+		parts = append(parts, fmt.Sprintf("%d of %d done", total-len(waiting), total))
+	}
+	for _, w := range waiting {
+		parts = append(parts, w.what+": "+w.state)
+	}
+
+	line := fmt.Sprintf("%s (%ds)", strings.Join(parts, " | "), int(elapsed.Seconds()))
+	if total == 1 && waiting[0].detail != nil {
+		line += waiting[0].detail()
+	}
+	return line
+}
+
+// logStates prints the states that have lasted for a while, in place of a progress line.
+func (s *Session) logStates(waiting []*poller) {
+	for _, w := range waiting {
+		if w.throttle.ShouldPrint(w.state, time.Now()) {
+			fmt.Fprintf(s.Err, "%s: %s\n", w.what, w.state)
+		}
 	}
 }
 
@@ -131,24 +164,31 @@ func (s *Session) pollChange(w *poller, maxWait time.Duration) {
 	if w.state == "" {
 		w.state = "no answer yet"
 	}
-	switch err := w.get(maxWait); {
+
+	err := w.get(maxWait)
+	switch {
 	case err == nil:
 		w.state, w.ended, w.err = w.done()
-		w.ended = w.ended || w.err != nil
+		if w.err != nil {
+			w.ended = true
+		}
 	case s.IsTimeUp(err):
+	// awaitAll reports this, with the last state.
 	case connect.CodeOf(err) == connect.CodeUnavailable:
 		w.state = failure.AsFailure(err).What
 	default:
-		w.ended = true
-		w.err = err
+		w.fail(err)
 	}
 }
 
 // unfinishedError returns the error for a wait that timed out or was interrupted.
 func (s *Session) unfinishedError(w *poller) error {
-	f := &failure.Failure{Code: failure.ExitTimeout,
+	f := &failure.Failure{
+		Code: failure.ExitTimeout,
 		What: fmt.Sprintf("%s: not done within %s; the cluster continues", w.what, s.timeLimit),
-		Why:  "last seen: " + w.state, Next: w.next}
+		Why:  "last seen: " + w.state,
+		Next: w.next,
+	}
 	if s.parent.Err() != nil {
 		f.Code = failure.ExitInterrupted
 		f.What = w.what + ": interrupted; the cluster continues"

@@ -2,6 +2,7 @@ package session
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -19,6 +20,7 @@ type buildLines struct {
 	line string
 }
 
+// followBuild reads the build log of a VM in the background, until the result is closed.
 func (s *Session) followBuild(name string) *buildLines {
 	ctx, cancel := context.WithCancel(s.parent)
 	b := &buildLines{cancel: cancel, done: make(chan struct{})}
@@ -38,23 +40,37 @@ func (s *Session) followBuild(name string) *buildLines {
 // readLog records the last line of the log until the stream ends. readLog ignores errors, because
 // the log exists only once the build has begun.
 func (b *buildLines) readLog(ctx context.Context, s *Session, name string) {
-	stream, err := s.API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: name, Build: true, Follow: true, TailBytes: 4096})
+	const (
+		tailBytes         = 4096
+		maxUnfinishedLine = 1000 // runes
+	)
+	request := &blixardv1.StreamVMLogsRequest{Name: name, Build: true, Follow: true, TailBytes: tailBytes}
+	stream, err := s.API.VM.StreamVMLogs(ctx, request)
 	if err != nil {
 		return
 	}
 	defer stream.Close()
-	rest := ""
+
+	unfinished := ""
 	for stream.Receive() {
-		lines := strings.Split(rest+string(stream.Msg().GetData()), "\n")
-		rest = output.Shorten(lines[len(lines)-1], 1000)
-		for i := len(lines) - 1; i >= 0; i-- {
-			if l := strings.TrimSpace(output.OneLine(lines[i])); l != "" {
-				b.mu.Lock()
-				b.line = l
-				b.mu.Unlock()
-				break
-			}
+		lines := strings.Split(unfinished+string(stream.Msg().GetData()), "\n")
+		unfinished = output.Shorten(lines[len(lines)-1], maxUnfinishedLine)
+		b.recordLast(lines)
+	}
+}
+
+// recordLast records the last line that is not blank.
+func (b *buildLines) recordLast(lines []string) {
+	for _, line := range slices.Backward(lines) {
+		text := strings.TrimSpace(output.OneLine(line))
+		if text == "" {
+			continue
 		}
+
+		b.mu.Lock()
+		b.line = text
+		b.mu.Unlock()
+		return
 	}
 }
 
@@ -63,6 +79,7 @@ func (b *buildLines) progressSuffix() string {
 	if b == nil {
 		return ""
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.line == "" {

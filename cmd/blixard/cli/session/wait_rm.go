@@ -59,8 +59,12 @@ func (s *Session) isDeleted(vm *blixardv1.VM) bool {
 // awaitRemoval waits until a VM with --rm is gone, and returns an error unless the VM has ended successfully.
 func (s *Session) awaitRemoval(vm *blixardv1.VM) error {
 	var exitCode *int32
-	removed := errors.New("removed")
-	request := &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Name: vm.Name, Revision: vm.Revision}
+	removed := errors.New("removed") // ends the watch
+	request := &blixardv1.WatchRequest{
+		Kinds:    []blixardv1.Kind{blixardv1.Kind_KIND_VM},
+		Name:     vm.Name,
+		Revision: vm.Revision,
+	}
 	err := s.FollowResources(s.ctx, request, func(step *blixardv1.WatchResponse) error {
 		for _, removal := range step.Removed {
 			if removal.Uid == vm.Uid {
@@ -73,10 +77,10 @@ func (s *Session) awaitRemoval(vm *blixardv1.VM) error {
 	if !errors.Is(err, removed) {
 		return err
 	}
+
 	if exitCode == nil { // a user has deleted the VM
 		return &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.Name + " is gone", Why: GoneReason}
 	}
-
 	if *exitCode == 0 {
 		return nil
 	}
@@ -90,11 +94,14 @@ func (s *Session) awaitRemoval(vm *blixardv1.VM) error {
 
 // FindFailure returns why a VM has failed, or "". The events remain when --rm has deleted the VM.
 func (s *Session) FindFailure(vm *blixardv1.VM) string {
-	if r, err := s.API.Event.ListEvents(s.Context(), &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision}); err == nil {
-		for _, e := range r.Events {
-			if vocab.TypeOf(e) == vocab.EventVMFailed {
-				return e.Message
-			}
+	list, err := s.API.Event.ListEvents(s.Context(), &blixardv1.ListEventsRequest{VmUid: vm.Uid, AfterRevision: vm.Revision})
+	if err != nil {
+		return ""
+	}
+
+	for _, event := range list.Events {
+		if vocab.TypeOf(event) == vocab.EventVMFailed {
+			return event.Message
 		}
 	}
 	return ""

@@ -7,13 +7,21 @@ import (
 // SnapshotWait returns a wait that ends when a snapshot has left a phase. The result is nil if the
 // snapshot was deleted.
 func (s *Session) SnapshotWait(snapshot *blixardv1.Snapshot, what string, phase blixardv1.SnapshotPhase) *Wait[*blixardv1.Snapshot] {
-	return NewWait(what+" "+snapshot.GetName(), "blixard snapshot get "+snapshot.GetName(), func() (*blixardv1.Snapshot, error) {
-		r, err := s.API.Snapshot.GetSnapshot(s.ctx, &blixardv1.GetSnapshotRequest{Name: snapshot.GetName()})
-		if err != nil || r.GetUid() != snapshot.GetUid() {
+	name := snapshot.GetName()
+	get := func() (*blixardv1.Snapshot, error) {
+		now, err := s.API.Snapshot.GetSnapshot(s.ctx, &blixardv1.GetSnapshotRequest{Name: name})
+		if err != nil {
 			return nil, err
 		}
-		return r, nil
-	}, func(now *blixardv1.Snapshot) (string, bool, error) {
-		return "on " + snapshot.GetStatus().GetNode(), now == nil || now.GetStatus().GetPhase() != phase, nil
-	})
+		if now.GetUid() != snapshot.GetUid() { // another snapshot has the name now
+			return nil, nil
+		}
+		return now, nil
+	}
+
+	done := func(now *blixardv1.Snapshot) (string, bool, error) {
+		hasLeftPhase := now == nil || now.GetStatus().GetPhase() != phase
+		return "on " + snapshot.GetStatus().GetNode(), hasLeftPhase, nil
+	}
+	return NewWait(what+" "+name, "blixard snapshot get "+name, get, done)
 }

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -41,11 +40,11 @@ func Until(conditions ...blixardv1.VMCondition) VMGoal {
 // ChangeVMs requests a change of each VM, waits for all of them, and shows them in one table.
 func (s *Session) ChangeVMs(what string, names []string, prepare func(name string) error, request VMChange, goal VMGoal) error {
 	return s.ChangeAll(names, prepare, func(id, name string) (*Change, error) {
-		r, err := request(id, name)
+		vm, err := request(id, name)
 		if err != nil {
 			return nil, err
 		}
-		return s.NewVMChange(what, r, len(names) > 1, goal(r)...), nil
+		return s.NewVMChange(what, vm, len(names) > 1, goal(vm)...), nil
 	})
 }
 
@@ -55,49 +54,90 @@ const maxBatchDelay = 200 * time.Millisecond
 // CreateAll is ChangeVMs for several new VMs, which are sent in batches.
 // explain may add details to the error of a request.
 func (s *Session) CreateAll(
-	names []string, prepare func(name string) (*blixardv1.CreateVMRequest, error), explain func(name string, err error) error, goal VMGoal,
+	names []string,
+	prepare func(name string) (*blixardv1.CreateVMRequest, error),
+	explain func(name string, err error) error,
+	goal VMGoal,
 ) error {
 	if err := s.checkRequestID(names); err != nil {
 		return err
 	}
-	var requests []*blixardv1.CreateVMRequest
+	results := s.createInBatches(names, prepare, explain)
+
+	var accepted []*Change
+	requestErr := s.ForEachName(names, func(name string) error {
+		result := results[name]
+		if result.Err != nil {
+			return result.Err
+		}
+
+		const several = true
+		change := s.NewVMChange("create", result.VM, several, goal(result.VM)...)
+		change.name = name
+		change.requestID = result.RequestID
+		accepted = append(accepted, change)
+		return nil
+	})
+	return s.finishChanges(names, accepted, requestErr)
+}
+
+// createInBatches prepares and sends the requests of CreateAll, and returns the result for each name.
+func (s *Session) createInBatches(
+	names []string,
+	prepare func(name string) (*blixardv1.CreateVMRequest, error),
+	explain func(name string, err error) error,
+) map[string]client.Created {
 	results := map[string]client.Created{}
+	var batch []*blixardv1.CreateVMRequest
 	sentAt := time.Now()
+
 	for i, name := range names {
-		if err := cmp.Or(s.parent.Err(), s.checkTimeLeft(name)); err != nil {
-			results[name] = client.Created{Err: err}
-		} else if request, err := prepare(name); err != nil {
+		request, err := s.prepareInTime(name, prepare)
+		if err != nil {
 			results[name] = client.Created{Err: err}
 		} else {
-			requests = append(requests, request)
+			batch = append(batch, request)
 		}
-		if len(requests) == 0 || i < len(names)-1 && time.Since(sentAt) < maxBatchDelay {
+
+		isDue := i == len(names)-1 || time.Since(sentAt) >= maxBatchDelay
+		if len(batch) == 0 || !isDue {
 			continue
 		}
-		for j, r := range s.CreateVMs(s.ctx, requests) {
-			name := requests[j].Name
-			if r.RequestID == "" {
-				r.Err = cmp.Or(s.checkTimeLeft(name), r.Err)
-			} else if r.Err != nil {
-				r.Err = &failure.RequestError{ID: r.RequestID, Err: explain(name, r.Err)}
-			}
-			results[name] = r
+
+		for j, result := range s.CreateVMs(s.ctx, batch) {
+			result.Err = s.creationError(batch[j].Name, result, explain)
+			results[batch[j].Name] = result
 		}
-		requests = nil
+		batch = nil
 		sentAt = time.Now()
 	}
-	var accepted []*Change
-	err := s.ForEachName(names, func(name string) error {
-		r := results[name]
-		if r.Err == nil {
-			c := s.NewVMChange("create", r.VM, true, goal(r.VM)...)
-			accepted = append(accepted, c)
-			c.name = name
-			c.requestID = r.RequestID
+	return results
+}
+
+// prepareInTime calls prepare, unless the command was interrupted or its time is up.
+func (s *Session) prepareInTime(name string, prepare func(name string) (*blixardv1.CreateVMRequest, error)) (*blixardv1.CreateVMRequest, error) {
+	if err := s.parent.Err(); err != nil {
+		return nil, err
+	}
+	if err := s.checkTimeLeft(name); err != nil {
+		return nil, err
+	}
+	return prepare(name)
+}
+
+// creationError returns the error to show for one result of a batch, or nil.
+func (s *Session) creationError(name string, result client.Created, explain func(name string, err error) error) error {
+	if result.RequestID == "" { // the request was not sent
+		if err := s.checkTimeLeft(name); err != nil {
+			return err
 		}
-		return r.Err
-	})
-	return s.finishChanges(names, accepted, err)
+		return result.Err
+	}
+
+	if result.Err == nil {
+		return nil
+	}
+	return &failure.RequestError{ID: result.RequestID, Err: explain(name, result.Err)}
 }
 
 // NewVMChange returns a change for ChangeAll that waits for some conditions. vm is the answer to the request.
@@ -113,30 +153,35 @@ func (s *Session) NewVMChange(what string, vm *blixardv1.VM, several bool, condi
 // VMWait returns a wait for some conditions, one after the other. vm is the answer to the change.
 func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) *Wait[*blixardv1.VM] {
 	name := vm.GetName()
-	w := &Wait[*blixardv1.VM]{last: vm, poller: poller{
-		what: what + " " + name, state: vmview.Progress(vm), next: fmt.Sprintf("blixard vm get %s -o wide, or blixard vm explain %[1]s", name),
-	}}
+	w := &Wait[*blixardv1.VM]{last: vm}
+	w.what = what + " " + name
+	w.state = vmview.Progress(vm)
+	w.next = fmt.Sprintf("blixard vm get %s -o wide, or blixard vm explain %[1]s", name)
+
+	pending := conditions
 	w.get = func(maxWait time.Duration) error {
-		for ; len(conditions) > 0; conditions = conditions[1:] {
-			now, reached, err := s.CheckCondition(vm, conditions[0], maxWait)
-			w.last = cmp.Or(now, w.last)
+		for len(pending) > 0 {
+			now, reached, err := s.CheckCondition(vm, pending[0], maxWait)
+			if now != nil {
+				w.last = now
+			}
 			if !reached {
 				return err
 			}
+			pending = pending[1:]
 		}
 		return nil
 	}
+
 	w.done = func() (string, bool, error) {
-		s.ExtendTimeout(w.last.GetSpec().GetStopGrace().AsDuration() + time.Minute) // a guest may use all of its grace period
-		if vmview.NeedsBuild(w.last) {
-			s.ExtendTimeout(BuildTimeout)
-		}
-		if len(conditions) > 0 && conditions[0] == VMCopied {
+		s.extendTimeoutFor(w.last)
+		if len(pending) > 0 && pending[0] == VMCopied {
 			return s.CopyProgress(w.state, vmview.CopyProgress(w.last)), false, nil
 		}
-		return vmview.Progress(w.last), len(conditions) == 0, nil
+		return vmview.Progress(w.last), len(pending) == 0, nil
 	}
-	var build *buildLines
+
+	var build *buildLines // nil until the VM needs a build
 	w.detail = func() string {
 		if build == nil && vmview.NeedsBuild(w.last) {
 			build = s.followBuild(name)
@@ -147,42 +192,71 @@ func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 	return w
 }
 
+// extendTimeoutFor gives a VM the time for its build, and for all of its grace period.
+func (s *Session) extendTimeoutFor(vm *blixardv1.VM) {
+	s.ExtendTimeout(vm.GetSpec().GetStopGrace().AsDuration() + time.Minute)
+	if vmview.NeedsBuild(vm) {
+		s.ExtendTimeout(BuildTimeout)
+	}
+}
+
 // CheckCondition waits for a condition for at most maxWait, and also returns the current state of the
 // VM, or nil.
-func (s *Session) CheckCondition(vm *blixardv1.VM, condition blixardv1.VMCondition, maxWait time.Duration) (now *blixardv1.VM, reached bool, err error) {
-	r, err := s.API.VM.WaitVM(s.ctx, &blixardv1.WaitVMRequest{
-		Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(), Condition: condition, Timeout: durationpb.New(maxWait)})
+func (s *Session) CheckCondition(
+	vm *blixardv1.VM, condition blixardv1.VMCondition, maxWait time.Duration,
+) (now *blixardv1.VM, reached bool, err error) {
+	now, err = s.API.VM.WaitVM(s.ctx, &blixardv1.WaitVMRequest{
+		Name:      vm.GetName(),
+		Uid:       vm.GetUid(),
+		Revision:  vm.GetRevision(),
+		Condition: condition,
+		Timeout:   durationpb.New(maxWait),
+	})
 	if err == nil {
-		return r, true, nil
+		return now, true, nil
 	}
+
 	detail := client.ErrorDetail(err)
 	switch vocab.ErrorReasonOf(detail) {
 	case vocab.ErrorTimedOut:
 		now, _ = s.GetVM(vm.GetName()) // only for the progress: the next WaitVM reports an error
 		return now, false, nil
+
 	case vocab.ErrorNotFound:
-		if condition == VMStopped && vm.GetSpec().GetDeleteAfterEnd() {
+		if condition == VMStopped && vm.GetSpec().GetDeleteAfterEnd() { // --rm deletes a VM that has stopped
 			return nil, true, nil
 		}
-		err = &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.GetName() + " is gone", Why: GoneReason}
+		return nil, false, &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.GetName() + " is gone", Why: GoneReason}
+
 	case vocab.ErrorFailedPrecondition:
-		now, _ = s.GetVM(vm.GetName())
-		// The API has one sentence for an error. Its first clause becomes the headline, which is only a matter of layout.
-		what, why, _ := strings.Cut(detail.Message, ": ")
-		f := &failure.Failure{Code: failure.ExitConflict, What: what, Why: output.ElideLines(why, 12), Next: detail.Advice}
-		if hasFailedSince(now, vm.GetRevision()) {
-			f.Code = failure.ExitError
-		}
-		err = f
+		now, _ = s.GetVM(vm.GetName()) // only for the exit code and the progress
+		return now, false, unreachableConditionError(detail, now, vm.GetRevision())
 	}
-	return now, false, err
+	return nil, false, err
+}
+
+// unreachableConditionError returns the error for a VM that can't reach a condition after the change at a revision.
+func unreachableConditionError(detail *blixardv1.Error, now *blixardv1.VM, revision uint64) error {
+	code := failure.ExitConflict
+	if hasFailedSince(now, revision) {
+		code = failure.ExitError
+	}
+
+	// The API has one sentence for an error. Its first clause becomes the headline, which is only a matter of layout.
+	const maxLines = 12
+	what, why, _ := strings.Cut(detail.Message, ": ")
+	return &failure.Failure{Code: code, What: what, Why: output.ElideLines(why, maxLines), Next: detail.Advice}
 }
 
 // hasFailedSince reports whether a VM or its build is failing, or a migration since a revision has failed.
 func hasFailedSince(vm *blixardv1.VM, revision uint64) bool {
-	st := vm.GetStatus()
-	return st.GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED || st.GetBuild().GetMessage() != "" ||
-		st.GetMigration().GetState() == blixardv1.MigrationState_MIGRATION_STATE_FAILED && st.GetMigration().GetId() >= revision
+	status := vm.GetStatus()
+	if status.GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED || status.GetBuild().GetMessage() != "" {
+		return true
+	}
+
+	migration := status.GetMigration()
+	return migration.GetState() == blixardv1.MigrationState_MIGRATION_STATE_FAILED && migration.GetId() >= revision
 }
 
 // AwaitVM waits for a change of one VM, and shows the progress. vm is the answer to the change.

@@ -35,19 +35,22 @@ func NewWatch(s *Session) (*Watch, error) {
 // FollowChanges is like Client.FollowResources, but starts over if the cluster has compacted changes
 // during an interruption. The next step then contains all resources, and since is the last revision
 // shown before. Otherwise, since is 0.
-func (w *Watch) FollowChanges(ctx context.Context, req *blixardv1.WatchRequest, f func(step *blixardv1.WatchResponse, since uint64) error) error {
-	shown := uint64(0)
-	since := uint64(0)
+func (w *Watch) FollowChanges(
+	ctx context.Context, req *blixardv1.WatchRequest, show func(step *blixardv1.WatchResponse, since uint64) error,
+) error {
+	var shown, since uint64 // revisions
 	for {
 		err := w.FollowResources(ctx, req, func(step *blixardv1.WatchResponse) error {
-			err := f(step, since)
+			err := show(step, since)
 			shown = step.Revision
 			since = 0
 			return err
 		})
-		if shown == 0 || connect.CodeOf(err) != connect.CodeOutOfRange { // ERROR_CODE_COMPACTED
+		wasCompacted := connect.CodeOf(err) == connect.CodeOutOfRange
+		if shown == 0 || !wasCompacted {
 			return err
 		}
+
 		fmt.Fprintln(w.Err, "Some changes during the interruption are not shown: the cluster doesn't keep them any more.")
 		req.Revision = 0
 		since = shown
@@ -60,9 +63,10 @@ func (w *Watch) PrintLine(m proto.Message, text string) error {
 		_, err := fmt.Fprintln(w.Out, output.OneLine(text))
 		return err
 	}
-	b, err := output.Marshal(output.FormatJSON, m)
+
+	data, err := output.Marshal(output.FormatJSON, m)
 	if err != nil {
 		return err
 	}
-	return w.json.Encode(json.RawMessage(b))
+	return w.json.Encode(json.RawMessage(data))
 }

@@ -29,11 +29,13 @@ type container struct {
 	Config          config
 	HostConfig      hostConfig
 	Mounts          []mount
-	NetworkSettings struct {
-		endpoint
-		Ports    map[string][]binding
-		Networks map[string]endpoint
-	}
+	NetworkSettings networkSettings
+}
+
+type networkSettings struct {
+	endpoint // of the first interface
+	Ports    map[string][]binding
+	Networks map[string]endpoint
 }
 
 // Id returns ID, which templates know by this name, too.
@@ -75,10 +77,15 @@ type endpoint struct{ IPAddress, GlobalIPv6Address, MacAddress string }
 // InspectVM returns the fields of the VM with a name.
 func InspectVM(s *session.Session, name string) (any, error) {
 	vm, err := s.GetVM(strings.TrimPrefix(name, "/"))
-	var image *blixardv1.Image
-	if id := ImageID(vm); id != "" {
-		image, err = s.GetImage(id)
+	if err != nil {
+		return nil, err
 	}
+
+	id := ImageID(vm)
+	if id == "" {
+		return newContainer(vm, nil), nil
+	}
+	image, err := s.GetImage(id)
 	if err != nil {
 		return nil, err
 	}
@@ -86,73 +93,132 @@ func InspectVM(s *session.Session, name string) (any, error) {
 }
 
 func newContainer(vm *blixardv1.VM, image *blixardv1.ContainerConfig) container {
-	st := vm.Status
-	spec := vm.EffectiveSpec
-	status := State(vm)
-	c := container{ID: vm.Name, Name: "/" + vm.Name, Created: vm.CreateTime.AsTime(), Image: ImageID(vm), Mounts: mountsOf(vm), RestartCount: restartCount(vm)}
+	c := container{
+		ID:              vm.Name,
+		Name:            "/" + vm.Name,
+		Created:         vm.CreateTime.AsTime(),
+		Image:           ImageID(vm),
+		RestartCount:    restartCount(vm),
+		State:           newState(vm),
+		Config:          vmConfig(vm, image),
+		HostConfig:      newHostConfig(vm),
+		Mounts:          mountsOf(vm),
+		NetworkSettings: newNetworkSettings(vm),
+	}
 	if argv := Command(vm); len(argv) > 0 {
 		c.Path = argv[0]
 		c.Args = argv[1:]
 	}
-	lackedMemory := vocab.ReasonOf(st) == vocab.OutOfMemory || vocab.ReasonOf(st) == vocab.Starved
-	c.State = state{
-		Status: status, Running: status == "running" || status == "paused" || status == "restarting", Paused: status == "paused",
-		Restarting: status == "restarting", OOMKilled: lackedMemory, ExitCode: st.GetExitCode(),
-	}
-	switch {
-	case st.ChangeTime == nil:
-	case st.ExitCode != nil:
-		c.State.FinishedAt = st.ChangeTime.AsTime()
-	case st.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING:
-		c.State.StartedAt = st.ChangeTime.AsTime()
-	}
-	if h := healthOf(vm); h != "" {
-		c.State.Health = &health{h}
-	}
-	c.Config = vmConfig(vm, image)
-	c.HostConfig = hostConfig{AutoRemove: spec.DeleteAfterEnd, Memory: vmview.SpecMemory(vm), NanoCpus: uint64(spec.Vcpus) * 1e9}
-	c.HostConfig.PidsLimit = spec.GetBoot().GetProgram().GetGuest().GetPidsLimit()
-	c.HostConfig.CpuShares = spec.CpuShares
-	policies := strings.NewReplacer("never", "no", "always", "unless-stopped") // a stopped VM stays stopped
-	c.HostConfig.RestartPolicy.Name = policies.Replace(output.KebabCase(spec.RestartPolicy.String(), "RESTART_POLICY_"))
-	c.HostConfig.RestartPolicy.MaximumRetryCount = spec.MaxRestarts
-	n := &c.NetworkSettings
-	n.Ports = map[string][]binding{}
-	n.Networks = map[string]endpoint{}
-	for _, p := range Ports(vm) {
-		n.Ports[p.Guest] = append(n.Ports[p.Guest], binding{p.Address, fmt.Sprint(p.Host)})
-	}
-	c.HostConfig.PortBindings = n.Ports
-	if HasEnded(vm) {
-		n.Ports = map[string][]binding{}
-	}
-	for _, i := range slices.Backward(st.Interfaces) {
-		address, _, _ := strings.Cut(i.Address, "/")
-		n.endpoint = endpoint{address, i.Address6, i.Mac}
-		n.Networks[i.Network] = n.endpoint
-	}
 	return c
+}
+
+func newState(vm *blixardv1.VM) state {
+	status := vm.Status
+	word := State(vm)
+	reason := vocab.ReasonOf(status)
+	result := state{
+		Status:     word,
+		Running:    word == "running" || word == "paused" || word == "restarting",
+		Paused:     word == "paused",
+		Restarting: word == "restarting",
+		OOMKilled:  reason == vocab.OutOfMemory || reason == vocab.Starved,
+		ExitCode:   status.GetExitCode(),
+	}
+
+	// A status has only the time of its last change, so at most one of the two times is known.
+	if status.ChangeTime != nil {
+		if status.ExitCode != nil {
+			result.FinishedAt = status.ChangeTime.AsTime()
+		} else if status.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING {
+			result.StartedAt = status.ChangeTime.AsTime()
+		}
+	}
+
+	if healthWord := healthOf(vm); healthWord != "" {
+		result.Health = &health{Status: healthWord}
+	}
+	return result
+}
+
+func newHostConfig(vm *blixardv1.VM) hostConfig {
+	spec := vm.EffectiveSpec
+	result := hostConfig{
+		AutoRemove:   spec.DeleteAfterEnd,
+		Memory:       vmview.SpecMemory(vm),
+		NanoCpus:     uint64(spec.Vcpus) * 1e9,
+		CpuShares:    spec.CpuShares,
+		PidsLimit:    spec.GetBoot().GetProgram().GetGuest().GetPidsLimit(),
+		PortBindings: bindingsOf(Ports(vm)),
+	}
+	result.RestartPolicy.Name = restartPolicyName(spec.RestartPolicy)
+	result.RestartPolicy.MaximumRetryCount = spec.MaxRestarts
+	return result
+}
+
+// restartPolicyName returns Docker's name for a restart policy.
+func restartPolicyName(policy blixardv1.RestartPolicy) string {
+	switch policy {
+	case blixardv1.RestartPolicy_RESTART_POLICY_NEVER:
+		return "no"
+	case blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS:
+		return "unless-stopped" // a stopped VM stays stopped
+	}
+	return output.KebabCase(policy.String(), "RESTART_POLICY_")
+}
+
+func newNetworkSettings(vm *blixardv1.VM) networkSettings {
+	settings := networkSettings{Ports: bindingsOf(OpenPorts(vm)), Networks: map[string]endpoint{}}
+
+	// The loop runs backward, so that the first interface overwrites the others.
+	for _, assigned := range slices.Backward(vm.Status.Interfaces) {
+		address, _, _ := strings.Cut(assigned.Address, "/")
+		settings.endpoint = endpoint{IPAddress: address, GlobalIPv6Address: assigned.Address6, MacAddress: assigned.Mac}
+		settings.Networks[assigned.Network] = settings.endpoint
+	}
+	return settings
+}
+
+// bindingsOf returns the host ports for each port of the guest.
+func bindingsOf(ports []Port) map[string][]binding {
+	bindings := map[string][]binding{}
+	for _, port := range ports {
+		bindings[port.Guest] = append(bindings[port.Guest], binding{HostIp: port.Address, HostPort: fmt.Sprint(port.Host)})
+	}
+	return bindings
 }
 
 // restartCount returns how often the restart policy has restarted a VM in a row.
 func restartCount(vm *blixardv1.VM) uint32 {
-	st := vm.Status
-	spec := vm.EffectiveSpec
-	switch {
-	case HasEnded(vm) && spec.MaxRestarts > 0 && st.LastFailure != nil && st.LastFailure.Start == st.StartCount:
-		return min(spec.MaxRestarts, st.StartCount-1) // the host resets its count after a long run, and for a stop
-	case st.ExitCode != nil && st.FailureCount > 0: // the last failure has not led to a restart
-		return st.FailureCount - 1
+	status := vm.Status
+	limit := vm.EffectiveSpec.MaxRestarts
+
+	// The host resets its count after a long run, and for a stop. So the starts are counted instead.
+	lastStartFailed := status.LastFailure != nil && status.LastFailure.Start == status.StartCount
+	endedWithFailure := HasEnded(vm) && lastStartFailed
+	if endedWithFailure && limit > 0 {
+		return min(limit, status.StartCount-1)
 	}
-	return st.FailureCount
+
+	if status.ExitCode != nil && status.FailureCount > 0 { // the last failure has not led to a restart
+		return status.FailureCount - 1
+	}
+	return status.FailureCount
 }
 
+// vmConfig returns the configuration of an image, with the changes of a VM.
 func vmConfig(vm *blixardv1.VM, image *blixardv1.ContainerConfig) config {
 	c := imageConfig(image)
-	written := vm.Spec.GetImage()
+	c.Image = imageName(vm)
+	c.Labels = labelsOf(vm)
+
 	program := vm.EffectiveSpec.GetBoot().GetProgram()
-	c.Image, c.Labels, c.Env, c.Tty = imageName(vm), labelsOf(vm), envList(program.GetEnv()), program.GetTerminal()
-	c.User, c.WorkingDir, c.StopSignal = program.GetUser(), program.GetWorkingDir(), program.GetStopSignal()
+	c.Env = envList(program.GetEnv())
+	c.Tty = program.GetTerminal()
+	c.User = program.GetUser()
+	c.WorkingDir = program.GetWorkingDir()
+	c.StopSignal = program.GetStopSignal()
+
+	written := vm.Spec.GetImage()
 	if len(written.GetEntrypoint()) > 0 {
 		c.Entrypoint = written.Entrypoint
 		c.Cmd = nil
@@ -165,8 +231,14 @@ func vmConfig(vm *blixardv1.VM, image *blixardv1.ContainerConfig) config {
 
 func imageConfig(c *blixardv1.ContainerConfig) config {
 	return config{
-		User: c.GetUser(), WorkingDir: c.GetWorkingDir(), StopSignal: c.GetStopSignal(), Env: envList(c.GetEnv()), Cmd: c.GetCommand(),
-		Entrypoint: c.GetEntrypoint(), ExposedPorts: setOf(c.GetExposedPorts()), Volumes: setOf(c.GetVolumes()),
+		User:         c.GetUser(),
+		WorkingDir:   c.GetWorkingDir(),
+		StopSignal:   c.GetStopSignal(),
+		Env:          envList(c.GetEnv()),
+		Cmd:          c.GetCommand(),
+		Entrypoint:   c.GetEntrypoint(),
+		ExposedPorts: setOf(c.GetExposedPorts()),
+		Volumes:      setOf(c.GetVolumes()),
 	}
 }
 
@@ -199,25 +271,42 @@ func (i image) Id() string { return i.ID }
 
 // InspectImage returns the fields of the image with a name.
 func InspectImage(s *session.Session, name string) (any, error) {
-	i, err := s.GetImage(name)
+	stored, err := s.GetImage(name)
 	if err != nil {
 		return nil, err
 	}
-	c := i.Spec.Container
-	return image{"sha256:" + i.Uid, c.GetReferences(), i.CreateTime.AsTime(), "linux", c.GetArchitecture(), i.Spec.SizeBytes, imageConfig(c)}, nil
+
+	c := stored.Spec.Container
+	return image{
+		ID:           "sha256:" + stored.Uid,
+		RepoTags:     c.GetReferences(),
+		Created:      stored.CreateTime.AsTime(),
+		Os:           "linux",
+		Architecture: c.GetArchitecture(),
+		Size:         stored.Spec.SizeBytes,
+		Config:       imageConfig(c),
+	}, nil
+}
+
+type volume struct {
+	Name, Driver, Scope string
+	CreatedAt           time.Time
+	Labels              map[string]string
 }
 
 // InspectVolume returns the fields of the volume with a name.
 func InspectVolume(s *session.Session, name string) (any, error) {
-	v, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+	stored, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
 	if err != nil {
 		return nil, err
 	}
-	return struct {
-		Name, Driver, Scope string
-		CreatedAt           time.Time
-		Labels              map[string]string
-	}{v.Name, "local", "global", v.CreateTime.AsTime(), labelsOf(v)}, nil
+	return volume{
+		Name:      stored.Name,
+		Driver:    "local",
+		Scope:     "global",
+		CreatedAt: stored.CreateTime.AsTime(),
+		Labels:    labelsOf(stored),
+	}, nil
 }
 
 // ImageRow has the fields of 'blixard images --format'.
@@ -226,32 +315,53 @@ type ImageRow struct{ Repository, Tag, Digest, ID, CreatedSince, CreatedAt, Size
 // ImageHead is the head of a table of ImageRow.
 var ImageHead = ImageRow{"REPOSITORY", "TAG", "DIGEST", "IMAGE ID", "CREATED", "CREATED AT", "SIZE"}
 
-const noName = "<none>"
+const (
+	noName        = "<none>"
+	shortIDLength = 12
+)
 
 // ImageRows returns one row for each name of a container image. The id is shortened unless whole is set.
-func ImageRows(i *blixardv1.Image, whole bool) (rows []ImageRow) {
-	c := i.Spec.GetContainer()
-	row := ImageRow{
-		Repository: noName, Tag: noName, Digest: noName, ID: i.Uid[:12], Size: output.Bytes(i.Spec.SizeBytes),
-		CreatedSince: output.Age(i.CreateTime) + " ago", CreatedAt: i.CreateTime.AsTime().Local().Format(createdLayout),
+func ImageRows(image *blixardv1.Image, whole bool) (rows []ImageRow) {
+	c := image.Spec.GetContainer()
+	if c == nil {
+		return nil
+	}
+
+	unnamed := ImageRow{
+		Repository:   noName,
+		Tag:          noName,
+		Digest:       noName,
+		ID:           image.Uid[:shortIDLength],
+		Size:         output.Bytes(image.Spec.SizeBytes),
+		CreatedSince: output.Age(image.CreateTime) + " ago",
+		CreatedAt:    image.CreateTime.AsTime().Local().Format(createdLayout),
 	}
 	if whole {
-		row.ID = "sha256:" + i.Uid
+		unnamed.ID = "sha256:" + image.Uid
 	}
-	if c.GetManifestDigest() != "" {
-		row.Digest = "sha256:" + c.ManifestDigest
+	if c.ManifestDigest != "" {
+		unnamed.Digest = "sha256:" + c.ManifestDigest
 	}
-	for _, reference := range c.GetReferences() {
-		named := row
-		named.Repository, _, _ = strings.Cut(reference, "@")
-		if at := strings.LastIndexAny(named.Repository, ":/"); at >= 0 && named.Repository[at] == ':' {
-			named.Tag = named.Repository[at+1:]
-			named.Repository = named.Repository[:at]
-		}
-		rows = append(rows, named)
+	if len(c.References) == 0 {
+		return []ImageRow{unnamed}
 	}
-	if c != nil && rows == nil {
-		return []ImageRow{row}
+
+	for _, reference := range c.References {
+		row := unnamed
+		row.Repository, row.Tag = splitReference(reference)
+		rows = append(rows, row)
 	}
 	return rows
+}
+
+// splitReference splits REPOSITORY[:TAG][@DIGEST]. A missing tag is noName.
+func splitReference(reference string) (repository, tag string) {
+	name, _, _ := strings.Cut(reference, "@")
+
+	// A colon before a slash belongs to the port of a registry.
+	colon := strings.LastIndex(name, ":")
+	if colon > strings.LastIndex(name, "/") {
+		return name[:colon], name[colon+1:]
+	}
+	return name, noName
 }

@@ -40,7 +40,8 @@ const sourcesKey = "blixard/mount-sources"
 // Sources returns the local paths of uploaded mounts, by their mount points.
 func Sources(annotations map[string]string) map[string]string {
 	var sources map[string]string
-	if json.Unmarshal([]byte(annotations[sourcesKey]), &sources) != nil || sources == nil {
+	err := json.Unmarshal([]byte(annotations[sourcesKey]), &sources)
+	if err != nil || sources == nil {
 		return map[string]string{}
 	}
 	return sources
@@ -49,8 +50,9 @@ func Sources(annotations map[string]string) map[string]string {
 // RecordSource adds a path to the result of Sources, unless the annotations would become too large.
 func RecordSource(annotations map[string]string, mountPoint, source string) {
 	sources := Sources(annotations)
-	changed := maps.Clone(annotations)
 	sources[mountPoint] = source
+
+	changed := maps.Clone(annotations)
 	changed[sourcesKey], _ = marshal(sources, "") // strings can always be encoded
 	if vmspec.ValidateAnnotations("", changed) == nil {
 		annotations[sourcesKey] = changed[sourcesKey]

@@ -17,14 +17,20 @@ func ParseTime(t *time.Time, flag, text string) error {
 	if text == "" {
 		return nil
 	}
-	if seconds, err := strconv.ParseFloat(text, 64); err == nil && seconds >= 0 && seconds < 1e11 {
+
+	const maxUnixSeconds = 1e11 // in the year 5138
+	seconds, err := strconv.ParseFloat(text, 64)
+	isInRange := seconds >= 0 && seconds < maxUnixSeconds
+	if err == nil && isInRange {
 		*t = time.UnixMicro(int64(seconds * 1e6))
 		return nil
 	}
-	if d, err := time.ParseDuration(text); err == nil {
-		*t = time.Now().Add(-d)
+
+	if age, err := time.ParseDuration(text); err == nil {
+		*t = time.Now().Add(-age)
 		return nil
 	}
+
 	for _, layout := range []string{"2006-01-02T15:04:05", "2006-01-02T15:04", "2006-01-02T15", "2006-01-02"} {
 		for _, zone := range []string{"Z07:00", ""} {
 			if parsed, err := time.ParseInLocation(layout+zone, text, time.Local); err == nil {
@@ -43,10 +49,13 @@ type LogWriter struct {
 	Timestamps     bool      // keep them
 	LacksTimes     bool      // the lines of the log have no timestamps, so all are shown
 
-	stamp    []byte // the beginning of the current line
-	shown    bool
-	inStderr bool
-	inLine   [2]bool // for each stream: its current line has begun
+	// The state of the current line of the log.
+	stamp    []byte // its first stampBytes; cleared to zeros if they are not a timestamp
+	shown    bool   // its time is between Since and Until
+	inStderr bool   // the next byte belongs to standard error
+
+	// One line of the log can mix both streams, so each stream has lines of its own.
+	stdoutInLine, stderrInLine bool
 }
 
 const stampBytes = len("2006-01-02T15:04:05.000000000Z ")
@@ -73,31 +82,44 @@ func (w *LogWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// filter returns the output for the next bytes of the log.
 func (w *LogWriter) filter(p []byte) (parts []logPart) {
 	for piece := range bytes.Lines(p) {
 		endsLine := piece[len(piece)-1] == '\n'
-		if n := min(stampBytes-len(w.stamp), len(piece)); n > 0 && !w.LacksTimes {
-			w.stamp = append(w.stamp, piece[:n]...)
-			piece = piece[n:]
+
+		if !w.LacksTimes && len(w.stamp) < stampBytes {
+			taken := min(stampBytes-len(w.stamp), len(piece))
+			w.stamp = append(w.stamp, piece[:taken]...)
 			if len(w.stamp) < stampBytes && !endsLine {
-				break
+				break // the next write has the rest of the stamp
 			}
-			t, err := time.Parse(time.RFC3339+" ", string(w.stamp))
-			w.shown = !t.Before(w.Since) && (w.Until.IsZero() || t.Before(w.Until))
-			if err != nil { // these bytes are output, and the line has no time
-				piece = slices.Concat(w.stamp, piece)
-				clear(w.stamp)
-			}
+			piece = w.applyStamp(piece[taken:])
 		}
+
 		if w.shown || w.LacksTimes {
 			parts = w.appendPiece(parts, piece)
 		}
+
 		if endsLine {
 			w.stamp = w.stamp[:0]
 			w.inStderr = false
 		}
 	}
 	return parts
+}
+
+// applyStamp decides whether the current line is shown, and returns its first output. rest follows the stamp.
+func (w *LogWriter) applyStamp(rest []byte) []byte {
+	written, err := time.Parse(time.RFC3339+" ", string(w.stamp))
+	isTooEarly := written.Before(w.Since)
+	isTooLate := !w.Until.IsZero() && !written.Before(w.Until)
+	w.shown = !isTooEarly && !isTooLate
+
+	if err != nil { // the line has no time, so these bytes are output
+		rest = slices.Concat(w.stamp, rest)
+		clear(w.stamp)
+	}
+	return rest
 }
 
 // appendPiece adds a piece of a line to the parts of its streams.
@@ -107,17 +129,21 @@ func (w *LogWriter) appendPiece(parts []logPart, piece []byte) []logPart {
 			w.inStderr = b == abi.StderrBegin
 			continue
 		}
+
 		if len(parts) == 0 || parts[len(parts)-1].stderr != w.inStderr {
 			parts = append(parts, logPart{stderr: w.inStderr})
 		}
 		last := &parts[len(parts)-1]
-		inLine := &w.inLine[0]
+
+		inLine := &w.stdoutInLine
 		if w.inStderr {
-			inLine = &w.inLine[1]
+			inLine = &w.stderrInLine
 		}
-		if w.Timestamps && !*inLine && w.stamp[0] != 0 {
+		needsStamp := w.Timestamps && !*inLine
+		if needsStamp && w.stamp[0] != 0 { // see applyStamp
 			last.data = append(last.data, w.stamp...)
 		}
+
 		last.data = append(last.data, b)
 		*inLine = b != '\n'
 	}

@@ -115,14 +115,24 @@ func ExplainFlag(command, flag string) *failure.Failure {
 
 // ExplainDeviceFile returns why --device does not accept a path.
 func ExplainDeviceFile(path string) *failure.Failure {
-	return &failure.Failure{Code: failure.ExitUsage, What: "--device " + path + " is not supported", Why: noDeviceFiles.why, Next: noDeviceFiles.next}
+	return &failure.Failure{
+		Code: failure.ExitUsage,
+		What: "--device " + path + " is not supported",
+		Why:  noDeviceFiles.why,
+		Next: noDeviceFiles.next,
+	}
 }
 
 // ExplainCommand returns why Blixard lacks a command of Docker, or nil if Docker has no such command.
 func ExplainCommand(args []string) *failure.Failure {
-	if len(args) > 1 && args[0] == "system" && args[1] == "prune" {
-		return &failure.Failure{Code: failure.ExitUsage, What: `there is no command "system prune"`, Why: "each kind of resource has its own command",
-			Next: "use 'blixard container prune', 'blixard image prune' and 'blixard volume prune'"}
+	isSystemPrune := len(args) > 1 && args[0] == "system" && args[1] == "prune"
+	if isSystemPrune {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: `there is no command "system prune"`,
+			Why:  "each kind of resource has its own command",
+			Next: "use 'blixard container prune', 'blixard image prune' and 'blixard volume prune'",
+		}
 	}
 	return explain(refusedCommands, args[0], fmt.Sprintf("there is no command %q", args[0]))
 }

@@ -2,7 +2,6 @@ package docker
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -21,6 +20,16 @@ type Template struct {
 	isTable bool
 }
 
+// templateFuncs are the functions that a template may call.
+var templateFuncs = template.FuncMap{
+	"json":     func(v any) (string, error) { return marshal(v, "") },
+	"join":     strings.Join,
+	"split":    strings.Split,
+	"lower":    strings.ToLower,
+	"upper":    strings.ToUpper,
+	"truncate": func(s string, n int) string { return s[:min(len(s), max(n, 0))] },
+}
+
 // ParseTemplate parses a Go template, "table" and a template, or "json".
 func ParseTemplate(format string) (*Template, error) {
 	text, isTable := strings.CutPrefix(format, "table")
@@ -29,46 +38,58 @@ func ParseTemplate(format string) (*Template, error) {
 	} else if text == "json" {
 		text = "{{json .}}"
 	}
-	t, err := template.New("").Option("missingkey=zero").Funcs(template.FuncMap{
-		"json": func(v any) (string, error) { return marshal(v, "") },
-		"join": strings.Join, "split": strings.Split, "lower": strings.ToLower, "upper": strings.ToUpper,
-		"truncate": func(s string, n int) string { return s[:min(len(s), max(n, 0))] },
-	}).Parse(strings.NewReplacer(`\t`, "\t", `\n`, "\n").Replace(text))
+	text = strings.NewReplacer(`\t`, "\t", `\n`, "\n").Replace(text)
+
+	parsed, err := template.New("").Option("missingkey=zero").Funcs(templateFuncs).Parse(text)
 	if err != nil {
 		return nil, failure.Usagef("--format: %v", err)
 	}
-	return &Template{t, isTable}, nil
+	return &Template{Template: parsed, isTable: isTable}, nil
 }
 
 func marshal(v any, indent string) (string, error) {
 	var b strings.Builder
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	e.SetIndent("", indent)
-	err := e.Encode(v)
+	encoder := json.NewEncoder(&b)
+	encoder.SetEscapeHTML(false)
+	encoder.SetIndent("", indent)
+	err := encoder.Encode(v)
 	return strings.TrimSuffix(b.String(), "\n"), err
 }
 
 // Print prints one line for each row. A table begins with the head.
 func Print[T any](w io.Writer, t *Template, head T, rows []T) error {
-	var b bytes.Buffer
 	if t.isTable {
 		rows = append([]T{head}, rows...)
 	}
+
+	var text bytes.Buffer
 	for _, row := range rows {
-		if err := t.Execute(&b, row); err != nil {
-			return &failure.Failure{Code: failure.ExitUsage, What: "--format: " + err.Error(), Next: "--format json shows all fields"}
+		if err := t.Execute(&text, row); err != nil {
+			return &failure.Failure{
+				Code: failure.ExitUsage,
+				What: "--format: " + err.Error(),
+				Next: "--format json shows all fields",
+			}
 		}
-		b.WriteByte('\n')
+		text.WriteByte('\n')
 	}
+
 	w = output.FilterEscapes(w, output.ColorEscapes) // images choose some of the values
 	if !t.isTable {
-		_, err := b.WriteTo(w)
+		_, err := text.WriteTo(w)
 		return err
 	}
-	table := tabwriter.NewWriter(w, 10, 1, 3, ' ', 0)
-	_, err := b.WriteTo(table)
-	return cmp.Or(err, table.Flush())
+
+	const (
+		minWidth = 10
+		tabWidth = 1
+		padding  = 3
+	)
+	table := tabwriter.NewWriter(w, minWidth, tabWidth, padding, ' ', 0)
+	if _, err := text.WriteTo(table); err != nil {
+		return err
+	}
+	return table.Flush()
 }
 
 // Inspect prints the objects with some names as one JSON list, or each with a template.
@@ -77,21 +98,35 @@ func Inspect(s *session.Session, names []string, format string, find func(name s
 	if err != nil {
 		return err
 	}
+
 	objects := []any{}
 	findErr := s.ForEachName(names, func(name string) error {
 		object, err := find(name)
-		if err == nil {
-			objects = append(objects, object)
+		if err != nil {
+			return err
 		}
-		return err
+		objects = append(objects, object)
+		return nil
 	})
-	if format != "" && format != "json" {
+
+	// The objects that were found are printed even if others are missing.
+	if format == "" || format == "json" {
+		err = printJSON(s.Out, objects)
+	} else {
 		t.isTable = false
-		return cmp.Or(Print(s.Out, t, nil, objects), findErr)
+		err = Print(s.Out, t, nil, objects)
 	}
+	if err != nil {
+		return err
+	}
+	return findErr
+}
+
+func printJSON(w io.Writer, objects []any) error {
 	text, err := marshal(objects, "    ")
-	if err == nil {
-		_, err = fmt.Fprintln(output.FilterEscapes(s.Out, output.ColorEscapes), text)
+	if err != nil {
+		return err
 	}
-	return cmp.Or(err, findErr)
+	_, err = fmt.Fprintln(output.FilterEscapes(w, output.ColorEscapes), text)
+	return err
 }

@@ -17,30 +17,34 @@ import (
 
 // HasEnded reports whether a VM does not run, and does not start without a command.
 func HasEnded(vm *blixardv1.VM) bool {
-	policy := vm.GetEffectiveSpec().GetRestartPolicy()
 	switch vm.GetStatus().GetPhase() {
 	case blixardv1.VMPhase_VM_PHASE_STOPPED:
-		return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_STOPPED || vm.Status.Finished // a drain or a move also stops a VM
+		// The phase is not enough, because a drain or a move also stops a VM.
+		return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_STOPPED || vm.Status.Finished
 	case blixardv1.VMPhase_VM_PHASE_FAILED:
-		return policy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER || vm.Status.Finished
+		neverRestarts := vm.GetEffectiveSpec().GetRestartPolicy() == blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+		return neverRestarts || vm.Status.Finished
 	}
 	return false
 }
 
 // State returns the state of a VM with Docker's words.
 func State(vm *blixardv1.VM) string {
-	switch st := vm.GetStatus(); {
-	case st.GetPhase() == blixardv1.VMPhase_VM_PHASE_DELETING:
+	switch vm.GetStatus().GetPhase() {
+	case blixardv1.VMPhase_VM_PHASE_DELETING:
 		return "removing"
-	case st.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED:
+	case blixardv1.VMPhase_VM_PHASE_PAUSED:
 		return "paused"
-	case st.GetPhase() == blixardv1.VMPhase_VM_PHASE_UNREACHABLE:
+	case blixardv1.VMPhase_VM_PHASE_UNREACHABLE:
 		return "dead"
-	case st.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING, st.GetPhase() == blixardv1.VMPhase_VM_PHASE_STOPPING:
+	case blixardv1.VMPhase_VM_PHASE_RUNNING, blixardv1.VMPhase_VM_PHASE_STOPPING:
 		return "running"
-	case st.GetStartCount() == 0:
+	}
+
+	if vm.GetStatus().GetStartCount() == 0 {
 		return "created"
-	case HasEnded(vm):
+	}
+	if HasEnded(vm) {
 		return "exited"
 	}
 	return "restarting"
@@ -48,19 +52,24 @@ func State(vm *blixardv1.VM) string {
 
 // Status returns the column STATUS of 'blixard ps'.
 func Status(vm *blixardv1.VM) string {
-	st := vm.GetStatus()
+	status := vm.GetStatus()
+	if HasEnded(vm) && status.ExitCode != nil {
+		text := fmt.Sprintf("Exited (%d)", status.GetExitCode())
+		// Unless a VM is finished, any report of its host changes its time.
+		if status.Finished && status.ChangeTime != nil {
+			text += " " + output.Age(status.ChangeTime) + " ago"
+		}
+		return text
+	}
+
 	switch {
-	case HasEnded(vm) && st.ExitCode != nil && st.Finished && st.ChangeTime != nil: // any report of the host changes the time of other VMs
-		return fmt.Sprintf("Exited (%d) %s ago", st.GetExitCode(), output.Age(st.ChangeTime))
-	case HasEnded(vm) && st.ExitCode != nil:
-		return fmt.Sprintf("Exited (%d)", st.GetExitCode())
-	case vocab.ReasonOf(st) == vocab.Created:
+	case vocab.ReasonOf(status) == vocab.Created:
 		return "Created"
-	case st.ExitCode != nil:
-		return fmt.Sprintf("Restarting (%d)", st.GetExitCode())
-	case st.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING && vmview.BootReason(vm) == "":
+	case status.ExitCode != nil:
+		return fmt.Sprintf("Restarting (%d)", status.GetExitCode())
+	case status.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING && vmview.BootReason(vm) == "":
 		return "Up"
-	case st.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED:
+	case status.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED:
 		return "Up (Paused)"
 	default:
 		return vmview.Phase(vm)
@@ -69,15 +78,19 @@ func Status(vm *blixardv1.VM) string {
 
 // healthOf returns Docker's word for the health of a VM, or "" without a check.
 func healthOf(vm *blixardv1.VM) string {
-	if vm.GetStatus().GetHealth() == blixardv1.HealthState_HEALTH_STATE_UNSPECIFIED {
+	health := vm.GetStatus().GetHealth()
+	switch health {
+	case blixardv1.HealthState_HEALTH_STATE_UNSPECIFIED:
 		return ""
+	case blixardv1.HealthState_HEALTH_STATE_UNKNOWN:
+		return "starting"
 	}
-	return strings.Replace(output.KebabCase(vm.GetStatus().GetHealth().String(), "HEALTH_STATE_"), "unknown", "starting", 1)
+	return output.KebabCase(health.String(), "HEALTH_STATE_")
 }
 
 func networksOf(vm *blixardv1.VM) (names []string) {
-	for _, i := range vm.GetStatus().GetInterfaces() {
-		names = append(names, i.Network)
+	for _, assigned := range vm.GetStatus().GetInterfaces() {
+		names = append(names, assigned.Network)
 	}
 	return names
 }
@@ -90,9 +103,13 @@ func imageName(vm *blixardv1.VM) string {
 // ImageID returns sha256:DIGEST for the container image of a VM, or "".
 func ImageID(vm *blixardv1.VM) string {
 	boot := vm.GetEffectiveSpec().GetBoot()
-	for _, d := range boot.GetDisks() {
-		if boot.Program != nil && d.Name == bootspec.RootDisk {
-			return "sha256:" + d.GetSource().GetDigest()
+	if boot.GetProgram() == nil {
+		return ""
+	}
+
+	for _, disk := range boot.GetDisks() {
+		if disk.Name == bootspec.RootDisk {
+			return "sha256:" + disk.GetSource().GetDigest()
 		}
 	}
 	return ""
@@ -113,15 +130,26 @@ type Port struct {
 
 // Ports returns the published ports of a VM, with one element for each port of a range.
 func Ports(vm *blixardv1.VM) (ports []Port) {
-	for _, i := range vm.GetEffectiveSpec().GetInterfaces() {
-		for _, p := range i.GetPorts() {
-			for n := range max(p.Count, 1) {
-				ports = append(ports, Port{fmt.Sprintf("%d/%s", p.GuestPort+n, specfile.ProtocolName(p.Protocol)),
-					cmp.Or(p.Address, "0.0.0.0"), p.HostPort + n})
+	for _, nic := range vm.GetEffectiveSpec().GetInterfaces() {
+		for _, forward := range nic.GetPorts() {
+			for offset := range max(forward.Count, 1) {
+				ports = append(ports, Port{
+					Guest:   fmt.Sprintf("%d/%s", forward.GuestPort+offset, specfile.ProtocolName(forward.Protocol)),
+					Address: cmp.Or(forward.Address, "0.0.0.0"),
+					Host:    forward.HostPort + offset,
+				})
 			}
 		}
 	}
 	return ports
+}
+
+// OpenPorts is Ports, but returns none for a VM that has ended, because other VMs may use them.
+func OpenPorts(vm *blixardv1.VM) []Port {
+	if HasEnded(vm) {
+		return nil
+	}
+	return Ports(vm)
 }
 
 // PortsText returns the column PORTS of 'blixard ps'.
@@ -129,14 +157,16 @@ func PortsText(vm *blixardv1.VM) string {
 	if HasEnded(vm) {
 		return ""
 	}
+
 	var ports []string
-	for _, i := range vm.GetEffectiveSpec().GetInterfaces() {
-		for _, p := range i.GetPorts() {
-			host := specfile.FormatHostPorts(p)
-			if p.Address == "" {
+	for _, nic := range vm.GetEffectiveSpec().GetInterfaces() {
+		for _, forward := range nic.GetPorts() {
+			host := specfile.FormatHostPorts(forward)
+			if forward.Address == "" {
 				host = "0.0.0.0:" + host
 			}
-			ports = append(ports, fmt.Sprintf("%s->%s/%s", host, specfile.FormatPorts(p.GuestPort, p.Count), specfile.ProtocolName(p.Protocol)))
+			guest := specfile.FormatPorts(forward.GuestPort, forward.Count)
+			ports = append(ports, fmt.Sprintf("%s->%s/%s", host, guest, specfile.ProtocolName(forward.Protocol)))
 		}
 	}
 	return strings.Join(ports, ", ")
@@ -147,16 +177,20 @@ type mount struct {
 	RW                              bool
 }
 
+// mountsOf returns the volumes, the shares and the uploaded files of a VM.
 func mountsOf(vm *blixardv1.VM) []mount {
-	mounts := []mount{}
-	for _, v := range vm.GetEffectiveSpec().GetVolumes() {
+	spec := vm.GetEffectiveSpec()
+	mounts := []mount{} // in JSON, nil would be null
+	for _, v := range spec.GetVolumes() {
 		mounts = append(mounts, mount{Type: "volume", Name: v.Volume, Destination: v.MountPoint, RW: !v.ReadOnly})
 	}
-	for _, s := range vm.GetEffectiveSpec().GetShares() {
-		mounts = append(mounts, mount{Type: "bind", Source: s.Source, Destination: s.MountPoint, RW: !s.ReadOnly})
+	for _, share := range spec.GetShares() {
+		mounts = append(mounts, mount{Type: "bind", Source: share.Source, Destination: share.MountPoint, RW: !share.ReadOnly})
 	}
-	for _, path := range vm.GetEffectiveSpec().GetBoot().GetProgram().GetFilePaths() {
-		if !slices.ContainsFunc(mounts, func(m mount) bool { return m.Destination == path }) {
+
+	for _, path := range spec.GetBoot().GetProgram().GetFilePaths() {
+		isListed := slices.ContainsFunc(mounts, func(m mount) bool { return m.Destination == path })
+		if !isListed {
 			mounts = append(mounts, mount{Type: "bind", Source: Sources(vm.Annotations)[path], Destination: path})
 		}
 	}
@@ -171,10 +205,23 @@ type VMRow struct {
 }
 
 // VMHead is the head of a table of VMRow.
-var VMHead = VMRow{"CONTAINER ID", "NAMES", "IMAGE", "COMMAND", "CREATED AT", "CREATED", "STATE", "STATUS", "PORTS",
-	"LABELS", "MOUNTS", "NETWORKS", "NODE", nil}
+var VMHead = VMRow{
+	ID:         "CONTAINER ID",
+	Names:      "NAMES",
+	Image:      "IMAGE",
+	Command:    "COMMAND",
+	CreatedAt:  "CREATED AT",
+	RunningFor: "CREATED",
+	State:      "STATE",
+	Status:     "STATUS",
+	Ports:      "PORTS",
+	Labels:     "LABELS",
+	Mounts:     "MOUNTS",
+	Networks:   "NETWORKS",
+	Node:       "NODE",
+}
 
-// Label returns the value of a label.
+// Label returns the value of a label. In the head, the result is the key in capitals.
 func (r VMRow) Label(key string) string {
 	if r.labels == nil {
 		return strings.ToUpper(key)
@@ -190,22 +237,27 @@ func NewVMRow(vm *blixardv1.VM, whole bool) VMRow {
 	for _, m := range mountsOf(vm) {
 		mounts = append(mounts, cmp.Or(m.Name, m.Source))
 	}
+
 	command := strings.Join(Command(vm), " ")
 	if !whole {
 		command = output.Shorten(command, 20)
 	}
-	return VMRow{
-		ID: vm.Name, Names: vm.Name, Image: imageName(vm), Command: strconv.Quote(command),
-		CreatedAt: vm.CreateTime.AsTime().Local().Format(createdLayout), RunningFor: output.Age(vm.CreateTime) + " ago",
-		State: State(vm), Status: Status(vm) + vmview.ProgramNote(vm), Ports: PortsText(vm), Labels: output.Labels(labelsOf(vm)), labels: labelsOf(vm),
-		Mounts: strings.Join(mounts, ","), Networks: strings.Join(networksOf(vm), ","), Node: vm.GetStatus().GetNode(),
-	}
-}
 
-// OpenPorts is Ports, but returns none for a VM that has ended, because other VMs may use them.
-func OpenPorts(vm *blixardv1.VM) []Port {
-	if HasEnded(vm) {
-		return nil
+	labels := labelsOf(vm)
+	return VMRow{
+		ID:         vm.Name,
+		Names:      vm.Name,
+		Image:      imageName(vm),
+		Command:    strconv.Quote(command),
+		CreatedAt:  vm.CreateTime.AsTime().Local().Format(createdLayout),
+		RunningFor: output.Age(vm.CreateTime) + " ago",
+		State:      State(vm),
+		Status:     Status(vm) + vmview.ProgramNote(vm),
+		Ports:      PortsText(vm),
+		Labels:     output.Labels(labels),
+		Mounts:     strings.Join(mounts, ","),
+		Networks:   strings.Join(networksOf(vm), ","),
+		Node:       vm.GetStatus().GetNode(),
+		labels:     labels,
 	}
-	return Ports(vm)
 }

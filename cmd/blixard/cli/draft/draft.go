@@ -1,7 +1,6 @@
 package draft
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"strings"
@@ -43,12 +42,12 @@ func New(name string) *VM {
 
 // Of returns a copy of an existing VM, as its user wrote it.
 func Of(vm *blixardv1.VM) *VM {
-	c := proto.CloneOf(vm)
-	d := New(c.GetName())
-	d.Labels = c.GetLabels()
-	d.Spec = c.GetSpec()
+	clone := proto.CloneOf(vm)
+	d := New(clone.GetName())
+	d.Labels = clone.GetLabels()
+	d.Spec = clone.GetSpec()
 	d.Existing = vm
-	maps.Copy(d.Annotations, c.GetAnnotations())
+	maps.Copy(d.Annotations, clone.GetAnnotations())
 	return d
 }
 
@@ -75,32 +74,41 @@ func (d *VM) LocateRefusal(err error) error {
 // any other reference.
 func (d *VM) SetFlake(flag, text string) error {
 	where, attribute, _ := strings.Cut(text, "#")
-	f := &blixardv1.Flake{Attribute: attribute}
-	d.Spec.Source = &blixardv1.VMSpec_Flake{Flake: f}
+	flake := &blixardv1.Flake{Attribute: attribute}
+	d.Spec.Source = &blixardv1.VMSpec_Flake{Flake: flake}
 	d.hasNewFlake = true
-	if path, local := localFlake(where); local {
-		f.From = &blixardv1.Flake_Packed{Packed: d.Refer(flag, path, packedFlake)}
+
+	if path, isLocal := localFlake(where); isLocal {
+		flake.From = &blixardv1.Flake_Packed{Packed: d.Refer(flag, path, packedFlake)}
 		return nil
 	}
-	if !strings.Contains(where, ":") {
-		next := "write a directory as ./" + where
-		if strings.Contains(where, "/") {
-			next += ", or github:" + where
-		}
-		return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("%s %s: this is neither a directory nor a remote flake", flag, text), Next: next}
+	if hasScheme := strings.Contains(where, ":"); hasScheme {
+		flake.From = &blixardv1.Flake_Ref{Ref: where}
+		return nil
 	}
-	f.From = &blixardv1.Flake_Ref{Ref: where}
-	return nil
+
+	next := "write a directory as ./" + where
+	if strings.Contains(where, "/") {
+		next += ", or github:" + where
+	}
+	return &failure.Failure{
+		Code: failure.ExitUsage,
+		What: fmt.Sprintf("%s %s: this is neither a directory nor a remote flake", flag, text),
+		Next: next,
+	}
 }
 
 // localFlake returns the directory of a flake reference, and reports whether the reference is local.
 func localFlake(ref string) (string, bool) {
-	path, hasScheme := strings.CutPrefix(ref, "path:")
-	if hasScheme || path == "" || path == "." || path == ".." ||
-		strings.HasPrefix(path, "./") || strings.HasPrefix(path, "../") || strings.HasPrefix(path, "/") {
-		return cmp.Or(path, "."), true
+	path, hasPathScheme := strings.CutPrefix(ref, "path:")
+	if path == "" {
+		return ".", true
 	}
-	return ref, false
+
+	firstElement, _, _ := strings.Cut(path, "/")
+	isAbsolute := firstElement == ""
+	isRelative := firstElement == "." || firstElement == ".."
+	return path, hasPathScheme || isAbsolute || isRelative
 }
 
 // SetIfGiven sets a field to the value of a flag, unless the flag is missing.
@@ -112,10 +120,13 @@ func SetIfGiven[T any](field *T, flag *T) {
 
 // CopiesFlag sets a number of copies from a flag, unless that is missing.
 func CopiesFlag(field *uint32, flag string, n *uint32) error {
-	if n != nil && (*n < 1 || *n > 3) {
+	if n == nil {
+		return nil
+	}
+	if *n < 1 || *n > 3 {
 		return failure.Usagef("%s %d is out of range: want 1 to 3", flag, *n)
 	}
-	SetIfGiven(field, n)
+	*field = *n
 	return nil
 }
 
@@ -127,9 +138,11 @@ func EnumFlag[E interface {
 	if text == "" {
 		return nil
 	}
-	n, err := specfile.ParseEnum(flag, (*field).Descriptor(), text)
-	if err == nil {
-		*field = E(n)
+
+	number, err := specfile.ParseEnum(flag, (*field).Descriptor(), text)
+	if err != nil {
+		return err
 	}
-	return err
+	*field = E(number)
+	return nil
 }

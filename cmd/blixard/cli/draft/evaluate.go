@@ -22,28 +22,35 @@ type EvaluatedFlake struct {
 }
 
 // EvaluateFlake has a host evaluate a flake whose files are in the cluster.
-func EvaluateFlake(s *session.Session, req *blixardv1.EvaluateFlakeRequest) (e EvaluatedFlake, err error) {
+func EvaluateFlake(s *session.Session, req *blixardv1.EvaluateFlakeRequest) (result EvaluatedFlake, err error) {
 	// A stream fails at once during an election. This read waits for a leader.
 	if _, err := s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageSize: 1}); err != nil {
-		return e, err
+		return result, err
 	}
+
 	s.ExtendTimeout(session.BuildTimeout)
-	p := s.NewProgress()
-	defer p.Clear()
-	p.Set("evaluating the flake")
+	progress := s.NewProgress()
+	defer progress.Clear()
+	progress.Set("evaluating the flake")
+
 	stream, err := s.API.Flake.EvaluateFlake(s.Context(), req)
 	if err != nil {
-		return e, err
+		return result, err
 	}
 	defer stream.Close()
+
 	for stream.Receive() {
-		e.Project = cmp.Or(e.Project, stream.Msg().Project)
-		e.Skipped, e.Unreadable = append(e.Skipped, stream.Msg().Skipped...), append(e.Unreadable, stream.Msg().Unreadable...)
-		if vm := stream.Msg().Vm; vm != nil {
-			e.Vms = append(e.Vms, vm)
+		part := stream.Msg()
+		if result.Project == "" {
+			result.Project = part.Project
+		}
+		result.Skipped = append(result.Skipped, part.Skipped...)
+		result.Unreadable = append(result.Unreadable, part.Unreadable...)
+		if part.Vm != nil {
+			result.Vms = append(result.Vms, part.Vm)
 		}
 	}
-	return e, NixFailure(stream.Err())
+	return result, NixFailure(stream.Err())
 }
 
 // NixFailure shortens the output of Nix in an error.
@@ -51,9 +58,16 @@ func NixFailure(err error) error {
 	if err == nil || !strings.Contains(err.Error(), "\n") {
 		return err
 	}
-	f := failure.AsFailure(err)
-	what, details, _ := strings.Cut(f.What, "\n")
-	return &failure.Failure{Code: failure.ExitError, What: output.OneLine(what), Why: output.ElideLines(details, 12), Next: f.Next}
+
+	const maxLines = 12
+	original := failure.AsFailure(err)
+	what, details, _ := strings.Cut(original.What, "\n")
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: output.OneLine(what),
+		Why:  output.ElideLines(details, maxLines),
+		Next: original.Next,
+	}
 }
 
 // Prepare uploads the files of a draft, and adds the values of a flake that the user has named.
@@ -61,28 +75,47 @@ func Prepare(s *session.Session, d *VM) error {
 	if err := d.ResolveImages(s); err != nil {
 		return err
 	}
-	f := d.Spec.GetFlake()
-	if f == nil || f.GetClosure() != nil || d.Existing != nil && !d.hasNewFlake {
+	if !d.needsEvaluation() {
 		return nil
 	}
-	if old := d.Existing.GetSpec(); old != nil && old.GetFlake() == nil && old.GetNixos() == nil {
-		return nil // the server rejects the change of kind, so an evaluation would only delay that
-	}
-	f.Config = nil
-	f.StorePath = ""
+
+	flake := d.Spec.GetFlake()
+	flake.Config = nil
+	flake.StorePath = ""
 	if err := d.Validate(); err != nil {
 		return err
 	}
-	e, err := EvaluateFlake(s, &blixardv1.EvaluateFlakeRequest{
-		Flake: &blixardv1.Flake{From: f.From, Attribute: cmp.Or(f.Attribute, d.Name)}, Require: d.Spec.Require})
+
+	result, err := EvaluateFlake(s, &blixardv1.EvaluateFlakeRequest{
+		Flake:   &blixardv1.Flake{From: flake.From, Attribute: cmp.Or(flake.Attribute, d.Name)},
+		Require: d.Spec.Require,
+	})
 	if err != nil {
 		return err
 	}
-	if len(e.Vms) != 1 {
-		return fmt.Errorf("the evaluation has returned %d VMs instead of one", len(e.Vms))
+	if len(result.Vms) != 1 {
+		return fmt.Errorf("the evaluation has returned %d VMs instead of one", len(result.Vms))
 	}
-	f.Config = e.Vms[0].GetSpec().GetFlake().GetConfig()
+	flake.Config = result.Vms[0].GetSpec().GetFlake().GetConfig()
 	return nil
+}
+
+// needsEvaluation reports whether a draft has a flake whose values a host must read.
+func (d *VM) needsEvaluation() bool {
+	flake := d.Spec.GetFlake()
+	if flake == nil || flake.GetClosure() != nil {
+		return false
+	}
+	if d.Existing != nil && !d.hasNewFlake {
+		return false
+	}
+
+	old := d.Existing.GetSpec()
+	if old == nil {
+		return true
+	}
+	// The server rejects a change of the kind of VM, so an evaluation would only delay that.
+	return old.GetFlake() != nil || old.GetNixos() != nil
 }
 
 // ParseTakeOver returns the directory of a VM for --take-over NODE[:DIR], or nil.

@@ -18,10 +18,18 @@ import (
 // packFiles writes a file or a directory to a temporary file, as the EROFS file system of a MountedFiles. The note
 // tells the user about files that are left out.
 func packFiles(path string) (f *os.File, note string, err error) {
-	if path, err = filepath.EvalSymlinks(path); err != nil {
+	path, err = filepath.EvalSymlinks(path)
+	if err != nil {
 		return nil, "", err
 	}
-	return writeFiles(path, func(p *filePacker) (*erofs.Inode, error) { return p.pack(unix.AT_FDCWD, path, path) })
+
+	return writeFiles(path, func(p *filePacker) (*erofs.Inode, error) {
+		content, err := p.pack(unix.AT_FDCWD, path, path)
+		if err == nil && content == nil {
+			return nil, fmt.Errorf("%s is not a regular file or a directory", path)
+		}
+		return content, err
+	})
 }
 
 // packFile is packFiles for a file in memory.
@@ -32,33 +40,41 @@ func packFile(file *specfile.File) (*os.File, string, error) {
 	})
 }
 
+// writeFiles writes a file system whose only entry is the result of pack. path is for the note.
 func writeFiles(path string, pack func(*filePacker) (*erofs.Inode, error)) (f *os.File, note string, err error) {
-	if f, err = ScratchFile(); err != nil {
-		return nil, "", err
-	}
-	p := filePacker{w: erofs.NewWriter(f), seen: map[[2]uint64]*erofs.Inode{}}
-	content, err := pack(&p)
-	if err == nil && content == nil {
-		err = fmt.Errorf("%s is not a regular file or a directory", path)
-	}
-	if err == nil {
-		err = p.w.Finish(&erofs.Inode{Mode: erofs.TypeDir | 0o755, Entries: map[string]*erofs.Inode{abi.ContentName: content}}, [16]byte{})
-	}
+	f, err = ScratchFile()
 	if err != nil {
-		f.Close()
 		return nil, "", err
 	}
-	if len(p.leftOut) > 0 {
-		note = fmt.Sprintf("The upload of %s lacks %d sockets, FIFOs or devices, such as %q", path, len(p.leftOut), p.leftOut[0])
+
+	packer := filePacker{w: erofs.NewWriter(f), seen: map[fileID]*erofs.Inode{}}
+	content, err := pack(&packer)
+	if err != nil {
+		_ = f.Close()
+		return nil, "", err
+	}
+
+	root := &erofs.Inode{Mode: erofs.TypeDir | 0o755, Entries: map[string]*erofs.Inode{abi.ContentName: content}}
+	var noUUID [16]byte
+	if err := packer.w.Finish(root, noUUID); err != nil {
+		_ = f.Close()
+		return nil, "", err
+	}
+
+	if leftOut := packer.leftOut; len(leftOut) > 0 {
+		note = fmt.Sprintf("The upload of %s lacks %d sockets, FIFOs or devices, such as %q", path, len(leftOut), leftOut[0])
 	}
 	return f, note, nil
 }
 
 type filePacker struct {
 	w       *erofs.Writer
-	seen    map[[2]uint64]*erofs.Inode // files, by their device and inode numbers
+	seen    map[fileID]*erofs.Inode // regular files, so that hard links share an inode
 	leftOut []string
 }
+
+// fileID identifies a file of this machine.
+type fileID struct{ device, inode uint64 }
 
 // pack returns the inode for a name in an open directory, or nil for a kind of file that can't be copied. Another user may be
 // replacing the files, so each is opened only once, and never through a symbolic link.
@@ -117,13 +133,19 @@ func (p *filePacker) packContent(dir int, name, path string) (*erofs.Inode, erro
 	return inode, err
 }
 
-func idOf(st *unix.Stat_t) [2]uint64 {
-	return [2]uint64{uint64(st.Dev), st.Ino} //nolint:unconvert // Dev has 32 bits on macOS
+func idOf(st *unix.Stat_t) fileID {
+	return fileID{device: uint64(st.Dev), inode: st.Ino} //nolint:unconvert // Dev has 32 bits on macOS
 }
 
 func inodeOf(st *unix.Stat_t) *erofs.Inode {
 	mode := uint32(st.Mode) //nolint:unconvert // Mode has 16 bits on macOS
-	return &erofs.Inode{Mode: mode, UID: st.Uid, GID: st.Gid, MtimeSec: max(st.Mtim.Sec, 0), MtimeNs: uint32(st.Mtim.Nsec)}
+	return &erofs.Inode{
+		Mode:     mode,
+		UID:      st.Uid,
+		GID:      st.Gid,
+		MtimeSec: max(st.Mtim.Sec, 0),
+		MtimeNs:  uint32(st.Mtim.Nsec),
+	}
 }
 
 func (p *filePacker) packEntries(dir *os.File) (map[string]*erofs.Inode, error) {
@@ -131,12 +153,16 @@ func (p *filePacker) packEntries(dir *os.File) (map[string]*erofs.Inode, error) 
 	if err != nil {
 		return nil, err
 	}
+	slices.Sort(names) // the same files must have the same digest
+
 	entries := map[string]*erofs.Inode{}
-	for _, name := range slices.Sorted(slices.Values(names)) { // the same files must have the same digest
-		if i, err := p.pack(int(dir.Fd()), name, filepath.Join(dir.Name(), name)); err != nil {
+	for _, name := range names {
+		inode, err := p.pack(int(dir.Fd()), name, filepath.Join(dir.Name(), name))
+		if err != nil {
 			return nil, err
-		} else if i != nil {
-			entries[name] = i
+		}
+		if inode != nil {
+			entries[name] = inode
 		}
 	}
 	return entries, nil

@@ -20,6 +20,7 @@ func WhyNotShared(s *session.Session, d *VM, share *blixardv1.Share) (why string
 	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {
 		return "the command does not use the socket of a node on this machine", nil
 	}
+
 	cluster, err := s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageSize: 2, Stale: true})
 	switch {
 	case err != nil:
@@ -29,6 +30,8 @@ func WhyNotShared(s *session.Session, d *VM, share *blixardv1.Share) (why string
 	case d.Spec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
 		return "Firecracker does not support shares", nil
 	}
+
+	// Only the node can tell whether it accepts the share, so it validates a VM that has nothing else.
 	trial := &blixardv1.VMSpec{Source: d.Spec.Source, Shares: []*blixardv1.Share{share}}
 	_, err = s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{NamePrefix: "trial-", Spec: trial, ValidateOnly: true})
 	if code := connect.CodeOf(err); code == connect.CodePermissionDenied || code == connect.CodeFailedPrecondition {
@@ -57,24 +60,33 @@ type Ports struct {
 // PortsOf returns the Ports that avoid the ports of the cluster's VMs.
 func PortsOf(s *session.Session) *Ports {
 	return &Ports{IsPublished: func(first, count uint32) bool {
-		// The create reports an error too.
-		r, _ := s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{HostPort: first, HostPortCount: count, PageSize: 1})
-		return len(r.GetVms()) > 0
+		request := &blixardv1.ListVMsRequest{HostPort: first, HostPortCount: count, PageSize: 1}
+		list, _ := s.API.VM.ListVMs(s.Context(), request) // the creation of the VM reports an error, too
+		return len(list.GetVms()) > 0
 	}}
 }
 
 // Take adds at most FreePorts consecutive ports to the taken ones, and returns the first.
 // The choice is random, so that two commands at the same time rarely collide.
 func (p *Ports) Take(count uint32) (first uint32) {
-	for range 1000 { // if none is free, the cluster reports the conflict
+	const maxTries = 1000 // if none is free, the cluster reports the conflict
+	for range maxTries {
 		first = firstFreePort + rand.N(FreePorts+1-count)
-		isTaken := slices.ContainsFunc(p.Taken, func(port uint32) bool { return port >= first && port < first+count })
-		if !isTaken && (p.IsPublished == nil || !p.IsPublished(first, count)) {
+		if p.areFree(first, count) {
 			break
 		}
 	}
-	for n := range count {
-		p.Taken = append(p.Taken, first+n)
+
+	for offset := range count {
+		p.Taken = append(p.Taken, first+offset)
 	}
 	return first
+}
+
+func (p *Ports) areFree(first, count uint32) bool {
+	isInRange := func(port uint32) bool { return port >= first && port < first+count }
+	if slices.ContainsFunc(p.Taken, isInRange) {
+		return false
+	}
+	return p.IsPublished == nil || !p.IsPublished(first, count)
 }

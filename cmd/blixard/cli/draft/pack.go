@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -24,113 +25,145 @@ import (
 // summarizes it for the user.
 func (r ref) openLocal() (f *os.File, packed string, err error) {
 	path := r.localPath()
-	if r.InCluster {
+	switch {
+	case r.InCluster:
 		return nil, "", fs.ErrNotExist
-	}
-	if r.File != nil {
+	case r.File != nil:
 		return packFile(r.File)
-	}
-	if r.Field == Files {
+	case r.Field == Files:
 		return packFiles(path)
 	}
-	if r.Field == packedFlake && filepath.Base(path) == "flake.nix" {
-		path = filepath.Dir(path)
+
+	if r.Field == packedFlake {
+		if filepath.Base(path) == "flake.nix" {
+			path = filepath.Dir(path)
+		}
+		if info, err := os.Stat(path); err == nil && info.IsDir() {
+			return packDirectory(path)
+		}
 	}
-	if st, err := os.Stat(path); r.Field == packedFlake && err == nil && st.IsDir() {
-		return packDirectory(path)
-	}
-	maxBytes := maxFileBytes[r.Field]
-	if f, err = OpenRegular(path); err != nil || maxBytes == 0 {
-		return f, "", err
-	}
-	st, err := f.Stat()
-	if err == nil && st.Size() > maxBytes {
-		err = fmt.Errorf("%s has %s, and the limit is %s", path, output.Bytes(uint64(st.Size())), output.Bytes(uint64(maxBytes)))
-	}
+
+	f, err = OpenRegular(path)
 	if err != nil {
-		f.Close()
+		return nil, "", err
+	}
+	if err := checkSize(f, maxFileBytes[r.Field]); err != nil {
+		_ = f.Close()
 		return nil, "", err
 	}
 	return f, "", nil
 }
 
+// checkSize rejects a file with more than maxBytes, unless that is 0.
+func checkSize(f *os.File, maxBytes int64) error {
+	if maxBytes == 0 {
+		return nil
+	}
+
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	if info.Size() > maxBytes {
+		return fmt.Errorf("%s has %s, and the limit is %s", f.Name(), output.Bytes(uint64(info.Size())), output.Bytes(uint64(maxBytes)))
+	}
+	return nil
+}
+
 // packDirectory packs a directory into an unlinked temporary file, and also returns a summary for the
 // user.
 func packDirectory(dir string) (*os.File, string, error) {
-	source, ignored, unasked := withoutGitIgnored(dir)
-	b, err := nixflake.Pack(source)
+	source, gitNote := withoutGitIgnored(dir)
+	packed, err := nixflake.Pack(source)
 	if errors.Is(err, fs.ErrNotExist) && fileExists(filepath.Join(dir, "flake.nix")) {
 		return nil, "", fmt.Errorf("%s: git ignores its flake.nix", dir)
 	}
 	if err != nil {
 		return nil, "", fmt.Errorf("%s: %w", dir, err)
 	}
-	files := 0
-	if err := nixflake.Unpack(bytes.NewReader(b), func(string, bool, []byte) error { files++; return nil }); err != nil {
+
+	files, err := countFiles(packed)
+	if err != nil {
 		return nil, "", fmt.Errorf("%s: %w", dir, err)
 	}
-	said := fmt.Sprintf("packed %s: %d files, %s", dir, files, output.Bytes(uint64(len(b))))
-	if files == 1 {
-		said = fmt.Sprintf("packed %s: 1 file, %s", dir, output.Bytes(uint64(len(b))))
-	}
-	if len(ignored) > 0 {
-		more := ""
-		if len(ignored) > 3 {
-			ignored = ignored[:3]
-			more = ", ..."
-		}
-		said += fmt.Sprintf(", without the files that git ignores (%s%s)", output.OneLine(strings.Join(ignored, ", ")), more)
-	}
-	if unasked {
-		said += ", including files that git ignores, because git could not be run"
-	}
-	f, err := ScratchFile()
+	size := output.Bytes(uint64(len(packed)))
+	summary := fmt.Sprintf("packed %s: %s, %s%s", dir, output.Count(files, "file"), size, gitNote)
+
+	f, err := scratchFileWith(packed)
 	if err != nil {
 		return nil, "", err
 	}
-	_, err = f.Write(b)
-	if err == nil {
-		_, err = f.Seek(0, 0)
-	}
-	if err != nil {
-		f.Close()
-		return nil, "", err
-	}
-	return f, said, nil
+	return f, summary, nil
 }
 
-// withoutGitIgnored returns a view of dir without the files that git ignores, and their names. If
-// git fails, nothing is ignored, and unasked reports whether dir is in a repository.
-func withoutGitIgnored(dir string) (source fs.FS, ignored []string, unasked bool) {
+func countFiles(packed []byte) (int, error) {
+	count := 0
+	err := nixflake.Unpack(bytes.NewReader(packed), func(string, bool, []byte) error {
+		count++
+		return nil
+	})
+	return count, err
+}
+
+// withoutGitIgnored returns a view of dir without the files that git ignores, and a note about them
+// that continues the summary. If git fails, nothing is ignored.
+func withoutGitIgnored(dir string) (source fs.FS, note string) {
 	all := os.DirFS(dir)
-	out, err := exec.Command("git", "-C", dir, "ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory").Output()
+	git := exec.Command("git", "-C", dir, "ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory")
+	out, err := git.Output()
 	if err != nil {
-		return all, nil, inRepository(dir)
+		if inRepository(dir) {
+			return all, ", including files that git ignores, because git could not be run"
+		}
+		return all, ""
 	}
+
 	without := map[string]bool{}
+	var mentioned []string
 	for name := range strings.SplitSeq(string(out), "\x00") {
 		if name == "" {
 			continue
 		}
 		without[strings.TrimSuffix(name, "/")] = true
-		if base := path.Base(name); base != ".direnv" && !strings.HasPrefix(base, "result") { // too common to mention
-			ignored = append(ignored, name)
+
+		base := path.Base(name)
+		isTooCommon := base == ".direnv" || strings.HasPrefix(base, "result")
+		if !isTooCommon {
+			mentioned = append(mentioned, name)
 		}
 	}
-	return filtered{all, without}, ignored, false
+	return filtered{all, without}, ignoredNote(mentioned)
 }
 
+// ignoredNote names the first of the files that git ignores.
+func ignoredNote(names []string) string {
+	const maxNames = 3
+	if len(names) == 0 {
+		return ""
+	}
+
+	list := strings.Join(names, ", ")
+	if len(names) > maxNames {
+		list = strings.Join(names[:maxNames], ", ") + ", ..."
+	}
+	return ", without the files that git ignores (" + output.OneLine(list) + ")"
+}
+
+// inRepository reports whether dir or one of its parents has a .git.
 func inRepository(dir string) bool {
 	dir, err := filepath.Abs(dir)
-	for ; err == nil; dir = filepath.Dir(dir) {
-		if fileExists(filepath.Join(dir, ".git")) {
-			return true
-		}
-		if dir == filepath.Dir(dir) {
+	if err != nil {
+		return false
+	}
+
+	for !fileExists(filepath.Join(dir, ".git")) {
+		parent := filepath.Dir(dir)
+		if parent == dir {
 			return false
 		}
+		dir = parent
 	}
-	return false
+	return true
 }
 
 // filtered is a file system that hides some files and directories.
@@ -141,7 +174,8 @@ type filtered struct {
 
 func (f filtered) ReadDir(name string) ([]fs.DirEntry, error) {
 	list, err := fs.ReadDir(f.FS, name)
-	return slices.DeleteFunc(list, func(e fs.DirEntry) bool { return f.without[path.Join(name, e.Name())] }), err
+	isHidden := func(entry fs.DirEntry) bool { return f.without[path.Join(name, entry.Name())] }
+	return slices.DeleteFunc(list, isHidden), err
 }
 
 func (f filtered) Open(name string) (fs.File, error) {
@@ -159,8 +193,27 @@ func fileExists(path string) bool {
 // ScratchFile returns an unlinked temporary file.
 func ScratchFile() (*os.File, error) {
 	f, err := os.CreateTemp("", "blixard-")
-	if err == nil {
-		os.Remove(f.Name())
+	if err != nil {
+		return nil, err
 	}
-	return f, err
+	_ = os.Remove(f.Name()) // the file is usable even if it keeps its name
+	return f, nil
+}
+
+// scratchFileWith returns a ScratchFile from which some content can be read.
+func scratchFileWith(content []byte) (*os.File, error) {
+	f, err := ScratchFile()
+	if err != nil {
+		return nil, err
+	}
+
+	if _, err := f.Write(content); err != nil {
+		_ = f.Close()
+		return nil, err
+	}
+	if _, err := f.Seek(0, io.SeekStart); err != nil {
+		_ = f.Close()
+		return nil, err
+	}
+	return f, nil
 }

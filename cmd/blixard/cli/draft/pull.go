@@ -1,7 +1,6 @@
 package draft
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,30 +20,49 @@ import (
 // PullImage has the cluster get an image from a registry, and shows the progress. The credentials of the
 // user are read only after a pull without them has failed.
 func PullImage(s *session.Session, name string, policy blixardv1.PullPolicy) (*blixardv1.Image, error) {
-	defer s.SuspendTimeout()()
+	resumeTimeout := s.SuspendTimeout()
+	defer resumeTimeout()
+
 	request := &blixardv1.PullImageRequest{Reference: name, Policy: policy}
-	image, refused := sendPull(s, request)
-	code := connect.CodeOf(refused)
-	if code != connect.CodeNotFound && code != connect.CodeFailedPrecondition || policy == blixardv1.PullPolicy_PULL_POLICY_NEVER || s.NoLocalFiles {
-		return image, refused
+	image, err := sendPull(s, request)
+
+	code := connect.CodeOf(err)
+	mayNeedLogin := code == connect.CodeNotFound || code == connect.CodeFailedPrecondition
+	mayUseLogin := policy != blixardv1.PullPolicy_PULL_POLICY_NEVER && !s.NoLocalFiles
+	if mayNeedLogin && mayUseLogin {
+		return pullWithLogin(s, request, err)
 	}
+	return image, err
+}
+
+// pullWithLogin repeats a pull with the user's login for the registry. refusal is the error of the first pull.
+func pullWithLogin(s *session.Session, request *blixardv1.PullImageRequest, refusal error) (*blixardv1.Image, error) {
+	name := request.Reference
 	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
 	defer cancel()
-	var err error
-	request.Token, err = oci.FetchToken(ctx, name)
-	switch {
-	case request.Token != "":
-		if image, err := sendPull(s, request); connect.CodeOf(err) != connect.CodeNotFound {
-			return image, err
+
+	token, loginErr := oci.FetchToken(ctx, name)
+	if token != "" {
+		request.Token = token
+		image, err := sendPull(s, request)
+		if connect.CodeOf(err) == connect.CodeNotFound { // the token may have expired during the pull
+			return pullHere(s, name)
 		}
-		return pullHere(s, name) // the token may have expired during the pull
-	case errors.Is(err, oci.ErrNoTokens):
-		return pullHere(s, name)
-	case err == nil || code != connect.CodeNotFound:
-		return nil, refused
+		return image, err
 	}
-	return nil, &failure.Failure{Code: failure.ExitError, What: "cannot log in to the registry of " + name, Why: err.Error(),
-		Next: "run 'docker login' or 'podman login' again"}
+	if errors.Is(loginErr, oci.ErrNoTokens) {
+		return pullHere(s, name)
+	}
+
+	if loginErr != nil && connect.CodeOf(refusal) == connect.CodeNotFound {
+		return nil, &failure.Failure{
+			Code: failure.ExitError,
+			What: "cannot log in to the registry of " + name,
+			Why:  loginErr.Error(),
+			Next: "run 'docker login' or 'podman login' again",
+		}
+	}
+	return nil, refusal
 }
 
 // guestArchitecture is the only architecture of guests.
@@ -52,16 +70,26 @@ const guestArchitecture = "amd64"
 
 // CheckPlatform rejects a value of --platform that guests can't run.
 func CheckPlatform(flag string) error {
-	if platform := strings.TrimPrefix(flag, "linux/"); flag != "" && flag != "linux" && platform != guestArchitecture && platform != "x86_64" {
-		return &failure.Failure{Code: failure.ExitUsage, What: "--platform " + flag + " is not supported", Why: "all guests are linux/" + guestArchitecture}
+	if flag == "" || flag == "linux" {
+		return nil
 	}
-	return nil
+	architecture := strings.TrimPrefix(flag, "linux/")
+	if architecture == guestArchitecture || architecture == "x86_64" {
+		return nil
+	}
+
+	return &failure.Failure{
+		Code: failure.ExitUsage,
+		What: "--platform " + flag + " is not supported",
+		Why:  "all guests are linux/" + guestArchitecture,
+	}
 }
 
 // pullHere downloads an image on this machine and imports it, so that the cluster gets no password.
 func pullHere(s *session.Session, name string) (*blixardv1.Image, error) {
 	ctx, cancel := context.WithCancel(s.Context())
 	defer cancel()
+
 	r, w := io.Pipe()
 	defer r.Close()
 	go func() {
@@ -71,6 +99,7 @@ func pullHere(s *session.Session, name string) (*blixardv1.Image, error) {
 		}
 		w.CloseWithError(err)
 	}()
+
 	return ImportImage(s, name, r, 0)
 }
 
@@ -87,52 +116,77 @@ func downloadFailure(name string, err error) error {
 
 // ImportImage sends an archive to the cluster, and shows the progress. The name may be empty, and the size may be 0.
 func ImportImage(s *session.Session, name string, r io.Reader, size int64) (*blixardv1.Image, error) {
-	p := s.NewProgress()
-	defer p.Clear()
+	progress := s.NewProgress()
+	defer progress.Clear()
 	ctx, cancel := context.WithCancel(s.Context())
 	defer cancel()
+
 	stream, err := s.API.Image.ImportImage(ctx)
 	if err != nil {
 		return nil, err
 	}
-	next := &blixardv1.ImportImageRequest{Part: &blixardv1.ImportImageRequest_Header{Header: &blixardv1.ImportImageHeader{Reference: name}}}
+
+	// The first message has the header, and the others have data.
+	header := &blixardv1.ImportImageHeader{Reference: name}
+	next := &blixardv1.ImportImageRequest{Part: &blixardv1.ImportImageRequest_Header{Header: header}}
 	buf := make([]byte, 1<<20)
-	for done := int64(0); stream.Send(next) == nil; { // CloseAndReceive reports why Send failed
+	var done int64
+	for {
+		if err := stream.Send(next); err != nil {
+			break // CloseAndReceive returns the cause
+		}
+
 		n, err := io.ReadFull(r, buf)
 		if err == io.EOF {
 			break
-		} else if err != nil && err != io.ErrUnexpectedEOF {
+		}
+		if err != nil && err != io.ErrUnexpectedEOF { // the last part may be short
 			return nil, fmt.Errorf("cannot read the archive: %w", err)
 		}
 		next.Part = &blixardv1.ImportImageRequest_Data{Data: buf[:n]}
-		if done += int64(n); size > 0 {
-			p.Set("uploading: %d%% of %s", min(100, 100*done/size), output.Bytes(uint64(size)))
-		} else {
-			p.Set("uploading: %s", output.Bytes(uint64(done)))
-		}
+
+		done += int64(n)
+		progress.Set("uploading: %s", progressText(done, size))
 	}
-	p.Set("converting the image")
+
+	progress.Set("converting the image")
 	return stream.CloseAndReceive()
 }
 
+// progressText returns how much of a total is done, or the bytes that are done if the total is 0.
+func progressText(done, total int64) string {
+	if total <= 0 {
+		return output.Bytes(uint64(done))
+	}
+	percent := min(100, 100*done/total)
+	return fmt.Sprintf("%d%% of %s", percent, output.Bytes(uint64(total)))
+}
+
+// sendPull requests one pull, and shows its progress.
 func sendPull(s *session.Session, request *blixardv1.PullImageRequest) (*blixardv1.Image, error) {
-	p := s.NewProgress()
-	defer p.Clear()
+	progress := s.NewProgress()
+	defer progress.Clear()
+
 	stream, err := s.API.Image.PullImage(s.Context(), request)
 	if err != nil {
 		return nil, err
 	}
 	defer stream.Close()
+
 	for stream.Receive() {
-		m := stream.Msg()
+		step := stream.Msg()
 		switch {
-		case m.Image != nil:
-			return m.Image, nil
-		case m.TotalBytes > 0:
-			p.Set("%s: %d%% of %s", m.Message, 100*m.DoneBytes/m.TotalBytes, output.Bytes(m.TotalBytes))
+		case step.Image != nil:
+			return step.Image, nil
+		case step.TotalBytes > 0:
+			progress.Set("%s: %d%% of %s", step.Message, 100*step.DoneBytes/step.TotalBytes, output.Bytes(step.TotalBytes))
 		default:
-			p.Set("%s", m.Message)
+			progress.Set("%s", step.Message)
 		}
 	}
-	return nil, cmp.Or(stream.Err(), io.ErrUnexpectedEOF)
+
+	if err := stream.Err(); err != nil {
+		return nil, err
+	}
+	return nil, io.ErrUnexpectedEOF
 }

@@ -20,6 +20,7 @@ func ReadSpecs(path string, stdin io.Reader) (drafts []*VM, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	vms, err := specfile.Read(name, content)
 	for _, vm := range vms {
 		drafts = append(drafts, &VM{VM: *vm, dir: dir})
@@ -33,6 +34,7 @@ func ReadMessage(path string, stdin io.Reader, d *VM, m proto.Message) error {
 	if err != nil {
 		return err
 	}
+
 	d.dir = dir
 	d.References, err = specfile.ReadMessage(name, content, m)
 	return err
@@ -40,7 +42,7 @@ func ReadMessage(path string, stdin io.Reader, d *VM, m proto.Message) error {
 
 // readFile returns the content of a file, its name for errors, and its directory.
 func readFile(path string, stdin io.Reader) (content []byte, name, dir string, err error) {
-	r := stdin
+	in := stdin
 	name = "standard input"
 	if path != "-" {
 		f, err := os.Open(path)
@@ -48,11 +50,12 @@ func readFile(path string, stdin io.Reader) (content []byte, name, dir string, e
 			return nil, "", "", failure.Usagef("%v", err)
 		}
 		defer f.Close()
-		r = f
+		in = f
 		name = path
 		dir = filepath.Dir(path)
 	}
-	content, err = io.ReadAll(io.LimitReader(r, maxSpecFile+1))
+
+	content, err = io.ReadAll(io.LimitReader(in, maxSpecFile+1))
 	if err != nil {
 		return nil, "", "", failure.Usagef("%s: %v", name, err)
 	}

@@ -24,12 +24,21 @@ const (
 )
 
 // maxFileBytes limits the size of files. The cluster would reject a larger file only after the upload.
-var maxFileBytes = map[protoreflect.FullName]int64{moduleFile: 1 << 20, Lock: 1 << 20, packedFlake: nixflake.MaxPacked}
+var maxFileBytes = map[protoreflect.FullName]int64{
+	moduleFile:  1 << 20,
+	Lock:        1 << 20,
+	packedFlake: nixflake.MaxPacked,
+}
 
 // Refer returns the value of a field for a flag that names a file. [VM.ResolveImages] fills it.
 func (d *VM) Refer(flag, text string, field protoreflect.FullName) *blixardv1.ImageRef {
 	target := &blixardv1.ImageRef{}
-	d.References = append(d.References, specfile.Reference{Position: specfile.Position{File: flag}, Text: text, Field: field, Target: target})
+	d.References = append(d.References, specfile.Reference{
+		Position: specfile.Position{File: flag},
+		Text:     text,
+		Field:    field,
+		Target:   target,
+	})
 	return target
 }
 

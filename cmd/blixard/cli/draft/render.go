@@ -29,6 +29,7 @@ func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixfla
 	if err := d.Validate(); err != nil {
 		return err
 	}
+
 	if uid == "" {
 		uid = d.Name
 	}
@@ -39,22 +40,28 @@ func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixfla
 	if err != nil {
 		return err
 	}
-	for _, f := range files {
-		if f.Digest != "" && contents[f.Digest] == nil {
-			return failure.Usagef("'vm render' works offline and can't read sha256:%s of a cluster; use the path of the file", f.Digest)
+
+	for _, file := range files {
+		if file.Digest != "" && contents[file.Digest] == nil {
+			return failure.Usagef("'vm render' works offline and can't read sha256:%s of a cluster; use the path of the file", file.Digest)
 		}
 	}
 	if parser != nil {
-		err := parser.Parse(ctx, nixflake.InlineModules(files))
-		var bad *nixsyntax.Error
-		if errors.As(err, &bad) {
-			return d.Locate(apierr.PublicDetail(bad.Refusal()))
-		}
-		if err != nil {
+		if err := d.checkSyntax(ctx, parser, files); err != nil {
 			return err
 		}
 	}
+
 	return WriteFiles(dir, files, contents)
+}
+
+// checkSyntax parses the inline modules of a rendered flake. A syntax error gets the line of the spec file.
+func (d *VM) checkSyntax(ctx context.Context, parser *nixsyntax.Parser, files []nixflake.File) error {
+	err := parser.Parse(ctx, nixflake.InlineModules(files))
+	if syntaxErr, ok := errors.AsType[*nixsyntax.Error](err); ok {
+		return d.Locate(apierr.PublicDetail(syntaxErr.Refusal()))
+	}
+	return err
 }
 
 // ReadLocally resolves the artifacts of a draft from local files, and returns their contents by
@@ -62,28 +69,39 @@ func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixfla
 func (d *VM) ReadLocally() (map[string][]byte, error) {
 	contents := map[string][]byte{}
 	for _, r := range d.refs() {
-		if strings.HasPrefix(r.Text, "sha256:") {
-			return nil, r.usageError("'vm render' works offline and can't read images of a cluster; use the path of the file")
-		}
-		f, _, err := r.openLocal()
+		content, err := r.readLocal()
 		if err != nil {
 			return nil, r.usageError("%v", err)
 		}
-		b, err := io.ReadAll(io.LimitReader(f, nixflake.MaxPacked+1))
-		f.Close()
-		if err != nil {
-			return nil, r.usageError("%v", err)
-		}
-		if len(b) > nixflake.MaxPacked {
-			return nil, r.usageError("the file is larger than %s", output.Bytes(nixflake.MaxPacked))
-		}
-		sum := sha256.Sum256(b)
+
+		sum := sha256.Sum256(content)
 		digest := hex.EncodeToString(sum[:])
 		r.Target.Digest = digest
-		r.Target.SizeBytes = uint64(len(b))
-		contents[digest] = b
+		r.Target.SizeBytes = uint64(len(content))
+		contents[digest] = content
 	}
 	return contents, nil
+}
+
+// readLocal returns the content of the local file that r refers to.
+func (r ref) readLocal() ([]byte, error) {
+	if strings.HasPrefix(r.Text, "sha256:") {
+		return nil, errors.New("'vm render' works offline and can't read images of a cluster; use the path of the file")
+	}
+	f, _, err := r.openLocal()
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+
+	content, err := io.ReadAll(io.LimitReader(f, nixflake.MaxPacked+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(content) > nixflake.MaxPacked {
+		return nil, errors.New("the file is larger than " + output.Bytes(nixflake.MaxPacked))
+	}
+	return content, nil
 }
 
 // generatedNames are the top-level entries that 'vm render' and 'modules' write. They are replaced
@@ -93,40 +111,59 @@ var generatedNames = []string{"flake.nix", "flake.lock", "modules", nixflake.Mod
 
 // WriteFiles writes files to dir, which must be missing, empty, or the output of an earlier call.
 func WriteFiles(dir string, files []nixflake.File, contents map[string][]byte) error {
-	entries, err := os.ReadDir(dir)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return failure.Usagef("%v", err)
+	if err := removeEarlierOutput(dir); err != nil {
+		return err
 	}
-	if len(entries) > 0 {
-		b, err := os.ReadFile(filepath.Join(dir, "flake.nix"))
-		if err != nil || !nixflake.IsGenerated(b) {
-			return failure.Usagef("%s is not empty: use a new or empty directory", dir)
-		}
-		for _, name := range generatedNames {
-			if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
-				return err
-			}
-		}
-	}
-	for _, f := range files {
-		path := filepath.Join(dir, filepath.FromSlash(f.Path))
+
+	for _, file := range files {
+		var err error
+		path := filepath.Join(dir, filepath.FromSlash(file.Path))
 		switch {
-		case f.Unpack:
-			err = nixflake.Unpack(bytes.NewReader(contents[f.Digest]), func(name string, executable bool, content []byte) error {
-				mode := fs.FileMode(0o644)
-				if executable {
-					mode = 0o755
-				}
-				return durable.WriteFileWithParents(filepath.Join(path, filepath.FromSlash(name)), content, mode)
-			})
-		case f.Digest != "":
-			err = durable.WriteFileWithParents(path, contents[f.Digest], 0o644)
+		case file.Unpack:
+			err = unpackTo(path, contents[file.Digest])
+		case file.Digest != "":
+			err = durable.WriteFileWithParents(path, contents[file.Digest], 0o644)
 		default:
-			err = durable.WriteFileWithParents(path, []byte(f.Text), 0o644)
+			err = durable.WriteFileWithParents(path, []byte(file.Text), 0o644)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// removeEarlierOutput removes the generatedNames from dir. It refuses a directory that WriteFiles has not filled.
+func removeEarlierOutput(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return failure.Usagef("%v", err)
+	}
+	if len(entries) == 0 {
+		return nil
+	}
+
+	flake, err := os.ReadFile(filepath.Join(dir, "flake.nix"))
+	if err != nil || !nixflake.IsGenerated(flake) {
+		return failure.Usagef("%s is not empty: use a new or empty directory", dir)
+	}
+
+	for _, name := range generatedNames {
+		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// unpackTo writes the files of a packed flake to dir.
+func unpackTo(dir string, packed []byte) error {
+	return nixflake.Unpack(bytes.NewReader(packed), func(name string, executable bool, content []byte) error {
+		mode := fs.FileMode(0o644)
+		if executable {
+			mode = 0o755
+		}
+		path := filepath.Join(dir, filepath.FromSlash(name))
+		return durable.WriteFileWithParents(path, content, mode)
+	})
 }

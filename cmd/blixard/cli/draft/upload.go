@@ -27,151 +27,228 @@ import (
 // once.
 
 // ResolveImages finds every artifact of a draft, uploading what the cluster lacks.
-func (d *VM) ResolveImages(s *session.Session) error { return d.resolveImages(s, true) }
+func (d *VM) ResolveImages(s *session.Session) error { return d.resolveImages(s, ref.upload) }
 
 // DigestImages is ResolveImages without the uploads.
-func (d *VM) DigestImages(s *session.Session) error { return d.resolveImages(s, false) }
+func (d *VM) DigestImages(s *session.Session) error { return d.resolveImages(s, ref.digestOnly) }
 
-func (d *VM) resolveImages(s *session.Session, upload bool) error {
+// localResolver returns the image for the local file of a reference. summary is the result of openLocal.
+type localResolver func(r ref, s *session.Session, f *os.File, summary string) (*blixardv1.Image, error)
+
+func (d *VM) resolveImages(s *session.Session, resolveLocal localResolver) error {
 	for _, r := range d.refs() {
-		a, err := r.findOrUpload(s, upload)
+		image, err := r.resolve(s, resolveLocal)
 		if err != nil {
 			return err
 		}
-		r.Target.Digest, r.Target.SizeBytes = a.GetSpec().GetDigest(), a.GetSpec().GetSizeBytes()
+		r.Target.Digest = image.GetSpec().GetDigest()
+		r.Target.SizeBytes = image.GetSpec().GetSizeBytes()
 	}
 	return nil
 }
 
-// findOrUpload returns the image that r refers to. findOrUpload tries sha256:DIGEST, then a local
-// file, then the name of an image in the cluster.
-func (r ref) findOrUpload(s *session.Session, upload bool) (*blixardv1.Image, error) {
+// resolve returns the image that r refers to. resolve tries sha256:DIGEST, then a local file, then
+// the name of an image in the cluster.
+func (r ref) resolve(s *session.Session, resolveLocal localResolver) (*blixardv1.Image, error) {
 	if digest, ok := strings.CutPrefix(r.Text, "sha256:"); ok {
-		a, err := findImage(s, digest)
-		if a == nil && err == nil {
-			err = &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: the cluster does not have the image %s", r.Position, r.Text),
-				Next: "pass the file itself, or upload it with 'blixard image push FILE'"}
-		}
-		return a, err
+		return r.findByDigest(s, digest)
 	}
-	path := r.localPath()
-	f, packed, err := r.openLocal()
+
+	f, summary, err := r.openLocal()
 	if errors.Is(err, os.ErrNotExist) && r.Field != packedFlake {
-		if vmspec.ValidateImageName(r.Text) != nil { // it can only be a path
-			return nil, &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: no such file: %s", r.Position, path), Next: "check the path"}
-		}
-		a, err := findImage(s, r.Text)
-		if err != nil {
-			return nil, fmt.Errorf("%s: no such file: %s; and %w", r.Position, path, err)
-		}
-		if a == nil {
-			err = &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: %s does not exist", r.Position, r.Text),
-				Why:  fmt.Sprintf("neither a file %s nor an image with that name exists", path),
-				Next: "check the path; 'blixard image list' shows the images"}
-		}
-		return a, err
+		return r.findByName(s)
 	}
 	if err != nil {
 		return nil, r.usageError("%v", err)
 	}
 	defer f.Close()
-	if r.Field == Kernel {
-		if err := checkKernel(f); err != nil {
-			return nil, r.usageError("%v", err)
-		}
+
+	if err := r.checkFormat(f); err != nil {
+		return nil, r.usageError("%v", err)
 	}
-	if r.Field == DiskSource {
-		head, err := headOf(f, diskimage.Head)
-		if err == nil {
-			_, err = diskimage.Recognise(head)
-		}
-		if err != nil {
-			return nil, r.usageError("%v", err)
-		}
-	}
-	if planned := r.Target.Digest; !upload || planned != "" {
-		h := sha256.New()
-		size, err := io.Copy(h, io.NewSectionReader(f, 0, math.MaxInt64))
-		digest := hex.EncodeToString(h.Sum(nil))
-		if err != nil || !upload {
-			return &blixardv1.Image{Spec: &blixardv1.ImageSpec{Digest: digest, SizeBytes: uint64(size)}}, err
-		}
-		if digest != planned {
-			return nil, &failure.Failure{Code: failure.ExitConflict, What: path + " has changed during the command", Next: "repeat the command"}
-		}
-	}
-	a, there, err := UploadImage(s, f, "")
+	return resolveLocal(r, s, f, summary)
+}
+
+func (r ref) findByDigest(s *session.Session, digest string) (*blixardv1.Image, error) {
+	image, err := findImage(s, digest)
 	if err != nil {
-		return nil, fmt.Errorf("cannot upload %s: %w", path, err)
+		return nil, err
 	}
-	if packed != "" {
-		if there {
-			packed += "; the cluster has it already"
+	if image == nil {
+		return nil, &failure.Failure{
+			Code: failure.ExitNotFound,
+			What: fmt.Sprintf("%s: the cluster does not have the image %s", r.Position, r.Text),
+			Next: "pass the file itself, or upload it with 'blixard image push FILE'",
 		}
-		fmt.Fprintln(s.Err, packed)
 	}
-	return a, nil
+	return image, nil
+}
+
+// findByName returns the image of the cluster for a reference that is not a local file.
+func (r ref) findByName(s *session.Session) (*blixardv1.Image, error) {
+	path := r.localPath()
+	if vmspec.ValidateImageName(r.Text) != nil { // it can only be a path
+		return nil, &failure.Failure{
+			Code: failure.ExitNotFound,
+			What: fmt.Sprintf("%s: no such file: %s", r.Position, path),
+			Next: "check the path",
+		}
+	}
+
+	image, err := findImage(s, r.Text)
+	if err != nil {
+		return nil, fmt.Errorf("%s: no such file: %s; and %w", r.Position, path, err)
+	}
+	if image == nil {
+		return nil, &failure.Failure{
+			Code: failure.ExitNotFound,
+			What: fmt.Sprintf("%s: %s does not exist", r.Position, r.Text),
+			Why:  fmt.Sprintf("neither a file %s nor an image with that name exists", path),
+			Next: "check the path; 'blixard image list' shows the images",
+		}
+	}
+	return image, nil
+}
+
+// digestOnly is the localResolver that returns only the digest and the size.
+func (ref) digestOnly(_ *session.Session, f *os.File, _ string) (*blixardv1.Image, error) {
+	digest, size, err := digestOf(wholeFile(f))
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.Image{Spec: &blixardv1.ImageSpec{Digest: digest, SizeBytes: uint64(size)}}, nil
+}
+
+// upload is the localResolver that uploads the file, and prints the summary.
+func (r ref) upload(s *session.Session, f *os.File, summary string) (*blixardv1.Image, error) {
+	if err := r.checkUnchanged(f); err != nil {
+		return nil, err
+	}
+
+	image, existed, err := UploadImage(s, f, "")
+	if err != nil {
+		return nil, fmt.Errorf("cannot upload %s: %w", r.localPath(), err)
+	}
+
+	if summary != "" {
+		if existed {
+			summary += "; the cluster has it already"
+		}
+		fmt.Fprintln(s.Err, summary)
+	}
+	return image, nil
+}
+
+// checkUnchanged returns an error if r was resolved before, as by DigestImages, and its file has another digest now.
+func (r ref) checkUnchanged(f *os.File) error {
+	planned := r.Target.Digest
+	if planned == "" {
+		return nil
+	}
+
+	digest, _, err := digestOf(wholeFile(f))
+	if err != nil {
+		return err
+	}
+	if digest != planned {
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: r.localPath() + " has changed during the command",
+			Next: "repeat the command",
+		}
+	}
+	return nil
+}
+
+// wholeFile returns a reader for a file that does not change the file offset.
+func wholeFile(f *os.File) io.Reader { return io.NewSectionReader(f, 0, math.MaxInt64) }
+
+// digestOf returns the SHA-256 digest of some content in hex, and its size in bytes.
+func digestOf(content io.Reader) (digest string, size int64, err error) {
+	hash := sha256.New()
+	size, err = io.Copy(hash, content)
+	return hex.EncodeToString(hash.Sum(nil)), size, err
 }
 
 // findImage returns the image with a name or digest, or nil.
 func findImage(s *session.Session, name string) (*blixardv1.Image, error) {
-	r, err := s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: name})
+	image, err := s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: name})
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
 		return nil, nil
 	case err != nil:
 		return nil, fmt.Errorf("the images of the cluster cannot be read: %w", err)
 	}
-	return r, nil
+	return image, nil
 }
 
 // UploadImage uploads a file unless the cluster already has its content, and names the image unless
 // name is empty. The bool reports whether the content was there already.
 func UploadImage(s *session.Session, f *os.File, name string) (*blixardv1.Image, bool, error) {
-	p := s.NewProgress()
-	defer p.Clear()
-	st, err := f.Stat()
+	progress := s.NewProgress()
+	defer progress.Clear()
+
+	info, err := f.Stat()
 	if err != nil {
 		return nil, false, err
 	}
-	if st.Mode().IsRegular() && st.Size() == 0 {
-		return nil, false, &failure.Failure{Code: failure.ExitUsage, What: f.Name() + " is empty", Why: "the file has 0 bytes",
-			Next: "create the file again, or use another one"}
-	}
-	r := &meter{r: f, total: st.Size(), p: p, what: "reading " + filepath.Base(f.Name())}
-	h := sha256.New()
-	size, err := io.Copy(h, r)
-	if err != nil {
-		return nil, false, err
-	}
-	header := &blixardv1.UploadImageHeader{Digest: hex.EncodeToString(h.Sum(nil)), SizeBytes: uint64(size), Name: name}
-	a, err := findImage(s, header.Digest)
-	there := len(a.GetStatus().GetNodes()) > 0
-	switch {
-	case err != nil || there && name == "" && a.GetStatus().GetUseCount() > 0:
-		return a, there, err
-	case there && name == "": // the header alone keeps an unused image for another hour
-		if a, err = s.Upload(s.Context(), header, strings.NewReader("")); connect.CodeOf(err) != connect.CodeInvalidArgument {
-			return a, true, err
-		} // otherwise the image was just collected
-	case there:
-		r, err := s.API.Image.NameImage(s.Context(), &blixardv1.NameImageRequest{Uid: header.Digest, Name: name})
-		if err != nil {
-			return nil, true, err
+	if info.Mode().IsRegular() && info.Size() == 0 {
+		return nil, false, &failure.Failure{
+			Code: failure.ExitUsage,
+			What: f.Name() + " is empty",
+			Why:  "the file has 0 bytes",
+			Next: "create the file again, or use another one",
 		}
-		return r, true, nil
 	}
-	a, err = s.Upload(s.Context(), header, &meter{r: f, total: size, p: p, what: "uploading " + filepath.Base(f.Name())})
-	return a, false, err
+
+	base := filepath.Base(f.Name())
+	digest, size, err := digestOf(&meter{r: f, total: info.Size(), progress: progress, what: "reading " + base})
+	if err != nil {
+		return nil, false, err
+	}
+	header := &blixardv1.UploadImageHeader{Digest: digest, SizeBytes: uint64(size), Name: name}
+
+	image, existed, err := reuseImage(s, header)
+	if existed || err != nil {
+		return image, existed, err
+	}
+	image, err = s.Upload(s.Context(), header, &meter{r: f, total: size, progress: progress, what: "uploading " + base})
+	return image, false, err
+}
+
+// reuseImage completes an upload without its content if a node has that already, and reports whether one has.
+func reuseImage(s *session.Session, header *blixardv1.UploadImageHeader) (*blixardv1.Image, bool, error) {
+	image, err := findImage(s, header.Digest)
+	if err != nil {
+		return nil, false, err
+	}
+	if len(image.GetStatus().GetNodes()) == 0 {
+		return nil, false, nil
+	}
+
+	if header.Name != "" {
+		named, err := s.API.Image.NameImage(s.Context(), &blixardv1.NameImageRequest{Uid: header.Digest, Name: header.Name})
+		return named, true, err
+	}
+	if image.GetStatus().GetUseCount() > 0 {
+		return image, true, nil
+	}
+
+	// The header alone keeps an unused image for another hour.
+	image, err = s.Upload(s.Context(), header, strings.NewReader(""))
+	if connect.CodeOf(err) == connect.CodeInvalidArgument { // the image was just collected
+		return nil, false, nil
+	}
+	return image, true, err
 }
 
 // OpenRegular opens a file, unless it is a directory, a device or a FIFO.
 func OpenRegular(path string) (*os.File, error) {
-	st, err := os.Stat(path) // before the open, which a FIFO would block
+	info, err := os.Stat(path) // before the open, which a FIFO would block
 	if err != nil {
 		return nil, err
 	}
-	if !st.Mode().IsRegular() {
+	if !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("%s is not a regular file", path)
 	}
 	return os.Open(path)
@@ -180,7 +257,7 @@ func OpenRegular(path string) (*os.File, error) {
 // meter is a reader that shows its progress.
 type meter struct {
 	r                  io.ReadSeeker
-	p                  *output.Progress
+	progress           *output.Progress
 	what               string
 	total, done, shown int64
 }
@@ -188,9 +265,12 @@ type meter struct {
 func (m *meter) Read(b []byte) (int, error) {
 	n, err := m.r.Read(b)
 	m.done += int64(n)
-	if m.total > 8<<20 && m.done-m.shown >= m.total/100 {
+
+	isLarge := m.total > 8<<20
+	isOnePercentFurther := m.done-m.shown >= m.total/100
+	if isLarge && isOnePercentFurther {
 		m.shown = m.done
-		m.p.Set("%s: %d%% of %s", m.what, min(100, 100*m.done/m.total), output.Bytes(uint64(m.total)))
+		m.progress.Set("%s: %s", m.what, progressText(m.done, m.total))
 	}
 	return n, err
 }
@@ -202,16 +282,35 @@ func (m *meter) Seek(offset int64, whence int) (int64, error) {
 	return at, err
 }
 
-// checkKernel rejects a file that no hypervisor can boot, and does not change the file offset.
+// checkFormat rejects a file that its field can't use, and does not change the file offset.
+func (r ref) checkFormat(f *os.File) error {
+	switch r.Field {
+	case Kernel:
+		return checkKernel(f)
+	case DiskSource:
+		return checkDiskImage(f)
+	}
+	return nil
+}
+
 func checkKernel(f *os.File) error {
 	head, err := headOf(f, abi.KernelHead)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case !abi.IsKernel(head):
+	}
+	if !abi.IsKernel(head) {
 		return errors.New("the file is not a Linux kernel: neither a bzImage (vmlinuz) nor an ELF file (vmlinux)")
 	}
 	return nil
+}
+
+func checkDiskImage(f *os.File) error {
+	head, err := headOf(f, diskimage.Head)
+	if err != nil {
+		return err
+	}
+	_, err = diskimage.Recognise(head)
+	return err
 }
 
 // headOf returns up to most bytes from the start of a file.

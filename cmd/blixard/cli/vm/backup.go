@@ -1,7 +1,6 @@
 package vm
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,64 +31,87 @@ type backupCmd struct {
 }
 
 func (c *backupCmd) Run(s *session.Session) error {
-	switch {
-	case c.File != backupfile.Standard:
-	case output.IsTerminal(s.Out):
-		return &failure.Failure{
-			Code: failure.ExitUsage, What: "cannot write the backup to a terminal", Why: "a backup is binary data",
-			Next: "name a file, or pipe the output to another program",
+	if c.File == backupfile.Standard {
+		if err := checkStandardOutput(s); err != nil {
+			return err
 		}
-	case s.Format.IsData():
-		return failure.Usagef("-o cannot be used with the file -, because standard output has the backup")
 	}
+
 	s.ExtendTimeout(session.BuildTimeout)
 	err := c.runBackup(s)
-	if err != nil && s.Context().Err() != nil { // unlike other changes, a backup ends with its command
-		f := &failure.Failure{
-			Code: failure.ExitTimeout,
-			What: fmt.Sprintf("the backup of %s is not done within %s", c.Name, s.TimeLimit()),
-			Why:  "the incomplete file was removed, and the VM is unchanged",
-			Next: "increase --timeout",
-		}
-		if c.File == backupfile.Standard {
-			f.Why = "the output is incomplete, and the VM is unchanged"
-		}
-		if errors.Is(s.Context().Err(), context.Canceled) {
-			f.Code = failure.ExitInterrupted
-			f.What = "the backup of " + c.Name + " was interrupted"
-			f.Next = ""
-		}
-		return f
+	if err != nil && s.Context().Err() != nil {
+		return c.unfinishedError(s)
 	}
 	return err
+}
+
+// checkStandardOutput returns an error if a backup can't be written to standard output.
+func checkStandardOutput(s *session.Session) error {
+	if output.IsTerminal(s.Out) {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "cannot write the backup to a terminal",
+			Why:  "a backup is binary data",
+			Next: "name a file, or pipe the output to another program",
+		}
+	}
+	if s.Format.IsData() {
+		return failure.Usagef("-o cannot be used with the file -, because standard output has the backup")
+	}
+	return nil
+}
+
+// unfinishedError returns the error for a backup that timed out or was interrupted. Unlike other
+// changes, a backup ends with its command.
+func (c *backupCmd) unfinishedError(s *session.Session) error {
+	why := "the incomplete file was removed, and the VM is unchanged"
+	if c.File == backupfile.Standard {
+		why = "the output is incomplete, and the VM is unchanged"
+	}
+
+	if errors.Is(s.Context().Err(), context.Canceled) {
+		return &failure.Failure{Code: failure.ExitInterrupted, What: "the backup of " + c.Name + " was interrupted", Why: why}
+	}
+	return &failure.Failure{
+		Code: failure.ExitTimeout,
+		What: fmt.Sprintf("the backup of %s is not done within %s", c.Name, s.TimeLimit()),
+		Why:  why,
+		Next: "increase --timeout",
+	}
 }
 
 func (c *backupCmd) runBackup(s *session.Session) error {
 	if c.Memory || c.Snapshot != "" {
 		return c.backupWithMemory(s)
 	}
+
 	vm, err := getVMToCopy(s, c.Name)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case !isRunning(vm) || vm.GetStatus().GetHypervisor() == blixardv1.Hypervisor_HYPERVISOR_QEMU:
+	}
+	hypervisor := vm.GetStatus().GetHypervisor()
+	needsPause := isRunning(vm) && hypervisor != blixardv1.Hypervisor_HYPERVISOR_QEMU
+	if !needsPause {
 		return c.backupDisks(s, vm)
-	case !c.Pause:
+	}
+
+	if !c.Pause {
 		return &failure.Failure{
-			Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up while it runs", c.Name),
-			Why:  resource.HypervisorName(vm.GetStatus().GetHypervisor()) + " cannot copy disks that a guest writes to",
+			Code: failure.ExitConflict,
+			What: fmt.Sprintf("VM %s cannot be backed up while it runs", c.Name),
+			Why:  resource.HypervisorName(hypervisor) + " cannot copy disks that a guest writes to",
 			Next: fmt.Sprintf("blixard vm stop %s, or use --pause to pause the VM during the backup", c.Name),
 		}
 	}
-	return s.WithClusterSession(func(id uint64) error {
-		if err := pauseFor(s, c.Name, id); err != nil {
+	return s.WithClusterSession(func(sessionID uint64) error {
+		if err := pauseFor(s, c.Name, sessionID); err != nil {
 			return err
 		}
-		vm, err := getVMToCopy(s, c.Name)
+		paused, err := getVMToCopy(s, c.Name)
 		if err != nil {
 			return err
 		}
-		return c.backupDisks(s, vm)
+		return c.backupDisks(s, paused)
 	})
 }
 
@@ -102,44 +124,55 @@ func (c *backupCmd) backupDisks(s *session.Session, vm *blixardv1.VM) error {
 	if err != nil {
 		return err
 	}
-	for _, d := range header.Disks { // before the images, which may be large
-		if _, err := checkWritersOf(s, vm, d.Volume); err != nil {
+	for _, disk := range header.Disks { // before the images, which may be large
+		if _, err := checkWritersOf(s, vm, disk.Volume); err != nil {
 			return err
 		}
 	}
-	err = backupfile.WriteVM(s.Context(), c.File, s.Out, header, 0, func(w *backupfile.Writer) (err error) {
+
+	copyDisks := readDisks
+	if isRunning(vm) {
+		copyDisks = captureDisks
+	}
+	const unknownSize = 0
+	err = backupfile.WriteVM(s.Context(), c.File, s.Out, header, unknownSize, func(w *backupfile.Writer) error {
 		if err := backupImages(s, header, w); err != nil {
 			return err
 		}
-		if isRunning(vm) {
-			header.Moment, err = captureDisks(s, vm, header.Disks, w)
-		} else {
-			header.Moment, err = readDisks(s, vm, header.Disks, w)
-		}
+		moment, err := copyDisks(s, vm, header.Disks, w)
+		header.Moment = moment
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	note := ""
-	if m := header.Moment; m.GetFrozen() {
-		note = "The file systems were frozen for the moment of the backup."
-	} else if m != nil {
-		note = "The disks in the backup are in the same state as after a power failure: " + output.OneLine(m.GetReason()) + "."
+
+	return c.printResult(s, header, output.Count(len(header.GetDisks()), "disk"), momentNote(header.Moment))
+}
+
+// momentNote tells how consistent the disks of a backup are. The moment is nil if no guest was using them.
+func momentNote(moment *blixardv1.DiskMoment) string {
+	if moment == nil {
+		return ""
 	}
-	return c.printResult(s, header, output.Count(len(header.GetDisks()), "disk"), note)
+	if moment.GetFrozen() {
+		return "The file systems were frozen for the moment of the backup."
+	}
+	return "The disks in the backup are in the same state as after a power failure: " + output.OneLine(moment.GetReason()) + "."
 }
 
 func (c *backupCmd) printResult(s *session.Session, header *blixardv1.VMBackup, content, note string) error {
 	if s.Format.IsData() {
 		return s.PrintData(header)
 	}
+
 	to := s.Out
 	name := c.File
 	if c.File == backupfile.Standard {
 		to = s.Err
 		name = "The backup"
 	}
+
 	fmt.Fprintf(to, "%s contains VM %s with %s.\n", name, header.GetName(), content)
 	if note != "" {
 		fmt.Fprintln(to, note)
@@ -154,33 +187,40 @@ func getVMToCopy(s *session.Session, name string) (*blixardv1.VM, error) {
 	if err != nil {
 		return nil, err
 	}
-	refuse := func(why, next string) error {
-		return &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up", name), Why: why, Next: next}
+
+	if vm.GetEffectiveSpec().GetBoot() == nil {
+		return nil, refuseBackup(name, "the VM does not boot from an image", "copy its data from inside the VM")
 	}
-	p := vm.GetStatus().GetPhase()
-	runs := vm.GetStatus().GetGeneration()
-	switch {
-	case vm.GetEffectiveSpec().GetBoot() == nil:
-		return nil, refuse("the VM does not boot from an image", "copy its data from inside the VM")
-	case p == blixardv1.VMPhase_VM_PHASE_STOPPED, p == blixardv1.VMPhase_VM_PHASE_FAILED:
-		return vm, nil
-	case !isRunning(vm) && (p != blixardv1.VMPhase_VM_PHASE_PAUSED || !vmview.ShouldPause(vm)):
-		return nil, refuse("the VM is "+vmview.Phase(vm), "repeat the command when 'blixard vm get "+name+"' shows Running or Stopped")
-	case runs == vm.GetGeneration():
+	phase := vm.GetStatus().GetPhase()
+	if phase == blixardv1.VMPhase_VM_PHASE_STOPPED || phase == blixardv1.VMPhase_VM_PHASE_FAILED {
 		return vm, nil
 	}
-	r, err := s.API.VM.ListVMGenerations(s.Context(), &blixardv1.ListVMGenerationsRequest{Name: name})
+	isPausedByUser := phase == blixardv1.VMPhase_VM_PHASE_PAUSED && vmview.ShouldPause(vm)
+	if !isRunning(vm) && !isPausedByUser {
+		return nil, refuseBackup(name, "the VM is "+vmview.Phase(vm),
+			"repeat the command when 'blixard vm get "+name+"' shows Running or Stopped")
+	}
+
+	running := vm.GetStatus().GetGeneration()
+	if running == vm.GetGeneration() {
+		return vm, nil
+	}
+	generations, err := s.ListGenerations(name)
 	if err != nil {
 		return nil, err
 	}
-	for _, g := range r.GetGenerations() {
-		if g.GetGeneration() == vm.GetStatus().GetGeneration() && g.GetEffectiveSpec().GetBoot() != nil {
-			vm.EffectiveSpec = g.EffectiveSpec
-			return vm, nil
-		}
+	runningSpec := vmview.FindGeneration(generations, running).GetEffectiveSpec()
+	if runningSpec.GetBoot() == nil {
+		return nil, refuseBackup(name,
+			"the VM runs with a spec that is no longer in its history, and may write other disks than its newest spec names",
+			"blixard vm restart "+name)
 	}
-	return nil, refuse("the VM runs with a spec that is no longer in its history, and may write other disks than its newest spec names",
-		"blixard vm restart "+name)
+	vm.EffectiveSpec = runningSpec
+	return vm, nil
+}
+
+func refuseBackup(vm, why, next string) error {
+	return &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm + " cannot be backed up", Why: why, Next: next}
 }
 
 // checkUnchanged returns an error if a VM was started, resumed or changed since getVMToCopy returned it.
@@ -189,9 +229,12 @@ func checkUnchanged(s *session.Session, vm *blixardv1.VM) error {
 	if err != nil {
 		return err
 	}
-	if now.GetUid() != vm.GetUid() || now.GetStatus().GetStartCount() != vm.GetStatus().GetStartCount() ||
-		now.GetStatus().GetPhase() != vm.GetStatus().GetPhase() || now.GetGeneration() != vm.GetGeneration() ||
-		now.GetPauseRevision() != vm.GetPauseRevision() {
+
+	isSameRun := now.GetUid() == vm.GetUid() && now.GetStatus().GetStartCount() == vm.GetStatus().GetStartCount()
+	isSameState := now.GetStatus().GetPhase() == vm.GetStatus().GetPhase() && now.GetPauseRevision() == vm.GetPauseRevision()
+	isSameSpec := now.GetGeneration() == vm.GetGeneration()
+	isUnchanged := isSameRun && isSameState && isSameSpec
+	if !isUnchanged {
 		return &failure.Failure{
 			Code: failure.ExitConflict,
 			What: "the backup failed",
@@ -203,76 +246,95 @@ func checkUnchanged(s *session.Session, vm *blixardv1.VM) error {
 }
 
 // pauseFor pauses a VM for as long as a session lasts, and waits until it is paused.
-func pauseFor(s *session.Session, name string, id uint64) error {
-	return s.RunChange(func(request string) error {
-		r, err := s.API.VM.PauseVM(s.Context(), &blixardv1.PauseVMRequest{RequestId: request, Name: name, Session: id})
-		if err == nil {
-			_, err = s.AwaitVM("pause", r, session.VMPaused)
+func pauseFor(s *session.Session, name string, sessionID uint64) error {
+	return s.RunChange(func(requestID string) error {
+		vm, err := s.API.VM.PauseVM(s.Context(), &blixardv1.PauseVMRequest{RequestId: requestID, Name: name, Session: sessionID})
+		if err != nil {
+			return err
 		}
+		_, err = s.AwaitVM("pause", vm, session.VMPaused)
 		return err
 	})
 }
 
 // describeBackup returns the header of a backup without memory.
 func describeBackup(s *session.Session, vm *blixardv1.VM) (*blixardv1.VMBackup, error) {
-	status, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
+	cluster, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
 	if err != nil {
 		return nil, err
 	}
-	image := vm.GetEffectiveSpec().GetBoot()
-	h := &blixardv1.VMBackup{
-		Name: vm.GetName(), Uid: vm.GetUid(), ClusterId: status.GetId(), Spec: vm.GetEffectiveSpec(), CreateTime: timestamppb.Now(),
-		Version: version.String(), Images: []*blixardv1.ImageRef{image.GetKernel()},
-		Labels: vm.GetLabels(), Annotations: vm.GetAnnotations(),
+
+	boot := vm.GetEffectiveSpec().GetBoot()
+	header := &blixardv1.VMBackup{
+		Name:        vm.GetName(),
+		Uid:         vm.GetUid(),
+		ClusterId:   cluster.GetId(),
+		Spec:        vm.GetEffectiveSpec(),
+		CreateTime:  timestamppb.Now(),
+		Version:     version.String(),
+		Images:      []*blixardv1.ImageRef{boot.GetKernel()},
+		Labels:      vm.GetLabels(),
+		Annotations: vm.GetAnnotations(),
 	}
-	if image.GetInitrd() != nil {
-		h.Images = append(h.Images, image.GetInitrd())
+	if boot.GetInitrd() != nil {
+		header.Images = append(header.Images, boot.GetInitrd())
 	}
-	for _, d := range image.GetDisks() {
+
+	for _, disk := range boot.GetDisks() {
 		switch {
-		case !d.GetReadOnly():
-			h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: d.GetName()})
-		case d.GetSource() != nil: // the disk is that image
-			h.Images = append(h.Images, d.GetSource())
+		case !disk.GetReadOnly():
+			header.Disks = append(header.Disks, &blixardv1.VMBackupDisk{Disk: disk.GetName()})
+		case disk.GetSource() != nil: // the disk is that image
+			header.Images = append(header.Images, disk.GetSource())
 		}
 	}
-	for _, m := range vm.GetEffectiveSpec().GetVolumes() {
-		disk := &blixardv1.VMBackupDisk{Disk: m.GetDisk(), Volume: m.GetVolume()}
+
+	for _, mount := range vm.GetEffectiveSpec().GetVolumes() {
+		disk := &blixardv1.VMBackupDisk{Disk: mount.GetDisk(), Volume: mount.GetVolume()}
 		for _, held := range vm.GetStatus().GetVolumes() {
-			if held.GetVolume() == m.GetVolume() {
+			if held.GetVolume() == mount.GetVolume() {
 				disk.Copies = held.GetReplication().GetWantedCopies()
 			}
 		}
-		h.Disks = append(h.Disks, disk)
+		header.Disks = append(header.Disks, disk)
 	}
-	return h, addImageNames(s, h)
+	return header, addImageNames(s, header)
 }
 
 // addImageNames adds the names of its images to the header of a backup, and the configuration of the container image.
-func addImageNames(s *session.Session, h *blixardv1.VMBackup) error {
-	h.ImageNames = map[string]string{}
-	for _, ref := range h.Images {
-		image, err := s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: ref.GetDigest()})
+func addImageNames(s *session.Session, header *blixardv1.VMBackup) error {
+	header.ImageNames = map[string]string{}
+	for _, ref := range header.Images {
+		image, err := s.GetImage(ref.GetDigest())
 		if err != nil {
 			return err
 		}
 		if image.Name != "" {
-			h.ImageNames[image.Uid] = image.Name
+			header.ImageNames[image.Uid] = image.Name
 		}
-		if c := image.GetSpec().GetContainer(); c != nil && image.Uid == rootDigest(h) {
-			h.Container = c
-			c.References = nil
-			if name, refusal := vmspec.ImageReference("", h.Spec.GetBoot().GetProgram().GetImage()); refusal == nil && !strings.HasPrefix(name, "sha256:") {
-				c.References = []string{name}
-			}
+
+		config := image.GetSpec().GetContainer()
+		if config != nil && image.Uid == rootDigest(header) {
+			config.References = usedReferences(header.Spec)
+			header.Container = config
 		}
 	}
 	return nil
 }
 
+// usedReferences returns the name by which a spec refers to its container image, or nil if the spec has only a digest.
+func usedReferences(spec *blixardv1.VMSpec) []string {
+	name, refusal := vmspec.ImageReference("", spec.GetBoot().GetProgram().GetImage())
+	if refusal != nil || strings.HasPrefix(name, "sha256:") {
+		return nil
+	}
+	return []string{name}
+}
+
 // rootDigest returns the digest of the container image in a backup, or "".
-func rootDigest(h *blixardv1.VMBackup) string {
-	return strings.TrimPrefix(docker.ImageID(&blixardv1.VM{EffectiveSpec: h.Spec}), "sha256:")
+func rootDigest(header *blixardv1.VMBackup) string {
+	id := docker.ImageID(&blixardv1.VM{EffectiveSpec: header.Spec})
+	return strings.TrimPrefix(id, "sha256:")
 }
 
 // captureDisks copies the disks of a running VM.
@@ -280,58 +342,84 @@ func captureDisks(s *session.Session, vm *blixardv1.VM, disks []*blixardv1.VMBac
 	if len(disks) == 0 {
 		return nil, nil
 	}
-	r := &blixardv1.CaptureDisksRequest{Vm: vm.GetName()}
-	for _, d := range disks {
-		r.Disks = append(r.Disks, d.GetDisk())
+	request := &blixardv1.CaptureDisksRequest{Vm: vm.GetName()}
+	for _, disk := range disks {
+		request.Disks = append(request.Disks, disk.GetDisk())
 	}
+
 	ctx, cancel := context.WithCancel(s.Context())
-	stream, err := s.API.Disk.CaptureDisks(ctx, r)
+	stream, err := s.API.Disk.CaptureDisks(ctx, request)
 	if err != nil {
 		cancel()
 		return nil, err
 	}
 	defer stream.Close()
 	defer cancel() // first, or Close would continue to read
-	if !stream.Receive() {
-		return nil, cmp.Or(stream.Err(), backupfile.ErrIncomplete)
-	}
-	moment := stream.Msg().GetMoment()
-	missing := len(disks)
-	if err := checkUnchanged(s, vm); err != nil { // later changes don't affect the content
+
+	// The first message has the moment of the capture. Later changes of the VM don't affect the content.
+	first, err := receiveFirst(stream)
+	if err != nil {
 		return nil, err
 	}
-	err = copyDiskStream(stream, func(p *blixardv1.DiskData) error {
-		if p.GetEnd() != nil {
-			missing--
-		}
-		return w.WriteDiskPart(p)
-	})
-	if err == nil && missing != 0 {
-		err = backupfile.ErrIncomplete
+	moment := first.GetMoment()
+	if err := checkUnchanged(s, vm); err != nil {
+		return nil, err
 	}
-	return moment, err
+
+	completeDisks := 0
+	err = copyDiskStream(stream, func(part *blixardv1.DiskData) error {
+		if part.GetEnd() != nil {
+			completeDisks++
+		}
+		return w.WriteDiskPart(part)
+	})
+	if err != nil {
+		return moment, err
+	}
+	if completeDisks != len(disks) {
+		return moment, backupfile.ErrIncomplete
+	}
+	return moment, nil
+}
+
+// receiveFirst returns the first message of a stream for a backup, which must have one.
+func receiveFirst[T any](stream *connect.ServerStreamForClient[T]) (*T, error) {
+	if stream.Receive() {
+		return stream.Msg(), nil
+	}
+	if err := stream.Err(); err != nil {
+		return nil, err
+	}
+	return nil, backupfile.ErrIncomplete
 }
 
 // readDisks copies the disks of a VM that is paused or down.
-func readDisks(s *session.Session, vm *blixardv1.VM, disks []*blixardv1.VMBackupDisk, w *backupfile.Writer) (moment *blixardv1.DiskMoment, err error) {
-	for _, d := range disks {
-		paused, err := checkWritersOf(s, vm, d.GetVolume())
+func readDisks(s *session.Session, vm *blixardv1.VM, disks []*blixardv1.VMBackupDisk, w *backupfile.Writer) (*blixardv1.DiskMoment, error) {
+	var moment *blixardv1.DiskMoment
+	for _, disk := range disks {
+		pausedWriter, err := checkWritersOf(s, vm, disk.GetVolume())
 		if err != nil {
 			return nil, err
 		}
-		moment = cmp.Or(moment, paused)
-		r := &blixardv1.ReadDiskRequest{Volume: d.GetVolume()}
-		if r.Volume == "" {
-			r.Vm, r.Disk = vm.GetName(), d.GetDisk()
+		if moment == nil {
+			moment = pausedWriter
 		}
-		if err := readDisk(s, r, w); err != nil {
-			_, started := checkWritersOf(s, vm, d.GetVolume())
-			if f, ok := errors.AsType[*failure.Failure](started); ok {
-				return nil, f
+
+		request := &blixardv1.ReadDiskRequest{Volume: disk.GetVolume()}
+		if request.Volume == "" {
+			request.Vm = vm.GetName()
+			request.Disk = disk.GetDisk()
+		}
+		if err := readDisk(s, request, w); err != nil {
+			// If a writer has started meanwhile, its refusal is the more useful error.
+			_, writerErr := checkWritersOf(s, vm, disk.GetVolume())
+			if refusal, ok := errors.AsType[*failure.Failure](writerErr); ok {
+				return nil, refusal
 			}
-			return nil, fmt.Errorf("disk %s: %w", d.GetDisk(), err)
+			return nil, fmt.Errorf("disk %s: %w", disk.GetDisk(), err)
 		}
 	}
+
 	if vm.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED {
 		moment = &blixardv1.DiskMoment{Reason: "the VM was paused"}
 	}
@@ -348,6 +436,7 @@ func checkWritersOf(s *session.Session, vm *blixardv1.VM, name string) (moment *
 	if err != nil {
 		return nil, err
 	}
+
 	for _, user := range volume.GetStatus().GetUsers() {
 		if user.ReadOnly || user.Vm == vm.Name {
 			continue
@@ -356,11 +445,14 @@ func checkWritersOf(s *session.Session, vm *blixardv1.VM, name string) (moment *
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return nil, err
 		}
+
 		paused, err := checkWriter(vm.Name, name, other)
 		if err != nil {
 			return nil, err
 		}
-		moment = cmp.Or(moment, paused)
+		if moment == nil {
+			moment = paused
+		}
 	}
 	return moment, nil
 }
@@ -369,19 +461,18 @@ func checkWritersOf(s *session.Session, vm *blixardv1.VM, name string) (moment *
 func checkWriter(vm, volume string, other *blixardv1.VM) (*blixardv1.DiskMoment, error) {
 	switch other.GetStatus().GetPhase() {
 	case blixardv1.VMPhase_VM_PHASE_PAUSED:
-		return &blixardv1.DiskMoment{Reason: fmt.Sprintf("the VM %s, which writes to the volume %s, was paused", other.Name, volume)}, nil
+		reason := fmt.Sprintf("the VM %s, which writes to the volume %s, was paused", other.Name, volume)
+		return &blixardv1.DiskMoment{Reason: reason}, nil
 	case blixardv1.VMPhase_VM_PHASE_STARTING, blixardv1.VMPhase_VM_PHASE_RUNNING, blixardv1.VMPhase_VM_PHASE_STOPPING:
-		return nil, &failure.Failure{
-			Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up", vm),
-			Why:  fmt.Sprintf("the VM %s is running, and may write to the volume %s", other.Name, volume),
-			Next: "run 'blixard stop " + other.Name + "', and repeat the command",
-		}
+		return nil, refuseBackup(vm,
+			fmt.Sprintf("the VM %s is running, and may write to the volume %s", other.Name, volume),
+			"run 'blixard stop "+other.Name+"', and repeat the command")
 	}
 	return nil, nil
 }
 
-func backupImages(s *session.Session, h *blixardv1.VMBackup, w *backupfile.Writer) error {
-	for _, ref := range h.Images {
+func backupImages(s *session.Session, header *blixardv1.VMBackup, w *backupfile.Writer) error {
+	for _, ref := range header.Images {
 		if err := backupImage(s, ref, w); err != nil {
 			return err
 		}
@@ -395,25 +486,27 @@ func backupImage(s *session.Session, ref *blixardv1.ImageRef, w *backupfile.Writ
 		return err
 	}
 	defer stream.Close()
-	n := uint64(0)
+
+	received := uint64(0)
 	for stream.Receive() {
-		b := stream.Msg().GetData()
-		n += uint64(len(b))
-		if err := w.WriteImagePart(b); err != nil {
+		data := stream.Msg().GetData()
+		received += uint64(len(data))
+		if err := w.WriteImagePart(data); err != nil {
 			return err
 		}
 	}
 	if err := stream.Err(); err != nil {
 		return err
 	}
-	if n != ref.GetSizeBytes() {
-		return fmt.Errorf("received %d bytes of %s, expected %d", n, ref.GetDigest(), ref.GetSizeBytes())
+
+	if received != ref.GetSizeBytes() {
+		return fmt.Errorf("received %d bytes of %s, expected %d", received, ref.GetDigest(), ref.GetSizeBytes())
 	}
 	return nil
 }
 
-func readDisk(s *session.Session, r *blixardv1.ReadDiskRequest, w *backupfile.Writer) error {
-	stream, err := s.API.Disk.ReadDisk(s.Context(), r)
+func readDisk(s *session.Session, request *blixardv1.ReadDiskRequest, w *backupfile.Writer) error {
+	stream, err := s.API.Disk.ReadDisk(s.Context(), request)
 	if err != nil {
 		return err
 	}
@@ -429,15 +522,16 @@ func copyDiskStream[T any, P interface {
 }](stream *connect.ServerStreamForClient[T], write func(*blixardv1.DiskData) error) error {
 	ended := false
 	for stream.Receive() {
-		p := P(stream.Msg()).GetData()
-		if p.GetPart() == nil {
+		part := P(stream.Msg()).GetData()
+		if part.GetPart() == nil {
 			continue
 		}
-		ended = p.GetEnd() != nil
-		if err := write(p); err != nil {
+		ended = part.GetEnd() != nil
+		if err := write(part); err != nil {
 			return err
 		}
 	}
+
 	if err := stream.Err(); err != nil {
 		return err
 	}

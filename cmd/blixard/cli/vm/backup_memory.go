@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/storage/backupfile"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/version"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
 )
@@ -23,9 +24,9 @@ import (
 
 // tempSnapshotName returns a name made of a purpose, the name of a VM and the time.
 func tempSnapshotName(what, vm string) string {
-	s := time.Now().UTC().Format("-20060102-150405")
+	suffix := time.Now().UTC().Format("-20060102-150405")
 	name := what + "-" + vm
-	return name[:min(len(name), 63-len(s))] + s
+	return name[:min(len(name), vmspec.MaxName-len(suffix))] + suffix
 }
 
 func (c *backupCmd) backupWithMemory(s *session.Session) error {
@@ -79,7 +80,10 @@ func (c *backupCmd) adviseDisksOnly(s *session.Session, err error) error {
 // disksOnlyAdvice returns the advice to omit the memory, or "" if such a backup is not possible either.
 func (c *backupCmd) disksOnlyAdvice(s *session.Session) string {
 	vm, err := s.GetVM(c.Name)
-	if err != nil || vm.GetEffectiveSpec().GetBoot() == nil || vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_DELETED {
+	if err != nil {
+		return ""
+	}
+	if vm.GetEffectiveSpec().GetBoot() == nil || vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_DELETED {
 		return ""
 	}
 
@@ -90,28 +94,34 @@ func (c *backupCmd) disksOnlyAdvice(s *session.Session) string {
 	return fmt.Sprintf("'blixard vm backup %s%s %s' copies the disks and volumes, without the memory", pause, c.Name, c.File)
 }
 
+// takeSnapshot creates a snapshot that ends with a cluster session, and waits until it is ready.
 func takeSnapshot(s *session.Session, sessionID uint64, name, vm string) error {
-	return s.RunChange(func(request string) error {
-		r, err := s.API.Snapshot.CreateSnapshot(s.Context(), &blixardv1.CreateSnapshotRequest{RequestId: request, Name: name, Vm: vm, Session: sessionID})
+	return s.RunChange(func(requestID string) error {
+		request := &blixardv1.CreateSnapshotRequest{RequestId: requestID, Name: name, Vm: vm, Session: sessionID}
+		created, err := s.API.Snapshot.CreateSnapshot(s.Context(), request)
 		if err != nil {
 			return err
 		}
-		p, err := s.SnapshotWait(r, "backup", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING).Await(s)
-		if err == nil && p.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY {
-			err = &failure.Failure{
+
+		snapshot, err := s.SnapshotWait(created, "backup", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING).Await(s)
+		if err != nil {
+			return err
+		}
+		if snapshot.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY {
+			return &failure.Failure{
 				Code: failure.ExitError,
 				What: "the snapshot of VM " + vm + " failed",
-				Why:  cmp.Or(p.GetStatus().GetMessage(), "the snapshot was deleted"),
+				Why:  cmp.Or(snapshot.GetStatus().GetMessage(), "the snapshot was deleted"),
 				Next: "see 'blixard vm get " + vm + "', and try again",
 			}
 		}
-		return err
+		return nil
 	})
 }
 
+// saveSnapshot writes a snapshot of the VM to the file.
 func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
-	vm := c.Name
-	status, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
+	cluster, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Brief: true})
 	if err != nil {
 		return err
 	}
@@ -120,58 +130,28 @@ func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
 		return err
 	}
 	defer stream.Close()
-	if !stream.Receive() {
-		return cmp.Or(stream.Err(), backupfile.ErrIncomplete)
-	}
-	snapshot := stream.Msg().GetSnapshot()
-	p := snapshot.GetSpec()
-	st := snapshot.GetStatus()
-	if p.GetVm() != vm {
-		return &failure.Failure{
-			Code: failure.ExitUsage,
-			What: fmt.Sprintf("the snapshot %s belongs to the VM %s", name, p.GetVm()),
-			Next: "'blixard snapshot list " + vm + "' shows the snapshots of " + vm,
-		}
-	}
-	if err := c.checkFitsFile(s, p.GetVmSpec()); err != nil {
-		return err
-	}
 
-	original, err := vmOfSnapshot(s, snapshot)
+	// The first message describes the snapshot, and the others have its files.
+	first, err := receiveFirst(stream)
 	if err != nil {
 		return err
 	}
-	image := p.GetVmSpec().GetBoot()
-	h := &blixardv1.VMBackup{
-		Name: vm, Uid: p.GetVmUid(), ClusterId: status.GetId(), Spec: p.GetVmSpec(), CreateTime: timestamppb.Now(), Version: version.String(),
-		Labels: original.GetLabels(), Annotations: original.GetAnnotations(),
-		Memory: &blixardv1.VMBackupMemory{Hypervisor: st.GetHypervisor(), HypervisorVersion: st.GetHypervisorVersion(), Machine: st.GetMachine(),
-			SizeBytes: st.GetSizeBytes()},
-	}
-	for _, a := range []*blixardv1.ImageRef{image.GetKernel(), image.GetInitrd()} {
-		if a != nil {
-			h.Images = append(h.Images, a)
-		}
-	}
-	for _, d := range image.GetDisks() {
-		if d.GetSource() != nil {
-			h.Images = append(h.Images, d.GetSource())
-		}
-		if !d.GetReadOnly() {
-			h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: d.GetName()})
-		}
-	}
-	// Use the order in which the stream delivers the files.
-	slices.SortFunc(h.Disks, func(a, b *blixardv1.VMBackupDisk) int { return cmp.Compare(a.Disk+".raw", b.Disk+".raw") })
-	if err := addImageNames(s, h); err != nil {
+	snapshot := first.GetSnapshot()
+	if err := c.checkSnapshot(s, name, snapshot); err != nil {
 		return err
 	}
-	need := st.GetSizeBytes()
-	for _, a := range h.Images {
-		need += a.GetSizeBytes()
+	header, err := describeSnapshot(s, cluster.GetId(), snapshot)
+	if err != nil {
+		return err
 	}
-	err = backupfile.WriteVM(s.Context(), c.File, s.Out, h, need, func(w *backupfile.Writer) error {
-		if err := backupImages(s, h, w); err != nil {
+
+	memory := header.Memory
+	neededBytes := memory.SizeBytes
+	for _, image := range header.Images {
+		neededBytes += image.GetSizeBytes()
+	}
+	err = backupfile.WriteVM(s.Context(), c.File, s.Out, header, neededBytes, func(w *backupfile.Writer) error {
+		if err := backupImages(s, header, w); err != nil {
 			return err
 		}
 		return copyDiskStream(stream, w.WriteFilePart)
@@ -179,7 +159,69 @@ func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
 	if err != nil {
 		return err
 	}
-	return c.printResult(s, h, "its memory and "+output.Count(len(h.Disks), "disk"),
-		fmt.Sprintf("The VM can only be restored with its memory by %s %s, on %s.",
-			resource.HypervisorName(st.GetHypervisor()), st.GetHypervisorVersion(), st.GetMachine()))
+
+	content := "its memory and " + output.Count(len(header.Disks), "disk")
+	note := fmt.Sprintf("The VM can only be restored with its memory by %s %s, on %s.",
+		resource.HypervisorName(memory.Hypervisor), memory.HypervisorVersion, memory.Machine)
+	return c.printResult(s, header, content, note)
+}
+
+// checkSnapshot returns an error unless a snapshot is of the command's VM, and fits in a file.
+func (c *backupCmd) checkSnapshot(s *session.Session, name string, snapshot *blixardv1.Snapshot) error {
+	if owner := snapshot.GetSpec().GetVm(); owner != c.Name {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: fmt.Sprintf("the snapshot %s belongs to the VM %s", name, owner),
+			Next: "'blixard snapshot list " + c.Name + "' shows the snapshots of " + c.Name,
+		}
+	}
+	return c.checkFitsFile(s, snapshot.GetSpec().GetVmSpec())
+}
+
+// describeSnapshot returns the header of a backup with memory.
+func describeSnapshot(s *session.Session, clusterID string, snapshot *blixardv1.Snapshot) (*blixardv1.VMBackup, error) {
+	original, err := vmOfSnapshot(s, snapshot)
+	if err != nil {
+		return nil, err
+	}
+
+	spec := snapshot.GetSpec()
+	status := snapshot.GetStatus()
+	header := &blixardv1.VMBackup{
+		Name:        spec.GetVm(),
+		Uid:         spec.GetVmUid(),
+		ClusterId:   clusterID,
+		Spec:        spec.GetVmSpec(),
+		CreateTime:  timestamppb.Now(),
+		Version:     version.String(),
+		Labels:      original.GetLabels(),
+		Annotations: original.GetAnnotations(),
+		Memory: &blixardv1.VMBackupMemory{
+			Hypervisor:        status.GetHypervisor(),
+			HypervisorVersion: status.GetHypervisorVersion(),
+			Machine:           status.GetMachine(),
+			SizeBytes:         status.GetSizeBytes(),
+		},
+	}
+
+	boot := header.Spec.GetBoot()
+	for _, image := range []*blixardv1.ImageRef{boot.GetKernel(), boot.GetInitrd()} {
+		if image != nil {
+			header.Images = append(header.Images, image)
+		}
+	}
+	for _, disk := range boot.GetDisks() {
+		if disk.GetSource() != nil {
+			header.Images = append(header.Images, disk.GetSource())
+		}
+		if !disk.GetReadOnly() {
+			header.Disks = append(header.Disks, &blixardv1.VMBackupDisk{Disk: disk.GetName()})
+		}
+	}
+
+	// Use the order in which the stream delivers the files.
+	slices.SortFunc(header.Disks, func(a, b *blixardv1.VMBackupDisk) int {
+		return cmp.Compare(a.Disk+".raw", b.Disk+".raw")
+	})
+	return header, addImageNames(s, header)
 }

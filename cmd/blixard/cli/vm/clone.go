@@ -14,25 +14,38 @@ type cloneCmd struct {
 }
 
 func (c *cloneCmd) Run(s *session.Session) error {
-	r, err := s.API.Snapshot.GetSnapshot(s.Context(), &blixardv1.GetSnapshotRequest{Name: c.Snapshot})
+	snapshot, err := s.API.Snapshot.GetSnapshot(s.Context(), &blixardv1.GetSnapshotRequest{Name: c.Snapshot})
 	if err != nil {
 		return err
 	}
-	original, err := vmOfSnapshot(s, r)
+	original, err := vmOfSnapshot(s, snapshot)
 	if err != nil {
 		return err
 	}
+
 	return s.ChangeVMs("clone", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
 		return s.API.Snapshot.CloneSnapshot(s.Context(), &blixardv1.CloneSnapshotRequest{
-			RequestId: id, Name: c.Snapshot, Vm: name, Memory: c.Memory, Labels: original.GetLabels()})
+			RequestId: id,
+			Name:      c.Snapshot,
+			Vm:        name,
+			Memory:    c.Memory,
+			Labels:    original.GetLabels(),
+		})
 	}, session.Until(session.VMStarted))
 }
 
 // vmOfSnapshot returns the VM of which a snapshot was taken, or nil if the VM was deleted.
-func vmOfSnapshot(s *session.Session, p *blixardv1.Snapshot) (*blixardv1.VM, error) {
-	vm, err := s.GetVM(p.GetSpec().GetVm())
-	if connect.CodeOf(err) == connect.CodeNotFound || err == nil && vm.GetUid() != p.GetSpec().GetVmUid() {
+func vmOfSnapshot(s *session.Session, snapshot *blixardv1.Snapshot) (*blixardv1.VM, error) {
+	vm, err := s.GetVM(snapshot.GetSpec().GetVm())
+	if connect.CodeOf(err) == connect.CodeNotFound {
 		return nil, nil
 	}
-	return vm, err
+	if err != nil {
+		return nil, err
+	}
+
+	if vm.GetUid() != snapshot.GetSpec().GetVmUid() { // another VM has the name now
+		return nil, nil
+	}
+	return vm, nil
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"sync"
 
 	"golang.org/x/term"
 
@@ -36,75 +35,105 @@ type consoleCmd struct {
 func (c *consoleCmd) Run(s *session.Session) error {
 	ctx, cancel := context.WithCancel(s.CommandContext())
 	defer cancel()
-	inputErr := make(chan error, 1)
-	restore := func() {}
-	defer func() { restore() }()
-	begin := sync.OnceValue(func() error {
-		if c.ReadOnly {
-			return nil
-		}
-		f, ok := s.In.(*os.File)
-		keyboard := ok && output.IsTerminal(f)
-		if keyboard {
-			fmt.Fprintf(s.Err, "The console of %s. %s leaves it.\n", c.Name, consoleEscapeName)
-			old, err := term.MakeRaw(int(f.Fd()))
-			if err != nil {
+
+	input := consoleInput{session: s, vm: c.Name, ended: make(chan error, 1)}
+	defer input.restoreTerminal()
+	needsInput := !c.ReadOnly
+
+	out := output.FilterEscapes(s.Out, output.ScreenEscapes)
+	request := &blixardv1.StreamVMLogsRequest{Name: c.Name, TailBytes: uint64(c.Tail)}
+	err := s.FollowLogs(ctx, request, func(chunk *blixardv1.StreamVMLogsResponse) error {
+		if needsInput { // only now, because a server has answered
+			if err := input.start(ctx, cancel); err != nil {
 				return err
 			}
-			restore = func() { _ = term.Restore(int(f.Fd()), old) }
+			needsInput = false
 		}
-		go func() {
-			inputErr <- forwardConsoleInput(ctx, s, c.Name, s.In, keyboard)
-			cancel()
-		}()
-		return nil
-	})
-	out := output.FilterEscapes(s.Out, output.ScreenEscapes)
-	err := s.FollowLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: c.Name, TailBytes: uint64(c.Tail)}, func(m *blixardv1.StreamVMLogsResponse) error {
-		if err := begin(); err != nil { // a server has answered
-			return err
-		}
-		_, err := out.Write(m.Data)
+		_, err := out.Write(chunk.Data)
 		return err
 	})
+
+	// If the input has ended, it has canceled the stream.
 	select {
-	case err := <-inputErr:
+	case err := <-input.ended:
 		return err
 	default:
 	}
-	if s.CommandContext().Err() != nil {
-		return errors.Join(s.CommandContext().Err(), err)
+	if interrupted := s.CommandContext().Err(); interrupted != nil {
+		return errors.Join(interrupted, err)
 	}
 	return err
 }
 
-// forwardConsoleInput sends input to a console until EOF or consoleEscape. If the input is a
-// keyboard, a failed write (as during a migration) is only printed, and the user can type again.
-func forwardConsoleInput(ctx context.Context, s *session.Session, name string, in io.Reader, keyboard bool) error {
-	buf := make([]byte, 4096)
-	for {
-		n, err := in.Read(buf)
-		data := buf[:n]
-		escaped := false
-		if i := bytes.IndexByte(data, consoleEscape); i >= 0 {
-			data = data[:i]
-			escaped = true
-		}
-		if len(data) > 0 {
-			callCtx, cancel := context.WithTimeout(ctx, s.Flags.TimeLimit())
-			_, werr := s.API.Guest.WriteVMConsole(callCtx, &blixardv1.WriteVMConsoleRequest{Name: name, Data: data})
-			cancel()
-			if werr != nil && keyboard && ctx.Err() == nil {
-				fmt.Fprintf(s.Err, "\r\nNot typed: %s\r\n", output.OneLine(failure.AsFailure(werr).What))
-			} else if werr != nil {
-				return werr
-			}
-		}
-		switch {
-		case escaped || err == io.EOF:
-			return nil
-		case err != nil:
+// consoleInput sends standard input to the console of a VM.
+type consoleInput struct {
+	session *session.Session
+	vm      string
+	ended   chan error // gets the result of forward
+
+	// If the input is a terminal, start sets these.
+	keyboard *os.File
+	oldState *term.State
+}
+
+// start forwards the input in the background, and calls cancel at its end.
+func (in *consoleInput) start(ctx context.Context, cancel context.CancelFunc) error {
+	if f, ok := in.session.In.(*os.File); ok && output.IsTerminal(f) {
+		fmt.Fprintf(in.session.Err, "The console of %s. %s leaves it.\n", in.vm, consoleEscapeName)
+		oldState, err := term.MakeRaw(int(f.Fd()))
+		if err != nil {
 			return err
 		}
+		in.keyboard = f
+		in.oldState = oldState
 	}
+
+	go func() {
+		in.ended <- in.forward(ctx)
+		cancel()
+	}()
+	return nil
+}
+
+func (in *consoleInput) restoreTerminal() {
+	if in.keyboard != nil {
+		_ = term.Restore(int(in.keyboard.Fd()), in.oldState) // the terminal may be gone
+	}
+}
+
+// forward sends the input until EOF or consoleEscape.
+func (in *consoleInput) forward(ctx context.Context) error {
+	buf := make([]byte, 4096)
+	for {
+		n, readErr := in.session.In.Read(buf)
+		data, _, escaped := bytes.Cut(buf[:n], []byte{consoleEscape})
+		if len(data) > 0 {
+			if err := in.send(ctx, data); err != nil {
+				return err
+			}
+		}
+
+		if escaped || readErr == io.EOF {
+			return nil
+		}
+		if readErr != nil {
+			return readErr
+		}
+	}
+}
+
+// send writes to the console. If the input is a keyboard, a failed write (as during a migration) is
+// only printed, and the user can type again.
+func (in *consoleInput) send(ctx context.Context, data []byte) error {
+	s := in.session
+	callCtx, cancel := context.WithTimeout(ctx, s.Flags.TimeLimit())
+	defer cancel()
+
+	_, err := s.API.Guest.WriteVMConsole(callCtx, &blixardv1.WriteVMConsoleRequest{Name: in.vm, Data: data})
+	canTypeAgain := in.keyboard != nil && ctx.Err() == nil
+	if err != nil && canTypeAgain {
+		fmt.Fprintf(s.Err, "\r\nNot typed: %s\r\n", output.OneLine(failure.AsFailure(err).What))
+		return nil
+	}
+	return err
 }

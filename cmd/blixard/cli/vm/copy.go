@@ -1,7 +1,6 @@
 package vm
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,9 +31,12 @@ type CopyCmd struct {
 func (c *CopyCmd) Run(s *session.Session) error {
 	fromVM, from := splitGuestPath(c.From)
 	toVM, to := splitGuestPath(c.To)
-	if (fromVM == "") == (toVM == "") || from == "" || to == "" {
+	hasOneVM := (fromVM == "") != (toVM == "")
+	hasBothPaths := from != "" && to != ""
+	if !hasOneVM || !hasBothPaths {
 		return failure.Usagef("want one local file and one file in a VM, such as ./site.conf web:/etc/site.conf")
 	}
+
 	s.Quiet = c.Quiet
 	ctx := s.CommandContext() // the size of the files is not limited, so the time is not either
 	if s.Flags.Timeout != nil {
@@ -42,6 +44,7 @@ func (c *CopyCmd) Run(s *session.Session) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	if fromVM != "" {
 		return adviseStart(s, fromVM, c.copyFromVM(ctx, s, fromVM, from, to))
 	}
@@ -53,22 +56,30 @@ func adviseStart(s *session.Session, name string, err error) error {
 	if connect.CodeOf(err) != connect.CodeFailedPrecondition {
 		return err
 	}
-	vm, _ := s.GetVM(name)
+	vm, _ := s.GetVM(name) // without the VM, the refusal stands
 	if !docker.HasEnded(vm) {
 		return err
 	}
-	f := &failure.Failure{Code: failure.ExitConflict, What: "the VM " + name + " is not running",
-		Why: "only the guest reads the files of a VM", Next: "start it with 'blixard start " + name + "'"}
+
+	next := "start it with 'blixard start " + name + "'"
 	if len(vm.EffectiveSpec.GetVolumes()) > 0 {
-		f.Next += ", or use its volumes with 'blixard run --rm --volumes-from " + name + " IMAGE COMMAND'"
+		next += ", or use its volumes with 'blixard run --rm --volumes-from " + name + " IMAGE COMMAND'"
 	}
-	return f
+	return &failure.Failure{
+		Code: failure.ExitConflict,
+		What: "the VM " + name + " is not running",
+		Why:  "only the guest reads the files of a VM",
+		Next: next,
+	}
 }
 
 // splitGuestPath splits VM:PATH. The VM of a local path is empty.
 func splitGuestPath(word string) (vm, path string) {
 	name, path, found := strings.Cut(word, ":")
-	if !found || name == "" || name[0] == '.' || strings.Contains(name, "/") {
+	if !found || name == "" {
+		return "", word
+	}
+	if strings.HasPrefix(name, ".") || strings.Contains(name, "/") { // a local path with a colon
 		return "", word
 	}
 	return name, "/" + strings.TrimPrefix(path, "/")
@@ -79,20 +90,27 @@ func (c *CopyCmd) copyFromVM(ctx context.Context, s *session.Session, vm, from, 
 	if err != nil {
 		return err
 	}
-	r := &guestArchive{stream: stream, progress: s.NewProgress()}
-	defer r.progress.Clear()
+	in := &guestArchive{stream: stream, progress: s.NewProgress()}
+	defer in.progress.Clear()
+
 	if to == "-" {
-		_, err = io.Copy(output.FilterEscapes(s.Out, output.ColorEscapes), r)
+		_, err = io.Copy(output.FilterEscapes(s.Out, output.ColorEscapes), in)
 	} else {
-		err = archive.Unpack(r, to, archive.Options{Top: archive.TopName(from), KeepOwners: c.Archive, LeftOut: func(what, name string) {
-			r.progress.Clear()
+		warn := func(what, name string) {
+			in.progress.Clear()
 			fmt.Fprintf(s.Err, "Warning: %s %.200q was not copied.\n", what, name)
-		}})
+		}
+		err = archive.Unpack(in, to, archive.Options{Top: archive.TopName(from), KeepOwners: c.Archive, LeftOut: warn})
 	}
-	if err != nil { // the text may have names that the guest chose
-		return cmp.Or[error](stream.Err(), &failure.Failure{Code: failure.ExitError, What: "cannot copy to " + to, Why: output.OneLine(err.Error())})
+	if err == nil {
+		return nil
 	}
-	return nil
+
+	if streamErr := stream.Err(); streamErr != nil {
+		return streamErr
+	}
+	why := output.OneLine(err.Error()) // the text may have names that the guest chose
+	return &failure.Failure{Code: failure.ExitError, What: "cannot copy to " + to, Why: why}
 }
 
 // guestArchive reads the archive in the messages of CopyFromVM.
@@ -106,12 +124,16 @@ type guestArchive struct {
 func (a *guestArchive) Read(b []byte) (int, error) {
 	for len(a.rest) == 0 {
 		if !a.stream.Receive() {
-			return 0, cmp.Or(a.stream.Err(), io.EOF)
+			if err := a.stream.Err(); err != nil {
+				return 0, err
+			}
+			return 0, io.EOF
 		}
 		a.rest = a.stream.Msg().GetData()
 		a.total += uint64(len(a.rest))
 		a.progress.Set("copied %s", output.Bytes(a.total))
 	}
+
 	n := copy(b, a.rest)
 	a.rest = a.rest[n:]
 	return n, nil
@@ -128,26 +150,37 @@ func (c *CopyCmd) copyToVM(ctx context.Context, s *session.Session, from, vm, to
 		go func() { w.CloseWithError(archive.Pack(w, from, c.FollowLink)) }()
 		in = r
 	}
-	p := s.NewProgress()
-	defer p.Clear()
+
+	progress := s.NewProgress()
+	defer progress.Clear()
 	stream, err := s.API.Guest.CopyToVM(ctx)
 	if err != nil {
 		return err
 	}
-	next := &blixardv1.CopyToVMRequest{Part: &blixardv1.CopyToVMRequest_Header{
-		Header: &blixardv1.CopyToVMHeader{Name: vm, Path: to, Directory: from == "-", KeepOwners: c.Archive}}}
+
+	// The first message has the header, and the others have data.
+	header := &blixardv1.CopyToVMHeader{Name: vm, Path: to, Directory: from == "-", KeepOwners: c.Archive}
+	next := &blixardv1.CopyToVMRequest{Part: &blixardv1.CopyToVMRequest_Header{Header: header}}
 	buf := make([]byte, 256<<10)
-	for total := uint64(0); stream.Send(next) == nil; { // CloseAndReceive reports why Send failed
+	var total uint64
+	for {
+		if err := stream.Send(next); err != nil {
+			break // CloseAndReceive returns the cause
+		}
+
 		n, err := io.ReadFull(in, buf)
 		if err == io.EOF {
 			break
-		} else if err != nil && err != io.ErrUnexpectedEOF {
+		}
+		if err != nil && err != io.ErrUnexpectedEOF { // the last part may be short
 			return &failure.Failure{Code: failure.ExitError, What: "cannot read " + from, Why: err.Error()}
 		}
 		next.Part = &blixardv1.CopyToVMRequest_Data{Data: buf[:n]}
+
 		total += uint64(n)
-		p.Set("copied %s", output.Bytes(total))
+		progress.Set("copied %s", output.Bytes(total))
 	}
+
 	_, err = stream.CloseAndReceive()
 	return err
 }

@@ -58,6 +58,7 @@ func (c *createCmd) createAll(s *session.Session, drafts []*draft.VM) error {
 	if c.ValidateOnly {
 		return validateVMs(s, "created", names, prepare, create)
 	}
+
 	goal := func(vm *blixardv1.VM) []blixardv1.VMCondition {
 		warnWithoutCPUWeights(s, vm)
 		return untilCopied(s, vm, session.VMStarted)
@@ -65,13 +66,15 @@ func (c *createCmd) createAll(s *session.Session, drafts []*draft.VM) error {
 	if len(names) == 1 {
 		return s.ChangeVMs("create", names, prepare, create, goal)
 	}
+
 	request := func(name string) (*blixardv1.CreateVMRequest, error) {
 		if err := prepare(name); err != nil {
 			return nil, err
 		}
 		return createRequest("", byName[name]), byName[name].Validate()
 	}
-	return s.CreateAll(names, request, func(name string, err error) error { return byName[name].LocateRefusal(err) }, goal)
+	explain := func(name string, err error) error { return byName[name].LocateRefusal(err) }
+	return s.CreateAll(names, request, explain, goal)
 }
 
 // untilCopied appends the wait for new copies of a VM's data to some conditions.
@@ -96,7 +99,14 @@ func create(s *session.Session, requestID string, d *draft.VM, validateOnly bool
 }
 
 func createRequest(requestID string, d *draft.VM) *blixardv1.CreateVMRequest {
-	return &blixardv1.CreateVMRequest{RequestId: requestID, Name: d.Name, Labels: d.Labels, Annotations: d.Annotations, Spec: d.Spec, TakeOver: d.TakeOver}
+	return &blixardv1.CreateVMRequest{
+		RequestId:   requestID,
+		Name:        d.Name,
+		Labels:      d.Labels,
+		Annotations: d.Annotations,
+		Spec:        d.Spec,
+		TakeOver:    d.TakeOver,
+	}
 }
 
 func (c *createCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
@@ -104,21 +114,23 @@ func (c *createCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
 		d, err := c.draftFromFlags()
 		return []*draft.VM{d}, err
 	}
-	alone := createCmd{File: c.File, ValidateOnly: c.ValidateOnly}
-	alone.Pull = c.Pull
-	if !reflect.DeepEqual(alone, *c) {
+
+	// These are the only flags that -f allows.
+	allowed := createCmd{File: c.File, ValidateOnly: c.ValidateOnly}
+	allowed.Pull = c.Pull
+	if !reflect.DeepEqual(allowed, *c) {
 		return nil, failure.Usagef("-f contains the whole VM, and can't be combined with a name or other flags")
 	}
 	return readAllSpecs(c.File, t)
 }
 
 func readAllSpecs(files []string, t *output.Terminal) (all []*draft.VM, err error) {
-	for _, f := range files {
-		d, err := draft.ReadSpecs(f, t.In)
+	for _, file := range files {
+		drafts, err := draft.ReadSpecs(file, t.In)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, d...)
+		all = append(all, drafts...)
 	}
 	return all, nil
 }
@@ -137,17 +149,17 @@ func draftsByName(drafts []*draft.VM) (byName map[string]*draft.VM, names []stri
 }
 
 // validateVMs has the cluster check the changes of VMs, without making them.
-func validateVMs(s *session.Session, what string, names []string, prepare func(name string) error, ask session.VMChange) error {
+func validateVMs(s *session.Session, what string, names []string, prepare func(name string) error, request session.VMChange) error {
 	return s.ChangeEach(names, func(name string) error {
 		if err := prepare(name); err != nil {
 			return err
 		}
 		return s.RunChange(func(id string) error {
-			r, err := ask(id, name)
+			vm, err := request(id, name)
 			if err != nil {
 				return err
 			}
-			return showValid(s, r, what)
+			return showValid(s, vm, what)
 		})
 	})
 }
@@ -167,6 +179,7 @@ func (c *createCmd) draftFromFlags() (*draft.VM, error) {
 	if c.Name == "" {
 		return nil, failure.Usagef("a VM needs a name, or -f FILE")
 	}
+
 	d := draft.New(c.Name)
 	d.TakeOver = draft.ParseTakeOver(c.TakeOver, c.Name)
 	if err := c.applySource(d, c.Argv); err != nil {
@@ -175,6 +188,7 @@ func (c *createCmd) draftFromFlags() (*draft.VM, error) {
 	if err := c.apply(d); err != nil {
 		return nil, err
 	}
+
 	if d.Spec.Source == nil {
 		return nil, failure.Usagef("a VM needs one of --image NAME, --flake REF, --kernel FILE, --process -- PROGRAM and -f FILE")
 	}

@@ -28,17 +28,14 @@ type deleteCmd struct {
 }
 
 func (c *deleteCmd) Run(s *session.Session) error {
-	switch {
-	case len(c.Label) > 0 && (len(c.Names) > 0 || c.UID != ""):
-		return failure.Usagef("--label cannot be combined with names or --uid")
-	case len(c.Label) == 0 && len(c.Names) == 0:
-		return failure.Usagef("want the names of VMs, or --label KEY=VALUE")
-	case c.UID != "" && len(c.Names) > 1:
-		return failure.Usagef("--uid requires exactly one name")
+	if err := c.checkFlags(); err != nil {
+		return err
 	}
+
 	uids := map[string]string{} // a name may pass to another VM during the prompt
 	if len(c.Label) > 0 {
-		list, err := s.ListVMs(c.Label, false)
+		const stale = false
+		list, err := s.ListVMs(c.Label, stale)
 		if err != nil {
 			return err
 		}
@@ -50,73 +47,113 @@ func (c *deleteCmd) Run(s *session.Session) error {
 			fmt.Fprintln(s.Err, "No VM has these labels.")
 			return nil
 		}
-		if s.IsInteractive() && !s.Yes {
-			fmt.Fprintln(s.Err, strings.Join(c.Names, " "))
-		}
 	}
-	question := "Delete VM " + c.Names[0] + " and its disks?"
-	if k := len(c.Names); k > 1 {
-		question = fmt.Sprintf("Delete %d VMs and their disks?", k)
-	}
-	if err := s.Confirm(question); err != nil {
+
+	if err := c.confirm(s); err != nil {
 		return err
 	}
 	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
-		r, err := s.API.VM.DeleteVM(s.Context(), &blixardv1.DeleteVMRequest{
-			RequestId: id, Name: name, Uid: cmp.Or(c.UID, uids[name]), DeleteVolumes: c.Volumes,
-		})
-		if err != nil {
-			return nil, err
-		}
-		change := s.VMWait("delete", r, session.VMDeleted).Change(func(complete bool) output.Result {
-			if complete && s.Format.IsTable() {
-				return output.Result{Text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(r, c.Volumes)}
-			}
-			return vmview.Result(r, len(c.Names) > 1)
-		})
-		if c.Volumes && s.Flags.Wait {
-			change.Finish = func() error { return awaitVolumeDeletions(s, r) }
-		}
-		return change, nil
+		return c.delete(s, id, name, cmp.Or(c.UID, uids[name]))
 	})
+}
+
+func (c *deleteCmd) checkFlags() error {
+	hasLabels := len(c.Label) > 0
+	identifiesVMs := len(c.Names) > 0 || c.UID != ""
+	switch {
+	case hasLabels && identifiesVMs:
+		return failure.Usagef("--label cannot be combined with names or --uid")
+	case !hasLabels && len(c.Names) == 0:
+		return failure.Usagef("want the names of VMs, or --label KEY=VALUE")
+	case c.UID != "" && len(c.Names) > 1:
+		return failure.Usagef("--uid requires exactly one name")
+	}
+	return nil
+}
+
+// confirm asks before the deletion. If labels have selected the VMs, their names are shown first.
+func (c *deleteCmd) confirm(s *session.Session) error {
+	asks := s.IsInteractive() && !s.Yes
+	if asks && len(c.Label) > 0 {
+		fmt.Fprintln(s.Err, strings.Join(c.Names, " "))
+	}
+
+	if len(c.Names) > 1 {
+		return s.Confirm(fmt.Sprintf("Delete %d VMs and their disks?", len(c.Names)))
+	}
+	return s.Confirm("Delete VM " + c.Names[0] + " and its disks?")
+}
+
+// delete requests the deletion of one VM. The uid may be empty.
+func (c *deleteCmd) delete(s *session.Session, requestID, name, uid string) (*session.Change, error) {
+	request := &blixardv1.DeleteVMRequest{RequestId: requestID, Name: name, Uid: uid, DeleteVolumes: c.Volumes}
+	vm, err := s.API.VM.DeleteVM(s.Context(), request)
+	if err != nil {
+		return nil, err
+	}
+
+	change := s.VMWait("delete", vm, session.VMDeleted).Change(func(complete bool) output.Result {
+		if complete && s.Format.IsTable() {
+			return output.Result{Text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(vm, c.Volumes)}
+		}
+		return vmview.Result(vm, len(c.Names) > 1)
+	})
+	if c.Volumes && s.Flags.Wait {
+		change.Finish = func() error { return awaitVolumeDeletions(s, vm) }
+	}
+	return change, nil
 }
 
 // awaitVolumeDeletions waits until the names of the volumes that were deleted with a VM are free. A host that is down delays that.
 func awaitVolumeDeletions(s *session.Session, vm *blixardv1.VM) error {
-	end := time.Now().Add(rollout.VolumeDeletionMs * time.Millisecond)
-	for _, h := range vm.GetStatus().GetVolumes() {
-		for ; ; time.Sleep(20 * time.Millisecond) {
-			v, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: h.Volume})
-			if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
-				return err
-			} else if v.GetStatus().GetPhase() != blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
-				break
-			} else if time.Now().After(end) {
-				fmt.Fprintf(s.Err, "The volume %s is still being deleted; 'blixard volume get %[1]s' shows why.\n", h.Volume)
-				break
-			}
+	deadline := time.Now().Add(rollout.VolumeDeletionMs * time.Millisecond)
+	for _, held := range vm.GetStatus().GetVolumes() {
+		if err := awaitVolumeDeletion(s, held.Volume, deadline); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
+// awaitVolumeDeletion waits while a volume is being deleted. At the deadline, it only tells the user.
+func awaitVolumeDeletion(s *session.Session, name string, deadline time.Time) error {
+	for {
+		volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+			return err
+		}
+		if volume.GetStatus().GetPhase() != blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
+			return nil
+		}
+
+		if time.Now().After(deadline) {
+			fmt.Fprintf(s.Err, "The volume %s is still being deleted; 'blixard volume get %[1]s' shows why.\n", name)
+			return nil
+		}
+		time.Sleep(volumePollInterval)
+	}
+}
+
 // deletedVMVolumesText lists which volumes of a deleted VM are kept, and which are deleted.
-func deletedVMVolumesText(vm *blixardv1.VM, deleted bool) (text string) {
+func deletedVMVolumesText(vm *blixardv1.VM, withVolumes bool) (text string) {
 	var kept, removed []string
-	for _, h := range vm.GetStatus().GetVolumes() {
+	for _, held := range vm.GetStatus().GetVolumes() {
+		isWritable := !held.GetReadOnly() && !held.GetDetaching()
 		list := &kept
-		if deleted && !h.GetReadOnly() && !h.GetDetaching() {
+		if withVolumes && isWritable {
 			list = &removed
 		}
-		if !slices.Contains(*list, h.GetVolume()) {
-			*list = append(*list, h.GetVolume())
+		if !slices.Contains(*list, held.GetVolume()) {
+			*list = append(*list, held.GetVolume())
 		}
 	}
+
 	if len(removed) > 0 {
 		text += fmt.Sprintf("Deleted, unless another VM uses it: volume %s\n", strings.Join(removed, ", volume "))
 	}
 	if len(kept) > 0 {
-		text += fmt.Sprintf("Kept: volume %s. 'blixard volume delete %s' deletes them\n", strings.Join(kept, ", volume "), strings.Join(kept, " "))
+		text += fmt.Sprintf("Kept: volume %s. 'blixard volume delete %s' deletes them\n",
+			strings.Join(kept, ", volume "), strings.Join(kept, " "))
 	}
 	return text
 }
@@ -132,29 +169,42 @@ func (c *RmCmd) Run(s *session.Session) error {
 	if c.Volumes && !s.Flags.Wait {
 		return failure.Usagef("--volumes can't be combined with --no-wait")
 	}
+
 	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
-		vm, err := s.GetVM(name)
-		if err == nil && !c.Force && !docker.HasEnded(vm) && vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
-			return nil, &failure.Failure{
-				Code: failure.ExitConflict,
-				What: "the VM " + name + " has not ended",
-				Next: fmt.Sprintf("run 'blixard stop %s' first, or 'blixard rm -f %[1]s'", name),
-			}
-		}
-		if err == nil {
-			vm, err = s.API.VM.DeleteVM(s.Context(), &blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: vm.Uid, StopGrace: durationpb.New(0)})
-		}
+		vm, err := c.requestDeletion(s, id, name)
 		if c.Force && connect.CodeOf(err) == connect.CodeNotFound {
 			return session.Completed(output.Result{Message: &blixardv1.VM{Name: name}}), nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
+
 		change := s.NewVMChange("delete", vm, len(c.Names) > 1, session.VMDeleted)
 		if c.Volumes {
 			change.Finish = func() error { return deleteUnusedVolumes(s.Context(), s, unnamedVolumes(vm)) }
 		}
 		return change, nil
 	})
+}
+
+// requestDeletion deletes a VM without a grace period. Without --force, the VM must have ended.
+func (c *RmCmd) requestDeletion(s *session.Session, requestID, name string) (*blixardv1.VM, error) {
+	vm, err := s.GetVM(name)
+	if err != nil {
+		return nil, err
+	}
+
+	isAlive := !docker.HasEnded(vm) && vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED
+	if isAlive && !c.Force {
+		return nil, &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "the VM " + name + " has not ended",
+			Next: fmt.Sprintf("run 'blixard stop %s' first, or 'blixard rm -f %[1]s'", name),
+		}
+	}
+
+	request := &blixardv1.DeleteVMRequest{RequestId: requestID, Name: name, Uid: vm.Uid, StopGrace: durationpb.New(0)}
+	return s.API.VM.DeleteVM(s.Context(), request)
 }
 
 // PruneCmd is 'blixard container prune'.
@@ -164,18 +214,26 @@ type PruneCmd struct {
 }
 
 func (c *PruneCmd) Run(s *session.Session) error {
-	all, err := s.ListVMs(nil, false)
+	const stale = false
+	all, err := s.ListVMs(nil, stale)
 	if err != nil {
 		return err
 	}
+
 	isKept := func(vm *blixardv1.VM) bool { return !docker.HasEnded(vm) || vm.Spec.GetImage() == nil }
 	ended, err := docker.PruneFilters().Filter(slices.DeleteFunc(all.Vms, isKept), c.Filter)
-	if err != nil || len(ended) == 0 {
+	if err != nil {
 		return err
 	}
+	if len(ended) == 0 {
+		return nil
+	}
+
+	names := session.Names(ended)
 	s.Yes = s.Yes || c.Force
-	if err := s.RequireConsent("Delete these VMs and their files?", session.Names(ended)); err != nil {
+	if err := s.RequireConsent("Delete these VMs and their files?", names); err != nil {
 		return err
 	}
-	return (&RmCmd{Names: session.Names(ended)}).Run(s)
+	rm := RmCmd{Names: names}
+	return rm.Run(s)
 }

@@ -29,8 +29,11 @@ func (c *diffCmd) Run(s *session.Session) error {
 			Next: "'blixard deploy --dry-run' compares it with a flake",
 		}
 	}
+
+	from := cmp.Or(c.From, all[1].Generation) // the list begins with the newest
+	to := cmp.Or(c.To, all[0].Generation)
 	var pair []*blixardv1.VMGeneration
-	for _, n := range []uint32{cmp.Or(c.From, all[1].Generation), cmp.Or(c.To, all[0].Generation)} {
+	for _, n := range []uint32{from, to} {
 		found := vmview.FindGeneration(all, n)
 		if found == nil {
 			return &failure.Failure{
@@ -45,23 +48,32 @@ func (c *diffCmd) Run(s *session.Session) error {
 }
 
 func diffTable(from, to *blixardv1.VMGeneration) output.Table {
-	t := output.Table{Head: []string{"WHAT", fmt.Sprint("GENERATION ", from.Generation), fmt.Sprint("GENERATION ", to.Generation)}}
-	list := vmview.DiffSpecs(from.Spec, to.Spec)
-	a := from.Build.GetPath()
-	b := to.Build.GetPath()
-	switch {
-	case to.Spec.GetFlake() == nil && to.Spec.GetNixos() == nil:
-	case a == "" || b == "":
-		t.Notes = []string{"The packages can't be compared, because a generation was not built."}
-	case a == b:
-		t.Notes = []string{"Both generations have the same system."}
-	default:
-		list = append(list, vmview.DiffPackages(from.Packages, to.Packages)...)
-		t.Notes = []string{"Runners: " + a + " → " + b}
+	t := output.Table{
+		Head: []string{"WHAT", fmt.Sprint("GENERATION ", from.Generation), fmt.Sprint("GENERATION ", to.Generation)},
 	}
-	for _, d := range list {
-		t.Names = append(t.Names, d.What)
-		t.Rows = append(t.Rows, []string{d.What, d.From, d.To})
+
+	differences := vmview.DiffSpecs(from.Spec, to.Spec)
+	if to.Spec.GetFlake() != nil || to.Spec.GetNixos() != nil {
+		packages, note := diffBuilds(from, to)
+		differences = append(differences, packages...)
+		t.Notes = []string{note}
+	}
+
+	for _, d := range differences {
+		t.AddRow(d.What, d.What, d.From, d.To)
 	}
 	return t
+}
+
+// diffBuilds compares what Nix has built for two generations.
+func diffBuilds(from, to *blixardv1.VMGeneration) (packages []vmview.Difference, note string) {
+	oldRunner := from.Build.GetPath()
+	newRunner := to.Build.GetPath()
+	switch {
+	case oldRunner == "" || newRunner == "":
+		return nil, "The packages can't be compared, because a generation was not built."
+	case oldRunner == newRunner:
+		return nil, "Both generations have the same system."
+	}
+	return vmview.DiffPackages(from.Packages, to.Packages), "Runners: " + oldRunner + " → " + newRunner
 }

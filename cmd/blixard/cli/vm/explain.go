@@ -16,23 +16,36 @@ type explainCmd struct {
 }
 
 func (c *explainCmd) Run(s *session.Session) error {
-	r, err := s.API.VM.ExplainVM(s.Context(), &blixardv1.ExplainVMRequest{Name: c.Name, Stale: c.Stale})
+	explanation, err := s.API.VM.ExplainVM(s.Context(), &blixardv1.ExplainVMRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
+
 	if s.Format.IsTable() {
-		vm, err := s.API.VM.GetVM(s.Context(), &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
-		if err != nil {
+		if err := c.printSummary(s, explanation.GetSummary()); err != nil {
 			return err
 		}
-		fmt.Fprintf(s.Out, "%s\n", output.OneLine(r.GetSummary()))
-		for _, n := range vmview.StatusNotes(vm) {
-			n = strings.TrimSuffix(n, "; 'blixard vm explain "+c.Name+"' shows the reason") // don't recommend the running command
-			fmt.Fprintf(s.Out, "%s: %s\n", vmview.Phase(vm), output.OneLine(strings.TrimPrefix(n, vmview.Phase(vm)+": ")))
-		}
-		fmt.Fprintln(s.Out)
 	}
-	return s.Print(r, verdictTable(r.GetVerdicts()))
+	return s.Print(explanation, verdictTable(explanation.GetVerdicts()))
+}
+
+// printSummary prints the text above the table: the summary of the cluster, and the notes on the VM's status.
+func (c *explainCmd) printSummary(s *session.Session, summary string) error {
+	vm, err := s.API.VM.GetVM(s.Context(), &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
+	if err != nil {
+		return err
+	}
+
+	fmt.Fprintln(s.Out, output.OneLine(summary))
+	prefix := vmview.Phase(vm) + ": "
+	for _, note := range vmview.StatusNotes(vm) {
+		// Don't recommend the running command, and don't name the phase twice.
+		note = strings.TrimSuffix(note, "; 'blixard vm explain "+c.Name+"' shows the reason")
+		note = strings.TrimPrefix(note, prefix)
+		fmt.Fprintln(s.Out, prefix+output.OneLine(note))
+	}
+	fmt.Fprintln(s.Out)
+	return nil
 }
 
 func verdictTable(verdicts []*blixardv1.PlacementVerdict) output.Table {
@@ -45,8 +58,9 @@ func verdictTable(verdicts []*blixardv1.PlacementVerdict) output.Table {
 		case v.GetFits():
 			verdict = "fits"
 		}
-		t.AddRow(v.GetNode(), v.GetNode(), verdict,
-			fmt.Sprintf("%.1f%%", v.GetLoadPercent()), strings.Join(v.GetReasons(), "; "))
+
+		load := fmt.Sprintf("%.1f%%", v.GetLoadPercent())
+		t.AddRow(v.GetNode(), v.GetNode(), verdict, load, strings.Join(v.GetReasons(), "; "))
 	}
 	return t
 }

@@ -111,7 +111,8 @@ func (f *SpecFlags) complete(s *session.Session, d *draft.VM, validateOnly bool)
 		}
 	}
 	if f.PublishAll {
-		if err := publishExposed(d.Spec, slices.Concat(config.GetExposedPorts(), f.Expose), freePorts); err != nil {
+		exposed := slices.Concat(config.GetExposedPorts(), f.Expose)
+		if err := publishExposed(d.Spec, exposed, freePorts); err != nil {
 			return err
 		}
 	}
@@ -154,36 +155,52 @@ func (f *SizeFlags) applySizes(d *draft.VM) error {
 		d.Spec.Vcpus = uint32(math.Ceil(*f.Cpus))
 	}
 
-	if n := max(valueOf(f.Memory), f.MemoryReservation).MiB(); n >= leastDockerMemory {
+	return f.applyMemory(d.Spec)
+}
+
+func (f *SizeFlags) applyMemory(spec *blixardv1.VMSpec) error {
+	// A number of MiB that Docker would accept as bytes was most likely meant as bytes.
+	number := max(valueOf(f.Memory), f.MemoryReservation).MiB()
+	if number >= leastDockerMemory {
+		const mib = 1 << 20
+		intendedMiB := (number + mib - 1) / mib
 		return &failure.Failure{
 			Code: failure.ExitUsage,
-			What: fmt.Sprintf("%d MiB of memory are too much", n),
+			What: fmt.Sprintf("%d MiB of memory are too much", number),
 			Why:  "a number without a unit means MiB, and not bytes as in Docker",
-			Next: fmt.Sprintf("write %dm for %d bytes", (n+1<<20-1)>>20, n),
+			Next: fmt.Sprintf("write %dm for %d bytes", intendedMiB, number),
 		}
 	}
-	draft.SetIfGiven(&d.Spec.MemoryBytes, (*uint64)(f.Memory))
+	draft.SetIfGiven(&spec.MemoryBytes, (*uint64)(f.Memory))
 
-	if f.MemorySwap != nil && uint64(*f.MemorySwap) != d.Spec.MemoryBytes {
-		return &failure.Failure{Code: failure.ExitUsage, What: "--memory-swap differs from --memory",
-			Why: "a VM has no swap space", Next: "use a larger --memory"}
+	if f.MemorySwap != nil && uint64(*f.MemorySwap) != spec.MemoryBytes {
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "--memory-swap differs from --memory",
+			Why:  "a VM has no swap space",
+			Next: "use a larger --memory",
+		}
 	}
-	if reserved := uint64(f.MemoryReservation); reserved > cmp.Or(d.Spec.MemoryBytes, defaultMemoryBytes) {
+
+	reserved := uint64(f.MemoryReservation)
+	if reserved > cmp.Or(spec.MemoryBytes, defaultMemoryBytes) {
 		if f.Memory != nil {
 			return failure.Usagef("--memory-reservation is larger than --memory")
 		}
-		d.Spec.MemoryBytes = reserved
+		spec.MemoryBytes = reserved
 	}
 	return nil
 }
 
 func (f *SpecFlags) applyHardware(d *draft.VM) error {
 	draft.SetIfGiven(&d.Spec.CpuShares, f.CPUShares)
-	return cmp.Or(
-		parseList(&d.Spec.Devices, f.Device, parseDevice),
-		draft.EnumFlag(&d.Spec.Hypervisor, "--hypervisor", f.Hypervisor),
-		draft.EnumFlag(&d.Spec.Machine, "--machine", f.Machine),
-	)
+	if err := parseList(&d.Spec.Devices, f.Device, parseDevice); err != nil {
+		return err
+	}
+	if err := draft.EnumFlag(&d.Spec.Hypervisor, "--hypervisor", f.Hypervisor); err != nil {
+		return err
+	}
+	return draft.EnumFlag(&d.Spec.Machine, "--machine", f.Machine)
 }
 
 // parseDevice parses KIND or KIND=COUNT.

@@ -98,12 +98,16 @@ func (f *ContainerFlags) applyContainer(d *draft.VM) error {
 	draft.SetIfGiven(&image.StopSignal, f.StopSignal)
 	draft.SetIfGiven(&image.SizeBytes, (*uint64)(f.Size))
 
-	return cmp.Or(
-		f.applyEntrypoint(image),
-		f.applyGuestOptions(image),
-		draft.EnumFlag(&d.Spec.Template, "--template", f.Template),
-		draft.CheckPlatform(f.Platform),
-	)
+	if err := f.applyEntrypoint(image); err != nil {
+		return err
+	}
+	if err := f.applyGuestOptions(image); err != nil {
+		return err
+	}
+	if err := draft.EnumFlag(&d.Spec.Template, "--template", f.Template); err != nil {
+		return err
+	}
+	return draft.CheckPlatform(f.Platform)
 }
 
 func (f *ContainerFlags) applyEntrypoint(image *blixardv1.ContainerImage) error {
@@ -146,6 +150,18 @@ func (f *ContainerFlags) applyGuestOptions(image *blixardv1.ContainerImage) erro
 		guest.Groups = f.GroupAdd
 	}
 
+	if err := f.applySecurityOptions(guest); err != nil {
+		return err
+	}
+
+	image.Guest = nil
+	if proto.Size(guest) > 0 {
+		image.Guest = guest
+	}
+	return nil
+}
+
+func (f *ContainerFlags) applySecurityOptions(guest *blixardv1.GuestOptions) error {
 	for _, option := range f.SecurityOpt {
 		switch option {
 		case "no-new-privileges", "no-new-privileges:true", "no-new-privileges=true":
@@ -153,14 +169,13 @@ func (f *ContainerFlags) applyGuestOptions(image *blixardv1.ContainerImage) erro
 		case "no-new-privileges:false", "no-new-privileges=false", none:
 			guest.NoNewPrivileges = false
 		default:
-			return &failure.Failure{Code: failure.ExitUsage, What: "--security-opt " + option + " is not supported",
-				Why: "a VM has its own kernel, which applies no profile of seccomp, AppArmor or SELinux", Next: "remove the flag"}
+			return &failure.Failure{
+				Code: failure.ExitUsage,
+				What: "--security-opt " + option + " is not supported",
+				Why:  "a VM has its own kernel, which applies no profile of seccomp, AppArmor or SELinux",
+				Next: "remove the flag",
+			}
 		}
-	}
-
-	image.Guest = nil
-	if proto.Size(guest) > 0 {
-		image.Guest = guest
 	}
 	return nil
 }
@@ -185,7 +200,7 @@ func (f *SpecFlags) provideImage(s *session.Session, d *draft.VM, validateOnly b
 		return findImage(s, written, policy)
 	case !readsConfig:
 		return nil, nil
-	case changesImage:
+	case changesImage: // --validate-only does not pull
 		return findImage(s, written, blixardv1.PullPolicy_PULL_POLICY_NEVER)
 	default:
 		return s.GetImage(docker.ImageID(d.Existing)) // the tag may have moved to another image
@@ -194,8 +209,10 @@ func (f *SpecFlags) provideImage(s *session.Session, d *draft.VM, validateOnly b
 
 // findImage pulls an image. If the reference is the id of an image, findImage completes it instead.
 func findImage(s *session.Session, written *blixardv1.ContainerImage, policy blixardv1.PullPolicy) (*blixardv1.Image, error) {
-	if id := strings.TrimPrefix(written.Reference, "sha256:"); session.IsImageID(id) {
-		if image, err := s.GetImage(written.Reference); err == nil && strings.HasPrefix(image.Uid, id) {
+	id := strings.TrimPrefix(written.Reference, "sha256:")
+	if session.IsImageID(id) {
+		image, err := s.GetImage(written.Reference)
+		if err == nil && strings.HasPrefix(image.Uid, id) {
 			written.Reference = "sha256:" + image.Uid
 			return image, nil
 		}

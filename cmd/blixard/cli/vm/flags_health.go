@@ -65,30 +65,42 @@ func (f *HealthFlags) tunesCheckOfImage(spec *blixardv1.VMSpec) bool {
 }
 
 // setProbe parses the value of --health.
-func setProbe(h *blixardv1.Health, text string) error {
-	u, err := url.Parse(text)
+func setProbe(health *blixardv1.Health, text string) error {
+	switch text {
+	case "process":
+		health.Probe = &blixardv1.Health_Process{Process: &blixardv1.ProcessProbe{}}
+		return nil
+	case "agent":
+		health.Probe = &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}
+		return nil
+	}
+
+	target, err := url.Parse(text)
 	if err != nil {
 		return failure.Usagef("--health %s: %v", text, err)
 	}
-
-	var port uint64
-	if u.Scheme == "tcp" || u.Scheme == "http" {
-		if port, err = strconv.ParseUint(cmp.Or(u.Port(), map[string]string{"http": "80"}[u.Scheme]), 10, 16); err != nil {
-			return failure.Usagef("--health %s: want a port, as in %s://:8080", text, u.Scheme)
-		}
+	unknownProbe := failure.Usagef("--health %s: want agent, tcp://[HOST]:PORT, http://[HOST]:PORT/PATH or process", text)
+	if target.Scheme != "tcp" && target.Scheme != "http" {
+		return unknownProbe
 	}
 
-	switch {
-	case text == "process":
-		h.Probe = &blixardv1.Health_Process{Process: &blixardv1.ProcessProbe{}}
-	case text == "agent":
-		h.Probe = &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}
-	case u.Scheme == "tcp" && u.Path == "":
-		h.Probe = &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: u.Hostname(), Port: uint32(port)}}
-	case u.Scheme == "http":
-		h.Probe = &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Host: u.Hostname(), Port: uint32(port), Path: u.RequestURI()}}
-	default:
-		return failure.Usagef("--health %s: want agent, tcp://[HOST]:PORT, http://[HOST]:PORT/PATH or process", text)
+	portText := target.Port()
+	if portText == "" && target.Scheme == "http" {
+		portText = "80"
 	}
+	port, err := strconv.ParseUint(portText, 10, 16)
+	if err != nil {
+		return failure.Usagef("--health %s: want a port, as in %s://:8080", text, target.Scheme)
+	}
+
+	if target.Scheme == "http" {
+		probe := &blixardv1.HTTPProbe{Host: target.Hostname(), Port: uint32(port), Path: target.RequestURI()}
+		health.Probe = &blixardv1.Health_Http{Http: probe}
+		return nil
+	}
+	if target.Path != "" {
+		return unknownProbe
+	}
+	health.Probe = &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: target.Hostname(), Port: uint32(port)}}
 	return nil
 }

@@ -36,29 +36,38 @@ func isLocalPath(source string) bool {
 
 // newLocalMount checks the source of a mount. As in Docker, a missing one becomes a directory.
 func newLocalMount(source, target string, readOnly bool) (localMount, error) {
-	refuse := func(why, next string) (localMount, error) {
-		return localMount{}, &failure.Failure{Code: failure.ExitUsage, What: "cannot mount " + source, Why: why, Next: next}
-	}
-	info, err := os.Stat(source)
-	if errors.Is(err, fs.ErrNotExist) {
-		if err = os.MkdirAll(source, 0o777); err == nil {
-			info, err = os.Stat(source)
-		}
-	}
-	var path string
-	if err == nil {
-		path, err = filepath.Abs(source)
-	}
-	if err == nil {
-		path, err = filepath.EvalSymlinks(path)
-	}
+	refusal := &failure.Failure{Code: failure.ExitUsage, What: "cannot mount " + source}
+	path, info, err := resolveOrCreate(source)
 	if err != nil {
-		return refuse(err.Error(), "")
+		refusal.Why = err.Error()
+		return localMount{}, refusal
 	}
-	if why, next := compose.WhyNotMountable(path, info.Mode()); why != "" {
-		return refuse(why, next)
+
+	refusal.Why, refusal.Next = compose.WhyNotMountable(path, info.Mode())
+	if refusal.Why != "" {
+		return localMount{}, refusal
 	}
 	return localMount{source: path, target: target, readOnly: readOnly, isDir: info.IsDir()}, nil
+}
+
+// resolveOrCreate returns the absolute path of a file without symbolic links. A missing file is created as a directory.
+func resolveOrCreate(source string) (string, fs.FileInfo, error) {
+	if _, err := os.Stat(source); errors.Is(err, fs.ErrNotExist) {
+		if err := os.MkdirAll(source, 0o777); err != nil {
+			return "", nil, err
+		}
+	}
+	info, err := os.Stat(source)
+	if err != nil {
+		return "", nil, err
+	}
+
+	absolute, err := filepath.Abs(source)
+	if err != nil {
+		return "", nil, err
+	}
+	path, err := filepath.EvalSymlinks(absolute)
+	return path, info, err
 }
 
 // addLocalMounts adds local files to a draft. Read-only ones are uploaded. The others are shared if possible, and
@@ -67,25 +76,44 @@ func addLocalMounts(s *session.Session, d *draft.VM, mounts []localMount) error 
 	var files []*blixardv1.MountedFiles
 	for _, m := range mounts {
 		if !m.readOnly {
-			share := &blixardv1.Share{Tag: unusedName(d, "local-"), Source: m.source, MountPoint: m.target, User: strconv.Itoa(os.Geteuid())}
-			why, err := draft.WhyNotShared(s, d, share)
-			if err == nil && why == "" {
-				d.Spec.Shares = append(d.Spec.Shares, share)
-				continue
-			}
-			if err == nil {
-				err = m.addVolume(s, d, share.Tag, why)
-			}
+			isShared, err := m.addShareOrVolume(s, d)
 			if err != nil {
 				return err
 			}
+			if isShared {
+				continue
+			}
 		}
+
 		// An existing volume needs the files, too: its first VM may have failed before it was filled.
-		files = append(files, &blixardv1.MountedFiles{Source: d.Refer("--volume", m.source, draft.Files), MountPoint: m.target})
+		source := d.Refer("--volume", m.source, draft.Files)
+		files = append(files, &blixardv1.MountedFiles{Source: source, MountPoint: m.target})
 		docker.RecordSource(d.Annotations, m.target, m.source)
 	}
-	d.Spec.GetImage().Files = append(d.Spec.GetImage().Files, files...)
+
+	image := d.Spec.GetImage()
+	image.Files = append(image.Files, files...)
 	return nil
+}
+
+// addShareOrVolume gives a draft a live share for a writable mount, or a volume if that is not possible.
+func (m localMount) addShareOrVolume(s *session.Session, d *draft.VM) (isShared bool, _ error) {
+	share := &blixardv1.Share{
+		Tag:        unusedName(d, "local-"),
+		Source:     m.source,
+		MountPoint: m.target,
+		User:       strconv.Itoa(os.Geteuid()),
+	}
+	whyNot, err := draft.WhyNotShared(s, d, share)
+	if err != nil {
+		return false, err
+	}
+	if whyNot != "" {
+		return false, m.addVolume(s, d, share.Tag, whyNot)
+	}
+
+	d.Spec.Shares = append(d.Spec.Shares, share)
+	return true, nil
 }
 
 // removeLocalMount removes the share or the uploaded files at a path, so that an update can replace them.
@@ -97,52 +125,81 @@ func removeLocalMount(d *draft.VM, target string) {
 
 // addLocalMountsOf adds the shares and mounted files of another VM, at the paths where a draft has no mount.
 func (f *SpecFlags) addLocalMountsOf(other *blixardv1.VM, d *draft.VM, readOnly bool) {
-	isFree := func(path string) bool {
-		return path != "" && !slices.ContainsFunc(d.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.MountPoint == path }) &&
-			!slices.ContainsFunc(f.localMounts, func(m localMount) bool { return m.target == path })
-	}
 	for _, share := range other.Spec.Shares {
-		if isFree(share.MountPoint) {
+		if f.isFreePath(d, share.MountPoint) {
 			share.Tag = unusedName(d, "other-")
 			share.ReadOnly = share.ReadOnly || readOnly
 			d.Spec.Shares = append(d.Spec.Shares, share)
 		}
 	}
+
+	sources := docker.Sources(other.Annotations)
 	for _, files := range other.Spec.GetImage().GetFiles() {
-		if isFree(files.MountPoint) {
-			d.Spec.GetImage().Files = append(d.Spec.GetImage().Files, files)
-			docker.RecordSource(d.Annotations, files.MountPoint, docker.Sources(other.Annotations)[files.MountPoint])
+		if f.isFreePath(d, files.MountPoint) {
+			image := d.Spec.GetImage()
+			image.Files = append(image.Files, files)
+			docker.RecordSource(d.Annotations, files.MountPoint, sources[files.MountPoint])
 		}
 	}
 }
 
-// isClosedShare reports whether a share has the rights of a user, and the caller is not that user or root at a node's socket.
-func isClosedShare(s *session.Session, share *blixardv1.Share) bool {
-	isAllowed := os.Geteuid() == 0 || strconv.Itoa(os.Geteuid()) == share.User
-	return share.User != "" && !(isAllowed && strings.HasPrefix(s.Flags.Server[0], client.UnixScheme))
+// isFreePath reports whether a path is not empty, and neither a volume of a draft nor a local mount of the flags has it.
+func (f *SpecFlags) isFreePath(d *draft.VM, path string) bool {
+	if path == "" || hasVolumeAt(d.Spec, path) {
+		return false
+	}
+	return !slices.ContainsFunc(f.localMounts, func(m localMount) bool { return m.target == path })
 }
 
-// addVolume gives a draft the volume for a directory that can't be shared, and tells the user. Each run with the
-// same directory on the same machine gets the same volume.
+// isClosedShare reports whether a share has the rights of a user, and the caller is not that user or root at a node's socket.
+func isClosedShare(s *session.Session, share *blixardv1.Share) bool {
+	if share.User == "" {
+		return false
+	}
+
+	isOwnerOrRoot := os.Geteuid() == 0 || strconv.Itoa(os.Geteuid()) == share.User
+	usesSocket := strings.HasPrefix(s.Flags.Server[0], client.UnixScheme)
+	return !isOwnerOrRoot || !usesSocket
+}
+
+// addVolume gives a draft the volume for a directory that can't be shared, and tells the user.
 func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string) error {
 	if !m.isDir {
-		return &failure.Failure{Code: failure.ExitConflict, What: "cannot share the file " + m.source, Why: why,
-			Next: "add :ro to upload the file, or mount its directory"}
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "cannot share the file " + m.source,
+			Why:  why,
+			Next: "add :ro to upload the file, or mount its directory",
+		}
 	}
-	machine, _ := os.Hostname()
-	base := regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(filepath.Base(m.source)), "")
-	name := fmt.Sprintf("local-%.30s-%.6x", base, sha256.Sum256([]byte(machine+":"+m.source)))
-	outcome := "The volume %s has the files from an earlier run; 'blixard volume delete %[1]s' discards them."
-	if _, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name}); connect.CodeOf(err) == connect.CodeNotFound {
-		outcome = "The directory is copied into the volume %s once. Later changes are not copied in either direction."
-	} else if err != nil {
+
+	name := m.volumeName()
+	var outcome string
+	_, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+	switch {
+	case err == nil:
+		outcome = fmt.Sprintf("The volume %s has the files from an earlier run; 'blixard volume delete %[1]s' discards them.", name)
+	case connect.CodeOf(err) == connect.CodeNotFound:
+		outcome = fmt.Sprintf("The directory is copied into the volume %s once. Later changes are not copied in either direction.", name)
+	default:
 		return err
 	}
-	fmt.Fprintf(s.Err, "%s can't be shared: %s.\n%s\n", m.source, why, fmt.Sprintf(outcome, name))
+	fmt.Fprintf(s.Err, "%s can't be shared: %s.\n%s\n", m.source, why, outcome)
 
 	if old := findMount(d.Spec.Volumes, name); old.GetMountPoint() == m.target { // an update has repeated the flag
 		return nil
 	}
 	d.Spec.Volumes = append(d.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: disk, MountPoint: m.target})
 	return nil
+}
+
+var notAlphanumeric = regexp.MustCompile(`[^a-z0-9]+`)
+
+// volumeName returns local-BASE-HASH. Each run with the same directory on the same machine gets the same name.
+func (m localMount) volumeName() string {
+	machine, _ := os.Hostname() // without it, the path alone decides
+	hash := sha256.Sum256([]byte(machine + ":" + m.source))
+
+	base := strings.ToLower(filepath.Base(m.source))
+	return fmt.Sprintf("local-%.30s-%.6x", notAlphanumeric.ReplaceAllString(base, ""), hash)
 }

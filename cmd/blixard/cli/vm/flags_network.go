@@ -31,7 +31,8 @@ func (f *SpecFlags) applyNetworks(d *draft.VM) error {
 	spec := d.Spec
 	hasAddress := f.IP != "" || f.MacAddress != ""
 	if slices.Contains(f.Network, noNetwork) {
-		if len(f.Network)+len(f.Publish)+len(f.Alias) > 1 || hasAddress {
+		hasOtherFlags := len(f.Network) > 1 || len(f.Publish) > 0 || len(f.Alias) > 0
+		if hasOtherFlags || hasAddress {
 			return failure.Usagef("--network none can't be combined with other networks, ports, aliases or addresses")
 		}
 		spec.Interfaces = []*blixardv1.Interface{newInterface(noNetwork)}
@@ -48,17 +49,20 @@ func (f *SpecFlags) applyNetworks(d *draft.VM) error {
 	if err := parseList(&spec.Interfaces, f.Network, parseInterface); err != nil {
 		return err
 	}
-	if len(ports)+len(aliases) > 0 || hasAddress {
+	needsNetwork := len(ports) > 0 || len(aliases) > 0 || hasAddress
+	if needsNetwork {
 		first := ensureNetwork(spec)
 		first.Address = cmp.Or(f.IP, first.Address)
 		first.Mac = cmp.Or(f.MacAddress, first.Mac)
 	}
 
-	if len(f.Network)+len(f.Publish) > 0 {
+	replacesInterfaces := len(f.Network) > 0
+	if replacesInterfaces || len(f.Publish) > 0 {
 		setPorts(spec, ports)
 	}
-	if len(f.Network)+len(f.Alias) > 0 {
-		setAliases(spec, slices.Compact(slices.Sorted(slices.Values(aliases))))
+	if replacesInterfaces || len(f.Alias) > 0 {
+		sorted := slices.Sorted(slices.Values(aliases))
+		setAliases(spec, slices.Compact(sorted))
 	}
 	return nil
 }
@@ -149,8 +153,12 @@ func haveSameGuestPorts(a, b *blixardv1.PortForward) bool {
 
 // lacksHostPort reports whether a value of -p is GUEST, :GUEST or ADDRESS::GUEST, or has the host port 0.
 func lacksHostPort(text string) bool {
-	host := ":" + text[:strings.LastIndex(text, ":")+1]
-	return host == ":" || strings.HasSuffix(host, "::") || strings.HasSuffix(host, ":0:")
+	fields := strings.Split(text, ":")
+	if len(fields) == 1 {
+		return true
+	}
+	hostPort := fields[len(fields)-2]
+	return hostPort == "" || hostPort == "0"
 }
 
 // withHostPort completes a value of -p that lacks a host port, with a free one.
@@ -167,45 +175,46 @@ func withHostPort(text string, free *draft.Ports) string {
 	}
 
 	host := text[:max(lastColon, 0)]
-	address := host[:strings.LastIndex(host, ":")+1]
+	address := host[:strings.LastIndex(host, ":")+1] // with its colon, or empty
 	first := free.Take(max(ports.Count, 1))
 	return address + specfile.FormatPorts(first, ports.Count) + ":" + guest
 }
 
 func portsOf(spec *blixardv1.VMSpec) (ports []*blixardv1.PortForward) {
-	for _, n := range spec.Interfaces {
-		ports = append(ports, n.Ports...)
+	for _, nic := range spec.Interfaces {
+		ports = append(ports, nic.Ports...)
 	}
 	return ports
 }
 
 // setPorts replaces all ports of a spec. The new ones go to the interface that has ports, or else to the first
 // one on a network.
-func setPorts(s *blixardv1.VMSpec, ports []*blixardv1.PortForward) {
-	i := slices.IndexFunc(s.Interfaces, func(n *blixardv1.Interface) bool { return len(n.Ports) > 0 })
-	if i < 0 {
-		i = slices.IndexFunc(s.Interfaces, isOnNetwork)
+func setPorts(spec *blixardv1.VMSpec, ports []*blixardv1.PortForward) {
+	target := slices.IndexFunc(spec.Interfaces, func(nic *blixardv1.Interface) bool { return len(nic.Ports) > 0 })
+	if target < 0 {
+		target = slices.IndexFunc(spec.Interfaces, isOnNetwork)
 	}
-	for _, n := range s.Interfaces {
-		n.Ports = nil
+
+	for _, nic := range spec.Interfaces {
+		nic.Ports = nil
 	}
-	if i >= 0 {
-		s.Interfaces[i].Ports = ports
+	if target >= 0 {
+		spec.Interfaces[target].Ports = ports
 	}
 }
 
 func aliasesOf(spec *blixardv1.VMSpec) (aliases []string) {
-	for _, n := range spec.Interfaces {
-		aliases = append(aliases, n.Aliases...)
+	for _, nic := range spec.Interfaces {
+		aliases = append(aliases, nic.Aliases...)
 	}
 	return aliases
 }
 
 // setAliases replaces the aliases of each interface on a network.
-func setAliases(s *blixardv1.VMSpec, aliases []string) {
-	for _, n := range s.Interfaces {
-		if isOnNetwork(n) {
-			n.Aliases = aliases
+func setAliases(spec *blixardv1.VMSpec, aliases []string) {
+	for _, nic := range spec.Interfaces {
+		if isOnNetwork(nic) {
+			nic.Aliases = aliases
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package vm
 
 import (
-	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -50,12 +49,16 @@ func (f *SpecFlags) applyPolicies(d *draft.VM) error {
 	setDuration(&spec.Lease, f.Lease)
 	setDuration(&spec.StopGrace, (*time.Duration)(f.StopTimeout))
 
-	return cmp.Or(
-		f.applyRestart(spec),
-		f.checkRmOfUpdate(d),
-		f.applyOnHostLoss(d),
-		draft.EnumFlag(&spec.OnUpdate, "--on-update", f.OnUpdate),
-	)
+	if err := f.applyRestart(spec); err != nil {
+		return err
+	}
+	if err := f.checkRmOfUpdate(d); err != nil {
+		return err
+	}
+	if err := f.applyOnHostLoss(d); err != nil {
+		return err
+	}
+	return draft.EnumFlag(&spec.OnUpdate, "--on-update", f.OnUpdate)
 }
 
 // dockerPolicies has the restart policies of a spec for Docker's names. A stopped VM always stays stopped.
@@ -64,16 +67,18 @@ var dockerPolicies = map[string]string{"no": "never", "unless-stopped": "always"
 // applyRestart applies --restart POLICY[:COUNT]. --rm implies the policy no.
 func (f *PolicyFlags) applyRestart(spec *blixardv1.VMSpec) error {
 	policy, count, hasCount := strings.Cut(f.Restart, ":")
-	policy = cmp.Or(dockerPolicies[policy], policy)
+	if translated, ok := dockerPolicies[policy]; ok {
+		policy = translated
+	}
 	if hasCount && policy != "on-failure" {
 		return failure.Usagef("--restart %s: only on-failure has a count, as in on-failure:3", f.Restart)
 	}
 
 	if valueOf(f.Rm) {
-		policy = cmp.Or(policy, "never")
-		if policy != "never" {
+		if policy != "" && policy != "never" {
 			return failure.Usagef("--rm can't be combined with --restart %s", f.Restart)
 		}
+		policy = "never"
 	}
 	if policy == "" {
 		return nil
@@ -135,7 +140,8 @@ func (f *SpecFlags) applyOnHostLoss(d *draft.VM) error {
 
 	// The writable layer is deleted with the VM anyway, so it is not worth the wait for a lost host.
 	isNewContainer := d.Existing == nil && spec.GetImage() != nil
-	if isNewContainer && spec.DeleteAfterEnd && len(f.Set) == 0 { // --set may add volumes
+	isDisposable := spec.DeleteAfterEnd && len(f.Set) == 0 // --set may add volumes
+	if isNewContainer && isDisposable {
 		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	}
 	return nil

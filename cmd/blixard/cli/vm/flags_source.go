@@ -101,27 +101,29 @@ func (f *SourceFlags) givenSources() (flags []string) {
 }
 
 func (f *BootFlags) applyBootImage(d *draft.VM) error {
-	i := d.Spec.GetBoot()
-	if i == nil {
+	boot := d.Spec.GetBoot()
+	if boot == nil {
 		if f.Kernel == "" {
 			return failure.Usagef("--initrd, --cmdline and --disk need --kernel")
 		}
-		i = &blixardv1.BootImage{}
-		d.Spec.Source = &blixardv1.VMSpec_Boot{Boot: i}
+		boot = &blixardv1.BootImage{}
+		d.Spec.Source = &blixardv1.VMSpec_Boot{Boot: boot}
 	}
-	draft.SetIfGiven(&i.Cmdline, f.Cmdline)
+
+	draft.SetIfGiven(&boot.Cmdline, f.Cmdline)
 	if f.Kernel != "" {
-		i.Kernel = d.Refer("--kernel", f.Kernel, draft.Kernel)
+		boot.Kernel = d.Refer("--kernel", f.Kernel, draft.Kernel)
 	}
 	if f.Initrd != "" {
-		i.Initrd = d.Refer("--initrd", f.Initrd, draft.Initrd)
+		boot.Initrd = d.Refer("--initrd", f.Initrd, draft.Initrd)
 	}
+
 	for _, text := range f.Disk {
 		disk, err := parseDisk(d, text)
 		if err != nil {
 			return err
 		}
-		i.Disks = append(i.Disks, disk)
+		boot.Disks = append(boot.Disks, disk)
 	}
 	return nil
 }
@@ -130,15 +132,15 @@ func (f *BootFlags) applyBootImage(d *draft.VM) error {
 func parseDisk(d *draft.VM, text string) (*blixardv1.Disk, error) {
 	disk := &blixardv1.Disk{}
 	for part := range strings.SplitSeq(text, ",") {
-		key, value, given := strings.Cut(part, "=")
+		key, value, hasValue := strings.Cut(part, "=")
 		switch {
-		case key == "ro" && !given:
+		case key == "ro" && !hasValue:
 			disk.ReadOnly = true
-		case key == "name" && given:
+		case key == "name" && hasValue:
 			disk.Name = value
-		case key == "source" && given:
+		case key == "source" && hasValue:
 			disk.Source = d.Refer("--disk source", value, draft.DiskSource)
-		case key == "size" && given:
+		case key == "size" && hasValue:
 			if err := (*specfile.Size)(&disk.SizeBytes).UnmarshalText([]byte(value)); err != nil {
 				return nil, failure.Usagef("--disk %s: %v", text, err)
 			}
@@ -163,5 +165,11 @@ func wrongKind(d *draft.VM, flag, required string) *failure.Failure {
 	default:
 		next = "add --image NAME"
 	}
-	return &failure.Failure{Code: failure.ExitUsage, What: flag + " requires " + required, Why: "the VM " + d.Name + " " + kind, Next: next}
+
+	return &failure.Failure{
+		Code: failure.ExitUsage,
+		What: flag + " requires " + required,
+		Why:  "the VM " + d.Name + " " + kind,
+		Next: next,
+	}
 }

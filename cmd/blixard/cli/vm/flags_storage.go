@@ -44,15 +44,15 @@ func (f *SpecFlags) applyStorage(d *draft.VM) error {
 		}
 	}
 
-	return cmp.Or(
-		parseList(&d.Spec.Shares, f.Share, parseShare),
-		draft.CopiesFlag(&d.Spec.Copies, "--copies", f.Copies),
-	)
+	if err := parseList(&d.Spec.Shares, f.Share, parseShare); err != nil {
+		return err
+	}
+	return draft.CopiesFlag(&d.Spec.Copies, "--copies", f.Copies)
 }
 
 // attachVolume applies --volume NAME[:ro], which adds a disk or changes the mode of an earlier volume.
 func attachVolume(d *draft.VM, earlier []*blixardv1.VolumeMount, text string) error {
-	mount, err := specfile.ParseMount(text)
+	mount, parseErr := specfile.ParseMount(text) // for a container image, the error below is more useful
 	if old := findMount(earlier, mount.GetVolume()); old != nil {
 		old.ReadOnly = mount.ReadOnly
 		return nil
@@ -66,8 +66,8 @@ func attachVolume(d *draft.VM, earlier []*blixardv1.VolumeMount, text string) er
 			Next: "add an absolute path; --set 'volumes=[NAME]' attaches a volume without mounting it",
 		}
 	}
-	if err != nil {
-		return failure.Usagef("--volume %s: %v", text, err)
+	if parseErr != nil {
+		return failure.Usagef("--volume %s: %v", text, parseErr)
 	}
 	d.Spec.Volumes = append(d.Spec.Volumes, mount)
 	return nil
@@ -84,7 +84,8 @@ func (f *SpecFlags) mountVolume(d *draft.VM, earlier []*blixardv1.VolumeMount, t
 		return refuseMountPoint(d, mount)
 	}
 
-	switch old := findMount(earlier, mount.Volume); {
+	old := findMount(earlier, mount.Volume)
+	switch {
 	case mount.Volume == "":
 		if !slices.Contains(image.Volumes, mount.MountPoint) {
 			image.Volumes = append(image.Volumes, mount.MountPoint)
@@ -140,6 +141,10 @@ func findMount(mounts []*blixardv1.VolumeMount, volume string) *blixardv1.Volume
 	return nil
 }
 
+func hasVolumeAt(spec *blixardv1.VMSpec, path string) bool {
+	return slices.ContainsFunc(spec.Volumes, func(mount *blixardv1.VolumeMount) bool { return mount.MountPoint == path })
+}
+
 // unusedName returns a name for a disk or a share: the prefix, and the first number that the VM does not use.
 func unusedName(d *draft.VM, prefix string) string {
 	used := map[string]bool{}
@@ -165,11 +170,14 @@ func parseVolumeFlag(text string) (*blixardv1.VolumeMount, error) {
 		rest = text
 	}
 	target, options, _ := strings.Cut(rest, ":")
-	readOnly, noCopy, err := parseMountOptions(text, options, !isLocalPath(name))
-	switch {
-	case err != nil:
+
+	isVolume := !isLocalPath(name)
+	readOnly, noCopy, err := parseMountOptions(text, options, isVolume)
+	if err != nil {
 		return nil, err
-	case !strings.HasPrefix(target, "/") || named && name == "":
+	}
+	hasEmptyName := named && name == ""
+	if hasEmptyName || !strings.HasPrefix(target, "/") {
 		return nil, failure.Usagef("--volume %s: want /PATH, NAME:/PATH or NAME:/PATH:ro", text)
 	}
 	return &blixardv1.VolumeMount{Volume: name, MountPoint: path.Clean(target), ReadOnly: readOnly, NoCopy: noCopy}, nil
@@ -194,50 +202,75 @@ func parseMountOptions(flag, options string, isVolume bool) (readOnly, noCopy bo
 	return readOnly, noCopy, nil
 }
 
-// translateMount adds a value of --mount to --volume or --tmpfs.
-func (f *SpecFlags) translateMount(text string) error {
-	kind := "volume"
-	source := ""
-	target := ""
-	options := []string{}
+// mountFlag is a value of --mount.
+type mountFlag struct {
+	kind, source, target string
+	options              []string // in the syntax of --volume and --tmpfs
+}
+
+func parseMountFlag(text string) (mountFlag, error) {
+	mount := mountFlag{kind: "volume"}
 	for field := range strings.SplitSeq(text, ",") {
-		switch key, value, _ := strings.Cut(field, "="); key {
+		key, value, _ := strings.Cut(field, "=")
+		switch key {
 		case "type":
-			kind = value
+			mount.kind = value
 		case "source", "src":
-			source = value
+			mount.source = value
 		case "target", "dst", "destination":
-			target = value
+			mount.target = value
+
 		case "readonly", "ro", "volume-nocopy":
 			isSet, err := strconv.ParseBool(cmp.Or(value, "true"))
 			if err != nil {
-				return failure.Usagef("--mount %s: want true or false for %s", text, key)
+				return mountFlag{}, failure.Usagef("--mount %s: want true or false for %s", text, key)
+			}
+			option := "ro"
+			if key == "volume-nocopy" {
+				option = "nocopy"
 			}
 			if isSet {
-				options = append(options, cmp.Or(map[string]string{"volume-nocopy": "nocopy"}[key], "ro"))
+				mount.options = append(mount.options, option)
 			}
+
 		case "tmpfs-size", "tmpfs-mode":
-			options = append(options, strings.TrimPrefix(field, "tmpfs-"))
+			mount.options = append(mount.options, strings.TrimPrefix(field, "tmpfs-"))
 		default:
-			return failure.Usagef("--mount %s: the option %q is not supported", text, key)
+			return mountFlag{}, failure.Usagef("--mount %s: the option %q is not supported", text, key)
 		}
 	}
-	flag := strings.TrimSuffix(target+":"+strings.Join(options, ","), ":")
+	return mount, nil
+}
+
+// translateMount adds a value of --mount to --volume or --tmpfs.
+func (f *SpecFlags) translateMount(text string) error {
+	mount, err := parseMountFlag(text)
+	if err != nil {
+		return err
+	}
+
+	source := mount.source
+	targetWithOptions := strings.TrimSuffix(mount.target+":"+strings.Join(mount.options, ","), ":")
+	hasOnlyTarget := source == "" && len(mount.options) == 0
 	switch {
-	case kind == "tmpfs" && source == "":
-		f.Tmpfs = append(f.Tmpfs, flag)
-	case kind == "volume" && flag == target && source == "":
-		f.Volume = append(f.Volume, target)
-	case kind == "volume" && vmspec.ValidateName(source) == nil:
-		f.Volume = append(f.Volume, source+":"+flag)
-	case kind == "bind" && source != "":
-		if _, err := os.Stat(source); err != nil {
+	case mount.kind == "tmpfs" && source == "":
+		f.Tmpfs = append(f.Tmpfs, targetWithOptions)
+
+	case mount.kind == "volume" && hasOnlyTarget:
+		f.Volume = append(f.Volume, mount.target)
+
+	case mount.kind == "volume" && vmspec.ValidateName(source) == nil:
+		f.Volume = append(f.Volume, source+":"+targetWithOptions)
+
+	case mount.kind == "bind" && source != "":
+		if _, err := os.Stat(source); err != nil { // --volume would create it
 			return failure.Usagef("--mount %s: %v", text, err)
 		}
 		if !path.IsAbs(source) {
 			source = "./" + source
 		}
-		f.Volume = append(f.Volume, source+":"+flag)
+		f.Volume = append(f.Volume, source+":"+targetWithOptions)
+
 	default:
 		return failure.Usagef("--mount %s: want type=volume with a name, type=bind with a path, or type=tmpfs without a source", text)
 	}
@@ -254,10 +287,12 @@ func parseShare(text string) (*blixardv1.Share, error) {
 	return &blixardv1.Share{Tag: tag, Source: dir, ReadOnly: readOnly}, nil
 }
 
+// addVolumesOfVMs applies --volumes-from. The draft keeps its own mounts.
 func (f *SpecFlags) addVolumesOfVMs(s *session.Session, d *draft.VM) error {
 	for _, text := range f.VolumesFrom {
 		name, options, _ := strings.Cut(text, ":")
-		readOnly, _, err := parseMountOptions(text, options, false)
+		const isVolume = false
+		readOnly, _, err := parseMountOptions(text, options, isVolume)
 		if err != nil {
 			return err
 		}
@@ -265,12 +300,12 @@ func (f *SpecFlags) addVolumesOfVMs(s *session.Session, d *draft.VM) error {
 		if err != nil {
 			return err
 		}
-		for _, m := range other.EffectiveSpec.Volumes {
-			isTaken := slices.ContainsFunc(d.Spec.Volumes, func(o *blixardv1.VolumeMount) bool { return o.MountPoint == m.MountPoint })
-			if m.MountPoint != "" && !isTaken {
-				m.Disk = unusedName(d, "other-")
-				m.ReadOnly = m.ReadOnly || readOnly
-				d.Spec.Volumes = append(d.Spec.Volumes, m)
+
+		for _, mount := range other.EffectiveSpec.Volumes {
+			if mount.MountPoint != "" && !hasVolumeAt(d.Spec, mount.MountPoint) {
+				mount.Disk = unusedName(d, "other-")
+				mount.ReadOnly = mount.ReadOnly || readOnly
+				d.Spec.Volumes = append(d.Spec.Volumes, mount)
 			}
 		}
 		f.addLocalMountsOf(other, d, readOnly)
@@ -301,14 +336,15 @@ func withVolumes(s *session.Session, d *draft.VM, validateOnly bool, change func
 	}
 
 	var made creation
-	err := made.createVolumes(s, d)
-	if err == nil {
-		err = change()
-	}
-	if err != nil {
+	if err := made.createVolumes(s, d); err != nil {
 		made.undo(s)
+		return err
 	}
-	return err
+	if err := change(); err != nil {
+		made.undo(s)
+		return err
+	}
+	return nil
 }
 
 // omitMissingVolumes removes the volumes that the command would create from a draft, so that the cluster can validate the rest.

@@ -19,24 +19,26 @@ type getCmd struct {
 }
 
 func (c *getCmd) Run(s *session.Session) error {
-	r, err := s.API.VM.GetVM(s.Context(), &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
+	vm, err := s.API.VM.GetVM(s.Context(), &blixardv1.GetVMRequest{Name: c.Name, Stale: c.Stale})
 	if err != nil {
 		return err
 	}
+
 	if c.Spec {
-		return printSpecFile(s, r)
+		return printSpecFile(s, vm)
 	}
-	if r.GetStatus().GetFromTemplate() {
-		return showVM(s, r, "Started from a template")
+	if vm.GetStatus().GetFromTemplate() {
+		return showVM(s, vm, "Started from a template")
 	}
-	return showVM(s, r)
+	return showVM(s, vm)
 }
 
 // printSpecFile prints a VM as a file for 'vm create -f' and 'vm update -f'.
 func printSpecFile(s *session.Session, vm *blixardv1.VM) error {
 	file, err := draft.Of(vm).Marshal()
-	if err == nil {
-		_, err = s.Out.Write(file)
+	if err != nil {
+		return err
 	}
+	_, err = s.Out.Write(file)
 	return err
 }

@@ -19,7 +19,8 @@ type rollbackCmd struct {
 func (c *rollbackCmd) Run(s *session.Session) error {
 	return s.ChangeVMs("rollback", []string{c.Name}, nil, func(id, name string) (*blixardv1.VM, error) {
 		old, _ := s.GetVM(name) // the rollback reports an error
-		vm, err := s.API.VM.RollbackVM(s.Context(), &blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Now})
+		request := &blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Now}
+		vm, err := s.API.VM.RollbackVM(s.Context(), request)
 		warnAboutNewRm(s, old, vm)
 		reportWritableLayer(s, old, vm)
 		return vm, err
@@ -35,11 +36,11 @@ func (c *historyCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.API.VM.ListVMGenerations(s.Context(), &blixardv1.ListVMGenerationsRequest{Name: c.Name})
+	history, err := s.API.VM.ListVMGenerations(s.Context(), &blixardv1.ListVMGenerationsRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}
-	return s.Print(r, historyTable(vm, r.GetGenerations()))
+	return s.Print(history, historyTable(vm, history.GetGenerations()))
 }
 
 // historyTable lists the generations of a VM, newest first.
@@ -48,80 +49,100 @@ func historyTable(vm *blixardv1.VM, generations []*blixardv1.VMGeneration) outpu
 		Head: []string{"GENERATION", "STATE", "WHAT", "MEMORY", "SIZE", "REPLACED"},
 		Wide: []string{"RUNNER"},
 	}
-	for _, g := range generations {
-		n := g.GetGeneration()
+	for _, generation := range generations {
 		memory := "default"
-		size := ""
-		if bytes := g.GetSpec().GetMemoryBytes(); bytes > 0 {
+		if bytes := generation.GetSpec().GetMemoryBytes(); bytes > 0 {
 			memory = output.Size(bytes)
 		}
-		if bytes := g.GetBuild().GetSizeBytes(); bytes > 0 {
+		size := ""
+		if bytes := generation.GetBuild().GetSizeBytes(); bytes > 0 {
 			size = output.Bytes(bytes)
 		}
-		t.AddRow(fmt.Sprint(n), fmt.Sprint(n), generationState(vm, n), sourceText(g.GetSpec()), memory, size, output.Age(g.GetReplaceTime()),
-			g.GetBuild().GetPath())
+
+		number := fmt.Sprint(generation.GetGeneration())
+		t.AddRow(number,
+			number,
+			generationState(vm, generation.GetGeneration()),
+			sourceText(generation.GetSpec()),
+			memory,
+			size,
+			output.Age(generation.GetReplaceTime()),
+			generation.GetBuild().GetPath(),
+		)
 	}
+
 	if len(generations) > 1 {
 		t.Notes = []string{fmt.Sprintf("'blixard vm rollback %s [--to GENERATION]' restores an earlier spec.", vm.GetName())}
 	}
 	return t
 }
 
-// generationState returns the STATE column for generation n, such as "newest, running".
-func generationState(vm *blixardv1.VM, n uint32) string {
-	var s []string
-	newest := n == vm.GetGeneration()
-	if newest {
-		s = append(s, "newest")
+// generationState returns the STATE column for a generation, such as "newest, running".
+func generationState(vm *blixardv1.VM, generation uint32) string {
+	var states []string
+	isNewest := generation == vm.GetGeneration()
+	if isNewest {
+		states = append(states, "newest")
 	}
-	if vm.GetStatus().GetGeneration() == n && vm.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING {
-		s = append(s, "running")
+	if generation == vm.GetStatus().GetGeneration() && isRunning(vm) {
+		states = append(states, "running")
 	}
-	switch {
-	case !newest || !vmview.UsesNix(vm) || !vmview.ShouldRun(vm):
-	case vm.GetStatus().GetBuild().GetMessage() != "":
-		s = append(s, "build failed")
-	case vmview.NeedsBuild(vm):
-		s = append(s, "building")
+
+	hostBuilds := vmview.UsesNix(vm) && vmview.ShouldRun(vm)
+	if isNewest && hostBuilds {
+		if vm.GetStatus().GetBuild().GetMessage() != "" {
+			states = append(states, "build failed")
+		} else if vmview.NeedsBuild(vm) {
+			states = append(states, "building")
+		}
 	}
-	return strings.Join(s, ", ")
+	return strings.Join(states, ", ")
 }
 
 // sourceText returns a short description of the source that a spec boots.
-func sourceText(s *blixardv1.VMSpec) string {
+func sourceText(spec *blixardv1.VMSpec) string {
 	switch {
-	case s.GetFlake() != nil:
-		from := s.GetFlake().GetRef()
-		if p := s.GetFlake().GetPacked(); p != nil {
-			from = "packed " + shortDigest(p)
-		}
-		if a := s.GetFlake().GetAttribute(); a != "" {
-			from += "#" + a
-		}
-		return "flake " + from
-	case s.GetNixos() != nil:
-		var parts []string
-		for _, m := range s.GetNixos().GetModules() {
-			if p := m.GetFlakePart(); p != "" {
-				parts = append(parts, p)
-			}
-		}
-		if n := len(s.GetNixos().GetModules()) - len(parts); n > 0 {
-			parts = append(parts, fmt.Sprintf("%d custom", n))
-		}
-		return strings.TrimSpace("nixos " + strings.Join(parts, ", "))
-	case s.GetImage() != nil:
-		return "image " + s.GetImage().GetReference()
-	case s.GetBoot().GetProgram().GetImage() != "":
-		return "image " + s.GetBoot().GetProgram().GetImage()
-	case s.GetBoot() != nil:
-		return "kernel " + shortDigest(s.GetBoot().GetKernel())
-	case s.GetProcess() != nil:
-		return "process " + s.GetProcess().GetArgv()[0]
+	case spec.GetFlake() != nil:
+		return flakeText(spec.GetFlake())
+	case spec.GetNixos() != nil:
+		return nixosText(spec.GetNixos())
+	case spec.GetImage() != nil:
+		return "image " + spec.GetImage().GetReference()
+	case spec.GetBoot().GetProgram().GetImage() != "":
+		return "image " + spec.GetBoot().GetProgram().GetImage()
+	case spec.GetBoot() != nil:
+		return "kernel " + shortDigest(spec.GetBoot().GetKernel())
+	case spec.GetProcess() != nil:
+		return "process " + spec.GetProcess().GetArgv()[0]
 	}
 	return ""
 }
 
-func shortDigest(a *blixardv1.ImageRef) string {
-	return "sha256:" + a.GetDigest()[:min(12, len(a.GetDigest()))]
+func flakeText(flake *blixardv1.Flake) string {
+	from := flake.GetRef()
+	if packed := flake.GetPacked(); packed != nil {
+		from = "packed " + shortDigest(packed)
+	}
+	if attribute := flake.GetAttribute(); attribute != "" {
+		from += "#" + attribute
+	}
+	return "flake " + from
+}
+
+// nixosText names the modules that are flake parts, and counts the others.
+func nixosText(nixos *blixardv1.Nixos) string {
+	var parts []string
+	for _, module := range nixos.GetModules() {
+		if part := module.GetFlakePart(); part != "" {
+			parts = append(parts, part)
+		}
+	}
+	if custom := len(nixos.GetModules()) - len(parts); custom > 0 {
+		parts = append(parts, fmt.Sprintf("%d custom", custom))
+	}
+	return strings.TrimSpace("nixos " + strings.Join(parts, ", "))
+}
+
+func shortDigest(image *blixardv1.ImageRef) string {
+	return fmt.Sprintf("sha256:%.12s", image.GetDigest())
 }

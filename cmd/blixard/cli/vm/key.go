@@ -14,16 +14,25 @@ type keyCmd struct {
 func (*keyCmd) LocalNode() session.Demand { return session.Demand{Policy: session.StartAlways} }
 
 func (c *keyCmd) Run(s *session.Session) error {
-	r, err := s.API.Flake.EnsureHostKey(s.Context(), &blixardv1.EnsureHostKeyRequest{Name: c.Name})
-	if err == nil && c.Replace {
-		if err := s.Confirm("Replace the key of " + c.Name + "? The VM can't decrypt its present secrets with the new key."); err != nil {
-			return err
-		}
-		r, err = s.API.Flake.EnsureHostKey(s.Context(), &blixardv1.EnsureHostKeyRequest{Name: c.Name, ReplacePublicKey: r.PublicKey})
-	}
+	key, err := s.API.Flake.EnsureHostKey(s.Context(), &blixardv1.EnsureHostKeyRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}
-	return s.Print(r, output.Table{Head: []string{"KIND", "PUBLIC KEY"}, Rows: [][]string{{"ssh", r.PublicKey}, {"age", r.AgeRecipient}},
-		Names: []string{c.Name}})
+
+	if c.Replace {
+		question := "Replace the key of " + c.Name + "? The VM can't decrypt its present secrets with the new key."
+		if err := s.Confirm(question); err != nil {
+			return err
+		}
+		key, err = s.API.Flake.EnsureHostKey(s.Context(), &blixardv1.EnsureHostKeyRequest{Name: c.Name, ReplacePublicKey: key.PublicKey})
+		if err != nil {
+			return err
+		}
+	}
+
+	return s.Print(key, output.Table{
+		Head:  []string{"KIND", "PUBLIC KEY"},
+		Rows:  [][]string{{"ssh", key.PublicKey}, {"age", key.AgeRecipient}},
+		Names: []string{c.Name},
+	})
 }

@@ -38,37 +38,58 @@ func (c *listCmd) watchVMs(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	vms := map[string]string{} // names by uid
-	return w.FollowChanges(s.CommandContext(), &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Labels: c.Label},
-		func(step *blixardv1.WatchResponse, since uint64) error {
-			if since != 0 { // the step has every VM that exists
-				for _, uid := range slices.Sorted(maps.Keys(vms)) {
-					if !slices.ContainsFunc(step.Vms, func(vm *blixardv1.VM) bool { return vm.Uid == uid }) {
-						step.Removed = append(step.Removed, &blixardv1.Removal{Kind: blixardv1.Kind_KIND_VM, Name: vms[uid], Uid: uid})
-					}
-				}
-			}
-			for _, r := range step.Removed {
-				if vms[r.Uid] == "" && len(c.Label) > 0 { // removals are not filtered by labels
-					continue
-				}
-				delete(vms, r.Uid)
-				if err := w.PrintLine(r, vmLine(r.Name, "", "Gone", "")); err != nil {
-					return err
-				}
-			}
-			for _, vm := range step.Vms {
-				vms[vm.Uid] = vm.Name
-				note := ""
-				if notes := vmview.StatusNotes(vm); len(notes) > 0 {
-					note = notes[0]
-				}
-				if err := w.PrintLine(vm, vmLine(vm.Name, vm.GetStatus().GetNode(), vmview.Phase(vm), note)); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
+
+	printer := &vmPrinter{watch: w, hasLabelFilter: len(c.Label) > 0, shown: map[string]string{}}
+	request := &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Labels: c.Label}
+	return w.FollowChanges(s.CommandContext(), request, printer.printStep)
+}
+
+// vmPrinter prints a line for each change of a VM.
+type vmPrinter struct {
+	watch          *session.Watch
+	hasLabelFilter bool
+	shown          map[string]string // the names of the VMs that exist, by uid
+}
+
+func (p *vmPrinter) printStep(step *blixardv1.WatchResponse, since uint64) error {
+	removals := step.Removed
+	if since != 0 { // the watch has started over, so the step has every VM that exists
+		removals = append(removals, p.missedRemovals(step.Vms)...)
+	}
+
+	for _, removal := range removals {
+		if p.hasLabelFilter && p.shown[removal.Uid] == "" { // the cluster does not filter removals by labels
+			continue
+		}
+		delete(p.shown, removal.Uid)
+		if err := p.watch.PrintLine(removal, vmLine(removal.Name, "", "Gone", "")); err != nil {
+			return err
+		}
+	}
+
+	for _, vm := range step.Vms {
+		p.shown[vm.Uid] = vm.Name
+		note := ""
+		if notes := vmview.StatusNotes(vm); len(notes) > 0 {
+			note = notes[0]
+		}
+		line := vmLine(vm.Name, vm.GetStatus().GetNode(), vmview.Phase(vm), note)
+		if err := p.watch.PrintLine(vm, line); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// missedRemovals returns a removal for each VM that was shown, and is not among the existing ones.
+func (p *vmPrinter) missedRemovals(existing []*blixardv1.VM) (removals []*blixardv1.Removal) {
+	for _, uid := range slices.Sorted(maps.Keys(p.shown)) {
+		exists := slices.ContainsFunc(existing, func(vm *blixardv1.VM) bool { return vm.Uid == uid })
+		if !exists {
+			removals = append(removals, &blixardv1.Removal{Kind: blixardv1.Kind_KIND_VM, Name: p.shown[uid], Uid: uid})
+		}
+	}
+	return removals
 }
 
 func vmLine(name, node, phase, note string) string {

@@ -45,14 +45,18 @@ func (c *LogsCmd) Run(s *session.Session) error {
 	if c.Project != "" {
 		return c.showProject(s)
 	}
-	return c.show(s, c.Name, output.FilterEscapes(s.Out, output.ColorEscapes), output.FilterEscapes(s.Err, output.ColorEscapes))
+	stdout := output.FilterEscapes(s.Out, output.ColorEscapes)
+	stderr := output.FilterEscapes(s.Err, output.ColorEscapes)
+	return c.show(s, c.Name, stdout, stderr)
 }
 
 func (c *LogsCmd) parseFlags() error {
-	if (c.Name == "") == (c.Project == "") {
+	hasName := c.Name != ""
+	hasProject := c.Project != ""
+	if hasName == hasProject {
 		return docker.Misuse{Failure: failure.Usagef("logs requires either the name of a VM or --project NAME")}
 	}
-	if c.Build && (c.Project != "" || c.Starts) {
+	if c.Build && (hasProject || c.Starts) {
 		return failure.Usagef("--build can't be combined with --project or --starts")
 	}
 	if err := c.parseTail(); err != nil {
@@ -63,7 +67,10 @@ func (c *LogsCmd) parseFlags() error {
 	if needsTimes && c.readsStoredBytes() {
 		return failure.Usagef("--timestamps, --since and --until can't be combined with --build, --starts or a size in --tail")
 	}
-	return cmp.Or(docker.ParseTime(&c.since, "--since", c.Since), docker.ParseTime(&c.until, "--until", c.Until))
+	if err := docker.ParseTime(&c.since, "--since", c.Since); err != nil {
+		return err
+	}
+	return docker.ParseTime(&c.until, "--until", c.Until)
 }
 
 func (c *LogsCmd) parseTail() error {
@@ -91,21 +98,32 @@ func (c *LogsCmd) readsStoredBytes() bool { return c.Build || c.Starts || c.tail
 // show prints the log of one VM.
 func (c *LogsCmd) show(s *session.Session, name string, stdout, stderr io.Writer) error {
 	req := &blixardv1.StreamVMLogsRequest{
-		Name: name, Build: c.Build, TailBytes: uint64(c.tailBytes), Timestamps: !c.readsStoredBytes(), MarkStderr: true,
+		Name:       name,
+		Build:      c.Build,
+		TailBytes:  uint64(c.tailBytes),
+		Timestamps: !c.readsStoredBytes(),
+		MarkStderr: true,
 	}
 	out := &docker.LogWriter{
-		Stdout: stdout, Stderr: stderr, Timestamps: c.Timestamps, Since: c.since, Until: c.until, LacksTimes: !req.Timestamps,
+		Stdout:     stdout,
+		Stderr:     stderr,
+		Timestamps: c.Timestamps,
+		Since:      c.since,
+		Until:      c.until,
+		LacksTimes: !req.Timestamps,
 	}
 
 	var log bytes.Buffer // a host keeps only some MiB of a log
 	err := copyLog(s.Context(), s, &log, req)
-	hasNoLog := connect.CodeOf(err) == connect.CodeFailedPrecondition
-	switch {
-	case hasNoLog && !c.Build && wasNeverStarted(s, name):
-		return nil
-	case hasNoLog && c.Follow: // the host waits for the first output
-		return c.follow(s, out, req)
-	case err != nil:
+	if hasNoLog := connect.CodeOf(err) == connect.CodeFailedPrecondition; hasNoLog {
+		if !c.Build && wasNeverStarted(s, name) {
+			return nil
+		}
+		if c.Follow { // the host waits for the first output
+			return c.follow(s, out, req)
+		}
+	}
+	if err != nil {
 		return err
 	}
 
@@ -128,16 +146,20 @@ func (c *LogsCmd) follow(s *session.Session, out io.Writer, req *blixardv1.Strea
 	following, stop := context.WithCancel(s.CommandContext())
 	defer stop()
 	if !c.until.IsZero() {
-		defer time.AfterFunc(time.Until(c.until), stop).Stop()
+		timer := time.AfterFunc(time.Until(c.until), stop)
+		defer timer.Stop()
 	}
-	if endsWithVM := c.Project == "" && !c.Build && !c.Starts; endsWithVM {
+	endsWithVM := c.Project == "" && !c.Build && !c.Starts
+	if endsWithVM {
 		go func() {
 			awaitEnd(following, s, c.Name)
 			stop()
 		}()
 	}
 
-	err := s.FollowLogs(following, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogChunk(out, req, m) })
+	err := s.FollowLogs(following, req, func(chunk *blixardv1.StreamVMLogsResponse) error {
+		return writeLogChunk(out, req, chunk)
+	})
 	if interrupted := s.CommandContext().Err(); interrupted != nil {
 		return interrupted
 	}
@@ -146,10 +168,11 @@ func (c *LogsCmd) follow(s *session.Session, out io.Writer, req *blixardv1.Strea
 	}
 
 	// The command has ended the stream, so the last output may not have arrived.
-	if err := copyLog(s.CommandContext(), s, out, req); connect.CodeOf(err) != connect.CodeNotFound {
-		return err
+	err = copyLog(s.CommandContext(), s, out, req)
+	if connect.CodeOf(err) == connect.CodeNotFound {
+		return nil
 	}
-	return nil
+	return err
 }
 
 // awaitEnd returns when a VM has ended, or ctx has.
@@ -169,7 +192,10 @@ func awaitEnd(ctx context.Context, s *session.Session, name string) {
 
 func wasNeverStarted(s *session.Session, name string) bool {
 	vm, err := s.GetVM(name)
-	return err == nil && docker.HasEnded(vm) && vm.Status.StartCount == 0
+	if err != nil {
+		return false
+	}
+	return docker.HasEnded(vm) && vm.Status.StartCount == 0
 }
 
 // copyLog writes the existing part of a log, and moves the position of the request to its end.
@@ -179,14 +205,18 @@ func copyLog(ctx context.Context, s *session.Session, w io.Writer, req *blixardv
 		return err
 	}
 	defer stream.Close()
-	for err == nil && stream.Receive() {
-		err = writeLogChunk(w, req, stream.Msg())
+
+	for stream.Receive() {
+		if err := writeLogChunk(w, req, stream.Msg()); err != nil {
+			return err
+		}
 	}
-	return cmp.Or(err, stream.Err())
+	return stream.Err()
 }
 
-func writeLogChunk(w io.Writer, req *blixardv1.StreamVMLogsRequest, m *blixardv1.StreamVMLogsResponse) error {
-	req.Position = cmp.Or(m.Position, req.Position)
-	_, err := w.Write(m.Data)
+// writeLogChunk writes a part of a log, and moves the position of the request behind it.
+func writeLogChunk(w io.Writer, req *blixardv1.StreamVMLogsRequest, chunk *blixardv1.StreamVMLogsResponse) error {
+	req.Position = cmp.Or(chunk.Position, req.Position)
+	_, err := w.Write(chunk.Data)
 	return err
 }

@@ -23,52 +23,69 @@ func keepProject(vms []*blixardv1.VM, project string) []*blixardv1.VM {
 
 // showProject shows the logs of all VMs of a project. With --follow, it also finds those that a later deploy creates.
 func (c *LogsCmd) showProject(s *session.Session) error {
-	all, err := s.ListProject(c.Project, false)
+	const stale = false
+	all, err := s.ListProject(c.Project, stale)
 	if err != nil {
 		return err
 	}
 	vms := keepProject(all.Vms, c.Project)
-	width := 0
 	if len(vms) == 0 {
-		return &failure.Failure{Code: failure.ExitNotFound, What: "the project " + c.Project + " has no VMs", Next: "check the name, or run 'blixard deploy'"}
+		return &failure.Failure{
+			Code: failure.ExitNotFound,
+			What: "the project " + c.Project + " has no VMs",
+			Next: "check the name, or run 'blixard deploy'",
+		}
 	}
+
+	width := 0
 	for _, vm := range vms {
 		width = max(width, len(vm.Name))
 	}
 	var mu sync.Mutex
 	show := func(name string) error {
 		prefix := fmt.Sprintf("%-*s | ", width, name)
-		stdout := &linePrefixer{mu: &mu, prefix: prefix}
-		stderr := &linePrefixer{mu: &mu, prefix: prefix}
-		stdout.w, stderr.w = output.FilterEscapes(s.Out, output.ColorEscapes), output.FilterEscapes(s.Err, output.ColorEscapes)
+		stdout := &linePrefixer{mu: &mu, w: output.FilterEscapes(s.Out, output.ColorEscapes), prefix: prefix}
+		stderr := &linePrefixer{mu: &mu, w: output.FilterEscapes(s.Err, output.ColorEscapes), prefix: prefix}
 		defer stdout.flush()
 		defer stderr.flush()
 		return c.show(s, name, stdout, stderr)
 	}
-	if !c.Follow {
-		return s.ForEachName(session.Names(vms), show)
+
+	if c.Follow {
+		return c.followProject(s, vms, show)
 	}
+	return s.ForEachName(session.Names(vms), show)
+}
+
+// followProject calls show in the background for each VM that has a log, and looks for more VMs until the command ends.
+func (c *LogsCmd) followProject(s *session.Session, vms []*blixardv1.VM, show func(name string) error) error {
 	s.RestartTimeout(math.MaxInt64) // --timeout does not limit streams
-	var followed sync.Map           // by uid
+
+	var followed sync.Map // by uid
 	for {
 		for _, vm := range vms {
 			if vm.Status.StartCount == 0 || vm.Status.Phase == blixardv1.VMPhase_VM_PHASE_UNREACHABLE {
 				continue
 			}
-			if _, ok := followed.LoadOrStore(vm.Uid, true); !ok {
-				go func() {
-					if show(vm.Name) != nil { // the host may respond later
-						followed.Delete(vm.Uid)
-					}
-				}()
+			if _, isFollowed := followed.LoadOrStore(vm.Uid, true); isFollowed {
+				continue
 			}
+			go func() {
+				if err := show(vm.Name); err != nil { // the host may respond in a later round
+					followed.Delete(vm.Uid)
+				}
+			}()
 		}
+
 		select {
 		case <-s.Context().Done():
 			return context.Cause(s.Context())
 		case <-time.After(2 * time.Second):
 		}
-		all, _ = s.ListProject(c.Project, true) // the logs continue during an outage
+
+		// The logs continue during an outage, so the list may be stale or missing.
+		const stale = true
+		all, _ := s.ListProject(c.Project, stale)
 		vms = keepProject(all.GetVms(), c.Project)
 	}
 }

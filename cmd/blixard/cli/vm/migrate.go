@@ -20,15 +20,25 @@ type migrateCmd struct {
 
 func (c *migrateCmd) Run(s *session.Session) error {
 	if c.Cancel {
-		if c.To != "" || c.Offline || c.Within != 0 {
-			return failure.Usagef("--cancel cannot be combined with --to, --offline or --within")
-		}
-		return s.ChangeVMs("cancel the move of", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
-			return s.API.VM.CancelVMMigration(s.Context(), &blixardv1.CancelVMMigrationRequest{RequestId: id, Name: name})
-		}, session.Until(blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING))
+		return c.cancelMoves(s)
 	}
 	return s.ChangeVMs("move", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
 		return s.API.VM.MigrateVM(s.Context(), &blixardv1.MigrateVMRequest{
-			RequestId: id, Name: name, Node: c.To, Offline: c.Offline, Timeout: durationpb.New(c.Within)})
+			RequestId: id,
+			Name:      name,
+			Node:      c.To,
+			Offline:   c.Offline,
+			Timeout:   durationpb.New(c.Within),
+		})
 	}, session.Until(blixardv1.VMCondition_VM_CONDITION_MIGRATED))
+}
+
+func (c *migrateCmd) cancelMoves(s *session.Session) error {
+	describesMove := c.To != "" || c.Offline || c.Within != 0
+	if describesMove {
+		return failure.Usagef("--cancel cannot be combined with --to, --offline or --within")
+	}
+	return s.ChangeVMs("cancel the move of", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
+		return s.API.VM.CancelVMMigration(s.Context(), &blixardv1.CancelVMMigrationRequest{RequestId: id, Name: name})
+	}, session.Until(blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING))
 }

@@ -1,7 +1,6 @@
 package vm
 
 import (
-	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -33,51 +32,74 @@ func (*StartCmd) LocalNode() session.Demand { return session.Demand{Policy: sess
 
 func (c *StartCmd) Run(s *session.Session) error {
 	if len(c.NewDisks) > 0 {
-		if err := s.Confirm(fmt.Sprintf("Give up %s of %s, and start with new disks?", strings.Join(c.NewDisks, ", "),
-			strings.Join(c.Names, ", "))); err != nil {
+		question := fmt.Sprintf("Give up %s of %s, and start with new disks?",
+			strings.Join(c.NewDisks, ", "), strings.Join(c.Names, ", "))
+		if err := s.Confirm(question); err != nil {
 			return err
 		}
 	}
+
 	if c.Attach || c.Interactive {
 		return c.startAttached(s)
 	}
+
+	several := len(c.Names) > 1
 	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
 		old, err := s.GetVM(name)
 		if err != nil {
 			return nil, err
 		}
-		await := docker.HasEnded(old) && canAwaitProgram(s, old)
-		vm, err := c.start(s, id, old, await)
+
+		awaitClient := docker.HasEnded(old) && canAwaitProgram(s, old)
+		vm, err := c.start(s, id, old, awaitClient)
 		if err != nil {
 			return nil, err
 		}
-		return startChange(s, "start", vm, len(c.Names) > 1, await), nil
+		return startChange(s, "start", vm, several, awaitClient), nil
 	})
 }
 
 // start requests the start of a VM. A VM of 'blixard create' stays stopped if no host can run it.
 func (c *StartCmd) start(s *session.Session, requestID string, old *blixardv1.VM, awaitClient bool) (*blixardv1.VM, error) {
-	vm, err := s.API.VM.StartVM(s.Context(), &blixardv1.StartVMRequest{RequestId: requestID, Name: old.Name, NewDisks: c.NewDisks, AwaitClient: awaitClient})
-	if err == nil && awaitClient {
-		err = stopUnlessPlaced(s, vm)
+	vm, err := s.API.VM.StartVM(s.Context(), &blixardv1.StartVMRequest{
+		RequestId:   requestID,
+		Name:        old.Name,
+		NewDisks:    c.NewDisks,
+		AwaitClient: awaitClient,
+	})
+	if err != nil {
+		return nil, explainRefusedStart("start", old.Name, err)
 	}
-	return vm, explainRefusedStart("start", old.Name, err)
+
+	if awaitClient {
+		if err := stopUnlessPlaced(s, vm); err != nil {
+			return nil, explainRefusedStart("start", old.Name, err)
+		}
+	}
+	return vm, nil
 }
 
 // explainRefusedStart adds the name of the VM to a refusal, and removes the field of its spec, which the command line lacks.
 func explainRefusedStart(what, name string, err error) error {
 	detail := client.ErrorDetail(err)
-	// This is a question about the wording: a sentence that has the name already should not get it twice.
-	namesVM := slices.Contains(strings.Fields(strings.ReplaceAll(detail.GetMessage(), ":", "")), name)
-	if detail == nil || !strings.HasPrefix(detail.Field, "spec.") && (namesVM || connect.CodeOf(err) != connect.CodeFailedPrecondition) {
+	if detail == nil {
 		return err
 	}
-	f := *failure.AsFailure(err)
-	f.What = fmt.Sprintf("can't %s %s: %s", what, name, detail.Message)
-	if isPortRefusal(err) {
-		f.Next = otherPortAdvice.ReplaceAllString(f.Next, "$0 with 'blixard vm update "+name+" -p HOST:GUEST'")
+
+	// This is a question about the wording: a sentence that has the name already should not get it twice.
+	words := strings.Fields(strings.ReplaceAll(detail.Message, ":", ""))
+	needsName := connect.CodeOf(err) == connect.CodeFailedPrecondition && !slices.Contains(words, name)
+	isAboutSpec := strings.HasPrefix(detail.Field, "spec.")
+	if !isAboutSpec && !needsName {
+		return err
 	}
-	return &f
+
+	explained := *failure.AsFailure(err)
+	explained.What = fmt.Sprintf("can't %s %s: %s", what, name, detail.Message)
+	if isPortRefusal(err) {
+		explained.Next = otherPortAdvice.ReplaceAllString(explained.Next, "$0 with 'blixard vm update "+name+" -p HOST:GUEST'")
+	}
+	return &explained
 }
 
 // isPortRefusal reports whether the cluster has refused a published port of a spec.
@@ -90,11 +112,17 @@ var otherPortAdvice = regexp.MustCompile(`^use (another|a higher) port`)
 
 // stopUnlessPlaced stops a started VM again if it gets no host, so that it doesn't start later unattended.
 func stopUnlessPlaced(s *session.Session, vm *blixardv1.VM) error {
-	if err := awaitHost(s, vm, true); err != nil {
-		_, stopErr := s.API.VM.StopVM(s.Context(), &blixardv1.StopVMRequest{Name: vm.Name, Uid: vm.Uid})
-		return cmp.Or(stopErr, err)
+	refusal := awaitHost(s, vm)
+	if refusal == nil {
+		return nil
 	}
-	return nil
+	refusal.What += " " + vm.Name
+	refusal.Next = adviseUpdate(vm.Name, refusal.Next)
+
+	if _, err := s.API.VM.StopVM(s.Context(), &blixardv1.StopVMRequest{Name: vm.Name, Uid: vm.Uid}); err != nil {
+		return err
+	}
+	return refusal
 }
 
 func (c *StartCmd) startAttached(s *session.Session) error {
@@ -106,17 +134,29 @@ func (c *StartCmd) startAttached(s *session.Session) error {
 		return err
 	}
 	if vm.EffectiveSpec.GetBoot().GetProgram() == nil {
-		return &failure.Failure{Code: failure.ExitUsage, What: "the VM " + vm.Name + " does not run a container image", Next: "blixard vm console " + vm.Name}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "the VM " + vm.Name + " does not run a container image",
+			Next: "blixard vm console " + vm.Name,
+		}
 	}
+
 	if docker.HasEnded(vm) {
-		old := vm
-		if err := s.RunChange(func(id string) (err error) { vm, err = c.start(s, id, old, true); return err }); err != nil {
+		const awaitClient = true
+		ended := vm
+		err := s.RunChange(func(id string) (err error) {
+			vm, err = c.start(s, id, ended, awaitClient)
+			return err
+		})
+		if err != nil {
 			return err
 		}
 	}
-	if vm, err = s.AwaitVM("start", vm, session.VMStarted); err != nil {
+	vm, err = s.AwaitVM("start", vm, session.VMStarted)
+	if err != nil {
 		return err
 	}
+
 	warnAboutNetwork(s, vm, "")
 	return runInForeground(s, vm, streams{input: c.Interactive})
 }
@@ -124,20 +164,25 @@ func (c *StartCmd) startAttached(s *session.Session) error {
 // canAwaitProgram reports whether the command waits for the program of a VM, and not only for its boot.
 // The wait requires the right to attach.
 func canAwaitProgram(s *session.Session, vm *blixardv1.VM) bool {
-	if !s.Flags.Wait || vm.EffectiveSpec.GetBoot().GetProgram() == nil {
+	spec := vm.EffectiveSpec
+	if !s.Flags.Wait || spec.GetBoot().GetProgram() == nil {
 		return false
 	}
-	if slices.ContainsFunc(vm.EffectiveSpec.Shares, func(share *blixardv1.Share) bool { return isClosedShare(s, share) }) {
-		return false
+	for _, share := range spec.Shares {
+		if isClosedShare(s, share) {
+			return false
+		}
 	}
+
 	right := "exec"
-	if len(vm.EffectiveSpec.Shares)+len(vm.EffectiveSpec.Devices) > 0 {
+	if len(spec.Shares) > 0 || len(spec.Devices) > 0 {
 		right = "reach-host"
 	}
-	r, err := s.API.Access.CheckAccess(s.Context(), &blixardv1.CheckAccessRequest{Verb: right})
-	return err == nil && r.Allowed
+	access, err := s.API.Access.CheckAccess(s.Context(), &blixardv1.CheckAccessRequest{Verb: right})
+	return err == nil && access.Allowed
 }
 
+// startChange returns the change that waits for the start of a VM, and with awaitsClient for that of its program.
 func startChange(s *session.Session, what string, vm *blixardv1.VM, several, awaitsClient bool) *session.Change {
 	change := s.NewVMChange(what, vm, several, session.VMStarted)
 	change.Finish = func() error {
@@ -146,6 +191,7 @@ func startChange(s *session.Session, what string, vm *blixardv1.VM, several, awa
 				return err
 			}
 		}
+
 		now, _ := s.GetVM(vm.Name) // the hosts report their ports only after the request
 		if several {
 			warnAboutNetwork(s, now, vm.Name+": ")
@@ -174,7 +220,9 @@ func (f GraceFlag) grace(s *session.Session) *durationpb.Duration {
 	if f.Time == nil {
 		return nil
 	}
-	grace := time.Duration(min(*f.Time, 1e6)) * time.Second
+
+	const maxSeconds = 1e6 // prevents an overflow
+	grace := time.Duration(min(*f.Time, maxSeconds)) * time.Second
 	s.ExtendTimeout(grace + time.Minute)
 	return durationpb.New(grace)
 }
@@ -194,10 +242,13 @@ func (c *StopCmd) Run(s *session.Session) error {
 // stopVM requests a stop. A VM with --rm whose program has just ended needs none.
 func stopVM(s *session.Session, request *blixardv1.StopVMRequest) (*blixardv1.VM, error) {
 	vm, err := s.API.VM.StopVM(s.Context(), request)
-	if connect.CodeOf(err) == connect.CodeFailedPrecondition {
-		if now, _ := s.GetVM(request.Name); now.GetSpec().GetDeleteAfterEnd() && now.DesiredState == blixardv1.DesiredState_DESIRED_STATE_DELETED {
-			return now, nil
-		}
+	if connect.CodeOf(err) != connect.CodeFailedPrecondition {
+		return vm, err
+	}
+
+	now, _ := s.GetVM(request.Name) // without the VM, the refusal stands
+	if now.GetSpec().GetDeleteAfterEnd() && now.DesiredState == blixardv1.DesiredState_DESIRED_STATE_DELETED {
+		return now, nil
 	}
 	return vm, err
 }
@@ -209,21 +260,30 @@ type RestartCmd struct {
 }
 
 func (c *RestartCmd) Run(s *session.Session) error {
-	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
-		old, err := s.GetVM(name)
-		if err != nil {
-			return nil, err
-		}
-		await := (old.Status.Node != "" || docker.HasEnded(old)) && canAwaitProgram(s, old)
-		vm, err := s.API.VM.RestartVM(s.Context(), &blixardv1.RestartVMRequest{RequestId: id, Name: name, StopGrace: c.grace(s), AwaitClient: await})
-		if err == nil && await {
-			err = stopUnlessPlaced(s, vm)
-		}
-		if err != nil {
+	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) { return c.restart(s, id, name) })
+}
+
+func (c *RestartCmd) restart(s *session.Session, requestID, name string) (*session.Change, error) {
+	old, err := s.GetVM(name)
+	if err != nil {
+		return nil, err
+	}
+	waitsForHost := old.Status.Node == "" && !docker.HasEnded(old)
+	awaitClient := !waitsForHost && canAwaitProgram(s, old)
+
+	request := &blixardv1.RestartVMRequest{RequestId: requestID, Name: name, StopGrace: c.grace(s), AwaitClient: awaitClient}
+	vm, err := s.API.VM.RestartVM(s.Context(), request)
+	if err != nil {
+		return nil, explainRefusedStart("restart", name, err)
+	}
+	if awaitClient {
+		if err := stopUnlessPlaced(s, vm); err != nil {
 			return nil, explainRefusedStart("restart", name, err)
 		}
-		return startChange(s, "restart", vm, len(c.Names) > 1, await), nil
-	})
+	}
+
+	several := len(c.Names) > 1
+	return startChange(s, "restart", vm, several, awaitClient), nil
 }
 
 // KillCmd is 'blixard kill'.
@@ -237,21 +297,28 @@ func (c *KillCmd) Run(s *session.Session) error {
 	if signal == 0 {
 		return failure.Usagef("--signal %s: want a signal such as HUP, SIGUSR1 or 15", c.Signal)
 	}
+
+	several := len(c.Names) > 1
 	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
 		vm, err := s.GetVM(name)
-		switch {
-		case err != nil:
+		if err != nil {
 			return nil, err
-		case docker.HasEnded(vm):
+		}
+		if docker.HasEnded(vm) {
 			return nil, &failure.Failure{Code: failure.ExitConflict, What: "the VM " + name + " is not running"}
-		case signal != syscall.SIGKILL:
-			_, err := s.API.Guest.SignalVM(s.Context(), &blixardv1.SignalVMRequest{Name: name, Uid: vm.Uid, Signal: c.Signal})
-			return session.Completed(vmview.Result(vm, len(c.Names) > 1)), err
 		}
-		if vm, err = stopVM(s, &blixardv1.StopVMRequest{RequestId: id, Name: name, Uid: vm.Uid, StopGrace: durationpb.New(0)}); err != nil {
+
+		if signal != syscall.SIGKILL {
+			_, err := s.API.Guest.SignalVM(s.Context(), &blixardv1.SignalVMRequest{Name: name, Uid: vm.Uid, Signal: c.Signal})
+			return session.Completed(vmview.Result(vm, several)), err
+		}
+
+		// SIGKILL is a stop without a grace period.
+		vm, err = stopVM(s, &blixardv1.StopVMRequest{RequestId: id, Name: name, Uid: vm.Uid, StopGrace: durationpb.New(0)})
+		if err != nil {
 			return nil, err
 		}
-		return s.NewVMChange("kill", vm, len(c.Names) > 1, session.VMStopped), nil
+		return s.NewVMChange("kill", vm, several, session.VMStopped), nil
 	})
 }
 

@@ -24,27 +24,53 @@ func (*ProcessesCmd) Help() string {
 
 func (c *ProcessesCmd) Run(s *session.Session) error {
 	name, options := splitCommand(c.Words)
-	if len(options) > 0 && !slices.Equal(options, []string{"-ef"}) {
+	isDefaultFormat := len(options) == 0 || slices.Equal(options, []string{"-ef"})
+	if !isDefaultFormat {
 		words := strings.Join(options, " ")
-		return &failure.Failure{Code: failure.ExitUsage, What: "options of ps are not supported: " + words,
-			Why: "the ps of a host can't read the processes of a guest", Next: "if the image has ps: blixard exec " + name + " ps " + words}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "options of ps are not supported: " + words,
+			Why:  "the ps of a host can't read the processes of a guest",
+			Next: "if the image has ps: blixard exec " + name + " ps " + words,
+		}
 	}
+
 	list, err := s.API.Guest.ListVMProcesses(s.Context(), &blixardv1.ListVMProcessesRequest{Name: name})
 	if err != nil {
 		return err
 	}
+
 	t := output.Table{Head: []string{"UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"}}
-	for _, p := range list.Processes {
-		pid := fmt.Sprint(p.Pid)
-		age := p.Age.AsDuration()
-		used := p.CpuTime.AsDuration()
-		layout := "15:04"
-		if age >= 24*time.Hour {
-			layout = "Jan02"
-		}
-		seconds := int64(used.Seconds())
-		t.AddRow(pid, p.User, pid, fmt.Sprint(p.ParentPid), fmt.Sprint(int(100*used.Seconds()/max(age.Seconds(), 1))), time.Now().Add(-age).Format(layout),
-			cmp.Or(p.Terminal, "?"), fmt.Sprintf("%02d:%02d:%02d", seconds/3600, seconds/60%60, seconds%60), p.Command)
+	for _, process := range list.Processes {
+		pid := fmt.Sprint(process.Pid)
+		age := process.Age.AsDuration()
+		cpuTime := process.CpuTime.AsDuration()
+		cpuPercent := int(100 * cpuTime.Seconds() / max(age.Seconds(), 1))
+		t.AddRow(pid,
+			process.User,
+			pid,
+			fmt.Sprint(process.ParentPid),
+			fmt.Sprint(cpuPercent),
+			startTimeText(age),
+			cmp.Or(process.Terminal, "?"),
+			cpuTimeText(cpuTime),
+			process.Command,
+		)
 	}
 	return s.Print(list, t)
+}
+
+// startTimeText returns when a process has started: the time, or after a day the date.
+func startTimeText(age time.Duration) string {
+	started := time.Now().Add(-age)
+	if age >= 24*time.Hour {
+		return started.Format("Jan02")
+	}
+	return started.Format("15:04")
+}
+
+// cpuTimeText formats a duration as HH:MM:SS.
+func cpuTimeText(d time.Duration) string {
+	seconds := int64(d.Seconds())
+	return fmt.Sprintf("%02d:%02d:%02d", seconds/3600, seconds/60%60, seconds%60)
 }

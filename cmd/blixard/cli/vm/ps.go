@@ -1,7 +1,6 @@
 package vm
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -29,7 +28,9 @@ func (c *PsCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	list, err := s.ListProject(c.Project, false)
+
+	const stale = false
+	list, err := s.ListProject(c.Project, stale)
 	if err != nil {
 		return err
 	}
@@ -37,24 +38,38 @@ func (c *PsCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
+
+	whole := c.NoTrunc || s.Format == output.FormatWide
 	var rows []docker.VMRow
 	for _, vm := range list.Vms {
-		rows = append(rows, docker.NewVMRow(vm, c.NoTrunc || s.Format == output.FormatWide))
+		rows = append(rows, docker.NewVMRow(vm, whole))
 	}
+
+	hasTemplate := c.Format != "" && c.Format != "table"
 	if c.Quiet {
 		s.Format = output.FormatName
-	} else if c.Format != "" && c.Format != "table" {
+	} else if hasTemplate {
 		return docker.Print(s.Out, template, docker.VMHead, rows)
 	}
-	t := output.Table{Head: []string{"CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES"}, Wide: []string{"NODE"}}
-	for i, vm := range list.Vms {
-		r := rows[i]
+	return s.Print(list, psTable(list.Vms, rows))
+}
+
+// psTable returns the default table. rows has a row for each of the VMs.
+func psTable(vms []*blixardv1.VM, rows []docker.VMRow) output.Table {
+	t := output.Table{
+		Head: []string{"CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES"},
+		Wide: []string{"NODE"},
+	}
+	for _, r := range rows {
 		t.AddRow(r.ID, r.ID, r.Image, r.Command, r.RunningFor, r.Status, r.Ports, r.Names, r.Node)
+	}
+
+	for _, vm := range vms {
 		for _, note := range vmview.PortConflicts(vm) {
 			t.Notes = append(t.Notes, vm.GetName()+": "+note)
 		}
 	}
-	return s.Print(list, t)
+	return t
 }
 
 // selectVMs returns the VMs that the flags select, the newest first.
@@ -62,16 +77,23 @@ func (c *PsCmd) selectVMs(vms []*blixardv1.VM) ([]*blixardv1.VM, error) {
 	if c.Project != "" {
 		vms = keepProject(vms, c.Project)
 	}
-	if c.Latest {
-		c.Last = cmp.Or(c.Last, 1)
+	if c.Latest && c.Last == 0 {
+		c.Last = 1
 	}
-	if !c.All && c.Last == 0 && !slices.ContainsFunc(c.Filter, func(f string) bool { return strings.HasPrefix(f, "status=") }) {
+
+	filtersStatus := slices.ContainsFunc(c.Filter, func(filter string) bool { return strings.HasPrefix(filter, "status=") })
+	includesEnded := c.All || c.Last > 0 || filtersStatus
+	if !includesEnded {
 		vms = slices.DeleteFunc(vms, docker.HasEnded)
 	}
 	vms, err := docker.VMFilters.Filter(vms, c.Filter)
+	if err != nil {
+		return nil, err
+	}
+
 	slices.SortStableFunc(vms, func(a, b *blixardv1.VM) int { return b.CreateTime.AsTime().Compare(a.CreateTime.AsTime()) })
 	if c.Last > 0 {
 		vms = vms[:min(c.Last, uint(len(vms)))]
 	}
-	return vms, err
+	return vms, nil
 }

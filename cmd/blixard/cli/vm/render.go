@@ -32,8 +32,8 @@ type renderCmd struct {
 
 func (*renderCmd) WritesDirectory() {}
 
-func (c *renderCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
-	dir, err := g.OutputDir()
+func (c *renderCmd) Run(ctx context.Context, flags *session.Flags, t *output.Terminal) error {
+	dir, err := flags.OutputDir()
 	if err != nil {
 		return err
 	}
@@ -41,27 +41,30 @@ func (c *renderCmd) Run(ctx context.Context, g *session.Flags, t *output.Termina
 	if err != nil {
 		return err
 	}
+
 	pins := nixflake.Pins{Nixpkgs: c.Nixpkgs, FlakeParts: c.FlakeParts, Microvm: c.Microvm, Modules: c.BlixardModules}
 	if c.Lock != "" {
-		b, err := os.ReadFile(c.Lock)
+		lock, err := os.ReadFile(c.Lock)
 		if err != nil {
 			return failure.Usagef("--lock: %v", err)
 		}
-		pins.Lock = string(b)
+		pins.Lock = string(lock)
 	}
+
 	parser := nixsyntax.FindParser(c.Nix, slog.New(slog.DiscardHandler))
 	if c.Nix != "" && parser == nil {
 		return failure.Usagef("--nix %s: there is no nix-instantiate beside it", c.Nix)
 	}
+
 	for _, d := range drafts {
-		to := dir
+		target := dir
 		if len(drafts) > 1 {
-			to = filepath.Join(dir, d.Name)
+			target = filepath.Join(dir, d.Name)
 		}
-		if err := d.RenderFlake(ctx, c.ClusterID, c.UID, pins, parser, to); err != nil {
+		if err := d.RenderFlake(ctx, c.ClusterID, c.UID, pins, parser, target); err != nil {
 			return fmt.Errorf("VM %s: %w", d.Name, err)
 		}
-		fmt.Fprintf(t.Out, "%s: nix build '%s#packages.x86_64-linux.%s'\n", d.Name, "path:"+to, d.Name)
+		fmt.Fprintf(t.Out, "%s: nix build '%s#packages.x86_64-linux.%s'\n", d.Name, "path:"+target, d.Name)
 	}
 	return nil
 }

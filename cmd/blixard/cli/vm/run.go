@@ -66,34 +66,53 @@ func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 			return err
 		}
 	}
-	s, vm, err := c.prepareAndCreate(open, false)
+
+	const stopped = false
+	s, vm, err := c.prepareAndCreate(open, stopped)
 	if err != nil {
 		return err
 	}
 	warnAboutNetwork(s, vm, "")
 	warnWithoutCPUWeights(s, vm)
 	s.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
+
 	if !c.Detach {
 		return runInForeground(s, vm, c.streams())
 	}
-	if s.Flags.Wait {
-		if err := awaitProgram(s, vm); err != nil {
-			return err
-		}
+	if !s.Flags.Wait {
+		return showDetached(s, vm)
 	}
-	if s.Flags.Wait && vmview.HasCopies(vm) {
-		if vm, err = s.AwaitVM("copy", vm, session.VMCopied); err != nil {
+
+	if err := awaitProgram(s, vm); err != nil {
+		return err
+	}
+	if vmview.HasCopies(vm) {
+		vm, err = s.AwaitVM("copy", vm, session.VMCopied)
+		if err != nil {
 			return err
 		}
 	}
 	return showDetached(s, vm)
 }
 
+// awaitsStart reports whether the command waits until its VM runs.
+func (c *RunCmd) awaitsStart(s *session.Session) bool { return s.Flags.Wait || !c.Detach }
+
 func (c *RunCmd) streams() streams {
-	lacks := func(stream string) bool {
-		return len(c.Attach) > 0 && !slices.ContainsFunc(c.Attach, func(a string) bool { return strings.EqualFold(a, stream) })
+	return streams{
+		input:       c.Interactive,
+		noStdout:    !c.attaches("stdout"),
+		noStderr:    !c.attaches("stderr"),
+		keepSignals: !c.SigProxy,
 	}
-	return streams{input: c.Interactive, noStdout: lacks("stdout"), noStderr: lacks("stderr"), keepSignals: !c.SigProxy}
+}
+
+// attaches reports whether --attach selects a stream. Without the flag, all are selected.
+func (c *RunCmd) attaches(stream string) bool {
+	if len(c.Attach) == 0 {
+		return true
+	}
+	return slices.ContainsFunc(c.Attach, func(given string) bool { return strings.EqualFold(given, stream) })
 }
 
 // CreateCmd is 'blixard create'.
@@ -102,10 +121,13 @@ type CreateCmd struct{ RunCmd }
 func (*CreateCmd) Help() string { return "'blixard start' starts the VM. " + dockerDefaults }
 
 func (c *CreateCmd) Run(open session.Opener) error {
-	if c.Detach || len(c.Attach) > 0 || !c.SigProxy {
+	hasFlagsOfRun := c.Detach || len(c.Attach) > 0 || !c.SigProxy
+	if hasFlagsOfRun {
 		return failure.Usagef("--detach, --attach and --sig-proxy require 'blixard run'")
 	}
-	s, vm, err := c.prepareAndCreate(open, true)
+
+	const stopped = true
+	s, vm, err := c.prepareAndCreate(open, stopped)
 	if err != nil {
 		return err
 	}
@@ -115,35 +137,55 @@ func (c *CreateCmd) Run(open session.Opener) error {
 
 // prepareAndCreate pulls the image and creates the VM. Unless the VM stays stopped, its boot is awaited.
 // A failure leaves neither the VM nor a new volume.
-func (c *RunCmd) prepareAndCreate(open session.Opener, stopped bool) (s *session.Session, vm *blixardv1.VM, err error) {
-	d, err := c.draftVM()
+func (c *RunCmd) prepareAndCreate(open session.Opener, stopped bool) (*session.Session, *blixardv1.VM, error) {
+	d, err := c.draftVM() // before open, which may start a local cluster
 	if err != nil {
-		return nil, nil, err // before open, which may start a local cluster
+		return nil, nil, err
 	}
-	if s, err = open(); err != nil {
+	s, err := open()
+	if err != nil {
 		return nil, nil, err
 	}
 	s.Quiet = c.Quiet
-	if err := c.complete(s, d, false); err != nil {
+
+	const validateOnly = false
+	if err := c.complete(s, d, validateOnly); err != nil {
 		return nil, nil, err
 	}
 	if err := d.ResolveImages(s); err != nil {
 		return nil, nil, err
 	}
 
+	vm, err := c.createOrUndo(s, d, stopped)
+	return s, vm, err
+}
+
+// createOrUndo is the part of prepareAndCreate that creates the VM, its volumes and the file of --cidfile.
+func (c *RunCmd) createOrUndo(s *session.Session, d *draft.VM, stopped bool) (*blixardv1.VM, error) {
 	var made creation
-	if err = c.createVM(s, d, stopped, &made); err == nil && c.Cidfile != "" {
-		err = writeNewFile(c.Cidfile, made.vm.Name)
+	if err := c.createVM(s, d, stopped, &made); err != nil {
+		made.undo(s)
+		return nil, err
 	}
-	if vm = made.vm; err == nil && !stopped && (s.Flags.Wait || !c.Detach) {
-		if vm, err = awaitBoot(s, vm); c.Detach && s.IsTimeUp(err) {
-			return nil, nil, err
+	if c.Cidfile != "" {
+		if err := writeNewFile(c.Cidfile, made.vm.Name); err != nil {
+			made.undo(s)
+			return nil, err
 		}
+	}
+	if stopped || !c.awaitsStart(s) {
+		return made.vm, nil
+	}
+
+	vm, err := awaitBoot(s, made.vm)
+	if c.Detach && s.IsTimeUp(err) { // as the error says, the cluster continues
+		return nil, err
 	}
 	if err != nil {
 		made.undo(s)
+		return nil, err
 	}
-	return s, vm, err
+	return vm, nil
 }
 
 // draftVM returns the VM that the command line describes, with Docker's defaults.
@@ -174,9 +216,11 @@ func showDetached(s *session.Session, vm *blixardv1.VM) error {
 	if s.Format != output.FormatTable {
 		return showVM(s, vm)
 	}
+
 	name := vm.GetName()
+	spec := vm.GetEffectiveSpec()
 	host := strings.TrimSpace("the host " + vm.GetStatus().GetNode())
-	switch spec := vm.GetEffectiveSpec(); {
+	switch {
 	case spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
 		fmt.Fprintf(s.Err, "If %s is lost, %s starts on another host, without the files that it has written.\n", host, name)
 	case vmview.HasCopies(vm):
@@ -186,79 +230,135 @@ func showDetached(s *session.Session, vm *blixardv1.VM) error {
 	default:
 		fmt.Fprintf(s.Err, "If %s is lost, %s waits for that host, which has its files (see --on-host-loss).\n", host, name)
 	}
+
 	_, err := fmt.Fprintln(s.Out, name)
 	return err
 }
 
 // runInForeground attaches to the program of a VM. Unless the user detaches, it returns when the
 // VM has ended, so that the next command finds its name, ports and volumes free.
-func runInForeground(s *session.Session, vm *blixardv1.VM, o streams) error {
+func runInForeground(s *session.Session, vm *blixardv1.VM, connected streams) error {
 	brokenPipe := make(chan os.Signal, 1)
 	signal.Notify(brokenPipe, syscall.SIGPIPE) // 'blixard run ... | head' must stop the VM, too
 	defer signal.Stop(brokenPipe)
-	err := attachToVM(s, vm, o)
-	notStarted := errors.As(err, new(startFailure))
-	abandoned := errors.Is(err, errAbandoned) ||
-		s.Flags.Timeout != nil && !vm.GetEffectiveSpec().GetBoot().GetProgram().GetTerminal() && !time.Now().Before(s.Deadline())
+
+	err := attachToVM(s, vm, connected)
+	policy := vm.GetEffectiveSpec().GetRestartPolicy()
 	switch {
 	case errors.Is(err, errDetached):
 		fmt.Fprintf(s.Err, "\n%s continues to run. 'blixard attach %[1]s' returns to it.\n", vm.GetName())
 		return nil
-	case !abandoned && !notStarted && err != nil && !errors.As(err, new(failure.ProgramExit)):
-		return &failure.Failure{What: "lost the connection to the program in " + vm.GetName(), Why: failure.AsFailure(err).Error(),
-			Next: fmt.Sprintf("see 'blixard logs %s'; if the VM still runs, use 'blixard attach %[1]s'", vm.GetName())}
-	}
-	policy := vm.GetEffectiveSpec().GetRestartPolicy()
-	mayRestart := policy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && (err != nil || policy != blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE)
-	if stop := abandoned || notStarted && mayRestart; stop || !mayRestart {
-		endVM(s, vm, stop)
+
+	case errors.Is(err, errAbandoned) || hasTimedOut(s, vm):
+		endVM(s, vm, stopFirst)
+
+	case isStartFailure(err):
+		endAfterFailedStart(s, vm)
+
+	case err != nil && !isProgramExit(err):
+		return &failure.Failure{
+			What: "lost the connection to the program in " + vm.GetName(),
+			Why:  failure.AsFailure(err).Error(),
+			Next: fmt.Sprintf("see 'blixard logs %s'; if the VM still runs, use 'blixard attach %[1]s'", vm.GetName()),
+		}
+
+	case !restartsAfter(policy, err):
+		endVM(s, vm, onlyWait)
 	}
 	return err
+}
+
+// hasTimedOut reports whether an explicit --timeout has passed. A program with a terminal has no time limit.
+func hasTimedOut(s *session.Session, vm *blixardv1.VM) bool {
+	hasTerminal := vm.GetEffectiveSpec().GetBoot().GetProgram().GetTerminal()
+	if s.Flags.Timeout == nil || hasTerminal {
+		return false
+	}
+	return !time.Now().Before(s.Deadline())
+}
+
+// restartsAfter reports whether a policy may restart a program that has ended. exit is nil for a success.
+func restartsAfter(policy blixardv1.RestartPolicy, exit error) bool {
+	switch policy {
+	case blixardv1.RestartPolicy_RESTART_POLICY_NEVER:
+		return false
+	case blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE:
+		return exit != nil
+	}
+	return true
 }
 
 // awaitProgram returns when the program of a VM has started. The start must have await_client.
 func awaitProgram(s *session.Session, vm *blixardv1.VM) error {
 	err := attachToVM(s, vm, streams{onlyStart: true})
-	switch {
-	case errors.As(err, new(startFailure)): // as in Docker, the restart policy does not apply
-		endVM(s, vm, vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER)
-	case err != nil && !errors.As(err, new(failure.ProgramExit)):
-		return &failure.Failure{Code: failure.ExitError, What: "the program in " + vm.Name + " has not confirmed its start",
-			Why: failure.AsFailure(err).Error(), Next: "blixard logs " + vm.Name}
+	if isStartFailure(err) {
+		endAfterFailedStart(s, vm)
+		return err
+	}
+	if err != nil && !isProgramExit(err) {
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "the program in " + vm.Name + " has not confirmed its start",
+			Why:  failure.AsFailure(err).Error(),
+			Next: "blixard logs " + vm.Name,
+		}
 	}
 	return err
 }
 
+// endAfterFailedStart ends a VM whose program did not start. As in Docker, the restart policy does not apply.
+func endAfterFailedStart(s *session.Session, vm *blixardv1.VM) {
+	if vm.GetEffectiveSpec().GetRestartPolicy() == blixardv1.RestartPolicy_RESTART_POLICY_NEVER {
+		endVM(s, vm, onlyWait)
+		return
+	}
+	endVM(s, vm, stopFirst)
+}
+
+// ending is how a command ends a VM.
+type ending int
+
+const (
+	onlyWait ending = iota // the VM ends by itself
+	stopFirst
+)
+
 // endVM is finishVM with a time limit of its own. A failure is only a warning.
-func endVM(s *session.Session, vm *blixardv1.VM, stop bool) {
+func endVM(s *session.Session, vm *blixardv1.VM, how ending) {
+	// The command may have been interrupted already, so only another signal ends this wait.
 	ctx, restore := signal.NotifyContext(context.WithoutCancel(s.CommandContext()), session.EndSignals(nil)...)
 	defer restore()
 	ctx, cancel := context.WithTimeout(ctx, vm.GetEffectiveSpec().GetStopGrace().AsDuration()+time.Minute)
 	defer cancel()
-	if err := finishVM(ctx, s, vm, stop); err != nil && connect.CodeOf(err) != connect.CodeNotFound && ctx.Err() != context.Canceled {
+
+	err := finishVM(ctx, s, vm, how)
+	hasEnded := err == nil || connect.CodeOf(err) == connect.CodeNotFound
+	if !hasEnded && ctx.Err() != context.Canceled {
 		fmt.Fprintf(s.Err, "blixard: %s may still run: %s\n", vm.GetName(), failure.AsFailure(err).What)
 	}
 }
 
-// finishVM waits for the end of a VM whose program has ended, or stops the VM.
-func finishVM(ctx context.Context, s *session.Session, vm *blixardv1.VM, stop bool) error {
-	if stop {
-		p := s.NewProgress()
-		defer p.Clear()
-		p.Set("stopping %s", vm.GetName())
+// finishVM waits for the end of a VM. With --rm, it waits for the deletion, and deletes the unnamed volumes.
+func finishVM(ctx context.Context, s *session.Session, vm *blixardv1.VM, how ending) error {
+	if how == stopFirst {
+		progress := s.NewProgress()
+		defer progress.Clear()
+		progress.Set("stopping %s", vm.GetName())
 		if _, err := s.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()}); err != nil {
 			return err
 		}
 	}
-	condition := session.VMStopped
-	if vm.GetSpec().GetDeleteAfterEnd() {
-		condition = session.VMDeleted
+
+	if !vm.GetSpec().GetDeleteAfterEnd() {
+		_, err := s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Condition: session.VMStopped})
+		return err
 	}
-	_, err := s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Condition: condition})
-	if gone := err == nil || connect.CodeOf(err) == connect.CodeNotFound; gone && condition == session.VMDeleted {
-		return deleteUnusedVolumes(ctx, s, unnamedVolumes(vm))
+
+	_, err := s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Condition: session.VMDeleted})
+	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+		return err
 	}
-	return err
+	return deleteUnusedVolumes(ctx, s, unnamedVolumes(vm))
 }
 
 // randomName returns a name such as brisk-otter.
@@ -273,6 +373,9 @@ func writeNewFile(name, content string) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteString(content)
-	return cmp.Or(err, f.Close())
+	if _, err := f.WriteString(content); err != nil {
+		_ = f.Close()
+		return err
+	}
+	return f.Close()
 }

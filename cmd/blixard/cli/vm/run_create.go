@@ -1,7 +1,6 @@
 package vm
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -38,26 +37,30 @@ func (c *creation) createVolumes(s *session.Session, d *draft.VM) error {
 	return nil
 }
 
-// createVM creates a VM and its missing volumes.
+// createVM creates a VM and its missing volumes. If a random name is taken, createVM tries others.
 func (c *RunCmd) createVM(s *session.Session, d *draft.VM, stopped bool, made *creation) error {
 	if err := made.createVolumes(s, d); err != nil {
 		return err
 	}
 
-	for try := 2; ; try++ {
+	const maxTries = 100
+	for try := 1; ; try++ {
 		err := s.RunChange(func(id string) error {
 			request := createRequest(id, d)
 			request.Stopped = stopped
-			request.AwaitClient = !stopped && (s.Flags.Wait || !c.Detach)
+			request.AwaitClient = !stopped && c.awaitsStart(s)
 			vm, err := s.API.VM.CreateVM(s.Context(), request)
-			if err == nil {
-				made.vm = vm
+			if err != nil {
+				return d.LocateRefusal(err)
 			}
-			return d.LocateRefusal(err)
+			made.vm = vm
+			return nil
 		})
-		if connect.CodeOf(err) != connect.CodeAlreadyExists || try > 100 {
+		isNameTaken := connect.CodeOf(err) == connect.CodeAlreadyExists
+		if !isNameTaken || try == maxTries {
 			return err
 		}
+
 		if c.Name != "" {
 			return &failure.Failure{
 				Code: failure.ExitConflict,
@@ -65,7 +68,7 @@ func (c *RunCmd) createVM(s *session.Session, d *draft.VM, stopped bool, made *c
 				Next: "choose another --name, or delete that VM with 'blixard rm " + c.Name + "'",
 			}
 		}
-		d.Name = fmt.Sprintf("%s-%d", randomName(), try)
+		d.Name = fmt.Sprintf("%s-%d", randomName(), try+1)
 	}
 }
 
@@ -74,24 +77,36 @@ func (c *RunCmd) createVM(s *session.Session, d *draft.VM, stopped bool, made *c
 func (c creation) undo(s *session.Session) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.CommandContext()), time.Minute)
 	defer cancel()
-	var err error
-	if vm := c.vm; vm != nil {
-		if _, err = s.API.VM.DeleteVM(ctx, &blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid, StopGrace: durationpb.New(0)}); err == nil {
-			_, err = s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.Name, Uid: vm.Uid, Condition: session.VMDeleted})
-		}
-	}
-	if err == nil || connect.CodeOf(err) == connect.CodeNotFound {
-		err = deleteUnusedVolumes(ctx, s, append(unnamedVolumes(c.vm), c.volumes...))
-	}
-	if err != nil {
+
+	if err := c.delete(ctx, s); err != nil {
 		fmt.Fprintf(s.Err, "Warning: the new VM or its volumes may still exist: %s.\n", failure.AsFailure(err).What)
 	}
 }
 
+func (c creation) delete(ctx context.Context, s *session.Session) error {
+	if c.vm != nil {
+		err := killAndDelete(ctx, s, c.vm)
+		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+			return err
+		}
+	}
+	return deleteUnusedVolumes(ctx, s, append(unnamedVolumes(c.vm), c.volumes...))
+}
+
+// killAndDelete deletes a VM without a grace period, and waits until it is gone.
+func killAndDelete(ctx context.Context, s *session.Session, vm *blixardv1.VM) error {
+	_, err := s.API.VM.DeleteVM(ctx, &blixardv1.DeleteVMRequest{Name: vm.Name, Uid: vm.Uid, StopGrace: durationpb.New(0)})
+	if err != nil {
+		return err
+	}
+	_, err = s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.Name, Uid: vm.Uid, Condition: session.VMDeleted})
+	return err
+}
+
 func unnamedVolumes(vm *blixardv1.VM) (volumes []*blixardv1.Volume) {
-	for _, v := range vm.GetStatus().GetVolumes() {
-		if v.Unnamed {
-			volumes = append(volumes, &blixardv1.Volume{Name: v.Volume, Uid: v.Uid})
+	for _, held := range vm.GetStatus().GetVolumes() {
+		if held.Unnamed {
+			volumes = append(volumes, &blixardv1.Volume{Name: held.Volume, Uid: held.Uid})
 		}
 	}
 	return volumes
@@ -99,12 +114,36 @@ func unnamedVolumes(vm *blixardv1.VM) (volumes []*blixardv1.Volume) {
 
 // deleteUnusedVolumes deletes those of some volumes that exist and that no VM uses, and waits until they are gone.
 func deleteUnusedVolumes(ctx context.Context, s *session.Session, volumes []*blixardv1.Volume) error {
-	for _, v := range volumes {
-		now, err := s.API.Volume.DeleteVolume(ctx, &blixardv1.DeleteVolumeRequest{Name: v.Name, Uid: v.Uid})
-		for ; err == nil && now.Uid == v.Uid; time.Sleep(20 * time.Millisecond) {
-			now, err = s.API.Volume.GetVolume(ctx, &blixardv1.GetVolumeRequest{Name: v.Name})
+	for _, volume := range volumes {
+		err := deleteVolume(ctx, s, volume)
+		if err == nil {
+			continue
 		}
-		if code := connect.CodeOf(err); err != nil && code != connect.CodeNotFound && code != connect.CodeFailedPrecondition && code != connect.CodeAborted {
+		switch connect.CodeOf(err) {
+		case connect.CodeNotFound, connect.CodeFailedPrecondition, connect.CodeAborted:
+		// The volume is gone, in use, or replaced by another one.
+		default:
+			return err
+		}
+	}
+	return nil
+}
+
+// volumePollInterval is the time between two checks whether a deleted volume is gone.
+const volumePollInterval = 20 * time.Millisecond
+
+// deleteVolume deletes a volume, and reads it until that fails or another volume has its name. So the
+// usual result is NotFound.
+func deleteVolume(ctx context.Context, s *session.Session, volume *blixardv1.Volume) error {
+	now, err := s.API.Volume.DeleteVolume(ctx, &blixardv1.DeleteVolumeRequest{Name: volume.Name, Uid: volume.Uid})
+	if err != nil {
+		return err
+	}
+
+	for now.Uid == volume.Uid {
+		now, err = s.API.Volume.GetVolume(ctx, &blixardv1.GetVolumeRequest{Name: volume.Name})
+		time.Sleep(volumePollInterval)
+		if err != nil {
 			return err
 		}
 	}
@@ -114,49 +153,60 @@ func deleteUnusedVolumes(ctx context.Context, s *session.Session, volumes []*bli
 // placementTimeout is how long run waits for a suitable host, which may be starting. 'vm create' waits longer.
 const placementTimeout = 10 * time.Second
 
-// awaitHost returns an error if a VM that should run does not get a host soon. isOld means that the command has not created the VM.
-func awaitHost(s *session.Session, vm *blixardv1.VM, isOld bool) (err error) {
+// awaitHost returns a refusal if a VM that should run does not get a host soon, and otherwise nil.
+// Other errors are left to the next wait.
+func awaitHost(s *session.Session, vm *blixardv1.VM) *failure.Failure {
 	now := vm
-	for end := time.Now().Add(placementTimeout); err == nil && now.GetStatus().GetNode() == "" && time.Now().Before(end); {
+	deadline := time.Now().Add(placementTimeout)
+	for now.GetStatus().GetNode() == "" && time.Now().Before(deadline) {
+		var err error
 		now, _, err = s.CheckCondition(vm, session.VMStarted, time.Second)
+		if err != nil {
+			break
+		}
 	}
-	if now.GetStatus().GetNode() != "" || now.GetStatus().GetPhase() != blixardv1.VMPhase_VM_PHASE_PENDING {
-		return nil // the next wait reports an error
+
+	lacksHost := now.GetStatus().GetNode() == "" && now.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_PENDING
+	if !lacksHost {
+		return nil
 	}
 	why := explainRejections(s, now)
-	f := &failure.Failure{Code: failure.ExitConflict, What: "no host can run the VM", Why: why, Next: adviseOnRejections(why)}
-	if isOld {
-		f.Next = adviseUpdate(vm.Name, f.Next)
-		f.What = f.What + " " + vm.Name
-	}
-	return f
+	return &failure.Failure{Code: failure.ExitConflict, What: "no host can run the VM", Why: why, Next: adviseOnRejections(why)}
 }
 
 // awaitBoot waits until the guest of a new VM runs.
 func awaitBoot(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
-	if err := awaitHost(s, vm, false); err != nil {
-		return nil, err
+	if refusal := awaitHost(s, vm); refusal != nil {
+		return nil, refusal
 	}
+
 	now, err := s.AwaitVM("start", vm, session.VMStarted)
-	if err != nil && !s.IsTimeUp(err) {
-		if why := s.FindFailure(vm); why != "" {
-			err = &failure.Failure{Code: failure.ExitError, What: "the VM did not start", Why: why}
-		}
+	if err == nil || s.IsTimeUp(err) {
+		return now, err
+	}
+	if why := s.FindFailure(vm); why != "" {
+		return now, &failure.Failure{Code: failure.ExitError, What: "the VM did not start", Why: why}
 	}
 	return now, err
 }
 
 // explainRejections returns why the first hosts can't run a VM.
 func explainRejections(s *session.Session, vm *blixardv1.VM) string {
-	var hosts []string
-	if r, err := s.API.VM.ExplainVM(s.Context(), &blixardv1.ExplainVMRequest{Name: vm.Name, MaxHosts: 3}); err == nil {
-		for _, v := range r.Verdicts {
-			if len(v.Reasons) > 0 {
-				hosts = append(hosts, "the host "+v.Node+" "+strings.Join(v.Reasons, ", "))
-			}
+	explanation, err := s.API.VM.ExplainVM(s.Context(), &blixardv1.ExplainVMRequest{Name: vm.Name, MaxHosts: 3})
+	if err != nil {
+		return vm.Status.Message
+	}
+
+	var sentences []string
+	for _, verdict := range explanation.Verdicts {
+		if len(verdict.Reasons) > 0 {
+			sentences = append(sentences, "the host "+verdict.Node+" "+strings.Join(verdict.Reasons, ", "))
 		}
 	}
-	return cmp.Or(strings.Join(hosts, "; "), vm.Status.Message)
+	if len(sentences) == 0 {
+		return vm.Status.Message
+	}
+	return strings.Join(sentences, "; ")
 }
 
 // remedies has the advice for the reasons why a host can't run a VM, by a part of their sentences in core/text.

@@ -25,60 +25,97 @@ type StatsCmd struct {
 }
 
 func (c *StatsCmd) Run(s *session.Session) error {
-	return session.ShowStats(s, c.Interval, c.NoStream, func() (*blixardv1.ListVMStatsResponse, error) {
+	sample := func() (*blixardv1.ListVMStatsResponse, error) {
 		return s.API.Guest.ListVMStats(s.Context(), &blixardv1.ListVMStatsRequest{Names: c.Names})
-	}, func(last, now *blixardv1.ListVMStatsResponse) output.Table { return statsTable(last, now, c.Sort) })
+	}
+	show := func(last, now *blixardv1.ListVMStatsResponse) output.Table { return statsTable(last, now, c.Sort) }
+	return session.ShowStats(s, c.Interval, c.NoStream, sample, show)
 }
 
 // statsTable lists the usage of each VM between two samples. before may be nil.
 func statsTable(before, now *blixardv1.ListVMStatsResponse, sortKey string) output.Table {
-	old := map[string]*blixardv1.VMStats{}
-	for _, v := range before.GetVms() {
-		old[v.GetUid()+" "+v.GetNode()] = v
+	list := pairSamples(before, now) // sorted by name
+	switch sortKey {
+	case "cpu":
+		slices.SortStableFunc(list, func(a, b usage) int { return cmp.Compare(b.cpuPercent(), a.cpuPercent()) })
+	case "memory":
+		slices.SortStableFunc(list, func(a, b usage) int {
+			return cmp.Compare(b.now.GetMemoryUsedBytes(), a.now.GetMemoryUsedBytes())
+		})
 	}
-	list := slices.Clone(now.GetVms())
-	cpu := func(v *blixardv1.VMStats) float64 {
-		return vmview.RatePerSecond(old[v.GetUid()+" "+v.GetNode()], v, vmview.CPUNanoseconds) / 1e7
-	}
-	slices.SortStableFunc(list, func(a, b *blixardv1.VMStats) int {
-		switch sortKey {
-		case "cpu":
-			return cmp.Compare(cpu(b), cpu(a))
-		case "memory":
-			return cmp.Compare(b.GetMemoryUsedBytes(), a.GetMemoryUsedBytes())
-		}
-		return 0 // already sorted by name
-	})
+
 	t := output.Table{
 		Head: []string{"NAME", "NODE", "CPU", "MEMORY", "OF", "READ/S", "WRITE/S", "RECV/S", "SENT/S"},
 		Wide: []string{"VCPUS", "CPU TIME", "PROCESSES", "UID"},
 	}
-	for _, v := range list {
-		o := old[v.GetUid()+" "+v.GetNode()]
-		read := (*blixardv1.VMStats).GetStorageReadBytes
-		written := (*blixardv1.VMStats).GetStorageWrittenBytes
-		if v.DiskReadBytes != nil { // the guest's I/O is more useful than the host's writeback
-			read = (*blixardv1.VMStats).GetDiskReadBytes
-			written = (*blixardv1.VMStats).GetDiskWrittenBytes
-		}
-		rate := func(counter func(*blixardv1.VMStats) uint64) string {
-			if o == nil {
-				return ""
-			}
-			return output.Bytes(uint64(vmview.RatePerSecond(o, v, counter)))
-		}
-		percent := ""
-		if o != nil {
-			percent = fmt.Sprintf("%.1f%%", cpu(v))
-		}
-		t.AddRow(v.GetName(),
-			v.GetName(), v.GetNode(), percent, output.Bytes(v.GetMemoryUsedBytes()), output.Size(v.GetMemoryBytes()),
-			rate(read), rate(written), rate((*blixardv1.VMStats).GetNetworkReceivedBytes), rate((*blixardv1.VMStats).GetNetworkSentBytes),
-			fmt.Sprint(v.GetVcpus()), v.GetCpuTime().AsDuration().Round(10*time.Millisecond).String(), fmt.Sprint(v.GetProcessCount()), v.GetUid(),
-		)
+	for _, u := range list {
+		t.AddRow(u.now.GetName(), u.cells()...)
 	}
-	if n := now.GetUnreachableNodes(); len(n) > 0 {
-		t.Notes = append(t.Notes, fmt.Sprintf("%s did not answer: what runs there is not shown", strings.Join(n, ", ")))
+	if nodes := now.GetUnreachableNodes(); len(nodes) > 0 {
+		t.Notes = append(t.Notes, fmt.Sprintf("%s did not answer: what runs there is not shown", strings.Join(nodes, ", ")))
 	}
 	return t
+}
+
+// usage is two samples of a VM on the same host. before is nil if there is only one.
+type usage struct{ before, now *blixardv1.VMStats }
+
+// pairSamples returns the usage of each VM in now, in the same order.
+func pairSamples(before, now *blixardv1.ListVMStatsResponse) (list []usage) {
+	type key struct{ uid, node string }
+	earlier := map[key]*blixardv1.VMStats{}
+	for _, sample := range before.GetVms() {
+		earlier[key{sample.GetUid(), sample.GetNode()}] = sample
+	}
+
+	for _, sample := range now.GetVms() {
+		list = append(list, usage{before: earlier[key{sample.GetUid(), sample.GetNode()}], now: sample})
+	}
+	return list
+}
+
+// cpuPercent returns the use of CPU time. One busy CPU is 100.
+func (u usage) cpuPercent() float64 {
+	const onePercent = float64(time.Second / 100)
+	return vmview.RatePerSecond(u.before, u.now, vmview.CPUNanoseconds) / onePercent
+}
+
+// byteRate formats the increase of a counter per second, or returns "" if there is only one sample.
+func (u usage) byteRate(counter func(*blixardv1.VMStats) uint64) string {
+	if u.before == nil {
+		return ""
+	}
+	return output.Bytes(uint64(vmview.RatePerSecond(u.before, u.now, counter)))
+}
+
+// cells returns a row of statsTable.
+func (u usage) cells() []string {
+	cpu := ""
+	if u.before != nil {
+		cpu = fmt.Sprintf("%.1f%%", u.cpuPercent())
+	}
+
+	read := (*blixardv1.VMStats).GetStorageReadBytes
+	written := (*blixardv1.VMStats).GetStorageWrittenBytes
+	if u.now.DiskReadBytes != nil { // the guest's I/O is more useful than the host's writeback
+		read = (*blixardv1.VMStats).GetDiskReadBytes
+		written = (*blixardv1.VMStats).GetDiskWrittenBytes
+	}
+
+	return []string{
+		u.now.GetName(),
+		u.now.GetNode(),
+		cpu,
+		output.Bytes(u.now.GetMemoryUsedBytes()),
+		output.Size(u.now.GetMemoryBytes()),
+		u.byteRate(read),
+		u.byteRate(written),
+		u.byteRate((*blixardv1.VMStats).GetNetworkReceivedBytes),
+		u.byteRate((*blixardv1.VMStats).GetNetworkSentBytes),
+
+		fmt.Sprint(u.now.GetVcpus()),
+		u.now.GetCpuTime().AsDuration().Round(10 * time.Millisecond).String(),
+		fmt.Sprint(u.now.GetProcessCount()),
+		u.now.GetUid(),
+	}
 }

@@ -30,42 +30,53 @@ func isLiveShare(share *blixardv1.Share) bool { return share.User != "" }
 
 func (c *unshareCmd) Run(s *session.Session) error {
 	vm, err := s.GetVM(c.Name)
-	if err == nil {
-		err = checkUnshare(s, vm)
-	}
-	if err == nil {
-		err = s.Confirm("Stop " + c.Name + ", and copy its shared directories into volumes?")
-	}
 	if err != nil {
 		return err
 	}
+	if err := checkUnshare(s, vm); err != nil {
+		return err
+	}
+	if err := s.Confirm("Stop " + c.Name + ", and copy its shared directories into volumes?"); err != nil {
+		return err
+	}
+
 	shouldRun := vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_STOPPED
 	stopped, err := s.API.VM.StopVM(s.Context(), &blixardv1.StopVMRequest{Name: vm.Name, Uid: vm.Uid, Revision: vm.Revision})
-	if err == nil {
-		_, err = s.AwaitVM("stop", stopped, session.VMStopped)
-	}
 	if err != nil {
 		return err
 	}
-	if vm, err = replaceShares(s, stopped); err != nil {
+	if _, err := s.AwaitVM("stop", stopped, session.VMStopped); err != nil {
+		return err
+	}
+
+	vm, err = replaceShares(s, stopped)
+	if err != nil {
 		fmt.Fprintf(s.Err, "%s is stopped, and its directories are unchanged; 'blixard start %[1]s' starts it.\n", c.Name)
 		return err
 	}
+
 	if shouldRun {
-		if vm, err = s.API.VM.StartVM(s.Context(), &blixardv1.StartVMRequest{Name: vm.Name, Uid: vm.Uid}); err == nil {
-			vm, err = s.AwaitVM("start", vm, session.VMStarted)
+		vm, err = startAndAwait(s, vm)
+		if err != nil {
+			return err
 		}
-	}
-	if err != nil {
-		return err
 	}
 	return s.Print(vm, vmview.Table(vm))
 }
 
+func startAndAwait(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
+	started, err := s.API.VM.StartVM(s.Context(), &blixardv1.StartVMRequest{Name: vm.Name, Uid: vm.Uid})
+	if err != nil {
+		return nil, err
+	}
+	return s.AwaitVM("start", started, session.VMStarted)
+}
+
 // volumeFor returns the name of the volume for a share. In a project, a deploy finds it also after the VM's deletion.
 func volumeFor(vm *blixardv1.VM, share *blixardv1.Share) string {
-	f := specfile.Project{Dir: filepath.Dir(rollout.RecordOf(vm.Annotations).Source)}
-	return project.LocalVolumeName(cmp.Or(vm.Annotations[vmspec.ProjectAnnotation], vm.Name), f.Relative(share.Source))
+	composeFile := specfile.Project{Dir: filepath.Dir(rollout.RecordOf(vm.Annotations).Source)}
+	owner := cmp.Or(vm.Annotations[vmspec.ProjectAnnotation], vm.Name)
+	return project.LocalVolumeName(owner, composeFile.Relative(share.Source))
 }
 
 func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
@@ -73,58 +84,115 @@ func checkUnshare(s *session.Session, vm *blixardv1.VM) error {
 		return &failure.Failure{Code: failure.ExitConflict, What: "the VM " + vm.Name + " has no live share of a local directory"}
 	}
 	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {
-		return &failure.Failure{Code: failure.ExitConflict, What: "the directories of " + vm.Name + " are on " + vm.Status.Node,
-			Next: "run the command on that machine, without --server and --context"}
-	}
-	for _, share := range vm.Spec.Shares { // the guest fills only a volume that no VM has used
-		v, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: volumeFor(vm, share)})
-		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
-			return err
-		} else if err == nil && v.Status.Phase != blixardv1.VolumePhase_VOLUME_PHASE_WAITING {
-			return &failure.Failure{Code: failure.ExitConflict, What: "the volume " + v.Name + " already has an earlier version of " + share.Source,
-				Next: "'blixard volume delete " + v.Name + "' discards that version"}
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "the directories of " + vm.Name + " are on " + vm.Status.Node,
+			Next: "run the command on that machine, without --server and --context",
 		}
 	}
+	for _, share := range vm.Spec.Shares {
+		if err := checkVolumeIsUnused(s, volumeFor(vm, share), share); err != nil {
+			return err
+		}
+	}
+
 	// Only the socket of the VM's host accepts its shares. Another machine may have other files at the same paths.
 	_, err := s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
-		Name: vm.Name, Revision: vm.Revision, Spec: vm.Spec, UpdateMask: []string{"spec"}, ValidateOnly: true})
+		Name:         vm.Name,
+		Revision:     vm.Revision,
+		Spec:         vm.Spec,
+		UpdateMask:   []string{"spec"},
+		ValidateOnly: true,
+	})
 	return err
+}
+
+// checkVolumeIsUnused returns an error if a VM has used the volume for a share, because the guest would not fill it again.
+func checkVolumeIsUnused(s *session.Session, name string, share *blixardv1.Share) error {
+	volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+	if connect.CodeOf(err) == connect.CodeNotFound {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	if volume.Status.Phase != blixardv1.VolumePhase_VOLUME_PHASE_WAITING {
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "the volume " + volume.Name + " already has an earlier version of " + share.Source,
+			Next: "'blixard volume delete " + volume.Name + "' discards that version",
+		}
+	}
+	return nil
 }
 
 // replaceShares gives a stopped VM volumes and uploads in place of its live shares. The update fails if a user has started the VM meanwhile.
 func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
 	d := draft.Of(vm)
-	annotations := map[string]string{}
-	if name, ok := vm.Annotations[vmspec.ProjectAnnotation]; ok {
-		annotations[vmspec.ProjectAnnotation] = name
-		annotations[vmspec.RecordAnnotation] = vm.Annotations[vmspec.RecordAnnotation]
-	}
-	shares := slices.DeleteFunc(slices.Clone(vm.Spec.Shares), func(share *blixardv1.Share) bool { return !isLiveShare(share) })
 	d.Spec.Shares = slices.DeleteFunc(d.Spec.Shares, isLiveShare)
-	var files []*blixardv1.MountedFiles
-	for _, share := range shares {
-		files = append(files, &blixardv1.MountedFiles{Source: d.Refer("share", share.Source, draft.Files), MountPoint: share.MountPoint})
+
+	// Each live share becomes an upload.
+	var shares []*blixardv1.Share
+	var uploads []*blixardv1.MountedFiles
+	for _, share := range vm.Spec.Shares {
+		if isLiveShare(share) {
+			source := d.Refer("share", share.Source, draft.Files)
+			shares = append(shares, share)
+			uploads = append(uploads, &blixardv1.MountedFiles{Source: source, MountPoint: share.MountPoint})
+		}
 	}
-	d.Spec.GetImage().Files = append(d.Spec.GetImage().Files, files...)
+	image := d.Spec.GetImage()
+	image.Files = append(image.Files, uploads...)
 	if err := d.ResolveImages(s); err != nil {
 		return nil, err
 	}
+
+	// A writable directory also gets a volume, which the guest fills from the upload.
 	for i, share := range shares {
-		if info, err := os.Stat(share.Source); err != nil {
+		info, err := os.Stat(share.Source)
+		if err != nil {
 			return nil, err
-		} else if share.ReadOnly || !info.IsDir() {
+		}
+		if share.ReadOnly || !info.IsDir() {
 			fmt.Fprintf(s.Err, "%s becomes a read-only upload.\n", share.Source)
 			continue
 		}
+
 		name := volumeFor(vm, share)
-		_, err := s.API.Volume.CreateVolume(s.Context(), &blixardv1.CreateVolumeRequest{Name: name, Annotations: annotations,
-			Spec: &blixardv1.VolumeSpec{SizeBytes: max(draft.NewVolumeBytes, 2*(files[i].Source.SizeBytes>>20<<20))}})
-		if err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
+		if err := ensureVolume(s, vm, name, uploads[i].Source.SizeBytes); err != nil {
 			return nil, err
 		}
 		d.Spec.Volumes = append(d.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: share.Tag, MountPoint: share.MountPoint})
 		fmt.Fprintf(s.Err, "%s is copied into the volume %s. The directory stays as it is now.\n", share.Source, name)
 	}
+
 	return s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
-		Name: vm.Name, Uid: vm.Uid, Revision: vm.Revision, Spec: d.Spec, UpdateMask: []string{"spec"}})
+		Name:       vm.Name,
+		Uid:        vm.Uid,
+		Revision:   vm.Revision,
+		Spec:       d.Spec,
+		UpdateMask: []string{"spec"},
+	})
+}
+
+// ensureVolume creates a volume in the project of a VM, with space for twice its content, unless the volume exists.
+func ensureVolume(s *session.Session, vm *blixardv1.VM, name string, contentBytes uint64) error {
+	annotations := map[string]string{}
+	if projectName, ok := vm.Annotations[vmspec.ProjectAnnotation]; ok {
+		annotations[vmspec.ProjectAnnotation] = projectName
+		annotations[vmspec.RecordAnnotation] = vm.Annotations[vmspec.RecordAnnotation]
+	}
+
+	const mib = 1 << 20
+	contentMiB := contentBytes / mib
+	_, err := s.API.Volume.CreateVolume(s.Context(), &blixardv1.CreateVolumeRequest{
+		Name:        name,
+		Annotations: annotations,
+		Spec:        &blixardv1.VolumeSpec{SizeBytes: max(draft.NewVolumeBytes, 2*contentMiB*mib)},
+	})
+	if connect.CodeOf(err) == connect.CodeAlreadyExists {
+		return nil
+	}
+	return err
 }

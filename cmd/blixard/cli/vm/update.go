@@ -67,26 +67,44 @@ func (c *updateCmd) Run(s *session.Session) error {
 
 // readDrafts returns the specs in the files of -f, or nil if flags describe the change.
 func (c *updateCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
-	how := updateCmd{Name: c.Name, File: c.File, ValidateOnly: c.ValidateOnly, Now: c.Now}
-	how.Pull = c.Pull
-	same := reflect.DeepEqual(how, *c)
-	switch {
-	case len(c.File) == 0 && c.Name == "":
-		return nil, failure.Usagef("the name of the VM is missing: name the VM and what to change, or use -f FILE")
-	case len(c.File) == 0 && same && c.Pull == nil:
-		next := fmt.Sprintf("use -f FILE with the whole new spec, or flags such as --memory or --flake; 'blixard vm get %s --spec' prints the spec", c.Name)
-		return nil, nothingToChange(c.Name, c.Now, next)
-	case len(c.File) == 0:
-		return nil, nil
-	case !same:
+	if len(c.File) == 0 {
+		return nil, c.checkFlagsHaveChange()
+	}
+	if c.hasSpecFlags() {
 		return nil, failure.Usagef("-f replaces the whole spec, and can't be combined with flags of the spec")
 	}
+
 	drafts, err := readAllSpecs(c.File, t)
-	if err == nil && c.Name != "" && (len(drafts) != 1 || drafts[0].Name != c.Name) {
-		return nil, failure.Usagef("%s describes %s, not %s alone: leave out the name, or correct it", strings.Join(c.File, " and "),
-			draftNames(drafts), c.Name)
+	if err != nil {
+		return nil, err
 	}
-	return drafts, err
+	hasOnlyNamedVM := len(drafts) == 1 && drafts[0].Name == c.Name
+	if c.Name != "" && !hasOnlyNamedVM {
+		return nil, failure.Usagef("%s describes %s, not %s alone: leave out the name, or correct it",
+			strings.Join(c.File, " and "), draftNames(drafts), c.Name)
+	}
+	return drafts, nil
+}
+
+// hasSpecFlags reports whether the command has a flag or an argument that changes the spec itself.
+func (c *updateCmd) hasSpecFlags() bool {
+	without := updateCmd{Name: c.Name, File: c.File, ValidateOnly: c.ValidateOnly, Now: c.Now}
+	without.Pull = c.Pull
+	return !reflect.DeepEqual(without, *c)
+}
+
+// checkFlagsHaveChange returns an error if a command without -f lacks the VM or the change.
+func (c *updateCmd) checkFlagsHaveChange() error {
+	if c.Name == "" {
+		return failure.Usagef("the name of the VM is missing: name the VM and what to change, or use -f FILE")
+	}
+	if c.hasSpecFlags() || c.Pull != nil {
+		return nil
+	}
+
+	next := "use -f FILE with the whole new spec, or flags such as --memory or --flake; " +
+		"'blixard vm get " + c.Name + " --spec' prints the spec"
+	return nothingToChange(c.Name, c.Now, next)
 }
 
 // nothingToChange returns the error for a command without a change. With --now, the user probably means an earlier change.
@@ -98,11 +116,11 @@ func nothingToChange(name string, now bool, next string) error {
 }
 
 func draftNames(drafts []*draft.VM) string {
-	var s []string
+	var names []string
 	for _, d := range drafts {
-		s = append(s, d.Name)
+		names = append(names, d.Name)
 	}
-	return strings.Join(s, ", ")
+	return strings.Join(names, ", ")
 }
 
 // draftFromFlags returns the current spec of a VM with the flags applied.
@@ -122,6 +140,7 @@ func (c *updateCmd) updateAll(s *session.Session, drafts []*draft.VM) error {
 	if err != nil {
 		return err
 	}
+
 	prepare := func(name string) error { return c.prepare(s, byName[name]) }
 	update := func(id, name string) (*blixardv1.VM, error) {
 		return update(s, id, byName[name], c.ValidateOnly, c.Now)
@@ -129,11 +148,15 @@ func (c *updateCmd) updateAll(s *session.Session, drafts []*draft.VM) error {
 	if c.ValidateOnly {
 		return validateVMs(s, "changed", names, prepare, update)
 	}
+
 	return s.ChangeVMs("update", names, prepare, update, func(vm *blixardv1.VM) []blixardv1.VMCondition {
 		if c.CPUShares != nil {
 			warnWithoutCPUWeights(s, vm)
 		}
-		if c.Copies == nil && vm.GetEffectiveSpec().GetCopies() == byName[vm.Name].Existing.GetEffectiveSpec().GetCopies() {
+
+		oldCopies := byName[vm.Name].Existing.GetEffectiveSpec().GetCopies()
+		changesCopies := c.Copies != nil || vm.GetEffectiveSpec().GetCopies() != oldCopies
+		if !changesCopies {
 			return upToDate(vm)
 		}
 		return untilCopied(s, vm, upToDate(vm)...)
@@ -169,16 +192,21 @@ func (c *updateCmd) prepare(s *session.Session, d *draft.VM) error {
 
 // reportWritableLayer tells the user if a change of a VM has replaced its writable layer.
 func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM) {
-	was := old.GetEffectiveSpec().GetBoot().GetProgram()
-	is := vm.GetEffectiveSpec().GetBoot().GetProgram()
-	switch {
-	case was == nil || is == nil || was.WritableLayer == is.WritableLayer:
-	case slices.Contains(was.KeptWritableLayers, is.WritableLayer):
-		fmt.Fprintf(s.Err, "%s returns to %s, with the writable layer of that image. Volumes keep their present files.\n", vm.Name, is.Image)
-	default:
-		fmt.Fprintf(s.Err, "The writable layer of %[1]s is replaced: %[2]s starts with an empty one. Volumes are kept.\n"+
-			"'blixard vm rollback %[1]s' returns to the old image and its writable layer.\n", vm.Name, is.Image)
+	before := old.GetEffectiveSpec().GetBoot().GetProgram()
+	after := vm.GetEffectiveSpec().GetBoot().GetProgram()
+	if before == nil || after == nil {
+		return
 	}
+	if before.WritableLayer == after.WritableLayer {
+		return
+	}
+
+	if slices.Contains(before.KeptWritableLayers, after.WritableLayer) {
+		fmt.Fprintf(s.Err, "%s returns to %s, with the writable layer of that image. Volumes keep their present files.\n", vm.Name, after.Image)
+		return
+	}
+	fmt.Fprintf(s.Err, "The writable layer of %[1]s is replaced: %[2]s starts with an empty one. Volumes are kept.\n"+
+		"'blixard vm rollback %[1]s' returns to the old image and its writable layer.\n", vm.Name, after.Image)
 }
 
 // warnAboutNewRm warns if a change has set delete_after_end, which does not wait for the next start.
@@ -197,8 +225,8 @@ func update(s *session.Session, requestID string, d *draft.VM, validateOnly, res
 
 	// The next report of the host would delete the VM, and the user could not undo that.
 	addsRm := d.Spec.DeleteAfterEnd && !d.Existing.GetSpec().GetDeleteAfterEnd()
-	hasRun := d.Existing.GetStatus().GetStartCount() > 0
-	if addsRm && hasRun && docker.HasEnded(d.Existing) {
+	hasRunAndEnded := d.Existing.GetStatus().GetStartCount() > 0 && docker.HasEnded(d.Existing)
+	if addsRm && hasRunAndEnded {
 		return nil, &failure.Failure{
 			Code: failure.ExitConflict,
 			What: "--rm would delete " + d.Name + ", which has already ended",
@@ -206,84 +234,117 @@ func update(s *session.Session, requestID string, d *draft.VM, validateOnly, res
 		}
 	}
 
-	r, err := s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
-		RequestId: requestID, Name: d.Name, Uid: d.Existing.GetUid(), Revision: d.Existing.GetRevision(),
-		Spec: d.Spec, Labels: d.Labels, Annotations: d.Annotations, UpdateMask: []string{"spec", "labels", "annotations"},
-		ValidateOnly: validateOnly, Restart: restart, ResolveImage: d.ResolveImage, DetachPaths: d.DetachPaths})
+	vm, err := s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
+		RequestId:    requestID,
+		Name:         d.Name,
+		Uid:          d.Existing.GetUid(),
+		Revision:     d.Existing.GetRevision(),
+		Spec:         d.Spec,
+		Labels:       d.Labels,
+		Annotations:  d.Annotations,
+		UpdateMask:   []string{"spec", "labels", "annotations"},
+		ValidateOnly: validateOnly,
+		Restart:      restart,
+		ResolveImage: d.ResolveImage,
+		DetachPaths:  d.DetachPaths,
+	})
+	if err != nil {
+		return nil, d.LocateRefusal(err)
+	}
+
+	reportUpdate(s, d, vm, validateOnly)
+	return vm, nil
+}
+
+// reportUpdate tells the user about the effects of an update that the flags don't show. vm is the answer to the request.
+func reportUpdate(s *session.Session, d *draft.VM, vm *blixardv1.VM, validateOnly bool) {
 	if !validateOnly {
-		warnAboutNewRm(s, d.Existing, r)
+		warnAboutNewRm(s, d.Existing, vm)
 	}
-	reportWritableLayer(s, d.Existing, r)
-	if err == nil && d.ResolveImage && docker.ImageID(r) == docker.ImageID(d.Existing) {
-		fmt.Fprintf(s.Err, "The image of %s is unchanged: the cluster's %s is the one that it has.\n", d.Name, d.Spec.GetImage().GetReference())
+	reportWritableLayer(s, d.Existing, vm)
+
+	if d.ResolveImage && docker.ImageID(vm) == docker.ImageID(d.Existing) {
+		fmt.Fprintf(s.Err, "The image of %s is unchanged: the cluster's %s is the one that it has.\n",
+			d.Name, d.Spec.GetImage().GetReference())
 	}
+
 	removed := maps.Clone(d.Existing.GetLabels())
 	for key := range d.Labels {
 		delete(removed, key)
 	}
-	if err == nil && len(removed) > 0 {
+	if len(removed) > 0 {
 		fmt.Fprintf(s.Err, "The update removes these labels of %s: %s\n", d.Name, output.Labels(removed))
 	}
-	sameNetwork := func(a, b *blixardv1.Interface) bool { return a.GetNetwork() == b.GetNetwork() }
-	if err == nil && d.Existing.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING && !r.GetStatus().GetRestartPending() && !validateOnly &&
-		!slices.EqualFunc(d.Existing.GetEffectiveSpec().GetInterfaces(), r.GetEffectiveSpec().GetInterfaces(), sameNetwork) {
-		fmt.Fprintf(s.Err, "The names and published ports of %[1]s lead to its new interfaces now. "+
-			"Its guest gets those with 'blixard vm restart %[1]s'.\n", d.Name)
+
+	if !validateOnly {
+		reportNewInterfaces(s, d.Existing, vm)
 	}
-	return r, d.LocateRefusal(err)
+}
+
+// reportNewInterfaces tells the user if a guest continues to run with the interfaces of its old spec.
+func reportNewInterfaces(s *session.Session, old, vm *blixardv1.VM) {
+	if !isRunning(old) || vm.GetStatus().GetRestartPending() {
+		return
+	}
+	isSameNetwork := func(a, b *blixardv1.Interface) bool { return a.GetNetwork() == b.GetNetwork() }
+	if slices.EqualFunc(old.GetEffectiveSpec().GetInterfaces(), vm.GetEffectiveSpec().GetInterfaces(), isSameNetwork) {
+		return
+	}
+
+	fmt.Fprintf(s.Err, "The names and published ports of %[1]s lead to its new interfaces now. "+
+		"Its guest gets those with 'blixard vm restart %[1]s'.\n", vm.Name)
 }
 
 // upToDate returns the conditions to wait for after a change of a spec. The host must have built the
 // spec. A VM that restarts for the change, or does not run yet, must also have started.
 func upToDate(vm *blixardv1.VM) []blixardv1.VMCondition {
-	phase := vm.GetStatus().GetPhase()
-	retries := vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER || vocab.ReasonOf(vm.GetStatus()) == vocab.BuildFailed
 	switch {
 	case !vmview.ShouldRun(vm):
 		return nil
 	case vm.GetStatus().GetRestartPending():
 		return []blixardv1.VMCondition{blixardv1.VMCondition_VM_CONDITION_BOOTED}
-	case phase == blixardv1.VMPhase_VM_PHASE_PENDING, phase == blixardv1.VMPhase_VM_PHASE_BUILDING, phase == blixardv1.VMPhase_VM_PHASE_FAILED && retries:
+	case isAboutToStart(vm):
 		return []blixardv1.VMCondition{session.VMBuilt, session.VMStarted}
 	}
 	return []blixardv1.VMCondition{session.VMBuilt}
 }
 
-type buildCmd struct {
-	Names    []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
-	Refresh  bool     `help:"Rebuild with the newest version of all flake inputs."`
-	Prebuild *uint32  `placeholder:"N" help:"Number of additional hosts that keep the build ready."`
-	Now      bool     `help:"Restart the VMs with the new build."`
-}
-
-func (c *buildCmd) Run(s *session.Session) error {
-	if c.Now && !c.Refresh {
-		return failure.Usagef("--now needs --refresh; 'blixard vm restart' restarts a VM with its newest build")
+// isAboutToStart reports whether a VM that should run does not run now, and starts without a command.
+func isAboutToStart(vm *blixardv1.VM) bool {
+	switch vm.GetStatus().GetPhase() {
+	case blixardv1.VMPhase_VM_PHASE_PENDING, blixardv1.VMPhase_VM_PHASE_BUILDING:
+		return true
+	case blixardv1.VMPhase_VM_PHASE_FAILED:
+		restarts := vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+		return restarts || vocab.ReasonOf(vm.GetStatus()) == vocab.BuildFailed
 	}
-	return s.ChangeVMs("build", c.Names, nil, func(id, name string) (*blixardv1.VM, error) {
-		return s.API.VM.BuildVM(s.Context(), &blixardv1.BuildVMRequest{
-			RequestId: id, Name: name, Refresh: c.Refresh, Prebuild: c.Prebuild, Restart: c.Now})
-	}, func(vm *blixardv1.VM) []blixardv1.VMCondition {
-		if c.Prebuild != nil {
-			return append(upToDate(vm), blixardv1.VMCondition_VM_CONDITION_PREBUILT)
-		}
-		return upToDate(vm)
-	})
+	return false
 }
 
 // detachVolumes removes the volumes of --detach-volume from a spec.
 func (c *updateCmd) detachVolumes(d *draft.VM) error {
 	for _, name := range c.DetachVolume {
-		hasName := func(o *blixardv1.VolumeMount) bool { return o.Volume == name }
-		all := d.Existing.GetEffectiveSpec().GetVolumes()
-		if i := slices.IndexFunc(d.Spec.Volumes, hasName); i >= 0 {
-			d.Spec.Volumes = slices.Delete(d.Spec.Volumes, i, i+1)
-		} else if i, image := slices.IndexFunc(all, hasName), d.Spec.GetImage(); i >= 0 && image != nil && all[i].MountPoint != "" {
-			d.DetachPaths = append(d.DetachPaths, all[i].MountPoint)
-			image.Volumes = slices.DeleteFunc(image.Volumes, func(path string) bool { return path == all[i].MountPoint })
-		} else {
-			return failure.Usagef("--detach-volume %s: the VM has no such volume", name)
+		if err := detachVolume(d, name); err != nil {
+			return err
 		}
 	}
+	return nil
+}
+
+func detachVolume(d *draft.VM, name string) error {
+	hasName := func(mount *blixardv1.VolumeMount) bool { return mount.Volume == name }
+	if i := slices.IndexFunc(d.Spec.Volumes, hasName); i >= 0 {
+		d.Spec.Volumes = slices.Delete(d.Spec.Volumes, i, i+1)
+		return nil
+	}
+
+	// An unnamed volume is only in the effective spec, so it is detached by its path.
+	path := findMount(d.Existing.GetEffectiveSpec().GetVolumes(), name).GetMountPoint()
+	image := d.Spec.GetImage()
+	if path == "" || image == nil {
+		return failure.Usagef("--detach-volume %s: the VM has no such volume", name)
+	}
+	d.DetachPaths = append(d.DetachPaths, path)
+	image.Volumes = slices.DeleteFunc(image.Volumes, func(other string) bool { return other == path })
 	return nil
 }

@@ -190,8 +190,9 @@ func (c *updateCmd) prepare(s *session.Session, d *draft.VM) error {
 	return c.completeUpdate(s, d)
 }
 
-// reportWritableLayer tells the user if a change of a VM has replaced its writable layer.
-func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM) {
+// reportWritableLayer tells the user if a change of a VM has replaced its writable layer, or with
+// validateOnly that the change would do so.
+func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM, validateOnly bool) {
 	before := old.GetEffectiveSpec().GetBoot().GetProgram()
 	after := vm.GetEffectiveSpec().GetBoot().GetProgram()
 	if before == nil || after == nil {
@@ -201,12 +202,18 @@ func reportWritableLayer(s *session.Session, old, vm *blixardv1.VM) {
 		return
 	}
 
-	if slices.Contains(before.KeptWritableLayers, after.WritableLayer) {
+	returnsToKept := slices.Contains(before.KeptWritableLayers, after.WritableLayer)
+	switch {
+	case returnsToKept && validateOnly:
+		fmt.Fprintf(s.Err, "%s would return to %s, with the writable layer of that image.\n", vm.Name, after.Image)
+	case returnsToKept:
 		fmt.Fprintf(s.Err, "%s returns to %s, with the writable layer of that image. Volumes keep their present files.\n", vm.Name, after.Image)
-		return
+	case validateOnly:
+		fmt.Fprintf(s.Err, "The writable layer of %s would be replaced: %s would start with an empty one.\n", vm.Name, after.Image)
+	default:
+		fmt.Fprintf(s.Err, "The writable layer of %[1]s is replaced: %[2]s starts with an empty one. Volumes are kept.\n"+
+			"'blixard vm rollback %[1]s' returns to the old image and its writable layer.\n", vm.Name, after.Image)
 	}
-	fmt.Fprintf(s.Err, "The writable layer of %[1]s is replaced: %[2]s starts with an empty one. Volumes are kept.\n"+
-		"'blixard vm rollback %[1]s' returns to the old image and its writable layer.\n", vm.Name, after.Image)
 }
 
 // warnAboutNewRm warns if a change has set delete_after_end, which does not wait for the next start.
@@ -261,7 +268,7 @@ func reportUpdate(s *session.Session, d *draft.VM, vm *blixardv1.VM, validateOnl
 	if !validateOnly {
 		warnAboutNewRm(s, d.Existing, vm)
 	}
-	reportWritableLayer(s, d.Existing, vm)
+	reportWritableLayer(s, d.Existing, vm, validateOnly)
 
 	if d.ResolveImage && docker.ImageID(vm) == docker.ImageID(d.Existing) {
 		fmt.Fprintf(s.Err, "The image of %s is unchanged: the cluster's %s is the one that it has.\n",

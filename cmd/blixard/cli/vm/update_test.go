@@ -11,7 +11,9 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -150,5 +152,40 @@ func TestUpdateChangesOneVariable(t *testing.T) {
 		if got := mergeMaps(d.Spec.GetProcess().GetEnv(), d.Spec.GetImage().GetEnv()); !maps.Equal(got, map[string]string{"PW": "new", "USER": "ann"}) {
 			t.Error(d.Spec)
 		}
+	}
+}
+
+func TestValidateOnlyDoesNotReportWritableLayerAsReplaced(t *testing.T) {
+	running := func(program *blixardv1.Program) *blixardv1.VM {
+		boot := &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Program: program}}
+		return &blixardv1.VM{Name: "web", EffectiveSpec: &blixardv1.VMSpec{Source: boot}}
+	}
+	old := running(&blixardv1.Program{Image: "app:2", WritableLayer: 2, KeptWritableLayers: []uint64{1}})
+	newer := running(&blixardv1.Program{Image: "app:3", WritableLayer: 3})
+	earlier := running(&blixardv1.Program{Image: "app:1", WritableLayer: 1})
+
+	for _, c := range []struct {
+		name         string
+		answer       *blixardv1.VM
+		validateOnly bool
+		want         string
+	}{
+		{name: "new image", answer: newer, want: "The writable layer of web is replaced"},
+		{name: "new image, validated", answer: newer, validateOnly: true, want: "The writable layer of web would be replaced"},
+		{name: "earlier image", answer: earlier, want: "web returns to app:1"},
+		{name: "earlier image, validated", answer: earlier, validateOnly: true, want: "web would return to app:1"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			var printed strings.Builder
+			s := &session.Session{Terminal: &output.Terminal{Err: &printed}}
+			reportUpdate(s, draft.Of(old), c.answer, c.validateOnly)
+
+			if !strings.HasPrefix(printed.String(), c.want) {
+				t.Errorf("got %q, want %q", &printed, c.want)
+			}
+			if c.validateOnly && strings.Contains(printed.String(), "rollback") {
+				t.Errorf("got %q, but there is no change to roll back", &printed)
+			}
+		})
 	}
 }

@@ -178,14 +178,16 @@ func (c *RunCmd) createOrUndo(s *session.Session, d *draft.VM, stopped bool) (*b
 	}
 
 	vm, err := awaitBoot(s, made.vm)
-	if c.Detach && s.IsTimeUp(err) { // as the error says, the cluster continues
-		return nil, err
+	if err == nil {
+		return vm, nil
 	}
-	if err != nil {
+
+	// The user of --detach does not attend the VM anyway, so the cluster continues after the time limit.
+	keepsVM := c.Detach && s.IsTimeUp(err)
+	if !keepsVM {
 		made.undo(s)
-		return nil, err
 	}
-	return vm, nil
+	return nil, err
 }
 
 // draftVM returns the VM that the command line describes, with Docker's defaults.

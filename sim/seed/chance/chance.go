@@ -11,11 +11,14 @@ import (
 
 // Stream derives a named stream from a seed. An extra draw from one stream doesn't change the others.
 func Stream(seed uint64, name string) *rand.Rand {
-	h := uint64(0xcbf29ce484222325)
+	// The name is hashed with 64-bit FNV-1a.
+	const offsetBasis = 0xcbf29ce484222325
+	const prime = 0x100000001b3
+	hash := uint64(offsetBasis)
 	for i := range len(name) {
-		h = (h ^ uint64(name[i])) * 0x100000001b3
+		hash = (hash ^ uint64(name[i])) * prime
 	}
-	return rand.New(rand.NewPCG(seed, Scramble(h)))
+	return rand.New(rand.NewPCG(seed, Scramble(hash)))
 }
 
 // Scramble is the finalizer of SplitMix64: every bit of x affects every bit of the result.
@@ -25,10 +28,10 @@ func Scramble(x uint64) uint64 {
 	return x ^ x>>31
 }
 
-// Occurs returns true with probability p.
+// Occurs returns true with probability p. It draws nothing from r if p is 0.
 func Occurs(r *rand.Rand, p float64) bool { return p > 0 && r.Float64() < p }
 
-// Uniform returns a random duration in [lo, hi], in nanoseconds.
+// Uniform returns a random duration in [lo, hi], in nanoseconds. If hi <= lo, it returns lo without a draw.
 func Uniform(r *rand.Rand, lo, hi time.Duration) int64 {
 	if hi <= lo {
 		return int64(lo)

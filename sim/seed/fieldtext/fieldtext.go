@@ -27,29 +27,45 @@ func FromMessage(m, base proto.Message) []string {
 	return formatFields("", m.ProtoReflect(), base.ProtoReflect())
 }
 
-func formatFields(path string, m, base protoreflect.Message) (pairs []string) {
+// formatFields returns the pairs for the fields in which m differs from base. Each name begins with prefix.
+func formatFields(prefix string, m, base protoreflect.Message) (pairs []string) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
-		f := fields.Get(i)
-		name := path + string(f.Name())
-		if sameField(f, m, base) {
-			continue
+		field := fields.Get(i)
+		if !sameField(field, m, base) {
+			pairs = append(pairs, formatField(prefix+string(field.Name()), field, m, base)...)
 		}
-		many := f.IsMap() || f.IsList()
-		if many && base.Has(f) || !m.Has(f) {
-			pairs = append(pairs, "-"+name)
-		}
-		switch v := m.Get(f); {
-		case !m.Has(f):
-		case f.IsMap():
-			pairs = append(pairs, formatMap(name, f, v.Map())...)
-		case f.IsList():
-			for i := range v.List().Len() {
-				pairs = append(pairs, formatValue(fmt.Sprintf("%s.%d", name, i), f, v.List().Get(i), v.List().NewElement())...)
-			}
-		default:
-			pairs = append(pairs, formatValue(name, f, v, base.Get(f))...)
-		}
+	}
+	return pairs
+}
+
+// formatField returns the pairs that change a field from its value in base to that in m.
+func formatField(name string, field protoreflect.FieldDescriptor, m, base protoreflect.Message) (pairs []string) {
+	if !m.Has(field) {
+		return []string{"-" + name}
+	}
+
+	value := m.Get(field)
+	if !isCollection(field) {
+		return formatValue(name, field, value, base.Get(field))
+	}
+
+	// A map or a list is written in full, so the elements of the base must go first.
+	if base.Has(field) {
+		pairs = append(pairs, "-"+name)
+	}
+	if field.IsMap() {
+		return append(pairs, formatMap(name, field, value.Map())...)
+	}
+	return append(pairs, formatList(name, field, value.List())...)
+}
+
+func isCollection(field protoreflect.FieldDescriptor) bool { return field.IsMap() || field.IsList() }
+
+func formatList(name string, field protoreflect.FieldDescriptor, list protoreflect.List) (pairs []string) {
+	for i := range list.Len() {
+		elementName := fmt.Sprintf("%s.%d", name, i)
+		pairs = append(pairs, formatValue(elementName, field, list.Get(i), list.NewElement())...)
 	}
 	return pairs
 }
@@ -57,7 +73,8 @@ func formatFields(path string, m, base protoreflect.Message) (pairs []string) {
 // formatMap returns the entries of a map, sorted.
 func formatMap(name string, f protoreflect.FieldDescriptor, m protoreflect.Map) (pairs []string) {
 	m.Range(func(k protoreflect.MapKey, v protoreflect.Value) bool {
-		pairs = append(pairs, formatValue(name+"."+escape(k.String()), f.MapValue(), v, m.NewValue())...)
+		entryName := name + "." + escape(k.String())
+		pairs = append(pairs, formatValue(entryName, f.MapValue(), v, m.NewValue())...)
 		return true
 	})
 	slices.Sort(pairs)
@@ -95,23 +112,31 @@ func formatScalar(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 func escape(s string) string {
 	var b strings.Builder
 	for i := range len(s) {
-		switch c := s[i]; {
-		case c >= 'a' && c <= 'z', c >= 'A' && c <= 'Z', c >= '0' && c <= '9', strings.IndexByte("-_/:,@{};", c) >= 0:
+		if c := s[i]; isPlain(c) {
 			b.WriteByte(c)
-		default:
+		} else {
 			fmt.Fprintf(&b, "%%%02X", c)
 		}
 	}
 	return b.String()
 }
 
-// enumPrefix is what every value of an enum begins with: RESTART_POLICY_.
-func enumPrefix(e protoreflect.EnumDescriptor) string {
-	prefix, _ := strings.CutSuffix(string(e.Values().Get(0).Name()), "UNSPECIFIED")
-	return prefix
+// isPlain reports whether escape leaves a byte unchanged.
+func isPlain(c byte) bool {
+	switch {
+	case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9':
+		return true
+	}
+	return strings.IndexByte("-_/:,@{};", c) >= 0
 }
 
-// SetMessage applies words to m, which must be a copy of their base.
+// enumPrefix returns what every value of an enum begins with, such as RESTART_POLICY_.
+func enumPrefix(e protoreflect.EnumDescriptor) string {
+	zeroName := string(e.Values().Get(0).Name())
+	return strings.TrimSuffix(zeroName, "UNSPECIFIED")
+}
+
+// SetMessage applies pairs to m, which must be a copy of their base.
 func SetMessage(m proto.Message, pairs []string) error {
 	for _, pair := range pairs {
 		if err := setField(m.ProtoReflect(), pair); err != nil {
@@ -121,37 +146,55 @@ func SetMessage(m proto.Message, pairs []string) error {
 	return nil
 }
 
+// setField applies one pair to m.
 func setField(m protoreflect.Message, pair string) error {
-	path, value, set := strings.Cut(pair, "=")
+	path, value, hasValue := strings.Cut(pair, "=")
 	path, cleared := strings.CutPrefix(path, "-")
-	if set == cleared {
+	if hasValue == cleared {
 		return fmt.Errorf("want name=value, or -name")
 	}
-	first, rest, nested := strings.Cut(path, ".")
-	f := m.Descriptor().Fields().ByName(protoreflect.Name(first))
-	switch {
-	case f == nil:
-		return fmt.Errorf("%s has no %s", m.Descriptor().Name(), first)
-	case nested && f.IsMap():
-		return setMap(m.Mutable(f).Map(), f, rest, value)
-	case nested && f.IsList():
-		return setList(m.Mutable(f).List(), f, rest, value, cleared)
-	case nested && f.Kind() == protoreflect.MessageKind:
-		return setField(m.Mutable(f).Message(), joinPair(rest, value, cleared))
-	case nested || !cleared && (f.IsMap() || f.IsList()):
-		return fmt.Errorf("%s is not that deep", first)
-	case cleared:
-		m.Clear(f)
-		return nil
-	case f.Kind() == protoreflect.MessageKind:
-		m.Mutable(f)
+
+	name, rest, nested := strings.Cut(path, ".")
+	field := m.Descriptor().Fields().ByName(protoreflect.Name(name))
+	if field == nil {
+		return fmt.Errorf("%s has no %s", m.Descriptor().Name(), name)
+	}
+
+	if nested {
+		switch {
+		case field.IsMap():
+			return setMap(m.Mutable(field).Map(), field, rest, value)
+		case field.IsList():
+			return setList(m.Mutable(field).List(), field, rest, value, cleared)
+		case field.Kind() == protoreflect.MessageKind:
+			return setField(m.Mutable(field).Message(), joinPair(rest, value, cleared))
+		}
+		return fmt.Errorf("%s is not that deep", name)
+	}
+
+	if cleared {
+		m.Clear(field)
 		return nil
 	}
-	v, err := parseScalar(f, value)
-	if err == nil {
-		m.Set(f, v)
+	return setWholeField(m, field, value)
+}
+
+// setWholeField applies a pair whose path ends at a field.
+func setWholeField(m protoreflect.Message, field protoreflect.FieldDescriptor, text string) error {
+	if isCollection(field) {
+		return fmt.Errorf("%s is not that deep", field.Name())
 	}
-	return err
+	if field.Kind() == protoreflect.MessageKind {
+		m.Mutable(field) // set, but empty
+		return nil
+	}
+
+	value, err := parseScalar(field, text)
+	if err != nil {
+		return err
+	}
+	m.Set(field, value)
+	return nil
 }
 
 func joinPair(path, value string, cleared bool) string {
@@ -161,47 +204,53 @@ func joinPair(path, value string, cleared bool) string {
 	return path + "=" + value
 }
 
-func setMap(m protoreflect.Map, f protoreflect.FieldDescriptor, key, value string) error {
-	if f.MapKey().Kind() != protoreflect.StringKind || f.MapValue().Kind() == protoreflect.MessageKind {
+func setMap(m protoreflect.Map, field protoreflect.FieldDescriptor, key, value string) error {
+	if field.MapKey().Kind() != protoreflect.StringKind || field.MapValue().Kind() == protoreflect.MessageKind {
 		return fmt.Errorf("maps of that kind have no words")
 	}
+
 	k, err := url.PathUnescape(key)
 	if err != nil {
 		return err
 	}
-	v, err := parseScalar(f.MapValue(), value)
-	if err == nil {
-		m.Set(protoreflect.ValueOfString(k).MapKey(), v)
-	}
-	return err
-}
-
-func setList(l protoreflect.List, f protoreflect.FieldDescriptor, path, value string, cleared bool) error {
-	index, rest, nested := strings.Cut(path, ".")
-	i, err := strconv.Atoi(index)
-	if err != nil || i < 0 || i > l.Len() {
-		return fmt.Errorf("%s comes after %d others", index, l.Len())
-	}
-	if f.Kind() != protoreflect.MessageKind {
-		v, err := parseScalar(f, value)
-		if err == nil {
-			l.Append(v)
-		}
+	v, err := parseScalar(field.MapValue(), value)
+	if err != nil {
 		return err
 	}
-	if i == l.Len() {
-		l.AppendMutable()
+
+	m.Set(protoreflect.ValueOfString(k).MapKey(), v)
+	return nil
+}
+
+func setList(list protoreflect.List, field protoreflect.FieldDescriptor, path, value string, cleared bool) error {
+	index, rest, nested := strings.Cut(path, ".")
+	i, err := strconv.Atoi(index)
+	if err != nil || i < 0 || i > list.Len() {
+		return fmt.Errorf("%s comes after %d others", index, list.Len())
+	}
+
+	if field.Kind() != protoreflect.MessageKind {
+		v, err := parseScalar(field, value)
+		if err != nil {
+			return err
+		}
+		list.Append(v)
+		return nil
+	}
+
+	if i == list.Len() {
+		list.AppendMutable()
 	}
 	if !nested {
 		return nil
 	}
-	return setField(l.Get(i).Message(), joinPair(rest, value, cleared))
+	return setField(list.Get(i).Message(), joinPair(rest, value, cleared))
 }
 
-func parseScalar(f protoreflect.FieldDescriptor, text string) (protoreflect.Value, error) {
-	switch f.Kind() {
+func parseScalar(field protoreflect.FieldDescriptor, text string) (protoreflect.Value, error) {
+	switch field.Kind() {
 	case protoreflect.EnumKind:
-		if v := f.Enum().Values().ByName(protoreflect.Name(enumPrefix(f.Enum()) + text)); v != nil {
+		if v := field.Enum().Values().ByName(protoreflect.Name(enumPrefix(field.Enum()) + text)); v != nil {
 			return protoreflect.ValueOfEnum(v.Number()), nil
 		}
 		n, err := strconv.ParseInt(text, 10, 32)
@@ -228,18 +277,21 @@ func parseScalar(f protoreflect.FieldDescriptor, text string) (protoreflect.Valu
 		n, err := strconv.ParseInt(text, 10, 64)
 		return protoreflect.ValueOfInt64(n), err
 	}
-	return protoreflect.Value{}, fmt.Errorf("fields of kind %v have no words", f.Kind())
+	return protoreflect.Value{}, fmt.Errorf("fields of kind %v have no words", field.Kind())
 }
 
 // FromStruct returns the scalar fields in which the struct x differs from base, except those in
 // leftOut.
 func FromStruct(x, base any, leftOut ...string) (pairs []string) {
-	v := reflect.ValueOf(x)
-	b := reflect.ValueOf(base)
-	for _, f := range reflect.VisibleFields(v.Type()) {
-		value := v.FieldByIndex(f.Index)
-		if isScalar(value) && !value.Equal(b.FieldByIndex(f.Index)) && !slices.Contains(leftOut, f.Name) {
-			pairs = append(pairs, fmt.Sprintf("%s=%v", strings.ToLower(f.Name), value.Interface()))
+	values := reflect.ValueOf(x)
+	baseValues := reflect.ValueOf(base)
+	for _, field := range reflect.VisibleFields(values.Type()) {
+		value := values.FieldByIndex(field.Index)
+		if !isScalar(value) || slices.Contains(leftOut, field.Name) {
+			continue
+		}
+		if !value.Equal(baseValues.FieldByIndex(field.Index)) {
+			pairs = append(pairs, fmt.Sprintf("%s=%v", strings.ToLower(field.Name), value.Interface()))
 		}
 	}
 	return pairs
@@ -253,47 +305,47 @@ func isScalar(v reflect.Value) bool {
 	return false
 }
 
-// SetStruct applies words to the struct that x points to.
+// SetStruct applies pairs to the struct that x points to.
 func SetStruct(x any, pairs []string) error {
 	v := reflect.ValueOf(x).Elem()
 	for _, pair := range pairs {
 		name, text, _ := strings.Cut(pair, "=")
-		f := v.FieldByNameFunc(func(s string) bool { return strings.EqualFold(s, name) })
-		if !f.IsValid() || !isScalar(f) {
+		field := v.FieldByNameFunc(func(s string) bool { return strings.EqualFold(s, name) })
+		if !field.IsValid() || !isScalar(field) {
 			return fmt.Errorf("%s: there is no %s", pair, name)
 		}
-		if err := setSimple(f, text); err != nil {
+		if err := setSimple(field, text); err != nil {
 			return fmt.Errorf("%s: %w", pair, err)
 		}
 	}
 	return nil
 }
 
-func setSimple(f reflect.Value, text string) error {
-	switch f.Interface().(type) {
+func setSimple(field reflect.Value, text string) error {
+	switch field.Interface().(type) {
 	case time.Duration:
 		d, err := time.ParseDuration(text)
-		f.SetInt(int64(d))
+		field.SetInt(int64(d))
 		return err
 	case int, int64:
 		n, err := strconv.ParseInt(text, 10, 64)
-		f.SetInt(n)
+		field.SetInt(n)
 		return err
 	case uint64:
 		n, err := strconv.ParseUint(text, 10, 64)
-		f.SetUint(n)
+		field.SetUint(n)
 		return err
 	case float64:
 		x, err := strconv.ParseFloat(text, 64)
-		f.SetFloat(x)
+		field.SetFloat(x)
 		return err
 	case bool:
 		b, err := strconv.ParseBool(text)
-		f.SetBool(b)
+		field.SetBool(b)
 		return err
 	case string:
-		f.SetString(text)
+		field.SetString(text)
 		return nil
 	}
-	return fmt.Errorf("fields of type %s have no words", f.Type())
+	return fmt.Errorf("fields of type %s have no words", field.Type())
 }

@@ -42,27 +42,31 @@ func Describe(what any) string {
 
 // DescribeEnvelope formats a message between nodes.
 func DescribeEnvelope(env *logv1.Envelope) string {
-	switch b := env.GetBody().(type) {
+	switch body := env.GetBody().(type) {
 	case *logv1.Envelope_Sync:
 		return fmt.Sprintf("Sync of %d: epoch %d, nonce %x, revision %d, %d observations",
-			b.Sync.NodeId, b.Sync.Epoch, b.Sync.Nonce, b.Sync.Revision, len(b.Sync.Observations))
+			body.Sync.NodeId, body.Sync.Epoch, body.Sync.Nonce, body.Sync.Revision, len(body.Sync.Observations))
 	case *logv1.Envelope_Grant:
-		g := b.Grant
-		kind := "Grant"
-		if g.Nonce == 0 {
-			kind = "push"
-		} else if !g.Granted {
-			kind = "refusal (" + g.Refusal + ")"
-		}
-		return fmt.Sprintf("%s to %d: epoch %d, nonce %x, assignments (%d, %d] x %d", kind, g.NodeId, g.Epoch, g.Nonce, g.From, g.To, len(g.Assignments))
+		return describeGrant(body.Grant)
 	case *logv1.Envelope_Forward:
-		return fmt.Sprintf("%d commands passed on by %d", len(b.Forward.Commands), env.From)
+		return fmt.Sprintf("%d commands passed on by %d", len(body.Forward.Commands), env.From)
 	case *logv1.Envelope_Hello:
-		return fmt.Sprintf("Hello of %d at %s, waiting %t", env.From, b.Hello.GetAddress(), b.Hello.GetWaiting())
+		return fmt.Sprintf("Hello of %d at %s, waiting %t", env.From, body.Hello.GetAddress(), body.Hello.GetWaiting())
 	case *logv1.Envelope_Directory:
-		return fmt.Sprintf("Directory of %d: leader %d", env.From, b.Directory.GetLeaderId())
+		return fmt.Sprintf("Directory of %d: leader %d", env.From, body.Directory.GetLeaderId())
 	}
 	return fmt.Sprintf("raft message of %d", env.From)
+}
+
+func describeGrant(g *logv1.Grant) string {
+	kind := "Grant"
+	if g.Nonce == 0 {
+		kind = "push"
+	} else if !g.Granted {
+		kind = "refusal (" + g.Refusal + ")"
+	}
+	return fmt.Sprintf("%s to %d: epoch %d, nonce %x, assignments (%d, %d] x %d",
+		kind, g.NodeId, g.Epoch, g.Nonce, g.From, g.To, len(g.Assignments))
 }
 
 func describeRequest(r core.Request) string {
@@ -82,18 +86,9 @@ func describeObserved(o core.Observed) string {
 	} else if o.Facts != nil {
 		parts = append(parts, "the facts of its host")
 	}
+
 	for _, r := range o.Reports {
-		s := fmt.Sprintf("%s %s", r.Instance, r.Liveness)
-		if r.Ready {
-			s += " ready"
-		}
-		if r.Liveness == vmm.Alive {
-			s += fmt.Sprintf(" lease %d/%dms of %d", r.Lease, r.LeaseMs, r.Epoch)
-		}
-		if r.Exit != nil {
-			s += fmt.Sprintf(" %s %d", r.Exit.Reason, r.Exit.Code)
-		}
-		parts = append(parts, s)
+		parts = append(parts, describeReport(r))
 	}
 	if o.Lapsed != 0 {
 		parts = append(parts, fmt.Sprintf("a page of epoch %d has lapsed", o.Lapsed))
@@ -102,4 +97,18 @@ func describeObserved(o core.Observed) string {
 		parts = append(parts, fmt.Sprintf("done %d %s %s", d.Action, d.UID, d.Err))
 	}
 	return "observes " + strings.Join(parts, "; ")
+}
+
+func describeReport(r vmm.Report) string {
+	text := fmt.Sprintf("%s %s", r.Instance, r.Liveness)
+	if r.Ready {
+		text += " ready"
+	}
+	if r.Liveness == vmm.Alive {
+		text += fmt.Sprintf(" lease %d/%dms of %d", r.Lease, r.LeaseMs, r.Epoch)
+	}
+	if r.Exit != nil {
+		text += fmt.Sprintf(" %s %d", r.Exit.Reason, r.Exit.Code)
+	}
+	return text
 }

@@ -17,9 +17,9 @@ import (
 type Trace struct {
 	Hash   uint64
 	Events uint64
-	last   [lastKept]Line
-	n      int
-	Output io.Writer // nil: silent
+	last   [lastKept]Line // a ring
+	lines  int            // how many were ever added
+	Output io.Writer      // nil: silent
 }
 
 const lastKept = 64
@@ -33,7 +33,8 @@ type Line struct {
 
 // AddUint adds a number to the hash.
 func (t *Trace) AddUint(x uint64) {
-	t.Hash = bits.RotateLeft64((t.Hash^x)*0x9e3779b97f4a7c15, 29)
+	const goldenRatio = 0x9e3779b97f4a7c15 // 2^64 / φ
+	t.Hash = bits.RotateLeft64((t.Hash^x)*goldenRatio, 29)
 }
 
 // AddBytes adds b and its length to the hash.
@@ -43,6 +44,7 @@ func (t *Trace) AddBytes(b []byte) {
 		t.AddUint(binary.LittleEndian.Uint64(b))
 		b = b[8:]
 	}
+
 	var last [8]byte
 	copy(last[:], b)
 	t.AddUint(binary.LittleEndian.Uint64(last[:]))
@@ -50,9 +52,10 @@ func (t *Trace) AddBytes(b []byte) {
 
 // AddString adds s and its length to the hash.
 func (t *Trace) AddString(s string) {
+	const fnvPrime = 0x100000001b3
 	t.AddUint(uint64(len(s)))
 	for i := range len(s) {
-		t.Hash = (t.Hash ^ uint64(s[i])) * 0x100000001b3
+		t.Hash = (t.Hash ^ uint64(s[i])) * fnvPrime
 	}
 }
 
@@ -65,8 +68,8 @@ func HashBytes(b []byte) uint64 {
 
 // AddLine keeps a line, and prints it if Output is set. Lines don't enter the hash.
 func (t *Trace) AddLine(l Line) {
-	t.last[t.n%lastKept] = l
-	t.n++
+	t.last[t.lines%lastKept] = l
+	t.lines++
 	if t.Output != nil {
 		fmt.Fprintln(t.Output, l)
 	}
@@ -74,9 +77,9 @@ func (t *Trace) AddLine(l Line) {
 
 // LastLines returns the latest lines, oldest first.
 func (t *Trace) LastLines(most int) []Line {
-	n := min(most, lastKept, t.n)
+	n := min(most, lastKept, t.lines)
 	out := make([]Line, 0, n)
-	for i := t.n - n; i < t.n; i++ {
+	for i := t.lines - n; i < t.lines; i++ {
 		out = append(out, t.last[i%lastKept])
 	}
 	return out

@@ -10,7 +10,7 @@ import (
 	"github.com/blixard/blixard/sim/seed/fieldtext"
 )
 
-// Call is a client operation as a step of a transcript. Ask implements Fault, so that it can be
+// Call is a client operation as a step of a transcript. Call implements Fault, so that it can be
 // printed, parsed and removed by the shrinker.
 type Call client.Call
 
@@ -27,6 +27,7 @@ func (a Call) String() string {
 	return "(" + strings.Join(fields, " ") + ")"
 }
 
+// parseCall reads the words of what String prints.
 func parseCall(fields []string) (Fault, error) {
 	if len(fields) < 4 {
 		return nil, fmt.Errorf("want (Call c1 Verb name ...)")
@@ -39,17 +40,20 @@ func parseCall(fields []string) (Fault, error) {
 	if !ok {
 		return nil, fmt.Errorf("there is no verb %s", fields[2])
 	}
-	a := Call{Client: number, Verb: verb, Name: fields[3]}
-	if a.Verb == client.Create || a.Verb == client.Update {
-		a.Spec = client.PlainVM()
-		return a, fieldtext.SetMessage(a.Spec, fields[4:])
+
+	call := Call{Client: number, Verb: verb, Name: fields[3]}
+	pairs := fields[4:]
+	switch verb {
+	case client.Create, client.Update:
+		call.Spec = client.PlainVM()
+		return call, fieldtext.SetMessage(call.Spec, pairs)
+	case client.Explore:
+		call.Command = &logv1.Command{}
+		return call, fieldtext.SetMessage(call.Command, pairs)
 	}
-	if a.Verb == client.Explore {
-		a.Command = &logv1.Command{}
-		return a, fieldtext.SetMessage(a.Command, fields[4:])
+
+	if len(pairs) > 0 {
+		return nil, fmt.Errorf("%s takes no spec", verb)
 	}
-	if len(fields) > 4 {
-		return nil, fmt.Errorf("%s takes no spec", a.Verb)
-	}
-	return a, nil
+	return call, nil
 }

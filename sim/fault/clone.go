@@ -26,33 +26,20 @@ func (Clone) draw(d drawer) Fault {
 }
 
 func (f Clone) inject(w *target) bool {
-	m := w.idleHost(f.Node, true)
-	c := w.idleHost(f.To, false)
-	if m == nil || c == nil {
+	original := w.idleHost(f.Node)
+	clone := w.idleSpare(f.To)
+	if original == nil || clone == nil {
 		return false
 	}
-	w.clients.Operator(m).StartTask(func() {}) // keep other tasks away from both machines
-	w.clients.Operator(c).StartTask(func() {})
-	m.CloneTo(c, f.Steal != 0)
+
+	w.reserve(original)
+	w.reserve(clone)
+	original.CloneTo(clone, f.Steal != 0)
+
 	w.undoAfter(f, f.For, func() {
-		m.EndClone(c)
-		w.clients.Operator(m).EndTask()
-		w.clients.Operator(c).EndTask()
+		original.EndClone(clone)
+		w.clients.Operator(original).EndTask()
+		w.clients.Operator(clone).EndTask()
 	})
 	return true
-}
-
-// idleHost returns the n-th host-only machine with the given membership whose operator is not busy, or
-// nil.
-func (w *target) idleHost(n world.Number, member bool) *world.Machine {
-	var list []*world.Machine
-	for _, m := range w.Machines {
-		if !m.Server && m.IsMember == member && !m.Disk.Corrupt && !m.Busy {
-			list = append(list, m)
-		}
-	}
-	if len(list) == 0 {
-		return nil
-	}
-	return list[int(n)%len(list)]
 }

@@ -56,8 +56,9 @@ type CopyGoesBack struct {
 }
 
 func (CopyGoesBack) draw(d drawer) Fault {
-	after := chance.Uniform(d.Rand, 100*time.Millisecond, chance.Pick(d.Rand, 3*time.Second, 30*time.Second, 30*time.Second))
-	return CopyGoesBack{d.drawFile(), d.drawSituation(), time.Duration(after).Truncate(time.Millisecond)}
+	longest := chance.Pick(d.Rand, 3*time.Second, 30*time.Second, 30*time.Second)
+	after := d.drawBetween(100*time.Millisecond, longest)
+	return CopyGoesBack{d.drawFile(), d.drawSituation(), after}
 }
 
 func (f CopyGoesBack) inject(w *target) bool {
@@ -68,6 +69,8 @@ func (f CopyGoesBack) inject(w *target) bool {
 
 	disk := disks[f.File%len(disks)]
 	putBack := disk.Snapshot()
+
+	// If the situation doesn't arise, the poll after the deadline puts the file back anyway.
 	deadline := w.Now + int64(f.After+situationWait)
 	w.pollUntil(f.After, deadline+int64(situationPoll), func() bool {
 		if !disk.Exists() {
@@ -125,8 +128,9 @@ type CopySlow struct {
 }
 
 func (CopySlow) draw(d drawer) Fault {
-	delay := chance.Uniform(d.Rand, 20*time.Millisecond, chance.Pick(d.Rand, 300*time.Millisecond, 4*time.Second))
-	return CopySlow{d.drawFile(), d.drawSituation(), time.Duration(delay).Truncate(time.Millisecond), d.drawDuration()}
+	longest := chance.Pick(d.Rand, 300*time.Millisecond, 4*time.Second)
+	delay := d.drawBetween(20*time.Millisecond, longest)
+	return CopySlow{d.drawFile(), d.drawSituation(), delay, d.drawDuration()}
 }
 
 func (f CopySlow) inject(w *target) bool {
@@ -192,10 +196,12 @@ func (w *target) pollUntil(delay time.Duration, deadline int64, try func() bool)
 	healedAt := w.HealedAt
 	w.ScheduleFault(int64(delay), func() {
 		haveFaultsEnded := w.Phase != world.Safety || w.HealedAt != healedAt
-		if haveFaultsEnded || w.Now > deadline || try() {
+		if haveFaultsEnded || w.Now > deadline {
 			return
 		}
-		w.pollUntil(situationPoll, deadline, try)
+		if isDone := try(); !isDone {
+			w.pollUntil(situationPoll, deadline, try)
+		}
 	})
 }
 
@@ -206,11 +212,7 @@ func (w *target) isIn(situation string, d mirrors.Disk) bool {
 		return false
 	}
 
-	var session *blocks.Session
-	if m := w.ByID(record.NodeId); m != nil && m.Volumes[record.Uid] != nil && m.Volumes[record.Uid].Blocks != nil {
-		session = m.Volumes[record.Uid].Blocks.Session
-	}
-
+	session := w.sessionOf(record)
 	switch situation {
 	case Stopped:
 		return session == nil
@@ -221,6 +223,19 @@ func (w *target) isIn(situation string, d mirrors.Disk) bool {
 		return session != nil && slices.ContainsFunc(record.Copies, isOutside)
 	}
 	return w.isMoving(record)
+}
+
+// sessionOf returns the session on the host of a volume's writer, or nil.
+func (w *target) sessionOf(record *logv1.ClusterVolume) *blocks.Session {
+	writer := w.ByID(record.NodeId)
+	if writer == nil {
+		return nil
+	}
+	volume := writer.Volumes[record.Uid]
+	if volume == nil || volume.Blocks == nil {
+		return nil
+	}
+	return volume.Blocks.Session
 }
 
 func (w *target) isMoving(v *logv1.ClusterVolume) bool {

@@ -19,7 +19,10 @@ func (DatabaseLost) draw(d drawer) Fault { return DatabaseLost{d.drawNode(), d.d
 
 func (f DatabaseLost) inject(w *target) bool {
 	m := w.MachineAt(f.Node)
-	if m == nil || m.Daemon == nil || !m.Host || !w.mayLose(m) {
+	if m == nil || m.Daemon == nil {
+		return false
+	}
+	if !m.Host || !w.mayLose(m) {
 		return false
 	}
 
@@ -29,7 +32,7 @@ func (f DatabaseLost) inject(w *target) bool {
 
 	removal := &client.Operation{Verb: client.RemoveLostNode, Name: m.NodeName}
 	return operator.StartTask(func() {
-		operator.RemoveBy(removal, 1<<30, func(bool) {
+		operator.RemoveBy(removal, untilRemoved, func(bool) {
 			operator.RunAfter(f.After, operator.JoinWithoutDatabase)
 		})
 	})

@@ -29,9 +29,11 @@ func drawFault(r *rand.Rand, mix *Schedule, machines int) Fault {
 	if total == 0 {
 		return nil
 	}
-	x := r.IntN(total)
+
+	draw := r.IntN(total)
 	for i, name := range Names {
-		if x -= mix.Weights[name]; x < 0 {
+		draw -= mix.Weights[name]
+		if draw < 0 {
 			return kinds[i].draw(drawer{r, mix, machines})
 		}
 	}
@@ -58,13 +60,35 @@ func (d drawer) drawNode() world.Number {
 // bits.
 const maxSideBits = 60
 
-func (d drawer) drawSide() int { return 2 * (1 + d.IntN(1<<min(d.machines, maxSideBits)-1)) }
+// drawSide returns the mask of a partition, which is not empty. Machines count from 1, so bit 0 is unused.
+func (d drawer) drawSide() int {
+	masks := 1 << min(d.machines, maxSideBits)
+	mask := 1 + d.IntN(masks-1)
+	return mask << 1
+}
 
 // sideOf returns a machine's side of a partition: 0 or 1.
-func sideOf(side int, m *world.Machine) int { return side >> (1 + (m.Index-1)%maxSideBits) & 1 }
+func sideOf(side int, m *world.Machine) int {
+	bit := 1 + (m.Index-1)%maxSideBits
+	return (side >> bit) & 1
+}
 
+// drawVM returns a number that selects one of a machine's VMs: see someShim.
+func (d drawer) drawVM() world.Number { return world.Number(d.IntN(20)) }
+
+// drawDuration returns how long a fault lasts.
 func (d drawer) drawDuration() time.Duration {
-	return time.Duration(chance.Uniform(d.Rand, 100*time.Millisecond, d.schedule.Longest)).Truncate(time.Millisecond)
+	return d.drawBetween(100*time.Millisecond, d.schedule.Longest)
+}
+
+// drawBetween returns a duration in whole milliseconds.
+func (d drawer) drawBetween(least, most time.Duration) time.Duration {
+	return time.Duration(chance.Uniform(d.Rand, least, most)).Truncate(time.Millisecond)
+}
+
+// drawSeconds returns a whole number of seconds in [least, most].
+func (d drawer) drawSeconds(least, most int64) time.Duration {
+	return time.Duration(least+d.Int64N(most-least+1)) * time.Second
 }
 
 // DrawFailpoint returns a random failpoint.
@@ -75,6 +99,7 @@ func DrawFailpoint(r *rand.Rand, mix *Schedule, machines int) Failpoint {
 	case "Drop", "Duplicate", "Late":
 		f.At.To = d.drawNode()
 	}
+
 	f.For = d.drawDuration()
 	if f.Name == "SlowKill" {
 		f.For = min(f.For, 5*time.Second) // the kill time, which the guarantees assume

@@ -19,32 +19,50 @@ func (f Failpoint) inject(w *target) bool {
 	return true
 }
 
+// parseFailpoint reads the words of what String prints: name, place, duration and +skip. The last two are optional.
 func parseFailpoint(fields []string) (Fault, error) {
-	f := Failpoint{Name: fields[0]}
-	fields = fields[1:]
-	if len(fields) < 1 || len(fields) > 3 {
+	name := fields[0]
+	args := fields[1:]
+	if len(args) < 1 || len(args) > 3 {
 		return nil, fmt.Errorf("want a place, and perhaps how long and how many to skip")
 	}
-	for i, to := range []*world.Number{&f.At.From, &f.At.To} {
-		ends := strings.Split(fields[0], ">")
-		if i >= len(ends) {
-			break
-		}
-		n, err := strconv.Atoi(strings.TrimPrefix(ends[i], "n"))
-		if err != nil || len(ends) > 2 {
-			return nil, fmt.Errorf("place %q: want n1, or n1>n2", fields[0])
-		}
-		*to = world.Number(n)
+
+	place, ok := parsePlace(args[0])
+	if !ok {
+		return nil, fmt.Errorf("place %q: want n1, or n1>n2", args[0])
 	}
+	f := Failpoint{Name: name, At: place}
+
 	var err error
-	if len(fields) > 1 {
-		f.For, err = time.ParseDuration(fields[1])
+	if len(args) > 1 {
+		f.For, err = time.ParseDuration(args[1])
 		if err != nil {
 			return nil, err
 		}
 	}
-	if len(fields) > 2 {
-		f.Skip, err = strconv.Atoi(strings.TrimPrefix(fields[2], "+"))
+	if len(args) > 2 {
+		f.Skip, err = strconv.Atoi(strings.TrimPrefix(args[2], "+"))
+		if err != nil {
+			return nil, err
+		}
 	}
-	return f, err
+	return f, nil
+}
+
+// parsePlace reads a machine (n1) or a link (n1>n2).
+func parsePlace(text string) (place world.Place, ok bool) {
+	fromText, toText, isLink := strings.Cut(text, ">")
+	from, err := parseNumber(fromText)
+	if err != nil {
+		return world.Place{}, false
+	}
+	if !isLink {
+		return world.Place{From: from}, true
+	}
+
+	to, err := parseNumber(toText)
+	if err != nil {
+		return world.Place{}, false
+	}
+	return world.Place{From: from, To: to}, true
 }

@@ -49,6 +49,7 @@ func String(f Fault) string {
 	if s, ok := f.(fmt.Stringer); ok {
 		return s.String()
 	}
+
 	v := reflect.ValueOf(f)
 	fields := []string{v.Type().Name()}
 	for i := range v.NumField() {
@@ -64,45 +65,61 @@ func String(f Fault) string {
 
 // Parse reads what String prints.
 func Parse(s string) (Fault, error) {
-	fields := strings.Fields(strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(s), "("), ")"))
+	inner := strings.TrimPrefix(strings.TrimSpace(s), "(")
+	inner = strings.TrimSuffix(inner, ")")
+	fields := strings.Fields(inner)
 	if len(fields) == 0 {
 		return nil, fmt.Errorf("fault %q: want (Name field ...)", s)
 	}
-	var parse func([]string) (Fault, error)
+
+	parse := parseKind
 	switch {
 	case slices.Contains(world.FailpointNames, fields[0]):
 		parse = parseFailpoint
 	case fields[0] == "Call":
 		parse = parseCall
 	}
-	if parse != nil {
-		f, err := parse(fields)
-		if err != nil {
-			return nil, fmt.Errorf("fault %q: %w", s, err)
-		}
-		return f, nil
+
+	f, err := parse(fields)
+	if err != nil {
+		return nil, fmt.Errorf("fault %q: %w", s, err)
 	}
-	kind := slices.Index(Names, fields[0])
+	return f, nil
+}
+
+// parseKind reads one of kinds: the name of its type, and then a word for each field.
+func parseKind(fields []string) (Fault, error) {
+	name := fields[0]
+	args := fields[1:]
+	kind := slices.Index(Names, name)
 	if kind < 0 {
-		return nil, fmt.Errorf("fault %q: there is no %s", s, fields[0])
+		return nil, fmt.Errorf("there is no %s", name)
 	}
-	t := reflect.TypeOf(kinds[kind])
-	if len(fields)-1 != t.NumField() {
-		return nil, fmt.Errorf("fault %q: %s has %d fields", s, fields[0], t.NumField())
+
+	structType := reflect.TypeOf(kinds[kind])
+	if len(args) != structType.NumField() {
+		return nil, fmt.Errorf("%s has %d fields", name, structType.NumField())
 	}
-	v := reflect.New(t).Elem()
-	for i, field := range fields[1:] {
-		if err := parseField(v.Field(i), field); err != nil {
-			return nil, fmt.Errorf("fault %q: field %s: %w", s, t.Field(i).Name, err)
+
+	value := reflect.New(structType).Elem()
+	for i, arg := range args {
+		if err := parseField(value.Field(i), arg); err != nil {
+			return nil, fmt.Errorf("field %s: %w", structType.Field(i).Name, err)
 		}
 	}
-	return v.Interface().(Fault), nil
+	return value.Interface().(Fault), nil
+}
+
+// parseNumber reads a number such as n2.
+func parseNumber(text string) (world.Number, error) {
+	n, err := strconv.Atoi(strings.TrimPrefix(text, "n"))
+	return world.Number(n), err
 }
 
 func parseField(v reflect.Value, field string) error {
 	switch v.Interface().(type) {
 	case world.Number:
-		n, err := strconv.Atoi(strings.TrimPrefix(field, "n"))
+		n, err := parseNumber(field)
 		v.SetInt(int64(n))
 		return err
 	case time.Duration:

@@ -13,7 +13,7 @@ import (
 // ShimKill kills the shim of some VM of a machine.
 type ShimKill struct{ Node, VM world.Number }
 
-func (ShimKill) draw(d drawer) Fault { return ShimKill{d.drawNode(), world.Number(d.IntN(20))} }
+func (ShimKill) draw(d drawer) Fault { return ShimKill{d.drawNode(), d.drawVM()} }
 
 func (f ShimKill) inject(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
@@ -31,7 +31,7 @@ type ShimPause struct {
 }
 
 func (ShimPause) draw(d drawer) Fault {
-	return ShimPause{d.drawNode(), world.Number(d.IntN(20)), d.drawDuration()}
+	return ShimPause{d.drawNode(), d.drawVM(), d.drawDuration()}
 }
 
 func (f ShimPause) inject(w *target) bool {
@@ -44,30 +44,36 @@ func (f ShimPause) inject(w *target) bool {
 	return true
 }
 
+const sigsegv = 11
+
 // GuestCrash ends some VM of a machine.
 type GuestCrash struct{ Node, VM world.Number }
 
-func (GuestCrash) draw(d drawer) Fault { return GuestCrash{d.drawNode(), world.Number(d.IntN(20))} }
+func (GuestCrash) draw(d drawer) Fault { return GuestCrash{d.drawNode(), d.drawVM()} }
 
 func (f GuestCrash) inject(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
 	if s == nil || s.Dir.Guest == nil {
 		return false
 	}
-	s.Dir.Guest.TerminateWith(shim.Status{Signal: 11})
+	s.Dir.Guest.TerminateWith(shim.Status{Signal: sigsegv})
 	return true
 }
 
 // GuestReboot has the guest of some VM of a machine reboot, which ends its hypervisor.
 type GuestReboot struct{ Node, VM world.Number }
 
-func (GuestReboot) draw(d drawer) Fault { return GuestReboot{d.drawNode(), world.Number(d.IntN(20))} }
+func (GuestReboot) draw(d drawer) Fault { return GuestReboot{d.drawNode(), d.drawVM()} }
 
 func (f GuestReboot) inject(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
-	if s == nil || s.Dir.Guest == nil || s.Dir.Guest.Paused || s.Dir.Guest.Halted {
+	if s == nil || s.Dir.Guest == nil {
 		return false
 	}
+	if s.Dir.Guest.Paused || s.Dir.Guest.Halted {
+		return false
+	}
+
 	s.Dir.Reason = vocab.Rebooted
 	s.Dir.Guest.TerminateWith(shim.Status{Code: 0})
 	return true
@@ -80,7 +86,7 @@ type GuestDiskFull struct {
 }
 
 func (GuestDiskFull) draw(d drawer) Fault {
-	return GuestDiskFull{d.drawNode(), world.Number(d.IntN(20)), d.drawDuration()}
+	return GuestDiskFull{d.drawNode(), d.drawVM(), d.drawDuration()}
 }
 
 func (f GuestDiskFull) inject(w *target) bool {
@@ -88,17 +94,22 @@ func (f GuestDiskFull) inject(w *target) bool {
 	if s == nil || s.Dir.Guest == nil {
 		return false
 	}
-	g := s.Dir.Guest
-	if !g.Ready || g.Dying || g.Paused || !g.MayRunCode() || g.Outgoing != nil || s.Dir.HandedOver != 0 {
+
+	guest := s.Dir.Guest
+	isRunning := guest.Ready && !guest.Dying && !guest.Paused && guest.MayRunCode()
+	isMigrating := guest.Outgoing != nil || s.Dir.HandedOver != 0
+	if !isRunning || isMigrating {
 		return false
 	}
-	g.Pause()
-	g.DiskFull = true
-	g.Machine.NotifyChange(s.Dir)
+
+	guest.Pause()
+	guest.DiskFull = true
+	guest.Machine.NotifyChange(s.Dir)
+
 	w.undoAfter(f, f.For, func() {
-		if g.DiskFull && s.Dir.Guest == g {
-			g.Resume()
-			g.Machine.NotifyChange(s.Dir)
+		if guest.DiskFull && s.Dir.Guest == guest {
+			guest.Resume()
+			guest.Machine.NotifyChange(s.Dir)
 		}
 	})
 	return true
@@ -107,7 +118,7 @@ func (f GuestDiskFull) inject(w *target) bool {
 // GuestSick makes a guest fail all further health probes.
 type GuestSick struct{ Node, VM world.Number }
 
-func (GuestSick) draw(d drawer) Fault { return GuestSick{d.drawNode(), world.Number(d.IntN(20))} }
+func (GuestSick) draw(d drawer) Fault { return GuestSick{d.drawNode(), d.drawVM()} }
 
 func (f GuestSick) inject(w *target) bool {
 	s := w.someShim(f.Node, f.VM)
@@ -126,7 +137,7 @@ type GuestIll struct {
 }
 
 func (GuestIll) draw(d drawer) Fault {
-	return GuestIll{d.drawNode(), world.Number(d.IntN(20)), d.drawDuration() / 2}
+	return GuestIll{d.drawNode(), d.drawVM(), d.drawDuration() / 2}
 }
 
 func (f GuestIll) inject(w *target) bool {
@@ -148,18 +159,23 @@ func (GuestBootChange) draw(d drawer) Fault {
 }
 
 func (f GuestBootChange) inject(w *target) bool {
-	r := &logv1.BootReport{State: logv1.BootState(f.State)}
-	if r.State != logv1.BootState_BOOT_STATE_BOOTING {
-		r.FailedUnits = []string{fmt.Sprintf("u%d.service", w.Now)}
+	report := &logv1.BootReport{State: logv1.BootState(f.State)}
+	isReboot := report.State == logv1.BootState_BOOT_STATE_BOOTING
+	if !isReboot {
+		report.FailedUnits = []string{fmt.Sprintf("u%d.service", w.Now)}
 	}
-	for i := range w.Machines {
-		for _, g := range w.Machines[(int(f.Node)+len(w.Machines)-1+i)%len(w.Machines)].Guests {
-			if g.ReportBoot(r) {
-				if r.State == logv1.BootState_BOOT_STATE_BOOTING {
-					g.FinishBootLater()
-				}
-				return true
+
+	count := len(w.Machines)
+	first := int(f.Node) - 1 + count // not negative, even for n0
+	for i := range count {
+		for _, guest := range w.Machines[(first+i)%count].Guests {
+			if !guest.ReportBoot(report) {
+				continue
 			}
+			if isReboot {
+				guest.FinishBootLater()
+			}
+			return true
 		}
 	}
 	return false
@@ -171,6 +187,7 @@ func (w *target) someShim(node, n world.Number) *world.Shim {
 	if m == nil {
 		return nil
 	}
+
 	var live []*world.Shim
 	m.Dirs.Scan(func(_ string, d *world.Dir) bool {
 		if d.Shim != nil {
@@ -178,6 +195,7 @@ func (w *target) someShim(node, n world.Number) *world.Shim {
 		}
 		return true
 	})
+
 	if len(live) == 0 {
 		return nil
 	}

@@ -29,22 +29,21 @@ type Injector struct {
 	rand     *rand.Rand
 }
 
-// target is a world with the operators that some faults need.
-type target struct {
-	*world.World
-	clients *client.Pool
-	// killTimeInDoubt is set if the kill time may still fall, by a request without an answer.
-	killTimeInDoubt bool
-}
-
 // NewInjector returns the injector of a new world. With a script, no fault is random.
 func NewInjector(w *world.World, clients *client.Pool, mix *Schedule, script []Step) *Injector {
-	in := &Injector{w: &target{World: w, clients: clients}, schedule: mix, script: script, rand: w.Stream("nemesis")}
+	in := &Injector{
+		w:        &target{World: w, clients: clients},
+		schedule: mix,
+		script:   script,
+		rand:     w.Stream("nemesis"),
+	}
+
 	for _, s := range script {
 		if f, ok := s.Fault.(Failpoint); ok {
 			w.Arm(int64(s.At), world.Failpoint(f))
 		}
 	}
+
 	world.Observe(w, func(e world.NodeStepped) { countStaleMessage(w, e) })
 	if w.Config.Record {
 		world.Observe(w, func(e world.FailpointFired) { in.record(Failpoint(e.Failpoint)) })
@@ -63,10 +62,13 @@ func (in *Injector) Start() {
 		in.startAmbushes()
 		in.scheduleRandom()
 	}
+
 	for _, s := range in.script {
-		if _, armed := s.Fault.(Failpoint); !armed {
-			in.w.ScheduleFault(max(0, int64(s.At)-in.w.Now), func() { in.runStep(s.Fault) })
+		if _, isFailpoint := s.Fault.(Failpoint); isFailpoint {
+			continue // NewInjector has armed it
 		}
+		delay := max(0, int64(s.At)-in.w.Now)
+		in.w.ScheduleFault(delay, func() { in.runStep(s.Fault) })
 	}
 }
 
@@ -92,7 +94,9 @@ func (in *Injector) scheduleRandom() {
 	if in.schedule.Every <= 0 {
 		return
 	}
-	in.w.ScheduleFault(chance.Exponential(in.rand, in.schedule.Every, 10*in.schedule.Every), func() {
+
+	delay := chance.Exponential(in.rand, in.schedule.Every, 10*in.schedule.Every)
+	in.w.ScheduleFault(delay, func() {
 		if in.w.Phase != world.Safety {
 			return
 		}
@@ -127,9 +131,4 @@ func (w *target) heal(what string) {
 		w.clients.StartCleanup()
 	}
 	w.EndFaults(what)
-}
-
-// undoAfter undoes a fault after a while, or when the world is healed.
-func (w *target) undoAfter(f Fault, d time.Duration, undo func()) {
-	w.BeginFault(String(f), d, undo)
 }

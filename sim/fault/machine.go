@@ -20,7 +20,7 @@ func (f Crash) inject(w *target) bool {
 	if m == nil || m.Daemon == nil {
 		return false
 	}
-	m.StopDaemon(true)
+	killDaemon(m)
 	m.RestartDaemon(int64(f.After))
 	return true
 }
@@ -38,12 +38,13 @@ func (f Pause) inject(w *target) bool {
 	if m == nil || m.Daemon == nil || m.Daemon.Paused {
 		return false
 	}
-	d := m.Daemon
-	d.Pause()
+
+	daemon := m.Daemon
+	daemon.Pause()
 	w.undoAfter(f, f.For, func() {
 		w.RecordPause(m, w.Now)
-		if m.Daemon == d {
-			d.Resume()
+		if m.Daemon == daemon {
+			daemon.Resume()
 		}
 	})
 	return true
@@ -60,9 +61,13 @@ func (Freeze) draw(d drawer) Fault { return Freeze{d.drawNode(), d.drawDuration(
 
 func (f Freeze) inject(w *target) bool {
 	m := w.MachineAt(f.Node)
-	if m == nil || !m.On || !Pause(f).inject(w) {
+	if m == nil || !m.On {
 		return false
 	}
+	if !Pause(f).inject(w) {
+		return false
+	}
+
 	m.Dirs.Scan(func(_ string, d *world.Dir) bool {
 		if s := d.Shim; s != nil && !s.Paused {
 			s.Paused = true
@@ -98,7 +103,9 @@ type WallJump struct {
 }
 
 func (WallJump) draw(d drawer) Fault {
-	return WallJump{d.drawNode(), time.Duration(chance.Uniform(d.Rand, -1000*time.Hour, 1000*time.Hour)).Truncate(time.Second)}
+	node := d.drawNode()
+	by := time.Duration(chance.Uniform(d.Rand, -1000*time.Hour, 1000*time.Hour))
+	return WallJump{node, by.Truncate(time.Second)}
 }
 
 func (f WallJump) inject(w *target) bool {

@@ -8,6 +8,9 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
+// untilRemoved is a number of attempts that a removal never uses up.
+const untilRemoved = 1 << 30
+
 // Confirmed makes an operator confirm that a machine is off or has rebooted. The search for such a
 // machine begins at Node.
 type Confirmed struct{ Node world.Number }
@@ -16,7 +19,8 @@ func (Confirmed) draw(d drawer) Fault { return Confirmed{d.drawNode()} }
 
 func (f Confirmed) inject(w *target) bool {
 	for i := range w.Machines {
-		if w.clients.ConfirmReboot(w.Machines[(int(f.Node)-1+i)%len(w.Machines)]) {
+		m := w.Machines[(int(f.Node)-1+i)%len(w.Machines)]
+		if w.clients.ConfirmReboot(m) {
 			return true
 		}
 	}
@@ -78,27 +82,42 @@ func (f Leave) inject(w *target) bool {
 	if m == nil || !m.IsMember || !w.mayRemove(m) {
 		return false
 	}
-	k := w.clients.Operator(m)
+
+	operator := w.clients.Operator(m)
+	operator.RemovesServer = m.Server
 	name := m.NodeName
 	tries := 1
-	k.RemovesServer = m.Server
 	if f.Purge != 0 {
-		tries = 10
+		tries = 10 // the operator deletes VMs between the attempts
 	}
-	return k.StartTask(func() {
-		k.RunOp(&client.Operation{Verb: client.Cordon, Name: name}, func(*client.Operation) {
-			k.RemoveNode(name, tries, func(removed bool) {
-				if !removed {
-					k.RunOp(&client.Operation{Verb: client.Uncordon, Name: name}, func(*client.Operation) { k.EndTask() })
-					return
-				}
-				k.RunAfter(f.After, func() {
-					m.WipeDisk()
-					k.EndTask()
-				})
-			})
+
+	afterRemoval := func(removed bool) {
+		if !removed {
+			uncordonAndEnd(operator, name)
+			return
+		}
+		operator.RunAfter(f.After, func() {
+			m.WipeDisk()
+			operator.EndTask()
+		})
+	}
+	return operator.StartTask(func() {
+		operator.RunOp(&client.Operation{Verb: client.Cordon, Name: name}, func(*client.Operation) {
+			operator.RemoveNode(name, tries, afterRemoval)
 		})
 	})
+}
+
+// uncordonAndEnd uncordons a node as the last step of a task.
+func uncordonAndEnd(operator *client.Operator, name string) {
+	operator.RunOp(&client.Operation{Verb: client.Uncordon, Name: name}, func(*client.Operation) { operator.EndTask() })
+}
+
+// rebootWiped switches a machine off, wipes its disk, and switches it on again.
+func rebootWiped(m *world.Machine) {
+	m.PowerOff()
+	m.WipeDisk()
+	m.PowerOn()
 }
 
 // Replace switches a machine off, wipes it, and removes its node as lost. The machine returns later
@@ -115,16 +134,18 @@ func (f Replace) inject(w *target) bool {
 	if m == nil || !w.mayLose(m) {
 		return false
 	}
-	k := w.clients.Operator(m)
+
+	operator := w.clients.Operator(m)
 	name := m.NodeName
-	k.RemovesServer = m.Server
+	operator.RemovesServer = m.Server
 	m.PowerOff()
 	m.WipeDisk()
-	return k.StartTask(func() {
-		k.RemoveAsLost(name, func() {
-			k.RunAfter(f.After, func() {
+
+	return operator.StartTask(func() {
+		operator.RemoveAsLost(name, func() {
+			operator.RunAfter(f.After, func() {
 				m.PowerOn()
-				k.JoinFresh()
+				operator.JoinFresh()
 			})
 		})
 	})
@@ -145,43 +166,47 @@ func (f Namesake) inject(w *target) bool {
 	if m == nil || !w.mayLose(m) {
 		return false
 	}
-	k := w.clients.Operator(m)
+
+	operator := w.clients.Operator(m)
 	name := m.NodeName
 	id := m.ID
-	k.RemovesServer = m.Server
+	operator.RemovesServer = m.Server
 	Isolate{f.Node, f.After + time.Minute}.inject(w)
-	spare := w.idleHost(f.Node, false)
-	if spare != nil && !w.clients.Operator(spare).StartTask(func() {}) {
+
+	spare := w.idleSpare(f.Node)
+	if spare != nil && !w.reserve(spare) {
 		spare = nil
 	}
-	return k.StartTask(func() {
-		k.RemoveBy(&client.Operation{Verb: client.RemoveLostNode, Name: name}, 10, func(removed bool) {
-			if !removed { // it responds again
-				k.EndTask()
-				if spare != nil {
-					w.clients.Operator(spare).EndTask()
-				}
-				return
-			}
-			w.CountEvent("LostAlive")
+
+	rejoin := func() {
+		if spare != nil { // it has taken the name
+			operator.JoinFresh()
+		} else {
+			operator.JoinAs(name)
+		}
+	}
+	afterRemoval := func(removed bool) {
+		if !removed { // the node responds again
+			operator.EndTask()
 			if spare != nil {
-				spare.PowerOn()
-				w.clients.Operator(spare).JoinAs(name)
+				w.clients.Operator(spare).EndTask()
 			}
-			k.RunAfter(f.After, func() {
-				m.PowerOff()
-				m.WipeDisk()
-				m.PowerOn()
-				k.ConfirmOff(id, func() {
-					if spare != nil {
-						k.JoinFresh()
-					} else {
-						k.JoinAs(name)
-					}
-				})
-			})
+			return
+		}
+
+		w.CountEvent("LostAlive")
+		if spare != nil {
+			spare.PowerOn()
+			w.clients.Operator(spare).JoinAs(name)
+		}
+		operator.RunAfter(f.After, func() {
+			rebootWiped(m)
+			operator.ConfirmOff(id, rejoin)
 		})
-	})
+	}
+
+	removal := &client.Operation{Verb: client.RemoveLostNode, Name: name}
+	return operator.StartTask(func() { operator.RemoveBy(removal, 10, afterRemoval) })
 }
 
 // Evict removes a node that still responds and has VMs. With Deaf 1, the machine is cut off at the
@@ -199,19 +224,20 @@ func (f Evict) inject(w *target) bool {
 	if m == nil || !w.mayLose(m) {
 		return false
 	}
-	k := w.clients.Operator(m)
+
+	operator := w.clients.Operator(m)
 	id := m.ID
-	k.RemovesServer = m.Server
+	operator.RemovesServer = m.Server
 	if f.Deaf == 1 {
 		Isolate{f.Node, f.After + time.Minute}.inject(w)
 	}
-	return k.StartTask(func() {
-		k.RemoveBy(&client.Operation{Verb: client.RemoveLostNode, Name: m.NodeName, Evict: true}, 1<<30, func(bool) {
-			k.RunAfter(f.After, func() {
-				m.PowerOff()
-				m.WipeDisk()
-				m.PowerOn()
-				k.ConfirmOff(id, k.JoinFresh)
+
+	return operator.StartTask(func() {
+		eviction := &client.Operation{Verb: client.RemoveLostNode, Name: m.NodeName, Evict: true}
+		operator.RemoveBy(eviction, untilRemoved, func(bool) {
+			operator.RunAfter(f.After, func() {
+				rebootWiped(m)
+				operator.ConfirmOff(id, operator.JoinFresh)
 			})
 		})
 	})
@@ -228,28 +254,30 @@ func (f Corrupt) inject(w *target) bool {
 	if m == nil || m.Daemon == nil || !w.mayLose(m) {
 		return false
 	}
-	k := w.clients.Operator(m)
+
+	operator := w.clients.Operator(m)
 	name := m.NodeName
-	k.RemovesServer = m.Server
+	operator.RemovesServer = m.Server
 	m.Disk.Corrupt = true
-	m.StopDaemon(true)
+	killDaemon(m)
 	m.RestartDaemon(int64(time.Second))
-	return k.StartTask(func() {
-		k.RunAfter(5*time.Second, func() {
-			k.RemoveNode(name, 30, func(removed bool) {
-				if removed {
-					m.WipeDisk()
-					k.JoinFresh()
-					return
-				}
-				m.PowerOff()
-				m.WipeDisk()
-				k.RemoveAsLost(name, func() {
-					m.PowerOn()
-					k.JoinFresh()
-				})
-			})
+
+	afterRemoval := func(removed bool) {
+		if removed {
+			m.WipeDisk()
+			operator.JoinFresh()
+			return
+		}
+
+		m.PowerOff()
+		m.WipeDisk()
+		operator.RemoveAsLost(name, func() {
+			m.PowerOn()
+			operator.JoinFresh()
 		})
+	}
+	return operator.StartTask(func() {
+		operator.RunAfter(5*time.Second, func() { operator.RemoveNode(name, 30, afterRemoval) })
 	})
 }
 
@@ -266,13 +294,12 @@ func (f Cordoned) inject(w *target) bool {
 	if m == nil || !m.IsMember {
 		return false
 	}
-	k := w.clients.Operator(m)
+
+	operator := w.clients.Operator(m)
 	name := m.NodeName
-	return k.StartTask(func() {
-		k.RunOp(&client.Operation{Verb: client.Cordon, Name: name}, func(*client.Operation) {
-			k.RunAfter(f.For, func() {
-				k.RunOp(&client.Operation{Verb: client.Uncordon, Name: name}, func(*client.Operation) { k.EndTask() })
-			})
+	return operator.StartTask(func() {
+		operator.RunOp(&client.Operation{Verb: client.Cordon, Name: name}, func(*client.Operation) {
+			operator.RunAfter(f.For, func() { uncordonAndEnd(operator, name) })
 		})
 	})
 }
@@ -298,18 +325,17 @@ func (f Drained) inject(w *target) bool {
 	if m == nil || !m.IsMember || !m.Host {
 		return false
 	}
-	k := w.clients.Operator(m)
+
+	operator := w.clients.Operator(m)
 	name := m.NodeName
-	return k.StartTask(func() {
-		op := &logv1.DrainOp{Name: name, Parallel: uint32(f.Parallel), StopLocal: f.Local == 1}
-		k.RunOp(&client.Operation{Verb: client.Drain, Name: name, Drain: op}, func(*client.Operation) {
+	return operator.StartTask(func() {
+		drain := &logv1.DrainOp{Name: name, Parallel: uint32(f.Parallel), StopLocal: f.Local == 1}
+		operator.RunOp(&client.Operation{Verb: client.Drain, Name: name, Drain: drain}, func(*client.Operation) {
 			if f.For == 0 {
-				k.EndTask()
+				operator.EndTask()
 				return
 			}
-			k.RunAfter(f.For, func() {
-				k.RunOp(&client.Operation{Verb: client.Uncordon, Name: name}, func(*client.Operation) { k.EndTask() })
-			})
+			operator.RunAfter(f.For, func() { uncordonAndEnd(operator, name) })
 		})
 	})
 }

@@ -35,15 +35,9 @@ type Split struct {
 func (Split) draw(d drawer) Fault { return Split{d.drawSide(), d.drawDuration()} }
 
 func (f Split) inject(w *target) bool {
-	var links []world.Link
-	for _, a := range w.Machines {
-		for _, b := range w.Machines {
-			if sideOf(f.Side, a) != sideOf(f.Side, b) {
-				links = append(links, world.Link{From: a.Index, To: b.Index})
-			}
-		}
-	}
-	return w.cutLinks(f, f.For, links)
+	return w.cutLinks(f, f.For, w.linksWhere(func(from, to *world.Machine) bool {
+		return sideOf(f.Side, from) != sideOf(f.Side, to)
+	}))
 }
 
 // Bridge partitions the network in two, except for one machine that both sides reach.
@@ -56,15 +50,10 @@ type Bridge struct {
 func (Bridge) draw(d drawer) Fault { return Bridge{d.drawNode(), d.drawSide(), d.drawDuration()} }
 
 func (f Bridge) inject(w *target) bool {
-	var links []world.Link
-	for _, a := range w.Machines {
-		for _, b := range w.Machines {
-			if a.Number() != f.Node && b.Number() != f.Node && sideOf(f.Side, a) != sideOf(f.Side, b) {
-				links = append(links, world.Link{From: a.Index, To: b.Index})
-			}
-		}
-	}
-	return w.cutLinks(f, f.For, links)
+	return w.cutLinks(f, f.For, w.linksWhere(func(from, to *world.Machine) bool {
+		touchesBridge := from.Number() == f.Node || to.Number() == f.Node
+		return !touchesBridge && sideOf(f.Side, from) != sideOf(f.Side, to)
+	}))
 }
 
 // Partial cuts a percentage of the directed links. Draw is the seed that selects them.
@@ -79,15 +68,9 @@ func (Partial) draw(d drawer) Fault {
 
 func (f Partial) inject(w *target) bool {
 	r := chance.Stream(uint64(f.Draw), "partial")
-	var links []world.Link
-	for _, a := range w.Machines {
-		for _, b := range w.Machines {
-			if a != b && r.IntN(100) < f.Percent {
-				links = append(links, world.Link{From: a.Index, To: b.Index})
-			}
-		}
-	}
-	return w.cutLinks(f, f.For, links)
+	return w.cutLinks(f, f.For, w.linksWhere(func(from, to *world.Machine) bool {
+		return from != to && r.IntN(100) < f.Percent
+	}))
 }
 
 // OneWay drops all messages from one machine to another.
@@ -102,6 +85,19 @@ func (f OneWay) inject(w *target) bool {
 	return w.cutLinks(f, f.For, []world.Link{{From: int(f.From), To: int(f.To)}})
 }
 
+// linksWhere returns the directed links that match.
+func (w *target) linksWhere(matches func(from, to *world.Machine) bool) (links []world.Link) {
+	for _, from := range w.Machines {
+		for _, to := range w.Machines {
+			if matches(from, to) {
+				links = append(links, world.Link{From: from.Index, To: to.Index})
+			}
+		}
+	}
+	return links
+}
+
+// cutLinks cuts links for a while, and reports whether there are any.
 func (w *target) cutLinks(f Fault, d time.Duration, links []world.Link) bool {
 	for _, l := range links {
 		w.Net.Cut[l]++
@@ -179,10 +175,14 @@ type RouterCrash struct {
 func (RouterCrash) draw(d drawer) Fault { return RouterCrash{d.drawNode(), d.drawDuration()} }
 
 func (f RouterCrash) inject(w *target) bool {
+	isBusy := func(m *world.Machine) bool { return m.Floating.IsBusy() }
 	m := w.MachineAt(f.Node)
-	if i := slices.IndexFunc(w.Machines, func(m *world.Machine) bool { return m.Floating.IsBusy() }); i >= 0 && (m == nil || !m.Floating.IsBusy()) {
-		m = w.Machines[i]
+	if m == nil || !isBusy(m) {
+		if i := slices.IndexFunc(w.Machines, isBusy); i >= 0 {
+			m = w.Machines[i]
+		}
 	}
+
 	if m == nil || !m.Floating.Crash() {
 		return false
 	}

@@ -1,6 +1,7 @@
 package fault
 
 import (
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -20,37 +21,57 @@ func (in *Injector) HealQuorum(draw uint64) bool {
 	if !w.ServersStable() {
 		return false
 	}
-	var voters []*world.Machine
-	w.StillBroken = nil
-	for _, m := range w.Machines {
-		switch {
-		case !m.IsMember || m.Busy:
-		case slices.Contains(w.Newest.Meta.Voters, m.ID):
-			voters = append(voters, m)
-		case r.IntN(2) == 0:
-			w.StillBroken = append(w.StillBroken, m)
-		}
-	}
-	if n := len(w.Newest.Meta.Voters); n > len(voters) {
-		return false
-	} else if n > 1 {
-		r.Shuffle(n, func(i, k int) { voters[i], voters[k] = voters[k], voters[i] })
-		w.StillBroken = append(w.StillBroken, voters[:r.IntN((n-1)/2+1)]...)
-	}
-	if len(w.StillBroken) == 0 {
+	if !w.chooseStillBroken(r) {
 		return false
 	}
+
 	w.heal("all is healed but " + world.NamesOf(w.StillBroken))
 	for _, m := range w.StillBroken {
-		f := chance.Pick[Fault](r, PowerLoss{m.Number(), untilHealed}, Pause{m.Number(), untilHealed}, Freeze{m.Number(), untilHealed}, nil)
-		if f == nil || !f.inject(w) { // it may have no daemon yet
-			f = cutOff{m.Number()}
-			f.inject(w)
-		}
-		w.TraceText(nil, String(f))
+		w.breakUntilHealed(r, m.Number())
 	}
 	w.CountEvent("QuorumOnly")
 	return true
+}
+
+// chooseStillBroken sets StillBroken to a minority of the voters, and about half of the other members. It returns
+// false if a voter is unavailable, or no machine was chosen.
+func (w *target) chooseStillBroken(r *rand.Rand) bool {
+	var voters []*world.Machine
+	w.StillBroken = nil
+	for _, m := range w.Machines {
+		if !m.IsMember || m.Busy {
+			continue
+		}
+		if slices.Contains(w.Newest.Meta.Voters, m.ID) {
+			voters = append(voters, m)
+		} else if r.IntN(2) == 0 {
+			w.StillBroken = append(w.StillBroken, m)
+		}
+	}
+
+	votes := len(w.Newest.Meta.Voters)
+	if len(voters) < votes {
+		return false
+	}
+	if votes > 1 {
+		r.Shuffle(votes, func(i, k int) { voters[i], voters[k] = voters[k], voters[i] })
+		largestMinority := (votes - 1) / 2
+		w.StillBroken = append(w.StillBroken, voters[:r.IntN(largestMinority+1)]...)
+	}
+	return len(w.StillBroken) > 0
+}
+
+// breakUntilHealed switches a machine off, pauses it, freezes it or cuts it off.
+func (w *target) breakUntilHealed(r *rand.Rand, node world.Number) {
+	f := chance.Pick[Fault](r, PowerLoss{node, untilHealed}, Pause{node, untilHealed}, Freeze{node, untilHealed}, nil)
+
+	// The chosen fault may lack its target, because the machine has no daemon yet.
+	isInjected := f != nil && f.inject(w)
+	if !isInjected {
+		f = cutOff{node}
+		f.inject(w)
+	}
+	w.TraceText(nil, String(f))
 }
 
 // cutOff partitions a machine from the healed machines only.

@@ -1,6 +1,7 @@
 package fault
 
 import (
+	"slices"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -45,32 +46,45 @@ func (f Reproposal) inject(w *target) bool {
 	if leader == nil || leader.Daemon.Paused {
 		return false
 	}
-	back := f.Back
-	for i := len(w.Net.Proposals) - 1; i >= 0; i-- {
-		old := w.Net.Proposals[i]
-		cmd := &logv1.Command{}
-		if logv1.Decode(old.Data, cmd) != nil || cmd.RequestId != "" {
+
+	skip := f.Back
+	for _, old := range slices.Backward(w.Net.Proposals) {
+		if !isLeadersOwn(old.Data) {
 			continue
 		}
-		back--
-		if back >= 0 {
+		if skip > 0 {
+			skip--
 			continue
 		}
-		msg := &core.Message{
-			To: leader.ID, Address: leader.Address(),
-			Envelope: &logv1.Envelope{ClusterId: world.ClusterID, Generation: w.Generation, From: leader.ID, To: leader.ID},
-			Raft: &raftpb.Message{
-				Type: raftpb.MsgProp.Enum(), From: proto.Uint64(leader.ID), To: proto.Uint64(leader.ID),
-				Entries: []*raftpb.Entry{{Data: old.Data}},
-			},
-		}
+
 		if old.Term < w.Term() {
 			w.CountEvent("OldLeadersProposal")
 		}
-		w.InjectMessage(leader, leader.Sender, msg)
+		w.InjectMessage(leader, leader.Sender, w.proposalTo(leader, old.Data))
 		return true
 	}
 	return false
+}
+
+// isLeadersOwn reports whether a proposal is a command that no client has requested.
+func isLeadersOwn(proposal []byte) bool {
+	cmd := &logv1.Command{}
+	return logv1.Decode(proposal, cmd) == nil && cmd.RequestId == ""
+}
+
+// proposalTo returns a message in which the leader proposes an entry to itself.
+func (w *target) proposalTo(leader *world.Machine, data []byte) *core.Message {
+	return &core.Message{
+		To:       leader.ID,
+		Address:  leader.Address(),
+		Envelope: &logv1.Envelope{ClusterId: world.ClusterID, Generation: w.Generation, From: leader.ID, To: leader.ID},
+		Raft: &raftpb.Message{
+			Type:    raftpb.MsgProp.Enum(),
+			From:    proto.Uint64(leader.ID),
+			To:      proto.Uint64(leader.ID),
+			Entries: []*raftpb.Entry{{Data: data}},
+		},
+	}
 }
 
 // staleMessageNames are the counters for messages of an earlier boot, epoch or term. Echo, Late,
@@ -79,23 +93,26 @@ var staleMessageNames = []string{"SyncOfOldBoot", "SyncOfOldEpoch", "GrantOfOldB
 
 // countStaleMessage counts a Sync or Grant of an earlier boot or epoch.
 func countStaleMessage(w *world.World, e world.NodeStepped) {
-	in, _ := e.Input.(core.Receive)
-	n := &w.Newest
+	received, _ := e.Input.(core.Receive)
 	m := e.Daemon.Machine
-	env := in.Envelope
-	if s := env.GetSync(); s != nil && m.Daemon.Node.Leads() != 0 {
-		if from := w.ByID(s.NodeId); from != nil && from.BootID != s.BootId {
+	isOldEpoch := func(node, epoch uint64) bool {
+		return epoch != 0 && epoch < w.Newest.Nodes[node].GetHost().GetEpoch()
+	}
+
+	if sync := received.Envelope.GetSync(); sync != nil && m.Daemon.Node.Leads() != 0 {
+		if from := w.ByID(sync.NodeId); from != nil && from.BootID != sync.BootId {
 			w.CountEvent("SyncOfOldBoot")
 		}
-		if s.Epoch != 0 && s.Epoch < n.Nodes[s.NodeId].GetHost().GetEpoch() {
+		if isOldEpoch(sync.NodeId, sync.Epoch) {
 			w.CountEvent("SyncOfOldEpoch")
 		}
 	}
-	if g := env.GetGrant(); g != nil {
+
+	if grant := received.Envelope.GetGrant(); grant != nil {
 		switch {
-		case g.BootId != m.BootID:
+		case grant.BootId != m.BootID:
 			w.CountEvent("GrantOfOldBoot")
-		case g.Epoch != 0 && g.Epoch < n.Nodes[m.ID].GetHost().GetEpoch():
+		case isOldEpoch(m.ID, grant.Epoch):
 			w.CountEvent("GrantOfOldEpoch")
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
-	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -26,21 +25,24 @@ type Settle struct {
 }
 
 func (Settle) draw(d drawer) Fault {
-	lease := time.Duration(chance.Uniform(d.Rand, 4, 20)) * time.Second
+	lease := d.drawSeconds(4, 20)
+	renewals := time.Duration(3 + d.IntN(4))
 	f := Settle{
-		Lease: lease, Renew: (lease / time.Duration(3+d.IntN(4))).Truncate(time.Millisecond),
-		Long: time.Duration(chance.Uniform(d.Rand, 25, 90)) * time.Second,
+		Lease: lease,
+		Renew: (lease / renewals).Truncate(time.Millisecond),
+		Long:  d.drawSeconds(25, 90),
 	}
+
 	switch d.IntN(4) {
 	case 0:
-		f.Kill = time.Duration(chance.Uniform(d.Rand, 5, 20)) * time.Second
+		f.Kill = d.drawSeconds(5, 20)
 	case 1:
 		f.Drift = 100_000 + 10_000*d.IntN(10)
 	case 2:
 		f.Overcommit = 1000 * (1 + d.IntN(8))
 		f.DiskOvercommit = 1000 * (2 + d.IntN(8))
 	case 3:
-		f.MaxVM = time.Duration(chance.Uniform(d.Rand, 30, 120)) * time.Second
+		f.MaxVM = d.drawSeconds(30, 120)
 	}
 	return f
 }
@@ -49,38 +51,68 @@ func (f Settle) inject(w *target) bool {
 	if f.Kill != 0 {
 		f.Kill = max(f.Kill, w.SlowestKill)
 	}
-	given := &logv1.Settings{
-		MaxVmLeaseMs: uint32(f.MaxVM.Milliseconds()),
-		LeaseMs:      uint32(f.Lease.Milliseconds()), RenewMs: uint32(f.Renew.Milliseconds()), LongLeaseMs: uint32(f.Long.Milliseconds()),
-		KillMs: uint32(f.Kill.Milliseconds()), DriftPpm: uint32(f.Drift), VcpuOvercommitMilli: uint32(f.Overcommit), DiskOvercommitMilli: uint32(f.DiskOvercommit),
-		BlockLan: proto.Bool(f.Lease/time.Second%2 == 0), UnprivilegedPortStart: uint32(f.DiskOvercommit / 10), // any values that vary
-		ServerAbsenceMs: uint32(f.DiskOvercommit * 5),
-		CatchUpMib:      uint32(f.Overcommit / 100), CopyAbsenceMs: uint32(f.MaxVM.Milliseconds()), DefaultCopies: uint32(f.Drift / 100_000),
-	}
+	given := f.settings()
 	next, err := record.MergeSettings(w.Settings, given)
 	if err != nil {
 		return false
 	}
-	k := w.clients.Operator(w.Machines[0])
-	return k.StartTask(func() {
-		// The time limits of the checkers use the largest settings of the run.
-		longest := logv1.Clone(w.Settings)
-		longest.LeaseMs = max(longest.LeaseMs, next.LeaseMs)
-		longest.LongLeaseMs = max(longest.LongLeaseMs, next.LongLeaseMs)
-		longest.KillMs = max(longest.KillMs, next.KillMs)
-		longest.DriftPpm = max(longest.DriftPpm, next.DriftPpm)
-		w.Settings = longest
-		k.RunOp(&client.Operation{Verb: client.SetSettings, Settings: given}, func(op *client.Operation) {
-			w.killTimeInDoubt = w.killTimeInDoubt || op.Unknown && f.Kill != 0
-			if op.Error == nil && !op.Unknown {
-				w.CountEvent("Settled")
-				if !w.killTimeInDoubt {
-					w.SlowestKill = max(w.SlowestKill, f.Kill)
-				}
-			}
-			k.EndTask()
+
+	operator := w.clients.Operator(w.Machines[0])
+	return operator.StartTask(func() {
+		w.raiseSettings(next)
+		operator.RunOp(&client.Operation{Verb: client.SetSettings, Settings: given}, func(op *client.Operation) {
+			f.recordOutcome(w, op)
+			operator.EndTask()
 		})
 	})
+}
+
+// settings returns the settings of the request.
+func (f Settle) settings() *logv1.Settings {
+	return &logv1.Settings{
+		MaxVmLeaseMs:        uint32(f.MaxVM.Milliseconds()),
+		LeaseMs:             uint32(f.Lease.Milliseconds()),
+		RenewMs:             uint32(f.Renew.Milliseconds()),
+		LongLeaseMs:         uint32(f.Long.Milliseconds()),
+		KillMs:              uint32(f.Kill.Milliseconds()),
+		DriftPpm:            uint32(f.Drift),
+		VcpuOvercommitMilli: uint32(f.Overcommit),
+		DiskOvercommitMilli: uint32(f.DiskOvercommit),
+
+		// These have no field in Settle. Any values will do, as long as they vary.
+		BlockLan:              proto.Bool(f.Lease/time.Second%2 == 0),
+		UnprivilegedPortStart: uint32(f.DiskOvercommit / 10),
+		ServerAbsenceMs:       uint32(f.DiskOvercommit * 5),
+		CatchUpMib:            uint32(f.Overcommit / 100),
+		CopyAbsenceMs:         uint32(f.MaxVM.Milliseconds()),
+		DefaultCopies:         uint32(f.Drift / 100_000),
+	}
+}
+
+// raiseSettings raises the world's settings to next, because the time limits of the checkers use the largest settings
+// of the run.
+func (w *target) raiseSettings(next *logv1.Settings) {
+	longest := logv1.Clone(w.Settings)
+	longest.LeaseMs = max(longest.LeaseMs, next.LeaseMs)
+	longest.LongLeaseMs = max(longest.LongLeaseMs, next.LongLeaseMs)
+	longest.KillMs = max(longest.KillMs, next.KillMs)
+	longest.DriftPpm = max(longest.DriftPpm, next.DriftPpm)
+	w.Settings = longest
+}
+
+// recordOutcome lets kills become slower, if the request has raised the kill time permanently.
+func (f Settle) recordOutcome(w *target, op *client.Operation) {
+	if op.Unknown && f.Kill != 0 {
+		w.killTimeInDoubt = true
+	}
+	if op.Unknown || op.Error != nil {
+		return
+	}
+
+	w.CountEvent("Settled")
+	if !w.killTimeInDoubt {
+		w.SlowestKill = max(w.SlowestKill, f.Kill)
+	}
 }
 
 // Relabel changes a label of a machine while its daemon runs, which VMs may require. The VMs
@@ -91,10 +123,18 @@ func (Relabel) draw(d drawer) Fault { return Relabel{d.drawNode()} }
 
 func (f Relabel) inject(w *target) bool {
 	m := w.MachineAt(f.Node)
-	if m == nil || m.Daemon == nil || m.Daemon.Paused || w.Now < m.Daemon.ObservedAt {
+	if m == nil || m.Daemon == nil {
 		return false
 	}
-	m.Labels = map[string]string{"name": m.Name, "rack": map[string]string{"": "a", "a": "b", "b": "a"}[m.Labels["rack"]]}
+	if m.Daemon.Paused || w.Now < m.Daemon.ObservedAt {
+		return false
+	}
+
+	rack := "a"
+	if m.Labels["rack"] == "a" {
+		rack = "b"
+	}
+	m.Labels = map[string]string{"name": m.Name, "rack": rack}
 	m.ReportFacts()
 	return true
 }

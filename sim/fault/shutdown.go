@@ -18,7 +18,7 @@ func (Reboot) draw(d drawer) Fault { return Reboot{d.drawNode(), d.drawDuration(
 func (f Reboot) inject(w *target) bool {
 	m := w.MachineAt(f.Node)
 	return w.shutDown(m, func() {
-		m.StopDaemon(true)
+		killDaemon(m)
 		m.PowerOff()
 		w.undoAfter(f, f.For, m.PowerOn)
 	})
@@ -27,26 +27,36 @@ func (f Reboot) inject(w *target) bool {
 // shutDown begins the shutdown of a machine, if it can, and calls done when the shutdown has finished.
 // Healing the world cancels the shutdown.
 func (w *target) shutDown(m *world.Machine, done func()) bool {
-	if m == nil || !m.On || !m.IsMember || m.ShuttingDown {
+	if m == nil || !m.On {
 		return false
 	}
-	m.BeginShutdown()
-	boots := m.Boots
-	var poll func()
-	poll = func() {
-		switch {
-		case !m.ShuttingDown || m.Boots != boots:
-		case w.Phase != world.Safety:
-			m.CancelShutdown()
-		case m.HasShutDown() && done != nil:
-			done()
-		default:
-			m.RunLater(int64(100*time.Millisecond), poll)
-		}
+	if !m.IsMember || m.ShuttingDown {
+		return false
 	}
-	poll()
+
+	m.BeginShutdown()
+	w.pollShutdown(m, m.Boots, done)
 	return true
 }
+
+// pollShutdown follows the shutdown that has begun in a boot. If done is nil, the machine stays in its shutdown.
+func (w *target) pollShutdown(m *world.Machine, boot uint64, done func()) {
+	if !isShuttingDown(m, boot) {
+		return
+	}
+
+	switch {
+	case w.Phase != world.Safety:
+		m.CancelShutdown()
+	case m.HasShutDown() && done != nil:
+		done()
+	default:
+		m.RunLater(int64(100*time.Millisecond), func() { w.pollShutdown(m, boot, done) })
+	}
+}
+
+// isShuttingDown reports whether a machine is shutting down, and still in the given boot.
+func isShuttingDown(m *world.Machine, boot uint64) bool { return m.ShuttingDown && m.Boots == boot }
 
 // BrokenShutdown is a shutdown that is disturbed after a while, in one of these ways:
 //   - cut: the machine loses its power.
@@ -60,29 +70,41 @@ type BrokenShutdown struct {
 }
 
 func (BrokenShutdown) draw(d drawer) Fault {
-	after := time.Duration(chance.Uniform(d.Rand, time.Millisecond, 7*time.Second)).Truncate(time.Millisecond)
+	after := d.drawBetween(time.Millisecond, 7*time.Second)
 	return BrokenShutdown{d.drawNode(), after, chance.Pick(d.Rand, "cut", "crash", "cancel", "cancel+crash")}
 }
 
 func (f BrokenShutdown) inject(w *target) bool {
 	m := w.MachineAt(f.Node)
-	if f.How == "crash" && !(Reboot{f.Node, f.After}).inject(w) || f.How != "crash" && !w.shutDown(m, nil) {
+	var hasBegun bool
+	if f.How == "crash" {
+		hasBegun = Reboot{f.Node, f.After}.inject(w)
+	} else {
+		hasBegun = w.shutDown(m, nil)
+	}
+	if !hasBegun {
 		return false
 	}
-	boots := m.Boots
+
+	boot := m.Boots
 	m.RunLater(int64(f.After), func() {
-		if !m.ShuttingDown || m.Boots != boots || w.Phase != world.Safety {
-			return
-		}
-		if f.How == "cancel" || f.How == "cancel+crash" {
-			m.CancelShutdown()
-		}
-		if f.How == "crash" || f.How == "cancel+crash" {
-			Crash{f.Node, time.Second}.inject(w)
-		}
-		if f.How == "cut" {
-			PowerLoss{f.Node, f.After}.inject(w)
+		if isShuttingDown(m, boot) && w.Phase == world.Safety {
+			f.disturb(w, m)
 		}
 	})
 	return true
+}
+
+func (f BrokenShutdown) disturb(w *target, m *world.Machine) {
+	switch f.How {
+	case "cut":
+		PowerLoss{f.Node, f.After}.inject(w)
+	case "crash":
+		Crash{f.Node, time.Second}.inject(w)
+	case "cancel":
+		m.CancelShutdown()
+	case "cancel+crash":
+		m.CancelShutdown()
+		Crash{f.Node, time.Second}.inject(w)
+	}
 }

@@ -50,8 +50,8 @@ type HostHung struct {
 	For  time.Duration
 }
 
-// Most hangs must outlast the limits of a host, after which a VM leaves.
 func (HostHung) draw(d drawer) Fault {
+	// Most hangs must outlast the limits of a host, after which a VM leaves.
 	return HostHung{d.drawNode(), 25*time.Second + d.drawDuration()}
 }
 

@@ -1,6 +1,7 @@
 package fault
 
 import (
+	"math"
 	"time"
 
 	"github.com/blixard/blixard/sim/world"
@@ -20,21 +21,30 @@ func (f Suspend) inject(w *target) bool {
 	if m == nil || !m.On || m.AsleepUntil > w.Now {
 		return false
 	}
-	until := w.Now + int64(f.For)
-	m.Dirs.Scan(func(_ string, d *world.Dir) bool {
-		if s := d.Shim; s != nil && s.Timer != 0 {
-			until = min(until, m.Clock.RealTimeOf(int64(s.Timer))-int64(time.Millisecond))
-		}
-		// The deadline may just have killed the shim, and the guest has not ended yet.
-		if d.Shim == nil && d.Guest != nil && d.Guest.MayRunCode() {
-			until = w.Now
-		}
-		return true
-	})
+
+	until := min(w.Now+int64(f.For), w.latestWakeUp(m))
 	if until < w.Now+int64(100*time.Millisecond) {
 		return false
 	}
+
 	m.AsleepUntil = until
 	w.RecordPause(m, until)
 	return true
+}
+
+// latestWakeUp returns the real time until which a machine can sleep without missing the deadline of a VM.
+func (w *target) latestWakeUp(m *world.Machine) int64 {
+	latest := int64(math.MaxInt64)
+	for _, dir := range m.Dirs.Scan {
+		// The deadline may just have killed the shim, and the guest has not ended yet.
+		if dir.Shim == nil && dir.Guest != nil && dir.Guest.MayRunCode() {
+			return w.Now
+		}
+
+		if dir.Shim != nil && dir.Shim.Timer != 0 {
+			deadline := m.Clock.RealTimeOf(int64(dir.Shim.Timer))
+			latest = min(latest, deadline-int64(time.Millisecond))
+		}
+	}
+	return latest
 }

@@ -26,92 +26,167 @@ func (f Traitor) inject(w *target) bool {
 		return false
 	}
 	state := leader.Daemon.Node.State()
-	traitor := w.Members[f.Key%len(w.Members)]
-	if traitor.Server && (state.Node(traitor.ID) != nil || traitor.Generation != w.Generation) { // servers are trusted
-		traitor = world.Member{Identity: core.Identity{ID: state.Revision() + 1<<20}, Sender: core.Sender{Key: world.Forged}}
-	}
+	traitor := w.chooseTraitor(state, f.Key)
 	world.Emit(w.World, world.TicketsRequested{Leader: leader})
+
 	// With its own key, the traitor can endorse another one.
-	future := state.Revision() + 1<<21
-	endorsement := core.Endorsement{Node: future, Since: future, Signer: traitor.Sender.Key}
-	accomplice := core.Sender{Key: "accomplice", Endorsements: append([]core.Endorsement{endorsement}, traitor.Sender.Endorsements...)}
-	few := w.Machines[:min(len(w.Machines), 10)]
-	for _, to := range few {
-		if to.Daemon == nil || to.Generation != w.Generation || traitor.Server && !hasRemoved(to, traitor.ID) {
+	futureID := state.Revision() + 1<<21
+	endorsement := core.Endorsement{Node: futureID, Since: futureID, Signer: traitor.Sender.Key}
+	accomplice := core.Sender{
+		Key:          "accomplice",
+		Endorsements: append([]core.Endorsement{endorsement}, traitor.Sender.Endorsements...),
+	}
+
+	machines := w.Machines[:min(len(w.Machines), maxAttacked)]
+	for _, to := range machines {
+		if to.Daemon == nil || to.Generation != w.Generation {
 			continue
 		}
-		w.forge(state, traitor.Sender, traitor.ID, to, false)
-		w.forge(state, accomplice, future, to, false)
-		for _, victim := range few {
+		isStillTrusted := traitor.Server && !hasRemoved(to, traitor.ID)
+		if isStillTrusted {
+			continue
+		}
+
+		forger{w: w, state: state, sender: traitor.Sender, from: traitor.ID, to: to}.sendAll()
+		forger{w: w, state: state, sender: accomplice, from: futureID, to: to}.sendAll()
+		for _, victim := range machines {
 			if victim.IsMember && victim.ID != traitor.ID && victim != to {
-				w.forge(state, traitor.Sender, victim.ID, to, true)
+				forger{w: w, state: state, sender: traitor.Sender, from: victim.ID, to: to, isImpostor: true}.sendAll()
 			}
 		}
 	}
 	return true
 }
 
+// maxAttacked limits the number of machines that a traitor addresses and impersonates.
+const maxAttacked = 10
+
+// chooseTraitor returns the owner of a key. Servers are trusted, so a stranger replaces a server, unless that was
+// removed in this generation.
+func (w *target) chooseTraitor(state *cluster.State, key int) world.Member {
+	member := w.Members[key%len(w.Members)]
+	if !member.Server {
+		return member
+	}
+	if state.Node(member.ID) == nil && member.Generation == w.Generation {
+		return member
+	}
+
+	unusedID := state.Revision() + 1<<20
+	return world.Member{Identity: core.Identity{ID: unusedID}, Sender: core.Sender{Key: world.Forged}}
+}
+
 // hasRemoved reports whether a server has applied the removal of a node, and takes messages at once.
 func hasRemoved(m *world.Machine, id uint64) bool {
 	state := m.Daemon.Node.State()
-	return state != nil && state.Revision() > id && state.Node(id) == nil && !m.Daemon.Paused
-}
-
-// forge delivers messages that claim to come from a node. A host may report about itself, so
-// there is a report only for another node.
-func (w *target) forge(state *cluster.State, sender core.Sender, from uint64, to *world.Machine, report bool) {
-	send := func(e *logv1.Envelope, m *raftpb.Message) {
-		e.ClusterId = world.ClusterID
-		e.Generation = w.Generation
-		e.From = from
-		e.To = to.ID
-		w.InjectMessage(to, sender, &core.Message{Envelope: e, Raft: m})
-	}
-	for _, kind := range []raftpb.MessageType{raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgVote, raftpb.MsgTimeoutNow} {
-		send(&logv1.Envelope{ToStart: state.Node(to.ID).GetStart()}, &raftpb.Message{
-			Type: &kind, From: &from, To: proto.Uint64(to.ID), Term: proto.Uint64(world.ForgedTerm),
-		})
-	}
-	send(&logv1.Envelope{Body: &logv1.Envelope_Forward{Forward: &logv1.Forward{Commands: []*logv1.Command{{
-		Principal: world.Forged, RequestId: fmt.Sprintf("%d-%032x", state.Revision(), from),
-		Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}},
-	}}}}}, nil)
-	send(&logv1.Envelope{Body: &logv1.Envelope_Hello{Hello: &logv1.Hello{
-		Address: world.Forged, Starts: []uint64{state.Node(from).GetStart(), world.ForgedTerm},
-	}}}, nil)
-	send(&logv1.Envelope{Body: &logv1.Envelope_Directory{Directory: &logv1.Directory{Revision: world.ForgedTerm, Start: world.ForgedTerm}}}, nil)
-	if h := state.Node(from).GetHost(); h != nil && report {
-		sync := &logv1.Sync{NodeId: from, BootId: h.BootId, Epoch: h.Epoch, News: true, Facts: &logv1.HostFacts{Version: world.Forged}}
-		state.Placed(from, func(vm *logv1.VM) bool {
-			sync.Observations = append(sync.Observations, &logv1.Observation{
-				Uid: vm.Uid, Incarnation: vm.Placement.GetIncarnation(), Removed: true,
-				AssignmentRevision: vm.AssignmentRevision, Sequence: h.Sequence + 1 + uint64(len(sync.Observations)),
-			})
-			return true
-		})
-		send(&logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: sync}}, nil)
-	}
-	if h := state.Node(to.ID).GetHost(); h != nil { // the order to run the VMs of the other node, too
-		grant := &logv1.Grant{NodeId: to.ID, BootId: h.BootId, Epoch: h.Epoch}
-		grant.To, grant.Assignments = state.Assignments(to.ID, 0)
-		if state.Node(from).GetHost() != nil {
-			_, others := state.Assignments(from, 0)
-			grant.Assignments = append(grant.Assignments, others...)
-		}
-		send(&logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: grant}}, nil)
-	}
-}
-
-// Readdress restarts the daemon of a host at a new address. Node counts through the hosts that are not servers.
-type Readdress struct{ Node world.Number }
-
-func (Readdress) draw(d drawer) Fault { return Readdress{d.drawNode()} }
-
-func (f Readdress) inject(w *target) bool {
-	m := w.idleHost(f.Node, true)
-	if m == nil || m.Daemon == nil {
+	if state == nil || m.Daemon.Paused {
 		return false
 	}
-	m.MoveTo(w.UniqueName(m.Name + "-moved"))
-	return true
+
+	// The id of a node is the revision that has added it.
+	wasAdded := state.Revision() > id
+	return wasAdded && state.Node(id) == nil
+}
+
+// A forger sends messages to one machine that claim to come from one node.
+type forger struct {
+	w      *target
+	state  *cluster.State // the leader's
+	sender core.Sender    // the key that is really used
+	from   uint64         // the claimed node
+	to     *world.Machine
+	// isImpostor is set if from is another member than the traitor.
+	isImpostor bool
+}
+
+// sendAll sends a message of each kind.
+func (f forger) sendAll() {
+	for _, kind := range []raftpb.MessageType{raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgVote, raftpb.MsgTimeoutNow} {
+		f.sendRaft(kind)
+	}
+	f.sendCommand()
+
+	hello := &logv1.Hello{Address: world.Forged, Starts: []uint64{f.state.Node(f.from).GetStart(), world.ForgedTerm}}
+	f.send(&logv1.Envelope{Body: &logv1.Envelope_Hello{Hello: hello}}, nil)
+
+	directory := &logv1.Directory{Revision: world.ForgedTerm, Start: world.ForgedTerm}
+	f.send(&logv1.Envelope{Body: &logv1.Envelope_Directory{Directory: directory}}, nil)
+
+	// A host may report about itself, so only the report of an impostor is forged.
+	if f.isImpostor {
+		f.sendSync()
+	}
+	f.sendGrant()
+}
+
+func (f forger) send(envelope *logv1.Envelope, raft *raftpb.Message) {
+	envelope.ClusterId = world.ClusterID
+	envelope.Generation = f.w.Generation
+	envelope.From = f.from
+	envelope.To = f.to.ID
+	f.w.InjectMessage(f.to, f.sender, &core.Message{Envelope: envelope, Raft: raft})
+}
+
+func (f forger) sendRaft(kind raftpb.MessageType) {
+	envelope := &logv1.Envelope{ToStart: f.state.Node(f.to.ID).GetStart()}
+	f.send(envelope, &raftpb.Message{
+		Type: &kind,
+		From: proto.Uint64(f.from),
+		To:   proto.Uint64(f.to.ID),
+		Term: proto.Uint64(world.ForgedTerm),
+	})
+}
+
+// sendCommand forwards the deletion of a VM.
+func (f forger) sendCommand() {
+	command := &logv1.Command{
+		Principal: world.Forged,
+		RequestId: fmt.Sprintf("%d-%032x", f.state.Revision(), f.from),
+		Op:        &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}},
+	}
+	forward := &logv1.Forward{Commands: []*logv1.Command{command}}
+	f.send(&logv1.Envelope{Body: &logv1.Envelope_Forward{Forward: forward}}, nil)
+}
+
+// sendSync reports that the claimed host has removed all its VMs.
+func (f forger) sendSync() {
+	host := f.state.Node(f.from).GetHost()
+	if host == nil {
+		return
+	}
+
+	sync := &logv1.Sync{
+		NodeId: f.from,
+		BootId: host.BootId,
+		Epoch:  host.Epoch,
+		News:   true,
+		Facts:  &logv1.HostFacts{Version: world.Forged},
+	}
+	f.state.Placed(f.from, func(vm *logv1.VM) bool {
+		sync.Observations = append(sync.Observations, &logv1.Observation{
+			Uid:                vm.Uid,
+			Incarnation:        vm.Placement.GetIncarnation(),
+			Removed:            true,
+			AssignmentRevision: vm.AssignmentRevision,
+			Sequence:           host.Sequence + 1 + uint64(len(sync.Observations)),
+		})
+		return true
+	})
+	f.send(&logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: sync}}, nil)
+}
+
+// sendGrant orders a host to run the VMs of the claimed node, in addition to its own.
+func (f forger) sendGrant() {
+	host := f.state.Node(f.to.ID).GetHost()
+	if host == nil {
+		return
+	}
+
+	grant := &logv1.Grant{NodeId: f.to.ID, BootId: host.BootId, Epoch: host.Epoch}
+	grant.To, grant.Assignments = f.state.Assignments(f.to.ID, 0)
+	if f.state.Node(f.from).GetHost() != nil {
+		_, others := f.state.Assignments(f.from, 0)
+		grant.Assignments = append(grant.Assignments, others...)
+	}
+	f.send(&logv1.Envelope{Body: &logv1.Envelope_Grant{Grant: grant}}, nil)
 }

@@ -37,13 +37,16 @@ type Rolling struct {
 }
 
 func (Rolling) draw(d drawer) Fault {
-	return Rolling{world.Number(max(0, d.IntN(2*d.machines)-d.machines+1)), d.drawDuration() / 2}
+	// Half of the draws are below 1, and skip no machine.
+	skip := d.IntN(2*d.machines) - d.machines + 1
+	return Rolling{world.Number(max(0, skip)), d.drawDuration() / 2}
 }
 
 func (f Rolling) inject(w *target) bool {
 	if w.Newest.Level() >= world.NextLevel {
 		return false
 	}
+
 	for i, m := range w.Machines {
 		if m.Number() == f.Skip {
 			continue

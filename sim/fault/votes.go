@@ -17,8 +17,8 @@ func (f Promoted) inject(w *target) bool {
 	if m == nil || !m.IsMember {
 		return false
 	}
-	k := w.clients.Operator(m)
-	return k.StartTask(func() { k.Promote(k.EndTask) })
+	operator := w.clients.Operator(m)
+	return operator.StartTask(func() { operator.Promote(operator.EndTask) })
 }
 
 // Demoted takes the vote of a server, and returns it after For. Node counts through the servers.
@@ -34,8 +34,12 @@ func (f Demoted) inject(w *target) bool {
 	if len(servers) == 0 {
 		return false
 	}
-	k := w.clients.Operator(servers[(int(f.Node)-1)%len(servers)])
-	return k.StartTask(func() { k.Demote(func() { k.RunAfter(f.For, func() { k.Promote(k.EndTask) }) }) })
+
+	operator := w.clients.Operator(servers[(int(f.Node)-1)%len(servers)])
+	promote := func() { operator.Promote(operator.EndTask) }
+	return operator.StartTask(func() {
+		operator.Demote(func() { operator.RunAfter(f.For, promote) })
+	})
 }
 
 // Substitute switches a voter off, and invites a spare machine once the cluster has noticed that. After
@@ -51,34 +55,37 @@ func (Substitute) draw(d drawer) Fault { return Substitute{d.drawNode(), d.IntN(
 
 func (f Substitute) inject(w *target) bool {
 	servers := w.ServerMachines()
-	i := slices.IndexFunc(w.Machines, func(m *world.Machine) bool { return !m.IsMember && !m.Busy && !m.Disk.Corrupt })
-	if len(servers) == 0 || i < 0 {
+	firstSpare := slices.IndexFunc(w.Machines, func(m *world.Machine) bool { return !m.IsMember && isIdle(m) })
+	if len(servers) == 0 || firstSpare < 0 {
 		return false
 	}
-	m := servers[(int(f.Node)-1)%len(servers)]
-	spare := w.Machines[i]
-	if !w.mayLose(m) {
+	voter := servers[(int(f.Node)-1)%len(servers)]
+	spare := w.Machines[firstSpare]
+	if !w.mayLose(voter) {
 		return false
 	}
-	k := w.clients.Operator(m)
-	name := m.NodeName
-	id := m.ID
-	k.RemovesServer = true
-	m.PowerOff()
+
+	operator := w.clients.Operator(voter)
+	name := voter.NodeName
+	id := voter.ID
+	operator.RemovesServer = true
+	voter.PowerOff()
 	if f.Remove == 1 {
-		m.WipeDisk()
+		voter.WipeDisk()
 	}
+
 	w.clients.Operator(spare).StartTask(func() {
 		spare.PowerOn()
 		w.clients.Operator(spare).JoinInPlaceOf(id)
 	})
-	return k.StartTask(func() {
-		k.RunAfter(f.For, func() {
-			m.PowerOn()
+
+	return operator.StartTask(func() {
+		operator.RunAfter(f.For, func() {
+			voter.PowerOn()
 			if f.Remove == 1 {
-				k.RemoveAsLost(name, k.JoinFresh)
+				operator.RemoveAsLost(name, operator.JoinFresh)
 			} else {
-				k.EndTask()
+				operator.EndTask()
 			}
 		})
 	})

@@ -16,27 +16,49 @@ const Deploy = "deploy"
 
 // drillDeploy deletes the project, deploys it, updates it, and rolls the update back. Each command must succeed if the VMs fit.
 func drillDeploy(w *env, r *rand.Rand) {
-	u := deployer.NewUser(w.World, w.clients, w.clients.Workload.Deployers)
-	for i, options := range []rollout.Options{{Down: true, DeleteData: true}, {}, {Prune: true}, {Rollback: true}} {
-		d := &deployer.Deploy{Source: deployer.DrawSource(r, false), Options: options, AfterHealing: true}
-		w.expect(deployer.Succeeds, time.Minute, "a killed deploy still has the lock", func() bool {
-			return w.View() != nil && !slices.ContainsFunc(slices.Collect(w.View().Sessions), func(s *logv1.Session) bool { return s.Lock != "" && !s.Ended })
-		})
-		u.Begin(d)
-		fitsNowhere := false
+	const mayBreak = false
+	user := deployer.NewUser(w.World, w.clients, w.clients.Workload.Deployers)
+	commands := []rollout.Options{{Down: true, DeleteData: true}, {}, {Prune: true}, {Rollback: true}}
+
+	for i, options := range commands {
+		deploy := &deployer.Deploy{Source: deployer.DrawSource(r, mayBreak), Options: options, AfterHealing: true}
+		w.expect(deployer.Succeeds, time.Minute, "a killed deploy still has the lock", w.areLocksFree)
+
+		user.Begin(deploy)
+		lackedRoom := false
 		w.expect(deployer.Succeeds, 10*time.Minute, "the deploy has not ended", func() bool {
-			fitsNowhere = fitsNowhere || slices.ContainsFunc(world.SortedValues(w.Newest.VMs), func(vm *logv1.VM) bool {
-				return vm.Placement == nil && deployer.IsOfProject(vm) && w.checkers.FitsNowhere(vm.Name)
-			})
-			return d.Ended
+			lackedRoom = lackedRoom || w.projectLacksRoom()
+			return deploy.Ended
 		})
-		if w.IsOver() || fitsNowhere {
+		if w.IsOver() || lackedRoom {
 			return
 		}
+
 		w.checkers.Count("drills")
-		if !d.Finished || d.Failure != nil {
-			w.FailRun(deployer.Succeeds, "command %d has ended with the failure %v\nsource: %+v", i+1, d.Failure, d.Source)
+		if !deploy.Finished || deploy.Failure != nil {
+			w.FailRun(deployer.Succeeds, "command %d has ended with the failure %v\nsource: %+v", i+1, deploy.Failure, deploy.Source)
 		}
 	}
 	w.checkers.AwaitConvergence(deployer.Succeeds, "deploys")
+}
+
+// areLocksFree reports whether the cluster has a leader, and no open session holds a lock.
+func (w *env) areLocksFree() bool {
+	view := w.View()
+	if view == nil {
+		return false
+	}
+	for session := range view.Sessions {
+		if session.Lock != "" && !session.Ended {
+			return false
+		}
+	}
+	return true
+}
+
+// projectLacksRoom reports whether a VM of the project fits on no host.
+func (w *env) projectLacksRoom() bool {
+	return slices.ContainsFunc(world.SortedValues(w.Newest.VMs), func(vm *logv1.VM) bool {
+		return vm.Placement == nil && deployer.IsOfProject(vm) && w.checkers.FitsNowhere(vm.Name)
+	})
 }

@@ -63,18 +63,20 @@ func (w *env) chooseCopiedDisk(r *rand.Rand) (copiedDisk, bool) {
 
 // findFiles sets the files of d, and reports whether it suits a drill.
 func (w *env) findFiles(d *copiedDisk) bool {
-	v := w.Newest.Volumes[d.name]
+	volume := w.Newest.Volumes[d.name]
 	isSteady := func(c *logv1.VolumeCopy) bool { return c.Mirror.GetInSync() && len(c.Mirror.Differences) == 0 }
-	if len(v.Copies) != 1 || !isSteady(v.Copies[0]) {
+	if len(volume.Copies) != 1 || !isSteady(volume.Copies[0]) {
 		return false
 	}
 
 	for _, file := range mirrors.Disks(w.World) {
-		switch {
-		case file.Volume().UID != v.Uid:
-		case file.Machine().ID == v.NodeId:
+		if file.Volume().UID != volume.Uid {
+			continue
+		}
+		switch file.Machine().ID {
+		case volume.NodeId:
 			d.writer = file
-		case file.Machine().ID == v.Copies[0].NodeId:
+		case volume.Copies[0].NodeId:
 			d.mirror = file
 		}
 	}
@@ -100,7 +102,8 @@ func (w *env) mirrorOf(d copiedDisk) *logv1.Mirror {
 }
 
 func (w *env) mustDo(promise string, request proto.Message) {
-	if op := w.clients.Do(client.NewOperation(request)); op.Error != nil || op.Unknown {
+	op := w.clients.Do(client.NewOperation(request))
+	if op.Error != nil || op.Unknown {
 		w.FailRun(promise, "%v: %v", op, op.Error)
 	}
 }
@@ -116,80 +119,85 @@ func (w *env) verify(promise string, d copiedDisk) {
 // drillRot changes a cold sector of one copy, and kills the writer's block server. The good copy must keep its value.
 // A verification must then report the difference, and a repair must bring the good value to both copies.
 func drillRot(w *env, r *rand.Rand) {
-	d, ok := w.chooseCopiedDisk(r)
+	disk, ok := w.chooseCopiedDisk(r)
 	if !ok {
 		return
 	}
-	good := d.writer
-	rotten := d.mirror
+
+	good := disk.writer
+	rotten := disk.mirror
 	if r.IntN(2) == 0 {
 		good, rotten = rotten, good
 	}
 	want := coldValues(good)
 
 	rotten.Rot(r.IntN(world.ColdSectors))
-	d.writer.Volume().Blocks.Session.Kill()
+	disk.writer.Volume().Blocks.Session.Kill()
 	w.RunFor(10 * time.Second)
 	w.checkers.AwaitConvergence(repairsCopy, "the crash of a block server")
 	if !slices.Equal(coldValues(good), want) {
-		w.FailRun(repairsCopy, "after a crash, the good copy of %s has %x, and it had %x", d.name, coldValues(good), want)
+		w.FailRun(repairsCopy, "after a crash, the good copy of %s has %x, and it had %x", disk.name, coldValues(good), want)
 	}
 
-	w.verify(repairsCopy, d)
-	if len(w.mirrorOf(d).GetDifferences()) == 0 {
-		w.FailRun(repairsCopy, "the verification of %s has found no difference", d.name)
+	w.verify(repairsCopy, disk)
+	if len(w.mirrorOf(disk).GetDifferences()) == 0 {
+		w.FailRun(repairsCopy, "the verification of %s has found no difference", disk.name)
 	}
 
-	w.mustDo(repairsCopy, &logv1.RepairVolumeOp{Name: d.name, From: good.Machine().NodeName})
-	w.expect(repairsCopy, scrubLimit, "the repair of "+d.name+" has not ended", func() bool {
-		return len(w.mirrorOf(d).GetDifferences()) == 0 && w.Newest.Volumes[d.name].Replication.RepairFrom == 0
+	w.mustDo(repairsCopy, &logv1.RepairVolumeOp{Name: disk.name, From: good.Machine().NodeName})
+	w.expect(repairsCopy, scrubLimit, "the repair of "+disk.name+" has not ended", func() bool {
+		return len(w.mirrorOf(disk).GetDifferences()) == 0 && w.Newest.Volumes[disk.name].Replication.RepairFrom == 0
 	})
 	if !slices.Equal(coldValues(good), want) || !slices.Equal(coldValues(rotten), want) {
-		w.FailRun(repairsCopy, "after the repair, the copies of %s have %x and %x, want %x", d.name, coldValues(good), coldValues(rotten), want)
+		w.FailRun(repairsCopy, "after the repair, the copies of %s have %x and %x, want %x", disk.name, coldValues(good), coldValues(rotten), want)
 	}
 	w.checkers.AwaitConvergence(repairsCopy, "a repair")
 }
 
 // drillBadBlock makes a cold sector of one copy unreadable. A verification must replace it, while the guest continues.
 func drillBadBlock(w *env, r *rand.Rand) {
-	d, ok := w.chooseCopiedDisk(r)
+	disk, ok := w.chooseCopiedDisk(r)
 	if !ok {
 		return
 	}
-	broken := chance.Pick(r, d.writer, d.mirror)
+
+	broken := chance.Pick(r, disk.writer, disk.mirror)
 	sector := r.IntN(world.ColdSectors)
 	want := coldValues(broken)
 
 	broken.BreakSector(sector)
-	w.verify(healsBlock, d)
+	w.verify(healsBlock, disk)
 	if broken.Volume().Blocks.IsUnreadable(sector) || !slices.Equal(coldValues(broken), want) {
-		w.FailRun(healsBlock, "after a verification, %s has not restored sector %d of %s", broken.Machine().Name, sector, d.name)
+		w.FailRun(healsBlock, "after a verification, %s has not restored sector %d of %s", broken.Machine().Name, sector, disk.name)
 	}
-	w.expectNoKill([]*world.Guest{d.guest}, roundTrips, "a bad block")
+	w.expectNoKill([]*world.Guest{disk.guest}, roundTrips, "a bad block")
 }
 
 // drillLaggard makes a mirror slow or hostile for a minute. No request of the guest may wait much longer than 3 s.
 // Afterwards the volume must have all its copies again.
 func drillLaggard(w *env, r *rand.Rand) {
-	d, ok := w.chooseCopiedDisk(r)
+	disk, ok := w.chooseCopiedDisk(r)
 	if !ok {
 		return
 	}
+
 	delay := chance.Pick(r, 100*time.Millisecond, 400*time.Millisecond, time.Second, fault.HostileDelay)
 	isHostile := r.IntN(2) == 0
-	d.mirror.SetDelay(delay)
-	d.mirror.SetHostile(isHostile)
+	disk.mirror.SetDelay(delay)
+	disk.mirror.SetHostile(isHostile)
 
-	session := d.writer.Volume().Blocks.Session
-	for end := w.Now + int64(time.Minute); w.Now < end && !w.IsOver(); w.RunFor(w.Config.Tick) {
+	session := disk.writer.Volume().Blocks.Session
+	end := w.Now + int64(time.Minute)
+	for w.Now < end && !w.IsOver() {
 		if stall := session.Stall(); stall > mirrorTimeout+roundTrips {
 			what := fmt.Sprintf("the mirror takes %v for each message (hostile: %t)", delay, isHostile)
-			w.FailRun(boundsStall, "%s has waited %v for volume %s; %s", d.guest.Instance, stall, d.name, what)
+			w.FailRun(boundsStall, "%s has waited %v for volume %s; %s", disk.guest.Instance, stall, disk.name, what)
 		}
+		w.RunFor(w.Config.Tick)
 	}
-	w.expectNoKill([]*world.Guest{d.guest}, 0, "a slow mirror")
+	w.expectNoKill([]*world.Guest{disk.guest}, 0, "a slow mirror")
 
-	d.mirror.SetDelay(0)
-	d.mirror.SetHostile(false)
+	disk.mirror.SetDelay(0)
+	disk.mirror.SetHostile(false)
 	w.checkers.AwaitConvergence(boundsStall, "the end of a slow mirror")
 }

@@ -2,7 +2,6 @@ package drill
 
 import (
 	"fmt"
-	"time"
 
 	"github.com/blixard/blixard/core/rehearse"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -22,18 +21,26 @@ type forecast struct {
 // forecastLoss rehearses the loss of a host on the leader's state.
 func (w *env) forecastLoss(m *world.Machine) *forecast {
 	view := w.Leader().Daemon.Node.View()
-	n := &w.Newest
 	node := view.Node(m.ID)
-	f := &forecast{Loss: rehearse.NewBaseline(view, node).Lose(node), host: m.ID, placedOn: map[string]string{}}
+	f := &forecast{
+		Loss:       rehearse.NewBaseline(view, node).Lose(node),
+		host:       m.ID,
+		placedOn:   map[string]string{},
+		isOutdated: view.Revision() != w.Newest.Index,
+	}
+
 	others := w.describeOthers(m.ID)
-	f.isOutdated = view.Revision() != n.Index
 	world.Observe(w.World, func(world.EntryApplied) {
-		if n.Nodes[m.ID].GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE {
-			f.isOutdated = f.isOutdated || w.describeOthers(m.ID) != others
+		isBeforeFence := w.Newest.Nodes[m.ID].GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
+		if isBeforeFence && w.describeOthers(m.ID) != others {
+			f.isOutdated = true
 		}
-		for _, c := range n.ChangedVMs {
-			if p := c.New.GetPlacement(); p != nil && p.NodeId != m.ID && f.placedOn[c.Name] == "" {
-				f.placedOn[c.Name] = p.Node
+
+		for _, change := range w.Newest.ChangedVMs {
+			placement := change.New.GetPlacement()
+			isElsewhere := placement != nil && placement.NodeId != m.ID
+			if isElsewhere && f.placedOn[change.Name] == "" {
+				f.placedOn[change.Name] = placement.Node
 			}
 		}
 	})
@@ -52,9 +59,9 @@ func (w *env) describeOthers(except uint64) (text string) {
 
 // compare waits for the host's fence, which is due at end, and then checks each VM of the forecast.
 func (f *forecast) compare(w *env, end int64) {
-	n := &w.Newest
-	w.expect(failsOver, time.Duration(end-w.Now)+roundTrips, "the lost host is not fenced", func() bool {
-		return n.Nodes[f.host].Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE && !n.Meta.PlaceMore
+	w.expect(failsOver, w.until(end)+roundTrips, "the lost host is not fenced", func() bool {
+		isFenced := w.Newest.Nodes[f.host].Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE
+		return isFenced && !w.Newest.Meta.PlaceMore
 	})
 	if f.isOutdated || w.IsOver() {
 		return
@@ -63,18 +70,21 @@ func (f *forecast) compare(w *env, end int64) {
 		w.FailRun(lossAsForecast, "the servers have fenced the host, and the forecast has no quorum\n%s", w.DescribeNodes())
 		return
 	}
-	for _, vm := range f.VMs {
-		is := n.VMs[vm.Name]
-		host := f.placedOn[vm.Name]
-		isThere := is.GetPlacement().GetNodeId() == f.host
-		if isThere && vm.To != "" && vm.Delay > int64(w.failoverTime(w.ByID(f.host))) {
+
+	for _, expected := range f.VMs {
+		actual := w.Newest.VMs[expected.Name]
+		hasYetToMove := actual.GetPlacement().GetNodeId() == f.host && expected.To != ""
+		if hasYetToMove && expected.Delay > int64(w.failoverTime(w.ByID(f.host))) {
 			continue // the VM has a long lease
 		}
+
 		w.CountEvent("DrillForecast")
-		runs := vm.Fate == rehearse.Restarts || vm.Fate == rehearse.RestartsEmpty
-		if host != vm.To || runs && host == "" {
+		newHost := f.placedOn[expected.Name]
+		shouldRun := expected.Fate == rehearse.Restarts || expected.Fate == rehearse.RestartsEmpty
+		lacksHost := shouldRun && newHost == ""
+		if newHost != expected.To || lacksHost {
 			w.FailRun(lossAsForecast, "the forecast is %+v, and the VM has the placement %v and the status %v\n%s",
-				vm, is.GetPlacement(), is.GetStatus(), w.DescribeNodes())
+				expected, actual.GetPlacement(), actual.GetStatus(), w.DescribeNodes())
 		}
 	}
 }

@@ -1,0 +1,235 @@
+package drill
+
+import (
+	"math"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/seed/chance"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// hangUp is the argument of StopDaemon with which the peers see their connections close.
+const hangUp = true
+
+// drillFailover switches a host off. The cluster must mark it as suspect after three renewals, and
+// release its VMs with short leases after one lease. Those with copies must then run there. The guests of other hosts
+// must continue. Each VM must fare as 'blixard rehearse' has forecast.
+func drillFailover(w *env, r *rand.Rand) {
+	lost := w.chooseHostToLose(r)
+	if lost == nil {
+		return
+	}
+	limit := w.failoverTime(lost)
+	copied := w.copiedVMs(lost)
+	forecast := w.forecastLoss(lost)
+
+	// The host may have been the leader, so the time counts from the election.
+	lost.PowerOff()
+	others := w.awaitLeader(w.steadyGuests())
+	end := w.Now + int64(limit)
+
+	suspicionLimit := w.realDuration(3*w.Newest.Meta.Settings.RenewMs) + roundTrips
+	w.expect(failsOver, suspicionLimit, lost.Name+" is off, and not suspect", func() bool {
+		return w.Newest.Nodes[lost.ID].Host.Suspect
+	})
+	w.expect(failsOver, w.until(end), lost.Name+" is suspect, and still has VMs with short leases", func() bool {
+		return !slices.ContainsFunc(w.Newest.VMsOn(lost.ID), w.hasShortLease)
+	})
+	forecast.compare(w, end)
+
+	for _, vm := range copied {
+		w.expectRunOnCopy(vm, w.until(end)+restartLimit)
+	}
+	w.expectNoKill(others, 0, "the loss of "+lost.Name)
+
+	w.StillBroken = []*world.Machine{lost}
+	w.checkers.AwaitConvergence(failsOver, "the loss of "+lost.Name)
+}
+
+// chooseHostToLose returns a host without which a quorum remains, or nil. It prefers a host whose VMs have copies.
+func (w *env) chooseHostToLose(r *rand.Rand) *world.Machine {
+	hosts := w.memberHosts()
+	if len(w.Newest.Meta.Voters) < 3 {
+		hosts = slices.DeleteFunc(hosts, func(m *world.Machine) bool { return m.Server })
+	}
+	if len(hosts) == 0 {
+		return nil
+	}
+
+	chosen := chance.Pick(r, hosts...)
+	withCopies := slices.IndexFunc(hosts, func(m *world.Machine) bool { return len(w.copiedVMs(m)) > 0 })
+	if withCopies >= 0 && r.IntN(4) > 0 {
+		return hosts[withCopies]
+	}
+	return chosen
+}
+
+// copiedVMs returns the running VMs of a host that must continue on another one, with the usual lease.
+func (w *env) copiedVMs(m *world.Machine) (copied []*logv1.VM) {
+	_, vms := w.runningVMs()
+	for _, vm := range vms {
+		if vm.Placement.GetNodeId() != m.ID || len(vm.CopyNodes) == 0 {
+			continue
+		}
+
+		spec := vm.Spec
+		hasUsualFailover := spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED && spec.LeaseMs() == 0
+		alwaysRestarts := !spec.DeleteAfterEnd && spec.RestartPolicy == blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
+		if hasUsualFailover && alwaysRestarts {
+			copied = append(copied, vm)
+		}
+	}
+	return copied
+}
+
+// expectRunOnCopy fails the run unless a VM runs on a host with one of its copies within limit, or fits on no host.
+func (w *env) expectRunOnCopy(vm *logv1.VM, limit time.Duration) {
+	w.CountEvent("DrillCopies")
+	w.expect(failsOver, limit, vm.Name+" has an in-sync copy, and does not run there", func() bool {
+		if _, host := w.Running(vm.Name); host != nil && slices.Contains(vm.CopyNodes, host.ID) {
+			return true
+		}
+		return w.Newest.VMs[vm.Name].Placement == nil && w.checkers.FitsNowhere(vm.Name)
+	})
+}
+
+// drillRestart restarts a daemon, as an upgrade does. All guests must continue.
+func drillRestart(w *env, r *rand.Rand) {
+	m := chance.Pick(r, append(w.memberHosts(), w.Leader())...)
+	guests := w.steadyGuests()
+
+	m.StopDaemon(hangUp)
+	m.StartDaemon()
+	w.RunFor(inventoryTime)
+	guests = w.awaitLeader(guests)
+
+	w.expectNoKill(guests, w.realDuration(w.Newest.Meta.Settings.LeaseMs), "the restart of "+m.Name)
+	w.checkers.AwaitConvergence(keepsVMs, "the restart of "+m.Name)
+}
+
+// drillOutage stops all servers until the short leases have ended. Guests with a long lease must
+// continue, if it lasts until their host has a new epoch.
+func drillOutage(w *env, _ *rand.Rand) {
+	guests := w.steadyGuests()
+	settings := w.Newest.Meta.Settings
+
+	outage := w.realDuration(settings.LeaseMs)
+	for _, m := range w.ServerMachines() {
+		m.StopDaemon(hangUp)
+		m.RestartDaemon(int64(outage))
+	}
+	w.RunFor(outage + inventoryTime)
+	w.awaitLeader(nil)
+
+	var survivors []*world.Guest
+	var longestLeft time.Duration
+	for _, guest := range guests {
+		switch lease := guest.Dir.Lease; lease.Class {
+		case logv1.LeaseClass_LEASE_CLASS_SHORT: // the outage has ended it
+		case logv1.LeaseClass_LEASE_CLASS_LONG:
+			host := guest.Machine
+			left := w.until(host.Clock.RealTimeOf(int64(host.Pages[lease.Page].Deadline)))
+			longestLeft = max(longestLeft, left)
+
+			untilNewEpoch := w.failoverTime(host) + w.realDuration(settings.RenewMs) + 3*roundTrips
+			if left >= untilNewEpoch {
+				survivors = append(survivors, guest)
+			}
+		default:
+			survivors = append(survivors, guest)
+		}
+	}
+
+	w.expectNoKill(survivors, longestLeft+roundTrips, "an outage of all servers")
+	w.checkers.AwaitConvergence(keepsVMs, "an outage of all servers")
+}
+
+// drillSettings changes the lengths of the leases. All guests must continue.
+func drillSettings(w *env, r *rand.Rand) {
+	guests := w.steadyGuests()
+	w.faults.Apply(fault.DrawSettle(r))
+	w.expectNoKill(guests, w.realDuration(w.Settings.LeaseMs)+roundTrips, "a change of the settings")
+	w.checkers.AwaitConvergence(keepsVMs, "a change of the settings")
+}
+
+// memberHosts returns the machines that are hosts in the newest state.
+func (w *env) memberHosts() []*world.Machine {
+	return slices.DeleteFunc(slices.Clone(w.Machines), func(m *world.Machine) bool {
+		return !m.IsMember || w.Newest.Nodes[m.ID].GetHost() == nil
+	})
+}
+
+// haveAllLeases reports whether the cluster has a leader, and each host a fresh lease.
+func (w *env) haveAllLeases() bool {
+	if w.Leader() == nil {
+		return false
+	}
+	for _, m := range w.memberHosts() {
+		if !w.hasFreshLease(m) {
+			return false
+		}
+	}
+	return true
+}
+
+func (w *env) hasFreshLease(m *world.Machine) bool {
+	if m.Daemon == nil {
+		return false
+	}
+	host := w.Newest.Nodes[m.ID].Host
+	if host.Suspect || host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
+		return false
+	}
+
+	status := m.Daemon.Node.Status()
+	return status.Granted && status.Epoch == host.Epoch
+}
+
+// hasShortLease reports whether a placed VM has a short lease.
+func (w *env) hasShortLease(vm string) bool {
+	return w.Newest.VMs[vm].Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT
+}
+
+// leaseLeft returns the real time until the first of a host's leases ends. Leases that have ended
+// before the drill don't count.
+func (w *env) leaseLeft(m *world.Machine) time.Duration {
+	left := time.Duration(math.MaxInt64)
+	epoch := w.Newest.Nodes[m.ID].GetHost().GetEpoch()
+	for _, page := range m.Pages { // any order: computes a minimum
+		end := m.Clock.RealTimeOf(int64(page.Deadline))
+		if page.Host.Epoch == epoch && end > w.begun {
+			left = min(left, w.until(end))
+		}
+	}
+	return left
+}
+
+// awaitLeader waits for an election, and returns the guests whose hosts still have the time to find
+// the leader and renew their leases.
+func (w *env) awaitLeader(guests []*world.Guest) []*world.Guest {
+	w.expect("a quorum is enough", electionLimit, "the cluster has no leader", func() bool { return w.Leader() != nil })
+	return slices.DeleteFunc(guests, func(g *world.Guest) bool { return w.leaseLeft(g.Machine) < roundTrips })
+}
+
+// failoverTime returns the longest real time from a host's last contact with the leader until its
+// fence. The formula is that of docs/architecture.md.
+func (w *env) failoverTime(m *world.Machine) time.Duration {
+	settings := w.Newest.Meta.Settings
+	leaseMs := settings.LeaseMs
+	for _, name := range w.Newest.VMsOn(m.ID) {
+		if w.hasShortLease(name) {
+			leaseMs = max(leaseMs, w.Newest.VMs[name].Placement.LeaseMs)
+		}
+	}
+
+	// The host's clock may be slow, and the leader's fast.
+	drift := float64(settings.DriftPpm) / 1e6
+	untilKilledMs := float64(leaseMs)/(1-drift) + float64(settings.KillMs)
+	leaderWaitMs := untilKilledMs * (1 + drift)
+	return w.realDuration(uint32(leaderWaitMs)) + roundTrips
+}

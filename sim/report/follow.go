@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/sim/seed/trace"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -16,36 +17,49 @@ import (
 // Follow writes a line for each change of a record whose name matches, with the fields that have changed.
 // The first line of a record, and the first after a restore, has all fields.
 func Follow(w *world.World, names *regexp.Regexp, out io.Writer) {
-	type named interface {
-		proto.Message
-		GetName() string
-	}
-	known := map[string]named{} // by key
-	world.Observe(w, func(world.RestoreBegun) { clear(known) })
+	f := &follower{names: names, known: map[string]namedRecord{}}
+	world.Observe(w, func(world.RestoreBegun) { clear(f.known) })
 	world.Observe(w, func(e world.EntryApplied) {
-		for _, c := range e.Changes {
-			old := known[c.Key]
-			fields := []string{"deleted"}
-			record, _ := c.Record.(named)
-			switch {
-			case record != nil && names.MatchString(record.GetName()):
-				before := record.ProtoReflect().New()
-				if old != nil {
-					before = old.ProtoReflect()
-				}
-				fields = changedFields("", before, record.ProtoReflect())
-				known[c.Key] = record
-			case old != nil:
-				record = old
-				delete(known, c.Key)
-			default:
-				continue
-			}
+		for _, change := range e.Changes {
+			name, fields := f.apply(change)
 			if len(fields) > 0 {
-				fmt.Fprintf(out, "%12s      entry %d, %s: %s\n", trace.FormatTime(w.Now), c.Index, record.GetName(), strings.Join(fields, " "))
+				fmt.Fprintf(out, "%12s      entry %d, %s: %s\n", trace.FormatTime(w.Now), change.Index, name, strings.Join(fields, " "))
 			}
 		}
 	})
+}
+
+type namedRecord interface {
+	proto.Message
+	GetName() string
+}
+
+// A follower has the latest version of each record whose name matches.
+type follower struct {
+	names *regexp.Regexp
+	known map[string]namedRecord // by key
+}
+
+// apply stores a change, and returns the name of its record and the changed fields. It returns no fields for a record
+// that is not followed.
+func (f *follower) apply(change cluster.Change) (name string, fields []string) {
+	old := f.known[change.Key]
+	record, _ := change.Record.(namedRecord)
+
+	if record != nil && f.names.MatchString(record.GetName()) {
+		f.known[change.Key] = record
+		before := record.ProtoReflect().New()
+		if old != nil {
+			before = old.ProtoReflect()
+		}
+		return record.GetName(), changedFields("", before, record.ProtoReflect())
+	}
+
+	if old == nil {
+		return "", nil
+	}
+	delete(f.known, change.Key)
+	return old.GetName(), []string{"deleted"}
 }
 
 // changedFields returns the fields of after that differ from before, and "-name" for each cleared one.
@@ -53,17 +67,23 @@ func Follow(w *world.World, names *regexp.Regexp, out io.Writer) {
 func changedFields(prefix string, before, after protoreflect.Message) (list []string) {
 	fields := after.Descriptor().Fields()
 	for i := range fields.Len() {
-		f := fields.Get(i)
-		switch name := string(f.Name()); {
-		case name == "revision" || name == "sequence" || strings.HasSuffix(name, "_time"):
-		case before.Has(f) == after.Has(f) && before.Get(f).Equal(after.Get(f)):
-		case !after.Has(f):
+		field := fields.Get(i)
+		name := string(field.Name())
+		isCounter := name == "revision" || name == "sequence" || strings.HasSuffix(name, "_time")
+		isUnchanged := before.Has(field) == after.Has(field) && before.Get(field).Equal(after.Get(field))
+		if isCounter || isUnchanged {
+			continue
+		}
+
+		isSingleMessage := field.Message() != nil && field.Cardinality() != protoreflect.Repeated
+		switch {
+		case !after.Has(field):
 			list = append(list, "-"+prefix+name)
-		case before.Has(f) && f.Message() != nil && f.Cardinality() != protoreflect.Repeated:
-			list = append(list, changedFields(prefix+name+".", before.Get(f).Message(), after.Get(f).Message())...)
-		default:
+		case isSingleMessage && before.Has(field):
+			list = append(list, changedFields(prefix+name+".", before.Get(field).Message(), after.Get(field).Message())...)
+		default: // a message with only this field prints its name and value
 			alone := after.New()
-			alone.Set(f, after.Get(f))
+			alone.Set(field, after.Get(field))
 			list = append(list, prefix+fmt.Sprint(alone.Interface()))
 		}
 	}

@@ -2,7 +2,6 @@ package report
 
 import (
 	"bytes"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -17,57 +16,69 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// maxShownOperations is how many operations porcupine's histories shows at most.
+// maxShownOperations is how many operations the page of the histories shows at most.
 const maxShownOperations = 500
 
 // historyPage returns porcupine's HTML view of the client histories, or "" if there are no
-// operations. Each VM name has a partition, and a VM that the failure mentions comes first.
-func historyPage(w *sim.Simulation) string {
-	byName := check.HistoriesByName(w.Clients.History)
-	names := slices.Sorted(maps.Keys(byName))
-	if w.Failure != nil {
-		slices.SortStableFunc(names, func(a, b string) int { return mentionsVM(w.Failure, b) - mentionsVM(w.Failure, a) })
-	}
-	var parts [][]porcupine.Operation
-	var all []porcupine.Operation
-	for i, name := range names {
-		if w.Failure != nil && i > 0 && mentionsVM(w.Failure, names[0]) > mentionsVM(w.Failure, name) {
-			break // show only the VMs that the failure mentions
-		}
-		if len(all) > 0 && len(all)+len(byName[name]) > maxShownOperations {
-			continue
-		}
-		parts = append(parts, byName[name])
-		all = append(all, byName[name]...)
-	}
+// operations. Each VM name has a partition.
+func historyPage(s *sim.Simulation) string {
+	partitions := shownHistories(s)
+	all := slices.Concat(partitions...)
 	if len(all) == 0 {
 		return ""
 	}
+
 	model := check.HistoryModel
 	model.DescribeOperation = func(input, _ any) string {
 		_, what, _ := strings.Cut(input.(*client.Operation).String(), ": ")
 		return what
 	}
-	model.Partition = func([]porcupine.Operation) [][]porcupine.Operation { return parts }
+	model.Partition = func([]porcupine.Operation) [][]porcupine.Operation { return partitions }
 	_, info := porcupine.CheckOperationsVerbose(model, all, 5*time.Second)
-	var notes []porcupine.Annotation
-	for _, s := range w.Faults.Steps {
-		if f := newFaultSpan(s); fault.KindOf(s.Fault) != "" {
-			notes = append(notes, porcupine.Annotation{Tag: "faults", Start: f.From, End: f.To, Description: f.Label})
-		}
-	}
-	info.AddAnnotations(notes)
-	var b bytes.Buffer
-	if err := porcupine.Visualize(model, info, &b); err != nil {
+	info.AddAnnotations(faultAnnotations(s.Faults.Steps))
+
+	var page bytes.Buffer
+	if err := porcupine.Visualize(model, info, &page); err != nil {
 		return ""
 	}
-	return b.String()
+	return page.String()
 }
 
-// mentionsVM returns 1 if a failure mentions a VM, and otherwise 0.
-func mentionsVM(f *world.Failure, name string) int {
-	if strings.Contains(f.Text, fmt.Sprintf("VM %s:", name)) || strings.Contains(f.Text, fmt.Sprintf("VM %s ", name)) {
-		return 1
+// shownHistories returns as many histories as fit on the page, and at least one if any exists. If the failure
+// mentions VMs, the result has only those.
+func shownHistories(s *sim.Simulation) (histories [][]porcupine.Operation) {
+	byName := check.HistoriesByName(s.Clients.History)
+	names := slices.Sorted(maps.Keys(byName))
+
+	isMentioned := func(name string) bool { return s.Failure != nil && mentionsVM(s.Failure, name) }
+	if slices.ContainsFunc(names, isMentioned) {
+		names = slices.DeleteFunc(names, func(name string) bool { return !isMentioned(name) })
 	}
-	return 0
+
+	shown := 0
+	for _, name := range names {
+		history := byName[name]
+		if shown > 0 && shown+len(history) > maxShownOperations {
+			continue
+		}
+		histories = append(histories, history)
+		shown += len(history)
+	}
+	return histories
+}
+
+func mentionsVM(f *world.Failure, name string) bool {
+	return strings.Contains(f.Text, "VM "+name+":") || strings.Contains(f.Text, "VM "+name+" ")
+}
+
+// faultAnnotations returns an annotation for each step that is not a failpoint or a call.
+func faultAnnotations(steps []fault.Step) (annotations []porcupine.Annotation) {
+	for _, step := range steps {
+		if fault.KindOf(step.Fault) == "" {
+			continue
+		}
+		span := newFaultSpan(step)
+		annotations = append(annotations, porcupine.Annotation{Tag: "faults", Start: span.From, End: span.To, Description: span.Label})
+	}
+	return annotations
 }

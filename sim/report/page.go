@@ -23,14 +23,20 @@ func (f *Timeline) WritePage(out io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("write the histories as JSON: %w", err)
 	}
+
 	title := fmt.Sprintf("seed %d", f.Result.Seed)
 	if f.Result.Failure != nil {
 		title += ": " + f.Result.Failure.Promise
 	}
-	_, err = strings.NewReplacer(
-		"TITLE", html.EscapeString(title), "STYLE\n", pageFile("page.css"), "SCRIPT\n", pageFile("page.js"),
-		"TIMELINE", string(timeline), "HISTORIES", string(histories),
-	).WriteString(out, pageFile("page.html"))
+
+	placeholders := strings.NewReplacer(
+		"TITLE", html.EscapeString(title),
+		"STYLE\n", pageFile("page.css"),
+		"SCRIPT\n", pageFile("page.js"),
+		"TIMELINE", string(timeline),
+		"HISTORIES", string(histories),
+	)
+	_, err = placeholders.WriteString(out, pageFile("page.html"))
 	return err
 }
 

@@ -14,28 +14,37 @@ import (
 	"github.com/blixard/blixard/sim"
 )
 
+// maxShownFaults is how many of the latest faults WriteFailure lists.
+const maxShownFaults = 30
+
 // WriteFailure writes a failure for people: where it happened, and the command that
-// repeats it. commit is of the code that ran.
+// repeats it. commit identifies the code that ran, and may be empty.
 func WriteFailure(r sim.Result, out io.Writer, commit string) {
-	f := r.Failure
-	if f == nil {
+	failure := r.Failure
+	if failure == nil {
 		return
 	}
-	if commit == "" {
-		commit = "unknown"
+
+	fmt.Fprintf(out, "BROKEN: %s\n\n%s\n\n", failure.Promise, failure.Text)
+	if failure.Source != "" {
+		fmt.Fprintf(out, "the check is at %s\n\n", failure.Source)
 	}
-	list := func(title string, lines []string) {
-		fmt.Fprintf(out, "%s:\n  %s\n\n", title, strings.Join(lines, "\n  "))
-	}
-	fmt.Fprintf(out, "BROKEN: %s\n\n%s\n\n", f.Promise, f.Text)
-	if f.Source != "" {
-		fmt.Fprintf(out, "the check is at %s\n\n", f.Source)
-	}
-	faults := r.Injected[max(0, len(r.Injected)-30):]
-	list(fmt.Sprintf("the last %d of %d faults, without lost messages and other failpoints", len(faults), len(r.Injected)), faults)
-	list(fmt.Sprintf("the last %d inputs", len(f.Last)), f.Last)
-	fmt.Fprintf(out, "seed %d, profile %s, commit %s, at %v, event %d, trace hash %016x\n", r.Seed, cmp.Or(r.Profile, "none"), commit, f.At, f.Event, r.Hash)
+
+	faults := lastOf(r.Injected, maxShownFaults)
+	title := fmt.Sprintf("the last %d of %d faults, without lost messages and other failpoints", len(faults), len(r.Injected))
+	writeList(out, title, faults)
+	writeList(out, fmt.Sprintf("the last %d inputs", len(failure.Last)), failure.Last)
+
+	fmt.Fprintf(out, "seed %d, profile %s, commit %s, at %v, event %d, trace hash %016x\n",
+		r.Seed, cmp.Or(r.Profile, "none"), cmp.Or(commit, "unknown"), failure.At, failure.Event, r.Hash)
 	if again := r.Command(); again != "" {
 		fmt.Fprintf(out, "again: %s\n", again)
 	}
 }
+
+func writeList(out io.Writer, title string, lines []string) {
+	fmt.Fprintf(out, "%s:\n  %s\n\n", title, strings.Join(lines, "\n  "))
+}
+
+// lastOf returns the last n items of a list, or all of a shorter one.
+func lastOf[T any](list []T, n int) []T { return list[max(0, len(list)-n):] }

@@ -18,24 +18,25 @@ import (
 // A Timeline has the course of a run, for the HTML page: states, messages, faults and trace lines.
 // Recording a timeline doesn't change the trace hash.
 type Timeline struct {
-	Result     sim.Result      `json:"result"`
-	Commit     string          `json:"commit"`
-	Command    string          `json:"command"`
-	Healed     int64           `json:"healed,omitempty"`
-	End        int64           `json:"end"`
-	Nodes      []machine       `json:"nodes"`
-	VMs        []vmName        `json:"vms"`
-	Spans      []span          `json:"spans"`
-	Faults     []faultSpan     `json:"faults"`
-	Operations []operation     `json:"operations"`
-	Messages   []message       `json:"messages"`
-	Lines      []traceLine     `json:"lines"`
-	Histories  string          `json:"-"` // porcupine's page
-	open       map[spanKey]int // spans that have not ended, by their index
-	inTransit  map[*world.Packet][]int
+	Result     sim.Result  `json:"result"`
+	Commit     string      `json:"commit"`
+	Command    string      `json:"command"`
+	Healed     int64       `json:"healed,omitempty"`
+	End        int64       `json:"end"`
+	Nodes      []machine   `json:"nodes"`
+	VMs        []vmName    `json:"vms"`
+	Spans      []span      `json:"spans"`
+	Faults     []faultSpan `json:"faults"`
+	Operations []operation `json:"operations"`
+	Messages   []message   `json:"messages"`
+	Lines      []traceLine `json:"lines"`
+	Histories  string      `json:"-"` // porcupine's page
+
+	open      map[spanKey]int         // the indexes of the spans that have not ended
+	inTransit map[*world.Packet][]int // indexes into Messages; a duplicated packet has several
 }
 
-// machine is a machine.
+// machine is the heading of a lane.
 type machine struct {
 	Name   string `json:"name"`
 	Server bool   `json:"server,omitempty"`
@@ -54,7 +55,7 @@ type span struct {
 	State string `json:"state"`
 	Label string `json:"label,omitempty"`
 	From  int64  `json:"from"`
-	To    int64  `json:"to"` // -1: to the end
+	To    int64  `json:"to"` // or unended
 }
 
 // faultSpan is a fault and the machines that it affects. Empty Nodes means all.
@@ -63,7 +64,7 @@ type faultSpan struct {
 	From      int64  `json:"from"`
 	To        int64  `json:"to"`
 	Nodes     []int  `json:"nodes,omitempty"`
-	Failpoint bool   `json:"failpoint,omitempty"` // a failpoint
+	Failpoint bool   `json:"failpoint,omitempty"`
 }
 
 // operation is an operation of a client.
@@ -71,11 +72,11 @@ type operation struct {
 	Client int    `json:"c"`
 	Label  string `json:"label"`
 	From   int64  `json:"from"`
-	To     int64  `json:"to"` // -1: no response
+	To     int64  `json:"to"` // unended without a response
 	Bad    bool   `json:"bad,omitempty"`
 }
 
-// message is a message. Lost is the reason if it was not delivered.
+// message is a packet between two machines. Lost is the reason if it was not delivered.
 type message struct {
 	From  int    `json:"a"`
 	To    int    `json:"b"`
@@ -92,6 +93,9 @@ type traceLine struct {
 	Who  string `json:"who,omitempty"`
 	Text string `json:"text"`
 }
+
+// unended is the end of a span or an operation that lasts beyond the run.
+const unended = -1
 
 type spanKey struct {
 	node int
@@ -112,17 +116,19 @@ const (
 // setState ends the open span of a row if its state changes, and begins the next one unless state is
 // empty.
 func (f *Timeline) setState(now int64, node int, row, state, label string) {
-	k := spanKey{node, row}
-	if i, ok := f.open[k]; ok {
-		if s := &f.Spans[i]; s.State == state && s.Label == label {
+	key := spanKey{node, row}
+	if i, ok := f.open[key]; ok {
+		current := &f.Spans[i]
+		if current.State == state && current.Label == label {
 			return
 		}
-		f.Spans[i].To = now
-		delete(f.open, k)
+		current.To = now
+		delete(f.open, key)
 	}
+
 	if state != "" {
-		f.open[k] = len(f.Spans)
-		f.Spans = append(f.Spans, span{Node: node, Row: row, State: state, Label: label, From: now, To: -1})
+		f.open[key] = len(f.Spans)
+		f.Spans = append(f.Spans, span{Node: node, Row: row, State: state, Label: label, From: now, To: unended})
 	}
 }
 
@@ -138,41 +144,53 @@ func (f *Timeline) recordStates(w *world.World, m *world.Machine) {
 }
 
 func (f *Timeline) recordMachine(now int64, m *world.Machine) {
-	daemon := "up"
-	leader := ""
-	lease := ""
-	var term, epoch uint64
-	switch d := m.Daemon; {
-	case !m.On:
-		daemon = "off"
-	case d == nil:
-		daemon = "down"
-	default:
-		if d.Paused {
-			daemon = "paused"
+	f.recordDaemon(now, m)
+	for uid, dir := range m.Dirs.Scan {
+		f.recordVM(now, m.Index, uid, dir)
+	}
+
+	// End the rows of VMs that are gone. The order doesn't matter, because all end at the same moment.
+	for key := range f.open {
+		if key.node != m.Index || !isUID(key.row) {
+			continue
 		}
-		st := d.Node.Status()
-		if st.Leading {
-			leader = "leads"
-			term = st.Term
-		}
-		if st.Granted {
-			lease = "granted"
-			epoch = st.Epoch
+		if dir, ok := m.Dirs.Get(key.row); !ok || !dir.HasProcess() {
+			f.setState(now, key.node, key.row, "", "")
 		}
 	}
-	f.setState(now, m.Index, "daemon", daemon, "")
+}
+
+// recordDaemon records the rows daemon, leader and lease.
+func (f *Timeline) recordDaemon(now int64, m *world.Machine) {
+	var leader, lease string
+	var term, epoch uint64
+	if m.On && m.Daemon != nil {
+		status := m.Daemon.Node.Status()
+		if status.Leading {
+			leader = "leads"
+			term = status.Term
+		}
+		if status.Granted {
+			lease = "granted"
+			epoch = status.Epoch
+		}
+	}
+
+	f.setState(now, m.Index, "daemon", daemonState(m), "")
 	f.setState(now, m.Index, "leader", leader, numberLabel("term", term))
 	f.setState(now, m.Index, "lease", lease, numberLabel("epoch", epoch))
-	m.Dirs.Scan(func(uid string, d *world.Dir) bool {
-		f.recordVM(now, m.Index, uid, d)
-		return true
-	})
-	for k := range f.open { // any order: each ends at the same moment
-		if d, ok := m.Dirs.Get(k.row); k.node == m.Index && isUID(k.row) && (!ok || !d.HasProcess()) {
-			f.setState(now, k.node, k.row, "", "")
-		}
+}
+
+func daemonState(m *world.Machine) string {
+	switch {
+	case !m.On:
+		return "off"
+	case m.Daemon == nil:
+		return "down"
+	case m.Daemon.Paused:
+		return "paused"
 	}
+	return "up"
 }
 
 // isUID reports whether a row belongs to a VM.
@@ -185,26 +203,29 @@ func numberLabel(name string, n uint64) string {
 	return fmt.Sprintf("%s %d", name, n)
 }
 
-func (f *Timeline) recordVM(now int64, node int, uid string, d *world.Dir) {
-	state := ""
-	switch g := d.Guest; {
-	case g == nil && d.Shim == nil:
-	case g == nil:
-		state = "shim"
-	case g.Dying:
-		state = "dying"
-	case d.Shim != nil && d.Shim.Paused:
-		state = "shim stopped"
-	case g.Ready:
-		state = "ready"
-	default:
-		state = "boots"
-	}
+func (f *Timeline) recordVM(now int64, node int, uid string, dir *world.Dir) {
 	label := ""
-	if d.Guest != nil {
-		label = d.Guest.Instance.String()
+	if dir.Guest != nil {
+		label = dir.Guest.Instance.String()
 	}
-	f.setState(now, node, uid, state, label)
+	f.setState(now, node, uid, vmState(dir), label)
+}
+
+// vmState returns the state of a VM's row, or "" if the VM has no process.
+func vmState(dir *world.Dir) string {
+	switch {
+	case dir.Guest == nil && dir.Shim == nil:
+		return ""
+	case dir.Guest == nil:
+		return "shim"
+	case dir.Guest.Dying:
+		return "dying"
+	case dir.Shim != nil && dir.Shim.Paused:
+		return "shim stopped"
+	case dir.Guest.Ready:
+		return "ready"
+	}
+	return "boots"
 }
 
 // recordSend records a message. lost is the reason if it will not arrive.
@@ -213,18 +234,27 @@ func (f *Timeline) recordSend(now int64, from, to *world.Machine, p *world.Packe
 	if lost == "" {
 		f.inTransit[p] = append(f.inTransit[p], len(f.Messages))
 	}
-	f.Messages = append(f.Messages, message{from.Index, to.Index, now, due, kind, label, lost})
+	f.Messages = append(f.Messages, message{
+		From:  from.Index,
+		To:    to.Index,
+		Sent:  now,
+		Due:   due,
+		Kind:  kind,
+		Label: label,
+		Lost:  lost,
+	})
 }
 
 // recordArrival records whether a message that is due now was delivered.
 func (f *Timeline) recordArrival(now int64, to *world.Machine, p *world.Packet, lost string) {
-	for i, n := range f.inTransit[p] {
-		if l := &f.Messages[n]; l.To == to.Index && l.Due == now {
-			l.Lost = lost
+	for i, index := range f.inTransit[p] {
+		if sent := &f.Messages[index]; sent.To == to.Index && sent.Due == now {
+			sent.Lost = lost
 			f.inTransit[p] = slices.Delete(f.inTransit[p], i, i+1)
 			break
 		}
 	}
+
 	if len(f.inTransit[p]) == 0 {
 		delete(f.inTransit, p)
 	}
@@ -244,89 +274,115 @@ func (f *Timeline) addResults(w *sim.Simulation) {
 	f.Healed = w.HealedAt
 	f.Command = f.Result.Command()
 	f.Result.Injected = nil // they are shown as faults
+
 	for _, m := range w.Machines {
 		f.Nodes = append(f.Nodes, machine{m.Name, m.Server})
 	}
-	for _, s := range w.Faults.Steps {
-		if _, isCall := s.Fault.(fault.Call); !isCall {
-			fault := newFaultSpan(s)
-			if w.HealedAt > 0 {
-				fault.To = min(fault.To, w.HealedAt)
-			}
-			f.Faults = append(f.Faults, fault)
-		}
-	}
-	names := map[string]string{}
 	for _, op := range w.Clients.History {
 		f.Operations = append(f.Operations, newOperation(op))
+	}
+	f.addFaults(w)
+	f.addVMNames(w)
+	f.Histories = historyPage(w)
+
+	f.dropOldest()
+}
+
+// addFaults adds the injected faults, which end with the healing at the latest.
+func (f *Timeline) addFaults(s *sim.Simulation) {
+	for _, step := range s.Faults.Steps {
+		if _, isCall := step.Fault.(fault.Call); isCall {
+			continue
+		}
+
+		shown := newFaultSpan(step)
+		if s.HealedAt > 0 {
+			shown.To = min(shown.To, s.HealedAt)
+		}
+		f.Faults = append(f.Faults, shown)
+	}
+}
+
+// addVMNames adds the name of each VM that has a row.
+func (f *Timeline) addVMNames(s *sim.Simulation) {
+	// The state lacks deleted VMs, so the responses to clients are a second source.
+	names := map[string]string{} // by uid
+	for _, op := range s.Clients.History {
 		if op.VM != nil {
 			names[op.VM.Uid] = op.Name
 		}
 	}
-	if v := w.View(); v != nil {
-		v.VMs("", func(vm *logv1.VM) bool {
+	if view := s.View(); view != nil {
+		view.VMs("", func(vm *logv1.VM) bool {
 			names[vm.Uid] = vm.Name
 			return true
 		})
 	}
-	for _, s := range f.Spans {
-		if isUID(s.Row) && !slices.ContainsFunc(f.VMs, func(v vmName) bool { return v.UID == s.Row }) {
-			f.VMs = append(f.VMs, vmName{s.Row, names[s.Row]})
+
+	isAdded := map[string]bool{}
+	for _, span := range f.Spans {
+		if isUID(span.Row) && !isAdded[span.Row] {
+			isAdded[span.Row] = true
+			f.VMs = append(f.VMs, vmName{UID: span.Row, Name: names[span.Row]})
 		}
 	}
-	f.Histories = historyPage(w)
-	f.dropOldest()
 }
 
 func newOperation(op *client.Operation) operation {
-	a := operation{Client: op.Client, Label: op.String(), From: op.Call, To: op.Return, Bad: op.Error != nil}
+	shown := operation{Client: op.Client, Label: op.String(), From: op.Call, To: op.Return, Bad: op.Error != nil}
 	if op.Return == 0 {
-		a.To = -1
+		shown.To = unended
 	}
-	return a
+	return shown
 }
 
-func newFaultSpan(s fault.Step) faultSpan {
-	f := faultSpan{Label: fault.String(s.Fault), From: int64(s.At), To: int64(s.At)}
-	v := reflect.ValueOf(s.Fault)
-	for i := range v.NumField() {
-		switch x := v.Field(i).Interface().(type) {
+// newFaultSpan derives the machines and the duration of a fault from the types and names of its fields.
+func newFaultSpan(step fault.Step) faultSpan {
+	shown := faultSpan{Label: fault.String(step.Fault), From: int64(step.At), To: int64(step.At)}
+	_, shown.Failpoint = step.Fault.(fault.Failpoint)
+
+	fields := reflect.ValueOf(step.Fault)
+	for i := range fields.NumField() {
+		name := fields.Type().Field(i).Name
+		switch value := fields.Field(i).Interface().(type) {
 		case world.Number:
-			if v.Type().Field(i).Name != "VM" {
-				f.Nodes = append(f.Nodes, int(x))
+			if name != "VM" {
+				shown.Nodes = append(shown.Nodes, int(value))
 			}
 		case world.Place:
-			f.Nodes = append(f.Nodes, int(x.From))
-			if x.To != 0 {
-				f.Nodes = append(f.Nodes, int(x.To))
+			shown.Nodes = append(shown.Nodes, int(value.From))
+			if value.To != 0 {
+				shown.Nodes = append(shown.Nodes, int(value.To))
 			}
 		case time.Duration:
-			if v.Type().Field(i).Name == "For" {
-				f.To += int64(x)
+			if name == "For" {
+				shown.To += int64(value)
 			}
 		}
 	}
-	_, f.Failpoint = s.Fault.(fault.Failpoint)
-	return f
+	return shown
 }
 
 // dropOldest applies the limits of a page, to heartbeats first.
 func (f *Timeline) dropOldest() {
-	beats := 0
-	for _, l := range f.Messages {
-		if l.Kind == "heartbeat" {
-			beats++
+	heartbeats := 0
+	for _, m := range f.Messages {
+		if m.Kind == "heartbeat" {
+			heartbeats++
 		}
 	}
-	f.Messages = slices.DeleteFunc(f.Messages, func(l message) bool {
-		if l.Kind != "heartbeat" {
+
+	excess := heartbeats - maxHeartbeats
+	f.Messages = slices.DeleteFunc(f.Messages, func(m message) bool {
+		if m.Kind != "heartbeat" || excess <= 0 {
 			return false
 		}
-		beats--
-		return beats >= maxHeartbeats
+		excess--
+		return true
 	})
-	f.Messages = f.Messages[max(0, len(f.Messages)-maxMessages):]
-	f.Lines = f.Lines[max(0, len(f.Lines)-maxLines):]
+
+	f.Messages = lastOf(f.Messages, maxMessages)
+	f.Lines = lastOf(f.Lines, maxLines)
 }
 
 // Record runs a world and returns its timeline.
@@ -334,11 +390,13 @@ func Record(cfg sim.Config) *Timeline {
 	cfg.Record = true
 	w := sim.New(cfg)
 	defer w.Close()
+
 	f := newTimeline()
 	world.Observe(w.World, func(e world.EventHandled) { f.recordStates(w.World, e.Machine) })
 	world.Observe(w.World, func(e world.LineLogged) { f.recordLine(e.Line) })
 	world.Observe(w.World, func(e world.PacketSent) { f.recordSend(w.Now, e.From, e.To, e.Packet, e.Due, e.Lost) })
 	world.Observe(w.World, func(e world.PacketArrived) { f.recordArrival(w.Now, e.To, e.Packet, e.Lost) })
+
 	w.Run()
 	f.addResults(w)
 	return f

@@ -35,14 +35,23 @@ type Trial func([]sim.Transcript) (int, sim.Result)
 // candidates per trial. patience is their Config.Patience: if it is shorter than the real limit, the
 // caller must verify the result with that limit. When ctx ends, Reduce returns the smallest transcript so far.
 func Reduce(ctx context.Context, t sim.Transcript, failed sim.Result, width int, patience time.Duration, try Trial) (sim.Transcript, sim.Result) {
-	s := &shrinker{current: t, failed: failed, width: max(width, 1), patience: patience, try: try, isOver: func() bool { return ctx.Err() != nil }}
+	s := &shrinker{
+		current:  t,
+		failed:   failed,
+		width:    max(width, 1),
+		patience: patience,
+		try:      try,
+		isOver:   func() bool { return ctx.Err() != nil },
+	}
 	s.runPasses()
 	return s.current, s.failed
 }
 
 func (s *shrinker) runPasses() {
 	s.trimAfterFailure()
-	s.removeGroups(func(f fault.Fault) string { return cmp.Or(failpointName(f), fault.KindOf(f)) })
+	s.removeGroups(kindOrFailpoint)
+
+	// One reduction may allow another, so all passes repeat until none has an effect.
 	for changed := true; changed; {
 		changed = s.removeGroups(calledVM)
 		changed = s.removeSteps() || changed
@@ -50,6 +59,7 @@ func (s *shrinker) runPasses() {
 		changed = s.applyEdits(simplerSteps) || changed
 		changed = s.applyEdits(s.shorterGaps) || changed
 	}
+
 	s.applyEdits(rounderTimes)
 	s.trimAfterFailure()
 }
@@ -75,35 +85,38 @@ func firstLine(s string) string {
 
 // These functions return the group of a step, for removeGroups.
 
-func failpointName(f fault.Fault) string {
-	m, _ := f.(fault.Failpoint)
-	return m.Name
+func kindOrFailpoint(f fault.Fault) string {
+	if failpoint, ok := f.(fault.Failpoint); ok {
+		return failpoint.Name
+	}
+	return fault.KindOf(f)
 }
 
 func calledVM(f fault.Fault) string {
-	a, _ := f.(fault.Call)
-	return a.Name
+	call, _ := f.(fault.Call)
+	return call.Name
 }
 
 type shrinker struct {
-	current sim.Transcript
-	failed  sim.Result
-	width   int
-	try     Trial
-	isOver  func() bool
+	current sim.Transcript // the smallest so far
+	failed  sim.Result     // the result of current
 
+	width    int
 	patience time.Duration
+	try      Trial
+	isOver   func() bool
 }
 
 // tryCandidates adopts a candidate that still fails, and returns its index, or -1.
-func (s *shrinker) tryCandidates(list []sim.Transcript) int {
-	for i := range list {
-		s.limitRun(&list[i])
+func (s *shrinker) tryCandidates(candidates []sim.Transcript) int {
+	for i := range candidates {
+		s.limitRun(&candidates[i])
 	}
-	i, r := s.try(list)
+
+	i, result := s.try(candidates)
 	if i >= 0 {
-		s.current = list[i]
-		s.failed = r
+		s.current = candidates[i]
+		s.failed = result
 	}
 	return i
 }
@@ -119,13 +132,14 @@ func (s *shrinker) limitRun(t *sim.Transcript) {
 
 // trimAfterFailure drops the steps after the failure, which needs no trial.
 func (s *shrinker) trimAfterFailure() {
-	f := s.failed.Failure
+	failure := s.failed.Failure
 	s.current.Config.Until = 0
 	s.current.Config.Patience = 0
-	s.current = withoutSteps(s.current, func(i int) bool { return s.current.Config.Script[i].At > f.At })
-	if f.Phase != world.Healed.String() {
+	s.current = withoutSteps(s.current, func(i int) bool { return s.current.Config.Script[i].At > failure.At })
+
+	if failure.Phase != world.Healed.String() {
 		mix := *s.current.Config.Mix
-		mix.Safety = min(mix.Safety, (f.At + time.Second).Truncate(time.Second))
+		mix.Safety = min(mix.Safety, (failure.At + time.Second).Truncate(time.Second))
 		s.current.Config.Mix = &mix
 	}
 }
@@ -142,54 +156,65 @@ func withoutSteps(t sim.Transcript, leaveOut func(i int) bool) sim.Transcript {
 	return t
 }
 
-// removeGroups tries to remove all steps of one name together. Steps without a name stay.
-func (s *shrinker) removeGroups(name func(fault.Fault) string) bool {
-	var names []string
+// removeGroups tries to remove all steps of one group together. Steps whose group is "" stay.
+func (s *shrinker) removeGroups(groupOf func(fault.Fault) string) bool {
+	var groups []string
 	for _, step := range s.current.Config.Script {
-		if n := name(step.Fault); n != "" && !slices.Contains(names, n) {
-			names = append(names, n)
+		if group := groupOf(step.Fault); group != "" && !slices.Contains(groups, group) {
+			groups = append(groups, group)
 		}
 	}
-	return s.deltaDebug(len(names), func(from, to int) (sim.Transcript, func()) {
-		out := names[from:to]
-		t := withoutSteps(s.current, func(i int) bool { return slices.Contains(out, name(s.current.Config.Script[i].Fault)) })
-		return t, func() { names = slices.Delete(names, from, to) }
-	})
+
+	without := func(r itemRange) sim.Transcript {
+		return withoutSteps(s.current, func(i int) bool {
+			group := groupOf(s.current.Config.Script[i].Fault)
+			return slices.Contains(groups[r.from:r.to], group)
+		})
+	}
+	onRemoved := func(r itemRange) { groups = slices.Delete(groups, r.from, r.to) }
+	return s.deltaDebug(len(groups), without, onRemoved)
 }
 
 // removeSteps tries to remove ranges of steps.
 func (s *shrinker) removeSteps() bool {
-	return s.deltaDebug(len(s.current.Config.Script), func(from, to int) (sim.Transcript, func()) {
-		return withoutSteps(s.current, func(i int) bool { return i >= from && i < to }), func() {}
-	})
+	without := func(r itemRange) sim.Transcript {
+		return withoutSteps(s.current, func(i int) bool { return r.from <= i && i < r.to })
+	}
+	return s.deltaDebug(len(s.current.Config.Script), without, func(itemRange) {})
 }
 
-// deltaDebug tries to remove ranges of n items: all, halves, quarters, down to single ones. without
-// returns the candidate for a range, and a function to call if it is adopted.
-func (s *shrinker) deltaDebug(n int, without func(from, to int) (sim.Transcript, func())) (changed bool) {
-	for size := n; size > 0; size = min(size/2, n) {
-		for at := 0; at < n && !s.isOver(); {
-			var list []sim.Transcript
-			var pieces [][2]int
-			var taken []func()
-			for from := at; from < n && len(pieces) < s.width; from += size {
-				to := min(from+size, n)
-				t, take := without(from, to)
-				for _, v := range withOtherSeeds(t, n/size) {
-					list = append(list, v)
-					pieces = append(pieces, [2]int{from, to})
-					taken = append(taken, take)
+// itemRange is the half-open range [from, to) of steps or groups.
+type itemRange struct{ from, to int }
+
+// deltaDebug tries to remove ranges of items: all, halves, quarters, down to single ones. without
+// returns the candidate for a range, and onRemoved is called if that candidate is adopted.
+func (s *shrinker) deltaDebug(items int, without func(itemRange) sim.Transcript, onRemoved func(itemRange)) (changed bool) {
+	for size := items; size > 0; size = min(size/2, items) {
+		next := 0
+		for next < items && !s.isOver() {
+			// One trial covers as many ranges as its width allows.
+			var candidates []sim.Transcript
+			var ranges []itemRange // of each candidate
+			for from := next; from < items && len(candidates) < s.width; from += size {
+				r := itemRange{from: from, to: min(from+size, items)}
+				for _, candidate := range withOtherSeeds(without(r), items/size) {
+					candidates = append(candidates, candidate)
+					ranges = append(ranges, r)
 				}
 			}
-			i := s.tryCandidates(list)
-			if i < 0 {
-				at = pieces[len(pieces)-1][1]
+
+			adopted := s.tryCandidates(candidates)
+			if adopted < 0 {
+				next = ranges[len(ranges)-1].to
 				continue
 			}
+
+			// The items after the removed range have moved to its beginning.
+			removed := ranges[adopted]
+			onRemoved(removed)
+			next = removed.from
+			items -= removed.to - removed.from
 			changed = true
-			taken[i]()
-			at = pieces[i][0]
-			n -= pieces[i][1] - pieces[i][0]
 		}
 	}
 	return changed
@@ -198,66 +223,64 @@ func (s *shrinker) deltaDebug(n int, without func(from, to int) (sim.Transcript,
 // withOtherSeeds returns t and copies with other seeds. 1/part of the items were removed from t.
 // Larger removals and shorter transcripts get more seeds.
 func withOtherSeeds(t sim.Transcript, part int) []sim.Transcript {
-	more := uint64(0)
+	var otherSeeds uint64
 	switch {
 	case part <= 1:
-		more = 7
+		otherSeeds = 7
 	case part <= 4 || len(t.Config.Script) <= 12:
-		more = 2
+		otherSeeds = 2
 	}
+
 	list := []sim.Transcript{t}
-	for i := range more {
-		v := t
-		v.Config.Seed = chance.Scramble(t.Config.Seed+i+1) % 10_000
-		list = append(list, v)
+	for i := range otherSeeds {
+		candidate := t
+		candidate.Config.Seed = chance.Scramble(t.Config.Seed+i+1) % 10_000
+		list = append(list, candidate)
 	}
 	return list
 }
 
-// applyEdits adopts candidates from ways until none of them fails any more.
-func (s *shrinker) applyEdits(ways func(sim.Transcript) []sim.Transcript) (changed bool) {
-	for again := true; again && !s.isOver(); {
-		again = false
-		list := ways(s.current)
-		for len(list) > 0 && !again {
-			n := min(s.width, len(list))
-			again = s.tryCandidates(list[:n]) >= 0
-			list = list[n:]
-		}
-		changed = changed || again
+// applyEdits adopts candidates from edit until none of them fails any more.
+func (s *shrinker) applyEdits(edit func(sim.Transcript) []sim.Transcript) (changed bool) {
+	for !s.isOver() && s.adoptAny(edit(s.current)) {
+		changed = true
 	}
 	return changed
+}
+
+// adoptAny tries any number of candidates, and reports whether one was adopted.
+func (s *shrinker) adoptAny(candidates []sim.Transcript) bool {
+	for batch := range slices.Chunk(candidates, s.width) {
+		if s.tryCandidates(batch) >= 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // simplerWorlds returns candidates with fewer machines or simpler settings.
 func simplerWorlds(t sim.Transcript) (list []sim.Transcript) {
 	add := func(change func(*sim.Config, *sim.Mix)) {
-		v := t
-		m := *t.Config.Mix
-		v.Config.Mix = &m
-		v.Config.Settings = proto.CloneOf(t.Config.Settings)
-		change(&v.Config, &m)
-		if v.String() != t.String() {
-			list = append(list, v)
+		candidate := t
+		mix := *t.Config.Mix
+		candidate.Config.Mix = &mix
+		candidate.Config.Settings = proto.CloneOf(t.Config.Settings)
+
+		change(&candidate.Config, &mix)
+		if candidate.String() != t.String() {
+			list = append(list, candidate)
 		}
 	}
-	plain := sim.CalmMix()
+
 	add(func(c *sim.Config, _ *sim.Mix) { c.Hosts = 0 })
 	add(func(c *sim.Config, _ *sim.Mix) { c.Hosts = max(0, c.Hosts-1) })
 	add(func(c *sim.Config, _ *sim.Mix) { c.Servers = min(c.Servers, 3) })
 	add(func(c *sim.Config, _ *sim.Mix) { c.Servers = 1 })
 	add(func(c *sim.Config, _ *sim.Mix) { c.Settings = sim.StandardSettings() })
 	add(func(_ *sim.Config, m *sim.Mix) { m.Clients, m.Names = clientsAndNames(t) })
-	add(func(c *sim.Config, m *sim.Mix) {
-		was := *m
-		*m = plain
-		m.Safety = was.Safety
-		m.Clients = was.Clients
-		m.Names = was.Names
-		m.Quorum = was.Quorum
-		m.Drill = was.Drill
-	})
-	add(func(_ *sim.Config, m *sim.Mix) { m.Latency = plain.Latency })
+
+	add(func(_ *sim.Config, m *sim.Mix) { *m = calmMixLike(m) })
+	add(func(_ *sim.Config, m *sim.Mix) { m.Latency = sim.CalmMix().Latency })
 	add(func(_ *sim.Config, m *sim.Mix) { m.Small = false })
 	add(func(_ *sim.Config, m *sim.Mix) { m.Quorum = 0 })
 	add(func(_ *sim.Config, m *sim.Mix) { m.Drill = "" })
@@ -266,27 +289,46 @@ func simplerWorlds(t sim.Transcript) (list []sim.Transcript) {
 	return list
 }
 
+// calmMixLike returns the calm mix with the clients and the phases of original.
+func calmMixLike(original *sim.Mix) sim.Mix {
+	mix := sim.CalmMix()
+	mix.Safety = original.Safety
+	mix.Clients = original.Clients
+	mix.Names = original.Names
+	mix.Quorum = original.Quorum
+	mix.Drill = original.Drill
+	return mix
+}
+
 // clientsAndNames returns how many clients and VM names the script needs.
 func clientsAndNames(t sim.Transcript) (clients, names int) {
-	for _, s := range t.Config.Script {
-		if a, ok := s.Fault.(fault.Call); ok {
-			clients = max(clients, a.Client)
-			if n, err := strconv.Atoi(strings.TrimPrefix(a.Name, "vm")); err == nil {
-				names = max(names, n+1)
-			}
+	for _, step := range t.Config.Script {
+		call, ok := step.Fault.(fault.Call)
+		if !ok {
+			continue
+		}
+
+		clients = max(clients, call.Client)
+		if n, err := strconv.Atoi(strings.TrimPrefix(call.Name, "vm")); err == nil {
+			names = max(names, n+1)
 		}
 	}
 	return clients, names
 }
 
+// withOwnScript returns a copy of t whose steps can be changed.
+func withOwnScript(t sim.Transcript) sim.Transcript {
+	t.Config.Script = slices.Clone(t.Config.Script)
+	return t
+}
+
 // simplerSteps returns candidates with one simplified step each.
 func simplerSteps(t sim.Transcript) (list []sim.Transcript) {
-	for i, s := range t.Config.Script {
-		for _, f := range simplerFaults(s.Fault) {
-			v := t
-			v.Config.Script = slices.Clone(t.Config.Script)
-			v.Config.Script[i].Fault = f
-			list = append(list, v)
+	for i, step := range t.Config.Script {
+		for _, simpler := range simplerFaults(step.Fault) {
+			candidate := withOwnScript(t)
+			candidate.Config.Script[i].Fault = simpler
+			list = append(list, candidate)
 		}
 	}
 	return list
@@ -294,107 +336,124 @@ func simplerSteps(t sim.Transcript) (list []sim.Transcript) {
 
 // simplerFaults returns variants of f with a simpler spec, or half of a duration.
 func simplerFaults(f fault.Fault) (list []fault.Fault) {
-	if a, ok := f.(fault.Call); ok {
-		return simplerCalls(a)
+	if call, ok := f.(fault.Call); ok {
+		return simplerCalls(call)
 	}
-	v := reflect.New(reflect.TypeOf(f)).Elem()
-	v.Set(reflect.ValueOf(f))
-	for i := range v.NumField() {
-		d, ok := v.Field(i).Interface().(time.Duration)
-		if half := (d / 2).Truncate(time.Second); ok && half >= time.Second {
-			v.Field(i).SetInt(int64(half))
-			list = append(list, v.Interface().(fault.Fault))
-			v.Field(i).SetInt(int64(d))
+
+	original := reflect.ValueOf(f)
+	for i := range original.NumField() {
+		duration, ok := original.Field(i).Interface().(time.Duration)
+		half := (duration / 2).Truncate(time.Second)
+		if !ok || half < time.Second {
+			continue
 		}
+
+		variant := settableCopy(f)
+		variant.Field(i).SetInt(int64(half))
+		list = append(list, variant.Interface().(fault.Fault))
 	}
 	return list
 }
 
+// settableCopy returns a copy of the struct f whose fields can be set.
+func settableCopy(f fault.Fault) reflect.Value {
+	value := reflect.New(reflect.TypeOf(f)).Elem()
+	value.Set(reflect.ValueOf(f))
+	return value
+}
+
 // shorterGaps returns candidates with one shorter gap between steps.
 func (s *shrinker) shorterGaps(t sim.Transcript) (list []sim.Transcript) {
-	const wait = time.Second
-	before := s.failed.Founded
+	const least = time.Second // of a gap, and of the time that a candidate saves
+
+	previous := s.failed.Founded
 	for i, step := range t.Config.Script {
-		gap := step.At - before
-		before = max(before, step.At)
-		for _, less := range []time.Duration{gap - wait, gap / 2} {
-			if less < wait {
+		gap := step.At - previous
+		previous = max(previous, step.At)
+
+		for _, saved := range []time.Duration{gap - least, gap / 2} {
+			if saved < least {
 				break
 			}
-			v := t
-			v.Config.Script = slices.Clone(t.Config.Script)
-			for k := i; k < len(v.Config.Script); k++ {
-				v.Config.Script[k].At -= less
+			candidate := withOwnScript(t)
+			for later := i; later < len(candidate.Config.Script); later++ {
+				candidate.Config.Script[later].At -= saved
 			}
-			list = append(list, v)
+			list = append(list, candidate)
 		}
 	}
 	return list
 }
 
 // rounderTimes returns candidates with rounded times, for all steps or for one.
-func rounderTimes(t sim.Transcript) (list []sim.Transcript) {
-	units := []time.Duration{time.Second, 100 * time.Millisecond, time.Millisecond}
-	round := func(from, to int) {
-		for _, unit := range units {
-			v := t
-			v.Config.Script = slices.Clone(t.Config.Script)
-			for i := from; i < to; i++ {
-				s := v.Config.Script[i]
-				v.Config.Script[i] = fault.Step{At: s.At.Round(unit), Fault: roundDurations(s.Fault, unit)}
-			}
-			slices.SortStableFunc(v.Config.Script, func(a, b fault.Step) int { return cmp.Compare(a.At, b.At) })
-			if fmt.Sprint(v.Config.Script[from:to]) == fmt.Sprint(t.Config.Script[from:to]) {
-				return // it is as round as that already
-			}
-			list = append(list, v)
-		}
-	}
-	round(0, len(t.Config.Script))
+func rounderTimes(t sim.Transcript) []sim.Transcript {
+	list := roundSteps(t, 0, len(t.Config.Script))
 	for i := range t.Config.Script {
-		round(i, i+1)
+		list = append(list, roundSteps(t, i, i+1)...)
 	}
 	return list
 }
 
-// roundDurations returns f with its durations rounded to unit.
-func roundDurations(f fault.Fault, unit time.Duration) fault.Fault {
-	v := reflect.New(reflect.TypeOf(f)).Elem()
-	v.Set(reflect.ValueOf(f))
-	for i := range v.NumField() {
-		if d, ok := v.Field(i).Interface().(time.Duration); ok && d.Round(unit) != 0 {
-			v.Field(i).SetInt(int64(d.Round(unit)))
+// roundSteps returns candidates in which the steps [from, to) are rounded, to the largest unit first.
+func roundSteps(t sim.Transcript, from, to int) (list []sim.Transcript) {
+	for _, unit := range []time.Duration{time.Second, 100 * time.Millisecond, time.Millisecond} {
+		candidate := withOwnScript(t)
+		script := candidate.Config.Script
+		for i := from; i < to; i++ {
+			script[i].At = script[i].At.Round(unit)
+			script[i].Fault = roundDurations(script[i].Fault, unit)
 		}
+		slices.SortStableFunc(script, func(a, b fault.Step) int { return cmp.Compare(a.At, b.At) })
+
+		isRoundAlready := fmt.Sprint(script[from:to]) == fmt.Sprint(t.Config.Script[from:to])
+		if isRoundAlready {
+			break
+		}
+		list = append(list, candidate)
 	}
-	return v.Interface().(fault.Fault)
+	return list
 }
 
-// simplerCalls returns copies of a with the plain spec, or with one field less. An Update keeps
-// the field of client.MarkSpec, because an update without a change behaves differently.
-func simplerCalls(a fault.Call) (list []fault.Fault) {
-	if a.Spec == nil {
+// roundDurations returns f with its durations rounded to unit, except those that would become 0.
+func roundDurations(f fault.Fault, unit time.Duration) fault.Fault {
+	rounded := settableCopy(f)
+	for i := range rounded.NumField() {
+		field := rounded.Field(i)
+		if d, ok := field.Interface().(time.Duration); ok && d.Round(unit) != 0 {
+			field.SetInt(int64(d.Round(unit)))
+		}
+	}
+	return rounded.Interface().(fault.Fault)
+}
+
+// simplerCalls returns copies of call with the plain spec, or with one field less.
+func simplerCalls(call fault.Call) (list []fault.Fault) {
+	if call.Spec == nil {
 		return nil
 	}
-	const mark = "cpu_shares="
-	fields := fieldtext.FromMessage(a.Spec, client.PlainVM())
-	kept := []string(nil)
-	if i := slices.IndexFunc(fields, func(w string) bool { return strings.HasPrefix(w, mark) }); i >= 0 && a.Verb == client.Update {
-		kept = []string{fields[i]}
-		fields = slices.Delete(fields, i, i+1)
+	fields := fieldtext.FromMessage(call.Spec, client.PlainVM())
+
+	// An Update keeps the field of client.MarkSpec, because an update without a change behaves differently.
+	var kept []string
+	mark := slices.IndexFunc(fields, func(pair string) bool { return strings.HasPrefix(pair, "cpu_shares=") })
+	if mark >= 0 && call.Verb == client.Update {
+		kept = []string{fields[mark]}
+		fields = slices.Delete(fields, mark, mark+1)
 	}
-	with := func(fields []string, more ...string) {
-		b := a
-		b.Spec = client.PlainVM()
-		if fieldtext.SetMessage(b.Spec, append(fields, more...)) == nil {
-			list = append(list, b)
+
+	addWith := func(pairs []string) {
+		variant := call
+		variant.Spec = client.PlainVM()
+		if err := fieldtext.SetMessage(variant.Spec, pairs); err == nil {
+			list = append(list, variant)
 		}
 	}
 	if len(fields) > 0 {
-		with(nil, kept...)
+		addWith(kept)
 	}
-	for i := range fields {
-		if len(fields) > 1 {
-			with(slices.Delete(slices.Clone(fields), i, i+1), kept...)
+	if len(fields) > 1 {
+		for i := range fields {
+			addWith(slices.Concat(fields[:i], fields[i+1:], kept))
 		}
 	}
 	return list

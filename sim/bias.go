@@ -16,37 +16,72 @@ import (
 // A bias makes one kind of fault or operation frequent. Some bugs need a sequence that is too rare
 // in a uniform mix.
 type bias struct {
-	weight int // how often it is drawn, among the others
-	set    func(*Config)
+	weight int // relative to the other biases
+	apply  func(*Config)
 }
 
 var biases = []bias{
-	{1, Crashes}, {1, SlowDisksAndCrashes}, {1, ShortLog}, {1, busy}, {1, BusyAndCrashes}, {1, LossyNetwork}, {3, SlowNetwork}, {1, VeryLossyNetwork},
-	{1, GuestExits}, {1, QuickConvergence}, {1, QuorumOnly}, {1, BootHangs}, {1, IgnoredShutdowns}, {1, Crowded},
-	{1, RapidChanges}, {1, Updates}, {1, Lagging}, {1, LateDuplicates}, {2, LargeSpecs}, {3, Contended},
+	{1, Crashes},
+	{1, SlowDisksAndCrashes},
+	{1, ShortLog},
+	{1, busy},
+	{1, BusyAndCrashes},
+	{1, LossyNetwork},
+	{3, SlowNetwork},
+	{1, VeryLossyNetwork},
+	{1, GuestExits},
+	{1, QuickConvergence},
+	{1, QuorumOnly},
+	{1, BootHangs},
+	{1, IgnoredShutdowns},
+	{1, Crowded},
+	{1, RapidChanges},
+	{1, Updates},
+	{1, Lagging},
+	{1, LateDuplicates},
+	{2, LargeSpecs},
+	{3, Contended},
+
 	// These have many steps at which something may go wrong, each of which a soak must see.
-	{2, Upgrades}, {2, orphans}, {2, shimCrashes}, {3, Ballooning}, {14, Migrations},
-	{10, snapshotFailures}, {7, Backups}, {4, Templates}, {5, Exploring}, {3, Relocating}, {3, Voting}, {2, orderCrashes}, {2, clones},
+	{2, Upgrades},
+	{2, orphans},
+	{2, shimCrashes},
+	{3, Ballooning},
+	{14, Migrations},
+	{10, snapshotFailures},
+	{7, Backups},
+	{4, Templates},
+	{5, Exploring},
+	{3, Relocating},
+	{3, Voting},
+	{2, orderCrashes},
+	{2, clones},
 }
 
 // drawBias gives eleven of twelve seeds a bias.
 func drawBias(c *Config) {
-	all := 0
-	for _, t := range biases {
-		all += t.weight
+	total := 0
+	for _, b := range biases {
+		total += b.weight
 	}
-	i := chance.Stream(c.Seed, "theme").IntN(3 * all)
-	for _, t := range biases {
-		if i -= 2 * t.weight; i < 0 {
-			t.set(c)
+
+	// Two thirds of the seeds get one of biases.
+	draw := chance.Stream(c.Seed, "theme").IntN(3 * total)
+	for _, b := range biases {
+		draw -= 2 * b.weight
+		if draw < 0 {
+			b.apply(c)
 			return
 		}
 	}
-	if i < all/4 { // of the remaining third
+
+	// In the remaining third, draw is now below total.
+	switch {
+	case draw < total/4:
 		Containers(c)
-	} else if i < all*3/5 {
+	case draw < total*3/5:
 		Copies(c)
-	} else if i < all*3/4 {
+	case draw < total*3/4:
 		Deploys(c)
 	}
 }
@@ -78,13 +113,25 @@ func ShortLog(c *Config) {
 func SmallLimits(c *Config) {
 	r := chance.Stream(c.Seed, "limits")
 	c.Mix.Limits = record.Limits{
-		Answers: chance.Pick(r, 0, 20, 60), Removals: chance.Pick(r, 0, 1, 3, 10), EventBytes: chance.Pick(r, 0, 500, 5000),
-		EventAge: uint64(chance.Pick(r, 0, 20*time.Second)), PerEntry: chance.Pick(r, 0, 2, 4), Repairs: chance.Pick(r, 0, 1, 2),
-		Drains: chance.Pick(r, 0, 1), Generations: chance.Pick(r, 0, 1, 2), Kernels: chance.Pick(r, 0, 1), OpenSessions: chance.Pick(r, 0, 1, 2),
-		StartFailures: chance.Pick(r, 0, 2), RefusedBoots: chance.Pick(r, 0, 2), Orphans: chance.Pick(r, 0, 1),
-		BatchBytes: chance.Pick(r, 0, 300, 3000), FlushBytes: chance.Pick(r, 0, 1, 2000), Evictions: chance.Pick(r, 0, 1),
-		FutureRefusals: chance.Pick(r, 0, 2), ArtifactAge: uint64(chance.Pick(r, 0, 30*time.Second)), OtherBoots: chance.Pick(r, 0, 2),
-		FloatingAddresses: chance.Pick(r, 0, 1),
+		Answers:        chance.Pick(r, 0, 20, 60),
+		Removals:       chance.Pick(r, 0, 1, 3, 10),
+		EventBytes:     chance.Pick(r, 0, 500, 5000),
+		EventAge:       uint64(chance.Pick(r, 0, 20*time.Second)),
+		PerEntry:       chance.Pick(r, 0, 2, 4),
+		Repairs:        chance.Pick(r, 0, 1, 2),
+		Drains:         chance.Pick(r, 0, 1),
+		Generations:    chance.Pick(r, 0, 1, 2),
+		Kernels:        chance.Pick(r, 0, 1),
+		OpenSessions:   chance.Pick(r, 0, 1, 2),
+		StartFailures:  chance.Pick(r, 0, 2),
+		RefusedBoots:   chance.Pick(r, 0, 2),
+		Orphans:        chance.Pick(r, 0, 1),
+		BatchBytes:     chance.Pick(r, 0, 300, 3000),
+		FlushBytes:     chance.Pick(r, 0, 1, 2000),
+		Evictions:      chance.Pick(r, 0, 1),
+		FutureRefusals: chance.Pick(r, 0, 2),
+		ArtifactAge:    uint64(chance.Pick(r, 0, 30*time.Second)),
+		OtherBoots:     chance.Pick(r, 0, 2),
 	}
 	c.Mix.TemplateIdle = chance.Pick(r, 0, 10*time.Second)
 }
@@ -108,7 +155,7 @@ func busy(c *Config) {
 	c.Mix.Safety = time.Minute
 }
 
-// BusyAndCrashes combines Busy and Crashes.
+// BusyAndCrashes combines busy and Crashes.
 func BusyAndCrashes(c *Config) {
 	Crashes(c)
 	busy(c)
@@ -162,16 +209,17 @@ func Disasters(c *Config) {
 
 // Resuming loses all servers in the middle of the run. Clients, intruders and faults continue in the restored cluster.
 func Resuming(c *Config) {
-	m := c.Mix
-	m.Disaster = 1 + c.Seed%1000
-	m.Quorum = 0
-	m.Intruders = true
-	m.Safety = min(m.Safety, time.Minute)
-	m.Afterwards = 40 * time.Second
-	if m.Deployers > 0 { // a deploy takes longer than a request
-		m.Afterwards = 2 * time.Minute
+	mix := c.Mix
+	mix.Disaster = 1 + c.Seed%1000
+	mix.Quorum = 0
+	mix.Intruders = true
+	mix.Safety = min(mix.Safety, time.Minute)
+
+	mix.Afterwards = 40 * time.Second
+	if mix.Deployers > 0 { // a deploy takes longer than a request
+		mix.Afterwards = 2 * time.Minute
 	}
-	m.Again = chance.Stream(c.Seed, "again").IntN(3) == 0
+	mix.Again = chance.Stream(c.Seed, "again").IntN(3) == 0
 }
 
 // QuickConvergence shortens the time in which a healed world must come to rest.
@@ -249,7 +297,8 @@ func Contended(c *Config) {
 	c.Mix.Safety = time.Minute
 	c.Mix.Migrations = 0
 	c.Mix.Backups = 0
-	c.enablePoints(chance.Stream(c.Seed, "contended"), 2, false, crashpoint.Action[vmm.Remove].Names()...)
+
+	c.enablePoints(chance.Stream(c.Seed, "contended"), 2, crashOnce, crashpoint.Action[vmm.Remove].Names()...)
 }
 
 // RapidChanges makes clients change a VM again before its host has reported the previous change.
@@ -289,7 +338,7 @@ func Snapshots(c *Config) {
 	c.Mix.Every = 6 * time.Second
 }
 
-// Lagging has servers fall behind while many ask them.
+// Lagging makes servers fall behind while many clients send requests.
 func Lagging(c *Config) {
 	busy(c)
 	c.Servers = max(c.Servers, 3)
@@ -306,31 +355,39 @@ func Migrations(c *Config) {
 	c.Mix.Migrations = 0.6
 	c.Mix.Snapshots = 0
 	c.Mix.Think = time.Second
+
 	r := chance.Stream(c.Seed, "moving")
 	points := crashpoint.FromHandover
 	c.Mix.StreamSlow = chance.Pick(r, 0, 0.2)
 	c.Mix.StreamBreaks = 0
 	c.Mix.StreamEnds = 0
+
 	if r.IntN(3) == 0 {
 		points = crashpoint.BeforeHandover
-		c.Mix.StreamBreaks, c.Mix.StreamEnds = chance.Pick(r, 0, 0.2), chance.Pick(r, 0, 0.4)
+		c.Mix.StreamBreaks = chance.Pick(r, 0, 0.2)
+		c.Mix.StreamEnds = chance.Pick(r, 0, 0.4)
 	}
-	c.enablePoints(r, 2, true, points...)
+	c.enablePoints(r, 2, crashAlways, points...)
+
 	c.Mix.Volumes = r.IntN(2) == 0
-	if r.IntN(2) == 0 { // for one crash
-		c.Mix.Points[chance.Pick(r, crashpoint.BeforeHandover...)] = false
+	if r.IntN(2) == 0 {
+		c.Mix.Points[chance.Pick(r, crashpoint.BeforeHandover...)] = crashOnce
 	}
 }
 
 // snapshotFailures takes and restores snapshots, with failures and daemon crashes.
 func snapshotFailures(c *Config) {
 	c.useImageVMs()
-	r := chance.Stream(c.Seed, "saving")
 	c.Mix.Snapshots = 0.8
 	c.Mix.SnapshotFails = 0.4
 	c.Mix.Migrations = 0
 	c.Mix.Think = time.Second
-	c.enablePoints(r, 1, r.IntN(2) == 0, chance.Pick(r, crashpoint.Action[vmm.Snapshot], crashpoint.SnapshotSaved, crashpoint.SnapshotSaved).Names()...)
+
+	r := chance.Stream(c.Seed, "saving")
+	always := r.IntN(2) == 0
+	points := chance.Pick(r, crashpoint.Action[vmm.Snapshot], crashpoint.SnapshotSaved, crashpoint.SnapshotSaved)
+	c.enablePoints(r, 1, always, points.Names()...)
+
 	if r.IntN(2) == 0 {
 		c.Mix.Volumes = true
 	}
@@ -339,7 +396,6 @@ func snapshotFailures(c *Config) {
 // Backups downloads and uploads snapshots, with broken transfers and crashes at their end.
 func Backups(c *Config) {
 	c.useImageVMs()
-	r := chance.Stream(c.Seed, "backing up")
 	c.Servers = max(c.Servers, 3)
 	c.Mix.Clients = 4
 	c.Mix.Snapshots = 0.9
@@ -347,8 +403,12 @@ func Backups(c *Config) {
 	c.Mix.SnapshotFails = 0.2
 	c.Mix.Migrations = 0
 	c.Mix.Think = time.Second
-	c.enablePoints(r, 4, true, crashpoint.Action[vmm.Snapshot].Names()...)
-	for _, name := range slices.Concat(crashpoint.Uploaded.Names(), crashpoint.SnapshotAdded.Names()) { // few come that far
+
+	r := chance.Stream(c.Seed, "backing up")
+	c.enablePoints(r, 4, crashAlways, crashpoint.Action[vmm.Snapshot].Names()...)
+
+	// Few transfers reach these points, so they are all enabled.
+	for _, name := range slices.Concat(crashpoint.Uploaded.Names(), crashpoint.SnapshotAdded.Names()) {
 		c.Mix.Points[name] = r.IntN(2) == 0
 	}
 }
@@ -358,7 +418,10 @@ func Intruders(c *Config) {
 	c.Servers = max(c.Servers, 3)
 	c.Hosts = max(c.Hosts, 2)
 	c.Mix.Intruders = true
-	c.Mix.Weights = map[string]int{"Traitor": 4, "Evict": 1, "Replace": 2, "Join": 2, "Leave": 1, "Isolate": 2, "Crash": 1, "Readdress": 1}
+	c.Mix.Weights = map[string]int{
+		"Traitor": 4, "Evict": 1, "Replace": 2, "Join": 2, "Leave": 1,
+		"Isolate": 2, "Crash": 1, "Readdress": 1,
+	}
 }
 
 // Relocating moves and clones servers, among crashes and partitions.
@@ -367,7 +430,10 @@ func Relocating(c *Config) {
 	c.Hosts = max(c.Hosts, 1)
 	c.Mix.Every = 4 * time.Second
 	c.Mix.Longest = 30 * time.Second
-	c.Mix.Weights = map[string]int{"CloneServer": 10, "MoveServers": 2, "Readdress": 1, "Crash": 2, "Isolate": 1, "OneWay": 1, "DiskStall": 1, "Join": 1}
+	c.Mix.Weights = map[string]int{
+		"CloneServer": 10, "MoveServers": 2, "Readdress": 1, "Join": 1,
+		"Crash": 2, "Isolate": 1, "OneWay": 1, "DiskStall": 1,
+	}
 }
 
 // Voting promotes, demotes and replaces servers, among crashes and partitions.
@@ -379,8 +445,8 @@ func Voting(c *Config) {
 	c.Mix.Every = 4 * time.Second
 	c.Mix.Longest = 45 * time.Second
 	c.Mix.Weights = map[string]int{
-		"Substitute": 6, "Demoted": 3, "Promoted": 3, "Leave": 1, "Crash": 2, "PowerLoss": 1, "Isolate": 2, "OneWay": 1, "DiskStall": 1, "Traitor": 1,
-		"Reproposal": 4,
+		"Substitute": 6, "Demoted": 3, "Promoted": 3, "Leave": 1, "Traitor": 1, "Reproposal": 4,
+		"Crash": 2, "PowerLoss": 1, "Isolate": 2, "OneWay": 1, "DiskStall": 1,
 	}
 }
 
@@ -407,15 +473,23 @@ func Templates(c *Config) {
 	c.Mix.LateExit = 0.5
 	c.Mix.Snapshots = 0
 	c.Mix.Migrations = 0
-	c.enablePoints(chance.Stream(c.Seed, "templates"), 2, true, slices.Concat(crashpoint.TemplateSaved.Names(), crashpoint.Extend.Names())...)
+
+	points := slices.Concat(crashpoint.TemplateSaved.Names(), crashpoint.Extend.Names())
+	c.enablePoints(chance.Stream(c.Seed, "templates"), 2, crashAlways, points...)
 	c.Mix.CrashGap = 15 * time.Second
 }
 
-// enablePoints enables each named crash point with probability 1/of: permanently, or for one crash.
-func (c *Config) enablePoints(r *rand.Rand, of int, always bool, names ...string) {
+// The values of Mix.Points.
+const (
+	crashOnce   = false // the point is disabled after one crash
+	crashAlways = true
+)
+
+// enablePoints replaces the enabled crash points. Each of names is enabled with probability 1/oneIn.
+func (c *Config) enablePoints(r *rand.Rand, oneIn int, always bool, names ...string) {
 	c.Mix.Points = map[string]bool{}
 	for _, name := range names {
-		if r.IntN(of) == 0 {
+		if r.IntN(oneIn) == 0 {
 			c.Mix.Points[name] = always
 		}
 	}
@@ -432,6 +506,7 @@ func Exploring(c *Config) {
 	c.Mix.Clients = 2
 	c.Mix.Think = 200 * time.Millisecond
 	c.Mix.Safety = 40 * time.Second
+
 	c.Mix.Weights["Crash"] = 1
 	c.Mix.Weights["Settle"] = 1
 	c.Mix.Weights["Relabel"] = 1
@@ -447,61 +522,83 @@ func Containers(c *Config) {
 	c.Mix.Files = 2
 	c.Mix.Think = 500 * time.Millisecond
 	c.Mix.Safety = 90 * time.Second
-	c.Mix.Weights = map[string]int{"Crash": 2, "PowerLoss": 2, "Isolate": 2, "Settle": 6, "HostFull": 1, "GuestDiskFull": 2, "Confirmed": 1}
-	// a host fails to fetch the image
+
+	c.Mix.Weights = map[string]int{
+		"Crash": 2, "PowerLoss": 2, "Isolate": 2,
+		"Settle": 6, "HostFull": 1, "GuestDiskFull": 2, "Confirmed": 1,
+	}
 	c.Mix.Every = 4 * time.Second
 	c.Mix.Longest = time.Minute
-	c.Mix.BuildFails = 0.1
+	c.Mix.BuildFails = 0.1 // a host fails to fetch the image
 }
 
 // Deploys has two users deploy one project among faults. Some deploys are killed, and some lose their lock.
 func Deploys(c *Config) {
 	c.useImageVMs()
-	m := c.Mix
 	c.Servers = 3
 	c.Hosts = min(c.Hosts, 1)
-	m.Deployers = 2
-	m.Clients = 1
-	m.Think = 5 * time.Second
-	m.Safety = 4 * time.Minute
-	m.Small = false
-	m.Every = max(m.Every, 15*time.Second)
-	m.Longest = min(m.Longest, 30*time.Second)
+
+	mix := c.Mix
+	mix.Deployers = 2
+	mix.Clients = 1
+	mix.Think = 5 * time.Second
+	mix.Safety = 4 * time.Minute
+	mix.Small = false
+	mix.Every = max(mix.Every, 15*time.Second)
+	mix.Longest = min(mix.Longest, 30*time.Second)
+
 	r := chance.Stream(c.Seed, "deploys")
 	if r.IntN(4) == 0 {
 		Resuming(c)
 	}
 	if r.IntN(3) > 0 {
-		m.Weights = map[string]int{"Crash": 2, "PowerLoss": 2, "Isolate": 1, "Reboot": 2, "GuestCrash": 1, "Drained": 1, "Clog": 1}
+		mix.Weights = map[string]int{
+			"Crash": 2, "PowerLoss": 2, "Isolate": 1, "Reboot": 2,
+			"GuestCrash": 1, "Drained": 1, "Clog": 1,
+		}
 	}
 	if r.IntN(2) == 0 {
-		m.Drill = drill.Deploy
+		mix.Drill = drill.Deploy
 	}
 }
 
 // Copies has clients run VMs with copies of their disks, while hosts, streams and disks fail.
 func Copies(c *Config) {
 	c.useImageVMs()
-	m := c.Mix
+	mix := c.Mix
 	r := chance.Stream(c.Seed, "copies")
-	c.Servers, c.Hosts, c.Spares = chance.Pick(r, 1, 3, 3, 3), 1+r.IntN(2), 1
-	m.Copies, m.Clients, m.Containers, m.Think, m.Safety = 2, 1, r.IntN(4)/3, time.Duration(1+r.IntN(3))*time.Second, 2*time.Minute
-	m.CopyStreams, m.CopyFails = chance.Pick(r, 0, 0.003, 0.02), chance.Pick(r, 0, 0.003, 0.02, 0.04)
-	m.Every, m.Longest = time.Duration(3+r.IntN(10))*time.Second, chance.Pick(r, 5*time.Second, time.Minute)
-	m.Weights = map[string]int{"PowerLoss": 6, "Crash": 2, "Isolate": 2}
-	for _, name := range []string{
+	c.Servers = chance.Pick(r, 1, 3, 3, 3)
+	c.Hosts = 1 + r.IntN(2)
+	c.Spares = 1
+
+	mix.Copies = 2
+	mix.Clients = 1
+	mix.Containers = chance.Pick(r, 0, 0, 0, 1)
+	mix.Think = time.Duration(1+r.IntN(3)) * time.Second
+	mix.Safety = 2 * time.Minute
+
+	mix.CopyStreams = chance.Pick(r, 0, 0.003, 0.02)
+	mix.CopyFails = chance.Pick(r, 0, 0.003, 0.02, 0.04)
+	mix.Every = time.Duration(3+r.IntN(10)) * time.Second
+	mix.Longest = chance.Pick(r, 5*time.Second, time.Minute)
+	mix.Weights = map[string]int{"PowerLoss": 6, "Crash": 2, "Isolate": 2}
+	optionalFaults := []string{
 		"Partial", "OneWay", "Clog", "Pause", "Freeze", "ShimKill", "GuestCrash", "Suspend", "Reboot", "HostFull", "Settle",
 		"Join", "Leave", "Replace", "Evict", "Confirmed", "Drained", "HostHung", "GuestDiskFull",
-	} {
-		m.Weights[name] = r.IntN(3)
 	}
-	c.Settings.CopyAbsenceMs, c.Settings.CatchUpMib = chance.Pick[uint32](r, 10_000, 60_000), chance.Pick[uint32](r, 1, 100)
-	c.Settings.DefaultCopies = uint32(1 + r.IntN(4)/3)
+	for _, name := range optionalFaults {
+		mix.Weights[name] = r.IntN(3)
+	}
+
+	c.Settings.CopyAbsenceMs = chance.Pick[uint32](r, 10_000, 60_000)
+	c.Settings.CatchUpMib = chance.Pick[uint32](r, 1, 100)
+	c.Settings.DefaultCopies = chance.Pick[uint32](r, 1, 1, 1, 2)
+
 	if r.IntN(4) == 0 {
-		m.Disaster = 1 + r.Uint64N(1000)
+		mix.Disaster = 1 + r.Uint64N(1000)
 	}
 	if r.IntN(2) == 0 {
-		m.Drill = "failover"
+		mix.Drill = "failover"
 	}
 }
 
@@ -509,18 +606,20 @@ func Copies(c *Config) {
 // are cloned. Users verify and repair their volumes.
 func Disks(c *Config) {
 	Copies(c)
-	m := c.Mix
+	mix := c.Mix
 	r := chance.Stream(c.Seed, "misbehaving disks")
-	m.HasColdSectors = true
-	m.Maintenance = chance.Pick(r, 0, 0.1, 0.3)
-	m.Think = time.Duration(1+r.IntN(8)) * time.Second // a copy ages only in a session that lasts
-	m.Every = time.Duration(2+r.IntN(5)) * time.Second
-	m.Drill = chance.Pick(r, drill.Rot, drill.BadBlock, drill.Laggard, "failover")
+
+	mix.HasColdSectors = true
+	mix.Maintenance = chance.Pick(r, 0, 0.1, 0.3)
+	mix.Think = time.Duration(1+r.IntN(8)) * time.Second // a copy ages only in a session that lasts
+	mix.Every = time.Duration(2+r.IntN(5)) * time.Second
+	mix.Drill = chance.Pick(r, drill.Rot, drill.BadBlock, drill.Laggard, "failover")
+
 	if r.IntN(2) == 0 { // otherwise few files last
-		m.CopyFails = 0
+		mix.CopyFails = 0
 	}
 	if r.IntN(2) == 0 {
-		m.VerifiesOften = true
+		mix.VerifiesOften = true
 		c.Settings.VerifyIntervalMs = chance.Pick[uint32](r, 10_000, 40_000)
 	}
 
@@ -529,7 +628,7 @@ func Disks(c *Config) {
 		c.Hosts = 3
 	}
 	for _, name := range []string{"CopyShrinks", "CopyGoesBack", "CopyRots", "BadBlock", "CopySlow", "CopyHostile", "Clone"} {
-		m.Weights[name] = chance.Pick(r, 0, 3, 10)
+		mix.Weights[name] = chance.Pick(r, 0, 3, 10)
 	}
 }
 
@@ -539,16 +638,16 @@ func shimCrashes(c *Config) {
 	for _, k := range slices.Sorted(maps.Keys(crashpoint.Shim)) {
 		names = append(names, crashpoint.Shim[k].Names()...)
 	}
-	c.enablePoints(chance.Stream(c.Seed, "shims"), 1, false, names...)
+	c.enablePoints(chance.Stream(c.Seed, "shims"), 1, crashOnce, names...)
 }
 
 // orderCrashes crashes a daemon once at each point around the orders for a VM.
 func orderCrashes(c *Config) {
 	names := crashpoint.Order.Names()
-	for _, v := range []vmm.Verb{vmm.Build, vmm.Start, vmm.Remove, vmm.Rebind} {
-		names = append(names, crashpoint.Action[v].Names()...)
+	for _, verb := range []vmm.Verb{vmm.Build, vmm.Start, vmm.Remove, vmm.Rebind} {
+		names = append(names, crashpoint.Action[verb].Names()...)
 	}
-	c.enablePoints(chance.Stream(c.Seed, "orders"), 1, false, names...)
+	c.enablePoints(chance.Stream(c.Seed, "orders"), 1, crashOnce, names...)
 	c.Mix.CrashGap = time.Second
 }
 
@@ -577,19 +676,22 @@ func Ballooning(c *Config) {
 	c.Mix.Snapshots = 0
 	c.Mix.Migrations = 0.1
 	c.Mix.Greedy = 0.1
+
 	points := slices.Concat(crashpoint.Action[vmm.Balloon].Names(), crashpoint.Action[vmm.Rebind].Names())
-	c.enablePoints(chance.Stream(c.Seed, "ballooning"), 1, true, points...)
+	c.enablePoints(chance.Stream(c.Seed, "ballooning"), 1, crashAlways, points...)
 }
 
 // useImageVMs sets up a few image VMs that start reliably, as the base of a bias.
 func (c *Config) useImageVMs() {
 	QuickConvergence(c)
 	reduceFaults(c)
+
 	c.Mix.Files = 1
 	c.Mix.Names = 6
 	c.Mix.Small = false
 	c.Mix.Shares = 0
 	c.Mix.Templates = 0
+
 	c.Mix.BuildFails = 0
 	c.Mix.ForkFails = 0
 	c.Mix.EarlyExit = 0

@@ -55,6 +55,7 @@ func (c *Config) setDefaults() {
 		m := CalmMix()
 		c.Mix = &m
 	}
+
 	settings, err := record.CompleteSettings(c.Settings)
 	if err != nil {
 		panic("sim: settings: " + err.Error())
@@ -65,9 +66,23 @@ func (c *Config) setDefaults() {
 // world returns the part of c that describes the machines.
 func (c *Config) world() world.Config {
 	return world.Config{
-		Seed: c.Seed, Servers: c.Servers, Hosts: c.Hosts, Spares: c.Spares, Settings: c.Settings, Tick: c.Tick, KeepEntries: c.KeepEntries,
-		Hardware: c.Mix.Hardware, LargeMachines: c.Mix.VMs > 0, LimitedShares: c.Mix.Shares > 0, Rates: &c.Mix.Rates,
-		Scripted: c.Script != nil, Record: c.Record || c.Script != nil, Until: c.Until, UntilEvent: c.UntilEvent, Mutant: c.Mutant, Log: c.Log,
+		Seed:          c.Seed,
+		Servers:       c.Servers,
+		Hosts:         c.Hosts,
+		Spares:        c.Spares,
+		Settings:      c.Settings,
+		Tick:          c.Tick,
+		KeepEntries:   c.KeepEntries,
+		Hardware:      c.Mix.Hardware,
+		LargeMachines: c.Mix.VMs > 0,
+		LimitedShares: c.Mix.Shares > 0,
+		Rates:         &c.Mix.Rates,
+		Scripted:      c.Script != nil,
+		Record:        c.Record || c.Script != nil,
+		Until:         c.Until,
+		UntilEvent:    c.UntilEvent,
+		Mutant:        c.Mutant,
+		Log:           c.Log,
 	}
 }
 
@@ -99,5 +114,8 @@ type Mix struct {
 
 // CalmMix returns the Mix for stories: network latency, but no faults or random clients.
 func CalmMix() Mix {
-	return Mix{Rates: world.Rates{Latency: 500 * time.Microsecond}, Workload: client.Workload{Names: 8, Think: time.Second}}
+	return Mix{
+		Rates:    world.Rates{Latency: 500 * time.Microsecond},
+		Workload: client.Workload{Names: 8, Think: time.Second},
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/blixard/blixard/sim/world"
 )
@@ -12,35 +13,42 @@ import (
 // A seed must give the same run in every process, regardless of build flags and load. Each event
 // leaves a mark, to find where two runs diverge.
 
-func sameEvent(m, o world.Mark) bool {
-	return m.At == o.At && m.Kind == o.Kind && m.Who == o.Who && m.N == o.N
+// sameEvent reports whether two marks are of the same event, whatever its effects were.
+func sameEvent(a, b world.Mark) bool {
+	return a.At == b.At && a.Kind == b.Kind && a.Who == b.Who && a.N == b.N
 }
 
 // FindDivergence returns the last event that two runs have in common, whose effects differ. The
 // event is 0 if the runs are equal.
 func FindDivergence(a, b []world.Mark) (event uint64, text string) {
-	for i := range max(len(a), len(b)) {
-		if i < len(a) && i < len(b) && a[i] == b[i] {
-			continue
-		}
-		at := func(list []world.Mark) string {
-			if i < len(list) {
-				return list[i].String()
-			}
-			return "nothing: the VM has ended"
-		}
-		before := "the beginning"
-		if i > 0 {
-			before = a[i-1].String()
-		}
-		text = fmt.Sprintf("the first %d events are the same. The last of them is\n  %s\nand what came of it differs; then came\n  %s\n  %s",
-			i, before, at(a), at(b))
-		if i < len(a) && i < len(b) && sameEvent(a[i], b[i]) {
-			text += "\nwhich looks the same"
-		}
-		return uint64(max(i, 1)), text
+	if slices.Equal(a, b) {
+		return 0, ""
 	}
-	return 0, ""
+
+	shorter := min(len(a), len(b))
+	common := 0
+	for common < shorter && a[common] == b[common] {
+		common++
+	}
+
+	last := "the beginning"
+	if common > 0 {
+		last = a[common-1].String()
+	}
+	text = fmt.Sprintf("the first %d events are the same. The last of them is\n  %s\nand what came of it differs; then came\n  %s\n  %s",
+		common, last, describeMark(a, common), describeMark(b, common))
+	if common < shorter && sameEvent(a[common], b[common]) {
+		text += "\nwhich looks the same"
+	}
+	return uint64(max(common, 1)), text
+}
+
+// describeMark describes event i of a run, which may have ended before.
+func describeMark(marks []world.Mark, i int) string {
+	if i < len(marks) {
+		return marks[i].String()
+	}
+	return "nothing: the VM has ended"
 }
 
 // Marks runs a simulation, and returns the marks of its events.
@@ -68,39 +76,44 @@ func RunTwice(cfg Config) Result {
 func runAgainst(cfg Config, marks []world.Mark) Result {
 	s := New(cfg)
 	defer s.Close()
-	n := 0
+
+	matched := 0
 	world.Observe(s.World, func(e world.EventBegun) {
-		m := e.Mark
-		if n < len(marks) && marks[n] == m {
-			n++
+		if matched < len(marks) && marks[matched] == e.Mark {
+			matched++
 			return
 		}
-		_, text := FindDivergence(marks, append(marks[:n:n], m))
+		soFar := append(slices.Clone(marks[:matched]), e.Mark)
+		_, text := FindDivergence(marks, soFar)
 		s.FailRun(repeatable, "%s", text)
 	})
 	s.Run()
-	if n < len(marks) && s.Failure == nil {
-		_, text := FindDivergence(marks, marks[:n])
+
+	hasEndedEarly := matched < len(marks) && s.Failure == nil
+	if hasEndedEarly {
+		_, text := FindDivergence(marks, marks[:matched])
 		s.FailRun(repeatable, "%s", text)
 	}
 	return s.Result()
 }
 
-// WriteMarks and ReadMarks carry marks from one process to another.
+// WriteMarks writes marks for ReadMarks in another process.
 func WriteMarks(out io.Writer, marks []world.Mark) error {
 	return binary.Write(out, binary.LittleEndian, marks)
 }
 
 // ReadMarks reads what WriteMarks has written.
-func ReadMarks(in io.Reader) (list []world.Mark, err error) {
+func ReadMarks(in io.Reader) ([]world.Mark, error) {
+	var marks []world.Mark
 	for {
-		var m world.Mark
-		if err := binary.Read(in, binary.LittleEndian, &m); err != nil {
-			if errors.Is(err, io.EOF) {
-				err = nil
-			}
-			return list, err
+		var mark world.Mark
+		err := binary.Read(in, binary.LittleEndian, &mark)
+		if errors.Is(err, io.EOF) {
+			return marks, nil
 		}
-		list = append(list, m)
+		if err != nil {
+			return marks, err
+		}
+		marks = append(marks, mark)
 	}
 }

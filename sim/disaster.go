@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -24,7 +25,9 @@ func (s *Simulation) runRestores() {
 		s.RunUntil(2*time.Minute, s.isFormed)
 		s.Clients.UploadArchives()
 	}
-	if mix.Afterwards == 0 || s.Generation == 1 {
+
+	wasRestored := s.Generation > 1
+	if mix.Afterwards == 0 || !wasRestored {
 		return
 	}
 
@@ -38,12 +41,15 @@ func (s *Simulation) runRestores() {
 
 // runDisaster kills all servers, and restores the newest backup, if one exists. The faults have just ended, so requests, moves and
 // fences may be under way. Only changes of the members end first.
-func (s *Simulation) runDisaster(draw uint64) {
-	if s.NextBackup == nil || !s.RunUntil(10*time.Minute, s.Clients.HasNoTasks) {
+func (s *Simulation) runDisaster(seed uint64) {
+	if s.NextBackup == nil {
+		return
+	}
+	if !s.RunUntil(10*time.Minute, s.Clients.HasNoTasks) {
 		return
 	}
 
-	random := chance.Stream(draw, "disaster")
+	random := chance.Stream(seed, "disaster")
 	home := chance.Pick(random, s.ServerMachines()...)
 	members := slices.DeleteFunc(slices.Clone(s.Machines), func(m *world.Machine) bool { return !m.IsMember })
 	s.loseServers()
@@ -62,19 +68,7 @@ func (s *Simulation) runDisaster(draw uint64) {
 	}
 
 	for _, m := range members {
-		operator := s.Clients.Operator(m)
-		switch fate := random.IntN(8); {
-		case m == home:
-			operator.StartTask(func() { operator.RemoveAllAsLost(s.nodesWithoutMachine()) })
-		case !m.IsMember:
-			operator.StartTask(operator.JoinFresh)
-		case fate == 0:
-			operator.StartTask(operator.RejoinLate)
-		case fate == 1:
-			operator.StartTask(func() { operator.RunAfter(30*time.Second, operator.RejoinCluster) })
-		default:
-			operator.StartTask(operator.RejoinCluster)
-		}
+		s.startRejoin(m, home, random)
 	}
 
 	s.Clients.FinishRestore(client.RestoreHabits{
@@ -87,15 +81,36 @@ func (s *Simulation) runDisaster(draw uint64) {
 	}
 }
 
+// startRejoin gives the operator of a former member the task that follows the restore on home.
+func (s *Simulation) startRejoin(m, home *world.Machine, random *rand.Rand) {
+	operator := s.Clients.Operator(m)
+	fate := random.IntN(8)
+
+	switch {
+	case m == home:
+		operator.StartTask(func() { operator.RemoveAllAsLost(s.nodesWithoutMachine()) })
+	case !m.IsMember: // it has lost its disk
+		operator.StartTask(operator.JoinFresh)
+	case fate == 0:
+		operator.StartTask(operator.RejoinLate)
+	case fate == 1:
+		operator.StartTask(func() { operator.RunAfter(30*time.Second, operator.RejoinCluster) })
+	default:
+		operator.StartTask(operator.RejoinCluster)
+	}
+}
+
 // loseServers ends the generation.
 func (s *Simulation) loseServers() {
 	s.TraceText(nil, "all servers are lost")
 	s.CountEvent("Disaster")
+
+	const hangUp = true // the peers see their connections close
 	for _, m := range s.Machines {
 		m.CloneOf = nil
 	}
 	for _, m := range s.ServerMachines() {
-		m.StopDaemon(true)
+		m.StopDaemon(hangUp)
 	}
 
 	s.Checkers.CheckHistories()
@@ -113,16 +128,19 @@ func (s *Simulation) restoreOn(home *world.Machine) {
 		s.RestoreCluster(home)
 		s.Clients.ReviewAccess(home, func() { isReviewed = true })
 	})
-	if !s.RunUntil(10*time.Minute, func() bool { return isReviewed }) && !s.IsOver() {
+
+	isInTime := s.RunUntil(10*time.Minute, func() bool { return isReviewed })
+	if !isInTime && !s.IsOver() {
 		s.FailRun("a cluster can be restored", "the access is not reviewed on %s", home.Name)
 	}
 }
 
 // nodesWithoutMachine returns the names of the restored nodes whose identity no machine has any more.
 func (s *Simulation) nodesWithoutMachine() (names []string) {
-	for n := range s.Backup.Nodes {
-		if !slices.ContainsFunc(s.Machines, func(m *world.Machine) bool { return m.IsMember && m.ID == n.Id }) {
-			names = append(names, n.Name)
+	for node := range s.Backup.Nodes {
+		hasIdentity := func(m *world.Machine) bool { return m.IsMember && m.ID == node.Id }
+		if !slices.ContainsFunc(s.Machines, hasIdentity) {
+			names = append(names, node.Name)
 		}
 	}
 	return names
@@ -134,15 +152,19 @@ func (s *Simulation) resumeFaults(length time.Duration) {
 	if !s.RunUntil(10*time.Minute, s.Clients.HasNoTasks) || s.IsOver() {
 		return
 	}
+
 	s.Phase = world.Safety
 	s.TraceText(nil, "faults begin again")
 	s.CountEvent("Resumed")
 	s.Clients.Resume()
 	s.resumeDeploys()
 	s.Faults.Resume()
+
 	if s.NextBackup == nil {
-		s.RunLater(chance.Uniform(chance.Stream(s.config.Mix.Disaster, "next backup"), 0, length), s.TakeBackup)
+		r := chance.Stream(s.config.Mix.Disaster, "next backup")
+		s.RunLater(chance.Uniform(r, 0, length), s.TakeBackup)
 	}
+
 	s.RunFor(length)
 	if !s.IsOver() {
 		s.Faults.Heal()

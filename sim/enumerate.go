@@ -30,30 +30,41 @@ func (p *crashPoints) recordPoint(w *world.World, m *world.Machine, name string)
 		p.now = w.Now
 		clear(p.seen)
 	}
-	f := fault.Failpoint{Name: name, At: m.Place(), For: 2 * time.Second}
-	p.seen[f]++
-	f.Skip = p.seen[f] - 1
+
+	// A failpoint selects among the passes of one moment by the number that it skips.
+	point := fault.Failpoint{Name: name, At: m.Place(), For: 2 * time.Second}
+	p.seen[point]++
+	point.Skip = p.seen[point] - 1
 	if !p.on {
 		return
 	}
-	now := fault.Step{At: time.Duration(w.Now), Fault: f}
-	before, _ := p.last.Fault.(fault.Failpoint)
-	same := p.last.At == now.At && before.At == f.At && sameProcess(before.Name, name)
-	p.last = now
-	if same && strings.Contains(before.Name, "After") && strings.Contains(name, "Before") {
-		return
+
+	step := fault.Step{At: time.Duration(w.Now), Fault: point}
+	previous, _ := p.last.Fault.(fault.Failpoint)
+	isAdjacent := p.last.At == step.At && previous.At == point.At && sameProcess(previous.Name, name)
+	isSameState := isAdjacent && strings.Contains(previous.Name, "After") && strings.Contains(name, "Before")
+	p.last = step
+	if !isSameState {
+		p.list = append(p.list, step)
 	}
-	p.list = append(p.list, now)
 }
 
+// sameProcess reports whether two crash points are both in the shim, or both in the daemon.
 func sameProcess(a, b string) bool {
 	return strings.HasPrefix(a, "Shim") == strings.HasPrefix(b, "Shim")
 }
 
-// enumerate switches the collection of crash points on or off.
-func (s *Story) enumerate(on bool) {
+// beginEnumeration starts the collection of crash points.
+func (s *Story) beginEnumeration() {
 	if s.points != nil {
-		s.points.on = on
+		s.points.on = true
+	}
+}
+
+// endEnumeration stops the collection of crash points.
+func (s *Story) endEnumeration() {
+	if s.points != nil {
+		s.points.on = false
 	}
 }
 
@@ -78,10 +89,10 @@ func RunStoryWithCrash(cfg Config, at fault.Step, script func(*Story)) Result {
 var SmallStories = map[string]func(*Story){
 	// A VM is created, and runs.
 	"create": func(s *Story) {
-		s.enumerate(true)
+		s.beginEnumeration()
 		s.MustDo(client.Create, "a", ReplaceVM())
 		s.AwaitRunning("a")
-		s.enumerate(false)
+		s.endEnumeration()
 		s.healAndCheck()
 	},
 	// The leader is cut off, another is elected and acknowledges a write; then the
@@ -89,11 +100,13 @@ var SmallStories = map[string]func(*Story){
 	"leader": func(s *Story) {
 		s.MustDo(client.Create, "a", ReplaceVM())
 		s.AwaitRunning("a")
-		s.enumerate(true)
+
+		s.beginEnumeration()
 		s.Inject(fault.Isolate{Node: s.Leader().Number(), For: 3 * time.Second})
 		s.MustDo(client.Stop, "a", nil)
 		s.Wait(3 * time.Second)
-		s.enumerate(false)
+
+		s.endEnumeration()
 		s.healAndCheck()
 	},
 	// A host is cut off, its epoch is fenced, and its VM runs elsewhere.
@@ -102,12 +115,14 @@ var SmallStories = map[string]func(*Story){
 		_, host := s.AwaitRunning("a")
 		s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
 		s.Wait(10 * time.Second)
-		s.enumerate(true)
+
+		s.beginEnumeration()
 		s.Until("a runs elsewhere", 2*time.Minute, func() bool {
 			_, other := s.Running("a")
 			return other != nil && other != host
 		})
-		s.enumerate(false)
+
+		s.endEnumeration()
 		s.healAndCheck()
 	},
 	// A live migration succeeds or fails, and the VM runs afterwards.
@@ -121,10 +136,12 @@ var SmallStories = map[string]func(*Story){
 	"leave": func(s *Story) {
 		gone := s.Another(s.Leader())
 		s.removeServer(gone)
-		s.enumerate(true)
+
+		s.beginEnumeration()
 		s.removeServer(s.Another(s.Leader(), gone))
 		s.Wait(time.Second)
-		s.enumerate(false)
+
+		s.endEnumeration()
 		s.healAndCheck()
 	},
 }
@@ -136,20 +153,20 @@ func (s *Story) runMigration(spec *blixardv1.VMSpec) {
 	if len(spec.Volumes) > 0 {
 		s.AwaitVolume()
 	}
-	s.enumerate(true)
+
+	s.beginEnumeration()
 	from := s.StartMigration("a")
 	s.Until("the move has ended", 3*time.Minute, func() bool {
-		v := s.View()
-		if v == nil {
-			return false
-		}
-		state := v.VM("a").GetMigration().GetState()
+		state := s.Migration("a").GetState()
 		return state == logv1.MigrationState_MIGRATION_STATE_DONE || state == logv1.MigrationState_MIGRATION_STATE_FAILED
 	})
 	_, to := s.AwaitRunning("a")
-	s.enumerate(false)
-	if moved := s.View().VM("a").Migration.State == logv1.MigrationState_MIGRATION_STATE_DONE; moved != (to != from) {
-		s.Fail("a story continues", "it moved: %t, and runs on %s, and before on %s", moved, to.Name, from.Name)
+	s.endEnumeration()
+
+	isDone := s.View().VM("a").Migration.State == logv1.MigrationState_MIGRATION_STATE_DONE
+	hasOtherHost := to != from
+	if isDone != hasOtherHost {
+		s.Fail("a story continues", "it moved: %t, and runs on %s, and before on %s", isDone, to.Name, from.Name)
 	}
 	s.healAndCheck()
 }

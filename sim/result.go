@@ -28,9 +28,16 @@ type Result struct {
 // Result returns the outcome so far.
 func (s *Simulation) Result() Result {
 	r := Result{
-		Seed: s.config.Seed, Profile: s.config.Profile, Mutant: s.config.Mutant, Steps: s.Steps,
-		Founded: time.Duration(s.foundedAt), Simulated: time.Duration(s.Now),
-		Faults: s.Counts, Checks: s.Checkers.Counts(), Failure: s.Failure, Used: s.Checkers.Used(),
+		Seed:      s.config.Seed,
+		Profile:   s.config.Profile,
+		Mutant:    s.config.Mutant,
+		Steps:     s.Steps,
+		Founded:   time.Duration(s.foundedAt),
+		Simulated: time.Duration(s.Now),
+		Faults:    s.Counts,
+		Checks:    s.Checkers.Counts(),
+		Failure:   s.Failure,
+		Used:      s.Checkers.Used(),
 	}
 	r.Hash, r.Events = s.Progress()
 	for _, step := range s.Faults.Steps {
@@ -41,13 +48,15 @@ func (s *Simulation) Result() Result {
 
 // Command returns the shell command that repeats the run.
 func (r Result) Command() string {
-	profile := ""
 	if r.Profile == "" {
 		return "" // a seed alone doesn't repeat a story or transcript
 	}
+
+	profile := ""
 	if r.Profile != standardProfile {
 		profile = " -profile=" + r.Profile
 	}
+
 	if r.Mutant != "" {
 		return fmt.Sprintf("go run ./cmd/blixard-sim run -seed=%d%s -mutant=%s", r.Seed, profile, r.Mutant)
 	}

@@ -32,12 +32,17 @@ type Simulation struct {
 func New(cfg Config) *Simulation {
 	cfg.setDefaults()
 	record.OverrideLimits(cfg.Mix.Limits)
+
 	w := world.New(cfg.world())
 	mirrors.Attach(w)
 	clients := client.NewPool(w, &cfg.Mix.Workload)
+
 	return &Simulation{
-		World: w, Clients: clients, config: cfg,
-		Faults: fault.NewInjector(w, clients, &cfg.Mix.Schedule, cfg.Script), Checkers: check.New(w, clients, cfg.Patience),
+		World:    w,
+		Clients:  clients,
+		Faults:   fault.NewInjector(w, clients, &cfg.Mix.Schedule, cfg.Script),
+		Checkers: check.New(w, clients, cfg.Patience),
+		config:   cfg,
 	}
 }
 
@@ -62,28 +67,33 @@ func (s *Simulation) Run() {
 			s.FailRun(world.Panicked, "%v\n%s", r, debug.Stack())
 		}
 	}()
+
 	s.Found()
 	if s.IsOver() {
 		return
 	}
-	if s.config.Mix.Accounts {
+
+	mix := s.config.Mix
+	if mix.Accounts {
 		s.Clients.CreateAccounts()
 	}
 	s.Clients.CreateInitialVMs()
-	if s.config.Mix.Afterwards != 0 {
+	if mix.Afterwards != 0 {
 		s.Clients.CreateUnusedInvitation()
 	}
+
 	s.runSafetyPhase()
 	if s.IsOver() {
 		return
 	}
-	mix := s.config.Mix
+
 	if mix.Quorum != 0 && s.Faults.HealQuorum(mix.Quorum) {
 		s.Checkers.CheckQuorum()
 	}
 	if s.IsOver() {
 		return
 	}
+
 	s.Faults.Heal()
 	if mix.Disaster != 0 {
 		s.runRestores()
@@ -91,6 +101,7 @@ func (s *Simulation) Run() {
 	if mix.VerifiesOften {
 		s.Clients.SetVerifyInterval(7 * 24 * time.Hour)
 	}
+
 	s.Checkers.CheckEnd()
 	if mix.Drill != "" && !s.IsOver() {
 		drill.Run(mix.Drill, s.World, s.Clients, s.Faults, s.Checkers)
@@ -102,13 +113,16 @@ func (s *Simulation) runSafetyPhase() {
 	s.Phase = world.Safety
 	s.foundedAt = s.Now
 	s.TraceText(nil, "faults begin")
+
 	s.Clients.Start()
 	s.resumeDeploys = deployer.Start(s.World, s.Clients)
 	s.Checkers.StartWatcher()
 	s.Faults.Start()
+
 	mix := s.config.Mix
 	if mix.Disaster != 0 {
-		s.RunLater(chance.Uniform(chance.Stream(mix.Disaster, "backup"), 0, mix.Safety), s.TakeBackup)
+		r := chance.Stream(mix.Disaster, "backup")
+		s.RunLater(chance.Uniform(r, 0, mix.Safety), s.TakeBackup)
 	}
 	s.RunFor(mix.Safety)
 }

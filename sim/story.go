@@ -26,19 +26,31 @@ func RunStory(cfg Config, script func(*Story)) Result {
 	return New(cfg).runStory(nil, script)
 }
 
-func (s *Simulation) runStory(points *crashPoints, script func(*Story)) (r Result) {
+// storyAborted is the value of the panic that ends a failed story.
+type storyAborted struct{}
+
+func (s *Simulation) runStory(points *crashPoints, script func(*Story)) Result {
 	defer s.Close()
-	type over struct{}
+	story := &Story{
+		Simulation: s,
+		abort:      func() { panic(storyAborted{}) },
+		points:     points,
+	}
+	story.play(script)
+	return s.Result()
+}
+
+// play founds the cluster, and runs a script until it returns or is aborted.
+func (s *Story) play(script func(*Story)) {
 	defer func() {
-		if p := recover(); p != nil && p != any(over{}) {
+		p := recover()
+		if _, isAborted := p.(storyAborted); p != nil && !isAborted {
 			panic(p)
 		}
-		r = s.Result()
 	}()
-	story := &Story{s, func() { panic(over{}) }, points}
-	story.Begin()
-	script(story)
-	return r
+
+	s.Begin()
+	script(s)
 }
 
 // Begin founds the cluster; from then on faults may be injected.
@@ -74,12 +86,17 @@ func (s *Story) Do(op *client.Operation) *client.Operation { return s.Clients.Do
 
 // MustDo runs an operation, and fails the story unless it succeeds.
 func (s *Story) MustDo(verb client.Verb, name string, spec *blixardv1.VMSpec) *client.Operation {
-	op := s.Do(&client.Operation{Verb: verb, Name: name, Spec: spec})
+	op := &client.Operation{Verb: verb, Name: name, Spec: spec}
+	s.mustSucceed(op)
+	return op
+}
+
+func (s *Story) mustSucceed(op *client.Operation) {
+	s.Do(op)
 	s.abortIfFailed()
 	if op.Unknown || op.Error != nil {
 		s.Fail("a story continues", "%v: %v", op, op.Error)
 	}
-	return op
 }
 
 // Submit starts an operation on a new client, without waiting. The result appears in the returned
@@ -130,9 +147,11 @@ func (s *Story) Another(than ...*world.Machine) *world.Machine {
 // ReplaceVM returns the spec of a VM that is placed elsewhere when its host is lost.
 func ReplaceVM() *blixardv1.VMSpec {
 	return &blixardv1.VMSpec{
-		Vcpus: 1, MemoryBytes: 256 * blixardv1.MiB, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS,
-		Source:     &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/vm"}}},
-		OnHostLoss: blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
+		Vcpus:       1,
+		MemoryBytes: 256 * blixardv1.MiB,
+		Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_PROCESS,
+		Source:      &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/vm"}}},
+		OnHostLoss:  blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
 	}
 }
 
@@ -148,7 +167,8 @@ func ImageVM() *blixardv1.VMSpec {
 	s := ReplaceVM()
 	s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
 	s.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{
-		Kernel: client.File(client.FileName(0)), Disks: []*blixardv1.Disk{{Name: "data", SizeBytes: 64 * blixardv1.MiB}},
+		Kernel: client.File(client.FileName(0)),
+		Disks:  []*blixardv1.Disk{{Name: "data", SizeBytes: 64 * blixardv1.MiB}},
 	}}
 	return s
 }
@@ -208,8 +228,16 @@ func (s *Story) DeleteSnapshot(name string) {
 // NeedsIdentity reports whether a VM has resumed from its template, but not received its identity
 // yet.
 func (s *Story) NeedsIdentity(name string) bool {
-	v := s.View()
-	return v != nil && slices.ContainsFunc(s.RunningGuests[v.VM(name).GetUid()], func(g *world.Guest) bool { return g.NeedsIdentity })
+	return slices.ContainsFunc(s.runningGuests(name), func(g *world.Guest) bool { return g.NeedsIdentity })
+}
+
+// runningGuests returns the running guests of a VM, or nil without a leader.
+func (s *Story) runningGuests(name string) []*world.Guest {
+	view := s.View()
+	if view == nil {
+		return nil
+	}
+	return s.RunningGuests[view.VM(name).GetUid()]
 }
 
 // VolumeVM is an ImageVM with a volume, beside its own disk.
@@ -243,12 +271,11 @@ func (s *Story) UploadImage() { s.MustDo(client.Announce, client.FileName(0), ni
 
 // Memory identifies the boot that a VM's running guest comes from, or returns 0.
 func (s *Story) Memory(name string) uint64 {
-	if v := s.View(); v != nil {
-		for _, g := range s.RunningGuests[v.VM(name).GetUid()] {
-			return g.Memory
-		}
+	guests := s.runningGuests(name)
+	if len(guests) == 0 {
+		return 0
 	}
-	return 0
+	return guests[0].Memory
 }
 
 // Migration returns a VM's last migration in the leader's state, or nil.
@@ -310,20 +337,27 @@ func MigratableNixVM() *blixardv1.VMSpec {
 // BootReports is a story in which a NixOS guest boots, restarts, enters emergency mode, and moves live in that mode.
 func BootReports(s *Story) {
 	await := func(state logv1.BootState) {
-		s.Until(state.String(), 2*time.Minute, func() bool { return s.View().VM("a").GetStatus().GetBoot().GetState() == state })
+		s.Until(state.String(), 2*time.Minute, func() bool {
+			return s.View().VM("a").GetStatus().GetBoot().GetState() == state
+		})
 	}
+
 	s.MustDo(client.Announce, client.FileName(0), nil)
 	s.MustDo(client.Create, "a", MigratableNixVM())
 	await(logv1.BootState_BOOT_STATE_BOOTED)
+
 	s.MustDo(client.Restart, "a", nil)
 	s.Until("the second start", time.Minute, func() bool { return s.View().VM("a").GetStatus().GetAttempt() == 2 })
 	s.RunFor(time.Minute)
+
 	s.Inject(fault.GuestBootChange{Node: 1, State: world.Number(logv1.BootState_BOOT_STATE_FAILED)})
 	await(logv1.BootState_BOOT_STATE_FAILED)
+
 	s.MustDo(client.MigrateVM, "a", nil)
 	s.Until("the move", 5*time.Minute, func() bool {
 		return s.View().VM("a").GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_DONE
 	})
+
 	s.Heal()
 	s.CheckEnd()
 }

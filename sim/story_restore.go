@@ -20,7 +20,8 @@ func (s *Story) RestoreAfter(change func()) {
 	s.Restore()
 
 	for _, m := range s.Machines {
-		if operator := s.Clients.Operator(m); m.IsOnInOldCluster() {
+		if m.IsOnInOldCluster() {
+			operator := s.Clients.Operator(m)
 			operator.StartTask(operator.RejoinCluster)
 		}
 	}
@@ -49,14 +50,6 @@ func (s *Story) Rejoin(m *world.Machine) {
 // ConfirmOldOff confirms that the machines which have not rejoined are off.
 func (s *Story) ConfirmOldOff() { s.mustSucceed(s.Clients.Confirmation()) }
 
-func (s *Story) mustSucceed(op *client.Operation) {
-	s.Do(op)
-	s.abortIfFailed()
-	if op.Unknown || op.Error != nil {
-		s.Fail("a story continues", "%v: %v", op, op.Error)
-	}
-}
-
 // wantWaiting lets more time pass than any lease of RestoreConfig lasts, after which a VM must still wait for a reason.
 func (s *Story) wantWaiting(name string, reason vocab.VMReason) {
 	s.Wait(4 * time.Minute)
@@ -75,7 +68,13 @@ func (s *Story) wantRunningOn(name string, want *world.Machine) {
 func RestoreConfig() Config {
 	mix := CalmMix()
 	mix.Uncontained = true
-	return Config{Servers: 1, Hosts: 1, Spares: 1, Mix: &mix, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}}
+	return Config{
+		Servers:  1,
+		Hosts:    1,
+		Spares:   1,
+		Mix:      &mix,
+		Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000},
+	}
 }
 
 // startOnLaterHost takes a backup in which the VM "a" has no host. Then n3 joins, and runs the VM.

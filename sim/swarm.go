@@ -19,10 +19,23 @@ import (
 
 // profiles has the functions that derive a Config from a seed, by name.
 var profiles = map[string]func(seed uint64) Config{
-	"swarm": Swarm, "base": baseProfile, "calm": calmProfile, "large": largeProfile,
-	"migrating": migratingProfile, "exploring": exploringProfile, "intruded": intrudedProfile, "relocating": relocatingProfile, "containers": containersProfile,
-	"copies": copiesProfile, "voting": votingProfile, "deploys": deploysProfile, "restoring": restoringProfile, "lean": leanProfile,
-	"limited": limitedProfile, "resuming": resumingProfile, "disks": disksProfile,
+	"base":       baseProfile,
+	"calm":       calmProfile,
+	"containers": containersProfile,
+	"copies":     copiesProfile,
+	"deploys":    deploysProfile,
+	"disks":      disksProfile,
+	"exploring":  exploringProfile,
+	"intruded":   intrudedProfile,
+	"large":      largeProfile,
+	"lean":       leanProfile,
+	"limited":    limitedProfile,
+	"migrating":  migratingProfile,
+	"relocating": relocatingProfile,
+	"restoring":  restoringProfile,
+	"resuming":   resumingProfile,
+	"swarm":      Swarm,
+	"voting":     votingProfile,
 }
 
 const standardProfile = "swarm"
@@ -33,22 +46,25 @@ func ProfileNames() string { return strings.Join(slices.Sorted(maps.Keys(profile
 // Profile returns the Config of a seed. The name of the profile may be followed by the only faults
 // to enable: base:Isolate,Drop.
 func Profile(name string, seed uint64) (Config, error) {
-	kind, only, some := strings.Cut(name, ":")
+	kind, only, isRestricted := strings.Cut(name, ":")
 	draw := profiles[kind]
 	if draw == nil {
 		return Config{}, fmt.Errorf("the profile %q does not exist; use one of %s", kind, ProfileNames())
 	}
+
 	c := draw(seed)
 	c.Profile = name
-	if !some {
+	if !isRestricted {
 		return c, nil
 	}
+
 	names := strings.Split(only, ",")
 	for _, name := range names {
 		if !slices.Contains(fault.Names, name) && !slices.Contains(world.FailpointNames, name) {
 			return Config{}, fmt.Errorf("there is no fault %q", name)
 		}
 	}
+
 	c.Mix.restrictTo(names)
 	return c, nil
 }
@@ -60,6 +76,7 @@ func (m *Mix) restrictTo(names []string) {
 	m.Disaster = 0
 	m.Drill = ""
 	m.Ambush = 0
+
 	for _, name := range fault.Names {
 		if !slices.Contains(names, name) {
 			delete(m.Weights, name)
@@ -75,48 +92,106 @@ func Swarm(seed uint64) Config {
 	c.Servers = chance.Pick(r, 1, 1, 1, 1, 1, 3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 7)
 	c.Hosts = chance.Pick(r, 0, 0, 1, 2, 4)
 	c.Spares = chance.Pick(r, 0, 1, 2, 2)
+
 	mix := drawMix(r)
 	c.Mix = &mix
-	lease := uint32(chance.Uniform(r, 6, 15)) * 1000
-	c.Settings = &logv1.Settings{
-		LeaseMs: lease, RenewMs: lease / uint32(3+r.IntN(4)),
-		LongLeaseMs:    uint32(chance.Uniform(r, 30, 90)) * 1000,
-		DedupeWindowMs: uint32(chance.Uniform(r, 60, 600)) * 1000,
-		MaxVmLeaseMs:   chance.Pick[uint32](chance.Stream(seed, "max lease"), 30_000, client.LongOwnLeaseMs, client.LongOwnLeaseMs),
-		KillMs:         chance.Pick[uint32](chance.Stream(seed, "kill time"), 0, 0, 0, 10_000, 20_000),
-
-		ServerAbsenceMs: chance.Pick[uint32](chance.Stream(seed, "server absence"), 10_000, 10_000, 20_000, 0),
-	}
+	c.Settings = drawSettings(r, seed)
 	c.KeepEntries = chance.Pick[uint64](r, 0, 20, 100, 500)
-	mix.Quorum, mix.Disaster = drawQuorum(seed), drawDisaster(seed)
+
+	// How the run ends.
+	mix.Quorum = drawQuorum(seed)
+	mix.Disaster = drawDisaster(seed)
 	mix.Drill = chance.Pick(chance.Stream(seed, "drills"), drill.Names()...)
+
 	c.setDefaults()
 	drawBias(&c)
-	r = chance.Stream(seed, "habits")
-	mix.Accounts, mix.Frugal, mix.Ambush = true, r.IntN(2) == 0, chance.Pick(r, 0, 0, 0, 0.1)
+
+	// These variations combine with any bias.
+	habits := chance.Stream(seed, "habits")
+	mix.Accounts = true
+	mix.Frugal = habits.IntN(2) == 0
+	mix.Ambush = chance.Pick(habits, 0, 0, 0, 0.1)
 	mix.NixShares = seed%50 == 0
-	if r.IntN(4) == 0 {
+	if habits.IntN(4) == 0 {
 		SmallLimits(&c)
 	}
-	if mix.Disaster != 0 && r.IntN(4) > 0 {
+	if mix.Disaster != 0 && habits.IntN(4) > 0 {
 		Resuming(&c)
 	}
 	return c
 }
 
+// drawSettings draws the settings of a swarm. 0 means the default of production.
+func drawSettings(r *rand.Rand, seed uint64) *logv1.Settings {
+	pickMs := func(stream string, values ...uint32) uint32 {
+		return chance.Pick(chance.Stream(seed, stream), values...)
+	}
+
+	leaseMs := uint32(chance.Uniform(r, 6, 15)) * 1000
+	return &logv1.Settings{
+		LeaseMs:         leaseMs,
+		RenewMs:         leaseMs / uint32(3+r.IntN(4)),
+		LongLeaseMs:     uint32(chance.Uniform(r, 30, 90)) * 1000,
+		DedupeWindowMs:  uint32(chance.Uniform(r, 60, 600)) * 1000,
+		MaxVmLeaseMs:    pickMs("max lease", 30_000, client.LongOwnLeaseMs, client.LongOwnLeaseMs),
+		KillMs:          pickMs("kill time", 0, 0, 0, 10_000, 20_000),
+		ServerAbsenceMs: pickMs("server absence", 10_000, 10_000, 20_000, 0),
+	}
+}
+
+// baseRates are the rates of baseProfile.
+var baseRates = world.Rates{
+	Latency:   time.Millisecond,
+	Drop:      0.01,
+	Duplicate: 0.01,
+	Late:      0.005,
+	Lateness:  10 * time.Second,
+
+	ShimSlow:  0.005,
+	ForkFails: 0.02,
+	BootHangs: 0.02,
+	BootSlow:  0.05,
+	EarlyExit: 0.05,
+	LateExit:  0.05,
+	Deaf:      0.1,
+	Greedy:    0.1,
+	SlowKill:  0.1,
+	Zombie:    0.02,
+
+	APIHangs:     0.05,
+	ReplyLost:    0.05,
+	PortTaken:    0.02,
+	StreamSlow:   0.05,
+	StreamBreaks: 0.03,
+	StreamEnds:   0.03,
+	EndFails:     0.05,
+
+	BuildFails:    0.05,
+	BuildSlow:     0.05,
+	NixCollects:   0.1,
+	VolumeFull:    0.1,
+	VolumeGone:    0.1,
+	SnapshotFails: 0.1,
+
+	Disconnect:    0.02,
+	DuplicateLate: 0.05,
+	RevisionAhead: 0.01,
+}
+
 // baseProfile is the same kind of world for every seed: a bit of everything.
 func baseProfile(seed uint64) Config {
 	mix := Mix{
-		Rates: world.Rates{
-			Latency: time.Millisecond, Drop: 0.01, Duplicate: 0.01, Late: 0.005, Lateness: 10 * time.Second,
-			ShimSlow: 0.005, ForkFails: 0.02, BootHangs: 0.02, BootSlow: 0.05, EarlyExit: 0.05, LateExit: 0.05,
-			Deaf: 0.1, Greedy: 0.1, SlowKill: 0.1, Zombie: 0.02,
-			APIHangs: 0.05, ReplyLost: 0.05, PortTaken: 0.02, StreamSlow: 0.05, StreamBreaks: 0.03, StreamEnds: 0.03, EndFails: 0.05,
-			BuildFails: 0.05, BuildSlow: 0.05, NixCollects: 0.1, VolumeFull: 0.1, VolumeGone: 0.1, SnapshotFails: 0.1,
-			Disconnect: 0.02, DuplicateLate: 0.05, RevisionAhead: 0.01,
-		},
+		Rates: baseRates,
 		Workload: client.Workload{
-			Clients: 4, Names: 8, Think: time.Second, Files: 2, Repeats: 0.1, Snapshots: 0.1, Backups: 0.2, Sessions: true, Conditional: 20,
+			Clients:     4,
+			Names:       8,
+			Think:       time.Second,
+			Files:       2,
+			Repeats:     0.1,
+			Snapshots:   0.1,
+			Backups:     0.2,
+			Sessions:    true,
+			Conditional: 20,
 		},
 		Schedule: fault.Schedule{Every: 6 * time.Second, Longest: 30 * time.Second, Weights: map[string]int{}},
 		Safety:   time.Minute,
@@ -126,8 +201,14 @@ func baseProfile(seed uint64) Config {
 	for _, name := range fault.Names {
 		mix.Weights[name] = 1
 	}
+
 	c := Config{
-		Seed: seed, Servers: 3, Hosts: 1, Spares: 1, Profile: "base", Mix: &mix,
+		Seed:     seed,
+		Servers:  3,
+		Hosts:    1,
+		Spares:   1,
+		Profile:  "base",
+		Mix:      &mix,
 		Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: client.LongOwnLeaseMs, DedupeWindowMs: 300_000},
 	}
 	c.setDefaults()
@@ -139,9 +220,14 @@ func baseProfile(seed uint64) Config {
 func largeProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "large"
+
 	r := chance.Stream(seed, "large")
-	c.Servers, c.Hosts, c.KeepEntries = chance.Pick(r, 3, 3, 5, 7), 200+r.IntN(201), max(c.KeepEntries, 500)
-	c.scaleUp(c.Hosts * (10 + r.IntN(4)))
+	c.Servers = chance.Pick(r, 3, 3, 5, 7)
+	c.Hosts = 200 + r.IntN(201)
+	c.KeepEntries = max(c.KeepEntries, 500)
+
+	vmsPerHost := 10 + r.IntN(4)
+	c.scaleUp(c.Hosts * vmsPerHost)
 	return c
 }
 
@@ -150,27 +236,29 @@ func migratingProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "migrating"
 	Migrations(&c)
-	m := c.Mix
+
+	mix := c.Mix
+	mix.Names = 12
+	mix.Disaster = 0
+	mix.VolumeFull = 0.05
+
 	r := chance.Stream(seed, "roaming")
-	m.Names = 12
-	m.Disaster = 0
-	m.VolumeFull = 0.05
 	if r.IntN(2) == 0 { // fewer crash points, so that more migrations get far
 		for _, name := range slices.Concat(crashpoint.BeforeHandover, crashpoint.FromHandover) {
 			if r.IntN(2) == 0 {
-				delete(m.Points, name)
+				delete(mix.Points, name)
 			}
 		}
 	}
 	if r.IntN(2) == 0 { // so that the states of a move last
-		m.Drop = 0.1
-		m.Late = 0.1
-		m.Lateness = 4 * time.Second
+		mix.Drop = 0.1
+		mix.Late = 0.1
+		mix.Lateness = 4 * time.Second
 	}
 	if r.IntN(3) > 0 {
-		m.Weights = map[string]int{"Crash": 3, "PowerLoss": 1, "Isolate": 2, "OneWay": 2, "Freeze": 1, "Clog": 1}
-		m.Every = time.Duration(3+r.IntN(8)) * time.Second
-		m.Longest = 15 * time.Second
+		mix.Weights = map[string]int{"Crash": 3, "PowerLoss": 1, "Isolate": 2, "OneWay": 2, "Freeze": 1, "Clog": 1}
+		mix.Every = time.Duration(3+r.IntN(8)) * time.Second
+		mix.Longest = 15 * time.Second
 	}
 	return c
 }
@@ -255,7 +343,9 @@ func leanProfile(seed uint64) Config {
 		c = restoringProfile(seed)
 	}
 	c.Profile = "lean"
-	c.Hosts = min(max(c.Hosts+c.Servers-1, 2), 4)
+
+	formerServers := c.Servers - 1
+	c.Hosts = min(max(c.Hosts+formerServers, 2), 4)
 	c.Servers = 1
 	return c
 }
@@ -278,20 +368,21 @@ func intrudedProfile(seed uint64) Config {
 
 // scaleUp sets the number of VMs, with the load and fault rates of a large cluster.
 func (c *Config) scaleUp(vms int) {
-	m := c.Mix
-	m.VMs = vms
-	m.Names = vms + vms/10
-	m.Clients = 16
-	m.Think = 100 * time.Millisecond
-	m.Small = false
-	m.Every = 500 * time.Millisecond
-	m.Safety = time.Minute
-	m.Disaster = 0
-	m.Drill = ""
+	mix := c.Mix
+	mix.VMs = vms
+	mix.Names = vms + vms/10
+	mix.Clients = 16
+	mix.Think = 100 * time.Millisecond
+	mix.Small = false
+	mix.Every = 500 * time.Millisecond
+	mix.Safety = time.Minute
+	mix.Disaster = 0
+	mix.Drill = ""
+
 	// With hundreds of hosts, the usual rates would always affect one of them.
-	m.Drop = m.Drop / 4
-	m.Late = m.Late / 4
-	m.Duplicate = m.Duplicate / 4
+	mix.Drop /= 4
+	mix.Late /= 4
+	mix.Duplicate /= 4
 }
 
 // drawQuorum returns Mix.Quorum, which is set in a third of the seeds.
@@ -330,57 +421,107 @@ func drawRate(r *rand.Rand, most float64) float64 {
 
 // drawMix draws a random subset of the faults, with random rates (swarm testing).
 func drawMix(r *rand.Rand) Mix {
-	m := Mix{Rates: world.Rates{
-		Latency: time.Duration(chance.Uniform(r, 200*time.Microsecond, 10*time.Millisecond)),
-		Drop:    drawRate(r, 0.1), Duplicate: drawRate(r, 0.1), Late: drawRate(r, 0.05),
-		Lateness: time.Duration(chance.Uniform(r, time.Second, 40*time.Second)),
-		ShimSlow: drawRate(r, 0.02), ForkFails: drawRate(r, 0.1), Deaf: drawRate(r, 0.3), BootHangs: drawRate(r, 0.1),
-		BootSlow: drawRate(r, 0.2), EarlyExit: drawRate(r, 0.2), LateExit: drawRate(r, 0.2), SlowKill: drawRate(r, 0.5),
-		Zombie: drawRate(r, 0.1), Orphan: drawRate(r, 1), Disconnect: drawRate(r, 0.1),
-	}}
-	m.Uncontained = r.IntN(2) == 0
-	m.BuildFails, m.BuildSlow = drawRate(r, 0.2), drawRate(r, 0.2)
-	m.Clients, m.Names = 2+r.IntN(4), 3+r.IntN(8)
-	m.Think = time.Duration(chance.Uniform(r, 200*time.Millisecond, 3*time.Second))
-	m.Every = time.Duration(chance.Uniform(r, 2*time.Second, 20*time.Second))
-	m.Longest = time.Duration(chance.Uniform(r, 5*time.Second, 60*time.Second))
-	m.Safety = chance.Pick(r, time.Minute, time.Minute, time.Minute, 4*time.Minute)
-	m.Small = r.IntN(3) == 0
-	m.Weights = map[string]int{}
-	// Each fault has its own stream, so that adding one doesn't change the others.
+	var mix Mix
+	mix.Latency = drawDuration(r, 200*time.Microsecond, 10*time.Millisecond)
+	mix.Drop = drawRate(r, 0.1)
+	mix.Duplicate = drawRate(r, 0.1)
+	mix.Late = drawRate(r, 0.05)
+	mix.Lateness = drawDuration(r, time.Second, 40*time.Second)
+
+	mix.ShimSlow = drawRate(r, 0.02)
+	mix.ForkFails = drawRate(r, 0.1)
+	mix.Deaf = drawRate(r, 0.3)
+	mix.BootHangs = drawRate(r, 0.1)
+	mix.BootSlow = drawRate(r, 0.2)
+	mix.EarlyExit = drawRate(r, 0.2)
+	mix.LateExit = drawRate(r, 0.2)
+	mix.SlowKill = drawRate(r, 0.5)
+	mix.Zombie = drawRate(r, 0.1)
+	mix.Orphan = drawRate(r, 1)
+	mix.Disconnect = drawRate(r, 0.1)
+	mix.Uncontained = r.IntN(2) == 0
+	mix.BuildFails = drawRate(r, 0.2)
+	mix.BuildSlow = drawRate(r, 0.2)
+
+	mix.Clients = 2 + r.IntN(4)
+	mix.Names = 3 + r.IntN(8)
+	mix.Think = drawDuration(r, 200*time.Millisecond, 3*time.Second)
+
+	mix.Every = drawDuration(r, 2*time.Second, 20*time.Second)
+	mix.Longest = drawDuration(r, 5*time.Second, 60*time.Second)
+	mix.Safety = chance.Pick(r, time.Minute, time.Minute, time.Minute, 4*time.Minute)
+	mix.Small = r.IntN(3) == 0
+
 	seed := r.Uint64()
+	mix.PauseFails = drawRate(r, 0.3)
+
+	// Each of the remaining choices has its own stream, so that adding one doesn't change the others.
+	mix.drawFaults(seed)
+	mix.drawRates(seed)
+	mix.drawWorkload(seed)
+	mix.MixedFeatures = chance.Stream(seed, "uneven").IntN(4) == 0
+	return mix
+}
+
+// drawFaults enables each kind of fault, and the crash points, in half of the seeds.
+func (m *Mix) drawFaults(seed uint64) {
 	if r := chance.Stream(seed, "crash points"); r.IntN(2) == 0 {
-		m.Points, m.CrashGap = crashpoint.Draw(r), time.Duration(chance.Uniform(r, time.Second, 20*time.Second))
+		m.Points = crashpoint.Draw(r)
+		m.CrashGap = drawDuration(r, time.Second, 20*time.Second)
 	}
+
+	m.Weights = map[string]int{}
 	for _, name := range fault.Names {
 		if r := chance.Stream(seed, name); r.IntN(2) == 0 {
 			m.Weights[name] = 1 + r.IntN(5)
 		}
 	}
-	m.PauseFails = drawRate(r, 0.3)
-	m.APIHangs, m.ReplyLost = drawRate(chance.Stream(seed, "API hangs"), 0.3), drawRate(chance.Stream(seed, "replies lost"), 0.3)
-	m.StreamSlow, m.StreamBreaks = drawRate(chance.Stream(seed, "streams slow"), 0.2), drawRate(chance.Stream(seed, "streams break"), 0.2)
-	m.StreamEnds = drawRate(chance.Stream(seed, "streams end"), 0.2)
-	m.Repeats, m.Updates = drawRate(chance.Stream(seed, "fickle"), 0.8), drawRate(chance.Stream(seed, "renews"), 0.5)
-	m.DuplicateLate, m.RevisionAhead = drawRate(chance.Stream(seed, "late copies"), 0.2), drawRate(chance.Stream(seed, "revisions ahead"), 0.05)
-	m.NixCollects = drawRate(chance.Stream(seed, "collects"), 0.5)
-	m.Files = chance.Pick(chance.Stream(seed, "files"), 0, 1, 3)
-	m.VolumeFull = drawRate(chance.Stream(seed, "volumes"), 0.3)
-	m.DiskGone = drawRate(chance.Stream(seed, "disks"), 0.1)
-	m.VolumeGone, m.PortTaken = drawRate(chance.Stream(seed, "volumes vanish"), 0.4), drawRate(chance.Stream(seed, "ports"), 0.15)
-	m.EndFails = drawRate(chance.Stream(seed, "ends fail"), 0.3)
-	m.Snapshots, m.SnapshotFails = drawRate(chance.Stream(seed, "snapshots"), 0.4), drawRate(chance.Stream(seed, "snapshots fail"), 0.3)
-	m.Backups = drawRate(chance.Stream(seed, "backups"), 0.5)
-	m.Sessions = chance.Stream(seed, "errands").IntN(2) == 0
-	m.Intruders = chance.Stream(seed, "intruders").IntN(3) == 0
-	m.Conditional = int(drawRate(chance.Stream(seed, "careful"), 50))
-	m.Migrations = drawRate(chance.Stream(seed, "moves"), 0.6)
-	m.Greedy = drawRate(chance.Stream(seed, "greedy"), 0.3)
-	m.Shares, m.ShareFails = drawRate(chance.Stream(seed, "virtiofs"), 1), 0.1+0.4*chance.Stream(seed, "shares fail").Float64()
-	m.Templates, m.TemplateFails = drawRate(chance.Stream(seed, "templates"), 2), 0.2+0.4*chance.Stream(seed, "template fails").Float64()
-	m.TemplateLimit = chance.Pick(chance.Stream(seed, "boots"), 0, 1)
-	m.Explorers = chance.Pick(chance.Stream(seed, "explorers"), 0, 0, 1)
-	m.MixedFeatures = chance.Stream(seed, "uneven").IntN(4) == 0
-	m.SharedPorts = chance.Stream(seed, "ports in common").IntN(3) == 0
-	return m
+}
+
+// drawRates draws how often single operations fail.
+func (m *Mix) drawRates(seed uint64) {
+	stream := func(name string) *rand.Rand { return chance.Stream(seed, name) }
+
+	m.APIHangs = drawRate(stream("API hangs"), 0.3)
+	m.ReplyLost = drawRate(stream("replies lost"), 0.3)
+	m.StreamSlow = drawRate(stream("streams slow"), 0.2)
+	m.StreamBreaks = drawRate(stream("streams break"), 0.2)
+	m.StreamEnds = drawRate(stream("streams end"), 0.2)
+	m.DuplicateLate = drawRate(stream("late copies"), 0.2)
+	m.RevisionAhead = drawRate(stream("revisions ahead"), 0.05)
+
+	m.NixCollects = drawRate(stream("collects"), 0.5)
+	m.VolumeFull = drawRate(stream("volumes"), 0.3)
+	m.DiskGone = drawRate(stream("disks"), 0.1)
+	m.VolumeGone = drawRate(stream("volumes vanish"), 0.4)
+	m.PortTaken = drawRate(stream("ports"), 0.15)
+	m.EndFails = drawRate(stream("ends fail"), 0.3)
+	m.SnapshotFails = drawRate(stream("snapshots fail"), 0.3)
+	m.Greedy = drawRate(stream("greedy"), 0.3)
+	m.ShareFails = 0.1 + 0.4*stream("shares fail").Float64()
+	m.TemplateFails = 0.2 + 0.4*stream("template fails").Float64()
+}
+
+// drawWorkload draws which features the clients use, and how often.
+func (m *Mix) drawWorkload(seed uint64) {
+	stream := func(name string) *rand.Rand { return chance.Stream(seed, name) }
+
+	m.Repeats = drawRate(stream("fickle"), 0.8)
+	m.Updates = drawRate(stream("renews"), 0.5)
+	m.Files = chance.Pick(stream("files"), 0, 1, 3)
+	m.Snapshots = drawRate(stream("snapshots"), 0.4)
+	m.Backups = drawRate(stream("backups"), 0.5)
+	m.Sessions = stream("errands").IntN(2) == 0
+	m.Intruders = stream("intruders").IntN(3) == 0
+	m.Conditional = int(drawRate(stream("careful"), 50))
+	m.Migrations = drawRate(stream("moves"), 0.6)
+	m.Shares = drawRate(stream("virtiofs"), 1)
+	m.Templates = drawRate(stream("templates"), 2)
+	m.TemplateLimit = chance.Pick(stream("boots"), 0, 1)
+	m.Explorers = chance.Pick(stream("explorers"), 0, 0, 1)
+	m.SharedPorts = stream("ports in common").IntN(3) == 0
+}
+
+func drawDuration(r *rand.Rand, least, most time.Duration) time.Duration {
+	return time.Duration(chance.Uniform(r, least, most))
 }

@@ -37,45 +37,78 @@ const maxTapeSteps = 120
 func FromBytes(b []byte) Config {
 	t := &tape{left: b, fallback: rand.NewPCG(1, 2)}
 	r := rand.New(t)
-	m := CalmMix()
-	m.Clients, m.Names = 1+r.IntN(4), 1+r.IntN(4)
-	m.Latency = chance.Pick(r, 500*time.Microsecond, 5*time.Millisecond, 50*time.Millisecond)
-	m.Small = r.IntN(3) == 0
-	m.Longest = 30 * time.Second
-	c := Config{
-		Seed: 1 + r.Uint64N(256), Servers: chance.Pick(r, 1, 3, 3, 5), Hosts: r.IntN(3), Spares: r.IntN(2),
-		KeepEntries: chance.Pick[uint64](r, 0, 20, 100), Mix: &m, Script: []fault.Step{},
-	}
-	lease := uint32(6+r.IntN(10)) * 1000
-	c.Settings = &logv1.Settings{
-		LeaseMs: lease, RenewMs: lease / uint32(3+r.IntN(4)), LongLeaseMs: 60_000, MaxVmLeaseMs: client.LongOwnLeaseMs, DedupeWindowMs: 300_000,
-	}
-	machines := c.Servers + c.Hosts + c.Spares
+	c := drawScriptedWorld(r)
+
 	at := 3 * time.Second
 	for len(t.left) > 0 && len(c.Script) < maxTapeSteps {
-		at += chance.Pick(r, 0, time.Millisecond, 10*time.Millisecond, 100*time.Millisecond, time.Second, time.Second, 3*time.Second, 10*time.Second)
-		var f fault.Fault
-		switch r.IntN(4) {
-		case 0:
-			f = fault.DrawAny(r, &m.Schedule, machines)
-		case 1:
-			f = fault.DrawFailpoint(r, &m.Schedule, machines)
-		default:
-			f = drawCall(r, &m.Workload, lease, len(c.Script))
-		}
-		c.Script = append(c.Script, fault.Step{At: at, Fault: f})
+		at += chance.Pick(r, tapeGaps...)
+		c.Script = append(c.Script, fault.Step{At: at, Fault: drawNextStep(r, &c)})
 	}
-	m.Safety = at + 10*time.Second
+
+	c.Mix.Safety = at + 10*time.Second
 	c.setDefaults()
 	return c
 }
 
-// drawCall draws a client operation. step makes its spec unique.
-func drawCall(r *rand.Rand, mix *client.Workload, lease uint32, step int) fault.Call {
-	a := fault.Call{Client: 1 + r.IntN(mix.Clients), Verb: client.DrawVerb(r), Name: fmt.Sprintf("vm%d", r.IntN(mix.Names))}
-	if a.Verb == client.Create || a.Verb == client.Update {
-		a.Spec = client.DrawSpec(r, a.Name, lease, mix)
-		client.MarkSpec(a.Spec, uint64(step))
+// tapeGaps are the possible times between two steps.
+var tapeGaps = []time.Duration{
+	0, time.Millisecond, 10 * time.Millisecond, 100 * time.Millisecond,
+	time.Second, time.Second, 3 * time.Second, 10 * time.Second,
+}
+
+// drawScriptedWorld draws a small world with an empty script.
+func drawScriptedWorld(r *rand.Rand) Config {
+	mix := CalmMix()
+	mix.Clients = 1 + r.IntN(4)
+	mix.Names = 1 + r.IntN(4)
+	mix.Latency = chance.Pick(r, 500*time.Microsecond, 5*time.Millisecond, 50*time.Millisecond)
+	mix.Small = r.IntN(3) == 0
+	mix.Longest = 30 * time.Second
+
+	c := Config{
+		Seed:        1 + r.Uint64N(256),
+		Servers:     chance.Pick(r, 1, 3, 3, 5),
+		Hosts:       r.IntN(3),
+		Spares:      r.IntN(2),
+		KeepEntries: chance.Pick[uint64](r, 0, 20, 100),
+		Mix:         &mix,
+		Script:      []fault.Step{},
 	}
-	return a
+
+	leaseMs := uint32(6+r.IntN(10)) * 1000
+	c.Settings = &logv1.Settings{
+		LeaseMs:        leaseMs,
+		RenewMs:        leaseMs / uint32(3+r.IntN(4)),
+		LongLeaseMs:    60_000,
+		MaxVmLeaseMs:   client.LongOwnLeaseMs,
+		DedupeWindowMs: 300_000,
+	}
+	return c
+}
+
+// drawNextStep draws a fault, a failpoint or, in half of the cases, a client operation.
+func drawNextStep(r *rand.Rand, c *Config) fault.Fault {
+	machines := c.Servers + c.Hosts + c.Spares
+	switch r.IntN(4) {
+	case 0:
+		return fault.DrawAny(r, &c.Mix.Schedule, machines)
+	case 1:
+		return fault.DrawFailpoint(r, &c.Mix.Schedule, machines)
+	default:
+		return drawCall(r, &c.Mix.Workload, c.Settings.LeaseMs, len(c.Script))
+	}
+}
+
+// drawCall draws a client operation. step makes its spec unique.
+func drawCall(r *rand.Rand, mix *client.Workload, leaseMs uint32, step int) fault.Call {
+	call := fault.Call{
+		Client: 1 + r.IntN(mix.Clients),
+		Verb:   client.DrawVerb(r),
+		Name:   fmt.Sprintf("vm%d", r.IntN(mix.Names)),
+	}
+	if call.Verb == client.Create || call.Verb == client.Update {
+		call.Spec = client.DrawSpec(r, call.Name, leaseMs, mix)
+		client.MarkSpec(call.Spec, uint64(step))
+	}
+	return call
 }

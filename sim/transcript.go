@@ -38,19 +38,22 @@ func (t Transcript) String() string {
 	for _, line := range t.Title {
 		fmt.Fprintf(&b, "# %s\n", line)
 	}
-	c := t.Config
-	c.setDefaults()
-	head := func(name string, pairs []string) {
+
+	writeLine := func(keyword string, pairs []string) {
 		if len(pairs) > 0 {
-			fmt.Fprintf(&b, "%s %s\n", name, strings.Join(pairs, " "))
+			fmt.Fprintf(&b, "%s %s\n", keyword, strings.Join(pairs, " "))
 		}
 	}
-	head("world", fieldtext.FromStruct(c, Config{Tick: standardTick}, "Until", "UntilEvent", "Record", "Patience", "Profile"))
-	head("settings", fieldtext.FromMessage(c.Settings, StandardSettings()))
-	head("mix", fieldtext.FromStruct(*c.Mix, CalmMix()))
+	c := t.Config
+	c.setDefaults()
+	leftOut := []string{"Until", "UntilEvent", "Record", "Patience", "Profile"}
+	writeLine("world", fieldtext.FromStruct(c, Config{Tick: standardTick}, leftOut...))
+	writeLine("settings", fieldtext.FromMessage(c.Settings, StandardSettings()))
+	writeLine("mix", fieldtext.FromStruct(*c.Mix, CalmMix()))
 	if t.Breaks != "" {
-		head("breaks", []string{t.Breaks})
+		writeLine("breaks", []string{t.Breaks})
 	}
+
 	for _, step := range c.Script {
 		fmt.Fprintln(&b, step)
 	}
@@ -97,13 +100,17 @@ func (t *Transcript) parseLine(line string) error {
 		t.Breaks = rest
 		return nil
 	}
+
 	at, err := time.ParseDuration(first)
 	if err != nil {
 		return fmt.Errorf("want world, settings, mix, breaks, or a time and what happened: %w", err)
 	}
 	f, err := fault.Parse(rest)
+	if err != nil {
+		return err
+	}
 	t.Config.Script = append(t.Config.Script, fault.Step{At: at, Fault: f})
-	return err
+	return nil
 }
 
 // Record runs a world, and returns its transcript and result.
@@ -123,8 +130,17 @@ func (s *Simulation) buildTranscript() Transcript {
 	t.Config.Log = nil
 	t.Config.Record = false
 	t.Config.Profile = ""
-	mix := *s.config.Mix
-	t.Config.Mix = &mix
+	t.Config.Mix = s.config.Mix.forScript()
+
+	if s.Failure != nil {
+		t.Breaks = s.Failure.Promise
+	}
+	return t
+}
+
+// forScript returns a copy of m without the fields that only random faults and clients use.
+func (m *Mix) forScript() *Mix {
+	mix := *m
 	mix.Points = nil
 	mix.CrashGap = 0
 	mix.Think = CalmMix().Think
@@ -133,17 +149,16 @@ func (s *Simulation) buildTranscript() Transcript {
 	mix.Lateness = 0
 	mix.Weights = nil
 	mix.Only = nil
-	v := reflect.ValueOf(&mix).Elem()
-	for _, f := range reflect.VisibleFields(v.Type()) {
-		if f.Type.Kind() == reflect.Float64 { // probabilities are not used with a script
-			v.FieldByIndex(f.Index).SetFloat(0)
+
+	// Each float is a probability.
+	value := reflect.ValueOf(&mix).Elem()
+	for _, field := range reflect.VisibleFields(value.Type()) {
+		if field.Type.Kind() == reflect.Float64 {
+			value.FieldByIndex(field.Index).SetFloat(0)
 		}
 	}
-	mix.Shares = s.config.Mix.Shares // also decides which hosts support shares
-	if s.Failure != nil {
-		t.Breaks = s.Failure.Promise
-	}
-	return t
+	mix.Shares = m.Shares // also decides which hosts support shares
+	return &mix
 }
 
 // Faults returns the number of steps that are not client operations.

@@ -48,7 +48,7 @@ func describeMark(marks []world.Mark, i int) string {
 	if i < len(marks) {
 		return marks[i].String()
 	}
-	return "nothing: the VM has ended"
+	return "nothing: the run has ended"
 }
 
 // Marks runs a simulation, and returns the marks of its events.

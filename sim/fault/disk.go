@@ -18,7 +18,11 @@ func (DiskSlow) draw(d drawer) Fault {
 }
 
 func (f DiskSlow) inject(w *target) bool {
-	d := w.MachineAt(f.Node).Disk
+	m := w.MachineAt(f.Node)
+	if m == nil {
+		return false
+	}
+	d := m.Disk
 	d.Slow = float64(f.Times)
 	w.undoAfter(f, f.For, func() { d.Slow = 0 })
 	return true
@@ -33,8 +37,11 @@ type DiskStall struct {
 func (DiskStall) draw(d drawer) Fault { return DiskStall{d.drawNode(), d.drawDuration() / 2} }
 
 func (f DiskStall) inject(w *target) bool {
-	d := w.MachineAt(f.Node).Disk
-	d.StalledUntil = w.Now + int64(f.For)
+	m := w.MachineAt(f.Node)
+	if m == nil {
+		return false
+	}
+	m.Disk.StalledUntil = w.Now + int64(f.For)
 	return true
 }
 

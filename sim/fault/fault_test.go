@@ -79,3 +79,13 @@ func TestCallPrintsAndParses(t *testing.T) {
 		}
 	}
 }
+
+// The shrinker removes machines, and keeps the steps that name them.
+func TestFaultOfAbsentMachineHasNoTarget(t *testing.T) {
+	w := &target{World: &world.World{}}
+	for _, f := range []Fault{DiskSlow{Node: 1}, DiskStall{Node: 1}, WallJump{Node: 1}} {
+		if f.inject(w) {
+			t.Errorf("%s has a target in a world without machines", String(f))
+		}
+	}
+}

@@ -109,6 +109,10 @@ func (WallJump) draw(d drawer) Fault {
 }
 
 func (f WallJump) inject(w *target) bool {
-	w.MachineAt(f.Node).Clock.Wall += int64(f.By)
+	m := w.MachineAt(f.Node)
+	if m == nil {
+		return false
+	}
+	m.Clock.Wall += int64(f.By)
 	return true
 }

@@ -28,89 +28,127 @@ func asError(e *logv1.Error) error {
 
 // Plan returns the plan of the deploy for a state.
 func (d *Deploy) Plan(view *cluster.State) (*rollout.Plan, error) {
-	f := d.project()
-	c := &rollout.Cluster{Generations: map[string][]*blixardv1.VMGeneration{}, Images: map[string]*blixardv1.Image{}, CurrentSecrets: map[string]string{}}
+	project := d.project()
+	return rollout.NewPlan(project, readCluster(view, project), d.Options)
+}
+
+// readCluster returns what the API would show of a state to the deploy of a project.
+func readCluster(view *cluster.State, project *rollout.Project) *rollout.Cluster {
+	c := &rollout.Cluster{
+		Generations:    map[string][]*blixardv1.VMGeneration{},
+		Images:         map[string]*blixardv1.Image{},
+		CurrentSecrets: map[string]string{},
+	}
+
 	view.VMs("", func(vm *logv1.VM) bool {
-		c.VMs, c.Generations[vm.Name] = append(c.VMs, resource.VMIn(view, view.Shown(vm))), resource.Generations(vm, view.History(vm.Name), noName)
+		c.VMs = append(c.VMs, resource.VMIn(view, view.Shown(vm)))
+		c.Generations[vm.Name] = resource.Generations(vm, view.History(vm.Name), noName)
 		return true
 	})
-	for n := range view.Nodes {
-		c.Nodes = append(c.Nodes, resource.Node(view, n))
+	for node := range view.Nodes {
+		c.Nodes = append(c.Nodes, resource.Node(view, node))
 	}
-	for v := range view.Volumes {
-		c.Volumes = append(c.Volumes, resource.Volume(view, v))
+	for volume := range view.Volumes {
+		c.Volumes = append(c.Volumes, resource.Volume(view, volume))
 	}
-	if n := view.Network(projectName); n != nil {
-		c.Networks = append(c.Networks, resource.Network(n, 0, 0))
+	if network := view.Network(projectName); network != nil {
+		c.Networks = append(c.Networks, resource.Network(network, 0, 0))
 	}
-	for _, s := range view.Secrets() {
-		secret := resource.Secret(s, nil)
+
+	// The simulator stores the value of a secret unencrypted.
+	for _, stored := range view.Secrets() {
+		secret := resource.Secret(stored, nil)
 		c.Secrets = append(c.Secrets, secret)
-		for _, wanted := range f.Secrets {
-			if rollout.IsVersionOf(secret, f.Name, wanted.Create.Name) && bytes.Equal(s.Encrypted, wanted.Create.Spec.Value) {
-				c.CurrentSecrets[wanted.Create.Name] = s.Name
+		for _, wanted := range project.Secrets {
+			name := wanted.Create.Name
+			if rollout.IsVersionOf(secret, project.Name, name) && bytes.Equal(stored.Encrypted, wanted.Create.Spec.Value) {
+				c.CurrentSecrets[name] = stored.Name
 			}
 		}
 	}
+
 	for _, name := range images {
 		if image := view.Image(name); image != nil {
 			c.Images[name] = resource.Image(image, noName)
 		}
 	}
-	return rollout.NewPlan(f, c, d.Options)
+	return c
 }
 
 // observe answers a WaitVM without a timeout.
 func observe(view *cluster.State, req *blixardv1.WaitVMRequest) rollout.Result {
 	vm := view.VM(req.Name)
-	if isGone := vm == nil || req.Uid != "" && vm.Uid != req.Uid; isGone && req.Condition == blixardv1.VMCondition_VM_CONDITION_DELETED {
-		return rollout.Result{}
-	} else if isGone {
+	isReplaced := req.Uid != "" && vm.GetUid() != req.Uid
+	if vm == nil || isReplaced {
+		if req.Condition == blixardv1.VMCondition_VM_CONDITION_DELETED {
+			return rollout.Result{}
+		}
 		return rollout.Result{Err: errGone}
 	}
-	done, refusal := resource.Fulfils(view.Shown(vm), req.Condition, req.Revision)
-	return rollout.Result{VM: resource.VMIn(view, view.Shown(vm)), TimedOut: !done, Err: asError(refusal)}
+
+	shown := view.Shown(vm)
+	done, refusal := resource.Fulfils(shown, req.Condition, req.Revision)
+	return rollout.Result{VM: resource.VMIn(view, shown), TimedOut: !done, Err: asError(refusal)}
 }
 
+// getVM answers a GetVM.
+func getVM(view *cluster.State, name string) rollout.Result {
+	res := observe(view, &blixardv1.WaitVMRequest{Name: name, Condition: blixardv1.VMCondition_VM_CONDITION_DELETED})
+	res.TimedOut = false
+	if res.VM == nil {
+		res.Err = errGone
+	}
+	return res
+}
+
+// operationOf returns the operation for a request of the API, with its annotations and its condition.
 func operationOf(req proto.Message) *client.Operation {
-	var op proto.Message
-	switch req := req.(type) {
-	case *blixardv1.CreateVMRequest:
-		op = &logv1.CreateVMOp{Name: req.Name, Spec: logv1.Clone(req.Spec)}
-	case *blixardv1.UpdateVMRequest:
-		if op = (&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: req.Name}); req.Spec != nil {
-			op = &logv1.UpdateVMOp{Name: req.Name, Spec: logv1.Clone(req.Spec), Restart: req.Restart, ResolveImage: req.ResolveImage}
-		}
-	case *blixardv1.RestartVMRequest:
-		op = &logv1.PowerOp{Name: req.Name, Run: true, Restart: true}
-	case *blixardv1.RollbackVMRequest:
-		op = &logv1.RollbackVMOp{Name: req.Name, SpecGeneration: req.Generation, Restart: req.Restart}
-	case *blixardv1.DeleteVMRequest:
-		op = &logv1.DeleteVMOp{Name: req.Name, KeepDisks: req.KeepDisks, Volumes: req.DeleteVolumes}
-	case *blixardv1.CreateVolumeRequest:
-		op = &logv1.CreateVolumeOp{Name: req.Name, Spec: &logv1.VolumeSpec{SizeMib: req.Spec.SizeBytes >> 20}}
-	case *blixardv1.DeleteVolumeRequest:
-		op = &logv1.DeleteVolumeOp{Name: req.Name}
-	case *blixardv1.CreateNetworkRequest:
-		op = &logv1.CreateNetworkOp{Name: req.Name, Spec: &logv1.NetworkSpec{}}
-	case *blixardv1.DeleteNetworkRequest:
-		op = &logv1.DeleteNetworkOp{Name: req.Name}
-	case *blixardv1.CreateSecretRequest:
-		op = &logv1.PutSecretOp{Name: req.Name, Encrypted: req.Spec.Value}
-	case *blixardv1.DeleteSecretRequest:
-		op = &logv1.DeleteSecretOp{Name: req.Name}
-	default:
-		panic(fmt.Sprintf("the simulated project needs no %T", req))
-	}
-	out := client.NewOperation(op)
-	if req, ok := req.(interface{ GetAnnotations() map[string]string }); ok {
-		out.Command.Tags = &logv1.TagChange{Annotations: req.GetAnnotations()}
-	}
-	if req, ok := req.(interface {
+	type annotated interface{ GetAnnotations() map[string]string }
+	type conditional interface {
 		GetUid() string
 		GetRevision() uint64
-	}); ok {
-		out.Command.IfUid, out.Command.IfRevision = req.GetUid(), req.GetRevision()
 	}
-	return out
+
+	op := client.NewOperation(logMessageOf(req))
+	if req, ok := req.(annotated); ok {
+		op.Command.Tags = &logv1.TagChange{Annotations: req.GetAnnotations()}
+	}
+	if req, ok := req.(conditional); ok {
+		op.Command.IfUid = req.GetUid()
+		op.Command.IfRevision = req.GetRevision()
+	}
+	return op
+}
+
+// logMessageOf returns the message of Command.op for a request of the API.
+func logMessageOf(req proto.Message) proto.Message {
+	switch req := req.(type) {
+	case *blixardv1.CreateVMRequest:
+		return &logv1.CreateVMOp{Name: req.Name, Spec: logv1.Clone(req.Spec)}
+	case *blixardv1.UpdateVMRequest:
+		if req.Spec == nil {
+			return &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM, Name: req.Name}
+		}
+		return &logv1.UpdateVMOp{Name: req.Name, Spec: logv1.Clone(req.Spec), Restart: req.Restart, ResolveImage: req.ResolveImage}
+	case *blixardv1.RestartVMRequest:
+		return &logv1.PowerOp{Name: req.Name, Run: true, Restart: true}
+	case *blixardv1.RollbackVMRequest:
+		return &logv1.RollbackVMOp{Name: req.Name, SpecGeneration: req.Generation, Restart: req.Restart}
+	case *blixardv1.DeleteVMRequest:
+		return &logv1.DeleteVMOp{Name: req.Name, KeepDisks: req.KeepDisks, Volumes: req.DeleteVolumes}
+
+	case *blixardv1.CreateVolumeRequest:
+		return &logv1.CreateVolumeOp{Name: req.Name, Spec: &logv1.VolumeSpec{SizeMib: req.Spec.SizeBytes / blixardv1.MiB}}
+	case *blixardv1.DeleteVolumeRequest:
+		return &logv1.DeleteVolumeOp{Name: req.Name}
+	case *blixardv1.CreateNetworkRequest:
+		return &logv1.CreateNetworkOp{Name: req.Name, Spec: &logv1.NetworkSpec{}}
+	case *blixardv1.DeleteNetworkRequest:
+		return &logv1.DeleteNetworkOp{Name: req.Name}
+	case *blixardv1.CreateSecretRequest:
+		return &logv1.PutSecretOp{Name: req.Name, Encrypted: req.Spec.Value}
+	case *blixardv1.DeleteSecretRequest:
+		return &logv1.DeleteSecretOp{Name: req.Name}
+	}
+	panic(fmt.Sprintf("the simulated project needs no %T", req))
 }

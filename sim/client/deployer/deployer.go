@@ -7,6 +7,7 @@ package deployer
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -44,13 +45,14 @@ type Deploy struct {
 	Ended, Finished bool
 	Failure         *rollout.Error
 
-	user               *User
-	then               func()
-	plan               *rollout.Plan
-	rollout            *rollout.Rollout
-	changes            int
-	renewedAt, beganAt int64 // beganAt is of the step
-	recoveryFailed     bool
+	user           *User
+	then           func()
+	plan           *rollout.Plan
+	rollout        *rollout.Rollout
+	changes        int
+	renewedAt      int64
+	stepBeganAt    int64
+	recoveryFailed bool
 }
 
 // User runs one deploy at a time.
@@ -70,34 +72,61 @@ func NewUser(w *world.World, pool *client.Pool, number int) *User {
 
 // Start starts the users of the workload. They deploy the same project until the world is healed, and again after each call of resume.
 func Start(w *world.World, pool *client.Pool) (resume func()) {
-	var idle []func()
+	var idleUsers []*randomUser
 	for i := range pool.Workload.Deployers {
-		u := NewUser(w, pool, i)
-		r := w.Stream(fmt.Sprint("deploys", i))
-		var source Source
-		var next func()
-		next = func() {
-			if source.Replicas == 0 || r.IntN(3) > 0 { // otherwise the user repeats the command
-				source = DrawSource(r, true)
-			}
-			kind := r.IntN(12)
-			d := &Deploy{Source: source, KillAt: r.IntN(40), StallAt: r.IntN(60), then: next, Options: rollout.Options{
-				Down: kind == 0, Rollback: kind == 1 || kind == 2, Prune: r.IntN(2) == 0, DeleteData: kind%3 == 0 && r.IntN(3) == 0, Copies: uint32(r.IntN(3))}}
-			w.RunLater(chance.Exponential(r, 3*time.Second, 20*time.Second), func() {
-				if w.Phase == world.Safety {
-					u.Begin(d)
-				} else {
-					idle = append(idle, next)
-				}
-			})
-		}
-		next()
+		u := &randomUser{User: NewUser(w, pool, i), rand: w.Stream(fmt.Sprint("deploys", i)), idle: &idleUsers}
+		u.scheduleDeploy()
 	}
+
 	return func() {
-		for _, next := range idle {
-			next()
+		for _, u := range idleUsers {
+			u.scheduleDeploy()
 		}
-		idle = nil
+		idleUsers = nil
+	}
+}
+
+// A randomUser runs one random deploy after the other.
+type randomUser struct {
+	*User
+	rand   *rand.Rand
+	source Source         // of the last deploy
+	idle   *[]*randomUser // the list that the user joins when the faults have ended
+}
+
+func (u *randomUser) scheduleDeploy() {
+	d := u.drawDeploy()
+	d.then = u.scheduleDeploy
+
+	u.w.RunLater(chance.Exponential(u.rand, 3*time.Second, 20*time.Second), func() {
+		if u.w.Phase == world.Safety {
+			u.Begin(d)
+		} else {
+			*u.idle = append(*u.idle, u)
+		}
+	})
+}
+
+func (u *randomUser) drawDeploy() *Deploy {
+	const mayBreak = true
+	r := u.rand
+	isFirst := u.source.Replicas == 0
+	if isFirst || r.IntN(3) > 0 { // otherwise the user repeats the command
+		u.source = DrawSource(r, mayBreak)
+	}
+
+	kind := r.IntN(12)
+	return &Deploy{
+		Source:  u.source,
+		KillAt:  r.IntN(40),
+		StallAt: r.IntN(60),
+		Options: rollout.Options{
+			Down:       kind == 0,
+			Rollback:   kind == 1 || kind == 2,
+			Prune:      r.IntN(2) == 0,
+			DeleteData: kind%3 == 0 && r.IntN(3) == 0,
+			Copies:     uint32(r.IntN(3)),
+		},
 	}
 }
 
@@ -105,7 +134,9 @@ func Start(w *world.World, pool *client.Pool) (resume func()) {
 func (u *User) Begin(d *Deploy) {
 	d.user = u
 	d.Options.BootTimeoutMs = 30_000
-	d.send(client.NewOperation(&logv1.SessionOp{Lock: rollout.Lock(projectName)}), func(op *client.Operation) {
+
+	lock := client.NewOperation(&logv1.SessionOp{Lock: rollout.Lock(projectName)})
+	d.send(lock, func(op *client.Operation) {
 		if op.Error != nil {
 			d.end("DeployExcluded")
 			return
@@ -116,6 +147,7 @@ func (u *User) Begin(d *Deploy) {
 	})
 }
 
+// end ends the deploy, and counts its outcome under the name event.
 func (d *Deploy) end(event string) {
 	d.user.w.CountEvent(event)
 	d.Ended = true
@@ -124,6 +156,7 @@ func (d *Deploy) end(event string) {
 	}
 }
 
+// isLate reports whether the deploy must be killed, because the phase with faults has ended.
 func (d *Deploy) isLate() bool { return d.user.w.Phase != world.Safety && !d.AfterHealing }
 
 // send sends a change, and ends the deploy if its outcome is unknown.
@@ -133,13 +166,15 @@ func (d *Deploy) send(op *client.Operation, then func(*client.Operation)) {
 		d.end("DeployKilled")
 		return
 	}
+
 	u.begin(op, func(op *client.Operation) {
 		u.revision = max(u.revision, op.Revision)
-		if op.Unknown {
+		switch {
+		case op.Unknown:
 			d.end("DeployKilled")
-		} else if op.Error.GetReason() == text.SessionEnded.Name {
+		case op.Error.GetReason() == text.SessionEnded.Name:
 			d.end("DeployFenced")
-		} else {
+		default:
 			then(op)
 		}
 	})
@@ -148,85 +183,89 @@ func (d *Deploy) send(op *client.Operation, then func(*client.Operation)) {
 // read waits for a leader that has applied the user's last change.
 func (d *Deploy) read(then func(*cluster.State)) {
 	w := d.user.w
-	if view := w.View(); d.isLate() {
+	view := w.View()
+	switch {
+	case d.isLate():
 		d.end("DeployKilled")
-	} else if view != nil && view.Revision() >= d.user.revision {
+	case view != nil && view.Revision() >= d.user.revision:
 		then(view)
-	} else {
+	default:
 		w.RunLater(int64(500*time.Millisecond), func() { d.read(then) })
 	}
 }
 
+// provide sends the operations that the project needs in advance, and then starts the rollout.
 func (d *Deploy) provide(ops []*client.Operation) {
-	if len(ops) > 0 {
-		d.send(ops[0], func(*client.Operation) { d.provide(ops[1:]) })
+	if len(ops) == 0 {
+		d.read(d.startRollout)
 		return
 	}
-	d.read(func(view *cluster.State) {
-		var err error
-		d.plan, err = d.Plan(view)
-		d.checkRefusal(view, err)
-		if err != nil {
-			d.release("DeployRefused")
-			return
-		}
-		d.user.w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.Session, d.Source, d.Options.Rollback))
-		world.Emit(d.user.w, Planned{Deploy: d})
-		d.rollout = rollout.New(d.plan)
-		d.next(rollout.Result{})
-	})
+	d.send(ops[0], func(*client.Operation) { d.provide(ops[1:]) })
 }
 
+func (d *Deploy) startRollout(view *cluster.State) {
+	plan, err := d.Plan(view)
+	d.plan = plan
+	d.checkRefusal(view, err)
+	if err != nil {
+		d.release("DeployRefused")
+		return
+	}
+
+	w := d.user.w
+	w.TraceText(nil, fmt.Sprintf("deploy: %d begins with %+v, rollback %t", d.Session, d.Source, d.Options.Rollback))
+	world.Emit(w, Planned{Deploy: d})
+	d.rollout = rollout.New(plan)
+	d.next(rollout.Result{})
+}
+
+// release ends the session with the lock, and then the deploy.
 func (d *Deploy) release(event string) {
-	d.send(client.NewOperation(&logv1.SessionOp{Id: d.Session, End: true}), func(*client.Operation) { d.end(event) })
+	endSession := client.NewOperation(&logv1.SessionOp{Id: d.Session, End: true})
+	d.send(endSession, func(*client.Operation) { d.end(event) })
 }
 
+// next gives the rollout the result of its last step, and schedules the next step. A due renewal of the session comes first.
 func (d *Deploy) next(res rollout.Result) {
 	w := d.user.w
 	if w.Now-d.renewedAt > renewal {
 		d.renewedAt = w.Now
-		d.send(client.NewOperation(&logv1.SessionOp{Id: d.Session}), func(*client.Operation) { d.next(res) })
+		renew := client.NewOperation(&logv1.SessionOp{Id: d.Session})
+		d.send(renew, func(*client.Operation) { d.next(res) })
 		return
 	}
+
 	res.NowMs = w.Now / int64(time.Millisecond)
 	step := d.rollout.Next(res)
-	for _, e := range step.Events {
-		w.TraceText(nil, "deploy: "+e.VM+" "+e.Text)
-		d.recoveryFailed = d.recoveryFailed || isAbandoned(e)
+	for _, event := range step.Events {
+		w.TraceText(nil, "deploy: "+event.VM+" "+event.Text)
+		if isAbandoned(event) {
+			d.recoveryFailed = true
+		}
 	}
 	if !step.Repeated {
-		d.beganAt = w.Now
+		d.stepBeganAt = w.Now
 	}
-	w.RunLater(step.PauseMs*int64(time.Millisecond), func() { d.read(func(view *cluster.State) { d.perform(view, step) }) })
+
+	w.RunLater(step.PauseMs*int64(time.Millisecond), func() {
+		d.read(func(view *cluster.State) { d.perform(view, step) })
+	})
 }
 
+// perform answers the request of a step from view, or sends it as a change.
 func (d *Deploy) perform(view *cluster.State, step rollout.Step) {
-	w := d.user.w
 	switch req := step.Request.(type) {
 	case nil:
-		d.Finished = true
-		d.Failure = d.rollout.Failure
-		d.checkResult(view)
-		if d.Failure == nil {
-			d.release("DeploySucceeded")
-		} else {
-			w.TraceText(nil, "deploy: "+d.Failure.Error())
-			d.release("DeployFailed")
-		}
+		d.finish(view)
 	case *blixardv1.PrefetchImageRequest, *blixardv1.StreamVMLogsRequest:
 		d.next(rollout.Result{})
 	case *blixardv1.GetVolumeRequest:
 		d.next(rollout.Result{TimedOut: view.Volume(req.Name) != nil})
 	case *blixardv1.GetVMRequest:
-		res := observe(view, &blixardv1.WaitVMRequest{Name: req.Name, Condition: blixardv1.VMCondition_VM_CONDITION_DELETED})
-		res.TimedOut = false
-		if res.VM == nil {
-			res.Err = errGone
-		}
-		d.next(res)
+		d.next(getVM(view, req.Name))
 	case *blixardv1.WaitVMRequest:
 		res := observe(view, req)
-		if w.Now-d.beganAt > waitLimit {
+		if d.user.w.Now-d.stepBeganAt > waitLimit {
 			res.Err = errors.New("timed out")
 		}
 		d.next(res)
@@ -235,6 +274,20 @@ func (d *Deploy) perform(view *cluster.State, step rollout.Step) {
 	default:
 		d.change(view, req, d.next)
 	}
+}
+
+// finish checks the result of a rollout that has reached its end, and releases the lock.
+func (d *Deploy) finish(view *cluster.State) {
+	d.Finished = true
+	d.Failure = d.rollout.Failure
+	d.checkResult(view)
+
+	if d.Failure != nil {
+		d.user.w.TraceText(nil, "deploy: "+d.Failure.Error())
+		d.release("DeployFailed")
+		return
+	}
+	d.release("DeploySucceeded")
 }
 
 // createAll sends the requests of a batch one by one, because each is a command of its own.
@@ -246,25 +299,31 @@ func (d *Deploy) createAll(view *cluster.State, requests []*blixardv1.CreateVMRe
 	d.change(view, requests[0], func(res rollout.Result) { d.createAll(view, requests[1:], append(results, res)) })
 }
 
+// change sends a request under the lock, unless the deploy is killed at this point.
 func (d *Deploy) change(view *cluster.State, req proto.Message, then func(rollout.Result)) {
 	op := operationOf(req)
-	delay := int64(0)
 	op.Command.IfSession = d.Session
+
 	d.changes++
 	if d.changes == d.KillAt {
 		d.end("DeployKilled")
 		return
-	} else if d.changes == d.StallAt {
+	}
+	var delay int64
+	if d.changes == d.StallAt {
 		delay = stall
 	}
+
 	d.checkRequest(view, op.Command)
 	d.user.w.RunLater(delay, func() {
-		d.send(op, func(op *client.Operation) {
-			res := rollout.Result{Err: asError(op.Error)}
-			if op.VM != nil {
-				res.VM = resource.VM(op.VM, noName)
-			}
-			then(res)
-		})
+		d.send(op, func(op *client.Operation) { then(resultOf(op)) })
 	})
+}
+
+func resultOf(op *client.Operation) rollout.Result {
+	res := rollout.Result{Err: asError(op.Error)}
+	if op.VM != nil {
+		res.VM = resource.VM(op.VM, noName)
+	}
+	return res
 }

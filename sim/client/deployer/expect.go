@@ -27,61 +27,90 @@ type Planned struct {
 	*Deploy
 }
 
+// refusalRule has the conditions under which a plan may be refused for an obstacle, and under which it must.
+type refusalRule struct {
+	obstacle  rollout.Obstacle
+	may, must bool
+}
+
 // checkRefusal compares the error of a plan, which may be nil, with the VMs of the project.
 func (d *Deploy) checkRefusal(view *cluster.State, err error) {
-	var vms []*logv1.VM
+	rules := d.refusalRules(view)
+	if err == nil {
+		for _, rule := range rules {
+			if rule.must {
+				d.user.w.FailRun(refusals.Refused, "the deploy %d has a plan, want %q", d.Session, rule.obstacle)
+			}
+		}
+		return
+	}
+
+	refusal, hasObstacle := errors.AsType[*rollout.Error](err)
+	isJustified := hasObstacle && slices.ContainsFunc(rules, func(rule refusalRule) bool {
+		return rule.may && rule.obstacle == refusal.Obstacle
+	})
+	if !isJustified {
+		d.user.w.FailRun(refusals.Accepted, "the deploy %d is refused: %v", d.Session, err)
+	}
+}
+
+// refusalRules returns the rules for the kind of this deploy, in a state.
+func (d *Deploy) refusalRules(view *cluster.State) []refusalRule {
+	vms := projectVMs(view)
+	if d.Options.Rollback {
+		lacksSpec := slices.ContainsFunc(vms, func(vm *logv1.VM) bool { return lacksEarlierSpec(view, vm) })
+		return []refusalRule{
+			{obstacle: rollout.NothingToRollBack, may: len(vms) == 0, must: len(vms) == 0},
+			{obstacle: rollout.GenerationIsGone, may: lacksSpec},
+		}
+	}
+	if d.Options.Down {
+		return nil
+	}
+
+	db := view.VM(DB)
+	firstWeb := view.VM(Web + "-1")
+	isDBDown := db != nil && (!db.Run || db.Paused)
+	isAnyVMDeleting := slices.ContainsFunc(vms, (*logv1.VM).GetDeleting)
+	isDataDeleting := view.Volume(projectName).GetDeleting()
+	return []refusalRule{
+		{obstacle: rollout.VMIsDeleting, may: isAnyVMDeleting, must: db.GetDeleting() || firstWeb.GetDeleting()},
+		{obstacle: rollout.VolumeIsDeleting, may: isDataDeleting || isAnyVMDeleting, must: isDataDeleting},
+		{obstacle: rollout.DependencyIsDown, may: isDBDown, must: isDBDown && firstWeb == nil},
+	}
+}
+
+func projectVMs(view *cluster.State) (vms []*logv1.VM) {
 	view.VMs("", func(vm *logv1.VM) bool {
 		if IsOfProject(vm) {
 			vms = append(vms, vm)
 		}
 		return true
 	})
-	has := func(matches func(*logv1.VM) bool) bool { return slices.ContainsFunc(vms, matches) }
-	db := view.VM(DB)
-	hasSource := !d.Options.Down && !d.Options.Rollback
-	isDBDown := hasSource && db != nil && (!db.Run || db.Paused)
-	isDataDeleted := hasSource && view.Volume(projectName).GetDeleting()
-	var obstacle rollout.Obstacle
-	if refused, ok := errors.AsType[*rollout.Error](err); ok {
-		obstacle = refused.Obstacle
-	}
-
-	isPossible := err == nil
-	for _, refusal := range []struct {
-		obstacle  rollout.Obstacle
-		may, must bool
-	}{
-		{rollout.VMIsDeleting, hasSource && has((*logv1.VM).GetDeleting), hasSource && (db.GetDeleting() || view.VM(Web+"-1").GetDeleting())},
-		{rollout.VolumeIsDeleting, isDataDeleted || (hasSource && has((*logv1.VM).GetDeleting)), isDataDeleted},
-		{rollout.DependencyIsDown, isDBDown, isDBDown && view.VM(Web+"-1") == nil},
-		{rollout.NothingToRollBack, d.Options.Rollback && len(vms) == 0, d.Options.Rollback && len(vms) == 0},
-		{rollout.GenerationIsGone, d.Options.Rollback && has(func(vm *logv1.VM) bool { return lacksEarlierSpec(view, vm) }), false},
-	} {
-		if err == nil && refusal.must {
-			d.user.w.FailRun(refusals.Refused, "the deploy %d has a plan, want %q", d.Session, refusal.obstacle)
-		}
-		isPossible = isPossible || refusal.may && obstacle == refusal.obstacle
-	}
-	if !isPossible {
-		d.user.w.FailRun(refusals.Accepted, "the deploy %d is refused: %v", d.Session, err)
-	}
+	return vms
 }
 
 // lacksEarlierSpec reports whether the spec that preceded the last deploy of a VM has left its history.
 func lacksEarlierSpec(view *cluster.State, vm *logv1.VM) bool {
-	from := rollout.RecordOf(vm.Tags.GetAnnotations()).From
-	return from != 0 && from != vm.SpecGeneration &&
-		!slices.ContainsFunc(view.History(vm.Name), func(g *logv1.Generation) bool { return g.SpecGeneration == from })
+	earlier := rollout.RecordOf(vm.Tags.GetAnnotations()).From
+	if earlier == 0 || earlier == vm.SpecGeneration {
+		return false
+	}
+	return !slices.ContainsFunc(view.History(vm.Name), func(g *logv1.Generation) bool { return g.SpecGeneration == earlier })
 }
 
 // checkRequest compares a change with what its user has allowed.
 func (d *Deploy) checkRequest(view *cluster.State, cmd *logv1.Command) {
 	deletion := cmd.GetDeleteVm()
-	rolledBack := view.VM(cmd.GetRollbackVm().GetName())
-	if !d.Options.DeleteData && (cmd.GetDeleteVolume() != nil || deletion.GetVolumes() || deletion.GetName() == Nix && !deletion.KeepDisks) {
+	deletesVolume := cmd.GetDeleteVolume() != nil || deletion.GetVolumes()
+	deletesDisk := deletion.GetName() == Nix && !deletion.KeepDisks
+	if !d.Options.DeleteData && (deletesVolume || deletesDisk) {
 		d.user.w.FailRun(KeepsData, "the deploy %d deletes data without --volumes", d.Session)
 	}
-	if !d.Options.Rollback && rolledBack != nil && ServiceOf(rolledBack) != Web {
+
+	rolledBack := view.VM(cmd.GetRollbackVm().GetName())
+	rollsDataBack := rolledBack != nil && ServiceOf(rolledBack) != Web
+	if !d.Options.Rollback && rollsDataBack {
 		d.user.w.FailRun(KeepsData, "the deploy %d rolls %s back, which has data", d.Session, rolledBack.Name)
 	}
 }
@@ -98,62 +127,128 @@ func (d *Deploy) leavesStopped(vm *logv1.VM) bool {
 
 // checkResult compares the state at the end of a rollout with its source, unless the deploy has lost its lock.
 func (d *Deploy) checkResult(view *cluster.State) {
-	w := d.user.w
 	if view.Session(d.Session) == nil {
 		return
 	}
 	if d.Failure != nil {
-		isPaused := d.Update.NoRollback && strings.HasPrefix(d.rollout.FailedVM(), Web)
-		for _, c := range d.plan.Changes() {
-			vm := view.VM(c.Name)
-			wasGood := c.Before != nil && c.Before.Spec.Priority != BrokenVersion && !c.Pending
-			if ServiceOf(vm) == Web && wasGood && versionOf(vm.Spec) == BrokenVersion && !d.recoveryFailed && !d.Options.Rollback && !isPaused {
-				w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.Session, vm.Name)
-			}
-		}
+		d.checkUndone(view)
 		return
 	}
+
+	d.checkRepetition(view)
+	if !d.Options.Rollback {
+		d.checkVersions(view)
+	}
+}
+
+// checkUndone checks that a failed deploy has given no working replica of the web server the broken version.
+func (d *Deploy) checkUndone(view *cluster.State) {
+	isPaused := d.Update.NoRollback && strings.HasPrefix(d.rollout.FailedVM(), Web)
+	if isPaused || d.recoveryFailed || d.Options.Rollback {
+		return
+	}
+
+	for _, change := range d.plan.Changes() {
+		vm := view.VM(change.Name)
+		if ServiceOf(vm) != Web {
+			continue
+		}
+		wasGood := change.Before != nil && versionOf(change.Before.Spec) != BrokenVersion && !change.Pending
+		if wasGood && versionOf(vm.Spec) == BrokenVersion {
+			d.user.w.FailRun(Undone, "the deploy %d leaves %s with the broken version", d.Session, vm.Name)
+		}
+	}
+}
+
+// checkRepetition checks that the same deploy would now change nothing.
+func (d *Deploy) checkRepetition(view *cluster.State) {
 	again, err := d.Plan(view)
-	if d.Options.Rollback && err != nil && !slices.ContainsFunc(d.plan.Changes(), func(c *rollout.Change) bool {
-		return c.Before.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED
-	}) {
-		d.checkRefusal(view, err) // the rollback has only waited for earlier deletions
+	if err != nil && d.Options.Rollback && d.hasOnlyAwaitedDeletions() {
+		d.checkRefusal(view, err)
 		return
 	}
-	if err != nil || len(again.Setup) > 0 || slices.ContainsFunc(again.Changes(), func(c *rollout.Change) bool {
-		return c.Create || c.Delete || c.Pending || c.Update && len(again.Notes) > 0 && slices.Equal(again.Notes, d.plan.Notes) // new hosts change the defaults
-	}) {
-		w.FailRun(Complete, "a repetition of the deploy %d would change the project (%v)", d.Session, err)
+	if err != nil || d.wouldChange(again) {
+		d.user.w.FailRun(Complete, "a repetition of the deploy %d would change the project (%v)", d.Session, err)
 	}
-	if d.Options.Rollback {
-		return
-	}
-	versions := map[string]int{Web: d.Web, DB: d.DB, Nix: d.Nix}
-	missing := 1 + int(d.Replicas) + min(d.Nix, 1)
-	view.VMs("", func(vm *logv1.VM) bool {
-		if service := ServiceOf(vm); service != "" && (service != Nix || d.Nix != 0 || d.Options.Prune || d.Options.Down) {
-			missing--
-			if d.Options.Down || versionOf(vm.Spec) != versions[service] || versions[service] == BrokenVersion && !d.leavesStopped(vm) {
-				w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has the version %d", d.Session, d.Source, vm.Name, versionOf(vm.Spec))
-			}
-			d.checkGuest(view, vm)
+}
+
+// hasOnlyAwaitedDeletions reports whether each VM in the plan was being deleted before the deploy.
+func (d *Deploy) hasOnlyAwaitedDeletions() bool {
+	for _, change := range d.plan.Changes() {
+		if change.Before.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
+			return false
 		}
+	}
+	return true
+}
+
+// wouldChange reports whether the plan of a repetition has a change that the deploy should have made.
+func (d *Deploy) wouldChange(again *rollout.Plan) bool {
+	if len(again.Setup) > 0 {
 		return true
+	}
+
+	// New hosts change the defaults, so an update counts only if the notes of both plans are equal.
+	hasSameNotes := len(again.Notes) > 0 && slices.Equal(again.Notes, d.plan.Notes)
+	return slices.ContainsFunc(again.Changes(), func(c *rollout.Change) bool {
+		if c.Create || c.Delete || c.Pending {
+			return true
+		}
+		return c.Update && hasSameNotes
 	})
-	if missing != 0 && !d.Options.Down {
+}
+
+// checkVersions checks that a successful deploy has left exactly the VMs of its source, in their versions.
+func (d *Deploy) checkVersions(view *cluster.State) {
+	w := d.user.w
+	versions := map[string]int{Web: d.Web, DB: d.DB, Nix: d.Nix}
+	mayLeaveNix := d.Nix == 0 && !d.Options.Prune && !d.Options.Down
+
+	found := 0
+	for _, vm := range projectVMs(view) {
+		service := ServiceOf(vm)
+		if service == Nix && mayLeaveNix {
+			continue
+		}
+		found++
+
+		want := versions[service]
+		shouldHaveFailed := want == BrokenVersion && !d.leavesStopped(vm)
+		if d.Options.Down || versionOf(vm.Spec) != want || shouldHaveFailed {
+			w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %s has the version %d",
+				d.Session, d.Source, vm.Name, versionOf(vm.Spec))
+		}
+		d.checkGuest(view, vm)
+	}
+
+	if missing := d.vmCount() - found; missing != 0 && !d.Options.Down {
 		w.FailRun(Complete, "the deploy %d of %+v has succeeded, and %d VMs are missing", d.Session, d.Source, missing)
 	}
+}
+
+// vmCount returns the number of VMs that the source describes.
+func (s Source) vmCount() int {
+	count := 1 + int(s.Replicas) // the database and the web server
+	if s.Nix != 0 {
+		count++
+	}
+	return count
 }
 
 // checkGuest checks that a successful deploy has left no guest with another version on the host of a VM.
 func (d *Deploy) checkGuest(view *cluster.State, vm *logv1.VM) {
 	w := d.user.w
-	for _, g := range w.RunningGuests[vm.Uid] {
+	for _, guest := range w.RunningGuests[vm.Uid] {
+		if guest.Dying || guest.Instance.Index != vm.Placement.GetIncarnation().GetIndex() {
+			continue
+		}
+
 		isOld := slices.ContainsFunc(view.History(vm.Name), func(old *logv1.Generation) bool {
-			return old.SpecGeneration == g.Dir.SpecGeneration && versionOf(old.Spec) != versionOf(vm.Spec)
+			return old.SpecGeneration == guest.Dir.SpecGeneration && versionOf(old.Spec) != versionOf(vm.Spec)
 		})
-		if isOld && !g.Dying && g.Instance.Index == vm.Placement.GetIncarnation().GetIndex() && !d.leavesStopped(vm) {
-			w.FailRun(Complete, "the deploy %d has succeeded, and %s runs %s with the spec %d", d.Session, g.Machine.Name, vm.Name, g.Dir.SpecGeneration)
+		if isOld && !d.leavesStopped(vm) {
+			w.FailRun(Complete, "the deploy %d has succeeded, and %s runs %s with the spec %d",
+				d.Session, guest.Machine.Name, vm.Name, guest.Dir.SpecGeneration)
 		}
 	}
 }

@@ -44,12 +44,23 @@ type Source struct {
 func DrawSource(r *rand.Rand, mayBreak bool) Source {
 	newest := BrokenVersion - 1
 	if mayBreak {
-		newest++
+		newest = BrokenVersion
 	}
-	s := Source{Replicas: uint32(1 + r.IntN(3)), Web: r.IntN(newest + 1), DB: chance.Pick(r, 0, 0, 0, 1, newest), Nix: r.IntN(newest + 1)}
-	s.Entangled, s.Update = r.IntN(3) == 0, rollout.UpdateConfig{StartFirst: r.IntN(4) == 0, NoRollback: r.IntN(8) == 0,
-		Parallelism: chance.Pick[uint32](r, 0, 0, 1, 2), DelayMs: chance.Pick[int64](r, 0, 0, 2000), MonitorMs: chance.Pick[int64](r, 0, 0, 4000)}
-	return s
+
+	return Source{
+		Replicas:  uint32(1 + r.IntN(3)),
+		Web:       r.IntN(newest + 1),
+		DB:        chance.Pick(r, 0, 0, 0, 1, newest),
+		Nix:       r.IntN(newest + 1),
+		Entangled: r.IntN(3) == 0,
+		Update: rollout.UpdateConfig{
+			StartFirst:  r.IntN(4) == 0,
+			NoRollback:  r.IntN(8) == 0,
+			Parallelism: chance.Pick[uint32](r, 0, 0, 1, 2),
+			DelayMs:     chance.Pick[int64](r, 0, 0, 2000),
+			MonitorMs:   chance.Pick[int64](r, 0, 0, 4000),
+		},
+	}
 }
 
 // versionOf returns the version of a spec, which is stored as its priority.
@@ -57,77 +68,126 @@ func versionOf(spec *blixardv1.VMSpec) int { return int(spec.GetPriority()) }
 
 func newSpec(version int) *blixardv1.VMSpec {
 	second := durationpb.New(time.Second)
+	image := &blixardv1.ContainerImage{Reference: images[version%2], SizeBytes: 256 * blixardv1.MiB}
 	return &blixardv1.VMSpec{
-		Source:   &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: images[version%2], SizeBytes: 256 << 20}},
-		Priority: int32(version), MemoryBytes: 128 << 20, StopGrace: second,
-		Interfaces: []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: projectName}}},
-		Health: &blixardv1.Health{Probe: &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"/check"}}},
-			Interval: durationpb.New(3 * time.Second), Timeout: second},
+		Source:      &blixardv1.VMSpec_Image{Image: image},
+		Priority:    int32(version),
+		MemoryBytes: 128 * blixardv1.MiB,
+		StopGrace:   second,
+		Interfaces:  []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: projectName}}},
+		Health: &blixardv1.Health{
+			Probe:    &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: []string{"/check"}}},
+			Interval: durationpb.New(3 * time.Second),
+			Timeout:  second,
+		},
 	}
 }
 
+// newFlakeSpec returns the spec of a version of the service Nix.
+func newFlakeSpec(version int) *blixardv1.VMSpec {
+	const diskBytes = 64 * blixardv1.MiB
+
+	spec := newSpec(version)
+	spec.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{
+		From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/forum/", version)},
+		Config: &blixardv1.MicrovmConfig{
+			Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_QEMU,
+			Vcpus:       1,
+			MemoryBytes: spec.MemoryBytes,
+			DiskBytes:   diskBytes,
+			Volumes:     []*blixardv1.MicrovmVolume{{Image: "a.img", SizeBytes: diskBytes}},
+		},
+	}}
+	spec.MemoryBytes = 0 // the flake declares it
+	return spec
+}
+
 func (s Source) project() *rollout.Project {
-	db := newSpec(s.DB)
-	nix := newSpec(s.Nix)
-	db.Volumes = []*blixardv1.VolumeMount{{Volume: projectName, MountPoint: "/data"}}
-	db.Secrets = []*blixardv1.SecretMount{{Secret: projectName}}
-	nix.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/forum/", s.Nix)},
-		Config: &blixardv1.MicrovmConfig{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Vcpus: 1, MemoryBytes: nix.MemoryBytes,
-			DiskBytes: 64 << 20, Volumes: []*blixardv1.MicrovmVolume{{Image: "a.img", SizeBytes: 64 << 20}}}}}
-	nix.MemoryBytes = 0
-	f := &rollout.Project{
-		Name: projectName,
-		Services: []*rollout.Service{{Name: DB, Spec: db}, {Name: Web, Spec: newSpec(s.Web), Replicas: &s.Replicas,
-			Update: s.Update, DependsOn: []rollout.Dependency{{Service: DB, Condition: rollout.Healthy}}}},
-		Networks: []rollout.Resource[*blixardv1.CreateNetworkRequest]{{Create: &blixardv1.CreateNetworkRequest{Name: projectName}}},
-		Volumes: []rollout.Resource[*blixardv1.CreateVolumeRequest]{
-			{Create: &blixardv1.CreateVolumeRequest{Name: projectName, Spec: &blixardv1.VolumeSpec{SizeBytes: 64 << 20}}}},
-		Secrets: []rollout.Resource[*blixardv1.CreateSecretRequest]{
-			{Create: &blixardv1.CreateSecretRequest{Name: projectName, Spec: &blixardv1.SecretSpec{Value: fmt.Append(nil, s.DB)}}}},
+	db := &rollout.Service{Name: DB, Spec: newSpec(s.DB)}
+	db.Spec.Volumes = []*blixardv1.VolumeMount{{Volume: projectName, MountPoint: "/data"}}
+	db.Spec.Secrets = []*blixardv1.SecretMount{{Secret: projectName}}
+
+	web := &rollout.Service{
+		Name:      Web,
+		Spec:      newSpec(s.Web),
+		Replicas:  &s.Replicas,
+		Update:    s.Update,
+		DependsOn: []rollout.Dependency{{Service: DB, Condition: rollout.Healthy}},
 	}
-	if web := f.Services[1]; s.Entangled {
-		shared := &blixardv1.SecretMount{Secret: "shared"}
-		db.Secrets = append(db.Secrets, shared)
-		web.Spec.Secrets = []*blixardv1.SecretMount{shared}
-		f.Secrets = append(f.Secrets, rollout.Resource[*blixardv1.CreateSecretRequest]{
-			Create: &blixardv1.CreateSecretRequest{Name: shared.Secret, Spec: &blixardv1.SecretSpec{Value: fmt.Append(nil, "shared ", s.Nix%2)}}})
-		web.Spec.Interfaces[0].Ports = []*blixardv1.PortForward{{HostPort: 9000, GuestPort: 80}, {HostPort: uint32(9001 + s.Web%2), GuestPort: 81}}
-		web.DependsOn[0].Restart = true
-		web.DependsOn = append(web.DependsOn, rollout.Dependency{Service: Nix, Condition: rollout.Started, Optional: true})
+
+	network := &blixardv1.CreateNetworkRequest{Name: projectName}
+	volume := &blixardv1.CreateVolumeRequest{Name: projectName, Spec: &blixardv1.VolumeSpec{SizeBytes: 64 * blixardv1.MiB}}
+	project := &rollout.Project{
+		Name:     projectName,
+		Services: []*rollout.Service{db, web},
+		Networks: []rollout.Resource[*blixardv1.CreateNetworkRequest]{{Create: network}},
+		Volumes:  []rollout.Resource[*blixardv1.CreateVolumeRequest]{{Create: volume}},
+	}
+	addSecret(project, projectName, fmt.Sprint(s.DB))
+
+	if s.Entangled {
+		s.entangle(project, db, web)
 	}
 	if s.Nix != 0 {
-		f.Services = append(f.Services, &rollout.Service{Name: Nix, Spec: nix})
+		project.Services = append(project.Services, &rollout.Service{Name: Nix, Spec: newFlakeSpec(s.Nix)})
 	}
-	return f
+	return project
+}
+
+// entangle adds what Source.Entangled describes.
+func (s Source) entangle(project *rollout.Project, db, web *rollout.Service) {
+	shared := &blixardv1.SecretMount{Secret: "shared"}
+	addSecret(project, shared.Secret, fmt.Sprint("shared ", s.Nix%2))
+	db.Spec.Secrets = append(db.Spec.Secrets, shared)
+	web.Spec.Secrets = []*blixardv1.SecretMount{shared}
+
+	web.Spec.Interfaces[0].Ports = []*blixardv1.PortForward{
+		{HostPort: 9000, GuestPort: 80},
+		{HostPort: uint32(9001 + s.Web%2), GuestPort: 81},
+	}
+
+	web.DependsOn[0].Restart = true // the database
+	web.DependsOn = append(web.DependsOn, rollout.Dependency{Service: Nix, Condition: rollout.Started, Optional: true})
+}
+
+func addSecret(project *rollout.Project, name, value string) {
+	create := &blixardv1.CreateSecretRequest{Name: name, Spec: &blixardv1.SecretSpec{Value: []byte(value)}}
+	project.Secrets = append(project.Secrets, rollout.Resource[*blixardv1.CreateSecretRequest]{Create: create})
 }
 
 // missingImages returns the operations that give a cluster the images of the project, and a kernel.
 func missingImages(view *cluster.State) (ops []*client.Operation) {
-	announce := func(name string) *blixardv1.ImageRef {
-		file := client.File(name)
-		for n := range view.Nodes {
-			ops = append(ops, client.NewOperation(&logv1.AnnounceOp{Digest: file.Digest, Size: file.SizeBytes, NodeId: n.Id}))
-			break
+	announce := func(file *blixardv1.ImageRef) {
+		for node := range view.Nodes {
+			ops = append(ops, client.NewOperation(&logv1.AnnounceOp{Digest: file.Digest, Size: file.SizeBytes, NodeId: node.Id}))
+			break // one node is enough
 		}
-		return file
 	}
+
 	for _, name := range images {
-		if view.Image(name) == nil {
-			add := &logv1.AddContainerOp{Digest: announce(name).Digest,
-				Container: &logv1.ContainerConfig{References: []string{name}, Command: []string{"/app"}}}
-			ops = append(ops, client.NewOperation(add))
+		if view.Image(name) != nil {
+			continue
 		}
+		file := client.File(name)
+		announce(file)
+		config := &logv1.ContainerConfig{References: []string{name}, Command: []string{"/app"}}
+		ops = append(ops, client.NewOperation(&logv1.AddContainerOp{Digest: file.Digest, Container: config}))
 	}
+
 	if len(view.Kernels()) == 0 {
-		file := announce("kernel")
-		ops = append(ops, client.NewOperation(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Kernel: file, Initrd: file}}))
+		file := client.File("kernel")
+		announce(file)
+		kernel := &logv1.GuestKernel{Version: "6.1", Kernel: file, Initrd: file}
+		ops = append(ops, client.NewOperation(&logv1.SetKernelOp{Kernel: kernel}))
 	}
 	return ops
 }
 
 // ServiceOf returns the service of a VM of the project, or "".
 func ServiceOf(vm *logv1.VM) string {
-	if name := strings.TrimRight(vm.GetName(), "-1234"); name == Web || name == DB || name == Nix {
+	const replicaSuffix = "-1234" // the characters of -1 to -4
+	switch name := strings.TrimRight(vm.GetName(), replicaSuffix); name {
+	case Web, DB, Nix:
 		return name
 	}
 	return ""
@@ -138,7 +198,11 @@ func IsOfProject(vm *logv1.VM) bool { return ServiceOf(vm) != "" }
 
 // breakGuest makes a guest with the broken version unhealthy.
 func breakGuest(w *world.World, g *world.Guest) {
-	if vm := w.Newest.VMByUID(g.Dir.UID); ServiceOf(vm) != "" && vm.SpecGeneration == g.Dir.SpecGeneration && versionOf(vm.Spec) == BrokenVersion {
+	vm := w.Newest.VMByUID(g.Dir.UID)
+	if !IsOfProject(vm) || vm.SpecGeneration != g.Dir.SpecGeneration {
+		return
+	}
+	if versionOf(vm.Spec) == BrokenVersion {
 		g.Unhealthy = true
 		g.Dir.Unhealthy = true
 	}

@@ -25,6 +25,9 @@ func accessOperation(cmd *logv1.Command) *Operation {
 	return &Operation{Verb: Access, Name: OpName(cmd), Command: cmd}
 }
 
+// tokenLifetimeMs is the lifetime of the invitations that must not expire in a run.
+const tokenLifetimeMs = 3_600_000
+
 // invite creates an invitation for the operator's machine.
 func (o *Operator) invite(then func(hash string)) {
 	if o.m.Server {
@@ -35,9 +38,14 @@ func (o *Operator) invite(then func(hash string)) {
 }
 
 func (o *Operator) inviteAs(role logv1.NodeRole, then func(hash string)) {
-	token := &logv1.CreateTokenOp{Hash: o.w.UniqueName("token"), Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: role, LifetimeMs: 3_600_000}
-	o.RunOp(accessOperation(&logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: token}}), func(op *Operation) {
-		if op.Unknown || op.Error != nil {
+	token := &logv1.CreateTokenOp{
+		Hash:       o.w.UniqueName("token"),
+		Kind:       logv1.TokenKind_TOKEN_KIND_NODE,
+		NodeRole:   role,
+		LifetimeMs: tokenLifetimeMs,
+	}
+	o.RunOp(accessOperation(commandOf(token)), func(op *Operation) {
+		if !op.succeeded() {
 			o.inviteAs(role, then)
 			return
 		}
@@ -48,8 +56,8 @@ func (o *Operator) inviteAs(role logv1.NodeRole, then func(hash string)) {
 // CreateUnusedInvitation creates an invitation that is still open in a later backup.
 func (p *Pool) CreateUnusedInvitation() {
 	p.secrets.unused = p.w.UniqueName("token")
-	token := &logv1.CreateTokenOp{Hash: p.secrets.unused, Kind: logv1.TokenKind_TOKEN_KIND_NODE, LifetimeMs: 3_600_000}
-	p.Do(accessOperation(&logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: token}}))
+	token := &logv1.CreateTokenOp{Hash: p.secrets.unused, Kind: logv1.TokenKind_TOKEN_KIND_NODE, LifetimeMs: tokenLifetimeMs}
+	p.Do(accessOperation(commandOf(token)))
 }
 
 // UserNames are the users that are invited, changed and removed.
@@ -63,112 +71,147 @@ func recent[T any](r *rand.Rand, list []T) (none T) {
 	return chance.Pick(r, list[max(0, len(list)-3):]...)
 }
 
+// manageUsers makes the admin change one user, token or key after the other.
 func (c *client) manageUsers() {
-	read := c.w.Newest.Authority // a server may be evicted before the new keys are submitted
+	authority := c.w.Newest.Authority // a server may be evicted before the new keys are submitted
 	c.afterThinking(func() {
-		r := c.choice
-		a := &c.pool.secrets
-		cmd := &logv1.Command{}
-		name := chance.Pick(r, UserNames...)
-		role := min(logv1.Role(1+r.IntN(7)), logv1.Role_ROLE_ADMIN)
-		token := &logv1.Token{}
-		x := r.IntN(20)
-		if member.AreKeysExposed(c.w.Newest.Authority) && r.IntN(2) == 0 {
-			x = 19
-		}
-		switch {
-		case x < 10:
-			token.Hash = c.w.UniqueName("token")
-			token.Name = name
-			a.tokens = append(a.tokens, token)
-			cmd.Op = &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{
-				Hash: token.Hash, Name: name, Role: role, LifetimeMs: chance.Pick[uint64](r, 2000, 60_000),
-				Kind: chance.Pick(r, logv1.TokenKind_TOKEN_KIND_USER, logv1.TokenKind_TOKEN_KIND_API),
-			}}
-		case x < 13:
-			cmd.Op = &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: recent(r, a.tokens).GetId()}}
-		case x < 16:
-			cmd.Op = &logv1.Command_DeleteUser{DeleteUser: &logv1.DeleteUserOp{Name: name}}
-		case x < 19:
-			cmd.Op = &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: name, Role: role}}
-		default:
-			cmd.Op = &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: &logv1.Authority{
-				Certificate: []byte("ca"), PrivateKey: []byte("key"), Revision: read.GetRevision(), RetiredCas: [][]byte{[]byte("notice")},
-				SecretId: []byte("present"), RetiredSecretIds: [][]byte{[]byte("retired")},
-			}}}
-		}
+		cmd, token := c.drawAdminCommand(authority)
 		if cmd.GetSetAuthority() == nil {
 			c.delegate(cmd)
 		}
+
 		c.beginOp(accessOperation(cmd), func(op *Operation) {
-			token.Id = op.Revision
+			if token != nil {
+				token.Id = op.Revision
+			}
 			c.manageUsers()
 		})
 	})
 }
 
+// drawAdminCommand returns a command of the admin, who has read an authority, and the token that it creates, if any.
+func (c *client) drawAdminCommand(read *logv1.Authority) (*logv1.Command, *logv1.Token) {
+	r := c.choice
+	secrets := &c.pool.secrets
+	name := chance.Pick(r, UserNames...)
+	role := min(logv1.Role(1+r.IntN(7)), logv1.Role_ROLE_ADMIN)
+	draw := r.IntN(20)
+
+	if member.AreKeysExposed(c.w.Newest.Authority) && r.IntN(2) == 0 {
+		return replaceAuthority(read), nil
+	}
+
+	switch {
+	case draw < 10:
+		token := &logv1.Token{Hash: c.w.UniqueName("token"), Name: name}
+		secrets.tokens = append(secrets.tokens, token)
+		return commandOf(&logv1.CreateTokenOp{
+			Hash:       token.Hash,
+			Name:       name,
+			Role:       role,
+			LifetimeMs: chance.Pick[uint64](r, 2000, 60_000),
+			Kind:       chance.Pick(r, logv1.TokenKind_TOKEN_KIND_USER, logv1.TokenKind_TOKEN_KIND_API),
+		}), token
+	case draw < 13:
+		return commandOf(&logv1.DeleteTokenOp{Id: recent(r, secrets.tokens).GetId()}), nil
+	case draw < 16:
+		return commandOf(&logv1.DeleteUserOp{Name: name}), nil
+	case draw < 19:
+		return commandOf(&logv1.SetRoleOp{Name: name, Role: role}), nil
+	}
+	return replaceAuthority(read), nil
+}
+
+// replaceAuthority returns the command that replaces the keys of the cluster.
+func replaceAuthority(old *logv1.Authority) *logv1.Command {
+	return commandOf(&logv1.SetAuthorityOp{Authority: &logv1.Authority{
+		Certificate:      []byte("ca"),
+		PrivateKey:       []byte("key"),
+		Revision:         old.GetRevision(),
+		RetiredCas:       [][]byte{[]byte("notice")},
+		SecretId:         []byte("present"),
+		RetiredSecretIds: [][]byte{[]byte("retired")},
+	}})
+}
+
 // delegate lets a user or a token send some commands of the admin. Their tokens must end with their own rights.
 func (c *client) delegate(cmd *logv1.Command) {
-	r := c.choice
-	a := &c.pool.secrets
-	u := recent(r, a.logins)
-	t := recent(r, a.tokens)
-	n := r.IntN(5)
+	user := recent(c.choice, c.pool.secrets.logins)
+	token := recent(c.choice, c.pool.secrets.tokens)
+	draw := c.choice.IntN(5)
+
 	switch {
-	case n < 2 && u != nil:
-		cmd.Principal = u.Name
-		cmd.Credential = &logv1.Credential{Key: u.Key}
-	case n == 2 && t != nil:
-		cmd.Principal = "token/" + t.Name
-		cmd.Credential = &logv1.Credential{Token: t.Hash}
+	case draw < 2 && user != nil:
+		cmd.Principal = user.Name
+		cmd.Credential = &logv1.Credential{Key: user.Key}
+	case draw == 2 && token != nil:
+		cmd.Principal = "token/" + token.Name
+		cmd.Credential = &logv1.Credential{Token: token.Hash}
 	}
 }
 
+// intrude makes an intruder try one request after the other.
 func (c *client) intrude() {
 	c.afterThinking(func() {
 		cmd := c.drawIntrusion()
 		c.beginOp(accessOperation(cmd), func(op *Operation) {
 			if cmd.GetLogin() != nil && op.Error == nil {
-				a := &c.pool.secrets
-				if i := slices.IndexFunc(a.tokens, func(t *logv1.Token) bool { return t.Hash == cmd.Credential.Token }); i >= 0 {
-					a.logins = append(a.logins, &logv1.User{Name: a.tokens[i].Name, Key: cmd.Credential.Key})
-				}
+				c.pool.secrets.recordLogin(cmd.Credential)
 			}
 			c.intrude()
 		})
 	})
 }
 
+// recordLogin stores the key with which a known token was redeemed.
+func (s *secrets) recordLogin(credential *logv1.Credential) {
+	i := slices.IndexFunc(s.tokens, func(t *logv1.Token) bool { return t.Hash == credential.Token })
+	if i >= 0 {
+		s.logins = append(s.logins, &logv1.User{Name: s.tokens[i].Name, Key: credential.Key})
+	}
+}
+
 // drawIntrusion returns a command that disturbs no other client if it is rightly allowed.
 func (c *client) drawIntrusion() *logv1.Command {
 	r := c.choice
-	a := &c.pool.secrets
-	token := recent(r, a.tokens).GetHash()
+	secrets := &c.pool.secrets
+	token := recent(r, secrets.tokens).GetHash()
+
+	// Some intruders redeem a token with a new key.
 	switch r.IntN(8) {
 	case 0, 1:
-		return &logv1.Command{Credential: &logv1.Credential{Key: c.w.UniqueName("key"), Token: token}, Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}}
+		cmd := commandOf(&logv1.LoginOp{})
+		cmd.Credential = &logv1.Credential{Key: c.w.UniqueName("key"), Token: token}
+		return cmd
 	case 2:
-		return &logv1.Command{Credential: &logv1.Credential{Key: c.w.UniqueName("key"), Token: chance.Pick(r, token, a.spent)},
-			Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "intruder", Address: "intruder", Host: true, Level: cluster.Level}}}
+		cmd := commandOf(&logv1.AddNodeOp{Name: "intruder", Address: "intruder", Host: true, Level: cluster.Level})
+		cmd.Credential = &logv1.Credential{Key: c.w.UniqueName("key"), Token: chance.Pick(r, token, secrets.spent)}
+		return cmd
 	}
+
+	// The others send a request with a token, the key of a user, or the key of a host.
+	promoted := chance.Pick(r, UserNames...)
 	cmd := chance.Pick(r,
-		&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "absent"}}},
-		&logv1.Command{Op: &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: "absent"}}},
-		&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: PlainVM()}}}, // has no name
-		&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: chance.Pick(r, UserNames...), Role: logv1.Role_ROLE_ADMIN}}},
+		commandOf(&logv1.PowerOp{Name: "absent"}),
+		commandOf(&logv1.DeleteVolumeOp{Name: "absent"}),
+		commandOf(&logv1.CreateVMOp{Spec: PlainVM()}), // has no name
+		commandOf(&logv1.SetRoleOp{Name: promoted, Role: logv1.Role_ROLE_ADMIN}),
 	)
-	cmd.Credential = chance.Pick(r, &logv1.Credential{Token: token}, &logv1.Credential{Key: recent(r, a.logins).GetKey()})
-	if m := chance.Pick(r, c.w.Members...); !m.Server && r.IntN(3) == 0 {
-		cmd.Credential = &logv1.Credential{Key: m.Key, LocalUser: chance.Pick(r, "", "0")}
+
+	userKey := recent(r, secrets.logins).GetKey()
+	cmd.Credential = chance.Pick(r, &logv1.Credential{Token: token}, &logv1.Credential{Key: userKey})
+	node := chance.Pick(r, c.w.Members...)
+	if !node.Server && r.IntN(3) == 0 {
+		cmd.Credential = &logv1.Credential{Key: node.Key, LocalUser: chance.Pick(r, "", "0")}
 	}
 	return cmd
 }
 
 func (p *Pool) startIntruders() {
 	if len(p.accounts) > 0 {
-		p.namedClient(-len(p.w.Machines)-3006, "roles").changeRoles()
+		p.specialClient(rolesOffset, "roles").changeRoles()
 	}
-	p.namedClient(-len(p.w.Machines)-3000, "admin").manageUsers()
-	p.namedClient(-len(p.w.Machines)-3002, "intruder 1").intrude()
-	p.namedClient(-len(p.w.Machines)-3004, "intruder 2").intrude()
+	p.specialClient(adminOffset, "admin").manageUsers()
+	p.specialClient(firstIntruderOffset, "intruder 1").intrude()
+	p.specialClient(secondIntruderOffset, "intruder 2").intrude()
 }

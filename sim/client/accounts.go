@@ -18,52 +18,76 @@ func keyOf(user string) string { return "key-of-" + user }
 
 // CreateAccounts invites the users of the workload as admins, and logs them in.
 func (p *Pool) CreateAccounts() {
-	m := p.Workload
-	names := []string{staffUser}
-	for i := range (m.Clients + min(m.Files, 1) + m.Explorers + m.Containers + m.Copies + 1) / 2 {
-		names = append(names, fmt.Sprint("user", i+1))
+	workload := p.Workload
+	volumeClients := min(workload.Files, 1)
+	clients := workload.Clients + volumeClients + workload.Explorers + workload.Containers + workload.Copies
+	users := []string{}
+	for i := range (clients + 1) / 2 {
+		users = append(users, fmt.Sprint("user", i+1))
 	}
-	for _, name := range names {
-		token := &logv1.CreateTokenOp{
-			Hash: "for-" + name, Kind: logv1.TokenKind_TOKEN_KIND_USER, Name: name, Role: logv1.Role_ROLE_ADMIN, LifetimeMs: 3_600_000,
-		}
-		for _, cmd := range []*logv1.Command{
-			{Op: &logv1.Command_CreateToken{CreateToken: token}},
-			{Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}, Credential: &logv1.Credential{Key: keyOf(name), Token: token.Hash}},
-		} {
-			if op := p.Do(accessOperation(cmd)); !p.w.IsOver() && (op.Unknown || op.Error != nil) {
-				p.w.FailRun("a user can log in", "%v", op)
-			}
-		}
+
+	p.createAccount(staffUser)
+	for _, name := range users {
+		p.createAccount(name)
 	}
-	p.accounts = names[1:]
+	p.accounts = users
+
+	// The backup of each server must have the accounts.
 	index := p.w.Newest.Index
-	p.w.RunUntil(10*time.Minute, func() bool { // the backup of each server must have the accounts
-		return !slices.ContainsFunc(p.w.ServerMachines(), func(m *world.Machine) bool { return m.Applied() < index })
-	})
+	lags := func(m *world.Machine) bool { return m.Applied() < index }
+	p.w.RunUntil(10*time.Minute, func() bool { return !slices.ContainsFunc(p.w.ServerMachines(), lags) })
+}
+
+// createAccount invites a user as an admin, and logs that user in.
+func (p *Pool) createAccount(name string) {
+	token := &logv1.CreateTokenOp{
+		Hash:       "for-" + name,
+		Kind:       logv1.TokenKind_TOKEN_KIND_USER,
+		Name:       name,
+		Role:       logv1.Role_ROLE_ADMIN,
+		LifetimeMs: tokenLifetimeMs,
+	}
+	login := commandOf(&logv1.LoginOp{})
+	login.Credential = &logv1.Credential{Key: keyOf(name), Token: token.Hash}
+
+	for _, cmd := range []*logv1.Command{commandOf(token), login} {
+		op := p.Do(accessOperation(cmd))
+		if !p.w.IsOver() && !op.succeeded() {
+			p.w.FailRun("a user can log in", "%v", op)
+		}
+	}
 }
 
 // addCredential gives a command the key of its client, unless a node sends such commands.
 func (c *client) addCredential(cmd *logv1.Command) {
-	switch {
-	case c.pool.accounts == nil, cmd.Credential != nil, cmd.GetAnnounce() != nil, cmd.GetAddNode() != nil, cmd.GetReadmit() != nil:
-	case c.random:
-		cmd.Credential = &logv1.Credential{Key: keyOf(c.userName())}
-	default:
-		cmd.Credential = &logv1.Credential{Key: keyOf(staffUser)}
+	if c.pool.accounts == nil || cmd.Credential != nil {
+		return
 	}
+	isFromNode := cmd.GetAnnounce() != nil || cmd.GetAddNode() != nil || cmd.GetReadmit() != nil
+	if isFromNode {
+		return
+	}
+
+	user := staffUser
+	if c.random {
+		user = c.userName()
+	}
+	cmd.Credential = &logv1.Credential{Key: keyOf(user)}
 }
 
 // changeRoles lowers the role of one working user after the other, each for some seconds.
 func (c *client) changeRoles() {
-	name := chance.Pick(c.choice, c.pool.accounts...)
-	set := func(role logv1.Role, then func()) {
-		c.afterThinking(func() {
-			c.beginOp(accessOperation(NewOperation(&logv1.SetRoleOp{Name: name, Role: role}).Command), func(*Operation) { then() })
-		})
-	}
 	const editor = logv1.Role_ROLE_EDITOR
-	set(chance.Pick(c.choice, editor, editor, editor, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_VIEWER), func() {
-		c.afterThinking(func() { set(logv1.Role_ROLE_ADMIN, c.changeRoles) })
+	user := chance.Pick(c.choice, c.pool.accounts...)
+	lower := chance.Pick(c.choice, editor, editor, editor, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_VIEWER)
+
+	restore := func() { c.setRoleLater(user, logv1.Role_ROLE_ADMIN, c.changeRoles) }
+	c.setRoleLater(user, lower, func() { c.afterThinking(restore) })
+}
+
+func (c *client) setRoleLater(user string, role logv1.Role, then func()) {
+	c.afterThinking(func() {
+		cmd := commandOf(&logv1.SetRoleOp{Name: user, Role: role})
+		c.beginOp(accessOperation(cmd), func(*Operation) { then() })
 	})
 }

@@ -3,6 +3,7 @@ package client
 import (
 	"strings"
 
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -11,7 +12,7 @@ import (
 // answers follows the answers that the cluster remembers (docs/requests.md).
 type answers struct {
 	records map[string]*logv1.DedupeRecord // by the key in the state
-	count   int
+	count   int                            // the sum of their weights
 	// displaced has the last entry that has dropped an answer while there were too many, by user.
 	displaced map[string]uint64
 }
@@ -20,41 +21,65 @@ func (a *answers) follow(w *world.World) {
 	a.records = map[string]*logv1.DedupeRecord{}
 	a.displaced = map[string]uint64{}
 	limit := record.CurrentLimits().Answers
+
 	world.Observe(w, func(e world.StateLoaded) {
-		if !e.Gap {
-			return
+		if e.Gap {
+			a.reload(e.State)
 		}
-		clear(a.records)
-		a.count = 0
-		e.State.Records(func(key string, value []byte) {
-			if d := (&logv1.DedupeRecord{}); strings.HasPrefix(key, "d/") && logv1.Decode(value, d) == nil {
-				a.set(key, d)
-			}
-		})
 	})
 	world.Observe(w, func(e world.EntryApplied) {
 		for i := range e.Changes {
-			c := &e.Changes[i]
-			if d, ok := c.Record.(*logv1.DedupeRecord); ok {
-				a.set(c.Key, d)
-			} else if old := a.records[c.Key]; old != nil {
-				if user, _, _ := strings.Cut(old.Key, "\x00"); a.count > limit {
-					a.displaced[user] = c.Index
-				}
-				a.set(c.Key, nil)
-			}
+			a.apply(&e.Changes[i], limit)
 		}
 	})
 }
 
-// set stores an answer, or deletes it if d is nil. A large answer counts once for each KiB.
-func (a *answers) set(key string, d *logv1.DedupeRecord) {
+// reload replaces all answers by those of a state.
+func (a *answers) reload(state *cluster.State) {
+	clear(a.records)
+	a.count = 0
+
+	state.Records(func(key string, value []byte) {
+		if !strings.HasPrefix(key, "d/") {
+			return
+		}
+		answer := &logv1.DedupeRecord{}
+		if err := logv1.Decode(value, answer); err == nil {
+			a.set(key, answer)
+		}
+	})
+}
+
+// apply follows a change of the state, which may store or drop an answer.
+func (a *answers) apply(change *cluster.Change, limit int) {
+	if answer, ok := change.Record.(*logv1.DedupeRecord); ok {
+		a.set(change.Key, answer)
+		return
+	}
+
+	dropped := a.records[change.Key]
+	if dropped == nil {
+		return
+	}
+	if a.count > limit {
+		user, _, _ := strings.Cut(dropped.Key, "\x00")
+		a.displaced[user] = change.Index
+	}
+	a.remove(change.Key)
+}
+
+func (a *answers) set(key string, answer *logv1.DedupeRecord) {
+	a.remove(key)
+	a.records[key] = answer
+	a.count += weightOf(answer)
+}
+
+func (a *answers) remove(key string) {
 	if old := a.records[key]; old != nil {
-		a.count -= 1 + logv1.Size(old)>>10
+		a.count -= weightOf(old)
 		delete(a.records, key)
 	}
-	if d != nil {
-		a.count = a.count + 1 + logv1.Size(d)>>10
-		a.records[key] = d
-	}
 }
+
+// weightOf returns how much an answer counts towards the limit: 1, and 1 more for each KiB.
+func weightOf(answer *logv1.DedupeRecord) int { return 1 + logv1.Size(answer)/1024 }

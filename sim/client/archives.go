@@ -3,7 +3,6 @@ package client
 import (
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
@@ -16,19 +15,23 @@ func (c *client) downloadArchive(server *world.Machine, view *cluster.State) {
 	op := c.op
 	attempt := c.attempt
 	fail := func(code logv1.ErrorCode, why string) {
-		c.finishOp(&core.Reply{Response: &logv1.Response{Revision: view.Revision(), Error: &logv1.Error{Code: code, Message: why}}})
+		refusal := &logv1.Error{Code: code, Message: why}
+		c.finishOp(&core.Reply{Response: &logv1.Response{Revision: view.Revision(), Error: refusal}})
 	}
-	p := view.Snapshot(SnapshotName(op.Name))
-	if p == nil {
+
+	snapshot := view.Snapshot(SnapshotName(op.Name))
+	if snapshot == nil {
 		fail(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "there is no such snapshot")
 		return
 	}
-	c.w.DownloadArchive(server, p, c.rand, func() bool { return c.op == op && c.attempt == attempt }, func(a *world.Archive, err string) {
-		if a == nil {
-			fail(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, err)
+
+	isOpen := func() bool { return c.op == op && c.attempt == attempt }
+	c.w.DownloadArchive(server, snapshot, c.rand, isOpen, func(archive *world.Archive, why string) {
+		if archive == nil {
+			fail(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, why)
 			return
 		}
-		c.pool.known.archives[op.Name] = a
+		c.pool.known.archives[op.Name] = archive
 		c.finishOp(&core.Reply{View: view})
 	})
 }
@@ -40,22 +43,34 @@ func (c *client) newUpload() *world.Upload {
 	if op.archive == nil {
 		return nil
 	}
+
 	return &world.Upload{
-		Archive: op.archive, Stamp: c.stampRequest,
-		IsOpen: func() bool { return c.op != nil && c.attempt == attempt },
-		OnRecord: func(p *logv1.VMSnapshot) {
-			op.uploadUID = p.Uid
-			if op.host != "" && p.Node != op.host && c.w.Newest.Nodes[p.NodeId].GetName() != op.host {
-				c.w.FailRun("a snapshot is brought to the host that was chosen", "%v: %s was chosen, and it is brought to %s", op, op.host, p.Node)
-			}
+		Archive: op.archive,
+		Stamp:   c.stampRequest,
+		IsOpen:  func() bool { return c.isCurrent(attempt) },
+		OnRecord: func(snapshot *logv1.VMSnapshot) {
+			op.uploadUID = snapshot.Uid
+			c.checkUploadHost(op, snapshot)
 		},
+	}
+}
+
+// checkUploadHost fails the run if a snapshot is uploaded to another host than the chosen one.
+func (c *client) checkUploadHost(op *Operation, snapshot *logv1.VMSnapshot) {
+	if op.host == "" {
+		return
+	}
+	isChosen := snapshot.Node == op.host || c.w.Newest.Nodes[snapshot.NodeId].GetName() == op.host
+	if !isChosen {
+		c.w.FailRun("a snapshot is brought to the host that was chosen", "%v: %s was chosen, and it is brought to %s",
+			op, op.host, snapshot.Node)
 	}
 }
 
 // isUploadReady reports whether the snapshot that op uploads is ready.
 func (c *client) isUploadReady(op *Operation) bool {
-	p := c.w.Newest.Snapshots[SnapshotName(op.Name)]
-	return op.uploadUID != "" && p.GetUid() == op.uploadUID && p.State == logv1.SnapshotState_SNAPSHOT_STATE_READY
+	snapshot := c.w.Newest.Snapshots[SnapshotName(op.Name)]
+	return op.uploadUID != "" && snapshot.GetUid() == op.uploadUID && snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_READY
 }
 
 // addCommand returns the command that begins an upload. An empty host lets the cluster choose.
@@ -76,7 +91,7 @@ func (p *Pool) deleteAbandoned() {
 		w.CountEvent("Abandoned")
 		p.cleaner.beginOp(&Operation{Verb: DeleteSnapshot, Name: s.Vm}, nil)
 	}
-	w.RunLater(int64(5*time.Second), p.deleteAbandoned)
+	w.RunLater(cleanupInterval, p.deleteAbandoned)
 }
 
 // UploadArchives makes the operator upload all archives to a restored cluster.
@@ -84,7 +99,7 @@ func (p *Pool) UploadArchives() {
 	w := p.w
 	for _, vm := range slices.Sorted(maps.Keys(p.known.archives)) {
 		op := p.Do(&Operation{Verb: UploadArchive, Name: "old-" + vm, archive: p.known.archives[vm]})
-		if !w.IsOver() && !op.Unknown && op.Error == nil {
+		if !w.IsOver() && op.succeeded() {
 			w.CountEvent("UploadedAfterDisaster")
 		}
 	}

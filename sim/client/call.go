@@ -17,23 +17,25 @@ type Call struct {
 }
 
 // Submit begins the operation of a call, and reports whether it did. A busy client queues the call.
-func (p *Pool) Submit(a Call) bool {
-	if a.Client < 1 || a.Client >= len(p.clients) {
+func (p *Pool) Submit(call Call) bool {
+	if call.Client < 1 || call.Client >= len(p.clients) {
 		return false
 	}
-	c := p.clients[a.Client]
+	c := p.clients[call.Client]
 	if c.op != nil {
-		c.queued = append(c.queued, a)
+		c.queued = append(c.queued, call)
 		return false
 	}
-	op := &Operation{Verb: a.Verb, Name: a.Name}
-	if a.Spec != nil {
-		op.Spec = logv1.Clone(a.Spec)
+
+	op := &Operation{Verb: call.Verb, Name: call.Name}
+	if call.Spec != nil {
+		op.Spec = logv1.Clone(call.Spec)
 	}
-	if a.Command != nil {
-		op.Command = logv1.Clone(a.Command)
+	if call.Command != nil {
+		op.Command = logv1.Clone(call.Command)
 	}
-	world.Emit(p.w, CallBegun{Call: a})
+
+	world.Emit(p.w, CallBegun{Call: call})
 	c.beginOp(op, nil)
 	return true
 }

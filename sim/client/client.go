@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
@@ -65,43 +64,55 @@ const (
 
 // beginOp starts an operation. If done is set, it is called when the operation ends.
 func (c *client) beginOp(op *Operation, done func(*Operation)) {
-	c.pool.LongestOwnLeaseMs = max(c.pool.LongestOwnLeaseMs, op.Spec.LeaseMs(), // a transcript has the commands of explorers, but no draws
-		op.Command.GetCreateVm().GetSpec().LeaseMs(), op.Command.GetUpdateVm().GetSpec().LeaseMs())
 	op.Client = c.index
 	op.Call = c.w.Now
+	c.pool.recordLeases(op)
 	if op.Verb == RemoveLostNode || op.Verb == ConfirmOff {
-		op.node = c.w.Newest.NodeByName(op.Name).GetId()
-		if op.node == 0 && c.w.Backup != nil {
-			op.node = c.w.Backup.NodeByName(op.Name).GetId() // nothing was applied yet since the restore
-		}
-		c.pool.RemovedAsLost[op.node] = c.pool.RemovedAsLost[op.node] || op.Verb == RemoveLostNode
-		m := c.w.MachineOf(op.node)
-		alive := m != nil && m.On && m.BootID == c.w.Newest.Nodes[op.node].GetHost().GetBootId()
-		c.pool.WronglyOff[op.node] = c.pool.WronglyOff[op.node] || alive && (op.Verb == ConfirmOff || op.Off)
+		c.pool.recordClaimedLoss(op)
 	}
-	c.source.Seed(c.w.Config.Seed, chance.Scramble(uint64(c.w.Now)^uint64(c.index)<<56))
+
+	c.source.Seed(c.w.Config.Seed, c.momentSeed())
 	c.op = op
 	c.done = done
 	c.attempts = 0
 	c.arrived = 0
 	c.pool.History = append(c.pool.History, op)
 	c.w.LogEvent(nil, operationStart{op})
+
 	if op.Verb == UploadArchive && op.archive == nil {
 		op.archive = c.pool.known.archives[op.Name]
 		if c.random && c.rand.IntN(3) == 0 {
 			op.host = chance.Pick(c.rand, c.w.Machines...).NodeName
 		}
 	}
+
 	c.request = c.buildRequest(op)
 	c.sendAttempt()
 }
 
-// stampRequest gives a command its payload hash, principal and a new request id.
-func (c *client) stampRequest(cmd *logv1.Command, revision uint64) {
-	sum := sha256.Sum256(logv1.Encode(&logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, Tags: cmd.Tags}))
-	cmd.PayloadHash, cmd.RequestId, cmd.Principal = sum[:], c.requestID(revision), cmp.Or(cmd.Principal, c.userName())
+// momentSeed returns a seed that depends only on the client and the time.
+func (c *client) momentSeed() uint64 {
+	return chance.Scramble(uint64(c.w.Now) ^ (uint64(c.index) << 56))
 }
 
+// isCurrent reports whether an attempt is the latest one of an open operation.
+func (c *client) isCurrent(attempt uint64) bool { return c.op != nil && c.attempt == attempt }
+
+// stampRequest gives a command its payload hash, principal and a new request id.
+func (c *client) stampRequest(cmd *logv1.Command, revision uint64) {
+	payload := &logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, Tags: cmd.Tags}
+	hash := sha256.Sum256(logv1.Encode(payload))
+	cmd.PayloadHash = hash[:]
+	cmd.RequestId = c.requestID(revision)
+	if cmd.Principal == "" {
+		cmd.Principal = c.userName()
+	}
+}
+
+// requestKey returns the key under which the cluster stores the answer to a command.
+func requestKey(cmd *logv1.Command) string { return cmd.Principal + "\x00" + cmd.RequestId }
+
+// userName returns the client's user, whom two clients share.
 func (c *client) userName() string { return fmt.Sprintf("user%d", (c.index+1)/2) }
 
 func (c *client) requestID(revision uint64) string {
@@ -112,8 +123,11 @@ func (c *client) requestID(revision uint64) string {
 // stays 0, until the refusal of the first request corrects it.
 func (c *client) readRevision() {
 	for _, m := range c.w.ServerMachines() {
-		if d := m.Daemon; d != nil && !d.Paused && d.Node.State() != nil {
-			c.revision = d.Node.State().Revision()
+		if m.Daemon == nil || m.Daemon.Paused {
+			continue
+		}
+		if state := m.Daemon.Node.State(); state != nil {
+			c.revision = state.Revision()
 			c.revisionTime = revisionStamp{}
 			return
 		}
@@ -121,11 +135,11 @@ func (c *client) readRevision() {
 }
 
 // updateRevision stores the revision that comes with a response.
-func (c *client) updateRevision(o world.Response) {
-	if o.Applied == 0 {
+func (c *client) updateRevision(response world.Response) {
+	if response.Applied == 0 {
 		return
 	}
-	c.revision = o.Applied
+	c.revision = response.Applied
 	c.revisionTime = revisionStamp{}
 	if c.op.Verb != StaleGet {
 		c.revisionTime = revisionStamp{since: c.op.Call, generation: c.w.Generation}
@@ -141,12 +155,16 @@ func isIDExpired(r *core.Reply) bool {
 // expire early. An id may also expire if too many answers have displaced one of its user.
 func (c *client) checkExpired() {
 	user := c.request.Command.GetPrincipal()
-	if c.pool.answers.displaced[user] > c.revision {
+	wasDisplaced := c.pool.answers.displaced[user] > c.revision
+	hasSentFuture := c.pool.ahead[user] != nil
+	if wasDisplaced || hasSentFuture {
 		return
 	}
-	if t := c.revisionTime; c.pool.ahead[user] == nil && t.generation == c.w.Generation && c.w.Now-t.since < minDedupeWindow {
+
+	age := c.w.Now - c.revisionTime.since
+	if c.revisionTime.generation == c.w.Generation && age < minDedupeWindow {
 		c.w.FailRun("a retry gets the first answer", "%v: its id has expired, and a server reported revision %d only %v ago",
-			c.op, c.revision, time.Duration(c.w.Now-t.since))
+			c.op, c.revision, time.Duration(age))
 	}
 }
 
@@ -155,9 +173,10 @@ func (c *client) checkExpired() {
 func (c *client) renewRequestID() {
 	c.w.CountEvent("RequestIDRenewed")
 	world.Emit(c.w, RequestExpired{Key: c.op.Key, Revision: c.revision})
+
 	cmd := logv1.Clone(c.request.Command)
 	cmd.RequestId = c.requestID(c.revision)
-	c.op.Key = cmd.Principal + "\x00" + cmd.RequestId
+	c.op.Key = requestKey(cmd)
 	c.request.Command = cmd
 	c.attempts = 0
 	c.arrived = 0
@@ -165,32 +184,17 @@ func (c *client) renewRequestID() {
 
 // sendAttempt sends the request to the next server, or gives up.
 func (c *client) sendAttempt() {
-	w := c.w
-	tired := c.attempts >= maxAttempts || c.attempts > 0 && chance.Occurs(c.rand, 0.1)
-	if !c.random { // operators retry for a minute
-		tired = w.Now-c.op.Call > int64(time.Minute)
-	}
-	if tired {
+	if c.givesUp() {
 		c.giveUpOrWait()
 		return
 	}
+
 	c.attempts++
-	c.attempt = w.NextAttempt()
-	servers := w.ServerMachines()
-	if c.attempts == 1 {
-		c.server = c.rand.IntN(len(servers))
-	}
-	c.server++
-	a := c.newRequest(servers[c.server%len(servers)])
-	w.SendRequest(a)
-	if a.Input.Command != nil && a.Upload == nil && c.random {
-		if late, ok := w.DrawFailpoint("DuplicateLate", a.Server.Place(), w.Rates.DuplicateLate, time.Second, 3*time.Minute); ok {
-			sendLateDuplicate(w, *a, late)
-		}
-	}
-	if hangs, ok := w.DrawFailpoint("Disconnect", a.Server.Place(), w.Rates.Disconnect, 0, time.Second); ok {
-		c.retryAfter(int64(hangs))
-	}
+	c.attempt = c.w.NextAttempt()
+	request := c.newRequest(c.nextServer())
+	c.w.SendRequest(request)
+	c.disturbRequest(request)
+
 	timeout := world.AttemptTimeout
 	if c.op.Verb == DownloadArchive || c.op.Verb == UploadArchive {
 		timeout = transferTimeout
@@ -198,21 +202,62 @@ func (c *client) sendAttempt() {
 	c.retryAfter(int64(timeout) + chance.Uniform(c.rand, 0, time.Second))
 }
 
+// givesUp decides whether the client makes no further attempt.
+func (c *client) givesUp() bool {
+	// Operators make this draw too, although they ignore it. Without it, their later draws would differ.
+	isTired := c.attempts >= maxAttempts || (c.attempts > 0 && chance.Occurs(c.rand, 0.1))
+	if c.random {
+		return isTired
+	}
+	return c.w.Now-c.op.Call > int64(time.Minute)
+}
+
+// nextServer returns a random server for the first attempt, and the following one for each retry.
+func (c *client) nextServer() *world.Machine {
+	servers := c.w.ServerMachines()
+	if c.attempts == 1 {
+		c.server = c.rand.IntN(len(servers))
+	}
+	c.server++
+	return servers[c.server%len(servers)]
+}
+
+// disturbRequest sometimes duplicates a request that was just sent, or breaks its connection.
+func (c *client) disturbRequest(request *world.Request) {
+	w := c.w
+	place := request.Server.Place()
+
+	mayBeDuplicated := c.random && request.Input.Command != nil && request.Upload == nil
+	if mayBeDuplicated {
+		if delay, ok := w.DrawFailpoint("DuplicateLate", place, w.Rates.DuplicateLate, time.Second, 3*time.Minute); ok {
+			sendLateDuplicate(w, *request, delay)
+		}
+	}
+
+	if delay, ok := w.DrawFailpoint("Disconnect", place, w.Rates.Disconnect, 0, time.Second); ok {
+		c.retryAfter(int64(delay))
+	}
+}
+
 // newRequest returns the current attempt, for a server.
 func (c *client) newRequest(server *world.Machine) *world.Request {
 	attempt := c.attempt
 	cmd := c.request.Command
 	wasReady := c.isUploadReady(c.op)
+
 	return &world.Request{
-		Server: server, Input: c.request, Rand: c.rand, Upload: c.newUpload(),
+		Server: server,
+		Input:  c.request,
+		Rand:   c.rand,
+		Upload: c.newUpload(),
 		OnArrival: func() {
 			if cmd == c.request.Command { // also earlier attempts and late duplicates
 				c.arrived++
 			}
 		},
-		OnResponse: func(o world.Response) {
-			if c.op != nil && c.attempt == attempt {
-				c.handleResponse(server, o, wasReady)
+		OnResponse: func(response world.Response) {
+			if c.isCurrent(attempt) {
+				c.handleResponse(server, response, wasReady)
 			}
 		},
 	}
@@ -223,76 +268,97 @@ func (c *client) newRequest(server *world.Machine) *world.Request {
 func (c *client) giveUpOrWait() {
 	w := c.w
 	if c.random && w.Phase == world.Safety {
-		if pause, ok := w.DrawFailpoint("RetryLate", w.Machines[0].Place(), w.Rates.DuplicateLate, time.Second, 3*time.Minute); ok {
-			c.attempt = w.NextAttempt() // no response or timer has this number
-			attempt := c.attempt
-			w.RunLater(int64(pause), func() {
-				if c.attempt != attempt { // the cluster was lost
-					return
-				}
-				c.attempts = 0
-				if w.Phase == world.Safety {
-					c.sendAttempt()
-				} else {
-					c.finishOp(nil)
-				}
-			})
+		pause, ok := w.DrawFailpoint("RetryLate", w.Machines[0].Place(), w.Rates.DuplicateLate, time.Second, 3*time.Minute)
+		if ok {
+			c.retryLate(pause)
 			return
 		}
 	}
 	c.finishOp(nil)
 }
 
+// retryLate begins a new series of attempts after a pause, unless the faults have ended by then.
+func (c *client) retryLate(pause time.Duration) {
+	c.attempt = c.w.NextAttempt() // no response or timer has this number
+	attempt := c.attempt
+
+	c.w.RunLater(int64(pause), func() {
+		if c.attempt != attempt { // the cluster was lost
+			return
+		}
+
+		c.attempts = 0
+		if c.w.Phase == world.Safety {
+			c.sendAttempt()
+		} else {
+			c.finishOp(nil)
+		}
+	})
+}
+
 // sendLateDuplicate delivers a duplicate of a request after a long delay, as if a paused server had held
 // it. After healing, the duplicate arrives only in a restored cluster, where it must have no effect.
-func sendLateDuplicate(w *world.World, a world.Request, after time.Duration) {
+func sendLateDuplicate(w *world.World, duplicate world.Request, after time.Duration) {
 	generation := w.Generation
-	a.OnResponse = func(world.Response) {}
+	duplicate.OnResponse = func(world.Response) {}
 	w.RunLater(int64(after), func() {
 		if w.Phase == world.Safety || w.Generation > generation {
-			w.DeliverRequest(&a)
+			w.DeliverRequest(&duplicate)
 		}
 	})
 }
 
 // handleResponse retries or finishes the current operation. wasReady is set if its upload was complete
 // before this attempt.
-func (c *client) handleResponse(server *world.Machine, o world.Response, wasReady bool) {
-	r := o.Reply
-	again := r == nil || r.Error != nil || r.Response.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_NO_QUORUM ||
-		r.Response.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_SHUTTING_DOWN
-	if again {
+func (c *client) handleResponse(server *world.Machine, response world.Response, wasReady bool) {
+	reply := response.Reply
+	if needsRetry(reply) {
 		c.attempt = 0
 		c.retryAfter(chance.Uniform(c.rand, 50*time.Millisecond, time.Second))
 		return
 	}
-	w := c.w
-	op := c.op
-	if isIDExpired(r) {
+
+	isExpired := isIDExpired(reply)
+	if isExpired {
 		c.checkExpired()
-		if c.arrived == 1 {
-			c.updateRevision(o)
-			c.renewRequestID()
-			c.sendAttempt()
-			return
-		}
 	}
-	c.updateRevision(o)
-	if op.Verb == DownloadArchive {
-		c.downloadArchive(server, r.View)
+	c.updateRevision(response)
+
+	// A new id is safe only if no other attempt has arrived, because that one may have been executed.
+	if isExpired && c.arrived == 1 {
+		c.renewRequestID()
+		c.sendAttempt()
 		return
 	}
-	if wasReady && r.Response.GetError() != nil && !isIDExpired(r) && c.isUploadReady(op) {
-		w.FailRun("a retry gets the first answer", "%v: it was brought as %s, which is ready, and is answered: %v", op, op.uploadUID, r.Response.Error)
+
+	op := c.op
+	if op.Verb == DownloadArchive {
+		c.downloadArchive(server, reply.View)
+		return
 	}
-	c.finishOp(r)
+
+	isRefused := reply.Response.GetError() != nil && !isExpired
+	if isRefused && wasReady && c.isUploadReady(op) {
+		c.w.FailRun("a retry gets the first answer", "%v: it was brought as %s, which is ready, and is answered: %v",
+			op, op.uploadUID, reply.Response.Error)
+	}
+	c.finishOp(reply)
+}
+
+// needsRetry reports whether a server has failed to answer a request.
+func needsRetry(reply *core.Reply) bool {
+	if reply == nil || reply.Error != nil {
+		return true
+	}
+	code := reply.Response.GetError().GetCode()
+	return code == logv1.ErrorCode_ERROR_CODE_NO_QUORUM || code == logv1.ErrorCode_ERROR_CODE_SHUTTING_DOWN
 }
 
 // retryAfter sends the next attempt after a timeout or backoff, unless the current one ends first.
 func (c *client) retryAfter(delay int64) {
 	attempt := c.attempt
 	c.w.ScheduleTimeout(delay, attempt, func() {
-		if c.op != nil && c.attempt == attempt {
+		if c.isCurrent(attempt) {
 			c.sendAttempt()
 		}
 	})
@@ -300,27 +366,32 @@ func (c *client) retryAfter(delay int64) {
 
 // finishOp records the result of the current operation. A nil reply means that the outcome is
 // unknown.
-func (c *client) finishOp(r *core.Reply) {
+func (c *client) finishOp(reply *core.Reply) {
 	op := c.op
 	w := c.w
 	c.op = nil
 	c.attempt = 0
+
 	w.HashValue(uint64(op.Verb))
-	if r == nil || isIDExpired(r) {
+	if reply == nil || isIDExpired(reply) {
 		op.Unknown = true
 		w.CountEvent("Unknown")
 	} else {
 		op.Return = w.Now
-		op.recordResult(r)
+		op.recordResult(reply)
 		w.HashValue(op.Revision)
 	}
-	if op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED { // the sequential model has no roles: see the checker "access"
+
+	// The sequential model has no roles: see the checker "access".
+	if op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED {
 		c.pool.History = slices.DeleteFunc(c.pool.History, func(o *Operation) bool { return o == op })
 	}
+
 	world.Emit(w, OperationEnded{Operation: op})
 	c.pool.known.recordResult(op)
 	c.rememberVM(op)
 	w.LogEvent(nil, op)
+
 	if c.done != nil {
 		c.done(op)
 	}

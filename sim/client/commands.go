@@ -1,6 +1,11 @@
 package client
 
 import (
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/record"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -9,35 +14,48 @@ import (
 
 // buildRequest returns the request of an operation. A command gets its condition and its request id.
 func (c *client) buildRequest(op *Operation) core.Request {
-	in := core.Request{Timeout: int64(world.AttemptTimeout)}
+	request := core.Request{Timeout: int64(world.AttemptTimeout)}
 	switch op.Verb {
 	case StaleGet:
-		in.Stale = true
-		in.VM = op.Name
-		return in
+		request.Stale = true
+		request.VM = op.Name
+		return request
 	case Get:
-		in.VM = op.Name
-		return in
+		request.VM = op.Name
+		return request
 	case List, DownloadArchive:
-		return in
+		return request
 	}
+
 	cmd := c.buildCommand(op)
-	if c.revision == 0 {
-		c.readRevision()
-	}
-	revision := c.revision
-	if user := c.userName(); c.random && c.pool.countAhead(user) < record.CurrentLimits().FutureRefusals {
-		if _, ok := c.w.DrawFailpoint("RevisionAhead", c.w.Machines[0].Place(), c.w.Rates.RevisionAhead, 0, 0); ok {
-			revision += 1 + c.rand.Uint64N(300)
-			c.pool.ahead[user] = append(c.pool.ahead[user], revision)
-		}
-	}
+	revision := c.revisionForID()
 	c.addCondition(op, cmd)
 	c.addCredential(cmd)
 	c.stampRequest(cmd, revision)
-	in.Command = cmd
-	op.Key = cmd.Principal + "\x00" + cmd.RequestId
-	return in
+
+	request.Command = cmd
+	op.Key = requestKey(cmd)
+	return request
+}
+
+// revisionForID returns the revision for a new request id. Random clients sometimes take one from the future.
+func (c *client) revisionForID() uint64 {
+	if c.revision == 0 {
+		c.readRevision()
+	}
+
+	user := c.userName()
+	if !c.random || c.pool.countAhead(user) >= record.CurrentLimits().FutureRefusals {
+		return c.revision
+	}
+	_, isAhead := c.w.DrawFailpoint("RevisionAhead", c.w.Machines[0].Place(), c.w.Rates.RevisionAhead, 0, 0)
+	if !isAhead {
+		return c.revision
+	}
+
+	future := c.revision + 1 + c.rand.Uint64N(300)
+	c.pool.ahead[user] = append(c.pool.ahead[user], future)
+	return future
 }
 
 // countAhead returns the number of a user's ids whose revision the log has not reached. The cluster keeps only so many
@@ -51,116 +69,190 @@ func (p *Pool) countAhead(user string) (n int) {
 	return n
 }
 
+// buildCommand returns the command of an operation that is not a read.
 func (c *client) buildCommand(op *Operation) *logv1.Command {
-	cmd := &logv1.Command{}
+	switch op.Verb {
+	case Explore:
+		return &logv1.Command{
+			Op:         op.Command.Op,
+			Tags:       op.Command.Tags,
+			IfUid:      op.Command.IfUid,
+			IfRevision: op.Command.IfRevision,
+			IfSession:  op.Command.IfSession,
+		}
+	case Access:
+		return &logv1.Command{Op: op.Command.Op, Credential: op.Command.Credential, Principal: op.Command.Principal}
+	case BeginSession, RenewSession, EndSession, SessionPause, SessionSnapshot, SessionVolume:
+		return op.sessionCommand()
+	case UploadArchive:
+		return addCommand(op.archive, op.Name, op.host)
+	case AddNode:
+		return c.addNodeCommand(op)
+	case Readmit:
+		return op.readmitCommand()
+	}
+
+	if message := c.vmMessage(op); message != nil {
+		return commandOf(message)
+	}
+	if message := op.resourceMessage(); message != nil {
+		return commandOf(message)
+	}
+	if message := op.clusterMessage(); message != nil {
+		return commandOf(message)
+	}
+	return &logv1.Command{}
+}
+
+// vmMessage returns the message of an operation on a VM, or nil for any other.
+func (c *client) vmMessage(op *Operation) proto.Message {
 	switch op.Verb {
 	case Create:
-		cmd.Op = &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: op.Name, Spec: op.Spec}}
+		return &logv1.CreateVMOp{Name: op.Name, Spec: op.Spec}
 	case Delete:
-		cmd.Op = &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: op.Name}}
+		return &logv1.DeleteVMOp{Name: op.Name}
 	case Update:
-		cmd.Op = &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: op.Name, Spec: op.Spec}}
+		return &logv1.UpdateVMOp{Name: op.Name, Spec: op.Spec}
 	case Rollback:
-		cmd.Op = &logv1.Command_RollbackVm{RollbackVm: &logv1.RollbackVMOp{Name: op.Name}}
-	case Start, Stop, Restart:
-		power := &logv1.PowerOp{Name: op.Name, Run: op.Verb != Stop, Restart: op.Verb == Restart}
-		if vm := c.pool.known.vms[op.Name]; op.Verb == Start {
-			power.NewDisks = c.missingDisks(vm)
-		}
-		cmd.Op = &logv1.Command_Power{Power: power}
+		return &logv1.RollbackVMOp{Name: op.Name}
+	case Start:
+		return &logv1.PowerOp{Name: op.Name, Run: true, NewDisks: c.missingDisks(c.pool.known.vms[op.Name])}
+	case Stop:
+		return &logv1.PowerOp{Name: op.Name}
+	case Restart:
+		return &logv1.PowerOp{Name: op.Name, Run: true, Restart: true}
 	case PauseVM, ResumeVM:
-		cmd.Op = &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: op.Name, Paused: op.Verb == PauseVM}}
+		return &logv1.PauseOp{Name: op.Name, Paused: op.Verb == PauseVM}
 	case MigrateVM:
-		cmd.Op = &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: op.Name, TimeoutMs: 60_000}}
+		return &logv1.MigrateVMOp{Name: op.Name, TimeoutMs: 60_000}
 	case MigrateOffline:
-		cmd.Op = &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: op.Name, Offline: true}}
+		return &logv1.MigrateVMOp{Name: op.Name, Offline: true}
 	case CancelMigration:
-		cmd.Op = &logv1.Command_CancelMigration{CancelMigration: &logv1.CancelMigrationOp{Name: op.Name}}
+		return &logv1.CancelMigrationOp{Name: op.Name}
+	}
+	return nil
+}
+
+// resourceMessage returns the message of an operation on a snapshot, a file, a network or a volume, or nil for any other.
+func (op *Operation) resourceMessage() proto.Message {
+	switch op.Verb {
 	case CreateSnapshot:
-		cmd.Op = &logv1.Command_CreateSnapshot{CreateSnapshot: &logv1.CreateSnapshotOp{Name: SnapshotName(op.Name), Vm: op.Name}}
+		return &logv1.CreateSnapshotOp{Name: SnapshotName(op.Name), Vm: op.Name}
 	case DeleteSnapshot:
-		cmd.Op = &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: SnapshotName(op.Name)}}
-	case UploadArchive:
-		cmd = addCommand(op.archive, op.Name, op.host)
+		return &logv1.DeleteSnapshotOp{Name: SnapshotName(op.Name)}
 	case RestoreSnapshot:
-		cmd.Op = &logv1.Command_RestoreSnapshot{RestoreSnapshot: &logv1.RestoreSnapshotOp{Name: SnapshotName(op.Name)}}
+		return &logv1.RestoreSnapshotOp{Name: SnapshotName(op.Name)}
 	case CloneVM:
-		cmd.Op = &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{
-			Name: SnapshotName(originOf(op.Name)), Vm: op.Name, Memory: op.Name == "vm5",
-		}}
-	case BeginSession, RenewSession, EndSession, SessionPause, SessionSnapshot, SessionVolume:
-		cmd = op.sessionCommand()
-	case Explore:
-		cmd.Op = op.Command.Op
-		cmd.Tags = op.Command.Tags
-		cmd.IfUid = op.Command.IfUid
-		cmd.IfRevision = op.Command.IfRevision
-		cmd.IfSession = op.Command.IfSession
-	case Access:
-		cmd.Op = op.Command.Op
-		cmd.Credential = op.Command.Credential
-		cmd.Principal = op.Command.Principal
+		return &logv1.CloneSnapshotOp{Name: SnapshotName(originOf(op.Name)), Vm: op.Name, Memory: op.Name == "vm5"}
+
 	case Announce:
-		f := File(op.Name)
-		cmd.Op = &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: f.Digest, Size: f.SizeBytes, NodeId: 1, DiskBytes: ImageMiB << 20}}
+		file := File(op.Name)
+		return &logv1.AnnounceOp{Digest: file.Digest, Size: file.SizeBytes, NodeId: 1, DiskBytes: ImageMiB << 20}
 	case CreateNetwork:
-		cmd.Op = &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{
-			Name: op.Name, Spec: &logv1.NetworkSpec{Cidr: "10.0.0.0/16", Bridge: "br-lan"},
-		}}
+		return &logv1.CreateNetworkOp{Name: op.Name, Spec: &logv1.NetworkSpec{Cidr: "10.0.0.0/16", Bridge: "br-lan"}}
+
 	case CreateVolume:
 		name, mib := parseVolumeName(op.Name)
-		cmd.Op = &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{
-			Name: name, Spec: &logv1.VolumeSpec{SizeMib: mib}, Written: mib == importedMiB,
-		}}
+		return &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: mib}, Written: mib == importedMiB}
 	case GrowVolume:
 		name, mib := parseVolumeName(op.Name)
-		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: name, SizeMib: mib}}
+		return &logv1.GrowVolumeOp{Name: name, SizeMib: mib}
 	case DeleteVolume:
-		cmd.Op = &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: op.Name}}
-	default:
-		return c.buildNodeCommand(op)
+		return &logv1.DeleteVolumeOp{Name: op.Name}
+	}
+	return nil
+}
+
+// clusterMessage returns the message of an operation on a member or on the whole cluster, or nil for any other.
+func (op *Operation) clusterMessage() proto.Message {
+	switch op.Verb {
+	case Cordon, Uncordon:
+		return &logv1.CordonOp{Name: op.Name, Cordoned: op.Verb == Cordon}
+	case Promote, Demote:
+		return &logv1.SetVoteOp{Name: op.Name, Vote: op.Verb == Promote}
+	case Drain:
+		if op.Drain == nil { // a transcript has no options
+			return &logv1.DrainOp{}
+		}
+		return op.Drain
+	case RemoveNode, RemoveLostNode:
+		return &logv1.RemoveNodeOp{Name: op.Name, Lost: op.Verb == RemoveLostNode, Off: op.Off, Evict: op.Evict, NodeId: op.node}
+	case ConfirmOff:
+		return &logv1.ConfirmOffOp{Name: op.Name, Epoch: op.Epoch}
+	case SetSettings:
+		return &logv1.SetSettingsOp{Settings: op.Settings}
+	}
+	return nil
+}
+
+func (c *client) addNodeCommand(op *Operation) *logv1.Command {
+	m := op.Machine
+	if m == nil {
+		m = c.w.ByName(op.Name)
+	}
+
+	node := &logv1.AddNodeOp{
+		Name:    op.Name,
+		Address: m.Address(),
+		Server:  m.Server,
+		Host:    m.Host,
+		Level:   m.Level,
+		AnyName: op.anyName,
+		Key:     m.NewKey(),
+		Routes:  []string{m.LANAddress() + "/32"},
+	}
+	cmd := commandOf(node)
+	if op.invitation != "" {
+		cmd.Credential = &logv1.Credential{Key: node.Key, Token: op.invitation}
 	}
 	return cmd
 }
 
-// buildNodeCommand returns the command of an operation on a node, or on the whole cluster.
-func (c *client) buildNodeCommand(op *Operation) *logv1.Command {
-	cmd := &logv1.Command{}
-	switch op.Verb {
-	case Cordon, Uncordon:
-		cmd.Op = &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: op.Name, Cordoned: op.Verb == Cordon}}
-	case Promote, Demote:
-		cmd.Op = &logv1.Command_SetVote{SetVote: &logv1.SetVoteOp{Name: op.Name, Vote: op.Verb == Promote}}
-	case Drain:
-		cmd.Op = &logv1.Command_Drain{Drain: op.Drain}
-	case RemoveNode, RemoveLostNode:
-		cmd.Op = &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{
-			Name: op.Name, Lost: op.Verb == RemoveLostNode, Off: op.Off, Evict: op.Evict, NodeId: op.node,
-		}}
-	case ConfirmOff:
-		cmd.Op = &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: op.Name, Epoch: op.Epoch}}
-	case SetSettings:
-		cmd.Op = &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: op.Settings}}
-	case Readmit:
-		m := op.Machine
-		cmd.Op = &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{NodeId: m.ID, Generation: m.Generation, Node: &logv1.AddNodeOp{
-			Name: m.NodeName, Address: m.Address(), Server: m.Server, Host: m.Host, Level: m.Level, Key: m.Sender.Key,
-		}}}
-		if op.invitation != "" {
-			cmd.Credential = &logv1.Credential{Key: m.Sender.Key, Token: op.invitation}
-		}
-	case AddNode:
-		m := op.Machine
-		if m == nil {
-			m = c.w.ByName(op.Name)
-		}
-		cmd.Op = &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
-			Name: op.Name, Address: m.Address(), Server: m.Server, Host: m.Host, Level: m.Level, AnyName: op.anyName, Key: m.NewKey(),
-			Routes: []string{m.LANAddress() + "/32"},
-		}}
-		if op.invitation != "" {
-			cmd.Credential = &logv1.Credential{Key: cmd.GetAddNode().Key, Token: op.invitation}
-		}
+func (op *Operation) readmitCommand() *logv1.Command {
+	m := op.Machine
+	node := &logv1.AddNodeOp{
+		Name:    m.NodeName,
+		Address: m.Address(),
+		Server:  m.Server,
+		Host:    m.Host,
+		Level:   m.Level,
+		Key:     m.Sender.Key,
+	}
+	cmd := commandOf(&logv1.ReadmitOp{NodeId: m.ID, Generation: m.Generation, Node: node})
+	if op.invitation != "" {
+		cmd.Credential = &logv1.Credential{Key: node.Key, Token: op.invitation}
 	}
 	return cmd
+}
+
+// NewOperation returns the operation for a message of Command.op, such as a DeleteVMOp.
+func NewOperation(op proto.Message) *Operation {
+	cmd := commandOf(op)
+	return &Operation{Verb: Explore, Name: OpName(cmd), Command: cmd}
+}
+
+// commandOf returns the command with a message of Command.op.
+func commandOf(op proto.Message) *logv1.Command {
+	message := op.ProtoReflect()
+	fields := opFields()
+	for i := range fields.Len() {
+		if field := fields.Get(i); field.Message() == message.Descriptor() {
+			cmd := &logv1.Command{}
+			cmd.ProtoReflect().Set(field, protoreflect.ValueOfMessage(message))
+			return cmd
+		}
+	}
+	panic(fmt.Sprintf("sim: a %T is not the operation of a command", op))
+}
+
+// opFields returns the fields of Command.op.
+func opFields() protoreflect.FieldDescriptors {
+	return (&logv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
+}
+
+// beginCommand begins an operation without a verb of its own, as a step of a transcript.
+func (c *client) beginCommand(cmd *logv1.Command) {
+	name := OpName(cmd)
+	world.Emit(c.w, CallBegun{Call: Call{Client: c.index, Verb: Explore, Name: name, Command: cmd}})
+	c.beginOp(&Operation{Verb: Explore, Name: name, Command: cmd}, nil)
 }

@@ -3,9 +3,9 @@ package client
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/seed/chance"
 )
 
 // Careful clients change only the VM that they have read: their changes have its uid and its
@@ -30,7 +30,7 @@ const (
 func (c Condition) ExpectedTags() (labels, annotations map[string]string) {
 	labels = map[string]string{ConditionLabel: c.Label}
 	annotations = map[string]string{ConditionLabel: c.Label}
-	if c.Label[len(c.Label)-1]%2 == 1 {
+	if lastDigit(c.Label)%2 == 1 {
 		labels[OddLabel] = "yes"
 	} else {
 		annotations[OddLabel] = "no"
@@ -40,30 +40,33 @@ func (c Condition) ExpectedTags() (labels, annotations map[string]string) {
 
 // tagChange returns a change that leads to ExpectedTags from any earlier state.
 func (c Condition) tagChange() *logv1.TagChange {
-	t := &logv1.TagChange{}
-	t.Labels, t.Annotations = c.ExpectedTags()
-	if t.Labels[OddLabel] == "" {
-		t.RemoveLabels = []string{OddLabel}
+	change := &logv1.TagChange{}
+	change.Labels, change.Annotations = c.ExpectedTags()
+	if change.Labels[OddLabel] == "" {
+		change.RemoveLabels = []string{OddLabel}
 	} else {
-		t.RemoveAnnotations = []string{"*"}
+		change.RemoveAnnotations = []string{"*"}
 	}
-	return t
+	return change
 }
 
 // addCondition adds a condition to some commands, if the client has read the VM.
 func (c *client) addCondition(op *Operation, cmd *logv1.Command) {
+	if !slices.Contains([]Verb{Stop, Restart, Delete, Update}, op.Verb) {
+		return
+	}
 	vm := c.lastRead[op.Name]
-	switch op.Verb {
-	case Stop, Restart, Delete, Update:
-	default:
+	if vm == nil {
 		return
 	}
+
 	// With this source, all other draws are the same as without a condition.
-	r := rand.New(rand.NewPCG(c.w.Config.Seed+1, chance.Scramble(uint64(c.w.Now)^uint64(c.index)<<56)))
-	if vm == nil || r.IntN(100) >= c.workload.Conditional {
+	r := rand.New(rand.NewPCG(c.w.Config.Seed+1, c.momentSeed()))
+	if r.IntN(100) >= c.workload.Conditional {
 		return
 	}
-	op.Condition = Condition{vm.Uid, vm.Revision, ""}
+
+	op.Condition = Condition{UID: vm.Uid, Revision: vm.Revision}
 	cmd.IfUid = vm.Uid
 	cmd.IfRevision = vm.Revision
 	if op.Verb != Delete {
@@ -74,10 +77,11 @@ func (c *client) addCondition(op *Operation, cmd *logv1.Command) {
 
 // rememberVM stores the VM of a response, for later conditions.
 func (c *client) rememberVM(op *Operation) {
-	if op.VM.GetName() == op.Name && !op.Unknown {
-		if c.lastRead == nil {
-			c.lastRead = map[string]*logv1.VM{}
-		}
-		c.lastRead[op.Name] = op.VM
+	if op.Unknown || op.VM.GetName() != op.Name {
+		return
 	}
+	if c.lastRead == nil {
+		c.lastRead = map[string]*logv1.VM{}
+	}
+	c.lastRead[op.Name] = op.VM
 }

@@ -22,52 +22,64 @@ import (
 const copiedPrefix = "ha-"
 
 // useCopies begins the next operation of such a client.
-func (c *client) useCopies() {
+func (c *client) useCopies() { c.beginCommand(commandOf(c.drawCopiesOp())) }
+
+func (c *client) drawCopiesOp() proto.Message {
 	r := c.choice
 	if chance.Occurs(r, c.workload.Maintenance) {
 		if op := c.drawRepairOp(); op != nil {
-			c.beginCommand(NewOperation(op).Command)
-			return
+			return op
 		}
 	}
 
 	name := fmt.Sprint(copiedPrefix, r.IntN(3))
 	vm := c.w.Newest.VMs[name]
-	var op proto.Message
-	switch n := r.IntN(48); {
-	case n < 10:
-		op = c.drawVolumeOp()
+	draw := r.IntN(48)
+	switch {
+	case draw < 10:
+		return c.drawVolumeOp()
 	case vm == nil:
-		op = &logv1.CreateVMOp{Name: name, Spec: c.drawCopiedSpec(chance.Pick(r, copiedKinds...))}
-	case n < 11:
-		op = &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}
-	case n < 15:
-		op = c.drawCopiesUpdate(vm)
-	case n < 16, n > 36 && vmspec.NixBuilt(vm.Spec):
-		spec := c.drawCopiedSpec(vm.Spec)
-		inheritDisks(spec, vm.WrittenSpec)
-		op = &logv1.UpdateVMOp{Name: name, Spec: spec, Restart: r.IntN(2) == 0}
-	case n < 17:
-		op = chance.Pick[proto.Message](r,
+		return &logv1.CreateVMOp{Name: name, Spec: c.drawCopiedSpec(chance.Pick(r, copiedKinds...))}
+	case draw < 11:
+		return &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}
+	case draw < 15:
+		return c.drawCopiesUpdate(vm)
+	case draw < 16:
+		return c.drawSpecUpdate(vm)
+	case draw < 17:
+		return chance.Pick[proto.Message](r,
 			&logv1.RollbackVMOp{Name: name, Restart: r.IntN(2) == 0},
-			&logv1.CancelMigrationOp{Name: name}, &logv1.PauseOp{Name: name, Paused: !vm.Paused})
-	case n < 23 && !vm.Deallocated:
-		op = &logv1.MigrateVMOp{Name: name, TimeoutMs: 60_000}
-	case n < 26:
-		op = &logv1.MigrateVMOp{Name: name, Offline: true}
-	case n < 31:
-		run := n > 26 && (n > 29 || len(vm.WrittenSpec.GetVolumes()) == 0) // another VM may then use the volume
-		op = &logv1.PowerOp{Name: name, Run: run, Restart: run}
-	case n >= 40:
-		op = c.drawSnapshotOp(name)
-	default:
-		power := &logv1.PowerOp{Name: name, Run: true}
-		if n < 35 {
-			power.NewDisks = c.missingDisks(vm)
-		}
-		op = power
+			&logv1.CancelMigrationOp{Name: name},
+			&logv1.PauseOp{Name: name, Paused: !vm.Paused},
+		)
+
+	case draw < 23 && !vm.Deallocated:
+		return &logv1.MigrateVMOp{Name: name, TimeoutMs: 60_000}
+	case draw < 26:
+		return &logv1.MigrateVMOp{Name: name, Offline: true}
+
+	case draw < 27:
+		return &logv1.PowerOp{Name: name, Run: false}
+	case draw < 30 && len(vm.WrittenSpec.GetVolumes()) > 0: // another VM may then use the volume
+		return &logv1.PowerOp{Name: name, Run: false}
+	case draw < 31:
+		return &logv1.PowerOp{Name: name, Run: true, Restart: true}
+	case draw < 35:
+		return &logv1.PowerOp{Name: name, Run: true, NewDisks: c.missingDisks(vm)}
+
+	case draw >= 37 && vmspec.NixBuilt(vm.Spec): // these VMs get more updates
+		return c.drawSpecUpdate(vm)
+	case draw < 40:
+		return &logv1.PowerOp{Name: name, Run: true}
 	}
-	c.beginCommand(NewOperation(op).Command)
+	return c.drawSnapshotOp(name)
+}
+
+// drawSpecUpdate draws an update that replaces the whole spec of a VM.
+func (c *client) drawSpecUpdate(vm *logv1.VM) *logv1.UpdateVMOp {
+	spec := c.drawCopiedSpec(vm.Spec)
+	inheritDisks(spec, vm.WrittenSpec)
+	return &logv1.UpdateVMOp{Name: vm.Name, Spec: spec, Restart: c.choice.IntN(2) == 0}
 }
 
 // drawCopiesUpdate draws another number of copies. A VM with a single copy of only its own disks may get on_host_loss replace with it.
@@ -95,16 +107,17 @@ func (c *client) drawCopiedVolume() string { return fmt.Sprint("shared-", c.choi
 func (c *client) drawSnapshotOp(vm string) proto.Message {
 	r := c.choice
 	name := "of-" + vm
-	p := c.w.Newest.Snapshots[name]
-	n := r.IntN(8)
+	snapshot := c.w.Newest.Snapshots[name]
+	draw := r.IntN(8)
+
 	switch {
-	case p == nil:
+	case snapshot == nil:
 		return &logv1.CreateSnapshotOp{Name: name, Vm: vm}
-	case n < 1:
+	case draw < 1:
 		return &logv1.DeleteSnapshotOp{Name: name}
-	case n < 3:
+	case draw < 3:
 		return &logv1.CloneSnapshotOp{Name: name, Vm: fmt.Sprint(copiedPrefix, r.IntN(4)), Memory: r.IntN(2) == 0}
-	case p.NodeId != c.w.Newest.VMs[vm].Placement.GetNodeId():
+	case snapshot.NodeId != c.w.Newest.VMs[vm].Placement.GetNodeId():
 		return &logv1.DeleteSnapshotOp{Name: name}
 	}
 	return &logv1.RestoreSnapshotOp{Name: name}
@@ -115,74 +128,109 @@ func (c *client) drawVolumeOp() proto.Message {
 	r := c.choice
 	name := c.drawCopiedVolume()
 	if volumes := world.SortedValues(c.w.Newest.Volumes); len(volumes) > 0 && r.IntN(3) == 0 {
-		if v := chance.Pick(r, volumes...); v.Owner != "" && strings.HasPrefix(v.Name, copiedPrefix) {
-			name = v.Name
+		other := chance.Pick(r, volumes...)
+		if other.Owner != "" && strings.HasPrefix(other.Name, copiedPrefix) {
+			name = other.Name
 		}
 	}
-	v := c.w.Newest.Volumes[name]
-	n := r.IntN(10)
+
+	volume := c.w.Newest.Volumes[name]
+	draw := r.IntN(10)
 	switch {
-	case v == nil:
-		return &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: c.drawCopies()}, Written: n == 0}
-	case n < 1:
+	case volume == nil:
+		spec := &logv1.VolumeSpec{SizeMib: 1024, Copies: c.drawCopies()}
+		return &logv1.CreateVolumeOp{Name: name, Spec: spec, Written: draw == 0}
+	case draw < 1:
 		return &logv1.DeleteVolumeOp{Name: name}
-	case n < 3:
-		return &logv1.GrowVolumeOp{Name: name, SizeMib: min(2*v.Spec.SizeMib, 8192)}
-	case n < 7 && len(v.Copies) > 0:
-		return &logv1.RecoverVolumeOp{Name: name, From: c.w.Newest.Nodes[chance.Pick(r, v.Copies...).NodeId].GetName()}
+	case draw < 3:
+		return &logv1.GrowVolumeOp{Name: name, SizeMib: min(2*volume.Spec.SizeMib, 8192)}
+	case draw < 7 && len(volume.Copies) > 0:
+		from := chance.Pick(r, volume.Copies...).NodeId
+		return &logv1.RecoverVolumeOp{Name: name, From: c.w.Newest.Nodes[from].GetName()}
 	}
 	return &logv1.SetCopiesOp{Name: name, Copies: c.drawCopies()}
 }
 
 // copiedKinds has a spec of each kind of VM. nil is an image.
 var copiedKinds = []*blixardv1.VMSpec{
-	nil, nil, nil, nil, {Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}}, {Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{}}},
+	nil, nil, nil, nil,
+	{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{}}},
+	{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{}}},
 }
 
 // drawCopiedSpec draws a spec of the same kind as like. An image has own disks, a volume, or both.
 func (c *client) drawCopiedSpec(like *blixardv1.VMSpec) *blixardv1.VMSpec {
 	r := c.choice
 	image := &blixardv1.BootImage{Kernel: File(FileName(0))}
-	s := &blixardv1.VMSpec{
-		Source: &blixardv1.VMSpec_Boot{Boot: image}, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU,
-		MemoryBytes: 256 * blixardv1.MiB, StopGrace: blixardv1.Milliseconds(2000), Copies: c.drawCopies(),
+	spec := &blixardv1.VMSpec{
+		Source:      &blixardv1.VMSpec_Boot{Boot: image},
+		Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_QEMU,
+		MemoryBytes: 256 * blixardv1.MiB,
+		StopGrace:   blixardv1.Milliseconds(2000),
+		Copies:      c.drawCopies(),
 	}
 	if r.IntN(4) == 0 {
-		s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
 	if vmspec.NixBuilt(like) {
-		drawCopiedNix(r, s, like.GetFlake() != nil)
-		return s
+		drawCopiedNix(r, spec, like.GetFlake() != nil)
+		return spec
 	}
-	if r.IntN(3) == 0 {
-		s.Volumes = []*blixardv1.VolumeMount{{Volume: c.drawCopiedVolume(), ReadOnly: r.IntN(4) == 0}}
+
+	spec.Volumes = c.drawCopiedMounts()
+	hasVolume := len(spec.Volumes) > 0
+	if hasVolume && spec.Copies <= 1 && r.IntN(2) == 0 { // such a VM gets its copies from the volume
+		spec.Shares = []*blixardv1.Share{{Tag: "data", Source: fmt.Sprint("/srv/", r.IntN(3))}}
 	}
-	for _, vm := range world.SortedValues(c.w.Newest.VMs) {
-		if list := vm.WrittenSpec.GetVolumes(); vm.Deallocated && strings.HasPrefix(vm.Name, copiedPrefix) && len(list) > 0 && r.IntN(4) > 0 {
-			s.Volumes = []*blixardv1.VolumeMount{{Volume: list[0].Volume, ReadOnly: r.IntN(3) == 0}}
+
+	if !hasVolume || r.IntN(2) == 0 {
+		disks := []*blixardv1.Disk{
+			{Name: "data", Source: File(FileName(0))},
+			{Name: "more", SizeBytes: 64 * blixardv1.MiB},
 		}
+		image.Disks = disks[:chance.Pick(r, 1, 1, 2)]
 	}
-	if len(s.Volumes) > 0 && s.Copies <= 1 && r.IntN(2) == 0 { // such a VM gets its copies from the volume
-		s.Shares = []*blixardv1.Share{{Tag: "data", Source: fmt.Sprint("/srv/", r.IntN(3))}}
-	}
-	if len(s.Volumes) == 0 || r.IntN(2) == 0 {
-		image.Disks = []*blixardv1.Disk{{Name: "data", Source: File(FileName(0))}, {Name: "more", SizeBytes: 64 * blixardv1.MiB}}[:chance.Pick(r, 1, 1, 2)]
-	}
-	return s
+	return spec
 }
 
-// drawCopiedNix makes s a NixOS VM or a flake with one or two volumes, so that updates add and drop one.
-func drawCopiedNix(r *rand.Rand, s *blixardv1.VMSpec, isFlake bool) {
+// drawCopiedMounts draws at most one volume, preferably that of a deallocated VM.
+func (c *client) drawCopiedMounts() (mounts []*blixardv1.VolumeMount) {
+	r := c.choice
+	if r.IntN(3) == 0 {
+		mounts = []*blixardv1.VolumeMount{{Volume: c.drawCopiedVolume(), ReadOnly: r.IntN(4) == 0}}
+	}
+
+	for _, vm := range world.SortedValues(c.w.Newest.VMs) {
+		if !vm.Deallocated || !strings.HasPrefix(vm.Name, copiedPrefix) {
+			continue
+		}
+		released := vm.WrittenSpec.GetVolumes()
+		if len(released) > 0 && r.IntN(4) > 0 {
+			mounts = []*blixardv1.VolumeMount{{Volume: released[0].Volume, ReadOnly: r.IntN(3) == 0}}
+		}
+	}
+	return mounts
+}
+
+// drawCopiedNix makes spec a NixOS VM or a flake with one or two volumes, so that updates add and drop one.
+func drawCopiedNix(r *rand.Rand, spec *blixardv1.VMSpec, isFlake bool) {
+	const diskBytes = 64 * blixardv1.MiB
 	version := r.IntN(3)
-	nixos := &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{{Source: &blixardv1.NixosModule_Inline{Inline: fmt.Sprintf("{ a = %d; }", version)}}}}
-	config := &blixardv1.MicrovmConfig{Hypervisor: s.Hypervisor, Vcpus: 1, MemoryBytes: s.MemoryBytes}
-	for _, image := range []string{"a.img", "b.img"}[:1+r.IntN(2)] {
-		nixos.Disks = append(nixos.Disks, &blixardv1.NixosDisk{Path: image, SizeBytes: 64 * blixardv1.MiB})
-		config.Volumes = append(config.Volumes, &blixardv1.MicrovmVolume{Image: image, SizeBytes: 64 * blixardv1.MiB})
-		config.DiskBytes += 64 * blixardv1.MiB
+	images := []string{"a.img", "b.img"}[:1+r.IntN(2)]
+
+	if !isFlake {
+		nixos := &blixardv1.Nixos{Modules: []*blixardv1.NixosModule{versionModule(version)}}
+		for _, image := range images {
+			nixos.Disks = append(nixos.Disks, &blixardv1.NixosDisk{Path: image, SizeBytes: diskBytes})
+		}
+		spec.Source = &blixardv1.VMSpec_Nixos{Nixos: nixos}
+		return
 	}
-	s.Source = (&blixardv1.VMSpec_Nixos{Nixos: nixos})
-	if isFlake {
-		s.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/infra/", version)}, Config: config}}
+
+	config := &blixardv1.MicrovmConfig{Hypervisor: spec.Hypervisor, Vcpus: 1, MemoryBytes: spec.MemoryBytes}
+	for _, image := range images {
+		config.Volumes = append(config.Volumes, &blixardv1.MicrovmVolume{Image: image, SizeBytes: diskBytes})
+		config.DiskBytes += diskBytes
 	}
+	spec.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: versionRef(version), Config: config}}
 }

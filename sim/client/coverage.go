@@ -19,9 +19,13 @@ type UsedFields map[protoreflect.FullName]bool
 
 // AddEntry adds the fields of an entry of the log.
 func (u UsedFields) AddEntry(encoded []byte) {
-	e := &raftpb.Entry{}
+	entry := &raftpb.Entry{}
+	if err := proto.Unmarshal(encoded, entry); err != nil || entry.GetType() != raftpb.EntryNormal {
+		return
+	}
+
 	cmd := &logv1.Command{}
-	if proto.Unmarshal(encoded, e) == nil && e.GetType() == raftpb.EntryNormal && logv1.Decode(e.Data, cmd) == nil {
+	if err := logv1.Decode(entry.Data, cmd); err == nil {
 		u.AddMessage(cmd.ProtoReflect())
 	}
 }
@@ -76,19 +80,21 @@ func (u UsedFields) Missing(messages ...protoreflect.MessageDescriptor) (names [
 	return names
 }
 
-func unusedIn(d protoreflect.MessageDescriptor, used UsedFields, seen map[protoreflect.FullName]bool) (unused []protoreflect.FullName) {
-	if seen[d.FullName()] {
+func unusedIn(message protoreflect.MessageDescriptor, used UsedFields, seen map[protoreflect.FullName]bool) (unused []protoreflect.FullName) {
+	if seen[message.FullName()] {
 		return nil
 	}
-	seen[d.FullName()] = true
-	fields := d.Fields()
+	seen[message.FullName()] = true
+
+	fields := message.Fields()
 	for i := range fields.Len() {
-		f := fields.Get(i)
-		if !used[f.FullName()] && unusedReasons[f.FullName()] == "" && unusedReasons[d.FullName()] == "" {
-			unused = append(unused, f.FullName())
+		field := fields.Get(i)
+		hasReason := unusedReasons[field.FullName()] != "" || unusedReasons[message.FullName()] != ""
+		if !used[field.FullName()] && !hasReason {
+			unused = append(unused, field.FullName())
 		}
-		if of := f.Message(); of != nil && !f.IsMap() {
-			unused = append(unused, unusedIn(of, used, seen)...)
+		if nested := field.Message(); nested != nil && !field.IsMap() {
+			unused = append(unused, unusedIn(nested, used, seen)...)
 		}
 	}
 	return unused

@@ -58,6 +58,12 @@ var explored = map[string][]string{
 	"secret":   {"key", "key-1"},
 }
 
+// Two VMs of explorers get another source than DrawSpec gives them.
+const (
+	exploredFlake     = "web-2"
+	exploredContainer = "web-15"
+)
+
 // generatedPrefix starts the names that the cluster generates for the VMs of explorers.
 const generatedPrefix = "job-"
 
@@ -136,12 +142,13 @@ const containerFile = "{ file = r; }"
 
 // clientOps are the operations that explorers use.
 var clientOps = func() (list []protoreflect.FieldDescriptor) {
-	fields := (&logv1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
+	fields := opFields()
 	for i := range fields.Len() {
+		field := fields.Get(i)
 		cmd := &logv1.Command{}
-		cmd.ProtoReflect().Mutable(fields.Get(i))
-		if core.ClientOp(cmd) && excludedOps[fields.Get(i).Name()] == "" {
-			list = append(list, fields.Get(i))
+		cmd.ProtoReflect().Mutable(field)
+		if core.ClientOp(cmd) && excludedOps[field.Name()] == "" {
+			list = append(list, field)
 		}
 	}
 	return list
@@ -149,22 +156,12 @@ var clientOps = func() (list []protoreflect.FieldDescriptor) {
 
 // explore begins the next operation of an explorer.
 func (c *client) explore() {
-	f := chance.Pick(c.choice, clientOps...)
-	if c.choice.IntN(5) == 0 { // these have most of the fields
-		f = f.ContainingMessage().Fields().ByName(chance.Pick[protoreflect.Name](c.choice, "create_vm", "update_vm", "update_vm"))
-	}
-	if c.choice.IntN(20) == 0 { // faults must find an address to disturb
-		f = f.ContainingMessage().Fields().ByName("add_floating_address")
-	}
-	if c.choice.IntN(20) == 0 { // a spec is refused unless its secrets exist
-		f = f.ContainingMessage().Fields().ByName("put_secret")
-	}
-	if strings.HasPrefix(string(f.Name()), "delete_") && c.choice.IntN(3) > 0 { // fewer deletions, or few resources would exist
-		f = chance.Pick(c.choice, clientOps...)
-	}
+	field := drawOpField(c.choice)
 	cmd := &logv1.Command{}
-	d := fieldDrawer{c.choice, c.w, c, f.Name()}
-	d.fillMessage(cmd.ProtoReflect().Mutable(f).Message())
+	d := fieldDrawer{Rand: c.choice, w: c.w, c: c, op: field.Name()}
+	d.fillMessage(cmd.ProtoReflect().Mutable(field).Message())
+
+	// Some operations have fields that depend on each other.
 	if op := cmd.GetTagOnly(); op != nil {
 		op.Name = d.drawResourceName(op.Kind)
 	}
@@ -174,11 +171,32 @@ func (c *client) explore() {
 	if op := cmd.GetUpdateVm(); op != nil && d.IntN(2) == 0 {
 		d.editSpec(op)
 	}
+
 	if cmd.GetTagOnly() != nil || d.IntN(4) == 0 {
 		cmd.Tags = &logv1.TagChange{}
 		d.fillMessage(cmd.Tags.ProtoReflect())
 	}
 	c.beginCommand(cmd)
+}
+
+// drawOpField draws one of clientOps, with a preference for some.
+func drawOpField(r *rand.Rand) protoreflect.FieldDescriptor {
+	field := chance.Pick(r, clientOps...)
+	if r.IntN(5) == 0 { // these have most of the fields
+		field = opFields().ByName(chance.Pick[protoreflect.Name](r, "create_vm", "update_vm", "update_vm"))
+	}
+	if r.IntN(20) == 0 { // faults must find an address to disturb
+		field = opFields().ByName("add_floating_address")
+	}
+	if r.IntN(20) == 0 { // a spec is refused unless its secrets exist
+		field = opFields().ByName("put_secret")
+	}
+
+	// Deletions must be rarer, or few resources would exist.
+	if strings.HasPrefix(string(field.Name()), "delete_") && r.IntN(3) > 0 {
+		field = chance.Pick(r, clientOps...)
+	}
+	return field
 }
 
 // editSpec makes op send the present spec of its VM with at most one change, as 'vm edit' does. The
@@ -192,29 +210,15 @@ func (d fieldDrawer) editSpec(op *logv1.UpdateVMOp) {
 	}
 }
 
-func (c *client) beginCommand(cmd *logv1.Command) {
-	world.Emit(c.w, CallBegun{Call: Call{Client: c.index, Verb: Explore, Name: OpName(cmd), Command: cmd}})
-	c.beginOp(&Operation{Verb: Explore, Name: OpName(cmd), Command: cmd}, nil)
-}
-
-// NewOperation returns the operation for a message of Command.op, such as a DeleteVMOp.
-func NewOperation(op proto.Message) *Operation {
-	m := op.ProtoReflect()
-	cmd := &logv1.Command{}
-	fields := cmd.ProtoReflect().Descriptor().Fields()
-	f := fields.Get(0)
-	for f.Message() != m.Descriptor() {
-		f = fields.Get(f.Index() + 1)
-	}
-	cmd.ProtoReflect().Set(f, protoreflect.ValueOfMessage(m))
-	return &Operation{Verb: Explore, Name: string(f.Name()), Command: cmd}
-}
-
 // IsExplored reports whether a VM belongs to explorers or to the clients with containers or copies, whose
 // operations have no sequential model.
 func IsExplored(name string) bool {
-	return slices.Contains(explored["vm"], name) || strings.HasPrefix(name, generatedPrefix) || strings.HasPrefix(name, "app-") ||
-		strings.HasPrefix(name, copiedPrefix)
+	for _, prefix := range []string{generatedPrefix, "app-", copiedPrefix} {
+		if strings.HasPrefix(name, prefix) {
+			return true
+		}
+	}
+	return slices.Contains(explored["vm"], name)
 }
 
 // fieldDrawer draws the fields of a message.
@@ -222,7 +226,7 @@ type fieldDrawer struct {
 	*rand.Rand
 	w  *world.World
 	c  *client
-	op protoreflect.Name
+	op protoreflect.Name // the field of Command.op that is being drawn
 }
 
 // resourceKind returns the key of explored that an operation or field refers to.
@@ -246,66 +250,109 @@ func (d fieldDrawer) drawResourceName(kind logv1.Kind) string {
 	case logv1.Kind_KIND_IMAGE:
 		return File(FileName(0)).Digest
 	}
-	return chance.Pick(d.Rand, explored[d.resourceKind(protoreflect.Name(strings.ToLower(kind.String())))]...)
+	key := d.resourceKind(protoreflect.Name(strings.ToLower(kind.String())))
+	return chance.Pick(d.Rand, explored[key]...)
 }
 
 // fillMessage sets the names, and each other field in half of the cases.
 func (d fieldDrawer) fillMessage(m protoreflect.Message) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
-		f := fields.Get(i)
-		if !slices.Contains([]protoreflect.Name{"name", "spec", "key", "encrypted", "secret"}, f.Name()) && m.Descriptor().Name() != "HostKey" &&
-			!strings.HasSuffix(string(d.op), "_floating_address") && d.IntN(2) == 0 {
-			continue
+		if field := fields.Get(i); !d.skipsField(m, field) {
+			d.fillField(m, field)
 		}
-		if f.Name() == "take_over" && nameOf(m) != "web-2" { // which is the flake: other VMs would be refused
-			continue
-		}
-		if f.Name() == "cidr6" && d.IntN(8) > 0 || m.Descriptor().Name() == "NetworkSpec" && d.IntN(2) == 0 { // most combinations are refused
-			continue
-		}
-		if o := f.ContainingOneof(); o != nil && m.WhichOneof(o) != nil {
-			continue
-		}
-		d.fillField(m, f)
 	}
 }
 
-func (d fieldDrawer) fillField(m protoreflect.Message, f protoreflect.FieldDescriptor) {
+// skipsField decides whether fillMessage leaves a field unset.
+func (d fieldDrawer) skipsField(m protoreflect.Message, field protoreflect.FieldDescriptor) bool {
+	if !d.isRequired(m, field) && d.IntN(2) == 0 {
+		return true
+	}
+	if field.Name() == "take_over" && nameOf(m) != exploredFlake { // other VMs would be refused
+		return true
+	}
+
+	// Most combinations of a network's fields are refused.
+	if field.Name() == "cidr6" && d.IntN(8) > 0 {
+		return true
+	}
+	if m.Descriptor().Name() == "NetworkSpec" && d.IntN(2) == 0 {
+		return true
+	}
+
+	oneof := field.ContainingOneof()
+	return oneof != nil && m.WhichOneof(oneof) != nil
+}
+
+// isRequired reports whether a field is exempt from the even chance to stay unset.
+func (d fieldDrawer) isRequired(m protoreflect.Message, field protoreflect.FieldDescriptor) bool {
+	switch field.Name() {
+	case "name", "spec", "key", "encrypted", "secret":
+		return true
+	}
+	return m.Descriptor().Name() == "HostKey" || strings.HasSuffix(string(d.op), "_floating_address")
+}
+
+func (d fieldDrawer) fillField(m protoreflect.Message, field protoreflect.FieldDescriptor) {
 	switch {
-	case f.FullName() == "blixard.v1.VMSpec.require":
-		label := chance.Pick(d.Rand, [2]string{"rack", "a"}, [2]string{"rack", "b"}, [2]string{"name", chance.Pick(d.Rand, d.w.Machines...).Name})
-		m.Mutable(f).Map().Set(protoreflect.ValueOfString(label[0]).MapKey(), protoreflect.ValueOfString(label[1]))
-	case f.FullName() == "blixard.log.v1.ContainerConfig.health":
-		m.Set(f, protoreflect.ValueOfMessage(vmspec.CommandCheck("/check").ProtoReflect()))
-	case isDuration(f):
-		m.Set(f, protoreflect.ValueOfMessage((&durationpb.Duration{Seconds: int64(1 + d.IntN(60))}).ProtoReflect()))
-	case f.IsMap(), f.IsList():
+	case field.FullName() == "blixard.v1.VMSpec.require":
+		key, value := d.drawHostLabel()
+		m.Mutable(field).Map().Set(stringKey(key), protoreflect.ValueOfString(value))
+	case field.FullName() == "blixard.log.v1.ContainerConfig.health":
+		check := vmspec.CommandCheck("/check")
+		m.Set(field, protoreflect.ValueOfMessage(check.ProtoReflect()))
+	case isDuration(field):
+		duration := &durationpb.Duration{Seconds: int64(1 + d.IntN(60))}
+		m.Set(field, protoreflect.ValueOfMessage(duration.ProtoReflect()))
+	case field.IsMap(), field.IsList():
 		for range chance.Pick(d.Rand, 1, 1, 2, 3) {
-			d.addElement(m, f)
+			d.addElement(m, field)
 		}
-	case f.Message() != nil:
-		switch x := m.Mutable(f).Message().Interface().(type) {
-		case *blixardv1.VMSpec:
-			proto.Merge(x, d.drawVMSpec(nameOf(m)))
-		case *blixardv1.ImageRef:
-			proto.Merge(x, File(FileName(d.IntN(max(d.c.workload.Files, 1)))))
-		default:
-			d.fillMessage(x.ProtoReflect())
-		}
+	case field.Message() != nil:
+		d.fillNested(m, field)
 	default:
-		m.Set(f, d.drawScalar(f))
+		m.Set(field, d.drawScalar(field))
 	}
 }
 
-func (d fieldDrawer) addElement(m protoreflect.Message, f protoreflect.FieldDescriptor) {
-	switch {
-	case f.IsMap():
-		m.Mutable(f).Map().Set(protoreflect.ValueOfString(chance.Pick(d.Rand, "a", "b")).MapKey(), d.drawScalar(f.MapValue()))
-	case f.Message() != nil:
-		d.fillMessage(m.Mutable(f).List().AppendMutable().Message())
+// fillNested fills a field with a single message.
+func (d fieldDrawer) fillNested(m protoreflect.Message, field protoreflect.FieldDescriptor) {
+	switch nested := m.Mutable(field).Message().Interface().(type) {
+	case *blixardv1.VMSpec:
+		proto.Merge(nested, d.drawVMSpec(nameOf(m)))
+	case *blixardv1.ImageRef:
+		proto.Merge(nested, d.c.workload.drawFile(d.Rand))
 	default:
-		m.Mutable(f).List().Append(d.drawScalar(f))
+		d.fillMessage(nested.ProtoReflect())
+	}
+}
+
+// drawHostLabel returns a label that a host may have.
+func (d fieldDrawer) drawHostLabel() (key, value string) {
+	machine := chance.Pick(d.Rand, d.w.Machines...)
+	switch d.IntN(3) {
+	case 0:
+		return "rack", "a"
+	case 1:
+		return "rack", "b"
+	}
+	return "name", machine.Name
+}
+
+func stringKey(key string) protoreflect.MapKey { return protoreflect.ValueOfString(key).MapKey() }
+
+// addElement adds an element to a map or a list.
+func (d fieldDrawer) addElement(m protoreflect.Message, field protoreflect.FieldDescriptor) {
+	switch {
+	case field.IsMap():
+		key := chance.Pick(d.Rand, "a", "b")
+		m.Mutable(field).Map().Set(stringKey(key), d.drawScalar(field.MapValue()))
+	case field.Message() != nil:
+		element := m.Mutable(field).List().AppendMutable()
+		d.fillMessage(element.Message())
+	default:
+		m.Mutable(field).List().Append(d.drawScalar(field))
 	}
 }
 
@@ -315,152 +362,6 @@ func nameOf(m protoreflect.Message) string {
 		return m.Get(f).String()
 	}
 	return explored["vm"][0]
-}
-
-// drawVMSpec draws a spec for a VM of that name.
-func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
-	s := DrawSpec(d.Rand, name, d.w.Settings.GetLeaseMs(), d.c.workload)
-	d.c.pool.LongestOwnLeaseMs = max(d.c.pool.LongestOwnLeaseMs, s.LeaseMs())
-	for i, j := range d.Perm(len(explored["volume"]))[:len(s.Volumes)] {
-		s.Volumes[i].Volume = explored["volume"][j]
-	}
-	if n := len(s.NetworkInterfaces()); n > 0 && s.NetworkInterfaces()[n-1].GetNetwork() == vmspec.DefaultNetwork && d.IntN(2) == 0 {
-		d.contendForPorts(s)
-	}
-	if len(s.NetworkInterfaces()) > 0 && s.NetworkInterfaces()[0].GetNetwork() == NetworkName && d.IntN(2) == 0 {
-		s.NetworkInterfaces()[0].Address = chance.Pick(d.Rand, vocabulary["blixard.v1.Interface.address"]...)
-	}
-	if n := s.GetNixos(); n != nil && name == "web-2" {
-		flake := &blixardv1.Flake{Attribute: chance.Pick(d.Rand, "", "web"), From: &blixardv1.Flake_Ref{Ref: "github:me/infra"}}
-		if d.c.workload.Files > 0 && d.IntN(2) == 0 {
-			flake.From = &blixardv1.Flake_Packed{Packed: File(FileName(0))}
-		}
-		if d.IntN(2) == 0 {
-			flake.StorePath = chance.Pick(d.Rand, vocabulary["store_path"]...)
-			flake.Config = &blixardv1.MicrovmConfig{Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Vcpus: s.Vcpus, MemoryBytes: s.MemoryBytes}
-			d.varyField(flake.Config.ProtoReflect())
-			flake.Config.HostPaths = append(flake.Config.HostPaths, flake.Config.HostVolumes...) // as an evaluation does
-			s.Vcpus = 0
-			s.MemoryBytes = 0
-			if vmspec.ValidateVM(name, &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: flake}}) != nil {
-				flake.Config = nil
-			}
-		}
-		s.Source = &blixardv1.VMSpec_Flake{Flake: flake}
-		s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED
-		s.Shares = nil // a flake declares its own
-	}
-	if s.GetBoot() != nil && name == "web-15" {
-		s = d.drawContainerSpec(s)
-	}
-	if s.RestartPolicy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
-		s.MaxRestarts = uint32(d.IntN(3))
-	}
-	if s.GetNixos() != nil && d.IntN(2) == 0 {
-		s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
-		s.MemoryBytes = 500 * blixardv1.MiB
-	}
-	if err := vmspec.ValidateVM(name, s); err != nil {
-		panic("sim: a client draws a spec that is not valid: " + err.Field + ": " + err.Message)
-	}
-	for s.GetProcess() == nil && d.IntN(3) == 0 {
-		s = d.addSecret(name, s)
-	}
-	for s.GetNixos() != nil && d.IntN(3) == 0 {
-		s = d.addNixosDevice(name, s)
-	}
-	for changes := d.IntN(4); changes > 0; { // most are valid
-		next := logv1.Clone(s)
-		d.varyField(next.ProtoReflect())
-		if vmspec.ValidateVM(name, next) == nil {
-			s = next
-			changes--
-		}
-	}
-	return s
-}
-
-// addSecret returns a spec with a secret, if that is valid.
-func (d fieldDrawer) addSecret(name string, s *blixardv1.VMSpec) *blixardv1.VMSpec {
-	next := logv1.Clone(s)
-	m := &blixardv1.SecretMount{}
-	d.fillMessage(m.ProtoReflect())
-	if s.GetImage() == nil {
-		m.Variable = ""
-	} else if m.Variable != "" {
-		m = &blixardv1.SecretMount{Secret: m.Secret, Variable: m.Variable}
-	}
-	next.Secrets = append(next.Secrets, m)
-	if vmspec.ValidateVM(name, next) != nil {
-		return s
-	}
-	return next
-}
-
-// addNixosDevice returns the spec of a NixOS system with another built-in interface or share, if that is valid.
-func (d fieldDrawer) addNixosDevice(name string, s *blixardv1.VMSpec) *blixardv1.VMSpec {
-	next := logv1.Clone(s)
-	switch d.IntN(3) {
-	case 0:
-		tap := &blixardv1.TapInterface{}
-		d.fillMessage(tap.ProtoReflect())
-		next.Interfaces = append(next.Interfaces, &blixardv1.Interface{Kind: &blixardv1.Interface_Tap{Tap: tap}})
-	case 1:
-		next.Interfaces = append(next.Interfaces, &blixardv1.Interface{Kind: &blixardv1.Interface_User{User: &blixardv1.UserInterface{}}})
-	case 2:
-		share := &blixardv1.Share{}
-		d.fillMessage(share.ProtoReflect())
-		next.Shares = append(next.Shares, share)
-	}
-
-	if vmspec.ValidateVM(name, next) != nil {
-		return s
-	}
-	return next
-}
-
-// contendForPorts gives the last interface, which is routed, ports that other VMs and programs also want.
-func (d fieldDrawer) contendForPorts(s *blixardv1.VMSpec) {
-	for _, w := range s.NetworkInterfaces() {
-		w.Ports = nil
-	}
-	w := s.NetworkInterfaces()[len(s.NetworkInterfaces())-1]
-	w.Ports = []*blixardv1.PortForward{{
-		HostPort: uint32(7999 + d.IntN(3)), GuestPort: 80, Count: uint32(d.IntN(3)), Address: chance.Pick(d.Rand, "", "", "::", "127.0.0.1"),
-	}}
-	if d.IntN(4) == 0 {
-		w.Kind = blixardv1.OnNetwork(chance.Pick(d.Rand, explored["network"]...))
-	}
-}
-
-// drawContainerSpec makes s run a container image, given by reference or already resolved.
-func (d fieldDrawer) drawContainerSpec(s *blixardv1.VMSpec) *blixardv1.VMSpec {
-	c := &blixardv1.ContainerImage{Reference: chance.Pick(d.Rand, vocabulary["reference"]...), Args: []string{"serve"}, SizeBytes: 1024 * blixardv1.MiB}
-	s.Source = &blixardv1.VMSpec_Image{Image: c}
-	if d.IntN(2) == 0 {
-		s.Health = drawCommandCheck(d.Rand)
-		c.Guest = &blixardv1.GuestOptions{}
-		d.fillMessage(c.Guest.ProtoReflect())
-		if len(c.Guest.Tmpfs) > 1 { // a path can be mounted only once
-			c.Guest.Tmpfs = slices.Clone(vocabulary["tmpfs"])
-		}
-	}
-	if d.IntN(2) == 0 {
-		c.Files = []*blixardv1.MountedFiles{{Source: File(FileName(0)), MountPoint: chance.Pick(d.Rand, "/site", "/etc/app")}}
-	}
-	for _, sh := range s.Shares {
-		sh.User = chance.Pick(d.Rand, "", "1000")
-		sh.MountPoint = "/shares/" + sh.Tag
-	}
-	for i := range s.Volumes {
-		s.Volumes[i].MountPoint = chance.Pick(d.Rand, "", fmt.Sprint("/data/", i))
-		s.Volumes[i].NoCopy = s.Volumes[i].MountPoint != "" && d.IntN(2) == 0
-	}
-	if d.IntN(4) > 0 {
-		return s
-	}
-	file := File(FileName(0))
-	return vmspec.WithImage(s, File(containerFile), &logv1.ContainerConfig{Entrypoint: []string{"/init"}}, &logv1.GuestKernel{Kernel: file, Initrd: file})
 }
 
 // keptFields are the fields of DrawSpec that varyField must not replace, each with the reason.
@@ -485,48 +386,53 @@ func (d fieldDrawer) varyField(m protoreflect.Message) {
 	if fields.Len() == 0 {
 		return
 	}
-	f := fields.Get(d.IntN(fields.Len()))
-	if source := m.Descriptor().Oneofs().ByName("source"); source != nil && m.Has(m.WhichOneof(source)) && d.IntN(2) == 0 {
-		f = m.WhichOneof(source) // the source has as many fields as all the rest
-	}
-	hasParts := f.Message() != nil && !f.IsMap() && !isDuration(f)
-	switch {
-	case hasParts && m.Has(f) && (keptFields[f.FullName()] != "" || d.IntN(2) == 0):
-		if f.IsList() {
-			l := m.Mutable(f).List()
-			d.varyField(l.Get(d.IntN(l.Len())).Message())
-		} else {
-			d.varyField(m.Mutable(f).Message())
+
+	field := fields.Get(d.IntN(fields.Len()))
+	if source := m.Descriptor().Oneofs().ByName("source"); source != nil {
+		// The source has as many fields as all the rest.
+		if current := m.WhichOneof(source); m.Has(current) && d.IntN(2) == 0 {
+			field = current
 		}
-	case keptFields[f.FullName()] == "":
-		d.fillField(m, f)
+	}
+
+	// A field that must be kept can only be varied in its parts.
+	isKept := keptFields[field.FullName()] != ""
+	hasParts := field.Message() != nil && !field.IsMap() && !isDuration(field)
+	if hasParts && m.Has(field) {
+		if isKept || d.IntN(2) == 0 {
+			d.varyField(d.drawPart(m, field))
+			return
+		}
+	}
+	if !isKept {
+		d.fillField(m, field)
 	}
 }
 
-func (d fieldDrawer) drawScalar(f protoreflect.FieldDescriptor) protoreflect.Value {
-	switch f.Kind() {
+// drawPart returns the message in a field or, of a list, one of its messages.
+func (d fieldDrawer) drawPart(m protoreflect.Message, field protoreflect.FieldDescriptor) protoreflect.Message {
+	if !field.IsList() {
+		return m.Mutable(field).Message()
+	}
+	list := m.Mutable(field).List()
+	return list.Get(d.IntN(list.Len())).Message()
+}
+
+func (d fieldDrawer) drawScalar(field protoreflect.FieldDescriptor) protoreflect.Value {
+	switch field.Kind() {
 	case protoreflect.BoolKind:
 		return protoreflect.ValueOfBool(d.IntN(2) == 0)
 	case protoreflect.EnumKind:
-		values := f.Enum().Values()
+		values := field.Enum().Values()
 		return protoreflect.ValueOfEnum(values.Get(d.IntN(values.Len())).Number())
 	case protoreflect.StringKind:
-		return protoreflect.ValueOfString(d.drawString(f))
+		return protoreflect.ValueOfString(d.drawString(field))
 	case protoreflect.BytesKind:
-		return protoreflect.ValueOfBytes([]byte(d.drawString(f)))
+		return protoreflect.ValueOfBytes([]byte(d.drawString(field)))
 	}
-	n := int64(d.IntN(4))
-	switch list := valuesFor(numbers, f); {
-	case list != nil:
-		n = chance.Pick(d.Rand, list...)
-	case strings.HasSuffix(string(f.Name()), "_mib"):
-		n = 64 << d.IntN(8)
-	case isWholeMiB(f):
-		n = 64 * blixardv1.MiB << d.IntN(8)
-	case strings.HasSuffix(string(f.Name()), "_ms"):
-		n = 1000 * int64(1+d.IntN(60))
-	}
-	switch f.Kind() {
+
+	n := d.drawNumber(field)
+	switch field.Kind() {
 	case protoreflect.Int32Kind:
 		return protoreflect.ValueOfInt32(int32(n))
 	case protoreflect.Uint32Kind:
@@ -536,7 +442,25 @@ func (d fieldDrawer) drawScalar(f protoreflect.FieldDescriptor) protoreflect.Val
 	case protoreflect.Uint64Kind:
 		return protoreflect.ValueOfUint64(uint64(n))
 	}
-	panic(fmt.Sprintf("sim: explorers draw no %v, as of %s", f.Kind(), f.FullName()))
+	panic(fmt.Sprintf("sim: explorers draw no %v, as of %s", field.Kind(), field.FullName()))
+}
+
+// drawNumber draws a value that suits the unit of a numeric field.
+func (d fieldDrawer) drawNumber(field protoreflect.FieldDescriptor) int64 {
+	small := int64(d.IntN(4))
+	if values := valuesFor(numbers, field); values != nil {
+		return chance.Pick(d.Rand, values...)
+	}
+
+	switch name := string(field.Name()); {
+	case strings.HasSuffix(name, "_mib"):
+		return 64 << d.IntN(8)
+	case isWholeMiB(field):
+		return (64 * blixardv1.MiB) << d.IntN(8)
+	case strings.HasSuffix(name, "_ms"):
+		return 1000 * int64(1+d.IntN(60))
+	}
+	return small
 }
 
 func isDuration(f protoreflect.FieldDescriptor) bool {
@@ -561,6 +485,7 @@ func (d fieldDrawer) drawString(f protoreflect.FieldDescriptor) string {
 	if values := valuesFor(vocabulary, f); values != nil {
 		return chance.Pick(d.Rand, values...)
 	}
+
 	switch f.Name() {
 	case "name":
 		return chance.Pick(d.Rand, explored[d.resourceKind(d.op)]...)
@@ -578,17 +503,19 @@ func (d fieldDrawer) drawString(f protoreflect.FieldDescriptor) string {
 
 // drawUID returns the uid of a resource of the operation's kind, not necessarily the named one.
 func (d fieldDrawer) drawUID() string {
-	n := &d.w.Newest
-	name := chance.Pick(d.Rand, explored[d.resourceKind(d.op)]...)
+	kind := d.resourceKind(d.op)
+	name := chance.Pick(d.Rand, explored[kind]...)
+
 	uid := ""
-	switch d.resourceKind(d.op) {
+	switch kind {
 	case "vm":
-		uid = n.VMs[name].GetUid()
+		uid = d.w.Newest.VMs[name].GetUid()
 	case "volume":
-		uid = n.Volumes[name].GetUid()
+		uid = d.w.Newest.Volumes[name].GetUid()
 	case "snapshot":
-		uid = n.Snapshots[name].GetUid()
+		uid = d.w.Newest.Snapshots[name].GetUid()
 	}
+
 	if uid == "" {
 		return "1-1"
 	}

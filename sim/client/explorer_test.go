@@ -18,7 +18,7 @@ func TestExplorersSetEveryField(t *testing.T) {
 		m.NodeName = m.Name
 	}
 	r := rand.New(rand.NewPCG(1, 1))
-	c := p.newClient(true)
+	c := p.newClient()
 	used := UsedFields{}
 	for _, f := range clientOps {
 		for i := range 16000 {

@@ -17,66 +17,110 @@ type knownVMs struct {
 }
 
 func newKnownVMs() knownVMs {
-	return knownVMs{map[string]*logv1.VM{}, map[string]bool{}, map[string]bool{}, map[string]*world.Archive{}}
+	return knownVMs{
+		vms:       map[string]*logv1.VM{},
+		snapshots: map[string]bool{},
+		uploaded:  map[string]bool{},
+		archives:  map[string]*world.Archive{},
+	}
 }
 
 // recordResult updates the record from a finished operation.
-func (h knownVMs) recordResult(op *Operation) {
+func (k knownVMs) recordResult(op *Operation) {
 	if op.Unknown || op.Verb == List {
 		return
 	}
-	none := op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_NOT_FOUND
-	switch op.Verb {
-	case DeleteSnapshot, RestoreSnapshot, DownloadArchive:
-		if none || op.Verb == DeleteSnapshot && op.Error == nil {
-			delete(h.snapshots, op.Name)
-		}
-		none = false
-	case CloneVM:
-		if none {
-			delete(h.snapshots, originOf(op.Name))
-		}
-		none = false
-	case CreateSnapshot, UploadArchive:
-		if op.Error == nil || op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS {
-			h.snapshots[op.Name] = true
-		}
-		if op.Error == nil {
-			h.uploaded[op.Name] = op.Verb == UploadArchive
-		}
-		none = none && op.Verb == CreateSnapshot
-	case Delete:
-		none = none || op.Error == nil
-	case Get:
-		none = op.VM == nil
-	}
+	k.recordSnapshot(op)
+
 	switch {
-	case none:
-		delete(h.vms, op.Name)
+	case showsAbsentVM(op):
+		delete(k.vms, op.Name)
 	case op.VM.GetName() == op.Name:
-		h.vms[op.Name] = op.VM
+		k.vms[op.Name] = op.VM
 	}
 }
 
+// recordSnapshot records what the response to an operation shows about a snapshot.
+func (k knownVMs) recordSnapshot(op *Operation) {
+	code := op.Error.GetCode()
+	isNotFound := code == logv1.ErrorCode_ERROR_CODE_NOT_FOUND
+
+	switch op.Verb {
+	case DeleteSnapshot:
+		if isNotFound || op.Error == nil {
+			delete(k.snapshots, op.Name)
+		}
+	case RestoreSnapshot, DownloadArchive:
+		if isNotFound {
+			delete(k.snapshots, op.Name)
+		}
+	case CloneVM:
+		if isNotFound {
+			delete(k.snapshots, originOf(op.Name))
+		}
+	case CreateSnapshot, UploadArchive:
+		if op.Error == nil {
+			k.snapshots[op.Name] = true
+			k.uploaded[op.Name] = op.Verb == UploadArchive
+		} else if code == logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS {
+			k.snapshots[op.Name] = true
+		}
+	}
+}
+
+// showsAbsentVM reports whether the response to an operation shows that its VM does not exist.
+func showsAbsentVM(op *Operation) bool {
+	isNotFound := op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_NOT_FOUND
+	switch op.Verb {
+	case DeleteSnapshot, RestoreSnapshot, DownloadArchive, CloneVM, UploadArchive:
+		return false // these name a snapshot
+	case Delete:
+		return isNotFound || op.Error == nil
+	case Get:
+		return op.VM == nil
+	}
+	return isNotFound
+}
+
 // nextStepFor returns the next missing prerequisite of verb, or verb itself.
-func (h knownVMs) nextStepFor(verb Verb, name string) Verb {
-	vm := h.vms[name]
-	switch {
-	case verb == UploadArchive && h.archives[name] == nil:
-		return h.nextStepFor(DownloadArchive, name)
-	case verb == UploadArchive && h.snapshots[name], verb == RestoreSnapshot && h.snapshots[name] && h.uploaded[name]:
-		return DeleteSnapshot
-	case verb == UploadArchive, verb == DownloadArchive && h.snapshots[name]:
-		return verb
-	case verb == CloneVM && h.snapshots[originOf(name)]:
-		return CloneVM
-	case vm == nil || verb == CloneVM:
+func (k knownVMs) nextStepFor(verb Verb, name string) Verb {
+	hasSnapshot := k.snapshots[name]
+
+	// These steps need no VM.
+	switch verb {
+	case UploadArchive:
+		if k.archives[name] == nil {
+			return k.nextStepFor(DownloadArchive, name)
+		}
+		if hasSnapshot {
+			return DeleteSnapshot
+		}
+		return UploadArchive
+	case DownloadArchive:
+		if hasSnapshot {
+			return DownloadArchive
+		}
+	case RestoreSnapshot:
+		if hasSnapshot && k.uploaded[name] {
+			return DeleteSnapshot
+		}
+	case CloneVM:
+		if k.snapshots[originOf(name)] {
+			return CloneVM
+		}
 		return Create
-	case verb == DeleteSnapshot && h.snapshots[name]:
+	}
+
+	vm := k.vms[name]
+	needsSnapshot := verb == RestoreSnapshot || verb == DeleteSnapshot || verb == DownloadArchive
+	switch {
+	case vm == nil:
+		return Create
+	case verb == DeleteSnapshot && hasSnapshot:
 		return DeleteSnapshot
 	case !vm.Run && verb != MigrateOffline:
 		return Start
-	case verb == RestoreSnapshot && !h.snapshots[name], verb == DeleteSnapshot, verb == DownloadArchive:
+	case needsSnapshot && !hasSnapshot:
 		return CreateSnapshot
 	case verb == MigrateVM && vm.Paused:
 		return ResumeVM

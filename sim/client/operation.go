@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 
@@ -119,7 +118,7 @@ type Operation struct {
 func (op *Operation) String() string {
 	s := operationStart{op}.String()
 	switch {
-	case op.Return == 0 && !op.Unknown:
+	case !op.Ended():
 		return s
 	case op.Unknown:
 		return s + " -> unknown"
@@ -137,6 +136,9 @@ func (op *Operation) String() string {
 // Ended reports whether the client has a response or has given up.
 func (op *Operation) Ended() bool { return op.Return != 0 || op.Unknown }
 
+// succeeded reports whether an operation that has ended was answered without an error.
+func (op *Operation) succeeded() bool { return !op.Unknown && op.Error == nil }
+
 // operationStart prints an operation without its result.
 type operationStart struct{ op *Operation }
 
@@ -144,24 +146,30 @@ func (b operationStart) String() string {
 	return fmt.Sprintf("client %d: %s %s", b.op.Client, b.op.Verb, b.op.Name)
 }
 
-func (op *Operation) recordResult(r *core.Reply) {
+func (op *Operation) recordResult(reply *core.Reply) {
 	switch {
-	case r.View != nil && op.Verb == List:
-		op.Revision = r.View.Revision()
-		r.View.VMs("", func(vm *logv1.VM) bool {
+	case reply.View != nil && op.Verb == List:
+		op.Revision = reply.View.Revision()
+		reply.View.VMs("", func(vm *logv1.VM) bool {
 			op.VMs = append(op.VMs, vm)
 			return true
 		})
-	case r.View != nil:
-		op.Revision = r.View.Revision()
-	case r.One != nil:
-		op.Revision = r.One.Revision
-		op.VM = r.One.VM
+	case reply.View != nil:
+		op.Revision = reply.View.Revision()
+	case reply.One != nil:
+		op.Revision = reply.One.Revision
+		op.VM = reply.One.VM
 	default:
-		op.Error, op.Revision = r.Response.GetError(), r.Response.GetRevision()
-		op.VM, op.Node, op.Snapshot = r.Response.GetVm(), r.Response.GetNode(), r.Response.GetSnapshot()
-		op.session = cmp.Or(op.session, r.Response.GetSession().GetId())
+		op.Error = reply.Response.GetError()
+		op.Revision = reply.Response.GetRevision()
+		op.VM = reply.Response.GetVm()
+		op.Node = reply.Response.GetNode()
+		op.Snapshot = reply.Response.GetSnapshot()
+		if op.session == 0 {
+			op.session = reply.Response.GetSession().GetId()
+		}
 	}
+
 	if op.VM != nil {
 		op.VM = logv1.Clone(op.VM)
 	}
@@ -170,7 +178,8 @@ func (op *Operation) recordResult(r *core.Reply) {
 // OpName returns the name of the field that has the operation of a command, such as create_vm.
 func OpName(cmd *logv1.Command) string {
 	m := cmd.ProtoReflect()
-	return string(m.WhichOneof(m.Descriptor().Oneofs().ByName("op")).Name())
+	field := m.WhichOneof(m.Descriptor().Oneofs().ByName("op"))
+	return string(field.Name())
 }
 
 // ParseVerb returns the verb with a name, and reports whether it exists.

@@ -14,12 +14,15 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// This file simulates membership changes. Each machine has an operator: an operator who adds, removes
+// This file simulates membership changes. Each machine has an operator, who adds, removes
 // or replaces it through the API, one task at a time.
 //
 // An operator may be slow, and its requests may get late responses or none. An operator never wipes so
 // many voters that acknowledged writes are lost (see mayLose). A machine that has lost its disk
 // always returns under a new id.
+
+// untilRemoved is a number of attempts that a removal never uses up.
+const untilRemoved = 1 << 30
 
 // Operator is the operator of one machine.
 type Operator struct {
@@ -54,7 +57,8 @@ func (o *Operator) RunAfter(d time.Duration, f func()) {
 // RunOp runs an operation, and calls then some time after its end.
 func (o *Operator) RunOp(op *Operation, then func(*Operation)) {
 	o.beginOp(op, func(op *Operation) {
-		o.RunAfter(time.Duration(chance.Uniform(o.rand, 10*time.Millisecond, 2*time.Second)), func() { then(op) })
+		delay := time.Duration(chance.Uniform(o.rand, 10*time.Millisecond, 2*time.Second))
+		o.RunAfter(delay, func() { then(op) })
 	})
 }
 
@@ -82,9 +86,11 @@ func (o *Operator) JoinAs(name string) {
 
 func (o *Operator) joinWith(name, invitation string) {
 	m := o.m
-	o.RunOp(&Operation{Verb: AddNode, Name: name, Machine: m, invitation: invitation, anyName: o.rand.IntN(2) == 0}, func(op *Operation) {
+	add := &Operation{Verb: AddNode, Name: name, Machine: m, invitation: invitation, anyName: o.rand.IntN(2) == 0}
+
+	o.RunOp(add, func(op *Operation) {
 		switch {
-		case !op.Unknown && op.Error == nil:
+		case op.succeeded():
 			m.NodeName = op.Node.GetName()
 			if err := m.JoinCluster(op.Node, o.w.ServerList()); err != nil {
 				o.w.FailRun("an admitted node can join", "%v", err)
@@ -93,7 +99,7 @@ func (o *Operator) joinWith(name, invitation string) {
 			o.pool.secrets.spent = invitation
 			o.EndTask()
 		case op.Unknown: // the node may have been added, with an unknown id
-			o.RemoveNode(name, 1<<30, func(bool) { o.RunAfter(time.Second, o.JoinFresh) })
+			o.RemoveNode(name, untilRemoved, func(bool) { o.RunAfter(time.Second, o.JoinFresh) })
 		case op.Error.Reason == text.FloatingOfMachine.Name:
 			m.IsRenumbered = true
 			o.RunAfter(time.Second, o.JoinFresh)
@@ -121,7 +127,8 @@ func (o *Operator) RemoveNode(name string, tries int, then func(removed bool)) {
 // operator confirms that the machine is off, at once or afterwards.
 func (o *Operator) RemoveAsLost(name string, then func()) {
 	node := o.w.Newest.NodeByName(name).GetId()
-	o.RemoveBy(&Operation{Verb: RemoveLostNode, Name: name, Off: o.rand.IntN(2) == 0}, 1<<30, func(bool) {
+	removal := &Operation{Verb: RemoveLostNode, Name: name, Off: o.rand.IntN(2) == 0}
+	o.RemoveBy(removal, untilRemoved, func(bool) {
 		if o.pool.needsConfirmation(node) {
 			o.ConfirmOff(node, then)
 		} else {
@@ -136,40 +143,51 @@ func (o *Operator) ConfirmOff(node uint64, then func()) {
 	o.confirmEpoch(node, o.w.Newest.Nodes[node].GetHost().GetEpoch(), then)
 }
 
-func (o *Operator) confirmEpoch(node, epoch uint64, then func()) {
-	n := o.w.Newest.Nodes[node]
-	if h := n.GetHost(); h.GetEpoch() != epoch || epoch == 0 || h.Off || h.EpochState == logv1.EpochState_EPOCH_STATE_OFF {
+func (o *Operator) confirmEpoch(id, epoch uint64, then func()) {
+	node := o.w.Newest.Nodes[id]
+	host := node.GetHost()
+	isInEpoch := epoch != 0 && host.GetEpoch() == epoch
+	isConfirmed := host.GetOff() || host.GetEpochState() == logv1.EpochState_EPOCH_STATE_OFF
+	if !isInEpoch || isConfirmed {
 		then()
 		return
 	}
-	o.RunOp(&Operation{Verb: ConfirmOff, Name: n.Name, Epoch: epoch}, func(op *Operation) {
+
+	o.RunOp(&Operation{Verb: ConfirmOff, Name: node.Name, Epoch: epoch}, func(*Operation) {
 		o.w.CountEvent("ConfirmedOff")
-		o.RunAfter(time.Second, func() { o.confirmEpoch(node, epoch, then) })
+		o.RunAfter(time.Second, func() { o.confirmEpoch(id, epoch, then) })
 	})
 }
 
 // RemoveBy repeats a removal at most tries times, and calls then with the result.
 func (o *Operator) RemoveBy(how *Operation, tries int, then func(removed bool)) {
-	op := *how // each try is an operation of its own
 	name := how.Name
-	o.RunOp(&op, func(op *Operation) {
-		code := op.Error.GetCode()
+	retry := func() {
+		o.RunAfter(3*time.Second, func() { o.RemoveBy(how, tries-1, then) })
+	}
+
+	attempt := *how // each try is an operation of its own
+	o.RunOp(&attempt, func(op *Operation) {
+		isNotFound := op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_NOT_FOUND
 		switch {
-		case code == logv1.ErrorCode_ERROR_CODE_NOT_FOUND && how.Verb == RemoveNode && !o.w.IsRemoved(name) && o.w.Newest.NodeByName(name) != nil:
-			o.RunAfter(time.Second, func() { o.RemoveBy(how, tries, then) }) // a delayed request has added the node meanwhile
-		case !op.Unknown && (op.Error == nil || code == logv1.ErrorCode_ERROR_CODE_NOT_FOUND):
+		case isNotFound && how.Verb == RemoveNode && o.hasNode(name): // a delayed request has added the node meanwhile
+			o.RunAfter(time.Second, func() { o.RemoveBy(how, tries, then) })
+		case op.succeeded() || isNotFound:
 			o.w.CountEvent("Removed")
 			o.whenGone(name, func() { then(true) })
 		case tries <= 1 && !op.Unknown:
 			then(false)
 		case how.Verb == RemoveLostNode:
-			o.RunAfter(3*time.Second, func() { o.RemoveBy(how, tries-1, then) })
+			retry()
 		default:
-			o.purgeNode(name, func() {
-				o.RunAfter(3*time.Second, func() { o.RemoveBy(how, tries-1, then) })
-			})
+			o.purgeNode(name, retry)
 		}
 	})
+}
+
+// hasNode reports whether the cluster has a node with a name.
+func (o *Operator) hasNode(name string) bool {
+	return !o.w.IsRemoved(name) && o.w.Newest.NodeByName(name) != nil
 }
 
 // whenGone calls then once a remaining server shows the removal. Until then, the quorum may still
@@ -184,28 +202,25 @@ func (o *Operator) whenGone(name string, then func()) {
 
 // purgeNode deletes the VMs and volumes of a node.
 func (o *Operator) purgeNode(name string, then func()) {
-	var names, volumes []string
+	var deletions []*Operation
 	if node := o.w.Newest.NodeByName(name); node != nil {
-		names = o.w.Newest.VMsOn(node.Id)
-		volumes = o.w.Newest.VolumesOn(node.Id)
-	}
-	var next func()
-	next = func() {
-		if len(names)+len(volumes) == 0 {
-			then()
-			return
+		for _, vm := range o.w.Newest.VMsOn(node.Id) {
+			deletions = append(deletions, &Operation{Verb: Delete, Name: vm})
 		}
-		if len(names) == 0 {
-			op := &Operation{Verb: DeleteVolume, Name: volumes[0]}
-			volumes = volumes[1:]
-			o.RunOp(op, func(*Operation) { next() })
-			return
+		for _, volume := range o.w.Newest.VolumesOn(node.Id) {
+			deletions = append(deletions, &Operation{Verb: DeleteVolume, Name: volume})
 		}
-		op := &Operation{Verb: Delete, Name: names[0]}
-		names = names[1:]
-		o.RunOp(op, func(*Operation) { next() })
 	}
-	next()
+	o.runInOrder(deletions, then)
+}
+
+// runInOrder runs each operation once, whatever its result.
+func (o *Operator) runInOrder(ops []*Operation, then func()) {
+	if len(ops) == 0 {
+		then()
+		return
+	}
+	o.RunOp(ops[0], func(*Operation) { o.runInOrder(ops[1:], then) })
 }
 
 // confirmRefusedBoots confirms, every 5 s, the reboots of hosts that get no lease without a
@@ -213,24 +228,37 @@ func (o *Operator) purgeNode(name string, then func()) {
 func (p *Pool) confirmRefusedBoots() {
 	w := p.w
 	for _, m := range w.Machines {
-		if p.operators[m].awaitsRebootConfirmation() && p.needsConfirmation(m.ID) && p.ConfirmReboot(m) {
+		isDue := p.operators[m].awaitsRebootConfirmation() && p.needsConfirmation(m.ID)
+		if isDue && p.ConfirmReboot(m) {
 			w.CountEvent("ConfirmedReboot")
 		}
 	}
-	w.RunLater(int64(5*time.Second), p.confirmRefusedBoots)
+	w.RunLater(cleanupInterval, p.confirmRefusedBoots)
 }
 
 // needsConfirmation reports whether an operator confirms that a node is off. A frugal one does so only if the node
 // has a VM that no lease ends, or is a known clone (docs/cluster.md). If the cluster waits for any other confirmation,
 // it does not converge.
-func (p *Pool) needsConfirmation(node uint64) bool {
-	n := &p.w.Newest
-	h := n.Nodes[node].GetHost()
-	isContained := h.GetFacts().GetHoldsForks()
-	isClone := len(h.GetRefusedMachineIds()) > 0 && member.HasEvent(n.Nodes[node], vocab.EventHostCloned, h.RefusedBoot)
-	return !p.Workload.Frugal || isClone || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
-		at := record.PlacementOn(vm, node)
-		return at != nil && (at.Lease == logv1.LeaseClass_LEASE_CLASS_NONE || !isContained && vm.Spec.GetBoot() == nil)
+func (p *Pool) needsConfirmation(id uint64) bool {
+	if !p.Workload.Frugal {
+		return true
+	}
+
+	node := p.w.Newest.Nodes[id]
+	host := node.GetHost()
+	isClone := len(host.GetRefusedMachineIds()) > 0 && member.HasEvent(node, vocab.EventHostCloned, host.RefusedBoot)
+	if isClone {
+		return true
+	}
+
+	isContained := host.GetFacts().GetHoldsForks()
+	return slices.ContainsFunc(world.SortedValues(p.w.Newest.VMs), func(vm *logv1.VM) bool {
+		placement := record.PlacementOn(vm, id)
+		if placement == nil {
+			return false
+		}
+		mayOutliveLease := !isContained && vm.Spec.GetBoot() == nil
+		return placement.Lease == logv1.LeaseClass_LEASE_CLASS_NONE || mayOutliveLease
 	})
 }
 
@@ -238,18 +266,36 @@ func (p *Pool) needsConfirmation(node uint64) bool {
 // whether it did.
 func (p *Pool) ConfirmReboot(m *world.Machine) bool {
 	o := p.operators[m]
-	return o.hasOwningBootEnded() && o.StartTask(func() { o.ConfirmOff(m.ID, o.EndTask) })
+	if !o.hasOwningBootEnded() {
+		return false
+	}
+	return o.StartTask(func() { o.ConfirmOff(m.ID, o.EndTask) })
 }
 
+// hasOwningBootEnded reports whether the boot that owns the host's epoch has certainly ended.
 func (o *Operator) hasOwningBootEnded() bool {
 	m := o.m
-	h := o.w.Newest.Nodes[o.m.ID].GetHost()
-	copied := slices.ContainsFunc(o.w.Machines, func(c *world.Machine) bool { return c.CloneOf == m })
-	return m.IsMember && m.CloneOf == nil && !copied && h.GetEpoch() != 0 && !(m.On && h.BootId == m.BootID)
+	host := o.w.Newest.Nodes[m.ID].GetHost()
+	if !m.IsMember || host.GetEpoch() == 0 {
+		return false
+	}
+
+	// Of two machines with one identity, the other may own the epoch.
+	hasClone := slices.ContainsFunc(o.w.Machines, func(other *world.Machine) bool { return other.CloneOf == m })
+	if m.CloneOf != nil || hasClone {
+		return false
+	}
+
+	return !m.On || host.BootId != m.BootID
 }
 
 // awaitsRebootConfirmation reports whether the machine gets no lease until its operator confirms the reboot.
 func (o *Operator) awaitsRebootConfirmation() bool {
-	n := o.w.Newest.Nodes[o.m.ID] // a late Sync of an earlier boot may be the last that was refused
-	return n.GetHost().GetRefusedBoot() != "" && member.HasEvent(n, vocab.EventHostRefused, o.m.BootID) && o.hasOwningBootEnded()
+	node := o.w.Newest.Nodes[o.m.ID]
+	if node.GetHost().GetRefusedBoot() == "" {
+		return false
+	}
+
+	// The last refusal may be that of a late Sync from an earlier boot, so the events decide.
+	return member.HasEvent(node, vocab.EventHostRefused, o.m.BootID) && o.hasOwningBootEnded()
 }

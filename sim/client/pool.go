@@ -44,6 +44,26 @@ type Pool struct {
 	isCleaning bool
 }
 
+// The clients of a transcript have positive indexes, and the operator of machine i has -i. The others follow at these
+// offsets below the last operator.
+const (
+	settlerOffset        = 2 // up to maxSettlers
+	cleanerOffset        = 1000
+	restorerOffset       = 1500
+	sessionsOffset       = 2000
+	adminOffset          = 3000
+	firstIntruderOffset  = 3002
+	secondIntruderOffset = 3004
+	rolesOffset          = 3006
+	callerOffset         = 5000
+)
+
+// maxSettlers is the number of clients that create the initial VMs.
+const maxSettlers = 16
+
+// cleanupInterval is the period of the operator's work in a healed world.
+const cleanupInterval = int64(5 * time.Second)
+
 // The events of clients.
 type (
 	// CallBegun has an operation that belongs in a transcript.
@@ -67,16 +87,23 @@ type (
 // NewPool returns the clients of a new world. No client works before [Pool.Start].
 func NewPool(w *world.World, mix *Workload) *Pool {
 	p := &Pool{
-		w: w, Workload: mix, RemovedAsLost: map[uint64]bool{}, WronglyOff: map[uint64]bool{},
-		operators: map[*world.Machine]*Operator{}, known: newKnownVMs(), ahead: map[string][]uint64{},
+		w:             w,
+		Workload:      mix,
+		RemovedAsLost: map[uint64]bool{},
+		WronglyOff:    map[uint64]bool{},
+		operators:     map[*world.Machine]*Operator{},
+		known:         newKnownVMs(),
+		ahead:         map[string][]uint64{},
 	}
 	p.answers.follow(w)
-	p.admin = p.newClient(false)
+
+	p.admin = p.newClient()
 	for _, m := range w.Machines {
 		p.operators[m] = &Operator{client: p.namedClient(-m.Index, m.Name+"/keeper"), m: m}
 	}
-	p.cleaner = p.namedClient(-len(w.Machines)-1000, "tidier")
-	p.restorer = p.namedClient(-len(w.Machines)-1500, "restorer")
+	p.cleaner = p.specialClient(cleanerOffset, "tidier")
+	p.restorer = p.specialClient(restorerOffset, "restorer")
+
 	p.grants = rememberGrants(w)
 	world.Observe(w, func(world.ClusterLost) { p.forgetCluster() })
 	world.Observe(w, func(world.RestoreBegun) {
@@ -104,9 +131,43 @@ func (p *Pool) forgetCluster() {
 func (p *Pool) recordBackup() {
 	w := p.w
 	w.Backup.VMs("", func(vm *logv1.VM) bool {
-		p.History = append(p.History, &Operation{Verb: Restored, Name: vm.Name, VM: vm, Call: w.Now, Return: w.Now, Revision: w.Backup.Revision()})
+		p.History = append(p.History, &Operation{
+			Verb:     Restored,
+			Name:     vm.Name,
+			VM:       vm,
+			Call:     w.Now,
+			Return:   w.Now,
+			Revision: w.Backup.Revision(),
+		})
 		return true
 	})
+}
+
+// recordLeases raises LongestOwnLeaseMs to the lease in an operation. The specs of commands count too, because a
+// transcript has the commands of explorers, but not their draws.
+func (p *Pool) recordLeases(op *Operation) {
+	created := op.Command.GetCreateVm().GetSpec()
+	updated := op.Command.GetUpdateVm().GetSpec()
+	p.LongestOwnLeaseMs = max(p.LongestOwnLeaseMs, op.Spec.LeaseMs(), created.LeaseMs(), updated.LeaseMs())
+}
+
+// recordClaimedLoss sets the node of a RemoveLostNode or a ConfirmOff, and records whether the operation's claim is true.
+func (p *Pool) recordClaimedLoss(op *Operation) {
+	w := p.w
+	op.node = w.Newest.NodeByName(op.Name).GetId()
+	if op.node == 0 && w.Backup != nil {
+		op.node = w.Backup.NodeByName(op.Name).GetId() // nothing was applied yet since the restore
+	}
+	if op.Verb == RemoveLostNode {
+		p.RemovedAsLost[op.node] = true
+	}
+
+	m := w.MachineOf(op.node)
+	isAlive := m != nil && m.On && m.BootID == w.Newest.Nodes[op.node].GetHost().GetBootId()
+	claimsOff := op.Verb == ConfirmOff || op.Off
+	if isAlive && claimsOff {
+		p.WronglyOff[op.node] = true
+	}
 }
 
 // Start starts the clients of the workload. They begin operations until the world is healed.
@@ -142,7 +203,7 @@ func (p *Pool) Resume() {
 
 func (p *Pool) startNamedClients() {
 	if p.Workload.Sessions {
-		p.namedClient(-len(p.w.Machines)-2000, "errands").runSessions()
+		p.specialClient(sessionsOffset, "errands").runSessions()
 	}
 	if p.Workload.Intruders {
 		p.startIntruders()
@@ -150,7 +211,8 @@ func (p *Pool) startNamedClients() {
 }
 
 func (p *Pool) startClient(next func(*client)) {
-	c := p.newClient(true)
+	c := p.newClient()
+	c.random = true
 	c.next = next
 	c.scheduleNext()
 }
@@ -161,19 +223,19 @@ func (p *Pool) StartCleanup() {
 		return
 	}
 	p.isCleaning = true
-	p.w.RunLater(int64(5*time.Second), p.deleteAbandoned)
-	p.w.RunLater(int64(5*time.Second), p.confirmRefusedBoots)
+	p.w.RunLater(cleanupInterval, p.deleteAbandoned)
+	p.w.RunLater(cleanupInterval, p.confirmRefusedBoots)
 }
 
 // Operator returns the operator of a machine.
 func (p *Pool) Operator(m *world.Machine) *Operator { return p.operators[m] }
 
 // Begin starts an operation on a new client. If done is set, it is called when the operation ends.
-func (p *Pool) Begin(op *Operation, done func(*Operation)) { p.newClient(false).beginOp(op, done) }
+func (p *Pool) Begin(op *Operation, done func(*Operation)) { p.newClient().beginOp(op, done) }
 
 // NewCaller returns Begin for one client of another package. A transcript lacks its operations, which follow from the seed.
 func (p *Pool) NewCaller(number int, name string) func(*Operation, func(*Operation)) {
-	return p.namedClient(-len(p.w.Machines)-5000-2*number, name).beginOp
+	return p.specialClient(callerOffset+2*number, name).beginOp
 }
 
 // RefreshRevision gives the client of Do the newest revision, as each blixard command reads it first.
@@ -184,14 +246,20 @@ func (p *Pool) RefreshRevision() {
 
 // Forge submits a command directly to the leader, like the late proposal of an old leader.
 func (p *Pool) Forge(cmd *logv1.Command) {
-	l := p.w.Leader()
-	if l == nil {
+	leader := p.w.Leader()
+	if leader == nil {
 		return
 	}
+
 	cmd.PayloadHash = logv1.Encode(cmd)
-	cmd.RequestId = p.admin.requestID(l.Daemon.Node.State().Revision())
+	cmd.RequestId = p.admin.requestID(leader.Daemon.Node.State().Revision())
 	cmd.Principal = "an old leader"
-	p.w.DeliverRequest(&world.Request{Server: l, Input: core.Request{Command: cmd}, Rand: p.admin.rand, OnResponse: func(world.Response) {}})
+	p.w.DeliverRequest(&world.Request{
+		Server:     leader,
+		Input:      core.Request{Command: cmd},
+		Rand:       p.admin.rand,
+		OnResponse: func(world.Response) {},
+	})
 }
 
 // Do runs an operation as the operator, and waits for its end.
@@ -209,47 +277,66 @@ func (p *Pool) Do(op *Operation) *Operation {
 // HasNoTasks reports whether no operator is changing the members.
 func (p *Pool) HasNoTasks() bool { return p.Tasks == 0 && p.w.ServersStable() }
 
-// CreateInitialVMs creates Mix.VMs VMs before faults begin, with up to 16 extra clients.
+// CreateInitialVMs creates Workload.VMs VMs before faults begin, with up to 16 extra clients.
 func (p *Pool) CreateInitialVMs() {
 	w := p.w
-	next := 0
-	open := 0
-	var more func(c *client)
-	more = func(c *client) {
-		if next == p.Workload.VMs {
+	requested := 0
+	unanswered := 0
+
+	var createNext func(c *client)
+	createNext = func(c *client) {
+		if requested == p.Workload.VMs {
 			return
 		}
-		name := fmt.Sprintf("vm%d", next)
-		next++
-		open++
-		c.beginOp(&Operation{Verb: Create, Name: name, Spec: DrawSpec(c.choice, name, w.Settings.GetLeaseMs(), p.Workload)}, func(*Operation) {
-			open--
-			more(c)
+		name := fmt.Sprintf("vm%d", requested)
+		spec := DrawSpec(c.choice, name, w.Settings.GetLeaseMs(), p.Workload)
+		requested++
+		unanswered++
+		c.beginOp(&Operation{Verb: Create, Name: name, Spec: spec}, func(*Operation) {
+			unanswered--
+			createNext(c)
 		})
 	}
-	for i := range min(p.Workload.VMs, 16) {
-		more(p.namedClient(-len(w.Machines)-2-i, fmt.Sprintf("settler%d", i)))
+	for i := range min(p.Workload.VMs, maxSettlers) {
+		createNext(p.specialClient(settlerOffset+i, fmt.Sprintf("settler%d", i)))
 	}
-	if !w.RunUntil(10*time.Minute, func() bool { return open == 0 }) && !w.IsOver() {
-		w.FailRun("a cluster fills", "%d of %d VMs are asked for after ten minutes, and %d have not been answered", next, p.Workload.VMs, open)
+
+	isInTime := w.RunUntil(10*time.Minute, func() bool { return unanswered == 0 })
+	if !isInTime && !w.IsOver() {
+		w.FailRun("a cluster fills", "%d of %d VMs are asked for after ten minutes, and %d have not been answered",
+			requested, p.Workload.VMs, unanswered)
 	}
 }
 
-func (p *Pool) newClient(random bool) *client {
+// newClient returns a client with the next number of a transcript.
+func (p *Pool) newClient() *client {
 	c := p.namedClient(len(p.clients), fmt.Sprintf("client%d", len(p.clients)))
-	c.random = random
 	p.clients = append(p.clients, c)
 	return c
+}
+
+// specialClient returns a client that is not in transcripts, and not the operator of a machine.
+func (p *Pool) specialClient(offset int, name string) *client {
+	return p.namedClient(-len(p.w.Machines)-offset, name)
 }
 
 // namedClient returns a client with its own random streams, without adding it to p.clients.
 func (p *Pool) namedClient(index int, name string) *client {
 	w := p.w
-	c := &client{index: index, w: w, pool: p, workload: p.Workload}
-	c.choice, c.rand = w.Stream(name), rand.New(&c.source)
-	c.snapshotRand, c.migrationRand = w.Stream(name+" snapshots"), w.Stream(name+" moves")
-	c.templateRand, c.backupRand = w.Stream(name+" templates"), w.Stream(name+" backups")
-	p.all = append(p.all, c)
+	c := &client{
+		index:         index,
+		w:             w,
+		pool:          p,
+		workload:      p.Workload,
+		choice:        w.Stream(name),
+		snapshotRand:  w.Stream(name + " snapshots"),
+		migrationRand: w.Stream(name + " moves"),
+		templateRand:  w.Stream(name + " templates"),
+		backupRand:    w.Stream(name + " backups"),
+	}
+	c.rand = rand.New(&c.source)
 	c.clockError = chance.Uniform(c.choice, -12*time.Hour, 12*time.Hour)
+
+	p.all = append(p.all, c)
 	return c
 }

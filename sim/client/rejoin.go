@@ -101,7 +101,10 @@ func (p *Pool) FinishRestore(habits RestoreHabits) {
 	var step func()
 	step = func() {
 		state := p.w.View()
-		if p.w.Generation != generation || (state != nil && IsRestoreFinished(state)) {
+		if p.w.Generation != generation { // another disaster has happened
+			return
+		}
+		if state != nil && IsRestoreFinished(state) {
 			return
 		}
 
@@ -137,11 +140,12 @@ func (p *Pool) nextRestoreStep(state *cluster.State, habits RestoreHabits) *Oper
 	op := &logv1.AcceptVolumesOp{}
 	random := p.restorer.choice
 	for _, searched := range state.SearchedVolumes() {
-		file := searched.Newest
-		if habits.IsErratic && random.IntN(4) == 0 {
+		if habits.IsErratic && random.IntN(4) == 0 { // this volume waits for a later request
 			continue
 		}
-		if habits.IsErratic && random.IntN(4) == 0 {
+
+		file := searched.Newest
+		if habits.IsErratic && random.IntN(4) == 0 { // an older file, or an empty disk
 			file = chance.Pick(random, append(searched.Others, nil)...)
 		}
 

@@ -15,31 +15,34 @@ import (
 // The user mostly does what 'vm explain' would suggest, but can't tell which copy is the good one.
 func (c *client) drawRepairOp() proto.Message {
 	r := c.choice
-	volumes := slices.DeleteFunc(world.SortedValues(c.w.Newest.Volumes), func(v *logv1.ClusterVolume) bool { return v.Replication == nil })
+	volumes := world.SortedValues(c.w.Newest.Volumes)
+	volumes = slices.DeleteFunc(volumes, func(v *logv1.ClusterVolume) bool { return v.Replication == nil })
 	if len(volumes) == 0 {
 		return nil
 	}
 
-	troubled := slices.DeleteFunc(slices.Clone(volumes), func(v *logv1.ClusterVolume) bool { return !isLost(v) && !needsRepair(v) })
+	isHealthy := func(v *logv1.ClusterVolume) bool { return !isLost(v) && !needsRepair(v) }
+	troubled := slices.DeleteFunc(slices.Clone(volumes), isHealthy)
 	if len(troubled) > 0 && r.IntN(2) == 0 {
 		volumes = troubled
 	}
-	v := chance.Pick(r, volumes...)
+	volume := chance.Pick(r, volumes...)
 
-	hosts := []uint64{v.NodeId}
-	for _, other := range v.Copies {
+	hosts := []uint64{volume.NodeId}
+	for _, other := range volume.Copies {
 		hosts = append(hosts, other.NodeId)
 	}
 	from := c.w.Newest.Nodes[chance.Pick(r, hosts...)].GetName()
 
+	// A mistaken user repairs exactly the volumes that don't need it.
 	isMistaken := r.IntN(8) == 0
 	switch {
-	case isLost(v) && !isMistaken:
-		return &logv1.RecoverVolumeOp{Name: v.Name, From: from}
-	case needsRepair(v) != isMistaken:
-		return &logv1.RepairVolumeOp{Name: v.Name, From: from}
+	case isLost(volume) && !isMistaken:
+		return &logv1.RecoverVolumeOp{Name: volume.Name, From: from}
+	case needsRepair(volume) != isMistaken:
+		return &logv1.RepairVolumeOp{Name: volume.Name, From: from}
 	}
-	return &logv1.VerifyVolumeOp{Name: v.Name}
+	return &logv1.VerifyVolumeOp{Name: volume.Name}
 }
 
 // SetVerifyInterval changes that setting, and waits for the result. A healed cluster may need some attempts to elect a leader.
@@ -59,6 +62,7 @@ func isLost(v *logv1.ClusterVolume) bool {
 
 func needsRepair(v *logv1.ClusterVolume) bool {
 	return slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
-		return len(c.Mirror.GetDifferences()) > 0 || c.Mirror.GetCondition() == logv1.CopyCondition_COPY_CONDITION_WRITER_UNREADABLE
+		isWriterUnreadable := c.Mirror.GetCondition() == logv1.CopyCondition_COPY_CONDITION_WRITER_UNREADABLE
+		return len(c.Mirror.GetDifferences()) > 0 || isWriterUnreadable
 	})
 }

@@ -39,18 +39,20 @@ func rememberGrants(w *world.World) grants {
 func (p *Pool) ReviewAccess(home *world.Machine, then func()) {
 	commands := p.requestsOfBackup(home)
 	for _, op := range append(p.lostRevocations(), &logv1.ReviewAccessOp{}) {
-		cmd := NewOperation(op).Command
+		cmd := commandOf(op)
 		cmd.Credential = &logv1.Credential{Key: home.Sender.Key}
 		commands = append(commands, cmd)
 	}
-	p.sendInOrder(append(commands, p.requestsOfBackup(home)...), then)
+	commands = append(commands, p.requestsOfBackup(home)...)
+	p.sendInOrder(commands, then)
 }
 
 // lostRevocations returns the operations after which the restored cluster grants no more than the lost one did.
 func (p *Pool) lostRevocations() (ops []proto.Message) {
 	tokens := world.SortedValues(p.grants.tokens)
 	for _, restored := range p.w.Backup.Tokens() {
-		if !slices.ContainsFunc(tokens, func(t *logv1.Token) bool { return t.Hash == restored.Hash }) {
+		isStillGranted := slices.ContainsFunc(tokens, func(t *logv1.Token) bool { return t.Hash == restored.Hash })
+		if !isStillGranted {
 			ops = append(ops, &logv1.DeleteTokenOp{Id: restored.Id})
 		}
 	}
@@ -76,7 +78,7 @@ func (p *Pool) lostRevocations() (ops []proto.Message) {
 // requestsOfBackup returns a harmless request of an admin for each credential in the restored state.
 func (p *Pool) requestsOfBackup(home *world.Machine) (commands []*logv1.Command) {
 	add := func(c *logv1.Credential) {
-		cmd := NewOperation(&logv1.DeleteUserOp{Name: "absent"}).Command
+		cmd := commandOf(&logv1.DeleteUserOp{Name: "absent"})
 		cmd.Credential = c
 		commands = append(commands, cmd)
 	}

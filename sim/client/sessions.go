@@ -14,64 +14,69 @@ import (
 // session is a client's sequence of operations in one session.
 type session struct {
 	*client
-	id    uint64
-	steps int
+	id        uint64
+	stepsLeft int
 }
 
 // runSessions makes a client use one session after the other, until the world is healed.
 func (c *client) runSessions() {
 	c.afterThinking(func() {
-		e := &session{client: c, steps: 1 + c.choice.IntN(6)}
+		steps := 1 + c.choice.IntN(6)
 		c.beginOp(&Operation{Verb: BeginSession}, func(op *Operation) {
-			e.id = op.session
-			if e.id == 0 {
+			if op.session == 0 {
 				c.runSessions()
 				return
 			}
-			e.nextSessionStep()
+			s := &session{client: c, id: op.session, stepsLeft: steps}
+			s.afterThinking(s.runStep)
 		})
 	})
 }
 
-func (e *session) nextSessionStep() {
-	e.afterThinking(func() {
-		e.steps--
-		if e.steps < 0 {
-			if e.choice.IntN(2) == 0 {
-				e.w.CountEvent("SessionAbandoned")
-				e.runSessions()
-				return
-			}
-			e.beginOp(&Operation{Verb: EndSession, session: e.id}, func(*Operation) { e.runSessions() })
-			return
+func (s *session) runStep() {
+	if s.stepsLeft == 0 {
+		s.endOrAbandon()
+		return
+	}
+	s.stepsLeft--
+
+	vm := fmt.Sprintf("vm%d", s.choice.IntN(s.workload.Names))
+	verb := chance.Pick(s.choice, RenewSession, SessionPause, SessionPause, SessionSnapshot, SessionVolume)
+	s.beginOp(&Operation{Verb: verb, Name: vm, session: s.id}, func(op *Operation) {
+		if verb == SessionPause && op.VM.GetPauseSession() == s.id {
+			s.w.CountEvent("PausedInSession")
 		}
-		vm := fmt.Sprintf("vm%d", e.choice.IntN(e.workload.Names))
-		op := &Operation{Verb: chance.Pick(e.choice, RenewSession, SessionPause, SessionPause, SessionSnapshot, SessionVolume), Name: vm, session: e.id}
-		e.beginOp(op, func(op *Operation) {
-			if op.Verb == SessionPause && op.VM.GetPauseSession() == e.id {
-				e.w.CountEvent("PausedInSession")
-			}
-			e.nextSessionStep()
-		})
+		s.afterThinking(s.runStep)
 	})
+}
+
+// endOrAbandon leaves the session, and continues with the next one.
+func (s *session) endOrAbandon() {
+	if s.choice.IntN(2) == 0 {
+		s.w.CountEvent("SessionAbandoned")
+		s.runSessions()
+		return
+	}
+	s.beginOp(&Operation{Verb: EndSession, session: s.id}, func(*Operation) { s.runSessions() })
 }
 
 // sessionCommand returns the command of a session operation.
 func (op *Operation) sessionCommand() *logv1.Command {
 	name := fmt.Sprintf("%s-for-%d", op.Name, op.session)
-	cmd := &logv1.Command{Session: op.session}
+
+	var cmd *logv1.Command
 	switch op.Verb {
+	case RenewSession, EndSession: // these are about the session, and not part of it
+		return commandOf(&logv1.SessionOp{Id: op.session, End: op.Verb == EndSession})
 	case BeginSession:
-		cmd.Op = &logv1.Command_SessionOp{SessionOp: &logv1.SessionOp{}}
-	case RenewSession, EndSession:
-		cmd.Session = 0
-		cmd.Op = &logv1.Command_SessionOp{SessionOp: &logv1.SessionOp{Id: op.session, End: op.Verb == EndSession}}
+		cmd = commandOf(&logv1.SessionOp{})
 	case SessionPause:
-		cmd.Op = &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: op.Name, Paused: true}}
+		cmd = commandOf(&logv1.PauseOp{Name: op.Name, Paused: true})
 	case SessionSnapshot:
-		cmd.Op = &logv1.Command_CreateSnapshot{CreateSnapshot: &logv1.CreateSnapshotOp{Name: name, Vm: op.Name}}
+		cmd = commandOf(&logv1.CreateSnapshotOp{Name: name, Vm: op.Name})
 	case SessionVolume:
-		cmd.Op = &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 64}}}
+		cmd = commandOf(&logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 64}})
 	}
+	cmd.Session = op.session
 	return cmd
 }

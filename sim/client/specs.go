@@ -15,21 +15,31 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
+// lastDigit returns the last digit of a name, which determines the kind of a VM.
+func lastDigit(name string) byte { return name[len(name)-1] - '0' }
+
 // MakeNixMigratable gives some nixos VMs the hypervisor QEMU, so that they can migrate live. Half of
 // these get a writable disk. The name of the VM decides both.
-func MakeNixMigratable(s *blixardv1.VMSpec, name string) {
-	n := s.GetNixos()
-	if n == nil || (name[len(name)-1]-'0')%4 != 2 {
+func MakeNixMigratable(spec *blixardv1.VMSpec, name string) {
+	nixos := spec.GetNixos()
+	if nixos == nil || lastDigit(name)%4 != 2 {
 		return
 	}
-	s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
-	if s.MemoryMiB() == 2048 { // microvm.nix's QEMU hangs with exactly 2048 MiB
-		s.MemoryBytes -= blixardv1.MiB
+
+	useQEMUOfNix(spec)
+	if lastDigit(name) == 2 {
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+		nixos.Disks = []*blixardv1.NixosDisk{{Path: "a.img", SizeBytes: 64 * blixardv1.MiB}}
+	} else {
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE // the VM has no data on its host
 	}
-	s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE // the VM has no data on its host
-	if name[len(name)-1] == '2' {
-		s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
-		n.Disks = []*blixardv1.NixosDisk{{Path: "a.img", SizeBytes: 64 * blixardv1.MiB}}
+}
+
+// useQEMUOfNix selects QEMU for a VM that Nix builds.
+func useQEMUOfNix(spec *blixardv1.VMSpec) {
+	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
+	if spec.MemoryMiB() == 2048 { // microvm.nix's QEMU hangs with exactly 2048 MiB
+		spec.MemoryBytes -= blixardv1.MiB
 	}
 }
 
@@ -40,9 +50,11 @@ const NetworkName = "lan"
 // VMs compete for.
 func drawImage(r *rand.Rand, s *blixardv1.VMSpec) {
 	s.Source = &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{
-		Kernel: File(FileName(0)), Disks: []*blixardv1.Disk{{Name: "data", Source: File(FileName(0))}}, // every update keeps this disk
+		Kernel: File(FileName(0)),
+		Disks:  []*blixardv1.Disk{{Name: "data", Source: File(FileName(0))}}, // every update keeps this disk
 	}}
 	s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
+
 	for range r.IntN(3) {
 		s.Interfaces = append(s.Interfaces, &blixardv1.Interface{Kind: blixardv1.OnNetwork(NetworkName)})
 	}
@@ -56,25 +68,57 @@ func drawImage(r *rand.Rand, s *blixardv1.VMSpec) {
 
 // drawFlake makes s a flake with a user network, whose host port other VMs compete for.
 func drawFlake(r *rand.Rand, s *blixardv1.VMSpec) {
-	s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
-	if s.MemoryMiB() == 2048 { // microvm.nix's QEMU hangs with exactly 2048 MiB
-		s.MemoryBytes -= blixardv1.MiB
-	}
+	useQEMUOfNix(s)
 	s.Shares = nil // a flake declares its own
+
+	version := r.IntN(3)
+	hostPort := chance.Pick[uint32](r, 8000, 8000, 8000, 8001)
 	s.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{
-		From: &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/infra/", r.IntN(3))},
+		From: versionRef(version),
 		Config: &blixardv1.MicrovmConfig{
-			Hypervisor: s.Hypervisor, Vcpus: s.Vcpus, MemoryBytes: s.MemoryBytes, HasInterfaces: true,
-			Ports: []*blixardv1.PortForward{{HostPort: uint32(8000 + r.IntN(4)/3), GuestPort: 80}},
+			Hypervisor:    s.Hypervisor,
+			Vcpus:         s.Vcpus,
+			MemoryBytes:   s.MemoryBytes,
+			HasInterfaces: true,
+			Ports:         []*blixardv1.PortForward{{HostPort: hostPort, GuestPort: 80}},
 		},
 	}}
+}
+
+// drawNixos makes s a NixOS system in one of three versions.
+func drawNixos(r *rand.Rand, s *blixardv1.VMSpec, workload *Workload) {
+	version := r.IntN(3)
+	modules := []*blixardv1.NixosModule{versionModule(version)}
+	if workload.LargeSpecs && version == 0 {
+		modules[0].Source = &blixardv1.NixosModule_Inline{Inline: bulkyModule}
+	}
+	if workload.Files > 0 {
+		modules = append(modules, FileModule(version%workload.Files))
+	}
+
+	s.Source = &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Modules: modules}}
+	s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	s.Prebuild = uint32(r.IntN(3))
+	if workload.NixShares {
+		s.Shares = []*blixardv1.Share{{Tag: "data", Source: "/srv/0", MountPoint: "/data", ReadOnly: true}}
+	}
+}
+
+// versionModule returns the module of a version of a NixOS system.
+func versionModule(version int) *blixardv1.NixosModule {
+	return &blixardv1.NixosModule{Source: &blixardv1.NixosModule_Inline{Inline: fmt.Sprintf("{ a = %d; }", version)}}
+}
+
+// versionRef returns the reference of a version of a flake.
+func versionRef(version int) *blixardv1.Flake_Ref {
+	return &blixardv1.Flake_Ref{Ref: fmt.Sprint("github:me/infra/", version)}
 }
 
 // isFlake reports whether the VM with this name is a flake.
 func isFlake(name string) bool { return strings.HasSuffix(name, "4") || strings.HasSuffix(name, "6") }
 
 // isImage reports whether the VM with this name boots an uploaded file.
-func isImage(name string, files int) bool { return files > 0 && (name[len(name)-1]-'0')%4 == 1 }
+func isImage(name string, files int) bool { return files > 0 && lastDigit(name)%4 == 1 }
 
 // SnapshotName returns the name of a VM's only snapshot.
 func SnapshotName(vm string) string { return "snap-" + vm }
@@ -94,74 +138,96 @@ const LongOwnLeaseMs = 120_000
 var bulkyModule = `{ a = "` + strings.Repeat("a", 70<<10) + `"; }`
 
 // DrawSpec returns a random spec. The name determines the kind of source, so updates never change
-// it.
-func DrawSpec(r *rand.Rand, name string, lease uint32, mix *Workload) *blixardv1.VMSpec {
-	files := mix.Files
-	s := &blixardv1.VMSpec{
-		Vcpus: uint32(1 + r.IntN(2)), MemoryBytes: uint64(256<<r.IntN(4)) * blixardv1.MiB,
-		Source:        &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/vm"}}},
-		RestartPolicy: blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS,
-		OnHostLoss:    chance.Pick(r, blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE, blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT),
-		StopGrace:     blixardv1.Milliseconds(uint32(chance.Uniform(r, 1, 6)) * 1000),
-		Priority:      int32(r.IntN(3)),
-		Hypervisor:    blixardv1.Hypervisor_HYPERVISOR_PROCESS,
-		Require:       nil,
-	}
-	if name[len(name)-1]%2 == 0 {
-		a := r.IntN(3)
-		modules := []*blixardv1.NixosModule{{Source: &blixardv1.NixosModule_Inline{Inline: fmt.Sprintf("{ a = %d; }", a)}}}
-		if mix.LargeSpecs && a == 0 {
-			modules[0].Source = &blixardv1.NixosModule_Inline{Inline: bulkyModule}
-		}
-		if files > 0 {
-			modules = append(modules, FileModule(a%files))
-		}
-		s.Source = &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Modules: modules}}
-		s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
-		s.Prebuild = uint32(r.IntN(3))
-		if mix.NixShares {
-			s.Shares = []*blixardv1.Share{{Tag: "data", Source: "/srv/0", MountPoint: "/data", ReadOnly: true}}
-		}
-	}
-	if isFlake(name) {
-		drawFlake(r, s)
-		if strings.HasSuffix(name, "4") { // this flake has a directory, and the other has no disk
-			s.GetFlake().Config.OtherStorage = []string{"state"}
-		}
-	}
-	if isImage(name, files) {
-		drawImage(r, s)
-	}
+// it. leaseMs is the cluster's short lease.
+func DrawSpec(r *rand.Rand, name string, leaseMs uint32, workload *Workload) *blixardv1.VMSpec {
+	spec := drawProcess(r)
+	drawSource(r, spec, name, workload)
 	if r.IntN(3) == 0 {
-		s.Health = &blixardv1.Health{
-			Probe:            &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "10.0.0.1", Port: 80}},
-			StartPeriod:      blixardv1.Milliseconds(uint32(1 + r.IntN(5000))),
-			Interval:         blixardv1.Milliseconds(uint32(chance.Uniform(r, 1000, 5000))),
-			Timeout:          blixardv1.Milliseconds(uint32(chance.Uniform(r, 100, 1000))),
-			HealthyThreshold: uint32(1 + r.IntN(2)), UnhealthyThreshold: uint32(1 + r.IntN(3)),
-		}
+		spec.Health = drawTCPCheck(r)
 	}
-	s.OnUpdate = chance.Pick(r, blixardv1.OnUpdate_ON_UPDATE_NEXT_START, blixardv1.OnUpdate_ON_UPDATE_RESTART)
-	mark := r.Uint64()
-	MarkSpec(s, mark)
-	drawVolumes(s, mark, mix.Volumes)
-	drawShares(s, mark, mix.Shares)
-	drawProgram(s, name, mark, mix)
-	drawDisks(s, mark)
-	drawRouted(s, name, mark)
-	drawService(s, name, mark)
+	spec.OnUpdate = chance.Pick(r, blixardv1.OnUpdate_ON_UPDATE_NEXT_START, blixardv1.OnUpdate_ON_UPDATE_RESTART)
+
+	mark := lot(r.Uint64())
+	MarkSpec(spec, uint64(mark))
+	drawVolumes(spec, mark, workload.Volumes)
+	drawShares(spec, mark, workload.Shares)
+	drawProgram(spec, name, mark, workload)
+	drawDisks(spec, mark)
+	drawRouted(spec, name, mark)
+	drawService(spec, name, mark)
+
 	switch r.IntN(10) {
 	case 0, 1:
-		s.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+		spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 	case 2, 3:
-		s.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
+		spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 	case 4:
-		s.Lease = blixardv1.Milliseconds(LongOwnLeaseMs)
-		if mark>>40%4 != 0 {
-			s.Lease = blixardv1.Milliseconds(lease + uint32(r.IntN(10))*1000)
+		if mark.from(40).oneIn(4) {
+			spec.Lease = blixardv1.Milliseconds(LongOwnLeaseMs)
+		} else {
+			spec.Lease = blixardv1.Milliseconds(leaseMs + uint32(r.IntN(10))*1000)
 		}
 	}
-	return s
+	return spec
+}
+
+// A lot is one random number from which several choices derive. A further choice thus needs no draw, and changes no other.
+type lot uint64
+
+// from returns the bits from a position upwards, for another choice.
+func (l lot) from(bit int) lot { return l >> bit }
+
+// salted returns an unrelated lot.
+func (l lot) salted(salt uint64) lot { return lot(chance.Scramble(uint64(l) ^ salt)) }
+
+// below returns a number in [0, n).
+func (l lot) below(n int) int { return int(l % lot(n)) }
+
+// oneIn returns true with probability 1/n.
+func (l lot) oneIn(n int) bool { return l.below(n) == 0 }
+
+// fraction returns a number in [0, 1), from the 53 highest bits.
+func (l lot) fraction() float64 { return float64(l>>11) / (1 << 53) }
+
+// drawProcess draws the spec of a process, with the fields that all kinds of VMs have.
+func drawProcess(r *rand.Rand) *blixardv1.VMSpec {
+	const replace = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+
+	spec := PlainVM()
+	spec.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
+	spec.Vcpus = uint32(1 + r.IntN(2))
+	spec.MemoryBytes = chance.Pick[uint64](r, 256, 512, 1024, 2048) * blixardv1.MiB
+	spec.OnHostLoss = chance.Pick(r, replace, replace, blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT)
+	spec.StopGrace = blixardv1.Milliseconds(uint32(chance.Uniform(r, 1, 6)) * 1000)
+	spec.Priority = int32(r.IntN(3))
+	return spec
+}
+
+// drawSource replaces the process of a spec by the kind of source that its name requires.
+func drawSource(r *rand.Rand, spec *blixardv1.VMSpec, name string, workload *Workload) {
+	if lastDigit(name)%2 == 0 {
+		drawNixos(r, spec, workload)
+	}
+	if isFlake(name) {
+		drawFlake(r, spec)
+		if lastDigit(name) == 4 { // this flake has a directory, and the other has no disk
+			spec.GetFlake().Config.OtherStorage = []string{"state"}
+		}
+	}
+	if isImage(name, workload.Files) {
+		drawImage(r, spec)
+	}
+}
+
+func drawTCPCheck(r *rand.Rand) *blixardv1.Health {
+	return &blixardv1.Health{
+		Probe:              &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "10.0.0.1", Port: 80}},
+		StartPeriod:        blixardv1.Milliseconds(uint32(1 + r.IntN(5000))),
+		Interval:           blixardv1.Milliseconds(uint32(chance.Uniform(r, 1000, 5000))),
+		Timeout:            blixardv1.Milliseconds(uint32(chance.Uniform(r, 100, 1000))),
+		HealthyThreshold:   uint32(1 + r.IntN(2)),
+		UnhealthyThreshold: uint32(1 + r.IntN(3)),
+	}
 }
 
 // MarkSpec makes a spec differ from nearly all with another mark, in a field that simulated hosts ignore.
@@ -197,44 +263,61 @@ func parseVolumeName(text string) (name string, mib uint64) {
 	return name, mib
 }
 
-// drawVolumes gives half of the image VMs a volume or, with most, each a writable one. Some get a second one.
-// The choices derive from mark.
-func drawVolumes(s *blixardv1.VMSpec, mark uint64, most bool) {
-	if s.GetBoot() == nil || mark%2 != 0 && !most {
+// drawVolumes gives half of the image VMs a volume or, with always, each a writable one. Some get a second one.
+func drawVolumes(s *blixardv1.VMSpec, mark lot, always bool) {
+	hasVolume := always || mark.oneIn(2)
+	if s.GetBoot() == nil || !hasVolume {
 		return
 	}
-	s.Volumes = []*blixardv1.VolumeMount{{Volume: VolumeNames[mark>>8%uint64(len(VolumeNames))], ReadOnly: mark>>16%3 == 0 && !most}}
-	if mark>>48%3 == 0 {
-		s.Volumes = append(s.Volumes, &blixardv1.VolumeMount{Volume: VolumeNames[(mark>>8+1)%uint64(len(VolumeNames))], ReadOnly: mark>>52%3 == 0})
-	}
+
+	first := mark.from(8).below(len(VolumeNames))
+	isReadOnly := mark.from(16).oneIn(3) && !always
+	s.Volumes = []*blixardv1.VolumeMount{{Volume: VolumeNames[first], ReadOnly: isReadOnly}}
 	s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+
+	if mark.from(48).oneIn(3) {
+		second := (first + 1) % len(VolumeNames)
+		s.Volumes = append(s.Volumes, &blixardv1.VolumeMount{Volume: VolumeNames[second], ReadOnly: mark.from(52).oneIn(3)})
+	}
 }
 
-// drawShares gives some image VMs a share. The choice derives from mark.
-func drawShares(s *blixardv1.VMSpec, mark uint64, rate float64) {
-	lot := chance.Scramble(mark ^ 0x5a5a)
-	if s.GetBoot() == nil || float64(lot>>11)/(1<<53) >= rate {
+// drawShares gives an image VM one or two shares, with probability rate.
+func drawShares(s *blixardv1.VMSpec, mark lot, rate float64) {
+	choice := mark.salted(0x5a5a)
+	if s.GetBoot() == nil || choice.fraction() >= rate {
 		return
 	}
-	s.Shares = []*blixardv1.Share{{Tag: "data", Source: []string{"/srv/0", "/srv/1", "/srv/2", "/srv/10"}[lot%4], ReadOnly: lot>>2&1 == 0}}
-	if lot>>3%4 == 0 {
-		s.Shares = append(s.Shares, &blixardv1.Share{Tag: "more", Source: fmt.Sprint("/srv/", lot>>5%3), ReadOnly: lot>>8&1 == 0})
+
+	sources := []string{"/srv/0", "/srv/1", "/srv/2", "/srv/10"}
+	s.Shares = []*blixardv1.Share{{
+		Tag:      "data",
+		Source:   sources[choice.below(len(sources))],
+		ReadOnly: choice.from(2).oneIn(2),
+	}}
+
+	if choice.from(3).oneIn(4) {
+		s.Shares = append(s.Shares, &blixardv1.Share{
+			Tag:      "more",
+			Source:   sources[choice.from(5).below(3)],
+			ReadOnly: choice.from(8).oneIn(2),
+		})
 	}
 }
 
 // usesTemplates reports whether the VM with this name may use templates.
-func usesTemplates(name string, mx *Workload) bool {
-	return mx.Templates > 0 && mx.Files > 0 && (name[len(name)-1]-'0')%4 == 3
+func usesTemplates(name string, workload *Workload) bool {
+	return workload.Templates > 0 && workload.Files > 0 && lastDigit(name)%4 == 3
 }
 
-// drawProgram turns eligible VMs into VMs with a program, most with templates. The choice derives from mark.
-func drawProgram(s *blixardv1.VMSpec, name string, mark uint64, mx *Workload) {
-	if !usesTemplates(name, mx) {
+// drawProgram turns eligible VMs into VMs with a program, most with templates.
+func drawProgram(s *blixardv1.VMSpec, name string, mark lot, workload *Workload) {
+	if !usesTemplates(name, workload) {
 		return
 	}
+
 	s.Source = &blixardv1.VMSpec_Boot{Boot: ProgramImage()}
 	s.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
-	if float64(chance.Scramble(mark^0xa5a5)>>11)/(1<<53) >= mx.Templates {
+	if mark.salted(0xa5a5).fraction() >= workload.Templates {
 		s.Template = blixardv1.TemplateUse_TEMPLATE_USE_OFF
 	}
 }
@@ -242,37 +325,56 @@ func drawProgram(s *blixardv1.VMSpec, name string, mark uint64, mx *Workload) {
 // ProgramImage returns an image whose agent starts a program.
 func ProgramImage() *blixardv1.BootImage {
 	return &blixardv1.BootImage{
-		Kernel: File(FileName(0)), Initrd: File(FileName(0)), Program: &blixardv1.Program{Argv: []string{"serve"}},
-		Disks: []*blixardv1.Disk{{Name: "root", Source: File(FileName(0)), ReadOnly: true}, {Name: "writable-layer", SizeBytes: 64 * blixardv1.MiB}},
+		Kernel:  File(FileName(0)),
+		Initrd:  File(FileName(0)),
+		Program: &blixardv1.Program{Argv: []string{"serve"}},
+		Disks: []*blixardv1.Disk{
+			{Name: "root", Source: File(FileName(0)), ReadOnly: true},
+			{Name: "writable-layer", SizeBytes: 64 * blixardv1.MiB},
+		},
 	}
 }
 
 // drawRouted puts most VMs that can have interfaces on the default network, some with an alias and published
-// ports. Each name has ports of its own, so no request is refused. The choices derive from mark.
-func drawRouted(s *blixardv1.VMSpec, name string, mark uint64) {
-	lot := chance.Scramble(mark ^ 0x3c3c)
-	if s.GetProcess() != nil || lot%3 == 0 {
-		if vmspec.JoinsDefaultNetwork(s) && lot>>8&1 == 0 {
+// ports. Each name has ports of its own, so no request is refused.
+func drawRouted(s *blixardv1.VMSpec, name string, mark lot) {
+	choice := mark.salted(0x3c3c)
+	if s.GetProcess() != nil || choice.oneIn(3) {
+		if vmspec.JoinsDefaultNetwork(s) && choice.from(8).oneIn(2) {
 			s.Interfaces = []*blixardv1.Interface{{Kind: blixardv1.OnNetwork(vmspec.NoNetwork)}}
 		}
 		return
 	}
-	w := &blixardv1.Interface{Kind: blixardv1.OnNetwork(vmspec.DefaultNetwork)}
-	if lot>>8&1 == 0 {
-		w.Aliases = []string{"service"}
+
+	routed := &blixardv1.Interface{Kind: blixardv1.OnNetwork(vmspec.DefaultNetwork)}
+	s.Interfaces = append(s.Interfaces, routed)
+	if choice.from(8).oneIn(2) {
+		routed.Aliases = []string{"service"}
 	}
-	if n, err := strconv.ParseUint(strings.TrimPrefix(name, "vm"), 10, 12); err == nil && lot>>9&1 == 0 {
-		w.Ports = []*blixardv1.PortForward{{HostPort: 20_000 + 4*uint32(n), GuestPort: 80, Count: uint32(lot >> 10 % 4)}}
+
+	// Only the VMs vm0 to vm4095 have ports.
+	const portsPerVM = 4
+	number, err := strconv.ParseUint(strings.TrimPrefix(name, "vm"), 10, 12)
+	if err == nil && choice.from(9).oneIn(2) {
+		routed.Ports = []*blixardv1.PortForward{{
+			HostPort:  20_000 + portsPerVM*uint32(number),
+			GuestPort: 80,
+			Count:     uint32(choice.from(10).below(portsPerVM)),
+		}}
 	}
-	s.Interfaces = append(s.Interfaces, w)
 }
 
-// drawService makes half of the VMs replicas of one of two services. Those of one service share a port. The choices derive from mark.
-func drawService(s *blixardv1.VMSpec, name string, mark uint64) {
-	s.Service = []string{"", "", "", "shop/web", "shop/web", "blog/web"}[chance.Scramble(mark^0x6969)%6]
-	for _, w := range s.NetworkInterfaces() {
-		if w.GetNetwork() == vmspec.DefaultNetwork && s.Service == "shop/web" && strings.HasPrefix(name, "vm") {
-			w.Ports = append(w.Ports, &blixardv1.PortForward{HostPort: 19_000, GuestPort: 80})
+// drawService makes half of the VMs replicas of one of two services. Those of one service share a port.
+func drawService(s *blixardv1.VMSpec, name string, mark lot) {
+	services := []string{"", "", "", "shop/web", "shop/web", "blog/web"}
+	s.Service = services[mark.salted(0x6969).below(len(services))]
+	if s.Service != "shop/web" || !strings.HasPrefix(name, "vm") {
+		return
+	}
+
+	for _, nic := range s.NetworkInterfaces() {
+		if nic.GetNetwork() == vmspec.DefaultNetwork {
+			nic.Ports = append(nic.Ports, &blixardv1.PortForward{HostPort: 19_000, GuestPort: 80})
 		}
 	}
 }
@@ -281,38 +383,47 @@ func drawService(s *blixardv1.VMSpec, name string, mark uint64) {
 const LossUnset = "loss-left-open"
 
 // drawDisks gives some image VMs no disk or a second one, and leaves on_host_loss unset for some.
-// The choices derive from mark.
-func drawDisks(s *blixardv1.VMSpec, mark uint64) {
-	i := s.GetBoot()
-	if i == nil || len(s.Volumes)+len(s.Shares) > 0 || i.Program != nil {
+func drawDisks(s *blixardv1.VMSpec, mark lot) {
+	image := s.GetBoot()
+	if image == nil || image.Program != nil {
 		return
 	}
-	if mark>>24%3 == 0 {
-		s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
-		i.Cmdline = LossUnset
+	if len(s.Volumes) > 0 || len(s.Shares) > 0 {
+		return
 	}
-	switch mark >> 32 % 4 {
+
+	if mark.from(24).oneIn(3) {
+		s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+		image.Cmdline = LossUnset
+	}
+
+	switch mark.from(32).below(4) {
 	case 0:
-		i.Disks = nil
+		image.Disks = nil
 	case 1:
-		i.Disks = append(i.Disks, &blixardv1.Disk{Name: "more", SizeBytes: 64 * blixardv1.MiB})
+		image.Disks = append(image.Disks, &blixardv1.Disk{Name: "more", SizeBytes: 64 * blixardv1.MiB})
 	}
 }
 
 // inheritDisks turns s into an update of the spec that the client has read. The update keeps the
 // disks, and an on_host_loss that the author never set.
 func inheritDisks(s, read *blixardv1.VMSpec) {
-	if s.GetBoot() == nil || read.GetBoot() == nil {
+	image := s.GetBoot()
+	readImage := read.GetBoot()
+	if image == nil || readImage == nil {
 		return
 	}
-	for _, d := range read.GetBoot().Disks {
-		if !slices.ContainsFunc(s.GetBoot().Disks, func(o *blixardv1.Disk) bool { return o.Name == d.Name }) {
-			s.GetBoot().Disks = append(s.GetBoot().Disks, d)
+
+	for _, disk := range readImage.Disks {
+		hasSameName := func(other *blixardv1.Disk) bool { return other.Name == disk.Name }
+		if !slices.ContainsFunc(image.Disks, hasSameName) {
+			image.Disks = append(image.Disks, disk)
 		}
 	}
-	if read.GetBoot().Cmdline == LossUnset && len(s.Volumes) == 0 {
+
+	if readImage.Cmdline == LossUnset && len(s.Volumes) == 0 {
 		s.OnHostLoss = read.OnHostLoss
-		s.GetBoot().Cmdline = LossUnset
+		image.Cmdline = LossUnset
 	}
 }
 
@@ -325,7 +436,9 @@ func ChoseReplace(s *blixardv1.VMSpec) bool {
 // PlainVM returns the base spec of transcripts, which list only the differing fields.
 func PlainVM() *blixardv1.VMSpec {
 	return &blixardv1.VMSpec{
-		Vcpus: 1, MemoryBytes: 256 * blixardv1.MiB, Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS,
-		Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/vm"}}},
+		Vcpus:       1,
+		MemoryBytes: 256 * blixardv1.MiB,
+		Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_PROCESS,
+		Source:      &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/vm"}}},
 	}
 }

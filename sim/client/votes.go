@@ -11,12 +11,16 @@ import (
 // The request is repeated while the node does not respond.
 func (o *Operator) Promote(then func()) {
 	o.m.TrustAsServer()
+	retry := func() { o.Promote(then) }
+
 	o.RunOp(&Operation{Verb: Promote, Name: o.m.NodeName}, func(op *Operation) {
+		isUnresponsive := op.Error.GetReason() == text.PromoteSilent.Name
+		isUnderWay := op.Error == nil && !o.m.Server
 		switch {
-		case op.Error.GetReason() == text.PromoteSilent.Name && o.awaitsRebootConfirmation():
-			o.ConfirmOff(o.m.ID, func() { o.Promote(then) })
-		case op.Unknown || op.Error.GetReason() == text.PromoteSilent.Name || op.Error == nil && !o.m.Server:
-			o.RunAfter(2*time.Second, func() { o.Promote(then) })
+		case isUnresponsive && o.awaitsRebootConfirmation():
+			o.ConfirmOff(o.m.ID, retry)
+		case op.Unknown, isUnresponsive, isUnderWay:
+			o.RunAfter(2*time.Second, retry)
 		default:
 			then()
 		}
@@ -30,15 +34,16 @@ func (o *Operator) Demote(then func()) {
 
 // JoinInPlaceOf joins with an invitation that has no role, once a server is absent or after half a minute.
 func (o *Operator) JoinInPlaceOf(server uint64) {
-	deadline := o.w.Now + int64(30*time.Second)
-	var try func()
-	try = func() {
-		if o.w.Newest.Nodes[server].GetAbsence() == nil && o.w.Now < deadline {
-			o.RunAfter(time.Second, try)
-			return
-		}
-		o.m.Server = true // the cluster decides
-		o.inviteAs(logv1.NodeRole_NODE_ROLE_UNSPECIFIED, func(invitation string) { o.joinWith(o.freshName(), invitation) })
+	o.joinWhenAbsent(server, o.w.Now+int64(30*time.Second))
+}
+
+func (o *Operator) joinWhenAbsent(server uint64, deadline int64) {
+	isAbsent := o.w.Newest.Nodes[server].GetAbsence() != nil
+	if !isAbsent && o.w.Now < deadline {
+		o.RunAfter(time.Second, func() { o.joinWhenAbsent(server, deadline) })
+		return
 	}
-	try()
+
+	o.m.Server = true // the cluster decides
+	o.inviteAs(logv1.NodeRole_NODE_ROLE_UNSPECIFIED, func(invitation string) { o.joinWith(o.freshName(), invitation) })
 }

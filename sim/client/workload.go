@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/sim/seed/chance"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -65,6 +66,12 @@ type Workload struct {
 	LargeSpecs bool
 }
 
+// drawFile returns one of the uploaded files. Without any, it returns a file that the cluster lacks.
+func (w *Workload) drawFile(r *rand.Rand) *blixardv1.ImageRef {
+	i := r.IntN(max(w.Files, 1))
+	return File(FileName(i))
+}
+
 // scheduleNext schedules the next random operation. With a script, it starts the next queued one.
 func (c *client) scheduleNext() {
 	if c.w.Config.Scripted {
@@ -75,6 +82,7 @@ func (c *client) scheduleNext() {
 		}
 		return
 	}
+
 	after := chance.Exponential(c.choice, c.workload.Think, 20*c.workload.Think)
 	c.w.ScheduleOperation(after, func() {
 		if c.w.Phase == world.Safety && c.op == nil {
@@ -85,81 +93,112 @@ func (c *client) scheduleNext() {
 
 // useVMs begins a random operation on one of the VMs that the ordinary clients share.
 func (c *client) useVMs() {
-	m := c.workload
-	name := fmt.Sprintf("vm%d", c.choice.IntN(m.Names))
-	if chance.Occurs(c.choice, m.Repeats) && c.touched != "" {
+	workload := c.workload
+	name := fmt.Sprintf("vm%d", c.choice.IntN(workload.Names))
+	if chance.Occurs(c.choice, workload.Repeats) && c.touched != "" {
 		name = c.touched
 	}
+
 	op := &Operation{Verb: DrawVerb(c.choice), Name: name}
-	if chance.Occurs(c.choice, m.Updates) {
+	if chance.Occurs(c.choice, workload.Updates) {
 		op.Verb = Update
 	}
 	if op.Verb == MigrateVM || op.Verb == CancelMigration { // only images can migrate live
-		op.Name = fmt.Sprintf("vm%d", 1+4*c.choice.IntN(2))
+		op.Name = chance.Pick(c.choice, "vm1", "vm5")
 	}
-	if isImage(name, m.Files) && chance.Occurs(c.snapshotRand, m.Snapshots) {
-		op.Verb = chance.Pick(c.snapshotRand, CreateSnapshot, CreateSnapshot, CreateSnapshot,
-			DeleteSnapshot, DeleteSnapshot, RestoreSnapshot, RestoreSnapshot, CloneVM)
-		if chance.Occurs(c.backupRand, m.Backups) {
-			op.Verb = chance.Pick(c.backupRand, DownloadArchive, UploadArchive, UploadArchive, CloneVM)
-		}
-		op.Verb = c.pool.known.nextStepFor(op.Verb, name)
+
+	// Each feature may replace the operation. It has its own stream, so that it doesn't change the other draws.
+	if isImage(name, workload.Files) && chance.Occurs(c.snapshotRand, workload.Snapshots) {
+		op.Verb = c.pool.known.nextStepFor(c.drawSnapshotVerb(), name)
 	}
-	if usesTemplates(name, m) && chance.Occurs(c.templateRand, 0.6) {
+	if usesTemplates(name, workload) && chance.Occurs(c.templateRand, 0.6) {
 		op.Verb = c.pool.known.nextStepFor(Restart, name)
 	}
-	if m.Files > 0 && chance.Occurs(c.migrationRand, m.Migrations) {
-		// a third are nixos VMs
-		op.Name = fmt.Sprintf("vm%d", 1+4*c.migrationRand.IntN(2)+c.migrationRand.IntN(3)/2)
-		op.Verb = MigrateVM
-		switch c.migrationRand.IntN(8) {
-		case 0:
-			op.Verb = CancelMigration
-		case 1:
-			op.Verb = MigrateOffline
-		case 2:
-			op.Verb = MigrateOffline
-			op.Name = name // a VM of any kind
-		}
+	if workload.Files > 0 && chance.Occurs(c.migrationRand, workload.Migrations) {
+		op = c.drawMigration(name)
 		op.Verb = c.pool.known.nextStepFor(op.Verb, op.Name)
 	}
+
 	if !op.Verb.IsRead() {
 		c.touched = op.Name
 	}
 	if op.Verb == Create || op.Verb == Update {
-		op.Spec = DrawSpec(c.choice, op.Name, c.w.Settings.GetLeaseMs(), c.workload)
-		if m.Migrations > 0 && c.migrationRand.IntN(3) > 0 { // without local resources, the VM can migrate live
-			op.Spec.Devices = nil
-			op.Spec.Volumes = nil
-		}
-		if m.Backups > 0 && c.backupRand.IntN(4) > 0 { // these would prevent the upload of a snapshot
-			op.Spec.Devices = nil
-			op.Spec.Volumes = nil
-			op.Spec.Shares = nil
-		}
-		if m.Migrations > 0 {
-			MakeNixMigratable(op.Spec, name)
-		}
-		if op.Verb == Update {
-			inheritDisks(op.Spec, c.pool.known.vms[op.Name].GetSpec())
-		}
+		op.Spec = c.drawSpecFor(op, name)
 	}
 	world.Emit(c.w, CallBegun{Call: Call{Client: c.index, Verb: op.Verb, Name: op.Name, Spec: op.Spec}})
 	c.beginOp(op, nil)
 }
 
+// drawSnapshotVerb draws an operation on a snapshot, or on its archive.
+func (c *client) drawSnapshotVerb() Verb {
+	verb := chance.Pick(c.snapshotRand, CreateSnapshot, CreateSnapshot, CreateSnapshot,
+		DeleteSnapshot, DeleteSnapshot, RestoreSnapshot, RestoreSnapshot, CloneVM)
+	if chance.Occurs(c.backupRand, c.workload.Backups) {
+		verb = chance.Pick(c.backupRand, DownloadArchive, UploadArchive, UploadArchive, CloneVM)
+	}
+	return verb
+}
+
+// drawMigration draws an operation about a migration. Only an offline migration may have anyVM, which is of any kind.
+func (c *client) drawMigration(anyVM string) *Operation {
+	r := c.migrationRand
+	number := chance.Pick(r, 1, 5) // the image VMs
+	if r.IntN(3) == 2 {
+		number++ // the next VM is built by Nix
+	}
+	name := fmt.Sprintf("vm%d", number)
+
+	switch r.IntN(8) {
+	case 0:
+		return &Operation{Verb: CancelMigration, Name: name}
+	case 1:
+		return &Operation{Verb: MigrateOffline, Name: name}
+	case 2:
+		return &Operation{Verb: MigrateOffline, Name: anyVM}
+	}
+	return &Operation{Verb: MigrateVM, Name: name}
+}
+
+// drawSpecFor draws the spec of a Create or an Update. firstDrawn is the VM that useVMs chose before any replacement.
+func (c *client) drawSpecFor(op *Operation, firstDrawn string) *blixardv1.VMSpec {
+	workload := c.workload
+	spec := DrawSpec(c.choice, op.Name, c.w.Settings.GetLeaseMs(), workload)
+
+	if workload.Migrations > 0 && c.migrationRand.IntN(3) > 0 { // without local resources, the VM can migrate live
+		spec.Devices = nil
+		spec.Volumes = nil
+	}
+	if workload.Backups > 0 && c.backupRand.IntN(4) > 0 { // these would prevent the upload of a snapshot
+		spec.Devices = nil
+		spec.Volumes = nil
+		spec.Shares = nil
+	}
+	if workload.Migrations > 0 {
+		MakeNixMigratable(spec, firstDrawn)
+	}
+
+	if op.Verb == Update {
+		inheritDisks(spec, c.pool.known.vms[op.Name].GetSpec())
+	}
+	return spec
+}
+
+// verbShares has the share of each verb in DrawVerb.
+var verbShares = []struct {
+	verb    Verb
+	percent int
+}{
+	{Create, 24}, {Get, 14}, {MigrateVM, 3}, {CancelMigration, 1}, {PauseVM, 3}, {ResumeVM, 3}, {List, 3},
+	{StaleGet, 5}, {Start, 8}, {Stop, 8}, {Restart, 5}, {Delete, 11}, {Update, 9}, {Rollback, 3},
+}
+
 // DrawVerb returns a random operation on a VM. Three of four are changes.
 func DrawVerb(r *rand.Rand) Verb {
-	x := r.IntN(100)
-	for _, v := range []struct {
-		verb   Verb
-		weight int
-	}{
-		{Create, 24}, {Get, 14}, {MigrateVM, 3}, {CancelMigration, 1}, {PauseVM, 3}, {ResumeVM, 3}, {List, 3},
-		{StaleGet, 5}, {Start, 8}, {Stop, 8}, {Restart, 5}, {Delete, 11}, {Update, 9}, {Rollback, 3},
-	} {
-		if x -= v.weight; x < 0 {
-			return v.verb
+	draw := r.IntN(100)
+	for _, share := range verbShares {
+		draw -= share.percent
+		if draw < 0 {
+			return share.verb
 		}
 	}
 	return Get
@@ -168,22 +207,18 @@ func DrawVerb(r *rand.Rand) Verb {
 // useVolumes begins the next operation of the client that manages volumes.
 func (c *client) useVolumes() {
 	name := chance.Pick(c.choice, VolumeNames...)
-	op := &Operation{Verb: CreateVolume, Name: name}
-	kind := c.choice.IntN(5)
+	verb := chance.Pick(c.choice, DeleteVolume, GrowVolume, GrowVolume, CreateVolume, CreateVolume)
 	if c.workload.Volumes && c.choice.IntN(4) > 0 {
-		kind = 4 // a volume that is being grown can't migrate
+		verb = CreateVolume // a volume that is being grown can't migrate
 	}
-	switch size := 1024 << c.choice.IntN(6); kind {
-	case 0:
-		op.Verb = DeleteVolume
-	case 1, 2:
-		op.Verb = GrowVolume
-		op.Name = fmt.Sprintf("%s:%d", name, size)
-	default:
-		op.Name = fmt.Sprintf("%s:%d", name, size)
+
+	sizeMiB := 1024 << c.choice.IntN(6)
+	if verb != DeleteVolume {
+		name = fmt.Sprintf("%s:%d", name, sizeMiB)
 	}
-	world.Emit(c.w, CallBegun{Call: Call{Client: c.index, Verb: op.Verb, Name: op.Name}})
-	c.beginOp(op, nil)
+
+	world.Emit(c.w, CallBegun{Call: Call{Client: c.index, Verb: verb, Name: name}})
+	c.beginOp(&Operation{Verb: verb, Name: name}, nil)
 }
 
 // afterThinking calls do after a random delay, if the safety phase still lasts.

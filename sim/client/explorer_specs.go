@@ -1,0 +1,222 @@
+package client
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/sim/seed/chance"
+)
+
+// drawVMSpec draws a valid spec for an explorer's VM of that name. It begins with a spec of the ordinary clients.
+func (d fieldDrawer) drawVMSpec(name string) *blixardv1.VMSpec {
+	spec := DrawSpec(d.Rand, name, d.w.Settings.GetLeaseMs(), d.c.workload)
+	d.c.pool.LongestOwnLeaseMs = max(d.c.pool.LongestOwnLeaseMs, spec.LeaseMs())
+
+	order := d.Perm(len(explored["volume"]))
+	for i, mount := range spec.Volumes {
+		mount.Volume = explored["volume"][order[i]]
+	}
+	d.varyInterfaces(spec)
+
+	if spec.GetNixos() != nil && name == exploredFlake {
+		d.makeFlake(name, spec)
+	}
+	if spec.GetBoot() != nil && name == exploredContainer {
+		spec = d.drawContainerSpec(spec)
+	}
+
+	if spec.RestartPolicy == blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
+		spec.MaxRestarts = uint32(d.IntN(3))
+	}
+	if spec.GetNixos() != nil && d.IntN(2) == 0 {
+		spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_QEMU
+		spec.MemoryBytes = 500 * blixardv1.MiB
+	}
+
+	if err := vmspec.ValidateVM(name, spec); err != nil {
+		panic("sim: a client draws a spec that is not valid: " + err.Field + ": " + err.Message)
+	}
+	return d.varySpec(name, spec)
+}
+
+// varySpec returns a valid spec with a few more secrets, devices and redrawn fields.
+func (d fieldDrawer) varySpec(name string, spec *blixardv1.VMSpec) *blixardv1.VMSpec {
+	for spec.GetProcess() == nil && d.IntN(3) == 0 {
+		spec = d.addSecret(name, spec)
+	}
+	for spec.GetNixos() != nil && d.IntN(3) == 0 {
+		spec = d.addNixosDevice(name, spec)
+	}
+
+	// Most changes are valid, so this loop ends soon.
+	changesLeft := d.IntN(4)
+	for changesLeft > 0 {
+		next := logv1.Clone(spec)
+		d.varyField(next.ProtoReflect())
+		if vmspec.ValidateVM(name, next) == nil {
+			spec = next
+			changesLeft--
+		}
+	}
+	return spec
+}
+
+// varyInterfaces gives some specs ports or a fixed address, which other VMs also request.
+func (d fieldDrawer) varyInterfaces(spec *blixardv1.VMSpec) {
+	interfaces := spec.NetworkInterfaces()
+	if len(interfaces) == 0 {
+		return
+	}
+
+	last := interfaces[len(interfaces)-1]
+	if last.GetNetwork() == vmspec.DefaultNetwork && d.IntN(2) == 0 {
+		for _, other := range interfaces {
+			other.Ports = nil
+		}
+		d.contendForPorts(last)
+	}
+
+	first := interfaces[0]
+	if first.GetNetwork() == NetworkName && d.IntN(2) == 0 {
+		first.Address = chance.Pick(d.Rand, vocabulary["blixard.v1.Interface.address"]...)
+	}
+}
+
+// contendForPorts gives a routed interface ports that other VMs and programs also request.
+func (d fieldDrawer) contendForPorts(routed *blixardv1.Interface) {
+	routed.Ports = []*blixardv1.PortForward{{
+		HostPort:  uint32(7999 + d.IntN(3)),
+		GuestPort: 80,
+		Count:     uint32(d.IntN(3)),
+		Address:   chance.Pick(d.Rand, "", "", "::", "127.0.0.1"),
+	}}
+	if d.IntN(4) == 0 {
+		routed.Kind = blixardv1.OnNetwork(chance.Pick(d.Rand, explored["network"]...))
+	}
+}
+
+// makeFlake turns the spec of a NixOS system into that of a flake, which may be evaluated already.
+func (d fieldDrawer) makeFlake(name string, spec *blixardv1.VMSpec) {
+	flake := &blixardv1.Flake{
+		Attribute: chance.Pick(d.Rand, "", "web"),
+		From:      &blixardv1.Flake_Ref{Ref: "github:me/infra"},
+	}
+	if d.c.workload.Files > 0 && d.IntN(2) == 0 {
+		flake.From = &blixardv1.Flake_Packed{Packed: File(FileName(0))}
+	}
+
+	spec.Source = &blixardv1.VMSpec_Flake{Flake: flake}
+	spec.Hypervisor = blixardv1.Hypervisor_HYPERVISOR_UNSPECIFIED
+	spec.Shares = nil // a flake declares its own
+
+	isEvaluated := d.IntN(2) == 0
+	if !isEvaluated {
+		return
+	}
+
+	// The resources move from the spec to the flake's configuration.
+	flake.StorePath = chance.Pick(d.Rand, vocabulary["store_path"]...)
+	flake.Config = &blixardv1.MicrovmConfig{
+		Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
+		Vcpus:       spec.Vcpus,
+		MemoryBytes: spec.MemoryBytes,
+	}
+	spec.Vcpus = 0
+	spec.MemoryBytes = 0
+
+	d.varyField(flake.Config.ProtoReflect())
+	flake.Config.HostPaths = append(flake.Config.HostPaths, flake.Config.HostVolumes...) // as an evaluation does
+	if vmspec.ValidateVM(name, &blixardv1.VMSpec{Source: spec.Source}) != nil {
+		flake.Config = nil
+	}
+}
+
+// addSecret returns a spec with a secret, if that is valid.
+func (d fieldDrawer) addSecret(name string, spec *blixardv1.VMSpec) *blixardv1.VMSpec {
+	mount := &blixardv1.SecretMount{}
+	d.fillMessage(mount.ProtoReflect())
+
+	// Only a container gets a secret as a variable, and then not as a file.
+	if spec.GetImage() == nil {
+		mount.Variable = ""
+	} else if mount.Variable != "" {
+		mount = &blixardv1.SecretMount{Secret: mount.Secret, Variable: mount.Variable}
+	}
+
+	next := logv1.Clone(spec)
+	next.Secrets = append(next.Secrets, mount)
+	if vmspec.ValidateVM(name, next) != nil {
+		return spec
+	}
+	return next
+}
+
+// addNixosDevice returns the spec of a NixOS system with another built-in interface or share, if that is valid.
+func (d fieldDrawer) addNixosDevice(name string, spec *blixardv1.VMSpec) *blixardv1.VMSpec {
+	next := logv1.Clone(spec)
+	switch d.IntN(3) {
+	case 0:
+		tap := &blixardv1.TapInterface{}
+		d.fillMessage(tap.ProtoReflect())
+		next.Interfaces = append(next.Interfaces, &blixardv1.Interface{Kind: &blixardv1.Interface_Tap{Tap: tap}})
+	case 1:
+		user := &blixardv1.UserInterface{}
+		next.Interfaces = append(next.Interfaces, &blixardv1.Interface{Kind: &blixardv1.Interface_User{User: user}})
+	case 2:
+		share := &blixardv1.Share{}
+		d.fillMessage(share.ProtoReflect())
+		next.Shares = append(next.Shares, share)
+	}
+
+	if vmspec.ValidateVM(name, next) != nil {
+		return spec
+	}
+	return next
+}
+
+// drawContainerSpec makes spec run a container image, given by reference or already resolved.
+func (d fieldDrawer) drawContainerSpec(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
+	image := &blixardv1.ContainerImage{
+		Reference: chance.Pick(d.Rand, vocabulary["reference"]...),
+		Args:      []string{"serve"},
+		SizeBytes: 1024 * blixardv1.MiB,
+	}
+	spec.Source = &blixardv1.VMSpec_Image{Image: image}
+
+	if d.IntN(2) == 0 {
+		spec.Health = drawCommandCheck(d.Rand)
+		image.Guest = &blixardv1.GuestOptions{}
+		d.fillMessage(image.Guest.ProtoReflect())
+		if len(image.Guest.Tmpfs) > 1 { // a path can be mounted only once
+			image.Guest.Tmpfs = slices.Clone(vocabulary["tmpfs"])
+		}
+	}
+	d.drawMounts(spec, image)
+
+	isResolved := d.IntN(4) == 0
+	if !isResolved {
+		return spec
+	}
+	file := File(FileName(0))
+	config := &logv1.ContainerConfig{Entrypoint: []string{"/init"}}
+	return vmspec.WithImage(spec, File(containerFile), config, &logv1.GuestKernel{Kernel: file, Initrd: file})
+}
+
+// drawMounts draws where a container mounts its files, shares and volumes.
+func (d fieldDrawer) drawMounts(spec *blixardv1.VMSpec, image *blixardv1.ContainerImage) {
+	if d.IntN(2) == 0 {
+		mountPoint := chance.Pick(d.Rand, "/site", "/etc/app")
+		image.Files = []*blixardv1.MountedFiles{{Source: File(FileName(0)), MountPoint: mountPoint}}
+	}
+	for _, share := range spec.Shares {
+		share.User = chance.Pick(d.Rand, "", "1000")
+		share.MountPoint = "/shares/" + share.Tag
+	}
+	for i, volume := range spec.Volumes {
+		volume.MountPoint = chance.Pick(d.Rand, "", fmt.Sprint("/data/", i))
+		volume.NoCopy = volume.MountPoint != "" && d.IntN(2) == 0
+	}
+}

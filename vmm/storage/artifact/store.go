@@ -34,6 +34,8 @@ var (
 type Store struct {
 	dir string
 
+	committing sync.Mutex // held from the check that a file is missing until it has its name
+
 	mu       sync.Mutex
 	verified map[string]fingerprint // what was hashed in this process
 	busy     map[string]*sync.Mutex // one fetch or check of a digest at a time
@@ -142,12 +144,31 @@ func (s *Store) writeVerified(ctx context.Context, r io.Reader, path, digest str
 	if err := copyVerified(file, contextReader{ctx, r}, digest, size); err != nil {
 		return err
 	}
-	if err := file.Commit(); err != nil {
+	if err := s.commitIfMissing(file, digest, size); err != nil {
 		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
+	}
+	return nil
+}
+
+// commitIfMissing gives a verified file its name, unless a concurrent Put was faster. That file must stay, because
+// the runner may have let a VM read it, and its hypervisor could not open a replacement.
+func (s *Store) commitIfMissing(file *durable.File, digest string, size uint64) error {
+	// The slow part of Commit comes first, so that a large artifact does not delay the others.
+	if err := file.Sync(); err != nil {
+		return err
+	}
+
+	s.committing.Lock()
+	defer s.committing.Unlock()
+	if s.hasWithSize(digest, size) {
+		return nil
+	}
+	if err := file.Commit(); err != nil {
+		return err
 	}
 
 	// Without a fingerprint, the first use only hashes the file again.
-	if stored, err := readFingerprint(path); err == nil {
+	if stored, err := readFingerprint(file.Name()); err == nil {
 		s.markVerified(digest, stored)
 	}
 	return nil

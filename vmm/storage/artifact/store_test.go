@@ -271,3 +271,33 @@ func TestPutLeavesReserveFree(t *testing.T) {
 		}
 	}
 }
+
+// A push and a fetch of one artifact can overlap. The runner may have given the first file to a VM's group by then.
+func TestOverlappingPutKeepsTheFirstFile(t *testing.T) {
+	s := open(t, t.TempDir())
+	content := []byte("initrd")
+	digest := digestOf(content)
+
+	stream, sender := io.Pipe()
+	slowPut := make(chan error)
+	go func() { slowPut <- s.Put(ctx, stream, digest, uint64(len(content))) }()
+	if _, err := sender.Write(content); err != nil {
+		t.Fatal(err)
+	}
+
+	path, err := s.Path(ctx, put(t, s, content))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Chmod(path, 0o440); err != nil {
+		t.Fatal(err)
+	}
+
+	sender.Close()
+	if err := <-slowPut; err != nil {
+		t.Fatal(err)
+	}
+	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o440 {
+		t.Errorf("the slow Put has replaced the file: %v, %v", info.Mode(), err)
+	}
+}

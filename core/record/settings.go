@@ -18,8 +18,11 @@ import (
 // levels apply the same entries.
 const Level = 1
 
-// MaxKillMs and MaxDriftPpm are the largest kill time and clock drift. The wait after a restore depends on them.
-const MaxKillMs, MaxDriftPpm = 60_000, 200_000
+// The largest kill time and clock drift that the settings accept.
+const (
+	MaxKillMs   = 60_000
+	MaxDriftPpm = 200_000
+)
 
 // DefaultSettings returns the default settings of a new cluster.
 func DefaultSettings() *logv1.Settings {

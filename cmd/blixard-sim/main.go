@@ -30,6 +30,16 @@ import (
 	"github.com/blixard/blixard/sim/report"
 )
 
+// The exit codes.
+const (
+	exitOK     = 0
+	exitFailed = 1 // a check has failed, or a goal is missed
+	exitError  = 2 // the command could not do its work
+)
+
+// progressInterval is the least time between two lines that show the progress.
+const progressInterval = 10 * time.Second
+
 func main() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(800) // a World is small, and makes much garbage
@@ -87,40 +97,47 @@ func printUsage() int {
   blixard-sim mutants [-few] [NAME...]                report which check finds each planted bug
 WORLD is -seed N [-profile P] [-mutant NAME], or the FILE of a transcript.
 `)
-	return 2
+	return exitError
 }
 
 func reportError(err error) int {
 	fmt.Fprintln(os.Stderr, "blixard-sim:", err)
-	return 2
+	return exitError
 }
 
+// secondsSince returns the time since start, rounded to seconds.
+func secondsSince(start time.Time) time.Duration { return time.Since(start).Round(time.Second) }
+
 // parseFlags parses flags that may also follow the other arguments, and returns those arguments.
-func parseFlags(f *flag.FlagSet, args []string) (rest []string, err error) {
+func parseFlags(flags *flag.FlagSet, args []string) (rest []string, err error) {
 	for {
-		if err := f.Parse(args); err != nil || f.NArg() == 0 {
+		if err := flags.Parse(args); err != nil {
 			return rest, err
 		}
-		rest = append(rest, f.Arg(0))
-		args = f.Args()[1:]
+		if flags.NArg() == 0 {
+			return rest, nil
+		}
+		rest = append(rest, flags.Arg(0))
+		args = flags.Args()[1:]
 	}
 }
 
 func runCommand(args []string) int {
-	f := flag.NewFlagSet("run", flag.ContinueOnError)
-	which := worldFlags(f)
-	events := f.Bool("events", false, "print what happens, without ticks, disk writes and Raft messages")
+	flags := flag.NewFlagSet("run", flag.ContinueOnError)
+	which := worldFlags(flags)
+	events := flags.Bool("events", false, "print what happens, without ticks, disk writes and Raft messages")
 	var follow *regexp.Regexp
-	f.Func("follow", "print each change of the VMs, volumes and nodes whose names match this `regexp`", func(s string) (err error) {
-		follow, err = regexp.Compile(s)
+	flags.Func("follow", "print each change of the VMs, volumes and nodes whose names match this `regexp`", func(pattern string) (err error) {
+		follow, err = regexp.Compile(pattern)
 		return err
 	})
-	patience := f.Duration("patience", 0, "maximum time until the healed world is at rest (0: the guaranteed time)")
-	asJSON := f.Bool("json", false, "print the result as JSON")
-	files, err := parseFlags(f, args)
+	patience := flags.Duration("patience", 0, "maximum time until the healed world is at rest (0: the guaranteed time)")
+	asJSON := flags.Bool("json", false, "print the result as JSON")
+	files, err := parseFlags(flags, args)
 	if err != nil {
-		return 2
+		return exitError
 	}
+
 	cfg, err := which.loadConfig(files)
 	if err != nil {
 		return reportError(err)
@@ -129,27 +146,31 @@ func runCommand(args []string) int {
 		cfg.Log = os.Stdout
 	}
 	cfg.Patience = *patience
+
 	start := time.Now()
-	s := sim.New(cfg)
-	defer s.Close()
+	simulation := sim.New(cfg)
+	defer simulation.Close()
 	if follow != nil {
-		report.Follow(s.World, follow, os.Stdout)
+		report.Follow(simulation.World, follow, os.Stdout)
 	}
-	s.Run()
-	r := s.Result()
+	simulation.Run()
+	result := simulation.Result()
+
 	if *asJSON {
-		if err := json.NewEncoder(os.Stdout).Encode(r); err != nil {
+		if err := json.NewEncoder(os.Stdout).Encode(result); err != nil {
 			return reportError(err)
 		}
-		return 0
+		return exitOK
 	}
-	fmt.Printf("seed %d: %v simulated in %v, %d events, %d steps\n", r.Seed, r.Simulated, time.Since(start).Round(time.Millisecond), r.Events, r.Steps)
-	fmt.Printf("faults: %v\nchecks: %v\ntrace hash: %016x\n", r.Faults, r.Checks, r.Hash)
-	if r.Failure != nil {
-		report.WriteFailure(r, os.Stdout, gitCommit())
-		return 1
+
+	wall := time.Since(start).Round(time.Millisecond)
+	fmt.Printf("seed %d: %v simulated in %v, %d events, %d steps\n", result.Seed, result.Simulated, wall, result.Events, result.Steps)
+	fmt.Printf("faults: %v\nchecks: %v\ntrace hash: %016x\n", result.Faults, result.Checks, result.Hash)
+	if result.Failure != nil {
+		report.WriteFailure(result, os.Stdout, gitCommit())
+		return exitFailed
 	}
-	return 0
+	return exitOK
 }
 
 // gitCommit returns the commit of this build, or else that of the working directory.
@@ -161,6 +182,7 @@ func gitCommit() string {
 			}
 		}
 	}
+
 	out, err := exec.Command("git", "describe", "--always", "--abbrev=12", "--dirty=*", "--exclude=*").Output()
 	if err != nil {
 		return "unknown"

@@ -36,12 +36,20 @@ type turn struct {
 
 // turns returns all parts of the search, in their order.
 func (s search) turns(list []mutants.Mutant) (turns []turn) {
-	for n := 0; n == 0 || n < s.seeds; n += seedsPerTurn {
+	addRound := func(done int) {
+		part := batch{first: s.first + uint64(done), seeds: min(seedsPerTurn, s.seeds-done), plain: s.plain}
 		for _, m := range list {
-			if n == 0 || m.Story == nil || s.plain {
-				turns = append(turns, turn{name: m.Name, batch: batch{s.first + uint64(n), min(seedsPerTurn, s.seeds-n), s.plain}})
+			// A story runs only once.
+			usesSeeds := m.Story == nil || s.plain
+			if done == 0 || usesSeeds {
+				turns = append(turns, turn{name: m.Name, batch: part})
 			}
 		}
+	}
+
+	addRound(0)
+	for done := seedsPerTurn; done < s.seeds; done += seedsPerTurn {
+		addRound(done)
 	}
 	return turns
 }
@@ -50,54 +58,66 @@ func (s search) turns(list []mutants.Mutant) (turns []turn) {
 func (s search) results(list []mutants.Mutant) iter.Seq[mutants.Find] {
 	return func(yield func(mutants.Find) bool) {
 		queue := s.turns(list)
-		left := map[string]int{}
-		sums := map[string]mutants.Find{}
-		for _, t := range queue {
-			left[t.name]++
+		bugs := map[string]*progress{}
+		for _, m := range list {
+			bugs[m.Name] = &progress{sum: mutants.Find{Name: m.Name}}
 		}
+		for _, queued := range queue {
+			bugs[queued.name].turnsLeft++
+		}
+
 		ended := make(chan turn, s.jobs)
-		for running := 0; running > 0 || len(queue) > 0; {
+		running := 0
+		for running > 0 || len(queue) > 0 {
 			if running < s.jobs && len(queue) > 0 {
-				t := queue[0]
-				if queue = queue[1:]; left[t.name] > 0 {
+				next := queue[0]
+				queue = queue[1:]
+				if !bugs[next.name].isDecided() {
 					running++
-					go func() {
-						t.result = s.run(t.name, t.batch)
-						ended <- t
-					}()
+					go s.runTurn(next, ended)
 				}
 				continue
 			}
-			t := <-ended
+
+			finished := <-ended
 			running--
-			if left[t.name] == 0 {
+			bug := bugs[finished.name]
+			if bug.isDecided() { // by a turn that ran at the same time
 				continue
 			}
-			sum := addTurn(sums[t.name], t)
-			sums[t.name] = sum
-			left[t.name]--
-			if sum.OK || sum.By == processEnded {
-				left[t.name] = 0
-			}
-			if left[t.name] == 0 && !yield(sum) {
+			bug.addTurn(finished.result)
+			if bug.isDecided() && !yield(bug.sum) {
 				return
 			}
 		}
 	}
 }
 
-// addTurn returns the result for a bug after one more turn.
-func addTurn(sum mutants.Find, t turn) mutants.Find {
-	r := t.result
-	sum.Name = t.name
-	sum.Seeds = sum.Seeds + r.Seeds
-	sum.Simulated = sum.Simulated + r.Simulated
-	sum.Wall = sum.Wall + r.Wall
-	if r.By != "" {
-		sum.OK = r.OK
-		sum.By = r.By
-		sum.Text = r.Text
-		sum.Seed = r.Seed
+func (s search) runTurn(t turn, ended chan<- turn) {
+	t.result = s.run(t.name, t.batch)
+	ended <- t
+}
+
+// progress is the state of the search for one bug.
+type progress struct {
+	turnsLeft int
+	sum       mutants.Find // of the turns so far
+}
+
+// isDecided reports whether the bug was caught, has crashed the search, or has had all its turns.
+func (p *progress) isDecided() bool {
+	return p.sum.OK || p.sum.By == processEnded || p.turnsLeft == 0
+}
+
+func (p *progress) addTurn(result mutants.Find) {
+	p.turnsLeft--
+	p.sum.Seeds += result.Seeds
+	p.sum.Simulated += result.Simulated
+	p.sum.Wall += result.Wall
+	if result.By != "" {
+		p.sum.OK = result.OK
+		p.sum.By = result.By
+		p.sum.Text = result.Text
+		p.sum.Seed = result.Seed
 	}
-	return sum
 }

@@ -11,6 +11,8 @@ import (
 const (
 	// smallFaults is the most faults that a failure may have to count as easy to understand.
 	smallFaults = 5
+	// smallPercent is the share of the planted bugs whose failures must become that small.
+	smallPercent = 80
 	// shrinkTime is the CPU time per core for shrinking one failure.
 	shrinkTime = time.Minute
 )
@@ -19,43 +21,56 @@ const (
 // small. A hand-written story is counted as it is.
 func shrinkMutants(list []mutants.Mutant, jobs int, seeds batch) int {
 	start := time.Now()
-	small := 0
 	fmt.Printf("%-22s %-38s %7s %6s %6s %6s %9s %7s\n", "MUTANT", "CAUGHT BY", "FROM", "FAULTS", "LINES", "TRIES", "CORE TIME", "WALL")
+
+	small := 0
 	for _, m := range list {
-		f := searchInChild(m.Name, seeds)
-		if !f.OK {
-			fmt.Printf("%-22s MISSED %s\n", m.Name, f.By)
-			continue
-		}
-		if m.Story != nil {
-			n := 0
-			for _, line := range m.RunStory(true).Injected {
-				if t, err := sim.ParseTranscript(line); err == nil {
-					n += t.Faults()
-				}
-			}
-			if n <= smallFaults {
-				small++
-			}
-			fmt.Printf("%-22s %-38s %7s %6d\n", m.Name, f.By, "a story", n)
-			continue
-		}
-		t, failed, err := recordWorld(&worldSelector{seed: f.Seed, mutant: m.Name}, nil)
-		if err != nil || failed.Failure == nil {
-			fmt.Printf("%-22s %-38s seed %d is not repeated when it is recorded: %v\n", m.Name, f.By, f.Seed, err)
-			continue
-		}
-		s := &shrinking{jobs: jobs, quiet: true, timeout: 20 * time.Second, cpuLimit: shrinkTime * time.Duration(jobs)}
-		t, _ = s.shrinkFailure(t, failed, 5*shrinkTime)
-		if t.Faults() <= smallFaults {
+		if faults, found := shrinkMutant(m, jobs, seeds); found && faults <= smallFaults {
 			small++
 		}
-		fmt.Printf("%-22s %-38s %7d %6d %6d %6d %8.0fs %6.0fs\n",
-			m.Name, failed.Failure.Promise, s.initialFaults, t.Faults(), len(t.Config.Script), s.tried, s.cpuUsed.Seconds(), time.Since(s.start).Seconds())
 	}
+
 	fmt.Printf("%d of %d have at most %d faults; %.0f s\n", small, len(list), smallFaults, time.Since(start).Seconds())
-	if small*10 < len(list)*8 {
-		return 1
+	if 100*small < smallPercent*len(list) {
+		return exitFailed
 	}
-	return 0
+	return exitOK
+}
+
+// shrinkMutant prints the row of one bug, and returns the number of faults in its smallest failure.
+func shrinkMutant(m mutants.Mutant, jobs int, seeds batch) (faults int, found bool) {
+	find := searchInChild(m.Name, seeds)
+	if !find.OK {
+		fmt.Printf("%-22s MISSED %s\n", m.Name, find.By)
+		return 0, false
+	}
+	if m.Story != nil {
+		faults = countStoryFaults(m)
+		fmt.Printf("%-22s %-38s %7s %6d\n", m.Name, find.By, "a story", faults)
+		return faults, true
+	}
+
+	transcript, failed, err := recordWorld(&worldSelector{seed: find.Seed, mutant: m.Name}, nil)
+	if err != nil || failed.Failure == nil {
+		fmt.Printf("%-22s %-38s seed %d is not repeated when it is recorded: %v\n", m.Name, find.By, find.Seed, err)
+		return 0, false
+	}
+
+	shrinker := &shrinking{jobs: jobs, quiet: true, cpuLimit: shrinkTime * time.Duration(jobs)}
+	shrunk, _ := shrinker.shrinkFailure(transcript, failed, 5*shrinkTime)
+	fmt.Printf("%-22s %-38s %7d %6d %6d %6d %8.0fs %6.0fs\n",
+		m.Name, failed.Failure.Promise, shrinker.initialFaults, shrunk.Faults(), len(shrunk.Config.Script),
+		shrinker.tried, shrinker.cpuUsed.Seconds(), time.Since(shrinker.start).Seconds())
+	return shrunk.Faults(), true
+}
+
+// countStoryFaults returns the number of faults that the story of a bug injects until it fails.
+func countStoryFaults(m mutants.Mutant) (faults int) {
+	const planted = true
+	for _, line := range m.RunStory(planted).Injected {
+		if transcript, err := sim.ParseTranscript(line); err == nil {
+			faults += transcript.Faults()
+		}
+	}
+	return faults
 }

@@ -31,61 +31,76 @@ func (p pool) forEachResult(seen func(sim.Result) bool) error {
 		return err
 	}
 	defer queue.Close()
-	go func() {
-		defer feed.Close()
-		for i := uint64(0); i < p.seeds && binary.Write(feed, binary.BigEndian, p.which.seed+i) == nil; i++ {
-		}
-	}()
+	go p.feedSeeds(feed)
+
 	results := make(chan sim.Result)
 	ends := make(chan error)
 	stop := make(chan struct{})
 	var workers []*exec.Cmd
 	for range p.jobs {
-		cmd, pipe, err := p.startWorker(queue)
+		worker, output, err := p.startWorker(queue)
 		if err != nil {
 			return err
 		}
-		workers = append(workers, cmd)
+		workers = append(workers, worker)
 		go func() {
-			in := json.NewDecoder(pipe)
-			for {
-				var r sim.Result
-				if in.Decode(&r) != nil {
-					break
-				}
-				select {
-				case results <- r:
-				case <-stop:
-				}
-			}
-			ends <- cmd.Wait()
+			forwardResults(output, results, stop)
+			ends <- worker.Wait()
 		}()
 	}
-	enough := false
-	open := len(workers)
-	for open > 0 {
+
+	var firstErr error
+	stopped := false
+	for running := len(workers); running > 0; {
 		select {
-		case r := <-results:
-			if !enough && !seen(r) {
-				enough = true
-				close(stop)
-				for _, w := range workers {
-					w.Process.Kill()
-				}
+		case result := <-results:
+			if stopped {
+				continue
 			}
-		case e := <-ends:
-			open--
-			if e != nil && !enough && err == nil {
-				err = fmt.Errorf("a worker ended: %w", e)
+			if wantsMore := seen(result); !wantsMore {
+				stopped = true
+				close(stop)
+				killAll(workers)
+			}
+		case err := <-ends:
+			running--
+			isUnexpected := err != nil && !stopped
+			if isUnexpected && firstErr == nil {
+				firstErr = fmt.Errorf("a worker ended: %w", err)
 			}
 		}
 	}
-	return err
+	return firstErr
 }
 
-// queuedSeeds returns the seeds that this worker takes from its standard input. Each has 8 bytes, big endian.
-func queuedSeeds(yield func(seed uint64) bool) {
-	for seed := uint64(0); binary.Read(os.Stdin, binary.BigEndian, &seed) == nil && yield(seed); {
+// feedSeeds writes the seeds for queuedSeeds, and closes the pipe. It ends early if the pipe has no reader any more.
+func (p pool) feedSeeds(feed *os.File) {
+	defer feed.Close() // a pipe has nothing to flush
+	for i := range p.seeds {
+		if err := binary.Write(feed, binary.BigEndian, p.which.seed+i); err != nil {
+			return
+		}
+	}
+}
+
+// forwardResults decodes the output of a worker to its end. Once stop is closed, it may drop the results.
+func forwardResults(output io.Reader, results chan<- sim.Result, stop <-chan struct{}) {
+	decoder := json.NewDecoder(output)
+	for {
+		var result sim.Result
+		if err := decoder.Decode(&result); err != nil {
+			return
+		}
+		select {
+		case results <- result:
+		case <-stop:
+		}
+	}
+}
+
+func killAll(workers []*exec.Cmd) {
+	for _, worker := range workers {
+		_ = worker.Process.Kill() // it may have ended already
 	}
 }
 
@@ -94,7 +109,9 @@ func (p pool) startWorker(queue *os.File) (*exec.Cmd, io.Reader, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	cmd := exec.Command(cmp.Or(p.program, self), slices.Concat([]string{"worker"}, p.which.toFlags(), p.flags)...)
+
+	args := slices.Concat([]string{"worker"}, p.which.toFlags(), p.flags)
+	cmd := exec.Command(cmp.Or(p.program, self), args...)
 	cmd.Stdin = queue
 	cmd.Stderr = os.Stderr
 	cmd.Env = slices.Concat(os.Environ(), []string{"GOMAXPROCS=1"}, p.env) // the other cores have workers too

@@ -33,9 +33,13 @@ type soakTotals struct {
 
 func newTotal() soakTotals {
 	return soakTotals{
-		faults: map[string]int{}, faultsRuns: map[string]int{}, generalFaultsRuns: map[string]int{},
-		checks: map[string]int{}, checksRuns: map[string]int{}, generalChecksRuns: map[string]int{},
-		used: client.UsedFields{},
+		faults:            map[string]int{},
+		faultsRuns:        map[string]int{},
+		generalFaultsRuns: map[string]int{},
+		checks:            map[string]int{},
+		checksRuns:        map[string]int{},
+		generalChecksRuns: map[string]int{},
+		used:              client.UsedFields{},
 	}
 }
 
@@ -43,28 +47,35 @@ func (t *soakTotals) addResult(r sim.Result) {
 	t.runs++
 	t.simulated += r.Simulated
 	t.events += r.Events
-	for k, n := range r.Faults {
-		t.faults[k] += n
-		t.faultsRuns[k] += min(n, 1)
-	}
-	for k, n := range r.Checks {
-		t.checks[k] += n
-		t.checksRuns[k] += min(n, 1)
-	}
 	maps.Copy(t.used, r.Used)
 	if r.Failure != nil {
 		t.failed = append(t.failed, r)
 	}
 
-	if slices.Contains(focusedProfiles, r.Profile) {
-		return
+	addCounts(t.faults, r.Faults)
+	addCounts(t.checks, r.Checks)
+	countRun(t.faultsRuns, r.Faults)
+	countRun(t.checksRuns, r.Checks)
+
+	if !slices.Contains(focusedProfiles, r.Profile) {
+		t.generalRuns++
+		countRun(t.generalFaultsRuns, r.Faults)
+		countRun(t.generalChecksRuns, r.Checks)
 	}
-	t.generalRuns++
-	for name, n := range r.Faults {
-		t.generalFaultsRuns[name] += min(n, 1)
+}
+
+func addCounts(sums, counts map[string]int) {
+	for name, count := range counts {
+		sums[name] += count
 	}
-	for name, n := range r.Checks {
-		t.generalChecksRuns[name] += min(n, 1)
+}
+
+// countRun adds one run for each name that has occurred in it.
+func countRun(runs, counts map[string]int) {
+	for name, count := range counts {
+		if count > 0 {
+			runs[name]++
+		}
 	}
 }
 
@@ -79,39 +90,51 @@ const enoughSeeds = 500
 // 1% of the general seeds also suffices.
 //
 // The profile "migrating" instead requires each of check.MigrationProbes and migrationCheckers once.
-func (t *soakTotals) coverageGaps() (missing []string) {
+func (t *soakTotals) coverageGaps() []string {
 	if t.profile == "migrating" {
-		for _, name := range check.MigrationProbes {
-			if t.faultsRuns[name] == 0 {
-				missing = append(missing, name+" was never met")
-			}
-		}
-		for _, name := range migrationCheckers {
-			if t.checksRuns[name] == 0 {
-				missing = append(missing, "the checker "+name+" was never active")
-			}
-		}
-		return missing
+		return t.migrationGaps()
 	}
-	look := func(what string, names []string, runs, generalRuns map[string]int) {
-		for _, name := range names {
-			isFrequent := reachesOnePercent(runs[name], t.runs) || reachesOnePercent(generalRuns[name], t.generalRuns)
-			switch n := runs[name]; {
-			case n == 0:
-				missing = append(missing, "the "+what+" "+name+" was never active")
-			case t.runs >= enoughSeeds && !isFrequent:
-				missing = append(missing, fmt.Sprintf("the %s %s was active in %s of the seeds, and should be in 1%%", what, name, t.percentOfRuns(n)))
-			}
-		}
-	}
-	look("fault", fault.Required(), t.faultsRuns, t.generalFaultsRuns)
-	look("checker", check.Names, t.checksRuns, t.generalChecksRuns)
+
+	gaps := slices.Concat(
+		t.rarelyActive("fault", fault.Required(), t.faultsRuns, t.generalFaultsRuns),
+		t.rarelyActive("checker", check.Names, t.checksRuns, t.generalChecksRuns),
+	)
 	if t.runs >= enoughSeeds {
-		for _, name := range t.used.Missing((&logv1.Command{}).ProtoReflect().Descriptor()) {
-			missing = append(missing, fmt.Sprintf("no client, host or leader has set %s", name))
+		command := (&logv1.Command{}).ProtoReflect().Descriptor()
+		for _, field := range t.used.Missing(command) {
+			gaps = append(gaps, fmt.Sprintf("no client, host or leader has set %s", field))
 		}
 	}
-	return missing
+	return gaps
+}
+
+// rarelyActive describes the faults or checkers among names that were active in too few runs.
+func (t *soakTotals) rarelyActive(kind string, names []string, runs, generalRuns map[string]int) (gaps []string) {
+	for _, name := range names {
+		isFrequent := reachesOnePercent(runs[name], t.runs) || reachesOnePercent(generalRuns[name], t.generalRuns)
+		switch {
+		case runs[name] == 0:
+			gaps = append(gaps, "the "+kind+" "+name+" was never active")
+		case t.runs >= enoughSeeds && !isFrequent:
+			share := t.percentOfRuns(runs[name])
+			gaps = append(gaps, fmt.Sprintf("the %s %s was active in %s of the seeds, and should be in 1%%", kind, name, share))
+		}
+	}
+	return gaps
+}
+
+func (t *soakTotals) migrationGaps() (gaps []string) {
+	for _, name := range check.MigrationProbes {
+		if t.faultsRuns[name] == 0 {
+			gaps = append(gaps, name+" was never met")
+		}
+	}
+	for _, name := range migrationCheckers {
+		if t.checksRuns[name] == 0 {
+			gaps = append(gaps, "the checker "+name+" was never active")
+		}
+	}
+	return gaps
 }
 
 // migrationCheckers are the checkers that a soak of migrations must exercise.
@@ -137,13 +160,16 @@ func (t *soakTotals) writeMarkdown(out io.Writer, commit string, wall time.Durat
 	fmt.Fprintf(out, "# Soak of the simulator\n\n")
 	fmt.Fprintf(out, "Commit %s; %d seeds, %.1f hours simulated, %d events, in %v. %d of the seeds were run twice.\n",
 		commit, t.runs, t.simulated.Hours(), t.events, wall.Round(time.Second), t.twice)
+
 	fmt.Fprintf(out, "\n## Failures: %d\n\n", len(t.failed))
 	for _, r := range t.failed {
-		fmt.Fprintf(out, "- seed %d, profile %s: %s, at %v\n  `%s`\n", r.Seed, r.Profile, r.Failure.Promise, r.Failure.At.Round(time.Millisecond), r.Command())
+		fmt.Fprintf(out, "- seed %d, profile %s: %s, at %v\n  `%s`\n",
+			r.Seed, r.Profile, r.Failure.Promise, r.Failure.At.Round(time.Millisecond), r.Command())
 	}
 	if missing := t.coverageGaps(); len(missing) > 0 {
 		fmt.Fprintf(out, "\nINCOMPLETE: %s.\n", strings.Join(missing, "; "))
 	}
+
 	t.writeTable(out, "Faults", fault.Required(), t.faults, t.faultsRuns)
 	t.writeTable(out, "Rare situations that were reached", t.probeNames(), t.faults, t.faultsRuns)
 	t.writeTable(out, "Checks of each checker", check.Names, t.checks, t.checksRuns)

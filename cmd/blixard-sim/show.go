@@ -11,21 +11,23 @@ import (
 
 // showCommand runs a world, and writes its timeline as an HTML page.
 func showCommand(args []string) int {
-	f := flag.NewFlagSet("show", flag.ContinueOnError)
-	which := worldFlags(f)
-	out := f.String("o", "", "file for the page (default: a temporary file)")
-	files, err := parseFlags(f, args)
+	flags := flag.NewFlagSet("show", flag.ContinueOnError)
+	which := worldFlags(flags)
+	out := flags.String("o", "", "file for the page (default: a temporary file)")
+	files, err := parseFlags(flags, args)
 	if err != nil {
-		return 2
+		return exitError
 	}
+
 	cfg, err := which.loadConfig(files)
 	if err != nil {
 		return reportError(err)
 	}
 	timeline := report.Record(cfg)
-	if f.NArg() == 1 {
-		timeline.Command = "blixard-sim run " + f.Arg(0)
+	if flags.NArg() == 1 {
+		timeline.Command = "blixard-sim run " + flags.Arg(0)
 	}
+
 	if *out == "" {
 		*out = filepath.Join(os.TempDir(), fmt.Sprintf("blixard-sim-%d.html", cfg.Seed))
 	}
@@ -33,7 +35,7 @@ func showCommand(args []string) int {
 		return reportError(err)
 	}
 	fmt.Println(*out)
-	return 0
+	return exitOK
 }
 
 func writePage(path string, timeline *report.Timeline) error {
@@ -42,8 +44,8 @@ func writePage(path string, timeline *report.Timeline) error {
 	if err != nil {
 		return err
 	}
-	defer file.Close()
 	if err := timeline.WritePage(file); err != nil {
+		_ = file.Close()
 		return err
 	}
 	return file.Close()

@@ -18,38 +18,41 @@ import (
 )
 
 func shrinkCommand(args []string) int {
-	f := flag.NewFlagSet("shrink", flag.ContinueOnError)
-	which := worldFlags(f)
-	within := f.Duration("within", time.Minute, "time for each of at most two passes")
-	jobs := f.Int("jobs", runtime.NumCPU(), "processes")
-	out := f.String("o", "", "write the transcript to this file (default: print it)")
-	quiet := f.Bool("q", false, "do not show the progress")
-	files, err := parseFlags(f, args)
+	flags := flag.NewFlagSet("shrink", flag.ContinueOnError)
+	which := worldFlags(flags)
+	within := flags.Duration("within", time.Minute, "time for each of at most two passes")
+	jobs := flags.Int("jobs", runtime.NumCPU(), "processes")
+	out := flags.String("o", "", "write the transcript to this file (default: print it)")
+	quiet := flags.Bool("q", false, "do not show the progress")
+	files, err := parseFlags(flags, args)
 	if err != nil {
-		return 2
+		return exitError
 	}
-	t, failed, err := recordWorld(which, files)
+
+	transcript, failed, err := recordWorld(which, files)
 	if err != nil {
 		return reportError(err)
 	}
 	if failed.Failure == nil {
 		fmt.Println("this run does not fail, so it can't be shrunk")
-		return 1
+		return exitFailed
 	}
-	s := &shrinking{jobs: *jobs, quiet: *quiet, timeout: 20 * time.Second}
-	t, failed = s.shrinkFailure(t, failed, *within)
-	fmt.Fprintln(os.Stderr, s.summaryText(t))
-	if s.timedOut {
+
+	shrinker := &shrinking{jobs: *jobs, quiet: *quiet}
+	shrunk, _ := shrinker.shrinkFailure(transcript, failed, *within)
+	fmt.Fprintln(os.Stderr, shrinker.summaryText(shrunk))
+	if shrinker.timedOut {
 		fmt.Fprintln(os.Stderr, "The time is up. Shrink the transcript again, or raise -within, to reduce it further.")
 	}
+
 	if *out == "" {
-		fmt.Print(t)
-		return 0
+		fmt.Print(shrunk)
+		return exitOK
 	}
-	if err := os.WriteFile(*out, []byte(t.String()), 0o644); err != nil {
+	if err := os.WriteFile(*out, []byte(shrunk.String()), 0o644); err != nil {
 		return reportError(err)
 	}
-	return 0
+	return exitOK
 }
 
 // recordWorld runs a world, and returns its transcript and result.
@@ -70,7 +73,6 @@ func recordWorld(w *worldSelector, args []string) (sim.Transcript, sim.Result, e
 type shrinking struct {
 	jobs          int
 	quiet         bool
-	timeout       time.Duration // for one candidate
 	cpuLimit      time.Duration // for all candidates together; 0 means no limit
 	cpuUsed       time.Duration
 	initialFaults int
@@ -79,6 +81,12 @@ type shrinking struct {
 	start         time.Time
 	shown         time.Time
 }
+
+// The wall time for one candidate, and for the check of the result with the full limit.
+const (
+	candidateTimeout = 20 * time.Second
+	verifyTimeout    = 5 * time.Minute
+)
 
 // quickSettleTime limits how long a healed candidate may take to come to rest. Most need less than a
 // minute, and the full limit would make stuck ones ten times as slow.
@@ -90,87 +98,109 @@ const quickSettleTime = 3 * time.Minute
 func (s *shrinking) shrinkFailure(t sim.Transcript, failed sim.Result, within time.Duration) (sim.Transcript, sim.Result) {
 	s.initialFaults = t.Faults()
 	s.start = time.Now()
-	small, r := s.runPass(t, failed, within, quickSettleTime)
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	small, result := s.runPass(t, failed, within, quickSettleTime)
+
+	ctx, cancel := context.WithTimeout(context.Background(), verifyTimeout)
 	defer cancel()
-	if full, _, err := runTranscript(ctx, small); err == nil && shrink.SameFailure(full.Failure, failed.Failure) {
-		return small, r
+	verified, _, err := runTranscript(ctx, small)
+	if err == nil && shrink.SameFailure(verified.Failure, failed.Failure) {
+		return small, result
 	}
-	return s.runPass(t, failed, within, 0)
+
+	const fullSettleTime = 0 // the default of sim.Config.Patience
+	return s.runPass(t, failed, within, fullSettleTime)
 }
 
 func (s *shrinking) runPass(t sim.Transcript, failed sim.Result, within, patience time.Duration) (sim.Transcript, sim.Result) {
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
-	defer func() { s.timedOut = ctx.Err() != nil }()
-	return shrink.Reduce(ctx, t, failed, s.jobs, patience, func(list []sim.Transcript) (int, sim.Result) {
-		for at := 0; at < len(list) && ctx.Err() == nil && (s.cpuLimit == 0 || s.cpuUsed < s.cpuLimit); at += s.jobs {
-			some := list[at:min(at+s.jobs, len(list))]
-			s.tried += len(some)
-			if i, r := s.raceCandidates(ctx, some, failed.Failure); i >= 0 {
-				s.printProgress(some[i])
-				return at + i, r
-			}
+
+	try := func(candidates []sim.Transcript) (int, sim.Result) {
+		return s.findFailing(ctx, candidates, failed.Failure)
+	}
+	small, result := shrink.Reduce(ctx, t, failed, s.jobs, patience, try)
+	s.timedOut = ctx.Err() != nil
+	return small, result
+}
+
+// findFailing runs the candidates, s.jobs at a time, until one fails like want. It returns the index of that one, or -1.
+func (s *shrinking) findFailing(ctx context.Context, candidates []sim.Transcript, want *world.Failure) (int, sim.Result) {
+	for first := 0; first < len(candidates); first += s.jobs {
+		isOutOfCPU := s.cpuLimit != 0 && s.cpuUsed >= s.cpuLimit
+		if ctx.Err() != nil || isOutOfCPU {
+			break
 		}
-		return -1, sim.Result{}
-	})
+
+		group := candidates[first:min(first+s.jobs, len(candidates))]
+		s.tried += len(group)
+		if i, result := s.raceCandidates(ctx, group, want); i >= 0 {
+			s.printProgress(group[i])
+			return first + i, result
+		}
+	}
+	return -1, sim.Result{}
 }
 
 // raceCandidates runs candidates in parallel, and returns the index of the first that fails like
 // want, or -1.
-func (s *shrinking) raceCandidates(ctx context.Context, list []sim.Transcript, want *world.Failure) (int, sim.Result) {
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+func (s *shrinking) raceCandidates(ctx context.Context, candidates []sim.Transcript, want *world.Failure) (int, sim.Result) {
+	ctx, cancel := context.WithTimeout(ctx, candidateTimeout)
 	defer cancel()
-	type end struct {
-		i    int
-		r    sim.Result
-		used time.Duration
+
+	type outcome struct {
+		index  int
+		result sim.Result
+		cpu    time.Duration
 	}
-	ends := make(chan end, len(list))
-	for i, t := range list {
+	outcomes := make(chan outcome, len(candidates))
+	for i, candidate := range candidates {
 		go func() {
-			r, used, err := runTranscript(ctx, t)
+			result, cpu, err := runTranscript(ctx, candidate)
 			if err != nil {
-				r.Failure = nil
+				result.Failure = nil
 			}
-			ends <- end{i, r, used}
+			outcomes <- outcome{i, result, cpu}
 		}()
 	}
-	found := -1
-	as := sim.Result{}
-	for range list {
-		e := <-ends
-		s.cpuUsed += e.used
-		if found < 0 && shrink.SameFailure(e.r.Failure, want) {
-			found = e.i
-			as = e.r
+
+	// The winner cancels the others, whose CPU time still counts.
+	winner := outcome{index: -1}
+	for range candidates {
+		ended := <-outcomes
+		s.cpuUsed += ended.cpu
+		if winner.index < 0 && shrink.SameFailure(ended.result.Failure, want) {
+			winner = ended
 			cancel()
 		}
 	}
-	return found, as
+	return winner.index, winner.result
 }
 
 // runTranscript runs a transcript in a child process, and also returns the CPU time used.
-func runTranscript(ctx context.Context, t sim.Transcript) (r sim.Result, used time.Duration, err error) {
+func runTranscript(ctx context.Context, t sim.Transcript) (result sim.Result, cpu time.Duration, err error) {
 	self, err := os.Executable()
 	if err != nil {
-		return r, 0, err
+		return sim.Result{}, 0, err
 	}
+
 	args := []string{"run", "-json", "-patience=" + t.Config.Patience.String()}
 	if t.Config.Until > 0 {
 		args = append(args, "-until="+t.Config.Until.String())
 	}
+	var out bytes.Buffer
 	cmd := exec.CommandContext(ctx, self, append(args, "-")...)
 	cmd.Stdin = strings.NewReader(t.String())
-	var out bytes.Buffer
 	cmd.Stdout = &out
-	if err = cmd.Run(); err == nil {
-		err = json.Unmarshal(out.Bytes(), &r)
+
+	err = cmd.Run()
+	if state := cmd.ProcessState; state != nil {
+		cpu = state.UserTime() + state.SystemTime()
 	}
-	if p := cmd.ProcessState; p != nil {
-		used = p.UserTime() + p.SystemTime()
+	if err != nil {
+		return sim.Result{}, cpu, err
 	}
-	return r, used, err
+	err = json.Unmarshal(out.Bytes(), &result)
+	return result, cpu, err
 }
 
 func (s *shrinking) printProgress(t sim.Transcript) {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"flag"
 	"fmt"
 	"os"
@@ -16,109 +17,134 @@ import (
 // maxFailures ends a soak that continues after failures.
 const maxFailures = 20
 
+// endlessSeeds is more than a soak with a time limit can run.
+const endlessSeeds = 1 << 40
+
 func soakCommand(args []string) int {
-	f := flag.NewFlagSet("soak", flag.ContinueOnError)
-	seeds := f.Uint64("seeds", 100, "number of seeds")
-	hours := f.Float64("hours", 0, "run for this many hours, and continue after a failure")
-	keepGoing := f.Bool("keep-going", false, "continue after a failure")
-	which := worldFlags(f)
-	f.Uint64Var(&which.seed, "first", 1, "first seed")
-	jobs := f.Int("jobs", runtime.NumCPU(), "processes")
-	twice := f.Uint64("twice", 20, "run every Nth seed twice, and compare the runs (0: none)")
-	out := f.String("out", "", "shrink each failure, and write its transcript and its page to this directory")
-	reportFile := f.String("report", "", "write a report to this file, with the counts of all faults and checks")
-	if f.Parse(args) != nil {
-		return 2
+	flags := flag.NewFlagSet("soak", flag.ContinueOnError)
+	seeds := flags.Uint64("seeds", 100, "number of seeds")
+	hours := flags.Float64("hours", 0, "run for this many hours, and continue after a failure")
+	keepGoing := flags.Bool("keep-going", false, "continue after a failure")
+	which := worldFlags(flags)
+	flags.Uint64Var(&which.seed, "first", 1, "first seed")
+	jobs := flags.Int("jobs", runtime.NumCPU(), "processes")
+	twice := flags.Uint64("twice", 20, "run every Nth seed twice, and compare the runs (0: none)")
+	out := flags.String("out", "", "shrink each failure, and write its transcript and its page to this directory")
+	reportFile := flags.String("report", "", "write a report to this file, with the counts of all faults and checks")
+	if flags.Parse(args) != nil {
+		return exitError
 	}
-	start := time.Now()
-	shown := time.Now()
-	p := pool{which: *which, seeds: *seeds, jobs: *jobs, flags: []string{fmt.Sprintf("-twice=%d", *twice)}}
-	most := 1
-	if *keepGoing || *hours > 0 {
-		most = maxFailures
-	}
+
+	workers := pool{which: *which, seeds: *seeds, jobs: *jobs, flags: []string{fmt.Sprintf("-twice=%d", *twice)}}
 	if *hours > 0 {
-		p.seeds = 1 << 40
-		p.flags = append(p.flags, "-within="+time.Duration(*hours*float64(time.Hour)).String())
+		within := time.Duration(*hours * float64(time.Hour))
+		workers.seeds = endlessSeeds
+		workers.flags = append(workers.flags, "-within="+within.String())
 	}
-	t := newTotal()
-	t.profile = which.profile
-	err := p.forEachResult(func(r sim.Result) bool {
-		t.addResult(r)
-		if *twice > 0 && r.Seed%*twice == 0 {
-			t.twice++
-		}
-		if r.Failure != nil {
-			fmt.Printf("BROKEN: seed %d, profile %s: %s\n", r.Seed, r.Profile, r.Failure.Promise)
-			fmt.Printf("  %.250s\n", strings.Join(strings.Fields(r.Failure.Text), " "))
-		}
-		if time.Since(shown) > max(10*time.Second, time.Since(start)/5) {
-			shown = time.Now()
-			fmt.Printf("%d seeds, %v simulated in %v, %d failures\n",
-				t.runs, t.simulated.Round(time.Second), time.Since(start).Round(time.Second), len(t.failed))
-		}
-		return len(t.failed) < most
-	})
-	fmt.Printf("%d seeds, %v simulated, %d events in %v; %d of them twice\n",
-		t.runs, t.simulated.Round(time.Second), t.events, time.Since(start).Round(time.Second), t.twice)
+	failureLimit := 1
+	if *keepGoing || *hours > 0 {
+		failureLimit = maxFailures
+	}
+
+	start := time.Now()
+	totals, poolErr := runSoak(workers, *twice, failureLimit)
 	if *reportFile != "" {
-		if err := writeReport(*reportFile, &t, time.Since(start)); err != nil {
+		if err := writeReport(*reportFile, &totals, time.Since(start)); err != nil {
 			return reportError(err)
 		}
 		fmt.Println("report:", *reportFile)
 	}
-	switch {
-	case len(t.failed) > 0:
-		report.WriteFailure(t.failed[0], os.Stdout, gitCommit())
+
+	if len(totals.failed) > 0 {
+		report.WriteFailure(totals.failed[0], os.Stdout, gitCommit())
 		if *out != "" {
-			which.seed = t.failed[0].Seed
+			which.seed = totals.failed[0].Seed
 			if err := saveFailure(which, *out, *jobs); err != nil {
 				fmt.Fprintln(os.Stderr, "blixard-sim:", err)
 			}
 		}
-		return 1
-	case err != nil:
-		fmt.Fprintln(os.Stderr, "blixard-sim:", err)
-		return 1
+		return exitFailed
 	}
-	switch missing := t.coverageGaps(); {
-	case len(missing) == 0:
-		fmt.Println("No seed failed.")
-	case t.runs < enoughSeeds:
-		fmt.Printf("No seed failed. Some faults and fields are rare, and need %d seeds.\n", enoughSeeds)
-	default:
-		fmt.Println("INCOMPLETE: " + strings.Join(missing, "; ") + ". Run more seeds.")
-		return 1
+	if poolErr != nil {
+		fmt.Fprintln(os.Stderr, "blixard-sim:", poolErr)
+		return exitFailed
 	}
-	return 0
+	return printCoverage(&totals)
 }
 
-func writeReport(path string, t *soakTotals, wall time.Duration) error {
-	f, err := os.Create(path)
-	if err != nil {
-		return err
+// runSoak runs the seeds of a pool until failureLimit of them have failed, and prints the progress. The workers run
+// each twice-th seed twice.
+func runSoak(workers pool, twice uint64, failureLimit int) (soakTotals, error) {
+	start := time.Now()
+	shown := start
+	totals := newTotal()
+	totals.profile = workers.which.profile
+
+	err := workers.forEachResult(func(result sim.Result) bool {
+		totals.addResult(result)
+		if runsTwice(result.Seed, twice) {
+			totals.twice++
+		}
+		if result.Failure != nil {
+			oneLine := strings.Join(strings.Fields(result.Failure.Text), " ")
+			fmt.Printf("BROKEN: seed %d, profile %s: %s\n", result.Seed, result.Profile, result.Failure.Promise)
+			fmt.Printf("  %.250s\n", oneLine)
+		}
+
+		// The lines become rarer as the soak gets longer.
+		if time.Since(shown) > max(progressInterval, time.Since(start)/5) {
+			shown = time.Now()
+			fmt.Printf("%d seeds, %v simulated in %v, %d failures\n",
+				totals.runs, totals.simulated.Round(time.Second), secondsSince(start), len(totals.failed))
+		}
+		return len(totals.failed) < failureLimit
+	})
+
+	fmt.Printf("%d seeds, %v simulated, %d events in %v; %d of them twice\n",
+		totals.runs, totals.simulated.Round(time.Second), totals.events, secondsSince(start), totals.twice)
+	return totals, err
+}
+
+// printCoverage prints the verdict on a soak without failures, and returns the exit code.
+func printCoverage(totals *soakTotals) int {
+	gaps := totals.coverageGaps()
+	switch {
+	case len(gaps) == 0:
+		fmt.Println("No seed failed.")
+		return exitOK
+	case totals.runs < enoughSeeds:
+		fmt.Printf("No seed failed. Some faults and fields are rare, and need %d seeds.\n", enoughSeeds)
+		return exitOK
 	}
-	t.writeMarkdown(f, gitCommit(), wall)
-	return f.Close()
+	fmt.Println("INCOMPLETE: " + strings.Join(gaps, "; ") + ". Run more seeds.")
+	return exitFailed
+}
+
+func writeReport(path string, totals *soakTotals, wall time.Duration) error {
+	var markdown bytes.Buffer
+	totals.writeMarkdown(&markdown, gitCommit(), wall)
+	return os.WriteFile(path, markdown.Bytes(), 0o666)
 }
 
 // saveFailure shrinks the failure of a seed, and writes its transcript and timeline to dir.
-func saveFailure(w *worldSelector, dir string, jobs int) error {
-	t, failed, err := recordWorld(w, nil)
+func saveFailure(which *worldSelector, dir string, jobs int) error {
+	transcript, failed, err := recordWorld(which, nil)
 	if err != nil || failed.Failure == nil {
-		return fmt.Errorf("the failure of seed %d is not repeated: %w", w.seed, err)
+		return fmt.Errorf("the failure of seed %d is not repeated: %w", which.seed, err)
 	}
-	s := &shrinking{jobs: jobs, timeout: 20 * time.Second}
-	t, _ = s.shrinkFailure(t, failed, time.Minute)
+	shrinker := &shrinking{jobs: jobs}
+	shrunk, _ := shrinker.shrinkFailure(transcript, failed, time.Minute)
+
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	path := filepath.Join(dir, fmt.Sprintf("seed-%d", w.seed))
-	if err := os.WriteFile(path+".txt", []byte(t.String()), 0o644); err != nil {
+	path := filepath.Join(dir, fmt.Sprintf("seed-%d", which.seed))
+	if err := os.WriteFile(path+".txt", []byte(shrunk.String()), 0o644); err != nil {
 		return err
 	}
-	timeline := report.Record(t.Config)
+
+	timeline := report.Record(shrunk.Config)
 	timeline.Command = "blixard-sim run " + path + ".txt"
-	fmt.Printf("shrunk to %s.txt, shown in %s.html\n\n%s", path, path, t)
+	fmt.Printf("shrunk to %s.txt, shown in %s.html\n\n%s", path, path, shrunk)
 	return writePage(path+".html", timeline)
 }

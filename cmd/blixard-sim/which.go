@@ -38,29 +38,31 @@ func (w worldSelector) toFlags() []string {
 	return []string{"-seed=" + fmt.Sprint(w.seed), "-profile=" + w.profile, "-mutant=" + w.mutant, "-until=" + w.until}
 }
 
-func (w worldSelector) loadConfig(args []string) (cfg sim.Config, err error) {
-	switch {
-	case len(args) > 1:
-		return cfg, fmt.Errorf("%d worlds are given: use flags or the file of one transcript", len(args))
-	case len(args) == 1:
-		t, err := readTranscript(args[0])
-		if err != nil {
-			return cfg, err
-		}
-		cfg = t.Config
-	default:
-		if cfg, err = w.seedConfig(); err != nil {
-			return cfg, err
-		}
+// loadConfig returns the configuration of the transcript in files, or else that of the seed, limited by -until.
+func (w worldSelector) loadConfig(files []string) (sim.Config, error) {
+	cfg, err := w.wholeConfig(files)
+	if err != nil || w.until == "" {
+		return cfg, err
 	}
-	if w.until == "" {
-		return cfg, nil
-	}
+
+	// The limit is a number of events, or else a time.
 	cfg.UntilEvent, err = strconv.ParseUint(w.until, 10, 64)
 	if err != nil {
 		cfg.Until, err = time.ParseDuration(w.until)
 	}
 	return cfg, err
+}
+
+// wholeConfig is loadConfig without the limit.
+func (w worldSelector) wholeConfig(files []string) (sim.Config, error) {
+	switch len(files) {
+	case 0:
+		return w.seedConfig()
+	case 1:
+		transcript, err := readTranscript(files[0])
+		return transcript.Config, err
+	}
+	return sim.Config{}, fmt.Errorf("%d worlds are given: use flags or the file of one transcript", len(files))
 }
 
 // seedConfig returns the configuration for a seed, with its profile and planted bug.
@@ -70,12 +72,14 @@ func (w worldSelector) seedConfig() (sim.Config, error) {
 	if err != nil || w.mutant == "" {
 		return cfg, err
 	}
-	m, ok := mutants.Lookup(w.mutant)
-	switch {
-	case !ok:
+
+	bug, ok := mutants.Lookup(w.mutant)
+	if !ok {
 		return cfg, fmt.Errorf("unknown planted bug %q: sim/mutants/table_*.go have the names", w.mutant)
-	case w.profile == "":
-		return m.World(w.seed, true), nil
+	}
+	if w.profile == "" { // use the world in which the search looks for the bug
+		const planted = true
+		return bug.World(w.seed, planted), nil
 	}
 	cfg.Mutant = w.mutant
 	return cfg, nil
@@ -83,16 +87,20 @@ func (w worldSelector) seedConfig() (sim.Config, error) {
 
 // readTranscript reads a file; - is the standard input.
 func readTranscript(path string) (sim.Transcript, error) {
-	b, err := os.ReadFile(path)
-	if path == "-" {
-		b, err = io.ReadAll(os.Stdin)
-	}
+	content, err := readFileOrStdin(path)
 	if err != nil {
 		return sim.Transcript{}, err
 	}
-	t, err := sim.ParseTranscript(string(b))
+	t, err := sim.ParseTranscript(string(content))
 	if err != nil {
 		return t, fmt.Errorf("%s: %w", path, err)
 	}
 	return t, nil
+}
+
+func readFileOrStdin(path string) ([]byte, error) {
+	if path == "-" {
+		return io.ReadAll(os.Stdin)
+	}
+	return os.ReadFile(path)
 }

@@ -68,17 +68,16 @@ func (c *change) firstLine() int {
 func (c *change) statementOffset() (offset int) {
 	from := c.edits[0].from
 	to := c.edits[len(c.edits)-1].to
+
+	// Inspect visits outer blocks first, so the last match is the innermost.
 	ast.Inspect(c.fn.Body, func(n ast.Node) bool {
-		var list []ast.Stmt
-		switch n := n.(type) {
-		case *ast.BlockStmt:
-			list = n.List
-		case *ast.CaseClause:
-			list = n.Body
-		}
-		for _, s := range list {
-			_, isCase := s.(*ast.CaseClause)
-			if start := c.source.offsetOf(s.Pos()); !isCase && start <= from && to <= c.source.offsetOf(s.End()) {
+		for _, stmt := range statementsOf(n) {
+			if _, isCase := stmt.(*ast.CaseClause); isCase {
+				continue
+			}
+			start := c.source.offsetOf(stmt.Pos())
+			end := c.source.offsetOf(stmt.End())
+			if start <= from && to <= end {
 				offset = start
 			}
 		}
@@ -87,18 +86,36 @@ func (c *change) statementOffset() (offset int) {
 	return offset
 }
 
+// statementsOf returns the statements of a block or a case, or nil.
+func statementsOf(n ast.Node) []ast.Stmt {
+	switch n := n.(type) {
+	case *ast.BlockStmt:
+		return n.List
+	case *ast.CaseClause:
+		return n.Body
+	}
+	return nil
+}
+
 // affectsWording reports whether a change is in the validation of specs, or in the arguments of a message.
 func (c *change) affectsWording() bool {
-	found := c.source.dir == "core/vmspec" || wordingFunction.MatchString(c.fn.Name.Name)
+	if c.source.dir == "core/vmspec" || wordingFunction.MatchString(c.fn.Name.Name) {
+		return true
+	}
+
 	from := c.shown[0].from
 	to := c.shown[len(c.shown)-1].to
-	ast.Inspect(c.fn.Body, func(n ast.Node) bool {
-		if call, ok := n.(*ast.CallExpr); ok && c.source.offsetOf(call.Lparen) < from && to <= c.source.offsetOf(call.Rparen) {
-			found = found || wordingCall.MatchString(c.source.textOf(call.Fun))
+	for n := range ast.Preorder(c.fn.Body) {
+		call, ok := n.(*ast.CallExpr)
+		if !ok {
+			continue
 		}
-		return !found
-	})
-	return found
+		isInArguments := c.source.offsetOf(call.Lparen) < from && to <= c.source.offsetOf(call.Rparen)
+		if isInArguments && wordingCall.MatchString(c.source.textOf(call.Fun)) {
+			return true
+		}
+	}
+	return false
 }
 
 var (
@@ -136,14 +153,18 @@ func (c *change) diffLines() string {
 	for _, e := range c.shown {
 		to = max(to, e.to)
 	}
+
+	// Extend the range to whole lines.
 	from = strings.LastIndexByte(text[:from], '\n') + 1
 	if i := strings.IndexByte(text[to:], '\n'); i >= 0 {
 		to += i
 	}
+
 	var b strings.Builder
 	write := func(sign, lines string) {
 		for line := range strings.SplitSeq(lines, "\n") {
-			if line = strings.TrimSpace(line); line != "" {
+			line = strings.TrimSpace(line)
+			if line != "" {
 				fmt.Fprintf(&b, "%s %s\n", sign, line)
 			}
 		}
@@ -176,30 +197,43 @@ type finder struct {
 
 // findChanges returns every change that can be made to the functions of a package.
 func findChanges(p *packages.Package, sources []*source) (all []*change) {
-	for _, s := range sources {
-		for _, d := range s.ast.Decls {
-			fn, ok := d.(*ast.FuncDecl)
-			if !ok || fn.Body == nil || fn.Name.Name == "init" || fn.Name.Name == "_" {
-				continue
+	for _, src := range sources {
+		for _, decl := range src.ast.Decls {
+			if fn, ok := decl.(*ast.FuncDecl); ok && canBeCopied(fn) {
+				all = append(all, changesOf(fn, src, p.TypesInfo)...)
 			}
-			f := finder{info: p.TypesInfo, source: s, fn: fn, seen: map[ast.Expr]bool{}}
-			ast.Inspect(fn.Body, f.visitNode)
-			equal := map[string]int{}
-			for _, c := range f.found {
-				diff := c.diffLines()
-				equal[diff]++
-				c.nth = equal[diff]
-			}
-			all = append(all, f.found...)
 		}
 	}
 	return all
 }
 
-func (f *finder) addChange(kind string, edits ...edit) { f.addShown(kind, edits, edits) }
+// canBeCopied reports whether a function has a body, and a name by which it can be called.
+func canBeCopied(fn *ast.FuncDecl) bool {
+	return fn.Body != nil && fn.Name.Name != "init" && fn.Name.Name != "_"
+}
 
-func (f *finder) addShown(kind string, shown, edits []edit) {
-	f.found = append(f.found, &change{kind: kind, source: f.source, fn: f.fn, shown: shown, edits: edits})
+// changesOf returns the changes of one function, and numbers those that look equal.
+func changesOf(fn *ast.FuncDecl, src *source, info *types.Info) []*change {
+	f := finder{info: info, source: src, fn: fn, seen: map[ast.Expr]bool{}}
+	ast.Inspect(fn.Body, f.visitNode)
+
+	equal := map[string]int{}
+	for _, c := range f.found {
+		diff := c.diffLines()
+		equal[diff]++
+		c.nth = equal[diff]
+	}
+	return f.found
+}
+
+// addChange adds a change that is compiled as it is shown.
+func (f *finder) addChange(kind string, edits ...edit) {
+	f.found = append(f.found, &change{kind: kind, source: f.source, fn: f.fn, shown: edits, edits: edits})
+}
+
+// addShown adds a change that is compiled in another form than it is shown.
+func (f *finder) addShown(kind string, shown, compiled edit) {
+	f.found = append(f.found, &change{kind: kind, source: f.source, fn: f.fn, shown: []edit{shown}, edits: []edit{compiled}})
 }
 
 func (f *finder) visitNode(n ast.Node) bool {
@@ -207,12 +241,8 @@ func (f *finder) visitNode(n ast.Node) bool {
 	case *ast.IfStmt:
 		f.mutateCondition(n.Cond, nil)
 	case *ast.SwitchStmt:
-		for _, s := range n.Body.List {
-			for _, e := range s.(*ast.CaseClause).List {
-				if n.Tag == nil {
-					f.mutateCondition(e, nil)
-				}
-			}
+		if n.Tag == nil {
+			f.mutateCases(n.Body.List)
 		}
 	case *ast.BlockStmt:
 		f.removeStatements(n.List)
@@ -243,6 +273,17 @@ func (f *finder) visitNode(n ast.Node) bool {
 	return true
 }
 
+// mutateCases changes the conditions of a switch without a tag.
+func (f *finder) mutateCases(clauses []ast.Stmt) {
+	for _, clause := range clauses {
+		for _, e := range clause.(*ast.CaseClause).List {
+			f.mutateCondition(e, nil)
+		}
+	}
+}
+
+func isLogical(op token.Token) bool { return op == token.LAND || op == token.LOR }
+
 func (f *finder) isBool(e ast.Expr) bool {
 	b, ok := f.info.TypeOf(e).Underlying().(*types.Basic)
 	return ok && b.Info()&types.IsBoolean != 0
@@ -255,126 +296,143 @@ func (f *finder) mutateCondition(e ast.Expr, parent *ast.BinaryExpr) {
 		return
 	}
 	f.seen[e] = true
-	leaf := ast.Unparen(e)
-	if b, ok := leaf.(*ast.BinaryExpr); ok && (b.Op == token.LAND || b.Op == token.LOR) {
+
+	if b, ok := ast.Unparen(e).(*ast.BinaryExpr); ok && isLogical(b.Op) {
 		f.mutateCondition(b.X, b)
 		f.mutateCondition(b.Y, b)
 		return
 	}
+	f.addChange(condition, f.source.replaceNode(e, f.negate(e)))
+
+	// The compiled forms keep the operand, so that its variables stay in use.
 	text := f.source.textOf(e)
-	if u, ok := leaf.(*ast.UnaryExpr); ok && u.Op == token.NOT {
-		f.addChange(condition, f.source.replaceNode(e, f.source.textOf(u.X)))
-	} else if _, compares := leaf.(*ast.BinaryExpr); compares && leaf == e {
-		f.addChange(condition, f.source.replaceNode(e, "!("+text+")"))
-	} else {
-		f.addChange(condition, f.source.replaceNode(e, "!"+text))
-	}
 	always := f.source.replaceNode(e, "("+text+" || true)")
 	never := f.source.replaceNode(e, "("+text+" && false)")
-	switch {
-	case parent == nil:
-		f.addShown(condition, []edit{f.source.replaceNode(e, "true")}, []edit{always})
-		f.addShown(condition, []edit{f.source.replaceNode(e, "false")}, []edit{never})
-	default:
-		kept := parent.X
-		if kept == e {
-			kept = parent.Y
-		}
-		with := always
-		if parent.Op == token.LOR {
-			with = never
-		}
-		f.addShown(condition, []edit{f.source.replaceNode(parent, f.source.textOf(kept))}, []edit{with})
+	if parent == nil {
+		f.addShown(condition, f.source.replaceNode(e, "true"), always)
+		f.addShown(condition, f.source.replaceNode(e, "false"), never)
+		return
 	}
+
+	other := parent.X
+	if other == e {
+		other = parent.Y
+	}
+	neutral := always
+	if parent.Op == token.LOR {
+		neutral = never
+	}
+	f.addShown(condition, f.source.replaceNode(parent, f.source.textOf(other)), neutral)
+}
+
+// negate returns the text of the opposite of a condition.
+func (f *finder) negate(e ast.Expr) string {
+	if not, ok := ast.Unparen(e).(*ast.UnaryExpr); ok && not.Op == token.NOT {
+		return f.source.textOf(not.X)
+	}
+	if _, needsParentheses := e.(*ast.BinaryExpr); needsParentheses {
+		return "!(" + f.source.textOf(e) + ")"
+	}
+	return "!" + f.source.textOf(e)
 }
 
 // removeStatements removes each statement that declares nothing.
 func (f *finder) removeStatements(list []ast.Stmt) {
-	for i, s := range list {
-		switch s := s.(type) {
-		case *ast.ExprStmt, *ast.IncDecStmt, *ast.BranchStmt:
-		case *ast.AssignStmt:
-			if s.Tok == token.DEFINE {
-				continue
-			}
-		case *ast.ReturnStmt:
-			if len(s.Results) > 0 || i+1 < len(list) {
-				continue
-			}
-		default:
-			continue
+	for i, stmt := range list {
+		isLast := i == len(list)-1
+		if isRemovable(stmt, isLast) {
+			disabled := "if false { " + f.source.textOf(stmt) + " }"
+			f.addShown(statement, f.source.replaceNode(stmt, ""), f.source.replaceNode(stmt, disabled))
 		}
-		f.addShown(statement, []edit{f.source.replaceNode(s, "")}, []edit{f.source.replaceNode(s, "if false { "+f.source.textOf(s)+" }")})
 	}
+}
+
+func isRemovable(stmt ast.Stmt, isLast bool) bool {
+	switch stmt := stmt.(type) {
+	case *ast.ExprStmt, *ast.IncDecStmt, *ast.BranchStmt:
+		return true
+	case *ast.AssignStmt:
+		return stmt.Tok != token.DEFINE
+	case *ast.ReturnStmt:
+		return len(stmt.Results) == 0 && isLast
+	}
+	return false
 }
 
 var nextBound = map[token.Token]string{token.LSS: "<=", token.LEQ: "<", token.GTR: ">=", token.GEQ: ">"}
 
 func (f *finder) mutateBinary(b *ast.BinaryExpr) {
-	if b.Op == token.LAND || b.Op == token.LOR {
+	if isLogical(b.Op) {
 		f.mutateCondition(b, nil)
 	}
 	if op := nextBound[b.Op]; op != "" {
 		at := f.source.offsetOf(b.OpPos)
 		f.addChange(bound, edit{at, at + len(b.Op.String()), op})
 	}
-	if y, ok := b.Y.(*ast.BasicLit); ok && y.Value == "1" && (b.Op == token.ADD || b.Op == token.SUB) {
+
+	// x+1 and x-1 become x.
+	literal, ok := b.Y.(*ast.BasicLit)
+	isOne := ok && literal.Value == "1"
+	if isOne && (b.Op == token.ADD || b.Op == token.SUB) {
 		f.addChange(bound, f.source.replaceNode(b, f.source.textOf(b.X)))
 	}
 }
 
 // mutateSelector replaces a field, or the getter of one, by the next one of the same type.
 func (f *finder) mutateSelector(n *ast.SelectorExpr) {
-	s := f.info.Selections[n]
-	if s == nil || s.Kind() == types.MethodExpr {
+	selection := f.info.Selections[n]
+	if selection == nil || selection.Kind() == types.MethodExpr {
 		return
 	}
-	name := n.Sel.Name
-	getter := ""
-	if s.Kind() == types.MethodVal {
-		getter = "Get"
-		var ok bool
-		if name, ok = strings.CutPrefix(name, getter); !ok {
-			return
-		}
+
+	prefix := ""
+	if selection.Kind() == types.MethodVal {
+		prefix = "Get"
 	}
-	of := s.Recv()
-	if p, ok := of.Underlying().(*types.Pointer); ok {
-		of = p.Elem()
+	name, isFieldOrGetter := strings.CutPrefix(n.Sel.Name, prefix)
+	if !isFieldOrGetter {
+		return
 	}
-	if next := nextField(of, name, nil); next != "" {
-		f.addChange(field, f.source.replaceNode(n.Sel, getter+next))
+
+	if next := nextField(structOf(selection.Recv()), name, nil); next != "" {
+		f.addChange(field, f.source.replaceNode(n.Sel, prefix+next))
 	}
 }
 
-// nextField returns the next field of struct t with the same type as the named one, or else the
-// previous one, or "". Fields in taken are skipped.
-func nextField(t types.Type, name string, taken []string) string {
-	s, ok := t.Underlying().(*types.Struct)
-	if !ok {
+// structOf returns the struct that a type is or points to, or nil.
+func structOf(t types.Type) *types.Struct {
+	if pointer, ok := t.Underlying().(*types.Pointer); ok {
+		t = pointer.Elem()
+	}
+	s, _ := t.Underlying().(*types.Struct)
+	return s
+}
+
+// nextField returns the next field of a struct with the same type as the named one, or else the
+// previous one, or "". Fields in taken are skipped. The struct may be nil.
+func nextField(s *types.Struct, name string, taken []string) string {
+	if s == nil {
 		return ""
 	}
-	at := -1
-	for i := range s.NumFields() {
-		if s.Field(i).Name() == name {
-			at = i
-		}
-	}
+	fields := slices.Collect(s.Fields())
+	at := slices.IndexFunc(fields, func(v *types.Var) bool { return v.Name() == name })
 	if at < 0 {
 		return ""
 	}
-	fits := func(i int) bool {
-		v := s.Field(i)
-		return types.Identical(v.Type(), s.Field(at).Type()) && v.Exported() == s.Field(at).Exported() && !slices.Contains(taken, v.Name())
+
+	named := fields[at]
+	fits := func(other *types.Var) bool {
+		isAlike := types.Identical(other.Type(), named.Type()) && other.Exported() == named.Exported()
+		return isAlike && !slices.Contains(taken, other.Name())
 	}
-	for i := at + 1; i < s.NumFields(); i++ {
-		if fits(i) {
-			return s.Field(i).Name()
+	for _, later := range fields[at+1:] {
+		if fits(later) {
+			return later.Name()
 		}
 	}
-	for i := at - 1; i >= 0; i-- {
-		if fits(i) {
-			return s.Field(i).Name()
+	for _, earlier := range slices.Backward(fields[:at]) {
+		if fits(earlier) {
+			return earlier.Name()
 		}
 	}
 	return ""
@@ -383,41 +441,44 @@ func nextField(t types.Type, name string, taken []string) string {
 // swapNeighbours exchanges neighbours of the same type.
 func (f *finder) swapNeighbours(list []ast.Expr) {
 	for i := 1; i < len(list); i++ {
-		x := list[i-1]
-		y := list[i]
-		tx := f.info.TypeOf(x)
-		ty := f.info.TypeOf(y)
-		if tx == nil || ty == nil || !types.Identical(tx, ty) || f.source.textOf(x) == f.source.textOf(y) {
-			continue
+		left := list[i-1]
+		right := list[i]
+		leftText := f.source.textOf(left)
+		rightText := f.source.textOf(right)
+		if f.haveSameType(left, right) && leftText != rightText {
+			f.addChange(swap, f.source.replaceNode(left, rightText), f.source.replaceNode(right, leftText))
 		}
-		f.addChange(swap, f.source.replaceNode(x, f.source.textOf(y)), f.source.replaceNode(y, f.source.textOf(x)))
 	}
+}
+
+func (f *finder) haveSameType(a, b ast.Expr) bool {
+	typeA := f.info.TypeOf(a)
+	typeB := f.info.TypeOf(b)
+	return typeA != nil && typeB != nil && types.Identical(typeA, typeB)
 }
 
 // mutateLiteral replaces each key of a struct literal by a field of the same type, and swaps
 // neighbouring values.
 func (f *finder) mutateLiteral(n *ast.CompositeLit) {
-	t := f.info.TypeOf(n)
-	if p, ok := t.Underlying().(*types.Pointer); ok {
-		t = p.Elem()
-	}
-	if _, ok := t.Underlying().(*types.Struct); !ok {
+	literalType := structOf(f.info.TypeOf(n))
+	if literalType == nil {
 		return
 	}
-	var values []ast.Expr
+
+	var keys, values []ast.Expr
 	var names []string
-	for _, e := range n.Elts {
-		if pair, ok := e.(*ast.KeyValueExpr); ok {
+	for _, element := range n.Elts {
+		if pair, ok := element.(*ast.KeyValueExpr); ok {
+			keys = append(keys, pair.Key)
 			values = append(values, pair.Value)
 			names = append(names, pair.Key.(*ast.Ident).Name)
 		}
 	}
+
 	f.swapNeighbours(values)
-	for _, e := range n.Elts {
-		if pair, ok := e.(*ast.KeyValueExpr); ok {
-			if next := nextField(t, pair.Key.(*ast.Ident).Name, names); next != "" {
-				f.addChange(field, f.source.replaceNode(pair.Key, next))
-			}
+	for i, key := range keys {
+		if next := nextField(literalType, names[i], names); next != "" {
+			f.addChange(field, f.source.replaceNode(key, next))
 		}
 	}
 }

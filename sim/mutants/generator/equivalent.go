@@ -14,31 +14,41 @@ import (
 type record struct{ key, reason string }
 
 func parseRecords(text string) (list []record, err error) {
-	for part := range strings.SplitSeq(text, "\n\n") {
-		var r record
-		for line := range strings.Lines(part) {
-			line = strings.TrimSpace(line)
-			switch {
-			case line == "" || strings.HasPrefix(line, "#"):
-			case strings.HasPrefix(line, "- "), strings.HasPrefix(line, "+ "):
-				r.key += line + "\n"
-			case strings.HasPrefix(line, "= "):
-				r.reason = strings.TrimSpace(r.reason + " " + line[2:])
-			case r.key != "":
-				return nil, fmt.Errorf("two changes without an empty line between them: %s", line)
-			default: // text after the function is ignored
-				words := strings.Fields(line)
-				if len(words) < 2 {
-					return nil, fmt.Errorf("want a package and a function: %s", line)
-				}
-				r.key = words[0] + " " + words[1] + "\n"
-			}
+	for paragraph := range strings.SplitSeq(text, "\n\n") {
+		parsed, err := parseRecord(paragraph)
+		if err != nil {
+			return nil, err
 		}
-		if r.key != "" {
-			list = append(list, r)
+		if parsed.key != "" {
+			list = append(list, parsed)
 		}
 	}
 	return list, nil
+}
+
+// parseRecord parses one paragraph. The key is empty if the paragraph has only comments.
+func parseRecord(paragraph string) (record, error) {
+	var parsed record
+	for line := range strings.Lines(paragraph) {
+		line = strings.TrimSpace(line)
+		switch {
+		case line == "" || strings.HasPrefix(line, "#"):
+			continue
+		case strings.HasPrefix(line, "- "), strings.HasPrefix(line, "+ "):
+			parsed.key += line + "\n"
+		case strings.HasPrefix(line, "= "):
+			parsed.reason = strings.TrimSpace(parsed.reason + " " + line[len("= "):])
+		case parsed.key != "":
+			return record{}, fmt.Errorf("two changes without an empty line between them: %s", line)
+		default: // text after the function is ignored
+			words := strings.Fields(line)
+			if len(words) < 2 {
+				return record{}, fmt.Errorf("want a package and a function: %s", line)
+			}
+			parsed.key = words[0] + " " + words[1] + "\n"
+		}
+	}
+	return parsed, nil
 }
 
 func readRecords(path string) ([]record, error) {
@@ -59,15 +69,15 @@ func (t *tree) lookupChanges(records []record) (list []*change, err error) {
 	for _, c := range t.changes {
 		byKey[c.stableKey()] = c
 	}
+
+	var missing []error
 	for _, r := range records {
 		c := byKey[r.key]
 		if c == nil {
-			err = errors.Join(err, fmt.Errorf("the code has no place for this change any more:\n%s", r.key))
-			continue
-		}
-		if !slices.Contains(list, c) {
+			missing = append(missing, fmt.Errorf("the code has no place for this change any more:\n%s", r.key))
+		} else if !slices.Contains(list, c) {
 			list = append(list, c)
 		}
 	}
-	return list, err
+	return list, errors.Join(missing...)
 }

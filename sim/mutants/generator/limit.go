@@ -39,32 +39,38 @@ func runLimited(cmd *exec.Cmd, maxCPU time.Duration, maxBytes int64) (exit, erro
 		defer close(ended)
 		_ = cmd.Wait() // ProcessState has the result
 	}()
-	killed := ""
+
+	maxWall := maxWallFactor*maxCPU + time.Minute
+	pid := cmd.Process.Pid
 	start := time.Now()
+	killed := ""
 	for {
 		select {
 		case <-ended:
 			state := cmd.ProcessState
-			return exit{state.UserTime() + state.SystemTime(), state.Success(), killed}, nil
+			return exit{cpu: state.UserTime() + state.SystemTime(), ok: state.Success(), killed: killed}, nil
 		case <-time.After(100 * time.Millisecond):
 		}
+
 		switch {
-		case cpuTime(cmd.Process.Pid) > maxCPU, time.Since(start) > maxWallFactor*maxCPU+time.Minute:
+		case cpuTime(pid) > maxCPU, time.Since(start) > maxWall:
 			killed = endless
-		case residentMemory(cmd.Process.Pid) > maxBytes:
+		case residentMemory(pid) > maxBytes:
 			killed = greedy
 		default:
 			continue
 		}
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
+		_ = syscall.Kill(-pid, syscall.SIGKILL) // the group may have ended just now
 	}
 }
 
 // cpuTime returns the CPU time that a process has used; 0 when it has ended.
 func cpuTime(pid int) time.Duration {
+	const scheduled = 2                 // of the kernel's clocks of a process, the one that counts all its threads
+	clock := int32(^pid<<3 | scheduled) // as clock_getcpuclockid(3) returns it
+
 	var t unix.Timespec
-	const scheduled = 2 // of the kernel's clocks of a process, the one that counts all its threads
-	if unix.ClockGettime(int32(^pid<<3|scheduled), &t) != nil {
+	if err := unix.ClockGettime(clock, &t); err != nil {
 		return 0
 	}
 	return time.Duration(t.Nano())
@@ -72,8 +78,13 @@ func cpuTime(pid int) time.Duration {
 
 // residentMemory returns the resident memory of a process; 0 when it has ended.
 func residentMemory(pid int) int64 {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
-	var total, resident int64
-	fmt.Sscan(string(b), &total, &resident)
-	return resident * int64(os.Getpagesize())
+	statm, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
+	if err != nil {
+		return 0
+	}
+	var totalPages, residentPages int64
+	if _, err := fmt.Sscan(string(statm), &totalPages, &residentPages); err != nil {
+		return 0
+	}
+	return residentPages * int64(os.Getpagesize())
 }

@@ -94,7 +94,11 @@ func (s *search) recordTrials(packages []string, seedCPU time.Duration) error {
 			}
 		}
 	}
-	for seed := uint64(1); seedCPU > 0 && slices.Contains(packages, simulator); seed++ {
+
+	if !slices.Contains(packages, simulator) {
+		return nil
+	}
+	for seed := uint64(1); seedCPU > 0; seed++ {
 		cpu, err := s.recordTrial(trial{Package: simulator, Seed: seed})
 		if err != nil {
 			return err
@@ -104,33 +108,44 @@ func (s *search) recordTrials(packages []string, seedCPU time.Duration) error {
 	return nil
 }
 
+// recordTrial runs a trial without a bug, adds it to the sample, and returns its CPU time.
 func (s *search) recordTrial(t trial) (time.Duration, error) {
-	path := filepath.Join(s.dir, "reached")
-	if err := os.WriteFile(path, nil, 0o644); err != nil {
+	reachedPath := filepath.Join(s.dir, "reached")
+	if err := os.WriteFile(reachedPath, nil, 0o644); err != nil {
 		return 0, err
 	}
-	r, err := s.runTrial(t, "BLIXARD_BUG_REACHED="+path, time.Minute)
+	result, err := s.runTrial(t, "BLIXARD_BUG_REACHED="+reachedPath, time.Minute)
 	if err != nil {
 		return 0, err
 	}
-	if r.failure != "" {
-		return 0, fmt.Errorf("a check fails without a bug: %s", r.failure)
+	if result.failure != "" {
+		return 0, fmt.Errorf("a check fails without a bug: %s", result.failure)
 	}
-	reached, err := os.ReadFile(path)
+
+	t.Reaches, err = readNumbers(reachedPath)
 	if err != nil {
 		return 0, err
 	}
-	for word := range strings.FieldsSeq(string(reached)) {
-		number, err := strconv.Atoi(word)
-		if err != nil {
-			return 0, err
-		}
-		t.Reaches = append(t.Reaches, number)
-	}
-	t.CPU = r.cpu
-	t.Hash = r.hash
+	t.CPU = result.cpu
+	t.Hash = result.hash
 	s.Trials = append(s.Trials, t)
 	return t.CPU, nil
+}
+
+// readNumbers reads the file that mutant.Reach writes.
+func readNumbers(path string) (numbers []int, err error) {
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	for word := range strings.FieldsSeq(string(content)) {
+		number, err := strconv.Atoi(word)
+		if err != nil {
+			return nil, err
+		}
+		numbers = append(numbers, number)
+	}
+	return numbers, nil
 }
 
 // trialsFor returns the trials that reach a bug, the cheapest first.
@@ -140,7 +155,9 @@ func (s *sample) trialsFor(number int) (list []trial) {
 		if !slices.Contains(t.Reaches, number) {
 			continue
 		}
-		if t.Seed == 0 && t.CPU < quickTest {
+
+		isQuickTest := t.Seed == 0 && t.CPU < quickTest
+		if isQuickTest {
 			if i, ok := shared[t.Package]; ok {
 				list[i].Tests = slices.Concat(list[i].Tests, t.Tests)
 				continue
@@ -149,37 +166,45 @@ func (s *sample) trialsFor(number int) (list []trial) {
 		}
 		list = append(list, t)
 	}
+
 	slices.SortStableFunc(list, func(a, b trial) int { return cmp.Compare(a.CPU, b.CPU) })
 	return list
 }
 
-// findBug continues the search f for a bug, until a trial fails or the next one exceeds the limit.
-func (s *search) findBug(number int, f finding) (finding, error) {
-	f.Key = s.Bugs[number-1].Key
-	for _, t := range s.trialsFor(number)[f.Trials:] {
-		if f.By != "" || f.CPU+t.CPU > s.limit {
+// findBug continues the search for a bug, until a trial fails or the next one exceeds the limit.
+func (s *search) findBug(number int, found finding) (finding, error) {
+	found.Key = s.Bugs[number-1].Key
+	remaining := s.trialsFor(number)[found.Trials:]
+	for _, next := range remaining {
+		if found.By != "" || found.CPU+next.CPU > s.limit {
 			break
 		}
-		maxCPU := maxSeedCPU
-		if t.Package != simulator {
-			maxCPU = 3*time.Second + 10*t.CPU + time.Duration(len(t.Tests))*quickTest
-		}
-		r, err := s.runTrial(t, fmt.Sprint("BLIXARD_BUG=", number), maxCPU)
+		result, err := s.runTrial(next, fmt.Sprint("BLIXARD_BUG=", number), next.maxCPU())
 		if err != nil {
-			return f, err
+			return found, err
 		}
-		f.Trials++
-		f.CPU += r.cpu
-		f.By = r.failure
-		f.Simulated = r.failure != "" && t.Package == simulator
-		if t.Seed != 0 {
-			f.Seeds++
+
+		found.Trials++
+		found.CPU += result.cpu
+		found.By = result.failure
+		found.Simulated = result.failure != "" && next.Package == simulator
+		if next.Seed != 0 {
+			found.Seeds++
 		}
-		if r.hash != t.Hash {
-			f.Differs++
+		if result.hash != next.Hash {
+			found.Differs++
 		}
 	}
-	return f, nil
+	return found, nil
+}
+
+// maxCPU returns the CPU time after which a trial with a bug counts as endless.
+func (t trial) maxCPU() time.Duration {
+	if t.Package == simulator {
+		return maxSeedCPU
+	}
+	sharedTests := time.Duration(len(t.Tests)) * quickTest
+	return 3*time.Second + 10*t.CPU + sharedTests
 }
 
 // outcome is the result of one run of a trial.
@@ -193,38 +218,51 @@ var failedTest = regexp.MustCompile(`(?m)^\s*--- FAIL: (\S+)`)
 
 // runTrial runs a trial with one more environment variable.
 func (s *search) runTrial(t trial, variable string, maxCPU time.Duration) (outcome, error) {
-	name := t.Package
-	cmd := exec.Command(testProgram(s.dir, t.Package), "-test.failfast", "-test.run=^("+strings.Join(t.Tests, "|")+")$")
-	if t.Seed != 0 {
-		name = fmt.Sprint("seed ", t.Seed)
-		cmd = exec.Command(filepath.Join(s.dir, "blixard-sim"), "worker")
-		cmd.Stdin = bytes.NewReader(binary.BigEndian.AppendUint64(nil, t.Seed))
-	}
 	var out bytes.Buffer
+	name, cmd := s.commandOf(t)
 	cmd.Dir = filepath.Join(s.root, t.Package)
 	cmd.Stdout = &out
 	// Property tests must draw the same values in each run, and write nothing into the working tree.
 	cmd.Env = append(os.Environ(), variable, "GOMAXPROCS=1", "GOGC=400", "RAPID_SEED=1", "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=0s")
 	end, err := runLimited(cmd, maxCPU, maxMemory)
-	r := outcome{cpu: end.cpu}
-	switch test := failedTest.FindSubmatch(out.Bytes()); {
-	case err != nil:
-	case test != nil:
-		r.failure = name + ": " + string(test[1])
-	case !end.ok:
-		r.failure = name + ": " + cmp.Or(end.killed, "panics")
-	case t.Seed != 0:
-		var result struct { // a part of sim.Result
-			Hash    uint64
-			Failure *struct{ Promise string }
-		}
-		err = json.Unmarshal(out.Bytes(), &result)
-		r.hash = result.Hash
-		if result.Failure != nil {
-			r.failure = name + ": " + result.Failure.Promise
-		}
+	if err != nil {
+		return outcome{}, err
 	}
-	return r, err
+
+	if match := failedTest.FindSubmatch(out.Bytes()); match != nil {
+		return outcome{cpu: end.cpu, failure: name + ": " + string(match[1])}, nil
+	}
+	if !end.ok {
+		return outcome{cpu: end.cpu, failure: name + ": " + cmp.Or(end.killed, "panics")}, nil
+	}
+	if t.Seed == 0 {
+		return outcome{cpu: end.cpu}, nil
+	}
+
+	var printed struct { // a part of sim.Result
+		Hash    uint64
+		Failure *struct{ Promise string }
+	}
+	if err := json.Unmarshal(out.Bytes(), &printed); err != nil {
+		return outcome{}, err
+	}
+	result := outcome{cpu: end.cpu, hash: printed.Hash}
+	if printed.Failure != nil {
+		result.failure = name + ": " + printed.Failure.Promise
+	}
+	return result, nil
+}
+
+// commandOf returns the process of a trial, and the trial's name in a failure.
+func (s *search) commandOf(t trial) (name string, cmd *exec.Cmd) {
+	if t.Seed == 0 {
+		pattern := "^(" + strings.Join(t.Tests, "|") + ")$"
+		return t.Package, exec.Command(testProgram(s.dir, t.Package), "-test.failfast", "-test.run="+pattern)
+	}
+
+	cmd = exec.Command(filepath.Join(s.dir, "blixard-sim"), "worker")
+	cmd.Stdin = bytes.NewReader(binary.BigEndian.AppendUint64(nil, t.Seed))
+	return fmt.Sprint("seed ", t.Seed), cmd
 }
 
 var (
@@ -244,6 +282,7 @@ func countingTests(root, dir string) (names []string, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		if err != nil {

@@ -27,8 +27,10 @@ func Reach(number int) {
 
 func recordReach(number int) {
 	reached[number] = true
-	if f, err := os.OpenFile(reachedPath, os.O_WRONLY|os.O_APPEND, 0); err == nil {
-		fmt.Fprintln(f, number)
-		f.Close()
+	file, err := os.OpenFile(reachedPath, os.O_WRONLY|os.O_APPEND, 0)
+	if err != nil { // only the run that records has such a file
+		return
 	}
+	fmt.Fprintln(file, number)
+	_ = file.Close() // the code under test has no way to report an error
 }

@@ -24,8 +24,9 @@ func unplantFile(path string) error {
 	if err != nil {
 		return err
 	}
-	if src, err = removeBugs(src); err != nil {
+	clean, err := removeBugs(src)
+	if err != nil {
 		return err
 	}
-	return os.WriteFile(path, src, 0o644)
+	return os.WriteFile(path, clean, 0o644)
 }

@@ -7,6 +7,7 @@ import (
 	"go/format"
 	"go/parser"
 	"go/token"
+	"strconv"
 	"strings"
 
 	"golang.org/x/tools/go/ast/astutil"
@@ -52,24 +53,25 @@ func removeBugs(src []byte) ([]byte, error) {
 		return nil, err
 	}
 	imports := f.usedImports()
-	for {
-		question := findOnCall(f.ast)
-		if question == nil {
-			break
-		}
-		next := f.foldFalse(question)
+
+	// Each step edits the text, so the file is parsed again after it.
+	for call := findOnCall(f.ast); call != nil; call = findOnCall(f.ast) {
+		next := f.foldFalse(call)
 		if next == f.src {
-			return nil, errors.New("a planted bug can't be removed: " + f.textOf(question))
+			return nil, errors.New("a planted bug can't be removed: " + f.textOf(call))
 		}
-		if f, err = parseFile(next); err != nil {
+		f, err = parseFile(next)
+		if err != nil {
 			return nil, err
 		}
 	}
+
 	for _, path := range imports {
 		if !astutil.UsesImport(f.ast, path) {
 			astutil.DeleteImport(f.fset, f.ast, path)
 		}
 	}
+
 	var out bytes.Buffer
 	if err := format.Node(&out, f.fset, f.ast); err != nil {
 		return nil, err
@@ -78,27 +80,39 @@ func removeBugs(src []byte) ([]byte, error) {
 }
 
 // findOnCall returns the first call of mutant.On, or nil.
-func findOnCall(f *ast.File) (found *ast.CallExpr) {
-	ast.Inspect(f, func(n ast.Node) bool {
-		if call, ok := n.(*ast.CallExpr); ok && found == nil {
-			if s, ok := call.Fun.(*ast.SelectorExpr); ok && s.Sel.Name == "On" {
-				if pkg, ok := s.X.(*ast.Ident); ok && pkg.Name == "mutant" {
-					found = call
-				}
-			}
+func findOnCall(f *ast.File) *ast.CallExpr {
+	for n := range ast.Preorder(f) {
+		if call, ok := n.(*ast.CallExpr); ok && isMutantOn(call.Fun) {
+			return call
 		}
-		return found == nil
-	})
-	return found
+	}
+	return nil
+}
+
+func isMutantOn(e ast.Expr) bool {
+	selector, ok := e.(*ast.SelectorExpr)
+	if !ok || selector.Sel.Name != "On" {
+		return false
+	}
+	pkg, ok := selector.X.(*ast.Ident)
+	return ok && pkg.Name == "mutant"
+}
+
+// isLogical reports whether e is an && or an ||.
+func isLogical(e ast.Expr) bool {
+	b, ok := e.(*ast.BinaryExpr)
+	return ok && (b.Op == token.LAND || b.Op == token.LOR)
 }
 
 // foldFalse returns the source with a call replaced by false, and the enclosing expressions and
 // statement simplified.
-func (f *file) foldFalse(question ast.Node) string {
-	path, _ := astutil.PathEnclosingInterval(f.ast, question.Pos(), question.End())
+func (f *file) foldFalse(call ast.Node) string {
+	// Walk outwards from the call for as long as the enclosing expression is constant too. value is that of path[0].
+	path, _ := astutil.PathEnclosingInterval(f.ast, call.Pos(), call.End())
 	value := false
-	for i := 0; i+1 < len(path); i++ {
-		switch parent := path[i+1].(type) {
+	for ; len(path) > 1; path = path[1:] {
+		constant := path[0]
+		switch parent := path[1].(type) {
 		case *ast.ParenExpr:
 			continue
 		case *ast.UnaryExpr:
@@ -107,25 +121,27 @@ func (f *file) foldFalse(question ast.Node) string {
 				continue
 			}
 		case *ast.BinaryExpr:
-			if parent.Op != token.LAND && parent.Op != token.LOR {
-				break
-			}
-			if value == (parent.Op == token.LOR) { // short circuit: false && x, true || x
+			shortCircuits := (parent.Op == token.LAND && !value) || (parent.Op == token.LOR && value)
+			if shortCircuits {
 				continue
 			}
-			return f.keepOperand(path[i+1:], parent, path[i])
+			if isLogical(parent) {
+				return f.keepOperand(path[1:], parent, constant)
+			}
 		case *ast.IfStmt:
-			if path[i] == parent.Cond {
+			if constant == parent.Cond {
 				return f.decideIf(parent, value)
 			}
 		case *ast.CaseClause:
-			return f.decideCase(path[i+1:], parent, path[i], value)
+			return f.decideCase(path[1:], parent, constant, value)
 		case *ast.KeyValueExpr:
 			if !value {
 				return f.dropNode(parent)
 			}
 		}
-		return f.replaceNode(path[i], map[bool]string{false: "false", true: "true"}[value])
+
+		// Nothing around the constant can be simplified.
+		return f.replaceNode(constant, strconv.FormatBool(value))
 	}
 	return f.src
 }
@@ -137,11 +153,8 @@ func (f *file) keepOperand(path []ast.Node, e *ast.BinaryExpr, decided ast.Node)
 	if kept == decided {
 		kept = e.Y
 	}
-	if paren, ok := path[1].(*ast.ParenExpr); ok {
-		b, ok := kept.(*ast.BinaryExpr)
-		if !ok || b.Op != token.LAND && b.Op != token.LOR {
-			return f.replaceNode(paren, f.textOf(kept))
-		}
+	if paren, ok := path[1].(*ast.ParenExpr); ok && !isLogical(kept) {
+		return f.replaceNode(paren, f.textOf(kept))
 	}
 	return f.replaceNode(e, f.textOf(kept))
 }
@@ -151,6 +164,7 @@ func (f *file) blockText(b *ast.BlockStmt) string {
 	return strings.TrimSpace(f.src[f.offsetOf(b.Lbrace)+1 : f.offsetOf(b.Rbrace)])
 }
 
+// decideIf replaces an if with a constant condition by the branch that it takes.
 func (f *file) decideIf(s *ast.IfStmt, value bool) string {
 	if value {
 		return f.replaceNode(s, f.blockText(s.Body))

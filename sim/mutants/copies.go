@@ -106,19 +106,37 @@ func startCopiedVM(s *sim.Story) copiedVM {
 	s.UploadImage()
 	s.MustDo(client.Cordon, "n1", nil)
 	s.MustDo(client.Create, "a", spec)
+
 	c := copiedVM{Story: s}
-	c.writer, c.mirror = s.ByID(c.volume().NodeId), s.ByID(c.volume().Copies[0].NodeId)
+	c.writer = s.ByID(c.volume().NodeId)
+	c.mirror = s.ByID(c.volume().Copies[0].NodeId)
 	s.Until("the Add", time.Minute, func() bool {
 		file := c.writer.Volumes[c.volume().Uid]
-		return file != nil && file.Blocks != nil && file.Blocks.Report().Change.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
+		if file == nil || file.Blocks == nil {
+			return false
+		}
+		return file.Blocks.Report().Change.GetKind() == logv1.InSyncChangeKind_IN_SYNC_CHANGE_KIND_ADD
 	})
 	return c
 }
 
 func (c copiedVM) volume() *logv1.ClusterVolume { return world.SortedValues(c.Newest.Volumes)[0] }
 
-func (c copiedVM) awaitSet(hasMirror bool) {
-	c.Until("the in-sync copies change", 10*time.Minute, func() bool { return len(c.Newest.VMs["a"].CopyNodes) > 0 == hasMirror })
+func (c copiedVM) hasInSyncMirror() bool { return len(c.Newest.VMs["a"].CopyNodes) > 0 }
+
+func (c copiedVM) awaitInSync() {
+	c.Until("the in-sync copies change", 10*time.Minute, c.hasInSyncMirror)
+}
+
+func (c copiedVM) awaitOutOfSync() {
+	c.Until("the in-sync copies change", 10*time.Minute, func() bool { return !c.hasInSyncMirror() })
+}
+
+// forgeReport proposes news about volumes in the name of a host, in its present epoch.
+func (c copiedVM) forgeReport(m *world.Machine, news *logv1.VolumeNews) {
+	host := c.Newest.Nodes[m.ID].Host
+	report := &logv1.HostReportOp{NodeId: m.ID, BootId: host.BootId, Epoch: host.Epoch, Volumes: news}
+	c.Clients.Forge(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: report}})
 }
 
 func (c copiedVM) cutStreams() { c.Net.Cut[world.Link{From: c.writer.Index, To: c.mirror.Index}]++ }
@@ -132,21 +150,22 @@ func (c copiedVM) finish() {
 // The late proposal of an old leader has an Add, and the writer has stopped counting that copy.
 func delayAdd(s *sim.Story) {
 	c := startCopiedVM(s)
-	v := c.volume()
-	news := &logv1.VolumeNews{Revision: v.OrderRevision, Changed: []*logv1.VolumeReport{
-		{Uid: v.Uid, SizeMib: v.Spec.SizeMib, Replication: logv1.Clone(c.writer.Volumes[v.Uid].Blocks.Report())},
-	}}
+	volume := c.volume()
+	withAdd := logv1.Clone(c.fileOn(c.writer).Report())
+	news := &logv1.VolumeNews{
+		Revision: volume.OrderRevision,
+		Changed:  []*logv1.VolumeReport{{Uid: volume.Uid, SizeMib: volume.Spec.SizeMib, Replication: withAdd}},
+	}
+
 	c.writer.Daemon.Pause()
 	c.cutStreams()
 	s.Wait(6 * time.Second)
 	s.Do(&client.Operation{Verb: client.SetSettings, Settings: &logv1.Settings{CatchUpMib: 7}})
 	c.writer.Daemon.Resume()
 	s.Wait(20 * time.Second)
-	h := s.Newest.Nodes[c.writer.ID].Host
-	news.Sequence = h.VolumeSequence + 1
-	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
-		NodeId: c.writer.ID, BootId: h.BootId, Epoch: h.Epoch, Volumes: news,
-	}}})
+
+	news.Sequence = s.Newest.Nodes[c.writer.ID].Host.VolumeSequence + 1
+	c.forgeReport(c.writer, news)
 	s.Wait(time.Second)
 	c.finish()
 }
@@ -158,11 +177,12 @@ func replaceCopyDuringAdd(s *sim.Story) {
 	c.writer.Daemon.Pause()
 	delete(c.mirror.Volumes, c.volume().Uid)
 	c.mirror.Daemon.ScheduleReconcile(1)
-	s.Until("a new copy", time.Minute, func() bool {
-		return slices.ContainsFunc(c.volume().Copies, func(c *logv1.VolumeCopy) bool { return c.Copy != old && c.Mirror.GetMade() })
-	})
+
+	isNew := func(other *logv1.VolumeCopy) bool { return other.Copy != old && other.Mirror.GetMade() }
+	s.Until("a new copy", time.Minute, func() bool { return slices.ContainsFunc(c.volume().Copies, isNew) })
+
 	c.writer.Daemon.Resume()
-	c.awaitSet(true)
+	c.awaitInSync()
 	c.finish()
 }
 
@@ -170,11 +190,12 @@ func replaceCopyDuringAdd(s *sim.Story) {
 func failSyncs(s *sim.Story) {
 	c := startCopiedVM(s)
 	for range 30 {
-		c.awaitSet(true)
+		c.awaitInSync()
 		s.AwaitRunning("a")
 		s.ArmFailpoint(c.mirror, "SyncFails")
 		s.Wait(10 * time.Second)
-		c.writer.Volumes[c.volume().Uid].Blocks.Session.Kill()
+
+		c.fileOn(c.writer).Session.Kill()
 		s.ArmFailpoint(c.mirror, "SyncFails")
 		s.MustDo(client.Restart, "a", nil)
 		s.Wait(5 * time.Second)
@@ -186,7 +207,7 @@ func failSyncs(s *sim.Story) {
 func hangWriters(s *sim.Story) {
 	c := startCopiedVM(s)
 	for range 6 {
-		c.awaitSet(true)
+		c.awaitInSync()
 		_, hung := s.AwaitRunning("a")
 
 		s.Inject(fault.HostHung{Node: hung.Number(), For: 2 * time.Minute})
@@ -202,14 +223,16 @@ func hangWriters(s *sim.Story) {
 // The writer is lost while its mirror is out of sync. The writer's host returns after the recovery.
 func recoverOldCopy(s *sim.Story) {
 	c := startCopiedVM(s)
-	c.awaitSet(true)
+	c.awaitInSync()
 	c.cutStreams()
-	c.awaitSet(false)
+	c.awaitOutOfSync()
 	s.Wait(10 * time.Second)
+
 	c.writer.PowerOff()
 	s.Until("the writer's host is suspect", time.Minute, func() bool { return s.Newest.Nodes[c.writer.ID].Host.Suspect })
-	if op := s.Do(client.NewOperation(&logv1.RecoverVolumeOp{Name: c.volume().Name, From: c.mirror.NodeName})); op.Error != nil {
-		s.Fail("a story continues", "%v", op)
+	recovery := &logv1.RecoverVolumeOp{Name: c.volume().Name, From: c.mirror.NodeName}
+	if op := s.Do(client.NewOperation(recovery)); op.Error != nil {
+		s.Fail(storyContinues, "%v", op)
 	}
 	s.Until("the VM runs on the mirror's host", 2*time.Minute, func() bool {
 		_, host := s.Running("a")

@@ -72,7 +72,7 @@ func (c copiedVM) fileOn(m *world.Machine) *blocks.Copy { return m.Volumes[c.vol
 func crashAtFirstWrite(s *sim.Story) {
 	c := startCopiedVM(s)
 	for range 150 {
-		c.awaitSet(true)
+		c.awaitInSync()
 		s.MustDo(client.Stop, "a", nil)
 		s.Wait(5 * time.Second)
 
@@ -94,7 +94,7 @@ func crashAtFirstWrite(s *sim.Story) {
 func failOverAtFirstWrite(s *sim.Story) {
 	c := startCopiedVM(s)
 	for range 10 {
-		c.awaitSet(true)
+		c.awaitInSync()
 		s.MustDo(client.Stop, "a", nil)
 		s.Wait(10 * time.Second)
 
@@ -113,7 +113,7 @@ func failOverAtFirstWrite(s *sim.Story) {
 // A mirror stops answering, and its host reports another key every 5 ms.
 func resistDrop(s *sim.Story) {
 	c := startCopiedVM(s)
-	c.awaitSet(true)
+	c.awaitInSync()
 	s.AwaitRunning("a")
 	s.Heal()
 	session := c.fileOn(c.writer).Session
@@ -125,17 +125,15 @@ func resistDrop(s *sim.Story) {
 			s.Fail(boundsStall, "the guest has waited %v", stall)
 		}
 
-		v := c.volume()
-		host := s.Newest.Nodes[c.mirror.ID].Host
+		volume := c.volume()
 		report = logv1.Clone(report)
 		report.Key = fmt.Appendf(nil, "%032d", lie)
-		news := &logv1.VolumeNews{
-			Revision: math.MaxUint32, Sequence: host.VolumeSequence + uint64(lie) + 1,
-			Changed: []*logv1.VolumeReport{{Uid: v.Uid, Copy: v.Copies[0].Copy, SizeMib: v.Spec.SizeMib, Replication: report}},
-		}
-		s.Clients.Forge(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
-			NodeId: c.mirror.ID, BootId: host.BootId, Epoch: host.Epoch, Volumes: news,
-		}}})
+		changed := &logv1.VolumeReport{Uid: volume.Uid, Copy: volume.Copies[0].Copy, SizeMib: volume.Spec.SizeMib, Replication: report}
+		c.forgeReport(c.mirror, &logv1.VolumeNews{
+			Revision: math.MaxUint32,
+			Sequence: s.Newest.Nodes[c.mirror.ID].Host.VolumeSequence + uint64(lie) + 1,
+			Changed:  []*logv1.VolumeReport{changed},
+		})
 		s.Wait(5 * time.Millisecond)
 	}
 }
@@ -143,7 +141,7 @@ func resistDrop(s *sim.Story) {
 // A mirror with an empty activity log is cut off during a whole session, so only the writer's log has what it lacks.
 func missWholeSession(s *sim.Story) {
 	c := startCopiedVM(s)
-	c.awaitSet(true)
+	c.awaitInSync()
 	s.MustDo(client.Stop, "a", nil)
 	s.Wait(10 * time.Second)
 

@@ -2,12 +2,10 @@ package mutants
 
 import (
 	"net/netip"
-	"slices"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
-	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -34,9 +32,7 @@ var floatingAddress = netip.MustParseAddr("192.168.7.210")
 
 func mustAdd(s *sim.Story, address string) {
 	s.Wait(5 * time.Second) // for the hosts' reports of their subnets
-	if op := s.Do(client.NewOperation(&logv1.AddFloatingAddressOp{Address: address})); op.Error != nil {
-		s.Fail("a story continues", "%v: %v", op, op.Error)
-	}
+	mustSend(s, &logv1.AddFloatingAddressOp{Address: address})
 }
 
 // addAddress adds floatingAddress, and returns its holder.
@@ -47,15 +43,18 @@ func addAddress(s *sim.Story) *world.Machine {
 }
 
 func holderOtherThan(s *sim.Story, old *world.Machine) *world.Machine {
-	if i := slices.IndexFunc(s.Machines, func(m *world.Machine) bool { return m != old && m.Floating.Holds(floatingAddress) }); i >= 0 {
-		return s.Machines[i]
+	for _, m := range s.Machines {
+		if m != old && m.Floating.Holds(floatingAddress) {
+			return m
+		}
 	}
 	return nil
 }
 
 // The daemon of the holder hangs, and its router continues with the old table.
 func pauseHolder(s *sim.Story) {
-	s.Inject(fault.Pause{Node: addAddress(s).Number(), For: time.Minute})
+	holder := addAddress(s)
+	s.Inject(fault.Pause{Node: holder.Number(), For: time.Minute})
 	s.Wait(time.Minute)
 	s.Heal()
 	s.CheckEnd()

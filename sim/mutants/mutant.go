@@ -88,33 +88,43 @@ const maxEvents = 1_000_000
 // Search looks for a bug in its story, or in at most so many seeds from first on.
 func (m Mutant) Search(first uint64, seeds int) Find {
 	start := time.Now()
-	f := Find{Name: m.Name}
-	check.AuditsDisabled = !slices.ContainsFunc(m.Caught, func(promise string) bool { return slices.Contains(check.AuditPromises, promise) })
+	check.AuditsDisabled = !m.needsAudits()
 	defer func() { check.AuditsDisabled = false }()
-	take := func(r sim.Result) bool {
-		f.Simulated += r.Simulated
-		if r.Failure == nil {
-			return false
-		}
-		f.By = r.Failure.Promise
-		f.Text = r.Failure.Text
-		f.Seed = r.Seed
-		f.OK = slices.Contains(m.Caught, f.By)
-		return f.OK // after another checker's failure, keep searching
-	}
+
+	const planted = true
+	find := Find{Name: m.Name}
 	if m.Story != nil {
-		take(m.RunStory(true))
+		m.addResult(&find, m.RunStory(planted))
+		find.Wall = time.Since(start)
+		return find
 	}
-	for n := 1; m.Story == nil && n <= seeds; n++ {
-		f.Seeds = n
-		run := sim.Run
-		if m.Twice {
-			run = sim.RunTwice
-		}
-		if take(run(m.World(first+uint64(n)-1, true))) {
-			break
-		}
+
+	run := sim.Run
+	if m.Twice {
+		run = sim.RunTwice
 	}
-	f.Wall = time.Since(start)
-	return f
+	// The search continues after a failure of another check than the expected ones.
+	for seed := first; find.Seeds < seeds && !find.OK; seed++ {
+		find.Seeds++
+		m.addResult(&find, run(m.World(seed, planted)))
+	}
+	find.Wall = time.Since(start)
+	return find
+}
+
+// needsAudits reports whether an audit is among the checks that may catch the bug.
+func (m Mutant) needsAudits() bool {
+	return slices.ContainsFunc(m.Caught, func(promise string) bool { return slices.Contains(check.AuditPromises, promise) })
+}
+
+// addResult adds one run to the search for the bug.
+func (m Mutant) addResult(find *Find, result sim.Result) {
+	find.Simulated += result.Simulated
+	if result.Failure == nil {
+		return
+	}
+	find.By = result.Failure.Promise
+	find.Text = result.Failure.Text
+	find.Seed = result.Seed
+	find.OK = slices.Contains(m.Caught, find.By)
 }

@@ -22,8 +22,11 @@ var nixBugs = []Mutant{
 // flakeWithImage returns a flake whose hypervisor can't save memory.
 func flakeWithImage(ref string) *blixardv1.VMSpec {
 	config := &blixardv1.MicrovmConfig{
-		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Vcpus: 1, MemoryBytes: 256 << 20, DiskBytes: 64 << 20,
-		Volumes: []*blixardv1.MicrovmVolume{{Image: "var.img", SizeBytes: 64 << 20}},
+		Hypervisor:  blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
+		Vcpus:       1,
+		MemoryBytes: 256 << 20,
+		DiskBytes:   64 << 20,
+		Volumes:     []*blixardv1.MicrovmVolume{{Image: "var.img", SizeBytes: 64 << 20}},
 	}
 	return &blixardv1.VMSpec{
 		OnUpdate: blixardv1.OnUpdate_ON_UPDATE_RESTART,

@@ -23,9 +23,11 @@ func lend(s *sim.Story, vm *blixardv1.VMSpec) {
 	s.AwaitRunning("a")
 	s.MustDo(client.Stop, "a", nil)
 	s.Until("a is deallocated", time.Minute, func() bool { return s.View().VM("a").GetDeallocated() })
+
 	s.MustDo(client.Create, "b", vm)
 	s.AwaitRunning("b")
 	s.Do(&client.Operation{Verb: client.Start, Name: "a"})
+
 	s.MustDo(client.Stop, "b", nil)
 	s.Until("b is deallocated", time.Minute, func() bool { return s.View().VM("b").GetDeallocated() })
 	s.MustDo(client.Start, "a", nil)
@@ -47,8 +49,11 @@ func deletePortOwners(s *sim.Story) {
 	owners := []string{"a", "b"}
 	for i, name := range owners {
 		config := &blixardv1.MicrovmConfig{
-			Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Vcpus: 1, MemoryBytes: 256 * blixardv1.MiB, HasInterfaces: true,
-			Ports: []*blixardv1.PortForward{{HostPort: 8000 + uint32(i), GuestPort: 80}},
+			Hypervisor:    blixardv1.Hypervisor_HYPERVISOR_QEMU,
+			Vcpus:         1,
+			MemoryBytes:   256 * blixardv1.MiB,
+			HasInterfaces: true,
+			Ports:         []*blixardv1.PortForward{{HostPort: 8000 + uint32(i), GuestPort: 80}},
 		}
 		vm := sim.ImageVM()
 		vm.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{From: &blixardv1.Flake_Ref{Ref: "github:me/infra/0"}, Config: config}}
@@ -79,6 +84,7 @@ func crashBeyondLimit(s *sim.Story) {
 	vm.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE
 	vm.MaxRestarts = 2
 	s.MustDo(client.Create, "a", vm)
+
 	for range 3 {
 		_, host := s.AwaitRunning("a")
 		s.Inject(fault.GuestCrash{Node: host.Number()})

@@ -205,7 +205,7 @@ func replacementJoinsFirst(s *sim.Story) {
 // The mirror fails to store its label when the VM stops. No later write shows that it works.
 func failAtClose(s *sim.Story) {
 	c := startCopiedVM(s)
-	c.awaitSet(true)
+	c.awaitInSync()
 	s.Wait(10 * time.Second)
 	s.ArmFailpoint(c.mirror, "CopyFails")
 	s.MustDo(client.Stop, "a", nil)

@@ -26,7 +26,7 @@ var requestBugs = []Mutant{
 	{Name: "VolumesOnTwoHosts", What: "a spec may have volumes on different hosts", Caught: []string{refusals.Refused}, Harder: sim.Contended},
 	{
 		Name: "RebootNeedsConfirmation", What: "a rebooted host needs confirm-off even after the long lease", Caught: []string{atRest},
-		Harder: func(c *sim.Config) { only(c, "PowerLoss"); c.Mix.Frugal = true },
+		Harder: frugalPowerLosses,
 	},
 	{
 		Name: "RebootedHostIsSuspect", What: "a host is suspect just after its reboot", Caught: []string{check.NotBlamed},
@@ -49,6 +49,11 @@ var requestBugs = []Mutant{
 func only(c *sim.Config, fault string) {
 	c.Mix.Weights = map[string]int{fault: 1}
 	c.Mix.Every = 10 * time.Second
+}
+
+func frugalPowerLosses(c *sim.Config) {
+	only(c, "PowerLoss")
+	c.Mix.Frugal = true
 }
 
 func haste(c *sim.Config) { only(c, "Haste") }

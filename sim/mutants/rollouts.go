@@ -35,16 +35,22 @@ func awaitDeploy(s *sim.Story, u *deployer.User, d *deployer.Deploy) {
 
 // A project gets good and broken versions, and is deleted while the host of its NixOS VM is off.
 func releaseVersions(s *sim.Story) {
-	u := deployer.NewUser(s.World, s.Clients, 0)
-	for _, source := range []deployer.Source{
-		{Replicas: 3, Nix: 1}, {Replicas: 3, Web: 1}, {Replicas: 3, Web: deployer.BrokenVersion}, {Replicas: 2}, {Replicas: 2, DB: deployer.BrokenVersion},
-	} {
-		awaitDeploy(s, u, &deployer.Deploy{Source: source})
+	versions := []deployer.Source{
+		{Replicas: 3, Nix: 1},
+		{Replicas: 3, Web: 1},
+		{Replicas: 3, Web: deployer.BrokenVersion},
+		{Replicas: 2},
+		{Replicas: 2, DB: deployer.BrokenVersion},
 	}
+	user := deployer.NewUser(s.World, s.Clients, 0)
+	for _, source := range versions {
+		awaitDeploy(s, user, &deployer.Deploy{Source: source})
+	}
+
 	_, host := s.AwaitRunning(deployer.Nix)
 	s.Inject(fault.PowerLoss{Node: host.Number(), For: 10 * time.Minute})
 	s.Wait(3 * time.Minute)
-	awaitDeploy(s, u, &deployer.Deploy{Options: rollout.Options{Down: true}})
+	awaitDeploy(s, user, &deployer.Deploy{Options: rollout.Options{Down: true}})
 	s.Heal()
 	s.CheckEnd()
 }
@@ -54,6 +60,7 @@ func deployWakesUp(s *sim.Story) {
 	first := deployer.NewUser(s.World, s.Clients, 0)
 	second := deployer.NewUser(s.World, s.Clients, 1)
 	awaitDeploy(s, first, &deployer.Deploy{Source: deployer.Source{Replicas: 1}})
+
 	first.Begin(&deployer.Deploy{Source: deployer.Source{Replicas: 2}, StallAt: 1})
 	s.Wait(30 * time.Second)
 	awaitDeploy(s, second, &deployer.Deploy{Source: deployer.Source{Replicas: 1, Web: 1}})

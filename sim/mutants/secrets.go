@@ -44,9 +44,8 @@ func useSecret(s *sim.Story) {
 	try(&logv1.UpdateVMOp{Name: "web", Spec: sim.ImageVM(), Restart: true})
 	try(&logv1.DeleteSecretOp{Name: "key"})
 	s.Wait(time.Minute)
-	if op := s.Do(client.NewOperation(&logv1.DeleteSecretOp{Name: "key"})); op.Error != nil {
-		s.Fail("a story continues", "%v: %v", op, op.Error)
-	}
+
+	mustSend(s, &logv1.DeleteSecretOp{Name: "key"})
 	try(&logv1.RollbackVMOp{Name: "web"})
 	s.CheckEnd()
 }

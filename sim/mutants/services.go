@@ -55,11 +55,13 @@ func drainTwoReplicas(s *sim.Story) {
 func restartAndDrainReplica(s *sim.Story) {
 	s.MustDo(client.Create, "web", restartedReplica())
 	_, host := s.AwaitRunning("web")
+
 	for range 5 {
 		s.Wait(time.Minute)
 		s.Inject(fault.Pause{Node: s.Another(host, s.Leader()).Number(), For: 5 * time.Second})
 		s.MustDo(client.Restart, "web", nil)
 	}
+
 	s.Wait(time.Minute)
 	s.Do(&client.Operation{Verb: client.Drain, Name: host.Name, Drain: &logv1.DrainOp{Name: host.Name}})
 	s.Until("the replica has left", 5*time.Minute, func() bool { return s.Newest.VMs["web"].Placement.GetNode() != host.Name })

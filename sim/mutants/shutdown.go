@@ -51,7 +51,11 @@ func createOn(s *sim.Story, host *world.Machine, name string, spec *blixardv1.VM
 
 // mustRunSoon fails the story unless a VM runs in less time than a lease takes to expire.
 func mustRunSoon(s *sim.Story, name string, on func(*world.Machine) bool) {
-	if !s.RunUntil(10*time.Second, func() bool { _, m := s.Running(name); return m != nil && on(m) }) {
+	runs := func() bool {
+		_, host := s.Running(name)
+		return host != nil && on(host)
+	}
+	if !s.RunUntil(10*time.Second, runs) {
 		s.Fail(startsSoon, "%s is %v", name, s.View().VM(name).GetStatus())
 	}
 }
@@ -62,16 +66,19 @@ func rebootLeader(s *sim.Story) {
 	once := sim.WaitVM()
 	once.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER
 	once.DeleteAfterEnd = true
+
 	s.UploadImage()
 	createOn(s, host, "free", sim.OpenVM())
 	createOn(s, host, "disk", sim.ImageVM())
 	createOn(s, host, "once", once)
 	s.Wait(3 * time.Second)
+
 	s.Inject(fault.Reboot{Node: host.Number(), For: 3 * time.Second})
 	s.Wait(200 * time.Millisecond)
 	if s.Leader() == host {
 		s.Fail(handsOver, "%s still leads", host.Name)
 	}
+
 	s.Until("it is off", time.Minute, func() bool { return !host.On })
 	mustRunSoon(s, "free", func(m *world.Machine) bool { return m != host })
 	s.Until("it is on", time.Minute, func() bool { return host.Daemon != nil })

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -27,13 +25,6 @@ var storageRuleBugs = []Mutant{
 	{Name: "RollbackCreatesDisk", What: "a rollback replaces a deleted disk with an empty one", Caught: []string{check.FindsDisks}, Story: rollBackToDisk},
 }
 
-// requireAnswer sends a request, and fails the story unless it is refused for a reason, or accepted with "".
-func requireAnswer(s *sim.Story, request proto.Message, reason string) {
-	if op := s.Do(client.NewOperation(request)); op.Error.GetReason() != reason {
-		s.Fail("a story continues", "%v: %v, want %q", op, op.Error, reason)
-	}
-}
-
 // A user tries to move VMs to each host. All hosts have declared the first directory, two the second, and none the third.
 func moveWithShares(s *sim.Story) {
 	s.UploadImage()
@@ -48,8 +39,10 @@ func moveWithShares(s *sim.Story) {
 			s.Do(client.NewOperation(&logv1.MigrateVMOp{Name: name, To: m.Name, Offline: true}))
 			s.Wait(30 * time.Second)
 
-			if _, host := s.AwaitRunning(name); i == 0 && host != m {
-				s.Fail("a story continues", "%s has not moved to %s", name, m.Name)
+			_, host := s.AwaitRunning(name)
+			isSharedByAll := i == 0
+			if isSharedByAll && host != m {
+				s.Fail(storyContinues, "%s has not moved to %s", name, m.Name)
 			}
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
-	"github.com/blixard/blixard/sim/world"
 )
 
 // A host's daemon and shims are paused for longer than its lease.
@@ -34,41 +33,12 @@ func lateGrant(s *sim.Story) {
 		s.MustDo(client.Create, name, sim.ReplaceVM())
 	}
 	s.AwaitRunning("c")
+
 	host := s.Another(s.Leader())
 	delayIncoming(s, host, 13*time.Second)
 	s.Wait(1200 * time.Millisecond)
 	dropOutgoing(s, host, 2*time.Minute)
 	s.Wait(2 * time.Minute)
-}
-
-func delayIncoming(s *sim.Story, m *world.Machine, d time.Duration) {
-	for _, o := range s.Machines {
-		if o != m {
-			s.Inject(fault.Clog{From: o.Number(), To: m.Number(), For: d})
-		}
-	}
-}
-
-func delayOutgoing(s *sim.Story, m *world.Machine, d time.Duration) {
-	for _, o := range s.Machines {
-		if o != m {
-			s.Inject(fault.Clog{From: m.Number(), To: o.Number(), For: d})
-		}
-	}
-}
-
-func dropOutgoing(s *sim.Story, m *world.Machine, d time.Duration) {
-	for _, o := range s.Machines {
-		if o != m {
-			s.Inject(fault.OneWay{From: m.Number(), To: o.Number(), For: d})
-		}
-	}
-}
-
-// cutLink drops all messages between two machines.
-func cutLink(s *sim.Story, a, b *world.Machine, d time.Duration) {
-	s.Inject(fault.OneWay{From: a.Number(), To: b.Number(), For: d})
-	s.Inject(fault.OneWay{From: b.Number(), To: a.Number(), For: d})
 }
 
 // A server votes, crashes, and is asked again in the same term, by the partitioned old leader. The
@@ -78,11 +48,16 @@ func votesTwice(s *sim.Story) {
 	for range 12 {
 		old := s.Leader()
 		s.Inject(fault.Isolate{Node: old.Number(), For: 8 * time.Second})
-		s.Until("another leader", 10*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
+		s.Until("another leader", 10*time.Second, func() bool {
+			leader := s.Leader()
+			return leader != nil && leader != old
+		})
+
 		elected := s.Leader()
 		voter := s.Another(old, elected)
 		cutLink(s, old, elected, 20*time.Second)
 		cutLink(s, voter, elected, 20*time.Second)
+
 		// Crash before the new leader's first entry arrives, and return together with the old leader.
 		s.Inject(fault.Crash{Node: voter.Number(), After: 6 * time.Second})
 		s.Wait(22 * time.Second)
@@ -107,6 +82,7 @@ func grantAcrossReboot(s *sim.Story) {
 	vm.Require = map[string]string{"name": host.Name}
 	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
+
 	delayIncoming(s, host, 29*time.Second)
 	// After a daemon restart, Grants contain all assignments, so one suffices to start the VM.
 	s.Inject(fault.Crash{Node: host.Number(), After: 500 * time.Millisecond})
@@ -126,12 +102,14 @@ func deposedLeaderGrants(s *sim.Story) {
 	vm.Require = map[string]string{"name": host.Name}
 	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
+
 	for _, m := range s.Machines {
 		if m != leader && m != host {
 			cutLink(s, m, leader, time.Minute)
 			cutLink(s, m, host, time.Minute)
 		}
 	}
+
 	for range 5 {
 		s.Inject(fault.Pause{Node: leader.Number(), For: 9 * time.Second})
 		s.Wait(9200 * time.Millisecond)
@@ -145,9 +123,9 @@ func oldFence(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
 	node := s.View().NodeByName(host.Name)
-	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: 1 << 60,
-		NodeId: node.Id, Epoch: node.Host.Epoch, Term: s.Term() - 1,
-	}}})
+	const longEnough = 1 << 60
+	fence := &logv1.FenceOp{NodeId: node.Id, Epoch: node.Host.Epoch, Term: s.Term() - 1, WaitedNs: longEnough}
+	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: fence}})
 	s.Wait(20 * time.Second)
 }
 
@@ -156,9 +134,8 @@ func hastyFence(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
 	node := s.View().NodeByName(host.Name)
-	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{
-		NodeId: node.Id, Epoch: node.Host.Epoch, Term: s.Term(), WaitedNs: int64(5 * time.Second),
-	}}})
+	fence := &logv1.FenceOp{NodeId: node.Id, Epoch: node.Host.Epoch, Term: s.Term(), WaitedNs: int64(5 * time.Second)}
+	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: fence}})
 	s.Wait(20 * time.Second)
 }
 
@@ -193,23 +170,26 @@ func grantWhileFencing(s *sim.Story) {
 	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
 	delayIncoming(s, host, time.Minute)
 	s.Until("its next epoch", 30*time.Second, func() bool { return s.View().NodeByName(host.Name).Host.Epoch == 2 })
+
 	begun := s.Elapsed()
-	at := func(d time.Duration) { s.Wait(begun + d - s.Elapsed()) }
+	waitUntil := func(d time.Duration) { s.Wait(begun + d - s.Elapsed()) }
 	delayOutgoing(s, host, window-280*time.Millisecond)
 	delayIncoming(s, host, window-280*time.Millisecond)
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
 	s.MustDo(client.Create, "a", vm)
-	at(window - 281*time.Millisecond)
+
+	waitUntil(window - 281*time.Millisecond)
 	// The host's Sync arrives, and its quorum check lasts until the fence is proposed.
 	for _, m := range s.Machines[:3] {
 		if m != leader {
 			s.Inject(fault.Clog{From: m.Number(), To: leader.Number(), For: 510 * time.Millisecond})
 		}
 	}
-	at(window - 279*time.Millisecond)
+
+	waitUntil(window - 279*time.Millisecond)
 	delayOutgoing(s, host, 2*time.Second) // no further Sync takes part
-	at(30 * time.Second)
+	waitUntil(30 * time.Second)
 }
 
 var shortLeases = sim.Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000, DriftPpm: 1000}}

@@ -16,11 +16,13 @@ func rollsBack(s *sim.Story) {
 	s.UploadImage()
 	s.MustDo(client.Create, "a", sim.ImageVM())
 	s.AwaitRunning("a")
+
 	more := sim.ImageVM()
 	more.GetBoot().Disks = append(more.GetBoot().Disks, &blixardv1.Disk{Name: "more", SizeBytes: 64 * blixardv1.MiB})
 	s.MustDo(client.Update, "a", more)
 	s.MustDo(client.Stop, "a", nil)
 	s.Wait(30 * time.Second)
+
 	s.MustDo(client.Rollback, "a", nil)
 	s.Wait(time.Second)
 }
@@ -31,6 +33,7 @@ func loseDisk(s *sim.Story) *world.Machine {
 	s.MustDo(client.Create, "a", sim.ImageVM())
 	_, host := s.AwaitRunning("a")
 	s.Wait(5 * time.Second) // let the host report the disk
+
 	s.MustDo(client.Stop, "a", nil)
 	s.ArmFailpoint(host, "DiskGone")
 	s.MustDo(client.Start, "a", nil)
@@ -51,11 +54,13 @@ func addDiskThenLoseHost(s *sim.Story) {
 	s.UploadImage()
 	s.MustDo(client.Create, "a", sim.OpenVM())
 	s.AwaitRunning("a")
+
 	spec := logv1.Clone(s.View().VM("a").Spec)
 	spec.GetBoot().Disks = sim.ImageVM().GetBoot().Disks
 	s.MustDo(client.Update, "a", spec)
 	s.MustDo(client.Restart, "a", nil)
 	s.Wait(10 * time.Second)
+
 	_, host := s.AwaitRunning("a")
 	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
 	s.Wait(2 * time.Minute)
@@ -74,11 +79,13 @@ func shrinkDisk(s *sim.Story) {
 
 var uncontainedHost = sim.Config{
 	Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000},
-	Mix: func() *sim.Mix {
-		m := sim.CalmMix()
-		m.Uncontained = true
-		return &m
-	}(),
+	Mix: uncontainedMix(),
+}
+
+func uncontainedMix() *sim.Mix {
+	mix := sim.CalmMix()
+	mix.Uncontained = true
+	return &mix
 }
 
 func createWaitingVM(s *sim.Story) {
@@ -125,6 +132,7 @@ func failoverWithoutStart(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.ImageVM())
 	_, host := s.AwaitRunning("a")
 	s.Wait(5 * time.Second)
+
 	s.MustDo(client.Uncordon, "n1", nil)
 	for range 10 {
 		s.ArmFailpoint(s.Machines[0], "ForkFails")

@@ -32,8 +32,11 @@ func stopDeaf(s *sim.Story) {
 	uid, _ := s.AwaitRunning("a")
 	s.MustDo(client.Stop, "a", nil)
 	s.Wait(30 * time.Second)
-	if n, _ := s.Live(uid); n != 0 || s.View().VM("a").GetStatus().GetPhase() != logv1.Phase_PHASE_STOPPED {
-		s.Fail(stopped, "after half a minute %d of it live, and it is %v", n, s.View().VM("a").GetStatus().GetPhase())
+
+	instances, _ := s.Live(uid)
+	phase := s.View().VM("a").GetStatus().GetPhase()
+	if instances != 0 || phase != logv1.Phase_PHASE_STOPPED {
+		s.Fail(stopped, "after half a minute %d of it live, and it is %v", instances, phase)
 	}
 }
 
@@ -137,9 +140,12 @@ var spareHost = sim.Config{Servers: 3, Hosts: 1, Spares: 2}
 func probedVM() *blixardv1.VMSpec {
 	s := sim.ReplaceVM()
 	s.Health = &blixardv1.Health{
-		Probe:       &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "10.0.0.1", Port: 80}},
-		StartPeriod: blixardv1.Milliseconds(1), Interval: blixardv1.Milliseconds(1000), Timeout: blixardv1.Milliseconds(500),
-		HealthyThreshold: 1, UnhealthyThreshold: 1,
+		Probe:              &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: "10.0.0.1", Port: 80}},
+		StartPeriod:        blixardv1.Milliseconds(1),
+		Interval:           blixardv1.Milliseconds(1000),
+		Timeout:            blixardv1.Milliseconds(500),
+		HealthyThreshold:   1,
+		UnhealthyThreshold: 1,
 	}
 	return s
 }
@@ -153,22 +159,21 @@ func unhealthyGuest(s *sim.Story) {
 	s.MustDo(client.Create, "a", probedVM())
 	_, host := s.AwaitRunning("a")
 	s.Until("a is well", 20*time.Second, func() bool { return healthOf(s, "a") == logv1.HealthState_HEALTH_STATE_HEALTHY })
+
 	attempt := s.View().VM("a").Status.Attempt
 	s.Inject(fault.GuestSick{Node: host.Number()})
 	s.Wait(time.Minute)
-	if vm := s.View().VM("a"); vm.Status.Attempt == attempt || healthOf(s, "a") != logv1.HealthState_HEALTH_STATE_HEALTHY {
-		s.Fail(unwell, "attempt %d continues, and is %s", vm.Status.Attempt, vm.Status.Health)
+
+	status := s.View().VM("a").Status
+	if status.Attempt == attempt || status.Health != logv1.HealthState_HEALTH_STATE_HEALTHY {
+		s.Fail(unwell, "attempt %d continues, and is %s", status.Attempt, status.Health)
 	}
 }
 
 // A host is lost, and the others can take only its VMs with the highest priorities.
 func hostLossWithPriorities(s *sim.Story) {
 	host := s.Another(s.Leader())
-	for _, m := range s.Machines {
-		if m != host {
-			s.MustDo(client.Cordon, m.Name, nil)
-		}
-	}
+	cordonOthers(s, host)
 	for i, name := range []string{"low", "mid", "high"} {
 		spec := sim.ReplaceVM()
 		spec.MemoryBytes = 2048 * blixardv1.MiB
@@ -176,20 +181,16 @@ func hostLossWithPriorities(s *sim.Story) {
 		s.MustDo(client.Create, name, spec)
 		s.AwaitRunning(name)
 	}
-	for _, m := range s.Machines {
-		if m != host {
-			s.MustDo(client.Uncordon, m.Name, nil)
-		}
-	}
-	for _, m := range s.Machines { // one VM fits each of the others
-		if m == host {
-			continue
-		}
+	uncordonOthers(s, host)
+
+	// Fill the others, so that only one of those VMs fits each.
+	for _, m := range machinesExcept(s, host) {
 		spec := sim.ReplaceVM()
 		spec.MemoryBytes = 5120 * blixardv1.MiB
 		spec.Priority = 1000
 		s.MustDo(client.Create, "full"+m.Name, spec)
 	}
+
 	s.Inject(fault.PowerLoss{Node: host.Number(), For: 3 * time.Minute})
 	s.AwaitRunning("high")
 	s.Wait(4 * time.Minute)
@@ -198,22 +199,21 @@ func hostLossWithPriorities(s *sim.Story) {
 // A host with more VMs than the parallel limit is drained, and restored.
 func drainAndRestore(s *sim.Story) {
 	n1 := s.Machines[0]
-	for _, m := range s.Machines[1:] {
-		s.MustDo(client.Cordon, m.Name, nil)
-	}
-	for _, name := range []string{"a", "b", "c", "d"} {
+	movable := []string{"a", "b", "c", "d"}
+	cordonOthers(s, n1)
+	for _, name := range movable {
 		s.MustDo(client.Create, name, sim.ReplaceVM())
 	}
 	s.MustDo(client.Create, "keep", sim.WaitVM())
-	for _, name := range []string{"a", "b", "c", "d", "keep"} {
+	for _, name := range movable {
 		s.AwaitRunning(name)
 	}
-	for _, m := range s.Machines[1:] {
-		s.MustDo(client.Uncordon, m.Name, nil)
-	}
+	s.AwaitRunning("keep")
+	uncordonOthers(s, n1)
+
 	s.Inject(fault.Drained{Node: n1.Number(), Parallel: 2, Local: 1, For: 2 * time.Minute})
 	s.Wait(100 * time.Second)
-	for _, name := range []string{"a", "b", "c", "d"} {
+	for _, name := range movable {
 		if _, host := s.Running(name); host == nil || host == n1 {
 			s.Fail(emptied, "%s does not run elsewhere", name)
 		}
@@ -221,6 +221,8 @@ func drainAndRestore(s *sim.Story) {
 	if n, where := s.Live(s.View().VM("keep").GetUid()); n != 0 {
 		s.Fail(emptied, "keep runs on %v", where)
 	}
+
+	// The drain ends meanwhile.
 	s.Wait(time.Minute)
 	if _, host := s.Running("keep"); host != n1 {
 		s.Fail(emptied, "keep does not run again")
@@ -232,36 +234,41 @@ func drainAndRestore(s *sim.Story) {
 func twoServersLeave(s *sim.Story) {
 	leader := s.Leader()
 	stays := s.Another(leader)
-	side := 0
-	leave := []*world.Machine{}
+	var majority []*world.Machine
+	side := 0 // the same machines, as bits
 	for _, m := range s.Machines {
 		if m != leader && m != stays {
+			majority = append(majority, m)
 			side |= 1 << m.Index
-			leave = append(leave, m)
 		}
 	}
-	leave = leave[1:]
+
+	leaving := majority[1:]
 	s.Wait(time.Second) // let the last join complete
-	for _, m := range leave {
+	for _, m := range leaving {
 		s.Submit(client.RemoveNode, m.Name, nil)
 	}
-	s.Until("all know that both are to leave", 5*time.Second, func() bool {
-		last := uint64(0)
-		for _, m := range leave {
-			n := s.View().NodeByName(m.Name)
-			if s.Leader() != leader || n.GetServer() != logv1.ServerState_SERVER_STATE_LEAVING {
-				return false
-			}
-			last = max(last, n.Revision)
-		}
-		return !slices.ContainsFunc(s.Machines, func(m *world.Machine) bool { return m.Applied() < last })
-	})
+	s.Until("all know that both are to leave", 5*time.Second, func() bool { return s.Leader() == leader && allSeeLeaving(s, leaving) })
 	s.Wait(5 * time.Millisecond) // let their acknowledgements arrive
+
 	s.Inject(fault.Split{Side: side, For: 10 * time.Second})
 	for i := range 20 {
 		s.Submit(client.Create, fmt.Sprintf("vm%d", i), sim.ReplaceVM())
 	}
 	s.Wait(time.Minute)
+}
+
+// allSeeLeaving reports whether each machine has applied the entries that mark some servers as leaving.
+func allSeeLeaving(s *sim.Story, servers []*world.Machine) bool {
+	var lastMark uint64
+	for _, m := range servers {
+		node := s.View().NodeByName(m.Name)
+		if node.GetServer() != logv1.ServerState_SERVER_STATE_LEAVING {
+			return false
+		}
+		lastMark = max(lastMark, node.Revision)
+	}
+	return !slices.ContainsFunc(s.Machines, func(m *world.Machine) bool { return m.Applied() < lastMark })
 }
 
 var fiveServers = sim.Config{Servers: 5}
@@ -315,14 +322,7 @@ func clonedWhileCutOff(s *sim.Story) {
 // A VM fails twice on its host, and starts before the host receives the order to let another one try.
 func startsBeforeItLeaves(s *sim.Story) {
 	host := s.Another(s.Leader())
-	others := func(f func(*world.Machine)) {
-		for _, m := range s.Machines {
-			if m != host {
-				f(m)
-			}
-		}
-	}
-	others(func(m *world.Machine) { s.MustDo(client.Cordon, m.Name, nil) })
+	cordonOthers(s, host)
 	s.ArmFailpoint(host, "ForkFails")
 	s.ArmFailpoint(host, "ForkFails")
 	s.Submit(client.Create, "a", sim.ReplaceVM())
@@ -330,12 +330,12 @@ func startsBeforeItLeaves(s *sim.Story) {
 		v := s.View()
 		return v != nil && v.VM("a").GetStatus().GetSequence() != 0
 	})
-	others(func(m *world.Machine) { s.MustDo(client.Uncordon, m.Name, nil) })
-	others(func(m *world.Machine) {
-		s.Inject(fault.OneWay{From: m.Number(), To: host.Number(), For: 8 * time.Second})
-	})
+
+	uncordonOthers(s, host)
+	dropIncoming(s, host, 8*time.Second)
 	s.Until("it is to leave", 10*time.Second, func() bool { return s.View() != nil && s.View().VM("a").GetPlacement().GetLeaving() })
 	s.Until("it runs", 8*time.Second, func() bool { return s.Memory("a") != 0 })
+
 	memory := s.Memory("a")
 	s.Wait(30 * time.Second)
 	if s.Memory("a") != memory {
@@ -377,13 +377,15 @@ func lostPermanently(s *sim.Story) {
 	host := runOnFourthNode(s, sim.WaitVM())
 	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Hour})
 	for range 30 {
-		if op := s.Do(&client.Operation{Verb: client.RemoveLostNode, Name: host.Name}); op.Ended() && !op.Unknown && op.Error == nil {
+		op := s.Do(&client.Operation{Verb: client.RemoveLostNode, Name: host.Name})
+		isRemoved := op.Ended() && !op.Unknown && op.Error == nil
+		if isRemoved {
 			s.Wait(time.Minute)
 			return
 		}
 		s.Wait(5 * time.Second)
 	}
-	s.Fail("a story continues", "%s is not given up", host.Name)
+	s.Fail(storyContinues, "%s is not given up", host.Name)
 }
 
 var soonLost = sim.Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000, LongLeaseMs: 20_000}}

@@ -29,8 +29,16 @@ func beginMigrationOf(s *sim.Story, spec *blixardv1.VMSpec) (from, to *world.Mac
 	s.MustDo(client.Cordon, leader.Name, nil)
 	s.MustDo(client.Create, "a", spec)
 	s.AwaitRunning("a")
+	return startMigration(s)
+}
+
+// startMigration starts a live migration of the running VM a, and waits until it has a target.
+func startMigration(s *sim.Story) (from, to *world.Machine) {
 	from = s.StartMigration("a")
-	s.Until("it has a target", time.Minute, func() bool { to = s.MigrationPeer("a"); return to != nil })
+	s.Until("it has a target", time.Minute, func() bool {
+		to = s.MigrationPeer("a")
+		return to != nil
+	})
 	return from, to
 }
 
@@ -43,9 +51,7 @@ func beginVolumeMigration(s *sim.Story) (from, to *world.Machine) {
 	s.MustDo(client.Create, "a", sim.VolumeVM())
 	s.AwaitRunning("a")
 	s.AwaitVolume()
-	from = s.StartMigration("a")
-	s.Until("it has a target", time.Minute, func() bool { to = s.MigrationPeer("a"); return to != nil })
-	return from, to
+	return startMigration(s)
 }
 
 func awaitMigration(s *sim.Story, state logv1.MigrationState) {
@@ -61,6 +67,7 @@ func volumeOnCordonedHost(s *sim.Story) {
 	s.AwaitVolume()
 	s.MustDo(client.Delete, "a", nil)
 	s.Until("the VM is deleted", time.Minute, func() bool { return s.View() != nil && s.View().VM("a") == nil })
+
 	s.MustDo(client.Cordon, host.Name, nil)
 	s.MustDo(client.Create, "b", sim.VolumeVM())
 	s.Wait(10 * time.Second)
@@ -102,6 +109,7 @@ func volumeLosesPower(s *sim.Story) {
 	s.Until("it has switched", time.Minute, func() bool {
 		return s.Migration("a").GetState() >= logv1.MigrationState_MIGRATION_STATE_SWITCHED
 	})
+
 	s.Inject(fault.PowerLoss{Node: to.Number(), For: 3 * time.Second})
 	s.Wait(2 * time.Minute)
 	s.Heal()
@@ -156,6 +164,7 @@ func cancelAfterHandover(s *sim.Story) {
 	s.Until("the state has the hand-over", time.Minute, func() bool {
 		return s.Migration("a").GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 	})
+
 	op := s.Submit(client.CancelMigration, "a", nil)
 	s.Until("there is an answer", time.Minute, op.Ended)
 	if op.Error == nil {
@@ -171,9 +180,11 @@ func cancelMigration(s *sim.Story) {
 	awaitSending(s)
 	delayOutgoing(s, to, 7*time.Second) // its report arrives after the cancellation
 	s.Wait(20 * time.Millisecond)       // until the source has the order
+
 	s.Inject(fault.Clog{From: s.Leader().Number(), To: from.Number(), For: 5 * time.Second})
 	s.Inject(fault.Clog{From: s.Leader().Number(), To: to.Number(), For: 10 * time.Second})
 	s.MustDo(client.CancelMigration, "a", nil)
+
 	s.Wait(20 * time.Second)
 	s.AwaitRunning("a")
 	s.Heal()
@@ -188,13 +199,11 @@ func releaseDevice(s *sim.Story) {
 		vm.Devices = []*blixardv1.DeviceRequest{{Kind: "gpu", Count: n}}
 		return vm
 	}
+
 	s.MustDo(client.Create, "a", with(2))
 	_, host := s.AwaitRunning("a")
-	for _, m := range s.Machines {
-		if m != host {
-			s.MustDo(client.Cordon, m.Name, nil)
-		}
-	}
+	cordonOthers(s, host)
+
 	s.MustDo(client.Update, "a", with(1))
 	s.MustDo(client.Create, "b", with(1))
 	s.Wait(20 * time.Second)
@@ -210,6 +219,7 @@ func losesShares(s *sim.Story) {
 		s.ArmFailpointFor(m, "ShareLost", 10*time.Second)
 		s.ArmFailpointFor(m, "ShareLost", 10*time.Second)
 	}
+
 	s.MustDo(client.Create, "a", sim.SharingVM())
 	for _, paused := range []bool{false, true} {
 		_, host := s.AwaitRunning("a")
@@ -235,9 +245,11 @@ func crashInTemplateStart(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.TemplateVM())
 	_, host := s.AwaitRunning("a")
 	s.Until("the template is saved", time.Minute, func() bool { return s.HasTemplate(host) })
+
 	s.ArmFailpointFor(host, "TemplateCrash", 2*time.Second)
 	s.MustDo(client.Restart, "a", nil)
 	s.Until("the daemon has died of it", time.Minute, func() bool { return host.Daemon == nil })
+
 	s.Wait(40 * time.Second)
 	if uid, _ := s.Running("a"); uid == "" {
 		s.Fail(resumed, "a does not run on %s, whose daemon has died in its start from a template", host.Name)
@@ -254,20 +266,25 @@ func uploadNameReused(s *sim.Story) {
 	s.Until("it is taken", time.Minute, func() bool {
 		return s.Snapshot("a").GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
 	})
+
 	s.MustDo(client.DownloadArchive, "a", nil)
 	for range 12 { // the cleanup must precede the end of the new snapshot, and both times are random
 		s.DeleteSnapshot("a")
 		op := s.Submit(client.UploadArchive, "a", nil)
 		s.Until("a server brings it", time.Minute, func() bool { return s.UploadingServer() != nil })
+
 		// The deletion below waits for the snapshot's host, and the new snapshot for the VM's.
-		if id := s.UploadingServer().ID; id != s.Newest.Snapshots[client.SnapshotName("a")].NodeId && id != s.Newest.VMs["a"].Placement.NodeId {
-			s.Inject(fault.Pause{Node: s.UploadingServer().Number(), For: 20 * time.Second})
+		uploader := s.UploadingServer()
+		hostsSnapshot := uploader.ID == s.Newest.Snapshots[client.SnapshotName("a")].NodeId
+		if !hostsSnapshot && uploader.ID != s.Newest.VMs["a"].Placement.NodeId {
+			s.Inject(fault.Pause{Node: uploader.Number(), For: 20 * time.Second})
 			s.DeleteSnapshot("a")
 			s.MustDo(client.CreateSnapshot, "a", nil)
 			s.Heal()
 		}
+
 		s.Until("the upload ends", time.Minute, func() bool { return op.Ended() && s.UploadingServer() == nil })
-		if p := s.Snapshot("a"); p == nil || p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
+		if snapshot := s.Snapshot("a"); snapshot == nil || snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING {
 			break // the deletion of another round would excuse the loss
 		}
 	}
@@ -278,24 +295,31 @@ func uploadNameReused(s *sim.Story) {
 // and must not be executed again.
 func crashAfterRevert(s *sim.Story) {
 	s.UploadImage()
-	name := ""
-	host := s.Leader()
-	for _, name = range []string{"a", "b", "c"} {
-		s.MustDo(client.Create, name, sim.ImageVM())
-		if _, host = s.AwaitRunning(name); host != s.Leader() {
-			break
-		}
-	}
+	name, host := runOnFollower(s)
 	s.MustDo(client.CreateSnapshot, name, nil)
 	s.Wait(10 * time.Second)
+
 	boot := s.Memory(name)
 	s.MustDo(client.RestoreSnapshot, name, nil)
 	dropOutgoing(s, host, 8*time.Second)
 	s.Until("it has begun", 4*time.Second, func() bool { return s.Memory(name) != 0 && s.Memory(name) != boot })
 	s.Wait(3 * time.Second) // let the guest resume
+
 	s.KillVM(host, name)
 	s.Wait(20 * time.Second)
 	s.AwaitRunning(name)
+}
+
+// runOnFollower creates up to three VMs, until one does not run on the leader. It returns the last one.
+func runOnFollower(s *sim.Story) (name string, host *world.Machine) {
+	for _, name = range []string{"a", "b", "c"} {
+		s.MustDo(client.Create, name, sim.ImageVM())
+		_, host = s.AwaitRunning(name)
+		if host != s.Leader() {
+			break
+		}
+	}
+	return name, host
 }
 
 // drainWithoutRoom fills the only host until a VM has to wait, and then drains it.
@@ -305,6 +329,7 @@ func drainWithoutRoom(s *sim.Story) {
 	s.MustDo(client.Create, "a", spec)
 	s.MustDo(client.Create, "b", spec)
 	s.AwaitRunning("a")
+
 	s.Inject(fault.Drained{Node: 1, Parallel: 1, For: 10 * time.Second})
 	s.Wait(20 * time.Second)
 	s.Heal()
@@ -318,6 +343,7 @@ func volumeVanishes(s *sim.Story) {
 	s.MustDo(client.Create, "a", sim.VolumeVM())
 	_, host := s.AwaitRunning("a")
 	s.AwaitVolume()
+
 	s.ArmFailpoint(host, "VolumeGone")
 	s.KillVM(host, "a")
 	s.Until("the volume is lost", time.Minute, func() bool { return s.View().Volume("vol0").Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST })
@@ -333,6 +359,7 @@ func migrateOfflineToHost(s *sim.Story) {
 	spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	s.MustDo(client.Create, "a", spec)
 	_, from := s.AwaitRunning("a")
+
 	s.MustDo(client.MigrateOffline, "a", nil)
 	s.Until("it runs on the other host", 2*time.Minute, func() bool {
 		_, at := s.Running("a")

@@ -109,8 +109,10 @@ const (
 )
 
 // All lists the planted bugs, grouped by subject.
-var All = slices.Concat(consensusBugs, hostBugs, networkBugs, floatingBugs, secretBugs, storageRuleBugs, revertBugs, nixBugs, serviceBugs, shutdownBugs,
-	powerBugs, requestBugs, vmBugs, copyBugs, damageBugs, voteBugs, rolloutBugs)
+var All = slices.Concat(
+	consensusBugs, hostBugs, networkBugs, floatingBugs, secretBugs, storageRuleBugs, revertBugs, nixBugs, serviceBugs,
+	shutdownBugs, powerBugs, requestBugs, vmBugs, copyBugs, damageBugs, voteBugs, rolloutBugs,
+)
 
 // drilled returns a change of worlds that ends each run with the named drill.
 func drilled(name string) func(*sim.Config) {

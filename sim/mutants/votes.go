@@ -34,6 +34,7 @@ func demotionBesideFailedVoter(s *sim.Story) {
 	failed := s.Another(leader)
 	s.Inject(fault.PowerLoss{Node: failed.Number(), For: time.Minute})
 	s.MustDo(client.Demote, s.Another(leader, failed).NodeName, nil)
+
 	s.Wait(30 * time.Second)
 	if s.Leader() == nil {
 		s.Fail(quorum, "two of three servers run, and the cluster has no leader")
@@ -47,10 +48,12 @@ func demotionOvertakesPromotion(s *sim.Story) {
 	leader := s.Leader()
 	m := s.Another(leader)
 	s.Inject(fault.DiskSlow{Node: s.Another(leader, m).Number(), Times: 200, For: time.Minute})
+
 	for i := range 12 {
 		s.MustDo(client.Demote, m.NodeName, nil)
 		s.Until("it has no vote", time.Minute, func() bool { return !hasVote(s, m) })
 		s.Wait(time.Second)
+
 		s.Submit(client.Promote, m.NodeName, nil)
 		s.Wait(time.Duration(1+i%4) * 50 * time.Millisecond)
 		s.Submit(client.Demote, m.NodeName, nil)

@@ -24,8 +24,8 @@ func showCommand(args []string) int {
 		return reportError(err)
 	}
 	timeline := report.Record(cfg)
-	if flags.NArg() == 1 {
-		timeline.Command = "blixard-sim run " + flags.Arg(0)
+	if len(files) == 1 {
+		timeline.Command = "blixard-sim run " + files[0]
 	}
 
 	if *out == "" {

@@ -142,9 +142,9 @@ func (d *doubleRun) addResult(result sim.Result) {
 	}
 }
 
-// lacksSeeds reports whether one of the programs has left out seeds.
+// lacksSeeds reports whether one of the programs has left out seeds, although the run was not stopped.
 func (d *doubleRun) lacksSeeds() bool {
-	return uint64(d.totals.runs) != d.seeds
+	return uint64(d.totals.runs) != d.seeds && !d.hasSeenEnough()
 }
 
 // printVerdict prints how the run has ended, and returns the exit code. poolErr is the result of runBoth.

@@ -129,9 +129,13 @@ func writeReport(path string, totals *soakTotals, wall time.Duration) error {
 // saveFailure shrinks the failure of a seed, and writes its transcript and timeline to dir.
 func saveFailure(which *worldSelector, dir string, jobs int) error {
 	transcript, failed, err := recordWorld(which, nil)
-	if err != nil || failed.Failure == nil {
-		return fmt.Errorf("the failure of seed %d is not repeated: %w", which.seed, err)
+	if err != nil {
+		return fmt.Errorf("record seed %d: %w", which.seed, err)
 	}
+	if failed.Failure == nil {
+		return fmt.Errorf("the failure of seed %d is not repeated", which.seed)
+	}
+
 	shrinker := &shrinking{jobs: jobs}
 	shrunk, _ := shrinker.shrinkFailure(transcript, failed, time.Minute)
 

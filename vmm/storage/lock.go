@@ -30,7 +30,7 @@ import (
 var ErrInUse = errors.New("another process uses the disk")
 
 func inUseError(locked string) error {
-	return fmt.Errorf("%w, and has locked %s: stop its VM, or end the process that 'fuser %[2]s' shows on that host", ErrInUse, locked)
+	return fmt.Errorf("%w, and has locked %s: stop its VM, or end the process that 'fuser %s' shows on that host", ErrInUse, locked, locked)
 }
 
 // CheckDirUnlocked returns ErrInUse if a writer has locked the directory of a VM or a volume.

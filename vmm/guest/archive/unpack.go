@@ -113,7 +113,7 @@ func (u *unpacker) unpackAs(path string, first *tar.Header) error {
 
 	next, err := u.archive.Next()
 	switch {
-	case err == io.EOF:
+	case err == io.EOF: // the first entry was the only one
 	case err != nil:
 		return err
 	case first.Typeflag != tar.TypeDir:

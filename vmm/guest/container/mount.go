@@ -230,10 +230,14 @@ func findDisk(p boot.Params, name string) (string, error) {
 	if device, ok := knownDisks[name]; ok {
 		return device, nil
 	}
-	for end := time.Now().Add(diskTimeout); ; time.Sleep(5 * time.Millisecond) {
-		if device, err := p.FindDisk(os.DirFS("/sys/block"), name); err == nil || time.Now().After(end) {
+
+	deadline := time.Now().Add(diskTimeout)
+	for {
+		device, err := p.FindDisk(os.DirFS("/sys/block"), name)
+		if err == nil || time.Now().After(deadline) {
 			return "/dev/" + device, err
 		}
+		time.Sleep(5 * time.Millisecond)
 	}
 }
 

@@ -88,8 +88,11 @@ func (c *Config) attachSystem(s System) error {
 
 // defaultSysctls give a program what it has under Docker. The kernel would derive its limits from the small memory of a guest.
 var defaultSysctls = [][2]string{
-	{"net.ipv4.ip_unprivileged_port_start", "0"}, {"net.ipv4.ping_group_range", "0 2147483647"},
-	{"fs.file-max", "9223372036854775807"}, {"kernel.threads-max", "1048576"}, {"kernel.pid_max", "4194304"},
+	{"net.ipv4.ip_unprivileged_port_start", "0"},
+	{"net.ipv4.ping_group_range", "0 2147483647"},
+	{"fs.file-max", "9223372036854775807"},
+	{"kernel.threads-max", "1048576"},
+	{"kernel.pid_max", "4194304"},
 }
 
 // configureKernel sets the names, parameters and limits that all processes inherit.
@@ -114,9 +117,13 @@ func (c *Config) configureKernel() error {
 
 // setDefaults sets the limits and parameters that don't depend on the VM.
 func setDefaults() error {
-	for resource, n := range map[int]uint64{
-		unix.RLIMIT_NOFILE: 1 << 20, unix.RLIMIT_SIGPENDING: 1 << 16, unix.RLIMIT_NPROC: unix.RLIM_INFINITY, unix.RLIMIT_CORE: unix.RLIM_INFINITY,
-	} {
+	limits := map[int]uint64{
+		unix.RLIMIT_NOFILE:     1 << 20,
+		unix.RLIMIT_SIGPENDING: 1 << 16,
+		unix.RLIMIT_NPROC:      unix.RLIM_INFINITY,
+		unix.RLIMIT_CORE:       unix.RLIM_INFINITY,
+	}
+	for resource, n := range limits {
 		if err := unix.Setrlimit(resource, &unix.Rlimit{Cur: n, Max: n}); err != nil {
 			return os.NewSyscallError("setrlimit", err)
 		}
@@ -132,8 +139,10 @@ func setDefaults() error {
 }
 
 func setSysctls(list [][2]string) error {
-	for _, s := range list {
-		if err := setSysctl(s[0], s[1]); err != nil {
+	for _, pair := range list {
+		name := pair[0]
+		value := pair[1]
+		if err := setSysctl(name, value); err != nil {
 			return err
 		}
 	}

@@ -62,13 +62,18 @@ func (d Disk) adopt(device string) error {
 		return err
 	}
 	defer unix.Close(fd)
-	for end := time.Now().Add(diskTimeout); ; time.Sleep(time.Millisecond) {
+
+	deadline := time.Now().Add(diskTimeout)
+	for {
 		if size, _ := unix.Seek(fd, 0, unix.SEEK_END); size > 0 {
 			break
-		} else if time.Now().After(end) {
+		}
+		if time.Now().After(deadline) {
 			return unix.ENOMEDIUM
 		}
+		time.Sleep(time.Millisecond)
 	}
+
 	if d.ReadOnly {
 		return unix.IoctlSetPointerInt(fd, unix.BLKROSET, 1)
 	}

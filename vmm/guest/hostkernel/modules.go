@@ -30,9 +30,12 @@ type moduleDisk struct {
 	writer  *erofs.Writer
 	root    *erofs.Inode
 	needs   map[string][]string // the files of each added module and its dependencies; the last one is loaded first
-	aliases [][2]string
+	aliases []moduleAlias
 	devices strings.Builder
 }
+
+// moduleAlias is one line of modules.alias.
+type moduleAlias struct{ pattern, module string }
 
 // packModules returns an EROFS file system with the modules in a directory, except drivers for hardware.
 func packModules(dir fs.FS) ([]byte, error) {
@@ -99,7 +102,7 @@ func (d *moduleDisk) addAliases(name string, aliases []string) {
 		} else if rest, ok := strings.CutPrefix(alias, "devname:"); ok {
 			device = rest
 		}
-		d.aliases = append(d.aliases, [2]string{alias, name})
+		d.aliases = append(d.aliases, moduleAlias{pattern: alias, module: name})
 	}
 	if device != "" && numbers != "" {
 		fmt.Fprintf(&d.devices, "%s %s %s\n", name, device, numbers)
@@ -134,9 +137,9 @@ func (d *moduleDisk) addIndexes() error {
 		fmt.Fprintln(&dependencyText, line)
 		dependencies.add(name, line)
 	}
-	for _, a := range d.aliases {
-		fmt.Fprintf(&aliasText, "alias %s %s\n", a[0], a[1])
-		aliases.add(strings.ReplaceAll(a[0], "-", "_"), a[1])
+	for _, alias := range d.aliases {
+		fmt.Fprintf(&aliasText, "alias %s %s\n", alias.pattern, alias.module)
+		aliases.add(strings.ReplaceAll(alias.pattern, "-", "_"), alias.module)
 	}
 	builtin, _ := fs.ReadFile(d.dir, "modules.builtin") // a kernel need not have it
 	for file := range strings.FieldsSeq(string(builtin)) {

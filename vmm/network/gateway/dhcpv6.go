@@ -48,7 +48,7 @@ func (g Guest) answerDHCPv6(from tcpip.Address, message []byte) [][]byte {
 		reply.AddOption(&dhcpv6.OptStatusCode{StatusCode: status})
 	case dhcpv6.MessageTypeRelease, dhcpv6.MessageTypeDecline:
 		reply.AddOption(&dhcpv6.OptStatusCode{StatusCode: iana.StatusSuccess})
-	case dhcpv6.MessageTypeInformationRequest:
+	case dhcpv6.MessageTypeInformationRequest: // the reply is complete
 	default:
 		return nil
 	}

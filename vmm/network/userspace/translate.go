@@ -67,7 +67,7 @@ func (p packet) key() (_ flowKey, checksumAt int) {
 	var from, to uint16
 	word := binary.BigEndian.Uint16
 	switch {
-	case p.laterFragment:
+	case p.laterFragment: // only the first fragment has the ports
 	case p.protocol == header.TCPProtocolNumber && len(p.payload) >= header.TCPMinimumSize:
 		from = word(p.payload)
 		to = word(p.payload[2:])

@@ -86,11 +86,11 @@ func parseUsers(text string) (*Users, error) {
 	}
 	u := &Users{text: text, assigned: map[string]uint32{}}
 	if m := userRange.FindStringSubmatch(text); m != nil {
-		first, err1 := strconv.ParseUint(m[1], 10, 32)
-		last, err2 := strconv.ParseUint(m[2], 10, 32)
+		first, firstErr := strconv.ParseUint(m[1], 10, 32)
+		last, lastErr := strconv.ParseUint(m[2], 10, 32)
 		const maxID = 1<<32 - 3 // the two highest ids are reserved
 		isRange := 0 < first && first <= last && last <= maxID
-		if errors.Join(err1, err2) != nil || !isRange {
+		if errors.Join(firstErr, lastErr) != nil || !isRange {
 			return nil, fmt.Errorf("%q is not a range of user ids: write FIRST-LAST, such as 200000-200999, with ids that no user has", text)
 		}
 		u.first = uint32(first)
@@ -103,9 +103,10 @@ func parseUsers(text string) (*Users, error) {
 	if err != nil {
 		return nil, fmt.Errorf("users of VMs: %w: create the user, or use a range of ids (200000-200999)", err)
 	}
-	uid, err1 := strconv.ParseUint(found.Uid, 10, 32)
-	gid, err2 := strconv.ParseUint(found.Gid, 10, 32)
-	if err := errors.Join(err1, err2); err != nil || uid == 0 {
+	uid, uidErr := strconv.ParseUint(found.Uid, 10, 32)
+	gid, gidErr := strconv.ParseUint(found.Gid, 10, 32)
+	mayBeRoot := uidErr != nil || gidErr != nil || uid == 0
+	if mayBeRoot {
 		return nil, fmt.Errorf("users of VMs: %s can't be used, because it is root", text)
 	}
 	u.first = uint32(uid)

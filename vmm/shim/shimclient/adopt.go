@@ -42,7 +42,9 @@ func Adopt(dir string) (*Shim, State, error) {
 	if _, err := vmdir.SocketPath(dir); err != nil {
 		return nil, State{}, err
 	}
-	for deadline := time.Now().Add(dialTimeout); ; time.Sleep(10 * time.Millisecond) {
+
+	deadline := time.Now().Add(dialTimeout)
+	for {
 		dead, err := checkDead(dir)
 		if err != nil {
 			return nil, State{}, err
@@ -70,6 +72,7 @@ func Adopt(dir string) (*Shim, State, error) {
 			}
 			return nil, State{Fate: Silent, Shim: st}, nil
 		}
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 

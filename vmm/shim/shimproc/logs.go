@@ -127,11 +127,11 @@ func (v *vm) flushLogs() {
 		_ = c.pipe.SetReadDeadline(time.Unix(1, 0)) // closed: it has finished
 	}
 
-	late := time.After(copyTimeout)
+	timeout := time.After(copyTimeout)
 	for _, c := range v.logs {
 		select {
 		case <-c.done:
-		case <-late:
+		case <-timeout:
 			return
 		}
 	}

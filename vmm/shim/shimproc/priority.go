@@ -63,9 +63,11 @@ func openAutogroup(pidfd int) (*os.File, error) {
 // setAutogroupNice writes and closes an autogroup file. Without root, the whole machine gets ten such writes a second.
 func setAutogroupNice(f *os.File, nice int) {
 	defer f.Close()
-	for fd := int(f.Fd()); ; time.Sleep(100 * time.Millisecond) {
+	fd := int(f.Fd())
+	for {
 		if _, err := unix.Write(fd, []byte(strconv.Itoa(nice))); !errors.Is(err, unix.EAGAIN) {
 			return
 		}
+		time.Sleep(100 * time.Millisecond)
 	}
 }

@@ -140,11 +140,27 @@ func createMountPoint(source int, at string) error {
 	return errors.Join(err, unix.Mount("", tmpfs, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""))
 }
 
-// modeArguments lists the system calls that set the mode of a file, with the position of that argument.
-var modeArguments = [][2]uint32{{unix.SYS_FCHMOD, 1}, {unix.SYS_FCHMODAT, 2}, {unix.SYS_FCHMODAT2, 2}, {unix.SYS_OPENAT, 3}, {unix.SYS_MKNODAT, 2}}
+// callArgument is an argument of a system call. The first one has position 0.
+type callArgument struct{ call, position uint32 }
 
-// olderModeArguments has those that only amd64 has: open, creat, chmod and mknod.
-var olderModeArguments = map[string][][2]uint32{"amd64": {{2, 2}, {85, 1}, {90, 1}, {133, 1}}}
+// modeArguments lists the system calls that set the mode of a file, with the position of that argument.
+var modeArguments = []callArgument{
+	{call: unix.SYS_FCHMOD, position: 1},
+	{call: unix.SYS_FCHMODAT, position: 2},
+	{call: unix.SYS_FCHMODAT2, position: 2},
+	{call: unix.SYS_OPENAT, position: 3},
+	{call: unix.SYS_MKNODAT, position: 2},
+}
+
+// olderModeArguments has those that only amd64 has.
+var olderModeArguments = map[string][]callArgument{
+	"amd64": {
+		{call: 2, position: 2},   // open
+		{call: 85, position: 1},  // creat
+		{call: 90, position: 1},  // chmod
+		{call: 133, position: 1}, // mknod
+	},
+}
 
 // filterShareCalls keeps the program that this thread executes from creating devices and set-ID files. With keepIDs, a
 // change of its user or groups succeeds without effect. So all users of the guest have the rights of the owner.
@@ -161,7 +177,7 @@ func filterShareCalls(keepIDs bool) error {
 		arguments = 16
 
 		x32       = 1 << 30
-		forbidden = unix.S_ISUID | unix.S_ISGID | unix.S_IFCHR // S_IFBLK includes the last bit
+		forbidden = unix.S_ISUID | unix.S_ISGID | unix.S_IFCHR // the bit of S_IFCHR is also set in S_IFBLK
 	)
 	native := map[string]uint32{"amd64": unix.AUDIT_ARCH_X86_64, "arm64": unix.AUDIT_ARCH_AARCH64}[runtime.GOARCH]
 	if native == 0 {
@@ -173,24 +189,45 @@ func filterShareCalls(keepIDs bool) error {
 	}
 	allow := unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ALLOW}
 
-	// Calls of another ABI have other numbers, so they would bypass the rules below.
-	filter := []unix.SockFilter{{Code: load, K: arch}, {Code: ifEqual, K: native, Jt: 1}, answer(unix.ENOSYS),
-		{Code: load, K: number}, {Code: ifSet, K: x32, Jf: 1}, answer(unix.ENOSYS),
-		{Code: ifEqual, K: unix.SYS_OPENAT2, Jf: 1}, answer(unix.ENOSYS), // a filter can't read the modes of these two
-		{Code: ifEqual, K: unix.SYS_IO_URING_SETUP, Jf: 1}, answer(unix.ENOSYS)}
+	// A test skips the next Jt instructions if it is true, and the next Jf if it is false.
+	filter := []unix.SockFilter{
+		// Calls of another ABI have other numbers, so they would bypass the rules below.
+		{Code: load, K: arch},
+		{Code: ifEqual, K: native, Jt: 1},
+		answer(unix.ENOSYS),
+		{Code: load, K: number},
+		{Code: ifSet, K: x32, Jf: 1},
+		answer(unix.ENOSYS),
+
+		// A filter can't read the modes of these two calls.
+		{Code: ifEqual, K: unix.SYS_OPENAT2, Jf: 1},
+		answer(unix.ENOSYS),
+		{Code: ifEqual, K: unix.SYS_IO_URING_SETUP, Jf: 1},
+		answer(unix.ENOSYS),
+	}
 	if keepIDs {
-		filter = append(filter, unix.SockFilter{Code: ifEqual, K: unix.SYS_SETRESUID, Jt: 2}, unix.SockFilter{Code: ifEqual, K: unix.SYS_SETGROUPS, Jt: 1},
-			unix.SockFilter{Code: ifEqual, K: unix.SYS_SETRESGID, Jf: 1}, answer(0))
+		filter = append(filter, []unix.SockFilter{
+			{Code: ifEqual, K: unix.SYS_SETRESUID, Jt: 2},
+			{Code: ifEqual, K: unix.SYS_SETGROUPS, Jt: 1},
+			{Code: ifEqual, K: unix.SYS_SETRESGID, Jf: 1},
+			answer(0), // success, for each of the three
+		}...)
 	}
 
-	reject := func(call, argument, bits uint32) {
-		filter = append(filter, unix.SockFilter{Code: ifEqual, K: call, Jf: 4}, unix.SockFilter{Code: load, K: arguments + 8*argument},
-			unix.SockFilter{Code: ifSet, K: bits, Jf: 1}, answer(unix.EPERM), allow)
+	reject := func(argument callArgument, bits uint32) {
+		filter = append(filter, []unix.SockFilter{
+			{Code: ifEqual, K: argument.call, Jf: 4}, // another call goes on to the next rule
+			{Code: load, K: arguments + 8*argument.position},
+			{Code: ifSet, K: bits, Jf: 1},
+			answer(unix.EPERM),
+			allow,
+		}...)
 	}
-	for _, call := range append(olderModeArguments[runtime.GOARCH], modeArguments...) {
-		reject(call[0], call[1], forbidden)
+	for _, mode := range append(olderModeArguments[runtime.GOARCH], modeArguments...) {
+		reject(mode, forbidden)
 	}
-	reject(unix.SYS_RENAMEAT2, 4, unix.RENAME_WHITEOUT) // which leaves a character device
+	renameFlags := callArgument{call: unix.SYS_RENAMEAT2, position: 4}
+	reject(renameFlags, unix.RENAME_WHITEOUT) // which leaves a character device
 	filter = append(filter, allow)
 
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}

@@ -78,12 +78,12 @@ func (s *stepRunner) runSteps(argv []string) shim.Status {
 		return s.reportFailure(argv, err.Error())
 	}
 	for {
-		ended, end := s.awaitChild(nil)
+		child, end := s.awaitChild(nil)
 		if end != nil {
 			return *end
 		}
-		if ended.helper != nil {
-			return s.awaitAfterHelper(ended.helper, ended.status)
+		if child.helper != nil {
+			return s.awaitAfterHelper(child.helper, child.status)
 		}
 	}
 }
@@ -97,10 +97,10 @@ func (s *stepRunner) finishHelpers() {
 		_ = unix.Kill(pid, unix.SIGTERM) // not reaped yet, so the pid is valid
 	}
 
-	late := time.NewTimer(time.Duration(s.steps.FinishSeconds) * time.Second)
-	defer late.Stop()
+	timeout := time.NewTimer(time.Duration(s.steps.FinishSeconds) * time.Second)
+	defer timeout.Stop()
 	for len(s.beside) > 0 {
-		if ended, _ := s.awaitChild(late.C); ended == nil {
+		if child, _ := s.awaitChild(timeout.C); child == nil {
 			return
 		}
 	}
@@ -109,17 +109,17 @@ func (s *stepRunner) finishHelpers() {
 // awaitAfterHelper waits briefly for the program after a helper has ended. A program that continues counts as
 // failed: without virtiofsd, a guest would hang permanently.
 func (s *stepRunner) awaitAfterHelper(argv []string, st shim.Status) shim.Status {
-	late := time.NewTimer(helperExitGrace)
-	defer late.Stop()
+	timeout := time.NewTimer(helperExitGrace)
+	defer timeout.Stop()
 	if s.steps.FinishSeconds > 0 && st != (shim.Status{}) { // the guest must not continue with errors of its disk
-		late.Reset(0)
+		timeout.Reset(0)
 	}
 	for {
-		ended, end := s.awaitChild(late.C)
+		child, end := s.awaitChild(timeout.C)
 		switch {
 		case end != nil:
 			return *end
-		case ended == nil:
+		case child == nil:
 			return s.reportFailure(argv, "the process ended with "+describeStatus(st)+shim.WhileItRan)
 		}
 	}
@@ -132,20 +132,20 @@ func (s *stepRunner) runStep(argv []string) *shim.Status {
 		return s.failureStatus(argv, err.Error())
 	}
 
-	late := time.NewTimer(s.stepTimeout())
-	defer late.Stop()
+	timeout := time.NewTimer(s.stepTimeout())
+	defer timeout.Stop()
 	for {
-		ended, end := s.awaitChild(late.C)
+		child, end := s.awaitChild(timeout.C)
 		switch {
 		case end != nil:
 			return end
-		case ended == nil:
+		case child == nil:
 			return s.failureStatus(argv, fmt.Sprintf("the process has not ended after %v", s.stepTimeout()))
-		case ended.pid != pid:
-		case ended.status == shim.Status{}:
+		case child.pid != pid: // not the step, so keep waiting
+		case child.status == shim.Status{}:
 			return nil
 		default:
-			return s.failureStatus(argv, "the process ended with "+describeStatus(ended.status))
+			return s.failureStatus(argv, "the process ended with "+describeStatus(child.status))
 		}
 	}
 }
@@ -172,13 +172,14 @@ func (s *stepRunner) startHelpers() *shim.Status {
 
 	poll := time.NewTicker(socketPollInterval)
 	defer poll.Stop()
-	for late := time.Now().Add(s.stepTimeout()); ; {
-		ended, end := s.awaitChild(poll.C)
+	deadline := time.Now().Add(s.stepTimeout())
+	for {
+		child, end := s.awaitChild(poll.C)
 		switch {
 		case end != nil:
 			return end
-		case ended != nil && ended.helper != nil:
-			return s.failureStatus(ended.helper, "the process ended with "+describeStatus(ended.status))
+		case child != nil && child.helper != nil:
+			return s.failureStatus(child.helper, "the process ended with "+describeStatus(child.status))
 		}
 
 		missing := ""
@@ -190,8 +191,8 @@ func (s *stepRunner) startHelpers() *shim.Status {
 		if missing == "" {
 			return nil
 		}
-		if time.Now().After(late) {
-			return s.failureStatus(s.steps.Beside[0], fmt.Sprintf("the socket %[2]s does not exist after %[1]v", s.stepTimeout(), missing))
+		if time.Now().After(deadline) {
+			return s.failureStatus(s.steps.Beside[0], fmt.Sprintf("the socket %s does not exist after %v", missing, s.stepTimeout()))
 		}
 	}
 }
@@ -237,10 +238,10 @@ func (s *stepRunner) awaitChild(timer <-chan time.Time) (*childExit, *shim.Statu
 // handleSignal forwards a signal to the program, or starts the step Stop.
 func (s *stepRunner) handleSignal(sig syscall.Signal) *shim.Status {
 	switch {
-	case sig == unix.SIGCHLD:
+	case sig == unix.SIGCHLD: // awaitChild reaps the child
 	case s.main == 0 && (sig == unix.SIGTERM || sig == unix.SIGINT):
 		return &shim.Status{Signal: int(sig)}
-	case s.main == 0, s.main == reaped:
+	case s.main == 0, s.main == reaped: // there is no program to forward it to
 	case sig != unix.SIGTERM || len(s.steps.Stop) == 0:
 		_ = unix.Kill(s.main, sig) // not reaped yet, so the pid is valid
 	case s.stop == 0:

@@ -31,7 +31,8 @@ func CgroupEmpty(dir string) (bool, error) {
 // KillCgroup kills the processes that a shim has left in its cgroup, and removes the cgroup. KillCgroup waits
 // at most timeout for them to end.
 func KillCgroup(dir string, timeout time.Duration) error {
-	for deadline := time.Now().Add(timeout); ; time.Sleep(2 * time.Millisecond) {
+	deadline := time.Now().Add(timeout)
+	for {
 		if err := os.WriteFile(filepath.Join(dir, "cgroup.kill"), []byte("1"), 0); errors.Is(err, os.ErrNotExist) {
 			return nil
 		}
@@ -46,6 +47,7 @@ func KillCgroup(dir string, timeout time.Duration) error {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("cgroup %s is not empty", dir)
 		}
+		time.Sleep(2 * time.Millisecond)
 	}
 
 	if err := unix.Rmdir(dir); err != nil && !errors.Is(err, unix.ENOENT) {

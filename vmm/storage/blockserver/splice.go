@@ -54,7 +54,7 @@ func (p *pagePipe) send(to syscall.Conn, length int) error {
 			switch err {
 			case nil:
 				length -= int(sent)
-			case unix.EINTR:
+			case unix.EINTR: // try again
 			case unix.EAGAIN:
 				return false
 			default:

@@ -324,6 +324,7 @@ func (d *daemon) close(timeout time.Duration) error {
 	defer d.lifecycleMu.Unlock()
 	d.ended = true
 
+	// The node sends through the peers, so it stops first.
 	live := d.live.Load()
 	if live != nil {
 		live.stopNode()

@@ -79,7 +79,7 @@ func (d *daemon) OpenPort(ctx context.Context, advertise string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
 
-	if err := d.openPort(advertise, ""); err != nil {
+	if err := d.openPort(advertise, noServer); err != nil {
 		return err
 	}
 	if d.live.Load() == nil {
@@ -120,6 +120,12 @@ func (d *daemon) hasPortAt(advertise string) bool {
 	}
 	return advertise == "" || advertise == d.self.Address
 }
+
+// The arguments of openPort that leave the choice of the address to it.
+const (
+	noAdvertise = ""
+	noServer    = ""
+)
 
 // openPort serves a port at advertise, unless the node has one. Without advertise, the address is the one that
 // reaches server, or else that of the default route.

@@ -34,7 +34,7 @@ func (d *daemon) Restore(ctx context.Context, backup *cluster.State, localUser s
 
 	// The other nodes of the backup need a port to rejoin at.
 	if !backup.HasOnly(id.ID) {
-		if err := d.openPort("", ""); err != nil {
+		if err := d.openPort(noAdvertise, noServer); err != nil {
 			return err
 		}
 		id.Address = d.self.Address

@@ -17,6 +17,9 @@ import (
 
 const hostCount = 3
 
+// firstServer is the number of the node that creates the cluster.
+const firstServer = 0
+
 // blixard returns a system whose VMs are all placed, or all too large for each host.
 func blixard(name, program string, placed bool) system {
 	spec := &blixardv1.VMSpec{
@@ -59,7 +62,7 @@ func startBlixard(ctx context.Context, c *cluster, program string) (token *mtls.
 		}
 	}
 
-	printed, err := nodes.command(ctx, 0, "token", "create", "bench", "--role", "admin")
+	printed, err := nodes.command(ctx, firstServer, "token", "create", "bench", "--role", "admin")
 	if err != nil {
 		return nil, nil, err
 	}
@@ -90,7 +93,7 @@ func (b blixardNodes) runDir(node int) string {
 	return filepath.Join(b.cluster.dir, fmt.Sprintf("run%d", node))
 }
 
-// add starts a node. Node 0 creates the cluster, and the others join it.
+// add starts a node. The first server creates the cluster, and the others join it.
 func (b blixardNodes) add(ctx context.Context, node int, address string) error {
 	name := fmt.Sprintf("n%d", node)
 	role := "server"
@@ -106,12 +109,12 @@ func (b blixardNodes) add(ctx context.Context, node int, address string) error {
 		return err
 	}
 
-	if node == 0 {
-		_, err := b.command(ctx, 0, "cluster", "init", "--renew", "1m", "--lease", "10m")
+	if node == firstServer {
+		_, err := b.command(ctx, firstServer, "cluster", "init", "--renew", "1m", "--lease", "10m")
 		return err
 	}
 
-	invitation, err := b.command(ctx, 0, "node", "invite", "--role", role)
+	invitation, err := b.command(ctx, firstServer, "node", "invite", "--role", role)
 	if err != nil {
 		return err
 	}

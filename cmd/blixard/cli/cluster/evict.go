@@ -34,11 +34,11 @@ func (c *removeCmd) evict(s *session.Session) error {
 		return err
 	}
 
-	c.hasKeys = target.hasKeys
+	c.hasKeys = target.hasKeys // printConsequences needs it when remove asks for the confirmation
 	switch {
-	case !c.hasKeys && c.CA != "":
+	case !target.hasKeys && c.CA != "":
 		return failure.Usagef("--ca: %s has never been a server, so the CA stays", c.Name)
-	case !c.hasKeys:
+	case !target.hasKeys:
 		return c.remove(s)
 	case caller.whyUnsafe != "":
 		return c.refuseCaller(caller.whyUnsafe)

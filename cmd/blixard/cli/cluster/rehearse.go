@@ -64,7 +64,7 @@ func (c *RehearseCmd) Run(open session.Opener) error {
 		}
 	case request.Each:
 		printEachLoss(s.Out, all.Losses)
-	case len(all.Losses) == 1:
+	case len(all.Losses) == 1: // without Each, the server returns one loss of all selected nodes
 		printLoss(s.Out, all.Losses[0])
 		printAbsent(s.Out, all.Losses[0])
 	}

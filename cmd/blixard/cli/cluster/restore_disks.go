@@ -47,7 +47,7 @@ func (c *acceptDisksCmd) Run(s *session.Session) error {
 		return err
 	}
 
-	hasDisk := func(volume *blixardv1.WaitingVolume) bool { return newestDisk(volume, "") != nil }
+	hasDisk := func(volume *blixardv1.WaitingVolume) bool { return newestDisk(volume, anyHost) != nil }
 	switch {
 	case !restore.Confirmed:
 		fmt.Fprintln(s.Err, "These volumes wait for 'blixard cluster confirm-off'.")
@@ -172,10 +172,13 @@ func (c *acceptDisksCmd) choose(waiting []*blixardv1.WaitingVolume) (choices []*
 	return choices, lines, nil
 }
 
-// newestDisk returns the newest complete disk on a host, or on any host if node is empty. The result may be nil.
+// anyHost is the name that makes newestDisk search all hosts.
+const anyHost = ""
+
+// newestDisk returns the newest complete disk on a host, or on anyHost. The result may be nil.
 func newestDisk(volume *blixardv1.WaitingVolume, node string) *blixardv1.FoundDisk {
 	for _, disk := range volume.Found {
-		isOnHost := node == "" || disk.Node == node
+		isOnHost := node == anyHost || disk.Node == node
 		if isOnHost && !disk.Incomplete {
 			return disk
 		}
@@ -193,7 +196,7 @@ func describeDisk(disk *blixardv1.FoundDisk) string {
 func waitingTable(waiting []*blixardv1.WaitingVolume) output.Table {
 	table := output.Table{Head: []string{"NAME", "NEWEST DISK", "AGE", "OTHER DISKS", "WHY IT WAITS"}}
 	for _, volume := range waiting {
-		newest := newestDisk(volume, "")
+		newest := newestDisk(volume, anyHost)
 		var others []string
 		for _, disk := range volume.Found {
 			if disk != newest {

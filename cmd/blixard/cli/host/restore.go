@@ -115,7 +115,8 @@ func (c *RestoreCmd) restoreFile(s *session.Session, present *blixardv1.Cluster)
 		return err
 	}
 	written := header.GetCreateTime().AsTime().Local().Format(time.DateTime)
-	return restoreState(s, c.File+", written "+written+",", header, f)
+	subject := fmt.Sprintf("%s, written %s,", c.File, written) // restoreState continues the sentence
+	return restoreState(s, subject, header, f)
 }
 
 // restoreOwnState restores the state of this server, unless an interrupted command has done that.

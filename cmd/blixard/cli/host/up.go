@@ -100,8 +100,8 @@ func devTable(dev *local.DevCluster, nodes []*blixardv1.Node) output.Table {
 }
 
 func printWelcome(w io.Writer, dev *local.DevCluster, nodes []*blixardv1.Node) error {
-	const wide = false
-	if err := devTable(dev, nodes).Print(w, wide); err != nil {
+	const narrow = false
+	if err := devTable(dev, nodes).Print(w, narrow); err != nil {
 		return err
 	}
 

@@ -34,8 +34,7 @@ func (c *deleteCmd) Run(s *session.Session) error {
 
 	uids := map[string]string{} // a name may pass to another VM during the prompt
 	if len(c.Label) > 0 {
-		const stale = false
-		list, err := s.ListVMs(c.Label, stale)
+		list, err := s.ListVMs(c.Label, freshRead)
 		if err != nil {
 			return err
 		}
@@ -214,8 +213,7 @@ type PruneCmd struct {
 }
 
 func (c *PruneCmd) Run(s *session.Session) error {
-	const stale = false
-	all, err := s.ListVMs(nil, stale)
+	all, err := s.ListVMs(nil, freshRead)
 	if err != nil {
 		return err
 	}

@@ -82,6 +82,9 @@ func (f *SpecFlags) apply(d *draft.VM) error {
 	return nil
 }
 
+// realChange is the value of the parameter validateOnly for a change that takes effect.
+const realChange = false
+
 // complete pulls the container image of a draft, and applies the parts of the flags that depend on the cluster.
 func (f *SpecFlags) complete(s *session.Session, d *draft.VM, validateOnly bool) error {
 	freePorts := draft.PortsOf(s)

@@ -291,8 +291,8 @@ func parseShare(text string) (*blixardv1.Share, error) {
 func (f *SpecFlags) addVolumesOfVMs(s *session.Session, d *draft.VM) error {
 	for _, text := range f.VolumesFrom {
 		name, options, _ := strings.Cut(text, ":")
-		const isVolume = false
-		readOnly, _, err := parseMountOptions(text, options, isVolume)
+		const notVolume = false
+		readOnly, _, err := parseMountOptions(text, options, notVolume)
 		if err != nil {
 			return err
 		}

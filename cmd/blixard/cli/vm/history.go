@@ -22,8 +22,7 @@ func (c *rollbackCmd) Run(s *session.Session) error {
 		request := &blixardv1.RollbackVMRequest{RequestId: id, Name: name, Generation: c.To, Restart: c.Now}
 		vm, err := s.API.VM.RollbackVM(s.Context(), request)
 		warnAboutNewRm(s, old, vm)
-		const validateOnly = false
-		reportWritableLayer(s, old, vm, validateOnly)
+		reportWritableLayer(s, old, vm, realChange)
 		return vm, err
 	}, upToDate)
 }

@@ -12,6 +12,12 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// The values of the parameter stale of a listing.
+const (
+	staleRead = true // from the local state of one server, which needs no quorum
+	freshRead = false
+)
+
 type listCmd struct {
 	Label map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Only VMs with this label. Repeatable."`
 	Stale bool              `help:"Read the local state of the server, which may lag behind."`

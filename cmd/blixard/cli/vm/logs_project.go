@@ -23,8 +23,7 @@ func keepProject(vms []*blixardv1.VM, project string) []*blixardv1.VM {
 
 // showProject shows the logs of all VMs of a project. With --follow, it also finds those that a later deploy creates.
 func (c *LogsCmd) showProject(s *session.Session) error {
-	const stale = false
-	all, err := s.ListProject(c.Project, stale)
+	all, err := s.ListProject(c.Project, freshRead)
 	if err != nil {
 		return err
 	}
@@ -84,8 +83,7 @@ func (c *LogsCmd) followProject(s *session.Session, vms []*blixardv1.VM, show fu
 		}
 
 		// The logs continue during an outage, so the list may be stale or missing.
-		const stale = true
-		all, _ := s.ListProject(c.Project, stale)
+		all, _ := s.ListProject(c.Project, staleRead)
 		vms = keepProject(all.GetVms(), c.Project)
 	}
 }

@@ -157,7 +157,7 @@ func (c *StartCmd) startAttached(s *session.Session) error {
 		return err
 	}
 
-	warnAboutNetwork(s, vm, "")
+	warnAboutNetwork(s, vm, noPrefix)
 	return runInForeground(s, vm, streams{input: c.Interactive})
 }
 
@@ -196,12 +196,15 @@ func startChange(s *session.Session, what string, vm *blixardv1.VM, several, awa
 		if several {
 			warnAboutNetwork(s, now, vm.Name+": ")
 		} else if !s.Format.IsTable() { // the table of one VM has these notes
-			warnAboutNetwork(s, now, "")
+			warnAboutNetwork(s, now, noPrefix)
 		}
 		return nil
 	}
 	return change
 }
+
+// noPrefix is for warnings that need not name their VM.
+const noPrefix = ""
 
 // warnAboutNetwork prints the network warnings of a VM, which may be nil.
 func warnAboutNetwork(s *session.Session, vm *blixardv1.VM, prefix string) {

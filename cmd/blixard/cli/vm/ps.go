@@ -29,8 +29,7 @@ func (c *PsCmd) Run(s *session.Session) error {
 		return err
 	}
 
-	const stale = false
-	list, err := s.ListProject(c.Project, stale)
+	list, err := s.ListProject(c.Project, freshRead)
 	if err != nil {
 		return err
 	}

@@ -67,12 +67,11 @@ func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 		}
 	}
 
-	const stopped = false
-	s, vm, err := c.prepareAndCreate(open, stopped)
+	s, vm, err := c.prepareAndCreate(open, startsAtOnce)
 	if err != nil {
 		return err
 	}
-	warnAboutNetwork(s, vm, "")
+	warnAboutNetwork(s, vm, noPrefix)
 	warnWithoutCPUWeights(s, vm)
 	s.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
 
@@ -126,14 +125,19 @@ func (c *CreateCmd) Run(open session.Opener) error {
 		return failure.Usagef("--detach, --attach and --sig-proxy require 'blixard run'")
 	}
 
-	const stopped = true
-	s, vm, err := c.prepareAndCreate(open, stopped)
+	s, vm, err := c.prepareAndCreate(open, staysStopped)
 	if err != nil {
 		return err
 	}
 	warnWithoutCPUWeights(s, vm)
 	return showVM(s, vm)
 }
+
+// The values of the parameter stopped.
+const (
+	staysStopped = true
+	startsAtOnce = false
+)
 
 // prepareAndCreate pulls the image and creates the VM. Unless the VM stays stopped, its boot is awaited.
 // A failure leaves neither the VM nor a new volume.
@@ -148,8 +152,7 @@ func (c *RunCmd) prepareAndCreate(open session.Opener, stopped bool) (*session.S
 	}
 	s.Quiet = c.Quiet
 
-	const validateOnly = false
-	if err := c.complete(s, d, validateOnly); err != nil {
+	if err := c.complete(s, d, realChange); err != nil {
 		return nil, nil, err
 	}
 	if err := d.ResolveImages(s); err != nil {

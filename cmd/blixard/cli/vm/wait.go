@@ -21,9 +21,10 @@ type WaitCmd struct {
 }
 
 func (c *WaitCmd) Run(s *session.Session) error {
-	ctx := s.CommandContext() // a program may run for any time
+	// A program may run for any time, so only an explicit --timeout limits the wait.
+	waitCtx := s.CommandContext()
 	if s.Flags.Timeout != nil {
-		ctx = s.Context()
+		waitCtx = s.Context()
 	}
 
 	// All VMs are read first, because a VM with --rm may disappear during the wait for another.
@@ -49,11 +50,13 @@ func (c *WaitCmd) Run(s *session.Session) error {
 			}
 		}
 
-		code, err := awaitExit(ctx, s, vm, max(before.Revision, vm.Revision))
+		// The VM may have changed between the two reads.
+		readRevision := max(before.Revision, vm.Revision)
+		code, err := awaitExit(waitCtx, s, vm, readRevision)
 		if err != nil {
 			return err
 		}
-		awaitRelease(ctx, s, name)
+		awaitRelease(waitCtx, s, name)
 		_, err = fmt.Fprintln(s.Out, code)
 		return err
 	})

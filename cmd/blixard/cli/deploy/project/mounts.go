@@ -74,12 +74,14 @@ func (m mounter) addWritable(mount specfile.LocalMount, name string) error {
 	}
 
 	spec := m.service.Spec
+	hasDataInVolume := oldVolume != nil && oldShare == nil
+	canShare := whyNot == ""
 	switch {
-	case oldVolume != nil && oldShare == nil:
+	case hasDataInVolume:
 		m.notef("%s is in the volume %s, and local changes don't reach it; with :ro, each deploy copies them", shown, volume)
 		return m.addVolume(mount, volume, name)
 
-	case whyNot == "":
+	case canShare:
 		spec.Shares = append(spec.Shares, share)
 		m.notef("%s is a live share, which the VM can write", shown)
 

@@ -112,6 +112,10 @@ type Mix struct {
 	Drill string
 }
 
+func (m *Mix) hasDisaster() bool           { return m.Disaster != 0 }
+func (m *Mix) hasFaultsAfterRestore() bool { return m.Afterwards != 0 }
+func (m *Mix) healsQuorumFirst() bool      { return m.Quorum != 0 }
+
 // CalmMix returns the Mix for stories: network latency, but no faults or random clients.
 func CalmMix() Mix {
 	return Mix{

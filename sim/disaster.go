@@ -27,7 +27,7 @@ func (s *Simulation) runRestores() {
 	}
 
 	wasRestored := s.Generation > 1
-	if mix.Afterwards == 0 || !wasRestored {
+	if !mix.hasFaultsAfterRestore() || !wasRestored {
 		return
 	}
 

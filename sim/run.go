@@ -78,7 +78,7 @@ func (s *Simulation) Run() {
 		s.Clients.CreateAccounts()
 	}
 	s.Clients.CreateInitialVMs()
-	if mix.Afterwards != 0 {
+	if mix.hasFaultsAfterRestore() {
 		s.Clients.CreateUnusedInvitation()
 	}
 
@@ -87,7 +87,7 @@ func (s *Simulation) Run() {
 		return
 	}
 
-	if mix.Quorum != 0 && s.Faults.HealQuorum(mix.Quorum) {
+	if mix.healsQuorumFirst() && s.Faults.HealQuorum(mix.Quorum) {
 		s.Checkers.CheckQuorum()
 	}
 	if s.IsOver() {
@@ -95,10 +95,11 @@ func (s *Simulation) Run() {
 	}
 
 	s.Faults.Heal()
-	if mix.Disaster != 0 {
+	if mix.hasDisaster() {
 		s.runRestores()
 	}
 	if mix.VerifiesOften {
+		// End the frequent verifications, so that the cluster comes to rest.
 		s.Clients.SetVerifyInterval(7 * 24 * time.Hour)
 	}
 
@@ -120,7 +121,7 @@ func (s *Simulation) runSafetyPhase() {
 	s.Faults.Start()
 
 	mix := s.config.Mix
-	if mix.Disaster != 0 {
+	if mix.hasDisaster() {
 		r := chance.Stream(mix.Disaster, "backup")
 		s.RunLater(chance.Uniform(r, 0, mix.Safety), s.TakeBackup)
 	}

@@ -115,7 +115,7 @@ func Swarm(seed uint64) Config {
 	if habits.IntN(4) == 0 {
 		SmallLimits(&c)
 	}
-	if mix.Disaster != 0 && habits.IntN(4) > 0 {
+	if mix.hasDisaster() && habits.IntN(4) > 0 {
 		Resuming(&c)
 	}
 	return c
@@ -180,6 +180,11 @@ var baseRates = world.Rates{
 
 // baseProfile is the same kind of world for every seed: a bit of everything.
 func baseProfile(seed uint64) Config {
+	equalWeights := map[string]int{}
+	for _, name := range fault.Names {
+		equalWeights[name] = 1
+	}
+
 	mix := Mix{
 		Rates: baseRates,
 		Workload: client.Workload{
@@ -192,14 +197,11 @@ func baseProfile(seed uint64) Config {
 			Backups:     0.2,
 			Sessions:    true,
 			Conditional: 20,
+			Accounts:    true,
 		},
-		Schedule: fault.Schedule{Every: 6 * time.Second, Longest: 30 * time.Second, Weights: map[string]int{}},
+		Schedule: fault.Schedule{Every: 6 * time.Second, Longest: 30 * time.Second, Weights: equalWeights},
 		Safety:   time.Minute,
-	}
-	mix.Quorum = drawQuorum(seed)
-	mix.Accounts = true
-	for _, name := range fault.Names {
-		mix.Weights[name] = 1
+		Quorum:   drawQuorum(seed),
 	}
 
 	c := Config{

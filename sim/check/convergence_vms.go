@@ -46,8 +46,8 @@ func (w *env) withStatus(vm *logv1.VM, what string) string {
 
 // ordersMismatch describes how a VM differs from what its user has ordered, or returns "".
 func (w *env) ordersMismatch(state *cluster.State, vm *logv1.VM) string {
-	instances, _ := w.Live(vm.Uid)
-	isDown := instances == 0
+	instanceCount, _ := w.Live(vm.Uid)
+	isDown := instanceCount == 0
 	if what := w.unfinishedWork(state, vm, isDown); what != "" {
 		return w.withStatus(vm, what)
 	}
@@ -167,8 +167,8 @@ func (w *env) runningMismatch(vm *logv1.VM) string {
 		phase = logv1.Phase_PHASE_PAUSED
 	}
 
-	instances, machines := w.Live(vm.Uid)
-	runsOnHost := instances == 1 && host != nil && machines[0] == host.Name
+	instanceCount, machines := w.Live(vm.Uid)
+	runsOnHost := instanceCount == 1 && host != nil && machines[0] == host.Name
 	if !runsOnHost || status.GetPhase() != phase {
 		return w.withStatus(vm, fmt.Sprintf("should be %v on %s", phase, world.NameOf(host)))
 	}

@@ -68,7 +68,7 @@ func (ck *floatingChecker) onEntry(w *env, latest *newest.State, entry []cluster
 			continue
 		}
 
-		hasMoved := old.GetUid() == floating.Uid && old.NodeId != floating.NodeId
+		hasMoved := old != nil && old.Uid == floating.Uid && old.NodeId != floating.NodeId
 		if hasMoved && floating.UsedBy == "" && isReadyHolder(latest.Nodes[old.NodeId]) {
 			w.FailRun(addressIsKept, "index %d: %s moves from node %d, which is ready, to node %d",
 				latest.Index, floating.Address, old.NodeId, floating.NodeId)

@@ -430,7 +430,7 @@ func (w *env) checkUsesWriters(guest *world.Guest) {
 	for _, mount := range guest.Mounts {
 		volume := w.Newest.Volumes[mount.Volume.Name]
 		file := guest.Machine.Volumes[mount.Volume.Uid]
-		isReplicated := file != nil && volume.GetUid() == file.UID && volume.Replication != nil
+		isReplicated := file != nil && volume != nil && volume.Uid == file.UID && volume.Replication != nil
 		if !isReplicated || w.isOutsideCluster(guest) {
 			continue
 		}

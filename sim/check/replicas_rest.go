@@ -194,7 +194,7 @@ func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
 func (w *env) mustLeaveVolume(hold *logv1.VolumeHold, node uint64) bool {
 	versions := append(slices.Clone(w.replicas.versions), w.before.Volume(hold.Volume), w.Newest.Volumes[hold.Volume])
 	for _, volume := range versions {
-		if volume.GetUid() != hold.Uid || volume.Replication == nil {
+		if volume == nil || volume.Uid != hold.Uid || volume.Replication == nil {
 			continue
 		}
 

@@ -75,7 +75,7 @@ func (ck *scrubsChecker) strikeAll(uid string) {
 // onChange follows the mirrors of a changed volume, and checks each verification that has ended.
 func (ck *scrubsChecker) onChange(w *env, old, volume *logv1.ClusterVolume) {
 	writer := w.writerFileOf(volume)
-	hasSameWriter := old.GetUid() == volume.Uid && old.NodeId == volume.NodeId && old.Copy == volume.Copy
+	hasSameWriter := old != nil && old.Uid == volume.Uid && old.NodeId == volume.NodeId && old.Copy == volume.Copy
 	delete(ck.mirrors, writer)
 
 	for _, record := range volume.Copies {

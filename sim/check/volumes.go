@@ -160,14 +160,16 @@ func (ck *volumesChecker) checkMount(w *env, guest *world.Guest, mount *logv1.Vo
 	if mount.ReadOnly {
 		return
 	}
-	if file.Blocks == nil && !w.isOutsideCluster(guest) {
+	hasOneCopy := file.Blocks == nil
+	if hasOneCopy && !w.isOutsideCluster(guest) {
 		checkLabel(w, m, file)
 	}
 
 	ck.recordWrite(m, file, dataOf(file))
 	for _, old := range ck.replaced[keyOfFile(file)] {
 		// "If the VM goes back to that host before it has started elsewhere, they are orphaned" (docs/disks.md).
-		ck.superseded[old.uid] = old.node != m.ID
+		isBackOnOldHost := old.node == m.ID
+		ck.superseded[old.uid] = !isBackOnOldHost
 	}
 	delete(ck.replaced, keyOfFile(file))
 	delete(ck.superseded, file.UID)

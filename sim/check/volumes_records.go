@@ -54,7 +54,7 @@ func (ck *volumesChecker) onVolumeChange(w *env, old, volume *logv1.ClusterVolum
 		ck.lostCopy[volume.Uid] = volume.Copy
 	}
 
-	hasEnded := volume.GetUid() != old.Uid || volume.Deleting
+	hasEnded := volume == nil || volume.Uid != old.Uid || volume.Deleting
 	if hasEnded && old.Owner != "" {
 		ck.recordUnwanted(old)
 		ck.onDiskEnd(w, old, accepted)
@@ -227,7 +227,7 @@ func (ck *volumesChecker) checkHolds(w *env, latest *newest.State, vm *logv1.VM)
 	for _, hold := range vm.GetVolumes() {
 		w.checks["volumes"]++
 		volume := latest.Volumes[hold.Volume]
-		if volume.GetUid() != hold.Uid || volume.Deleting {
+		if volume == nil || volume.Uid != hold.Uid || volume.Deleting {
 			w.FailRun(stillHolds, "index %d: %s has volume %s (%s), which is gone or is going",
 				latest.Index, vm.Name, hold.Volume, hold.Uid)
 			continue

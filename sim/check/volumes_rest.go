@@ -123,7 +123,8 @@ func (w *env) mayBeOrphaned(file *world.Volume) bool {
 	if isOfEarlierCluster || file.IsOfEarlierNode || w.volumes.gaveUp[file.UID] {
 		return true
 	}
-	if file.Blocks == nil { // the source of a move may have the last copy
+	hasOneCopy := file.Blocks == nil
+	if hasOneCopy { // the source of a move may have the last copy
 		return file.Copy < w.volumes.lostCopy[file.UID]
 	}
 

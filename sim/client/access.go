@@ -94,13 +94,17 @@ func (c *client) drawAdminCommand(read *logv1.Authority) (*logv1.Command, *logv1
 	r := c.choice
 	secrets := &c.pool.secrets
 	name := chance.Pick(r, UserNames...)
-	role := min(logv1.Role(1+r.IntN(7)), logv1.Role_ROLE_ADMIN)
+	role := chance.Pick(r,
+		logv1.Role_ROLE_NONE, logv1.Role_ROLE_VIEWER, logv1.Role_ROLE_OPERATOR, logv1.Role_ROLE_EDITOR,
+		logv1.Role_ROLE_ADMIN, logv1.Role_ROLE_ADMIN, logv1.Role_ROLE_ADMIN,
+	)
 	draw := r.IntN(20)
 
 	if member.AreKeysExposed(c.w.Newest.Authority) && r.IntN(2) == 0 {
 		return replaceAuthority(read), nil
 	}
 
+	// Of 20 commands, 10 create a token, 3 go to each of the other cases, and 1 replaces the keys.
 	switch {
 	case draw < 10:
 		token := &logv1.Token{Hash: c.w.UniqueName("token"), Name: name}

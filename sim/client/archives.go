@@ -70,7 +70,8 @@ func (c *client) checkUploadHost(op *Operation, snapshot *logv1.VMSnapshot) {
 // isUploadReady reports whether the snapshot that op uploads is ready.
 func (c *client) isUploadReady(op *Operation) bool {
 	snapshot := c.w.Newest.Snapshots[SnapshotName(op.Name)]
-	return op.uploadUID != "" && snapshot.GetUid() == op.uploadUID && snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_READY
+	isOfUpload := op.uploadUID != "" && snapshot != nil && snapshot.Uid == op.uploadUID
+	return isOfUpload && snapshot.State == logv1.SnapshotState_SNAPSHOT_STATE_READY
 }
 
 // addCommand returns the command that begins an upload. An empty host lets the cluster choose.

@@ -100,7 +100,7 @@ func (p *prediction) targetOfMove(op *logv1.MigrateVMOp, vm *logv1.VM, from *log
 	p.may(text.NoHostForMove, op.To == "" && !p.anyNode(surelyFits))
 }
 
-// obstaclesToMove has the reasons for which a VM can't move to any host.
+// obstaclesToMove adds to p the refusals for a VM that can't move to any host.
 func (p *prediction) obstaclesToMove(vm *logv1.VM, from *logv1.Node, isOffline bool) {
 	p.must(text.CannotMove, record.IsTiedByShare(vm))
 	p.must(text.CannotMove, vm.Deleting || vm.Restore != nil)

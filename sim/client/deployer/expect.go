@@ -121,7 +121,7 @@ func isAbandoned(e rollout.Event) bool { return strings.HasPrefix(e.Text, "is no
 // leavesStopped reports whether the plan has shown a VM as stopped. The deploy does not try the version of such a VM.
 func (d *Deploy) leavesStopped(vm *logv1.VM) bool {
 	return slices.ContainsFunc(d.plan.Changes(), func(c *rollout.Change) bool {
-		return c.Before.GetUid() == vm.Uid && c.Before.DesiredState == blixardv1.DesiredState_DESIRED_STATE_STOPPED
+		return c.Before != nil && c.Before.Uid == vm.Uid && c.Before.DesiredState == blixardv1.DesiredState_DESIRED_STATE_STOPPED
 	})
 }
 

@@ -134,7 +134,7 @@ func (s *server) noteStarts(entries []*raftpb.Entry) {
 			return l.index >= e.GetIndex() || l.index <= s.state.Revision()
 		})
 		if op := decodeSetAddress(e); op.GetStart() != 0 {
-			s.starts.logged = append(s.starts.logged, loggedStart{e.GetIndex(), op})
+			s.starts.logged = append(s.starts.logged, loggedStart{index: e.GetIndex(), op: op})
 		}
 	}
 }

@@ -60,8 +60,11 @@ func (h *host) renewInventory() {
 	h.volumes.Sequence = h.sequence
 
 	for _, r := range h.volumes.Volumes {
+		if r.Absent || r.Fault != logv1.FileFault_FILE_FAULT_UNSPECIFIED {
+			continue
+		}
+
 		switch {
-		case r.Absent, r.Fault != logv1.FileFault_FILE_FAULT_UNSPECIFIED:
 		case h.stalls.isHung:
 			r.Fault = logv1.FileFault_FILE_FAULT_HUNG
 			r.Error = "the disk of its host does not respond"

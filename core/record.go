@@ -114,7 +114,7 @@ func (r *inputRecord) toInput() (Input, error) {
 	case "PeerLost":
 		return PeerLost{r.Number}, nil
 	case "SnapshotSent":
-		return SnapshotSent{r.Number, r.Flag}, nil
+		return SnapshotSent{To: r.Number, OK: r.Flag}, nil
 	case "Shutdown":
 		return Shutdown{r.Flag}, nil
 	case "Wrote":

@@ -51,11 +51,11 @@ func (s *server) handleRequest(r Request) {
 	deadline := s.now.Boot + cmp.Or(r.Timeout, defaultTimeout)
 	switch {
 	case r.Command == nil && r.After != 0:
-		s.watches.addWatcher(s, watcher{r.ID, r.After, deadline})
+		s.watches.addWatcher(s, watcher{id: r.ID, after: r.After, deadline: deadline})
 	case r.Command == nil && r.Stale:
 		s.answerRead(r.ID, r.VM)
 	case r.Command == nil:
-		s.rounds.queueRead(read{r.ID, r.VM, deadline})
+		s.rounds.queueRead(read{id: r.ID, vm: r.VM, deadline: deadline})
 	case r.Command.RequestId == "":
 		s.replyError(r.ID, logv1.ErrorCode_ERROR_CODE_INVALID, "the request has no request id", "send one of the form REVISION-RANDOM")
 	default:
@@ -89,7 +89,7 @@ func (c *clients) addMutation(s *server, r Request, deadline int64) {
 			"the request id is in use, for another request", "use a new request id")
 		return
 	}
-	m.replies = append(m.replies, reply{r.ID, deadline})
+	m.replies = append(m.replies, reply{id: r.ID, deadline: deadline})
 }
 
 // submitMutation proposes m if this server is the leader, and otherwise forwards it to the leader.

@@ -107,7 +107,7 @@ func (r *rounds) handleReadState(st raft.ReadState) {
 	if string(st.RequestCtx) != string(r.requestContext()) || r.inFlight.isEmpty() {
 		return
 	}
-	r.done = append(r.done, confirmed{r.inFlight, st.Index})
+	r.done = append(r.done, confirmed{ask: r.inFlight, index: st.Index})
 	r.inFlight = ask{}
 }
 

@@ -38,7 +38,8 @@ func (s *State) admitStart(vm *logv1.VM, caller *logv1.Credential) *logv1.Respon
 	// An update may fall back to the stored spec, so the host needs room for the larger of both.
 	host := placement.HostOf(s.Node(p.NodeId), s.vcpuOvercommit())
 	need := s.vmNeed(vm)
-	storedNeed := s.vmNeed(s.VM(vm.Name))
+	stored := s.VM(vm.Name) // without the caller's changes
+	storedNeed := s.vmNeed(stored)
 	need.MilliCPU = max(need.MilliCPU, storedNeed.MilliCPU)
 	need.MemoryMiB = max(need.MemoryMiB, storedNeed.MemoryMiB)
 

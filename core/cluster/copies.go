@@ -264,11 +264,13 @@ func (tx *tx) followCopies(vm *logv1.VM) {
 		return
 	}
 
-	switch host := tx.Node(vm.Placement.GetNodeId()); {
-	case host == nil:
-	case record.IsMigrating(vm):
+	host := tx.Node(vm.Placement.GetNodeId())
+	if host == nil {
+		return
+	}
+	if record.IsMigrating(vm) {
 		tx.followTarget(copyVM(vm), copyNode(host))
-	default:
+	} else {
 		tx.leaveForCopy(copyVM(vm), copyNode(host))
 	}
 }

@@ -94,7 +94,7 @@ func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 // expireAnswers drops a few answers that are older than the window, and all that exceed their limit.
 func (tx *tx) expireAnswers() {
 	const maxExpiredPerEntry = 16
-	windowNs := uint64(tx.meta.GetSettings().GetDedupeWindowMs()) * 1e6
+	windowNs := uint64(tx.meta.GetSettings().GetDedupeWindowMs()) * record.Millisecond
 	for i := 0; ; i++ {
 		age, key, ok := tx.idx.AnswersByAge.Min()
 		switch {

@@ -144,7 +144,7 @@ func (tx *tx) dispatchStorageOp() (_ *logv1.Response, ok bool) {
 		return tx.verifyVolume(op.VerifyVolume), true
 	case *logv1.Command_RepairVolume:
 		return tx.repairVolume(op.RepairVolume), true
-	case *logv1.Command_RepairCopies:
+	case *logv1.Command_RepairCopies: // repairCopies does the work later, as for all touched volumes
 		tx.touchedVolumes = slices.Clone(op.RepairCopies.GetVolumes())
 		return nil, true
 	case *logv1.Command_GrowVolume:

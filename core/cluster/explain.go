@@ -75,8 +75,8 @@ func (s *State) verdictOn(node *logv1.Node, vm *logv1.VM, need schedule.Need) *l
 	}
 
 	home := s.Node(vm.Placement.GetNodeId())
-	isUnreachableElsewhere := home.GetHost() != nil && home.Id != node.Id && isUnresponsive(home)
-	if isUnreachableElsewhere && record.WaitsForHost(vm) && slices.ContainsFunc(s.disksOf(vm), isPlainDisk) {
+	isOnOtherUnresponsiveHost := home.GetHost() != nil && home.Id != node.Id && isUnresponsive(home)
+	if isOnOtherUnresponsiveHost && record.WaitsForHost(vm) && slices.ContainsFunc(s.disksOf(vm), isPlainDisk) {
 		v.Reasons = append(v.Reasons, text.Sentence(text.LocalElsewhere.With("disks", home.Name)))
 	}
 

@@ -238,7 +238,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 		h.SilentEarlier = op.UnknownOutage
 		h.WindowStart = nil
 		if op.Suspect && !op.Lapsed {
-			missedNs := 3 * int64(tx.meta.Settings.GetRenewMs()) * 1e6 // three Syncs
+			missedNs := 3 * int64(tx.meta.Settings.GetRenewMs()) * record.Millisecond // three Syncs
 			h.SilentSince = tx.timeBefore(missedNs + op.OutageNs)
 			h.WindowStart = tx.timeBefore(missedNs)
 		}

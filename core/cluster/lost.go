@@ -230,6 +230,6 @@ func (s *State) windowEndClause(n *logv1.Node, long bool) string {
 	if t == nil {
 		return ""
 	}
-	end := &timestamppb.Timestamp{Seconds: t.Seconds + s.WindowOf(n, long)/1e9 + 1}
+	end := &timestamppb.Timestamp{Seconds: t.Seconds + s.WindowOf(n, long)/record.Second + 1}
 	return ", " + text.AboutTime.With(record.DescribeTime(end))
 }

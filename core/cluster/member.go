@@ -160,7 +160,7 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 		n.MachineAddresses = network.CleanAddresses(op.MachineAddresses, nil, tx.Site())
 	}
 	switch owner := tx.NodeAt(n.Address); {
-	case n.Address == old.Address:
+	case n.Address == old.Address: // no move, so no event
 	case owner != nil && !IsServer(n): // the host releases its old address, so that two hosts can swap theirs
 		tx.addEvent(vocab.EventNodeMoved, "", n.Name, text.AddressOfOtherNode.With(n.Address, owner.Name))
 		n.Address = ""

@@ -110,12 +110,12 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 // checkMovable refuses a move that is impossible with any target.
 func (s *State) checkMovable(vm *logv1.VM, op *logv1.MigrateVMOp) *logv1.Response {
 	why, advice := s.whyNotMigratable(vm, op.Offline, op.To)
-	switch {
-	case why != "":
-	case op.Offline:
-		why, advice = s.whyNotOffline(vm)
-	default:
-		why, advice = s.whyNotLive(vm, op.To)
+	if why == "" {
+		if op.Offline {
+			why, advice = s.whyNotOffline(vm)
+		} else {
+			why, advice = s.whyNotLive(vm, op.To)
+		}
 	}
 	if why == "" {
 		return nil
@@ -301,7 +301,7 @@ func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.Migrat
 	}
 	tx.setTargetLease(vm, standby, target)
 
-	timeoutNs := uint64(cmp.Or(op.TimeoutMs, defaultMigrationMs)) * 1e6
+	timeoutNs := uint64(cmp.Or(op.TimeoutMs, defaultMigrationMs)) * record.Millisecond
 	vm.Migration = &logv1.Migration{
 		Id: tx.index, State: logv1.MigrationState_MIGRATION_STATE_PREPARING, Other: standby, From: p.Node, To: to.Name,
 		Attempt: vm.GetStatus().GetAttempt(), Principal: tx.cmd.GetPrincipal(), StartTime: tx.wallTime(),
@@ -446,7 +446,8 @@ func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation
 	hasJustResumed := m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.DowntimeMs == 0 && o.Phase == logv1.Phase_PHASE_RUNNING
 	if hasJustResumed {
 		m = clone(m)
-		m.DowntimeMs = uint32(max((tx.meta.LoggedTime-m.HandedOverAt)/1e6, 1))
+		downtime := tx.meta.LoggedTime - m.HandedOverAt
+		m.DowntimeMs = uint32(max(downtime/record.Millisecond, 1)) // 0 means that the VM has not resumed yet
 		vm.Migration = m
 
 		message := text.VMMigrated.With(n.Name, m.DowntimeMs)

@@ -83,8 +83,10 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	isCurrent := o.AssignmentRevision >= vm.AssignmentRevision
 	hasSnapshotResults := tx.observeSnapshots(n, vm, o)
 	if o.Removed {
+		if !isCurrent {
+			return
+		}
 		switch {
-		case !isCurrent:
 		case vm.Deleting:
 			tx.releasePlacement(vm, n, text.HostRemovedVM.With())
 		case p.Leaving:
@@ -122,7 +124,9 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
 	record.DescribeStop(st, vm, record.IsMigratingOffline(vm), StoppedForMigration(vm), tx.copySite().AwaitsWriter(vm))
-	if record.HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
+
+	// A finished VM keeps its old status, because the host now reports the order to stop, and no longer how the VM has ended.
+	if record.HasFinished(vm) {
 		st = clone(vm.Status)
 		st.Sequence = o.Sequence
 		st.AssignmentRevision = o.AssignmentRevision

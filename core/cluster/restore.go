@@ -26,7 +26,7 @@ const RestoreGap = 1 << 32
 // which it happens. Two restores from the same backup must not give out the same uids: hosts
 // would take the disks of one VM for those of another.
 func (s *State) NextGeneration(wallTime int64) uint64 {
-	return max(s.meta.Generation+1, uint64(max(wallTime, 0))/1e9)
+	return max(s.meta.Generation+1, uint64(max(wallTime, 0))/record.Second)
 }
 
 // earlierGeneration returns the generation from whose backup this one was restored.

@@ -3,6 +3,7 @@ package cluster
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -19,9 +20,9 @@ import (
 // the leader retries later.
 
 const (
-	sessionTTL = 20 * 1e9
+	sessionTTL = 20 * record.Second
 	// sessionRetry is the time between attempts to remove an item.
-	sessionRetry = 5 * 1e9
+	sessionRetry = 5 * record.Second
 )
 
 func sessionKey(id uint64) string { return sessionPrefix + sortKey(id) }

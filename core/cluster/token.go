@@ -16,7 +16,7 @@ const (
 	maxTokenLifetimeMs = 10 * 366 * 24 * 3600 * 1000
 	// tokenClockStep is the longest pause in the log while there are tokens. A new leader continues
 	// from the last logged time, so each pause can extend the life of tokens.
-	tokenClockStep = 5 * 60 * 1e9
+	tokenClockStep = 5 * 60 * record.Second
 )
 
 // Authority returns the cluster's CA, with its private key.
@@ -99,7 +99,7 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.TokenNameInUse, op.Name)
 	}
 
-	lifetime := op.LifetimeMs * 1e6
+	lifetime := op.LifetimeMs * record.Millisecond
 	t := &logv1.Token{
 		Hash: op.Hash, Id: tx.index, Kind: op.Kind, Creator: tx.cmd.Principal,
 		Deadline: tx.meta.LoggedTime + lifetime, ExpireTime: tx.timeBefore(-int64(lifetime)),

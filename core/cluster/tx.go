@@ -35,7 +35,7 @@ func (tx *tx) wallTime() *timestamppb.Timestamp { return tx.timeBefore(0) }
 // timeBefore returns the wall time ns nanoseconds before the entry.
 func (tx *tx) timeBefore(ns int64) *timestamppb.Timestamp {
 	t := tx.cmd.GetWallTime() - ns
-	return &timestamppb.Timestamp{Seconds: t / 1e9, Nanos: int32(t % 1e9)}
+	return &timestamppb.Timestamp{Seconds: t / record.Second, Nanos: int32(t % record.Second)}
 }
 
 // putRecord stores a record, and updates its revision, the hash and the indexes. The record must not

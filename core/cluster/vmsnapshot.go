@@ -335,8 +335,11 @@ func (tx *tx) loseSnapshots(node *logv1.Node) {
 // skipped, because they may have become ready since. The caller must store the modified node.
 func (tx *tx) applyKeepReport(node *logv1.Node, revision uint64, missing []string) {
 	for _, p := range tx.snapshotsAt(node.Id) {
+		if !keepListCovers(p, node, revision) {
+			continue
+		}
+
 		switch {
-		case !keepListCovers(p, node, revision):
 		case hasLostFiles(p, missing):
 			for _, vm := range tx.vmsStartingFrom(p.Uid) {
 				if vm, ok := tx.cancelRestore(vm, node, text.RestoreFilesLost); ok {
@@ -346,6 +349,7 @@ func (tx *tx) applyKeepReport(node *logv1.Node, revision uint64, missing []strin
 			}
 			tx.failSnapshot(node, p, text.FilesMissing.With(node.Name))
 		case !awaitsCleanup(p):
+			continue
 		case p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING:
 			tx.dropSnapshot(node, p, text.HostDeletedIt.With())
 		default: // a failed snapshot keeps its record, but no space

@@ -662,6 +662,7 @@ func (s *State) UnrecordedVolumesAt(node uint64, inv *logv1.VolumeInventory, now
 				news.Orphans = append(news.Orphans, r)
 			}
 		case copies.IsStaleReport(v, r, inv.Revision):
+			continue
 		case !logv1.Equal(reportedStatus(v, r), v.Status) || confirmsArrival(v, r):
 			news.Changed = append(news.Changed, r)
 		}

@@ -64,7 +64,7 @@ func (e *Edit) followProgress(list []*logv1.CopyProgress) {
 
 		m.Condition = condition
 		if stall := e.site.describeStall(e.Volume, c); stall != "" {
-			e.Events = append(e.Events, Event{vocab.EventCopyStalled, e.site.Node(c.NodeId).GetName(), stall})
+			e.Events = append(e.Events, Event{Type: vocab.EventCopyStalled, Node: e.site.Node(c.NodeId).GetName(), Message: stall})
 		}
 	}
 }

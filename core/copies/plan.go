@@ -216,8 +216,12 @@ func (e *Edit) endReplication() {
 func (e *Edit) trackAbsence() {
 	for _, c := range slices.Clone(e.Volume.Copies) {
 		n := e.site.Node(c.NodeId)
-		switch m := c.Mirror; {
-		case m == nil:
+		m := c.Mirror
+		if m == nil {
+			continue
+		}
+
+		switch {
 		case !isMember(n):
 			e.forget(c.NodeId)
 		case responds(n) && !isFailing(m):
@@ -366,8 +370,12 @@ func (s Site) needsMore(v *logv1.ClusterVolume, hosts []uint64) bool {
 func (s Site) canKeep(edits []*Edit, n *logv1.Node, better []uint64) bool {
 	var missing uint64
 	for _, e := range edits {
-		switch v := e.Volume; {
-		case v.NodeId == n.Id, !s.needsMore(v, better):
+		v := e.Volume
+		if v.NodeId == n.Id || !s.needsMore(v, better) {
+			continue
+		}
+
+		switch {
 		case On(v, n.Id).GetMirror() == nil && !hasOtherFile(v, n):
 			missing += record.VolumeMiB(v)
 		case !s.canHold(v, n):
@@ -378,7 +386,7 @@ func (s Site) canKeep(edits []*Edit, n *logv1.Node, better []uint64) bool {
 }
 
 func (s Site) isAbsentTooLong(m *logv1.Mirror) bool {
-	return m.AbsentSince != 0 && s.Now >= m.AbsentSince+uint64(s.Settings.GetCopyAbsenceMs())*1e6
+	return m.AbsentSince != 0 && s.Now >= m.AbsentSince+uint64(s.Settings.GetCopyAbsenceMs())*record.Millisecond
 }
 
 // chooseNewHost returns the emptiest candidate in a zone without a copy, or else the emptiest one, or 0.

@@ -75,8 +75,8 @@ func (e *Edit) decide(change *logv1.InSyncChange) {
 	}
 
 	e.raiseConfirmed(change.Confirmed)
-	for _, c := range e.Volume.Copies {
-		if m := c.Mirror; m != nil && !m.InSync && m.LeftAt == nil {
+	for _, each := range e.Volume.Copies {
+		if m := each.Mirror; m != nil && !m.InSync && m.LeftAt == nil {
 			m.LeftAt = change.Checkpoint
 		}
 	}

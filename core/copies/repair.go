@@ -31,7 +31,7 @@ func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
 	}
 
 	switch running := v.Replication.RepairFrom; running {
-	case 0:
+	case 0: // no repair is under way
 	case from.Id:
 		return nil
 	default:
@@ -44,7 +44,7 @@ func (e *Edit) Repair(g Group, from *logv1.Node) *logv1.Error {
 	switch {
 	case fillsUnreadable && isFailing(source), !responds(from):
 		return text.FailedPrecondition("", text.RepairWithoutSource, v.Name, from.Name)
-	case fillsUnreadable:
+	case fillsUnreadable: // the cases below don't apply
 	case from.Id != v.NodeId && !staysInSync(source):
 		return text.FailedPrecondition("", text.RepairWithoutSource, v.Name, from.Name)
 	case !hasDifferences:
@@ -100,11 +100,12 @@ func (e *Edit) continueRepair(g Group) {
 	}
 
 	hasRunningStep := slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return isRepairStep(c.Mirror.GetVerification()) })
-	switch {
-	case hasRunningStep || suppliesBlocks:
-	case canBeRepaired(source):
+	if hasRunningStep || suppliesBlocks {
+		return
+	}
+	if canBeRepaired(source) {
 		e.repairWriter(source)
-	default:
+	} else {
 		e.repairMirrors()
 	}
 }
@@ -149,6 +150,7 @@ func (e *Edit) finishRepairStep(c *logv1.VolumeCopy, resolution logv1.Resolution
 
 	switch {
 	case stillDiffers && resolution == reportOnly:
+		return
 	case stillDiffers: // another attempt would fail in the same way
 		e.cancelRepair(text.CopyStillDiffers.With(e.site.Node(c.NodeId).GetName()))
 	case resolution == keepMirror:

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -16,7 +17,7 @@ const (
 	maxErrorBytes = 400
 
 	// confirmedInterval is how often the checkpoint of a running session is stored, in nanoseconds.
-	confirmedInterval = 10 * 60 * 1e9
+	confirmedInterval = 10 * 60 * record.Second
 )
 
 // The faults of a file that lacks data.
@@ -32,8 +33,11 @@ func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 	c := On(e.Volume, node)
 	isFromWriter := v.NodeId == node && !r.Absent && r.Copy == v.Copy
 
+	if v.Replication == nil || v.Deleting {
+		return
+	}
+
 	switch {
-	case v.Replication == nil || v.Deleting:
 	case isFromWriter && revision >= v.OrderRevision:
 		e.observeWriter(r.Replication, r.Label)
 	case isFromWriter:

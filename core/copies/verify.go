@@ -1,6 +1,7 @@
 package copies
 
 import (
+	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -136,7 +137,7 @@ func (e *Edit) noteCompared(m *logv1.Mirror) {
 
 // isVerificationDue reports whether the periodic verification of a mirror, which may be nil, is due.
 func (s Site) isVerificationDue(m *logv1.Mirror) bool {
-	interval := uint64(s.Settings.GetVerifyIntervalMs()) * 1e6
+	interval := uint64(s.Settings.GetVerifyIntervalMs()) * record.Millisecond
 	return interval != 0 && staysInSync(m) && m.Verification == nil && s.Now >= m.VerifiedAt+interval
 }
 

@@ -40,6 +40,7 @@ func Writer(v *logv1.ClusterVolume, users iter.Seq2[*logv1.VM, bool]) (stopped *
 		case !isIdle(vm):
 			return vm
 		case readOnly:
+			continue
 		case stopped.GetPlacement() == nil, isBeside(vm, v) && !isBeside(stopped, v):
 			stopped = vm
 		}
@@ -380,7 +381,9 @@ func (s Site) describeRepair(volumes []*logv1.ClusterVolume) string {
 		host := s.Node(c.NodeId).GetName()
 		switch m := c.Mirror; {
 		case m == nil || m.InSync || m.Retiring:
+			continue
 		case m.Queued || s.describeStall(v, c) != "": // see DescribeFaults
+			continue
 		case m.AbsentSince == 0:
 			return fmt.Sprintf("; the copy of %s on %s is not up to date yet; 'blixard volume list' shows the progress", v.Name, host)
 		default:

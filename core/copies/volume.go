@@ -83,7 +83,8 @@ func (e *Edit) Reorder() {
 
 func (e *Edit) addEvent(kind vocab.EventType, node uint64, t *text.Template, args ...any) {
 	name := e.site.Node(node).GetName()
-	e.Events = append(e.Events, Event{kind, name, t.With(append([]any{e.Volume.Name, name}, args...)...)})
+	message := t.With(append([]any{e.Volume.Name, name}, args...)...)
+	e.Events = append(e.Events, Event{Type: kind, Node: name, Message: message})
 }
 
 // SetWanted sets the number of copies. Plan then adds or removes them.

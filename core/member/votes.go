@@ -212,7 +212,7 @@ func (g Group) promote(n *logv1.Node, index uint64) (VoteEvent, *logv1.Error) {
 	n.Demoted = false
 	n.Standby = false
 	g.setOpen(n, open)
-	return VoteEvent{vocab.EventNodePromoted, message.With()}, nil
+	return VoteEvent{Type: vocab.EventNodePromoted, Message: message.With()}, nil
 }
 
 // demote orders that a server does not vote. The vote is not opened for another server.
@@ -234,7 +234,7 @@ func (g Group) demote(n *logv1.Node) (VoteEvent, *logv1.Error) {
 
 	n.Demoted = true
 	g.setOpen(n, g.open())
-	return VoteEvent{vocab.EventNodeDemoted, text.DemoteOrdered.With()}, nil
+	return VoteEvent{Type: vocab.EventNodeDemoted, Message: text.DemoteOrdered.With()}, nil
 }
 
 // Follow updates a server that is not leaving to the Raft configuration in Meta.
@@ -252,22 +252,24 @@ func (g Group) Follow(n *logv1.Node) VoteEvent {
 		if n.Standby {
 			g.setOpen(n, g.open()-1)
 		}
-		return VoteEvent{vocab.EventVoteGained, text.VoteGained.With(len(g.Meta.Voters))}
+		return VoteEvent{Type: vocab.EventVoteGained, Message: text.VoteGained.With(len(g.Meta.Voters))}
 	case was != voter || n.Server != learner:
 		return VoteEvent{}
 	case n.Demoted:
-		return VoteEvent{vocab.EventVoteLost, text.VoteGivenUp.With(len(g.Meta.Voters))}
+		return VoteEvent{Type: vocab.EventVoteLost, Message: text.VoteGivenUp.With(len(g.Meta.Voters))}
 	}
 
 	// The voter has lost its vote by its absence, so another server may take it.
 	n.Standby = true
 	g.setOpen(n, g.open()+1)
-	return VoteEvent{vocab.EventVoteLost, text.VoteOfAbsent.With(g.absenceLimit())}
+	return VoteEvent{Type: vocab.EventVoteLost, Message: text.VoteOfAbsent.With(g.absenceLimit())}
 }
 
 // VoterSilence returns the nanoseconds without an answer after which a server is absent. A lost machine is
 // absent before its host is shown as unreachable.
-func VoterSilence(s *logv1.Settings) int64 { return max(2*int64(s.GetRenewMs()), 1000) * 1e6 }
+func VoterSilence(s *logv1.Settings) int64 {
+	return max(2*int64(s.GetRenewMs()), 1000) * 1e6
+}
 
 func (g Group) absenceLimit() text.Millis { return text.Millis(g.Meta.Settings.GetServerAbsenceMs()) }
 

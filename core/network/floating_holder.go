@@ -145,7 +145,12 @@ func (s FloatingSite) recordProbe(floating *logv1.FloatingAddress) (HolderChange
 
 	next := logv1.Clone(floating)
 	next.Verified = true
-	return HolderChange{next, vocab.EventAddressVerified, host.Name, text.FloatingVerified.With(next.Address)}, true
+	return HolderChange{
+		Address: next,
+		Type:    vocab.EventAddressVerified,
+		Node:    host.Name,
+		Message: text.FloatingVerified.With(next.Address),
+	}, true
 }
 
 // move returns the change that gives an address to a better host, or takes it from a host that can't keep it.
@@ -163,10 +168,16 @@ func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 		return HolderChange{}, false
 	}
 
-	if best := s.bestHost(address, max(holderRank, unresponsive)); best != nil {
+	rankToBeat := max(holderRank, unresponsive) // an unresponsive host gets no address
+	if best := s.bestHost(address, rankToBeat); best != nil {
 		next := logv1.Clone(floating)
 		next.NodeId = best.Id
-		return HolderChange{next, vocab.EventAddressAssigned, best.Name, text.FloatingAssigned.With(next.Address, best.Name)}, true
+		return HolderChange{
+			Address: next,
+			Type:    vocab.EventAddressAssigned,
+			Node:    best.Name,
+			Message: text.FloatingAssigned.With(next.Address, best.Name),
+		}, true
 	}
 
 	// A node may have the address as its own, and have been off during the probe.
@@ -181,7 +192,12 @@ func (s FloatingSite) move(floating *logv1.FloatingAddress) (HolderChange, bool)
 	}
 	next := logv1.Clone(floating)
 	next.NodeId = 0
-	return HolderChange{next, vocab.EventAddressUnassigned, holder.GetName(), text.FloatingUnassigned.With(next.Address)}, true
+	return HolderChange{
+		Address: next,
+		Type:    vocab.EventAddressUnassigned,
+		Node:    holder.GetName(),
+		Message: text.FloatingUnassigned.With(next.Address),
+	}, true
 }
 
 // markInUse returns the change for an address that the machine usedBy has. The event names the reporter.
@@ -189,7 +205,12 @@ func markInUse(floating *logv1.FloatingAddress, usedBy string, reporter *logv1.N
 	next := logv1.Clone(floating)
 	next.UsedBy = usedBy
 	next.NodeId = 0
-	return HolderChange{next, vocab.EventAddressInUse, reporter.Name, text.FloatingInUse.With(next.Address, usedBy)}
+	return HolderChange{
+		Address: next,
+		Type:    vocab.EventAddressInUse,
+		Node:    reporter.Name,
+		Message: text.FloatingInUse.With(next.Address, usedBy),
+	}
 }
 
 // bestHost returns the host with the highest rank above a rank, or nil. Among equal hosts, it prefers the one that

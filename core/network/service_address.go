@@ -16,10 +16,17 @@ type serviceAddress struct {
 	users  int
 }
 
+// serviceKey returns the key in Index.services.
+func serviceKey(service, network string) string { return service + " " + network }
+
+// replicaKey returns the key in Index.replicas.
+func replicaKey(service, vm string) string { return service + " " + vm }
+
 // Replicas returns the sorted names of the VMs of a service.
 func (x *Index) Replicas(service string) (names []string) {
-	x.replicas.Ascend(service+" ", func(key string, _ struct{}) bool {
-		name, found := strings.CutPrefix(key, service+" ")
+	prefix := replicaKey(service, "")
+	x.replicas.Ascend(prefix, func(key string, _ struct{}) bool {
+		name, found := strings.CutPrefix(key, prefix)
 		if found {
 			names = append(names, name)
 		}
@@ -36,9 +43,9 @@ func (x *Index) countReplica(vm *logv1.VM, delta int) {
 	}
 
 	if delta > 0 {
-		x.replicas.Set(service+" "+vm.Name, struct{}{})
+		x.replicas.Set(replicaKey(service, vm.Name), struct{}{})
 	} else {
-		x.replicas.Delete(service + " " + vm.Name)
+		x.replicas.Delete(replicaKey(service, vm.Name))
 	}
 
 	// The first attachment with the address of the service takes it, and the last one releases it.
@@ -47,14 +54,14 @@ func (x *Index) countReplica(vm *logv1.VM, delta int) {
 			continue
 		}
 
-		key := service + " " + attachment.Network
+		key := serviceKey(service, attachment.Network)
 		number := numberOf(attachment.ServiceAddress)
 		old, _ := x.services.Delete(key)
 		if old.users == 0 {
 			x.take(number, Owner{Service: service})
 		}
 		if users := old.users + delta; users > 0 {
-			x.services.Set(key, serviceAddress{number, users})
+			x.services.Set(key, serviceAddress{number: number, users: users})
 		} else {
 			x.release(number)
 		}
@@ -82,12 +89,13 @@ func (x *Index) attachService(vm *logv1.VM, list []*logv1.Attachment, networks N
 		}
 
 		network := networks(attachment.Network)
-		address, found := x.services.Get(service + " " + attachment.Network)
-		if !found {
-			address.number, found = x.freeForService(poolOf(network.Spec), service, own)
-		}
-		if !found {
-			return errFull(network)
+		address, isAssigned := x.services.Get(serviceKey(service, attachment.Network))
+		if !isAssigned {
+			number, found := x.freeForService(poolOf(network.Spec), service, own)
+			if !found {
+				return errFull(network)
+			}
+			address.number = number
 		}
 		attachment.ServiceAddress = addressOf(address.number).String()
 		attachment.ServiceAddress6 = hostAddress6(network.Spec, attachment.ServiceAddress)

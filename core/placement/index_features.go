@@ -132,9 +132,9 @@ func intersection(a, b *features) *features {
 
 func portFeature(p schedule.Port) feature {
 	if p.UDP {
-		return feature{usedPort, "udp", int(p.Number)}
+		return feature{kind: usedPort, name: "udp", count: int(p.Number)}
 	}
-	return feature{usedPort, "tcp", int(p.Number)}
+	return feature{kind: usedPort, name: "tcp", count: int(p.Number)}
 }
 
 // usedBy returns what a VM keeps from the other VMs of its host. The VM may be nil.
@@ -189,7 +189,7 @@ func featuresOf(n *logv1.Node, view *schedule.Host, used *features) *features {
 	}
 	// any order: newFeatures sorts
 	for f, count := range counts {
-		list = append(list, feature{f.kind, f.name, count})
+		list = append(list, feature{kind: f.kind, name: f.name, count: count})
 	}
 	return newFeatures(list)
 }

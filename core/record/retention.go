@@ -47,12 +47,12 @@ func CurrentLimits() Limits {
 	o := overriddenLimits
 	return Limits{
 		Answers: cmp.Or(o.Answers, 200_000), Removals: cmp.Or(o.Removals, 1<<16),
-		EventBytes: cmp.Or(o.EventBytes, 8<<20), EventAge: cmp.Or(o.EventAge, 7*24*3600*1e9),
+		EventBytes: cmp.Or(o.EventBytes, 8<<20), EventAge: cmp.Or(o.EventAge, 7*24*3600*Second),
 		PerEntry: cmp.Or(o.PerEntry, 128), Repairs: cmp.Or(o.Repairs, 64), Drains: cmp.Or(o.Drains, 8),
 		Generations: cmp.Or(o.Generations, 5), Kernels: cmp.Or(o.Kernels, 4), OpenSessions: cmp.Or(o.OpenSessions, 1000),
 		StartFailures: cmp.Or(o.StartFailures, 8), RefusedBoots: cmp.Or(o.RefusedBoots, 8), Orphans: cmp.Or(o.Orphans, 64),
 		BatchBytes: cmp.Or(o.BatchBytes, 1<<20), FlushBytes: cmp.Or(o.FlushBytes, 256<<10), Evictions: cmp.Or(o.Evictions, 16),
-		FutureRefusals: cmp.Or(o.FutureRefusals, 64), ArtifactAge: cmp.Or(o.ArtifactAge, 3600*1e9), OtherBoots: cmp.Or(o.OtherBoots, 8),
+		FutureRefusals: cmp.Or(o.FutureRefusals, 64), ArtifactAge: cmp.Or(o.ArtifactAge, 3600*Second), OtherBoots: cmp.Or(o.OtherBoots, 8),
 		FloatingAddresses: cmp.Or(o.FloatingAddresses, 64),
 	}
 }

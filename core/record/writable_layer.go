@@ -67,8 +67,11 @@ func (c ImageChange) kept() []uint64 {
 func (c ImageChange) Update(next *blixardv1.VMSpec) {
 	was := programOf(c.Old.Spec)
 	p := programOf(next)
+	if was == nil {
+		return
+	}
+
 	switch {
-	case was == nil:
 	case ImageOf(next) == ImageOf(c.Old.Spec):
 		p.Image = was.Image
 		p.WritableLayer = was.WritableLayer

@@ -159,7 +159,7 @@ func (r *Rehearsal) lose(nodes []*logv1.Node, delays map[uint64]int64) {
 }
 
 // placeInterval is the time between the leader's entries that continue a placement, in nanoseconds.
-const placeInterval = 1e9
+const placeInterval = record.Second
 
 // fence fences hosts in the order in which their windows end, and places the released VMs. delays gets the
 // time of each entry by its index.
@@ -215,7 +215,7 @@ func (r *Rehearsal) placeWaiting(now int64, delays map[uint64]int64) {
 // replacementDelay returns the time from a loss until other hosts reserve space for its copies, in nanoseconds.
 // The host is suspect after three renewals, and the leader checks the copies once a second.
 func replacementDelay(s *logv1.Settings) int64 {
-	return (3*int64(s.GetRenewMs())+int64(s.GetCopyAbsenceMs()))*1e6 + 1e9
+	return (3*int64(s.GetRenewMs())+int64(s.GetCopyAbsenceMs()))*record.Millisecond + record.Second
 }
 
 // replaceCopies records the absence of the copies on nodes, and lets its limit pass.
@@ -226,7 +226,7 @@ func (r *Rehearsal) replaceCopies(nodes []*logv1.Node) {
 	}
 
 	meta := r.state.Meta()
-	for _, passed := range []uint64{0, uint64(meta.Settings.CopyAbsenceMs) * 1e6} {
+	for _, passed := range []uint64{0, uint64(meta.Settings.CopyAbsenceMs) * record.Millisecond} {
 		r.apply(&logv1.Command{LoggedTime: meta.LoggedTime + 1 + passed, Op: &logv1.Command_RepairCopies{RepairCopies: op}})
 	}
 }
@@ -343,7 +343,7 @@ func (l *Loss) addExpiringVMs() {
 		p := vm.Placement
 		runsWithLease := p != nil && isStarted(vm) && p.TargetLease != logv1.LeaseClass_LEASE_CLASS_NONE
 		if runsWithLease && l.remains(p.NodeId) {
-			l.VMs = append(l.VMs, VM{Name: vm.Name, From: p.Node, Fate: Ends, Reason: NoQuorum, Delay: int64(p.TargetLeaseMs) * 1e6})
+			l.VMs = append(l.VMs, VM{Name: vm.Name, From: p.Node, Fate: Ends, Reason: NoQuorum, Delay: int64(p.TargetLeaseMs) * record.Millisecond})
 		}
 		return true
 	})
@@ -371,8 +371,13 @@ func volumesOn(s *cluster.State, nodes ...*logv1.Node) (list []*logv1.ClusterVol
 
 func (l *Loss) followVolumes() {
 	for _, v := range volumesOn(l.before, l.Nodes...) {
-		switch nodes := copies.InSyncHosts(v); {
-		case !slices.ContainsFunc(nodes, func(id uint64) bool { return l.isLost[id] }):
+		nodes := copies.InSyncHosts(v)
+		losesCopy := slices.ContainsFunc(nodes, func(id uint64) bool { return l.isLost[id] })
+		if !losesCopy {
+			continue
+		}
+
+		switch {
 		case slices.ContainsFunc(nodes, l.remains):
 			l.Degraded = append(l.Degraded, v.Name)
 		case v.Owner == "":

@@ -78,26 +78,46 @@ func TestCloneBesideItsOriginalNeedsConfirmation(t *testing.T) {
 func TestReportCompletesOnlyTheShutdownThatItNames(t *testing.T) {
 	begun := &logv1.Shutdown{Index: 7}
 	complete := &logv1.Shutdown{Index: 7, Complete: true}
-	for _, c := range []struct{ recorded, reported, want *logv1.Shutdown }{
-		{nil, nil, nil},
-		{nil, complete, &logv1.Shutdown{Index: 9}},
-		{begun, &logv1.Shutdown{Index: 5, Complete: true}, begun},
-		{begun, begun, begun},
-		{begun, complete, complete},
-		{complete, begun, complete},
-		{complete, nil, nil},
+	for _, c := range []struct {
+		name                     string
+		recorded, reported, want *logv1.Shutdown
+	}{
+		{"an ordinary report begins no shutdown", nil, nil, nil},
+		{"the first report only begins a shutdown", nil, complete, &logv1.Shutdown{Index: 9}},
+		{"the completion of another shutdown is ignored", begun, &logv1.Shutdown{Index: 5, Complete: true}, begun},
+		{"a repeated report changes nothing", begun, begun, begun},
+		{"the report with the recorded index completes the shutdown", begun, complete, complete},
+		{"a late report does not undo the completion", complete, begun, complete},
+		{"an ordinary report clears the shutdown", complete, nil, nil},
 	} {
-		if got := NextShutdown(c.recorded, c.reported, 9); !proto.Equal(got, c.want) {
-			t.Errorf("recorded %v, reported %v: got %v, want %v", c.recorded, c.reported, got, c.want)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			if got := NextShutdown(c.recorded, c.reported, 9); !proto.Equal(got, c.want) {
+				t.Errorf("got %v, want %v", got, c.want)
+			}
+		})
 	}
 }
 
 // Seed 1240418: a late Sync of an earlier boot was refused last, and the refusal of the present boot was never shown again.
 func TestForgetRefusalForgetsEachRefusedBoot(t *testing.T) {
-	n := &logv1.Node{Host: &logv1.HostState{RefusedBoot: "late", RefusedBoots: []string{string(vocab.EventHostRefused) + " present", string(vocab.EventHostCloned) + " clone", string(vocab.EventHostRefused) + " late"}}}
-	ForgetRefusal(n.Host)
-	if HasEvent(n, vocab.EventHostRefused, "present") || HasEvent(n, vocab.EventHostRefused, "late") || !HasEvent(n, vocab.EventHostCloned, "clone") {
-		t.Errorf("the marks are %q", n.Host.RefusedBoots)
+	marks := []string{string(vocab.EventHostRefused) + " present", string(vocab.EventHostCloned) + " clone", string(vocab.EventHostRefused) + " late"}
+	node := &logv1.Node{Host: &logv1.HostState{RefusedBoot: "late", RefusedBoots: marks}}
+	ForgetRefusal(node.Host)
+
+	for _, c := range []struct {
+		name     string
+		event    vocab.EventType
+		boot     string
+		wantKept bool
+	}{
+		{"the last refusal is forgotten", vocab.EventHostRefused, "late", false},
+		{"an earlier refusal is forgotten", vocab.EventHostRefused, "present", false},
+		{"the mark of a clone is kept", vocab.EventHostCloned, "clone", true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			if HasEvent(node, c.event, c.boot) != c.wantKept {
+				t.Errorf("the marks are %q", node.Host.RefusedBoots)
+			}
+		})
 	}
 }

@@ -55,10 +55,19 @@ func ErrRemoved(code logv1.ErrorCode) error {
 
 // CheckAddress returns an error about a field unless its value is a HOST:PORT that other nodes can use.
 func CheckAddress(field, address string) error {
-	host, port, err := net.SplitHostPort(address)
-	if n, perr := strconv.ParseUint(port, 10, 16); err != nil || perr != nil || n == 0 || host == "" || len(address) > cluster.MaxAddress {
+	if !isHostPort(address) || len(address) > cluster.MaxAddress {
 		return apierr.Invalid(field, fmt.Sprintf("%.80q is not a HOST:PORT that other nodes can use", address),
 			"write it like 10.0.0.1:7946, [fd00::1]:7946 or n1.example.org:7946")
 	}
 	return nil
+}
+
+// isHostPort reports whether an address has a host and a port other than 0.
+func isHostPort(address string) bool {
+	host, portText, err := net.SplitHostPort(address)
+	if err != nil || host == "" {
+		return false
+	}
+	port, err := strconv.ParseUint(portText, 10, 16)
+	return err == nil && port != 0
 }

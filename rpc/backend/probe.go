@@ -18,13 +18,14 @@ func Responding(ctx context.Context, t *mtls.TLS, nodes []*logv1.Node) (found []
 	shown := make([]mtls.Subject, len(nodes))
 	failures := make([]error, len(nodes))
 	var all sync.WaitGroup
-	for i, n := range nodes {
-		all.Go(func() { shown[i], failures[i] = t.Probe(ctx, n.Address, n.Key) })
+	for i, node := range nodes {
+		all.Go(func() { shown[i], failures[i] = t.Probe(ctx, node.Address, node.Key) })
 	}
 	all.Wait()
-	for i, n := range nodes {
+
+	for i, node := range nodes {
 		if failures[i] == nil {
-			found = append(found, n)
+			found = append(found, node)
 			subjects = append(subjects, shown[i])
 		}
 	}

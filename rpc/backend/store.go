@@ -6,7 +6,6 @@
 package backend
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -47,6 +46,14 @@ type Node interface {
 	Status() core.Status
 }
 
+// The values of a parameter named stale.
+const (
+	// Stale reads the local state, which may lag, but needs no quorum.
+	Stale = true
+	// Linearizable reads a state with each change that was committed before the call, and needs a quorum.
+	Linearizable = false
+)
+
 // Store reads and changes the state of the cluster through a node.
 type Store struct{ Node }
 
@@ -72,14 +79,21 @@ func (s Store) State(ctx context.Context, stale bool) (*cluster.State, error) {
 
 // VM returns the VM with a name, with its host and history.
 func (s Store) VM(ctx context.Context, name string, stale bool) (*cluster.One, error) {
-	if err := cmp.Or(apierr.From(vmspec.ValidateName(name)), s.CheckMember()); err != nil {
+	if err := apierr.From(vmspec.ValidateName(name)); err != nil {
 		return nil, err
 	}
-	one, err := s.One(ctx, name, stale)
-	if err == nil && one.VM == nil {
-		err = NotFound(text.VMNotFound, name)
+	if err := s.CheckMember(); err != nil {
+		return nil, err
 	}
-	return one, err
+
+	one, err := s.One(ctx, name, stale)
+	if err != nil {
+		return one, err
+	}
+	if one.VM == nil {
+		return one, NotFound(text.VMNotFound, name)
+	}
+	return one, nil
 }
 
 // Find returns the record with a name, and the state that has it.
@@ -89,6 +103,7 @@ func Find[T any](
 	if err := apierr.From(vmspec.ValidateName(name)); err != nil {
 		return nil, nil, err
 	}
+
 	view, err := s.State(ctx, stale)
 	if err != nil {
 		return nil, nil, err
@@ -111,13 +126,18 @@ const DecisionTimeout = 4 * time.Second
 // Decide returns the result of ask for the local state. That state may lack a new user or role, so a refusal
 // is checked against the current state.
 func (s Store) Decide(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
-	view, err := s.State(ctx, true)
-	if err != nil || ask(view) == nil {
+	view, err := s.State(ctx, Stale)
+	if err != nil {
 		return err
 	}
+	if ask(view) == nil {
+		return nil
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, DecisionTimeout)
 	defer cancel()
-	if view, err = s.State(ctx, false); err != nil {
+	view, err = s.State(ctx, Linearizable)
+	if err != nil {
 		return err
 	}
 	return apierr.From(ask(view))
@@ -150,43 +170,59 @@ type Change struct {
 func (s Store) Execute(ctx context.Context, changes ...*Change) {
 	sent := make([]*Change, 0, len(changes))
 	cmds := make([]*logv1.Command, 0, len(changes))
-	for _, c := range changes {
-		if c.Err != nil {
+	for _, change := range changes {
+		if change.Err != nil {
 			continue
 		}
-		setPayloadHash(c.Command)
-		if c.RequestID == "" {
-			c.createID(s.Status().Applied)
+
+		setPayloadHash(change.Command)
+		if change.RequestID == "" {
+			change.createID(s.Status().Applied)
 		}
-		c.Command.RequestId = c.RequestID
-		sent = append(sent, c)
-		cmds = append(cmds, c.Command)
+		change.Command.RequestId = change.RequestID
+		sent = append(sent, change)
+		cmds = append(cmds, change.Command)
 	}
 	if len(sent) == 0 {
 		return
 	}
+
 	responses, err := s.Do(ctx, cmds...)
+	if err != nil {
+		for _, change := range sent {
+			change.Err = err
+		}
+		return
+	}
+
 	var renewed []*Change
 	for i, c := range sent {
-		c.Err = err
-		if err != nil {
-			continue
-		}
 		c.Response = responses[i]
-		refusal := c.Response.GetError()
-		if refusal.GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED && c.idRevision != nil && c.Response.Revision > *c.idRevision {
+		if c.needsNewID() {
 			c.createID(c.Response.Revision)
 			renewed = append(renewed, c)
-		} else if refusal != nil {
+		} else if refusal := c.Response.GetError(); refusal != nil {
 			c.Err = &apierr.Refusal{Detail: refusal}
 		}
 	}
 	s.Execute(ctx, renewed...)
 }
 
-// createID also copies the command, because the node may still be reading the previous attempt.
+// needsNewID reports whether an id that Execute has created has expired, and the response has a revision for a newer one.
+func (c *Change) needsNewID() bool {
+	isExpired := c.Response.GetError().GetCode() == logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED
+	isOwnID := c.idRevision != nil
+	return isExpired && isOwnID && c.Response.Revision > *c.idRevision
+}
+
+// createID prepares an attempt with a new request id.
 func (c *Change) createID(revision uint64) {
-	c.RequestID, c.idRevision, c.Command, c.Response = client.NewRequestID(revision), &revision, proto.CloneOf(c.Command), nil
+	c.RequestID = client.NewRequestID(revision)
+	c.idRevision = &revision
+	c.Response = nil
+
+	// The node may still be reading the command of the previous attempt.
+	c.Command = proto.CloneOf(c.Command)
 }
 
 // setPayloadHash hashes the operation, to detect a request id that is reused for another operation.
@@ -197,22 +233,28 @@ func setPayloadHash(cmd *logv1.Command) {
 	if put := cmd.GetPutSecret(); put != nil {
 		op = &logv1.Command_PutSecret{PutSecret: &logv1.PutSecretOp{Name: put.Name, Replace: put.Replace}}
 	}
-	h := sha256.Sum256(logv1.Encode(&logv1.Command{Op: op, IfUid: cmd.IfUid, Tags: cmd.Tags}))
-	cmd.PayloadHash = h[:]
+
+	payload := &logv1.Command{Op: op, IfUid: cmd.IfUid, Tags: cmd.Tags}
+	sum := sha256.Sum256(logv1.Encode(payload))
+	cmd.PayloadHash = sum[:]
 }
 
 // Announce records that a node has an artifact, and retries while the cluster has no leader.
 func (s Store) Announce(ctx context.Context, op *logv1.AnnounceOp) (*logv1.ArtifactRecord, error) {
+	const retryInterval = 100 * time.Millisecond
+
 	for {
-		c := &Change{Command: &logv1.Command{Principal: fmt.Sprintf("node %d", op.NodeId), Op: &logv1.Command_Announce{Announce: op}}}
-		s.Execute(ctx, c)
-		if apierr.Code(c.Err) != logv1.ErrorCode_ERROR_CODE_NO_QUORUM {
-			return c.Response.GetArtifact(), c.Err
+		cmd := &logv1.Command{Principal: fmt.Sprintf("node %d", op.NodeId), Op: &logv1.Command_Announce{Announce: op}}
+		change := &Change{Command: cmd}
+		s.Execute(ctx, change)
+		if apierr.Code(change.Err) != logv1.ErrorCode_ERROR_CODE_NO_QUORUM {
+			return change.Response.GetArtifact(), change.Err
 		}
+
 		select {
 		case <-ctx.Done():
-			return nil, c.Err
-		case <-time.After(100 * time.Millisecond):
+			return nil, change.Err
+		case <-time.After(retryInterval):
 		}
 	}
 }

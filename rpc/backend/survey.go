@@ -46,6 +46,7 @@ func (s *Survey) Latest(ctx context.Context, view *cluster.State) *SurveyResult 
 		case <-time.After(surveyPatience):
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.last == nil {
@@ -62,11 +63,16 @@ func (s *Survey) Latest(ctx context.Context, view *cluster.State) *SurveyResult 
 func (s *Survey) start(view *cluster.State) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	rest := time.Until(s.restUntil)
-	if s.done == nil && rest < surveyPatience && (s.last == nil || s.last.meta != view.Meta()) {
+	isOutdated := s.last == nil || s.last.meta != view.Meta()
+	mayStart := s.done == nil && rest < surveyPatience
+	if isOutdated && mayStart {
 		s.done = make(chan struct{})
 		go s.run(view, rest)
 	}
+
+	// If the last survey took longer than a caller waits, this one probably will too.
 	if s.took > surveyPatience {
 		return nil
 	}
@@ -76,8 +82,10 @@ func (s *Survey) start(view *cluster.State) <-chan struct{} {
 func (s *Survey) run(view *cluster.State, rest time.Duration) {
 	result := &SurveyResult{meta: view.Meta(), readAt: time.Now()}
 	time.Sleep(rest)
+
 	start := time.Now()
 	result.Summary = rehearse.Survey(view)
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.last = result

@@ -30,14 +30,14 @@ const reasonHeader = "Blixard-Reason"
 type Refusal struct{ Detail *logv1.Error }
 
 func (r *Refusal) Error() string {
-	s := r.Detail.GetMessage()
-	if f := r.Detail.GetField(); f != "" {
-		s = f + ": " + s
+	message := r.Detail.GetMessage()
+	if field := r.Detail.GetField(); field != "" {
+		message = field + ": " + message
 	}
-	if a := r.Detail.GetAdvice(); a != "" {
-		s += "; " + a
+	if advice := r.Detail.GetAdvice(); advice != "" {
+		message += "; " + advice
 	}
-	return s
+	return message
 }
 
 // Refuse returns a refusal with any code. The most common codes have functions of their own.
@@ -80,7 +80,10 @@ func From(e *logv1.Error) error {
 	if e == nil {
 		return nil
 	}
-	if slices.ContainsFunc(e.Args, func(a string) bool { return text.Marked([]byte(a)) }) {
+
+	// The arguments may contain markers. The refusal may be shared, so they are expanded in a copy.
+	isMarked := func(arg string) bool { return text.Marked([]byte(arg)) }
+	if slices.ContainsFunc(e.Args, isMarked) {
 		e = proto.CloneOf(e)
 		for i, a := range e.Args {
 			e.Args[i] = text.Sentence(a)
@@ -130,34 +133,46 @@ var codes = map[logv1.ErrorCode]connect.Code{
 
 // Wire converts any error into a Connect error, with the refusal as its typed detail.
 func Wire(err error) error {
-	var out *connect.Error
-	var refusal *Refusal
-	switch {
-	case err == nil:
+	if err == nil {
 		return nil
-	case errors.As(err, &out):
-	case errors.As(err, &refusal):
-		code, ok := codes[refusal.Detail.GetCode()]
-		if !ok {
-			code = connect.CodeUnknown
-		}
-		out = connect.NewError(code, errors.New(refusal.Error()))
-		detail := withReason(refusal.Detail)
-		if d, derr := connect.NewErrorDetail(detail); derr == nil {
-			out.AddDetail(d)
-		}
-		out.Meta().Set(reasonHeader, reasonOf(detail.Code))
-		if detail.Reason == behindReason {
-			out.Meta().Set(behindHeader, "true")
-		}
+	}
+	if wired, ok := errors.AsType[*connect.Error](err); ok {
+		return wired
+	}
+	if refusal, ok := errors.AsType[*Refusal](err); ok {
+		return wireRefusal(refusal)
+	}
+
+	switch {
 	case errors.Is(err, context.Canceled):
-		out = connect.NewError(connect.CodeCanceled, err)
+		return connect.NewError(connect.CodeCanceled, err)
 	case errors.Is(err, context.DeadlineExceeded):
-		out = connect.NewError(connect.CodeDeadlineExceeded, err)
-	default:
-		out = connect.NewError(connect.CodeInternal, err)
+		return connect.NewError(connect.CodeDeadlineExceeded, err)
+	}
+	return connect.NewError(connect.CodeInternal, err)
+}
+
+func wireRefusal(refusal *Refusal) *connect.Error {
+	code, ok := codes[refusal.Detail.GetCode()]
+	if !ok {
+		code = connect.CodeUnknown
+	}
+	out := connect.NewError(code, errors.New(refusal.Error()))
+
+	detail := withReason(refusal.Detail)
+	addDetail(out, detail)
+	out.Meta().Set(reasonHeader, reasonOf(detail.Code))
+	if detail.Reason == behindReason {
+		out.Meta().Set(behindHeader, "true")
 	}
 	return out
+}
+
+// addDetail adds a detail to an error. If the detail can't be encoded, the error still has its code and message.
+func addDetail(to *connect.Error, detail proto.Message) {
+	if encoded, err := connect.NewErrorDetail(detail); err == nil {
+		to.AddDetail(encoded)
+	}
 }
 
 // withReason adds the one-word reason that programs look at: that of the code, such as
@@ -171,8 +186,10 @@ func withReason(e *logv1.Error) *logv1.Error {
 	return e
 }
 
+// reasonOf returns the name of a code in one word: NotFound for ERROR_CODE_NOT_FOUND.
 func reasonOf(code logv1.ErrorCode) (reason string) {
-	for word := range strings.SplitSeq(strings.TrimPrefix(code.String(), "ERROR_CODE_"), "_") {
+	name := strings.TrimPrefix(code.String(), "ERROR_CODE_")
+	for word := range strings.SplitSeq(name, "_") {
 		reason += word[:1] + strings.ToLower(word[1:])
 	}
 	return reason
@@ -181,25 +198,33 @@ func reasonOf(code logv1.ErrorCode) (reason string) {
 // Refused returns the detail of a server's error, and the request id for a retry. Each result is
 // zero if the error doesn't contain it.
 func Refused(err error) (*logv1.Error, string) {
-	var ce *connect.Error
-	if !errors.As(err, &ce) {
-		var r *Refusal
-		if errors.As(err, &r) {
-			return r.Detail, ""
-		}
-		return nil, ""
+	if wired, ok := errors.AsType[*connect.Error](err); ok {
+		return detailOf(wired), wired.Meta().Get(RequestIDHeader)
 	}
-	id := ce.Meta().Get(RequestIDHeader)
-	for _, d := range ce.Details() {
-		m, _ := d.Value()
-		switch e := m.(type) {
+	if refusal, ok := errors.AsType[*Refusal](err); ok {
+		return refusal.Detail, ""
+	}
+	return nil, ""
+}
+
+// detailOf returns the internal or public detail of a Connect error, or nil.
+func detailOf(wired *connect.Error) *logv1.Error {
+	for _, encoded := range wired.Details() {
+		decoded, _ := encoded.Value() // a detail of an unknown type is skipped
+		switch detail := decoded.(type) {
 		case *logv1.Error:
-			return e, id
+			return detail
 		case *blixardv1.Error:
-			return &logv1.Error{Code: codeOfReason(e.Reason), Reason: e.Reason, Message: e.Message, Advice: e.Advice, Field: e.Field}, id
+			return &logv1.Error{
+				Code:    codeOfReason(detail.Reason),
+				Reason:  detail.Reason,
+				Message: detail.Message,
+				Advice:  detail.Advice,
+				Field:   detail.Field,
+			}
 		}
 	}
-	return nil, id
+	return nil
 }
 
 // codeOfReason returns the code of an error of the public API.
@@ -212,25 +237,34 @@ func codeOfReason(reason string) logv1.ErrorCode {
 	return 0
 }
 
-// Public returns an error of the public API, which has a detail of its own.
+// Public replaces the detail of a Connect error with that of the public API. Other errors are returned unchanged.
 func Public(err error) error {
-	var old *connect.Error
-	detail, _ := Refused(err)
-	if detail == nil || !errors.As(err, &old) {
+	wired, ok := errors.AsType[*connect.Error](err)
+	if !ok {
 		return err
 	}
-	out := connect.NewError(old.Code(), errors.New((&Refusal{detail}).Error()))
-	maps.Copy(out.Meta(), old.Meta())
+	detail := detailOf(wired)
+	if detail == nil {
+		return err
+	}
+
+	refusal := &Refusal{Detail: detail}
+	out := connect.NewError(wired.Code(), errors.New(refusal.Error()))
+	maps.Copy(out.Meta(), wired.Meta())
+
 	public := PublicDetail(detail)
 	out.Meta().Set(reasonHeader, public.Reason)
-	if d, derr := connect.NewErrorDetail(public); derr == nil {
-		out.AddDetail(d)
-	}
+	addDetail(out, public)
 	return out
 }
 
 // PublicDetail converts the detail of an error to that of the public API. The public reason is
 // derived from the code, because the more exact internal reasons may change.
 func PublicDetail(e *logv1.Error) *blixardv1.Error {
-	return &blixardv1.Error{Reason: reasonOf(e.GetCode()), Message: e.GetMessage(), Advice: e.GetAdvice(), Field: e.GetField()}
+	return &blixardv1.Error{
+		Reason:  reasonOf(e.GetCode()),
+		Message: e.GetMessage(),
+		Advice:  e.GetAdvice(),
+		Field:   e.GetField(),
+	}
 }

@@ -8,8 +8,13 @@ import (
 // Token returns a token without its secret.
 func Token(t *logv1.Token) *blixardv1.Token {
 	return &blixardv1.Token{
-		Id: t.Id, Kind: blixardv1.TokenKind(t.Kind), Name: t.Name, Role: blixardv1.Role(t.Role),
-		NodeRole: blixardv1.NodeRole(t.NodeRole), ExpireTime: t.ExpireTime, Creator: t.Creator,
+		Id:         t.Id,
+		Kind:       blixardv1.TokenKind(t.Kind),
+		Name:       t.Name,
+		Role:       blixardv1.Role(t.Role),
+		NodeRole:   blixardv1.NodeRole(t.NodeRole),
+		ExpireTime: t.ExpireTime,
+		Creator:    t.Creator,
 	}
 }
 

@@ -8,16 +8,27 @@ import (
 )
 
 // Address converts a floating address. host is the node that the address is assigned to, or nil.
-func Address(f *logv1.FloatingAddress, host *logv1.Node) *blixardv1.Address {
-	st := &blixardv1.AddressStatus{Phase: blixardv1.AddressPhase_ADDRESS_PHASE_PENDING, Node: host.GetName(), MoveTime: f.MoveTime}
-	switch {
-	case network.IsHeld(f, host):
-		st.Phase = blixardv1.AddressPhase_ADDRESS_PHASE_HELD
-	case f.UsedBy != "":
-		st.Message = text.Sentence(text.FloatingInUse.With(f.Address, f.UsedBy))
-		st.Phase = blixardv1.AddressPhase_ADDRESS_PHASE_IN_USE
-	default:
-		st.Message = text.Sentence(network.WhyNotHeld(f, host))
+func Address(floating *logv1.FloatingAddress, host *logv1.Node) *blixardv1.Address {
+	status := &blixardv1.AddressStatus{
+		Phase:    blixardv1.AddressPhase_ADDRESS_PHASE_PENDING,
+		Node:     host.GetName(),
+		MoveTime: floating.MoveTime,
 	}
-	return &blixardv1.Address{Address: f.Address, Uid: f.Uid, Revision: f.Revision, CreateTime: f.CreateTime, Status: st}
+	switch {
+	case network.IsHeld(floating, host):
+		status.Phase = blixardv1.AddressPhase_ADDRESS_PHASE_HELD
+	case floating.UsedBy != "":
+		status.Message = text.Sentence(text.FloatingInUse.With(floating.Address, floating.UsedBy))
+		status.Phase = blixardv1.AddressPhase_ADDRESS_PHASE_IN_USE
+	default:
+		status.Message = text.Sentence(network.WhyNotHeld(floating, host))
+	}
+
+	return &blixardv1.Address{
+		Address:    floating.Address,
+		Uid:        floating.Uid,
+		Revision:   floating.Revision,
+		CreateTime: floating.CreateTime,
+		Status:     status,
+	}
 }

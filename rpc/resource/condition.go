@@ -16,18 +16,22 @@ import (
 // Fulfils reports whether a VM fulfils a condition, after the change with a revision. An error means
 // that the VM will not fulfil it without another change.
 func Fulfils(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bool, *logv1.Error) {
-	w := waitedVM{vm, min(revision, vm.Revision)}
-	switch {
-	case condition == blixardv1.VMCondition_VM_CONDITION_DELETED:
-		if !vm.Deleting && revision != 0 && !vm.Spec.GetDeleteAfterEnd() {
+	w := waitedVM{VM: vm, change: min(revision, vm.Revision)}
+	deletesItself := vm.Spec.GetDeleteAfterEnd()
+	if condition == blixardv1.VMCondition_VM_CONDITION_DELETED {
+		willBeDeleted := vm.Deleting || deletesItself
+		if revision != 0 && !willBeDeleted {
 			return w.failWait("was not deleted", "blixard vm delete NAME")
 		}
 		return false, nil
-	case vm.Deleting && vm.Spec.GetDeleteAfterEnd() && condition == blixardv1.VMCondition_VM_CONDITION_STOPPED:
-		return false, nil // the stop ends with the deletion
-	case vm.Deleting:
+	}
+	if vm.Deleting {
+		if deletesItself && condition == blixardv1.VMCondition_VM_CONDITION_STOPPED {
+			return false, nil // the stop ends with the deletion
+		}
 		return w.failWait("is being deleted", "")
 	}
+
 	switch condition {
 	case blixardv1.VMCondition_VM_CONDITION_UNSPECIFIED:
 		return w.isObserved(), nil
@@ -40,9 +44,7 @@ func Fulfils(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bo
 	case blixardv1.VMCondition_VM_CONDITION_RUNNING:
 		return w.isRunning()
 	case blixardv1.VMCondition_VM_CONDITION_HEALTHY:
-		running, err := w.isRunning()
-		health := vm.Status.GetHealth()
-		return running && (health == 0 || health == logv1.HealthState_HEALTH_STATE_HEALTHY), err
+		return w.isHealthy()
 	case blixardv1.VMCondition_VM_CONDITION_PAUSED:
 		return w.isPaused()
 	case blixardv1.VMCondition_VM_CONDITION_STOPPED:
@@ -56,8 +58,7 @@ func Fulfils(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bo
 	case blixardv1.VMCondition_VM_CONDITION_MIGRATED:
 		return w.hasMigrated()
 	case blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING:
-		state := vm.Migration.GetState()
-		return state == 0 || state == logv1.MigrationState_MIGRATION_STATE_DONE || state == logv1.MigrationState_MIGRATION_STATE_FAILED, nil
+		return !w.isMigrating(), nil
 	}
 	return false, text.Invalid("condition", text.ConditionUnknown, int32(condition))
 }
@@ -72,7 +73,8 @@ type waitedVM struct {
 func (w waitedVM) failWait(problem, advice string) (bool, *logv1.Error) {
 	return false, &logv1.Error{
 		Code:    logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION,
-		Message: "VM " + w.Name + " " + text.Sentence(problem), Advice: strings.ReplaceAll(advice, "NAME", w.Name),
+		Message: "VM " + w.Name + " " + text.Sentence(problem),
+		Advice:  strings.ReplaceAll(advice, "NAME", w.Name),
 	}
 }
 
@@ -90,67 +92,114 @@ func (w waitedVM) restartsAlways() bool {
 }
 
 func (w waitedVM) hasFailedPermanently() bool {
-	return w.inPhase(logv1.Phase_PHASE_FAILED) && (w.Spec.GetRestartPolicy() == blixardv1.RestartPolicy_RESTART_POLICY_NEVER || record.HasFinished(w.VM))
+	if !w.inPhase(logv1.Phase_PHASE_FAILED) {
+		return false
+	}
+	return w.Spec.GetRestartPolicy() == blixardv1.RestartPolicy_RESTART_POLICY_NEVER || record.HasFinished(w.VM)
 }
 
 func (w waitedVM) hasStarted() (bool, *logv1.Error) {
-	st := w.Status
+	status := w.Status
 	switch {
 	case !w.Run:
 		return w.failWait("was stopped", "blixard vm start NAME")
 	case !w.isAcknowledged():
 		return false, nil
-	case vocab.ReasonOf(st) == vocab.HostDrained && w.inPhase(logv1.Phase_PHASE_STOPPED):
-		return w.failWait("does not start: "+st.Message, "blixard node uncordon "+w.Placement.GetNode())
+	case vocab.ReasonOf(status) == vocab.HostDrained && w.inPhase(logv1.Phase_PHASE_STOPPED):
+		return w.failWait("does not start: "+status.Message, "blixard node uncordon "+w.Placement.GetNode())
 	case w.Restore != nil && w.inPhase(logv1.Phase_PHASE_FAILED):
-		disks := "its earlier disks"
-		mayHaveCopies := w.Spec.GetCopies() > 1 || len(w.Spec.GetVolumes()) > 0
-		if mayHaveCopies { // such disks are not put back
-			disks += ", or with those of the snapshot if they have copies and were replaced already"
-		}
-		return w.failWait("does not start from the snapshot "+w.Restore.Name+": "+st.Message,
-			"Blixard tries again; 'blixard vm restart NAME' gives up, and starts the VM with "+disks)
+		return w.failRestore()
 	}
-	// A VM starts with an earlier spec if its newest one can't be built.
-	needsBuild := w.RestartWhenBuilt && w.SpecRevision <= w.change || st.GetBuildMessage() == ""
+
+	// A VM starts with an earlier spec if its newest one can't be built. That is enough, unless the change has asked
+	// for a restart with the newest spec.
+	wantsNewestSpec := w.RestartWhenBuilt && w.SpecRevision <= w.change
+	hasEarlierSpec := status.GetBuildMessage() != ""
+	needsBuild := wantsNewestSpec || !hasEarlierSpec
 	if _, err := w.isBuilt(); err != nil && needsBuild {
 		return false, err
 	}
+
 	switch {
 	case !w.isObserved() || w.Restore != nil:
 		return false, nil
 	case w.hasFailedPermanently():
-		return w.failWait("failed and will not be restarted: "+st.Message, "blixard logs NAME")
-	case w.inPhase(logv1.Phase_PHASE_STOPPED):
-		return st.Attempt > 0 && !w.restartsAlways(), nil
+		return w.failWait("failed and will not be restarted: "+status.Message, "blixard logs NAME")
+	case w.inPhase(logv1.Phase_PHASE_STOPPED): // a short program may have ended already
+		return status.Attempt > 0 && !w.restartsAlways(), nil
+	case w.inPhase(logv1.Phase_PHASE_PAUSED):
+		return w.Paused, nil
 	}
-	return w.inPhase(logv1.Phase_PHASE_RUNNING) || w.Paused && w.inPhase(logv1.Phase_PHASE_PAUSED), nil
+	return w.inPhase(logv1.Phase_PHASE_RUNNING), nil
+}
+
+// failRestore ends the wait for a VM that has failed to start from a snapshot.
+func (w waitedVM) failRestore() (bool, *logv1.Error) {
+	disks := "its earlier disks"
+	mayHaveCopies := w.Spec.GetCopies() > 1 || len(w.Spec.GetVolumes()) > 0
+	if mayHaveCopies { // such disks are not put back
+		disks += ", or with those of the snapshot if they have copies and were replaced already"
+	}
+	return w.failWait("does not start from the snapshot "+w.Restore.Name+": "+w.Status.Message,
+		"Blixard tries again; 'blixard vm restart NAME' gives up, and starts the VM with "+disks)
 }
 
 func (w waitedVM) hasBooted() (bool, *logv1.Error) {
-	st := w.Status
 	started, err := w.hasStarted()
-	switch {
-	case err != nil || !w.isObserved():
+	if err != nil {
 		return false, err
-	case w.RestartMark.GetRevision() > w.SpecRevision && st.GetSpecGeneration() < w.SpecGeneration:
-		return false, nil // an earlier spec runs until the restarted one is built
-	case started && st.Boot.GetState() == logv1.BootState_BOOT_STATE_FAILED:
-		return w.failWait("has not booted: "+st.Message, "blixard logs NAME")
-	case started && st.Boot.GetState() == logv1.BootState_BOOT_STATE_BOOTING && w.inPhase(logv1.Phase_PHASE_STOPPED):
-		return w.failWait("has ended before it has booted: "+st.Message, "blixard logs NAME")
-	case started && st.Boot.GetState() != logv1.BootState_BOOT_STATE_BOOTING:
-		return true, nil
-	case w.inPhase(logv1.Phase_PHASE_FAILED) && st.Failures >= record.CrashLoops:
-		return w.failWait(fmt.Sprintf("has failed %d times in a row: %s", st.Failures, st.Message), "blixard logs NAME")
+	}
+	if !w.isObserved() {
+		return false, nil
+	}
+
+	// After a restart, an earlier spec runs until the newest one is built.
+	status := w.Status
+	wasRestarted := w.RestartMark.GetRevision() > w.SpecRevision
+	if wasRestarted && status.GetSpecGeneration() < w.SpecGeneration {
+		return false, nil
+	}
+
+	if started {
+		switch boot := status.Boot.GetState(); {
+		case boot == logv1.BootState_BOOT_STATE_FAILED:
+			return w.failWait("has not booted: "+status.Message, "blixard logs NAME")
+		case boot != logv1.BootState_BOOT_STATE_BOOTING:
+			return true, nil
+		case w.inPhase(logv1.Phase_PHASE_STOPPED):
+			return w.failWait("has ended before it has booted: "+status.Message, "blixard logs NAME")
+		}
+	}
+
+	if w.inPhase(logv1.Phase_PHASE_FAILED) && status.Failures >= record.CrashLoops {
+		return w.failWait(fmt.Sprintf("has failed %d times in a row: %s", status.Failures, status.Message), "blixard logs NAME")
 	}
 	return false, nil
+}
+
+// isHealthy reports whether the VM runs, and passes its health check if it has one.
+func (w waitedVM) isHealthy() (bool, *logv1.Error) {
+	running, err := w.isRunning()
+	health := w.Status.GetHealth()
+	passes := health == logv1.HealthState_HEALTH_STATE_UNSPECIFIED || health == logv1.HealthState_HEALTH_STATE_HEALTHY
+	return running && passes, err
+}
+
+func (w waitedVM) isMigrating() bool {
+	switch w.Migration.GetState() {
+	case logv1.MigrationState_MIGRATION_STATE_UNSPECIFIED,
+		logv1.MigrationState_MIGRATION_STATE_DONE,
+		logv1.MigrationState_MIGRATION_STATE_FAILED:
+		return false
+	}
+	return true
 }
 
 func (w waitedVM) isRunning() (bool, *logv1.Error) {
 	if w.Paused {
 		return w.failWait("was paused", "blixard vm resume NAME")
 	}
+
 	started, err := w.hasStarted()
 	if started && !w.inPhase(logv1.Phase_PHASE_RUNNING) {
 		return w.failWait("has ended and will not be restarted: "+w.Status.Message, "blixard logs NAME")
@@ -165,6 +214,7 @@ func (w waitedVM) isPaused() (bool, *logv1.Error) {
 	if record.HasFinished(w.VM) {
 		return w.failWait("has ended and will not be restarted: "+w.Status.Message, "blixard vm restart NAME")
 	}
+
 	// A guest that waits for disk space has the same phase, and continues by itself.
 	return w.isAcknowledged() && w.inPhase(logv1.Phase_PHASE_PAUSED) && vocab.ReasonOf(w.Status) == vocab.Paused, nil
 }
@@ -173,54 +223,82 @@ func (w waitedVM) isStopped() (bool, *logv1.Error) {
 	if !w.Run {
 		return w.isAcknowledged() && w.inPhase(logv1.Phase_PHASE_STOPPED) && w.Deallocated, nil
 	}
+
 	if w.restartsAlways() {
 		return w.failWait("was started, and its restart policy is always", "blixard vm stop NAME")
 	}
 	if record.HasFinished(w.VM) { // the caller may need its ports and volumes next
 		return w.Deallocated, nil
 	}
-	return w.isObserved() && (w.inPhase(logv1.Phase_PHASE_STOPPED) || w.hasFailedPermanently()), nil
+
+	hasEnded := w.inPhase(logv1.Phase_PHASE_STOPPED) || w.hasFailedPermanently()
+	return w.isObserved() && hasEnded, nil
 }
 
 func (w waitedVM) isBuilt() (bool, *logv1.Error) {
-	const showLog = "'blixard logs --build NAME' shows the build log; the host retries; "
-	switch st := w.Status; {
-	case w.Run && vocab.ReasonOf(st) == vocab.NoHostCan:
-		return w.failWait("was accepted, but no host can run it now: "+st.Message,
+	status := w.Status
+	if w.Run && vocab.ReasonOf(status) == vocab.NoHostCan {
+		return w.failWait("was accepted, but no host can run it now: "+status.Message,
 			"the VM starts when a host can run it; 'blixard vm explain NAME' shows what each host lacks, 'blixard vm delete NAME' deletes the VM")
-	case !staysActive(w.VM) || max(st.GetBuiltGeneration(), st.GetSpecGeneration()) >= w.SpecGeneration:
+	}
+
+	readyGeneration := max(status.GetBuiltGeneration(), status.GetSpecGeneration())
+	if !staysActive(w.VM) || readyGeneration >= w.SpecGeneration {
 		return true, nil
-	case !vmspec.NixBuilt(w.Spec) || !w.isAcknowledged(): // a failed download usually succeeds later
-	case st.GetBuildMessage() != "":
-		return w.failWait(fmt.Sprintf("continues with spec generation %d, because generation %d could not be built: %s", st.SpecGeneration, w.SpecGeneration,
-			st.BuildMessage),
-			showLog+"'blixard vm rollback NAME' restores the earlier spec")
-	case w.inPhase(logv1.Phase_PHASE_FAILED) && vocab.ReasonOf(st) == vocab.BuildFailed:
-		return w.failWait("could not be built: "+st.Message, showLog+"'blixard vm update NAME' changes the spec, 'blixard vm delete NAME' deletes the VM")
+	}
+
+	// Only a build by Nix ends the wait when it fails, because a failed download usually succeeds later.
+	if !vmspec.NixBuilt(w.Spec) || !w.isAcknowledged() {
+		return false, nil
+	}
+
+	const showLog = "'blixard logs --build NAME' shows the build log; the host retries; "
+	if status.GetBuildMessage() != "" {
+		problem := fmt.Sprintf("continues with spec generation %d, because generation %d could not be built: %s",
+			status.SpecGeneration, w.SpecGeneration, status.BuildMessage)
+		return w.failWait(problem, showLog+"'blixard vm rollback NAME' restores the earlier spec")
+	}
+	if w.inPhase(logv1.Phase_PHASE_FAILED) && vocab.ReasonOf(status) == vocab.BuildFailed {
+		return w.failWait("could not be built: "+status.Message,
+			showLog+"'blixard vm update NAME' changes the spec, 'blixard vm delete NAME' deletes the VM")
 	}
 	return false, nil
 }
 
+// isPrebuilt reports whether each host that should have the VM's build has it.
 func (w waitedVM) isPrebuilt() (bool, *logv1.Error) {
-	if built, err := w.isBuilt(); !built || !staysActive(w.VM) || !vmspec.NixBuilt(w.Spec) {
-		return built, err
+	if built, err := w.isBuilt(); !built {
+		return false, err
 	}
-	return w.Runner != nil && !slices.ContainsFunc(w.PreparedNodes, func(id uint64) bool { return !slices.Contains(w.Runner.Nodes, id) }), nil
+	if !staysActive(w.VM) || !vmspec.NixBuilt(w.Spec) {
+		return true, nil
+	}
+	if w.Runner == nil {
+		return false, nil
+	}
+
+	for _, id := range w.PreparedNodes {
+		if !slices.Contains(w.Runner.Nodes, id) {
+			return false, nil
+		}
+	}
+	return true, nil
 }
 
 func (w waitedVM) hasMigrated() (bool, *logv1.Error) {
-	switch m := w.Migration; {
-	case m == nil:
+	switch migration := w.Migration; {
+	case migration == nil:
 		return w.failWait("is not being moved", "blixard vm migrate NAME")
-	case w.change != 0 && m.Id > w.change: // the id of a migration is the revision of its start
+	case w.change != 0 && migration.Id > w.change: // the id of a migration is the revision of its start
 		return w.failWait("was moved again during the wait", "blixard vm get NAME")
-	case m.State == logv1.MigrationState_MIGRATION_STATE_FAILED:
-		return w.failWait("was not moved: "+m.Message, "blixard vm get NAME")
-	case m.State != logv1.MigrationState_MIGRATION_STATE_DONE:
+	case migration.State == logv1.MigrationState_MIGRATION_STATE_FAILED:
+		return w.failWait("was not moved: "+migration.Message, "blixard vm get NAME")
+	case migration.State != logv1.MigrationState_MIGRATION_STATE_DONE:
 		return false, nil
 	case !w.Run, record.HasFinished(w.VM): // only the disks have moved
 		return true, nil
 	}
+
 	w.change = 0 // the status is that of the target
 	return w.hasStarted()
 }

@@ -19,23 +19,31 @@ const (
 )
 
 // Replication converts the copies of a volume, and returns nil if the volume is not replicated.
-func Replication(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Replication {
-	r := v.GetReplication()
-	if r == nil {
+func Replication(view *cluster.State, volume *logv1.ClusterVolume) *blixardv1.Replication {
+	replication := volume.GetReplication()
+	if replication == nil {
 		return nil
 	}
-	out := &blixardv1.Replication{WantedCopies: uint32(copies.Wanted(v)), RecoverFrom: view.Node(r.RecoverFrom).GetName()}
-	out.RepairFrom = view.Node(r.RepairFrom).GetName()
-	if v.Node == "" {
+
+	out := &blixardv1.Replication{
+		WantedCopies: uint32(copies.Wanted(volume)),
+		RecoverFrom:  view.Node(replication.RecoverFrom).GetName(),
+		RepairFrom:   view.Node(replication.RepairFrom).GetName(),
+	}
+	if volume.Node == "" {
 		return out
 	}
-	vm := copies.Writer(v, view.VolumeUses(v.Uid))
-	if vm != nil && out.WantedCopies > 1 && (writesDirectly(vm, v) || awaitsFirstStart(vm, v)) {
-		out.RestartVm = vm.Name
+
+	if vm := copies.Writer(volume, view.VolumeUses(volume.Uid)); vm != nil {
+		needsRestart := writesDirectly(vm, volume) || awaitsFirstStart(vm, volume)
+		if out.WantedCopies > 1 && needsRestart {
+			out.RestartVm = vm.Name
+		}
 	}
-	writer := writerCopy(view, v)
+
+	writer := writerCopy(view, volume)
 	out.Copies = append(out.Copies, writer)
-	for _, c := range v.Copies {
+	for _, c := range volume.Copies {
 		if c.Mirror != nil {
 			out.Copies = append(out.Copies, mirrorCopy(view.Node(c.NodeId), c.Mirror, writer))
 		}
@@ -54,57 +62,74 @@ func writesDirectly(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 // awaitsFirstStart reports whether a volume holds a disk that an update has added, and that the next start creates.
 func awaitsFirstStart(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 	st := vm.GetStatus()
-	return v.Owner != "" && v.Written && !v.Status.GetMade() && st.GetAttempt() > 0 && st.SpecGeneration != vm.SpecGeneration
+	isUncreatedDisk := v.Owner != "" && v.Written && !v.Status.GetMade()
+	runsEarlierSpec := st.GetAttempt() > 0 && st.SpecGeneration != vm.SpecGeneration
+	return isUncreatedDisk && runsEarlierSpec
 }
 
-func writerCopy(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VolumeCopy {
-	out := &blixardv1.VolumeCopy{Node: v.Node, Writer: true, State: copyReady, InSync: v.Status.GetMade(), Obstacle: faultObstacle(v.Status.GetFault())}
-	switch phase := v.Status.GetPhase(); {
+func writerCopy(view *cluster.State, volume *logv1.ClusterVolume) *blixardv1.VolumeCopy {
+	out := &blixardv1.VolumeCopy{
+		Node:     volume.Node,
+		Writer:   true,
+		State:    copyReady,
+		InSync:   volume.Status.GetMade(),
+		Obstacle: faultObstacle(volume.Status.GetFault()),
+	}
+	switch phase := volume.Status.GetPhase(); {
 	case phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
-		out.Message = text.Sentence(v.Status.Message)
+		out.Message = text.Sentence(volume.Status.Message)
 		out.State = copyFailed
 		out.InSync = false
-	case isAbsent(view.Node(v.NodeId)):
+	case isAbsent(view.Node(volume.NodeId)):
 		out.State = copyAbsent
-	case v.Deleting:
+	case volume.Deleting:
 		out.State = blixardv1.CopyState_COPY_STATE_REMOVING
 	case phase == logv1.VolumePhase_VOLUME_PHASE_FAILED:
-		out.Message = text.Sentence(v.Status.Message)
+		out.Message = text.Sentence(volume.Status.Message)
 		out.State = copyFailed
 	case !out.InSync:
 		out.State = copyCreating
 	}
+
 	if out.InSync {
 		out.Percent = 100
 	}
 	return out
 }
 
-func mirrorCopy(host *logv1.Node, m *logv1.Mirror, writer *blixardv1.VolumeCopy) *blixardv1.VolumeCopy {
-	out := &blixardv1.VolumeCopy{Node: host.GetName(), State: copyCatchingUp, InSync: m.InSync, Percent: m.Percent, Partial: m.Partial && !m.InSync}
-	out.Obstacle = mirrorObstacle(m)
-	out.VerifyTime = m.VerifyTime
-	out.Differences = Each(m.Differences, volumeRegion)
-	if m.Verification != nil {
+func mirrorCopy(host *logv1.Node, mirror *logv1.Mirror, writer *blixardv1.VolumeCopy) *blixardv1.VolumeCopy {
+	out := &blixardv1.VolumeCopy{
+		Node:        host.GetName(),
+		State:       copyCatchingUp,
+		InSync:      mirror.InSync,
+		Percent:     mirror.Percent,
+		Partial:     mirror.Partial && !mirror.InSync,
+		Obstacle:    mirrorObstacle(mirror),
+		VerifyTime:  mirror.VerifyTime,
+		Differences: Each(mirror.Differences, volumeRegion),
+	}
+	if mirror.Verification != nil {
 		out.Verifying = true
-		out.VerifyPercent = m.Percent
+		out.VerifyPercent = mirror.Percent
 	}
 
+	writerHasNoData := writer.State == copyFailed && !writer.InSync
 	switch {
 	case isAbsent(host):
 		out.State = copyAbsent
-	case m.Error != "":
-		out.Message = text.Sentence(m.Error)
+	case mirror.Error != "":
+		out.Message = text.Sentence(mirror.Error)
 		out.State = copyFailed
-	case m.Retiring:
+	case mirror.Retiring:
 		out.State = blixardv1.CopyState_COPY_STATE_REMOVING
-	case m.InSync:
+	case mirror.InSync:
 		out.State = copyReady
-	case !m.Made:
+	case !mirror.Made:
 		out.State = copyCreating
-	case writer.State == copyAbsent || writer.State == copyFailed && !writer.InSync:
+	case writer.State == copyAbsent, writerHasNoData:
 		out.State = blixardv1.CopyState_COPY_STATE_OUTDATED
 	}
+
 	if out.InSync {
 		out.Percent = 100
 	}
@@ -155,25 +180,26 @@ func isAbsent(host *logv1.Node) bool {
 func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 	name := func(id uint64) string { return view.Node(id).GetName() }
 	out := VM(vm, name)
-	st := out.Status
-	if view.NeedsNoRestart(vm) {
-		st.Generation = vm.SpecGeneration
-	}
-	st.CopyNodes = Each(vm.CopyNodes, name)
-	st.SurvivesHostLoss = view.HostLossRisk(vm) == ""
 
-	for _, held := range st.Volumes {
+	status := out.Status
+	if view.NeedsNoRestart(vm) {
+		status.Generation = vm.SpecGeneration
+	}
+	status.CopyNodes = Each(vm.CopyNodes, name)
+	status.SurvivesHostLoss = view.HostLossRisk(vm) == ""
+
+	for _, held := range status.Volumes {
 		held.Replication = Replication(view, view.VolumeByUID(held.Uid))
 	}
 
 	// The disks that the spec has dropped have no hold, and come last.
-	for _, v := range view.OwnVolumes(vm) {
-		i := slices.IndexFunc(st.Disks, func(d *blixardv1.VMDisk) bool { return d.Uid == v.Uid })
+	for _, volume := range view.OwnVolumes(vm) {
+		i := slices.IndexFunc(status.Disks, func(d *blixardv1.VMDisk) bool { return d.Uid == volume.Uid })
 		switch {
 		case i >= 0:
-			st.Disks[i] = ownDisk(view, v)
-		case !v.Replaced && !v.Deleting:
-			st.Disks = append(st.Disks, ownDisk(view, v))
+			status.Disks[i] = ownDisk(view, volume)
+		case !volume.Replaced && !volume.Deleting:
+			status.Disks = append(status.Disks, ownDisk(view, volume))
 		}
 	}
 	return out
@@ -181,7 +207,14 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 
 // ownDisk converts a volume that belongs to a VM.
 func ownDisk(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VMDisk {
-	out := &blixardv1.VMDisk{Name: v.Disk, Uid: v.Uid, Node: v.Node, Created: v.Status.GetMade(), Volume: v.Name, Replication: Replication(view, v)}
+	out := &blixardv1.VMDisk{
+		Name:        v.Disk,
+		Uid:         v.Uid,
+		Node:        v.Node,
+		Created:     v.Status.GetMade(),
+		Volume:      v.Name,
+		Replication: Replication(view, v),
+	}
 	if v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST {
 		out.Missing = text.Sentence(v.Status.Message)
 	}
@@ -190,17 +223,33 @@ func ownDisk(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VMDisk {
 
 // IsCopying reports whether a copy of a volume will catch up without another change.
 func IsCopying(r *blixardv1.Replication) bool {
-	return hasPendingCopy(r) && r.Copies[0].State == copyReady
+	return hasPendingCopy(r) && writerState(r) == copyReady
+}
+
+// writerState returns the state of the writer's copy, which is the first one. The volume must have a copy.
+func writerState(r *blixardv1.Replication) blixardv1.CopyState {
+	return r.Copies[0].State
 }
 
 // IsCopyingVM is IsCopying for all disks and volumes of a VM.
 func IsCopyingVM(vm *blixardv1.VM) bool {
-	st := vm.GetStatus()
-	all := append(Each(st.GetDisks(), (*blixardv1.VMDisk).GetReplication), Each(st.GetVolumes(), (*blixardv1.VMVolume).GetReplication)...)
-	return slices.ContainsFunc(all, func(r *blixardv1.Replication) bool {
+	status := vm.GetStatus()
+	disks := Each(status.GetDisks(), (*blixardv1.VMDisk).GetReplication)
+	volumes := Each(status.GetVolumes(), (*blixardv1.VMVolume).GetReplication)
+	isRunning := status.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING
+
+	for _, replication := range slices.Concat(disks, volumes) {
+		if IsCopying(replication) {
+			return true
+		}
+
 		// A host may report a running VM before the volume that the start has created.
-		return IsCopying(r) || hasPendingCopy(r) && r.Copies[0].State == copyCreating && st.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING
-	})
+		awaitsReport := hasPendingCopy(replication) && writerState(replication) == copyCreating
+		if isRunning && awaitsReport {
+			return true
+		}
+	}
+	return false
 }
 
 func hasPendingCopy(r *blixardv1.Replication) bool {
@@ -209,28 +258,46 @@ func hasPendingCopy(r *blixardv1.Replication) bool {
 
 func isPendingCopy(c *blixardv1.VolumeCopy) bool {
 	needsUser := c.Obstacle == blixardv1.CopyObstacle_COPY_OBSTACLE_WRITER_UNREADABLE
-	return !c.Writer && !needsUser && (c.State == copyCreating || c.State == copyCatchingUp)
+	isUnfinished := c.State == copyCreating || c.State == copyCatchingUp
+	return isUnfinished && !c.Writer && !needsUser
 }
 
 // DrainCopies converts the copies of replicated volumes on a drained node.
 func DrainCopies(view *cluster.State, n *logv1.Node) (list []*blixardv1.DrainCopy) {
-	add := func(v *logv1.ClusterVolume) bool {
-		r := Replication(view, v)
-		if r == nil || v.Deleting {
-			return true
+	add := func(volume *logv1.ClusterVolume) bool {
+		if converted := drainCopy(view, n, volume); converted != nil {
+			list = append(list, converted)
 		}
-		isMoving := !n.Drain.Done && r.RestartVm == "" && (copies.Site{Node: view.Node}.IsBeingCopied(v) || view.NeedsPlaceOp())
-		c := &blixardv1.DrainCopy{Volume: v.Name, Node: n.Name, Moving: isMoving}
-		if i := slices.IndexFunc(r.Copies, func(c *blixardv1.VolumeCopy) bool { return isPendingCopy(c) && c.Node != n.Name }); i >= 0 {
-			c.Target = r.Copies[i].Node
-			c.Percent = r.Copies[i].Percent
-		} else if m := copies.On(v, n.Id).GetMirror(); m.GetVerification() != nil {
-			c.Percent = m.Percent
-		}
-		list = append(list, c)
 		return true
 	}
 	view.VolumesOn(n.Id, add)
-	view.CopiesOn(n.Id, func(v *logv1.ClusterVolume, _ *logv1.VolumeCopy) bool { return add(v) })
+	view.CopiesOn(n.Id, func(volume *logv1.ClusterVolume, _ *logv1.VolumeCopy) bool { return add(volume) })
 	return list
+}
+
+// drainCopy converts the copy of a volume on a drained node, and returns nil unless the volume is replicated and stays.
+func drainCopy(view *cluster.State, node *logv1.Node, volume *logv1.ClusterVolume) *blixardv1.DrainCopy {
+	replication := Replication(view, volume)
+	if replication == nil || volume.Deleting {
+		return nil
+	}
+
+	out := &blixardv1.DrainCopy{Volume: volume.Name, Node: node.Name}
+	if !node.Drain.Done && replication.RestartVm == "" {
+		site := copies.Site{Node: view.Node}
+		out.Moving = site.IsBeingCopied(volume) || view.NeedsPlaceOp()
+	}
+
+	// The progress is that of a new copy on another host, or else that of a verification of this one.
+	for _, other := range replication.Copies {
+		if isPendingCopy(other) && other.Node != node.Name {
+			out.Target = other.Node
+			out.Percent = other.Percent
+			return out
+		}
+	}
+	if mirror := copies.On(volume, node.Id).GetMirror(); mirror.GetVerification() != nil {
+		out.Percent = mirror.Percent
+	}
+	return out
 }

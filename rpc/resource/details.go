@@ -10,57 +10,31 @@ import (
 )
 
 // NodeDetails returns sentences for people about what a host can run.
-func NodeDetails(f *logv1.HostFacts) (notes []string) {
-	if f == nil {
+func NodeDetails(facts *logv1.HostFacts) (notes []string) {
+	if facts == nil {
 		return nil
 	}
-	if k := f.GetKvm(); k != nil {
+
+	if kvm := facts.GetKvm(); kvm != nil {
 		how := "not usable"
-		if k.GetUsable() {
+		if kvm.GetUsable() {
 			how = "usable"
 		}
-		notes = append(notes, fmt.Sprintf("KVM is %s: %s", how, k.GetWhy()))
+		notes = append(notes, fmt.Sprintf("KVM is %s: %s", how, kvm.GetWhy()))
 	}
-	notes = append(notes, hypervisorNotes(f)...)
-	for _, d := range f.GetDevices() {
-		notes = append(notes, fmt.Sprintf("device %s: %s", d.GetKind(), d.GetAddress()))
+	notes = append(notes, hypervisorNotes(facts)...)
+
+	for _, device := range facts.GetDevices() {
+		notes = append(notes, fmt.Sprintf("device %s: %s", device.GetKind(), device.GetAddress()))
 	}
-	if !f.GetBridges() {
+	if !facts.GetBridges() {
 		notes = append(notes, "VMs can't be attached to bridges: the daemon is not allowed to create bridges and taps (CAP_NET_ADMIN, /dev/net/tun), "+
 			"or the users of VMs can't open /dev/net/tun; the log of the daemon has the reason")
 	}
-	if why := f.GetSharesWhy(); why != "" {
-		notes = append(notes, "directories can't be shared with VMs: "+why)
-	}
-	if list := f.GetAllowPaths(); len(list) > 0 {
-		notes = append(notes, "directories that VMs may share: "+strings.Join(list, ", "))
-	} else if f.GetShares() {
-		notes = append(notes, "no directories may be shared with VMs (serve --allow-path)")
-	}
-	if list := f.GetSharedPaths(); len(list) > 0 {
-		notes = append(notes, "directories that are one file system with other hosts: "+strings.Join(list, ", "))
-	}
-	if i := f.GetIsolation(); i != nil {
-		note := "cgroups limit each VM: " + strings.Join(i.GetBounds(), ", ")
-		if len(i.GetBounds()) == 0 {
-			note = "cgroups limit nothing"
-		}
-		if i.GetBoundsWhy() != "" {
-			note += "; " + i.GetBoundsWhy()
-		}
-		notes = append(notes, note)
-		if i.GetUsers() != "" {
-			notes = append(notes, "each VM of an image runs as its own user: "+i.GetUsers())
-		} else if i.GetUsersWhy() != "" {
-			notes = append(notes, i.GetUsersWhy())
-		}
-		if i.GetJailer() != "" {
-			notes = append(notes, "Firecracker runs in its jailer: "+i.GetJailer())
-		} else if i.GetJailerWhy() != "" {
-			notes = append(notes, "Firecracker runs without its jailer: "+i.GetJailerWhy())
-		}
-	}
-	if f.GetNix() {
+	notes = append(notes, shareNotes(facts)...)
+	notes = append(notes, isolationNotes(facts)...)
+
+	if facts.GetNix() {
 		notes = append(notes, "Nix can build NixOS VMs and flakes")
 	} else {
 		notes = append(notes, "NixOS VMs and flakes can't be built: they need Nix, and serve --allow nix (see blixard doctor)")
@@ -68,53 +42,115 @@ func NodeDetails(f *logv1.HostFacts) (notes []string) {
 	return notes
 }
 
-// hypervisorNotes returns a sentence for each kind of hypervisor.
-func hypervisorNotes(f *logv1.HostFacts) (notes []string) {
-	has := map[blixardv1.Hypervisor]*logv1.HypervisorFact{}
-	for _, h := range f.GetHypervisors() {
-		has[h.GetHypervisor()] = h
+// shareNotes returns sentences about the directories that a host shares with VMs.
+func shareNotes(facts *logv1.HostFacts) (notes []string) {
+	if why := facts.GetSharesWhy(); why != "" {
+		notes = append(notes, "directories can't be shared with VMs: "+why)
 	}
-	unusable := map[blixardv1.Hypervisor]string{}
-	for _, h := range f.GetUnusableHypervisors() {
-		unusable[h.GetHypervisor()] = h.GetWhy()
+	if paths := facts.GetAllowPaths(); len(paths) > 0 {
+		notes = append(notes, "directories that VMs may share: "+strings.Join(paths, ", "))
+	} else if facts.GetShares() {
+		notes = append(notes, "no directories may be shared with VMs (serve --allow-path)")
 	}
-	for _, k := range hypervisor.Table {
-		h := has[k.Hypervisor]
-		if why := unusable[k.Hypervisor]; why != "" {
-			notes = append(notes, k.Name+" is not usable: "+why)
-			continue
-		}
-		if h == nil && k.Program == "" {
-			notes = append(notes, k.Name+": not allowed (serve --allow process)")
-			continue
-		}
-		if h == nil {
-			notes = append(notes, k.Name+": not installed")
-			continue
-		}
-		note := fmt.Sprintf("%s %s", k.Name, strings.TrimPrefix(h.GetVersion(), k.Name+": "))
-		switch {
-		case h.GetKvm() || k.Program == "":
-		case k.Answer(logv1.Capability_CAPABILITY_EMULATION) == hypervisor.Yes:
-			note += ", emulates"
-		default:
-			note += ", not usable without KVM"
-		}
-		can := hypervisor.Of(h.GetCapabilities()...)
-		var lacks []string
-		for _, c := range k.Can().List() {
-			switch {
-			case can.Has(hypervisor.Of(c)) || len(h.GetCapabilities()) == 0:
-			case k.Since(c) != "":
-				lacks = append(lacks, fmt.Sprintf("%s (needs version %s)", hypervisor.Name(c), k.Since(c)))
-			default:
-				lacks = append(lacks, hypervisor.Name(c))
-			}
-		}
-		if len(lacks) > 0 {
-			note += "; without " + strings.Join(lacks, ", ")
-		}
-		notes = append(notes, note)
+	if paths := facts.GetSharedPaths(); len(paths) > 0 {
+		notes = append(notes, "directories that are one file system with other hosts: "+strings.Join(paths, ", "))
 	}
 	return notes
+}
+
+// isolationNotes returns sentences about the cgroups, the users and the jailer of a host.
+func isolationNotes(facts *logv1.HostFacts) (notes []string) {
+	isolation := facts.GetIsolation()
+	if isolation == nil {
+		return nil
+	}
+
+	cgroups := "cgroups limit nothing"
+	if bounds := isolation.GetBounds(); len(bounds) > 0 {
+		cgroups = "cgroups limit each VM: " + strings.Join(bounds, ", ")
+	}
+	if why := isolation.GetBoundsWhy(); why != "" {
+		cgroups += "; " + why
+	}
+	notes = append(notes, cgroups)
+
+	if users := isolation.GetUsers(); users != "" {
+		notes = append(notes, "each VM of an image runs as its own user: "+users)
+	} else if why := isolation.GetUsersWhy(); why != "" {
+		notes = append(notes, why)
+	}
+
+	if jailer := isolation.GetJailer(); jailer != "" {
+		notes = append(notes, "Firecracker runs in its jailer: "+jailer)
+	} else if why := isolation.GetJailerWhy(); why != "" {
+		notes = append(notes, "Firecracker runs without its jailer: "+why)
+	}
+	return notes
+}
+
+// hypervisorNotes returns a sentence for each kind of hypervisor.
+func hypervisorNotes(facts *logv1.HostFacts) (notes []string) {
+	installed := map[blixardv1.Hypervisor]*logv1.HypervisorFact{}
+	for _, fact := range facts.GetHypervisors() {
+		installed[fact.GetHypervisor()] = fact
+	}
+	whyUnusable := map[blixardv1.Hypervisor]string{}
+	for _, fact := range facts.GetUnusableHypervisors() {
+		whyUnusable[fact.GetHypervisor()] = fact.GetWhy()
+	}
+
+	for _, kind := range hypervisor.Table {
+		fact := installed[kind.Hypervisor]
+		switch why := whyUnusable[kind.Hypervisor]; {
+		case why != "":
+			notes = append(notes, kind.Name+" is not usable: "+why)
+		case fact != nil:
+			notes = append(notes, describeHypervisor(kind, fact))
+		case kind.Program == "":
+			notes = append(notes, kind.Name+": not allowed (serve --allow process)")
+		default:
+			notes = append(notes, kind.Name+": not installed")
+		}
+	}
+	return notes
+}
+
+// describeHypervisor returns the version of an installed hypervisor, and what it can't do.
+func describeHypervisor(kind hypervisor.Kind, fact *logv1.HypervisorFact) string {
+	note := kind.Name + " " + strings.TrimPrefix(fact.GetVersion(), kind.Name+": ")
+
+	isPlainProcess := kind.Program == ""
+	if !fact.GetKvm() && !isPlainProcess {
+		if kind.Answer(logv1.Capability_CAPABILITY_EMULATION) == hypervisor.Yes {
+			note += ", emulates"
+		} else {
+			note += ", not usable without KVM"
+		}
+	}
+
+	if missing := missingCapabilities(kind, fact); len(missing) > 0 {
+		note += "; without " + strings.Join(missing, ", ")
+	}
+	return note
+}
+
+// missingCapabilities returns the names of the capabilities that a kind has, and that the installed version lacks.
+// The result is empty if the host reports no capabilities at all.
+func missingCapabilities(kind hypervisor.Kind, fact *logv1.HypervisorFact) (names []string) {
+	if len(fact.GetCapabilities()) == 0 {
+		return nil
+	}
+
+	reported := hypervisor.Of(fact.GetCapabilities()...)
+	for _, capability := range kind.Can().List() {
+		if reported.Has(hypervisor.Of(capability)) {
+			continue
+		}
+		name := hypervisor.Name(capability)
+		if since := kind.Since(capability); since != "" {
+			name += " (needs version " + since + ")"
+		}
+		names = append(names, name)
+	}
+	return names
 }

@@ -29,30 +29,43 @@ var lossMessages = map[rehearse.Reason]string{
 }
 
 // Loss converts the forecast for a loss. absent has the names of the other nodes that do not respond.
-func Loss(name string, l *rehearse.Loss, absent []string) *blixardv1.Loss {
+func Loss(name string, forecast *rehearse.Loss, absent []string) *blixardv1.Loss {
 	out := &blixardv1.Loss{
-		Name: name, Nodes: Each(l.Nodes, (*logv1.Node).GetName), Survives: l.Survives(), Quorum: l.Quorum, CriticalServers: l.Critical,
-		UnavailableVolumes: l.Unavailable, DegradedVolumes: l.Degraded, AbsentNodes: absent,
+		Name:               name,
+		Nodes:              Each(forecast.Nodes, (*logv1.Node).GetName),
+		Survives:           forecast.Survives(),
+		Quorum:             forecast.Quorum,
+		CriticalServers:    forecast.Critical,
+		UnavailableVolumes: forecast.Unavailable,
+		DegradedVolumes:    forecast.Degraded,
+		AbsentNodes:        absent,
 	}
+
 	explained := 0
-	for _, vm := range l.VMs {
-		v := &blixardv1.LossVM{
-			Vm: vm.Name, Outcome: blixardv1.LossOutcome(vm.Fate), Node: vm.From, Target: vm.To, Reason: string(vm.Reason), Message: lossMessages[vm.Reason],
+	for _, vm := range forecast.VMs {
+		converted := &blixardv1.LossVM{
+			Vm:      vm.Name,
+			Outcome: blixardv1.LossOutcome(vm.Fate),
+			Node:    vm.From,
+			Target:  vm.To,
+			Reason:  string(vm.Reason),
+			Message: lossMessages[vm.Reason],
 		}
-		if vm.Reason == rehearse.OneCopy && l.HasOnlyDirectory(vm.Name) {
-			v.Message = rehearse.OnlyDirectoryMessage
+		if vm.Reason == rehearse.OneCopy && forecast.HasOnlyDirectory(vm.Name) {
+			converted.Message = rehearse.OnlyDirectoryMessage
 		}
 		if vm.Delay != 0 {
-			v.Delay = durationpb.New(time.Duration(vm.Delay).Round(time.Millisecond))
+			converted.Delay = durationpb.New(time.Duration(vm.Delay).Round(time.Millisecond))
 		}
 		if vm.Fate == rehearse.NoHost && explained < maxExplained {
-			v.Message = describeNearest(l.NearestHost(vm.Name))
+			converted.Message = describeNearest(forecast.NearestHost(vm.Name))
 			explained++
 		}
-		out.Vms = append(out.Vms, v)
+		out.Vms = append(out.Vms, converted)
 	}
-	for _, a := range l.Addresses {
-		out.Addresses = append(out.Addresses, &blixardv1.LossAddress{Address: a.Address, Target: a.To})
+
+	for _, address := range forecast.Addresses {
+		out.Addresses = append(out.Addresses, &blixardv1.LossAddress{Address: address.Address, Target: address.To})
 	}
 	return out
 }
@@ -61,17 +74,20 @@ func describeNearest(host string, obstacles []schedule.Obstacle) string {
 	if host == "" {
 		return "no other host remains that could run it"
 	}
-	if o := obstacles[0]; len(obstacles) == 1 && o.Kind == schedule.Memory {
-		return fmt.Sprintf("needs %s; the largest suitable host, %s, has %s free", memoryText(o.Need), host, memoryText(o.Free))
+
+	if first := obstacles[0]; len(obstacles) == 1 && first.Kind == schedule.Memory {
+		return fmt.Sprintf("needs %s; the largest suitable host, %s, has %s free", memoryText(first.Need), host, memoryText(first.Free))
 	}
-	return fmt.Sprintf("the nearest fit, %s, %s", host, strings.Join(Each(obstacles, schedule.Obstacle.String), "; "))
+	reasons := Each(obstacles, schedule.Obstacle.String)
+	return fmt.Sprintf("the nearest fit, %s, %s", host, strings.Join(reasons, "; "))
 }
 
-func memoryText(n uint64) string {
-	if n > 0 && n%1024 == 0 {
-		return fmt.Sprint(n/1024, " GiB")
+func memoryText(sizeMiB uint64) string {
+	const mibPerGiB = 1024
+	if sizeMiB > 0 && sizeMiB%mibPerGiB == 0 {
+		return fmt.Sprint(sizeMiB/mibPerGiB, " GiB")
 	}
-	return fmt.Sprint(n, " MiB")
+	return fmt.Sprint(sizeMiB, " MiB")
 }
 
 // PlannedCopy converts the forecast for a copy on a drained host.

@@ -1,7 +1,6 @@
 package resource
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -15,11 +14,19 @@ import (
 func Network(n *logv1.ClusterNetwork, size, used uint32) *blixardv1.Network {
 	s := n.GetSpec()
 	return &blixardv1.Network{
-		Name: n.Name, Uid: n.Uid, Labels: n.GetTags().GetLabels(), Annotations: n.GetTags().GetAnnotations(),
-		Revision: n.Revision, CreateTime: n.CreateTime,
+		Name:        n.Name,
+		Uid:         n.Uid,
+		Labels:      n.GetTags().GetLabels(),
+		Annotations: n.GetTags().GetAnnotations(),
+		Revision:    n.Revision,
+		CreateTime:  n.CreateTime,
 		Spec: &blixardv1.NetworkSpec{
-			Cidr: s.GetCidr(), Gateway: s.GetGateway(), Bridge: s.GetBridge(), Dns: s.GetDns(),
-			Internal: s.GetInternal(), HostPorts: Each(s.GetHostPorts(), portRange),
+			Cidr:      s.GetCidr(),
+			Gateway:   s.GetGateway(),
+			Bridge:    s.GetBridge(),
+			Dns:       s.GetDns(),
+			Internal:  s.GetInternal(),
+			HostPorts: Each(s.GetHostPorts(), portRange),
 		},
 		Status: &blixardv1.NetworkStatus{AddressCount: size, UsedAddresses: used, Cidr6: s.GetCidr6()},
 	}
@@ -28,8 +35,12 @@ func Network(n *logv1.ClusterNetwork, size, used uint32) *blixardv1.Network {
 // NetworkSpecRecord converts the spec of a network in a request.
 func NetworkSpecRecord(s *blixardv1.NetworkSpec) *logv1.NetworkSpec {
 	return &logv1.NetworkSpec{
-		Cidr: s.GetCidr(), Gateway: s.GetGateway(), Bridge: s.GetBridge(), Dns: s.GetDns(),
-		Internal: s.GetInternal(), HostPorts: Each(s.GetHostPorts(), PortRangeRecord),
+		Cidr:      s.GetCidr(),
+		Gateway:   s.GetGateway(),
+		Bridge:    s.GetBridge(),
+		Dns:       s.GetDns(),
+		Internal:  s.GetInternal(),
+		HostPorts: Each(s.GetHostPorts(), PortRangeRecord),
 	}
 }
 
@@ -66,18 +77,25 @@ func NetworkDetails(view *cluster.State, n *logv1.Node) (notes []string) {
 	if report == nil {
 		return nil
 	}
-	note := map[logv1.NetworkMode]string{
-		logv1.NetworkMode_NETWORK_MODE_ROOT:     "the kernel routes the packets of VMs",
-		logv1.NetworkMode_NETWORK_MODE_ROOTLESS: "a switch in user space connects VMs, only under QEMU",
-	}[report.Mode]
-	if note = cmp.Or(note, "VMs can't be connected to networks"); report.Detail != "" {
+
+	note := "VMs can't be connected to networks"
+	switch report.Mode {
+	case logv1.NetworkMode_NETWORK_MODE_ROOT:
+		note = "the kernel routes the packets of VMs"
+	case logv1.NetworkMode_NETWORK_MODE_ROOTLESS:
+		note = "a switch in user space connects VMs, only under QEMU"
+	}
+	if report.Detail != "" {
 		note += ": " + report.Detail
 	}
 	notes = append(notes, note)
+
 	if len(report.Addresses) > 0 {
 		notes = append(notes, "addresses: "+strings.Join(report.Addresses, ", "))
 	}
-	if err := view.Addresses().CheckRoutes(n.Name, network.NodeRanges(n)); err != nil { // the route was added after the host had joined
+
+	// A route that conflicts with a network was added after the host had joined.
+	if err := view.Addresses().CheckRoutes(n.Name, network.NodeRanges(n)); err != nil {
 		notes = append(notes, err.Message)
 	}
 	return notes

@@ -14,8 +14,13 @@ import (
 // Secret returns a secret without its value. vms are the names of the VMs that use it.
 func Secret(r *logv1.Secret, vms []string) *blixardv1.Secret {
 	return &blixardv1.Secret{
-		Name: r.Name, Uid: r.Uid, Labels: r.Labels, Annotations: r.Annotations, Revision: r.Revision, CreateTime: r.CreateTime,
-		Status: &blixardv1.SecretStatus{UpdateTime: r.UpdateTime, Vms: vms},
+		Name:        r.Name,
+		Uid:         r.Uid,
+		Labels:      r.Labels,
+		Annotations: r.Annotations,
+		Revision:    r.Revision,
+		CreateTime:  r.CreateTime,
+		Status:      &blixardv1.SecretStatus{UpdateTime: r.UpdateTime, Vms: vms},
 	}
 }
 
@@ -24,27 +29,29 @@ func Secret(r *logv1.Secret, vms []string) *blixardv1.Secret {
 func HideVariables(answer proto.Message) { hideVariables(answer.ProtoReflect()) }
 
 func hideVariables(m protoreflect.Message) {
-	for _, f := range fieldsWithVariables(m.Descriptor()) {
+	for _, field := range fieldsWithVariables(m.Descriptor()) {
 		switch {
-		case !m.Has(f):
-		case isVariables(f):
-			hidden := m.NewField(f)
-			m.Get(f).Map().Range(func(name protoreflect.MapKey, _ protoreflect.Value) bool {
+		case !m.Has(field):
+			// An unset field has nothing to hide.
+		case isVariables(field):
+			hidden := m.NewField(field)
+			m.Get(field).Map().Range(func(name protoreflect.MapKey, _ protoreflect.Value) bool {
 				hidden.Map().Set(name, protoreflect.ValueOfString(vmspec.HiddenValue))
 				return true
 			})
-			m.Set(f, hidden)
-		case f.IsMap():
-			m.Get(f).Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
+			m.Set(field, hidden)
+		case field.IsMap():
+			m.Get(field).Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
 				hideVariables(v.Message())
 				return true
 			})
-		case f.IsList():
-			for i, list := 0, m.Get(f).List(); i < list.Len(); i++ {
+		case field.IsList():
+			list := m.Get(field).List()
+			for i := range list.Len() {
 				hideVariables(list.Get(i).Message())
 			}
 		default:
-			hideVariables(m.Get(f).Message())
+			hideVariables(m.Get(field).Message())
 		}
 	}
 }
@@ -59,6 +66,7 @@ func fieldsWithVariables(m protoreflect.MessageDescriptor) []protoreflect.FieldD
 	if cached, ok := variableFields.Load(m); ok {
 		return cached.([]protoreflect.FieldDescriptor)
 	}
+
 	var list []protoreflect.FieldDescriptor
 	for i := range m.Fields().Len() {
 		if f := m.Fields().Get(i); leadsToVariables(f, map[protoreflect.FullName]bool{}) {
@@ -69,11 +77,16 @@ func fieldsWithVariables(m protoreflect.MessageDescriptor) []protoreflect.FieldD
 	return list
 }
 
+// leadsToVariables reports whether a field has variables at any depth. seen ends the search in recursive types.
 func leadsToVariables(f protoreflect.FieldDescriptor, seen map[protoreflect.FullName]bool) bool {
-	m := f.Message()
-	if m == nil || seen[m.FullName()] || isVariables(f) {
-		return isVariables(f)
+	if isVariables(f) {
+		return true
 	}
+	m := f.Message()
+	if m == nil || seen[m.FullName()] {
+		return false
+	}
+
 	seen[m.FullName()] = true
 	for i := range m.Fields().Len() {
 		if leadsToVariables(m.Fields().Get(i), seen) {

@@ -23,10 +23,18 @@ const mib = 1 << 20
 // VM converts a VM as State.Shown returns it. nodeName returns the name of a node.
 func VM(vm *logv1.VM, nodeName func(id uint64) string) *blixardv1.VM {
 	return &blixardv1.VM{
-		Name: vm.Name, Uid: vm.Uid, Labels: vm.GetTags().GetLabels(), Annotations: vm.GetTags().GetAnnotations(),
-		Revision: vm.Revision, CreateTime: vm.CreateTime,
-		Spec: Spec(record.WrittenSpec(vm)), EffectiveSpec: Spec(vm.Spec), Generation: vm.SpecGeneration,
-		DesiredState: desiredState(vm), Status: vmStatus(vm, nodeName), PauseRevision: vm.PauseRevision,
+		Name:          vm.Name,
+		Uid:           vm.Uid,
+		Labels:        vm.GetTags().GetLabels(),
+		Annotations:   vm.GetTags().GetAnnotations(),
+		Revision:      vm.Revision,
+		CreateTime:    vm.CreateTime,
+		Spec:          Spec(record.WrittenSpec(vm)),
+		EffectiveSpec: Spec(vm.Spec),
+		Generation:    vm.SpecGeneration,
+		DesiredState:  desiredState(vm),
+		Status:        vmStatus(vm, nodeName),
+		PauseRevision: vm.PauseRevision,
 	}
 }
 
@@ -43,69 +51,119 @@ func desiredState(vm *logv1.VM) blixardv1.DesiredState {
 }
 
 func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
-	st := vm.GetStatus()
-	p := vm.GetPlacement()
+	status := vm.GetStatus()
+	placement := vm.GetPlacement()
 	out := &blixardv1.VMStatus{
-		Phase: blixardv1.VMPhase(st.GetPhase()), Reason: st.GetReason(), Message: text.Sentence(st.GetMessage()), ChangeTime: st.GetChangeTime(),
-		ObservedRevision: observedRevision(vm), Node: p.GetNode(), Hypervisor: p.GetHypervisor(),
-		Generation: st.GetSpecGeneration(), StartCount: st.GetAttempt(), FailureCount: st.GetFailures(),
-		Health: blixardv1.HealthState(st.GetHealth()), HealthMessage: st.GetHealthMessage(), Boot: convertBoot(st),
-		Migration: convertMigration(vm.Migration), Build: convertBuild(vm.Runner, st.GetBuiltGeneration(), nodeName),
-		ReadyGeneration: max(st.GetBuiltGeneration(),
-			st.GetSpecGeneration()), RestartPending: restartPending(vm), FromTemplate: st.GetFromTemplate(), MemoryMessage: record.DescribeMemory(vm),
-		Resizing: isResizing(vm), RestoreSnapshot: vm.GetRestore().GetName(), Finished: record.HasFinished(vm),
+		Phase:            blixardv1.VMPhase(status.GetPhase()),
+		Reason:           status.GetReason(),
+		Message:          text.Sentence(status.GetMessage()),
+		ChangeTime:       status.GetChangeTime(),
+		ObservedRevision: observedRevision(vm),
+		Node:             placement.GetNode(),
+		Hypervisor:       placement.GetHypervisor(),
+		Generation:       status.GetSpecGeneration(),
+		StartCount:       status.GetAttempt(),
+		FailureCount:     status.GetFailures(),
+		Health:           blixardv1.HealthState(status.GetHealth()),
+		HealthMessage:    status.GetHealthMessage(),
+		Boot:             convertBoot(status),
+		Migration:        convertMigration(vm.Migration),
+		Build:            buildStatus(vm, nodeName),
+		ReadyGeneration:  max(status.GetBuiltGeneration(), status.GetSpecGeneration()),
+		RestartPending:   restartPending(vm),
+		FromTemplate:     status.GetFromTemplate(),
+		MemoryMessage:    record.DescribeMemory(vm),
+		Resizing:         isResizing(vm),
+		RestoreSnapshot:  vm.GetRestore().GetName(),
+		Finished:         record.HasFinished(vm),
+		Interfaces:       convertInterfaces(vm),
+		InService:        network.InService(vm),
+		PortConflicts:    Each(vm.PortConflicts, portConflict),
+		Devices:          convertDevices(placement.GetDevices()),
 	}
-	if list := vm.PreparedNodes; len(list) > 0 {
-		if out.Build == nil {
-			out.Build = &blixardv1.VMBuild{}
-		}
-		for _, id := range list {
-			if name := nodeName(id); name != "" {
-				out.Build.PrebuildNodes = append(out.Build.PrebuildNodes, name)
-			}
-		}
+
+	if built := vm.GetRunner().GetHypervisor(); built != 0 {
+		out.Hypervisor = built
 	}
-	if h := vm.GetRunner().GetHypervisor(); h != 0 {
-		out.Hypervisor = h
+	if memoryMiB := status.GetMemoryMib(); memoryMiB != 0 {
+		out.MemoryBytes = proto.Uint64(memoryMiB * mib)
 	}
-	if st.GetBuildMessage() != "" {
-		if out.Build == nil {
-			out.Build = &blixardv1.VMBuild{}
-		}
-		out.Build.Message = st.BuildMessage
+	addExit(out, status)
+	addDisksAndVolumes(out, vm)
+	return out
+}
+
+// buildStatus converts the build of a VM with its failure and its prebuilds, and returns nil if the VM has none of them.
+func buildStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMBuild {
+	build := convertBuild(vm.Runner, vm.GetStatus().GetBuiltGeneration(), nodeName)
+	message := vm.GetStatus().GetBuildMessage()
+	if len(vm.PreparedNodes) == 0 && message == "" {
+		return build
 	}
-	if m := st.GetMemoryMib(); m != 0 {
-		out.MemoryBytes = proto.Uint64(m * mib)
+
+	if build == nil {
+		build = &blixardv1.VMBuild{}
 	}
-	ended := out.Phase == blixardv1.VMPhase_VM_PHASE_FAILED || out.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED
-	if ended && st.GetAttempt() > 0 {
-		out.ExitCode = proto.Int32(st.ExitCode)
+	build.PrebuildNodes = existingNames(vm.PreparedNodes, nodeName)
+	build.Message = message
+	return build
+}
+
+// addExit sets the exit code and the last failure. An exit with code 0 is not shown as a failure.
+func addExit(out *blixardv1.VMStatus, status *logv1.VMStatus) {
+	hasFailed := out.Phase == blixardv1.VMPhase_VM_PHASE_FAILED
+	hasEnded := hasFailed || out.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED
+	if hasEnded && status.GetAttempt() > 0 {
+		out.ExitCode = proto.Int32(status.ExitCode)
 	}
-	if out.Phase == blixardv1.VMPhase_VM_PHASE_FAILED && record.IsCleanExit(vocab.ReasonOf(st), st.GetExitCode()) {
+	if hasFailed && record.IsCleanExit(vocab.ReasonOf(status), status.GetExitCode()) {
 		out.Phase = blixardv1.VMPhase_VM_PHASE_PENDING // it is started again
 	}
-	if f := st.GetLastFailure(); f != nil && !record.IsCleanExit(vocab.ReasonOf(f), f.ExitCode) {
-		out.LastFailure = &blixardv1.VMFailure{Start: f.Attempt, Reason: f.Reason, Message: f.Message, ExitCode: proto.Int32(f.ExitCode), Time: f.Time}
-	}
-	for i, a := range vm.Attachments {
-		if i < len(vm.GetSpec().NetworkInterfaces()) { // the others were of earlier specs
-			out.Interfaces = append(out.Interfaces, &blixardv1.VMInterface{
-				Network: a.Network, Address: a.Address, Address6: a.Address6, Mac: a.Mac, ServiceAddress: a.ServiceAddress, ServiceAddress6: a.ServiceAddress6,
-			})
+
+	failure := status.GetLastFailure()
+	if failure != nil && !record.IsCleanExit(vocab.ReasonOf(failure), failure.ExitCode) {
+		out.LastFailure = &blixardv1.VMFailure{
+			Start:    failure.Attempt,
+			Reason:   failure.Reason,
+			Message:  failure.Message,
+			ExitCode: proto.Int32(failure.ExitCode),
+			Time:     failure.Time,
 		}
 	}
-	out.InService = network.InService(vm)
-	out.PortConflicts = Each(vm.PortConflicts, portConflict)
-	for _, v := range vm.Volumes {
-		if v.OwnDisk != "" {
-			out.Disks = append(out.Disks, &blixardv1.VMDisk{Name: v.OwnDisk, Uid: v.Uid, Volume: v.Volume})
+}
+
+func convertInterfaces(vm *logv1.VM) (list []*blixardv1.VMInterface) {
+	for i, attachment := range vm.Attachments {
+		if i >= len(vm.GetSpec().NetworkInterfaces()) {
+			break // the other attachments are those of earlier specs
+		}
+		list = append(list, &blixardv1.VMInterface{
+			Network:         attachment.Network,
+			Address:         attachment.Address,
+			Address6:        attachment.Address6,
+			Mac:             attachment.Mac,
+			ServiceAddress:  attachment.ServiceAddress,
+			ServiceAddress6: attachment.ServiceAddress6,
+		})
+	}
+	return list
+}
+
+// addDisksAndVolumes divides the volumes that a VM holds into its own disks and the others.
+func addDisksAndVolumes(out *blixardv1.VMStatus, vm *logv1.VM) {
+	for _, held := range vm.Volumes {
+		if held.OwnDisk != "" {
+			out.Disks = append(out.Disks, &blixardv1.VMDisk{Name: held.OwnDisk, Uid: held.Uid, Volume: held.Volume})
 			continue
 		}
-		out.Volumes = append(out.Volumes, &blixardv1.VMVolume{Volume: v.Volume, Uid: v.Uid, ReadOnly: v.ReadOnly,
-			Detaching: v.Leaving, Unnamed: isUnnamed(v.Uid)})
+		out.Volumes = append(out.Volumes, &blixardv1.VMVolume{
+			Volume:    held.Volume,
+			Uid:       held.Uid,
+			ReadOnly:  held.ReadOnly,
+			Detaching: held.Leaving,
+			Unnamed:   isUnnamed(held.Uid),
+		})
 	}
-	out.Devices = convertDevices(p.GetDevices())
-	return out
 }
 
 // convertBoot returns the report of a guest. The last report of a lost host may be outdated, and is left out.
@@ -119,9 +177,16 @@ func convertBoot(st *logv1.VMStatus) *blixardv1.BootReport {
 // isResizing reports whether the host is changing the memory of a running guest to that of its spec, and
 // has not failed to do so.
 func isResizing(vm *logv1.VM) bool {
-	st := vm.GetStatus()
-	boot := st.GetBootedMemoryMib()
-	return boot != 0 && vm.Run && !vm.Paused && st.GetMemoryMessage() == "" && st.GetMemoryMib() != min(vm.GetSpec().MemoryMiB(), boot)
+	status := vm.GetStatus()
+	bootedMiB := status.GetBootedMemoryMib()
+	isExecuting := bootedMiB != 0 && vm.Run && !vm.Paused
+	hasFailed := status.GetMemoryMessage() != ""
+	if !isExecuting || hasFailed {
+		return false
+	}
+
+	wantedMiB := min(vm.GetSpec().MemoryMiB(), bootedMiB)
+	return status.GetMemoryMib() != wantedMiB
 }
 
 // staysActive reports whether a host will build and run a VM without another request.
@@ -143,11 +208,9 @@ func acknowledgedRevision(vm *logv1.VM) uint64 {
 
 // observedRevision returns a revision whose changes the status of a VM reflects.
 func observedRevision(vm *logv1.VM) uint64 {
-	st := vm.GetStatus()
-	p := vm.GetPlacement()
 	revision := acknowledgedRevision(vm)
-	if m := vm.RestartMark; m != nil && vm.Run && p.GetIncarnation().GetIndex() == m.Incarnation && st.GetAttempt() <= m.Attempt {
-		revision = min(revision, m.Revision-1) // the VM has not been restarted yet
+	if awaitsRequestedRestart(vm) {
+		revision = min(revision, vm.RestartMark.Revision-1)
 	}
 	if restartPending(vm) {
 		revision = min(revision, vm.SpecRevision-1)
@@ -155,13 +218,31 @@ func observedRevision(vm *logv1.VM) uint64 {
 	return revision
 }
 
+// awaitsRequestedRestart reports whether a VM has not been started since a request to restart it.
+func awaitsRequestedRestart(vm *logv1.VM) bool {
+	mark := vm.RestartMark
+	if mark == nil || !vm.Run {
+		return false
+	}
+	isSameIncarnation := vm.GetPlacement().GetIncarnation().GetIndex() == mark.Incarnation
+	return isSameIncarnation && vm.GetStatus().GetAttempt() <= mark.Attempt
+}
+
 func convertMigration(m *logv1.Migration) *blixardv1.VMMigration {
 	if m == nil {
 		return nil
 	}
 	out := &blixardv1.VMMigration{
-		Id: m.Id, State: blixardv1.MigrationState(m.State), Offline: m.Offline, From: m.From, To: m.To, Message: text.Sentence(m.Message),
-		StartTime: m.StartTime, EndTime: m.EndTime, SentBytes: m.GetProgress().GetSentBytes(), RemainingBytes: m.GetProgress().GetLeftBytes(),
+		Id:             m.Id,
+		State:          blixardv1.MigrationState(m.State),
+		Offline:        m.Offline,
+		From:           m.From,
+		To:             m.To,
+		Message:        text.Sentence(m.Message),
+		StartTime:      m.StartTime,
+		EndTime:        m.EndTime,
+		SentBytes:      m.GetProgress().GetSentBytes(),
+		RemainingBytes: m.GetProgress().GetLeftBytes(),
 	}
 	if m.DowntimeMs != 0 {
 		out.Downtime = durationFromMs(m.DowntimeMs)
@@ -177,13 +258,22 @@ func convertBuild(r *logv1.Runner, generation uint32, nodeName func(uint64) stri
 	if r == nil {
 		return nil
 	}
-	out := &blixardv1.VMBuild{Generation: generation, Path: r.StorePath, SizeBytes: r.ClosureBytes}
-	for _, id := range r.Nodes {
+	return &blixardv1.VMBuild{
+		Generation: generation,
+		Path:       r.StorePath,
+		SizeBytes:  r.ClosureBytes,
+		Nodes:      existingNames(r.Nodes, nodeName),
+	}
+}
+
+// existingNames returns the names of those nodes in a list that still exist.
+func existingNames(ids []uint64, nodeName func(uint64) string) (names []string) {
+	for _, id := range ids {
 		if name := nodeName(id); name != "" {
-			out.Nodes = append(out.Nodes, name)
+			names = append(names, name)
 		}
 	}
-	return out
+	return names
 }
 
 func packages(r *logv1.Runner) []string {
@@ -199,15 +289,27 @@ func convertDevices(list []*logv1.Device) (out []*blixardv1.VMDevice) {
 
 // Generations converts the specs that a VM has and had, the newest first.
 func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64) string) (list []*blixardv1.VMGeneration) {
-	newest := &logv1.Generation{SpecGeneration: vm.SpecGeneration, Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Runner: vm.Runner}
-	for _, g := range slices.Backward(append(slices.Clone(history), newest)) {
+	newest := &logv1.Generation{
+		SpecGeneration: vm.SpecGeneration,
+		Spec:           vm.Spec,
+		WrittenSpec:    vm.WrittenSpec,
+		Runner:         vm.Runner,
+	}
+	oldestFirst := append(slices.Clone(history), newest)
+
+	for _, generation := range slices.Backward(oldestFirst) {
 		out := &blixardv1.VMGeneration{
-			Generation: g.SpecGeneration, Spec: Spec(cmp.Or(g.WrittenSpec, g.Spec)), ReplaceTime: g.CreateTime, Build: convertBuild(g.Runner,
-				g.SpecGeneration, nodeName),
-			Packages: packages(g.Runner), WritableLayer: g.Spec.GetBoot().GetProgram().GetWritableLayer(),
+			Generation:    generation.SpecGeneration,
+			Spec:          Spec(cmp.Or(generation.WrittenSpec, generation.Spec)),
+			ReplaceTime:   generation.CreateTime,
+			Build:         convertBuild(generation.Runner, generation.SpecGeneration, nodeName),
+			Packages:      packages(generation.Runner),
+			WritableLayer: generation.Spec.GetBoot().GetProgram().GetWritableLayer(),
 		}
-		if g.SpecGeneration == vm.GetStatus().GetSpecGeneration() { // all of them could exceed the size limit of gRPC
-			out.EffectiveSpec = Spec(g.Spec)
+
+		// Only the running generation has its effective spec, because all of them could exceed the size limit of gRPC.
+		if generation.SpecGeneration == vm.GetStatus().GetSpecGeneration() {
+			out.EffectiveSpec = Spec(generation.Spec)
 		}
 		list = append(list, out)
 	}
@@ -217,7 +319,13 @@ func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64
 // Verdicts converts the reasons for a VM's host.
 func Verdicts(list []*logv1.Verdict) (out []*blixardv1.PlacementVerdict) {
 	for _, v := range list {
-		out = append(out, &blixardv1.PlacementVerdict{Node: v.Node, Fits: v.Fits, Chosen: v.Chosen, Reasons: v.Reasons, LoadPercent: float64(v.Load) / 1e4})
+		out = append(out, &blixardv1.PlacementVerdict{
+			Node:        v.Node,
+			Fits:        v.Fits,
+			Chosen:      v.Chosen,
+			Reasons:     v.Reasons,
+			LoadPercent: float64(v.Load) / ppmPerPercent,
+		})
 	}
 	return out
 }

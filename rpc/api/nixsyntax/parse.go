@@ -31,11 +31,17 @@ type Parser struct {
 	log     *slog.Logger
 }
 
+// The limits of one run of Nix.
 const (
 	parseTime      = 30 * time.Second
 	parseCPU       = 10 // seconds
 	parseMemoryKiB = 2 << 20
-	parseOutput    = 16 << 10
+	parseOutput    = 16 << 10 // bytes of standard error that are kept
+)
+
+const (
+	maxConcurrentRuns = 2
+	maxSourceRunes    = 120 // of the line that an Error quotes
 )
 
 // FindParser returns a Parser for the nix-instantiate next to nix, or in PATH if nix is empty.
@@ -49,7 +55,7 @@ func FindParser(nix string, log *slog.Logger) *Parser {
 	if err != nil {
 		return nil
 	}
-	return &Parser{program: program, Slots: make(chan struct{}, 2), log: log}
+	return &Parser{program: program, Slots: make(chan struct{}, maxConcurrentRuns), log: log}
 }
 
 // An Error is a syntax error that Nix has found in one module.
@@ -77,17 +83,19 @@ func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 	if len(modules) == 0 {
 		return nil
 	}
+
 	select {
 	case p.Slots <- struct{}{}:
 		defer func() { <-p.Slots }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	dir, err := os.MkdirTemp("", "blixard-parse-")
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }()
 
 	// Nix may report the real path of a file, and the temporary directory of macOS is below a link.
 	dir, err = filepath.EvalSymlinks(dir)
@@ -95,24 +103,26 @@ func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 		return err
 	}
 
-	args := []string{"-c", fmt.Sprintf(`ulimit -t %d; ulimit -v %d; ulimit -c 0; exec "$@"`, parseCPU, parseMemoryKiB), "sh", p.program, "--parse"}
-	for _, m := range modules {
-		path := filepath.Join(dir, filepath.FromSlash(m.Path))
-		if err := durable.WriteFileWithParents(path, []byte(m.Text), 0o600); err != nil {
+	var paths []string
+	for _, module := range modules {
+		path := filepath.Join(dir, filepath.FromSlash(module.Path))
+		if err := durable.WriteFileWithParents(path, []byte(module.Text), 0o600); err != nil {
 			return err
 		}
-		args = append(args, path)
+		paths = append(paths, path)
 	}
+	return p.parseFiles(ctx, dir, paths, modules[0].Path)
+}
+
+// parseFiles runs Nix on files below dir. An Error without a position names firstModule.
+func (p *Parser) parseFiles(ctx context.Context, dir string, paths []string, firstModule string) error {
 	limited, cancel := context.WithTimeout(ctx, parseTime)
 	defer cancel()
-	cmd := exec.CommandContext(limited, "/bin/sh", args...)
-	cmd.Dir = dir
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "NIX_CONF_DIR=" + dir, "NIX_USER_CONF_FILES=", "NIX_STATE_DIR=" + dir,
-		"NIX_CONFIG=store = dummy://\nsubstituters =\n", "LC_ALL=C.UTF-8"}
-	cmd.WaitDelay = time.Second
-	said := &head{limit: parseOutput}
-	cmd.Stderr = said
-	err = cmd.Run()
+	cmd := p.command(limited, dir, paths)
+	stderr := &head{limit: parseOutput}
+	cmd.Stderr = stderr
+
+	err := cmd.Run()
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
@@ -121,40 +131,80 @@ func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 	case limited.Err() != nil: // a slow machine: an expensive module would hit the CPU limit first
 		return fmt.Errorf("%s did not respond within %s", p.program, parseTime)
 	}
-	if e := readSyntaxError(said.String(), dir); e != nil {
-		return e
+
+	if syntaxErr := readSyntaxError(stderr.String(), dir); syntaxErr != nil {
+		return syntaxErr
 	}
-	if s := cmd.ProcessState; s != nil && !s.Exited() { // killed by a resource limit or a stack overflow
-		return &Error{file: modules[0].Path, message: fmt.Sprintf("Nix could not parse the inline modules within %d s of CPU and %d GiB of memory (%s)",
-			parseCPU, parseMemoryKiB>>20, s)}
+
+	// A resource limit or a stack overflow ends Nix with a signal.
+	if state := cmd.ProcessState; state != nil && !state.Exited() {
+		message := fmt.Sprintf("Nix could not parse the inline modules within %d s of CPU and %d GiB of memory (%s)",
+			parseCPU, parseMemoryKiB>>20, state)
+		return &Error{file: firstModule, message: message}
 	}
-	return fmt.Errorf("%s: %w: %s", p.program, err, strings.TrimSpace(said.String()))
+	return fmt.Errorf("%s: %w: %s", p.program, err, strings.TrimSpace(stderr.String()))
+}
+
+// command returns a command that parses files within the limits, without the store and the configuration of this machine.
+func (p *Parser) command(ctx context.Context, dir string, paths []string) *exec.Cmd {
+	script := fmt.Sprintf(`ulimit -t %d; ulimit -v %d; ulimit -c 0; exec "$@"`, parseCPU, parseMemoryKiB)
+	args := append([]string{"-c", script, "sh", p.program, "--parse"}, paths...)
+
+	cmd := exec.CommandContext(ctx, "/bin/sh", args...)
+	cmd.Dir = dir
+	cmd.Env = []string{
+		"PATH=" + os.Getenv("PATH"),
+		"HOME=" + dir,
+		"NIX_CONF_DIR=" + dir,
+		"NIX_USER_CONF_FILES=",
+		"NIX_STATE_DIR=" + dir,
+		"NIX_CONFIG=store = dummy://\nsubstituters =\n",
+		"LC_ALL=C.UTF-8",
+	}
+	cmd.WaitDelay = time.Second
+	return cmd
 }
 
 // errorPosition matches the file, line and column in an error of Nix.
 var errorPosition = regexp.MustCompile(`(?m)^ *at (/.*):([0-9]+):([0-9]+):$`)
 
 // readSyntaxError parses the output of Nix, and returns nil unless the error is in a file below dir.
-func readSyntaxError(said, dir string) *Error {
-	_, rest, found := strings.Cut(said, "error:")
-	place := errorPosition.FindStringSubmatch(said)
-	if !found || place == nil {
+func readSyntaxError(output, dir string) *Error {
+	_, report, found := strings.Cut(output, "error:")
+	position := errorPosition.FindStringSubmatch(output)
+	if !found || position == nil {
 		return nil
 	}
-	file, err := filepath.Rel(dir, place[1])
+	path := position[1]
+	line := position[2]
+	column := position[3]
+
+	file, err := filepath.Rel(dir, path)
 	if err != nil || !filepath.IsLocal(file) {
 		return nil
 	}
-	e := &Error{file: filepath.ToSlash(file), line: place[2], column: place[3]}
-	message, _, _ := strings.Cut(rest, "\n")
-	e.message = strings.TrimSpace(strings.ReplaceAll(message, place[1]+":", "line "))
-	for l := range strings.SplitSeq(rest, "\n") {
-		if number, text, ok := strings.Cut(l, "| "); ok && strings.TrimSpace(number) == e.line {
-			e.source = shorten(strings.TrimSpace(text), 120)
-			break
+
+	// The message may name a second position, whose temporary path means nothing to the user.
+	message, _, _ := strings.Cut(report, "\n")
+	message = strings.ReplaceAll(message, path+":", "line ")
+	return &Error{
+		file:    filepath.ToSlash(file),
+		line:    line,
+		column:  column,
+		message: strings.TrimSpace(message),
+		source:  quotedSource(report, line),
+	}
+}
+
+// quotedSource returns the text of a line that a report of Nix quotes as "NUMBER| TEXT", or "".
+func quotedSource(report, lineNumber string) string {
+	for quote := range strings.SplitSeq(report, "\n") {
+		number, text, ok := strings.Cut(quote, "| ")
+		if ok && strings.TrimSpace(number) == lineNumber {
+			return shorten(strings.TrimSpace(text), maxSourceRunes)
 		}
 	}
-	return e
+	return ""
 }
 
 // shorten limits a text to the given number of runes, and marks a cut with an ellipsis.
@@ -171,30 +221,41 @@ func (p *Parser) Check(ctx context.Context, spec *blixardv1.VMSpec) error {
 	if spec.GetNixos() == nil {
 		return nil
 	}
-	files, err := nixflake.Render("", nixflake.VM{Name: "vm", UID: "vm", Spec: spec}, nixflake.Pins{Modules: "path:/none"})
-	if err == nil {
-		err = p.Parse(ctx, nixflake.InlineModules(files))
-	}
-	var e *Error
-	if errors.As(err, &e) {
-		return &apierr.Refusal{Detail: e.Refusal()}
+
+	err := p.parseSpec(ctx, spec)
+	if syntaxErr, ok := errors.AsType[*Error](err); ok {
+		return &apierr.Refusal{Detail: syntaxErr.Refusal()}
 	}
 	if err != nil && ctx.Err() == nil {
 		p.log.Warn("inline modules are accepted without a syntax check", "error", err)
-		err = nil
+		return nil
 	}
 	return err
 }
 
+// parseSpec parses the inline modules of a spec. The other files of its flake are not parsed, so any names and pins will do.
+func (p *Parser) parseSpec(ctx context.Context, spec *blixardv1.VMSpec) error {
+	files, err := nixflake.Render("", nixflake.VM{Name: "vm", UID: "vm", Spec: spec}, nixflake.Pins{Modules: "path:/none"})
+	if err != nil {
+		return err
+	}
+	return p.Parse(ctx, nixflake.InlineModules(files))
+}
+
 // Refusal converts e to an API error that names the field of the module.
 func (e *Error) Refusal() *logv1.Error {
-	d := &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID, Field: "spec.nixos.modules",
-		Message: e.Error(), Advice: "correct the module; line 1 is its first line"}
-	var i int
-	if _, err := fmt.Sscanf(e.file, "modules/%d-inline.nix", &i); err == nil && e.line != "" {
-		d.Field = fmt.Sprintf("spec.nixos.modules[%d].inline", i)
+	detail := &logv1.Error{
+		Code:    logv1.ErrorCode_ERROR_CODE_INVALID,
+		Field:   "spec.nixos.modules",
+		Message: e.Error(),
+		Advice:  "correct the module; line 1 is its first line",
 	}
-	return d
+
+	var index int
+	if _, err := fmt.Sscanf(e.file, "modules/%d-inline.nix", &index); err == nil && e.line != "" {
+		detail.Field = fmt.Sprintf("spec.nixos.modules[%d].inline", index)
+	}
+	return detail
 }
 
 // head keeps the first bytes that are written to it.
@@ -204,7 +265,8 @@ type head struct {
 }
 
 func (h *head) Write(b []byte) (int, error) {
-	h.kept = append(h.kept, b[:min(len(b), h.limit-len(h.kept))]...)
+	room := h.limit - len(h.kept)
+	h.kept = append(h.kept, b[:min(len(b), room)]...)
 	return len(b), nil
 }
 

@@ -28,7 +28,9 @@ type accessService struct {
 }
 
 // NewAccessService returns AccessService of the public API.
-func NewAccessService(store backend.Store, changes *gate.Submitter, membership Membership, keys *hostapi.Keys) blixardv1connect.AccessServiceHandler {
+func NewAccessService(
+	store backend.Store, changes *gate.Submitter, membership Membership, keys *hostapi.Keys,
+) blixardv1connect.AccessServiceHandler {
 	return accessService{editor{store, changes}, membership, keys}
 }
 
@@ -44,25 +46,39 @@ func (s accessService) CreateToken(ctx context.Context, req *blixardv1.CreateTok
 		lifetime = max(0, req.Lifetime.AsDuration())
 	}
 	op := &logv1.CreateTokenOp{
-		Kind: logv1.TokenKind(req.Kind), Name: req.Name, Role: logv1.Role(req.Role), NodeRole: logv1.NodeRole(req.NodeRole),
+		Kind:       logv1.TokenKind(req.Kind),
+		Name:       req.Name,
+		Role:       logv1.Role(req.Role),
+		NodeRole:   logv1.NodeRole(req.NodeRole),
 		LifetimeMs: uint64(lifetime.Milliseconds()),
 	}
-	if err := cmp.Or(s.store.CheckMember(), apierr.From(cluster.ValidateToken(op)), checkAdvertise(req.Advertise)); err != nil {
+
+	if err := s.store.CheckMember(); err != nil {
+		return nil, err
+	}
+	if err := apierr.From(cluster.ValidateToken(op)); err != nil {
+		return nil, err
+	}
+	if err := checkAdvertise(req.Advertise); err != nil {
 		return nil, err
 	}
 	if err := s.checkInvitedRole(ctx, op); err != nil {
 		return nil, err
 	}
+
 	if err := s.membership.OpenPort(ctx, req.Advertise); err != nil {
 		return nil, err
 	}
-	view, err := s.store.State(ctx, true)
+	view, err := s.store.State(ctx, backend.Stale)
 	if err != nil {
 		return nil, err
 	}
-	st := core.Status{Leader: s.store.Identity().ID, Servers: backend.Servers(view)} // this one responds
-	token := mtls.NewToken(gate.AuthorityOf(view), backend.ServerAddresses(st))
+
+	// The token lists this server first, as if it were the leader, because it is known to respond.
+	status := core.Status{Leader: s.store.Identity().ID, Servers: backend.Servers(view)}
+	token := mtls.NewToken(gate.AuthorityOf(view), backend.ServerAddresses(status))
 	op.Hash = token.Hash()
+
 	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: op}})
 	if err != nil {
 		return nil, err
@@ -77,10 +93,12 @@ func (s accessService) checkInvitedRole(ctx context.Context, op *logv1.CreateTok
 	if op.Kind != logv1.TokenKind_TOKEN_KIND_USER {
 		return nil
 	}
-	view, err := s.store.State(ctx, false)
+
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return err
 	}
+
 	if u := view.User(op.Name); u != nil && u.Role != op.Role {
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "role", "the user "+u.Name+" exists, and has another role",
 			"run 'blixard user set-role' to change the role, or leave out --role to replace only the key")
@@ -89,7 +107,7 @@ func (s accessService) checkInvitedRole(ctx context.Context, op *logv1.CreateTok
 }
 
 func (s accessService) ListTokens(ctx context.Context, _ *blixardv1.ListTokensRequest) (*blixardv1.ListTokensResponse, error) {
-	view, err := s.store.State(ctx, false)
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
@@ -99,8 +117,12 @@ func (s accessService) ListTokens(ctx context.Context, _ *blixardv1.ListTokensRe
 }
 
 func (s accessService) DeleteToken(ctx context.Context, req *blixardv1.DeleteTokenRequest) (*blixardv1.Token, error) {
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: req.Id}}},
-		func(resp *logv1.Response) *blixardv1.Token { return resource.Token(resp.GetToken()) })
+	op := &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: req.Id}}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: op}, tokenOf)
+}
+
+func tokenOf(resp *logv1.Response) *blixardv1.Token {
+	return resource.Token(resp.GetToken())
 }
 
 func (s accessService) Login(ctx context.Context, _ *blixardv1.LoginRequest) (*blixardv1.LoginResponse, error) {
@@ -108,23 +130,35 @@ func (s accessService) Login(ctx context.Context, _ *blixardv1.LoginRequest) (*b
 	if err != nil {
 		return nil, err
 	}
+
 	id := s.store.Identity()
-	certificates, err := gate.Certify(ctx, s.store,
-		mtls.Subject{Kind: mtls.User, Name: resp.GetUser().GetName(), Cluster: id.ClusterID, Generation: id.Generation})
+	subject := mtls.Subject{
+		Kind:       mtls.User,
+		Name:       resp.GetUser().GetName(),
+		Cluster:    id.ClusterID,
+		Generation: id.Generation,
+	}
+	certificates, err := gate.Certify(ctx, s.store, subject)
 	if err != nil {
 		return nil, err
 	}
-	view, err := s.store.State(ctx, true)
+
+	view, err := s.store.State(ctx, backend.Stale)
 	if err != nil {
 		return nil, err
 	}
-	return &blixardv1.LoginResponse{User: userOf(resp), Certificates: string(certificates), ClusterId: id.ClusterID, ServerKeys: serverKeys(view)}, nil
+	return &blixardv1.LoginResponse{
+		User:         userOf(resp),
+		Certificates: string(certificates),
+		ClusterId:    id.ClusterID,
+		ServerKeys:   serverKeys(view),
+	}, nil
 }
 
 func userOf(resp *logv1.Response) *blixardv1.User { return resource.User(resp.GetUser()) }
 
 func (s accessService) ListUsers(ctx context.Context, _ *blixardv1.ListUsersRequest) (*blixardv1.ListUsersResponse, error) {
-	view, err := s.store.State(ctx, false)
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
@@ -137,8 +171,8 @@ func (s accessService) SetUserRole(ctx context.Context, req *blixardv1.SetUserRo
 }
 
 func (s accessService) DeleteUser(ctx context.Context, req *blixardv1.DeleteUserRequest) (*blixardv1.User, error) {
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteUser{DeleteUser: &logv1.DeleteUserOp{Name: gate.Truncate(req.Name)}}},
-		userOf)
+	op := &logv1.DeleteUserOp{Name: gate.Truncate(req.Name)}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteUser{DeleteUser: op}}, userOf)
 }
 
 func (s accessService) CheckAccess(ctx context.Context, req *blixardv1.CheckAccessRequest) (*blixardv1.CheckAccessResponse, error) {
@@ -147,12 +181,18 @@ func (s accessService) CheckAccess(ctx context.Context, req *blixardv1.CheckAcce
 		return nil, apierr.Invalid("verb",
 			fmt.Sprintf("%.40q is not a right", right), "use view, operate, edit, exec, reach-host or administer")
 	}
-	view, err := s.store.State(ctx, false)
+
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
-	p := view.Principal(gate.CallerOf(ctx).Credential)
-	return &blixardv1.CheckAccessResponse{
-		Principal: p.Name, Role: blixardv1.Role(p.Role), Allowed: p.Allowed(right) == nil, RequiredRole: blixardv1.Role(right.Role()),
-	}, apierr.From(p.Allowed(access.Known))
+
+	principal := view.Principal(gate.CallerOf(ctx).Credential)
+	out := &blixardv1.CheckAccessResponse{
+		Principal:    principal.Name,
+		Role:         blixardv1.Role(principal.Role),
+		Allowed:      principal.Allowed(right) == nil,
+		RequiredRole: blixardv1.Role(right.Role()),
+	}
+	return out, apierr.From(principal.Allowed(access.Known))
 }

@@ -27,17 +27,14 @@ func (s addressService) AddAddress(ctx context.Context, req *blixardv1.AddAddres
 	if invalid != nil {
 		return nil, apierr.From(invalid)
 	}
+
 	op := &logv1.Command_AddFloatingAddress{AddFloatingAddress: &logv1.AddFloatingAddressOp{Address: address}}
 	return submitChange(ctx, s.changes, req, &logv1.Command{Op: op}, s.addressOf(ctx))
 }
 
 func (s addressService) addressOf(ctx context.Context) func(*logv1.Response) *blixardv1.Address {
 	return func(resp *logv1.Response) *blixardv1.Address {
-		view, err := s.store.State(ctx, true)
-		if err != nil { // the change has succeeded, so the answer lacks only its host
-			view = cluster.New()
-		}
-		return addressIn(view, resp.GetFloatingAddress())
+		return addressIn(s.localState(ctx), resp.GetFloatingAddress())
 	}
 }
 
@@ -50,22 +47,26 @@ func (s addressService) GetAddress(ctx context.Context, req *blixardv1.GetAddres
 	if invalid != nil {
 		return nil, apierr.From(invalid)
 	}
+
 	view, err := s.store.State(ctx, req.Stale)
 	if err != nil {
 		return nil, err
 	}
-	f := view.FloatingAddress(address)
-	if f == nil {
+	floating := view.FloatingAddress(address)
+	if floating == nil {
 		return nil, backend.NotFound(text.FloatingNotFound, address)
 	}
-	return addressIn(view, f), nil
+	return addressIn(view, floating), nil
 }
 
-func (s addressService) ListAddresses(ctx context.Context, req *blixardv1.ListAddressesRequest) (*blixardv1.ListAddressesResponse, error) {
+func (s addressService) ListAddresses(
+	ctx context.Context, req *blixardv1.ListAddressesRequest,
+) (*blixardv1.ListAddressesResponse, error) {
 	view, err := s.store.State(ctx, req.Stale)
 	if err != nil {
 		return nil, err
 	}
+
 	resp := &blixardv1.ListAddressesResponse{Revision: view.Revision()}
 	for _, f := range view.FloatingAddresses() {
 		resp.Addresses = append(resp.Addresses, addressIn(view, f))
@@ -78,6 +79,7 @@ func (s addressService) DeleteAddress(ctx context.Context, req *blixardv1.Delete
 	if invalid != nil {
 		return nil, apierr.From(invalid)
 	}
+
 	op := &logv1.Command_DeleteFloatingAddress{DeleteFloatingAddress: &logv1.DeleteFloatingAddressOp{Address: address}}
 	return submitChange(ctx, s.changes, req, &logv1.Command{IfUid: req.Uid, Op: op}, s.addressOf(ctx))
 }

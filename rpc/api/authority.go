@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"crypto/x509"
-	"slices"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -12,11 +11,12 @@ import (
 	"github.com/blixard/blixard/core/member"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 )
 
 func (s accessService) GetAuthority(ctx context.Context, _ *blixardv1.GetAuthorityRequest) (*blixardv1.Authority, error) {
-	view, err := s.store.State(ctx, true)
+	view, err := s.store.State(ctx, backend.Stale)
 	if err != nil {
 		return nil, err
 	}
@@ -32,6 +32,7 @@ func (s accessService) ReplaceAuthority(ctx context.Context, req *blixardv1.Repl
 	if err != nil {
 		return nil, err
 	}
+
 	out, err := describeAuthority(view)
 	if err != nil {
 		return nil, err
@@ -51,29 +52,59 @@ func describeAuthority(view *cluster.State) (*blixardv1.Authority, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	out := &blixardv1.Authority{
-		Certificate: string(ca.PEM()), ExpireTime: timestamppb.New(certificate.NotAfter), Fingerprint: ca.Fingerprint(), Servers: serverKeys(view),
+		Certificate: string(ca.PEM()),
+		ExpireTime:  timestamppb.New(certificate.NotAfter),
+		Fingerprint: ca.Fingerprint(),
+		Servers:     serverKeys(view),
 	}
-	record := view.Authority()
-	resealed := len(record.Evictions) == 0 ||
-		!slices.ContainsFunc(view.Secrets(), func(s *logv1.Secret) bool { return member.UsesRetiredKey(record, s.Encrypted) }) &&
-			!slices.ContainsFunc(view.HostKeys(), func(k *logv1.HostKey) bool { return member.UsesRetiredKey(record, k.Encrypted) })
-	for i, e := range record.Evictions {
-		out.Evictions = append(out.Evictions, &blixardv1.Eviction{Name: e.Name, Complete: e.KeysReplaced && (resealed || i+1 < len(record.Evictions))})
+
+	authority := view.Authority()
+	isResealed := len(authority.Evictions) == 0 || !usesRetiredKeys(view)
+	for i, eviction := range authority.Evictions {
+		// The newest eviction is complete only when all values are encrypted with the new key.
+		isNewest := i == len(authority.Evictions)-1
+		isResealing := isNewest && !isResealed
+		out.Evictions = append(out.Evictions, &blixardv1.Eviction{Name: eviction.Name, Complete: eviction.KeysReplaced && !isResealing})
 	}
 	return out, nil
 }
 
-func serverKeys(view *cluster.State) (list []*blixardv1.ServerKey) {
-	nodes := cluster.Find[*logv1.Node](view, "", index.HadKeys)
-	if member.MayHaveKeys(view.Authority(), &logv1.Node{}, view.Meta().GetRestored()) { // after a restore, that holds for each old host
-		nodes = view.Nodes
-	}
-	for n := range nodes {
-		if member.MayHaveKeys(view.Authority(), n, view.Meta().GetRestored()) {
-			former := !cluster.IsServer(n) || n.Lost || n.Server == logv1.ServerState_SERVER_STATE_LEAVING
-			list = append(list, &blixardv1.ServerKey{Name: n.Name, Address: n.Address, Key: n.Key, Former: former})
+// usesRetiredKeys reports whether a secret or a host key is still encrypted with a replaced key.
+func usesRetiredKeys(view *cluster.State) bool {
+	authority := view.Authority()
+	for _, secret := range view.Secrets() {
+		if member.UsesRetiredKey(authority, secret.Encrypted) {
+			return true
 		}
+	}
+	for _, key := range view.HostKeys() {
+		if member.UsesRetiredKey(authority, key.Encrypted) {
+			return true
+		}
+	}
+	return false
+}
+
+// serverKeys returns the public keys of the nodes that may have the cluster's keys: present and former servers.
+func serverKeys(view *cluster.State) (list []*blixardv1.ServerKey) {
+	authority := view.Authority()
+	restored := view.Meta().GetRestored()
+
+	// After a restore, any host of the backup may have the keys, and the index lacks such hosts.
+	candidates := cluster.Find[*logv1.Node](view, "", index.HadKeys)
+	oldHost := &logv1.Node{}
+	if member.MayHaveKeys(authority, oldHost, restored) {
+		candidates = view.Nodes
+	}
+
+	for node := range candidates {
+		if !member.MayHaveKeys(authority, node, restored) {
+			continue
+		}
+		former := !cluster.IsServer(node) || node.Lost || node.Server == logv1.ServerState_SERVER_STATE_LEAVING
+		list = append(list, &blixardv1.ServerKey{Name: node.Name, Address: node.Address, Key: node.Key, Former: former})
 	}
 	return list
 }

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -22,17 +23,22 @@ type editor struct {
 	changes *gate.Submitter
 }
 
-// submitChange submits an operation for a request of the public API, and returns the resource
-// in the response. A request for an existing resource has a uid and a revision.
+// conditionalRequest is a request that may require the uid and the revision of an existing resource.
+type conditionalRequest interface {
+	GetUid() string
+	GetRevision() uint64
+}
+
+// submitChange submits the command for a request of the public API, and returns the resource in the response.
 func submitChange[T any](
-	ctx context.Context, changes *gate.Submitter, req interface{ GetRequestId() string }, cmd *logv1.Command, convert func(*logv1.Response) *T,
+	ctx context.Context, changes *gate.Submitter, req interface{ GetRequestId() string }, cmd *logv1.Command,
+	convert func(*logv1.Response) *T,
 ) (*T, error) {
-	if req, ok := req.(interface {
-		GetUid() string
-		GetRevision() uint64
-	}); ok {
-		cmd.IfUid, cmd.IfRevision = req.GetUid(), req.GetRevision()
+	if conditions, ok := req.(conditionalRequest); ok {
+		cmd.IfUid = conditions.GetUid()
+		cmd.IfRevision = conditions.GetRevision()
 	}
+
 	resp, err := changes.Submit(ctx, req.GetRequestId(), cmd)
 	if err != nil {
 		return nil, err
@@ -68,7 +74,7 @@ func (s editor) convertVM(ctx context.Context, vm *logv1.VM) *blixardv1.VM {
 
 // localState returns the local state, or an empty one. An answer then lacks only what other records add.
 func (s editor) localState(ctx context.Context) *cluster.State {
-	view, err := s.store.State(ctx, true)
+	view, err := s.store.State(ctx, backend.Stale)
 	if err != nil {
 		return cluster.New()
 	}
@@ -91,10 +97,11 @@ func nodeNames(ctx context.Context, store backend.Store) func(uint64) string {
 	var view *cluster.State
 	return func(id uint64) string {
 		if view == nil {
-			var err error
-			if view, err = store.State(ctx, true); err != nil {
+			local, err := store.State(ctx, backend.Stale)
+			if err != nil {
 				return ""
 			}
+			view = local
 		}
 		return view.Node(id).GetName()
 	}
@@ -117,33 +124,38 @@ type updateRequest interface {
 }
 
 // splitUpdate splits an update into the change of labels and annotations, and the fields of the
-// spec in its mask. spec reports whether the spec changes at all.
-func splitUpdate(req updateRequest, hasSpec bool) (tags *logv1.TagChange, fields []string, spec bool, err error) {
+// spec in its mask. A request without a mask has no fields.
+func splitUpdate(req updateRequest) (tags *logv1.TagChange, fields []string, err error) {
 	if len(req.GetUpdateMask()) == 0 {
-		return tagsOf(req.GetLabels(), req.GetAnnotations()), nil, hasSpec, nil
+		return tagsOf(req.GetLabels(), req.GetAnnotations()), nil, nil
 	}
+
 	tags = &logv1.TagChange{Labels: map[string]string{}, Annotations: map[string]string{}}
 	for _, path := range req.GetUpdateMask() {
 		field, rest, hasField := strings.Cut(path, ".")
 		switch {
 		case field == "labels":
-			tags.RemoveLabels = append(tags.RemoveLabels, setTags(tags.Labels, req.GetLabels(), rest))
+			removed := setTags(tags.Labels, req.GetLabels(), rest)
+			tags.RemoveLabels = append(tags.RemoveLabels, removed)
 		case field == "annotations":
-			tags.RemoveAnnotations = append(tags.RemoveAnnotations, setTags(tags.Annotations, req.GetAnnotations(), rest))
+			removed := setTags(tags.Annotations, req.GetAnnotations(), rest)
+			tags.RemoveAnnotations = append(tags.RemoveAnnotations, removed)
 		case field == "spec" && hasField:
 			fields = append(fields, rest)
 		case field == "spec":
 			fields = append(fields, "*")
 		default:
-			return nil, nil, false, apierr.Invalid("update_mask", fmt.Sprintf("%.100q can't be changed", path),
+			return nil, nil, apierr.Invalid("update_mask", fmt.Sprintf("%.100q can't be changed", path),
 				"use labels, annotations or spec, or a field of them such as labels.env")
 		}
 	}
-	if (slices.Contains(tags.RemoveLabels, "*") || slices.Contains(tags.RemoveAnnotations, "*")) && req.GetRevision() == 0 {
-		return nil, nil, false, apierr.Invalid("revision", "a change that replaces all labels or annotations needs the revision that it replaces",
+
+	replacesAll := slices.Contains(tags.RemoveLabels, "*") || slices.Contains(tags.RemoveAnnotations, "*")
+	if replacesAll && req.GetRevision() == 0 {
+		return nil, nil, apierr.Invalid("revision", "a change that replaces all labels or annotations needs the revision that it replaces",
 			"send the revision that you have read, or change single ones, such as labels.env")
 	}
-	return tags, fields, len(fields) > 0, nil
+	return tags, fields, nil
 }
 
 // setTags copies one label, or all of them without a name, and returns what to remove first.
@@ -164,19 +176,25 @@ func tagOnly(kind logv1.Kind, name string, tags *logv1.TagChange) *logv1.Command
 	return &logv1.Command{Tags: tags, Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: kind, Name: name}}}
 }
 
-// tagCommand returns the command for a request that may change only labels and annotations.
-func tagCommand(kind logv1.Kind, req interface {
+// tagRequest is a request that may change only labels and annotations.
+type tagRequest interface {
 	namedRequest
 	updateRequest
-}) (*logv1.Command, error) {
-	tags, _, spec, err := splitUpdate(req, false)
-	if err == nil && spec {
-		err = apierr.Invalid("update_mask", "the spec can't be changed", "change labels or annotations")
+}
+
+// tagCommand validates a request, and returns its command.
+func tagCommand(kind logv1.Kind, req tagRequest) (*logv1.Command, error) {
+	tags, fields, err := splitUpdate(req)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		err = apierr.From(vmspec.ValidateName(req.GetName()))
+	if len(fields) > 0 {
+		return nil, apierr.Invalid("update_mask", "the spec can't be changed", "change labels or annotations")
 	}
-	return tagOnly(kind, req.GetName(), tags), err
+	if err := apierr.From(vmspec.ValidateName(req.GetName())); err != nil {
+		return nil, err
+	}
+	return tagOnly(kind, req.GetName(), tags), nil
 }
 
 func nameIn(view *cluster.State) func(uint64) string {
@@ -184,3 +202,5 @@ func nameIn(view *cluster.State) func(uint64) string {
 }
 
 func isNotFound(err error) bool { return apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_NOT_FOUND }
+
+func isRefusal(err error) bool { return errors.As(err, new(*apierr.Refusal)) }

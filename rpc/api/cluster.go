@@ -2,9 +2,7 @@ package api
 
 import (
 	"bufio"
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -74,30 +72,47 @@ type clusterService struct {
 
 // NewClusterService returns ClusterService of the public API. version is that of the program.
 func NewClusterService(
-	store backend.Store, changes *gate.Submitter, membership Membership, tls *mtls.TLS, version string, survey *backend.Survey, keys *hostapi.Keys,
+	store backend.Store, changes *gate.Submitter, membership Membership, tls *mtls.TLS, version string,
+	survey *backend.Survey, keys *hostapi.Keys,
 ) blixardv1connect.ClusterServiceHandler {
 	return clusterService{editor{store, changes}, membership, tls, version, survey, keys}
 }
 
 func (s clusterService) GetCluster(ctx context.Context, req *blixardv1.GetClusterRequest) (*blixardv1.Cluster, error) {
-	if err := cmp.Or(s.store.Status().Behind, s.checkLocalViewer(ctx)); err != nil {
+	if err := s.store.Status().Behind; err != nil {
 		return nil, err
 	}
-	c := s.describeCluster(req)
+	if err := s.checkLocalViewer(ctx); err != nil {
+		return nil, err
+	}
+
+	out := s.describeCluster(req)
 	if !req.Brief {
 		for _, id := range s.membership.ReachedHosts() {
-			c.Status.ReachedHosts = append(c.Status.ReachedHosts, cluster.UIDOf(&logv1.Node{Id: id}))
+			out.Status.ReachedHosts = append(out.Status.ReachedHosts, cluster.UIDOf(&logv1.Node{Id: id}))
 		}
 	}
-	s.describeOutage(ctx, c.Status)
-	if req.Rehearse && c.Status.Quorum && c.Revision != 0 {
-		// VMs that wait for a restore have no host to lose, so a rehearsal would call them safe.
-		view, _ := s.store.Read(ctx, true)
-		if view != nil && !view.AwaitsConfirmation() && !view.HasSearchedVolumes() {
-			c.Status.Rehearsal = describeSurvey(s.survey.Latest(ctx, view))
-		}
+	s.describeOutage(ctx, out.Status)
+
+	hasCurrentState := out.Status.Quorum && out.Revision != 0
+	if req.Rehearse && hasCurrentState {
+		out.Status.Rehearsal = s.describeRehearsal(ctx)
 	}
-	return c, nil
+	return out, nil
+}
+
+// describeRehearsal returns a line about the loss of any one node, or "" if that can't be predicted.
+func (s clusterService) describeRehearsal(ctx context.Context) string {
+	view, _ := s.store.Read(ctx, backend.Stale) // the status is useful without this line
+	if view == nil {
+		return ""
+	}
+
+	// VMs that wait for a restore have no host to lose, so a rehearsal would call them safe.
+	if view.AwaitsConfirmation() || view.HasSearchedVolumes() {
+		return ""
+	}
+	return describeSurvey(s.survey.Latest(ctx, view))
 }
 
 // statusTimeout limits the check of a role, because the status is most needed when servers don't respond.
@@ -105,39 +120,51 @@ const statusTimeout = time.Second
 
 // checkLocalViewer returns why a caller at the Unix socket may not view the cluster. The owner of
 // the node needs no decision of a server.
-func (s clusterService) checkLocalViewer(ctx context.Context) (err error) {
-	c := gate.CallerOf(ctx)
-	st := s.store.Status()
-	if !c.Local || st.Identity.ClusterID == "" {
+func (s clusterService) checkLocalViewer(ctx context.Context) error {
+	caller := gate.CallerOf(ctx)
+	self := s.store.Identity()
+	if !caller.Local || self.ClusterID == "" {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	if st.Identity.Server {
-		var view *cluster.State
-		if view, err = s.store.State(ctx, true); err == nil {
-			err = apierr.From(view.Allowed(c.Credential, access.View))
-		}
+	var err error
+	if self.Server {
+		err = s.checkViewerInState(ctx, caller.Credential)
 	} else {
-		err = s.checkViewerAtServer(ctx, c.Credential.LocalUser)
+		err = s.checkViewerAtServer(ctx, caller.Credential.LocalUser)
 	}
-	if detail, _ := apierr.Refused(err); c.Owner && detail.GetCode() != logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED {
+
+	isDenied := apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
+	if caller.Owner && !isDenied {
 		return nil
 	}
 	return err
+}
+
+func (s clusterService) checkViewerInState(ctx context.Context, credential *logv1.Credential) error {
+	view, err := s.store.State(ctx, backend.Stale)
+	if err != nil {
+		return err
+	}
+	return apierr.From(view.Allowed(credential, access.View))
 }
 
 func (s clusterService) checkViewerAtServer(ctx context.Context, localUser string) error {
 	servers := client.Dial(backend.ServerAddresses(s.store.Status()), s.tls)
 	defer servers.Close()
 	servers.ResponseTimeout = statusTimeout / 2
+
 	ctx, call := connect.NewClientContext(ctx)
 	call.RequestHeader().Set(gate.LocalUserHeader, localUser)
-	r, err := servers.API.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: string(access.View)})
+	answer, err := servers.API.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: string(access.View)})
 	if err != nil {
 		return apierr.FailedPrecondition("this host can't ask a server about your role", "run the command as root")
 	}
-	return apierr.From(cluster.Principal{Name: r.Principal, Role: logv1.Role(r.Role)}.Allowed(access.View))
+
+	principal := cluster.Principal{Name: answer.Principal, Role: logv1.Role(answer.Role)}
+	return apierr.From(principal.Allowed(access.View))
 }
 
 // describeCluster returns this node's view of its cluster. req may be nil.
@@ -147,6 +174,7 @@ func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixa
 	status := &blixardv1.ClusterStatus{Node: st.Identity.Name, Quorum: st.Quorum, Version: s.version}
 	out := &blixardv1.Cluster{Id: st.Identity.ClusterID, Generation: st.Identity.Generation, Status: status}
 
+	// A host has no state, only the contacts of the servers.
 	nodes := st.Servers
 	state := cluster.New()
 	if st.Identity.Server && out.Id != "" {
@@ -154,7 +182,7 @@ func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixa
 		status.CommittedRevision = st.Committed
 
 		// A node that is stopping has no state to show.
-		if view, err := s.store.Read(context.Background(), true); err == nil && view != nil {
+		if view, err := s.store.Read(context.Background(), backend.Stale); err == nil && view != nil {
 			state = view
 			out.Revision = view.Revision()
 			nodes = slices.Collect(view.Servers)
@@ -166,19 +194,15 @@ func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixa
 			}
 		}
 	}
+
 	if ca := s.tls.CA(); ca != nil {
 		status.CertificateExpireTime = timestamppb.New(s.tls.Certificate().NotAfter)
 		status.CaExpireTime = timestamppb.New(ca.NotAfter)
 	}
 
 	summarized := nodes
-	for n := range state.Nodes { // the summary may name a host that can become a server
-		if !brief || len(summarized) > len(nodes)+16 {
-			break
-		}
-		if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
-			summarized = append(slices.Clip(summarized), n)
-		}
+	if brief {
+		summarized = withSomeHosts(state, nodes)
 	}
 	status.Message = clusterSummary(st, summarized)
 	if step := describeRestore(state); step != "" {
@@ -196,15 +220,39 @@ func (s clusterService) describeCluster(req *blixardv1.GetClusterRequest) *blixa
 	return out
 }
 
+// withSomeHosts returns the servers and the first few hosts of a state, because the summary may name a host that can
+// become a server.
+func withSomeHosts(state *cluster.State, servers []*logv1.Node) []*logv1.Node {
+	const maxHosts = 17
+
+	nodes := slices.Clone(servers)
+	for node := range state.Nodes {
+		if len(nodes) == len(servers)+maxHosts {
+			break
+		}
+		if node.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes
+}
+
 func (s clusterService) GetRevision(context.Context, *blixardv1.GetRevisionRequest) (*blixardv1.GetRevisionResponse, error) {
 	return &blixardv1.GetRevisionResponse{Revision: s.store.Status().Applied}, s.store.CheckMember()
 }
 
 func (s clusterService) CreateCluster(ctx context.Context, req *blixardv1.CreateClusterRequest) (*blixardv1.Cluster, error) {
 	settings, refusal := resource.SettingsRecord(req.Settings)
-	if err := cmp.Or(apierr.From(refusal), s.checkNotMember(), checkAdvertise(req.Advertise)); err != nil {
+	if refusal != nil {
+		return nil, apierr.From(refusal)
+	}
+	if err := s.checkNotMember(); err != nil {
 		return nil, err
 	}
+	if err := checkAdvertise(req.Advertise); err != nil {
+		return nil, err
+	}
+
 	if _, err := record.CompleteSettings(settings); err != nil {
 		return nil, apierr.Invalid("settings", err.Error(), "leave a field empty for its default")
 	}
@@ -212,51 +260,76 @@ func (s clusterService) CreateCluster(ctx context.Context, req *blixardv1.Create
 		refusal.Field = "network_cidr"
 		return nil, apierr.From(refusal)
 	}
+
 	ca, err := gate.NewAuthority(req.Ca)
-	if err == nil && req.Advertise != "" {
-		err = s.membership.OpenPort(ctx, req.Advertise)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		err = s.membership.Init(ctx, core.Founding{Settings: settings, CA: ca, NetworkCIDR: req.NetworkCidr})
+	if req.Advertise != "" {
+		if err := s.membership.OpenPort(ctx, req.Advertise); err != nil {
+			return nil, err
+		}
 	}
-	return s.describeCluster(nil), err
+	if err := s.membership.Init(ctx, core.Founding{Settings: settings, CA: ca, NetworkCIDR: req.NetworkCidr}); err != nil {
+		return nil, err
+	}
+	return s.describeCluster(nil), nil
 }
 
 func (s clusterService) JoinCluster(ctx context.Context, req *blixardv1.JoinClusterRequest) (*blixardv1.Cluster, error) {
+	j := Joining{Advertise: req.Advertise, Allow: req.Allow, AllowInputs: req.AllowInputs}
+	if err := s.checkMayJoin(gate.CallerOf(ctx), j); err != nil {
+		return nil, err
+	}
+
 	invitation, err := mtls.ParseToken(req.Token)
 	if err != nil {
-		err = apierr.Invalid("token", err.Error(), "copy the whole line that 'blixard node invite' prints")
+		return nil, apierr.Invalid("token", err.Error(), "copy the whole line that 'blixard node invite' prints")
 	}
-	j := Joining{Invitation: invitation, Advertise: req.Advertise, Allow: req.Allow, AllowInputs: req.AllowInputs}
-	if c := gate.CallerOf(ctx); !c.Local { // an admin of the cluster does not own the machine
-		err = cmp.Or(s.checkNotMember(), err)
-	} else if j.HasFlags() && !c.Owner {
-		err = apierr.PermissionDenied("only the owner of this node may allow VMs or inputs", "repeat the command with sudo")
+	if err := checkAdvertise(req.Advertise); err != nil {
+		return nil, err
 	}
-	if err = cmp.Or(err, checkAdvertise(req.Advertise)); err == nil {
-		err = s.membership.Join(ctx, j)
+
+	j.Invitation = invitation
+	if err := s.membership.Join(ctx, j); err != nil {
+		return nil, err
 	}
-	return s.describeCluster(nil), err
+	return s.describeCluster(nil), nil
+}
+
+// checkMayJoin returns why a caller may not make this node join a cluster.
+func (s clusterService) checkMayJoin(caller gate.Caller, j Joining) error {
+	// An admin of the cluster does not own the machine, and so can't move it to another cluster.
+	if !caller.Local {
+		return s.checkNotMember()
+	}
+	if j.HasFlags() && !caller.Owner {
+		return apierr.PermissionDenied("only the owner of this node may allow VMs or inputs", "repeat the command with sudo")
+	}
+	return nil
 }
 
 func (s clusterService) RejoinCluster(ctx context.Context, req *blixardv1.RejoinClusterRequest) (*blixardv1.Cluster, error) {
-	err := backend.CheckAddress("server", req.Server)
-	if err == nil {
-		err = s.membership.Rejoin(ctx, req.Server, req.CaFingerprint)
+	if err := backend.CheckAddress("server", req.Server); err != nil {
+		return nil, err
 	}
-	return s.describeCluster(nil), err
+	if err := s.membership.Rejoin(ctx, req.Server, req.CaFingerprint); err != nil {
+		return nil, err
+	}
+	return s.describeCluster(nil), nil
 }
 
 func (s clusterService) RemoveNode(ctx context.Context, req *blixardv1.RemoveNodeRequest) (*blixardv1.Node, error) {
 	if req.Evict && req.Name == s.store.Identity().Name {
 		return nil, apierr.FailedPrecondition(req.Name+" can't evict itself", "send the request to another server")
 	}
-	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_RemoveNode{
-		RemoveNode: &logv1.RemoveNodeOp{Name: req.Name, Lost: req.Lost || req.Evict, Off: req.Off, Evict: req.Evict}}})
+
+	op := &logv1.RemoveNodeOp{Name: req.Name, Lost: req.Lost || req.Evict, Off: req.Off, Evict: req.Evict}
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: op}})
 }
 
 func (s clusterService) GetSettings(ctx context.Context, _ *blixardv1.GetSettingsRequest) (*blixardv1.Settings, error) {
-	view, err := s.store.State(ctx, true) // also without a quorum
+	view, err := s.store.State(ctx, backend.Stale) // also without a quorum
 	if err != nil {
 		return nil, err
 	}
@@ -268,8 +341,11 @@ func (s clusterService) UpdateSettings(ctx context.Context, req *blixardv1.Updat
 	if refusal != nil {
 		return nil, apierr.From(refusal)
 	}
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: settings}}},
-		func(resp *logv1.Response) *blixardv1.Settings { return resource.Settings(resp.GetSettings()) })
+
+	cmd := &logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: settings}}}
+	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.Settings {
+		return resource.Settings(resp.GetSettings())
+	})
 }
 
 func (s clusterService) GetPins(ctx context.Context, req *blixardv1.GetPinsRequest) (*blixardv1.Pins, error) {
@@ -285,8 +361,9 @@ func (s clusterService) SetPins(ctx context.Context, req *blixardv1.SetPinsReque
 	if err := apierr.From(vmspec.ValidatePins(pins)); err != nil {
 		return nil, err
 	}
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_SetPins{SetPins: &logv1.SetPinsOp{Pins: pins}}},
-		func(*logv1.Response) *blixardv1.Pins { return resource.Pins(pins) })
+
+	cmd := &logv1.Command{Op: &logv1.Command_SetPins{SetPins: &logv1.SetPinsOp{Pins: pins}}}
+	return submitChange(ctx, s.changes, req, cmd, func(*logv1.Response) *blixardv1.Pins { return resource.Pins(pins) })
 }
 
 // checkNotMember returns an error if this node is in a cluster.
@@ -295,6 +372,7 @@ func (s clusterService) checkNotMember() error {
 	if id.ClusterID == "" {
 		return nil
 	}
+
 	if err := s.store.Status().Behind; err != nil {
 		return err
 	}
@@ -320,7 +398,12 @@ func (s clusterService) BackupCluster(
 	if err != nil {
 		return err
 	}
-	w := bufio.NewWriterSize(chunk.Writer(func(data []byte) error { return stream.Send(&blixardv1.BackupClusterResponse{Data: data}) }), chunk.Size)
+
+	sender := chunk.Writer(func(data []byte) error { return stream.Send(&blixardv1.BackupClusterResponse{Data: data}) })
+	w := bufio.NewWriterSize(sender, chunk.Size)
 	header := &logv1.BackupHeader{CreateTime: timestamppb.Now(), Version: s.version}
-	return errors.Join(view.WriteBackup(w, header), w.Flush())
+	if err := view.WriteBackup(w, header); err != nil {
+		return err
+	}
+	return w.Flush()
 }

@@ -17,7 +17,9 @@ import (
 // withoutStalePhase returns n, which is no longer shown as ready if this server has no quorum. Only a
 // leader records that a node does not respond.
 func withoutStalePhase(st core.Status, n *blixardv1.Node) *blixardv1.Node {
-	if !st.Quorum && n.Name != st.Identity.Name && n.Status.Phase == blixardv1.NodePhase_NODE_PHASE_READY {
+	isOther := n.Name != st.Identity.Name
+	isShownReady := n.Status.Phase == blixardv1.NodePhase_NODE_PHASE_READY
+	if !st.Quorum && isOther && isShownReady {
 		n.Status.Phase = blixardv1.NodePhase_NODE_PHASE_UNKNOWN
 	}
 	return n
@@ -26,49 +28,60 @@ func withoutStalePhase(st core.Status, n *blixardv1.Node) *blixardv1.Node {
 // describeOutage adds to the status of a node without a quorum which servers don't respond, and the way out.
 func (s clusterService) describeOutage(ctx context.Context, status *blixardv1.ClusterStatus) {
 	st := s.store.Status()
-	if status.Quorum || st.Identity.ClusterID == "" || st.Removed || st.Wait != 0 || !st.Identity.Server && st.Refusal != "" {
+	if status.Quorum || hasOwnProblem(st) {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	others := slices.DeleteFunc(slices.Clone(st.Servers), func(n *logv1.Node) bool { return n.Id == st.Identity.ID })
+	self := st.Identity
+	others := slices.DeleteFunc(slices.Clone(st.Servers), func(n *logv1.Node) bool { return n.Id == self.ID })
 	responding, subjects := backend.Responding(ctx, s.tls, others)
-	for i, r := range subjects {
-		if n := responding[i]; r.Kind == mtls.Server && r.Cluster == st.Identity.ClusterID && r.Generation > st.Identity.Generation {
+
+	for i, subject := range subjects {
+		isOurServer := subject.Kind == mtls.Server && subject.Cluster == self.ClusterID
+		if isOurServer && subject.Generation > self.Generation {
 			status.Message = fmt.Sprintf("The cluster was restored, and %s belongs to the new one. Run 'blixard cluster rejoin %s' on %s. "+
 				"A machine that joined after the backup runs the line from 'blixard node invite' instead.",
-				n.Name, n.Address, st.Identity.Name)
+				responding[i].Name, responding[i].Address, self.Name)
 			return
 		}
 	}
-	var missing []string
-	voters := 0
-	missingVoters := 0
-	for _, n := range st.Servers {
-		isMissing := n.Id != st.Identity.ID && !slices.Contains(responding, n)
-		if isMissing {
-			missing = append(missing, n.Name)
-		}
-		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
-			voters++
-			if isMissing {
-				missingVoters++
-			}
-		}
-	}
-	for _, n := range status.Nodes {
-		withoutStalePhase(st, n)
-		if slices.Contains(missing, n.Name) && n.Status.Phase == blixardv1.NodePhase_NODE_PHASE_UNKNOWN {
-			n.Status.Phase = blixardv1.NodePhase_NODE_PHASE_UNREACHABLE
+
+	missing := slices.DeleteFunc(slices.Clone(others), func(n *logv1.Node) bool { return slices.Contains(responding, n) })
+	missingNames := resource.Each(missing, (*logv1.Node).GetName)
+	for _, node := range status.Nodes {
+		withoutStalePhase(st, node)
+		if slices.Contains(missingNames, node.Name) && node.Status.Phase == blixardv1.NodePhase_NODE_PHASE_UNKNOWN {
+			node.Status.Phase = blixardv1.NodePhase_NODE_PHASE_UNREACHABLE
 		}
 	}
 	if len(missing) == 0 {
 		return
 	}
-	status.Message += " These servers don't respond: " + strings.Join(missing, ", ") + "."
-	if voters > 0 && 2*(voters-missingVoters) <= voters {
-		status.Message += " " + describeWayOut(st.Identity, responding)
+
+	status.Message += " These servers don't respond: " + strings.Join(missingNames, ", ") + "."
+	voters := countVoters(st.Servers)
+	majorityResponds := 2*(voters-countVoters(missing)) > voters
+	if voters > 0 && !majorityResponds {
+		status.Message += " " + describeWayOut(self, responding)
 	}
+}
+
+// hasOwnProblem reports whether a node takes no part in a cluster for a reason that the summary already names.
+func hasOwnProblem(st core.Status) bool {
+	isOutside := st.Identity.ClusterID == "" || st.Removed
+	isRefusedHost := !st.Identity.Server && st.Refusal != ""
+	return isOutside || isRefusedHost || st.Wait != 0
+}
+
+func countVoters(nodes []*logv1.Node) (count int) {
+	for _, node := range nodes {
+		if node.Server == logv1.ServerState_SERVER_STATE_VOTER {
+			count++
+		}
+	}
+	return count
 }
 
 // describeWayOut returns how to restore a cluster that has lost its quorum. others are the other servers that respond.
@@ -78,7 +91,8 @@ func describeWayOut(self core.Identity, others []*logv1.Node) string {
 		advice = fmt.Sprintf("If they will never return, restore the cluster as root on %s: run 'blixard cluster restore --own-state'.", self.Name)
 	}
 	if len(others) > 0 {
-		advice += " Before the restore, stop the daemon on " + strings.Join(resource.Each(others, (*logv1.Node).GetName), ", ") + ": blixard down --keep-vms."
+		names := resource.Each(others, (*logv1.Node).GetName)
+		advice += " Before the restore, stop the daemon on " + strings.Join(names, ", ") + ": blixard down --keep-vms."
 	}
 	return advice + " If the cluster was restored on another machine, don't restore it again: run the rejoin command that the restore printed."
 }

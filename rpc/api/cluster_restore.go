@@ -15,6 +15,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/gate"
 )
@@ -32,14 +33,14 @@ func (s clusterService) RestoreCluster(
 			"run the command on that machine, without --server")
 	}
 
-	r := chunk.NewReader(func() ([]byte, error) {
+	backup := chunk.NewReader(func() ([]byte, error) {
 		m, err := chunk.Receive(stream)
 		return m.GetData(), err
 	})
-	_, state, err := cluster.ReadBackup(r)
+	_, state, err := cluster.ReadBackup(backup)
 	switch {
-	case r.Err() != nil:
-		return nil, r.Err()
+	case backup.Err() != nil:
+		return nil, backup.Err()
 	case err != nil:
 		return nil, apierr.Invalid("data", err.Error(), "use a complete file written by 'blixard cluster backup'")
 	}
@@ -59,7 +60,7 @@ func (s clusterService) RestoreCluster(
 }
 
 func (s clusterService) GetRestore(ctx context.Context, _ *blixardv1.GetRestoreRequest) (*blixardv1.Restore, error) {
-	view, err := s.store.State(ctx, false)
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
@@ -77,18 +78,18 @@ func (s clusterService) GetRestore(ctx context.Context, _ *blixardv1.GetRestoreR
 	}
 
 	isOld := map[uint64]bool{}
-	for _, n := range meta.Recovery.OldMachines {
-		isOld[n.Id] = true
-		machine := &blixardv1.OldMachine{Uid: cluster.UIDOf(n), Name: n.Name, Address: n.Address}
-		if member := view.Node(n.Id); member != nil && !member.Lost {
+	for _, node := range meta.Recovery.OldMachines {
+		isOld[node.Id] = true
+		machine := &blixardv1.OldMachine{Uid: cluster.UIDOf(node), Name: node.Name, Address: node.Address}
+		if member := view.Node(node.Id); member != nil && !member.Lost {
 			machine.Name = member.Name // the first server may have taken its name
 			machine.Member = true
 		}
 		out.OldMachines = append(out.OldMachines, machine)
 	}
-	for _, n := range view.UnreportedHosts() {
-		if !isOld[n.Id] {
-			out.ReportingHosts = append(out.ReportingHosts, n.Name)
+	for _, node := range view.UnreportedHosts() {
+		if !isOld[node.Id] {
+			out.ReportingHosts = append(out.ReportingHosts, node.Name)
 		}
 	}
 
@@ -138,13 +139,17 @@ func describeRestore(view *cluster.State) string {
 	return ""
 }
 
-func (s clusterService) ReviewAccess(ctx context.Context, req *blixardv1.ReviewAccessRequest) (*blixardv1.ReviewAccessResponse, error) {
+func (s clusterService) ReviewAccess(
+	ctx context.Context, req *blixardv1.ReviewAccessRequest,
+) (*blixardv1.ReviewAccessResponse, error) {
 	_, err := s.changes.Submit(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_ReviewAccess{ReviewAccess: &logv1.ReviewAccessOp{}}})
 	return &blixardv1.ReviewAccessResponse{}, err
 }
 
-func (s clusterService) ConfirmClusterOff(ctx context.Context, req *blixardv1.ConfirmClusterOffRequest) (*blixardv1.ConfirmClusterOffResponse, error) {
-	view, err := s.store.State(ctx, false)
+func (s clusterService) ConfirmClusterOff(
+	ctx context.Context, req *blixardv1.ConfirmClusterOffRequest,
+) (*blixardv1.ConfirmClusterOffResponse, error) {
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
@@ -170,7 +175,7 @@ func (s clusterService) ConfirmClusterOff(ctx context.Context, req *blixardv1.Co
 }
 
 func (s clusterService) AcceptDisks(ctx context.Context, req *blixardv1.AcceptDisksRequest) (*blixardv1.AcceptDisksResponse, error) {
-	view, err := s.store.State(ctx, false)
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
@@ -190,7 +195,7 @@ func (s clusterService) AcceptDisks(ctx context.Context, req *blixardv1.AcceptDi
 // parseChoice does not require that the volume still waits, so that a repeated request gets its first answer.
 func parseChoice(view *cluster.State, requested *blixardv1.DiskChoice) (*logv1.VolumeChoice, error) {
 	choice := &logv1.VolumeChoice{Name: requested.Name, Empty: requested.Empty}
-	owner, disk, isOwn := strings.Cut(requested.Name, "/")
+	owner, disk, isOwn := strings.Cut(requested.Name, "/") // a VM's own disk is VM/DISK
 	if vm := view.VM(owner); isOwn && vm != nil {
 		choice.Name = vmspec.OwnVolumeName(vm, disk)
 	}

@@ -18,7 +18,10 @@ import (
 // WithCodecs returns the codecs for all messages that may contain a part of the state.
 func WithCodecs() connect.HandlerOption {
 	return connect.WithHandlerOptions(
-		connect.WithCodec(protoCodec{}), connect.WithCodec(jsonCodec{"json"}), connect.WithCodec(jsonCodec{"json; charset=utf-8"}))
+		connect.WithCodec(protoCodec{}),
+		connect.WithCodec(jsonCodec{"json"}),
+		connect.WithCodec(jsonCodec{"json; charset=utf-8"}),
+	)
 }
 
 // protoCodec is Connect's codec for protobuf, with expanded markers.
@@ -34,9 +37,13 @@ func (protoCodec) MarshalAppend(to []byte, m any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	b, err := proto.MarshalOptions{}.MarshalAppend(to, msg)
-	if err != nil || !text.Marked(b[len(to):]) {
-		return b, err
+
+	encoded, err := proto.MarshalOptions{}.MarshalAppend(to, msg)
+	if err != nil {
+		return nil, err
+	}
+	if !text.Marked(encoded[len(to):]) {
+		return encoded, nil
 	}
 	return proto.MarshalOptions{}.MarshalAppend(to, ExpandMarkers(msg))
 }
@@ -49,11 +56,17 @@ func (protoCodec) Unmarshal(b []byte, m any) error {
 	return proto.Unmarshal(b, msg)
 }
 
+// jsonMarker is the beginning of a marker, as JSON escapes it.
+const jsonMarker = `\u001e`
+
 // marshalJSON returns a message as JSON, with expanded markers.
 func marshalJSON(msg proto.Message) ([]byte, error) {
-	b, err := protojson.Marshal(msg)
-	if err != nil || !bytes.Contains(b, []byte(`\u001e`)) {
-		return b, err
+	encoded, err := protojson.Marshal(msg)
+	if err != nil {
+		return nil, err
+	}
+	if !bytes.Contains(encoded, []byte(jsonMarker)) {
+		return encoded, nil
 	}
 	return protojson.Marshal(ExpandMarkers(msg))
 }
@@ -67,30 +80,43 @@ func ExpandMarkers(m proto.Message) proto.Message {
 }
 
 func expandMarkers(m protoreflect.Message) {
-	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+	m.Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
 		switch {
-		case f.IsMap():
-			if f.MapValue().Message() != nil {
-				v.Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
-					expandMarkers(v.Message())
-					return true
-				})
-			}
-		case f.IsList():
-			for i, list := 0, v.List(); i < list.Len(); i++ {
-				if f.Message() != nil {
-					expandMarkers(list.Get(i).Message())
-				} else if f.Kind() == protoreflect.StringKind {
-					list.Set(i, protoreflect.ValueOfString(text.Sentence(list.Get(i).String())))
-				}
-			}
-		case f.Message() != nil:
-			expandMarkers(v.Message())
-		case f.Kind() == protoreflect.StringKind:
-			m.Set(f, protoreflect.ValueOfString(text.Sentence(v.String())))
+		case field.IsMap():
+			expandInMap(field, value.Map())
+		case field.IsList():
+			expandInList(field, value.List())
+		case field.Message() != nil:
+			expandMarkers(value.Message())
+		case field.Kind() == protoreflect.StringKind:
+			m.Set(field, expandString(value))
 		}
 		return true
 	})
+}
+
+func expandInMap(field protoreflect.FieldDescriptor, entries protoreflect.Map) {
+	if field.MapValue().Message() == nil {
+		return
+	}
+	entries.Range(func(_ protoreflect.MapKey, value protoreflect.Value) bool {
+		expandMarkers(value.Message())
+		return true
+	})
+}
+
+func expandInList(field protoreflect.FieldDescriptor, list protoreflect.List) {
+	for i := range list.Len() {
+		if field.Message() != nil {
+			expandMarkers(list.Get(i).Message())
+		} else if field.Kind() == protoreflect.StringKind {
+			list.Set(i, expandString(list.Get(i)))
+		}
+	}
+}
+
+func expandString(value protoreflect.Value) protoreflect.Value {
+	return protoreflect.ValueOfString(text.Sentence(value.String()))
 }
 
 // jsonCodec is a JSON codec that rejects unknown fields, so that a typo such as "vcpu" for "vcpus"

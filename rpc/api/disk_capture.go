@@ -14,8 +14,10 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-func (s diskService) CaptureDisks(ctx context.Context, req *blixardv1.CaptureDisksRequest, stream *connect.ServerStream[blixardv1.CaptureDisksResponse]) error {
-	view, vm, err := backend.Find(ctx, s.store, req.Vm, false, (*cluster.State).VM, text.VMNotFound)
+func (s diskService) CaptureDisks(
+	ctx context.Context, req *blixardv1.CaptureDisksRequest, stream *connect.ServerStream[blixardv1.CaptureDisksResponse],
+) error {
+	view, vm, err := backend.Find(ctx, s.store, req.Vm, backend.Linearizable, (*cluster.State).VM, text.VMNotFound)
 	if err != nil {
 		return err
 	}
@@ -23,11 +25,16 @@ func (s diskService) CaptureDisks(ctx context.Context, req *blixardv1.CaptureDis
 	if host == nil {
 		return apierr.FailedPrecondition("the VM "+vm.Name+" is on no host", "'blixard vm explain "+vm.Name+"' shows the reason")
 	}
-	err = s.hosts.CaptureDisks(ctx, host, &hostv1.CaptureDisksRequest{VmUid: vm.Uid, Disks: req.Disks}, func(m *hostv1.CaptureDisksResponse) error {
-		if m.GetMoment() != nil {
-			return stream.Send(&blixardv1.CaptureDisksResponse{Part: &blixardv1.CaptureDisksResponse_Moment{Moment: m.GetMoment()}})
+
+	capture := &hostv1.CaptureDisksRequest{VmUid: vm.Uid, Disks: req.Disks}
+	err = s.hosts.CaptureDisks(ctx, host, capture, func(m *hostv1.CaptureDisksResponse) error {
+		out := &blixardv1.CaptureDisksResponse{}
+		if moment := m.GetMoment(); moment != nil {
+			out.Part = &blixardv1.CaptureDisksResponse_Moment{Moment: moment}
+		} else {
+			out.Part = &blixardv1.CaptureDisksResponse_Data{Data: resource.DiskData(m.GetData())}
 		}
-		return stream.Send(&blixardv1.CaptureDisksResponse{Part: &blixardv1.CaptureDisksResponse_Data{Data: resource.DiskData(m.GetData())}})
+		return stream.Send(out)
 	})
 	return readError(err, "correct the cause and repeat the command, or stop the VM for its backup")
 }

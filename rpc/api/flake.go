@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 
 	"connectrpc.com/connect"
@@ -26,20 +25,28 @@ type flakeService struct {
 }
 
 // NewFlakeService returns FlakeService of the public API.
-func NewFlakeService(store backend.Store, hosts *hostapi.Client, keys *hostapi.Keys, images *Images) blixardv1connect.FlakeServiceHandler {
+func NewFlakeService(
+	store backend.Store, hosts *hostapi.Client, keys *hostapi.Keys, images *Images,
+) blixardv1connect.FlakeServiceHandler {
 	return flakeService{store, hosts, keys, images}
 }
 
 func (s flakeService) EvaluateFlake(
 	ctx context.Context, req *blixardv1.EvaluateFlakeRequest, stream *connect.ServerStream[blixardv1.EvaluateFlakeResponse],
 ) error {
-	results, err := chunk.Await(ctx,
-		func(ctx context.Context) ([]*blixardv1.EvaluateFlakeResponse, error) { return s.evaluate(ctx, req) },
-		func() error { return stream.Send(&blixardv1.EvaluateFlakeResponse{}) })
-	for i := 0; err == nil && i < len(results); i++ {
-		err = stream.Send(results[i])
+	evaluate := func(ctx context.Context) ([]*blixardv1.EvaluateFlakeResponse, error) { return s.evaluate(ctx, req) }
+	heartbeat := func() error { return stream.Send(&blixardv1.EvaluateFlakeResponse{}) }
+	results, err := chunk.Await(ctx, evaluate, heartbeat)
+	if err != nil {
+		return err
 	}
-	return err
+
+	for _, result := range results {
+		if err := stream.Send(result); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
@@ -47,7 +54,8 @@ func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlake
 	if err := hostapi.CheckFlake(flake); err != nil {
 		return nil, err
 	}
-	view, err := s.store.State(ctx, false)
+
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
@@ -56,9 +64,12 @@ func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlake
 		return nil, apierr.FailedPrecondition("the flake can't be evaluated, because no responding host has Nix",
 			"install Nix on a host, and restart its daemon with --allow nix; 'blixard node list' shows the hosts")
 	}
+
+	// A host that is not a server may not fetch the flake, because no VM needs it yet. So it gets the flake from here.
 	packed := flake.GetPacked()
-	addresses := backend.Addresses(view, view.Artifact(packed.GetDigest()).GetNodes())
-	if len(addresses) > 0 && !cluster.IsServer(host) { // such a host may not fetch the flake, because no VM needs it yet
+	holders := view.Artifact(packed.GetDigest()).GetNodes()
+	addresses := backend.Addresses(view, holders)
+	if len(addresses) > 0 && !cluster.IsServer(host) {
 		err := s.hosts.WriteArtifact(ctx, host, packed, func(send func([]byte) error) error {
 			return s.images.sendImage(ctx, &blixardv1.DownloadImageRequest{Name: packed.Digest}, send)
 		})
@@ -66,30 +77,44 @@ func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlake
 			return nil, err
 		}
 	}
-	return s.hosts.EvaluateFlake(ctx, host, &hostv1.EvaluateFlakeRequest{Flake: flake, Addresses: addresses, Selection: req.Selection})
+
+	return s.hosts.EvaluateFlake(ctx, host, &hostv1.EvaluateFlakeRequest{
+		Flake:     flake,
+		Addresses: addresses,
+		Selection: req.Selection,
+	})
 }
 
-// chooseEvaluator returns a responding host with Nix, or nil. The same host is chosen each time,
-// because it has downloaded the inputs.
-func chooseEvaluator(view *cluster.State, labels map[string]string) (best *logv1.Node) {
-	for _, wanted := range []map[string]string{labels, nil} {
-		for n := range listed[*logv1.Node](view, "", wanted, index.HasNix) {
-			if n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
-				continue
-			}
-			if !n.Cordoned {
-				return n
-			}
-			best = cmp.Or(best, n)
+// chooseEvaluator returns a responding host with Nix, or nil, and prefers one with the labels. The same host is
+// chosen each time, because it has downloaded the inputs.
+func chooseEvaluator(view *cluster.State, labels map[string]string) *logv1.Node {
+	if host := firstNixHost(view, labels); host != nil {
+		return host
+	}
+	return firstNixHost(view, nil)
+}
+
+// firstNixHost returns a responding host with Nix and the labels, or nil. A cordoned host is the last choice.
+func firstNixHost(view *cluster.State, labels map[string]string) *logv1.Node {
+	var cordoned *logv1.Node
+	for node := range listed[*logv1.Node](view, "", labels, index.HasNix) {
+		if node.Host.Suspect || node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
+			continue
 		}
-		if best != nil {
-			break
+		if !node.Cordoned {
+			return node
+		}
+		if cordoned == nil {
+			cordoned = node
 		}
 	}
-	return best
+	return cordoned
 }
 
 func (s flakeService) EnsureHostKey(ctx context.Context, req *blixardv1.EnsureHostKeyRequest) (*blixardv1.HostKey, error) {
-	k, err := s.keys.Ensure(ctx, req.Name, req.ReplacePublicKey)
-	return &blixardv1.HostKey{Name: k.GetVm(), PublicKey: k.GetPublicKey(), AgeRecipient: k.GetAgeRecipient()}, err
+	key, err := s.keys.Ensure(ctx, req.Name, req.ReplacePublicKey)
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.HostKey{Name: key.GetVm(), PublicKey: key.GetPublicKey(), AgeRecipient: key.GetAgeRecipient()}, nil
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,10 +59,13 @@ func forwardedUID(ctx context.Context) string {
 
 const maxConsoleInput = 64 << 10
 
-func (s guestService) WriteVMConsole(ctx context.Context, req *blixardv1.WriteVMConsoleRequest) (*blixardv1.WriteVMConsoleResponse, error) {
+func (s guestService) WriteVMConsole(
+	ctx context.Context, req *blixardv1.WriteVMConsoleRequest,
+) (*blixardv1.WriteVMConsoleResponse, error) {
 	if n := len(req.Data); n > maxConsoleInput {
 		return nil, apierr.Invalid("data", fmt.Sprintf("%d bytes are too many", n), "send at most 65536 at a time")
 	}
+
 	return &blixardv1.WriteVMConsoleResponse{}, s.callGuest(ctx, guestCall{
 		name:  req.Name,
 		local: func(ctx context.Context, uid string) error { return s.guests.WriteConsole(ctx, uid, req.Data) },
@@ -76,8 +80,10 @@ func (s guestService) SignalVM(ctx context.Context, req *blixardv1.SignalVMReque
 	if abi.ParseSignal(req.Signal) == 0 {
 		return nil, apierr.Invalid("signal", fmt.Sprintf("%.40q is not a signal", req.Signal), "use a name such as SIGHUP")
 	}
+
 	return &blixardv1.SignalVMResponse{}, s.callGuest(ctx, guestCall{
-		name: req.Name, uid: req.Uid,
+		name:      req.Name,
+		uid:       req.Uid,
 		withAgent: func(ctx context.Context, c *agent.Client) error { return c.SignalMain(ctx, req.Signal) },
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
 			_, err := host.SignalVM(ctx, req)
@@ -86,15 +92,25 @@ func (s guestService) SignalVM(ctx context.Context, req *blixardv1.SignalVMReque
 	})
 }
 
-func (s guestService) ListVMProcesses(ctx context.Context, req *blixardv1.ListVMProcessesRequest) (*blixardv1.ListVMProcessesResponse, error) {
+func (s guestService) ListVMProcesses(
+	ctx context.Context, req *blixardv1.ListVMProcessesRequest,
+) (*blixardv1.ListVMProcessesResponse, error) {
 	out := &blixardv1.ListVMProcessesResponse{}
 	err := s.callGuest(ctx, guestCall{
-		name: req.Name, uid: req.Uid,
+		name: req.Name,
+		uid:  req.Uid,
 		withAgent: func(ctx context.Context, c *agent.Client) error {
 			list, err := c.ListProcesses(ctx)
 			for _, p := range list {
-				out.Processes = append(out.Processes, &blixardv1.GuestProcess{Pid: p.PID, ParentPid: p.ParentPID, User: p.User, Terminal: p.Terminal,
-					Age: durationpb.New(p.Age), CpuTime: durationpb.New(p.CPUTime), Command: p.Command})
+				out.Processes = append(out.Processes, &blixardv1.GuestProcess{
+					Pid:       p.PID,
+					ParentPid: p.ParentPID,
+					User:      p.User,
+					Terminal:  p.Terminal,
+					Age:       durationpb.New(p.Age),
+					CpuTime:   durationpb.New(p.CPUTime),
+					Command:   p.Command,
+				})
 			}
 			return err
 		},
@@ -112,10 +128,12 @@ func (s guestService) checkNotPaused(ctx context.Context, vm *logv1.VM) error {
 	if !isPaused(vm) {
 		return nil
 	}
-	if now, err := s.store.VM(ctx, vm.Name, false); err != nil || !isPaused(now.VM) {
+
+	if current, err := s.store.VM(ctx, vm.Name, backend.Linearizable); err != nil || !isPaused(current.VM) {
 		return nil // the call itself reports any error
 	}
-	return apierr.FailedPrecondition(fmt.Sprintf("the VM %s is paused, so nothing in it can answer", vm.Name), "'blixard vm resume "+vm.Name+"' first")
+	return apierr.FailedPrecondition(fmt.Sprintf("the VM %s is paused, so nothing in it can answer", vm.Name),
+		"'blixard vm resume "+vm.Name+"' first")
 }
 
 func isPaused(vm *logv1.VM) bool {
@@ -136,38 +154,54 @@ type guestCall struct {
 func (s guestService) callGuest(ctx context.Context, call guestCall) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	if uid := forwardedUID(ctx); uid != "" {
 		return s.callLocally(ctx, uid, call)
 	}
+
 	vm, host, err := s.findGuest(ctx, call.name, call.uid)
-	if err == nil && call.withAgent != nil {
-		err = s.checkNotPaused(ctx, vm)
-	}
 	if err != nil {
 		return err
 	}
+	if call.withAgent != nil {
+		if err := s.checkNotPaused(ctx, vm); err != nil {
+			return err
+		}
+	}
+
 	if host.Id == s.store.Identity().ID {
 		return s.callLocally(ctx, vm.Uid, call)
 	}
-	err = call.remote(ctx, s.hosts.Guest(host, vm.Uid))
-	if err != nil && !connect.IsWireError(err) && ctx.Err() == nil {
-		return apierr.Unavailable(fmt.Sprintf("the VM %s is on the host %s (%s), which does not respond: %v", vm.Name, host.Name, host.Address,
-			errors.Unwrap(err)),
-			"see 'blixard node get "+host.Name+"'; repeat the command when the VM has moved")
-	}
-	return err
+	return s.callRemotely(ctx, vm, host, call)
 }
 
-func (s guestService) callLocally(ctx context.Context, uid string, call guestCall) (err error) {
+func (s guestService) callRemotely(ctx context.Context, vm *logv1.VM, host *logv1.Node, call guestCall) error {
+	err := call.remote(ctx, s.hosts.Guest(host, vm.Uid))
+	hasResponded := err == nil || connect.IsWireError(err)
+	if hasResponded || ctx.Err() != nil {
+		return err
+	}
+	return apierr.Unavailable(
+		fmt.Sprintf("the VM %s is on the host %s (%s), which does not respond: %v", vm.Name, host.Name, host.Address, errors.Unwrap(err)),
+		"see 'blixard node get "+host.Name+"'; repeat the command when the VM has moved")
+}
+
+func (s guestService) callLocally(ctx context.Context, uid string, call guestCall) error {
+	var err error
 	if call.local != nil {
 		err = call.local(ctx, uid)
 	} else {
 		err = s.guests.WithAgent(ctx, uid, func(c *agent.Client) error { return call.withAgent(ctx, c) })
 	}
-	switch {
-	case err == nil || ctx.Err() != nil || apierr.Code(err) != 0 || errors.As(err, new(*connect.Error)):
+	if err == nil || ctx.Err() != nil {
 		return err
-	case errors.As(err, new(agent.Error)):
+	}
+
+	hasCode := apierr.Code(err) != 0 || errors.As(err, new(*connect.Error))
+	if hasCode {
+		return err
+	}
+	if errors.As(err, new(agent.Error)) {
 		return apierr.FailedPrecondition(fmt.Sprintf("in the VM %s: %v", call.name, err), "")
 	}
 	return guestUnavailable(call.name, err.Error())
@@ -179,13 +213,17 @@ func guestUnavailable(name, reason string) error {
 
 // findGuest returns a VM and its host.
 func (s guestService) findGuest(ctx context.Context, name, uid string) (*logv1.VM, *logv1.Node, error) {
-	one, err := s.store.VM(ctx, name, true)
-	if err != nil || one.Node == nil || uid != "" && uid != one.VM.Uid { // our own state may lag
-		if one, err = s.store.VM(ctx, name, false); err != nil {
+	one, err := s.store.VM(ctx, name, backend.Stale)
+	isFound := err == nil && one.Node != nil && matchesFilter(one.VM.Uid, uid)
+	if !isFound {
+		// The local state may lag.
+		one, err = s.store.VM(ctx, name, backend.Linearizable)
+		if err != nil {
 			return nil, nil, err
 		}
 	}
-	if uid != "" && uid != one.VM.Uid {
+
+	if !matchesFilter(one.VM.Uid, uid) {
 		return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "uid", "the VM "+name+" has another uid", "")
 	}
 	if one.Node == nil {
@@ -201,7 +239,7 @@ func (s guestService) ListVMStats(ctx context.Context, req *blixardv1.ListVMStat
 	if forwardedUID(ctx) != "" {
 		return &blixardv1.ListVMStatsResponse{Vms: s.guests.Stats(ctx)}, nil
 	}
-	view, err := s.store.State(ctx, true)
+	view, err := s.store.State(ctx, backend.Stale)
 	if err != nil {
 		return nil, err
 	}
@@ -210,53 +248,82 @@ func (s guestService) ListVMStats(ctx context.Context, req *blixardv1.ListVMStat
 
 // collectStats queries the hosts of the named VMs, or of all VMs if names is empty.
 func (s guestService) collectStats(ctx context.Context, view *cluster.State, names []string) (*blixardv1.ListVMStatsResponse, error) {
-	hosts := map[uint64]bool{}
-	for _, n := range names {
-		if view.VM(n) == nil {
-			return nil, backend.NotFound(text.VMNotFound, n)
-		}
-		hosts[view.VM(n).Placement.GetNodeId()] = true
+	hostIDs, err := hostsOfVMs(view, names)
+	if err != nil {
+		return nil, err
 	}
-	if len(names) == 0 {
-		view.VMs("", func(vm *logv1.VM) bool {
-			hosts[vm.Placement.GetNodeId()] = true
-			return true
-		})
-	}
+
 	ctx, cancel := context.WithTimeout(ctx, statsTimeout)
 	defer cancel()
 	var wait sync.WaitGroup
 	var mu sync.Mutex
 	out := &blixardv1.ListVMStatsResponse{}
-	for id := range hosts {
+	for id := range hostIDs {
 		host := view.Node(id)
 		if host == nil {
 			continue
 		}
 		wait.Go(func() {
-			list, err := s.statsOf(ctx, host)
+			reported, err := s.statsOf(ctx, host)
+
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
 				out.UnreachableNodes = append(out.UnreachableNodes, host.Name)
 				return
 			}
-			for _, u := range list {
-				vm := view.VMByUID(u.Uid)
-				if vm == nil || len(names) > 0 && !slices.Contains(names, vm.Name) {
-					continue
-				}
-				u.Node = host.Name
-				u.Name = vm.Name
-				u.Vcpus, u.MemoryBytes = max(vm.GetPlacement().GetVcpus(), 1), vm.GetPlacement().GetMemoryMib()<<20
-				out.Vms = append(out.Vms, u)
-			}
+			out.Vms = append(out.Vms, completeStats(view, host, reported, names)...)
 		})
 	}
 	wait.Wait()
+
 	slices.Sort(out.UnreachableNodes)
-	slices.SortFunc(out.Vms, func(a, b *blixardv1.VMStats) int { return strings.Compare(a.Name+" "+a.Node, b.Name+" "+b.Node) })
+	slices.SortFunc(out.Vms, func(a, b *blixardv1.VMStats) int {
+		return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Node, b.Node))
+	})
 	return out, nil
+}
+
+// hostsOfVMs returns the ids of the hosts of the named VMs, or of all VMs if names is empty.
+func hostsOfVMs(view *cluster.State, names []string) (map[uint64]bool, error) {
+	ids := map[uint64]bool{}
+	if len(names) == 0 {
+		view.VMs("", func(vm *logv1.VM) bool {
+			ids[vm.Placement.GetNodeId()] = true
+			return true
+		})
+		return ids, nil
+	}
+
+	for _, name := range names {
+		vm := view.VM(name)
+		if vm == nil {
+			return nil, backend.NotFound(text.VMNotFound, name)
+		}
+		ids[vm.Placement.GetNodeId()] = true
+	}
+	return ids, nil
+}
+
+// completeStats returns the reports of a host for the named VMs, or for all if names is empty, with the fields that
+// only the state has.
+func completeStats(view *cluster.State, host *logv1.Node, reported []*blixardv1.VMStats, names []string) (list []*blixardv1.VMStats) {
+	for _, stats := range reported {
+		vm := view.VMByUID(stats.Uid)
+		if vm == nil {
+			continue
+		}
+		if len(names) > 0 && !slices.Contains(names, vm.Name) {
+			continue
+		}
+
+		stats.Node = host.Name
+		stats.Name = vm.Name
+		stats.Vcpus = max(vm.GetPlacement().GetVcpus(), 1)
+		stats.MemoryBytes = vm.GetPlacement().GetMemoryMib() * mib
+		list = append(list, stats)
+	}
+	return list
 }
 
 func (s guestService) statsOf(ctx context.Context, host *logv1.Node) ([]*blixardv1.VMStats, error) {

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,8 +31,10 @@ func (s guestService) ExecVM(ctx context.Context, stream *execStream) error {
 	if err := checkExecStart(start); err != nil {
 		return err
 	}
+
 	return s.callGuest(ctx, guestCall{
-		name: start.Name, uid: start.Uid,
+		name:      start.Name,
+		uid:       start.Uid,
 		withAgent: func(ctx context.Context, c *agent.Client) error { return execLocally(ctx, c, start, stream) },
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
 			to, err := host.ExecVM(ctx)
@@ -46,15 +47,26 @@ func (s guestService) ExecVM(ctx context.Context, stream *execStream) error {
 }
 
 func checkExecStart(start *blixardv1.ExecVMStart) error {
-	switch {
-	case start == nil:
+	if start == nil {
 		return apierr.Invalid("start", "the first message does not have this field", "send start before any input")
-	case start.Attach && start.Detach, start.Attach && len(start.Argv)+len(start.Env)+len(start.WorkingDir)+len(start.User) > 0:
-		return apierr.Invalid("start.attach", "the main program can't be changed", "set only name, uid and terminal")
-	case !start.Attach && (len(start.Argv) == 0 || start.Argv[0] == ""):
+	}
+
+	if start.Attach {
+		hasCommand := len(start.Argv) > 0 || len(start.Env) > 0
+		hasContext := start.WorkingDir != "" || start.User != ""
+		if start.Detach || hasCommand || hasContext {
+			return apierr.Invalid("start.attach", "the main program can't be changed", "set only name, uid and terminal")
+		}
+		return nil
+	}
+
+	if len(start.Argv) == 0 || start.Argv[0] == "" {
 		return apierr.Invalid("start.argv", "the program is missing", "use a program and its arguments")
 	}
-	return checkGuestPath("start.working_dir", cmp.Or(start.WorkingDir, "/"))
+	if start.WorkingDir == "" {
+		return nil
+	}
+	return checkGuestPath("start.working_dir", start.WorkingDir)
 }
 
 func checkGuestPath(field, path string) error {
@@ -79,7 +91,12 @@ func openSession(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMSt
 }
 
 func agentCommand(start *blixardv1.ExecVMStart) agent.Command {
-	command := agent.Command{Argv: start.Argv, Dir: start.WorkingDir, User: start.User, Terminal: terminalSize(start.Terminal)}
+	command := agent.Command{
+		Argv:     start.Argv,
+		Dir:      start.WorkingDir,
+		User:     start.User,
+		Terminal: terminalSize(start.Terminal),
+	}
 	for _, name := range slices.Sorted(maps.Keys(start.Env)) {
 		command.Env = append(command.Env, name+"="+start.Env[name])
 	}
@@ -94,6 +111,7 @@ func execLocally(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMSt
 		}
 		return sendExit(stream, exit)
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	session, err := openSession(ctx, c, start)
@@ -105,7 +123,21 @@ func execLocally(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMSt
 			cancel(err)
 		}
 	}()
-	exit, err := session.Wait(agent.Output{
+
+	exit, err := session.Wait(outputTo(stream))
+	if err != nil {
+		// An error of the client's input has ended the session, and explains more than the session's own error.
+		if cause := context.Cause(ctx); cause != nil {
+			return cause
+		}
+		return err
+	}
+	return sendExit(stream, exit)
+}
+
+// outputTo returns the output of a program that a client receives.
+func outputTo(stream *execStream) agent.Output {
+	return agent.Output{
 		Started: func() error {
 			return stream.Send(&blixardv1.ExecVMResponse{Part: &blixardv1.ExecVMResponse_Started{Started: true}})
 		},
@@ -115,38 +147,40 @@ func execLocally(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMSt
 		Stderr: chunk.Writer(func(b []byte) error {
 			return stream.Send(&blixardv1.ExecVMResponse{Part: &blixardv1.ExecVMResponse_Stderr{Stderr: b}})
 		}),
-	})
-	if err != nil {
-		return cmp.Or(context.Cause(ctx), err)
 	}
-	return sendExit(stream, exit)
 }
 
 func sendExit(stream *execStream, exit agent.Exit) error {
-	return stream.Send(&blixardv1.ExecVMResponse{Part: &blixardv1.ExecVMResponse_Exit{Exit: &blixardv1.ExecVMExit{ExitCode: int32(exit.Code),
-		Message: exit.Message}}})
+	part := &blixardv1.ExecVMExit{ExitCode: int32(exit.Code), Message: exit.Message}
+	return stream.Send(&blixardv1.ExecVMResponse{Part: &blixardv1.ExecVMResponse_Exit{Exit: part}})
 }
 
 // forwardInput passes the messages of a client to its program. Only the client's errors are
 // returned, because Wait reports those of the session.
 func forwardInput(stream *execStream, session agent.Session) error {
-	for ended := false; ; {
+	inputEnded := false
+	for {
 		m, err := stream.Receive()
-		switch {
-		case errors.Is(err, io.EOF):
+		if errors.Is(err, io.EOF) {
 			_ = session.CloseInput()
 			return nil
-		case err != nil:
+		}
+		if err != nil {
 			return err
+		}
+
+		switch {
 		case m.GetResize() != nil:
 			_ = session.Resize(*terminalSize(m.GetResize()))
-		case m.GetSignal() != "" && abi.ParseSignal(m.GetSignal()) == 0:
-			return apierr.Invalid("signal", fmt.Sprintf("%.40q is not a signal", m.GetSignal()), "use a name such as SIGINT")
 		case m.GetSignal() != "":
+			if abi.ParseSignal(m.GetSignal()) == 0 {
+				return apierr.Invalid("signal", fmt.Sprintf("%.40q is not a signal", m.GetSignal()), "use a name such as SIGINT")
+			}
 			_ = session.Signal(m.GetSignal())
-		case ended:
+		case inputEnded:
+		// Input after its end is dropped.
 		case m.GetStdinEnd():
-			ended = true
+			inputEnded = true
 			_ = session.CloseInput()
 		default:
 			_, _ = session.Write(m.GetStdin())
@@ -154,28 +188,23 @@ func forwardInput(stream *execStream, session agent.Session) error {
 	}
 }
 
+// hostExecStream is the stream of a server to the host of a VM.
+type hostExecStream = connect.BidiStreamForClientSimple[blixardv1.ExecVMRequest, blixardv1.ExecVMResponse]
+
 // relayExec copies messages between a client and the host of its VM.
-func relayExec(
-	host *connect.BidiStreamForClientSimple[blixardv1.ExecVMRequest, blixardv1.ExecVMResponse], first *blixardv1.ExecVMRequest, stream *execStream,
-) error {
+func relayExec(host *hostExecStream, first *blixardv1.ExecVMRequest, stream *execStream) error {
 	clientErr := make(chan error, 1)
 	go func() {
-		var err error
-		for m := first; err == nil && host.Send(m) == nil; { // Receive reports why Send failed
-			m, err = stream.Receive()
-		}
-		if err != nil && !errors.Is(err, io.EOF) {
+		if err := relayInput(host, first, stream); err != nil {
 			clientErr <- err
 			_ = host.CloseResponse() // the program must not take this for the end of its input
 		}
 		_ = host.CloseRequest()
 	}()
-	defer host.CloseResponse()
+	defer func() { _ = host.CloseResponse() }()
+
 	for {
-		m, err := host.Receive()
-		if err == nil {
-			err = stream.Send(m)
-		}
+		err := relayOutput(host, stream)
 		switch {
 		case len(clientErr) > 0:
 			return <-clientErr
@@ -187,14 +216,45 @@ func relayExec(
 	}
 }
 
-func (s guestService) CopyToVM(ctx context.Context, stream *connect.ClientStream[blixardv1.CopyToVMRequest]) (*blixardv1.CopyToVMResponse, error) {
-	stream.Receive()
-	h := stream.Msg().GetHeader()
-	if err := cmp.Or(stream.Err(), checkGuestPath("header.path", h.GetPath())); err != nil {
+// relayInput copies the messages of a client to the host, and returns only an error of the client.
+func relayInput(host *hostExecStream, message *blixardv1.ExecVMRequest, stream *execStream) error {
+	for host.Send(message) == nil { // host.Receive reports why Send failed
+		next, err := stream.Receive()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		message = next
+	}
+	return nil
+}
+
+// relayOutput copies one message of the host to the client.
+func relayOutput(host *hostExecStream, stream *execStream) error {
+	message, err := host.Receive()
+	if err != nil {
+		return err
+	}
+	return stream.Send(message)
+}
+
+func (s guestService) CopyToVM(
+	ctx context.Context, stream *connect.ClientStream[blixardv1.CopyToVMRequest],
+) (*blixardv1.CopyToVMResponse, error) {
+	stream.Receive() // an empty stream has no header, and so no valid path
+	if err := stream.Err(); err != nil {
 		return nil, err
 	}
+	h := stream.Msg().GetHeader()
+	if err := checkGuestPath("header.path", h.GetPath()); err != nil {
+		return nil, err
+	}
+
 	err := s.callGuest(ctx, guestCall{
-		name: h.Name, uid: h.Uid,
+		name: h.Name,
+		uid:  h.Uid,
 		withAgent: func(ctx context.Context, c *agent.Client) error {
 			archive := chunk.NewReader(func() ([]byte, error) {
 				m, err := chunk.Receive(stream)
@@ -203,32 +263,47 @@ func (s guestService) CopyToVM(ctx context.Context, stream *connect.ClientStream
 			return c.CopyTo(ctx, agent.Copy{Path: h.Path, Directory: h.Directory, KeepOwners: h.KeepOwners}, archive)
 		},
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
-			to, err := host.CopyToVM(ctx)
-			if err != nil {
-				return err
-			}
-			for to.Send(stream.Msg()) == nil && stream.Receive() { // CloseAndReceive reports why Send failed
-			}
-			if err := stream.Err(); err != nil {
-				return err
-			}
-			_, err = to.CloseAndReceive()
-			return err
+			return relayCopyTo(ctx, host, stream)
 		},
 	})
 	return &blixardv1.CopyToVMResponse{}, err
 }
 
-func (s guestService) CopyFromVM(ctx context.Context, req *blixardv1.CopyFromVMRequest, stream *connect.ServerStream[blixardv1.CopyFromVMResponse]) error {
+// relayCopyTo copies the current message of a client, and all further ones, to the host of its VM.
+func relayCopyTo(
+	ctx context.Context, host blixardv1connect.GuestServiceClient, stream *connect.ClientStream[blixardv1.CopyToVMRequest],
+) error {
+	to, err := host.CopyToVM(ctx)
+	if err != nil {
+		return err
+	}
+
+	for to.Send(stream.Msg()) == nil { // CloseAndReceive reports why Send failed
+		if !stream.Receive() {
+			break
+		}
+	}
+	if err := stream.Err(); err != nil {
+		return err
+	}
+
+	_, err = to.CloseAndReceive()
+	return err
+}
+
+func (s guestService) CopyFromVM(
+	ctx context.Context, req *blixardv1.CopyFromVMRequest, stream *connect.ServerStream[blixardv1.CopyFromVMResponse],
+) error {
 	if err := checkGuestPath("path", req.Path); err != nil {
 		return err
 	}
+
 	return s.callGuest(ctx, guestCall{
-		name: req.Name, uid: req.Uid,
+		name: req.Name,
+		uid:  req.Uid,
 		withAgent: func(ctx context.Context, c *agent.Client) error {
-			return c.CopyFrom(ctx, agent.Copy{Path: req.Path, FollowLink: req.FollowLink}, chunk.Writer(func(b []byte) error {
-				return stream.Send(&blixardv1.CopyFromVMResponse{Data: b})
-			}))
+			archive := chunk.Writer(func(b []byte) error { return stream.Send(&blixardv1.CopyFromVMResponse{Data: b}) })
+			return c.CopyFrom(ctx, agent.Copy{Path: req.Path, FollowLink: req.FollowLink}, archive)
 		},
 		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
 			from, err := host.CopyFromVM(ctx, req)
@@ -236,10 +311,13 @@ func (s guestService) CopyFromVM(ctx context.Context, req *blixardv1.CopyFromVMR
 				return err
 			}
 			defer from.Close()
-			for err == nil && from.Receive() {
-				err = stream.Send(from.Msg())
+
+			for from.Receive() {
+				if err := stream.Send(from.Msg()); err != nil {
+					return err
+				}
 			}
-			return cmp.Or(err, from.Err())
+			return from.Err()
 		},
 	})
 }

@@ -39,7 +39,8 @@ type Images struct {
 
 // NewImages returns the Images of a node. containers may be nil on a node that stores no container images.
 func NewImages(
-	store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, artifacts hostapi.Artifacts, containers *Containers, log *slog.Logger,
+	store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, artifacts hostapi.Artifacts,
+	containers *Containers, log *slog.Logger,
 ) *Images {
 	return &Images{editor: editor{store, changes}, hosts: hosts, artifacts: artifacts, containers: containers, log: log}
 }
@@ -55,31 +56,45 @@ func NewImageService(images *Images) blixardv1connect.ImageServiceHandler {
 const maxImageUsers = 100
 
 func (s imageService) GetImage(ctx context.Context, req *blixardv1.GetImageRequest) (*blixardv1.Image, error) {
-	view, a, err := s.findImage(ctx, req.Name, req.Stale)
-	if view != nil && a == nil {
-		a = imageWithPrefix(view, req.Name)
+	view, artifact, err := s.findImage(ctx, req.Name, req.Stale)
+	if err == nil {
+		return imageIn(view, artifact), nil
 	}
-	if a == nil {
-		return nil, err
+
+	if view != nil {
+		if artifact := imageWithPrefix(view, req.Name); artifact != nil {
+			return imageIn(view, artifact), nil
+		}
 	}
-	image := resource.Image(a, nameIn(view))
-	image.Status.Vms = index.First(view.Usage().OfArtifact(a.Digest), maxImageUsers)
-	return image, nil
+	return nil, err
+}
+
+// imageIn converts an image of a state, with the VMs that use it.
+func imageIn(view *cluster.State, artifact *logv1.ArtifactRecord) *blixardv1.Image {
+	image := resource.Image(artifact, nameIn(view))
+	image.Status.Vms = index.First(view.Usage().OfArtifact(artifact.Digest), maxImageUsers)
+	return image
 }
 
 // minDigestPrefix is the length of an id in 'blixard images'.
 const minDigestPrefix = 12
 
 // imageWithPrefix returns the only image whose digest begins with a prefix, or nil.
-func imageWithPrefix(view *cluster.State, prefix string) (found *logv1.ArtifactRecord) {
-	for a := range listed[*logv1.ArtifactRecord](view, prefix, nil) {
-		switch {
-		case len(prefix) < minDigestPrefix || !strings.HasPrefix(a.Digest, prefix):
-			return found
-		case found != nil:
+func imageWithPrefix(view *cluster.State, prefix string) *logv1.ArtifactRecord {
+	if len(prefix) < minDigestPrefix {
+		return nil
+	}
+
+	// The list is sorted by digest, so the matches come first.
+	var found *logv1.ArtifactRecord
+	for artifact := range listed[*logv1.ArtifactRecord](view, prefix, nil) {
+		if !strings.HasPrefix(artifact.Digest, prefix) {
+			break
+		}
+		if found != nil {
 			return nil
 		}
-		found = a
+		found = artifact
 	}
 	return found
 }
@@ -90,6 +105,7 @@ func (s *Images) findImage(ctx context.Context, name string, stale bool) (*clust
 	if err != nil {
 		return nil, nil, err
 	}
+
 	found := view.Artifact(name)
 	if found == nil {
 		found = view.Image(name)
@@ -102,11 +118,11 @@ func (s *Images) findImage(ctx context.Context, name string, stale bool) (*clust
 
 func (s imageService) ListImages(ctx context.Context, req *blixardv1.ListImagesRequest) (*blixardv1.ListImagesResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Image) bool) {
-		listed[*logv1.ArtifactRecord](view, after, req.Labels)(func(a *logv1.ArtifactRecord) bool {
-			image := resource.Image(a, nameIn(view))
-			image.Status.Vms = index.First(view.Usage().OfArtifact(a.Digest), maxImageUsers)
-			return add(a.Digest, image)
-		})
+		for artifact := range listed[*logv1.ArtifactRecord](view, after, req.Labels) {
+			if !add(artifact.Digest, imageIn(view, artifact)) {
+				return
+			}
+		}
 	})
 	if err != nil {
 		return nil, err
@@ -115,23 +131,30 @@ func (s imageService) ListImages(ctx context.Context, req *blixardv1.ListImagesR
 }
 
 func (s imageService) NameImage(ctx context.Context, req *blixardv1.NameImageRequest) (*blixardv1.Image, error) {
-	err := apierr.From(vmspec.ValidateDigest("uid", req.Uid))
-	if err == nil && req.Name != "" {
-		err = apierr.From(vmspec.ValidateImageName(req.Name))
-	}
-	if err != nil {
+	if err := apierr.From(vmspec.ValidateDigest("uid", req.Uid)); err != nil {
 		return nil, err
 	}
-	cmd := &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: req.Uid, Name: req.Name}}}
-	if req.Reference != "" {
-		cmd.Op, err = s.addReferenceOp(ctx, req)
-		if err != nil {
+	if req.Name != "" {
+		if err := apierr.From(vmspec.ValidateImageName(req.Name)); err != nil {
 			return nil, err
 		}
 	}
-	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.Image {
+
+	cmd := &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: req.Uid, Name: req.Name}}}
+	if req.Reference != "" {
+		op, err := s.addReferenceOp(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		cmd.Op = op
+	}
+	return submitChange(ctx, s.changes, req, cmd, s.imageOf(ctx))
+}
+
+func (s imageService) imageOf(ctx context.Context) func(*logv1.Response) *blixardv1.Image {
+	return func(resp *logv1.Response) *blixardv1.Image {
 		return resource.Image(resp.GetArtifact(), nodeNames(ctx, s.store))
-	})
+	}
 }
 
 // addReferenceOp returns the operation that gives a container image one more name.
@@ -145,7 +168,8 @@ func (s imageService) addReferenceOp(ctx context.Context, req *blixardv1.NameIma
 	case strings.Contains(reference, "@") || strings.HasPrefix(reference, "sha256:"):
 		return nil, apierr.Invalid("reference", "a tag can't contain a digest", "use a name such as app:2")
 	}
-	view, err := s.store.State(ctx, false)
+
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
@@ -153,15 +177,14 @@ func (s imageService) addReferenceOp(ctx context.Context, req *blixardv1.NameIma
 	if config == nil {
 		return nil, apierr.NotFound("the cluster has no container image sha256:"+req.Uid, "'blixard images' lists them")
 	}
+
 	config.References = []string{reference}
 	return &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: req.Uid, Container: config}}, nil
 }
 
 func (s imageService) DeleteImage(ctx context.Context, req *blixardv1.DeleteImageRequest) (*blixardv1.Image, error) {
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: req.Name}}},
-		func(resp *logv1.Response) *blixardv1.Image {
-			return resource.Image(resp.GetArtifact(), nodeNames(ctx, s.store))
-		})
+	op := &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: req.Name}}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: op}, s.imageOf(ctx))
 }
 
 func (s imageService) ListKernels(ctx context.Context, req *blixardv1.ListKernelsRequest) (*blixardv1.ListKernelsResponse, error) {
@@ -173,9 +196,11 @@ func (s imageService) ListKernels(ctx context.Context, req *blixardv1.ListKernel
 }
 
 func (s imageService) SetKernel(ctx context.Context, req *blixardv1.SetKernelRequest) (*blixardv1.GuestKernel, error) {
-	return submitChange(ctx, s.changes, req,
-		&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: req.Version}}}},
-		func(resp *logv1.Response) *blixardv1.GuestKernel { return resource.GuestKernel(resp.GetKernel()) })
+	op := &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: req.Version}}
+	cmd := &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: op}}
+	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.GuestKernel {
+		return resource.GuestKernel(resp.GetKernel())
+	})
 }
 
 // DownloadImage streams an image, which this node first copies from another one if necessary.
@@ -188,15 +213,16 @@ func (s imageService) DownloadImage(
 }
 
 func (s *Images) sendImage(ctx context.Context, req *blixardv1.DownloadImageRequest, send func([]byte) error) error {
-	view, a, err := s.findImage(ctx, req.Name, false)
+	view, artifact, err := s.findImage(ctx, req.Name, backend.Linearizable)
 	if err != nil {
 		return err
 	}
-	if _, local := s.artifacts.Has(a.Digest); !local {
-		if err := s.hosts.Retrieve(ctx, view, a, a.Nodes...); err != nil {
-			return apierr.FailedPrecondition(fmt.Sprintf("no node that responds has the image sha256:%s: %v", a.Digest, err),
+
+	if _, local := s.artifacts.Has(artifact.Digest); !local {
+		if err := s.hosts.Retrieve(ctx, view, artifact, artifact.Nodes...); err != nil {
+			return apierr.FailedPrecondition(fmt.Sprintf("no node that responds has the image sha256:%s: %v", artifact.Digest, err),
 				"after a restore, try again later; otherwise start a node that has the image, or store it again with 'blixard image push' or 'image pull'")
 		}
 	}
-	return hostapi.SendArtifact(ctx, s.artifacts, a.Digest, req.Offset, send)
+	return hostapi.SendArtifact(ctx, s.artifacts, artifact.Digest, req.Offset, send)
 }

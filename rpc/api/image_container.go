@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -21,6 +20,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/resource"
@@ -41,12 +41,14 @@ type Containers struct {
 // reservedDiskBytes is the disk space that images must leave free.
 const reservedDiskBytes = 512 << 20
 
-func (s imageService) PullImage(ctx context.Context, req *blixardv1.PullImageRequest, stream *connect.ServerStream[blixardv1.PullImageResponse]) error {
+func (s imageService) PullImage(
+	ctx context.Context, req *blixardv1.PullImageRequest, stream *connect.ServerStream[blixardv1.PullImageResponse],
+) error {
 	image, err := s.pullImage(ctx, req, stream)
-	if err == nil {
-		err = stream.Send(&blixardv1.PullImageResponse{Image: resource.Image(image, nodeNames(ctx, s.store))})
+	if err != nil {
+		return err
 	}
-	return err
+	return stream.Send(&blixardv1.PullImageResponse{Image: resource.Image(image, nodeNames(ctx, s.store))})
 }
 
 func (s imageService) pullImage(
@@ -56,51 +58,79 @@ func (s imageService) pullImage(
 	if refusal != nil {
 		return nil, apierr.From(refusal)
 	}
-	view, err := s.store.State(ctx, false)
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
-	report := func(step string) { _ = stream.Send(&blixardv1.PullImageResponse{Message: step}) } // a client that has gone has ended ctx
+
+	progress := &pullProgress{stream: stream, reference: reference}
 	old := view.Image(reference)
-	stored := old.GetContainer() != nil && len(old.Nodes) > 0
-	if stored && req.Policy != blixardv1.PullPolicy_PULL_POLICY_ALWAYS {
-		return old, s.ensureKernel(ctx, report)
+	isStored := old.GetContainer() != nil && len(old.Nodes) > 0
+	if isStored && req.Policy != blixardv1.PullPolicy_PULL_POLICY_ALWAYS {
+		return old, s.ensureKernel(ctx, progress.reportStep)
 	}
 	if req.Policy == blixardv1.PullPolicy_PULL_POLICY_NEVER {
 		return nil, apierr.NotFound("the cluster does not have the image "+req.Reference, "pull it: 'blixard image pull "+req.Reference+"'")
 	}
-	if err := s.ensureKernel(ctx, report); err != nil {
+	if err := s.ensureKernel(ctx, progress.reportStep); err != nil {
 		return nil, err
 	}
-	var total, shown int64
-	progress := func(done int64) {
-		if done-shown >= max(1<<20, total/100) || done == total {
-			shown = done
-			_ = stream.Send(&blixardv1.PullImageResponse{Message: "pulling " + reference, DoneBytes: uint64(done), TotalBytes: uint64(total)})
-		}
-	}
-	report("asking the registry for " + reference)
-	puller := s.containers.Puller
-	if gate.CallerOf(ctx).Local && gate.Require(ctx, access.ReachHost) == nil { // this loopback is the caller's own
-		puller = puller.WithLoopback(reference)
-	}
-	i, err := puller.Pull(ctx, reference, req.Token, progress)
+
+	progress.reportStep("asking the registry for " + reference)
+	pulled, err := s.pullerFor(ctx, reference).Pull(ctx, reference, req.Token, progress.reportBytes)
 	if err != nil {
 		return nil, pullError(reference, err)
 	}
-	if stored && old.Container.ManifestDigest == i.ManifestDigest {
+	if isStored && old.Container.ManifestDigest == pulled.ManifestDigest {
 		return old, nil
 	}
-	total = i.Size
-	image, err := s.storeContainer(ctx, i, []string{reference})
+
+	progress.totalBytes = pulled.Size
+	image, err := s.storeContainer(ctx, pulled, []string{reference})
 	return image, pullError(reference, err)
+}
+
+// pullerFor returns the puller for a caller. A local caller who may reach the host may also use a registry at its
+// loopback address, because that address is the caller's own.
+func (s imageService) pullerFor(ctx context.Context, reference string) *oci.Puller {
+	if gate.CallerOf(ctx).Local && gate.Require(ctx, access.ReachHost) == nil {
+		return s.containers.Puller.WithLoopback(reference)
+	}
+	return s.containers.Puller
+}
+
+// pullProgress sends the progress of a pull to its client. Errors of the stream are ignored, because a client that
+// has gone has also ended the context of the pull.
+type pullProgress struct {
+	stream     *connect.ServerStream[blixardv1.PullImageResponse]
+	reference  string
+	totalBytes int64
+	shownBytes int64
+}
+
+func (p *pullProgress) reportStep(step string) {
+	_ = p.stream.Send(&blixardv1.PullImageResponse{Message: step})
+}
+
+// reportBytes sends a message for each percent, but at most one for each MiB, and one at the end.
+func (p *pullProgress) reportBytes(done int64) {
+	step := max(mib, p.totalBytes/100)
+	if done-p.shownBytes < step && done != p.totalBytes {
+		return
+	}
+
+	p.shownBytes = done
+	_ = p.stream.Send(&blixardv1.PullImageResponse{
+		Message:    "pulling " + p.reference,
+		DoneBytes:  uint64(done),
+		TotalBytes: uint64(p.totalBytes),
+	})
 }
 
 // pullError converts the error of a pull or import into a refusal.
 func pullError(name string, err error) error {
-	var refusal *apierr.Refusal
 	switch {
-	case err == nil, errors.As(err, &refusal), errors.Is(err, context.Canceled):
+	case err == nil, isRefusal(err), errors.Is(err, context.Canceled):
 		return err
 	case errors.Is(err, oci.ErrNotFound):
 		return apierr.NotFound("the registry does not have the image "+name+", or requires a login",
@@ -125,7 +155,9 @@ func pullError(name string, err error) error {
 		"check that this is a complete container image for linux/"+runtime.GOARCH)
 }
 
-func (s imageService) ImportImage(ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest]) (*blixardv1.Image, error) {
+func (s imageService) ImportImage(
+	ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest],
+) (*blixardv1.Image, error) {
 	image, err := s.importImage(ctx, stream)
 	chunk.Drain(ctx, stream)
 	if err != nil {
@@ -134,112 +166,164 @@ func (s imageService) ImportImage(ctx context.Context, stream *connect.ClientStr
 	return resource.Image(image, nodeNames(ctx, s.store)), nil
 }
 
-func (s imageService) importImage(ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest]) (*logv1.ArtifactRecord, error) {
+func (s imageService) importImage(
+	ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest],
+) (*logv1.ArtifactRecord, error) {
 	if !stream.Receive() || stream.Msg().GetHeader() == nil {
-		return nil, cmp.Or[error](stream.Err(), apierr.Invalid("header", "the first message has no header", "send a header first, then the data"))
+		if err := stream.Err(); err != nil {
+			return nil, err
+		}
+		return nil, apierr.Invalid("header", "the first message has no header", "send a header first, then the data")
 	}
-	name := stream.Msg().GetHeader().GetReference()
+
 	var references []string
-	if name != "" {
+	if name := stream.Msg().GetHeader().GetReference(); name != "" {
 		reference, refusal := vmspec.ImageReference("header.reference", name)
 		if refusal != nil {
 			return nil, apierr.From(refusal)
 		}
 		references = []string{reference}
 	}
-	if err := s.ensureKernel(ctx, func(string) {}); err != nil {
+	if err := s.ensureKernel(ctx, ignoreStep); err != nil {
 		return nil, err
 	}
-	f, limits, err := s.createTempFile()
+
+	archive, limits, err := s.createTempFile()
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
-	size := int64(0)
-	for stream.Receive() {
-		data := stream.Msg().GetData()
-		if size += int64(len(data)); size > limits.Bytes {
-			return nil, pullError("archive", oci.ErrLimit)
-		}
-		if _, err := f.Write(data); err != nil {
-			return nil, pullError("archive", err)
-		}
-	}
-	if err := stream.Err(); err != nil {
+	defer archive.Close() // the file is unlinked, so no data has to last
+	if err := receiveArchive(archive, stream, limits.Bytes); err != nil {
 		return nil, err
 	}
-	i, err := oci.Open(f, f, runtime.GOARCH)
+
+	opened, err := oci.Open(archive, archive, runtime.GOARCH)
 	if err != nil {
 		return nil, pullError("archive", err)
 	}
-	if name == "" {
-		for _, r := range i.References {
-			if reference, refusal := vmspec.ImageReference("", r); refusal == nil {
-				references = append(references, reference)
-			}
+	if len(references) == 0 {
+		references = validReferences(opened.References)
+	}
+	image, err := s.storeContainer(ctx, opened, references)
+	return image, pullError("archive", err)
+}
+
+// receiveArchive writes the data of an import to a file.
+func receiveArchive(file *os.File, stream *connect.ClientStream[blixardv1.ImportImageRequest], maxBytes int64) error {
+	var size int64
+	for stream.Receive() {
+		data := stream.Msg().GetData()
+		size += int64(len(data))
+		if size > maxBytes {
+			return pullError("archive", oci.ErrLimit)
+		}
+		if _, err := file.Write(data); err != nil {
+			return pullError("archive", err)
 		}
 	}
-	image, err := s.storeContainer(ctx, i, references)
-	return image, pullError("archive", err)
+	return stream.Err()
+}
+
+// validReferences returns the canonical forms of the valid ones among the names of an image.
+func validReferences(names []string) (references []string) {
+	for _, name := range names {
+		if reference, refusal := vmspec.ImageReference("", name); refusal == nil {
+			references = append(references, reference)
+		}
+	}
+	return references
 }
 
 // createTempFile returns an unlinked file, and limits that fit the free disk space.
 func (s imageService) createTempFile() (*os.File, oci.Limits, error) {
-	limits := oci.DefaultLimits
 	if err := os.MkdirAll(s.containers.Dir, 0o700); err != nil {
-		return nil, limits, err
+		return nil, oci.Limits{}, err
 	}
-	f, err := os.CreateTemp(s.containers.Dir, "image-")
+	file, err := os.CreateTemp(s.containers.Dir, "image-")
 	if err != nil {
-		return nil, limits, err
+		return nil, oci.Limits{}, err
 	}
-	var st unix.Statfs_t
-	if err := errors.Join(os.Remove(f.Name()), unix.Fstatfs(int(f.Fd()), &st)); err != nil {
-		f.Close()
-		return nil, limits, err
+	if err := os.Remove(file.Name()); err != nil {
+		_ = file.Close()
+		return nil, oci.Limits{}, err
 	}
+
+	var stat unix.Statfs_t
+	if err := unix.Fstatfs(int(file.Fd()), &stat); err != nil {
+		_ = file.Close()
+		return nil, oci.Limits{}, err
+	}
+
 	// Only half of the space is usable, because the store gets a copy.
-	limits.Bytes = min(limits.Bytes, max(0, int64(st.Bavail)*st.Bsize-reservedDiskBytes)/2)
-	return f, limits, nil
+	freeBytes := max(0, int64(stat.Bavail)*stat.Bsize-reservedDiskBytes)
+	limits := oci.DefaultLimits
+	limits.Bytes = min(limits.Bytes, freeBytes/2)
+	return file, limits, nil
 }
 
 // storeContainer converts an image, stores the file, and records its names.
-func (s imageService) storeContainer(ctx context.Context, i *oci.Image, references []string) (*logv1.ArtifactRecord, error) {
+func (s imageService) storeContainer(ctx context.Context, image *oci.Image, references []string) (*logv1.ArtifactRecord, error) {
 	if err := s.changes.AdmitImage(ctx); err != nil {
 		return nil, err
 	}
-	f, limits, err := s.createTempFile()
+
+	file, limits, err := s.createTempFile()
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
-	if err := i.Write(ctx, f, limits); err != nil {
+	defer file.Close() // the file is unlinked, so no data has to last
+	if err := image.Write(ctx, file, limits); err != nil {
 		return nil, err
+	}
+
+	digest, size, err := hashAndRewind(file)
+	if err != nil {
+		return nil, err
+	}
+	root, err := s.storeFile(ctx, file, digest, size)
+	if err != nil {
+		return nil, err
+	}
+
+	op := &logv1.AddContainerOp{Digest: root.Digest, Container: containerConfig(image, references)}
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})
+	return resp.GetArtifact(), err
+}
+
+// hashAndRewind returns the SHA-256 and the size of a whole file, and leaves the file at its beginning.
+func hashAndRewind(file *os.File) (digest string, size uint64, err error) {
+	if _, err := file.Seek(0, io.SeekStart); err != nil {
+		return "", 0, err
 	}
 	sum := sha256.New()
-	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return nil, err
-	}
-	size, err := io.Copy(sum, f)
+	copied, err := io.Copy(sum, file)
 	if err != nil {
-		return nil, err
+		return "", 0, err
 	}
-	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return nil, err
+
+	if _, err := file.Seek(0, io.SeekStart); err != nil {
+		return "", 0, err
 	}
-	root, err := s.storeFile(ctx, f, hex.EncodeToString(sum.Sum(nil)), uint64(size))
-	if err != nil {
-		return nil, err
+	return hex.EncodeToString(sum.Sum(nil)), uint64(copied), nil
+}
+
+func containerConfig(image *oci.Image, references []string) *logv1.ContainerConfig {
+	config := image.Config
+	check := config.Health
+	return &logv1.ContainerConfig{
+		References:     references,
+		ManifestDigest: image.ManifestDigest,
+		Architecture:   config.Architecture,
+		Entrypoint:     config.Entrypoint,
+		Command:        config.Command,
+		Env:            config.Env,
+		WorkingDir:     config.WorkingDir,
+		User:           config.User,
+		StopSignal:     config.StopSignal,
+		Volumes:        config.Volumes,
+		ExposedPorts:   config.ExposedPorts,
+		Health:         vmspec.ImageCheck(check.Argv, check.Interval, check.Timeout, check.StartPeriod, check.StartInterval, check.Retries),
 	}
-	c := i.Config
-	h := i.Config.Health
-	resp, err := s.changes.Submit(ctx, "",
-		&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: root.Digest, Container: &logv1.ContainerConfig{
-			References: references, ManifestDigest: i.ManifestDigest, Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command,
-			Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes, ExposedPorts: c.ExposedPorts,
-			Health: vmspec.ImageCheck(h.Argv, h.Interval, h.Timeout, h.StartPeriod, h.StartInterval, h.Retries),
-		}}}})
-	return resp.GetArtifact(), err
 }
 
 // storeFile stores a file as an upload does.
@@ -247,6 +331,8 @@ func (s *Images) storeFile(ctx context.Context, r io.Reader, digest string, size
 	if err := s.artifacts.Put(ctx, r, digest, size); err != nil {
 		return nil, err
 	}
-	_, err := s.announceAndWait(ctx, digest, size)
-	return &blixardv1.ImageRef{Digest: digest, SizeBytes: size}, err
+	if _, err := s.announceAndWait(ctx, digest, size); err != nil {
+		return nil, err
+	}
+	return &blixardv1.ImageRef{Digest: digest, SizeBytes: size}, nil
 }

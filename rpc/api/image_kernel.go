@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
@@ -19,46 +20,54 @@ import (
 // RefreshKernel offers the kernel of this machine to a cluster that uses container images. A server
 // calls it at its start, which may follow an upgrade of the kernel or of Blixard.
 func (s *Images) RefreshKernel(ctx context.Context) {
-	for {
-		view, err := s.store.State(ctx, true)
-		if err == nil && (len(view.Kernels()) == 0 || s.ensureKernel(gate.AsServer(ctx, s.store.Identity()), func(string) {}) == nil) {
-			return
-		}
+	const retryInterval = 5 * time.Second
+
+	for s.refreshKernelOnce(ctx) != nil {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(5 * time.Second):
+		case <-time.After(retryInterval):
 		}
 	}
 }
 
-// ensureKernel ensures that the cluster has a kernel for VMs with container images. Each process also
-// offers the kernel of its machine once, so servers with different agents don't replace it in turns.
-func (s *Images) ensureKernel(ctx context.Context, report func(step string)) error {
-	c := s.containers
-	if c == nil {
-		return apierr.FailedPrecondition("this node cannot store container images", "ask another node")
-	}
-	s.kernelMu.Lock()
-	defer s.kernelMu.Unlock()
-	view, err := s.store.State(ctx, s.kernelOffered)
+func (s *Images) refreshKernelOnce(ctx context.Context) error {
+	view, err := s.store.State(ctx, backend.Stale)
 	if err != nil {
 		return err
 	}
-	stored := view.Kernels()
-	if len(stored) > 0 && s.kernelOffered && (s.kernelFailed.IsZero() || time.Since(s.kernelFailed) < kernelRetry) {
+	if len(view.Kernels()) == 0 {
 		return nil
 	}
-	k, err := c.Kernel(ctx, func(version, agent string) bool {
-		wanted := needsKernel(stored, version, agent)
-		if wanted {
-			report("testing the kernel " + version)
-		}
-		return wanted
-	})
-	if k != nil {
-		err = s.storeKernel(ctx, k)
+	return s.ensureKernel(gate.AsServer(ctx, s.store.Identity()), ignoreStep)
+}
+
+// ignoreStep is the report of a caller that shows no progress.
+func ignoreStep(string) {}
+
+// ensureKernel ensures that the cluster has a kernel for VMs with container images. Each process also
+// offers the kernel of its machine once, so servers with different agents don't replace it in turns.
+func (s *Images) ensureKernel(ctx context.Context, report func(step string)) error {
+	if s.containers == nil {
+		return apierr.FailedPrecondition("this node cannot store container images", "ask another node")
 	}
+
+	s.kernelMu.Lock()
+	defer s.kernelMu.Unlock()
+	stale := s.kernelOffered
+	view, err := s.store.State(ctx, stale)
+	if err != nil {
+		return err
+	}
+
+	stored := view.Kernels()
+	isRetryDue := !s.kernelFailed.IsZero() && time.Since(s.kernelFailed) >= kernelRetry
+	isOfferDue := !s.kernelOffered || isRetryDue
+	if len(stored) > 0 && !isOfferDue {
+		return nil
+	}
+
+	err = s.offerKernel(ctx, stored, report)
 	s.kernelFailed = time.Time{}
 	var missing *hostkernel.NotFoundError
 	switch {
@@ -72,8 +81,24 @@ func (s *Images) ensureKernel(ctx context.Context, report func(step string)) err
 	case err != nil:
 		return err
 	}
+
 	s.kernelOffered = true
 	return nil
+}
+
+// offerKernel tests and stores the kernel of this machine, if the cluster needs it.
+func (s *Images) offerKernel(ctx context.Context, stored []*logv1.GuestKernel, report func(step string)) error {
+	kernel, err := s.containers.Kernel(ctx, func(version, agent string) bool {
+		wanted := needsKernel(stored, version, agent)
+		if wanted {
+			report("testing the kernel " + version)
+		}
+		return wanted
+	})
+	if kernel == nil {
+		return err
+	}
+	return s.storeKernel(ctx, kernel)
 }
 
 // kernelRetry is the delay before a kernel is offered again whose test has failed, perhaps on a busy machine.
@@ -91,21 +116,38 @@ func needsKernel(stored []*logv1.GuestKernel, version, agent string) bool {
 	return newest
 }
 
-func (s *Images) storeKernel(ctx context.Context, k *hostkernel.Packed) (err error) {
-	next := &logv1.GuestKernel{Version: k.Version, Agent: k.Agent}
-	for _, f := range []struct {
-		data []byte
-		to   **blixardv1.ImageRef
-	}{{k.Kernel, &next.Kernel}, {k.Initrd, &next.Initrd}, {k.Modules, &next.Modules}} {
-		if f.data == nil {
-			continue
-		}
-		sum := sha256.Sum256(f.data)
-		*f.to, err = s.storeFile(ctx, bytes.NewReader(f.data), hex.EncodeToString(sum[:]), uint64(len(f.data)))
-		if err != nil {
-			return err
-		}
+func (s *Images) storeKernel(ctx context.Context, packed *hostkernel.Packed) error {
+	kernel, err := s.storeBytes(ctx, packed.Kernel)
+	if err != nil {
+		return err
 	}
-	_, err = s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: next}}})
+	initrd, err := s.storeBytes(ctx, packed.Initrd)
+	if err != nil {
+		return err
+	}
+	modules, err := s.storeBytes(ctx, packed.Modules)
+	if err != nil {
+		return err
+	}
+
+	op := &logv1.SetKernelOp{
+		Kernel: &logv1.GuestKernel{
+			Version: packed.Version,
+			Agent:   packed.Agent,
+			Kernel:  kernel,
+			Initrd:  initrd,
+			Modules: modules,
+		},
+	}
+	_, err = s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: op}})
 	return err
+}
+
+// storeBytes is storeFile for data in memory, and returns nil for nil.
+func (s *Images) storeBytes(ctx context.Context, data []byte) (*blixardv1.ImageRef, error) {
+	if data == nil {
+		return nil, nil
+	}
+	sum := sha256.Sum256(data)
+	return s.storeFile(ctx, bytes.NewReader(data), hex.EncodeToString(sum[:]), uint64(len(data)))
 }

@@ -19,6 +19,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/resource"
@@ -40,72 +41,99 @@ func (s imageService) UploadImage(ctx context.Context, stream *uploadStream) (*b
 }
 
 func (s *Images) receiveUpload(ctx context.Context, stream *uploadStream) (*logv1.ArtifactRecord, error) {
+	header, err := receiveUploadHeader(stream)
+	if err != nil {
+		return nil, err
+	}
+	view, err := s.store.State(ctx, backend.Linearizable)
+	if err != nil {
+		return nil, err
+	}
+
+	artifact := view.Artifact(header.Digest)
+	exists := len(artifact.GetNodes()) > 0
+	getsName := header.Name != "" || header.Container != nil
+	switch {
+	case !exists:
+		artifact, err = s.addArtifact(ctx, header, stream)
+		if err != nil {
+			return nil, err
+		}
+	case artifact.Size != header.SizeBytes:
+		return nil, apierr.Invalid("header.size_bytes",
+			fmt.Sprintf("this digest has %d bytes in the cluster, not %d", artifact.Size, header.SizeBytes),
+			"use the size of the content in bytes")
+	case !getsName && artifact.References == 0:
+		return s.postponeCollection(ctx, view, artifact)
+	}
+
+	if header.Container != nil {
+		artifact, err = s.nameContainer(ctx, view, artifact, header.Container)
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	if header.Name == "" || artifact.Name == header.Name {
+		return artifact, nil
+	}
+	op := &logv1.TagOp{Digest: header.Digest, Name: header.Name}
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_Tag{Tag: op}})
+	if err != nil {
+		return nil, err
+	}
+	return resp.GetArtifact(), nil
+}
+
+// receiveUploadHeader reads and validates the first message of an upload.
+func receiveUploadHeader(stream *uploadStream) (*blixardv1.UploadImageHeader, error) {
 	if !stream.Receive() {
 		if err := stream.Err(); err != nil {
 			return nil, err
 		}
 		return nil, apierr.Invalid("header", "the upload is empty", "send a header first, then the data")
 	}
-	h := stream.Msg().GetHeader()
-	if h == nil {
+
+	header := stream.Msg().GetHeader()
+	if header == nil {
 		return nil, apierr.Invalid("header", "the first message has no header", "send a header first, then the data")
 	}
-	if err := apierr.From(vmspec.ValidateArtifact("header", h.Digest, h.SizeBytes)); err != nil {
+	if err := apierr.From(vmspec.ValidateArtifact("header", header.Digest, header.SizeBytes)); err != nil {
 		return nil, err
 	}
-	if h.Name != "" {
-		if err := apierr.From(vmspec.ValidateImageName(h.Name)); err != nil {
+	if header.Name != "" {
+		if err := apierr.From(vmspec.ValidateImageName(header.Name)); err != nil {
 			return nil, err
 		}
 	}
-	view, err := s.store.State(ctx, false)
-	if err != nil {
+	return header, nil
+}
+
+// addArtifact stores an upload that no node has, and records it in the cluster.
+func (s *Images) addArtifact(
+	ctx context.Context, header *blixardv1.UploadImageHeader, stream *uploadStream,
+) (*logv1.ArtifactRecord, error) {
+	if err := s.changes.AdmitImage(ctx); err != nil {
 		return nil, err
 	}
-	record := view.Artifact(h.Digest)
-	exists := len(record.GetNodes()) > 0
-	if exists && record.Size != h.SizeBytes {
-		return nil, apierr.Invalid("header.size_bytes",
-			fmt.Sprintf("this digest has %d bytes in the cluster, not %d", record.Size, h.SizeBytes), "use the size of the content in bytes")
+	if err := s.storeUpload(ctx, header, stream); err != nil {
+		return nil, err
 	}
-	if !exists {
-		if err := s.changes.AdmitImage(ctx); err != nil {
-			return nil, err
-		}
-		if err := s.storeUpload(ctx, h, stream); err != nil {
-			return nil, err
-		}
-		if record, err = s.announceAndWait(ctx, h.Digest, h.SizeBytes); err != nil {
-			return nil, err
-		}
-	} else if h.Name == "" && h.Container == nil && record.References == 0 {
-		return s.postponeCollection(ctx, view, record)
-	}
-	if h.Container != nil {
-		if record, err = s.nameContainer(ctx, view, record, h.Container); err != nil {
-			return nil, err
-		}
-	}
-	if h.Name != "" && record.Name != h.Name {
-		resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: h.Digest, Name: h.Name}}})
-		if err != nil {
-			return nil, err
-		}
-		record = resp.GetArtifact()
-	}
-	return record, nil
+	return s.announceAndWait(ctx, header.Digest, header.SizeBytes)
 }
 
 // nameContainer makes an upload a container image, without changing the configuration or a name of an existing image.
 func (s *Images) nameContainer(
-	ctx context.Context, view *cluster.State, r *logv1.ArtifactRecord, given *blixardv1.ContainerConfig,
+	ctx context.Context, view *cluster.State, artifact *logv1.ArtifactRecord, given *blixardv1.ContainerConfig,
 ) (*logv1.ArtifactRecord, error) {
 	config := resource.ContainerRecord(given)
-	if r.Container != nil {
-		config = proto.CloneOf(r.Container)
+	if artifact.Container != nil {
+		config = proto.CloneOf(artifact.Container)
 	}
-	config.References = slices.DeleteFunc(slices.Clone(given.References), func(name string) bool { return view.Image(name) != nil })
-	op := &logv1.AddContainerOp{Digest: r.Digest, Container: config}
+	isTaken := func(name string) bool { return view.Image(name) != nil }
+	config.References = slices.DeleteFunc(slices.Clone(given.References), isTaken)
+
+	op := &logv1.AddContainerOp{Digest: artifact.Digest, Container: config}
 	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})
 	return resp.GetArtifact(), err
 }
@@ -115,20 +143,25 @@ func (s *Images) nameContainer(
 func (s *Images) postponeCollection(ctx context.Context, view *cluster.State, r *logv1.ArtifactRecord) (*logv1.ArtifactRecord, error) {
 	for _, id := range r.Nodes {
 		if view.Node(id) != nil {
-			return s.store.Announce(ctx, &logv1.AnnounceOp{Digest: r.Digest, Size: r.Size, NodeId: id, DiskBytes: r.DiskBytes})
+			return s.store.Announce(ctx, &logv1.AnnounceOp{
+				Digest:    r.Digest,
+				Size:      r.Size,
+				NodeId:    id,
+				DiskBytes: r.DiskBytes,
+			})
 		}
 	}
 	return r, nil
 }
 
 // storeUpload writes an upload to the local store, atomically.
-func (s *Images) storeUpload(ctx context.Context, h *blixardv1.UploadImageHeader, stream *uploadStream) error {
-	u := &upload{ctx: ctx, stream: stream, header: h, sum: sha256.New()}
-	r := chunk.NewReader(u.receiveChunk)
-	err := s.artifacts.Put(ctx, r, h.Digest, h.SizeBytes)
+func (s *Images) storeUpload(ctx context.Context, header *blixardv1.UploadImageHeader, stream *uploadStream) error {
+	u := &upload{ctx: ctx, stream: stream, header: header, sum: sha256.New()}
+	content := chunk.NewReader(u.receiveChunk)
+	err := s.artifacts.Put(ctx, content, header.Digest, header.SizeBytes)
 	switch {
-	case r.Err() != nil:
-		return r.Err() // more specific than the store's error
+	case content.Err() != nil:
+		return content.Err() // more specific than the store's error
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
@@ -157,10 +190,12 @@ func (u *upload) receiveChunk() ([]byte, error) {
 		}
 		return nil, u.checkComplete()
 	}
+
 	data := u.stream.Msg().GetData()
 	if u.stream.Msg().GetHeader() != nil {
 		return nil, apierr.Invalid("header", "the stream has a second header", "send one artifact with each upload")
 	}
+
 	u.receivedBytes += uint64(len(data))
 	if u.receivedBytes > u.header.SizeBytes {
 		return nil, apierr.Invalid("header.size_bytes", fmt.Sprintf("the upload has more than the announced %d bytes", u.header.SizeBytes),
@@ -172,7 +207,8 @@ func (u *upload) receiveChunk() ([]byte, error) {
 
 func (u *upload) checkComplete() error {
 	if u.receivedBytes < u.header.SizeBytes {
-		return apierr.Invalid("header.size_bytes", fmt.Sprintf("the upload ended after %d of %d bytes", u.receivedBytes, u.header.SizeBytes), "upload it again")
+		return apierr.Invalid("header.size_bytes",
+			fmt.Sprintf("the upload ended after %d of %d bytes", u.receivedBytes, u.header.SizeBytes), "upload it again")
 	}
 	if got := hex.EncodeToString(u.sum.Sum(nil)); got != u.header.Digest {
 		return apierr.Invalid("header.digest", "the uploaded data have the SHA-256 "+got,
@@ -181,19 +217,22 @@ func (u *upload) checkComplete() error {
 	return io.EOF
 }
 
-// diskBytes is the size of the disk in a qcow2 image; 0 for everything else. Only a disk has
-// to be an image that can be used, so the host of a VM refuses the others.
+// diskBytes returns the size of the disk in a qcow2 image, or 0 for any other file.
 func (s *Images) diskBytes(ctx context.Context, digest string) (uint64, error) {
 	f, err := s.artifacts.Open(ctx, digest)
 	if err != nil {
 		return 0, err
 	}
 	defer f.Close()
+
 	head := make([]byte, diskimage.Head)
 	n, err := io.ReadFull(f, head)
-	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+	isShort := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	if err != nil && !isShort {
 		return 0, err
 	}
+
+	// An artifact need not be a disk, so an unusable image is stored too. The host of a VM rejects it.
 	size, _ := diskimage.Recognise(head[:n])
 	return size, nil
 }
@@ -205,15 +244,19 @@ func (s *Images) announceAndWait(ctx context.Context, digest string, size uint64
 	if err != nil {
 		return nil, err
 	}
-	if _, err := s.store.Announce(ctx, &logv1.AnnounceOp{Digest: digest, Size: size, NodeId: s.store.Identity().ID, DiskBytes: diskBytes}); err != nil {
+	op := &logv1.AnnounceOp{Digest: digest, Size: size, NodeId: s.store.Identity().ID, DiskBytes: diskBytes}
+	if _, err := s.store.Announce(ctx, op); err != nil {
 		return nil, err
 	}
+
+	const pollInterval = 25 * time.Millisecond
 	deadline := time.Now().Add(client.UploadWait)
 	for {
-		view, err := s.store.State(ctx, true)
+		view, err := s.store.State(ctx, backend.Stale)
 		if err != nil {
 			return nil, err
 		}
+
 		record := view.Artifact(digest)
 		have, want := countHolders(view, record)
 		if record != nil && have >= want {
@@ -224,10 +267,11 @@ func (s *Images) announceAndWait(ctx context.Context, digest string, size uint64
 				fmt.Sprintf("the file is stored here, but after %s only %d of %d servers have it", client.UploadWait, have, want),
 				"check 'blixard cluster status', then upload the file again; this server has it already")
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
-		case <-time.After(25 * time.Millisecond):
+		case <-time.After(pollInterval):
 		}
 	}
 }

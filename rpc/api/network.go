@@ -35,13 +35,17 @@ func createNetworkCommand(req *blixardv1.CreateNetworkRequest) (*logv1.Command, 
 	if err := apierr.From(vmspec.ValidateNetwork(req.Name, spec)); err != nil {
 		return nil, err
 	}
-	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateNetwork{
-		CreateNetwork: &logv1.CreateNetworkOp{Name: req.Name, Spec: spec}}}, nil
+
+	op := &logv1.CreateNetworkOp{Name: req.Name, Spec: spec}
+	return &logv1.Command{
+		Tags: tagsOf(req.Labels, req.Annotations),
+		Op:   &logv1.Command_CreateNetwork{CreateNetwork: op},
+	}, nil
 }
 
 func (s networkService) networkOf(ctx context.Context) func(*logv1.Response) *blixardv1.Network {
 	return func(resp *logv1.Response) *blixardv1.Network {
-		view, err := s.store.State(ctx, true)
+		view, err := s.store.State(ctx, backend.Stale)
 		if err != nil {
 			return resource.Network(resp.GetNetwork(), 0, 0)
 		}
@@ -59,21 +63,31 @@ func (s networkService) GetNetwork(ctx context.Context, req *blixardv1.GetNetwor
 	if err != nil {
 		return nil, err
 	}
-	n := networkIn(view, record)
+
+	out := networkIn(view, record)
 	for address, owner := range view.Addresses().Owners(record.Spec) {
-		if len(n.Status.Addresses) == maxPage {
+		if len(out.Status.Addresses) == maxPage {
 			break
 		}
-		n.Status.Addresses = append(n.Status.Addresses, &blixardv1.NetworkAddress{
-			Address: address, Vm: owner.VM, Node: view.Node(owner.Node).GetName(), Service: owner.Service,
+		out.Status.Addresses = append(out.Status.Addresses, &blixardv1.NetworkAddress{
+			Address: address,
+			Vm:      owner.VM,
+			Node:    view.Node(owner.Node).GetName(),
+			Service: owner.Service,
 		})
 	}
-	return n, nil
+	return out, nil
 }
 
-func (s networkService) ListNetworks(ctx context.Context, req *blixardv1.ListNetworksRequest) (*blixardv1.ListNetworksResponse, error) {
+func (s networkService) ListNetworks(
+	ctx context.Context, req *blixardv1.ListNetworksRequest,
+) (*blixardv1.ListNetworksResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Network) bool) {
-		listed[*logv1.ClusterNetwork](view, after, req.Labels)(func(n *logv1.ClusterNetwork) bool { return add(n.Name, networkIn(view, n)) })
+		for network := range listed[*logv1.ClusterNetwork](view, after, req.Labels) {
+			if !add(network.Name, networkIn(view, network)) {
+				return
+			}
+		}
 	})
 	if err != nil {
 		return nil, err
@@ -93,7 +107,11 @@ func (s networkService) AllowHostPorts(ctx context.Context, req *blixardv1.Allow
 	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
 		return nil, err
 	}
-	op := &logv1.AllowHostPortsOp{Name: req.Name, Ports: resource.Each(req.Ports, resource.PortRangeRecord), Remove: req.Remove}
+	op := &logv1.AllowHostPortsOp{
+		Name:   req.Name,
+		Ports:  resource.Each(req.Ports, resource.PortRangeRecord),
+		Remove: req.Remove,
+	}
 	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_AllowHostPorts{AllowHostPorts: op}}, s.networkOf(ctx))
 }
 
@@ -101,6 +119,6 @@ func (s networkService) DeleteNetwork(ctx context.Context, req *blixardv1.Delete
 	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
 		return nil, err
 	}
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteNetwork{
-		DeleteNetwork: &logv1.DeleteNetworkOp{Name: req.Name}}}, s.networkOf(ctx))
+	op := &logv1.Command_DeleteNetwork{DeleteNetwork: &logv1.DeleteNetworkOp{Name: req.Name}}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: op}, s.networkOf(ctx))
 }

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -38,13 +37,15 @@ func (s nodeService) GetNode(ctx context.Context, req *blixardv1.GetNodeRequest)
 	if err != nil {
 		return nil, err
 	}
-	n := withoutStalePhase(s.store.Status(), resource.Node(view, record))
-	n.Status.Details = append(resource.NodeDetails(record.GetHost().GetFacts()), resource.NetworkDetails(view, record)...)
-	if n.Status.Drain != nil {
-		n.Status.Drain.Moves = resource.Each(view.DrainMoves(false, record), resource.DrainMove)
-		n.Status.Drain.Copies = resource.DrainCopies(view, record)
+
+	out := withoutStalePhase(s.store.Status(), resource.Node(view, record))
+	out.Status.Details = append(resource.NodeDetails(record.GetHost().GetFacts()), resource.NetworkDetails(view, record)...)
+	if out.Status.Drain != nil {
+		const stopLocal = false // a running drain has its own setting
+		out.Status.Drain.Moves = resource.Each(view.DrainMoves(stopLocal, record), resource.DrainMove)
+		out.Status.Drain.Copies = resource.DrainCopies(view, record)
 	}
-	return n, nil
+	return out, nil
 }
 
 func (s nodeService) ListNodes(ctx context.Context, req *blixardv1.ListNodesRequest) (*blixardv1.ListNodesResponse, error) {
@@ -64,10 +65,10 @@ func (s nodeService) ListNodes(ctx context.Context, req *blixardv1.ListNodesRequ
 
 func (s nodeService) UpdateNode(ctx context.Context, req *blixardv1.UpdateNodeRequest) (*blixardv1.Node, error) {
 	cmd, err := tagCommand(logv1.Kind_KIND_NODE, req)
-	if err == nil {
-		err = s.checkLabelRemoval(ctx, req)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := s.checkLabelRemoval(ctx, req); err != nil {
 		return nil, err
 	}
 	return s.changeNode(ctx, req, cmd)
@@ -82,8 +83,8 @@ func (s nodeService) UncordonNode(ctx context.Context, req *blixardv1.UncordonNo
 }
 
 func (s nodeService) DrainNode(ctx context.Context, req *blixardv1.DrainNodeRequest) (*blixardv1.Node, error) {
-	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: req.Name, Parallel: req.Parallel,
-		StopLocal: req.StopLocal}}})
+	op := &logv1.DrainOp{Name: req.Name, Parallel: req.Parallel, StopLocal: req.StopLocal}
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Drain{Drain: op}})
 }
 
 func (s nodeService) PromoteNode(ctx context.Context, req *blixardv1.PromoteNodeRequest) (*blixardv1.Node, error) {
@@ -95,23 +96,30 @@ func (s nodeService) DemoteNode(ctx context.Context, req *blixardv1.DemoteNodeRe
 }
 
 // PlanNodeDrain returns what a drain would do with the VMs of nodes.
-func (s nodeService) PlanNodeDrain(ctx context.Context, req *blixardv1.PlanNodeDrainRequest) (*blixardv1.PlanNodeDrainResponse, error) {
+func (s nodeService) PlanNodeDrain(
+	ctx context.Context, req *blixardv1.PlanNodeDrainRequest,
+) (*blixardv1.PlanNodeDrainResponse, error) {
 	if len(req.Names) == 0 {
 		return nil, apierr.Invalid("names", "the request names no node", "name at least one")
 	}
-	view, err := s.store.State(ctx, false)
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
+
 	var nodes []*logv1.Node
 	for _, name := range req.Names {
-		if refusal := cmp.Or(vmspec.ValidateName(name), view.MayDrain(&logv1.DrainOp{Name: name, StopLocal: req.StopLocal})); refusal != nil {
+		if refusal := vmspec.ValidateName(name); refusal != nil {
+			return nil, apierr.From(refusal)
+		}
+		if refusal := view.MayDrain(&logv1.DrainOp{Name: name, StopLocal: req.StopLocal}); refusal != nil {
 			return nil, apierr.From(refusal)
 		}
 		if n := view.NodeByName(name); !slices.Contains(nodes, n) {
 			nodes = append(nodes, n)
 		}
 	}
+
 	return &blixardv1.PlanNodeDrainResponse{
 		Moves:  resource.Each(view.DrainMoves(req.StopLocal, nodes...), resource.DrainMove),
 		Copies: resource.Each(rehearse.DrainCopies(view, nodes), resource.PlannedCopy),
@@ -119,37 +127,43 @@ func (s nodeService) PlanNodeDrain(ctx context.Context, req *blixardv1.PlanNodeD
 }
 
 func (s nodeService) ConfirmNodeOff(ctx context.Context, req *blixardv1.ConfirmNodeOffRequest) (*blixardv1.Node, error) {
-	op := &logv1.ConfirmOffOp{Name: req.Name}
-	view, err := s.store.State(ctx, false)
-	if err == nil {
-		n := view.NodeByName(req.Name)
-		op.Epoch = n.GetHost().GetEpoch() // the confirmation covers no later one
-		since := req.UnreachableSince
-		if n != nil && since != nil && !since.AsTime().Equal(n.GetHost().GetSilentSince().AsTime()) {
-			err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "unreachable_since", req.Name+" has responded in the meantime",
-				"'blixard node get "+req.Name+"' shows its state")
-		}
-	}
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
+
+	node := view.NodeByName(req.Name)
+	if node != nil && req.UnreachableSince != nil {
+		silentSince := node.GetHost().GetSilentSince().AsTime()
+		if !req.UnreachableSince.AsTime().Equal(silentSince) {
+			return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "unreachable_since",
+				req.Name+" has responded in the meantime", "'blixard node get "+req.Name+"' shows its state")
+		}
+	}
+
+	// The confirmation names the present epoch, so that it covers no later one.
+	op := &logv1.ConfirmOffOp{Name: req.Name, Epoch: node.GetHost().GetEpoch()}
 	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_ConfirmOff{ConfirmOff: op}})
 }
 
 // checkLabelRemoval refuses to remove labels that a host was started with: they would remain.
 func (s nodeService) checkLabelRemoval(ctx context.Context, req *blixardv1.UpdateNodeRequest) error {
-	view, err := s.store.State(ctx, true)
+	view, err := s.store.State(ctx, backend.Stale)
 	if err != nil {
 		return err
 	}
-	n := view.NodeByName(req.Name)
+
+	node := view.NodeByName(req.Name)
 	for _, path := range req.UpdateMask {
-		key, ok := strings.CutPrefix(path, "labels.")
-		if _, set := req.Labels[key]; !ok || set {
+		key, isLabel := strings.CutPrefix(path, "labels.")
+		_, isSet := req.Labels[key]
+		if !isLabel || isSet {
 			continue
 		}
-		value, fromFlag := n.GetHost().GetFacts().GetLabels()[key]
-		if _, changed := n.GetTags().GetLabels()[key]; fromFlag && !changed {
+
+		value, fromFlag := node.GetHost().GetFacts().GetLabels()[key]
+		_, isOverridden := node.GetTags().GetLabels()[key]
+		if fromFlag && !isOverridden {
 			return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, path,
 				fmt.Sprintf("the label %s of node %s cannot be removed: the node was started with --label %s=%s", key, req.Name, key, value),
 				fmt.Sprintf("restart the node without this label, or change its value: blixard node label %s %s=VALUE", req.Name, key))
@@ -158,8 +172,10 @@ func (s nodeService) checkLabelRemoval(ctx context.Context, req *blixardv1.Updat
 	return nil
 }
 
-func (s nodeService) ProfileNode(ctx context.Context, req *blixardv1.ProfileNodeRequest, stream *connect.ServerStream[blixardv1.ProfileNodeResponse]) error {
-	_, n, err := backend.Find(ctx, s.store, req.Name, true, (*cluster.State).NodeByName, text.NodeNotFound) // also without a quorum
+func (s nodeService) ProfileNode(
+	ctx context.Context, req *blixardv1.ProfileNodeRequest, stream *connect.ServerStream[blixardv1.ProfileNodeResponse],
+) error {
+	_, n, err := backend.Find(ctx, s.store, req.Name, backend.Stale, (*cluster.State).NodeByName, text.NodeNotFound) // also without a quorum
 	if err != nil {
 		return err
 	}

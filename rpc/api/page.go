@@ -37,52 +37,78 @@ type page[T proto.Message] struct {
 	items    []T
 	next     string
 	revision uint64
-	size     int
-	bytes    int
 }
 
 // listPage fills a page. each calls add for every item whose key comes after the given one, until
 // add returns false.
 func listPage[T proto.Message](
-	ctx context.Context, store backend.Store, req pageRequest, each func(view *cluster.State, after string, add func(key string, item T) bool),
+	ctx context.Context, store backend.Store, req pageRequest,
+	each func(view *cluster.State, after string, add func(key string, item T) bool),
 ) (*page[T], error) {
-	if req.GetPageSize() > maxPage {
-		return nil, apierr.Invalid("page_size", fmt.Sprintf("%d is too many", req.GetPageSize()), "use at most 1000, and follow next_page_token")
+	if err := validatePageRequest(req); err != nil {
+		return nil, err
 	}
-	if l, ok := req.(interface{ GetLabels() map[string]string }); ok {
-		if err := apierr.From(vmspec.ValidateLabels("labels", l.GetLabels())); err != nil {
-			return nil, err
-		}
-	}
-	after, seen, err := parsePageToken(req.GetPageToken())
+	after, firstRevision, err := parsePageToken(req.GetPageToken())
 	if err != nil {
 		return nil, err
 	}
-	view, err := store.State(ctx, req.GetStale())
-	if err == nil && view.Revision() < seen {
-		view, err = store.State(ctx, false) // this server lags behind that of the first page
-	}
+	view, err := stateAtLeast(ctx, store, req.GetStale(), firstRevision)
 	if err != nil {
 		return nil, err
 	}
-	p := &page[T]{revision: cmp.Or(seen, view.Revision()), size: cmp.Or(int(req.GetPageSize()), maxPage)}
-	last := after
+
+	p := &page[T]{revision: cmp.Or(firstRevision, view.Revision())}
+	maxItems := cmp.Or(int(req.GetPageSize()), maxPage)
+	lastKey := after
+	bytes := 0
 	each(view, after, func(key string, item T) bool {
-		p.bytes += proto.Size(item)
-		if n := len(p.items); n == p.size || n > 0 && p.bytes > maxMessageBytes {
-			p.next = pageToken(last, p.revision)
+		bytes += proto.Size(item)
+		isTooLarge := len(p.items) > 0 && bytes > maxMessageBytes // the first item always fits
+		if len(p.items) == maxItems || isTooLarge {
+			p.next = pageToken(lastKey, p.revision)
 			return false
 		}
+
 		p.items = append(p.items, item)
-		last = key
+		lastKey = key
 		return true
 	})
 	return p, nil
 }
 
+func validatePageRequest(req pageRequest) error {
+	if req.GetPageSize() > maxPage {
+		return apierr.Invalid("page_size", fmt.Sprintf("%d is too many", req.GetPageSize()), "use at most 1000, and follow next_page_token")
+	}
+	if filtered, ok := req.(interface{ GetLabels() map[string]string }); ok {
+		return apierr.From(vmspec.ValidateLabels("labels", filtered.GetLabels()))
+	}
+	return nil
+}
+
+// stateAtLeast is like Store.State, but does a linearizable read if this server has not reached a revision. Another
+// server may have returned the first page.
+func stateAtLeast(ctx context.Context, store backend.Store, stale bool, revision uint64) (*cluster.State, error) {
+	view, err := store.State(ctx, stale)
+	if err != nil {
+		return nil, err
+	}
+	if view.Revision() < revision {
+		return store.State(ctx, backend.Linearizable)
+	}
+	return view, nil
+}
+
 // listed yields the resources of a list that have some labels and further terms, after a name.
 func listed[M proto.Message](view *cluster.State, after string, labels map[string]string, terms ...index.Term) iter.Seq[M] {
-	return cluster.Find[M](view, after, append(append(index.Labels(labels), terms...), index.Listed)...)
+	all := append(index.Labels(labels), terms...)
+	all = append(all, index.Listed)
+	return cluster.Find[M](view, after, all...)
+}
+
+// matchesFilter reports whether a value passes a filter of a request. An empty filter accepts each value.
+func matchesFilter(value, filter string) bool {
+	return filter == "" || value == filter
 }
 
 func matchesLabels(have, want map[string]string) bool {
@@ -94,8 +120,14 @@ func matchesLabels(have, want map[string]string) bool {
 	return true
 }
 
-func pageToken(name string, revision uint64) string {
-	return base64.RawURLEncoding.EncodeToString(append(binary.BigEndian.AppendUint64(nil, revision), name...))
+// tokenRevisionBytes is the length of the revision at the beginning of a page token.
+const tokenRevisionBytes = 8
+
+// pageToken encodes the revision of a list, followed by the key of the last item on a page.
+func pageToken(key string, revision uint64) string {
+	token := binary.BigEndian.AppendUint64(nil, revision)
+	token = append(token, key...)
+	return base64.RawURLEncoding.EncodeToString(token)
 }
 
 // parsePageToken returns the key of the last item on the page before, and the list's revision.
@@ -103,9 +135,10 @@ func parsePageToken(token string) (key string, revision uint64, err error) {
 	if token == "" {
 		return "", 0, nil
 	}
-	b, err := base64.RawURLEncoding.DecodeString(token)
-	if err != nil || len(b) <= 8 {
+
+	decoded, err := base64.RawURLEncoding.DecodeString(token)
+	if err != nil || len(decoded) <= tokenRevisionBytes {
 		return "", 0, apierr.Invalid("page_token", "no list has returned this token", "use next_page_token unchanged, or start again without one")
 	}
-	return string(b[8:]), binary.BigEndian.Uint64(b), nil
+	return string(decoded[tokenRevisionBytes:]), binary.BigEndian.Uint64(decoded), nil
 }

@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/placement"
 	"github.com/blixard/blixard/core/record"
@@ -36,29 +35,36 @@ const (
 var rehearsing = make(chan struct{}, 1)
 
 func (s nodeService) RehearseLoss(ctx context.Context, req *blixardv1.RehearseLossRequest) (*blixardv1.RehearseLossResponse, error) {
-	if selects := len(req.Names)+len(req.Labels) > 0; selects == req.Each || selects && req.EachLabel != "" {
+	selects := len(req.Names) > 0 || len(req.Labels) > 0
+	isSelection := selects && !req.Each && req.EachLabel == ""
+	isEach := req.Each && !selects
+	if !isSelection && !isEach {
 		return nil, apierr.Invalid("each", "the request must either select nodes or set each", "set names or labels, or else each")
 	}
+
 	select {
 	case rehearsing <- struct{}{}:
 		defer func() { <-rehearsing }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	view, err := s.store.State(ctx, false)
+
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
 	if req.Each {
 		return rehearseEach(view, req.EachLabel, req.PageToken)
 	}
+
 	nodes, err := selectNodes(view, req.Names, req.Labels)
 	if err != nil {
 		return nil, err
 	}
-	b := rehearse.NewBaseline(view, nodes...)
+	baseline := rehearse.NewBaseline(view, nodes...)
 	name := strings.Join(slices.Concat(req.Names, req.Labels), ", ")
-	return &blixardv1.RehearseLossResponse{Revision: view.Revision(), Losses: []*blixardv1.Loss{resource.Loss(name, b.Lose(nodes...), b.Absent)}}, nil
+	loss := resource.Loss(name, baseline.Lose(nodes...), baseline.Absent)
+	return &blixardv1.RehearseLossResponse{Revision: view.Revision(), Losses: []*blixardv1.Loss{loss}}, nil
 }
 
 // selectNodes returns the nodes with one of the names or labels, by name.
@@ -66,6 +72,7 @@ func selectNodes(view *cluster.State, names, labels []string) ([]*logv1.Node, er
 	if len(labels) > maxLossLabels {
 		return nil, apierr.Invalid("labels", fmt.Sprintf("the request has %d labels", len(labels)), fmt.Sprintf("use at most %d", maxLossLabels))
 	}
+
 	byName := map[string]*logv1.Node{}
 	for _, name := range names {
 		if err := apierr.From(vmspec.ValidateName(name)); err != nil {
@@ -76,6 +83,7 @@ func selectNodes(view *cluster.State, names, labels []string) ([]*logv1.Node, er
 			return nil, backend.NotFound(text.NodeNotFound, name)
 		}
 	}
+
 	for _, label := range labels {
 		key, value, _ := strings.Cut(label, "=")
 		nodes := groupNodes(view, key)[key+"="+value]
@@ -86,6 +94,7 @@ func selectNodes(view *cluster.State, names, labels []string) ([]*logv1.Node, er
 			byName[n.Name] = n
 		}
 	}
+
 	return slices.SortedFunc(maps.Values(byName), func(a, b *logv1.Node) int { return cmp.Compare(a.Name, b.Name) }), nil
 }
 
@@ -111,6 +120,7 @@ func rehearseEach(view *cluster.State, key, token string) (*blixardv1.RehearseLo
 	if err != nil {
 		return nil, err
 	}
+
 	groups := groupNodes(view, key)
 	if key == "" {
 		for n := range view.Nodes {
@@ -119,85 +129,86 @@ func rehearseEach(view *cluster.State, key, token string) (*blixardv1.RehearseLo
 	} else if len(groups) == 0 {
 		return nil, errNoLabel(key)
 	}
+
 	start := time.Now()
 	bytes := 0
-	b := rehearse.NewBaseline(view)
+	baseline := rehearse.NewBaseline(view)
 	out := &blixardv1.RehearseLossResponse{Revision: view.Revision()}
 	for _, name := range slices.Sorted(maps.Keys(groups)) {
 		if name <= after {
 			continue
 		}
-		if len(out.Losses) > 0 && (time.Since(start) > lossPageTime || bytes > maxMessageBytes) {
+		isFull := time.Since(start) > lossPageTime || bytes > maxMessageBytes
+		if isFull && len(out.Losses) > 0 {
 			out.NextPageToken = pageToken(after, out.Revision)
 			break
 		}
-		l := b.Lose(groups[name]...)
-		if !slices.ContainsFunc(groups[name], record.Responds) && !slices.ContainsFunc(l.VMs, rehearse.VM.IsDown) {
+
+		forecast := baseline.Lose(groups[name]...)
+		anyResponds := slices.ContainsFunc(groups[name], record.Responds)
+		if !anyResponds && !slices.ContainsFunc(forecast.VMs, rehearse.VM.IsDown) {
 			continue
 		}
-		loss := resource.Loss(name, l, b.Absent)
-		after = name
-		bytes = bytes + proto.Size(loss)
+
+		loss := resource.Loss(name, forecast, baseline.Absent)
 		out.Losses = append(out.Losses, loss)
+		bytes += proto.Size(loss)
+		after = name
 	}
 	return out, nil
 }
 
-// absentVoters returns the names of the voters that do not respond to the leader.
-func absentVoters(st core.Status, nodes []*logv1.Node) (names []string) {
-	for _, n := range nodes {
-		if n.Server == logv1.ServerState_SERVER_STATE_VOTER && n.Id != st.Leader && !record.Responds(n) {
-			names = append(names, n.Name)
-		}
-	}
-	return names
-}
-
-// describeAbsence returns how many more voters may fail, when some are absent.
-func describeAbsence(absent []string, voters int) string {
-	who := absent[0] + " does not respond"
-	if len(absent) > 1 {
-		who = strings.Join(absent, " and ") + " do not respond"
-	}
-	if spare := (voters-1)/2 - len(absent); spare > 0 {
-		return fmt.Sprintf("%s, so only %d more may fail.", who, spare)
-	}
-	return who + ", so the next loss of a server stops the cluster."
-}
+// maxNamedNodes is how many nodes the line about a survey names for one effect.
+const maxNamedNodes = 3
 
 // describeSurvey returns the result of 'rehearse --lose any' in one line.
-func describeSurvey(r *backend.SurveyResult) string {
+func describeSurvey(result *backend.SurveyResult) string {
 	const details = "'blixard rehearse --lose any' shows"
-	if r == nil {
+	if result == nil {
 		return "The loss of each node is being rehearsed; " + details + " the result."
 	}
-	var effects []string
-	add := func(nodes []string, effect string) {
-		if nodes = slices.Compact(slices.Sorted(slices.Values(nodes))); len(nodes) > 3 {
-			effects = append(effects, fmt.Sprintf("the loss of one of %d nodes would %s", len(nodes), effect))
-		} else if len(nodes) > 0 {
-			effects = append(effects, fmt.Sprintf("the loss of %s would %s", strings.Join(nodes, " or "), effect))
-		}
+
+	title := "Rehearsal"
+	if result.Age >= time.Second {
+		title = fmt.Sprintf("Rehearsal, %s ago", result.Age.Round(time.Second))
 	}
-	down := "1 VM"
-	if r.MostDown > 1 {
-		down = fmt.Sprintf("up to %d VMs", r.MostDown)
-	}
-	if len(r.Awaited) > 0 {
-		effects = append(effects, "VMs already wait for "+strings.Join(r.Awaited[:min(len(r.Awaited), 3)], ", "))
-	}
-	add(r.NoQuorum, "end the quorum")
-	add(slices.Concat(r.NoHost, r.Waits), "leave "+down+" down")
-	add(r.NoAddress, "leave a floating address without a host")
-	line := "Rehearsal"
-	if r.Age >= time.Second {
-		line = fmt.Sprintf("Rehearsal, %s ago", r.Age.Round(time.Second))
-	}
+
+	effects := describeEffects(result)
 	switch {
 	case len(effects) > 0:
-		return line + ": " + strings.Join(effects, "; ") + ". " + details + " why."
-	case r.HasPolicyWaits:
-		return line + ": after the loss of any one node, all VMs run again except those with on_host_loss wait."
+		return title + ": " + strings.Join(effects, "; ") + ". " + details + " why."
+	case result.HasPolicyWaits:
+		return title + ": after the loss of any one node, all VMs run again except those with on_host_loss wait."
 	}
-	return line + ": after the loss of any one node, all VMs run again."
+	return title + ": after the loss of any one node, all VMs run again."
+}
+
+// describeEffects returns a clause for each kind of harm that a survey has found.
+func describeEffects(result *backend.SurveyResult) []string {
+	var effects []string
+	if awaited := result.Awaited; len(awaited) > 0 {
+		named := awaited[:min(len(awaited), maxNamedNodes)]
+		effects = append(effects, "VMs already wait for "+strings.Join(named, ", "))
+	}
+
+	down := "1 VM"
+	if result.MostDown > 1 {
+		down = fmt.Sprintf("up to %d VMs", result.MostDown)
+	}
+	effects = appendEffect(effects, result.NoQuorum, "end the quorum")
+	effects = appendEffect(effects, slices.Concat(result.NoHost, result.Waits), "leave "+down+" down")
+	return appendEffect(effects, result.NoAddress, "leave a floating address without a host")
+}
+
+// appendEffect appends a clause about what the loss of any of the nodes would do, unless there are none.
+func appendEffect(effects, nodes []string, effect string) []string {
+	nodes = slices.Sorted(slices.Values(nodes))
+	nodes = slices.Compact(nodes)
+	switch {
+	case len(nodes) == 0:
+		return effects
+	case len(nodes) > maxNamedNodes:
+		return append(effects, fmt.Sprintf("the loss of one of %d nodes would %s", len(nodes), effect))
+	}
+	return append(effects, fmt.Sprintf("the loss of %s would %s", strings.Join(nodes, " or "), effect))
 }

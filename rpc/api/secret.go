@@ -35,8 +35,9 @@ func createSecretCommand(ctx context.Context, keys *hostapi.Keys, req *blixardv1
 	if err != nil {
 		return nil, err
 	}
-	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_PutSecret{
-		PutSecret: &logv1.PutSecretOp{Name: req.Name, Encrypted: encrypted, Replace: req.Replace}}}, nil
+
+	op := &logv1.PutSecretOp{Name: req.Name, Encrypted: encrypted, Replace: req.Replace}
+	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_PutSecret{PutSecret: op}}, nil
 }
 
 func (s secretService) CreateSecret(ctx context.Context, req *blixardv1.CreateSecretRequest) (*blixardv1.Secret, error) {
@@ -48,9 +49,12 @@ func (s secretService) CreateSecret(ctx context.Context, req *blixardv1.CreateSe
 	if err != nil {
 		return nil, err
 	}
-	view := s.localState(ctx)
+
 	// The hash of a request does not cover the value, so this may be the answer to an earlier request with the same id.
-	if now := view.Secret(req.Name); now != nil && now.Revision == resp.GetSecret().Revision && s.keys.SecretDiffers(now, req.Spec.Value) {
+	view := s.localState(ctx)
+	stored := view.Secret(req.Name)
+	isFromAnswer := stored != nil && stored.Revision == resp.GetSecret().Revision
+	if isFromAnswer && s.keys.SecretDiffers(stored, req.Spec.Value) {
 		return nil, apierr.From(text.Error(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, "", text.RequestIDReused))
 	}
 	return secretIn(view, resp.GetSecret()), nil
@@ -76,6 +80,7 @@ func (s secretService) ListSecrets(ctx context.Context, req *blixardv1.ListSecre
 	if err != nil {
 		return nil, err
 	}
+
 	resp := &blixardv1.ListSecretsResponse{Revision: view.Revision()}
 	for r := range listed[*logv1.Secret](view, "", req.Labels) {
 		resp.Secrets = append(resp.Secrets, secretIn(view, r))
@@ -87,6 +92,9 @@ func (s secretService) DeleteSecret(ctx context.Context, req *blixardv1.DeleteSe
 	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
 		return nil, err
 	}
+
 	cmd := &logv1.Command{Op: &logv1.Command_DeleteSecret{DeleteSecret: &logv1.DeleteSecretOp{Name: req.Name}}}
-	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.Secret { return resource.Secret(resp.GetSecret(), nil) })
+	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.Secret {
+		return resource.Secret(resp.GetSecret(), nil)
+	})
 }

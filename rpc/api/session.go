@@ -20,8 +20,7 @@ func NewSessionService(changes *gate.Submitter) blixardv1connect.SessionServiceH
 }
 
 func (s sessionService) CreateSession(ctx context.Context, req *blixardv1.CreateSessionRequest) (*blixardv1.Session, error) {
-	cmd := sessionCommand(0, false)
-	cmd.GetSessionOp().Lock = req.Lock
+	cmd := sessionCommand(&logv1.SessionOp{Lock: req.Lock})
 	return submitChange(ctx, s.changes, req, cmd, sessionOf)
 }
 
@@ -33,20 +32,21 @@ func (s sessionService) RenewSession(ctx context.Context, req *blixardv1.RenewSe
 	if err := checkSessionID(req.Id); err != nil {
 		return nil, err
 	}
-	return submitChange(ctx, s.changes, req, sessionCommand(req.Id, false), sessionOf)
+	return submitChange(ctx, s.changes, req, sessionCommand(&logv1.SessionOp{Id: req.Id}), sessionOf)
 }
 
 func (s sessionService) DeleteSession(ctx context.Context, req *blixardv1.DeleteSessionRequest) (*blixardv1.Session, error) {
 	if err := checkSessionID(req.Id); err != nil {
 		return nil, err
 	}
-	return submitChange(ctx, s.changes, req, sessionCommand(req.Id, true), func(*logv1.Response) *blixardv1.Session {
+	cmd := sessionCommand(&logv1.SessionOp{Id: req.Id, End: true})
+	return submitChange(ctx, s.changes, req, cmd, func(*logv1.Response) *blixardv1.Session {
 		return &blixardv1.Session{Id: req.Id}
 	})
 }
 
-func sessionCommand(id uint64, end bool) *logv1.Command {
-	return &logv1.Command{Op: &logv1.Command_SessionOp{SessionOp: &logv1.SessionOp{Id: id, End: end}}}
+func sessionCommand(op *logv1.SessionOp) *logv1.Command {
+	return &logv1.Command{Op: &logv1.Command_SessionOp{SessionOp: op}}
 }
 
 func checkSessionID(id uint64) error {

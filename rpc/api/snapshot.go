@@ -38,15 +38,19 @@ func snapshotOf(resp *logv1.Response) *blixardv1.Snapshot {
 }
 
 func (s snapshotService) CreateSnapshot(ctx context.Context, req *blixardv1.CreateSnapshotRequest) (*blixardv1.Snapshot, error) {
-	err := apierr.From(vmspec.ValidateName(req.Name))
-	if err == nil {
-		err = apierr.From(vmspec.ValidateName(req.Vm))
-	}
-	if err != nil {
+	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
 		return nil, err
 	}
-	return submitChange(ctx, s.changes, req, &logv1.Command{Session: req.Session, Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateSnapshot{
-		CreateSnapshot: &logv1.CreateSnapshotOp{Name: req.Name, Vm: req.Vm}}}, snapshotOf)
+	if err := apierr.From(vmspec.ValidateName(req.Vm)); err != nil {
+		return nil, err
+	}
+
+	cmd := &logv1.Command{
+		Session: req.Session,
+		Tags:    tagsOf(req.Labels, req.Annotations),
+		Op:      &logv1.Command_CreateSnapshot{CreateSnapshot: &logv1.CreateSnapshotOp{Name: req.Name, Vm: req.Vm}},
+	}
+	return submitChange(ctx, s.changes, req, cmd, snapshotOf)
 }
 
 func (s snapshotService) GetSnapshot(ctx context.Context, req *blixardv1.GetSnapshotRequest) (*blixardv1.Snapshot, error) {
@@ -57,13 +61,19 @@ func (s snapshotService) GetSnapshot(ctx context.Context, req *blixardv1.GetSnap
 	return resource.Snapshot(record), nil
 }
 
-func (s snapshotService) ListSnapshots(ctx context.Context, req *blixardv1.ListSnapshotsRequest) (*blixardv1.ListSnapshotsResponse, error) {
+func (s snapshotService) ListSnapshots(
+	ctx context.Context, req *blixardv1.ListSnapshotsRequest,
+) (*blixardv1.ListSnapshotsResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Snapshot) bool) {
 		term := index.Listed
 		if req.Vm != "" {
 			term = index.OfVM(req.Vm)
 		}
-		listed[*logv1.VMSnapshot](view, after, req.Labels, term)(func(p *logv1.VMSnapshot) bool { return add(p.Name, resource.Snapshot(p)) })
+		for snapshot := range listed[*logv1.VMSnapshot](view, after, req.Labels, term) {
+			if !add(snapshot.Name, resource.Snapshot(snapshot)) {
+				return
+			}
+		}
 	})
 	if err != nil {
 		return nil, err
@@ -83,46 +93,51 @@ func (s snapshotService) DeleteSnapshot(ctx context.Context, req *blixardv1.Dele
 	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
 		return nil, err
 	}
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteSnapshot{
-		DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: req.Name}}}, snapshotOf)
+	op := &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: req.Name}}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: op}, snapshotOf)
 }
 
 func (s snapshotService) RestoreSnapshot(ctx context.Context, req *blixardv1.RestoreSnapshotRequest) (*blixardv1.VM, error) {
-	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_RestoreSnapshot{
-		RestoreSnapshot: &logv1.RestoreSnapshotOp{Name: req.Name}}})
+	op := &logv1.Command_RestoreSnapshot{RestoreSnapshot: &logv1.RestoreSnapshotOp{Name: req.Name}}
+	return s.changeVM(ctx, req, &logv1.Command{Op: op})
 }
 
 func (s snapshotService) CloneSnapshot(ctx context.Context, req *blixardv1.CloneSnapshotRequest) (*blixardv1.VM, error) {
 	if err := apierr.From(vmspec.ValidateName(req.Vm)); err != nil {
 		return nil, err
 	}
-	return s.changeVM(ctx, req, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CloneSnapshot{
-		CloneSnapshot: &logv1.CloneSnapshotOp{Name: req.Name, Vm: req.Vm, Memory: req.Memory}}})
+	op := &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{Name: req.Name, Vm: req.Vm, Memory: req.Memory}}
+	return s.changeVM(ctx, req, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: op})
 }
 
 // ReadSnapshot sends a snapshot, and then its files.
 func (s snapshotService) ReadSnapshot(
 	ctx context.Context, req *blixardv1.ReadSnapshotRequest, stream *connect.ServerStream[blixardv1.ReadSnapshotResponse],
 ) error {
-	view, p, err := backend.Find(ctx, s.store, req.Name, false, (*cluster.State).Snapshot, text.SnapshotNotFound)
+	view, snapshot, err := backend.Find(ctx, s.store, req.Name, backend.Linearizable, (*cluster.State).Snapshot, text.SnapshotNotFound)
 	if err != nil {
 		return err
 	}
-	host := view.Node(p.NodeId)
-	if p.State != logv1.SnapshotState_SNAPSHOT_STATE_READY || host == nil {
-		return apierr.FailedPrecondition("the snapshot "+p.Name+" is not ready", "'blixard snapshot get "+p.Name+"' shows the reason")
+	host := view.Node(snapshot.NodeId)
+	if snapshot.State != logv1.SnapshotState_SNAPSHOT_STATE_READY || host == nil {
+		return apierr.FailedPrecondition("the snapshot "+snapshot.Name+" is not ready", "'blixard snapshot get "+snapshot.Name+"' shows the reason")
 	}
-	if err := stream.Send(&blixardv1.ReadSnapshotResponse{Snapshot: resource.Snapshot(p), Data: resource.DiskData(nil)}); err != nil {
+
+	if err := stream.Send(&blixardv1.ReadSnapshotResponse{Snapshot: resource.Snapshot(snapshot), Data: resource.DiskData(nil)}); err != nil {
 		return err
 	}
-	err = s.hosts.ReadDisk(ctx, host, &hostv1.Disk{SnapshotUid: p.Uid}, func(data *logv1.VolumeData) error {
+	err = s.hosts.ReadDisk(ctx, host, &hostv1.Disk{SnapshotUid: snapshot.Uid}, func(data *logv1.VolumeData) error {
 		return stream.Send(&blixardv1.ReadSnapshotResponse{Data: resource.DiskData(data)})
 	})
-	return readError(err, "'blixard snapshot get "+p.Name+"' shows whether it still exists, and 'blixard node get "+host.Name+"' its host")
+	return readError(err,
+		"'blixard snapshot get "+snapshot.Name+"' shows whether it still exists, and 'blixard node get "+host.Name+"' its host")
 }
 
-func (s snapshotService) WriteSnapshot(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteSnapshotRequest]) (*blixardv1.Snapshot, error) {
+func (s snapshotService) WriteSnapshot(
+	ctx context.Context, stream *connect.ClientStream[blixardv1.WriteSnapshotRequest],
+) (*blixardv1.Snapshot, error) {
 	defer chunk.Drain(ctx, stream) // a repeated request also succeeds before its data was read
+
 	first, err := firstMessage(stream)
 	if err != nil {
 		return nil, err
@@ -131,67 +146,102 @@ func (s snapshotService) WriteSnapshot(ctx context.Context, stream *connect.Clie
 	if opts == nil || first.GetData() == nil {
 		return nil, apierr.Invalid("options", "the first message has no options, or no data", "send both first, then the other data")
 	}
-	p, err := s.writeSnapshot(ctx, opts, opts.VmSpec, diskParts(first.Data, stream))
+
+	snapshot, err := s.writeSnapshot(ctx, opts, opts.VmSpec, diskParts(first.Data, stream))
 	if err != nil {
 		return nil, err
 	}
-	return resource.Snapshot(p), nil
+	return resource.Snapshot(snapshot), nil
 }
 
 // writeSnapshot creates a snapshot from the files that next returns.
 func (s snapshotService) writeSnapshot(
 	ctx context.Context, opts *blixardv1.WriteSnapshotOptions, spec *blixardv1.VMSpec, next func() (*logv1.VolumeData, error),
 ) (*logv1.VMSnapshot, error) {
-	err := errors.Join(apierr.From(vmspec.ValidateName(opts.Name)), apierr.From(vmspec.ValidateVM(opts.Vm, spec)))
-	if err == nil && opts.Node != "" {
-		err = apierr.From(vmspec.ValidateName(opts.Node))
+	if err := validateSnapshotUpload(opts, spec); err != nil {
+		return nil, err
 	}
+
+	op := &logv1.AddSnapshotOp{
+		Name:       opts.Name,
+		Host:       opts.Node,
+		Vm:         opts.Vm,
+		Spec:       spec,
+		Hypervisor: opts.Hypervisor,
+		Version:    opts.HypervisorVersion,
+	}
+	cmd := &logv1.Command{Session: opts.Session, Op: &logv1.Command_AddSnapshot{AddSnapshot: op}}
+	resp, err := s.changes.Submit(ctx, opts.RequestId, cmd)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := s.changes.Submit(ctx, opts.RequestId, &logv1.Command{Session: opts.Session, Op: &logv1.Command_AddSnapshot{AddSnapshot: &logv1.AddSnapshotOp{
-		Name: opts.Name, Host: opts.Node, Vm: opts.Vm, Spec: spec, Hypervisor: opts.Hypervisor, Version: opts.HypervisorVersion}}})
+	snapshot := resp.GetSnapshot()
+
+	view, err := s.store.State(ctx, backend.Stale)
 	if err != nil {
-		return nil, err
+		return s.abortUpload(ctx, snapshot, err)
 	}
-	p := resp.GetSnapshot()
-	view, err := s.store.State(ctx, true)
-	if err != nil {
-		return s.abortUpload(ctx, p, err)
-	}
-	host, ready := view.UploadTarget(p)
+	host, ready := view.UploadTarget(snapshot)
 	switch {
 	case ready != nil: // a retry after a lost response
 		return ready, nil
 	case host == nil:
-		return nil, apierr.FailedPrecondition("the host no longer expects the snapshot "+p.Name, "start the upload again, with a new request id")
+		return nil, apierr.FailedPrecondition("the host no longer expects the snapshot "+snapshot.Name,
+			"start the upload again, with a new request id")
 	}
-	image, err := s.hosts.WriteDisk(ctx, host, &hostv1.Disk{SnapshotUid: p.Uid}, next)
-	if err == nil && image == nil {
-		err = errors.New("the snapshot's host has not reported the result")
-	}
-	if err == nil {
-		resp, err = s.changes.Submit(ctx, "",
-			&logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{Name: p.Name, Uid: p.Uid, Image: image}}})
-	}
+
+	added, err := s.sendSnapshot(ctx, host, snapshot, next)
 	if err != nil {
-		return s.abortUpload(ctx, p, err)
+		return s.abortUpload(ctx, snapshot, err)
 	}
-	return resp.GetSnapshot(), nil
+	return added, nil
+}
+
+func validateSnapshotUpload(opts *blixardv1.WriteSnapshotOptions, spec *blixardv1.VMSpec) error {
+	if err := apierr.From(vmspec.ValidateName(opts.Name)); err != nil {
+		return err
+	}
+	if err := apierr.From(vmspec.ValidateVM(opts.Vm, spec)); err != nil {
+		return err
+	}
+	if opts.Node == "" {
+		return nil
+	}
+	return apierr.From(vmspec.ValidateName(opts.Node))
+}
+
+// sendSnapshot copies the files of a snapshot to its host, and records that they are complete.
+func (s snapshotService) sendSnapshot(
+	ctx context.Context, host *logv1.Node, snapshot *logv1.VMSnapshot, next func() (*logv1.VolumeData, error),
+) (*logv1.VMSnapshot, error) {
+	image, err := s.hosts.WriteDisk(ctx, host, &hostv1.Disk{SnapshotUid: snapshot.Uid}, next)
+	if err != nil {
+		return nil, err
+	}
+	if image == nil {
+		return nil, errors.New("the snapshot's host has not reported the result")
+	}
+
+	op := &logv1.SnapshotAddedOp{Name: snapshot.Name, Uid: snapshot.Uid, Image: image}
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: op}})
+	return resp.GetSnapshot(), err
 }
 
 // abortUpload deletes a snapshot whose upload has failed, or returns it if it is ready after all. If
 // the deletion fails too, the snapshot stays listed as being created, and can be deleted by name.
-func (s snapshotService) abortUpload(ctx context.Context, p *logv1.VMSnapshot, cause error) (*logv1.VMSnapshot, error) {
+func (s snapshotService) abortUpload(ctx context.Context, snapshot *logv1.VMSnapshot, cause error) (*logv1.VMSnapshot, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
 	defer cancel()
-	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: p.Name, Uid: p.Uid}}})
+
+	op := &logv1.DeleteSnapshotOp{Name: snapshot.Name, Uid: snapshot.Uid}
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_DeleteSnapshot{DeleteSnapshot: op}})
 	if current := resp.GetSnapshot(); err == nil && current.GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY {
 		return current, nil
 	}
-	if errors.As(cause, new(*apierr.Refusal)) {
+
+	if isRefusal(cause) {
 		return nil, cause
 	}
-	return nil, apierr.FailedPrecondition(fmt.Sprintf("%s can't resume from this memory: %v", p.Node, cause),
+	return nil, apierr.FailedPrecondition(fmt.Sprintf("%s can't resume from this memory: %v", snapshot.Node, cause),
 		"correct the cause, and run the command again, or use another host")
 }

@@ -2,8 +2,6 @@ package api
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"iter"
 	"math"
 	"slices"
@@ -39,7 +37,9 @@ type vmService struct {
 }
 
 // NewVMService returns VMService of the public API. check may be nil.
-func NewVMService(store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, keys *hostapi.Keys, check SpecCheck) blixardv1connect.VMServiceHandler {
+func NewVMService(
+	store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, keys *hostapi.Keys, check SpecCheck,
+) blixardv1connect.VMServiceHandler {
 	return vmService{editor{store, changes}, hosts, keys, check}
 }
 
@@ -60,16 +60,23 @@ func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMReq
 	if err := s.validateSpec(ctx, name, req.Spec); err != nil {
 		return nil, err
 	}
-	var takeOver *logv1.TakeOver
-	if t := req.TakeOver; t != nil {
-		takeOver = &logv1.TakeOver{Node: t.Node, Directory: t.Directory}
-	}
 	if req.Stopped && req.AwaitClient {
 		return nil, apierr.Invalid("await_client", "a stopped VM does not start its program", "set it in StartVM")
 	}
-	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{
-		Name: req.Name, NamePrefix: req.NamePrefix, Spec: req.Spec, TakeOver: takeOver, Stopped: req.Stopped, AwaitClient: req.AwaitClient,
-		ValidateOnly: req.ValidateOnly, BeforeUpload: req.BeforeUpload}}}, nil
+
+	op := &logv1.CreateVMOp{
+		Name:         req.Name,
+		NamePrefix:   req.NamePrefix,
+		Spec:         req.Spec,
+		Stopped:      req.Stopped,
+		AwaitClient:  req.AwaitClient,
+		ValidateOnly: req.ValidateOnly,
+		BeforeUpload: req.BeforeUpload,
+	}
+	if req.TakeOver != nil {
+		op.TakeOver = &logv1.TakeOver{Node: req.TakeOver.Node, Directory: req.TakeOver.Directory}
+	}
+	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{CreateVm: op}}, nil
 }
 
 func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*blixardv1.VM, error) {
@@ -83,9 +90,10 @@ func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*bli
 func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (*blixardv1.ListVMsResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.VM) bool) {
 		for vm := range candidateVMs(view, after, req) {
-			matches := matchesLabels(vm.GetTags().GetLabels(), req.Labels) && (req.HostPort == 0 || publishes(vm.Spec, req.HostPort, lastHostPort(req)))
-			matches = matches && (req.Project == "" || vm.GetTags().GetAnnotations()[vmspec.ProjectAnnotation] == req.Project)
-			if matches && !add(vm.Name, resource.VMIn(view, view.Shown(vm))) {
+			if !matchesVM(req, vm) {
+				continue
+			}
+			if !add(vm.Name, resource.VMIn(view, view.Shown(vm))) {
 				return
 			}
 		}
@@ -94,6 +102,17 @@ func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (
 		return nil, err
 	}
 	return &blixardv1.ListVMsResponse{Vms: p.items, NextPageToken: p.next, Revision: p.revision}, nil
+}
+
+// matchesVM reports whether a VM has the labels, the port and the project of a request.
+func matchesVM(req *blixardv1.ListVMsRequest, vm *logv1.VM) bool {
+	if !matchesLabels(vm.GetTags().GetLabels(), req.Labels) {
+		return false
+	}
+	if req.HostPort != 0 && !publishes(vm.Spec, req.HostPort, lastHostPort(req)) {
+		return false
+	}
+	return matchesFilter(vm.GetTags().GetAnnotations()[vmspec.ProjectAnnotation], req.Project)
 }
 
 // candidateVMs yields the VMs after a name that are on the node of a request, and may match its other filters.
@@ -112,27 +131,35 @@ func candidateVMs(view *cluster.State, after string, req *blixardv1.ListVMsReque
 			list = slices.AppendSeq(list, cluster.Find[*logv1.VM](view, after, term))
 		}
 	case req.Project != "":
-		return cluster.Find[*logv1.VM](view, after, append(index.Labels(req.Labels), index.OfProject(req.Project))...)
+		terms := append(index.Labels(req.Labels), index.OfProject(req.Project))
+		return cluster.Find[*logv1.VM](view, after, terms...)
 	case len(req.Labels) > 0:
 		return cluster.Find[*logv1.VM](view, after, index.Labels(req.Labels)...)
 	default:
 		return func(yield func(*logv1.VM) bool) { view.VMs(after, yield) }
 	}
+
 	slices.SortFunc(list, func(a, b *logv1.VM) int { return strings.Compare(a.Name, b.Name) })
 	return slices.Values(slices.Compact(list))
 }
 
+// lastHostPort returns the end of the range of ports in a request.
 func lastHostPort(req *blixardv1.ListVMsRequest) uint32 {
-	return uint32(min(uint64(req.HostPort)+uint64(max(req.HostPortCount, 1))-1, math.MaxUint16))
+	count := max(req.HostPortCount, 1)
+	last := uint64(req.HostPort) + uint64(count) - 1
+	return uint32(min(last, math.MaxUint16))
 }
 
 // publishes reports whether a spec has a host port from first to last.
 func publishes(spec *blixardv1.VMSpec, first, last uint32) bool {
-	return slices.ContainsFunc(spec.NetworkInterfaces(), func(w *blixardv1.Interface) bool {
-		return slices.ContainsFunc(w.Ports, func(p *blixardv1.PortForward) bool {
-			return p.HostPort <= last && first <= vmspec.LastPort(vmspec.HostPorts(p))
-		})
-	})
+	for _, nic := range spec.NetworkInterfaces() {
+		for _, port := range nic.Ports {
+			if port.HostPort <= last && first <= vmspec.LastPort(vmspec.HostPorts(port)) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func (s vmService) UpdateVM(ctx context.Context, req *blixardv1.UpdateVMRequest) (*blixardv1.VM, error) {
@@ -145,25 +172,40 @@ func (s vmService) UpdateVM(ctx context.Context, req *blixardv1.UpdateVMRequest)
 
 // updateCommand validates a request, and returns its command.
 func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMRequest, validateOnly bool) (*logv1.Command, error) {
-	tags, fields, changesSpec, err := splitUpdate(req, req.Spec != nil)
+	tags, fields, err := splitUpdate(req)
 	if err != nil {
 		return nil, err
 	}
-	if !changesSpec && !validateOnly && !req.ResolveImage && len(req.DetachPaths) == 0 {
+
+	changesSpec := len(fields) > 0
+	if len(req.UpdateMask) == 0 {
+		changesSpec = req.Spec != nil
+	}
+	changesVM := changesSpec || req.ResolveImage || len(req.DetachPaths) > 0
+	if !changesVM && !validateOnly {
 		return tagOnly(logv1.Kind_KIND_VM, req.Name, tags), nil
 	}
+
 	if err := s.validateUpdate(ctx, req, fields); err != nil {
 		return nil, err
 	}
-	return &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
-		Name: req.Name, Spec: req.Spec, Merge: true, Fields: fields, ValidateOnly: validateOnly, Restart: req.Restart,
-		ResolveImage: req.ResolveImage, DetachPaths: req.DetachPaths}}}, nil
+	op := &logv1.UpdateVMOp{
+		Name:         req.Name,
+		Spec:         req.Spec,
+		Merge:        true,
+		Fields:       fields,
+		ValidateOnly: validateOnly,
+		Restart:      req.Restart,
+		ResolveImage: req.ResolveImage,
+		DetachPaths:  req.DetachPaths,
+	}
+	return &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: op}}, nil
 }
 
 // validateUpdate rejects an invalid change of a spec early. The final check is in Apply, which merges
 // the change with the newest spec.
 func (s vmService) validateUpdate(ctx context.Context, req *blixardv1.UpdateVMRequest, fields []string) error {
-	one, err := s.store.VM(ctx, req.Name, false)
+	one, err := s.store.VM(ctx, req.Name, backend.Linearizable)
 	if isNotFound(err) {
 		// The request may still have been executed before, so only its mask can be checked.
 		_, _, refusal := vmspec.Merge(nil, req.Spec, fields)
@@ -185,8 +227,8 @@ func (s vmService) DeleteVM(ctx context.Context, req *blixardv1.DeleteVMRequest)
 	if err != nil {
 		return nil, err
 	}
-	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_DeleteVm{
-		DeleteVm: &logv1.DeleteVMOp{Name: req.Name, Volumes: req.DeleteVolumes, KeepDisks: req.KeepDisks, StopGraceMs: grace}}})
+	op := &logv1.DeleteVMOp{Name: req.Name, Volumes: req.DeleteVolumes, KeepDisks: req.KeepDisks, StopGraceMs: grace}
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: op}})
 }
 
 // stopGraceMs converts the grace period of a request, which may be nil.
@@ -194,6 +236,7 @@ func stopGraceMs(grace *durationpb.Duration) (*uint32, error) {
 	if grace == nil {
 		return nil, nil
 	}
+
 	ms := grace.AsDuration().Milliseconds()
 	if ms < 0 || ms > vmspec.MaxGraceMs {
 		return nil, apierr.Invalid("stop_grace", grace.AsDuration().String()+" is out of range", "use at most 10 min")
@@ -202,7 +245,8 @@ func stopGraceMs(grace *durationpb.Duration) (*uint32, error) {
 }
 
 func (s vmService) StartVM(ctx context.Context, req *blixardv1.StartVMRequest) (*blixardv1.VM, error) {
-	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, Run: true, NewDisks: req.NewDisks, AwaitClient: req.AwaitClient}))
+	op := &logv1.PowerOp{Name: req.Name, Run: true, NewDisks: req.NewDisks, AwaitClient: req.AwaitClient}
+	return s.changeVM(ctx, req, powerCommand(op))
 }
 
 func (s vmService) StopVM(ctx context.Context, req *blixardv1.StopVMRequest) (*blixardv1.VM, error) {
@@ -218,7 +262,8 @@ func (s vmService) RestartVM(ctx context.Context, req *blixardv1.RestartVMReques
 	if err != nil {
 		return nil, err
 	}
-	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, Run: true, Restart: true, StopGraceMs: grace, AwaitClient: req.AwaitClient}))
+	op := &logv1.PowerOp{Name: req.Name, Run: true, Restart: true, StopGraceMs: grace, AwaitClient: req.AwaitClient}
+	return s.changeVM(ctx, req, powerCommand(op))
 }
 
 func powerCommand(op *logv1.PowerOp) *logv1.Command {
@@ -226,7 +271,8 @@ func powerCommand(op *logv1.PowerOp) *logv1.Command {
 }
 
 func (s vmService) PauseVM(ctx context.Context, req *blixardv1.PauseVMRequest) (*blixardv1.VM, error) {
-	return s.changeVM(ctx, req, &logv1.Command{Session: req.Session, Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: req.Name, Paused: true}}})
+	op := &logv1.PauseOp{Name: req.Name, Paused: true}
+	return s.changeVM(ctx, req, &logv1.Command{Session: req.Session, Op: &logv1.Command_Pause{Pause: op}})
 }
 
 func (s vmService) ResumeVM(ctx context.Context, req *blixardv1.ResumeVMRequest) (*blixardv1.VM, error) {
@@ -234,35 +280,47 @@ func (s vmService) ResumeVM(ctx context.Context, req *blixardv1.ResumeVMRequest)
 }
 
 func (s vmService) RollbackVM(ctx context.Context, req *blixardv1.RollbackVMRequest) (*blixardv1.VM, error) {
-	return s.changeVM(ctx, req, &logv1.Command{Tags: tagsOf(nil, req.Annotations), Op: &logv1.Command_RollbackVm{
-		RollbackVm: &logv1.RollbackVMOp{Name: req.Name, SpecGeneration: req.Generation, Restart: req.Restart}}})
+	op := &logv1.RollbackVMOp{Name: req.Name, SpecGeneration: req.Generation, Restart: req.Restart}
+	return s.changeVM(ctx, req, &logv1.Command{Tags: tagsOf(nil, req.Annotations), Op: &logv1.Command_RollbackVm{RollbackVm: op}})
 }
 
 func (s vmService) BuildVM(ctx context.Context, req *blixardv1.BuildVMRequest) (*blixardv1.VM, error) {
-	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_BuildVm{
-		BuildVm: &logv1.BuildVMOp{Name: req.Name, Refresh: req.Refresh, Prebuild: req.Prebuild, Restart: req.Restart}}})
+	op := &logv1.BuildVMOp{Name: req.Name, Refresh: req.Refresh, Prebuild: req.Prebuild, Restart: req.Restart}
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_BuildVm{BuildVm: op}})
 }
 
+const maxMigrationTimeout = 24 * time.Hour
+
 func (s vmService) MigrateVM(ctx context.Context, req *blixardv1.MigrateVMRequest) (*blixardv1.VM, error) {
-	timeout := req.GetTimeout().AsDuration().Milliseconds()
-	if timeout < 0 || timeout > 86_400_000 {
+	timeoutMs := req.GetTimeout().AsDuration().Milliseconds()
+	if timeoutMs < 0 || timeoutMs > maxMigrationTimeout.Milliseconds() {
 		return nil, apierr.Invalid("timeout", "the value is out of range", "use 1 s to 24 h")
 	}
-	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{
-		Name: req.Name, To: req.Node, Offline: req.Offline, TimeoutMs: uint32(timeout), ValidateOnly: req.ValidateOnly}}})
+
+	op := &logv1.MigrateVMOp{
+		Name:         req.Name,
+		To:           req.Node,
+		Offline:      req.Offline,
+		TimeoutMs:    uint32(timeoutMs),
+		ValidateOnly: req.ValidateOnly,
+	}
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: op}})
 }
 
 func (s vmService) CancelVMMigration(ctx context.Context, req *blixardv1.CancelVMMigrationRequest) (*blixardv1.VM, error) {
-	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_CancelMigration{
-		CancelMigration: &logv1.CancelMigrationOp{Name: req.Name, Id: req.MigrationId}}})
+	op := &logv1.CancelMigrationOp{Name: req.Name, Id: req.MigrationId}
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_CancelMigration{CancelMigration: op}})
 }
 
-func (s vmService) ListVMGenerations(ctx context.Context, req *blixardv1.ListVMGenerationsRequest) (*blixardv1.ListVMGenerationsResponse, error) {
+func (s vmService) ListVMGenerations(
+	ctx context.Context, req *blixardv1.ListVMGenerationsRequest,
+) (*blixardv1.ListVMGenerationsResponse, error) {
 	one, err := s.store.VM(ctx, req.Name, req.Stale)
 	if err != nil {
 		return nil, err
 	}
-	return &blixardv1.ListVMGenerationsResponse{Generations: resource.Generations(one.VM, one.History, nodeNames(ctx, s.store))}, nil
+	generations := resource.Generations(one.VM, one.History, nodeNames(ctx, s.store))
+	return &blixardv1.ListVMGenerationsResponse{Generations: generations}, nil
 }
 
 func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMRequest) (*blixardv1.ExplainVMResponse, error) {
@@ -271,104 +329,24 @@ func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMReques
 		return nil, err
 	}
 	out, refusal := view.Explain(vm.Name, int(req.MaxHosts))
-	return &blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: resource.Verdicts(out.GetVerdicts())}, apierr.From(refusal)
+	if refusal != nil {
+		return nil, apierr.From(refusal)
+	}
+	return &blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: resource.Verdicts(out.GetVerdicts())}, nil
 }
 
 // validateSpec rejects a spec before it is proposed, with the checks of Apply and with checkVM.
 func (s vmService) validateSpec(ctx context.Context, name string, spec *blixardv1.VMSpec) error {
-	if err := apierr.From(vmspec.ValidateVM(name, spec)); err != nil || s.checkVM == nil {
+	if err := apierr.From(vmspec.ValidateVM(name, spec)); err != nil {
 		return err
 	}
-	if err := gate.Require(ctx, access.ReachHost); err != nil && vmspec.ReachesHost(spec) { // before Nix reads it
+	if s.checkVM == nil {
+		return nil
+	}
+
+	// Nix must not read a spec that the caller may not use.
+	if err := gate.Require(ctx, access.ReachHost); err != nil && vmspec.ReachesHost(spec) {
 		return err
 	}
 	return s.checkVM(ctx, spec)
-}
-
-const (
-	defaultWait = 30 * time.Second
-	maxWait     = 10 * time.Minute
-)
-
-func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*blixardv1.VM, error) {
-	timeout := defaultWait
-	if req.Timeout != nil {
-		timeout = req.Timeout.AsDuration()
-	}
-	if timeout < 0 || timeout > maxWait {
-		return nil, apierr.Invalid("timeout", "the value is out of range", "use at most 10 min, and wait again")
-	}
-	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
-		return nil, err
-	}
-	view, err := s.store.State(ctx, false)
-	if err != nil {
-		return nil, err
-	}
-	waiting, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-
-	last := &blixardv1.VM{Name: req.Name, Uid: req.Uid}
-	// Most waits are short, so the pause grows with the wait.
-	for begin := time.Now(); err == nil; view, err = s.awaitChange(waiting, view, min(time.Since(begin)/16, watchPause)) {
-		vm := view.VM(req.Name)
-		if vm == nil || req.Uid != "" && req.Uid != vm.Uid {
-			endsWithDeletion := req.Condition == blixardv1.VMCondition_VM_CONDITION_STOPPED && last.GetSpec().GetDeleteAfterEnd()
-			if req.Condition == blixardv1.VMCondition_VM_CONDITION_DELETED || endsWithDeletion {
-				s.awaitDiskDeletion(waiting, view, last.Uid)
-				return last, nil
-			}
-			return nil, apierr.NotFound("the VM "+req.Name+" does not exist, or has another uid", "")
-		}
-		vm = view.Shown(vm)
-		last = resource.VMIn(view, vm)
-		if view.Revision() < req.Revision || req.Condition == blixardv1.VMCondition_VM_CONDITION_COPIED && resource.IsCopyingVM(last) {
-			continue
-		}
-		if done, refusal := resource.Fulfils(vm, req.Condition, req.Revision); done || refusal != nil {
-			return last, apierr.From(refusal)
-		}
-	}
-	if ctx.Err() != nil || waiting.Err() == nil && !errors.Is(err, context.DeadlineExceeded) {
-		return nil, err
-	}
-	return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_TIMED_OUT, "",
-		fmt.Sprintf("the VM %s did not reach the condition within %s: %s, %s", req.Name, timeout, last.Status.Phase, last.Status.Message), "wait again")
-}
-
-// diskDeletionWait limits the wait for the disks of a deleted VM, because a locked file or a hung disk can keep them.
-const diskDeletionWait = 5 * time.Second
-
-// awaitDiskDeletion waits until the responding hosts have deleted the own volumes of a VM that is gone. The client's
-// next command may need their space, or may remove their host.
-func (s vmService) awaitDiskDeletion(ctx context.Context, view *cluster.State, uid string) {
-	ctx, cancel := context.WithTimeout(ctx, diskDeletionWait)
-	defer cancel()
-
-	isPending := func(v *logv1.ClusterVolume) bool { return v.Deleting && record.Responds(view.Node(v.NodeId)) }
-	for slices.ContainsFunc(view.OwnVolumes(&logv1.VM{Uid: uid}), isPending) {
-		next, err := s.awaitChange(ctx, view, 0)
-		if err != nil {
-			return
-		}
-		view = next
-	}
-}
-
-// awaitChange returns the local state once it has changed, but not before a pause.
-func (s vmService) awaitChange(ctx context.Context, from *cluster.State, pause time.Duration) (*cluster.State, error) {
-	select {
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	case <-time.After(pause):
-	}
-	for {
-		view, err := s.store.Await(ctx, from.Revision())
-		if err != nil || ctx.Err() != nil {
-			return nil, errors.Join(err, ctx.Err())
-		}
-		if view.Revision() > from.Revision() {
-			return view, nil
-		}
-	}
 }

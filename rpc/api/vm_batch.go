@@ -14,25 +14,31 @@ import (
 // maxBatch limits how long one call can delay the requests of others.
 const maxBatch = 1000
 
-func (s vmService) BatchCreateVMs(ctx context.Context, req *blixardv1.BatchCreateVMsRequest) (*blixardv1.BatchCreateVMsResponse, error) {
+func (s vmService) BatchCreateVMs(
+	ctx context.Context, req *blixardv1.BatchCreateVMsRequest,
+) (*blixardv1.BatchCreateVMsResponse, error) {
 	if len(req.Requests) > maxBatch {
-		return nil, apierr.Invalid("requests", fmt.Sprintf("the batch has %d requests", len(req.Requests)), fmt.Sprintf("send at most %d at once", maxBatch))
+		return nil, apierr.Invalid("requests", fmt.Sprintf("the batch has %d requests", len(req.Requests)),
+			fmt.Sprintf("send at most %d at once", maxBatch))
 	}
+
 	changes := make([]*backend.Change, len(req.Requests))
-	for i, r := range req.Requests {
-		changes[i] = &backend.Change{RequestID: r.RequestId}
-		changes[i].Command, changes[i].Err = s.createCommand(ctx, r)
+	for i, create := range req.Requests {
+		changes[i] = &backend.Change{RequestID: create.RequestId}
+		changes[i].Command, changes[i].Err = s.createCommand(ctx, create)
 	}
 	if err := s.changes.SubmitBatch(ctx, req.RequestId, changes); err != nil {
 		return nil, err
 	}
+
 	out := &blixardv1.BatchCreateVMsResponse{Results: make([]*blixardv1.CreateVMResult, len(changes))}
-	for i, c := range changes {
-		result := &blixardv1.CreateVMResult{RequestId: c.RequestID}
-		if refusal, _ := apierr.Refused(c.Err); refusal != nil {
-			result.Error, result.Code = apierr.PublicDetail(refusal), uint32(connect.CodeOf(apierr.Wire(c.Err)))
+	for i, change := range changes {
+		result := &blixardv1.CreateVMResult{RequestId: change.RequestID}
+		if refusal, _ := apierr.Refused(change.Err); refusal != nil {
+			result.Error = apierr.PublicDetail(refusal)
+			result.Code = uint32(connect.CodeOf(apierr.Wire(change.Err)))
 		} else {
-			result.Vm = s.convertVM(ctx, c.Response.GetVm())
+			result.Vm = s.convertVM(ctx, change.Response.GetVm())
 		}
 		out.Results[i] = result
 	}

@@ -17,6 +17,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm/guest/abi"
@@ -24,35 +25,41 @@ import (
 
 // StreamVMLogs streams a log from the VM's host. The host is looked up in the local state, so that a console
 // can be read without a quorum.
-func (s vmService) StreamVMLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequest, stream *connect.ServerStream[blixardv1.StreamVMLogsResponse]) error {
+func (s vmService) StreamVMLogs(
+	ctx context.Context, req *blixardv1.StreamVMLogsRequest, stream *connect.ServerStream[blixardv1.StreamVMLogsResponse],
+) error {
 	send := func(data []byte, position string) error {
 		return stream.Send(&blixardv1.StreamVMLogsResponse{Data: data, Position: position})
 	}
+
 	// An empty message opens the stream before any data exists. Later empty messages are heartbeats.
 	if err := send(nil, ""); err != nil {
 		return err
 	}
+
 	reading, cancel := context.WithCancel(ctx)
 	log := &vmLog{service: s, request: req, ctx: reading, cancel: cancel}
 	idle := false // nothing was sent since the last beat
-	err := chunk.Pump(ctx, log, func(b []byte, position string) error {
+	sendData := func(data []byte, position string) error {
 		idle = false
-		switch hasMarks := log.hasMarks(); {
-		case hasMarks && !req.MarkStderr:
-			b = abi.ReplaceMarks(b, "")
-		case !hasMarks && req.MarkStderr:
-			b = abi.ReplaceMarks(b, "\uFFFD")
-		}
-		return send(b, position)
-	}, func() error {
-		if req.Follow && idle && log.hasLeftHost(ctx) { // and all that was written there has been sent
+		return send(log.convertMarks(data), position)
+	}
+	beat := func() error {
+		// The log of a former host is left only when it is idle, so that all of its data has been sent.
+		mayLeave := req.Follow && idle
+		if mayLeave && log.hasLeftHost(ctx) {
 			return errLogMoved
 		}
 		idle = true
 		return send(nil, "")
-	})
-	if err != nil || !req.Follow || req.Build {
+	}
+	if err := chunk.Pump(ctx, log, sendData, beat); err != nil {
 		return err
+	}
+
+	followsConsole := req.Follow && !req.Build
+	if !followsConsole {
+		return nil
 	}
 	return s.endOfLogError(ctx, req.Name, log.uid)
 }
@@ -63,12 +70,14 @@ var errLogMoved = connect.NewError(connect.CodeUnavailable, errors.New("the VM h
 // endOfLogError returns nil if the VM whose console was removed is deleted. Otherwise the VM has left its
 // host, and has another console soon.
 func (s vmService) endOfLogError(ctx context.Context, name, uid string) error {
-	one, err := s.store.VM(ctx, name, false)
+	one, err := s.store.VM(ctx, name, backend.Linearizable)
 	switch {
-	case isNotFound(err), err == nil && (one.VM.Uid != uid || one.VM.Deleting):
+	case isNotFound(err):
 		return nil
 	case err != nil:
 		return err
+	case one.VM.Uid != uid, one.VM.Deleting:
+		return nil
 	}
 	return errLogMoved
 }
@@ -80,41 +89,60 @@ func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsReque
 	if err != nil {
 		return nil, nil, err
 	}
-	isOtherVM := func(one *cluster.One) bool { return from.uid != "" && one.VM.Uid != from.uid }
-	one, err := s.store.VM(ctx, req.Name, true)
-	if err != nil || one.Node == nil || isOtherVM(one) {
-		one, err = s.store.VM(ctx, req.Name, false)
-	}
-	switch {
-	case from.uid != "" && isNotFound(err), err == nil && isOtherVM(one):
-		return nil, nil, io.EOF
-	case err != nil:
+	one, err := s.findLogOwner(ctx, req.Name, from.uid)
+	if err != nil {
 		return nil, nil, err
 	}
-	vm := one.VM
 	host := one.Node
-	if err := checkHasLog(vm, host, req.Build); err != nil {
+	if err := checkHasLog(one.VM, host, req.Build); err != nil {
 		return nil, nil, err
 	}
-	q := &hostv1.ReadLogRequest{VmUid: vm.Uid, Build: req.Build, Follow: req.Follow, Timestamps: req.Timestamps}
+
+	// A position is valid only on its own host. The log of another host is read from its beginning.
+	query := &hostv1.ReadLogRequest{VmUid: one.VM.Uid, Build: req.Build, Follow: req.Follow, Timestamps: req.Timestamps}
 	if from.uid == "" {
-		q.TailBytes = req.TailBytes
+		query.TailBytes = req.TailBytes
 	} else if from.node == host.Id {
-		q.Position = from.at
+		query.Position = from.at
 	}
-	r, err := s.hosts.OpenLog(ctx, host, q)
+
+	log, err := s.hosts.OpenLog(ctx, host, query)
 	if errors.Is(err, fs.ErrNotExist) {
-		what := "no console log on %s yet: the VM has not been started there"
-		follow := "logs -f "
-		if req.Build {
-			what = "no build log on %s, because it was not built there; builds of other hosts are copied"
-			follow = "logs --build -f "
-		}
-		err = apierr.FailedPrecondition(
-			fmt.Sprintf("the VM %s has "+what, vm.Name, host.Name),
-			"wait for it with 'blixard "+follow+vm.Name+"', or see 'blixard vm explain "+vm.Name+"'")
+		return nil, nil, errNoLog(one.VM.Name, host.Name, req.Build)
 	}
-	return one, r, err
+	return one, log, err
+}
+
+// findLogOwner returns the VM with a name. If uid is not empty, the error is io.EOF unless the VM exists and has that uid.
+func (s vmService) findLogOwner(ctx context.Context, name, uid string) (*cluster.One, error) {
+	one, err := s.store.VM(ctx, name, backend.Stale)
+	isFound := err == nil && one.Node != nil && matchesFilter(one.VM.Uid, uid)
+	if isFound {
+		return one, nil
+	}
+
+	// The local state may lag.
+	one, err = s.store.VM(ctx, name, backend.Linearizable)
+	switch {
+	case uid != "" && isNotFound(err):
+		return nil, io.EOF
+	case err != nil:
+		return nil, err
+	case !matchesFilter(one.VM.Uid, uid):
+		return nil, io.EOF
+	}
+	return one, nil
+}
+
+// errNoLog returns the error for a host without the console log or the build log of a VM.
+func errNoLog(vm, host string, build bool) error {
+	message := fmt.Sprintf("the VM %s has no console log on %s yet: the VM has not been started there", vm, host)
+	follow := "blixard logs -f " + vm
+	if build {
+		message = fmt.Sprintf("the VM %s has no build log on %s, because it was not built there; builds of other hosts are copied", vm, host)
+		follow = "blixard logs --build -f " + vm
+	}
+	return apierr.FailedPrecondition(message, "wait for it with '"+follow+"', or see 'blixard vm explain "+vm+"'")
 }
 
 // logPosition is a position in the log of a VM on one host.
@@ -126,20 +154,19 @@ type logPosition struct {
 
 func (p logPosition) String() string { return fmt.Sprintf("%s/%d/%s", p.uid, p.node, p.at) }
 
-func parseLogPosition(text string) (p logPosition, err error) {
+// parseLogPosition parses the result of logPosition.String, or "".
+func parseLogPosition(text string) (logPosition, error) {
 	if text == "" {
-		return p, nil
+		return logPosition{}, nil
 	}
-	fields := strings.SplitN(text, "/", 3)
-	if len(fields) == 3 && fields[0] != "" {
-		p.uid = fields[0]
-		p.at = fields[2]
-		p.node, err = strconv.ParseUint(fields[1], 10, 64)
-		if err == nil {
-			return p, nil
-		}
+
+	uid, rest, _ := strings.Cut(text, "/")
+	nodeText, at, isComplete := strings.Cut(rest, "/")
+	node, err := strconv.ParseUint(nodeText, 10, 64)
+	if uid == "" || !isComplete || err != nil {
+		return logPosition{}, apierr.Invalid("position", fmt.Sprintf("%.100q is not a position", text), "use the position of the last response")
 	}
-	return p, apierr.Invalid("position", fmt.Sprintf("%.100q is not a position", text), "use the position of the last response")
+	return logPosition{uid: uid, node: node, at: at}, nil
 }
 
 // vmLog reads a log of a VM. The first Read finds and opens the log, which may take a while, and
@@ -158,6 +185,19 @@ type vmLog struct {
 	marked bool // the log is that of a program, and marks its standard error
 }
 
+// convertMarks returns data with marks of standard error only if the client has asked for them. In a log without
+// marks, bytes that look like one are replaced, so that the client can't misread them.
+func (l *vmLog) convertMarks(data []byte) []byte {
+	hasMarks := l.hasMarks()
+	switch {
+	case hasMarks && !l.request.MarkStderr:
+		return abi.ReplaceMarks(data, "")
+	case !hasMarks && l.request.MarkStderr:
+		return abi.ReplaceMarks(data, "\uFFFD")
+	}
+	return data
+}
+
 func (l *vmLog) hasMarks() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -168,10 +208,12 @@ func (l *vmLog) Read(b []byte) (int, error) {
 	if l.log != nil { // no lock needed: only Read sets it
 		return l.log.Read(b)
 	}
+
 	one, log, err := l.service.openLog(l.ctx, l.request)
 	if err != nil {
 		return 0, err
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.uid = one.VM.Uid
@@ -179,7 +221,7 @@ func (l *vmLog) Read(b []byte) (int, error) {
 	l.log = log
 	l.marked = one.VM.Spec.GetBoot().GetProgram() != nil
 	if l.closed {
-		log.Close()
+		_ = log.Close() // Close was called while the log was being opened
 	}
 	return 0, nil
 }
@@ -201,8 +243,12 @@ func (l *vmLog) hasLeftHost(ctx context.Context) bool {
 	if !open {
 		return false
 	}
-	one, err := l.service.store.VM(ctx, l.request.Name, true)
-	return isNotFound(err) || err == nil && (one.VM.Uid != uid || one.Node.GetId() != node)
+
+	one, err := l.service.store.VM(ctx, l.request.Name, backend.Stale)
+	if err != nil {
+		return isNotFound(err)
+	}
+	return one.VM.Uid != uid || one.Node.GetId() != node
 }
 
 func (l *vmLog) Close() error {
@@ -218,18 +264,19 @@ func (l *vmLog) Close() error {
 
 // checkHasLog rejects a VM that can't have the requested log.
 func checkHasLog(vm *logv1.VM, host *logv1.Node, build bool) error {
-	what := "so it has no console"
+	consequence := "so it has no console"
 	if build {
 		if vm.GetSpec().GetNixos() == nil && vm.GetSpec().GetFlake() == nil {
 			return apierr.FailedPrecondition(
 				fmt.Sprintf("nothing is built for the VM %s: it boots an image or runs a program", vm.Name),
 				"'blixard logs "+vm.Name+"' shows its console")
 		}
-		what = "so nothing is built for it"
+		consequence = "so nothing is built for it"
 	}
+
 	if host == nil {
 		return apierr.FailedPrecondition(
-			fmt.Sprintf("the VM %s has no host, %s", vm.Name, what), "'blixard vm explain "+vm.Name+"' shows the reason")
+			fmt.Sprintf("the VM %s has no host, %s", vm.Name, consequence), "'blixard vm explain "+vm.Name+"' shows the reason")
 	}
 	return nil
 }

@@ -6,10 +6,12 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/rehearse"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
 )
 
@@ -21,44 +23,64 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 		return nil, apierr.Invalid("changes", fmt.Sprintf("the plan has %d changes", len(req.Changes)),
 			fmt.Sprintf("plan at most %d at once", maxPlannedChanges))
 	}
-	view, err := s.store.State(ctx, false)
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
+
 	rehearsal := rehearse.New(view)
 	caller := gate.CallerOf(ctx)
 	out := &blixardv1.PlanVMsResponse{}
 	for _, change := range req.Changes {
-		var o rehearse.Outcome
-		cmd, err := s.plannedCommand(ctx, change)
-		if err == nil {
-			err = s.changes.AdmitShares(ctx, cmd, true)
-		}
-		switch {
-		case ctx.Err() != nil:
+		cmd, err := s.admittedCommand(ctx, change)
+		if ctx.Err() != nil {
 			return nil, ctx.Err()
-		case err == nil:
-			cmd.Principal = caller.Name
-			cmd.Credential = caller.Credential
-			if req.BeforeUpload {
-				rehearsal.AssumeImages(cmp.Or(cmd.GetCreateVm().GetSpec(), cmd.GetUpdateVm().GetSpec()))
-			}
-			o = rehearsal.Try(cmd)
-		case apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_INVALID || apierr.IsDenial(err):
-			o.Refusal, _ = apierr.Refused(err)
-		default:
+		}
+
+		// A mistake in one change is its outcome. Any other error ends the whole plan.
+		if apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_INVALID || apierr.IsDenial(err) {
+			refusal, _ := apierr.Refused(err)
+			out.Outcomes = append(out.Outcomes, &blixardv1.VMOutcome{Refusal: apierr.PublicDetail(refusal)})
+			continue
+		}
+		if err != nil {
 			return nil, err
 		}
-		outcome := &blixardv1.VMOutcome{Node: o.Node, NoHostReason: o.NoHost}
-		if o.Refusal != nil {
-			outcome.Refusal = apierr.PublicDetail(o.Refusal)
-		} else if secret := change.GetCreateSecret(); secret != nil {
-			old := view.Secret(secret.Name)
-			outcome.Unchanged = old != nil && bytes.Equal(old.Encrypted, cmd.GetPutSecret().Encrypted)
+
+		cmd.Principal = caller.Name
+		cmd.Credential = caller.Credential
+		if req.BeforeUpload {
+			rehearsal.AssumeImages(cmp.Or(cmd.GetCreateVm().GetSpec(), cmd.GetUpdateVm().GetSpec()))
 		}
-		out.Outcomes = append(out.Outcomes, outcome)
+		out.Outcomes = append(out.Outcomes, convertOutcome(view, cmd, rehearsal.Try(cmd)))
 	}
 	return out, nil
+}
+
+// convertOutcome converts the result of a rehearsed command. view is the state before the plan.
+func convertOutcome(view *cluster.State, cmd *logv1.Command, result rehearse.Outcome) *blixardv1.VMOutcome {
+	outcome := &blixardv1.VMOutcome{Node: result.Node, NoHostReason: result.NoHost}
+	if result.Refusal != nil {
+		outcome.Refusal = apierr.PublicDetail(result.Refusal)
+	} else if put := cmd.GetPutSecret(); put != nil {
+		old := view.Secret(put.Name)
+		outcome.Unchanged = old != nil && bytes.Equal(old.Encrypted, put.Encrypted)
+	}
+	return outcome
+}
+
+// admittedCommand is plannedCommand, and also checks that the caller may use the shares of the change.
+func (s vmService) admittedCommand(ctx context.Context, change *blixardv1.VMChange) (*logv1.Command, error) {
+	cmd, err := s.plannedCommand(ctx, change)
+	if err != nil {
+		return nil, err
+	}
+
+	const validateOnly = true
+	if err := s.changes.AdmitShares(ctx, cmd, validateOnly); err != nil {
+		return nil, err
+	}
+	return cmd, nil
 }
 
 // plannedCommand returns the command that the call of a change would submit.
@@ -66,18 +88,21 @@ func (s vmService) plannedCommand(ctx context.Context, change *blixardv1.VMChang
 	switch req := change.GetRequest().(type) {
 	case *blixardv1.VMChange_Create:
 		cmd, err := s.createCommand(ctx, req.Create)
-		if err == nil {
-			cmd.GetCreateVm().ValidateOnly = false
-			cmd.GetCreateVm().BeforeUpload = false
+		if err != nil {
+			return nil, err
 		}
-		return cmd, err
+		cmd.GetCreateVm().ValidateOnly = false
+		cmd.GetCreateVm().BeforeUpload = false
+		return cmd, nil
 	case *blixardv1.VMChange_Update:
-		cmd, err := s.updateCommand(ctx, req.Update, false)
-		if err == nil {
-			cmd.IfUid = req.Update.Uid
-			cmd.IfRevision = req.Update.Revision
+		const validateOnly = false // later changes of the plan must see this one
+		cmd, err := s.updateCommand(ctx, req.Update, validateOnly)
+		if err != nil {
+			return nil, err
 		}
-		return cmd, err
+		cmd.IfUid = req.Update.Uid
+		cmd.IfRevision = req.Update.Revision
+		return cmd, nil
 	case *blixardv1.VMChange_CreateVolume:
 		return createVolumeCommand(req.CreateVolume)
 	case *blixardv1.VMChange_CreateNetwork:

@@ -34,25 +34,33 @@ func (s volumeService) CreateVolume(ctx context.Context, req *blixardv1.CreateVo
 }
 
 func createVolumeCommand(req *blixardv1.CreateVolumeRequest) (*logv1.Command, error) {
-	spec := &logv1.VolumeSpec{Format: logv1.VolumeFormat(req.GetSpec().GetFormat()), Copies: req.GetSpec().GetCopies()}
-	var err error
-	spec.SizeMib, err = wholeMiB(req.GetSpec().GetSizeBytes())
-	if err == nil {
-		err = apierr.From(vmspec.ValidateVolume(req.Name, spec))
-	}
+	sizeMiB, err := wholeMiB(req.GetSpec().GetSizeBytes())
 	if err != nil {
 		return nil, err
 	}
-	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVolume{
-		CreateVolume: &logv1.CreateVolumeOp{Name: req.Name, Spec: spec, Host: req.Node}}}, nil
+	spec := &logv1.VolumeSpec{
+		SizeMib: sizeMiB,
+		Format:  logv1.VolumeFormat(req.GetSpec().GetFormat()),
+		Copies:  req.GetSpec().GetCopies(),
+	}
+	if err := apierr.From(vmspec.ValidateVolume(req.Name, spec)); err != nil {
+		return nil, err
+	}
+
+	op := &logv1.CreateVolumeOp{Name: req.Name, Spec: spec, Host: req.Node}
+	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVolume{CreateVolume: op}}, nil
 }
+
+// mib is the unit of sizes in records, in bytes.
+const mib = 1 << 20
 
 // wholeMiB converts a size to MiB.
 func wholeMiB(bytes uint64) (uint64, error) {
-	if bytes%(1<<20) != 0 {
-		return 0, apierr.Invalid("spec.size_bytes", fmt.Sprintf("%d is not a multiple of 1 MiB", bytes), fmt.Sprintf("use %d", (bytes>>20+1)<<20))
+	if bytes%mib != 0 {
+		roundedUp := (bytes/mib + 1) * mib
+		return 0, apierr.Invalid("spec.size_bytes", fmt.Sprintf("%d is not a multiple of 1 MiB", bytes), fmt.Sprintf("use %d", roundedUp))
 	}
-	return bytes >> 20, nil
+	return bytes / mib, nil
 }
 
 func (s volumeService) volumeOf(ctx context.Context) func(*logv1.Response) *blixardv1.Volume {
@@ -69,6 +77,7 @@ func (s volumeService) GetVolume(ctx context.Context, req *blixardv1.GetVolumeRe
 	if err != nil {
 		return nil, err
 	}
+
 	v := view.Volume(req.Name)
 	if v == nil {
 		return nil, backend.NotFound(text.VolumeNotFound, req.Name)
@@ -86,85 +95,126 @@ func validateVolumeName(name string) error {
 }
 
 func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolumesRequest) (*blixardv1.ListVolumesResponse, error) {
-	var unknown []*blixardv1.OrphanedVolume // for the last page
+	var orphaned []*blixardv1.OrphanedVolume // only on the last page
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Volume) bool) {
 		for v := range listed[*logv1.ClusterVolume](view, after, req.Labels) {
 			if !add(v.Name, resource.Volume(view, v)) {
 				return
 			}
 		}
-		for n := range cluster.Find[*logv1.Node](view, "", index.HasOrphans) {
-			for _, v := range n.Host.OrphanVolumes {
-				if vmspec.IsOwnVolumeName(v.Name) { // ListOrphanedDisks has these
-					continue
-				}
-				if view.SearchedFor(v) != nil {
-					continue
-				}
-				unknown = append(unknown, &blixardv1.OrphanedVolume{Id: v.Uid, Name: v.Name, Node: n.Name, SizeBytes: v.SizeMib << 20})
-			}
-		}
+		orphaned = orphanedVolumes(view)
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &blixardv1.ListVolumesResponse{Volumes: p.items, OrphanedVolumes: unknown, NextPageToken: p.next, Revision: p.revision}, nil
+	return &blixardv1.ListVolumesResponse{
+		Volumes:         p.items,
+		OrphanedVolumes: orphaned,
+		NextPageToken:   p.next,
+		Revision:        p.revision,
+	}, nil
 }
 
-func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVolumeRequest) (*blixardv1.Volume, error) {
-	tags, fields, _, err := splitUpdate(req, false)
-	if err != nil {
-		return nil, err
-	}
-	grows, copies, err := s.changedFields(ctx, req, fields)
-	if err != nil {
-		return nil, err
-	}
-	cmd := tagOnly(logv1.Kind_KIND_VOLUME, req.Name, tags)
-	switch {
-	case grows:
-		var mib uint64
-		if mib, err = wholeMiB(req.GetSpec().GetSizeBytes()); err == nil {
-			err = apierr.From(vmspec.ValidateVolume(req.Name, &logv1.VolumeSpec{SizeMib: mib}))
+// orphanedVolumes returns the named volumes that hosts have, and that the cluster neither has nor searches for.
+func orphanedVolumes(view *cluster.State) (list []*blixardv1.OrphanedVolume) {
+	for node := range cluster.Find[*logv1.Node](view, "", index.HasOrphans) {
+		for _, report := range node.Host.OrphanVolumes {
+			if vmspec.IsOwnVolumeName(report.Name) { // ListOrphanedDisks has these
+				continue
+			}
+			if view.SearchedFor(report) != nil {
+				continue
+			}
+			list = append(list, &blixardv1.OrphanedVolume{
+				Id:        report.Uid,
+				Name:      report.Name,
+				Node:      node.Name,
+				SizeBytes: report.SizeMib * mib,
+			})
 		}
-		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: req.Name, SizeMib: mib}}
-	case copies:
-		err = validateVolumeName(req.Name)
-		cmd.Op = &logv1.Command_SetCopies{SetCopies: &logv1.SetCopiesOp{Name: req.Name, Copies: max(req.GetSpec().GetCopies(), 1)}}
 	}
+	return list
+}
+
+// The fields of a volume's spec that an update may change.
+const (
+	sizeField   = "size_bytes"
+	copiesField = "copies"
+)
+
+func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVolumeRequest) (*blixardv1.Volume, error) {
+	tags, fields, err := splitUpdate(req)
 	if err != nil {
 		return nil, err
+	}
+	changed, err := s.changedField(ctx, req, fields)
+	if err != nil {
+		return nil, err
+	}
+
+	cmd := tagOnly(logv1.Kind_KIND_VOLUME, req.Name, tags)
+	switch changed {
+	case sizeField:
+		sizeMiB, err := wholeMiB(req.GetSpec().GetSizeBytes())
+		if err != nil {
+			return nil, err
+		}
+		if err := apierr.From(vmspec.ValidateVolume(req.Name, &logv1.VolumeSpec{SizeMib: sizeMiB})); err != nil {
+			return nil, err
+		}
+		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: req.Name, SizeMib: sizeMiB}}
+	case copiesField:
+		if err := validateVolumeName(req.Name); err != nil {
+			return nil, err
+		}
+		copies := max(req.GetSpec().GetCopies(), 1)
+		cmd.Op = &logv1.Command_SetCopies{SetCopies: &logv1.SetCopiesOp{Name: req.Name, Copies: copies}}
 	}
 	return submitChange(ctx, s.changes, req, cmd, s.volumeOf(ctx))
 }
 
-// changedFields returns the field of the spec that an update changes. fields are those of its mask.
-func (s volumeService) changedFields(ctx context.Context, req *blixardv1.UpdateVolumeRequest, fields []string) (size, copies bool, err error) {
-	for _, f := range fields {
-		if f != "size_bytes" && f != "copies" {
-			return false, false, apierr.Invalid("update_mask", "spec."+f+" of a volume can't be changed",
+// changedField returns the field of the spec that an update changes, or "". fields are those of its mask.
+func (s volumeService) changedField(ctx context.Context, req *blixardv1.UpdateVolumeRequest, fields []string) (string, error) {
+	for _, field := range fields {
+		if field != sizeField && field != copiesField {
+			return "", apierr.Invalid("update_mask", "spec."+field+" of a volume can't be changed",
 				"change spec.size_bytes or spec.copies, or create another volume")
 		}
 	}
-	size = slices.Contains(fields, "size_bytes")
-	copies = slices.Contains(fields, "copies")
+
+	hasSize := slices.Contains(fields, sizeField)
+	hasCopies := slices.Contains(fields, copiesField)
 	if len(req.UpdateMask) == 0 {
-		size = req.GetSpec().GetSizeBytes() != 0
-		copies = req.GetSpec().GetCopies() != 0
+		hasSize = req.GetSpec().GetSizeBytes() != 0
+		hasCopies = req.GetSpec().GetCopies() != 0
 	}
-	if !size || !copies {
-		return size, copies, nil
+
+	switch {
+	case hasSize && hasCopies:
+		return s.differingField(ctx, req)
+	case hasSize:
+		return sizeField, nil
+	case hasCopies:
+		return copiesField, nil
 	}
-	// A client may return the whole spec that it has read, with one change.
+	return "", nil
+}
+
+// differingField is changedField for a request with both fields. A client may return the whole spec that it has read,
+// with one change.
+func (s volumeService) differingField(ctx context.Context, req *blixardv1.UpdateVolumeRequest) (string, error) {
 	old, err := s.GetVolume(ctx, &blixardv1.GetVolumeRequest{Name: req.Name})
 	if err != nil {
-		return false, false, err
+		return "", err
 	}
-	copies = old.Spec.Copies != max(req.GetSpec().GetCopies(), 1)
-	if copies && old.Spec.SizeBytes != req.GetSpec().GetSizeBytes() {
-		return false, false, apierr.Invalid("spec.copies", "a request can't change both the size and the number of copies", "send two requests")
+
+	if old.Spec.Copies == max(req.GetSpec().GetCopies(), 1) {
+		return sizeField, nil
 	}
-	return !copies, copies, nil
+	if old.Spec.SizeBytes != req.GetSpec().GetSizeBytes() {
+		return "", apierr.Invalid("spec.copies", "a request can't change both the size and the number of copies", "send two requests")
+	}
+	return copiesField, nil
 }
 
 func (s volumeService) RecoverVolume(ctx context.Context, req *blixardv1.RecoverVolumeRequest) (*blixardv1.Volume, error) {
@@ -226,7 +276,7 @@ func (s volumeService) dryRun(ctx context.Context, req volumeRequest, cmd *logv1
 	cmd.IfUid = req.GetUid()
 	cmd.IfRevision = req.GetRevision()
 
-	view, err := s.store.State(ctx, false)
+	view, err := s.store.State(ctx, backend.Linearizable)
 	if err != nil {
 		return nil, err
 	}
@@ -242,6 +292,6 @@ func (s volumeService) DeleteVolume(ctx context.Context, req *blixardv1.DeleteVo
 	if err := validateVolumeName(req.Name); err != nil {
 		return nil, err
 	}
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteVolume{
-		DeleteVolume: &logv1.DeleteVolumeOp{Name: req.Name}}}, s.volumeOf(ctx))
+	op := &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: req.Name}}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: op}, s.volumeOf(ctx))
 }

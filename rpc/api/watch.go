@@ -32,11 +32,64 @@ func NewWatchService(store backend.Store) blixardv1connect.WatchServiceHandler {
 	return watchService{store}
 }
 
-func (s watchService) Watch(ctx context.Context, req *blixardv1.WatchRequest, stream *connect.ServerStream[blixardv1.WatchResponse]) error {
+func (s watchService) Watch(
+	ctx context.Context, req *blixardv1.WatchRequest, stream *connect.ServerStream[blixardv1.WatchResponse],
+) error {
 	return s.streamWatch(ctx, req, stream.Send)
 }
 
+// streamWatch sends what changed after the revision of a request, and then every later change. A message with the
+// revision alone is sent every watchHeartbeat.
 func (s watchService) streamWatch(ctx context.Context, req *blixardv1.WatchRequest, send func(*blixardv1.WatchResponse) error) error {
+	if err := validateWatch(req); err != nil {
+		return err
+	}
+	view, err := s.readWithQuorum(ctx)
+	if err != nil {
+		return err
+	}
+	if req.Revision > view.Revision() {
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "revision",
+			fmt.Sprintf("the cluster is at revision %d, and has not reached %d", view.Revision(), req.Revision),
+			"the revision is from another cluster, or from before a restore: begin with a List, or from 0")
+	}
+
+	after := req.Revision
+	var lastBeat time.Time
+	for {
+		step, err := newWatchStep(req, view, after)
+		if err != nil {
+			return err
+		}
+
+		isBeatDue := time.Since(lastBeat) >= watchHeartbeat
+		if isBeatDue {
+			lastBeat = time.Now()
+		}
+		if isBeatDue || step.hasChanges {
+			if err := sendAll(step.messages, send); err != nil {
+				return err
+			}
+		}
+
+		after = view.Revision()
+		view, err = s.nextView(ctx, after, lastBeat.Add(watchHeartbeat))
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func sendAll(messages []*blixardv1.WatchResponse, send func(*blixardv1.WatchResponse) error) error {
+	for _, message := range messages {
+		if err := send(message); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func validateWatch(req *blixardv1.WatchRequest) error {
 	if len(req.Kinds) == 0 || slices.Contains(req.Kinds, blixardv1.Kind_KIND_UNSPECIFIED) {
 		return apierr.Invalid("kinds", "the request has nothing to watch", "use at least one kind, such as KIND_VM")
 	}
@@ -46,19 +99,12 @@ func (s watchService) streamWatch(ctx context.Context, req *blixardv1.WatchReque
 	if err := apierr.From(vmspec.ValidateLabels("labels", req.Labels)); err != nil {
 		return err
 	}
-	if req.Name != "" && !slices.Contains(req.Kinds, blixardv1.Kind_KIND_IMAGE) { // names of images have other rules
-		if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
-			return err
-		}
+
+	// Names of images have other rules.
+	if req.Name == "" || slices.Contains(req.Kinds, blixardv1.Kind_KIND_IMAGE) {
+		return nil
 	}
-	return s.streamChanges(ctx, req,
-		func(after uint64, changes cluster.News, view *cluster.State) ([]*blixardv1.WatchResponse, bool) {
-			step := &watchStep{request: req, after: after, last: &blixardv1.WatchResponse{}}
-			step.list = []*blixardv1.WatchResponse{step.last}
-			step.addChanges(changes, view)
-			step.last.Revision = view.Revision()
-			return step.list, step.hasChanges
-		}, send)
+	return apierr.From(vmspec.ValidateName(req.Name))
 }
 
 // watchStep collects the changes between two revisions, in messages of at most maxWatchItems
@@ -66,108 +112,164 @@ func (s watchService) streamWatch(ctx context.Context, req *blixardv1.WatchReque
 type watchStep struct {
 	request    *blixardv1.WatchRequest
 	after      uint64
-	list       []*blixardv1.WatchResponse
-	last       *blixardv1.WatchResponse
-	count      int
-	bytes      int
-	hasChanges bool
+	messages   []*blixardv1.WatchResponse
+	hasChanges bool // the messages have more than the revision
+
+	last      *blixardv1.WatchResponse // the message that is being filled
+	lastItems int
+	lastBytes int
+}
+
+// newWatchStep returns the changes that a state has after a revision. Only the last message has the new revision.
+func newWatchStep(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (*watchStep, error) {
+	changes, ok := newsFor(req, view, after)
+	if !ok {
+		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_COMPACTED, "revision",
+			fmt.Sprintf("some changes since revision %d are no longer kept", after), "begin again with a List, or from 0")
+	}
+
+	step := &watchStep{request: req, after: after}
+	step.startMessage()
+	step.addChanges(changes, view)
+	step.last.Revision = view.Revision()
+	return step, nil
 }
 
 func (w *watchStep) addChanges(changes cluster.News, view *cluster.State) {
-	for _, r := range changes.Removed {
-		if kind := blixardv1.Kind(r.Kind); slices.Contains(w.request.Kinds, kind) && w.matchesName(r.Name) {
-			w.addRemoval(resource.Removal(r))
+	// All removals come first, because a name can be used again.
+	for _, removed := range changes.Removed {
+		if slices.Contains(w.request.Kinds, blixardv1.Kind(removed.Kind)) && matchesFilter(removed.Name, w.request.Name) {
+			w.addRemoval(resource.Removal(removed))
 		}
 	}
-	var add []func()
-	add = appendMatching(add, w, blixardv1.Kind_KIND_VM, changes.VMs, func(vm *logv1.VM) func() {
-		return itemAdder(w, resource.VMIn(view, vm), func(to *blixardv1.WatchResponse) *[]*blixardv1.VM { return &to.Vms })
-	})
-	add = appendMatching(add, w, blixardv1.Kind_KIND_NODE, changes.Nodes, func(n *logv1.Node) func() {
-		return itemAdder(w, resource.Node(view, n), func(to *blixardv1.WatchResponse) *[]*blixardv1.Node { return &to.Nodes })
-	})
-	volumes := changes.Volumes
-	add = appendMatching(add, w, blixardv1.Kind_KIND_VOLUME, volumes, func(v *logv1.ClusterVolume) func() {
-		return itemAdder(w, resource.Volume(view, v), func(to *blixardv1.WatchResponse) *[]*blixardv1.Volume { return &to.Volumes })
-	})
-	add = appendMatching(add, w, blixardv1.Kind_KIND_NETWORK, changes.Networks, func(n *logv1.ClusterNetwork) func() {
-		return itemAdder(w, networkIn(view, n), func(to *blixardv1.WatchResponse) *[]*blixardv1.Network { return &to.Networks })
-	})
-	add = appendMatching(add, w, blixardv1.Kind_KIND_SNAPSHOT, changes.Snapshots, func(p *logv1.VMSnapshot) func() {
-		return itemAdder(w, resource.Snapshot(p), func(to *blixardv1.WatchResponse) *[]*blixardv1.Snapshot { return &to.Snapshots })
-	})
-	add = appendMatching(add, w, blixardv1.Kind_KIND_IMAGE, changes.Images, func(a *logv1.ArtifactRecord) func() {
-		return itemAdder(w, resource.Image(a, nameIn(view)), func(to *blixardv1.WatchResponse) *[]*blixardv1.Image { return &to.Images })
-	})
-	for _, f := range add { // after all removals: a name can be used again
-		f()
+	vms := filterChanged(w, blixardv1.Kind_KIND_VM, changes.VMs)
+	nodes := filterChanged(w, blixardv1.Kind_KIND_NODE, changes.Nodes)
+	volumes := filterChanged(w, blixardv1.Kind_KIND_VOLUME, changes.Volumes)
+	networks := filterChanged(w, blixardv1.Kind_KIND_NETWORK, changes.Networks)
+	snapshots := filterChanged(w, blixardv1.Kind_KIND_SNAPSHOT, changes.Snapshots)
+	images := filterChanged(w, blixardv1.Kind_KIND_IMAGE, changes.Images)
+
+	for _, vm := range vms {
+		item := resource.VMIn(view, vm)
+		w.makeRoom(item)
+		w.last.Vms = append(w.last.Vms, item)
 	}
-	for _, e := range changes.Events {
-		if w.matchesName(e.Vm) && (w.request.Node == "" || w.request.Node == e.Node) {
-			itemAdder(w, resource.Event(e), func(to *blixardv1.WatchResponse) *[]*blixardv1.Event { return &to.Events })()
+	for _, node := range nodes {
+		item := resource.Node(view, node)
+		w.makeRoom(item)
+		w.last.Nodes = append(w.last.Nodes, item)
+	}
+	for _, volume := range volumes {
+		item := resource.Volume(view, volume)
+		w.makeRoom(item)
+		w.last.Volumes = append(w.last.Volumes, item)
+	}
+	for _, network := range networks {
+		item := networkIn(view, network)
+		w.makeRoom(item)
+		w.last.Networks = append(w.last.Networks, item)
+	}
+	for _, snapshot := range snapshots {
+		item := resource.Snapshot(snapshot)
+		w.makeRoom(item)
+		w.last.Snapshots = append(w.last.Snapshots, item)
+	}
+	for _, image := range images {
+		item := resource.Image(image, nameIn(view))
+		w.makeRoom(item)
+		w.last.Images = append(w.last.Images, item)
+	}
+
+	for _, event := range changes.Events {
+		if matchesFilter(event.Vm, w.request.Name) && matchesFilter(event.Node, w.request.Node) {
+			item := resource.Event(event)
+			w.makeRoom(item)
+			w.last.Events = append(w.last.Events, item)
 		}
 	}
 }
 
-func (w *watchStep) matchesName(name string) bool {
-	return w.request.Name == "" || w.request.Name == name
-}
-
-// appendMatching appends a function for each matching resource, which adds it to the step. A
-// resource that has lost the labels of the request is removed, and so is a VM that has left its
-// node.
-func appendMatching[R interface {
+// watchedResource is a record that a watch can report.
+type watchedResource interface {
 	cluster.Resource
 	GetName() string
-}](list []func(), w *watchStep, kind blixardv1.Kind, changed []R, add func(R) func()) []func() {
+}
+
+// filterChanged returns the changed resources that match the request. It adds a removal for each resource that may
+// have matched before: one that has lost the labels of the request, or a VM that has left its node.
+func filterChanged[R watchedResource](w *watchStep, kind blixardv1.Kind, changed []R) (matching []R) {
 	if !slices.Contains(w.request.Kinds, kind) {
-		return list
+		return nil
 	}
+
 	for _, r := range changed {
-		labels := r.GetTags().GetLabels()
-		relabelled := r.GetTags().GetLabelsRevision() > w.after
-		if n, ok := any(r).(*logv1.Node); ok {
-			// also by a restart of the node
-			labels = placement.HostLabels(n)
-			relabelled = true
+		if !matchesFilter(r.GetName(), w.request.Name) {
+			continue
 		}
-		matching := matchesLabels(labels, w.request.Labels)
-		left := relabelled
-		if vm, ok := any(r).(*logv1.VM); ok && w.request.Node != "" {
-			matching = matching && vm.GetPlacement().GetNode() == w.request.Node
-			left = left || vm.Placement == nil || vm.AssignmentRevision > w.after
-		}
-		switch {
-		case !w.matchesName(r.GetName()):
-		case matching:
-			list = append(list, add(r))
-		case w.after != 0 && left:
+		if w.matches(r) {
+			matching = append(matching, r)
+		} else if w.mayHaveMatched(r) {
 			w.addRemoval(&blixardv1.Removal{Kind: kind, Name: r.GetName(), Uid: cluster.UIDOf(r)})
 		}
 	}
-	return list
+	return matching
 }
 
-func (w *watchStep) addRemoval(r *blixardv1.Removal) {
-	itemAdder(w, r, func(to *blixardv1.WatchResponse) *[]*blixardv1.Removal { return &to.Removed })()
-}
-
-// itemAdder returns a function that adds an item to a list of the last message that has room.
-func itemAdder[M proto.Message](w *watchStep, item M, in func(*blixardv1.WatchResponse) *[]M) func() {
-	return func() {
-		size := proto.Size(item)
-		if w.count == maxWatchItems || w.count > 0 && w.bytes+size > maxMessageBytes {
-			w.last = &blixardv1.WatchResponse{}
-			w.count = 0
-			w.bytes = 0
-			w.list = append(w.list, w.last)
+// matches reports whether a resource has the labels of the request, and whether a VM is on its node.
+func (w *watchStep) matches(r watchedResource) bool {
+	labels := r.GetTags().GetLabels()
+	switch r := r.(type) {
+	case *logv1.Node:
+		labels = placement.HostLabels(r)
+	case *logv1.VM:
+		if !matchesFilter(r.GetPlacement().GetNode(), w.request.Node) {
+			return false
 		}
-		w.count = w.count + 1
-		w.bytes = w.bytes + size
-		w.hasChanges = true
-		to := in(w.last)
-		*to = append(*to, item)
 	}
+	return matchesLabels(labels, w.request.Labels)
+}
+
+// mayHaveMatched reports whether the client may have received a resource that does not match now.
+func (w *watchStep) mayHaveMatched(r watchedResource) bool {
+	if w.after == 0 {
+		return false
+	}
+
+	switch r := r.(type) {
+	case *logv1.Node:
+		return true // a restart of the node can change its labels too
+	case *logv1.VM:
+		mayHaveMoved := r.Placement == nil || r.AssignmentRevision > w.after
+		if w.request.Node != "" && mayHaveMoved {
+			return true
+		}
+	}
+	return r.GetTags().GetLabelsRevision() > w.after
+}
+
+func (w *watchStep) addRemoval(removal *blixardv1.Removal) {
+	w.makeRoom(removal)
+	w.last.Removed = append(w.last.Removed, removal)
+}
+
+// makeRoom counts an item that the caller then adds to w.last, and first starts a new message if the item does not fit.
+func (w *watchStep) makeRoom(item proto.Message) {
+	size := proto.Size(item)
+	isTooLarge := w.lastItems > 0 && w.lastBytes+size > maxMessageBytes // the first item always fits
+	if w.lastItems == maxWatchItems || isTooLarge {
+		w.startMessage()
+	}
+
+	w.lastItems++
+	w.lastBytes += size
+	w.hasChanges = true
+}
+
+func (w *watchStep) startMessage() {
+	w.last = &blixardv1.WatchResponse{}
+	w.lastItems = 0
+	w.lastBytes = 0
+	w.messages = append(w.messages, w.last)
 }
 
 // NewWatchHandler returns the handler for gate.WatchPath.
@@ -176,74 +278,102 @@ func NewWatchHandler(store backend.Store) http.Handler {
 }
 
 func (s watchService) serveJSONLines(w http.ResponseWriter, r *http.Request) {
+	lines := &jsonLines{w: w, request: r}
 	req, err := watchQuery(r.URL.Query())
-	started := false
-	if err == nil {
-		err = s.streamWatch(r.Context(), req, func(step *blixardv1.WatchResponse) error {
-			gate.HideVariables(r.Context(), step)
-			b, err := marshalJSON(step)
-			if err != nil {
-				return err
-			}
-			if !started {
-				w.Header().Set("Content-Type", "application/jsonl")
-				w.Header().Set("X-Accel-Buffering", "no")
-				started = true
-			}
-			if _, err = w.Write(append(b, '\n')); err == nil {
-				err = http.NewResponseController(w).Flush()
-			}
-			return err
-		})
-	}
-	err = apierr.Cause(r.Context(), err)
-	if started { // too late for an HTTP status
-		if detail, _ := apierr.Refused(err); detail != nil {
-			b, _ := marshalJSON(apierr.PublicDetail(detail))
-			fmt.Fprintf(w, "{\"error\":%s}\n", b)
-		}
+	if err != nil {
+		lines.fail(err)
 		return
 	}
-	connect.NewErrorWriter().Write(w, r, gate.WireError(gate.WatchPath, err))
+
+	// A watch ends only with an error.
+	lines.fail(s.streamWatch(r.Context(), req, lines.send))
+}
+
+// jsonLines writes the messages of a watch as lines of JSON.
+type jsonLines struct {
+	w       http.ResponseWriter
+	request *http.Request
+	started bool // the HTTP status was sent
+}
+
+func (j *jsonLines) send(message *blixardv1.WatchResponse) error {
+	gate.HideVariables(j.request.Context(), message)
+	line, err := marshalJSON(message)
+	if err != nil {
+		return err
+	}
+
+	if !j.started {
+		j.w.Header().Set("Content-Type", "application/jsonl")
+		j.w.Header().Set("X-Accel-Buffering", "no")
+		j.started = true
+	}
+	if _, err := j.w.Write(append(line, '\n')); err != nil {
+		return err
+	}
+	return http.NewResponseController(j.w).Flush()
+}
+
+// fail ends the response with an error. A write fails only if the client has gone, so its error is ignored.
+func (j *jsonLines) fail(err error) {
+	err = apierr.Cause(j.request.Context(), err)
+	if !j.started {
+		_ = connect.NewErrorWriter().Write(j.w, j.request, gate.WireError(gate.WatchPath, err))
+		return
+	}
+
+	// It is too late for an HTTP status, so a refusal becomes the last line.
+	if detail, _ := apierr.Refused(err); detail != nil {
+		encoded, _ := marshalJSON(apierr.PublicDetail(detail))
+		fmt.Fprintf(j.w, "{\"error\":%s}\n", encoded)
+	}
 }
 
 // watchQuery reads ?kind=vm&label=app=web&name=web&revision=5.
-func watchQuery(q map[string][]string) (*blixardv1.WatchRequest, error) {
+func watchQuery(query map[string][]string) (*blixardv1.WatchRequest, error) {
 	req := &blixardv1.WatchRequest{Labels: map[string]string{}}
-	invalid := func(field, value, advice string) error {
-		return apierr.Invalid(field, fmt.Sprintf("%.100q is not valid", value), advice)
-	}
-	for key, values := range q {
-		for _, v := range values {
-			switch key {
-			case "revision":
-				n, err := strconv.ParseUint(v, 10, 64)
-				if err != nil {
-					return nil, invalid(key, v, "use the revision of a list")
-				}
-				req.Revision = n
-			case "kind":
-				kind, ok := blixardv1.Kind_value["KIND_"+strings.ToUpper(v)]
-				if !ok {
-					return nil, invalid(key, v, "use vm, node, volume, network, snapshot, image or event")
-				}
-				req.Kinds = append(req.Kinds, blixardv1.Kind(kind))
-			case "label":
-				name, value, ok := strings.Cut(v, "=")
-				if !ok {
-					return nil, invalid(key, v, "use NAME=VALUE")
-				}
-				req.Labels[name] = value
-			case "name":
-				req.Name = v
-			case "node":
-				req.Node = v
-			default:
-				return nil, invalid(key, v, "use kind, label, name, node and revision")
+	for key, values := range query {
+		for _, value := range values {
+			if err := setWatchParameter(req, key, value); err != nil {
+				return nil, err
 			}
 		}
 	}
 	return req, nil
+}
+
+func setWatchParameter(req *blixardv1.WatchRequest, key, value string) error {
+	invalid := func(advice string) error {
+		return apierr.Invalid(key, fmt.Sprintf("%.100q is not valid", value), advice)
+	}
+
+	switch key {
+	case "revision":
+		revision, err := strconv.ParseUint(value, 10, 64)
+		if err != nil {
+			return invalid("use the revision of a list")
+		}
+		req.Revision = revision
+	case "kind":
+		kind, ok := blixardv1.Kind_value["KIND_"+strings.ToUpper(value)]
+		if !ok {
+			return invalid("use vm, node, volume, network, snapshot, image or event")
+		}
+		req.Kinds = append(req.Kinds, blixardv1.Kind(kind))
+	case "label":
+		name, labelValue, ok := strings.Cut(value, "=")
+		if !ok {
+			return invalid("use NAME=VALUE")
+		}
+		req.Labels[name] = labelValue
+	case "name":
+		req.Name = value
+	case "node":
+		req.Node = value
+	default:
+		return invalid("use kind, label, name, node and revision")
+	}
+	return nil
 }
 
 const (
@@ -257,84 +387,43 @@ const (
 	maxWatchItems = 500
 )
 
-// streamChanges sends what changed after a revision, and then every later change. messages returns the
-// messages of one step, and whether there is more in them than the revision. A message with the
-// revision alone is sent every watchHeartbeat.
-func (s watchService) streamChanges(
-	ctx context.Context, req *blixardv1.WatchRequest,
-	messages func(after uint64, changes cluster.News, view *cluster.State) (list []*blixardv1.WatchResponse,
-		hasChanges bool), send func(*blixardv1.WatchResponse) error,
-) error {
-	view, err := s.readWithQuorum(ctx)
-	if err != nil {
-		return err
-	}
-	revision := req.Revision
-	if revision > view.Revision() {
-		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "revision",
-			fmt.Sprintf("the cluster is at revision %d, and has not reached %d", view.Revision(), revision),
-			"the revision is from another cluster, or from before a restore: begin with a List, or from 0")
-	}
-	after := revision
-	beat := time.Time{}
-	for {
-		changes, ok := newsFor(req, view, after)
-		if !ok {
-			return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_COMPACTED, "revision",
-				fmt.Sprintf("some changes since revision %d are no longer kept", after), "begin again with a List, or from 0")
-		}
-		list, hasChanges := messages(after, changes, view)
-		if due := time.Since(beat) >= watchHeartbeat; due || hasChanges {
-			if due {
-				beat = time.Now()
-			}
-			for _, p := range list {
-				if err := send(p); err != nil {
-					return err
-				}
-			}
-		}
-		after = view.Revision()
-		if view, err = s.nextView(ctx, after, beat.Add(watchHeartbeat)); err != nil {
-			return err
-		}
-	}
-}
-
 // newsFor is like State.Since. From revision 0, a watch visits only the resources of its kinds, and uses the indexes for its filters.
-func newsFor(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (n cluster.News, ok bool) {
-	events := slices.Contains(req.Kinds, blixardv1.Kind_KIND_EVENT)
+func newsFor(req *blixardv1.WatchRequest, view *cluster.State, after uint64) (news cluster.News, ok bool) {
+	wantsEvents := slices.Contains(req.Kinds, blixardv1.Kind_KIND_EVENT)
 	if after != 0 {
-		return view.Since(after, events)
+		return view.Since(after, wantsEvents)
 	}
+
 	terms := append(index.Labels(req.Labels), index.Listed)
-	for _, kind := range slices.Compact(slices.Sorted(slices.Values(req.Kinds))) {
+	kinds := slices.Sorted(slices.Values(req.Kinds))
+	for _, kind := range slices.Compact(kinds) {
 		switch {
 		case req.Name != "":
-			n.Add(view, view.Resource(logv1.Kind(kind), req.Name))
+			news.Add(view, view.Resource(logv1.Kind(kind), req.Name))
 		case kind == blixardv1.Kind_KIND_VM:
 			for vm := range candidateVMs(view, "", &blixardv1.ListVMsRequest{Node: req.Node, Labels: req.Labels}) {
-				n.Add(view, vm)
+				news.Add(view, vm)
 			}
 		case kind == blixardv1.Kind_KIND_NODE:
-			n.Nodes = slices.Collect(cluster.Find[*logv1.Node](view, "", terms...))
+			news.Nodes = slices.Collect(cluster.Find[*logv1.Node](view, "", terms...))
 		case kind == blixardv1.Kind_KIND_VOLUME:
-			n.Volumes = slices.Collect(cluster.Find[*logv1.ClusterVolume](view, "", terms...))
+			news.Volumes = slices.Collect(cluster.Find[*logv1.ClusterVolume](view, "", terms...))
 		case kind == blixardv1.Kind_KIND_NETWORK:
-			n.Networks = slices.Collect(cluster.Find[*logv1.ClusterNetwork](view, "", terms...))
+			news.Networks = slices.Collect(cluster.Find[*logv1.ClusterNetwork](view, "", terms...))
 		case kind == blixardv1.Kind_KIND_SNAPSHOT:
-			n.Snapshots = slices.Collect(cluster.Find[*logv1.VMSnapshot](view, "", terms...))
+			news.Snapshots = slices.Collect(cluster.Find[*logv1.VMSnapshot](view, "", terms...))
 		case kind == blixardv1.Kind_KIND_IMAGE:
-			n.Images = slices.Collect(cluster.Find[*logv1.ArtifactRecord](view, "", terms...))
+			news.Images = slices.Collect(cluster.Find[*logv1.ArtifactRecord](view, "", terms...))
 		}
 	}
-	view.Events(0, func(e *logv1.Event) bool {
-		if events {
-			n.Events = append(n.Events, e)
-		}
-		return events
-	})
-	return n, true
+
+	if wantsEvents {
+		view.Events(0, func(event *logv1.Event) bool {
+			news.Events = append(news.Events, event)
+			return true
+		})
+	}
+	return news, true
 }
 
 // nextView returns the local state once its revision exceeds after. If nothing changes until beat,
@@ -345,16 +434,20 @@ func (s watchService) nextView(ctx context.Context, after uint64, beat time.Time
 		return nil, context.Cause(ctx)
 	case <-time.After(watchPause):
 	}
+
 	wait, cancel := context.WithDeadline(ctx, beat)
 	defer cancel()
 	view, err := s.store.Await(wait, after)
-	switch {
-	case ctx.Err() != nil:
+	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
-	case wait.Err() == nil && err == nil && view.Revision() > after:
+	}
+	isBeforeBeat := err == nil && wait.Err() == nil
+	if isBeforeBeat && view.Revision() > after {
 		return view, nil
 	}
-	select { // Await may return slightly early
+
+	// Await may return slightly before the beat.
+	select {
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	case <-time.After(time.Until(beat)):
@@ -366,5 +459,5 @@ func (s watchService) nextView(ctx context.Context, after uint64, beat time.Time
 func (s watchService) readWithQuorum(ctx context.Context) (*cluster.State, error) {
 	ctx, cancel := context.WithTimeout(ctx, quorumReadTimeout)
 	defer cancel()
-	return s.store.State(ctx, false)
+	return s.store.State(ctx, backend.Linearizable)
 }

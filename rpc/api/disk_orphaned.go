@@ -1,0 +1,224 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/blixard/blixard/core/access"
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/record"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+func (s diskService) ListOrphanedDisks(
+	ctx context.Context, _ *blixardv1.ListOrphanedDisksRequest,
+) (*blixardv1.ListOrphanedDisksResponse, error) {
+	view, err := s.store.State(ctx, backend.Stale)
+	if err != nil {
+		return nil, err
+	}
+	list, unreachable := s.listOrphanedDisks(ctx, view, view.Nodes)
+	return &blixardv1.ListOrphanedDisksResponse{Disks: resource.Each(list, resource.OrphanedDisk), UnreachableNodes: unreachable}, nil
+}
+
+func (s diskService) DeleteOrphanedDisk(
+	ctx context.Context, req *blixardv1.DeleteOrphanedDiskRequest,
+) (*blixardv1.OrphanedDisk, error) {
+	disk, host, err := s.findOrphanedDisk(ctx, req.Id, req.Node)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.requireOwnerRight(ctx, disk); err != nil {
+		return nil, err
+	}
+
+	if err := s.hosts.DeleteOrphanedDisk(ctx, host, disk.Id); err != nil {
+		return nil, err
+	}
+	return resource.OrphanedDisk(disk), nil
+}
+
+// requireOwnerRight returns why the caller may not change the VM that has left a disk.
+func (s diskService) requireOwnerRight(ctx context.Context, disk *logv1.OrphanedDisk) error {
+	view, err := s.store.State(ctx, backend.Linearizable)
+	if err != nil {
+		return err
+	}
+
+	owner := view.VMByUID(disk.VmUid)
+	if owner == nil {
+		owner = view.VM(disk.Vm)
+	}
+	if !access.IsGuarded(view, owner) {
+		return nil
+	}
+	return gate.Require(ctx, access.ReachHost)
+}
+
+// listTimeout limits the wait for hosts that don't respond.
+const listTimeout = 10 * time.Second
+
+// listOrphanedDisks asks the hosts among nodes for their orphaned disks, and returns the hosts that did not answer.
+func (s diskService) listOrphanedDisks(
+	ctx context.Context, view *cluster.State, nodes iter.Seq[*logv1.Node],
+) (list []*logv1.OrphanedDisk, unreachable []string) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+
+	var mu sync.Mutex
+	var wait sync.WaitGroup
+	for _, host := range hostsToAsk(view, nodes) {
+		wait.Go(func() {
+			disks, err := s.hosts.ListOrphanedDisks(ctx, host)
+
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				unreachable = append(unreachable, host.Name)
+				return
+			}
+			for _, disk := range withoutSearched(view, host, disks) {
+				disk.Node = host.Name
+				list = append(list, disk)
+			}
+		})
+	}
+	wait.Wait()
+
+	slices.SortFunc(list, func(a, b *logv1.OrphanedDisk) int {
+		return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Id, b.Id))
+	})
+	slices.Sort(unreachable)
+	return list, unreachable
+}
+
+// hostsToAsk returns the hosts among nodes. An absent host is left out if a newer node has its address, because
+// that node would answer in its place.
+func hostsToAsk(view *cluster.State, nodes iter.Seq[*logv1.Node]) (hosts []*logv1.Node) {
+	newestAt := map[string]uint64{} // the id of the newest node, by address
+	for node := range nodes {
+		newestAt[node.Address] = max(newestAt[node.Address], node.Id, view.NodeAt(node.Address).GetId())
+	}
+
+	for node := range nodes {
+		if node.Host == nil {
+			continue
+		}
+		isAbsent := node.Lost || !record.Responds(node)
+		hasSuccessor := newestAt[node.Address] != node.Id
+		if isAbsent && hasSuccessor {
+			continue
+		}
+		hosts = append(hosts, node)
+	}
+	return hosts
+}
+
+// withoutSearched removes the files that a volume may still get after a restore. Their host has no order for them, so
+// it regards them as orphaned.
+func withoutSearched(view *cluster.State, host *logv1.Node, disks []*logv1.OrphanedDisk) []*logv1.OrphanedDisk {
+	if host.Host.Unsearched {
+		return nil
+	}
+
+	isSearched := map[string]bool{}
+	for _, report := range host.Host.OrphanVolumes {
+		isSearched[report.Uid] = view.SearchedFor(report) != nil
+	}
+	return slices.DeleteFunc(disks, func(d *logv1.OrphanedDisk) bool {
+		// The host may not have the order for a file that was just chosen.
+		volume := view.VolumeByUID(d.Id)
+		return isSearched[d.Id] || volume.GetSearch() != nil || volume.GetNodeId() == host.Id
+	})
+}
+
+// findOrphanedDisk returns an orphaned disk and its host. The copies of one volume have the same id, so the host is required.
+func (s diskService) findOrphanedDisk(ctx context.Context, id, node string) (*logv1.OrphanedDisk, *logv1.Node, error) {
+	const advice = "'blixard disk list --orphaned' shows each disk as HOST/ID"
+	if node == "" {
+		return nil, nil, apierr.Invalid("node", "the host of the disk is missing", advice)
+	}
+
+	view, err := s.store.State(ctx, backend.Stale)
+	if err != nil {
+		return nil, nil, err
+	}
+	host := view.NodeByName(node)
+	if host == nil {
+		return nil, nil, backend.NotFound(text.NodeNotFound, node)
+	}
+
+	disks, unreachable := s.listOrphanedDisks(ctx, view, slices.Values([]*logv1.Node{host}))
+	if len(unreachable) > 0 {
+		return nil, nil, apierr.FailedPrecondition(node+" did not respond", "'blixard node list' shows its state")
+	}
+	for _, disk := range disks {
+		if disk.Id == id {
+			return disk, host, nil
+		}
+	}
+	return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "id",
+		fmt.Sprintf("%s has no orphaned disk with the id %q", node, id), advice)
+}
+
+func (s diskService) AttachOrphanedDisk(ctx context.Context, req *blixardv1.AttachOrphanedDiskRequest) (*blixardv1.Volume, error) {
+	disk, host, err := s.findOrphanedDisk(ctx, req.Id, req.Node)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.requireOwnerRight(ctx, disk); err != nil {
+		return nil, err
+	}
+	if disk.Format == logv1.VolumeFormat_VOLUME_FORMAT_UNSPECIFIED {
+		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id",
+			fmt.Sprintf("%s is a directory or an archive, and can't become a volume", disk.Id),
+			fmt.Sprintf("copy its files from %s on %s", disk.Path, disk.Node))
+	}
+
+	spec := &logv1.VolumeSpec{SizeMib: disk.SizeMib, Format: disk.Format}
+	if err := apierr.From(vmspec.ValidateVolume(req.Volume, spec)); err != nil {
+		return nil, err
+	}
+	op := &logv1.CreateVolumeOp{Name: req.Volume, Spec: spec, Host: host.Name, Written: true}
+	resp, err := s.changes.Submit(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_CreateVolume{CreateVolume: op}})
+	if err != nil {
+		return nil, err
+	}
+	volume := resp.GetVolume()
+
+	err = s.hosts.AttachOrphanedDisk(ctx, host, disk.Id, volume.Uid)
+	if isRefusal(err) {
+		// The host has not responded. The volume is kept, because it may have the only copy.
+		return nil, errMaybeAttached(req.Volume, err)
+	}
+	if err != nil {
+		// The host has reported a failure, so the volume is empty.
+		s.rollBackVolume(ctx, volume)
+		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id", "the disk was not attached: "+err.Error(),
+			"'blixard disk list --orphaned' shows it")
+	}
+
+	created, err := s.awaitCreated(ctx, volume)
+	if err != nil {
+		return nil, errMaybeAttached(req.Volume, err)
+	}
+	return resource.Volume(s.localState(ctx), created), nil
+}
+
+func errMaybeAttached(volume string, cause error) error {
+	return apierr.Unavailable(fmt.Sprintf("the volume %s may or may not have the disk: %v", volume, cause),
+		"'blixard volume get "+volume+"' shows it")
+}

@@ -31,47 +31,57 @@ func Text() *rapid.Generator[string] {
 		"a", "/", "web", " ", "\n", "\t", "\r", "#", ":", "-", "'", `"`, `\`, "|", ">", "*", "&", "!", "%", "[", "{", ",", "?", "~", "---", "...", "<<",
 		"null", "true", "no", "1.10", "010", "22:22", "2026-01-01", "x-", "ro", "é", "\u0085", "\u00a0", "\u2028", "\ufeff", "\x00", "😀",
 	})
-	return rapid.OneOf(rapid.Map(rapid.SliceOfN(pieces, 0, 4), func(s []string) string { return strings.Join(s, "") }), rapid.String())
+	join := func(s []string) string { return strings.Join(s, "") }
+	joined := rapid.Map(rapid.SliceOfN(pieces, 0, 4), join)
+	return rapid.OneOf(joined, rapid.String())
 }
 
 var text = Text()
 
 func fill(t *rapid.T, m protoreflect.Message) {
 	for i := range m.Descriptor().Fields().Len() {
-		f := m.Descriptor().Fields().Get(i)
-		name := string(f.Name())
-		if o := f.ContainingOneof(); o != nil && m.WhichOneof(o) != nil || !rapid.Bool().Draw(t, "has "+name) {
+		field := m.Descriptor().Fields().Get(i)
+		name := string(field.Name())
+		if oneof := field.ContainingOneof(); oneof != nil && m.WhichOneof(oneof) != nil {
 			continue
 		}
+		if !rapid.Bool().Draw(t, "has "+name) {
+			continue
+		}
+
 		switch {
-		case f.IsMap():
-			entries := m.Mutable(f).Map()
+		case field.IsMap():
+			entries := m.Mutable(field).Map()
 			for range rapid.IntRange(1, 3).Draw(t, "entries of "+name) {
-				entries.Set(drawValue(t, f.MapKey(), protoreflect.Value{}).MapKey(), drawValue(t, f.MapValue(), entries.NewValue()))
+				key := drawValue(t, field.MapKey(), protoreflect.Value{})
+				value := drawValue(t, field.MapValue(), entries.NewValue())
+				entries.Set(key.MapKey(), value)
 			}
-		case f.IsList():
-			list := m.Mutable(f).List()
+		case field.IsList():
+			list := m.Mutable(field).List()
 			for range rapid.IntRange(1, 3).Draw(t, "length of "+name) {
-				list.Append(drawValue(t, f, list.NewElement()))
+				list.Append(drawValue(t, field, list.NewElement()))
 			}
 		default:
-			m.Set(f, drawValue(t, f, m.NewField(f)))
+			m.Set(field, drawValue(t, field, m.NewField(field)))
 		}
 	}
 }
 
-func drawValue(t *rapid.T, f protoreflect.FieldDescriptor, empty protoreflect.Value) protoreflect.Value {
-	name := string(f.Name())
-	switch kind := f.Kind(); {
-	case kind == protoreflect.MessageKind && f.Message().FullName() == "google.protobuf.Duration":
-		d := time.Duration(min(drawMultiple(t, name, uint64(time.Millisecond)), math.MaxInt64))
+func drawValue(t *rapid.T, field protoreflect.FieldDescriptor, empty protoreflect.Value) protoreflect.Value {
+	name := string(field.Name())
+	switch kind := field.Kind(); {
+	case kind == protoreflect.MessageKind && field.Message().FullName() == "google.protobuf.Duration":
+		nanoseconds := drawMultiple(t, name, uint64(time.Millisecond))
+		d := time.Duration(min(nanoseconds, math.MaxInt64))
 		return protoreflect.ValueOfMessage(durationpb.New(d).ProtoReflect())
 	case kind == protoreflect.MessageKind:
 		fill(t, empty.Message())
 		return empty
 	case kind == protoreflect.EnumKind:
-		values := f.Enum().Values()
-		return protoreflect.ValueOfEnum(values.Get(rapid.IntRange(1, values.Len()-1).Draw(t, name)).Number())
+		values := field.Enum().Values()
+		index := rapid.IntRange(1, values.Len()-1).Draw(t, name) // without UNSPECIFIED
+		return protoreflect.ValueOfEnum(values.Get(index).Number())
 	case kind == protoreflect.StringKind:
 		return protoreflect.ValueOfString(text.Draw(t, name))
 	case kind == protoreflect.BoolKind:
@@ -85,7 +95,7 @@ func drawValue(t *rapid.T, f protoreflect.FieldDescriptor, empty protoreflect.Va
 	case kind == protoreflect.Uint64Kind:
 		return protoreflect.ValueOfUint64(drawMultiple(t, name, 1<<20))
 	}
-	panic("spectest: " + string(f.FullName()) + " has an unsupported type")
+	panic("spectest: " + string(field.FullName()) + " has an unsupported type")
 }
 
 // drawMultiple returns a multiple of a unit, and sometimes any number.

@@ -59,6 +59,7 @@ func (list *Errors) Add(at Position, err error) bool {
 	if err == nil {
 		return false
 	}
+
 	e := Error{Message: err.Error()}
 	if known, ok := errors.AsType[*Error](err); ok {
 		e = *known
@@ -66,7 +67,9 @@ func (list *Errors) Add(at Position, err error) bool {
 	if e.File == "" {
 		e.Position = at
 	}
-	if !slices.ContainsFunc(*list, func(o *Error) bool { return *o == e }) {
+
+	isKnown := slices.ContainsFunc(*list, func(other *Error) bool { return *other == e })
+	if !isKnown {
 		*list = append(*list, &e)
 	}
 	return true
@@ -92,15 +95,30 @@ func (vm *VM) SetLines(file string, lines map[string]int) {
 // Locate translates an error of the API about this VM into the names of a file. The line is that of
 // the field, or of the nearest parent if the file lacks the field.
 func (vm *VM) Locate(e *blixardv1.Error) *Error {
-	field := strings.TrimSuffix(strings.TrimPrefix(e.GetField(), "spec."), sizeSuffix)
+	field := strings.TrimPrefix(e.GetField(), "spec.")
+	field = strings.TrimSuffix(field, sizeSuffix)
 	if field == "spec" || field == "source" { // the whole document, and its oneof
 		field = ""
 	}
+
 	known := field
 	for known != "" && vm.lines[known] == 0 {
-		known = known[:max(0, strings.LastIndexAny(known, ".["))]
+		known = parentField(known)
 	}
-	return &Error{Position{vm.file, vm.lines[known], field}, withEnumWords(e.GetMessage()), withEnumWords(e.GetAdvice())}
+	return &Error{
+		Position: Position{File: vm.file, Line: vm.lines[known], Field: field},
+		Message:  withEnumWords(e.GetMessage()),
+		Advice:   withEnumWords(e.GetAdvice()),
+	}
+}
+
+// parentField returns a path without its last key or index.
+func parentField(path string) string {
+	end := strings.LastIndexAny(path, ".[")
+	if end < 0 {
+		return ""
+	}
+	return path[:end]
 }
 
 // join returns a and b with a separator, unless one of them is empty.

@@ -36,12 +36,15 @@ var kinds = map[string]namedMessage{
 	"project": &blixardv1.ProjectDocument{},
 }
 
-// takeKind removes the kind from a document, and returns it.
+// takeKind removes the kind from a document, and returns it. A document without a kind is a VM.
 func takeKind(doc *yaml.Node) *yaml.Node {
-	for i := 0; doc.Kind == yaml.MappingNode && i < len(doc.Content); i += 2 {
-		if kind := doc.Content[i+1]; doc.Content[i].Value == kindKey {
-			doc.Content = slices.Delete(doc.Content, i, i+2)
-			return kind
+	if doc.Kind == yaml.MappingNode {
+		for i := 0; i < len(doc.Content); i += 2 { // keys and values alternate
+			if doc.Content[i].Value == kindKey {
+				kind := doc.Content[i+1]
+				doc.Content = slices.Delete(doc.Content, i, i+2)
+				return kind
+			}
 		}
 	}
 	return &yaml.Node{Value: vmKind}
@@ -50,21 +53,14 @@ func takeKind(doc *yaml.Node) *yaml.Node {
 // ReadProject returns the project of some spec files, whose paths are absolute. The project has a name only if a
 // document names it. The error is [Errors].
 func ReadProject(m Machine, files ...string) (*Project, error) {
-	r := projectReader{Project: &Project{Dir: filepath.Dir(files[0])}, machine: m, defined: map[[2]string]Position{}}
+	r := projectReader{Project: &Project{Dir: filepath.Dir(files[0])}, machine: m, defined: map[definition]Position{}}
 	for _, path := range files {
-		file := r.Relative(path)
-		content, err := m.ReadFile(path)
-		r.errors.Add(Position{File: file}, err)
-		docs, err := parseDocuments(file, content)
-		r.errors.Add(Position{}, err)
-		for _, doc := range slices.DeleteFunc(docs, hasOnlyExtensions) {
-			at := Position{File: file, Line: doc.Line}
-			r.errors.Add(at, r.readDocument(doc, at, filepath.Dir(path)))
-		}
+		r.readFile(path)
 	}
-	if len(r.errors)+len(r.defined) == 0 {
+	if len(r.errors) == 0 && len(r.defined) == 0 {
 		r.errors.Add(Position{File: r.Relative(files[0])}, invalid("the file defines nothing", "begin a VM with a line such as name: web"))
 	}
+
 	r.Sort()
 	if len(r.errors) == 0 {
 		r.checkDependencies()
@@ -88,61 +84,107 @@ func (f *Project) Sort() {
 	slices.SortFunc(f.Secrets, func(a, b *Secret) int { return cmp.Compare(a.Name, b.Name) })
 }
 
+// definition identifies the document of a resource.
+type definition struct{ kind, name string }
+
 type projectReader struct {
 	*Project
 	machine Machine
-	defined map[[2]string]Position // by kind and name
+	defined map[definition]Position
 	errors  Errors
 }
 
-func (f *projectReader) readDocument(doc *yaml.Node, at Position, dir string) (err error) {
-	node := takeKind(doc)
-	kind := strings.ToLower(node.Value)
-	if kinds[kind] == nil {
-		return &Error{Position{at.File, node.Line, kindKey}, fmt.Sprintf("%.40q is not a kind", node.Value),
-			"use " + alternatives(slices.Sorted(maps.Keys(kinds)))}
+func (f *projectReader) readFile(path string) {
+	file := f.Relative(path)
+	content, err := f.machine.ReadFile(path)
+	f.errors.Add(Position{File: file}, err)
+	docs, err := parseDocuments(file, content)
+	f.errors.Add(Position{}, err)
+
+	for _, doc := range docs {
+		if hasOnlyExtensions(doc) {
+			continue
+		}
+		at := Position{File: file, Line: doc.Line}
+		err := f.readDocument(doc, at, filepath.Dir(path))
+		f.errors.Add(at, err)
 	}
-	m := proto.CloneOf(kinds[kind])
-	r := newReader(at.File, m.ProtoReflect().Descriptor())
-	if err := r.readMapping(doc, m.ProtoReflect(), ""); err != nil {
+}
+
+// readDocument adds a document to the project. Its relative paths begin in dir.
+func (f *projectReader) readDocument(doc *yaml.Node, at Position, dir string) error {
+	kindNode := takeKind(doc)
+	kind := strings.ToLower(kindNode.Value)
+	if kinds[kind] == nil {
+		return &Error{
+			Position: Position{File: at.File, Line: kindNode.Line, Field: kindKey},
+			Message:  fmt.Sprintf("%.40q is not a kind", kindNode.Value),
+			Advice:   "use " + alternatives(slices.Sorted(maps.Keys(kinds))),
+		}
+	}
+
+	message := proto.CloneOf(kinds[kind])
+	r := newReader(at.File, message.ProtoReflect().Descriptor())
+	if err := r.readMapping(doc, message.ProtoReflect(), ""); err != nil {
 		return err
 	}
-	if m.GetName() == "" {
-		return invalid("the document has no name", "add a line such as name: web")
+	if err := f.define(definition{kind, message.GetName()}, at); err != nil {
+		return err
 	}
-	if other, ok := f.defined[[2]string{kind, m.GetName()}]; ok && kind != "project" {
-		return invalid(fmt.Sprintf("%s defines %.80q, too", other, m.GetName()), "remove or rename one of them")
+
+	resource := resourceOf(message, at)
+	const externalFields = 2 // name and external
+	if resource.External && len(r.lines) > externalFields {
+		return invalid("a deploy does not change an external "+kind, "remove all fields except kind, name and external")
 	}
-	f.defined[[2]string{kind, m.GetName()}] = at
-	resource := Resource{Name: m.GetName(), Position: at}
-	if d, ok := m.(interface {
-		GetExternal() bool
-		GetLabels() map[string]string
-	}); ok {
-		resource.Labels, resource.External = d.GetLabels(), d.GetExternal()
-		if resource.External && len(r.lines) > 2 {
-			return invalid("a deploy does not change an external "+kind, "remove all fields except kind, name and external")
-		}
-	}
-	switch d := m.(type) {
+
+	switch message := message.(type) {
 	case *blixardv1.ProjectDocument:
-		f.Name = cmp.Or(f.Name, d.Name)
-		if f.Name != d.Name {
+		if f.Name != "" && f.Name != message.Name {
 			return invalid("another document names the project "+f.Name, "choose the files of one project with -f")
 		}
+		f.Name = message.Name
 	case *blixardv1.VolumeDocument:
-		f.Volumes = append(f.Volumes, &Volume{resource, d.Spec, d.PerReplica})
+		f.Volumes = append(f.Volumes, &Volume{Resource: resource, Spec: message.Spec, PerReplica: message.PerReplica})
 	case *blixardv1.NetworkDocument:
-		f.Networks = append(f.Networks, &Network{resource, d.Spec})
+		f.Networks = append(f.Networks, &Network{Resource: resource, Spec: message.Spec})
 	case *blixardv1.SecretDocument:
-		secret := &Secret{Resource: resource}
-		secret.Value, err = f.readSecret(d, dir)
-		f.Secrets = append(f.Secrets, secret)
+		value, err := f.readSecret(message, dir)
+		f.Secrets = append(f.Secrets, &Secret{Resource: resource, Value: value})
+		return err
 	case *blixardv1.VMDocument:
 		r.lines[""] = at.Line
-		f.addService(d, r, dir)
+		f.addService(message, r, dir)
 	}
-	return err
+	return nil
+}
+
+// define records the position of a document, and rejects one without a name or with that of another. Several files may
+// name the project.
+func (f *projectReader) define(d definition, at Position) error {
+	if d.name == "" {
+		return invalid("the document has no name", "add a line such as name: web")
+	}
+	if other, ok := f.defined[d]; ok && d.kind != "project" {
+		return invalid(fmt.Sprintf("%s defines %.80q, too", other, d.name), "remove or rename one of them")
+	}
+	f.defined[d] = at
+	return nil
+}
+
+// resourceDocument is the document of a volume, a network or a secret.
+type resourceDocument interface {
+	GetExternal() bool
+	GetLabels() map[string]string
+}
+
+func resourceOf(message namedMessage, at Position) Resource {
+	resource := Resource{Name: message.GetName(), Position: at}
+	if doc, ok := message.(resourceDocument); ok {
+		resource.Labels = doc.GetLabels()
+		resource.External = doc.GetExternal()
+	}
+	return resource
 }
 
 func (f *projectReader) readSecret(d *blixardv1.SecretDocument, dir string) ([]byte, error) {
@@ -165,59 +207,98 @@ func JoinPath(dir, path string) string {
 	return filepath.Join(dir, path)
 }
 
-func (f *projectReader) addService(d *blixardv1.VMDocument, r *reader, dir string) {
-	u := d.UpdateConfig
-	s := &Service{
-		VM:       VM{Name: d.Name, Labels: d.Labels, Spec: d.Spec, References: r.references, file: r.file, lines: r.lines},
-		Position: Position{File: r.file, Line: r.lines[""]}, Replicas: d.Replicas,
-		Update: UpdateConfig{Parallelism: u.GetParallelism(), Delay: u.GetDelay().AsDuration(),
-			Monitor: u.GetMonitor().AsDuration(), NoRollback: u.GetNoRollback()},
+// conditions has the Condition for each number of the enum in VMDocument.depends_on. The default is Started.
+var conditions = []Condition{Started, Started, Healthy, Completed}
+
+func (f *projectReader) addService(doc *blixardv1.VMDocument, r *reader, dir string) {
+	update := doc.UpdateConfig
+	service := &Service{
+		VM: VM{
+			Name:       doc.Name,
+			Labels:     doc.Labels,
+			Spec:       doc.Spec,
+			References: r.references,
+			file:       r.file,
+			lines:      r.lines,
+		},
+		Position: Position{File: r.file, Line: r.lines[""]},
+		Replicas: doc.Replicas,
+		Update: UpdateConfig{
+			Parallelism: update.GetParallelism(),
+			Delay:       update.GetDelay().AsDuration(),
+			Monitor:     update.GetMonitor().AsDuration(),
+			NoRollback:  update.GetNoRollback(),
+		},
 	}
-	for _, name := range slices.Sorted(maps.Keys(d.DependsOn)) {
-		s.DependsOn = append(s.DependsOn, Dependency{Service: name, Condition: []Condition{Started, Started, Healthy, Completed}[d.DependsOn[name]]})
+	for _, name := range slices.Sorted(maps.Keys(doc.DependsOn)) {
+		service.DependsOn = append(service.DependsOn, Dependency{Service: name, Condition: conditions[doc.DependsOn[name]]})
 	}
-	for i, ref := range s.References {
-		path := JoinPath(dir, ref.Text)
-		if filepath.Base(path) == "flake.nix" && ref.Field.Name() == "packed" { // stands for its directory
-			path = filepath.Dir(path)
-		}
-		_, err := f.machine.Stat(path)
-		if errors.Is(err, fs.ErrNotExist) && !strings.Contains(ref.Text, "/") {
-			s.References[i].InCluster = true
+
+	for i := range service.References {
+		f.resolveReference(&service.References[i], dir)
+	}
+	f.resolveShares(service, dir)
+	f.Services = append(f.Services, service)
+}
+
+// resolveReference makes the path of a reference absolute. A plain name without such a file refers to the cluster.
+func (f *projectReader) resolveReference(ref *Reference, dir string) {
+	path := JoinPath(dir, ref.Text)
+	if filepath.Base(path) == "flake.nix" && ref.Field.Name() == "packed" { // stands for its directory
+		path = filepath.Dir(path)
+	}
+
+	_, err := f.machine.Stat(path)
+	if errors.Is(err, fs.ErrNotExist) && !strings.Contains(ref.Text, "/") {
+		ref.InCluster = true
+		return
+	}
+	ref.Text, err = f.machine.Resolve(path)
+	f.errors.Add(ref.Position, err)
+}
+
+// resolveShares makes the sources of the user's shares absolute. Other shares are paths of a host, which that host must allow.
+func (f *projectReader) resolveShares(service *Service, dir string) {
+	for i, share := range service.Spec.Shares {
+		if share.User == "" {
 			continue
 		}
-		s.References[i].Text, err = f.machine.Resolve(path)
-		f.errors.Add(ref.Position, err)
+		source, err := f.machine.Resolve(JoinPath(dir, share.Source))
+		share.Source = source
+		f.errors.Add(service.positionOf(fmt.Sprintf("shares[%d]", i)), err)
 	}
-	for i, share := range d.Spec.Shares {
-		if field := fmt.Sprintf("shares[%d]", i); share.User != "" { // other shares are paths of a host, which that host must allow
-			var err error
-			share.Source, err = f.machine.Resolve(JoinPath(dir, share.Source))
-			f.errors.Add(Position{r.file, r.lines[field], field}, err)
-		}
-	}
-	f.Services = append(f.Services, s)
+}
+
+func (vm *VM) positionOf(field string) Position {
+	return Position{File: vm.file, Line: vm.lines[field], Field: field}
 }
 
 // checkDependencies rejects those on unknown VMs, and cycles.
 func (f *projectReader) checkDependencies() {
-	done := map[*Service]bool{} // false during the visit
-	var visit func(s *Service)
-	visit = func(s *Service) {
-		done[s] = false
-		at := Position{s.file, s.lines["depends_on"], "depends_on"}
-		for _, d := range s.DependsOn {
-			if i := slices.IndexFunc(f.Services, func(o *Service) bool { return o.Name == d.Service }); i < 0 {
-				f.errors.Add(at, invalid(fmt.Sprintf("the project has no VM %.80q", d.Service), "correct the name"))
-			} else if isDone, seen := done[f.Services[i]]; !seen {
-				visit(f.Services[i])
-			} else if !isDone {
-				f.errors.Add(at, invalid(fmt.Sprintf("%s and %s depend on each other", s.Name, d.Service), "remove one dependency"))
-			}
+	done := map[*Service]bool{}
+	for _, service := range f.Services {
+		f.visitDependencies(service, done)
+	}
+}
+
+// visitDependencies searches depth first. done has false for the services whose visit is under way.
+func (f *projectReader) visitDependencies(service *Service, done map[*Service]bool) {
+	done[service] = false
+	at := service.positionOf("depends_on")
+	for _, dependency := range service.DependsOn {
+		i := slices.IndexFunc(f.Services, func(other *Service) bool { return other.Name == dependency.Service })
+		if i < 0 {
+			f.errors.Add(at, invalid(fmt.Sprintf("the project has no VM %.80q", dependency.Service), "correct the name"))
+			continue
 		}
-		done[s] = true
+
+		other := f.Services[i]
+		isDone, seen := done[other]
+		if !seen {
+			f.visitDependencies(other, done)
+		} else if !isDone {
+			f.errors.Add(at, invalid(fmt.Sprintf("%s and %s depend on each other", service.Name, other.Name), "remove one dependency"))
+		}
 	}
-	for _, s := range f.Services {
-		visit(s)
-	}
+	done[service] = true
 }

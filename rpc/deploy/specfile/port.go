@@ -22,6 +22,7 @@ func ParsePort(text string) (*blixardv1.PortForward, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	address, hostText, _ := cutLast(rest, ":")
 	host, err := parsePorts(hostText)
 	if err != nil {
@@ -30,29 +31,42 @@ func ParsePort(text string) (*blixardv1.PortForward, error) {
 	if host.Count != guest.Count {
 		return nil, fmt.Errorf("%s and %s have different numbers of ports", hostText, FormatPorts(guest.Port, guest.Count))
 	}
+
 	if address != "" {
-		a, err := netip.ParseAddr(strings.TrimSuffix(strings.TrimPrefix(address, "["), "]"))
+		bare := strings.TrimSuffix(strings.TrimPrefix(address, "["), "]")
+		ip, err := netip.ParseAddr(bare)
 		if err != nil {
 			return nil, fmt.Errorf("%.60q is not an IP address", address)
 		}
-		address = a.Unmap().String()
+		address = ip.Unmap().String()
 	}
-	return &blixardv1.PortForward{Address: address, HostPort: host.Port, GuestPort: guest.Port, Count: host.Count, Protocol: guest.Protocol}, nil
+	return &blixardv1.PortForward{
+		Address:   address,
+		HostPort:  host.Port,
+		GuestPort: guest.Port,
+		Count:     host.Count,
+		Protocol:  guest.Protocol,
+	}, nil
 }
 
 // cutLast cuts text around the last separator. Without one, the whole text is after.
 func cutLast(text, separator string) (before, after string, found bool) {
 	i := strings.LastIndex(text, separator)
-	return text[:max(i, 0)], text[i+len(separator):], i >= 0
+	if i < 0 {
+		return "", text, false
+	}
+	return text[:i], text[i+len(separator):], true
 }
 
 // ParsePortRange parses PORT[-LAST][/tcp|/udp].
 func ParsePortRange(text string) (*blixardv1.PortRange, error) {
 	ports, protocol, hasProtocol := strings.Cut(text, "/")
 	r, err := parsePorts(ports)
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
+	}
+
+	switch {
 	case protocol == "udp":
 		r.Protocol = blixardv1.Protocol_PROTOCOL_UDP
 	case protocol == "tcp":
@@ -71,10 +85,15 @@ func parsePorts(text string) (*blixardv1.PortRange, error) {
 		return nil, fmt.Errorf("%.40q is not a port", text)
 	}
 	r := &blixardv1.PortRange{Port: uint32(first)}
-	switch last, err := strconv.ParseUint(lastText, 10, 16); {
-	case isRange && (err != nil || last < first):
+	if !isRange {
+		return r, nil
+	}
+
+	last, err := strconv.ParseUint(lastText, 10, 16)
+	if err != nil || last < first {
 		return nil, fmt.Errorf("%.40q is not a range of ports such as 5000-5010", text)
-	case isRange && last > first:
+	}
+	if last > first {
 		r.Count = uint32(last - first + 1)
 	}
 	return r, nil

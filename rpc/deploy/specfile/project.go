@@ -131,7 +131,8 @@ func (Pasted) Stat(string) (fs.FileInfo, error) { return nil, fs.ErrNotExist }
 func (Pasted) Environ() map[string]string       { return map[string]string{} }
 
 func (p Pasted) ReadFile(path string) ([]byte, error) {
-	if _, err := p.Resolve(path); path != PastedFile {
+	if path != PastedFile {
+		_, err := p.Resolve(path)
 		return nil, err
 	}
 	return p, nil

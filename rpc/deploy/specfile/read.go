@@ -18,29 +18,41 @@ func Read(file string, content []byte) ([]*VM, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var vms []*VM
 	for _, doc := range docs {
 		if hasOnlyExtensions(doc) {
 			continue
 		}
-		r := newReader(file, document)
-		m := &blixardv1.VM{Spec: &blixardv1.VMSpec{}}
-		if kind := takeKind(doc); !strings.EqualFold(kind.Value, vmKind) {
-			return nil, r.errorAt(kind, kindKey, fmt.Sprintf("this command reads only VMs, and not %.40q", kind.Value), deployAdvice)
-		}
-		if err := r.readMapping(doc, m.ProtoReflect(), ""); err != nil {
+		vm, err := readVM(file, doc)
+		if err != nil {
 			return nil, err
 		}
-		if m.Name == "" {
-			return nil, r.errorAt(doc, "", "the VM has no name", "add a line such as name: web")
-		}
-		r.lines[""] = doc.Line
-		vms = append(vms, &VM{Name: m.Name, Labels: m.Labels, Spec: m.Spec, References: r.references, file: file, lines: r.lines})
+		vms = append(vms, vm)
 	}
+
 	if len(vms) == 0 {
 		return nil, &Error{Position{File: file}, "the file does not define a VM", "begin one with a line such as name: web"}
 	}
 	return vms, nil
+}
+
+func readVM(file string, doc *yaml.Node) (*VM, error) {
+	r := newReader(file, document)
+	if kind := takeKind(doc); !strings.EqualFold(kind.Value, vmKind) {
+		return nil, r.errorAt(kind, kindKey, fmt.Sprintf("this command reads only VMs, and not %.40q", kind.Value), deployAdvice)
+	}
+
+	m := &blixardv1.VM{Spec: &blixardv1.VMSpec{}}
+	if err := r.readMapping(doc, m.ProtoReflect(), ""); err != nil {
+		return nil, err
+	}
+	if m.Name == "" {
+		return nil, r.errorAt(doc, "", "the VM has no name", "add a line such as name: web")
+	}
+
+	r.lines[""] = doc.Line
+	return &VM{Name: m.Name, Labels: m.Labels, Spec: m.Spec, References: r.references, file: file, lines: r.lines}, nil
 }
 
 // ReadMessage fills another message of the API from a file with one document, by the rules for specs.
@@ -52,6 +64,7 @@ func ReadMessage(file string, content []byte, m proto.Message) ([]Reference, err
 	if len(docs) != 1 {
 		return nil, &Error{Position{File: file}, fmt.Sprintf("the file has %d documents", len(docs)), "write exactly one"}
 	}
+
 	r := newReader(file, m.ProtoReflect().Descriptor())
 	if err := r.readMapping(docs[0], m.ProtoReflect(), ""); err != nil {
 		return nil, err
@@ -93,16 +106,28 @@ func (r *reader) require(n *yaml.Node, kind yaml.Kind, path, expected string) er
 	case isNull(n):
 		return r.errorAt(n, path, "the value is missing", "write "+expected+", or remove the field")
 	case n.Kind != kind:
-		found := map[yaml.Kind]string{yaml.MappingNode: "a mapping", yaml.SequenceNode: "a list", yaml.ScalarNode: fmt.Sprintf("%.40q", n.Value)}[n.Kind]
-		return r.errorAt(n, path, found+" is not allowed here", "write "+expected)
+		return r.errorAt(n, path, describeNode(n)+" is not allowed here", "write "+expected)
 	}
 	return nil
 }
 
+func describeNode(n *yaml.Node) string {
+	switch n.Kind {
+	case yaml.MappingNode:
+		return "a mapping"
+	case yaml.SequenceNode:
+		return "a list"
+	}
+	return fmt.Sprintf("%.40q", n.Value)
+}
+
 func (r *reader) readMapping(n *yaml.Node, m protoreflect.Message, path string) error {
-	if err := r.require(n, yaml.MappingNode, path, join(", or ", shortForms[m.Descriptor().FullName()].syntax, mappingExample(m.Descriptor()))); err != nil {
+	shortSyntax := shortForms[m.Descriptor().FullName()].syntax
+	expected := join(", or ", shortSyntax, mappingExample(m.Descriptor()))
+	if err := r.require(n, yaml.MappingNode, path, expected); err != nil {
 		return err
 	}
+
 	for key, value := range pairs(n) {
 		if err := r.require(key, yaml.ScalarNode, path, "the name of a field"); err != nil {
 			return err
@@ -110,25 +135,32 @@ func (r *reader) readMapping(n *yaml.Node, m protoreflect.Message, path string) 
 		if path == "" && strings.HasPrefix(key.Value, extensionPrefix) {
 			continue
 		}
-		f := findField(m.Descriptor(), key.Value)
-		at := join(".", path, fmt.Sprintf("%.80s", key.Value))
-		if f == nil {
-			return r.errorAt(key, at, "unknown field", r.suggest(m.Descriptor(), key.Value, value.Value))
-		}
-		if line, ok := r.lines[at]; ok {
-			return r.errorAt(key, at, "the field occurs twice", fmt.Sprintf("remove it here or in line %d", max(line, 1)))
-		}
-		r.lines[at] = key.Line
-		if o := f.ContainingOneof(); o != nil {
-			if other := holder(m, f).WhichOneof(o); other != nil {
-				return r.errorAt(key, at, "the field can't be combined with "+keyOf(other), "remove one of them")
-			}
-		}
-		if err := r.readField(value, holder(m, f), f, at); err != nil {
+		if err := r.readPair(key, value, m, path); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// readPair sets the field of a message that a key names. parent is the path of the message.
+func (r *reader) readPair(key, value *yaml.Node, m protoreflect.Message, parent string) error {
+	path := join(".", parent, fmt.Sprintf("%.80s", key.Value))
+	field := findField(m.Descriptor(), key.Value)
+	if field == nil {
+		return r.errorAt(key, path, "unknown field", r.suggest(m.Descriptor(), key.Value, value.Value))
+	}
+	if line, ok := r.lines[path]; ok {
+		return r.errorAt(key, path, "the field occurs twice", fmt.Sprintf("remove it here or in line %d", max(line, 1)))
+	}
+	r.lines[path] = key.Line
+
+	target := holder(m, field)
+	if oneof := field.ContainingOneof(); oneof != nil {
+		if other := target.WhichOneof(oneof); other != nil {
+			return r.errorAt(key, path, "the field can't be combined with "+keyOf(other), "remove one of them")
+		}
+	}
+	return r.readField(value, target, field, path)
 }
 
 func mappingExample(m protoreflect.MessageDescriptor) string {
@@ -145,17 +177,20 @@ func (r *reader) readField(n *yaml.Node, m protoreflect.Message, f protoreflect.
 	case f.IsList():
 		return r.readList(n, m.Mutable(f).List(), f, path)
 	}
-	v, err := r.readValue(n, m.NewField(f), f, path)
-	if err == nil {
-		m.Set(f, v)
+
+	value, err := r.readValue(n, m.NewField(f), f, path)
+	if err != nil {
+		return err
 	}
-	return err
+	m.Set(f, value)
+	return nil
 }
 
 func (r *reader) readList(n *yaml.Node, list protoreflect.List, f protoreflect.FieldDescriptor, path string) error {
 	if err := r.require(n, yaml.SequenceNode, path, "a list such as [a, b]"); err != nil {
 		return err
 	}
+
 	for i, item := range n.Content {
 		at := fmt.Sprintf("%s[%d]", path, i)
 		r.lines[at] = item.Line
@@ -172,6 +207,7 @@ func (r *reader) readMap(n *yaml.Node, entries protoreflect.Map, f protoreflect.
 	if err := r.require(n, yaml.MappingNode, path, "a mapping such as {key: value}"); err != nil {
 		return err
 	}
+
 	for key, value := range pairs(n) {
 		k, err := r.readScalar(key, f.MapKey(), path)
 		if err != nil {
@@ -181,6 +217,7 @@ func (r *reader) readMap(n *yaml.Node, entries protoreflect.Map, f protoreflect.
 		if entries.Has(k.MapKey()) {
 			return r.errorAt(key, at, "the key occurs twice", "remove one of them")
 		}
+
 		v, err := r.readValue(value, entries.NewValue(), f.MapValue(), at)
 		if err != nil {
 			return err
@@ -191,20 +228,30 @@ func (r *reader) readMap(n *yaml.Node, entries protoreflect.Map, f protoreflect.
 }
 
 // readValue returns one value of a field. For a mapping, it fills and returns empty.
-func (r *reader) readValue(n *yaml.Node, empty protoreflect.Value, f protoreflect.FieldDescriptor, path string) (protoreflect.Value, error) {
+func (r *reader) readValue(
+	n *yaml.Node, empty protoreflect.Value, f protoreflect.FieldDescriptor, path string,
+) (protoreflect.Value, error) {
 	if !isMapping(f) {
 		return r.readScalar(n, f, path)
 	}
-	form, ok := shortForms[f.Message().FullName()]
-	if !ok || n.Kind != yaml.ScalarNode || isNull(n) {
+
+	form, hasShortForm := shortForms[f.Message().FullName()]
+	isText := n.Kind == yaml.ScalarNode && !isNull(n)
+	if !hasShortForm || !isText {
 		return empty, r.readMapping(n, empty.Message(), path)
 	}
+
 	m, err := form.parse(n.Value)
 	if err != nil {
 		return empty, r.errorAt(n, path, err.Error(), "write "+form.syntax)
 	}
 	if target, ok := m.(*blixardv1.ImageRef); ok {
-		r.references = append(r.references, Reference{Position: Position{r.file, n.Line, path}, Text: n.Value, Field: f.FullName(), Target: target})
+		r.references = append(r.references, Reference{
+			Position: Position{r.file, n.Line, path},
+			Text:     n.Value,
+			Field:    f.FullName(),
+			Target:   target,
+		})
 	}
 	return protoreflect.ValueOfMessage(m.ProtoReflect()), nil
 }
@@ -214,6 +261,7 @@ func (r *reader) readScalar(n *yaml.Node, f protoreflect.FieldDescriptor, path s
 	if err := r.require(n, yaml.ScalarNode, path, s.expected); err != nil {
 		return protoreflect.Value{}, err
 	}
+
 	v, err := s.parse(n.Value)
 	if err != nil {
 		return v, r.errorAt(n, path, err.Message, err.Advice)

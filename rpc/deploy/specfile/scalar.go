@@ -109,7 +109,8 @@ var durationScalar = scalar{
 
 // formatDuration returns 1h instead of 1h0m0s.
 func formatDuration(d time.Duration) string {
-	return strings.Replace(strings.Replace(d.String(), "m0s", "m", 1), "h0m", "h", 1)
+	text := strings.Replace(d.String(), "m0s", "m", 1)
+	return strings.Replace(text, "h0m", "h", 1)
 }
 
 func integerScalar[T int32 | int64 | uint32 | uint64](least, most T) scalar {
@@ -133,6 +134,7 @@ func enumScalar(e protoreflect.EnumDescriptor) scalar {
 	for i := 1; i < e.Values().Len(); i++ { // the first value is UNSPECIFIED, which is a missing field
 		words = append(words, enumWord(e.Values().Get(i)))
 	}
+
 	return scalar{
 		expected: alternatives(words),
 		parse: func(text string) (protoreflect.Value, *Error) {
@@ -164,8 +166,10 @@ func ParseEnum(flag string, e protoreflect.EnumDescriptor, word string) (protore
 
 // enumWord returns on-failure for RESTART_POLICY_ON_FAILURE.
 func enumWord(v protoreflect.EnumValueDescriptor) string {
-	prefix := strings.TrimSuffix(string(v.Parent().(protoreflect.EnumDescriptor).Values().Get(0).Name()), "UNSPECIFIED")
-	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(string(v.Name()), prefix)), "_", "-")
+	unspecified := v.Parent().(protoreflect.EnumDescriptor).Values().Get(0)
+	prefix := strings.TrimSuffix(string(unspecified.Name()), "UNSPECIFIED")
+	word := strings.TrimPrefix(string(v.Name()), prefix)
+	return strings.ReplaceAll(strings.ToLower(word), "_", "-")
 }
 
 // withEnumWords replaces the API's names of enum values in a sentence.
@@ -174,8 +178,12 @@ func withEnumWords(sentence string) string { return enumReplacer().Replace(sente
 var enumReplacer = sync.OnceValue(func() *strings.Replacer {
 	var pairs []string
 	for _, f := range allFields(document) {
-		for i := 1; f.Enum() != nil && i < f.Enum().Values().Len(); i++ {
-			v := f.Enum().Values().Get(i)
+		if f.Enum() == nil {
+			continue
+		}
+		values := f.Enum().Values()
+		for i := 1; i < values.Len(); i++ { // without UNSPECIFIED
+			v := values.Get(i)
 			pairs = append(pairs, string(v.Name()), enumWord(v))
 		}
 	}

@@ -15,28 +15,48 @@ type object = map[string]any
 // Schema returns the JSON schema of one document of a spec file, for encoding/json. The schema uses
 // draft 7, which editors support best. The descriptions are the comments of the API.
 func Schema() map[string]any {
-	c := comments{}
-	files, _ := blixardv1.SpecSources.ReadDir(".") // embedded files can always be read
-	for _, f := range files {
-		source, _ := blixardv1.SpecSources.ReadFile(f.Name())
-		maps.Copy(c, parseComments(string(source)))
-	}
+	c := readComments()
+	kindNames := slices.Sorted(maps.Keys(kinds))
 	var cases []object
-	names := slices.Sorted(maps.Keys(kinds))
-	for _, kind := range names {
-		condition := object{"properties": object{kindKey: object{"const": kind}}}
-		s := c.mappingSchema(kinds[kind].ProtoReflect().Descriptor())
-		if kind != vmKind {
-			condition["required"] = []string{kindKey}
-		}
-		s["properties"].(object)[kindKey] = true
-		s["patternProperties"] = object{"^" + extensionPrefix: object{"description": "Ignored. Use it to define anchors."}}
-		cases = append(cases, object{"if": condition, "then": s})
+	for _, kind := range kindNames {
+		cases = append(cases, c.kindSchema(kind))
 	}
-	s := object{"$schema": "http://json-schema.org/draft-07/schema#", "title": "Blixard spec file", "type": "object", "allOf": cases}
-	s["properties"] = object{kindKey: object{"enum": names, "description": "The kind of resource that the document describes (default: vm)."}}
-	s["anyOf"] = []object{{"required": []string{"name"}}, {"propertyNames": object{"pattern": "^" + extensionPrefix}, "minProperties": 1}}
-	return s
+
+	hasName := object{"required": []string{"name"}}
+	hasOnlyExtensions := object{"propertyNames": object{"pattern": "^" + extensionPrefix}, "minProperties": 1}
+	kind := object{"enum": kindNames, "description": "The kind of resource that the document describes (default: vm)."}
+	return object{
+		"$schema":    "http://json-schema.org/draft-07/schema#",
+		"title":      "Blixard spec file",
+		"type":       "object",
+		"properties": object{kindKey: kind},
+		"anyOf":      []object{hasName, hasOnlyExtensions},
+		"allOf":      cases,
+	}
+}
+
+// kindSchema returns a schema that applies only to the documents of one kind.
+func (c comments) kindSchema(kind string) object {
+	condition := object{"properties": object{kindKey: object{"const": kind}}}
+	if kind != vmKind {
+		condition["required"] = []string{kindKey}
+	}
+
+	schema := c.mappingSchema(kinds[kind].ProtoReflect().Descriptor())
+	schema["properties"].(object)[kindKey] = true
+	schema["patternProperties"] = object{"^" + extensionPrefix: object{"description": "Ignored. Use it to define anchors."}}
+	return object{"if": condition, "then": schema}
+}
+
+// readComments returns the comments of all .proto files that describe specs.
+func readComments() comments {
+	all := comments{}
+	files, _ := blixardv1.SpecSources.ReadDir(".") // embedded files can always be read
+	for _, file := range files {
+		source, _ := blixardv1.SpecSources.ReadFile(file.Name())
+		maps.Copy(all, parseComments(string(source)))
+	}
+	return all
 }
 
 // comments has the comments of a .proto file, by names such as Disk and Disk.name.
@@ -51,6 +71,7 @@ func parseComments(source string) comments {
 			comment = join(" ", comment, withEnumWords(strings.TrimSpace(text)))
 			continue
 		}
+
 		declaration, _, isField := strings.Cut(line, " = ")
 		switch words := strings.Fields(declaration); {
 		case isField:
@@ -74,9 +95,16 @@ func (c comments) describe(f protoreflect.FieldDescriptor) string {
 	if text == "" && f.Message() != nil {
 		return c[string(f.Message().Name())]
 	}
-	for i := 0; f.Enum() != nil && i < f.Enum().Values().Len(); i++ {
-		if v := f.Enum().Values().Get(i); c.of(v) != "" {
-			text = join("\n", text, strings.Replace(enumWord(v), "unspecified", "not set", 1)+": "+c.of(v))
+	if f.Enum() == nil {
+		return text
+	}
+
+	values := f.Enum().Values()
+	for i := range values.Len() {
+		value := values.Get(i)
+		if comment := c.of(value); comment != "" {
+			word := strings.Replace(enumWord(value), "unspecified", "not set", 1)
+			text = join("\n", text, word+": "+comment)
 		}
 	}
 	return text
@@ -85,26 +113,29 @@ func (c comments) describe(f protoreflect.FieldDescriptor) string {
 func (c comments) mappingSchema(m protoreflect.MessageDescriptor) object {
 	properties := object{}
 	exclusions := object{}
-	for _, f := range fieldsOf(m) {
-		s := c.fieldSchema(f)
-		if text := c.describe(f); text != "" {
-			s["description"] = text
+	for _, field := range fieldsOf(m) {
+		schema := c.fieldSchema(field)
+		if text := c.describe(field); text != "" {
+			schema["description"] = text
 		}
-		properties[keyOf(f)] = s
-		if o := f.ContainingOneof(); o != nil {
+		properties[keyOf(field)] = schema
+
+		// A field of a oneof forbids the other ones.
+		if oneof := field.ContainingOneof(); oneof != nil {
 			others := object{}
-			for i := range o.Fields().Len() {
-				others[keyOf(o.Fields().Get(i))] = false
+			for i := range oneof.Fields().Len() {
+				others[keyOf(oneof.Fields().Get(i))] = false
 			}
-			delete(others, keyOf(f))
-			exclusions[keyOf(f)] = object{"properties": others}
+			delete(others, keyOf(field))
+			exclusions[keyOf(field)] = object{"properties": others}
 		}
 	}
-	s := object{"type": "object", "properties": properties, "additionalProperties": false}
+
+	schema := object{"type": "object", "properties": properties, "additionalProperties": false}
 	if len(exclusions) > 0 {
-		s["dependencies"] = exclusions
+		schema["dependencies"] = exclusions
 	}
-	return s
+	return schema
 }
 
 func (c comments) fieldSchema(f protoreflect.FieldDescriptor) object {
@@ -123,7 +154,8 @@ func (c comments) valueSchema(f protoreflect.FieldDescriptor) object {
 	}
 	s := c.mappingSchema(f.Message())
 	if form, ok := shortForms[f.Message().FullName()]; ok {
-		return object{"anyOf": []object{{"type": "string", "minLength": 1, "description": "Short form: " + form.syntax + "."}, s}}
+		short := object{"type": "string", "minLength": 1, "description": "Short form: " + form.syntax + "."}
+		return object{"anyOf": []object{short, s}}
 	}
 	return s
 }

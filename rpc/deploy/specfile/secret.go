@@ -13,40 +13,44 @@ const secretSyntax = "NAME[,target=FILE][,uid=N][,gid=N][,mode=0400] or NAME,typ
 
 // ParseSecret parses the value of --secret. Docker's source=NAME and Podman's type=env are both accepted.
 func ParseSecret(text string) (*blixardv1.SecretMount, error) {
-	m := &blixardv1.SecretMount{}
+	mount := &blixardv1.SecretMount{}
 	isVariable := false
 	for i, part := range strings.Split(text, ",") {
 		key, value, hasValue := strings.Cut(part, "=")
 		id, idErr := strconv.ParseUint(value, 10, 32)
+		isSource := key == "source" || key == "src"
+		isKnownType := value == "mount" || value == "env"
+
 		switch {
 		case i == 0 && !hasValue:
-			m.Secret = key
+			mount.Secret = key
 		case value == "":
 			return nil, fmt.Errorf("%.40q has no value: want %s", key, secretSyntax)
-		case (key == "source" || key == "src") && m.Secret == "":
-			m.Secret = value
-		case key == "type" && (value == "mount" || value == "env"):
+		case isSource && mount.Secret == "":
+			mount.Secret = value
+		case key == "type" && isKnownType:
 			isVariable = value == "env"
 		case key == "target":
-			m.Path = value
+			mount.Path = value
 		case key == "mode":
-			m.Mode = value
+			mount.Mode = value
 		case key == "uid" && idErr == nil:
-			m.Uid = uint32(id)
+			mount.Uid = uint32(id)
 		case key == "gid" && idErr == nil:
-			m.Gid = uint32(id)
+			mount.Gid = uint32(id)
 		default: // the value may be a password, written as for --env
 			return nil, fmt.Errorf("the option %.40q or its value is not valid: want %s", key, secretSyntax)
 		}
 	}
-	if m.Secret == "" {
+
+	if mount.Secret == "" {
 		return nil, fmt.Errorf("the name of the secret is missing: want %s", secretSyntax)
 	}
 	if isVariable {
-		m.Variable = cmp.Or(m.Path, m.Secret)
-		m.Path = ""
+		mount.Variable = cmp.Or(mount.Path, mount.Secret)
+		mount.Path = ""
 	}
-	return m, nil
+	return mount, nil
 }
 
 func formatSecret(m *blixardv1.SecretMount) string { return m.Secret }

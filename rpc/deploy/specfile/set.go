@@ -13,14 +13,15 @@ import (
 // string is parsed as YAML, and any other value is taken literally. The flag is used in positions.
 func (vm *VM) Set(flag, path, value string) error {
 	r := newReader(flag, document)
-	m := vm.message()
-	n, err := r.parseFlagValue(path, value)
-	if err == nil {
-		err = r.set(n, m.ProtoReflect(), path, path)
-	}
+	node, err := r.parseFlagValue(path, value)
 	if err != nil {
 		return err
 	}
+	m := vm.message()
+	if err := r.set(node, m.ProtoReflect(), path, path); err != nil {
+		return err
+	}
+
 	vm.Labels = m.Labels
 	vm.Spec = m.Spec
 	vm.References = append(vm.References, r.references...)
@@ -33,9 +34,12 @@ func (r *reader) parseFlagValue(path, value string) (*yaml.Node, error) {
 	if value == "" {
 		n.Tag = "!!null"
 	}
-	if strings.IndexAny(value, `[{"'`) != 0 {
+
+	looksLikeYAML := strings.IndexAny(value, `[{"'`) == 0
+	if !looksLikeYAML {
 		return n, nil
 	}
+
 	docs, err := parseDocuments(r.file, []byte(value))
 	if e, ok := errors.AsType[*Error](err); ok {
 		return nil, r.errorAt(n, path, e.Message, e.Advice)
@@ -55,40 +59,50 @@ func clearLines(n *yaml.Node) {
 }
 
 // set follows the rest of a path from m.
-func (r *reader) set(n *yaml.Node, m protoreflect.Message, path, rest string) error {
+func (r *reader) set(node *yaml.Node, m protoreflect.Message, path, rest string) error {
 	key, rest, nested := strings.Cut(rest, ".")
 	key, _, indexed := strings.Cut(key, "[")
-	f := findField(m.Descriptor(), key)
+	field := findField(m.Descriptor(), key)
 	switch {
-	case f == nil:
-		return r.errorAt(n, path, "unknown field", r.suggest(m.Descriptor(), key, n.Value))
+	case field == nil:
+		return r.errorAt(node, path, "unknown field", r.suggest(m.Descriptor(), key, node.Value))
 	case path == "name":
-		return r.errorAt(n, path, "the name is not a part of the spec", "pass it as an argument")
+		return r.errorAt(node, path, "the name is not a part of the spec", "pass it as an argument")
 	}
-	m = holder(m, f)
+
+	canDescend := field.IsMap() || (isMapping(field) && !field.IsList())
+	if indexed || (nested && !canDescend) {
+		return r.errorAt(node, path, key+" can only be set as a whole", "write a list as KEY=[a, b]")
+	}
+
+	m = holder(m, field)
 	switch {
-	case indexed || nested && !f.IsMap() && (f.IsList() || !isMapping(f)):
-		return r.errorAt(n, path, key+" can only be set as a whole", "write a list as KEY=[a, b]")
 	case !nested:
-		m.Clear(f)
-		if isNull(n) {
+		m.Clear(field)
+		if isNull(node) {
 			return nil
 		}
-		return r.readField(n, m, f, path)
-	case f.IsMap():
-		entries := m.Mutable(f).Map()
-		entry := protoreflect.ValueOfString(rest).MapKey()
-		entries.Clear(entry)
-		if isNull(n) {
-			return nil
-		}
-		v, err := r.readValue(n, entries.NewValue(), f.MapValue(), path)
-		if err == nil {
-			entries.Set(entry, v)
-		}
-		return err
-	case isNull(n) && !m.Has(f):
-		return r.set(n, m.NewField(f).Message(), path, rest) // removing a field must not create its parent
+		return r.readField(node, m, field, path)
+	case field.IsMap():
+		return r.setEntry(node, m.Mutable(field).Map(), field, path, rest)
+	case isNull(node) && !m.Has(field):
+		return r.set(node, m.NewField(field).Message(), path, rest) // removing a field must not create its parent
 	}
-	return r.set(n, m.Mutable(f).Message(), path, rest)
+	return r.set(node, m.Mutable(field).Message(), path, rest)
+}
+
+// setEntry replaces or removes one entry of the map in the field f.
+func (r *reader) setEntry(n *yaml.Node, entries protoreflect.Map, f protoreflect.FieldDescriptor, path, key string) error {
+	mapKey := protoreflect.ValueOfString(key).MapKey()
+	entries.Clear(mapKey)
+	if isNull(n) {
+		return nil
+	}
+
+	value, err := r.readValue(n, entries.NewValue(), f.MapValue(), path)
+	if err != nil {
+		return err
+	}
+	entries.Set(mapKey, value)
+	return nil
 }

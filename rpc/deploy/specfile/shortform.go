@@ -28,7 +28,11 @@ var shortForms = map[protoreflect.FullName]shortForm{
 }
 
 func newShortForm[M proto.Message](syntax string, parse func(string) (M, error), format func(M) string) shortForm {
-	return shortForm{syntax, func(text string) (proto.Message, error) { return parse(text) }, func(m proto.Message) string { return format(m.(M)) }}
+	return shortForm{
+		syntax: syntax,
+		parse:  func(text string) (proto.Message, error) { return parse(text) },
+		format: func(m proto.Message) string { return format(m.(M)) },
+	}
 }
 
 // shorten returns the short form of a message, and reports whether that has all fields of the message.
@@ -45,7 +49,8 @@ func shorten(m protoreflect.Message) (string, bool) {
 // ParseMount parses NAME[:ro|:rw].
 func ParseMount(text string) (*blixardv1.VolumeMount, error) {
 	name, mode, hasMode := strings.Cut(text, ":")
-	if name == "" || hasMode && mode != "ro" && mode != "rw" {
+	isValidMode := !hasMode || mode == "ro" || mode == "rw"
+	if name == "" || !isValidMode {
 		return nil, fmt.Errorf("%.80q is not NAME or NAME:ro", text)
 	}
 	return &blixardv1.VolumeMount{Volume: name, ReadOnly: mode == "ro"}, nil

@@ -11,6 +11,8 @@ import (
 // sizeSuffix ends the name of each size in the API.
 const sizeSuffix = "_bytes"
 
+const mib = 1 << 20
+
 // Units are powers of 1024 in each spelling, as in Docker and Compose: 2g, 2Gi, 2GB and 2GiB are equal.
 const sizeSyntax = `^([0-9]{1,30}(?:\.[0-9]{1,40})?) ?([Bb]|[KkMmGgTt][Ii]?[Bb]?)$`
 
@@ -22,17 +24,20 @@ var (
 
 // parseSize returns the bytes of a size. Only 0 needs no unit.
 func parseSize(text string) (uint64, *Error) {
-	m := sizePattern.FindStringSubmatch(text)
+	match := sizePattern.FindStringSubmatch(text)
 	switch {
 	case text == "0":
 		return 0, nil
 	case bareNumber.MatchString(text):
 		return 0, invalid(fmt.Sprintf("%.40s has no unit", text), "add "+alternatives(units)+", as in 512MiB")
-	case m == nil:
+	case match == nil:
 		return 0, invalid(fmt.Sprintf("%.40q is not a size", text), "write a number and a unit, such as 512MiB or 2GiB")
 	}
-	size, _ := new(big.Rat).SetString(m[1]) // the pattern has checked the number
-	size.Mul(size, big.NewRat(1<<(10*strings.Index("BKMGT", strings.ToUpper(m[2][:1]))), 1))
+
+	number := match[1]
+	unit := match[2]
+	size, _ := new(big.Rat).SetString(number) // the pattern has checked the number
+	size.Mul(size, big.NewRat(unitBytes(unit), 1))
 	switch {
 	case !size.IsInt():
 		return 0, invalid(text+" is not a whole number of bytes", "use a whole number, with a smaller unit if necessary")
@@ -40,6 +45,12 @@ func parseSize(text string) (uint64, *Error) {
 		return 0, invalid(text+" is too large", "use a smaller size")
 	}
 	return size.Num().Uint64(), nil
+}
+
+// unitBytes returns the size of a unit, in any spelling that sizeSyntax allows.
+func unitBytes(unit string) int64 {
+	power := strings.Index("BKMGT", strings.ToUpper(unit[:1]))
+	return 1 << (10 * power)
 }
 
 // zeroSize rejects a size of 0, which the API would take for a request of the default.
@@ -50,8 +61,10 @@ func zeroSize() *Error {
 // formatSize returns a size in the largest unit that is exact.
 func formatSize(bytes uint64) string {
 	unit := 0
-	for ; bytes != 0 && bytes%1024 == 0 && unit < len(units)-1; unit++ {
+	largest := len(units) - 1
+	for unit < largest && bytes != 0 && bytes%1024 == 0 {
 		bytes /= 1024
+		unit++
 	}
 	return strconv.FormatUint(bytes, 10) + units[unit]
 }
@@ -69,15 +82,15 @@ func (s *Size) UnmarshalText(text []byte) error {
 	if bytes == 0 {
 		return zeroSize()
 	}
-	if bytes%(1<<20) != 0 {
-		return invalid(fmt.Sprintf("%s is not a multiple of 1MiB", text), fmt.Sprintf("use %dMiB", bytes>>20+1))
+	if bytes%mib != 0 {
+		return invalid(fmt.Sprintf("%s is not a multiple of 1MiB", text), fmt.Sprintf("use %dMiB", bytes/mib+1))
 	}
 	*s = Size(bytes)
 	return nil
 }
 
 // MiB returns the size in MiB.
-func (s Size) MiB() uint64 { return uint64(s) >> 20 }
+func (s Size) MiB() uint64 { return uint64(s) / mib }
 
 // Bytes is a flag for an amount of data, with the units of a file. A number without a unit means bytes.
 type Bytes uint64

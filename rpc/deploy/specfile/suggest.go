@@ -13,7 +13,13 @@ import (
 
 // synonyms has the keys for words that other tools use.
 var synonyms = map[string]string{
-	"command": "args", "container": "image", "environment": "env", "id": "name", "networks": "interfaces", "path": "packed", "volumes": "disks",
+	"command":     "args",
+	"container":   "image",
+	"environment": "env",
+	"id":          "name",
+	"networks":    "interfaces",
+	"path":        "packed",
+	"volumes":     "disks",
 }
 
 var (
@@ -23,54 +29,77 @@ var (
 
 // suggest returns the advice for a key that a message does not have.
 func (r *reader) suggest(m protoreflect.MessageDescriptor, key, value string) string {
-	snake := strings.ToLower(strings.ReplaceAll(capital.ReplaceAllString(fmt.Sprintf("%.80s", key), "${1}_$2"), "-", "_"))
-	word := snake
-	unit := ""
-	if parts := unitSuffix.FindStringSubmatch(snake); parts != nil {
-		word = parts[1]
-		unit = parts[2]
+	word, unit := normalizeKey(key)
+
+	// The key may be a field of the API's VM, or one that only a deploy reads.
+	if m == document && findField(m, word) == nil {
+		if document.Fields().ByName(protoreflect.Name(word)) != nil {
+			return "'blixard vm get NAME --spec' prints a VM as a spec file"
+		}
+		if findField(kinds[vmKind].ProtoReflect().Descriptor(), word) != nil {
+			return deployAdvice
+		}
 	}
-	if m == document && document.Fields().ByName(protoreflect.Name(word)) != nil && findField(m, word) == nil {
-		return "'blixard vm get NAME --spec' prints a VM as a spec file"
-	}
-	if m == document && findField(kinds[vmKind].ProtoReflect().Descriptor(), word) != nil && findField(m, word) == nil {
-		return deployAdvice
-	}
+
 	for _, candidate := range []string{word, synonyms[word]} {
 		if findField(m, candidate) != nil {
 			return "write " + join(": ", candidate, withUnit(value, unit))
 		}
 	}
-	var keys, elsewhere []string
-	for _, f := range fieldsOf(m) {
-		keys = append(keys, keyOf(f))
+	if places := r.placesOf(word); len(places) > 0 {
+		return "move it: " + strings.Join(places, ", ")
 	}
-	for parent, f := range allFields(r.root) {
-		if keyOf(f) == word || keyOf(f) == synonyms[word] && parent == "" {
-			elsewhere = append(elsewhere, cmp.Or(parent, "the top level")+" has "+keyOf(f))
-		}
+
+	var keys []string
+	for _, field := range fieldsOf(m) {
+		keys = append(keys, keyOf(field))
 	}
-	switch nearest := nearestKey(word, keys); {
-	case len(elsewhere) > 0:
-		return "move it: " + strings.Join(elsewhere, ", ")
-	case nearest != "":
-		return fmt.Sprintf("did you mean %s?", nearest)
-	case len(keys) == 0:
+	if len(keys) == 0 {
 		return "remove it"
+	}
+	if nearest := nearestKey(word, keys); nearest != "" {
+		return fmt.Sprintf("did you mean %s?", nearest)
 	}
 	return "use " + alternatives(keys)
 }
 
+// normalizeKey returns a key in snake case, and the unit at its end separately: memory and mib for memoryMib.
+func normalizeKey(key string) (word, unit string) {
+	word = fmt.Sprintf("%.80s", key)
+	word = capital.ReplaceAllString(word, "${1}_$2")
+	word = strings.ToLower(strings.ReplaceAll(word, "-", "_"))
+	if parts := unitSuffix.FindStringSubmatch(word); parts != nil {
+		return parts[1], parts[2]
+	}
+	return word, ""
+}
+
+// placesOf describes each place in a document at which a word is a key.
+func (r *reader) placesOf(word string) (places []string) {
+	for parent, field := range allFields(r.root) {
+		key := keyOf(field)
+		isTopLevelSynonym := parent == "" && key == synonyms[word]
+		if key == word || isTopLevelSynonym {
+			places = append(places, cmp.Or(parent, "the top level")+" has "+key)
+		}
+	}
+	return places
+}
+
 // withUnit returns the value of a key such as memory_mib as a file writes it, or "".
 func withUnit(value, unit string) string {
-	n, err := strconv.ParseUint(value, 10, 40)
-	switch {
-	case err != nil:
-	case unit == "bytes":
+	const bits = 40 // so that no unit overflows
+	n, err := strconv.ParseUint(value, 10, bits)
+	if err != nil {
+		return ""
+	}
+
+	switch unit {
+	case "bytes":
 		return formatSize(n)
-	case unit == "mib":
-		return formatSize(n << 20)
-	case unit == "ms":
+	case "mib":
+		return formatSize(n * mib)
+	case "ms":
 		return formatDuration(time.Duration(n) * time.Millisecond)
 	}
 	return ""
@@ -93,10 +122,12 @@ func nearestKey(word string, keys []string) (nearest string) {
 
 // editDistance returns the Levenshtein distance.
 func editDistance(a, b string) int {
+	// After i rounds, row[j] is the distance between a[:i] and b[:j].
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
 	}
+
 	for i := range len(a) {
 		diagonal := row[0]
 		row[0] = i + 1

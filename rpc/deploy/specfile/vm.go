@@ -2,7 +2,6 @@ package specfile
 
 import (
 	"iter"
-	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -70,9 +69,10 @@ func keyOf(f protoreflect.FieldDescriptor) string {
 
 // findField returns the field of a key, or nil.
 func findField(m protoreflect.MessageDescriptor, key string) protoreflect.FieldDescriptor {
-	fields := fieldsOf(m)
-	if i := slices.IndexFunc(fields, func(f protoreflect.FieldDescriptor) bool { return keyOf(f) == key }); i >= 0 {
-		return fields[i]
+	for _, field := range fieldsOf(m) {
+		if keyOf(field) == key {
+			return field
+		}
 	}
 	return nil
 }

@@ -22,35 +22,43 @@ func (vm *VM) Marshal() ([]byte, error) {
 	if w.incomplete {
 		return nil, errors.New("the spec of " + vm.Name + " has fields or values of a newer version of Blixard")
 	}
+
 	var out bytes.Buffer
-	e := yaml.NewEncoder(&out)
-	e.SetIndent(2)
-	err := errors.Join(e.Encode(doc), e.Close())
-	return out.Bytes(), err
+	encoder := yaml.NewEncoder(&out)
+	encoder.SetIndent(2)
+	if err := encoder.Encode(doc); err != nil {
+		return nil, err
+	}
+	if err := encoder.Close(); err != nil {
+		return nil, err
+	}
+	return out.Bytes(), nil
 }
 
 // Flatten returns the values of a spec as a file writes them, by paths such as boot.disks[0].size.
 func Flatten(spec *blixardv1.VMSpec) map[string]string {
+	var w writer
 	values := map[string]string{}
-	var add func(path string, n *yaml.Node)
-	add = func(path string, n *yaml.Node) {
-		switch {
-		case n.Kind == yaml.ScalarNode:
-			values[path] = cmp.Or(n.Value, `""`)
-		case n.Kind == yaml.SequenceNode:
-			for i, item := range n.Content {
-				add(fmt.Sprintf("%s[%d]", path, i), item)
-			}
-		case len(n.Content) == 0 && path != "":
-			values[path] = "{}"
-		default:
-			for key, value := range pairs(n) {
-				add(join(".", path, key.Value), value)
-			}
+	flatten(values, "", w.writeMapping(spec.ProtoReflect()))
+	return values
+}
+
+// flatten adds the values below the node at a path.
+func flatten(values map[string]string, path string, n *yaml.Node) {
+	switch {
+	case n.Kind == yaml.ScalarNode:
+		values[path] = cmp.Or(n.Value, `""`)
+	case n.Kind == yaml.SequenceNode:
+		for i, item := range n.Content {
+			flatten(values, fmt.Sprintf("%s[%d]", path, i), item)
+		}
+	case len(n.Content) == 0 && path != "":
+		values[path] = "{}"
+	default:
+		for key, value := range pairs(n) {
+			flatten(values, join(".", path, key.Value), value)
 		}
 	}
-	add("", new(writer).writeMapping(spec.ProtoReflect()))
-	return values
 }
 
 // A writer converts a message to a document.
@@ -62,29 +70,26 @@ type writer struct {
 func (w *writer) writeMapping(m protoreflect.Message) *yaml.Node {
 	n := &yaml.Node{Kind: yaml.MappingNode}
 	for _, f := range fieldsOf(m.Descriptor()) {
-		h := holder(m, f)
-		w.incomplete = w.incomplete || len(h.GetUnknown()) > 0
-		if h.Has(f) {
-			n.Content = append(n.Content, stringNode(keyOf(f)), w.writeField(h.Get(f), f))
+		source := holder(m, f)
+		w.noteUnknownFields(source)
+		if source.Has(f) {
+			n.Content = append(n.Content, stringNode(keyOf(f)), w.writeField(source.Get(f), f))
 		}
 	}
-	w.incomplete = w.incomplete || len(m.GetUnknown()) > 0
+	w.noteUnknownFields(m)
 	return n
+}
+
+func (w *writer) noteUnknownFields(m protoreflect.Message) {
+	if len(m.GetUnknown()) > 0 {
+		w.incomplete = true
+	}
 }
 
 func (w *writer) writeField(v protoreflect.Value, f protoreflect.FieldDescriptor) *yaml.Node {
 	switch {
 	case f.IsMap():
-		var keys []protoreflect.MapKey
-		for key := range v.Map().Range {
-			keys = append(keys, key)
-		}
-		slices.SortFunc(keys, func(a, b protoreflect.MapKey) int { return strings.Compare(a.String(), b.String()) })
-		n := &yaml.Node{Kind: yaml.MappingNode}
-		for _, key := range keys {
-			n.Content = append(n.Content, w.writeValue(key.Value(), f.MapKey()), w.writeValue(v.Map().Get(key), f.MapValue()))
-		}
-		return n
+		return w.writeMap(v.Map(), f)
 	case f.IsList():
 		n := &yaml.Node{Kind: yaml.SequenceNode}
 		for i := range v.List().Len() {
@@ -93,6 +98,20 @@ func (w *writer) writeField(v protoreflect.Value, f protoreflect.FieldDescriptor
 		return n
 	}
 	return w.writeValue(v, f)
+}
+
+func (w *writer) writeMap(entries protoreflect.Map, f protoreflect.FieldDescriptor) *yaml.Node {
+	var keys []protoreflect.MapKey
+	for key := range entries.Range {
+		keys = append(keys, key)
+	}
+	slices.SortFunc(keys, func(a, b protoreflect.MapKey) int { return strings.Compare(a.String(), b.String()) })
+
+	n := &yaml.Node{Kind: yaml.MappingNode}
+	for _, key := range keys {
+		n.Content = append(n.Content, w.writeValue(key.Value(), f.MapKey()), w.writeValue(entries.Get(key), f.MapValue()))
+	}
+	return n
 }
 
 func (w *writer) writeValue(v protoreflect.Value, f protoreflect.FieldDescriptor) *yaml.Node {
@@ -121,7 +140,8 @@ var (
 // stringNode returns a node that each YAML parser reads as the same string.
 func stringNode(text string) *yaml.Node {
 	n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: text}
-	if oldScalar.MatchString(text) || !safeLine.MatchString(text) && !safeBlock.MatchString(text) {
+	isSafe := safeLine.MatchString(text) || safeBlock.MatchString(text)
+	if !isSafe || oldScalar.MatchString(text) {
 		n.Style = yaml.DoubleQuotedStyle
 	}
 	return n

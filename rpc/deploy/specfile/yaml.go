@@ -20,22 +20,37 @@ func SyntaxError(file string, content []byte) error {
 	if message == "" {
 		return nil
 	}
-	// The parser names a line near the start of the enclosing block. The mistake is in the first line that causes the same message.
+	return &Error{
+		Position: Position{File: file, Line: lineOfMistake(content)},
+		Message:  parserPrefix.ReplaceAllString(message, ""),
+		Advice:   "check the YAML syntax, such as indentation, quotes and brackets",
+	}
+}
+
+// lineOfMistake returns the line of a syntax error. The parser names a line near the start of the enclosing block, but
+// the mistake is in the first line that causes the same message as the whole text.
+func lineOfMistake(content []byte) int {
 	// The parser treats a block in the first line differently, so an empty line precedes the text.
-	lines := bytes.SplitAfter(append([]byte("\n"), bytes.TrimPrefix(content, []byte("\uFEFF"))...), []byte("\n"))
-	messageUpTo := func(line int) string { return parserMessage(bytes.Join(lines[:line+1], nil)) }
-	whole := messageUpTo(len(lines) - 1)
-	line := sort.Search(len(lines)-1, func(line int) bool { return messageUpTo(line) == whole })
-	message = parserPrefix.ReplaceAllString(message, "")
-	return &Error{Position{File: file, Line: line}, message, "check the YAML syntax, such as indentation, quotes and brackets"}
+	content = bytes.TrimPrefix(content, []byte("\uFEFF"))
+	content = append([]byte("\n"), content...)
+	lines := bytes.SplitAfter(content, []byte("\n"))
+
+	whole := parserMessage(content)
+	return sort.Search(len(lines)-1, func(line int) bool {
+		beginning := bytes.Join(lines[:line+1], nil)
+		return parserMessage(beginning) == whole
+	})
 }
 
 // parserMessage returns the error of the parser, or "" for valid YAML.
 func parserMessage(content []byte) string {
-	for d := yaml.NewDecoder(bytes.NewReader(content)); ; {
-		if err := d.Decode(new(yaml.Node)); errors.Is(err, io.EOF) {
+	decoder := yaml.NewDecoder(bytes.NewReader(content))
+	for {
+		err := decoder.Decode(new(yaml.Node))
+		if errors.Is(err, io.EOF) {
 			return ""
-		} else if err != nil {
+		}
+		if err != nil {
 			return err.Error()
 		}
 	}
@@ -45,9 +60,10 @@ func parserMessage(content []byte) string {
 // Anchors stay valid in later documents, so the VMs of a file can share fields.
 func parseDocuments(file string, content []byte) (docs []*yaml.Node, err error) {
 	e := &expander{file: file, open: map[*yaml.Node]bool{}}
-	for d := yaml.NewDecoder(bytes.NewReader(content)); ; {
+	decoder := yaml.NewDecoder(bytes.NewReader(content))
+	for {
 		var doc yaml.Node
-		err := d.Decode(&doc)
+		err := decoder.Decode(&doc)
 		if errors.Is(err, io.EOF) {
 			return docs, nil
 		}
@@ -57,6 +73,7 @@ func parseDocuments(file string, content []byte) (docs []*yaml.Node, err error) 
 		if len(doc.Content) == 0 || isNull(doc.Content[0]) {
 			continue
 		}
+
 		root, err := e.expand(doc.Content[0])
 		if err != nil {
 			return nil, err
@@ -68,8 +85,11 @@ func parseDocuments(file string, content []byte) (docs []*yaml.Node, err error) 
 func isNull(n *yaml.Node) bool { return n.ShortTag() == "!!null" }
 
 // maxCopies limits the values that the aliases of a file copy. Without a limit, a few lines of nested
-// aliases would fill the memory. A string counts once more for each 64 bytes.
-const maxCopies = 1_000_000
+// aliases would fill the memory. A string counts once more for each bytesPerCopy bytes.
+const (
+	maxCopies    = 1_000_000
+	bytesPerCopy = 64
+)
 
 // An expander replaces aliases (*common) and merge keys (<<: *common) with their values.
 type expander struct {
@@ -79,54 +99,57 @@ type expander struct {
 	copies int
 }
 
-func (e *expander) expand(n *yaml.Node) (*yaml.Node, error) {
-	if n.Kind == yaml.AliasNode {
-		if e.open[n.Alias] {
-			return nil, e.errorAt(n, fmt.Sprintf("*%s contains itself", n.Value), "remove the alias")
+func (e *expander) expand(node *yaml.Node) (*yaml.Node, error) {
+	if node.Kind == yaml.AliasNode {
+		if e.open[node.Alias] {
+			return nil, e.errorAt(node, fmt.Sprintf("*%s contains itself", node.Value), "remove the alias")
 		}
 		e.depth++
 		defer func() { e.depth-- }()
-		return e.expand(n.Alias)
+		return e.expand(node.Alias)
 	}
+
 	if e.depth > 0 {
-		e.copies += 1 + len(n.Value)/64
+		e.copies += 1 + len(node.Value)/bytesPerCopy
 		if e.copies > maxCopies {
-			return nil, e.errorAt(n, fmt.Sprintf("aliases copy more than %d values", maxCopies), "use fewer aliases, or divide the file")
+			return nil, e.errorAt(node, fmt.Sprintf("aliases copy more than %d values", maxCopies), "use fewer aliases, or divide the file")
 		}
 	}
-	if n.Style&yaml.TaggedStyle != 0 && n.ShortTag() != "!!str" {
-		return nil, e.errorAt(n, fmt.Sprintf("the tag %.40s is not supported", n.ShortTag()), "remove the tag, or quote a string that begins with !")
+	if node.Style&yaml.TaggedStyle != 0 && node.ShortTag() != "!!str" {
+		return nil, e.errorAt(node, fmt.Sprintf("the tag %.40s is not supported", node.ShortTag()), "remove the tag, or quote a string that begins with !")
 	}
-	if len(n.Content) == 0 {
-		return n, nil
+
+	if len(node.Content) == 0 {
+		return node, nil
 	}
-	e.open[n] = true
-	defer delete(e.open, n)
-	expanded := *n
-	expanded.Content = make([]*yaml.Node, len(n.Content))
-	for i, child := range n.Content {
+	e.open[node] = true
+	defer delete(e.open, node)
+
+	expanded := *node
+	expanded.Content = make([]*yaml.Node, len(node.Content))
+	for i, child := range node.Content {
 		var err error
 		expanded.Content[i], err = e.expand(child)
 		if err != nil {
 			return nil, err
 		}
 	}
-	if n.Kind == yaml.MappingNode {
+	if node.Kind == yaml.MappingNode {
 		return &expanded, e.merge(&expanded)
 	}
 	return &expanded, nil
 }
 
 // merge replaces the merge key of a mapping with the fields that the mapping lacks.
-func (e *expander) merge(n *yaml.Node) error {
+func (e *expander) merge(mapping *yaml.Node) error {
 	var own, sources []*yaml.Node
 	var mergeKey *yaml.Node
 	origin := map[string]*yaml.Node{} // the mapping that provides a key
-	for key, value := range pairs(n) {
+	for key, value := range pairs(mapping) {
 		switch {
 		case key.ShortTag() != "!!merge":
 			own = append(own, key, value)
-			origin[key.Value] = n
+			origin[key.Value] = mapping
 		case mergeKey != nil:
 			return e.errorAt(key, "<< occurs twice", "merge several mappings with <<: [*a, *b]")
 		case value.Kind == yaml.SequenceNode:
@@ -137,18 +160,20 @@ func (e *expander) merge(n *yaml.Node) error {
 			sources = []*yaml.Node{value}
 		}
 	}
+
 	for _, source := range sources {
 		if source.Kind != yaml.MappingNode {
 			return e.errorAt(mergeKey, "<< has a value that is not a mapping", "write <<: *NAME or <<: [*a, *b]")
 		}
 		for key, value := range pairs(source) {
-			if o := origin[key.Value]; o == nil || o == source { // the reader reports a key that one source has twice
+			// The first mapping with a key provides it. The reader reports a key that one source has twice.
+			if provider := origin[key.Value]; provider == nil || provider == source {
 				own = append(own, key, value)
 				origin[key.Value] = source
 			}
 		}
 	}
-	n.Content = own
+	mapping.Content = own
 	return nil
 }
 
@@ -159,7 +184,10 @@ func (e *expander) errorAt(n *yaml.Node, message, advice string) error {
 // pairs yields the keys and values of a mapping.
 func pairs(n *yaml.Node) iter.Seq2[*yaml.Node, *yaml.Node] {
 	return func(yield func(key, value *yaml.Node) bool) {
-		for i := 0; i+1 < len(n.Content) && yield(n.Content[i], n.Content[i+1]); i += 2 {
+		for i := 0; i+1 < len(n.Content); i += 2 {
+			if !yield(n.Content[i], n.Content[i+1]) {
+				return
+			}
 		}
 	}
 }

@@ -20,68 +20,116 @@ func (c converter) convertBuild() {
 	if in == nil {
 		return
 	}
-	b := &specfile.Build{
-		Context: c.resolveInput(c.at("build", "context"), in.Context, true), Inline: in.DockerfileInline, Flags: c.buildFlags(),
-		Contexts: map[string]string{}, Secrets: map[string][]byte{}, Always: in.NoCache || in.Pull || c.in.PullPolicy == "build",
+
+	build := &specfile.Build{
+		Context:  c.resolveContext(c.at("build", "context"), in.Context),
+		Inline:   in.DockerfileInline,
+		Flags:    c.buildFlags(),
+		Contexts: map[string]string{},
+		Secrets:  map[string][]byte{},
+		Always:   in.NoCache || in.Pull || c.in.PullPolicy == "build",
 	}
-	c.out.Build = b
-	if b.Always {
+	c.out.Build = build
+	if build.Always {
 		c.out.Pull = blixardv1.PullPolicy_PULL_POLICY_ALWAYS
 	}
-	if at := c.at("build", "dockerfile"); b.Inline == "" && b.Context != "" {
-		b.Dockerfile = c.resolveInput(at, specfile.JoinPath(in.Context, in.Dockerfile), false)
-		if strings.HasSuffix(b.Dockerfile, ".in") {
-			c.refuse(at, "Podman passes a file named *.in to the C preprocessor, which can read any local file", "rename the file")
-		}
+
+	if build.Inline == "" && build.Context != "" {
+		build.Dockerfile = c.resolveDockerfile(specfile.JoinPath(in.Context, in.Dockerfile))
 	}
-	for _, name := range sortedKeys(in.AdditionalContexts) {
+	c.convertContexts(build)
+	c.convertBuildSecrets(build)
+}
+
+func (c converter) convertContexts(build *specfile.Build) {
+	contexts := c.in.Build.AdditionalContexts
+	for _, name := range sortedKeys(contexts) {
 		at := c.at("build", "additional_contexts", name)
-		source := in.AdditionalContexts[name]
-		b.Contexts[name] = source
+		source := contexts[name]
 		if strings.ContainsAny(name, "=,") {
 			c.allow(at, name, "rename the context")
 		} else if !strings.HasPrefix(source, "docker-image://") {
-			b.Contexts[name] = c.resolveInput(at, source, true)
+			source = c.resolveContext(at, source)
 		}
-	}
-	for _, s := range in.Secrets {
-		id := filepath.Base(cmp.Or(s.Target, s.Source))
-		secret := c.model.Secrets[s.Source]
-		if strings.ContainsAny(id, "=,\"\n") || bool(secret.External) {
-			c.allow(c.at("build", "secrets", s.Source), id, "use a plain name, and a secret with file or environment")
-		}
-		b.Secrets[id] = c.within("secrets", s.Source).readContent(types.FileObjectConfig(secret))
+		build.Contexts[name] = source
 	}
 }
 
-// resolveInput returns the path of a context or of a Dockerfile, or "" after a mistake.
-func (c converter) resolveInput(at specfile.Position, path string, isDir bool) string {
+func (c converter) convertBuildSecrets(build *specfile.Build) {
+	for _, use := range c.in.Build.Secrets {
+		id := filepath.Base(cmp.Or(use.Target, use.Source))
+		secret := c.model.Secrets[use.Source]
+		if strings.ContainsAny(id, "=,\"\n") || bool(secret.External) {
+			c.allow(c.at("build", "secrets", use.Source), id, "use a plain name, and a secret with file or environment")
+		}
+		build.Secrets[id] = c.within("secrets", use.Source).readContent(types.FileObjectConfig(secret))
+	}
+}
+
+// resolveContext returns the path of a context, or "" after a mistake.
+func (c converter) resolveContext(at specfile.Position, path string) string {
+	dir := c.resolveInput(at, path, fs.FileMode.IsDir)
+	if dir != "" {
+		c.checkIgnoreFiles(at, dir+"/")
+	}
+	return dir
+}
+
+// resolveDockerfile returns the path of a Dockerfile, or "" after a mistake.
+func (c converter) resolveDockerfile(path string) string {
+	at := c.at("build", "dockerfile")
+	file := c.resolveInput(at, path, fs.FileMode.IsRegular)
+	if file == "" {
+		return ""
+	}
+
+	c.checkIgnoreFiles(at, file)
+	if strings.HasSuffix(file, ".in") {
+		c.refuse(at, "Podman passes a file named *.in to the C preprocessor, which can read any local file", "rename the file")
+	}
+	return file
+}
+
+// resolveInput returns a path without links, or "" after a mistake.
+func (c converter) resolveInput(at specfile.Position, path string, hasRightType func(fs.FileMode) bool) string {
 	if !filepath.IsAbs(path) {
 		c.allow(at, path, "use a directory of the project")
 		return ""
 	}
+
 	resolved, err := c.machine.Resolve(path)
-	info, missing := c.machine.Stat(path)
-	if c.errors.Add(at, cmp.Or(err, missing)) {
+	if c.errors.Add(at, err) {
 		return ""
 	}
-	if isDir && !info.IsDir() || !isDir && !info.Mode().IsRegular() {
+	info, err := c.machine.Stat(path)
+	if c.errors.Add(at, err) {
+		return ""
+	}
+	if !hasRightType(info.Mode()) {
 		c.refuse(at, c.Relative(path)+" has the wrong type", "use a directory as a context, and a regular file as a Dockerfile")
 		return ""
-	}
-	for _, name := range []string{".dockerignore", ".containerignore"} { // the builder reads these through links
-		if isDir {
-			name = "/" + name
-		}
-		if _, err := c.machine.ReadFile(resolved + name); !errors.Is(err, fs.ErrNotExist) {
-			c.errors.Add(at, err)
-		}
 	}
 	return resolved
 }
 
+// checkIgnoreFiles checks that the project may read the ignore files that begin with a prefix, because the builder
+// reads them through links.
+func (c converter) checkIgnoreFiles(at specfile.Position, prefix string) {
+	for _, name := range []string{".dockerignore", ".containerignore"} {
+		if _, err := c.machine.ReadFile(prefix + name); !errors.Is(err, fs.ErrNotExist) {
+			c.errors.Add(at, err)
+		}
+	}
+}
+
 func (c converter) buildFlags() (flags []string) {
 	in := c.in.Build
+	c.allow(c.at("build", "network"), in.Network,
+		"remove the key, or build the image yourself and use 'blixard image import'", "default", "none")
+	if len(in.Platforms) > 0 && !slices.Contains(in.Platforms, "linux/amd64") {
+		c.allowPlatform(c.at("build", "platforms"), in.Platforms[0])
+	}
+
 	add := func(flag string, values ...string) {
 		for _, value := range values {
 			if value != "" {
@@ -89,20 +137,20 @@ func (c converter) buildFlags() (flags []string) {
 			}
 		}
 	}
-	c.allow(c.at("build", "network"), in.Network, "remove the key, or build the image yourself and use 'blixard image import'", "default", "none")
-	if len(in.Platforms) > 0 && !slices.Contains(in.Platforms, "linux/amd64") {
-		c.allowPlatform(c.at("build", "platforms"), in.Platforms[0])
-	}
-	add("--tag", append([]string{c.image.Reference}, in.Tags...)...)
+	add("--tag", c.image.Reference)
+	add("--tag", in.Tags...)
 	add("--target", in.Target)
 	add("--build-arg", in.Args.ToMapping().Values()...)
 	add("--label", types.Mapping(in.Labels).Values()...)
 	add("--add-host", hostList(in.ExtraHosts)...)
 	add("--ulimit", ulimitList(in.Ulimits)...)
-	add("--network", strings.TrimPrefix(in.Network, "default"))
+	if in.Network != "default" {
+		add("--network", in.Network)
+	}
 	if in.ShmSize != 0 {
 		add("--shm-size", fmt.Sprint(int64(in.ShmSize)))
 	}
+
 	if in.NoCache {
 		flags = append(flags, "--no-cache")
 	}

@@ -93,18 +93,27 @@ var Keys = []KeyGroup{
 }
 
 // keyGroups has the group of each path in Keys, and nil for each parent of one. Paths begin with a dot.
-var keyGroups = func() map[string]*KeyGroup {
+var keyGroups = indexKeys()
+
+func indexKeys() map[string]*KeyGroup {
 	groups := map[string]*KeyGroup{}
-	for _, g := range Keys {
-		for _, key := range strings.Fields(g.Keys) {
-			path := strings.TrimSuffix("."+g.Parent, ".") + "." + key
-			for groups[path] = &g; path != ""; groups[path] = nil {
+	for _, group := range Keys {
+		prefix := "."
+		if group.Parent != "" {
+			prefix += group.Parent + "."
+		}
+
+		for _, key := range strings.Fields(group.Keys) {
+			path := prefix + key
+			groups[path] = &group
+			for path != "" {
 				path = path[:strings.LastIndexByte(path, '.')]
+				groups[path] = nil
 			}
 		}
 	}
 	return groups
-}()
+}
 
 // checkKeys reports each key below a value that is not supported. pattern is the path of the value in keyGroups.
 func (r *reader) checkKeys(value any, pattern string, path []string) {
@@ -112,26 +121,33 @@ func (r *reader) checkKeys(value any, pattern string, path []string) {
 	for _, item := range list {
 		r.checkKeys(item, pattern, path)
 	}
+
 	children, isMapping := value.(mapping)
-	if !isMapping && value != nil && strings.HasSuffix(pattern, extension) {
+	isExtension := strings.HasSuffix(pattern, extension)
+	if isExtension && value != nil && !isMapping {
 		r.refuse(r.locate(path...), "the value is not a mapping", "write {copies: 2}")
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(children)) {
-		next := pattern + "." + key
-		at := append(slices.Clip(path), key)
+		childPattern := pattern + "." + key
 		if _, isName := keyGroups[pattern+".*"]; isName {
-			next = pattern + ".*"
+			childPattern = pattern + ".*"
 		}
-		switch g, known := keyGroups[next]; {
-		case !known && strings.HasPrefix(key, "x-") && !strings.HasPrefix(key, extension):
+		childPath := append(slices.Clip(path), key)
+
+		group, known := keyGroups[childPattern]
+		isForeignExtension := strings.HasPrefix(key, "x-") && !strings.HasPrefix(key, extension)
+		switch {
+		case !known && isForeignExtension:
+		// The extensions of other tools are ignored.
 		case !known:
-			r.refuse(r.locate(at...), "unknown key", "docs/deploy.md lists the supported keys")
-		case g == nil:
-			r.checkKeys(children[key], next, at)
-		case g.Support == NoEffect:
-			r.noteNoEffect(r.locate(at...), g.Why)
-		case g.Support == Refused:
-			r.refuse(r.locate(at...), g.Why, g.Alternative)
+			r.refuse(r.locate(childPath...), "unknown key", "docs/deploy.md lists the supported keys")
+		case group == nil:
+			r.checkKeys(children[key], childPattern, childPath)
+		case group.Support == NoEffect:
+			r.noteNoEffect(r.locate(childPath...), group.Why)
+		case group.Support == Refused:
+			r.refuse(r.locate(childPath...), group.Why, group.Alternative)
 		}
 	}
 }

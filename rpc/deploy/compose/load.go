@@ -51,14 +51,18 @@ type reader struct {
 // Load returns the project that compose files describe. The error is [specfile.Errors].
 func Load(ctx context.Context, m specfile.Machine, o Options) (*specfile.Project, error) {
 	r := &reader{Project: &specfile.Project{Dir: filepath.Dir(o.Files[0])}, machine: m, malformed: map[string]error{}}
-	defer r.captureWarnings()()
+	restoreLogger := r.captureWarnings()
+	defer restoreLogger()
+
 	if err := r.loadProject(ctx, o); err != nil {
 		r.addLoadError(r.Relative(o.Files[0]), err)
 	} else {
 		r.convertProject()
 	}
+
 	r.Sort()
-	r.Notes = slices.Compact(slices.Sorted(slices.Values(r.Notes)))
+	slices.Sort(r.Notes)
+	r.Notes = slices.Compact(r.Notes)
 	return r.Project, r.errors.Err()
 }
 
@@ -71,10 +75,13 @@ func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 			err = fmt.Errorf("a value has the wrong type: %v", p)
 		}
 	}()
-	details, err := r.readProject(types.IncludeConfig{Path: o.Files, EnvFile: o.EnvFiles, ProjectDirectory: r.Dir}, r.machine.Environ())
+
+	files := types.IncludeConfig{Path: o.Files, EnvFile: o.EnvFiles, ProjectDirectory: r.Dir}
+	details, err := r.readProject(files, r.machine.Environ())
 	if err != nil {
 		return err
 	}
+
 	env := details.Environment
 	if env["COMPOSE_FILE"] != "" {
 		r.Notes = append(r.Notes, "COMPOSE_FILE has no effect: -f chooses the files")
@@ -83,18 +90,24 @@ func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 		o.Profiles = strings.Fields(strings.ReplaceAll(env["COMPOSE_PROFILES"], ",", " "))
 	}
 	r.Name = cmp.Or(o.Name, env[nameVariable])
-	model, err := r.loadModel(ctx, details, true)
+
+	model, err := r.loadModel(ctx, details, mainProject)
 	if err != nil {
 		return err
 	}
+
 	options := &loader.Options{Profiles: o.Profiles, SkipResolveEnvironment: true, SkipResolveLabels: true}
-	options.SetProjectName(r.Name, true)
+	const isExplicitName = true
+	options.SetProjectName(r.Name, isExplicitName)
 	keys := escape(model).(mapping) // a copy, because the next call changes the model
 	r.model, err = loader.ModelToProject(model, options, details)
 	if err != nil {
 		return err
 	}
-	r.model, r.Inactive = r.model.WithoutUnnecessaryResources(), r.model.DisabledServiceNames()
+
+	// The keys of inactive services are not checked.
+	r.Inactive = r.model.DisabledServiceNames()
+	r.model = r.model.WithoutUnnecessaryResources()
 	for _, name := range r.Inactive {
 		delete(keys["services"].(mapping), name)
 	}
@@ -105,27 +118,40 @@ func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 const nameVariable = "COMPOSE_PROJECT_NAME"
 
 // readProject reads the files of a project. The variables of env take precedence over those of its files.
-func (r *reader) readProject(p types.IncludeConfig, env types.Mapping) (d types.ConfigDetails, err error) {
-	if standard := filepath.Join(p.ProjectDirectory, ".env"); len(p.EnvFile) == 0 {
-		if info, err := r.machine.Stat(standard); !errors.Is(err, fs.ErrNotExist) && (err != nil || !info.IsDir()) {
-			p.EnvFile = []string{standard}
-		}
+func (r *reader) readProject(files types.IncludeConfig, env types.Mapping) (types.ConfigDetails, error) {
+	envFiles := files.EnvFile
+	if len(envFiles) == 0 {
+		envFiles = r.defaultEnvFiles(files.ProjectDirectory)
 	}
 	variables := map[string]string{}
-	for _, path := range p.EnvFile {
+	for _, path := range envFiles {
 		if err := r.readVariables(types.EnvFile{Path: path}, variables, env); err != nil {
-			return d, err
+			return types.ConfigDetails{}, err
 		}
 	}
-	d = types.ConfigDetails{WorkingDir: p.ProjectDirectory, Environment: env.Clone().Merge(variables)}
-	for _, path := range p.Path {
+
+	details := types.ConfigDetails{WorkingDir: files.ProjectDirectory, Environment: env.Clone().Merge(variables)}
+	for _, path := range files.Path {
 		content, err := r.readDocuments(path)
 		if err != nil {
-			return d, err
+			return types.ConfigDetails{}, err
 		}
-		d.ConfigFiles = append(d.ConfigFiles, types.ConfigFile{Filename: r.Relative(path), Content: append(slices.Clip(content), '\n')})
+		file := types.ConfigFile{Filename: r.Relative(path), Content: append(slices.Clip(content), '\n')}
+		details.ConfigFiles = append(details.ConfigFiles, file)
 	}
-	return d, nil
+	return details, nil
+}
+
+// defaultEnvFiles returns the .env of a directory, unless it is missing or a directory. After any other error the file
+// is returned too, so that reading it reports the error.
+func (r *reader) defaultEnvFiles(dir string) []string {
+	path := filepath.Join(dir, ".env")
+	info, err := r.machine.Stat(path)
+	isDir := err == nil && info.IsDir()
+	if isDir || errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return []string{path}
 }
 
 // readVariables adds the variables of a file to others. Their values may use those and env.
@@ -140,8 +166,12 @@ func (r *reader) readVariables(file types.EnvFile, others, env types.Mapping) er
 	if file.Format != "raw" {
 		return dotenv.ParseWithFormat(bytes.NewReader(content), r.Relative(file.Path), others, env.Resolve, file.Format)
 	}
+
+	// In the raw format a value is taken literally, and a name without one gets its value from env.
 	for line := range strings.Lines(string(content)) {
-		name, value, ok := strings.Cut(strings.TrimRight(strings.TrimLeft(line, " \t"), "\r\n"), "=")
+		line = strings.TrimLeft(line, " \t")
+		line = strings.TrimRight(line, "\r\n")
+		name, value, ok := strings.Cut(line, "=")
 		if !ok {
 			value, ok = env[name]
 		}
@@ -155,62 +185,113 @@ func (r *reader) readVariables(file types.EnvFile, others, env types.Mapping) er
 // maxIncludes also ends cycles.
 const maxIncludes = 100
 
+// projectRole distinguishes the project of the user from those that it includes.
+type projectRole int
+
+const (
+	mainProject projectRole = iota
+	includedProject
+)
+
 // loadModel merges the files of a project with those that they include. The library would read the .env files of
 // included projects without a hook. So we load these projects, and pass them on as files that the others override.
-func (r *reader) loadModel(ctx context.Context, d types.ConfigDetails, isMain bool) (mapping, error) {
-	common := func(o *loader.Options) {
-		o.SetProjectName(cmp.Or(r.Name, DefaultName(r.Dir)), r.Name != "")
-		o.SkipInclude = true
-		o.SkipNormalization = !isMain
-		b := &baseLoader{reader: r, dir: d.WorkingDir}
-		o.ResourceLoaders = []loader.ResourceLoader{b}
-		o.Listeners = []loader.Listener{func(_ string, extends mapping) { b.announced = extends["file"] != nil }}
+func (r *reader) loadModel(ctx context.Context, details types.ConfigDetails, role projectRole) (mapping, error) {
+	options := r.loaderOptions(details.WorkingDir, role)
+	includes, err := readIncludes(ctx, details, options)
+	if err != nil {
+		return nil, err
 	}
+	r.Name = details.Environment[nameVariable] // the loader has stored the name there
+
 	var included []types.ConfigFile
-	own, err := loader.LoadModelWithContext(ctx, d, common, func(o *loader.Options) {
+	for _, include := range includes {
+		file, err := r.loadInclude(ctx, details, include)
+		if err != nil {
+			return nil, err
+		}
+		included = append(included, file)
+	}
+
+	details.ConfigFiles = append(included, details.ConfigFiles...)
+	model, err := loader.LoadModelWithContext(ctx, details, options)
+	if err != nil {
+		return nil, err
+	}
+	delete(model, "include")
+
+	// The loader has copied the variable of a config into its content.
+	configs, _ := model["configs"].(mapping)
+	for _, value := range configs {
+		if config, _ := value.(mapping); config["content"] != nil {
+			delete(config, "environment")
+		}
+	}
+	return model, nil
+}
+
+// loaderOptions returns the options with which compose-go loads the files of a project in a directory.
+func (r *reader) loaderOptions(dir string, role projectRole) func(*loader.Options) {
+	return func(o *loader.Options) {
+		isExplicitName := r.Name != ""
+		o.SetProjectName(cmp.Or(r.Name, DefaultName(r.Dir)), isExplicitName)
+		o.SkipInclude = true
+		o.SkipNormalization = role != mainProject
+
+		bases := &baseLoader{reader: r, dir: dir}
+		o.ResourceLoaders = []loader.ResourceLoader{bases}
+		o.Listeners = []loader.Listener{func(_ string, extends mapping) { bases.announced = extends["file"] != nil }}
+	}
+}
+
+// readIncludes returns the entries of include in the files of a project.
+func readIncludes(ctx context.Context, details types.ConfigDetails, options func(*loader.Options)) ([]types.IncludeConfig, error) {
+	model, err := loader.LoadModelWithContext(ctx, details, options, func(o *loader.Options) {
 		o.SkipExtends = true
 		o.SkipNormalization = true
 		o.SkipDefaultValues = true
 		o.ResolvePaths = false
 	})
-	var includes []types.IncludeConfig
-	if err := cmp.Or(err, loader.Transform(own["include"], &includes)); err != nil {
+	if err != nil {
 		return nil, err
 	}
-	r.Name = d.Environment[nameVariable]
-	for _, p := range includes {
-		r.includes++
-		if r.includes > maxIncludes || len(p.Path) == 0 {
-			return nil, &specfile.Error{Position: r.locate("include"),
-				Message: "an entry has no path, or the files include each other", Advice: "correct the paths"}
-		}
-		at := r.locate("include", p.Path[0])
-		for _, paths := range [][]string{p.Path, p.EnvFile} {
-			for i, path := range paths {
-				paths[i] = specfile.JoinPath(d.WorkingDir, path)
-			}
-		}
-		p.ProjectDirectory = specfile.JoinPath(d.WorkingDir, cmp.Or(p.ProjectDirectory, filepath.Dir(p.Path[0])))
-		details, err := r.readProject(p, d.Environment)
-		if r.errors.Add(at, err) {
-			return nil, errReported
-		}
-		model, err := r.loadModel(ctx, details, false)
-		if err != nil {
-			return nil, err
-		}
-		included = append(included, types.ConfigFile{Filename: r.Relative(p.Path[0]), Config: escape(model).(mapping)})
+
+	var includes []types.IncludeConfig
+	if err := loader.Transform(model["include"], &includes); err != nil {
+		return nil, err
 	}
-	d.ConfigFiles = append(included, d.ConfigFiles...)
-	model, err := loader.LoadModelWithContext(ctx, d, common)
-	delete(model, "include")
-	configs, _ := model["configs"].(mapping)
-	for config := range maps.Values(configs) {
-		if c, _ := config.(mapping); c["content"] != nil { // the value of its variable
-			delete(c, "environment")
+	return includes, nil
+}
+
+// loadInclude loads an included project, and returns it as one file.
+func (r *reader) loadInclude(ctx context.Context, parent types.ConfigDetails, include types.IncludeConfig) (types.ConfigFile, error) {
+	r.includes++
+	if r.includes > maxIncludes || len(include.Path) == 0 {
+		return types.ConfigFile{}, &specfile.Error{
+			Position: r.locate("include"),
+			Message:  "an entry has no path, or the files include each other",
+			Advice:   "correct the paths",
 		}
 	}
-	return model, err
+	at := r.locate("include", include.Path[0])
+
+	for i, path := range include.Path {
+		include.Path[i] = specfile.JoinPath(parent.WorkingDir, path)
+	}
+	for i, path := range include.EnvFile {
+		include.EnvFile[i] = specfile.JoinPath(parent.WorkingDir, path)
+	}
+	dir := cmp.Or(include.ProjectDirectory, filepath.Dir(include.Path[0]))
+	include.ProjectDirectory = specfile.JoinPath(parent.WorkingDir, dir)
+
+	details, err := r.readProject(include, parent.Environment)
+	if r.errors.Add(at, err) {
+		return types.ConfigFile{}, errReported
+	}
+	model, err := r.loadModel(ctx, details, includedProject)
+	if err != nil {
+		return types.ConfigFile{}, err
+	}
+	return types.ConfigFile{Filename: r.Relative(include.Path[0]), Config: escape(model).(mapping)}, nil
 }
 
 var errReported = errors.New("the mistake is in the list")
@@ -249,13 +330,22 @@ func (b *baseLoader) Dir(path string) string  { return filepath.Dir(specfile.Joi
 
 func (b *baseLoader) Load(_ context.Context, path string) (string, error) {
 	b.announced = false
-	resolved, err := b.machine.Resolve(specfile.JoinPath(b.dir, path))
-	if err == nil {
-		_, err = b.readDocuments(resolved)
-	}
+	resolved, err := b.readBase(path)
 	if err != nil {
 		b.errors.Add(b.locateText("extends", filepath.Base(path)), err)
 		return "", errReported
+	}
+	return resolved, nil
+}
+
+// readBase checks and reads a file that extends names, and returns its path without links.
+func (b *baseLoader) readBase(path string) (string, error) {
+	resolved, err := b.machine.Resolve(specfile.JoinPath(b.dir, path))
+	if err != nil {
+		return "", err
+	}
+	if _, err := b.readDocuments(resolved); err != nil {
+		return "", err
 	}
 	return resolved, nil
 }
@@ -270,6 +360,7 @@ func (r *reader) captureWarnings() (restore func()) {
 	out := logger.Out
 	hooks := logger.ReplaceHooks(logrus.LevelHooks{logrus.WarnLevel: {noteHook{r.Project}}})
 	logger.SetOutput(io.Discard)
+
 	return func() {
 		logger.SetOutput(out)
 		logger.ReplaceHooks(hooks)

@@ -17,96 +17,143 @@ import (
 )
 
 func (c converter) convertVolumes() {
-	for i, v := range c.in.Volumes {
-		v.Target = path.Clean(v.Target)
-		at := c.at("volumes", v.Target)
-		noCopy := v.Volume != nil && v.Volume.NoCopy
+	for i, mount := range c.in.Volumes {
+		mount.Target = path.Clean(mount.Target)
+		at := c.at("volumes", mount.Target)
+		noCopy := mount.Volume != nil && mount.Volume.NoCopy
 		switch {
-		case v.Type == types.VolumeTypeBind:
-			c.convertBind(at, v)
-		case v.Type == types.VolumeTypeTmpfs:
-			c.image.Guest.Tmpfs = append(c.image.Guest.Tmpfs, tmpfsOf(v))
-		case v.Type != types.VolumeTypeVolume:
-			c.allow(at, v.Type, "use the type volume, bind or tmpfs")
-		case v.Source != "":
+		case mount.Type == types.VolumeTypeBind:
+			c.convertBind(at, mount)
+		case mount.Type == types.VolumeTypeTmpfs:
+			c.image.Guest.Tmpfs = append(c.image.Guest.Tmpfs, tmpfsOf(mount))
+		case mount.Type != types.VolumeTypeVolume:
+			c.allow(at, mount.Type, "use the type volume, bind or tmpfs")
+		case mount.Source != "":
 			c.spec.Volumes = append(c.spec.Volumes, &blixardv1.VolumeMount{
-				Volume: c.model.Volumes[v.Source].Name, Disk: fmt.Sprint("mount-", i), MountPoint: v.Target, ReadOnly: v.ReadOnly, NoCopy: noCopy})
-		case v.ReadOnly || noCopy:
+				Volume:     c.model.Volumes[mount.Source].Name,
+				Disk:       fmt.Sprint("mount-", i),
+				MountPoint: mount.Target,
+				ReadOnly:   mount.ReadOnly,
+				NoCopy:     noCopy,
+			})
+		case mount.ReadOnly || noCopy:
 			c.refuse(at, "an unnamed volume has no options", "name the volume")
 		default:
-			c.image.Volumes = append(c.image.Volumes, v.Target)
+			c.image.Volumes = append(c.image.Volumes, mount.Target)
 		}
 	}
 }
 
-func tmpfsOf(v types.ServiceVolumeConfig) string {
+func tmpfsOf(mount types.ServiceVolumeConfig) string {
 	var options []string
-	if v.ReadOnly {
+	if mount.ReadOnly {
 		options = append(options, "ro")
 	}
-	if v.Tmpfs != nil && v.Tmpfs.Size != 0 {
-		options = append(options, fmt.Sprint("size=", int64(v.Tmpfs.Size)))
+	if mount.Tmpfs != nil && mount.Tmpfs.Size != 0 {
+		options = append(options, fmt.Sprint("size=", int64(mount.Tmpfs.Size)))
 	}
-	if v.Tmpfs != nil && v.Tmpfs.Mode != 0 {
-		options = append(options, fmt.Sprintf("mode=%o", v.Tmpfs.Mode))
+	if mount.Tmpfs != nil && mount.Tmpfs.Mode != 0 {
+		options = append(options, fmt.Sprintf("mode=%o", mount.Tmpfs.Mode))
 	}
-	return strings.TrimSuffix(v.Target+":"+strings.Join(options, ","), ":")
+	if len(options) == 0 {
+		return mount.Target
+	}
+	return mount.Target + ":" + strings.Join(options, ",")
 }
 
 // WhyNotMountable returns why no VM can mount a local path, and the alternative. Both are empty for a regular file or directory.
 func WhyNotMountable(source string, mode fs.FileMode) (why, alternative string) {
+	isKernelPath := bootspec.Within(source, []string{"/proc", "/sys", "/dev"}) && !bootspec.Within(source, []string{"/dev/shm"})
 	switch {
 	case !mode.IsDir() && !mode.IsRegular():
 		return ownKernel + ", and can't use the sockets, FIFOs and devices of this machine", "connect over the network instead"
-	case source == "/" || bootspec.Within(source, []string{"/proc", "/sys", "/dev"}) && !bootspec.Within(source, []string{"/dev/shm"}):
+	case source == "/" || isKernelPath:
 		return ownKernel + ", and can't use /proc, /sys and /dev of this machine", "mount a directory with regular files"
 	}
 	return "", ""
 }
 
-func (c converter) convertBind(at specfile.Position, v types.ServiceVolumeConfig) {
-	if name := path.Base(v.Source); name == "docker.sock" || name == "podman.sock" {
+func (c converter) convertBind(at specfile.Position, mount types.ServiceVolumeConfig) {
+	if name := path.Base(mount.Source); name == "docker.sock" || name == "podman.sock" {
 		c.refuse(at, "a VM can't use the Docker socket, and no container runs beside it",
 			"remove the mount, and configure the program with the names of services")
 		return
 	}
-	source, err := c.machine.Resolve(v.Source)
-	mode := fs.ModeDir
-	if info, missing := c.machine.Stat(v.Source); missing == nil {
-		mode = info.Mode()
-	} else if !errors.Is(missing, fs.ErrNotExist) || v.Bind == nil || !bool(v.Bind.CreateHostPath) {
-		err = cmp.Or(err, missing)
-	}
-	if why, alternative := WhyNotMountable(cmp.Or(source, path.Clean(v.Source)), mode); why != "" { // --allow-path would not help
+
+	source, resolveErr := c.machine.Resolve(mount.Source)
+	mode, statErr := c.modeOfSource(mount)
+
+	// This mistake comes first, because the --allow-path that another error suggests would not help.
+	if why, alternative := WhyNotMountable(cmp.Or(source, path.Clean(mount.Source)), mode); why != "" {
 		c.refuse(at, why, alternative)
-	} else if !c.errors.Add(at, err) {
-		c.out.Mounts = append(c.out.Mounts, specfile.LocalMount{Position: at, Source: source, Target: v.Target, ReadOnly: v.ReadOnly})
+		return
+	}
+	if c.errors.Add(at, resolveErr) {
+		return
+	}
+	if c.errors.Add(at, statErr) {
+		return
+	}
+	c.out.Mounts = append(c.out.Mounts, specfile.LocalMount{
+		Position: at,
+		Source:   source,
+		Target:   mount.Target,
+		ReadOnly: mount.ReadOnly,
+	})
+}
+
+// modeOfSource returns the mode of the source of a bind mount. A missing source counts as a directory, and is an error
+// unless the mount creates it.
+func (c converter) modeOfSource(v types.ServiceVolumeConfig) (fs.FileMode, error) {
+	info, err := c.machine.Stat(v.Source)
+	if err == nil {
+		return info.Mode(), nil
+	}
+
+	isCreated := v.Bind != nil && bool(v.Bind.CreateHostPath)
+	if isCreated && errors.Is(err, fs.ErrNotExist) {
+		return fs.ModeDir, nil
+	}
+	return fs.ModeDir, err
+}
+
+func (c converter) convertSecrets() {
+	for _, use := range c.in.Secrets {
+		file := c.fileOf(c.at("secrets", use.Source), types.FileReferenceConfig(use))
+		c.mountSecret(c.model.Secrets[use.Source].Name, cmp.Or(use.Target, use.Source), file)
 	}
 }
 
-// convertSecrets also converts the configs. Their content is part of the spec, so a rollback restores it.
-func (c converter) convertSecrets() {
-	mountSecret := func(name, target string, f *specfile.File) {
-		c.spec.Secrets = append(c.spec.Secrets, &blixardv1.SecretMount{
-			Secret: name, Path: strings.TrimPrefix(target, "/run/secrets/"), Uid: f.UID, Gid: f.GID, Mode: fmt.Sprintf("%04o", f.Mode)})
-	}
-	for _, s := range c.in.Secrets {
-		mountSecret(c.model.Secrets[s.Source].Name, cmp.Or(s.Target, s.Source), c.fileOf(c.at("secrets", s.Source), types.FileReferenceConfig(s)))
-	}
+// mountSecret adds a secret to the spec, with the owner and the mode of a file.
+func (c converter) mountSecret(name, target string, file *specfile.File) {
+	c.spec.Secrets = append(c.spec.Secrets, &blixardv1.SecretMount{
+		Secret: name,
+		Path:   strings.TrimPrefix(target, "/run/secrets/"),
+		Uid:    file.UID,
+		Gid:    file.GID,
+		Mode:   fmt.Sprintf("%04o", file.Mode),
+	})
+}
+
+// convertConfigs makes the content of each config a part of the spec, so a rollback restores it. An external config is a secret.
+func (c converter) convertConfigs() {
 	for _, use := range c.in.Configs {
 		at := c.at("configs", use.Source)
 		config := c.model.Configs[use.Source]
 		target := path.Join("/", cmp.Or(use.Target, use.Source))
 		file := c.fileOf(at, types.FileReferenceConfig(use))
 		if config.External {
-			mountSecret(config.Name, target, file)
+			c.mountSecret(config.Name, target, file)
 			continue
 		}
+
+		// Docker mounts the file itself, so a script stays executable.
 		if config.File != "" && use.Mode == nil {
 			if info, err := c.machine.Stat(config.File); err == nil {
-				file.Mode |= uint32(info.Mode() & 0o111) // Docker mounts the file itself, so a script stays executable
+				file.Mode |= uint32(info.Mode() & 0o111)
 			}
 		}
+
 		file.Content = c.within("configs", use.Source).readContent(types.FileObjectConfig(config))
 		c.out.Mounts = append(c.out.Mounts, specfile.LocalMount{Position: at, Target: target, ReadOnly: true, File: file})
 	}
@@ -116,8 +163,13 @@ func (c converter) convertSecrets() {
 func (c converter) fileOf(at specfile.Position, use types.FileReferenceConfig) *specfile.File {
 	uid, badUser := strconv.ParseUint(cmp.Or(use.UID, "0"), 10, 32)
 	gid, badGroup := strconv.ParseUint(cmp.Or(use.GID, "0"), 10, 32)
-	mode := *cmp.Or(use.Mode, new(types.FileMode(0o444)))
-	if badUser != nil || badGroup != nil || mode&^0o777 != 0 {
+	mode := types.FileMode(0o444)
+	if use.Mode != nil {
+		mode = *use.Mode
+	}
+
+	hasOtherBits := mode&^0o777 != 0
+	if badUser != nil || badGroup != nil || hasOtherBits {
 		c.refuse(at, "uid, gid or mode is not valid", `write numbers, such as uid: "70" and mode: 0400`)
 	}
 	return &specfile.File{UID: uint32(uid), GID: uint32(gid), Mode: uint32(mode)}

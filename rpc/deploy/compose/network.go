@@ -17,42 +17,64 @@ func (c converter) convertNetworks() {
 	in := c.in
 	switch in.NetworkMode {
 	case "":
-	case "none", "bridge", "default":
-		name := strings.Replace(in.NetworkMode, "bridge", "default", 1)
-		c.spec.Interfaces = []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: name}}}
+	case "none":
+		c.spec.Interfaces = []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: "none"}}}
+	case "bridge", "default":
+		c.spec.Interfaces = []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: "default"}}}
 	default:
-		c.refuse(c.at("network_mode"), ownKernel+", and shares no network interface", "remove the key and publish ports: services find each other by name")
+		c.refuse(c.at("network_mode"), ownKernel+", and shares no network interface",
+			"remove the key and publish ports: services find each other by name")
 		return
 	}
-	config := func(key string) *types.ServiceNetworkConfig {
-		return cmp.Or(in.Networks[key], &types.ServiceNetworkConfig{})
-	}
+
 	keys := in.NetworksByPriority()
-	slices.SortStableFunc(keys, func(a, b string) int { return cmp.Compare(config(b).GatewayPriority, config(a).GatewayPriority) })
-	var internal []*blixardv1.Interface // come last, because the first interface has the published ports
+	slices.SortStableFunc(keys, func(a, b string) int {
+		return cmp.Compare(c.networkConfig(b).GatewayPriority, c.networkConfig(a).GatewayPriority)
+	})
+
+	// Internal networks come last, because the first interface has the published ports.
+	var internal []*blixardv1.Interface
 	for _, key := range keys {
-		n := config(key)
-		network := c.model.Networks[key]
-		aliases := slices.DeleteFunc(append(c.otherNames(), n.Aliases...), func(name string) bool { return name == "" || name == in.Name })
-		i := &blixardv1.Interface{Kind: &blixardv1.Interface_Network{Network: network.Name}, Address: n.Ipv4Address, Mac: n.MacAddress,
-			Aliases: slices.Compact(slices.Sorted(slices.Values(aliases)))}
-		if i.Address+i.Mac+in.MacAddress != "" && in.GetScale() > 1 {
-			c.refuse(c.at("networks", key), "replicas can't share a fixed address", "remove the address, and use the name of the service")
-		}
-		if network.Internal {
-			internal = append(internal, i)
+		nic := c.convertInterface(key)
+		if c.model.Networks[key].Internal {
+			internal = append(internal, nic)
 		} else {
-			c.spec.Interfaces = append(c.spec.Interfaces, i)
+			c.spec.Interfaces = append(c.spec.Interfaces, nic)
 		}
 	}
-	if len(in.Ports) > 0 && (len(c.spec.Interfaces) == 0 || in.NetworkMode == "none") {
+	isReachable := len(c.spec.Interfaces) > 0 && in.NetworkMode != "none"
+	if len(in.Ports) > 0 && !isReachable {
 		c.refuse(c.at("ports"), "no network of the service is reachable from outside", "add a network that is not internal")
 	}
 	c.spec.Interfaces = append(c.spec.Interfaces, internal...)
+
 	if len(c.spec.Interfaces) > 0 {
 		first := c.spec.Interfaces[0]
 		first.Ports = c.convertPorts()
 		first.Mac = cmp.Or(first.Mac, in.MacAddress)
+	}
+}
+
+// networkConfig returns the settings of the service in a network, which may be empty.
+func (c converter) networkConfig(key string) *types.ServiceNetworkConfig {
+	return cmp.Or(c.in.Networks[key], &types.ServiceNetworkConfig{})
+}
+
+func (c converter) convertInterface(key string) *blixardv1.Interface {
+	config := c.networkConfig(key)
+	hasFixedAddress := config.Ipv4Address != "" || config.MacAddress != "" || c.in.MacAddress != ""
+	if hasFixedAddress && c.in.GetScale() > 1 {
+		c.refuse(c.at("networks", key), "replicas can't share a fixed address", "remove the address, and use the name of the service")
+	}
+
+	aliases := append(c.otherNames(), config.Aliases...)
+	aliases = slices.DeleteFunc(aliases, func(name string) bool { return name == "" || name == c.in.Name })
+	aliases = slices.Sorted(slices.Values(aliases))
+	return &blixardv1.Interface{
+		Kind:    &blixardv1.Interface_Network{Network: c.model.Networks[key].Name},
+		Address: config.Ipv4Address,
+		Mac:     config.MacAddress,
+		Aliases: slices.Compact(aliases),
 	}
 }
 
@@ -76,32 +98,48 @@ func (c converter) otherNames() []string {
 func (c converter) convertPorts() (ports []*blixardv1.PortForward) {
 	last := &blixardv1.PortForward{}
 	for _, in := range c.in.Ports {
-		at := func() specfile.Position { return c.at("ports", fmt.Sprint(in.Target)) }
-		p := &blixardv1.PortForward{Address: in.HostIP, GuestPort: in.Target}
-		if in.Protocol == "udp" {
-			p.Protocol = blixardv1.Protocol_PROTOCOL_UDP
-		} else if in.Protocol != "tcp" {
-			c.allow(at(), in.Protocol, "use tcp or udp")
+		port := c.convertPort(in)
+		if continuesRange(last, port) {
+			last.Count = max(last.Count, 1) + 1
+			continue
 		}
-		if in.Published != "" && in.Published != "0" {
-			r, err := specfile.ParsePortRange(in.Published)
-			p.HostPort = r.GetPort()
-			if err != nil {
-				c.errors.Add(at(), err)
-			} else if r.Count > 1 {
-				c.Notes = append(c.Notes, fmt.Sprintf("%s: all replicas share the port %d of %s", at(), r.Port, in.Published))
-			}
-		}
-		if in.Mode == "host" {
-			c.noteNoEffect(c.at("ports", "mode"), "each host publishes the port")
-		}
-		n := max(last.Count, 1)
-		if last.HostPort != 0 && p.HostPort == last.HostPort+n && p.GuestPort == last.GuestPort+n && p.Address == last.Address && p.Protocol == last.Protocol {
-			last.Count = n + 1
-		} else {
-			ports = append(ports, p)
-			last = p
-		}
+		ports = append(ports, port)
+		last = port
 	}
 	return ports
+}
+
+// continuesRange reports whether a port directly follows a range, on the host and in the guest.
+func continuesRange(ports, next *blixardv1.PortForward) bool {
+	if ports.HostPort == 0 {
+		return false
+	}
+	count := max(ports.Count, 1)
+	follows := next.HostPort == ports.HostPort+count && next.GuestPort == ports.GuestPort+count
+	return follows && next.Address == ports.Address && next.Protocol == ports.Protocol
+}
+
+func (c converter) convertPort(in types.ServicePortConfig) *blixardv1.PortForward {
+	at := func() specfile.Position { return c.at("ports", fmt.Sprint(in.Target)) }
+	port := &blixardv1.PortForward{Address: in.HostIP, GuestPort: in.Target}
+	if in.Protocol == "udp" {
+		port.Protocol = blixardv1.Protocol_PROTOCOL_UDP
+	} else if in.Protocol != "tcp" {
+		c.allow(at(), in.Protocol, "use tcp or udp")
+	}
+
+	if in.Published != "" && in.Published != "0" {
+		published, err := specfile.ParsePortRange(in.Published)
+		port.HostPort = published.GetPort()
+		if err != nil {
+			c.errors.Add(at(), err)
+		} else if published.Count > 1 {
+			c.Notes = append(c.Notes, fmt.Sprintf("%s: all replicas share the port %d of %s", at(), published.Port, in.Published))
+		}
+	}
+
+	if in.Mode == "host" {
+		c.noteNoEffect(c.at("ports", "mode"), "each host publishes the port")
+	}
+	return port
 }

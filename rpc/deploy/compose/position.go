@@ -24,16 +24,22 @@ type document struct {
 
 // readDocuments returns the content of a compose file, and keeps its documents for locate.
 func (r *reader) readDocuments(path string) ([]byte, error) {
+	file := r.Relative(path)
 	content, err := r.machine.ReadFile(path)
-	r.malformed[r.Relative(path)] = specfile.SyntaxError(r.Relative(path), content)
-	for d := yaml.NewDecoder(bytes.NewReader(content)); ; {
+	r.malformed[file] = specfile.SyntaxError(file, content)
+
+	decoder := yaml.NewDecoder(bytes.NewReader(content))
+	for {
 		var doc yaml.Node
-		if d.Decode(&doc) != nil || len(doc.Content) == 0 { // compose-go reports wrong syntax
+		if decoder.Decode(&doc) != nil || len(doc.Content) == 0 { // compose-go reports wrong syntax
 			return content, err
 		}
-		r.documents = append(r.documents, document{r.Relative(path), doc.Content[0]})
+		r.documents = append(r.documents, document{file: file, root: doc.Content[0]})
 	}
 }
+
+// maxBases limits the chain of extends that locate follows, and so also ends cycles.
+const maxBases = 10
 
 // locate returns the position of the longest beginning of a path that a file has. In a list, a part of the path selects
 // the first item that contains it.
@@ -41,23 +47,20 @@ func (r *reader) locate(path ...string) (at specfile.Position) {
 	if len(r.documents) > 0 {
 		at = specfile.Position{File: r.documents[0].file, Field: strings.Join(path, ".")}
 	}
-	best := 0
+
+	// The key of a service may also be in the service that it extends, or in the base of that one.
+	bestDepth := 0
 	wanted := slices.Clone(path)
-	for range 10 { // the bases of a service
-		base := ""
-		for _, d := range slices.Backward(r.documents) {
-			if depth, line, _ := descend(d.root, wanted); depth > best {
-				best = depth
-				at = specfile.Position{File: d.file, Line: line, Field: strings.Join(path, ".")}
-				if _, _, parent := descend(d.root, wanted[:max(len(wanted)-1, 0)]); parent.Kind != yaml.MappingNode && len(path) > 1 {
-					at.Field = strings.Join(path[:len(path)-1], ".")
-				}
-			}
-			if len(wanted) > 2 {
-				_, _, n := descend(d.root, []string{wanted[0], wanted[1], "extends", "service"})
-				base = cmp.Or(base, n.Value)
+	for range maxBases {
+		for _, doc := range slices.Backward(r.documents) {
+			depth, line, _ := descend(doc.root, wanted)
+			if depth > bestDepth {
+				bestDepth = depth
+				at = specfile.Position{File: doc.file, Line: line, Field: shownField(doc, wanted, path)}
 			}
 		}
+
+		base := r.baseOf(wanted)
 		if base == "" {
 			break
 		}
@@ -66,42 +69,81 @@ func (r *reader) locate(path ...string) (at specfile.Position) {
 	return at
 }
 
-// descend follows a path as far as possible.
-func descend(n *yaml.Node, path []string) (depth, line int, last *yaml.Node) {
+// shownField returns the name of the field at a path, which a document has as wanted. A last part that only selects an
+// item of a list is left out.
+func shownField(doc document, wanted, path []string) string {
+	last := len(path) - 1
+	if last > 0 {
+		if _, _, parent := descend(doc.root, wanted[:last]); parent.Kind != yaml.MappingNode {
+			return strings.Join(path[:last], ".")
+		}
+	}
+	return strings.Join(path, ".")
+}
+
+// baseOf returns the service that the service in a path such as services.NAME.KEY extends, or "".
+func (r *reader) baseOf(path []string) string {
+	if len(path) <= 2 {
+		return ""
+	}
+	for _, doc := range slices.Backward(r.documents) {
+		_, _, base := descend(doc.root, []string{path[0], path[1], "extends", "service"})
+		if base.Value != "" {
+			return base.Value
+		}
+	}
+	return ""
+}
+
+// descend follows a path as far as possible, and returns how many parts it has found, and the line and the value of the last.
+func descend(node *yaml.Node, path []string) (depth, line int, last *yaml.Node) {
 	for _, part := range path {
-		key, value := findChild(n, part, map[*yaml.Node]bool{})
+		key, value := findChild(node, part, map[*yaml.Node]bool{})
 		if key == nil {
 			break
 		}
-		depth = depth + 1
+		depth++
 		line = key.Line
-		n = cmp.Or(value.Alias, value)
+		node = cmp.Or(value.Alias, value)
 	}
-	return depth, line, n
+	return depth, line, node
 }
 
-func findChild(n *yaml.Node, name string, seen map[*yaml.Node]bool) (key, value *yaml.Node) {
-	seen[n] = true
-	var merged []*yaml.Node
-	for i, child := range n.Content {
-		switch {
-		case n.Kind == yaml.SequenceNode:
-			if found := findText(child, name); found != nil {
-				return found, child
+// findChild returns the entry of a mapping with a name, or the first item of a list that contains the name. seen ends
+// cycles of merge keys.
+func findChild(node *yaml.Node, name string, seen map[*yaml.Node]bool) (key, value *yaml.Node) {
+	seen[node] = true
+	if node.Kind == yaml.SequenceNode {
+		for _, item := range node.Content {
+			if found := findText(item, name); found != nil {
+				return found, item
 			}
-		case i%2 == 1:
-		case child.Value == name:
-			return child, n.Content[i+1]
-		case child.Value == "<<":
-			merged = append(slices.Clone(n.Content[i+1].Content), n.Content[i+1])
+		}
+		return nil, nil
+	}
+
+	// The content of a mapping alternates between keys and values. The value of << is an alias, or a list of them.
+	var merged []*yaml.Node
+	for i := 0; i < len(node.Content); i += 2 {
+		key := node.Content[i]
+		value := node.Content[i+1]
+		if key.Value == name {
+			return key, value
+		}
+		if key.Value == "<<" {
+			merged = append(slices.Clone(value.Content), value)
 		}
 	}
-	for _, m := range merged {
-		if key == nil && m.Alias != nil && !seen[m.Alias] {
-			key, value = findChild(m.Alias, name, seen)
+
+	for _, source := range merged {
+		if source.Alias == nil || seen[source.Alias] {
+			continue
+		}
+		if key, value := findChild(source.Alias, name, seen); key != nil {
+			return key, value
 		}
 	}
-	return key, value
+	return nil, nil
 }
 
 // findText returns the first scalar below a node that contains a text as whole words, or nil.
@@ -141,34 +183,50 @@ var (
 // addLoadError adds an error of compose-go, at the keys that its message names.
 func (r *reader) addLoadError(file string, err error) {
 	at := specfile.Position{File: file}
-	text := err.Error()
-	if _, isOwn := errors.AsType[*specfile.Error](err); isOwn || errors.Is(err, errReported) {
-		if isOwn {
-			r.errors.Add(at, err)
-		}
+	if _, isOwn := errors.AsType[*specfile.Error](err); isOwn {
+		r.errors.Add(at, err)
 		return
 	}
-	text = indexInError.ReplaceAllString(strings.TrimPrefix(text, "decoding failed due to the following error(s):\n\n"), "$1.$2")
-	path := strings.FieldsFunc(pathInError.FindString(text), func(r rune) bool { return r == '.' })
-	if m := keyInError.FindStringSubmatch(text); m != nil {
-		path = append(path, m[1])
-	} else if m := serviceInError.FindStringSubmatch(text); m != nil && len(path) == 0 {
-		path = []string{"services", m[1]}
+	if errors.Is(err, errReported) {
+		return
 	}
-	if m := syntaxInError.FindStringSubmatch(text); m != nil {
-		if r.errors.Add(at, r.malformed[m[1]]) { // compose-go names the start of the enclosing block
+
+	text := strings.TrimPrefix(err.Error(), "decoding failed due to the following error(s):\n\n")
+	text = indexInError.ReplaceAllString(text, "$1.$2")
+
+	if match := syntaxInError.FindStringSubmatch(text); match != nil {
+		// Our own check has the better line, because compose-go names the start of the enclosing block.
+		if r.errors.Add(at, r.malformed[match[1]]) {
 			return
 		}
-		at.File = m[1]
-		at.Line, _ = strconv.Atoi(m[2])
-	} else if found := r.locate(path...); found.Line > 0 {
+		at.File = match[1]
+		at.Line, _ = strconv.Atoi(match[2])
+	} else if found := r.locate(pathIn(text)...); found.Line > 0 {
 		at.File = found.File
 		at.Line = found.Line
-	} else if m := valueInError.FindStringSubmatch(text); m != nil {
-		at = r.locateText("", m[1])
+	} else if match := valueInError.FindStringSubmatch(text); match != nil {
+		at = r.locateText("", match[1])
 	}
-	text = strings.NewReplacer("validating "+at.File+": ", "", "failed to parse "+at.File+": ", "", " false schema", ": unknown key").Replace(text)
-	r.refuse(at, text, "")
+
+	// The position already names the file.
+	shorter := strings.NewReplacer(
+		"validating "+at.File+": ", "",
+		"failed to parse "+at.File+": ", "",
+		" false schema", ": unknown key",
+	)
+	r.refuse(at, shorter.Replace(text), "")
+}
+
+// pathIn returns the keys that a message of compose-go names.
+func pathIn(message string) []string {
+	path := strings.FieldsFunc(pathInError.FindString(message), func(r rune) bool { return r == '.' })
+	if match := keyInError.FindStringSubmatch(message); match != nil {
+		return append(path, match[1])
+	}
+	if match := serviceInError.FindStringSubmatch(message); match != nil && len(path) == 0 {
+		return []string{"services", match[1]}
+	}
+	return path
 }
 
 func (r *reader) refuse(at specfile.Position, why, alternative string) {

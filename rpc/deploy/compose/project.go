@@ -36,40 +36,63 @@ func (s scope) allow(at specfile.Position, value, alternative string, choices ..
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
 func (r *reader) convertProject() {
-	p := r.model
-	if len(p.Services)+len(r.Inactive) == 0 {
+	model := r.model
+	if len(model.Services) == 0 && len(r.Inactive) == 0 {
 		r.refuse(r.locate("services"), "the file has no service", "add one, or use 'blixard deploy --down'")
 	}
-	mounted := map[string]bool{} // the secrets of builds stay on the user's machine
-	for _, name := range sortedKeys(p.Services) {
-		r.Services = append(r.Services, r.within("services", name).convertService(p.Services[name]))
-		for _, secret := range p.Services[name].Secrets {
+
+	for _, name := range sortedKeys(model.Services) {
+		r.Services = append(r.Services, r.within("services", name).convertService(model.Services[name]))
+	}
+	for _, key := range sortedKeys(model.Volumes) {
+		r.Volumes = append(r.Volumes, r.within("volumes", key).convertVolume(model.Volumes[key]))
+	}
+	for _, key := range sortedKeys(model.Networks) {
+		r.Networks = append(r.Networks, r.within("networks", key).convertNetwork(model.Networks[key]))
+	}
+
+	// The secrets that only builds use stay on the user's machine.
+	for _, key := range mountedSecrets(model) {
+		r.Secrets = append(r.Secrets, r.within("secrets", key).convertSecret(model.Secrets[key]))
+	}
+	for _, key := range sortedKeys(model.Configs) {
+		if config := model.Configs[key]; config.External {
+			resource := r.within("configs", key).resource(config.Name, config.External, nil)
+			r.Secrets = append(r.Secrets, &specfile.Secret{Resource: resource})
+		}
+	}
+}
+
+// mountedSecrets returns the sorted keys of the secrets that a service mounts.
+func mountedSecrets(model *types.Project) []string {
+	mounted := map[string]bool{}
+	for _, service := range model.Services {
+		for _, secret := range service.Secrets {
 			mounted[secret.Source] = true
 		}
 	}
-	for _, key := range sortedKeys(p.Volumes) {
-		s := r.within("volumes", key)
-		v := p.Volumes[key]
-		options := &blixardv1.VolumeDocument{Spec: &blixardv1.VolumeSpec{}}
-		s.allow(s.at("driver"), v.Driver, "remove the key: x-blixard.copies keeps a volume on several hosts", "local")
-		s.readExtension(v.Extensions, options, "size", "copies", "per_replica")
-		if v.External && v.Extensions[extension] != nil {
-			s.refuse(s.at(extension), "a deploy does not change an external volume", removeKey)
-		}
-		r.Volumes = append(r.Volumes, &specfile.Volume{Resource: s.resource(v.Name, v.External, v.Labels), Spec: options.Spec, PerReplica: options.PerReplica})
+	return sortedKeys(mounted)
+}
+
+func (s scope) convertSecret(secret types.SecretConfig) *specfile.Secret {
+	return &specfile.Secret{
+		Resource: s.resource(secret.Name, secret.External, secret.Labels),
+		Value:    s.readContent(types.FileObjectConfig(secret)),
 	}
-	for _, key := range sortedKeys(p.Networks) {
-		r.Networks = append(r.Networks, r.within("networks", key).convertNetwork(p.Networks[key]))
+}
+
+func (s scope) convertVolume(volume types.VolumeConfig) *specfile.Volume {
+	s.allow(s.at("driver"), volume.Driver, "remove the key: x-blixard.copies keeps a volume on several hosts", "local")
+
+	options := &blixardv1.VolumeDocument{Spec: &blixardv1.VolumeSpec{}}
+	s.readExtension(volume.Extensions, options, "size", "copies", "per_replica")
+	if volume.External && volume.Extensions[extension] != nil {
+		s.refuse(s.at(extension), "a deploy does not change an external volume", removeKey)
 	}
-	for _, key := range sortedKeys(mounted) {
-		s := r.within("secrets", key)
-		c := p.Secrets[key]
-		r.Secrets = append(r.Secrets, &specfile.Secret{Resource: s.resource(c.Name, c.External, c.Labels), Value: s.readContent(types.FileObjectConfig(c))})
-	}
-	for _, key := range sortedKeys(p.Configs) {
-		if c := p.Configs[key]; c.External {
-			r.Secrets = append(r.Secrets, &specfile.Secret{Resource: r.within("configs", key).resource(c.Name, true, nil)})
-		}
+	return &specfile.Volume{
+		Resource:   s.resource(volume.Name, volume.External, volume.Labels),
+		Spec:       options.Spec,
+		PerReplica: options.PerReplica,
 	}
 }
 
@@ -105,37 +128,47 @@ func (s scope) readExtension(extensions types.Extensions, m proto.Message, keys 
 	}
 }
 
-func (s scope) convertNetwork(n types.NetworkConfig) *specfile.Network {
-	spec := &blixardv1.NetworkSpec{Internal: n.Internal}
-	s.allow(s.at("driver"), n.Driver, "create the network with 'blixard network create --bridge', and mark it as external", "bridge", "overlay")
-	s.allow(s.at("ipam", "driver"), n.Ipam.Driver, removeKey, "default")
-	for key, enabled := range map[string]*bool{"enable_ipv4": n.EnableIPv4, "enable_ipv6": n.EnableIPv6} {
-		if enabled != nil && !*enabled {
-			s.noteNoEffect(s.at(key), "each network has IPv4 and IPv6")
-		}
+func (s scope) convertNetwork(network types.NetworkConfig) *specfile.Network {
+	s.allow(s.at("driver"), network.Driver,
+		"create the network with 'blixard network create --bridge', and mark it as external", "bridge", "overlay")
+	s.allow(s.at("ipam", "driver"), network.Ipam.Driver, removeKey, "default")
+
+	const hasBoth = "each network has IPv4 and IPv6"
+	if network.EnableIPv4 != nil && !*network.EnableIPv4 {
+		s.noteNoEffect(s.at("enable_ipv4"), hasBoth)
 	}
-	for i, pool := range n.Ipam.Config {
+	if network.EnableIPv6 != nil && !*network.EnableIPv6 {
+		s.noteNoEffect(s.at("enable_ipv6"), hasBoth)
+	}
+
+	spec := &blixardv1.NetworkSpec{Internal: network.Internal}
+	for i, pool := range network.Ipam.Config {
 		spec.Cidr = pool.Subnet
 		spec.Gateway = pool.Gateway
 		if i > 0 {
 			s.refuse(s.at("ipam", "config", pool.Subnet), "a network has one IPv4 range, and Blixard chooses its IPv6 range", "keep only one subnet")
 		}
 	}
-	return &specfile.Network{Resource: s.resource(n.Name, n.External, n.Labels), Spec: spec}
+	return &specfile.Network{Resource: s.resource(network.Name, network.External, network.Labels), Spec: spec}
 }
 
 // readContent returns the value of a secret or a config.
-func (s scope) readContent(c types.FileObjectConfig) []byte {
-	if c.File != "" && !c.External {
-		content, err := s.machine.ReadFile(c.File)
-		if path, _ := s.machine.Resolve(c.File); !s.errors.Add(s.at("file"), err) && s.path[0] == "secrets" {
+func (s scope) readContent(object types.FileObjectConfig) []byte {
+	if object.File != "" && !object.External {
+		content, err := s.machine.ReadFile(object.File)
+		if s.errors.Add(s.at("file"), err) {
+			return content
+		}
+		if s.path[0] == "secrets" {
+			path, _ := s.machine.Resolve(object.File) // ReadFile has resolved it too
 			s.SecretPaths = append(s.SecretPaths, path)
 		}
 		return content
 	}
-	content := cmp.Or(c.Content, s.model.Environment[c.Environment])
-	if c.Environment != "" && content == "" {
-		s.errors.Add(s.at("environment"), errors.New("the variable "+c.Environment+" is not set"))
+
+	content := cmp.Or(object.Content, s.model.Environment[object.Environment])
+	if object.Environment != "" && content == "" {
+		s.errors.Add(s.at("environment"), errors.New("the variable "+object.Environment+" is not set"))
 	}
 	return []byte(content)
 }

@@ -16,47 +16,86 @@ import (
 	"github.com/blixard/blixard/rpc/deploy/specfile"
 )
 
+const (
+	mib       = 1 << 20
+	mibPerGiB = 1024
+	// defaultMemoryBytes is the memory of a VM whose spec has none.
+	defaultMemoryBytes = 512 * mib
+	// maxShownValues limits the length of the old and the new value of a field together. Longer ones are left out.
+	maxShownValues = 60
+)
+
 // Describe returns a plan for people. The items have no value of a secret or a variable.
 func Describe(p *rollout.Plan) *blixardv1.DeployPlan {
-	out := &blixardv1.DeployPlan{Project: p.Project.Name, Changes: p.HasChanges(), Notes: slices.Clone(p.Notes), Warnings: p.Warnings}
+	out := &blixardv1.DeployPlan{
+		Project:  p.Project.Name,
+		Changes:  p.HasChanges(),
+		Notes:    slices.Clone(p.Notes),
+		Warnings: p.Warnings,
+	}
 	for _, g := range p.Groups {
 		item := describeService(p, g)
-		if c := Blocked(g); c != nil {
-			item.Effect = cmp.Or(c.Outcome.NoHostReason, "refused: "+c.Outcome.Refusal.GetMessage())
+		if blocked := Blocked(g); blocked != nil {
+			item.Effect = blocked.Outcome.NoHostReason
+			if item.Effect == "" {
+				item.Effect = "refused: " + blocked.Outcome.Refusal.GetMessage()
+			}
 		}
 		out.Items = append(out.Items, item)
-		if slices.ContainsFunc(g.VMs, func(c *rollout.Change) bool { return c.NewImage }) {
-			out.Notes = append(out.Notes, g.Name+" gets a new writable layer with its image: only the files in its volumes stay.")
-		}
-		if i := slices.IndexFunc(g.VMs, func(c *rollout.Change) bool { return c.Create && !strings.HasPrefix(c.Name, g.Name) }); i >= 0 {
-			out.Notes = append(out.Notes, fmt.Sprintf("A VM of %s is named %s, because the short name is taken.", g.Name, g.VMs[i].Name))
-		}
+		out.Notes = append(out.Notes, serviceNotes(g)...)
 	}
+
 	for _, req := range slices.Concat(p.Setup, p.Cleanup) {
 		out.Items = append(out.Items, describeResource(req))
 	}
 	return out
 }
 
+func serviceNotes(g *rollout.Group) (notes []string) {
+	if slices.ContainsFunc(g.VMs, func(c *rollout.Change) bool { return c.NewImage }) {
+		notes = append(notes, g.Name+" gets a new writable layer with its image: only the files in its volumes stay.")
+	}
+	for _, c := range g.VMs {
+		if c.Create && !strings.HasPrefix(c.Name, g.Name) {
+			return append(notes, fmt.Sprintf("A VM of %s is named %s, because the short name is taken.", g.Name, c.Name))
+		}
+	}
+	return notes
+}
+
+// statesOfVerbs has the state of an item by the first word in the name of its request.
+var statesOfVerbs = map[string]vocab.ItemState{
+	"Create": vocab.ItemNew,
+	"Update": vocab.ItemChanged,
+	"Delete": vocab.ItemRemoved,
+}
+
 // describeResource takes the kind and the state from the name of a request, such as CreateVolumeRequest.
 func describeResource(req proto.Message) *blixardv1.DeployItem {
 	item := &blixardv1.DeployItem{Name: req.(interface{ GetName() string }).GetName()}
-	for verb, state := range map[string]vocab.ItemState{"Create": vocab.ItemNew, "Update": vocab.ItemChanged, "Delete": vocab.ItemRemoved} {
-		if kind, ok := strings.CutPrefix(string(proto.MessageName(req).Name()), verb); ok {
-			item.Kind = strings.ToLower(strings.TrimSuffix(kind, "Request"))
+	action := strings.TrimSuffix(string(proto.MessageName(req).Name()), "Request")
+	for verb, state := range statesOfVerbs {
+		if kind, ok := strings.CutPrefix(action, verb); ok {
+			item.Kind = strings.ToLower(kind)
 			item.State = string(state)
 		}
 	}
-	if v, ok := req.(interface{ GetSpec() *blixardv1.VolumeSpec }); ok && v.GetSpec().GetSizeBytes() > 0 {
-		mib := v.GetSpec().SizeBytes >> 20
-		item.Differences = []string{fmt.Sprint(mib, " MiB")}
-		if mib%1024 == 0 {
-			item.Differences[0] = fmt.Sprint(mib/1024, " GiB")
-		}
+
+	volume, isVolume := req.(interface{ GetSpec() *blixardv1.VolumeSpec })
+	if isVolume && volume.GetSpec().GetSizeBytes() > 0 {
+		item.Differences = []string{describeSize(volume.GetSpec().SizeBytes)}
 	} else if vocab.StateOf(item) == vocab.ItemRemoved {
 		item.Effect = "delete"
 	}
 	return item
+}
+
+func describeSize(bytes uint64) string {
+	sizeMiB := bytes / mib
+	if sizeMiB%mibPerGiB == 0 {
+		return fmt.Sprint(sizeMiB/mibPerGiB, " GiB")
+	}
+	return fmt.Sprint(sizeMiB, " MiB")
 }
 
 // tally is the VMs of a service by what happens to them. Temporary replicas are left out.
@@ -64,56 +103,72 @@ type tally struct{ created, deleted, restarted, changed, waiting, kept []*rollou
 
 func tallyOf(g *rollout.Group) (t tally) {
 	for _, c := range g.VMs {
-		add := func(list *[]*rollout.Change, is bool) {
-			if is && !(c.Create && c.Delete) {
-				*list = append(*list, c)
-			}
+		switch {
+		case c.Create && c.Delete:
+			continue
+		case c.Create:
+			t.created = append(t.created, c)
+		case c.Delete:
+			t.deleted = append(t.deleted, c)
+		default:
+			t.kept = append(t.kept, c)
 		}
-		add(&t.created, c.Create)
-		add(&t.deleted, c.Delete)
-		add(&t.restarted, c.Restart)
-		add(&t.changed, c.Restart || c.Update || c.Retag)
-		add(&t.waiting, c.Down || c.Pending)
-		add(&t.kept, !c.Create && !c.Delete)
+
+		if c.Restart {
+			t.restarted = append(t.restarted, c)
+		}
+		if c.Restart || c.Update || c.Retag {
+			t.changed = append(t.changed, c)
+		}
+		if c.Down || c.Pending {
+			t.waiting = append(t.waiting, c)
+		}
 	}
 	return t
 }
 
 func describeService(p *rollout.Plan, g *rollout.Group) *blixardv1.DeployItem {
 	item := &blixardv1.DeployItem{Kind: string(vocab.KindService), Name: g.Name, State: string(vocab.ItemUnchanged)}
-	t := tallyOf(g)
+	vms := tallyOf(g)
+
 	switch {
 	case g.Skipped:
 		item.State = string(vocab.ItemSkipped)
-	case g.Removed && len(t.deleted) == 0:
+	case g.Removed && len(vms.deleted) == 0:
 		item.State = string(vocab.ItemRemoved)
 		item.Effect = "kept; --prune deletes it"
 	case g.Removed:
-		item.Effect = "delete" + describeDisks(p, t.deleted[0])
 		item.State = string(vocab.ItemRemoved)
-	case len(t.created) > 0 && len(t.kept) == 0:
+		item.Effect = "delete" + describeDisks(p, vms.deleted[0])
+	case len(vms.created) > 0 && len(vms.kept) == 0:
 		item.State = string(vocab.ItemNew)
-		item.Differences, item.Effect = describeNew(g, t.created)
-	case len(t.changed)+len(t.created)+len(t.deleted) > 0:
+		item.Differences, item.Effect = describeNew(g, vms.created)
+	case len(vms.changed)+len(vms.created)+len(vms.deleted) > 0:
 		item.State = string(vocab.ItemChanged)
-		item.Differences, item.Effect = describeChanged(p, g, t)
-	case len(t.waiting) > 0:
+		item.Differences, item.Effect = describeChanged(p, g, vms)
+	case len(vms.waiting) > 0:
 		item.State = string(vocab.ItemNotChecked)
 		item.Effect = "wait for it"
-		if t.waiting[0].Down {
-			item.Differences = []string{t.waiting[0].Before.Status.GetReason()}
+		if vms.waiting[0].Down {
+			item.Differences = []string{vms.waiting[0].Before.Status.GetReason()}
 			item.State = string(vocab.ItemNotUp)
 		}
 	default:
-		for _, c := range g.VMs {
-			if units := c.Before.Status.GetBoot().GetFailedUnits(); len(units) > 0 {
-				item.Differences = append(item.Differences, "failed units: "+strings.Join(units, ", "))
-			} else if c.Before.DesiredState == blixardv1.DesiredState_DESIRED_STATE_STOPPED {
-				item.Differences = append(item.Differences, c.Name+" stays stopped")
-			}
-		}
+		item.Differences = describeUnchanged(g)
 	}
 	return item
+}
+
+// describeUnchanged returns what is unusual about the VMs of a service that the deploy does not change.
+func describeUnchanged(g *rollout.Group) (remarks []string) {
+	for _, c := range g.VMs {
+		if units := c.Before.Status.GetBoot().GetFailedUnits(); len(units) > 0 {
+			remarks = append(remarks, "failed units: "+strings.Join(units, ", "))
+		} else if c.Before.DesiredState == blixardv1.DesiredState_DESIRED_STATE_STOPPED {
+			remarks = append(remarks, c.Name+" stays stopped")
+		}
+	}
+	return remarks
 }
 
 func describeDisks(p *rollout.Plan, c *rollout.Change) string {
@@ -131,17 +186,22 @@ func hosts(vms []*rollout.Change) string {
 	for _, c := range vms {
 		names = append(names, cmp.Or(c.Outcome.GetNode(), "a suitable host"))
 	}
-	return strings.Join(slices.Compact(slices.Sorted(slices.Values(names))), ", ")
+	slices.Sort(names)
+	return strings.Join(slices.Compact(names), ", ")
 }
 
 func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string, effect string) {
 	spec := vms[0].Spec
-	config := vms[0].Spec.GetFlake().GetConfig()
-	size := fmt.Sprintf("%d vCPU, %d MiB", cmp.Or(config.GetVcpus(), spec.Vcpus, 1), cmp.Or(config.GetMemoryBytes(), spec.MemoryBytes, 512<<20)>>20)
+	config := spec.GetFlake().GetConfig()
+	vcpus := cmp.Or(config.GetVcpus(), spec.Vcpus, 1)
+	memoryBytes := cmp.Or(config.GetMemoryBytes(), spec.MemoryBytes, defaultMemoryBytes)
+	size := fmt.Sprintf("%d vCPU, %d MiB", vcpus, memoryBytes/mib)
 	if spec.Copies > 1 {
 		size += fmt.Sprintf(", %d copies", spec.Copies)
 	}
-	if effect = hosts(vms); len(vms) > 1 {
+
+	effect = hosts(vms)
+	if len(vms) > 1 {
 		effect = fmt.Sprintf("%d replicas on %s", len(vms), effect)
 	} else if spec.GetImage() == nil {
 		effect = "start on " + effect
@@ -149,6 +209,7 @@ func describeNew(g *rollout.Group, vms []*rollout.Change) (differences []string,
 	if g.TakeOver != nil {
 		effect += " with the files of " + g.TakeOver.Directory
 	}
+
 	if image := spec.GetImage(); image != nil {
 		return []string{image.Reference}, effect + ", " + size
 	}
@@ -159,21 +220,13 @@ func describeChanged(p *rollout.Plan, g *rollout.Group, t tally) (differences []
 	var effects []string
 	if len(t.changed) > 0 {
 		differences = diffVM(g, t.changed[0])
+		effects = append(effects, describeRestarts(g, t))
 	}
-	switch n := len(t.restarted); {
-	case n > 1 && g.Update.Parallelism > 1:
-		effects = append(effects, fmt.Sprintf("%d replicas, %d at a time", n, min(uint32(n), g.Update.Parallelism)))
-	case n > 1:
-		effects = append(effects, fmt.Sprintf("%d replicas, one at a time", n))
-	case n == 1 && len(t.kept) > 1:
-		effects = append(effects, "restart "+t.restarted[0].Name)
-	case n == 1:
-		effects = append(effects, "restart")
-	case len(t.changed) > 0:
-		effects = append(effects, "no restart")
-	}
-	if len(t.created)+len(t.deleted) > 0 {
-		differences = append(differences, fmt.Sprintf("replicas %d → %d", len(t.kept)+len(t.deleted), len(t.kept)+len(t.created)))
+
+	before := len(t.kept) + len(t.deleted)
+	after := len(t.kept) + len(t.created)
+	if len(t.created) > 0 || len(t.deleted) > 0 {
+		differences = append(differences, fmt.Sprintf("replicas %d → %d", before, after))
 	}
 	if len(t.created) > 0 {
 		effects = append(effects, fmt.Sprintf("start %d on %s", len(t.created), hosts(t.created)))
@@ -181,10 +234,28 @@ func describeChanged(p *rollout.Plan, g *rollout.Group, t tally) (differences []
 	if len(t.deleted) > 0 {
 		effects = append(effects, fmt.Sprint("delete ", len(t.deleted), describeDisks(p, t.deleted[0])))
 	}
-	if len(g.VMs) > len(t.kept)+len(t.created)+len(t.deleted) {
+
+	hasTemporary := len(g.VMs) > len(t.kept)+len(t.created)+len(t.deleted)
+	if hasTemporary {
 		effects = append(effects, "a temporary replica starts first")
 	}
 	return differences, strings.Join(effects, "; ")
+}
+
+// describeRestarts returns how the changed VMs of a service restart.
+func describeRestarts(g *rollout.Group, t tally) string {
+	switch count := len(t.restarted); {
+	case count == 0:
+		return "no restart"
+	case count == 1 && len(t.kept) > 1:
+		return "restart " + t.restarted[0].Name
+	case count == 1:
+		return "restart"
+	case g.Update.Parallelism > 1:
+		return fmt.Sprintf("%d replicas, %d at a time", count, min(uint32(count), g.Update.Parallelism))
+	default:
+		return fmt.Sprintf("%d replicas, one at a time", count)
+	}
 }
 
 func arrow(from, to string) string { return cmp.Or(from, "none") + " → " + cmp.Or(to, "none") }
@@ -192,44 +263,76 @@ func arrow(from, to string) string { return cmp.Or(from, "none") + " → " + cmp
 // diffVM returns the differences between what a VM runs and its new spec.
 func diffVM(g *rollout.Group, c *rollout.Change) (list []string) {
 	old := c.Before.Spec
-	if !c.Update && c.Restart && c.Running != nil {
+	onlyRestarts := c.Restart && !c.Update
+	if onlyRestarts && c.Running != nil {
 		old = c.Running.Spec
 	}
-	from := old.GetImage().GetReference()
-	to := c.Spec.GetImage().GetReference()
-	if from != to {
-		list = append(list, arrow(from, to))
+
+	oldImage := old.GetImage().GetReference()
+	newImage := c.Spec.GetImage().GetReference()
+	if oldImage != newImage {
+		list = append(list, arrow(oldImage, newImage))
 	} else if c.NewImage {
-		list = append(list, "another image for "+to)
+		list = append(list, "another image for "+newImage)
 	}
-	a := specfile.Flatten(old)
-	b := specfile.Flatten(c.Spec)
-	both := maps.Clone(a)
-	maps.Copy(both, b)
+	list = append(list, diffFields(old, c.Spec)...)
+	list = append(list, diffPackages(g, c)...)
+	if c.Retag {
+		list = append(list, "labels")
+	}
+
+	switch {
+	case len(list) > 0:
+		return slices.Compact(list)
+	case c.Down && !c.Update:
+		return []string{"has failed"}
+	}
+	return []string{"configuration"}
+}
+
+// diffFields returns the fields in which two specs differ, except the image and the source of a flake.
+func diffFields(old, next *blixardv1.VMSpec) (list []string) {
+	oldValues := specfile.Flatten(old)
+	newValues := specfile.Flatten(next)
+	both := maps.Clone(oldValues)
+	maps.Copy(both, newValues)
+
 	for _, field := range slices.Sorted(maps.Keys(both)) {
-		switch name := strings.TrimPrefix(strings.TrimPrefix(field, "flake.config."), "image."); {
-		case a[field] == b[field] || strings.HasPrefix(name, "flake.") || name == "reference":
+		from := oldValues[field]
+		to := newValues[field]
+		name := strings.TrimPrefix(field, "flake.config.")
+		name = strings.TrimPrefix(name, "image.")
+		isSource := strings.HasPrefix(name, "flake.") || name == "reference"
+		if from == to || isSource {
+			continue
+		}
+
+		isVariable := strings.Contains(field, ".env.")
+		switch {
 		case strings.HasPrefix(name, "files["):
 			list = append(list, "files")
-		case strings.Contains(field, ".env.") || len(a[field])+len(b[field]) > 60:
+		case isVariable || len(from)+len(to) > maxShownValues:
 			list = append(list, name)
 		default:
-			list = append(list, name+" "+arrow(a[field], b[field]))
+			list = append(list, name+" "+arrow(from, to))
 		}
 	}
-	if packages := c.Running.GetPackages(); g.Spec != nil && c.Running.GetSpec().GetFlake().GetStorePath() != c.Spec.GetFlake().GetStorePath() {
-		for _, d := range nixflake.DiffPackages(packages, nixflake.PredictPackages(packages, g.BuildInputs)) {
-			list = append(list, d.Name+" "+arrow(strings.Join(d.From, " "), strings.Join(d.To, " ")))
-		}
+	return list
+}
+
+// diffPackages returns the packages whose versions the new system of a flake is expected to change.
+func diffPackages(g *rollout.Group, c *rollout.Change) (list []string) {
+	runningSystem := c.Running.GetSpec().GetFlake().GetStorePath()
+	if g.Spec == nil || runningSystem == c.Spec.GetFlake().GetStorePath() {
+		return nil
 	}
-	switch {
-	case c.Retag:
-		list = append(list, "labels")
-	case len(list) > 0:
-	case c.Down && !c.Update:
-		list = []string{"has failed"}
-	default:
-		list = []string{"configuration"}
+
+	running := c.Running.GetPackages()
+	predicted := nixflake.PredictPackages(running, g.BuildInputs)
+	for _, change := range nixflake.DiffPackages(running, predicted) {
+		from := strings.Join(change.From, " ")
+		to := strings.Join(change.To, " ")
+		list = append(list, change.Name+" "+arrow(from, to))
 	}
-	return slices.Compact(list)
+	return list
 }

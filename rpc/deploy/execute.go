@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -38,60 +37,85 @@ func (e *UnfinishedError) Unwrap() error { return e.Cause }
 
 // Execute runs a rollout until its end, and returns its failure. The session must have held rollout.Lock since before the plan.
 func Execute(ctx context.Context, c *client.Client, session uint64, r *rollout.Rollout, o Observer) error {
-	api := c.API
+	began := time.Now()
 	var stepCtx context.Context
 	var res rollout.Result
-	for began := time.Now(); ; res.NowMs = time.Since(began).Milliseconds() {
+	for {
 		step := r.Next(res)
-		for _, e := range step.Events {
-			o.Event(e)
+		for _, event := range step.Events {
+			o.Event(event)
 		}
-		if step.Request == nil && r.Failure != nil {
-			return r.Failure
-		} else if step.Request == nil {
+		if step.Request == nil {
+			if r.Failure != nil {
+				return r.Failure
+			}
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-time.After(time.Duration(step.PauseMs) * time.Millisecond):
 		}
 		if !step.Repeated {
-			stepCtx = client.IfSession(o.BeginStep(step.Request, r.Failure != nil), session)
+			recovers := r.Failure != nil
+			stepCtx = client.IfSession(o.BeginStep(step.Request, recovers), session)
 		}
+
 		var unknown error
-		switch req := step.Request.(type) {
-		case *blixardv1.WaitVMRequest:
-			if res = wait(stepCtx, api, req); res.VM.GetStatus() != nil {
-				o.Waiting(res.VM)
-			}
-		case *blixardv1.GetVolumeRequest:
-			_, err := api.Volume.GetVolume(stepCtx, req)
-			if res = (rollout.Result{TimedOut: connect.CodeOf(err) != connect.CodeNotFound}); res.TimedOut && stepCtx.Err() != nil {
-				res.Err = fmt.Errorf("volume %s: %w: %w", req.Name, context.Cause(stepCtx), stepCtx.Err())
-			}
-		case *blixardv1.PrefetchImageRequest:
-			res = rollout.Result{Err: prefetch(stepCtx, api, req, o)}
-		case *blixardv1.StreamVMLogsRequest:
-			log, err := readLog(stepCtx, api, req)
-			o.Output(req.Name, log, err)
-			res = rollout.Result{}
-		case *blixardv1.BatchCreateVMsRequest:
-			res = rollout.Result{}
-			for _, created := range c.CreateVMs(stepCtx, req.Requests) {
-				unknown = cmp.Or(unknown, unlessRefusal(created.Err))
-				res.Batch = append(res.Batch, rollout.Result{VM: created.VM, Err: created.Err})
-			}
-		default:
-			vm, err := call(stepCtx, api, req)
-			res = rollout.Result{VM: vm, Err: err}
-			unknown = unlessRefusal(err)
-		}
+		res, unknown = send(stepCtx, c, step.Request, o)
 		if ctx.Err() != nil {
 			return &UnfinishedError{Cause: context.Cause(ctx)}
-		} else if unknown != nil {
+		}
+		if unknown != nil {
 			return &UnfinishedError{Cause: unknown}
 		}
+		res.NowMs = time.Since(began).Milliseconds()
 	}
+}
+
+// send sends the request of a step. unknown is an error that leaves the outcome of a change unknown.
+func send(ctx context.Context, c *client.Client, req proto.Message, o Observer) (res rollout.Result, unknown error) {
+	switch req := req.(type) {
+	case *blixardv1.WaitVMRequest:
+		res = wait(ctx, c.API, req)
+		if res.VM.GetStatus() != nil {
+			o.Waiting(res.VM)
+		}
+		return res, nil
+	case *blixardv1.GetVolumeRequest:
+		return checkVolumeGone(ctx, c.API, req), nil
+	case *blixardv1.PrefetchImageRequest:
+		return rollout.Result{Err: prefetch(ctx, c.API, req, o)}, nil
+	case *blixardv1.StreamVMLogsRequest:
+		log, err := readLog(ctx, c.API, req)
+		o.Output(req.Name, log, err)
+		return rollout.Result{}, nil
+	case *blixardv1.BatchCreateVMsRequest:
+		for _, created := range c.CreateVMs(ctx, req.Requests) {
+			if unknown == nil {
+				unknown = unlessRefusal(created.Err)
+			}
+			res.Batch = append(res.Batch, rollout.Result{VM: created.VM, Err: created.Err})
+		}
+		return res, unknown
+	}
+
+	vm, err := call(ctx, c.API, req)
+	return rollout.Result{VM: vm, Err: err}, unlessRefusal(err)
+}
+
+// checkVolumeGone returns a result with TimedOut unless a volume is known not to exist.
+func checkVolumeGone(ctx context.Context, api client.API, req *blixardv1.GetVolumeRequest) rollout.Result {
+	_, err := api.Volume.GetVolume(ctx, req)
+	if connect.CodeOf(err) == connect.CodeNotFound {
+		return rollout.Result{}
+	}
+
+	res := rollout.Result{TimedOut: true}
+	if ctx.Err() != nil {
+		res.Err = fmt.Errorf("volume %s: %w: %w", req.Name, context.Cause(ctx), ctx.Err())
+	}
+	return res
 }
 
 // unlessRefusal returns an error if it leaves the outcome of a change unknown, and otherwise nil.
@@ -136,9 +160,16 @@ func call(ctx context.Context, api client.API, req proto.Message) (_ *blixardv1.
 	return nil, err
 }
 
+const (
+	// waitSlice is the timeout of one WaitVM. The observer gets the state of the VM after each.
+	waitSlice = 500 * time.Millisecond
+	// logTimeout limits the reading of a log, because the recovery waits for it.
+	logTimeout = 20 * time.Second
+)
+
 // wait waits for a moment. The wait continues while the cluster has no leader.
 func wait(ctx context.Context, api client.API, req *blixardv1.WaitVMRequest) rollout.Result {
-	req.Timeout = durationpb.New(500 * time.Millisecond)
+	req.Timeout = durationpb.New(waitSlice)
 	vm, err := api.VM.WaitVM(ctx, req)
 	switch code := connect.CodeOf(err); {
 	case err != nil && ctx.Err() != nil:
@@ -156,6 +187,7 @@ func prefetch(ctx context.Context, api client.API, req *blixardv1.PrefetchImageR
 		return err
 	}
 	defer stream.Close()
+
 	for stream.Receive() {
 		o.Copying(req, stream.Msg())
 	}
@@ -163,14 +195,16 @@ func prefetch(ctx context.Context, api client.API, req *blixardv1.PrefetchImageR
 }
 
 func readLog(ctx context.Context, api client.API, req *blixardv1.StreamVMLogsRequest) (log []byte, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 20*time.Second) // the recovery waits for this
+	ctx, cancel := context.WithTimeout(ctx, logTimeout)
 	defer cancel()
 	stream, err := api.VM.StreamVMLogs(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	defer stream.Close()
-	for uint64(len(log)) < 2*req.TailBytes && stream.Receive() { // the guest may keep writing
+
+	limit := 2 * req.TailBytes // the guest may keep writing
+	for uint64(len(log)) < limit && stream.Receive() {
 		log = append(log, stream.Msg().Data...)
 	}
 	return log, stream.Err()

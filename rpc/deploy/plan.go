@@ -20,51 +20,96 @@ import (
 func ProjectOf(f *specfile.Project) *rollout.Project {
 	out := &rollout.Project{Name: f.Name, Skipped: f.Inactive}
 	for _, s := range f.Services {
-		u := s.Update
-		service := &rollout.Service{
-			Name: s.Name, Spec: s.Spec, Labels: s.Labels, Annotations: s.Annotations, Replicas: s.Replicas,
-			Position: specfile.Position{File: s.Position.File, Line: s.Position.Line}.String(),
-			Update: rollout.UpdateConfig{
-				Parallelism: u.Parallelism, DelayMs: u.Delay.Milliseconds(), MonitorMs: u.Monitor.Milliseconds(),
-				NoRollback: u.NoRollback, StartFirst: u.StartFirst},
-		}
-		for _, d := range s.DependsOn {
-			service.DependsOn = append(service.DependsOn,
-				rollout.Dependency{Service: d.Service, Condition: rollout.Condition(d.Condition), Optional: d.Optional, Restart: d.Restart})
-		}
-		out.Services = append(out.Services, service)
+		out.Services = append(out.Services, convertService(s))
 	}
 	for _, v := range f.Volumes {
-		out.Volumes = append(out.Volumes, rollout.Resource[*blixardv1.CreateVolumeRequest]{External: v.External, PerReplica: v.PerReplica,
-			Create: &blixardv1.CreateVolumeRequest{Name: v.Name, Labels: v.Labels, Annotations: v.Annotations, Spec: v.Spec}})
+		out.Volumes = append(out.Volumes, rollout.Resource[*blixardv1.CreateVolumeRequest]{
+			External:   v.External,
+			PerReplica: v.PerReplica,
+			Create: &blixardv1.CreateVolumeRequest{
+				Name:        v.Name,
+				Labels:      v.Labels,
+				Annotations: v.Annotations,
+				Spec:        v.Spec,
+			},
+		})
 	}
 	for _, n := range f.Networks {
-		out.Networks = append(out.Networks, rollout.Resource[*blixardv1.CreateNetworkRequest]{External: n.External,
-			Create: &blixardv1.CreateNetworkRequest{Name: n.Name, Labels: n.Labels, Annotations: n.Annotations, Spec: n.Spec}})
+		out.Networks = append(out.Networks, rollout.Resource[*blixardv1.CreateNetworkRequest]{
+			External: n.External,
+			Create: &blixardv1.CreateNetworkRequest{
+				Name:        n.Name,
+				Labels:      n.Labels,
+				Annotations: n.Annotations,
+				Spec:        n.Spec,
+			},
+		})
 	}
 	for _, s := range f.Secrets {
-		out.Secrets = append(out.Secrets, rollout.Resource[*blixardv1.CreateSecretRequest]{External: s.External,
-			Create: &blixardv1.CreateSecretRequest{Name: s.Name, Labels: s.Labels, Annotations: s.Annotations, Spec: &blixardv1.SecretSpec{Value: s.Value}}})
+		out.Secrets = append(out.Secrets, rollout.Resource[*blixardv1.CreateSecretRequest]{
+			External: s.External,
+			Create: &blixardv1.CreateSecretRequest{
+				Name:        s.Name,
+				Labels:      s.Labels,
+				Annotations: s.Annotations,
+				Spec:        &blixardv1.SecretSpec{Value: s.Value},
+			},
+		})
 	}
 	return out
 }
 
+func convertService(s *specfile.Service) *rollout.Service {
+	service := &rollout.Service{
+		Name:        s.Name,
+		Spec:        s.Spec,
+		Labels:      s.Labels,
+		Annotations: s.Annotations,
+		Replicas:    s.Replicas,
+		Position:    specfile.Position{File: s.Position.File, Line: s.Position.Line}.String(),
+		Update: rollout.UpdateConfig{
+			Parallelism: s.Update.Parallelism,
+			DelayMs:     s.Update.Delay.Milliseconds(),
+			MonitorMs:   s.Update.Monitor.Milliseconds(),
+			NoRollback:  s.Update.NoRollback,
+			StartFirst:  s.Update.StartFirst,
+		},
+	}
+	for _, d := range s.DependsOn {
+		service.DependsOn = append(service.DependsOn, rollout.Dependency{
+			Service:   d.Service,
+			Condition: rollout.Condition(d.Condition),
+			Optional:  d.Optional,
+			Restart:   d.Restart,
+		})
+	}
+	return service
+}
+
 // Plan compares a project with the cluster, and has the cluster try the changes on a copy of its state. Nothing changes.
 // The caller must not execute a plan in which [Blocked] finds a VM.
-func Plan(ctx context.Context, api client.API, f *rollout.Project, o rollout.Options) (*rollout.Plan, error) {
+func Plan(ctx context.Context, api client.API, project *rollout.Project, o rollout.Options) (*rollout.Plan, error) {
 	caller, err := api.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: "administer"})
 	if err != nil {
 		return nil, err
 	}
 	o.User = caller.Principal
+
 	cluster, err := listResources(ctx, api)
-	if err == nil {
-		err = readDetails(ctx, api, f, cluster)
-	}
 	if err != nil {
 		return nil, err
 	}
-	p, err := rollout.NewPlan(f, cluster, o)
+	if err := readGenerations(ctx, api, project, cluster); err != nil {
+		return nil, err
+	}
+	if err := readImages(ctx, api, project, cluster); err != nil {
+		return nil, err
+	}
+	if err := findCurrentSecrets(ctx, api, project, cluster); err != nil {
+		return nil, err
+	}
+
+	p, err := rollout.NewPlan(project, cluster, o)
 	if err != nil {
 		return nil, err
 	}
@@ -78,66 +123,113 @@ func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error
 	if err != nil {
 		return nil, err
 	}
-	nodes, nodesErr := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
+
+	nodes, err := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
 		return api.Node.ListNodes(ctx, &blixardv1.ListNodesRequest{PageToken: token})
 	})
-	volumes, volumesErr := client.AllPages(func(token string) (*blixardv1.ListVolumesResponse, error) {
+	if err != nil {
+		return nil, err
+	}
+
+	volumes, err := client.AllPages(func(token string) (*blixardv1.ListVolumesResponse, error) {
 		return api.Volume.ListVolumes(ctx, &blixardv1.ListVolumesRequest{PageToken: token})
 	})
-	networks, networksErr := client.AllPages(func(token string) (*blixardv1.ListNetworksResponse, error) {
+	if err != nil {
+		return nil, err
+	}
+
+	networks, err := client.AllPages(func(token string) (*blixardv1.ListNetworksResponse, error) {
 		return api.Network.ListNetworks(ctx, &blixardv1.ListNetworksRequest{PageToken: token})
 	})
+	if err != nil {
+		return nil, err
+	}
+
 	secrets, err := api.Secret.ListSecrets(ctx, &blixardv1.ListSecretsRequest{})
-	return &rollout.Cluster{VMs: vms.Vms, Nodes: nodes.GetNodes(), Volumes: volumes.GetVolumes(),
-		Networks: networks.GetNetworks(), Secrets: secrets.GetSecrets()}, cmp.Or(nodesErr, volumesErr, networksErr, err)
+	if err != nil {
+		return nil, err
+	}
+	return &rollout.Cluster{
+		VMs:      vms.Vms,
+		Nodes:    nodes.GetNodes(),
+		Volumes:  volumes.GetVolumes(),
+		Networks: networks.GetNetworks(),
+		Secrets:  secrets.GetSecrets(),
+	}, nil
 }
 
-func readDetails(ctx context.Context, api client.API, f *rollout.Project, c *rollout.Cluster) error {
-	c.Generations = map[string][]*blixardv1.VMGeneration{}
-	c.Images = map[string]*blixardv1.Image{}
-	c.CurrentSecrets = map[string]string{}
-	for _, vm := range c.VMs {
-		if rollout.IsMember(vm, f.Name) || rollout.IsMember(vm, "") {
-			r, err := api.VM.ListVMGenerations(ctx, &blixardv1.ListVMGenerationsRequest{Name: vm.Name})
-			if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
-				return err
-			}
-			c.Generations[vm.Name] = r.GetGenerations()
+// readGenerations sets cluster.Generations, for all VMs that may belong to the project.
+func readGenerations(ctx context.Context, api client.API, project *rollout.Project, cluster *rollout.Cluster) error {
+	cluster.Generations = map[string][]*blixardv1.VMGeneration{}
+	for _, vm := range cluster.VMs {
+		if !rollout.IsMember(vm, project.Name) && !rollout.IsMember(vm, "") {
+			continue
+		}
+		resp, err := api.VM.ListVMGenerations(ctx, &blixardv1.ListVMGenerationsRequest{Name: vm.Name})
+		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+			return err
+		}
+		cluster.Generations[vm.Name] = resp.GetGenerations()
+	}
+	return nil
+}
+
+// readImages sets cluster.Images.
+func readImages(ctx context.Context, api client.API, project *rollout.Project, cluster *rollout.Cluster) error {
+	cluster.Images = map[string]*blixardv1.Image{}
+	for _, service := range project.Services {
+		reference := service.Spec.GetImage().GetReference()
+		if reference == "" {
+			continue
+		}
+		image, err := api.Image.GetImage(ctx, &blixardv1.GetImageRequest{Name: reference})
+		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+			return err
+		}
+		if image.GetSpec().GetContainer() != nil {
+			cluster.Images[reference] = image
 		}
 	}
-	for _, s := range f.Services {
-		if reference := s.Spec.GetImage().GetReference(); reference != "" {
-			image, err := api.Image.GetImage(ctx, &blixardv1.GetImageRequest{Name: reference})
-			if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
-				return err
-			} else if image.GetSpec().GetContainer() != nil {
-				c.Images[reference] = image
-			}
+	return nil
+}
+
+// findCurrentSecrets sets cluster.CurrentSecrets. A server compares the values, because a stored hash would let viewers
+// guess a password.
+func findCurrentSecrets(ctx context.Context, api client.API, project *rollout.Project, cluster *rollout.Cluster) error {
+	cluster.CurrentSecrets = map[string]string{}
+	for _, secret := range project.Secrets {
+		wanted := secret.Create
+		if secret.External || wanted.Spec.GetValue() == nil {
+			continue
 		}
-	}
-	// A server compares the values, because a stored hash would let viewers guess a password.
-	for _, s := range f.Secrets {
-		for _, version := range c.Secrets {
-			if s.External || s.Create.Spec.GetValue() == nil || !rollout.IsVersionOf(version, f.Name, s.Create.Name) {
+
+		for _, version := range cluster.Secrets {
+			if !rollout.IsVersionOf(version, project.Name, wanted.Name) {
 				continue
 			}
-			outcomes, err := try(ctx, api, asChange(&blixardv1.CreateSecretRequest{Name: version.Name, Spec: s.Create.Spec, Replace: true}))
+			replacement := &blixardv1.CreateSecretRequest{Name: version.Name, Spec: wanted.Spec, Replace: true}
+			outcomes, err := try(ctx, api, asChange(replacement))
 			if err != nil {
 				return err
-			} else if outcomes[0].Unchanged {
-				c.CurrentSecrets[s.Create.Name] = version.Name
+			}
+			if outcomes[0].Unchanged {
+				cluster.CurrentSecrets[wanted.Name] = version.Name
 			}
 		}
 	}
 	return nil
 }
 
+// try has the cluster try changes on a copy of its state, and returns an outcome for each.
 func try(ctx context.Context, api client.API, changes ...*blixardv1.VMChange) ([]*blixardv1.VMOutcome, error) {
 	resp, err := api.VM.PlanVMs(ctx, &blixardv1.PlanVMsRequest{Changes: changes, BeforeUpload: true})
-	if err == nil && len(resp.Outcomes) != len(changes) {
-		err = fmt.Errorf("the server has planned %d changes instead of %d", len(resp.Outcomes), len(changes))
+	if err != nil {
+		return nil, err
 	}
-	return resp.GetOutcomes(), err
+	if len(resp.Outcomes) != len(changes) {
+		return nil, fmt.Errorf("the server has planned %d changes instead of %d", len(resp.Outcomes), len(changes))
+	}
+	return resp.Outcomes, nil
 }
 
 // asChange returns a request in the form for PlanVMs, or nil if PlanVMs can't try it.
@@ -167,37 +259,58 @@ func rehearse(ctx context.Context, api client.API, p *rollout.Plan) error {
 			resources = append(resources, describeResource(req))
 		}
 	}
+
 	var vms []*rollout.Change
 	for _, c := range p.Submissions() {
-		if change := asChange(p.Request(c)); change != nil {
-			if spec := cmp.Or(change.GetCreate().GetSpec(), change.GetUpdate().GetSpec()); spec != nil && len(c.Replaces) > 0 {
-				// the cluster would find them in use
-				spec.Volumes = nil
-				spec.Interfaces = nil
-				if config := spec.GetFlake().GetConfig(); config != nil {
-					config.Ports = nil
-				}
-			}
-			changes = append(changes, change)
-			vms = append(vms, c)
+		change := asChange(p.Request(c))
+		if change == nil {
+			continue
 		}
+		if len(c.Replaces) > 0 {
+			dropContested(change)
+		}
+		changes = append(changes, change)
+		vms = append(vms, c)
 	}
+
 	outcomes, err := try(ctx, api, changes...)
 	if err != nil {
 		return err
 	}
+
 	for i, item := range resources {
-		if r := outcomes[i].Refusal; r != nil {
-			return &rollout.Error{What: fmt.Sprintf("cannot create the %s %s; nothing was changed", item.Kind, item.Name), Why: r.Message, Next: r.Advice}
+		if refusal := outcomes[i].Refusal; refusal != nil {
+			return &rollout.Error{
+				What: fmt.Sprintf("cannot create the %s %s; nothing was changed", item.Kind, item.Name),
+				Why:  refusal.Message,
+				Next: refusal.Advice,
+			}
 		}
 	}
 	for i, c := range vms {
 		c.Outcome = outcomes[len(resources)+i]
-		if len(c.Replaces) > 0 { // the deletion also frees memory
+
+		// The deletion of the replaced VMs also frees memory, so only a refusal is reliable.
+		if len(c.Replaces) > 0 {
 			c.Outcome = &blixardv1.VMOutcome{Refusal: c.Outcome.Refusal}
 		}
 	}
 	return nil
+}
+
+// dropContested removes the volumes and the ports from the change of a VM that replaces others. The rehearsal does not
+// delete those VMs, so the cluster would find them in use.
+func dropContested(change *blixardv1.VMChange) {
+	spec := cmp.Or(change.GetCreate().GetSpec(), change.GetUpdate().GetSpec())
+	if spec == nil {
+		return
+	}
+
+	spec.Volumes = nil
+	spec.Interfaces = nil
+	if config := spec.GetFlake().GetConfig(); config != nil {
+		config.Ports = nil
+	}
 }
 
 // Blocked returns the first VM of a service that the cluster would refuse, or has no host for. The result may be nil.

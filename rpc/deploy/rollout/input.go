@@ -149,4 +149,9 @@ func refuseFor(obstacle Obstacle, next, format string, args ...any) error {
 }
 
 // Lock returns the lock of the session in which a deploy must read the cluster and send all changes.
-func Lock(project string) string { return fmt.Sprintf("project/%.57s", project) }
+func Lock(project string) string {
+	return fmt.Sprintf("project/%.*s", maxLockedName, project)
+}
+
+// maxLockedName is how much of the name of a project its lock has.
+const maxLockedName = 57

@@ -62,6 +62,11 @@ func (s *schedule) add(vms []*Change, verbs ...verb) {
 	}
 }
 
+// addOne appends tasks for one VM.
+func (s *schedule) addOne(c *Change, verbs ...verb) {
+	s.add([]*Change{c}, verbs...)
+}
+
 func (s *schedule) send(requests ...proto.Message) {
 	for _, req := range requests {
 		s.tasks = append(s.tasks, task{request: req})
@@ -84,7 +89,8 @@ func (c *Change) isStaged() bool {
 	if takesAway(c.Before.Spec, c.Spec) || takesAway(c.Spec, c.Before.Spec) {
 		return false
 	}
-	return slices.EqualFunc(c.Spec.Interfaces, c.Before.Spec.Interfaces, func(a, b *blixardv1.Interface) bool { return proto.Equal(a, b) })
+	isEqual := func(a, b *blixardv1.Interface) bool { return proto.Equal(a, b) }
+	return slices.EqualFunc(c.Spec.Interfaces, c.Before.Spec.Interfaces, isEqual)
 }
 
 // takesAway reports whether the cluster changes the spec of a running VM from old to next only with a restart.
@@ -98,17 +104,9 @@ func (p *Plan) tasks() []task {
 	for _, g := range groups {
 		all = append(all, g.VMs...)
 	}
+
 	s := &schedule{}
-	s.send(p.Setup...)
-	// The VMs of a flake share their modules. Without this check, each repetition of a failed deploy would break one more.
-	s.add(filter(all, func(c *Change) bool { return isNix(c.Spec) && (c.Pending || c.Down) && !c.Update && !c.Restart }), awaitStable)
-	if slices.ContainsFunc(all, func(c *Change) bool { return c.Restart || c.Delete }) {
-		s.send(prefetches(all)...)
-	}
-	s.add(filter(all, (*Change).isStaged), awaitSettled, submit)
-	s.add(filter(all, func(c *Change) bool {
-		return c.isStaged() || isNix(c.Spec) && c.Restart && c.Running != nil && !c.Update
-	}), awaitBuilt)
+	p.schedulePreparation(s, all)
 	for _, g := range groups {
 		p.scheduleGroup(s, g)
 	}
@@ -116,93 +114,171 @@ func (p *Plan) tasks() []task {
 
 	s.tasks = append(s.tasks, task{verb: commit})
 	for _, g := range slices.Backward(groups) {
-		s.add(filter(g.VMs, func(c *Change) bool { return c.Delete }), remove, awaitGone)
+		s.add(filter(g.VMs, (*Change).deletes), remove, awaitGone)
 	}
-	kept := filter(all, func(c *Change) bool { return !c.Delete })
-	s.add(filter(kept, func(c *Change) bool { return c.isInRelease() || c.Retag || c.hasNewRelease() }), accept)
+	p.scheduleCompletion(s, reject(all, (*Change).deletes))
+	return s.tasks
+}
+
+// schedulePreparation adds the tasks that precede the start and the restart of any VM.
+func (p *Plan) schedulePreparation(s *schedule, all []*Change) {
+	s.send(p.Setup...)
+
+	// The VMs of a flake share their modules. Without this check, each repetition of a failed deploy would break one more.
+	unproven := filter(all, func(c *Change) bool {
+		isUntouched := !c.Update && !c.Restart
+		return isNix(c.Spec) && isUntouched && (c.Pending || c.Down)
+	})
+	s.add(unproven, awaitStable)
+
+	if slices.ContainsFunc(all, (*Change).stops) {
+		s.send(prefetches(all)...)
+	}
+
+	// An earlier deploy may have submitted the spec with which a VM restarts now, so that build is awaited too.
+	building := filter(all, func(c *Change) bool {
+		onlyRestarts := c.Restart && !c.Update && c.Running != nil
+		return c.isStaged() || (isNix(c.Spec) && onlyRestarts)
+	})
+	s.add(filter(all, (*Change).isStaged), awaitSettled, submit)
+	s.add(building, awaitBuilt)
+}
+
+// scheduleCompletion adds the last tasks of a rollout. kept are the VMs that it does not delete.
+func (p *Plan) scheduleCompletion(s *schedule, kept []*Change) {
+	needsRecord := func(c *Change) bool { return c.isInRelease() || c.Retag || c.hasNewRelease() }
+	s.add(filter(kept, needsRecord), accept)
+
+	// The next deploy may need the name of a deleted volume.
 	s.send(p.Cleanup...)
-	for _, req := range p.Cleanup { // the next deploy may need the name
+	for _, req := range p.Cleanup {
 		if deletion, ok := req.(*blixardv1.DeleteVolumeRequest); ok {
 			s.tasks = append(s.tasks, task{verb: awaitVolumeGone, request: &blixardv1.GetVolumeRequest{Name: deletion.Name}})
 		}
 	}
-	s.add(filter(kept, func(c *Change) bool { return c.isInRelease() && c.copies() > 1 }), awaitCopied)
-	s.add(filter(kept, func(c *Change) bool { return c.Down && !c.isInRelease() }), awaitStable)
-	return s.tasks
+
+	replicated := filter(kept, func(c *Change) bool { return c.isInRelease() && c.copies() > 1 })
+	s.add(replicated, awaitCopied)
+	unchangedAndDown := filter(kept, func(c *Change) bool { return c.Down && !c.isInRelease() })
+	s.add(unchangedAndDown, awaitStable)
 }
 
+// scheduleGroup adds the tasks that create, update and restart the VMs of a service.
 func (p *Plan) scheduleGroup(s *schedule, g *Group) {
 	if g.has((*Change).Starts) {
 		p.scheduleDependencies(s, g)
 	}
-	for _, c := range filter(g.VMs, func(c *Change) bool { return len(c.Replaces) > 0 }) {
-		s.awaitStarting()
-		s.add(c.Replaces, remove, awaitGone)
+	for _, c := range g.VMs {
+		if len(c.Replaces) > 0 {
+			s.awaitStarting()
+			s.add(c.Replaces, remove, awaitGone)
+		}
 	}
-	s.add(filter(g.VMs, func(c *Change) bool { return c.isInRelease() && !c.Restart && !c.isStaged() }), submit)
-	losesReplica := g.has(func(c *Change) bool { return c.Restart || c.Delete })
-	others := filter(g.VMs, func(c *Change) bool { return !c.Restart && (c.isInRelease() || losesReplica && !c.Delete) })
-	s.starting = append(s.starting, others...)
 
+	// Before a service loses a replica, those that stay must be up, even if they are not changed.
+	losesReplica := g.has((*Change).stops)
+	for _, c := range reject(g.VMs, (*Change).restarts) {
+		if c.isInRelease() && !c.isStaged() {
+			s.addOne(c, submit)
+		}
+		mustServe := losesReplica && !c.Delete
+		if c.isInRelease() || mustServe {
+			s.starting = append(s.starting, c)
+		}
+	}
+
+	s.addRestarts(g)
+}
+
+// addRestarts restarts the replicas of a service in batches.
+func (s *schedule) addRestarts(g *Group) {
 	// Replicas that are down come first, so that the last one that works is the last to stop.
-	restarts := filter(g.VMs, func(c *Change) bool { return c.Restart })
-	restarts = slices.Concat(filter(restarts, func(c *Change) bool { return c.Down }), filter(restarts, func(c *Change) bool { return !c.Down }))
+	isDown := func(c *Change) bool { return c.Down }
+	restarts := filter(g.VMs, (*Change).restarts)
+	restarts = slices.Concat(filter(restarts, isDown), reject(restarts, isDown))
+
+	batchSize := int(max(g.Update.Parallelism, 1))
+	mayOvertake := !g.Job && !g.has((*Change).isStaged)
 	var previous []*Change
-	for batch := range slices.Chunk(restarts, int(max(g.Update.Parallelism, 1))) {
-		if slices.ContainsFunc(batch, func(c *Change) bool { return !c.Down }) { // the others may wait for this repair
+	for batch := range slices.Chunk(restarts, batchSize) {
+		// A batch whose replicas are all down does not wait for the starting VMs, which may wait for this repair.
+		if working := reject(batch, isDown); len(working) > 0 {
 			s.awaitStarting()
 		}
 		if previous != nil && g.Update.DelayMs > 0 {
-			s.add(batch[:1], pause)
+			s.addOne(batch[0], pause)
 		}
+
 		// Another replica must be up now, and not only at the time of the plan or of its own restart.
-		if last := restarts[len(restarts)-1]; previous != nil {
-			s.add(append(restarts[:1:1], previous...), awaitUp)
-		} else if len(batch) < len(restarts) && !batch[0].Down && !g.Job && !g.has((*Change).isStaged) {
+		hasLaterBatch := len(batch) < len(restarts)
+		if previous != nil {
+			s.addOne(restarts[0], awaitUp)
+			s.add(previous, awaitUp)
+		} else if hasLaterBatch && mayOvertake && !batch[0].Down {
+			last := restarts[len(restarts)-1]
 			s.tasks = append(s.tasks, task{verb: awaitUp, Change: last, overtakes: batch[0]})
 		}
+
+		unstaged := reject(batch, (*Change).isStaged)
+		building := filter(unstaged, func(c *Change) bool { return isNix(c.Spec) && c.Update })
 		s.add(batch, awaitSettled)
-		s.add(filter(batch, func(c *Change) bool { return !c.isStaged() }), submit)
-		s.add(filter(batch, func(c *Change) bool { return isNix(c.Spec) && c.Update && !c.isStaged() }), awaitBuilt)
+		s.add(unstaged, submit)
+		s.add(building, awaitBuilt)
 		s.add(batch, restart, awaitUp, awaitStable)
 		previous = batch
 	}
 }
 
 func (p *Plan) scheduleDependencies(s *schedule, g *Group) {
-	for _, d := range g.DependsOn {
-		v := awaitUp
-		if d.Condition == Started {
-			v = awaitStarted
+	for _, dependency := range g.DependsOn {
+		other := p.group(dependency.Service)
+		if other == nil {
+			continue
 		}
-		if other := p.group(d.Service); other != nil {
-			for _, c := range filter(other.VMs, func(c *Change) bool { return !c.Delete }) {
-				s.tasks = append(s.tasks, task{verb: v, Change: c, optional: d.Optional})
-			}
+
+		await := awaitUp
+		if dependency.Condition == Started {
+			await = awaitStarted
+		}
+		for _, c := range reject(other.VMs, (*Change).deletes) {
+			s.tasks = append(s.tasks, task{verb: await, Change: c, optional: dependency.Optional})
 		}
 	}
 }
 
 // prefetches returns the requests that copy new images and files to the hosts that will start them.
 func prefetches(all []*Change) (list []proto.Message) {
-	seen := map[[2]string]bool{}
+	type transfer struct{ name, node string }
+	seen := map[transfer]bool{}
 	for _, c := range all {
-		node := cmp.Or(c.Outcome.GetNode(), c.Before.GetStatus().GetNode())
-		if !c.Starts() || c.target != 0 || node == "" || c.Before.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_UNREACHABLE {
+		isRollback := c.target != 0
+		if !c.Starts() || isRollback {
 			continue
 		}
-		names := filter(files(c.Spec), func(digest string) bool { return !slices.Contains(files(c.Before.GetSpec()), digest) })
-		if c.Create || c.NewImage {
-			names = append(names, c.Spec.GetImage().GetReference())
+		status := c.Before.GetStatus()
+		node := cmp.Or(c.Outcome.GetNode(), status.GetNode())
+		if node == "" || status.GetPhase() == blixardv1.VMPhase_VM_PHASE_UNREACHABLE {
+			continue
 		}
-		for _, name := range names {
-			if key := [2]string{name, node}; name != "" && !seen[key] {
+
+		for _, name := range c.newImages() {
+			if key := (transfer{name, node}); name != "" && !seen[key] {
 				list = append(list, &blixardv1.PrefetchImageRequest{Name: name, Node: node})
 				seen[key] = true
 			}
 		}
 	}
 	return list
+}
+
+// newImages returns the digests of the files, and the reference of the container image, that are new to a VM. Some may be empty.
+func (c *Change) newImages() []string {
+	old := files(c.Before.GetSpec())
+	names := reject(files(c.Spec), func(digest string) bool { return slices.Contains(old, digest) })
+	if c.Create || c.NewImage {
+		names = append(names, c.Spec.GetImage().GetReference())
+	}
+	return names
 }
 
 // files returns the digests of the uploaded files in a spec. Some may be empty.
@@ -219,8 +295,10 @@ func files(spec *blixardv1.VMSpec) []string {
 
 // Submissions returns the VMs that get a request of [Plan.Request], in the order of the rollout.
 func (p *Plan) Submissions() (list []*Change) {
-	for _, t := range filter(p.tasks(), func(t task) bool { return t.verb == submit }) {
-		list = append(list, t.Change)
+	for _, t := range p.tasks() {
+		if t.verb == submit {
+			list = append(list, t.Change)
+		}
 	}
 	return list
 }

@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -73,6 +72,13 @@ type Change struct {
 // Starts reports whether the deploy starts or restarts the VM.
 func (c *Change) Starts() bool { return c.Create || c.Restart }
 
+func (c *Change) restarts() bool { return c.Restart }
+func (c *Change) deletes() bool  { return c.Delete }
+
+// stops reports whether the deploy restarts or deletes the VM.
+func (c *Change) stops() bool { return c.Restart || c.Delete }
+
+// isInRelease reports whether the deploy starts or updates the VM, or completes an earlier deploy of it.
 func (c *Change) isInRelease() bool { return c.Starts() || c.Update || c.Pending }
 
 func (c *Change) hasNewRelease() bool {
@@ -80,23 +86,32 @@ func (c *Change) hasNewRelease() bool {
 }
 
 // NewPlan returns the plan for a project. The arguments stay unchanged. An error is an [*Error].
-func NewPlan(f *Project, cluster *Cluster, o Options) (*Plan, error) {
-	p := &Plan{Project: f, Options: o, cluster: cluster, taken: map[string]*blixardv1.VM{}, secrets: map[string]string{}}
+func NewPlan(project *Project, cluster *Cluster, o Options) (*Plan, error) {
+	p := &Plan{
+		Project: project,
+		Options: o,
+		cluster: cluster,
+		taken:   map[string]*blixardv1.VM{},
+		secrets: map[string]string{},
+	}
 	p.groupVMs()
-	steps := []func() error{p.planResources, p.planServices, p.checkWriters, p.planDependencies, p.planRemovals}
-	if o.Down {
+
+	var steps []func() error
+	switch {
+	case o.Down:
 		steps = []func() error{p.planRemovals}
-	} else if o.Rollback {
+	case o.Rollback:
 		steps = []func() error{p.planRollback}
+	default:
+		steps = []func() error{p.planResources, p.planServices, p.checkWriters, p.planDependencies, p.planRemovals}
 	}
 	for _, step := range steps {
 		if err := step(); err != nil {
 			return nil, err
 		}
 	}
-	if was := p.last.Owner; p.HasChanges() && was != (Owner{}) && (was.User != o.User || o.Source != "" && was.Source != o.Source) {
-		p.Warnings = append(p.Warnings, fmt.Sprintf("The project was last deployed by %s from %s.", was.User, was.Source))
-	}
+
+	p.warnOfOtherOwner()
 	return p, nil
 }
 
@@ -110,50 +125,80 @@ func (p *Plan) Changes() (all []*Change) {
 
 // HasChanges reports whether a rollout would change the cluster.
 func (p *Plan) HasChanges() bool {
-	return len(p.Setup)+len(p.Cleanup) > 0 || slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.isInRelease() || c.Delete || c.Retag })
+	if len(p.Setup) > 0 || len(p.Cleanup) > 0 {
+		return true
+	}
+	return slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.isInRelease() || c.Delete || c.Retag })
 }
 
 func (p *Plan) group(name string) *Group {
 	return find(p.Groups, func(g *Group) bool { return g.Name == name })
 }
 
+// hasSource reports whether the plan uses the services of the project.
+func (p *Plan) hasSource() bool { return !p.Options.Down && !p.Options.Rollback }
+
 // groupVMs creates the groups with the existing VMs, and finds the last release.
 func (p *Plan) groupVMs() {
-	f := p.Project
-	hasSource := !p.Options.Down && !p.Options.Rollback
-	if hasSource {
-		for _, s := range f.Services {
-			p.Groups = append(p.Groups, &Group{Service: s})
+	if p.hasSource() {
+		for _, service := range p.Project.Services {
+			p.Groups = append(p.Groups, &Group{Service: service})
 		}
-		for _, name := range f.Skipped {
+		for _, name := range p.Project.Skipped {
 			p.Groups = append(p.Groups, &Group{Service: &Service{Name: name}, Skipped: true})
 		}
 	}
-	for _, v := range p.cluster.Volumes { // they outlive the VMs
-		if p.owns(v.Annotations) {
-			p.last.Owner = RecordOf(v.Annotations).Owner
+
+	// Volumes outlive the VMs, so they have the last owner of a project without VMs.
+	for _, volume := range p.cluster.Volumes {
+		if p.owns(volume.Annotations) {
+			p.last.Owner = RecordOf(volume.Annotations).Owner
 		}
 	}
+
 	for _, vm := range p.cluster.VMs {
 		p.taken[vm.Name] = vm
-		r := RecordOf(vm.Annotations)
-		isListed := slices.ContainsFunc(f.Services, func(s *Service) bool { return s.Name == r.Service && s.Spec.GetFlake() != nil })
-		if !(f.Name != "" && IsMember(vm, f.Name) || isListed && IsMember(vm, "")) { // a project without a name can get one
-			continue
+		if record := RecordOf(vm.Annotations); p.includes(vm, record.Service) {
+			p.addExisting(vm, record)
 		}
-		g := p.group(r.Service)
-		if g == nil {
-			g = &Group{Service: &Service{Name: r.Service}, Skipped: hasSource && f.Partial, Job: r.Job}
-			g.Removed = !g.Skipped && !p.Options.Rollback
-			p.Groups = append(p.Groups, g)
-		}
-		if vm.Generation > r.Pending {
-			r = r.accepted()
-		}
-		g.VMs = append(g.VMs, &Change{Name: vm.Name, Before: vm, Spec: vm.Spec, Running: p.generation(vm, vm.Status.GetGeneration()), group: g, record: r})
-		if r.Number > p.last.Number {
-			p.last = r.Release
-		}
+	}
+}
+
+// includes reports whether an existing VM of a service belongs to the project.
+func (p *Plan) includes(vm *blixardv1.VM, service string) bool {
+	if p.Project.Name != "" && IsMember(vm, p.Project.Name) {
+		return true
+	}
+
+	// A flake that was deployed without a name can get one, and keeps the VMs that it lists.
+	isListed := slices.ContainsFunc(p.Project.Services, func(s *Service) bool { return s.Name == service && s.Spec.GetFlake() != nil })
+	return isListed && IsMember(vm, "")
+}
+
+// addExisting adds a VM of the project to its group, which it creates if the project lacks the service.
+func (p *Plan) addExisting(vm *blixardv1.VM, record Record) {
+	g := p.group(record.Service)
+	if g == nil {
+		g = &Group{Service: &Service{Name: record.Service}, Skipped: p.hasSource() && p.Project.Partial, Job: record.Job}
+		g.Removed = !g.Skipped && !p.Options.Rollback
+		p.Groups = append(p.Groups, g)
+	}
+
+	// A user's later change ends the pending state.
+	if vm.Generation > record.Pending {
+		record = record.accepted()
+	}
+	g.VMs = append(g.VMs, &Change{
+		Name:    vm.Name,
+		Before:  vm,
+		Spec:    vm.Spec,
+		Running: p.generation(vm, vm.Status.GetGeneration()),
+		group:   g,
+		record:  record,
+	})
+
+	if record.Number > p.last.Number {
+		p.last = record.Release
 	}
 }
 
@@ -162,31 +207,57 @@ func (p *Plan) generation(vm *blixardv1.VM, n uint32) *blixardv1.VMGeneration {
 }
 
 func (p *Plan) planServices() error {
+	// The first groups are those of the project's services.
 	for _, g := range p.Groups[:len(p.Project.Services)] {
-		count := int(*cmp.Or(g.Replicas, new(uint32(1))))
-		if count > MaxReplicas {
-			return refuse(fmt.Sprint("use at most ", MaxReplicas), "%s has %d replicas", g.title(), count)
+		if err := p.planService(g); err != nil {
+			return err
 		}
-		for _, c := range g.VMs {
-			c.Delete = c.record.Replica > count
-		}
-		for i := range count {
-			if _, err := p.planReplica(g, i+1); err != nil {
-				return err
-			}
-		}
-		if c := find(g.VMs, func(c *Change) bool { return c.Restart }); c != nil && g.Update.StartFirst {
-			if writesData(c.Spec) {
-				p.Notes = append(p.Notes, g.Name+" stops first in spite of start-first, because a second VM would lack its data.")
-			} else if extra, err := p.planReplica(g, count+1); err != nil {
-				return err
-			} else {
-				extra.Delete = true
-			}
-		}
-		slices.SortStableFunc(g.VMs, func(a, b *Change) int { return a.record.Replica - b.record.Replica })
 	}
 	p.noteSurvival()
+	return nil
+}
+
+func (p *Plan) planService(g *Group) error {
+	count := 1
+	if g.Replicas != nil {
+		count = int(*g.Replicas)
+	}
+	if count > MaxReplicas {
+		return refuse(fmt.Sprint("use at most ", MaxReplicas), "%s has %d replicas", g.title(), count)
+	}
+
+	for _, c := range g.VMs {
+		c.Delete = c.record.Replica > count
+	}
+	for replica := 1; replica <= count; replica++ {
+		if _, err := p.planReplica(g, replica); err != nil {
+			return err
+		}
+	}
+	if err := p.planTemporaryReplica(g, count+1); err != nil {
+		return err
+	}
+
+	slices.SortStableFunc(g.VMs, func(a, b *Change) int { return a.record.Replica - b.record.Replica })
+	return nil
+}
+
+// planTemporaryReplica adds the VM that serves during the restarts of a service with StartFirst.
+func (p *Plan) planTemporaryReplica(g *Group, replica int) error {
+	restarted := find(g.VMs, (*Change).restarts)
+	if restarted == nil || !g.Update.StartFirst {
+		return nil
+	}
+	if writesData(restarted.Spec) {
+		p.Notes = append(p.Notes, g.Name+" stops first in spite of start-first, because a second VM would lack its data.")
+		return nil
+	}
+
+	temporary, err := p.planReplica(g, replica)
+	if err != nil {
+		return err
+	}
+	temporary.Delete = true
 	return nil
 }
 
@@ -205,37 +276,63 @@ func (p *Plan) planReplica(g *Group, replica int) (*Change, error) {
 		if err != nil {
 			return nil, err
 		}
-		c = &Change{Name: name, Create: true, Build: g.Spec.GetFlake() != nil, group: g, record: Record{Service: g.Name, Replica: replica}}
+		c = &Change{
+			Name:   name,
+			Create: true,
+			Build:  g.Spec.GetFlake() != nil,
+			group:  g,
+			record: Record{Service: g.Name, Replica: replica},
+		}
 		g.VMs = append(g.VMs, c)
 		p.taken[name] = nil
 	} else if isDeleted(c.Before) {
 		return nil, refuseFor(VMIsDeleting, "deploy again when it is gone", "the VM %s is being deleted", c.Name)
 	}
+
 	c.Spec = proto.CloneOf(g.Spec)
 	c.Spec.OnUpdate = 0 // the rollout orders each restart
-	if c.Spec.Service == "" && (c.Name != g.Name || g.Replicas != nil || c.Spec.GetImage() != nil) {
-		c.Spec.Service = g.Name
-		if p.Project.Name != "" {
-			c.Spec.Service = p.Project.Name + "/" + g.Name
-		}
-	}
-	for _, m := range c.Spec.Secrets {
-		if version := p.secrets[m.Secret]; version != "" {
-			if m.Variable == "" {
-				m.Path = cmp.Or(m.Path, m.Secret)
-			}
-			m.Secret = version
-		}
-	}
+	p.setServiceName(c)
+	p.useSecretVersions(c.Spec)
 	if err := p.planMounts(c); err != nil {
 		return nil, err
 	}
 	p.warnOfSharing(c)
 	p.setSurvival(c)
+
 	if !c.Create {
 		p.compare(c)
 	}
 	return c, nil
+}
+
+// setServiceName makes a VM a replica of its service, unless the source names another one. A single VM with the name
+// of its service gets none, except for a container image.
+func (p *Plan) setServiceName(c *Change) {
+	g := c.group
+	isSingle := c.Name == g.Name && g.Replicas == nil
+	needsService := !isSingle || c.Spec.GetImage() != nil
+	if c.Spec.Service != "" || !needsService {
+		return
+	}
+
+	c.Spec.Service = g.Name
+	if p.Project.Name != "" {
+		c.Spec.Service = p.Project.Name + "/" + g.Name
+	}
+}
+
+// useSecretVersions replaces the names of the project's secrets with those of their versions.
+func (p *Plan) useSecretVersions(spec *blixardv1.VMSpec) {
+	for _, mount := range spec.Secrets {
+		version := p.secrets[mount.Secret]
+		if version == "" {
+			continue
+		}
+		if mount.Variable == "" && mount.Path == "" {
+			mount.Path = mount.Secret // the file keeps the name that the source uses
+		}
+		mount.Secret = version
+	}
 }
 
 // chooseName returns the name of a new VM. If the short name is taken, the name begins with that of the project.
@@ -244,13 +341,17 @@ func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 	if g.Replicas != nil || replica > 1 {
 		name = fmt.Sprint(name, "-", replica)
 	}
+
+	// The VMs of a flake keep their names, because its secrets are encrypted for the host key of the name.
 	_, isTaken := p.taken[name]
-	hasPrefix := slices.ContainsFunc(g.VMs, func(c *Change) bool {
+	siblingHasPrefix := g.has(func(c *Change) bool {
 		return c.Name != g.Name && c.Name != fmt.Sprint(g.Name, "-", c.record.Replica)
 	})
-	if (isTaken || hasPrefix) && g.Spec.GetFlake() == nil { // a flake's secrets are encrypted for the host key of the name
+	needsPrefix := isTaken || siblingHasPrefix
+	if needsPrefix && g.Spec.GetFlake() == nil {
 		name = p.Project.Name + "-" + name
 	}
+
 	other, isTaken := p.taken[name]
 	switch project := other.GetAnnotations()[vmspec.ProjectAnnotation]; {
 	case !isTaken:
@@ -266,48 +367,91 @@ func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 // compare decides what an existing VM needs. The running generation counts, so that a deploy completes an interrupted one.
 func (p *Plan) compare(c *Change) {
 	vm := c.Before
-	running := c.Running.GetSpec()
-	f := c.Spec.GetFlake()
-	old := vm.Spec.GetFlake()
-	if f != nil && f.StorePath != "" {
-		c.Build = old.GetStorePath() != f.StorePath || !proto.Equal(old.GetConfig(), f.Config) ||
-			p.Options.BuildHere && old.GetClosure() == nil && vm.Status.GetBuild().GetPath() == ""
+	if c.Spec.GetFlake().GetStorePath() != "" {
+		c.Build = p.needsBuild(vm, c.Spec.GetFlake())
 		if !c.Build { // other parts of the flake may have changed
 			c.Spec.Source = vm.Spec.Source
 		}
 	}
 	if reference := c.Spec.GetImage().GetReference(); reference != "" {
-		c.NewImage = reference != vm.Spec.GetImage().GetReference()
-		if p.cluster.Images[reference] != nil {
-			c.NewImage = p.cluster.Images[reference].Uid != named(vm.EffectiveSpec.GetBoot().GetDisks(), bootspec.RootDisk).GetSource().GetDigest()
-		}
+		c.NewImage = p.isOtherImage(vm, reference)
 	}
+
 	c.Update = c.Build || c.NewImage || !proto.Equal(vm.Spec, c.Spec)
 	c.Pending = c.record.Pending != 0
 	c.Down = isDown(vm) && !p.Options.NoBootCheck
 	c.Retag = len(c.tagMask()) > 0 || vm.Annotations[vmspec.ProjectAnnotation] != p.Project.Name
+	c.Restart = c.needsRestart()
+}
 
-	hasStarted := vm.Status.GetGeneration() != 0
-	switch {
-	case !shouldRun(vm):
-	case !hasStarted: // the VM starts with its newest spec
-		c.Restart = hasFailed(vm) && (!c.Update || vm.Status.Finished)
-	case isNix(c.Spec) && c.Spec.Health == nil:
-		beginsCopies := c.Spec.Copies > 1 && running.GetCopies() <= 1 && hasOwnData(c.Spec)
-		c.Restart = running == nil || beginsCopies || !proto.Equal(bootedPart(running), bootedPart(c.Spec))
-	default: // a host neither checks nor moves a VM that runs an earlier generation
-		c.Restart = c.Update || vm.Status.Generation != vm.Generation
-		if c.Pending && (hasFailed(vm) || vm.Status.Health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY) {
-			c.Restart = true // the cause may be another service, which this deploy corrects
-		}
+// needsBuild reports whether a VM lacks the system of an evaluated flake.
+func (p *Plan) needsBuild(vm *blixardv1.VM, wanted *blixardv1.Flake) bool {
+	old := vm.Spec.GetFlake()
+	if old.GetStorePath() != wanted.StorePath || !proto.Equal(old.GetConfig(), wanted.Config) {
+		return true
 	}
-	c.Restart = c.Restart || shouldRun(vm) && hasFailed(vm) && vm.Status.Finished
+	isBuilt := old.GetClosure() != nil || vm.Status.GetBuild().GetPath() != ""
+	return p.Options.BuildHere && !isBuilt
+}
+
+// isOtherImage reports whether a reference names another container image than that of a VM. Digests are compared
+// if the cluster has the image, and otherwise references.
+func (p *Plan) isOtherImage(vm *blixardv1.VM, reference string) bool {
+	image := p.cluster.Images[reference]
+	if image == nil {
+		return reference != vm.Spec.GetImage().GetReference()
+	}
+	root := named(vm.EffectiveSpec.GetBoot().GetDisks(), bootspec.RootDisk)
+	return image.Uid != root.GetSource().GetDigest()
+}
+
+// needsRestart reports whether the deploy must restart an existing VM. Update and Pending must be set.
+func (c *Change) needsRestart() bool {
+	vm := c.Before
+	if !shouldRun(vm) {
+		return false
+	}
+	if hasFailed(vm) && vm.Status.Finished {
+		return true
+	}
+
+	// A VM that has never started does so with its newest spec.
+	if vm.Status.GetGeneration() == 0 {
+		return hasFailed(vm) && !c.Update
+	}
+
+	if isNix(c.Spec) && c.Spec.Health == nil {
+		running := c.Running.GetSpec()
+		if running == nil {
+			return true
+		}
+		beginsCopies := c.Spec.Copies > 1 && running.Copies <= 1 && hasOwnData(c.Spec)
+		return beginsCopies || !proto.Equal(bootedPart(running), bootedPart(c.Spec))
+	}
+
+	// A host neither checks nor moves a VM that runs an earlier generation.
+	if c.Update || vm.Status.Generation != vm.Generation {
+		return true
+	}
+
+	// The cause of a failure may be another service, which this deploy corrects.
+	isBroken := hasFailed(vm) || vm.Status.Health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY
+	return c.Pending && isBroken
 }
 
 // bootedPart returns the fields of a NixOS VM whose change needs a restart.
 func bootedPart(spec *blixardv1.VMSpec) *blixardv1.VMSpec {
-	part := &blixardv1.VMSpec{Source: spec.Source, Secrets: spec.Secrets, Interfaces: spec.Interfaces, Shares: spec.Shares, Health: spec.Health,
-		Service: spec.Service, Hypervisor: spec.Hypervisor, Vcpus: spec.Vcpus, MemoryBytes: spec.MemoryBytes}
+	part := &blixardv1.VMSpec{
+		Source:      spec.Source,
+		Secrets:     spec.Secrets,
+		Interfaces:  spec.Interfaces,
+		Shares:      spec.Shares,
+		Health:      spec.Health,
+		Service:     spec.Service,
+		Hypervisor:  spec.Hypervisor,
+		Vcpus:       spec.Vcpus,
+		MemoryBytes: spec.MemoryBytes,
+	}
 	if path := spec.GetFlake().GetStorePath(); path != "" {
 		part.Source = &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{StorePath: path}}
 	}
@@ -319,215 +463,179 @@ func (c *Change) tagMask() (mask []string) {
 	if c.Create || c.group.Spec == nil || c.group.Spec.GetFlake() != nil {
 		return nil
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(c.Before.Labels)) {
 		if _, ok := c.group.Labels[key]; !ok {
 			mask = append(mask, "labels."+key)
 		}
 	}
-	return slices.Concat(mask, differing("labels.", c.Before.Labels, c.group.Labels), differing("annotations.", c.Before.Annotations, c.group.Annotations))
+	mask = append(mask, differing("labels.", c.Before.Labels, c.group.Labels)...)
+	return append(mask, differing("annotations.", c.Before.Annotations, c.group.Annotations)...)
 }
 
+// differing returns the wanted keys that old lacks or has with another value, each with a prefix. The annotations
+// that a deploy sets itself are left out.
 func differing(prefix string, old, wanted map[string]string) (mask []string) {
 	for _, key := range slices.Sorted(maps.Keys(wanted)) {
-		if value, ok := old[key]; (!ok || value != wanted[key]) && key != vmspec.ProjectAnnotation && key != vmspec.RecordAnnotation {
+		if key == vmspec.ProjectAnnotation || key == vmspec.RecordAnnotation {
+			continue
+		}
+		if value, ok := old[key]; !ok || value != wanted[key] {
 			mask = append(mask, prefix+key)
 		}
 	}
 	return mask
 }
 
-// planDependencies checks depends_on, and numbers the services so that each follows its dependencies. Otherwise a
-// version proves itself where a failure costs least: VMs of an earlier deploy, then new VMs, then restarts.
-func (p *Plan) planDependencies() error {
-	rank := func(g *Group) int {
-		isBroken := g.has(func(c *Change) bool { return c.Pending && c.Down })
-		isUpdated := g.has(func(c *Change) bool { return c.Update })
-		return slices.Index([]bool{isBroken && isUpdated, isBroken, !g.has(func(c *Change) bool { return c.Restart }), true}, true)
-	}
-	rest := slices.SortedStableFunc(slices.Values(p.Groups), func(a, b *Group) int { return rank(a) - rank(b) })
-	for order := 1; len(rest) > 0; order++ {
-		g := find(rest, func(g *Group) bool {
-			return !slices.ContainsFunc(g.DependsOn, func(d Dependency) bool { return slices.Contains(rest, p.group(d.Service)) })
-		})
-		if g == nil {
-			return refuse("remove one of these dependencies", "%s depends on a cycle of services", rest[0].title())
-		}
-		rest = filter(rest, func(other *Group) bool { return other != g })
-		restarts := false
-		for _, d := range g.DependsOn {
-			other := p.group(d.Service)
-			if err := p.checkDependency(g, other, d); err != nil {
-				return err
-			} else if other != nil {
-				other.Job = other.Job || d.Condition == Completed
-				restarts = restarts || d.Restart && other.has(func(c *Change) bool { return c.Restart || c.Pending && c.record.From != 0 })
-			}
-		}
-		for _, c := range g.VMs {
-			c.Restart = c.Restart || restarts && shouldRun(c.Before) && !c.Delete
-			if g.Spec != nil {
-				c.record.Order = order
-			}
-		}
-	}
-	return nil
-}
-
-func (g *Group) has(f func(*Change) bool) bool { return slices.ContainsFunc(g.VMs, f) }
-
-func (p *Plan) checkDependency(g, other *Group, d Dependency) error {
-	switch {
-	case d.Optional || !g.has((*Change).Starts):
-		return nil
-	case other == nil || other.Spec == nil && len(other.VMs) == 0:
-		return refuse("deploy that service, too", "%s depends on %s, which is not deployed", g.title(), d.Service)
-	case len(other.VMs) > 0 && d.Condition != Completed && !other.has(func(c *Change) bool { return c.Create || shouldRun(c.Before) }):
-		return refuseFor(DependencyIsDown, "run 'blixard start "+other.VMs[0].Name+"'", "%s depends on %s, which is stopped or paused", g.title(), d.Service)
-	case other.Spec != nil && d.Condition == Completed && other.Spec.RestartPolicy <= blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS:
-		return refuse("change the restart policy of "+d.Service, "%s waits for the end of %s, which always restarts", g.title(), d.Service)
-	}
-	return nil
-}
+// lacksLabels reports whether any of the wanted labels is missing, or has another value.
+func lacksLabels(have, wanted map[string]string) bool { return len(differing("", have, wanted)) > 0 }
 
 // planRemovals decides about all that the project no longer has, and completes the records.
 func (p *Plan) planRemovals() error {
 	all := p.Changes()
-	o := p.Options
+	prunes := p.Options.Prune || p.Options.Down
 	for _, c := range all {
-		c.Delete = c.Delete || c.group.Removed && (o.Prune || o.Down)
-		if c.Delete && o.DeleteData && c.Spec.GetImage() == nil {
+		if c.group.Removed && prunes {
+			c.Delete = true
+		}
+		if c.Delete && p.Options.DeleteData && c.Spec.GetImage() == nil {
 			p.Warnings = append(p.Warnings, "The disks of the VM "+c.Name+" are deleted.")
 		}
 	}
+
 	deleted := filter(all, func(c *Change) bool { return c.Delete && !c.isInRelease() })
-	release := Release{Owner: o.Owner, Number: p.last.Number + 1, Deleted: len(deleted) > 0}
-	if slices.ContainsFunc(all, func(c *Change) bool { return c.Pending && c.record.Number == p.last.Number }) {
-		// this deploy completes that one
-		release.Number = p.last.Number
-		release.Deleted = release.Deleted || p.last.Deleted
-	}
+	release := p.nextRelease(deleted)
 	for _, c := range filter(all, (*Change).isInRelease) {
 		c.Replaces = filter(deleted, func(old *Change) bool { return old.group != c.group && competes(old.Spec, c.Spec) })
-		r := &c.record
-		if !c.Pending {
-			r.FailedUnits = c.Before.GetStatus().GetBoot().GetFailedUnits()
-			r.Prior = r.Release
-			r.Added = c.Create && c.group.has(func(o *Change) bool { return !o.Create && !(o.Pending && o.record.Created) })
-			r.From = 0
-			r.Created = c.Create
-			if c.Update {
-				r.From = c.Before.Generation
-			}
-		} else if r.From == 0 && !r.Created && c.Update { // the pending change was a restart or a rollback
-			r.From = c.Before.Generation
-		}
-		r.Owner = release.Owner
-		r.Number = release.Number
-		r.Deleted = release.Deleted
-		r.Job = c.group.Job
+		c.recordRelease(release)
 	}
 	p.planCleanup()
+
 	// One VM that a rollback would not delete must have the release. Otherwise that rollback would undo an earlier one.
 	kept := filter(all, func(c *Change) bool { return !c.Create && !c.Delete && c.group.Spec != nil })
-	if len(kept) > 0 && !slices.ContainsFunc(kept, (*Change).isInRelease) &&
-		slices.ContainsFunc(all, func(c *Change) bool { return c.Create || c.Delete || c.Retag }) {
+	isRecorded := slices.ContainsFunc(kept, (*Change).isInRelease)
+	changesOthers := slices.ContainsFunc(all, func(c *Change) bool { return c.Create || c.Delete || c.Retag })
+	if changesOthers && !isRecorded && len(kept) > 0 {
 		kept[0].record.Release = release
 	}
 	return nil
 }
 
+// nextRelease returns the release of this deploy. A deploy that completes an unfinished one keeps its number.
+func (p *Plan) nextRelease(deleted []*Change) Release {
+	release := Release{Owner: p.Options.Owner, Number: p.last.Number + 1, Deleted: len(deleted) > 0}
+	completesLast := slices.ContainsFunc(p.Changes(), func(c *Change) bool { return c.Pending && c.record.Number == p.last.Number })
+	if completesLast {
+		release.Number = p.last.Number
+		release.Deleted = release.Deleted || p.last.Deleted
+	}
+	return release
+}
+
+// recordRelease writes a release into the record of a VM. A pending VM keeps the way back to its last accepted state.
+func (c *Change) recordRelease(release Release) {
+	record := &c.record
+	if !c.Pending {
+		record.FailedUnits = c.Before.GetStatus().GetBoot().GetFailedUnits()
+		record.Prior = record.Release
+		record.Added = c.Create && c.group.has((*Change).isEstablished)
+		record.Created = c.Create
+		record.From = 0
+	}
+
+	// A pending restart or rollback has no earlier generation yet, and a created VM never gets one.
+	lacksWayBack := record.From == 0 && !record.Created
+	if c.Update && lacksWayBack {
+		record.From = c.Before.Generation
+	}
+
+	record.Owner = release.Owner
+	record.Number = release.Number
+	record.Deleted = release.Deleted
+	record.Job = c.group.Job
+}
+
+// isEstablished reports whether neither this deploy nor an unfinished one has created the VM.
+func (c *Change) isEstablished() bool {
+	isUnacceptedCreation := c.Pending && c.record.Created
+	return !c.Create && !isUnacceptedCreation
+}
+
 // competes reports whether two specs have the same volume or published port.
 func competes(a, b *blixardv1.VMSpec) bool {
-	ports := func(spec *blixardv1.VMSpec) []*blixardv1.PortForward {
-		list := slices.Clone(spec.GetFlake().GetConfig().GetPorts())
-		for _, i := range spec.Interfaces {
-			list = append(list, i.Ports...)
+	for _, mount := range a.Volumes {
+		if mounts(b, mount.Volume) {
+			return true
 		}
-		return list
 	}
-	return slices.ContainsFunc(a.Volumes, func(m *blixardv1.VolumeMount) bool { return mounts(b, m.Volume) }) ||
-		slices.ContainsFunc(ports(a), func(x *blixardv1.PortForward) bool {
-			return slices.ContainsFunc(ports(b), func(y *blixardv1.PortForward) bool {
-				return x.HostPort < y.HostPort+max(y.Count, 1) && y.HostPort < x.HostPort+max(x.Count, 1)
-			})
-		})
-}
 
-// isAddedReplica reports whether the release has added a VM to an older service. A rollback deletes such a VM.
-func (c *Change) isAddedReplica() bool {
-	isNew := func(o *Change) bool { return o.record.Created && o.record.Number == c.record.Number }
-	return c.record.Added && isNew(c) && c.group.has(func(o *Change) bool { return !isNew(o) })
-}
-
-// planRollback returns the VMs of the last release to their earlier generations. A second rollback changes nothing.
-func (p *Plan) planRollback() error {
-	if len(p.Groups) == 0 {
-		return refuseFor(NothingToRollBack, "check the name of the project", "the project %q has no VMs", p.Project.Name)
-	}
-	for _, c := range filter(p.Changes(), func(c *Change) bool { return c.record.Number == p.last.Number || c.record.Pending != 0 }) {
-		switch from := p.generation(c.Before, c.record.From); {
-		case c.isAddedReplica() || isDeleted(c.Before):
-			c.Delete = true
-			continue
-		case c.record.Created:
-			p.Notes = append(p.Notes, c.Name+" has no earlier version, and stays.")
-			continue
-		case c.record.From == 0 || c.record.From == c.Before.Generation:
-			c.Pending = c.record.Pending != 0
-		case from == nil:
-			return refuseFor(GenerationIsGone, "deploy the earlier source instead", "the VM %s no longer has its generation %d", c.Name, c.record.From)
-		case slices.ContainsFunc(from.Spec.Shares, func(s *blixardv1.Share) bool { return isMounted(c.Before.Spec.Volumes, s.MountPoint) && s.User != "" }):
-			return refuse("deploy the earlier source instead", "the VM %s would return to a live share, which lacks the newer data of its volume", c.Name)
-		default:
-			c.Update = true
-			c.Spec = from.Spec
-			c.target = from.Generation
-			if writesData(c.Before.Spec) {
-				p.Notes = append(p.Notes, c.Name+" keeps its data as the newer version has left them.")
+	for _, x := range publishedPorts(a) {
+		for _, y := range publishedPorts(b) {
+			if x.HostPort < portAfter(y) && y.HostPort < portAfter(x) {
+				return true
 			}
 		}
-		c.Restart = shouldRun(c.Before) && !c.group.Job && (c.Update || c.Pending && c.Before.Status.GetGeneration() != c.Before.Generation)
-		c.Down = c.isInRelease() && isDown(c.Before)
-		c.record.From = 0
 	}
-	// As in planRemovals, one VM must keep the release. An interrupted deploy may have stored it only on added replicas.
-	kept := filter(p.Changes(), func(c *Change) bool { return !c.Delete })
-	if len(kept) > 0 && !slices.ContainsFunc(kept, func(c *Change) bool { return c.record.Number == p.last.Number }) {
-		kept[0].record.Release = Release{Owner: p.last.Owner, Number: p.last.Number}
-	}
-	if p.last.Deleted {
-		p.Notes = append(p.Notes, "The last deploy has also deleted VMs. Only a deploy of the earlier source creates them again.")
-	}
-	return nil
+	return false
 }
+
+func publishedPorts(spec *blixardv1.VMSpec) []*blixardv1.PortForward {
+	ports := slices.Clone(spec.GetFlake().GetConfig().GetPorts())
+	for _, nic := range spec.Interfaces {
+		ports = append(ports, nic.Ports...)
+	}
+	return ports
+}
+
+// portAfter returns the first port of the host after a range.
+func portAfter(ports *blixardv1.PortForward) uint32 { return ports.HostPort + max(ports.Count, 1) }
 
 // Request returns the request that gives a VM its new spec or record. The request fails if a user has changed the VM since the plan.
 func (p *Plan) Request(c *Change) proto.Message {
-	r := c.record
-	r.Pending = c.Before.GetGeneration()
-	if c.Create || c.Update {
-		r.Pending++
-	}
 	vm := c.Before
-	annotations := r.annotate(p.Project.Name, c.group.Annotations)
-	switch {
-	case c.Create:
+
+	// The pending generation is the one that the VM has after this request.
+	record := c.record
+	record.Pending = vm.GetGeneration()
+	if c.Create || c.Update {
+		record.Pending++
+	}
+	annotations := record.annotate(p.Project.Name, c.group.Annotations)
+
+	if c.Create {
 		req := &blixardv1.CreateVMRequest{Name: c.Name, Spec: c.Spec, Labels: c.group.Labels, Annotations: annotations}
 		if c.record.Replica == 1 {
 			req.TakeOver = c.group.TakeOver
 		}
 		return req
-	case c.target != 0:
+	}
+
+	if c.target != 0 {
 		restarts := c.Restart || takesAway(vm.Spec, p.generation(vm, c.target).GetSpec())
 		return &blixardv1.RollbackVMRequest{
-			Name: c.Name, Uid: vm.Uid, Revision: vm.Revision, Generation: c.target, Restart: restarts, Annotations: annotations}
+			Name:        c.Name,
+			Uid:         vm.Uid,
+			Revision:    vm.Revision,
+			Generation:  c.target,
+			Restart:     restarts,
+			Annotations: annotations,
+		}
 	}
-	req := &blixardv1.UpdateVMRequest{Name: c.Name, Uid: vm.Uid, Revision: vm.Revision, Annotations: annotations, UpdateMask: recordMask()}
+
+	req := &blixardv1.UpdateVMRequest{
+		Name:        c.Name,
+		Uid:         vm.Uid,
+		Revision:    vm.Revision,
+		Annotations: annotations,
+		UpdateMask:  recordMask(),
+	}
 	if c.Update {
+		// A NixOS VM restarts in a later task, after its build.
+		restartsAtOnce := c.Restart && !isNix(c.Spec)
 		req.Spec = c.Spec
 		req.UpdateMask = append(req.UpdateMask, "spec")
 		req.ResolveImage = c.NewImage
-		req.Restart = (c.Restart && !isNix(c.Spec)) || takesAway(vm.Spec, c.Spec)
+		req.Restart = restartsAtOnce || takesAway(vm.Spec, c.Spec)
 	}
 	return req
 }

@@ -73,10 +73,14 @@ func (r Record) annotate(project string, own map[string]string) map[string]strin
 
 // IsMember reports whether a deploy of a project has created a VM. A VM restored from its backup has the annotations, but another name.
 func IsMember(vm *blixardv1.VM, project string) bool {
-	r := RecordOf(vm.Annotations)
-	numbered := fmt.Sprint(r.Service, "-", r.Replica)
-	return vm.Annotations[vmspec.ProjectAnnotation] == project && r.Replica > 0 &&
-		slices.Contains([]string{r.Service, numbered, project + "-" + r.Service, project + "-" + numbered}, vm.Name)
+	record := RecordOf(vm.Annotations)
+	if vm.Annotations[vmspec.ProjectAnnotation] != project || record.Replica <= 0 {
+		return false
+	}
+
+	numbered := fmt.Sprint(record.Service, "-", record.Replica)
+	possibleNames := []string{record.Service, numbered, project + "-" + record.Service, project + "-" + numbered}
+	return slices.Contains(possibleNames, vm.Name)
 }
 
 func shouldRun(vm *blixardv1.VM) bool {
@@ -97,18 +101,28 @@ func hasFailed(vm *blixardv1.VM) bool {
 
 // isUp reports whether a VM runs, and has passed all its checks.
 func isUp(vm *blixardv1.VM) bool {
-	st := vm.GetStatus()
-	return isRunning(vm) && (st.Boot == nil || st.Boot.State == blixardv1.BootState_BOOT_STATE_BOOTED) && isServing(vm)
+	boot := vm.GetStatus().GetBoot()
+	hasBooted := boot == nil || boot.State == blixardv1.BootState_BOOT_STATE_BOOTED
+	return isRunning(vm) && hasBooted && isServing(vm)
 }
 
+// isServing reports whether a VM is healthy and gets the requests of its service, as far as it has a check and a service.
 func isServing(vm *blixardv1.VM) bool {
-	st := vm.Status
-	return (st.Health == 0 || st.Health == blixardv1.HealthState_HEALTH_STATE_HEALTHY) && (vm.Spec.Service == "" || st.InService)
+	status := vm.Status
+	if hasHealthCheck(status) && status.Health != blixardv1.HealthState_HEALTH_STATE_HEALTHY {
+		return false
+	}
+	return vm.Spec.Service == "" || status.InService
+}
+
+func hasHealthCheck(status *blixardv1.VMStatus) bool {
+	return status.Health != blixardv1.HealthState_HEALTH_STATE_UNSPECIFIED
 }
 
 // isDown reports whether a VM that should run is not up, and has not ended by itself without a failure.
 func isDown(vm *blixardv1.VM) bool {
-	return shouldRun(vm) && !isUp(vm) && (!vm.Status.GetFinished() || hasFailed(vm))
+	hasCompleted := vm.GetStatus().GetFinished() && !hasFailed(vm)
+	return shouldRun(vm) && !isUp(vm) && !hasCompleted
 }
 
 // isNix reports whether the host builds a spec.
@@ -116,18 +130,23 @@ func isNix(spec *blixardv1.VMSpec) bool { return spec.GetFlake() != nil || spec.
 
 // hasOwnData reports whether the deletion of a VM would delete more than the writable layer of a container image.
 func hasOwnData(spec *blixardv1.VMSpec) bool {
-	return spec.GetFlake() != nil && !spec.GetFlake().GetConfig().GetStateless() ||
-		slices.ContainsFunc(spec.GetNixos().GetDisks(), func(d *blixardv1.NixosDisk) bool { return !d.ReadOnly }) ||
-		slices.ContainsFunc(spec.GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return !d.ReadOnly })
+	if flake := spec.GetFlake(); flake != nil && !flake.GetConfig().GetStateless() {
+		return true
+	}
+	return hasWritable(spec.GetNixos().GetDisks()) || hasWritable(spec.GetBoot().GetDisks())
 }
 
 func writesDisks(spec *blixardv1.VMSpec) bool {
-	return hasOwnData(spec) || slices.ContainsFunc(spec.GetVolumes(), func(m *blixardv1.VolumeMount) bool { return !m.ReadOnly })
+	return hasOwnData(spec) || hasWritable(spec.GetVolumes())
 }
 
 // writesData reports whether a guest can change data that a rollback would not restore.
 func writesData(spec *blixardv1.VMSpec) bool {
-	return writesDisks(spec) || len(spec.GetDevices()) > 0 || slices.ContainsFunc(spec.GetShares(), func(s *blixardv1.Share) bool { return !s.ReadOnly })
+	return writesDisks(spec) || len(spec.GetDevices()) > 0 || hasWritable(spec.GetShares())
+}
+
+func hasWritable[T interface{ GetReadOnly() bool }](list []T) bool {
+	return slices.ContainsFunc(list, func(x T) bool { return !x.GetReadOnly() })
 }
 
 func mounts(spec *blixardv1.VMSpec, volume string) bool {
@@ -146,6 +165,12 @@ func named[T interface{ GetName() string }](list []T, name string) T {
 	return find(list, func(x T) bool { return x.GetName() == name })
 }
 
+// filter returns a new list with the elements for which keep is true.
 func filter[T any](list []T, keep func(T) bool) []T {
-	return slices.DeleteFunc(slices.Clone(list), func(x T) bool { return !keep(x) })
+	return reject(list, func(x T) bool { return !keep(x) })
+}
+
+// reject returns a new list without the elements for which drop is true.
+func reject[T any](list []T, drop func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(list), drop)
 }

@@ -15,46 +15,71 @@ const outputBytes = 16 << 10
 func (r *Rollout) fail(t task, err *Error) {
 	switch {
 	case t.overtakes != nil:
-		swapped := map[*Change]*Change{t.Change: t.overtakes, t.overtakes: t.Change}
-		for i := 0; r.tasks[i].verb != commit; i++ {
-			if other := swapped[r.tasks[i].Change]; other != nil {
-				r.tasks[i].Change = other
-			}
-		}
-		return
+		r.swapTurns(t.Change, t.overtakes)
 	case t.optional:
 		r.report(t.Change, "is not required, so its dependents start without it: %v", err)
-		return
-	case r.Failure != nil && t.Change != nil:
+	case r.Failure == nil:
+		r.beginRecovery(t, err)
+	case t.Change != nil:
 		r.abandonService(t, err)
-		return
-	case r.Failure != nil:
-		return
 	}
+}
+
+// swapTurns exchanges two VMs in all tasks before the commit.
+func (r *Rollout) swapTurns(a, b *Change) {
+	for i := 0; r.tasks[i].verb != commit; i++ {
+		switch r.tasks[i].Change {
+		case a:
+			r.tasks[i].Change = b
+		case b:
+			r.tasks[i].Change = a
+		}
+	}
+}
+
+// beginRecovery records the first failure, and replaces the remaining tasks.
+func (r *Rollout) beginRecovery(t task, err *Error) {
 	r.Failure = err
 	r.failed = t.Change
+
 	s := &schedule{}
 	if t.verb == awaitStarted || t.verb == awaitUp || t.verb == awaitStable {
 		s.send(&blixardv1.StreamVMLogsRequest{Name: t.Name, TailBytes: outputBytes})
-		err.Next = "correct the source, and deploy again"
-		if !t.isAddedReplica() {
-			err.Next += fmt.Sprintf("; 'blixard logs %s' shows all output", t.Name)
-		}
-		if len(r.plan.Groups) > 1 {
-			err.Next += fmt.Sprintf("; --skip %s deploys the others", t.group.Name)
-		}
+		err.Next = r.adviceAfterFailedStart(t.Change)
 	}
 	if !r.committed && !r.plan.Options.Rollback {
 		changed := filter(r.plan.Submissions(), func(c *Change) bool { return r.vms[c].submitted || c.Pending })
 		slices.Reverse(changed)
-		// The failed VM serves no client, so it returns before any other stops. Added replicas serve until the end.
-		rank := func(c *Change) int {
-			return slices.Index([]bool{c == t.Change, !r.vms[c].isDone && (r.vms[c].restarted || !isUp(r.vms[c].seen)), !c.record.Created, true}, true)
-		}
-		slices.SortStableFunc(changed, func(a, b *Change) int { return rank(a) - rank(b) })
+		slices.SortStableFunc(changed, func(a, b *Change) int { return r.recoveryRank(a) - r.recoveryRank(b) })
 		s.add(changed, inspect)
 	}
 	r.tasks = s.tasks
+}
+
+func (r *Rollout) adviceAfterFailedStart(c *Change) string {
+	advice := "correct the source, and deploy again"
+	if !c.isAddedReplica() {
+		advice += fmt.Sprintf("; 'blixard logs %s' shows all output", c.Name)
+	}
+	if len(r.plan.Groups) > 1 {
+		advice += fmt.Sprintf("; --skip %s deploys the others", c.group.Name)
+	}
+	return advice
+}
+
+// recoveryRank orders the VMs of a recovery. The failed VM serves no client, so it returns before any other stops.
+// Added replicas serve until the end.
+func (r *Rollout) recoveryRank(c *Change) int {
+	vm := r.vms[c]
+	switch {
+	case c == r.failed:
+		return 0
+	case !vm.isDone && (vm.restarted || !isUp(vm.seen)):
+		return 1
+	case !c.record.Created:
+		return 2
+	}
+	return 3
 }
 
 // FailedVM returns the name of the VM at which the rollout has failed, or "".
@@ -68,10 +93,10 @@ func (r *Rollout) FailedVM() string {
 // abandonService ends the recovery of a service, because it could stop the last replica that works.
 func (r *Rollout) abandonService(t task, err *Error) {
 	r.report(t.Change, "is not back in its earlier state: %v", err)
-	r.tasks = slices.DeleteFunc(r.tasks, func(o task) bool {
-		isSibling := o.Change != nil && o.group == t.group
-		if isSibling && o.verb == inspect {
-			r.report(o.Change, "keeps its new spec; 'blixard deploy --rollback' changes that.")
+	r.tasks = slices.DeleteFunc(r.tasks, func(other task) bool {
+		isSibling := other.Change != nil && other.group == t.group
+		if isSibling && other.verb == inspect {
+			r.report(other.Change, "keeps its new spec; 'blixard deploy --rollback' changes that.")
 		}
 		return isSibling
 	})
@@ -79,57 +104,107 @@ func (r *Rollout) abandonService(t task, err *Error) {
 
 // recoverVM returns the tasks for a VM of a failed deploy, which was just read.
 func (r *Rollout) recoverVM(c *Change) []task {
-	v := r.vms[c]
-	s := &schedule{}
-	one := []*Change{c}
-	started := v.seen.Status.GetGeneration()
+	vm := r.vms[c]
 	from := r.plan.generation(c.Before, c.record.From)
-	isPaused := r.failed != nil && r.failed.group.Update.NoRollback
-	// The guest may also have started with the new spec by itself, after a crash.
-	hasRunNew := v.restarted || v.seen.Status.GetRestartPending() || started > c.record.From || started == 0 && c.Running != nil
-	prior := c.record.accepted()
-	prior.Release = c.record.Prior
+	if tasks := r.tryUnstage(c, from); tasks != nil {
+		return tasks
+	}
+	if r.failed != nil && r.failed.group.Update.NoRollback {
+		r.offerRollback(c, from)
+		return nil
+	}
 
-	// Once a spec is built, its disks and secrets can be taken away only with a restart.
-	isBuilt := v.seen.Status.GetReadyGeneration() == v.seen.Generation
-	canUnstage := isNix(c.Spec) && started != 0 && !(isBuilt && takesAway(v.seen.Spec, cmp.Or(from.GetSpec(), c.Before.GetSpec())))
-
+	s := &schedule{}
 	switch {
-	case canUnstage && from != nil && !hasRunNew:
-		return r.unstageVM(c, from.Spec, prior)
-	case canUnstage && c.Update && v.submitted && !v.restarted && started <= c.Before.Generation:
-		r.offerRollback(c, from)
-		earlier := RecordOf(c.Before.Annotations)
-		earlier.Pending = v.changed.Generation + 1
-		return r.unstageVM(c, c.Before.Spec, earlier)
-	case isPaused:
-		r.offerRollback(c, from)
 	case c.isAddedReplica() && !writesData(c.Spec):
-		s.add(one, remove, awaitGone)
-	case from == nil || from.Generation == v.seen.Generation:
+		s.addOne(c, remove, awaitGone)
+		return s.tasks
+	case from == nil || from.Generation == vm.seen.Generation:
+	// The VM has no earlier spec to return to.
 	case r.mayHaveWritten(c):
 		r.report(c, "was not rolled back, because the new version may have changed its data.")
 		r.offerRollback(c, from)
 	default:
-		restarts := shouldRun(v.seen) && !c.group.Job
-		s.add(one, awaitSettled)
-		s.tasks = append(s.tasks, task{verb: revert, Change: c, request: &blixardv1.RollbackVMRequest{Name: c.Name, Uid: v.changed.Uid,
-			Revision: v.changed.Revision, Generation: from.Generation, Restart: restarts || takesAway(v.seen.Spec, from.Spec),
-			Annotations: prior.annotate(r.plan.Project.Name, nil)}})
-		v.reverted = true
-		if restarts {
-			s.add(one, restart, awaitStable)
-		}
+		return r.revertVM(c, from)
 	}
-	if len(s.tasks) == 0 && v.isDone && c != r.failed && !isPaused {
-		s.add(one, accept)
+
+	// The VM keeps its spec, which is accepted if the VM has passed its checks.
+	if vm.isDone && c != r.failed {
+		s.addOne(c, accept)
+	}
+	return s.tasks
+}
+
+// priorRecord returns the record of a VM before its pending release.
+func (c *Change) priorRecord() Record {
+	prior := c.record.accepted()
+	prior.Release = c.record.Prior
+	return prior
+}
+
+// tryUnstage returns the tasks that give a NixOS VM an earlier spec without a restart, or nil if that is not possible.
+// from is the generation before the release, or nil.
+func (r *Rollout) tryUnstage(c *Change, from *blixardv1.VMGeneration) []task {
+	vm := r.vms[c]
+	status := vm.seen.Status
+	started := status.GetGeneration()
+	if !isNix(c.Spec) || started == 0 {
+		return nil
+	}
+
+	// Once a spec is built, its disks and secrets can be taken away only with a restart.
+	isBuilt := status.GetReadyGeneration() == vm.seen.Generation
+	earlierSpec := cmp.Or(from.GetSpec(), c.Before.GetSpec())
+	if isBuilt && takesAway(vm.seen.Spec, earlierSpec) {
+		return nil
+	}
+
+	// The guest may also have started with the new spec by itself, after a crash.
+	hasRunNew := vm.restarted || status.GetRestartPending() || started > c.record.From
+	if from != nil && !hasRunNew {
+		return r.unstageVM(c, from.Spec, c.priorRecord())
+	}
+
+	// The VM may run the spec of an unfinished earlier deploy. Then only the update of this deploy is undone.
+	isOnlySubmitted := c.Update && vm.submitted && !vm.restarted
+	if isOnlySubmitted && started <= c.Before.Generation {
+		r.offerRollback(c, from)
+		earlier := RecordOf(c.Before.Annotations)
+		earlier.Pending = vm.changed.Generation + 1
+		return r.unstageVM(c, c.Before.Spec, earlier)
+	}
+	return nil
+}
+
+// revertVM returns the tasks that roll a VM back to the generation before its release.
+func (r *Rollout) revertVM(c *Change, from *blixardv1.VMGeneration) []task {
+	vm := r.vms[c]
+	vm.reverted = true
+	restarts := shouldRun(vm.seen) && !c.group.Job
+	request := &blixardv1.RollbackVMRequest{
+		Name:        c.Name,
+		Uid:         vm.changed.Uid,
+		Revision:    vm.changed.Revision,
+		Generation:  from.Generation,
+		Restart:     restarts || takesAway(vm.seen.Spec, from.Spec),
+		Annotations: c.priorRecord().annotate(r.plan.Project.Name, nil),
+	}
+
+	s := &schedule{}
+	s.addOne(c, awaitSettled)
+	s.tasks = append(s.tasks, task{verb: revert, Change: c, request: request})
+	if restarts {
+		s.addOne(c, restart, awaitStable)
 	}
 	return s.tasks
 }
 
 // mayHaveWritten reports whether a generation since the last accepted one can write data.
 func (r *Rollout) mayHaveWritten(c *Change) bool {
-	return writesData(r.vms[c].seen.Spec) || slices.ContainsFunc(r.plan.cluster.Generations[c.Name], func(g *blixardv1.VMGeneration) bool {
+	if writesData(r.vms[c].seen.Spec) {
+		return true
+	}
+	return slices.ContainsFunc(r.plan.cluster.Generations[c.Name], func(g *blixardv1.VMGeneration) bool {
 		return g.Generation > c.record.From && writesData(g.Spec)
 	})
 }
@@ -137,8 +212,15 @@ func (r *Rollout) mayHaveWritten(c *Change) bool {
 // unstageVM returns an update, because a rollback would take the running generation out of the history.
 func (r *Rollout) unstageVM(c *Change, spec *blixardv1.VMSpec, record Record) []task {
 	vm := r.vms[c].changed
-	return []task{{verb: unstage, Change: c, request: &blixardv1.UpdateVMRequest{Name: c.Name, Uid: vm.Uid, Revision: vm.Revision,
-		Spec: spec, Annotations: record.annotate(r.plan.Project.Name, nil), UpdateMask: append(recordMask(), "spec")}}}
+	request := &blixardv1.UpdateVMRequest{
+		Name:        c.Name,
+		Uid:         vm.Uid,
+		Revision:    vm.Revision,
+		Spec:        spec,
+		Annotations: record.annotate(r.plan.Project.Name, nil),
+		UpdateMask:  append(recordMask(), "spec"),
+	}
+	return []task{{verb: unstage, Change: c, request: request}}
 }
 
 func (r *Rollout) offerRollback(c *Change, from *blixardv1.VMGeneration) {

@@ -20,6 +20,12 @@ const (
 	secretAnnotation = "blixard/version-of"
 	// unnamedDisk begins the name of the disk of an unnamed volume.
 	unnamedDisk = "unnamed-"
+
+	// maxSecretStem and maxDiskName limit the part of a secret's name before its version, and the name of a disk.
+	maxSecretStem = 58
+	maxDiskName   = 20
+
+	mib = 1 << 20
 )
 
 // IsVersionOf reports whether a secret has a value that a project's secret has or had. A new value gets a new name, such as
@@ -33,7 +39,8 @@ func (p *Plan) owns(annotations map[string]string) bool {
 }
 
 func (p *Plan) annotate(own map[string]string) map[string]string {
-	return Record{Release: Release{Owner: p.Options.Owner}}.annotate(p.Project.Name, own)
+	record := Record{Release: Release{Owner: p.Options.Owner}}
+	return record.annotate(p.Project.Name, own)
 }
 
 func missingExternal(kind, name string) error {
@@ -41,44 +48,82 @@ func missingExternal(kind, name string) error {
 }
 
 func (p *Plan) planResources() error {
-	for _, n := range p.Project.Networks {
-		req := proto.CloneOf(n.Create)
-		switch old := named(p.cluster.Networks, req.Name); {
-		case old == nil && n.External:
-			return missingExternal("network", req.Name)
-		case old == nil:
-			req.Annotations = p.annotate(req.Annotations)
-			p.Setup = append(p.Setup, req)
-		case !n.External && !hasSettings(old.Spec, req.Spec):
-			return refuse("give the network another name", "the network %s exists with other settings, which a deploy can't change", req.Name)
-		case !n.External && p.owns(old.Annotations) && len(differing("", old.Labels, req.Labels)) > 0:
-			p.Setup = append(p.Setup, &blixardv1.UpdateNetworkRequest{Name: old.Name, Uid: old.Uid, Labels: req.Labels})
+	for _, network := range p.Project.Networks {
+		if err := p.planNetwork(network); err != nil {
+			return err
 		}
 	}
-	for _, s := range p.Project.Secrets {
-		name := s.Create.Name
-		if s.External && named(p.cluster.Secrets, name) == nil {
-			return missingExternal("secret", name)
+	for _, secret := range p.Project.Secrets {
+		if err := p.planSecret(secret); err != nil {
+			return err
 		}
-		p.secrets[name] = p.cluster.CurrentSecrets[name]
-		if s.External || p.secrets[name] != "" {
-			continue
-		}
-		req := proto.CloneOf(s.Create)
-		for n := 2; named(p.cluster.Secrets, req.Name) != nil || req.Name != name && declared(p.Project.Secrets, req.Name).Create != nil; n++ {
-			req.Name = fmt.Sprint(shorten(name, 58), ".", n)
-		}
-		req.Annotations = p.annotate(req.Annotations)
-		req.Annotations[secretAnnotation] = name
-		p.secrets[name] = req.Name
-		p.Setup = append(p.Setup, req)
 	}
-	for _, v := range filter(p.Project.Volumes, func(v Resource[*blixardv1.CreateVolumeRequest]) bool { return !v.PerReplica }) {
-		if err := p.planVolume(v.Create.Name, v); err != nil {
+	for _, volume := range p.Project.Volumes {
+		if volume.PerReplica {
+			continue // planMounts has these
+		}
+		if err := p.planVolume(volume.Create.Name, volume); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (p *Plan) planNetwork(network Resource[*blixardv1.CreateNetworkRequest]) error {
+	req := proto.CloneOf(network.Create)
+	old := named(p.cluster.Networks, req.Name)
+	if network.External {
+		if old == nil {
+			return missingExternal("network", req.Name)
+		}
+		return nil
+	}
+
+	switch {
+	case old == nil:
+		req.Annotations = p.annotate(req.Annotations)
+		p.Setup = append(p.Setup, req)
+	case !hasSettings(old.Spec, req.Spec):
+		return refuse("give the network another name", "the network %s exists with other settings, which a deploy can't change", req.Name)
+	case p.owns(old.Annotations) && lacksLabels(old.Labels, req.Labels):
+		p.Setup = append(p.Setup, &blixardv1.UpdateNetworkRequest{Name: old.Name, Uid: old.Uid, Labels: req.Labels})
+	}
+	return nil
+}
+
+// planSecret chooses the version of a secret, and creates one if none has the wanted value.
+func (p *Plan) planSecret(secret Resource[*blixardv1.CreateSecretRequest]) error {
+	name := secret.Create.Name
+	if secret.External && named(p.cluster.Secrets, name) == nil {
+		return missingExternal("secret", name)
+	}
+	p.secrets[name] = p.cluster.CurrentSecrets[name]
+	if secret.External || p.secrets[name] != "" {
+		return nil
+	}
+
+	req := proto.CloneOf(secret.Create)
+	req.Name = p.freeSecretName(name)
+	req.Annotations = p.annotate(req.Annotations)
+	req.Annotations[secretAnnotation] = name
+	p.secrets[name] = req.Name
+	p.Setup = append(p.Setup, req)
+	return nil
+}
+
+// freeSecretName returns the name for a new version of a secret: NAME, or else the first free one of NAME.2, NAME.3 and so on.
+func (p *Plan) freeSecretName(name string) string {
+	if named(p.cluster.Secrets, name) == nil {
+		return name
+	}
+	for version := 2; ; version++ {
+		candidate := fmt.Sprint(shorten(name, maxSecretStem), ".", version)
+		exists := named(p.cluster.Secrets, candidate) != nil
+		isDeclared := declared(p.Project.Secrets, candidate).Create != nil
+		if !exists && !isDeclared {
+			return candidate
+		}
+	}
 }
 
 func declared[T interface{ GetName() string }](list []Resource[T], name string) Resource[T] {
@@ -87,12 +132,30 @@ func declared[T interface{ GetName() string }](list []Resource[T], name string) 
 
 // hasSettings reports whether a network is as wanted. An admin may have opened further ports of the hosts.
 func hasSettings(old, wanted *blixardv1.NetworkSpec) bool {
-	isClosed := func(r *blixardv1.PortRange) bool {
-		return !slices.ContainsFunc(old.GetHostPorts(), func(o *blixardv1.PortRange) bool { return o.Port == r.Port && max(o.Count, 1) >= r.Count })
+	if old.GetInternal() != wanted.GetInternal() || old.GetBridge() != wanted.GetBridge() {
+		return false
 	}
-	return old.GetInternal() == wanted.GetInternal() && old.GetBridge() == wanted.GetBridge() && slices.Equal(old.GetDns(), wanted.GetDns()) &&
-		cmp.Or(wanted.GetCidr(), old.GetCidr()) == old.GetCidr() && cmp.Or(wanted.GetGateway(), old.GetGateway()) == old.GetGateway() &&
-		!slices.ContainsFunc(wanted.GetHostPorts(), isClosed)
+	if !slices.Equal(old.GetDns(), wanted.GetDns()) {
+		return false
+	}
+
+	// The cluster chooses the addresses that a source leaves out.
+	if cidr := wanted.GetCidr(); cidr != "" && cidr != old.GetCidr() {
+		return false
+	}
+	if gateway := wanted.GetGateway(); gateway != "" && gateway != old.GetGateway() {
+		return false
+	}
+
+	for _, ports := range wanted.GetHostPorts() {
+		covers := func(open *blixardv1.PortRange) bool {
+			return open.Port == ports.Port && max(open.Count, 1) >= ports.Count
+		}
+		if !slices.ContainsFunc(old.GetHostPorts(), covers) {
+			return false
+		}
+	}
+	return true
 }
 
 // shorten returns a name of at most limit bytes that differs for different names.
@@ -100,106 +163,172 @@ func shorten(name string, limit int) string {
 	if len(name) <= limit {
 		return name
 	}
-	return fmt.Sprintf("%s-%.4x", name[:limit-9], sha256.Sum256([]byte(name)))
+	suffix := "-" + shortHash(name)
+	return name[:limit-len(suffix)] + suffix
 }
 
-func (p *Plan) planVolume(name string, v Resource[*blixardv1.CreateVolumeRequest]) error {
+// shortHash returns eight hexadecimal digits.
+func shortHash(text string) string { return fmt.Sprintf("%.4x", sha256.Sum256([]byte(text))) }
+
+// planVolume creates or updates the volume with a name, once for each plan.
+func (p *Plan) planVolume(name string, volume Resource[*blixardv1.CreateVolumeRequest]) error {
 	if slices.Contains(p.volumes, name) {
 		return nil
 	}
 	p.volumes = append(p.volumes, name)
+
 	old := named(p.cluster.Volumes, name)
-	spec := v.Create.GetSpec()
-	update := func(req *blixardv1.UpdateVolumeRequest) {
-		req.Name = name
-		req.Uid = old.Uid
-		p.Setup = append(p.Setup, req)
-	}
-	switch other := old.GetAnnotations()[vmspec.ProjectAnnotation]; {
+	owner := old.GetAnnotations()[vmspec.ProjectAnnotation]
+	switch {
 	case old.GetStatus().GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
 		return refuseFor(VolumeIsDeleting, "deploy again when it is gone", "the volume %s is being deleted", name)
-	case old == nil && v.External:
+	case old == nil && volume.External:
 		return missingExternal("volume", name)
 	case old == nil:
-		spec = &blixardv1.VolumeSpec{SizeBytes: cmp.Or(spec.GetSizeBytes(), vmspec.DefaultSparseMiB<<20), Format: spec.GetFormat(), Copies: spec.GetCopies()}
-		p.Setup = append(p.Setup, &blixardv1.CreateVolumeRequest{
-			Name: name, Spec: spec, Labels: v.Create.GetLabels(), Annotations: p.annotate(v.Create.GetAnnotations())})
-	case v.External && p.owns(old.Annotations): // a later deploy may lack the source
-		update(&blixardv1.UpdateVolumeRequest{UpdateMask: recordMask()})
-	case v.External:
-	case other != "" && other != p.Project.Name:
-		return refuse("rename the volume, or declare it as external", "the volume %s belongs to the project %s", name, other)
-	case other == "": // counts as external
-	case spec.GetSizeBytes() != 0 && spec.SizeBytes < old.Spec.SizeBytes:
-		return refuse(fmt.Sprintf("use at least %d MiB", old.Spec.SizeBytes>>20), "the volume %s can't become smaller", name)
-	default:
-		if spec.GetSizeBytes() > old.Spec.SizeBytes {
-			update(&blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{SizeBytes: spec.SizeBytes}})
+		p.createVolume(name, volume.Create)
+		return nil
+	case volume.External:
+		// The project gives the volume up, because a later deploy may lack the source that marks it as external.
+		if p.owns(old.Annotations) {
+			p.updateVolume(old, &blixardv1.UpdateVolumeRequest{UpdateMask: recordMask()})
 		}
-		if spec.GetCopies() > max(old.Spec.Copies, 1) { // the number of the VM lowers it
-			update(&blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{Copies: spec.Copies}})
-		}
-		if len(differing("", old.Labels, v.Create.GetLabels())) > 0 {
-			update(&blixardv1.UpdateVolumeRequest{Labels: v.Create.Labels})
-		}
+		return nil
+	case owner == "":
+		return nil // a volume of no project counts as external
+	case owner != p.Project.Name:
+		return refuse("rename the volume, or declare it as external", "the volume %s belongs to the project %s", name, owner)
+	}
+	return p.planVolumeChanges(old, volume.Create)
+}
+
+// createVolume adds the request for a new volume. wanted may be nil.
+func (p *Plan) createVolume(name string, wanted *blixardv1.CreateVolumeRequest) {
+	spec := &blixardv1.VolumeSpec{
+		SizeBytes: cmp.Or(wanted.GetSpec().GetSizeBytes(), vmspec.DefaultSparseMiB*mib),
+		Format:    wanted.GetSpec().GetFormat(),
+		Copies:    wanted.GetSpec().GetCopies(),
+	}
+	p.Setup = append(p.Setup, &blixardv1.CreateVolumeRequest{
+		Name:        name,
+		Spec:        spec,
+		Labels:      wanted.GetLabels(),
+		Annotations: p.annotate(wanted.GetAnnotations()),
+	})
+}
+
+// planVolumeChanges updates a volume of the project. wanted may be nil.
+func (p *Plan) planVolumeChanges(old *blixardv1.Volume, wanted *blixardv1.CreateVolumeRequest) error {
+	size := wanted.GetSpec().GetSizeBytes()
+	if size != 0 && size < old.Spec.SizeBytes {
+		return refuse(fmt.Sprintf("use at least %d MiB", old.Spec.SizeBytes/mib), "the volume %s can't become smaller", old.Name)
+	}
+	if size > old.Spec.SizeBytes {
+		p.updateVolume(old, &blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{SizeBytes: size}})
+	}
+
+	// The number of copies is only raised here. The number in the spec of the VM lowers it.
+	if copies := wanted.GetSpec().GetCopies(); copies > max(old.Spec.Copies, 1) {
+		p.updateVolume(old, &blixardv1.UpdateVolumeRequest{Spec: &blixardv1.VolumeSpec{Copies: copies}})
+	}
+
+	if lacksLabels(old.Labels, wanted.GetLabels()) {
+		p.updateVolume(old, &blixardv1.UpdateVolumeRequest{Labels: wanted.Labels})
 	}
 	return nil
+}
+
+func (p *Plan) updateVolume(old *blixardv1.Volume, req *blixardv1.UpdateVolumeRequest) {
+	req.Name = old.Name
+	req.Uid = old.Uid
+	p.Setup = append(p.Setup, req)
 }
 
 // planMounts gives a VM the volumes that are its own.
 func (p *Plan) planMounts(c *Change) error {
 	replica := fmt.Sprint(c.group.Name, "-", c.record.Replica)
-	for _, m := range c.Spec.Volumes {
-		v := declared(p.Project.Volumes, m.Volume)
-		m.Disk = cmp.Or(m.Disk, shorten(m.Volume, 20))
-		if !v.PerReplica {
+	for _, mount := range c.Spec.Volumes {
+		if mount.Disk == "" {
+			mount.Disk = shorten(mount.Volume, maxDiskName)
+		}
+		volume := declared(p.Project.Volumes, mount.Volume)
+		if !volume.PerReplica {
 			continue
 		}
-		// The first replica keeps the volume from the time when there was only one.
-		own := shorten(m.Volume+"-"+replica, vmspec.MaxName)
-		single := named(p.cluster.Volumes, m.Volume)
-		isFree := single != nil && len(single.Status.GetUsers()) == 0 && c.record.Replica == 1 && named(p.cluster.Volumes, own) == nil
-		if !isFree && !mounts(c.Before.GetSpec(), m.Volume) || slices.Contains(p.volumes, m.Volume) {
-			m.Volume = own
+
+		own := shorten(mount.Volume+"-"+replica, vmspec.MaxName)
+		if !p.keepsSingleVolume(c, mount.Volume, own) {
+			mount.Volume = own
 		}
-		if err := p.planVolume(m.Volume, v); err != nil {
+		if err := p.planVolume(mount.Volume, volume); err != nil {
 			return err
 		}
 	}
+
 	if c.Spec.GetImage() == nil {
 		return nil
 	}
 	return p.planUnnamedVolumes(c, replica)
 }
 
+// keepsSingleVolume reports whether a replica uses the volume from the time when the service had only one, instead of
+// the volume named own. That is the replica that mounts it already, or else the first one.
+func (p *Plan) keepsSingleVolume(c *Change, single, own string) bool {
+	if slices.Contains(p.volumes, single) {
+		return false // another replica has it
+	}
+	if mounts(c.Before.GetSpec(), single) {
+		return true
+	}
+
+	volume := named(p.cluster.Volumes, single)
+	isFree := volume != nil && len(volume.Status.GetUsers()) == 0
+	hasOwn := named(p.cluster.Volumes, own) != nil
+	return c.record.Replica == 1 && isFree && !hasOwn
+}
+
 // planUnnamedVolumes names volumes after their replica and their path, so that they also outlive their VM.
 func (p *Plan) planUnnamedVolumes(c *Change, replica string) error {
-	spec := c.Spec.GetImage()
-	image := p.cluster.Images[spec.Reference]
-	paths := slices.Concat(spec.Volumes, image.GetSpec().GetContainer().GetVolumes())
-	had := filter(c.Before.GetSpec().GetVolumes(), func(m *blixardv1.VolumeMount) bool { return strings.HasPrefix(m.Disk, unnamedDisk) })
-	if image == nil { // the plan is made again when the cluster has the image
-		for _, m := range had {
-			paths = append(paths, m.MountPoint)
+	container := c.Spec.GetImage()
+	image := p.cluster.Images[container.Reference]
+	oldMounts := filter(c.Before.GetSpec().GetVolumes(), func(m *blixardv1.VolumeMount) bool { return strings.HasPrefix(m.Disk, unnamedDisk) })
+
+	// Without the image, its paths are assumed to be the old ones. The plan is made again when the cluster has the image.
+	paths := slices.Concat(container.Volumes, image.GetSpec().GetContainer().GetVolumes())
+	if image == nil {
+		for _, mount := range oldMounts {
+			paths = append(paths, mount.MountPoint)
 		}
 	}
-	spec.Volumes = nil
-	for _, path := range slices.Sorted(slices.Values(vmspec.VolumePaths(nil, paths...))) {
-		if isMounted(c.Spec.Volumes, path) || isMounted(c.Spec.Shares, path) || isMounted(spec.Files, path) || bootspec.HasTmpfs(spec.Guest.GetTmpfs(), path) {
+	paths = slices.Sorted(slices.Values(vmspec.VolumePaths(nil, paths...)))
+
+	container.Volumes = nil
+	for _, path := range paths {
+		if hasMountAt(c.Spec, path) {
 			continue
 		}
-		sum := fmt.Sprintf("%.4x", sha256.Sum256([]byte(path)))
-		name := shorten(p.Project.Name+"_"+replica+"_"+sum, vmspec.MaxName)
-		c.Spec.Volumes = append(c.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: unnamedDisk + sum, MountPoint: path})
+		hash := shortHash(path)
+		name := shorten(p.Project.Name+"_"+replica+"_"+hash, vmspec.MaxName)
+		c.Spec.Volumes = append(c.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: unnamedDisk + hash, MountPoint: path})
 		if err := p.planVolume(name, Resource[*blixardv1.CreateVolumeRequest]{}); err != nil {
 			return err
 		}
 	}
-	if m := find(had, func(m *blixardv1.VolumeMount) bool { return !mounts(c.Spec, m.Volume) }); m != nil && !p.Options.DeleteData {
-		return refuse(fmt.Sprintf("mount a volume with 'name: %s' where the data belong, or delete them with --volumes", m.Volume),
-			"%s would no longer use the unnamed volume of %s at %s", c.group.title(), c.Name, m.MountPoint)
+
+	dropped := find(oldMounts, func(m *blixardv1.VolumeMount) bool { return !mounts(c.Spec, m.Volume) })
+	if dropped != nil && !p.Options.DeleteData {
+		return refuse(fmt.Sprintf("mount a volume with 'name: %s' where the data belong, or delete them with --volumes", dropped.Volume),
+			"%s would no longer use the unnamed volume of %s at %s", c.group.title(), c.Name, dropped.MountPoint)
 	}
 	return nil
+}
+
+// hasMountAt reports whether the spec of a container image has a volume, a share, a file or a tmpfs at a path.
+func hasMountAt(spec *blixardv1.VMSpec, path string) bool {
+	container := spec.GetImage()
+	return isMounted(spec.Volumes, path) ||
+		isMounted(spec.Shares, path) ||
+		isMounted(container.Files, path) ||
+		bootspec.HasTmpfs(container.Guest.GetTmpfs(), path)
 }
 
 func isMounted[T interface{ GetMountPoint() string }](list []T, path string) bool {
@@ -210,10 +339,14 @@ func isMounted[T interface{ GetMountPoint() string }](list []T, path string) boo
 func (p *Plan) checkWriters() error {
 	all := filter(p.Changes(), func(c *Change) bool { return c.group.Spec != nil && !c.Delete })
 	for _, c := range all {
-		for _, m := range filter(c.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return !m.ReadOnly }) {
-			if other := find(all, func(o *Change) bool { return o != c && mounts(o.Spec, m.Volume) }); other != nil {
+		for _, mount := range c.Spec.Volumes {
+			if mount.ReadOnly {
+				continue
+			}
+			other := find(all, func(other *Change) bool { return other != c && mounts(other.Spec, mount.Volume) })
+			if other != nil {
 				return refuse("give each VM its own with 'x-blixard: {per_replica: true}' on the volume, or share the data over the network",
-					"%s writes the volume %s, which %s and %s can't both use, because it is a disk", c.group.title(), m.Volume, c.Name, other.Name)
+					"%s writes the volume %s, which %s and %s can't both use, because it is a disk", c.group.title(), mount.Volume, c.Name, other.Name)
 			}
 		}
 	}
@@ -222,53 +355,94 @@ func (p *Plan) checkWriters() error {
 
 // planCleanup deletes the resources of the project that neither it nor any VM needs any more.
 func (p *Plan) planCleanup() {
-	var current, earlier []*blixardv1.VMSpec
+	current, earlier := p.remainingSpecs()
+	p.cleanVolumes(current)
+
+	// A generation may have expired with the last deploy, and have freed a secret or a network. A second deploy still
+	// changes nothing.
+	if !p.Options.Down && !p.HasChanges() {
+		return
+	}
+
+	// A rollback needs the secrets and the networks of earlier generations.
+	specs := slices.Concat(current, earlier)
+	p.cleanSecrets(specs)
+	p.cleanNetworks(specs)
+}
+
+// remainingSpecs returns the specs that all VMs of the cluster have after the deploy, and the earlier specs of the
+// project's VMs. The lists have no particular order, and earlier may contain nil.
+func (p *Plan) remainingSpecs() (current, earlier []*blixardv1.VMSpec) {
 	others := maps.Clone(p.taken)
 	for _, c := range p.Changes() {
 		delete(others, c.Name)
-		if !c.Delete {
-			current = append(current, c.Spec)
-			earlier = append(earlier, c.Before.GetSpec(), c.Running.GetSpec())
-			for _, g := range p.cluster.Generations[c.Name] {
-				earlier = append(earlier, g.Spec)
-			}
+		if c.Delete {
+			continue
+		}
+		current = append(current, c.Spec)
+		earlier = append(earlier, c.Before.GetSpec(), c.Running.GetSpec())
+		for _, generation := range p.cluster.Generations[c.Name] {
+			earlier = append(earlier, generation.Spec)
 		}
 	}
+
 	for _, vm := range others { // any order: the list is only searched
 		current = append(current, vm.Spec)
 	}
-	for _, v := range p.cluster.Volumes {
-		isUsed := slices.ContainsFunc(current, func(s *blixardv1.VMSpec) bool { return mounts(s, v.Name) })
-		switch {
-		case !p.owns(v.Annotations) || isUsed || slices.Contains(p.volumes, v.Name) || declared(p.Project.Volumes, v.Name).External:
-		case v.Status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
-		case p.Options.DeleteData:
-			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteVolumeRequest{Name: v.Name, Uid: v.Uid})
-			p.Warnings = append(p.Warnings, "The volume "+v.Name+" is deleted, with its data.")
-		default:
-			p.Notes = append(p.Notes, "The volume "+v.Name+" is no longer used, and is kept; --volumes deletes it.")
+	return current, earlier
+}
+
+func (p *Plan) cleanVolumes(specs []*blixardv1.VMSpec) {
+	for _, volume := range p.cluster.Volumes {
+		if !p.owns(volume.Annotations) || volume.Status.GetPhase() == blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
+			continue
+		}
+		isWanted := slices.Contains(p.volumes, volume.Name) || declared(p.Project.Volumes, volume.Name).External
+		isUsed := slices.ContainsFunc(specs, func(spec *blixardv1.VMSpec) bool { return mounts(spec, volume.Name) })
+		if isWanted || isUsed {
+			continue
+		}
+
+		if p.Options.DeleteData {
+			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteVolumeRequest{Name: volume.Name, Uid: volume.Uid})
+			p.Warnings = append(p.Warnings, "The volume "+volume.Name+" is deleted, with its data.")
+		} else {
+			p.Notes = append(p.Notes, "The volume "+volume.Name+" is no longer used, and is kept; --volumes deletes it.")
 		}
 	}
-	if !p.Options.Down && !p.HasChanges() { // a generation has expired with the last deploy, and a second one changes nothing
-		return
-	}
-	var networks, secrets []string
-	for _, s := range slices.Concat(current, earlier) {
-		networks = append(networks, networksOf(s)...)
-		for _, m := range s.GetSecrets() {
-			secrets = append(secrets, m.Secret)
+}
+
+func (p *Plan) cleanSecrets(specs []*blixardv1.VMSpec) {
+	isUsed := map[string]bool{}
+	for _, spec := range specs {
+		for _, mount := range spec.GetSecrets() {
+			isUsed[mount.Secret] = true
 		}
 	}
-	for _, s := range p.cluster.Secrets {
-		isWanted := p.secrets[s.Annotations[secretAnnotation]] == s.Name || declared(p.Project.Secrets, s.Name).External
-		if p.owns(s.Annotations) && !isWanted && !slices.Contains(secrets, s.Name) {
-			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteSecretRequest{Name: s.Name, Uid: s.Uid})
+
+	for _, secret := range p.cluster.Secrets {
+		isCurrentVersion := p.secrets[secret.Annotations[secretAnnotation]] == secret.Name
+		isWanted := isCurrentVersion || declared(p.Project.Secrets, secret.Name).External
+		if p.owns(secret.Annotations) && !isWanted && !isUsed[secret.Name] {
+			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteSecretRequest{Name: secret.Name, Uid: secret.Uid})
 		}
 	}
-	for _, n := range p.cluster.Networks {
-		d := declared(p.Project.Networks, n.Name)
-		if p.owns(n.Annotations) && !d.External && (d.Create == nil || p.Options.Down) && !slices.Contains(networks, n.Name) {
-			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteNetworkRequest{Name: n.Name, Uid: n.Uid})
+}
+
+func (p *Plan) cleanNetworks(specs []*blixardv1.VMSpec) {
+	isUsed := map[string]bool{}
+	for _, spec := range specs {
+		for _, name := range networksOf(spec) {
+			isUsed[name] = true
+		}
+	}
+
+	for _, network := range p.cluster.Networks {
+		declaration := declared(p.Project.Networks, network.Name)
+		isDeclared := declaration.Create != nil && !p.Options.Down
+		isWanted := isDeclared || declaration.External
+		if p.owns(network.Annotations) && !isWanted && !isUsed[network.Name] {
+			p.Cleanup = append(p.Cleanup, &blixardv1.DeleteNetworkRequest{Name: network.Name, Uid: network.Uid})
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -68,13 +67,18 @@ type Rollout struct {
 
 // progress is what a rollout has seen of one VM.
 type progress struct {
-	// changed is the answer to the last own change, whose revision protects the changes of other users. seen may be newer.
-	changed, seen                          *blixardv1.VM
-	submitted, restarted, reverted, isDone bool
-	// The times of the last order, of the first sight of its hypervisor, and since which the start upStart is up.
-	orderedMs    int64
-	runsMs, upMs *int64
-	upStart      uint32
+	changed *blixardv1.VM // the answer to the last own change, whose revision protects the changes of other users
+	seen    *blixardv1.VM // the newest answer of any kind
+
+	submitted bool // the rollout has changed the VM
+	restarted bool // the rollout has ordered a restart
+	reverted  bool // the recovery has rolled the VM back
+	isDone    bool // the VM has passed its checks, or is gone
+
+	orderedMs int64  // the time of the last order
+	runsMs    *int64 // the first sight of the hypervisor since then, or nil
+	upMs      *int64 // since when the start with the number upStart is up, or nil
+	upStart   uint32
 }
 
 // New returns a rollout before its first step. The rollout does not change the plan.
@@ -87,41 +91,62 @@ func New(p *Plan) *Rollout {
 }
 
 // Next takes the result of the last step, and returns the next one. The first result is empty, and its time is 0.
-func (r *Rollout) Next(res Result) (step Step) {
-	if r.sent > 0 && r.tasks[0].creates() {
-		r.judgeBatch(res)
-	} else if r.sent > 0 {
-		t := r.tasks[0]
-		done, err := r.judge(t, res)
-		if !done && err == nil {
-			return Step{Request: r.request(t), PauseMs: pollMs, Repeated: true}
-		}
-		r.tasks = r.tasks[1:]
-		if err != nil {
-			r.fail(t, err)
-		} else if t.verb == inspect {
-			r.tasks = append(r.recoverVM(t.Change), r.tasks...)
+func (r *Rollout) Next(res Result) Step {
+	if r.sent > 0 {
+		if done := r.takeResult(res); !done {
+			return Step{Request: r.request(r.tasks[0]), PauseMs: pollMs, Repeated: true}
 		}
 	}
-	for r.sent = 0; len(r.tasks) > 0; r.tasks = r.tasks[1:] {
-		t := r.tasks[0]
-		if t.verb == commit {
+
+	step := r.beginTasks()
+	step.Events = r.events
+	r.events = nil
+	return step
+}
+
+// takeResult records the result of the tasks in progress, and reports whether they have ended.
+func (r *Rollout) takeResult(res Result) bool {
+	t := r.tasks[0]
+	if t.creates() {
+		r.judgeBatch(res)
+		return true
+	}
+
+	done, err := r.judge(t, res)
+	if !done && err == nil {
+		return false
+	}
+
+	r.tasks = r.tasks[1:]
+	if err != nil {
+		r.fail(t, err)
+	} else if t.verb == inspect {
+		r.tasks = append(r.recoverVM(t.Change), r.tasks...)
+	}
+	return true
+}
+
+// beginTasks completes the first tasks that need no request, and returns the step for the next ones.
+func (r *Rollout) beginTasks() (step Step) {
+	r.sent = 0
+	for len(r.tasks) > 0 {
+		switch t := r.tasks[0]; {
+		case t.verb == commit:
 			r.committed = true
-		} else if t.verb == pause {
+		case t.verb == pause:
 			step.PauseMs = t.group.Update.DelayMs
-		} else if t.creates() {
+		case t.creates():
 			batch := r.nextBatch()
 			step.Request = batch
 			r.sent = len(batch.Requests)
-			break
-		} else if !r.isNeedless(t) {
+			return step
+		case !r.isNeedless(t):
 			step.Request = r.request(t)
 			r.sent = 1
-			break
+			return step
 		}
+		r.tasks = r.tasks[1:]
 	}
-	step.Events = r.events
-	r.events = nil
 	return step
 }
 
@@ -146,11 +171,15 @@ func (r *Rollout) judgeBatch(res Result) {
 		_, errs[i] = r.judge(t, one)
 	}
 	r.tasks = r.tasks[r.sent:]
-	before := r.Failure
+
+	failureBefore := r.Failure
 	for i, t := range sent {
-		if errs[i] != nil && r.Failure == before {
+		if errs[i] == nil {
+			continue
+		}
+		if r.Failure == failureBefore {
 			r.fail(t, errs[i])
-		} else if errs[i] != nil {
+		} else {
 			r.report(t.Change, "was not created: %v", errs[i])
 		}
 	}
@@ -160,14 +189,17 @@ func (r *Rollout) report(c *Change, format string, args ...any) {
 	r.events = append(r.events, Event{VM: c.Name, Text: fmt.Sprintf(format, args...), Problem: r.Failure != nil})
 }
 
+// isNeedless reports whether a task can be skipped.
 func (r *Rollout) isNeedless(t task) bool {
-	switch v := r.vms[t.Change]; t.verb {
+	vm := r.vms[t.Change]
+	switch t.verb {
 	case restart:
-		return v.changed.Status.GetRestartPending() && isRunning(v.changed)
+		return vm.changed.Status.GetRestartPending() && isRunning(vm.changed)
 	case remove:
-		return isDeleted(v.changed)
+		return isDeleted(vm.changed)
 	case awaitStarted, awaitUp, awaitStable:
-		return !shouldRun(v.changed) || t.group.Job && r.plan.Options.Rollback
+		isRolledBackJob := t.group.Job && r.plan.Options.Rollback // a rollback does not run a job again
+		return isRolledBackJob || !shouldRun(vm.changed)
 	}
 	return false
 }
@@ -176,169 +208,291 @@ func (r *Rollout) request(t task) proto.Message {
 	if t.Change == nil {
 		return t.request
 	}
-	v := r.vms[t.Change]
-	o := r.plan.Options
-	uid := v.changed.GetUid()
-	revision := v.changed.GetRevision()
+
+	changed := r.vms[t.Change].changed
+	uid := changed.GetUid()
+	revision := changed.GetRevision()
 	switch t.verb {
 	case submit:
 		return r.plan.Request(t.Change)
 	case restart:
 		return &blixardv1.RestartVMRequest{Name: t.Name, Uid: uid, Revision: revision}
 	case remove:
-		keeps := t.Spec.GetImage() == nil && !(o.DeleteData && t.Delete)
-		return &blixardv1.DeleteVMRequest{Name: t.Name, Uid: uid, Revision: revision, KeepDisks: keeps}
+		deletesData := r.plan.Options.DeleteData && t.Delete
+		keepsDisks := t.Spec.GetImage() == nil && !deletesData
+		return &blixardv1.DeleteVMRequest{Name: t.Name, Uid: uid, Revision: revision, KeepDisks: keepsDisks}
 	case accept:
-		return &blixardv1.UpdateVMRequest{Name: t.Name, Uid: uid, UpdateMask: append(recordMask(), t.tagMask()...),
-			Labels: t.group.Labels, Annotations: t.record.accepted().annotate(r.plan.Project.Name, t.group.Annotations)}
+		return &blixardv1.UpdateVMRequest{
+			Name:        t.Name,
+			Uid:         uid,
+			UpdateMask:  append(recordMask(), t.tagMask()...),
+			Labels:      t.group.Labels,
+			Annotations: t.record.accepted().annotate(r.plan.Project.Name, t.group.Annotations),
+		}
 	case inspect:
 		return &blixardv1.GetVMRequest{Name: t.Name}
 	case revert, unstage:
 		return t.request
 	}
-	condition := map[verb]blixardv1.VMCondition{
-		awaitSettled: blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING, awaitBuilt: blixardv1.VMCondition_VM_CONDITION_BUILT,
-		awaitGone: blixardv1.VMCondition_VM_CONDITION_DELETED, awaitCopied: blixardv1.VMCondition_VM_CONDITION_COPIED,
-	}[t.verb]
-	if condition == 0 && o.NoBootCheck {
-		condition = blixardv1.VMCondition_VM_CONDITION_STARTED
+	return &blixardv1.WaitVMRequest{Name: t.Name, Uid: uid, Revision: revision, Condition: r.conditionOf(t.verb)}
+}
+
+// conditionOf returns the condition of the API for a verb that waits for a VM.
+func (r *Rollout) conditionOf(await verb) blixardv1.VMCondition {
+	switch await {
+	case awaitSettled:
+		return blixardv1.VMCondition_VM_CONDITION_NOT_MIGRATING
+	case awaitBuilt:
+		return blixardv1.VMCondition_VM_CONDITION_BUILT
+	case awaitGone:
+		return blixardv1.VMCondition_VM_CONDITION_DELETED
+	case awaitCopied:
+		return blixardv1.VMCondition_VM_CONDITION_COPIED
 	}
-	return &blixardv1.WaitVMRequest{Name: t.Name, Uid: uid, Revision: revision, Condition: cmp.Or(condition, blixardv1.VMCondition_VM_CONDITION_BOOTED)}
+
+	if r.plan.Options.NoBootCheck {
+		return blixardv1.VMCondition_VM_CONDITION_STARTED
+	}
+	return blixardv1.VMCondition_VM_CONDITION_BOOTED
 }
 
 // judge records a result, and reports whether its task is done.
 func (r *Rollout) judge(t task, res Result) (bool, *Error) {
-	if res.Err != nil {
+	switch {
+	case res.Err != nil:
 		return false, &Error{Cause: res.Err}
-	} else if t.verb == send {
+	case t.verb == send:
 		return true, nil
-	} else if t.verb == awaitVolumeGone {
-		return r.judgeDeletion(t.request.(*blixardv1.GetVolumeRequest).Name, res), nil
+	case t.verb == awaitVolumeGone:
+		volume := t.request.(*blixardv1.GetVolumeRequest).Name
+		return r.judgeDeletion(volume, res), nil
 	}
-	v := r.vms[t.Change]
-	v.seen = cmp.Or(res.VM, v.seen)
+
+	vm := r.vms[t.Change]
+	if res.VM != nil {
+		vm.seen = res.VM
+	}
+
 	switch t.verb {
 	case submit, restart, revert:
-		v.changed = res.VM
-		v.orderedMs = res.NowMs
-		v.runsMs = nil
-		v.upMs = nil
-		v.restarted = v.restarted || t.verb == restart || res.VM.Status.GetRestartPending()
-		v.submitted = true
-		v.isDone = v.isDone && t.verb == submit && !t.Update
+		vm.recordOrder(t, res)
 	case unstage:
 		r.report(t.Change, "was not restarted, and has its earlier spec again.")
 	case remove:
-		v.changed = res.VM
-		v.isDone = false
+		vm.changed = res.VM
+		vm.isDone = false
 	case awaitGone:
-		if !res.TimedOut && !v.isDone {
-			v.isDone = true
+		if !res.TimedOut && !vm.isDone {
+			vm.isDone = true
 			r.report(t.Change, "deleted")
 		}
 	case awaitStarted, awaitUp, awaitStable:
-		return r.judgeStart(t, v, res)
+		return r.judgeStart(t, vm, res)
 	}
 	return !res.TimedOut, nil
 }
 
+// recordOrder records the answer to a request that has changed the VM.
+func (vm *progress) recordOrder(t task, res Result) {
+	vm.changed = res.VM
+	vm.submitted = true
+	vm.restarted = vm.restarted || t.verb == restart || res.VM.Status.GetRestartPending()
+
+	vm.orderedMs = res.NowMs
+	vm.runsMs = nil
+	vm.upMs = nil
+
+	// The VM must pass its checks again, unless only its record has changed.
+	changesOnlyRecord := t.verb == submit && !t.Update
+	if !changesOnlyRecord {
+		vm.isDone = false
+	}
+}
+
+// runningForMs returns for how long the hypervisor is known to run. The first call after an order starts that time.
+func (vm *progress) runningForMs(nowMs int64) int64 {
+	if vm.runsMs == nil {
+		vm.runsMs = &nowMs
+	}
+	return nowMs - *vm.runsMs
+}
+
 // judgeDeletion reports whether the wait for a deleted volume has ended.
 func (r *Rollout) judgeDeletion(volume string, res Result) bool {
-	r.deletedMs = cmp.Or(r.deletedMs, &res.NowMs)
+	if r.deletedMs == nil {
+		r.deletedMs = &res.NowMs
+	}
+
 	isLate := res.TimedOut && res.NowMs-*r.deletedMs >= VolumeDeletionMs
 	if isLate {
-		r.events = append(r.events, Event{VM: volume, Text: "is still being deleted; 'blixard volume get " + volume + "' shows why.", Problem: true})
+		r.events = append(r.events, Event{
+			VM:      volume,
+			Text:    "is still being deleted; 'blixard volume get " + volume + "' shows why.",
+			Problem: true,
+		})
 	}
 	return isLate || !res.TimedOut
 }
 
 // judgeStart reports whether a VM has come as far as a task requires, or returns why it will not.
-func (r *Rollout) judgeStart(t task, v *progress, res Result) (bool, *Error) {
-	o := r.plan.Options
-	st := v.seen.Status
-	problem := func(what, why string) (bool, *Error) {
-		return false, &Error{What: "VM " + t.Name + " " + what, Why: why}
-	}
+func (r *Rollout) judgeStart(t task, vm *progress, res Result) (bool, *Error) {
 	if res.TimedOut {
-		v.upMs = nil
-		if isRunning(res.VM) && st.ObservedRevision >= v.changed.Revision {
-			v.runsMs = cmp.Or(v.runsMs, &res.NowMs)
-			if st.Boot != nil && res.NowMs-*v.runsMs > o.BootTimeoutMs {
-				return problem(fmt.Sprintf("has not booted within %gs (--boot-timeout)", float64(o.BootTimeoutMs)/1000), st.Message)
-			}
-		}
-		return false, nil
+		vm.upMs = nil
+		return false, r.checkBootTime(t, vm, res)
 	}
-	units := filter(st.Boot.GetFailedUnits(), func(unit string) bool { return !slices.Contains(t.record.FailedUnits, unit) })
-	hasEnded := st.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED
+
+	// The program of an image starts some time after its hypervisor, so it gets a head start.
+	if t.verb == awaitStarted {
+		runningMs := vm.runningForMs(res.NowMs)
+		isProgramStarting := t.Spec.GetImage() != nil && isRunning(vm.seen) && !isServing(vm.seen)
+		return !isProgramStarting || runningMs >= headStartMs, nil
+	}
+
+	if passed, err := r.judgeBooted(t, vm); !passed {
+		return false, err
+	}
+
+	// A new start of the VM also restarts the time for which it is up.
+	status := vm.seen.Status
+	if vm.upMs == nil || vm.upStart != status.StartCount {
+		vm.upMs = &res.NowMs
+		vm.upStart = status.StartCount
+	}
+
+	needsMonitoring := t.isInRelease() || t.Down
+	if t.verb == awaitUp || vm.isDone || !needsMonitoring {
+		return true, nil
+	}
+	if r.hasStartedTooEarly(t.Change, vm) {
+		r.insertRestart(t.Change)
+		return true, nil
+	}
+	return r.judgeStability(t, vm, res.NowMs), nil
+}
+
+// checkBootTime returns an error if a VM has run for too long without booting.
+func (r *Rollout) checkBootTime(t task, vm *progress, res Result) *Error {
+	status := vm.seen.Status
+	runsOrderedStart := isRunning(res.VM) && status.ObservedRevision >= vm.changed.Revision
+	if !runsOrderedStart {
+		return nil
+	}
+
+	runningMs := vm.runningForMs(res.NowMs)
+	timeoutMs := r.plan.Options.BootTimeoutMs
+	if status.Boot != nil && runningMs > timeoutMs {
+		return t.problem(fmt.Sprintf("has not booted within %gs (--boot-timeout)", float64(timeoutMs)/1000), status.Message)
+	}
+	return nil
+}
+
+func (t task) problem(what, why string) *Error {
+	return &Error{What: "VM " + t.Name + " " + what, Why: why}
+}
+
+// judgeBooted reports whether a VM that has booted serves, or has ended as it may. An error means that it will not.
+func (r *Rollout) judgeBooted(t task, vm *progress) (bool, *Error) {
+	status := vm.seen.Status
+
+	// Units that had failed before the release are not its fault.
+	units := reject(status.Boot.GetFailedUnits(), func(unit string) bool { return slices.Contains(t.record.FailedUnits, unit) })
+	acceptsUnits := r.plan.Options.NoBootCheck || r.plan.Options.AllowFailedUnits
+	if len(units) > 0 && t.isInRelease() && !acceptsUnits {
+		return false, t.problem("has booted, but units have failed", strings.Join(units, ", ")+" (--allow-failed-units accepts that)")
+	}
+
 	switch {
-	case t.verb == awaitStarted: // the program of an image starts some time after its hypervisor
-		v.runsMs = cmp.Or(v.runsMs, &res.NowMs)
-		return t.Spec.GetImage() == nil || !isRunning(v.seen) || isServing(v.seen) || res.NowMs-*v.runsMs >= headStartMs, nil
-	case len(units) > 0 && t.isInRelease() && !o.NoBootCheck && !o.AllowFailedUnits:
-		return problem("has booted, but units have failed", strings.Join(units, ", ")+" (--allow-failed-units accepts that)")
-	case hasEnded && !t.group.Job && !isNix(t.Spec) && (v.seen.Spec.Health.GetCommand() != nil || t.Restart && isRunning(t.Before)):
-		return problem("has ended, and is not restarted", st.Message)
-	case hasEnded:
+	case status.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED:
+		if t.mustKeepRunning(vm.seen) {
+			return false, t.problem("has ended, and is not restarted", status.Message)
+		}
+		return true, nil
 	case t.group.Job:
+		return false, nil // a job counts only when it has ended
+	case status.Health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY:
+		return false, t.problem("is unhealthy", status.HealthMessage)
+	case !isServing(vm.seen):
+		vm.upMs = nil
 		return false, nil
-	case st.Health == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY:
-		return problem("is unhealthy", st.HealthMessage)
-	case !isServing(v.seen):
-		v.upMs = nil
-		return false, nil
 	}
-	if v.upMs == nil || v.upStart != st.StartCount {
-		v.upMs = &res.NowMs
-		v.upStart = st.StartCount
+	return true, nil
+}
+
+// mustKeepRunning reports whether the end of a program is a failure: it has a health check, or ran before its restart.
+func (c *Change) mustKeepRunning(seen *blixardv1.VM) bool {
+	if c.group.Job || isNix(c.Spec) {
+		return false
 	}
-	if t.verb == awaitUp || v.isDone || !t.isInRelease() && !t.Down {
-		return true, nil
+	ranBefore := c.Restart && isRunning(c.Before)
+	return seen.Spec.Health.GetCommand() != nil || ranBefore
+}
+
+// judgeStability reports whether a VM has been up for long enough, or has ended.
+func (r *Rollout) judgeStability(t task, vm *progress, nowMs int64) bool {
+	status := vm.seen.Status
+	monitorMs := t.group.Update.MonitorMs
+	isUnchecked := !hasHealthCheck(status) && !isNix(t.Spec)
+	if monitorMs == 0 && isUnchecked {
+		monitorMs = defaultMonitorMs
 	}
-	if r.hasStartedTooEarly(t.Change, v) {
-		s := &schedule{}
-		s.add(filter([]*Change{t.Change}, func(c *Change) bool { return isNix(c.Spec) }), awaitBuilt)
-		s.add([]*Change{t.Change}, restart, awaitUp, awaitStable)
-		r.tasks = slices.Insert(r.tasks, 1, s.tasks...)
-		return true, nil
+
+	hasEnded := status.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED
+	vm.isDone = hasEnded || nowMs-*vm.upMs >= monitorMs
+	if !vm.isDone {
+		return false
 	}
-	monitor := t.group.Update.MonitorMs
-	if st.Health == 0 && !isNix(t.Spec) {
-		monitor = cmp.Or(monitor, defaultMonitorMs)
+
+	if vm.reverted {
+		r.report(t.Change, "was rolled back to generation %d, and %s", t.record.From, r.describeStart(vm, "is "))
+	} else {
+		r.report(t.Change, "%s", r.describeStart(vm, ""))
 	}
-	v.isDone = hasEnded || res.NowMs-*v.upMs >= monitor
-	if v.isDone && v.reverted {
-		r.report(t.Change, "was rolled back to generation %d, and %s", t.record.From, r.describeStart(v, "is "))
-	} else if v.isDone {
-		r.report(t.Change, "%s", r.describeStart(v, ""))
-	}
-	return v.isDone, nil
+	return true
 }
 
 // hasStartedTooEarly reports whether a VM had not started at the time of the plan, and then did so before it got its new spec.
-func (r *Rollout) hasStartedTooEarly(c *Change, v *progress) bool {
-	started := v.seen.Status.Generation
-	return c.Before.GetStatus().GetGeneration() == 0 && v.submitted && !v.restarted && r.Failure == nil && started != 0 && started < v.changed.Generation
+func (r *Rollout) hasStartedTooEarly(c *Change, vm *progress) bool {
+	hadStarted := c.Before.GetStatus().GetGeneration() != 0
+	if hadStarted || r.Failure != nil {
+		return false
+	}
+	if !vm.submitted || vm.restarted {
+		return false
+	}
+	started := vm.seen.Status.Generation
+	return started != 0 && started < vm.changed.Generation
+}
+
+// insertRestart restarts a VM right after the task in progress.
+func (r *Rollout) insertRestart(c *Change) {
+	s := &schedule{}
+	if isNix(c.Spec) {
+		s.addOne(c, awaitBuilt)
+	}
+	s.addOne(c, restart, awaitUp, awaitStable)
+	r.tasks = slices.Insert(r.tasks, 1, s.tasks...)
 }
 
 // describeStart returns what is known about a VM that is up. The copula precedes an adjective.
-func (r *Rollout) describeStart(v *progress, copula string) string {
-	st := v.seen.Status
-	seconds := (*v.upMs - v.orderedMs + 500) / 1000
-	switch on := " on " + st.Node; {
-	case st.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED:
-		return "has run" + on + ", and has ended."
-	case !isNix(v.seen.Spec) && st.Health != 0:
+func (r *Rollout) describeStart(vm *progress, copula string) string {
+	status := vm.seen.Status
+	onHost := " on " + status.Node
+	seconds := (*vm.upMs - vm.orderedMs + 500) / 1000 // rounded
+
+	switch {
+	case status.Phase == blixardv1.VMPhase_VM_PHASE_STOPPED:
+		return "has run" + onHost + ", and has ended."
+	case !isNix(vm.seen.Spec) && hasHealthCheck(status):
 		return fmt.Sprintf("%shealthy after %d s", copula, seconds)
-	case !isNix(v.seen.Spec):
+	case !isNix(vm.seen.Spec):
 		return fmt.Sprintf("%srunning after %d s, without a health check", copula, seconds)
 	case r.plan.Options.NoBootCheck:
-		return "has started" + on + "; its boot was not checked."
-	case st.Boot == nil:
-		return "has started" + on + "; its boot can't be checked, because the guest lacks Blixard's NixOS module or a serial console."
-	case len(st.Boot.FailedUnits) > 0:
-		return "has booted" + on + "; failed units: " + strings.Join(st.Boot.FailedUnits, ", ")
+		return "has started" + onHost + "; its boot was not checked."
+	case status.Boot == nil:
+		return "has started" + onHost + "; its boot can't be checked, because the guest lacks Blixard's NixOS module or a serial console."
+	case len(status.Boot.FailedUnits) > 0:
+		return "has booted" + onHost + "; failed units: " + strings.Join(status.Boot.FailedUnits, ", ")
 	default:
-		return "has booted" + on + "."
+		return "has booted" + onHost + "."
 	}
 }

@@ -3,7 +3,6 @@ package rollout
 import (
 	"cmp"
 	"fmt"
-	"slices"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -11,36 +10,63 @@ import (
 const (
 	// quorumMachines is the number of machines from which a cluster continues without one of them.
 	quorumMachines = 3
-	replace        = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	// defaultCopies is the number of copies that the disks of a container image get in such a cluster.
+	defaultCopies = 2
+
+	replace = blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 )
 
 // countHosts returns the number of hosts with some labels.
 func (p *Plan) countHosts(labels map[string]string) int {
-	return len(filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetHost() && len(differing("", n.Labels, labels)) == 0 }))
+	hosts := filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetHost() && !lacksLabels(n.Labels, labels) })
+	return len(hosts)
 }
 
 // setSurvival sets copies and on_host_loss where the source has none. Only container images get them without Options.Copies.
 func (p *Plan) setSurvival(c *Change) {
 	spec := c.Spec
 	old := c.Before.GetSpec()
-	wanted := p.Options.Copies
-	for _, m := range c.group.Spec.Volumes {
-		if c.group.Spec.Copies == 0 && !m.ReadOnly {
-			spec.Copies = max(spec.Copies, declared(p.Project.Volumes, m.Volume).Create.GetSpec().GetCopies())
-		}
+	if c.group.Spec.Copies == 0 {
+		spec.Copies = p.copiesOfVolumes(c.group.Spec)
 	}
-	spec.Copies = cmp.Or(spec.Copies, old.GetCopies()) // as the cluster does
-	isDefault := spec.GetImage() != nil && p.countHosts(nil) >= quorumMachines && spec.OnHostLoss == 0
-	switch {
-	case p.whyBound(c) != "" || spec.OnHostLoss == replace:
-	case writesDisks(spec) && wanted != 0:
-		spec.Copies = wanted
-	case writesDisks(spec) && isDefault:
-		spec.Copies = cmp.Or(spec.Copies, 2)
-	case writesDisks(spec) || spec.Copies != 0 || spec.OnHostLoss != 0 || spec.GetProcess() != nil:
-	case isDefault || wanted > 1 || old.GetOnHostLoss() == replace:
+	if spec.Copies == 0 {
+		spec.Copies = old.GetCopies() // as the cluster does
+	}
+	if p.whyBound(c) != "" || spec.OnHostLoss == replace {
+		return
+	}
+
+	// A VM with data survives through copies.
+	wantedCopies := p.Options.Copies
+	survivesByDefault := spec.GetImage() != nil && spec.OnHostLoss == 0 && p.countHosts(nil) >= quorumMachines
+	if writesDisks(spec) {
+		if wantedCopies != 0 {
+			spec.Copies = wantedCopies
+		} else if survivesByDefault && spec.Copies == 0 {
+			spec.Copies = defaultCopies
+		}
+		return
+	}
+
+	// A VM without data is replaced.
+	isDecided := spec.Copies != 0 || spec.OnHostLoss != 0
+	if isDecided || spec.GetProcess() != nil {
+		return
+	}
+	if survivesByDefault || wantedCopies > 1 || old.GetOnHostLoss() == replace {
 		spec.OnHostLoss = replace
 	}
+}
+
+// copiesOfVolumes returns the largest number of copies that the project declares for a volume that a spec writes.
+func (p *Plan) copiesOfVolumes(spec *blixardv1.VMSpec) (copies uint32) {
+	for _, mount := range spec.Volumes {
+		if !mount.ReadOnly {
+			volume := declared(p.Project.Volumes, mount.Volume)
+			copies = max(copies, volume.Create.GetSpec().GetCopies())
+		}
+	}
+	return copies
 }
 
 // whyBound returns why neither copies nor a new writable layer let a VM start on another host, or "".
@@ -48,6 +74,7 @@ func (p *Plan) whyBound(c *Change) string {
 	spec := c.Spec
 	config := c.Spec.GetFlake().GetConfig()
 	readOnly := find(spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.ReadOnly })
+
 	switch {
 	case len(spec.Shares) > 0 && spec.Shares[0].User != "":
 		return fmt.Sprintf("it shares %s live; 'blixard vm unshare %s' copies that into a volume", spec.Shares[0].Source, c.Name)
@@ -69,13 +96,16 @@ func (p *Plan) whyBound(c *Change) string {
 
 // whyLost returns why a VM would not start elsewhere after the loss of its host, or "".
 func (p *Plan) whyLost(c *Change) string {
-	spec := c.Spec
-	switch bound := p.whyBound(c); {
-	case bound != "":
+	if bound := p.whyBound(c); bound != "" {
 		return bound
+	}
+
+	spec := c.Spec
+	isStateless := !writesDisks(spec) && (spec.GetBoot() != nil || spec.GetNixos() != nil)
+	switch {
 	case spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
 		return "its on_host_loss is wait"
-	case spec.OnHostLoss == replace || c.copies() > 1 || !writesDisks(spec) && (spec.GetBoot() != nil || spec.GetNixos() != nil):
+	case spec.OnHostLoss == replace, c.copies() > 1, isStateless:
 		return ""
 	case spec.GetProcess() != nil:
 		return "its directory is only there; on_host_loss: replace gives that up"
@@ -89,22 +119,36 @@ func (c *Change) copies() uint32 {
 
 // noteSurvival adds a note about each service that has VMs.
 func (p *Plan) noteSurvival() {
-	groups := filter(p.Groups, func(g *Group) bool { return g.Spec != nil && g.has(func(c *Change) bool { return !c.Delete }) })
-	servers := len(filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetServer() }))
-	if len(groups) > 0 && (servers < quorumMachines || p.countHosts(nil) < 2) {
+	stays := func(c *Change) bool { return !c.Delete }
+	groups := filter(p.Groups, func(g *Group) bool { return g.Spec != nil && g.has(stays) })
+	if len(groups) == 0 {
+		return
+	}
+
+	servers := filter(p.cluster.Nodes, func(n *blixardv1.Node) bool { return n.Status.GetServer() })
+	if len(servers) < quorumMachines || p.countHosts(nil) < 2 {
 		p.Notes = append(p.Notes, "No service would survive the loss of its host: that needs three servers and two hosts.")
 		return
 	}
+
+	// A service is described by a VM that would be lost, or else by its first one.
 	for _, g := range groups {
-		c := g.VMs[max(0, slices.IndexFunc(g.VMs, func(c *Change) bool { return !c.Delete && p.whyLost(c) != "" }))]
-		note := "survives the loss of a host: it starts elsewhere with new disks"
-		if why := p.whyLost(c); why != "" {
-			note = "would not survive the loss of its host: " + why
-		} else if c.copies() > 1 {
-			note = fmt.Sprintf("survives the loss of a host: its data have %d copies", c.copies())
-		} else if c.Spec.GetImage() != nil {
-			note = "survives the loss of a host: it starts elsewhere with a new writable layer"
+		example := find(g.VMs, func(c *Change) bool { return stays(c) && p.whyLost(c) != "" })
+		if example == nil {
+			example = g.VMs[0]
 		}
-		p.Notes = append(p.Notes, g.Name+" "+note+".")
+		p.Notes = append(p.Notes, g.Name+" "+p.describeSurvival(example)+".")
 	}
+}
+
+func (p *Plan) describeSurvival(c *Change) string {
+	switch why := p.whyLost(c); {
+	case why != "":
+		return "would not survive the loss of its host: " + why
+	case c.copies() > 1:
+		return fmt.Sprintf("survives the loss of a host: its data have %d copies", c.copies())
+	case c.Spec.GetImage() != nil:
+		return "survives the loss of a host: it starts elsewhere with a new writable layer"
+	}
+	return "survives the loss of a host: it starts elsewhere with new disks"
 }

@@ -18,59 +18,115 @@ func addOnce(list *[]string, format string, args ...any) {
 
 // networksOf returns the networks of the cluster that a spec joins. The spec may be nil.
 func networksOf(spec *blixardv1.VMSpec) (names []string) {
-	if spec != nil && len(spec.Interfaces) == 0 && spec.GetProcess() == nil && !spec.GetFlake().GetConfig().GetHasInterfaces() {
+	if spec == nil {
+		return nil
+	}
+	hasInterfaces := len(spec.Interfaces) > 0 || spec.GetFlake().GetConfig().GetHasInterfaces()
+	if !hasInterfaces && spec.GetProcess() == nil {
 		return []string{vmspec.DefaultNetwork}
 	}
-	for _, i := range spec.GetInterfaces() {
-		if i.GetUser() == nil && i.GetTap() == nil && i.GetNetwork() != "none" {
-			names = append(names, cmp.Or(i.GetNetwork(), vmspec.DefaultNetwork))
+
+	for _, nic := range spec.Interfaces {
+		isOutsideCluster := nic.GetUser() != nil || nic.GetTap() != nil
+		if !isOutsideCluster && nic.GetNetwork() != "none" {
+			names = append(names, cmp.Or(nic.GetNetwork(), vmspec.DefaultNetwork))
 		}
 	}
 	return names
 }
 
+// warnOfOtherOwner warns if the plan changes a project that another user, or another source, has deployed last.
+func (p *Plan) warnOfOtherOwner() {
+	last := p.last.Owner
+	if last == (Owner{}) || !p.HasChanges() {
+		return
+	}
+
+	isOtherSource := p.Options.Source != "" && last.Source != p.Options.Source
+	if last.User != p.Options.User || isOtherSource {
+		p.Warnings = append(p.Warnings, fmt.Sprintf("The project was last deployed by %s from %s.", last.User, last.Source))
+	}
+}
+
 // warnOfSharing reports what a VM shares with others outside its project, because a source may come from a stranger.
 func (p *Plan) warnOfSharing(c *Change) {
 	old := c.Before.GetSpec()
-	service := c.group.Name
-	use := func(kind, name string, annotations map[string]string, isNew bool) {
-		if other := annotations[vmspec.ProjectAnnotation]; other != "" && other != p.Project.Name && isNew {
-			addOnce(&p.Warnings, "%s gets the %s %s of the project %s.", service, kind, name, other)
-		} else if !p.owns(annotations) {
-			addOnce(&p.Notes, "%s uses the %s %s, which is not part of the project.", service, kind, name)
+	for _, mount := range c.Spec.Volumes {
+		if volume := named(p.cluster.Volumes, mount.Volume); volume != nil {
+			isNew := !mounts(old, volume.Name)
+			p.reportUse(c, "volume", volume, isNew)
+		}
+		p.warnOfReplacedVolume(c, mount)
+	}
+
+	for _, mount := range c.Spec.Secrets {
+		if secret := named(p.cluster.Secrets, mount.Secret); secret != nil {
+			isNew := !slices.ContainsFunc(old.GetSecrets(), func(m *blixardv1.SecretMount) bool { return m.Secret == secret.Name })
+			p.reportUse(c, "secret", secret, isNew)
 		}
 	}
-	for _, m := range c.Spec.Volumes {
-		if v := named(p.cluster.Volumes, m.Volume); v != nil {
-			use("volume", v.Name, v.Annotations, !mounts(old, v.Name))
-		}
-		was := find(old.GetVolumes(), func(o *blixardv1.VolumeMount) bool {
-			return cmp.Or(o.MountPoint, o.Disk) == cmp.Or(m.MountPoint, m.Disk)
-		})
-		if was != nil && !was.ReadOnly && was.Volume != m.Volume {
-			addOnce(&p.Warnings, "%s gets the volume %s in place of %s, which has its data.", c.Name, m.Volume, was.Volume)
+
+	networks := networksOf(c.Spec)
+	joined := reject(networks, func(name string) bool { return slices.Contains(networksOf(old), name) })
+	for _, name := range networks {
+		isUsual := name == vmspec.DefaultNetwork && c.Spec.GetImage() == nil
+		if network := named(p.cluster.Networks, name); network != nil && !isUsual {
+			p.reportUse(c, "network", network, slices.Contains(joined, name))
 		}
 	}
-	for _, m := range c.Spec.Secrets {
-		if s := named(p.cluster.Secrets, m.Secret); s != nil {
-			use("secret", s.Name, s.Annotations, !slices.ContainsFunc(old.GetSecrets(), func(o *blixardv1.SecretMount) bool { return o.Secret == s.Name }))
-		}
+
+	p.warnOfNamesakes(c, joined)
+}
+
+// annotated is a volume, a secret or a network.
+type annotated interface {
+	GetName() string
+	GetAnnotations() map[string]string
+}
+
+// reportUse adds a warning if a VM begins to use a resource of another project, or a note if it uses one outside its own.
+func (p *Plan) reportUse(c *Change, kind string, used annotated, isNew bool) {
+	owner := used.GetAnnotations()[vmspec.ProjectAnnotation]
+	isOfOtherProject := owner != "" && owner != p.Project.Name
+	if isOfOtherProject && isNew {
+		addOnce(&p.Warnings, "%s gets the %s %s of the project %s.", c.group.Name, kind, used.GetName(), owner)
+	} else if !p.owns(used.GetAnnotations()) {
+		addOnce(&p.Notes, "%s uses the %s %s, which is not part of the project.", c.group.Name, kind, used.GetName())
 	}
-	joined := filter(networksOf(c.Spec), func(name string) bool { return !slices.Contains(networksOf(old), name) })
-	for _, name := range networksOf(c.Spec) {
-		if n := named(p.cluster.Networks, name); n != nil && (name != vmspec.DefaultNetwork || c.Spec.GetImage() != nil) {
-			use("network", name, n.Annotations, slices.Contains(joined, name))
-		}
+}
+
+// warnOfReplacedVolume warns if a mount takes the place of another volume that the VM has written.
+func (p *Plan) warnOfReplacedVolume(c *Change, mount *blixardv1.VolumeMount) {
+	place := func(m *blixardv1.VolumeMount) string { return cmp.Or(m.MountPoint, m.Disk) }
+	old := find(c.Before.GetSpec().GetVolumes(), func(m *blixardv1.VolumeMount) bool { return place(m) == place(mount) })
+	if old == nil || old.ReadOnly {
+		return
 	}
-	label := path.Base(cmp.Or(c.Spec.Service, c.Name))
+	if old.Volume != mount.Volume {
+		addOnce(&p.Warnings, "%s gets the volume %s in place of %s, which has its data.", c.Name, mount.Volume, old.Volume)
+	}
+}
+
+// warnOfNamesakes warns of VMs outside the project that have the name of a VM or of its service. joined are the networks
+// that are new to the VM.
+func (p *Plan) warnOfNamesakes(c *Change, joined []string) {
+	service := c.Spec.Service
+	joinsService := service != "" && service != c.Before.GetSpec().GetService()
+	name := path.Base(cmp.Or(service, c.Name))
+
 	for _, vm := range p.cluster.VMs {
-		if vm.Name != label && path.Base(vm.Spec.Service) != label || IsMember(vm, p.Project.Name) || vm == c.Before {
+		hasName := vm.Name == name || path.Base(vm.Spec.Service) == name
+		if !hasName || vm == c.Before || IsMember(vm, p.Project.Name) {
 			continue
 		}
-		if vm.Spec.Service == c.Spec.Service && !slices.Contains([]string{"", old.GetService()}, c.Spec.Service) {
-			addOnce(&p.Warnings, "The VM %s is not part of the project, and gets requests for %s as one of its replicas.", vm.Name, service)
-		} else if shared := find(joined, func(name string) bool { return slices.Contains(networksOf(vm.Spec), name) }); shared != "" {
-			addOnce(&p.Warnings, "In the network %s, the name %s would belong to this project and to the VM %s.", shared, label, vm.Name)
+
+		if joinsService && vm.Spec.Service == service {
+			addOnce(&p.Warnings, "The VM %s is not part of the project, and gets requests for %s as one of its replicas.", vm.Name, c.group.Name)
+			continue
+		}
+		shared := find(joined, func(network string) bool { return slices.Contains(networksOf(vm.Spec), network) })
+		if shared != "" {
+			addOnce(&p.Warnings, "In the network %s, the name %s would belong to this project and to the VM %s.", shared, name, vm.Name)
 		}
 	}
 }

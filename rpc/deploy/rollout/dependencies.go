@@ -1,0 +1,117 @@
+package rollout
+
+import (
+	"slices"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// planDependencies checks depends_on, and numbers the services so that each follows its dependencies.
+func (p *Plan) planDependencies() error {
+	rest := slices.Clone(p.Groups)
+	slices.SortStableFunc(rest, func(a, b *Group) int { return a.rank() - b.rank() })
+
+	for order := 1; len(rest) > 0; order++ {
+		g := find(rest, func(g *Group) bool { return !p.dependsOnAny(g, rest) })
+		if g == nil {
+			return refuse("remove one of these dependencies", "%s depends on a cycle of services", rest[0].title())
+		}
+		rest = filter(rest, func(other *Group) bool { return other != g })
+
+		if err := p.applyDependencies(g); err != nil {
+			return err
+		}
+		if g.Spec != nil {
+			for _, c := range g.VMs {
+				c.record.Order = order
+			}
+		}
+	}
+	return nil
+}
+
+// rank orders services that don't depend on each other. A version proves itself where a failure costs least: in the
+// broken VMs of an earlier deploy, then in new VMs, and only then in restarts.
+func (g *Group) rank() int {
+	isBroken := g.has(func(c *Change) bool { return c.Pending && c.Down })
+	isUpdated := g.has(func(c *Change) bool { return c.Update })
+	switch {
+	case isBroken && isUpdated:
+		return 0
+	case isBroken:
+		return 1
+	case !g.has((*Change).restarts):
+		return 2
+	}
+	return 3
+}
+
+func (p *Plan) dependsOnAny(g *Group, others []*Group) bool {
+	return slices.ContainsFunc(g.DependsOn, func(d Dependency) bool { return slices.Contains(others, p.group(d.Service)) })
+}
+
+// applyDependencies checks the dependencies of a service, marks the jobs among them, and restarts the service with
+// those that require it.
+func (p *Plan) applyDependencies(g *Group) error {
+	hasRestartingDependency := false
+	for _, dependency := range g.DependsOn {
+		other := p.group(dependency.Service)
+		if err := p.checkDependency(g, other, dependency); err != nil {
+			return err
+		}
+		if other == nil {
+			continue
+		}
+
+		if dependency.Condition == Completed {
+			other.Job = true
+		}
+		if dependency.Restart && other.has((*Change).restartsDependents) {
+			hasRestartingDependency = true
+		}
+	}
+
+	if hasRestartingDependency {
+		for _, c := range g.VMs {
+			if shouldRun(c.Before) && !c.Delete {
+				c.Restart = true
+			}
+		}
+	}
+	return nil
+}
+
+// restartsDependents reports whether this deploy restarts the VM, or an unfinished one has updated it.
+func (c *Change) restartsDependents() bool {
+	hasPendingUpdate := c.Pending && c.record.From != 0
+	return c.Restart || hasPendingUpdate
+}
+
+func (g *Group) has(f func(*Change) bool) bool { return slices.ContainsFunc(g.VMs, f) }
+
+// checkDependency refuses a dependency of g that can't reach its condition. other is its group, or nil.
+func (p *Plan) checkDependency(g, other *Group, d Dependency) error {
+	if d.Optional || !g.has((*Change).Starts) {
+		return nil
+	}
+
+	isDeployed := other != nil && (other.Spec != nil || len(other.VMs) > 0)
+	if !isDeployed {
+		return refuse("deploy that service, too", "%s depends on %s, which is not deployed", g.title(), d.Service)
+	}
+
+	if d.Condition == Completed {
+		// The policy that is not set also means always.
+		if other.Spec != nil && other.Spec.RestartPolicy <= blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS {
+			return refuse("change the restart policy of "+d.Service, "%s waits for the end of %s, which always restarts", g.title(), d.Service)
+		}
+		return nil
+	}
+
+	willRun := other.has(func(c *Change) bool { return c.Create || shouldRun(c.Before) })
+	if len(other.VMs) > 0 && !willRun {
+		return refuseFor(DependencyIsDown, "run 'blixard start "+other.VMs[0].Name+"'",
+			"%s depends on %s, which is stopped or paused", g.title(), d.Service)
+	}
+	return nil
+}

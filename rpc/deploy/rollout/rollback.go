@@ -1,0 +1,87 @@
+package rollout
+
+import (
+	"slices"
+)
+
+// isAddedReplica reports whether the release has added a VM to an older service. A rollback deletes such a VM.
+func (c *Change) isAddedReplica() bool {
+	isNew := func(other *Change) bool { return other.record.Created && other.record.Number == c.record.Number }
+	isOlder := func(other *Change) bool { return !isNew(other) }
+	return c.record.Added && isNew(c) && c.group.has(isOlder)
+}
+
+// planRollback returns the VMs of the last release to their earlier generations. A second rollback changes nothing.
+func (p *Plan) planRollback() error {
+	if len(p.Groups) == 0 {
+		return refuseFor(NothingToRollBack, "check the name of the project", "the project %q has no VMs", p.Project.Name)
+	}
+
+	hasLastRelease := func(c *Change) bool { return c.record.Number == p.last.Number }
+	for _, c := range p.Changes() {
+		if hasLastRelease(c) || c.record.Pending != 0 {
+			if err := p.planRollbackOf(c); err != nil {
+				return err
+			}
+		}
+	}
+
+	// As in planRemovals, one VM must keep the release. An interrupted deploy may have stored it only on added replicas.
+	kept := reject(p.Changes(), (*Change).deletes)
+	if len(kept) > 0 && !slices.ContainsFunc(kept, hasLastRelease) {
+		kept[0].record.Release = Release{Owner: p.last.Owner, Number: p.last.Number}
+	}
+
+	if p.last.Deleted {
+		p.Notes = append(p.Notes, "The last deploy has also deleted VMs. Only a deploy of the earlier source creates them again.")
+	}
+	return nil
+}
+
+// planRollbackOf undoes the last release for one VM.
+func (p *Plan) planRollbackOf(c *Change) error {
+	vm := c.Before
+	if c.isAddedReplica() || isDeleted(vm) {
+		c.Delete = true
+		return nil
+	}
+	if c.record.Created {
+		p.Notes = append(p.Notes, c.Name+" has no earlier version, and stays.")
+		return nil
+	}
+
+	if c.record.From == 0 || c.record.From == vm.Generation {
+		c.Pending = c.record.Pending != 0
+	} else if err := p.planEarlierGeneration(c); err != nil {
+		return err
+	}
+
+	awaitsRestart := c.Pending && vm.Status.GetGeneration() != vm.Generation
+	mayRestart := shouldRun(vm) && !c.group.Job
+	c.Restart = mayRestart && (c.Update || awaitsRestart)
+	c.Down = c.isInRelease() && isDown(vm)
+	c.record.From = 0
+	return nil
+}
+
+// planEarlierGeneration updates a VM to the generation that it had before its release.
+func (p *Plan) planEarlierGeneration(c *Change) error {
+	const advice = "deploy the earlier source instead"
+	from := p.generation(c.Before, c.record.From)
+	if from == nil {
+		return refuseFor(GenerationIsGone, advice, "the VM %s no longer has its generation %d", c.Name, c.record.From)
+	}
+	for _, share := range from.Spec.Shares {
+		if share.User != "" && isMounted(c.Before.Spec.Volumes, share.MountPoint) {
+			return refuse(advice, "the VM %s would return to a live share, which lacks the newer data of its volume", c.Name)
+		}
+	}
+
+	c.Update = true
+	c.Spec = from.Spec
+	c.target = from.Generation
+	if writesData(c.Before.Spec) {
+		p.Notes = append(p.Notes, c.Name+" keeps its data as the newer version has left them.")
+	}
+	return nil
+}

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"crypto/x509"
+	"fmt"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -50,7 +51,7 @@ func describeAuthority(view *cluster.State) (*blixardv1.Authority, error) {
 	ca := gate.AuthorityOf(view)
 	certificate, err := x509.ParseCertificate(ca.Certificate)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("parse the certificate of the CA: %w", err)
 	}
 
 	out := &blixardv1.Authority{

@@ -237,21 +237,21 @@ func validReferences(names []string) (references []string) {
 // createTempFile returns an unlinked file, and limits that fit the free disk space.
 func (s imageService) createTempFile() (*os.File, oci.Limits, error) {
 	if err := os.MkdirAll(s.containers.Dir, 0o700); err != nil {
-		return nil, oci.Limits{}, err
+		return nil, oci.Limits{}, fmt.Errorf("create the directory for images: %w", err)
 	}
 	file, err := os.CreateTemp(s.containers.Dir, "image-")
 	if err != nil {
-		return nil, oci.Limits{}, err
+		return nil, oci.Limits{}, fmt.Errorf("create a temporary file for an image: %w", err)
 	}
 	if err := os.Remove(file.Name()); err != nil {
 		_ = file.Close()
-		return nil, oci.Limits{}, err
+		return nil, oci.Limits{}, fmt.Errorf("unlink the temporary file of an image: %w", err)
 	}
 
 	var stat unix.Statfs_t
 	if err := unix.Fstatfs(int(file.Fd()), &stat); err != nil {
 		_ = file.Close()
-		return nil, oci.Limits{}, err
+		return nil, oci.Limits{}, fmt.Errorf("measure the free space for an image: %w", err)
 	}
 
 	// Only half of the space is usable, because the store gets a copy.

@@ -93,21 +93,21 @@ func (p *Parser) Parse(ctx context.Context, modules []nixflake.File) error {
 
 	dir, err := os.MkdirTemp("", "blixard-parse-")
 	if err != nil {
-		return err
+		return fmt.Errorf("create a directory for the modules: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 
 	// Nix may report the real path of a file, and the temporary directory of macOS is below a link.
 	dir, err = filepath.EvalSymlinks(dir)
 	if err != nil {
-		return err
+		return fmt.Errorf("resolve the directory of the modules: %w", err)
 	}
 
 	var paths []string
 	for _, module := range modules {
 		path := filepath.Join(dir, filepath.FromSlash(module.Path))
 		if err := durable.WriteFileWithParents(path, []byte(module.Text), 0o600); err != nil {
-			return err
+			return fmt.Errorf("write a module for Nix: %w", err)
 		}
 		paths = append(paths, path)
 	}

@@ -9,13 +9,53 @@ linters:
     - copyloopvar
     - durationcheck
     - gocheckcompilerdirectives
+    - gocritic
     - misspell
     - nolintlint
     - reassign
     - unconvert
-  disable:
-    - errcheck # the errors of printing, of clean-up after a failure, and of closing a file that was only read are ignored on purpose
+  exclusions:
+    rules:
+      # A test fails by its assertions, and its data is temporary.
+      - linters: [errcheck]
+        path: _test\.go$
+      # A deferred Close is for what was only read, or for the way out after a failure.
+      # Code that writes a file also checks its Sync or its Close.
+      - linters: [errcheck]
+        source: '^\s*defer .*\.Close\('
   settings:
+    errcheck:
+      # Any other error is handled, or dropped visibly with "_ =".
+      exclude-functions:
+        # Printing: a program can't report that its output is gone.
+        - fmt.Fprint
+        - fmt.Fprintf
+        - fmt.Fprintln
+        - (*text/tabwriter.Writer).Flush
+        # A deadline fails only on a closed connection, and then the next read or write fails too.
+        - (net.Conn).SetDeadline
+        - (net.Conn).SetReadDeadline
+        - (net.Conn).SetWriteDeadline
+        - (*net.conn).SetDeadline
+        - (*net.conn).SetReadDeadline
+        - (*net.conn).SetWriteDeadline
+        # Closing a connection, a pipe, a reader or a directory loses no stored data.
+        - (net.Conn).Close
+        - (*net.conn).Close
+        - (net.Listener).Close
+        - (*net.UnixListener).Close
+        - (*net.TCPListener).Close
+        - (net.PacketConn).Close
+        - (*crypto/tls.Conn).Close
+        - (io.ReadCloser).Close
+        - (*io.PipeReader).Close
+        - (*io.PipeWriter).Close
+        - (*io.PipeWriter).CloseWithError
+        - (*io.PipeReader).CloseWithError
+        - (*os.Root).Close
+    gocritic:
+      disable-all: true
+      enabled-checks: [initClause] # a bare call in the head of an if or a switch; cmd/blixard-lint has the other habits
     misspell:
       ignore-rules: [substituters] # a term of Nix
     nolintlint:

@@ -32,9 +32,9 @@ type Images struct {
 	containers *Containers
 	log        *slog.Logger
 
-	kernelMu      sync.Mutex
-	kernelOffered bool      // by this process
-	kernelFailed  time.Time // zero unless the last offer has failed
+	kernelMu       sync.Mutex
+	kernelOffered  bool      // by this process
+	kernelFailedAt time.Time // zero unless the last offer has failed
 }
 
 // NewImages returns the Images of a node. containers may be nil on a node that stores no container images.

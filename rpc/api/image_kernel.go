@@ -54,28 +54,29 @@ func (s *Images) ensureKernel(ctx context.Context, report func(step string)) err
 
 	s.kernelMu.Lock()
 	defer s.kernelMu.Unlock()
-	stale := s.kernelOffered
+
+	stale := s.kernelOffered // reads are linearizable until the first offer has been made
 	view, err := s.store.State(ctx, stale)
 	if err != nil {
 		return err
 	}
 
 	stored := view.Kernels()
-	isRetryDue := !s.kernelFailed.IsZero() && time.Since(s.kernelFailed) >= kernelRetry
+	isRetryDue := !s.kernelFailedAt.IsZero() && time.Since(s.kernelFailedAt) >= kernelRetry
 	isOfferDue := !s.kernelOffered || isRetryDue
 	if len(stored) > 0 && !isOfferDue {
 		return nil
 	}
 
 	err = s.offerKernel(ctx, stored, report)
-	s.kernelFailed = time.Time{}
+	s.kernelFailedAt = time.Time{}
 	var missing *hostkernel.NotFoundError
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case err != nil && len(stored) > 0:
 		s.log.Warn("the kernel of this machine is not stored; new VMs get the kernel that the cluster has", "err", err)
-		s.kernelFailed = time.Now()
+		s.kernelFailedAt = time.Now()
 	case errors.As(err, &missing):
 		return apierr.FailedPrecondition(missing.Error(), "on this node, "+missing.Advice)
 	case err != nil:

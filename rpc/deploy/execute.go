@@ -126,6 +126,7 @@ func unlessRefusal(err error) error {
 	return nil
 }
 
+// call sends a request. Only a request for a VM has a result; for any other, the VM is nil.
 func call(ctx context.Context, api client.API, req proto.Message) (_ *blixardv1.VM, err error) {
 	switch req := req.(type) {
 	case *blixardv1.GetVMRequest:

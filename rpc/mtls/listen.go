@@ -107,8 +107,8 @@ func (c *recordingConn) stopRecording() []byte {
 	return hello
 }
 
-// errRelayed ends this node's handshake with a connection that it does not answer.
-var errRelayed = errors.New("the connection was for a server")
+// errNotAnswered ends this node's handshake with a connection that it does not answer.
+var errNotAnswered = errors.New("the connection was for a server")
 
 // route returns nil for a connection that this node answers. route relays any other one until it ends.
 func (l *listener) route(hello *tls.ClientHelloInfo) error {
@@ -129,7 +129,7 @@ func (l *listener) route(hello *tls.ClientHelloInfo) error {
 	case l.relays <- struct{}{}:
 		defer func() { <-l.relays }()
 	default: // anyone can connect, so the connections above maxRelays are dropped
-		return errRelayed
+		return errNotAnswered
 	}
 
 	dialer := &net.Dialer{Timeout: connectTimeout}
@@ -140,7 +140,7 @@ func (l *listener) route(hello *tls.ClientHelloInfo) error {
 			break
 		}
 	}
-	return errRelayed
+	return errNotAnswered
 }
 
 // relay sends the hello of a client to a server, and then copies in both directions until one of them ends. Errors

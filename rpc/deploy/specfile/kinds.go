@@ -134,7 +134,8 @@ func (f *projectReader) readDocument(doc *yaml.Node, at Position, dir string) er
 
 	resource := resourceOf(message, at)
 	const externalFields = 2 // name and external
-	if resource.External && len(r.lines) > externalFields {
+	fieldCount := len(r.lines)
+	if resource.External && fieldCount > externalFields {
 		return invalid("a deploy does not change an external "+kind, "remove all fields except kind, name and external")
 	}
 
@@ -153,7 +154,7 @@ func (f *projectReader) readDocument(doc *yaml.Node, at Position, dir string) er
 		f.Secrets = append(f.Secrets, &Secret{Resource: resource, Value: value})
 		return err
 	case *blixardv1.VMDocument:
-		r.lines[""] = at.Line
+		r.lines[wholeVM] = at.Line
 		f.addService(message, r, dir)
 	}
 	return nil
@@ -221,7 +222,7 @@ func (f *projectReader) addService(doc *blixardv1.VMDocument, r *reader, dir str
 			file:       r.file,
 			lines:      r.lines,
 		},
-		Position: Position{File: r.file, Line: r.lines[""]},
+		Position: Position{File: r.file, Line: r.lines[wholeVM]},
 		Replicas: doc.Replicas,
 		Update: UpdateConfig{
 			Parallelism: update.GetParallelism(),

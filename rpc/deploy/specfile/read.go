@@ -51,7 +51,7 @@ func readVM(file string, doc *yaml.Node) (*VM, error) {
 		return nil, r.errorAt(doc, "", "the VM has no name", "add a line such as name: web")
 	}
 
-	r.lines[""] = doc.Line
+	r.lines[wholeVM] = doc.Line
 	return &VM{Name: m.Name, Labels: m.Labels, Spec: m.Spec, References: r.references, file: file, lines: r.lines}, nil
 }
 

@@ -100,3 +100,6 @@ func allFields(m protoreflect.MessageDescriptor) iter.Seq2[string, protoreflect.
 		}
 	}
 }
+
+// wholeVM is the path of the VM itself among the paths of its fields.
+const wholeVM = ""

@@ -33,7 +33,7 @@ var mayWriteDirectly = []struct{ files, reason string }{
 	{"core/bolt/wal.go", "appends to a log in place"},
 	{"vmm/storage/disk_watch.go", "tests whether the disk responds, and keeps no data"},
 	{"cmd/blixard/cli/deploy/project/build.go", "writes a temporary Dockerfile"},
-	{"vmm/nix/build.go", "writes the input of one build, which the next start removes"},
+	{"vmm/nix/files.go", "writes the input of one build, which the next start removes"},
 }
 
 func TestFilesAreWrittenDurably(t *testing.T) {

@@ -485,6 +485,7 @@ func TestOneCopyAllowsLargeDisksAtOnce(t *testing.T) {
 	s.accept(updateCmd("db", spec))
 
 	s.refuseWith(&logv1.SetCopiesOp{Name: "data", Copies: 2}, "at most 4 TiB")
+	s.refuseWith(&logv1.MigrateVMOp{Name: "db", Offline: true}, "has grown above 4 TiB")
 }
 
 func TestBlankDiskOfARunningVMGetsItsCopiesAtOnce(t *testing.T) {

@@ -150,6 +150,8 @@ func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool, to string) (why, 
 		return s.whySharesStay(vm)
 	case p != nil && isStopped && !isOffline && movesWithDisks(vm):
 		return text.IsStopped.With(), stoppedMoveAdvice(vm, to)
+	case p == nil && s.hasVolumeOnAHost(vm): // don't advise a start, which could replace the disks that were to move
+		return text.HostOfDisksUnfit.With(), text.SeeExplain.With(vm.Name)
 	case p == nil, isStopped && needsGuest:
 		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
 	case p.Leaving:

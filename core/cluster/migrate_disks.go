@@ -37,6 +37,11 @@ func isDown(vm *logv1.VM) bool { return !vm.Run || record.HasFinished(vm) || vm.
 // movesWithDisks reports whether an offline move of a VM takes volumes along.
 func movesWithDisks(vm *logv1.VM) bool { return len(vm.Volumes) > 0 }
 
+// hasVolumeOnAHost reports whether a VM has a volume whose host is chosen.
+func (s *State) hasVolumeOnAHost(vm *logv1.VM) bool {
+	return slices.ContainsFunc(s.HeldVolumes(vm), func(v *logv1.ClusterVolume) bool { return v.NodeId != 0 })
+}
+
 // besideVolumes returns a stopped VM without a host as if it had stopped on the host of its volumes, because only a
 // placement lets that host hand them over. The result is not stored. Any other VM is returned unchanged.
 func (tx *tx) besideVolumes(vm *logv1.VM) *logv1.VM {

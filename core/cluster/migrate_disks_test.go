@@ -177,6 +177,19 @@ func TestStoppedVMWithoutHostMovesItsDisks(t *testing.T) {
 	wantFields(t, s.diskOf("web", "data"), fields{"Uid": uid, "Node": "bee"})
 }
 
+// A start would give this VM empty disks on another host, and then delete those that its user wanted to move.
+func TestRefusedMoveFromAnUnfitHostDoesNotAdviseAStart(t *testing.T) {
+	s := webScene(t, withDisks(replace, "data"))
+	s.stopVM("web")
+	s.fence("ant", epochFenced)
+	s.apply(s.bootOf("ant", "boot-ant", "dmi:ant"))
+	spec := withDisks(replace, "data")
+	spec.Require = map[string]string{"zone": "b"}
+	s.accept(updateCmd("web", spec))
+
+	s.refuseMoves(true, immobile{nil, text.HostOfDisksUnfit.With(), text.SeeExplain.With("web")})
+}
+
 func TestStoppedVMWithoutHostFollowsAVolumeThatMoves(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.addVolume("data", 10, "ant")

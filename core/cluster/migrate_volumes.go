@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/vocab"
@@ -205,6 +206,8 @@ func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 			return text.ItsVolumeMoving.With(v.Name), text.WaitUntilEnded.With()
 		case !isReplicated && v.Status.SizeMib != v.Spec.SizeMib:
 			return text.ItsVolumeGrowing.With(v.Name), text.RestartFirst.With(vm.Name)
+		case isReplicated && v.Spec.SizeMib > vmspec.MaxReplicatedMiB: // the move would add a mirror of that size
+			return text.TooLargeToMirror.With(v.Name), text.StopOnce.With(vm.Name)
 		case isReplicated && isBeingWritten && len(v.Replication.SessionKey) == 0:
 			return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
 		}

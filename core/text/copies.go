@@ -14,7 +14,9 @@ var (
 		"give it a size, and a file name of its own with at most 64 letters, digits, dots, - and _")
 	CopiesOfOtherStorage = define("CopiesOfOtherStorage", "the VM uses %[1]q, which can't have copies",
 		"use a raw volume that the runner creates in the VM's directory, or remove copies")
-	CopiesBelowSpec = define("CopiesBelowSpec", "the VM %[1]s writes the volume, and its spec requires %[2]s copies of each disk",
+	TooLargeToMirror = define("TooLargeToMirror", "the volume %[1]s has grown above 4 TiB, and still has the block server of its copies", "")
+	StopOnce         = define("StopOnce", "stop the VM once with 'blixard vm stop %[1]s', which ends the block server", "")
+	CopiesBelowSpec  = define("CopiesBelowSpec", "the VM %[1]s writes the volume, and its spec requires %[2]s copies of each disk",
 		"run 'blixard vm update %[1]s --copies %[3]s'")
 	CopiesOfProcess   = define("CopiesOfProcess", "a process has no disks that could have copies", "remove copies from the spec")
 	CopiesOfOwnDisk   = define("CopiesOfOwnDisk", "the volume %[1]s is a disk of the VM %[2]s", "change that VM with 'blixard vm update %[2]s'")

@@ -139,6 +139,7 @@ var (
 	OldMachineNoLease    = define("OldMachineNoLease", "%[1]s, so VMs such as %[2]s may still run on the earlier machine, and no lease ends them%[3]s", "")
 	OldMachineUntilLease = define("OldMachineUntilLease",
 		"%[1]s, so VMs such as %[2]s may still run on the earlier machine until their lease has certainly expired%[3]s%[4]s", "")
+	HostOfDisksUnfit    = define("HostOfDisksUnfit", "the VM is stopped, and can't return to the host that would hand over its disks", "")
 	OtherMachine        = define("OtherMachine", "the host runs on another machine than before", "")
 	OwnInterface        = define("OwnInterface", "another current or earlier interface of this VM", "")
 	PlacedUnreported    = define("PlacedUnreported", "placed on %[1]s, which has not reported yet", "")

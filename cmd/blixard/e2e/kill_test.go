@@ -97,7 +97,10 @@ func (c *Cluster) indexOf(n *Node) int { return slices.Index(c.nodes, n) + 1 }
 // is adopted, and its lease is renewed before it ends.
 func TestDaemonRestartRenewsLease(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, restartLease)
+	const lease = 15 * time.Second // the default, because a busy machine has needed 7.5 s to start the daemon
+	c := startCluster(t, 3, func(o *options) {
+		o.settings = &logv1.Settings{LeaseMs: uint32(lease.Milliseconds()), RenewMs: 1000}
+	})
 	for _, host := range []*Node{c.Node(c.otherIndex(c.Leader())), c.Leader()} {
 		name := "on-" + host.Name
 		vm := c.createOnNode(c.indexOf(host), name)
@@ -106,7 +109,7 @@ func TestDaemonRestartRenewsLease(t *testing.T) {
 		begin := time.Now()
 		host.Start().Await()
 		t.Logf("the daemon answers %s after its start", time.Since(begin))
-		c.checkUndisturbed(host, vm, pid, 2*restartLeaseTime)
+		c.checkUndisturbed(host, vm, pid, lease+5*time.Second)
 		c.Await(name, time.Minute, "runs", isRunning)
 		if v, _ := c.VM(name); v.GetStatus().GetAttempt() != 1 || len(c.instancesOf(vm.GetUid())) != 1 {
 			t.Errorf("the VM was restarted: %v", v.GetStatus())

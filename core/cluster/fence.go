@@ -43,86 +43,115 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 	}
 
 	// The long fence must follow the short one, and neither is applied twice.
-	n := clone(old)
-	from := logv1.EpochState_EPOCH_STATE_ACTIVE
-	to := logv1.EpochState_EPOCH_STATE_FENCED
-	switch {
-	case op.Off:
-		from = n.Host.EpochState
-		to = logv1.EpochState_EPOCH_STATE_OFF
-	case op.Long:
-		from = logv1.EpochState_EPOCH_STATE_FENCED
-		to = logv1.EpochState_EPOCH_STATE_FENCED_LONG
-	}
-	if n.Host.EpochState != from {
+	from, to := fenceTransition(op, old.Host.EpochState)
+	if old.Host.EpochState != from {
 		return nil
 	}
 
-	n.Host.EpochState = to
-	n.Host.HeardRevision = tx.index
-	n.Host.Lapsed = false
-	if n.Host.SilentSince == nil { // the host was never marked as suspect
-		n.Host.SilentSince = tx.timeBefore(tx.WindowOf(n, false))
-	}
-	if op.Off {
-		n.Host.Off = false
-		tx.addEvent(vocab.EventHostFenced, "", n.Name, text.HostFencedOff.With(n.Host.Epoch))
+	node := clone(old)
+	tx.markFenced(node, to)
+	tx.abortMigrationsOn(node)
+
+	if node.Lost {
+		tx.releaseLost(node)
 	} else {
-		tx.addEvent(vocab.EventHostFenced, "", n.Name, text.HostFenced.With(n.Host.Epoch))
+		tx.releaseFenced(node, op)
+		tx.putRecord(nodeKey(node.Id), node)
+	}
+	tx.touchCopiesOn(node.Id)
+	return nodeResponse(node)
+}
+
+// fenceTransition returns the state of the epoch that a fence requires, and the state that it sets.
+func fenceTransition(op *logv1.FenceOp, current logv1.EpochState) (from, to logv1.EpochState) {
+	switch {
+	case op.Off: // the operator's confirmation holds in every state
+		return current, logv1.EpochState_EPOCH_STATE_OFF
+	case op.Long:
+		return logv1.EpochState_EPOCH_STATE_FENCED, logv1.EpochState_EPOCH_STATE_FENCED_LONG
+	}
+	return logv1.EpochState_EPOCH_STATE_ACTIVE, logv1.EpochState_EPOCH_STATE_FENCED
+}
+
+// markFenced sets the state of a host's epoch, and adds the event. The caller must store the modified node.
+func (tx *tx) markFenced(node *logv1.Node, state logv1.EpochState) {
+	host := node.Host
+	host.EpochState = state
+	host.HeardRevision = tx.index
+	host.Lapsed = false
+	if host.SilentSince == nil { // the host was never marked as suspect
+		shortWindowNs := tx.WindowOf(node, false)
+		host.SilentSince = tx.timeBefore(shortWindowNs)
 	}
 
-	// A switch requires active epochs on both hosts, so no migration from or to this one can complete.
-	for _, vm := range tx.placedOn(n.Id) {
+	if state == logv1.EpochState_EPOCH_STATE_OFF {
+		host.Off = false // the fence has used the confirmation
+		tx.addEvent(vocab.EventHostFenced, "", node.Name, text.HostFencedOff.With(host.Epoch))
+	} else {
+		tx.addEvent(vocab.EventHostFenced, "", node.Name, text.HostFenced.With(host.Epoch))
+	}
+}
+
+// abortMigrationsOn aborts the migrations from and to a fenced host. None of them could complete, because a
+// switch requires active epochs on both hosts. The caller must store the modified node.
+func (tx *tx) abortMigrationsOn(node *logv1.Node) {
+	for _, vm := range tx.placedOn(node.Id) {
 		if record.IsMigrating(vm) {
 			vm = copyVM(vm)
-			tx.abortMigration(vm, n, text.WasLost.With(n.Name))
+			tx.abortMigration(vm, node, text.WasLost.With(node.Name))
 			tx.putRecord(vmKey(vm.Name), vm)
 		}
 	}
-
-	if n.Lost {
-		tx.releaseLost(n)
-	} else {
-		tx.releaseFenced(n, op)
-		tx.putRecord(nodeKey(n.Id), n)
-	}
-	tx.touchCopiesOn(n.Id)
-	return nodeResponse(n)
 }
 
 // releaseFenced releases the VMs that a fence ends on a host that may return, and marks the others
-// as unreachable. The caller must store the modified n.
-func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
-	for _, vm := range tx.placedOn(n.Id) {
-		switch {
-		case record.IsStandbyOn(vm, n.Id):
-			if tx.isFencedFor(n, vm) {
-				tx.releaseStandby(copyVM(vm), n, text.HostLost.With(n.Name))
+// as unreachable. The caller must store the modified node.
+func (tx *tx) releaseFenced(node *logv1.Node, op *logv1.FenceOp) {
+	for _, vm := range tx.placedOn(node.Id) {
+		if record.IsStandbyOn(vm, node.Id) {
+			if tx.isFencedFor(node, vm) {
+				tx.releaseStandby(copyVM(vm), node, text.HostLost.With(node.Name))
 			}
-		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !record.WaitsForHost(vm):
-			vm, _ = tx.cancelRestore(vm, n, text.RestoreHostLost)
-			tx.releasePlacement(vm, n, text.HostLost.With(n.Name))
-		case tx.isFencedFor(n, vm) && isBeingRemoved(vm) && !needsHostToLeave(vm):
-			tx.releasePlacement(vm, n, text.HostLostDeleting.With(n.Name))
-		case !vm.Deleting && !op.Long && !n.Host.Shutdown.GetComplete() && !record.HasFinished(vm):
-			tx.markHostLoss(clone(vm), n, op.Off)
+			continue
+		}
+
+		// Every fence outlasts a SHORT lease. A machine that was off runs nothing, so a VM stays only for its data or its policy.
+		hasShortLease := vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT
+		mayLeaveOffHost := op.Off && !record.WaitsForHost(vm)
+		if hasShortLease || mayLeaveOffHost {
+			vm, _ = tx.cancelRestore(vm, node, text.RestoreHostLost)
+			tx.releasePlacement(vm, node, text.HostLost.With(node.Name))
+			continue
+		}
+
+		// The fence replaces the acknowledgement of a removal, which the host can no longer send.
+		awaitsOnlyRemoval := isBeingRemoved(vm) && !needsHostToLeave(vm)
+		if awaitsOnlyRemoval && tx.isFencedFor(node, vm) {
+			tx.releasePlacement(vm, node, text.HostLostDeleting.With(node.Name))
+			continue
+		}
+
+		// The VM stays. The long fence marks nothing, because the short one has done so.
+		keepsStatus := vm.Deleting || record.HasFinished(vm) || node.Host.Shutdown.GetComplete()
+		if !keepsStatus && !op.Long {
+			tx.markHostLoss(clone(vm), node, op.Off)
 		}
 	}
 }
 
 // markHostLoss stores a VM that stays on its fenced host as unreachable. vm must be a copy.
-func (tx *tx) markHostLoss(vm *logv1.VM, n *logv1.Node, isOff bool) {
-	vm.HostLoss = lossOf(vm, n)
+func (tx *tx) markHostLoss(vm *logv1.VM, node *logv1.Node, isOff bool) {
+	vm.HostLoss = lossOf(vm, node)
 	if vm.HostLoss != nil {
-		tx.addEvent(vocab.EventVMHostLost, vm.Name, n.Name, text.HostLostVMStays.With(record.DescribeSilence(n)))
+		tx.addEvent(vocab.EventVMHostLost, vm.Name, node.Name, text.HostLostVMStays.With(record.DescribeSilence(node)))
 	}
 
-	message := text.HostLostMayRun.With(n.Name)
+	message := text.HostLostMayRun.With(node.Name)
 	if isOff {
-		message = text.HostOffHasDisks.With(n.Name)
+		message = text.HostOffHasDisks.With(node.Name)
 	}
-	if r := vm.Restore; r != nil {
-		message += "; " + text.SnapshotIsThereToo.With(r.Name)
+	if vm.Restore != nil {
+		message += "; " + text.SnapshotIsThereToo.With(vm.Restore.Name)
 	}
 	tx.setPhase(vm, logv1.Phase_PHASE_UNREACHABLE, vocab.HostLost, message)
 	tx.putRecord(vmKey(vm.Name), vm)
@@ -136,6 +165,8 @@ func (s *State) isFencedFor(n *logv1.Node, vm *logv1.VM) bool {
 	case logv1.LeaseClass_LEASE_CLASS_LONG:
 		return n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED_LONG
 	}
+
+	// Only an operator's confirmation ends a VM without a lease.
 	return n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_OFF
 }
 
@@ -157,12 +188,13 @@ func (s *State) LeastWindow(long bool) int64 {
 // window grows as soon as a lease is loosened, and shrinks only when the host acknowledges a shorter
 // one.
 func (s *State) WindowOf(n *logv1.Node, long bool) int64 {
-	longest := s.baseLeaseMs(long)
+	longestMs := s.baseLeaseMs(long)
 	s.Placed(n.Id, func(vm *logv1.VM) bool {
-		if p := record.PlacementOn(vm, n.Id); long || p.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
-			longest = max(longest, p.LeaseMs)
+		placed := record.PlacementOn(vm, n.Id)
+		if long || placed.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
+			longestMs = max(longestMs, placed.LeaseMs)
 		}
 		return true
 	})
-	return record.FenceWindow(s.meta.Settings, longest)
+	return record.FenceWindow(s.meta.Settings, longestMs)
 }

@@ -24,7 +24,13 @@ func (s *State) FloatingAddresses() (list []*logv1.FloatingAddress) {
 }
 
 func (s *State) floatingSite() network.FloatingSite {
-	return network.FloatingSite{Addresses: s.FloatingAddresses(), Owners: &s.addresses, Index: &s.holders, Node: s.Node, IsHeldBack: s.mayRunOldVMs}
+	return network.FloatingSite{
+		Addresses:  s.FloatingAddresses(),
+		Owners:     &s.addresses,
+		Index:      &s.holders,
+		Node:       s.Node,
+		IsHeldBack: s.mayRunOldVMs,
+	}
 }
 
 func floatingResponse(f *logv1.FloatingAddress) *logv1.Response {
@@ -35,9 +41,11 @@ func (tx *tx) addFloatingAddress(address string) *logv1.Response {
 	if err := tx.floatingSite().CheckAdd(address); err != nil {
 		return &logv1.Response{Error: err}
 	}
+
 	uid := fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index)
 	tx.putRecord(floatingPrefix+address, &logv1.FloatingAddress{Address: address, Uid: uid, CreateTime: tx.wallTime()})
 	tx.addEvent(vocab.EventAddressAdded, "", "", text.FloatingAdded.With(address))
+
 	tx.placeFloatingAddresses()
 	return floatingResponse(tx.FloatingAddress(address))
 }
@@ -46,16 +54,18 @@ func (tx *tx) deleteFloatingAddress(address string) *logv1.Response {
 	if err := tx.floatingSite().CheckDelete(address, tx.cmd.IfUid); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	f := tx.FloatingAddress(address)
+
+	floating := tx.FloatingAddress(address)
 	tx.deleteRecord(floatingPrefix + address)
-	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_FLOATING_ADDRESS, Uid: f.Uid, Name: address})
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_FLOATING_ADDRESS, Uid: floating.Uid, Name: address})
 	tx.addEvent(vocab.EventAddressDeleted, "", "", text.FloatingDeleted.With(address))
-	return floatingResponse(f)
+	return floatingResponse(floating)
 }
 
+// placeFloatingAddresses stores the changes of holders that package network decides on.
 func (tx *tx) placeFloatingAddresses() {
-	for _, c := range tx.floatingSite().Place(tx.wallTime()) {
-		tx.putRecord(floatingPrefix+c.Address.Address, c.Address)
-		tx.addEvent(c.Type, "", c.Node, c.Message)
+	for _, change := range tx.floatingSite().Place(tx.wallTime()) {
+		tx.putRecord(floatingPrefix+change.Address.Address, change.Address)
+		tx.addEvent(change.Type, "", change.Node, change.Message)
 	}
 }

@@ -12,10 +12,13 @@ import (
 // recordHealthChange adds an event when an attempt of a VM becomes unhealthy, or when the VM recovers.
 func (tx *tx) recordHealthChange(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 	wasUnhealthy := vm.GetStatus().GetHealth() == logv1.HealthState_HEALTH_STATE_UNHEALTHY
+	isUnhealthy := o.Health == logv1.HealthState_HEALTH_STATE_UNHEALTHY
+	isHealthy := o.Health == logv1.HealthState_HEALTH_STATE_HEALTHY
+
 	switch {
-	case o.Health == logv1.HealthState_HEALTH_STATE_UNHEALTHY && !isShownUnhealthy(vm, o.Attempt):
+	case isUnhealthy && !isShownUnhealthy(vm, o.Attempt):
 		tx.addEvent(vocab.EventVMUnhealthy, vm.Name, n.Name, o.HealthMessage)
-	case o.Health == logv1.HealthState_HEALTH_STATE_HEALTHY && wasUnhealthy:
+	case isHealthy && wasUnhealthy:
 		tx.addEvent(vocab.EventVMHealthy, vm.Name, n.Name, text.VMHealthy.With())
 	}
 }
@@ -37,35 +40,37 @@ func (tx *tx) recordDiskFull(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) 
 	}
 }
 
-// recordFailure stores a newly reported failure in st, and adds events for it and for the start of a
+// recordFailure stores a newly reported failure in status, and adds events for it and for the start of a
 // crash loop.
-func (tx *tx) recordFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observation, st *logv1.VMStatus) {
-	f := o.LastFailure
-	old := vm.GetStatus().GetLastFailure()
-	isNew := f != nil && (f.Attempt != old.GetAttempt() || f.Reason != old.GetReason())
+func (tx *tx) recordFailure(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation, status *logv1.VMStatus) {
+	// Each observation repeats the last failure.
+	failure := observed.LastFailure
+	known := vm.GetStatus().GetLastFailure()
+	isNew := failure != nil && (failure.Attempt != known.GetAttempt() || failure.Reason != known.GetReason())
 	if isNew {
-		f = clone(f)
-		f.Time = tx.wallTime()
-		st.LastFailure = f
-		tx.addEndEvents(n, vm, f)
+		failure = clone(failure)
+		failure.Time = tx.wallTime()
+		status.LastFailure = failure
+		tx.addEndEvents(node, vm, failure)
 	}
 
-	if vm.Run && o.Failures >= record.CrashLoops && vm.GetStatus().GetFailures() < record.CrashLoops {
-		tx.addEvent(vocab.EventVMCrashLoop, vm.Name, n.Name, text.VMCrashLoop.With(o.Failures))
+	beginsCrashLoop := observed.Failures >= record.CrashLoops && vm.GetStatus().GetFailures() < record.CrashLoops
+	if vm.Run && beginsCrashLoop {
+		tx.addEvent(vocab.EventVMCrashLoop, vm.Name, node.Name, text.VMCrashLoop.With(observed.Failures))
 	}
 }
 
 // addEndEvents adds the events for an attempt that has ended without an order.
-func (tx *tx) addEndEvents(n *logv1.Node, vm *logv1.VM, f *logv1.Failure) {
-	if record.IsCleanExit(vocab.ReasonOf(f), f.ExitCode) {
-		tx.addEvent(vocab.EventVMExited, vm.Name, n.Name, text.VMExited.With(f.Attempt))
+func (tx *tx) addEndEvents(node *logv1.Node, vm *logv1.VM, failure *logv1.Failure) {
+	if record.IsCleanExit(vocab.ReasonOf(failure), failure.ExitCode) {
+		tx.addEvent(vocab.EventVMExited, vm.Name, node.Name, text.VMExited.With(failure.Attempt))
 		return
 	}
 
 	// A host sends only its newest observation, and it may end an unhealthy VM between two Syncs.
-	message := record.FirstLine(f.Message)
-	if vocab.ReasonOf(f) == vocab.Unhealthy && !isShownUnhealthy(vm, f.Attempt) {
-		tx.addEvent(vocab.EventVMUnhealthy, vm.Name, n.Name, message)
+	message := record.FirstLine(failure.Message)
+	if vocab.ReasonOf(failure) == vocab.Unhealthy && !isShownUnhealthy(vm, failure.Attempt) {
+		tx.addEvent(vocab.EventVMUnhealthy, vm.Name, node.Name, message)
 	}
-	tx.addEvent(vocab.EventVMFailed, vm.Name, n.Name, text.VMFailed.With(f.Attempt, f.Reason, message))
+	tx.addEvent(vocab.EventVMFailed, vm.Name, node.Name, text.VMFailed.With(failure.Attempt, failure.Reason, message))
 }

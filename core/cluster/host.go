@@ -17,7 +17,12 @@ import (
 // after a reboot: the new boot could be a clone of a running machine. Package member has the rules.
 func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
-	if old.GetHost() == nil || old.Lost || op.BootId == "" {
+	if old.GetHost() == nil || op.BootId == "" {
+		return nil
+	}
+
+	// A lost host never returns as this node (lost.go).
+	if old.Lost {
 		return nil
 	}
 
@@ -26,55 +31,60 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 		return nil
 	}
 
-	reboot := old.Host.BootId != op.BootId
-	if tx.NeedsFence(old, op.BootId, op.Facts.GetMachineIds()) {
+	// VMs of the previous boot may still run on another machine, before the fence and with longer leases also after it.
+	isReboot := old.Host.BootId != op.BootId
+	machineIDs := op.Facts.GetMachineIds()
+	if tx.NeedsFence(old, op.BootId, machineIDs) {
 		return nil
 	}
-	if why := tx.MayNotBoot(old, op.BootId, op.Facts.GetMachineIds()); why != "" {
+	if why := tx.MayNotBoot(old, op.BootId, machineIDs); why != "" {
 		tx.recordRefusedBoot(old, vocab.EventHostRefused, op, why)
 		return nil
 	}
 
-	n := clone(old)
-	h := n.Host
-	tx.startHostEpoch(h, op.BootId)
+	node := clone(old)
+	host := node.Host
+	tx.startHostEpoch(host, op.BootId)
 	if op.Facts != nil {
-		tx.recordDiskHang(n, op.Facts)
-		h.Facts = op.Facts
-	}
-	if reboot && len(tx.snapshotsAt(n.Id)) > 0 { // only a list that is newer than a snapshot can show that its files are gone
-		h.SnapshotRevision = tx.index
+		tx.recordDiskHang(node, op.Facts)
+		host.Facts = op.Facts
 	}
 
-	tx.carryOverVMs(n, reboot)
+	// The host gets its list of snapshots again. Only a list that is newer than a snapshot can show that its files are gone.
+	if isReboot && len(tx.snapshotsAt(node.Id)) > 0 {
+		host.SnapshotRevision = tx.index
+	}
+
+	tx.carryOverVMs(node, isReboot)
 	tx.updateLeasesForFacts(old, op.Facts)
-	tx.addEvent(vocab.EventHostEpoch, "", n.Name, text.HostEpoch.With(h.Epoch, h.BootId))
-	return nodeResponse(n)
+	tx.addEvent(vocab.EventHostEpoch, "", node.Name, text.HostEpoch.With(host.Epoch, host.BootId))
+	return nodeResponse(node)
 }
 
-// startHostEpoch gives a boot the next epoch of h, and clears the fields that describe the previous one.
-func (tx *tx) startHostEpoch(h *logv1.HostState, boot string) {
-	h.BootId = boot
-	h.Epoch++
-	h.EpochState = logv1.EpochState_EPOCH_STATE_ACTIVE
-	h.HeardRevision = tx.index
-	h.Sequence = 0
-	h.VolumeSequence = 0
+// startHostEpoch gives a boot the next epoch of host, and clears the fields that describe the previous one.
+func (tx *tx) startHostEpoch(host *logv1.HostState, boot string) {
+	host.BootId = boot
+	host.Epoch++
+	host.EpochState = logv1.EpochState_EPOCH_STATE_ACTIVE
+	host.HeardRevision = tx.index
+	host.Sequence = 0
+	host.VolumeSequence = 0
 
-	member.ForgetRefusal(h)
-	h.Suspect = false
-	h.Lapsed = false
-	h.Off = false
-	h.Shutdown = nil
-	h.SilentSince = nil
-	h.SilentEarlier = false
-	h.WindowStart = nil
+	member.ForgetRefusal(host)
+	host.Suspect = false
+	host.Lapsed = false
+	host.Off = false
+	host.Shutdown = nil
+	host.SilentSince = nil
+	host.SilentEarlier = false
+	host.WindowStart = nil
 }
 
 // MayNotBoot returns why a boot gets no epoch although the previous epoch is fenced, or "". The
 // reason is always that VMs from before may still be running.
 func (s *State) MayNotBoot(n *logv1.Node, boot string, machine []string) string {
-	if h := n.GetHost(); h.GetEpoch() == 0 || h.BootId == boot {
+	host := n.GetHost()
+	if host.GetEpoch() == 0 || host.BootId == boot { // no other boot has had a lease
 		return ""
 	}
 	return s.previousEpoch(n).Refusal(boot, machine)
@@ -85,26 +95,28 @@ func (s *State) NeedsFence(n *logv1.Node, boot string, machine []string) bool {
 	return n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE && s.previousEpoch(n).NeedsFence(boot, machine)
 }
 
+// previousEpoch describes the current epoch of a host to package member, which decides on the next one.
 func (s *State) previousEpoch(n *logv1.Node) member.PreviousBoot {
-	p := member.PreviousBoot{
+	previous := member.PreviousBoot{
 		Node:          n,
 		VMs:           map[logv1.LeaseClass]string{},
 		OnlyVoter:     slices.Equal(s.meta.Voters, []uint64{n.Id}),
 		LongWindowEnd: s.windowEndClause(n, true),
 	}
 	for _, vm := range s.placedOn(n.Id) {
-		p.VMs[record.EnforcedLease(vm, n)] = vm.Name
+		previous.VMs[record.EnforcedLease(vm, n)] = vm.Name
 	}
-	return p
+	return previous
 }
 
 // isAboutToGetLease reports whether a host responds, and the reason for which it got no lease has ended.
 func (s *State) isAboutToGetLease(n *logv1.Node) bool {
-	return n.GetHost().GetRefusedBoot() != "" && !n.Lost && s.Refused(n) == ""
+	wasRefused := n.GetHost().GetRefusedBoot() != ""
+	return wasRefused && !n.Lost && s.Refused(n) == ""
 }
 
-// Refused returns why a host that responds gets no lease; "" for one that does not respond, or has
-// its lease.
+// Refused returns why a host that responds gets no lease. The result is "" if the host does not respond,
+// or has its lease.
 func (s *State) Refused(n *logv1.Node) string {
 	if n.GetHost().GetRefusedBoot() == "" {
 		return ""
@@ -112,38 +124,39 @@ func (s *State) Refused(n *logv1.Node) string {
 	return s.MayNotBoot(n, n.Host.RefusedBoot, n.Host.RefusedMachineIds)
 }
 
-// Unready returns why a host takes no new VM, with the remedy; "" for one that may take some.
+// Unready returns why a host takes no new VM, with the remedy, or "" if it may take some.
 func (s *State) Unready(n *logv1.Node) string {
-	h := n.GetHost()
+	host := n.GetHost()
 	refused := s.Refused(n)
+
 	switch {
-	case h == nil:
+	case host == nil:
 		return ""
 	case refused != "":
 		return "the node responds, but gets no lease: " + refused
 	case n.Lost:
 		return fmt.Sprintf("the node was removed as lost, and its VMs may still run on the machine; "+
 			"if the machine is off, run 'blixard node confirm-off %s'", n.Name)
-	case h.Epoch == 0:
+	case host.Epoch == 0:
 		return "the node has not responded since it joined"
-	case h.Shutdown.GetComplete():
+	case host.Shutdown.GetComplete():
 		return text.NodeShutDown.With()
-	case h.Lapsed:
+	case host.Lapsed:
 		return "the node responds, but its lease has expired, which has ended its VMs with short leases; it gets a new lease within one lease"
 	case isUnresponsive(n):
 		return fmt.Sprintf("the node has not responded%s; if its machine is off, 'blixard node confirm-off %s' lets its VMs start elsewhere at once",
 			record.DescribeSilence(n), n.Name)
-	case h.Facts.GetDiskHangs():
+	case host.Facts.GetDiskHangs():
 		return text.NodeDiskHangs.With()
-	case h.Shutdown != nil:
+	case host.Shutdown != nil:
 		return text.HostShutsDown.With()
 	case n.Drain != nil:
 		return fmt.Sprintf("the node is drained until 'blixard node uncordon %s'", n.Name)
 	case n.Cordoned:
 		return fmt.Sprintf("the node is cordoned until 'blixard node uncordon %s'", n.Name)
-	case h.Facts.GetDiskShortage() != nil:
+	case host.Facts.GetDiskShortage() != nil:
 		return fmt.Sprintf("the disk of the node is nearly full; new VMs are placed here when %d MiB are free; "+
-			"'blixard disk list --orphaned' shows what can be deleted", h.Facts.DiskShortage.NeededMib)
+			"'blixard disk list --orphaned' shows what can be deleted", host.Facts.DiskShortage.NeededMib)
 	}
 	return ""
 }
@@ -151,10 +164,15 @@ func (s *State) Unready(n *logv1.Node) string {
 // recordClone records that two machines use the identity of one host.
 func (tx *tx) recordClone(op *logv1.CloneOp) *logv1.Response {
 	n := tx.Node(op.NodeId)
-	if n.GetHost() == nil || n.Host.Epoch != op.Epoch || n.Host.BootId == op.BootId {
+	if n.GetHost() == nil || n.Host.Epoch != op.Epoch {
 		return nil
 	}
-	tx.recordRefusedBoot(n, vocab.EventHostCloned, &logv1.HostBootOp{BootId: op.BootId}, text.TwoMachines.With(n.Host.BootId))
+	if n.Host.BootId == op.BootId { // the boot that owns the epoch is not the clone
+		return nil
+	}
+
+	cloneBoot := &logv1.HostBootOp{BootId: op.BootId}
+	tx.recordRefusedBoot(n, vocab.EventHostCloned, cloneBoot, text.TwoMachines.With(n.Host.BootId))
 	return nil
 }
 
@@ -164,53 +182,59 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind vocab.EventType, op *logv1
 		return
 	}
 
-	n := clone(old)
-	n.Host.RefusedBoots = append(n.Host.RefusedBoots, string(kind)+" "+op.BootId)
-	if excess := len(n.Host.RefusedBoots) - tx.retention.RefusedBoots; excess > 0 {
-		n.Host.RefusedBoots = n.Host.RefusedBoots[excess:]
-	}
-	if n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE && kind != vocab.EventHostCloned { // a fence may overtake the report of a clone
-		n.Host.Suspect = false
-		n.Host.RefusedBoot = op.BootId
-		n.Host.RefusedMachineIds = op.Facts.GetMachineIds()
-		n.Host.HeardRevision = tx.index
+	node := clone(old)
+	host := node.Host
+	host.RefusedBoots = append(host.RefusedBoots, string(kind)+" "+op.BootId)
+	if excess := len(host.RefusedBoots) - tx.retention.RefusedBoots; excess > 0 {
+		host.RefusedBoots = host.RefusedBoots[excess:]
 	}
 
-	tx.putRecord(nodeKey(n.Id), n)
-	tx.addEvent(kind, "", n.Name, text.HostRefused.With(op.BootId, why))
+	// A fenced host whose new boot is refused is shown as responding. The report of a clone does not
+	// count, because it may be older than the fence.
+	isFenced := host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE
+	if isFenced && kind != vocab.EventHostCloned {
+		host.Suspect = false
+		host.RefusedBoot = op.BootId
+		host.RefusedMachineIds = op.Facts.GetMachineIds()
+		host.HeardRevision = tx.index
+	}
+
+	tx.putRecord(nodeKey(node.Id), node)
+	tx.addEvent(kind, "", node.Name, text.HostRefused.With(op.BootId, why))
 }
 
 // carryOverVMs moves the placements on a host into its new epoch, and stores the VMs and the node. A
 // VM keeps its incarnation even after a reboot. Otherwise the host would remove its files, including
 // the count of attempts.
-func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
-	for _, vm := range tx.placedOn(n.Id) {
+func (tx *tx) carryOverVMs(node *logv1.Node, isReboot bool) {
+	for _, vm := range tx.placedOn(node.Id) {
 		vm = clone(vm)
 		if record.IsMigrating(vm) { // the previous epoch has ended without a fence
-			tx.abortMigration(vm, n, text.WasLost.With(n.Name))
+			tx.abortMigration(vm, node, text.WasLost.With(node.Name))
 		}
 
-		p := record.PlacementOn(vm, n.Id)
-		p.Epoch = n.Host.Epoch
-		if reboot { // no instance with a looser lease is left
-			p.Lease = 0
-			p.LeaseMs = 0
-			tx.setTargetLease(vm, p, n)
+		placed := record.PlacementOn(vm, node.Id)
+		placed.Epoch = node.Host.Epoch
+		if isReboot { // no instance with a looser lease is left
+			placed.Lease = 0
+			placed.LeaseMs = 0
+			tx.setTargetLease(vm, placed, node)
 		}
 
-		if record.IsStandbyOn(vm, n.Id) { // the migration has ended, so only the removal is left
+		if record.IsStandbyOn(vm, node.Id) { // the migration has ended, so only the removal is left
 			vm.Migration.AssignmentRevision = tx.index
 			tx.putRecord(vmKey(vm.Name), vm)
 			continue
 		}
+
 		if !vm.Deleting && !record.HasFinished(vm) {
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "HostReturned", text.NewEpochUnreported.With())
 		}
 		tx.putAssignment(vm, nil)
 	}
 
-	n.Host.Revision = tx.index
-	tx.putRecord(nodeKey(n.Id), n)
+	node.Host.Revision = tx.index
+	tx.putRecord(nodeKey(node.Id), node)
 }
 
 // setSuspect marks a host that has missed its Syncs or lost its lease, or clears the mark. A suspect host gets no new
@@ -218,53 +242,66 @@ func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 // unresponsive instead.
 func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
-	if op.Lapsed && old.GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE {
-		op = &logv1.SuspectOp{Epoch: op.Epoch} // after the fence, the report only shows that the host responds
-	}
 	if old.GetHost() == nil || old.Host.Epoch != op.Epoch {
 		return nil
+	}
+
+	// After the fence, the report of an expired lease only shows that the host responds.
+	isActive := old.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+	if op.Lapsed && !isActive {
+		op = &logv1.SuspectOp{Epoch: op.Epoch}
 	}
 	if old.Host.Suspect == op.Suspect && old.Host.Lapsed == op.Lapsed {
 		return nil
 	}
 
-	n := clone(old)
-	h := n.Host
-	h.Suspect = op.Suspect
-	h.HeardRevision = tx.index
-	if h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
-		h.Lapsed = op.Lapsed
-		h.SilentSince = nil
-		h.SilentEarlier = op.UnknownOutage
-		h.WindowStart = nil
-		if op.Suspect && !op.Lapsed {
-			missedNs := 3 * int64(tx.meta.Settings.GetRenewMs()) * record.Millisecond // three Syncs
-			h.SilentSince = tx.timeBefore(missedNs + op.OutageNs)
-			h.WindowStart = tx.timeBefore(missedNs)
-		}
+	node := clone(old)
+	host := node.Host
+	host.Suspect = op.Suspect
+	host.HeardRevision = tx.index
+	if isActive {
+		tx.recordSilence(host, op)
 	}
 
 	// A machine that responds is on, and an off fence would release VMs that still run there.
 	responds := !op.Suspect || op.Lapsed
-	if responds && h.Off {
-		h.Off = false
-		tx.addEvent(vocab.EventHostNotOff, "", n.Name, text.HostNotOff.With())
-	}
-	if h.RefusedBoot != "" {
-		member.ForgetRefusal(h)
-		tx.retryPending() // VMs that have waited for its lease come before new ones
+	if responds && host.Off {
+		host.Off = false
+		tx.addEvent(vocab.EventHostNotOff, "", node.Name, text.HostNotOff.With())
 	}
 
-	tx.putRecord(nodeKey(n.Id), n)
+	if host.RefusedBoot != "" {
+		member.ForgetRefusal(host)
+		tx.retryPending() // VMs that have waited for its lease come before new ones
+	}
+	tx.putRecord(nodeKey(node.Id), node)
+
 	switch {
 	case op.Lapsed:
-		tx.addEvent(vocab.EventHostSuspect, "", n.Name, text.HostLapsed.With())
+		tx.addEvent(vocab.EventHostSuspect, "", node.Name, text.HostLapsed.With())
 	case op.Suspect:
-		tx.addEvent(vocab.EventHostSuspect, "", n.Name, text.HostSuspect.With())
+		tx.addEvent(vocab.EventHostSuspect, "", node.Name, text.HostSuspect.With())
 	default:
-		tx.addEvent(vocab.EventHostHeard, "", n.Name, text.HostHeard.With())
+		tx.addEvent(vocab.EventHostHeard, "", node.Name, text.HostHeard.With())
 	}
 	return nil
+}
+
+// recordSilence records in host since when it has not responded, or that it responds again. The times are
+// estimates for messages, and no fence depends on them.
+func (tx *tx) recordSilence(host *logv1.HostState, op *logv1.SuspectOp) {
+	host.Lapsed = op.Lapsed
+	host.SilentSince = nil
+	host.SilentEarlier = op.UnknownOutage
+	host.WindowStart = nil
+
+	isSilent := op.Suspect && !op.Lapsed
+	if isSilent {
+		const missedSyncs = 3 // after so many, the leader marks a host as suspect
+		missedNs := missedSyncs * int64(tx.meta.Settings.GetRenewMs()) * record.Millisecond
+		host.SilentSince = tx.timeBefore(missedNs + op.OutageNs)
+		host.WindowStart = tx.timeBefore(missedNs)
+	}
 }
 
 // cordonNode begins a cordon, or ends a cordon and the drain that may belong to it.
@@ -280,13 +317,14 @@ func (tx *tx) cordonNode(op *logv1.CordonOp) *logv1.Response {
 		return nodeResponse(old)
 	}
 
-	n := clone(old)
-	n.Cordoned = op.Cordoned
-	tx.putRecord(nodeKey(n.Id), n)
+	node := clone(old)
+	node.Cordoned = op.Cordoned
+	tx.putRecord(nodeKey(node.Id), node)
+
 	if op.Cordoned {
-		tx.addEvent(vocab.EventNodeCordoned, "", n.Name, text.NodeCordoned.With())
+		tx.addEvent(vocab.EventNodeCordoned, "", node.Name, text.NodeCordoned.With())
 	} else {
-		tx.addEvent(vocab.EventNodeUncordoned, "", n.Name, text.NodeUncordoned.With())
+		tx.addEvent(vocab.EventNodeUncordoned, "", node.Name, text.NodeUncordoned.With())
 	}
-	return nodeResponse(n)
+	return nodeResponse(node)
 }

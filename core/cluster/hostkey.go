@@ -26,29 +26,33 @@ func (s *State) HostKeys() (list []*logv1.HostKey) {
 
 // setHostKey stores a key. If several servers create one at the same time, the first key is kept.
 func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
-	k := op.GetKey()
-	if err := vmspec.ValidateDNSLabel(k.GetVm()); err != nil {
+	key := op.GetKey()
+	if err := vmspec.ValidateDNSLabel(key.GetVm()); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	sizeBytes := len(k.PublicKey) + len(k.AgeRecipient) + len(k.Encrypted)
-	if k.PublicKey == "" || len(k.Encrypted) == 0 || sizeBytes > maxHostKeyBytes {
+	isIncomplete := key.PublicKey == "" || len(key.Encrypted) == 0
+	sizeBytes := len(key.PublicKey) + len(key.AgeRecipient) + len(key.Encrypted)
+	if isIncomplete || sizeBytes > maxHostKeyBytes {
 		return &logv1.Response{Error: text.Invalid("key", text.HostKeyInvalid)}
 	}
-	if err := member.CheckEncrypted(tx.Authority(), k.Encrypted); err != nil {
+	if err := member.CheckEncrypted(tx.Authority(), key.Encrypted); err != nil {
 		return &logv1.Response{Error: err}
 	}
 
 	// A key that is only encrypted again must not return after its VM was deleted.
-	old := tx.HostKey(k.Vm)
-	isFirst := old == nil && k.PublicKey != op.Replaces
+	old := tx.HostKey(key.Vm)
+	isFirst := old == nil && key.PublicKey != op.Replaces
 	replacesStored := old != nil && old.PublicKey == op.Replaces
 	if isFirst || replacesStored {
-		tx.putRecord(hostKeyPrefix+k.Vm, k)
+		tx.putRecord(hostKeyPrefix+key.Vm, key)
 	}
 	return nil
 }
 
 // RunsOn reports whether a node runs a VM, or is the target of its move.
 func RunsOn(vm *logv1.VM, node uint64) bool {
-	return record.PlacementOn(vm, node) != nil && (!record.IsStandbyOn(vm, node) || record.IsMigrating(vm))
+	if record.PlacementOn(vm, node) == nil {
+		return false
+	}
+	return !record.IsStandbyOn(vm, node) || record.IsMigrating(vm)
 }

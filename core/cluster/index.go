@@ -8,111 +8,136 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Each reindex function updates indexes for one changed record, by replacing the entries of the old
-// version with those of the new one. The old version is nil for a creation, and the new one for a
-// deletion.
+// reindexRecord updates all indexes for one changed record.
+//
+// Like each reindex function, it replaces the entries of the old version with those of the new one.
+// old is nil for a creation, and now is nil for a deletion.
 func (s *State) reindexRecord(key string, old, now proto.Message) {
 	reindexRevision(&s.idx.TableRows, key, network.RowRevision(old), network.RowRevision(now))
 	reindexRevision(&s.idx.ByRevision, key, revisionOf(old), revisionOf(now))
 	s.catalog.Update(key, old, now)
 
-	kind := now
+	newest := now
 	if now == nil {
-		kind = old
+		newest = old
 	}
-	switch kind := kind.(type) {
+
+	switch newest := newest.(type) {
 	case *logv1.VM:
-		o, _ := old.(*logv1.VM)
-		n, _ := now.(*logv1.VM)
-		s.reindexVM(o, n)
-		s.addresses.UpdateVM(o, n)
-		s.reindexPorts(o, n)
-		s.reindexHolds(o, n)
-		s.reindexDevices(o, n)
-		s.hosts.UpdateVM(o, n)
-		s.usage.UpdateVM(o, n)
+		old, now := versionsAs[*logv1.VM](old, now)
+		s.reindexVM(old, now)
+		s.addresses.UpdateVM(old, now)
+		s.reindexPorts(old, now)
+		s.reindexHolds(old, now)
+		s.reindexDevices(old, now)
+		s.hosts.UpdateVM(old, now)
+		s.usage.UpdateVM(old, now)
+
 	case *logv1.History:
-		o, _ := old.(*logv1.History)
-		n, _ := now.(*logv1.History)
-		s.usage.UpdateHistory(o, n)
+		old, now := versionsAs[*logv1.History](old, now)
+		s.usage.UpdateHistory(old, now)
+
 	case *logv1.Node:
-		o, _ := old.(*logv1.Node)
-		n, _ := now.(*logv1.Node)
-		s.reindexNode(o, n)
-		s.addresses.UpdateNode(o, n)
-		s.holders.Update(o, n)
-		s.reindexPortSpaces(o, n)
-		s.reindexKey(o.GetKey(), n.GetKey(), key)
-		hasOtherIdentity := o.GetKey() != n.GetKey() || o.GetName() != n.GetName()
-		hasOtherRole := o.GetLost() != n.GetLost() || o.GetServer() != n.GetServer()
-		if hasOtherIdentity || hasOtherRole {
+		old, now := versionsAs[*logv1.Node](old, now)
+		s.reindexNode(old, now)
+		s.addresses.UpdateNode(old, now)
+		s.holders.Update(old, now)
+		s.reindexPortSpaces(old, now)
+		s.reindexKey(old.GetKey(), now.GetKey(), key)
+		if nodeRightsDiffer(old, now) {
 			s.rightsRevision = s.meta.Applied
 		}
+
 	case *logv1.Token:
 		hash := key[len(tokenPrefix):]
 		s.idx.TokenByHash.Delete(hash)
 		if now != nil {
-			s.idx.TokenByHash.Set(hash, kind)
+			s.idx.TokenByHash.Set(hash, newest)
 		}
 		s.rightsRevision = s.meta.Applied
+
 	case *logv1.ClusterVolume:
-		o, _ := old.(*logv1.ClusterVolume)
-		n, _ := now.(*logv1.ClusterVolume)
-		s.reindexVolume(o, n)
+		old, now := versionsAs[*logv1.ClusterVolume](old, now)
+		s.reindexVolume(old, now)
+
 	case *logv1.ClusterNetwork:
-		o, _ := old.(*logv1.ClusterNetwork)
-		n, _ := now.(*logv1.ClusterNetwork)
-		s.addresses.UpdateNetwork(o, n)
+		old, now := versionsAs[*logv1.ClusterNetwork](old, now)
+		s.addresses.UpdateNetwork(old, now)
+
 	case *logv1.FloatingAddress:
-		s.addresses.Reserve(kind.Address, now != nil)
+		s.addresses.Reserve(newest.Address, now != nil)
+
 	case *logv1.VMSnapshot:
-		o, _ := old.(*logv1.VMSnapshot)
-		n, _ := now.(*logv1.VMSnapshot)
-		s.reindexSnapshot(o, n)
+		old, now := versionsAs[*logv1.VMSnapshot](old, now)
+		s.reindexSnapshot(old, now)
+
 	case *logv1.User:
-		o, _ := old.(*logv1.User)
-		n, _ := now.(*logv1.User)
-		s.reindexKey(o.GetKey(), n.GetKey(), userPrefix+n.GetName())
+		old, now := versionsAs[*logv1.User](old, now)
+		s.reindexKey(old.GetKey(), now.GetKey(), userPrefix+now.GetName())
 		s.rightsRevision = s.meta.Applied
+
 	case *logv1.DedupeRecord:
-		o, _ := old.(*logv1.DedupeRecord)
-		n, _ := now.(*logv1.DedupeRecord)
-		s.indexAnswer(key, o, -1)
-		s.indexAnswer(key, n, 1)
+		const remove = -1
+		const add = 1
+		old, now := versionsAs[*logv1.DedupeRecord](old, now)
+		s.indexAnswer(key, old, remove)
+		s.indexAnswer(key, now, add)
+
 	case *logv1.ArtifactRecord:
-		o, _ := old.(*logv1.ArtifactRecord)
-		n, _ := now.(*logv1.ArtifactRecord)
-		reindexImage(&s.idx, o, n)
+		old, now := versionsAs[*logv1.ArtifactRecord](old, now)
+		reindexImage(&s.idx, old, now)
+
 	case *logv1.Removed:
-		if o, _ := old.(*logv1.Removed); o != nil {
+		old, now := versionsAs[*logv1.Removed](old, now)
+		if old != nil {
 			s.tombstoneCount--
 		}
-		if n, _ := now.(*logv1.Removed); n != nil {
+		if now != nil {
 			s.tombstoneCount++
 		}
+
 	case *logv1.Event:
-		if o, _ := old.(*logv1.Event); o != nil {
-			s.eventBytes -= eventSize(o)
+		old, now := versionsAs[*logv1.Event](old, now)
+		if old != nil {
+			s.eventBytes -= eventSize(old)
 		}
-		if n, _ := now.(*logv1.Event); n != nil {
-			s.eventBytes += eventSize(n)
+		if now != nil {
+			s.eventBytes += eventSize(now)
 		}
 	}
 }
 
+// versionsAs converts both versions of a record to their type. A missing version becomes a nil pointer.
+func versionsAs[M proto.Message](old, now proto.Message) (M, M) {
+	typedOld, _ := old.(M)
+	typedNow, _ := now.(M)
+	return typedOld, typedNow
+}
+
+// nodeRightsDiffer reports whether a change of a node can change what a caller may do.
+func nodeRightsDiffer(old, now *logv1.Node) bool {
+	hasOtherIdentity := old.GetKey() != now.GetKey() || old.GetName() != now.GetName()
+	hasOtherRole := old.GetLost() != now.GetLost() || old.GetServer() != now.GetServer()
+	return hasOtherIdentity || hasOtherRole
+}
+
 // reindexRevision moves key to its new revision in an index. A revision of 0 stands for no entry.
 func reindexRevision(index *sortedIndex[string, string], key string, from, to uint64) {
-	if from != to && from != 0 {
+	if from == to {
+		return
+	}
+
+	if from != 0 {
 		index.Delete(sortKey(from) + key)
 	}
-	if from != to && to != 0 {
+	if to != 0 {
 		index.Set(sortKey(to)+key, key)
 	}
 }
 
 // revisionOf returns the revision of a resource that watchers get, or 0 for another record.
 func revisionOf(record proto.Message) uint64 {
-	if v, _ := record.(*logv1.ClusterVolume); v.GetOwner() != "" {
+	if volume, _ := record.(*logv1.ClusterVolume); volume.GetOwner() != "" { // a disk is part of its VM
 		return 0
 	}
 	if r, ok := record.(Resource); ok {
@@ -130,149 +155,192 @@ type side struct {
 // sidesOf returns the VM's active placement, and the standby placement of its migration. A missing
 // placement has a nil p.
 func sidesOf(vm *logv1.VM) [2]side {
-	m := vm.GetMigration()
-	return [2]side{{vm.GetPlacement(), vm.GetAssignmentRevision()}, {m.GetOther(), m.GetAssignmentRevision()}}
+	migration := vm.GetMigration()
+	return [2]side{
+		{p: vm.GetPlacement(), revision: vm.GetAssignmentRevision()},
+		{p: migration.GetOther(), revision: migration.GetAssignmentRevision()},
+	}
 }
 
-func sameSides(o, n [2]side) bool {
-	for i := range o {
-		if o[i].p.GetNodeId() != n[i].p.GetNodeId() {
+// sameSides reports whether two versions of a VM are on the same hosts, with the same assignment revisions.
+func sameSides(old, now [2]side) bool {
+	for i := range old {
+		if old[i].p.GetNodeId() != now[i].p.GetNodeId() {
 			return false
 		}
-		if o[i].p != nil && o[i].revision != n[i].revision {
+		if old[i].p != nil && old[i].revision != now[i].revision {
 			return false
 		}
 	}
 	return true
 }
 
-func (s *State) reindexVM(o, n *logv1.VM) {
-	was := sidesOf(o)
-	is := sidesOf(n)
-	samePlaces := o.GetUid() == n.GetUid() && sameSides(was, is)
-	hadStandby := was[1].p != nil
-	hasStandby := is[1].p != nil
-
-	if o != nil {
-		if o.Uid != n.GetUid() {
-			s.idx.VMByUID.Delete(o.Uid)
+func (s *State) reindexVM(old, now *logv1.VM) {
+	if old.GetUid() != now.GetUid() {
+		if old != nil {
+			s.idx.VMByUID.Delete(old.Uid)
 		}
-		for _, at := range was {
-			if at.p != nil && !samePlaces {
-				s.idx.PlacedVMs.Delete(sortKey(at.p.NodeId) + o.Uid)
-				s.idx.Assignments.Delete(sortKey(at.p.NodeId) + sortKey(at.revision) + o.Uid)
-			}
-		}
-		if record.NeedsHost(o) {
-			s.idx.PendingVMs.Delete(pendingKey(o))
-		}
-		if o.GetPlacement().GetLeaving() {
-			s.idx.LeavingVMs.Delete(sortKey(o.Placement.NodeId) + pendingKey(o))
-		}
-		if hadStandby && !hasStandby {
-			s.idx.MigratingVMs.Delete(o.Name)
-		}
-		for _, id := range o.PreparedNodes {
-			s.idx.PreparedRunners.Delete(sortKey(id) + o.Uid)
-		}
-		if r := o.Restore; r != nil {
-			s.idx.Restores.Delete(r.Uid + "/" + o.Uid)
+		if now != nil {
+			s.idx.VMByUID.Set(now.Uid, now.Name)
 		}
 	}
 
-	if n != nil {
-		if o.GetUid() != n.Uid {
-			s.idx.VMByUID.Set(n.Uid, n.Name)
-		}
-		for _, at := range is {
-			if at.p != nil && !samePlaces {
-				s.idx.PlacedVMs.Set(sortKey(at.p.NodeId)+n.Uid, struct{}{})
-				s.idx.Assignments.Set(sortKey(at.p.NodeId)+sortKey(at.revision)+n.Uid, n.Name)
-			}
-		}
-		if record.NeedsHost(n) {
-			s.idx.PendingVMs.Set(pendingKey(n), n.Name)
-		}
-		if n.GetPlacement().GetLeaving() {
-			s.idx.LeavingVMs.Set(sortKey(n.Placement.NodeId)+pendingKey(n), n.Name)
-		}
-		if hasStandby && !hadStandby {
-			s.idx.MigratingVMs.Set(n.Name, struct{}{})
-		}
-		if n.Runner != nil {
-			for _, id := range n.PreparedNodes {
-				s.idx.PreparedRunners.Set(sortKey(id)+n.Uid, struct{}{})
-			}
-		}
-		if r := n.Restore; r != nil {
-			s.idx.Restores.Set(r.Uid+"/"+n.Uid, n.Name)
-		}
+	s.reindexPlacements(old, now)
+
+	hadStandby := old.GetMigration().GetOther() != nil
+	hasStandby := now.GetMigration().GetOther() != nil
+	switch {
+	case hadStandby && !hasStandby:
+		s.idx.MigratingVMs.Delete(old.Name)
+	case hasStandby && !hadStandby:
+		s.idx.MigratingVMs.Set(now.Name, struct{}{})
+	}
+
+	if old != nil {
+		s.unindexVMWork(old)
+	}
+	if now != nil {
+		s.indexVMWork(now)
 	}
 }
 
-func (s *State) reindexKey(old, now, record string) {
-	if old == now {
+// reindexPlacements updates idx.PlacedVMs and idx.Assignments.
+func (s *State) reindexPlacements(old, now *logv1.VM) {
+	oldSides := sidesOf(old)
+	newSides := sidesOf(now)
+	if old.GetUid() == now.GetUid() && sameSides(oldSides, newSides) {
 		return
 	}
-	s.idx.OwnerByPublicKey.Delete(old)
-	if now != "" {
-		s.idx.OwnerByPublicKey.Set(now, record)
+
+	for _, side := range oldSides {
+		if side.p != nil {
+			s.idx.PlacedVMs.Delete(sortKey(side.p.NodeId) + old.Uid)
+			s.idx.Assignments.Delete(sortKey(side.p.NodeId) + sortKey(side.revision) + old.Uid)
+		}
+	}
+	for _, side := range newSides {
+		if side.p != nil {
+			s.idx.PlacedVMs.Set(sortKey(side.p.NodeId)+now.Uid, struct{}{})
+			s.idx.Assignments.Set(sortKey(side.p.NodeId)+sortKey(side.revision)+now.Uid, now.Name)
+		}
 	}
 }
 
-func (s *State) reindexNode(o, n *logv1.Node) {
-	if n != nil {
-		s.idx.NodeByID.Set(n.Id, n)
+// indexVMWork indexes the work that a VM causes: to place it, move it, keep its runner ready or start it from a snapshot.
+func (s *State) indexVMWork(vm *logv1.VM) {
+	if record.NeedsHost(vm) {
+		s.idx.PendingVMs.Set(pendingKey(vm), vm.Name)
+	}
+	if vm.Placement.GetLeaving() {
+		s.idx.LeavingVMs.Set(sortKey(vm.Placement.NodeId)+pendingKey(vm), vm.Name)
+	}
+	if vm.Runner != nil {
+		for _, id := range vm.PreparedNodes {
+			s.idx.PreparedRunners.Set(sortKey(id)+vm.Uid, struct{}{})
+		}
+	}
+	if vm.Restore != nil {
+		s.idx.Restores.Set(vm.Restore.Uid+"/"+vm.Uid, vm.Name)
+	}
+}
+
+// unindexVMWork undoes indexVMWork.
+func (s *State) unindexVMWork(vm *logv1.VM) {
+	if record.NeedsHost(vm) {
+		s.idx.PendingVMs.Delete(pendingKey(vm))
+	}
+	if vm.Placement.GetLeaving() {
+		s.idx.LeavingVMs.Delete(sortKey(vm.Placement.NodeId) + pendingKey(vm))
+	}
+	for _, id := range vm.PreparedNodes {
+		s.idx.PreparedRunners.Delete(sortKey(id) + vm.Uid)
+	}
+	if vm.Restore != nil {
+		s.idx.Restores.Delete(vm.Restore.Uid + "/" + vm.Uid)
+	}
+}
+
+// reindexKey updates idx.OwnerByPublicKey for the node or user that is stored under recordKey.
+func (s *State) reindexKey(oldPublicKey, newPublicKey, recordKey string) {
+	if oldPublicKey == newPublicKey {
+		return
+	}
+
+	s.idx.OwnerByPublicKey.Delete(oldPublicKey)
+	if newPublicKey != "" {
+		s.idx.OwnerByPublicKey.Set(newPublicKey, recordKey)
+	}
+}
+
+func (s *State) reindexNode(old, now *logv1.Node) {
+	if now != nil {
+		s.idx.NodeByID.Set(now.Id, now)
 	} else {
-		s.idx.NodeByID.Delete(o.Id)
+		s.idx.NodeByID.Delete(old.Id)
 	}
-	if o.GetName() != n.GetName() {
-		if o != nil {
-			s.idx.NodeByName.Delete(o.Name)
+
+	if old.GetName() != now.GetName() {
+		if old != nil {
+			s.idx.NodeByName.Delete(old.Name)
 		}
-		if n != nil {
-			s.idx.NodeByName.Set(n.Name, n.Id)
+		if now != nil {
+			s.idx.NodeByName.Set(now.Name, now.Id)
 		}
 	}
 
-	wasServer := IsServer(o)
-	isServer := IsServer(n)
-	switch {
-	case wasServer && !isServer:
-		s.idx.Servers.Delete(o.Id)
-	case isServer && !wasServer:
-		s.idx.Servers.Set(n.Id, struct{}{})
-	}
-	isListedDifferently := o.GetServer() != n.GetServer() || o.GetName() != n.GetName() || o.GetAddress() != n.GetAddress()
-	if (wasServer || isServer) && isListedDifferently {
-		s.serversVersion++
-	}
-
-	wasDrained := mayNeedDrainStep(o)
-	isDrained := mayNeedDrainStep(n)
+	wasDrained := mayNeedDrainStep(old)
+	isDrained := mayNeedDrainStep(now)
 	switch {
 	case wasDrained && !isDrained:
-		s.idx.DrainedNodes.Delete(o.Id)
+		s.idx.DrainedNodes.Delete(old.Id)
 	case isDrained && !wasDrained:
-		s.idx.DrainedNodes.Set(n.Id, struct{}{})
+		s.idx.DrainedNodes.Set(now.Id, struct{}{})
 	}
 
+	s.reindexServers(old, now)
+	s.recountHosts(old, now)
+	s.hosts.Update(old, now, s.vcpuOvercommit())
+}
+
+// reindexServers updates idx.Servers, and advances serversVersion if the list of servers changes.
+func (s *State) reindexServers(old, now *logv1.Node) {
+	wasServer := IsServer(old)
+	isServer := IsServer(now)
+	switch {
+	case !wasServer && !isServer:
+		return
+	case !isServer:
+		s.idx.Servers.Delete(old.Id)
+	case !wasServer:
+		s.idx.Servers.Set(now.Id, struct{}{})
+	}
+
+	isListedDifferently := old.GetServer() != now.GetServer() ||
+		old.GetName() != now.GetName() ||
+		old.GetAddress() != now.GetAddress()
+	if isListedDifferently {
+		s.serversVersion++
+	}
+}
+
+// recountHosts updates networkModes and hostCount.
+func (s *State) recountHosts(old, now *logv1.Node) {
+	// The loop skips a mode that this version does not know.
 	for mode := range logv1.NetworkMode(len(s.networkModes)) {
-		if o != nil && o.Host.GetNetwork().GetMode() == mode {
+		if old != nil && old.Host.GetNetwork().GetMode() == mode {
 			s.networkModes[mode]--
 		}
-		if n != nil && n.Host.GetNetwork().GetMode() == mode {
+		if now != nil && now.Host.GetNetwork().GetMode() == mode {
 			s.networkModes[mode]++
 		}
 	}
 
-	if o.GetHost() != nil {
+	if old.GetHost() != nil {
 		s.hostCount--
 	}
-	if n.GetHost() != nil {
+	if now.GetHost() != nil {
 		s.hostCount++
 	}
-	s.hosts.Update(o, n, s.vcpuOvercommit())
 }
 
 // isUnused reports whether an artifact has no user and no name, so that it can be collected.
@@ -288,9 +356,13 @@ func isUnused(a *logv1.ArtifactRecord) bool {
 // pendingKey returns a key that sorts VMs by highest priority, then oldest first.
 func pendingKey(vm *logv1.VM) string {
 	priority := vm.GetSpec().GetPriority()
-	return sortKey(uint64(1<<31-int64(priority))) + sortKey(uint64(vm.CreateTime.GetSeconds())) + vm.Uid
+
+	rank := uint64(1<<31 - int64(priority)) // positive for each int32, and lower for a higher priority
+	created := uint64(vm.CreateTime.GetSeconds())
+	return sortKey(rank) + sortKey(created) + vm.Uid
 }
 
+// vcpuOvercommit returns how many vCPUs may be placed on one CPU, in thousandths. The result is at least one vCPU.
 func (s *State) vcpuOvercommit() uint64 {
-	return uint64(max(s.meta.GetSettings().GetVcpuOvercommitMilli(), 1000))
+	return uint64(max(s.meta.GetSettings().GetVcpuOvercommitMilli(), milliPerVCPU))
 }

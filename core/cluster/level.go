@@ -49,14 +49,15 @@ func (tx *tx) raiseLevel() {
 		}
 	}
 
-	least := uint32(math.MaxUint32)
+	const noMember = math.MaxUint32
+	least := uint32(noMember)
 	tx.Nodes(func(n *logv1.Node) bool {
 		if n.Level < least && limitsLevel(n) {
 			least = n.Level
 		}
-		return least > current
+		return least > current // otherwise the level can't rise, and the scan ends
 	})
-	if least == math.MaxUint32 || least <= current {
+	if least == noMember || least <= current {
 		return
 	}
 

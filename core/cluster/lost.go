@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 
@@ -39,34 +38,44 @@ func isRemnant(n *logv1.Node) bool {
 
 // isResponding reports whether the boot that owns the host's epoch sends Syncs.
 func isResponding(n *logv1.Node) bool {
-	h := n.GetHost()
-	if h.GetEpoch() == 0 {
+	host := n.GetHost()
+	if host.GetEpoch() == 0 {
 		return false
 	}
 
-	missesSyncs := h.Suspect && !h.Lapsed
-	return !missesSyncs && (n.Lost || h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE)
+	missesSyncs := host.Suspect && !host.Lapsed
+	mayOwnEpoch := n.Lost || host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE // a lost host is fenced even if it responds
+	return mayOwnEpoch && !missesSyncs
 }
 
 // refuseResponding returns the refusal of an operation that requires an unresponsive host.
 func (s *State) refuseResponding(n *logv1.Node) *logv1.Response {
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.StillResponds, n.Name, 4*s.meta.Settings.GetRenewMs()/1000+1)
+	// A host that has just failed is marked as suspect within this time.
+	suspectAfterSeconds := 4*s.meta.Settings.GetRenewMs()/1000 + 1
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.StillResponds, n.Name, suspectAfterSeconds)
 }
 
 // confirmOff records that a host's machine was off since its last Sync.
 func (tx *tx) confirmOff(op *logv1.ConfirmOffOp) *logv1.Response {
-	old := tx.NodeByName(op.Name)
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	switch {
-	case old == nil:
+	old := tx.NodeByName(op.Name)
+	if old == nil {
 		return noNode(op.Name)
-	case old.Host.GetEpoch() == 0:
+	}
+	if old.Host.GetEpoch() == 0 {
 		return refuse(code, text.NeverRanVMs, op.Name)
-	case op.Epoch != 0 && op.Epoch != old.Host.Epoch:
+	}
+
+	// The confirmation is about one outage. A host that has returned since, or that responds, may run VMs.
+	if op.Epoch != 0 && op.Epoch != old.Host.Epoch {
 		return refuse(code, text.HostReturned, op.Name)
-	case isResponding(old):
+	}
+	if isResponding(old) {
 		return tx.refuseResponding(old)
-	case old.Host.Off || old.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF:
+	}
+
+	isConfirmed := old.Host.Off || old.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
+	if isConfirmed {
 		return nodeResponse(old)
 	}
 
@@ -82,49 +91,62 @@ func (tx *tx) markOff(n *logv1.Node) {
 	tx.addEvent(vocab.EventHostOff, "", n.Name, text.HostOff.With())
 }
 
-// loseNode removes a node that does not respond or is evicted. The copy n is modified, and then stored or deleted.
-func (tx *tx) loseNode(n *logv1.Node, off bool) {
-	tx.addEvent(vocab.EventNodeLost, "", n.Name, text.NodeLost.With())
-	n.Lost = true
-	tx.deleteLocalUsers(n.Id)
-	tx.revokeTokens(func(t *logv1.Token) bool { return ActsAtNode(t.Creator, n.Name) })
+// loseNode removes a node that does not respond or is evicted. node must be a copy, and is stored or deleted.
+func (tx *tx) loseNode(node *logv1.Node, isOff bool) {
+	tx.addEvent(vocab.EventNodeLost, "", node.Name, text.NodeLost.With())
+	node.Lost = true
+	tx.deleteLocalUsers(node.Id)
+	tx.revokeTokens(func(t *logv1.Token) bool { return ActsAtNode(t.Creator, node.Name) })
 
-	mayBeMarkedOff := n.Host.GetEpoch() != 0 && n.Host.RefusedBoot == "" && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF
-	if off && mayBeMarkedOff {
-		tx.markOff(n)
+	if isOff && mayBeMarkedOff(node.Host) {
+		tx.markOff(node)
 	}
 
-	n.Name = tx.freeName(n.Name, "-lost")
-	tx.putRecord(nodeKey(n.Id), n)
-	n = clone(n) // the stored record is immutable
+	node.Name = tx.freeName(node.Name, "-lost")
+	tx.putRecord(nodeKey(node.Id), node)
+	node = clone(node) // the stored record is immutable
 	tx.raiseLevel()
-	tx.propagateNodeName(n)
+	tx.propagateNodeName(node)
 
-	for _, vm := range tx.placedOn(n.Id) {
-		if record.IsMigrating(vm) && record.IsStandbyOn(vm, n.Id) { // the migration must not switch to this node
+	// No migration may switch to this node.
+	for _, vm := range tx.placedOn(node.Id) {
+		if record.IsMigrating(vm) && record.IsStandbyOn(vm, node.Id) {
 			vm = copyVM(vm)
-			tx.abortMigration(vm, n, text.RemovedAsLost.With(n.Name))
+			tx.abortMigration(vm, node, text.RemovedAsLost.With(node.Name))
 			tx.putRecord(vmKey(vm.Name), vm)
 		}
 	}
-	tx.releaseLost(n)
+
+	tx.releaseLost(node)
 }
 
-// releaseLost releases the fenced VMs of a lost host, and retires the host after the last one. The
-// copy n is modified, and then stored or deleted.
+// mayBeMarkedOff reports whether a host has an epoch that an off fence has yet to end. host may be nil.
+func mayBeMarkedOff(host *logv1.HostState) bool {
+	if host.GetEpoch() == 0 {
+		return false
+	}
+	if host.RefusedBoot != "" { // a machine responds under this identity
+		return false
+	}
+	return host.EpochState != logv1.EpochState_EPOCH_STATE_OFF
+}
+
+// releaseLost releases the fenced VMs of a lost host, and retires the host after the last one.
+// node must be a copy, and is stored or deleted.
 //
 // A VM that was bound to the host has lost its disks. Such a VM is left stopped, so its owner can
 // decide whether to start it without them.
-func (tx *tx) releaseLost(n *logv1.Node) {
-	for _, vm := range tx.placedOn(n.Id) {
-		if !tx.isFencedFor(n, vm) {
+func (tx *tx) releaseLost(node *logv1.Node) {
+	for _, vm := range tx.placedOn(node.Id) {
+		// The removal does not end a VM: the machine may only be cut off.
+		if !tx.isFencedFor(node, vm) {
 			continue
 		}
 
-		vm, _ = tx.cancelRestore(vm, n, text.RestoreHostLost)
-		why := text.GoneWithHost.With(n.Name)
-		if record.IsStandbyOn(vm, n.Id) {
-			tx.releaseStandby(copyVM(vm), n, why)
+		vm, _ = tx.cancelRestore(vm, node, text.RestoreHostLost)
+		why := text.GoneWithHost.With(node.Name)
+		if record.IsStandbyOn(vm, node.Id) {
+			tx.releaseStandby(copyVM(vm), node, why)
 			continue
 		}
 
@@ -133,35 +155,35 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 			vm = clone(vm)
 			vm.Run = false
 			clearPause(vm)
-			tx.loseDisksOn(vm, n)
+			tx.loseDisksOn(vm, node)
 			why += ", " + text.DataLostToo.With(vm.Name)
 		}
-		tx.releasePlacement(vm, n, why)
+		tx.releasePlacement(vm, node, why)
 	}
 
-	if n.Host.GetInstances() > 0 {
-		tx.putRecord(nodeKey(n.Id), n)
+	if node.Host.GetInstances() > 0 {
+		tx.putRecord(nodeKey(node.Id), node)
 		return
 	}
-	tx.retireNode(n)
+	tx.retireNode(node)
 }
 
-// retireNode deletes a node that has no placements, and modifies n. A server's record stays until it
+// retireNode deletes a node that has no placements. node must be a copy. A server's record stays until it
 // has left the Raft configuration.
-func (tx *tx) retireNode(n *logv1.Node) {
-	tx.loseSnapshots(n)
-	wasHost := n.Host != nil
+func (tx *tx) retireNode(node *logv1.Node) {
+	tx.loseSnapshots(node)
+	wasHost := node.Host != nil
 	if wasHost {
-		tx.loseVolumes(n)
+		tx.loseVolumes(node)
 	}
 
-	n.Host = nil
-	n.Cordoned = true
-	n.Drain = nil
-	if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
-		tx.deleteNodeRecord(n.Id)
+	node.Host = nil
+	node.Cordoned = true
+	node.Drain = nil
+	if node.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
+		tx.deleteNodeRecord(node.Id)
 	} else {
-		tx.putRecord(nodeKey(n.Id), n)
+		tx.putRecord(nodeKey(node.Id), node)
 	}
 
 	if wasHost && tx.hostCount == 1 { // a single host needs no leases
@@ -171,65 +193,76 @@ func (tx *tx) retireNode(n *logv1.Node) {
 
 // freeName returns a name that no node has: name+suffix, name+suffix-2, and so on.
 func (s *State) freeName(name, suffix string) string {
+	const maxCounted = 100
 	for i := 1; ; i++ {
-		if i == 100 { // many machines have this name
+		if i == maxCounted { // many machines have this name, so skip the numbers that they probably use
 			i += s.idx.NodeByID.Len()
 		}
-		end := suffix
+
+		ending := suffix
 		if i > 1 {
-			end += fmt.Sprintf("-%d", i)
+			ending += fmt.Sprintf("-%d", i)
 		}
-		free := name + end
-		if len(free) > vmspec.MaxName {
-			free = strings.TrimRight(name[:vmspec.MaxName-len(end)], "-") + end
+		candidate := name + ending
+		if len(candidate) > vmspec.MaxName {
+			shortened := name[:vmspec.MaxName-len(ending)]
+			candidate = strings.TrimRight(shortened, "-") + ending
 		}
-		if s.NodeByName(free) == nil {
-			return free
+
+		if s.NodeByName(candidate) == nil {
+			return candidate
 		}
 	}
 }
 
 // explainHostWait returns what a VM on an unresponsive host waits for, and until when.
-func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
-	if why := s.Refused(n); why != "" {
-		return fmt.Sprintf("the host %s responds, but gets no lease: %s", n.Name, why)
+func (s *State) explainHostWait(vm *logv1.VM, node *logv1.Node) string {
+	if why := s.Refused(node); why != "" {
+		return fmt.Sprintf("the host %s responds, but gets no lease: %s", node.Name, why)
 	}
 
-	why := text.HostSilent.With(n.Name, record.DescribeSilence(n))
-	if n.Lost {
+	why := text.HostSilent.With(node.Name, record.DescribeSilence(node))
+	if node.Lost {
 		why += ", and was removed as lost"
 	}
-	lease := record.EnforcedLease(vm, n)
-	confirm := fmt.Sprintf("; if its machine is off, 'blixard node confirm-off %s' ends the wait", n.Name)
+
+	lease := record.EnforcedLease(vm, node)
+	confirmAdvice := fmt.Sprintf("; if its machine is off, 'blixard node confirm-off %s' ends the wait", node.Name)
 	switch {
-	case n.Host.Off:
+	case node.Host.Off:
 		return why + "; an operator has confirmed that its machine is off, which takes effect in a few seconds"
-	case !n.Lost && record.WaitsForHost(vm):
+	case !node.Lost && record.WaitsForHost(vm):
 		why += fmt.Sprintf("; the VM has its %s there, so it is not started elsewhere", localDataOf(vm))
-		if s.isFencedFor(n, vm) {
+		if s.isFencedFor(node, vm) {
 			return why
 		}
 		return why + ", and may still run there"
 	case lease == logv1.LeaseClass_LEASE_CLASS_NONE:
-		return why + "; the VM may still run there, and no lease ends it" + confirm
-	case !n.Lost && lease == logv1.LeaseClass_LEASE_CLASS_LONG:
-		return why + "; the VM may still run there until the long lease has expired" + confirm
+		return why + "; the VM may still run there, and no lease ends it" + confirmAdvice
+	case !node.Lost && lease == logv1.LeaseClass_LEASE_CLASS_LONG:
+		return why + "; the VM may still run there until the long lease has expired" + confirmAdvice
 	}
 
-	long := lease == logv1.LeaseClass_LEASE_CLASS_LONG
-	why += "; the VM may still run there until its lease has certainly expired" + s.windowEndClause(n, long)
+	// The fence for the VM's lease class will release it.
+	isLong := lease == logv1.LeaseClass_LEASE_CLASS_LONG
+	why += "; the VM may still run there until its lease has certainly expired" + s.windowEndClause(node, isLong)
 	if record.WaitsForHost(vm) {
-		return why + ", and stays stopped then" + confirm
+		return why + ", and stays stopped then" + confirmAdvice
 	}
-	return why + ", and starts on another host then" + confirm
+	return why + ", and starts on another host then" + confirmAdvice
 }
 
 // windowEndClause returns a clause with the estimated end of an unresponsive host's window, or "".
 func (s *State) windowEndClause(n *logv1.Node, long bool) string {
-	t := cmp.Or(n.Host.WindowStart, n.Host.SilentSince)
-	if t == nil {
+	start := n.Host.WindowStart
+	if start == nil {
+		start = n.Host.SilentSince
+	}
+	if start == nil {
 		return ""
 	}
-	end := &timestamppb.Timestamp{Seconds: t.Seconds + s.WindowOf(n, long)/record.Second + 1}
+
+	windowSeconds := s.WindowOf(n, long)/record.Second + 1 // rounded up
+	end := &timestamppb.Timestamp{Seconds: start.Seconds + windowSeconds}
 	return ", " + text.AboutTime.With(record.DescribeTime(end))
 }

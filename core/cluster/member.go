@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/blixard/blixard/core/copies"
@@ -25,97 +24,125 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response { return tx.addNodeAs
 
 // addNodeAs is addNode with an id that no node has.
 func (tx *tx) addNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
-	if err := vmspec.ValidateDNSLabel(op.GetName()); err != nil {
-		return &logv1.Response{Error: err}
-	}
-	if !op.Server && !op.Host {
-		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.NodeWithoutRole)
-	}
-	if _, used := tx.idx.OwnerByPublicKey.Get(op.Key); used {
-		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
-	}
-	if err := tx.floatingSite().CheckJoin(op); err != nil {
-		return &logv1.Response{Error: err}
-	}
-	name := op.Name
-	if op.AnyName {
-		name = tx.freeName(name, "")
-	}
-	if tx.NodeByName(name) != nil {
-		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeExists, op.Name)
-	}
-	if level := tx.meta.Settings.GetLevel(); op.Level < level {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, level, op.Level)
-	}
-	if op.Server && tx.Voting().IsFull() {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, member.MaxServers)
-	}
-	if err := tx.addresses.CheckRoutes(name, network.JoiningRanges(op)); err != nil {
-		return &logv1.Response{Error: err}
+	name, refusal := tx.checkJoiningNode(op)
+	if refusal != nil {
+		return refusal
 	}
 
-	n := &logv1.Node{Id: id, Name: name, Address: op.Address, CreateTime: tx.wallTime(), Revision: tx.index, Level: op.Level, Key: op.Key}
-	if tx.cmd.GetInit() != nil {
-		n.Id = FirstID
+	node := &logv1.Node{
+		Id:         id,
+		Name:       name,
+		Address:    op.Address,
+		CreateTime: tx.wallTime(),
+		Revision:   tx.index,
+		Level:      op.Level,
+		Key:        op.Key,
 	}
+	if tx.cmd.GetInit() != nil {
+		node.Id = FirstID
+	}
+
 	if op.Server {
-		n.Server = logv1.ServerState_SERVER_STATE_JOINING
-		n.ServerSince = tx.index
-		if slices.Contains(tx.meta.Voters, n.Id) {
-			n.Server = logv1.ServerState_SERVER_STATE_VOTER
+		node.Server = logv1.ServerState_SERVER_STATE_JOINING
+		node.ServerSince = tx.index
+		if slices.Contains(tx.meta.Voters, node.Id) { // the founder is a voter before it has a record
+			node.Server = logv1.ServerState_SERVER_STATE_VOTER
 		}
 	}
+
 	if op.Host {
 		address, err := tx.addresses.HostAddress(tx.Network(vmspec.DefaultNetwork))
 		if err != nil {
 			return &logv1.Response{Error: err}
 		}
-		n.Host = &logv1.HostState{TunnelAddress: address}
-		tx.joinSearch(n.Host)
+		node.Host = &logv1.HostState{TunnelAddress: address}
+		tx.joinSearch(node.Host)
 	}
 
-	tx.putRecord(nodeKey(n.Id), n)
-	tx.addEvent(vocab.EventNodeAdded, "", n.Name, text.NodeAddress(n.Address))
-	if op.Host && tx.hostCount == 2 { // the first host has needed no leases
+	tx.putRecord(nodeKey(node.Id), node)
+	tx.addEvent(vocab.EventNodeAdded, "", node.Name, text.NodeAddress(node.Address))
+
+	// A single host has needed no leases, because its VMs could start nowhere else.
+	isSecondHost := op.Host && tx.hostCount == 2
+	if isSecondHost {
 		tx.updateLeases()
 	}
-	return nodeResponse(n)
+	return nodeResponse(node)
+}
+
+// checkJoiningNode returns the name that a new node gets, or a refusal.
+func (tx *tx) checkJoiningNode(op *logv1.AddNodeOp) (name string, refusal *logv1.Response) {
+	if err := vmspec.ValidateDNSLabel(op.GetName()); err != nil {
+		return "", &logv1.Response{Error: err}
+	}
+	if !op.Server && !op.Host {
+		return "", refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.NodeWithoutRole)
+	}
+	if _, isUsed := tx.idx.OwnerByPublicKey.Get(op.Key); isUsed {
+		return "", refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
+	}
+	if err := tx.floatingSite().CheckJoin(op); err != nil {
+		return "", &logv1.Response{Error: err}
+	}
+
+	name = op.Name
+	if op.AnyName {
+		name = tx.freeName(name, "")
+	}
+	if tx.NodeByName(name) != nil {
+		return "", refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeExists, op.Name)
+	}
+
+	// The cluster's level never falls, so an older program could not apply its entries.
+	if level := tx.meta.Settings.GetLevel(); op.Level < level {
+		return "", refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, level, op.Level)
+	}
+	if op.Server && tx.Voting().IsFull() {
+		return "", refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, member.MaxServers)
+	}
+	if err := tx.addresses.CheckRoutes(name, network.JoiningRanges(op)); err != nil {
+		return "", &logv1.Response{Error: err}
+	}
+	return name, nil
 }
 
 // admitNodeAs adds a node with the role that its invitation permits, and spends the invitation.
 func (tx *tx) admitNodeAs(id uint64, op *logv1.AddNodeOp) *logv1.Response {
-	c := tx.cmd.Credential
-	if c == nil {
+	caller := tx.cmd.Credential
+	if caller == nil {
 		return tx.addNodeAs(id, op)
 	}
-	if n := tx.Member(c.Key); n != nil { // the first answer was lost
-		return nodeResponse(n)
+
+	if admitted := tx.Member(caller.Key); admitted != nil { // the first answer was lost
+		return nodeResponse(admitted)
 	}
-	if n := tx.NodeAt(op.GetAddress()); n != nil {
-		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
+	if other := tx.NodeAt(op.GetAddress()); other != nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, other.Name, other.Address)
 	}
 
-	role := tx.token(c.Token).GetNodeRole()
+	// The key and the role come from the credential, whatever the request claims.
+	role := tx.token(caller.Token).GetNodeRole()
 	op = clone(op)
-	op.Key = c.Key
+	op.Key = caller.Key
 	if !tx.Voting().AdmitsServer(role) {
 		if !op.Host {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.InvitedAsHost)
 		}
 		op.Server = false
 	}
+
 	resp := tx.addNodeAs(id, op)
 	if resp.Error != nil {
 		return resp
 	}
+	tx.spendToken(caller)
 
-	tx.spendToken(c)
-	n := copyNode(resp.GetNode())
+	node := copyNode(resp.GetNode())
 	if op.Server {
-		tx.editVoting().Admit(n, role)
+		tx.editVoting().Admit(node, role)
 	}
-	tx.putRecord(nodeKey(n.Id), n)
-	return nodeResponse(n)
+	tx.putRecord(nodeKey(node.Id), node)
+	return nodeResponse(node)
 }
 
 // MaxAddress is the most bytes in the address of a node.
@@ -133,12 +160,13 @@ func (s *State) NodeAt(address string) *logv1.Node {
 }
 
 // HasOnly reports whether a node is the only one in the cluster.
-func (s *State) HasOnly(id uint64) (only bool) {
+func (s *State) HasOnly(id uint64) bool {
+	isOnly := false
 	s.Nodes(func(n *logv1.Node) bool {
-		only = n.Id == id
-		return only
+		isOnly = n.Id == id
+		return isOnly // any other node ends the scan
 	})
-	return only
+	return isOnly
 }
 
 // setAddress records the address of a node, and the start number of a server. Package core
@@ -148,57 +176,73 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 	if old == nil {
 		return nil
 	}
+
 	followsRecordedStart := IsServer(old) && op.PreviousStart == old.Start
 	if op.Start != 0 && !followsRecordedStart {
 		return nil
 	}
 
-	n := copyNode(old)
-	n.Address = cmp.Or(op.Address, n.Address)
-	n.Start = cmp.Or(op.Start, n.Start)
-	if op.Start != 0 {
-		n.MachineAddresses = network.CleanAddresses(op.MachineAddresses, nil, tx.Site())
+	node := copyNode(old)
+	if op.Address != "" {
+		node.Address = op.Address
 	}
-	switch owner := tx.NodeAt(n.Address); {
-	case n.Address == old.Address: // no move, so no event
-	case owner != nil && !IsServer(n): // the host releases its old address, so that two hosts can swap theirs
-		tx.addEvent(vocab.EventNodeMoved, "", n.Name, text.AddressOfOtherNode.With(n.Address, owner.Name))
-		n.Address = ""
-	default:
-		tx.addEvent(vocab.EventNodeMoved, "", n.Name, text.NodeWithAddress.With(n.Address))
+	if op.Start != 0 {
+		node.Start = op.Start
+		node.MachineAddresses = network.CleanAddresses(op.MachineAddresses, nil, tx.Site())
 	}
 
-	tx.putRecord(nodeKey(n.Id), n)
-	if n.Address != old.Address {
-		tx.resendAddress(n)
+	if node.Address != old.Address {
+		owner := tx.NodeAt(node.Address)
+		if owner != nil && !IsServer(node) {
+			// The host can't have that address. It still releases its old one, so that two hosts can swap theirs.
+			tx.addEvent(vocab.EventNodeMoved, "", node.Name, text.AddressOfOtherNode.With(node.Address, owner.Name))
+			node.Address = ""
+		} else {
+			tx.addEvent(vocab.EventNodeMoved, "", node.Name, text.NodeWithAddress.With(node.Address))
+		}
 	}
-	return nodeResponse(tx.Node(n.Id))
+
+	tx.putRecord(nodeKey(node.Id), node)
+	if node.Address != old.Address {
+		tx.resendAddress(node)
+	}
+	return nodeResponse(tx.Node(node.Id))
 }
 
 // resendAddress resends the orders for which a host may have to call a node: those of replicated volumes, of
 // runners to prebuild, and of VMs that move or whose newest spec is not built yet.
-func (tx *tx) resendAddress(n *logv1.Node) {
+func (tx *tx) resendAddress(node *logv1.Node) {
 	var volumes []string
-	for _, v := range slices.Concat(tx.volumesOf(n.Id), tx.copiesOf(n.Id)) {
-		volumes = append(volumes, v.Name)
+	for _, volume := range slices.Concat(tx.volumesOf(node.Id), tx.copiesOf(node.Id)) {
+		volumes = append(volumes, volume.Name)
 	}
-	for range Find[*logv1.ArtifactRecord](tx.State, "", index.OnNode(n.Id)) { // the host of any copy may fetch an image from n
+	if tx.hasArtifactOn(node.Id) { // the host of any copy may fetch an image from node
 		volumes = tx.idx.Replicated.Keys()
-		break
 	}
 	tx.editReplicated(volumes, (*copies.Edit).Reorder)
 
-	for vm := range Find[*logv1.VM](tx.State, "", index.OnNode(n.Id)) {
+	for vm := range Find[*logv1.VM](tx.State, "", index.OnNode(node.Id)) {
 		tx.notifyPrebuildHosts(slices.Clone(vm.PreparedNodes))
 	}
 
 	for vm := range Find[*logv1.VM](tx.State, "", index.CallsPeers) {
-		for _, at := range sidesOf(vm) {
-			if at.p != nil {
-				tx.putAssignmentOn(clone(tx.VM(vm.Name)), copyNode(tx.Node(at.p.NodeId)))
+		for _, side := range sidesOf(vm) {
+			if side.p == nil {
+				continue
 			}
+			newest := clone(tx.VM(vm.Name)) // the first side has stored a new version
+			host := copyNode(tx.Node(side.p.NodeId))
+			tx.putAssignmentOn(newest, host)
 		}
 	}
+}
+
+// hasArtifactOn reports whether a node stores an artifact.
+func (s *State) hasArtifactOn(node uint64) bool {
+	for range Find[*logv1.ArtifactRecord](s, "", index.OnNode(node)) {
+		return true
+	}
+	return false
 }
 
 // FirstID is the id of the node that founds a cluster.
@@ -211,65 +255,73 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 	if old == nil {
 		return noNode(op.Name)
 	}
-	if op.NodeId != 0 && op.NodeId != old.Id {
+	if op.NodeId != 0 && op.NodeId != old.Id { // another node has the name by now
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.NodeReplaced, op.Name)
 	}
 
 	if op.Lost {
 		// A host that responds can be evicted, but its machine is certainly not off.
-		if isResponding(old) && (!op.Evict || op.Off) {
+		mayRespond := op.Evict && !op.Off
+		if isResponding(old) && !mayRespond {
 			return tx.refuseResponding(old)
 		}
 	} else if resp := tx.checkNodeEmpty(old); resp != nil {
 		return resp
 	}
 
-	n := clone(old)
-	n.Cordoned = true
-	n.Drain = nil
-	if IsServer(n) {
-		if err := tx.editVoting().Remove(n); err != nil {
+	node := clone(old)
+	node.Cordoned = true
+	node.Drain = nil
+	if IsServer(node) {
+		if err := tx.editVoting().Remove(node); err != nil {
 			return &logv1.Response{Error: err}
 		}
 	}
 
-	tx.leaveSearch(n)
-	if op.Lost && op.Evict && member.MayHaveKeys(tx.Authority(), old, tx.meta.Restored) {
+	tx.leaveSearch(node)
+	isEvicted := op.Lost && op.Evict
+	if isEvicted && member.MayHaveKeys(tx.Authority(), old, tx.meta.Restored) {
 		tx.exposeKeys(old)
 	}
+
 	if op.Lost {
-		tx.loseNode(n, op.Off)
+		tx.loseNode(node, op.Off)
 	} else {
-		tx.addEvent(vocab.EventNodeRemoved, "", n.Name, text.NodeRemoved.With())
-		tx.retireNode(n)
+		tx.addEvent(vocab.EventNodeRemoved, "", node.Name, text.NodeRemoved.With())
+		tx.retireNode(node)
 	}
-	return nodeResponse(n)
+	return nodeResponse(node)
 }
 
 // checkNodeEmpty refuses the removal of a node that has VMs or data.
-func (tx *tx) checkNodeEmpty(n *logv1.Node) *logv1.Response {
+func (tx *tx) checkNodeEmpty(node *logv1.Node) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	if count := n.GetHost().GetInstances(); count > 0 {
-		return refuse(code, text.NodeHasVMs, count, n.Name)
+	if count := node.GetHost().GetInstances(); count > 0 {
+		return refuse(code, text.NodeHasVMs, count, node.Name)
 	}
-	if err := copies.WhyHostStays(n, slices.Concat(tx.volumesOf(n.Id), tx.copiesOf(n.Id))); err != nil {
+
+	volumes := tx.volumesOf(node.Id)
+	volumeCopies := tx.copiesOf(node.Id)
+	if err := copies.WhyHostStays(node, slices.Concat(volumes, volumeCopies)); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if count := countExceptPlainDisks(tx.volumesOf(n.Id)); count > 0 {
-		return refuse(code, text.NodeHasVolumes, count, n.Name)
+	if count := countExceptPlainDisks(volumes); count > 0 {
+		return refuse(code, text.NodeHasVolumes, count, node.Name)
 	}
-	if count := countExceptPlainDisks(tx.copiesOf(n.Id)); count > 0 {
-		return refuse(code, text.NodeHasCopies, n.Name, count)
+	if count := countExceptPlainDisks(volumeCopies); count > 0 {
+		return refuse(code, text.NodeHasCopies, node.Name, count)
 	}
-	if resp := tx.checkNoDisks(n); resp != nil {
+
+	if resp := tx.checkNoDisks(node); resp != nil {
 		return resp
 	}
-	if tx.mayHaveSearchedFile(n) {
-		return refuse(code, text.NodeHasFoundFiles, n.Name)
+	if tx.mayHaveSearchedFile(node) {
+		return refuse(code, text.NodeHasFoundFiles, node.Name)
 	}
-	return tx.checkNoSnapshots(n)
+	return tx.checkNoSnapshots(node)
 }
 
+// deleteNodeRecord deletes a node with its local users, and removes it from the holders of artifacts.
 func (tx *tx) deleteNodeRecord(id uint64) {
 	if n := tx.Node(id); n != nil {
 		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_NODE, NodeId: id, Name: n.Name})
@@ -278,10 +330,10 @@ func (tx *tx) deleteNodeRecord(id uint64) {
 	tx.deleteLocalUsers(id)
 	tx.raiseLevel()
 
-	for a := range Find[*logv1.ArtifactRecord](tx.State, "", index.OnNode(id)) {
-		a = clone(a)
-		a.Nodes = slices.DeleteFunc(a.Nodes, func(n uint64) bool { return n == id })
-		tx.putRecord(artifactKey(a.Digest), a)
+	for artifact := range Find[*logv1.ArtifactRecord](tx.State, "", index.OnNode(id)) {
+		artifact = clone(artifact)
+		artifact.Nodes = slices.DeleteFunc(artifact.Nodes, func(n uint64) bool { return n == id })
+		tx.putRecord(artifactKey(artifact.Digest), artifact)
 	}
 }
 
@@ -294,24 +346,36 @@ func (s *State) Reconfigure(index, term uint64, voters, learners []uint64, times
 
 	tx := &tx{State: s, index: index, term: term, cmd: times}
 	for _, old := range slices.Collect(s.Servers) {
-		n := copyNode(old)
-		switch {
-		case n.Server != logv1.ServerState_SERVER_STATE_LEAVING:
-			event := tx.editVoting().Follow(n)
-			if n.Server != old.Server {
-				tx.putServer(n, event)
+		if old.Server == logv1.ServerState_SERVER_STATE_LEAVING {
+			hasLeft := !slices.Contains(voters, old.Id) && !slices.Contains(learners, old.Id)
+			if hasLeft {
+				tx.retireServer(copyNode(old))
 			}
-		case slices.Contains(voters, n.Id) || slices.Contains(learners, n.Id): // the server has not left yet
-		case n.Host == nil:
-			tx.deleteNodeRecord(n.Id)
-		default: // lost, and VMs may still run there
-			n.Server = logv1.ServerState_SERVER_STATE_UNSPECIFIED
-			n.Absence = nil
-			tx.putRecord(nodeKey(n.Id), n)
-			if isRemnant(n) {
-				tx.raiseLevel()
-			}
+			continue
+		}
+
+		node := copyNode(old)
+		event := tx.editVoting().Follow(node)
+		if node.Server != old.Server {
+			tx.putServer(node, event)
 		}
 	}
 	tx.putRecord(metaKey, s.meta)
+}
+
+// retireServer completes the removal of a server that has left the Raft configuration. node must be a
+// copy, and is stored or deleted.
+func (tx *tx) retireServer(node *logv1.Node) {
+	if node.Host == nil {
+		tx.deleteNodeRecord(node.Id)
+		return
+	}
+
+	// The node is a lost host, and its record stays while VMs may still run there.
+	node.Server = logv1.ServerState_SERVER_STATE_UNSPECIFIED
+	node.Absence = nil
+	tx.putRecord(nodeKey(node.Id), node)
+	if isRemnant(node) {
+		tx.raiseLevel()
+	}
 }

@@ -53,10 +53,11 @@ func (s *State) Migrating(f func(*logv1.VM) bool) {
 // a node that the caller is modifying and will store. If own is that host, it is updated instead of
 // the stored record.
 func (tx *tx) notifyHost(node uint64, own *logv1.Node) {
-	if own.GetId() == node && own != nil {
+	if own != nil && own.Id == node {
 		own.Host.Revision = tx.index
 		return
 	}
+
 	if n := tx.Node(node); n.GetHost() != nil {
 		n = copyNode(n)
 		n.Host.Revision = tx.index
@@ -70,53 +71,62 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 	if vm == nil {
 		return noVM(op.Name)
 	}
-	if op.TimeoutMs != 0 && (op.TimeoutMs < minMigrationMs || op.TimeoutMs > maxMigrationMs) {
+	isTimeoutInRange := minMigrationMs <= op.TimeoutMs && op.TimeoutMs <= maxMigrationMs
+	if op.TimeoutMs != 0 && !isTimeoutInRange {
 		return &logv1.Response{Error: text.Invalid("timeout_ms", text.MoveTimeOutOfRange, op.TimeoutMs, minMigrationMs, maxMigrationMs)}
 	}
+
 	vm = tx.besideVolumes(vm)
-
-	var to *logv1.Node
-	if op.To != "" {
-		to = tx.NodeByName(op.To)
-		switch {
-		case to == nil:
-			return noNode(op.To)
-		case to.Host == nil:
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TargetNotHost, op.To)
-		case to.Id == vm.GetPlacement().GetNodeId():
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.AlreadyThere, op.Name, op.To)
-		}
+	to, refusal := tx.requestedMoveTarget(vm, op)
+	if refusal != nil {
+		return refusal
 	}
-	if resp := tx.checkMovable(vm, op); resp != nil {
-		return resp
+	if refusal := tx.checkMovable(vm, op); refusal != nil {
+		return refusal
 	}
 
-	if op.Offline && movesWithDisks(vm) {
+	switch {
+	case !op.Offline:
+		return tx.migrateLive(vm, to, op)
+	case movesWithDisks(vm):
 		return tx.migrateWithDisks(vm, to, op)
 	}
-	if op.Offline {
-		return tx.migrateOffline(vm, to, op.ValidateOnly)
+	return tx.migrateOffline(vm, to, op.ValidateOnly)
+}
+
+// requestedMoveTarget returns the host that op names, or a refusal. Both are nil if any host will do.
+func (s *State) requestedMoveTarget(vm *logv1.VM, op *logv1.MigrateVMOp) (*logv1.Node, *logv1.Response) {
+	if op.To == "" {
+		return nil, nil
 	}
 
-	r := tx.newRoom(vm.Placement.NodeId)
-	target := tx.liveTarget(r, vm, to)
+	to := s.NodeByName(op.To)
+	switch {
+	case to == nil:
+		return nil, noNode(op.To)
+	case to.Host == nil:
+		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TargetNotHost, op.To)
+	case to.Id == vm.GetPlacement().GetNodeId():
+		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.AlreadyThere, op.Name, op.To)
+	}
+	return to, nil
+}
+
+// migrateLive begins a live migration, if a host fits. If to is nil, any host may be chosen.
+func (tx *tx) migrateLive(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.Response {
+	room := tx.newRoom(vm.Placement.NodeId)
+	target := tx.liveTarget(room, vm, to)
 	if target == nil {
-		whyUnfit := func(node *logv1.Node) string { return tx.whyUnfitTarget(vm, tx.Node(vm.Placement.NodeId), node) }
-		return tx.refuseNoTarget(vm, to, r, tx.liveNeed(vm), whyUnfit, tx.offlineMoveAdvice(vm, op.To))
+		source := tx.Node(vm.Placement.NodeId)
+		whyUnfit := func(node *logv1.Node) string { return tx.whyUnfitTarget(vm, source, node) }
+		return tx.refuseNoTarget(vm, to, room, tx.liveNeed(vm), whyUnfit, tx.offlineMoveAdvice(vm, op.To))
 	}
 	return vmResponse(tx.startLiveMigration(vm, target, op))
 }
 
 // checkMovable refuses a move that is impossible with any target.
 func (s *State) checkMovable(vm *logv1.VM, op *logv1.MigrateVMOp) *logv1.Response {
-	why, advice := s.whyNotMigratable(vm, op.Offline, op.To)
-	if why == "" {
-		if op.Offline {
-			why, advice = s.whyNotOffline(vm)
-		} else {
-			why, advice = s.whyNotLive(vm, op.To)
-		}
-	}
+	why, advice := s.whyMoveIsImpossible(vm, op)
 	if why == "" {
 		return nil
 	}
@@ -128,13 +138,22 @@ func (s *State) checkMovable(vm *logv1.VM, op *logv1.MigrateVMOp) *logv1.Respons
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotMove, vm.Name, manner, why, advice)
 }
 
+// whyMoveIsImpossible returns why a VM can't move in the requested way, and the remedy. why is "" if it can.
+func (s *State) whyMoveIsImpossible(vm *logv1.VM, op *logv1.MigrateVMOp) (why, advice string) {
+	if why, advice := s.whyNotMigratable(vm, op.Offline, op.To); why != "" {
+		return why, advice
+	}
+	if op.Offline {
+		return s.whyNotOffline(vm)
+	}
+	return s.whyNotLive(vm, op.To)
+}
+
 // whyNotMigratable returns why a VM can't move at all in its current state, and the remedy. why is ""
 // if it can. The remedy repeats the requested target, unless that is "".
 func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool, to string) (why, advice string) {
-	p := vm.Placement
-	isStopped := !vm.Run || record.HasFinished(vm)
-	needsGuest := !isOffline || !movesWithDisks(vm)
-
+	// Another operation is under way.
+	hasStandby := vm.GetMigration().GetOther() != nil
 	switch {
 	case vm.Deleting:
 		return text.IsBeingDeleted.With(), ""
@@ -142,24 +161,39 @@ func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool, to string) (why, 
 		return text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With()
 	case len(s.snapshotOrders(vm)) > 0:
 		return text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With(vm.Name)
-	case record.IsMigrating(vm), vm.GetMigration().GetOther() != nil, record.IsMigratingOffline(vm):
+	case record.IsMigrating(vm), hasStandby, record.IsMigratingOffline(vm):
 		return text.IsBeingMigrated.With(record.DescribeMigration(vm)), text.WatchOrCancelMove.With(vm.Name)
 	case record.NeedsHost(vm):
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
-	case p != nil && record.IsTiedByShare(vm):
-		return s.whySharesStay(vm)
-	case p != nil && isStopped && !isOffline && movesWithDisks(vm):
-		return text.IsStopped.With(), stoppedMoveAdvice(vm, to)
-	case p == nil && s.hasVolumeOnAHost(vm): // don't advise a start, which could replace the disks that were to move
-		return text.HostOfDisksUnfit.With(), text.SeeExplain.With(vm.Name)
-	case p == nil, isStopped && needsGuest:
+	}
+
+	// The VM is stopped, and besideVolumes has found no host for it.
+	source := vm.Placement
+	if source == nil {
+		if s.hasVolumeOnAHost(vm) { // don't advise a start, which could replace the disks that were to move
+			return text.HostOfDisksUnfit.With(), text.SeeExplain.With(vm.Name)
+		}
 		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
-	case p.Leaving:
-		return record.WhyLeaving(vm, p.Node), ""
-	case p.Held && needsGuest:
-		return text.IsHeldStopped.With(p.Node), text.UncordonFirst.With(p.Node)
-	case isUnresponsive(s.Node(p.NodeId)):
-		return text.HostSilent.With(p.Node, record.DescribeSilence(s.Node(p.NodeId))), text.WaitForHost.With()
+	}
+
+	// Without a running guest, only the disks can move, and only offline.
+	isStopped := !vm.Run || record.HasFinished(vm)
+	needsGuest := !isOffline || !movesWithDisks(vm)
+	lacksGuest := isStopped && needsGuest
+	sourceNode := s.Node(source.NodeId)
+	switch {
+	case record.IsTiedByShare(vm):
+		return s.whySharesStay(vm)
+	case lacksGuest && movesWithDisks(vm):
+		return text.IsStopped.With(), stoppedMoveAdvice(vm, to)
+	case lacksGuest:
+		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
+	case source.Leaving:
+		return record.WhyLeaving(vm, source.Node), ""
+	case source.Held && needsGuest:
+		return text.IsHeldStopped.With(source.Node), text.UncordonFirst.With(source.Node)
+	case isUnresponsive(sourceNode):
+		return text.HostSilent.With(source.Node, record.DescribeSilence(sourceNode)), text.WaitForHost.With()
 	}
 	return "", ""
 }
@@ -167,96 +201,119 @@ func (s *State) whyNotMigratable(vm *logv1.VM, isOffline bool, to string) (why, 
 // whyNotLive returns why a VM can't migrate live to any host, and the remedy. why is "" if it can.
 // The remedy repeats the requested target, unless that is "".
 func (s *State) whyNotLive(vm *logv1.VM, to string) (why, advice string) {
-	offline := s.offlineMoveAdvice(vm, to)
-	p := vm.Placement
-	st := vm.GetStatus()
-	kind := hypervisor.Get(record.HypervisorOf(vm))
-	nixWhy, nixAdvice := vmspec.WhyNixNotLive(vm)
+	offlineAdvice := s.offlineMoveAdvice(vm, to)
+	source := vm.Placement
 
+	// The hypervisor and the runner must support migrations.
+	kind := hypervisor.Get(record.HypervisorOf(vm))
+	if kind == nil {
+		return text.HypervisorUnknown.With(), offlineAdvice
+	}
+	if why := kind.Why(logv1.Capability_CAPABILITY_MIGRATE); why != "" {
+		return why, offlineAdvice
+	}
+	if why, advice := vmspec.WhyNixNotLive(vm); why != "" {
+		return why, cmp.Or(advice, offlineAdvice)
+	}
+	if !s.hostCanMigrate(s.Node(source.NodeId), vm) {
+		return text.HostHypervisorCannot.With(kind.Name, source.Node), offlineAdvice
+	}
+
+	// The guest must use nothing of its host, and must run with the spec that the target will get.
+	status := vm.GetStatus()
 	switch {
-	case kind == nil:
-		return text.HypervisorUnknown.With(), offline
-	case kind.Why(logv1.Capability_CAPABILITY_MIGRATE) != "":
-		return kind.Why(logv1.Capability_CAPABILITY_MIGRATE), offline
-	case nixWhy != "":
-		return nixWhy, cmp.Or(nixAdvice, offline)
-	case !s.hostCanMigrate(s.Node(p.NodeId), vm):
-		return text.HostHypervisorCannot.With(kind.Name, p.Node), offline
-	case len(vm.Spec.GetDevices())+len(p.Devices) > 0:
-		return text.DevicesStay.With(p.Node), offline
+	case len(vm.Spec.GetDevices()) > 0, len(source.Devices) > 0:
+		return text.DevicesStay.With(source.Node), offlineAdvice
 	case len(vm.Spec.AttachedShares()) > 0:
-		return text.SharesStay.With(p.Node), offline
+		return text.SharesStay.With(source.Node), offlineAdvice
 	case vm.Paused:
 		return text.IsPaused.With(), text.ResumeFirst.With(vm.Name)
-	case st.GetPhase() != logv1.Phase_PHASE_RUNNING:
-		return text.IsNotRunning.With(record.DescribePhase(st.GetPhase())), text.WaitOr.With(offline)
-	case st.SpecGeneration != vm.SpecGeneration && s.generationBeforeResize(vm) == nil:
+	case status.GetPhase() != logv1.Phase_PHASE_RUNNING:
+		return text.IsNotRunning.With(record.DescribePhase(status.GetPhase())), text.WaitOr.With(offlineAdvice)
+	case status.SpecGeneration != vm.SpecGeneration && s.generationBeforeResize(vm) == nil:
 		return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
 	}
 
 	for _, hold := range vm.Volumes {
 		if hold.ReadOnly && !hold.Leaving {
-			return text.ReadOnlyVolumeStays.With(hold.Volume), offline
+			return text.ReadOnlyVolumeStays.With(hold.Volume), offlineAdvice
 		}
 	}
 	return s.whyVolumesStay(vm)
 }
 
+// hostCanMigrate reports whether the hypervisor that runs a VM on a host supports migrations.
 func (s *State) hostCanMigrate(n *logv1.Node, vm *logv1.VM) bool {
-	f := record.HypervisorFact(n, record.HypervisorOf(vm))
-	if f == nil {
+	fact := record.HypervisorFact(n, record.HypervisorOf(vm))
+	if fact == nil {
 		return vmspec.NixBuilt(vm.Spec) // a Nix runner includes its hypervisor
 	}
-	return placement.CapabilitiesOf(f).Has(hypervisor.Of(logv1.Capability_CAPABILITY_MIGRATE))
+	return placement.CapabilitiesOf(fact).Has(hypervisor.Of(logv1.Capability_CAPABILITY_MIGRATE))
 }
 
 // liveNeed returns the requirements for the target of a live migration: the VM's current resources,
 // and the same hypervisor with migration support.
 func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
-	n := placement.NeedOf(s.specNeed(vm.Spec), vm.Placement)
-	n.DiskMiB += s.volumesSize(vm)
-	if k := hypervisor.Get(record.HypervisorOf(vm)); k != nil {
-		n.Accept = []schedule.Choice{placement.ChoiceOf(k)}
+	need := placement.NeedOf(s.specNeed(vm.Spec), vm.Placement)
+	need.DiskMiB += s.volumesSize(vm)
+	if kind := hypervisor.Get(record.HypervisorOf(vm)); kind != nil {
+		need.Accept = []schedule.Choice{placement.ChoiceOf(kind)}
 	}
-	n.Replicas = s.replicaPlaces(vm)
-	s.addShareNeeds(&n, vm)
-	for _, v := range s.copySite().VolumesOf(vm) {
-		addVolumeWants(&n, v, false)
+
+	need.Replicas = s.replicaPlaces(vm)
+	s.addShareNeeds(&need, vm)
+	for _, volume := range s.copySite().VolumesOf(vm) {
+		addVolumeWants(&need, volume, false)
 	}
 
 	const migrates = logv1.Capability_CAPABILITY_MIGRATE
-	n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(migrates)), Name: hypervisor.Name(migrates)})
-	return n
+	need.Wants = append(need.Wants, schedule.Want{Bit: uint64(hypervisor.Of(migrates)), Name: hypervisor.Name(migrates)})
+	return need
 }
 
 // whyUnfitTarget returns why to can't be the target of the VM's live migration, ignoring capacity,
 // or "".
 func (s *State) whyUnfitTarget(vm *logv1.VM, from, to *logv1.Node) string {
-	return cmp.Or(placement.WhyIncompatible(vm, from, to), s.whyCopyConflicts(vm, to), placement.WhyPortsConflict(vm, from, to))
+	if why := placement.WhyIncompatible(vm, from, to); why != "" {
+		return why
+	}
+	if why := s.whyCopyConflicts(vm, to); why != "" {
+		return why
+	}
+	return placement.WhyPortsConflict(vm, from, to)
 }
 
 // liveTarget chooses the target of a live migration and claims its capacity in r. If to is not nil,
-// only that host is considered. Hosts with the VM's Nix runner are preferred.
+// only that host is considered. Hosts with copies of the VM's volumes are preferred, then those with its Nix runner.
 func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) *logv1.Node {
 	from := s.Node(vm.Placement.NodeId)
 	need := s.liveNeed(vm)
 	fits := func(id uint64) bool {
-		return id != from.Id && (to == nil || id == to.Id) && s.whyUnfitTarget(vm, from, s.Node(id)) == ""
+		isAllowed := to == nil || id == to.Id
+		if !isAllowed || id == from.Id {
+			return false
+		}
+		return s.whyUnfitTarget(vm, from, s.Node(id)) == ""
 	}
 
 	if target := r.claimCopyHost(vm, need, fits); target != nil {
 		return target
 	}
-	if runnerHosts := vm.GetRunner().GetNodes(); len(runnerHosts) > 1 && len(need.Replicas) == 0 {
+
+	// A host with the runner need not copy it. The spread of replicas matters more.
+	runnerHosts := vm.GetRunner().GetNodes()
+	if len(runnerHosts) > 1 && len(need.Replicas) == 0 {
 		if id := r.ClaimAmong(runnerHosts, vm, need, fits); id != 0 {
 			return s.Node(id)
 		}
 	}
+
 	need.LiveClasses = placement.NeededLiveClasses(vm, from)
 	return r.claimTarget(vm, need, to, fits)
 }
 
-// claimCopyHost claims need on a host with in-sync copies of a VM's volumes, which need no further space. The result is nil if none fits.
+// claimCopyHost claims need on a host with in-sync copies of a VM's volumes, which need no further space.
+// The result is nil if no such host fits.
 func (r *room) claimCopyHost(vm *logv1.VM, need schedule.Need, fits func(id uint64) bool) *logv1.Node {
 	site := r.s.copySite()
 	volumes := site.VolumesOf(vm)
@@ -267,13 +324,19 @@ func (r *room) claimCopyHost(vm *logv1.VM, need schedule.Need, fits func(id uint
 	for _, v := range volumes {
 		need.DiskMiB -= record.VolumeMiB(v)
 	}
+
+	// The host needs copies of all volumes, so the hosts of the first volume are the only candidates.
+	candidates := copies.InSyncHosts(volumes[0])
 	accepts := func(id uint64) bool { return site.HasCopiesOn(vm, id) && fits(id) }
-	return r.s.Node(r.ClaimAmong(copies.InSyncHosts(volumes[0]), vm, need, accepts))
+	chosen := r.ClaimAmong(candidates, vm, need, accepts)
+	return r.s.Node(chosen)
 }
 
 // refuseNoTarget returns the refusal of a move for which no host fits. unfit, if not nil, returns a further reason
 // for a host. alternative is another remedy, or "".
-func (s *State) refuseNoTarget(vm *logv1.VM, to *logv1.Node, r *room, need schedule.Need, unfit func(*logv1.Node) string, alternative string) *logv1.Response {
+func (s *State) refuseNoTarget(
+	vm *logv1.VM, to *logv1.Node, r *room, need schedule.Need, unfit func(*logv1.Node) string, alternative string,
+) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	advice := text.FreeResources.With(vm.Name)
 	if alternative != "" {
@@ -283,7 +346,9 @@ func (s *State) refuseNoTarget(vm *logv1.VM, to *logv1.Node, r *room, need sched
 	if to == nil {
 		return refuse(code, text.NoHostForMove, vm.Name, r.whyNoHost(vm, need, unfit), advice)
 	}
-	why := placement.ObstacleTexts(s.hostFor(to.Id, need, vm.Uid), need, to, unfit)
+
+	host := s.hostFor(to.Id, need, vm.Uid)
+	why := placement.ObstacleTexts(host, need, to, unfit)
 	if len(why) == 0 { // leaving VMs have claimed the capacity
 		why = append(why, text.RoomReserved.With())
 	}
@@ -295,64 +360,94 @@ func (s *State) refuseNoTarget(vm *logv1.VM, to *logv1.Node, r *room, need sched
 func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.VM {
 	vm := copyVM(old)
 	target := copyNode(to)
-	p := vm.Placement
-	standby := &logv1.Placement{
-		NodeId: to.Id, Node: to.Name, Epoch: to.Host.Epoch,
-		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
-		Hypervisor:  p.Hypervisor, Vcpus: p.Vcpus, MemoryMib: p.MemoryMib, DiskMib: p.DiskMib, Ports: slices.Clone(p.Ports), Starts: p.Starts,
-	}
+	source := vm.Placement
+	standby := tx.newStandbyPlacement(source, to)
 	tx.setTargetLease(vm, standby, target)
 
 	timeoutNs := uint64(cmp.Or(op.TimeoutMs, defaultMigrationMs)) * record.Millisecond
 	vm.Migration = &logv1.Migration{
-		Id: tx.index, State: logv1.MigrationState_MIGRATION_STATE_PREPARING, Other: standby, From: p.Node, To: to.Name,
-		Attempt: vm.GetStatus().GetAttempt(), Principal: tx.cmd.GetPrincipal(), StartTime: tx.wallTime(),
-		Deadline: tx.meta.LoggedTime + timeoutNs, AssignmentRevision: tx.index,
-		Message: text.TargetPrepares.With(to.Name), Offline: op.Offline,
+		Id:                 tx.index,
+		State:              logv1.MigrationState_MIGRATION_STATE_PREPARING,
+		Offline:            op.Offline,
+		Other:              standby,
+		From:               source.Node,
+		To:                 to.Name,
+		Attempt:            vm.GetStatus().GetAttempt(),
+		Principal:          tx.cmd.GetPrincipal(),
+		StartTime:          tx.wallTime(),
+		Deadline:           tx.meta.LoggedTime + timeoutNs,
+		AssignmentRevision: tx.index,
+		Message:            text.TargetPrepares.With(to.Name),
 	}
 	standby.HasDisks = tx.hasEarlierDisks(vm) // a start that fails there must not delete them
 	if op.ValidateOnly {
 		return vm
 	}
 
+	// Both hosts get a new assignment.
 	record.Reserve(target, standby)
 	tx.sendVolumes(vm, target)
 	target.Host.Revision = tx.index
 	tx.putRecord(nodeKey(to.Id), target)
 	tx.putAssignment(vm, tx.reaccount(vm))
 
-	what := text.VMMigratingLive.With(to.Name)
-	if op.Offline {
-		what = text.VMMigratingDisks.With(to.Name)
+	var message string
+	switch {
+	case !vm.Run || record.HasFinished(vm):
+		message = text.VMMigratingStopped.With(to.Name)
+	case op.Offline:
+		message = text.VMMigratingDisks.With(to.Name)
+	default:
+		message = text.VMMigratingLive.With(to.Name)
 	}
-	if !vm.Run || record.HasFinished(vm) {
-		what = text.VMMigratingStopped.With(to.Name)
-	}
-	tx.addEvent(vocab.EventVMMigrating, vm.Name, p.Node, what)
+	tx.addEvent(vocab.EventVMMigrating, vm.Name, source.Node, message)
 	return vm
+}
+
+// newStandbyPlacement returns a placement on the target of a migration, with the resources of source and no lease yet.
+func (tx *tx) newStandbyPlacement(source *logv1.Placement, target *logv1.Node) *logv1.Placement {
+	return &logv1.Placement{
+		NodeId:      target.Id,
+		Node:        target.Name,
+		Epoch:       target.Host.Epoch,
+		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
+		Hypervisor:  source.Hypervisor,
+		Vcpus:       source.Vcpus,
+		MemoryMib:   source.MemoryMib,
+		DiskMib:     source.DiskMib,
+		Ports:       slices.Clone(source.Ports),
+		Starts:      source.Starts,
+	}
 }
 
 // migrateOffline orders a VM to stop and leave its host, if another host fits.
 func (tx *tx) migrateOffline(vm *logv1.VM, to *logv1.Node, validateOnly bool) *logv1.Response {
-	r := tx.newRoom(vm.Placement.NodeId)
+	room := tx.newRoom(vm.Placement.NodeId)
 	need := tx.vmNeed(vm)
-	target := r.claimTarget(vm, need, to, nil)
+	target := room.claimTarget(vm, need, to, nil)
 	if target == nil {
-		return tx.refuseNoTarget(vm, to, r, need, nil, "")
+		return tx.refuseNoTarget(vm, to, room, need, nil, "")
 	}
 
 	vm = copyVM(vm)
 	vm.Placement.Leaving = true
 	vm.Migration = &logv1.Migration{
-		Id: tx.index, State: logv1.MigrationState_MIGRATION_STATE_LEAVING, Offline: true, From: vm.Placement.Node,
-		Wanted: to.GetId(), Principal: tx.cmd.GetPrincipal(), StartTime: tx.wallTime(), Message: text.StoppingOn.With(vm.Placement.Node),
+		Id:        tx.index,
+		State:     logv1.MigrationState_MIGRATION_STATE_LEAVING,
+		Offline:   true,
+		From:      vm.Placement.Node,
+		Wanted:    to.GetId(),
+		Principal: tx.cmd.GetPrincipal(),
+		StartTime: tx.wallTime(),
+		Message:   text.StoppingOn.With(vm.Placement.Node),
 	}
 	if validateOnly {
 		vm.Migration.To = target.Name
 		return vmResponse(vm)
 	}
 
-	tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
+	source := copyNode(tx.Node(vm.Placement.NodeId))
+	tx.putAssignment(vm, source)
 	tx.addEvent(vocab.EventVMMigrating, vm.Name, vm.Placement.Node, text.VMMigratingOffline.With())
 	return vmResponse(vm)
 }
@@ -365,27 +460,33 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 	}
 
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	m := vm.Migration
+	migration := vm.Migration
 	switch {
-	case op.Id != 0 && m.GetId() != op.Id:
+	case op.Id != 0 && migration.GetId() != op.Id: // a late op must not cancel a later migration
 		return refuse(code, text.MoveEnded, op.Name)
 	case record.IsMigratingOffline(vm):
-		return refuse(code, text.MoveTooLateOffline, op.Name, m.From)
+		return refuse(code, text.MoveTooLateOffline, op.Name, migration.From)
 	case !record.IsMigrating(vm):
 		return refuse(code, text.NotMoving, op.Name)
-	case op.Expired:
-		if tx.meta.LoggedTime < m.Deadline {
+	}
+
+	var why string
+	if op.Expired {
+		if tx.meta.LoggedTime < migration.Deadline {
 			return nil
 		}
-		vm = copyVM(vm)
-		tx.abortMigration(vm, nil, text.MoveTimedOut.With())
-	case m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && !m.Offline:
-		// The source never resumes the guest, so a cancellation would restart the VM.
-		return refuse(code, text.MoveTooLate, op.Name, m.From, m.To)
-	default:
-		vm = copyVM(vm)
-		tx.abortMigration(vm, nil, text.CancelledByUser.With())
+		why = text.MoveTimedOut.With()
+	} else {
+		// The source never resumes a guest that it has handed over, so a cancellation would restart the VM.
+		isGuestHandedOver := migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && !migration.Offline
+		if isGuestHandedOver {
+			return refuse(code, text.MoveTooLate, op.Name, migration.From, migration.To)
+		}
+		why = text.CancelledByUser.With()
 	}
+
+	vm = copyVM(vm)
+	tx.abortMigration(vm, nil, why)
 	tx.putRecord(vmKey(vm.Name), vm)
 	return vmResponse(vm)
 }
@@ -394,19 +495,20 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 // the source continues or restarts the VM. The caller must store the modified vm. For own, see
 // notifyHost.
 func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
+	// The move has shut the VM down, so the source starts it again, whatever its restart policy is.
 	if StoppedForMigration(vm) && vm.Placement != nil {
-		vm.Placement.Starts++ // whatever its restart policy is
+		vm.Placement.Starts++
 	}
 
-	m := clone(vm.Migration)
-	m.State = logv1.MigrationState_MIGRATION_STATE_CANCELLING
-	m.Message = why
-	m.AssignmentRevision = tx.index
-	vm.Migration = m
+	migration := clone(vm.Migration)
+	migration.State = logv1.MigrationState_MIGRATION_STATE_CANCELLING
+	migration.Message = why
+	migration.AssignmentRevision = tx.index
+	vm.Migration = migration
 	tx.abandonVolumes(vm)
-	tx.addEvent(vocab.EventVMNotMigrated, vm.Name, m.From, text.VMNotMigrated.With(m.To, why))
+	tx.addEvent(vocab.EventVMNotMigrated, vm.Name, migration.From, text.VMNotMigrated.With(migration.To, why))
 
-	tx.notifyHost(m.Other.NodeId, own)
+	tx.notifyHost(migration.Other.NodeId, own)
 	if vm.Placement != nil {
 		vm.AssignmentRevision = tx.index
 		tx.notifyHost(vm.Placement.NodeId, own)
@@ -416,184 +518,249 @@ func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
 // releaseStandby releases the VM's standby placement, which completes the migration. Both vm and
 // node are modified, and the caller must store node.
 func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
-	m := clone(vm.Migration)
-	record.Release(node, m.Other)
-	m.Other = nil
-	m.EndTime = tx.wallTime()
-	if m.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED {
-		m.State = logv1.MigrationState_MIGRATION_STATE_DONE
-		m.Message = ""
+	migration := clone(vm.Migration)
+	record.Release(node, migration.Other)
+	migration.Other = nil
+	migration.EndTime = tx.wallTime()
+
+	// After the switch the standby was the source, and before it the target.
+	if migration.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED {
+		migration.State = logv1.MigrationState_MIGRATION_STATE_DONE
+		migration.Message = ""
 		if node.Drain != nil {
 			node.Drain = clone(node.Drain)
 			node.Drain.Moved++
 		}
 	} else {
-		m.State = logv1.MigrationState_MIGRATION_STATE_FAILED
+		migration.State = logv1.MigrationState_MIGRATION_STATE_FAILED
 	}
-	vm.Migration = m
+	vm.Migration = migration
 	tx.addEvent(vocab.EventVMReleased, vm.Name, node.Name, why)
 
+	// A deleted VM disappears with the last of its two placements.
 	if vm.Deleting && vm.Placement == nil {
 		tx.dropVM(vm)
-		node.Host.PrepareRevision = tx.Node(node.Id).GetHost().GetPrepareRevision() // dropVM may have changed the stored node
+
+		// dropVM may have changed the stored node, which the caller is about to overwrite.
+		node.Host.PrepareRevision = tx.Node(node.Id).GetHost().GetPrepareRevision()
 		return
 	}
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 
 // observeMigration applies the migration progress reported by the VM's active host. The caller must store
-// the modified vm and n.
-func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
-	m := vm.Migration
-	hasJustResumed := m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.DowntimeMs == 0 && o.Phase == logv1.Phase_PHASE_RUNNING
-	if hasJustResumed {
-		m = clone(m)
-		downtime := tx.meta.LoggedTime - m.HandedOverAt
-		m.DowntimeMs = uint32(max(downtime/record.Millisecond, 1)) // 0 means that the VM has not resumed yet
-		vm.Migration = m
-
-		message := text.VMMigrated.With(n.Name, m.DowntimeMs)
-		if m.Offline {
-			message = text.VMMigratedOffline.With(n.Name)
-		}
-		tx.addEvent(vocab.EventVMMigrated, vm.Name, n.Name, message)
+// the modified vm and node.
+func (tx *tx) observeMigration(node *logv1.Node, vm *logv1.VM, observed *logv1.Observation) {
+	migration := vm.Migration
+	awaitsResume := migration.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && migration.DowntimeMs == 0
+	if awaitsResume && observed.Phase == logv1.Phase_PHASE_RUNNING {
+		tx.recordMigrationDowntime(node, vm)
 		return
 	}
 
 	// A late report about an earlier migration must not advance this one.
-	r := o.Migration
-	if r == nil || !record.IsMigrating(vm) || r.Id != m.Id {
+	report := observed.Migration
+	if report == nil || !record.IsMigrating(vm) {
+		return
+	}
+	if report.Id != migration.Id {
 		return
 	}
 
-	switch r.Step {
+	isHandedOver := migration.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
+	switch report.Step {
 	case logv1.MigrationStep_MIGRATION_STEP_FAILED:
-		if m.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
-			tx.abortMigration(vm, n, r.Message)
+		// After the hand-over the source has done its part, and the target may have the guest.
+		if !isHandedOver {
+			tx.abortMigration(vm, node, report.Message)
 		}
+
 	case logv1.MigrationStep_MIGRATION_STEP_SENDING:
-		if m.State == logv1.MigrationState_MIGRATION_STATE_SENDING {
-			m = clone(m)
-			m.Progress = r.Progress
-			m.Message = text.CopyingMemory.With()
-			vm.Migration = m
+		if migration.State == logv1.MigrationState_MIGRATION_STATE_SENDING {
+			vm.Migration = clone(migration)
+			vm.Migration.Progress = report.Progress
+			vm.Migration.Message = text.CopyingMemory.With()
 		}
+
 	case logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER:
-		if m.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
-			m = clone(m)
-			m.State = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
-			m.HandedOverAt = tx.meta.LoggedTime
-			m.Message = text.SwitchingTo.With(m.From, m.To)
-			eventMessage := text.VMHandedOver.With()
-			if m.Offline {
-				m.Message = text.CopyingDisks.With(m.From, m.To)
-				eventMessage = m.Message
-				m.AssignmentRevision = tx.index
-				tx.notifyHost(m.Other.NodeId, n)
-			}
-			vm.Migration = m
-			tx.addEvent(vocab.EventVMHandedOver, vm.Name, n.Name, eventMessage)
+		if !isHandedOver {
+			tx.recordHandOver(node, vm)
 		}
 	}
 }
 
-// observeStandby applies an observation from the host of the VM's standby placement. The caller must
-// store the modified n.
-func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation) {
-	vm := copyVM(old)
-	m := clone(vm.Migration)
-	vm.Migration = m
+// recordMigrationDowntime records that a migrated VM runs on its new host. The caller must store the modified vm.
+func (tx *tx) recordMigrationDowntime(target *logv1.Node, vm *logv1.VM) {
+	migration := clone(vm.Migration)
+	downtimeMs := (tx.meta.LoggedTime - migration.HandedOverAt) / record.Millisecond
+	migration.DowntimeMs = uint32(max(downtimeMs, 1)) // 0 would mean that the VM has not resumed yet
+	vm.Migration = migration
 
-	if o.Removed {
+	message := text.VMMigrated.With(target.Name, migration.DowntimeMs)
+	if migration.Offline {
+		message = text.VMMigratedOffline.With(target.Name)
+	}
+	tx.addEvent(vocab.EventVMMigrated, vm.Name, target.Name, message)
+}
+
+// recordHandOver records that the source of a migration has stopped the guest. The caller must store the
+// modified vm and source.
+func (tx *tx) recordHandOver(source *logv1.Node, vm *logv1.VM) {
+	migration := clone(vm.Migration)
+	migration.State = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
+	migration.HandedOverAt = tx.meta.LoggedTime
+	migration.Message = text.SwitchingTo.With(migration.From, migration.To)
+	eventMessage := text.VMHandedOver.With()
+
+	// The files no longer change, so the target of an offline move gets the order to copy them.
+	if migration.Offline {
+		migration.Message = text.CopyingDisks.With(migration.From, migration.To)
+		eventMessage = migration.Message
+		migration.AssignmentRevision = tx.index
+		tx.notifyHost(migration.Other.NodeId, source)
+	}
+
+	vm.Migration = migration
+	tx.addEvent(vocab.EventVMHandedOver, vm.Name, source.Name, eventMessage)
+}
+
+// observeStandby applies an observation from the host of the VM's standby placement. The caller must
+// store the modified node.
+func (tx *tx) observeStandby(node *logv1.Node, old *logv1.VM, observed *logv1.Observation) {
+	vm := copyVM(old)
+	migration := clone(vm.Migration)
+	vm.Migration = migration
+
+	if observed.Removed {
 		// An acknowledgement of an older assignment does not show that the host has received this removal.
-		isCurrent := o.AssignmentRevision >= m.AssignmentRevision
-		if isCurrent && !record.IsMigrating(vm) && !tx.awaitsCleanup(vm) {
-			tx.releaseStandby(vm, n, text.HostDeletedIt.With())
+		if observed.AssignmentRevision < migration.AssignmentRevision {
+			return
+		}
+		needsStandby := record.IsMigrating(vm) || tx.awaitsCleanup(vm)
+		if !needsStandby {
+			tx.releaseStandby(vm, node, text.HostDeletedIt.With())
 		}
 		return
 	}
 
-	tightenLease(m.Other, m.AssignmentRevision, o)
-	if r := o.Migration; record.IsMigrating(vm) && r.GetId() == m.Id {
-		switch r.Step {
+	tightenLease(migration.Other, migration.AssignmentRevision, observed)
+
+	// A late report about an earlier migration must not advance this one.
+	if record.IsMigrating(vm) && observed.Migration.GetId() == migration.Id {
+		switch observed.Migration.Step {
 		case logv1.MigrationStep_MIGRATION_STEP_FAILED:
-			tx.abortMigration(vm, n, r.Message)
+			tx.abortMigration(vm, node, observed.Migration.Message)
 		case logv1.MigrationStep_MIGRATION_STEP_LISTENING:
-			isPreparing := m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
-			switch {
-			case m.Loaded: // a target that listens again has lost the guest
-				tx.abortMigration(vm, n, text.GuestGoneFromTarget.With(m.To))
-			case isPreparing && !tx.copySite().HasCopiesOn(vm, n.Id): // followTarget continues once the copies are in sync
-				m.Listening = true
-				m.Message = text.CopiesCatchUp.With(m.To)
-			case isPreparing:
-				m.State = logv1.MigrationState_MIGRATION_STATE_SENDING
-				m.Message = text.TargetWaits.With(m.To)
-				vm.AssignmentRevision = tx.index
-				tx.notifyHost(vm.Placement.NodeId, n)
-			}
+			tx.observeListeningTarget(node, vm)
 		case logv1.MigrationStep_MIGRATION_STEP_LOADED:
-			m.Loaded = true
+			migration.Loaded = true
 		}
 	}
-
 	tx.putRecord(vmKey(vm.Name), vm)
+}
+
+// observeListeningTarget applies a target's report that it is ready to receive the guest. vm and its
+// migration must be copies. The caller must store the modified vm and target.
+func (tx *tx) observeListeningTarget(target *logv1.Node, vm *logv1.VM) {
+	migration := vm.Migration
+
+	// A target that had loaded the guest and listens again has lost it, so a switch would resume nothing.
+	if migration.Loaded {
+		tx.abortMigration(vm, target, text.GuestGoneFromTarget.With(migration.To))
+		return
+	}
+
+	// The source already has its order, and the target has only repeated its report.
+	if migration.State != logv1.MigrationState_MIGRATION_STATE_PREPARING {
+		return
+	}
+
+	// The guest must not leave before the target has all its writes. Listening lets followTarget give the
+	// order below, once the copies are in sync.
+	if !tx.copySite().HasCopiesOn(vm, target.Id) {
+		migration.Listening = true
+		migration.Message = text.CopiesCatchUp.With(migration.To)
+		return
+	}
+
+	// The source gets a new assignment, which orders it to send the guest.
+	migration.State = logv1.MigrationState_MIGRATION_STATE_SENDING
+	migration.Message = text.TargetWaits.With(migration.To)
+	vm.AssignmentRevision = tx.index
+	tx.notifyHost(vm.Placement.NodeId, target)
 }
 
 // switchOver gives the right to run to the target: see SwitchOp.
 func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	old := tx.VM(op.Name)
-	m := old.GetMigration()
-	from := tx.Node(old.GetPlacement().GetNodeId())
-	to := tx.Node(m.GetOther().GetNodeId())
+	if !tx.maySwitchOver(old, op) {
+		return nil
+	}
+	from := tx.Node(old.Placement.NodeId)
+	to := tx.Node(old.Migration.Other.NodeId)
+
+	// The placements are exchanged, so the source becomes the standby and gets the order to remove the VM.
+	vm := copyVM(old)
+	migration := clone(old.Migration)
+	source := vm.Placement
+	vm.Placement = clone(migration.Other)
+	vm.Placement.ArrivingBoot = vm.Status.GetBoot()
+	migration.Other = source
+	migration.State = logv1.MigrationState_MIGRATION_STATE_SWITCHED
+	migration.AssignmentRevision = tx.index
+	migration.Message = text.SourceCleansUp.With(from.Name)
+
+	// The volumes change their host in the same entry.
+	tx.switchVolumes(vm, to)
+	tx.promoteVolumes(vm, to.Id)
+
+	vm.Migration = migration
+	vm.HostLoss = nil
+	vm.Status = tx.switchedStatus(vm, to)
+	tx.addEvent(vocab.EventVMSwitched, vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
+	tx.notifyHost(from.Id, nil)
+	tx.choosePrebuildHosts(vm) // the new host no longer counts as a prebuild host
+
+	// The target has reserved what the VM needed when the move began. Since then, the source may have started
+	// the newest spec, or the guest may have stopped.
+	target := copyNode(tx.Node(to.Id))
+	if migration.Offline && vm.Status.GetSpecGeneration() == vm.SpecGeneration {
+		tx.shrinkPlacement(vm, target)
+	}
+	if vm.Deallocated {
+		record.Deallocate(vm, target)
+	}
+
+	tx.putAssignment(vm, target)
+	return vmResponse(vm)
+}
+
+// maySwitchOver reports whether the target of a VM's migration may get the right to run. vm may be nil.
+func (tx *tx) maySwitchOver(vm *logv1.VM, op *logv1.SwitchOp) bool {
+	migration := vm.GetMigration()
+	source := tx.Node(vm.GetPlacement().GetNodeId())
+	target := tx.Node(migration.GetOther().GetNodeId())
 
 	// The source must have stopped permanently, or the VM would run twice. The target needs the guest and all its writes.
-	isHandedOver := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
-	isReady := isHandedOver && m.GetLoaded() && tx.copySite().HasCopiesOn(old, to.GetId())
+	isHandedOver := migration.GetId() == op.Id && migration.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
+	isReady := isHandedOver && migration.GetLoaded() && tx.copySite().HasCopiesOn(vm, target.GetId())
 	if !isReady {
-		return nil
+		return false
 	}
 
 	// The op is valid only in its proposer's term, and while both hosts are in the epochs in which they reported their steps.
 	if op.Term != tx.term {
-		return nil
+		return false
 	}
-	active := func(n *logv1.Node, p *logv1.Placement, epoch uint64) bool {
-		h := n.GetHost()
-		return h.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && h.Epoch == epoch && p.Epoch == epoch
-	}
-	if !active(from, old.Placement, op.SourceEpoch) || !active(to, m.Other, op.TargetEpoch) {
-		return nil
-	}
+	return isPlacedInActiveEpoch(source, vm.Placement, op.SourceEpoch) && isPlacedInActiveEpoch(target, migration.Other, op.TargetEpoch)
+}
 
-	vm := copyVM(old)
-	m = clone(m)
-	source := vm.Placement
-	vm.Placement = clone(m.Other)
-	m.Other = source
-	vm.Placement.ArrivingBoot = vm.Status.GetBoot()
-	m.State = logv1.MigrationState_MIGRATION_STATE_SWITCHED
-	m.AssignmentRevision = tx.index
-	m.Message = text.SourceCleansUp.With(from.Name)
-
-	tx.switchVolumes(vm, to)
-	tx.promoteVolumes(vm, to.Id)
-	vm.Migration = m
-	vm.HostLoss = nil
-	vm.Status = tx.switchedStatus(vm, to)
-	tx.addEvent(vocab.EventVMSwitched, vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
-
-	tx.notifyHost(from.Id, nil)
-	tx.choosePrebuildHosts(vm) // the new host no longer counts as a prebuild host
-	target := copyNode(tx.Node(to.Id))
-	if m.Offline && vm.Status.GetSpecGeneration() == vm.SpecGeneration { // the source may have started the newest spec during the move
-		tx.shrinkPlacement(vm, target)
+// isPlacedInActiveEpoch reports whether epoch is the current epoch of a host and of a placement on it, and is not fenced.
+func isPlacedInActiveEpoch(node *logv1.Node, placed *logv1.Placement, epoch uint64) bool {
+	if node.GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE {
+		return false
 	}
-	if vm.Deallocated { // the guest may have stopped after the move began
-		record.Deallocate(vm, target)
-	}
-	tx.putAssignment(vm, target)
-	return vmResponse(vm)
+	return node.Host.Epoch == epoch && placed.Epoch == epoch
 }
 
 // switchedStatus returns the status of a VM that has just switched to another host.
@@ -610,6 +777,7 @@ func (tx *tx) switchedStatus(vm *logv1.VM, to *logv1.Node) *logv1.VMStatus {
 	status.ChangeTime = tx.wallTime()
 	status.Attempt = 1 // each host counts its own attempts
 	status.LastFailure = nil
+
 	if !vm.Run {
 		status.Phase = logv1.Phase_PHASE_STOPPED
 		status.Message = text.MovedStopped.With(to.Name)

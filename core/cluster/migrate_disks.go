@@ -28,7 +28,10 @@ import (
 
 // StoppedForMigration reports whether a VM must not run, because its disks are being copied.
 func StoppedForMigration(vm *logv1.VM) bool {
-	return record.IsMigrating(vm) && vm.Migration.Offline && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_PREPARING
+	if !record.IsMigrating(vm) {
+		return false
+	}
+	return vm.Migration.Offline && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_PREPARING
 }
 
 // isDown reports whether a placed VM is to stay stopped on its host.
@@ -45,11 +48,17 @@ func (s *State) hasVolumeOnAHost(vm *logv1.VM) bool {
 // besideVolumes returns a stopped VM without a host as if it had stopped on the host of its volumes, because only a
 // placement lets that host hand them over. The result is not stored. Any other VM is returned unchanged.
 func (tx *tx) besideVolumes(vm *logv1.VM) *logv1.VM {
-	if vm.Placement != nil || !vm.Deallocated || !movesWithDisks(vm) {
+	isStoppedWithoutHost := vm.Placement == nil && vm.Deallocated
+	if !isStoppedWithoutHost || !movesWithDisks(vm) {
 		return vm
 	}
-	node := tx.Node(tx.Volume(vm.Volumes[0].Volume).GetNodeId())
-	if reason, _ := tx.whyBlocked(vm); reason != "" || node.GetHost() == nil {
+	if reason, _ := tx.whyBlocked(vm); reason != "" {
+		return vm
+	}
+
+	firstVolume := tx.Volume(vm.Volumes[0].Volume)
+	node := tx.Node(firstVolume.GetNodeId())
+	if node.GetHost() == nil {
 		return vm
 	}
 
@@ -59,14 +68,16 @@ func (tx *tx) besideVolumes(vm *logv1.VM) *logv1.VM {
 	need.Ports = nil
 	host := tx.hostFor(node.Id, need, vm.Uid)
 	ignoreAvailability(host)
-	_, kind, ok := schedule.Choose(slices.Values([]*schedule.Host{host}), need)
-	if !ok {
+	_, kind, fits := chooseOnlyHost(host, need)
+	if !fits {
 		return vm
 	}
 
 	vm = copyVM(vm)
 	vm.Placement = &logv1.Placement{
-		NodeId: node.Id, Node: node.Name, Epoch: node.Host.Epoch,
+		NodeId:      node.Id,
+		Node:        node.Name,
+		Epoch:       node.Host.Epoch,
 		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
 		Hypervisor:  blixardv1.Hypervisor(kind),
 		DiskMib:     need.DiskMiB,
@@ -114,23 +125,30 @@ func stoppedMoveAdvice(vm *logv1.VM, to string) string {
 
 // migrateWithDisks begins an offline move that takes the volumes along. A nil target means any host.
 func (tx *tx) migrateWithDisks(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.Response {
+	// The volumes move too, so the VM is not tied to their host, and the target needs space for them.
 	need := placement.NeedOf(tx.vmNeed(vm), vm.Placement)
 	need.Local = nil
 	need.DiskMiB += tx.volumesSize(vm)
-	if kind := hypervisor.Get(record.HypervisorOf(vm)); kind != nil && !vmspec.NixBuilt(vm.Spec) { // the placement keeps its hypervisor
+
+	// The placement keeps its hypervisor. A Nix runner includes its own.
+	kind := hypervisor.Get(record.HypervisorOf(vm))
+	if kind != nil && !vmspec.NixBuilt(vm.Spec) {
 		need.Accept = []schedule.Choice{placement.ChoiceOf(kind)}
 	}
 
 	whyUnfit := func(node *logv1.Node) string { return tx.whyCopyConflicts(vm, node) }
-	fits := func(id uint64) bool { return (to == nil || id == to.Id) && whyUnfit(tx.Node(id)) == "" }
+	fits := func(id uint64) bool {
+		isAllowed := to == nil || id == to.Id
+		return isAllowed && whyUnfit(tx.Node(id)) == ""
+	}
 
-	r := tx.newRoom(vm.Placement.NodeId)
-	target := r.claimCopyHost(vm, need, fits)
+	room := tx.newRoom(vm.Placement.NodeId)
+	target := room.claimCopyHost(vm, need, fits)
 	if target == nil {
-		target = r.claimTarget(vm, need, to, fits)
+		target = room.claimTarget(vm, need, to, fits)
 	}
 	if target == nil {
-		return tx.refuseNoTarget(vm, to, r, need, whyUnfit, "")
+		return tx.refuseNoTarget(vm, to, room, need, whyUnfit, "")
 	}
 	return vmResponse(tx.startLiveMigration(vm, target, op))
 }

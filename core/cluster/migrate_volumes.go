@@ -30,12 +30,16 @@ import (
 // arguments.
 func (s *State) CopiesOn(node uint64, f func(*logv1.ClusterVolume, *logv1.VolumeCopy) bool) {
 	prefix := sortKey(node)
-	s.idx.VolumeCopies.Ascend(prefix, func(k, name string) bool {
-		v := s.Volume(name)
-		return strings.HasPrefix(k, prefix) && f(v, copies.On(v, node))
+	s.idx.VolumeCopies.Ascend(prefix, func(key, name string) bool {
+		if !strings.HasPrefix(key, prefix) {
+			return false
+		}
+		volume := s.Volume(name)
+		return f(volume, copies.On(volume, node))
 	})
 }
 
+// copiesOf returns the volumes that have a copy on a host.
 func (s *State) copiesOf(node uint64) (list []*logv1.ClusterVolume) {
 	s.CopiesOn(node, func(v *logv1.ClusterVolume, _ *logv1.VolumeCopy) bool {
 		list = append(list, v)
@@ -44,54 +48,67 @@ func (s *State) copiesOf(node uint64) (list []*logv1.ClusterVolume) {
 	return list
 }
 
+// copyOrder returns the order for the host of the copy c of a volume.
 func (s *State) copyOrder(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
-		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: copies.OrderedMiB(v, c), Remove: c.Removing, Copy: c.Copy, Arriving: c.Arriving,
-		Made: c.Mirror.GetMade(), OvercommitMilli: v.OvercommitMilli, Replication: s.replicationOrder(v, c.NodeId),
-		Owner: v.Owner, Disk: v.Disk,
+		Uid:             v.Uid,
+		Name:            v.Name,
+		Owner:           v.Owner,
+		Disk:            v.Disk,
+		Format:          v.Spec.Format,
+		SizeMib:         copies.OrderedMiB(v, c),
+		OvercommitMilli: v.OvercommitMilli,
+		Copy:            c.Copy,
+		Arriving:        c.Arriving,
+		Remove:          c.Removing,
+		Made:            c.Mirror.GetMade(),
+		Replication:     s.replicationOrder(v, c.NodeId),
 	}
 }
 
 // changeCopies calls f for each copy of v. f reports whether it changed the copy, which then gets a
 // new order revision. The result is true if any copy changed.
-func (tx *tx) changeCopies(v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) bool) (some bool) {
+func (tx *tx) changeCopies(v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) bool) (anyChanged bool) {
 	for _, c := range v.Copies {
 		if f(c) {
 			c.OrderRevision = tx.index
-			some = true
+			anyChanged = true
 		}
 	}
-	return some
+	return anyChanged
 }
 
 // removeCopies marks all copies of v for removal.
 func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
 	tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
-		was := c.Removing
+		wasRemoving := c.Removing
 		c.Removing = true
 		c.Mirror = nil
-		return !was
+		return !wasRemoving
 	})
 }
 
 // dropCopy deletes the record of a volume's copy on node id. A deleted volume disappears with its
 // last copy. If host is not nil, its allocation is reduced and the caller stores it.
-func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
-	v = clone(v)
+func (tx *tx) dropCopy(volume *logv1.ClusterVolume, host *logv1.Node, id uint64) {
+	volume = clone(volume)
 	if host != nil {
-		record.ReserveDisk(host, -int64(record.CopyMiB(v, copies.On(v, id).SizeMib)))
+		reservedMiB := record.CopyMiB(volume, copies.On(volume, id).SizeMib)
+		record.ReserveDisk(host, -int64(reservedMiB))
 	}
-	v.Copies = slices.DeleteFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
-	tx.resumeCleanup(v, id, host)
+	volume.Copies = slices.DeleteFunc(volume.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
+	tx.resumeCleanup(volume, id, host)
 
-	if v.Deleting && v.NodeId == 0 && len(v.Copies) == 0 {
-		tx.forgetVolume(v)
-		return
+	hasOnlyCopiesLeft := volume.Deleting && volume.NodeId == 0
+	if hasOnlyCopiesLeft {
+		if len(volume.Copies) == 0 {
+			tx.forgetVolume(volume)
+			return
+		}
+		holder := tx.Node(volume.Copies[0].NodeId)
+		volume.Status.Message = text.CopiesToDelete.With(holder.GetName())
 	}
-	if v.Deleting && v.NodeId == 0 {
-		v.Status.Message = text.CopiesToDelete.With(tx.Node(v.Copies[0].NodeId).GetName())
-	}
-	tx.putRecord(volumeKey(v.Name), v)
+	tx.putRecord(volumeKey(volume.Name), volume)
 }
 
 // copyGone reports whether r shows that a copy marked for removal no longer exists. An arriving copy
@@ -113,6 +130,7 @@ func confirmsArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
 	return isComplete && r.Copy == v.Copy && slices.ContainsFunc(v.Copies, isOldCopy)
 }
 
+// isOldCopy reports whether c is the data that a move has left on the source, and that is kept until the target confirms.
 func isOldCopy(c *logv1.VolumeCopy) bool { return !c.Arriving && !c.Removing && c.Mirror == nil }
 
 // recordArrival marks the old copies of v for removal, if r shows that the move is complete.
@@ -120,10 +138,13 @@ func (tx *tx) recordArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) {
 	if !confirmsArrival(v, r) {
 		return
 	}
+
 	tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
-		isOld := isOldCopy(c)
-		c.Removing = c.Removing || isOld
-		return isOld
+		if !isOldCopy(c) {
+			return false
+		}
+		c.Removing = true
+		return true
 	})
 }
 
@@ -184,33 +205,50 @@ func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 	}
 
 	for _, hold := range vm.Volumes {
-		v := s.Volume(hold.Volume)
-		if v == nil {
-			return text.VolumeGone.With(hold.Volume), ""
+		if why, advice := s.whyHeldVolumeStays(vm, hold); why != "" {
+			return why, advice
 		}
+	}
+	return "", ""
+}
 
-		isReady := v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY
-		isReplicated := v.Replication != nil
-		isBeingWritten := !hold.ReadOnly && !isDown(vm)
-		keeper := s.keeperOf(v, vm)
-		switch {
-		case keeper != nil:
-			return text.VolumeShared.With(record.DescribeVolumeUser(keeper, v.Uid), v.Name), releaseAdvice(keeper, v)
-		case v.Deleting:
-			return text.ItsVolumeDeleting.With(v.Name), ""
-		case v.Owner != "" && !v.Status.GetMade():
-			return text.DiskNotReady.With(v.Disk), text.RestartFirst.With(vm.Name)
-		case !isReady:
-			return text.ItsVolumeNotReady.With(v.Name, v.Status.GetMessage()), text.SeeVolume.With(v.Name)
-		case v.NodeId != vm.Placement.NodeId, record.IsVolumeMigrating(v):
-			return text.ItsVolumeMoving.With(v.Name), text.WaitUntilEnded.With()
-		case !isReplicated && v.Status.SizeMib != v.Spec.SizeMib:
-			return text.ItsVolumeGrowing.With(v.Name), text.RestartFirst.With(vm.Name)
-		case isReplicated && v.Spec.SizeMib > vmspec.MaxReplicatedMiB: // the move would add a mirror of that size
-			return text.TooLargeToMirror.With(v.Name), text.StopOnce.With(vm.Name)
-		case isReplicated && isBeingWritten && len(v.Replication.SessionKey) == 0:
-			return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
+// whyHeldVolumeStays is whyVolumesStay for one volume.
+func (s *State) whyHeldVolumeStays(vm *logv1.VM, hold *logv1.VolumeHold) (why, advice string) {
+	volume := s.Volume(hold.Volume)
+	if volume == nil {
+		return text.VolumeGone.With(hold.Volume), ""
+	}
+	if keeper := s.keeperOf(volume, vm); keeper != nil {
+		return text.VolumeShared.With(record.DescribeVolumeUser(keeper, volume.Uid), volume.Name), releaseAdvice(keeper, volume)
+	}
+
+	// The complete file must be on the VM's host.
+	switch {
+	case volume.Deleting:
+		return text.ItsVolumeDeleting.With(volume.Name), ""
+	case volume.Owner != "" && !volume.Status.GetMade():
+		return text.DiskNotReady.With(volume.Disk), text.RestartFirst.With(vm.Name)
+	case volume.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
+		return text.ItsVolumeNotReady.With(volume.Name, volume.Status.GetMessage()), text.SeeVolume.With(volume.Name)
+	case volume.NodeId != vm.Placement.NodeId, record.IsVolumeMigrating(volume):
+		return text.ItsVolumeMoving.With(volume.Name), text.WaitUntilEnded.With()
+	}
+
+	// A single file is sent to a copy with the size of the spec.
+	if volume.Replication == nil {
+		if volume.Status.SizeMib != volume.Spec.SizeMib {
+			return text.ItsVolumeGrowing.With(volume.Name), text.RestartFirst.With(vm.Name)
 		}
+		return "", ""
+	}
+
+	// A replicated volume moves by a further mirror.
+	if volume.Spec.SizeMib > vmspec.MaxReplicatedMiB {
+		return text.TooLargeToMirror.With(volume.Name), text.StopOnce.With(vm.Name)
+	}
+	isBeingWritten := !hold.ReadOnly && !isDown(vm)
+	if isBeingWritten && len(volume.Replication.SessionKey) == 0 {
+		return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
 	}
 	return "", ""
 }
@@ -221,7 +259,9 @@ func (s *State) keeperOf(v *logv1.ClusterVolume, vm *logv1.VM) *logv1.VM {
 		if other.Uid == vm.Uid {
 			continue
 		}
-		if !other.Deallocated || other.Restore != nil || record.IsMigrating(other) {
+
+		isInUse := !other.Deallocated || other.Restore != nil || record.IsMigrating(other)
+		if isInUse {
 			return other
 		}
 
@@ -233,14 +273,15 @@ func (s *State) keeperOf(v *logv1.ClusterVolume, vm *logv1.VM) *logv1.VM {
 	return nil
 }
 
-// staysBehind reports whether a stopped VM has a host, or data that would not move with the VM moving.
+// staysBehind reports whether the VM stopped has a host, or has data that the VM moving would not take along.
 func (s *State) staysBehind(stopped, moving *logv1.VM) bool {
 	if stopped.Placement != nil || stopped.ShareNodeId != 0 {
 		return true
 	}
 
 	moved := s.HeldVolumes(moving)
-	return slices.ContainsFunc(s.HeldVolumes(stopped), func(v *logv1.ClusterVolume) bool { return v.NodeId != 0 && !slices.Contains(moved, v) })
+	isLeftBehind := func(v *logv1.ClusterVolume) bool { return v.NodeId != 0 && !slices.Contains(moved, v) }
+	return slices.ContainsFunc(s.HeldVolumes(stopped), isLeftBehind)
 }
 
 // releaseAdvice returns how a VM that holds a volume releases it.
@@ -264,12 +305,14 @@ func (s *State) volumesSize(vm *logv1.VM) (mib uint64) {
 // whyCopyConflicts returns a reason if a host already has a copy or an orphan of one of the VM's
 // volumes, or "".
 func (s *State) whyCopyConflicts(vm *logv1.VM, n *logv1.Node) string {
-	for _, v := range s.HeldVolumes(vm) {
-		if c := copies.On(v, n.Id); c != nil && c.Mirror == nil {
-			return text.HasOldCopy.With(v.Name)
+	for _, volume := range s.HeldVolumes(vm) {
+		if c := copies.On(volume, n.Id); c != nil && c.Mirror == nil {
+			return text.HasOldCopy.With(volume.Name)
 		}
-		if slices.ContainsFunc(n.GetHost().GetOrphanVolumes(), func(r *logv1.VolumeReport) bool { return r.Uid == v.GetUid() }) {
-			return text.HasOrphanedVolume.With(v.Name, v.GetUid())
+
+		isOfVolume := func(orphan *logv1.VolumeReport) bool { return orphan.Uid == volume.GetUid() }
+		if slices.ContainsFunc(n.GetHost().GetOrphanVolumes(), isOfVolume) {
+			return text.HasOrphanedVolume.With(volume.Name, volume.GetUid())
 		}
 	}
 	return ""
@@ -278,33 +321,40 @@ func (s *State) whyCopyConflicts(vm *logv1.VM, n *logv1.Node) string {
 // sendVolumes adds an arriving copy on target to each of the VM's volumes. The space is reserved in
 // target, which the caller stores.
 func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
-	for _, v := range tx.HeldVolumes(vm) {
-		if v.Replication != nil { // repairCopies adds a mirror
+	for _, volume := range tx.HeldVolumes(vm) {
+		if volume.Replication != nil { // repairCopies adds a mirror
 			continue
 		}
 
-		v = clone(v)
-		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: target.Id, Copy: tx.index, Arriving: true, SizeMib: v.Spec.SizeMib, OrderRevision: tx.index})
-		tx.raiseEpoch(v)
-		record.ReserveDisk(target, int64(record.FullMiB(v)))
-		tx.putRecord(volumeKey(v.Name), v)
+		volume = clone(volume)
+		volume.Copies = append(volume.Copies, &logv1.VolumeCopy{
+			NodeId:        target.Id,
+			Copy:          tx.index, // the id of the migration
+			Arriving:      true,
+			SizeMib:       volume.Spec.SizeMib,
+			OrderRevision: tx.index,
+		})
+		tx.raiseEpoch(volume)
+		record.ReserveDisk(target, int64(record.FullMiB(volume)))
+		tx.putRecord(volumeKey(volume.Name), volume)
 	}
 }
 
 // updateMigratingVolumes lets f modify each volume of the VM's migration and its arriving copy, and
 // stores the volume with a new epoch.
 func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, *logv1.VolumeCopy)) {
-	m := vm.Migration
-	for _, h := range vm.Volumes {
-		v := clone(tx.VolumeByUID(h.Uid))
-		for _, c := range v.GetCopies() {
-			if c.Arriving && !c.Removing && c.Copy == m.Id {
-				f(v, c)
-				tx.raiseEpoch(v)
-				tx.putRecord(volumeKey(v.Name), v)
-				break
-			}
+	arrivesWithVM := func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing && c.Copy == vm.Migration.Id }
+
+	for _, hold := range vm.Volumes {
+		volume := clone(tx.VolumeByUID(hold.Uid))
+		i := slices.IndexFunc(volume.GetCopies(), arrivesWithVM)
+		if i < 0 {
+			continue
 		}
+
+		f(volume, volume.Copies[i])
+		tx.raiseEpoch(volume)
+		tx.putRecord(volumeKey(volume.Name), volume)
 	}
 }
 
@@ -319,23 +369,26 @@ func (tx *tx) abandonVolumes(vm *logv1.VM) {
 // switchVolumes makes the target the host of the VM's volumes, and turns the source's data into
 // old copies. Both hosts keep their reservations.
 func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
-	tx.updateMigratingVolumes(vm, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) {
-		from := v.Node
-		v.NodeId, c.NodeId = c.NodeId, v.NodeId
-		v.Copy, c.Copy = c.Copy, v.Copy
-		v.Node = to.Name
-		v.Status.Message = text.VolumeArriving.With(from, to.Name)
-		c.Arriving = false
-		c.OrderRevision = tx.index
-		c.Removing = false
+	tx.updateMigratingVolumes(vm, func(volume *logv1.ClusterVolume, other *logv1.VolumeCopy) {
+		// The volume and its arriving copy exchange their hosts and ids.
+		from := volume.Node
+		volume.NodeId, other.NodeId = other.NodeId, volume.NodeId
+		volume.Copy, other.Copy = other.Copy, volume.Copy
+		volume.Node = to.Name
+		volume.Status.Message = text.VolumeArriving.With(from, to.Name)
+
+		other.Arriving = false
+		other.OrderRevision = tx.index
+		other.Removing = false
 
 		// Only the target has reserved space for an idle writable layer, and settleReservations releases that.
-		if v.Idle {
-			v.Idle = false
-			c.SizeMib = 0
+		if volume.Idle {
+			volume.Idle = false
+			other.SizeMib = 0
 		}
-		if v.Owner == "" {
-			tx.addEvent(vocab.EventVolumeMoved, "", to.Name, text.VolumeMoved.With(v.Name, from, vm.Name))
+
+		if volume.Owner == "" {
+			tx.addEvent(vocab.EventVolumeMoved, "", to.Name, text.VolumeMoved.With(volume.Name, from, vm.Name))
 		}
 	})
 }

@@ -58,10 +58,15 @@ func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 		return &logv1.Response{Error: err}
 	}
 
-	n := &logv1.ClusterNetwork{Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Spec: spec, CreateTime: tx.wallTime()}
-	tx.putRecord(networkKey(n.Name), n)
-	tx.addEvent(vocab.EventNetworkCreated, "", "", text.NetworkCreated.With(n.Name, cmp.Or(spec.Cidr, spec.Bridge)))
-	return networkResponse(n)
+	created := &logv1.ClusterNetwork{
+		Name:       op.Name,
+		Uid:        fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index),
+		Spec:       spec,
+		CreateTime: tx.wallTime(),
+	}
+	tx.putRecord(networkKey(created.Name), created)
+	tx.addEvent(vocab.EventNetworkCreated, "", "", text.NetworkCreated.With(created.Name, cmp.Or(spec.Cidr, spec.Bridge)))
+	return networkResponse(created)
 }
 
 func (tx *tx) allowHostPorts(op *logv1.AllowHostPortsOp) *logv1.Response {
@@ -70,7 +75,7 @@ func (tx *tx) allowHostPorts(op *logv1.AllowHostPortsOp) *logv1.Response {
 		return noNetwork(op.Name)
 	}
 
-	n, err := network.AllowHostPorts(old, op)
+	updated, err := network.AllowHostPorts(old, op)
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -80,34 +85,34 @@ func (tx *tx) allowHostPorts(op *logv1.AllowHostPortsOp) *logv1.Response {
 		}
 	}
 
-	tx.putRecord(networkKey(n.Name), n)
-	event := vocab.EventHostPortsAllowed
-	sentence := text.HostPortsAllowed
+	tx.putRecord(networkKey(updated.Name), updated)
+
+	ports := vmspec.FormatPorts(op.Ports...)
 	if op.Remove {
-		event = vocab.EventHostPortsClosed
-		sentence = text.HostPortsClosed
+		tx.addEvent(vocab.EventHostPortsClosed, "", "", text.HostPortsClosed.With(updated.Name, ports))
+	} else {
+		tx.addEvent(vocab.EventHostPortsAllowed, "", "", text.HostPortsAllowed.With(updated.Name, ports))
 	}
-	tx.addEvent(event, "", "", sentence.With(n.Name, vmspec.FormatPorts(op.Ports...)))
-	return networkResponse(n)
+	return networkResponse(updated)
 }
 
 func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	n := tx.Network(op.Name)
-	vm, count := tx.addresses.Users(op.Name)
+	deleted := tx.Network(op.Name)
+	exampleVM, userCount := tx.addresses.Users(op.Name)
 	switch {
-	case n == nil:
+	case deleted == nil:
 		return noNetwork(op.Name)
-	case n.Name == vmspec.DefaultNetwork:
+	case deleted.Name == vmspec.DefaultNetwork:
 		return refuse(code, text.DefaultNetworkKept)
-	case count > 0:
-		return refuse(code, text.NetworkInUse, count, op.Name, vm)
+	case userCount > 0:
+		return refuse(code, text.NetworkInUse, userCount, op.Name, exampleVM)
 	}
 
 	tx.deleteRecord(networkKey(op.Name))
-	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_NETWORK, Uid: n.Uid, Name: n.Name})
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_NETWORK, Uid: deleted.Uid, Name: deleted.Name})
 	tx.addEvent(vocab.EventNetworkDeleted, "", "", text.NetworkDeleted.With(op.Name))
-	return networkResponse(n)
+	return networkResponse(deleted)
 }
 
 // attachInterfaces gives the interfaces in the VM's spec their addresses, and checks its published ports. The caller
@@ -119,11 +124,16 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 		ReachingHosts: Find[*logv1.ClusterNetwork](s, "", index.ReachesHosts),
 		IsFloating:    func(address string) bool { return s.FloatingAddress(address).GetVerified() },
 	}
+
+	// Only an admin may publish a privileged port, or add a VM to a service whose replicas have such rights.
+	stored := s.VM(vm.Name)
 	if caller != nil && s.Principal(caller).Role < logv1.Role_ROLE_ADMIN {
 		rules.Lowest = s.meta.Settings.GetUnprivilegedPortStart()
-		err := network.CheckServiceJoin(s.otherReplicas(vm), rules.Lowest, vmspec.ReachesHost)
-		if err != nil && s.VM(vm.Name).GetSpec().GetService() != vm.Spec.Service {
-			return &logv1.Response{Error: err}
+		joinsService := stored.GetSpec().GetService() != vm.Spec.Service
+		if joinsService {
+			if err := network.CheckServiceJoin(s.otherReplicas(vm), rules.Lowest, vmspec.ReachesHost); err != nil {
+				return &logv1.Response{Error: err}
+			}
 		}
 	}
 
@@ -132,7 +142,7 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if err := s.addresses.CheckPorts(vm, s.VM(vm.Name), rules); err != nil {
+	if err := s.addresses.CheckPorts(vm, stored, rules); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	return nil
@@ -141,15 +151,26 @@ func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.
 // NetworkTable returns the source of the table that all hosts get.
 func (s *State) NetworkTable() network.TableSource {
 	return network.TableSource{
-		Meta: s.meta, DefaultNetwork: s.Network(vmspec.DefaultNetwork).GetSpec(),
-		Records: func(after uint64) iter.Seq[proto.Message] {
-			return func(yield func(proto.Message) bool) {
-				s.idx.TableRows.Ascend(sortKey(after+1), func(_, key string) bool { return yield(getRecord[proto.Message](s, key)) })
-			}
-		},
-		Removals: func(after uint64) iter.Seq[*logv1.Removed] {
-			return func(yield func(*logv1.Removed) bool) { ascendRecords(s, removedPrefix, sortKey(after+1), yield) }
-		},
+		Meta:           s.meta,
+		DefaultNetwork: s.Network(vmspec.DefaultNetwork).GetSpec(),
+		Records:        s.networkRowsAfter,
+		Removals:       s.networkRemovalsAfter,
+	}
+}
+
+// networkRowsAfter yields the records whose rows in the table have changed after a revision, oldest first.
+func (s *State) networkRowsAfter(revision uint64) iter.Seq[proto.Message] {
+	return func(yield func(proto.Message) bool) {
+		s.idx.TableRows.Ascend(sortKey(revision+1), func(_, key string) bool {
+			return yield(getRecord[proto.Message](s, key))
+		})
+	}
+}
+
+// networkRemovalsAfter yields the tombstones of the resources that were deleted after a revision, oldest first.
+func (s *State) networkRemovalsAfter(revision uint64) iter.Seq[*logv1.Removed] {
+	return func(yield func(*logv1.Removed) bool) {
+		ascendRecords(s, removedPrefix, sortKey(revision+1), yield)
 	}
 }
 
@@ -157,8 +178,10 @@ func (s *State) NetworkTable() network.TableSource {
 func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 	old := n.Host.Network
 	n.Host.Network = network.CleanReport(n, report, tx.Site())
+
+	// Shown adds the conflicts to a VM. Storing the unchanged record advances its revision, so that watchers see them.
 	for _, uid := range network.ChangedConflicts(old, n.Host.Network) {
-		if vm := tx.VMByUID(uid); vm != nil { // watchers must see it, although the record has no conflicts
+		if vm := tx.VMByUID(uid); vm != nil {
 			tx.putRecord(vmKey(vm.Name), copyVM(vm))
 		}
 	}
@@ -166,6 +189,7 @@ func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 
 // mayHaveRoot reports whether a host has root, or no host has reported that it lacks root.
 func (s *State) mayHaveRoot() bool {
-	return s.networkModes[logv1.NetworkMode_NETWORK_MODE_ROOT] > 0 ||
-		s.networkModes[logv1.NetworkMode_NETWORK_MODE_NONE]+s.networkModes[logv1.NetworkMode_NETWORK_MODE_ROOTLESS] == 0
+	withRoot := s.networkModes[logv1.NetworkMode_NETWORK_MODE_ROOT]
+	withoutRoot := s.networkModes[logv1.NetworkMode_NETWORK_MODE_NONE] + s.networkModes[logv1.NetworkMode_NETWORK_MODE_ROOTLESS]
+	return withRoot > 0 || withoutRoot == 0
 }

@@ -1,8 +1,6 @@
 package cluster
 
 import (
-	"cmp"
-
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -33,6 +31,7 @@ func (s *State) directoryBefore(vm *logv1.VM, v *logv1.ClusterVolume) *logv1.Vol
 	if vm.Spec.GetFlake() == nil || v.Disk == vmspec.Directory {
 		return nil
 	}
+
 	directory := s.ownVolume(vm, vmspec.Directory)
 	if directory == nil || directory.Deleting {
 		return nil
@@ -65,14 +64,16 @@ func (s *State) buildOf(vm *logv1.VM, generation uint32) (*logv1.Pins, *logv1.Ru
 
 // adaptNixClone changes the spec of a snapshot of the VM original, so that a VM with another name can run beside it.
 func adaptNixClone(spec *blixardv1.VMSpec, original string) {
-	if flake := spec.GetFlake(); flake != nil {
-		flake.Attribute = cmp.Or(flake.Attribute, original)
+	// The attribute defaults to the VM's name, which the clone does not have.
+	if flake := spec.GetFlake(); flake != nil && flake.Attribute == "" {
+		flake.Attribute = original
 	}
 
-	for _, n := range spec.NixosInterfaces() {
-		n.Mac = ""
-		n.Ports = nil
-		if tap := n.GetTap(); tap != nil {
+	// These would collide with the original's.
+	for _, nic := range spec.NixosInterfaces() {
+		nic.Mac = ""
+		nic.Ports = nil
+		if tap := nic.GetTap(); tap != nil {
 			tap.Name = ""
 		}
 	}
@@ -80,10 +81,10 @@ func adaptNixClone(spec *blixardv1.VMSpec, original string) {
 
 // inheritBuild gives a clone the system that has written the disks of its snapshot. A NixOS spec is built again from the
 // same pins, because its runner contains the VM's name, machine id and addresses.
-func inheritBuild(vm *logv1.VM, p *logv1.VMSnapshot) {
-	vm.Pins = p.Pins
-	if vm.Spec.GetFlake() != nil && p.Runner != nil {
-		vm.Runner = clone(p.Runner)
-		vm.Runner.Nodes = []uint64{p.NodeId}
+func inheritBuild(vm *logv1.VM, snapshot *logv1.VMSnapshot) {
+	vm.Pins = snapshot.Pins
+	if vm.Spec.GetFlake() != nil && snapshot.Runner != nil {
+		vm.Runner = clone(snapshot.Runner)
+		vm.Runner.Nodes = []uint64{snapshot.NodeId}
 	}
 }

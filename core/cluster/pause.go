@@ -4,7 +4,6 @@ import (
 	"cmp"
 
 	"github.com/blixard/blixard/core/placement"
-	"github.com/blixard/blixard/core/record"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -15,37 +14,49 @@ import (
 // pauseVM pauses or resumes a VM. A pause applies to the VM and not to one instance, so a new
 // instance is paused too. A requested stop or restart clears it.
 func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	vm := tx.VM(op.Name)
 	switch {
 	case vm == nil:
 		return noVM(op.Name)
 	case vm.Deleting:
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, op.Name)
+		return refuse(code, text.VMDeleting, op.Name)
+	case !vm.Run && op.Paused:
+		return refuse(code, text.VMStopped, op.Name, "pause")
 	case !vm.Run:
-		verb := "resume"
-		if op.Paused {
-			verb = "pause"
-		}
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMStopped, op.Name, verb)
-	case op.Paused && vm.PauseSession != 0 && tx.cmd.GetSession() == 0: // a user's pause outlasts the session
-		vm = copyVM(vm)
-		vm.PauseSession = 0
-		tx.putRecord(vmKey(vm.Name), vm)
-		return vmResponse(vm)
-	case op.Paused && vm.PauseSession != tx.cmd.GetSession() && vm.PauseSession != 0:
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.PausedForBackup, op.Name)
-	case vm.Paused == op.Paused:
-		return vmResponse(vm)
-	case record.IsMigrating(vm):
-		return tx.refuseIfMigrating(vm, "paused")
+		return refuse(code, text.VMStopped, op.Name, "resume")
 	}
-	if why := tx.whyNotPausable(vm); op.Paused && why != "" {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotPause, op.Name, why)
+
+	// A session resumes the VM when it ends. A user's pause must outlast that, so it takes the pause over.
+	// Another session can't, because either could resume the VM while the other needs the pause.
+	session := tx.cmd.GetSession()
+	if op.Paused && vm.PauseSession != 0 {
+		if session == 0 {
+			vm = copyVM(vm)
+			vm.PauseSession = 0
+			tx.putRecord(vmKey(vm.Name), vm)
+			return vmResponse(vm)
+		}
+		if session != vm.PauseSession {
+			return refuse(code, text.PausedForBackup, op.Name)
+		}
+	}
+
+	if vm.Paused == op.Paused {
+		return vmResponse(vm)
+	}
+	if refusal := tx.refuseIfMigrating(vm, "paused"); refusal != nil {
+		return refusal
+	}
+	if op.Paused {
+		if why := tx.whyNotPausable(vm); why != "" {
+			return refuse(code, text.CannotPause, op.Name, why)
+		}
 	}
 
 	vm = copyVM(vm)
-	if op.Paused && tx.cmd.GetSession() != 0 {
-		vm.PauseSession = tx.cmd.Session
+	if op.Paused && session != 0 {
+		vm.PauseSession = session
 		tx.addSessionItem(&logv1.SessionItem{Vm: vm.Name, Uid: vm.Uid})
 	}
 	tx.setPaused(vm, op.Paused)
@@ -67,7 +78,8 @@ func (tx *tx) setPaused(vm *logv1.VM, paused bool) {
 		tx.putRecord(vmKey(vm.Name), vm)
 		return
 	}
-	tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
+	host := copyNode(tx.Node(vm.Placement.NodeId))
+	tx.putAssignment(vm, host)
 }
 
 func clearPause(vm *logv1.VM) {
@@ -84,23 +96,25 @@ func (s *State) whyNotPausable(vm *logv1.VM) string {
 
 // whyUnsupported returns why the VM's hypervisor lacks a capability, or "" if it has it or is not
 // chosen yet.
-func (s *State) whyUnsupported(vm *logv1.VM, c logv1.Capability) string {
+func (s *State) whyUnsupported(vm *logv1.VM, capability logv1.Capability) string {
 	chosen := cmp.Or(vm.GetRunner().GetHypervisor(), vm.GetPlacement().GetHypervisor(), vm.GetSpec().GetHypervisor())
 	kind := hypervisor.Get(chosen)
 	if kind == nil {
 		return ""
 	}
-	if why := kind.Why(c); why != "" {
+	if why := kind.Why(capability); why != "" {
 		return why
 	}
 
 	if vmspec.NixBuilt(vm.Spec) { // a Nix runner includes its hypervisor
 		return ""
 	}
+
+	// The version that is installed on the host may lack the capability.
 	node := s.Node(vm.GetPlacement().GetNodeId())
 	for _, fact := range node.GetHost().GetFacts().GetHypervisors() {
-		if fact.Hypervisor == chosen && !placement.CapabilitiesOf(fact).Has(hypervisor.Of(c)) {
-			return text.HostHypervisorLacks.With(kind.Name, node.Name, hypervisor.Name(c))
+		if fact.Hypervisor == chosen && !placement.CapabilitiesOf(fact).Has(hypervisor.Of(capability)) {
+			return text.HostHypervisorLacks.With(kind.Name, node.Name, hypervisor.Name(capability))
 		}
 	}
 	return ""

@@ -18,11 +18,14 @@ import (
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
+// milliPerVCPU converts vCPUs to the scheduler's unit.
+const milliPerVCPU = 1000
+
 // specNeed returns a spec's requirements for a host, without its volumes, which have their own reservations.
 func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
-	n := schedule.Need{
+	need := schedule.Need{
 		Resources: schedule.Resources{
-			MilliCPU:  uint64(spec.GetVcpus()) * 1000,
+			MilliCPU:  uint64(spec.GetVcpus()) * milliPerVCPU,
 			MemoryMiB: spec.MemoryMiB(),
 		},
 		Require:      spec.GetRequire(),
@@ -35,104 +38,123 @@ func (s *State) specNeed(spec *blixardv1.VMSpec) schedule.Need {
 		Shares:       len(spec.AttachedShares()) > 0,
 		Directories:  bootspec.HostPaths(spec),
 	}
-	for _, d := range spec.GetBoot().GetDisks() {
-		if d.GetReadOnly() {
-			n.DiskMiB += d.SizeMiB()
+
+	// A writable disk is a volume.
+	for _, disk := range spec.GetBoot().GetDisks() {
+		if disk.GetReadOnly() {
+			need.DiskMiB += disk.SizeMiB()
 		}
 	}
 
-	for _, p := range record.HostPorts(spec) {
-		n.Ports = append(n.Ports, placement.PortOf(p))
+	s.addSpecNetworkNeeds(&need, spec)
+	addSpecHypervisorNeeds(&need, spec)
+	return need
+}
+
+// addSpecNetworkNeeds adds the ports and networks of a spec to need.
+func (s *State) addSpecNetworkNeeds(need *schedule.Need, spec *blixardv1.VMSpec) {
+	for _, port := range record.HostPorts(spec) {
+		need.Ports = append(need.Ports, placement.PortOf(port))
 	}
+
 	for _, nic := range spec.NetworkInterfaces() {
 		network := s.Network(nic.GetNetwork())
 		switch {
 		case network.GetSpec().GetBridge() != "":
-			n.Bridges = true
+			need.Bridges = true
 		case network != nil:
-			n.Networks = append(n.Networks, network.Name)
-			n.Limits = n.Limits || nic.Send != nil || nic.Receive != nil
+			need.Networks = append(need.Networks, network.Name)
+			if nic.Send != nil || nic.Receive != nil {
+				need.Limits = true
+			}
 		}
 	}
+}
 
+// addSpecHypervisorNeeds adds to need the capabilities that a spec requires, and the hypervisors that may run it.
+func addSpecHypervisorNeeds(need *schedule.Need, spec *blixardv1.VMSpec) {
 	wants := vmspec.Wanted(spec)
-	for _, c := range wants.List() {
-		n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(c)), Name: hypervisor.Name(c)})
+	for _, capability := range wants.List() {
+		need.Wants = append(need.Wants, schedule.Want{Bit: uint64(hypervisor.Of(capability)), Name: hypervisor.Name(capability)})
 	}
-	for _, k := range vmspec.Kinds(spec, wants) {
-		n.Accept = append(n.Accept, placement.ChoiceOf(k))
+
+	for _, kind := range vmspec.Kinds(spec, wants) {
+		need.Accept = append(need.Accept, placement.ChoiceOf(kind))
 	}
-	if len(n.Accept) == 0 { // a flake chooses its own hypervisor
-		n.Accept = []schedule.Choice{{ID: int32(spec.GetHypervisor())}}
+	if len(need.Accept) == 0 { // a flake chooses its own hypervisor
+		need.Accept = []schedule.Choice{{ID: int32(spec.GetHypervisor())}}
 	}
-	return n
 }
 
 // vmNeed returns a VM's requirements for a host, including the location and the size of its volumes.
 func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
-	n := s.instanceNeed(vm)
-	if getsNewDisksAnyway(vm) && !s.returnsToDisks(vm, n) {
-		for _, v := range s.disksOf(vm) {
-			n.DiskMiB += record.SparseMiB(v.Spec.SizeMib, s.bindingOvercommit(v))
+	need := s.instanceNeed(vm)
+
+	// New disks can be created on any host, so only their size counts.
+	if getsNewDisksAnyway(vm) && !s.returnsToDisks(vm, need) {
+		for _, disk := range s.disksOf(vm) {
+			need.DiskMiB += record.SparseMiB(disk.Spec.SizeMib, s.bindingOvercommit(disk))
 		}
-		return n
+		return need
 	}
-	s.addVolumeNeeds(&n, vm, true)
-	return n
+
+	const mayMove = true
+	s.addVolumeNeeds(&need, vm, mayMove)
+	return need
 }
 
 // instanceNeed is vmNeed without the volumes. Until the spec is built, the result also covers the fallback spec.
 func (s *State) instanceNeed(vm *logv1.VM) schedule.Need {
-	n := s.specNeed(vm.Spec)
-	n.Only = vm.Restore.GetNodeId()
-	n.Replicas = s.replicaPlaces(vm)
-	s.addShareNeeds(&n, vm)
+	need := s.specNeed(vm.Spec)
+	need.Only = vm.Restore.GetNodeId()
+	need.Replicas = s.replicaPlaces(vm)
+	s.addShareNeeds(&need, vm)
 
-	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // the built runner determines the hypervisor
-		n.Accept = []schedule.Choice{placement.ChoiceOf(k)}
+	if kind := hypervisor.Get(vm.GetRunner().GetHypervisor()); kind != nil { // the built runner determines the hypervisor
+		need.Accept = []schedule.Choice{placement.ChoiceOf(kind)}
 		if vm.Runner.NeedsKvm {
-			n.Accept[0].KVM = true
-			n.Accept[0].Name = text.RunnerWithoutCPU.With()
+			need.Accept[0].KVM = true
+			need.Accept[0].Name = text.RunnerWithoutCPU.With()
 		}
 	}
 
-	if f := s.fallbackGeneration(vm); f != nil {
-		was := s.specNeed(f.Spec)
-		n.MilliCPU = max(n.MilliCPU, was.MilliCPU)
-		n.MemoryMiB = max(n.MemoryMiB, was.MemoryMiB)
-		n.DiskMiB = max(n.DiskMiB, was.DiskMiB)
+	if generation := s.fallbackGeneration(vm); generation != nil {
+		fallback := s.specNeed(generation.Spec)
+		need.MilliCPU = max(need.MilliCPU, fallback.MilliCPU)
+		need.MemoryMiB = max(need.MemoryMiB, fallback.MemoryMiB)
+		need.DiskMiB = max(need.DiskMiB, fallback.DiskMiB)
 	}
-	return n
+	return need
 }
 
 // emptiestFirst yields the schedulable hosts by ascending load, with their ports and devices filled
-// in for n. Most hosts that don't fit n are left out.
-func (s *State) emptiestFirst(n schedule.Need) iter.Seq[*schedule.Host] {
+// in for need. Most hosts that don't fit need are left out.
+func (s *State) emptiestFirst(need schedule.Need) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {
-		for id := range s.hosts.Fitting(&n) { // a call of candidates would allocate more for each create
-			if !yield(s.hostFor(id, n, "")) {
+		for id := range s.hosts.Fitting(&need) { // a call of candidates would allocate more for each create
+			if !yield(s.hostFor(id, need, "")) {
 				return
 			}
 		}
 	}
 }
 
-// candidates yields the hosts with the given ids, with their ports and devices filled in for n.
-func (s *State) candidates(ids iter.Seq[uint64], n schedule.Need) iter.Seq[*schedule.Host] {
+// candidates yields the hosts with the given ids, with their ports and devices filled in for need.
+func (s *State) candidates(ids iter.Seq[uint64], need schedule.Need) iter.Seq[*schedule.Host] {
 	return func(yield func(*schedule.Host) bool) {
 		for id := range ids {
-			if !yield(s.hostFor(id, n, "")) {
+			if !yield(s.hostFor(id, need, "")) {
 				return
 			}
 		}
 	}
 }
 
-// hostFor returns a host, with the ports and devices of n that are available to the VM uid.
-func (s *State) hostFor(id uint64, n schedule.Need, uid string) *schedule.Host {
-	h := placement.HostOf(s.Node(id), s.vcpuOvercommit())
-	s.fillPortsAndDevices(h, n, uid)
-	return h
+// hostFor returns a host, with the ports and devices of need that are available to the VM uid.
+func (s *State) hostFor(id uint64, need schedule.Need, uid string) *schedule.Host {
+	host := placement.HostOf(s.Node(id), s.vcpuOvercommit())
+	s.fillPortsAndDevices(host, need, uid)
+	return host
 }
 
 // ignoreAvailability clears the states of h that only keep new VMs away.
@@ -144,132 +166,155 @@ func ignoreAvailability(h *schedule.Host) {
 	h.Hung = false
 }
 
-// fillPortsAndDevices records in h which ports and devices of n are available to the VM uid, and which networks are not.
-func (s *State) fillPortsAndDevices(h *schedule.Host, n schedule.Need, uid string) {
-	s.fillTakenPorts(h, n, uid)
-	s.countDevices(h, n, uid)
-	s.findTakenInterfaces(h, n, uid)
-	h.CutOff = slices.DeleteFunc(slices.Clone(n.Networks), func(network string) bool {
-		return !s.addresses.IsCutOff(network, h.ID, s.VMByUID(uid), s.Node, isUnresponsive)
+// fillPortsAndDevices records in host which ports and devices of need are available to the VM uid, and which networks are not.
+func (s *State) fillPortsAndDevices(host *schedule.Host, need schedule.Need, uid string) {
+	s.fillTakenPorts(host, need, uid)
+	s.countDevices(host, need, uid)
+	s.findTakenInterfaces(host, need, uid)
+
+	host.CutOff = slices.Clone(need.Networks)
+	host.CutOff = slices.DeleteFunc(host.CutOff, func(network string) bool {
+		return !s.addresses.IsCutOff(network, host.ID, s.VMByUID(uid), s.Node, isUnresponsive)
 	})
 }
 
 // findTakenInterfaces notes which other VMs of a host have interfaces with the names that a VM needs.
 // The script tap-up of microvm.nix would delete them.
-func (s *State) findTakenInterfaces(h *schedule.Host, n schedule.Need, uid string) {
-	h.Interfaces = nil
-	if len(n.Interfaces) > 0 {
-		h.Interfaces = map[string]string{}
+func (s *State) findTakenInterfaces(host *schedule.Host, need schedule.Need, uid string) {
+	host.Interfaces = nil
+	if len(need.Interfaces) > 0 {
+		host.Interfaces = map[string]string{}
 	}
-	for _, name := range n.Interfaces {
-		s.Placed(h.ID, func(vm *logv1.VM) bool {
+
+	for _, name := range need.Interfaces {
+		s.Placed(host.ID, func(vm *logv1.VM) bool {
 			if vm.Uid != uid && slices.Contains(vmspec.HostInterfaces(vm.Spec), name) {
-				h.Interfaces[name] = vm.Name
+				host.Interfaces[name] = vm.Name
 			}
 			return true
 		})
 	}
 }
 
-// fillTakenPorts adds to h.Taken the ports of n that VMs other than uid use in the host's port
+// fillTakenPorts adds to host.Taken the ports of need that VMs other than uid use in the host's port
 // space.
-func (s *State) fillTakenPorts(h *schedule.Host, n schedule.Need, uid string) {
-	if len(n.Ports) == 0 {
+func (s *State) fillTakenPorts(host *schedule.Host, need schedule.Need, uid string) {
+	if len(need.Ports) == 0 {
 		return
 	}
 
-	nodes := s.nodesSharingPorts(h.ID)
-	for _, p := range n.Ports {
-		key := &logv1.HostPort{Port: uint32(p.Number), Protocol: blixardv1.Protocol_PROTOCOL_TCP}
-		if p.UDP {
-			key.Protocol = blixardv1.Protocol_PROTOCOL_UDP
+	nodes := s.nodesSharingPorts(host.ID)
+	for _, port := range need.Ports {
+		hostPort := &logv1.HostPort{Port: uint32(port.Number), Protocol: blixardv1.Protocol_PROTOCOL_TCP}
+		if port.UDP {
+			hostPort.Protocol = blixardv1.Protocol_PROTOCOL_UDP
 		}
-		for i, id := range nodes {
-			by, taken := s.idx.PortOwners.Get(portKey(id, key))
-			if !taken || by == uid {
+
+		for _, id := range nodes {
+			owner, isTaken := s.idx.PortOwners.Get(portKey(id, hostPort))
+			if !isTaken || owner == uid {
 				continue
 			}
-			t := schedule.Taken{Port: p, By: s.VMByUID(by).GetName()}
-			if i > 0 {
-				t.Where = s.Node(id).GetName()
+
+			taken := schedule.Taken{Port: port, By: s.VMByUID(owner).GetName()}
+			if id != host.ID {
+				taken.Where = s.Node(id).GetName()
 			}
-			h.Taken = append(h.Taken, t)
-			break
+			host.Taken = append(host.Taken, taken)
+			break // one owner is reason enough
 		}
 	}
 }
 
-// chooseHost returns a host and a hypervisor for an unplaced VM.
-func (s *State) chooseHost(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, ok bool) {
-	// A host can't take the VM while it has its standby placement.
-	standby := vm.GetMigration().GetOther().GetNodeId()
-	except := func(hosts iter.Seq[*schedule.Host], avoided ...uint64) iter.Seq[*schedule.Host] {
-		return func(yield func(*schedule.Host) bool) {
-			for h := range hosts {
-				if h.ID != standby && !slices.Contains(avoided, h.ID) && !yield(h) {
-					return
-				}
+// chooseHost returns a host and a hypervisor for an unplaced VM. It tries the preferred hosts first.
+func (s *State) chooseHost(vm *logv1.VM, need schedule.Need) (id uint64, kind int32, ok bool) {
+	// An offline move prefers the requested host, then any except the previous one.
+	if record.IsMigratingOffline(vm) {
+		wanted := s.Node(vm.Migration.Wanted)
+		if wanted != nil && placement.IsSchedulable(wanted) {
+			if id, kind, ok := chooseOnlyHost(s.hostFor(wanted.Id, need, ""), need); ok {
+				return id, kind, true
 			}
 		}
-	}
 
-	if record.IsMigratingOffline(vm) { // prefer the requested host, then any except the previous one
-		if wanted := s.Node(vm.Migration.Wanted); wanted != nil && placement.IsSchedulable(wanted) {
-			if id, hv, ok := schedule.Choose(slices.Values([]*schedule.Host{s.hostFor(wanted.Id, n, "")}), n); ok {
-				return id, hv, true
-			}
-		}
 		previous := s.NodeByName(vm.Migration.From).GetId()
-		if id, hv, ok := schedule.Choose(except(s.emptiestFirst(n), previous), n); ok {
-			return id, hv, true
+		others := hostsOpenTo(vm, s.emptiestFirst(need), previous)
+		if id, kind, ok := schedule.Choose(others, need); ok {
+			return id, kind, true
 		}
 	}
 
+	// A host on which the VM has lately failed to start is the last resort.
 	if failed := s.failedHosts(vm); len(failed) > 0 {
-		if id, hv, ok := schedule.Choose(except(s.emptiestFirst(n), failed...), n); ok {
-			return id, hv, true
+		others := hostsOpenTo(vm, s.emptiestFirst(need), failed...)
+		if id, kind, ok := schedule.Choose(others, need); ok {
+			return id, kind, true
 		}
 	}
 
 	// Prefer hosts with the Nix runner, to avoid copying it. The spread of replicas matters more.
-	id, hv, ok = schedule.Choose(except(slices.Values(s.hostsWithRunner(vm, n))), n)
-	if ok && len(n.Replicas) == 0 {
-		return id, hv, true
+	withRunner := slices.Values(s.hostsWithRunner(vm, need))
+	id, kind, ok = schedule.Choose(hostsOpenTo(vm, withRunner), need)
+	if ok && len(need.Replicas) == 0 {
+		return id, kind, true
 	}
-	return schedule.Choose(except(s.emptiestFirst(n)), n)
+
+	all := hostsOpenTo(vm, s.emptiestFirst(need))
+	return schedule.Choose(all, need)
+}
+
+// hostsOpenTo yields hosts without the avoided ones, and without the host of the VM's standby placement, which
+// can't take the VM until that placement is released.
+func hostsOpenTo(vm *logv1.VM, hosts iter.Seq[*schedule.Host], avoided ...uint64) iter.Seq[*schedule.Host] {
+	standby := vm.GetMigration().GetOther().GetNodeId()
+	return func(yield func(*schedule.Host) bool) {
+		for host := range hosts {
+			if host.ID == standby || slices.Contains(avoided, host.ID) {
+				continue
+			}
+			if !yield(host) {
+				return
+			}
+		}
+	}
+}
+
+// chooseOnlyHost is schedule.Choose with a single candidate.
+func chooseOnlyHost(host *schedule.Host, need schedule.Need) (id uint64, kind int32, ok bool) {
+	return schedule.Choose(slices.Values([]*schedule.Host{host}), need)
 }
 
 // endOffline marks the offline move of vm as completed on node. A nil node means that the VM was
 // stopped first, so the move has failed.
 func (tx *tx) endOffline(vm *logv1.VM, node *logv1.Node) {
-	m := clone(vm.Migration)
-	m.EndTime = tx.wallTime()
-	m.State = logv1.MigrationState_MIGRATION_STATE_DONE
-	m.To = node.GetName()
-	m.Message = ""
+	migration := clone(vm.Migration)
+	migration.EndTime = tx.wallTime()
+	migration.State = logv1.MigrationState_MIGRATION_STATE_DONE
+	migration.To = node.GetName()
+	migration.Message = ""
 
 	switch {
 	case node == nil:
-		m.State = logv1.MigrationState_MIGRATION_STATE_FAILED
-		m.Message = text.StoppedMeanwhile.With()
-	case m.Wanted != 0 && m.Wanted != node.Id:
-		m.Message = text.TargetFull.With()
+		migration.State = logv1.MigrationState_MIGRATION_STATE_FAILED
+		migration.Message = text.StoppedMeanwhile.With()
+	case migration.Wanted != 0 && migration.Wanted != node.Id:
+		migration.Message = text.TargetFull.With()
 	}
-	vm.Migration = m
+	vm.Migration = migration
 }
 
 // placeVM places a VM and reports whether it could. If not, the VM's status gives the reason. The
 // copy vm is modified and stored.
 func (tx *tx) placeVM(vm *logv1.VM) bool {
 	if reason, message := tx.whyBlocked(vm); reason != "" {
-		vm.Status = &logv1.VMStatus{Phase: logv1.Phase_PHASE_PENDING, Reason: string(reason), ChangeTime: tx.wallTime(), Message: message}
+		vm.Status = tx.pendingVMStatus(reason, message)
 		tx.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
 
 	need := tx.vmNeed(vm)
-	id, hv, ok := tx.chooseHost(vm, need)
-	if !ok {
+	id, kind, fits := tx.chooseHost(vm, need)
+	if !fits {
 		vm.Status = tx.unplacedStatus(vm, need)
 		tx.putRecord(vmKey(vm.Name), vm)
 		return false
@@ -277,35 +322,35 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 
 	tx.promoteVolumes(vm, id)
 	tx.replaceDisks(vm, tx.Node(id))
-
 	node := copyNode(tx.Node(id))
+
 	vm.Placement = &logv1.Placement{
-		NodeId: id, Node: node.Name, Epoch: node.Host.Epoch,
+		NodeId:      id,
+		Node:        node.Name,
+		Epoch:       node.Host.Epoch,
 		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
-		Hypervisor:  blixardv1.Hypervisor(hv),
-		Vcpus:       uint32(need.MilliCPU / 1000),
+		Hypervisor:  blixardv1.Hypervisor(kind),
+		Vcpus:       uint32(need.MilliCPU / milliPerVCPU),
 		MemoryMib:   need.MemoryMiB,
-		DiskMib:     tx.instanceNeed(vm).DiskMiB,
+		DiskMib:     tx.instanceNeed(vm).DiskMiB, // the volumes have their own reservations
 		Ports:       record.HostPorts(vm.Spec),
 		Devices:     tx.allocateDevices(vm.Spec, node, nil),
 	}
 	vm.Placement.HasDisks = tx.hasEarlierDisks(vm)
 	tx.recordShares(vm)
 	tx.setTargetLease(vm, vm.Placement, node)
+
 	if record.IsMigratingOffline(vm) {
 		tx.endOffline(vm, node)
 	}
-
 	vm.AssignmentRevision = tx.index
-	vm.Status = &logv1.VMStatus{
-		Phase: logv1.Phase_PHASE_PENDING, Reason: string(vocab.Placed), ChangeTime: tx.wallTime(),
-		Message: text.PlacedUnreported.With(node.Name),
-	}
+	vm.Status = tx.pendingVMStatus(vocab.Placed, text.PlacedUnreported.With(node.Name))
 
 	record.Reserve(node, vm.Placement)
 	tx.bindVolumes(vm, node)
 	node.Host.Revision = tx.index
 	tx.putRecord(nodeKey(id), node)
+
 	tx.choosePrebuildHosts(vm)
 	tx.putRecord(vmKey(vm.Name), vm)
 	tx.settleReservations()
@@ -313,18 +358,27 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 	return true
 }
 
+// pendingVMStatus returns a new status with the phase PENDING.
+func (tx *tx) pendingVMStatus(reason vocab.VMReason, message string) *logv1.VMStatus {
+	return &logv1.VMStatus{
+		Phase:      logv1.Phase_PHASE_PENDING,
+		Reason:     string(reason),
+		Message:    message,
+		ChangeTime: tx.wallTime(),
+	}
+}
+
 // unplacedStatus returns the status of a VM for which no host was found.
 func (tx *tx) unplacedStatus(vm *logv1.VM, need schedule.Need) *logv1.VMStatus {
-	status := &logv1.VMStatus{
-		Phase: logv1.Phase_PHASE_PENDING, Reason: string(vocab.NoHostFits), ChangeTime: tx.wallTime(),
-		Message: text.NoSuitableHost.With(vm.Name),
-	}
+	status := tx.pendingVMStatus(vocab.NoHostFits, text.NoSuitableHost.With(vm.Name))
 	if why := tx.whyNoHostCan(need); why != "" {
 		status.Reason = string(vocab.NoHostCan)
 		status.Message = why
 	}
-	if from := tx.Node(vm.Restore.GetNodeId()); from != nil && isUnresponsive(from) {
-		status.Message = text.SnapshotHostSilent.With(vm.Restore.Name, from.Name, record.DescribeSilence(from))
+
+	snapshotHost := tx.Node(vm.Restore.GetNodeId())
+	if snapshotHost != nil && isUnresponsive(snapshotHost) {
+		status.Message = text.SnapshotHostSilent.With(vm.Restore.Name, snapshotHost.Name, record.DescribeSilence(snapshotHost))
 	}
 	return status
 }
@@ -337,36 +391,47 @@ func (s *State) whyBlocked(vm *logv1.VM) (reason vocab.VMReason, message string)
 	return s.whyDisksBlock(vm)
 }
 
-// whyNoHostCan returns why no host could satisfy n even if it were empty. The result is "" if a host
+// whyNoHostCan returns why no host could satisfy need even if it were empty. The result is "" if a host
 // may fit later, or has not reported its facts yet.
-func (s *State) whyNoHostCan(n schedule.Need) string {
-	return s.hosts.WhyNoHostCan(&n, func(id uint64) (string, []schedule.Obstacle) {
+func (s *State) whyNoHostCan(need schedule.Need) string {
+	return s.hosts.WhyNoHostCan(&need, func(id uint64) (string, []schedule.Obstacle) {
 		node := s.Node(id)
-		h := placement.HostOf(node, s.vcpuOvercommit())
-		h.Empty = true
-		h.Used = schedule.Resources{}
-		h.Devices = map[string]int{}
-		for _, d := range n.Devices {
-			h.Devices[d.Kind] = len(record.DevicesOfKind(node.Host.Facts.GetDevices(), d.Kind))
-		}
-		s.fillTakenPorts(h, n, "") // other VMs keep their ports
-		s.findTakenInterfaces(h, n, "")
-
-		mayEnd := func(o schedule.Obstacle) bool {
-			if !o.Forever() {
-				return true
-			}
-			isOtherVM := o.Kind == schedule.Ports || o.Kind == schedule.Interface
-			return isOtherVM && s.VM(o.Have).GetDeleting()
-		}
-		return node.Name, slices.DeleteFunc(schedule.Obstacles(nil, h, n), mayEnd)
+		obstacles := schedule.Obstacles(nil, s.emptiedHost(node, need), need)
+		return node.Name, slices.DeleteFunc(obstacles, s.obstacleMayEnd)
 	})
+}
+
+// emptiedHost returns a host as if all its resources and devices were free. Other VMs keep their ports and interfaces.
+func (s *State) emptiedHost(node *logv1.Node, need schedule.Need) *schedule.Host {
+	host := placement.HostOf(node, s.vcpuOvercommit())
+	host.Empty = true
+	host.Used = schedule.Resources{}
+
+	host.Devices = map[string]int{}
+	for _, device := range need.Devices {
+		host.Devices[device.Kind] = len(record.DevicesOfKind(node.Host.Facts.GetDevices(), device.Kind))
+	}
+
+	s.fillTakenPorts(host, need, "")
+	s.findTakenInterfaces(host, need, "")
+	return host
+}
+
+// obstacleMayEnd reports whether waiting can remove an obstacle. A port or an interface becomes free if the VM
+// that has it is being deleted.
+func (s *State) obstacleMayEnd(obstacle schedule.Obstacle) bool {
+	if !obstacle.Forever() {
+		return true
+	}
+
+	isOtherVM := obstacle.Kind == schedule.Ports || obstacle.Kind == schedule.Interface
+	return isOtherVM && s.VM(obstacle.Have).GetDeleting()
 }
 
 // leaseFor returns the lease class that a VM should now have on a host.
 func (s *State) leaseFor(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
 	switch {
-	case s.hostCount <= 1:
+	case s.hostCount <= 1: // the VM can start nowhere else
 		return logv1.LeaseClass_LEASE_CLASS_NONE
 	case vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) || record.WaitsForHost(vm):
 		return logv1.LeaseClass_LEASE_CLASS_LONG
@@ -387,30 +452,35 @@ func (s *State) leaseMs(vm *logv1.VM, class logv1.LeaseClass) uint32 {
 
 // updateLeases recomputes the target lease of every placement, and notifies the affected hosts.
 func (tx *tx) updateLeases() {
-	type on struct {
-		node uint64
+	type vmOnNode struct {
 		uid  string
+		node uint64
 	}
-	var placed []on
-	tx.idx.PlacedVMs.Scan(func(k string, _ struct{}) bool {
-		placed = append(placed, on{binary.BigEndian.Uint64([]byte(k)), k[8:]})
+
+	// The placements are listed first, because updateLease changes the index.
+	var placed []vmOnNode
+	tx.idx.PlacedVMs.Scan(func(key string, _ struct{}) bool {
+		const nodeBytes = 8 // see sortKey
+		node := binary.BigEndian.Uint64([]byte(key[:nodeBytes]))
+		placed = append(placed, vmOnNode{uid: key[nodeBytes:], node: node})
 		return true
 	})
 
-	for _, o := range placed {
-		tx.updateLease(tx.VMByUID(o.uid), o.node)
+	for _, entry := range placed {
+		tx.updateLease(tx.VMByUID(entry.uid), entry.node)
 	}
 }
 
 // updateLease recomputes the target lease of a VM's placement on a host, if there is one.
 func (tx *tx) updateLease(vm *logv1.VM, id uint64) {
-	p := record.PlacementOn(vm, id)
-	if p == nil {
+	placed := record.PlacementOn(vm, id)
+	if placed == nil {
 		return
 	}
+
 	node := tx.Node(id)
 	class := tx.leaseFor(vm, node)
-	if class == p.TargetLease && tx.leaseMs(vm, class) == p.TargetLeaseMs {
+	if class == placed.TargetLease && tx.leaseMs(vm, class) == placed.TargetLeaseMs {
 		return
 	}
 
@@ -425,7 +495,10 @@ func (tx *tx) updateLease(vm *logv1.VM, id uint64) {
 func (s *State) setTargetLease(vm *logv1.VM, p *logv1.Placement, node *logv1.Node) {
 	p.TargetLease = s.leaseFor(vm, node)
 	p.TargetLeaseMs = s.leaseMs(vm, p.TargetLease)
-	if p.Lease == 0 || p.Lease > p.TargetLease {
+
+	// The classes ascend from the loosest to the tightest.
+	isNew := p.Lease == logv1.LeaseClass_LEASE_CLASS_UNSPECIFIED
+	if isNew || p.TargetLease < p.Lease {
 		p.Lease = p.TargetLease
 	}
 	p.LeaseMs = max(p.LeaseMs, p.TargetLeaseMs)
@@ -438,6 +511,7 @@ func tightenLease(p *logv1.Placement, revision uint64, o *logv1.Observation) {
 	if o.AssignmentRevision < revision || o.Lease < p.TargetLease {
 		return
 	}
+
 	p.Lease = p.TargetLease
 	if o.LeaseMs <= p.TargetLeaseMs {
 		p.LeaseMs = p.TargetLeaseMs
@@ -461,6 +535,7 @@ func (tx *tx) putAssignmentOn(vm *logv1.VM, node *logv1.Node) {
 		tx.putAssignment(vm, node)
 		return
 	}
+
 	vm.Migration.AssignmentRevision = tx.index
 	tx.putRecord(vmKey(vm.Name), vm)
 	node.Host.Revision = tx.index
@@ -478,10 +553,12 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	tx.failPendingSnapshots(node, vm)
 
 	vm = copyVM(vm)
-	if vm.Placement.Leaving && !vm.Deleting {
+	isMoving := vm.Placement.Leaving && !vm.Deleting
+	if isMoving {
 		tx.leaveDisks(vm, node)
 	}
 	tx.renewRemoval(vm, node)
+
 	vm.HostLoss = lossOf(vm, node)
 	vm.Placement = nil
 	vm.Deallocated = !vm.Run || record.HasFinished(vm)
@@ -492,26 +569,30 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	dropOldHolds(vm)
 	tx.addEvent(vocab.EventVMReleased, vm.Name, node.Name, why)
 	tx.retryPending() // the VM is down until it has a new host
+
+	// A deleted VM disappears with the last of its two placements.
 	if vm.Deleting && vm.GetMigration().GetOther() == nil {
 		tx.dropVM(vm)
 		return
 	}
 
-	last := vm.Status
-	vm.Status = &logv1.VMStatus{
-		Phase: logv1.Phase_PHASE_PENDING, Reason: string(vocab.Released), ChangeTime: tx.wallTime(),
-		Message: why,
-	}
+	tx.setReleasedStatus(vm, why)
+	tx.putRecord(vmKey(vm.Name), vm)
+}
+
+// setReleasedStatus sets the status of a VM that has just lost its placement. The caller must store the modified vm.
+func (tx *tx) setReleasedStatus(vm *logv1.VM, why string) {
+	status := tx.pendingVMStatus(vocab.Released, why)
 	switch {
 	case vm.Deleting:
-		vm.Status.Phase = logv1.Phase_PHASE_DELETING
+		status.Phase = logv1.Phase_PHASE_DELETING
 	case !vm.Run:
-		vm.Status.Phase = logv1.Phase_PHASE_STOPPED
-	case record.HasFinished(vm):
-		vm.Status = last
+		status.Phase = logv1.Phase_PHASE_STOPPED
+	case record.HasFinished(vm): // the status keeps showing how the VM has ended
 		vm.RestartMark = nil
+		return
 	}
-	tx.putRecord(vmKey(vm.Name), vm)
+	vm.Status = status
 }
 
 // placePending tries to place waiting VMs, if retryPending has asked for that. After Limits.PerEntry
@@ -523,12 +604,12 @@ func (tx *tx) placePending() {
 
 	var names []string
 	after := string(tx.meta.PlaceAfter)
-	tx.idx.PendingVMs.Ascend(after, func(k, name string) bool {
-		if k == after {
+	tx.idx.PendingVMs.Ascend(after, func(key, name string) bool {
+		if key == after { // the previous entry has tried this VM
 			return true
 		}
 		names = append(names, name)
-		tx.meta.PlaceAfter = []byte(k)
+		tx.meta.PlaceAfter = []byte(key)
 		return len(names) < tx.retention.PerEntry
 	})
 
@@ -537,7 +618,8 @@ func (tx *tx) placePending() {
 		unmet = tx.placeWaiting(tx.VM(name), unmet)
 	}
 
-	if len(names) < tx.retention.PerEntry {
+	isPassComplete := len(names) < tx.retention.PerEntry
+	if isPassComplete {
 		tx.meta.PlaceMore = false
 		tx.meta.PlaceAfter = nil
 	}
@@ -550,7 +632,8 @@ func (s *State) NeedsPlaceOp() bool { return s.meta.PlaceMore || s.meta.DrainMor
 // so a need at least as large skips the search. The result is the updated list.
 func (tx *tx) placeWaiting(vm *logv1.VM, unmet []schedule.Need) []schedule.Need {
 	if reason, message := tx.whyBlocked(vm); reason != "" {
-		if vocab.ReasonOf(vm.GetStatus()) != reason || vm.Status.Message != message {
+		isStatusCurrent := vocab.ReasonOf(vm.GetStatus()) == reason && vm.Status.Message == message
+		if !isStatusCurrent {
 			tx.placeVM(copyVM(vm)) // only updates the status
 		}
 		return unmet
@@ -561,12 +644,14 @@ func (tx *tx) placeWaiting(vm *logv1.VM, unmet []schedule.Need) []schedule.Need 
 	fits := false
 	if !isRuledOut {
 		_, _, fits = tx.chooseHost(vm, need)
+
 		// With a standby placement one host is excluded, so the failure proves nothing about other VMs.
 		if !fits && vm.GetMigration().GetOther() == nil {
 			unmet = append(unmet, need)
 		}
 	}
 
+	// If no host fits, placeVM only updates the status.
 	if fits || !tx.sameObstacles(vm, need) {
 		tx.placeVM(copyVM(vm))
 	}
@@ -574,12 +659,13 @@ func (tx *tx) placeWaiting(vm *logv1.VM, unmet []schedule.Need) []schedule.Need 
 }
 
 // sameObstacles reports whether the status of a waiting VM is still right.
-func (s *State) sameObstacles(vm *logv1.VM, n schedule.Need) bool {
-	switch st := vm.GetStatus(); vocab.ReasonOf(st) {
+func (s *State) sameObstacles(vm *logv1.VM, need schedule.Need) bool {
+	status := vm.GetStatus()
+	switch vocab.ReasonOf(status) {
 	case vocab.NoHostFits:
-		return s.whyNoHostCan(n) == ""
+		return s.whyNoHostCan(need) == ""
 	case vocab.NoHostCan:
-		return s.whyNoHostCan(n) == st.GetMessage()
+		return s.whyNoHostCan(need) == status.GetMessage()
 	}
 	return false
 }

@@ -10,53 +10,60 @@ import (
 // A flake's microvm.forwardPorts are open on its own host only, so placement accounts them for each host. Package
 // network accounts the ports that networks publish on all hosts.
 
+// portKey returns the key of a port in idx.PortOwners.
 func portKey(node uint64, p *logv1.HostPort) string {
-	return sortKey(node) + sortKey(uint64(vmspec.PortNumber(p)))[4:]
+	number := sortKey(uint64(vmspec.PortNumber(p)))
+	return sortKey(node) + number[4:] // the number fits in the last four of the eight bytes
 }
 
 // nodesSharingPorts returns id, followed by the other nodes in its port space. A port used on one of
 // them is unavailable on all.
 func (s *State) nodesSharingPorts(id uint64) []uint64 {
 	nodes := []uint64{id}
-	if space := s.Node(id).GetHost().GetFacts().GetPortSpace(); space != "" {
-		s.idx.PortSpaces.Ascend(space+"/", func(k string, other uint64) bool {
-			if !strings.HasPrefix(k, space+"/") {
-				return false
-			}
-			if other != id {
-				nodes = append(nodes, other)
-			}
-			return true
-		})
+	space := s.Node(id).GetHost().GetFacts().GetPortSpace()
+	if space == "" {
+		return nodes
 	}
+
+	prefix := space + "/"
+	s.idx.PortSpaces.Ascend(prefix, func(key string, other uint64) bool {
+		if !strings.HasPrefix(key, prefix) {
+			return false
+		}
+		if other != id {
+			nodes = append(nodes, other)
+		}
+		return true
+	})
 	return nodes
 }
 
-// reindexPortSpaces updates idx.PortSpaces when a node changes from o to n.
-func (s *State) reindexPortSpaces(o, n *logv1.Node) {
-	was := o.GetHost().GetFacts().GetPortSpace()
-	is := n.GetHost().GetFacts().GetPortSpace()
-	if was == is {
+// reindexPortSpaces updates idx.PortSpaces when a node changes from old to now.
+func (s *State) reindexPortSpaces(old, now *logv1.Node) {
+	oldSpace := old.GetHost().GetFacts().GetPortSpace()
+	newSpace := now.GetHost().GetFacts().GetPortSpace()
+	if oldSpace == newSpace {
 		return
 	}
-	if was != "" {
-		s.idx.PortSpaces.Delete(was + "/" + sortKey(o.Id))
+
+	if oldSpace != "" {
+		s.idx.PortSpaces.Delete(oldSpace + "/" + sortKey(old.Id))
 	}
-	if is != "" {
-		s.idx.PortSpaces.Set(is+"/"+sortKey(n.Id), n.Id)
+	if newSpace != "" {
+		s.idx.PortSpaces.Set(newSpace+"/"+sortKey(now.Id), now.Id)
 	}
 }
 
-// reindexPorts updates idx.PortOwners when a VM changes from o to n.
-func (s *State) reindexPorts(o, n *logv1.VM) {
-	for _, at := range sidesOf(o) {
-		for _, p := range at.p.GetPorts() {
-			s.idx.PortOwners.Delete(portKey(at.p.NodeId, p))
+// reindexPorts updates idx.PortOwners when a VM changes from old to now.
+func (s *State) reindexPorts(old, now *logv1.VM) {
+	for _, side := range sidesOf(old) {
+		for _, port := range side.p.GetPorts() {
+			s.idx.PortOwners.Delete(portKey(side.p.NodeId, port))
 		}
 	}
-	for _, at := range sidesOf(n) {
-		for _, p := range at.p.GetPorts() {
-			s.idx.PortOwners.Set(portKey(at.p.NodeId, p), n.Uid)
+	for _, side := range sidesOf(now) {
+		for _, port := range side.p.GetPorts() {
+			s.idx.PortOwners.Set(portKey(side.p.NodeId, port), now.Uid)
 		}
 	}
 }

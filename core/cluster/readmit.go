@@ -12,19 +12,24 @@ import (
 	"github.com/blixard/blixard/proto/vocab"
 )
 
-// allowedReadmit returns why a caller may not return as the node in op. The right Join is checked apart.
-func (s *State) allowedReadmit(c *logv1.Credential, op *logv1.ReadmitOp) *logv1.Error {
-	n := s.Member(c.Key)
-	if n == nil && c.Token != "" && s.Node(op.NodeId) == nil {
-		return nil
-	}
-
-	// An invitation must not let its holder take the place of a member.
-	if n == nil || n.Id != op.NodeId {
+// allowedReadmit returns why a caller may not return as the node in op. The right Join is checked separately.
+func (s *State) allowedReadmit(caller *logv1.Credential, op *logv1.ReadmitOp) *logv1.Error {
+	node := s.Member(caller.Key)
+	if node == nil {
+		// An invitation must not let its holder take the place of a member.
+		isInvited := caller.Token != ""
+		if isInvited && s.Node(op.NodeId) == nil {
+			return nil
+		}
 		return refuseUnknown(op).Error
 	}
-	if op.Node.GetServer() && n.ServerSince == 0 {
-		return s.Allowed(c, access.AsServer)
+	if node.Id != op.NodeId {
+		return refuseUnknown(op).Error
+	}
+
+	// A host must not become a server by merely claiming to have been one.
+	if op.Node.GetServer() && node.ServerSince == 0 {
+		return s.Allowed(caller, access.AsServer)
 	}
 	return nil
 }
@@ -37,46 +42,68 @@ func refuseUnknown(op *logv1.ReadmitOp) *logv1.Response {
 // because its log has diverged.
 func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
-	switch {
-	case old.GetLost() || op.NodeId >= tx.meta.Restored:
+	joinedAfterRestore := op.NodeId >= tx.meta.Restored // an id is the index of the entry that added the node
+	if old.GetLost() || joinedAfterRestore {
 		return refuseUnknown(op)
-	case op.Generation >= tx.meta.Generation:
+	}
+	if op.Generation >= tx.meta.Generation {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinMember, op.Generation)
-	case old == nil:
+	}
+	if old == nil {
 		return tx.readmitInvited(op)
-	case op.Node.GetLevel() < tx.meta.Settings.GetLevel():
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, tx.meta.Settings.GetLevel(), op.Node.GetLevel())
-	case op.Node.GetServer() && old.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && tx.Voting().IsFull():
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, member.MaxServers)
 	}
-	if n := tx.NodeAt(op.Node.GetAddress()); n != nil && n.Address != old.Address && tx.cmd.Credential != nil {
-		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
-	}
-	if err := tx.addresses.CheckRoutes(old.Name, network.JoiningRanges(op.Node)); err != nil {
-		return &logv1.Response{Error: err}
+	if refusal := tx.checkReturningNode(old, op.Node); refusal != nil {
+		return refusal
 	}
 
 	// A member needs no invitation, but its admin expects that the line works only once.
-	if c := tx.cmd.Credential; tx.token(c.GetToken()).GetKind() == logv1.TokenKind_TOKEN_KIND_NODE {
-		tx.spendToken(c)
+	caller := tx.cmd.Credential
+	if tx.token(caller.GetToken()).GetKind() == logv1.TokenKind_TOKEN_KIND_NODE {
+		tx.spendToken(caller)
 	}
 
-	n := clone(old)
-	n.Address = op.Node.GetAddress()
-	n.Level = op.Node.GetLevel()
-	n.Revision = tx.index
-	if op.Node.GetServer() && n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
-		tx.editVoting().Readmit(n, tx.index)
+	node := clone(old)
+	node.Address = op.Node.GetAddress()
+	node.Level = op.Node.GetLevel()
+	node.Revision = tx.index
+	if returnsAsServer(old, op.Node) {
+		tx.editVoting().Readmit(node, tx.index)
 	}
-	tx.putRecord(nodeKey(n.Id), n)
+	tx.putRecord(nodeKey(node.Id), node)
 
-	tx.noteRejoined(n.Id)
+	tx.noteRejoined(node.Id)
 	tx.raiseLevel()
-	tx.addEvent(vocab.EventNodeReadmitted, "", n.Name, text.NodeReadmitted.With(op.Generation, text.NodeAddress(n.Address)))
-	if n.Address != old.Address {
-		tx.resendAddress(n)
+	tx.addEvent(vocab.EventNodeReadmitted, "", node.Name, text.NodeReadmitted.With(op.Generation, text.NodeAddress(node.Address)))
+	if node.Address != old.Address {
+		tx.resendAddress(node)
 	}
-	return nodeResponse(tx.Node(n.Id))
+	return nodeResponse(tx.Node(node.Id))
+}
+
+// checkReturningNode refuses a node of the backup if it may not return with the level, role and addresses in request.
+func (tx *tx) checkReturningNode(old *logv1.Node, request *logv1.AddNodeOp) *logv1.Response {
+	if level := tx.meta.Settings.GetLevel(); request.GetLevel() < level {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, level, request.GetLevel())
+	}
+	if returnsAsServer(old, request) && tx.Voting().IsFull() {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, member.MaxServers)
+	}
+
+	// A caller must not take the address of another member: see NodeAt.
+	owner := tx.NodeAt(request.GetAddress())
+	takesAddress := owner != nil && owner.Address != old.Address
+	if takesAddress && tx.cmd.Credential != nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, owner.Name, owner.Address)
+	}
+	if err := tx.addresses.CheckRoutes(old.Name, network.JoiningRanges(request)); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	return nil
+}
+
+// returnsAsServer reports whether a node asks to be a server, and is not one yet in this generation.
+func returnsAsServer(old *logv1.Node, request *logv1.AddNodeOp) bool {
+	return request.GetServer() && old.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED
 }
 
 // readmitInvited admits a machine of the old cluster that has no record. The machine keeps its id, because the labels
@@ -89,24 +116,25 @@ func (tx *tx) readmitInvited(op *logv1.ReadmitOp) *logv1.Response {
 		return resp
 	}
 
-	n := clone(tx.Node(op.NodeId))
-	if n.Host != nil {
-		n.Host.Unsearched = true
+	node := clone(tx.Node(op.NodeId))
+	if node.Host != nil {
+		node.Host.Unsearched = true
 
 		// The host has lists from the old cluster, which the empty ones must replace.
-		n.Host.SnapshotRevision = tx.index
-		n.Host.PrepareRevision = tx.index
-		tx.putRecord(nodeKey(n.Id), n)
+		node.Host.SnapshotRevision = tx.index
+		node.Host.PrepareRevision = tx.index
+		tx.putRecord(nodeKey(node.Id), node)
 	}
 
-	tx.noteRejoined(n.Id)
-	return nodeResponse(tx.Node(n.Id))
+	tx.noteRejoined(node.Id)
+	return nodeResponse(tx.Node(node.Id))
 }
 
 // mayKeepID reports whether a machine without a record has joined after the backup, or was only a server in it.
 // A removed host needs a new id. Under the old one, it would delete the snapshots that the cluster has given up.
 func (tx *tx) mayKeepID(op *logv1.ReadmitOp) bool {
-	if op.NodeId > tx.meta.Restored-RestoreGap {
+	backupRevision := tx.meta.Restored - RestoreGap
+	if op.NodeId > backupRevision {
 		return true
 	}
 

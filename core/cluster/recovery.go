@@ -43,14 +43,14 @@ func (s *State) whyRestoreBlocks(vm *logv1.VM) (reason vocab.VMReason, message s
 		return vocab.RestoreUnconfirmed, text.RestoreUnconfirmed.With()
 	}
 
-	v := s.searchedVolumeOf(vm)
-	switch {
-	case v == nil:
+	volume := s.searchedVolumeOf(vm)
+	if volume == nil {
 		return "", ""
-	case v.Owner != "":
-		return vocab.DisksSearched, text.DiskSearched.With(v.Disk, text.VolumeSearched.With())
 	}
-	return vocab.DisksSearched, text.ItsVolumeNotReady.With(v.Name, text.VolumeSearched.With())
+	if volume.Owner != "" {
+		return vocab.DisksSearched, text.DiskSearched.With(volume.Disk, text.VolumeSearched.With())
+	}
+	return vocab.DisksSearched, text.ItsVolumeNotReady.With(volume.Name, text.VolumeSearched.With())
 }
 
 // checkRestoreAllows refuses the new spec of a placed VM if an unplaced one would have to wait with it.
@@ -86,14 +86,18 @@ func (tx *tx) confirmOldOff(op *logv1.ConfirmOldOffOp) *logv1.Response {
 	if !tx.AwaitsConfirmation() {
 		return refuse(code, text.NothingToConfirm)
 	}
-	for _, n := range tx.meta.Recovery.OldMachines {
-		if !slices.Contains(op.NodeIds, n.Id) {
-			return refuse(code, text.MachineNotListed, n.Name)
+
+	// The operator must have considered each machine that has not rejoined.
+	for _, machine := range tx.meta.Recovery.OldMachines {
+		if !slices.Contains(op.NodeIds, machine.Id) {
+			return refuse(code, text.MachineNotListed, machine.Name)
 		}
 	}
 
 	recovery := tx.editRecovery()
 	recovery.Confirmed = true
+
+	// A machine that joined after the backup and stays off may have disks, and will never report them.
 	if !op.NoOtherMachines {
 		recovery.LacksReports = true
 	}

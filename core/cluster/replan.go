@@ -38,7 +38,7 @@ func (s *State) NeedsReplan(cursor []byte) (isNeeded bool, next []byte) {
 	next = trial.meta.PlaceAfter
 
 	if !s.meta.DrainMore { // otherwise the next PlaceOp advances the drains anyway
-		trial.meta.PlaceMore = false
+		trial.meta.PlaceMore = false // drains wait while a pass over the VMs is under way
 		trial.retryDrains()
 		trial.advanceDrains()
 	}

@@ -13,150 +13,211 @@ import (
 // repeated observations, and those of another incarnation.
 func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
+
+	// After the fence, the host's VMs may have been released and placed elsewhere.
 	if old.GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return nil
 	}
+
+	// An earlier epoch or a clone can't report on the instances of this epoch.
 	if old.Host.Epoch != op.Epoch || old.Host.BootId != op.BootId {
 		return nil
 	}
 
-	n := copyNode(old)
+	node := copyNode(old)
 	if op.Facts != nil {
-		tx.recordDiskHang(n, op.Facts)
-		n.Host.Facts = op.Facts
+		tx.recordDiskHang(node, op.Facts)
+		node.Host.Facts = op.Facts
 	}
 	if op.Network != nil {
-		tx.recordHostNetwork(n, op.Network)
+		tx.recordHostNetwork(node, op.Network)
 	}
 	tx.recordPrepared(op.NodeId, op.Prepared)
-	tx.applyVolumeNews(n, op.Volumes)
-	tx.applyKeepReport(n, op.SnapshotsKept, op.SnapshotsMissing)
+	tx.applyVolumeNews(node, op.Volumes)
+	tx.applyKeepReport(node, op.SnapshotsKept, op.SnapshotsMissing)
+	tx.recordShutdownStep(node, op)
 
-	n.Host.Shutdown = member.NextShutdown(old.Host.Shutdown, op.Shutdown, tx.index)
-	if n.Host.Shutdown != old.Host.Shutdown {
-		kind, message := member.ShutdownEvent(n.Host.Shutdown)
-		tx.addEvent(kind, "", n.Name, message)
-		if isUnresponsive(n) { // Shown then depends on the shutdown
-			n.Host.HeardRevision = tx.index
-		}
-	}
-
-	for _, o := range op.Observations {
-		if o.Sequence <= n.Host.Sequence {
+	for _, observed := range op.Observations {
+		isRepeated := observed.Sequence <= node.Host.Sequence
+		if isRepeated {
 			continue
 		}
-		n.Host.Sequence = o.Sequence
-		tx.observeVM(n, o)
+		node.Host.Sequence = observed.Sequence
+		tx.observeVM(node, observed)
 	}
+	tx.putRecord(nodeKey(node.Id), node)
 
-	tx.putRecord(nodeKey(n.Id), n)
-	if op.Volumes != nil && !n.Lost {
-		tx.continueSearch(old, n)
+	// These steps read the stored node, so they come last.
+	if op.Volumes != nil && !node.Lost {
+		tx.continueSearch(old, node)
 	}
 	tx.updateLeasesForFacts(old, op.Facts)
 	return nil
 }
 
-// updateLeasesForFacts recomputes the leases on a host if its holds_forks has changed, because leaseFor
-// depends on it.
-func (tx *tx) updateLeasesForFacts(old *logv1.Node, facts *logv1.HostFacts) {
-	if facts != nil && facts.GetHoldsForks() != old.GetHost().GetFacts().GetHoldsForks() {
-		for _, vm := range tx.placedOn(old.Id) {
-			tx.updateLease(vm, old.Id)
-		}
+// recordShutdownStep records how far a host has got with shutting down. The caller must store the modified node.
+func (tx *tx) recordShutdownStep(node *logv1.Node, op *logv1.HostReportOp) {
+	shutdown := member.NextShutdown(node.Host.Shutdown, op.Shutdown, tx.index)
+	if shutdown == node.Host.Shutdown {
+		return
+	}
+
+	node.Host.Shutdown = shutdown
+	kind, message := member.ShutdownEvent(shutdown)
+	tx.addEvent(kind, "", node.Name, message)
+
+	// Clients see the VMs of an unresponsive host as unreachable, unless its shutdown is complete (see State.Shown).
+	// The records of these VMs don't change here, so watchers learn of the difference from HeardRevision.
+	if isUnresponsive(node) {
+		node.Host.HeardRevision = tx.index
 	}
 }
 
-// observeVM applies one observation to its VM. The caller must store the modified n.
-func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
-	vm := tx.VMByUID(o.Uid)
-	p := record.PlacementOn(vm, n.Id)
-	if p == nil || p.Epoch != n.Host.Epoch || !record.SameIncarnation(p.Incarnation, o.Incarnation) {
+// updateLeasesForFacts recomputes the leases on a host if its holds_forks has changed, because leaseFor
+// depends on it.
+func (tx *tx) updateLeasesForFacts(old *logv1.Node, facts *logv1.HostFacts) {
+	if facts == nil || facts.HoldsForks == old.GetHost().GetFacts().GetHoldsForks() {
 		return
 	}
-	if record.IsStandbyOn(vm, n.Id) {
-		tx.observeStandby(n, vm, o)
+	for _, vm := range tx.placedOn(old.Id) {
+		tx.updateLease(vm, old.Id)
+	}
+}
+
+// observeVM applies one observation to its VM. The caller must store the modified node.
+func (tx *tx) observeVM(node *logv1.Node, observed *logv1.Observation) {
+	vm := tx.VMByUID(observed.Uid)
+	placed := record.PlacementOn(vm, node.Id)
+	if placed == nil {
+		return
+	}
+
+	// The VM may have left this host and returned. An observation of the earlier instance must not release the new one.
+	if placed.Epoch != node.Host.Epoch || !record.SameIncarnation(placed.Incarnation, observed.Incarnation) {
+		return
+	}
+
+	if record.IsStandbyOn(vm, node.Id) {
+		tx.observeStandby(node, vm, observed)
 		return
 	}
 
 	// An observation of an earlier assignment frees no placement, because the host has yet to act on the newest one.
-	isCurrent := o.AssignmentRevision >= vm.AssignmentRevision
-	hasSnapshotResults := tx.observeSnapshots(n, vm, o)
-	if o.Removed {
-		if !isCurrent {
-			return
-		}
-		switch {
-		case vm.Deleting:
-			tx.releasePlacement(vm, n, text.HostRemovedVM.With())
-		case p.Leaving:
-			tx.releasePlacement(vm, n, record.WhyLeft(vm, n.Name))
+	isCurrent := observed.AssignmentRevision >= vm.AssignmentRevision
+	hasSnapshotResults := tx.observeSnapshots(node, vm, observed)
+	if observed.Removed {
+		if isCurrent {
+			tx.releaseRemovedVM(node, vm)
 		}
 		return
 	}
 
 	vm = copyVM(vm)
-	tx.deleteReplaced(vm, o)
-	tightenLease(vm.Placement, vm.AssignmentRevision, o)
-	tx.observeRestore(n, vm, o.Restored)
+	tx.deleteReplaced(vm, observed)
+	tightenLease(vm.Placement, vm.AssignmentRevision, observed)
+	tx.observeRestore(node, vm, observed.Restored)
 	if hasSnapshotResults { // drop the finished snapshot orders from the assignment
 		vm.AssignmentRevision = tx.index
-		n.Host.Revision = tx.index
+		node.Host.Revision = tx.index
 	}
 
-	st := tx.observedStatus(vm, o)
-	tx.recordFailure(n, vm, o, st)
-	tx.recordHealthChange(n, vm, o)
-	tx.recordDiskFull(n, vm, o)
-	tx.observeRunner(vm, n.Id, o)
+	status := tx.observedStatus(vm, observed)
+	tx.recordFailure(node, vm, observed, status)
+	tx.recordHealthChange(node, vm, observed)
+	tx.recordDiskFull(node, vm, observed)
+	tx.observeRunner(vm, node.Id, observed)
 
-	startedNewestSpec := o.SpecGeneration == vm.SpecGeneration && vm.Status.GetSpecGeneration() != vm.SpecGeneration
+	// Resources are released only when the host shows that the VM no longer uses them.
+	startedNewestSpec := observed.SpecGeneration == vm.SpecGeneration && vm.Status.GetSpecGeneration() != vm.SpecGeneration
 	if startedNewestSpec {
-		tx.shrinkPlacement(vm, n)
+		tx.shrinkPlacement(vm, node)
 	}
-	hasStopped := isCurrent && o.Phase == logv1.Phase_PHASE_STOPPED
-	staysDown := !vm.Run || record.HasFinished(vm)
-	if hasStopped && staysDown && !vm.Deallocated {
-		dropOldHolds(vm) // the next start uses the newest spec
-		record.Deallocate(vm, n)
+	if isCurrent && observed.Phase == logv1.Phase_PHASE_STOPPED {
+		deallocateIfStaysDown(vm, node)
 	}
 
-	tx.handleStartFailure(n, vm, o, st)
-	tx.observeMigration(n, vm, o)
-	record.DescribeStop(st, vm, record.IsMigratingOffline(vm), StoppedForMigration(vm), tx.copySite().AwaitsWriter(vm))
+	tx.handleStartFailure(node, vm, observed, status)
+	tx.observeMigration(node, vm, observed)
+	record.DescribeStop(status, vm, record.IsMigratingOffline(vm), StoppedForMigration(vm), tx.copySite().AwaitsWriter(vm))
 
-	// A finished VM keeps its old status, because the host now reports the order to stop, and no longer how the VM has ended.
-	if record.HasFinished(vm) {
-		st = clone(vm.Status)
-		st.Sequence = o.Sequence
-		st.AssignmentRevision = o.AssignmentRevision
-	}
-
-	vm.Status = st
+	vm.Status = statusToStore(vm, status)
 	if isCurrent {
-		if o.Finished && !vm.Placement.Leaving {
-			tx.recordFinished(n, vm)
+		if observed.Finished && !vm.Placement.Leaving {
+			tx.recordFinished(node, vm)
 		}
-		tx.deleteAfterEnd(n, vm)
+		tx.deleteAfterEnd(node, vm)
 	}
 	if vm.Deleting {
-		st.Phase = logv1.Phase_PHASE_DELETING
+		vm.Status.Phase = logv1.Phase_PHASE_DELETING
 	}
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 
-// observedStatus returns the status that a VM has according to its host.
-func (tx *tx) observedStatus(vm *logv1.VM, o *logv1.Observation) *logv1.VMStatus {
-	st := &logv1.VMStatus{
-		Phase: o.Phase, Reason: o.Reason, Message: o.Message, ChangeTime: tx.wallTime(),
-		Sequence: o.Sequence, AssignmentRevision: o.AssignmentRevision,
-		Attempt: o.Attempt, ExitCode: o.ExitCode, Failures: o.Failures, LastFailure: vm.GetStatus().GetLastFailure(),
-		SpecGeneration: o.SpecGeneration, BuiltGeneration: o.BuiltGeneration, BuildMessage: o.BuildMessage,
-		Health: o.Health, HealthMessage: o.HealthMessage, Replica: network.ObserveReplica(vm.Status, o),
-		Boot: o.Boot, FromTemplate: o.FromTemplate,
-		BootedMemoryMib: o.BootedMemoryMib, MemoryMib: o.MemoryMib, MemoryMessage: o.MemoryMessage,
+// releaseRemovedVM releases a VM whose removal its host has acknowledged. A VM whose removal was not ordered
+// stays placed. The caller must store the modified node.
+func (tx *tx) releaseRemovedVM(node *logv1.Node, vm *logv1.VM) {
+	switch {
+	case vm.Deleting:
+		tx.releasePlacement(vm, node, text.HostRemovedVM.With())
+	case vm.Placement.Leaving:
+		tx.releasePlacement(vm, node, record.WhyLeft(vm, node.Name))
 	}
-	return st
+}
+
+// deallocateIfStaysDown releases the resources of a stopped VM, unless its host may start it again. The caller
+// must store the modified vm and node.
+func deallocateIfStaysDown(vm *logv1.VM, node *logv1.Node) {
+	staysDown := !vm.Run || record.HasFinished(vm)
+	if staysDown && !vm.Deallocated {
+		dropOldHolds(vm) // the next start uses the newest spec
+		record.Deallocate(vm, node)
+	}
+}
+
+// statusToStore returns the next status of a VM, which the caller may modify. That is the reported one, unless
+// the VM has finished: its host then reports the order to stop, and no longer how the VM has ended.
+func statusToStore(vm *logv1.VM, reported *logv1.VMStatus) *logv1.VMStatus {
+	if !record.HasFinished(vm) {
+		return reported
+	}
+
+	kept := clone(vm.Status)
+	kept.Sequence = reported.Sequence
+	kept.AssignmentRevision = reported.AssignmentRevision
+	return kept
+}
+
+// observedStatus returns the status that a VM has according to its host.
+func (tx *tx) observedStatus(vm *logv1.VM, observed *logv1.Observation) *logv1.VMStatus {
+	status := &logv1.VMStatus{
+		Phase:      observed.Phase,
+		Reason:     observed.Reason,
+		Message:    observed.Message,
+		ChangeTime: tx.wallTime(),
+
+		Sequence:           observed.Sequence,
+		AssignmentRevision: observed.AssignmentRevision,
+
+		Attempt:     observed.Attempt,
+		ExitCode:    observed.ExitCode,
+		Failures:    observed.Failures,
+		LastFailure: vm.GetStatus().GetLastFailure(), // recordFailure replaces it
+
+		SpecGeneration:  observed.SpecGeneration,
+		BuiltGeneration: observed.BuiltGeneration,
+		BuildMessage:    observed.BuildMessage,
+
+		Health:        observed.Health,
+		HealthMessage: observed.HealthMessage,
+		Replica:       network.ObserveReplica(vm.Status, observed),
+		Boot:          observed.Boot,
+		FromTemplate:  observed.FromTemplate,
+
+		BootedMemoryMib: observed.BootedMemoryMib,
+		MemoryMib:       observed.MemoryMib,
+		MemoryMessage:   observed.MemoryMessage,
+	}
+	return status
 }
 
 // recordFinished records that the current run of vm is over, and orders its host not to start it again. A host
@@ -165,6 +226,7 @@ func (tx *tx) recordFinished(n *logv1.Node, vm *logv1.VM) {
 	if record.IsMigrating(vm) {
 		tx.abortMigration(vm, n, text.WasStopped.With())
 	}
+
 	vm.FinishedRun = vm.RunGeneration
 	vm.AssignmentRevision = tx.index
 	n.Host.Revision = tx.index
@@ -180,25 +242,29 @@ func (tx *tx) shrinkPlacement(vm *logv1.VM, n *logv1.Node) {
 }
 
 // deleteAfterEnd starts the deletion of an ended VM that has delete_after_end. The caller must store
-// the modified vm and n.
-func (tx *tx) deleteAfterEnd(n *logv1.Node, vm *logv1.VM) {
+// the modified vm and node.
+func (tx *tx) deleteAfterEnd(node *logv1.Node, vm *logv1.VM) {
 	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting {
 		return
 	}
-	st := vm.Status
-	wasStopped := !vm.Run && st.Phase == logv1.Phase_PHASE_STOPPED
+
+	status := vm.Status
+	wasStopped := !vm.Run && status.Phase == logv1.Phase_PHASE_STOPPED
 	hasEnded := record.HasFinished(vm) || wasStopped
-	if st.Attempt == 0 || !hasEnded {
+	hasStarted := status.Attempt > 0
+	if !hasStarted || !hasEnded {
 		return
 	}
 
 	vm.Deleting = true
 	vm.Run = false
-	st.Reason = string(vocab.Deleting)
-	st.Message = text.DeletedAfterEnd.With(st.Message)
+	status.Reason = string(vocab.Deleting)
+	status.Message = text.DeletedAfterEnd.With(status.Message)
+
 	if record.IsMigrating(vm) {
-		tx.abortMigration(vm, n, text.WasDeleted.With())
+		tx.abortMigration(vm, node, text.WasDeleted.With())
 	}
+
 	vm.AssignmentRevision = tx.index
-	n.Host.Revision = tx.index
+	node.Host.Revision = tx.index
 }

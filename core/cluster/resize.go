@@ -21,55 +21,67 @@ func (s *State) generationBeforeResize(vm *logv1.VM) *logv1.Generation {
 	if vm.RestartWhenBuilt { // the VM is about to restart
 		return nil
 	}
-	for _, g := range s.History(vm.Name) {
-		if g.SpecGeneration != vm.GetStatus().GetSpecGeneration() || g.SpecGeneration == vm.SpecGeneration {
-			continue
-		}
+	running := vm.GetStatus().GetSpecGeneration()
+	if running == vm.SpecGeneration {
+		return nil
+	}
 
-		resized := clone(g.Spec)
-		if !vmspec.NixBuilt(vm.Spec) { // otherwise the size is part of the build
-			resized.MemoryBytes = vm.Spec.GetMemoryBytes()
-			resized.Vcpus = vm.Spec.GetVcpus()
-		}
-		hasSameBuild := logv1.Equal(g.Pins, vm.Pins) && g.Runner.GetStorePath() == vm.Runner.GetStorePath()
-		if vmspec.SameGuest(resized, vm.Spec) && hasSameBuild {
-			return g
+	for _, generation := range s.History(vm.Name) {
+		if generation.SpecGeneration == running && differsOnlyInSize(generation, vm) {
+			return generation
 		}
 	}
 	return nil
 }
 
+// differsOnlyInSize reports whether a generation has the same guest and build as the newest spec of a VM, once it is resized.
+func differsOnlyInSize(generation *logv1.Generation, vm *logv1.VM) bool {
+	resized := clone(generation.Spec)
+	if !vmspec.NixBuilt(vm.Spec) { // otherwise the size is part of the build
+		resized.MemoryBytes = vm.Spec.GetMemoryBytes()
+		resized.Vcpus = vm.Spec.GetVcpus()
+	}
+
+	hasSameBuild := logv1.Equal(generation.Pins, vm.Pins) && generation.Runner.GetStorePath() == vm.Runner.GetStorePath()
+	return vmspec.SameGuest(resized, vm.Spec) && hasSameBuild
+}
+
 // NeedsNoRestart reports whether the newest spec of a VM is in effect, although its guest was started with an earlier one.
 func (s *State) NeedsNoRestart(vm *logv1.VM) bool {
-	g := s.generationBeforeResize(vm)
-	return g != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vmspec.SameGuest(g.Spec, vm.Spec)
+	running := s.generationBeforeResize(vm)
+	if running == nil {
+		return false
+	}
+	return vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vmspec.SameGuest(running.Spec, vm.Spec)
 }
 
 // describeResize returns how the running guest's size differs from the newest spec, or "".
 func (s *State) describeResize(vm *logv1.VM) string {
-	st := vm.GetStatus()
-	if p := st.GetPhase(); p != logv1.Phase_PHASE_RUNNING && p != logv1.Phase_PHASE_PAUSED {
+	status := vm.GetStatus()
+	hasGuest := status.GetPhase() == logv1.Phase_PHASE_RUNNING || status.GetPhase() == logv1.Phase_PHASE_PAUSED
+	if !hasGuest {
 		return ""
 	}
 
-	var list []string
-	if m := record.DescribeMemory(vm); m != "" {
-		list = append(list, "memory: "+m)
+	var differences []string
+	if memory := record.DescribeMemory(vm); memory != "" {
+		differences = append(differences, "memory: "+memory)
 	}
 
 	history := s.History(vm.Name)
-	i := slices.IndexFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration == st.SpecGeneration })
-	if i < 0 || st.SpecGeneration == vm.SpecGeneration {
-		return strings.Join(list, "; ")
+	i := slices.IndexFunc(history, func(g *logv1.Generation) bool { return g.SpecGeneration == status.SpecGeneration })
+	if i < 0 || status.SpecGeneration == vm.SpecGeneration {
+		return strings.Join(differences, "; ")
 	}
 
-	was := history[i].Spec
-	if st.BootedMemoryMib == 0 && was.MemoryMiB() != vm.Spec.MemoryMiB() {
-		list = append(list, fmt.Sprintf("the VM runs with %d MiB of memory and without a balloon, "+
-			"so the new size of %d MiB takes effect at the next start", was.MemoryMiB(), vm.Spec.MemoryMiB()))
+	running := history[i].Spec
+	hasBalloon := status.BootedMemoryMib != 0
+	if !hasBalloon && running.MemoryMiB() != vm.Spec.MemoryMiB() {
+		differences = append(differences, fmt.Sprintf("the VM runs with %d MiB of memory and without a balloon, "+
+			"so the new size of %d MiB takes effect at the next start", running.MemoryMiB(), vm.Spec.MemoryMiB()))
 	}
-	if was.GetVcpus() != vm.Spec.Vcpus {
-		list = append(list, fmt.Sprintf("the number of vCPUs changes from %d to %d at the next start", was.Vcpus, vm.Spec.Vcpus))
+	if running.GetVcpus() != vm.Spec.Vcpus {
+		differences = append(differences, fmt.Sprintf("the number of vCPUs changes from %d to %d at the next start", running.Vcpus, vm.Spec.Vcpus))
 	}
-	return strings.Join(list, "; ")
+	return strings.Join(differences, "; ")
 }

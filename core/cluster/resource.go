@@ -59,13 +59,13 @@ func (s *State) Resource(kind logv1.Kind, name string) Resource {
 		key = artifactKey(name)
 	}
 
-	r, ok := s.records.Get(key)
-	if !ok && kind == logv1.Kind_KIND_IMAGE {
+	stored, exists := s.records.Get(key)
+	if !exists && kind == logv1.Kind_KIND_IMAGE { // the name is not a digest
 		if image := s.Image(name); image != nil {
 			return image
 		}
 	}
-	found, _ := r.msg.(Resource)
+	found, _ := stored.msg.(Resource)
 	return found
 }
 
@@ -73,25 +73,19 @@ func (s *State) Resource(kind logv1.Kind, name string) Resource {
 // or annotations are invalid. The operation itself reports a missing resource.
 func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
 	kind, name := record.SubjectOf(cmd)
-	r := s.Resource(kind, name)
-	if r != nil && cmd.GetIfUid() != "" && cmd.GetIfUid() != UIDOf(r) {
-		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.UIDDiffers, name, UIDOf(r), cmd.IfUid)
-	}
-	if r != nil && cmd.GetIfRevision() != 0 {
-		changed := r.GetChangeRevision()
-		if cmd.IfRevision < changed {
-			return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.RevisionDiffers, name, changed, cmd.IfRevision)
+	resource := s.Resource(kind, name)
+	var oldTags *logv1.Tags
+	if resource != nil {
+		if refusal := checkUnchangedSinceRead(cmd, resource, name); refusal != nil {
+			return refusal
 		}
+		oldTags = resource.GetTags()
 	}
 
 	if cmd.GetTags() == nil {
 		return nil
 	}
-	var old *logv1.Tags
-	if r != nil {
-		old = r.GetTags()
-	}
-	next := record.ApplyTags(old, cmd.Tags, 0)
+	next := record.ApplyTags(oldTags, cmd.Tags, 0)
 	if err := vmspec.ValidateLabels("labels", next.Labels); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -101,37 +95,64 @@ func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
 	return nil
 }
 
+// checkUnchangedSinceRead refuses a command if its resource was replaced or changed after the client had read it.
+func checkUnchangedSinceRead(cmd *logv1.Command, resource Resource, name string) *logv1.Response {
+	if cmd.GetIfUid() != "" && cmd.IfUid != UIDOf(resource) {
+		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.UIDDiffers, name, UIDOf(resource), cmd.IfUid)
+	}
+	if cmd.GetIfRevision() == 0 {
+		return nil
+	}
+
+	changed := resource.GetChangeRevision()
+	if cmd.IfRevision < changed {
+		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.RevisionDiffers, name, changed, cmd.IfRevision)
+	}
+	return nil
+}
+
 // recordUserChange sets the change revision, labels and annotations of the resource in resp, and
 // stores it. The stored record is the starting point, because it may be newer than the one in resp.
 func (tx *tx) recordUserChange(resp *logv1.Response) {
-	r := resultOf(resp)
-	if r == nil || resp.Error != nil || tx.cmd.GetRequestId() == "" {
+	resource := resultOf(resp)
+	if resource == nil || resp.Error != nil {
+		return
+	}
+	if tx.cmd.GetRequestId() == "" { // the command is not a user's
 		return
 	}
 
-	onlyChecked := tx.cmd.GetCreateVm().GetValidateOnly() || tx.cmd.GetUpdateVm().GetValidateOnly() || tx.cmd.GetMigrateVm().GetValidateOnly()
-	key := keyOf(r)
+	// The result is not in the state if the command was only validated, or has deleted the resource.
+	key := keyOf(resource)
 	stored, _ := tx.records.Get(key)
 	newest, exists := stored.msg.(Resource)
-	isStored := exists && !onlyChecked && UIDOf(newest) == UIDOf(r)
+	isStored := exists && UIDOf(newest) == UIDOf(resource) && !isOnlyValidated(tx.cmd)
 	if isStored {
-		r = newest
+		resource = newest
 	}
 
-	isUnchanged := r.GetRevision() != tx.index
-	isRecorded := r.GetChangeRevision() == tx.index && r == resultOf(resp)
+	// A command that has changed nothing must not make the next conditional change fail.
+	isUnchanged := resource.GetRevision() != tx.index
+	isRecorded := resource.GetChangeRevision() == tx.index && resource == resultOf(resp)
 	if tx.cmd.Tags == nil && (isUnchanged || isRecorded) {
 		return
 	}
 
-	tags := r.GetTags()
+	tags := resource.GetTags()
 	if tx.cmd.Tags != nil {
 		tags = record.ApplyTags(tags, tx.cmd.Tags, tx.index)
 	}
-	tx.setChangedResult(resp, r, tags)
+	tx.setChangedResult(resp, resource, tags)
 	if isStored {
 		tx.putRecord(key, resultOf(resp))
 	}
+}
+
+// isOnlyValidated reports whether a command asks for its result without changing the state.
+func isOnlyValidated(cmd *logv1.Command) bool {
+	return cmd.GetCreateVm().GetValidateOnly() ||
+		cmd.GetUpdateVm().GetValidateOnly() ||
+		cmd.GetMigrateVm().GetValidateOnly()
 }
 
 // setChangedResult sets the result of resp to a copy of r, with tags and with this entry as its change revision.
@@ -143,33 +164,34 @@ func (tx *tx) setChangedResult(resp *logv1.Response, r Resource, tags *logv1.Tag
 		vm.ChangeRevision = tx.index
 		resp.Result = &logv1.Response_Vm{Vm: vm}
 	case *logv1.Node:
-		n := copyNode(old)
-		n.Tags = tags
-		n.ChangeRevision = tx.index
-		resp.Result = &logv1.Response_Node{Node: n}
+		changed := copyNode(old)
+		changed.Tags = tags
+		changed.ChangeRevision = tx.index
+		resp.Result = &logv1.Response_Node{Node: changed}
 	case *logv1.ClusterVolume:
-		v := clone(old)
-		v.Tags = tags
-		v.ChangeRevision = tx.index
-		resp.Result = &logv1.Response_Volume{Volume: v}
+		volume := clone(old)
+		volume.Tags = tags
+		volume.ChangeRevision = tx.index
+		resp.Result = &logv1.Response_Volume{Volume: volume}
 	case *logv1.ClusterNetwork:
-		n := clone(old)
-		n.Tags = tags
-		n.ChangeRevision = tx.index
-		resp.Result = &logv1.Response_Network{Network: n}
+		changed := clone(old)
+		changed.Tags = tags
+		changed.ChangeRevision = tx.index
+		resp.Result = &logv1.Response_Network{Network: changed}
 	case *logv1.VMSnapshot:
-		p := clone(old)
-		p.Tags = tags
-		p.ChangeRevision = tx.index
-		resp.Result = &logv1.Response_Snapshot{Snapshot: p}
+		snapshot := clone(old)
+		snapshot.Tags = tags
+		snapshot.ChangeRevision = tx.index
+		resp.Result = &logv1.Response_Snapshot{Snapshot: snapshot}
 	case *logv1.ArtifactRecord:
-		a := clone(old)
-		a.Tags = tags
-		a.ChangeRevision = tx.index
-		resp.Result = &logv1.Response_Artifact{Artifact: a}
+		artifact := clone(old)
+		artifact.Tags = tags
+		artifact.ChangeRevision = tx.index
+		resp.Result = &logv1.Response_Artifact{Artifact: artifact}
 	}
 }
 
+// keyOf returns the key under which a resource is stored.
 func keyOf(r Resource) string {
 	switch r := r.(type) {
 	case *logv1.VM:
@@ -239,21 +261,30 @@ func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.Upd
 	if err != nil {
 		return nil, &logv1.Response{Error: err}
 	}
+
+	// Without a revision, a replacement could undo a change that the client has not seen.
 	if replaces && ifRevision == 0 {
 		return nil, &logv1.Response{Error: text.Invalid("revision", text.RevisionMissing)}
 	}
 
 	return &logv1.UpdateVMOp{
-		Name: op.Name, Spec: spec, ValidateOnly: op.ValidateOnly, Restart: op.Restart, Uid: op.Uid, SpecGeneration: op.SpecGeneration,
-		ResolveImage: op.ResolveImage, DetachPaths: op.DetachPaths,
+		Name:           op.Name,
+		Uid:            op.Uid,
+		Spec:           spec,
+		SpecGeneration: op.SpecGeneration,
+		ValidateOnly:   op.ValidateOnly,
+		Restart:        op.Restart,
+		ResolveImage:   op.ResolveImage,
+		DetachPaths:    op.DetachPaths,
 	}, nil
 }
 
 // generateName returns an unused VM name that starts with prefix.
 func (tx *tx) generateName(prefix string) string {
-	name := prefix + strconv.FormatUint(tx.index, 36)
-	for n := 0; tx.VM(name) != nil; n++ {
-		name = fmt.Sprintf("%s%s-%d", prefix, strconv.FormatUint(tx.index, 36), n)
+	base := prefix + strconv.FormatUint(tx.index, 36) // digits and letters keep the name short
+	name := base
+	for i := 0; tx.VM(name) != nil; i++ {
+		name = fmt.Sprintf("%s-%d", base, i)
 	}
 	return name
 }

@@ -26,7 +26,8 @@ const RestoreGap = 1 << 32
 // which it happens. Two restores from the same backup must not give out the same uids: hosts
 // would take the disks of one VM for those of another.
 func (s *State) NextGeneration(wallTime int64) uint64 {
-	return max(s.meta.Generation+1, uint64(max(wallTime, 0))/record.Second)
+	wallSeconds := uint64(max(wallTime, 0)) / record.Second
+	return max(s.meta.Generation+1, wallSeconds) // the number rises even if the clock is wrong
 }
 
 // earlierGeneration returns the generation from whose backup this one was restored.
@@ -37,6 +38,7 @@ func (s *State) earlierGeneration() uint64 {
 	return 0
 }
 
+// restoreCluster turns the state of a backup into the first state of the next generation.
 func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	tx.beginGeneration()
 	if len(tx.Authority().GetSecretId()) > 0 {
@@ -49,15 +51,15 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	})
 
 	// Each server announces the files that it still has.
-	for _, a := range slices.Collect(tx.Artifacts) {
-		a = clone(a)
-		a.Nodes = nil
-		tx.putRecord(artifactKey(a.Digest), a)
+	for _, artifact := range slices.Collect(tx.Artifacts) {
+		artifact = clone(artifact)
+		artifact.Nodes = nil
+		tx.putRecord(artifactKey(artifact.Digest), artifact)
 	}
 
 	// The volumes come first, so that the end of a VM's deletion orders no host to delete a file.
-	for _, v := range slices.Collect(tx.Volumes) {
-		tx.resetVolume(v)
+	for _, volume := range slices.Collect(tx.Volumes) {
+		tx.resetVolume(volume)
 	}
 	tx.orphanTemporaryVolumes()
 
@@ -65,11 +67,14 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	for _, vm := range slices.Collect(allVMs) {
 		tx.resetVM(copyVM(vm))
 	}
-	for _, n := range slices.Collect(tx.Nodes) {
-		tx.resetNode(clone(tx.Node(n.Id)), op)
+	for _, listed := range slices.Collect(tx.Nodes) {
+		newest := tx.Node(listed.Id) // the loop may have stored a newer record
+		tx.resetNode(clone(newest), op)
 	}
 
-	tx.addEvent(vocab.EventClusterRestored, "", op.Node.GetName(), text.ClusterRestored.With(tx.meta.Generation, tx.index-RestoreGap))
+	backupRevision := tx.index - RestoreGap
+	tx.addEvent(vocab.EventClusterRestored, "", op.Node.GetName(), text.ClusterRestored.With(tx.meta.Generation, backupRevision))
+
 	resp := tx.admitRestorer(op)
 	if resp.Error == nil {
 		tx.suspendAccess(op)
@@ -82,13 +87,16 @@ func (tx *tx) admitRestorer(op *logv1.RestoreOp) *logv1.Response {
 	if op.NodeId == 0 {
 		return tx.trustFounder(tx.addNode(op.Node))
 	}
-	return tx.trustFounder(tx.readmitNode(&logv1.ReadmitOp{NodeId: op.NodeId, Generation: tx.earlierGeneration(), Node: op.Node}))
+
+	readmit := &logv1.ReadmitOp{NodeId: op.NodeId, Generation: tx.earlierGeneration(), Node: op.Node}
+	return tx.trustFounder(tx.readmitNode(readmit))
 }
 
 // beginGeneration changes Meta for a restore.
 func (tx *tx) beginGeneration() {
 	meta := tx.meta
-	meta.Known = append(slices.Clone(meta.Known), &logv1.KnownHistory{Generation: meta.Generation, Revision: tx.index - RestoreGap})
+	backup := &logv1.KnownHistory{Generation: meta.Generation, Revision: tx.index - RestoreGap}
+	meta.Known = append(slices.Clone(meta.Known), backup)
 	meta.Generation = tx.NextGeneration(tx.cmd.GetWallTime())
 	meta.Restored = tx.index
 	meta.Recovery = tx.newRecovery()
@@ -108,11 +116,13 @@ func (s *State) newRecovery() *logv1.Recovery {
 	earlier := s.meta.Recovery
 	recovery := &logv1.Recovery{LacksReports: earlier.GetLacksReports() && s.HasSearchedVolumes()}
 
+	// A machine that has not rejoined since the earlier restore may still run VMs, even if it has no record.
 	for _, n := range earlier.GetOldMachines() {
 		if s.Node(n.Id) == nil {
 			recovery.OldMachines = append(recovery.OldMachines, n)
 		}
 	}
+
 	for n := range s.Nodes {
 		machine := &logv1.Node{Id: n.Id, Name: n.Name, Address: n.Address, Key: n.Key, Server: n.Server}
 		recovery.OldMachines = append(recovery.OldMachines, machine)
@@ -150,13 +160,15 @@ func (tx *tx) orphanTemporaryVolumes() {
 // resetVM takes a VM off its hosts, and ends all that was under way there. The copy vm is modified, and then stored or deleted.
 func (tx *tx) resetVM(vm *logv1.VM) {
 	for _, side := range sidesOf(vm) {
-		if side.p != nil {
-			host := copyNode(tx.Node(side.p.NodeId))
-			record.Release(host, side.p)
-			tx.failPendingSnapshots(host, vm)
-			tx.putRecord(nodeKey(host.Id), host)
+		if side.p == nil {
+			continue
 		}
+		host := copyNode(tx.Node(side.p.NodeId))
+		record.Release(host, side.p)
+		tx.failPendingSnapshots(host, vm)
+		tx.putRecord(nodeKey(host.Id), host)
 	}
+
 	if vm.Deleting {
 		tx.dropVM(vm)
 		return
@@ -186,32 +198,35 @@ func (tx *tx) resetVM(vm *logv1.VM) {
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 
-// resetNode ends the vote and the epoch of a node. The copy n is modified, and then stored or deleted.
-func (tx *tx) resetNode(n *logv1.Node, op *logv1.RestoreOp) {
-	if n.Host == nil && n.Id != op.NodeId {
-		tx.deleteNodeRecord(n.Id)
+// resetNode ends the vote and the epoch of a node. node must be a copy, and is stored or deleted.
+func (tx *tx) resetNode(node *logv1.Node, op *logv1.RestoreOp) {
+	// Only hosts, which may have disks, and the node that restores the cluster keep their records.
+	isRestorer := node.Id == op.NodeId
+	if node.Host == nil && !isRestorer {
+		tx.deleteNodeRecord(node.Id)
 		return
 	}
 
-	n.Server = logv1.ServerState_SERVER_STATE_UNSPECIFIED
-	n.Start = 0
-	n.Absence = nil
-	if n.Lost { // the record has only waited for its VMs
-		tx.releaseLost(n)
+	node.Server = logv1.ServerState_SERVER_STATE_UNSPECIFIED
+	node.Start = 0
+	node.Absence = nil
+	if node.Lost { // the record has only waited for its VMs
+		tx.releaseLost(node)
 		return
 	}
-	if n.Host != nil {
-		tx.resetHost(n.Host)
+	if node.Host != nil {
+		tx.resetHost(node.Host)
 	}
 
 	// The same machine may restore the cluster as a new node.
-	if n.Name == op.Node.GetName() && n.Id != op.NodeId {
-		n.Name = tx.freeName(n.Name, fmt.Sprintf("-gen%d", tx.earlierGeneration()))
-		tx.propagateNodeName(n)
+	if node.Name == op.Node.GetName() && !isRestorer {
+		node.Name = tx.freeName(node.Name, fmt.Sprintf("-gen%d", tx.earlierGeneration()))
+		tx.propagateNodeName(node)
 	}
-	tx.putRecord(nodeKey(n.Id), n)
+	tx.putRecord(nodeKey(node.Id), node)
 }
 
+// resetHost marks a host as unsearched and unresponsive, and ends its epoch.
 func (tx *tx) resetHost(host *logv1.HostState) {
 	host.Unsearched = true
 	host.OrphanVolumes = nil
@@ -222,6 +237,7 @@ func (tx *tx) resetHost(host *logv1.HostState) {
 	host.WithdrawnRevision = tx.index
 	host.SnapshotRevision = tx.index
 	host.PrepareRevision = tx.index
+
 	if host.Epoch == 0 {
 		return
 	}
@@ -239,20 +255,22 @@ func (tx *tx) resetHost(host *logv1.HostState) {
 }
 
 // propagateNodeName copies a node's new name into its placements, volumes and snapshots.
-func (tx *tx) propagateNodeName(n *logv1.Node) {
-	for _, vm := range tx.placedOn(n.Id) {
+func (tx *tx) propagateNodeName(node *logv1.Node) {
+	for _, vm := range tx.placedOn(node.Id) {
 		vm = clone(vm)
-		record.PlacementOn(vm, n.Id).Node = n.Name
+		record.PlacementOn(vm, node.Id).Node = node.Name
 		tx.putRecord(vmKey(vm.Name), vm)
 	}
-	for _, v := range tx.volumesOf(n.Id) {
-		v = clone(v)
-		v.Node = n.Name
-		tx.putRecord(volumeKey(v.Name), v)
+
+	for _, volume := range tx.volumesOf(node.Id) {
+		volume = clone(volume)
+		volume.Node = node.Name
+		tx.putRecord(volumeKey(volume.Name), volume)
 	}
-	for _, p := range tx.snapshotsAt(n.Id) {
-		p = clone(p)
-		p.Node = n.Name
-		tx.putRecord(snapshotKey(p.Name), p)
+
+	for _, snapshot := range tx.snapshotsAt(node.Id) {
+		snapshot = clone(snapshot)
+		snapshot.Node = node.Name
+		tx.putRecord(snapshotKey(snapshot.Name), snapshot)
 	}
 }

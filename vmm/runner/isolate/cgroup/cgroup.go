@@ -2,10 +2,10 @@
 //
 // # The model
 //
-//	BASE/                     ours to divide: see Open
+//	BASE/                     which Blixard may divide: see Open
 //	    blixard.<daemon>/     of one daemon identity
-//	        lock/             nothing; locked (flock) by the daemon, as long as it lives
-//	        shims/            the shims: whoever kills the daemon's own cgroup leaves them
+//	        lock/             empty; the daemon holds its flock while it runs
+//	        shims/            the shims, which survive a kill of the daemon's own cgroup
 //	        vms/              all VMs, which together compete with the shims
 //	            <VM>/         its bounds: memory.max, cpu.max, cpu.weight, pids.max
 //	                <attempt>/    made by the shim, fresh for every start, and removed by it
@@ -41,22 +41,24 @@ import (
 
 // Tree is the cgroups of one daemon.
 type Tree struct {
-	base, own string
-	created   bool // the base was created in the root cgroup
-	lockFD    int  // the lock, which keeps other daemons from removing the tree
+	base    string
+	own     string // the child of base that belongs to this daemon
+	created bool   // the base was created in the root cgroup
+	lockFD  int    // the lock, which keeps other daemons from removing the tree
 	// Bounds lists the available controllers, of cpu, memory and pids.
 	Bounds []string
 	// Missing explains why controllers are missing; nil: all are available.
 	Missing error
 }
 
-// Limits of one VM. 0: none.
+// Limits are the resources that one VM may use. A limit of 0 means unlimited.
 type Limits struct {
 	MemoryBytes uint64
-	// CPUs is the maximum, in hundredths of a CPU. Weight is the share under contention, from 1 to
-	// 10000. Other cgroups have 100.
-	CPUs, Weight uint64
-	Processes    uint64
+	// CPUs is the maximum, in hundredths of a CPU.
+	CPUs uint64
+	// Weight is the share under contention, from 1 to 10000. Other cgroups have 100.
+	Weight    uint64
+	Processes uint64
 }
 
 // Controllers lists the kernel's names of the controllers that limit VMs.
@@ -74,7 +76,8 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 	base := named
 	if base == "" {
 		var err error
-		if base, err = s.findBase(); err != nil {
+		base, err = s.findBase()
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -88,20 +91,26 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 	}
 
 	above := s.rootAbove(base)
-	t := &Tree{base: base, own: filepath.Join(base, Name(identity)), created: above != "" && named == "", lockFD: -1}
+	t := &Tree{
+		base:    base,
+		own:     filepath.Join(base, Name(identity)),
+		created: above != "" && named == "",
+		lockFD:  -1,
+	}
 	if err := t.createLocked(); err != nil {
 		return nil, fmt.Errorf("create the cgroup of the shims: %w", err)
 	}
 
-	missing := map[string][]string{}
-	for _, c := range Controllers {
-		if err := s.enableInTree(t, above, c); err != nil {
-			missing[err.Error()] = append(missing[err.Error()], c)
+	missingByCause := map[string][]string{}
+	for _, controller := range Controllers {
+		if err := s.enableInTree(t, above, controller); err != nil {
+			cause := err.Error()
+			missingByCause[cause] = append(missingByCause[cause], controller)
 			continue
 		}
-		t.Bounds = append(t.Bounds, c)
+		t.Bounds = append(t.Bounds, controller)
 	}
-	t.Missing = explainMissing(missing)
+	t.Missing = explainMissing(missingByCause)
 	return t, nil
 }
 
@@ -150,12 +159,24 @@ const (
 
 // preferDaemon sets the weight of the shims, and of the daemon's cgroup if that is next to the tree.
 func (s system) preferDaemon(t *Tree) error {
-	mount, own, err := s.findOwnCgroup()
-	nextToTree := err == nil && own != "/" && filepath.Join(mount, filepath.Dir(own)) == t.base
-	if nextToTree {
-		_ = writeControl(filepath.Join(mount, own), "cpu.weight", daemonWeight) // in the slice, the service manager may own the file
+	if dir := s.ownCgroupBelow(t.base); dir != "" {
+		_ = writeControl(dir, "cpu.weight", daemonWeight) // in the slice, the service manager may own the file
 	}
 	return writeControl(t.Shims(), "cpu.weight", shimsWeight)
+}
+
+// ownCgroupBelow returns the directory of this process's cgroup if that is a child of base, and otherwise "".
+func (s system) ownCgroupBelow(base string) string {
+	mount, own, err := s.findOwnCgroup()
+	if err != nil || own == "/" {
+		return ""
+	}
+
+	dir := filepath.Join(mount, own)
+	if filepath.Dir(dir) != base {
+		return ""
+	}
+	return dir
 }
 
 const (
@@ -172,8 +193,10 @@ func Name(identity string) string {
 // mkdir creates a cgroup with its parents. mkdir retries, because another daemon may be removing an
 // empty parent.
 func mkdir(dir string) (err error) {
-	for range 5 {
-		if err = os.MkdirAll(dir, 0o755); !errors.Is(err, os.ErrNotExist) {
+	const attempts = 5
+	for range attempts {
+		err = os.MkdirAll(dir, 0o755)
+		if !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 	}
@@ -182,11 +205,14 @@ func mkdir(dir string) (err error) {
 
 // createLocked creates the daemon's cgroup, and locks it against SweepOthers.
 func (t *Tree) createLocked() error {
+	dir := filepath.Join(t.own, lockName)
+
+	// Until the lock is held, the sweep of another daemon can remove the directory, before or after it is opened.
 	for {
-		dir := filepath.Join(t.own, lockName)
 		if err := mkdir(dir); err != nil {
 			return err
 		}
+
 		fd, err := lockCgroup(dir, unix.LOCK_SH)
 		if errors.Is(err, unix.ENOENT) {
 			continue
@@ -194,14 +220,26 @@ func (t *Tree) createLocked() error {
 		if err != nil {
 			return err
 		}
-
-		var owned, existing unix.Stat_t
-		if unix.Fstat(fd, &owned) == nil && unix.Stat(dir, &existing) == nil && owned.Ino == existing.Ino {
-			t.lockFD = fd
-			return errors.Join(mkdir(t.Shims()), mkdir(t.vms()))
+		if !isSameFile(fd, dir) {
+			_ = unix.Close(fd)
+			continue
 		}
-		_ = unix.Close(fd) // another daemon has removed the directory meanwhile
+
+		t.lockFD = fd
+		return errors.Join(mkdir(t.Shims()), mkdir(t.vms()))
 	}
+}
+
+// isSameFile reports whether a path still leads to an open file.
+func isSameFile(fd int, path string) bool {
+	var opened, existing unix.Stat_t
+	if err := unix.Fstat(fd, &opened); err != nil {
+		return false
+	}
+	if err := unix.Stat(path, &existing); err != nil {
+		return false
+	}
+	return opened.Ino == existing.Ino
 }
 
 // lockCgroup takes the lock of a cgroup, which ends with the process.
@@ -210,8 +248,10 @@ func lockCgroup(dir string, how int) (int, error) {
 	if err != nil {
 		return -1, err
 	}
+
 	for {
-		if err = unix.Flock(fd, how); err == nil {
+		err := unix.Flock(fd, how)
+		if err == nil {
 			return fd, nil
 		}
 		if !errors.Is(err, unix.EINTR) {
@@ -224,7 +264,11 @@ func lockCgroup(dir string, how int) (int, error) {
 // rootAbove returns the root cgroup if the daemon is in it and base is its child, and "" otherwise.
 // Other parents belong to the service manager.
 func (s system) rootAbove(base string) string {
-	if root, own, err := s.findOwnCgroup(); err == nil && own == "/" && filepath.Dir(base) == root {
+	root, own, err := s.findOwnCgroup()
+	if err != nil {
+		return ""
+	}
+	if own == "/" && filepath.Dir(base) == root {
 		return root
 	}
 	return ""
@@ -236,15 +280,7 @@ func (s system) findOwnCgroup() (mount, own string, err error) {
 	if err != nil {
 		return "", "", err
 	}
-	for line := range strings.Lines(string(mounts)) {
-		// 30 25 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw
-		before, after, ok := strings.Cut(line, " - ")
-		f := strings.Fields(before)
-		if ok && len(f) >= 5 && strings.HasPrefix(after, "cgroup2 ") && f[3] == "/" {
-			mount = f[4]
-			break
-		}
-	}
+	mount = findCgroup2Mount(string(mounts))
 	if mount == "" {
 		return "", "", errors.New("found no cgroup2 file system")
 	}
@@ -261,6 +297,29 @@ func (s system) findOwnCgroup() (mount, own string, err error) {
 	return "", "", errors.New("this process is not in a cgroup of version 2")
 }
 
+// findCgroup2Mount returns where the root of cgroup2 is mounted, or "". A line of mountinfo looks like this:
+//
+//	30 25 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw
+func findCgroup2Mount(mountinfo string) string {
+	const (
+		rootField       = 3 // the directory of the file system that is mounted
+		mountPointField = 4
+	)
+
+	for line := range strings.Lines(mountinfo) {
+		mount, fileSystem, _ := strings.Cut(line, " - ")
+		if !strings.HasPrefix(fileSystem, "cgroup2 ") {
+			continue
+		}
+		fields := strings.Fields(mount)
+		if len(fields) > mountPointField && fields[rootField] == "/" {
+			return fields[mountPointField]
+		}
+	}
+	return ""
+}
+
+// findBase returns the base for a daemon that names none: see Open.
 func (s system) findBase() (string, error) {
 	mount, own, err := s.findOwnCgroup()
 	if err != nil {
@@ -289,8 +348,9 @@ const slice = "blixard.slice"
 // enough: a user owns the slices of a session, but the service manager controls them.
 func isDelegated(dir string) bool {
 	for _, name := range []string{"trusted.delegate", "user.delegate"} {
-		b := make([]byte, 8)
-		if n, err := unix.Getxattr(dir, name, b); err == nil && string(b[:n]) == "1" {
+		value := make([]byte, 8)
+		length, err := unix.Getxattr(dir, name, value)
+		if err == nil && string(value[:length]) == "1" {
 			return true
 		}
 	}
@@ -299,6 +359,7 @@ func isDelegated(dir string) bool {
 
 // checkInCgroupFS returns an error unless dir is a cgroup, or would be one if it were created.
 func checkInCgroupFS(dir string) error {
+	// A directory that does not exist yet will be in the file system of its nearest existing parent.
 	var st unix.Statfs_t
 	existing := dir
 	err := unix.Statfs(existing, &st)
@@ -316,11 +377,12 @@ func checkInCgroupFS(dir string) error {
 	return nil
 }
 
-// enableController enables a controller for the children of a cgroup.
+// enableController enables a controller for the children of a cgroup. It does nothing if dir is "".
 func enableController(dir, controller string) error {
 	if dir == "" {
 		return nil
 	}
+
 	if slices.Contains(readFields(filepath.Join(dir, "cgroup.subtree_control")), controller) {
 		return nil
 	}
@@ -333,6 +395,7 @@ func enableController(dir, controller string) error {
 	return nil
 }
 
+// readFields returns the words in a file, or none if it can't be read.
 func readFields(file string) []string {
 	b, _ := os.ReadFile(file)
 	return strings.Fields(string(b))
@@ -358,49 +421,62 @@ func (t *Tree) Prepare(uid, attempt string, l Limits) (string, error) {
 	if err := t.Remove(uid); err != nil {
 		return "", err
 	}
+
 	dir := t.vmDir(uid)
 	if err := mkdir(dir); err != nil {
 		return "", fmt.Errorf("create the VM's cgroup: %w", err)
 	}
 
-	for _, c := range t.Bounds {
-		if err := l.applyTo(dir, c); err != nil {
+	for _, controller := range t.Bounds {
+		if err := l.applyTo(dir, controller); err != nil {
 			return "", errors.Join(fmt.Errorf("set the limits of the VM's cgroup: %w", err), os.Remove(dir))
 		}
 	}
 	return filepath.Join(dir, attempt), nil
 }
 
+// applyTo writes the limits of one controller to the cgroup in dir.
 func (l Limits) applyTo(dir, controller string) error {
-	number := func(n uint64) string {
-		if n == 0 {
-			return "max"
-		}
-		return strconv.FormatUint(n, 10)
-	}
 	switch controller {
 	case "memory":
-		// The OOM killer must end all processes of the VM together.
-		return errors.Join(writeControl(dir, "memory.max", number(l.MemoryBytes)), writeControl(dir, "memory.oom.group", "1"))
+		limitErr := writeControl(dir, "memory.max", formatLimit(l.MemoryBytes))
+		groupErr := writeControl(dir, "memory.oom.group", "1") // the OOM killer must end all processes of the VM together
+		return errors.Join(limitErr, groupErr)
 	case "cpu":
-		const period = 100_000 // µs
-		limit := "max"
-		if l.CPUs > 0 {
-			limit = number(l.CPUs * period / 100)
-		}
-		return errors.Join(writeControl(dir, "cpu.max", limit+" "+strconv.Itoa(period)),
-			writeControl(dir, "cpu.weight", strconv.FormatUint(min(max(l.Weight, 1), 10000), 10)))
+		return l.applyCPU(dir)
 	case "pids":
-		return writeControl(dir, "pids.max", number(l.Processes))
+		return writeControl(dir, "pids.max", formatLimit(l.Processes))
 	}
 	return nil
 }
 
+func (l Limits) applyCPU(dir string) error {
+	const (
+		periodMicros = 100_000
+		minWeight    = 1
+		maxWeight    = 10_000
+	)
+	quotaMicros := l.CPUs * periodMicros / 100
+	weight := min(max(l.Weight, minWeight), maxWeight)
+
+	limitErr := writeControl(dir, "cpu.max", formatLimit(quotaMicros)+" "+strconv.Itoa(periodMicros))
+	weightErr := writeControl(dir, "cpu.weight", strconv.FormatUint(weight, 10))
+	return errors.Join(limitErr, weightErr)
+}
+
+// formatLimit returns a limit as the kernel expects it. 0 is unlimited.
+func formatLimit(limit uint64) string {
+	if limit == 0 {
+		return "max"
+	}
+	return strconv.FormatUint(limit, 10)
+}
+
 // WasOOMKilled reports whether the OOM killer has ended a process of the VM's newest attempt.
 func (t *Tree) WasOOMKilled(uid string) bool {
-	b, _ := os.ReadFile(filepath.Join(t.vmDir(uid), "memory.events"))
-	for line := range strings.Lines(string(b)) {
-		if n, ok := strings.CutPrefix(line, "oom_kill "); ok && strings.TrimSpace(n) != "0" {
+	events, _ := os.ReadFile(filepath.Join(t.vmDir(uid), "memory.events"))
+	for line := range strings.Lines(string(events)) {
+		if count, ok := strings.CutPrefix(line, "oom_kill "); ok && strings.TrimSpace(count) != "0" {
 			return true
 		}
 	}
@@ -410,18 +486,21 @@ func (t *Tree) WasOOMKilled(uid string) bool {
 // Remove removes the cgroup of a VM that is not running, if it exists.
 func (t *Tree) Remove(uid string) error { return removeWithChildren(t.vmDir(uid)) }
 
+// removeWithChildren removes as much of a cgroup as it can, and returns all errors.
 func removeWithChildren(dir string) error {
-	below, err := os.ReadDir(dir)
+	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+
 	errs := []error{err}
-	for _, e := range below {
-		if e.IsDir() {
-			errs = append(errs, removeWithChildren(filepath.Join(dir, e.Name())))
+	for _, entry := range entries {
+		if entry.IsDir() {
+			errs = append(errs, removeWithChildren(filepath.Join(dir, entry.Name())))
 		}
 	}
-	return errors.Join(append(errs, rmdir(dir))...)
+	errs = append(errs, rmdir(dir))
+	return errors.Join(errs...)
 }
 
 func rmdir(dir string) error {
@@ -437,15 +516,16 @@ func (t *Tree) Sweep(uids []string) error {
 	for _, uid := range uids {
 		known[t.vmDir(uid)] = true
 	}
-	all, err := os.ReadDir(t.vms())
+
+	entries, err := os.ReadDir(t.vms())
 	if err != nil {
 		return err
 	}
 
 	var errs []error
-	for _, e := range all {
-		dir := filepath.Join(t.vms(), e.Name())
-		if !e.IsDir() || known[dir] {
+	for _, entry := range entries {
+		dir := filepath.Join(t.vms(), entry.Name())
+		if !entry.IsDir() || known[dir] {
 			continue
 		}
 		if isEmpty(dir) {
@@ -471,9 +551,10 @@ func (t *Tree) SweepOthers(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
+// sweepOther removes the tree of another daemon, if neither that daemon nor any of its processes runs.
 func sweepOther(dir string) error {
-	held := filepath.Join(dir, lockName)
-	fd, err := lockCgroup(held, unix.LOCK_EX|unix.LOCK_NB)
+	lockDir := filepath.Join(dir, lockName)
+	fd, err := lockCgroup(lockDir, unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) || errors.Is(err, unix.ENOENT) {
 		return nil // the daemon runs, or is of a version without the lock
 	}
@@ -481,21 +562,25 @@ func sweepOther(dir string) error {
 		return err
 	}
 	defer unix.Close(fd)
+
 	if !isEmpty(dir) {
 		return nil
 	}
 
-	below, err := os.ReadDir(dir)
+	// The lock is removed last, so that a daemon that restarts waits until the other cgroups are gone.
+	entries, err := os.ReadDir(dir)
 	errs := []error{err}
-	for _, e := range below {
-		if e.IsDir() && e.Name() != lockName {
-			errs = append(errs, removeWithChildren(filepath.Join(dir, e.Name())))
+	for _, entry := range entries {
+		if entry.IsDir() && entry.Name() != lockName {
+			errs = append(errs, removeWithChildren(filepath.Join(dir, entry.Name())))
 		}
 	}
-	if err := errors.Join(append(errs, rmdir(held))...); err != nil {
+	errs = append(errs, rmdir(lockDir))
+	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	_ = unix.Rmdir(dir) // unless its daemon has come back by now
+
+	_ = unix.Rmdir(dir) // fails if its daemon has restarted by now
 	return nil
 }
 

@@ -16,20 +16,16 @@ import (
 
 // Needs lists what a hypervisor must be able to open.
 type Needs struct {
-	Dirs      []string // the daemon's directories
-	Program   string   // the hypervisor, with its firmware and libraries; may be empty
-	KVM, Taps bool
+	Dirs    []string // the daemon's directories
+	Program string   // the hypervisor, with its firmware and libraries; may be empty
+	KVM     bool     // /dev/kvm
+	Taps    bool     // /dev/net/tun
 }
 
 // WithAccess returns u with the paths and devices that it needs and can't open. The shim makes them
 // available in the VM's mount namespace, so permissions on the host stay as they are.
 func WithAccess(u shim.User, needs Needs) *shim.User {
-	paths := slices.Clone(needs.Dirs)
-	if resolved, err := filepath.EvalSymlinks(needs.Program); err == nil && needs.Program != "" {
-		paths = append(paths, needs.Program, filepath.Join(resolved, "../../share/qemu"), filepath.Join(resolved, "../../lib"))
-	}
-
-	for _, path := range paths {
+	for _, path := range needs.paths() {
 		resolved, err := filepath.EvalSymlinks(path)
 		if err != nil {
 			continue
@@ -48,6 +44,22 @@ func WithAccess(u shim.User, needs Needs) *shim.User {
 	return &u
 }
 
+// paths returns the directories, the program, and the firmware and libraries that are installed with the program.
+func (n Needs) paths() []string {
+	paths := slices.Clone(n.Dirs)
+	if n.Program == "" {
+		return paths
+	}
+	resolved, err := filepath.EvalSymlinks(n.Program)
+	if err != nil {
+		return paths
+	}
+
+	prefix := filepath.Join(resolved, "../..") // of PREFIX/bin/PROGRAM
+	return append(paths, n.Program, filepath.Join(prefix, "share/qemu"), filepath.Join(prefix, "lib"))
+}
+
+// hasClosedParent reports whether a user can't enter one of the directories above a path.
 func hasClosedParent(path string, u *shim.User) bool {
 	dir := filepath.Dir(path)
 	if dir == path {
@@ -65,7 +77,8 @@ func OutputAs(user *shim.User, cmd *exec.Cmd) (out []byte, err error) {
 	done.Go(func() {
 		runtime.LockOSThread() // for Pdeathsig and the mounts; the thread ends with this goroutine
 
-		// /proc/self must keep its mounts. While the main thread is locked here, the next call gets another.
+		// PrepareUser changes the mounts of its thread, and /proc/self shows those of the main thread. So if this is the
+		// main thread, it stays locked while a second call runs, which therefore gets another thread.
 		if unix.Gettid() == unix.Getpid() {
 			defer runtime.UnlockOSThread()
 			out, err = OutputAs(user, cmd)

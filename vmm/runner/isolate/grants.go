@@ -34,54 +34,58 @@ var grantsLock sync.Mutex
 
 // CheckOwner returns why this process can't serve shares with the rights of a user.
 func CheckOwner(u shim.User) error {
-	own := os.Geteuid()
-	if own == 0 {
+	uid := os.Geteuid()
+	gid := os.Getegid()
+	if uid == 0 {
 		return nil
 	}
-	if own != int(u.UID) || os.Getegid() != int(u.GID) {
-		return fmt.Errorf("the daemon runs as %d:%d, and can't use the rights of %d:%d", own, os.Getegid(), u.UID, u.GID)
+	if uid != int(u.UID) || gid != int(u.GID) {
+		return fmt.Errorf("the daemon runs as %d:%d, and can't use the rights of %d:%d", uid, gid, u.UID, u.GID)
 	}
 	return nil
 }
 
 // Add records that a user has granted a share.
-func (g Grants) Add(sh *blixardv1.Share, u shim.User) error {
+func (g Grants) Add(share *blixardv1.Share, u shim.User) error {
 	grantsLock.Lock()
 	defer grantsLock.Unlock()
+
 	if err := durable.MkdirAll(string(g), 0o700); err != nil {
 		return err
 	}
-	text, _ := json.Marshal(grant{u, accountGroups(sh.User)}) // only numbers
-	return durable.WriteFile(g.path(sh), text, 0o600)
+	text, _ := json.Marshal(grant{User: u, AccountGroups: accountGroups(share.User)}) // only numbers
+	return durable.WriteFile(g.path(share), text, 0o600)
 }
 
-func (g Grants) path(sh *blixardv1.Share) string {
-	return filepath.Join(string(g), fmt.Sprintf("%s-%t-%x", sh.User, sh.ReadOnly, sha256.Sum256([]byte(sh.Source))))
+func (g Grants) path(share *blixardv1.Share) string {
+	return filepath.Join(string(g), fmt.Sprintf("%s-%t-%x", share.User, share.ReadOnly, sha256.Sum256([]byte(share.Source))))
 }
 
 // Owner returns the user who has granted a share, without the groups that the account has lost since.
-func (g Grants) Owner(sh *blixardv1.Share) (*shim.User, error) {
-	text, err := os.ReadFile(g.path(sh))
+func (g Grants) Owner(share *blixardv1.Share) (*shim.User, error) {
+	text, err := os.ReadFile(g.path(share))
 	if errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("the user %s of this host has not shared %s: create the VM on this host as that user", sh.User, sh.Source)
+		return nil, fmt.Errorf("the user %s of this host has not shared %s: create the VM on this host as that user", share.User, share.Source)
 	}
 	if err != nil {
 		return nil, err
 	}
-	var r grant
-	if err := json.Unmarshal(text, &r); err != nil {
-		return nil, fmt.Errorf("%s: %w", g.path(sh), err)
+
+	var granted grant
+	if err := json.Unmarshal(text, &granted); err != nil {
+		return nil, fmt.Errorf("%s: %w", g.path(share), err)
 	}
 
-	now := accountGroups(sh.User)
+	currentGroups := accountGroups(share.User)
 	isLost := func(group uint32) bool {
-		return slices.Contains(r.AccountGroups, group) && !slices.Contains(now, group)
+		return slices.Contains(granted.AccountGroups, group) && !slices.Contains(currentGroups, group)
 	}
-	if isLost(r.User.GID) {
-		return nil, fmt.Errorf("the user %s has shared %s with the group %d, and is no longer in it: create the VM again", sh.User, sh.Source, r.User.GID)
+
+	if isLost(granted.User.GID) {
+		return nil, fmt.Errorf("the user %s has shared %s with the group %d, and is no longer in it: create the VM again", share.User, share.Source, granted.User.GID)
 	}
-	r.User.Groups = slices.DeleteFunc(r.User.Groups, isLost)
-	return &r.User, nil
+	granted.User.Groups = slices.DeleteFunc(granted.User.Groups, isLost)
+	return &granted.User, nil
 }
 
 // accountGroups returns the groups of the account with a user id, or nil if it can't be read.
@@ -90,6 +94,7 @@ func accountGroups(uid string) (ids []uint32) {
 	if err != nil {
 		return nil
 	}
+
 	groups, _ := account.GroupIds()
 	for _, group := range groups {
 		if id, err := strconv.ParseUint(group, 10, 32); err == nil {
@@ -111,22 +116,24 @@ func (g Grants) Sweep(before time.Time, inUse func() ([]*blixardv1.Share, error)
 	if err != nil {
 		return err
 	}
+
 	kept := map[string]bool{}
-	for _, sh := range shares {
-		kept[g.path(sh)] = true
+	for _, share := range shares {
+		kept[g.path(share)] = true
 	}
 
 	grantsLock.Lock()
 	defer grantsLock.Unlock()
-	for _, e := range entries {
-		path := filepath.Join(string(g), e.Name())
-		info, statErr := os.Stat(path)
-		if statErr != nil {
+	var errs []error
+	for _, entry := range entries {
+		path := filepath.Join(string(g), entry.Name())
+		info, err := os.Stat(path)
+		if err != nil {
 			continue
 		}
 		if !kept[path] && info.ModTime().Before(before) {
-			err = errors.Join(err, os.Remove(path))
+			errs = append(errs, os.Remove(path))
 		}
 	}
-	return err
+	return errors.Join(errs...)
 }

@@ -19,32 +19,47 @@ const (
 	programTasks = 4096 // threads and processes of a plain program
 )
 
-// defaultShares gives each vCPU the weight of an ordinary cgroup.
-const defaultShares = 1024
+const (
+	// defaultShares gives each vCPU the weight of an ordinary cgroup.
+	defaultShares = 1024
+	// ordinaryWeight is the cpu.weight of a new cgroup.
+	ordinaryWeight = 100
+	// oneCPU is a whole CPU, in the unit of cgroup.Limits.CPUs.
+	oneCPU = 100
+	// defaultMemoryMiB is for a spec that does not set its memory.
+	defaultMemoryMiB = 512
+)
 
-// LimitsOf returns the cgroup limits of a VM.
+// LimitsOf returns the cgroup limits of a VM. emulates is true if its hypervisor runs without KVM.
 func LimitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
-	memory := a.GetSpec().MemoryMiB()
-	if memory == 0 {
-		memory = 512
+	spec := a.GetSpec()
+	vcpus := uint64(max(spec.GetVcpus(), 1))
+	shares := uint64(cmp.Or(spec.GetCpuShares(), defaultShares))
+
+	limits := cgroup.Limits{
+		MemoryBytes: memoryLimitMiB(a, emulates) << 20,
+		CPUs:        vcpus*oneCPU + overheadCPU,
+		Weight:      vcpus * ordinaryWeight * shares / defaultShares,
+		Processes:   vcpus + vmTasks,
 	}
+	if spec.GetProcess() != nil {
+		limits.Processes = programTasks
+	}
+	return limits
+}
+
+// memoryLimitMiB returns the memory of a VM with all its allowances.
+func memoryLimitMiB(a *logv1.Assignment, emulates bool) uint64 {
+	memory := cmp.Or(a.GetSpec().MemoryMiB(), defaultMemoryMiB)
+
 	memory += overheadMiB
 	if emulates {
 		memory += emulatedMiB
 	}
-	for _, m := range a.GetVolumes() {
-		if m.GetVolume().GetReplication() != nil {
+	for _, mount := range a.GetVolumes() {
+		if mount.GetVolume().GetReplication() != nil {
 			memory += serverMiB
 		}
 	}
-
-	cpus := uint64(max(a.GetSpec().GetVcpus(), 1))
-	shares := uint64(cmp.Or(a.GetSpec().GetCpuShares(), defaultShares))
-	weight := cpus * 100 * shares / defaultShares
-
-	l := cgroup.Limits{MemoryBytes: memory << 20, CPUs: cpus*100 + overheadCPU, Weight: weight, Processes: cpus + vmTasks}
-	if a.GetSpec().GetProcess() != nil {
-		l.Processes = programTasks
-	}
-	return l
+	return memory
 }

@@ -23,32 +23,36 @@ var ErrVMProcess = errors.New("the process belongs to a VM")
 // their guests have started. Such a process must not control the cluster, not even as root. users
 // is as for NewUsers, or NoUsers.
 func RefuseVMs(users string) (func(pid int, uid uint32) error, error) {
-	// Without users of VMs, the range is empty.
-	first := uint32(1)
-	last := uint32(0)
+	var vmUsers *Users // nil if VMs have no users of their own
 	if users != "" && users != NoUsers {
-		u, err := parseUsers(users)
+		var err error
+		vmUsers, err = parseUsers(users)
 		if err != nil {
 			return nil, err
 		}
-		first = u.first
-		last = u.last
 	}
 
 	return func(pid int, uid uint32) error {
-		if first <= uid && uid <= last {
+		if vmUsers != nil && vmUsers.contains(uid) {
 			return fmt.Errorf("%w: user %d", ErrVMProcess, uid)
 		}
-
-		cgroups, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup")
-		if err != nil {
+		if err := refuseInVMCgroup(pid); err != nil {
 			return err
-		}
-		if vmCgroup.Match(cgroups) {
-			return fmt.Errorf("%w: cgroup %s", ErrVMProcess, bytes.TrimSpace(cgroups))
 		}
 		return refuseBelowShim(pid)
 	}, nil
+}
+
+// refuseInVMCgroup fails if a process is in the cgroup of a VM or of the shims.
+func refuseInVMCgroup(pid int) error {
+	cgroups, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup")
+	if err != nil {
+		return err
+	}
+	if vmCgroup.Match(cgroups) {
+		return fmt.Errorf("%w: cgroup %s", ErrVMProcess, bytes.TrimSpace(cgroups))
+	}
+	return nil
 }
 
 // vmCgroup matches the cgroups that package cgroup creates for VMs and their shims.
@@ -57,15 +61,19 @@ var vmCgroup = regexp.MustCompile(`(?m)^0::/(.*/)?blixard\.[0-9a-f]{12}/`)
 // refuseBelowShim fails if a shim is among the ancestors of a process. Orphans of a VM can't leave
 // it: the shim's init adopts them.
 func refuseBelowShim(pid int) error {
-	for try := 0; ; try++ {
+	const maxRetries = 10
+	for retries := 0; ; retries++ {
 		err := checkAncestors(pid)
-		if try < 10 && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH)) {
-			continue // an ancestor has ended in between, and the process has another one now
+
+		// If an ancestor has ended during the check, the process has a new chain of ancestors.
+		ancestorEnded := errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH)
+		if !ancestorEnded || retries == maxRetries {
+			return err
 		}
-		return err
 	}
 }
 
+// checkAncestors is one attempt of refuseBelowShim.
 func checkAncestors(pid int) error {
 	for pid > 0 {
 		line, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
@@ -76,7 +84,9 @@ func checkAncestors(pid int) error {
 		if filepath.Base(name) == shimproc.Name {
 			return fmt.Errorf("%w: the shim is process %d", ErrVMProcess, pid)
 		}
-		if pid, err = vmdir.Parent(pid); err != nil {
+
+		pid, err = vmdir.Parent(pid)
+		if err != nil {
 			return err
 		}
 	}

@@ -67,13 +67,26 @@ func NewUsers(text, dataDir string) (*Users, error) {
 		return nil, err
 	}
 	u.scanOwners = func() (map[uint32]bool, error) { return ownersIn(dataDir) }
-	var st unix.Stat_t
-	groupMayOpenKVM := unix.Stat(kvmDevice, &st) == nil && st.Mode&0o060 == 0o060
-	if groupMayOpenKVM && st.Gid != 0 {
-		u.kvmGroup = []uint32{st.Gid}
-	}
+	u.kvmGroup = findKVMGroup()
 	return u, nil
 }
+
+// findKVMGroup returns the group that may open /dev/kvm, or nil if there is none besides root's.
+func findKVMGroup() []uint32 {
+	var stat unix.Stat_t
+	if err := unix.Stat(kvmDevice, &stat); err != nil {
+		return nil
+	}
+
+	const groupReadWrite = 0o060
+	if stat.Mode&groupReadWrite != groupReadWrite || stat.Gid == 0 {
+		return nil
+	}
+	return []uint32{stat.Gid}
+}
+
+// contains reports whether a user id is in the range.
+func (u *Users) contains(id uint32) bool { return u.first <= id && id <= u.last }
 
 // String returns the range or the name of the users.
 func (u *Users) String() string { return u.text }
@@ -84,35 +97,54 @@ func parseUsers(text string) (*Users, error) {
 	if text == AutoUsers {
 		text = defaultUsers
 	}
-	u := &Users{text: text, assigned: map[string]uint32{}}
-	if m := userRange.FindStringSubmatch(text); m != nil {
-		first, firstErr := strconv.ParseUint(m[1], 10, 32)
-		last, lastErr := strconv.ParseUint(m[2], 10, 32)
-		const maxID = 1<<32 - 3 // the two highest ids are reserved
-		isRange := 0 < first && first <= last && last <= maxID
-		if errors.Join(firstErr, lastErr) != nil || !isRange {
-			return nil, fmt.Errorf("%q is not a range of user ids: write FIRST-LAST, such as 200000-200999, with ids that no user has", text)
-		}
-		u.first = uint32(first)
-		u.last = uint32(last)
-		u.gid = uint32(first)
-		return u, nil
+	if match := userRange.FindStringSubmatch(text); match != nil {
+		return usersOfRange(text, match[1], match[2])
+	}
+	return usersOfAccount(text)
+}
+
+// usersOfRange returns the users from firstText to lastText. text is the whole range.
+func usersOfRange(text, firstText, lastText string) (*Users, error) {
+	const maxID = 1<<32 - 3 // the two highest ids are reserved
+
+	first, firstErr := strconv.ParseUint(firstText, 10, 32)
+	last, lastErr := strconv.ParseUint(lastText, 10, 32)
+	areNumbers := firstErr == nil && lastErr == nil
+	isRange := 0 < first && first <= last && last <= maxID
+	if !areNumbers || !isRange {
+		return nil, fmt.Errorf("%q is not a range of user ids: write FIRST-LAST, such as 200000-200999, with ids that no user has", text)
 	}
 
-	found, err := user.Lookup(text)
+	return &Users{
+		first:    uint32(first),
+		last:     uint32(last),
+		gid:      uint32(first),
+		text:     text,
+		assigned: map[string]uint32{},
+	}, nil
+}
+
+// usersOfAccount returns a range that has only the user with a name.
+func usersOfAccount(name string) (*Users, error) {
+	account, err := user.Lookup(name)
 	if err != nil {
 		return nil, fmt.Errorf("users of VMs: %w: create the user, or use a range of ids (200000-200999)", err)
 	}
-	uid, uidErr := strconv.ParseUint(found.Uid, 10, 32)
-	gid, gidErr := strconv.ParseUint(found.Gid, 10, 32)
+
+	uid, uidErr := strconv.ParseUint(account.Uid, 10, 32)
+	gid, gidErr := strconv.ParseUint(account.Gid, 10, 32)
 	mayBeRoot := uidErr != nil || gidErr != nil || uid == 0
 	if mayBeRoot {
-		return nil, fmt.Errorf("users of VMs: %s can't be used, because it is root", text)
+		return nil, fmt.Errorf("users of VMs: %s can't be used, because it is root", name)
 	}
-	u.first = uint32(uid)
-	u.last = uint32(uid)
-	u.gid = uint32(gid)
-	return u, nil
+
+	return &Users{
+		first:    uint32(uid),
+		last:     uint32(uid),
+		gid:      uint32(gid),
+		text:     name,
+		assigned: map[string]uint32{},
+	}, nil
 }
 
 // Last returns the user that a VM gets only when no other is free.
@@ -123,7 +155,8 @@ func (u *Users) Last() shim.User { return shim.User{UID: u.last, GID: u.gid, Gro
 func (u *Users) Assign(uid string, previous *shim.User) (*shim.User, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if previous != nil && previous.UID >= u.first && previous.UID <= u.last {
+
+	if previous != nil && u.contains(previous.UID) {
 		u.assigned[uid] = previous.UID
 	}
 	if _, ok := u.assigned[uid]; !ok {
@@ -183,11 +216,15 @@ func (u *Users) leastSharedID(used map[uint32]int) (uint32, error) {
 	var best uint32
 	found := false
 	for id := u.first; id <= u.last; id++ {
-		if used[id] > 0 && (!found || used[id] < used[best]) {
+		if used[id] == 0 {
+			continue
+		}
+		if !found || used[id] < used[best] {
 			best = id
 			found = true
 		}
 	}
+
 	if !found {
 		return 0, fmt.Errorf("each user id of --vm-users %s owns files in the data directory: use a larger range", u.text)
 	}
@@ -197,17 +234,29 @@ func (u *Users) leastSharedID(used map[uint32]int) (uint32, error) {
 // ownersIn returns the users that own anything below dir.
 func ownersIn(dir string) (map[uint32]bool, error) {
 	owners := map[uint32]bool{}
-	return owners, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
-		var st unix.Stat_t
-		if err == nil {
-			err = unix.Lstat(path, &st)
+	visit := func(path string, _ fs.DirEntry, walkErr error) error {
+		if walkErr != nil {
+			return ignoreRemoved(walkErr)
 		}
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil // removed during the walk
+
+		var stat unix.Stat_t
+		if err := unix.Lstat(path, &stat); err != nil {
+			return ignoreRemoved(err)
 		}
-		owners[st.Uid] = true
-		return err
-	})
+		owners[stat.Uid] = true
+		return nil
+	}
+
+	err := filepath.WalkDir(dir, visit)
+	return owners, err
+}
+
+// ignoreRemoved returns nil for the error of a file that was removed during a walk, and otherwise err.
+func ignoreRemoved(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }
 
 // Release frees a removed VM's user. The receiver may be nil.

@@ -29,33 +29,32 @@ const relayBufferSize = 256 << 10
 // when both directions end, one fails, or ctx ends. Each direction has one buffer, so a slow
 // receiver slows the sender.
 func Relay(ctx context.Context, a, b Stream) error {
+	// The first call of end decides the result. It also interrupts a direction that still copies.
 	var once sync.Once
-	var failed error
-	fail := func(err error) {
+	var result error
+	end := func(err error) {
 		once.Do(func() {
-			failed = err
+			result = err
 			// Either the relay has failed, or copyStream has ended both directions with CloseWrite.
 			_ = a.Close()
 			_ = b.Close()
 		})
 	}
-	stop := context.AfterFunc(ctx, func() { fail(context.Cause(ctx)) })
+	stop := context.AfterFunc(ctx, func() { end(context.Cause(ctx)) })
 	defer stop()
 
-	var both sync.WaitGroup
-	direction := func(to, from Stream) func() {
-		return func() {
-			if err := copyStream(to, from); err != nil {
-				fail(err)
-			}
+	copyOrEnd := func(to, from Stream) {
+		if err := copyStream(to, from); err != nil {
+			end(err)
 		}
 	}
-	both.Go(direction(a, b))
-	both.Go(direction(b, a))
-	both.Wait()
+	var directions sync.WaitGroup
+	directions.Go(func() { copyOrEnd(a, b) })
+	directions.Go(func() { copyOrEnd(b, a) })
+	directions.Wait()
 
-	fail(nil) // closes both streams, and keeps an earlier error
-	return failed
+	end(nil)
+	return result
 }
 
 // copyStream copies one direction, and forwards EOF.
@@ -71,11 +70,7 @@ func copyStream(to, from Stream) error {
 		}
 
 		if errors.Is(err, io.EOF) {
-			// A peer that has already closed needs no EOF.
-			if err := to.CloseWrite(); err != nil && !errors.Is(err, net.ErrClosed) && !isNotConnected(err) {
-				return fmt.Errorf("close the data stream of a guest: %w", err)
-			}
-			return nil
+			return forwardEOF(to)
 		}
 		if err != nil {
 			return fmt.Errorf("read the data of a guest: %w", err)
@@ -83,6 +78,12 @@ func copyStream(to, from Stream) error {
 	}
 }
 
-func isNotConnected(err error) bool {
-	return errors.Is(err, syscall.ENOTCONN) || errors.Is(err, syscall.EPIPE)
+// forwardEOF closes the direction towards a peer. A peer that has already closed needs no EOF.
+func forwardEOF(to Stream) error {
+	err := to.CloseWrite()
+	isClosed := errors.Is(err, net.ErrClosed) || errors.Is(err, syscall.ENOTCONN) || errors.Is(err, syscall.EPIPE)
+	if err == nil || isClosed {
+		return nil
+	}
+	return fmt.Errorf("close the data stream of a guest: %w", err)
 }

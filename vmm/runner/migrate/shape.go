@@ -39,16 +39,20 @@ func CompareShapes(from, to string) error {
 
 // IsSimilarTSC reports whether x and y are tsc= entries within tscTolerance of each other.
 func IsSimilarTSC(x, y string) bool {
-	x, okX := strings.CutPrefix(x, "tsc=")
-	y, okY := strings.CutPrefix(y, "tsc=")
-	if !okX || !okY {
+	first, isFirstTSC := parseTSC(x)
+	second, isSecondTSC := parseTSC(y)
+	if !isFirstTSC || !isSecondTSC {
 		return false
 	}
+	return second*(1-tscTolerance) < first && first < second*(1+tscTolerance)
+}
 
-	a, errA := strconv.ParseFloat(x, 64)
-	b, errB := strconv.ParseFloat(y, 64)
-	if errA != nil || errB != nil {
-		return false
+// parseTSC returns the frequency in a tsc= entry, and reports whether the line is one.
+func parseTSC(line string) (frequency float64, ok bool) {
+	value, ok := strings.CutPrefix(line, "tsc=")
+	if !ok {
+		return 0, false
 	}
-	return a > b*(1-tscTolerance) && a < b*(1+tscTolerance)
+	frequency, err := strconv.ParseFloat(value, 64)
+	return frequency, err == nil
 }

@@ -35,17 +35,17 @@ type Config struct {
 type Source struct {
 	migrator Migrator
 	cfg      Config
-	offered  bool // the switchover has begun; before that, Completed refers to an earlier transfer
+	offered  bool // the switchover has begun
 }
 
 // NewSource returns an attempt to migrate the guest of m.
 func NewSource(m Migrator, cfg Config) *Source { return &Source{migrator: m, cfg: cfg} }
 
 const (
-	// pollInterval is the polling interval of a migration without events. retryDelay is the delay before an
-	// unresponsive QEMU is queried again.
+	// pollInterval is the polling interval of a migration without events.
 	pollInterval = 250 * time.Millisecond
-	retryDelay   = 100 * time.Millisecond
+	// retryDelay is the delay before an unresponsive QEMU is queried again.
+	retryDelay = 100 * time.Millisecond
 )
 
 // switchoverTimeout is how long the guest may be paused for the switchover. After that, the
@@ -69,61 +69,87 @@ func (s *Source) Run(ctx context.Context) (err error) {
 	sending, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
-	broken, err := s.mirrorDisks(sending)
+	var ends relayEnds
+	ends.disks, err = s.mirrorDisks(sending)
 	if err != nil {
 		cancel(err)
 		return s.abort(ctx, err)
 	}
-	relayed, err := s.sendMemory(sending)
+	ends.memory, err = s.sendMemory(sending)
 	if err != nil {
 		cancel(err)
 		return s.abort(ctx, err)
 	}
 
-	var switchoverDeadline <-chan time.Time
+	if err := s.awaitHandover(ctx, sending, changed, ends); err != nil {
+		return s.abort(ctx, err)
+	}
+	return nil
+}
+
+// relayEnds reports the ends of the relays of a migration. A channel is nil if its relays do not matter.
+type relayEnds struct {
+	disks  <-chan error // see mirrorDisks
+	memory <-chan error // see sendMemory
+}
+
+// awaitHandover follows the transfer of the memory, and switches over when QEMU has paused the guest. It returns nil
+// if the guest was handed over, and otherwise the cause for an abort. sending is the child of ctx for calls to QEMU.
+func (s *Source) awaitHandover(ctx, sending context.Context, changed <-chan struct{}, ends relayEnds) error {
+	var switchoverDeadline <-chan time.Time // nil until the switchover begins
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
+
 	for {
-		p, err := s.migrator.Progress(sending)
-		switch {
-		case err != nil && ctx.Err() == nil && s.cfg.Alive():
+		progress, err := s.migrator.Progress(sending)
+		if err != nil {
+			if ctx.Err() != nil || !s.cfg.Alive() {
+				return err
+			}
 			time.Sleep(retryDelay) // the outcome is unknown until QEMU responds
 			continue
-		case err != nil:
-			return s.abort(ctx, err)
-		case p.Phase == Completed && s.offered:
-			s.cfg.OnProgress(p)
-			return nil
-		case p.ended():
-			return s.abort(ctx, errors.New(p.Status))
-		case p.Phase == PreSwitchover && switchoverDeadline == nil:
-			switchoverDeadline = time.After(switchoverTimeout)
-			s.cfg.OnProgress(p)
-			if err := s.switchOver(sending); err != nil {
-				return s.abort(ctx, err)
-			}
-			broken = nil // the mirrors are complete, so their connections may end
-			continue
-		default:
-			s.cfg.OnProgress(p)
 		}
+
+		if s.isHandedOver(progress) {
+			s.cfg.OnProgress(progress)
+			return nil
+		}
+		if progress.ended() {
+			return errors.New(progress.Status)
+		}
+
+		if progress.Phase == PreSwitchover && switchoverDeadline == nil {
+			switchoverDeadline = time.After(switchoverTimeout)
+			s.cfg.OnProgress(progress)
+			if err := s.switchOver(sending); err != nil {
+				return err
+			}
+			ends.disks = nil // the mirrors are complete, so their connections may end
+			continue
+		}
+		s.cfg.OnProgress(progress)
 
 		select {
 		case <-changed:
 		case <-tick.C:
 		case <-switchoverDeadline:
-			return s.abort(ctx, fmt.Errorf("the target host did not take the guest over within %s after the guest had stopped", switchoverTimeout))
-		case err := <-broken:
-			return s.abort(ctx, err)
-		case err := <-relayed:
-			relayed = nil // after a clean end of the stream, QEMU's status decides
+			return fmt.Errorf("the target host did not take the guest over within %s after the guest had stopped", switchoverTimeout)
+		case err := <-ends.disks:
+			return err
+		case err := <-ends.memory:
 			if err != nil {
-				return s.abort(ctx, err)
+				return err
 			}
+			ends.memory = nil // after a clean end of the stream, QEMU's status decides
 		case <-ctx.Done():
-			return s.abort(ctx, context.Cause(ctx))
+			return context.Cause(ctx)
 		}
 	}
+}
+
+// isHandedOver reports whether this migration has completed. Before the offer, Completed refers to an earlier one.
+func (s *Source) isHandedOver(progress Progress) bool {
+	return progress.Phase == Completed && s.offered
 }
 
 // switchOver completes the disks of the paused guest, and lets the hypervisor hand the guest over.
@@ -153,7 +179,8 @@ func (s *Source) switchOver(ctx context.Context) error {
 // sendMemory starts the memory transfer. The channel receives the relay's result.
 func (s *Source) sendMemory(ctx context.Context) (<-chan error, error) {
 	s.cfg.OnStep("open")
-	return s.startRelay(ctx, s.cfg.Socket, "", func() error {
+	const noDrive = ""
+	return s.startRelay(ctx, s.cfg.Socket, noDrive, func() error {
 		s.cfg.OnStep("send")
 		return s.migrator.SendTo(ctx, s.cfg.Socket)
 	})
@@ -165,24 +192,26 @@ func (s *Source) startRelay(ctx context.Context, socket, drive string, connect f
 	if err := os.Remove(socket); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})
+	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})
 	if err != nil {
-		return nil, err
-	}
-	remote, err := s.cfg.OpenStream(ctx, drive)
-	if err != nil {
-		l.Close()
 		return nil, err
 	}
 
-	_ = l.SetDeadline(time.Now().Add(2 * driver.RequestTimeout)) // fails only on a closed listener
-	stop := context.AfterFunc(ctx, func() { l.Close() })
+	remote, err := s.cfg.OpenStream(ctx, drive)
+	if err != nil {
+		listener.Close()
+		return nil, err
+	}
+
+	// QEMU connects during the call of connect, so the connection is accepted in the background.
+	_ = listener.SetDeadline(time.Now().Add(2 * driver.RequestTimeout)) // fails only on a closed listener
+	stop := context.AfterFunc(ctx, func() { listener.Close() })
 	accepted := make(chan error, 1)
 	relayed := make(chan error, 1)
 	go func() {
-		local, err := l.AcceptUnix()
+		local, err := listener.AcceptUnix()
 		stop()
-		l.Close()
+		listener.Close()
 		accepted <- err
 		if err != nil {
 			_ = remote.Close()
@@ -192,7 +221,7 @@ func (s *Source) startRelay(ctx context.Context, socket, drive string, connect f
 	}()
 
 	if err := connect(); err != nil {
-		l.Close()
+		listener.Close()
 		return nil, err
 	}
 	if err := <-accepted; err != nil {
@@ -220,62 +249,89 @@ func (s *Source) mirrorDisks(ctx context.Context) (<-chan error, error) {
 	}
 	broken := make(chan error, len(s.cfg.Drives))
 	for _, drive := range s.cfg.Drives {
-		socket := s.cfg.Socket + "." + drive
-		s.cfg.OnStep("mirror")
-		relayed, err := s.startRelay(ctx, socket, drive, func() error { return s.migrator.StartMirror(ctx, socket, drive) })
-		if err != nil {
+		if err := s.startMirror(ctx, drive, broken); err != nil {
 			return nil, fmt.Errorf("mirror the disk %s: %w", drive, err)
 		}
-		go func() {
-			if err := <-relayed; err == nil {
-				broken <- fmt.Errorf("the connection for the disk %s has ended", drive)
-			} else {
-				broken <- fmt.Errorf("the connection for the disk %s is broken: %w", drive, err)
-			}
-		}()
 	}
 
 	s.cfg.OnStep("copying")
+	if err := s.awaitMirrors(ctx, broken); err != nil {
+		return nil, err
+	}
+	return broken, nil
+}
+
+// startMirror starts copying a drive to the target. When the connection ends, broken receives an error.
+func (s *Source) startMirror(ctx context.Context, drive string, broken chan<- error) error {
+	s.cfg.OnStep("mirror")
+	socket := s.cfg.Socket + "." + drive
+	connect := func() error { return s.migrator.StartMirror(ctx, socket, drive) }
+	relayed, err := s.startRelay(ctx, socket, drive, connect)
+	if err != nil {
+		return err
+	}
+
+	go func() {
+		if err := <-relayed; err != nil {
+			broken <- fmt.Errorf("the connection for the disk %s is broken: %w", drive, err)
+			return
+		}
+		broken <- fmt.Errorf("the connection for the disk %s has ended", drive)
+	}()
+	return nil
+}
+
+// awaitMirrors waits until all mirrors are in sync, or one fails.
+func (s *Source) awaitMirrors(ctx context.Context, broken <-chan error) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
+
 	for {
 		ready, err := s.mirrorsReady(ctx)
-		if err != nil || ready {
-			return broken, err
+		if err != nil {
+			return err
+		}
+		if ready {
+			return nil
 		}
 
 		select {
 		case <-tick.C:
-		case err := <-broken:
-			_, cause := s.mirrorsReady(ctx) // QEMU may have a more specific error
-			return nil, cmp.Or(cause, err)
+		case connectionErr := <-broken:
+			// QEMU may have a more specific error.
+			if _, err := s.mirrorsReady(ctx); err != nil {
+				return err
+			}
+			return connectionErr
 		case <-ctx.Done():
-			return nil, context.Cause(ctx)
+			return context.Cause(ctx)
 		}
 	}
 }
 
 // mirrorsReady reports whether all mirrors are in sync, and passes their progress to OnProgress.
 func (s *Source) mirrorsReady(ctx context.Context) (bool, error) {
-	states, err := s.migrator.Mirrors(ctx)
+	mirrors, err := s.migrator.Mirrors(ctx)
 	if err != nil {
 		return false, err
 	}
 
 	ready := 0
-	var p Progress
-	for _, m := range states {
-		if m.Ended {
-			return false, fmt.Errorf("the disk %s can't be copied: %s", m.Drive, cmp.Or(m.Error, "QEMU has ended the transfer"))
+	var progress Progress
+	for _, mirror := range mirrors {
+		if mirror.Ended {
+			return false, fmt.Errorf("the disk %s can't be copied: %s", mirror.Drive, cmp.Or(mirror.Error, "QEMU has ended the transfer"))
 		}
-		if m.Ready {
+		if mirror.Ready {
 			ready++
 		}
-		p.SentBytes += m.Done
-		p.RemainingBytes += m.Total - min(m.Done, m.Total)
+		progress.SentBytes += mirror.Done
+		progress.RemainingBytes += mirror.Total - min(mirror.Done, mirror.Total)
 	}
-	s.cfg.OnProgress(p)
-	return ready == len(s.cfg.Drives) && len(states) == ready, nil
+	s.cfg.OnProgress(progress)
+
+	hasAllDrives := len(mirrors) == len(s.cfg.Drives)
+	return hasAllDrives && ready == len(mirrors), nil
 }
 
 // finishDisks completes and removes the mirrors, while the guest is paused.
@@ -283,6 +339,7 @@ func (s *Source) finishDisks(ctx context.Context) error {
 	if len(s.cfg.Drives) == 0 {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
 	if err := s.migrator.CompleteMirrors(ctx, s.cfg.Drives); err != nil {
@@ -300,13 +357,13 @@ func (s *Source) abort(ctx context.Context, cause error) error {
 			return fmt.Errorf("the VM ended during the migration: %w", cause)
 		}
 
-		p, err := s.migrator.Progress(ctx)
+		progress, err := s.migrator.Progress(ctx)
 		switch {
 		case err != nil:
 			// The guest may have left, so only a response of QEMU can decide.
-		case p.Phase == Completed && s.offered:
+		case s.isHandedOver(progress):
 			return nil
-		case p.ended():
+		case progress.ended():
 			_ = s.migrator.RemoveMirrors(ctx) // the next attempt also does this
 			return fmt.Errorf("%w: %w", errNotMigrated, cause)
 		default:

@@ -1,7 +1,6 @@
 package bootspec
 
 import (
-	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,10 +19,15 @@ const (
 
 // SharedDisks returns the disks of an image for which all VMs of a host read the same file.
 func SharedDisks(i *blixardv1.BootImage) (list []*blixardv1.Disk) {
-	for _, d := range i.GetDisks() {
-		isReadOnlyImage := i.Program != nil && d.Source != nil && d.ReadOnly
-		if isReadOnlyImage && (d.Name == RootDisk || d.Name == ModulesDisk) {
-			list = append(list, d)
+	if i.GetProgram() == nil {
+		return nil
+	}
+
+	for _, disk := range i.GetDisks() {
+		isReadOnlyImage := disk.Source != nil && disk.ReadOnly
+		hasSharedName := disk.Name == RootDisk || disk.Name == ModulesDisk
+		if isReadOnlyImage && hasSharedName {
+			list = append(list, disk)
 		}
 	}
 	return list
@@ -51,31 +55,46 @@ func KernelFiles(k *logv1.GuestKernel) []*blixardv1.ImageRef {
 // WritableLayerMiB returns the size of an image's writable layers. The files grow as the guest writes, so
 // hosts overcommit this space.
 func WritableLayerMiB(i *blixardv1.BootImage) (mib uint64) {
-	for _, d := range i.GetDisks() {
-		if i.GetProgram() != nil && d.GetName() == WritableLayerDisk && d.GetSource() == nil {
-			mib += d.SizeMiB()
+	if i.GetProgram() == nil {
+		return 0
+	}
+
+	for _, disk := range i.GetDisks() {
+		if disk.GetName() == WritableLayerDisk && disk.GetSource() == nil {
+			mib += disk.SizeMiB()
 		}
 	}
 	return mib
 }
 
-// CompareVersions compares the versions of two kernels by their numbers.
+// CompareVersions compares two versions by their numbers, and then as text. The result is as for cmp.Compare.
 func CompareVersions(a, b string) int {
-	numbers := func(version string) (list []int) {
-		for _, digits := range strings.FieldsFunc(version, func(r rune) bool { return r < '0' || r > '9' }) {
-			n, _ := strconv.Atoi(digits) // the largest int after an overflow
-			list = append(list, n)
-		}
-		return list
+	byNumbers := slices.Compare(numbersIn(a), numbersIn(b))
+	if byNumbers != 0 {
+		return byNumbers
 	}
-	return cmp.Or(slices.Compare(numbers(a), numbers(b)), strings.Compare(a, b))
+	return strings.Compare(a, b)
+}
+
+// numbersIn returns the numbers in a version: 6, 1, 0 and 18 for "6.1.0-18-cloud".
+func numbersIn(version string) (numbers []int) {
+	isSeparator := func(r rune) bool { return r < '0' || r > '9' }
+	for _, digits := range strings.FieldsFunc(version, isSeparator) {
+		number, _ := strconv.Atoi(digits) // the largest int after an overflow
+		numbers = append(numbers, number)
+	}
+	return numbers
 }
 
 // RootOf returns the disk with the container image of a VM, or nil.
 func RootOf(i *blixardv1.BootImage) *blixardv1.Disk {
-	for _, d := range i.GetDisks() {
-		if i.Program != nil && d.Name == RootDisk && d.Source != nil {
-			return d
+	if i.GetProgram() == nil {
+		return nil
+	}
+
+	for _, disk := range i.GetDisks() {
+		if disk.Name == RootDisk && disk.Source != nil {
+			return disk
 		}
 	}
 	return nil
@@ -89,13 +108,18 @@ func SharesStore(s *blixardv1.Share) bool { return s.ReadOnly && s.Source == "/n
 
 // NixArtifacts returns the files that a NixOS system or a flake is built from.
 func NixArtifacts(spec *blixardv1.VMSpec) (list []*blixardv1.ImageRef) {
-	for _, m := range spec.GetNixos().GetModules() {
-		if f := m.GetFile(); f != nil {
-			list = append(list, f)
+	for _, module := range spec.GetNixos().GetModules() {
+		if file := module.GetFile(); file != nil {
+			list = append(list, file)
 		}
 	}
-	if p := cmp.Or(spec.GetFlake().GetPacked(), spec.GetFlake().GetClosure()); p != nil {
-		list = append(list, p)
+
+	flake := spec.GetFlake()
+	if packed := flake.GetPacked(); packed != nil {
+		return append(list, packed)
+	}
+	if closure := flake.GetClosure(); closure != nil {
+		return append(list, closure)
 	}
 	return list
 }
@@ -107,5 +131,9 @@ const filesPrefix = "files-"
 
 // IsFilesDisk reports whether a disk has mounted files. They may be private, so each VM has its own copy.
 func IsFilesDisk(i *blixardv1.BootImage, d *blixardv1.Disk) bool {
-	return i.GetProgram() != nil && d.Source != nil && d.ReadOnly && strings.HasPrefix(d.Name, filesPrefix)
+	if i.GetProgram() == nil {
+		return false
+	}
+	isReadOnlyImage := d.Source != nil && d.ReadOnly
+	return isReadOnlyImage && strings.HasPrefix(d.Name, filesPrefix)
 }

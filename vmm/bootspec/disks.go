@@ -72,18 +72,19 @@ func ImageOf(d *blixardv1.NixosDisk) string {
 // flakeDisks returns a disk for each plain image of a flake, and the directory if the flake may keep anything else there.
 func flakeDisks(config *blixardv1.MicrovmConfig) (disks []OwnDisk) {
 	otherMiB := config.DiskMiB()
-	for i, v := range config.GetVolumes() {
+	for i, volume := range config.GetVolumes() {
 		if IsPlainImage(config, i) {
-			disks = append(disks, rawDisk(v.Image, v.SizeMiB()))
-			otherMiB -= min(otherMiB, v.SizeMiB())
+			disks = append(disks, rawDisk(volume.Image, volume.SizeMiB()))
+			otherMiB -= min(otherMiB, volume.SizeMiB())
 		}
 	}
 
+	// Without a config, it is unknown what the flake stores.
+	isUnknown := config == nil
 	hasOtherImages := otherMiB > 0 || len(disks) < len(config.GetVolumes())
-	hasOtherFiles := slices.ContainsFunc(config.GetOtherStorage(), func(name string) bool {
-		return !path.IsAbs(name) && !slices.Contains(config.PciDevices, name)
-	})
-	if config == nil || hasOtherImages || hasOtherFiles {
+	isInDirectory := func(name string) bool { return !path.IsAbs(name) && !slices.Contains(config.PciDevices, name) }
+	hasOtherFiles := slices.ContainsFunc(config.GetOtherStorage(), isInDirectory)
+	if isUnknown || hasOtherImages || hasOtherFiles {
 		disks = append(disks, directoryDisk(otherMiB))
 	}
 	return disks
@@ -91,20 +92,35 @@ func flakeDisks(config *blixardv1.MicrovmConfig) (disks []OwnDisk) {
 
 // IsPlainImage reports whether config.Volumes[i] is a disk of its own. Any other image is a file in the directory.
 func IsPlainImage(config *blixardv1.MicrovmConfig, i int) bool {
-	const maxName = 64
+	volume := config.Volumes[i]
+	if !isValidDiskName(volume.GetImage()) {
+		return false
+	}
+
+	hasSameImage := func(other *blixardv1.MicrovmVolume) bool { return other.GetImage() == volume.GetImage() }
+	isDuplicate := slices.ContainsFunc(config.Volumes[:i], hasSameImage)
+	return !isDuplicate && volume.SizeMiB() > 0
+}
+
+// isValidDiskName reports whether the name of an image can also be that of an own disk.
+func isValidDiskName(name string) bool {
+	const maxLength = 64
 	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-."
 
-	name := config.Volumes[i].GetImage()
-	if name == "" || len(name) > maxName || strings.Trim(name, allowed) != "" {
+	if name == "" || len(name) > maxLength {
 		return false
 	}
-	if strings.HasSuffix(name, ".new") { // the uid of the volume ends with the name, and hosts delete such directories
+	isForbidden := func(r rune) bool { return !strings.ContainsRune(allowed, r) }
+	if strings.ContainsFunc(name, isForbidden) {
 		return false
 	}
 
+	// The uid of the volume ends with the name, and hosts delete directories with this suffix.
+	if strings.HasSuffix(name, ".new") {
+		return false
+	}
 	isReserved := name[0] == '.' || name[0] == '-' || name == DirectoryDisk
-	isDuplicate := slices.ContainsFunc(config.Volumes[:i], func(v *blixardv1.MicrovmVolume) bool { return v.GetImage() == name })
-	return !isReserved && !isDuplicate && config.Volumes[i].SizeMiB() > 0
+	return !isReserved
 }
 
 func rawDisk(name string, sizeMiB uint64) OwnDisk {

@@ -32,8 +32,10 @@ func ParseExtraHost(text string) (name, address string, ok bool) {
 	if !hasEquals {
 		name, address, _ = strings.Cut(text, ":")
 	}
+
 	address = strings.Trim(address, "[]")
-	return name, address, IsHostName(name) && (address == HostGateway || IsAddress(address))
+	isValidAddress := address == HostGateway || IsAddress(address)
+	return name, address, IsHostName(name) && isValidAddress
 }
 
 // limitNames are the names of limits, in the order of their numbers in Linux.
@@ -69,7 +71,8 @@ var capabilityNames = []string{
 }
 
 const (
-	allCapabilities    = math.MaxUint64
+	allCapabilities = math.MaxUint64
+	// dockerCapabilities has the bits of the capabilities that Docker gives a container by default.
 	dockerCapabilities = 0xa80425fb
 )
 
@@ -87,7 +90,8 @@ func CapabilityMask(names ...string) (mask uint64) {
 	return mask
 }
 
-// DroppedCapabilities returns the bits of the capabilities that a program lacks.
+// DroppedCapabilities returns the bits of the capabilities that a program lacks. A program has all of them by default.
+// If any is dropped, the program starts from Docker's defaults instead, unless ALL is added.
 func DroppedCapabilities(drop, add []string) uint64 {
 	dropped := CapabilityMask(drop...)
 	added := CapabilityMask(add...)
@@ -111,25 +115,40 @@ func ParseSysctl(text string) (name, value string, ok bool) {
 
 // The flags of mount(2).
 const (
-	mountReadOnly = 1 << 0
-	mountNoSUID   = 1 << 1
-	mountNoDev    = 1 << 2
-	mountNoExec   = 1 << 3
-	mountSync     = 1 << 4
-	mountNoAtime  = 1 << 10
-	mountNoDirs   = 1 << 11
-	mountRelatime = 1 << 21
-	mountStrict   = 1 << 24
+	mountReadOnly    = 1 << 0
+	mountNoSUID      = 1 << 1
+	mountNoDev       = 1 << 2
+	mountNoExec      = 1 << 3
+	mountSync        = 1 << 4
+	mountNoAtime     = 1 << 10
+	mountNoDirAtime  = 1 << 11
+	mountRelatime    = 1 << 21
+	mountStrictAtime = 1 << 24
 )
 
 // mountFlags has the flags that each option sets and clears.
 var mountFlags = map[string]struct{ set, clear uint32 }{
-	"defaults": {}, "private": {}, "rprivate": {},
-	"ro": {set: mountReadOnly}, "rw": {clear: mountReadOnly}, "nosuid": {set: mountNoSUID}, "suid": {clear: mountNoSUID},
-	"nodev": {set: mountNoDev}, "dev": {clear: mountNoDev}, "noexec": {set: mountNoExec}, "exec": {clear: mountNoExec},
-	"sync": {set: mountSync}, "async": {clear: mountSync}, "noatime": {set: mountNoAtime}, "atime": {clear: mountNoAtime},
-	"nodiratime": {set: mountNoDirs}, "diratime": {clear: mountNoDirs}, "relatime": {set: mountRelatime}, "norelatime": {clear: mountRelatime},
-	"strictatime": {set: mountStrict}, "nostrictatime": {clear: mountStrict},
+	"defaults":      {},
+	"private":       {},
+	"rprivate":      {},
+	"ro":            {set: mountReadOnly},
+	"rw":            {clear: mountReadOnly},
+	"nosuid":        {set: mountNoSUID},
+	"suid":          {clear: mountNoSUID},
+	"nodev":         {set: mountNoDev},
+	"dev":           {clear: mountNoDev},
+	"noexec":        {set: mountNoExec},
+	"exec":          {clear: mountNoExec},
+	"sync":          {set: mountSync},
+	"async":         {clear: mountSync},
+	"noatime":       {set: mountNoAtime},
+	"atime":         {clear: mountNoAtime},
+	"nodiratime":    {set: mountNoDirAtime},
+	"diratime":      {clear: mountNoDirAtime},
+	"relatime":      {set: mountRelatime},
+	"norelatime":    {clear: mountRelatime},
+	"strictatime":   {set: mountStrictAtime},
+	"nostrictatime": {clear: mountStrictAtime},
 }
 
 var tmpfsOption = regexp.MustCompile(`^((size|nr_blocks|nr_inodes)=\d+[kKmMgGtT]?|size=\d+%|mode=[0-7]{1,5}|[ug]id=\d+)$`)
@@ -137,18 +156,23 @@ var tmpfsOption = regexp.MustCompile(`^((size|nr_blocks|nr_inodes)=\d+[kKmMgGtT]
 // ParseTmpfs parses PATH[:OPTIONS], and returns the arguments of mount(2). The defaults are Docker's.
 func ParseTmpfs(text string) (dir string, flags uint32, data string, ok bool) {
 	dir, options, _ := strings.Cut(text, ":")
+	isComma := func(r rune) bool { return r == ',' }
+
 	flags = mountNoSUID | mountNoDev | mountNoExec
-	var others []string
-	for _, option := range strings.FieldsFunc(options, func(r rune) bool { return r == ',' }) {
-		if f, known := mountFlags[option]; known {
-			flags = flags&^f.clear | f.set
-		} else if tmpfsOption.MatchString(option) {
-			others = append(others, option)
-		} else {
+	var dataOptions []string
+	for _, option := range strings.FieldsFunc(options, isComma) {
+		change, isFlag := mountFlags[option]
+		switch {
+		case isFlag:
+			flags &^= change.clear
+			flags |= change.set
+		case tmpfsOption.MatchString(option):
+			dataOptions = append(dataOptions, option)
+		default:
 			return "", 0, "", false
 		}
 	}
-	return path.Clean(dir), flags, strings.Join(others, ","), path.IsAbs(dir)
+	return path.Clean(dir), flags, strings.Join(dataOptions, ","), path.IsAbs(dir)
 }
 
 // HasTmpfs reports whether one of the tmpfs of GuestOptions is at a path.

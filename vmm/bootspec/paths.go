@@ -2,7 +2,6 @@ package bootspec
 
 import (
 	"path"
-	"slices"
 	"strings"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -11,22 +10,26 @@ import (
 // Within reports whether the path name is one of dirs, or below one.
 func Within(name string, dirs []string) bool {
 	name = path.Clean(name)
-	return slices.ContainsFunc(dirs, func(f string) bool {
-		f = path.Clean(f)
-		return name == f || strings.HasPrefix(name, strings.TrimSuffix(f, "/")+"/")
-	})
+	for _, dir := range dirs {
+		dir = path.Clean(dir)
+		prefix := strings.TrimSuffix(dir, "/") + "/" // only the root has a slash already
+		if name == dir || strings.HasPrefix(name, prefix) {
+			return true
+		}
+	}
+	return false
 }
 
 // HostPaths returns the paths that a spec uses on its host, which the host must allow.
 func HostPaths(spec *blixardv1.VMSpec) (list []string) {
-	for _, s := range spec.GetShares() {
-		if !SharesStore(s) && s.User == "" {
-			list = append(list, s.Source)
+	for _, share := range spec.GetShares() {
+		if !SharesStore(share) && share.User == "" {
+			list = append(list, share.Source)
 		}
 	}
-	for _, v := range spec.GetNixos().GetDisks() {
-		if p := v.GetPath(); path.IsAbs(p) {
-			list = append(list, p)
+	for _, disk := range spec.GetNixos().GetDisks() {
+		if image := disk.GetPath(); path.IsAbs(image) {
+			list = append(list, image)
 		}
 	}
 	return append(list, spec.GetFlake().GetConfig().GetHostPaths()...)

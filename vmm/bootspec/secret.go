@@ -27,8 +27,13 @@ func SecretPath(m *blixardv1.SecretMount) string {
 // SecretMode returns the permissions of a secret's file, and reports whether they are valid.
 // A valid mode is an octal number from 1 to 0777. The default is 0444.
 func SecretMode(m *blixardv1.SecretMount) (mode uint32, ok bool) {
-	const permissionBits = 9
-	digits := strings.TrimPrefix(cmp.Or(m.GetMode(), "0444"), "0o")
-	n, err := strconv.ParseUint(digits, 8, permissionBits)
-	return uint32(n), err == nil && n != 0 && len(m.GetMode()) <= 6
+	const (
+		permissionBits = 9
+		maxLength      = len("0o0444")
+	)
+
+	text := cmp.Or(m.GetMode(), "0444")
+	bits, err := strconv.ParseUint(strings.TrimPrefix(text, "0o"), 8, permissionBits)
+	isValid := err == nil && bits != 0 && len(text) <= maxLength
+	return uint32(bits), isValid
 }

@@ -25,6 +25,7 @@ var byID = map[string]Advice{
 	},
 }
 
+// withCommand returns the advice for a distribution with an install command and the name of its kernel's package.
 func withCommand(install, kernel string) Advice {
 	run := func(name string) string { return "run 'sudo " + install + " " + name + "'" }
 	return Advice{Kernel: run(kernel), QEMU: run("qemu-system-x86"), Clock: run("chrony")}

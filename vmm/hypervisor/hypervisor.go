@@ -48,7 +48,7 @@ func (s Set) List() (list []logv1.Capability) {
 	return list
 }
 
-// Capabilities yields every defined capability.
+// Capabilities yields every defined capability, without CAPABILITY_UNSPECIFIED. Their numbers have no gaps.
 func Capabilities() iter.Seq[logv1.Capability] {
 	return func(yield func(logv1.Capability) bool) {
 		for n := int32(1); n < int32(len(logv1.Capability_name)); n++ {
@@ -116,7 +116,9 @@ func (k *Kind) Since(c logv1.Capability) string { return k.since[c] }
 func (k *Kind) CanAt(version string) Set {
 	can := k.can
 	for _, c := range k.can.List() {
-		if since := k.since[c]; since != "" && bootspec.CompareVersions(version, since) < 0 {
+		since := k.since[c]
+		isTooOld := since != "" && bootspec.CompareVersions(version, since) < 0
+		if isTooOld {
 			can &^= Of(c)
 		}
 	}
@@ -174,8 +176,13 @@ func Names(list []*Kind) string {
 	for _, k := range list {
 		names = append(names, k.Name)
 	}
-	if n := len(names); n > 1 {
-		return strings.Join(names[:n-1], ", ") + " or " + names[n-1]
+	if len(names) == 0 {
+		return ""
 	}
-	return strings.Join(names, "")
+
+	last := len(names) - 1
+	if last == 0 {
+		return names[0]
+	}
+	return strings.Join(names[:last], ", ") + " or " + names[last]
 }

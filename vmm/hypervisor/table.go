@@ -30,27 +30,35 @@ const (
 )
 
 // Table lists every kind in order of preference. QEMU is first, because it has the most capabilities.
-// Apply reads the table, so a change here changes Apply's behaviour.
+// The state machine of the cluster validates specs with this table, so a change here changes how it applies the log.
 var Table = withCapabilitySets([]Kind{
 	{
-		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU, Name: "QEMU", Program: "qemu-system-x86_64", MaxVCPUs: 256,
-		Met: "7.2 without KVM, and 7.2 and 10.0 with nested KVM",
+		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_QEMU,
+		Name:       "QEMU",
+		Program:    "qemu-system-x86_64",
+		MaxVCPUs:   256,
+		Met:        "7.2 without KVM, and 7.2 and 10.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, emulation: Yes, powerButton: Yes, pause: Yes, snapshot: Yes, migrate: Yes,
-			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, userNetwork: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, machines: Yes, templates: Yes,
-			agent: Yes, console: Yes, copies: Yes,
+			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, userNetwork: Yes, balloon: Yes, devices: Yes,
+			machines: Yes, templates: Yes, agent: Yes, console: Yes, copies: Yes,
+			hotplug: NotYet,
 		},
 		why: map[logv1.Capability]string{
 			program: "can't run programs (spec.process)",
 		},
 	},
 	{
-		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Name: "cloud-hypervisor", Program: "cloud-hypervisor", MaxVCPUs: 256,
-		Met: "53.0 with nested KVM",
+		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR,
+		Name:       "cloud-hypervisor",
+		Program:    "cloud-hypervisor",
+		MaxVCPUs:   256,
+		Met:        "53.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
-			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, templates: NotYet,
+			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, balloon: Yes, devices: Yes,
 			agent: Yes, console: Yes, copies: Yes,
+			hotplug: NotYet, templates: NotYet,
 		},
 		// Without the option image_type, a guest could change the format of its disk, and then read files of the host.
 		since: map[logv1.Capability]string{volumes: "51", qcow2: "51"},
@@ -64,11 +72,15 @@ var Table = withCapabilitySets([]Kind{
 		},
 	},
 	{
-		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER, Name: "Firecracker", Program: "firecracker", MaxVCPUs: 32,
-		Met: "1.16.1 with nested KVM, with and without its jailer",
+		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER,
+		Name:       "Firecracker",
+		Program:    "firecracker",
+		MaxVCPUs:   32,
+		Met:        "1.16.1 with nested KVM, with and without its jailer",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
-			volumes: Yes, networks: Yes, balloon: Yes, templates: NotYet, agent: Yes, console: Yes, copies: Yes,
+			volumes: Yes, networks: Yes, balloon: Yes, agent: Yes, console: Yes, copies: Yes,
+			templates: NotYet,
 		},
 		since: map[logv1.Capability]string{snapshot: "1.16"}, // with earlier versions, a restored guest may hang
 		why: map[logv1.Capability]string{
@@ -84,8 +96,10 @@ var Table = withCapabilitySets([]Kind{
 		},
 	},
 	{
-		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS, Name: "process", MaxVCPUs: 256,
-		Met: "Linux",
+		Hypervisor: blixardv1.Hypervisor_HYPERVISOR_PROCESS,
+		Name:       "process",
+		MaxVCPUs:   256,
+		Met:        "Linux",
 		answers: map[logv1.Capability]Answer{
 			program: Yes, emulation: Yes, powerButton: Yes, pause: Yes,
 		},

@@ -134,15 +134,7 @@ func renderNixos(cluster string, vm VM, pins Pins) ([]File, error) {
 	t.writeLine("")
 	t.writeInputs(pins)
 	t.writeLine("")
-
-	// The names of the outputs must not depend on the inputs. Nix 2.26 resolves a locked path:./ input
-	// through them, which would recurse infinitely.
-	t.writeLine("  outputs = inputs: let flake = inputs.flake-parts.lib.mkFlake { inherit inputs; } {")
-	t.writeLine(`    systems = [ "` + strings.Join(Systems, `" "`) + `" ];`)
-	t.writeImports(vm.Spec.GetNixos().GetFlakeModules())
-	t.writeLine("")
-	modules := t.writeVM(vm, hypervisor, Identify(cluster, vm.UID))
-	t.writeLine("  }; in { inherit (flake) nixosConfigurations packages checks; };")
+	modules := t.writeOutputs(vm, hypervisor, Identify(cluster, vm.UID))
 	t.writeLine("}")
 	if t.err != nil {
 		return nil, t.err
@@ -156,6 +148,20 @@ func renderNixos(cluster string, vm VM, pins Pins) ([]File, error) {
 		files = append(files, File{Path: "flake.lock", Text: pins.Lock})
 	}
 	return files, nil
+}
+
+// writeOutputs writes the outputs of a VM's flake, and returns the files of the modules that they import.
+func (t *text) writeOutputs(vm VM, hypervisor string, id Identity) []File {
+	t.writeLine("  outputs = inputs: let flake = inputs.flake-parts.lib.mkFlake { inherit inputs; } {")
+	t.writeLine(`    systems = [ "` + strings.Join(Systems, `" "`) + `" ];`)
+	t.writeImports(vm.Spec.GetNixos().GetFlakeModules())
+	t.writeLine("")
+	modules := t.writeVM(vm, hypervisor, id)
+
+	// The outputs are listed by name, instead of being the result of mkFlake. Nix 2.26 needs their names to resolve a
+	// locked path:./ input, and mkFlake needs the inputs to compute the names, so that would recurse infinitely.
+	t.writeLine("  }; in { inherit (flake) nixosConfigurations packages checks; };")
+	return modules
 }
 
 func (t *text) writeInputs(pins Pins) {
@@ -194,8 +200,8 @@ func (t *text) writeVM(vm VM, hypervisor string, id Identity) []File {
 	t.setNumber(vmIndent, "memory", cmp.Or(vm.Spec.MemoryMiB(), 512))
 	t.setString(vmIndent, "machineId", id.MachineID())
 
-	// QEMU gets a vsock only on request, because it needs vhost_vsock on the host. The others use a Unix
-	// socket.
+	// With QEMU, a vsock needs vhost_vsock on the host, so the VM gets one only if its spec has a CID. The other
+	// hypervisors use a Unix socket, so their VMs always get one.
 	if cid := nixos.GetVsockCid(); cid != 0 {
 		t.setNumber(vmIndent, "vsockCid", uint64(cid))
 	} else if hypervisor != "qemu" {

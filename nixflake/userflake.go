@@ -74,7 +74,7 @@ func encodeReserved(spec *blixardv1.VMSpec) ([]byte, error) {
 		return json.Marshal(configOf(config))
 	}
 
-	// Only a spec outside of a cluster lacks these two.
+	// In a cluster, a spec always has both fields. Outside of one, they may be missing.
 	type resources struct {
 		VCPUs     uint32 `json:"vcpus,omitempty"`
 		MemoryMiB uint64 `json:"memory_mib,omitempty"`

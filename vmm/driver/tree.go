@@ -87,7 +87,7 @@ func (t ProcessTree) Signal(s unix.Signal) error {
 
 			signalled[pid] = true
 			foundNew = true
-			if err := unix.Kill(pid, s); err != nil && !errors.Is(err, unix.ESRCH) {
+			if err := unix.Kill(pid, s); err != nil && !errors.Is(err, unix.ESRCH) { // the process may have exited
 				return fmt.Errorf("signal %d to process %d: %w", s, pid, err)
 			}
 		}

@@ -35,7 +35,7 @@ func openNameless(path string, perm fs.FileMode) *os.File {
 func linkNameless(f *os.File, name string) error {
 	fd := int(f.Fd())
 	err := unix.SyncFileRange(fd, 0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT) // a length of 0 is the whole file
-	if err != nil && !errors.Is(err, unix.ENOSYS) {
+	if err != nil && !errors.Is(err, unix.ENOSYS) {                          // the link also works on a kernel without this call
 		return err
 	}
 	return unix.Linkat(unix.AT_FDCWD, procPath(fd), unix.AT_FDCWD, name, unix.AT_SYMLINK_FOLLOW)

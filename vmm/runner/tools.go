@@ -231,7 +231,8 @@ func (h *Host) describeHypervisors(tested *tools, facts *logv1.HostFacts) {
 	facts.UnusableHypervisors = nil
 	for _, kind := range hypervisor.Table {
 		found := tested.hypervisors[kind.Hypervisor]
-		if found.err != nil && !errors.Is(found.err, errNotInstalled) {
+		isUnusable := found.err != nil && !errors.Is(found.err, errNotInstalled)
+		if isUnusable {
 			unusable := &logv1.UnusableHypervisor{Hypervisor: kind.Hypervisor, Why: found.err.Error()}
 			facts.UnusableHypervisors = append(facts.UnusableHypervisors, unusable)
 			continue

@@ -73,14 +73,20 @@ func (v *Volumes) ensureCopy(order *logv1.VolumeOrder) error {
 	if needsConversion {
 		return v.startConversion(record)
 	}
+	return v.growCopy(order)
+}
 
-	// A file that has shrunk does not grow, because zeros would hide the loss. The report has that fault, and the
-	// receiver of a mirror starts again with an empty label.
-	err = v.checkCopy(order)
+// growCopy gives the file of a copy its ordered size, unless the file has shrunk.
+func (v *Volumes) growCopy(order *logv1.VolumeOrder) error {
+	err := v.checkCopy(order)
 	if errors.Is(err, replica.ErrShrunk) {
+		// Growing would fill the lost end with zeros, and so hide the loss. This is not a failure of the order: the
+		// host reports the fault, and the receiver of a mirror starts again with an empty label.
 		return nil
 	}
-	if err != nil && !errors.Is(err, replica.ErrOutdated) {
+
+	mayGrow := err == nil || errors.Is(err, replica.ErrOutdated)
+	if !mayGrow {
 		return err
 	}
 	return v.grow(order)

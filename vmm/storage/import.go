@@ -41,7 +41,7 @@ func (i inflater) Read(b []byte) (int, error) {
 func unpackImage(ctx context.Context, from, to *os.File, size int64, checkSpace func(int64) error) (isImage bool, _ error) {
 	head := make([]byte, diskimage.Head)
 	length, err := from.ReadAt(head, 0)
-	if err != nil && !errors.Is(err, io.EOF) {
+	if err != nil && !errors.Is(err, io.EOF) { // the file may be shorter than the head
 		return false, err
 	}
 	virtualSize, err := diskimage.Recognise(head[:length])

@@ -135,21 +135,29 @@ func writeFile(ctx context.Context, path string, memory *os.File, state []byte) 
 	return file.Commit()
 }
 
-// readFile verifies the file of a template. The memory of the result is that file, or a sealed copy: see Recipe.Sealed.
-func readFile(ctx context.Context, path string, sealed bool) (*Template, error) {
+// readFile verifies the file of a template, and returns a template without a name whose memory is that file.
+func readFile(ctx context.Context, path string) (*Template, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close() // the template has its own descriptor
+
+	state, err := readVerified(ctx, file, nil)
+	if err != nil {
+		return nil, err
+	}
+	return newTemplate("", file, state)
+}
+
+// readSealedCopy is like readFile, but the memory of the template is a copy of the file that can't be changed.
+// The copy is for a hypervisor that opens the memory for writing.
+func readSealedCopy(ctx context.Context, path string) (*Template, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
-
-	if !sealed {
-		state, err := readVerified(ctx, file, nil)
-		if err != nil {
-			return nil, err
-		}
-		return newTemplate("", file, state)
-	}
 
 	copied, err := newMemory()
 	if err != nil {
@@ -161,6 +169,7 @@ func readFile(ctx context.Context, path string, sealed bool) (*Template, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	const allSeals = unix.F_SEAL_WRITE | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_SEAL
 	if _, err := unix.FcntlInt(copied.Fd(), unix.F_ADD_SEALS, allSeals); err != nil {
 		return nil, os.NewSyscallError("seal the memory", err)
@@ -168,8 +177,9 @@ func readFile(ctx context.Context, path string, sealed bool) (*Template, error) 
 	return newTemplate("", copied, state)
 }
 
-// readVerified checks the file of a template, and returns the state of the devices. It copies the file unless to is nil.
-func readVerified(ctx context.Context, file, to *os.File) (state []byte, _ error) {
+// readVerified checks the file of a template, and returns the state of the devices. If copyTo is not nil, it gets a
+// copy of the file.
+func readVerified(ctx context.Context, file, copyTo *os.File) (state []byte, _ error) {
 	info, err := file.Stat()
 	if err != nil {
 		return nil, err
@@ -190,7 +200,7 @@ func readVerified(ctx context.Context, file, to *os.File) (state []byte, _ error
 	state = make([]byte, stateEnd-memoryBytes)
 	_, stateErr := file.ReadAt(state, memoryBytes)
 
-	sum, err := checksum(ctx, file, stateEnd+sizeBytes, to)
+	sum, err := checksum(ctx, file, stateEnd+sizeBytes, copyTo)
 	if err != nil {
 		return nil, err
 	}

@@ -151,7 +151,11 @@ func (s *Store) open(ctx context.Context, recipe Recipe) (*Template, error) {
 
 	loaded := s.loaded[recipe.Name]
 	if loaded == nil {
-		loaded, err = readFile(ctx, path, recipe.Sealed)
+		if recipe.Sealed {
+			loaded, err = readSealedCopy(ctx, path)
+		} else {
+			loaded, err = readFile(ctx, path)
+		}
 		if err != nil {
 			return nil, err
 		}

@@ -13,8 +13,8 @@ import (
 // hostDir is the directory with the disks of a host, in the data directory.
 const hostDir = "host"
 
-// leaveEarlierIdentities prepares the data directory for the node id. The node may have lost its database, or have
-// got another one.
+// leaveEarlierIdentities prepares the data directory for the node's present identity. The node may have lost its
+// database, or have got another one.
 func (d *daemon) leaveEarlierIdentities(id core.Identity) error {
 	if problem := d.endEarlierInstances(id); problem != nil {
 		return problem

@@ -27,7 +27,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shimclient"
 )
 
-// openHost opens the runner of the node id, which sends its observations to in. builder is nil without Nix.
+// openHost opens the node's runner, which sends its observations to the inbox. builder is nil without Nix.
 func (d *daemon) openHost(id core.Identity, in *inbox, builder *nix.Builder) (*runner.Host, error) {
 	devices, err := d.cfg.PCIDevices()
 	if err != nil {

@@ -37,7 +37,7 @@ type conn struct {
 	close     func()
 }
 
-// startProcess starts a program that writes to the file name.log.
+// startProcess starts a program whose output goes to NAME.log in the cluster's directory.
 func (c *cluster) startProcess(name, program string, args ...string) error {
 	log, err := os.Create(filepath.Join(c.dir, name+".log"))
 	if err != nil {

@@ -79,8 +79,9 @@ func usesSocket(s *session.Session) bool {
 	return strings.HasPrefix(s.Flags.Server[0], client.UnixScheme)
 }
 
-// stepsAfterNewKeys returns what an admin must do after the replacement of the keys that the node holder has had.
-func stepsAfterNewKeys(s *session.Session, authority *blixardv1.Authority, holder string) (string, error) {
+// stepsAfterNewKeys returns the steps that an admin must take after the cluster's keys were replaced. formerServer
+// names or describes the server that still has the old keys.
+func stepsAfterNewKeys(s *session.Session, authority *blixardv1.Authority, formerServer string) (string, error) {
 	users, err := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
 	if err != nil {
 		return "", err
@@ -93,28 +94,34 @@ func stepsAfterNewKeys(s *session.Session, authority *blixardv1.Authority, holde
 	}
 
 	var steps strings.Builder
-	fmt.Fprintf(&steps, "\nSwitch the machine of %s off, if it still runs.\n", holder)
-	writeStep(&steps, "Save a new backup, and the new secrets.key of a server. An older backup restores the old keys, and the rights of "+holder+":",
+	fmt.Fprintf(&steps, "\nSwitch the machine of %s off, if it still runs.\n", formerServer)
+	writeStep(&steps, "Save a new backup, and the new secrets.key of a server. An older backup restores the old keys, and the rights of "+formerServer+":",
 		"blixard cluster backup FILE")
 	writeStep(&steps, "Send each other user this command. Programs need a new token, and the new certificate of the CA:",
 		"blixard context trust "+authority.Fingerprint)
-	writeStep(&steps, "Change these secrets, and the passwords in the specs of VMs. They were known to "+holder+":",
+	writeStep(&steps, "Change these secrets, and the passwords in the specs of VMs. They were known to "+formerServer+":",
 		replacementCommands(authority)...)
 	writeStep(&steps, "Remove each of these that you do not know, and check 'blixard node list'. A server can add users and nodes:",
 		memberLines(users.Users, authority.Servers)...)
 
-	var absent []string
-	for _, node := range nodes.GetNodes() {
-		if node.GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_READY && node.Name != holder {
-			absent = append(absent, node.Name)
-		}
-	}
+	absent := absentNodes(nodes.GetNodes(), formerServer)
 	if len(absent) > 0 {
-		heading := "These nodes do not respond: " + strings.Join(absent, " ") + ". Switch the machine of " + holder + " off before they start.\n" +
+		heading := "These nodes do not respond: " + strings.Join(absent, " ") + ". Switch the machine of " + formerServer + " off before they start.\n" +
 			"If such a host then gets no lease, run this on it, with the address of a server:"
 		writeStep(&steps, heading, "blixard cluster rejoin ADDRESS --ca-fingerprint "+authority.Fingerprint)
 	}
 	return steps.String(), nil
+}
+
+// absentNodes returns the names of the nodes that are not ready, except one.
+func absentNodes(nodes []*blixardv1.Node, except string) (names []string) {
+	for _, node := range nodes {
+		isReady := node.GetStatus().GetPhase() == blixardv1.NodePhase_NODE_PHASE_READY
+		if !isReady && node.Name != except {
+			names = append(names, node.Name)
+		}
+	}
+	return names
 }
 
 // writeStep writes a heading and its indented lines. Without lines, it writes nothing.

@@ -177,7 +177,8 @@ func (c *removeCmd) connectSafely(s *session.Session) (evictor, error) {
 
 	// A node that was removed as lost has a new name, and its key is recorded under the old one.
 	oldName, _, _ := strings.Cut(c.Name, "-lost")
-	others := slices.DeleteFunc(login.Keys, func(server mtls.Contact) bool { return server.Name == c.Name || server.Name == oldName })
+	isEvicted := func(server mtls.Contact) bool { return server.Name == c.Name || server.Name == oldName }
+	others := slices.DeleteFunc(login.Keys, isEvicted)
 	if !pinServers(s, caller.key, others) {
 		caller.whyUnsafe = "no other server responds whose key this context has recorded at its login"
 	}

@@ -75,7 +75,7 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	return printLogin(t, name, granted.User, login.Servers)
 }
 
-// printLogin reports a login that is stored as the context name.
+// printLogin prints the result of a login. name is the context that stores it.
 func printLogin(t *output.Terminal, name string, user *blixardv1.User, servers []string) error {
 	if len(servers) == 1 {
 		fmt.Fprintln(t.Err, "The cluster has one server. After others have joined, run any command here, so that this context stores their addresses.")

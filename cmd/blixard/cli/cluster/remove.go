@@ -101,7 +101,13 @@ func printTokensOf(s *session.Session, node, outcome string) error {
 		return err
 	}
 
-	tokens := slices.DeleteFunc(all.Tokens, func(token *blixardv1.Token) bool { return !resource.IsTokenOfNode(token, node) })
+	var tokens []*blixardv1.Token
+	for _, token := range all.Tokens {
+		if resource.IsTokenOfNode(token, node) {
+			tokens = append(tokens, token)
+		}
+	}
+
 	if len(tokens) > 0 {
 		fmt.Fprintf(s.Err, "These tokens were created on %s. They %s:\n", node, outcome)
 	}

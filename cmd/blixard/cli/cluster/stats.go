@@ -74,7 +74,8 @@ func listStatsOn(s *session.Session, hosts []*blixardv1.Node) (*blixardv1.ListVM
 	}
 
 	names := session.Names(hosts)
-	stats.Vms = slices.DeleteFunc(stats.GetVms(), func(vm *blixardv1.VMStats) bool { return !slices.Contains(names, vm.GetNode()) })
+	isOnOtherHost := func(vm *blixardv1.VMStats) bool { return !slices.Contains(names, vm.GetNode()) }
+	stats.Vms = slices.DeleteFunc(stats.GetVms(), isOnOtherHost)
 	return stats, nil
 }
 

@@ -89,24 +89,29 @@ func renewContext(ctx context.Context, remote *client.Client, name string, key *
 		}
 	}
 
-	// The keys come first: a context with the new CA must not have the key of the evicted server.
-	replaceServers := func(login *contexts.Login) {
-		login.Keys = contactsOf(renewed.ServerKeys)
-		login.Servers = nil
-		for _, server := range login.Keys {
-			login.Servers = append(login.Servers, server.Address)
-		}
-		login.Servers = append(login.Servers, login.Given...)
-	}
+	// The servers are replaced before the CA is installed. In the other order, an interruption would leave a context
+	// that has the new CA, and still trusts the key of an evicted server.
 	store := contexts.Open()
-	if err := store.Edit(name, replaceServers); err != nil {
+	if err := store.Edit(name, func(login *contexts.Login) { setServers(login, renewed.ServerKeys) }); err != nil {
 		return nil, err
 	}
-
 	if err := key.Install([]byte(renewed.Certificates)); err != nil {
 		return nil, err
 	}
-	return renewed.User, store.Edit(name, func(login *contexts.Login) { login.Evicting = "" })
+
+	endEviction := func(login *contexts.Login) { login.Evicting = "" }
+	return renewed.User, store.Edit(name, endEviction)
+}
+
+// setServers replaces the keys and the addresses of the servers in a login. The addresses that the user has given stay.
+func setServers(login *contexts.Login, servers []*blixardv1.ServerKey) {
+	login.Keys = contactsOf(servers)
+
+	login.Servers = nil
+	for _, server := range login.Keys {
+		login.Servers = append(login.Servers, server.Address)
+	}
+	login.Servers = append(login.Servers, login.Given...)
 }
 
 // contactsOf returns the present servers that have an address, in the form in which a context records them.

@@ -230,6 +230,7 @@ func (c *Cmd) printResult(s *session.Session, plan *rollout.Plan, description *b
 	for _, change := range plan.Changes() {
 		isPlanned[change.Name] = true
 	}
-	description.Vms = slices.DeleteFunc(all.Vms, func(vm *blixardv1.VM) bool { return !isPlanned[vm.Name] })
+	isOutsidePlan := func(vm *blixardv1.VM) bool { return !isPlanned[vm.Name] }
+	description.Vms = slices.DeleteFunc(all.Vms, isOutsidePlan)
 	return s.Print(description, vmview.Table(description.Vms...))
 }

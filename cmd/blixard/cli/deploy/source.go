@@ -242,13 +242,22 @@ func (c *Cmd) resolve(s *session.Session, src *source) error {
 		src.project = deploy.ProjectOf(src.files)
 	}
 
-	src.project.Skipped = slices.DeleteFunc(names, func(name string) bool {
-		// A configuration that can't be evaluated and has no VM may be a host.
-		mayBeHost := slices.Contains(src.unreadable, name) && existing[name] == nil
-		isDeployed := c.selects(name) && !slices.Contains(src.project.Skipped, name)
-		return mayBeHost || isDeployed
-	})
+	src.project.Skipped = c.skippedServices(src, names, existing)
 	return nil
+}
+
+// skippedServices returns the names of the services that the flags or the source leave out, so that their VMs stay as they are.
+func (c *Cmd) skippedServices(src *source, names []string, existing map[string]*blixardv1.VM) (skipped []string) {
+	for _, name := range names {
+		// A configuration that can't be evaluated and has no VM may be a host, and so not a service at all.
+		if slices.Contains(src.unreadable, name) && existing[name] == nil {
+			continue
+		}
+		if !c.selects(name) || slices.Contains(src.project.Skipped, name) {
+			skipped = append(skipped, name)
+		}
+	}
+	return skipped
 }
 
 // deployedServices returns one VM of each service that a project has in the cluster.

@@ -75,7 +75,13 @@ func (c *JoinCmd) Run(g *session.Flags, t *output.Terminal, open session.Opener)
 // noteDroppedFlags prints the stored flags that the node had before it joined, and no longer has.
 func noteDroppedFlags(t *output.Terminal, machine *local.Machine, before []string) {
 	after := machine.StoredFlags()
-	dropped := slices.DeleteFunc(before, func(flag string) bool { return slices.Contains(after, flag) })
+	var dropped []string
+	for _, flag := range before {
+		if !slices.Contains(after, flag) {
+			dropped = append(dropped, flag)
+		}
+	}
+
 	if len(dropped) > 0 {
 		fmt.Fprintf(t.Err, "This node has left its earlier cluster, and no longer has %s. They are set in %s.\n",
 			strings.Join(dropped, " "), machine.SettingsFile)

@@ -74,8 +74,8 @@ func (c *imagePushCmd) Run(s *session.Session) error {
 	return s.Print(image, imageTable(image))
 }
 
-// noteRename prints a note if a push has renamed the image before, or has given its name to another
-// image. An image has one name, and names are unique.
+// noteRename prints a note if a push has renamed an existing image, or has moved its name to another image. before is
+// that image as it was. An image has one name, and names are unique.
 func noteRename(t *output.Terminal, before, after *blixardv1.Image) {
 	if before.GetName() == "" {
 		return

@@ -19,7 +19,8 @@ type doctor struct {
 	ofRoot bool
 }
 
-// Examine runs all checks for the node m. If a normal user has no node, and the machine has one, Examine checks that one.
+// Examine runs all checks for a node. If a normal user has no node of their own, Examine checks that of the machine,
+// if there is one.
 func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	d := doctor{Machine: m}
 	system := local.SystemMachine()

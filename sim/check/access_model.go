@@ -150,7 +150,7 @@ func (m *rightsModel) setUser(before newest.Records, name, key string, role logv
 	})
 }
 
-// revoke deletes the matching tokens, and those that were created with them.
+// revoke deletes the matching tokens, and each token that was created with a deleted API token.
 func (m *rightsModel) revoke(before newest.Records, matches func(*logv1.Token) bool) {
 	for _, t := range world.SortedValues(m.tokens) {
 		isRevoked := m.tokens[t.Hash] == nil // by the recursion for an earlier token

@@ -170,8 +170,8 @@ func (w *env) checkWrite(name string) bool {
 	return !w.IsOver()
 }
 
-// listMismatches returns all differences between the desired and the actual state. While machines
-// stay broken, it ignores them and those with busy operators.
+// listMismatches returns the differences between the desired and the actual state. Until the world is fully healed,
+// it skips the machines that are broken or have a busy operator.
 func (w *env) listMismatches() (why []string) {
 	leader := w.Leader()
 	if leader == nil {
@@ -203,7 +203,8 @@ func (w *env) listMismatches() (why []string) {
 
 		why = append(why, daemonMismatches(state, machine)...)
 		why = append(why, w.unusedPages(state, machine)...)
-		if len(why) == 0 { // the slowest comparison
+		// This comparison is the slowest, so it is skipped once any other has found a difference.
+		if len(why) == 0 {
 			why = w.tableMismatches(state, machine)
 		}
 		why = append(why, w.floatingMismatches(state, machine)...)

@@ -393,32 +393,58 @@ func (ck *damageChecker) checkOverwrite(w *env, e mirrors.Overwriting) {
 	source := ck.sourceOf(e.Source)
 	target := ck.historyOf(e.Target)
 
-	if target.isNewer || target.isClearlyNewer(source) {
+	// An older copy must not overwrite a newer one. findNewerCopies may have marked the target when a session opened.
+	wasMarkedNewer := target.isNewer
+	isNewerThanSource := target.isClearlyNewer(source)
+	if wasMarkedNewer || isNewerThanSource {
 		w.FailRun(keepsNewer, "volume %s: sector %d on %s has %x, and gets %x from a copy that has lost later writes",
 			e.Name, e.Sector, w.machineOf(e.UID, e.Target), e.Old, e.New)
 	}
 
+	ck.checkOldValueSaved(w, e)
+	ck.permitFillOfUnreadable(w, e)
+
+	// A writer whose rollback looks like a power cut overwrites its mirrors before its session opens. The target then
+	// lacks the same writes as the source.
+	if source.hasLostWrites() {
+		target.goBack(source.backTo)
+	}
+}
+
+// isCold reports whether an overwritten sector is in the region that no guest writes, and that no user has changed.
+func (ck *damageChecker) isCold(e mirrors.Overwriting) bool {
+	return e.Sector < e.Target.Ledger.ColdSectors && !ck.volume(e.UID).hasColdWrites
+}
+
+// checkOldValueSaved checks that the value of a cold sector is saved before it is overwritten.
+func (ck *damageChecker) checkOldValueSaved(w *env, e mirrors.Overwriting) {
+	if !ck.isCold(e) {
+		return
+	}
+
 	// A mirror that is being filled has nothing to lose, and nothing can save an unreadable value.
-	isCold := e.Sector < e.Target.Ledger.ColdSectors && !ck.volume(e.UID).hasColdWrites
-	isBeingFilled := e.Source != nil && target.completeAt == 0
-	mustBeSaved := isCold && !isBeingFilled && !e.Target.IsUnreadable(e.Sector)
-	if mustBeSaved && !e.Target.HasSaved(e.Sector, e.Old) {
+	isBeingFilled := e.Source != nil && ck.historyOf(e.Target).completeAt == 0
+	if isBeingFilled || e.Target.IsUnreadable(e.Sector) {
+		return
+	}
+
+	if !e.Target.HasSaved(e.Sector, e.Old) {
 		w.FailRun(savesLoser, "volume %s: no guest writes sector %d. On %s it has %x, which is not saved, and gets %x",
 			e.Name, e.Sector, w.machineOf(e.UID, e.Target), e.Old, e.New)
 	}
+}
 
-	// A user has accepted an outdated version of what the writer can't read.
-	isAccepted := slices.ContainsFunc(e.Target.Order.GetPeers(), (*logv1.CopyPeer).GetFillsUnreadable)
-	if isAccepted && e.Target.IsUnreadable(e.Sector) {
-		w.CountEvent("UnreadableFilled")
-		e.Target.Ledger.Permit(e.Sector, e.New)
-		if isCold {
-			ck.volume(e.UID).hasColdWrites = true
-		}
+// permitFillOfUnreadable handles a sector that the writer can't read, and gets from a mirror. If a user has accepted
+// the mirror's version, guests may find that value from now on, even if it is outdated.
+func (ck *damageChecker) permitFillOfUnreadable(w *env, e mirrors.Overwriting) {
+	userAccepts := slices.ContainsFunc(e.Target.Order.GetPeers(), (*logv1.CopyPeer).GetFillsUnreadable)
+	if !userAccepts || !e.Target.IsUnreadable(e.Sector) {
+		return
 	}
 
-	// A rollback that looks like a power cut spreads to the mirrors, before the session opens.
-	if source.hasLostWrites() {
-		target.goBack(source.backTo)
+	w.CountEvent("UnreadableFilled")
+	e.Target.Ledger.Permit(e.Sector, e.New)
+	if ck.isCold(e) {
+		ck.volume(e.UID).hasColdWrites = true
 	}
 }

@@ -49,13 +49,16 @@ func HistoriesByName(history []*client.Operation) map[string][]porcupine.Operati
 	}
 
 	for _, op := range history {
+		isInModel := isAboutVMs(op.Verb) && op.Verb != client.StaleGet
 		switch {
 		case op.Verb == client.RemoveLostNode && op.Error == nil: // any VM may have been on that host
 			for _, name := range slices.Sorted(maps.Keys(names)) {
 				add(name, op, nil)
 			}
-		case !isAboutVMs(op.Verb), op.Verb == client.StaleGet: // not in the model
+		case !isInModel:
+			continue
 		case op.Verb.IsRead() && isUnanswered(op): // such a read shows nothing
+			continue
 		case op.Verb == client.List: // a list is a read of each name
 			seen := map[string]*logv1.VM{}
 			for _, vm := range op.VMs {

@@ -99,23 +99,38 @@ func statesIf(isPossible bool, s modelVM) []any {
 // stepUnanswered returns the states that may follow an operation whose outcome is unknown.
 // They include s if the cluster may have refused the operation for a reason that the model can't see.
 func (s modelVM) stepUnanswered(op *client.Operation) []any {
+	unchanged := []any{s}
+	maybeCreated := []any{s, createdVM("")}
 	switch {
-	case op.Verb == client.CloneVM && !s.mayBeGone(), changesMigration(op):
-		return []any{s}
-	case op.Verb == client.CloneVM, // the snapshot may not exist
-		op.Verb == client.Create && s.deleting: // the old VM may be gone already
-		return []any{s, createdVM("")}
+	case op.Verb == client.CloneVM && !s.mayBeGone():
+		return unchanged
+	case changesMigration(op):
+		return unchanged
+	case op.Verb == client.CloneVM: // the snapshot may not exist
+		return maybeCreated
+	case op.Verb == client.Create && s.deleting: // the old VM may be gone already
+		return maybeCreated
 	case op.Verb == client.Start && s.run: // the VM may have exited
 		return []any{s, s.nextRun()}
 	case op.Verb == client.RestoreSnapshot: // the snapshot may not exist, and a revert may include a rollback
 		return []any{s, s.applyOp(op), s.applyOp(op).nextSpec()}
-	case createsWithVolumes(op), // the volumes may be unavailable
-		startsVM(op),                      // the VM may have ended, and its host may be full
-		changesSpec(op), changesPause(op), // the host may be full, or the VM migrating
-		op.Condition.UID != "": // the condition may have failed
+	case mayBeRefusedUnseen(op):
 		return []any{s, s.applyOp(op)}
 	}
 	return []any{s.applyOp(op)}
+}
+
+// mayBeRefusedUnseen reports whether the cluster may refuse an operation for a reason that the model can't see.
+func mayBeRefusedUnseen(op *client.Operation) bool {
+	switch {
+	case createsWithVolumes(op): // the volumes may be unavailable
+		return true
+	case startsVM(op): // the VM may have ended, and its host may be full
+		return true
+	case changesSpec(op) || changesPause(op): // the host may be full, or the VM migrating
+		return true
+	}
+	return op.Condition.UID != "" // the condition may have failed
 }
 
 // stepRead reports whether a read may return vm, which may be nil, and returns the next state.
@@ -143,7 +158,7 @@ func (s modelVM) applyOp(op *client.Operation) modelVM {
 	switch {
 	case op.Verb == client.Create && !s.exists:
 		return createdVM("")
-	case s.mayBeGone(), op.Verb == client.Create:
+	case s.mayBeGone() || op.Verb == client.Create:
 		return s
 	case op.Verb == client.Delete:
 		s.deleting = true

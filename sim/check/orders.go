@@ -122,21 +122,27 @@ func (e ordersEntry) wrongField(before, after proto.Message) string {
 	case *logv1.ClusterVolume:
 		now, _ := after.(*logv1.ClusterVolume)
 		changesCopies := now != nil && now.Spec.Copies != old.Spec.Copies
-		if changesCopies && e.cmd == nil {
+		if changesCopies && !e.hasAcceptedRequest() {
 			return "the number of copies"
 		}
 	case *logv1.ClusterNetwork:
 		now, _ := after.(*logv1.ClusterNetwork)
-		if !logv1.Equal(old.Spec, now.GetSpec()) && !e.isAbout(logv1.Kind_KIND_NETWORK, old.Name) {
+		changesSpec := !logv1.Equal(old.Spec, now.GetSpec())
+		if changesSpec && !e.isAbout(logv1.Kind_KIND_NETWORK, old.Name) {
 			return "the spec"
 		}
 	case *logv1.FloatingAddress:
-		if after == nil && e.cmd.GetDeleteFloatingAddress().GetAddress() != old.Address {
+		isDeleted := after == nil
+		isRequested := e.cmd.GetDeleteFloatingAddress().GetAddress() == old.Address
+		if isDeleted && !isRequested {
 			return "the deletion"
 		}
 	}
 	return ""
 }
+
+// hasAcceptedRequest reports whether the entry has accepted any request.
+func (e ordersEntry) hasAcceptedRequest() bool { return e.cmd != nil }
 
 // isAbout reports whether the entry has accepted a request about a resource.
 func (e ordersEntry) isAbout(kind logv1.Kind, name string) bool {
@@ -317,11 +323,11 @@ func (e ordersEntry) wrongInNode(old, now *logv1.Node) string {
 	switch {
 	case now == nil && wasRemovedEarlier:
 		return ""
-	case now == nil, now.Lost != old.Lost:
+	case now == nil || now.Lost != old.Lost:
 		return "the removal"
 	case now.Cordoned != wantCordoned:
 		return "the cordon"
-	case now.Drain.GetParallel() != wantDrain.GetParallel(), now.Drain.GetStopLocal() != wantDrain.GetStopLocal():
+	case now.Drain.GetParallel() != wantDrain.GetParallel() || now.Drain.GetStopLocal() != wantDrain.GetStopLocal():
 		return "the drain"
 	case isMarkedOff && !isOffConfirmed:
 		return "the confirmation"

@@ -164,9 +164,12 @@ func (e *recordsEntry) stamp(field string, before, after uint64) {
 	e.require(field, after == before || after == e.meta.Applied)
 }
 
+// isRaftsOwn reports whether Raft has added the entry itself. Such an entry has no command.
+func (e *recordsEntry) isRaftsOwn() bool { return e.cmd == nil }
+
 // isNow reports whether a time is the wall time of the command. Raft's own entries have none, so any time passes.
 func (e *recordsEntry) isNow(t *timestamppb.Timestamp) bool {
-	if e.cmd == nil {
+	if e.isRaftsOwn() {
 		return true
 	}
 	return t != nil && nanos(t) == e.cmd.WallTime
@@ -185,13 +188,13 @@ func (e *recordsEntry) created(isNew bool, before, after *timestamppb.Timestamp)
 
 // check describes the first field of the changed records that does not follow from the entry, or returns "".
 func (e *recordsEntry) check(changed []proto.Message) string {
-	if e.cmd != nil && e.meta.LoggedTime != max(e.before.Meta().LoggedTime, e.cmd.LoggedTime) {
+	if !e.isRaftsOwn() && e.meta.LoggedTime != max(e.before.Meta().LoggedTime, e.cmd.LoggedTime) {
 		return fmt.Sprintf("the logged time is %d after %v", e.meta.LoggedTime, e.cmd)
 	}
 
 	for _, event := range e.events {
 		isOfEntry := event.Index == e.meta.Applied && event.LoggedTime == e.meta.LoggedTime
-		hasWallTime := e.cmd == nil || event.WallTime == e.cmd.WallTime
+		hasWallTime := e.isRaftsOwn() || event.WallTime == e.cmd.WallTime
 		if !isOfEntry || !hasWallTime {
 			return fmt.Sprintf("the index or a time is wrong in the event %v of %v", event, e.cmd)
 		}

@@ -83,14 +83,30 @@ func (ck *shutdownsChecker) onStep(w *env, daemon *world.Daemon, in core.Input, 
 	}
 
 	status := daemon.Node.Status().Shutdown
-	waitsOnlyForCluster := !status.Done && len(status.Running) == 0
-	switch {
-	case status.Done && slices.ContainsFunc(machine.Dirs.Values(), (*world.Dir).HasProcess):
+	if status.Done && slices.ContainsFunc(machine.Dirs.Values(), (*world.Dir).HasProcess) {
 		w.FailRun(endsGuests, "%s reports the end of its shutdown, and a VM has a process", machine.Name)
-	case !waitsOnlyForCluster, progress.idleAt == 0, w.PausedSince(machine, progress.idleAt): // the time limit begins again
+		return
+	}
+
+	waitsOnlyForCluster := !status.Done && len(status.Running) == 0
+	if !waitsOnlyForCluster {
 		progress.idleAt = w.Now
-	case w.Now-progress.idleAt > int64(lastReportsLimit):
-		w.FailRun(endsInTime, "%s has had no guest for %v, and still waits", machine.Name, time.Duration(w.Now-progress.idleAt))
+		return
+	}
+	progress.checkIdleTime(w, machine)
+}
+
+// checkIdleTime checks that a node without guests delays its shutdown for at most lastReportsLimit.
+func (s *nodeShutdown) checkIdleTime(w *env, machine *world.Machine) {
+	// The time counts from the first step of the shutdown, and again after a pause of the machine.
+	isFirstStep := s.idleAt == 0
+	if isFirstStep || w.PausedSince(machine, s.idleAt) {
+		s.idleAt = w.Now
+		return
+	}
+
+	if idle := time.Duration(w.Now - s.idleAt); idle > lastReportsLimit {
+		w.FailRun(endsInTime, "%s has had no guest for %v, and still waits", machine.Name, idle)
 	}
 }
 
@@ -170,7 +186,7 @@ func (w *env) checkEvacuation(latest *newest.State, vm *logv1.VM) {
 	case isStopped && !hasPlainDisk && slices.ContainsFunc(vm.Volumes, hasWriterElsewhere): // a stopped VM follows its volume
 	case latest.Nodes[placement.NodeId].GetHost().GetShutdown() == nil:
 		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which does not shut down", latest.Index, vm.Name, placement.Node)
-	case staysOnHost(vm), hasDataOnlyHere:
+	case staysOnHost(vm) || hasDataOnlyHere:
 		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which has its data or for which it waits", latest.Index, vm.Name, placement.Node)
 	case !hasRoomElsewhere(latest, vm):
 		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, and no other host has enough free resources",

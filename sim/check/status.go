@@ -88,7 +88,7 @@ func (w *env) leaseClassFor(vm *logv1.VM, machine *world.Machine) logv1.LeaseCla
 	switch {
 	case !hasSeveralHosts(&w.Newest):
 		return logv1.LeaseClass_LEASE_CLASS_NONE
-	case staysOnHost(vm), mayEscapeShim:
+	case staysOnHost(vm) || mayEscapeShim:
 		return logv1.LeaseClass_LEASE_CLASS_LONG
 	case len(vm.Volumes) > 0: // data of an earlier spec may keep the VM on its host
 		return max(vm.Placement.Lease, logv1.LeaseClass_LEASE_CLASS_LONG)

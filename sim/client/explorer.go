@@ -305,7 +305,7 @@ func (d fieldDrawer) fillField(m protoreflect.Message, field protoreflect.FieldD
 	case isDuration(field):
 		duration := &durationpb.Duration{Seconds: int64(1 + d.IntN(60))}
 		m.Set(field, protoreflect.ValueOfMessage(duration.ProtoReflect()))
-	case field.IsMap(), field.IsList():
+	case field.IsMap() || field.IsList():
 		for range chance.Pick(d.Rand, 1, 1, 2, 3) {
 			d.addElement(m, field)
 		}

@@ -34,7 +34,7 @@ func parseRecord(paragraph string) (record, error) {
 		switch {
 		case line == "" || strings.HasPrefix(line, "#"):
 			continue
-		case strings.HasPrefix(line, "- "), strings.HasPrefix(line, "+ "):
+		case strings.HasPrefix(line, "- ") || strings.HasPrefix(line, "+ "):
 			parsed.key += line + "\n"
 		case strings.HasPrefix(line, "= "):
 			parsed.reason = strings.TrimSpace(parsed.reason + " " + line[len("= "):])

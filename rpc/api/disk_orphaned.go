@@ -139,7 +139,7 @@ func withoutSearched(view *cluster.State, host *logv1.Node, disks []*logv1.Orpha
 		isSearched[report.Uid] = view.SearchedFor(report) != nil
 	}
 	return slices.DeleteFunc(disks, func(d *logv1.OrphanedDisk) bool {
-		// The host may not have the order for a file that was just chosen.
+		// A file that was just chosen is still reported as orphaned until its host has received the order.
 		volume := view.VolumeByUID(d.Id)
 		return isSearched[d.Id] || volume.GetSearch() != nil || volume.GetNodeId() == host.Id
 	})

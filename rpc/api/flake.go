@@ -65,15 +65,13 @@ func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlake
 			"install Nix on a host, and restart its daemon with --allow nix; 'blixard node list' shows the hosts")
 	}
 
-	// A host that is not a server may not fetch the flake, because no VM needs it yet. So it gets the flake from here.
+	// Only a server may download a packed flake that no VM uses yet, so this node uploads it to any other host.
 	packed := flake.GetPacked()
 	holders := view.Artifact(packed.GetDigest()).GetNodes()
 	addresses := backend.Addresses(view, holders)
-	if len(addresses) > 0 && !cluster.IsServer(host) {
-		err := s.hosts.WriteArtifact(ctx, host, packed, func(send func([]byte) error) error {
-			return s.images.sendImage(ctx, &blixardv1.DownloadImageRequest{Name: packed.Digest}, send)
-		})
-		if err != nil {
+	isStoredInCluster := len(addresses) > 0
+	if isStoredInCluster && !cluster.IsServer(host) {
+		if err := s.uploadFlake(ctx, host, packed); err != nil {
 			return nil, err
 		}
 	}
@@ -83,6 +81,14 @@ func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlake
 		Addresses: addresses,
 		Selection: req.Selection,
 	})
+}
+
+// uploadFlake copies a packed flake from the images of the cluster to a host.
+func (s flakeService) uploadFlake(ctx context.Context, host *logv1.Node, packed *blixardv1.ImageRef) error {
+	sendContent := func(send func([]byte) error) error {
+		return s.images.sendImage(ctx, &blixardv1.DownloadImageRequest{Name: packed.Digest}, send)
+	}
+	return s.hosts.WriteArtifact(ctx, host, packed, sendContent)
 }
 
 // chooseEvaluator returns a responding host with Nix, or nil, and prefers one with the labels. The same host is

@@ -35,13 +35,11 @@ const (
 var rehearsing = make(chan struct{}, 1)
 
 func (s nodeService) RehearseLoss(ctx context.Context, req *blixardv1.RehearseLossRequest) (*blixardv1.RehearseLossResponse, error) {
-	selects := len(req.Names) > 0 || len(req.Labels) > 0
-	isSelection := selects && !req.Each && req.EachLabel == ""
-	isEach := req.Each && !selects
-	if !isSelection && !isEach {
+	if !isOneKindOfRehearsal(req) {
 		return nil, apierr.Invalid("each", "the request must either select nodes or set each", "set names or labels, or else each")
 	}
 
+	// Wait until no other rehearsal runs.
 	select {
 	case rehearsing <- struct{}{}:
 		defer func() { <-rehearsing }()
@@ -65,6 +63,15 @@ func (s nodeService) RehearseLoss(ctx context.Context, req *blixardv1.RehearseLo
 	name := strings.Join(slices.Concat(req.Names, req.Labels), ", ")
 	loss := resource.Loss(name, baseline.Lose(nodes...), baseline.Absent)
 	return &blixardv1.RehearseLossResponse{Revision: view.Revision(), Losses: []*blixardv1.Loss{loss}}, nil
+}
+
+// isOneKindOfRehearsal reports whether a request either selects nodes or sets each, without fields of the other kind.
+func isOneKindOfRehearsal(req *blixardv1.RehearseLossRequest) bool {
+	selectsNodes := len(req.Names) > 0 || len(req.Labels) > 0
+	if req.Each {
+		return !selectsNodes
+	}
+	return selectsNodes && req.EachLabel == ""
 }
 
 // selectNodes returns the nodes with one of the names or labels, by name.

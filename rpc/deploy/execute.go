@@ -172,10 +172,12 @@ const (
 func wait(ctx context.Context, api client.API, req *blixardv1.WaitVMRequest) rollout.Result {
 	req.Timeout = durationpb.New(waitSlice)
 	vm, err := api.VM.WaitVM(ctx, req)
-	switch code := connect.CodeOf(err); {
-	case err != nil && ctx.Err() != nil:
+	if err != nil && ctx.Err() != nil {
 		return rollout.Result{Err: fmt.Errorf("VM %s: %w: %w", req.Name, context.Cause(ctx), ctx.Err())}
-	case code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded:
+	}
+
+	code := connect.CodeOf(err)
+	if code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded {
 		vm, _ = api.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: req.Name}) // the next WaitVM reports an error
 		return rollout.Result{VM: vm, TimedOut: true}
 	}

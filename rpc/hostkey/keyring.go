@@ -108,7 +108,7 @@ func (r *Keyring) IDs() (ids [][]byte, err error) {
 }
 
 // Arrange moves the secret with the id present to the first line, and the retired ones to the end. A retired secret
-// that is also in unused is deleted. All other secrets stay, because the state may not name a new one yet.
+// that is also in unused is deleted. All other secrets stay, because the state might not name a new one yet.
 func (r *Keyring) Arrange(present []byte, retired, unused [][]byte) error {
 	return r.edit(func(all []string) []string {
 		var first, middle, last []string

@@ -161,13 +161,15 @@ func (w waitedVM) hasBooted() (bool, *logv1.Error) {
 	}
 
 	if started {
-		switch boot := status.Boot.GetState(); {
-		case boot == logv1.BootState_BOOT_STATE_FAILED:
+		switch status.Boot.GetState() {
+		case logv1.BootState_BOOT_STATE_FAILED:
 			return w.failWait("has not booted: "+status.Message, "blixard logs NAME")
-		case boot != logv1.BootState_BOOT_STATE_BOOTING:
+		case logv1.BootState_BOOT_STATE_BOOTING:
+			if w.inPhase(logv1.Phase_PHASE_STOPPED) {
+				return w.failWait("has ended before it has booted: "+status.Message, "blixard logs NAME")
+			}
+		default: // the guest has booted, or does not report its boot
 			return true, nil
-		case w.inPhase(logv1.Phase_PHASE_STOPPED):
-			return w.failWait("has ended before it has booted: "+status.Message, "blixard logs NAME")
 		}
 	}
 
@@ -286,7 +288,8 @@ func (w waitedVM) isPrebuilt() (bool, *logv1.Error) {
 }
 
 func (w waitedVM) hasMigrated() (bool, *logv1.Error) {
-	switch migration := w.Migration; {
+	migration := w.Migration
+	switch {
 	case migration == nil:
 		return w.failWait("is not being moved", "blixard vm migrate NAME")
 	case w.change != 0 && migration.Id > w.change: // the id of a migration is the revision of its start
@@ -295,7 +298,7 @@ func (w waitedVM) hasMigrated() (bool, *logv1.Error) {
 		return w.failWait("was not moved: "+migration.Message, "blixard vm get NAME")
 	case migration.State != logv1.MigrationState_MIGRATION_STATE_DONE:
 		return false, nil
-	case !w.Run, record.HasFinished(w.VM): // only the disks have moved
+	case !w.Run || record.HasFinished(w.VM): // only the disks have moved
 		return true, nil
 	}
 

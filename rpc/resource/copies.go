@@ -75,7 +75,9 @@ func writerCopy(view *cluster.State, volume *logv1.ClusterVolume) *blixardv1.Vol
 		InSync:   volume.Status.GetMade(),
 		Obstacle: faultObstacle(volume.Status.GetFault()),
 	}
-	switch phase := volume.Status.GetPhase(); {
+
+	phase := volume.Status.GetPhase()
+	switch {
 	case phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 		out.Message = text.Sentence(volume.Status.Message)
 		out.State = copyFailed

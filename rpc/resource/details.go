@@ -101,7 +101,8 @@ func hypervisorNotes(facts *logv1.HostFacts) (notes []string) {
 
 	for _, kind := range hypervisor.Table {
 		fact := installed[kind.Hypervisor]
-		switch why := whyUnusable[kind.Hypervisor]; {
+		why := whyUnusable[kind.Hypervisor]
+		switch {
 		case why != "":
 			notes = append(notes, kind.Name+" is not usable: "+why)
 		case fact != nil:

@@ -78,10 +78,11 @@ func addHostStatus(status *blixardv1.NodeStatus, view *cluster.State, node *logv
 
 // nodeReason returns a one-word reason that refines the phase of a node.
 func nodeReason(n *logv1.Node) vocab.NodeReason {
-	switch host := n.Host; {
+	host := n.Host
+	switch {
 	case n.Lost:
 		return vocab.NodeRemoved
-	case host.GetRefusedBoot() != "", host.GetLapsed():
+	case host.GetRefusedBoot() != "" || host.GetLapsed():
 		return vocab.NodeNoLease
 	case host.GetEpochState() == logv1.EpochState_EPOCH_STATE_OFF:
 		return vocab.NodeMachineOff
@@ -98,7 +99,8 @@ func nodeReason(n *logv1.Node) vocab.NodeReason {
 }
 
 func nodePhase(n *logv1.Node) blixardv1.NodePhase {
-	switch host := n.Host; {
+	host := n.Host
+	switch {
 	case n.Lost:
 		return blixardv1.NodePhase_NODE_PHASE_LOST
 	case n.Server == logv1.ServerState_SERVER_STATE_LEAVING:

@@ -96,24 +96,29 @@ func (r *reader) loadProject(ctx context.Context, o Options) (err error) {
 		return err
 	}
 
+	// ModelToProject changes the model, so the keys as they were written are checked in a copy.
+	written := escapedCopy(model)
+
 	options := &loader.Options{Profiles: o.Profiles, SkipResolveEnvironment: true, SkipResolveLabels: true}
 	const isExplicitName = true
 	options.SetProjectName(r.Name, isExplicitName)
-	keys := escape(model).(mapping) // a copy, because the next call changes the model
 	r.model, err = loader.ModelToProject(model, options, details)
 	if err != nil {
 		return err
 	}
-
-	// The keys of inactive services are not checked.
 	r.Inactive = r.model.DisabledServiceNames()
 	r.model = r.model.WithoutUnnecessaryResources()
+
+	// The keys of inactive services are not checked.
 	for _, name := range r.Inactive {
-		delete(keys["services"].(mapping), name)
+		delete(written["services"].(mapping), name)
 	}
-	r.checkKeys(keys, "", nil)
+	r.checkKeys(written, "", nil)
 	return nil
 }
+
+// escapedCopy returns a model that shares no list or mapping with the original. Each $ in its strings is doubled.
+func escapedCopy(model mapping) mapping { return escape(model).(mapping) }
 
 const nameVariable = "COMPOSE_PROJECT_NAME"
 
@@ -291,7 +296,7 @@ func (r *reader) loadInclude(ctx context.Context, parent types.ConfigDetails, in
 	if err != nil {
 		return types.ConfigFile{}, err
 	}
-	return types.ConfigFile{Filename: r.Relative(include.Path[0]), Config: escape(model).(mapping)}, nil
+	return types.ConfigFile{Filename: r.Relative(include.Path[0]), Config: escapedCopy(model)}, nil
 }
 
 var errReported = errors.New("the mistake is in the list")

@@ -353,9 +353,12 @@ func (p *Plan) chooseName(g *Group, replica int) (string, error) {
 	}
 
 	other, isTaken := p.taken[name]
-	switch project := other.GetAnnotations()[vmspec.ProjectAnnotation]; {
-	case !isTaken:
+	if !isTaken {
 		return name, nil
+	}
+
+	project := other.GetAnnotations()[vmspec.ProjectAnnotation]
+	switch {
 	case other == nil || IsMember(other, p.Project.Name):
 		return "", refuse("rename one of them", "%s and another one both have a VM named %s", g.title(), name)
 	case project != "":

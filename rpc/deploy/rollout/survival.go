@@ -142,9 +142,11 @@ func (p *Plan) noteSurvival() {
 }
 
 func (p *Plan) describeSurvival(c *Change) string {
-	switch why := p.whyLost(c); {
-	case why != "":
+	if why := p.whyLost(c); why != "" {
 		return "would not survive the loss of its host: " + why
+	}
+
+	switch {
 	case c.copies() > 1:
 		return fmt.Sprintf("survives the loss of a host: its data have %d copies", c.copies())
 	case c.Spec.GetImage() != nil:

@@ -189,9 +189,12 @@ func resourceOf(message namedMessage, at Position) Resource {
 }
 
 func (f *projectReader) readSecret(d *blixardv1.SecretDocument, dir string) ([]byte, error) {
-	switch value := f.machine.Environ()[d.GetEnvironment()]; {
-	case d.GetFile() != "":
+	if d.GetFile() != "" {
 		return f.machine.ReadFile(JoinPath(dir, d.GetFile()))
+	}
+
+	value := f.machine.Environ()[d.GetEnvironment()]
+	switch {
 	case value != "" || d.GetExternal():
 		return []byte(value), nil
 	case d.GetEnvironment() != "":

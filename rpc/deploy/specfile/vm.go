@@ -44,11 +44,16 @@ func (vm *VM) message() *blixardv1.VM {
 // fieldsOf returns the fields that a message has in a file.
 func fieldsOf(m protoreflect.MessageDescriptor) (fields []protoreflect.FieldDescriptor) {
 	for i := range m.Fields().Len() {
-		switch f := m.Fields().Get(i); {
-		case f.Name() == specField:
-			fields = append(fields, fieldsOf(f.Message())...)
-		case m != document || f.Name() == "name" || f.Name() == "labels":
-			fields = append(fields, f)
+		field := m.Fields().Get(i)
+		if field.Name() == specField {
+			fields = append(fields, fieldsOf(field.Message())...)
+			continue
+		}
+
+		// Besides its spec, a document has only these two.
+		isNameOrLabels := field.Name() == "name" || field.Name() == "labels"
+		if m != document || isNameOrLabels {
+			fields = append(fields, field)
 		}
 	}
 	return fields

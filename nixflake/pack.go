@@ -36,7 +36,7 @@ func Pack(dir fs.FS) ([]byte, error) {
 		return nil, err
 	}
 	if err := p.writer.Close(); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("finish the archive of the flake: %w", err)
 	}
 	return p.archive.Bytes(), nil
 }
@@ -52,7 +52,7 @@ type packer struct {
 // visit is an fs.WalkDirFunc that packs, skips or rejects an entry.
 func (p *packer) visit(name string, entry fs.DirEntry, err error) error {
 	if err != nil {
-		return err
+		return fmt.Errorf("list the files of the flake: %w", err)
 	}
 
 	base := path.Base(name)
@@ -81,13 +81,13 @@ func (p *packer) visit(name string, entry fs.DirEntry, err error) error {
 func (p *packer) addFile(name string) error {
 	f, err := p.dir.Open(name)
 	if err != nil {
-		return err
+		return fmt.Errorf("pack the flake: %w", err)
 	}
 	defer f.Close()
 
 	info, err := f.Stat()
 	if err != nil {
-		return err
+		return fmt.Errorf("pack the flake: %w", err)
 	}
 	if int64(p.archive.Len())+info.Size() > MaxPacked-tarOverhead {
 		return fmt.Errorf("%w: with %s, it is larger than %d MiB; the directory of a flake should contain only sources",
@@ -99,10 +99,12 @@ func (p *packer) addFile(name string) error {
 		header.Mode = 0o755
 	}
 	if err := p.writer.WriteHeader(header); err != nil {
-		return err
+		return fmt.Errorf("pack %s: %w", name, err)
 	}
-	_, err = io.Copy(p.writer, f)
-	return err
+	if _, err := io.Copy(p.writer, f); err != nil {
+		return fmt.Errorf("pack %s: %w", name, err)
+	}
+	return nil
 }
 
 // Unpack calls put for each file of a packed directory. The archive is untrusted: Unpack accepts

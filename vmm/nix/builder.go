@@ -289,7 +289,10 @@ func (b *Builder) Close() error {
 	b.mu.Unlock()
 
 	b.running.Wait()
-	return b.guard.Close()
+	if err := b.guard.Close(); err != nil {
+		return fmt.Errorf("unlock the builder: %w", err)
+	}
+	return nil
 }
 
 var errClosed = errors.New("nix: the builder was closed")

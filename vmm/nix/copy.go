@@ -95,14 +95,14 @@ const maxUploadWindow = 128 << 20
 func (b *Builder) importUpload(ctx context.Context, j *job, l *log) error {
 	upload, err := j.order.Open(j.order.Closure)
 	if err != nil {
-		return err
+		return fmt.Errorf("open the uploaded closure: %w", err)
 	}
 	defer upload.Close()
 
 	// A decoder without concurrency has no goroutines to end, and must not be closed during a read.
 	decoder, err := zstd.NewReader(upload, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxUploadWindow))
 	if err != nil {
-		return err
+		return fmt.Errorf("decompress the uploaded closure: %w", err)
 	}
 	_, err = b.importStream(ctx, j.wantedPath(), io.NopCloser(decoder), l)
 	return err

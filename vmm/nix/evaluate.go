@@ -247,9 +247,11 @@ func (b *Builder) BuildClosure(ctx context.Context, vm ProjectVM, w, progress io
 
 	compressed, err := zstd.NewWriter(w)
 	if err != nil {
-		return err
+		return fmt.Errorf("compress the closure of the VM %s: %w", vm.Name, err)
 	}
 	exportErr := b.exportClosure(ctx, path, compressed)
-	closeErr := compressed.Close()
-	return errors.Join(exportErr, closeErr)
+	if err := compressed.Close(); err != nil {
+		return errors.Join(exportErr, fmt.Errorf("write the closure of the VM %s: %w", vm.Name, err))
+	}
+	return exportErr
 }

@@ -16,11 +16,11 @@ func Fact(runner string, name ...string) (string, error) {
 	relative := filepath.Join(name...)
 	path, err := filepath.EvalSymlinks(filepath.Join(runner, "share", "microvm", relative))
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("read the runner's %s: %w", relative, err)
 	}
 	store, err := filepath.EvalSymlinks(filepath.Dir(runner))
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("find the store of the runner: %w", err)
 	}
 	if !strings.HasPrefix(path, store+"/") {
 		return "", fmt.Errorf("%w: %s is a link to a path outside of the store", ErrShape, relative)
@@ -28,7 +28,7 @@ func Fact(runner string, name ...string) (string, error) {
 
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0) // a FIFO must not block the open
 	if err != nil {
-		return "", err
+		return "", fmt.Errorf("read the runner's %s: %w", relative, err)
 	}
 	defer f.Close()
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {

@@ -40,7 +40,7 @@ const (
 // writeFlake writes the order's files and the lock to a directory.
 func (j *job) writeFlake(ctx context.Context, flake string) error {
 	if err := os.MkdirAll(flake, 0o700); err != nil {
-		return err
+		return fmt.Errorf("create the directory of the flake: %w", err)
 	}
 
 	for _, file := range j.order.Files {
@@ -51,7 +51,7 @@ func (j *job) writeFlake(ctx context.Context, flake string) error {
 		path := filepath.Join(flake, filepath.FromSlash(file.Path))
 		if file.Digest == "" {
 			if err := writeFile(path, []byte(file.Text), plainMode); err != nil {
-				return err
+				return fmt.Errorf("write %s of the flake: %w", file.Path, err)
 			}
 			continue
 		}
@@ -61,8 +61,11 @@ func (j *job) writeFlake(ctx context.Context, flake string) error {
 	}
 
 	// The lock of an earlier build replaces the one among the files.
-	if j.lock != j.given {
-		return writeFile(filepath.Join(flake, lockFile), []byte(j.lock), plainMode)
+	if j.lock == j.given {
+		return nil
+	}
+	if err := writeFile(filepath.Join(flake, lockFile), []byte(j.lock), plainMode); err != nil {
+		return fmt.Errorf("write the lock of the flake: %w", err)
 	}
 	return nil
 }

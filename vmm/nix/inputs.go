@@ -79,13 +79,13 @@ func explainConfinement(err error, refused string) error {
 func (b *Builder) confinedEnv(work string, proxy *url.URL) ([]string, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("find this program for the confinement of Nix: %w", err)
 	}
 	port, _ := strconv.ParseUint(proxy.Port(), 10, 16) // the port of a listener is a number
 	readable := append(b.readablePaths(), work, self)
 	rules, err := json.Marshal(confinement{Readable: readable, Port: port})
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("encode the confinement of Nix: %w", err)
 	}
 
 	env := []string{
@@ -218,7 +218,7 @@ func runTunnel() error {
 
 	proxy, err := url.Parse(os.Getenv("all_proxy"))
 	if err != nil {
-		return err
+		return fmt.Errorf("read all_proxy for the SSH tunnel: %w", err)
 	}
 	address := net.JoinHostPort(options["hostname"], options["port"])
 	server, err := egress.DialThrough(context.Background(), proxy, address)
@@ -229,6 +229,8 @@ func runTunnel() error {
 	go func() {
 		_, _ = io.Copy(server, os.Stdin) // a broken connection also ends the copy below
 	}()
-	_, err = io.Copy(os.Stdout, server)
-	return err
+	if _, err := io.Copy(os.Stdout, server); err != nil {
+		return fmt.Errorf("relay the SSH connection to %s: %w", address, err)
+	}
+	return nil
 }

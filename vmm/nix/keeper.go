@@ -68,10 +68,10 @@ func runKeeper(memory string, argv []string) int {
 	const limitBits = 40 // so that the limit in bytes does not overflow
 	limitMiB, err := strconv.ParseUint(memory, 10, limitBits)
 	if err != nil {
-		return failExec(err)
+		return failExec(fmt.Errorf("read the memory limit: %w", err))
 	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		return failExec(err)
+		return failExec(fmt.Errorf("become the reaper of its descendants: %w", err))
 	}
 	unix.CloseOnExec(cancelFD)
 	unix.CloseOnExec(guardFD)
@@ -87,11 +87,11 @@ func runKeeper(memory string, argv []string) int {
 	cancelled := watchForCancel()
 	pid, err := startNix(program, argv)
 	if err != nil {
-		return failExec(err)
+		return failExec(fmt.Errorf("execute %s: %w", program, err))
 	}
 	if err := limitMemory(pid, limitMiB); err != nil {
 		_ = unix.Kill(pid, unix.SIGKILL)
-		return failExec(err)
+		return failExec(fmt.Errorf("limit its memory to %d MiB: %w", limitMiB, err))
 	}
 
 	var ended atomic.Bool
@@ -176,7 +176,7 @@ func waitForNix(pid int, ended *atomic.Bool) int {
 		return err
 	})
 	if err != nil {
-		return failExec(err)
+		return failExec(fmt.Errorf("wait for its exit: %w", err))
 	}
 
 	if status.Signaled() {

@@ -57,7 +57,7 @@ func confineThread() error {
 
 	var c confinement
 	if err := json.Unmarshal([]byte(encoded), &c); err != nil {
-		return err
+		return fmt.Errorf("read %s: %w", confinementVariable, err)
 	}
 	return c.apply(version)
 }

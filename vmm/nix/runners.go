@@ -218,7 +218,7 @@ func (b *Builder) realiseRoot(ctx context.Context, c command, target string, opt
 
 	path, err := os.Readlink(link)
 	if err != nil {
-		return "", "", err
+		return "", "", fmt.Errorf("%s: read the Nix root: %w", c.what, err)
 	}
 	if !isStorePath(path) {
 		return "", "", fmt.Errorf("%s: the Nix root refers to %q, which is not a store path", c.what, path)

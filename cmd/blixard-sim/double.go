@@ -237,7 +237,7 @@ func marksCommand(args []string) int {
 
 	_, list := sim.Marks(cfg)
 	if err := sim.WriteMarks(os.Stdout, list); err != nil {
-		return reportError(err)
+		return reportError(fmt.Errorf("print the marks: %w", err))
 	}
 	return exitOK
 }

@@ -81,7 +81,7 @@ func runCrashPoints(story string, w worldSelector, out *json.Encoder) int {
 	name, seedText, _ := strings.Cut(story, "/")
 	var seed uint64
 	if _, err := fmt.Sscan(seedText, &seed); err != nil {
-		return reportError(err)
+		return reportError(fmt.Errorf("read the seed %q of -story: %w", seedText, err))
 	}
 
 	cfg := sim.Config{Seed: seed, Mutant: w.mutant}
@@ -89,7 +89,7 @@ func runCrashPoints(story string, w worldSelector, out *json.Encoder) int {
 	for i := range queuedSeeds {
 		result := sim.RunStoryWithCrash(cfg, points[i], sim.SmallStories[name])
 		if err := out.Encode(result); err != nil {
-			return reportError(err)
+			return reportError(fmt.Errorf("print the result: %w", err))
 		}
 	}
 	return exitOK

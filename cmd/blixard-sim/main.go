@@ -158,7 +158,7 @@ func runCommand(args []string) int {
 
 	if *asJSON {
 		if err := json.NewEncoder(os.Stdout).Encode(result); err != nil {
-			return reportError(err)
+			return reportError(fmt.Errorf("print the result: %w", err))
 		}
 		return exitOK
 	}

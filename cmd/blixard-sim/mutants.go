@@ -148,7 +148,7 @@ func searchInChild(name string, b batch) mutants.Find {
 func runMutantCommand(name string, b batch, find *mutants.Find) error {
 	self, err := os.Executable()
 	if err != nil {
-		return err
+		return fmt.Errorf("find this program to start the search: %w", err)
 	}
 
 	cmd := exec.Command(self, "mutant", fmt.Sprint("-seeds=", b.seeds), fmt.Sprint("-first=", b.first), fmt.Sprint("-plain=", b.plain), name)
@@ -156,9 +156,12 @@ func runMutantCommand(name string, b batch, find *mutants.Find) error {
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return err
+		return fmt.Errorf("run the search: %w", err)
 	}
-	return json.Unmarshal(out, find)
+	if err := json.Unmarshal(out, find); err != nil {
+		return fmt.Errorf("read the result of the search: %w", err)
+	}
+	return nil
 }
 
 // mutantCommand is the child process of searchInChild, and prints a Find as JSON.

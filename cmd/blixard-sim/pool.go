@@ -28,7 +28,7 @@ type pool struct {
 func (p pool) forEachResult(seen func(sim.Result) bool) error {
 	queue, feed, err := os.Pipe()
 	if err != nil {
-		return err
+		return fmt.Errorf("create the queue of seeds: %w", err)
 	}
 	defer queue.Close()
 	go p.feedSeeds(feed)
@@ -40,7 +40,7 @@ func (p pool) forEachResult(seen func(sim.Result) bool) error {
 	for range p.jobs {
 		worker, output, err := p.startWorker(queue)
 		if err != nil {
-			return err
+			return fmt.Errorf("start a worker: %w", err)
 		}
 		workers = append(workers, worker)
 		go func() {

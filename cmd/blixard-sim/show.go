@@ -42,11 +42,14 @@ func writePage(path string, timeline *report.Timeline) error {
 	timeline.Commit = gitCommit()
 	file, err := os.Create(path)
 	if err != nil {
-		return err
+		return fmt.Errorf("create the page: %w", err)
 	}
 	if err := timeline.WritePage(file); err != nil {
 		_ = file.Close()
-		return err
+		return fmt.Errorf("write the page: %w", err)
 	}
-	return file.Close()
+	if err := file.Close(); err != nil {
+		return fmt.Errorf("write the page: %w", err)
+	}
+	return nil
 }

@@ -50,7 +50,7 @@ func shrinkCommand(args []string) int {
 		return exitOK
 	}
 	if err := os.WriteFile(*out, []byte(shrunk.String()), 0o644); err != nil {
-		return reportError(err)
+		return reportError(fmt.Errorf("save the transcript: %w", err))
 	}
 	return exitOK
 }

@@ -123,7 +123,10 @@ func printCoverage(totals *soakTotals) int {
 func writeReport(path string, totals *soakTotals, wall time.Duration) error {
 	var markdown bytes.Buffer
 	totals.writeMarkdown(&markdown, gitCommit(), wall)
-	return os.WriteFile(path, markdown.Bytes(), 0o666)
+	if err := os.WriteFile(path, markdown.Bytes(), 0o666); err != nil {
+		return fmt.Errorf("save the report: %w", err)
+	}
+	return nil
 }
 
 // saveFailure shrinks the failure of a seed, and writes its transcript and timeline to dir.
@@ -140,11 +143,11 @@ func saveFailure(which *worldSelector, dir string, jobs int) error {
 	shrunk, _ := shrinker.shrinkFailure(transcript, failed, time.Minute)
 
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return err
+		return fmt.Errorf("save the transcript of seed %d: %w", which.seed, err)
 	}
 	path := filepath.Join(dir, fmt.Sprintf("seed-%d", which.seed))
 	if err := os.WriteFile(path+".txt", []byte(shrunk.String()), 0o644); err != nil {
-		return err
+		return fmt.Errorf("save the transcript of seed %d: %w", which.seed, err)
 	}
 
 	timeline := report.Record(shrunk.Config)

@@ -47,10 +47,14 @@ func (w worldSelector) loadConfig(files []string) (sim.Config, error) {
 
 	// The limit is a number of events, or else a time.
 	cfg.UntilEvent, err = strconv.ParseUint(w.until, 10, 64)
-	if err != nil {
-		cfg.Until, err = time.ParseDuration(w.until)
+	if err == nil {
+		return cfg, nil
 	}
-	return cfg, err
+	cfg.Until, err = time.ParseDuration(w.until)
+	if err != nil {
+		return cfg, fmt.Errorf("-until needs a number of events or a time: %w", err)
+	}
+	return cfg, nil
 }
 
 // wholeConfig is loadConfig without the limit.
@@ -89,7 +93,7 @@ func (w worldSelector) seedConfig() (sim.Config, error) {
 func readTranscript(path string) (sim.Transcript, error) {
 	content, err := readFileOrStdin(path)
 	if err != nil {
-		return sim.Transcript{}, err
+		return sim.Transcript{}, fmt.Errorf("read the transcript: %w", err)
 	}
 	t, err := sim.ParseTranscript(string(content))
 	if err != nil {

@@ -51,7 +51,7 @@ func (c *backupCmd) writeFile(s *session.Session) (*blixardv1.ClusterBackup, err
 	}
 
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("verify the backup: %w", err)
 	}
 	header, err := backupfile.VerifyCluster(f)
 	if err != nil {

@@ -44,7 +44,7 @@ func packFile(file *specfile.File) (*os.File, string, error) {
 func writeFiles(path string, pack func(*filePacker) (*erofs.Inode, error)) (f *os.File, note string, err error) {
 	f, err = ScratchFile()
 	if err != nil {
-		return nil, "", err
+		return nil, "", fmt.Errorf("create a temporary file for the upload: %w", err)
 	}
 
 	packer := filePacker{w: erofs.NewWriter(f), seen: map[fileID]*erofs.Inode{}}
@@ -58,7 +58,7 @@ func writeFiles(path string, pack func(*filePacker) (*erofs.Inode, error)) (f *o
 	var noUUID [16]byte
 	if err := packer.w.Finish(root, noUUID); err != nil {
 		_ = f.Close()
-		return nil, "", err
+		return nil, "", fmt.Errorf("pack the files for the upload: %w", err)
 	}
 
 	if leftOut := packer.leftOut; len(leftOut) > 0 {

@@ -91,7 +91,7 @@ func packDirectory(dir string) (*os.File, string, error) {
 
 	f, err := scratchFileWith(packed)
 	if err != nil {
-		return nil, "", err
+		return nil, "", fmt.Errorf("write the packed flake to a temporary file: %w", err)
 	}
 	return f, summary, nil
 }

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -127,7 +128,7 @@ func WriteFiles(dir string, files []nixflake.File, contents map[string][]byte) e
 			err = durable.WriteFileWithParents(path, []byte(file.Text), 0o644)
 		}
 		if err != nil {
-			return err
+			return fmt.Errorf("write %s of the flake: %w", file.Path, err)
 		}
 	}
 	return nil
@@ -137,7 +138,7 @@ func WriteFiles(dir string, files []nixflake.File, contents map[string][]byte) e
 func removeEarlierOutput(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return failure.Usagef("%v", err)
+		return failure.Usagef("read the output directory: %v", err)
 	}
 	if len(entries) == 0 {
 		return nil
@@ -150,7 +151,7 @@ func removeEarlierOutput(dir string) error {
 
 	for _, name := range generatedNames {
 		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
-			return err
+			return fmt.Errorf("remove the earlier output: %w", err)
 		}
 	}
 	return nil

@@ -190,7 +190,7 @@ func UploadImage(s *session.Session, f *os.File, name string) (*blixardv1.Image,
 
 	info, err := f.Stat()
 	if err != nil {
-		return nil, false, err
+		return nil, false, fmt.Errorf("read the file to upload: %w", err)
 	}
 	if info.Mode().IsRegular() && info.Size() == 0 {
 		return nil, false, &failure.Failure{
@@ -204,7 +204,7 @@ func UploadImage(s *session.Session, f *os.File, name string) (*blixardv1.Image,
 	base := filepath.Base(f.Name())
 	digest, size, err := digestOf(&meter{r: f, total: info.Size(), progress: progress, what: "reading " + base})
 	if err != nil {
-		return nil, false, err
+		return nil, false, fmt.Errorf("read the file to upload: %w", err)
 	}
 	header := &blixardv1.UploadImageHeader{Digest: digest, SizeBytes: uint64(size), Name: name}
 

@@ -29,7 +29,7 @@ type localNix struct {
 func OpenBuilder(program string) (deploy.Builder, error) {
 	dir, err := os.MkdirTemp("", "blixard-nix-")
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("create a directory for the builds: %w", err)
 	}
 
 	cfg := nix.Config{Dir: dir}
@@ -90,7 +90,7 @@ func (l *localNix) EvaluateFlake(ctx context.Context, reference string, selected
 func (l *localNix) UploadClosure(s *session.Session, name string, flake *blixardv1.Flake) error {
 	f, err := os.CreateTemp(l.dir, "closure-")
 	if err != nil {
-		return err
+		return fmt.Errorf("create a file for the build of %s: %w", name, err)
 	}
 	defer f.Close()         // the file is read back before
 	_ = os.Remove(f.Name()) // otherwise Close removes it with the directory
@@ -101,7 +101,7 @@ func (l *localNix) UploadClosure(s *session.Session, name string, flake *blixard
 	}
 
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return err
+		return fmt.Errorf("read the build of %s: %w", name, err)
 	}
 	image, _, err := draft.UploadImage(s, f, "")
 	if err != nil {

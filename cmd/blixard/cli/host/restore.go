@@ -112,7 +112,7 @@ func (c *RestoreCmd) restoreFile(s *session.Session, present *blixardv1.Cluster)
 	}
 
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return err
+		return fmt.Errorf("read the backup again: %w", err)
 	}
 	written := header.GetCreateTime().AsTime().Local().Format(time.DateTime)
 	subject := fmt.Sprintf("%s, written %s,", c.File, written) // restoreState continues the sentence
@@ -198,7 +198,7 @@ func uploadBackup(s *session.Session, backup io.Reader) (*blixardv1.RestoreClust
 			break
 		}
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("read the backup: %w", err)
 		}
 		if err := stream.Send(&blixardv1.RestoreClusterRequest{Data: buf[:n]}); err != nil {
 			break // CloseAndReceive returns the cause

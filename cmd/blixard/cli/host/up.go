@@ -68,7 +68,7 @@ func (c *UpCmd) devConfig() (local.DevConfig, error) {
 	for _, path := range c.AllowPath {
 		absolute, err := filepath.Abs(path)
 		if err != nil {
-			return local.DevConfig{}, err
+			return local.DevConfig{}, fmt.Errorf("resolve --allow-path %s: %w", path, err)
 		}
 		flags = append(flags, "--allow-path", absolute)
 	}

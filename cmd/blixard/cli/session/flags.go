@@ -1,6 +1,7 @@
 package session
 
 import (
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -94,7 +95,12 @@ func (f *Flags) OutputDir() (string, error) {
 	if output.Format(f.Output) == output.FormatTable {
 		return "", failure.Usagef("the output directory is missing: -o DIR")
 	}
-	return filepath.Abs(f.Output)
+
+	dir, err := filepath.Abs(f.Output)
+	if err != nil {
+		return "", fmt.Errorf("resolve the output directory %s: %w", f.Output, err)
+	}
+	return dir, nil
 }
 
 // credentials returns what a command shows to servers, and the servers that belong to that. The first

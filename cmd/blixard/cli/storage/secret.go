@@ -95,6 +95,15 @@ func (c *secretCreateCmd) readValue(t *output.Terminal) ([]byte, error) {
 		in = f
 	}
 
+	value, err := c.readFrom(t, in)
+	if err != nil {
+		return nil, fmt.Errorf("read the value of %s: %w", c.Name, err)
+	}
+	return value, nil
+}
+
+// readFrom asks for the value if in is a terminal, and otherwise reads all of in.
+func (c *secretCreateCmd) readFrom(t *output.Terminal, in io.Reader) ([]byte, error) {
 	if output.IsTerminal(in) {
 		fmt.Fprintf(t.Err, "Value of %s: ", c.Name)
 		defer fmt.Fprintln(t.Err)

@@ -82,7 +82,7 @@ func (in *consoleInput) start(ctx context.Context, cancel context.CancelFunc) er
 		fmt.Fprintf(in.session.Err, "The console of %s. %s leaves it.\n", in.vm, consoleEscapeName)
 		oldState, err := term.MakeRaw(int(f.Fd()))
 		if err != nil {
-			return err
+			return fmt.Errorf("put the terminal into raw mode: %w", err)
 		}
 		in.keyboard = f
 		in.oldState = oldState

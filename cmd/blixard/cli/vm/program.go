@@ -171,7 +171,7 @@ func (p *remoteProgram) exchangeData(connected streams, detachable bool) (*blixa
 		fd := int(in.(*os.File).Fd())
 		oldState, err := term.MakeRaw(fd)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("put the terminal into raw mode: %w", err)
 		}
 		defer func() { _ = term.Restore(fd, oldState) }() // the terminal may be gone
 	}

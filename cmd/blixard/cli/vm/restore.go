@@ -225,7 +225,7 @@ func (c *restoreCmd) restoreVolumes(s *session.Session, sessionID uint64, plan *
 func restoreImage(s *session.Session, header *blixardv1.VMBackup, ref *blixardv1.ImageRef, backup *backupfile.Reader) error {
 	f, err := draft.ScratchFile()
 	if err != nil {
-		return err
+		return fmt.Errorf("create a temporary file for an image of the backup: %w", err)
 	}
 	defer f.Close() // the file is unlinked, and only the upload reads it
 	if err := extractImage(f, backup, ref.GetSizeBytes()); err != nil {

@@ -173,7 +173,7 @@ func (c *RunCmd) createOrUndo(s *session.Session, d *draft.VM, stopped bool) (*b
 	if c.Cidfile != "" {
 		if err := writeNewFile(c.Cidfile, made.vm.Name); err != nil {
 			made.undo(s)
-			return nil, err
+			return nil, fmt.Errorf("write --cidfile: %w", err)
 		}
 	}
 	if stopped || !c.awaitsStart(s) {

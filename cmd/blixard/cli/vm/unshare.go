@@ -152,7 +152,7 @@ func replaceShares(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) 
 	for i, share := range shares {
 		info, err := os.Stat(share.Source)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("replace the share at %s: %w", share.MountPoint, err)
 		}
 		if share.ReadOnly || !info.IsDir() {
 			fmt.Fprintf(s.Err, "%s becomes a read-only upload.\n", share.Source)

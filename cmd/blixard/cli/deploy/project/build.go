@@ -71,7 +71,7 @@ func linkBuilds(project *specfile.Project) error {
 func linkBases(project *specfile.Project, build *specfile.Build) error {
 	dockerfile, err := readDockerfile(build)
 	if err != nil {
-		return err
+		return fmt.Errorf("read the Dockerfile: %w", err)
 	}
 
 	for _, match := range baseImage.FindAllSubmatch(dockerfile, -1) {
@@ -310,7 +310,7 @@ func provideBuild(s *session.Session, service *specfile.Service, pull bool) erro
 	}
 	dir, err := os.MkdirTemp("", "blixard-build-")
 	if err != nil {
-		return err
+		return fmt.Errorf("create a directory for the build of %s: %w", service.Name, err)
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 
@@ -329,7 +329,7 @@ func provideBuild(s *session.Session, service *specfile.Service, pull bool) erro
 
 	info, err := archive.Stat()
 	if err != nil {
-		return err
+		return fmt.Errorf("read the built image of %s: %w", service.Name, err)
 	}
 	_, err = draft.ImportImage(s, name, archive, info.Size())
 	return err
@@ -365,7 +365,7 @@ func (r builder) buildArchive(ctx context.Context, last *specfile.Build, pull bo
 	// Each build overwrites the file, so it has the id of the last image.
 	content, err := os.ReadFile(idFile)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("read the id of the built image: %w", err)
 	}
 	id := strings.TrimPrefix(strings.TrimSpace(string(content)), "sha256:")
 
@@ -375,7 +375,7 @@ func (r builder) buildArchive(ctx context.Context, last *specfile.Build, pull bo
 		args = []string{"push", "--quiet", id, "docker-archive:" + archive}
 	}
 	if err := r.run(ctx, nil, args...); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("export the built image: %w", err)
 	}
 	return os.Open(archive)
 }
@@ -386,7 +386,7 @@ func (r builder) build(ctx context.Context, build *specfile.Build, idFile string
 	if build.Inline != "" {
 		dockerfile = filepath.Join(r.dir, "Dockerfile")
 		if err := os.WriteFile(dockerfile, []byte(build.Inline), 0o600); err != nil {
-			return err
+			return fmt.Errorf("write the inline Dockerfile: %w", err)
 		}
 	}
 

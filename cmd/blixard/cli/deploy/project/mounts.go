@@ -244,7 +244,7 @@ func createSharedDirectories(service *specfile.Service) error {
 			continue
 		}
 		if err := os.MkdirAll(mount.Source, 0o777); err != nil {
-			return err
+			return fmt.Errorf("create a shared directory of %s: %w", service.Name, err)
 		}
 	}
 	return nil

@@ -91,9 +91,12 @@ func (s Store) Current() string {
 // Use makes a context the current one.
 func (s Store) Use(name string) error {
 	if err := durable.MkdirAll(s.Path(), 0o700); err != nil {
-		return err
+		return fmt.Errorf("create the directory of the contexts: %w", err)
 	}
-	return durable.WriteFile(s.Path(currentFile), []byte(name+"\n"), 0o600)
+	if err := durable.WriteFile(s.Path(currentFile), []byte(name+"\n"), 0o600); err != nil {
+		return fmt.Errorf("make %s the current context: %w", name, err)
+	}
+	return nil
 }
 
 // Read returns the login of a context.
@@ -108,7 +111,7 @@ func (s Store) Read(name string) (login Login, _ error) {
 		}
 	}
 	if err != nil {
-		return login, err
+		return login, fmt.Errorf("read the context %s: %w", name, err)
 	}
 
 	if err := json.Unmarshal(content, &login); err != nil {
@@ -167,13 +170,13 @@ func (s Store) Add(name, dir string, login Login) error {
 	}
 
 	if err := writeLogin(dir, login); err != nil {
-		return err
+		return fmt.Errorf("save the context %s: %w", name, err)
 	}
 	if target := s.Path(name); dir != target {
 		removeErr := os.RemoveAll(target)
 		renameErr := durable.Rename(dir, target)
 		if err := errors.Join(removeErr, renameErr); err != nil {
-			return err
+			return fmt.Errorf("save the context %s: %w", name, err)
 		}
 	}
 	return s.Use(name)
@@ -198,14 +201,18 @@ func (s Store) Edit(name string, change func(*Login)) error {
 	if err != nil {
 		return err
 	}
+
 	change(&login)
-	return writeLogin(s.Path(name), login)
+	if err := writeLogin(s.Path(name), login); err != nil {
+		return fmt.Errorf("save the context %s: %w", name, err)
+	}
+	return nil
 }
 
 // Delete deletes a context and its key. If that was the current context, Local takes its place.
 func (s Store) Delete(name string) error {
 	if err := os.RemoveAll(s.Path(name)); err != nil {
-		return err
+		return fmt.Errorf("delete the context %s: %w", name, err)
 	}
 	if s.Current() != name {
 		return nil

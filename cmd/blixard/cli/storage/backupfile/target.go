@@ -36,7 +36,7 @@ func WriteVM(ctx context.Context, path string, stdout io.Writer, header *blixard
 
 	// Only a backup that can be read again gets its name.
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return err
+		return fmt.Errorf("verify the backup: %w", err)
 	}
 	if _, err := VerifyVM(f); err != nil {
 		return err
@@ -59,7 +59,7 @@ func writeAll(to io.Writer, header *blixardv1.VMBackup, fill func(*Writer) error
 func (f *File) checkFreeSpace(need uint64) error {
 	var stat unix.Statfs_t
 	if err := unix.Fstatfs(int(f.Fd()), &stat); err != nil {
-		return err
+		return fmt.Errorf("find the free space for %s: %w", f.Name(), err)
 	}
 
 	const mib = 1 << 20
